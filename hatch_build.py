@@ -1,7 +1,7 @@
-"""Gives a wheel the installed shape of the code (`flurm/nesting.py`) and, where it can be built, the native core
-and the starter.
+"""Hatch build hook that lays out the wheel and compiles FLURM's optional native code.
 
-An editable install is the tree as it stands, and has its core built in place.
+A wheel gets the nested package layout from `flurm/nesting.py`, plus the native core, the starter and SPANK support if
+they can be built. An editable install uses the source tree unchanged and builds them in place.
 """
 
 from __future__ import annotations
@@ -15,31 +15,37 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
-class Nesting(BuildHookInterface):
-    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        self._place = tempfile.TemporaryDirectory()
-        root, place = Path(self.root), Path(self._place.name)
-        if version == "editable":
-            self._build(root / "protocol" / "native", root / "flurm" / "node")
-            return
-        runpy.run_path(str(root / "flurm" / "nesting.py"))["copy"](root, place, nested=True)
-        native, node = place / "flurm" / "protocol" / "native", place / "flurm" / "node"
-        for of_the_tree in (*native.glob("*.so"), *node.glob("_starter"), *node.glob("spank/*.so")):
-            of_the_tree.unlink()
-        if self._build(native, node):
-            build_data |= {"pure_python": False, "infer_tag": True}
-        shutil.copyfile(root / "flurm" / "nesting_aliases.py", place / "_flurm_aliases.py")
-        (place / "_flurm_aliases.pth").write_text("import _flurm_aliases; _flurm_aliases.install()\n")
-        build_data["force_include"] |= {str(each): each.name for each in sorted(place.iterdir())}
+class FlurmBuildHook(BuildHookInterface):
+    """The build hook that stages the wheel's files and compiles the native components."""
 
-    def _build(self, native: Path, node: Path) -> bool:
-        """Whether anything was built."""
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        """Stage and compile the wheel's contents, or only compile in place for an editable install."""
+        self._staging = tempfile.TemporaryDirectory()
+        root, staging = Path(self.root), Path(self._staging.name)
+        if version == "editable":
+            self._build_native(root / "protocol" / "native", root / "flurm" / "node")
+            return
+        runpy.run_path(str(root / "flurm" / "nesting.py"))["copy"](root, staging, nested=True)
+        native, node = staging / "flurm" / "protocol" / "native", staging / "flurm" / "node"
+        for stale_binary in (*native.glob("*.so"), *node.glob("_starter"), *node.glob("spank/*.so")):
+            stale_binary.unlink()
+        if self._build_native(native, node):
+            build_data |= {"pure_python": False, "infer_tag": True}
+        shutil.copyfile(root / "flurm" / "nesting_aliases.py", staging / "_flurm_aliases.py")
+        (staging / "_flurm_aliases.pth").write_text("import _flurm_aliases; _flurm_aliases.install()\n")
+        build_data["force_include"] |= {str(path): path.name for path in sorted(staging.iterdir())}
+
+    def _build_native(self, native: Path, node: Path) -> bool:
+        """Build each native component, warn about failures, and return whether any was built."""
         builder, built = runpy.run_path(str(native / "build.py")), []
-        for what, make, directory in (("native core", "build", native), ("starter", "build_starter", node)):
+        for component, function_name, directory in (
+            ("native core", "build", native),
+            ("starter", "build_starter", node),
+        ):
             try:
-                built.append(builder[make](directory))
+                built.append(builder[function_name](directory))
             except builder["BuildError"] as error:
-                self.app.display_warning(f"no {what}, its work will be done in Python: {error}")
+                self.app.display_warning(f"no {component}, its work will be done in Python: {error}")
         try:
             built.append(builder["build_spank"](node / "spank"))
         except builder["BuildError"] as error:
@@ -47,4 +53,5 @@ class Nesting(BuildHookInterface):
         return any(built)
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
-        self._place.cleanup()
+        """Remove the staging directory."""
+        self._staging.cleanup()

@@ -1,3 +1,7 @@
-"""Leads pytest to FLURM's fixture. It lies outside of `flurm`, or in a checkout pytest would rewrite all of that."""
+"""The pytest entry point that loads FLURM's fixture plugin.
+
+This module is outside `flurm`, because in a checkout pytest would otherwise rewrite the assertions of that whole
+package.
+"""
 
 pytest_plugins = ["flurm.testing.plugin"]

@@ -1,6 +1,7 @@
-"""Mailboxes seen from outside: who does not keep up, and what need not be sent there now.
+"""Mailbox depth checks, which provide backpressure for casts.
 
-Calls to an overloaded process fail by themselves (`flurm.otp`); casts do not. Who casts what can wait asks here first.
+A call to an overloaded process fails automatically (`flurm.otp`), but a cast does not. Senders of casts that can be
+deferred check the mailbox here first.
 """
 
 from __future__ import annotations
@@ -12,25 +13,31 @@ from typing import Any
 from flurm.otp import Overloaded, SystemPort
 from flurm.otp.messages import RuntimeEvent
 
-FEW = 1000
+MAX_BACKLOG = 1000
 
 
-def keeps_up(system: SystemPort, name: str) -> bool:
-    """Whether few messages wait for a process. What is found again at the next look is not sent to one that lags: it
-    would only stand in line with what was found before. Clients' requests are bounded elsewhere and are never many."""
+def is_keeping_up(system: SystemPort, name: str) -> bool:
+    """Return whether a process has at most MAX_BACKLOG queued messages, or does not exist.
+
+    Periodic checks skip a lagging process, because they would only queue duplicates. Client requests are bounded
+    elsewhere and never fill the mailbox.
+    """
     process = system.find(name)
-    return process is None or process.mailbox <= FEW
+    return process is None or process.mailbox <= MAX_BACKLOG
 
 
-def check(system: SystemPort, name: str) -> None:
-    """Treat a cast as a call would be. Raises Overloaded."""
+def check_not_overloaded(system: SystemPort, name: str) -> None:
+    """Raise Overloaded if the process's mailbox is full, as a call to it would."""
     process = system.find(name)
     if process is not None and process.mailbox > process.max_mailbox:
         raise Overloaded(name, process.mailbox)
 
 
-def overloaded(processes: Iterable[Any]) -> dict[str, int]:
-    """Messages that wait for each process for which too many do; one that is stuck does not notice it itself."""
+def overloaded_mailboxes(processes: Iterable[Any]) -> dict[str, int]:
+    """Return the mailbox depth of each overloaded process, by name.
+
+    This is checked from outside, because a stuck process cannot detect its own overload.
+    """
     return {
         process.name or str(process.pid): process.mailbox
         for process in processes
@@ -38,11 +45,10 @@ def overloaded(processes: Iterable[Any]) -> dict[str, int]:
     }
 
 
-class Overloads:
-    """How often a mailbox became too long (`counts`), and how often a process was restarted, by name. Nameless ones
-    (connection handlers) count together as `""`.
+class OverloadCounter:
+    """A system observer that counts mailbox overloads (`counts`) and restarts by process name.
 
-    An observer of the system; it outlives the processes.
+    Unnamed processes (connection handlers) share the key `""`. The counts survive process restarts.
     """
 
     def __init__(self) -> None:

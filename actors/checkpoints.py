@@ -1,8 +1,8 @@
-"""Checkpoints: the newest state of the cluster as a backup that nobody had to ask for.
+"""Checkpoints: automatic periodic backups of the cluster state.
 
-`checkpoint_dir` holds one file of this controller, an ordinary backup (flurm.storage.backup). The next one takes its
-place once it is whole. The state manager looks now and then whether one is due; it is written beside all processes, and
-where that fails the rest goes on: it is told once, and tried again when the next one would be due.
+`checkpoint_dir` holds one ordinary backup file (flurm.storage.backup) per controller, which each new checkpoint
+replaces atomically. The state manager periodically checks whether one is due, and a background thread writes it. A
+failure does not affect the controller. It is logged once and retried when the next checkpoint is due.
 """
 
 from __future__ import annotations
@@ -15,155 +15,171 @@ from typing import Protocol
 
 import structlog
 
-from actors.messages import Snapshots
-from actors.surroundings import Surroundings
+from actors.messages import SnapshotStats
+from actors.surroundings import BaseEnvironment
 from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
-from flurm.os_errors import in_words
+from flurm.os_errors import describe_error
 from flurm.storage import backup
-from flurm.storage.errors import StorageError, StorageFull
-from flurm.storage.files import TEMPORARY, make_directory
-from flurm.storage.state import State
+from flurm.storage.errors import StorageError, StorageFullError
+from flurm.storage.files import TEMP_SUFFIX, make_directory
+from flurm.storage.state import AppliedState
 
-__all__ = ["Checkpoints", "Contents", "Pace"]
+__all__ = ["CheckpointSchedule", "CheckpointWriter", "CheckpointedState"]
 
-REST = 100
-"""After one that took a second there is none for so many."""
-MOST_REST_S = 900.0
-"""One that took an hour has waited for its disk, which is no reason to write none for days."""
-LOOK_S = 5.0
-"""A changed interval counts after this time at the latest."""
-LEFT_FREE = 64 * 1024 * 1024
-"""The log and its snapshots may need the same disk, and must not miss what a checkpoint takes."""
-PASSING = {"version", "answers", "answered", "answers_given"}
-"""What each heartbeat of a node changes; alone it is not worth a checkpoint."""
+COOLDOWN_FACTOR = 100
+"""Checkpoints are spaced by at least this multiple of the time that the last one took."""
+MAX_COOLDOWN_S = 900.0
+"""A checkpoint that took an hour was waiting for its disk, which is no reason to write none for days."""
+POLL_INTERVAL_S = 5.0
+"""A change of the checkpoint interval takes effect within this time."""
+RESERVED_DISK_BYTES = 64 * 1024 * 1024
+"""Space left free for the Raft log and snapshots, which may be on the same disk."""
+VOLATILE_FIELDS = {"version", "replies", "reply_order", "reply_count"}
+"""Fields that every node heartbeat changes. Changes to only these do not warrant a checkpoint."""
 
 log = structlog.get_logger(__name__)
 
 
-class Beside(Protocol):
-    """Runs something in a thread of its own, named for its purpose."""
+class BackgroundRunner(Protocol):
+    """A callable that runs a function on a new thread, named after its purpose."""
 
     def __call__(self, function: Callable[[], object], purpose: str) -> None: ...
 
 
-class Pace:
-    """When the next one may begin: the interval has passed since the last one did, and all of them together take no
-    more than about a hundredth of the time. Times are seconds of one clock."""
+class CheckpointSchedule:
+    """The timing of checkpoints: at most one per interval, using about 1% of the time at most.
+
+    All times are seconds on the same clock.
+    """
 
     def __init__(self, now_s: float) -> None:
-        self._begun_s = now_s
-        self._took_s = 0.0
+        self._started_s = now_s
+        self._duration_s = 0.0
 
     def is_due(self, now_s: float, interval_s: float) -> bool:
-        """Whether one may begin now."""
-        return now_s - self._begun_s >= max(interval_s, min(self._took_s * REST, self._took_s + MOST_REST_S))
+        """Return whether the next checkpoint may start now."""
+        return now_s - self._started_s >= max(
+            interval_s, min(self._duration_s * COOLDOWN_FACTOR, self._duration_s + MAX_COOLDOWN_S)
+        )
 
-    def ended(self, begun_s: float, now_s: float) -> None:
-        """One that was begun then has ended, well or not."""
-        self._begun_s, self._took_s = begun_s, now_s - begun_s
+    def record_attempt(self, started_s: float, now_s: float) -> None:
+        """Record the start time and duration of a finished checkpoint, successful or not."""
+        self._started_s, self._duration_s = started_s, now_s - started_s
 
 
-class Contents:
-    """What a checkpoint holds, to tell whether there is something new. Tables never change, another state has others;
-    they are not kept alive for this."""
+class CheckpointedState:
+    """A lightweight record of the last checkpointed state, used to detect changes.
+
+    Tables are immutable, so they are compared by identity. Weak references avoid keeping them alive.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
-        self._tables = {name: weakref.ref(getattr(cluster, name)) for name in snapshot.TABLES.keys() - PASSING}
-        self._others = _others(cluster)
+        self._tables = {name: weakref.ref(getattr(cluster, name)) for name in snapshot.TABLES.keys() - VOLATILE_FIELDS}
+        self._fields = _non_table_fields(cluster)
 
-    def are_of(self, cluster: Cluster) -> bool:
-        """Whether a checkpoint of this cluster would say the same."""
-        same = all(table() is getattr(cluster, name) for name, table in self._tables.items())
-        return same and self._others == _others(cluster)
-
-
-def _others(cluster: Cluster) -> dict[str, object]:
-    return {name: getattr(cluster, name) for name in snapshot.WRITTEN.keys() - snapshot.TABLES.keys() - PASSING}
+    def matches(self, cluster: Cluster) -> bool:
+        """Return whether `cluster` equals the checkpointed state, apart from volatile fields."""
+        same_tables = all(table() is getattr(cluster, name) for name, table in self._tables.items())
+        return same_tables and self._fields == _non_table_fields(cluster)
 
 
-class Checkpoints:
-    """Keeps the one of this controller. It outlives the state manager, so that two are never written at a time."""
+def _non_table_fields(cluster: Cluster) -> dict[str, object]:
+    """Return the cluster's stored fields that are neither tables nor volatile."""
+    return {
+        name: getattr(cluster, name)
+        for name in snapshot.STORED_FIELDS.keys() - snapshot.TABLES.keys() - VOLATILE_FIELDS
+    }
 
-    def __init__(self, env: Surroundings) -> None:
+
+class CheckpointWriter:
+    """The writer of this controller's checkpoint.
+
+    It outlives the state manager, so that two checkpoints are never written at once.
+    """
+
+    def __init__(self, env: BaseEnvironment) -> None:
         self._env = env
-        self._pace = Pace(env.clock.monotonic())
-        self._kept = Contents(Cluster())
+        self._schedule = CheckpointSchedule(env.clock.monotonic())
+        self._last_written = CheckpointedState(Cluster())
         self._is_busy = False
 
     @property
     def file(self) -> Path:
-        """Where it is; controllers that share a directory have one each."""
+        """The checkpoint's path. Controllers that share a directory each have their own file."""
         config = self._env.config
         return Path(config.checkpoint_dir) / f"{config.controller_name}.tar.gz"
 
-    def look(self, beside: Beside) -> float:
-        """Begin one where it is due; returns the seconds after which to look again."""
+    def start_if_due(self, run_in_background: BackgroundRunner) -> float:
+        """Start a checkpoint if one is due and the state has changed. Return the seconds to the next check."""
         interval_s = self._env.config.checkpoint_interval / 1000
-        cluster, is_due = self._env.published.cluster, self._pace.is_due(self._env.clock.monotonic(), interval_s)
-        if is_due and not self._is_busy and not self._kept.are_of(cluster):
+        cluster, is_due = self._env.published.cluster, self._schedule.is_due(self._env.clock.monotonic(), interval_s)
+        if is_due and not self._is_busy and not self._last_written.matches(cluster):
             self._is_busy = True
-            beside(self._take, "writes a checkpoint")
-        return min(interval_s, LOOK_S)
+            run_in_background(self._take_checkpoint, "writes a checkpoint")
+        return min(interval_s, POLL_INTERVAL_S)
 
-    def _take(self) -> None:
-        failure, begun_s = None, self._env.clock.monotonic()
+    def _take_checkpoint(self) -> None:
+        """Write a checkpoint and record the outcome. Runs on a background thread."""
+        failure, started_s = None, self._env.clock.monotonic()
         try:
-            with self._env.failures.watching("checkpoints", str(self.file.parent)):
+            with self._env.failures.watch_for_stall("checkpoints", str(self.file.parent)):
                 self._write(self.file)
-        except (StorageError, OSError) as problem:
-            failure = str(problem)
-        except Exception as problem:
+        except (StorageError, OSError) as error:
+            failure = str(error)
+        except Exception as error:
             log.exception("unexpected error while writing a checkpoint (automatic backup)")
-            failure = in_words(problem)
+            failure = describe_error(error)
         now_s = self._env.clock.monotonic()
-        self._pace.ended(begun_s, now_s)
-        self._tell(failure, now_s - begun_s)
+        self._schedule.record_attempt(started_s, now_s)
+        self._publish_outcome(failure, now_s - started_s)
         self._is_busy = False
 
     def _write(self, file: Path) -> None:
-        """Put a checkpoint in the place of the one before. Raises StorageError, OSError."""
+        """Replace the checkpoint file with the current state. Raises StorageError or OSError."""
         make_directory(file.parent)
-        for left in file.parent.glob(f"{file.name}.*{TEMPORARY}"):
-            left.unlink(missing_ok=True)  # by a controller that ended meanwhile
-        before = file.stat().st_size if file.exists() else 0
-        if shutil.disk_usage(file.parent).free < 2 * before + LEFT_FREE:
-            raise StorageFull(
+        for temp_file in file.parent.glob(f"{file.name}.*{TEMP_SUFFIX}"):
+            temp_file.unlink(missing_ok=True)  # Left by a controller that exited during a write.
+        previous_size = file.stat().st_size if file.exists() else 0
+        if shutil.disk_usage(file.parent).free < 2 * previous_size + RESERVED_DISK_BYTES:
+            raise StorageFullError(
                 f"writing {file}: not enough free disk space; the checkpoint was skipped to avoid filling the disk"
             )
-        states: list[State] = []
+        states: list[AppliedState] = []
 
-        def newest() -> State:
+        def capture_state() -> AppliedState:
+            """Return the current state, and record it as the one being written."""
             states.append(self._env.published.state)
             return states[-1]
 
-        self._put_aside_later(file)
-        backup.create(self._env.store, file, self._env.config.cluster_name, newest)
-        self._kept = Contents(states[-1].cluster)
+        self._preserve_newer_checkpoint(file)
+        backup.create(self._env.store, file, self._env.config.cluster_name, capture_state)
+        self._last_written = CheckpointedState(states[-1].cluster)
 
-    def _put_aside_later(self, file: Path) -> None:
-        """Give a checkpoint of a later state than there is another name: who lost a state may want that one back."""
+    def _preserve_newer_checkpoint(self, file: Path) -> None:
+        """Rename a checkpoint that is newer than the current state, so that lost state can be restored."""
         try:
-            index = backup.index_of(file) if file.exists() else 0
+            index = backup.read_log_index(file) if file.exists() else 0
         except StorageError:
-            return  # damaged, so no loss
+            return  # The file is damaged, so overwriting it loses nothing.
         if index > self._env.published.cluster_index:
-            kept = file.with_name(f"{self._env.config.controller_name}-{index}.tar.gz")
-            file.replace(kept)
+            new_path = file.with_name(f"{self._env.config.controller_name}-{index}.tar.gz")
+            file.replace(new_path)
             log.warning(
-                "existing checkpoint is newer than the current state; keeping it under another name", file=str(kept)
+                "existing checkpoint is newer than the current state; keeping it under another name", file=str(new_path)
             )
 
-    def _tell(self, failure: str | None, took_s: float) -> None:
-        before = self._env.published.checkpoints
+    def _publish_outcome(self, failure: str | None, duration_s: float) -> None:
+        """Update the published checkpoint statistics, and log a new failure or a recovery."""
+        previous = self._env.published.checkpoints
         if failure is None:
-            told = Snapshots(before.taken + 1, took_s, before.failed)
-            if before.failure is not None:
+            stats = SnapshotStats(previous.taken + 1, duration_s, previous.failed)
+            if previous.failure is not None:
                 log.info("checkpoint writes are succeeding again", file=str(self.file))
         else:
-            told = Snapshots(before.taken, before.took_s, before.failed + 1, failure)
-            if failure != before.failure:
+            stats = SnapshotStats(previous.taken, previous.took_s, previous.failed + 1, failure)
+            if failure != previous.failure:
                 log.warning(
                     "checkpoint failed; this automatic backup of the cluster state was not written", reason=failure
                 )
-        self._env.published.checkpoints = told
+        self._env.published.checkpoints = stats

@@ -1,11 +1,11 @@
-"""Connection handler: one connection at a time, from its complete frame to its close.
+"""The connection handler actor, which serves one connection at a time once its request has arrived.
 
-Infos    SERVE from the listener: take the next connection and serve it; Response, ResponseDown: a manager's answer
-Effects  reads are answered from the published state; writes are requests to the manager that owns them
-Errors   what the peer does wrong is answered or closed, counted and logged; a bug costs this one connection, and the
-         first time this handler (`Failures`)
+Infos: SERVE from the listener (take the next connection); Response or ResponseDown from a manager.
+Effects: answers reads from the published state, and sends writes to the manager that owns them.
+Errors: a client's error is counted and logged, and gets an error reply or a closed connection. A bug drops this
+connection, and crashes the handler the first time (`FailureTracker`).
 
-Handlers are a bounded pool: there are more of them while all wait for commits, and these go again when they are idle.
+Handlers form a bounded pool. Spare handlers start while all others wait for commits, and exit when idle.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.accounting.session import admit
+from actors.accounting.session import accept_connection
 from actors.environment import ControllerEnvironment
-from actors.federation.door import is_of_a_sibling, welcome
+from actors.federation.door import accept_sibling, is_sibling_handshake
 from actors.names import CONSENSUS
-from actors.net.asking_managers import Ask, Asking
-from actors.net.exchange import Exchange, Refusal, Reply
+from actors.net.asking_managers import ManagerCall, ManagerCoroutine
+from actors.net.exchange import ReplyFrame, RequestRefusedError, RpcRequest
 from actors.net.forwarding import ForwardedConnection
-from actors.net.listener import Arrival
-from actors.net.reception import SERVE, Reception
-from actors.net.serving import CALL_TIMEOUT_S, RATE_LIMITED, NotInCharge, Service
+from actors.net.listener import IncomingRequest
+from actors.net.reception import SERVE, Acceptor
+from actors.net.serving import CALL_TIMEOUT_S, RATE_LIMITED, NotLeaderError, RpcService
 from actors.net.sockets import send_all
-from actors.tracer import TRACER, Span, Spans
+from actors.tracer import TRACER, Span, SpanBatch
 from flurm.otp import (
     CallTimeout,
     Crash,
@@ -47,164 +47,189 @@ from flurm.otp import (
 from flurm.portable.sockets import has_hung_up
 from flurm.raft.events import TransferLeadership
 from flurm.storage.errors import StorageError
-from flurm.threads import step_aside, when_waiting
+from flurm.threads import hand_off_dispatcher, set_blocking_hook
 from protocol.errors import DecodeError
-from protocol.persist import Form, form_of
+from protocol.persist import PersistTarget, detect_persist_target
 
-SPANS_AT_ONCE = 64
-TELL_S = 0.5
-"""Fewer spans go to the tracer when nothing has come for so long."""
-IN_A_ROW = 4
-"""Connections served before a look at the mailbox."""
-SPARE_IDLE_S = 10.0
+SPAN_BATCH_SIZE = 64
+SPAN_FLUSH_DELAY_S = 0.5
+"""A partial batch of spans is sent to the tracer after this much idle time."""
+CONNECTIONS_PER_TURN = 4
+"""The number of connections served before the mailbox is checked."""
+SPARE_IDLE_TIMEOUT_S = 10.0
 
 log = structlog.get_logger(__name__)
 
 
-class Desk(msgspec.Struct):
-    """What a handler works with, and what it has done."""
+class HandlerContext(msgspec.Struct):
+    """A connection handler's listener and request service, its request count and its buffered spans."""
 
-    listener: Reception
-    service: Service
+    listener: Acceptor
+    service: RpcService
     served: int = 0
     spans: list[Span] = msgspec.field(default_factory=list)
-    """Requests served that the tracer has not been told of."""
+    """Spans of served requests that have not been sent to the tracer yet."""
 
 
 class State(msgspec.Struct):
-    """Whether this handler is one of the spare ones, and the request that waits for a manager."""
+    """A handler's context, whether it is a spare, and the request that is waiting for a manager."""
 
-    desk: Desk
+    context: HandlerContext
     spare: bool
-    work: Asking[None] | None = None
-    """It knows the desk and not this state: so it ends with a handler that is killed, and closes its connection."""
-    ask: Ask | None = None
-    """What that work waits for; the tag of its call."""
-    until_s: float = 0.0
+    work: ManagerCoroutine[None] | None = None
+    """The suspended request generator.
+
+    It refers to the context but not to this state, so it is freed, and closes its connection, when the handler is
+    killed.
+    """
+    pending_call: ManagerCall | None = None
+    """The manager call that `work` is waiting for. It is also the tag of that call."""
+    deadline_s: float = 0.0
 
 
 class ConnectionHandler(GenServer[ControllerEnvironment]):
-    """Serves connections until it is told to stop."""
+    """An actor that takes client connections from the listener and serves their requests."""
 
     vsn = 2
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
-        state = State(Desk(self.system.env.listener, self.system.env.service), spare=bool(args.get("spare")))
+        state = State(HandlerContext(self.system.env.listener, self.system.env.service), spare=bool(args.get("spare")))
         if state.spare:
-            state.desk.service.pool.spare_began(self.pid)
+            state.context.service.pool.register_spare(self.pid)
         self.info(self.pid, SERVE)
         return Ok(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply | Stop:
         if state.work is not None:
-            self._hear(message, state.work, state)
-        elif isinstance(message, Timeout) and state.desk.spans:
-            self._tell_tracer(state.desk)
+            self._handle_manager_response(message, state.work, state)
+        elif isinstance(message, Timeout) and state.context.spans:
+            self._flush_spans(state.context)
         elif isinstance(message, Timeout) and state.spare:
             return Stop("normal", state)
-        for _ in range(IN_A_ROW):
+        for _ in range(CONNECTIONS_PER_TURN):
             if state.work is not None:
-                return NoReply(state, timeout_s=state.until_s - self.monotonic_s())
-            if (arrival := self._next(state)) is None:
-                return NoReply(state, timeout_s=TELL_S if state.desk.spans else SPARE_IDLE_S if state.spare else None)
-            state.work = work = self._work(arrival, state.desk)
-            self._go_on(work.send, None, state)
+                return NoReply(state, timeout_s=state.deadline_s - self.monotonic_s())
+            if (arrival := self._next_connection(state)) is None:
+                return NoReply(
+                    state,
+                    timeout_s=SPAN_FLUSH_DELAY_S
+                    if state.context.spans
+                    else SPARE_IDLE_TIMEOUT_S
+                    if state.spare
+                    else None,
+                )
+            state.work = work = self._serve_guarded(arrival, state.context)
+            self._advance_request(work.send, None, state)
         self.info(self.pid, SERVE)
         return NoReply(state)
 
     def terminate(self, reason: Any, state: State) -> None:
-        state.desk.listener.goes(self._process)
+        state.context.listener.remove_handler(self._process)
         if state.work is not None:
             state.work.close()
             if isinstance(reason, Crash):
-                self._answer_is_lost(state.desk.service)
+                self._record_lost_reply(state.context.service)
 
-    def _answer_is_lost(self, service: Service) -> None:
-        """Too few handlers may die of it for their supervisor to give up, while no write is ever acknowledged."""
+    def _record_lost_reply(self, service: RpcService) -> None:
+        """Record a crash during a pending write, and transfer leadership if such crashes persist.
+
+        The crashes may be too infrequent for the supervisor to give up, even though no write is ever acknowledged.
+        """
         published = self.system.env.published
-        may_go = published.in_charge and len(published.members.voters) > 1
-        if service.answering.is_reason_to_go(self.monotonic_s()) and may_go:
+        can_transfer = published.is_active_leader and len(published.members.voters) > 1
+        if service.reply_health.record_failure(self.monotonic_s()) and can_transfer:
             log.error("write requests keep timing out on this controller; transferring leadership")
             self.send_request(CONSENSUS, TransferLeadership(), "hand over")
 
-    def _next(self, state: State) -> Arrival | None:
-        return None if self.told_to_exit() else state.desk.listener.take(self._process)
+    def _next_connection(self, state: State) -> IncomingRequest | None:
+        """Take the next ready connection. Return None if there is none or the handler must exit."""
+        return None if self.told_to_exit() else state.context.listener.take(self._process)
 
-    def _hear(self, message: Any, work: Asking[None], state: State) -> None:
-        """Have the work go on where this is what it waits for."""
-        assert state.ask is not None
+    def _handle_manager_response(self, message: Any, work: ManagerCoroutine[None], state: State) -> None:
+        """Resume the suspended request if `message` is the reply, failure or timeout of its manager call."""
+        assert state.pending_call is not None
         if isinstance(message, Timeout):
-            self._go_on(work.throw, CallTimeout(state.ask.manager, CALL_TIMEOUT_S), state)
-        elif isinstance(message, Response) and message.tag is state.ask:
-            self._go_on(work.send, message.value, state)
-            state.desk.service.answering.succeeded()
-        elif isinstance(message, ResponseDown) and message.tag is state.ask:
-            self._go_on(work.throw, self._why_down(state.ask.manager, message.reason), state)
+            self._advance_request(work.throw, CallTimeout(state.pending_call.manager, CALL_TIMEOUT_S), state)
+        elif isinstance(message, Response) and message.tag is state.pending_call:
+            self._advance_request(work.send, message.value, state)
+            state.context.service.reply_health.record_success()
+        elif isinstance(message, ResponseDown) and message.tag is state.pending_call:
+            self._advance_request(work.throw, self._call_error(state.pending_call.manager, message.reason), state)
 
-    def _why_down(self, manager: str, reason: Any) -> OtpError:
+    def _call_error(self, manager: str, reason: Any) -> OtpError:
+        """Convert the reason of a ResponseDown to the exception that a synchronous call would raise."""
         if reason == "overloaded":
             return Overloaded(manager, getattr(self.system.find(manager), "mailbox", 0))
         return NoProcess(manager) if reason == "noproc" else ProcessDown(manager, reason)
 
-    def _go_on(self, step: Callable[[Any], Ask], given: Any, state: State) -> None:
-        """Work up to the next question, or to the end."""
-        when_waiting(lambda: state.desk.service.pool.waiting(self.system))
+    def _advance_request(self, step: Callable[[Any], ManagerCall], value: Any, state: State) -> None:
+        """Run the request generator until it finishes or yields a manager call, and send that call."""
+        set_blocking_hook(lambda: state.context.service.pool.blocking(self.system))
         try:
-            state.ask = ask = step(given)
+            state.pending_call = call = step(value)
         except StopIteration:
-            state.work = state.ask = None
+            state.work = state.pending_call = None
         else:
-            state.until_s = self.monotonic_s() + CALL_TIMEOUT_S
-            self.send_request(ask.manager, ask.request, ask)
+            state.deadline_s = self.monotonic_s() + CALL_TIMEOUT_S
+            self.send_request(call.manager, call.request, call)
         finally:
-            when_waiting(None)
+            set_blocking_hook(None)
 
-    def _work(self, arrival: Arrival, desk: Desk) -> Asking[None]:
-        with self.system.env.failures.of("handling client requests"):
-            yield from self._serve(arrival, desk)
+    def _serve_guarded(self, arrival: IncomingRequest, context: HandlerContext) -> ManagerCoroutine[None]:
+        """Serve a connection under the failure tracker, so that a recurring bug crashes only one handler."""
+        with self.system.env.failures.guard("handling client requests"):
+            yield from self._serve(arrival, context)
 
-    def _serve(self, arrival: Arrival, desk: Desk) -> Asking[None]:
-        began_s = time.monotonic()
-        connection, exchange, is_queued = arrival.connection, arrival.exchange, False
+    def _serve(self, arrival: IncomingRequest, context: HandlerContext) -> ManagerCoroutine[None]:
+        """Serve one connection's request, yielding each manager call that it needs.
+
+        Federation and accounting connections are handed to their own actors. A request that is not admitted yet is
+        queued with its connection open.
+        """
+        started_s = time.monotonic()
+        connection, exchange, is_queued = arrival.connection, arrival.rpc_request, False
         try:
-            if is_of_a_sibling(arrival.data):
-                step_aside()
-                welcome(arrival, self.system)
+            if is_sibling_handshake(arrival.data):
+                hand_off_dispatcher()
+                accept_sibling(arrival, self.system)
                 return
-            if (form := self._opens(arrival)) is not None:
-                step_aside()
-                admit(arrival, form, self.system)
+            if (form := self._accounting_connection_form(arrival)) is not None:
+                hand_off_dispatcher()
+                accept_connection(arrival, form, self.system)
                 return
             if exchange is None:
-                exchange = desk.service.open(arrival.data, arrival.peer, arrival.forwarded)
-                if is_queued := not desk.service.admit(arrival, exchange):
-                    desk.listener.set_queued(desk.service.shares.queued.total)
+                exchange = context.service.decode_request(arrival.data, arrival.peer, arrival.forwarded)
+                if is_queued := not context.service.admit(arrival, exchange):
+                    context.listener.set_queued(context.service.shares.queued.total)
                     return
-            has_waited = arrival.exchange is not None or desk.service.may_be_outdated(exchange)
+            has_waited = arrival.rpc_request is not None or context.service.may_be_outdated(exchange)
             if arrival.forwarded is None and has_waited and has_hung_up(connection):
-                raise Refusal("given_up", f"the client disconnected while its {exchange.name} request was queued")
-            reply = yield from self._answer(exchange, desk)
+                raise RequestRefusedError(
+                    "given_up", f"the client disconnected while its {exchange.name} request was queued"
+                )
+            reply = yield from self._build_reply(exchange, context)
             self.ensure_alive()
             if reply is not None:
                 self._send(connection, reply)
-            self._count(exchange, time.monotonic() - began_s, desk)
+            self._record_request(exchange, time.monotonic() - started_s, context)
         except DecodeError as error:
-            desk.service.count_refusal("undecodable")
+            context.service.count_refusal("undecodable")
             log.warning("controller cannot decode request from a client", peer=arrival.peer[0], reason=str(error))
-        except Refusal as refusal:
-            self._refuse(arrival, refusal, desk)
-        except NotInCharge as not_here:
+        except RequestRefusedError as refusal:
+            self._refuse(arrival, refusal, context)
+        except NotLeaderError as not_leader:
             if isinstance(connection, ForwardedConnection):
-                connection.refuse(not_here.begun)
+                connection.refuse(not_leader.maybe_executed)
         except OSError as error:
             log.debug("client disconnected", peer=arrival.peer[0], reason=str(error))
         finally:
             if not is_queued:
-                self._finish(arrival, exchange, desk)
+                self._finish(arrival, exchange, context)
 
-    def _refuse(self, arrival: Arrival, refusal: Refusal, desk: Desk) -> None:
-        desk.service.count_refusal(refusal.kind)
+    def _refuse(self, arrival: IncomingRequest, refusal: RequestRefusedError, context: HandlerContext) -> None:
+        """Count and log a refused request, and send its error reply if it has one."""
+        context.service.count_refusal(refusal.kind)
         if refusal.kind != RATE_LIMITED:  # The rate limiter logs as often as rl_log_freq allows.
             log.warning(
                 "client request refused by the controller",
@@ -215,63 +240,70 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         if refusal.reply is not None:
             self._send_quietly(arrival.connection, refusal.reply)
 
-    def _finish(self, arrival: Arrival, exchange: Exchange | None, desk: Desk) -> None:
-        if exchange is not None and exchange.holds_share and (granted := desk.service.shares.leave(exchange)):
-            desk.listener.give(granted)
-            desk.listener.set_queued(desk.service.shares.queued.total)
-        desk.served += 1
-        desk.listener.served(arrival)
+    def _finish(self, arrival: IncomingRequest, exchange: RpcRequest | None, context: HandlerContext) -> None:
+        """Close a served connection, and pass its admission slot to a queued request."""
+        if exchange is not None and exchange.holds_share and (granted := context.service.shares.leave(exchange)):
+            context.listener.enqueue(granted)
+            context.listener.set_queued(context.service.shares.queued.total)
+        context.served += 1
+        context.listener.release(arrival)
         arrival.connection.close()
 
-    def _opens(self, arrival: Arrival) -> Form | None:
-        """The persistent connection that a frame asks for, where that is accounting's to answer."""
-        form, keeper = form_of(arrival.data), self.system.env.accounts
-        return form if form is Form.ACCOUNTING or (keeper is not None and form is keeper.form) else None
+    def _accounting_connection_form(self, arrival: IncomingRequest) -> PersistTarget | None:
+        """Return the type of persistent accounting connection that a frame opens, or None for other frames."""
+        form, backend = detect_persist_target(arrival.data), self.system.env.accounts
+        return (
+            form
+            if form is PersistTarget.ACCOUNTING or (backend is not None and form is backend.connection_type)
+            else None
+        )
 
-    def _count(self, exchange: Exchange, duration_s: float, desk: Desk) -> None:
-        desk.service.count(exchange, duration_s)
+    def _record_request(self, exchange: RpcRequest, duration_s: float, context: HandlerContext) -> None:
+        """Add a served request to the RPC statistics and buffer its trace span."""
+        context.service.count_request(exchange, duration_s)
         attributes: dict[str, str | int] = {"uid": exchange.identity.uid, "peer": exchange.peer[0]}
         if exchange.job_id:
             attributes["job"] = exchange.job_id
-        desk.spans.append(Span(exchange.name, time.time() - duration_s, int(duration_s * 1e6), attributes))
-        if len(desk.spans) >= SPANS_AT_ONCE:
-            self._tell_tracer(desk)
+        context.spans.append(Span(exchange.name, time.time() - duration_s, int(duration_s * 1e6), attributes))
+        if len(context.spans) >= SPAN_BATCH_SIZE:
+            self._flush_spans(context)
 
-    def _tell_tracer(self, desk: Desk) -> None:
-        if desk.spans:
-            self.cast(TRACER, Spans(tuple(desk.spans)))
-            desk.spans.clear()
+    def _flush_spans(self, context: HandlerContext) -> None:
+        if context.spans:
+            self.cast(TRACER, SpanBatch(tuple(context.spans)))
+            context.spans.clear()
 
-    def _answer(self, exchange: Exchange, desk: Desk) -> Asking[Reply | None]:
-        """The reply's bytes; a manager that died or a full disk is an error to the client, not to this handler."""
+    def _build_reply(self, exchange: RpcRequest, context: HandlerContext) -> ManagerCoroutine[ReplyFrame | None]:
+        """Return the encoded reply. A dead manager or full disk gives an error reply instead of a crash."""
         try:
-            return (yield from desk.service.answer(exchange, self.system))
+            return (yield from context.service.handle_request(exchange, self.system))
         except Overloaded as error:
-            desk.service.count_refusal("overloaded")
+            context.service.count_refusal("overloaded")
             log.warning(
                 "client request refused by the controller", peer=exchange.peer[0], kind="overloaded", reason=str(error)
             )
-            return desk.service.failure(exchange, error)
+            return context.service.error_reply(exchange, error)
         except (OtpError, StorageError) as error:
             log.error("client request failed in the controller", message=exchange.name, reason=str(error))
-            return desk.service.failure(exchange, error)
+            return context.service.error_reply(exchange, error)
 
-    def _send(self, connection: Any, reply: Reply) -> None:
-        """To the client, or to the controller that has forwarded its request. Raises OSError."""
+    def _send(self, connection: Any, reply: ReplyFrame) -> None:
+        """Send a reply to the client, or to the controller that forwarded the request. Raises OSError."""
         if isinstance(connection, ForwardedConnection):
             connection.send(reply)
         else:
-            send_all(connection, reply, self._patience_s())
+            send_all(connection, reply, self._send_timeout_s())
 
-    def _send_quietly(self, connection: Any, data: Reply) -> None:
+    def _send_quietly(self, connection: Any, data: ReplyFrame) -> None:
+        """Send a reply, tolerating a client that has disconnected."""
         try:
             self._send(connection, data)
         except OSError as error:
             log.debug("client disconnected", reason=str(error))
 
-    def _patience_s(self) -> float:
-        """How long a client may take to read its reply (MessageTimeout)."""
+    def _send_timeout_s(self) -> float:
+        """Return how long a client may take to read its reply (MessageTimeout)."""
         return float(self.system.env.config.message_timeout)
 
     def format_status(self, state: State) -> Any:
-        return {"served": state.desk.served, "spare": state.spare}
+        return {"served": state.context.served, "spare": state.spare}

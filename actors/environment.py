@@ -1,7 +1,7 @@
-"""The environment of the controller's processes: `self.system.env` in every actor, `system.env` on the console.
+"""The controller's environment: `self.system.env` in every actor, and `system.env` in the console.
 
-A process says `GenServer[ControllerEnvironment]`, and mypy knows what it can ask for. `flurm.environment` makes it,
-for the controller and for the simulator.
+Actors derive from `GenServer[ControllerEnvironment]`, so that mypy checks their use of it. `flurm.environment` builds
+it for both the real controller and the simulator.
 """
 
 from __future__ import annotations
@@ -10,20 +10,20 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import Any, TypeAlias
 
-from actors.accounting.completions import Completions
-from actors.backlog import Overloads
-from actors.checkpoints import Checkpoints
-from actors.net.agents import Agents
-from actors.net.blob_exchange import BlobExchange
-from actors.net.joining.door import JoinDoor
+from actors.accounting.completions import JobCompWriter
+from actors.backlog import OverloadCounter
+from actors.checkpoints import CheckpointWriter
+from actors.net.agents import AgentPool
+from actors.net.blob_exchange import BlobSync
+from actors.net.joining.door import JoinServer
 from actors.net.munge_service import MungeService
-from actors.net.reception import Reception
-from actors.net.serving import Service
+from actors.net.reception import Acceptor
+from actors.net.serving import RpcService
 from actors.programs.primary import PrimaryPrograms
-from actors.programs.runner import Keeper, Programs
+from actors.programs.runner import ProgramRunner, ScriptdClient
 from actors.replicas.verifier import ReplicaVerifier
-from actors.surroundings import Surroundings
-from actors.tracing.export import Export
+from actors.surroundings import BaseEnvironment
+from actors.tracing.export import SpanExporter
 from flurm import __version__
 from flurm.core import machine
 from flurm.otp.runtime.system import SystemCore
@@ -32,61 +32,64 @@ from flurm.otp.upgrade import Upgrader
 __all__ = ["ControllerEnvironment", "ControllerSystem"]
 
 
-class ControllerEnvironment(Surroundings):
-    """What is given, and the services that are made of it."""
+class ControllerEnvironment(BaseEnvironment):
+    """The dependencies of the controller's actors: the base environment plus the services built on it."""
 
-    overloads: Overloads
-    """How often mailboxes were too long."""
-    listener: Reception
-    """Where clients connect."""
+    overloads: OverloadCounter
+    """Counts of mailbox overloads and process restarts."""
+    listener: Acceptor
+    """The listener for client connections."""
     munge: MungeService | None = None
-    """The MUNGE socket, where FLURM serves it."""
-    join_door: JoinDoor | None = None
-    """Where nodes get the key with a token, if they can."""
-    blob_exchange: BlobExchange | None = None
-    """Gets scripts from the other controllers."""
+    """The MUNGE socket, if FLURM serves it."""
+    join_server: JoinServer | None = None
+    """The server at which nodes exchange a join token for the cluster key, if enabled."""
+    blob_exchange: BlobSync | None = None
+    """Fetches job scripts from the other controllers."""
     verifier: ReplicaVerifier | None = None
     """Compares the state with that of the other controllers; None without peers and in a simulation."""
-    checkpoints: Checkpoints | None = None
-    """Keeps a backup of the newest state; None where nobody wants one."""
-    export: Export | None = None
-    """Sends spans to a collector; None where there is none."""
+    checkpoints: CheckpointWriter | None = None
+    """Writes automatic backups of the state. None if they are not used."""
+    export: SpanExporter | None = None
+    """Sends trace spans to a collector. None if no collector is configured."""
     scheduler_plugins: dict[str, str]
-    """The site's own: name -> "module:Class"."""
+    """The site's scheduler plugins, as name -> "module:Class"."""
     upgrader: Upgrader | None = None
-    """Replaces the code that runs."""
-    machine_versions: Callable[[], tuple[int, int]] = staticmethod(machine.supported)
-    """Oldest and newest version of the state machine that this controller can do."""
-    agents: Callable[[Surroundings], Agents] = Agents
-    """Makes what carries the node manager's tasks out."""
-    keeper: Callable[..., Keeper] = Keeper
-    """Starts what runs the programs around jobs."""
-    programs: Programs | None = None
-    """Those programs; they outlive a change of the job manager's code, and its successor ends them."""
+    """Performs hot code upgrades."""
+    machine_versions: Callable[[], tuple[int, int]] = staticmethod(machine.supported_range)
+    """Returns the oldest and newest state machine versions that this controller supports."""
+    agents: Callable[[BaseEnvironment], AgentPool] = AgentPool
+    """Creates the agent pool that executes the node manager's tasks."""
+    script_runner_factory: Callable[..., ScriptdClient] = ScriptdClient
+    """Starts the process that runs the controller's hook programs."""
+    programs: ProgramRunner | None = None
+    """The running hook programs.
+
+    They survive a hot upgrade of the job manager, and a restarted job manager stops them.
+    """
     primary_programs: PrimaryPrograms | None = None
-    """Tells this host whether its controller leads; None in a simulation."""
+    """Runs SlurmctldPrimaryOnProg and SlurmctldPrimaryOffProg. None in a simulation."""
     seed: int | None = None
-    """What elections draw their delays from; None: chance."""
+    """The seed for Raft election delays, or None for a nondeterministic one."""
     log_level_set: bool = False
-    """Somebody has set another log level than the configuration's."""
+    """Whether the configured log level has been overridden at run time."""
     console: Any = None
-    """The console's sessions (flurm.web.console): they outlive the HTTP servers."""
+    """The console sessions (`flurm.web.console`), which outlive the HTTP servers."""
 
     @property
     def release(self) -> str:
-        """The version that runs; after an upgrade, as the manifest calls it."""
+        """The running FLURM version. After a hot upgrade, this is the version in the release manifest."""
         return self.upgrader.current.version if self.upgrader else __version__
 
     @cached_property
-    def completions(self) -> Completions:
-        """Tells whom JobCompType names of jobs that have ended."""
-        return Completions(lambda: self.config, self.failures)
+    def completions(self) -> JobCompWriter:
+        """The service that reports finished jobs to the destination selected by JobCompType."""
+        return JobCompWriter(lambda: self.config, self.failures)
 
     @cached_property
-    def service(self) -> Service:
-        """Answers requests; one for all connection handlers."""
-        return Service(self)
+    def service(self) -> RpcService:
+        """The request service that all connection handlers share."""
+        return RpcService(self)
 
 
 ControllerSystem: TypeAlias = SystemCore[ControllerEnvironment]
-"""The running system of a controller."""
+"""The actor system of a controller."""

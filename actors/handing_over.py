@@ -1,5 +1,4 @@
-"""When a leader had better let another controller lead: some work that the cluster lives on fails here every time, or
-its disk hangs."""
+"""Conditions under which a leader steps down: an essential task keeps failing, or its disk stalls."""
 
 from __future__ import annotations
 
@@ -7,56 +6,62 @@ import msgspec
 
 from flurm.raft.records import Role, Status
 
-__all__ = ["Failing", "Hanging"]
+__all__ = ["DiskStallDetector", "FailureStreak"]
 
-HAND_OVER_S = 15.0
-"""So long it has failed, and not once succeeded."""
-HAND_OVER_AGAIN_S = 600.0
-"""Where the others cannot either, it does not go round all the time."""
-HANGS_S = 3.0
-"""Well within the time that a client waits."""
+FAILURE_THRESHOLD_S = 15.0
+"""Step down after a task has failed for this long without a single success."""
+STEP_DOWN_COOLDOWN_S = 600.0
+"""Prevents leadership from rotating constantly when the task fails on every controller."""
+DISK_STALL_THRESHOLD_S = 3.0
+"""Well below a client's timeout."""
 
 
-class Failing(msgspec.Struct):
-    """Of one kind of work."""
+class FailureStreak(msgspec.Struct):
+    """The consecutive failures of one essential task, used to decide when the leader steps down."""
 
     since_s: float | None = None
-    """When it first failed since it last succeeded."""
-    stays_until_s: float = 0.0
+    """The time of the first failure since the last success."""
+    cooldown_until_s: float = 0.0
 
-    def succeeded(self) -> None:
-        """This time."""
+    def record_success(self) -> None:
+        """End the current streak of failures."""
         self.since_s = None
 
-    def is_reason_to_go(self, now_s: float) -> bool:
-        """Note that it has failed; whether to hand over now."""
+    def record_failure(self, now_s: float) -> bool:
+        """Record a failure, and return whether the leader should now transfer leadership."""
         if self.since_s is None:
             self.since_s = now_s
-        if now_s < max(self.since_s + HAND_OVER_S, self.stays_until_s):
+        if now_s < max(self.since_s + FAILURE_THRESHOLD_S, self.cooldown_until_s):
             return False
-        self.stays_until_s = now_s + HAND_OVER_AGAIN_S
+        self.cooldown_until_s = now_s + STEP_DOWN_COOLDOWN_S
         return True
 
 
-class Hanging(msgspec.Struct):
-    """Of the own disk. A leader commits nothing that is not on it, and its heartbeats go out all the same."""
+class DiskStallDetector(msgspec.Struct):
+    """A detector for stalled Raft log writes on the leader's disk.
+
+    Such a leader commits nothing, but its heartbeats continue.
+    """
 
     durable_index: int = 0
     since_s: float | None = None
-    """Since when the others have stored more, and this disk nothing."""
+    """Since when a majority has been ahead while the local disk has made no progress."""
 
-    def is_reason_to_go(self, status: Status, now_s: float) -> bool:
-        """Note how far all are; whether to hand over now. Not where the others could not go on alone."""
+    def should_step_down(self, status: Status, now_s: float) -> bool:
+        """Record the replication progress, and return whether a disk stall calls for a leadership transfer.
+
+        This is never the case unless the other voters can form a majority by themselves.
+        """
         ahead = [
             name
-            for name, its in status.progress.items()
-            if name in status.voters and its.match_index > status.durable_index
+            for name, progress in status.progress.items()
+            if name in status.voters and progress.match_index > status.durable_index
         ]
         if status.role is not Role.LEADER or 2 * len(ahead) <= len(status.voters):
             self.since_s = None
         elif self.since_s is None or status.durable_index != self.durable_index:
             self.durable_index, self.since_s = status.durable_index, now_s
-        elif now_s >= self.since_s + HANGS_S:
+        elif now_s >= self.since_s + DISK_STALL_THRESHOLD_S:
             self.since_s = None
             return True
         return False

@@ -1,16 +1,14 @@
-"""Job manager: owns the rules of jobs.
+"""The job manager actor, which validates job commands and runs the periodic job checks.
 
-Calls    Request(SubmitJob | UpdateJob | KillJob | RequeueJob | SuspendJob | BatchEnded | Reserve | SetCrontab ...)
-             -> Reply | Unavailable
-         Request(RegisterNode | UpdateNode | CreateNodes | DeleteNodes), passed on to the node manager, which answers
-         Confirm, passed on to consensus, which answers
-Casts    Carry(JobEnded | ProgramsChanged ...) and TookCharge from the state manager
-         Request(EpilogDone), whose sender waits for no answer
-Infos    Ended and KeeperGone from the programs that run around jobs
-Effects  programs (actors.programs), begun and killed as the state says; commands go to consensus, and the state manager
-         answers the caller when they are committed
-Errors   a refusal is a value; an exception is a bug and crashes the process, but for one that a request brings about:
-         that is logged, and refused. What a new process would die of again is left out (`Failures`)
+Calls: Request with a job command (submit, update, kill, requeue, reserve ...) -> Reply or Unavailable. Node commands
+are forwarded to the node manager and ConfirmLeadership to consensus, which reply directly.
+Casts: ExecuteEffects and BecameActiveLeader from the state manager; Request for an epilog completion, which needs no
+reply.
+Infos: its own timers; the exit of a hook program or of the script runner.
+Effects: starts and kills hook programs to match the state. Proposes commands to consensus, and the state manager
+replies to the caller after the commit.
+Errors: a rejection is a return value. An exception caused by a request is logged and rejects that request. Any other
+exception is a bug and crashes the actor, and a task that fails again is skipped (`FailureTracker`).
 """
 
 from __future__ import annotations
@@ -21,31 +19,31 @@ import msgspec
 import structlog
 
 from actors import messages as m
-from actors.backlog import keeps_up
+from actors.backlog import is_keeping_up
 from actors.environment import ControllerEnvironment
-from actors.failures import Failures
+from actors.failures import FailureTracker
 from actors.names import CONSENSUS, NODE_MANAGER
-from actors.net.configurations import is_stale
+from actors.net.configurations import is_config_stale
 from actors.programs import backups
-from actors.programs.runner import Ended, KeeperGone, Programs
+from actors.programs.runner import ProgramResult, ProgramRunner, ScriptdExited
 from flurm.bridge import configure, runtime_changes
 from flurm.bridge.released_fields import for_machine_version
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.effects import JobEnded, ProgramsChanged, Rejected
 from flurm.core.jobs import acceptance, budget
-from flurm.core.jobs.deadlines import due
+from flurm.core.jobs.deadlines import find_due_work
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.triggers import TriggerKind
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.raft.events import Read
 from flurm.sched import calendars
-from flurm.storage.state import blobs_of
+from flurm.storage.state import referenced_blobs
 
-CLOCK_S = 1.0
-PASS_ON_AGAIN_S = 0.05
-COLLECT_EVERY_S = 3600
+TICK_INTERVAL_S = 1.0
+FORWARD_RETRY_DELAY_S = 0.05
+BLOB_GC_INTERVAL_S = 3600
 PRIMARY_LEADS = TriggerKind.PRI_CTLD_RES_OP | TriggerKind.PRI_CTLD_RES_CTRL
 BACKUP_LEADS = TriggerKind.PRI_CTLD_FAIL | TriggerKind.BU_CTLD_AS_CTRL
 
@@ -53,50 +51,50 @@ log = structlog.get_logger(__name__)
 
 
 class State(msgspec.Struct):
-    """Counters; jobs themselves are the state manager's."""
+    """The job manager's counters and timestamps. The jobs themselves belong to the state manager."""
 
     ended: dict[str, int] = msgspec.field(default_factory=dict)
     submitted: int = 0
     collected_s: float = 0.0
     purged_s: int = 0
-    away: frozenset[str] | None = None
-    """Backup controllers that are away, as long as a trigger waits for one."""
+    unreachable_backups: frozenset[str] | None = None
+    """The backup controllers that are unreachable, tracked only while a trigger watches for that."""
     configured_version: int = 0
     """The machine version that was active when this controller last proposed or checked its configuration."""
 
 
 class JobManager(GenServer[ControllerEnvironment]):
-    """Decides what may become a command, and watches the clock for jobs."""
+    """An actor that validates and proposes job commands, and enforces time limits and deadlines."""
 
     vsn = 1
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
-        self.send_after(CLOCK_S, "clock")
-        self._take_programs()
-        state, before = State(collected_s=self.monotonic_s()), self.system.env.published.job_counters
-        if before is not None:  # a counter never falls
-            state.submitted, state.ended = before.submitted, before.ended
+        self.send_after(TICK_INTERVAL_S, "clock")
+        self._reset_programs()
+        state, previous = State(collected_s=self.monotonic_s()), self.system.env.published.job_counters
+        if previous is not None:  # Counters must not decrease across a restart.
+            state.submitted, state.ended = previous.submitted, previous.ended
         self.system.env.published.job_counters = state
-        if self.system.env.published.in_charge:
-            self.cast(self.pid, m.TookCharge())  # it was said before this process was there
+        if self.system.env.published.is_active_leader:
+            # The original notification was sent before this process started.
+            self.cast(self.pid, m.BecameActiveLeader())
         return Ok(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
         match request:
             case m.Request(command):
-                refusal = self._take(command, sender, state)
+                refusal = self._handle_command(command, sender, state)
                 if refusal is not None:
                     return Reply(refusal, state)
-            case m.Confirm():
-                self.cast(CONSENSUS, Read(m.Waiting(sender)))
+            case m.ConfirmLeadership():
+                self.cast(CONSENSUS, Read(m.CallerToken(sender)))
             case _:
                 raise NotImplementedError(repr(request))
         return NoReply(state)
 
-    def _take(self, command: c.AnyCommand, sender: Sender, state: State) -> Rejected | None:
-        """Have a command carried out; the answer where it is not. One that no rule has foreseen costs whoever sent it
-        his request: did it end this process, he could end the cluster by sending it again."""
+    def _handle_command(self, command: c.AnyCommand, sender: Sender, state: State) -> Rejected | None:
+        """Validate a command and propose or forward it. Return the rejection, or None if it was accepted."""
         self._configure_if_version_changed(state)
         try:
             if (refusal := budget.check_command(self._cluster(), command)) is not None:
@@ -104,58 +102,60 @@ class JobManager(GenServer[ControllerEnvironment]):
             if isinstance(command, c.Configure):
                 command = for_machine_version(command, self._cluster().machine_version)
             if isinstance(command, c.SubmitJob):
-                refusal = acceptance.check(self._cluster(), command)
+                refusal = acceptance.validate_submission(self._cluster(), command)
                 if refusal is not None:
                     return refusal
                 state.submitted += command.task_count
                 self.system.env.counters.jobs_submitted += command.task_count
             if isinstance(command, c.RegisterNode | c.UpdateNode | c.CreateNodes | c.DeleteNodes):
-                self._pass_on(m.NodeRequest(command, sender))
+                self._forward_to_node_manager(m.NodeRequest(command, sender))
             else:
-                self._execute(command, sender)
+                self._propose(command, sender)
         except Exception:
+            # Fail only this request. If it crashed the actor, a user could stop the cluster by resending it.
             log.exception("job request failed with an unexpected error", command=type(command).__name__)
             return Rejected(Refusal.INTERNAL)
         return None
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
         match message:
-            case m.Carry(effects):
+            case m.ExecuteEffects(effects):
                 for effect in effects:
                     if isinstance(effect, JobEnded):
-                        self._count_end(effect.state, state)
-                        with self._failures.of("job completion"):
-                            self.system.env.completions.tell(self._cluster(), effect.job_id)
+                        self._count_ended_job(effect.state, state)
+                        with self._failures.guard("job completion"):
+                            self.system.env.completions.enqueue(self._cluster(), effect.job_id)
                 if ProgramsChanged() in effects:
-                    with self._failures.of("running controller hook programs"):
-                        self._follow_programs()
+                    with self._failures.guard("running controller hook programs"):
+                        self._sync_programs()
             case m.Request(command):
-                self._execute(command)
-            case m.TookCharge():
-                self._take_charge(state)
+                self._propose(command)
+            case m.BecameActiveLeader():
+                self._on_became_leader(state)
             case _:
                 raise NotImplementedError(repr(message))
         return NoReply(state)
 
-    def _take_charge(self, state: State) -> None:
-        with self._failures.of("applying the cluster configuration"):
+    def _on_became_leader(self, state: State) -> None:
+        """Apply this controller's configuration, restart hook programs, and run trigger, power and time checks."""
+        with self._failures.guard("applying the cluster configuration"):
             self._configure(state)
-        self._programs.stop()  # what an earlier term of this controller began is begun anew
-        with self._failures.of("running controller hook programs"):
-            self._follow_programs()
-        with self._failures.of("checking controller event triggers"):
-            self._tell_of_controller()
+        self._programs.stop()  # Programs from this controller's earlier term are restarted.
+        with self._failures.guard("running controller hook programs"):
+            self._sync_programs()
+        with self._failures.guard("checking controller event triggers"):
+            self._fire_leader_triggers()
         if self._cluster().settings.power is not None:
-            self._execute(c.LookAtPower(now_s=int(self.now_s()), is_new_leader=True))
-        with self._failures.of("checking job time limits and deadlines"):
-            self._look_at_the_clock(int(self.now_s()), state)
+            self._propose(c.PowerSaveTick(now_s=int(self.now_s()), is_new_leader=True))
+        with self._failures.guard("checking job time limits and deadlines"):
+            self._check_deadlines(int(self.now_s()), state)
 
-    def _count_end(self, how: str, state: State) -> None:
-        state.ended[how] = state.ended.get(how, 0) + 1
+    def _count_ended_job(self, job_state: str, state: State) -> None:
+        state.ended[job_state] = state.ended.get(job_state, 0) + 1
         counters = self.system.env.counters
-        if how == "COMPLETED":
+        if job_state == "COMPLETED":
             counters.jobs_completed += 1
-        elif how == "CANCELLED":
+        elif job_state == "CANCELLED":
             counters.jobs_cancelled += 1
         else:
             counters.jobs_failed += 1
@@ -163,97 +163,106 @@ class JobManager(GenServer[ControllerEnvironment]):
     def handle_info(self, message: Any, state: State) -> NoReply:
         match message:
             case "clock":
-                self._look_around(state)
-                self.send_after(CLOCK_S, "clock")
-            case Ended():
-                with self._failures.of("running controller hook programs"):
+                self._run_periodic_tasks(state)
+                self.send_after(TICK_INTERVAL_S, "clock")
+            case ProgramResult():
+                with self._failures.guard("running controller hook programs"):
                     if self._programs.is_unrunnable(message):
-                        self._failures.tell("starting site-configured programs", message.error or "")
-                    over = self._programs.ended(message, self._cluster(), self.now_s())
-                    if over is not None and self.system.env.published.in_charge:
-                        self._execute(over)
-            case KeeperGone():
-                self._programs.keeper_gone(message)
+                        self._failures.report("starting site-configured programs", message.error or "")
+                    command = self._programs.on_result(message, self._cluster(), self.now_s())
+                    if command is not None and self.system.env.published.is_active_leader:
+                        self._propose(command)
+            case ScriptdExited():
+                self._programs.on_scriptd_exit(message)
             case m.NodeRequest():
-                self._pass_on(message)
+                self._forward_to_node_manager(message)
         return NoReply(state)
 
-    def _look_around(self, state: State) -> None:
-        """What there is to do every second."""
+    def _run_periodic_tasks(self, state: State) -> None:
+        """Run the per-second checks of hook programs, deadlines, reservations, triggers and unused scripts."""
         self._configure_if_version_changed(state)
-        with self._failures.of("running controller hook programs"):
-            self._follow_programs()
-        if self.system.env.published.in_charge and keeps_up(self.system, CONSENSUS):
-            with self._failures.of("checking job time limits and deadlines"):
-                self._look_at_the_clock(int(self.now_s()), state)
-            with self._failures.of("updating reservations, crontabs and gang scheduling"):
-                for command in calendars.due(self._cluster(), int(self.now_s()), self.system.env.published.in_charge_s):
-                    self._execute(command)
-            with self._failures.of("checking controller event triggers"):
-                self._look_at_backups(state)
-            for done in self._programs.untaken(self.now_s()):
-                self._execute(done)
-        with self._failures.of("deleting unused job scripts"):
+        with self._failures.guard("running controller hook programs"):
+            self._sync_programs()
+        if self.system.env.published.is_active_leader and is_keeping_up(self.system, CONSENSUS):
+            with self._failures.guard("checking job time limits and deadlines"):
+                self._check_deadlines(int(self.now_s()), state)
+            with self._failures.guard("updating reservations, crontabs and gang scheduling"):
+                for command in calendars.due_calendar_commands(
+                    self._cluster(), int(self.now_s()), self.system.env.published.active_since_s
+                ):
+                    self._propose(command)
+            with self._failures.guard("checking controller event triggers"):
+                self._check_backup_controllers(state)
+            for completion in self._programs.due_retries(self.now_s()):
+                self._propose(completion)
+        with self._failures.guard("deleting unused job scripts"):
             self._collect_blobs(state)
 
     @property
-    def _failures(self) -> Failures:
+    def _failures(self) -> FailureTracker:
         return self.system.env.failures
 
-    def _take_programs(self) -> None:
-        """Helpers are no state: they outlive a change of this process's code, and end with it otherwise."""
-        system, own = self.system, self.pid
+    def _reset_programs(self) -> None:
+        """Stop a predecessor's hook programs and create a new runner for them.
+
+        The runner is kept in the environment instead of the state, so that it survives a hot upgrade of this actor.
+        """
+        system, pid = self.system, self.pid
         env = system.env
         if env.programs is not None:
             env.programs.stop()
-        env.programs = Programs(
+        env.programs = ProgramRunner(
             lambda: env.config,
-            lambda told: system.info(own, told),
-            env.keeper,
+            lambda message: system.info(pid, message),
+            env.script_runner_factory,
             lambda digest: env.store.blobs.get(digest),
         )
 
     @property
-    def _programs(self) -> Programs:
+    def _programs(self) -> ProgramRunner:
         assert self.system.env.programs is not None
         return self.system.env.programs
 
-    def _follow_programs(self) -> None:
-        """Run what the state says is to run; nothing where another controller leads."""
-        if self.system.env.published.in_charge:
-            self._programs.follow(self._cluster())
+    def _sync_programs(self) -> None:
+        """Run the hook programs that the state requires, or stop them if this is not the active leader."""
+        if self.system.env.published.is_active_leader:
+            self._programs.reconcile(self._cluster())
         else:
             self._programs.stop()
 
-    def _tell_of_controller(self) -> None:
-        """Those who wait for it (strigger(1)) hear which controller leads now."""
+    def _fire_leader_triggers(self) -> None:
+        """Fire the strigger(1) events for the primary or a backup controller taking control."""
         config: Config = self.system.env.config
-        self._tell_triggers(PRIMARY_LEADS if config.member_name == config.primary_name else BACKUP_LEADS)
+        self._fire_triggers(PRIMARY_LEADS if config.member_name == config.primary_name else BACKUP_LEADS)
 
-    def _look_at_backups(self, state: State) -> None:
-        away = backups.away(self._cluster(), self.system.env.config, self.system.env.peers)
-        self._tell_triggers(backups.kinds_of(state.away, away))
-        state.away = away
+    def _check_backup_controllers(self, state: State) -> None:
+        """Fire triggers for backup controllers that have failed or come back."""
+        unreachable = backups.unreachable_backups(self._cluster(), self.system.env.config, self.system.env.peers)
+        self._fire_triggers(backups.triggers_for_change(state.unreachable_backups, unreachable))
+        state.unreachable_backups = unreachable
 
-    def _tell_triggers(self, kinds: TriggerKind) -> None:
+    def _fire_triggers(self, kinds: TriggerKind) -> None:
+        """Propose a controller event of the given kinds, if any trigger is set."""
         if kinds and self._cluster().triggers:
-            self._execute(c.ControllerEvent(now_s=int(self.now_s()), kinds=int(kinds)))
+            self._propose(c.ControllerEvent(now_s=int(self.now_s()), kinds=int(kinds)))
 
     def terminate(self, reason: Any, state: State) -> None:
         self._programs.stop()
 
     def _configure_if_version_changed(self, state: State) -> None:
         """Propose the settings that had to be left out until a newer machine version became active."""
-        if self.system.env.published.in_charge and 0 < state.configured_version < self._cluster().machine_version:
-            with self._failures.of("applying the cluster configuration"):
+        if (
+            self.system.env.published.is_active_leader
+            and 0 < state.configured_version < self._cluster().machine_version
+        ):
+            with self._failures.guard("applying the cluster configuration"):
                 self._configure(state)
 
     def _configure(self, state: State) -> None:
-        """This controller's configuration is the cluster's now: say so where that makes a difference; but for one that
-        a change of the cluster's has passed by."""
+        """Propose this controller's configuration, unless it is already applied or older than the cluster's."""
         cluster, reading = self._cluster(), self.system.env.reading
         state.configured_version = cluster.machine_version
-        if reading is not None and self.system.env.peers is not None and is_stale(reading, cluster):
+        if reading is not None and self.system.env.peers is not None and is_config_stale(reading, cluster):
             log.error(
                 "local configuration files are older than the cluster's configuration and are ignored; copy the "
                 "current files from another controller, then run `scontrol reconfigure`",
@@ -262,38 +271,40 @@ class JobManager(GenServer[ControllerEnvironment]):
             return
         config, now_s = self.system.env.config, int(self.now_s())
         if reading is None:
-            command = configure.command(config, now_s=now_s, keep_changes=True)
+            command = configure.build_configure_command(config, now_s=now_s, keep_changes=True)
         else:
-            command = configure.command_while_running(reading, config, now_s=now_s, keep_changes=True)
+            command = configure.build_reconfigure_command(reading, config, now_s=now_s, keep_changes=True)
         command = runtime_changes.preserve(command, reading.config if reading else config, cluster)
         command = for_machine_version(command, cluster.machine_version)
         if not runtime_changes.is_applied(command, cluster):
-            self._execute(command)
+            self._propose(command)
 
-    def _pass_on(self, request: m.NodeRequest) -> None:
-        """To the node manager, or again in a moment: one that is just being restarted hears nothing."""
+    def _forward_to_node_manager(self, request: m.NodeRequest) -> None:
+        """Forward a request to the node manager, retrying shortly if that actor is being restarted."""
         if self.system.whereis(NODE_MANAGER) is None:
-            self.send_after(PASS_ON_AGAIN_S, request)
+            self.send_after(FORWARD_RETRY_DELAY_S, request)
         else:
             self.cast(NODE_MANAGER, request)
 
-    def _look_at_the_clock(self, now_s: int, state: State) -> None:
+    def _check_deadlines(self, now_s: int, state: State) -> None:
+        """Propose the commands for job time limits, deadlines and purges that are due."""
         published = self.system.env.published
-        ahead_s = published.clocks.ahead_by_now_s(self.now_s() - self.monotonic_s())
-        found = due(self._cluster(), now_s, state.purged_s, published.in_charge_s, ahead_s)
-        state.purged_s = found.purged_s
-        for command in found.commands(now_s):
-            self._execute(command)
+        ahead_s = published.clocks.current_ahead_s(self.now_s() - self.monotonic_s())
+        expired = find_due_work(self._cluster(), now_s, state.purged_s, published.active_since_s, ahead_s)
+        state.purged_s = expired.last_purge_scan_s
+        for command in expired.commands(now_s):
+            self._propose(command)
 
     def _collect_blobs(self, state: State) -> None:
-        """Now and then, forget scripts and environments of jobs that are gone."""
-        if self.monotonic_s() - state.collected_s < COLLECT_EVERY_S:
+        """Delete the scripts and environments that no job uses, at most once per BLOB_GC_INTERVAL_S."""
+        if self.monotonic_s() - state.collected_s < BLOB_GC_INTERVAL_S:
             return
         state.collected_s = self.monotonic_s()
-        gone = self.system.env.store.blobs.collect(blobs_of(self._cluster()))
-        log.debug("deleted unused job scripts and environments", removed=len(gone))
+        removed = self.system.env.store.blobs.collect(referenced_blobs(self._cluster()))
+        log.debug("deleted unused job scripts and environments", removed=len(removed))
 
-    def _execute(self, command: c.AnyCommand, sender: Sender | None = None) -> None:
+    def _propose(self, command: c.AnyCommand, sender: Sender | None = None) -> None:
+        """Propose a command to consensus. `sender`, if given, gets the reply after the commit."""
         self.cast(CONSENSUS, m.propose(command, sender))
 
     def _cluster(self) -> Cluster:

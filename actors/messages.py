@@ -14,57 +14,62 @@ from flurm.core.records.cluster import Cluster
 from flurm.otp import Sender
 from flurm.raft.effects import RejectReason
 from flurm.raft.records import Configuration, Entry
-from flurm.storage.errors import BlobsLost
+from flurm.storage.errors import BlobsLostError
 
 
 class Request(msgspec.Struct, frozen=True):
-    """Call to a manager: have this command carried out. Answer: a core Reply, or Unavailable."""
+    """A call that asks a manager to execute a command. The reply is a core Reply or Unavailable."""
 
     command: AnyCommand
 
 
-class Waiting(msgspec.Struct, frozen=True):
-    """The token of what somebody asked consensus itself for: whom to answer."""
+class CallerToken(msgspec.Struct, frozen=True):
+    """A Raft token that identifies the caller to which consensus replies directly."""
 
     sender: Sender
 
 
 class Unavailable(msgspec.Struct, frozen=True):
-    """Answer to a Request that could not be written down: it has changed nothing, unless leadership was lost."""
+    """The reply to a Request that could not be committed.
+
+    The request had no effect, unless the reason is a loss of leadership.
+    """
 
     reason: RejectReason
     detail: str
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """The token of an entry: the command itself, so that it need not be decoded again, and who waits for its reply."""
+    """The token of a proposed entry: its command, which saves decoding it, and the waiting caller."""
 
     command: AnyCommand
     reply_to: Sender | None = None
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """To consensus: get these bytes into the log; `token` comes back with the commit."""
+    """A cast that asks consensus to append `data` to the log. `token` is returned with the commit."""
 
     data: bytes
     token: Any = None
 
 
 def propose(command: AnyCommand, reply_to: Sender | None = None) -> Propose:
-    """What a manager casts to consensus; whoever `reply_to` is gets the answer when the command is committed."""
+    """Build the Propose message for a command. `reply_to` gets the reply after the commit."""
     return Propose(encode(command), Proposal(command, reply_to))
 
 
-class Confirm(msgspec.Struct, frozen=True):
-    """Call to the job manager, before a read that must be current. Answer, from consensus: ReadReady once it is sure
-    that no other controller leads, or a Reject."""
+class ConfirmLeadership(msgspec.Struct, frozen=True):
+    """A call to the job manager that confirms leadership before a read that must be current.
+
+    Consensus replies with ReadReady once it is sure that no other controller leads, or with Reject.
+    """
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """Answer of consensus to `Recover`: the newest snapshot, the index where it ends, and what was committed since.
+    """The reply to `Recover`: the newest snapshot, its last index, and the entries committed after it.
 
-    `configuration` and `term` are those at the snapshot; `leading_term` is the term in which this member leads, 0 where
-    it does not.
+    `configuration` and `term` are those of the snapshot. `leading_term` is the term in which this member is leader, or
+    0 if it is not.
     """
 
     snapshot: bytes | None
@@ -76,122 +81,123 @@ class Recovered(msgspec.Struct, frozen=True):
 
 
 class Recover(msgspec.Struct, frozen=True):
-    """Call to consensus: hand out the state that is on disk; later commits come to the caller as casts."""
+    """A call to consensus that returns the stored state and subscribes the caller to later commits."""
 
 
 class Committed(msgspec.Struct, frozen=True):
-    """Consensus to the state manager: apply these, in order."""
+    """A cast from consensus with committed entries for the state manager to apply in order."""
 
     entries: Sequence[Entry]
     tokens: Sequence[Any]
 
 
 class LeadershipChanged(msgspec.Struct, frozen=True):
-    """Consensus to the state manager: this member leads in that term, or (0) does not."""
+    """A cast from consensus to the state manager with the term in which this member leads, or 0."""
 
     leading_term: int
 
 
-class Restored(msgspec.Struct, frozen=True):
-    """Consensus to the state manager: a leader's snapshot, which ends at `index`, is in place of the log's beginning,
-    and takes the place of the applied state."""
+class SnapshotInstalled(msgspec.Struct, frozen=True):
+    """A cast from consensus that asks the state manager to load a snapshot received from the leader.
+
+    The snapshot has replaced the log up to `index`.
+    """
 
     index: int
     configuration: Configuration
 
 
 class DivergenceChanged(msgspec.Struct, frozen=True):
-    """The replica verifier to the state manager: `Published.is_diverged` has changed."""
+    """A cast from the replica verifier to the state manager when `Published.is_diverged` changes."""
 
 
 class Reload(msgspec.Struct, frozen=True):
-    """Call to the state manager: discard the state and read it from the newest snapshot and the log. Answer: None."""
+    """A call that makes the state manager rebuild its state from the snapshot and log. The reply is None."""
 
 
-class TookCharge(msgspec.Struct, frozen=True):
-    """The state manager to the owners of effects: this controller leads now and has applied all that was before."""
+class BecameActiveLeader(msgspec.Struct, frozen=True):
+    """A cast from the state manager: this controller now leads and has applied all earlier entries."""
 
 
 class Reconfigured(msgspec.Struct, frozen=True):
-    """The application to the node manager and the scheduler engine: this controller goes by a new configuration."""
+    """A cast that notifies the node manager and the scheduler engine of a new local configuration."""
 
 
-class Refused(msgspec.Struct, frozen=True):
-    """Consensus to the state manager: this proposal is not taken."""
+class ProposalRejected(msgspec.Struct, frozen=True):
+    """A cast from consensus to the state manager when Raft rejects a proposal."""
 
     token: Any
     reason: RejectReason
     detail: str
 
 
-class Snapshots(msgspec.Struct, frozen=True):
-    """How snapshots of the state go, or checkpoints, for whoever shows it."""
+class SnapshotStats(msgspec.Struct, frozen=True):
+    """Success and failure statistics of snapshots or checkpoints, for status output and metrics."""
 
     taken: int = 0
-    """Since the start."""
+    """The number written since the controller started."""
     took_s: float = math.nan
-    """How long the newest one took."""
+    """The duration of the latest successful write."""
     failed: int = 0
     failure: str | None = None
-    """Why the newest one failed; None: it did not."""
+    """The error of the latest attempt, or None if it succeeded."""
 
 
-class SnapshotTaken(msgspec.Struct, frozen=True):
-    """The state manager to itself: the snapshot thread is done."""
+class SnapshotFinished(msgspec.Struct, frozen=True):
+    """The result that the background snapshot thread sends to the state manager."""
 
     index: int
     term: int
     error: str | None = None
     took_s: float = 0.0
-    lost: BlobsLost | None = None
-    """Scripts or environments that only the log still has."""
+    lost: BlobsLostError | None = None
+    """Job scripts or environments that now exist only in the log."""
 
 
-class Carry(msgspec.Struct, frozen=True):
-    """The state manager to an owner: carry these effects out."""
+class ExecuteEffects(msgspec.Struct, frozen=True):
+    """A cast from the state manager with committed effects for the responsible actor to execute."""
 
     effects: tuple[Effect, ...]
 
 
 class NodeRequest(msgspec.Struct, frozen=True):
-    """The job manager to the node manager: a node daemon or an administrator asks for this; answer it."""
+    """A node command that the job manager forwards to the node manager, with the caller to reply to."""
 
     command: AnyCommand
     reply_to: Sender | None
 
 
-class Changed(msgspec.Struct, frozen=True):
-    """To the scheduler engine: something changed that may let a job start. To the federation's processes: there is
-    something to send."""
+class StateChanged(msgspec.Struct, frozen=True):
+    """A cast that wakes the scheduler (a job may be able to start) or federation (messages are waiting)."""
 
 
 class RunCycle(msgspec.Struct, frozen=True):
-    """Call to the scheduler engine: plan now. Answer: a CycleReport."""
+    """A call that makes the scheduler engine run a cycle now. The reply is a CycleReport."""
 
 
 class QueueOrder(msgspec.Struct, frozen=True):
-    """Call to the queue manager: the ids of waiting jobs in the order in which they are to be considered."""
+    """A call to the queue manager that returns the pending job IDs in scheduling order."""
 
     cluster: Cluster
     now_s: int
 
 
 class MakePlan(msgspec.Struct, frozen=True):
-    """Call to a scheduler plugin: decide on this snapshot. Answer: a flurm.sched Plan, or NoPlan."""
+    """A call that asks a scheduler plugin to plan on a cluster state. The reply is a Plan or PlanFailed."""
 
     cluster: Cluster
     order: tuple[int, ...]
     now_s: int
 
 
-class NoPlan(msgspec.Struct, frozen=True):
-    """Answer of a scheduler plugin whose policy has raised."""
+class PlanFailed(msgspec.Struct, frozen=True):
+    """The reply of a scheduler plugin whose policy raised an exception."""
 
-    why: str
+    reason: str
 
 
 class CycleReport(msgspec.Struct, frozen=True):
-    """What one scheduling cycle did."""
+    """The summary of one scheduling cycle."""
 
     queue_length: int = 0
     started: int = 0

@@ -1,4 +1,4 @@
-"""The names under which `supervisors` registers the managers, for those who send them something."""
+"""The registered names of the controller's actors, for use as message targets."""
 
 from flurm.bridge.calls import JOB_MANAGER
 

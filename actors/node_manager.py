@@ -1,18 +1,16 @@
-"""Node manager: owns the rules of nodes, the heartbeat monitor, and everything that is sent to node daemons and sruns.
+"""The node manager actor, which handles node commands, heartbeats and all RPCs to nodes and sruns.
 
-Calls    "status" -> dict
-Casts    Carry(LaunchBatch | TerminateJob | SignalJob | PingNodes | AskAgain ...) and TookCharge from the state manager
-         Reconfigured from the application
-         NodeRequest(RegisterNode | UpdateNode | CreateNodes | DeleteNodes) from the job manager, answered when it
-         is committed
-         ProbeNodes from the leader, which wants to know which nodes answer this controller
-Infos    Sent(...) from the agents; ProbeResult from each peer that was asked; its own timers
-Effects  RPCs to node daemons, by a bounded pool of agents; commands to consensus
-Errors   a node that does not answer is a fact, not an error; an exception is a bug and crashes the process. What a new
-         process would die of again is left out (`Failures`)
+Calls: "status" -> dict.
+Casts: ExecuteEffects (launch, terminate, signal, ping ...) and BecameActiveLeader from the state manager; Reconfigured
+from the application; NodeRequest from the job manager, which is answered after its commit; ProbeNodes from the leader,
+which asks which nodes this controller can reach.
+Infos: RPC results from the agents; ProbeResult from each peer that was asked; its own timers.
+Effects: sends RPCs to node daemons through a bounded agent pool, and proposes commands to consensus.
+Errors: an unresponsive node is not an error. An exception is a bug and crashes the actor, and a task that fails again
+is skipped (`FailureTracker`).
 
-Nothing here is remembered that matters: what must happen stands in the cluster's state, and a new node manager takes
-it up again (`flurm.core.recovery`). A task that fails is tried again until the state no longer asks for it.
+The actor's own state is disposable. Outstanding work is recorded in the cluster state, from which a new node manager
+resumes it (`flurm.core.recovery`). A failed task is retried until the state no longer requires it.
 """
 
 from __future__ import annotations
@@ -23,146 +21,148 @@ import msgspec
 import structlog
 
 from actors import messages as m
-from actors.backlog import keeps_up
+from actors.backlog import is_keeping_up
 from actors.environment import ControllerEnvironment
-from actors.failures import Failures
+from actors.failures import FailureTracker
 from actors.names import CONSENSUS
 from actors.net import agent, node_probes
-from actors.net.agents import Agents
-from actors.net.blob_exchange import mend
-from actors.net.doubts import Doubts, doubt_about_plugin, sparing
-from actors.net.signal_lines import SignalLines
-from actors.net.silences import Silences
-from actors.tracer import TRACER, Span, Spans
-from flurm.bridge.nodes.programs import health_checks, launches_prologs
+from actors.net.agents import AgentPool
+from actors.net.blob_exchange import repair_blobs
+from actors.net.doubts import SuspectNodes, backdate_for_recent_launches, select_plugin_warning
+from actors.net.signal_lines import SignalQueues
+from actors.net.silences import HeartbeatTracker
+from actors.tracer import TRACER, Span, SpanBatch
+from flurm.bridge.nodes.programs import health_check_schedule, launches_prologs
 from flurm.core import commands as c
 from flurm.core.effects import (
-    AskAgain,
-    CallMoreSruns,
     Done,
     Effect,
     LaunchBatch,
-    PauseJob,
     PingNodes,
+    RequestRegistrationLater,
+    SyncSuspendState,
     TerminateJob,
+    WakeMoreSruns,
 )
 from flurm.core.nodes import dynamic, equipment
-from flurm.core.nodes.reachability import Survey
+from flurm.core.nodes.reachability import ReachabilitySurvey
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import NO_STEPS, JobSteps
-from flurm.core.recovery import outstanding
+from flurm.core.recovery import outstanding_effects
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender, TimerRef
-from flurm.storage.state import blobs_of_job
+from flurm.storage.state import job_blob_digests
 
-REGISTER_BEATS = 20
-"""So many heartbeats from one question to all nodes which jobs they have to the next: what was lost is found then."""
+HEARTBEATS_PER_REGISTRATION = 20
+"""All nodes are asked to register, and so to list their jobs, at this interval. This detects lost jobs."""
 HEALTH_TICK_S = 5.0
-"""How soon health checks begin, and how often it is looked whether there are any."""
-RETRY_S = (0.5, 1.0, 2.0, 5.0, 10.0)
-LAUNCHED_S = 5.0
-"""How long a launch that was taken is not sent again, though the state may still ask for it until it has been told:
-real slurmd fails a job that is launched a second time while it begins."""
-HELD_S = 2.0
-CALM_S, CALM_LOOKS = 0.1, 10
-"""Further sruns are called when their job's steps have not changed for so long, or have changed so often."""
+"""The delay before the first health check, and the polling interval while none is configured."""
+RETRY_DELAYS_S = (0.5, 1.0, 2.0, 5.0, 10.0)
+LAUNCH_GRACE_S = 5.0
+"""An accepted launch is not resent for this long, even if the state has not recorded it yet.
+
+Slurm's slurmd fails a job that is launched again while it starts.
+"""
+REGISTRATION_HOLD_S = 2.0
+STEP_DEBOUNCE_S, MAX_DEBOUNCE_CHECKS = 0.1, 10
+"""More waiting sruns are woken once the job's steps have been unchanged for this long, or after this many checks."""
 
 log = structlog.get_logger(__name__)
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """Timer: try this task again."""
+    """Timer message: retry a failed RPC task."""
 
-    task: agent.Task
+    task: agent.AgentTask
     attempt: int
 
 
-class Launched(msgspec.Struct, frozen=True):
-    """Timer: the state knows by now that a node has taken this launch."""
+class LaunchGraceExpired(msgspec.Struct, frozen=True):
+    """Timer message: an accepted launch should by now be recorded in the cluster state."""
 
-    task: agent.Task
+    task: agent.AgentTask
 
 
-class Held(msgspec.Struct, frozen=True):
-    """A registration whose answer waits until its node has been asked; the timer that ends the wait."""
+class HeldRegistration(msgspec.Struct, frozen=True):
+    """A registration whose reply is delayed until the node is verified. Also its timeout message."""
 
     command: c.RegisterNode
     reply_to: Sender
 
 
-class Calm(msgspec.Struct, frozen=True):
-    """Timer: look whether the steps of a job are still these."""
+class StepDebounce(msgspec.Struct, frozen=True):
+    """Timer message: check whether a job's steps have stopped changing before waking more sruns."""
 
     job_id: int
     steps: JobSteps
-    looks: int = 1
+    checks: int = 1
 
 
 class State(msgspec.Struct):
-    """Tasks under way, missed heartbeats by node, and the agents that send."""
+    """The node manager's agent pool, in-flight RPC tasks and heartbeat tracking."""
 
-    agents: Agents
-    busy: set[agent.Task] = msgspec.field(default_factory=set)
-    retrying: set[agent.Task] = msgspec.field(default_factory=set)
-    """Tasks with a timer. Each heartbeat sends those for nodes as well, and must not leave one more behind."""
-    unreached: set[agent.Task] = msgspec.field(default_factory=set)
-    """Those of them that nobody has answered."""
-    silences: Silences = msgspec.field(default_factory=Silences)
-    in_doubt: set[str] = msgspec.field(default_factory=set)
-    """Nodes that are asked to register once more in a while."""
-    calling: set[int] = msgspec.field(default_factory=set)
-    """Jobs of which further sruns are to be called."""
+    agents: AgentPool
+    in_flight: set[agent.AgentTask] = msgspec.field(default_factory=set)
+    retrying: set[agent.AgentTask] = msgspec.field(default_factory=set)
+    """Tasks with a retry timer. Heartbeats also resend node tasks, and must not add a second timer."""
+    unreached: set[agent.AgentTask] = msgspec.field(default_factory=set)
+    """The tasks in `retrying` whose target did not respond."""
+    missed_heartbeats: HeartbeatTracker = msgspec.field(default_factory=HeartbeatTracker)
+    recheck_nodes: set[str] = msgspec.field(default_factory=set)
+    """Nodes for which another registration request is scheduled."""
+    debouncing_jobs: set[int] = msgspec.field(default_factory=set)
+    """Jobs for which more waiting sruns are about to be woken."""
     waiting: dict[int, Sender] = msgspec.field(default_factory=dict)
     requests: int = 0
-    beats: int = 1
-    checked: str = ""
-    """The last node whose health was checked, where the checks go round."""
+    heartbeats: int = 1
+    last_health_checked: str = ""
+    """The last node that was health-checked, when the checks cycle through the nodes."""
     timers: dict[str, TimerRef] = msgspec.field(default_factory=dict)
-    """Those whose interval is configured, by their message."""
-    signals: SignalLines = msgspec.field(default_factory=SignalLines)
-    doubts: Doubts = msgspec.field(default_factory=Doubts)
-    held: dict[str, Held] = msgspec.field(default_factory=dict)
-    taken: set[agent.Task] = msgspec.field(default_factory=set)
-    """Launches that nodes have taken within LAUNCHED_S."""
+    """The timers with a configurable interval, by message."""
+    signals: SignalQueues = msgspec.field(default_factory=SignalQueues)
+    suspects: SuspectNodes = msgspec.field(default_factory=SuspectNodes)
+    held: dict[str, HeldRegistration] = msgspec.field(default_factory=dict)
+    accepted_launches: set[agent.AgentTask] = msgspec.field(default_factory=set)
+    """Launches that nodes have accepted within LAUNCH_GRACE_S."""
     peer_check: node_probes.PeerCheck = msgspec.field(default_factory=node_probes.PeerCheck)
 
 
 class NodeManager(GenServer[ControllerEnvironment]):
-    """Talks to node daemons on behalf of the cluster."""
+    """An actor that sends the controller's RPCs to node daemons and monitors their heartbeats."""
 
     vsn = 1
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
         state = State(self.system.env.agents(self.system.env))
-        self._arm("heartbeat", self._heartbeat_s(), state)
-        self._arm("health", HEALTH_TICK_S, state)
+        self._start_timer("heartbeat", self._heartbeat_interval_s(), state)
+        self._start_timer("health", HEALTH_TICK_S, state)
         return Ok(state, continue_="recover")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
-        if self.system.env.published.in_charge:
+        if self.system.env.published.is_active_leader:
             self._recover(state)
         return NoReply(state)
 
     def _recover(self, state: State) -> None:
-        """Take up what the state says is still to be done, and ask all nodes what they have."""
+        """Resume the outstanding work recorded in the cluster state, and poll all nodes and submitters."""
         cluster = self._cluster()
-        state.silences = Silences()  # another controller has watched the nodes until now
+        state.missed_heartbeats = HeartbeatTracker()  # Another controller has monitored the nodes until now.
         state.peer_check.survey = None
-        state.signals, state.doubts = SignalLines(), Doubts()
+        state.signals, state.suspects = SignalQueues(), SuspectNodes()
         effects: tuple[Effect, ...] = ()
-        with self._failures.of("resuming node requests after a leader change"):
-            effects = outstanding(cluster)
-        with self._failures.of("checking node heartbeats"):
-            effects += (PingNodes(tuple(name for name in cluster.node_order if _is_watched(cluster.nodes[name]))),)
-        self._carry(effects, state)
-        with self._failures.of("checking that srun and salloc are still running"):
+        with self._failures.guard("resuming node requests after a leader change"):
+            effects = outstanding_effects(cluster)
+        with self._failures.guard("checking node heartbeats"):
+            effects += (PingNodes(tuple(name for name in cluster.node_order if _is_monitored(cluster.nodes[name]))),)
+        self._execute_effects(effects, state)
+        with self._failures.guard("checking that srun and salloc are still running"):
             for job_id in cluster.active:
-                self._send(agent.Task(agent.Kind.ROLL_CALL_AFTER_GAP, "", job_id), state)
+                self._start_task(agent.AgentTask(agent.TaskKind.PING_CLIENT_AFTER_OUTAGE, "", job_id), state)
 
     @property
-    def _failures(self) -> Failures:
+    def _failures(self) -> FailureTracker:
         return self.system.env.failures
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
@@ -173,352 +173,426 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
         match message:
-            case m.Carry(effects):
-                self._carry(effects, state)
-            case m.TookCharge():
+            case m.ExecuteEffects(effects):
+                self._execute_effects(effects, state)
+            case m.BecameActiveLeader():
                 self._recover(state)
             case node_probes.ProbeNodes():
                 node_probes.ping_nodes(message, self._cluster(), state.agents)
             case m.Reconfigured():
-                self._tell_of_new_configuration(state)
-                self._hasten("heartbeat", self._heartbeat_s(), state)
-                self._hasten("health", health_checks(self.system.env.config).tick_s or HEALTH_TICK_S, state)
+                self._reconfigure_nodes(state)
+                self._shorten_timer("heartbeat", self._heartbeat_interval_s(), state)
+                self._shorten_timer(
+                    "health", health_check_schedule(self.system.env.config).tick_s or HEALTH_TICK_S, state
+                )
             case m.NodeRequest(c.RegisterNode() as command, reply_to):
-                self._take_registration(command, reply_to, state)
+                self._handle_registration(command, reply_to, state)
             case m.NodeRequest(command, reply_to):
                 self.cast(CONSENSUS, m.propose(command, reply_to))
                 if isinstance(command, c.UpdateNode):
-                    with self._failures.of("handling lost job launches"):
-                        self._carry((PingNodes(tuple(state.doubts.forgiven(command, self._cluster()))),), state)
+                    with self._failures.guard("handling lost job launches"):
+                        self._execute_effects(
+                            (PingNodes(tuple(state.suspects.release_quarantine(command, self._cluster()))),), state
+                        )
             case _:
                 raise NotImplementedError(repr(message))
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
         match message:
-            case agent.Sent():
-                with self._failures.of("processing node replies"):
-                    self._sent(message, state)
+            case agent.TaskResult():
+                with self._failures.guard("processing node replies"):
+                    self._handle_task_result(message, state)
             case node_probes.ProbeResult():
-                with self._failures.of("checking node heartbeats"):
-                    self._mark_down(state.peer_check.record(self.system, message, state.silences.by_node), state)
-            case AskAgain(name):
-                state.in_doubt.discard(name)
-                self._send(agent.Task(agent.Kind.REGISTER, name), state)
-            case Held(command) if state.held.get(command.name) is message:
+                with self._failures.guard("checking node heartbeats"):
+                    self._mark_down(
+                        state.peer_check.record(self.system, message, state.missed_heartbeats.by_node), state
+                    )
+            case RequestRegistrationLater(name):
+                state.recheck_nodes.discard(name)
+                self._start_task(agent.AgentTask(agent.TaskKind.REGISTER, name), state)
+            case HeldRegistration(command) if state.held.get(command.name) is message:
                 self.reply(state.held.pop(command.name).reply_to, Done())
-            case Calm():
-                self._call_more(message, state)
-            case Launched(task):
-                state.taken.discard(task)
-                state.busy.discard(task)
-                self._send(agent.Task(agent.Kind.ROLL_CALL, "", task.job_id), state)
+            case StepDebounce():
+                self._wake_waiting_sruns(message, state)
+            case LaunchGraceExpired(task):
+                state.accepted_launches.discard(task)
+                state.in_flight.discard(task)
+                self._start_task(agent.AgentTask(agent.TaskKind.PING_CLIENT, "", task.job_id), state)
             case Retry(task, attempt):
                 state.retrying.discard(task)
                 state.unreached.discard(task)
-                (self._signal if task.kind is agent.Kind.SIGNAL else self._send)(task, state, attempt)
+                (self._send_signal if task.kind is agent.TaskKind.SIGNAL else self._start_task)(task, state, attempt)
             case "heartbeat":
-                self._arm("heartbeat", self._heartbeat_s(), state)
-                self._forget_deleted_nodes()
+                self._start_timer("heartbeat", self._heartbeat_interval_s(), state)
+                self._prune_deleted_nodes()
                 state.peer_check.heartbeat(self.system)
-                self._beat(state)
+                self._run_heartbeat(state)
             case "health":
                 tick_s = HEALTH_TICK_S
-                with self._failures.of("scheduling node health checks"):
-                    tick_s = self._check_health(state)
-                self._arm("health", tick_s, state)
-        self._count(state)
+                with self._failures.guard("scheduling node health checks"):
+                    tick_s = self._run_health_checks(state)
+                self._start_timer("health", tick_s, state)
+        self._update_agent_counters(state)
         return NoReply(state)
 
-    def _count(self, state: State) -> None:
-        """For sdiag."""
+    def _update_agent_counters(self, state: State) -> None:
+        """Update the agent count and agent queue size that sdiag shows."""
         counters = self.system.env.counters
-        counters.agents, counters.agent_queue = len(state.busy) - len(state.taken), len(state.unreached)
+        counters.agents, counters.agent_queue = (
+            len(state.in_flight) - len(state.accepted_launches),
+            len(state.unreached),
+        )
 
-    def _arm(self, timer: str, after_s: float, state: State) -> None:
+    def _start_timer(self, timer: str, after_s: float, state: State) -> None:
         state.timers[timer] = self.send_after(after_s, timer)
 
-    def _hasten(self, timer: str, within_s: float, state: State) -> None:
-        """A new interval does not wait for the end of a longer one."""
-        if (left_s := self.cancel_timer(state.timers[timer])) is not None:
-            self._arm(timer, min(left_s, within_s), state)
+    def _shorten_timer(self, timer: str, within_s: float, state: State) -> None:
+        """Make a pending timer fire within `within_s`, so that a shorter interval takes effect promptly."""
+        if (remaining_s := self.cancel_timer(state.timers[timer])) is not None:
+            self._start_timer(timer, min(remaining_s, within_s), state)
 
-    def _tell_of_new_configuration(self, state: State) -> None:
+    def _reconfigure_nodes(self, state: State) -> None:
+        """Send a reconfigure RPC to every registered, monitored node."""
         for name, node in self._cluster().nodes.items():
-            if node.facts is not None and _is_watched(node):
-                self._send(agent.Task(agent.Kind.RECONFIGURE, name), state)
+            if node.facts is not None and _is_monitored(node):
+                self._start_task(agent.AgentTask(agent.TaskKind.RECONFIGURE, name), state)
 
-    def _take_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
-        with self._failures.of("processing node registrations"):
+    def _handle_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
+        """Accept a node registration, or first check with the node if the registration is unverified."""
+        with self._failures.guard("processing node registrations"):
             node = self._cluster().nodes.get(command.name)
-            if node is not None and self.system.env.published.in_charge and state.doubts.is_hearsay(command, node):
-                self._check(command, node, reply_to, state)
+            if (
+                node is not None
+                and self.system.env.published.is_active_leader
+                and state.suspects.needs_verification(command, node)
+            ):
+                self._verify_registration(command, node, reply_to, state)
                 return
-        self._register(command, reply_to, state)
+        self._accept_registration(command, reply_to, state)
 
-    def _register(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
+    def _accept_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
+        """Propose a node registration, report problems that it reveals, and handle lost launches."""
         env = self.system.env
-        with self._failures.of("processing node registrations"):
+        with self._failures.guard("processing node registrations"):
             if (node := self._cluster().nodes.get(command.name)) is not None:
                 if (held := state.held.pop(node.name, None)) is not None:
-                    self.reply(held.reply_to, state.doubts.answer_to(held.command, command, self._cluster()))
-                self._tell_of(node, state.doubts.registered(command, node))
-                self._tell_of(node, doubt_about_plugin(command, env.config, env.published.registered_s))
-                command = sparing(command, state.taken, self._cluster())
-            self._registered(command, state)
-        self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False, sender=""), reply_to))
-        with self._failures.of("handling lost job launches"):
-            for each in state.doubts.after(command, self._cluster(), env.config.beats_until_down):
-                self.cast(CONSENSUS, m.propose(each))
+                    self.reply(
+                        held.reply_to, state.suspects.reply_to_unverified(held.command, command, self._cluster())
+                    )
+                self._report_node_problem(node, state.suspects.on_registration(command, node))
+                self._report_node_problem(node, select_plugin_warning(command, env.config, env.published.registered_s))
+                command = backdate_for_recent_launches(command, state.accepted_launches, self._cluster())
+            self._record_registration(command, state)
+        self.cast(
+            CONSENSUS, m.propose(msgspec.structs.replace(command, no_controller_contact=False, sender=""), reply_to)
+        )
+        with self._failures.guard("handling lost job launches"):
+            for follow_up in state.suspects.commands_after_registration(
+                command, self._cluster(), env.config.max_missed_heartbeats
+            ):
+                self.cast(CONSENSUS, m.propose(follow_up))
 
-    def _check(self, hearsay: c.RegisterNode, node: Node, reply_to: Sender | None, state: State) -> None:
-        if _is_watched(node):
-            state.doubts.check(hearsay)
-            self._send(agent.Task(agent.Kind.REGISTER, node.name), state)
+    def _verify_registration(
+        self, unverified: c.RegisterNode, node: Node, reply_to: Sender | None, state: State
+    ) -> None:
+        """Ask a node to register again, instead of trusting an unverified registration.
+
+        If the sender may be a leftover daemon, its reply is held until the node responds or REGISTRATION_HOLD_S passes.
+        """
+        if _is_monitored(node):
+            state.suspects.start_verification(unverified)
+            self._start_task(agent.AgentTask(agent.TaskKind.REGISTER, node.name), state)
         if reply_to is None:
             return
-        if node.name not in state.held and state.doubts.may_be_left_over(hearsay, node):
-            held = state.held[node.name] = Held(hearsay, reply_to)
-            self.send_after(HELD_S, held)
+        if node.name not in state.held and state.suspects.may_have_orphan_jobs(unverified, node):
+            held = state.held[node.name] = HeldRegistration(unverified, reply_to)
+            self.send_after(REGISTRATION_HOLD_S, held)
         else:
             self.reply(reply_to, Done())
 
-    def _tell_of(self, node: Node, doubt: str | None) -> None:
-        if doubt is not None:
-            log.warning("node problem detected", node=node.name, reason=doubt)
-            self._failures.tell("nodes", f"{node.name}: {doubt}")
+    def _report_node_problem(self, node: Node, problem: str | None) -> None:
+        """Log a node's problem, if any, and add it to the health status."""
+        if problem is not None:
+            log.warning("node problem detected", node=node.name, reason=problem)
+            self._failures.report("nodes", f"{node.name}: {problem}")
 
-    def _registered(self, command: c.RegisterNode, state: State) -> None:
-        state.silences.heard(command.name)
+    def _record_registration(self, command: c.RegisterNode, state: State) -> None:
+        """Record when a node registered, and warn about partitions that it was not allowed to join."""
+        state.missed_heartbeats.record_response(command.name)
         self.system.env.published.registered_s[command.name] = self.now_s()
         self.system.env.published.registered_under[command.name] = self._cluster().fingerprint
-        if command.startup and command.joins is not None:
-            for name, why in dynamic.left_out(self._cluster(), command.joins).items():
+        if command.startup and command.dynamic_node is not None:
+            for name, reason in dynamic.unjoined_partitions(self._cluster(), command.dynamic_node).items():
                 log.warning(
-                    "node was not added to a partition that it requested", node=command.name, partition=name, reason=why
+                    "node was not added to a partition that it requested",
+                    node=command.name,
+                    partition=name,
+                    reason=reason,
                 )
 
-    def _carry(self, effects: tuple[Effect, ...], state: State) -> None:
+    def _execute_effects(self, effects: tuple[Effect, ...], state: State) -> None:
+        """Turn committed effects into RPC tasks and timers."""
         for effect in effects:
-            if isinstance(effect, AskAgain) and effect.node not in state.in_doubt:
-                state.in_doubt.add(effect.node)
+            if isinstance(effect, RequestRegistrationLater) and effect.node not in state.recheck_nodes:
+                state.recheck_nodes.add(effect.node)
                 self.send_after(effect.after_s, effect)
-            if isinstance(effect, CallMoreSruns) and effect.job_id not in state.calling:
-                state.calling.add(effect.job_id)
-                self.send_after(CALM_S, Calm(effect.job_id, self._cluster().steps.get(effect.job_id, NO_STEPS)))
-            with self._failures.of("sending requests to nodes"):
-                for task in agent.tasks_of(effect, self._cluster(), prologs=launches_prologs(self.system.env.config)):
-                    if task.kind is agent.Kind.SIGNAL:
-                        self._line_up(task, state)
+            if isinstance(effect, WakeMoreSruns) and effect.job_id not in state.debouncing_jobs:
+                state.debouncing_jobs.add(effect.job_id)
+                self.send_after(
+                    STEP_DEBOUNCE_S, StepDebounce(effect.job_id, self._cluster().steps.get(effect.job_id, NO_STEPS))
+                )
+            with self._failures.guard("sending requests to nodes"):
+                for task in agent.tasks_for_effect(
+                    effect, self._cluster(), prologs=launches_prologs(self.system.env.config)
+                ):
+                    if task.kind is agent.TaskKind.SIGNAL:
+                        self._enqueue_signal(task, state)
                     else:
-                        self._send(task, state)
+                        self._start_task(task, state)
 
-    def _line_up(self, task: agent.Task, state: State) -> None:
+    def _enqueue_signal(self, task: agent.AgentTask, state: State) -> None:
+        """Queue a signal for in-order delivery, and send it if it is first."""
         job = self._cluster().jobs.get(task.job_id)
-        if job is not None and any(each.node == task.node for each in job.owed_signals):
-            state.signals.hold_up(task)  # so that the state hears when they have arrived
-        state.signals.join(task)
-        self._signal(task, state)
+        if job is not None and any(undelivered.node == task.node for undelivered in job.pending_signals):
+            state.signals.mark_blocked(task)  # So that their delivery is recorded in the state.
+        state.signals.enqueue(task)
+        self._send_signal(task, state)
 
-    def _signal(self, task: agent.Task, state: State, attempt: int = 0) -> None:
-        """Send a signal whose turn it is; where that is wanted no more, the next one."""
-        turn = task if state.signals.is_first(task) and task not in state.busy else None
-        while turn is not None:
-            self._send(turn, state, attempt)
-            turn, attempt = None if turn in state.busy else state.signals.leave(turn), 0
-        self._note_signals(task, state)
+    def _send_signal(self, task: agent.AgentTask, state: State, attempt: int = 0) -> None:
+        """Send a signal if it is first in its queue. If it is obsolete, send the next one instead."""
+        next_task = task if state.signals.is_first(task) and task not in state.in_flight else None
+        while next_task is not None:
+            self._start_task(next_task, state, attempt)
+            next_task, attempt = None if next_task in state.in_flight else state.signals.dequeue(next_task), 0
+        self._persist_signal_queue(task, state)
 
-    def _signalled(self, sent: agent.Sent, state: State) -> None:
-        """One that fails for another reason than its node's absence keeps none waiting."""
-        if not (sent.done or sent.reached):
-            state.signals.hold_up(sent.task)
-        elif (turn := state.signals.leave(sent.task)) is not None:
-            self._signal(turn, state)
-        self._note_signals(sent.task, state)
+    def _handle_signal_result(self, result: agent.TaskResult, state: State) -> None:
+        """Advance the signal queue after a delivery attempt. Only an unreachable node blocks the queue."""
+        if not (result.done or result.reached):
+            state.signals.mark_blocked(result.task)
+        elif (next_task := state.signals.dequeue(result.task)) is not None:
+            self._send_signal(next_task, state)
+        self._persist_signal_queue(result.task, state)
 
-    def _note_signals(self, task: agent.Task, state: State) -> None:
-        news = state.signals.news(task, int(self.now_s()))
-        if news is not None and self.system.env.published.in_charge and self._cluster().machine_version >= 2:
-            self.cast(CONSENSUS, m.propose(news))
+    def _persist_signal_queue(self, task: agent.AgentTask, state: State) -> None:
+        """Propose an update of a job's undelivered signals, if they have changed."""
+        command = state.signals.persist_command(task, int(self.now_s()))
+        if command is not None and self.system.env.published.is_active_leader and self._cluster().machine_version >= 2:
+            self.cast(CONSENSUS, m.propose(command))
 
-    def _call_more(self, calm: Calm, state: State) -> None:
-        steps = self._cluster().steps.get(calm.job_id, NO_STEPS)
-        if steps is not calm.steps and calm.looks < CALM_LOOKS:
-            self.send_after(CALM_S, Calm(calm.job_id, steps, calm.looks + 1))
+    def _wake_waiting_sruns(self, debounce: StepDebounce, state: State) -> None:
+        """Propose waking more of a job's waiting sruns, or check again later if its steps are changing."""
+        steps = self._cluster().steps.get(debounce.job_id, NO_STEPS)
+        if steps is not debounce.steps and debounce.checks < MAX_DEBOUNCE_CHECKS:
+            self.send_after(STEP_DEBOUNCE_S, StepDebounce(debounce.job_id, steps, debounce.checks + 1))
             return
-        state.calling.discard(calm.job_id)
-        if self.system.env.published.in_charge and not all(each.called for each in steps.waiting):
-            self.cast(CONSENSUS, m.propose(c.CallWaitingSteps(calm.job_id, now_s=int(self.now_s()))))
+        state.debouncing_jobs.discard(debounce.job_id)
+        if self.system.env.published.is_active_leader and not all(waiter.is_notified for waiter in steps.waiting):
+            self.cast(CONSENSUS, m.propose(c.WakeWaitingSteps(debounce.job_id, now_s=int(self.now_s()))))
 
-    def _send(self, task: agent.Task, state: State, attempt: int = 0) -> None:
-        """Give a task to an agent, unless it is under way already or the state no longer asks for it."""
+    def _start_task(self, task: agent.AgentTask, state: State, attempt: int = 0) -> None:
+        """Give a task to an agent, unless it is in flight or obsolete, or this is not the active leader."""
         cluster = self._cluster()
-        if not self.system.env.published.in_charge:
+        if not self.system.env.published.is_active_leader:
             return
-        if task in state.busy or not agent.is_wanted(task, cluster, again=attempt > 0):
+        if task in state.in_flight or not agent.is_task_needed(task, cluster, is_retry=attempt > 0):
             return
-        state.busy.add(task)
+        state.in_flight.add(task)
         state.requests += 1
-        self._count(state)
+        self._update_agent_counters(state)
         system, target = self.system, self.pid
-        state.agents.start(task, attempt, cluster, lambda sent: system.info(target, sent))
+        state.agents.start(task, attempt, cluster, lambda result: system.info(target, result))
 
-    def _sent(self, sent: agent.Sent, state: State) -> None:
-        if sent.done and sent.task.kind is agent.Kind.LAUNCH:
-            state.taken.add(sent.task)
-            self.send_after(LAUNCHED_S, Launched(sent.task))
+    def _handle_task_result(self, result: agent.TaskResult, state: State) -> None:
+        """Process an RPC result: update the node's liveness, propose its commands and retry a failure."""
+        if result.done and result.task.kind is agent.TaskKind.LAUNCH:
+            state.accepted_launches.add(result.task)
+            self.send_after(LAUNCH_GRACE_S, LaunchGraceExpired(result.task))
         else:
-            state.busy.discard(sent.task)
-        if sent.task.kind is agent.Kind.SIGNAL:
-            self._signalled(sent, state)
-        name = sent.task.node
-        facts: dict[str, str | int] = {"node": name, "job": sent.task.job_id, "error": sent.error}
-        began_s = self.now_s() - sent.duration_us / 1e6
-        self.cast(TRACER, Spans((Span(f"node {sent.task.kind.value}", began_s, sent.duration_us, facts),)))
-        if sent.reached:
-            self._heard(name, state)
-        if sent.load is not None:
-            self.system.env.published.loads[name] = sent.load
-        for command in sent.commands:
+            state.in_flight.discard(result.task)
+        if result.task.kind is agent.TaskKind.SIGNAL:
+            self._handle_signal_result(result, state)
+        name = result.task.node
+        attributes: dict[str, str | int] = {"node": name, "job": result.task.job_id, "error": result.error}
+        started_s = self.now_s() - result.duration_us / 1e6
+        self.cast(
+            TRACER, SpanBatch((Span(f"node {result.task.kind.value}", started_s, result.duration_us, attributes),))
+        )
+        if result.reached:
+            self._mark_responding(name, state)
+        if result.load is not None:
+            self.system.env.published.loads[name] = result.load
+        for command in result.commands:
             self.cast(CONSENSUS, m.propose(command))
         if (node := self._cluster().nodes.get(name)) is not None:
-            if (successor := state.doubts.successor(sent, node)) is not None:
-                self._register(successor.with_(now_s=int(self.now_s())), None, state)
+            if (successor := state.suspects.replacement_registration(result, node)) is not None:
+                self._accept_registration(successor.with_(now_s=int(self.now_s())), None, state)
                 return
-            self._tell_of(node, state.doubts.sent(sent, node))
-        if sent.done:
+            self._report_node_problem(node, state.suspects.on_task_result(result, node))
+        if result.done:
             return
-        self._see_to_obstacle(sent)
-        if not sent.reached and name not in state.silences.by_node:
-            log.info("node did not answer", node=name, reason=sent.error)
-        if sent.task.kind in (agent.Kind.PING, agent.Kind.REGISTER):
-            if not sent.reached:
-                self._silent(name, state)
+        self._report_blocked_launch(result)
+        if not result.reached and name not in state.missed_heartbeats.by_node:
+            log.info("node did not answer", node=name, reason=result.error)
+        if result.task.kind in (agent.TaskKind.PING, agent.TaskKind.REGISTER):
+            if not result.reached:
+                self._handle_missed_ping(name, state)
             return
-        if sent.task not in state.retrying:
-            state.retrying.add(sent.task)
-            if not sent.reached:
-                state.unreached.add(sent.task)
-            delay_s = sent.retry_after_s or RETRY_S[min(sent.attempt, len(RETRY_S) - 1)]
-            self.send_after(delay_s, Retry(sent.task, sent.attempt + 1))
+        if result.task not in state.retrying:
+            state.retrying.add(result.task)
+            if not result.reached:
+                state.unreached.add(result.task)
+            delay_s = result.retry_after_s or RETRY_DELAYS_S[min(result.attempt, len(RETRY_DELAYS_S) - 1)]
+            self.send_after(delay_s, Retry(result.task, result.attempt + 1))
 
-    def _see_to_obstacle(self, sent: agent.Sent) -> None:
-        """A job that cannot be launched is RUNNING all the same, so the administrator has to be told."""
-        env, task = self.system.env, sent.task
-        if sent.is_stuck:
-            self._failures.tell(
+    def _report_blocked_launch(self, result: agent.TaskResult) -> None:
+        """Report a stuck launch or a missing job script, and start repairing the script.
+
+        The job shows as RUNNING regardless, so the administrator would not notice otherwise.
+        """
+        env, task = self.system.env, result.task
+        if result.is_stuck:
+            self._failures.report(
                 "launching jobs",
                 f"node {task.node} is stuck launching job {task.job_id}: its spool directory may be unresponsive",
             )
-        if sent.lacks_blobs and task.job_id in self._cluster().jobs:
-            self._failures.tell("reading job scripts", f"job {task.job_id}: {sent.error}")
-            digests = blobs_of_job(self._cluster().jobs[task.job_id])
+        if result.lacks_blobs and task.job_id in self._cluster().jobs:
+            self._failures.report("reading job scripts", f"job {task.job_id}: {result.error}")
+            digests = job_blob_digests(self._cluster().jobs[task.job_id])
             self.system.beside(
-                lambda: mend(env.store.blobs, digests, env.blob_exchange), "repairs a missing or damaged job script"
+                lambda: repair_blobs(env.store.blobs, digests, env.blob_exchange),
+                "repairs a missing or damaged job script",
             )
 
-    def _heard(self, name: str, state: State) -> None:
-        """A node has answered; it may have been marked as silent by the controller that was in charge before."""
+    def _mark_responding(self, name: str, state: State) -> None:
+        """Record a node's response, and clear its not-responding flag unless the node is suspect.
+
+        A previous leader may have set the flag.
+        """
         node = self._cluster().nodes.get(name)
-        was_silent = state.silences.heard(name) or (node is not None and node.flags & NodeFlag.NO_RESPOND)
-        if was_silent and not state.doubts.is_overdue(name) and name not in state.doubts.shunned:
+        was_silent = state.missed_heartbeats.record_response(name) or (
+            node is not None and node.flags & NodeFlag.NO_RESPOND
+        )
+        if was_silent and not state.suspects.is_overdue(name) and name not in state.suspects.quarantined:
             self.cast(CONSENSUS, m.propose(c.NodesResponded(now_s=int(self.now_s()), names=(name,))))
 
-    def _silent(self, name: str, state: State) -> None:
-        """A ping was not answered: the first marks the node, and so many heartbeats set it down."""
+    def _handle_missed_ping(self, name: str, state: State) -> None:
+        """Mark a node as not responding on its first missed ping, and as down after too many heartbeats.
+
+        If there are other voting controllers, they probe the node before it is marked down.
+        """
         node = self._cluster().nodes.get(name)
-        if node is not None and (node.sleep or node.is_off):  # one that is powering up has ResumeTimeout
-            state.silences.excuse(name)
+        if node is not None and (node.sleep or node.is_powered_off):  # ResumeTimeout covers a node that is powering up.
+            state.missed_heartbeats.reset(name)
             return
-        silence = state.silences.unanswered(name)
+        silence = state.missed_heartbeats.record_miss(name)
         if node is None or node.state is NodeState.DOWN:
             return
-        down = silence.heartbeats >= self.system.env.config.beats_until_down
+        down = silence.heartbeats >= self.system.env.config.max_missed_heartbeats
         if down and (peers := node_probes.other_voters(self.system.env)):
-            self._consult_peers(peers, state)
+            self._start_peer_probe(peers, state)
             down = False
-        if (down or not silence.marked) and keeps_up(self.system, CONSENSUS):  # else at the next heartbeat
+        # Otherwise retry at the next heartbeat.
+        if (down or not silence.marked) and is_keeping_up(self.system, CONSENSUS):
             silence.marked = True
             self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(name,), down=down)))
 
-    def _consult_peers(self, peers: list[str], state: State) -> None:
+    def _start_peer_probe(self, peers: list[str], state: State) -> None:
+        """Ask the other controllers whether they can reach the unresponsive nodes, unless already asked."""
         if not state.peer_check.is_idle(self.monotonic_s()):
             return
-        cluster, unanswered = self._cluster(), state.silences.by_node
+        cluster, unanswered = self._cluster(), state.missed_heartbeats.by_node
         nodes = (cluster.nodes[name] for name in cluster.node_order)
-        names = [node.name for node in nodes if _is_watched(node) and node.state is not NodeState.DOWN]
-        silent = tuple(name for name in names if name in unanswered and unanswered[name].questions)
+        names = [node.name for node in nodes if _is_monitored(node) and node.state is not NodeState.DOWN]
+        silent = tuple(name for name in names if name in unanswered and unanswered[name].requests)
         responsive = tuple(name for name in names if name not in unanswered)
-        state.peer_check.start(self.system, Survey(silent, responsive), peers)
+        state.peer_check.start(self.system, ReachabilitySurvey(silent, responsive), peers)
 
     def _mark_down(self, silent: list[str], state: State) -> None:
-        """Mark those of the silent nodes down that have missed enough heartbeats."""
-        limit = self.system.env.config.beats_until_down
+        """Mark each of the unresponsive nodes down if it has missed enough heartbeats."""
+        limit = self.system.env.config.max_missed_heartbeats
         for name in silent:
-            if state.silences.by_node[name].heartbeats >= limit and keeps_up(self.system, CONSENSUS):
+            if state.missed_heartbeats.by_node[name].heartbeats >= limit and is_keeping_up(self.system, CONSENSUS):
                 self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(name,), down=True)))
 
-    def _forget_deleted_nodes(self) -> None:
-        """In a cloud no name comes twice."""
+    def _prune_deleted_nodes(self) -> None:
+        """Remove the entries of deleted nodes, which would accumulate because cloud node names never repeat."""
         env, nodes = self.system.env, self._cluster().nodes
         for table in (env.published.loads, env.published.registered_s, env.published.registered_under, env.node_uids):
             for name in [name for name in list(table) if name not in nodes]:
                 del table[name]
 
-    def _beat(self, state: State) -> None:
-        if not self.system.env.published.in_charge:
+    def _run_heartbeat(self, state: State) -> None:
+        """Ping or re-register every monitored node, and resend the outstanding RPCs of active jobs."""
+        if not self.system.env.published.is_active_leader:
             return
         cluster = self._cluster()
-        asks_all = state.beats % REGISTER_BEATS == 0
-        state.beats += 1
-        state.silences.beat(cluster.nodes)
-        state.doubts.keep_to(cluster.nodes)
+        register_all = state.heartbeats % HEARTBEATS_PER_REGISTRATION == 0
+        state.heartbeats += 1
+        state.missed_heartbeats.start_round(cluster.nodes)
+        state.suspects.retain_nodes(cluster.nodes)
         for name, node in cluster.nodes.items():
-            with self._failures.of("checking node heartbeats"):
-                if (doubt := state.doubts.beat(node, asks=asks_all)) and name not in state.silences.by_node:
-                    self._set_aside(node, doubt)
-                if _is_watched(node):
-                    is_untold = equipment.is_untold(cluster, node)
-                    hopeless = state.doubts.hopeless(name, cluster, self.system.env.config.beats_until_down)
-                    asks = asks_all or is_untold or hopeless or name in state.doubts.owing
-                    self._send(agent.Task(agent.Kind.REGISTER if asks else agent.Kind.PING, name), state)
+            with self._failures.guard("checking node heartbeats"):
+                if (
+                    problem := state.suspects.on_heartbeat(node, requests_registration=register_all)
+                ) and name not in state.missed_heartbeats.by_node:
+                    self._mark_suspect(node, problem)
+                if _is_monitored(node):
+                    lacks_gres_report = equipment.needs_gres_report(cluster, node)
+                    lost_launches = state.suspects.expired_launches(
+                        name, cluster, self.system.env.config.max_missed_heartbeats
+                    )
+                    should_register = (
+                        register_all
+                        or lacks_gres_report
+                        or lost_launches
+                        or name in state.suspects.awaiting_registration
+                    )
+                    self._start_task(
+                        agent.AgentTask(agent.TaskKind.REGISTER if should_register else agent.TaskKind.PING, name),
+                        state,
+                    )
             if node.lost and node.is_up:
-                self._carry(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
+                self._execute_effects(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
         for job_id in cluster.active:
             job = cluster.jobs[job_id]
-            if job.heard_by:
-                self._ask_submitter(agent.Kind.ROLL_CALL, job_id, state)
+            if job.pinged_by:
+                self._ping_submitter(agent.TaskKind.PING_CLIENT, job_id, state)
             if job.completing:
-                self._carry((TerminateJob(job_id, tuple(cluster.names_in(job.completing))),), state)
+                self._execute_effects((TerminateJob(job_id, tuple(cluster.names_in(job.completing))),), state)
             elif job.state is JobState.RUNNING and job.launch == "wanted":
-                self._carry((LaunchBatch(job_id),), state)
-            elif job.pause.untold:
-                self._carry((PauseJob(job_id, job.pause.untold),), state)
-            elif job.is_awaited and self.system.env.config.inactive_limit:
-                self._ask_submitter(agent.Kind.LOOK_FOR_SUBMITTER, job_id, state)
+                self._execute_effects((LaunchBatch(job_id),), state)
+            elif job.suspension.unacked_nodes:
+                self._execute_effects((SyncSuspendState(job_id, job.suspension.unacked_nodes),), state)
+            elif job.is_interactive and self.system.env.config.inactive_limit:
+                self._ping_submitter(agent.TaskKind.CHECK_INACTIVE, job_id, state)
 
-    def _set_aside(self, node: Node, doubt: str) -> None:
-        """Mark a node as a silent one is, for as long as it is in doubt."""
-        self._tell_of(node, doubt)
-        if node.is_up and keeps_up(self.system, CONSENSUS):
+    def _mark_suspect(self, node: Node, problem: str) -> None:
+        """Report a suspect node and mark it as not responding."""
+        self._report_node_problem(node, problem)
+        if node.is_up and is_keeping_up(self.system, CONSENSUS):
             self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(node.name,))))
 
-    def _ask_submitter(self, kind: agent.Kind, job_id: int, state: State) -> None:
-        """Not one who is silent: his timer counts the attempts, and is lost where it finds a question under way."""
-        if (task := agent.Task(kind, "", job_id)) not in state.retrying:
-            self._send(task, state)
+    def _ping_submitter(self, kind: agent.TaskKind, job_id: int, state: State) -> None:
+        """Check that a job's srun or salloc is alive, unless a retry is already scheduled.
 
-    def _check_health(self, state: State) -> float:
-        """Have the nodes checked whose turn it is, and say when the next turn is: that may be configured otherwise."""
-        checks = health_checks(self.system.env.config)
-        if checks.interval_s and self.system.env.published.in_charge:
+        The retry timer carries the attempt count, which would be lost if it fired while another check was in flight.
+        """
+        if (task := agent.AgentTask(kind, "", job_id)) not in state.retrying:
+            self._start_task(task, state)
+
+    def _run_health_checks(self, state: State) -> float:
+        """Start the node health checks that are due, and return the currently configured delay to the next round."""
+        checks = health_check_schedule(self.system.env.config)
+        if checks.interval_s and self.system.env.published.is_active_leader:
             cluster = self._cluster()
-            for name in checks.due(cluster, state.checked):
-                self._send(agent.Task(agent.Kind.HEALTH, name), state)
-            state.checked = checks.last(cluster, state.checked)
+            for name in checks.due_nodes(cluster, state.last_health_checked):
+                self._start_task(agent.AgentTask(agent.TaskKind.HEALTH, name), state)
+            state.last_health_checked = checks.last_in_batch(cluster, state.last_health_checked)
         return checks.tick_s or HEALTH_TICK_S
 
-    def _heartbeat_s(self) -> float:
+    def _heartbeat_interval_s(self) -> float:
         interval_ms: int = self.system.env.config.heartbeat_interval
         return interval_ms / 1000
 
@@ -529,9 +603,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.agents.close()
 
     def format_status(self, state: State) -> Any:
-        failures = {name: silence.questions for name, silence in state.silences.by_node.items()}
-        return {"under_way": len(state.busy), "failures": failures, "requests": state.requests}
+        failures = {name: silence.requests for name, silence in state.missed_heartbeats.by_node.items()}
+        return {"under_way": len(state.in_flight), "failures": failures, "requests": state.requests}
 
 
-def _is_watched(node: Node) -> bool:
+def _is_monitored(node: Node) -> bool:
+    """Return whether a node gets heartbeats: it is not FUTURE, powered down or powering down."""
     return node.state is not NodeState.FUTURE and not node.flags & (NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN)

@@ -1,8 +1,8 @@
-"""Partition manager: owns the rules of partitions.
+"""The partition manager actor, which validates partition commands.
 
-Calls    Request(CreatePartition | UpdatePartition | DeletePartition) -> Reply | Unavailable
-Effects  none of its own: commands go to consensus; the state manager answers the caller when they are committed
-Errors   a refusal is a value; an exception that a request brings about is logged, and refused
+Calls: Request(CreatePartition | UpdatePartition | DeletePartition) -> Reply or Unavailable.
+Effects: proposes commands to consensus. The state manager replies to the caller after the commit.
+Errors: a rejection is a return value. An exception caused by a request is logged and rejects that request.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from flurm.core.outcome import is_administrator
 from flurm.core.records.enums import Refusal
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
-Change: TypeAlias = c.CreatePartition | c.UpdatePartition | c.DeletePartition
+PartitionCommand: TypeAlias = c.CreatePartition | c.UpdatePartition | c.DeletePartition
 
 log = structlog.get_logger(__name__)
 
 
 class PartitionManager(GenServer[ControllerEnvironment]):
-    """Turns down what cannot be, and proposes the rest."""
+    """An actor that rejects invalid partition commands and proposes the valid ones."""
 
     vsn = 1
     dispatched = True
@@ -38,15 +38,15 @@ class PartitionManager(GenServer[ControllerEnvironment]):
     def handle_call(self, request: Any, sender: Sender, state: Any) -> Reply | NoReply:
         match request:
             case m.Request(c.CreatePartition() | c.UpdatePartition() | c.DeletePartition() as command):
-                refusal = self._take(command, sender)
+                refusal = self._handle_command(command, sender)
                 if refusal is not None:
                     return Reply(refusal, state)
                 state["changes"] += 1
                 return NoReply(state)
         raise NotImplementedError(repr(request))
 
-    def _take(self, command: Change, sender: Sender) -> Rejected | None:
-        """Have a command carried out; the answer where it is not. What no rule has foreseen is refused as well."""
+    def _handle_command(self, command: PartitionCommand, sender: Sender) -> Rejected | None:
+        """Validate and propose a command. Return None, or a rejection if it is invalid or causes an exception."""
         cluster = self.system.env.published.cluster
         try:
             if not is_administrator(cluster, command.user_id):
@@ -64,6 +64,7 @@ class PartitionManager(GenServer[ControllerEnvironment]):
 
 
 def _node_list(command: c.AnyCommand) -> str | None:
+    """Return the node list that a command assigns, or None if it has none or only adds or removes nodes."""
     match command:
         case c.CreatePartition(partition=partition):
             return partition.nodes

@@ -1,12 +1,14 @@
-"""Prometheus exporter: serves HTTP, to all on `http_port` and the users' socket, to its user on the control socket.
+"""The HTTP actor, which serves Prometheus metrics, the web UI and the console.
 
-Both sockets lie in the state directory. The control socket has an application of its own, with the console in it.
+`http_port` and the users' socket are open to all users. The control socket is restricted to the controller's user and
+has its own application, which includes the console. Both sockets are in the state directory.
 
-Calls    "status" -> dict
-Infos    Renew
-Continue "serve": loading what that takes is a sixth of a start, and Slurm's clients need not wait
-Effects  threads with the HTTP servers; metrics are read off the published state when they are asked for
-Errors   a port that is taken is reported and costs the page and the metrics, never the cluster
+Calls: "status" -> dict.
+Infos: RestartServers.
+Continue: "serve" starts the servers after `init`. Loading them takes a sixth of the startup time, and Slurm clients
+need not wait for it.
+Effects: runs the HTTP servers on threads. Metrics are computed from the published state on request.
+Errors: a port that is in use is reported. It disables the web UI and metrics but does not affect the cluster.
 """
 
 from __future__ import annotations
@@ -22,48 +24,48 @@ import msgspec
 import structlog
 
 from actors.environment import ControllerEnvironment
-from actors.published import Page
+from actors.published import WebUiStatus
 from flurm.config import Config
 from flurm.config.addresses import uses_ipv6
-from flurm.config.nearby import CONTROL_SOCKET, USERS_SOCKET
-from flurm.config.records import bracketed
-from flurm.net.ports import listening_at_all_of
+from flurm.config.nearby import CONTROL_SOCKET, REST_SOCKET
+from flurm.config.records import bracket_ipv6
+from flurm.net.ports import listen_on_families
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
-from flurm.otp.specs import resolve
+from flurm.otp.specs import resolve_start
 
 if TYPE_CHECKING:
-    from actors.net.http_servers import Servers
+    from actors.net.http_servers import HttpServerGroup
 
-SERVED = {
-    CONTROL_SOCKET: ("flurm.web.app:create_control", "OwnersConnection"),
-    USERS_SOCKET: ("flurm.web.app:create", "UsersConnection"),
-    None: ("flurm.web.app:create", "Connection"),
+APP_BY_SOCKET = {
+    CONTROL_SOCKET: ("flurm.web.app:create_control_app", "ControlSocketConnection"),
+    REST_SOCKET: ("flurm.web.app:create_public_app", "UserSocketConnection"),
+    None: ("flurm.web.app:create_public_app", "LimitedHttpConnection"),
 }
-"""Name of a socket's file, None for TCP -> its application, and who may connect (a class of `http_servers`)."""
-MODES = {CONTROL_SOCKET: 0o600, USERS_SOCKET: 0o666}
-CODE = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.page", "flurm.web.rest")
-"""Modules whose functions a running application holds, which therefore go on as they were when the modules change."""
-THIS_HOST = "127.0.0.1"
+"""Maps a socket's file name (None for TCP) to its application and the `http_servers` class that controls access."""
+SOCKET_MODES = {CONTROL_SOCKET: 0o600, REST_SOCKET: 0o666}
+APP_MODULES = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.page", "flurm.web.rest")
+"""A running application holds functions of these modules, so it must be recreated when they are upgraded."""
+DEFAULT_HOST = "127.0.0.1"
 _Opened = TypeVar("_Opened")
 
 log = structlog.get_logger(__name__)
 
 
 class State(msgspec.Struct):
-    """The HTTP servers and where they listen."""
+    """The HTTP servers and their listening addresses."""
 
-    server: Servers | None
+    server: HttpServerGroup | None
     addresses: tuple[str, ...]
-    unserved: tuple[socket.socket, ...] = ()
-    """Until there are servers."""
+    pending_sockets: tuple[socket.socket, ...] = ()
+    """Open sockets whose servers have not started yet."""
 
 
-class Renew(msgspec.Struct, frozen=True):
-    """The code has changed: have new servers, with new applications, take over the sockets."""
+class RestartServers(msgspec.Struct, frozen=True):
+    """A message that hands the sockets to new HTTP servers and applications after a hot upgrade."""
 
 
 class PrometheusExporter(GenServer[ControllerEnvironment]):
-    """Shows the tree and its figures to the world."""
+    """An actor that owns the controller's HTTP servers for metrics, the web UI and the console."""
 
     vsn = 2
 
@@ -72,38 +74,41 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         if published.http_servers is not None:
             published.http_servers.stop()
             published.http_servers = None
-        sockets = tuple(self._opened(self.system.env.config))
-        return Ok(State(None, tuple(map(_shown, sockets)), sockets), continue_="serve")
+        sockets = tuple(self._open_sockets(self.system.env.config))
+        return Ok(State(None, tuple(map(_format_address, sockets)), sockets), continue_="serve")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
-        return NoReply(State(self._serve(state.unserved), state.addresses))
+        return NoReply(State(self._start_servers(state.pending_sockets), state.addresses))
 
-    def _opened(self, config: Config) -> Iterator[socket.socket]:
-        """The sockets to serve on, but for those that cannot be had; what became of the page is told by then."""
-        host = config.http_host or THIS_HOST
+    def _open_sockets(self, config: Config) -> Iterator[socket.socket]:
+        """Yield the listening sockets that can be opened, and publish the web UI's address or error."""
+        host = config.http_host or DEFAULT_HOST
         if config.http_port:
-            where = f"{bracketed(host)}:{config.http_port}"
-            found = _tried(
-                where, partial(listening_at_all_of, host, config.http_port, in_each_family=uses_ipv6(config))
+            address = f"{bracket_ipv6(host)}:{config.http_port}"
+            result = _try_listen(
+                address, partial(listen_on_families, host, config.http_port, in_each_family=uses_ipv6(config))
             )
-            self.system.env.published.page = Page(where, found if isinstance(found, str) else None)
-            if not isinstance(found, str):
-                yield from found
-        for path in (Path(config.state_dir, name) for name in MODES):
-            local = _tried(str(path), partial(_unix_socket, path))
+            self.system.env.published.page = WebUiStatus(address, result if isinstance(result, str) else None)
+            if not isinstance(result, str):
+                yield from result
+        for path in (Path(config.state_dir, name) for name in SOCKET_MODES):
+            local = _try_listen(str(path), partial(_listen_unix, path))
             if not isinstance(local, str):
                 yield local
 
-    def _serve(self, sockets: Iterable[socket.socket]) -> Servers:
+    def _start_servers(self, sockets: Iterable[socket.socket]) -> HttpServerGroup:
+        """Start an HTTP server on each socket, and publish and return the servers."""
         from actors.net import http_servers
 
         servers = []
-        for each in sockets:
-            application, connection = SERVED[Path(each.getsockname()).name if each.family == socket.AF_UNIX else None]
-            made = resolve(application)(self.system)
-            servers.append(http_servers.serve(made, each, getattr(http_servers, connection)))
-        served = self.system.env.published.http_servers = http_servers.Servers(servers)
-        return served
+        for sock in sockets:
+            application, connection = APP_BY_SOCKET[
+                Path(sock.getsockname()).name if sock.family == socket.AF_UNIX else None
+            ]
+            app = resolve_start(application)(self.system)
+            servers.append(http_servers.start_http_server(app, sock, getattr(http_servers, connection)))
+        running = self.system.env.published.http_servers = http_servers.HttpServerGroup(servers)
+        return running
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
         return Reply(self.format_status(state), state)
@@ -112,53 +117,56 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         raise NotImplementedError(repr(message))
 
     def handle_info(self, message: Any, state: State) -> NoReply:
-        if not isinstance(message, Renew) or state.server is None:
+        if not isinstance(message, RestartServers) or state.server is None:
             return NoReply(state)
-        before = state.server
-        after = self._serve([each.dup() for each in before.sockets])
-        before.retire()  # the request that has changed the code is still to be answered
-        return NoReply(State(after, state.addresses))
+        old_servers = state.server
+        new_servers = self._start_servers([sock.dup() for sock in old_servers.sockets])
+        old_servers.drain()  # The request that triggered the upgrade still needs its response.
+        return NoReply(State(new_servers, state.addresses))
 
     def terminate(self, reason: Any, state: State) -> None:
-        for each in state.unserved:
-            each.close()
+        for sock in state.pending_sockets:
+            sock.close()
         if state.server is not None:
             state.server.stop()
         self.system.env.published.http_servers = None
 
     def code_change(self, old_vsn: Any, state: Any, extra: Any) -> Any:
-        """Servers are renewed once the upgrade is done; until then, and where it fails, the old ones go on."""
-        self.info(self.pid, Renew())
+        """Restart the servers after the upgrade. The old ones keep serving until then."""
+        self.info(self.pid, RestartServers())
         return state
 
     def runs_code_of(self, state: State) -> tuple[str, ...]:
-        return CODE
+        return APP_MODULES
 
     def format_status(self, state: State) -> Any:
         return {"addresses": state.addresses}
 
 
-def _tried(where: str, open_one: Callable[[], _Opened]) -> _Opened | str:
-    """What is opened, or why it cannot be had."""
+def _try_listen(address: str, listen: Callable[[], _Opened]) -> _Opened | str:
+    """Return the result of `listen()`. On OSError, log it and return the reason as a string."""
     try:
-        return open_one()
+        return listen()
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
-        log.error("cannot listen on the HTTP address", address=where, reason=reason)
+        log.error("cannot listen on the HTTP address", address=address, reason=reason)
         return reason
 
 
-def _unix_socket(path: Path) -> socket.socket:
-    """A socket that those can reach whom it is for: who holds the state directory may replace a stale one."""
+def _listen_unix(path: Path) -> socket.socket:
+    """Listen on a Unix socket with its mode from SOCKET_MODES.
+
+    An existing file is stale and is replaced, because this controller holds the state directory.
+    """
     path.unlink(missing_ok=True)
-    opened = socket.socket(socket.AF_UNIX)
-    os.fchmod(opened.fileno(), 0o600)  # the file is made with the mode of the socket: at no time can others open it
-    opened.bind(str(path))
-    path.chmod(MODES[path.name])
-    opened.listen()
-    return opened
+    sock = socket.socket(socket.AF_UNIX)
+    os.fchmod(sock.fileno(), 0o600)  # The file inherits this mode, so it is never exposed to other users by accident.
+    sock.bind(str(path))
+    path.chmod(SOCKET_MODES[path.name])
+    sock.listen()
+    return sock
 
 
-def _shown(opened: socket.socket) -> str:
-    name = opened.getsockname()
+def _format_address(sock: socket.socket) -> str:
+    name = sock.getsockname()
     return name if isinstance(name, str) else f"{name[0]}:{name[1]}"

@@ -1,10 +1,10 @@
-"""Protocol decoder: owns the codecs that turn bodies into records.
+"""The protocol decoder actor, which owns the codecs that decode Slurm message bodies.
 
-Casts    Crashed(msg_type, version, traceback): a codec raised something that is no DecodeError
-Calls    "status" -> dict
-Effects  publishes the term "decoder", with which connection handlers decode in their own threads
+Calls: "status" -> dict.
+Casts: CodecCrashed, when a codec raises an exception other than DecodeError.
+Effects: sets `Published.decoder`, which connection handlers use on their own threads.
 
-A codec that crashes is quarantined after three times: its message is refused, everything else goes on.
+A codec that crashes three times is quarantined. Its message type is then refused, and all others keep working.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from protocol.schema import Record
 from protocol.versions import Version
 
 CRASHES_UNTIL_QUARANTINE = 3
-FIRST_NEEDED = (
+PRECOMPILED_MESSAGES = (
     MessageType.REQUEST_SUBMIT_BATCH_JOB,
     MessageType.REQUEST_JOB_INFO,
     MessageType.MESSAGE_NODE_REGISTRATION_STATUS,
@@ -33,8 +33,8 @@ FIRST_NEEDED = (
 log = structlog.get_logger(__name__)
 
 
-class Crashed(msgspec.Struct, frozen=True):
-    """A codec raised something else than DecodeError: a bug in it."""
+class CodecCrashed(msgspec.Struct, frozen=True):
+    """A report that a codec raised an exception other than DecodeError, which indicates a bug."""
 
     msg_type: int
     version: int
@@ -42,14 +42,14 @@ class Crashed(msgspec.Struct, frozen=True):
 
 
 class Decoder:
-    """What handlers decode with. Safe for many threads: it only reads."""
+    """An immutable, thread-safe decoder of request bodies that reports codec crashes."""
 
     def __init__(self, report: Any, quarantined: frozenset[tuple[int, int]] = frozenset()) -> None:
         self._report = report
         self.quarantined = quarantined
 
     def decode(self, msg_type: int, body: bytes, version: int) -> Record | None:
-        """The record of a request's body. Raises DecodeError, also for a message in quarantine."""
+        """Decode a request body. Raises DecodeError if it is invalid or its codec is quarantined."""
         if (msg_type, version) in self.quarantined:
             raise DecodeError(
                 message_name(msg_type),
@@ -62,21 +62,21 @@ class Decoder:
         except DecodeError:
             raise
         except Exception as error:
-            self._report(Crashed(msg_type, version, repr(error)))
+            self._report(CodecCrashed(msg_type, version, repr(error)))
             raise DecodeError(
                 message_name(msg_type), "", 0, f"the decoder for this message type failed: {error!r}"
             ) from error
 
 
 class State(msgspec.Struct):
-    """Crashes by message and version."""
+    """The crash counts and the quarantined codecs, by message type and protocol version."""
 
     crashes: dict[tuple[int, int], int] = msgspec.field(default_factory=dict)
     quarantined: frozenset[tuple[int, int]] = frozenset()
 
 
 class ProtocolDecoder(GenServer[ControllerEnvironment]):
-    """Compiles what is needed first, counts crashes, quarantines."""
+    """An actor that precompiles common codecs and quarantines those that crash repeatedly."""
 
     vsn = 1
 
@@ -85,7 +85,7 @@ class ProtocolDecoder(GenServer[ControllerEnvironment]):
         return Ok(State(), continue_="compile")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
-        for msg_type in FIRST_NEEDED:
+        for msg_type in PRECOMPILED_MESSAGES:
             body = body_class(msg_type)
             if body is not None:
                 prepare(body, Version.V22_05)
@@ -95,22 +95,23 @@ class ProtocolDecoder(GenServer[ControllerEnvironment]):
         return Reply(self.format_status(state), state)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
-        if not isinstance(message, Crashed):
+        if not isinstance(message, CodecCrashed):
             raise NotImplementedError(repr(message))
-        where = (message.msg_type, message.version)
-        state.crashes[where] = state.crashes.get(where, 0) + 1
+        key = (message.msg_type, message.version)
+        state.crashes[key] = state.crashes.get(key, 0) + 1
         log.error(
             "unexpected error in a Slurm message decoder",
             message=message_name(message.msg_type),
             version=message.version,
             error=message.error,
         )
-        if state.crashes[where] >= CRASHES_UNTIL_QUARANTINE and where not in state.quarantined:
-            state.quarantined |= {where}
+        if state.crashes[key] >= CRASHES_UNTIL_QUARANTINE and key not in state.quarantined:
+            state.quarantined |= {key}
             self._publish(state.quarantined)
         return NoReply(state)
 
     def _publish(self, quarantined: frozenset[tuple[int, int]]) -> None:
+        """Publish a new Decoder that refuses the quarantined message types."""
         system, name = self.system, self.name
         assert name is not None
         self.system.env.published.decoder = Decoder(lambda report: system.cast(name, report), quarantined)

@@ -1,9 +1,9 @@
-"""Protocol encoder: owns the kept wire forms of records.
+"""The protocol encoder actor, which owns the cache of encoded records.
 
-Infos    "sweep": drop listings that nobody asks for, or whose jobs are gone; give back the heap after a large purge
-Continue "populate": fill the acceptor pool; the encoder is the last to start, so decoder and forms are there
-Calls    "status" -> dict
-Effects  publishes the term "kept": a job's bytes are packed once per version and copied into the next listing
+Calls: "status" -> dict.
+Infos: "sweep" evicts listings that are unused or whose jobs are gone, and trims the heap after a large purge.
+Continue: "populate" fills the acceptor pool. The encoder starts last, so the decoder and the cache exist by then.
+Effects: sets `Published.response_cache`. A job is encoded once per version and copied into later listings.
 """
 
 from __future__ import annotations
@@ -11,50 +11,53 @@ from __future__ import annotations
 from typing import Any
 
 from actors.environment import ControllerEnvironment
-from flurm.bridge.shown.kept import KeptForms
+from flurm.bridge.shown.kept import ResponseCache
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.portable import kernel
 
-SWEEP_S = 30.0
-MANY_JOBS = 2000
+SWEEP_INTERVAL_S = 30.0
+MIN_PURGED_JOBS_FOR_TRIM = 2000
 
 
 class ProtocolEncoder(GenServer[ControllerEnvironment]):
-    """Keeps what has been packed, as long as the record it was packed from is the current one."""
+    """An actor that publishes and prunes the cache of encoded records, valid until a record changes."""
 
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
-        kept = KeptForms()
-        self.system.env.published.kept = kept
-        self.send_after(SWEEP_S, "sweep")
-        return Ok(kept, continue_="populate")
+        cache = ResponseCache()
+        self.system.env.published.response_cache = cache
+        self.send_after(SWEEP_INTERVAL_S, "sweep")
+        return Ok(cache, continue_="populate")
 
-    def handle_continue(self, what: Any, state: KeptForms) -> NoReply:
-        for _ in range(self.system.env.service.pool.usual):
+    def handle_continue(self, what: Any, state: ResponseCache) -> NoReply:
+        for _ in range(self.system.env.service.pool.min_size):
             self.system.start_child("flurm_acceptor_pool", {})
         return NoReply(state)
 
-    def handle_call(self, request: Any, sender: Sender, state: KeptForms) -> Reply:
+    def handle_call(self, request: Any, sender: Sender, state: ResponseCache) -> Reply:
         return Reply(self.format_status(state), state)
 
-    def handle_info(self, message: Any, state: KeptForms) -> NoReply:
+    def handle_info(self, message: Any, state: ResponseCache) -> NoReply:
         if message == "sweep":
             cluster = self.system.env.published.known_cluster
             if cluster is not None:
-                with self.system.env.failures.of("pruning the cache of encoded job records"):
+                with self.system.env.failures.guard("pruning the cache of encoded job records"):
                     state.sweep(cluster)
-                    _give_back(state, len(cluster.jobs))
-            self.send_after(SWEEP_S, "sweep")
+                    _trim_heap_after_purge(state, len(cluster.jobs))
+            self.send_after(SWEEP_INTERVAL_S, "sweep")
         return NoReply(state)
 
-    def format_status(self, state: KeptForms) -> Any:
+    def format_status(self, state: ResponseCache) -> Any:
         return {"forms": state.size}
 
 
-def _give_back(kept: KeptForms, jobs: int) -> None:
-    """What a rush has freed stays resident otherwise. Not at every sweep: threads that want memory wait meanwhile."""
-    kept.most_jobs = max(kept.most_jobs, jobs)
-    if kept.most_jobs - jobs >= max(jobs, MANY_JOBS):
-        kept.most_jobs = jobs
-        kernel.give_back_heap()
+def _trim_heap_after_purge(cache: ResponseCache, job_count: int) -> None:
+    """Return freed memory to the OS once the job count has fallen far below its peak.
+
+    The memory would otherwise stay resident. Trimming blocks threads that allocate, so it is not done on every sweep.
+    """
+    cache.peak_job_count = max(cache.peak_job_count, job_count)
+    if cache.peak_job_count - job_count >= max(job_count, MIN_PURGED_JOBS_FOR_TRIM):
+        cache.peak_job_count = job_count
+        kernel.trim_heap()

@@ -1,7 +1,7 @@
-"""What processes of the controller's tree publish: each value has one process that sets it, and all may read it.
+"""Values that the controller's actors publish. Each has one writer and any number of readers.
 
-Nobody sends or waits for a message to read. A value is replaced as a whole, so whoever took it keeps what he saw. It
-stays when its process dies, until the next one sets it anew.
+Reading needs no message. A value is replaced as a whole, so a reader's reference stays consistent. It survives the exit
+of its actor until the restarted actor replaces it.
 """
 
 from __future__ import annotations
@@ -11,39 +11,39 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from actors.messages import Snapshots
+from actors.messages import SnapshotStats
 from actors.replicas.comparison import Agreement, Comparison
-from flurm.bridge.federation.contacts import Contact
-from flurm.bridge.shown.kept import KeptForms
-from flurm.bridge.shown.nodes import Load
+from flurm.bridge.federation.contacts import SiblingStatus
+from flurm.bridge.shown.kept import ResponseCache
+from flurm.bridge.shown.nodes import NodeLoad
 from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration, Status
 from flurm.sched.budget import OverBudget
-from flurm.sched.verdict import Verdict
-from flurm.storage.state import State
-from flurm.storage.writer import Counters, LogWriter
+from flurm.sched.verdict import PendingReason
+from flurm.storage.state import AppliedState
+from flurm.storage.writer import LogWriter, WriterStats
 from protocol.schema import Record
 
-__all__ = ["Applied", "Clocks", "Page", "Published"]
+__all__ = ["ClockSkew", "Published", "PublishedState", "WebUiStatus"]
 
 
 class Decoder(Protocol):
-    """Makes records of requests' bodies, in any thread."""
+    """A thread-safe decoder of request bodies."""
 
     def decode(self, msg_type: int, body: bytes, version: int) -> Record | None:
-        """The record of a body. Raises DecodeError."""
+        """Decode a request body into its record. Raises DecodeError."""
 
 
 class JobCounters(Protocol):
-    """Jobs since the job manager began."""
+    """The job manager's counts of submitted and ended jobs."""
 
     submitted: int
     ended: dict[str, int]
-    """State -> how many jobs ended in it."""
+    """The number of ended jobs by final state."""
 
 
 class CycleTimes(Protocol):
-    """How long scheduling cycles took, as a histogram, and what keeps the configured plugin from planning."""
+    """A histogram of scheduling cycle durations, and the configured plugin's failure, if any."""
 
     trouble: str | None
     bounds_ms: tuple[float, ...]
@@ -52,40 +52,43 @@ class CycleTimes(Protocol):
 
 
 class Stoppable(Protocol):
-    """What a process that was killed has left running, for its successor to end."""
+    """A service that a killed actor may leave running, and that its successor must stop."""
 
     @property
-    def is_ending(self) -> bool:
-        """Whether it was told to end."""
+    def is_stopping(self) -> bool:
+        """Whether the service has been asked to stop."""
 
     def stop(self) -> None:
-        """End it."""
+        """Stop the service."""
 
 
-class Page(NamedTuple):
-    """Where people find the page, and why it is not there."""
+class WebUiStatus(NamedTuple):
+    """The web UI's address, and the error if it could not listen there."""
 
     address: str | None = None
-    """host:port; None where the configuration wants none."""
+    """The address as host:port, or None if the web UI is disabled."""
     failure: str | None = None
 
 
-class Clocks(NamedTuple):
-    """How the controllers' clocks compare."""
+class ClockSkew(NamedTuple):
+    """The result of comparing the controllers' wall clocks."""
 
     warning: str = ""
-    """Who differs from the others; empty where nobody does."""
+    """A description of the controllers whose clocks differ, or an empty string."""
     ahead_s: int = 0
-    """How far this controller's is ahead of those of most."""
+    """How far this controller's clock is ahead of the majority."""
     origin_s: float | None = None
-    """Its time less its monotonic clock, when they were compared."""
+    """The wall-clock time minus the monotonic time at the comparison."""
 
-    def ahead_by_now_s(self, origin_s: float) -> int:
-        """`ahead_s` where that difference is `origin_s` by now: it may have been set forward a moment ago."""
+    def current_ahead_s(self, origin_s: float) -> int:
+        """Return `ahead_s` plus any forward jump of the wall clock since the comparison.
+
+        `origin_s` is the current wall-clock time minus the monotonic time.
+        """
         return self.ahead_s + (0 if self.origin_s is None else max(0, int(origin_s - self.origin_s)))
 
 
-class Applied(msgspec.Struct, frozen=True):
+class PublishedState(msgspec.Struct, frozen=True):
     """The state after one log entry, with the Raft membership at that entry: everything that a snapshot holds."""
 
     cluster: Cluster
@@ -95,104 +98,111 @@ class Applied(msgspec.Struct, frozen=True):
 
 
 class Published:
-    """The published values. Those without a default are there once their process has begun; reading one of them before
-    raises AttributeError, which costs a request that comes too early its connection."""
+    """The shared values that the controller's actors publish for lock-free reading.
+
+    A field without a default exists only after its actor has started. Reading it earlier raises AttributeError, which
+    closes the connection of a request that arrives too early.
+    """
 
     cluster: Cluster
-    """The applied state, of the state manager."""
+    """The applied cluster state. Set by the state manager."""
     cluster_index: int = 0
-    """The log entry up to which `cluster` was made."""
-    applied: Applied = Applied(Cluster())
+    """The index of the last log entry applied to `cluster`."""
+    applied: PublishedState = PublishedState(Cluster())
     """`cluster` and `cluster_index` in one value, for readers that need the two to match exactly."""
     comparison: Comparison = Comparison()
     """The latest comparison of the state with that of the other controllers (`actors.replicas`)."""
-    in_charge: bool = True
-    """Whether this controller acts for the cluster, of the state manager; a tree without consensus always does.
+    is_active_leader: bool = True
+    """Whether this controller is the active leader. Set by the state manager, and always true without consensus.
 
-    Of several controllers one is in charge: it leads, and has applied everything that was committed before its term. It
-    plans, talks to nodes and carries effects out; the others only follow the log. One that was in charge and lost the
-    others goes on to think so for at most an election timeout; what it decides meanwhile is never committed."""
-    in_charge_s: int = 0
-    """When it last took charge, of the state manager (`flurm.core.hearing`)."""
+    The active leader is the Raft leader once it has applied everything committed before its term. It schedules,
+    contacts nodes and executes effects, while the others only follow the log. A partitioned leader keeps this flag for
+    at most an election timeout, and its decisions in that time are never committed.
+    """
+    active_since_s: int = 0
+    """When this controller last became the active leader. Set by the state manager (`flurm.core.hearing`)."""
     is_starting: bool = False
-    """Of the application, until it has let clients in. A plan that is made before would hold up the first answer, and
-    be dropped where the configuration is stored after it."""
+    """Set by the application until it accepts clients.
+
+    Scheduling before that would delay the first reply, and the plan would be discarded if the configuration were
+    committed after it.
+    """
     leader: str | None = None
-    """The member that leads, as far as consensus here knows."""
+    """The current Raft leader, as far as this member knows."""
     is_alone: bool = False
-    """Whether this controller has reached no majority for a while, and so sends clients elsewhere."""
+    """Whether this controller has been cut off from a majority for a while, and therefore turns clients away."""
     recent_until_s: float = float("inf")
-    """Until when, on the monotonic clock, `cluster` is no more than a moment old (`actors.net.lateness`)."""
+    """The monotonic time until which `cluster` counts as fresh (`actors.net.lateness`)."""
     has_other_files: bool = False
-    """Whether this controller's files, when it last read them, said something else than it goes by."""
-    clocks: Clocks = Clocks()
-    """Of who watches the peers (`flurm.console.clocks`)."""
+    """Whether the local configuration files, when last read, differed from the configuration in use."""
+    clocks: ClockSkew = ClockSkew()
+    """Set by the thread that monitors the peers (`flurm.console.clocks`)."""
     members: Configuration = Configuration()
-    """The cluster of controllers, of consensus."""
+    """The Raft membership. Set by consensus."""
     consensus: Status | None = None
-    """How consensus is, for those who need not know it exactly."""
+    """The Raft status, which may be slightly out of date."""
     log_writer: LogWriter | None = None
-    """What makes the log durable, of consensus."""
-    written: Counters
-    """What it and those before it have done."""
-    snapshots: Snapshots = Snapshots()
-    """Of the state manager."""
-    checkpoints: Snapshots = Snapshots()
-    """Of the state manager's helper that writes them."""
+    """The writer that makes the Raft log durable. Set by consensus."""
+    written: WriterStats
+    """The cumulative counters of the log writer and its predecessors."""
+    snapshots: SnapshotStats = SnapshotStats()
+    """Set by the state manager."""
+    checkpoints: SnapshotStats = SnapshotStats()
+    """Set by the checkpoint writer."""
     decoder: Decoder
-    """Of the protocol decoder."""
-    kept: KeptForms
-    """Wire forms of records, of the protocol encoder."""
-    loads: dict[str, Load]
-    """What each node has said last: of whoever has heard it, in a registration or in the answer to a ping."""
+    """Set by the protocol decoder."""
+    response_cache: ResponseCache
+    """The cache of encoded records. Set by the protocol encoder."""
+    loads: dict[str, NodeLoad]
+    """Each node's latest load. Set by the actor that receives its registration or ping reply."""
     registered_s: dict[str, float]
-    """When each node's last registration was taken, of the node manager."""
+    """When each node's latest registration was accepted. Set by the node manager."""
     registered_under: dict[str, str]
-    """The fingerprint of the cluster's configuration at that time."""
-    contacts: dict[int, Contact]
-    """By the number of a sibling: of its line, and of its session."""
+    """The fingerprint of the cluster's configuration at each node's latest registration."""
+    contacts: dict[int, SiblingStatus]
+    """The connection status of each federation sibling, by ID. Set by its outbound and inbound connections."""
     job_counters: JobCounters | None = None
-    """Of the job manager."""
+    """Set by the job manager."""
     over_budget: OverBudget = OverBudget()
     """The jobs that the queue manager left out of its last order."""
-    verdicts: Mapping[int, Verdict] = {}
+    verdicts: Mapping[int, PendingReason] = {}
     cycles: CycleTimes | None = None
-    """Of the scheduler engine."""
+    """Set by the scheduler engine."""
     health: dict[str, Any] = {"status": "starting"}
-    """What /health shows, of the health checker."""
+    """The report that /health returns. Set by the health checker."""
     http_servers: Stoppable | None = None
-    """Of the exporter."""
-    page: Page = Page()
-    """Of the exporter."""
+    """Set by the Prometheus exporter."""
+    page: WebUiStatus = WebUiStatus()
+    """Set by the Prometheus exporter."""
 
     def __init__(self) -> None:
-        self.written = Counters()
+        self.written = WriterStats()
         self.loads = {}
         self.registered_s = {}
         self.registered_under = {}
         self.contacts = {}
 
     def has_vote(self, member: str) -> bool:
-        """Whether `member` belongs to the cluster of controllers, rather than waits to be added or is just learning."""
+        """Return whether `member` is a Raft voter, as opposed to a learner or a controller not yet added."""
         return member in self.members.voters or member in self.members.outgoing
 
-    def waits_for(self, member: str) -> str:
-        """What `member`, this controller, lacks to serve clients: "to be added", "a majority", or nothing."""
+    def not_ready_reason(self, member: str) -> str:
+        """Return what this controller is waiting for: "to be added", "a majority", or an empty string."""
         if not self.has_vote(member):
             return "to be added"
         return "a majority" if self.leader is None else ""
 
     @property
     def is_diverged(self) -> bool:
-        """Whether a majority of the controllers has another state, so that this one must not serve or act."""
+        """Whether this controller's state differs from the majority's, so that it must not serve or act."""
         return self.comparison.agreement is Agreement.DIVERGED
 
     @property
     def known_cluster(self) -> Cluster | None:
-        """`cluster`; None while there is none yet."""
+        """The applied cluster state, or None if none has been published yet."""
         return getattr(self, "cluster", None)
 
     @property
-    def state(self) -> State:
-        """`cluster` and where in the log it stands, for a backup."""
-        return State(self.cluster, self.cluster_index, self.consensus.term if self.consensus is not None else 0)
+    def state(self) -> AppliedState:
+        """The cluster state with its log index and term, for a backup."""
+        return AppliedState(self.cluster, self.cluster_index, self.consensus.term if self.consensus is not None else 0)

@@ -1,8 +1,8 @@
-"""Queue manager: owns the order of the pending queue.
+"""The queue manager actor, which maintains the order of the pending queue.
 
-Calls    QueueOrder(cluster, now_s) -> tuple of job ids, first to be considered first
-Effects  publishes the jobs that the order leaves out because they exceed the scheduling budget
-Errors   a queue that cannot be put in order ends the process once, then it counts as empty (`Failures`)
+Calls: QueueOrder(cluster, now_s) -> job IDs in scheduling order.
+Effects: publishes the jobs that the order leaves out because they exceed the scheduling budget.
+Errors: a failure to sort crashes the actor once. If it recurs, the queue is treated as empty (`FailureTracker`).
 """
 
 from __future__ import annotations
@@ -16,20 +16,23 @@ from actors.environment import ControllerEnvironment
 from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, Ok, Reply, Sender
 from flurm.sched.budget import OverBudget
-from flurm.sched.queue import Queue
+from flurm.sched.queue import PendingQueue
 
 
 class State(msgspec.Struct):
-    """The last order, and of which state it is: the next one is that, corrected by what has changed."""
+    """The last queue order and the cluster state that it is for, kept for incremental updates."""
 
     cluster: Cluster | None = None
     now_s: int = 0
     order: tuple[int, ...] = ()
-    queue: Queue | None = None
+    queue: PendingQueue | None = None
 
 
 class QueueManager(GenServer[ControllerEnvironment]):
-    """Sorts what may run by partition tier, priority and age; leaves out what is held or not yet due."""
+    """An actor that sorts pending jobs by partition tier, priority and age.
+
+    Jobs that are held or not yet eligible are left out.
+    """
 
     vsn = 1
 
@@ -41,8 +44,8 @@ class QueueManager(GenServer[ControllerEnvironment]):
             case m.QueueOrder(cluster, now_s):
                 if state.cluster is not cluster or state.now_s != now_s:
                     queue = None
-                    with self.system.env.failures.of("sorting the pending job queue"):
-                        queue = state.queue.following(cluster, now_s) if state.queue else Queue(cluster, now_s)
+                    with self.system.env.failures.guard("sorting the pending job queue"):
+                        queue = state.queue.advance(cluster, now_s) if state.queue else PendingQueue(cluster, now_s)
                     order = () if queue is None else queue.order
                     self.system.env.published.over_budget = OverBudget() if queue is None else queue.over_budget
                     state = State(cluster, now_s, order, queue=queue)
@@ -50,10 +53,10 @@ class QueueManager(GenServer[ControllerEnvironment]):
         raise NotImplementedError(repr(request))
 
     def runs_code_of(self, state: State) -> tuple[str, ...]:
-        return (Queue.__module__,)
+        return (PendingQueue.__module__,)
 
     def code_change(self, old_vsn: Any, state: State, extra: Any) -> State:
-        """What the old code has sorted may be wrong for the new one."""
+        """Discard the cached order, which may be wrong for the new code."""
         return State()
 
     def format_status(self, state: State) -> Any:

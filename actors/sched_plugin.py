@@ -1,10 +1,10 @@
-"""Scheduler plugin process: a policy, asked for plans. One process each for fifo, backfill, fairshare and a site's own.
+"""The scheduler plugin actor. One runs for each of fifo, backfill, fairshare and a site's policies.
 
-Args     policy: "module:Class", a flurm.sched.policies.Policy
-Calls    MakePlan -> flurm.sched.plan.Plan | NoPlan | None
-Effects  none: a policy is pure, the engine proposes what it decides
-Errors   a policy that raises is passed over and begins afresh: what makes one raise is mostly there in the next cycle
-         too, and restarts without end would take the supervisors along
+Arguments: `policy`, the "module:Class" of a flurm.sched.policies.Policy.
+Calls: MakePlan -> Plan, PlanFailed or None.
+Effects: none. A policy is pure, and the engine proposes its decisions.
+Errors: a policy that raises is skipped and recreated without a crash. The cause usually persists into the next cycle,
+and endless restarts would bring down the supervisors.
 """
 
 from __future__ import annotations
@@ -21,44 +21,44 @@ import msgspec
 import structlog
 
 from actors import messages as m
-from flurm.os_errors import in_words
+from flurm.os_errors import describe_error
 from flurm.otp import GenServer, Ok, Reply, Sender
 from flurm.sched.policies import Policy
 
-BUILT_IN = {
+BUILTIN_PLUGINS = {
     "flurm_sched_fifo": "flurm.sched.policies:Fifo",
     "flurm_sched_backfill": "flurm.sched.policies:Backfill",
     "flurm_sched_fairshare": "flurm.sched.policies:Fairshare",
 }
-REMEMBERING = ("flurm.sched.", "flurm.core.places.", "flurm.core.policy.")
-"""Packages of whose work a policy keeps something from one pass to the next."""
+CACHING_PACKAGES = ("flurm.sched.", "flurm.core.places.", "flurm.core.policy.")
+"""The packages whose results a policy caches between cycles."""
 
 log = structlog.get_logger(__name__)
-_invalidating = threading.Lock()
-"""Python raises KeyError where two threads do that at once."""
+_invalidate_lock = threading.Lock()
+"""`importlib.invalidate_caches` raises KeyError if two threads call it at once."""
 
 
-def installed() -> dict[str, str]:
-    """The policies of other packages, by name (entry point group `flurm.schedulers`)."""
-    with _invalidating:
-        importlib.invalidate_caches()  # one may have been installed since this process began
-    return {point.name: point.value for point in entry_points(group="flurm.schedulers")}
+def installed_plugins() -> dict[str, str]:
+    """Return the "module:Class" of each policy in the `flurm.schedulers` entry point group, by name."""
+    with _invalidate_lock:
+        importlib.invalidate_caches()  # A plugin may have been installed since this process started.
+    return {entry_point.name: entry_point.value for entry_point in entry_points(group="flurm.schedulers")}
 
 
-def policies_of(names: Iterable[str], others: Mapping[str, str]) -> list[Policy]:
-    """New ones, for whoever tries something out. Raises KeyError."""
-    return [resolve_name({**BUILT_IN, **others}[name])() for name in names]
+def create_policies(names: Iterable[str], site_plugins: Mapping[str, str]) -> list[Policy]:
+    """Create new instances of the named policies for a trial run. Raises KeyError for an unknown name."""
+    return [resolve_name({**BUILTIN_PLUGINS, **site_plugins}[name])() for name in names]
 
 
 class State(msgspec.Struct):
-    """The policy, which may remember what it has worked out of earlier snapshots."""
+    """The policy instance, which may cache results from earlier cycles, and its count of plans."""
 
     policy: Policy
     plans: int = 0
 
 
 class SchedulerPlugin(GenServer):
-    """Answers the engine with what its policy decides."""
+    """An actor that runs one scheduling policy for the scheduler engine."""
 
     vsn = 1
 
@@ -72,19 +72,19 @@ class SchedulerPlugin(GenServer):
                     plan = state.policy.plan(cluster, order, now_s)
                 except Exception as error:
                     log.exception("scheduler plugin raised an exception", plugin=self.name)
-                    return Reply(m.NoPlan(in_words(error)), self._afresh(state))
+                    return Reply(m.PlanFailed(describe_error(error)), self._reset_policy(state))
                 return Reply(plan, State(state.policy, state.plans + 1))
         raise NotImplementedError(repr(request))
 
     def runs_code_of(self, state: State) -> tuple[str, ...]:
-        own = (cls.__module__ for cls in type(state.policy).__mro__ if issubclass(cls, Policy))
-        return (*own, *[name for name in sys.modules.copy() if name.startswith(REMEMBERING)])
+        policy_modules = (cls.__module__ for cls in type(state.policy).__mro__ if issubclass(cls, Policy))
+        return (*policy_modules, *[name for name in sys.modules.copy() if name.startswith(CACHING_PACKAGES)])
 
     def code_change(self, old_vsn: Any, state: State, extra: Any) -> State:
-        """What the old code remembered may be wrong for the new one."""
-        return self._afresh(state)
+        """Recreate the policy, because its caches may be wrong for the new code."""
+        return self._reset_policy(state)
 
-    def _afresh(self, state: State) -> State:
+    def _reset_policy(self, state: State) -> State:
         return State(type(state.policy)(), state.plans)
 
     def format_status(self, state: State) -> Any:

@@ -1,14 +1,15 @@
-"""Scheduler engine: decides when to plan, on which snapshot, with which plugin.
+"""The scheduler engine actor, which decides when to run a cycle, on which state and with which plugin.
 
-Calls    RunCycle -> CycleReport; "status" -> dict
-Casts    Changed, from whoever changed something that may let a job start; TookCharge; Reconfigured
-Effects  proposes ApplyPlan, Reckon and Rank to the state manager; where no cycle succeeds for long, has consensus hand
-         leadership over
-Errors   for a plugin that fails or is late the next one plans (`Selection`); what a new engine would die of again costs
-         one cycle (`Failures`)
+Calls: RunCycle -> CycleReport; "status" -> dict.
+Casts: StateChanged, after a change that may let a job start; BecameActiveLeader; Reconfigured.
+Effects: proposes plans, usage decay and priority updates through the state manager. Transfers leadership if cycles keep
+failing.
+Errors: if a plugin fails or times out, the next one is used (`PluginChain`). A recurring exception costs only that
+cycle (`FailureTracker`).
 
-A change plans at once; changes that arrive while a plan is on its way are gathered into the next one. The documented
-timer plans as well, because time itself lets jobs start. Jobs that stream into a full cluster are gathered a little.
+A change triggers a cycle immediately. Changes that arrive while a plan is being committed are batched into the next
+cycle, and submissions to a full cluster are batched briefly. A periodic timer also runs cycles, because jobs can become
+eligible as time passes.
 """
 
 from __future__ import annotations
@@ -21,57 +22,62 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerEnvironment
-from actors.handing_over import Failing
+from actors.handing_over import FailureStreak
 from actors.names import CONSENSUS, PLUGIN_SUP, QUEUE_MANAGER, STATE_MANAGER
-from actors.sched_plugin import BUILT_IN
-from actors.tracer import TRACER, Span, Spans
+from actors.sched_plugin import BUILTIN_PLUGINS
+from actors.tracer import TRACER, Span, SpanBatch
 from flurm.bridge.users import groups_of
-from flurm.core.commands import ApplyPlan, Reckon
-from flurm.core.effects import Planned
+from flurm.core.commands import ApplyPlan, DecayUsage
+from flurm.core.effects import PlanChunkApplied
 from flurm.core.records.cluster import Cluster
 from flurm.otp import CallTimeout, GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender, TimerRef
 from flurm.raft.events import TransferLeadership
 from flurm.sched import reckoning
-from flurm.sched.admission import admitted, that_complete
-from flurm.sched.pieces import first_piece
-from flurm.sched.selection import FIFO, Selection
+from flurm.sched.admission import admit_queue, completing_partitions
+from flurm.sched.pieces import split_plan
+from flurm.sched.selection import FIFO, PluginChain
 from flurm.sched.verdict import Plan
 
 PLUGIN_TIMEOUT_S = 30.0
-JOBS_A_TIMEOUT = 100_000
-"""For a longer queue FLURM's own plugins have so much longer: another one would only begin anew."""
+JOBS_PER_TIMEOUT = 100_000
+"""Above this queue length, the timeout of built-in plugins grows in proportion. A fallback would only start over."""
 SITE_TIMEOUT_S = 3.0
-"""A site's own plugin has so long, and a millisecond for each job."""
+"""The timeout of a site plugin, plus one millisecond per job."""
 MAX_CYCLE_S = 60
-BRIEF_S = 0.005
-"""No rest follows a cycle that has started jobs and was briefer: the next ones would wait for it on idle CPUs."""
-REST_PER_CYCLE = 4.0
-"""A cycle is followed by so many times its own length without one: planning takes a fifth of the time at most."""
-SAVED_S = 0.1
-"""So much of the time that went by without need of a rest counts towards that of a cycle that has started jobs: on a
-busy host one in ten is held up by something else."""
-REST_UNASKED = 49.0
-"""The same for the timer's cycles, which nobody asked for."""
-MAX_GATHERING_S = 0.1
-"""So it is, up to this long, after a cycle that has only told jobs why they wait, while no node has changed:
-or there would be a commit for every few submissions."""
-MAX_REST_S = 10.0
-RETRY_S = 0.02
+SHORT_CYCLE_S = 0.005
+"""A shorter cycle that started jobs has no cooldown, which would leave CPUs idle while the next jobs wait."""
+COOLDOWN_FACTOR = 4.0
+"""The cooldown after a cycle, as a multiple of its duration. This limits scheduling to a fifth of the time."""
+MAX_IDLE_CREDIT_S = 0.1
+"""Up to this much earlier idle time counts towards the cooldown of a cycle that started jobs.
+
+On a busy host, one cycle in ten is delayed by unrelated work.
+"""
+TIMER_COOLDOWN_FACTOR = 49.0
+"""The cooldown factor for cycles that only the periodic timer triggers."""
+MAX_BATCH_DELAY_S = 0.1
+"""The timer's cooldown also applies, up to this limit, after a cycle that only updated pending reasons, while no node
+changes.
+
+This avoids a commit for every few submissions.
+"""
+MAX_COOLDOWN_S = 10.0
+RETRY_DELAY_S = 0.02
 BOUNDS_MS = (0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 5000)
 
 log = structlog.get_logger(__name__)
 
 
-class NotInstalled(Exception):
-    """The configuration names a plugin that this controller does not know."""
+class PluginNotInstalledError(Exception):
+    """The configuration names a scheduler plugin that is not installed on this controller."""
 
 
-class PolicyFailed(Exception):
-    """A plugin has made no plan."""
+class PolicyError(Exception):
+    """A scheduler plugin failed to produce a plan."""
 
 
-class Statistics(msgspec.Struct):
-    """Figures of the cycles so far, in microseconds (sdiag shows them)."""
+class CycleStatistics(msgspec.Struct):
+    """Cumulative scheduling cycle statistics, with durations in microseconds as in sdiag."""
 
     cycles: int = 0
     last_us: int = 0
@@ -82,262 +88,275 @@ class Statistics(msgspec.Struct):
     started: int = 0
     failures: int = 0
     trouble: str | None = None
-    """Why the configured plugin does not plan, since it has failed time and again."""
+    """The reason why the configured plugin is skipped after repeated failures."""
     bounds_ms: tuple[float, ...] = BOUNDS_MS
     buckets: list[int] = msgspec.field(default_factory=lambda: [0] * (len(BOUNDS_MS) + 1))
 
 
 class State(msgspec.Struct):
-    """Which plugin, what is under way, and the figures."""
+    """The engine's plugin selection, cycle timing, in-flight proposals and statistics."""
 
     plugin: str
     interval_s: float
-    selection: Selection
+    selection: PluginChain
     timer: TimerRef | None = None
     planned: Cluster | None = None
     planned_s: int = 0
     wake_s: int = 0
-    """When that plan is outdated though nothing has changed."""
+    """When the last plan becomes outdated even if the cluster does not change."""
     proposing: bool = False
-    again: bool = False
-    waiting: bool = False
-    reckoning: bool = False
+    rerun: bool = False
+    cycle_scheduled: bool = False
+    updating_priorities: bool = False
     resume_s: float = 0.0
-    """When the next cycle may begin at the earliest."""
-    resume_unasked_s: float = 0.0
-    """When the timer may begin one."""
-    gathers_until_s: float = 0.0
-    """When the next one may begin where no node has changed since `planned`."""
-    gathering: TimerRef | None = None
-    """Of the cycle that it is `waiting` for, if that was put off until then."""
-    failing: Failing = msgspec.field(default_factory=Failing)
-    statistics: Statistics = msgspec.field(default_factory=Statistics)
-    rest: ApplyPlan | None = None
-    """Of the plan of which it is `proposing` a piece."""
+    """The earliest start of the next cycle."""
+    timer_resume_s: float = 0.0
+    """The earliest start of a cycle that the periodic timer triggers."""
+    batch_until_s: float = 0.0
+    """The earliest start of the next cycle if no node has changed since `planned`."""
+    batch_timer: TimerRef | None = None
+    """The timer of the scheduled cycle, if it was delayed until `batch_until_s`."""
+    failure_streak: FailureStreak = msgspec.field(default_factory=FailureStreak)
+    statistics: CycleStatistics = msgspec.field(default_factory=CycleStatistics)
+    remaining_plan: ApplyPlan | None = None
+    """The part of the current plan that has not been proposed yet."""
 
 
 class SchedulerEngine(GenServer[ControllerEnvironment]):
-    """Turns snapshots of the cluster into start decisions."""
+    """An actor that runs scheduling cycles and proposes the resulting job starts."""
 
     vsn = 1
-    coalesced = (m.Changed,)
+    coalesced = (m.StateChanged,)
 
     def init(self, args: dict[str, Any]) -> Ok:
         config = self.system.env.config
-        state = State(config.scheduler_plugin, config.schedule_interval / 1000, Selection(config.scheduler_plugins))
-        before = self.system.env.published.cycles
-        if isinstance(before, Statistics):  # a counter never falls
-            state.statistics = msgspec.structs.replace(before, trouble=None)
+        state = State(config.scheduler_plugin, config.schedule_interval / 1000, PluginChain(config.scheduler_plugins))
+        previous = self.system.env.published.cycles
+        if isinstance(previous, CycleStatistics):  # Counters must not decrease across a restart.
+            state.statistics = msgspec.structs.replace(previous, trouble=None)
         self.system.env.published.cycles = state.statistics
         state.timer = self.send_after(state.interval_s, "timer")
-        self.cast(self.pid, m.Changed())
+        self.cast(self.pid, m.StateChanged())
         return Ok(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
         match request:
             case m.RunCycle():
-                return Reply(self._cycle(state, force=True), state)
+                return Reply(self._run_cycle(state, force=True), state)
             case "status":
                 return Reply(self.format_status(state), state)
         raise NotImplementedError(repr(request))
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
         if isinstance(message, m.Reconfigured):
-            self._follow_configuration(state)
-            if state.timer is not None and (left_s := self.cancel_timer(state.timer)) is not None:
-                state.timer = self.send_after(min(left_s, state.interval_s), "timer")
+            self._sync_configuration(state)
+            if state.timer is not None and (remaining_s := self.cancel_timer(state.timer)) is not None:
+                state.timer = self.send_after(min(remaining_s, state.interval_s), "timer")
             return NoReply(state)
-        if isinstance(message, m.Changed | m.TookCharge):
-            if isinstance(message, m.TookCharge):
-                state.planned = None  # what this controller has planned before is not what the others have done since
-                state.failing.succeeded()
+        if isinstance(message, m.StateChanged | m.BecameActiveLeader):
+            if isinstance(message, m.BecameActiveLeader):
+                state.planned = None  # Other leaders have acted since this controller's last plan.
+                state.failure_streak.record_success()
             if state.proposing:
-                state.again = True
+                state.rerun = True
             else:
-                self._cycle_soon(state)
+                self._request_cycle(state)
             return NoReply(state)
         raise NotImplementedError(repr(message))
 
     def handle_info(self, message: Any, state: State) -> NoReply:
         match message:
             case "cycle":
-                state.waiting, state.gathering, state.again = False, None, state.proposing
+                state.cycle_scheduled, state.batch_timer, state.rerun = False, None, state.proposing
                 if not state.proposing:
-                    self._cycle(state)
+                    self._run_cycle(state)
             case "timer":
-                self._follow_configuration(state)
+                self._sync_configuration(state)
                 state.timer = self.send_after(state.interval_s, "timer")
-                self._reckon(state)
-                if not state.proposing and self.monotonic_s() >= state.resume_unasked_s:
-                    self._cycle(state)
-            case Response("plan", Planned(terms_version)) if state.rest is not None:
-                self._propose(state, state.rest.with_(terms_version=terms_version, now_s=int(self.now_s())))
+                self._update_priorities(state)
+                if not state.proposing and self.monotonic_s() >= state.timer_resume_s:
+                    self._run_cycle(state)
+            case Response("plan", PlanChunkApplied(terms_version)) if state.remaining_plan is not None:
+                self._propose_next_chunk(
+                    state, state.remaining_plan.with_(terms_version=terms_version, now_s=int(self.now_s()))
+                )
             case Response("plan") | ResponseDown("plan"):
-                state.proposing, state.rest = False, None
+                state.proposing, state.remaining_plan = False, None
                 if isinstance(message, ResponseDown) or isinstance(message.value, m.Unavailable):
-                    state.planned = None  # nothing of it has happened, so the timer has to try again
-                if state.again:
-                    state.again = False
-                    self._cycle_soon(state)
+                    state.planned = None  # The plan was not applied, so the timer must try again.
+                if state.rerun:
+                    state.rerun = False
+                    self._request_cycle(state)
             case Response("reckoning") | ResponseDown("reckoning"):
-                state.reckoning = False
-                if self.system.env.published.cluster.ranking.ranked_to == 0:
-                    self._reckon(state)  # sprio shows the new priorities already: the first jobs get them at once
+                state.updating_priorities = False
+                if self.system.env.published.cluster.priority_state.calculated_through == 0:
+                    # sprio already shows the new priorities, so update the first jobs now.
+                    self._update_priorities(state)
             case Response("ranking") | ResponseDown("ranking"):
-                state.reckoning = False
+                state.updating_priorities = False
             case Response(plugin) | ResponseDown(plugin):
                 state.selection.stuck.discard(plugin)
         return NoReply(state)
 
-    def _follow_configuration(self, state: State) -> None:
+    def _sync_configuration(self, state: State) -> None:
+        """Adopt the currently configured scheduling interval and plugin."""
         config = self.system.env.config
         state.interval_s = config.schedule_interval / 1000
         if state.plugin != config.scheduler_plugin:
             log.info("scheduler plugin changed", plugin=config.scheduler_plugin, before=state.plugin)
             state.plugin, state.selection, state.planned = (
                 config.scheduler_plugin,
-                Selection(config.scheduler_plugins),
+                PluginChain(config.scheduler_plugins),
                 None,
             )
             state.statistics.trouble = None
 
-    def _cycle_soon(self, state: State) -> None:
-        """Plan at once when the cluster is quiet; when cycles take long, leave the others most of the time."""
+    def _request_cycle(self, state: State) -> None:
+        """Schedule a cycle for now, or for the end of the cooldown or batching delay."""
         is_full = state.planned is not None and state.planned.nodes is self.system.env.published.cluster.nodes
-        gathers = is_full and state.gathers_until_s > state.resume_s
-        if state.gathering is not None and not gathers and self.cancel_timer(state.gathering) is not None:
-            state.waiting, state.gathering = False, None
-        if state.waiting:
+        should_batch = is_full and state.batch_until_s > state.resume_s
+        if state.batch_timer is not None and not should_batch and self.cancel_timer(state.batch_timer) is not None:
+            state.cycle_scheduled, state.batch_timer = False, None
+        if state.cycle_scheduled:
             return
-        state.waiting = True
-        rest_s = (state.gathers_until_s if gathers else state.resume_s) - self.monotonic_s()
+        state.cycle_scheduled = True
+        delay_s = (state.batch_until_s if should_batch else state.resume_s) - self.monotonic_s()
         if self.system.whereis(PLUGIN_SUP) is None:
-            rest_s = RETRY_S
-        if rest_s > 0:
-            timer = self.send_after(rest_s, "cycle")
-            state.gathering = timer if gathers else None
+            delay_s = RETRY_DELAY_S
+        if delay_s > 0:
+            timer = self.send_after(delay_s, "cycle")
+            state.batch_timer = timer if should_batch else None
         else:
             self.info(self.pid, "cycle")
 
-    def _cycle(self, state: State, force: bool = False) -> m.CycleReport:
-        """A cycle; one that fails has done nothing."""
-        with self.system.env.failures.of("scheduling cycles"):
+    def _run_cycle(self, state: State, force: bool = False) -> m.CycleReport:
+        """Run a cycle under the failure tracker. A suppressed failure returns an empty report."""
+        with self.system.env.failures.guard("scheduling cycles"):
             return self._plan(state, force)
-        self._hand_over_if_due(state)
+        self._record_failed_cycle(state)
         return m.CycleReport()
 
     def _plan(self, state: State, force: bool) -> m.CycleReport:
-        """Plan on the newest snapshot, if anything is new, and propose what was decided."""
-        if not self.system.env.published.in_charge or self.system.env.published.is_starting:
+        """Compute a plan for the latest state and propose it. Skip an unchanged state unless `force` is set."""
+        if not self.system.env.published.is_active_leader or self.system.env.published.is_starting:
             return m.CycleReport()
         cluster: Cluster = self.system.env.published.cluster
         now_s = int(self.now_s())
-        is_quiet = cluster is state.planned and state.planned_s <= now_s < state.wake_s
-        if is_quiet and not force and not state.selection.has_one_to_try(self.monotonic_s()):
+        is_unchanged = cluster is state.planned and state.planned_s <= now_s < state.wake_s
+        if is_unchanged and not force and not state.selection.is_retry_due(self.monotonic_s()):
             return m.CycleReport()
         if self.system.whereis(PLUGIN_SUP) is None:
-            self._cycle_soon(state)  # it starts after this process, or is being restarted
+            self._request_cycle(state)  # The plugin supervisor starts after this actor, or is restarting.
             return m.CycleReport()
-        began = self.monotonic_s()
-        completing = that_complete(cluster, now_s, self.system.env.config.complete_wait)
+        started_s = self.monotonic_s()
+        completing = completing_partitions(cluster, now_s, self.system.env.config.complete_wait)
         try:
-            order = self.call(QUEUE_MANAGER, m.QueueOrder(cluster, now_s), _patience_s(cluster))
-            may_start = admitted(cluster, order, groups_of, completing)
-            plugin, plan = self._first_plan(state, m.MakePlan(may_start.cluster, may_start.order, now_s))
-        except (OtpError, PolicyFailed) as error:
+            order = self.call(QUEUE_MANAGER, m.QueueOrder(cluster, now_s), _planning_timeout_s(cluster))
+            eligible = admit_queue(cluster, order, groups_of, completing)
+            plugin, plan = self._plan_with_fallback(state, m.MakePlan(eligible.cluster, eligible.order, now_s))
+        except (OtpError, PolicyError) as error:
             log.error("scheduling cycle failed", reason=str(error))
-            self._hand_over_if_due(state)
+            self._record_failed_cycle(state)
             return m.CycleReport()
         state.planned, state.planned_s = None if completing else cluster, now_s
         state.wake_s = min(plan.wake_s or now_s + MAX_CYCLE_S, now_s + MAX_CYCLE_S)
-        duration_us = self._count(state, plugin, began, len(order), len(plan.starts))
-        if plan.considered or not may_start.order:
+        duration_us = self._record_cycle(state, plugin, started_s, len(order), len(plan.starts))
+        if plan.considered or not eligible.order:
             self.system.env.published.verdicts = plan.verdicts
-        over_budget = self.system.env.published.over_budget.outlooks(cluster)
-        plan = msgspec.structs.replace(plan, outlooks=(*plan.outlooks, *may_start.outlooks, *over_budget))
-        only_tells = plan.outlooks and not (plan.starts or plan.preemptions)
-        state.gathers_until_s = min(state.resume_unasked_s, began + MAX_GATHERING_S) if only_tells else 0.0
+        over_budget = self.system.env.published.over_budget.pending_updates(cluster)
+        plan = msgspec.structs.replace(plan, outlooks=(*plan.outlooks, *eligible.updates, *over_budget))
+        only_reasons = plan.outlooks and not (plan.starts or plan.preemptions)
+        state.batch_until_s = min(state.timer_resume_s, started_s + MAX_BATCH_DELAY_S) if only_reasons else 0.0
         if plan.is_news:
-            now = plan.bounded()
-            state.proposing, state.again = True, state.again or len(now.starts) < len(plan.starts)
-            self._propose(state, now.command(cluster, now_s))
+            bounded_plan = plan.bounded()
+            state.proposing, state.rerun = True, state.rerun or len(bounded_plan.starts) < len(plan.starts)
+            self._propose_next_chunk(state, bounded_plan.command(cluster, now_s))
         return m.CycleReport(len(order), len(plan.starts), duration_us, state.proposing)
 
-    def _propose(self, state: State, plan: ApplyPlan) -> None:
-        piece, state.rest = first_piece(self.system.env.published.cluster, plan)
-        self.send_request(STATE_MANAGER, m.Request(piece), "plan")
+    def _propose_next_chunk(self, state: State, plan: ApplyPlan) -> None:
+        """Propose the first chunk of a plan, and keep the remainder until that is committed."""
+        chunk, state.remaining_plan = split_plan(self.system.env.published.cluster, plan)
+        self.send_request(STATE_MANAGER, m.Request(chunk), "plan")
 
-    def _first_plan(self, state: State, request: m.MakePlan) -> tuple[str, Plan]:
-        """That of the first plugin that has one. Raises PolicyFailed."""
+    def _plan_with_fallback(self, state: State, request: m.MakePlan) -> tuple[str, Plan]:
+        """Try the plugins in order, and return the first plan with its plugin's name. Raises PolicyError."""
         selection = state.selection
-        for name in selection.in_order(self.monotonic_s()):
+        for name in selection.available(self.monotonic_s()):
             try:
-                plan = self._ask(name, request, selection)
-                selection.succeeded(name)
-            except (OtpError, NotInstalled, PolicyFailed) as error:
+                plan = self._call_plugin(name, request, selection)
+                selection.record_success(name)
+            except (OtpError, PluginNotInstalledError, PolicyError) as error:
                 log.error("scheduler plugin failed; trying the next plugin", plugin=name, reason=str(error))
                 plan, state.statistics.failures = None, state.statistics.failures + 1
-                selection.failed(name, str(error), self.monotonic_s())
-            state.statistics.trouble = selection.trouble
+                selection.record_failure(name, str(error), self.monotonic_s())
+            state.statistics.trouble = selection.failure_message
             if plan is not None:
                 return name, plan
-        raise PolicyFailed("no scheduler plugin produced a plan (the list of jobs to start)")
+        raise PolicyError("no scheduler plugin produced a plan (the list of jobs to start)")
 
-    def _ask(self, name: str, request: m.MakePlan, selection: Selection) -> Plan | None:
+    def _call_plugin(self, name: str, request: m.MakePlan, selection: PluginChain) -> Plan | None:
+        """Request a plan from one plugin, and mark it as stuck on a timeout. Return None if it declines."""
         self._ensure_plugins(name)
-        of_a_site_s = min(PLUGIN_TIMEOUT_S, SITE_TIMEOUT_S + len(request.order) / 1000)
-        patience_s = _patience_s(request.cluster) if name in BUILT_IN else of_a_site_s
+        site_timeout_s = min(PLUGIN_TIMEOUT_S, SITE_TIMEOUT_S + len(request.order) / 1000)
+        timeout_s = _planning_timeout_s(request.cluster) if name in BUILTIN_PLUGINS else site_timeout_s
         try:
-            plan = self.call(name, request, patience_s)
+            plan = self.call(name, request, timeout_s)
         except CallTimeout:
             selection.stuck.add(name)
-            self.send_request(name, request, name)  # its answer only tells that the plugin is back
+            self.send_request(name, request, name)  # The reply only signals that the plugin is responsive again.
             raise
         if plan is None or isinstance(plan, Plan):
             return plan
-        raise PolicyFailed(
-            plan.why if isinstance(plan, m.NoPlan) else f"the scheduler plugin returned {plan!r:.60} instead of a Plan"
+        raise PolicyError(
+            plan.reason
+            if isinstance(plan, m.PlanFailed)
+            else f"the scheduler plugin returned {plan!r:.60} instead of a Plan"
         )
 
-    def _reckon(self, state: State) -> None:
-        """Have usage and priorities brought up to date, one command after the other."""
+    def _update_priorities(self, state: State) -> None:
+        """Propose the usage decay and priority updates that are due, unless one is in flight."""
         env = self.system.env
-        if env.published.in_charge and not state.reckoning:
-            with env.failures.of("recalculating job priorities"):
+        if env.published.is_active_leader and not state.updating_priorities:
+            with env.failures.guard("recalculating job priorities"):
                 now_s, dampening = int(self.now_s()), env.config.fair_share_dampening_factor
-                for command in reckoning.due(env.published.cluster, now_s, dampening, env.published.in_charge_s):
-                    state.reckoning = True
-                    tag = "reckoning" if isinstance(command, Reckon) else "ranking"
+                for command in reckoning.due_priority_commands(
+                    env.published.cluster, now_s, dampening, env.published.active_since_s
+                ):
+                    state.updating_priorities = True
+                    tag = "reckoning" if isinstance(command, DecayUsage) else "ranking"
                     self.send_request(STATE_MANAGER, m.Request(command), tag)
 
-    def _hand_over_if_due(self, state: State) -> None:
-        """After a cycle that has failed: what keeps this controller from planning may not be there on another one."""
-        if state.failing.is_reason_to_go(self.monotonic_s()) and len(self.system.env.published.members.voters) > 1:
+    def _record_failed_cycle(self, state: State) -> None:
+        """Record a failed cycle, and transfer leadership if failures persist, as the cause may be local."""
+        if (
+            state.failure_streak.record_failure(self.monotonic_s())
+            and len(self.system.env.published.members.voters) > 1
+        ):
             log.error("scheduling cycles keep failing on this controller; transferring leadership")
             self.send_request(CONSENSUS, TransferLeadership(), "hand over")
 
-    def _ensure_plugins(self, wanted: str) -> None:
-        """Start the plugins that are not there: the first time, and after their supervisor was restarted."""
-        known = {**BUILT_IN, **self.system.env.scheduler_plugins}
-        if wanted not in known:
-            raise NotInstalled(f"scheduler plugin {wanted} is not installed")
-        for name in {*BUILT_IN, wanted}:
+    def _ensure_plugins(self, required: str) -> None:
+        """Start the built-in plugins and `required`, on first use or after their supervisor restarted."""
+        known = {**BUILTIN_PLUGINS, **self.system.env.scheduler_plugins}
+        if required not in known:
+            raise PluginNotInstalledError(f"scheduler plugin {required} is not installed")
+        for name in {*BUILTIN_PLUGINS, required}:
             if self.system.whereis(name) is None:
                 try:
                     self.system.start_child(PLUGIN_SUP, {"policy": known[name]}, name)
                 except OtpError:
-                    if self.system.whereis(name) is None:  # else its supervisor has just restarted it
+                    if self.system.whereis(name) is None:  # Otherwise its supervisor has just restarted it.
                         raise
 
-    def _count(self, state: State, plugin: str, began: float, depth: int, started: int) -> int:
-        """Note a cycle that has just succeeded; its microseconds."""
-        ended, statistics, counters = self.monotonic_s(), state.statistics, self.system.env.counters
-        duration_us = int((ended - began) * 1e6)
-        state.failing.succeeded()
-        state.resume_s = resumes_s(state.resume_s, began, ended, has_started=bool(started))
-        state.resume_unasked_s = ended + min(REST_UNASKED * (ended - began), MAX_REST_S)
-        figures: dict[str, str | int] = {"plugin": plugin, "queue": depth, "started": started}
-        self.cast(TRACER, Spans((Span("schedule", self.now_s() - duration_us / 1e6, duration_us, figures),)))
+    def _record_cycle(self, state: State, plugin: str, start_s: float, depth: int, started: int) -> int:
+        """Update statistics and cooldowns after a successful cycle. Return its duration in microseconds."""
+        end_s, statistics, counters = self.monotonic_s(), state.statistics, self.system.env.counters
+        duration_us = int((end_s - start_s) * 1e6)
+        state.failure_streak.record_success()
+        state.resume_s = next_cycle_time_s(state.resume_s, start_s, end_s, has_started=bool(started))
+        state.timer_resume_s = end_s + min(TIMER_COOLDOWN_FACTOR * (end_s - start_s), MAX_COOLDOWN_S)
+        attributes: dict[str, str | int] = {"plugin": plugin, "queue": depth, "started": started}
+        self.cast(TRACER, SpanBatch((Span("schedule", self.now_s() - duration_us / 1e6, duration_us, attributes),)))
         counters.scheduler.add(duration_us, depth, depth)
         counters.jobs_started += started
         if plugin != FIFO:
@@ -356,15 +375,20 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         return {"plugin": state.plugin, "interval_s": state.interval_s, **msgspec.structs.asdict(state.statistics)}
 
 
-def resumes_s(allowed_s: float, began_s: float, ended_s: float, *, has_started: bool) -> float:
-    """When the cycle after this one may begin, which was allowed to at `allowed_s`; that may be in the past."""
-    took_s = ended_s - began_s
-    rest_s = min(REST_PER_CYCLE * took_s, MAX_REST_S)
+def next_cycle_time_s(allowed_s: float, start_s: float, end_s: float, *, has_started: bool) -> float:
+    """Return the earliest start of the next cycle after the cooldown. It may be in the past.
+
+    `allowed_s` is the earliest time at which the finished cycle could have started, and `has_started` is whether it
+    started any job.
+    """
+    duration_s = end_s - start_s
+    cooldown_s = min(COOLDOWN_FACTOR * duration_s, MAX_COOLDOWN_S)
     if not has_started:
-        return ended_s + rest_s
-    saved_s = min(max(began_s - allowed_s, 0), SAVED_S)
-    return ended_s - saved_s + (0 if took_s < BRIEF_S else rest_s)
+        return end_s + cooldown_s
+    credit_s = min(max(start_s - allowed_s, 0), MAX_IDLE_CREDIT_S)
+    return end_s - credit_s + (0 if duration_s < SHORT_CYCLE_S else cooldown_s)
 
 
-def _patience_s(cluster: Cluster) -> float:
-    return PLUGIN_TIMEOUT_S * max(1, len(cluster.pending) / JOBS_A_TIMEOUT)
+def _planning_timeout_s(cluster: Cluster) -> float:
+    """Return the timeout for sorting the queue or running a built-in plugin, scaled by queue length."""
+    return PLUGIN_TIMEOUT_S * max(1, len(cluster.pending) / JOBS_PER_TIMEOUT)

@@ -9,11 +9,11 @@ from __future__ import annotations
 import msgspec
 import structlog
 
-from actors.published import Applied
-from actors.surroundings import Surroundings
+from actors.published import PublishedState
+from actors.surroundings import BaseEnvironment
 from flurm.core import snapshot
 from flurm.storage.errors import StorageError
-from flurm.threads import begun
+from flurm.threads import run_in_thread
 
 __all__ = ["snapshot_now", "write_snapshot"]
 
@@ -22,15 +22,15 @@ TIMEOUT_S = 20.0
 log = structlog.get_logger(__name__)
 
 
-def write_snapshot(env: Surroundings, applied: Applied) -> None:
+def write_snapshot(env: BaseEnvironment, applied: PublishedState) -> None:
     """Write a snapshot and compact the log. This blocks on the disk. Raises StorageError, OSError."""
     for outbox in env.outboxes:
         outbox.save(applied.index)
-    content = snapshot.parts(applied.cluster)
+    content = snapshot.dump_chunks(applied.cluster)
     env.store.take_snapshot(applied.index, applied.term, content, env.published.log_writer, applied.configuration)
 
 
-def snapshot_now(env: Surroundings, *, is_stopped: bool = False) -> None:
+def snapshot_now(env: BaseEnvironment, *, is_stopped: bool = False) -> None:
     """Write a snapshot of the current state, unless there is one already or the state has diverged.
 
     A failure is only logged. The log still holds everything, and a full or frozen disk must not prevent a stop or an
@@ -38,6 +38,7 @@ def snapshot_now(env: Surroundings, *, is_stopped: bool = False) -> None:
     """
 
     def write() -> None:
+        """Write the snapshot if one is needed, and compact the log if its writer has stopped."""
         applied = env.published.applied
         if env.published.is_diverged or applied.index <= env.store.snapshots.newest_index():
             return
@@ -50,7 +51,7 @@ def snapshot_now(env: Surroundings, *, is_stopped: bool = False) -> None:
             env.store.segments.truncate_prefix(env.store.snapshots.oldest_index())
 
     try:
-        begun("takes a snapshot", write).result(TIMEOUT_S)
+        run_in_thread("takes a snapshot", write).result(TIMEOUT_S)
     except TimeoutError:
         log.error("cluster state snapshot timed out; the next start replays the log", timeout_s=TIMEOUT_S)
     except Exception as error:

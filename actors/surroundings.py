@@ -1,7 +1,6 @@
-"""What a controller's services are given to work with; `actors.environment` adds those services for the processes.
+"""The dependencies of the controller's services. `actors.environment` adds the services themselves.
 
-Requests (actors.net.serving) and node agents (actors.net.agent) need no more than this: where things are stored, who is
-believed, what is in force, the way to the others, and the time.
+Request handling and node agents need only these: storage, authentication, the configuration, the peers and a clock.
 """
 
 from __future__ import annotations
@@ -11,104 +10,110 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Protocol
 
-from actors.failures import Failures
+from actors.failures import FailureTracker
 from actors.net.forwarding import Forwarder
 from actors.net.peers import Peers
 from actors.published import Published
-from flurm.accounting.keeper import Keeper
+from flurm.accounting.keeper import AccountingBackend
 from flurm.accounting.outbox import Outbox
-from flurm.bridge.configure import Reading
-from flurm.bridge.orders import Order
-from flurm.bridge.sackds import Sackds
+from flurm.bridge.configure import LoadedConfig
+from flurm.bridge.orders import AdminRequest
+from flurm.bridge.sackds import SackdTable
 from flurm.bridge.shown.stats import Counters
 from flurm.config import Config, ConfigFiles
 from flurm.core.effects import Reply
 from flurm.net import rpc
 from flurm.otp import Environment
 from flurm.storage.layout import Store
-from protocol.auth import Authority
+from protocol.auth import Authenticator
 
-__all__ = ["Clock", "Control", "Ids", "Surroundings"]
+__all__ = ["ApplicationControl", "BaseEnvironment", "Clock", "RequestIdSource"]
 
 
 class Clock(Protocol):
-    """What is used of the module `time`."""
+    """The subset of the `time` module that the controller uses."""
 
     def time(self) -> float:
-        """Seconds since 1970."""
+        """Return the seconds since the Unix epoch."""
 
     def monotonic(self) -> float:
-        """Seconds, for intervals."""
+        """Return the monotonic time in seconds."""
 
     def sleep(self, seconds: float, /) -> None:
-        """Let time pass."""
+        """Block for the given number of seconds."""
 
 
-class Ids(Protocol):
-    """Gives requests their ids."""
+class RequestIdSource(Protocol):
+    """A generator of request IDs."""
 
     def next(self) -> str:
-        """One that no other request of the cluster ever has."""
+        """Return an ID that is unique among all requests of the cluster."""
 
 
-class Control(Protocol):
-    """The application, as the processes of its tree see it."""
+class ApplicationControl(Protocol):
+    """The interface through which actors reconfigure or stop the controller application."""
 
     pid: int
 
-    def carry_out(self, order: Order) -> Reply:
-        """Do what an administrator asks of the controller itself."""
+    def handle_admin_request(self, request: AdminRequest) -> Reply:
+        """Execute an administrative request to the controller itself, such as a shutdown."""
 
     def reconfigure(self) -> Reply:
-        """Read the configuration again, here and on the other controllers."""
+        """Reload the configuration on this controller and on its peers."""
 
-    def follow(self) -> None:
-        """Read the own files again, as another controller has configured the cluster."""
+    def reload_as_follower(self) -> None:
+        """Reload the local configuration files after another controller has reconfigured the cluster."""
 
     def request_stop(self, reason: str) -> None:
-        """Have the controller end."""
+        """Request a normal shutdown of the controller."""
 
     def fail(self, reason: str) -> None:
-        """Have it end with an error: it cannot go on."""
+        """Request a shutdown with an error status after a fatal problem."""
 
 
-class Surroundings(Environment):
-    """What is given; what is None is not there in a controller that is alone, or in a simulated one."""
+class BaseEnvironment(Environment):
+    """The configuration, storage, authentication, peers and clock that controller services share.
+
+    Optional fields are None if a single or simulated controller does not have them.
+    """
 
     config: Config
-    """The configuration in force."""
-    reading: Reading | None = None
-    """The files that it was read from, and what they say."""
+    """The active configuration."""
+    reading: LoadedConfig | None = None
+    """The files from which the configuration was loaded, and their contents."""
     store: Store
-    authority: Authority
-    """Who sent a frame; its `signer` proves who we are, its `launch_signer` signs what nodes shall start."""
+    authority: Authenticator
+    """Authenticates incoming frames.
+
+    Its `signer` signs outgoing ones, and its `launch_signer` signs launch credentials.
+    """
     published: Published
-    """What the processes of the tree tell of themselves."""
-    control: Control
+    """The values that the actors publish."""
+    control: ApplicationControl
     counters: Counters
-    """What sdiag shows."""
-    sackds: Sackds
-    """Auth daemons that have asked for the configuration files."""
+    """The statistics that sdiag shows."""
+    sackds: SackdTable
+    """The sackd daemons that have requested the configuration files."""
     started_s: int
     started_monotonic_s: float = 0.0
     clock: Clock = time
     peers: Peers | None = None
-    """The other controllers."""
+    """The connections to the other controllers."""
     forwarder: Forwarder | None = None
-    """Gives requests to the controller in charge; None where this one always is."""
-    request_ids: Ids | None = None
-    """For requests that may be forwarded."""
-    call_node: Callable[..., rpc.Answer] = staticmethod(rpc.call)
-    """Asks a node's daemon."""
-    accounts: Keeper | None = None
-    """Keeps them, or reports to who does."""
+    """Forwards requests to the active leader. None on a single controller."""
+    request_ids: RequestIdSource | None = None
+    """Generates IDs for requests that may be forwarded."""
+    call_node: Callable[..., rpc.RpcResponse] = staticmethod(rpc.call)
+    """Sends an RPC to a node daemon."""
+    accounts: AccountingBackend | None = None
+    """The accounting backend, which stores events or sends them to an accounting daemon."""
     node_uids: dict[str, int]
-    """Node -> the user that its daemon was found to run as."""
+    """The UID that each node's daemon was found to run as."""
 
     @cached_property
-    def failures(self) -> Failures:
-        """Work that fails time and again."""
-        return Failures(self.clock.monotonic)
+    def failures(self) -> FailureTracker:
+        """The tracker of internal tasks that fail repeatedly or stall."""
+        return FailureTracker(self.clock.monotonic)
 
     @property
     def outboxes(self) -> Sequence[Outbox]:
@@ -117,10 +122,10 @@ class Surroundings(Environment):
 
     @property
     def uptime_s(self) -> float:
-        """Since the start, however the clock has been set meanwhile."""
+        """The seconds since the controller started, unaffected by changes to the wall clock."""
         return self.clock.monotonic() - self.started_monotonic_s
 
     @property
     def config_files(self) -> ConfigFiles | None:
-        """The files for those who have none of their own."""
+        """The configuration files to serve to configless nodes and clients, if available."""
         return self.reading.files if self.reading is not None else None

@@ -1,8 +1,8 @@
-"""Tracer: keeps the last spans of what the tree did, for `flurm trace` and the page of the tree.
+"""The tracer actor, which keeps recent spans for `flurm trace` and the web UI's supervision tree page.
 
-Casts    Spans(...) from connection handlers (requests), the scheduler engine (cycles), the node manager (RPCs to nodes)
-Calls    Recent(limit, name) -> tuple of Span, newest first; "status" -> dict
-Effects  hands spans to the export (`actors.tracing`), if any; the ring holds `SPANS` spans and forgets the oldest
+Calls: GetRecentSpans -> spans, newest first; "status" -> dict.
+Casts: SpanBatch from connection handlers (requests), the scheduler engine (cycles) and the node manager (node RPCs).
+Effects: passes spans to the trace exporter, if there is one. A ring buffer keeps the newest MAX_SPANS.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ import msgspec
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
 TRACER = "flurm_tracer"
-SPANS = 10_000
+MAX_SPANS = 10_000
 
 
 class Span(msgspec.Struct, frozen=True):
-    """One thing that took time."""
+    """A timed operation, such as a request, a scheduling cycle or a node RPC."""
 
     name: str
     began_s: float
@@ -29,58 +29,58 @@ class Span(msgspec.Struct, frozen=True):
     attributes: dict[str, str | int] = {}
 
 
-class Spans(msgspec.Struct, frozen=True):
-    """Cast: spans, oldest first. Who makes many sends them in batches."""
+class SpanBatch(msgspec.Struct, frozen=True):
+    """A cast that delivers spans to the tracer, oldest first."""
 
     spans: Sequence[Span]
-    forgotten: int = 0
-    """Older ones that were never in the ring, because too many waited for it."""
+    dropped: int = 0
+    """The number of older spans that were discarded because too many were queued."""
 
 
-class Recent(msgspec.Struct, frozen=True):
-    """Call: the newest spans, at most all that there are, only those of `name` where given."""
+class GetRecentSpans(msgspec.Struct, frozen=True):
+    """A call that returns up to `limit` of the newest spans, optionally filtered by name."""
 
     limit: int = 100
     name: str | None = None
 
 
 class State(msgspec.Struct):
-    """The ring and how many spans there have been."""
+    """The ring buffer of recent spans, and the total number received."""
 
     spans: deque[Span]
     total: int = 0
 
 
 class Tracer(GenServer):
-    """Takes spans and hands them out."""
+    """An actor that buffers recent trace spans and forwards them to the exporter."""
 
     vsn = 1
     dispatched = True
-    coalesced = (Spans,)
+    coalesced = (SpanBatch,)
 
     def init(self, args: dict[str, Any]) -> Ok:
-        return Ok(State(deque(maxlen=SPANS)))
+        return Ok(State(deque(maxlen=MAX_SPANS)))
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
         match request:
-            case Recent(limit, name):
+            case GetRecentSpans(limit, name):
                 newest = (span for span in reversed(state.spans) if name is None or span.name == name)
-                return Reply(tuple(islice(newest, min(max(limit, 0), SPANS))), state)
+                return Reply(tuple(islice(newest, min(max(limit, 0), MAX_SPANS))), state)
             case "status":
                 return Reply(self.format_status(state), state)
         raise NotImplementedError(repr(request))
 
-    def coalesce(self, waiting: Spans, arrived: Spans) -> Spans:
-        """One message with the spans of both, or with as many of the newest as the ring holds."""
+    def coalesce(self, waiting: SpanBatch, arrived: SpanBatch) -> SpanBatch:
+        """Merge two batches, keeping only the newest MAX_SPANS spans."""
         spans = (*waiting.spans, *arrived.spans)
-        surplus = max(len(spans) - SPANS, 0)
-        return Spans(spans[surplus:], waiting.forgotten + arrived.forgotten + surplus)
+        surplus = max(len(spans) - MAX_SPANS, 0)
+        return SpanBatch(spans[surplus:], waiting.dropped + arrived.dropped + surplus)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
-        if not isinstance(message, Spans):
+        if not isinstance(message, SpanBatch):
             raise NotImplementedError(repr(message))
         state.spans.extend(message.spans)
-        state.total += len(message.spans) + message.forgotten
+        state.total += len(message.spans) + message.dropped
         if (export := getattr(self.system.env, "export", None)) is not None:
             export.add(message.spans)
         return NoReply(state)

@@ -1,0 +1,1 @@
+"""Performance benchmarks for FLURM. Start reading at `__main__` and `compare`."""

@@ -1,13 +1,16 @@
 """Compare the performance of FLURM and Debian's slurmctld. Run: python -m bench [--quick] [--json FILE]
 
-Or, for the costs behind a figure, FLURM alone under one kind of load and a sampling profiler:
-python -m bench --profile submit|ping|jobs|short
-Or one controller and three, and one that has many jobs: python -m bench --members
-Or this checkout beside another one, which tells what has become slower: python -m bench --against DIR
-Or what messages cost to pack and to unpack, which needs none of the following: python -m bench --wire
+Other modes:
 
-Needs root (the clusters live in namespaces of their own), Slurm's and MUNGE's daemons, libslurm and a C compiler.
-Exit status: 1 when something could not be measured or, beside another checkout, is slower; 2 for wrong usage; else 0.
+- `--profile submit|ping|jobs|short`: run FLURM alone under one workload with a sampling profiler.
+- `--members`: compare one controller with three, and measure a controller with many jobs.
+- `--against DIR`: compare this checkout with another one to find regressions.
+- `--wire`: measure message encoding and decoding.
+
+Every mode except `--wire` needs root (the clusters run in private namespaces), the Slurm and MUNGE daemons, libslurm
+and a C compiler.
+
+The exit status is 1 if a measurement fails or `--against` finds a regression, 2 for invalid usage, and otherwise 0.
 """
 
 from __future__ import annotations
@@ -24,89 +27,96 @@ from dataclasses import replace
 from pathlib import Path
 
 from bench import against, load, members, profile, report, wire
-from bench.compare import compare
-from bench.differences import Differences
+from bench.compare import run_comparison
+from bench.differences import RegressionReport
 from bench.measures import FULL, QUICK
-from bench.sides import Flurm, Side, Slurm
+from bench.sides import BenchCluster, FlurmCluster, SlurmCluster
 
-KINDS: dict[str, list[type[Side]]] = {"both": [Slurm, Flurm], "slurmctld": [Slurm], "flurm": [Flurm]}
+CLUSTER_TYPES: dict[str, list[type[BenchCluster]]] = {
+    "both": [SlurmCluster, FlurmCluster],
+    "slurmctld": [SlurmCluster],
+    "flurm": [FlurmCluster],
+}
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the benchmark or the profile; returns the exit status."""
-    arguments = _parser().parse_args(argv)
+    """Run the selected benchmark or profile, and return the exit status."""
+    arguments = _build_parser().parse_args(argv)
     if arguments.wire:
-        return _wire(arguments)
-    lacking = load.missing() + ([] if os.geteuid() == 0 else ["root"])
-    if lacking:
-        print(f"bench: needs {', '.join(lacking)}; run `make slurm` and the benchmark as root", file=sys.stderr)
+        return _run_wire_benchmark(arguments)
+    missing = load.missing_requirements() + ([] if os.geteuid() == 0 else ["root"])
+    if missing:
+        print(f"bench: needs {', '.join(missing)}; run `make slurm` and the benchmark as root", file=sys.stderr)
         return 1
-    # Below the state directories' own disk: a temporary directory may lie in memory.
+    # Keep the state on a real disk, because the default temporary directory may be in memory.
     with tempfile.TemporaryDirectory(prefix="flurm-bench-", dir=arguments.directory) as directory:
         Path(directory).chmod(0o755)
         try:
-            return _run(arguments, Path(directory))
+            return _run_cluster_benchmark(arguments, Path(directory))
         except load.BenchError as error:
             print(f"bench: {error}", file=sys.stderr)
             return 1
 
 
-def _wire(arguments: argparse.Namespace) -> int:
-    rows = wire.measure(_progress(), **({"repeats": 3, "jobs": 500} if arguments.quick else {}))
-    text = json.dumps(report.rows_data(rows, wire.REAL), indent=2)
-    print(text if arguments.json == "-" else wire.table(rows))
+def _run_wire_benchmark(arguments: argparse.Namespace) -> int:
+    rows = wire.measure(_make_progress_printer(), **({"repeats": 3, "jobs": 500} if arguments.quick else {}))
+    text = json.dumps(report.rows_to_dicts(rows, wire.BASELINE_LABEL), indent=2)
+    print(text if arguments.json == "-" else wire.format_table(rows))
     if arguments.json not in (None, "-"):
         Path(arguments.json).write_text(text + "\n")
     return 0
 
 
-def _progress() -> Callable[[str], None]:
-    begun_s = time.monotonic()
+def _make_progress_printer() -> Callable[[str], None]:
+    start_s = time.monotonic()
 
-    def progress(text: str) -> None:
-        print(f"[{time.monotonic() - begun_s:5.0f} s] {text}", file=sys.stderr, flush=True)
+    def print_progress(text: str) -> None:
+        """Print a message to stderr, prefixed with the elapsed seconds."""
+        print(f"[{time.monotonic() - start_s:5.0f} s] {text}", file=sys.stderr, flush=True)
 
-    return progress
+    return print_progress
 
 
-def _run(arguments: argparse.Namespace, directory: Path) -> int:
-    progress = _progress()
+def _run_cluster_benchmark(arguments: argparse.Namespace, directory: Path) -> int:
+    """Run the selected mode that needs live clusters, and return the exit status."""
+    progress = _make_progress_printer()
     if arguments.profile:
-        shown = {"rows": arguments.rows, "raw": arguments.raw, "process": arguments.process}
-        print(profile.profile(arguments.profile, directory, progress, **shown))
+        profile_options = {"rows": arguments.rows, "raw": arguments.raw, "process": arguments.process}
+        print(profile.profile_workload(arguments.profile, directory, progress, **profile_options))
         return 0
     if arguments.members:
-        print(members.measure(directory, load.build(directory), arguments.quick, progress))
+        print(members.measure(directory, load.build_load_generator(directory), arguments.quick, progress))
         return 0
     if arguments.against:
         sizes = against.QUICK if arguments.quick else against.FULL
         rounds = arguments.rounds or sizes.rounds
-        found = against.measure(arguments.against, replace(sizes, rounds=rounds), directory, progress)
-        _tell(found, arguments.json)
-        return 0 if found.holds else 1
-    seen = compare(
-        KINDS[arguments.only], QUICK if arguments.quick else FULL, directory, progress, stock=arguments.stock
+        changes = against.measure(arguments.against, replace(sizes, rounds=rounds), directory, progress)
+        _output_report(changes, arguments.json)
+        return 0 if changes.passed else 1
+    results = run_comparison(
+        CLUSTER_TYPES[arguments.only], QUICK if arguments.quick else FULL, directory, progress, stock=arguments.stock
     )
-    _tell(seen, arguments.json)
-    return 1 if seen.failures else 0
+    _output_report(results, arguments.json)
+    return 1 if results.failures else 0
 
 
-def _tell(seen: report.Report | Differences, file: str | None) -> None:
-    if file != "-":
-        print(seen.table())
-    if file == "-":
-        print(seen.json())
-    elif file:
-        Path(file).write_text(seen.json() + "\n")
+def _output_report(results: report.BenchReport | RegressionReport, json_path: str | None) -> None:
+    """Print the report as a table, and write JSON to `json_path` if given. "-" prints only the JSON."""
+    if json_path != "-":
+        print(results.format_table())
+    if json_path == "-":
+        print(results.to_json())
+    elif json_path:
+        Path(json_path).write_text(results.to_json() + "\n")
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__.split("\n")[0].split(". Run")[0])
     parser.add_argument("--quick", action="store_true", help="run a short smoke test without checking budgets")
     parser.add_argument(
         "--json", metavar="FILE", help="also write the report as JSON to FILE; - prints JSON instead of the table"
     )
-    parser.add_argument("--only", choices=KINDS, default="both", help="measure only FLURM or only slurmctld")
+    parser.add_argument("--only", choices=CLUSTER_TYPES, default="both", help="measure only FLURM or only slurmctld")
     parser.add_argument("--stock", action="store_true", help="also measure slurmctld with default scheduler settings")
     parser.add_argument(
         "--directory",
@@ -126,7 +136,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--rounds", type=int, help="number of measurement rounds for --against (default: 7, or 5 with --quick)"
     )
-    parser.add_argument("--profile", choices=profile.LOADS, help="profile FLURM under the given workload")
+    parser.add_argument("--profile", choices=profile.WORKLOADS, help="profile FLURM under the given workload")
     parser.add_argument(
         "--rows", type=int, default=15, help="number of rows in each profile table (default: %(default)s)"
     )
@@ -138,5 +148,5 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that clusters and directories are cleaned up
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # Clean up clusters and directories on SIGTERM.
     sys.exit(main())

@@ -1,7 +1,7 @@
-"""FLURM as it lies in a directory: how its programs are called, and what its own code says of itself.
+"""Execution of commands and Python code from a given FLURM source checkout.
 
-Whatever FLURM is installed, these files are what runs: they come first on the path. A checkout with a virtual
-environment of its own (`.venv`) runs on that, any other on the benchmark's.
+The checkout comes first on the module path, so it overrides any installed FLURM. It runs in its own `.venv` if it has
+one, and otherwise with the benchmark's interpreter.
 """
 
 from __future__ import annotations
@@ -21,22 +21,29 @@ class Checkout:
     directory: Path
 
     @property
-    def python(self) -> list[str]:
-        """The words that begin a Python program of it."""
-        own = self.directory / ".venv" / "bin" / "python"
-        return ["env", f"PYTHONPATH={self.directory}", str(own if own.exists() else sys.executable), "-P"]
+    def python_argv(self) -> list[str]:
+        """The command prefix that runs Python with this checkout's packages."""
+        venv_python = self.directory / ".venv" / "bin" / "python"
+        return [
+            "env",
+            f"PYTHONPATH={self.directory}",
+            str(venv_python if venv_python.exists() else sys.executable),
+            "-P",
+        ]
 
     @property
-    def flurm(self) -> list[str]:
-        """The words that begin a `flurm` command of it."""
-        return [*self.python, "-m", "flurm.cli.main"]
+    def flurm_argv(self) -> list[str]:
+        """The command prefix that runs this checkout's `flurm` command."""
+        return [*self.python_argv, "-m", "flurm.cli.main"]
 
-    def says(self, code: str, *arguments: str) -> str:
-        """What a few lines of Python print that use its packages. Raises BenchError where they fail."""
-        done = subprocess.run([*self.python, "-c", code, *arguments], capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise BenchError(f"{self.directory}: {done.stderr.strip()}")
-        return done.stdout
+    def run_python(self, code: str, *arguments: str) -> str:
+        """Run Python code with this checkout's packages and return its output, or raise `BenchError`."""
+        result = subprocess.run(
+            [*self.python_argv, "-c", code, *arguments], capture_output=True, text=True, check=False
+        )
+        if result.returncode:
+            raise BenchError(f"{self.directory}: {result.stderr.strip()}")
+        return result.stdout
 
 
-HERE = Checkout(Path(__file__).parents[1])
+THIS_CHECKOUT = Checkout(Path(__file__).parents[1])

@@ -1,11 +1,12 @@
-"""The C library's part of the wire benchmark: the same values, packed by libslurmfull's own functions.
+"""The C baseline of the wire benchmark, which packs the same values with libslurmfull.
 
-libslurmfull cannot pack job records: only slurmctld can, from structures of its own. What it has are the functions that
-slurmctld's packing consists of, one per field. So each record becomes the flat list of its fields' values, in the order
-of the wire; for every different order a straight-line C function is generated that calls one library function per
-field; and the program packs all records with them, again and again, into a buffer that grows as the library grows it.
-This is slurmctld's packing without its looking things up, so rather less than it does; what comes out is compared with
-our bytes. Bitmaps are given as finished text.
+Only slurmctld can pack whole job records, but libslurmfull exports the field packers that it uses. Each record is
+therefore flattened to a list of values in wire order. For each distinct sequence of types, a generated C function calls
+one packer per field. The program packs all records repeatedly into a buffer that the library grows, and its output must
+equal FLURM's.
+
+The result is a lower bound for slurmctld, which also has to look the values up. Bitmaps are passed as preformatted
+strings.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from struct import Struct
 from typing import Any
 
 from bench.load import BenchError
-from protocol.compiler import resolve
+from protocol.compiler import resolve_layout
 from protocol.schema import (
     EXPRESSION_NAMES,
     Entry,
@@ -37,11 +38,11 @@ from protocol.schema import (
 
 LIBRARY = Path("/usr/lib/x86_64-linux-gnu/slurm-wlm/libslurmfull.so")
 
-Flat = tuple[tuple[str, ...], list[Any]]
-"""One record: the kinds of its values, and the values."""
+FlatRecord = tuple[tuple[str, ...], list[Any]]
+"""The wire type names and the values of one record's fields."""
 
 _U32, _U64, _F64 = Struct("<I"), Struct("<Q"), Struct("<d")
-_CALLS = {
+_PACK_CALLS = {
     "u8": "slurm_pack8((uint8_t)v[{0}].number, b);",
     "u16": "slurm_pack16((uint16_t)v[{0}].number, b);",
     "u32": "slurm_pack32((uint32_t)v[{0}].number, b);",
@@ -52,7 +53,7 @@ _CALLS = {
     "string": "text(v[{0}].text, b);",
 }
 
-_PROGRAM = r"""
+_PROGRAM_TEMPLATE = r"""
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -114,46 +115,55 @@ int main(int argc, char **argv) {
 """
 
 
-def is_here() -> bool:
-    """Whether this machine has the library and a compiler."""
+def is_available() -> bool:
+    """Return whether libslurmfull and a C compiler are installed."""
     return LIBRARY.exists() and shutil.which("cc") is not None
 
 
-def pack_ms(records: list[Record], version: int, packed: bytes, rounds: int, directory: Path) -> list[float]:
-    """CPU milliseconds of each round of packing `records` in C. Raises BenchError, also where `packed` differs."""
-    flats = [flat(record, version) for record in records]
-    shapes = list(dict.fromkeys(kinds for kinds, _ in flats))
-    program, data, result = directory / "pack", directory / "records", directory / "packed"
-    _build(_source(shapes), program)
-    data.write_bytes(_U32.pack(len(flats)) + b"".join(_serialised(one, shapes.index(one[0])) for one in flats))
-    done = subprocess.run([program, data, result, str(rounds)], capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise BenchError(f"the C encoder benchmark exited with status {done.returncode}: {done.stderr.strip()}")
-    if result.read_bytes() != packed:
+def measure_pack_ms(records: list[Record], version: int, expected: bytes, rounds: int, directory: Path) -> list[float]:
+    """Pack `records` in C and return the CPU milliseconds of each round.
+
+    Raises `BenchError` if the program fails or its output differs from `expected`.
+    """
+    flat_records = [flatten_record(record, version) for record in records]
+    shapes = list(dict.fromkeys(kinds for kinds, _ in flat_records))
+    program, input_path, output_path = directory / "pack", directory / "records", directory / "packed"
+    _compile(_generate_source(shapes), program)
+    input_path.write_bytes(
+        _U32.pack(len(flat_records)) + b"".join(_serialize_record(flat, shapes.index(flat[0])) for flat in flat_records)
+    )
+    process = subprocess.run(
+        [program, input_path, output_path, str(rounds)], capture_output=True, text=True, check=False
+    )
+    if process.returncode:
+        raise BenchError(f"the C encoder benchmark exited with status {process.returncode}: {process.stderr.strip()}")
+    if output_path.read_bytes() != expected:
         raise BenchError("cannot compare timings: libslurmfull and FLURM encode these records differently")
-    return [float(line) for line in done.stdout.split()]
+    return [float(line) for line in process.stdout.split()]
 
 
-def flat(record: Record, version: int) -> Flat:
-    """A record as its values in the order of the wire: counts, elements and texts of bitmaps among them."""
-    pairs = list(_walk(record, resolve(type(record), version), version))
+def flatten_record(record: Record, version: int) -> FlatRecord:
+    """Flatten a record to its primitive values in wire order, including counts and bitmap strings."""
+    pairs = list(_flatten_fields(record, resolve_layout(type(record), version), version))
     return tuple(kind for kind, _ in pairs), [value for _, value in pairs]
 
 
-def _walk(record: Record, entries: tuple[Entry, ...], version: int) -> Iterable[tuple[str, Any]]:
+def _flatten_fields(record: Record, entries: tuple[Entry, ...], version: int) -> Iterable[tuple[str, Any]]:
+    """Yield a (type name, value) pair for each primitive that the schema entries encode."""
     for entry in entries:
         match entry:
-            case Field(name, of):
-                yield from _values(getattr(record, name), of, version)
-            case If(condition, then, otherwise):
-                holds = eval(condition, dict(EXPRESSION_NAMES), _Names(record))
-                yield from _walk(record, then if holds else otherwise, version)
+            case Field(name, wire_type):
+                yield from _flatten_value(getattr(record, name), wire_type, version)
+            case If(condition, if_true, if_false):
+                is_true = eval(condition, dict(EXPRESSION_NAMES), _FieldNamespace(record))
+                yield from _flatten_fields(record, if_true if is_true else if_false, version)
             case _:
                 raise BenchError(f"{type(record).__name__}: the C encoder benchmark does not support {entry!r}")
 
 
-def _values(value: Any, of: WireType, version: int) -> Iterable[tuple[str, Any]]:
-    match of:
+def _flatten_value(value: Any, wire_type: WireType, version: int) -> Iterable[tuple[str, Any]]:
+    """Yield the (type name, value) pairs that encode one field."""
+    match wire_type:
         case Scalar(name=kind):
             yield kind, value
         case Simple(name="string"):
@@ -164,27 +174,28 @@ def _values(value: Any, of: WireType, version: int) -> Iterable[tuple[str, Any]]
                 yield "string", f"0x{value.mask:0{(value.size + 3) // 4}X}" if value.size else "0x"
         case Vector(of=inner):
             yield "u32", len(value)
-            for one in value:
-                yield from _values(one, inner, version)
+            for item in value:
+                yield from _flatten_value(item, inner, version)
         case Nested(record=inner):
-            yield from _walk(value, resolve(inner, version), version)
+            yield from _flatten_fields(value, resolve_layout(inner, version), version)
         case _:
-            raise BenchError(f"the C encoder benchmark does not support {of!r}")
+            raise BenchError(f"the C encoder benchmark does not support {wire_type!r}")
 
 
-class _Names(dict[str, Any]):
-    """A record's fields as the names that a condition looks up."""
+class _FieldNamespace(dict[str, Any]):
+    """A record's fields as a namespace for evaluating schema conditions."""
 
     def __init__(self, record: Record) -> None:
         super().__init__((name, getattr(record, name)) for name in record.__struct_fields__)
 
 
-def _serialised(one: Flat, shape: int) -> bytes:
-    parts = [_U32.pack(shape)]
-    for kind, value in zip(*one, strict=True):
+def _serialize_record(record: FlatRecord, shape_index: int) -> bytes:
+    """Serialize a flattened record for the C program's input file."""
+    parts = [_U32.pack(shape_index)]
+    for kind, value in zip(*record, strict=True):
         if kind == string.name:
             raw = None if value is None else value.encode("utf-8", "surrogateescape")
-            parts.append(_U32.pack(_NO_TEXT) if raw is None else _U32.pack(len(raw)) + raw)
+            parts.append(_U32.pack(_NULL_STRING_LENGTH) if raw is None else _U32.pack(len(raw)) + raw)
         elif kind == double.name:
             parts.append(_F64.pack(value))
         else:
@@ -192,26 +203,27 @@ def _serialised(one: Flat, shape: int) -> bytes:
     return b"".join(parts)
 
 
-_NO_TEXT = 0xFFFFFFFF
+_NULL_STRING_LENGTH = 0xFFFFFFFF
 
 
-def _source(shapes: list[tuple[str, ...]]) -> str:
+def _generate_source(shapes: list[tuple[str, ...]]) -> str:
+    """Generate the C program, with one packing function for each sequence of field types."""
     functions = []
     for number, kinds in enumerate(shapes):
-        calls = "\n".join("    " + _CALLS[kind].format(index) for index, kind in enumerate(kinds))
+        calls = "\n".join("    " + _PACK_CALLS[kind].format(index) for index, kind in enumerate(kinds))
         functions.append(f"static void pack_{number}(const value *v, buffer *b) {{\n{calls}\n}}\n")
     letters = ["".join("t" if kind == string.name else "n" for kind in kinds) for kinds in shapes]
     return (
-        _PROGRAM.replace("@FUNCTIONS@", "\n".join(functions))
+        _PROGRAM_TEMPLATE.replace("@FUNCTIONS@", "\n".join(functions))
         .replace("@NAMES@", ", ".join(f"pack_{number}" for number in range(len(shapes))))
         .replace("@KINDS@", ", ".join(f'"{text}"' for text in letters))
     )
 
 
-def _build(source: str, program: Path) -> None:
+def _compile(source: str, program: Path) -> None:
     file = program.with_suffix(".c")
     file.write_text(source)
     command = ["cc", "-O2", "-o", str(program), str(file), str(LIBRARY), f"-Wl,-rpath,{LIBRARY.parent}"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise BenchError(f"cannot compile against {LIBRARY.name}: {done.stderr.strip()}")
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
+    if process.returncode:
+        raise BenchError(f"cannot compile against {LIBRARY.name}: {process.stderr.strip()}")

@@ -1,7 +1,8 @@
-"""Both sides under the same load in one run, measurement by measurement, taking turns.
+"""Comparison of FLURM and slurmctld under the same load in one run.
 
-Both clusters are up at the same time, and only one of them is under load at a time. What needs an idle cluster is
-measured first; the queue of held jobs is filled on new ones, whose memory has held nothing else yet.
+Both clusters are up at the same time, but they take turns, so only one is under load at a time. Measurements that need
+an idle cluster come first. Held jobs are submitted to fresh clusters, so that earlier work does not affect their memory
+use.
 """
 
 from __future__ import annotations
@@ -18,10 +19,21 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from bench import crowd, measures, sched_pass, steps
-from bench.load import BenchError, build
-from bench.measures import Sizes
-from bench.report import AHEAD, HALF, NO_MORE, OURS, REAL, Budget, Report, Row, at_most, times
-from bench.sides import Flurm, Side, StockSlurm
+from bench.load import BenchError, build_load_generator
+from bench.measures import WorkloadSizes
+from bench.report import (
+    ABOVE_SLURM,
+    AT_MOST_HALF_SLURM,
+    AT_MOST_SLURM,
+    FLURM_LABEL,
+    SLURM_LABEL,
+    BenchReport,
+    Budget,
+    ReportRow,
+    at_least_times,
+    at_most,
+)
+from bench.sides import BenchCluster, FlurmCluster, StockSlurmCluster
 from protocol import native
 
 Progress = Callable[[str], None]
@@ -29,28 +41,32 @@ STOCK_STARTS = 3
 
 
 class Comparison:
-    """One run of the benchmark; `report` grows as it goes."""
+    """One run of the comparison benchmark, which adds its results to `report`."""
 
-    def __init__(self, kinds: list[type[Side]], sizes: Sizes, directory: Path, progress: Progress) -> None:
-        self.kinds = kinds
+    def __init__(
+        self, cluster_types: list[type[BenchCluster]], sizes: WorkloadSizes, directory: Path, progress: Progress
+    ) -> None:
+        self.cluster_types = cluster_types
         self.sizes = sizes
         self.directory = directory
         self.progress = progress
-        self.sides: list[Side] = []
-        self.report = Report(host())
+        self.clusters: list[BenchCluster] = []
+        self.report = BenchReport(describe_host())
 
     def run(self) -> None:
         """Take every measurement."""
-        self._on_new_clusters(self._starts, self._short_jobs, self._pings, self._steps)
-        self._on_new_clusters(self._submissions)
-        self._listings()
-        self._crowds()
-        self._scheduling_pass()
+        self._run_on_new_clusters(
+            self._measure_start_latency, self._measure_short_jobs, self._measure_pings, self._measure_steps
+        )
+        self._run_on_new_clusters(self._measure_submissions)
+        self._measure_listings()
+        self._measure_large_clusters()
+        self._measure_scheduling_pass()
 
-    def _on_new_clusters(self, *measurements: Callable[[], None]) -> None:
-        """Take some on clusters that have done nothing before; one that fails is noted and the others go on."""
-        with clusters(self.kinds, self.directory) as self.sides:
-            self.report.versions = [side.version() for side in self.sides]
+    def _run_on_new_clusters(self, *measurements: Callable[[], None]) -> None:
+        """Run measurements on fresh clusters. If one fails, record the failure and continue."""
+        with start_clusters(self.cluster_types, self.directory) as self.clusters:
+            self.report.versions = [cluster.version() for cluster in self.clusters]
             for measurement in measurements:
                 self.report.syncs_per_second.append(measures.disk_syncs_per_second(self.directory))
                 try:
@@ -59,124 +75,146 @@ class Comparison:
                     self.progress(str(error))
                     self.report.failures.append(str(error))
 
-    def _starts(self) -> None:
+    def _measure_start_latency(self) -> None:
         self.progress("sbatch to running, idle cluster")
-        seen: dict[str, list[measures.Start]] = {side.name: [] for side in self.sides}
+        results: dict[str, list[measures.StartLatency]] = {cluster.name: [] for cluster in self.clusters}
         for _ in range(self.sizes.starts):
-            for side in self.sides:
-                seen[side.name].append(measures.start(side))
-        running = {name: statistics.median(one.running_ms for one in starts) for name, starts in seen.items()}
-        sbatch = {name: statistics.median(one.sbatch_ms for one in starts) for name, starts in seen.items()}
-        self._row("idle cluster, sbatch to running", "ms", running, at_most(15, "ms"))
-        self._row("  time spent in sbatch itself", "ms", sbatch)
+            for cluster in self.clusters:
+                results[cluster.name].append(measures.start_latency(cluster))
+        running = {
+            name: statistics.median(sample.running_ms for sample in samples) for name, samples in results.items()
+        }
+        sbatch = {name: statistics.median(sample.sbatch_ms for sample in samples) for name, samples in results.items()}
+        self._add_row("idle cluster, sbatch to running", "ms", running, at_most(15, "ms"))
+        self._add_row("  time spent in sbatch itself", "ms", sbatch)
 
-    def _short_jobs(self) -> None:
+    def _measure_short_jobs(self) -> None:
         jobs = self.sizes.short_jobs
         self.progress(f"{jobs} x true")
-        took = functools.partial(measures.short, jobs=jobs)
-        seen = measures.alternating(self.sides, self.sizes.repeats, took)
-        self._row(f"{jobs} x true on a 2-CPU node", "s", seen, at_most(1.5, "s"))
+        measure = functools.partial(measures.time_short_jobs, jobs=jobs)
+        results = measures.interleaved_medians(self.clusters, self.sizes.repeats, measure)
+        self._add_row(f"{jobs} x true on a 2-CPU node", "s", results, at_most(1.5, "s"))
 
-    def _pings(self) -> None:
+    def _measure_pings(self) -> None:
         self.progress("pings")
-        rate = functools.partial(measures.pings, count=self.sizes.pings)
-        seen = measures.alternating(self.sides, self.sizes.repeats, rate)
-        self._row(f"ping, {measures.PING_THREADS} clients", "/s", seen, times(1.5))
+        measure = functools.partial(measures.ping_rate, count=self.sizes.pings)
+        results = measures.interleaved_medians(self.clusters, self.sizes.repeats, measure)
+        self._add_row(f"ping, {measures.PING_THREADS} clients", "/s", results, at_least_times(1.5))
 
-    def _steps(self) -> None:
+    def _measure_steps(self) -> None:
         self.progress("steps")
-        for what, unit, take in steps.measures_of(self.sizes):
-            seen = measures.alternating(self.sides, self.sizes.repeats, take)
-            self._row(what, unit, seen, AHEAD if unit.endswith("/s") else NO_MORE)
+        for label, unit, measure in steps.build_benchmarks(self.sizes):
+            results = measures.interleaved_medians(self.clusters, self.sizes.repeats, measure)
+            self._add_row(label, unit, results, ABOVE_SLURM if unit.endswith("/s") else AT_MOST_SLURM)
 
-    def _submissions(self) -> None:
-        jobs, turns = self.sizes.jobs, self.sizes.repeats
-        self.progress(f"submitting {self.sizes.warming} held jobs to warm up, then measuring {jobs} more")
-        measures.warm(self.sides, self.sizes.warming)
-        queued = measures.fill(self.sides, jobs, turns)
-        alone = functools.partial(measures.submissions, count=jobs // 10, threads=1)
-        self._row("submit, held jobs, 1 client", "/s", measures.alternating(self.sides, turns, alone), times(1.2))
-        rates = {name: statistics.median(one.per_second) for name, one in queued.items()}
-        self._row(f"submit, held jobs, {measures.SUBMIT_THREADS} clients", "/s", rates, times(1.2))
-        sizes = {name: one.kib_per_job for name, one in queued.items()}
-        self._row("memory per pending job", "KiB", sizes, at_most(1.5, "KiB"))
+    def _measure_submissions(self) -> None:
+        jobs, repeats = self.sizes.jobs, self.sizes.repeats
+        self.progress(f"submitting {self.sizes.warmup_jobs} held jobs to warm up, then measuring {jobs} more")
+        measures.warm_up(self.clusters, self.sizes.warmup_jobs)
+        queued = measures.fill_queues(self.clusters, jobs, repeats)
+        single_client = functools.partial(measures.submission_rate, count=jobs // 10, threads=1)
+        self._add_row(
+            "submit, held jobs, 1 client",
+            "/s",
+            measures.interleaved_medians(self.clusters, repeats, single_client),
+            at_least_times(1.2),
+        )
+        rates = {name: statistics.median(result.per_second) for name, result in queued.items()}
+        self._add_row(f"submit, held jobs, {measures.SUBMIT_THREADS} clients", "/s", rates, at_least_times(1.2))
+        memory_kib = {name: result.kib_per_job for name, result in queued.items()}
+        self._add_row("memory per pending job", "KiB", memory_kib, at_most(1.5, "KiB"))
 
-    def _listings(self) -> None:
+    def _measure_listings(self) -> None:
         jobs = self.sizes.jobs
-        listing = functools.partial(measures.listing, at_least=jobs)
-        first: dict[str, list[float]] = defaultdict(list)
-        again: dict[str, list[float]] = defaultdict(list)
+        listing = functools.partial(measures.time_listing_ms, min_records=jobs)
+        first_ms: dict[str, list[float]] = defaultdict(list)
+        repeated_ms: dict[str, list[float]] = defaultdict(list)
 
-        def turn() -> None:
+        def measure_round() -> None:
+            """Fill each cluster's queue, then time the first job listing and repeated ones."""
             self.progress(f"listing {jobs} new jobs")
-            for side in self.sides:
-                measures.submissions(side, jobs, measures.SUBMIT_THREADS)
-                first[side.name].append(listing(side))
-            for name, took_ms in measures.alternating(self.sides, self.sizes.listings, listing).items():
-                again[name].append(took_ms)
+            for cluster in self.clusters:
+                measures.submission_rate(cluster, jobs, measures.SUBMIT_THREADS)
+                first_ms[cluster.name].append(listing(cluster))
+            for name, median_ms in measures.interleaved_medians(self.clusters, self.sizes.listings, listing).items():
+                repeated_ms[name].append(median_ms)
 
         for _ in range(self.sizes.repeats):
-            self._on_new_clusters(turn)
-        for when, seen, budget in (("first time", first, NO_MORE), ("repeated", again, HALF)):
-            medians = {name: statistics.median(took_ms) for name, took_ms in seen.items()}
-            self._row(f"list {jobs:,} jobs, {when}", "ms", medians, budget)
+            self._run_on_new_clusters(measure_round)
+        for label, results, budget in (
+            ("first time", first_ms, AT_MOST_SLURM),
+            ("repeated", repeated_ms, AT_MOST_HALF_SLURM),
+        ):
+            medians = {name: statistics.median(times_ms) for name, times_ms in results.items()}
+            self._add_row(f"list {jobs:,} jobs, {label}", "ms", medians, budget)
 
-    def _crowds(self) -> None:
-        """What FLURM promises of many nodes that cannot be reached: that a job elsewhere starts as ever."""
-        if not self.sizes.judged or Flurm not in self.kinds:
+    def _measure_large_clusters(self) -> None:
+        """Measure whether a job still starts quickly when many other nodes are unreachable."""
+        if not self.sizes.check_budgets or FlurmCluster not in self.cluster_types:
             return
-        for gone in (0, crowd.NODES // 2):
-            self.progress(f"{crowd.NODES} nodes, {gone} of them unreachable")
-            with crowd.Crowd(Path(mkdtemp(dir=self.directory)), build(self.directory), gone) as side:
-                took_ms = [measures.start(side).running_ms for _ in range(self.sizes.starts)]
-            what = f"{crowd.NODES:,} nodes, {gone} unreachable, sbatch to running"
-            self._row(what, "ms", {OURS: statistics.median(took_ms)}, at_most(50, "ms"))
+        for unreachable in (0, crowd.NODES // 2):
+            self.progress(f"{crowd.NODES} nodes, {unreachable} of them unreachable")
+            with crowd.LargeCluster(
+                Path(mkdtemp(dir=self.directory)), build_load_generator(self.directory), unreachable
+            ) as cluster:
+                latencies_ms = [measures.start_latency(cluster).running_ms for _ in range(self.sizes.starts)]
+            label = f"{crowd.NODES:,} nodes, {unreachable} unreachable, sbatch to running"
+            self._add_row(label, "ms", {FLURM_LABEL: statistics.median(latencies_ms)}, at_most(50, "ms"))
 
-    def _scheduling_pass(self) -> None:
-        if not self.sizes.judged or Flurm not in self.kinds:
+    def _measure_scheduling_pass(self) -> None:
+        if not self.sizes.check_budgets or FlurmCluster not in self.cluster_types:
             return
         self.progress("scheduling pass")
-        for scale, most_ms in ((1, 50), (10, 1000)):
-            took_ms = statistics.median(measures.scheduling_passes(self.sizes.repeats, scale))
-            what = f"scheduling pass, {scale * sched_pass.PENDING:,} pending x {scale * sched_pass.NODES:,} nodes"
-            self._row(what, "ms", {OURS: took_ms}, at_most(most_ms, "ms"))
+        for scale, max_ms in ((1, 50), (10, 1000)):
+            median_ms = statistics.median(measures.scheduling_passes(self.sizes.repeats, scale))
+            label = f"scheduling pass, {scale * sched_pass.PENDING:,} pending x {scale * sched_pass.NODES:,} nodes"
+            self._add_row(label, "ms", {FLURM_LABEL: median_ms}, at_most(max_ms, "ms"))
 
-    def stock(self, side: Side) -> None:
-        """What a site sees that tunes nothing; short jobs would take minutes."""
+    def measure_stock_slurm(self, cluster: BenchCluster) -> None:
+        """Measure the job start latency of an untuned Slurm. Short jobs would take minutes and are skipped."""
         self.progress("stock configuration")
-        starts = [measures.start(side).running_ms for _ in range(STOCK_STARTS)]
+        latencies_ms = [measures.start_latency(cluster).running_ms for _ in range(STOCK_STARTS)]
         self.report.rows.append(
-            Row("idle cluster, sbatch to running, stock slurm.conf", "ms", statistics.median(starts), None)
+            ReportRow("idle cluster, sbatch to running, stock slurm.conf", "ms", statistics.median(latencies_ms), None)
         )
 
-    def _row(self, what: str, unit: str, seen: dict[str, float], budget: Budget | None = None) -> None:
-        judged = budget if self.sizes.judged else None
-        row = Row(what, unit, seen.get(REAL), seen.get(OURS), judged)
+    def _add_row(self, label: str, unit: str, results: dict[str, float], budget: Budget | None = None) -> None:
+        """Add a report row from results keyed by cluster name, and show it as progress."""
+        checked_budget = budget if self.sizes.check_budgets else None
+        row = ReportRow(label, unit, results.get(SLURM_LABEL), results.get(FLURM_LABEL), checked_budget)
         self.report.rows.append(row)
-        figures = ", ".join(f"{name} {value:.4g} {unit}" for name, value in seen.items())
-        self.progress(f"  {what.strip()}: {figures}")
+        summary = ", ".join(f"{name} {value:.4g} {unit}" for name, value in results.items())
+        self.progress(f"  {label.strip()}: {summary}")
 
 
-def host() -> str:
-    """What the figures were taken on."""
+def describe_host() -> str:
+    """Describe the benchmark host: its CPUs, kernel, Python version and use of the native core."""
     python = f"Python {platform.python_version()} ({os.path.realpath(sys.executable)})"
     core = "without" if native.core is None else "with"
     return f"{platform.node()}: {os.cpu_count()} CPUs, Linux {platform.release()}, {python}, {core} the native core"
 
 
 @contextmanager
-def clusters(kinds: list[type[Side]], directory: Path) -> Iterator[list[Side]]:
-    """Clusters of the given kinds, all up, in new directories below `directory`; they die with the context."""
-    program = build(directory)
+def start_clusters(cluster_types: list[type[BenchCluster]], directory: Path) -> Iterator[list[BenchCluster]]:
+    """Start one cluster of each type under `directory`, and stop them when the context exits."""
+    program = build_load_generator(directory)
     with ExitStack() as stack:
-        yield [stack.enter_context(kind(Path(mkdtemp(dir=directory)), program)) for kind in kinds]
+        yield [
+            stack.enter_context(cluster_type(Path(mkdtemp(dir=directory)), program)) for cluster_type in cluster_types
+        ]
 
 
-def compare(kinds: list[type[Side]], sizes: Sizes, directory: Path, progress: Progress, stock: bool = False) -> Report:
-    """Run everything and return the report. Raises BenchError where a cluster does not come up."""
-    comparison = Comparison(kinds, sizes, directory, progress)
+def run_comparison(
+    cluster_types: list[type[BenchCluster]],
+    sizes: WorkloadSizes,
+    directory: Path,
+    progress: Progress,
+    stock: bool = False,
+) -> BenchReport:
+    """Run all measurements and return the report. Raises `BenchError` if a cluster fails to start."""
+    comparison = Comparison(cluster_types, sizes, directory, progress)
     comparison.run()
     if stock:
-        with clusters([StockSlurm], directory) as sides:
-            comparison.stock(sides[0])
+        with start_clusters([StockSlurmCluster], directory) as clusters:
+            comparison.measure_stock_slurm(clusters[0])
     return comparison.report

@@ -1,9 +1,11 @@
-"""Two versions of one thing, measured in turns: which figures differ by more than noise.
+"""Detection of performance changes between two versions that exceed the measurement noise.
 
-Noise is how far two runs of the old version typically lie apart: the median over all pairs of its runs, relative to
-the median of its runs. The medians of both versions must differ by more than BEYOND times that, and by more than
-LEAST, before a row says `slower` or `faster`. Chance alone makes one row in some two hundred say `slower` after seven
-rounds, and one in seventy after five: measure again before you believe a single one.
+Noise is the median difference between all pairs of runs of the old version, relative to their median. A row is `slower`
+or `faster` only if the medians of the two versions differ by more than both `NOISE_FACTOR` times the noise and
+`MIN_CHANGE`.
+
+By chance alone, about one row in 200 is `slower` after seven rounds, and one in 70 after five. Repeat the run before
+trusting a single row.
 """
 
 from __future__ import annotations
@@ -13,17 +15,20 @@ import json
 import statistics
 from dataclasses import dataclass, field
 
-from bench.report import aligned, figure
+from bench.report import align_columns, format_value
 
-BEYOND = 2.5
-LEAST = 0.03
-HEADS = ("", "before", "now", "change", "noise", "")
-LEFT = (0, 5)
+NOISE_FACTOR = 2.5
+MIN_CHANGE = 0.03
+HEADERS = ("", "before", "now", "change", "noise", "")
+LEFT_ALIGNED_COLUMNS = (0, 5)
 
 
 @dataclass
-class Difference:
-    """A figure of both versions, round by round. More of it is better where it is a rate, less in any other unit."""
+class MetricComparison:
+    """The samples of one metric, labelled `what`, for the old (`before`) and new (`now`) version.
+
+    Higher is better for a rate, and lower is better for any other unit. The field names are keys of the JSON report.
+    """
 
     what: str
     unit: str
@@ -32,63 +37,65 @@ class Difference:
 
     @property
     def change(self) -> float:
-        """By which part the median of the new version differs from the old one's."""
+        """The relative change of the median from the old version to the new one."""
         return statistics.median(self.now) / statistics.median(self.before) - 1
 
     @property
     def noise(self) -> float | None:
-        """By which part two runs of the old version typically differ; None where there is one alone."""
+        """The typical relative difference between two runs of the old version, or None with only one run."""
         if len(self.before) < 2:
             return None
-        apart = [abs(one - other) for one, other in itertools.combinations(self.before, 2)]
-        return statistics.median(apart) / statistics.median(self.before)
+        gaps = [abs(first - second) for first, second in itertools.combinations(self.before, 2)]
+        return statistics.median(gaps) / statistics.median(self.before)
 
     @property
     def verdict(self) -> str:
-        """`slower`, `faster` or `same`."""
-        if self.noise is None or abs(self.change) <= max(BEYOND * self.noise, LEAST):
+        """The result of the comparison: `slower`, `faster` or `same`."""
+        if self.noise is None or abs(self.change) <= max(NOISE_FACTOR * self.noise, MIN_CHANGE):
             return "same"
         return "faster" if (self.change > 0) == (self.unit == "/s") else "slower"
 
 
 @dataclass
-class Differences:
-    """All rows of a run, with what it ran on and what could not be measured."""
+class RegressionReport:
+    """The compared metrics of one run, with the host description and any failed measurements."""
 
     host: str
     syncs_per_second: list[float] = field(default_factory=list)
-    rows: dict[str, Difference] = field(default_factory=dict)
+    rows: dict[str, MetricComparison] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
 
-    def add(self, what: str, unit: str, value: float, *, now: bool) -> None:
-        """Note a figure of the new version (`now`), or of the old one."""
-        row = self.rows.setdefault(what, Difference(what, unit))
-        (row.now if now else row.before).append(value)
+    def add(self, label: str, unit: str, value: float, *, is_new: bool) -> None:
+        """Record one sample of the new or the old version."""
+        row = self.rows.setdefault(label, MetricComparison(label, unit))
+        (row.now if is_new else row.before).append(value)
 
     @property
-    def complete(self) -> list[Difference]:
-        """The rows that both versions have figures in."""
+    def complete_rows(self) -> list[MetricComparison]:
+        """The rows that have samples of both versions."""
         return [row for row in self.rows.values() if row.before and row.now]
 
     @property
-    def holds(self) -> bool:
+    def passed(self) -> bool:
         """Whether everything was measured and nothing is slower."""
-        return not self.failures and all(row.verdict != "slower" for row in self.complete)
+        return not self.failures and all(row.verdict != "slower" for row in self.complete_rows)
 
-    def table(self) -> str:
-        """The report as text for people."""
+    def format_table(self) -> str:
+        """Return the report as a text table."""
         syncs = f"{min(self.syncs_per_second):.0f} to {max(self.syncs_per_second):.0f}"
         lines = [self.host, f"raw disk sync rate during the run: {syncs} fdatasync/s", ""]
-        lines += aligned([HEADS, *map(_cells, self.complete)], LEFT)
+        lines += align_columns([HEADERS, *map(_format_cells, self.complete_rows)], LEFT_ALIGNED_COLUMNS)
         return "\n".join([*lines, *(f"not measured: {failure}" for failure in self.failures)])
 
-    def json(self) -> str:
-        """The report for programs, with the figure of every round."""
-        rows = [vars(row) | {"change": row.change, "noise": row.noise, "verdict": row.verdict} for row in self.complete]
+    def to_json(self) -> str:
+        """Return the report as JSON, including the samples of every round."""
+        rows = [
+            vars(row) | {"change": row.change, "noise": row.noise, "verdict": row.verdict} for row in self.complete_rows
+        ]
         return json.dumps(vars(self) | {"rows": rows}, indent=2)
 
 
-def _cells(row: Difference) -> tuple[str, ...]:
-    medians = [figure(statistics.median(values), row.unit) for values in (row.before, row.now)]
+def _format_cells(row: MetricComparison) -> tuple[str, ...]:
+    medians = [format_value(statistics.median(values), row.unit) for values in (row.before, row.now)]
     noise = "?" if row.noise is None else f"{row.noise:.0%}"
     return (row.what, *medians, f"{row.change:+.0%}", noise, row.verdict)

@@ -1,7 +1,6 @@
-"""Node daemons that answer and do nothing else, as many as wanted: `python -m bench.fleet KEY PORT NAME...`.
+"""Fake node daemons that only answer RPCs. Run: python -m bench.fleet KEY PORT HOSTLIST
 
-They listen on every address of the machine at once; each registers as one of the nodes that are named, with the
-controller at 127.0.0.1.
+One server listens on all addresses of the host, and registers each named node with the controller at 127.0.0.1.
 """
 
 from __future__ import annotations
@@ -20,38 +19,47 @@ from protocol.hostlist import expand
 from protocol.messages import NodeRegistration, ReturnCode
 from protocol.versions import Version
 
-CONTROLLER = ("127.0.0.1", 6817)
+CONTROLLER_ADDRESS = ("127.0.0.1", 6817)
 
 
-def register(names: list[str], signer: Signer) -> None:
-    """Tell the controller of each that it is up."""
+def register_nodes(names: list[str], signer: Signer) -> None:
+    """Register each named node with the controller."""
     for name in names:
-        known = NodeRegistration(node_name=name, hostname=name, timestamp=int(time.time()), cpus=1, real_memory=1)
-        rpc.call(CONTROLLER, MessageType.MESSAGE_NODE_REGISTRATION_STATUS, known, version=Version.V24_11, signer=signer)
+        registration = NodeRegistration(
+            node_name=name, hostname=name, timestamp=int(time.time()), cpus=1, real_memory=1
+        )
+        rpc.call(
+            CONTROLLER_ADDRESS,
+            MessageType.MESSAGE_NODE_REGISTRATION_STATUS,
+            registration,
+            version=Version.V24_11,
+            signer=signer,
+        )
 
 
 async def serve(port: int, names: list[str], signer: Signer) -> None:
-    """Answer whatever is asked with success, and register."""
+    """Register the nodes and answer every request with success, forever."""
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Read one request, reply with success and close the connection."""
         frames = FrameReader()
         while (data := frames.next_frame()) is None:
             if not (received := await reader.read(65536)):
                 return writer.close()
             frames.feed(received)
-        done = MessageType.RESPONSE_SLURM_RC, ReturnCode()
-        writer.write(make_reply(decode_frame(data), *done, signer=signer, now_s=time.time()))
+        response = MessageType.RESPONSE_SLURM_RC, ReturnCode()
+        writer.write(make_reply(decode_frame(data), *response, signer=signer, now_s=time.time()))
         return writer.close()
 
-    server = await asyncio.start_server(answer, "0.0.0.0", port, backlog=1000)
-    await asyncio.to_thread(register, names, signer)
+    server = await asyncio.start_server(handle_connection, "0.0.0.0", port, backlog=1000)
+    await asyncio.to_thread(register_nodes, names, signer)
     print("registered", flush=True)
     await server.serve_forever()
 
 
-def main(key: str, port: str, names: str) -> None:
-    """Answer for all nodes that are named."""
-    asyncio.run(serve(int(port), expand(names), Signer(MungeKey(Path(key).read_bytes()), 0, 0)))
+def main(key_path: str, port: str, names: str) -> None:
+    """Serve the nodes in the hostlist `names`, signing with the MUNGE key at `key_path`."""
+    asyncio.run(serve(int(port), expand(names), Signer(MungeKey(Path(key_path).read_bytes()), 0, 0)))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
-"""How long host lists of 10,000 names take. Run: python -m bench.hostlists
+"""Time hostlist operations on 10,000 names. Run: python -m bench.hostlists
 
-The best of several runs in milliseconds of this thread's own time, as the budget is 5 ms for each on a quiet core.
+Each result is the best of several runs, in milliseconds of thread CPU time, because the budget of 5 ms per operation
+assumes an idle core.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ HOSTS = 10_000
 RUNS = 20
 
 
-def cases() -> dict[str, Callable[[], object]]:
-    """What is measured, by its label."""
+def build_cases() -> dict[str, Callable[[], object]]:
+    """Return the operations to measure, keyed by label."""
     names = [f"n{number}" for number in range(1, HOSTS + 1)]
-    mixed = random.Random(1).sample(names, HOSTS)
+    shuffled = random.Random(1).sample(names, HOSTS)
     folded, padded, plain, scattered = f"n[1-{HOSTS}]", f"n[00001-{HOSTS}]", ",".join(names), fold(names[::2])
     return {
         "expand one range": lambda: expand(folded),
@@ -26,8 +27,8 @@ def cases() -> dict[str, Callable[[], object]]:
         "expand names without brackets": lambda: expand(plain),
         "expand 5,000 single numbers": lambda: expand(scattered),
         "compress sorted names": lambda: fold(names),
-        "compress unsorted names": lambda: fold(mixed),
-        "sort and compress unsorted names": lambda: fold_sorted(mixed),
+        "compress unsorted names": lambda: fold(shuffled),
+        "sort and compress unsorted names": lambda: fold_sorted(shuffled),
         "count": lambda: count(folded),
         "count names without brackets": lambda: count(plain),
         "contains": lambda: contains(folded, "n7777"),
@@ -36,20 +37,20 @@ def cases() -> dict[str, Callable[[], object]]:
     }
 
 
-def measure(work: Callable[[], object]) -> float:
-    """The best time in milliseconds."""
+def best_time_ms(operation: Callable[[], object]) -> float:
+    """Return the shortest CPU time of `RUNS` calls, in milliseconds."""
     best_s = float("inf")
     for _ in range(RUNS):
         started_s = time.thread_time()
-        work()
+        operation()
         best_s = min(best_s, time.thread_time() - started_s)
     return best_s * 1000
 
 
 def main() -> None:
-    """Print a line per case."""
-    for label, work in cases().items():
-        print(f"{label:32} {measure(work):7.3f} ms")
+    """Print the time of each hostlist operation."""
+    for label, operation in build_cases().items():
+        print(f"{label:32} {best_time_ms(operation):7.3f} ms")
 
 
 if __name__ == "__main__":

@@ -1,11 +1,14 @@
-"""Many runs of /bin/true on one node of two CPUs: HyperQueue beside a job array and `flurm.map`, in turns.
+"""Compare HyperQueue with job arrays and `flurm.map`. Run: python -m bench.hyperqueue [TASKS [ROUNDS]]
 
-    python -m bench.hyperqueue [TASKS [TURNS]]       needs root, and `pip install -e '.[bench]'`
+The workload is many runs of /bin/true on one node with two CPUs, with output discarded. It needs root and `pip install
+-e '.[bench]'`.
 
-Both are up before the clock starts, in the same sandbox, and are driven from the same Python program: from the first
-call that describes the work until all of it is known to have succeeded. Output is thrown away. HyperQueue has a server
-and a worker of one user and keeps no journal; each task of the array is a job, on disk and in the history. The
-last row is what no array can be below. Processor time is that of the whole machine, which has to be quiet.
+Both systems start in the same sandbox before timing begins, and one Python program drives them in turn. The time runs
+from the first call that describes the work until all tasks are known to have succeeded. CPU time is measured for the
+whole host, which must otherwise be idle.
+
+HyperQueue runs a single-user server and worker without a journal, whereas each array task is a job that is stored on
+disk and in accounting. The last row is a lower bound for a job array.
 """
 
 from __future__ import annotations
@@ -29,178 +32,194 @@ from typing import Any, NamedTuple
 
 import flurm
 from bench.load import BenchError
-from bench.sides import NODE_CPUS, Flurm
+from bench.sides import NODE_CPUS, FlurmCluster
 
-TASKS, TURNS = 2_000, 5
-PATIENCE_S = 300
-THEIRS = "HyperQueue, worker already running"
+TASKS, ROUNDS = 2_000, 5
+TIMEOUT_S = 300
+HYPERQUEUE_LABEL = "HyperQueue, worker already running"
 _ROOT = Path(__file__).resolve().parents[1]
-_TRUE = ["/bin/true"]
-_BELL = "bell"
-_RING = ["/bin/sh", "-c", f"echo > {_BELL}"]
-_SERVER = f"""
+_TRUE_COMMAND = ["/bin/true"]
+_DONE_FIFO = "bell"
+_SIGNAL_DONE_COMMAND = ["/bin/sh", "-c", f"echo > {_DONE_FIFO}"]
+_SERVER_SCRIPT = f"""
 import os, sys
 from hyperqueue.cluster import LocalCluster, WorkerConfig
 with LocalCluster(os.path.abspath("hyperqueue"), WorkerConfig(cores={NODE_CPUS})):
     print("ready", flush=True)
     sys.stdin.read()
 """
-"""Its worker forks for each task, so it gets a process that holds nothing else."""
+"""HyperQueue's worker forks for each task, so it runs in a process with nothing else loaded."""
 
 
-class Took(NamedTuple):
-    """Seconds: on the clock, and of all processors."""
+class Timing(NamedTuple):
+    """Wall-clock time and the CPU time of the whole host, in seconds."""
 
-    clock_s: float
-    processor_s: float
+    wall_s: float
+    cpu_s: float
 
 
-def main(tasks: int = TASKS, turns: int = TURNS) -> int:
-    """Print the table; 1 where it could not be measured."""
+def main(tasks: int = TASKS, rounds: int = ROUNDS) -> int:
+    """Print the comparison table and return 0, or return 1 if the measurement fails."""
     if os.geteuid() != 0 or importlib.util.find_spec("hyperqueue") is None:
         print(
             f"this benchmark needs root and HyperQueue: {sys.executable} -m pip install -e '.[bench]'", file=sys.stderr
         )
         return 1
     try:
-        took, version = measured(tasks, turns), importlib.metadata.version("hyperqueue")
+        timings, version = measure(tasks, rounds), importlib.metadata.version("hyperqueue")
     except BenchError as error:
         print(error, file=sys.stderr)
         return 1
     print(f"{tasks:,} x /bin/true on {NODE_CPUS} CPUs; HyperQueue {version}, Python {sys.version.split()[0]}")
-    print(table(took, tasks))
+    print(format_table(timings, tasks))
     return 0
 
 
-def measured(tasks: int, turns: int) -> dict[str, list[Took]]:
-    """What each turn took, by row. Raises BenchError."""
+def measure(tasks: int, rounds: int) -> dict[str, list[Timing]]:
+    """Run the benchmark in a sandbox and return each case's timings, or raise `BenchError`."""
     directory = Path(tempfile.mkdtemp(prefix="flurm-bench-", dir="/var/tmp"))
     try:
-        with _Side(directory, Path()) as side:
-            program = f"from bench.hyperqueue import drive; drive({str(directory)!r}, {tasks}, {turns})"
+        with _LargeArrayCluster(directory, Path()) as cluster:
+            program = f"from bench.hyperqueue import drive; drive({str(directory)!r}, {tasks}, {rounds})"
             command = ["env", f"PYTHONPATH={_ROOT}", "TQDM_DISABLE=1", sys.executable, "-c", program]
-            done = side.sandbox.run(command, timeout_s=3600)
-            if done.exit:
-                raise BenchError(f"{done.stderr}\n{side.log_tail()}")
-            rows = json.loads(done.stdout.splitlines()[-1])
-            return {what: [Took(*turn) for turn in turns] for what, turns in rows.items()}
+            result = cluster.sandbox.run(command, timeout_s=3600)
+            if result.exit:
+                raise BenchError(f"{result.stderr}\n{cluster.log_tail()}")
+            rows = json.loads(result.stdout.splitlines()[-1])
+            return {label: [Timing(*timing) for timing in rounds] for label, rounds in rows.items()}
     finally:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def table(rows: dict[str, list[Took]], tasks: int) -> str:
-    """Medians, and how those of the clock stand to HyperQueue's."""
-    theirs, lines = statistics.median(turn.clock_s for turn in rows[THEIRS]), []
-    for what, turns in rows.items():
-        clock, processor = zip(*turns, strict=True)
-        took, each_ms = statistics.median(clock), statistics.median(processor) / tasks * 1000
-        figures = f"{took:7.2f} s  ({min(clock):5.2f} to {max(clock):5.2f})  {each_ms:5.1f} ms of CPU time per task"
-        verdict = "" if what == THEIRS else f"{took / theirs:6.2f}  {'ahead' if took < theirs else 'behind'}"
-        lines.append(f"{what:<50}{figures}  {verdict}".rstrip())
+def format_table(rows: dict[str, list[Timing]], tasks: int) -> str:
+    """Format the median timings of each case, with its wall time relative to HyperQueue's."""
+    baseline_s, lines = statistics.median(timing.wall_s for timing in rows[HYPERQUEUE_LABEL]), []
+    for label, rounds in rows.items():
+        wall, cpu = zip(*rounds, strict=True)
+        median_s, task_ms = statistics.median(wall), statistics.median(cpu) / tasks * 1000
+        columns = f"{median_s:7.2f} s  ({min(wall):5.2f} to {max(wall):5.2f})  {task_ms:5.1f} ms of CPU time per task"
+        verdict = (
+            ""
+            if label == HYPERQUEUE_LABEL
+            else f"{median_s / baseline_s:6.2f}  {'ahead' if median_s < baseline_s else 'behind'}"
+        )
+        lines.append(f"{label:<50}{columns}  {verdict}".rstrip())
     return "\n".join(lines)
 
 
-def drive(directory: str, tasks: int, turns: int) -> None:
-    """Within the sandbox: print what `measured` returns."""
+def drive(directory: str, tasks: int, rounds: int) -> None:
+    """Run every case inside the sandbox, and print the timings as JSON for `measure`."""
     from hyperqueue import Client
 
     os.chdir(directory)
-    os.mkfifo(_BELL)
-    ours = flurm.Cluster("flurm.toml")
-    with subprocess.Popen([sys.executable, "-c", _SERVER], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as theirs:
-        if b"ready\n" not in (theirs.stdout or ()):
+    os.mkfifo(_DONE_FIFO)
+    cluster = flurm.Cluster("flurm.toml")
+    with subprocess.Popen(
+        [sys.executable, "-c", _SERVER_SCRIPT], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as server:
+        if b"ready\n" not in (server.stdout or ()):
             sys.exit("HyperQueue failed to start")
-        rows: dict[str, Callable[[int], Took]] = {
-            THEIRS: partial(_of_hyperqueue, Client("hyperqueue")),
-            "flurm.map, workers already running": partial(_of_workers, ours),
-            "flurm.map, including allocation and worker start": partial(_of_map, ours),
-            "job array": partial(_of_array, ours),
-            "baseline: the job script run in a plain loop": _of_a_loop,
+        cases: dict[str, Callable[[int], Timing]] = {
+            HYPERQUEUE_LABEL: partial(_time_hyperqueue, Client("hyperqueue")),
+            "flurm.map, workers already running": partial(_time_warm_executor, cluster),
+            "flurm.map, including allocation and worker start": partial(_time_map, cluster),
+            "job array": partial(_time_job_array, cluster),
+            "baseline: the job script run in a plain loop": _time_plain_loop,
         }
-        for row in rows.values():
-            row(NODE_CPUS)
-        took: dict[str, list[Took]] = {what: [] for what in rows}
-        for _ in range(turns):
-            for what, row in rows.items():
-                took[what].append(row(tasks))
-    print(json.dumps(took))
+        for run_case in cases.values():
+            run_case(NODE_CPUS)
+        timings: dict[str, list[Timing]] = {label: [] for label in cases}
+        for _ in range(rounds):
+            for label, run_case in cases.items():
+                timings[label].append(run_case(tasks))
+    print(json.dumps(timings))
 
 
-def _of_hyperqueue(client: Any, tasks: int) -> Took:
+def _time_hyperqueue(client: Any, tasks: int) -> Timing:
     from hyperqueue import Job
 
-    began, job = _now(), Job()
-    before = [job.program(_TRUE, stdout=None, stderr=None) for _ in range(tasks)]
-    job.program(_RING, stdout=None, stderr=None, deps=before)
+    start, job = _read_clocks(), Job()
+    dependencies = [job.program(_TRUE_COMMAND, stdout=None, stderr=None) for _ in range(tasks)]
+    job.program(_SIGNAL_DONE_COMMAND, stdout=None, stderr=None, deps=dependencies)
     submitted = client.submit(job)
-    return _until_it_rings(began, lambda: client.wait_for_jobs([submitted]))
+    return _time_until_done(start, lambda: client.wait_for_jobs([submitted]))
 
 
-def _of_workers(cluster: flurm.Cluster, tasks: int) -> Took:
+def _time_warm_executor(cluster: flurm.Cluster, tasks: int) -> Timing:
+    """Time the tasks on a `flurm.Executor` whose workers are already running."""
     with flurm.Executor(ntasks=NODE_CPUS, cluster=cluster) as executor:
         workers: set[int] = set()
         while len(workers) < NODE_CPUS:
             workers.update(executor.map(lambda _: os.getpid(), range(100)))
-        began = _now()
-        list(executor.map(subprocess.check_call, [_TRUE] * tasks))
-        return _since(began)
+        start = _read_clocks()
+        list(executor.map(subprocess.check_call, [_TRUE_COMMAND] * tasks))
+        return _elapsed_since(start)
 
 
-def _of_map(cluster: flurm.Cluster, tasks: int) -> Took:
-    began = _now()
-    cluster.map(subprocess.check_call, [_TRUE] * tasks, ntasks=NODE_CPUS)
-    return _since(began)
+def _time_map(cluster: flurm.Cluster, tasks: int) -> Timing:
+    """Time the tasks with `Cluster.map`, including the allocation and worker startup."""
+    start = _read_clocks()
+    cluster.map(subprocess.check_call, [_TRUE_COMMAND] * tasks, ntasks=NODE_CPUS)
+    return _elapsed_since(start)
 
 
-def _of_array(cluster: flurm.Cluster, tasks: int) -> Took:
-    began = _now()
-    array = cluster.submit(_TRUE, array=range(tasks), output=os.devnull)
-    last = cluster.submit(_RING, after=array, output=os.devnull)
-    return _until_it_rings(began, lambda: last.wait(check=True))
+def _time_job_array(cluster: flurm.Cluster, tasks: int) -> Timing:
+    start = _read_clocks()
+    array = cluster.submit(_TRUE_COMMAND, array=range(tasks), output=os.devnull)
+    final_job = cluster.submit(_SIGNAL_DONE_COMMAND, after=array, output=os.devnull)
+    return _time_until_done(start, lambda: final_job.wait(check=True))
 
 
-def _of_a_loop(tasks: int) -> Took:
+def _time_plain_loop(tasks: int) -> Timing:
+    """Time running the job script directly, with one loop per CPU and no scheduler."""
     script = Path("script").absolute()
-    script.write_text(f"#!/bin/sh\n{_TRUE[0]}\n")
+    script.write_text(f"#!/bin/sh\n{_TRUE_COMMAND[0]}\n")
     script.chmod(0o700)
 
-    def loop(first: int) -> None:
+    def run_share(first: int) -> None:
+        """Run this thread's share of the tasks, one after another."""
         for _ in range(first, tasks, NODE_CPUS):
             os.waitpid(os.posix_spawn(script, [script], os.environ), 0)
 
-    with ThreadPoolExecutor(NODE_CPUS) as loops:
-        began = _now()
-        list(loops.map(loop, range(NODE_CPUS)))
-        return _since(began)
+    with ThreadPoolExecutor(NODE_CPUS) as pool:
+        start = _read_clocks()
+        list(pool.map(run_share, range(NODE_CPUS)))
+        return _elapsed_since(start)
 
 
-def _until_it_rings(began: Took, check: Callable[[], object]) -> Took:
-    """Both ask for the end about once a second, which would blur it: a last task says it, after all have succeeded."""
-    bell = os.open(_BELL, os.O_RDONLY | os.O_NONBLOCK)
+def _time_until_done(start: Timing, check: Callable[[], object]) -> Timing:
+    """Wait for the final task to write to the FIFO, call `check`, and return the time until the write.
+
+    Both systems poll for completion about once a second, which is too coarse. A final task that depends on all the
+    others signals the end instead.
+    """
+    fifo = os.open(_DONE_FIFO, os.O_RDONLY | os.O_NONBLOCK)
     try:
-        if not select.select([bell], [], [], PATIENCE_S)[0]:
-            sys.exit(f"the tasks had not all succeeded after {PATIENCE_S} s")
-        took = _since(began)
+        if not select.select([fifo], [], [], TIMEOUT_S)[0]:
+            sys.exit(f"the tasks had not all succeeded after {TIMEOUT_S} s")
+        elapsed = _elapsed_since(start)
         check()
     finally:
-        os.close(bell)
-    return took
+        os.close(fifo)
+    return elapsed
 
 
-def _now() -> Took:
-    """Since some time."""
-    user, nice, system, _, _, interrupts, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
-    return Took(time.perf_counter(), (user + nice + system + interrupts + soft) / os.sysconf("SC_CLK_TCK"))
+def _read_clocks() -> Timing:
+    """Return the current wall-clock and host CPU counters, which have an arbitrary origin."""
+    user, nice, system, _, _, interrupts, softirq = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return Timing(time.perf_counter(), (user + nice + system + interrupts + softirq) / os.sysconf("SC_CLK_TCK"))
 
 
-def _since(began: Took) -> Took:
-    return Took(*(now_s - then_s for now_s, then_s in zip(_now(), began, strict=True)))
+def _elapsed_since(start: Timing) -> Timing:
+    return Timing(*(now_s - start_s for now_s, start_s in zip(_read_clocks(), start, strict=True)))
 
 
-class _Side(Flurm):
-    def toml(self) -> str:
-        """With room for the array."""
-        return super().toml().replace("max_job_count", "max_array_size = 100000\nmax_job_count")
+class _LargeArrayCluster(FlurmCluster):
+    """A FLURM benchmark cluster that accepts large job arrays."""
+
+    def render_config(self) -> str:
+        """Return the contents of flurm.toml with a raised `max_array_size`."""
+        return super().render_config().replace("max_job_count", "max_array_size = 100000\nmax_job_count")
 
 
 if __name__ == "__main__":

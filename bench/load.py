@@ -1,4 +1,4 @@
-"""The load generator: compiles `load.c` against libslurm and reads what it prints."""
+"""The load generator: compilation of `load.c` against libslurm, and parsing of its output."""
 
 from __future__ import annotations
 
@@ -13,12 +13,16 @@ HEADER = Path("/usr/include/slurm/slurm.h")
 
 
 class BenchError(Exception):
-    """A measurement that could not be made; the text says what failed."""
+    """A measurement failed. The message gives the cause."""
 
 
 @dataclass(frozen=True)
-class Load:
-    """What a run of the generator saw. `records` is what the last listing held, `last_end_s` when all work was over."""
+class LoadResult:
+    """The statistics of one run of the load generator.
+
+    `records` is the number of records in the last listing, and `last_end_s` is the time until all jobs had ended. The
+    field names are the keys of the generator's JSON output.
+    """
 
     verb: str
     count: int
@@ -37,29 +41,32 @@ class Load:
         return self.count / self.seconds
 
 
-def missing() -> list[str]:
-    """What this machine lacks to compile and run the generator against both sides, as names of programs and headers."""
+def missing_requirements() -> list[str]:
+    """Return the programs and headers that the benchmark needs but this host lacks."""
     programs = ("cc", "munged", "slurmctld", "slurmd", "sbatch", "unshare", "nsenter", "ip")
-    lacking = [name for name in programs if shutil.which(name, path="/usr/sbin:/usr/bin:/sbin:/bin") is None]
-    return lacking + ([] if HEADER.exists() else [str(HEADER)])
+    missing = [name for name in programs if shutil.which(name, path="/usr/sbin:/usr/bin:/sbin:/bin") is None]
+    return missing + ([] if HEADER.exists() else [str(HEADER)])
 
 
-def build(directory: Path) -> Path:
+def build_load_generator(directory: Path) -> Path:
     """Compile the generator into `directory` and return its path. Raises BenchError."""
     program = directory / "load"
     command = ["cc", "-O2", "-o", str(program), str(SOURCE), "-lslurm", "-lpthread"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise BenchError(f"cannot compile {SOURCE.name}: {done.stderr.strip()}")
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise BenchError(f"cannot compile {SOURCE.name}: {result.stderr.strip()}")
     return program
 
 
-def parse(stdout: str, stderr: str) -> Load:
-    """Read the generator's line. Raises BenchError where requests failed: such a figure measures nothing."""
+def parse_load_result(stdout: str, stderr: str) -> LoadResult:
+    """Parse the generator's JSON output.
+
+    Raises `BenchError` if the output is malformed or any request failed, which makes the result meaningless.
+    """
     try:
-        load = Load(**json.loads(stdout))
+        result = LoadResult(**json.loads(stdout))
     except (ValueError, TypeError) as error:
         raise BenchError(f"unexpected output from the load generator: {stdout!r}: {stderr.strip()}") from error
-    if load.errors:
-        raise BenchError(f"{load.errors} of {load.count} {load.verb} requests failed: {stderr.strip()}")
-    return load
+    if result.errors:
+        raise BenchError(f"{result.errors} of {result.count} {result.verb} requests failed: {stderr.strip()}")
+    return result

@@ -1,16 +1,16 @@
-"""What is measured, and how. Each function drives one side once and returns one figure.
+"""The individual measurements that the benchmarks take.
 
-starting    from the start of the `sbatch` program to the first line that the job itself prints: its own clock, in the
-            first command of its script, so no polling blurs it. The cluster is idle before each.
-short       from the first submission to the end of the last of many `true` jobs on the one node of two CPUs, submitted
-            by 8 threads; the last job is asked for every 20 ms, and all jobs once it has ended.
-pings       slurm_ping by 16 threads of one process.
-submissions slurm_submit_batch_job of held jobs by 1 and 8 threads of one process. FLURM has each on disk before it
-            answers; slurmctld writes its state some seconds later.
-pass        one whole scheduling pass in this process, by bench/sched_pass.py's cluster.
-memory      what the controller's resident memory grew by, per job beyond the first 12,000.
-listing     slurm_load_jobs of every record with details: the first after the submissions, each time on new
-            clusters, and later ones.
+- Start latency: from starting `sbatch` on an idle cluster to the job's first command. The job prints its own timestamp,
+  so polling does not affect the result.
+- Short jobs: from the first submission to the end of many `true` jobs, which 8 threads submit to one node with two
+  CPUs. The last job is polled every 20 ms, and all jobs once it has ended.
+- Pings: slurm_ping calls from 16 threads of one process.
+- Submissions: slurm_submit_batch_job calls for held jobs, from 1 and 8 threads of one process. FLURM makes each job
+  durable before it responds, whereas slurmctld saves its state some seconds later.
+- Scheduling pass: one full pass in this process, on the cluster from bench/sched_pass.py.
+- Memory: the growth of the controller's resident memory per job, after the first 12,000 jobs.
+- Listing: slurm_load_jobs for all jobs with details. The first listing after the submissions is measured on fresh
+  clusters, separately from later ones.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from pathlib import Path
 
 from bench import sched_pass
 from bench.load import BenchError
-from bench.sides import Side
+from bench.sides import BenchCluster
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import queue_order
 
 PING_THREADS, SUBMIT_THREADS = 16, 8
 
-_START = r"""
+_START_LATENCY_SCRIPT = r"""
 cd {directory}
 printf '#!/bin/bash\necho $EPOCHREALTIME\n' > start.sh
 rm -f start.out
@@ -47,141 +47,147 @@ echo "$begun $returned $(cat start.out)"
 
 
 @dataclass(frozen=True)
-class Sizes:
-    """How much of everything; `judged` where the figures may be held against the budgets."""
+class WorkloadSizes:
+    """The size of each workload. `check_budgets` is false for runs too small to compare with budgets."""
 
     repeats: int = 5
     starts: int = 7
     short_jobs: int = 200
     pings: int = 8_000
     jobs: int = 10_000
-    warming: int = 12_000
-    """Jobs after which a controller has opened its database, taken a snapshot and filled its ring of spans."""
+    warmup_jobs: int = 12_000
+    """Enough jobs for a controller to open its database, take a snapshot and fill its ring buffer of trace spans."""
     listings: int = 7
     steps: int = 100
     output_mb: int = 200
-    judged: bool = True
+    check_budgets: bool = True
 
 
-FULL = Sizes()
-QUICK = Sizes(
+FULL = WorkloadSizes()
+QUICK = WorkloadSizes(
     repeats=1,
     starts=2,
     short_jobs=4,
     pings=300,
     jobs=100,
-    warming=8,
+    warmup_jobs=8,
     listings=2,
     steps=2,
     output_mb=1,
-    judged=False,
+    check_budgets=False,
 )
 
 
 @dataclass(frozen=True)
-class Start:
-    """One start of a job on an idle cluster, in ms since `sbatch` was started."""
+class StartLatency:
+    """The milliseconds from starting `sbatch` until the job runs, and until `sbatch` exits."""
 
     running_ms: float
     sbatch_ms: float
 
 
-def start(side: Side) -> Start:
-    """Submit one job to the idle cluster by `sbatch`. Raises BenchError."""
-    done = side.run(_START.format(directory=shlex.quote(str(side.directory))))
-    words = done.stdout.split()
-    if done.exit or len(words) != 3:
+def start_latency(cluster: BenchCluster) -> StartLatency:
+    """Measure how long one `sbatch` job takes to start on the idle cluster, or raise `BenchError`."""
+    result = cluster.run(_START_LATENCY_SCRIPT.format(directory=shlex.quote(str(cluster.directory))))
+    timestamps = result.stdout.split()
+    if result.exit or len(timestamps) != 3:
         raise BenchError(
-            f"{side.name}: cannot measure job start latency: {done.stdout}{done.stderr}\n{side.log_tail()}"
+            f"{cluster.name}: cannot measure job start latency: {result.stdout}{result.stderr}\n{cluster.log_tail()}"
         )
-    begun, returned, running = map(float, words)
-    return Start((running - begun) * 1e3, (returned - begun) * 1e3)
+    started, returned, running = map(float, timestamps)
+    return StartLatency((running - started) * 1e3, (returned - started) * 1e3)
 
 
-def short(side: Side, jobs: int) -> float:
-    """Seconds from the first submission of `jobs` x `true` to the end of the last."""
-    return side.load("short", jobs, SUBMIT_THREADS).last_end_s
+def time_short_jobs(cluster: BenchCluster, jobs: int) -> float:
+    """Run `jobs` trivial jobs, and return the seconds from the first submission to the last job's end."""
+    return cluster.run_load("short", jobs, SUBMIT_THREADS).last_end_s
 
 
-def submissions(side: Side, count: int, threads: int) -> float:
-    """Held jobs per second."""
-    return side.load("submit", count, threads).per_second
+def submission_rate(cluster: BenchCluster, count: int, threads: int) -> float:
+    """Submit `count` held jobs and return the submissions per second."""
+    return cluster.run_load("submit", count, threads).per_second
 
 
-def pings(side: Side, count: int) -> float:
-    """Pings per second."""
-    return side.load("ping", count, PING_THREADS).per_second
+def ping_rate(cluster: BenchCluster, count: int) -> float:
+    """Send `count` pings and return the pings per second."""
+    return cluster.run_load("ping", count, PING_THREADS).per_second
 
 
 @dataclass(frozen=True)
-class Queued:
-    """What it took to fill the queue: submissions per second of each part, memory per job in KiB."""
+class QueueFillResult:
+    """The submission rate of each batch that filled the queue, and the memory per job in KiB."""
 
     per_second: tuple[float, ...]
     kib_per_job: float
 
 
-def warm(sides: list[Side], jobs: int) -> None:
-    """Submit held jobs, and give the controllers the time to do what those have left to do."""
-    for side in sides:
-        submissions(side, jobs, SUBMIT_THREADS)
+def warm_up(clusters: list[BenchCluster], jobs: int) -> None:
+    """Submit held jobs, then wait for the controllers to finish the resulting background work."""
+    for cluster in clusters:
+        submission_rate(cluster, jobs, SUBMIT_THREADS)
     time.sleep(jobs / 4000)
 
 
-def fill(sides: list[Side], jobs: int, parts: int) -> dict[str, Queued]:
-    """Submit `jobs` held jobs to each side, in `parts` that alternate between the sides.
+def fill_queues(clusters: list[BenchCluster], jobs: int, batches: int) -> dict[str, QueueFillResult]:
+    """Submit `jobs` held jobs to each cluster in alternating batches, and return results by name.
 
-    Memory is that of the median part: a snapshot that is being written takes more than thousands of jobs do.
+    Memory per job is the median over the batches, because writing a snapshot temporarily uses more memory than
+    thousands of jobs.
     """
-    rates: dict[str, list[float]] = {side.name: [] for side in sides}
-    grown_kib: dict[str, list[float]] = {side.name: [] for side in sides}
-    resident_kib = {side.name: side.resident_kib() for side in sides}
-    for part in range(parts):
-        size = jobs * (part + 1) // parts - jobs * part // parts
-        for side in sides:
-            rates[side.name].append(submissions(side, size, SUBMIT_THREADS))
-            before_kib, resident_kib[side.name] = resident_kib[side.name], side.resident_kib()
-            grown_kib[side.name].append((resident_kib[side.name] - before_kib) / size)
-    return {name: Queued(tuple(rates[name]), statistics.median(grown_kib[name])) for name in rates}
+    rates: dict[str, list[float]] = {cluster.name: [] for cluster in clusters}
+    growth_kib: dict[str, list[float]] = {cluster.name: [] for cluster in clusters}
+    resident_kib = {cluster.name: cluster.resident_kib() for cluster in clusters}
+    for batch in range(batches):
+        size = jobs * (batch + 1) // batches - jobs * batch // batches
+        for cluster in clusters:
+            rates[cluster.name].append(submission_rate(cluster, size, SUBMIT_THREADS))
+            before_kib, resident_kib[cluster.name] = resident_kib[cluster.name], cluster.resident_kib()
+            growth_kib[cluster.name].append((resident_kib[cluster.name] - before_kib) / size)
+    return {name: QueueFillResult(tuple(rates[name]), statistics.median(growth_kib[name])) for name in rates}
 
 
-def listing(side: Side, at_least: int) -> float:
-    """Milliseconds of a listing of all jobs. Raises BenchError where records are missing."""
-    seen = side.load("jobs", 1)
-    if seen.records < at_least:
-        raise BenchError(f"{side.name}: {seen.records} job records listed, at least {at_least} expected")
-    return seen.first_ms
+def time_listing_ms(cluster: BenchCluster, min_records: int) -> float:
+    """Return the milliseconds needed to list all jobs. Raises `BenchError` if records are missing."""
+    result = cluster.run_load("jobs", 1)
+    if result.records < min_records:
+        raise BenchError(f"{cluster.name}: {result.records} job records listed, at least {min_records} expected")
+    return result.first_ms
 
 
-def alternating(sides: list[Side], repeats: int, measure: Callable[[Side], float]) -> dict[str, float]:
-    """The median of `repeats` measurements of each side, taken in turns."""
-    seen: dict[str, list[float]] = {side.name: [] for side in sides}
+def interleaved_medians(
+    clusters: list[BenchCluster], repeats: int, measure: Callable[[BenchCluster], float]
+) -> dict[str, float]:
+    """Measure the clusters in turn `repeats` times, and return each one's median by name."""
+    samples: dict[str, list[float]] = {cluster.name: [] for cluster in clusters}
     for _ in range(repeats):
-        for side in sides:
-            seen[side.name].append(measure(side))
-    return {name: statistics.median(values) for name, values in seen.items()}
+        for cluster in clusters:
+            samples[cluster.name].append(measure(cluster))
+    return {name: statistics.median(values) for name, values in samples.items()}
 
 
 def scheduling_passes(repeats: int, scale: int = 1) -> list[float]:
-    """Milliseconds of whole passes over a full queue of a busy cluster, with ordering the queue."""
-    state = sched_pass.cluster(busy=True, scale=scale)
-    took_ms = []
+    """Time full scheduling passes on a busy cluster, including queue ordering, in milliseconds.
+
+    `--against` calls this function by name in other checkouts, so the name must not change.
+    """
+    state = sched_pass.build_cluster(busy=True, scale=scale)
+    times_ms = []
     for _ in range(repeats):
-        begun_s = time.perf_counter()
+        start_s = time.perf_counter()
         Backfill().plan(state, queue_order(state, 0), 0)
-        took_ms.append((time.perf_counter() - begun_s) * 1e3)
-    return took_ms
+        times_ms.append((time.perf_counter() - start_s) * 1e3)
+    return times_ms
 
 
 def disk_syncs_per_second(directory: Path, count: int = 200) -> float:
-    """How often per second this disk makes 4 KiB durable, one after the other."""
-    handle, path = tempfile.mkstemp(dir=directory)
+    """Measure how many sequential 4 KiB writes the disk can sync per second."""
+    fd, path = tempfile.mkstemp(dir=directory)
     try:
-        begun_s = time.perf_counter()
+        start_s = time.perf_counter()
         for _ in range(count):
-            os.write(handle, bytes(4096))
-            os.fdatasync(handle)
-        return count / (time.perf_counter() - begun_s)
+            os.write(fd, bytes(4096))
+            os.fdatasync(fd)
+        return count / (time.perf_counter() - start_s)
     finally:
-        os.close(handle)
+        os.close(fd)
         Path(path).unlink()

@@ -1,15 +1,15 @@
 """Submit, list, run and purge up to a million jobs on one controller. Run: python -m bench.million [JOBS ...]
 
-The controller is the real one, in a process of its own for each size: its managers, scheduler, log, snapshots and
-checkpoints, on a real disk. Left out is what costs the same for each job however many there are, and has benchmarks of
-its own: sockets and credentials; and the history, but with --history. Two processes stand in for the world:
+Each size runs a real controller in a new process, with its managers, scheduler, log, snapshots and checkpoints on a
+real disk. Sockets and credentials are omitted, and so is accounting unless --history is given. Their cost per job is
+constant, and they have their own benchmarks. Two actors replace the outside world:
 
-clients  submit single jobs of a hundred users, each with a name and an output file of its own, 256 at a time. The nodes
-         are not there yet, so all of them wait at once.
-nodes    take the node manager's place. They accept every launch, and tell at once that the job has ended, and then that
-         they are clean of it: three commands for each job, as from flurmd. All jobs stay until all have ended.
+- `Clients` submits single jobs for 100 users, 256 at a time, each with its own name and output file. No node has
+  registered yet, so all jobs are pending at once.
+- `Nodes` replaces the node manager. It immediately reports each job's launch, end and epilog, the same three commands
+  as with flurmd. No job is purged until all have ended.
 
-Times are processor time of the whole process for each job; where they stay the same, the whole grows in proportion.
+Times are the CPU time of the whole process per job, so equal times at different sizes mean linear scaling.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from flurm.application import Application
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import queries
 from flurm.cli.daemons import logs
-from flurm.collector import hide_tables, spare_the_collector
+from flurm.collector import tune_gc, untrack_map_nodes
 from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.effects import LaunchBatch, Rejected, TerminateJob
@@ -49,70 +49,79 @@ from tests.application.controllers import write_config
 
 SIZES = (10_000, 100_000, 1_000_000)
 NODES, CPUS, MEMORY_MIB = 1000, 32, 64_000
-USERS, AT_A_TIME = 100, 256
-KEPT_S, STALLED_S = 86_400, 300.0
+USERS, MAX_IN_FLIGHT = 100, 256
+MIN_JOB_AGE_S, STALL_TIMEOUT_S = 86_400, 300.0
 CONSENSUS, JOB_MANAGER = "flurm_consensus", "flurm_job_manager"
 
 
-class Figure(NamedTuple):
-    """For each job: processor time of a step, and by how much resident memory has grown since the start."""
+class PhaseResult(NamedTuple):
+    """The CPU time of one phase and the growth of resident memory since startup, both per job."""
 
-    step: str
-    us: float
-    kib: float
+    phase: str
+    cpu_us: float
+    memory_kib: float
 
 
-class _Asking(GenServer[ControllerEnvironment]):
-    """Has commands carried out, so many at a time; its state is those that are still to be sent."""
+class _CommandSender(GenServer[ControllerEnvironment]):
+    """Base actor that sends commands to the job manager, at most `MAX_IN_FLIGHT` at a time.
+
+    Its state holds the unsent work. Each response triggers more commands, and a rejection raises `BenchError`.
+    """
 
     dispatched = True
-    _under_way = 0
+    _in_flight = 0
 
     def handle_info(self, message: Any, state: Any) -> NoReply:
         if not isinstance(message, Response) or isinstance(message.value, Rejected | m.Unavailable):
             raise BenchError(f"the controller rejected a benchmark command: {message}")
-        self._under_way -= 1
-        return self._ask(state)
+        self._in_flight -= 1
+        return self._send_pending(state)
 
-    def _ask(self, state: Any) -> NoReply:
-        while self._under_way < AT_A_TIME and (command := self._next(state, int(self.now_s()))) is not None:
-            self._under_way += 1
+    def _send_pending(self, state: Any) -> NoReply:
+        """Send commands until `MAX_IN_FLIGHT` are outstanding or none remain."""
+        while self._in_flight < MAX_IN_FLIGHT and (command := self._next_command(state, int(self.now_s()))) is not None:
+            self._in_flight += 1
             self.send_request(JOB_MANAGER, m.Request(command), None)
         return NoReply(state)
 
-    def _next(self, state: Any, now_s: int) -> c.AnyCommand | None:
+    def _next_command(self, state: Any, now_s: int) -> c.AnyCommand | None:
+        """Return the next command to send, or None if there is none."""
         raise NotImplementedError
 
 
-class Clients(_Asking):
-    """Submits so many `jobs`."""
+class Clients(_CommandSender):
+    """An actor that submits `args["jobs"]` jobs to the job manager."""
 
     def init(self, args: dict[str, Any]) -> Ok:
         self._specs = [JobSpec(user_id=1000 + user, group_id=100, time_limit_min=60) for user in range(USERS)]
-        return Ok(self._ask(iter(range(args["jobs"]))).state)
+        return Ok(self._send_pending(iter(range(args["jobs"]))).state)
 
-    def _next(self, state: Iterator[int], now_s: int) -> c.AnyCommand | None:
+    def _next_command(self, state: Iterator[int], now_s: int) -> c.AnyCommand | None:
         if (number := next(state, None)) is None:
             return None
         script = Script(name=f"job-{number}", work_dir="/tmp", std_out=f"/tmp/out-{number}")
         return c.SubmitJob(self._specs[number % USERS], script, now_s=now_s, request_id=f"{number:022}")
 
 
-class Nodes(_Asking):
-    """Runs every job in no time."""
+class Nodes(_CommandSender):
+    """A fake node manager that completes every job immediately.
+
+    It receives launch and terminate effects as casts, and sends the nodes' reports to the job manager.
+    """
 
     def init(self, args: dict[str, Any]) -> Ok:
         return Ok(deque())
 
     def handle_cast(self, message: Any, state: deque[c.AnyCommand]) -> NoReply:
-        for effect in message.effects if isinstance(message, m.Carry) else ():
-            state.extend(self._answers(effect, int(self.now_s())))
-        return self._ask(state)
+        for effect in message.effects if isinstance(message, m.ExecuteEffects) else ():
+            state.extend(self._node_reports(effect, int(self.now_s())))
+        return self._send_pending(state)
 
-    def _next(self, state: deque[c.AnyCommand], now_s: int) -> c.AnyCommand | None:
+    def _next_command(self, state: deque[c.AnyCommand], now_s: int) -> c.AnyCommand | None:
         return state.popleft() if state else None
 
-    def _answers(self, effect: object, now_s: int) -> Iterator[c.AnyCommand]:
+    def _node_reports(self, effect: object, now_s: int) -> Iterator[c.AnyCommand]:
+        """Yield the commands that nodes would send in response to a launch or terminate effect."""
         if isinstance(effect, LaunchBatch):
             job = self.system.env.published.cluster.jobs[effect.job_id]
             yield c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts)
@@ -121,84 +130,93 @@ class Nodes(_Asking):
             yield from (c.EpilogDone(now_s=now_s, job_id=effect.job_id, node=name) for name in effect.nodes)
 
 
-class Run:
-    """One controller's life with so many jobs."""
+class ScaleBenchmark:
+    """One controller that takes a given number of jobs from submission to purging."""
 
     def __init__(self, directory: Path, jobs: int, has_history: bool) -> None:
         self.jobs = jobs
-        path = write_config(directory, max_job_count=jobs, min_job_age=KEPT_S, http_port=0)
-        nodes = (f'[[flurm.nodes]]\nname = "n{each}"\ncpus = {CPUS}\nmemory = {MEMORY_MIB}\n' for each in range(NODES))
+        path = write_config(directory, max_job_count=jobs, min_job_age=MIN_JOB_AGE_S, http_port=0)
+        nodes = (f'[[flurm.nodes]]\nname = "n{i}"\ncpus = {CPUS}\nmemory = {MEMORY_MIB}\n' for i in range(NODES))
         path.write_text(path.read_text() + "".join(nodes))
         self._config = replace(load(path), accounting_storage_type=None if has_history else "accounting_storage/none")
         self._application = Application(self._config, read_config=lambda: self._config)
 
-    def figures(self) -> Iterator[Figure]:
-        """Step by step. Raises BenchError."""
+    def run_phases(self) -> Iterator[PhaseResult]:
+        """Start the controller, run each phase and yield its result. Raises `BenchError` on failure."""
         with mock.patch("actors.node_manager.NodeManager", Nodes):
             self._application.start()
         assert self._application.system is not None
-        self._system, empty = self._application.system, psutil.Process().memory_info().rss
+        self._system, baseline_rss = self._application.system, psutil.Process().memory_info().rss
         self._published = self._system.env.published
-        steps = {
-            "submitted": self._submit, "listed, pending": self._list, "run": self._run, "listed, ended": self._list,
-            "purged": self._purge,
-        }  # fmt: skip
+        phases = {
+            "submitted": self._submit_jobs,
+            "listed, pending": self._list_jobs,
+            "run": self._run_jobs,
+            "listed, ended": self._list_jobs,
+            "purged": self._purge_jobs,
+        }
         try:
-            for name, step in steps.items():
-                begun_s = time.process_time()
-                step()
-                took_s, grown = time.process_time() - begun_s, psutil.Process().memory_info().rss - empty
-                yield Figure(name, took_s / self.jobs * 1e6, grown / self.jobs / 1024)
+            for name, run_phase in phases.items():
+                start_s = time.process_time()
+                run_phase()
+                cpu_s, growth = time.process_time() - start_s, psutil.Process().memory_info().rss - baseline_rss
+                yield PhaseResult(name, cpu_s / self.jobs * 1e6, growth / self.jobs / 1024)
         finally:
             self._application.stop()
 
-    def _submit(self) -> None:
+    def _submit_jobs(self) -> None:
         self._system.spawn(Clients, {"jobs": self.jobs})
-        self._await("jobs to be accepted", lambda: self.jobs - len(self._published.cluster.jobs))
+        self._wait_for_zero("jobs to be accepted", lambda: self.jobs - len(self._published.cluster.jobs))
 
-    def _list(self) -> None:
-        context = Context(self._published.cluster, NEWEST, 0, 0, int(time.time()), kept=self._published.kept)
+    def _list_jobs(self) -> None:
+        context = Context(
+            self._published.cluster, NEWEST, 0, 0, int(time.time()), response_cache=self._published.response_cache
+        )
         _, body = queries.job_info(JobInfoRequest(), context)
         if not isinstance(body, bytes) or int.from_bytes(body[:4], "big") != self.jobs:
             raise BenchError("jobs are missing from the listing")
 
-    def _run(self) -> None:
+    def _run_jobs(self) -> None:
+        """Register the nodes and wait until all jobs have completed."""
         facts = NodeFacts(cpus=CPUS, real_memory_mib=MEMORY_MIB)
         for name in self._published.cluster.node_order:
             registration = c.RegisterNode(now_s=int(time.time()), name=name, facts=facts)
             self._system.cast(CONSENSUS, m.propose(registration))
-        self._await("jobs to end", lambda: self.jobs - len(self._published.cluster.ended))
+        self._wait_for_zero("jobs to end", lambda: self.jobs - len(self._published.cluster.ended))
         if any(job.state is not JobState.COMPLETED for job in self._published.cluster.jobs.values()):
             raise BenchError("some jobs ended in a state other than COMPLETED")
 
-    def _purge(self) -> None:
+    def _purge_jobs(self) -> None:
         self._config = replace(self._config, min_job_age=1)
         self._application.reconfigure()
-        self._await("jobs to be purged", lambda: len(self._published.cluster.jobs))
+        self._wait_for_zero("jobs to be purged", lambda: len(self._published.cluster.jobs))
 
-    def _await(self, what: str, left: Callable[[], int]) -> None:
-        """Until none is left. Raises BenchError."""
-        before, moved_s = 0, time.monotonic()
-        while now := left():
-            if now != before:
-                before, moved_s = now, time.monotonic()
-            elif time.monotonic() - moved_s > STALLED_S:
-                raise BenchError(f"no progress for {STALLED_S:g} s while waiting for {now:,} {what}")
+    def _wait_for_zero(self, description: str, count_remaining: Callable[[], int]) -> None:
+        """Wait until `count_remaining()` returns 0. Raises `BenchError` if progress stalls."""
+        previous, last_progress_s = 0, time.monotonic()
+        while remaining := count_remaining():
+            if remaining != previous:
+                previous, last_progress_s = remaining, time.monotonic()
+            elif time.monotonic() - last_progress_s > STALL_TIMEOUT_S:
+                raise BenchError(f"no progress for {STALL_TIMEOUT_S:g} s while waiting for {remaining:,} {description}")
             time.sleep(0.1)
 
 
-def measure(jobs: int, has_history: bool, below: str) -> None:
-    """Print a line for each step; this process is to have done nothing else. Raises BenchError."""
-    spare_the_collector()
-    hide_tables()
-    logs.begin("warning")
-    with tempfile.TemporaryDirectory(prefix="flurm-bench-", dir=below) as directory:
-        for figure in Run(Path(directory), jobs, has_history).figures():
-            print(f"{jobs:>10,}  {figure.step:16}{figure.us:10.1f}{figure.kib:10.2f}", flush=True)
+def measure(jobs: int, has_history: bool, parent_dir: str) -> None:
+    """Run the benchmark for one size and print a line per phase, or raise `BenchError`.
+
+    Call this in a fresh process.
+    """
+    tune_gc()
+    untrack_map_nodes()
+    logs.start_logging("warning")
+    with tempfile.TemporaryDirectory(prefix="flurm-bench-", dir=parent_dir) as directory:
+        for result in ScaleBenchmark(Path(directory), jobs, has_history).run_phases():
+            print(f"{jobs:>10,}  {result.phase:16}{result.cpu_us:10.1f}{result.memory_kib:10.2f}", flush=True)
 
 
 def main(argv: list[str] | None = None) -> None:
-    """Print the table."""
+    """Run each requested size in its own process and print the results."""
     parser = argparse.ArgumentParser(prog="python -m bench.million", description=__doc__.partition(". Run")[0])
     parser.add_argument("jobs", type=int, nargs="*", default=SIZES, help="sizes (default: %(default)s)")
     parser.add_argument("--history", action="store_true", help="also record the jobs in the accounting history")

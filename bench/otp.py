@@ -1,15 +1,15 @@
 """Compare the performance of FLURM's actor runtime and plain pykka. Run: python -m bench.otp [--quick] [--json]
 
-tell        messages to one actor per second: sent (of the sender's CPU time), and sent and handled
-ask         questions to one actor, one after the other, per second
-life        starts and stops of an actor, per second
-ring        a hundred actors pass a token on, hops per second
-beside      the 99th percentile of an ask, in ms, while another actor computes and never waits
-children    ms of CPU for each of many temporary children of a simple_one_for_one to start, and to stop, when they are
-            1,000 and when they are 10,000; of wall clock in brackets
+- Casts: messages to one actor per second, both sent (by the sender's CPU time) and handled.
+- Calls: sequential calls to one actor per second.
+- Spawns: actors started and stopped per second.
+- Ring: hops per second of a token around 100 actors.
+- Contention: the p99 call latency in ms while another actor computes without ever blocking.
+- Children: CPU ms (wall-clock ms in brackets) to start and to stop each of 1,000 and 10,000 temporary children of a
+  simple_one_for_one supervisor.
 
-Each figure is the median of some repetitions, in turns of both sides. The switch interval of the interpreter is what
-each side sets: pykka leaves it at 5 ms, FLURM's runtime lowers it.
+Each comparison is the median of several repetitions, alternating between the runtimes. Each runtime uses its own
+interpreter switch interval: pykka keeps the default of 5 ms, and FLURM lowers it.
 """
 
 from __future__ import annotations
@@ -32,31 +32,34 @@ import structlog
 
 from flurm.otp import SIMPLE_ONE_FOR_ONE, TEMPORARY, Child, GenServer, NoReply, Ok, Reply, Supervisor, System
 
-LOCK = type(threading.Lock())
-RING = 100
-DEFAULT_SWITCH_S = 0.005
+LOCK_TYPE = type(threading.Lock())
+RING_SIZE = 100
+DEFAULT_SWITCH_INTERVAL_S = 0.005
 
 
 @dataclass(frozen=True)
-class Sizes:
-    """How much of everything."""
+class WorkloadSizes:
+    """The number of repetitions and the size of each workload."""
 
     repeats: int = 5
-    tells: int = 100_000
-    asks: int = 5_000
-    lives: int = 500
+    casts: int = 100_000
+    calls: int = 5_000
+    spawns: int = 500
     hops: int = 10_000
-    beside_asks: int = 100
+    contended_calls: int = 100
     children: tuple[int, int] = (1_000, 10_000)
 
 
-FULL = Sizes()
-QUICK = Sizes(repeats=1, tells=2_000, asks=200, lives=20, hops=500, beside_asks=10, children=(20, 100))
+FULL = WorkloadSizes()
+QUICK = WorkloadSizes(repeats=1, casts=2_000, calls=200, spawns=20, hops=500, contended_calls=10, children=(20, 100))
 
 
 @dataclass(frozen=True)
-class Figure:
-    """One quantity of both sides. `better` is flurm's advantage: above 1 flurm is ahead."""
+class BenchResult:
+    """One metric, labelled `what`, for both runtimes.
+
+    `better` is FLURM's speedup, which is above 1 if FLURM is faster. The field names are keys of the JSON output.
+    """
 
     what: str
     unit: str
@@ -66,7 +69,7 @@ class Figure:
 
 
 class PykkaActor(pykka.ThreadingActor):
-    """Bare pykka: counts, answers, passes on, computes."""
+    """A plain pykka actor that echoes requests, forwards ring tokens, sets events and waits on locks."""
 
     use_daemon_thread = True
 
@@ -88,23 +91,27 @@ class PykkaActor(pykka.ThreadingActor):
         if type(message) is list:
             self.next = message[0]
             return None
-        if type(message) is LOCK:
+        if type(message) is LOCK_TYPE:
             message.acquire()
             return None
         return message
 
 
 class PykkaBusy(pykka.ThreadingActor):
-    """Computes until the flag goes down."""
+    """A pykka actor that spins until the flag that it receives is cleared."""
 
     use_daemon_thread = True
 
     def on_receive(self, message: Any) -> Any:
-        compute(message)
+        spin(message)
 
 
 class Server(GenServer):
-    """The same on FLURM's runtime."""
+    """The FLURM equivalent of `PykkaActor`.
+
+    A call is echoed. A cast sets an event, forwards a ring token, sets the ring successor or waits on a lock, depending
+    on its type.
+    """
 
     def init(self, args: dict[str, Any]) -> Ok:
         return Ok(None)
@@ -123,246 +130,258 @@ class Server(GenServer):
                 self.cast(state, (hops - 1, done))
         elif type(message) is list:
             return NoReply(message[0])
-        elif type(message) is LOCK:
+        elif type(message) is LOCK_TYPE:
             message.acquire()
         return NoReply(state)
 
 
 class Busy(GenServer):
-    """Computes until the flag goes down."""
+    """A FLURM actor that spins until the flag that it receives in a cast is cleared."""
 
     def handle_cast(self, message: Any, state: Any) -> NoReply:
-        compute(message)
+        spin(message)
         return NoReply(state)
 
 
-def compute(flag: list[bool]) -> None:
-    """Keep the interpreter."""
+def spin(keep_running: list[bool]) -> None:
+    """Compete for the GIL in a busy loop until `keep_running[0]` is false."""
     number = 0
-    while flag[0]:
+    while keep_running[0]:
         number += 1
 
 
-class PykkaSide:
-    """Bare pykka."""
+class PykkaRuntime:
+    """The benchmark's adapter for plain pykka."""
 
     name = "pykka"
 
-    def enter(self) -> None:
-        sys.setswitchinterval(DEFAULT_SWITCH_S)
+    def setup(self) -> None:
+        sys.setswitchinterval(DEFAULT_SWITCH_INTERVAL_S)
 
-    def start(self) -> Any:
+    def start_actor(self) -> Any:
         return PykkaActor.start()
 
-    def tell(self, target: Any) -> Callable[[Any], None]:
+    def make_sender(self, target: Any) -> Callable[[Any], None]:
+        """Return a function that sends a one-way message to `target`."""
         return target.tell
 
-    def ask(self, target: Any, message: Any) -> Any:
+    def call(self, target: Any, message: Any) -> Any:
         return target.ask(message)
 
-    def stop(self, target: Any) -> None:
+    def stop_actor(self, target: Any) -> None:
         target.stop()
 
-    def ring(self) -> Any:
-        refs = [PykkaActor.start() for _ in range(RING)]
+    def start_ring(self) -> Any:
+        """Start a ring of actors and return the first one."""
+        refs = [PykkaActor.start() for _ in range(RING_SIZE)]
         for number, ref in enumerate(refs):
-            ref.tell([refs[(number + 1) % RING]])
+            ref.tell([refs[(number + 1) % RING_SIZE]])
         return refs[0]
 
-    def busy(self, flag: list[bool]) -> Any:
+    def start_busy_actor(self, keep_running: list[bool]) -> Any:
         ref = PykkaBusy.start()
-        ref.tell(flag)
+        ref.tell(keep_running)
         return ref
 
-    def leave(self) -> None:
+    def teardown(self) -> None:
         pykka.ActorRegistry.stop_all()
 
 
-class FlurmSide:
-    """FLURM's runtime."""
+class FlurmRuntime:
+    """The benchmark's adapter for FLURM's actor runtime."""
 
     name = "flurm"
 
-    def enter(self) -> None:
+    def setup(self) -> None:
         self.system = System()
 
-    def start(self) -> Any:
+    def start_actor(self) -> Any:
         return self.system.spawn(Server)
 
-    def tell(self, target: Any) -> Callable[[Any], None]:
+    def make_sender(self, target: Any) -> Callable[[Any], None]:
+        """Return a function that casts a message to `target`."""
         return functools.partial(self.system.cast, target)
 
-    def ask(self, target: Any, message: Any) -> Any:
+    def call(self, target: Any, message: Any) -> Any:
         return self.system.call(target, message)
 
-    def stop(self, target: Any) -> None:
+    def stop_actor(self, target: Any) -> None:
         self.system.stop_process(target)
 
-    def ring(self) -> Any:
-        pids = [self.start() for _ in range(RING)]
+    def start_ring(self) -> Any:
+        """Start a ring of actors and return the first one."""
+        pids = [self.start_actor() for _ in range(RING_SIZE)]
         for number, pid in enumerate(pids):
-            self.system.cast(pid, [pids[(number + 1) % RING]])
+            self.system.cast(pid, [pids[(number + 1) % RING_SIZE]])
             self.system.call(pid, None)
         return pids[0]
 
-    def busy(self, flag: list[bool]) -> Any:
+    def start_busy_actor(self, keep_running: list[bool]) -> Any:
         pid = self.system.spawn(Busy)
-        self.system.cast(pid, flag)
+        self.system.cast(pid, keep_running)
         return pid
 
-    def leave(self) -> None:
+    def teardown(self) -> None:
         self.system.stop()
 
 
-Side = PykkaSide | FlurmSide
+Runtime = PykkaRuntime | FlurmRuntime
 
 
-def sent(side: Side, sizes: Sizes) -> float:
-    """Messages sent per second of the sender's CPU while their receiver is held up: what a message costs its sender."""
-    target = side.start()
-    tell = side.tell(target)
-    message, gate = 1, threading.Lock()
-    gate.acquire()
-    tell(gate)
-    begun_s = time.thread_time()
-    for _ in range(sizes.tells):
-        tell(message)
-    took_s = time.thread_time() - begun_s
-    gate.release()
+def measure_send_rate(runtime: Runtime, sizes: WorkloadSizes) -> float:
+    """Return the casts sent per second of the sender's CPU time, while the receiver is blocked."""
+    target = runtime.start_actor()
+    send = runtime.make_sender(target)
+    message, lock = 1, threading.Lock()
+    lock.acquire()
+    send(lock)
+    start_s = time.thread_time()
+    for _ in range(sizes.casts):
+        send(message)
+    cpu_s = time.thread_time() - start_s
+    lock.release()
     done = threading.Event()
-    tell(done)
+    send(done)
     done.wait()
-    return sizes.tells / took_s
+    return sizes.casts / cpu_s
 
 
-def told(side: Side, sizes: Sizes) -> float:
-    """Messages sent and handled per second."""
-    target = side.start()
-    tell = side.tell(target)
+def measure_cast_rate(runtime: Runtime, sizes: WorkloadSizes) -> float:
+    """Return the casts sent and handled per second."""
+    target = runtime.start_actor()
+    send = runtime.make_sender(target)
     done = threading.Event()
-    begun_s = time.perf_counter()
-    for _ in range(sizes.tells):
-        tell(1)
-    tell(done)
+    start_s = time.perf_counter()
+    for _ in range(sizes.casts):
+        send(1)
+    send(done)
     done.wait()
-    return sizes.tells / (time.perf_counter() - begun_s)
+    return sizes.casts / (time.perf_counter() - start_s)
 
 
-def asked(side: Side, sizes: Sizes) -> float:
-    """Questions answered per second."""
-    target = side.start()
-    begun_s = time.perf_counter()
-    for number in range(sizes.asks):
-        side.ask(target, number)
-    return sizes.asks / (time.perf_counter() - begun_s)
+def measure_call_rate(runtime: Runtime, sizes: WorkloadSizes) -> float:
+    """Return the sequential calls completed per second."""
+    target = runtime.start_actor()
+    start_s = time.perf_counter()
+    for number in range(sizes.calls):
+        runtime.call(target, number)
+    return sizes.calls / (time.perf_counter() - start_s)
 
 
-def lives(side: Side, sizes: Sizes) -> float:
-    """Actors started and stopped per second."""
-    begun_s = time.perf_counter()
-    for _ in range(sizes.lives):
-        side.stop(side.start())
-    return sizes.lives / (time.perf_counter() - begun_s)
+def measure_spawn_rate(runtime: Runtime, sizes: WorkloadSizes) -> float:
+    """Return the actors started and stopped per second."""
+    start_s = time.perf_counter()
+    for _ in range(sizes.spawns):
+        runtime.stop_actor(runtime.start_actor())
+    return sizes.spawns / (time.perf_counter() - start_s)
 
 
-def ring(side: Side, sizes: Sizes) -> float:
-    """Hops per second."""
-    first, done = side.ring(), threading.Event()
-    begun_s = time.perf_counter()
-    side.tell(first)((sizes.hops, done))
+def measure_ring_rate(runtime: Runtime, sizes: WorkloadSizes) -> float:
+    """Return the hops per second of a token passed around a ring of actors."""
+    first, done = runtime.start_ring(), threading.Event()
+    start_s = time.perf_counter()
+    runtime.make_sender(first)((sizes.hops, done))
     done.wait()
-    return sizes.hops / (time.perf_counter() - begun_s)
+    return sizes.hops / (time.perf_counter() - start_s)
 
 
-def beside(side: Side, sizes: Sizes) -> float:
-    """The 99th percentile of an ask in ms, beside an actor that computes."""
-    flag, took_ms = [True], []
-    side.busy(flag)
-    target = side.start()
+def measure_contended_latency(runtime: Runtime, sizes: WorkloadSizes) -> float:
+    """Return the p99 call latency in milliseconds while another actor is CPU-bound."""
+    keep_running, latencies_ms = [True], []
+    runtime.start_busy_actor(keep_running)
+    target = runtime.start_actor()
     try:
-        for number in range(sizes.beside_asks):
-            begun_s = time.perf_counter()
-            side.ask(target, number)
-            took_ms.append((time.perf_counter() - begun_s) * 1e3)
+        for number in range(sizes.contended_calls):
+            start_s = time.perf_counter()
+            runtime.call(target, number)
+            latencies_ms.append((time.perf_counter() - start_s) * 1e3)
     finally:
-        flag[0] = False
-    return sorted(took_ms)[min(len(took_ms) * 99 // 100, len(took_ms) - 1)]
+        keep_running[0] = False
+    return sorted(latencies_ms)[min(len(latencies_ms) * 99 // 100, len(latencies_ms) - 1)]
 
 
-MEASURES: dict[str, tuple[str, Callable[[Side, Sizes], float], bool]] = {
-    "casts sent": ("/s", sent, True),
-    "casts sent and handled": ("/s", told, True),
-    "calls": ("/s", asked, True),
-    "actors started and stopped": ("/s", lives, True),
-    "hops in a ring of 100 actors": ("hops/s", ring, True),
-    "p99 call latency with a busy actor": ("ms", beside, False),
+BENCHMARKS: dict[str, tuple[str, Callable[[Runtime, WorkloadSizes], float], bool]] = {
+    "casts sent": ("/s", measure_send_rate, True),
+    "casts sent and handled": ("/s", measure_cast_rate, True),
+    "calls": ("/s", measure_call_rate, True),
+    "actors started and stopped": ("/s", measure_spawn_rate, True),
+    "hops in a ring of 100 actors": ("hops/s", measure_ring_rate, True),
+    "p99 call latency with a busy actor": ("ms", measure_contended_latency, False),
 }
 
 
-def children(count: int) -> dict[str, float]:
-    """ms per child to start, and to stop them all with their supervisor, of CPU and of wall clock."""
+def measure_children(count: int) -> dict[str, float]:
+    """Return the CPU and wall-clock ms per child to start children, and to stop their supervisor."""
     system = System()
     template = Child("child", Server, restart=TEMPORARY)
     system.start(Supervisor(SIMPLE_ONE_FOR_ONE, children=(template,)), "pool")
-    begun = clocks()
+    initial = read_clocks()
     for _ in range(count):
         system.start_child("pool", {})
-    started = clocks()
+    started = read_clocks()
     assert system.count_children("pool")["active"] == count
     system.stop_process("pool", "shutdown")
-    stopped = clocks()
+    stopped = read_clocks()
     assert system.processes() == []
     system.stop()
-    times = {"start": (begun, started), "stop": (started, stopped)}
+    times = {"start": (initial, started), "stop": (started, stopped)}
     return {
-        f"{what}_{clock}_ms": (after[clock] - before[clock]) * 1e3 / count
-        for what, (before, after) in times.items()
+        f"{phase}_{clock}_ms": (after[clock] - before[clock]) * 1e3 / count
+        for phase, (before, after) in times.items()
         for clock in ("cpu", "wall")
     }
 
 
-def clocks() -> dict[str, float]:
-    """This process's CPU time and the wall clock, in seconds."""
+def read_clocks() -> dict[str, float]:
+    """Return this process's CPU time and the wall-clock time, in seconds."""
     return {"cpu": time.process_time(), "wall": time.perf_counter()}
 
 
-def measure(sizes: Sizes) -> list[Figure]:
-    """All figures of both sides."""
-    figures = []
-    for what, (unit, function, more_is_better) in MEASURES.items():
-        seen: dict[str, list[float]] = {"pykka": [], "flurm": []}
+def measure(sizes: WorkloadSizes) -> list[BenchResult]:
+    """Run every benchmark on both runtimes and return the medians."""
+    results = []
+    for label, (unit, function, more_is_better) in BENCHMARKS.items():
+        samples: dict[str, list[float]] = {"pykka": [], "flurm": []}
         for _ in range(sizes.repeats):
-            for side in (PykkaSide(), FlurmSide()):
-                side.enter()
+            for runtime in (PykkaRuntime(), FlurmRuntime()):
+                runtime.setup()
                 try:
                     gc.collect()
-                    seen[side.name].append(function(side, sizes))
+                    samples[runtime.name].append(function(runtime, sizes))
                 finally:
-                    side.leave()
-        theirs, ours = statistics.median(seen["pykka"]), statistics.median(seen["flurm"])
-        figures.append(Figure(what, unit, theirs, ours, ours / theirs if more_is_better else theirs / ours))
-    return figures
+                    runtime.teardown()
+        pykka_median, flurm_median = statistics.median(samples["pykka"]), statistics.median(samples["flurm"])
+        results.append(
+            BenchResult(
+                label,
+                unit,
+                pykka_median,
+                flurm_median,
+                flurm_median / pykka_median if more_is_better else pykka_median / flurm_median,
+            )
+        )
+    return results
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Print the figures; returns the exit status."""
+    """Run the benchmarks, print the results and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m bench.otp", description=(__doc__ or "").split(". Run")[0])
     parser.add_argument("--quick", action="store_true", help="run a short smoke test")
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
     arguments = parser.parse_args(argv)
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     sizes = QUICK if arguments.quick else FULL
-    figures = measure(sizes)
-    scaling = {count: children(count) for count in sizes.children}
+    results = measure(sizes)
+    scaling = {count: measure_children(count) for count in sizes.children}
     if arguments.json:
-        print(json.dumps({"figures": [asdict(figure) for figure in figures], "children_ms": scaling}, indent=2))
+        print(json.dumps({"figures": [asdict(result) for result in results], "children_ms": scaling}, indent=2))
         return 0
     print(f"{'':36}{'pykka':>14}{'flurm':>14}{'speedup':>9}")
-    for figure in figures:
-        print(f"{figure.what:36}{figure.pykka:>14,.4g}{figure.flurm:>14,.4g}{figure.better:>9.2f}  {figure.unit}")
+    for result in results:
+        print(f"{result.what:36}{result.pykka:>14,.4g}{result.flurm:>14,.4g}{result.better:>9.2f}  {result.unit}")
     for count, ms in scaling.items():
-        shown = [f"{ms[f'{what}_cpu_ms']:.3f} ({ms[f'{what}_wall_ms']:.3f}) ms to {what}" for what in ("start", "stop")]
-        print(f"{count:,} temporary children, CPU (elapsed) time per child: {', '.join(shown)}")
+        cells = [f"{ms[f'{op}_cpu_ms']:.3f} ({ms[f'{op}_wall_ms']:.3f}) ms to {op}" for op in ("start", "stop")]
+        print(f"{count:,} temporary children, CPU (elapsed) time per child: {', '.join(cells)}")
     return 0
 
 

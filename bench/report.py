@@ -1,4 +1,4 @@
-"""The table: both figures, their ratio, the budget and whether it is met."""
+"""The benchmark report: results for Slurm and FLURM, their ratio, and whether each budget is met."""
 
 from __future__ import annotations
 
@@ -6,92 +6,98 @@ import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 
-REAL, OURS = "slurmctld", "flurm"
+SLURM_LABEL, FLURM_LABEL = "slurmctld", "flurm"
 
 
 @dataclass(frozen=True)
 class Budget:
-    """What FLURM promises of a figure: the words of it, the test of (flurm, slurmctld), and whether that needs both."""
+    """A performance target for FLURM.
+
+    `text` is shown in the table, and `is_met` takes FLURM's and Slurm's values. A `relative` budget can only be checked
+    if Slurm was measured.
+    """
 
     text: str
-    holds: Callable[[float, float | None], bool]
+    is_met: Callable[[float, float | None], bool]
     relative: bool = True
 
 
 def at_most(limit: float, unit: str) -> Budget:
-    """An absolute limit."""
-    return Budget(f"< {limit:g} {unit}", lambda ours, real: ours < limit, relative=False)
+    """Return a budget that requires FLURM's value to be below an absolute limit."""
+    return Budget(f"< {limit:g} {unit}", lambda flurm, slurm: flurm < limit, relative=False)
 
 
-def times(factor: float) -> Budget:
-    """So many times slurmctld's figure, at least."""
-    return Budget(f"{factor:g} x", lambda ours, real: real is not None and ours >= factor * real)
+def at_least_times(factor: float) -> Budget:
+    """Return a budget that requires FLURM's value to be at least `factor` times Slurm's."""
+    return Budget(f"{factor:g} x", lambda flurm, slurm: slurm is not None and flurm >= factor * slurm)
 
 
-AHEAD = Budget("ahead", lambda ours, real: real is not None and ours > real)
-HALF = Budget("half", lambda ours, real: real is not None and ours <= real / 2)
-NO_MORE = Budget("no more", lambda ours, real: real is not None and ours <= real)
+ABOVE_SLURM = Budget("ahead", lambda flurm, slurm: slurm is not None and flurm > slurm)
+AT_MOST_HALF_SLURM = Budget("half", lambda flurm, slurm: slurm is not None and flurm <= slurm / 2)
+AT_MOST_SLURM = Budget("no more", lambda flurm, slurm: slurm is not None and flurm <= slurm)
 
 
 @dataclass(frozen=True)
-class Row:
-    """A measured quantity of both sides; None where a side was not measured."""
+class ReportRow:
+    """One metric for Slurm and FLURM. A value is None if it was not measured."""
 
-    what: str
+    label: str
     unit: str
-    real: float | None
-    ours: float | None
+    slurm: float | None
+    flurm: float | None
     budget: Budget | None = None
 
     @property
     def ratio(self) -> float | None:
-        """FLURM's figure by slurmctld's."""
-        return self.ours / self.real if self.ours is not None and self.real else None
+        """FLURM's value divided by Slurm's, or None if that is undefined."""
+        return self.flurm / self.slurm if self.flurm is not None and self.slurm else None
 
     @property
     def verdict(self) -> str:
-        """`met`, `missed`, or nothing where there is no budget or no figure to hold against it."""
-        if self.budget is None or self.ours is None or (self.real is None and self.budget.relative):
+        """The budget result: `met`, `missed`, or "" if the budget or a required value is missing."""
+        if self.budget is None or self.flurm is None or (self.slurm is None and self.budget.relative):
             return ""
-        return "met" if self.budget.holds(self.ours, self.real) else "missed"
+        return "met" if self.budget.is_met(self.flurm, self.slurm) else "missed"
 
 
 @dataclass
-class Report:
-    """All rows of a run, with what it ran on and what could not be measured."""
+class BenchReport:
+    """The rows of one run, with the host description and any failed measurements."""
 
     host: str
     versions: list[str] = field(default_factory=list)
     syncs_per_second: list[float] = field(default_factory=list)
-    rows: list[Row] = field(default_factory=list)
+    rows: list[ReportRow] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
 
-    def table(self) -> str:
-        """The report as text for people."""
+    def format_table(self) -> str:
+        """Return the report as a text table."""
         syncs = " to ".join(f"{rate:.0f}" for rate in (min(self.syncs_per_second), max(self.syncs_per_second)))
-        head = [" / ".join(self.versions), self.host, f"raw disk sync rate during the run: {syncs} fdatasync/s"]
+        header = [" / ".join(self.versions), self.host, f"raw disk sync rate during the run: {syncs} fdatasync/s"]
         failures = [f"not measured: {failure}" for failure in self.failures]
-        return "\n".join([*head, "", *rows_table(self.rows), *([""] if failures else []), *failures])
+        return "\n".join([*header, "", *format_rows(self.rows), *([""] if failures else []), *failures])
 
-    def json(self) -> str:
-        """The report for programs."""
-        return json.dumps(asdict(self) | {"rows": rows_data(self.rows)}, indent=2)
-
-
-def rows_table(rows: list[Row], real: str = REAL, ours: str = OURS) -> list[str]:
-    """The lines of a table, under the names of the two sides."""
-    heads = ("", real, ours, "ratio", "budget", "")
-    return aligned([heads, *(_cells(row) for row in rows)], left=(0, 4, 5))
+    def to_json(self) -> str:
+        """Return the report as JSON."""
+        return json.dumps(asdict(self) | {"rows": rows_to_dicts(self.rows)}, indent=2)
 
 
-def rows_data(rows: list[Row], real: str = REAL, ours: str = OURS) -> list[dict[str, object]]:
-    """The same for programs."""
+def format_rows(rows: list[ReportRow], slurm_label: str = SLURM_LABEL, flurm_label: str = FLURM_LABEL) -> list[str]:
+    """Return the rows as aligned table lines, with the given headers for the two value columns."""
+    headers = ("", slurm_label, flurm_label, "ratio", "budget", "")
+    return align_columns([headers, *(_format_cells(row) for row in rows)], left_aligned=(0, 4, 5))
+
+
+def rows_to_dicts(
+    rows: list[ReportRow], slurm_label: str = SLURM_LABEL, flurm_label: str = FLURM_LABEL
+) -> list[dict[str, object]]:
+    """Return the rows as dictionaries for JSON output, with the given keys for the two values."""
     return [
         {
-            "what": row.what,
+            "what": row.label,
             "unit": row.unit,
-            real: row.real,
-            ours: row.ours,
+            slurm_label: row.slurm,
+            flurm_label: row.flurm,
             "ratio": row.ratio,
             "budget": row.budget.text if row.budget else None,
             "verdict": row.verdict or None,
@@ -100,27 +106,27 @@ def rows_data(rows: list[Row], real: str = REAL, ours: str = OURS) -> list[dict[
     ]
 
 
-def _cells(row: Row) -> tuple[str, ...]:
+def _format_cells(row: ReportRow) -> tuple[str, ...]:
     ratio = "" if row.ratio is None else f"{row.ratio:.2f}"
     budget = row.budget.text if row.budget else ""
-    return (row.what, figure(row.real, row.unit), figure(row.ours, row.unit), ratio, budget, row.verdict)
+    return (row.label, format_value(row.slurm, row.unit), format_value(row.flurm, row.unit), ratio, budget, row.verdict)
 
 
-def figure(value: float | None, unit: str) -> str:
-    """A value as a table shows it."""
+def format_value(value: float | None, unit: str) -> str:
+    """Format a value with its unit for a table, or return "-" for None."""
     if value is None:
         return "-"
     return f"{value:,.0f} {unit}" if value >= 100 else f"{value:.3g} {unit}"
 
 
-def aligned(lines: list[tuple[str, ...]], left: tuple[int, ...]) -> list[str]:
-    """The lines of a table, whose columns are as wide as they must be; those that `left` names begin at their left."""
+def align_columns(lines: list[tuple[str, ...]], left_aligned: tuple[int, ...]) -> list[str]:
+    """Join rows of cells into aligned lines. Columns are right-aligned unless in `left_aligned`."""
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return ["  ".join(_padded(line, widths, left)).rstrip() for line in lines]
+    return ["  ".join(_pad_cells(line, widths, left_aligned)).rstrip() for line in lines]
 
 
-def _padded(line: tuple[str, ...], widths: list[int], left: tuple[int, ...]) -> list[str]:
+def _pad_cells(line: tuple[str, ...], widths: list[int], left_aligned: tuple[int, ...]) -> list[str]:
     return [
-        cell.ljust(width) if column in left else cell.rjust(width)
+        cell.ljust(width) if column in left_aligned else cell.rjust(width)
         for column, (cell, width) in enumerate(zip(line, widths, strict=True))
     ]

@@ -1,8 +1,8 @@
-"""The two sides of the comparison: Debian's slurmctld and FLURM, each in a machine of its own.
+"""The clusters that the benchmarks compare: Debian's Slurm and FLURM.
 
-A side is a sandbox (private mounts, network, process ids, munged) with a controller and one node of two CPUs. Both
-keep their state below the same directory of a real disk: a sandbox's own files lie in memory, where durability would
-cost nothing. Clients of either side are the same programs; only the slurm.conf that they are given differs.
+Each cluster runs a controller and one node with two CPUs in a sandbox that has its own mounts, network, PIDs and
+munged. Both keep their state under the same directory on a real disk, because a sandbox's own files are in memory,
+where durability would cost nothing. Both use the same client programs, with different slurm.conf files.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ import subprocess
 import time
 from pathlib import Path
 
-from bench.checkout import HERE, Checkout
-from bench.load import BenchError, Load, parse
-from tests.slurm.sandbox import MUNGE_KEY, Outcome, Sandbox
+from bench.checkout import THIS_CHECKOUT, Checkout
+from bench.load import BenchError, LoadResult, parse_load_result
+from tests.slurm.sandbox import MUNGE_KEY, CommandResult, Sandbox
 
 NODE_CPUS = 2
-UP_TIMEOUT_S = 60.0
-SLURM_CONF = "/etc/slurm/slurm.conf"
+STARTUP_TIMEOUT_S = 60.0
+SLURM_CONF_PATH = "/etc/slurm/slurm.conf"
 
-TUNED = """\
+SLURM_TUNING = """\
 SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,bf_interval=1
 CompleteWait=0
 """
-_SLURM_CONF = """\
+_SLURM_CONF_TEMPLATE = """\
 ClusterName=bench
 SlurmctldHost=ctl(127.0.0.1)
 SlurmUser=root
@@ -44,7 +44,7 @@ SlurmdParameters=config_overrides
 {tuning}NodeName=n1 NodeHostname=ctl NodeAddr=127.0.0.1 Port=17001 CPUs={cpus} RealMemory=1000 State=UNKNOWN
 PartitionName=debug Nodes=n1 Default=YES MaxTime=1:00:00 State=UP
 """
-_FLURM_TOML = """\
+_FLURM_TOML_TEMPLATE = """\
 [flurm]
 cluster_name = "bench"
 controller_name = "ctl"
@@ -61,138 +61,144 @@ cpus = {cpus}
 """
 
 
-class Side:
-    """A cluster under load; a context manager. Subclasses bring the controller."""
+class BenchCluster:
+    """Base class for a sandboxed benchmark cluster, used as a context manager.
+
+    Subclasses start the daemons.
+    """
 
     name = ""
     program = ""
 
-    def __init__(self, directory: Path, load: Path) -> None:
+    def __init__(self, directory: Path, load_program: Path) -> None:
         self.directory = directory
-        self._load = load
+        self._load_program = load_program
         directory.chmod(0o755)
         self.sandbox = Sandbox()
         try:
             self._controller = self.start()
-            self._await_idle()
-            self.pid = self._find_pid()
+            self._wait_until_ready()
+            self.pid = self._find_controller_pid()
         except BaseException:
             self.sandbox.close()
             raise
 
     def start(self) -> subprocess.Popen[bytes]:
-        """Start the controller and the node; returns the controller's outermost process."""
+        """Start the controller and the node, and return the controller's wrapper process."""
         raise NotImplementedError
 
-    def __enter__(self) -> Side:
+    def __enter__(self) -> BenchCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.sandbox.close()
 
-    def run(self, command: str, timeout_s: int = 60) -> Outcome:
-        """Run a shell command inside; its exit status is the caller's to judge."""
+    def run(self, command: str, timeout_s: int = 60) -> CommandResult:
+        """Run a shell command in the sandbox, without checking its exit status."""
         return self.sandbox.run(command, timeout_s=timeout_s)
 
-    def load(self, verb: str, *numbers: int, timeout_s: int = 900) -> Load:
-        """Put load on the controller and return what the generator saw. Raises BenchError."""
-        words = [str(self._load), verb, *map(str, numbers)]
-        done = self.sandbox.run(words, timeout_s=timeout_s)
+    def run_load(self, verb: str, *args: int, timeout_s: int = 900) -> LoadResult:
+        """Run the load generator against the controller and return its results, or raise `BenchError`."""
+        argv = [str(self._load_program), verb, *map(str, args)]
+        result = self.sandbox.run(argv, timeout_s=timeout_s)
         try:
-            return parse(done.stdout, done.stderr)
+            return parse_load_result(result.stdout, result.stderr)
         except BenchError as error:
             raise BenchError(f"{self.name}: {error}\n{self.log_tail()}") from error
 
     def resident_kib(self) -> int:
-        """The controller's resident memory, in KiB."""
+        """Return the controller's resident memory in KiB."""
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
             if line.startswith("VmRSS:"):
                 return int(line.split()[1])
         raise BenchError(f"{self.name}: the controller exited unexpectedly\n{self.log_tail()}")
 
     def log_tail(self) -> str:
-        """The last lines of what the daemons logged, for an error's text."""
+        """Return the last lines of the daemons' logs, for use in error messages."""
         return self.run(f"find {self.directory} -name '*.log' -type f | xargs tail -n 5 2>&1 | cut -c1-300").stdout
 
     def version(self) -> str:
-        """The release, as the program prints it."""
+        """Return the controller's name and version."""
         raise NotImplementedError
 
-    def _await_idle(self) -> None:
-        give_up = time.monotonic() + UP_TIMEOUT_S
-        while (seen := self.run("sinfo -h -p debug -o %T")).stdout.strip() != "idle":
-            if time.monotonic() > give_up:
-                raise BenchError(f"{self.name} did not become ready: {seen.stdout}{seen.stderr}\n{self.log_tail()}")
+    def _wait_until_ready(self) -> None:
+        """Wait until the node is idle, or raise `BenchError` after the startup timeout."""
+        deadline = time.monotonic() + STARTUP_TIMEOUT_S
+        while (result := self.run("sinfo -h -p debug -o %T")).stdout.strip() != "idle":
+            if time.monotonic() > deadline:
+                raise BenchError(f"{self.name} did not become ready: {result.stdout}{result.stderr}\n{self.log_tail()}")
             time.sleep(0.1)
 
-    def _find_pid(self) -> int:
-        """The controller below the processes that put it into the sandbox: the first whose command names it."""
-        line = [self._controller.pid]
-        while line:
-            pid = line.pop(0)
-            words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
-            if self.program in words[:4]:
+    def _find_controller_pid(self) -> int:
+        """Return the PID of the first process under the sandbox wrappers whose command names `program`."""
+        queue = [self._controller.pid]
+        while queue:
+            pid = queue.pop(0)
+            argv = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+            if self.program in argv[:4]:
                 return pid
-            line += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
+            queue += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
         raise BenchError(f"{self.name}: no {self.program} process is running\n{self.log_tail()}")
 
 
-class Slurm(Side):
-    """slurmctld and slurmd as installed; `tuning` is what its slurm.conf has beyond the bare cluster."""
+class SlurmCluster(BenchCluster):
+    """A cluster of the installed slurmctld and slurmd. `tuning` holds extra lines for slurm.conf."""
 
     name = "slurmctld"
     program = "slurmctld"
-    tuning = TUNED
+    tuning = SLURM_TUNING
 
     def start(self) -> subprocess.Popen[bytes]:
-        """slurmctld first, so that the node's first registration succeeds."""
-        conf = _SLURM_CONF.format(directory=self.directory, tuning=self.tuning, cpus=NODE_CPUS)
-        self.sandbox.write(SLURM_CONF, conf)
+        """Start slurmctld and then slurmd, so that the node's first registration succeeds."""
+        conf = _SLURM_CONF_TEMPLATE.format(directory=self.directory, tuning=self.tuning, cpus=NODE_CPUS)
+        self.sandbox.write(SLURM_CONF_PATH, conf)
         self.sandbox.write("/etc/slurm/cgroup.conf", "CgroupPlugin=cgroup/v1\n")
         self.run(f"mkdir -p {self.directory}/state {self.directory}/spool.n1")
         controller = self.sandbox.spawn(["slurmctld", "-D"], f"{self.directory}/slurmctld.out.log")
-        give_up = time.monotonic() + UP_TIMEOUT_S
-        while "UP" not in self.run("scontrol ping").stdout and time.monotonic() < give_up:
+        deadline = time.monotonic() + STARTUP_TIMEOUT_S
+        while "UP" not in self.run("scontrol ping").stdout and time.monotonic() < deadline:
             time.sleep(0.1)
         self.sandbox.spawn(["slurmd", "-D", "-N", "n1"], f"{self.directory}/slurmd.out.log")
         return controller
 
     def version(self) -> str:
-        """As in `slurmctld 22.05.8`."""
+        """Return the version, such as `slurmctld 22.05.8`."""
         return f"slurmctld {self.run('slurmctld -V').stdout.split()[-1]}"
 
 
-class StockSlurm(Slurm):
-    """The same without the tuning: what a site gets that configures nothing."""
+class StockSlurmCluster(SlurmCluster):
+    """A Slurm cluster with the default scheduler settings."""
 
     name = "slurmctld, stock"
     tuning = ""
 
 
-class Flurm(Side):
-    """`flurm foreground` with its embedded node."""
+class FlurmCluster(BenchCluster):
+    """A cluster of one `flurm foreground` controller with its embedded node."""
 
     name = "flurm"
     program = "flurm.cli.main"
 
-    def __init__(self, directory: Path, load: Path, code: Checkout = HERE) -> None:
-        self._flurm = code.flurm
-        super().__init__(directory, load)
+    def __init__(self, directory: Path, load_program: Path, checkout: Checkout = THIS_CHECKOUT) -> None:
+        self._flurm_argv = checkout.flurm_argv
+        super().__init__(directory, load_program)
 
-    def toml(self) -> str:
-        """Its configuration."""
-        return _FLURM_TOML.format(directory=self.directory, munge_key=MUNGE_KEY, cpus=NODE_CPUS)
+    def render_config(self) -> str:
+        """Return the contents of flurm.toml."""
+        return _FLURM_TOML_TEMPLATE.format(directory=self.directory, munge_key=MUNGE_KEY, cpus=NODE_CPUS)
 
     def start(self) -> subprocess.Popen[bytes]:
-        """The controller starts its node; clients get the slurm.conf that FLURM writes for them."""
+        """Generate the clients' slurm.conf and start the controller, which starts its own node."""
         config = f"{self.directory}/flurm.toml"
-        self.sandbox.write(config, self.toml())
-        client = self.run(shlex.join([*self._flurm, "client-config", "--config", config]))
+        self.sandbox.write(config, self.render_config())
+        client = self.run(shlex.join([*self._flurm_argv, "client-config", "--config", config]))
         if client.exit:
             raise BenchError(f"flurm client-config: {client.stderr}")
-        self.sandbox.write(SLURM_CONF, client.stdout)
-        return self.sandbox.spawn([*self._flurm, "foreground", "--config", config], f"{self.directory}/flurm.out.log")
+        self.sandbox.write(SLURM_CONF_PATH, client.stdout)
+        return self.sandbox.spawn(
+            [*self._flurm_argv, "foreground", "--config", config], f"{self.directory}/flurm.out.log"
+        )
 
     def version(self) -> str:
-        """As in `flurm 0.1.0`."""
-        return self.run(shlex.join([*self._flurm, "--version"])).stdout.strip().replace(", version", "")
+        """Return the version, such as `flurm 0.1.0`."""
+        return self.run(shlex.join([*self._flurm_argv, "--version"])).stdout.strip().replace(", version", "")

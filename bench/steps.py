@@ -1,4 +1,4 @@
-"""What steps cost, through Debian's srun: each row is a shell command that is timed inside the side's machine."""
+"""Job step benchmarks, which time shell commands that run Debian's srun in a cluster's sandbox."""
 
 from __future__ import annotations
 
@@ -8,42 +8,55 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from bench.load import BenchError
-from bench.measures import Sizes
-from bench.sides import Side
+from bench.measures import WorkloadSizes
+from bench.sides import BenchCluster
 
-_IDLE = 'while [ -n "$(squeue -h)" ]; do sleep 0.05; done'
+_WAIT_FOR_IDLE = 'while [ -n "$(squeue -h)" ]; do sleep 0.05; done'
 
 
-class Measure(NamedTuple):
-    """A row."""
+class StepBenchmark(NamedTuple):
+    """The label, unit and measuring function of one report row."""
 
-    what: str
+    label: str
     unit: str
-    take: Callable[[Side], float]
+    measure: Callable[[BenchCluster], float]
 
 
-def measures_of(sizes: Sizes) -> list[Measure]:
-    """The rows of steps."""
-    many = f"for s in $(seq {sizes.steps}); do srun -Q -n1 --exact true & all+=($!); done"
-    many += "; for p in ${all[@]}; do wait $p; done"
-    loud = f"[ $(srun -n1 head -c {sizes.output_mb}MB /dev/zero | wc -c) = {sizes.output_mb}000000 ]"
+def build_benchmarks(sizes: WorkloadSizes) -> list[StepBenchmark]:
+    """Return the benchmarks for srun latency, concurrent steps and output throughput."""
+    concurrent = f"for s in $(seq {sizes.steps}); do srun -Q -n1 --exact true & all+=($!); done"
+    concurrent += "; for p in ${all[@]}; do wait $p; done"
+    large_output = f"[ $(srun -n1 head -c {sizes.output_mb}MB /dev/zero | wc -c) = {sizes.output_mb}000000 ]"
     return [
-        Measure("srun true, in an allocation", "ms", lambda side: 1e3 * _seconds(side, "srun -n1 true", sizes.starts)),
-        Measure(
+        StepBenchmark(
+            "srun true, in an allocation",
+            "ms",
+            lambda cluster: 1e3 * _time_command_s(cluster, "srun -n1 true", sizes.starts),
+        ),
+        StepBenchmark(
             "srun true, with a new allocation",
             "ms",
-            lambda side: 1e3 * _seconds(side, "srun true", sizes.starts, alone=True),
+            lambda cluster: 1e3 * _time_command_s(cluster, "srun true", sizes.starts, standalone=True),
         ),
-        Measure(f"{sizes.steps} concurrent steps in a job of 2 CPUs", "s", lambda side: _seconds(side, many)),
-        Measure("output through srun", "MB/s", lambda side: sizes.output_mb / _seconds(side, loud)),
+        StepBenchmark(
+            f"{sizes.steps} concurrent steps in a job of 2 CPUs",
+            "s",
+            lambda cluster: _time_command_s(cluster, concurrent),
+        ),
+        StepBenchmark(
+            "output through srun", "MB/s", lambda cluster: sizes.output_mb / _time_command_s(cluster, large_output)
+        ),
     ]
 
 
-def _seconds(side: Side, command: str, times: int = 1, *, alone: bool = False) -> float:
-    """The median of so many runs: in one allocation, or each `alone` on the idle cluster. Raises BenchError."""
-    once = f"{_IDLE if alone else ':'}; begun=$EPOCHREALTIME; {command}; echo $begun $EPOCHREALTIME"
-    script = shlex.quote(f"set -e; for i in $(seq {times}); do {once}; done")
-    done = side.run(f"{_IDLE}; {'' if alone else 'salloc -Q -n2'} bash -c {script}", timeout_s=600)
-    if done.exit:
-        raise BenchError(f"{side.name}: {command}: {done.stderr}\n{side.log_tail()}")
-    return statistics.median(float(end) - float(begin) for begin, end in map(str.split, done.stdout.splitlines()))
+def _time_command_s(cluster: BenchCluster, command: str, repeats: int = 1, *, standalone: bool = False) -> float:
+    """Return the median run time of a shell command in seconds, or raise `BenchError`.
+
+    All runs share one allocation. With `standalone`, each starts on the idle cluster without an allocation.
+    """
+    timed = f"{_WAIT_FOR_IDLE if standalone else ':'}; begun=$EPOCHREALTIME; {command}; echo $begun $EPOCHREALTIME"
+    script = shlex.quote(f"set -e; for i in $(seq {repeats}); do {timed}; done")
+    result = cluster.run(f"{_WAIT_FOR_IDLE}; {'' if standalone else 'salloc -Q -n2'} bash -c {script}", timeout_s=600)
+    if result.exit:
+        raise BenchError(f"{cluster.name}: {command}: {result.stderr}\n{cluster.log_tail()}")
+    return statistics.median(float(end) - float(begin) for begin, end in map(str.split, result.stdout.splitlines()))

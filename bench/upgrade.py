@@ -1,7 +1,7 @@
-"""How long clients wait while the controller's code is replaced. Run: python -m bench.upgrade
+"""Measure submission latency during a hot upgrade. Run: python -m bench.upgrade
 
-Eight clients submit held jobs one after the other, twenty jobs run. The waits of submissions that a `flurm upgrade` (or
-its rollback) overlaps stand beside those of the quiet seconds before, in the same run.
+Twenty long jobs are submitted, and then eight clients submit held jobs continuously. Submissions that overlap a `flurm
+upgrade` or its rollback are compared with those from the preceding seconds of the same run.
 """
 
 from __future__ import annotations
@@ -13,28 +13,28 @@ import time
 from pathlib import Path
 
 from tests.faults.daemons import Daemons
-from tests.faults.test_upgrade import CHANGES, release
+from tests.faults.test_upgrade import UPGRADE_EDITS, build_release
 
 CLIENTS = 8
-RUNNING = 20
-QUIET_S = 8.0
-AFTER_S = 2.0
+RUNNING_JOBS = 20
+BASELINE_S = 8.0
+SETTLE_S = 2.0
 
-Wait = tuple[float, float]
-"""When a submission began and when it was acknowledged, in seconds."""
+Interval = tuple[float, float]
+"""A start and end time in seconds, such as from a submission to its acknowledgement."""
 
 
-class Clients:
-    """Threads that submit until they are stopped, and note how long each submission took."""
+class SubmitterThreads:
+    """Threads that submit held jobs until the context exits, and time each submission."""
 
     def __init__(self, cluster: Daemons) -> None:
         self._cluster = cluster
         self._stop = threading.Event()
-        self._threads = [threading.Thread(target=self._submit) for _ in range(CLIENTS)]
-        self.waits: list[Wait] = []
+        self._threads = [threading.Thread(target=self._submit_until_stopped) for _ in range(CLIENTS)]
+        self.intervals: list[Interval] = []
         self.failures: list[str] = []
 
-    def __enter__(self) -> Clients:
+    def __enter__(self) -> SubmitterThreads:
         for thread in self._threads:
             thread.start()
         return self
@@ -44,51 +44,55 @@ class Clients:
         for thread in self._threads:
             thread.join()
 
-    def _submit(self) -> None:
+    def _submit_until_stopped(self) -> None:
         while not self._stop.is_set():
-            began_s = time.monotonic()
+            start_s = time.monotonic()
             try:
                 self._cluster.client.submit("true", priority=0)
             except Exception as error:
                 self.failures.append(str(error))
-            self.waits.append((began_s, time.monotonic()))
+            self.intervals.append((start_s, time.monotonic()))
 
 
 def main() -> int:
-    """Measure and print; 1 where a submission failed."""
+    """Run the benchmark and print the results. Return 1 if any submission failed, else 0."""
     with tempfile.TemporaryDirectory() as directory, Daemons(max_job_count=1_000_000) as cluster:
-        cluster.await_node()
-        newer = release(Path(directory) / "newer", cluster, "9.0", CHANGES)
-        for _ in range(RUNNING):
+        cluster.wait_for_node()
+        new_release = build_release(Path(directory) / "newer", cluster, "9.0", UPGRADE_EDITS)
+        for _ in range(RUNNING_JOBS):
             cluster.client.submit("sleep 120", time_limit=5)
-        with Clients(cluster) as clients:
-            quiet = _window(QUIET_S, lambda: None)
-            upgrade = _window(AFTER_S, lambda: _done(cluster, f"releases.upgrade({str(newer)!r})"))
-            rollback = _window(AFTER_S, lambda: _done(cluster, "releases.rollback()"))
+        with SubmitterThreads(cluster) as clients:
+            baseline = _run_timed(BASELINE_S, lambda: None)
+            upgrade = _run_timed(
+                SETTLE_S, lambda: _evaluate_and_print(cluster, f"releases.upgrade({str(new_release)!r})")
+            )
+            rollback = _run_timed(SETTLE_S, lambda: _evaluate_and_print(cluster, "releases.rollback()"))
     print(f"{'':24}{'submissions':>12}{'median':>10}{'p99':>10}{'longest':>10}")
-    for name, window in (("quiet", quiet), ("during the upgrade", upgrade), ("during the rollback", rollback)):
-        waits = [end - begin for begin, end in clients.waits if end > window[0] and begin < window[1]]
-        print(f"{name:24}{len(waits):>12}" + "".join(f"{ms:>7.1f} ms" for ms in _figures(waits)))
+    for name, window in (("quiet", baseline), ("during the upgrade", upgrade), ("during the rollback", rollback)):
+        latencies_s = [end - begin for begin, end in clients.intervals if end > window[0] and begin < window[1]]
+        print(f"{name:24}{len(latencies_s):>12}" + "".join(f"{ms:>7.1f} ms" for ms in _latency_stats_ms(latencies_s)))
     print(f"failed submissions: {len(clients.failures)}")
     return 1 if clients.failures else 0
 
 
-def _window(after_s: float, action: object) -> Wait:
-    """Run the action; from its begin until a moment after its end."""
-    began_s = time.monotonic()
+def _run_timed(settle_s: float, action: object) -> Interval:
+    """Run `action`, sleep for `settle_s`, and return the start and end of that whole period."""
+    start_s = time.monotonic()
     assert callable(action)
     action()
-    time.sleep(after_s)
-    return began_s, time.monotonic()
+    time.sleep(settle_s)
+    return start_s, time.monotonic()
 
 
-def _done(cluster: Daemons, expression: str) -> None:
+def _evaluate_and_print(cluster: Daemons, expression: str) -> None:
+    """Evaluate a console expression on the controller and print the result."""
     print(cluster.evaluate(expression), flush=True)
 
 
-def _figures(waits: list[float]) -> tuple[float, float, float]:
-    ranked = sorted(each * 1000 for each in waits)
-    return statistics.median(ranked), ranked[int(0.99 * (len(ranked) - 1))], ranked[-1]
+def _latency_stats_ms(latencies_s: list[float]) -> tuple[float, float, float]:
+    """Return the median, p99 and maximum latency in milliseconds."""
+    sorted_ms = sorted(latency_s * 1000 for latency_s in latencies_s)
+    return statistics.median(sorted_ms), sorted_ms[int(0.99 * (len(sorted_ms) - 1))], sorted_ms[-1]
 
 
 if __name__ == "__main__":

@@ -1,17 +1,17 @@
-"""What the wire costs per message of the hot paths: CPU time in this process, no sockets. Run: python -m bench --wire
+"""Measure the CPU time to encode and decode frequent messages, without sockets. Run: python -m bench --wire
 
-Messages are recorded ones of real programs, the largest of each type; a listing's cost is given per record. A "whole"
-ping or submission is all that `protocol` does for it: frame, credential, hash and body of the request and of the reply,
-without the check for replays. Where there is a native core, these rows stand a second time, "in Python". Beside them
-the answer of 10,000 job records, three ways:
+The inputs are the largest messages of each type recorded from real Slurm programs. The cost of a listing is given per
+record. A "request and reply" row covers all the work of `protocol` in both directions (frame, credential, hash and
+body), except the replay check. If the native core is available, these rows are repeated "in Python".
 
-cold     from finished records, each packed once, with nothing looked up before. They are the recorded ones again and
-         again, as a queue has them: of a hundred users, on five hundred nodes, each with a number, a name, times and a
-         priority of its own. The C library has no packer for them; `bench.clib` says what it does instead.
-kept     what the controller does for a listing that it has given before: request in, frame out.
-first    the same for a cluster whose jobs were never listed: records are made from the core's jobs, and packed.
+A response with 10,000 job records is measured in three ways:
 
-To 22.05 a reply is signed, so that kept and first include a hash over the whole body there.
+- cold: each finished record is encoded once, with empty caches. The records are copies of recorded ones, spread over
+  100 users and 500 nodes, each with its own ID, name, times and priority. `bench.c_encoder` explains the C baseline.
+- cached listing: the controller's work from request to frame, for a listing that it has served before.
+- first listing: the same for jobs that were never listed, so records must be built from the jobs and encoded.
+
+Replies to Slurm 22.05 are signed, so both listings include a hash of the whole body for that version.
 """
 
 from __future__ import annotations
@@ -28,36 +28,36 @@ from typing import Any
 import msgspec
 from immutables import Map
 
-from actors.net.exchange import Exchange
-from actors.net.serving import Service
+from actors.net.exchange import RpcRequest
+from actors.net.serving import RpcService
 from actors.published import Published
-from actors.surroundings import Surroundings
+from actors.surroundings import BaseEnvironment
 from bench import clib, sched_pass
 from bench.load import BenchError
-from bench.report import OURS, Budget, Row, at_most, rows_table
-from flurm.bridge.sackds import Sackds
-from flurm.bridge.shown.kept import KeptForms
+from bench.report import FLURM_LABEL, Budget, ReportRow, at_most, format_rows
+from flurm.bridge.sackds import SackdTable
+from flurm.bridge.shown.kept import ResponseCache
 from flurm.bridge.shown.stats import Counters
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
 from protocol import native, versions
-from protocol.auth import Authority, Identity, Signer, credential_id
+from protocol.auth import Authenticator, Identity, Signer, credential_id
 from protocol.codec import decode_body, encode_body
 from protocol.constants import NO_VAL, MessageType
 from protocol.exchange import make_reply, make_request
-from protocol.forms import forget
+from protocol.forms import clear_encode_caches
 from protocol.frame import Frame, decode_frame
 from protocol.messages import JobInfo, JobInfoRequest, JobInfoResponse, ReturnCode, SubmitResponse
 from protocol.versions import Version
-from tests.protocol.both import in_python
+from tests.protocol.both import without_native
 from tests.protocol.wire_data import KEY, recorded_frames
 
-REAL = "libslurmfull"
+BASELINE_LABEL = "libslurmfull"
 VERSIONS = (Version.V22_05, Version.V26_05)
 JOBS = 10_000
-WITHIN_4 = Budget("< 4x", lambda ours, real: real is not None and ours < 4 * real)
+WITHIN_4X = Budget("< 4x", lambda ours, real: real is not None and ours < 4 * real)
 
-_HOT = {
+_HOT_MESSAGES = {
     "submit request": MessageType.REQUEST_SUBMIT_BATCH_JOB,
     "job record": MessageType.RESPONSE_JOB_INFO,
     "node record": MessageType.RESPONSE_NODE_INFO,
@@ -66,71 +66,79 @@ _HOT = {
 _BUDGETS = {"submit request, decode": at_most(60, "us")}
 
 
-def measure(progress: Callable[[str], None], *, repeats: int = 15, jobs: int = JOBS) -> list[Row]:
-    """All rows. What the C library would need and this machine lacks is left out of them."""
-    rows: list[Row] = []
+def measure(progress: Callable[[str], None], *, repeats: int = 15, jobs: int = JOBS) -> list[ReportRow]:
+    """Run all wire benchmarks and return their rows, omitting the C baseline if it is unavailable."""
+    rows: list[ReportRow] = []
     for version in VERSIONS:
         progress(f"messages of {versions.name(version)}")
-        for name, count, work in _works(version):
-            rows += _both_ways(f"{versions.name(version)} {name}", count, work, repeats, _BUDGETS.get(name))
+        for name, count, operation in _message_cases(version):
+            rows += _measure_native_and_python(
+                f"{versions.name(version)} {name}", count, operation, repeats, _BUDGETS.get(name)
+            )
     for version in VERSIONS:
         progress(f"{jobs:,} job records in {versions.name(version)}")
-        rows += _listings(version, jobs, max(3, repeats // 3), progress)
+        rows += _measure_listings(version, jobs, max(3, repeats // 3), progress)
     return rows
 
 
-def table(rows: list[Row]) -> str:
-    """The rows as text for people."""
+def format_table(rows: list[ReportRow]) -> str:
+    """Return the rows as a text table with explanatory notes."""
     notes = (
         "Figures are median CPU times. The libslurmfull column encodes the same values with Slurm's field encoders.",
         "It is a lower bound for slurmctld, which also has to look the values up.",
-        f"native core {native.state()}",
+        f"native core {native.native_status()}",
     )
-    return "\n".join((*notes, "", *rows_table(rows, REAL, OURS)))
+    return "\n".join((*notes, "", *format_rows(rows, BASELINE_LABEL, FLURM_LABEL)))
 
 
-def _both_ways(what: str, count: int, work: Callable[[], object], repeats: int, budget: Budget | None) -> Iterator[Row]:
-    def took_us() -> float:
-        work()
-        return cpu_ms(work, repeats, times=max(1, 200 // count)) * 1000 / count
+def _measure_native_and_python(
+    label: str, count: int, operation: Callable[[], object], repeats: int, budget: Budget | None
+) -> Iterator[ReportRow]:
+    """Yield a timing row for an operation, and another without the native core if it is loaded."""
 
-    yield Row(what, "us", None, took_us(), budget)
+    def time_per_record_us() -> float:
+        operation()
+        return cpu_ms(operation, repeats, times=max(1, 200 // count)) * 1000 / count
+
+    yield ReportRow(label, "us", None, time_per_record_us(), budget)
     if native.core is not None:
-        with in_python():
-            row = Row(f"{what}, in Python", "us", None, took_us(), budget)
+        with without_native():
+            row = ReportRow(f"{label}, in Python", "us", None, time_per_record_us(), budget)
         yield row
 
 
-def _works(version: Version) -> Iterator[tuple[str, int, Callable[[], object]]]:
-    """Name, how many records it is about, and the work."""
+def _message_cases(version: Version) -> Iterator[tuple[str, int, Callable[[], object]]]:
+    """Yield (label, record count, operation) for each message benchmark."""
     frames = [decode_frame(data) for data in recorded_frames(versions.name(version))]
-    for what, msg_type in _HOT.items():
+    for label, msg_type in _HOT_MESSAGES.items():
         frame = max((f for f in frames if f.msg_type == msg_type), key=lambda f: len(f.body))
         record = decode_body(msg_type, frame.body, version)
         count = getattr(record, "record_count", 1)
-        yield f"{what}, decode", count, partial(decode_body, msg_type, frame.body, version)
-        yield f"{what}, encode", count, partial(encode_body, msg_type, record, version)
+        yield f"{label}, decode", count, partial(decode_body, msg_type, frame.body, version)
+        yield f"{label}, encode", count, partial(encode_body, msg_type, record, version)
         if msg_type == MessageType.REQUEST_SUBMIT_BATCH_JOB:
-            answer = SubmitResponse(job_id=1)
+            response = SubmitResponse(job_id=1)
             yield (
                 "submit request and reply",
                 1,
-                _whole(msg_type, record, MessageType.RESPONSE_SUBMIT_BATCH_JOB, answer, version),
+                _make_round_trip(msg_type, record, MessageType.RESPONSE_SUBMIT_BATCH_JOB, response, version),
             )
     yield (
         "ping request and reply",
         1,
-        _whole(MessageType.REQUEST_PING, None, MessageType.RESPONSE_SLURM_RC, ReturnCode(), version),
+        _make_round_trip(MessageType.REQUEST_PING, None, MessageType.RESPONSE_SLURM_RC, ReturnCode(), version),
     )
 
 
-def _whole(msg_type: int, record: Any, reply_type: int, reply: Any, version: Version) -> Callable[[], object]:
+def _make_round_trip(msg_type: int, record: Any, reply_type: int, reply: Any, version: Version) -> Callable[[], object]:
+    """Return a function that does the server's protocol work for one request and its reply."""
     signer = Signer(KEY, 0, 0)
-    authority, data = Authority(signer), make_request(msg_type, record, version, signer, 0)[4:]
+    authenticator, data = Authenticator(signer), make_request(msg_type, record, version, signer, 0)[4:]
 
     def serve() -> bytes:
+        """Decode and authenticate the request, and return the encoded reply."""
         frame = decode_frame(data, is_request=True)
-        sender = authority.identify(frame, 0)
+        sender = authenticator.identify(frame, 0)
         credential_id(frame)
         decode_body(frame.msg_type, frame.body, frame.version, trailing=True)
         return make_reply(frame, reply_type, reply, signer=signer, peer_uid=sender.uid)
@@ -138,119 +146,131 @@ def _whole(msg_type: int, record: Any, reply_type: int, reply: Any, version: Ver
     return serve
 
 
-def _listings(version: Version, jobs: int, repeats: int, progress: Callable[[str], None]) -> Iterator[Row]:
+def _measure_listings(
+    version: Version, jobs: int, repeats: int, progress: Callable[[str], None]
+) -> Iterator[ReportRow]:
+    """Yield the rows for cold encoding, a cached listing and a first listing of `jobs` records."""
     name = versions.name(version)
     records = recorded_jobs(version, jobs)
     packed = encode_body(MessageType.RESPONSE_JOB_INFO, JobInfoResponse(record_count=jobs, jobs=records), version)
-    cold_ms = statistics.median(_cold_ms(packed, version) for _ in range(repeats))
+    cold_ms = statistics.median(_time_cold_encode_ms(packed, version) for _ in range(repeats))
     c_ms: float | None = None
-    if clib.is_here():
+    if clib.is_available():
         try:
             with tempfile.TemporaryDirectory() as directory:
-                c_ms = statistics.median(clib.pack_ms(records, version, packed[_HEAD:], repeats, Path(directory)))
+                c_ms = statistics.median(
+                    clib.measure_pack_ms(records, version, packed[_JOB_INFO_HEADER_BYTES:], repeats, Path(directory))
+                )
         except BenchError as error:
             progress(str(error))
-    yield Row(f"{name} {jobs:,} job records, cold", "ms", c_ms, cold_ms, WITHIN_4)
-    cluster = sched_pass.cluster(busy=False)
+    yield ReportRow(f"{name} {jobs:,} job records, cold", "ms", c_ms, cold_ms, WITHIN_4X)
+    cluster = sched_pass.build_cluster(busy=False)
     cluster = cluster.with_(jobs=Map(islice(cluster.jobs.items(), jobs)))
-    firsts = [Controller(cluster, version) for _ in range(repeats)]
-    first_ms = statistics.median(cpu_ms(controller.list_jobs, 1) for controller in firsts)
-    yield Row(
+    controllers = [ListingHarness(cluster, version) for _ in range(repeats)]
+    first_ms = statistics.median(cpu_ms(controller.list_jobs, 1) for controller in controllers)
+    yield ReportRow(
         f"{name} {len(cluster.jobs):,} job records, cached listing",
         "ms",
         None,
-        cpu_ms(firsts[0].list_jobs, repeats),
-        KEPT,
+        cpu_ms(controllers[0].list_jobs, repeats),
+        CACHED_LISTING_BUDGET,
     )
-    yield Row(f"{name} {len(cluster.jobs):,} job records, first listing", "ms", None, first_ms)
+    yield ReportRow(f"{name} {len(cluster.jobs):,} job records, first listing", "ms", None, first_ms)
 
 
-def _cold_ms(packed: bytes, version: int) -> float:
-    """Packing of records that nobody packed before. They are read anew, so that not even a text's hash is known."""
+def _time_cold_encode_ms(packed: bytes, version: int) -> float:
+    """Return the CPU milliseconds to encode a job listing with empty caches.
+
+    The records are decoded afresh, so that not even their string hashes are cached.
+    """
     response = decode_body(MessageType.RESPONSE_JOB_INFO, packed, version)
-    forget()
+    clear_encode_caches()
     return cpu_ms(lambda: encode_body(MessageType.RESPONSE_JOB_INFO, response, version), 1)
 
 
-_HEAD = 4 + 8 + 8
+_JOB_INFO_HEADER_BYTES = 4 + 8 + 8
 """Bytes before the first record of a RESPONSE_JOB_INFO."""
 
-KEPT = at_most(10, "ms")
+CACHED_LISTING_BUDGET = at_most(10, "ms")
 
 
 def recorded_jobs(version: Version, count: int) -> list[JobInfo]:
-    """Job records as a real controller sent them, repeated, and made different where those of a queue differ."""
+    """Return `count` copies of job records recorded from slurmctld, varied as in a real queue."""
     frames = [decode_frame(data) for data in recorded_frames(versions.name(version))]
     listing = max((f for f in frames if f.msg_type == MessageType.RESPONSE_JOB_INFO), key=lambda f: len(f.body))
-    seen = decode_body(listing.msg_type, listing.body, version)
-    assert isinstance(seen, JobInfoResponse)
-    return [_as_another(seen.jobs[index % len(seen.jobs)], index) for index in range(count)]
+    response = decode_body(listing.msg_type, listing.body, version)
+    assert isinstance(response, JobInfoResponse)
+    return [_vary_job(response.jobs[index % len(response.jobs)], index) for index in range(count)]
 
 
-_OF_THEIR_OWN = (
+_PER_JOB_FIELDS = (
     *("submit_time", "eligible_time", "accrue_time", "start_time", "end_time", "last_sched_eval"),
     *("priority", "alloc_sid"),
 )
 _USERS, _NODES = 100, 500
 
 
-def _as_another(job: JobInfo, index: int) -> JobInfo:
-    """The same job, submitted as number `index` + 1 by one of the users, and run on another node."""
+def _vary_job(job: JobInfo, index: int) -> JobInfo:
+    """Return a copy of a job record with ID `index` + 1 and its own user, node, times and priority."""
     user, node = f"user{index % _USERS}", f"r{index % _NODES}n"
-    changed: dict[str, Any] = {
+    changes: dict[str, Any] = {
         name: text.replace(f"/home/{job.mail_user}", f"/home/{user}")
         for name in ("work_dir", "command", "std_out", "std_err", "submit_line")
         if (text := getattr(job, name))
     }
-    changed |= {name: at + index for name in _OF_THEIR_OWN if 0 < (at := getattr(job, name)) < NO_VAL - JOBS}
-    changed |= {name: text.replace("n", node, 1) for name in ("nodes", "batch_host") if (text := getattr(job, name))}
-    changed |= {name: user for name in ("user_name", "mail_user") if getattr(job, name) is not None}
-    changed |= dict.fromkeys(("user_id", "group_id", "assoc_id"), 1000 + index % _USERS)
+    changes |= {name: value + index for name in _PER_JOB_FIELDS if 0 < (value := getattr(job, name)) < NO_VAL - JOBS}
+    changes |= {name: text.replace("n", node, 1) for name in ("nodes", "batch_host") if (text := getattr(job, name))}
+    changes |= {name: user for name in ("user_name", "mail_user") if getattr(job, name) is not None}
+    changes |= dict.fromkeys(("user_id", "group_id", "assoc_id"), 1000 + index % _USERS)
     step_id = msgspec.structs.replace(job.step_id, job_id=index + 1, sluid=job.step_id.sluid and index + 1)
-    return msgspec.structs.replace(job, job_id=index + 1, name=f"job-{index + 1}", step_id=step_id, **changed)
+    return msgspec.structs.replace(job, job_id=index + 1, name=f"job-{index + 1}", step_id=step_id, **changes)
 
 
-class Controller:
-    """As much of a controller as a listing of jobs goes through between the socket's two directions."""
+class ListingHarness:
+    """The parts of a controller that turn a job listing request into a response frame."""
 
     def __init__(self, cluster: Cluster, version: Version) -> None:
         published = Published()
-        published.cluster, published.kept = cluster, KeptForms()
-        nothing: Any = _NoStore()
-        env = Surroundings(
+        published.cluster, published.response_cache = cluster, ResponseCache()
+        stub: Any = _StubStore()
+        env = BaseEnvironment(
             config=Config(),
-            store=nothing,
-            authority=Authority(Signer(KEY, 0, 0)),
+            store=stub,
+            authority=Authenticator(Signer(KEY, 0, 0)),
             published=published,
-            control=nothing,
+            control=stub,
             counters=Counters(),
-            sackds=Sackds(),
+            sackds=SackdTable(),
             started_s=0,
             node_uids={},
         )
-        self._service = Service(env)
+        self._service = RpcService(env)
         frame = Frame(MessageType.REQUEST_JOB_INFO, version)
-        self._exchange = Exchange(frame, Identity(0, 0), JobInfoRequest(), ("127.0.0.1", 0))
+        self._exchange = RpcRequest(frame, Identity(0, 0), JobInfoRequest(), ("127.0.0.1", 0))
 
     def list_jobs(self) -> None:
-        """One REQUEST_JOB_INFO for everything, up to the frame that would be sent."""
+        """Serve one REQUEST_JOB_INFO for all jobs, up to building the response frame."""
         try:
-            next(self._service.answer(self._exchange, None))  # type: ignore[arg-type]
-        except StopIteration as end:
-            assert len(end.value[1]) > _HEAD
+            next(self._service.handle_request(self._exchange, None))  # type: ignore[arg-type]
+        except StopIteration as stop:
+            assert len(stop.value[1]) > _JOB_INFO_HEADER_BYTES
 
 
-class _NoStore:
+class _StubStore:
+    """A placeholder for the controller's storage, which job listings do not use."""
+
     class blobs:
-        get = introduce = None
+        """A placeholder for the blob store."""
+
+        get = find_new = None
 
 
-def cpu_ms(work: Callable[[], object], repeats: int, times: int = 1) -> float:
-    """CPU milliseconds of one call of `work`: the median of `repeats` measurements of `times` calls in a row."""
-    took_s = []
+def cpu_ms(operation: Callable[[], object], repeats: int, times: int = 1) -> float:
+    """Return the CPU ms per call, as the median of `repeats` measurements of `times` calls each."""
+    times_s = []
     for _ in range(repeats):
-        begun_s = time.process_time()
+        start_s = time.process_time()
         for _ in range(times):
-            work()
-        took_s.append((time.process_time() - begun_s) / times)
-    return statistics.median(took_s) * 1e3
+            operation()
+        times_s.append((time.process_time() - start_s) / times)
+    return statistics.median(times_s) * 1e3

@@ -11,7 +11,7 @@ Example:
 
 __version__ = "0.2.0.dev0"
 
-TYPE_CHECKING = False  # importing `typing` takes longer than all else here
+TYPE_CHECKING = False  # Importing `typing` would take longer than the rest of this module.
 if TYPE_CHECKING:
     from flurm import aio as aio
     from flurm import testing as testing
@@ -22,10 +22,11 @@ else:
         "Cluster", "Error", "Executor", "Job", "JobFailed", "JobInfo", "NoSuchJob", "NodeInfo", "Refused",
         "Unreachable", "WorkerLost", "cancel", "job", "jobs", "nodes", "submit",
     ]  # fmt: skip
-    _NAMES = (*__all__, "map")  # `from flurm import *` leaves Python's own
+    _NAMES = (*__all__, "map")  # `from flurm import *` must not shadow the built-in `map`.
 
     # Names are imported on first use, because every command and daemon imports this package too.
     def __getattr__(name: str) -> object:
+        """Import a public name or submodule on first access."""
         from importlib import import_module
 
         if name in _MODULES:

@@ -22,18 +22,20 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from flurm import api
-from flurm.api.handle import Lines, Stream, Waiting
-from flurm.api.names import Named
-from flurm.client.following import pauses
-from flurm.threads import pool
+from flurm.api.handle import JobWaiter, OutputFollower, Stream
+from flurm.api.names import JobRef
+from flurm.client.following import poll_delays
+from flurm.threads import create_thread_pool
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
-_LINES_AT_ONCE = 10_000
+_LINE_BATCH_SIZE = 10_000
 
 
-def _awaited(method: Callable[Concatenate[Any, _P], _T]) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, _T]]:
-    """The method of `self.blocking`, in a thread."""
+def _async_method(
+    method: Callable[Concatenate[Any, _P], _T],
+) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, _T]]:
+    """Wrap a method of `self.blocking` as a coroutine that runs it in a thread."""
 
     @wraps(method)
     async def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
@@ -42,25 +44,28 @@ def _awaited(method: Callable[Concatenate[Any, _P], _T]) -> Callable[Concatenate
     return call
 
 
-def _giving_a_job(
+def _async_submit(
     method: Callable[Concatenate[Any, _P], api.Job],
 ) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, Job]]:
+    """Wrap a blocking submit method as a coroutine whose cancellation also cancels the job."""
+
     @wraps(method)
     async def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> Job:
-        made: Future[api.Job] = Future()
+        future: Future[api.Job] = Future()
         try:
-            await asyncio.to_thread(_fulfil, made, lambda: method(self.blocking, *args, **kwargs))
+            await asyncio.to_thread(_run_into_future, future, lambda: method(self.blocking, *args, **kwargs))
         except asyncio.CancelledError:
-            if not made.cancel():  # the thread goes on, and nobody would learn of its job
+            if not future.cancel():  # The submission is already running, and its job would be orphaned.
                 with contextlib.suppress(Exception):
-                    await _come_what_may(lambda: made.result().cancel())
+                    await _run_shielded(lambda: future.result().cancel())
             raise
-        return Job(made.result())
+        return Job(future.result())
 
     return call
 
 
-def _fulfil(future: Future[_T], work: Callable[[], _T]) -> None:
+def _run_into_future(future: Future[_T], work: Callable[[], _T]) -> None:
+    """Run `work` and store its result or exception in `future`, unless that has been cancelled."""
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(work())
@@ -68,8 +73,11 @@ def _fulfil(future: Future[_T], work: Callable[[], _T]) -> None:
             future.set_exception(error)
 
 
-def _come_what_may(work: Callable[[], None]) -> Awaitable[None]:
-    """In a thread, also where who waits is cancelled again. It is no task: `asyncio.run` ends by cancelling those."""
+def _run_shielded(work: Callable[[], None]) -> Awaitable[None]:
+    """Run `work` in a thread, even if the awaiting coroutine is cancelled again.
+
+    This does not create a task, because `asyncio.run` cancels all tasks when it ends.
+    """
     return asyncio.shield(asyncio.get_running_loop().run_in_executor(None, work))
 
 
@@ -97,12 +105,12 @@ class Job:
     def __hash__(self) -> int:
         return hash(self.blocking)
 
-    info = _awaited(api.Job.info)
-    done = _awaited(api.Job.done)
-    output = _awaited(api.Job.output)
-    output_bytes = _awaited(api.Job.output_bytes)
-    cancel = _awaited(api.Job.cancel)
-    signal = _awaited(api.Job.signal)
+    info = _async_method(api.Job.info)
+    done = _async_method(api.Job.done)
+    output = _async_method(api.Job.output)
+    output_bytes = _async_method(api.Job.output_bytes)
+    cancel = _async_method(api.Job.cancel)
+    signal = _async_method(api.Job.signal)
 
     def task(self, task_id: int) -> Job:
         """Select one task of a job array.
@@ -121,7 +129,7 @@ class Job:
         Returns:
             One `Job` per task, in index order. For a job that is not an array, the list contains only that job.
         """
-        return [Job(each) for each in await asyncio.to_thread(self.blocking.tasks)]
+        return [Job(task) for task in await asyncio.to_thread(self.blocking.tasks)]
 
     async def wait(self, timeout: float | None = None, *, check: bool = False) -> int:
         """Wait until the job ends. Cancelling this coroutine does not cancel the job.
@@ -137,9 +145,9 @@ class Job:
             TimeoutError: The timeout expired. The job is not cancelled.
             JobFailed: `check` is set and the exit code is not 0.
         """
-        waiting = Waiting(self.blocking, timeout, check)
-        while (exit_code := await asyncio.to_thread(waiting.look)) is None:
-            await asyncio.sleep(waiting.pause_s())
+        waiter = JobWaiter(self.blocking, timeout, check)
+        while (exit_code := await asyncio.to_thread(waiter.poll)) is None:
+            await asyncio.sleep(waiter.next_delay_s())
         return exit_code
 
     async def follow(self, stream: Stream = "stdout") -> AsyncIterator[str]:
@@ -155,13 +163,13 @@ class Job:
             async for line in job.follow():
                 print(line, end="")
         """
-        lines = Lines(self.blocking, stream)
-        for pause_s in pauses():
-            news = lines.news()
-            while some := await asyncio.to_thread(list, itertools.islice(news, _LINES_AT_ONCE)):
-                for line in some:
+        reader = OutputFollower(self.blocking, stream)
+        for pause_s in poll_delays():
+            new_lines = reader.read_lines()
+            while batch := await asyncio.to_thread(list, itertools.islice(new_lines, _LINE_BATCH_SIZE)):
+                for line in batch:
                     yield line
-            if lines.is_over:
+            if reader.is_finished:
                 return
             await asyncio.sleep(pause_s)
 
@@ -179,12 +187,12 @@ class Cluster:
     def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
         self.blocking = api.Cluster(config)
 
-    submit = _giving_a_job(api.Cluster.submit)
-    jobs = _awaited(api.Cluster.jobs)
-    nodes = _awaited(api.Cluster.nodes)
-    cancel = _awaited(api.Cluster.cancel)
+    submit = _async_submit(api.Cluster.submit)
+    jobs = _async_method(api.Cluster.jobs)
+    nodes = _async_method(api.Cluster.nodes)
+    cancel = _async_method(api.Cluster.cancel)
 
-    def job(self, named: Named) -> Job:
+    def job(self, named: JobRef) -> Job:
         """Return a handle for an existing job, without checking that the job exists.
 
         Args:
@@ -215,32 +223,33 @@ class Cluster:
         Example:
             assert await flurm.aio.map(abs, [-1, -2]) == [1, 2]
         """
-        loop, thread = asyncio.get_running_loop(), pool("waits for flurm.aio.map results", 1)
-        making = thread.submit(api.Executor, cluster=self.blocking, **options)
+        loop, thread = asyncio.get_running_loop(), create_thread_pool("waits for flurm.aio.map results", 1)
+        executor_future = thread.submit(api.Executor, cluster=self.blocking, **options)
         try:
-            executor = await asyncio.shield(asyncio.wrap_future(making))
+            executor = await asyncio.shield(asyncio.wrap_future(executor_future))
             results = await loop.run_in_executor(
                 thread, lambda: list(executor.map(function, *iterables, timeout=timeout, chunksize=chunksize))
             )
             await loop.run_in_executor(thread, executor.shutdown)
         except BaseException:
-            await _come_what_may(lambda: _abort(making))
+            await _run_shielded(lambda: _abort_executor(executor_future))
             raise
         finally:
             thread.shutdown(wait=False)
         return results
 
 
-def _abort(making: Future[api.Executor]) -> None:
-    if making.exception() is None:
-        making.result().abort()
+def _abort_executor(executor_future: Future[api.Executor]) -> None:
+    """Wait for an executor to be created, and abort it if that succeeded."""
+    if executor_future.exception() is None:
+        executor_future.result().abort()
 
 
-_NEAREST = Cluster()
-submit = _NEAREST.submit
-job = _NEAREST.job
-jobs = _NEAREST.jobs
-nodes = _NEAREST.nodes
-cancel = _NEAREST.cancel
-map = _NEAREST.map
+_DEFAULT_CLUSTER = Cluster()
+submit = _DEFAULT_CLUSTER.submit
+job = _DEFAULT_CLUSTER.job
+jobs = _DEFAULT_CLUSTER.jobs
+nodes = _DEFAULT_CLUSTER.nodes
+cancel = _DEFAULT_CLUSTER.cancel
+map = _DEFAULT_CLUSTER.map
 __all__ = [name for name in api.__all__ if name in globals()]

@@ -1,9 +1,9 @@
-"""The controller as an application: what must exist before the tree, the tree itself, and the way down.
+"""The controller application: startup, the supervision tree and shutdown.
 
-Before the tree: directories, the lock on them, the shared key, the listening socket, the MUNGE socket. They outlive
-every process of the tree, so that a crash inside costs no connection and no file. After the tree: the configuration
-becomes a command like any other, and the embedded node is started, a program of its own that goes on when the
-controller does not.
+The directories and their lock, the shared key, the listening socket and the MUNGE socket are set up before the tree.
+They outlive its processes, so an actor crash loses no connection or file. Once the tree runs, the configuration is
+committed as an ordinary command and the embedded node daemon starts. That daemon is a separate program and survives a
+controller crash.
 """
 
 from __future__ import annotations
@@ -23,71 +23,72 @@ import structlog
 import flurm.bridge.configure as configure
 import flurm.bridge.runtime_changes as runtime_changes
 from actors import messages as m
-from actors.accounting.courier import Courier
-from actors.accounting.embedded import Embedded
-from actors.checkpoints import Checkpoints
+from actors.accounting.courier import DbdAgent
+from actors.accounting.embedded import EmbeddedBackend
+from actors.checkpoints import CheckpointWriter
 from actors.environment import ControllerSystem
 from actors.names import JOB_MANAGER, SCHEDULER
 from actors.net import sack_socket
-from actors.net.forwarding import RequestIds
-from actors.net.joining.door import JoinDoor
-from actors.net.members import Members
+from actors.net.forwarding import RequestIdGenerator
+from actors.net.joining.door import JoinServer
+from actors.net.members import Membership
 from actors.net.munge_service import MungeService
 from actors.programs.primary import PrimaryPrograms
 from actors.snapshots import snapshot_now
 from flurm import __version__, client_conf, orders, preparing
-from flurm.bridge.orders import Order
-from flurm.bridge.users import keep_groups_for
+from flurm.bridge.orders import AdminRequest
+from flurm.bridge.users import set_group_ttl
 from flurm.config import Config, load
-from flurm.config.accounting import keeper_of
-from flurm.config.nearby import CONTROL_SOCKET, USERS_SOCKET
+from flurm.config.accounting import accounting_backend
+from flurm.config.nearby import CONTROL_SOCKET, REST_SOCKET
 from flurm.core import machine
 from flurm.core.commands import Configure
 from flurm.core.effects import Rejected, Reply
 from flurm.embedded_node import EmbeddedNode
-from flurm.environment import furnish
-from flurm.leaving import leave
+from flurm.environment import attach_environment
+from flurm.leaving import leave_service
 from flurm.node import daemon as node_daemon
 from flurm.otp import CallTimeout
 from flurm.otp.upgrade import Upgrader
 from flurm.peering import Peering
-from flurm.preparing import StartFailed
-from flurm.reconfiguring import Reconfiguring
+from flurm.preparing import StartupError
+from flurm.reconfiguring import ConfigReloader
 from flurm.storage.layout import Store
-from flurm.threads import take_name
-from protocol.auth import Authority, Signer, sack
+from flurm.threads import rename_current_thread
+from protocol.auth import Authenticator, Signer, sack
 
 READY_TIMEOUT_S = 60.0
 HTTP_TIMEOUT_S = 60.0
-SERVICE_S = 3.0
-"""So long it may take to hear who leads, and to get what was committed meanwhile."""
+SERVICE_TIMEOUT_S = 3.0
+"""The time allowed for discovering the leader and catching up with its commits."""
 SERVICE_POLL_S = 0.01
-GAVE_UP = "the root supervisor exited after too many process crashes"
+SUPERVISOR_EXIT_REASON = "the root supervisor exited after too many process crashes"
 
 log = structlog.get_logger(__name__)
 
 
-class Becomes(Protocol):
-    """A user that the process can become."""
+class RunAsUser(Protocol):
+    """A user account to which the process can switch."""
 
     uid: int
     gid: int
 
     def become(self) -> None:
-        """Be that user from now on."""
+        """Switch the process to this user."""
 
 
 class Application:
-    """One controller. `start`, then `wait`; `stop` from anywhere ends it.
+    """One controller. Call `start` and then `wait`. `stop` shuts it down from any thread.
 
-    read_config: how the configuration is read again; the file at `config_path` where not given.
-    user: whom the process becomes once it has read the keys and has its sockets; itself where not given.
+    Args:
+        read_config: Reloads the configuration. The default reads `config_path`.
+        user: The user to switch to after reading the keys and opening the sockets, if any.
     """
 
-    at_reconfigure: Callable[[], None] | None = None
-    """What is done each time before the configuration is read again."""
+    before_reconfigure: Callable[[], None] | None = None
+    """A hook that runs before each reload of the configuration."""
     before_clients: Callable[[], None] | None = None
-    """What `start` does when clients may be served any moment."""
+    """A hook that `start` runs just before clients can be served."""
 
     def __init__(
         self,
@@ -95,7 +96,7 @@ class Application:
         config_path: Path | str | None = None,
         *,
         read_config: Callable[[], Config] | None = None,
-        user: Becomes | None = None,
+        user: RunAsUser | None = None,
     ) -> None:
         self._config = config
         self._read_config = read_config or (lambda: load(self.config_path))
@@ -105,72 +106,78 @@ class Application:
         self._stop = threading.Event()
         self._stop_reason = ""
         self.failure: str | None = None
-        """Why this controller cannot go on, where something in it has said so."""
+        """The fatal error that was reported through `fail`, if any."""
         self._node: EmbeddedNode | None = None
-        self._reconfiguring: Reconfiguring | None = None
-        self._files = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self._reloader: ConfigReloader | None = None
+        self._nofile_limits = resource.getrlimit(resource.RLIMIT_NOFILE)
         self.system: ControllerSystem | None = None
         self.store: Store | None = None
         self.munge: MungeService | None = None
         self.sack: sack_socket.SackSocket | None = None
         self.peering: Peering | None = None
-        self.join_door: JoinDoor | None = None
+        self.join_server: JoinServer | None = None
 
     @property
     def config(self) -> Config:
-        """What holds now."""
+        """The active configuration."""
         return self._config if self.system is None else self.system.env.config
 
     def start(self) -> None:
-        """Bring everything up; where this controller is alone, requests are served then. Raises StartFailed,
-        StorageError, ConfigError."""
+        """Start the controller. A single controller is serving requests when this returns.
+
+        Raises StartupError, StorageError or ConfigError.
+        """
         preparing.make_directories(self.config)
         try:
-            self._start_tree()
+            self._start_services()
         except BaseException as error:
             self.stop()
             if self.failure is not None:
-                raise StartFailed(self.failure) from error
+                raise StartupError(self.failure) from error
             raise
 
-    def _start_tree(self) -> None:
+    def _start_services(self) -> None:
+        """Open the storage, keys and sockets, then start the supervision tree and the embedded node."""
         config = self.config
         if self._user is None:
             self.store = Store(Path(config.state_dir))
-        reading = preparing.read(config)
-        keep_groups_for(config.group_update_time)
+        reading = preparing.read_config_files(config)
+        set_group_ttl(config.group_update_time)
         ids = (self._user.uid, self._user.gid) if self._user is not None else None
-        authority, join_key = preparing.keys_of(config, ids)
+        authority, join_key = preparing.load_keys(config, ids)
         if config.embedded_node_name is not None:
-            node_daemon.check(config)
-        system = preparing.runtime()
-        self.listener = preparing.listen(config, system.turns)
+            node_daemon.check_can_start(config)
+        system = preparing.create_runtime()
+        self.listener = preparing.create_listener(config, system.turns)
         if isinstance(authority.signer, Signer):
-            self.munge = MungeService.of(config, authority.signer.key)
+            self.munge = MungeService.from_config(config, authority.signer.key)
         if self.munge is not None:
             self.munge.start()
-        self.sack = sack_socket.serve(sack.OF_CONTROLLER, config, authority.signer, lambda: self.config.use_client_ids)
+        self.sack = sack_socket.start_sack_socket(
+            sack.SLURMCTLD_SOCKET, config, authority.signer, lambda: self.config.use_client_ids
+        )
         if self._user is not None:
             self._user.become()
             self.store = Store(Path(config.state_dir))
-        self.peering = preparing.peering_of(config, self.listener)
-        self.system = self._furnished(system, authority, reading)
-        self.system.env.export = preparing.export_of(self.system)
+        self.peering = preparing.create_peering(config, self.listener)
+        self.system = self._set_up_environment(system, authority, reading)
+        self.system.env.export = preparing.create_trace_exporter(self.system)
         if config.join_port:
-            self.join_door = self.system.env.join_door = preparing.join_door_of(config, self.system, join_key)
-        self._reconfiguring = Reconfiguring(self.system, self._read_again, self._configure_live, self._find_plugins)
+            self.join_server = self.system.env.join_server = preparing.create_join_server(config, self.system, join_key)
+        self._reloader = ConfigReloader(self.system, self._reload_config, self._configure_live, self._refresh_plugins)
         if self.peering is not None:
-            self.peering.join(self.system)
+            self.peering.start(self.system)
         self.system.env.published.is_starting = True
-        with _uncollected():
+        with _exempt_from_gc():
             self.system.start("supervisors.flurm_sup:SPEC", "flurm_sup")
-            self._let_clients_in()
+            self._start_serving()
             self._await_http()
         client_conf.write(config)
         if config.embedded_node_name is not None:
-            self._node = EmbeddedNode(lambda: self.config, self.config_path, self._files)
+            self._node = EmbeddedNode(lambda: self.config, self.config_path, self._nofile_limits)
 
-    def _let_clients_in(self) -> None:
+    def _start_serving(self) -> None:
+        """Enable scheduling and accept clients: now if there are no peers, otherwise once ready."""
         assert self.system is not None
         if self.peering is None:
             self._configure_at_start()
@@ -179,24 +186,24 @@ class Application:
         if self.peering is None:
             self.listener.open()
         else:
-            self.peering.watch()
+            self.peering.start_monitors()
         self.system.env.published.is_starting = False
-        self.system.cast(SCHEDULER, m.Changed())
+        self.system.cast(SCHEDULER, m.StateChanged())
 
     def _await_http(self) -> None:
-        """Clients are served and jobs run by now: on a machine too slow to load the pages in time, these come later."""
+        """Wait for the HTTP servers. A timeout only logs a warning, because clients and jobs already work."""
         assert self.system is not None
         try:
             self.system.call("flurm_prometheus_exporter", "status", HTTP_TIMEOUT_S)
         except CallTimeout:
             log.warning("HTTP server is not ready yet; continuing startup", waited_s=HTTP_TIMEOUT_S)
 
-    def _furnished(
-        self, system: ControllerSystem, authority: Authority, reading: configure.Reading
+    def _set_up_environment(
+        self, system: ControllerSystem, authority: Authenticator, reading: configure.LoadedConfig
     ) -> ControllerSystem:
-        """The system with all that its processes need, and without processes."""
+        """Attach the complete environment to a system that has no processes yet, and return the system."""
         assert self.store is not None
-        env = furnish(
+        env = attach_environment(
             system,
             self.config,
             self.store,
@@ -204,120 +211,127 @@ class Application:
             self.listener,
             self,
             peers=self.peering.peers if self.peering is not None else None,
-            request_ids=RequestIds(self.config.member_name) if self.peering is not None else None,
+            request_ids=RequestIdGenerator(self.config.member_name) if self.peering is not None else None,
         )
-        env.reading, env.munge, env.checkpoints = reading, self.munge, Checkpoints(env)
+        env.reading, env.munge, env.checkpoints = reading, self.munge, CheckpointWriter(env)
         env.primary_programs = PrimaryPrograms(lambda: env.config, env.failures)
-        if (keeper := keeper_of(self.config)) != "nobody":
-            env.accounts = Courier(system) if keeper == "daemon" else Embedded(system)
-        env.scheduler_plugins = preparing.site_plugins(self.config)
-        self._loader = preparing.loader_of(env.scheduler_plugins)
-        env.upgrader = Upgrader(system, self._loader, __version__, accept=self._check_machine)
+        if (backend := accounting_backend(self.config)) != "nobody":
+            env.accounts = DbdAgent(system) if backend == "daemon" else EmbeddedBackend(system)
+        env.scheduler_plugins = preparing.discover_site_plugins(self.config)
+        self._loader = preparing.create_code_loader(env.scheduler_plugins)
+        env.upgrader = Upgrader(system, self._loader, __version__, accept=self._check_machine_version)
         return system
 
-    def _find_plugins(self, config: Config) -> None:
-        """Know the plugins that are installed by now. Raises StartFailed where the configuration names another."""
+    def _refresh_plugins(self, config: Config) -> None:
+        """Rediscover the installed scheduler plugins. Raises StartupError if a configured one is missing."""
         assert self.system is not None
-        self.system.env.scheduler_plugins = found = preparing.site_plugins(config)
-        self._loader.packages = preparing.replaceable(found)
+        self.system.env.scheduler_plugins = plugins = preparing.discover_site_plugins(config)
+        self._loader.packages = preparing.reloadable_packages(plugins)
 
-    def _check_machine(self) -> None:
-        """Code that is to run must be able to go on with the state machine as it is. Raises machine.Unsupported."""
+    def _check_machine_version(self) -> None:
+        """Raise an exception if the newly loaded code does not support the active machine version."""
         assert self.system is not None
-        machine.check(self.system.env.published.cluster.machine_version)
+        machine.check_supported(self.system.env.published.cluster.machine_version)
 
     def _configure_at_start(self) -> None:
         """Apply the configuration of a single controller before it serves clients."""
         assert self.system is not None
         published = self.system.env.published
-        command = configure.command(self.config, now_s=int(time.time()), keep_changes=True)
+        command = configure.build_configure_command(self.config, now_s=int(time.time()), keep_changes=True)
         command = runtime_changes.preserve(command, self.config, published.cluster)
-        self._configure(command)
+        self._commit_configuration(command)
         if not runtime_changes.is_applied(command, published.cluster):
             # The newest machine version became active only while the first command was being committed.
-            self._configure(command)
+            self._commit_configuration(command)
 
-    def _configure(self, command: Configure) -> Reply:
+    def _commit_configuration(self, command: Configure) -> Reply:
+        """Commit a Configure command and return the reply. Raises StartupError if that fails."""
         assert self.system is not None
         reply = self.system.call(JOB_MANAGER, m.Request(command), READY_TIMEOUT_S)
         if isinstance(reply, m.Unavailable):
-            self._check_is_all_of_the_cluster()
-            why = self.system.env.published.written.failure or reply.detail or reply.reason.value
-            raise StartFailed(f"the configuration could not be stored: {why}")
+            self._check_single_member_state()
+            reason = self.system.env.published.written.failure or reply.detail or reply.reason.value
+            raise StartupError(f"the configuration could not be stored: {reason}")
         if isinstance(reply, Rejected):
-            raise StartFailed(f"the configuration was refused: {reply.text or reply.code.value}")
+            raise StartupError(f"the configuration was refused: {reply.text or reply.code.value}")
         return reply
 
-    def _check_is_all_of_the_cluster(self) -> None:
-        """One without a certificate can neither be elected by others nor be added. Raises StartFailed."""
+    def _check_single_member_state(self) -> None:
+        """Raise StartupError if a single controller's stored state lists different Raft voters.
+
+        Without a certificate, it could be neither elected by them nor added to their cluster.
+        """
         assert self.system is not None
-        own, voters = self.config.member_name, self.system.env.published.members.voters
-        if self.peering is None and voters and voters != (own,):
-            raise StartFailed(
-                f"{own} is configured as a single controller, but its state belongs to a cluster of "
+        member, voters = self.config.member_name, self.system.env.published.members.voters
+        if self.peering is None and voters and voters != (member,):
+            raise StartupError(
+                f"{member} is configured as a single controller, but its state belongs to a cluster of "
                 f"{', '.join(sorted(voters))}. Restore its previous name, `controllers` setting and certificate. To "
                 "continue with this controller alone, stop all others, then run `flurm backup create FILE` and "
                 "`flurm backup restore --force FILE`"
             )
 
-    def _configure_live(self, reading: configure.Reading) -> Reply:
+    def _configure_live(self, reading: configure.LoadedConfig) -> Reply:
+        """Commit reloaded configuration files, discarding changes that were made at run time."""
         now_s = int(time.time())
-        return self._configure(configure.command_while_running(reading, self.config, now_s=now_s, keep_changes=False))
+        return self._commit_configuration(
+            configure.build_reconfigure_command(reading, self.config, now_s=now_s, keep_changes=False)
+        )
 
     def await_service(self) -> str:
-        """Wait a moment until clients are served; returns what that waits for, nothing where they are."""
+        """Wait briefly until clients are served. Return the missing precondition, or an empty string."""
         assert self.system is not None
         published, member = self.system.env.published, self.config.member_name
-        deadline_s = time.monotonic() + SERVICE_S
+        deadline_s = time.monotonic() + SERVICE_TIMEOUT_S
         while not self.listener.is_open and time.monotonic() < deadline_s and published.has_vote(member):
             if self._stop.wait(SERVICE_POLL_S):
                 break
-        return "" if self.listener.is_open else published.waits_for(member) or "the latest Raft log entries"
+        return "" if self.listener.is_open else published.not_ready_reason(member) or "the latest Raft log entries"
 
     def wait(self) -> str:
-        """Wait until somebody stops the controller; returns who or why."""
-        take_name("waits for a shutdown request")
+        """Block until a stop is requested or the controller fails, and return the reason."""
+        rename_current_thread("waits for a shutdown request")
         while not self._stop.wait(1.0):
-            time.tzset()  # a laptop's zone changes, and Python would keep that of its start
+            time.tzset()  # A laptop's time zone can change, and Python would keep the one from startup.
             if self.store is not None and self.store.is_deleted:
                 self.fail(
                     f"state directory {self.store.directory} was deleted, so this controller can no longer store "
                     "changes"
                 )
             if self.system is not None and self.system.whereis("flurm_sup") is None:
-                self._stop_reason = GAVE_UP
+                self._stop_reason = SUPERVISOR_EXIT_REASON
                 return self._stop_reason
         return self._stop_reason
 
     @property
     def has_failed(self) -> bool:
-        """Whether `wait` has returned though nobody wanted that."""
-        return self.failure is not None or self._stop_reason == GAVE_UP
+        """Whether the controller is stopping because of a failure rather than a request."""
+        return self.failure is not None or self._stop_reason == SUPERVISOR_EXIT_REASON
 
     @property
-    def is_ending(self) -> bool:
-        """Whether somebody has told it to."""
+    def is_stopping(self) -> bool:
+        """Whether a stop has been requested."""
         return self._stop.is_set()
 
     def request_stop(self, reason: str) -> None:
-        """Have `wait` return; the caller of `wait` then stops the controller."""
+        """Make `wait` return, so that its caller stops the controller."""
         self._stop_reason = reason
         self._stop.set()
 
     def fail(self, reason: str) -> None:
-        """This controller cannot go on: have `wait` return, and the program end with an error."""
+        """Record a fatal error and make `wait` return, so that the program exits with an error status."""
         self.failure = reason
         self.request_stop(reason)
 
     def stop(self) -> None:
-        """Leave service, stop the tree in reverse order, then let go of everything. Running jobs go on."""
+        """Stop serving, stop the supervision tree and release all resources. Running jobs continue."""
         self._stop.set()
         if self._node is not None:
             self._node.stop()
         if self.system is not None:
             is_running = self.system.whereis("flurm_sup") is not None
             if self.listener.is_open and is_running:
-                leave(self.config, Members(self.system), self.listener)
+                leave_service(self.config, Membership(self.system), self.listener)
             self.system.stop()
             if is_running and not (self.has_failed or self.system.env.published.is_starting):
                 snapshot_now(self.system.env, is_stopped=True)
@@ -327,11 +341,11 @@ class Application:
                 self.system.env.accounts.close()
             if self.system.env.export is not None:
                 self.system.env.export.close()
-            for name in (USERS_SOCKET, CONTROL_SOCKET):
+            for name in (REST_SOCKET, CONTROL_SOCKET):
                 with contextlib.suppress(OSError):
                     Path(self.config.state_dir, name).unlink()
-        if self.join_door is not None:
-            self.join_door.close()
+        if self.join_server is not None:
+            self.join_server.close()
         if self.peering is not None:
             self.peering.close()
         if hasattr(self, "listener"):
@@ -343,37 +357,38 @@ class Application:
         if self.store is not None:
             self.store.close()
 
-    def carry_out(self, order: Order) -> Reply:
-        """Do what an administrator asks of the controller itself."""
+    def handle_admin_request(self, request: AdminRequest) -> Reply:
+        """Execute an administrative request to the controller itself, such as a shutdown."""
         assert self.system is not None
-        return orders.carry_out(order, self.system)
+        return orders.execute_admin_request(request, self.system)
 
     def reconfigure(self) -> Reply:
-        """Read the configuration again and apply it live; on any fault nothing changes. Raises nothing."""
-        assert self._reconfiguring is not None
-        return self._reconfiguring.reconfigure()
+        """Reload and apply the configuration. On failure, change nothing and return a rejection."""
+        assert self._reloader is not None
+        return self._reloader.reconfigure()
 
-    def _read_again(self) -> Config:
-        if self.at_reconfigure is not None:
-            self.at_reconfigure()
+    def _reload_config(self) -> Config:
+        """Run the `before_reconfigure` hook, then read the configuration."""
+        if self.before_reconfigure is not None:
+            self.before_reconfigure()
         return self._read_config()
 
     def reopen_node_log(self) -> None:
-        """Have the node daemon that came along write to the log file that has the name now."""
+        """Make the embedded node daemon reopen its log file after rotation."""
         if self._node is not None:
             self._node.reopen_log()
 
-    def follow(self) -> None:
-        """Another controller has configured the cluster: read our own files anew. Raises nothing."""
-        assert self._reconfiguring is not None
-        self._reconfiguring.follow()
+    def reload_as_follower(self) -> None:
+        """Reload the local files after another controller has reconfigured the cluster. Never raises."""
+        assert self._reloader is not None
+        self._reloader.reload_as_follower()
 
 
 @contextlib.contextmanager
-def _uncollected() -> Iterator[None]:
-    """What is made meanwhile, the whole state among it, is none of the cycle collector's business, now or later.
+def _exempt_from_gc() -> Iterator[None]:
+    """Disable the cycle collector during the block, then freeze all objects so it never scans them.
 
-    It takes a second to look through a hundred thousand jobs, and finds nothing.
+    This covers the loaded state. Scanning 100,000 jobs takes a second and finds no garbage.
     """
     gc.disable()
     try:

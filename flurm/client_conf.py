@@ -1,8 +1,8 @@
-"""The slurm.conf that a controller leaves for clients on its machine, in its state directory.
+"""The slurm.conf that a controller writes to its state directory for local clients.
 
-Slurm's own commands take it by SLURM_CONF, FLURM's by the rules of `flurm.config.nearby`. The cluster of the machine,
-which root has started without a file or with /etc/flurm/flurm.toml, is found without SLURM_CONF too: a link leads to
-the file from where Slurm's commands look when there is no /etc/slurm/slurm.conf.
+Slurm's commands find it through SLURM_CONF, and FLURM's through `flurm.config.nearby`. The host's system cluster
+(started by root with no file or with /etc/flurm/flurm.toml) needs no SLURM_CONF. A symlink points to its file from the
+location that Slurm's commands try when /etc/slurm/slurm.conf is missing.
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ from pathlib import Path
 import structlog
 
 from flurm.config import Config, render_slurm_conf
-from flurm.config.drop_in import STANDARD_FILE
-from flurm.config.in_jobs import started_in
-from flurm.config.load import STANDARD_FILES
-from flurm.config.nearby import CLIENT_CONF, SENT_FILE
+from flurm.config.drop_in import SYSTEM_SLURM_CONF
+from flurm.config.in_jobs import started_in_job_comment
+from flurm.config.load import SYSTEM_CONFIG_FILES
+from flurm.config.nearby import CLIENT_CONF, CONFIGLESS_SLURM_CONF
 from flurm.storage import trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 
-__all__ = ["is_found", "link", "unlink", "write"]
+__all__ = ["is_default_cluster", "link", "unlink", "write"]
 
 log = structlog.get_logger(__name__)
 
 
 def write(config: Config) -> None:
-    """Say how this cluster is reached. Raises nothing: the cluster works without it."""
+    """Write the client slurm.conf. A failure is only logged, because the cluster works without it."""
     path = Path(config.state_dir) / CLIENT_CONF
-    text = render_slurm_conf(config) + started_in()
+    text = render_slurm_conf(config) + started_in_job_comment()
     try:
         write_atomically(path, [text.encode()], 0o644, sync_name=False)
     except StorageError as error:
@@ -39,40 +39,40 @@ def write(config: Config) -> None:
         )
 
 
-def is_found(config: Config) -> bool:
-    """Whether Slurm's commands find the cluster that this process starts without being told of it."""
-    is_machines = os.geteuid() == 0 and config.source in (None, *STANDARD_FILES)
-    return is_machines and not Path(STANDARD_FILE).exists() and not _is_anothers(config)
+def is_default_cluster(config: Config) -> bool:
+    """Return whether Slurm's commands will find this cluster without SLURM_CONF."""
+    is_system_cluster = os.geteuid() == 0 and config.source in (None, *SYSTEM_CONFIG_FILES)
+    return is_system_cluster and not Path(SYSTEM_SLURM_CONF).exists() and not _is_link_path_taken(config)
 
 
 def link(config: Config) -> None:
-    """Have Slurm's commands find this cluster, where it is the machine's and no other slurm.conf is there."""
-    if not is_found(config):
+    """Link Slurm's fallback configuration path to this cluster, if it is the host's default cluster."""
+    if not is_default_cluster(config):
         return
-    place = Path(SENT_FILE)
+    link_path = Path(CONFIGLESS_SLURM_CONF)
     try:
-        os.close(trusted_paths.make_directory(place.parent))
-        place.unlink(missing_ok=True)
-        place.symlink_to(Path(config.state_dir) / CLIENT_CONF)
+        os.close(trusted_paths.make_directory(link_path.parent))
+        link_path.unlink(missing_ok=True)
+        link_path.symlink_to(Path(config.state_dir) / CLIENT_CONF)
     except OSError as error:
         log.warning(
             "cannot link slurm.conf to its default location; Slurm's commands will need SLURM_CONF",
-            path=SENT_FILE,
+            path=CONFIGLESS_SLURM_CONF,
             reason=str(error),
         )
 
 
 def unlink(config: Config) -> None:
-    """Take the link away, if it leads here."""
-    place = Path(SENT_FILE)
+    """Remove the fallback slurm.conf symlink, unless it belongs to another cluster."""
+    link_path = Path(CONFIGLESS_SLURM_CONF)
     with contextlib.suppress(OSError):
-        if place.is_symlink() and not _is_anothers(config):
-            place.unlink()
-            place.parent.rmdir()
-            place.parent.parent.rmdir()
+        if link_path.is_symlink() and not _is_link_path_taken(config):
+            link_path.unlink()
+            link_path.parent.rmdir()
+            link_path.parent.parent.rmdir()
 
 
-def _is_anothers(config: Config) -> bool:
-    """Whether there is a file where the link belongs that is not this cluster's."""
-    place, own = Path(SENT_FILE), Path(config.state_dir) / CLIENT_CONF
-    return place.exists() and not (place.is_symlink() and place.readlink() == own)
+def _is_link_path_taken(config: Config) -> bool:
+    """Return whether the fallback slurm.conf exists and is not a link to this cluster's file."""
+    link_path, client_conf_path = Path(CONFIGLESS_SLURM_CONF), Path(config.state_dir) / CLIENT_CONF
+    return link_path.exists() and not (link_path.is_symlink() and link_path.readlink() == client_conf_path)

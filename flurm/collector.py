@@ -1,4 +1,4 @@
-"""Python's cycle collector, set for FLURM's programs: their records are many, live long, and make no cycles."""
+"""Tuning of Python's cycle collector for FLURM's many long-lived records, which form no cycles."""
 
 import atexit
 import gc
@@ -7,55 +7,62 @@ from collections import deque
 from functools import cache
 from itertools import chain, compress
 
-LONG_S = 0.05
-"""Processor time of a look at everything, during which no other thread runs, nor sends a heartbeat."""
-_OLDEST = 2
-_begun_s = 0.0
+SLOW_COLLECTION_S = 0.05
+"""The CPU time above which a full collection counts as slow. It blocks all other threads, and so heartbeats."""
+_OLDEST_GENERATION = 2
+_collection_start_s = 0.0
 
 
-def spare_the_collector() -> None:
-    """Look seldom, not again at what took long, and not at all at the program's end, where that is a seventh of a
-    command's time."""
+def tune_gc() -> None:
+    """Collect less often, freeze the survivors of slow collections, and skip the collection at exit.
+
+    The collection at exit would take a seventh of a command's run time.
+    """
     gc.set_threshold(5000)
-    if _leave_aside not in gc.callbacks:
-        gc.callbacks.append(_leave_aside)
+    if _freeze_if_slow not in gc.callbacks:
+        gc.callbacks.append(_freeze_if_slow)
     atexit.register(gc.freeze)
 
 
 @cache
-def hide_tables() -> None:
-    """For a controller: take the branches of all `Map`s out of the collector's sight, as the records in them are.
+def untrack_map_nodes() -> None:
+    """Exclude the internal nodes of all `Map`s from cycle collection, like the records in them.
 
-    Each change of a large table leaves a few new ones, and the collector would follow each to 32 places in memory, once
-    in each generation: with a million jobs a fifth of all time, and pauses of over a second. They are still freed when
-    nothing refers to them; a cycle that leads through a table would not be.
+    This is for the controller. Each update of a large table creates a few nodes, and the collector would follow 32
+    pointers from each, once per generation. With a million jobs, that takes a fifth of the run time and causes pauses
+    of over a second. Reference counting still frees the nodes, but a cycle through a table would leak.
     """
     import ctypes
 
     from immutables import Map
 
     if Map.__module__ != "immutables._map":
-        return  # the library has not been compiled
+        return  # The library's C extension is not available.
     untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
-    kinds = {id(type(root)) for size in (1, 32) for root in gc.get_referents(Map(dict.fromkeys(range(size))))}
+    node_type_ids = {id(type(root)) for size in (1, 32) for root in gc.get_referents(Map(dict.fromkeys(range(size))))}
 
-    def hide(phase: str, _: dict[str, int]) -> None:
+    def untrack_young_nodes(phase: str, _: dict[str, int]) -> None:
+        """Untrack the `Map` nodes in the youngest generation at the start of a collection."""
         if phase == "start":
             young: list[object] = []
-            branches = compress(young, map(kinds.__contains__, map(id, map(type, young))))
-            steps = map(young.extend, map(gc.get_objects, [0])), map(untrack, branches), map(list.clear, [young])
-            # In one call, so that no other thread runs: one would fail that is building a tuple which is held here.
+            map_nodes = compress(young, map(node_type_ids.__contains__, map(id, map(type, young))))
+            steps = map(young.extend, map(gc.get_objects, [0])), map(untrack, map_nodes), map(list.clear, [young])
+            # Use one C call so that no other thread runs. A thread that is still building a tuple in `young` would
+            # fail.
             deque(chain(*steps), 0)
 
-    gc.callbacks.insert(0, hide)
+    gc.callbacks.insert(0, untrack_young_nodes)
 
 
-def _leave_aside(phase: str, info: dict[str, int]) -> None:
-    """What is kept of a million jobs would take seconds. What is left aside is still freed when nothing refers to it;
-    lost are only the few cycles that were in use at that moment."""
-    global _begun_s
-    if info["generation"] == _OLDEST:
+def _freeze_if_slow(phase: str, info: dict[str, int]) -> None:
+    """Freeze all surviving objects after a slow full collection. Registered as a GC callback.
+
+    Rescanning the data of a million jobs would take seconds. Reference counting still frees frozen objects. Only the
+    few cycles that were alive at that moment leak.
+    """
+    global _collection_start_s
+    if info["generation"] == _OLDEST_GENERATION:
         if phase == "start":
-            _begun_s = time.thread_time()
-        elif time.thread_time() - _begun_s > LONG_S:
+            _collection_start_s = time.thread_time()
+        elif time.thread_time() - _collection_start_s > SLOW_COLLECTION_S:
             gc.freeze()

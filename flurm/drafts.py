@@ -1,6 +1,6 @@
-"""Files that appear whole or not at all: each is written as a draft beside its place, and then moved there.
+"""Atomic file replacement: write a temporary file in the same directory, then rename it.
 
-This is for commands. What the daemon must find after a power cut goes through `flurm.storage.files`, which also syncs.
+This is for commands. Daemon data that must survive a power failure uses `flurm.storage.files`, which also syncs.
 """
 
 from __future__ import annotations
@@ -10,25 +10,28 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["draft_of", "put"]
+__all__ = ["replace_file", "temp_path_for"]
 
 
 @contextlib.contextmanager
-def draft_of(path: Path) -> Iterator[Path]:
-    """A free name beside `path`; what still has it when the block ends is deleted. Raises OSError."""
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
-    draft.unlink(missing_ok=True)  # of a process that was killed: in a container each has the same id
+def temp_path_for(path: Path) -> Iterator[Path]:
+    """Yield an unused path next to `path`, and delete any file left there afterwards. Raises OSError."""
+    temp_path = path.with_name(f".{path.name}.{os.getpid()}")
+    temp_path.unlink(missing_ok=True)  # Left by a killed process. In a container, each run has the same PID.
     try:
-        yield draft
+        yield temp_path
     finally:
         with contextlib.suppress(OSError):
-            draft.unlink()
+            temp_path.unlink()
 
 
-def put(path: Path, content: bytes, mode: int | None = None) -> None:
-    """Replace a file that holds no secret, or leave what was there. With no mode the umask decides. Raises OSError."""
-    with draft_of(path) as draft:
-        draft.write_bytes(content)
+def replace_file(path: Path, content: bytes, mode: int | None = None) -> None:
+    """Atomically replace a file. Do not use this for secrets. Raises OSError.
+
+    If `mode` is None, the umask determines the permissions.
+    """
+    with temp_path_for(path) as temp_path:
+        temp_path.write_bytes(content)
         if mode is not None:
-            draft.chmod(mode)
-        draft.replace(path)
+            temp_path.chmod(mode)
+        temp_path.replace(path)

@@ -1,9 +1,10 @@
-"""The node daemon that a controller brings along: a program of its own, which is started again when it fails.
+"""The embedded node daemon, which the controller runs as a subprocess and restarts if it fails.
 
-Its jobs outlive it, and it may outlive the controller: the next one finds it at work.
+Its jobs outlive it. It can also outlive the controller, and the next controller then finds it running.
 
-Its name is the host's, and a laptop or a container may have another at each start. To the cluster that would be a node
-removed, whose jobs fail. So a cluster of one machine goes by the former name while the spool has steps of that.
+The node is named after the host, and a laptop or container may have a new host name at each start. The cluster would
+treat that as a removed node and fail its jobs. A single-host cluster therefore keeps the previous name while the spool
+holds steps that were started under it.
 """
 
 from __future__ import annotations
@@ -20,95 +21,103 @@ import msgspec
 import structlog
 
 from flurm.config import Config, ConfigError, load
-from flurm.config.machine import Machine, this_machine
+from flurm.config.machine import Machine, detect_machine
 from flurm.node import daemon, spool
-from flurm.portable.kernel import limit_files_of
+from flurm.portable.kernel import set_process_file_limit
 from flurm.storage import trusted_paths
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-__all__ = ["EmbeddedNode", "machine_as_before"]
+__all__ = ["EmbeddedNode", "machine_with_previous_name"]
 
-GRACE_S = 5.0
-AGAIN_S = 1.0
+STOP_TIMEOUT_S = 5.0
+RESTART_DELAY_S = 1.0
 
 log = structlog.get_logger(__name__)
 
 
 class EmbeddedNode:
-    """Starts it when made. `config` gives the configuration in force; `files` is how many it may have open, as what it
-    passes on to jobs is not the controller's."""
+    """A supervised node daemon subprocess, started on construction.
 
-    def __init__(self, config: Callable[[], Config], config_path: Path | None, files: tuple[int, int]) -> None:
-        self._config, self._config_path, self._files = config, config_path, files
+    `config` returns the active configuration. `nofile_limits` is the daemon's open file limit, which jobs inherit and
+    which therefore differs from the controller's.
+    """
+
+    def __init__(self, config: Callable[[], Config], config_path: Path | None, nofile_limits: tuple[int, int]) -> None:
+        self._config, self._config_path, self._nofile_limits = config, config_path, nofile_limits
         self._stopped = threading.Event()
         self._process = self._start()
 
     def _start(self) -> subprocess.Popen[bytes]:
-        """The daemon, or one that ends at once, where one from before still serves its spool."""
+        """Start the daemon and a monitor thread. It exits at once if an earlier daemon still owns the spool."""
         config = self._config()
-        with _log_in(Path(config.log_dir)) as log_file:
+        with _open_node_log(Path(config.log_dir)) as log_file:
             process = subprocess.Popen(
-                daemon.command(config, self._config_path),
+                daemon.flurmd_command(config, self._config_path),
                 stdin=subprocess.DEVNULL,
                 stdout=log_file,
                 stderr=log_file,
                 start_new_session=True,
             )
-        limit_files_of(process.pid, self._files)
-        helper("restarts the embedded node daemon if it fails", lambda: self._watch(process)).start()
+        set_process_file_limit(process.pid, self._nofile_limits)
+        background_thread(
+            "restarts the embedded node daemon if it fails", lambda: self._restart_on_failure(process)
+        ).start()
         return process
 
-    def _watch(self, process: subprocess.Popen[bytes]) -> None:
-        """Start it again when it ends without being told to."""
+    def _restart_on_failure(self, process: subprocess.Popen[bytes]) -> None:
+        """Wait for the daemon to exit, and restart it if it failed and no stop was requested."""
         status = process.wait()
-        if not self._stopped.wait(AGAIN_S) and status != 0:
+        if not self._stopped.wait(RESTART_DELAY_S) and status != 0:
             log.warning("embedded node daemon exited; restarting it", status=status)
             self._process = self._start()
 
     def reopen_log(self) -> None:
-        """Have it write to the log file that has the name now."""
+        """Signal the daemon to reopen its log file after rotation."""
         if self._process.poll() is None:
             self._process.send_signal(signal.SIGUSR2)
 
     def stop(self) -> None:
-        """Have it end, and wait for that for a moment."""
+        """Send SIGTERM to the daemon and wait briefly for it to exit."""
         self._stopped.set()
         if self._process.poll() is None:
             self._process.send_signal(signal.SIGTERM)
             with contextlib.suppress(subprocess.TimeoutExpired):
-                self._process.wait(GRACE_S)
+                self._process.wait(STOP_TIMEOUT_S)
 
 
-def machine_as_before(config: Config) -> Machine | None:
-    """This machine under the name that it had when its unfinished steps began; None where today's name is to hold."""
+def machine_with_previous_name(config: Config) -> Machine | None:
+    """Return this host's description with the name under which its unfinished steps were started.
+
+    Return None if the current host name should be used.
+    """
     if not config.embedded_node or config.slurm_conf is not None:
         return None
     with contextlib.suppress(OSError, ConfigError):
-        plans = (spool.read_record(each.parent, spool.PLAN) for each in Path(config.slurmd.spool_dir).glob("job*/plan"))
+        plans = (spool.read_record(item.parent, spool.PLAN) for item in Path(config.slurmd.spool_dir).glob("job*/plan"))
         name = next((plan["node"] for plan in plans if plan), config.slurmd.node_name)
         if name != config.slurmd.node_name:
-            machine = msgspec.structs.replace(this_machine(), hostname=name)
-            before = load(config.source, machine=machine)
-            is_alone = [each.name for each in before.nodes] == [name] and before.embedded_node
-            return machine if is_alone and all(each.all_nodes for each in before.partitions) else None
+            machine = msgspec.structs.replace(detect_machine(), hostname=name)
+            previous_config = load(config.source, machine=machine)
+            is_single_node = [item.name for item in previous_config.nodes] == [name] and previous_config.embedded_node
+            return machine if is_single_node and all(item.all_nodes for item in previous_config.partitions) else None
     return None
 
 
 @contextlib.contextmanager
-def _log_in(directory: Path) -> Iterator[int | None]:
-    """The node daemon's log; None, for the controller's own, where it cannot be opened."""
-    handle = None
+def _open_node_log(directory: Path) -> Iterator[int | None]:
+    """Yield the descriptor of the node daemon's log, or None to use the controller's if opening fails."""
+    fd = None
     try:
         os.close(trusted_paths.make_directory(directory))
-        handle = trusted_paths.open_log(directory / daemon.LOG)
+        fd = trusted_paths.open_log(directory / daemon.LOG_FILE)
     except OSError as error:
         log.warning(
             "cannot open the embedded node daemon's log file; using the controller's log",
-            log=str(directory / daemon.LOG),
+            log=str(directory / daemon.LOG_FILE),
             reason=str(error),
         )
     try:
-        yield handle
+        yield fd
     finally:
-        if handle is not None:
-            os.close(handle)
+        if fd is not None:
+            os.close(fd)

@@ -1,7 +1,7 @@
-"""How a controller's system gets its environment, in the real controller and in the simulated one.
+"""Construction of the controller's environment, for both the real and the simulated controller.
 
-What differs between them - the clock, the way to the other controllers and to the nodes, who is believed - are the
-arguments; what only one of them has is set in what is returned.
+The parts that differ (clock, peer and node transports, authentication) are arguments. The caller sets the fields that
+only one of the two has on the result.
 """
 
 from __future__ import annotations
@@ -10,41 +10,41 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from actors.backlog import Overloads
+from actors.backlog import OverloadCounter
 from actors.environment import ControllerEnvironment, ControllerSystem
-from actors.net.blob_exchange import BlobExchange
+from actors.net.blob_exchange import BlobSync
 from actors.net.forwarding import Forwarder
 from actors.net.peers import Peers
-from actors.net.reception import Reception
+from actors.net.reception import Acceptor
 from actors.published import Published
-from actors.surroundings import Clock, Control, Ids
-from flurm.bridge.sackds import Sackds
+from actors.surroundings import ApplicationControl, Clock, RequestIdSource
+from flurm.bridge.sackds import SackdTable
 from flurm.bridge.shown.stats import Counters
 from flurm.config import Config
-from flurm.core.logins import has_ended
+from flurm.core.logins import is_login_revoked
 from flurm.net import rpc
 from flurm.storage.layout import Store
-from protocol.auth import Authority
+from protocol.auth import Authenticator
 from protocol.auth.jwt import TokenId
 
-__all__ = ["furnish"]
+__all__ = ["attach_environment"]
 
 
-def furnish(
+def attach_environment(
     system: ControllerSystem,
     config: Config,
     store: Store,
-    authority: Authority,
-    listener: Reception,
-    control: Control,
+    authority: Authenticator,
+    listener: Acceptor,
+    control: ApplicationControl,
     *,
     published: Published | None = None,
     peers: Peers | None = None,
-    request_ids: Ids | None = None,
+    request_ids: RequestIdSource | None = None,
     clock: Clock = time,
-    call_node: Callable[..., rpc.Answer] = rpc.call,
+    call_node: Callable[..., rpc.RpcResponse] = rpc.call,
 ) -> ControllerEnvironment:
-    """Give a system its environment, and return that."""
+    """Create a controller environment, attach it to `system` and return it."""
     published = published or Published()
     authority.is_revoked = partial(_is_revoked, published)
     member, now_s = config.member_name, int(clock.time())
@@ -56,7 +56,7 @@ def furnish(
         control=control,
         published=published,
         counters=Counters(since_s=now_s),
-        sackds=Sackds(),
+        sackds=SackdTable(),
         started_s=now_s,
         started_monotonic_s=clock.monotonic(),
         clock=clock,
@@ -64,16 +64,17 @@ def furnish(
         request_ids=request_ids,
         call_node=call_node,
         node_uids={},
-        overloads=Overloads(),
+        overloads=OverloadCounter(),
         scheduler_plugins={},
     )
     if peers is not None:
         env.forwarder = Forwarder(member, peers, published, lambda: env.config.message_timeout, clock)
-        env.blob_exchange = BlobExchange(member, peers, store.blobs, published, clock)
+        env.blob_exchange = BlobSync(member, peers, store.blobs, published, clock)
     system.observers.append(env.overloads)
     return env
 
 
 def _is_revoked(published: Published, token: TokenId) -> bool:
+    """Return whether the cluster state records that a token's login has ended."""
     cluster = published.known_cluster
-    return cluster is not None and has_ended(cluster, *token)
+    return cluster is not None and is_login_revoked(cluster, *token)

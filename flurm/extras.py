@@ -1,7 +1,7 @@
-"""What FLURM can do without, and how an installation that lacks it gets it.
+"""FLURM's optional dependencies, and the messages that explain how to install them.
 
-The advice names the package and this interpreter. `pip install 'flurm[lua]'` would go to whichever Python has the `pip`
-on the PATH, and have that look for FLURM in an index.
+A message names the package and the running interpreter. `pip install 'flurm[lua]'` would use whichever `pip` is on the
+PATH, and would look for FLURM itself in an index.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import shlex
 import sys
 from importlib.util import find_spec
 
-__all__ = ["EXTRAS", "lacking"]
+__all__ = ["EXTRAS", "missing_extra_message"]
 
 EXTRAS = {
     "observer": "textual>=1",
@@ -20,14 +20,15 @@ EXTRAS = {
     "mariadb": "PyMySQL>=1.1.1",
     "otel": "opentelemetry-proto>=1.36",
 }
-"""As pyproject.toml has them."""
+"""These must match pyproject.toml."""
 
 
-def lacking(what: str, extra: str) -> str:
-    """That `what` needs an extra, with a line for the shell that installs it. Environments of uv have no pip."""
+def missing_extra_message(feature: str, extra: str) -> str:
+    """Return a message that `feature` needs an optional dependency, with the command to install it."""
     python = shlex.quote(sys.executable)
+    # Environments created by uv have no pip.
     installer = f"{python} -m pip install" if find_spec("pip") else f"uv pip install --python {python}"
     return (
-        f"{what} needs FLURM's optional '{extra}' dependencies; install them with: {installer} "
+        f"{feature} needs FLURM's optional '{extra}' dependencies; install them with: {installer} "
         f"{shlex.quote(EXTRAS[extra])}"
     )

@@ -1,9 +1,12 @@
-"""What a program inherits of its caller's signals, and FLURM's cannot live with."""
+"""Resetting of inherited signal settings that would break FLURM's programs."""
 
 import signal
 
 
-def hear_signals() -> None:
-    """Block none, and learn how children end: where SIGCHLD is ignored, each seems to have ended well."""
+def reset_inherited_signals() -> None:
+    """Unblock all signals and restore the default SIGCHLD handling.
+
+    If SIGCHLD is ignored, every child process appears to have exited successfully.
+    """
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)

@@ -18,11 +18,12 @@ def interpreter_environment() -> dict[str, str]:
 def package_environment() -> dict[str, str]:
     """Return the whole environment of a helper process that imports this copy of FLURM."""
     python_path = [str(Path(__file__).resolve().parents[1]), *_absolute_entries("PYTHONPATH")]
-    own = {"PATH": os.environ.get("PATH", os.defpath), "PYTHONPATH": os.pathsep.join(python_path)}
-    return interpreter_environment() | own
+    search_paths = {"PATH": os.environ.get("PATH", os.defpath), "PYTHONPATH": os.pathsep.join(python_path)}
+    return interpreter_environment() | search_paths
 
 
 def _absolute_entries(name: str) -> list[str]:
+    """Return the absolute and $ORIGIN-relative entries of a search path variable."""
     # Empty and relative entries refer to the working directory, and a privileged helper may enter that of a job.
     entries = os.environ.get(name, "").split(os.pathsep)
     return [entry for entry in entries if entry.startswith(("/", "$ORIGIN", "${ORIGIN}"))]

@@ -1,16 +1,18 @@
-"""Connections that stay open while nothing is said."""
+"""TCP keepalive settings for long-lived idle connections."""
 
 import socket
 
-__all__ = ["keep_alive"]
+__all__ = ["enable_keepalive"]
 
-_TIMES = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
+_TCP_OPTIONS = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
 
 
-def keep_alive(connection: socket.socket) -> None:
-    """Have a connection over TCP break half a minute after the other end has lost it, and a minute later where that
-    host is gone. Left to itself the kernel takes two hours, and firewalls forget an idle connection before."""
+def enable_keepalive(connection: socket.socket) -> None:
+    """Enable TCP keepalive, which detects a dropped connection after 30 s and a dead host after 90 s.
+
+    The kernel's default is two hours, and firewalls drop idle connections sooner than that.
+    """
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in _TIMES.items():
+    for name, value in _TCP_OPTIONS.items():
         if hasattr(socket, name):
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -1,9 +1,8 @@
-"""The way out of service: what a controller that is told to end does before its tree ends.
+"""Graceful shutdown: the steps that a controller takes before its supervision tree stops.
 
-It hands leadership over where it leads, and then takes in no more clients. Whoever is connected gets an answer first:
-this controller still has everything, and what it can no longer write down it passes on to the one that leads now. So a
-rolling restart costs clients no more than a moment, and none of them an error. Nothing here may keep a controller from
-ending: each step has its time, and what fails is logged.
+It transfers leadership if it is the leader, and then stops accepting clients. Connected clients still get replies, and
+their writes are forwarded to the new leader. A rolling restart therefore causes only a short delay and no client
+errors. Nothing here may prevent the shutdown, so each step has a timeout and failures are only logged.
 """
 
 from __future__ import annotations
@@ -11,30 +10,32 @@ from __future__ import annotations
 import structlog
 
 from actors.net.listener import Listener
-from actors.net.members import Members
+from actors.net.members import Membership
 from flurm.config import Config
 
-ANSWERS_S = 2.0
-"""So long clients that are here may still take for their answers."""
-MARGIN_S = 0.5
-"""Consensus itself gives up within an election timeout, and says so."""
+DRAIN_TIMEOUT_S = 2.0
+"""How long to wait for connected clients to get their replies."""
+TRANSFER_MARGIN_S = 0.5
+"""Added to the election timeout, within which consensus itself reports a failed transfer."""
 
 log = structlog.get_logger(__name__)
 
 
-def leave(config: Config, members: Members, listener: Listener) -> None:
-    """Stop leading, then stop serving. Raises nothing."""
+def leave_service(config: Config, members: Membership, listener: Listener) -> None:
+    """Transfer leadership, then drain the client connections. Errors are logged, not raised."""
     try:
-        _leave(config, members, listener)
+        _transfer_and_drain(config, members, listener)
     except Exception:
         log.exception("graceful shutdown failed")
 
 
-def _leave(config: Config, members: Members, listener: Listener) -> None:
-    successor = members.hand_over(config.raft_election_timeout[1] / 1000 + MARGIN_S)
+def _transfer_and_drain(config: Config, members: Membership, listener: Listener) -> None:
+    successor = members.step_down(config.raft_election_timeout[1] / 1000 + TRANSFER_MARGIN_S)
     if successor is not None:
         log.info("leadership transferred before shutdown", to=successor)
-    if not listener.leave(ANSWERS_S):
+    if not listener.drain(DRAIN_TIMEOUT_S):
         log.warning(
-            "shutting down with client requests still unanswered", waited_s=ANSWERS_S, incomplete=listener.waiting()
+            "shutting down with client requests still unanswered",
+            waited_s=DRAIN_TIMEOUT_S,
+            incomplete=listener.partial_count(),
         )

@@ -1,7 +1,8 @@
-"""From which level on is logged: one level for everything, and others for single modules, changed while it runs.
+"""Log levels that can be changed at run time, globally and per module.
 
-A logger is asked twice. structlog's filter drops what no module wants, at the price of a comparison; `drop_unwanted`, a
-processor, then looks the module up. Levels of a package hold for the modules in it, the longest name first.
+Filtering has two stages. structlog's filter cheaply drops events below the lowest level in use, and the
+`filter_by_module_level` processor then checks the module's level. A package's level applies to its modules, and the
+longest matching name wins.
 """
 
 from __future__ import annotations
@@ -12,31 +13,34 @@ from typing import Any
 
 import structlog
 
-__all__ = ["LEVELS", "NAMES", "Levels", "NamedLogger", "drop_unwanted", "number_of"]
+__all__ = ["LEVELS", "LEVEL_NAMES", "LogLevels", "NamedLogger", "filter_by_module_level", "level_number"]
 
-NAMES = ("debug", "info", "warning", "error", "critical")
+LEVEL_NAMES = ("debug", "info", "warning", "error", "critical")
 
 
 class NamedLogger(structlog.PrintLogger):
-    """A logger that knows the module it logs for."""
+    """A structlog logger that records the name of its module."""
 
     def __init__(self, stream: Any, name: str) -> None:
         super().__init__(stream)
         self.module = name
 
 
-class Levels:
-    """The levels in force. `set` raises ValueError for what is no level."""
+class LogLevels:
+    """The global log level and the per-module overrides."""
 
     def __init__(self, level: str = "info") -> None:
         self.level = level
         self.modules: dict[str, str] = {}
 
     def set(self, level: str | None, module: str | None = None) -> None:
-        """Log from `level` on, for one module or for all; None takes a module's own level back."""
+        """Set a module's log level, or the global level if `module` is None.
+
+        A `level` of None removes the module's override. Raises ValueError for an invalid level.
+        """
         if level is not None:
             level = level.lower()
-            number_of(level)
+            level_number(level)
         if module is None:
             if level is None:
                 raise ValueError("the global log level can be changed but not unset")
@@ -45,37 +49,39 @@ class Levels:
             self.modules.pop(module, None)
         else:
             self.modules[module] = level
-        lowest = min(number_of(each) for each in (self.level, *self.modules.values()))
+        lowest = min(level_number(name) for name in (self.level, *self.modules.values()))
         structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(lowest))
 
-    def of(self, module: str) -> int:
-        """The number of the level that holds for a module."""
+    def effective_level(self, module: str) -> int:
+        """Return the numeric log level that applies to a module."""
         name = module
         while name:
             if name in self.modules:
-                return number_of(self.modules[name])
+                return level_number(self.modules[name])
             name = name.rpartition(".")[0]
-        return number_of(self.level)
+        return level_number(self.level)
 
     def __str__(self) -> str:
-        own = "".join(f"\n{module:<32} {level}" for module, level in sorted(self.modules.items()))
-        return f"{'everything':<32} {self.level}{own}"
+        overrides = "".join(f"\n{module:<32} {level}" for module, level in sorted(self.modules.items()))
+        return f"{'everything':<32} {self.level}{overrides}"
 
 
-def number_of(level: str) -> int:
-    """The logging module's number of a level's name. Raises ValueError that names the levels."""
-    if level not in NAMES:
-        raise ValueError(f"unknown log level {level!r}; expected one of {', '.join(NAMES)}")
+def level_number(level: str) -> int:
+    """Convert a level name to its `logging` number. Raises ValueError, listing the valid names."""
+    if level not in LEVEL_NAMES:
+        raise ValueError(f"unknown log level {level!r}; expected one of {', '.join(LEVEL_NAMES)}")
     number: int = getattr(logging, level.upper())
     return number
 
 
-LEVELS = Levels()
-"""The levels of this process: structlog's configuration is one for each process, too."""
+LEVELS = LogLevels()
+"""The log levels are process-wide, like structlog's configuration."""
 
 
-def drop_unwanted(logger: Any, method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """structlog processor: drops events below their module's level."""
-    if LEVELS.modules and number_of(event.get("level", method)) < LEVELS.of(getattr(logger, "module", "")):
+def filter_by_module_level(logger: Any, method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    """Drop an event that is below its module's log level. This is a structlog processor."""
+    if LEVELS.modules and level_number(event.get("level", method)) < LEVELS.effective_level(
+        getattr(logger, "module", "")
+    ):
         raise structlog.DropEvent
     return event

@@ -1,10 +1,10 @@
-"""The two shapes of FLURM's code, and the way from either to the other.
+"""Conversion between the flat and the nested layout of FLURM's packages.
 
-In the tree `protocol`, `actors` and `supervisors` lie beside `flurm`. Installed they are nested in it, and take
-nobody's name (docs/decisions/016-package-nesting.md). A source differs between the two in its import
-statements and in texts of the form "module:Name"; a name that is made while the program runs goes through `own`.
+In a checkout, `protocol`, `actors` and `supervisors` are siblings of `flurm`. When installed, they are nested inside it
+to avoid name clashes (docs/decisions/016-package-nesting.md). Sources differ between the layouts in their imports and
+in "module:Name" strings. Module names that are built at run time must go through `runtime_module_name`.
 
-Standard library only: the wheel is built by this.
+This module uses only the standard library, because the wheel build runs it.
 """
 
 from __future__ import annotations
@@ -15,67 +15,82 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = ["BESIDE", "IS_NESTED", "copy", "is_nested", "meant", "name_in", "own", "packages", "source_in"]
+__all__ = [
+    "IS_NESTED",
+    "SIBLING_PACKAGES",
+    "convert_module_name",
+    "convert_source",
+    "copy",
+    "is_nested",
+    "packages",
+    "resolve_module_name",
+    "runtime_module_name",
+]
 
-BESIDE = ("protocol", "actors", "supervisors")
+SIBLING_PACKAGES = ("protocol", "actors", "supervisors")
 
-_TOP = rf"(?:flurm\.)?({'|'.join(BESIDE)})\b"
-_NAME = re.compile(f"^{_TOP}")
-_IN_A_SOURCE = (
-    re.compile(rf"(?m)^([ \t]*from ){_TOP}(?=[\w.]* import )"),
-    re.compile(rf"(?m)^([ \t]*import ){_TOP}(?=\.)"),
-    re.compile(rf"""(["']){_TOP}(?=\.[\w.{{}}]+:[\w{{}}]+["'])"""),
+_PACKAGE_PATTERN = rf"(?:flurm\.)?({'|'.join(SIBLING_PACKAGES)})\b"
+_MODULE_NAME_RE = re.compile(f"^{_PACKAGE_PATTERN}")
+_SOURCE_PATTERNS = (
+    re.compile(rf"(?m)^([ \t]*from ){_PACKAGE_PATTERN}(?=[\w.]* import )"),
+    re.compile(rf"(?m)^([ \t]*import ){_PACKAGE_PATTERN}(?=\.)"),
+    re.compile(rf"""(["']){_PACKAGE_PATTERN}(?=\.[\w.{{}}]+:[\w{{}}]+["'])"""),
 )
 
 
 def is_nested(directory: Path) -> bool:
-    """Whether the code in a directory has the installed shape."""
-    return (directory / "flurm" / BESIDE[0] / "__init__.py").exists()
+    """Return whether the code in a directory has the nested (installed) layout."""
+    return (directory / "flurm" / SIBLING_PACKAGES[0] / "__init__.py").exists()
 
 
 IS_NESTED = is_nested(Path(__file__).parents[1])
-"""Whether the code that runs has."""
+"""Whether the running code has the nested layout."""
 
 
 def packages(nested: bool) -> tuple[str, ...]:
-    """The packages at the top."""
-    return ("flurm",) if nested else ("flurm", *BESIDE)
+    """Return FLURM's top-level package names in the given layout."""
+    return ("flurm",) if nested else ("flurm", *SIBLING_PACKAGES)
 
 
-def name_in(module: str, nested: bool) -> str:
-    """A module's name in a shape, from that in either."""
-    return _NAME.sub(r"flurm.\1" if nested else r"\1", module)
+def convert_module_name(module: str, nested: bool) -> str:
+    """Convert a module name from either layout to the given one."""
+    return _MODULE_NAME_RE.sub(r"flurm.\1" if nested else r"\1", module)
 
 
-def own(module: str) -> str:
-    """The name in the code that runs of a module of FLURM's."""
-    return name_in(module, IS_NESTED)
+def runtime_module_name(module: str) -> str:
+    """Return the name of a FLURM module in the layout of the running code."""
+    return convert_module_name(module, IS_NESTED)
 
 
-def meant(module: str) -> str:
-    """The same of a name that somebody has typed, who may have a package of that name himself."""
-    return getattr(sys.modules.get(module), "__name__", None) or own(module)
+def resolve_module_name(module: str) -> str:
+    """Resolve a module name that a user typed to its name in the running code.
+
+    A loaded module takes precedence, because the user may have a package with the same name.
+    """
+    return getattr(sys.modules.get(module), "__name__", None) or runtime_module_name(module)
 
 
-def source_in(source: str, nested: bool) -> str:
-    """A module's source in a shape, from that in either. Lines keep their numbers."""
-    for pattern in _IN_A_SOURCE:
+def convert_source(source: str, nested: bool) -> str:
+    """Rewrite a module's source from either layout to the given one, preserving line numbers."""
+    for pattern in _SOURCE_PATTERNS:
         source = pattern.sub(r"\1flurm.\2" if nested else r"\1\2", source)
     return source
 
 
-def copy(directory: Path, to: Path, nested: bool, others: Iterable[str] = ()) -> None:
-    """Put FLURM's packages elsewhere in a shape, and `others` as they are. Raises OSError."""
+def copy(directory: Path, destination: Path, nested: bool, extra_packages: Iterable[str] = ()) -> None:
+    """Copy FLURM's packages into the given layout, and `extra_packages` unchanged. Raises OSError."""
     was_nested = is_nested(directory)
     for package in packages(nested=False):
-        origin = directory.joinpath(*name_in(package, was_nested).split("."))
-        left_out = {"__pycache__", *(BESIDE if package == "flurm" else ())}
+        origin = directory.joinpath(*convert_module_name(package, was_nested).split("."))
+        excluded = {"__pycache__", *(SIBLING_PACKAGES if package == "flurm" else ())}
         for path in origin.rglob("*"):
             parts = path.relative_to(origin).parts
-            if path.is_file() and parts[0] not in left_out and "__pycache__" not in parts:
-                target = to.joinpath(*name_in(package, nested).split("."), *parts)
+            if path.is_file() and parts[0] not in excluded and "__pycache__" not in parts:
+                target = destination.joinpath(*convert_module_name(package, nested).split("."), *parts)
                 target.parent.mkdir(parents=True, exist_ok=True)
                 content = path.read_bytes()
-                target.write_bytes(source_in(content.decode(), nested).encode() if path.suffix == ".py" else content)
-    for package in others:
-        shutil.copytree(directory / package, to / package)
+                target.write_bytes(
+                    convert_source(content.decode(), nested).encode() if path.suffix == ".py" else content
+                )
+    for package in extra_packages:
+        shutil.copytree(directory / package, destination / package)

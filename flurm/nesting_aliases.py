@@ -1,7 +1,10 @@
-"""Has `import protocol.codec` give `flurm.protocol.codec` where nobody else has a `protocol`; so for the other two.
+"""Import aliases for `protocol`, `actors` and `supervisors` in an installed FLURM.
 
-The wheel has this as `_flurm_aliases`, and a .pth file that calls `install` whenever Python starts. So it imports
-nothing until such a name is asked for, not even `flurm`, which may be another one by then. PYTEST_DONT_REWRITE
+For example, `import protocol.codec` gives `flurm.protocol.codec`, unless another `protocol` package exists.
+
+The wheel ships this module as `_flurm_aliases`, with a .pth file that calls `install` at every Python startup. It
+therefore imports nothing until an alias is requested, not even `flurm`, which may resolve to a different copy by then.
+PYTEST_DONT_REWRITE
 """
 
 import sys
@@ -14,16 +17,18 @@ if TYPE_CHECKING:
 NAMES = ("protocol", "actors", "supervisors")
 
 
-class _Aliases:
-    """Finds and loads. It stands last among the finders for the packages, so that everybody else's come first.
+class _AliasFinder:
+    """An import finder and loader that maps a top-level name to the package nested in `flurm`.
 
-    Below a package that it has given it must stand first, or the file would be run again under the other name.
+    The finder for packages comes last in `sys.meta_path`, so that other packages take precedence. The finder for
+    submodules must come first, or their files would be executed again under the alias.
     """
 
     def __init__(self, *, is_for_packages: bool) -> None:
         self._is_for_packages = is_for_packages
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
+        """Return a spec that aliases `name` to its module in `flurm`, or None if it is not an alias."""
         top, dot, _ = name.partition(".")
         if top not in NAMES or bool(dot) == self._is_for_packages:
             return None
@@ -40,17 +45,18 @@ class _Aliases:
         return None
 
     def exec_module(self, module: "ModuleType") -> None:
+        """Replace the placeholder in `sys.modules` with the real module, and install the submodule finder."""
         from importlib import import_module
 
         sys.modules[module.__name__] = import_module(f"flurm.{module.__name__}")
-        if _BELOW not in sys.meta_path:
-            sys.meta_path.insert(0, _BELOW)
+        if _SUBMODULE_FINDER not in sys.meta_path:
+            sys.meta_path.insert(0, _SUBMODULE_FINDER)
 
 
-_PACKAGES, _BELOW = _Aliases(is_for_packages=True), _Aliases(is_for_packages=False)
+_PACKAGE_FINDER, _SUBMODULE_FINDER = _AliasFinder(is_for_packages=True), _AliasFinder(is_for_packages=False)
 
 
 def install() -> None:
-    """Once, however often it is called."""
-    if _PACKAGES not in sys.meta_path:
-        sys.meta_path.append(_PACKAGES)
+    """Add the alias finder to `sys.meta_path`, unless it is already there."""
+    if _PACKAGE_FINDER not in sys.meta_path:
+        sys.meta_path.append(_PACKAGE_FINDER)

@@ -1,4 +1,7 @@
-"""What a controller does with orders to itself (flurm.bridge.orders): `scontrol reconfigure`, `shutdown` and so on."""
+"""Execution of administrative requests to the controller, such as `scontrol reconfigure` and `shutdown`.
+
+The requests are defined in `flurm.bridge.orders`.
+"""
 
 from __future__ import annotations
 
@@ -8,10 +11,10 @@ from actors import messages as m
 from actors.environment import ControllerSystem
 from actors.names import NODE_MANAGER
 from actors.net import agent, members
-from actors.net.members import Members
+from actors.net.members import Membership
 from flurm.bridge.orders import (
+    AdminRequest,
     Notify,
-    Order,
     ReadAccounts,
     Reconfigure,
     SetDebugFlags,
@@ -20,59 +23,62 @@ from flurm.bridge.orders import (
     Shutdown,
     TakeOver,
 )
-from flurm.config.debug_levels import LOUDEST
-from flurm.config.texts import with_debug_flags, with_text
+from flurm.config.debug_levels import MAX_DEBUG_LEVEL
+from flurm.config.texts import format_updated_debug_flags, with_slurm_setting
 from flurm.core.effects import Done, NotifyJob, Rejected, Reply
 from flurm.core.records.enums import Refusal
 from flurm.log_levels import LEVELS
 
-__all__ = ["carry_out"]
+__all__ = ["execute_admin_request"]
 
 log = structlog.get_logger(__name__)
 
 
-def carry_out(order: Order, system: ControllerSystem) -> Reply:
-    """Do what an administrator asks of this controller; what takes long goes on beside the answer."""
+def execute_admin_request(request: AdminRequest, system: ControllerSystem) -> Reply:
+    """Execute an administrative request and return its reply. Slow work continues in the background."""
     env = system.env
-    match order:
+    match request:
         case Reconfigure():
             return env.control.reconfigure()
         case ReadAccounts() if env.accounts is not None:
-            env.accounts.hear_of_changes()
+            env.accounts.on_registry_changed()
         case TakeOver():
             return _take_over(system)
         case Shutdown():
-            system.beside(lambda: _shut_down(order, system), "shuts down the controller")
+            system.beside(lambda: _shut_down(request, system), "shuts down the controller")
         case SetLogLevel(level, number):
             LEVELS.set(level)
-            _show("SlurmctldDebug", str(min(number, LOUDEST)), system)
+            _set_config_text("SlurmctldDebug", str(min(number, MAX_DEBUG_LEVEL)), system)
             env.log_level_set = True
-        case SetDebugFlags(plus, minus):  # FLURM logs by module, not by flag
-            _show("DebugFlags", with_debug_flags(env.config, plus, minus), system)
+        case SetDebugFlags(plus, minus):  # Only displayed: FLURM logs by module, not by flag.
+            _set_config_text("DebugFlags", format_updated_debug_flags(env.config, plus, minus), system)
         case Show(key, text):
-            _show(key, text, system)
-        case Notify(job_id, text):  # beside it: connection handlers do not talk to the node manager
-            carry = m.Carry((NotifyJob(job_id, text),))
-            system.beside(lambda: system.cast(NODE_MANAGER, carry), "delivers an `scontrol notify` message to a job")
+            _set_config_text(key, text, system)
+        case Notify(job_id, text):  # Use a thread, because connection handlers must not message the node manager.
+            message = m.ExecuteEffects((NotifyJob(job_id, text),))
+            system.beside(lambda: system.cast(NODE_MANAGER, message), "delivers an `scontrol notify` message to a job")
     return Done()
 
 
 def _take_over(system: ControllerSystem) -> Reply:
+    """Make this controller the leader (`scontrol takeover`), or return a rejection."""
     if system.env.peers is None:
         return Rejected(Refusal.DISABLED)
     try:
-        Members(system).take_over()
-    except members.Refused as error:
+        Membership(system).take_over()
+    except members.MembershipChangeError as error:
         log.error("leadership takeover failed", reason=str(error))
         return Rejected(Refusal.INTERNAL, str(error))
     return Done()
 
 
-def _shut_down(order: Shutdown, system: ControllerSystem) -> None:
-    if order.nodes:
-        agent.shut_down(system.env.published.cluster, system.env)
-    system.env.control.request_stop(f"shutdown by uid {order.user_id}")
+def _shut_down(request: Shutdown, system: ControllerSystem) -> None:
+    """Shut down the node daemons if requested, then ask this controller to stop."""
+    if request.nodes:
+        agent.shut_down_node_daemons(system.env.published.cluster, system.env)
+    system.env.control.request_stop(f"shutdown by uid {request.user_id}")
 
 
-def _show(key: str, text: str, system: ControllerSystem) -> None:
-    system.env.config = with_text(system.env.config, key, text)
+def _set_config_text(key: str, text: str, system: ControllerSystem) -> None:
+    """Set a slurm.conf key of the in-memory configuration to the given text."""
+    system.env.config = with_slurm_setting(system.env.config, key, text)

@@ -1,32 +1,35 @@
-"""What the operating system refuses, and any other failure, in a line for people."""
+"""One-line, human-readable descriptions of OS errors and other exceptions."""
 
 from __future__ import annotations
 
 import errno
 import re
 
-__all__ = ["NO_THREAD", "in_words", "is_shortage", "told"]
+__all__ = ["NO_THREAD_MESSAGE", "describe_error", "format_os_error", "is_resource_exhausted"]
 
-NO_THREAD = "can't start new thread"
-"""Python's words."""
-_SHORTAGES = (errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
-
-
-def is_shortage(error: BaseException) -> bool:
-    """Whether the system has no further process, thread or open file to give, which passes."""
-    return error.errno in _SHORTAGES if isinstance(error, OSError) else str(error) == NO_THREAD
+NO_THREAD_MESSAGE = "can't start new thread"
+"""Python's error message when it cannot create a thread."""
+_EXHAUSTION_ERRNOS = (errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 
-def told(error: OSError) -> str:
-    """The file or address where there is one, and what the system says: `/var/lib/flurm: Permission denied`."""
-    places = [str(each) for each in (error.filename, error.filename2) if each is not None]
-    return ": ".join([*places, error.strerror or str(error)])
+def is_resource_exhausted(error: BaseException) -> bool:
+    """Return whether an error is a temporary shortage of processes, threads, descriptors or memory."""
+    return error.errno in _EXHAUSTION_ERRNOS if isinstance(error, OSError) else str(error) == NO_THREAD_MESSAGE
 
 
-def in_words(error: BaseException) -> str:
-    """Without the name of its class, which is for the log; where it says nothing, the words of that name."""
-    if isinstance(error, OSError) and (said := told(error)):
-        return said
+def format_os_error(error: OSError) -> str:
+    """Format an OSError with its path or address, if any: `/var/lib/flurm: Permission denied`."""
+    paths = [str(path) for path in (error.filename, error.filename2) if path is not None]
+    return ": ".join([*paths, error.strerror or str(error)])
+
+
+def describe_error(error: BaseException) -> str:
+    """Return an exception's message for users, without its class name.
+
+    If the message is empty, return the class name split into lower-case words.
+    """
+    if isinstance(error, OSError) and (text := format_os_error(error)):
+        return text
     if isinstance(error, KeyError) and error.args:
         return f"{error} was not found"
     if isinstance(error, SystemExit):

@@ -1,7 +1,7 @@
-"""The other controllers of the cluster: the way to them, and where goes what they send.
+"""The connections to the other controllers, and the routing of their messages.
 
-Messages of their consensus go to ours; requests of Slurm's clients that they pass on go to the connection handlers,
-like those of our own clients; what they ask about the cluster itself goes to `actors.net.members`.
+Raft messages go to the consensus actor. Forwarded Slurm client requests go to the connection handlers, like local ones.
+Membership requests go to `actors.net.members`.
 """
 
 from __future__ import annotations
@@ -24,35 +24,35 @@ from actors.net import (
     node_probes,
     proposals,
 )
-from actors.net.configurations import Configurations
+from actors.net.configurations import ConfigSync
 from actors.net.forwarding import ForwardedConnection
-from actors.net.founding import Founding
-from actors.net.gate import Gate
-from actors.net.introductions import Introductions
-from actors.net.lateness import Lateness
+from actors.net.founding import MembershipBootstrap
+from actors.net.gate import ReadinessGate
+from actors.net.introductions import PeerDiscovery
+from actors.net.lateness import StalenessTracker
 from actors.net.listener import Listener
-from actors.net.members import Members
-from actors.net.odd_key import OddKey
-from actors.net.peers import Answer, Peers
+from actors.net.members import Membership
+from actors.net.odd_key import KeyMismatchMonitor
+from actors.net.peers import Peers, Responder
 from actors.replicas import verifier
 from flurm.config import Config, TlsFiles, tls_files
 from flurm.config.addresses import uses_ipv6
 from flurm.console import fleet
-from flurm.console.clocks import ClockWatch
+from flurm.console.clocks import ClockSkewMonitor
 from flurm.console.fleet import Fleet
 from flurm.raft.events import Received
 from flurm.raft.messages import Message
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-WATCH_S = 0.2
-OPEN_S = 0.02
-"""Who is not served yet shall be soon."""
+MONITOR_INTERVAL_S = 0.2
+NOT_READY_INTERVAL_S = 0.02
+"""Check more often while clients are not being served, so that service starts promptly."""
 
 log = structlog.get_logger(__name__)
 
 
-def files_of(config: Config) -> TlsFiles | None:
-    """What this controller proves itself with; None for one that is alone and stays so, having no certificate.
+def peer_tls_files(config: Config) -> TlsFiles | None:
+    """Return this controller's TLS files, or None for a single controller without a certificate.
 
     Raises ConfigError.
     """
@@ -63,9 +63,9 @@ def files_of(config: Config) -> TlsFiles | None:
 
 
 class Peering:
-    """The peers' wire and what is at our end of it; outlives every process of the tree.
+    """The peer transport and its request router, which outlive the actors of the supervision tree.
 
-    Raises OSError, CertificateError.
+    Construction raises OSError or CertificateError.
     """
 
     def __init__(self, config: Config, files: TlsFiles, listener: Listener) -> None:
@@ -85,73 +85,90 @@ class Peering:
             serve=self._serve,
         )
 
-    def join(self, system: ControllerSystem) -> None:
-        """Begin to talk to the others, on behalf of this system."""
+    def start(self, system: ControllerSystem) -> None:
+        """Attach to an actor system and start communicating with the other controllers."""
         self._system = system
         self.peers.knows_members = lambda: system.env.published.consensus is not None
-        system.env.verifier = verifier.ReplicaVerifier(system, self.peers, Members(system).hand_over)
+        system.env.verifier = verifier.ReplicaVerifier(system, self.peers, Membership(system).step_down)
         self.peers.start()
 
-    def watch(self) -> None:
-        """Begin to serve clients as soon as they are best served here, and to send them elsewhere otherwise."""
+    def start_monitors(self) -> None:
+        """Start the peer monitors, including the one that accepts clients only while this controller is ready."""
         assert self._system is not None
         system, published = self._system, self._system.env.published
-        gate = Gate(self._config.member_name, self._listener, self.peers, published)
-        others = Introductions(self.peers, published, lambda told: system.cast(CONSENSUS, told))
-        watchers = Lateness(published), gate, others, OddKey(system), ClockWatch(system), Founding(system, self.peers)
-        gate.look()
-        helper("monitors whether this controller is ready for clients", lambda: self._watch(watchers)).start()
+        readiness = ReadinessGate(self._config.member_name, self._listener, self.peers, published)
+        discovery = PeerDiscovery(self.peers, published, lambda message: system.cast(CONSENSUS, message))
+        monitors = (
+            StalenessTracker(published),
+            readiness,
+            discovery,
+            KeyMismatchMonitor(system),
+            ClockSkewMonitor(system),
+            MembershipBootstrap(system, self.peers),
+        )
+        readiness.tick()
+        background_thread(
+            "monitors whether this controller is ready for clients", lambda: self._run_monitors(monitors)
+        ).start()
 
-    def _watch(self, watchers: tuple[Lateness, Gate, Introductions, OddKey, ClockWatch, Founding]) -> None:
-        while not self._closed.wait(WATCH_S if self._listener.is_open else OPEN_S):
-            for each in watchers:
-                each.look()
+    def _run_monitors(
+        self,
+        monitors: tuple[
+            StalenessTracker, ReadinessGate, PeerDiscovery, KeyMismatchMonitor, ClockSkewMonitor, MembershipBootstrap
+        ],
+    ) -> None:
+        """Poll each monitor periodically until `close` is called."""
+        while not self._closed.wait(MONITOR_INTERVAL_S if self._listener.is_open else NOT_READY_INTERVAL_S):
+            for monitor in monitors:
+                monitor.tick()
 
     def close(self) -> None:
-        """Hang up."""
+        """Stop the monitors and close the peer connections."""
         self._closed.set()
         self.peers.close()
 
     def _deliver(self, sender: str, message: Message) -> None:
-        """A message of another member's consensus, from a thread of the peers."""
+        """Pass a peer's Raft message to the consensus actor. Runs on a peer thread."""
         assert self._system is not None
         self._system.cast(CONSENSUS, Received(message))
 
-    def _serve(self, sender: str, kind: str, payload: bytes, answer: Answer) -> None:
-        """Another controller asks for something, from a thread of the peers: nothing here may take long."""
+    def _serve(self, sender: str, kind: str, payload: bytes, respond: Responder) -> None:
+        """Route another controller's request to its handler. Runs on a peer thread and must not block."""
         assert self._system is not None
         match kind:
-            case forwarding.CALL:
-                client = ForwardedConnection(forwarding.decode(payload), answer, self._system.env.published)
+            case forwarding.FORWARD_CALL:
+                client = ForwardedConnection(forwarding.decode_request(payload), respond, self._system.env.published)
                 if self._listener.is_open:
-                    self._listener.pass_on(client)
+                    self._listener.enqueue_forwarded(client)
                 else:
                     client.refuse()
-            case forwarding.STILL_THERE:
-                answer(forwarding.still_there(self._system.env.published))
-            case blob_exchange.CALL:
+            case forwarding.LIVENESS_CALL:
+                respond(forwarding.liveness_response(self._system.env.published))
+            case blob_exchange.BLOBS_CALL:
                 assert self._system.env.blob_exchange is not None
-                self._system.env.blob_exchange.give(payload, answer)
-            case introductions.CALL:
-                introductions.serve(self._system.env.published, answer)
-            case foreign_log.CALL:
-                foreign_log.serve(self._system.env, Members(self._system).status, answer)
-            case foreign_log.RELAY:
-                foreign_log.relay(self.peers, payload, answer)
-            case members.CALL:
-                Members(self._system).serve(payload, answer)
-            case node_probes.CALL:
-                node_probes.serve(self._system, payload, answer)
-            case proposals.CALL:
-                proposals.serve(self._system, payload, answer)
+                self._system.env.blob_exchange.serve_in_background(payload, respond)
+            case introductions.MEMBERS_CALL:
+                introductions.serve_membership(self._system.env.published, respond)
+            case foreign_log.LOG_TAIL_CALL:
+                foreign_log.serve_log_tail(self._system.env, Membership(self._system).status, respond)
+            case foreign_log.RELAY_CALL:
+                foreign_log.relay_log_tail(self.peers, payload, respond)
+            case members.MEMBERSHIP_CALL:
+                Membership(self._system).serve(payload, respond)
+            case node_probes.PROBE_CALL:
+                node_probes.serve_probe(self._system, payload, respond)
+            case proposals.COMMAND_CALL:
+                proposals.serve_proposal(self._system, payload, respond)
             case _ if kind in configurations.CALLS:
-                Configurations(self._system.env).serve(kind, answer)
-            case _ if kind in embedded.CALLS and isinstance(keeper := self._system.env.accounts, embedded.Embedded):
-                keeper.serve(kind, payload, answer)
+                ConfigSync(self._system.env).serve(kind, respond)
+            case _ if kind in embedded.CALLS and isinstance(
+                backend := self._system.env.accounts, embedded.EmbeddedBackend
+            ):
+                backend.serve(kind, payload, respond)
             case _ if kind in verifier.CALLS and self._system.env.verifier is not None:
-                self._system.env.verifier.serve(sender, kind, payload, answer)
-            case fleet.CALL:
-                Fleet(self._system).serve(payload, answer)
+                self._system.env.verifier.serve(sender, kind, payload, respond)
+            case fleet.PEER_CALL_KIND:
+                Fleet(self._system).serve(payload, respond)
             case _:
                 log.warning("received an unknown request type from another controller", peer=sender, kind=kind)
-                answer.fail(f"this controller does not support requests of kind {kind}; it may run an older release")
+                respond.fail(f"this controller does not support requests of kind {kind}; it may run an older release")

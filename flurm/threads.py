@@ -1,11 +1,11 @@
-"""Threads that are no processes of a tree: each has an owner, and its name says whose it is and what it is for.
+"""Background threads, each named after its owner and its purpose.
 
     flurm_consensus: writes the log
     application: serves the MUNGE socket
 
-A helper belongs to the process that begins it, one that a helper begins to the same owner, and all others to the
-application, whose helpers outlive every process. There is no list of them beside their names, so `flurm tree`, py-spy
-and a debugger say the same. Of several trees in one program each shows the helpers of all.
+A thread belongs to the actor that creates it, or to the owner of the background thread that creates it. All others
+belong to the application and outlive the actors. The names are the only registry, so `flurm tree`, py-spy and debuggers
+agree. If one program has several supervision trees, each shows the threads of all.
 """
 
 from __future__ import annotations
@@ -20,115 +20,124 @@ from typing import Any, TypeVar
 
 __all__ = [
     "APPLICATION",
-    "Helpers",
     "ProcessThread",
-    "adopt",
-    "begun",
-    "by_owner",
-    "helper",
-    "name_of",
-    "pool",
-    "step_aside",
-    "take_name",
-    "waiting",
-    "when_waiting",
+    "ThreadCounts",
+    "adopt_library_threads",
+    "background_thread",
+    "blocking_section",
+    "count_threads_by_owner",
+    "create_thread_pool",
+    "format_thread_name",
+    "hand_off_dispatcher",
+    "rename_current_thread",
+    "run_in_thread",
+    "set_blocking_hook",
 ]
 
 APPLICATION = "application"
-Helpers = dict[str, Counter[str]]
-"""Owner -> purpose -> how many threads."""
-Waiting = Callable[[], contextlib.AbstractContextManager[None]]
-"""Gives what is entered while a thread waits."""
-_NUMBER = re.compile(r"_\d+$")  # a pool counts its threads
-_adopted: dict[str, str] = {}
+ThreadCounts = dict[str, Counter[str]]
+"""The number of threads by owner and purpose."""
+BlockingHook = Callable[[], contextlib.AbstractContextManager[None]]
+"""Returns a context manager to enter while a thread is blocked."""
+_POOL_SUFFIX = re.compile(r"_\d+$")  # ThreadPoolExecutor numbers its threads.
+_library_threads: dict[str, str] = {}
 _T = TypeVar("_T")
 
 
 class ProcessThread(threading.Thread):
-    """A thread that runs a process: what it begins is that process's own."""
+    """A thread that runs an actor. Threads that it creates belong to that actor."""
 
     process: Any = None
-    waiting: Waiting | None = None
+    blocking_hook: BlockingHook | None = None
 
-    def step_aside(self) -> None:
-        """Have others that would wait for this thread go on without it."""
+    def hand_off(self) -> None:
+        """Move other actors that share this thread to another one. A dedicated thread does nothing."""
 
 
-def step_aside() -> None:
-    """What follows may wait or take long. Where processes share the running thread, they go on with another one."""
+def hand_off_dispatcher() -> None:
+    """Move other actors off the current thread, if they share it. Call this before slow or blocking work."""
     thread = threading.current_thread()
     if isinstance(thread, ProcessThread):
-        thread.step_aside()
+        thread.hand_off()
 
 
 @contextlib.contextmanager
-def waiting() -> Iterator[None]:
-    """What is done inside waits for something outside, a name service for one; see `when_waiting`."""
-    step_aside()
+def blocking_section() -> Iterator[None]:
+    """Mark a block that waits for an external service, such as a name service.
+
+    This hands off the dispatcher and enters the hook that was set with `set_blocking_hook`.
+    """
+    hand_off_dispatcher()
     thread = threading.current_thread()
-    with thread.waiting() if isinstance(thread, ProcessThread) and thread.waiting else contextlib.nullcontext():
+    with (
+        thread.blocking_hook()
+        if isinstance(thread, ProcessThread) and thread.blocking_hook
+        else contextlib.nullcontext()
+    ):
         yield
 
 
-def when_waiting(enter: Waiting | None) -> None:
-    """Have the running process know of `waiting` in what it calls, until it says None."""
+def set_blocking_hook(hook: BlockingHook | None) -> None:
+    """Set the hook that `blocking_section` enters on the current actor thread. None clears it."""
     thread = threading.current_thread()
     if isinstance(thread, ProcessThread):
-        thread.waiting = enter
+        thread.blocking_hook = hook
 
 
-def helper(purpose: str, work: Callable[[], object], *, owner: str | None = None) -> threading.Thread:
-    """A thread that does `work` once it is started; its owner is whoever makes it, where none is given."""
-    return threading.Thread(target=work, name=name_of(purpose, owner), daemon=True)
+def background_thread(purpose: str, work: Callable[[], object], *, owner: str | None = None) -> threading.Thread:
+    """Create a named daemon thread for `work` without starting it. The owner defaults to the caller's."""
+    return threading.Thread(target=work, name=format_thread_name(purpose, owner), daemon=True)
 
 
-def begun(purpose: str, work: Callable[[], _T]) -> Future[_T]:
-    """What a helper makes of `work` that may hang for ever: nobody has to wait for it, not even the program's end."""
-    outcome: Future[_T] = Future()
+def run_in_thread(purpose: str, work: Callable[[], _T]) -> Future[_T]:
+    """Run `work` on a daemon thread and return its future. A hang does not block the program's exit."""
+    future: Future[_T] = Future()
 
-    def do() -> None:
+    def run() -> None:
+        """Run the work and store its result or exception in the future."""
         try:
-            outcome.set_result(work())
+            future.set_result(work())
         except Exception as error:
-            outcome.set_exception(error)
+            future.set_exception(error)
 
-    helper(purpose, do).start()
-    return outcome
-
-
-def pool(purpose: str, most: int) -> ThreadPoolExecutor:
-    """At most so many helpers for the same purpose."""
-    return ThreadPoolExecutor(most, thread_name_prefix=name_of(purpose))
+    background_thread(purpose, run).start()
+    return future
 
 
-def take_name(purpose: str) -> None:
-    """Have the running thread, which somebody else has begun, say what it is for."""
-    threading.current_thread().name = name_of(purpose)
+def create_thread_pool(purpose: str, max_workers: int) -> ThreadPoolExecutor:
+    """Create a thread pool whose threads are named after the current owner and `purpose`."""
+    return ThreadPoolExecutor(max_workers, thread_name_prefix=format_thread_name(purpose))
 
 
-def adopt(name: str, purpose: str) -> None:
-    """Threads of this `name` are a library's: they work for whoever says so here."""
-    _adopted[name] = name_of(purpose)
+def rename_current_thread(purpose: str) -> None:
+    """Name the current thread, which was created elsewhere, after its owner and `purpose`."""
+    threading.current_thread().name = format_thread_name(purpose)
 
 
-def by_owner() -> Helpers:
-    """The helpers that run."""
-    found: Helpers = defaultdict(Counter)
+def adopt_library_threads(name: str, purpose: str) -> None:
+    """Attribute a library's threads called `name` to the current owner, with the given purpose."""
+    _library_threads[name] = format_thread_name(purpose)
+
+
+def count_threads_by_owner() -> ThreadCounts:
+    """Return the number of running background threads by owner and purpose."""
+    counts: ThreadCounts = defaultdict(Counter)
     for thread in threading.enumerate():
-        owner, colon, purpose = _adopted.get(thread.name, thread.name).partition(": ")
+        owner, colon, purpose = _library_threads.get(thread.name, thread.name).partition(": ")
         if colon:
-            found[owner][_NUMBER.sub("", purpose)] += 1
-    return found
+            counts[owner][_POOL_SUFFIX.sub("", purpose)] += 1
+    return counts
 
 
-def name_of(purpose: str, owner: str | None = None) -> str:
-    """What a thread is called that is begun here for this purpose."""
-    return f"{owner or _owner()}: {purpose}"
+def format_thread_name(purpose: str, owner: str | None = None) -> str:
+    """Return the thread name `owner: purpose`. The owner defaults to that of the current thread."""
+    return f"{owner or _current_owner()}: {purpose}"
 
 
-def _owner() -> str:
+def _current_owner() -> str:
+    """Return the running actor's label, or else the current thread's owner, or APPLICATION."""
     thread = threading.current_thread()
     if isinstance(thread, ProcessThread) and thread.process is not None:
         return thread.process.label
-    owner, colon, _ = _adopted.get(thread.name, thread.name).partition(": ")
+    owner, colon, _ = _library_threads.get(thread.name, thread.name).partition(": ")
     return owner if colon else APPLICATION

@@ -1,4 +1,4 @@
-"""Work that does more harm half done than done: Ctrl-C, SIGTERM and a lost terminal wait for its end."""
+"""Deferral of Ctrl-C, SIGTERM and SIGHUP during work that must not be left half done."""
 
 from __future__ import annotations
 
@@ -7,33 +7,40 @@ import signal
 import threading
 from collections.abc import Iterator, Sequence
 
-_ENDS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
+_TERMINATION_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 
 
 @contextlib.contextmanager
-def uninterrupted() -> Iterator[Sequence[int]]:
-    """The first of these signals takes effect after the block, a second one at once: the work may hang.
+def defer_signals() -> Iterator[Sequence[int]]:
+    """Delay the first SIGINT, SIGTERM or SIGHUP until the block ends.
 
-    A block that fails has its error told instead. Other threads than the main one get no signals, and just do the work.
-    It gives the signals that have come so far, for work that has places where it can stop.
+    A second signal takes effect immediately, in case the work hangs. If the block raises, its exception propagates
+    instead of the signal. Outside the main thread this has no effect.
+
+    Yields the signals received so far, so that the work can stop early at a safe point.
     """
     is_main = threading.current_thread() is threading.main_thread()
-    before = {each: how for each in _ENDS if is_main and (how := signal.getsignal(each)) not in (None, signal.SIG_IGN)}
-    came: list[int] = []
+    old_handlers = {
+        sig: old_handler
+        for sig in _TERMINATION_SIGNALS
+        if is_main and (old_handler := signal.getsignal(sig)) not in (None, signal.SIG_IGN)
+    }
+    received: list[int] = []
 
-    def as_before() -> None:
-        for number, handler in before.items():
-            signal.signal(number, handler)
+    def restore_handlers() -> None:
+        for signum, handler in old_handlers.items():
+            signal.signal(signum, handler)
 
-    def put_off(number: int, _: object) -> None:
-        came.append(number)
-        as_before()
+    def defer(signum: int, _: object) -> None:
+        """Record a signal, and restore the handlers so that the next one takes effect immediately."""
+        received.append(signum)
+        restore_handlers()
 
-    for number in before:
-        signal.signal(number, put_off)
+    for signum in old_handlers:
+        signal.signal(signum, defer)
     try:
-        yield came
+        yield received
     finally:
-        as_before()
-    if came:
-        signal.raise_signal(came[0])
+        restore_handlers()
+    if received:
+        signal.raise_signal(received[0])

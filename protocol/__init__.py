@@ -1,6 +1,15 @@
-"""The Slurm wire, sans-IO: bytes in, records out. Knows no cluster, no socket and no clock.
+"""The Slurm wire protocol, implemented without I/O.
 
-From the outside in: `frame` (length, header, credential, body), `auth` (who sent it), `codec` (body <-> record),
-`messages` (the records), `schema` and `compiler` (how a record's table becomes code), `wire` (values with a form of
-their own), `constants`, `versions`, `errors`; beside them `credential` (job and step credentials) and `hostlist`.
+This package converts between bytes and records. It uses no cluster state, sockets or clock. Start reading at `frame`
+and `codec`. From the outermost layer inwards:
+
+- `frame`: length prefix, header, credential and body.
+- `auth`: authentication of the sender.
+- `codec`: conversion between message bodies and records.
+- `messages`: the record definitions.
+- `schema` and `compiler`: layout tables and their compilation to code.
+- `wire`: values with a special encoding, such as bitmaps and addresses.
+- `constants`, `versions` and `errors`: shared definitions.
+
+In addition, `credential` handles job and step credentials and `hostlist` handles hostlist expressions.
 """

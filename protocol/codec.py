@@ -1,10 +1,10 @@
-"""Bodies: from message number, version and record to bytes, and back.
+"""Encoding and decoding of Slurm message bodies.
 
-What arrives is never trusted: anything that is not a complete, well-formed body raises DecodeError with the message's
-name, the path of the field and its offset; no other exception leaves this module. A body that goes on behind its layout
-is refused unless the caller tolerates it, as Slurm's daemons do with requests.
+Input is untrusted. An incomplete or malformed body always raises DecodeError, which carries the message name, the field
+path and the offset. Trailing bytes are rejected unless the caller allows them, as Slurm's daemons do for requests.
 
-The native core is asked first (`protocol.programs`); what it declines, all errors with that, is the compiled code's.
+The C extension is tried first (see `protocol.native_compiler`). The generated Python codec handles everything that the
+extension declines, including all error reporting.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import TypeVar
 
 import protocol.messages  # noqa: F401  (registers every body)
 from protocol import versions
-from protocol.compiler import compiled, locate
+from protocol.compiler import get_codec, locate_error
 from protocol.constants import MESSAGE_BOUNDS, DbdMessageType, MessageType
 from protocol.errors import DecodeError, EncodeError
 from protocol.message_types import FORMER_NAMES
-from protocol.programs import program_of
+from protocol.programs import get_native_program
 from protocol.schema import BODIES, Record
 
 __all__ = [
@@ -34,27 +34,30 @@ __all__ = [
 ]
 
 _R = TypeVar("_R", bound=Record)
-_NAMES: dict[int, str] = {int(number): number.name for enum in (DbdMessageType, MessageType) for number in enum}
-_DECODING = (StructError, ValueError, IndexError, TypeError, OverflowError, MemoryError, RecursionError)
-_ENCODING = (StructError, ValueError, AttributeError, TypeError, OverflowError)
+_MESSAGE_NAMES: dict[int, str] = {int(number): number.name for enum in (DbdMessageType, MessageType) for number in enum}
+_DECODE_ERRORS = (StructError, ValueError, IndexError, TypeError, OverflowError, MemoryError, RecursionError)
+_ENCODE_ERRORS = (StructError, ValueError, AttributeError, TypeError, OverflowError)
 
 
 def message_name(msg_type: int, version: int = versions.NEWEST) -> str:
-    """Slurm's name of a message number in `version`, or the number as text."""
+    """Return Slurm's name for a message type in `version`, or the number as a string if unknown."""
     former = FORMER_NAMES.get(msg_type)
     if former is not None and version <= former[0]:
         return former[1]
-    return _NAMES.get(msg_type) or str(int(msg_type))
+    return _MESSAGE_NAMES.get(msg_type) or str(int(msg_type))
 
 
 def body_class(msg_type: int) -> type[Record] | None:
-    """The class of a message's body, None where it is empty. Raises KeyError for a number without a layout."""
+    """Return the record class of a message type's body, or None if the body is empty.
+
+    Raises KeyError if no layout is defined for the message type.
+    """
     return BODIES[msg_type]
 
 
 def encode_body(msg_type: int, record: Record | None, version: int) -> bytes:
-    """The body of a message in `version`. Raises EncodeError."""
-    expected = _body_class(msg_type, version, EncodeError)
+    """Encode `record` as the body of a `msg_type` message in `version`. Raises EncodeError."""
+    expected = _checked_body_class(msg_type, version, EncodeError)
     if expected is None:
         if record is not None:
             raise EncodeError(message_name(msg_type), reason="this message type must have an empty body")
@@ -66,8 +69,10 @@ def encode_body(msg_type: int, record: Record | None, version: int) -> bytes:
 
 
 def decode_body(msg_type: int, data: bytes | memoryview, version: int, *, trailing: bool = False) -> Record | None:
-    """The record of a body, None where it is empty. `trailing` tolerates bytes behind the layout. Raises
-    DecodeError."""
+    """Decode a message body into its record, or None if the message type has an empty body.
+
+    Extra bytes after the record are allowed only if `trailing` is set. Raises DecodeError.
+    """
     record, end = decode_body_at(msg_type, data, 0, version)
     if end != len(data) and not trailing:
         reason = f"{len(data) - end} unexpected trailing bytes for protocol version {versions.name(version)}"
@@ -76,22 +81,22 @@ def decode_body(msg_type: int, data: bytes | memoryview, version: int, *, traili
 
 
 def decode_body_at(msg_type: int, data: bytes | memoryview, offset: int, version: int) -> tuple[Record | None, int]:
-    """The record that starts at `offset` and the offset behind it. Raises DecodeError."""
-    expected = _body_class(msg_type, version, DecodeError)
+    """Decode the message body at `offset` and return (record, end offset). Raises DecodeError."""
+    expected = _checked_body_class(msg_type, version, DecodeError)
     if expected is None:
         return None, offset
     return _unpack(msg_type, expected, bytes(data), offset, version)
 
 
 def pack(record: Record, version: int) -> bytes:
-    """One record alone, e.g. a job as it stands in a list. Raises EncodeError."""
+    """Encode a standalone record, such as one job of a job list. Raises EncodeError."""
     if not versions.is_supported(version):
         raise EncodeError(type(record).__name__, reason=f"unknown protocol version {versions.name(version)}")
     return _pack(None, record, version)
 
 
 def unpack(record: type[_R], data: bytes | memoryview, version: int) -> _R:
-    """One record alone, which must fill `data`. Raises DecodeError."""
+    """Decode a standalone record that must span all of `data`. Raises DecodeError."""
     if not versions.is_supported(version):
         raise DecodeError(record.__name__, reason=f"unknown protocol version {versions.name(version)}")
     value, end = _unpack(None, record, bytes(data), 0, version)
@@ -101,61 +106,71 @@ def unpack(record: type[_R], data: bytes | memoryview, version: int) -> _R:
 
 
 def unpack_at(record: type[_R], data: bytes, offset: int, version: int) -> tuple[_R, int]:
-    """The record that starts at `offset` and the offset behind it. Raises DecodeError."""
+    """Decode the record at `offset` and return (record, end offset). Raises DecodeError."""
     if not versions.is_supported(version):
         raise DecodeError(record.__name__, reason=f"unknown protocol version {versions.name(version)}")
     return _unpack(None, record, data, offset, version)
 
 
 def prepare(record: type[Record], version: int) -> None:
-    """Make now what the first such record would have to wait for."""
-    if program_of(record, version) is None:
-        compiled(record, version)
+    """Build the codec for a record class in advance, so that its first use is not delayed."""
+    if get_native_program(record, version) is None:
+        get_codec(record, version)
 
 
 def _pack(msg_type: int | None, record: Record, version: int) -> bytes:
-    program = program_of(type(record), version)
+    """Encode a record with the C extension, falling back to Python. `msg_type` only labels errors."""
+    program = get_native_program(type(record), version)
     if program is not None and (packed := program.pack(record)) is not None:
         return packed
-    codec = compiled(type(record), version)
+    codec = get_codec(type(record), version)
     out = bytearray()
     try:
         codec.pack(record, out)
-    except _ENCODING as error:
-        raise EncodeError(_name(msg_type, type(record)), locate(error)[0], str(error)) from error
+    except _ENCODE_ERRORS as error:
+        raise EncodeError(_name_for_error(msg_type, type(record)), locate_error(error)[0], str(error)) from error
     return bytes(out)
 
 
 def _unpack(msg_type: int | None, record: type[_R], data: bytes, offset: int, version: int) -> tuple[_R, int]:
-    program = program_of(record, version)
-    if program is not None and (found := program.unpack(data, offset)) is not None:
-        return found
-    codec = compiled(record, version)
+    """Decode a record with the C extension, falling back to Python. Return (record, end offset)."""
+    program = get_native_program(record, version)
+    if program is not None and (result := program.unpack(data, offset)) is not None:
+        return result
+    codec = get_codec(record, version)
     try:
         return codec.unpack(data, offset)
-    except _DECODING as error:
-        field, where = locate(error)
-        place = offset if where is None else where
-        raise DecodeError(_name(msg_type, record), field, place, _reason(error)) from error
+    except _DECODE_ERRORS as error:
+        field, failed_at = locate_error(error)
+        error_offset = offset if failed_at is None else failed_at
+        raise DecodeError(
+            _name_for_error(msg_type, record), field, error_offset, _decode_error_reason(error)
+        ) from error
 
 
-def _name(msg_type: int | None, record: type[Record]) -> str:
-    """What an error calls a body, or a record alone."""
+def _name_for_error(msg_type: int | None, record: type[Record]) -> str:
+    """Return the name to use in an error: the message type's, or else the record class's."""
     return record.__name__ if msg_type is None else message_name(msg_type)
 
 
-def _reason(error: BaseException) -> str:
+def _decode_error_reason(error: BaseException) -> str:
+    """Return a readable reason for an exception raised while decoding."""
     if isinstance(error, StructError | IndexError):
         return "the message body is truncated"
     return str(error)
 
 
-def _body_class(msg_type: int, version: int, error: type[DecodeError] | type[EncodeError]) -> type[Record] | None:
+def _checked_body_class(
+    msg_type: int, version: int, error_class: type[DecodeError] | type[EncodeError]
+) -> type[Record] | None:
+    """Return the body's record class, raising `error_class` for an unsupported version or message type."""
     if not versions.is_supported(version):
-        raise error(message_name(msg_type), reason=f"unknown protocol version {versions.name(version)}")
+        raise error_class(message_name(msg_type), reason=f"unknown protocol version {versions.name(version)}")
     if msg_type not in BODIES:
-        raise error(message_name(msg_type), reason="this message type has no layout defined")
+        raise error_class(message_name(msg_type), reason="this message type has no layout defined")
     bounds = MESSAGE_BOUNDS.get(msg_type)
     if bounds is not None and not bounds[0] <= version <= bounds[1]:
-        raise error(message_name(msg_type), reason=f"this message type does not exist in {versions.name(version)}")
+        raise error_class(
+            message_name(msg_type), reason=f"this message type does not exist in {versions.name(version)}"
+        )
     return BODIES[msg_type]

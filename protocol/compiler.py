@@ -1,15 +1,14 @@
-"""From a record's WIRE table and a version to straight-line Python that packs and unpacks it.
+"""Compilation of a record's WIRE table into straight-line Python codecs.
 
-A codec is made the first time it is needed, by `exec`, and kept. Its source is registered in `linecache`, so that a
-traceback shows the generated line. Runs of fixed-width fields are read and written by one `struct.Struct`; everything
-else is spelled out in place, without a call per field.
+A codec is built with `exec` on first use and cached per record class and version. Its source is registered in
+`linecache`, so tracebacks show the generated lines. Each run of fixed-width fields uses one `struct.Struct`, and all
+other fields are inlined to avoid a call per field.
 
-The generated code carries no bookkeeping for error messages. Each generated line remembers which field it serves;
-when something goes wrong, `locate` walks the traceback and reads field and offset off the frames. Bad input therefore
-costs a little, good input nothing.
+The generated code does no bookkeeping for error messages, so only invalid input pays for them. Each line is labelled
+with its field. After a failure, `locate_error` recovers the field and offset from the traceback.
 
-`unpack(_d, _o) -> (record, offset)` reads from bytes; `pack(_r, _b)` appends to a bytearray. An element of a list may
-be given to `pack` as bytes that were packed before in the same version: kept wire forms are joined, not made again.
+`unpack(_d, _o)` reads from bytes and returns (record, offset). `pack(_r, _b)` appends to a bytearray. It accepts list
+elements as bytes already encoded in the same version, so that cached encodings can be reused.
 """
 
 from __future__ import annotations
@@ -20,87 +19,103 @@ from struct import Struct
 from typing import Any, NamedTuple
 
 from protocol import versions, wire
-from protocol.codegen import PackWriter, UnpackWriter, Writer
-from protocol.layout import SchemaError, fields, minimum_size, names, resolve
+from protocol.codegen import CodecWriter, PackWriter, UnpackWriter
+from protocol.layout import SchemaError, iter_field_names, iter_fields, minimum_size, resolve_layout
 from protocol.schema import BODIES, Body, Entry, Field, Record, Scalar, WireType, bits, double
 
-__all__ = ["Codec", "SchemaError", "compiled", "locate", "minimum_size", "read_so_far", "resolve"]
+__all__ = [
+    "Codec",
+    "SchemaError",
+    "get_codec",
+    "locate_error",
+    "minimum_size",
+    "recover_partial_records",
+    "resolve_layout",
+]
 
 Unpack = Callable[[bytes, int], tuple[Any, int]]
 Pack = Callable[[Any, bytearray], None]
 
 
 class Codec(NamedTuple):
-    """The compiled functions of one record in one version."""
+    """The compiled `unpack` and `pack` functions of one record class in one protocol version."""
 
     unpack: Unpack
     pack: Pack
 
 
 _codecs: dict[tuple[type[Record], int], Codec] = {}
-_lines: dict[str, tuple[str, list[Any]]] = {}
+_labels_by_filename: dict[str, tuple[str, list[Any]]] = {}
 
 
-def compiled(record: type[Record], version: int) -> Codec:
-    """The codec of `record` in `version`; made on first use. Raises SchemaError for a bad table."""
+def get_codec(record: type[Record], version: int) -> Codec:
+    """Return the Python codec of `record` in `version`, compiling it on first use.
+
+    Raises SchemaError if the layout table is invalid.
+    """
     codec = _codecs.get((record, version))
     if codec is None:
         codec = _codecs[record, version] = _compile(record, version)
     return codec
 
 
-def locate(error: BaseException) -> tuple[str, int | None]:
-    """Dotted path of the field and offset at which generated code raised `error`; ("", None) when it did not."""
+def locate_error(error: BaseException) -> tuple[str, int | None]:
+    """Return the (dotted field path, byte offset) at which a generated codec raised `error`.
+
+    Returns ("", None) if the error did not come from generated code.
+    """
     path: list[str] = []
     offset: int | None = None
     traceback = error.__traceback__
     while traceback is not None:
         frame = traceback.tb_frame
-        known = _lines.get(frame.f_code.co_filename)
-        if known is not None:
+        source_info = _labels_by_filename.get(frame.f_code.co_filename)
+        if source_info is not None:
             offset = frame.f_locals.get("_o", offset)
-            served = known[1][traceback.tb_lineno - 1]
-            if isinstance(served, tuple):
-                served, offset = _first_that_does_not_fit(served, frame.f_locals, offset)
-            if served:
+            label = source_info[1][traceback.tb_lineno - 1]
+            if isinstance(label, tuple):
+                label, offset = _find_failed_field(label, frame.f_locals, offset)
+            if label:
                 index = frame.f_locals.get("_i", "")
-                path.append(served.replace("[]", f"[{index}]"))
+                path.append(label.replace("[]", f"[{index}]"))
         traceback = traceback.tb_next
     return ".".join(path), offset
 
 
-def read_so_far(error: BaseException) -> list[tuple[type[Record], dict[str, Any]]]:
-    """Of the records in which generated code failed to read, outermost first: their classes, and the fields that had
-    been read. For tools that show where a message goes wrong."""
-    found: list[tuple[type[Record], dict[str, Any]]] = []
+def recover_partial_records(error: BaseException) -> list[tuple[type[Record], dict[str, Any]]]:
+    """Return (class, fields decoded so far) for each record being decoded when `error` was raised.
+
+    The outermost record comes first. Diagnostic tools use this to show where a message is malformed.
+    """
+    records: list[tuple[type[Record], dict[str, Any]]] = []
     traceback = (error.__cause__ or error).__traceback__
     while traceback is not None:
         frame = traceback.tb_frame
-        known = _lines.get(frame.f_code.co_filename)
-        if known is not None and known[0] == "unpack":
+        source_info = _labels_by_filename.get(frame.f_code.co_filename)
+        if source_info is not None and source_info[0] == "unpack":
             values = {name[2:]: value for name, value in frame.f_locals.items() if name.startswith("v_")}
-            values.update(_run_so_far(known[1][traceback.tb_lineno - 1], frame.f_locals))
-            found.append((frame.f_globals["_Record"], values))
+            values.update(_decode_partial_run(source_info[1][traceback.tb_lineno - 1], frame.f_locals))
+            records.append((frame.f_globals["_Record"], values))
         traceback = traceback.tb_next
-    return found
+    return records
 
 
-def _run_so_far(served: Any, variables: dict[str, Any]) -> dict[str, Any]:
-    """Of a run of scalars that the data did not suffice for, those that were there."""
+def _decode_partial_run(label: Any, variables: dict[str, Any]) -> dict[str, Any]:
+    """Decode the leading fields of a truncated run of scalars, using the failed frame's variables."""
     values: dict[str, Any] = {}
     offset = variables.get("_o", 0)
-    for field in served if isinstance(served, tuple) else ():
+    for field in label if isinstance(label, tuple) else ():
         if offset + field.type.width > len(variables["_d"]):
             break
         (values[field.name],) = Struct(">" + field.type.code).unpack_from(variables["_d"], offset)
         offset += field.type.width
         if field.type is double:
-            values[field.name] = wire.read_real(values[field.name])
+            values[field.name] = wire.unscale_double(values[field.name])
     return values
 
 
-def _first_that_does_not_fit(run: tuple[Field, ...], variables: dict[str, Any], offset: int | None) -> tuple[str, Any]:
-    """Of a run of scalars or texts, the one at which reading or writing failed."""
+def _find_failed_field(run: tuple[Field, ...], variables: dict[str, Any], offset: int | None) -> tuple[str, Any]:
+    """Return (name, offset) of the field in a run that could not be decoded or encoded."""
     if "_d" in variables and offset is not None:
         for field in run:
             assert isinstance(field.type, Scalar)
@@ -109,53 +124,55 @@ def _first_that_does_not_fit(run: tuple[Field, ...], variables: dict[str, Any], 
             offset += field.type.width
     record = variables.get("_r")
     for field in run:
-        if not _fits(_value_at(record, field.name), field.type):
+        if not _is_encodable(_get_by_path(record, field.name), field.type):
             return field.name, offset
     return run[0].name, offset
 
 
-_NOTHING = object()
+_MISSING = object()
 
 
-def _value_at(record: Any, path: str) -> Any:
-    """The value of a field, or of one of the record in it; something that fits nowhere when there is none."""
+def _get_by_path(record: Any, path: str) -> Any:
+    """Return the attribute at a dotted path, or an unencodable sentinel if it does not exist."""
     for name in path.split("."):
-        record = getattr(record, name, _NOTHING)
+        record = getattr(record, name, _MISSING)
     return record
 
 
-def _fits(value: Any, of: WireType) -> bool:
-    """Whether a value can be written as a scalar, a bitmap or text."""
-    if not isinstance(of, Scalar):
-        return value is None or isinstance(value, wire.Bits if of is bits else str)
+def _is_encodable(value: Any, wire_type: WireType) -> bool:
+    """Return whether `value` can be encoded as the given scalar, bitmap or string type."""
+    if not isinstance(wire_type, Scalar):
+        return value is None or isinstance(value, wire.Bits if wire_type is bits else str)
     try:
-        Struct(">" + of.code).pack(value)
+        Struct(">" + wire_type.code).pack(value)
     except Exception:
         return False
     return True
 
 
 def _compile(record: type[Record], version: int) -> Codec:
-    entries = resolve(record, version)
-    _check(record, entries)
+    """Generate and execute the source of a record's `unpack` and `pack` functions."""
+    entries = resolve_layout(record, version)
+    _validate_layout(record, entries)
     functions = []
-    for kind in (UnpackWriter, PackWriter):
-        writer: Writer = kind(record, version, compiled, _in_version=_in_version, _body=_body_codec)
-        filename = f"<protocol {record.__name__} {versions.name(version)} {writer.verb}>"
-        writer.function(entries)
+    for writer_class in (UnpackWriter, PackWriter):
+        writer: CodecWriter = writer_class(record, version, get_codec, _in_version=_in_version, _body=_body_codec)
+        filename = f"<protocol {record.__name__} {versions.name(version)} {writer.function_name}>"
+        writer.emit_function(entries)
         source = "".join(line + "\n" for line in writer.lines)
         linecache.cache[filename] = (len(source), None, source.splitlines(keepends=True), filename)
-        _lines[filename] = (writer.verb, writer.served)
-        exec(compile(source, filename, "exec"), writer.names)  # noqa: S102 made here, from the tables
-        functions.append(writer.names[writer.verb])
+        _labels_by_filename[filename] = (writer.function_name, writer.line_labels)
+        exec(compile(source, filename, "exec"), writer.namespace)  # noqa: S102  # generated from our own tables
+        functions.append(writer.namespace[writer.function_name])
     return Codec(*functions)
 
 
-def _check(record: type[Record], entries: tuple[Entry, ...]) -> None:
-    own = set(record.__struct_fields__)
+def _validate_layout(record: type[Record], entries: tuple[Entry, ...]) -> None:
+    """Raise SchemaError if the layout lists an unknown field or lists a field twice."""
+    record_fields = set(record.__struct_fields__)
     seen: set[str] = set()
-    for name in names(entries):
-        if name not in own:
+    for name in iter_field_names(entries):
+        if name not in record_fields:
             raise SchemaError(f"{record.__name__}.WIRE lists {name}, which is not a field of the record")
         if name in seen:
             raise SchemaError(f"{record.__name__}.WIRE has {name} twice in one version")
@@ -163,22 +180,22 @@ def _check(record: type[Record], entries: tuple[Entry, ...]) -> None:
 
 
 def _in_version(record: type[Record], version: int) -> Codec:
-    """Codec of a record whose version stands in the message: an unknown one must not get as far as the compiler."""
+    """Return a record's codec for a version read from the message. Raises ValueError if it is unknown."""
     if not versions.is_supported(version):
         raise ValueError(f"unknown protocol version {versions.name(version)}")
-    return compiled(record, version)
+    return get_codec(record, version)
 
 
-def _body_codec(number: int, version: int) -> Codec:
-    """Codec of the body of message `number`: for bodies inside bodies."""
-    if number not in BODIES:
-        raise ValueError(f"Slurm message {number} has no layout (field list) defined")
-    record = BODIES[number]
+def _body_codec(msg_type: int, version: int) -> Codec:
+    """Return the codec for a message body that is nested inside another message."""
+    if msg_type not in BODIES:
+        raise ValueError(f"Slurm message {msg_type} has no layout (field list) defined")
+    record = BODIES[msg_type]
     if record is None:
-        return _EMPTY
-    if any(isinstance(field.type, Body) for field in fields(record.WIRE)):
-        raise ValueError(f"message {number} cannot be inside another message")
+        return _EMPTY_CODEC
+    if any(isinstance(field.type, Body) for field in iter_fields(record.WIRE)):
+        raise ValueError(f"message {msg_type} cannot be inside another message")
     return _in_version(record, version)
 
 
-_EMPTY = Codec(lambda data, offset: (None, offset), lambda record, out: None)
+_EMPTY_CODEC = Codec(lambda data, offset: (None, offset), lambda record, out: None)

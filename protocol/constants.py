@@ -1,9 +1,9 @@
-"""Numbers that Slurm's messages carry: absent and infinite values, steps, states, reasons, flags.
+"""Numeric constants of Slurm's messages: sentinel values, step ids, states, reasons and flags.
 
-Member names are Slurm's own without their common prefix; where a number changed its meaning, the newest release names
-it and the older name is an alias.
+Enum members use Slurm's names without the common prefix. If a number has changed its meaning, the name from the newest
+release is canonical and the older name is an alias.
 
-Reasons of jobs, message numbers and enums of single fields have files of their own; all can be imported from here.
+Job reasons, message types and the enums of individual fields are defined in separate modules and re-exported here.
 """
 
 from __future__ import annotations
@@ -193,7 +193,7 @@ NO_VAL16 = 0xFFFE
 NO_VAL = 0xFFFFFFFE
 NO_VAL64 = 0xFFFFFFFFFFFFFFFE
 NOBODY = 99
-"""From 23.02 on, the uid and gid of a request that names no user; to 22.05 it is a user like others."""
+"""The uid and gid of a request that names no user, since 23.02. In 22.05 it is an ordinary id."""
 NO_CONSUME_VAL64 = 0xFFFFFFFFFFFFFFFD
 
 MAX_NORMAL_STEP = 0xFFFFFFF0
@@ -204,7 +204,7 @@ INTERACTIVE_STEP = 0xFFFFFFFA
 
 MAX_MESSAGE_SIZE = 1 << 30
 MEM_PER_CPU = 1 << 63
-"""Bit in a memory size: MiB per CPU instead of per node."""
+"""Flag bit in a memory size: the value is in MiB per CPU instead of per node."""
 NICE_OFFSET = 0x80000000
 SHARED_FORCE = 0x8000
 JOB_STATE_BASE = 0xFF
@@ -257,7 +257,7 @@ class JobState(IntEnum):
 
 
 JOB_STATE_END = 12
-"""Stands for any state where a request picks jobs."""
+"""Matches any state in a request that filters jobs."""
 
 
 class JobStateFlag(IntFlag):
@@ -295,7 +295,7 @@ class NodeState(IntEnum):
 
 
 class NodeStateFlag(IntFlag):
-    """Flags on top of the base state of a node; RESUME only in update requests."""
+    """Flags on top of the base state of a node. RESUME occurs only in update requests."""
 
     EXTERNAL = 16
     NET = 16
@@ -325,7 +325,7 @@ class NodeStateFlag(IntFlag):
 
 
 class PartitionState(IntEnum):
-    """What a partition admits: bit 0 submission, bit 1 scheduling."""
+    """State of a partition. Bit 0 allows submission and bit 1 allows scheduling."""
 
     INACTIVE = 0
     DOWN = 1
@@ -334,7 +334,7 @@ class PartitionState(IntEnum):
 
 
 class PartitionFlag(IntFlag):
-    """Flags of a partition; _CLR ones only in update requests."""
+    """Flags of a partition. The `_CLR` flags occur only in update requests."""
 
     DEFAULT = 1
     HIDDEN = 2
@@ -359,7 +359,7 @@ class PartitionFlag(IntFlag):
 
 
 class PartitionLimitEnforcement(IntEnum):
-    """EnforcePartLimits."""
+    """Values of the EnforcePartLimits setting."""
 
     NONE = 0
     ALL = 1
@@ -367,7 +367,7 @@ class PartitionLimitEnforcement(IntEnum):
 
 
 class ShowFlag(IntFlag):
-    """What an information request wants to see."""
+    """Flags that select the content of the response to an info request (`show_flags`)."""
 
     ALL = 1
     DETAIL = 2
@@ -377,7 +377,9 @@ class ShowFlag(IntFlag):
     FEDERATION = 64
     FUTURE = 128
     STRUCK_OUT = 0x8000
-    """FLURM's own, of one array: also a record with the id 0 for its cancelled tasks that have none."""
+    """FLURM extension for a query of one job array: add a record with job id 0 for the cancelled tasks that have no
+    record.
+    """
 
 
 class JobShared(IntEnum):
@@ -391,7 +393,7 @@ class JobShared(IntEnum):
 
 
 class KillFlag(IntFlag):
-    """How to signal or cancel a job."""
+    """Flags of a request to signal or cancel a job."""
 
     JOB_BATCH = 1
     ARRAY_TASK = 2
@@ -411,7 +413,7 @@ class KillFlag(IntFlag):
 
 
 class JobFlag(IntFlag):
-    """`bitflags` of a job."""
+    """Flags in the `bitflags` field of a job."""
 
     KILL_INV_DEP = 1
     NO_KILL_INV_DEP = 2
@@ -464,7 +466,7 @@ class JobFlag(IntFlag):
 
 
 class MailFlag(IntFlag):
-    """When to send mail."""
+    """Job events that trigger an email (`--mail-type`)."""
 
     JOB_BEGIN = 1
     JOB_END = 2
@@ -480,14 +482,14 @@ class MailFlag(IntFlag):
 
 
 class OpenMode(IntEnum):
-    """What happens to output files that exist."""
+    """Mode for opening existing output files (`--open-mode`)."""
 
     APPEND = 1
     TRUNCATE = 2
 
 
 class PreemptMode(IntFlag):
-    """How jobs are preempted."""
+    """Values of the PreemptMode setting."""
 
     OFF = 0
     SUSPEND = 1
@@ -500,7 +502,7 @@ class PreemptMode(IntFlag):
 
 
 class PrivateData(IntFlag):
-    """What ordinary users may not see of others."""
+    """Categories of data hidden from ordinary users by the PrivateData setting."""
 
     JOBS = 1
     NODES = 2
@@ -574,7 +576,7 @@ class HeaderFlag(IntFlag):
 
 
 class ConfigFlag(IntFlag):
-    """`conf_flags` of the build information."""
+    """Flags in the `conf_flags` field of RESPONSE_BUILD_INFO."""
 
     OR = 1
     SJC = 2
@@ -598,7 +600,7 @@ class ConfigFlag(IntFlag):
 
 
 class PrologFlag(IntFlag):
-    """PrologFlags."""
+    """Values of the PrologFlags setting."""
 
     ALLOC = 1
     NOHOLD = 2
@@ -611,7 +613,7 @@ class PrologFlag(IntFlag):
 
 
 class LogFormat(IntEnum):
-    """LogTimeFormat."""
+    """Values of the LogTimeFormat setting."""
 
     ISO8601_MS = 0
     ISO8601 = 1
@@ -624,7 +626,7 @@ class LogFormat(IntEnum):
 
 
 class SelectFlag(IntFlag):
-    """SelectTypeParameters (CR_*)."""
+    """Values of the SelectTypeParameters setting (CR_*)."""
 
     CPU = 1
     SOCKET = 2
@@ -644,7 +646,7 @@ class SelectFlag(IntFlag):
 
 
 class DebugFlag(IntFlag):
-    """DebugFlags."""
+    """Values of the DebugFlags setting."""
 
     SELECT_TYPE = 1
     STEPS = 2
@@ -713,7 +715,7 @@ class DebugFlag(IntFlag):
 
 
 class GresFlag(IntFlag):
-    """Of a generic resource that a node has found."""
+    """Configuration flags of a generic resource (GRES) reported by a node."""
 
     HAS_FILE = 0x2
     HAS_TYPE = 0x4
@@ -723,7 +725,7 @@ class GresFlag(IntFlag):
 
 
 class TaskDistribution(IntEnum):
-    """How tasks are spread over nodes, sockets and cores."""
+    """Distribution of tasks over nodes, sockets and cores (`--distribution`)."""
 
     CYCLIC = 1
     NODECYCLIC = 1
@@ -839,7 +841,7 @@ class StepFlag(IntFlag):
 
 
 class ReadyBit(IntFlag):
-    """What is ready when a job is asked for its readiness."""
+    """Readiness bits in the response to REQUEST_JOB_READY."""
 
     NODE_STATE = 1
     JOB_STATE = 2
@@ -847,14 +849,14 @@ class ReadyBit(IntFlag):
 
 
 class SuspendOp(IntEnum):
-    """What REQUEST_SUSPEND does."""
+    """Operation of a REQUEST_SUSPEND message."""
 
     SUSPEND = 0
     RESUME = 1
 
 
 class ShutdownOp(IntEnum):
-    """What REQUEST_SHUTDOWN stops."""
+    """Scope of a REQUEST_SHUTDOWN message."""
 
     ALL = 0
     ABORT = 1
@@ -862,7 +864,7 @@ class ShutdownOp(IntEnum):
 
 
 class ConfigRequestFlag(IntFlag):
-    """Who asks for the configuration."""
+    """Type of daemon that requests the configuration files."""
 
     SLURMD = 1
     SACKD = 2
@@ -876,7 +878,7 @@ class RegistrationFlag(IntFlag):
 
 
 class AccountingEnforce(IntFlag):
-    """AccountingStorageEnforce."""
+    """Values of the AccountingStorageEnforce setting."""
 
     ASSOCS = 1
     LIMITS = 2
@@ -889,7 +891,7 @@ class AccountingEnforce(IntFlag):
 
 
 class DependencyType(IntEnum):
-    """Kind of a dependency."""
+    """Type of a job dependency."""
 
     AFTER = 1
     AFTER_ANY = 2
@@ -920,4 +922,4 @@ COMPOSED: dict[type[Enum], tuple[type[IntFlag], int]] = {
     LogFormat: (LogFormatFlag, 0x7FFF),
     TaskDistribution: (TaskDistributionFlag, 0xFFFF),
 }
-"""Enums that share a number with flags: the flags, and the mask of the bits that the enum takes."""
+"""Enums that share an integer with flags, mapped to (flag class, mask of the enum's bits)."""

@@ -1,8 +1,9 @@
-"""Follows one connection and says what travels on it: cuts both directions into messages and tells their kinds.
+"""Splitting of captured connection traffic into classified messages.
 
-The first bytes decide. An ordinary frame is one of a request and its reply; an opening (REQUEST_PERSIST_INIT) makes
-everything after it `persist`; what srun's tasks send first (`io_init`) makes everything after it `io`. Bytes that fit
-nothing are `stream` to the end of that direction: they are kept as they come, nothing is lost or waited for.
+The first bytes determine the type of a connection. An ordinary frame is an RPC request or its reply. After
+REQUEST_PERSIST_INIT, all messages are of kind `persist`. After the `io_init` message that opens a task I/O connection
+to srun, all are of kind `io`. Unrecognized bytes switch their direction to `stream` for the rest of the connection, and
+are passed on as they arrive without loss or buffering.
 """
 
 from __future__ import annotations
@@ -18,23 +19,23 @@ from protocol.constants import MAX_MESSAGE_SIZE, MessageType
 from protocol.errors import DecodeError
 from protocol.frame import decode_frame
 from protocol.io_records import packet_name
-from protocol.kinds import INIT_NUMBERS, guess_kind
+from protocol.kinds import PERSIST_INIT_TYPES, guess_kind
 from protocol.messages import PersistReply
 from protocol.stdio import MAX_PAYLOAD, PacketType
 
-__all__ = ["Conversation", "Direction", "PersistVersion", "Piece"]
+__all__ = ["Direction", "PersistVersionTracker", "TrafficParser", "TrafficSegment"]
 
 Direction = Literal["c2s", "s2c"]
 
 _U16 = Struct(">H")
 _U32 = Struct(">I")
-_IO = Struct(">HHHI")
+_IO_HEADER = Struct(">HHHI")
 _IO_INIT = Struct(">IHIIII")
-_IO_NAMES = {int(one): packet_name(one) for one in PacketType}
+_IO_NAMES = {int(packet_type): packet_name(packet_type) for packet_type in PacketType}
 
 
-class Piece(msgspec.Struct, frozen=True):
-    """One message of a connection, or bytes of a stream; `data` with its length prefix."""
+class TrafficSegment(msgspec.Struct, frozen=True):
+    """One captured message or chunk of unrecognized bytes. `data` includes the length prefix."""
 
     direction: Direction
     kind: str
@@ -44,26 +45,30 @@ class Piece(msgspec.Struct, frozen=True):
     version: int | None = None
 
 
-class PersistVersion:
-    """The version in which a persistent connection goes on: that of the opening's header, then the one that the server
-    answered. None before an opening was seen."""
+class PersistVersionTracker:
+    """Tracker of the protocol version negotiated on a captured persistent connection.
+
+    `version` is None before the init message, then the version in its header, and finally the version in the server's
+    reply.
+    """
 
     def __init__(self) -> None:
         self.version: int | None = None
-        self._answered = False
+        self._has_reply = False
 
-    def see(self, kind: str, data: bytes) -> None:
-        """Take note of a message, after its own version was asked for."""
+    def observe(self, kind: str, data: bytes) -> None:
+        """Update the tracked version from a message. Read `version` for that message before calling this."""
         if kind in ("dbd_init", "rpc"):
             start = 6 if kind == "dbd_init" else 4
             if len(data) >= start + 2:
-                self.version, self._answered = max(_U16.unpack_from(data, start)[0], versions.OLDEST), False
-        elif kind == "persist" and not self._answered and self.version is not None:
-            self._answered = True
+                self.version, self._has_reply = max(_U16.unpack_from(data, start)[0], versions.OLDEST), False
+        elif kind == "persist" and not self._has_reply and self.version is not None:
+            self._has_reply = True
             if len(data) >= 6 and _U16.unpack_from(data, 4)[0] == MessageType.PERSIST_RC:
-                self._agree(data[6:])
+                self._apply_init_reply(data[6:])
 
-    def _agree(self, body: bytes) -> None:
+    def _apply_init_reply(self, body: bytes) -> None:
+        """Adopt the version in a PERSIST_RC body if it reports success and a supported version."""
         assert self.version is not None
         try:
             reply = decode_body(MessageType.PERSIST_RC, body, self.version)
@@ -73,95 +78,102 @@ class PersistVersion:
             self.version = reply.ret_info
 
 
-class Conversation:
-    """One connection, from its first byte."""
+class TrafficParser:
+    """Incremental parser of both directions of one captured connection, from its first byte."""
 
     def __init__(self) -> None:
-        self._held: dict[Direction, bytearray] = {"c2s": bytearray(), "s2c": bytearray()}
-        self._raw: set[Direction] = set()
+        self._buffers: dict[Direction, bytearray] = {"c2s": bytearray(), "s2c": bytearray()}
+        self._raw_directions: set[Direction] = set()
         self._mode = "frames"
-        self._persist = PersistVersion()
+        self._persist = PersistVersionTracker()
 
-    def feed(self, direction: Direction, data: bytes) -> list[Piece]:
-        """Bytes that travelled; what is complete by now."""
-        if direction in self._raw:
-            return [Piece(direction, "stream", data)] if data else []
-        held = self._held[direction]
-        held += data
-        pieces = []
-        while (size := self._size(held)) is not None:
+    def feed(self, direction: Direction, data: bytes) -> list[TrafficSegment]:
+        """Add captured bytes and return the segments that are now complete."""
+        if direction in self._raw_directions:
+            return [TrafficSegment(direction, "stream", data)] if data else []
+        buffer = self._buffers[direction]
+        buffer += data
+        segments = []
+        while (size := self._next_message_size(buffer)) is not None:
             if size < 0:
-                self._raw.add(direction)
-                size = len(held)
-            elif len(held) < size:
+                self._raw_directions.add(direction)
+                size = len(buffer)
+            elif len(buffer) < size:
                 break
-            piece = self._piece(direction, bytes(held[:size]))
-            del held[:size]
-            pieces.append(piece)
-        return pieces
+            segment = self._classify(direction, bytes(buffer[:size]))
+            del buffer[:size]
+            segments.append(segment)
+        return segments
 
-    def finish(self) -> list[Piece]:
-        """The connection ended: what is left of incomplete messages, as streams."""
-        pieces = [Piece(direction, "stream", bytes(held)) for direction, held in self._held.items() if held]
-        for held in self._held.values():
-            held.clear()
-        return pieces
+    def finish(self) -> list[TrafficSegment]:
+        """Return any incomplete messages as `stream` segments when the connection has closed."""
+        segments = [
+            TrafficSegment(direction, "stream", bytes(buffer)) for direction, buffer in self._buffers.items() if buffer
+        ]
+        for buffer in self._buffers.values():
+            buffer.clear()
+        return segments
 
-    def _size(self, held: bytearray) -> int | None:
-        """Bytes of the message that begins here: None while that is unknown, negative for bytes that are no message."""
+    def _next_message_size(self, buffer: bytearray) -> int | None:
+        """Return the size of the first buffered message, None if not yet known, or -1 if unrecognized."""
         if self._mode == "io":
-            if len(held) < _IO.size:
+            if len(buffer) < _IO_HEADER.size:
                 return None
-            kind, _, _, length = _IO.unpack_from(held)
-            return _IO.size + length if kind in _IO_NAMES and length <= MAX_PAYLOAD else -1
-        if len(held) < 8:
+            kind, _, _, length = _IO_HEADER.unpack_from(buffer)
+            return _IO_HEADER.size + length if kind in _IO_NAMES and length <= MAX_PAYLOAD else -1
+        if len(buffer) < 8:
             return None
-        (length,) = _U32.unpack_from(held)
+        (length,) = _U32.unpack_from(buffer)
         if not 2 <= length <= MAX_MESSAGE_SIZE:
             return -1
-        looks = guess_kind(_U32.pack(4) + bytes(held[4:8]))
-        return 4 + length if looks != "unknown" else -1
+        guessed_kind = guess_kind(_U32.pack(4) + bytes(buffer[4:8]))
+        return 4 + length if guessed_kind != "unknown" else -1
 
-    def _piece(self, direction: Direction, data: bytes) -> Piece:
-        if direction in self._raw:
-            return Piece(direction, "stream", data)
+    def _classify(self, direction: Direction, data: bytes) -> TrafficSegment:
+        """Determine the kind, name and version of one complete message."""
+        if direction in self._raw_directions:
+            return TrafficSegment(direction, "stream", data)
         if self._mode == "io":
-            return Piece(direction, "io", data, _IO_NAMES[_U16.unpack_from(data)[0]], None, self._persist.version)
+            return TrafficSegment(
+                direction, "io", data, _IO_NAMES[_U16.unpack_from(data)[0]], None, self._persist.version
+            )
         kind = guess_kind(data)
         if kind == "rpc":
-            return self._frame(direction, data)
+            return self._classify_frame(direction, data)
         if kind == "dbd_init":
-            return self._opening(direction, kind, data, *_U16.unpack_from(data, 4))
-        (number,) = _U16.unpack_from(data, 4)
+            return self._handle_persist_init(direction, kind, data, *_U16.unpack_from(data, 4))
+        (msg_type,) = _U16.unpack_from(data, 4)
         version = self._persist.version
         if kind == "unknown" or version is None:
-            return Piece(direction, "stream", data)
-        self._persist.see("persist", data)
-        return Piece(direction, "persist", data, message_name(number, version), number, version)
+            return TrafficSegment(direction, "stream", data)
+        self._persist.observe("persist", data)
+        return TrafficSegment(direction, "persist", data, message_name(msg_type, version), msg_type, version)
 
-    def _frame(self, direction: Direction, data: bytes) -> Piece:
+    def _classify_frame(self, direction: Direction, data: bytes) -> TrafficSegment:
+        """Classify frame-like data as an I/O init, a persistent connection init, an RPC or raw bytes."""
         (version,) = _U16.unpack_from(data, 4)
         if _is_io_init(data):
             self._mode = "io"
-            self._persist.see("rpc", data)
-            return Piece(direction, "io_init", data, "IO_INIT", None, version)
+            self._persist.observe("rpc", data)
+            return TrafficSegment(direction, "io_init", data, "IO_INIT", None, version)
         try:
             frame = decode_frame(data[4:])
         except DecodeError:
             frame = None
         if frame is None or not versions.is_supported(version):
-            return Piece(direction, "stream", data)
-        if frame.msg_type in INIT_NUMBERS:
-            return self._opening(direction, "rpc", data, frame.msg_type)
-        return Piece(direction, "rpc", data, message_name(frame.msg_type), frame.msg_type, version)
+            return TrafficSegment(direction, "stream", data)
+        if frame.msg_type in PERSIST_INIT_TYPES:
+            return self._handle_persist_init(direction, "rpc", data, frame.msg_type)
+        return TrafficSegment(direction, "rpc", data, message_name(frame.msg_type), frame.msg_type, version)
 
-    def _opening(self, direction: Direction, kind: str, data: bytes, number: int) -> Piece:
-        self._persist.see(kind, data)
-        return Piece(direction, kind, data, message_name(number), number, self._persist.version)
+    def _handle_persist_init(self, direction: Direction, kind: str, data: bytes, msg_type: int) -> TrafficSegment:
+        """Record the version of a persistent connection's init message and return its segment."""
+        self._persist.observe(kind, data)
+        return TrafficSegment(direction, kind, data, message_name(msg_type), msg_type, self._persist.version)
 
 
 def _is_io_init(data: bytes) -> bool:
-    """A frame is no io_init and the other way round: only one of them has a key that ends exactly with the data."""
+    """Return whether `data` is an I/O init message: its key ends the data and it is no valid frame."""
     if len(data) < _IO_INIT.size:
         return False
     *_, key_length = _IO_INIT.unpack_from(data)

@@ -1,7 +1,7 @@
-"""The body of a launch credential: what was allocated to a job and its step, node by node.
+"""Construction of a launch credential's body: the per-node allocation of a job and its step.
 
-The user's identity stands in fields of its own until 23.02 and in a nested record later; `credential_body` fills both,
-so that one body serves every version.
+The user identity is stored in top-level fields up to 23.02 and in a nested record later. `make_credential_body` fills
+in both, so one body works for every version.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from protocol.messages.common import StepId, UserIdentity
 from protocol.messages.credentials import CredentialBody
 from protocol.wire import Bits
 
-__all__ = ["NodeCores", "credential_body"]
+__all__ = ["NodeCores", "make_credential_body"]
 
 
 class NodeCores(msgspec.Struct, frozen=True):
-    """What a job and its step hold on one node; masks count the node's cores from 0, memory is in MiB."""
+    """The cores and memory allocated to a job and its step on one node. Mask bit 0 is its first core."""
 
     sockets: int
     cores_per_socket: int
@@ -31,7 +31,7 @@ class NodeCores(msgspec.Struct, frozen=True):
     step_memory_mib: int | None = None
 
 
-def credential_body(
+def make_credential_body(
     *,
     step_id: StepId,
     identity: UserIdentity,
@@ -49,12 +49,15 @@ def credential_body(
     std_out: str | None = None,
     std_err: str | None = None,
 ) -> CredentialBody:
-    """The body of a launch credential; `cores` has one entry per node of the job, host lists are folded text."""
-    layout = _runs((node.cores_per_socket, node.sockets) for node in cores)
-    cpus = _runs(node.cpus for node in cores)
-    job_memory = _runs(node.job_memory_mib for node in cores)
-    step_memory = _runs(node.step_memory_mib for node in cores if node.step_memory_mib is not None)
-    total = sum(node.sockets * node.cores_per_socket for node in cores)
+    """Build the body of a launch credential.
+
+    `cores` has one entry per node of the job. `job_nodes` and `step_nodes` are hostlist expressions.
+    """
+    layout = _run_length_encode((node.cores_per_socket, node.sockets) for node in cores)
+    cpus = _run_length_encode(node.cpus for node in cores)
+    job_memory = _run_length_encode(node.job_memory_mib for node in cores)
+    step_memory = _run_length_encode(node.step_memory_mib for node in cores if node.step_memory_mib is not None)
+    total_cores = sum(node.sockets * node.cores_per_socket for node in cores)
     body = CredentialBody(
         step_id=step_id,
         id=identity,
@@ -71,43 +74,44 @@ def credential_body(
         step_hostlist=step_nodes,
         job_hostlist=job_nodes,
         ctime=ctime_s,
-        tot_core_cnt=total,
-        job_core_bitmap=Bits(total, _joined(cores, "job_mask")),
-        step_core_bitmap=Bits(total, _joined(cores, "step_mask")),
+        tot_core_cnt=total_cores,
+        job_core_bitmap=Bits(total_cores, _concatenate_masks(cores, "job_mask")),
+        step_core_bitmap=Bits(total_cores, _concatenate_masks(cores, "step_mask")),
         core_array_size=len(layout),
         cores_per_socket=[value[0] for value, _ in layout],
         sockets_per_node=[value[1] for value, _ in layout],
-        sock_core_rep_count=[times for _, times in layout],
+        sock_core_rep_count=[count for _, count in layout],
         cpu_array_count=len(cpus),
         cpu_array=[value for value, _ in cpus],
-        cpu_array_reps=[times for _, times in cpus],
+        cpu_array_reps=[count for _, count in cpus],
         job_nhosts=len(cores),
         job_ntasks=ntasks,
         job_mem_alloc_size=len(job_memory),
         job_mem_alloc=[value for value, _ in job_memory],
-        job_mem_alloc_rep_count=[times for _, times in job_memory],
+        job_mem_alloc_rep_count=[count for _, count in job_memory],
         step_mem_alloc_size=len(step_memory),
         step_mem_alloc=[value for value, _ in step_memory],
-        step_mem_alloc_rep_count=[times for _, times in step_memory],
+        step_mem_alloc_rep_count=[count for _, count in step_memory],
     )
-    _spread_identity(body, identity)
+    _copy_identity_fields(body, identity)
     return body
 
 
-def _spread_identity(body: CredentialBody, identity: UserIdentity) -> None:
+def _copy_identity_fields(body: CredentialBody, identity: UserIdentity) -> None:
+    """Copy the user identity into the top-level fields that versions up to 23.02 use."""
     for name in identity.__struct_fields__:
         setattr(body, name, getattr(identity, name))
 
 
-def _runs(values: Iterable) -> list[tuple]:
-    """Run lengths: (value, times) of equal neighbours."""
-    return [(value, len(list(same))) for value, same in groupby(values)]
+def _run_length_encode(values: Iterable) -> list[tuple]:
+    """Return (value, count) for each run of equal values."""
+    return [(value, len(list(group))) for value, group in groupby(values)]
 
 
-def _joined(cores: Sequence[NodeCores], mask: str) -> int:
-    """The masks of all nodes side by side, each as wide as its node has cores."""
+def _concatenate_masks(cores: Sequence[NodeCores], mask_field: str) -> int:
+    """Concatenate the core masks of all nodes into one bitmap, with one bit per core."""
     joined = offset = 0
     for node in cores:
-        joined |= getattr(node, mask) << offset
+        joined |= getattr(node, mask_field) << offset
         offset += node.sockets * node.cores_per_socket
     return joined

@@ -1,8 +1,8 @@
-"""Numbers of the accounting half of the wire: what records, filters and persistent connections carry.
+"""Constants of the slurmdbd protocol, used in accounting records, filters and persistent connections.
 
-Names are Slurm's own without their common prefix, as in `protocol.constants`. Several flag words carry in their upper
-bits how the rest is meant when a record travels in a modification: NOTSET leaves the flags as they are, ADD and REMOVE
-change only those that are named.
+Members use Slurm's names without the common prefix, as in `protocol.constants`. In a modify request, the upper bits of
+several flag fields select the operation: NOTSET leaves the flags unchanged, and ADD and REMOVE change only the given
+flags.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ __all__ = [
 
 FEDERATION_STATE_BASE = 0x0F
 PURGE_BASE = 0xFFFF
-"""Low half of a purge age: how many of the units that the flags name."""
+"""Mask for the low 16 bits of a purge age, which count the units selected by `PurgeFlag`."""
 RC_AS_CLUSTER_ID = 0x80000000
-"""Bit in the return code of DBD_REGISTER_CTLD's answer (24.11): the rest of it is the cluster's id."""
+"""Flag in the return code of DBD_REGISTER_CTLD (since 24.11): the other bits hold the cluster id."""
 
 
 class AdminLevel(IntEnum):
-    """What a user may change in the accounting database."""
+    """A user's privilege level in the accounting database."""
 
     NOTSET = 0
     NONE = 1
@@ -60,7 +60,7 @@ class AdminLevel(IntEnum):
 
 
 class ClusterClass(IntEnum):
-    """Use that a cluster is meant for."""
+    """Classification of a cluster by its intended use."""
 
     NONE = 0
     CAPABILITY = 1
@@ -69,7 +69,7 @@ class ClusterClass(IntEnum):
 
 
 class EventType(IntEnum):
-    """What an event happened to."""
+    """Subject of an entry in the event table: a cluster or a node."""
 
     ALL = 0
     CLUSTER = 1
@@ -77,7 +77,7 @@ class EventType(IntEnum):
 
 
 class ProblemType(IntEnum):
-    """What is wrong with an association that DBD_GOT_PROBS lists (it stands in the record's id)."""
+    """Problem of an association listed by DBD_GOT_PROBS, stored in the record's `id` field."""
 
     NOT_SET = 0
     ACCT_NO_ASSOC = 1
@@ -94,7 +94,7 @@ class ResourceType(IntEnum):
 
 
 class UpdateType(IntEnum):
-    """What an object of ACCOUNTING_UPDATE_MSG tells the controller."""
+    """Type of change that an update object in ACCOUNTING_UPDATE_MSG reports to the controller."""
 
     NOTSET = 0
     ADD_USER = 1
@@ -124,7 +124,7 @@ class UpdateType(IntEnum):
 
 
 class NodeStateChange(IntEnum):
-    """What DBD_NODE_STATE reports."""
+    """Node state transition reported by DBD_NODE_STATE."""
 
     DOWN = 1
     UP = 2
@@ -156,7 +156,7 @@ class FederationState(IntEnum):
 
 
 class PersistType(IntEnum):
-    """Who opens a persistent connection to whom."""
+    """Purpose of a persistent connection, such as accounting or federation."""
 
     NONE = 0
     DBD = 1
@@ -180,7 +180,7 @@ class PersistFlag(IntFlag):
 
 
 class CoordSet(IntEnum):
-    """How a user came to coordinate an account."""
+    """Origin of a user's coordinator role for an account."""
 
     INDIRECT = 0
     DIRECT = 1
@@ -314,7 +314,7 @@ class JobCondFlag(IntFlag):
 
 
 class DbJobFlag(IntFlag):
-    """How a job came to be scheduled."""
+    """Accounting flags that record how a job was scheduled."""
 
     NOTSET = 0x1
     SUBMIT = 0x2

@@ -1,7 +1,7 @@
-"""Error numbers of Slurm and the text that its client programs print for each.
+"""Slurm's error codes and the messages that its clients print for them.
 
-Answers carry the bare number (RESPONSE_SLURM_RC); the client turns it into text. Numbers below 1000 are the system's
-own errno values. One that a later release has given another meaning has a text for that, which is not Slurm's.
+RESPONSE_SLURM_RC carries only the number, and the client converts it to text. Numbers below 1000 are system errno
+values. If a later release reassigned a number, its message describes the new meaning in FLURM's own wording.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ __all__ = ["Errno", "errno_text"]
 
 
 class Errno(IntEnum):
-    """Number that a Slurm answer carries; `text` is what clients print for it."""
+    """A Slurm error code. `text` is the message that clients print for it."""
 
     text: str
 
@@ -469,9 +469,11 @@ _TEXTS = {int(member): member.text for member in Errno if member.text}
 _NAMES = {int(member): member.name.partition("_")[2].replace("_", " ").capitalize() for member in Errno}
 
 
-def errno_text(number: int, otherwise: str = "") -> str:
-    """The text that a Slurm client prints for `number`; the system's own for its numbers. For one that has none
-    `otherwise`, if given, or else its name in words."""
+def errno_text(number: int, default: str = "") -> str:
+    """Return the message that a Slurm client prints for a Slurm or system error code.
+
+    For a code without a message, return `default` if given, or else a phrase derived from the code's name.
+    """
     if 0 < number < 1000:
         return os.strerror(number)
-    return _TEXTS.get(number) or otherwise or _NAMES.get(number) or f"Unknown error {number}"
+    return _TEXTS.get(number) or default or _NAMES.get(number) or f"Unknown error {number}"

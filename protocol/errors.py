@@ -1,6 +1,7 @@
-"""What can be wrong with bytes and records: DecodeError is their fault, EncodeError is ours.
+"""Exceptions of the protocol package.
 
-`Errno` (in `protocol.errno`) holds the numbers that answers carry; both are offered here.
+DecodeError means that the peer sent invalid bytes. EncodeError means that our own code built an invalid record. Slurm's
+error codes are re-exported from `protocol.errno`.
 """
 
 from __future__ import annotations
@@ -11,20 +12,20 @@ __all__ = ["DecodeError", "EncodeError", "Errno", "ProtocolError", "errno_text"]
 
 
 class ProtocolError(Exception):
-    """Base of everything that this package raises on purpose."""
+    """Base class of the expected errors of the protocol package."""
 
 
 class DecodeError(ProtocolError):
-    """Bytes that are not what they should be. `field` is a dotted path, `offset` counts from the start of the body."""
+    """Malformed wire data. `field` is a dotted path, and `offset` is relative to the start of the body."""
 
     def __init__(self, message: str, field: str = "", offset: int | None = None, reason: str = "") -> None:
         self.message, self.field, self.offset, self.reason = message, field, offset, reason
-        where = "" if offset is None else f" at byte {offset}"
-        super().__init__(f"{message}{'.' if field else ''}{field}{where}: {reason or 'malformed'}")
+        location = "" if offset is None else f" at byte {offset}"
+        super().__init__(f"{message}{'.' if field else ''}{field}{location}: {reason or 'malformed'}")
 
 
 class EncodeError(ProtocolError):
-    """A record that cannot be written: a value out of range, a missing field, a wrong type."""
+    """A record that cannot be encoded because a value is missing, out of range or of the wrong type."""
 
     def __init__(self, message: str, field: str = "", reason: str = "") -> None:
         self.message, self.field, self.reason = message, field, reason

@@ -1,8 +1,8 @@
-"""One request and one reply: whole frames from records, with the credential that each version wants.
+"""Construction of complete request and reply frames, signed as each protocol version requires.
 
-Requests always carry a credential. Replies of 22.05 carry the daemon's; from 23.02 on a reply says by a header flag
-that it has none, except a few of the node daemon's (ping, registration, step statistics) which are signed in every
-version. A reply has the version of its request and starts from its flags.
+Requests always carry a credential. In 22.05, replies carry the daemon's credential. Since 23.02, replies set the
+NO_AUTH_CRED header flag instead, except for the node daemon replies in `SIGNED_REPLIES`. A reply uses the version of
+its request and inherits some of its flags.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ SIGNED_REPLIES = frozenset(
         MessageType.RESPONSE_ACCT_GATHER_ENERGY,
     }
 )
-"""Replies of the node daemon that carry a credential in every version (most of them seen in recorded traffic)."""
+"""Node daemon replies that are signed in every version. Most were confirmed in recorded traffic."""
 
-_REPLY_TYPES = {each for each in MessageType if each.name.startswith("RESPONSE_")}
+_REPLY_TYPES = {msg_type for msg_type in MessageType if msg_type.name.startswith("RESPONSE_")}
 _REPLY_TYPES |= {MessageType.PERSIST_RC, MessageType.SRUN_TIMEOUT}  # The latter answers REQUEST_JOB_END_TIME.
 _REPLY_TYPES -= {MessageType.RESPONSE_UPDATE_JOB_MEM}  # Nodes send it to the controller as a request.
-_KEPT_FLAGS = int(HeaderFlag.GLOBAL_AUTH_KEY | HeaderFlag.CONNECTION | HeaderFlag.USE_BCAST_NETWORK)
+_INHERITED_FLAGS = int(HeaderFlag.GLOBAL_AUTH_KEY | HeaderFlag.CONNECTION | HeaderFlag.USE_BCAST_NETWORK)
 _NO_CREDENTIAL = int(HeaderFlag.NO_AUTH_CRED)
 
 
@@ -49,7 +49,7 @@ def make_request(
     flags: int = 0,
     forward: Forward | None = None,
 ) -> bytes:
-    """A request with its length prefix. Raises EncodeError."""
+    """Encode and sign a request frame, including its length prefix. Raises EncodeError."""
     body = encode_body(msg_type, record, version)
     auth = signer.auth_section(msg_type, body, now_s, restrict_uid, version)
     return encode_frame(Frame(msg_type, version, flags, body, auth, forward))
@@ -73,14 +73,14 @@ def make_reply(
     peer_uid: int = ANY,
     ret_list: list[RetItem] | None = None,
 ) -> bytes:
-    """The reply to `request` with its length prefix; `record` may be a body that is packed already.
+    """Encode the reply frame for `request`, including its length prefix.
 
-    `signer`, `now_s` and `peer_uid` (the only uid that may read the credential) matter where the reply is signed: to
-    22.05, and for `SIGNED_REPLIES`; without a signer such a reply has hash-less anonymity and clients refuse it, so
-    ValueError.
+    `record` may be a pre-encoded body. `signer`, `now_s` and `peer_uid` (the only uid that may decode the credential)
+    apply only to signed replies: those of 22.05 and `SIGNED_REPLIES`. Raises ValueError if such a reply has no signer,
+    because clients would reject it.
     """
     body = record if isinstance(record, bytes) else encode_body(msg_type, record, request.version)
-    flags = request.flags & _KEPT_FLAGS
+    flags = request.flags & _INHERITED_FLAGS
     reply = Frame(msg_type, request.version, flags, body, ret_list=ret_list or [])
     if is_signed_reply(msg_type, request.version):
         if signer is None:

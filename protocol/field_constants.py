@@ -1,6 +1,6 @@
-"""Enums and flags that single fields of messages take, beyond the states and flags in `protocol.constants`.
+"""Enums and flags of individual message fields.
 
-They are there for whoever reads the wire (`Field.means`); FLURM decides by few of them. Import them from
+Most are used only to display decoded messages (see `Field.means`); few affect FLURM's behaviour. Import them from
 `protocol.constants`.
 """
 
@@ -59,7 +59,7 @@ class AccelBind(IntFlag):
 
 
 class AssocMgrFlag(IntFlag):
-    """What `scontrol show assoc_mgr` wants to see."""
+    """Record types requested by `scontrol show assoc_mgr`."""
 
     ASSOC = 1
     USERS = 2
@@ -114,7 +114,7 @@ class CertFlag(IntFlag):
 
 
 class Compression(IntEnum):
-    """How the block of a broadcast file is compressed."""
+    """Compression method of an sbcast file block."""
 
     OFF = 0
     LZ4 = 2
@@ -134,7 +134,7 @@ class ContainerStatus(IntEnum):
 
 
 class CpuBindType(IntFlag):
-    """CPU binding of the tasks of a job or step: the bits of `CpuBind` that fit into 16."""
+    """CPU binding of a job's or step's tasks: the `CpuBind` flags that fit in 16 bits."""
 
     VERBOSE = 1
     TO_THREADS = 2
@@ -153,7 +153,7 @@ class CpuBindType(IntFlag):
 
 
 class CpuFrequency(IntEnum):
-    """CPU frequencies that are not given in kHz."""
+    """Symbolic CPU frequencies and governors, used instead of a value in kHz."""
 
     LOW = 0x80000001
     MEDIUM = 0x80000002
@@ -198,7 +198,7 @@ class DependencyState(IntEnum):
 
 
 class DynamicNode(IntEnum):
-    """How a node came to be."""
+    """Registration type of a node: static, dynamic future or dynamic normal."""
 
     NONE = 0
     FUTURE = 1
@@ -206,7 +206,7 @@ class DynamicNode(IntEnum):
 
 
 class HealthCheckState(IntFlag):
-    """HealthCheckNodeState; before 25.11 CYCLE was OLD_CYCLE, and ANY 15."""
+    """Values of the HealthCheckNodeState setting. Before 25.11, CYCLE was OLD_CYCLE and ANY was 15."""
 
     IDLE = 1
     ALLOC = 2
@@ -220,14 +220,14 @@ class HealthCheckState(IntFlag):
 
 
 class JobDefault(IntEnum):
-    """What a default of a partition's jobs is about."""
+    """Type of a partition's job default: DefCpuPerGPU or DefMemPerGPU."""
 
     CPU_PER_GPU = 1
     MEM_PER_GPU = 2
 
 
 class JobExclusive(IntEnum):
-    """What a job has nodes for itself against (26.05)."""
+    """Scope of a job's `--exclusive` option (since 26.05)."""
 
     NONE = 0
     NODE = 1
@@ -251,7 +251,7 @@ class LogFormatFlag(IntFlag):
 
 
 class LogLevel(IntEnum):
-    """How much a daemon logs."""
+    """Log level of a Slurm daemon."""
 
     QUIET = 0
     FATAL = 1
@@ -267,7 +267,7 @@ class LogLevel(IntEnum):
 
 
 class PriorityFlag(IntFlag):
-    """PriorityFlags."""
+    """Values of the PriorityFlags setting."""
 
     ACCRUE_ALWAYS = 1
     MAX_TRES = 2
@@ -284,7 +284,7 @@ class PriorityFlag(IntFlag):
 
 
 class PriorityReset(IntEnum):
-    """PriorityUsageResetPeriod."""
+    """Values of the PriorityUsageResetPeriod setting."""
 
     NONE = 0
     NOW = 1
@@ -296,7 +296,7 @@ class PriorityReset(IntEnum):
 
 
 class ProfileFlag(IntFlag):
-    """What a job's profile gathers."""
+    """Types of profiling data collected for a job (`--profile`)."""
 
     NONE = 1
     ENERGY = 2
@@ -306,7 +306,7 @@ class ProfileFlag(IntFlag):
 
 
 class PropagatePriority(IntEnum):
-    """PropagatePrioProcess."""
+    """Values of the PropagatePrioProcess setting."""
 
     OFF = 0
     ON = 1
@@ -314,14 +314,14 @@ class PropagatePriority(IntEnum):
 
 
 class RebootFlag(IntFlag):
-    """How nodes are rebooted."""
+    """Options of a node reboot request."""
 
     ASAP = 1
     FORCE = 2
 
 
 class ReconfigFlag(IntFlag):
-    """ReconfigFlags."""
+    """Values of the ReconfigFlags setting."""
 
     KEEP_PART_INFO = 1
     KEEP_PART_STAT = 2
@@ -330,7 +330,7 @@ class ReconfigFlag(IntFlag):
 
 
 class SelectPlugin(IntEnum):
-    """Which plugin wrote data about selected resources."""
+    """Ids of the select plugins, which tag plugin-specific data in a message."""
 
     CONS_RES = 101
     LINEAR = 102
@@ -342,7 +342,7 @@ class SelectPlugin(IntEnum):
 
 
 class Signal(IntEnum):
-    """Signals of Linux, and those that Slurm's daemons give a meaning of their own."""
+    """Linux signal numbers and the pseudo-signals of Slurm's daemons."""
 
     NONE = 0
     HUP = 1
@@ -389,7 +389,7 @@ class Signal(IntEnum):
 
 
 class SpecialStep(IntEnum):
-    """Step ids that are not numbers of ordinary steps."""
+    """Reserved step ids for interactive, batch, extern and pending steps."""
 
     INTERACTIVE = 0xFFFFFFFA
     BATCH = 0xFFFFFFFB
@@ -398,14 +398,14 @@ class SpecialStep(IntEnum):
 
 
 class StatsCommand(IntEnum):
-    """What is to be done with the controller's statistics."""
+    """Operation of an sdiag request: get or reset the controller's statistics."""
 
     RESET = 0
     GET = 1
 
 
 class SwitchPlugin(IntEnum):
-    """Which plugin wrote data about a network."""
+    """Ids of the switch plugins, which tag interconnect data in a message."""
 
     NONE = 100
     GENERIC = 101
@@ -422,7 +422,7 @@ class TaskDistributionFlag(IntFlag):
 
 
 class TopologyPlugin(IntEnum):
-    """Which plugin describes the network."""
+    """Ids of the topology plugins."""
 
     FLAT = 100
     TORUS3D = 101
@@ -438,7 +438,7 @@ class TriggerFlag(IntFlag):
 
 
 class TriggerResource(IntEnum):
-    """What a trigger watches."""
+    """Type of resource that a trigger watches."""
 
     JOB = 1
     NODE = 2
@@ -450,7 +450,7 @@ class TriggerResource(IntEnum):
 
 
 class TriggerType(IntFlag):
-    """Which events a trigger fires at."""
+    """Events that fire a trigger."""
 
     UP = 1
     DOWN = 2
@@ -477,7 +477,7 @@ class TriggerType(IntFlag):
 
 
 class UpdateMode(IntEnum):
-    """What an update does to a list."""
+    """Operation of a list update: replace, add or remove."""
 
     SET = 0
     ADD = 1
@@ -485,7 +485,7 @@ class UpdateMode(IntEnum):
 
 
 class X11Flag(IntFlag):
-    """Whose X11 connection a job forwards."""
+    """Nodes of a job for which X11 is forwarded (`--x11`)."""
 
     ALL = 1
     BATCH = 2

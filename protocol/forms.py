@@ -1,18 +1,19 @@
-"""Kept wire forms: what was packed before is looked up instead of being packed again.
+"""Caches of encoded field values, used by the generated `pack` functions.
 
-Records repeat their values: the partition, the working directory, and above all that nothing was asked for. So the
-compiled packers ask a table for the form of a text, and for the forms of texts and bitmaps that stand beside each
-other, with the few numbers between them, ask with all of them at once. A table makes what it lacks, and is emptied when
-it is full, so what varies from record to record costs a little more and never much memory. Names tell how much a field
-varies: one of `VARIED` is not looked up at all, one of `OWN` not together with others. Readers in many threads share
-the tables without a lock: each access is one dict operation, and a form that two of them make is the same.
+Records repeat many values, such as the partition, the working directory and especially unset options. The generated
+code therefore looks up the encoding of a string, or of a whole run of adjacent strings, bitmaps and a few scalars. A
+cache encodes on a miss and is cleared when full, so unique values cost a little time but not much memory. Fields in
+`UNCACHED_FIELDS` bypass the caches, and those in `PER_USER_FIELDS` are never part of a run.
 
-What is equal has one form: a number of the wrong type that equals one packed before (2.0, 2) passes. Real numbers are
-therefore never looked up, -0.0 and 0.0 are not the same on the wire.
+Threads share the caches without a lock: each access is one dict operation, and concurrent misses produce the same
+bytes.
 
-Memory: the table of texts holds at most 4096 forms of 256 bytes, that of a place in a layout 512 forms of 512 bytes. An
-entry is 0.3 to 1 KiB with what it is looked up by, so a place whose values never come again costs half a MiB at most; a
-job record has about 20 such places in each release.
+Keys are compared by equality, so a number of the wrong type is accepted if an equal one is cached (2.0 and 2). Floats
+are never cached, because -0.0 and 0.0 have different encodings.
+
+The string cache holds at most 4096 encodings of 256 bytes, and each run's cache 512 encodings of 512 bytes. An entry
+takes 0.3 to 1 KiB with its key, so a run whose values never repeat costs at most 0.5 MiB. A job record has about 20
+runs per release.
 """
 
 from __future__ import annotations
@@ -22,11 +23,19 @@ from struct import Struct
 from typing import Any
 
 from protocol.schema import Scalar, WireType, bits
-from protocol.wire import bits_form
+from protocol.wire import encode_bits
 
-__all__ = ["OWN", "TEXT", "VARIED", "RecordForms", "Run", "forget", "text_form"]
+__all__ = [
+    "PER_USER_FIELDS",
+    "STRING_CACHE",
+    "UNCACHED_FIELDS",
+    "FieldRunCache",
+    "NestedRecordCache",
+    "clear_encode_caches",
+    "encode_string",
+]
 
-VARIED = frozenset(
+UNCACHED_FIELDS = frozenset(
     {
         *("argv", "batch_host", "name", "node_addr", "node_hostname", "node_inx", "nodes", "script"),
         *("alloc_sid", "array_job_id", "array_task_id", "job_id", "priority", "sluid"),
@@ -35,99 +44,106 @@ VARIED = frozenset(
         *("assoc_id", "bitflags", "group_id", "user_id"),
     }
 )
-"""Fields that differ from record to record: every look-up with one of them would fail."""
+"""Fields that differ between records, so a cache lookup would always miss."""
 
-OWN = frozenset(
+PER_USER_FIELDS = frozenset(
     {"account", "command", "mail_user", "std_err", "std_in", "std_out", "submit_line", "user_name", "work_dir"}
 )
-"""Texts that come again with a user's other jobs, but not beside the same neighbours: looked up alone."""
+"""Strings that repeat across a user's jobs while adjacent fields vary. They are cached individually."""
 
 _U32 = Struct(">I")
-_MOST_TEXTS = 4096
-_MOST_RUNS = 512
-_LONGEST = 256
-"""What is longer than this many bytes is not kept."""
+_MAX_CACHED_STRINGS = 4096
+_MAX_CACHED_RUNS = 512
+_MAX_ENTRY_BYTES = 256
+"""Longer encodings are not cached."""
 
 
-def text_form(text: str | None) -> bytes:
-    """Length with the terminating zero, bytes, zero; of None, the length 0. Raises AttributeError for what is no
-    text."""
+def encode_string(text: str | None) -> bytes:
+    """Encode a string as its length (including the NUL), its bytes and a NUL. None has length 0.
+
+    Raises AttributeError if the value is not a string.
+    """
     if text is None:
         return b"\0\0\0\0"
     raw = text.encode("utf-8", "surrogateescape")
     return b"%b%b\0" % (_U32.pack(len(raw) + 1), raw)
 
 
-class _Table(dict[Any, bytes]):
-    """Forms by what they are the form of."""
+class _EncodeCache(dict[Any, bytes]):
+    """Bounded cache from values to their wire encodings, which encodes on a miss."""
 
-    most = _MOST_RUNS
-    longest = _LONGEST
+    max_entries = _MAX_CACHED_RUNS
+    max_entry_bytes = _MAX_ENTRY_BYTES
 
     def __init__(self) -> None:
-        _TABLES.append(self)
+        _CACHES.append(self)
 
     def __missing__(self, key: Any) -> bytes:
-        """Raises what packing raises, and TypeError for what cannot be looked up."""
-        form = self.make(key)
-        if len(form) <= self.longest:
-            if len(self) >= self.most:
-                self.clear()
-            self[key] = form
-        return form
+        """Encode `key` and cache the result if it is short enough.
 
-    def make(self, key: Any) -> bytes:
+        Encoding errors propagate. Looking up an unhashable key raises TypeError.
+        """
+        encoded = self.encode(key)
+        if len(encoded) <= self.max_entry_bytes:
+            if len(self) >= self.max_entries:
+                self.clear()
+            self[key] = encoded
+        return encoded
+
+    def encode(self, key: Any) -> bytes:
+        """Return the wire encoding of `key`, bypassing the cache."""
         raise NotImplementedError
 
 
-_TABLES: list[_Table] = []
+_CACHES: list[_EncodeCache] = []
 
 
-def forget() -> None:
-    """Empty all tables, as they are before the first look-up: for measurements."""
-    for table in _TABLES:
-        table.clear()
+def clear_encode_caches() -> None:
+    """Clear all encode caches, so that benchmarks can measure a cold start."""
+    for cache in _CACHES:
+        cache.clear()
 
 
-class _Texts(_Table):
-    """The forms of single texts."""
+class _StringCache(_EncodeCache):
+    """Cache of the encodings of individual strings."""
 
-    most = _MOST_TEXTS
+    max_entries = _MAX_CACHED_STRINGS
 
-    def make(self, key: str | None) -> bytes:
-        return text_form(key)
-
-
-TEXT = _Texts()
+    def encode(self, key: str | None) -> bytes:
+        return encode_string(key)
 
 
-class Run(_Table):
-    """The joined forms of the values at one place of one layout: texts, bitmaps, numbers."""
+STRING_CACHE = _StringCache()
 
-    longest = 2 * _LONGEST
+
+class FieldRunCache(_EncodeCache):
+    """Cache of the combined encoding of a run of adjacent fields, keyed by the tuple of their values."""
+
+    max_entry_bytes = 2 * _MAX_ENTRY_BYTES
 
     def __init__(self, types: Iterable[WireType]) -> None:
         super().__init__()
-        self._makers = [_maker(of) for of in types]
+        self._encoders = [_get_encoder(wire_type) for wire_type in types]
 
-    def make(self, key: tuple[Any, ...]) -> bytes:
-        return b"".join([make(value) for make, value in zip(self._makers, key, strict=True)])
+    def encode(self, key: tuple[Any, ...]) -> bytes:
+        return b"".join([encoder(value) for encoder, value in zip(self._encoders, key, strict=True)])
 
 
-class RecordForms(_Table):
-    """The forms of a small record inside another, by its values."""
+class NestedRecordCache(_EncodeCache):
+    """Cache of the encodings of a small nested record, keyed by the tuple of its field values."""
 
     def __init__(self, record: Callable[..., Any], pack: Callable[[Any, bytearray], None]) -> None:
         super().__init__()
         self._record, self._pack = record, pack
 
-    def make(self, key: tuple[Any, ...]) -> bytes:
+    def encode(self, key: tuple[Any, ...]) -> bytes:
         out = bytearray()
         self._pack(self._record(*key), out)
         return bytes(out)
 
 
-def _maker(of: WireType) -> Callable[[Any], bytes]:
-    if isinstance(of, Scalar):
-        return Struct(">" + of.code).pack
-    return bits_form if of is bits else TEXT.__getitem__
+def _get_encoder(wire_type: WireType) -> Callable[[Any], bytes]:
+    """Return the function that encodes one scalar, bitmap or string of the given wire type."""
+    if isinstance(wire_type, Scalar):
+        return Struct(">" + wire_type.code).pack
+    return encode_bits if wire_type is bits else STRING_CACHE.__getitem__

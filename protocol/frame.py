@@ -1,13 +1,12 @@
-"""Frames: `u32 length | header | auth section | body`, taken apart and put together.
+"""Encoding and decoding of Slurm frames: `u32 length | header | auth section | body`.
 
-A connection carries one request and one reply, each one frame. `FrameReader` cuts a byte stream into frames and refuses
-lengths above its limit before anything is stored. `decode_frame` reads header and auth section and leaves the body as
-bytes: whoever serves the message checks the credential (`protocol.auth`) before it looks inside (`protocol.codec`).
+A connection carries one request frame and one reply frame. `FrameReader` splits a byte stream into frames and rejects
+an oversized frame as soon as its length is known. `decode_frame` leaves the body as bytes, so that a server can verify
+the credential (`protocol.auth`) before decoding it (`protocol.codec`).
 
-The header names further nodes in `forward` (the receiver passes header, credential and body on) and brings their
-answers in `ret_list`. Versions below 22.05 have the same header with one more u16 behind the flags; such a frame can
-be read as far as its body. Nearly every frame has none of all this, no address, and a MUNGE credential or none: such a
-usual one is read and written in one step.
+The header's `forward` section lists nodes to which the receiver must relay the frame, and `ret_list` carries their
+replies. Nearly all frames have neither, have no origin address, and use MUNGE or no credential. A fast path handles
+these in one step.
 """
 
 from __future__ import annotations
@@ -33,28 +32,37 @@ from protocol.schema import Record
 from protocol.versions import Version
 from protocol.wire import Address, read_address, write_address
 
-__all__ = ["AuthSection", "Forward", "Frame", "FrameReader", "RetItem", "decode_frame", "encode_frame", "frame_parts"]
+__all__ = [
+    "AuthSection",
+    "Forward",
+    "Frame",
+    "FrameReader",
+    "RetItem",
+    "decode_frame",
+    "encode_frame",
+    "encode_frame_parts",
+]
 
 _LENGTH = Struct(">I")
 _HEADER = Struct(">HHHIH")
 _OLD_HEADER = Struct(">HHHHIH")
-_USUAL = Struct(">HHHI10sI")
-_USUAL_OUT = Struct(">IHHHI10sI")
-_USUAL_UNSIGNED = Struct(">IHHHI6x")
-_ONLY_MUNGE = bytes(6) + AUTH_PLUGIN_MUNGE.to_bytes(4, "big")
-"""No forwards, no answers, no address; the plugin."""
-_NOWHERE = Address()
+_FAST_HEADER = Struct(">HHHI10sI")
+_FAST_HEADER_OUT = Struct(">IHHHI10sI")
+_FAST_HEADER_UNSIGNED = Struct(">IHHHI6x")
+_PLAIN_MUNGE_BYTES = bytes(6) + AUTH_PLUGIN_MUNGE.to_bytes(4, "big")
+"""Header bytes for no forwarding, no `ret_list` and no origin address, followed by the MUNGE plugin id."""
+_NO_ADDRESS = Address()
 _FORWARD = Struct(">IH")
 _RET = Struct(">IH")
 _U16 = Struct(">H")
 _U32 = Struct(">I")
-_TWO_IDS = Struct(">II")
+_UID_GID = Struct(">II")
 _NO_AUTH = int(HeaderFlag.NO_AUTH_CRED)
-_ADDRS = int(HeaderFlag.PACK_ADDRS)
+_PACK_ADDRS = int(HeaderFlag.PACK_ADDRS)
 
 
 class Forward(msgspec.Struct):
-    """To which further nodes the receiver passes the message on, and how long it waits for them."""
+    """The forwarding section of a header: the nodes to relay the message to, and the timeout."""
 
     nodes: str | None = None
     timeout_ms: int = 0
@@ -65,7 +73,7 @@ class Forward(msgspec.Struct):
 
 
 class RetItem(msgspec.Struct):
-    """Answer of one node that a message was forwarded to."""
+    """The reply of one node to a forwarded message."""
 
     node_name: str | None = None
     msg_type: int = 0
@@ -74,7 +82,7 @@ class RetItem(msgspec.Struct):
 
 
 class AuthSection(msgspec.Struct):
-    """The credential of a frame as it travels; `token` is the MUNGE text or the token, by plugin."""
+    """The unverified credential of a frame. `token` is a MUNGE credential or a JWT, depending on the plugin."""
 
     plugin_id: int = AUTH_PLUGIN_MUNGE
     token: str | None = None
@@ -85,7 +93,7 @@ class AuthSection(msgspec.Struct):
 
 
 class Frame(msgspec.Struct):
-    """One message as it stands on the wire, body undecoded."""
+    """One Slurm message with its header fields, credential and undecoded body."""
 
     msg_type: int
     version: int = versions.NEWEST
@@ -96,13 +104,13 @@ class Frame(msgspec.Struct):
     ret_list: list[RetItem] = []
     orig_addr: Address = Address()
     sender_uid: int = 0xFFFFFFFF
-    """Who was proven to have sent it, for whom alone answers are then; not on the wire."""
+    """The authenticated sender, to whom reply credentials are restricted. Not sent on the wire."""
 
 
 class FrameReader:
-    """Cuts a stream into frames: feed it what arrives, take what is complete.
+    """Incremental splitter of a byte stream into length-prefixed frames.
 
-    Holds at most one incomplete frame. `limit` is the largest length accepted (Slurm's own limit is 1 GiB).
+    At most one incomplete frame is buffered. `limit` is the maximum frame length (Slurm's own limit is 1 GiB).
     """
 
     def __init__(self, limit: int = MAX_MESSAGE_SIZE) -> None:
@@ -110,17 +118,17 @@ class FrameReader:
         self._buffer = bytearray()
 
     def feed(self, data: bytes | memoryview) -> None:
-        """Take bytes from the stream. Raises DecodeError as soon as a length is above the limit."""
+        """Buffer received bytes. Raises DecodeError as soon as a frame length exceeds the limit."""
         self._buffer += data
-        self._check()
+        self._check_length()
 
     def __iter__(self) -> Iterator[bytes]:
-        """The complete frames, without their length prefix."""
+        """Consume and yield the complete frames, without their length prefixes."""
         while (frame := self.next_frame()) is not None:
             yield frame
 
     def next_frame(self) -> bytes | None:
-        """The next complete frame without its length prefix, None when there is none yet."""
+        """Consume and return the next frame without its length prefix, or None if it is incomplete."""
         if len(self._buffer) < 4:
             return None
         (length,) = _LENGTH.unpack_from(self._buffer)
@@ -129,23 +137,24 @@ class FrameReader:
         with memoryview(self._buffer) as view:
             frame = bytes(view[4 : 4 + length])
         del self._buffer[: 4 + length]
-        self._check()
+        self._check_length()
         return frame
 
     @property
-    def missing(self) -> int:
-        """Bytes that the frame in progress still needs; 4 or fewer while its length is unknown."""
+    def missing_bytes(self) -> int:
+        """The number of bytes needed to complete the current frame, or its length prefix if that is partial."""
         if len(self._buffer) < 4:
             return 4 - len(self._buffer)
         (length,) = _LENGTH.unpack_from(self._buffer)
         return max(4 + length - len(self._buffer), 0)
 
     @property
-    def pending(self) -> int:
-        """Bytes held that belong to no complete frame yet."""
+    def buffered_bytes(self) -> int:
+        """The number of buffered bytes not yet returned as frames."""
         return len(self._buffer)
 
-    def _check(self) -> None:
+    def _check_length(self) -> None:
+        """Raise DecodeError if the next frame's declared length exceeds the limit."""
         if len(self._buffer) >= 4:
             (length,) = _LENGTH.unpack_from(self._buffer)
             if length > self.limit:
@@ -155,12 +164,12 @@ class FrameReader:
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """The frame with its length prefix. Raises EncodeError."""
-    return b"".join(frame_parts(frame))
+    """Encode a frame, including its length prefix. Raises EncodeError."""
+    return b"".join(encode_frame_parts(frame))
 
 
-def frame_parts(frame: Frame) -> tuple[bytes, bytes]:
-    """The frame in two pieces, the second its body as it is: what is large need not be copied. Raises EncodeError."""
+def encode_frame_parts(frame: Frame) -> tuple[bytes, bytes]:
+    """Encode a frame as (bytes before the body, body), to avoid copying a large body. Raises EncodeError."""
     if not versions.is_supported(frame.version):
         raise EncodeError("frame", "version", f"unknown protocol version {versions.name(frame.version)}")
     if (frame.auth is None) != bool(frame.flags & _NO_AUTH):
@@ -169,7 +178,7 @@ def frame_parts(frame: Frame) -> tuple[bytes, bytes]:
         )
     out = bytearray(4)
     try:
-        if (head := _usual_head(frame)) is not None:
+        if (head := _encode_header_fast(frame)) is not None:
             return head, frame.body
         _write_header(out, frame)
         if frame.auth is not None:
@@ -181,12 +190,12 @@ def frame_parts(frame: Frame) -> tuple[bytes, bytes]:
 
 
 def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame:
-    """A frame from its bytes (without length prefix). Raises DecodeError for anything that is not exactly one.
+    """Decode exactly one frame, given without its length prefix. Raises DecodeError.
 
-    A request carries no answers of others: who reads one need not read thousands of them for a stranger.
+    With `is_request`, a `ret_list` is rejected, so an unauthenticated peer cannot make us decode thousands of replies.
     """
     data = bytes(data)
-    if (frame := _usual_frame(data)) is not None:
+    if (frame := _decode_frame_fast(data)) is not None:
         return frame
     try:
         frame, offset, body_length = _read_header(data, 0 if is_request else 0xFFFF)
@@ -201,55 +210,62 @@ def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame
     return frame
 
 
-def _usual_frame(data: bytes) -> Frame | None:
-    """The frame, where it is a usual one with a credential and nothing is wrong with it."""
-    if len(data) < _USUAL.size:
+def _decode_frame_fast(data: bytes) -> Frame | None:
+    """Decode a well-formed MUNGE frame without forwarding data. Return None for any other frame."""
+    if len(data) < _FAST_HEADER.size:
         return None
-    version, flags, msg_type, body_length, middle, token_length = _USUAL.unpack_from(data)
-    end = _USUAL.size + token_length
-    if middle != _ONLY_MUNGE or flags & _NO_AUTH or not token_length or end + body_length != len(data):
+    version, flags, msg_type, body_length, middle, token_length = _FAST_HEADER.unpack_from(data)
+    end = _FAST_HEADER.size + token_length
+    if middle != _PLAIN_MUNGE_BYTES or flags & _NO_AUTH or not token_length or end + body_length != len(data):
         return None
     if data[end - 1] or not versions.is_supported(version):
         return None
-    token = data[_USUAL.size : end - 1].decode("utf-8", "surrogateescape")
+    token = data[_FAST_HEADER.size : end - 1].decode("utf-8", "surrogateescape")
     return Frame(msg_type, version, flags, data[end:], AuthSection(AUTH_PLUGIN_MUNGE, token))
 
 
-def _usual_head(frame: Frame) -> bytes | None:
-    """All that stands before the body of a usual frame."""
-    if frame.forward is not None or frame.ret_list or frame.orig_addr != _NOWHERE:
+def _encode_header_fast(frame: Frame) -> bytes | None:
+    """Encode everything before the body of a plain MUNGE or unsigned frame. Return None for others."""
+    if frame.forward is not None or frame.ret_list or frame.orig_addr != _NO_ADDRESS:
         return None
     auth, size = frame.auth, len(frame.body)
     if auth is None:
-        return _USUAL_UNSIGNED.pack(_USUAL_UNSIGNED.size - 4 + size, frame.version, frame.flags, frame.msg_type, size)
+        return _FAST_HEADER_UNSIGNED.pack(
+            _FAST_HEADER_UNSIGNED.size - 4 + size, frame.version, frame.flags, frame.msg_type, size
+        )
     if auth.plugin_id != AUTH_PLUGIN_MUNGE or auth.token is None:
         return None
     token = auth.token.encode("utf-8", "surrogateescape") + b"\0"
-    length = _USUAL.size + len(token) + size
-    return _USUAL_OUT.pack(length, frame.version, frame.flags, frame.msg_type, size, _ONLY_MUNGE, len(token)) + token
+    length = _FAST_HEADER.size + len(token) + size
+    return (
+        _FAST_HEADER_OUT.pack(length, frame.version, frame.flags, frame.msg_type, size, _PLAIN_MUNGE_BYTES, len(token))
+        + token
+    )
 
 
-def _read_header(data: bytes, most_answers: int) -> tuple[Frame, int, int]:
+def _read_header(data: bytes, max_ret_items: int) -> tuple[Frame, int, int]:
+    """Decode a header and return (frame without credential or body, end offset, body length)."""
     (version,) = _U16.unpack_from(data)
+    # Versions before 22.05 have an extra u16 after the flags. Their bodies cannot be decoded.
     if version < versions.OLDEST:
-        _, flags, _, msg_type, body_length, forwards = _OLD_HEADER.unpack_from(data)
+        _, flags, _, msg_type, body_length, forward_count = _OLD_HEADER.unpack_from(data)
         offset = _OLD_HEADER.size
     else:
-        _, flags, msg_type, body_length, forwards = _HEADER.unpack_from(data)
+        _, flags, msg_type, body_length, forward_count = _HEADER.unpack_from(data)
         offset = _HEADER.size
     if not Version.V22_05 - 0x200 <= version <= versions.NEWEST or version & 0xFF:
         raise DecodeError("frame", "version", 0, f"unknown protocol version {versions.name(version)}")
     frame = Frame(msg_type, version, flags)
-    if forwards:
-        frame.forward, offset = _read_forward(data, offset, version, flags, forwards)
+    if forward_count:
+        frame.forward, offset = _read_forward(data, offset, version, flags, forward_count)
     (count,) = _U16.unpack_from(data, offset)
     offset += 2
-    if count > most_answers:
+    if count > max_ret_items:
         raise DecodeError(
             "frame", "ret_list", offset - 2, f"a request must not contain forwarded replies, found {count}"
         )
     for index in range(count):
-        item, offset = _read_ret(data, offset, version, f"ret_list[{index}].node_name")
+        item, offset = _read_ret_item(data, offset, version, f"ret_list[{index}].node_name")
         frame.ret_list.append(item)
     try:
         frame.orig_addr, offset = read_address(data, offset)
@@ -259,25 +275,25 @@ def _read_header(data: bytes, most_answers: int) -> tuple[Frame, int, int]:
 
 
 def _write_header(out: bytearray, frame: Frame) -> None:
-    forwards = frame.forward.count if frame.forward is not None else 0
-    out += _HEADER.pack(frame.version, frame.flags, frame.msg_type, len(frame.body), forwards)
-    if frame.forward is not None and forwards:
+    forward_count = frame.forward.count if frame.forward is not None else 0
+    out += _HEADER.pack(frame.version, frame.flags, frame.msg_type, len(frame.body), forward_count)
+    if frame.forward is not None and forward_count:
         _write_forward(out, frame.forward, frame.version, frame.flags)
     out += _U16.pack(len(frame.ret_list))
     for item in frame.ret_list:
         out += _RET.pack(item.error, item.msg_type)
-        _write_text(out, item.node_name)
+        _write_string(out, item.node_name)
         out += encode_body(item.msg_type, item.body, frame.version)
     write_address(out, frame.orig_addr)
 
 
 def _read_forward(data: bytes, offset: int, version: int, flags: int, count: int) -> tuple[Forward, int]:
-    nodes, offset = _read_text(data, offset, "forward.nodes")
+    nodes, offset = _read_string(data, offset, "forward.nodes")
     timeout_ms, tree_width = _FORWARD.unpack_from(data, offset)
     offset += _FORWARD.size
     forward = Forward(nodes, timeout_ms, tree_width, count=count)
-    if version >= Version.V23_11 and flags & _ADDRS:
-        forward.net_cred, offset = _read_text(data, offset, "forward.net_cred")
+    if version >= Version.V23_11 and flags & _PACK_ADDRS:
+        forward.net_cred, offset = _read_string(data, offset, "forward.net_cred")
     if version >= Version.V24_11:
         (forward.tree_depth,) = _U16.unpack_from(data, offset)
         offset += 2
@@ -285,17 +301,18 @@ def _read_forward(data: bytes, offset: int, version: int, flags: int, count: int
 
 
 def _write_forward(out: bytearray, forward: Forward, version: int, flags: int) -> None:
-    _write_text(out, forward.nodes)
+    _write_string(out, forward.nodes)
     out += _FORWARD.pack(forward.timeout_ms, forward.tree_width)
-    if version >= Version.V23_11 and flags & _ADDRS:
-        _write_text(out, forward.net_cred)
+    if version >= Version.V23_11 and flags & _PACK_ADDRS:
+        _write_string(out, forward.net_cred)
     if version >= Version.V24_11:
         out += _U16.pack(forward.tree_depth)
 
 
-def _read_ret(data: bytes, offset: int, version: int, field: str) -> tuple[RetItem, int]:
+def _read_ret_item(data: bytes, offset: int, version: int, field: str) -> tuple[RetItem, int]:
+    """Decode one forwarded node's reply from a header's `ret_list` and return (item, end offset)."""
     error, msg_type = _RET.unpack_from(data, offset)
-    node_name, offset = _read_text(data, offset + _RET.size, field)
+    node_name, offset = _read_string(data, offset + _RET.size, field)
     body, offset = decode_body_at(msg_type, data, offset, version)
     return RetItem(node_name, msg_type, error, body), offset
 
@@ -305,12 +322,12 @@ def _read_auth(data: bytes, offset: int) -> tuple[AuthSection, int]:
     offset += 4
     auth = AuthSection(plugin_id)
     if plugin_id == AUTH_PLUGIN_NONE:
-        auth.uid, auth.gid = _TWO_IDS.unpack_from(data, offset)
-        auth.hostname, offset = _read_text(data, offset + 8, "auth.hostname")
+        auth.uid, auth.gid = _UID_GID.unpack_from(data, offset)
+        auth.hostname, offset = _read_string(data, offset + 8, "auth.hostname")
     elif plugin_id in (AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_JWT, AUTH_PLUGIN_SLURM):
-        auth.token, offset = _read_text(data, offset, "auth.token")
+        auth.token, offset = _read_string(data, offset, "auth.token")
         if plugin_id == AUTH_PLUGIN_JWT:
-            auth.user_name, offset = _read_text(data, offset, "auth.user_name")
+            auth.user_name, offset = _read_string(data, offset, "auth.user_name")
     else:
         raise DecodeError("frame", "auth.plugin_id", offset - 4, f"unknown authentication plugin {plugin_id}")
     return auth, offset
@@ -319,15 +336,16 @@ def _read_auth(data: bytes, offset: int) -> tuple[AuthSection, int]:
 def _write_auth(out: bytearray, auth: AuthSection) -> None:
     out += _U32.pack(auth.plugin_id)
     if auth.plugin_id == AUTH_PLUGIN_NONE:
-        out += _TWO_IDS.pack(auth.uid, auth.gid)
-        _write_text(out, auth.hostname)
+        out += _UID_GID.pack(auth.uid, auth.gid)
+        _write_string(out, auth.hostname)
         return
-    _write_text(out, auth.token)
+    _write_string(out, auth.token)
     if auth.plugin_id == AUTH_PLUGIN_JWT:
-        _write_text(out, auth.user_name)
+        _write_string(out, auth.user_name)
 
 
-def _read_text(data: bytes, offset: int, field: str) -> tuple[str | None, int]:
+def _read_string(data: bytes, offset: int, field: str) -> tuple[str | None, int]:
+    """Decode a length-prefixed string and return (string or None, end offset). `field` labels errors."""
     (length,) = _U32.unpack_from(data, offset)
     offset += 4
     if not length:
@@ -342,7 +360,7 @@ def _read_text(data: bytes, offset: int, field: str) -> tuple[str | None, int]:
     return data[offset : end - 1].decode("utf-8", "surrogateescape"), end
 
 
-def _write_text(out: bytearray, text: str | None) -> None:
+def _write_string(out: bytearray, text: str | None) -> None:
     if text is None:
         out += b"\0\0\0\0"
         return

@@ -1,14 +1,13 @@
-"""Host lists: `n[1-3,07-09],login` to names and back.
+"""Expansion and compression of Slurm hostlist expressions such as `n[1-3,07-09],login`.
 
-Slurm's grammar, as its `scontrol show hostnames|hostlist|hostlistsorted` shows it: names stand apart by commas or white
-space, and empty ones do not count. A name may hold bracket groups of comma-separated numbers and ranges; text behind a
-group belongs to the name; every combination of several groups is meant. The first number of a range gives the width of
-all. The last group runs fastest, then the first, the second and so on: that is the order in which Slurm counts.
+The grammar follows `scontrol show hostnames|hostlist|hostlistsorted`. Names are separated by commas or whitespace, and
+empty names are ignored. A name may contain bracket groups of comma-separated numbers and ranges, with text after them.
+The first number of a range sets its zero-padded width. Several groups expand to all combinations in Slurm's order: the
+last group varies fastest, then the first, the second and so on.
 
-`fold` keeps order and duplicates as `show hostlist` does. `fold_sorted` sorts as `show hostlistsorted` does, which
-keeps duplicates too: whoever wants each name once passes a set. Slurm takes some text that can not mean anything
-(brackets that do not pair) and replaces numbers above 64 bits by the largest one; here the former is refused and the
-latter stays as it is written. Everything takes time linear in text and names, but for the sorting.
+`fold` matches `show hostlist` and `fold_sorted` matches `show hostlistsorted`. Both keep duplicates; pass a set to
+remove them. Unlike Slurm, this module rejects unmatched brackets and does not clamp numbers to 64 bits. Apart from
+sorting, all operations take time linear in the text and the number of names.
 """
 
 from __future__ import annotations
@@ -18,42 +17,52 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, product
 
 __all__ = [
-    "LONGEST_NAME", "MAX_HOSTS", "HostlistError", "contains", "count", "difference", "expand", "expand_untrusted",
-    "fold", "fold_sorted", "in_order", "intersect",
+    "MAX_HOSTS",
+    "MAX_NAME_LENGTH",
+    "HostlistError",
+    "contains",
+    "count",
+    "difference",
+    "expand",
+    "expand_untrusted",
+    "fold",
+    "fold_sorted",
+    "intersect",
+    "sort_hostnames",
 ]  # fmt: skip
 
 MAX_HOSTS = 1 << 20
-"""More names than this are a mistake or an attack, and are refused."""
+"""Larger lists are rejected as a mistake or an attack."""
 
 MAX_UNTRUSTED_HOSTS, MAX_UNTRUSTED_LENGTH = 1 << 16, 1 << 20
 """The limits on names and characters for a list that a daemon expands for a user."""
 
-LONGEST_NAME = 255
-"""Longer names are refused where brackets make them: a short text can not ask for much memory."""
+MAX_NAME_LENGTH = 255
+"""Maximum length of a name generated from brackets, so that a short expression cannot use much memory."""
 
 _DIGITS = "0123456789"
-_LARGEST_NUMBER = (1 << 64) - 1
-_SAFE_DIGITS = len(str(_LARGEST_NUMBER)) - 1
-_BLANK = " \t\n"
+_MAX_NUMBER = (1 << 64) - 1
+_SAFE_DIGITS = len(str(_MAX_NUMBER)) - 1
+_WHITESPACE = " \t\n"
 _LITERAL_END = re.compile(r"[\[\], \t\n]|$")
 _DIGIT_RUN = re.compile("[0-9]+")
 
 
 _Range = tuple[int, int, int]
-"""First and last number and the digits that they have at least."""
+"""(first number, last number, minimum number of digits)."""
 
 _Group = list[_Range]
 
 
 class HostlistError(ValueError):
-    """Text that is not a host list; the message names the piece and where it stands."""
+    """An invalid hostlist expression. The message gives the offending text and its position."""
 
 
 def expand(text: str | None) -> list[str]:
-    """The names of a host list, in its order, duplicates kept. Raises HostlistError."""
+    """Expand a hostlist expression into names, keeping order and duplicates. Raises HostlistError."""
     names: list[str] = []
     for part in _parse(text or ""):
-        names += part.names() if isinstance(part, _Expression) else part
+        names += part.expand() if isinstance(part, _BracketPattern) else part
     return names
 
 
@@ -61,75 +70,82 @@ def expand_untrusted(text: str | None) -> list[str]:
     """Expand a host list from a user's request, under limits that protect the daemon. Raises HostlistError."""
     if text and (len(text) > MAX_UNTRUSTED_LENGTH or count(text) > MAX_UNTRUSTED_HOSTS):
         limits = f"{MAX_UNTRUSTED_HOSTS} hosts or {MAX_UNTRUSTED_LENGTH} characters"
-        raise HostlistError(f"more than {limits} in {_clip(text)}")
+        raise HostlistError(f"more than {limits} in {_quote_truncated(text)}")
     return expand(text)
 
 
 def count(text: str | None) -> int:
-    """How many names a host list has, without making them. Raises HostlistError."""
-    return sum(part.size if isinstance(part, _Expression) else len(part) for part in _parse(text or ""))
+    """Count the names in a hostlist expression without expanding it. Raises HostlistError."""
+    return sum(part.size if isinstance(part, _BracketPattern) else len(part) for part in _parse(text or ""))
 
 
 def contains(text: str | None, name: str) -> bool:
-    """Whether a host list has this name. Raises HostlistError."""
+    """Return whether a hostlist expression includes `name`. Raises HostlistError."""
     parts = list(_parse(text or ""))
-    return any(part.has(name) if isinstance(part, _Expression) else name in part for part in parts)
+    return any(part.matches(name) if isinstance(part, _BracketPattern) else name in part for part in parts)
 
 
 def intersect(text: str | None, other: str | None) -> list[str]:
-    """The names of `text` that `other` has too, in the order of `text`, duplicates kept. Raises HostlistError."""
-    wanted = set(expand(other))
-    return [name for name in expand(text) if name in wanted]
+    """Return the names in `text` that are also in `other`, keeping order and duplicates.
+
+    Raises HostlistError.
+    """
+    included = set(expand(other))
+    return [name for name in expand(text) if name in included]
 
 
 def difference(text: str | None, other: str | None) -> list[str]:
-    """The names of `text` that `other` has not, in the order of `text`, duplicates kept. Raises HostlistError."""
-    unwanted = set(expand(other))
-    return [name for name in expand(text) if name not in unwanted]
+    """Return the names in `text` that are not in `other`, keeping order and duplicates.
+
+    Raises HostlistError.
+    """
+    excluded = set(expand(other))
+    return [name for name in expand(text) if name not in excluded]
 
 
 def fold(names: Iterable[str]) -> str:
-    """The text for these names in their order: neighbours that count upwards become ranges, duplicates stay."""
+    """Compress names into a hostlist expression with ranges, keeping order and duplicates."""
     folded: list[str] = []
     ranges: list[str] = []
-    current = ""
-    for prefix, text in _runs(names):
-        if ranges and text and prefix == current:
-            ranges.append(text)
+    current_prefix = ""
+    for prefix, range_text in _consecutive_ranges(names):
+        if ranges and range_text and prefix == current_prefix:
+            ranges.append(range_text)
             continue
         if ranges:
-            folded.append(_bracketed(current, ranges))
-        if text:
-            current, ranges = prefix, [text]
+            folded.append(_format_ranges(current_prefix, ranges))
+        if range_text:
+            current_prefix, ranges = prefix, [range_text]
         else:
             folded.append(prefix)
             ranges = []
     if ranges:
-        folded.append(_bracketed(current, ranges))
+        folded.append(_format_ranges(current_prefix, ranges))
     return ",".join(folded)
 
 
 def fold_sorted(names: Iterable[str]) -> str:
-    """As `fold`, sorted: by what stands before the last number, then the shorter and the smaller number first.
+    """Sort names and compress them into a hostlist expression.
 
-    Numbers inside a name count as numbers (`r2n1` before `r10n1`), those with a leading zero come first.
+    Names are sorted by prefix, then by the length and value of the trailing number. Numbers within the prefix compare
+    numerically (`r2n1` before `r10n1`), and those with a leading zero come first.
     """
-    return fold(in_order(names))
+    return fold(sort_hostnames(names))
 
 
-def in_order(names: Iterable[str]) -> list[str]:
-    """The names in the order of `fold_sorted`, which is also the one in which Slurm numbers its nodes."""
+def sort_hostnames(names: Iterable[str]) -> list[str]:
+    """Sort names in Slurm's node order, which `fold_sorted` also uses."""
     by_stem: dict[str, list[str]] = {}
     for name in names:
         by_stem.setdefault(name.rstrip(_DIGITS), []).append(name)
-    for same in by_stem.values():
-        same.sort()
-        same.sort(key=len)
-    return list(chain.from_iterable(by_stem[stem] for stem in sorted(by_stem, key=_natural)))
+    for group in by_stem.values():
+        group.sort()
+        group.sort(key=len)
+    return list(chain.from_iterable(by_stem[stem] for stem in sorted(by_stem, key=_natural_sort_key)))
 
 
-class _Expression:
-    """A name with bracket groups: literal pieces and groups as they follow each other."""
+class _BracketPattern:
+    """A host name pattern such as `r[1-2]n[1-8]`, stored as a sequence of literals and bracket groups."""
 
     def __init__(self, parts: list[str | _Group]) -> None:
         self.parts = parts
@@ -139,25 +155,29 @@ class _Expression:
                 self.size *= sum([last - first + 1 for first, last, _ in part])
 
     @property
-    def longest(self) -> int:
-        """How many characters its longest name has."""
+    def max_name_length(self) -> int:
+        """The length of the longest name that the pattern generates."""
         return sum(
             len(part) if isinstance(part, str) else max([max(width, len(str(last))) for _, last, width in part])
             for part in self.parts
         )
 
-    def names(self) -> list[str]:
-        heads, group, tail = self._taken_apart()
+    def expand(self) -> list[str]:
+        """Return all names that the pattern generates."""
+        prefixes, group, suffix = self._split_at_last_group()
         names = (
-            [name for head in heads for name in _counted(head, group)] if len(heads) > 1 else _counted(heads[0], group)
+            [name for prefix in prefixes for name in _expand_group(prefix, group)]
+            if len(prefixes) > 1
+            else _expand_group(prefixes[0], group)
         )
-        return [name + tail for name in names] if tail else names
+        return [name + suffix for name in names] if suffix else names
 
-    def has(self, name: str) -> bool:
-        heads, group, tail = self._taken_apart()
-        for head in heads:
-            digits = name[len(head) : len(name) - len(tail)]
-            if _is_number(digits) and name == head + digits + tail:
+    def matches(self, name: str) -> bool:
+        """Return whether the pattern generates `name`."""
+        prefixes, group, suffix = self._split_at_last_group()
+        for prefix in prefixes:
+            digits = name[len(prefix) : len(name) - len(suffix)]
+            if _is_number(digits) and name == prefix + digits + suffix:
                 value = int(digits)
                 if any(
                     first <= value <= last and len(digits) == max(width, len(str(value)))
@@ -166,24 +186,24 @@ class _Expression:
                     return True
         return False
 
-    def _taken_apart(self) -> tuple[list[str], _Group, str]:
-        """What may stand before the last group, that group, the text behind it."""
-        *before, last = self.parts
-        tail = ""
+    def _split_at_last_group(self) -> tuple[list[str], _Group, str]:
+        """Return (all expanded prefixes before the last bracket group, that group, the suffix after it)."""
+        *leading, last = self.parts
+        suffix = ""
         if isinstance(last, str):
-            tail, last = last, before.pop()
-        choices = [[part] if isinstance(part, str) else _counted("", part) for part in before]
-        heads = ["".join(reversed(combination)) for combination in product(*reversed(choices))]
+            suffix, last = last, leading.pop()
+        choices = [[part] if isinstance(part, str) else _expand_group("", part) for part in leading]
+        prefixes = ["".join(reversed(combination)) for combination in product(*reversed(choices))]
         assert not isinstance(last, str)
-        return heads, last, tail
+        return prefixes, last, suffix
 
 
-def _parse(text: str) -> Iterator[list[str] | _Expression]:
-    """The names without brackets that follow each other, and the expressions between them."""
+def _parse(text: str) -> Iterator[list[str] | _BracketPattern]:
+    """Parse a hostlist, yielding lists of plain names and bracket patterns in order."""
     total = position = 0
     while position <= len(text):
         opening = text.find("[", position)
-        *plain, prefix = _separated(text, position, opening if opening >= 0 else len(text))
+        *plain, prefix = _split_plain_names(text, position, opening if opening >= 0 else len(text))
         if opening < 0:
             plain, position = [*plain, prefix], len(text) + 1
         names = [name for name in plain if name]
@@ -191,142 +211,145 @@ def _parse(text: str) -> Iterator[list[str] | _Expression]:
         _check_size(total, text)
         yield names
         if opening >= 0:
-            expression, position = _read_expression(text, prefix, opening)
+            expression, position = _parse_pattern(text, prefix, opening)
             total += expression.size
             _check_size(total, text)
             yield expression
 
 
-def _separated(text: str, start: int, end: int) -> list[str]:
-    """A stretch without opening bracket, cut at its separators."""
-    stretch = text[start:end]
-    if "]" in stretch:
-        raise HostlistError(f"unmatched closing bracket {_place(text, start + stretch.index(']'))}")
-    for blank in _BLANK:
-        stretch = stretch.replace(blank, ",")
-    return stretch.split(",")
+def _split_plain_names(text: str, start: int, end: int) -> list[str]:
+    """Split the bracket-free `text[start:end]` at commas and whitespace."""
+    segment = text[start:end]
+    if "]" in segment:
+        raise HostlistError(f"unmatched closing bracket {_format_position(text, start + segment.index(']'))}")
+    for separator in _WHITESPACE:
+        segment = segment.replace(separator, ",")
+    return segment.split(",")
 
 
-def _read_expression(text: str, prefix: str, opening: int) -> tuple[_Expression, int]:
-    """The expression whose first group opens at `opening`, and the position behind it."""
+def _parse_pattern(text: str, prefix: str, opening: int) -> tuple[_BracketPattern, int]:
+    """Parse the pattern whose first bracket is at `opening` and return (pattern, end position)."""
     parts: list[str | _Group] = [prefix] if prefix else []
     end = start = opening
     while text[end : end + 1] == "[":
         closing = text.find("]", end)
         if closing < 0:
-            raise HostlistError(f"unmatched opening bracket {_place(text, end)}")
-        parts.append(_read_group(text, end + 1, closing))
-        if len(parts) > LONGEST_NAME:  # Each part adds a character, so the check below fails whatever follows.
+            raise HostlistError(f"unmatched opening bracket {_format_position(text, end)}")
+        parts.append(_parse_group(text, end + 1, closing))
+        if len(parts) > MAX_NAME_LENGTH:  # Each part adds a character, so the check below fails whatever follows.
             break
-        found = _LITERAL_END.search(text, closing + 1)
-        end = found.start() if found else len(text)
+        match = _LITERAL_END.search(text, closing + 1)
+        end = match.start() if match else len(text)
         if end > closing + 1:
             parts.append(text[closing + 1 : end])
-    expression = _Expression(parts)
-    if expression.longest > LONGEST_NAME:
-        raise HostlistError(f"host name longer than {LONGEST_NAME} characters {_place(text, start)}")
+    expression = _BracketPattern(parts)
+    if expression.max_name_length > MAX_NAME_LENGTH:
+        raise HostlistError(f"host name longer than {MAX_NAME_LENGTH} characters {_format_position(text, start)}")
     return expression, end
 
 
-def _read_group(text: str, start: int, end: int) -> _Group:
-    """`1-3,07` between brackets."""
+def _parse_group(text: str, start: int, end: int) -> _Group:
+    """Parse the contents of a bracket group, such as `1-3,07`."""
     group: _Group = []
-    for piece in text[start:end].split(","):
-        if _is_number(piece):
-            number = int(piece)
-            group.append((number, number, len(piece)))
+    for item in text[start:end].split(","):
+        if _is_number(item):
+            number = int(item)
+            group.append((number, number, len(item)))
         else:
-            group.append(_read_range(piece, text, start))
-        start += len(piece) + 1
+            group.append(_parse_range(item, text, start))
+        start += len(item) + 1
     return group
 
 
-def _read_range(piece: str, text: str, start: int) -> _Range:
-    """`1-3`; a blank in front of a number counts as width, as it does for Slurm."""
-    first, dash, last = piece.partition("-")
-    low = first.strip(_BLANK) if dash else first.lstrip(_BLANK)
-    high = last.lstrip(_BLANK) if last else low
+def _parse_range(item: str, text: str, start: int) -> _Range:
+    """Parse a range such as `1-3` into (first, last, width). Leading blanks add to the width, as in Slurm."""
+    first, dash, last = item.partition("-")
+    low = first.strip(_WHITESPACE) if dash else first.lstrip(_WHITESPACE)
+    high = last.lstrip(_WHITESPACE) if last else low
     if not (_is_number(low) and _is_number(high)):
-        raise HostlistError(f"{_clip(piece)} is neither a number nor a range {_place(text, start)}")
+        raise HostlistError(f"{_quote_truncated(item)} is neither a number nor a range {_format_position(text, start)}")
     if int(high) < int(low):
-        raise HostlistError(f"the range {_clip(piece)} is descending {_place(text, start)}")
+        raise HostlistError(f"the range {_quote_truncated(item)} is descending {_format_position(text, start)}")
     return int(low), int(high), len(first)
 
 
 def _is_number(text: str) -> bool:
-    return text.isdigit() and text.isascii() and len(text) <= LONGEST_NAME
+    return text.isdigit() and text.isascii() and len(text) <= MAX_NAME_LENGTH
 
 
-def _counted(head: str, group: _Group) -> list[str]:
-    """The numbers of a group, each behind the same text."""
+def _expand_group(prefix: str, group: _Group) -> list[str]:
+    """Return one name per number in a bracket group: `prefix` followed by the zero-padded number."""
     names: list[str] = []
     for first, last, width in group:
         if first == last:
-            names.append(head + str(first).zfill(width))
+            names.append(prefix + str(first).zfill(width))
             continue
         padded_end = min(last + 1, max(first, 10 ** (width - 1)))
         if first < padded_end:
-            names += _listed(head, range(10**width + first, 10**width + padded_end), "1")
+            names += _format_numbered_names(prefix, range(10**width + first, 10**width + padded_end), "1")
         if padded_end <= last:
-            names += _listed(head, range(padded_end, last + 1), "")
+            names += _format_numbered_names(prefix, range(padded_end, last + 1), "")
     return names
 
 
-def _listed(head: str, numbers: range, dropped: str) -> list[str]:
-    """Numbers without their first digits `dropped`, behind a text: the list of all as one text, which is far faster."""
-    text = str(list(numbers))[1 + len(dropped) : -1]
-    return (head + text.replace(", " + dropped, "," + head)).split(",")
+def _format_numbered_names(prefix: str, numbers: range, leading_digits: str) -> list[str]:
+    """Return `prefix` plus each number, with `leading_digits` removed from the front of the number."""
+    # Formatting the whole list as one string is much faster than formatting each number.
+    text = str(list(numbers))[1 + len(leading_digits) : -1]
+    return (prefix + text.replace(", " + leading_digits, "," + prefix)).split(",")
 
 
-def _runs(names: Iterable[str]) -> Iterator[tuple[str, str]]:
-    """Each run of names as its prefix and `3` or `3-5`, a name without number as itself and nothing."""
-    prefix = first = following = ""
-    number = begin = -1
+def _consecutive_ranges(names: Iterable[str]) -> Iterator[tuple[str, str]]:
+    """Yield (prefix, "3" or "3-5") per run of consecutive names, or (name, "") for an unnumbered name."""
+    prefix = first = next_name = ""
+    number = range_start = -1
     width = 0
     for name in names:
-        if name == following and len(name) <= LONGEST_NAME:
+        if name == next_name and len(name) <= MAX_NAME_LENGTH:
             number += 1
-            following = prefix + str(number + 1).zfill(width)
+            next_name = prefix + str(number + 1).zfill(width)
             continue
         if first:
-            yield prefix, first if number == begin else f"{first}-{str(number).zfill(width)}"
+            yield prefix, first if number == range_start else f"{first}-{str(number).zfill(width)}"
         prefix = name.rstrip(_DIGITS)
         first = name[len(prefix) :]
         width = len(first)
-        if not first or len(name) > LONGEST_NAME or (width > _SAFE_DIGITS and int(first) > _LARGEST_NUMBER):
+        if not first or len(name) > MAX_NAME_LENGTH or (width > _SAFE_DIGITS and int(first) > _MAX_NUMBER):
             yield name, ""
-            first = following = ""
+            first = next_name = ""
             continue
-        number = begin = int(first)
-        following = prefix + str(number + 1).zfill(width)
+        number = range_start = int(first)
+        next_name = prefix + str(number + 1).zfill(width)
     if first:
-        yield prefix, first if number == begin else f"{first}-{str(number).zfill(width)}"
+        yield prefix, first if number == range_start else f"{first}-{str(number).zfill(width)}"
 
 
 def _check_size(total: int, text: str) -> None:
     if total > MAX_HOSTS:
-        raise HostlistError(f"more than {MAX_HOSTS} hosts in {_clip(text)}")
+        raise HostlistError(f"more than {MAX_HOSTS} hosts in {_quote_truncated(text)}")
 
 
-def _bracketed(prefix: str, ranges: list[str]) -> str:
+def _format_ranges(prefix: str, ranges: list[str]) -> str:
+    """Format `prefix[ranges]`, omitting the brackets for a single number."""
     if len(ranges) == 1 and "-" not in ranges[0]:
         return prefix + ranges[0]
     return f"{prefix}[{','.join(ranges)}]"
 
 
-def _natural(stem: str) -> str:
-    """A key that sorts numbers by their value: it puts their length in front.
+def _natural_sort_key(stem: str) -> str:
+    """Return a key that sorts embedded numbers by value, by prefixing each with its length.
 
-    The end of a number with leading zeros sorts before everything, as its digits count from the left.
+    Numbers with leading zeros compare digit by digit from the left, so they get a terminator that sorts first.
     """
     return _DIGIT_RUN.sub(lambda run: run[0] + "\0" if run[0][0] == "0" else f"1{chr(len(run[0]))}{run[0]}", stem)
 
 
-def _clip(text: str) -> str:
+def _quote_truncated(text: str) -> str:
+    """Quote text for an error message, truncated to 60 characters."""
     return repr(text if len(text) <= 60 else f"{text[:57]}...")
 
 
-def _place(text: str, position: int) -> str:
-    """Where something stands, with enough of the text around it to find it."""
+def _format_position(text: str, position: int) -> str:
+    """Describe a position in `text` for an error message, with some surrounding text."""
     start = max(position - 20, 0)
-    return f"at character {position + 1}, near {_clip(text[start : position + 40])}"
+    return f"at character {position + 1}, near {_quote_truncated(text[start : position + 40])}"

@@ -1,6 +1,6 @@
-"""The bytes of a packet on srun's I/O connections (see `stdio`): its header, and how output is cut into packets.
+"""The packet format of srun's I/O connections (see `protocol.stdio`).
 
-Standard library only, as the step managers of a node read and write them, which are to stay small.
+This module uses only the standard library, because step daemons import it and must stay small.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from struct import Struct
 __all__ = ["ALL_TASKS", "HEADER", "MAX_PAYLOAD", "PacketType", "pack_lines"]
 
 HEADER = Struct(">HHHI")
-"""Type, global task, task on the node, bytes that follow."""
+"""Packet type, global task id, local task id and payload length."""
 MAX_PAYLOAD = 1024
-"""Bytes that one packet carries at most."""
+"""Maximum payload of one packet, in bytes."""
 ALL_TASKS = 0xFFFF
 
 
 class PacketType(IntEnum):
-    """Which stream a packet belongs to."""
+    """The stream that an I/O packet belongs to."""
 
     STDIN = 0
     STDOUT = 1
@@ -27,17 +27,18 @@ class PacketType(IntEnum):
     CONNECTION_TEST = 4
 
 
-def pack_lines(packet_type: int, gtaskid: int, ltaskid: int, data: bytearray, *, unfinished: bool) -> bytes:
-    """Packets with the whole lines of `data`, which are taken out of it; with `unfinished` also what is after the last.
+def pack_lines(packet_type: int, gtaskid: int, ltaskid: int, data: bytearray, *, flush: bool) -> bytes:
+    """Remove the complete lines from `data` and return them encoded as I/O packets.
 
-    A packet ends with a line where it can, as srun labels packets: a line longer than a packet is cut.
+    With `flush`, a trailing partial line is included. Packets end at a line boundary where possible, because srun
+    labels each packet. A line longer than a packet is split.
     """
     packets, start = bytearray(), 0
     while start < len(data):
         end = min(start + MAX_PAYLOAD, len(data))
         if newline := data.rfind(b"\n", start, end) + 1:
             end = newline
-        elif end - start < MAX_PAYLOAD and not unfinished:
+        elif end - start < MAX_PAYLOAD and not flush:
             break
         packets += HEADER.pack(packet_type, gtaskid, ltaskid, end - start)
         packets += data[start:end]

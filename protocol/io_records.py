@@ -1,4 +1,4 @@
-"""A packet of a step's streams as a record, for tools that show what travelled; `protocol.stdio` is what speaks."""
+"""A step I/O packet as a wire record, for diagnostic tools. Live traffic uses `protocol.stdio`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ IO_HEADER_SIZE = 10
 
 
 class IoPacket(Record):
-    """A piece of a stream; `gtaskid` and `ltaskid` number its task in the step and on its node."""
+    """A chunk of a task's stdio. `gtaskid` is the task's index in the step and `ltaskid` on its node."""
 
     type: int = 0
     gtaskid: int = 0
@@ -28,6 +28,6 @@ class IoPacket(Record):
     )
 
 
-def packet_name(number: int) -> str:
-    """What recordings call a packet of this type."""
-    return f"IO_{PacketType(number).name.replace('ALL_', 'ALL')}"
+def packet_name(packet_type: int) -> str:
+    """Return the name of an I/O packet type in traffic recordings, such as IO_STDOUT."""
+    return f"IO_{PacketType(packet_type).name.replace('ALL_', 'ALL')}"

@@ -1,9 +1,10 @@
-"""FLURM's own question to a node: a piece of what a batch job has written there.
+"""FLURM extension for reading a batch job's output from its node.
 
-It travels as REQUEST_FORWARD_DATA to an address that no socket can have, so that Slurm's slurmd answers with an error.
-flurmd answers with the same message: the file's path as its address, and the piece, which is empty at the file's end.
-That reply is never signed, because it has a request's type and the user chooses its content.
-The stream `usage` is what the node has noted of the job's use of CPUs and memory, all in one piece.
+The request is a REQUEST_FORWARD_DATA to an address that cannot be a socket, so Slurm's slurmd returns an error. flurmd
+replies with the same message type: the address is the file's path, and the data is one chunk (empty at end of file).
+The reply is never signed, because it has a request's type and the user chooses its content.
+
+The `usage` stream returns the node's CPU and memory samples for the job in a single chunk.
 """
 
 from __future__ import annotations
@@ -11,14 +12,14 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-__all__ = ["OutputPiece"]
+__all__ = ["JobOutputRequest"]
 
-_BEFORE = "/dev/null/flurm-output"
-_ADDRESS = re.compile(_BEFORE + r"/([0-9]{1,10})/(stdout|stderr|usage)/([0-9]{1,18})(/third-party)?")
+_ADDRESS_PREFIX = "/dev/null/flurm-output"
+_ADDRESS_PATTERN = re.compile(_ADDRESS_PREFIX + r"/([0-9]{1,10})/(stdout|stderr|usage)/([0-9]{1,18})(/third-party)?")
 
 
-class OutputPiece(NamedTuple):
-    """Of which job and stream, from which byte on."""
+class JobOutputRequest(NamedTuple):
+    """A request for a chunk of a job's stdout, stderr or usage samples, starting at byte `offset`."""
 
     job_id: int
     stream: str
@@ -28,11 +29,13 @@ class OutputPiece(NamedTuple):
 
     @property
     def address(self) -> str:
-        """As it is asked for."""
-        return f"{_BEFORE}/{self.job_id}/{self.stream}/{self.offset}" + ("/third-party" if self.for_third_party else "")
+        """The REQUEST_FORWARD_DATA address that encodes this request."""
+        return f"{_ADDRESS_PREFIX}/{self.job_id}/{self.stream}/{self.offset}" + (
+            "/third-party" if self.for_third_party else ""
+        )
 
     @classmethod
-    def at(cls, address: str | None) -> OutputPiece | None:
-        """What an address asks for; None where it is about something else."""
-        found = _ADDRESS.fullmatch(address or "")
-        return cls(int(found[1]), found[2], int(found[3]), bool(found[4])) if found else None
+    def from_address(cls, address: str | None) -> JobOutputRequest | None:
+        """Parse a REQUEST_FORWARD_DATA address. Return None if it is not a job output request."""
+        match = _ADDRESS_PATTERN.fullmatch(address or "")
+        return cls(int(match[1]), match[2], int(match[3]), bool(match[4])) if match else None

@@ -1,4 +1,4 @@
-"""Why a job is in its state: numbers, and the names that clients print for them."""
+"""Slurm's job reason codes and the names that clients print for them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ __all__ = ["JobReason"]
 
 
 class JobReason(IntEnum):
-    """Why a job is in its state; `text` is the name that clients print."""
+    """The reason why a job is pending or has failed. `text` is the name that clients print."""
 
     text: str
 

@@ -1,16 +1,17 @@
-"""The kinds of messages that recordings hold, each with a reader and a writer: what `flurm wire` works with.
+"""Decoding and re-encoding of the messages in traffic recordings, for `flurm wire`.
 
-    rpc       an ordinary frame (`protocol.frame`)
-    dbd_init  the opening of a connection to the accounting daemon: u16 number, then an ordinary frame
-    persist   a message on a persistent connection: u16 number, body
-    io_init   a step daemon introduces itself to srun (`protocol.stdio`)
-    io        a piece of a task's stdin, stdout or stderr
-    stream    bytes that nobody took apart
+Each recorded message has a kind:
 
-Messages inside messages (a controller's backlog, what a step manager passes on) are read and written too. All but io
-and stream stand with their u32 length prefix. `read` gives a `Message`; when it cannot, it raises `Fault`,
-which knows the offset from the first byte of the recording and what had been read so far. `check` writes the message
-again and compares.
+- `rpc`: an ordinary frame (`protocol.frame`).
+- `dbd_init`: the first message to the accounting daemon, a u16 type followed by an ordinary frame.
+- `persist`: a message on a persistent connection, a u16 type followed by the body.
+- `io_init`: a step daemon's first message on an I/O connection to srun (`protocol.stdio`).
+- `io`: a chunk of a task's stdin, stdout or stderr.
+- `stream`: unparsed bytes.
+
+All kinds except `io` and `stream` include their u32 length prefix. Nested accounting messages (a controller's backlog,
+or a message relayed for stepmgr) are decoded and re-encoded too. `check_round_trip` verifies that re-encoding a message
+reproduces its bytes.
 """
 
 from __future__ import annotations
@@ -23,42 +24,45 @@ import msgspec
 
 from protocol import versions
 from protocol.codec import decode_body, encode_body, message_name, unpack
-from protocol.compiler import compiled, locate
+from protocol.compiler import get_codec, locate_error
 from protocol.constants import MessageType
 from protocol.errors import DecodeError, ProtocolError
 from protocol.frame import Frame, decode_frame, encode_frame
 from protocol.io_records import IO_HEADER_SIZE, IoPacket, packet_name
 from protocol.messages import DbdMessages, DbdRelay
-from protocol.nested import pack_messages, relay, relayed, unpack_messages
+from protocol.nested import pack_messages, pack_relay, unpack_messages, unpack_relay
 from protocol.schema import BODIES, Record
 from protocol.stdio import IoInit, Packet, PacketType, decode_packet, encode_init, encode_packet
 
 __all__ = [
-    "INIT_NUMBERS",
-    "KINDS",
-    "Check",
-    "Fault",
-    "Kind",
-    "Message",
-    "Unreadable",
-    "check",
+    "CODECS_BY_KIND",
+    "PERSIST_INIT_TYPES",
+    "KindCodec",
+    "MalformedMessageError",
+    "RecordedMessage",
+    "RoundTripResult",
+    "UnsupportedMessageError",
+    "check_round_trip",
+    "decode_recorded",
+    "encode_recorded",
     "guess_kind",
-    "read",
-    "write",
 ]
 
 _U16 = Struct(">H")
-_TYPE = Struct(">HHH")
+_HEADER_START = Struct(">HHH")
 _U32 = Struct(">I")
-_PREFIX = 4
-_NUMBER = 2
-_RECOGNISED = range(versions.OLDEST - 0x200, versions.NEWEST + 0x1000, 0x100)
-INIT_NUMBERS = (MessageType.REQUEST_PERSIST_INIT, MessageType.REQUEST_PERSIST_INIT_TLS)
+_LENGTH_SIZE = 4
+_TYPE_SIZE = 2
+_PLAUSIBLE_VERSIONS = range(versions.OLDEST - 0x200, versions.NEWEST + 0x1000, 0x100)
+PERSIST_INIT_TYPES = (MessageType.REQUEST_PERSIST_INIT, MessageType.REQUEST_PERSIST_INIT_TLS)
 
 
-class Message(msgspec.Struct):
-    """One message taken apart. `frame` is there where it has a header; `lead` are bytes in front of the frame or the
-    body; `body_offset` counts from the first recorded byte."""
+class RecordedMessage(msgspec.Struct):
+    """A decoded message from a traffic recording.
+
+    `frame` is None if the message has no header. `prefix` holds any bytes before the frame or body. `body_offset` is
+    relative to the first recorded byte.
+    """
 
     kind: str
     version: int
@@ -68,32 +72,39 @@ class Message(msgspec.Struct):
     record: Record | None = None
     body: bytes = b""
     body_offset: int = 0
-    lead: bytes = b""
+    prefix: bytes = b""
 
 
-class Fault(ProtocolError):
-    """A message that cannot be read. `offset` counts from the first recorded byte; `message` is what was understood."""
+class MalformedMessageError(ProtocolError):
+    """A recorded message that cannot be decoded.
 
-    def __init__(self, error: DecodeError, offset: int | None, message: Message) -> None:
+    `offset` is relative to the first recorded byte. `message` holds the parts that were decoded.
+    """
+
+    def __init__(self, error: DecodeError, offset: int | None, message: RecordedMessage) -> None:
         self.error, self.offset, self.message = error, offset, message
         self.field = error.field
-        where = "" if offset is None else f" at byte {offset}"
-        super().__init__(f"{error.message}{'.' if error.field else ''}{error.field}{where}: {error.reason}")
+        location = "" if offset is None else f" at byte {offset}"
+        super().__init__(f"{error.message}{'.' if error.field else ''}{error.field}{location}: {error.reason}")
 
 
-class Unreadable(ProtocolError):
-    """Nothing here knows how to read this kind, version or message: neither right nor wrong."""
+class UnsupportedMessageError(ProtocolError):
+    """A recorded message whose kind, version or type has no decoder, so its validity is unknown."""
 
 
-class Kind(NamedTuple):
-    """How messages of a kind are read (bytes, version or None) and written."""
+class KindCodec(NamedTuple):
+    """The decoder and encoder for one kind of recorded message."""
 
-    read: Callable[[bytes, int | None], Message]
-    write: Callable[[Message], bytes]
+    decode: Callable[[bytes, int | None], RecordedMessage]
+    encode: Callable[[RecordedMessage], bytes]
 
 
-class Check(msgspec.Struct, frozen=True):
-    """The verdict on one message: "exact", "differs", "failed" or "unchecked"; where and why, when it is not exact."""
+class RoundTripResult(msgspec.Struct, frozen=True):
+    """The result of decoding and re-encoding one recorded message.
+
+    `verdict` is "exact", "differs", "failed" or "unchecked". Unless it is "exact", `offset`, `field` and `reason` give
+    the details.
+    """
 
     verdict: str
     name: str
@@ -103,234 +114,253 @@ class Check(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
-def read(kind: str, data: bytes, version: int | None = None) -> Message:
-    """The message in `data`, which is exactly one. Raises Fault, or Unreadable for a kind without a reader.
+def decode_recorded(kind: str, data: bytes, version: int | None = None) -> RecordedMessage:
+    """Decode exactly one recorded message of the given kind.
 
-    `version` is needed where the bytes do not say it: on persistent connections.
+    `version` is required on persistent connections, whose messages do not carry one. Raises MalformedMessageError or
+    UnsupportedMessageError.
     """
-    if kind not in KINDS:
-        raise Unreadable(f"no decoder for messages of kind {kind!r}")
-    return KINDS[kind].read(data, version)
+    if kind not in CODECS_BY_KIND:
+        raise UnsupportedMessageError(f"no decoder for messages of kind {kind!r}")
+    return CODECS_BY_KIND[kind].decode(data, version)
 
 
-def write(message: Message) -> bytes:
-    """The bytes of a message, length prefix and all. Raises EncodeError."""
-    return KINDS[message.kind].write(message)
+def encode_recorded(message: RecordedMessage) -> bytes:
+    """Encode a recorded message, including any length prefix. Raises EncodeError."""
+    return CODECS_BY_KIND[message.kind].encode(message)
 
 
-def check(kind: str, data: bytes, version: int | None = None) -> Check:
-    """Whether reading and writing gives the same bytes. Raises nothing: what goes wrong is the verdict."""
+def check_round_trip(kind: str, data: bytes, version: int | None = None) -> RoundTripResult:
+    """Check that decoding and re-encoding reproduces `data`. Errors are returned, not raised."""
     try:
-        message = read(kind, data, version)
-    except Unreadable as error:
-        return Check("unchecked", kind, version or 0, reason=str(error))
-    except Fault as fault:
-        found = fault.message
-        return Check("failed", found.name or kind, found.version, fault.offset, fault.field, str(fault))
+        message = decode_recorded(kind, data, version)
+    except UnsupportedMessageError as error:
+        return RoundTripResult("unchecked", kind, version or 0, reason=str(error))
+    except MalformedMessageError as failure:
+        decoded = failure.message
+        return RoundTripResult(
+            "failed", decoded.name or kind, decoded.version, failure.offset, failure.field, str(failure)
+        )
     try:
-        again = write(message)
+        reencoded = encode_recorded(message)
     except ProtocolError as error:
-        return Check("failed", message.name, message.version, reason=f"cannot be encoded: {error}")
-    if again == data:
-        return Check("exact", message.name, message.version)
-    offset = next((at for at, pair in enumerate(zip(again, data, strict=False)) if pair[0] != pair[1]), None)
-    offset = min(len(again), len(data)) if offset is None else offset
-    field = _field_at(message, data, offset)
+        return RoundTripResult("failed", message.name, message.version, reason=f"cannot be encoded: {error}")
+    if reencoded == data:
+        return RoundTripResult("exact", message.name, message.version)
+    offset = next((index for index, pair in enumerate(zip(reencoded, data, strict=False)) if pair[0] != pair[1]), None)
+    offset = min(len(reencoded), len(data)) if offset is None else offset
+    field = _find_field_at(message, data, offset)
     reason = (
         f"the recording has {data[offset : offset + 4].hex() or 'nothing'}, but re-encoding produced "
-        f"{again[offset : offset + 4].hex()}"
+        f"{reencoded[offset : offset + 4].hex()}"
     )
-    return Check("differs", message.name, message.version, offset, field, reason)
+    return RoundTripResult("differs", message.name, message.version, offset, field, reason)
 
 
 def guess_kind(data: bytes) -> str:
-    """The kind of a message that stands with its length prefix, from its first bytes; "unknown" for anything else."""
-    if len(data) < _PREFIX + _NUMBER:
+    """Guess the kind of a length-prefixed message from its first bytes, or return "unknown"."""
+    if len(data) < _LENGTH_SIZE + _TYPE_SIZE:
         return "unknown"
-    (first,) = _U16.unpack_from(data, _PREFIX)
-    if first in _RECOGNISED:
+    (first,) = _U16.unpack_from(data, _LENGTH_SIZE)
+    if first in _PLAUSIBLE_VERSIONS:
         return "rpc"
-    (second,) = _U16.unpack_from(data, _PREFIX + _NUMBER) if len(data) >= _PREFIX + 2 * _NUMBER else (0,)
-    if first in INIT_NUMBERS and second in _RECOGNISED:
+    (second,) = (
+        _U16.unpack_from(data, _LENGTH_SIZE + _TYPE_SIZE) if len(data) >= _LENGTH_SIZE + 2 * _TYPE_SIZE else (0,)
+    )
+    if first in PERSIST_INIT_TYPES and second in _PLAUSIBLE_VERSIONS:
         return "dbd_init"
     return "persist" if first in BODIES or message_name(first) != str(first) else "unknown"
 
 
-def _read_rpc(data: bytes, version: int | None) -> Message:
-    return _read_frame(Message("rpc", version or 0), data, _PREFIX)
+def _decode_rpc(data: bytes, version: int | None) -> RecordedMessage:
+    return _decode_framed(RecordedMessage("rpc", version or 0), data, _LENGTH_SIZE)
 
 
-def _read_init(data: bytes, version: int | None) -> Message:
-    message = Message("dbd_init", version or 0, lead=data[_PREFIX : _PREFIX + _NUMBER])
-    return _read_frame(message, data, _PREFIX + _NUMBER)
+def _decode_dbd_init(data: bytes, version: int | None) -> RecordedMessage:
+    message = RecordedMessage("dbd_init", version or 0, prefix=data[_LENGTH_SIZE : _LENGTH_SIZE + _TYPE_SIZE])
+    return _decode_framed(message, data, _LENGTH_SIZE + _TYPE_SIZE)
 
 
-def _read_frame(message: Message, data: bytes, start: int) -> Message:
-    if len(data) >= start + _TYPE.size:
-        message.version, _, message.number = _TYPE.unpack_from(data, start)
+def _decode_framed(message: RecordedMessage, data: bytes, start: int) -> RecordedMessage:
+    """Decode the frame at `start` and its body into `message`, and return `message`."""
+    if len(data) >= start + _HEADER_START.size:
+        message.version, _, message.number = _HEADER_START.unpack_from(data, start)
         message.name = message_name(message.number, message.version)
-    wrong_length: Fault | None = None
+    length_error: MalformedMessageError | None = None
     try:
         frame = decode_frame(data[start:])
     except DecodeError as error:
-        wrong_length = Fault(error, None if error.offset is None else start + error.offset, message)
+        length_error = MalformedMessageError(error, None if error.offset is None else start + error.offset, message)
         if error.field != "body_length":
-            raise wrong_length from error
-        frame = _with_true_length(data[start:], error.offset or 0)
+            raise length_error from error
+        frame = _decode_ignoring_body_length(data[start:], error.offset or 0)
     message.frame, message.version, message.number = frame, frame.version, frame.msg_type
     message.name, message.body = message_name(frame.msg_type, frame.version), frame.body
     message.body_offset = len(data) - len(frame.body)
     if not versions.is_supported(frame.version):
-        raise Unreadable(f"protocol version {versions.name(frame.version)} is recognised but not supported")
-    _read_body(message)
-    if wrong_length is not None:
-        raise wrong_length
-    _check_length(message, data)
+        raise UnsupportedMessageError(
+            f"protocol version {versions.name(frame.version)} is recognised but not supported"
+        )
+    _decode_message_body(message)
+    if length_error is not None:
+        raise length_error
+    _check_length_prefix(message, data)
     return message
 
 
-def _read_io_init(data: bytes, version: int | None) -> Message:
-    message = Message("io_init", version or 0, name="IO_INIT", body=data[_PREFIX:], body_offset=_PREFIX)
-    _check_length(message, data)
+def _decode_io_init(data: bytes, version: int | None) -> RecordedMessage:
+    message = RecordedMessage(
+        "io_init", version or 0, name="IO_INIT", body=data[_LENGTH_SIZE:], body_offset=_LENGTH_SIZE
+    )
+    _check_length_prefix(message, data)
     if len(message.body) >= _U16.size:
         (message.version,) = _U16.unpack_from(message.body)
     if not versions.is_supported(message.version):
-        raise Unreadable(f"protocol version {versions.name(message.version)} is not supported")
-    return _read_record(message, IoInit)
+        raise UnsupportedMessageError(f"protocol version {versions.name(message.version)} is not supported")
+    return _decode_record(message, IoInit)
 
 
-def _read_io(data: bytes, version: int | None) -> Message:
-    message = Message("io", version or versions.OLDEST, name="IO", body=data)
-    _read_record(message, IoPacket)
+def _decode_io_packet(data: bytes, version: int | None) -> RecordedMessage:
+    message = RecordedMessage("io", version or versions.OLDEST, name="IO", body=data)
+    _decode_record(message, IoPacket)
     packet = message.record
     assert isinstance(packet, IoPacket)
     if packet.type in set(PacketType):
         message.name = packet_name(packet.type)
     if packet.length != len(packet.data):
         reason = f"declared length is {packet.length} bytes, found {len(packet.data)}"
-        raise Fault(DecodeError("io", "length", IO_HEADER_SIZE - 4, reason), IO_HEADER_SIZE - 4, message)
+        raise MalformedMessageError(
+            DecodeError("io", "length", IO_HEADER_SIZE - 4, reason), IO_HEADER_SIZE - 4, message
+        )
     try:
         decode_packet(data)
     except DecodeError as error:
-        raise Fault(error, error.offset, message) from error
+        raise MalformedMessageError(error, error.offset, message) from error
     return message
 
 
-def _read_record(message: Message, record: type[Record]) -> Message:
+def _decode_record(message: RecordedMessage, record: type[Record]) -> RecordedMessage:
+    """Decode `message.body` as the given record class, store the result and return `message`."""
     try:
         message.record = unpack(record, message.body, message.version)
     except DecodeError as error:
         offset = None if error.offset is None else message.body_offset + error.offset
-        raise Fault(error, offset, message) from error
+        raise MalformedMessageError(error, offset, message) from error
     return message
 
 
-def _with_true_length(data: bytes, body_start: int) -> Frame:
-    """The frame with the body that is there, whatever length its header says: to show what can be shown."""
-    at = 6 if _U16.unpack_from(data)[0] >= versions.OLDEST else 8
-    return decode_frame(data[:at] + _U32.pack(len(data) - body_start) + data[at + 4 :])
+def _decode_ignoring_body_length(data: bytes, body_start: int) -> Frame:
+    """Decode a frame whose header declares a wrong body length, so that it can still be displayed."""
+    length_offset = 6 if _U16.unpack_from(data)[0] >= versions.OLDEST else 8
+    return decode_frame(data[:length_offset] + _U32.pack(len(data) - body_start) + data[length_offset + 4 :])
 
 
-def _read_persist(data: bytes, version: int | None) -> Message:
-    message = Message("persist", version or 0)
-    if len(data) < _PREFIX + _NUMBER:
-        raise Fault(DecodeError("persist", "number", 0, "the message type is missing"), len(data), message)
-    (message.number,) = _U16.unpack_from(data, _PREFIX)
+def _decode_persist(data: bytes, version: int | None) -> RecordedMessage:
+    message = RecordedMessage("persist", version or 0)
+    if len(data) < _LENGTH_SIZE + _TYPE_SIZE:
+        raise MalformedMessageError(
+            DecodeError("persist", "number", 0, "the message type is missing"), len(data), message
+        )
+    (message.number,) = _U16.unpack_from(data, _LENGTH_SIZE)
     message.name = message_name(message.number, message.version)
-    message.body, message.body_offset = data[_PREFIX + _NUMBER :], _PREFIX + _NUMBER
+    message.body, message.body_offset = data[_LENGTH_SIZE + _TYPE_SIZE :], _LENGTH_SIZE + _TYPE_SIZE
     if version is None:
-        raise Unreadable("cannot determine the protocol version of this persistent connection")
-    _read_body(message)
-    _check_length(message, data)
+        raise UnsupportedMessageError("cannot determine the protocol version of this persistent connection")
+    _decode_message_body(message)
+    _check_length_prefix(message, data)
     return message
 
 
-def _read_body(message: Message) -> None:
+def _decode_message_body(message: RecordedMessage) -> None:
+    """Decode `message.body` into `message.record` and validate any nested messages."""
     assert message.number is not None
     if message.number not in BODIES:
-        raise Unreadable(f"message type {message.name} has no layout defined")
+        raise UnsupportedMessageError(f"message type {message.name} has no layout defined")
     try:
         message.record = decode_body(message.number, message.body, message.version)
-        _with_inner_written(message)
+        _reencode_nested(message)
     except DecodeError as error:
         offset = None if error.offset is None else message.body_offset + error.offset
-        raise Fault(error, offset, message) from error
+        raise MalformedMessageError(error, offset, message) from error
 
 
-def _check_length(message: Message, data: bytes) -> None:
-    announced = _U32.unpack_from(data)[0] if len(data) >= _PREFIX else None
-    if announced != len(data) - _PREFIX:
-        reason = f"declared length is {announced} bytes, found {max(len(data) - _PREFIX, 0)}"
-        raise Fault(DecodeError("frame", "length", 0, reason), 0, message)
+def _check_length_prefix(message: RecordedMessage, data: bytes) -> None:
+    """Raise MalformedMessageError if the length prefix does not match the size of `data`."""
+    declared = _U32.unpack_from(data)[0] if len(data) >= _LENGTH_SIZE else None
+    if declared != len(data) - _LENGTH_SIZE:
+        reason = f"declared length is {declared} bytes, found {max(len(data) - _LENGTH_SIZE, 0)}"
+        raise MalformedMessageError(DecodeError("frame", "length", 0, reason), 0, message)
 
 
-def _with_inner_written(message: Message) -> Record | None:
-    """The record, with the messages inside it read and written again. Raises DecodeError."""
+def _reencode_nested(message: RecordedMessage) -> Record | None:
+    """Return the message's record with any nested messages decoded and re-encoded. Raises DecodeError."""
     record, version = message.record, message.version
     if isinstance(record, DbdMessages) and record.items is not None:
         return pack_messages(unpack_messages(record, version), version)
     if isinstance(record, DbdRelay):
-        again = relay(relayed(record, version), version).data
-        return DbdRelay(record.msg_type, again + record.data[len(again) :])
+        reencoded = pack_relay(unpack_relay(record, version), version).data
+        return DbdRelay(record.msg_type, reencoded + record.data[len(reencoded) :])
     return record
 
 
-def _write_frame(message: Message) -> bytes:
+def _encode_framed(message: RecordedMessage) -> bytes:
     assert message.frame is not None
-    body = encode_body(message.frame.msg_type, _with_inner_written(message), message.version)
+    body = encode_body(message.frame.msg_type, _reencode_nested(message), message.version)
     frame = encode_frame(msgspec.structs.replace(message.frame, body=body))
-    if not message.lead:
+    if not message.prefix:
         return frame
-    return _U32.pack(len(frame) - _PREFIX + len(message.lead)) + message.lead + frame[_PREFIX:]
+    return _U32.pack(len(frame) - _LENGTH_SIZE + len(message.prefix)) + message.prefix + frame[_LENGTH_SIZE:]
 
 
-def _write_persist(message: Message) -> bytes:
+def _encode_persist(message: RecordedMessage) -> bytes:
     assert message.number is not None
-    body = encode_body(message.number, _with_inner_written(message), message.version)
-    return _U32.pack(len(body) + _NUMBER) + _U16.pack(message.number) + body
+    body = encode_body(message.number, _reencode_nested(message), message.version)
+    return _U32.pack(len(body) + _TYPE_SIZE) + _U16.pack(message.number) + body
 
 
-def _write_io_init(message: Message) -> bytes:
+def _encode_io_init(message: RecordedMessage) -> bytes:
     assert isinstance(message.record, IoInit)
     return encode_init(message.record)
 
 
-def _write_io(message: Message) -> bytes:
+def _encode_io_packet(message: RecordedMessage) -> bytes:
     packet = message.record
     assert isinstance(packet, IoPacket)
     return encode_packet(Packet(packet.type, packet.gtaskid, packet.ltaskid, packet.data))
 
 
-def _field_at(message: Message, data: bytes, offset: int) -> str:
-    """The field that the byte at `offset` belongs to: the one at which a body that ends there cannot be read."""
+def _find_field_at(message: RecordedMessage, data: bytes, offset: int) -> str:
+    """Return the path of the field that contains byte `offset`, or "" if it is unknown.
+
+    The body is truncated at `offset` and decoded; the field that fails is the result.
+    """
     record = None if message.record is None else type(message.record)
     if offset < message.body_offset:
         return "header"
     if record is None or offset >= len(data):
         return ""
-    short = _Short(data[message.body_offset : offset])
+    truncated = _TruncatedBytes(data[message.body_offset : offset])
     try:
-        compiled(record, message.version).unpack(short, 0)
+        get_codec(record, message.version).unpack(truncated, 0)
     except Exception as error:
-        short.pretended = None
-        return locate(error)[0]
+        truncated.fake_length = None
+        return locate_error(error)[0]
     return ""
 
 
-class _Short(bytes):
-    """Data that ends too early and pretends to go on, so that no count is refused before its elements are read."""
+class _TruncatedBytes(bytes):
+    """Truncated data that reports a huge length, so decoding fails at an element instead of its count."""
 
-    pretended: int | None = 1 << 40
+    fake_length: int | None = 1 << 40
 
     def __len__(self) -> int:
-        return super().__len__() if self.pretended is None else self.pretended
+        return super().__len__() if self.fake_length is None else self.fake_length
 
 
-KINDS: dict[str, Kind] = {
-    "rpc": Kind(_read_rpc, _write_frame),
-    "dbd_init": Kind(_read_init, _write_frame),
-    "persist": Kind(_read_persist, _write_persist),
-    "io_init": Kind(_read_io_init, _write_io_init),
-    "io": Kind(_read_io, _write_io),
+CODECS_BY_KIND: dict[str, KindCodec] = {
+    "rpc": KindCodec(_decode_rpc, _encode_framed),
+    "dbd_init": KindCodec(_decode_dbd_init, _encode_framed),
+    "persist": KindCodec(_decode_persist, _encode_persist),
+    "io_init": KindCodec(_decode_io_init, _encode_io_init),
+    "io": KindCodec(_decode_io_packet, _encode_io_packet),
 }
-"""Readers and writers by kind."""

@@ -1,4 +1,4 @@
-"""A record's table as it is in one version: which entries exist, what they are called, how small they can be."""
+"""Resolution of a record's WIRE table for one protocol version, and queries on layouts."""
 
 from __future__ import annotations
 
@@ -23,25 +23,25 @@ from protocol.schema import (
     WireType,
 )
 
-__all__ = ["SchemaError", "fields", "minimum_size", "names", "resolve"]
+__all__ = ["SchemaError", "iter_field_names", "iter_fields", "minimum_size", "resolve_layout"]
 
 
 class SchemaError(Exception):
-    """A WIRE table contradicts itself or its record."""
+    """A WIRE table that is inconsistent with itself or with its record class."""
 
 
-def resolve(record: type[Record], version: int) -> tuple[Entry, ...]:
-    """The entries of the record's table that exist in `version`, bounds taken off."""
-    return _resolve(record.WIRE, version)
+def resolve_layout(record: type[Record], version: int) -> tuple[Entry, ...]:
+    """Return the entries of a record's WIRE table that exist in `version`, without version bounds."""
+    return _resolve_entries(record.WIRE, version)
 
 
 def minimum_size(wire_type: WireType, version: int) -> int:
-    """Fewest bytes that a value of this type takes: what a count is checked against before anything is allocated."""
+    """Return the minimum encoded size of a wire type in bytes, for validating counts before allocating."""
     match wire_type:
         case Scalar(width=width):
             return width
         case Nested(record=record):
-            return sum(_minimum_of(entry, version) for entry in resolve(record, version))
+            return sum(_minimum_entry_size(entry, version) for entry in resolve_layout(record, version))
         case Simple(name="addr"):
             return 2
         case Simple(name="rest" | "token") | Repeat() | Chain() | Body() | Versioned() | Tail():
@@ -52,51 +52,55 @@ def minimum_size(wire_type: WireType, version: int) -> int:
             return 4
 
 
-def names(entries: tuple[Entry, ...]) -> Iterator[str]:
-    """Every field name below these entries, in order; alternatives of one condition count once."""
+def iter_field_names(entries: tuple[Entry, ...]) -> Iterator[str]:
+    """Yield the field names of a layout in order. A name shared by alternative branches is yielded once."""
     for entry in entries:
         match entry:
             case Field(name):
                 yield name
             case If(_, then, otherwise):
-                yield from dict.fromkeys((*names(then), *names(otherwise)))
+                yield from dict.fromkeys((*iter_field_names(then), *iter_field_names(otherwise)))
             case Switch(_, cases):
-                yield from dict.fromkeys(name for _, then in cases for name in names(then))
+                yield from dict.fromkeys(name for _, then in cases for name in iter_field_names(then))
 
 
-def fields(entries: tuple[Entry, ...]) -> Iterator[Field]:
-    """Every field below these entries, those of all branches."""
+def iter_fields(entries: tuple[Entry, ...]) -> Iterator[Field]:
+    """Yield all fields of a layout, including those of every conditional branch."""
     for entry in entries:
         match entry:
             case Field():
                 yield entry
             case If(_, then, otherwise):
-                yield from fields((*then, *otherwise))
+                yield from iter_fields((*then, *otherwise))
             case Switch(_, cases):
                 for _, then in cases:
-                    yield from fields(then)
+                    yield from iter_fields(then)
 
 
-def _resolve(entries: tuple[Entry, ...], version: int) -> tuple[Entry, ...]:
-    kept: list[Entry] = []
+def _resolve_entries(entries: tuple[Entry, ...], version: int) -> tuple[Entry, ...]:
+    """Recursively drop the layout entries that do not exist in `version`."""
+    resolved: list[Entry] = []
     for entry in entries:
-        if not _exists(entry.since, entry.until, version):
+        if not _is_in_version_range(entry.since, entry.until, version):
             continue
         match entry:
             case If(condition, then, otherwise):
-                kept.append(If(condition, _resolve(then, version), _resolve(otherwise, version)))
+                resolved.append(If(condition, _resolve_entries(then, version), _resolve_entries(otherwise, version)))
             case Switch(field, cases):
-                kept.append(Switch(field, tuple((values, _resolve(then, version)) for values, then in cases)))
+                resolved.append(
+                    Switch(field, tuple((values, _resolve_entries(then, version)) for values, then in cases))
+                )
             case Field(name, wire_type, means=means, unit=unit):
-                kept.append(Field(name, wire_type, means=means, unit=unit))
-    return tuple(kept)
+                resolved.append(Field(name, wire_type, means=means, unit=unit))
+    return tuple(resolved)
 
 
-def _exists(since: str | None, until: str | None, version: int) -> bool:
+def _is_in_version_range(since: str | None, until: str | None, version: int) -> bool:
     if since is not None and version < versions.by_name(since):
         return False
     return until is None or version <= versions.by_name(until)
 
 
-def _minimum_of(entry: Entry, version: int) -> int:
+def _minimum_entry_size(entry: Entry, version: int) -> int:
+    """Return the minimum encoded size of a layout entry in bytes. Conditional entries count as 0."""
     return minimum_size(entry.type, version) if isinstance(entry, Field) else 0

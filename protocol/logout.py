@@ -1,6 +1,7 @@
-"""FLURM's own request to a controller: this token of the sender's is to count no more.
+"""FLURM extension that asks the controller to revoke one of the sender's tokens.
 
-It travels as REQUEST_FORWARD_DATA, which slurmctld does not serve, to an address that holds the token's times.
+The request is a REQUEST_FORWARD_DATA, which slurmctld does not serve. Its address encodes the token's issue and expiry
+times.
 """
 
 from __future__ import annotations
@@ -8,30 +9,30 @@ from __future__ import annotations
 import re
 from typing import Any, NamedTuple
 
-__all__ = ["Logout"]
+__all__ = ["LogoutRequest"]
 
-_BEFORE = "/dev/null/flurm-logout"
-_ADDRESS = re.compile(_BEFORE + r"/([0-9]{1,16})/([0-9]{1,16})")
+_ADDRESS_PREFIX = "/dev/null/flurm-logout"
+_ADDRESS_PATTERN = re.compile(_ADDRESS_PREFIX + r"/([0-9]{1,16})/([0-9]{1,16})")
 
 
-class Logout(NamedTuple):
-    """When the token was made, 0 where it does not say, and when it ends."""
+class LogoutRequest(NamedTuple):
+    """A request to revoke a token, identified by its issue time (0 if it has none) and expiry time."""
 
-    made_s: int
+    issued_s: int
     expires_s: int
 
     @property
     def address(self) -> str:
-        """As it is asked for."""
-        return f"{_BEFORE}/{self.made_s}/{self.expires_s}"
+        """The REQUEST_FORWARD_DATA address that encodes this request."""
+        return f"{_ADDRESS_PREFIX}/{self.issued_s}/{self.expires_s}"
 
     @classmethod
-    def of(cls, claims: dict[str, Any]) -> Logout:
-        """Of a token that was checked."""
+    def from_claims(cls, claims: dict[str, Any]) -> LogoutRequest:
+        """Build the logout request for a token from its verified claims."""
         return cls(int(claims.get("iat") or 0), int(claims["exp"]))
 
     @classmethod
-    def at(cls, address: str | None) -> Logout | None:
-        """What an address asks for; None where it is about something else."""
-        found = _ADDRESS.fullmatch(address or "")
-        return cls(int(found[1]), int(found[2])) if found else None
+    def from_address(cls, address: str | None) -> LogoutRequest | None:
+        """Parse a REQUEST_FORWARD_DATA address. Return None if it is not a logout request."""
+        match = _ADDRESS_PATTERN.fullmatch(address or "")
+        return cls(int(match[1]), int(match[2])) if match else None

@@ -1,13 +1,13 @@
-"""What a number says: names of its enum or flags, the absent values of its width, its unit.
+"""Formatting of numeric wire fields with their symbolic names, sentinels and units.
 
-`Field.means` names an enum class. Three kinds are told apart:
+`Field.means` refers to one of three kinds of enum:
 
-    IntEnum      one value, one name
-    IntFlag      a name for each bit that is set, or one for the whole
-    composed     an IntEnum in the low bits and flags above it, as in the states of jobs and nodes: `COMPOSED`
+- An IntEnum has one name per value.
+- An IntFlag has one name per set bit, or one for the whole value.
+- An enum in `COMPOSED` has an IntEnum in the low bits and flags above it, like job and node states.
 
-Numbers that mean "absent" or "no limit" are the same in every field of a width (NO_VAL, INFINITE), unless the enum has
-a member of that value.
+The sentinels for "unset" and "unlimited" (NO_VAL, INFINITE) depend only on the field's width. An enum member with the
+same value takes precedence.
 """
 
 from __future__ import annotations
@@ -18,9 +18,17 @@ from enum import Enum, Flag
 from protocol.constants import COMPOSED, MEM_PER_CPU, NICE_OFFSET
 from protocol.schema import Scalar
 
-__all__ = ["absent_name", "full_name", "is_known", "names_of", "scalar_text", "time_text", "value_names"]
+__all__ = [
+    "decode_enum_names",
+    "format_enum_value",
+    "format_epoch",
+    "format_scalar",
+    "is_known_value",
+    "list_enum_members",
+    "sentinel_name",
+]
 
-_ABSENT = {
+_SENTINELS = {
     0xFE: "NO_VAL8",
     0xFF: "INFINITE8",
     0xFFFE: "NO_VAL16",
@@ -31,80 +39,80 @@ _ABSENT = {
     0xFFFFFFFFFFFFFFFE: "NO_VAL64",
     0xFFFFFFFFFFFFFFFF: "INFINITE64",
 }
-_ABSENT_OF_WIDTH = {
-    width: {value: name for value, name in _ABSENT.items() if (1 << 8 * width) - 3 <= value < 1 << 8 * width}
+_SENTINELS_BY_WIDTH = {
+    width: {value: name for value, name in _SENTINELS.items() if (1 << 8 * width) - 3 <= value < 1 << 8 * width}
     for width in (1, 2, 4, 8)
 }
-_OVER_OFFSET = "over NICE_OFFSET"
-"""Unit of signed values that travel unsigned, shifted up."""
+_NICE_UNIT = "over NICE_OFFSET"
+"""The unit of signed values that are sent as unsigned by adding NICE_OFFSET."""
 _NO_TIME = 0xFFFFFFFE
 
 
-def absent_name(value: int, width: int) -> str | None:
-    """NO_VAL, INFINITE and their like, where `value` is one in a field of `width` bytes."""
-    return _ABSENT_OF_WIDTH.get(width, {}).get(value)
+def sentinel_name(value: int, width: int) -> str | None:
+    """Return the name of `value` if it is a sentinel such as NO_VAL in a `width`-byte field, or None."""
+    return _SENTINELS_BY_WIDTH.get(width, {}).get(value)
 
 
-def names_of(means: type[Enum], value: int) -> tuple[list[str], int]:
-    """The names that `value` stands for, and what is left of it that has none (0: everything is named)."""
-    if means in COMPOSED:
-        flags, base = COMPOSED[means]
-        names, unnamed = names_of(flags, value & ~base)
-        member = _member(means, value & base)
-        return ([member] if member else []) + names, unnamed | (0 if member else value & base)
-    if not issubclass(means, Flag):
-        member = _member(means, value)
+def decode_enum_names(enum_type: type[Enum], value: int) -> tuple[list[str], int]:
+    """Return (the enum or flag names in `value`, the bits that have no name)."""
+    if enum_type in COMPOSED:
+        flags, base_mask = COMPOSED[enum_type]
+        names, unnamed = decode_enum_names(flags, value & ~base_mask)
+        member = _member_name(enum_type, value & base_mask)
+        return ([member] if member else []) + names, unnamed | (0 if member else value & base_mask)
+    if not issubclass(enum_type, Flag):
+        member = _member_name(enum_type, value)
         return ([member], 0) if member else ([], value)
-    whole = _member(means, value)
-    if whole or not value:
-        return [whole] if whole else [], 0
-    names, rest = [], value
-    for flag in means:
+    exact_name = _member_name(enum_type, value)
+    if exact_name or not value:
+        return [exact_name] if exact_name else [], 0
+    names, remaining = [], value
+    for flag in enum_type:
         if flag.value & (flag.value - 1) == 0 and value & flag.value:
             names.append(flag.name or str(flag.value))
-            rest &= ~flag.value
-    return names, rest
+            remaining &= ~flag.value
+    return names, remaining
 
 
-def is_known(means: type[Enum], value: int, width: int) -> bool:
-    """Whether every part of `value` has a name, or the whole says "absent"."""
-    if absent_name(value, width):
+def is_known_value(enum_type: type[Enum], value: int, width: int) -> bool:
+    """Return whether `value` is a sentinel or is fully covered by the names of `enum_type`."""
+    if sentinel_name(value, width):
         return True
-    names, unnamed = names_of(means, value)
-    return not unnamed and (bool(names) or issubclass(means, Flag))
+    names, unnamed = decode_enum_names(enum_type, value)
+    return not unnamed and (bool(names) or issubclass(enum_type, Flag))
 
 
-def full_name(means: type[Enum], value: int) -> str:
-    """The names joined by "|", what has no name in hexadecimal; "" where there is nothing to say."""
-    names, unnamed = names_of(means, value)
+def format_enum_value(enum_type: type[Enum], value: int) -> str:
+    """Join the names in `value` with "|", adding unnamed bits in hex. Return "" if it has no names."""
+    names, unnamed = decode_enum_names(enum_type, value)
     return "|".join([*names, *([f"{unnamed:#x}"] if unnamed and names else [])])
 
 
-def scalar_text(value: float, of: Scalar, means: type[Enum] | None = None, unit: str = "") -> str:
-    """A scalar as a person reads it: `RUNNING (1)`, `NO_VAL`, `60 min`, `2026-01-02T03:04:05Z (1767323045)`."""
-    if of.name == "boolean":
+def format_scalar(value: float, wire_type: Scalar, enum_type: type[Enum] | None = None, unit: str = "") -> str:
+    """Format a scalar for display: `RUNNING (1)`, `60 min` or `2026-01-02T03:04:05Z (1767323045)`."""
+    if wire_type.name == "boolean":
         return "true" if value else "false"
-    if of.name == "double":
+    if wire_type.name == "double":
         return f"{value:g}{f' {unit}' if unit else ''}"
     assert isinstance(value, int)
-    if of.name == "epoch":
-        return time_text(value)
-    name = full_name(means, value) if means is not None else ""
+    if wire_type.name == "epoch":
+        return format_epoch(value)
+    name = format_enum_value(enum_type, value) if enum_type is not None else ""
     if name:
-        return f"{name} ({_number(means, value)})"
-    absent = absent_name(value, of.width)
-    if absent:
-        return f"{absent} ({value:#x})"
-    if unit == "MiB" and of.width == 8 and value & MEM_PER_CPU:
+        return f"{name} ({_format_number(enum_type, value)})"
+    sentinel = sentinel_name(value, wire_type.width)
+    if sentinel:
+        return f"{sentinel} ({value:#x})"
+    if unit == "MiB" and wire_type.width == 8 and value & MEM_PER_CPU:
         return f"{value & ~MEM_PER_CPU} MiB per CPU"
-    if unit == _OVER_OFFSET:
+    if unit == _NICE_UNIT:
         return f"{value - NICE_OFFSET:+} ({value:#x})"
-    text = _number(means, value)
+    text = _format_number(enum_type, value)
     return f"{text} {unit}" if unit else text
 
 
-def time_text(value: int) -> str:
-    """A point in time in UTC with the seconds since 1970; the numbers that are no time as they are."""
+def format_epoch(value: int) -> str:
+    """Format a Unix time as a UTC date plus the raw value. Sentinels and invalid times get no date."""
     if value == _NO_TIME:
         return f"NO_VAL ({value:#x})"
     if value <= 0 or value >= 1 << 35:
@@ -112,20 +120,24 @@ def time_text(value: int) -> str:
     return f"{datetime.fromtimestamp(value, UTC):%Y-%m-%dT%H:%M:%SZ} ({value})"
 
 
-def _member(means: type[Enum], value: int) -> str | None:
-    found = means._value2member_map_.get(value)
-    return None if found is None else found.name
+def _member_name(enum_type: type[Enum], value: int) -> str | None:
+    """Return the name of the enum member with exactly this value, or None."""
+    member = enum_type._value2member_map_.get(value)
+    return None if member is None else member.name
 
 
-def _number(means: type[Enum] | None, value: int) -> str:
+def _format_number(enum_type: type[Enum] | None, value: int) -> str:
+    """Format a value in hexadecimal if it holds flags, and in decimal otherwise."""
     return (
-        f"{value:#x}" if value and means is not None and (issubclass(means, Flag) or means in COMPOSED) else str(value)
+        f"{value:#x}"
+        if value and enum_type is not None and (issubclass(enum_type, Flag) or enum_type in COMPOSED)
+        else str(value)
     )
 
 
-def value_names(means: type[Enum]) -> list[str]:
-    """Every member as "NAME number", flags in hexadecimal, those of a composed enum behind it."""
-    hexadecimal = issubclass(means, Flag)
-    names = [f"{name} {member.value:#x}" if hexadecimal else f"{name} {member.value}"
-             for name, member in means.__members__.items()]  # fmt: skip
-    return names + (value_names(COMPOSED[means][0]) if means in COMPOSED else [])
+def list_enum_members(enum_type: type[Enum]) -> list[str]:
+    """Return "NAME value" for each enum member, then for the flags of a composed enum. Flags are in hex."""
+    is_flag = issubclass(enum_type, Flag)
+    names = [f"{name} {member.value:#x}" if is_flag else f"{name} {member.value}"
+             for name, member in enum_type.__members__.items()]  # fmt: skip
+    return names + (list_enum_members(COMPOSED[enum_type][0]) if enum_type in COMPOSED else [])

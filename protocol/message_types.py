@@ -1,9 +1,8 @@
-"""Numbers of all messages, with Slurm's own names, and the releases in which a number exists.
+"""Slurm's message type numbers and the releases in which each exists.
 
-A number whose name changed has its newest one here; `FORMER_NAMES` knows the old one.
-
-Ordinary messages (`MessageType`) travel between programs and daemons, accounting messages (`DbdMessageType`) on
-persistent connections to the accounting daemon. A number outside its bounds has no layout in that release.
+`MessageType` covers RPCs between commands and daemons. `DbdMessageType` covers persistent connections to the accounting
+daemon. A type has no layout in releases outside its `MESSAGE_BOUNDS`. A renamed type uses its newest name, and
+`FORMER_NAMES` holds the old one.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ __all__ = ["FORMER_NAMES", "MESSAGE_BOUNDS", "DbdMessageType", "MessageType"]
 
 
 class MessageType(IntEnum):
-    """Number of an ordinary message."""
+    """Type number of an RPC between Slurm's commands and daemons."""
 
     REQUEST_NODE_REGISTRATION_STATUS = 1001
     MESSAGE_NODE_REGISTRATION_STATUS = 1002
@@ -245,7 +244,7 @@ class MessageType(IntEnum):
 
 
 class DbdMessageType(IntEnum):
-    """Number of a message to or from the accounting daemon."""
+    """Type number of a message to or from the accounting daemon."""
 
     DBD_FINI = 1401
     DBD_ADD_ACCOUNTS = 1402
@@ -355,75 +354,76 @@ class DbdMessageType(IntEnum):
     DBD_GOT_CONFIG = 1508
 
 
-_FIRST, _LAST = Version.V22_05, Version.V26_05
+_OLDEST, _NEWEST = Version.V22_05, Version.V26_05
 
 MESSAGE_BOUNDS: dict[int, tuple[Version, Version]] = {
-    MessageType.REQUEST_RECONFIGURE_SACKD: (Version.V23_11, _LAST),
-    MessageType.REQUEST_SET_SUSPEND_EXC_NODES: (Version.V23_02, _LAST),
-    MessageType.REQUEST_SET_SUSPEND_EXC_PARTS: (Version.V23_02, _LAST),
-    MessageType.REQUEST_SET_SUSPEND_EXC_STATES: (Version.V23_02, _LAST),
-    MessageType.REQUEST_DBD_RELAY: (Version.V24_05, _LAST),
-    MessageType.REQUEST_NODE_HEALTH_CHECK: (Version.V26_05, _LAST),
-    MessageType.REQUEST_TOPO_CONFIG: (Version.V25_05, _LAST),
-    MessageType.RESPONSE_TOPO_CONFIG: (Version.V25_05, _LAST),
-    MessageType.REQUEST_FRONT_END_INFO: (_FIRST, Version.V24_11),
-    MessageType.RESPONSE_FRONT_END_INFO: (_FIRST, Version.V24_11),
-    MessageType.REQUEST_HOSTLIST_EXPANSION: (Version.V25_05, _LAST),
-    MessageType.RESPONSE_HOSTLIST_EXPANSION: (Version.V25_05, _LAST),
-    MessageType.REQUEST_JOB_STATE: (Version.V23_11, _LAST),
-    MessageType.RESPONSE_JOB_STATE: (Version.V23_11, _LAST),
-    MessageType.REQUEST_TLS_CERT: (Version.V24_11, _LAST),
-    MessageType.RESPONSE_TLS_CERT: (Version.V24_11, _LAST),
-    MessageType.REQUEST_RUN_POWER_ACTION: (Version.V26_05, _LAST),
-    MessageType.REQUEST_UPDATE_FRONT_END: (_FIRST, Version.V24_11),
-    MessageType.REQUEST_NODE_ALIAS_ADDRS: (Version.V23_11, _LAST),
-    MessageType.RESPONSE_NODE_ALIAS_ADDRS: (Version.V23_11, _LAST),
-    MessageType.REQUEST_RESOURCE_LAYOUT: (Version.V25_11, _LAST),
-    MessageType.RESPONSE_RESOURCE_LAYOUT: (Version.V25_11, _LAST),
-    MessageType.REQUEST_SBCAST_CRED_NO_JOB: (Version.V24_11, _LAST),
-    MessageType.REQUEST_STEPMGR_RESIZE_KILL_STEPS: (Version.V26_05, _LAST),
-    MessageType.REQUEST_STEP_BY_CONTAINER_ID: (Version.V23_02, _LAST),
-    MessageType.RESPONSE_STEP_BY_CONTAINER_ID: (Version.V23_02, _LAST),
-    MessageType.REQUEST_KILL_JOBS: (Version.V23_11, _LAST),
-    MessageType.RESPONSE_KILL_JOBS: (Version.V23_11, _LAST),
-    MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: (Version.V26_05, _LAST),
-    MessageType.REQUEST_JOB_MEM_USAGE: (Version.V26_05, _LAST),
-    MessageType.REQUEST_UPDATE_JOB_MEM: (Version.V26_05, _LAST),
-    MessageType.RESPONSE_UPDATE_JOB_MEM: (Version.V26_05, _LAST),
-    MessageType.RESPONSE_JOB_MEM_USAGE: (Version.V26_05, _LAST),
+    MessageType.REQUEST_RECONFIGURE_SACKD: (Version.V23_11, _NEWEST),
+    MessageType.REQUEST_SET_SUSPEND_EXC_NODES: (Version.V23_02, _NEWEST),
+    MessageType.REQUEST_SET_SUSPEND_EXC_PARTS: (Version.V23_02, _NEWEST),
+    MessageType.REQUEST_SET_SUSPEND_EXC_STATES: (Version.V23_02, _NEWEST),
+    MessageType.REQUEST_DBD_RELAY: (Version.V24_05, _NEWEST),
+    MessageType.REQUEST_NODE_HEALTH_CHECK: (Version.V26_05, _NEWEST),
+    MessageType.REQUEST_TOPO_CONFIG: (Version.V25_05, _NEWEST),
+    MessageType.RESPONSE_TOPO_CONFIG: (Version.V25_05, _NEWEST),
+    MessageType.REQUEST_FRONT_END_INFO: (_OLDEST, Version.V24_11),
+    MessageType.RESPONSE_FRONT_END_INFO: (_OLDEST, Version.V24_11),
+    MessageType.REQUEST_HOSTLIST_EXPANSION: (Version.V25_05, _NEWEST),
+    MessageType.RESPONSE_HOSTLIST_EXPANSION: (Version.V25_05, _NEWEST),
+    MessageType.REQUEST_JOB_STATE: (Version.V23_11, _NEWEST),
+    MessageType.RESPONSE_JOB_STATE: (Version.V23_11, _NEWEST),
+    MessageType.REQUEST_TLS_CERT: (Version.V24_11, _NEWEST),
+    MessageType.RESPONSE_TLS_CERT: (Version.V24_11, _NEWEST),
+    MessageType.REQUEST_RUN_POWER_ACTION: (Version.V26_05, _NEWEST),
+    MessageType.REQUEST_UPDATE_FRONT_END: (_OLDEST, Version.V24_11),
+    MessageType.REQUEST_NODE_ALIAS_ADDRS: (Version.V23_11, _NEWEST),
+    MessageType.RESPONSE_NODE_ALIAS_ADDRS: (Version.V23_11, _NEWEST),
+    MessageType.REQUEST_RESOURCE_LAYOUT: (Version.V25_11, _NEWEST),
+    MessageType.RESPONSE_RESOURCE_LAYOUT: (Version.V25_11, _NEWEST),
+    MessageType.REQUEST_SBCAST_CRED_NO_JOB: (Version.V24_11, _NEWEST),
+    MessageType.REQUEST_STEPMGR_RESIZE_KILL_STEPS: (Version.V26_05, _NEWEST),
+    MessageType.REQUEST_STEP_BY_CONTAINER_ID: (Version.V23_02, _NEWEST),
+    MessageType.RESPONSE_STEP_BY_CONTAINER_ID: (Version.V23_02, _NEWEST),
+    MessageType.REQUEST_KILL_JOBS: (Version.V23_11, _NEWEST),
+    MessageType.RESPONSE_KILL_JOBS: (Version.V23_11, _NEWEST),
+    MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: (Version.V26_05, _NEWEST),
+    MessageType.REQUEST_JOB_MEM_USAGE: (Version.V26_05, _NEWEST),
+    MessageType.REQUEST_UPDATE_JOB_MEM: (Version.V26_05, _NEWEST),
+    MessageType.RESPONSE_UPDATE_JOB_MEM: (Version.V26_05, _NEWEST),
+    MessageType.RESPONSE_JOB_MEM_USAGE: (Version.V26_05, _NEWEST),
     MessageType.REQUEST_PERSIST_INIT_TLS: (Version.V24_05, Version.V24_11),
-    MessageType.SRUN_STEPS_DRAINED: (Version.V26_05, _LAST),
-    MessageType.REQUEST_CONTAINER_START: (Version.V23_02, _LAST),
-    MessageType.RESPONSE_CONTAINER_START: (Version.V23_02, _LAST),
-    MessageType.REQUEST_CONTAINER_PTY: (Version.V23_02, _LAST),
-    MessageType.RESPONSE_CONTAINER_PTY: (Version.V23_02, _LAST),
-    MessageType.REQUEST_CONTAINER_EXEC: (Version.V23_02, _LAST),
-    MessageType.RESPONSE_CONTAINER_EXEC: (Version.V23_02, _LAST),
-    MessageType.REQUEST_CONTAINER_KILL: (Version.V23_02, _LAST),
-    MessageType.RESPONSE_CONTAINER_KILL: (Version.V23_02, _LAST),
-    MessageType.REQUEST_CONTAINER_DELETE: (Version.V23_02, _LAST),
-    MessageType.RESPONSE_CONTAINER_DELETE: (Version.V23_02, _LAST),
-    MessageType.REQUEST_CONTAINER_STATE: (Version.V23_02, _LAST),
-    MessageType.RESPONSE_CONTAINER_STATE: (Version.V23_02, _LAST),
-    MessageType.PROXY_TO_NODE_SEND_RECV: (Version.V25_05, _LAST),
-    MessageType.PROXY_TO_NODE_SEND_ONLY: (Version.V25_05, _LAST),
-    MessageType.PROXY_TO_CTLD_SEND_RECV: (Version.V25_05, _LAST),
-    MessageType.PROXY_TO_CTLD_SEND_ONLY: (Version.V25_05, _LAST),
-    DbdMessageType.DBD_GOT_JOB_ENV: (Version.V23_02, _LAST),
-    DbdMessageType.DBD_GOT_JOB_SCRIPT: (Version.V23_02, _LAST),
-    DbdMessageType.DBD_ADD_ACCOUNTS_COND: (Version.V23_11, _LAST),
-    DbdMessageType.DBD_ADD_USERS_COND: (Version.V23_11, _LAST),
-    DbdMessageType.DBD_GET_INSTANCES: (Version.V23_11, _LAST),
-    DbdMessageType.DBD_GOT_INSTANCES: (Version.V23_11, _LAST),
-    DbdMessageType.DBD_GET_QOS_USAGE: (Version.V24_11, _LAST),
-    DbdMessageType.DBD_GOT_QOS_USAGE: (Version.V24_11, _LAST),
-    DbdMessageType.DBD_GET_ASSOC_NG_USAGE: (Version.V25_05, _LAST),
-    DbdMessageType.DBD_GOT_CONFIG: (Version.V26_05, _LAST),
+    MessageType.SRUN_STEPS_DRAINED: (Version.V26_05, _NEWEST),
+    MessageType.REQUEST_CONTAINER_START: (Version.V23_02, _NEWEST),
+    MessageType.RESPONSE_CONTAINER_START: (Version.V23_02, _NEWEST),
+    MessageType.REQUEST_CONTAINER_PTY: (Version.V23_02, _NEWEST),
+    MessageType.RESPONSE_CONTAINER_PTY: (Version.V23_02, _NEWEST),
+    MessageType.REQUEST_CONTAINER_EXEC: (Version.V23_02, _NEWEST),
+    MessageType.RESPONSE_CONTAINER_EXEC: (Version.V23_02, _NEWEST),
+    MessageType.REQUEST_CONTAINER_KILL: (Version.V23_02, _NEWEST),
+    MessageType.RESPONSE_CONTAINER_KILL: (Version.V23_02, _NEWEST),
+    MessageType.REQUEST_CONTAINER_DELETE: (Version.V23_02, _NEWEST),
+    MessageType.RESPONSE_CONTAINER_DELETE: (Version.V23_02, _NEWEST),
+    MessageType.REQUEST_CONTAINER_STATE: (Version.V23_02, _NEWEST),
+    MessageType.RESPONSE_CONTAINER_STATE: (Version.V23_02, _NEWEST),
+    MessageType.PROXY_TO_NODE_SEND_RECV: (Version.V25_05, _NEWEST),
+    MessageType.PROXY_TO_NODE_SEND_ONLY: (Version.V25_05, _NEWEST),
+    MessageType.PROXY_TO_CTLD_SEND_RECV: (Version.V25_05, _NEWEST),
+    MessageType.PROXY_TO_CTLD_SEND_ONLY: (Version.V25_05, _NEWEST),
+    DbdMessageType.DBD_GOT_JOB_ENV: (Version.V23_02, _NEWEST),
+    DbdMessageType.DBD_GOT_JOB_SCRIPT: (Version.V23_02, _NEWEST),
+    DbdMessageType.DBD_ADD_ACCOUNTS_COND: (Version.V23_11, _NEWEST),
+    DbdMessageType.DBD_ADD_USERS_COND: (Version.V23_11, _NEWEST),
+    DbdMessageType.DBD_GET_INSTANCES: (Version.V23_11, _NEWEST),
+    DbdMessageType.DBD_GOT_INSTANCES: (Version.V23_11, _NEWEST),
+    DbdMessageType.DBD_GET_QOS_USAGE: (Version.V24_11, _NEWEST),
+    DbdMessageType.DBD_GOT_QOS_USAGE: (Version.V24_11, _NEWEST),
+    DbdMessageType.DBD_GET_ASSOC_NG_USAGE: (Version.V25_05, _NEWEST),
+    DbdMessageType.DBD_GOT_CONFIG: (Version.V26_05, _NEWEST),
 }
-"""First and last release of the messages that do not exist in all of them."""
+"""First and last release of each message type that does not exist in every release."""
 
 FORMER_NAMES: dict[int, tuple[Version, str]] = {
     DbdMessageType.DBD_GOT_CONFIG_KEYPAIRS: (Version.V25_11, "DBD_GOT_CONFIG"),
 }
-"""Numbers that were called otherwise: the last release of the old name, and the name. 26.05 gave the configuration of
-the accounting daemon a new number, and the name along with it; the body of the old number stayed what it was."""
+"""Renamed message types, mapped to (last release with the old name, old name). 26.05 moved the name DBD_GOT_CONFIG to a
+new number and left the body of the old number unchanged.
+"""

@@ -1,9 +1,11 @@
-"""Messages inside messages: what a controller saved up for the accounting daemon, and what a step manager passes on.
+"""Accounting messages that are nested inside other messages.
 
-A controller that could not reach the accounting daemon delivers its backlog in DBD_SEND_MULT_MSG; each element is a
-whole message, `u16 number | body`. DBD_GOT_MULT_MSG brings as many answers in the same form. (A backlog of jobs that
-started is DBD_SEND_MULT_JOB_START, a plain list of records.) A step manager, which has no connection to the accounting
-daemon, hands its message to the controller in REQUEST_DBD_RELAY, followed by whatever else was in its buffer.
+A controller that could not reach the accounting daemon sends its backlog in DBD_SEND_MULT_MSG. Each element is a
+complete message, `u16 type | body`. DBD_GOT_MULT_MSG carries one reply per element in the same format.
+(DBD_SEND_MULT_JOB_START, in contrast, is a plain list of records.)
+
+Slurm's stepmgr has no connection to the accounting daemon. It sends its message to the controller in REQUEST_DBD_RELAY,
+followed by the unused remainder of its buffer.
 """
 
 from __future__ import annotations
@@ -19,68 +21,72 @@ from protocol.errors import DecodeError
 from protocol.messages import DbdMessages, DbdRelay
 from protocol.schema import Record
 
-__all__ = ["Message", "pack_messages", "relay", "relayed", "unpack_messages"]
+__all__ = ["NestedMessage", "pack_messages", "pack_relay", "unpack_messages", "unpack_relay"]
 
 _U16 = Struct(">H")
-_PLURAL = frozenset({DbdMessageType.DBD_SEND_MULT_MSG, DbdMessageType.DBD_GOT_MULT_MSG})
-_NUMBERS = (frozenset(map(int, DbdMessageType)) | {int(MessageType.PERSIST_RC)}) - _PLURAL
+_BATCH_TYPES = frozenset({DbdMessageType.DBD_SEND_MULT_MSG, DbdMessageType.DBD_GOT_MULT_MSG})
+_NESTABLE_TYPES = (frozenset(map(int, DbdMessageType)) | {int(MessageType.PERSIST_RC)}) - _BATCH_TYPES
 
 
-class Message(msgspec.Struct, frozen=True):
-    """Number and body of one accounting message."""
+class NestedMessage(msgspec.Struct, frozen=True):
+    """The type number and body of one accounting message inside a batch or relay message."""
 
     number: int
     record: Record | None = None
 
 
-def unpack_messages(messages: DbdMessages, version: int) -> list[Message]:
-    """The messages of DBD_SEND_MULT_MSG or DBD_GOT_MULT_MSG. Raises DecodeError; lists in lists are refused."""
-    found = []
+def unpack_messages(messages: DbdMessages, version: int) -> list[NestedMessage]:
+    """Decode the messages in a DBD_SEND_MULT_MSG or DBD_GOT_MULT_MSG body.
+
+    Raises DecodeError for malformed messages and nested batches.
+    """
+    decoded = []
     for index, item in enumerate(messages.items or ()):
-        where = f"items[{index}]"
+        item_path = f"items[{index}]"
         try:
-            found.append(_unpack(item, version))
+            decoded.append(_unpack_message(item, version))
         except DecodeError as error:
-            field = ".".join(filter(None, (where, error.message, error.field)))
+            field = ".".join(filter(None, (item_path, error.message, error.field)))
             raise DecodeError("DBD_SEND_MULT_MSG", field, error.offset, error.reason) from error
-    return found
+    return decoded
 
 
-def pack_messages(messages: Iterable[Message], version: int) -> DbdMessages:
-    """The body that carries `messages`. Raises EncodeError."""
-    return DbdMessages(items=[_pack(message, version) for message in messages])
+def pack_messages(messages: Iterable[NestedMessage], version: int) -> DbdMessages:
+    """Encode `messages` into a DBD_SEND_MULT_MSG or DBD_GOT_MULT_MSG body. Raises EncodeError."""
+    return DbdMessages(items=[_pack_message(message, version) for message in messages])
 
 
-def relayed(relay: DbdRelay, version: int) -> Message:
-    """The message that REQUEST_DBD_RELAY passes on; what lies behind it is dropped. Raises DecodeError."""
+def unpack_relay(relay: DbdRelay, version: int) -> NestedMessage:
+    """Decode the message in a REQUEST_DBD_RELAY body, ignoring trailing bytes. Raises DecodeError."""
     try:
-        number = _number(relay.data)
+        msg_type = _read_message_type(relay.data)
     except DecodeError as error:
         raise DecodeError("REQUEST_DBD_RELAY", "data", 2, error.reason) from error
-    if number != relay.msg_type:
-        reason = f"the nested message is {message_name(number)}, but was declared as {message_name(relay.msg_type)}"
+    if msg_type != relay.msg_type:
+        reason = f"the nested message is {message_name(msg_type)}, but was declared as {message_name(relay.msg_type)}"
         raise DecodeError("REQUEST_DBD_RELAY", "data", 2, reason)
-    return Message(number, decode_body_at(number, relay.data, _U16.size, version)[0])
+    return NestedMessage(msg_type, decode_body_at(msg_type, relay.data, _U16.size, version)[0])
 
 
-def relay(message: Message, version: int) -> DbdRelay:
-    """The body that asks the controller to pass `message` on. Raises EncodeError."""
-    return DbdRelay(message.number, _pack(message, version))
+def pack_relay(message: NestedMessage, version: int) -> DbdRelay:
+    """Wrap an accounting message in a REQUEST_DBD_RELAY body. Raises EncodeError."""
+    return DbdRelay(message.number, _pack_message(message, version))
 
 
-def _unpack(item: bytes, version: int) -> Message:
-    number = _number(item)
-    return Message(number, decode_body(number, item[_U16.size :], version))
+def _unpack_message(item: bytes, version: int) -> NestedMessage:
+    msg_type = _read_message_type(item)
+    return NestedMessage(msg_type, decode_body(msg_type, item[_U16.size :], version))
 
 
-def _number(item: bytes) -> int:
+def _read_message_type(item: bytes) -> int:
+    """Return a nested message's type. Raises DecodeError if it is missing or may not be nested."""
     if len(item) < _U16.size:
         raise DecodeError("", "number", 0, "the message type is missing")
-    number: int = _U16.unpack_from(item)[0]
-    if number not in _NUMBERS:
-        raise DecodeError("", "number", 0, f"{message_name(number)} cannot be inside another message")
-    return number
+    msg_type: int = _U16.unpack_from(item)[0]
+    if msg_type not in _NESTABLE_TYPES:
+        raise DecodeError("", "number", 0, f"{message_name(msg_type)} cannot be inside another message")
+    return msg_type
 
 
-def _pack(message: Message, version: int) -> bytes:
+def _pack_message(message: NestedMessage, version: int) -> bytes:
     return _U16.pack(message.number) + encode_body(message.number, message.record, version)

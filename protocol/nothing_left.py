@@ -1,51 +1,62 @@
-"""What FLURM's controller and flurmd tell each other beyond Slurm's words: that a job may end with its script, without
-a further request, and of which run of the job a script or a step has ended.
+"""FLURM extensions to the completion messages between flurmd and the controller.
 
-Each stands in a field that no other daemon reads, so slurmd, slurmctld and earlier releases go the long way.
+They let a job complete when its batch script exits, without a terminate request, and they identify the run (restart
+count) to which a completed script or step belongs. They use fields that other daemons ignore, so slurmd, slurmctld and
+earlier FLURM releases follow the standard protocol.
 """
 
 from typing import NamedTuple
 
-__all__ = ["ENDS_AT_ONCE", "ScriptEnd", "is_of_another_run", "mark_of_run", "names_a_run"]
+__all__ = ["FAST_COMPLETION_PROFILE", "BatchCompletionInfo", "encode_run_marker", "is_from_other_run", "is_run_marker"]
 
-ENDS_AT_ONCE = 0x464C524D
-"""As the profile of a batch launch, of which FLURM's daemon gathers none: its controller understands `nothing_left`."""
-_MARK, _NOTHING_LEFT, _LAST_RUN = 0xFFFC0000, 0x10000, 0xFFFF
-_TELLS_RUN = 0x80
+FAST_COMPLETION_PROFILE = 0x464C524D
+"""Value of a batch launch's `profile` field, which flurmd does not otherwise use.
 
-
-def mark_of_run(restarts: int) -> int:
-    """For the byte which says that the end of a step tells what it has used: Slurm writes 1, and takes all but 0."""
-    return _TELLS_RUN | restarts % _TELLS_RUN
+It announces that the controller understands `BatchCompletionInfo.is_cleaned_up`.
+"""
+_MAGIC, _CLEANED_UP, _RUN_MASK = 0xFFFC0000, 0x10000, 0xFFFF
+_HAS_RUN_MARKER = 0x80
 
 
-def names_a_run(mark: int) -> bool:
-    """Whether that byte is flurmd's."""
-    return bool(mark & _TELLS_RUN)
+def encode_run_marker(restart_count: int) -> int:
+    """Encode a job's restart count in the "usage present" byte of a step completion message.
+
+    Slurm writes 1 in that byte and accepts any non-zero value.
+    """
+    return _HAS_RUN_MARKER | restart_count % _HAS_RUN_MARKER
 
 
-def is_of_another_run(mark: int, restarts: int) -> bool:
-    """Whether that byte names a run, and not the one with this restart count."""
-    return names_a_run(mark) and mark != mark_of_run(restarts)
+def is_run_marker(marker: int) -> bool:
+    """Return whether a step completion's "usage present" byte holds a restart count from flurmd."""
+    return bool(marker & _HAS_RUN_MARKER)
 
 
-class ScriptEnd(NamedTuple):
-    """In place of the user where a script has ended."""
+def is_from_other_run(marker: int, restart_count: int) -> bool:
+    """Return whether `marker` identifies a run of the job other than the one with `restart_count`."""
+    return is_run_marker(marker) and marker != encode_run_marker(restart_count)
 
-    run: int | None = None
-    """The job's restart count; None where it is not said, or more than a launch can tell."""
-    nothing_left: bool = False
-    """Whether nobody need come to end its job."""
+
+class BatchCompletionInfo(NamedTuple):
+    """Extra data that flurmd encodes in the `user_id` field of a batch script completion message."""
+
+    restart_count: int | None = None
+    """The job's restart count, or None if it was not sent or is too large for a launch request."""
+    is_cleaned_up: bool = False
+    """Whether nothing of the job remains on the node, so that no terminate request is needed."""
 
     @property
-    def number(self) -> int:
-        """As the wire has it."""
-        return _MARK | _NOTHING_LEFT * self.nothing_left | (_LAST_RUN if self.run is None else min(self.run, _LAST_RUN))
+    def wire_value(self) -> int:
+        """The integer to send in the `user_id` field."""
+        return (
+            _MAGIC
+            | _CLEANED_UP * self.is_cleaned_up
+            | (_RUN_MASK if self.restart_count is None else min(self.restart_count, _RUN_MASK))
+        )
 
     @classmethod
-    def of(cls, number: int) -> "ScriptEnd":
-        """What a number says; that of a user says nothing."""
-        if number & ~(_NOTHING_LEFT | _LAST_RUN) != _MARK:
+    def from_wire(cls, value: int) -> "BatchCompletionInfo":
+        """Decode a `user_id` field. An ordinary uid gives the default values."""
+        if value & ~(_CLEANED_UP | _RUN_MASK) != _MAGIC:
             return cls()
-        run = number & _LAST_RUN
-        return cls(None if run == _LAST_RUN else run, bool(number & _NOTHING_LEFT))
+        run = value & _RUN_MASK
+        return cls(None if run == _RUN_MASK else run, bool(value & _CLEANED_UP))

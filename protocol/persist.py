@@ -1,29 +1,28 @@
-"""Persistent connections: one credential, then many messages; to the accounting daemon and between controllers.
+"""Slurm's persistent connections, to the accounting daemon and between controllers.
 
-    opening, to the accounting daemon    u32 length | u16 6500 | ordinary frame (protocol.frame)
-    opening, to a controller             u32 length | ordinary frame
-    everything after, both ways          u32 length | u16 number | body
+A connection is authenticated once and then carries many messages:
 
-The opening frame (REQUEST_PERSIST_INIT) carries the only credential and, in its body, the newest version that the
-client speaks; its header may stand in an older one, for a first contact. The server answers PERSIST_RC: return code 0
-and the version in which both go on, the older of the two, or an error. (An accounting daemon has to be as new as its
-clients: those of 24.11 were seen to go on in their own version whatever they were told.) From then on there is neither
-header nor credential. To the accounting daemon the numbers are `DbdMessageType`, between controllers (and from the
-accounting daemon to a controller) they are `MessageType`.
+- Init message to the accounting daemon: `u32 length | u16 6500 | ordinary frame`.
+- Init message to a controller: `u32 length | ordinary frame`.
+- All later messages in both directions: `u32 length | u16 type | body`.
 
-Each request has one answer, in order, but for the last: DBD_FINI that announces the close needs none (Slurm's daemon
-may still give one; a client that closed drops it). What clients of the accounting daemon change is final only after a
+The init frame (REQUEST_PERSIST_INIT) carries the only credential, and its body holds the client's newest protocol
+version. On first contact, its header may use an older version. The server replies with PERSIST_RC: either an error, or
+return code 0 and the older of the two versions. An accounting daemon must be at least as new as its clients, because
+24.11 clients were observed to ignore that version. Later messages use `DbdMessageType` on connections to the accounting
+daemon, and `MessageType` on connections to a controller.
+
+Requests are answered in order, with one reply each. Changes to the accounting database take effect only after a
 DBD_FINI that commits:
 
-    close_conn  commit
-    0           1       commit
-    0           0       roll back; clients send it first of all
-    1           any     the connection ends here, no answer
+- `close_conn=0, commit=1` commits.
+- `close_conn=0, commit=0` rolls back. Clients send this first.
+- `close_conn=1` closes the connection and needs no reply. If slurmdbd sends one, the client discards it.
 
-`PersistClient` and `PersistServer` are the two ends without a socket: bytes in by `receive_data`, events out by
-`next_event` until it returns None, and methods that return the bytes to send. What the peer does wrong is a
-DecodeError. After one about the stream itself the connection is of no more use (FAILED); a body that cannot be read
-leaves the stream intact, so that a server may still `reply` to it and go on. What we do wrong is a PersistError.
+`PersistClient` and `PersistServer` do no I/O. Pass received bytes to `receive_data` and call `next_event` until it
+returns None; the other methods return the bytes to send. Invalid input raises DecodeError. A framing error leaves the
+connection FAILED, but after an undecodable body the server can still call `reply_rc` and continue. Misuse by our own
+code raises PersistError.
 """
 
 from __future__ import annotations
@@ -45,136 +44,151 @@ from protocol.exchange import make_request
 from protocol.frame import Frame, FrameReader, decode_frame
 from protocol.messages import DbdFini, PersistInit, PersistReply
 from protocol.persist_events import (
-    Answer,
-    Closing,
-    Event,
-    Fini,
-    Form,
-    Opened,
-    Opening,
-    Refused,
-    Request,
-    State,
-    negotiate,
+    CloseReceived,
+    FiniAction,
+    InitAccepted,
+    InitReceived,
+    InitRefused,
+    PersistEvent,
+    PersistState,
+    PersistTarget,
+    ReplyReceived,
+    RequestReceived,
+    negotiate_version,
 )
 from protocol.schema import Record
 from protocol.versions import Version
 
 __all__ = [
-    "INIT_LIMIT",
-    "Answer",
-    "Closing",
-    "Event",
-    "Fini",
-    "Form",
-    "Opened",
-    "Opening",
+    "MAX_INIT_BYTES",
+    "CloseReceived",
+    "FiniAction",
+    "InitAccepted",
+    "InitReceived",
+    "InitRefused",
     "PersistClient",
     "PersistError",
+    "PersistEvent",
     "PersistServer",
-    "Refused",
-    "Request",
-    "State",
-    "form_of",
-    "negotiate",
+    "PersistState",
+    "PersistTarget",
+    "ReplyReceived",
+    "RequestReceived",
+    "detect_persist_target",
+    "negotiate_version",
 ]
 
-INIT_LIMIT = 1 << 16
-"""Largest opening that a server takes from a peer that it does not know yet."""
+MAX_INIT_BYTES = 1 << 16
+"""Maximum size of an init message, which the server reads before the peer is authenticated."""
 
 _U16 = Struct(">H")
 _PREFIX = Struct(">IH")
-_INITS = frozenset({MessageType.REQUEST_PERSIST_INIT, MessageType.REQUEST_PERSIST_INIT_TLS})
-_INIT_BYTES = tuple(map(_U16.pack, _INITS))
-_DBD_NUMBERS = frozenset(map(int, DbdMessageType)) | {int(MessageType.PERSIST_RC)}
+_INIT_TYPES = frozenset({MessageType.REQUEST_PERSIST_INIT, MessageType.REQUEST_PERSIST_INIT_TLS})
+_INIT_BYTES = tuple(map(_U16.pack, _INIT_TYPES))
+_DBD_TYPES = frozenset(map(int, DbdMessageType)) | {int(MessageType.PERSIST_RC)}
 _FLAGS = int(HeaderFlag.GLOBAL_AUTH_KEY)
 _DBD_FLAGS = _FLAGS | int(HeaderFlag.CONNECTION)
 
 
-def form_of(data: bytes) -> Form | None:
-    """What a first frame opens, told by its first bytes; None for an ordinary request."""
+def detect_persist_target(data: bytes) -> PersistTarget | None:
+    """Return the kind of persistent connection that a first frame opens, or None for an ordinary RPC."""
     if data[:2] in _INIT_BYTES:
-        return Form.ACCOUNTING
-    return Form.CONTROLLER if data[4:6] in _INIT_BYTES else None
+        return PersistTarget.ACCOUNTING
+    return PersistTarget.CONTROLLER if data[4:6] in _INIT_BYTES else None
 
 
 class PersistError(ProtocolError):
-    """Our own fault: the state of the connection does not allow this."""
+    """A programming error: the operation is not allowed in the persistent connection's current state."""
 
 
 class _Connection:
-    """What both ends have in common: the stream, the state, the requests that wait for their answers."""
+    """Base class for both ends of a persistent connection: framing, state and unanswered requests."""
 
-    def __init__(self, form: Form, version: int, limit: int, opening_limit: int) -> None:
-        self.form, self.newest, self.limit = form, version, limit
-        self.state = State.IDLE
+    def __init__(self, target: PersistTarget, version: int, limit: int, init_limit: int) -> None:
+        self.target, self.max_version, self.limit = target, version, limit
+        self.state = PersistState.IDLE
         self.version: Version | None = None
-        self.waiting: deque[int] = deque()
-        self.left = False
-        """Whether we announced the close: what arrives after that is dropped."""
-        self._reader = FrameReader(opening_limit)
+        self.pending_requests: deque[int] = deque()
+        self.has_sent_close = False
+        """Whether this end has announced the close. Data received afterwards is discarded."""
+        self._reader = FrameReader(init_limit)
 
     def receive_data(self, data: bytes | memoryview) -> None:
-        """Take bytes from the peer. Raises DecodeError as soon as a length is above the limit."""
-        if self.left:
+        """Buffer bytes from the peer. Raises DecodeError as soon as a message length exceeds the limit."""
+        if self.has_sent_close:
             return
-        if self.state in (State.CLOSED, State.FAILED) and data:
+        if self.state in (PersistState.CLOSED, PersistState.FAILED) and data:
             raise DecodeError("persist", "", None, f"received {len(data)} bytes after the connection was closed")
-        with self._failing():
+        with self._fail_on_decode_error():
             self._reader.feed(data)
 
     def receive_eof(self) -> None:
-        """The peer closed (say so once `next_event` has nothing more). Raises DecodeError inside a message."""
-        missing = self._reader.missing if self._reader.pending and not self.left else 0
-        self.state = State.FAILED if missing else State.CLOSED
+        """Handle the peer closing the connection. Call this after `next_event` has returned None.
+
+        Raises DecodeError if the stream ends within a message.
+        """
+        missing = self._reader.missing_bytes if self._reader.buffered_bytes and not self.has_sent_close else 0
+        self.state = PersistState.FAILED if missing else PersistState.CLOSED
         if missing:
             raise DecodeError("persist", "length", 0, f"the stream is truncated: {missing} bytes are missing")
 
     @contextmanager
-    def _failing(self) -> Iterator[None]:
-        """Whatever raises DecodeError inside leaves the connection FAILED."""
+    def _fail_on_decode_error(self) -> Iterator[None]:
+        """Mark the connection FAILED if the `with` block raises DecodeError, and re-raise it."""
         try:
             yield
         except DecodeError:
-            self.state = State.FAILED
+            self.state = PersistState.FAILED
             raise
 
-    def _open(self, version: Version) -> None:
-        self.state, self.version = State.OPEN, version
+    def _mark_open(self, version: Version) -> None:
+        """Enter the OPEN state with the negotiated version and the full message size limit."""
+        self.state, self.version = PersistState.OPEN, version
         self._reader.limit = self.limit
 
-    def _need(self, *states: State) -> None:
+    def _require_state(self, *states: PersistState) -> None:
+        """Raise PersistError unless the connection is in one of `states`."""
         if self.state not in states:
             raise PersistError(f"the connection is {self.state.name}, not {' or '.join(s.name for s in states)}")
 
     def _next_message(self) -> tuple[int, bytes] | None:
-        with self._failing():
+        """Consume the next message and return (type, body bytes), or None if it is incomplete."""
+        with self._fail_on_decode_error():
             data = self._reader.next_frame()
             if data is None:
                 return None
             if len(data) < 2:
                 raise DecodeError("persist", "number", 0, "the message type is missing")
-            (number,) = _U16.unpack_from(data)
-            if self.form is Form.ACCOUNTING and number not in _DBD_NUMBERS and self.state is State.OPEN:
-                raise DecodeError("persist", "number", 0, f"{message_name(number)} is not an accounting message")
-            return number, data[2:]
+            (msg_type,) = _U16.unpack_from(data)
+            if (
+                self.target is PersistTarget.ACCOUNTING
+                and msg_type not in _DBD_TYPES
+                and self.state is PersistState.OPEN
+            ):
+                raise DecodeError("persist", "number", 0, f"{message_name(msg_type)} is not an accounting message")
+            return msg_type, data[2:]
 
-    def _packed(self, number: int, record: Record | bytearray | None, version: int) -> bytes:
-        body = record if isinstance(record, bytearray) else encode_body(number, record, version)
-        return _PREFIX.pack(len(body) + 2, number) + body
+    def _encode_message(self, msg_type: int, record: Record | bytearray | None, version: int) -> bytes:
+        """Encode a message as `u32 length | u16 type | body`. `record` may be a pre-encoded body."""
+        body = record if isinstance(record, bytearray) else encode_body(msg_type, record, version)
+        return _PREFIX.pack(len(body) + 2, msg_type) + body
 
 
 class PersistClient(_Connection):
-    """The end that opens the connection and asks.
+    """The client end of a persistent connection, without I/O.
 
-    `version` is the newest that it speaks. `limit` bounds an answer (Slurm's own limit is 1 GiB).
+    `version` is the newest protocol version to offer. `limit` is the maximum reply size (Slurm's own is 1 GiB).
     """
 
     def __init__(
-        self, form: Form = Form.ACCOUNTING, version: int = versions.NEWEST, *, limit: int = MAX_MESSAGE_SIZE
+        self,
+        target: PersistTarget = PersistTarget.ACCOUNTING,
+        version: int = versions.NEWEST,
+        *,
+        limit: int = MAX_MESSAGE_SIZE,
     ) -> None:
-        super().__init__(form, version, limit, limit)
-        self._opening_version = version
+        super().__init__(target, version, limit, limit)
+        self._init_version = version
 
     def initiate(
         self,
@@ -185,173 +199,193 @@ class PersistClient(_Connection):
         header_version: int | None = None,
         restrict_uid: int = ANY,
     ) -> bytes:
-        """The opening. `header_version` is an older one for a peer that may not know ours; 0 in `init.version` stands
-        for ours. Raises EncodeError."""
-        self._need(State.IDLE)
-        accounting = self.form is Form.ACCOUNTING
-        init = msgspec.structs.replace(init, version=init.version or self.newest)
-        self._opening_version = header_version or self.newest
-        number = MessageType.REQUEST_PERSIST_INIT
-        flags = _DBD_FLAGS if accounting else _FLAGS
-        data = make_request(number, init, self._opening_version, signer, now_s, restrict_uid=restrict_uid, flags=flags)
-        self.state = State.OPENING
-        return _PREFIX.pack(len(data) - 2, number) + data[4:] if accounting else data
+        """Return the signed init message that opens the connection. Raises EncodeError.
 
-    def send(self, number: int, record: Record | None = None) -> bytes:
-        """A request. A DBD_FINI that closes ends the connection, anything else has an answer. Raises EncodeError."""
-        self._need(State.OPEN)
+        `header_version` selects an older header for a peer that may not know our version. If `init.version` is 0, our
+        newest version is offered.
+        """
+        self._require_state(PersistState.IDLE)
+        is_accounting = self.target is PersistTarget.ACCOUNTING
+        init = msgspec.structs.replace(init, version=init.version or self.max_version)
+        self._init_version = header_version or self.max_version
+        msg_type = MessageType.REQUEST_PERSIST_INIT
+        flags = _DBD_FLAGS if is_accounting else _FLAGS
+        data = make_request(msg_type, init, self._init_version, signer, now_s, restrict_uid=restrict_uid, flags=flags)
+        self.state = PersistState.OPENING
+        return _PREFIX.pack(len(data) - 2, msg_type) + data[4:] if is_accounting else data
+
+    def send(self, msg_type: int, record: Record | None = None) -> bytes:
+        """Encode a request and record that its reply is pending. Raises EncodeError.
+
+        A closing DBD_FINI has no reply and closes the connection instead.
+        """
+        self._require_state(PersistState.OPEN)
         assert self.version is not None
-        data = self._packed(number, record, self.version)
-        if isinstance(record, DbdFini) and Fini.of(record) is Fini.CLOSE:
-            self.state, self.left = State.CLOSED, True
+        data = self._encode_message(msg_type, record, self.version)
+        if isinstance(record, DbdFini) and FiniAction.from_message(record) is FiniAction.CLOSE:
+            self.state, self.has_sent_close = PersistState.CLOSED, True
         else:
-            self.waiting.append(int(number))
+            self.pending_requests.append(int(msg_type))
         return data
 
     def commit(self) -> bytes:
-        """Ask that the changes of this connection become final."""
+        """Return the DBD_FINI request that commits this connection's changes."""
         return self.send(DbdMessageType.DBD_FINI, DbdFini(commit=1))
 
     def rollback(self) -> bytes:
-        """Ask that the changes of this connection are forgotten."""
+        """Return the DBD_FINI request that rolls back this connection's changes."""
         return self.send(DbdMessageType.DBD_FINI, DbdFini())
 
     def close(self) -> bytes:
-        """Announce the close."""
+        """Mark the connection closed and return the DBD_FINI request that announces it."""
         return self.send(DbdMessageType.DBD_FINI, DbdFini(close_conn=1))
 
-    def next_event(self) -> Opened | Refused | Answer | None:
-        """What the server said next, None where nothing is complete. Raises DecodeError."""
-        if self.state not in (State.OPENING, State.OPEN):
+    def next_event(self) -> InitAccepted | InitRefused | ReplyReceived | None:
+        """Return the next event from the server, or None if no message is complete. Raises DecodeError."""
+        if self.state not in (PersistState.OPENING, PersistState.OPEN):
             return None
         message = self._next_message()
         if message is None:
             return None
-        number, body = message
-        if self.state is State.OPENING:
-            return self._opened(number, body)
-        if not self.waiting:
-            with self._failing():
+        msg_type, body = message
+        if self.state is PersistState.OPENING:
+            return self._handle_init_reply(msg_type, body)
+        if not self.pending_requests:
+            with self._fail_on_decode_error():
                 raise DecodeError(
-                    "persist", "number", 0, f"unexpected reply {message_name(number)}: no request is outstanding"
+                    "persist", "number", 0, f"unexpected reply {message_name(msg_type)}: no request is outstanding"
                 )
         assert self.version is not None
-        request = self.waiting.popleft()
-        return Answer(request, number, decode_body(number, body, self.version))
+        request = self.pending_requests.popleft()
+        return ReplyReceived(request, msg_type, decode_body(msg_type, body, self.version))
 
-    def _opened(self, number: int, body: bytes) -> Opened | Refused:
-        with self._failing():
-            if number != MessageType.PERSIST_RC:
-                raise DecodeError("persist", "number", 0, f"expected PERSIST_RC, received {message_name(number)}")
-            reply = decode_body(number, body, self._opening_version)
+    def _handle_init_reply(self, msg_type: int, body: bytes) -> InitAccepted | InitRefused:
+        """Open or close the connection according to the server's reply to the init message."""
+        with self._fail_on_decode_error():
+            if msg_type != MessageType.PERSIST_RC:
+                raise DecodeError("persist", "number", 0, f"expected PERSIST_RC, received {message_name(msg_type)}")
+            reply = decode_body(msg_type, body, self._init_version)
             assert isinstance(reply, PersistReply)
             if reply.rc:
-                self.state = State.CLOSED
-                return Refused(reply)
-            if not versions.is_supported(reply.ret_info) or reply.ret_info > self.newest:
+                self.state = PersistState.CLOSED
+                return InitRefused(reply)
+            if not versions.is_supported(reply.ret_info) or reply.ret_info > self.max_version:
                 reason = f"the server chose protocol version {versions.name(reply.ret_info)}, which was not offered"
                 raise DecodeError("PERSIST_RC", "ret_info", len(body) - 2, reason)
             version = Version(reply.ret_info)
-            self._open(version)
-            return Opened(version, reply)
+            self._mark_open(version)
+            return InitAccepted(version, reply)
 
 
 class PersistServer(_Connection):
-    """The end that is asked.
+    """The server end of a persistent connection, without I/O.
 
-    `version` is the newest that it speaks, `limit` bounds a message once the peer is known. Between `Opening` and the
-    decision no further bytes are looked at: take none from the socket meanwhile.
+    `version` is the newest supported protocol version. `limit` is the maximum message size after authentication. No
+    input is processed between an `InitReceived` event and `accept` or `refuse`, so do not read from the socket during
+    that time.
     """
 
     def __init__(
-        self, form: Form = Form.ACCOUNTING, version: int = versions.NEWEST, *, limit: int = MAX_MESSAGE_SIZE
+        self,
+        target: PersistTarget = PersistTarget.ACCOUNTING,
+        version: int = versions.NEWEST,
+        *,
+        limit: int = MAX_MESSAGE_SIZE,
     ) -> None:
-        super().__init__(form, version, limit, min(limit, INIT_LIMIT))
-        self._init_number = int(MessageType.REQUEST_PERSIST_INIT)
+        super().__init__(target, version, limit, min(limit, MAX_INIT_BYTES))
+        self._init_type = int(MessageType.REQUEST_PERSIST_INIT)
 
-    def receive_init(self, frame: Frame) -> Opening:
-        """An opening that arrived among ordinary requests and was taken apart already. Raises DecodeError."""
-        self._need(State.IDLE)
-        with self._failing():
-            if frame.msg_type not in _INITS:
+    def receive_init(self, frame: Frame) -> InitReceived:
+        """Process an already decoded init frame, such as one received on the RPC port. Raises DecodeError."""
+        self._require_state(PersistState.IDLE)
+        with self._fail_on_decode_error():
+            if frame.msg_type not in _INIT_TYPES:
                 raise DecodeError(
                     "persist", "number", 0, f"{message_name(frame.msg_type)} cannot open a persistent connection"
                 )
-            self._init_number = frame.msg_type
-            readable = max(frame.version, versions.OLDEST)
-            init = decode_body(frame.msg_type, frame.body, readable, trailing=True)
+            self._init_type = frame.msg_type
+            body_version = max(frame.version, versions.OLDEST)
+            init = decode_body(frame.msg_type, frame.body, body_version, trailing=True)
             assert isinstance(init, PersistInit)
-        self.state = State.OPENING
-        return Opening(frame, init, negotiate(init.version, self.newest))
+        self.state = PersistState.OPENING
+        return InitReceived(frame, init, negotiate_version(init.version, self.max_version))
 
     def accept(self, version: Version, *, flags: int = 0, comment: str | None = None) -> bytes:
-        """Take the connection in `version`, as `Opening` says it."""
-        self._need(State.OPENING)
-        self._open(version)
-        return self._reply(PersistReply(comment, flags, 0, version))
+        """Accept the connection in the version from `InitReceived` and return the reply to send."""
+        self._require_state(PersistState.OPENING)
+        self._mark_open(version)
+        return self._encode_init_reply(PersistReply(comment, flags, 0, version))
 
     def refuse(self, rc: int, comment: str | None = None, *, flags: int = 0, version: int | None = None) -> bytes:
-        """Do not take the connection; also the last word after an opening that made no sense. A sibling is told the
-        `version` all the same: one of 22.05 makes its next try in whatever stands there."""
+        """Refuse the connection and return the error reply to send. Also valid after a malformed init.
+
+        Pass `version` for a federation sibling: a 22.05 controller retries with whichever version the reply contains.
+        """
         if self.version is not None:
             raise PersistError("the persistent connection was already accepted")
-        self._need(State.OPENING, State.FAILED)
-        self.state = State.CLOSED
-        return self._reply(PersistReply(comment, flags, rc, version or self._init_number))
+        self._require_state(PersistState.OPENING, PersistState.FAILED)
+        self.state = PersistState.CLOSED
+        return self._encode_init_reply(PersistReply(comment, flags, rc, version or self._init_type))
 
-    def answer(self, number: int, record: Record | bytearray | None = None) -> bytes:
-        """The answer to the oldest request without one: a record, or its bytes. Raises EncodeError."""
-        self._need(State.OPEN, State.CLOSED)
-        if not self.waiting or self.version is None:
-            raise PersistError(f"unexpected reply {message_name(number)}: no request is outstanding")
-        data = self._packed(number, record, self.version)
-        self.waiting.popleft()
+    def respond(self, msg_type: int, record: Record | bytearray | None = None) -> bytes:
+        """Encode a record or pre-encoded body as the reply to the oldest pending request. Raises EncodeError."""
+        self._require_state(PersistState.OPEN, PersistState.CLOSED)
+        if not self.pending_requests or self.version is None:
+            raise PersistError(f"unexpected reply {message_name(msg_type)}: no request is outstanding")
+        data = self._encode_message(msg_type, record, self.version)
+        self.pending_requests.popleft()
         return data
 
-    def reply(self, rc: int = 0, comment: str | None = None, *, flags: int = 0) -> bytes:
-        """PERSIST_RC as the answer to the oldest request without one."""
-        self._need(State.OPEN, State.CLOSED)
-        number = self.waiting[0] if self.waiting else 0
-        return self.answer(MessageType.PERSIST_RC, PersistReply(comment, flags, rc, number))
+    def reply_rc(self, rc: int = 0, comment: str | None = None, *, flags: int = 0) -> bytes:
+        """Encode a PERSIST_RC with return code `rc` as the reply to the oldest pending request."""
+        self._require_state(PersistState.OPEN, PersistState.CLOSED)
+        msg_type = self.pending_requests[0] if self.pending_requests else 0
+        return self.respond(MessageType.PERSIST_RC, PersistReply(comment, flags, rc, msg_type))
 
-    def next_event(self) -> Opening | Request | Closing | None:
-        """What the client wants next, None where nothing is complete or an opening waits for its decision. Raises
-        DecodeError; a request that cannot be read waits for its answer all the same."""
-        if self.state is State.IDLE:
-            return self._opening()
-        if self.state is not State.OPEN:
+    def next_event(self) -> InitReceived | RequestReceived | CloseReceived | None:
+        """Return the next event from the client, or None if there is none yet.
+
+        Also returns None until an init message has been accepted or refused. Raises DecodeError; a request with an
+        undecodable body still needs a reply.
+        """
+        if self.state is PersistState.IDLE:
+            return self._read_init()
+        if self.state is not PersistState.OPEN:
             return None
         message = self._next_message()
         if message is None:
             return None
-        number, body = message
+        msg_type, body = message
         assert self.version is not None
-        self.waiting.append(number)
-        record = decode_body(number, body, self.version, trailing=True)
-        if isinstance(record, DbdFini) and Fini.of(record) is Fini.CLOSE:
-            self.waiting.pop()
-            self.state = State.CLOSED
-            return Closing()
-        return Request(number, record)
+        self.pending_requests.append(msg_type)
+        record = decode_body(msg_type, body, self.version, trailing=True)
+        if isinstance(record, DbdFini) and FiniAction.from_message(record) is FiniAction.CLOSE:
+            self.pending_requests.pop()
+            self.state = PersistState.CLOSED
+            return CloseReceived()
+        return RequestReceived(msg_type, record)
 
-    def _opening(self) -> Opening | None:
-        if self.form is Form.CONTROLLER:
-            with self._failing():
+    def _read_init(self) -> InitReceived | None:
+        """Consume and decode the client's init message, or return None if it is incomplete."""
+        if self.target is PersistTarget.CONTROLLER:
+            with self._fail_on_decode_error():
                 data = self._reader.next_frame()
                 return None if data is None else self.receive_init(decode_frame(data))
         message = self._next_message()
         if message is None:
             return None
-        number, rest = message
-        with self._failing():
-            if number not in _INITS:
-                raise DecodeError("persist", "number", 0, f"{message_name(number)} cannot open a persistent connection")
-            opening = self.receive_init(decode_frame(rest))
-            if opening.frame.msg_type != number:
+        msg_type, frame_bytes = message
+        with self._fail_on_decode_error():
+            if msg_type not in _INIT_TYPES:
                 raise DecodeError(
-                    "persist", "number", 0, f"the enclosed frame has a different message type, {opening.frame.msg_type}"
+                    "persist", "number", 0, f"{message_name(msg_type)} cannot open a persistent connection"
                 )
-            return opening
+            event = self.receive_init(decode_frame(frame_bytes))
+            if event.frame.msg_type != msg_type:
+                raise DecodeError(
+                    "persist", "number", 0, f"the enclosed frame has a different message type, {event.frame.msg_type}"
+                )
+            return event
 
-    def _reply(self, reply: PersistReply) -> bytes:
-        return self._packed(MessageType.PERSIST_RC, reply, self.version or versions.OLDEST)
+    def _encode_init_reply(self, reply: PersistReply) -> bytes:
+        return self._encode_message(MessageType.PERSIST_RC, reply, self.version or versions.OLDEST)

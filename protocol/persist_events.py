@@ -1,4 +1,4 @@
-"""Vocabulary of persistent connections (`protocol.persist`): forms, states, meanings, and the events of both ends."""
+"""States and events of persistent connections (see `protocol.persist`)."""
 
 from __future__ import annotations
 
@@ -13,29 +13,29 @@ from protocol.schema import Record
 from protocol.versions import Version
 
 __all__ = [
-    "Answer",
-    "Closing",
-    "Event",
-    "Fini",
-    "Form",
-    "Opened",
-    "Opening",
-    "Refused",
-    "Request",
-    "State",
-    "negotiate",
+    "CloseReceived",
+    "FiniAction",
+    "InitAccepted",
+    "InitReceived",
+    "InitRefused",
+    "PersistEvent",
+    "PersistState",
+    "PersistTarget",
+    "ReplyReceived",
+    "RequestReceived",
+    "negotiate_version",
 ]
 
 
-class Form(Enum):
-    """To whom the connection leads: how its opening is framed, and whose numbers follow."""
+class PersistTarget(Enum):
+    """The kind of daemon that accepts a persistent connection, which sets its framing and message types."""
 
     ACCOUNTING = "accounting"
     CONTROLLER = "controller"
 
 
-class State(Enum):
-    """Where a connection is."""
+class PersistState(Enum):
+    """The state of a persistent connection."""
 
     IDLE = "nothing was sent or received"
     OPENING = "the opening is under way: unanswered at the client, undecided at the server"
@@ -44,25 +44,26 @@ class State(Enum):
     FAILED = "the stream makes no sense any more"
 
 
-class Fini(Enum):
-    """What a DBD_FINI says."""
+class FiniAction(Enum):
+    """The action that a DBD_FINI message requests: commit, roll back or close."""
 
     COMMIT = "make the changes of this connection final"
     ROLLBACK = "forget the changes of this connection"
     CLOSE = "this connection ends"
 
     @classmethod
-    def of(cls, fini: DbdFini) -> Fini:
-        """The meaning of a body."""
+    def from_message(cls, fini: DbdFini) -> FiniAction:
+        """Return the action that a DBD_FINI body requests."""
         if fini.close_conn:
             return cls.CLOSE
         return cls.COMMIT if fini.commit else cls.ROLLBACK
 
 
-class Opening(msgspec.Struct, frozen=True):
-    """Server: a client wants the connection. Check the credential of `frame`, then `accept` or `refuse`.
+class InitReceived(msgspec.Struct, frozen=True):
+    """Server event: a client asks to open a persistent connection.
 
-    `version` is what both speak, None where they have none in common.
+    Verify the credential of `frame`, then call `accept` or `refuse`. `version` is the negotiated protocol version, or
+    None if there is no common one.
     """
 
     frame: Frame
@@ -70,42 +71,45 @@ class Opening(msgspec.Struct, frozen=True):
     version: Version | None
 
 
-class Request(msgspec.Struct, frozen=True):
-    """Server: a message to be answered."""
+class RequestReceived(msgspec.Struct, frozen=True):
+    """Server event: the client sent a request that needs a reply. `number` is its message type."""
 
     number: int
     record: Record | None
 
 
-class Closing(msgspec.Struct, frozen=True):
-    """Server: the client said that it is about to close. There is nothing to answer."""
+class CloseReceived(msgspec.Struct, frozen=True):
+    """Server event: the client announced that it is closing the connection. No reply is needed."""
 
 
-class Opened(msgspec.Struct, frozen=True):
-    """Client: the server took the connection; `version` is what both speak from now on."""
+class InitAccepted(msgspec.Struct, frozen=True):
+    """Client event: the server accepted the connection, and both ends now use `version`."""
 
     version: Version
     reply: PersistReply
 
 
-class Refused(msgspec.Struct, frozen=True):
-    """Client: the server did not take the connection, or was taken for something else."""
+class InitRefused(msgspec.Struct, frozen=True):
+    """Client event: the server refused the connection or is not the expected kind of daemon."""
 
     reply: PersistReply
 
 
-class Answer(msgspec.Struct, frozen=True):
-    """Client: the answer to the oldest request without one."""
+class ReplyReceived(msgspec.Struct, frozen=True):
+    """Client event: the reply to the oldest pending request.
+
+    `request` and `number` are the message types of the request and the reply.
+    """
 
     request: int
     number: int
     record: Record | None
 
 
-Event = Opening | Request | Closing | Opened | Refused | Answer
+PersistEvent = InitReceived | RequestReceived | CloseReceived | InitAccepted | InitRefused | ReplyReceived
 
 
-def negotiate(theirs: int, ours: int = versions.NEWEST) -> Version | None:
-    """The version in which two programs talk: the older of their newest, None when we do not know it."""
-    version = min(theirs, ours)
+def negotiate_version(peer_version: int, local_version: int = versions.NEWEST) -> Version | None:
+    """Return the older of two peers' newest protocol versions, or None if it is unsupported."""
+    version = min(peer_version, local_version)
     return Version(version) if versions.is_supported(version) else None

@@ -1,8 +1,7 @@
-"""The language in which messages are described: wire types, fields with bounds, conditionals.
+"""The declarative language for message layouts: wire types, versioned fields and conditionals.
 
-A message is a class with typed fields and one WIRE table. The fields are what a program works with; the table says in
-which order, width and releases they travel. Nothing here reads or writes bytes: `protocol.compiler` turns a table and a
-version into straight-line code.
+A message body is a class with typed fields and a WIRE table. Application code uses the fields. The table defines their
+order, their encoding and the releases that carry them. `protocol.compiler` turns a table and a version into code.
 
     @message(MessageType.RESPONSE_SUBMIT_BATCH_JOB)
     class SubmitResponse(Record):
@@ -14,10 +13,9 @@ version into straight-line code.
             Field("job_submit_user_msg", string),
         )
 
-A field that changed its type or place stands more than once, with bounds that do not overlap. Bounds are release names,
-both inclusive. Fields that a version lacks keep their default when it is read and are left out when it is written.
-
-Expressions (`If`, `Repeat.count`) are Python over earlier fields of the same record plus the names in
+A field whose type or position has changed appears several times, with non-overlapping `since` and `until` bounds. The
+bounds are inclusive release names. A field that a version lacks keeps its default when decoding and is omitted when
+encoding. Expressions (`If`, `Repeat.count`) are Python code that may use earlier fields of the same record and
 `EXPRESSION_NAMES`.
 """
 
@@ -55,8 +53,8 @@ __all__ = [
     "array",
     "bits",
     "boolean",
+    "declare_empty",
     "double",
-    "empty",
     "epoch",
     "list_of",
     "longdouble",
@@ -76,7 +74,7 @@ __all__ = [
 
 
 class Record(msgspec.Struct):
-    """Base of everything that travels: mutable, compared by value, every field has a default."""
+    """Base class of all wire records. They are mutable, compare by value and have defaults for all fields."""
 
     WIRE: ClassVar[tuple[Entry, ...]] = ()
 
@@ -85,12 +83,12 @@ EnumClass = type[Enum]
 
 
 class WireType:
-    """How one value is laid out in bytes."""
+    """Base class of the descriptors that define how a value is encoded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scalar(WireType):
-    """A fixed width: `code` is its letter in `struct`'s language; runs of scalars become one `struct.Struct`."""
+    """A fixed-width wire type with `struct` format character `code`. Adjacent scalars share one `Struct`."""
 
     name: str
     code: str
@@ -99,28 +97,28 @@ class Scalar(WireType):
 
 @dataclass(frozen=True, slots=True)
 class Simple(WireType):
-    """A type of its own that needs no parameter: text, memory, bitmap, address."""
+    """A variable-width wire type without parameters, such as a string, byte string, bitmap or address."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class Vector(WireType):
-    """u32 count, then that many scalars, strings or decimal texts; an absent array has count 0."""
+    """A u32 count followed by that many scalars, strings or decimal strings. None is sent as count 0."""
 
     of: Scalar | Simple
 
 
 @dataclass(frozen=True, slots=True)
 class Nested(WireType):
-    """Another record in place."""
+    """A wire type that embeds another record."""
 
     record: type[Record]
 
 
 @dataclass(frozen=True, slots=True)
 class Versioned(WireType):
-    """Another record in place, in the protocol version that an earlier field holds."""
+    """An embedded record, encoded in the protocol version given by an earlier field."""
 
     record: type[Record]
     version_field: str
@@ -128,14 +126,14 @@ class Versioned(WireType):
 
 @dataclass(frozen=True, slots=True)
 class ListOf(WireType):
-    """u32 count, then the elements; the count NO_VAL says that there is no list (None), not an empty one."""
+    """A nullable list: a u32 count followed by the elements. The count NO_VAL means None."""
 
     of: WireType
 
 
 @dataclass(frozen=True, slots=True)
 class Array(WireType):
-    """A plain count, 16 or 32 bits wide, then the elements."""
+    """A non-nullable list: a 16-bit or 32-bit count followed by the elements."""
 
     of: WireType
     count: Scalar
@@ -143,8 +141,10 @@ class Array(WireType):
 
 @dataclass(frozen=True, slots=True)
 class Repeat(WireType):
-    """As many elements as an expression over earlier fields says; those whose bit is set in the bitmap `absent`, an
-    earlier field, have no bytes (None)."""
+    """A list without a count prefix, whose length is an expression over earlier fields.
+
+    `absent` names an earlier bitmap field. Elements whose bit is set there are omitted and decode as None.
+    """
 
     of: WireType
     count: str
@@ -153,7 +153,10 @@ class Repeat(WireType):
 
 @dataclass(frozen=True, slots=True)
 class Chain(WireType):
-    """Elements each announced by a flag: the first by an earlier field, the next by the last field of the element."""
+    """A list of records in which a flag equal to `value` announces each element.
+
+    The earlier field `flag` announces the first element, and each element's last field, `next_flag`, the next.
+    """
 
     record: type[Record]
     flag: str
@@ -163,7 +166,7 @@ class Chain(WireType):
 
 @dataclass(frozen=True, slots=True)
 class Body(WireType):
-    """The body of another message, whose number (and version) earlier fields hold."""
+    """An embedded message body whose type, and optionally version, are given by earlier fields."""
 
     type_field: str
     version_field: str | None = None
@@ -171,18 +174,18 @@ class Body(WireType):
 
 @dataclass(frozen=True, slots=True)
 class Tail(WireType):
-    """A scalar that some senders leave out where nothing follows it: None when the body ends before it."""
+    """An optional trailing scalar that some senders omit. It decodes as None if the body ends before it."""
 
     of: Scalar
 
 
 @dataclass(frozen=True, slots=True, init=False)
 class Field:
-    """One slot on the wire: name of the record's field, type, first and last release that carry it.
+    """One field in a WIRE table: its name, its wire type and the first and last release that carry it.
 
-    `means` is the enum or flag whose values the number takes, `unit` what it counts ("s", "min", "MiB"). Both are for
-    readers, human and program (`flurm wire decode`); the number itself stays an integer, so that decoding costs nothing
-    and a value that no release of ours knows survives.
+    `means` is the enum or flag class of its values, and `unit` is its unit ("s", "min", "MiB"). Both serve only as
+    documentation and for `flurm wire decode`. The value stays a plain integer, which keeps decoding fast and preserves
+    unknown values.
     """
 
     name: str
@@ -202,14 +205,14 @@ class Field:
         means: EnumClass | None = None,
         unit: str = "",
     ) -> None:
-        slots = {"name": name, "type": _wire_type(of), "since": since, "until": until, "means": means, "unit": unit}
+        slots = {"name": name, "type": _as_wire_type(of), "since": since, "until": until, "means": means, "unit": unit}
         for slot, value in slots.items():
             object.__setattr__(self, slot, value)
 
 
 @dataclass(frozen=True, slots=True)
 class If:
-    """Slots that are present only when the condition holds, others when it does not."""
+    """A conditional in a WIRE table: the entries in `then` if `condition` is true, else `otherwise`."""
 
     condition: str
     then: tuple[Entry, ...]
@@ -220,7 +223,7 @@ class If:
 
 @dataclass(frozen=True, slots=True)
 class Switch:
-    """Slots that depend on the value of an earlier field; a value that no case names has none."""
+    """WIRE table entries selected by the value of an earlier field. An unlisted value selects none."""
 
     field: str
     cases: tuple[tuple[tuple[int, ...], tuple[Entry, ...]], ...]
@@ -248,10 +251,11 @@ bits = Simple("bits")
 addr = Simple("addr")
 rest = Simple("rest")
 token_string = Simple("token")
-"""A string that is there only where the next bytes are those of a signed token (`wire.TOKEN_START`), else no bytes."""
+"""An optional string, present only if the next bytes start a signed token (`wire.TOKEN_START`)."""
 
 
-def _wire_type(of: Any) -> WireType:
+def _as_wire_type(of: Any) -> WireType:
+    """Wrap a record class in `Nested`, or return a wire type unchanged."""
     if isinstance(of, type) and issubclass(of, Record):
         return Nested(of)
     assert isinstance(of, WireType), f"{of!r} is neither a wire type nor a record"
@@ -259,28 +263,28 @@ def _wire_type(of: Any) -> WireType:
 
 
 def vector(of: Scalar | Simple) -> Vector:
-    """u32 count and that many scalars or strings."""
+    """Return the wire type for a u32 count followed by that many scalars or strings."""
     return Vector(of)
 
 
 def list_of(of: Any) -> ListOf:
-    """u32 count and that many elements, or None."""
-    return ListOf(_wire_type(of))
+    """Return the wire type for a u32-counted list that may be None."""
+    return ListOf(_as_wire_type(of))
 
 
 def array(of: Any, count: Scalar = u32) -> Array:
-    """A plain count and that many elements."""
-    return Array(_wire_type(of), count)
+    """Return the wire type for a non-nullable list with a count prefix of type `count`."""
+    return Array(_as_wire_type(of), count)
 
 
 def tail(of: Scalar) -> Tail:
-    """A scalar at the end of a body that may end before it."""
+    """Return the wire type for an optional scalar at the end of a body."""
     return Tail(of)
 
 
 def repeat(of: Any, count: str, absent: str | None = None) -> Repeat:
-    """Elements counted by an earlier field."""
-    return Repeat(_wire_type(of), count, absent)
+    """Return the wire type for a list whose length is given by earlier fields."""
+    return Repeat(_as_wire_type(of), count, absent)
 
 
 EXPRESSION_NAMES: dict[str, Any] = {
@@ -293,25 +297,26 @@ EXPRESSION_NAMES: dict[str, Any] = {
 }
 
 BODIES: dict[int, type[Record] | None] = {}
-"""Message number -> class of its body; None where the body is empty."""
+"""Body class by message type. None means that the body is empty."""
 
 _R = TypeVar("_R", bound=type[Record])
 
 
-def message(*numbers: MessageType | DbdMessageType) -> Callable[[_R], _R]:
-    """Class decorator: these messages carry this record as their body."""
+def message(*msg_types: MessageType | DbdMessageType) -> Callable[[_R], _R]:
+    """Return a class decorator that registers a record as the body of the given message types."""
 
     def register(record: _R) -> _R:
-        for number in numbers:
-            assert number not in BODIES, f"message type {number!r} has two bodies defined"
-            BODIES[number] = record
+        """Add `record` to `BODIES` for each message type and return it."""
+        for msg_type in msg_types:
+            assert msg_type not in BODIES, f"message type {msg_type!r} has two bodies defined"
+            BODIES[msg_type] = record
         return record
 
     return register
 
 
-def empty(numbers: Iterable[MessageType | DbdMessageType]) -> None:
-    """Declare messages whose body has no bytes."""
-    for number in numbers:
-        assert number not in BODIES, f"message type {number!r} has two bodies defined"
-        BODIES[number] = None
+def declare_empty(msg_types: Iterable[MessageType | DbdMessageType]) -> None:
+    """Register message types that have an empty body."""
+    for msg_type in msg_types:
+        assert msg_type not in BODIES, f"message type {msg_type!r} has two bodies defined"
+        BODIES[msg_type] = None

@@ -1,7 +1,8 @@
-"""What controllers of a federation put into REQUEST_CTLD_MULT_MSG: whole messages, each `u16 number | body`.
+"""Batched messages between federation siblings (REQUEST_CTLD_MULT_MSG).
 
-Slurm reads no further than a body's layout. FLURM puts eight bytes behind it, which count its messages, so that
-another FLURM takes none twice; a request for a lock, which travels alone, has that count as its `start_time`.
+Each item is a complete message, `u16 type | body`. Slurm ignores bytes after the body, so FLURM appends an 8-byte
+serial number that lets another FLURM controller discard duplicates. A lock request is not batched and carries its
+serial number in `start_time`.
 """
 
 from __future__ import annotations
@@ -15,15 +16,15 @@ from protocol.errors import DecodeError
 from protocol.messages import BufferItem
 from protocol.schema import Record
 
-__all__ = ["OF_ANOTHER_CLUSTER", "ONE_IS_ENOUGH", "Item", "SiblingKind", "pack_item", "unpack_item"]
+__all__ = ["DEPEND_FLAG_OR", "DEPEND_FLAG_REMOTE", "SiblingBatchItem", "SiblingMessageType", "pack_item", "unpack_item"]
 
-ONE_IS_ENOUGH, OF_ANOTHER_CLUSTER = 1, 2
-"""`depend_flags` of a dependency."""
-_NUMBER, _COUNT = Struct(">H"), Struct(">Q")
+DEPEND_FLAG_OR, DEPEND_FLAG_REMOTE = 1, 2
+"""Bits of a dependency's `depend_flags`: any one dependency suffices; the job is on another cluster."""
+_MSG_TYPE, _SERIAL = Struct(">H"), Struct(">Q")
 
 
-class SiblingKind(IntEnum):
-    """`sib_msg_type` of REQUEST_SIB_MSG."""
+class SiblingMessageType(IntEnum):
+    """Values of the `sib_msg_type` field of REQUEST_SIB_MSG."""
 
     CANCEL = 1
     COMPLETE = 2
@@ -37,25 +38,27 @@ class SiblingKind(IntEnum):
     UPDATE_RESPONSE = 11
 
 
-class Item(NamedTuple):
-    """One message among several; `serial` is 0 where its sender does not count them."""
+class SiblingBatchItem(NamedTuple):
+    """One message in a REQUEST_CTLD_MULT_MSG batch. `serial` is 0 if the sender does not number them."""
 
     msg_type: int
     body: Record | bytes | None
     serial: int = 0
 
 
-def pack_item(item: Item, version: int) -> BufferItem:
-    """Its bytes; a body may be bytes already. Raises EncodeError."""
+def pack_item(item: SiblingBatchItem, version: int) -> BufferItem:
+    """Encode one message of a federation batch. Its body may be pre-encoded. Raises EncodeError."""
     body = item.body if isinstance(item.body, bytes) else encode_body(item.msg_type, item.body, version)
-    data = _NUMBER.pack(item.msg_type) + body + (_COUNT.pack(item.serial) if item.serial else b"")
+    data = _MSG_TYPE.pack(item.msg_type) + body + (_SERIAL.pack(item.serial) if item.serial else b"")
     return BufferItem(len(data), data)
 
 
-def unpack_item(item: BufferItem, version: int) -> Item:
-    """The message in it. Raises DecodeError."""
-    if len(item.data) < _NUMBER.size:
+def unpack_item(item: BufferItem, version: int) -> SiblingBatchItem:
+    """Decode one message of a federation batch, with its serial number if present. Raises DecodeError."""
+    if len(item.data) < _MSG_TYPE.size:
         raise DecodeError("REQUEST_CTLD_MULT_MSG", "number", 0, "the message type is missing")
-    (msg_type,) = _NUMBER.unpack_from(item.data)
-    body, end = decode_body_at(msg_type, item.data, _NUMBER.size, version)
-    return Item(msg_type, body, _COUNT.unpack_from(item.data, end)[0] if len(item.data) - end == _COUNT.size else 0)
+    (msg_type,) = _MSG_TYPE.unpack_from(item.data)
+    body, end = decode_body_at(msg_type, item.data, _MSG_TYPE.size, version)
+    return SiblingBatchItem(
+        msg_type, body, _SERIAL.unpack_from(item.data, end)[0] if len(item.data) - end == _SERIAL.size else 0
+    )

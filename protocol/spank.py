@@ -1,7 +1,7 @@
-"""How what users ask of SPANK plugins travels from their commands to the nodes.
+"""Transport of SPANK plugin options from client commands to the nodes.
 
-An option goes three ways: among the `options` of srun's launch, as a variable of the job (`option_variable`), and under
-the same name in the job's control environment (`spank_job_env`), which is for prologs and epilogs.
+An option is passed in three ways: in the `options` of srun's launch request, as a job environment variable (see
+`option_env_name`), and under the same name in the job control environment (`spank_job_env`) for prologs and epilogs.
 """
 
 from __future__ import annotations
@@ -10,44 +10,53 @@ import re
 from collections.abc import Iterable
 
 __all__ = [
-    "CONTROL_PREFIX", "INHERITED_PREFIX", "NO_ARGUMENT", "OPTION_PREFIX", "OPTION_TYPE",
-    "control_variables", "option_variable", "without_options",
+    "CONTROL_PREFIX",
+    "INHERITED_PREFIX",
+    "NO_ARGUMENT",
+    "OPTION_PREFIX",
+    "OPTION_TYPE",
+    "option_env_name",
+    "sanitize_control_env",
+    "strip_spank_options",
 ]  # fmt: skip
 
 OPTION_TYPE = 0x4400
-"""Of an item among a launch's `options`, whose name is OPTION:PLUGIN."""
+"""Type code of a SPANK item in a launch request's `options`. The item is named OPTION:PLUGIN."""
 OPTION_PREFIX = "_SLURM_SPANK_OPTION_"
 CONTROL_PREFIX = "SPANK_"
-"""Before each name of the control environment, where programs of root's get it."""
+"""Prefix of job control variables when they are passed to programs that run as root."""
 INHERITED_PREFIX = "SLURM_SPANK_"
-"""Before each of them within an allocation, for its sruns."""
+"""Prefix of job control variables inside an allocation, where srun inherits them."""
 NO_ARGUMENT = "(null)"
-"""The value in the control environment of an option that was given without one."""
+"""Value in the job control environment for an option given without an argument."""
 
-_NAME = re.compile(r"[\w.-]+", re.ASCII)
-_MOST_CHARACTERS = 16384
+_VALID_NAME = re.compile(r"[\w.-]+", re.ASCII)
+_MAX_ENV_LENGTH = 16384
 
 
-def option_variable(plugin: str, option: str) -> str:
-    """The variable that stands for an option."""
+def option_env_name(plugin: str, option: str) -> str:
+    """Return the name of the environment variable that carries a SPANK plugin's option."""
     return OPTION_PREFIX + re.sub(r"\W", "_", f"{plugin}_{option}", flags=re.ASCII)
 
 
-def control_variables(items: Iterable[str | None]) -> dict[str, str]:
-    """A job's control environment as prologs and epilogs get it. Users choose it, so every name has the prefix, and
-    what could keep a program from being executed is left out: odd names, and what makes it too long."""
-    found, room = {}, _MOST_CHARACTERS
+def sanitize_control_env(items: Iterable[str | None]) -> dict[str, str]:
+    """Convert a job's `spank_job_env` items into safe environment variables for prologs and epilogs.
+
+    Users control the items, so every name gets the SPANK_ prefix. Items that could make exec fail are dropped: those
+    with invalid names and those beyond the total size limit.
+    """
+    variables, remaining = {}, _MAX_ENV_LENGTH
     for item in filter(None, items):
         name, equals, value = item.partition("\0")[0].partition("=")
-        if equals and len(item) <= room and _NAME.fullmatch(name):
-            found[CONTROL_PREFIX + name.removeprefix(CONTROL_PREFIX)] = value
-            room -= len(item)
-    return found
+        if equals and len(item) <= remaining and _VALID_NAME.fullmatch(name):
+            variables[CONTROL_PREFIX + name.removeprefix(CONTROL_PREFIX)] = value
+            remaining -= len(item)
+    return variables
 
 
-def without_options(environment: dict[str, str]) -> dict[str, str]:
-    """An environment for who is no plugin."""
-    return {name: value for name, value in environment.items() if not name.startswith(_OF_OPTIONS)}
+def strip_spank_options(environment: dict[str, str]) -> dict[str, str]:
+    """Return a copy of `environment` without the variables that carry SPANK options."""
+    return {name: value for name, value in environment.items() if not name.startswith(_OPTION_PREFIXES)}
 
 
-_OF_OPTIONS = (OPTION_PREFIX, CONTROL_PREFIX + OPTION_PREFIX)
+_OPTION_PREFIXES = (OPTION_PREFIX, CONTROL_PREFIX + OPTION_PREFIX)

@@ -1,14 +1,15 @@
-"""Many records that differ in few fields: the bytes of one, with holes into which those of the others are put.
+"""Fast encoding of many records that differ in only a few fields.
 
-A `Stencil` knows where the holes are in one version. They are of two kinds: sets of fields that go together, and
-numbers. A record's bytes, the very same that `protocol.codec.pack` makes, come about in three steps, each cheaper than
-the one before and repeated only where records differ in what it takes:
+A `RecordTemplate` divides a record's fields into fixed fields, named sets of fields that change together, and integers
+that change with every record. It produces the same bytes as `protocol.codec.pack` in three stages. Each stage is
+cheaper than the previous one and needs repeating only when its inputs change:
 
-    cut      what lies between the holes of one record
-    press    that and the `forms` of each set make a blank
-    fill     a blank and the numbers make the bytes
+1. `encode_fixed` encodes the fixed fields of one record.
+2. `press` joins that result with the `encode_set` result for each set into a `PartialEncoding`.
+3. `fill` inserts the integers into a `PartialEncoding` and returns the final bytes.
 
-Nothing is checked beyond what packing needs: a value that does not fit raises one of `UNFIT`, and the codec says why.
+Values are not validated. One that cannot be encoded raises one of `PACK_ERRORS`; the regular codec can then report the
+cause.
 """
 
 from __future__ import annotations
@@ -24,19 +25,19 @@ from typing import Any
 
 from protocol import versions
 from protocol.codec import pack
-from protocol.forms import TEXT, text_form
-from protocol.layout import SchemaError, resolve
+from protocol.forms import STRING_CACHE, encode_string
+from protocol.layout import SchemaError, resolve_layout
 from protocol.schema import Entry, Field, If, Nested, Record, Scalar, Vector, WireType, bits, double, string, u32
-from protocol.wire import bits_form
+from protocol.wire import encode_bits
 
-__all__ = ["UNFIT", "Blank", "Forms", "Stencil"]
+__all__ = ["PACK_ERRORS", "EncodedChunks", "PartialEncoding", "RecordTemplate"]
 
-Forms = tuple[bytes, ...]
-UNFIT = (StructError, ValueError, AttributeError, TypeError, OverflowError)
-Blank = tuple[Any, ...]
-"""All of a record but its numbers: what packs it, and the bytes between them."""
+EncodedChunks = tuple[bytes, ...]
+PACK_ERRORS = (StructError, ValueError, AttributeError, TypeError, OverflowError)
+PartialEncoding = tuple[Any, ...]
+"""A record encoded except for its integer fields: a pack function, then the bytes between the integers."""
 
-_MOST_LAYOUTS = 1024
+_MAX_CACHED_LAYOUTS = 1024
 _SOURCE = """\
 def press(cut, {sets}):
 {joins}
@@ -47,18 +48,20 @@ def fill(blank, {numbers}):
 """
 
 
-class Stencil:
-    """Of a record in a version. Raises SchemaError for a table with more than plain fields and conditions.
+class RecordTemplate:
+    """An encoder for one record class and version that reuses the bytes of unchanged fields.
 
-    sets: by a name, fields of any type.
-    numbers: fields of whole numbers, those of a record in it as `outer.inner`. The version may lack some of either.
-    given: the fields that the table's conditions ask for, as all records have them.
+    `sets` maps a name to fields of any type that change together. `numbers` lists integer fields, with nested ones
+    written as `outer.inner`. Both may include fields that the version lacks. `condition_values` gives the fields used
+    by the layout's conditions, which must be the same in all records.
+
+    Raises SchemaError if the layout has anything but plain fields and `If` conditions.
     """
 
-    press: Callable[..., Blank]
-    """From what was cut, and the forms of each set."""
+    press: Callable[..., PartialEncoding]
+    """Combine the result of `encode_fixed` with the result of `encode_set` for each set."""
     fill: Callable[..., bytes]
-    """From a blank, and the numbers."""
+    """Insert the integer fields into a result of `press` and return the encoded record."""
 
     def __init__(
         self,
@@ -66,72 +69,82 @@ class Stencil:
         version: int,
         sets: Mapping[str, Sequence[str]],
         numbers: Sequence[str],
-        given: Mapping[str, object],
+        condition_values: Mapping[str, object],
     ) -> None:
-        opened = {name.partition(".")[0] for name in numbers if "." in name}
-        fields = list(_flat(resolve(record, version), version, given, opened))
-        in_sets = {name: f"{key}[{at}]" for key, names in sets.items() for at, name in enumerate(names)}
-        own = {field.name: _maker(field.type, version, text_form) for field in fields if field.name in in_sets}
-        self._sets = {key: [own.get(name, _nothing) for name in names] for key, names in sets.items()}
-        fixed = [field for field in fields if field.name not in in_sets and field.name not in numbers]
-        self._values = attrgetter(*(field.name for field in fixed))
-        self._makers = [_maker(field.type, version, TEXT.__getitem__) for field in fixed]
-        self._gaps: list[slice] = []
+        inlined = {name.partition(".")[0] for name in numbers if "." in name}
+        fields = list(_flatten_layout(resolve_layout(record, version), version, condition_values, inlined))
+        set_refs = {name: f"{key}[{index}]" for key, names in sets.items() for index, name in enumerate(names)}
+        encoders = {
+            field.name: _make_encoder(field.type, version, encode_string) for field in fields if field.name in set_refs
+        }
+        self._set_encoders = {
+            key: [encoders.get(name, _encode_omitted) for name in names] for key, names in sets.items()
+        }
+        fixed = [field for field in fields if field.name not in set_refs and field.name not in numbers]
+        self._get_fixed_values = attrgetter(*(field.name for field in fixed))
+        self._fixed_encoders = [_make_encoder(field.type, version, STRING_CACHE.__getitem__) for field in fixed]
+        self._fixed_runs: list[slice] = []
 
         layout, joined, packed = ">", list[str](), list[str]()
         for are_numbers, group in groupby(fields, lambda field: field.name in numbers):
             run = list(group)
             if are_numbers:
                 layout += "".join(field.type.code for field in run)  # type: ignore[attr-defined]
-                packed += (_variable(field.name) for field in run)
+                packed += (_variable_name(field.name) for field in run)
             else:
                 layout += "%ds"
-                joined.append(f"join(({', '.join(self._pieces(run, in_sets))},))")
+                joined.append(f"join(({', '.join(self._chunk_expressions(run, set_refs))},))")
                 packed.append(f"blank[{len(joined)}]")
         source = _SOURCE.format(
             sets=", ".join(sets),
-            joins="\n".join(f"    p{at} = {each}" for at, each in enumerate(joined)),
-            lengths=", ".join(f"len(p{at})" for at in range(len(joined))),
-            pieces=", ".join(f"p{at}" for at in range(len(joined))),
-            numbers=", ".join(map(_variable, numbers)),
+            joins="\n".join(f"    p{index} = {expression}" for index, expression in enumerate(joined)),
+            lengths=", ".join(f"len(p{index})" for index in range(len(joined))),
+            pieces=", ".join(f"p{index}" for index in range(len(joined))),
+            numbers=", ".join(map(_variable_name, numbers)),
             packed=", ".join(packed),
         )
-        packer = lru_cache(_MOST_LAYOUTS)(lambda *lengths: Struct(layout % lengths).pack)
-        made = _run(source, f"<stencil {record.__name__} {versions.name(version)}>", join=b"".join, packer=packer)
-        self.press, self.fill = made["press"], made["fill"]
+        packer = lru_cache(_MAX_CACHED_LAYOUTS)(lambda *lengths: Struct(layout % lengths).pack)
+        namespace = _exec_source(
+            source, f"<stencil {record.__name__} {versions.name(version)}>", join=b"".join, packer=packer
+        )
+        self.press, self.fill = namespace["press"], namespace["fill"]
 
-    def cut(self, record: Record) -> Forms:
-        """What lies between the holes of this record."""
-        forms = list(map(call, self._makers, self._values(record)))
-        return tuple(map(b"".join, map(forms.__getitem__, self._gaps)))
+    def encode_fixed(self, record: Record) -> EncodedChunks:
+        """Encode the fixed fields of `record`, returning one chunk per run of adjacent fixed fields."""
+        encoded = list(map(call, self._fixed_encoders, self._get_fixed_values(record)))
+        return tuple(map(b"".join, map(encoded.__getitem__, self._fixed_runs)))
 
-    def forms(self, of_set: str, values: Sequence[object]) -> Forms:
-        """Those of the values of a set's fields."""
-        return tuple(map(call, self._sets[of_set], values))
+    def encode_set(self, set_name: str, values: Sequence[object]) -> EncodedChunks:
+        """Encode the values of the fields in the named set, returning one chunk per field."""
+        return tuple(map(call, self._set_encoders[set_name], values))
 
-    def _pieces(self, run: list[Field], in_sets: Mapping[str, str]) -> Iterator[str]:
-        """Where `press` finds the bytes of these fields; notes the gaps among them."""
-        for hole, group in groupby(run, lambda field: in_sets.get(field.name)):
-            yield hole or f"cut[{len(self._gaps)}]"
-            if hole is None:
-                start = self._gaps[-1].stop if self._gaps else 0
-                self._gaps.append(slice(start, start + len(list(group))))
+    def _chunk_expressions(self, run: list[Field], set_refs: Mapping[str, str]) -> Iterator[str]:
+        """Yield the source expressions for these fields' bytes in `press`, and record the fixed runs."""
+        for set_ref, group in groupby(run, lambda field: set_refs.get(field.name)):
+            yield set_ref or f"cut[{len(self._fixed_runs)}]"
+            if set_ref is None:
+                start = self._fixed_runs[-1].stop if self._fixed_runs else 0
+                self._fixed_runs.append(slice(start, start + len(list(group))))
 
 
-def _run(source: str, filename: str, **names: Any) -> dict[str, Any]:
+def _exec_source(source: str, filename: str, **namespace: Any) -> dict[str, Any]:
+    """Execute generated source, register it for tracebacks and return its globals."""
     linecache.cache[filename] = (len(source), None, source.splitlines(keepends=True), filename)
-    exec(compile(source, filename, "exec"), names)  # noqa: S102 made here, from the tables
-    return names
+    exec(compile(source, filename, "exec"), namespace)  # noqa: S102  # generated from our own tables
+    return namespace
 
 
-def _flat(entries: tuple[Entry, ...], version: int, given: Mapping[str, object], opened: set[str]) -> Iterator[Field]:
+def _flatten_layout(
+    entries: tuple[Entry, ...], version: int, condition_values: Mapping[str, object], inlined: set[str]
+) -> Iterator[Field]:
+    """Yield a layout's fields, with conditions evaluated and the nested records in `inlined` expanded."""
     for entry in entries:
         match entry:
             case If(condition, then, otherwise):
-                holds = eval(condition, {}, given)  # noqa: S307 from the tables
-                yield from _flat(then if holds else otherwise, version, given, opened)
-            case Field(name, Nested(record)) if name in opened:
-                inner = _flat(resolve(record, version), version, {}, set())
+                is_true = eval(condition, {}, condition_values)  # noqa: S307 from the tables
+                yield from _flatten_layout(then if is_true else otherwise, version, condition_values, inlined)
+            case Field(name, Nested(record)) if name in inlined:
+                inner = _flatten_layout(resolve_layout(record, version), version, {}, set())
                 yield from (Field(f"{name}.{field.name}", field.type) for field in inner)
             case Field():
                 yield entry
@@ -139,24 +152,30 @@ def _flat(entries: tuple[Entry, ...], version: int, given: Mapping[str, object],
                 raise SchemaError(f"cannot pre-encode a Slurm record for reuse: unsupported field {entry!r}")
 
 
-def _maker(of: WireType, version: int, text: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    match of:
+def _make_encoder(wire_type: WireType, version: int, string_encoder: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    """Return a function that encodes one value of `wire_type`. Raises SchemaError if unsupported."""
+    match wire_type:
         case Scalar(code=code):
-            number = Struct(">" + code).pack
-            return (lambda value: number(value * 1e6)) if of is double else number
+            pack_number = Struct(">" + code).pack
+            return (lambda value: pack_number(value * 1e6)) if wire_type is double else pack_number
         case Nested():
             return partial(pack, version=version)
-        case Vector(of=each):
-            count, one = _maker(u32, version, text), _maker(each, version, text)
-            return lambda values: count(len(values)) + b"".join(map(one, values))
-    if of is string or of is bits:
-        return text if of is string else bits_form
-    raise SchemaError(f"cannot pre-encode a Slurm record for reuse: unsupported field type {of!r}")
+        case Vector(of=element_type):
+            pack_count, pack_element = (
+                _make_encoder(u32, version, string_encoder),
+                _make_encoder(element_type, version, string_encoder),
+            )
+            return lambda values: pack_count(len(values)) + b"".join(map(pack_element, values))
+    if wire_type is string or wire_type is bits:
+        return string_encoder if wire_type is string else encode_bits
+    raise SchemaError(f"cannot pre-encode a Slurm record for reuse: unsupported field type {wire_type!r}")
 
 
-def _nothing(value: object) -> bytes:
+def _encode_omitted(value: object) -> bytes:
+    """Return empty bytes, as the encoder for a field that the version lacks."""
     return b""
 
 
-def _variable(name: str) -> str:
+def _variable_name(name: str) -> str:
+    """Return the name of the generated code's variable for a dotted field path."""
     return "v_" + name.replace(".", "_")

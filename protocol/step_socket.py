@@ -1,9 +1,8 @@
-"""The socket that each step has in its node's spool, for scontrol, pam_slurm_adopt and slurmd.
+"""The protocol of a step daemon's Unix socket in the node's spool directory.
 
-The requests are listed in docs/internals/wire-protocol.md.
-
-There are no frames and no credentials: numbers of four bytes, in the machine's own order. Who connects says his version
-and hears one; then he asks, each time by a number. Standard library only.
+Its clients are scontrol, pam_slurm_adopt and slurmd. The requests are listed in docs/internals/wire-protocol.md. There
+are no frames or credentials, only 4-byte integers in native byte order. The client and the daemon exchange protocol
+versions, and then each request starts with its code. This module uses only the standard library.
 """
 
 from __future__ import annotations
@@ -14,34 +13,46 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple
 
-__all__ = ["FAILED", "NUMBER", "READING", "TASK", "Ask", "Task", "name_of", "numbers", "step_named", "tasks", "text"]
+__all__ = [
+    "FAILED",
+    "TASK_STRUCT",
+    "UINT32",
+    "USAGE_STRUCT",
+    "StepSocketRequest",
+    "TaskInfo",
+    "format_socket_name",
+    "pack_string",
+    "pack_tasks",
+    "pack_uint32s",
+    "parse_socket_name",
+]
 
-NUMBER, TASK, READING = struct.Struct("=I"), struct.Struct("=IIi?i"), struct.Struct("=7Q")
+UINT32, TASK_STRUCT, USAGE_STRUCT = struct.Struct("=I"), struct.Struct("=IIi?i"), struct.Struct("=7Q")
 FAILED = 0xFFFFFFFF
-"""-1."""
+"""The error reply: -1 as an unsigned integer."""
 
 
-class Ask(enum.IntEnum):
-    """What may be asked."""
+class StepSocketRequest(enum.IntEnum):
+    """Request codes on a step daemon's socket."""
 
     SIGNAL = 4
-    """Its number follows, and more that differs from release to release."""
+    """Followed by the signal number and release-specific data."""
     STATE = 5
     TERMINATE = 12
     TASKS = 14
     PIDS = 15
     UID = 20
     ADOPT = 22
-    """A number follows: the process."""
+    """Followed by the PID of the process to adopt."""
     DISPLAY = 23
     NAMESPACE = 26
     NAMESPACES = 28
-    READING = 0x464C
-    """FLURM's own: what the logins have used."""
+    USAGE = 0x464C
+    """FLURM extension: get the resource usage of adopted login sessions."""
 
 
-class Task(NamedTuple):
-    """One of the answer to TASKS."""
+class TaskInfo(NamedTuple):
+    """One task in the reply to a TASKS request."""
 
     local_id: int
     global_id: int
@@ -50,28 +61,28 @@ class Task(NamedTuple):
     status: int = -1
 
 
-def name_of(node: str, job_id: int, step_id: int) -> str:
-    """A step's socket in the spool."""
+def format_socket_name(node: str, job_id: int, step_id: int) -> str:
+    """Return the file name of a step's socket in the spool directory."""
     return f"{node}_{job_id}.{step_id}"
 
 
-def step_named(name: str, node: str) -> tuple[int, int] | None:
-    """The job and the step whose socket has that name; None for any other file."""
-    found = re.fullmatch(rf"{re.escape(node)}_([0-9]+)\.([0-9]+)(\.[0-9]+)?", name)
-    return (int(found[1]), int(found[2])) if found else None
+def parse_socket_name(name: str, node: str) -> tuple[int, int] | None:
+    """Return (job id, step id) from a step socket's file name, or None for any other file."""
+    match = re.fullmatch(rf"{re.escape(node)}_([0-9]+)\.([0-9]+)(\.[0-9]+)?", name)
+    return (int(match[1]), int(match[2])) if match else None
 
 
-def numbers(*values: int) -> bytes:
-    """One after the other."""
+def pack_uint32s(*values: int) -> bytes:
+    """Encode values as consecutive 32-bit unsigned integers in native byte order."""
     return struct.pack(f"={len(values)}I", *values)
 
 
-def tasks(all_of_them: Sequence[Task]) -> bytes:
-    """The answer to TASKS."""
-    return numbers(len(all_of_them)) + b"".join(TASK.pack(*each) for each in all_of_them)
+def pack_tasks(tasks: Sequence[TaskInfo]) -> bytes:
+    """Encode the reply to a TASKS request: a count followed by the tasks."""
+    return pack_uint32s(len(tasks)) + b"".join(TASK_STRUCT.pack(*task) for task in tasks)
 
 
-def text(value: str) -> bytes:
-    """Its length with the zero at its end, and itself; of an empty one, 0."""
+def pack_string(value: str) -> bytes:
+    """Encode a NUL-terminated string with a length prefix. An empty string is just length 0."""
     data = value.encode() + b"\0" if value else b""
-    return numbers(len(data)) + data
+    return pack_uint32s(len(data)) + data

@@ -1,8 +1,9 @@
-"""Protocol versions: the number that stands first in every frame names the Slurm release whose layout follows.
+"""Slurm protocol versions.
 
-There is no negotiation: a client speaks its own release, the server answers in it. FLURM speaks the eight releases
-from 22.05 to 26.05. The number is the release's api number times 256. The 20.11 form, which 22.05 daemons still
-exchange while they do not know each other, is recognised so that it can be refused with a clear message.
+Every frame starts with a version number, which is the Slurm release's API version times 256. There is no negotiation: a
+client uses its own release, and the server replies in that release. FLURM supports the eight releases from 22.05 to
+26.05. The 20.11 format, which 22.05 daemons use until they know each other's version, is recognized only to reject it
+with a clear error.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ __all__ = ["NEWEST", "OLDEST", "Version", "by_name", "is_supported", "name", "sp
 
 
 class Version(IntEnum):
-    """One release of the wire protocol; compares by age."""
+    """The protocol version of one Slurm release. Newer releases compare greater."""
 
     V22_05 = 0x2600
     V23_02 = 0x2700
@@ -29,25 +30,28 @@ OLDEST = Version.V22_05
 NEWEST = Version.V26_05
 
 _NAMES = {int(version): version.name[1:].replace("_", ".") for version in Version}
-_NUMBERS = {text: Version(number) for number, text in _NAMES.items()}
+_VERSIONS_BY_NAME = {text: Version(number) for number, text in _NAMES.items()}
 
 
 def name(version: int) -> str:
-    """Name of the release, e.g. "22.05"; hexadecimal for a number that belongs to none of ours."""
+    """Return a version's release name, such as "22.05", or its number in hexadecimal if unsupported."""
     return _NAMES.get(version) or f"0x{version:04x}"
 
 
 def by_name(text: str) -> Version:
-    """Version of a release name such as "24.11". Raises KeyError for any other text."""
-    return _NUMBERS[text]
+    """Return the version for a release name such as "24.11". Raises KeyError if it is unknown."""
+    return _VERSIONS_BY_NAME[text]
 
 
 def is_supported(version: int) -> bool:
-    """Whether messages in this version can be read and written."""
+    """Return whether messages in this protocol version can be encoded and decoded."""
     return version in _NAMES
 
 
 def spoken_by(program: int, wanted: int) -> int:
-    """`wanted` where a program of that version speaks it, else its own. Slurm's go back two or three releases."""
-    back = 3 if program >= Version.V24_11 else 2
-    return wanted if program - (back << 8) <= wanted <= program else program
+    """Return `wanted` if a Slurm program of version `program` supports it, and `program` otherwise.
+
+    Slurm supports its two previous releases, or three since 24.11.
+    """
+    releases_back = 3 if program >= Version.V24_11 else 2
+    return wanted if program - (releases_back << 8) <= wanted <= program else program

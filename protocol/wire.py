@@ -1,8 +1,8 @@
-"""Values that have a form of their own on the wire: bitmaps, addresses, scaled real numbers.
+"""Encodings of bitmaps, socket addresses and scaled floating-point numbers.
 
-Each has a pair of functions that the compiled codecs call; the reading ones take the buffer and an offset and return
-the value with the offset behind it. They raise ValueError (or IndexError, struct.error at the end of the buffer); the
-codec turns that into a DecodeError that names the field.
+The compiled codecs call these functions. A reader takes a buffer and an offset and returns (value, end offset). It
+raises ValueError for invalid data, and IndexError or struct.error at the end of the buffer. The codec converts these to
+a DecodeError that names the field.
 """
 
 from __future__ import annotations
@@ -17,40 +17,40 @@ __all__ = [
     "TOKEN_START",
     "Address",
     "Bits",
-    "bits_form",
-    "flags_of",
+    "encode_bits",
     "read_address",
     "read_bits",
-    "read_real",
+    "to_bit_string",
+    "unscale_double",
     "write_address",
 ]
 
 _U16 = Struct(">H")
 _U32 = Struct(">I")
 _TWO_U32 = Struct(">II")
-_LITTLE_PORT = Struct("<H")
+_PORT_LE = Struct("<H")
 _IPV4 = Struct("<4BH")
 _NO_BITS = 0xFFFFFFFE
 _EMPTY_BITS = b"\0\0\0\0\0\0\0\x030x\0"
-_FACTOR = 1_000_000.0
+_DOUBLE_SCALE = 1_000_000.0
 _INET, _INET6 = 2, 10
 TOKEN_START = b"eyJ"
-"""How every signed token begins: it is base64 of a JSON object, `{"`."""
+"""The prefix of every signed token: the base64 encoding of the `{"` that starts its JSON header."""
 
 
 class Bits(msgspec.Struct, frozen=True):
-    """A bitmap: how many bits it has, and the bits as one integer (bit 0 is the lowest)."""
+    """A bitmap of `size` bits, stored in the integer `mask` with bit 0 as the least significant."""
 
     size: int = 0
     mask: int = 0
 
     def __bool__(self) -> bool:
-        """True: a bitmap that is there, even one without a set bit (an absent one is None)."""
+        """Return True even if no bit is set, because only None stands for a missing bitmap."""
         return True
 
 
 class Address(msgspec.Struct, frozen=True):
-    """An IP address with port; the default is "no address"."""
+    """An IP address and port. The default value means "no address"."""
 
     host: str = ""
     port: int = 0
@@ -63,7 +63,7 @@ class Address(msgspec.Struct, frozen=True):
 
 
 def read_bits(data: bytes, offset: int) -> tuple[Bits | None, int]:
-    """A bitmap at `offset`: None, or its size and mask."""
+    """Decode the bitmap at `offset` and return (bitmap or None, end offset)."""
     (size,) = _U32.unpack_from(data, offset)
     offset += 4
     if size == _NO_BITS:
@@ -82,8 +82,8 @@ def read_bits(data: bytes, offset: int) -> tuple[Bits | None, int]:
     return Bits(size, mask), end
 
 
-def bits_form(bitmap: Bits | None) -> bytes:
-    """A bitmap as it travels; raises ValueError when the mask has more bits than the size."""
+def encode_bits(bitmap: Bits | None) -> bytes:
+    """Encode a bitmap as its size and hexadecimal mask. Raises ValueError if the mask exceeds the size."""
     if bitmap is None:
         return b"\xff\xff\xff\xfe"
     size, mask = bitmap.size, bitmap.mask
@@ -95,13 +95,16 @@ def bits_form(bitmap: Bits | None) -> bytes:
     return b"%b0x%0*X\0" % (_TWO_U32.pack(size, digits + 3), digits, mask)
 
 
-def flags_of(bitmap: Bits | None) -> str:
-    """The bits as text, lowest first: looking at one of them does not cost a pass over all."""
+def to_bit_string(bitmap: Bits | None) -> str:
+    """Return a bitmap as "0" and "1" characters, lowest bit first, for constant-time bit tests."""
     return "" if bitmap is None else format(bitmap.mask, "b")[::-1]
 
 
 def read_address(data: bytes, offset: int) -> tuple[Address, int]:
-    """An address at `offset`. Its bytes are reversed on the wire (network order packed a second time)."""
+    """Decode the socket address at `offset` and return (address, end offset).
+
+    The port and an IPv4 address are byte-reversed, because Slurm converts them to network order twice.
+    """
     (family,) = _U16.unpack_from(data, offset)
     offset += 2
     if family == _INET:
@@ -113,12 +116,12 @@ def read_address(data: bytes, offset: int) -> tuple[Address, int]:
     if length != 16:
         raise ValueError(f"invalid IPv6 address length of {length} bytes")
     offset += 4
-    (port,) = _LITTLE_PORT.unpack_from(data, offset + 16)
+    (port,) = _PORT_LE.unpack_from(data, offset + 16)
     return Address(str(IPv6Address(data[offset : offset + 16])), port, family), offset + 18
 
 
 def write_address(out: bytearray, address: Address) -> None:
-    """Append an address; raises ValueError for a host that is no address of its family."""
+    """Append an encoded socket address to `out`. Raises ValueError if the host is invalid for its family."""
     out += _U16.pack(address.family)
     if address.family == _INET:
         a, b, c, d = ip_address(address.host).packed
@@ -126,15 +129,15 @@ def write_address(out: bytearray, address: Address) -> None:
     elif address.family == _INET6:
         out += _U32.pack(16)
         out += IPv6Address(address.host).packed
-        out += _LITTLE_PORT.pack(address.port)
+        out += _PORT_LE.pack(address.port)
 
 
-def read_real(scaled: float) -> float:
-    """The value whose millionfold travelled, chosen so that writing it (times a million) gives the same bits again."""
-    value = scaled / _FACTOR
-    if value * _FACTOR == scaled:
+def unscale_double(scaled: float) -> float:
+    """Undo Slurm's scaling of a double by 1,000,000, such that re-encoding yields the same bits."""
+    value = scaled / _DOUBLE_SCALE
+    if value * _DOUBLE_SCALE == scaled:
         return value
     for neighbour in (math.nextafter(value, math.inf), math.nextafter(value, -math.inf)):
-        if neighbour * _FACTOR == scaled:
+        if neighbour * _DOUBLE_SCALE == scaled:
             return neighbour
     return value

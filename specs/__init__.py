@@ -1,11 +1,10 @@
-"""The design's specifications in TLA+, and what has TLC check them.
+"""TLA+ specifications of the design, and tools that check them with the TLC model checker.
 
-``Raft``, ``JobLifeCycle``, ``Scheduling`` and ``Failover`` are the specs; see ``docs/internals/tla-specs.md``.
+The specifications are `Raft`, `JobLifeCycle`, `JobSteps`, `Scheduling` and `Failover`. Start with
+docs/internals/tla-specs.md. `python -m specs` checks them and prints a table.
 
-``models``   which constants, invariants and properties each spec is checked with; violations planted on purpose
-``tlc``      runs TLC and reads what it prints
-``traces``, ``job_traces``  check what the simulator records against ``TraceRaft`` and ``TraceJob``
-``recorded`` makes the recordings that `make tla` checks
-
-``python -m specs`` checks everything and prints a table.
+- `models`: the constants, invariants and properties for each check, and the deliberate bugs.
+- `tlc`: runs TLC and parses its output.
+- `traces`, `job_traces`: validate simulator traces against `TraceRaft` and `TraceJob`.
+- `simulator_runs`: records the traces that `make tla` checks.
 """

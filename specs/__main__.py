@@ -1,7 +1,7 @@
-"""`python -m specs`: has TLC check the specs and prints how many states it looked at.
+"""The `python -m specs` command, which checks the specifications with TLC and prints state counts.
 
-Exit status 0 where every model holds, every mutant is refused with the expected name and every recorded run is
-accepted, as far as each was asked for; else 1; 2 where TLC cannot run.
+The exit status is 0 if every selected model holds, every selected mutant violates its expected property and every
+recorded trace is accepted. It is 1 otherwise, and 2 if TLC cannot run.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from specs.models import MODELS, MUTANTS, Model
 _TIMEOUT_S = {"default": 900.0, "mutant": 300.0, "large": None}
 
 
-class Line(msgspec.Struct, frozen=True):
-    """One run of TLC, as the tables have it; `complaint` is empty where it went as expected."""
+class CheckResult(msgspec.Struct, frozen=True):
+    """The table row for one TLC run. `failure` is empty if the result was as expected."""
 
     group: str
     title: str
     runs: int
     result: tlc.Result
     verdict: str
-    complaint: str = ""
+    failure: str = ""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Parse the arguments, check, print."""
+    """Run the checks selected on the command line, print the results and return the exit status."""
     parser = argparse.ArgumentParser(
         prog="python -m specs", description="Check the TLA+ specifications with the TLC model checker."
     )
@@ -55,27 +55,27 @@ def main(arguments: list[str] | None = None) -> int:
     )
     options = parser.parse_args(arguments)
     sizes = {"mutant"} if options.mutants else {options.model, *(["mutant"] if options.all else [])}
-    chosen = [
+    selected = [
         model
         for model in (*MODELS, *MUTANTS)
         if model.size in sizes
-        if not options.specs or any(part.lower() in model.title.lower() for part in options.specs)
+        if not options.specs or any(pattern.lower() in model.title.lower() for pattern in options.specs)
     ]
-    if not chosen:
+    if not selected:
         parser.error("no spec or model matches the given name")
     try:
         tlc.find()
-    except tlc.NoTlc as error:
+    except tlc.TlcNotFoundError as error:
         print(error, file=sys.stderr)
         return 2
-    return 0 if _check_all(chosen, options.workers, options.keep, with_recorded=options.all) else 1
+    return 0 if _check_all(selected, options.workers, options.keep, with_traces=options.all) else 1
 
 
-def check(model: Model, workers: int = 1) -> tlc.Result:
-    """Check one model."""
+def check_model(model: Model, workers: int = 1) -> tlc.Result:
+    """Run TLC on one model, with the timeout for its size."""
     return tlc.run(
         model.spec,
-        model.configuration(),
+        model.render_config(),
         properties=model.liveness,
         workers=workers,
         timeout_s=_TIMEOUT_S[model.size],
@@ -83,82 +83,93 @@ def check(model: Model, workers: int = 1) -> tlc.Result:
 
 
 def is_as_expected(model: Model, result: tlc.Result) -> bool:
-    """Whether a model holds, or a mutant is refused for the right reason."""
+    """Return whether a model holds, or a mutant violates the expected property."""
     return result.passed if model.expected is None else result.violated == model.expected
 
 
-def _check_all(models: list[Model], workers: int, keep: Path | None, with_recorded: bool = False) -> bool:
-    began_s = time.monotonic()
+def _check_all(models: list[Model], workers: int, output_dir: Path | None, with_traces: bool = False) -> bool:
+    """Check the models and optionally simulator traces, print the results and return whether all pass."""
+    start_s = time.monotonic()
     print(f"{'spec and model':<52} {'generated':>10} {'distinct':>9} {'depth':>5} {'seconds':>7}  result", flush=True)
-    lines = [_shown(_checked(model, workers, keep)) for model in models]
-    if with_recorded:
-        lines.append(_shown(_recorded("TraceRaft", "simulations of the Raft core", recorded.raft)))
-        lines.append(_shown(_recorded("TraceJob", "simulations of a full cluster", recorded.tree)))
-    for line in lines:
-        if line.complaint:
-            print(f"\n{line.title}\n{line.complaint}")
-    _print_summary(lines, time.monotonic() - began_s)
-    return not any(line.complaint for line in lines)
+    rows = [_print_row(_run_model_check(model, workers, output_dir)) for model in models]
+    if with_traces:
+        rows.append(_print_row(_run_trace_check("TraceRaft", "simulations of the Raft core", recorded.check_raft)))
+        rows.append(_print_row(_run_trace_check("TraceJob", "simulations of a full cluster", recorded.check_cluster)))
+    for row in rows:
+        if row.failure:
+            print(f"\n{row.title}\n{row.failure}")
+    _print_summary(rows, time.monotonic() - start_s)
+    return not any(row.failure for row in rows)
 
 
-def _checked(model: Model, workers: int, keep: Path | None) -> Line:
-    result = check(model, workers)
-    if keep is not None:
-        keep.mkdir(parents=True, exist_ok=True)
+def _run_model_check(model: Model, workers: int, output_dir: Path | None) -> CheckResult:
+    """Check a model and return its row, saving TLC's input and output in `output_dir` if given."""
+    result = check_model(model, workers)
+    if output_dir is not None:
+        output_dir.mkdir(parents=True, exist_ok=True)
         stem = model.title.replace(": ", "-").replace(" ", "_")
-        (keep / f"{stem}.cfg").write_text(model.configuration())
-        (keep / f"{stem}.out").write_text(result.output)
-    complaint = "" if is_as_expected(model, result) else f"{model.configuration()}\n{result.output}"
+        (output_dir / f"{stem}.cfg").write_text(model.render_config())
+        (output_dir / f"{stem}.out").write_text(result.output)
+    failure = "" if is_as_expected(model, result) else f"{model.render_config()}\n{result.output}"
     group = f"{model.spec}, deliberate bugs" if model.expected else model.spec
-    return Line(group, model.title, 1, result, _verdict(model, result), complaint)
+    return CheckResult(group, model.title, 1, result, _format_verdict(model, result), failure)
 
 
-def _recorded(
-    spec: str, title: str, record_and_check: Callable[[Path], tuple[int, traces.Refused | None, tlc.Result]]
-) -> Line:
-    with tempfile.TemporaryDirectory(prefix="flurm-recorded-") as place:
-        count, refused, result = record_and_check(Path(place))
-    complaint = f"step {refused.step} ({refused.action}) breaks {refused.rule}: {refused.recording}" if refused else ""
-    verdict = f"REFUSED: {complaint}" if refused else "accepted"
-    return Line(spec, f"{spec}: {count} {title}", count, result, verdict, complaint)
+def _run_trace_check(
+    spec: str, title: str, record_and_check: Callable[[Path], tuple[int, traces.TraceViolation | None, tlc.Result]]
+) -> CheckResult:
+    """Record and validate simulator traces in a temporary directory, and return the resulting row."""
+    with tempfile.TemporaryDirectory(prefix="flurm-recorded-") as directory:
+        count, violation, result = record_and_check(Path(directory))
+    failure = (
+        f"step {violation.step} ({violation.action}) breaks {violation.rule}: {violation.recording}"
+        if violation
+        else ""
+    )
+    verdict = f"REFUSED: {failure}" if violation else "accepted"
+    return CheckResult(spec, f"{spec}: {count} {title}", count, result, verdict, failure)
 
 
-def _verdict(model: Model, result: tlc.Result) -> str:
-    found = f"violates {result.violated}" if result.violated else ("holds" if result.passed else "did not finish")
+def _format_verdict(model: Model, result: tlc.Result) -> str:
+    verdict = f"violates {result.violated}" if result.violated else ("holds" if result.passed else "did not finish")
     if is_as_expected(model, result):
-        return found
-    return f"{found}: NOT AS EXPECTED" + (f" ({model.expected})" if model.expected else "")
+        return verdict
+    return f"{verdict}: NOT AS EXPECTED" + (f" ({model.expected})" if model.expected else "")
 
 
-def _shown(line: Line) -> Line:
-    result = line.result
+def _print_row(row: CheckResult) -> CheckResult:
+    """Print a table row and return it."""
+    result = row.result
     print(
-        f"{line.title:<52} {result.generated:>10} {result.distinct:>9} {result.depth:>5} {result.seconds:>7.1f}  "
-        f"{line.verdict}",
+        f"{row.title:<52} {result.generated:>10} {result.distinct:>9} {result.depth:>5} {result.seconds:>7.1f}  "
+        f"{row.verdict}",
         flush=True,
     )
-    return line
+    return row
 
 
-def _print_summary(lines: Iterable[Line], took_s: float) -> None:
-    """States explored per spec, and what all of it took."""
-    groups: dict[str, list[Line]] = {}
-    for line in lines:
-        groups.setdefault(line.group, []).append(line)
+def _print_summary(rows: Iterable[CheckResult], elapsed_s: float) -> None:
+    """Print the states explored per specification, the number of failures and the total time."""
+    groups: dict[str, list[CheckResult]] = {}
+    for row in rows:
+        groups.setdefault(row.group, []).append(row)
     print(f"\n{'states explored':<32} {'runs':>5} {'generated':>10} {'distinct':>9} {'seconds':>7}")
-    for group, members in groups.items():
-        results = [line.result for line in members]
+    for group, group_rows in groups.items():
+        results = [row.result for row in group_rows]
         print(
-            f"{group:<32} {sum(line.runs for line in members):>5} {sum(r.generated for r in results):>10} "
+            f"{group:<32} {sum(row.runs for row in group_rows):>5} {sum(r.generated for r in results):>10} "
             f"{sum(r.distinct for r in results):>9} {sum(r.seconds for r in results):>7.1f}"
         )
-    bad = sum(bool(line.complaint) for members in groups.values() for line in members)
-    used = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
-    cpu_s = sum(each.ru_utime + each.ru_stime for each in used)
+    failed = sum(bool(row.failure) for group_rows in groups.values() for row in group_rows)
+    usages = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
+    cpu_s = sum(usage.ru_utime + usage.ru_stime for usage in usages)
     total = sum(map(len, groups.values()))
-    print(f"{total - bad} checks passed, {bad} failed; {took_s / 60:.1f} min elapsed, {cpu_s / 60:.1f} min of CPU time")
+    print(
+        f"{total - failed} checks passed, {failed} failed; {elapsed_s / 60:.1f} min elapsed, "
+        f"{cpu_s / 60:.1f} min of CPU time"
+    )
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))  # so that TLC does not live on
+    signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))  # Also stop TLC on SIGTERM.
     sys.exit(main())

@@ -1,18 +1,18 @@
-"""Checks recorded lives of jobs against ``TraceJob.tla``, many runs in one run of TLC.
+"""Validation of recorded job life cycles against `TraceJob.tla`, many in one TLC run.
 
-A recording is a file of JSON lines, as ``flurm simulate --trace DIR`` writes one for each seed. The first names the
-nodes, ``{"nodes": ["n1", "n2"]}``, and each further line is a command of the log, or ``launch`` where a node has
-started something, with the jobs and nodes that are other than before and all processes that run then::
+A recording is a JSON Lines file, which `flurm simulate --trace DIR` writes for each seed. The first line lists the
+nodes, as in `{"nodes": ["n1", "n2"]}`. Each later line is a log command, or `launch` if a node started a job. It holds
+the jobs and nodes that changed, and all running processes::
 
     {"action": "ApplyPlan", "step": 17, "jobs": {"3": {"state": "RUNNING", "completing": [], "alloc": ["n1"],
      "host": "n1", "launch": "wanted", "restarts": 0, "held": false, "exit": null}},
      "nodes": {"n1": {"up": true, "used": [3]}}, "running": [[2, 0, "n2"]]}
 
-``used`` are the jobs that hold the node, a process is its job, how often that had been put back, and the node; ``exit``
-is null while nothing is known of it, else zero, one or signal. ``step`` is the entry's index in the log.
+`used` lists the jobs allocated on the node. A running process is [job ID, restart count, node]. `exit` is null while
+unknown, and otherwise "zero", "one" or "signal". `step` is the log index.
 
-``python -m specs.job_traces FILE...`` checks files; exit status 0 where all are accepted, 1 where one is refused, 2
-where one is no recording or TLC cannot run.
+`python -m specs.job_traces FILE...` checks files. The exit status is 0 if all are accepted, 1 if one violates the
+specification, and 2 if one is malformed or TLC cannot run.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from pathlib import Path
 import msgspec
 
 from specs import tlc
-from specs.traces import BadRecording, Refused, judge, report
+from specs.traces import InvalidRecordingError, TraceViolation, check_against_spec, run_cli
 
 INVARIANTS = (
     "TypeOK", "CommandsDoTheirOwn", "OnlyKnownTransitions", "TerminalStaysTerminal", "HeldExactly", "RunsOnce",
@@ -33,7 +33,7 @@ INVARIANTS = (
 
 
 class JobState(msgspec.Struct, frozen=True):
-    """A job's record after a step."""
+    """A job's recorded state after a trace step."""
 
     state: str
     completing: tuple[str, ...]
@@ -46,14 +46,14 @@ class JobState(msgspec.Struct, frozen=True):
 
 
 class NodeState(msgspec.Struct, frozen=True):
-    """What the cluster believes of a node after a step."""
+    """The controller's view of a node after a trace step."""
 
     up: bool
     used: tuple[int, ...]
 
 
 class Step(msgspec.Struct, frozen=True):
-    """A command, or a launch, and what came of it."""
+    """One log command or job launch in a trace, with the resulting changes."""
 
     action: str
     step: int
@@ -63,7 +63,7 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Recording(msgspec.Struct, frozen=True):
-    """A run."""
+    """The job trace of one simulation run."""
 
     nodes: tuple[str, ...]
     steps: tuple[Step, ...]
@@ -71,71 +71,89 @@ class Recording(msgspec.Struct, frozen=True):
 
 
 class _Header(msgspec.Struct):
+    """The first line of a job trace file."""
+
     nodes: tuple[str, ...]
 
 
 def load(path: Path) -> Recording:
-    """Read a recording. Raises BadRecording."""
-    number, steps = 1, []
+    """Read a job trace file. Raises `InvalidRecordingError` if it is malformed."""
+    line_number, steps = 1, []
     try:
-        first, *lines = path.read_bytes().splitlines() or [b""]
-        header = msgspec.json.decode(first, type=_Header)
+        header_line, *lines = path.read_bytes().splitlines() or [b""]
+        header = msgspec.json.decode(header_line, type=_Header)
         for line in lines:
-            number += 1
+            line_number += 1
             steps.append(msgspec.json.decode(line, type=Step))
     except msgspec.MsgspecError as error:
-        raise BadRecording(f"{path}, line {number}: {error}") from error
+        raise InvalidRecordingError(f"{path}, line {line_number}: {error}") from error
     return Recording(header.nodes, tuple(steps), str(path))
 
 
-def check(recordings: Sequence[Recording], timeout_s: float | None = None) -> tuple[Refused | None, tlc.Result]:
-    """Check recordings in one run of TLC: None where all are accepted, else the first that is not; and TLC's result.
+def check(recordings: Sequence[Recording], timeout_s: float | None = None) -> tuple[TraceViolation | None, tlc.Result]:
+    """Validate job traces in one TLC run, and return (first violation or None, TLC's result).
 
-    Raises NoTlc where TLC cannot run, RuntimeError where it gives up.
+    Raises `TlcNotFoundError` if TLC cannot run, and `RuntimeError` if it does not finish.
     """
-    return judge("TraceJob", INVARIANTS, recordings, {"JobData.tla": module(recordings)}, timeout_s)
+    return check_against_spec(
+        "TraceJob", INVARIANTS, recordings, {"JobData.tla": render_data_module(recordings)}, timeout_s
+    )
 
 
-def module(recordings: Sequence[Recording]) -> str:
-    """The module JobData for these recordings, as `TraceJob.tla` describes it."""
-    most = max((job for recording in recordings for step in recording.steps for job in step.jobs), default=1)
+def render_data_module(recordings: Sequence[Recording]) -> str:
+    """Return the recordings as the TLA+ module JobData, which `TraceJob.tla` describes."""
+    max_job_id = max((job for recording in recordings for step in recording.steps for job in step.jobs), default=1)
     names = sorted({name for recording in recordings for name in recording.nodes})
     traces = "".join(
-        f"T{number} == <<\n" + ",\n".join(map(_step, recording.steps)) + ">>\n"
+        f"T{number} == <<\n" + ",\n".join(map(_tla_step, recording.steps)) + ">>\n"
         for number, recording in enumerate(recordings, start=1)
     )
     return (
-        f"---- MODULE JobData ----\nEXTENDS Naturals\nMostJobs == {most}\nNodeNames == {_set(map(_text, names))}\n"
+        f"---- MODULE JobData ----\nEXTENDS Naturals\nMostJobs == {max_job_id}\nNodeNames == "
+        f"{_tla_set(map(_tla_string, names))}\n"
         f"{traces}Traces == <<{', '.join(f'T{number}' for number in range(1, len(recordings) + 1))}>>\n====\n"
     )
 
 
-def _step(step: Step) -> str:
-    jobs = ",".join(_job(number, job) for number, job in step.jobs.items())
-    nodes = _set(f"<<{_text(name)},{_bool(node.up)},{_set(map(str, node.used))}>>" for name, node in step.nodes.items())
-    running = _set(f"<<{job},{restarts},{_text(node)}>>" for job, restarts, node in step.running)
-    return f"<<{_text(step.action)},<<{jobs}>>,{nodes},{running}>>"
+def _tla_step(step: Step) -> str:
+    """Format a trace step as a TLA+ tuple."""
+    jobs = ",".join(_tla_job(job_id, job) for job_id, job in step.jobs.items())
+    nodes = _tla_set(
+        f"<<{_tla_string(name)},{_tla_bool(node.up)},{_tla_set(map(str, node.used))}>>"
+        for name, node in step.nodes.items()
+    )
+    running = _tla_set(f"<<{job},{restarts},{_tla_string(node)}>>" for job, restarts, node in step.running)
+    return f"<<{_tla_string(step.action)},<<{jobs}>>,{nodes},{running}>>"
 
 
-def _job(number: int, job: JobState) -> str:
+def _tla_job(job_id: int, job: JobState) -> str:
+    """Format a job's state as a TLA+ tuple."""
     values = (
-        str(number), _text(job.state), _set(map(_text, job.completing)), _set(map(_text, job.alloc)), _text(job.host),
-        _text(job.launch), str(job.restarts), _bool(job.held), _text(job.exit),
-    )  # fmt: skip
+        str(job_id),
+        _tla_string(job.state),
+        _tla_set(map(_tla_string, job.completing)),
+        _tla_set(map(_tla_string, job.alloc)),
+        _tla_string(job.host),
+        _tla_string(job.launch),
+        str(job.restarts),
+        _tla_bool(job.held),
+        _tla_string(job.exit),
+    )
     return f"<<{','.join(values)}>>"
 
 
-def _text(text: str | None) -> str:
+def _tla_string(text: str | None) -> str:
+    """Format a TLA+ string literal, using "none" for a missing value."""
     return f'"{text or "none"}"'
 
 
-def _bool(value: bool) -> str:
+def _tla_bool(value: bool) -> str:
     return str(value).upper()
 
 
-def _set(members: Iterable[str]) -> str:
+def _tla_set(members: Iterable[str]) -> str:
     return "{" + ",".join(members) + "}"
 
 
 if __name__ == "__main__":
-    sys.exit(report("python -m specs.job_traces", load, check))
+    sys.exit(run_cli("python -m specs.job_traces", load, check))

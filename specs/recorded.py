@@ -1,4 +1,4 @@
-"""The simulator's runs that `make tla` holds against the specs: made here, checked in one run of TLC for each spec."""
+"""The simulator runs that `make tla` records and validates, with one TLC run per specification."""
 
 from __future__ import annotations
 
@@ -10,29 +10,38 @@ from pathlib import Path
 from specs import job_traces, tlc, traces
 
 RAFT_SEEDS = 100
-TREE_FIRST, TREE_SEEDS, TREE_MINUTES = 11, 20, 1.5
+CLUSTER_FIRST_SEED, CLUSTER_SEEDS, CLUSTER_MINUTES = 11, 20, 1.5
 
 
-def raft(place: Path, seeds: int = RAFT_SEEDS) -> tuple[int, traces.Refused | None, tlc.Result]:
-    """So many runs of the Raft core: recorded in `place`, and what TLC says of them. Raises as `traces.check` does."""
-    _simulate("flurm.simulation", "raft", "--seeds", str(seeds), "--trace", str(place))
-    return seeds, *traces.check([traces.load(path) for path in sorted(place.glob("*.jsonl"))])
+def check_raft(directory: Path, seeds: int = RAFT_SEEDS) -> tuple[int, traces.TraceViolation | None, tlc.Result]:
+    """Record Raft simulations in `directory` and validate them against `TraceRaft`.
+
+    Return (number of runs, first violation or None, TLC's result). Raises the same errors as `traces.check`.
+    """
+    _simulate("flurm.simulation", "raft", "--seeds", str(seeds), "--trace", str(directory))
+    return seeds, *traces.check([traces.load(path) for path in sorted(directory.glob("*.jsonl"))])
 
 
-def tree(place: Path, seeds: int = TREE_SEEDS) -> tuple[int, traces.Refused | None, tlc.Result]:
-    """The same with the jobs of the whole tree."""
-    wanted = ("--seed", str(TREE_FIRST), "--seeds", str(seeds), "--minutes", str(TREE_MINUTES))
-    _simulate("flurm.cli.main", "simulate", *wanted, "--trace", str(place))
-    return seeds, *job_traces.check([job_traces.load(path) for path in sorted(place.glob("*.jsonl"))])
+def check_cluster(directory: Path, seeds: int = CLUSTER_SEEDS) -> tuple[int, traces.TraceViolation | None, tlc.Result]:
+    """Record full-cluster simulations in `directory` and validate their jobs against `TraceJob`.
+
+    Return (number of runs, first violation or None, TLC's result).
+    """
+    options = ("--seed", str(CLUSTER_FIRST_SEED), "--seeds", str(seeds), "--minutes", str(CLUSTER_MINUTES))
+    _simulate("flurm.cli.main", "simulate", *options, "--trace", str(directory))
+    return seeds, *job_traces.check([job_traces.load(path) for path in sorted(directory.glob("*.jsonl"))])
 
 
 def _simulate(module: str, *arguments: str) -> None:
-    """In a process of its own, whose strings hash alike every time. A run that fails (1) is recorded up to there."""
-    done = subprocess.run(
+    """Run a simulator in a subprocess with a fixed hash seed.
+
+    A failed simulation (exit status 1) is not an error here, because its trace is recorded up to the failure.
+    """
+    result = subprocess.run(
         [sys.executable, "-m", module, *arguments],
         capture_output=True,
         text=True,
         env={**os.environ, "PYTHONHASHSEED": "0"},
     )
-    if done.returncode not in (0, 1):
-        raise RuntimeError(f"{module} {' '.join(arguments)}\n{done.stdout}{done.stderr}")
+    if result.returncode not in (0, 1):
+        raise RuntimeError(f"{module} {' '.join(arguments)}\n{result.stdout}{result.stderr}")

@@ -1,0 +1,4 @@
+"""The supervision trees of FLURM's daemons, with one supervisor specification (`SPEC`) per module.
+
+Start with the roots: `flurm_sup` (controller), `flurmd_sup` (node daemon) and `flurmdbd_sup` (accounting daemon).
+"""

@@ -1,4 +1,4 @@
-"""Connection handlers, as many as there is work for; one that fails takes its one connection along."""
+"""Supervisor of the connection handlers, which grow in number with load. A crash costs one connection."""
 
 from flurm.otp import SIMPLE_ONE_FOR_ONE, TRANSIENT, Child, Supervisor
 

@@ -1,4 +1,4 @@
-"""A session for each persistent connection; one that fails takes its connection along."""
+"""Supervisor of accounting sessions, one per persistent connection. A crash closes that connection."""
 
 from flurm.otp import SIMPLE_ONE_FOR_ONE, TEMPORARY, Child, Supervisor
 

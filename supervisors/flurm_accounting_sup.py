@@ -1,4 +1,4 @@
-"""Accounting: the bookkeeper and the sessions of clients do not depend on each other."""
+"""Supervisor of the accounting writer and the client sessions, which restart independently."""
 
 from flurm.otp import ONE_FOR_ONE, Child, Supervisor
 
@@ -7,7 +7,7 @@ SPEC = Supervisor(
     intensity=10,
     period_s=60,
     children=(
-        Child("flurm_bookkeeper", "actors.accounting.bookkeeper:Bookkeeper"),
+        Child("flurm_bookkeeper", "actors.accounting.bookkeeper:AccountingWriter"),
         Child("flurm_accounting_sessions", "supervisors.flurm_accounting_sessions:SPEC"),
     ),
 )

@@ -1,4 +1,4 @@
-"""Core managers. Each depends on those before it: rest_for_one."""
+"""Supervisor of consensus and the core managers. Each depends on the earlier ones (rest_for_one)."""
 
 from flurm.otp import REST_FOR_ONE, Child, Supervisor
 

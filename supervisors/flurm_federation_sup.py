@@ -1,4 +1,7 @@
-"""Federation: the manager starts lines, and the connection handlers visits, again where they are missing."""
+"""Supervisor of the federation manager and the connections to sibling clusters.
+
+The manager recreates missing outbound connections, and the connection handlers recreate inbound ones.
+"""
 
 from flurm.otp import ONE_FOR_ONE, Child, Supervisor
 

@@ -1,4 +1,4 @@
-"""Observation: nothing here may disturb what it observes."""
+"""Supervisor of metrics, tracing and health checks, which must not disturb the rest of the controller."""
 
 from flurm.otp import ONE_FOR_ONE, Child, Supervisor
 

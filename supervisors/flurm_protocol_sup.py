@@ -1,4 +1,7 @@
-"""The protocol: handlers work with what decoder and encoder hand out, so all are restarted together."""
+"""Supervisor of the Slurm protocol layer.
+
+Connection handlers use objects that the decoder and encoder publish, so all restart together.
+"""
 
 from flurm.otp import ONE_FOR_ALL, Child, Supervisor
 

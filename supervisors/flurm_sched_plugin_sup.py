@@ -1,4 +1,4 @@
-"""Scheduler plugins, each started under its name: fifo, backfill, fairshare and a site's own."""
+"""Supervisor of the scheduler plugins (fifo, backfill, fairshare, site plugins), each registered by name."""
 
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, Supervisor
 

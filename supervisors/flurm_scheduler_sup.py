@@ -1,4 +1,4 @@
-"""The scheduler: engine and plugins fail apart from each other."""
+"""Supervisor of the scheduler engine and its plugins, which restart independently."""
 
 from flurm.otp import ONE_FOR_ONE, Child, Supervisor
 

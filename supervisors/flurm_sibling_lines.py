@@ -1,4 +1,4 @@
-"""A line for each sibling; one that fails takes its connection along."""
+"""Supervisor of outbound federation connections, one per sibling. A crash closes that connection."""
 
 from flurm.otp import SIMPLE_ONE_FOR_ONE, TEMPORARY, Child, Supervisor
 
@@ -6,5 +6,7 @@ SPEC = Supervisor(
     strategy=SIMPLE_ONE_FOR_ONE,
     intensity=100,
     period_s=10,
-    children=(Child("flurm_sibling_line", "actors.federation.line:Line", restart=TEMPORARY, shutdown_ms=1000),),
+    children=(
+        Child("flurm_sibling_line", "actors.federation.line:OutboundSibling", restart=TEMPORARY, shutdown_ms=1000),
+    ),
 )

@@ -1,4 +1,4 @@
-"""A visit for each sibling; one that fails takes its connection along."""
+"""Supervisor of inbound federation connections, one per sibling. A crash closes that connection."""
 
 from flurm.otp import SIMPLE_ONE_FOR_ONE, TEMPORARY, Child, Supervisor
 
@@ -6,5 +6,7 @@ SPEC = Supervisor(
     strategy=SIMPLE_ONE_FOR_ONE,
     intensity=100,
     period_s=10,
-    children=(Child("flurm_sibling_visit", "actors.federation.visit:Visit", restart=TEMPORARY, shutdown_ms=1000),),
+    children=(
+        Child("flurm_sibling_visit", "actors.federation.visit:InboundSibling", restart=TEMPORARY, shutdown_ms=1000),
+    ),
 )

@@ -1,4 +1,4 @@
-"""The root: its children are independent of each other, so only who fails is restarted."""
+"""The controller's root supervisor. Its children are independent, so only a failed one is restarted."""
 
 from flurm.otp import ONE_FOR_ONE, Child, Supervisor
 

@@ -1,4 +1,4 @@
-"""Request handlers of the node daemon, all on one listener; one that fails takes its one request along."""
+"""Supervisor of flurmd's request handlers, which share one listener. A crash costs one request."""
 
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, Supervisor
 

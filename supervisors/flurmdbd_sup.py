@@ -1,4 +1,4 @@
-"""The root of flurmdbd."""
+"""The root supervisor of flurmdbd."""
 
 from flurm.otp import ONE_FOR_ONE, Child, Supervisor
 
@@ -8,6 +8,6 @@ SPEC = Supervisor(
     period_s=60,
     children=(
         Child("flurm_accounting_sup", "supervisors.flurm_accounting_sup:SPEC"),
-        Child("flurmdbd_porter", "actors.accounting.porter:Porter"),
+        Child("flurmdbd_porter", "actors.accounting.porter:ConnectionAcceptor"),
     ),
 )

@@ -1,5 +1,7 @@
-"""Programs that Debian does not have, from conda-forge. They are fetched when a test first asks for them, and kept
-beside the roots of `tests.slurm.roots`. Needs micromamba."""
+"""Install programs that Debian does not package from conda-forge, using micromamba.
+
+An environment is created when a test first needs it, and is cached beside the root file systems of `tests.slurm.roots`.
+"""
 
 from __future__ import annotations
 
@@ -19,17 +21,22 @@ needs_micromamba = pytest.mark.skipif(
 )
 
 
-def environment(*packages: str, seen_as: str | None = None) -> Path:
-    """A folder with these packages. `seen_as`: where their programs will find it, if not where it lies."""
-    name = hashlib.sha256(repr((packages, seen_as)).encode()).hexdigest()[:16]
-    place = TRIXIE.directory().parent.with_name("conda") / name
-    place.parent.mkdir(parents=True, exist_ok=True)
-    with place.with_suffix(".lock").open("w") as lock:
+def ensure_conda_env(*packages: str, relocated_prefix: str | None = None) -> Path:
+    """Return the directory of a conda environment with these packages, creating it if necessary.
+
+    `relocated_prefix` is the path at which the programs will see the environment, if that differs from its real path.
+    """
+    name = hashlib.sha256(repr((packages, relocated_prefix)).encode()).hexdigest()[:16]
+    prefix = TRIXIE.directory().parent.with_name("conda") / name
+    prefix.parent.mkdir(parents=True, exist_ok=True)
+    with prefix.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (place / ".ready").exists():
-            shutil.rmtree(place, ignore_errors=True)
-            where = ["--prefix", place, *(["--relocate-prefix", seen_as] if seen_as else [])]
-            channel = ["--override-channels", "--channel", "conda-forge"]
-            subprocess.run(["micromamba", "create", "--quiet", "--yes", *where, *channel, *packages], check=True)
-            (place / ".ready").touch()
-    return place
+        if not (prefix / ".ready").exists():
+            shutil.rmtree(prefix, ignore_errors=True)
+            prefix_args = ["--prefix", prefix, *(["--relocate-prefix", relocated_prefix] if relocated_prefix else [])]
+            channel_args = ["--override-channels", "--channel", "conda-forge"]
+            subprocess.run(
+                ["micromamba", "create", "--quiet", "--yes", *prefix_args, *channel_args, *packages], check=True
+            )
+            (prefix / ".ready").touch()
+    return prefix

@@ -1,7 +1,10 @@
-"""What holds for all tests: hypothesis gives no example a time limit, because machines are noisy; and what a test does
-to the log, of which there is one for each process, ends with it. Each belongs to a part (tests/thorough.py).
+"""Pytest configuration shared by all tests.
 
-CI repeats itself, so that what it says is about the change; everywhere else properties look at new examples.
+Hypothesis examples have no deadline, because test machines are noisy. In CI the examples are deterministic, so that a
+failure points to the change under test; elsewhere each run draws new ones.
+
+The process-wide logging configuration is restored after each test. Every test must belong to a part of the suite (see
+tests/thorough.py).
 """
 
 import gc
@@ -15,35 +18,35 @@ import structlog
 from hypothesis import settings
 
 from flurm.log_levels import LEVELS
-from tests.thorough import THOROUGH, part_of
+from tests.thorough import THOROUGH, find_part
 
 settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("flurm")
-# past `capsys`: what a thread of an earlier test logs at its end is not what a command under test has printed
+# Bypass `capsys`, so that late log lines from an earlier test's threads do not count as a command's output.
 structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stdout__))
-# a drawn traceback holds its thread for seconds on a busy machine, and peers take that for silence
+# Rendering a rich traceback blocks its thread for seconds on a busy machine, which makes peers time out.
 _PLAIN = structlog.dev.ConsoleRenderer(colors=False, exception_formatter=structlog.dev.plain_traceback)
 structlog.configure(processors=[*structlog.get_config()["processors"][:-1], _PLAIN])
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Fail the collection of a test that belongs to no part."""
-    part_of(metafunc.definition.path)
+    find_part(metafunc.definition.path)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
-    """In full, some files take too long for one worker."""
+    """Split slow test files across workers in a thorough run; otherwise use xdist's scheduler."""
     if THOROUGH and config.getvalue("dist") == "loadscope":
-        from tests.long_ones import LongOnesFirst
+        from tests.long_ones import SlowFilesFirstScheduling
 
-        return LongOnesFirst(config, log)
+        return SlowFilesFirstScheduling(config, log)
     return None
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """The cycle collector need not look through thousands of tests again and again."""
+    """Pause garbage collection while collecting tests, so that they are not scanned repeatedly."""
     gc.disable()
     try:
         return (yield)
@@ -54,7 +57,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 @pytest.fixture(autouse=True)
-def _log_as_before() -> Iterator[None]:
+def _restore_logging_config() -> Iterator[None]:
     config, level = structlog.get_config(), LEVELS.level
     yield
     LEVELS.level = level
@@ -63,8 +66,8 @@ def _log_as_before() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def _ctrl_c() -> Iterator[None]:
-    """Heard, here and in children: a shell ignores it for tests that it runs in the background."""
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+def _enable_sigint() -> Iterator[None]:
+    """Enable SIGINT in this process and its children, since a shell ignores it in background jobs."""
+    previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
-    signal.signal(signal.SIGINT, before)
+    signal.signal(signal.SIGINT, previous_handler)

@@ -1,20 +1,23 @@
-"""Waiting for descriptors of any number: a worker that has run many tests is beyond those that `select` takes."""
+"""Wait for file descriptors with `poll`.
+
+After many tests, a worker's descriptor numbers are too high for `select`.
+"""
 
 from selectors import EVENT_READ, EVENT_WRITE, PollSelector
 
 
-def readable(files, timeout_s):
-    """Those that can be read, as soon as there is one."""
-    return _ready(files, EVENT_READ, timeout_s)
+def wait_readable(files, timeout_s):
+    """Wait until a file is readable and return the readable files, or an empty list on timeout."""
+    return _wait_ready(files, EVENT_READ, timeout_s)
 
 
-def writable(files, timeout_s):
-    """Those that can be written, as soon as there is one."""
-    return _ready(files, EVENT_WRITE, timeout_s)
+def wait_writable(files, timeout_s):
+    """Wait until a file is writable and return the writable files, or an empty list on timeout."""
+    return _wait_ready(files, EVENT_WRITE, timeout_s)
 
 
-def _ready(files, event, timeout_s):
+def _wait_ready(files, event, timeout_s):
     with PollSelector() as selector:
-        for each in files:
-            selector.register(each, event)
+        for file in files:
+            selector.register(file, event)
         return [key.fileobj for key, _ in selector.select(timeout_s)]

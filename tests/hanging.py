@@ -1,4 +1,7 @@
-"""A file that hangs as on a lost file server, without root: whoever opens or executes it waits for a lease."""
+"""Simulate a file on an unresponsive file server, without root.
+
+A write lease blocks every process that opens or executes the file.
+"""
 
 import contextlib
 import fcntl
@@ -9,10 +12,10 @@ from pathlib import Path
 
 @contextlib.contextmanager
 def hanging_program(path: Path) -> Iterator[str]:
-    """The path of a program that cannot be loaded meanwhile, or for 45 s."""
+    """Yield the path of a program whose exec blocks until the context exits, or for at most 45 s."""
     path.write_text("#!/bin/sh\n")
     path.chmod(0o755)
     with path.open() as file:
-        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # which is ignored
+        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # SIGURG is ignored by default.
         fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
         yield str(path)

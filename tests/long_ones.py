@@ -1,5 +1,8 @@
-"""How the workers share a thorough run. xdist gives each a whole file or class at a time, those with most tests first,
-so a file of a few long tests begins last and one worker has it alone. Here such files begin first, in portions."""
+"""An xdist scheduler that balances a thorough run across workers.
+
+xdist assigns a whole file or class at a time, starting with those that have the most tests. A file with a few slow
+tests therefore starts last and runs on one worker. This scheduler starts such files first and splits them into batches.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ import itertools
 
 from xdist.scheduler import LoadScopeScheduling
 
-PORTIONS = {
+BATCH_SIZES = {
     "sim/test_mutants.py": 1,
     "slurm/test_waits.py": 1,
     "sim/test_tree.py": 1,
@@ -39,31 +42,34 @@ PORTIONS = {
     "plugins/test_beside_slurm.py": 1,
     "buffers/test_beside_slurm.py": 1,
 }
-"""How many tests of a file or class go together; none may need another. Those that compute and those that wait take
-turns, so that the processors have work."""
+"""The number of tests per batch for each slow file. Tests in these files must not depend on each other.
+
+CPU-bound files alternate with files that mostly wait, to keep the processors busy.
+"""
 
 
-def portions(tests: list[str]) -> list[list[str]]:
-    """Those of the long files: the first of each, then the second of each, and so on."""
+def batch_slow_tests(tests: list[str]) -> list[list[str]]:
+    """Split the tests of the slow files into batches, ordered round-robin across the files."""
     by_file = []
-    for file, size in PORTIONS.items():
-        own = (each for each in tests if each.startswith(f"tests/{file}::"))
-        classes = [list(each) for _, each in itertools.groupby(own, lambda test: test.rpartition("::")[0])]
-        by_file.append([each[at : at + size] for each in classes for at in range(0, len(each), size)])
-    return [each for turn in itertools.zip_longest(*by_file) for each in turn if each]
+    for file, size in BATCH_SIZES.items():
+        file_tests = (item for item in tests if item.startswith(f"tests/{file}::"))
+        classes = [list(item) for _, item in itertools.groupby(file_tests, lambda test: test.rpartition("::")[0])]
+        by_file.append([item[start : start + size] for item in classes for start in range(0, len(item), size)])
+    return [item for round_batches in itertools.zip_longest(*by_file) for item in round_batches if item]
 
 
-class LongOnesFirst(LoadScopeScheduling):
-    """`--dist loadscope` for all other files."""
+class SlowFilesFirstScheduling(LoadScopeScheduling):
+    """A `--dist loadscope` scheduler that assigns batches of the slow files before all other tests."""
 
     @functools.cached_property
-    def _portion_of(self) -> dict[str, str]:
-        return {test: portion[0] for portion in portions(self.collection) for test in portion}
+    def _scope_by_test(self) -> dict[str, str]:
+        """The scope of each slow test, which is the ID of the first test in its batch."""
+        return {test: batch[0] for batch in batch_slow_tests(self.collection) for test in batch}
 
     def _split_scope(self, nodeid: str) -> str:
-        return self._portion_of.get(nodeid) or super()._split_scope(nodeid)
+        return self._scope_by_test.get(nodeid) or super()._split_scope(nodeid)
 
     def _assign_work_unit(self, node) -> None:
-        if first := next((each for each in self._portion_of.values() if each in self.workqueue), None):
+        if first := next((scope for scope in self._scope_by_test.values() if scope in self.workqueue), None):
             self.workqueue.move_to_end(first, last=False)
         super()._assign_work_unit(node)

@@ -1,9 +1,10 @@
-"""Has processes raise at chosen messages, whatever runtime they run on.
+"""Inject exceptions into the message handlers of actors, on any runtime.
 
-`taken(actor)` reads from an actor's source which messages it knows. `handlers(choose)` looks into every process that
-starts meanwhile: `choose(process, kind)` hears of each message before it is handled, and says when the handler is to
-raise, if at all. A `Kind` is what a process tells messages apart by: the class, with that of what is wrapped in it, or
-the word where the message is one.
+`find_handled_messages(actor)` reads an actor's source to list the messages that it handles. `inject_exceptions(choose)`
+wraps the handlers of every process that starts within the context. `choose(process, kind)` is called before each
+message is handled, and returns when the handler should raise, or None.
+
+A `MessageKind` identifies a message by its class and the class of its payload, or by its value if it is a string.
 """
 
 from __future__ import annotations
@@ -22,34 +23,34 @@ import pytest
 from flurm.otp import GenServer
 from flurm.otp.runtime.process import Process
 
-WAYS = ("call", "cast", "info", "continue")
+HANDLER_TYPES = ("call", "cast", "info", "continue")
 
 
-class When(enum.Enum):
-    """Before the handler does anything, or when it has done everything but return."""
+class InjectionPoint(enum.Enum):
+    """When to raise: before the handler runs, or after it has run but before its result is returned."""
 
     BEFORE = "before"
     AFTER = "after"
 
 
-class Planted(Exception):
-    """What a process was made to raise."""
+class InjectedError(Exception):
+    """The exception that a test injects into a message handler."""
 
 
-class Kind(NamedTuple):
-    """Messages that a process handles alike."""
+class MessageKind(NamedTuple):
+    """A category of messages that one process handles in the same way."""
 
     process: str
-    """Its name, or its class where it has none."""
-    way: str
+    """The name of the process, or its class name if it is unnamed."""
+    handler_type: str
     message: str
 
     def __str__(self) -> str:
         return " ".join(self)
 
 
-def describe(message: Any) -> str:
-    """What a message is: `Tick`, `Request(SubmitJob)`, `clock`, `Response(plan)`."""
+def describe_message(message: Any) -> str:
+    """Return a label for a message, such as `Tick`, `Request(SubmitJob)`, `clock` or `Response(plan)`."""
     if isinstance(message, str):
         return message
     name = type(message).__name__
@@ -63,83 +64,97 @@ def describe(message: Any) -> str:
     return name
 
 
-def taken(actor: type[GenServer]) -> set[tuple[str, str]]:
-    """The messages that the handlers of a class name, with the way on which they come; `*` for a handler of others."""
-    found = set()
-    for way in WAYS:
-        handler = vars(actor).get(f"handle_{way}")
+def find_handled_messages(actor: type[GenServer]) -> set[tuple[str, str]]:
+    """Return (handler type, message name) for each message that an actor's source code matches on.
+
+    The name is `*` for a handler that names no message.
+    """
+    messages = set()
+    for handler_type in HANDLER_TYPES:
+        handler = vars(actor).get(f"handle_{handler_type}")
         if handler is not None:
             (function,) = ast.parse(textwrap.dedent(inspect.getsource(handler))).body
-            names = [_resolved(each, handler.__globals__) for each in _named(function)]
-            found |= {(way, name) for name in names} or {(way, "*")}
-    return found
+            names = [_resolve_message_name(expr, handler.__globals__) for expr in _find_matched_exprs(function)]
+            messages |= {(handler_type, name) for name in names} or {(handler_type, "*")}
+    return messages
 
 
-def _named(function: Any) -> Iterator[ast.expr]:
-    """What a handler compares its first parameter with."""
+def _find_matched_exprs(function: Any) -> Iterator[ast.expr]:
+    """Yield the classes and values that a handler compares its message parameter with."""
     message = function.args.args[1].arg
     for node in ast.walk(function):
         match node:
             case ast.Match(subject=ast.Name(id=name)) if name == message:
                 for case in node.cases:
-                    yield from _of_pattern(case.pattern)
+                    yield from _flatten_pattern(case.pattern)
             case ast.Call(func=ast.Name(id="isinstance"), args=[ast.Name(id=name), classes]) if name == message:
-                yield from _of_union(classes)
-            case ast.Compare(left=ast.Name(id=name), comparators=[word]) if name == message:
-                yield word
+                yield from _flatten_union(classes)
+            case ast.Compare(left=ast.Name(id=name), comparators=[value]) if name == message:
+                yield value
 
 
-def _of_pattern(pattern: ast.pattern | None) -> Iterator[ast.expr]:
+def _flatten_pattern(pattern: ast.pattern | None) -> Iterator[ast.expr]:
+    """Yield the class and value expressions of a `case` pattern."""
     match pattern:
-        case ast.MatchClass(cls=found) | ast.MatchValue(value=found):
-            yield found
-        case ast.MatchOr(patterns=several):
-            for each in several:
-                yield from _of_pattern(each)
+        case ast.MatchClass(cls=expr) | ast.MatchValue(value=expr):
+            yield expr
+        case ast.MatchOr(patterns=alternatives):
+            for alternative in alternatives:
+                yield from _flatten_pattern(alternative)
         case ast.MatchAs(pattern=inner):
-            yield from _of_pattern(inner)
+            yield from _flatten_pattern(inner)
 
 
-def _of_union(classes: ast.expr) -> Iterator[ast.expr]:
+def _flatten_union(classes: ast.expr) -> Iterator[ast.expr]:
+    """Yield the members of an `A | B` expression."""
     if isinstance(classes, ast.BinOp):
-        yield from _of_union(classes.left)
-        yield from _of_union(classes.right)
+        yield from _flatten_union(classes.left)
+        yield from _flatten_union(classes.right)
     else:
         yield classes
 
 
-def _resolved(name: ast.expr, names: dict[str, Any]) -> str:
-    value = eval(ast.unparse(name), names)
+def _resolve_message_name(name: ast.expr, namespace: dict[str, Any]) -> str:
+    """Evaluate an expression and return its string value or its class name."""
+    value = eval(ast.unparse(name), namespace)
     return value if isinstance(value, str) else value.__name__
 
 
-Choose = Callable[[Process, Kind], When | None]
+InjectionPolicy = Callable[[Process, MessageKind], InjectionPoint | None]
 
 
 @contextmanager
-def handlers(choose: Choose) -> Iterator[None]:
-    """Have `choose` hear of every message that a process handles which starts meanwhile."""
+def inject_exceptions(choose: InjectionPolicy) -> Iterator[None]:
+    """Let `choose` inject exceptions into the handlers of processes started within the context."""
     with pytest.MonkeyPatch.context() as patch:
-        start = Process.__init__
+        original_init = Process.__init__
 
-        def started(self: Process, system: Any, module: Any, *rest: Any) -> None:
-            start(self, system, module, *rest)
-            for way in WAYS:
-                setattr(module, f"handle_{way}", _watched(self, way, getattr(module, f"handle_{way}"), choose))
+        def patched_init(self: Process, system: Any, module: Any, *rest: Any) -> None:
+            original_init(self, system, module, *rest)
+            for handler_type in HANDLER_TYPES:
+                setattr(
+                    module,
+                    f"handle_{handler_type}",
+                    _wrap_handler(self, handler_type, getattr(module, f"handle_{handler_type}"), choose),
+                )
 
-        patch.setattr(Process, "__init__", started)
+        patch.setattr(Process, "__init__", patched_init)
         yield
 
 
-def _watched(process: Process, way: str, handle: Callable[..., Any], choose: Choose) -> Callable[..., Any]:
-    def handled(message: Any, *rest: Any) -> Any:
-        kind = Kind(process.name or type(process.module).__name__, way, describe(message))
+def _wrap_handler(
+    process: Process, handler_type: str, handle: Callable[..., Any], choose: InjectionPolicy
+) -> Callable[..., Any]:
+    """Wrap a handler so that it raises `InjectedError` at the point that `choose` returns."""
+
+    def handle_or_raise(message: Any, *rest: Any) -> Any:
+        kind = MessageKind(process.name or type(process.module).__name__, handler_type, describe_message(message))
         when = choose(process, kind)
-        if when is When.BEFORE:
-            raise Planted(f"{kind}")
+        if when is InjectionPoint.BEFORE:
+            raise InjectedError(f"{kind}")
         result = handle(message, *rest)
-        if when is When.AFTER:
-            raise Planted(f"{kind}, handled")
+        if when is InjectionPoint.AFTER:
+            raise InjectedError(f"{kind}, handled")
         return result
 
-    return handled
+    return handle_or_raise

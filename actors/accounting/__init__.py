@@ -1,2 +1,5 @@
-"""The processes of accounting, in a controller's tree and in flurmdbd's, and the three kinds of keeper that they
-work for: `embedded`, `daemon`, and the `courier` of a controller whose accounts a daemon keeps."""
+"""The accounting actors, which run in the supervision trees of both the controller and flurmdbd.
+
+They work for an `AccountingBackend`: the controller's built-in accounting, flurmdbd, or the agent of a controller that
+reports to an accounting daemon. Start reading at `writer.py`.
+"""

@@ -1,8 +1,8 @@
-"""Bookkeeper: has reports taken from the outbox, usage added up and old rows purged, a little at a time.
+"""The accounting writer, which flushes queued events, rolls up usage and purges old rows in small rounds.
 
-Infos    LOOK, to itself; Worked, from its helper
-Effects  those of the keeper's `go_on`, beside this process: a database may take any time
-Errors   one that is away is told once, stands in `flurm status`, and is tried again; so does a bug
+Infos    POLL from itself; MaintenanceResult from its worker thread
+Effects  runs the backend's `run_maintenance` in a worker thread, because a database may block
+Errors   an outage or a bug is logged once, shown in `flurm status` and retried
 """
 
 from __future__ import annotations
@@ -13,72 +13,78 @@ import msgspec
 import structlog
 
 from actors.accounting.environment import AccountingEnvironment
-from actors.failures import Failures
-from flurm.accounting.errors import Away
-from flurm.accounting.keeper import Keeper
-from flurm.os_errors import in_words
+from actors.failures import FailureTracker
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.keeper import AccountingBackend
+from flurm.os_errors import describe_error
 from flurm.otp import GenServer, NoReply, Ok
 
-LOOK = "look"
-LOOK_S = 0.5
-BREATH_S = 0.01
-AGAIN_S = 2.0
+POLL = "look"
+POLL_INTERVAL_S = 0.5
+BUSY_INTERVAL_S = 0.01
+RETRY_DELAY_S = 2.0
 
 log = structlog.get_logger(__name__)
 
 
-class Worked(msgspec.Struct, frozen=True):
-    """How it went."""
+class MaintenanceResult(msgspec.Struct, frozen=True):
+    """The outcome of one round of accounting maintenance."""
 
     has_more: bool = False
     failure: str | None = None
 
 
-class Bookkeeper(GenServer[AccountingEnvironment]):
-    """Its state is how it went last time."""
+class AccountingWriter(GenServer[AccountingEnvironment]):
+    """The actor that schedules accounting maintenance. Its state is the result of the latest round."""
 
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
-        self.info(self.pid, LOOK)
-        return Ok(Worked())
+        self.info(self.pid, POLL)
+        return Ok(MaintenanceResult())
 
-    def handle_info(self, message: Any, state: Worked) -> NoReply:
-        keeper = self.system.env.accounts
-        if isinstance(message, Worked):
-            self._tell(message.failure, state.failure)
-            self.send_after(AGAIN_S if message.failure else BREATH_S if message.has_more else LOOK_S, LOOK)
+    def handle_info(self, message: Any, state: MaintenanceResult) -> NoReply:
+        backend = self.system.env.accounts
+        if isinstance(message, MaintenanceResult):
+            self._report_status(message.failure, state.failure)
+            self.send_after(
+                RETRY_DELAY_S if message.failure else BUSY_INTERVAL_S if message.has_more else POLL_INTERVAL_S, POLL
+            )
             return NoReply(message)
-        if message == LOOK and keeper is not None:
+        if message == POLL and backend is not None:
             failures = self.system.env.failures
             self.system.beside(
-                lambda: self.system.info(self.pid, _work(keeper, state, failures)), "writes accounting records"
+                lambda: self.system.info(self.pid, _run_round(backend, state, failures)), "writes accounting records"
             )
         return NoReply(state)
 
-    def _tell(self, failure: str | None, before: str | None) -> None:
+    def _report_status(self, failure: str | None, previous: str | None) -> None:
+        """Publish a storage failure for `flurm status`, and log when it begins, changes or ends."""
         if failure is not None:
-            self.system.env.failures.tell("accounting", failure)
-        if failure is not None and failure != before:
+            self.system.env.failures.report("accounting", failure)
+        if failure is not None and failure != previous:
             log.error("accounting storage unavailable; queueing records", reason=failure)
-        elif failure != before:
+        elif failure != previous:
             log.info("accounting storage is available again")
 
-    def format_status(self, state: Worked) -> Any:
-        keeper = self.system.env.accounts
-        return {"waiting": keeper.books.outbox.waiting if keeper else 0, "failure": state.failure}
+    def format_status(self, state: MaintenanceResult) -> Any:
+        backend = self.system.env.accounts
+        return {"waiting": backend.store.outbox.pending_batches if backend else 0, "failure": state.failure}
 
 
-def _work(keeper: Keeper, before: Worked, failures: Failures) -> Worked:
+def _run_round(backend: AccountingBackend, previous: MaintenanceResult, failures: FailureTracker) -> MaintenanceResult:
+    """Run one maintenance round and return its result, with any exception as the failure message."""
     try:
         with (
-            keeper.at_work,
-            failures.watching("accounting", "the accounting database or daemon", lambda: keeper.books.long_work),
+            backend.maintenance_lock,
+            failures.watch_for_stall(
+                "accounting", "the accounting database or daemon", lambda: backend.store.blocking_operation
+            ),
         ):
-            return Worked(keeper.go_on())
-    except Away as error:
-        return Worked(failure=str(error))
+            return MaintenanceResult(backend.run_maintenance())
+    except AccountingUnavailableError as error:
+        return MaintenanceResult(failure=str(error))
     except Exception as error:
-        if in_words(error) != before.failure:
+        if describe_error(error) != previous.failure:
             log.exception("unexpected error in the accounting writer")
-        return Worked(failure=in_words(error))
+        return MaintenanceResult(failure=describe_error(error))

@@ -1,6 +1,7 @@
-"""JobCompType: the leader tells a file, a program or a server of each job that ends, in order, from one helper thread.
+"""Delivers job completion records (JobCompType) from the leader to a file, script or server.
 
-What is not taken is tried again, and waits in memory meanwhile: the history is the record that loses nothing.
+One background thread sends them in order and retries failures. The queue is only in memory, so unlike the accounting
+history it can lose records.
 """
 
 from __future__ import annotations
@@ -19,112 +20,119 @@ from urllib.parse import unquote, urlsplit
 
 import structlog
 
-from actors.failures import Failures
+from actors.failures import FailureTracker
 from flurm.accounting import completion
-from flurm.accounting.completion import Facts
+from flurm.accounting.completion import JobCompFields
 from flurm.config import Config
 from flurm.core.records.cluster import Cluster
-from flurm.node.run_program import run_one
-from flurm.threads import helper
+from flurm.node.run_program import run_site_program
+from flurm.threads import background_thread
 
-__all__ = ["Completions"]
+__all__ = ["JobCompWriter"]
 
-MOST_WAITING = 100_000
-AGAIN_S, PATIENCE_S = 2.0, 60.0
+MAX_QUEUED = 100_000
+RETRY_DELAY_S, TIMEOUT_S = 2.0, 60.0
 
 log = structlog.get_logger(__name__)
 
 
-def _write(place: str, facts: Facts) -> None:
-    with Path(place or "/var/log/slurm_jobcomp.log").open("a", encoding="utf-8") as file:
-        file.write(completion.line(facts))
+def _append_to_file(location: str, fields: JobCompFields) -> None:
+    with Path(location or "/var/log/slurm_jobcomp.log").open("a", encoding="utf-8") as file:
+        file.write(completion.format_filetxt_line(fields))
 
 
-def _run(place: str, facts: Facts) -> None:
-    if fault := run_one([place], completion.environment(facts), PATIENCE_S):
+def _run_script(location: str, fields: JobCompFields) -> None:
+    """Run the jobcomp script with the job's fields in its environment. Raises ValueError if it fails."""
+    if fault := run_site_program([location], completion.build_script_environment(fields), TIMEOUT_S):
         raise ValueError(fault)
 
 
-def _post(place: str, body: object, kind: str) -> None:
-    url, headers = urlsplit(place if "://" in place else f"http://{place}"), {"Content-Type": kind}
-    who, _, where = url.netloc.rpartition("@")
-    if url.scheme not in ("http", "https") or not where:
+def _post_json(location: str, body: object, content_type: str) -> None:
+    """POST `body` as JSON to a URL. Raises ValueError if the URL is invalid or the server rejects the content."""
+    url, headers = urlsplit(location if "://" in location else f"http://{location}"), {"Content-Type": content_type}
+    credentials, _, host = url.netloc.rpartition("@")
+    if url.scheme not in ("http", "https") or not host:
         raise ValueError(
             "JobCompLoc must be the HTTP or HTTPS URL of an Elasticsearch index or of a Kafka REST proxy topic"
         )
-    if who:
-        headers["Authorization"] = f"Basic {base64.b64encode(unquote(who).encode()).decode()}"
-    request = urllib.request.Request(url._replace(netloc=where).geturl(), json.dumps(body).encode(), headers)  # noqa: S310
+    if credentials:
+        headers["Authorization"] = f"Basic {base64.b64encode(unquote(credentials).encode()).decode()}"
+    request = urllib.request.Request(url._replace(netloc=host).geturl(), json.dumps(body).encode(), headers)  # noqa: S310
     try:
-        urllib.request.urlopen(request, timeout=PATIENCE_S).close()  # noqa: S310 checked above
+        urllib.request.urlopen(request, timeout=TIMEOUT_S).close()  # noqa: S310 checked above
     except HTTPError as error:
         if error.code in (400, 413, 422):
             raise ValueError(str(error)) from error
         raise
 
 
-_WAYS: dict[str | None, Callable[[str, Facts], None]] = {
-    "jobcomp/filetxt": _write,
-    "jobcomp/script": _run,
-    "jobcomp/elasticsearch": lambda place, facts: _post(place, completion.document(facts), "application/json"),
-    "jobcomp/kafka": lambda place, facts: _post(
-        place, {"records": [{"value": completion.document(facts)}]}, "application/vnd.kafka.json.v2+json"
+_WRITERS: dict[str | None, Callable[[str, JobCompFields], None]] = {
+    "jobcomp/filetxt": _append_to_file,
+    "jobcomp/script": _run_script,
+    "jobcomp/elasticsearch": lambda location, fields: _post_json(
+        location, completion.build_json_document(fields), "application/json"
+    ),
+    "jobcomp/kafka": lambda location, fields: _post_json(
+        location, {"records": [{"value": completion.build_json_document(fields)}]}, "application/vnd.kafka.json.v2+json"
     ),
 }
-"""Each raises ValueError where another try would be in vain."""
+"""The writer for each JobCompType. Each raises ValueError if a retry would not help."""
 
 
-class Completions:
-    """Outlives the job manager."""
+class JobCompWriter:
+    """A queue of job completion records with a background writer. It survives restarts of the job manager."""
 
-    def __init__(self, config: Callable[[], Config], failures: Failures) -> None:
+    def __init__(self, config: Callable[[], Config], failures: FailureTracker) -> None:
         self._config, self._failures = config, failures
-        self._waiting: deque[Facts] = deque()
-        self._guard = threading.Lock()
+        self._queue: deque[JobCompFields] = deque()
+        self._lock = threading.Lock()
 
-    def tell(self, cluster: Cluster, job_id: int) -> None:
-        """Of a job that has just ended."""
-        if self._config().job_comp_type not in _WAYS or job_id not in cluster.jobs:
+    def enqueue(self, cluster: Cluster, job_id: int) -> None:
+        """Queue the completion record of a job that has just ended, if JobCompType is set."""
+        if self._config().job_comp_type not in _WRITERS or job_id not in cluster.jobs:
             return
-        facts = completion.facts_of(cluster, cluster.jobs[job_id])
-        with self._guard:
-            if len(self._waiting) >= MOST_WAITING:
+        fields = completion.collect_jobcomp_fields(cluster, cluster.jobs[job_id])
+        with self._lock:
+            if len(self._queue) >= MAX_QUEUED:
                 log.error(
                     "job completion record dropped; it was not written to JobCompLoc",
                     job=job_id,
-                    reason=f"the queue is full ({MOST_WAITING} records)",
+                    reason=f"the queue is full ({MAX_QUEUED} records)",
                 )
                 return
-            self._waiting.append(facts)
-            if len(self._waiting) == 1:
-                helper("writes job completion records", self._work).start()
+            self._queue.append(fields)
+            if len(self._queue) == 1:
+                background_thread("writes job completion records", self._drain_queue).start()
 
-    def _work(self) -> None:
+    def _drain_queue(self) -> None:
         while True:
-            while not self._is_done_with(self._waiting[0]):
-                time.sleep(AGAIN_S)
-            with self._guard:
-                self._waiting.popleft()
-                if not self._waiting:
+            while not self._try_write(self._queue[0]):
+                time.sleep(RETRY_DELAY_S)
+            with self._lock:
+                self._queue.popleft()
+                if not self._queue:
                     return
 
-    def _is_done_with(self, facts: Facts) -> bool:
+    def _try_write(self, fields: JobCompFields) -> bool:
+        """Try to write one record. Return True if it was written or dropped, and False if it should be retried."""
         config = self._config()
-        if config.job_comp_type not in _WAYS:
+        if config.job_comp_type not in _WRITERS:
             log.warning(
                 "job completion record dropped; it was not written to JobCompLoc",
-                job=facts["jobid"],
+                job=fields["jobid"],
                 reason="JobCompType was changed",
             )
             return True
         try:
-            with self._failures.watching("job completion", "JobCompLoc"):
-                _WAYS[config.job_comp_type](config.job_comp_loc, completion.with_names(facts))
+            with self._failures.watch_for_stall("job completion", "JobCompLoc"):
+                _WRITERS[config.job_comp_type](config.job_comp_loc, completion.with_owner_names(fields))
         except Exception as error:
-            self._failures.tell("job completion", str(error))
+            self._failures.report("job completion", str(error))
             if isinstance(error, OSError | http.client.HTTPException):
                 return False
             log.error(
-                "job completion record dropped; it was not written to JobCompLoc", job=facts["jobid"], reason=str(error)
+                "job completion record dropped; it was not written to JobCompLoc",
+                job=fields["jobid"],
+                reason=str(error),
             )
         return True

@@ -1,8 +1,8 @@
-"""flurmdbd keeps the accounts of any clusters: registry and history in one database, which a second flurmdbd may share.
+"""flurmdbd's backend: the registry and history of many clusters, in a database that a second flurmdbd may share.
 
-What a controller reports is in a file before it is confirmed, so the database may be away for any time. One that is
-restored meanwhile counts as away until the daemon is restarted: nobody else knows when the restore is complete, and
-controllers that were told of half a registry would turn their users away.
+Controllers' events are written to a file before they are acknowledged, so a database outage can last any time. A
+database that was restored in the meantime counts as unavailable until the daemon restarts. Only the operator knows when
+the restore is complete, and controllers that received a partial registry would reject their users.
 """
 
 from __future__ import annotations
@@ -16,45 +16,45 @@ from typing import Any
 
 import structlog
 
-from actors.accounting.herald import PUSH_S, Herald
-from flurm.accounting.books import Books
-from flurm.accounting.desk import Desk
-from flurm.accounting.errors import Away
+from actors.accounting.herald import PUSH_TIMEOUT_S, UpdateSender
+from flurm.accounting.books import AccountingStore
+from flurm.accounting.desk import ClientSession
+from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history import kept_registry
-from flurm.accounting.importing.source import NOT_IMPORTED, is_waiting_for_import
-from flurm.accounting.keeper import Keeper
-from flurm.accounting.reports import Report
+from flurm.accounting.importing.source import NOT_IMPORTED, needs_import
+from flurm.accounting.keeper import AccountingBackend
+from flurm.accounting.reports import AccountingEvent
 from flurm.config import Config, ConfigError
-from flurm.config.reconfigure import in_force
-from flurm.core.records.registry import FIRST, Registry, Row, Site, with_site
+from flurm.config.reconfigure import effective_config
+from flurm.core.records.registry import INITIAL_REGISTRY, ClusterRecord, Registry, Row, with_cluster
 from flurm.net import rpc
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from flurm.storage.errors import StorageError
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 
-__all__ = ["Daemon"]
+__all__ = ["DbdBackend"]
 
-HANDING_OVER_S = 1.5
-"""How long a controller may stay connected when the next one has taken over."""
+HANDOVER_TIMEOUT_S = 1.5
+"""How long a controller may stay connected after its successor has taken over."""
 
 log = structlog.get_logger(__name__)
 
 
-class Daemon(Keeper):
-    """`stopping` is set when it is to end."""
+class DbdBackend(AccountingBackend):
+    """The accounting backend of flurmdbd. `stopping` is set when the daemon should exit."""
 
     def __init__(self, config: Config, read_config: Callable[[], Config], signer: FrameSigner) -> None:
-        super().__init__(Books(Path(config.state_dir), config.accounting_url))
+        super().__init__(AccountingStore(Path(config.state_dir), config.accounting_url))
         self._config, self._read_config, self._signer = config, read_config, signer
         self._registry: Registry | None = None
-        self._controllers: dict[str, tuple[Site, Desk]] = {}
-        self._heralds: dict[str, Herald] = {}
-        self._changing = threading.RLock()
-        self._went_back = False
-        self.books.check = self._newest
+        self._controllers: dict[str, tuple[ClusterRecord, ClientSession]] = {}
+        self._update_senders: dict[str, UpdateSender] = {}
+        self._lock = threading.RLock()
+        self._was_rolled_back = False
+        self.store.check_writable = self._load_registry
         self.stopping = threading.Event()
 
     @property
@@ -62,148 +62,175 @@ class Daemon(Keeper):
         return self._config
 
     def registry(self) -> Registry:
-        return self._registry or self._refreshed()
+        return self._registry or self._refresh_registry()
 
-    def go_on(self) -> bool:
-        self._refreshed()
-        self._note_who_is_away()
-        return super().go_on()
+    def run_maintenance(self) -> bool:
+        self._refresh_registry()
+        self._update_offline_flags()
+        return super().run_maintenance()
 
-    def _note_who_is_away(self) -> None:
-        """Or is back without registering, as slurmctld comes. One that has hung up and still answers stays named
-        until its successor registers: so does a controller of FLURM that no longer leads."""
-        for site, desk in self._controllers.copy().values():
-            is_away = desk.is_over and not self.stopping.is_set() and not self._answers(site)
-            with self._changing:
-                if self._controllers.get(site.name) == (site, desk) and self._is_noted(site, is_away) and is_away:
-                    del self._controllers[site.name]
+    def _update_offline_flags(self) -> None:
+        """Mark clusters as offline or online according to whether their controllers are reachable.
 
-    def _is_noted(self, site: Site, is_away: bool) -> bool:
+        slurmctld may return without registering. A controller that has disconnected but still answers pings, such as a
+        former FLURM leader, stays listed until its successor registers.
+        """
+        for cluster, session in self._controllers.copy().values():
+            is_offline = session.is_closed and not self.stopping.is_set() and not self._responds_to_ping(cluster)
+            with self._lock:
+                if (
+                    self._controllers.get(cluster.name) == (cluster, session)
+                    and self._set_offline(cluster, is_offline)
+                    and is_offline
+                ):
+                    del self._controllers[cluster.name]
+
+    def _set_offline(self, cluster: ClusterRecord, is_offline: bool) -> bool:
+        """Store a cluster's offline flag unless its address has changed. Return False on a commit conflict."""
         registry = self.registry()
-        known = registry.sites.get(site.name, site)
-        if known.is_away == is_away or (known.host, known.port) != (site.host, site.port):
+        stored = registry.sites.get(cluster.name, cluster)
+        if stored.is_disconnected == is_offline or (stored.host, stored.port) != (cluster.host, cluster.port):
             return True
-        return self.commit(registry.version, [known.with_(is_away=is_away)], ())
+        return self.commit(registry.version, [stored.with_(is_disconnected=is_offline)], ())
 
-    def _answers(self, site: Site) -> bool:
-        address, ping = (site.host, site.port), MessageType.REQUEST_PING
+    def _responds_to_ping(self, cluster: ClusterRecord) -> bool:
+        address, ping = (cluster.host, cluster.port), MessageType.REQUEST_PING
         try:
-            rpc.call(address, ping, None, version=site.version, signer=self._signer, timeout_s=PUSH_S)
-        except (rpc.Unreachable, ProtocolError):
+            rpc.call(address, ping, None, version=cluster.version, signer=self._signer, timeout_s=PUSH_TIMEOUT_S)
+        except (rpc.UnreachableError, ProtocolError):
             return False
         return True
 
-    def _newest(self) -> Registry:
-        """Raises Away also where the database is not the one whose registry this daemon has."""
-        database, known = self.books.database(), self._registry or FIRST
-        if self._registry is None and is_waiting_for_import(database):
-            raise Away(NOT_IMPORTED)
+    def _load_registry(self) -> Registry:
+        """Read the latest registry from the database.
+
+        Raises `AccountingUnavailableError` also if the database needs an import or has lost changes.
+        """
+        database, cached = self.store.database(), self._registry or INITIAL_REGISTRY
+        if self._registry is None and needs_import(database):
+            raise AccountingUnavailableError(NOT_IMPORTED)
         try:
-            if self._went_back:
-                kept_registry.check_continues(database, known)
-                self._went_back = False
-            return kept_registry.newest(database, known)
-        except kept_registry.WentBack:
-            self._went_back = True
+            if self._was_rolled_back:
+                kept_registry.check_continuity(database, cached)
+                self._was_rolled_back = False
+            return kept_registry.load_latest(database, cached)
+        except kept_registry.RegistryRolledBackError:
+            self._was_rolled_back = True
             raise
 
-    def _refreshed(self) -> Registry:
-        """As the database has it now. Controllers hear what is new; that of a removed cluster is hung up on."""
-        with self._changing:
-            newest = self._registry = self._newest()
-            for site in newest.sites.values():
-                if site.deleted and (connected := self._controllers.pop(site.name, None)):
-                    connected[1].is_over = True
-                elif site.port and not site.deleted:
-                    self._heralds.setdefault(site.name, Herald(site.name, newest, self._signer)).tell(newest)
-            return newest
+    def _refresh_registry(self) -> Registry:
+        """Reload and return the registry, send updates to controllers and disconnect those of removed clusters."""
+        with self._lock:
+            latest = self._registry = self._load_registry()
+            for cluster in latest.sites.values():
+                if cluster.deleted and (connected := self._controllers.pop(cluster.name, None)):
+                    connected[1].is_closed = True
+                elif cluster.port and not cluster.deleted:
+                    self._update_senders.setdefault(
+                        cluster.name, UpdateSender(cluster.name, latest, self._signer)
+                    ).push(latest)
+            return latest
 
     def check_can_commit(self) -> None:
-        self._newest()
-        kept_registry.try_writing(self.books.current())
+        self._load_registry()
+        kept_registry.check_writable(self.store.flushed_database())
 
-    def commit(self, based_on: int, rows: Sequence[Row], told: Sequence[Report]) -> bool:
-        self._newest()
-        is_taken = kept_registry.change(self.books.current(), based_on, rows, told)
-        self._refreshed()
-        return is_taken
+    def commit(self, base_version: int, rows: Sequence[Row], events: Sequence[AccountingEvent]) -> bool:
+        self._load_registry()
+        committed = kept_registry.commit_rows(self.store.flushed_database(), base_version, rows, events)
+        self._refresh_registry()
+        return committed
 
     def await_controllers(self) -> None:
-        until_s = time.monotonic() + PUSH_S
-        for herald in self._heralds.copy().values():
-            herald.wait(until_s)
+        until_s = time.monotonic() + PUSH_TIMEOUT_S
+        for sender in self._update_senders.copy().values():
+            sender.wait(until_s)
 
-    def has_visitors(self) -> bool:
-        """Whether somebody is connected who is no controller, and so will soon hang up."""
-        controllers = [desk for _, desk in self._controllers.copy().values()]
-        return any(desk not in controllers for desk in self.clients.copy())
+    def has_user_sessions(self) -> bool:
+        """Return whether any client other than a controller is connected. Such clients disconnect soon."""
+        controllers = [session for _, session in self._controllers.copy().values()]
+        return any(session not in controllers for session in self.clients.copy())
 
-    def register(self, site: Site, desk: Any) -> Site:
-        if (rival := self._rival_of(site)) is not None:
-            desk.is_over = True
+    def register(self, cluster: ClusterRecord, session: Any) -> ClusterRecord:
+        if (conflict := self._conflicting_controller(cluster)) is not None:
+            session.is_closed = True
             log.error(
-                text := f"Cluster {site.name} already has another controller registered at {rival.host}:{rival.port}"
+                text := f"Cluster {cluster.name} already has another controller registered at "
+                f"{conflict.host}:{conflict.port}"
             )
-            raise TurnedDown(Errno.ESLURM_INVALID_CLUSTER_NAME, text)
-        self._controllers.pop(site.name, None)
+            raise PersistentRpcError(Errno.ESLURM_INVALID_CLUSTER_NAME, text)
+        self._controllers.pop(cluster.name, None)
         try:
-            site = self._entered(site)
-        except Away:
-            if not self.registry().has(site):
+            cluster = self._store_registration(cluster)
+        except AccountingUnavailableError:
+            if not self.registry().has(cluster):
                 raise
-            site = site.with_(id=site.id or self.registry().sites[site.name].id)
-        self._controllers[site.name], desk.is_controller = (site, desk), True
-        if herald := self._heralds.get(site.name):
-            herald.is_back()
-        return site
+            cluster = cluster.with_(id=cluster.id or self.registry().sites[cluster.name].id)
+        self._controllers[cluster.name], session.is_controller = (cluster, session), True
+        if sender := self._update_senders.get(cluster.name):
+            sender.reset_backoff()
+        return cluster
 
-    def _rival_of(self, site: Site) -> Site | None:
-        other, desk = self._controllers.get(site.name, (site, None))
-        if desk is None or desk.is_over or (other.host, other.port) == (site.host, site.port):
+    def _conflicting_controller(self, cluster: ClusterRecord) -> ClusterRecord | None:
+        """Return the registration of another live controller of the same cluster, or None."""
+        other, session = self._controllers.get(cluster.name, (cluster, None))
+        if session is None or session.is_closed or (other.host, other.port) == (cluster.host, cluster.port):
             return None
-        return other if self._answers(other) and not _hangs_up_soon(desk) else None
+        return other if self._responds_to_ping(other) and not _wait_for_disconnect(session) else None
 
-    def _entered(self, site: Site) -> Site:
+    def _store_registration(self, cluster: ClusterRecord) -> ClusterRecord:
+        """Commit a controller's address, adding its cluster if needed, and return the cluster's row."""
         while True:
             before = self.registry()
-            after, taken = with_site(before, site.name), {each.id for each in before.sites.values()}
-            known = after.sites[site.name]
-            number = site.id or known.id or next(each for each in count(2) if each not in taken)
-            known = known.with_(
-                id=number, host=site.host, port=site.port, version=site.version, flags=site.flags, is_away=False
+            after, used_ids = with_cluster(before, cluster.name), {item.id for item in before.sites.values()}
+            row = after.sites[cluster.name]
+            cluster_id = cluster.id or row.id or next(item for item in count(2) if item not in used_ids)
+            row = row.with_(
+                id=cluster_id,
+                host=cluster.host,
+                port=cluster.port,
+                version=cluster.version,
+                flags=cluster.flags,
+                is_disconnected=False,
             )
-            rows = list(after.with_rows([known]).rows_since(before))
+            rows = list(after.with_rows([row]).rows_since(before))
             if not rows or self.commit(before.version, rows, ()):
-                return known
+                return row
 
-    def report(self, cluster: str, told: Sequence[Report], desk: Any) -> None:
-        site, (_, other) = self.registry().sites.get(cluster), self._controllers.get(cluster, (None, None))
-        if site is not None and site.host == desk.peer and (other is None or other.is_over) and not desk.is_over:
-            self._controllers[cluster], desk.is_controller = (site, desk), True
+    def store_events(self, cluster: str, events: Sequence[AccountingEvent], session: Any) -> None:
+        row, (_, other) = self.registry().sites.get(cluster), self._controllers.get(cluster, (None, None))
+        if (
+            row is not None
+            and row.host == session.peer
+            and (other is None or other.is_closed)
+            and not session.is_closed
+        ):
+            self._controllers[cluster], session.is_controller = (row, session), True
         try:
-            if told:
-                self.books.outbox.keep(cluster, int(time.time()), told)
+            if events:
+                self.store.outbox.add_durably(cluster, int(time.time()), events)
         except StorageError as error:
-            raise Away(str(error)) from error
+            raise AccountingUnavailableError(str(error)) from error
 
     def reconfigure(self) -> None:
         try:
-            read = self._read_config()
+            new_config = self._read_config()
         except ConfigError as error:
             log.error("flurmdbd cannot reload its configuration; keeping the previous one", reason=str(error))
-            raise TurnedDown(Errno.SLURM_ERROR, str(error)) from error
-        self._config = in_force(self._config, read)
-        for warning in read.warnings:
+            raise PersistentRpcError(Errno.SLURM_ERROR, str(error)) from error
+        self._config = effective_config(self._config, new_config)
+        for warning in new_config.warnings:
             log.warning(warning)
-        if read.accounting_url != self.books.url:
+        if new_config.accounting_url != self.store.url:
             log.warning("restart flurmdbd to apply the changed database, user or password")
 
     def shut_down(self) -> None:
         self.stopping.set()
 
 
-def _hangs_up_soon(desk: Desk) -> bool:
-    until_s = time.monotonic() + HANDING_OVER_S
-    while not desk.is_over and time.monotonic() < until_s:
-        time.sleep(HANDING_OVER_S / 50)
-    return desk.is_over
+def _wait_for_disconnect(session: ClientSession) -> bool:
+    """Wait up to `HANDOVER_TIMEOUT_S` for the session to close, and return whether it did."""
+    until_s = time.monotonic() + HANDOVER_TIMEOUT_S
+    while not session.is_closed and time.monotonic() < until_s:
+        time.sleep(HANDOVER_TIMEOUT_S / 50)
+    return session.is_closed

@@ -1,4 +1,4 @@
-"""The controllers keep their cluster's accounts: the registry in the replicated state, the history each for itself.
+"""Built-in accounting: the registry is part of the replicated state, and each controller stores its own history.
 
 `recovery` fills gaps in the history from other controllers, and `query_failover` has them answer queries while the
 local store cannot.
@@ -19,20 +19,20 @@ import structlog
 
 from actors.accounting import query_failover, recovery
 from actors.net import proposals
-from actors.net.peers import Answer, PeerError
+from actors.net.peers import PeerError, Responder
 from flurm.accounting import chronicle, reports
-from flurm.accounting.books import Books
-from flurm.accounting.errors import Away
-from flurm.accounting.keeper import Keeper
-from flurm.accounting.registry.draft import Draft
+from flurm.accounting.books import AccountingStore
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.keeper import AccountingBackend
+from flurm.accounting.registry.draft import RegistryTransaction
 from flurm.config import Config
 from flurm.core import commands
 from flurm.core.effects import Done
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.registry import Registry, Row
-from flurm.os_errors import in_words
+from flurm.os_errors import describe_error
 from flurm.otp import SystemPort
-from flurm.threads import begun, helper
+from flurm.threads import background_thread, run_in_thread
 from protocol.auth import CredentialError
 from protocol.errors import DecodeError
 from protocol.frame import decode_frame
@@ -40,38 +40,38 @@ from protocol.frame import decode_frame
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["CALLS", "Embedded"]
+__all__ = ["CALLS", "EmbeddedBackend"]
 
-SPEND = "opening"
-CALLS = (SPEND, *recovery.CALLS, *query_failover.CALLS)
-"""The kinds of its calls on the peers' wire."""
-TRY_S, POLL_S = 3.0, 0.01
+MARK_CREDENTIAL_USED = "opening"
+CALLS = (MARK_CREDENTIAL_USED, *recovery.CALLS, *query_failover.CALLS)
+"""The peer call types that this backend serves."""
+TIMEOUT_S, POLL_INTERVAL_S = 3.0, 0.01
 MAINTENANCE_WAIT_S = 1.0
 
 log = structlog.get_logger(__name__)
 
 
-class Embedded(Keeper):
-    """Belongs to the application, and outlives every process."""
+class EmbeddedBackend(AccountingBackend):
+    """The accounting backend built into a controller. It belongs to the application and outlives every actor."""
 
     _restored_s: int | None = None
-    """Where it has started out of a backup: the last second before, in which nothing new can have begun."""
+    """After a start from a backup, the last second before startup. No new job can have started by then."""
 
     def __init__(self, system: SystemPort[Any]) -> None:
         self._system, self._env = system, system.env
-        self.own_cluster = lowered(self.config.cluster_name)
-        super().__init__(Books(Path(self.config.state_dir), self.config.accounting_url, self.own_cluster))
-        self._recovery = recovery.Recovery(self, self._env, self._others)
-        self._failover = query_failover.QueryFailover(self, self._env, self._others)
+        self.local_cluster = ascii_lower(self.config.cluster_name)
+        super().__init__(AccountingStore(Path(self.config.state_dir), self.config.accounting_url, self.local_cluster))
+        self._recovery = recovery.HistoryRecovery(self, self._env, self._peer_names)
+        self._failover = query_failover.QueryFailover(self, self._env, self._peer_names)
         self._maintenance: Future[bool] | None = None
-        self.books.bring, self.books.check = self._bring, self._before_write
-        if self.books.is_restored and self._env.store.snapshot is not None:
+        self.store.fill_gap, self.store.check_writable = self._fill_gap, self._before_write
+        if self.store.is_restored and self._env.store.snapshot is not None:
             self._restored_s = int(time.time()) - 1
-        if self._lacks_a_log():
-            self.books.expect_another_log()
+        if self._has_no_log():
+            self.store.mark_log_replaced()
 
-    def _lacks_a_log(self) -> bool:
-        """The one that it will get from the others may be of a restored backup."""
+    def _has_no_log(self) -> bool:
+        """Return whether this member must get its whole Raft log from peers, which may have restored a backup."""
         return bool(self._env.peers) and self._env.store.snapshot is None and not self._env.store.segments.last_index
 
     @property
@@ -79,145 +79,171 @@ class Embedded(Keeper):
         return self._env.config
 
     @property
-    def leads(self) -> bool:
-        return self._env.published.in_charge
+    def is_leader(self) -> bool:
+        return self._env.published.is_active_leader
 
     @property
-    def has_copies(self) -> bool:
-        return bool(self._others()) and (self.books.url or "sqlite").startswith("sqlite")
+    def has_replicas(self) -> bool:
+        return bool(self._peer_names()) and (self.store.url or "sqlite").startswith("sqlite")
 
     def registry(self) -> Registry:
         return self._env.published.cluster.registry
 
-    def commit(self, based_on: int, rows: Sequence[Row], told: Sequence[reports.Report]) -> bool:
-        change = commands.ChangeRegistry(based_on, tuple(rows), reports.encode(told), now_s=int(time.time()))
-        is_taken, deadline_s = self._propose(change), time.monotonic() + TRY_S
-        while self.registry().version == based_on and time.monotonic() < deadline_s:
-            time.sleep(POLL_S)
-        return is_taken
+    def commit(self, base_version: int, rows: Sequence[Row], events: Sequence[reports.AccountingEvent]) -> bool:
+        change = commands.ChangeRegistry(
+            base_version, tuple(rows), reports.encode_events(events), now_s=int(time.time())
+        )
+        committed, deadline_s = self._propose(change), time.monotonic() + TIMEOUT_S
+        while self.registry().version == base_version and time.monotonic() < deadline_s:
+            time.sleep(POLL_INTERVAL_S)
+        return committed
 
     def _propose(self, command: commands.AnyCommand) -> bool:
-        """To whoever leads, also to the next one; whether it was carried out."""
+        """Propose a command to the leader, following a failover, and return whether it succeeded."""
         try:
-            return proposals.propose(self._system, command, lambda: self.books.is_closed) == Done()
-        except proposals.Unconfirmed as error:
-            raise Away(str(error)) from None
+            return proposals.propose(self._system, command, lambda: self.store.is_closed) == Done()
+        except proposals.UnconfirmedCommandError as error:
+            raise AccountingUnavailableError(str(error)) from None
 
-    def _askers(self) -> list[int]:
+    def _requester_uids(self) -> list[int]:
         return list(self._env.counters.by_user)
 
-    def _others(self) -> list[str]:
+    def _peer_names(self) -> list[str]:
         return sorted(self._env.published.members.members - {self.config.member_name}) if self._env.peers else []
 
-    def has_let_in(self, opening: bytes) -> None:
-        """Its credential covers none of the requests that follow, so it is spent on the other controllers too."""
+    def on_connection_accepted(self, init_frame: bytes) -> None:
+        """Mark the connection's credential as used on the other controllers to prevent a replay.
 
-        def tell(member: str) -> None:
+        The credential does not cover the requests that follow it.
+        """
+
+        def notify_peer(member: str) -> None:
             with contextlib.suppress(PeerError):
-                self._env.peers.call(member, SPEND, opening, TRY_S)
+                self._env.peers.call(member, MARK_CREDENTIAL_USED, init_frame, TIMEOUT_S)
 
-        for member in self._others():
-            helper("reports a used credential to another controller to prevent replay", partial(tell, member)).start()
+        for member in self._peer_names():
+            background_thread(
+                "reports a used credential to another controller to prevent replay", partial(notify_peer, member)
+            ).start()
 
-    def _spend(self, opening: bytes) -> bytes:
+    def _mark_credential_used(self, init_frame: bytes) -> bytes:
+        """Add a credential that a peer has accepted to the local replay cache."""
         with contextlib.suppress(CredentialError, DecodeError):
-            self._env.authority.identify(decode_frame(opening), time.time(), "")
+            self._env.authority.identify(decode_frame(init_frame), time.time(), "")
         return b""
 
-    def go_on(self) -> bool:
+    def run_maintenance(self) -> bool:
         self._failover.expire_results()
-        if self.leads or (self.has_copies and self._env.listener.is_open):  # then it has the cluster's present state
-            self.books.settle_restore(self._take_census)
-        return super().go_on()
+        if self.is_leader or (self.has_replicas and self._env.listener.is_open):  # its cluster state is current
+            self.store.reconcile_after_restore(self._resync_history)
+        return super().run_maintenance()
 
     def _maintain_store(self) -> bool:
         """Maintain the store in a helper thread, so that a frozen store is reported and delays no other work."""
         maintain = super()._maintain_store
 
-        def work() -> bool:
-            with self._env.failures.watching(
-                "accounting history", "the accounting database", lambda: self.books.long_work
+        def maintain_with_watchdog() -> bool:
+            with self._env.failures.watch_for_stall(
+                "accounting history", "the accounting database", lambda: self.store.blocking_operation
             ):
                 return maintain()
 
-        running = self._maintenance = self._maintenance or begun("writes the accounting history", work)
+        running = self._maintenance = self._maintenance or run_in_thread(
+            "writes the accounting history", maintain_with_watchdog
+        )
         if wait([running], MAINTENANCE_WAIT_S).done:
             self._maintenance = None
             return running.result()
-        if (fault := self.books.fault) and fault != self.books.long_work:
-            raise Away(fault)
+        if (fault := self.store.fault) and fault != self.store.blocking_operation:
+            raise AccountingUnavailableError(fault)
         return True
 
-    def query(self, name: str, argument: Any, draft: Draft) -> Any:
-        run = self._failover.query if self._others() else self.query_locally
-        return run(name, argument, draft)
+    def query(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
+        run = self._failover.query if self._peer_names() else self.query_locally
+        return run(name, argument, txn)
 
     def repair_history(self) -> None:
-        """Start replacing the local SQLite store with a copy of another controller's. Raises Away or StorageError."""
-        if not self.has_copies:
-            raise Away("no other controller keeps a copy of this accounting history; restore it from a backup")
-        if not any(map(self._recovery.has_complete_copy, self._others())):
-            raise Away("no other controller with a healthy accounting history is reachable; nothing was changed")
-        self.books.request_rebuild()
+        """Start replacing the local SQLite store with a copy of another controller's.
+
+        Raises `AccountingUnavailableError` or StorageError.
+        """
+        if not self.has_replicas:
+            raise AccountingUnavailableError(
+                "no other controller keeps a copy of this accounting history; restore it from a backup"
+            )
+        if not any(map(self._recovery.has_complete_copy, self._peer_names())):
+            raise AccountingUnavailableError(
+                "no other controller with a healthy accounting history is reachable; nothing was changed"
+            )
+        self.store.request_rebuild()
 
     def _before_write(self) -> None:
-        if not self.has_copies:  # a store of its own is rebuilt after the repair, but a shared database is not
+        """Refuse to write diverged state to a shared database, and end the runs that a restore has undone."""
+        if not self.has_replicas:  # a store of its own is rebuilt after the repair, but a shared database is not
             self._check_not_diverged()
         self._end_undone_runs()
 
     def _check_not_diverged(self) -> None:
         if self._env.published.is_diverged:
-            raise Away("this controller's state has diverged, so its accounting records cannot be trusted")
+            raise AccountingUnavailableError(
+                "this controller's state has diverged, so its accounting records cannot be trusted"
+            )
 
     def _end_undone_runs(self) -> None:
-        """Jobs that waited in the backup may start sooner than the census is taken, and would overwrite their runs."""
-        if (at_s := self._restored_s) is None or not (self.books.is_restored and self.leads):
+        """End the recorded runs of jobs that were pending in the restored backup.
+
+        These jobs may start again before the resynchronization and would overwrite their earlier runs.
+        """
+        if (at_s := self._restored_s) is None or not (self.store.is_restored and self.is_leader):
             return
-        from flurm.accounting.history.taking import end_runs
+        from flurm.accounting.history.taking import cancel_runs
 
         jobs = self._env.published.cluster.jobs.values()
-        waited = {(job.id, job.entered_s) for job in jobs if job.is_pending or job.start_s > at_s}
-        end_runs(self.books.database(), self.own_cluster, waited, at_s)
+        pending_keys = {(job.id, job.record_start_s) for job in jobs if job.is_pending or job.start_s > at_s}
+        cancel_runs(self.store.database(), self.local_cluster, pending_keys, at_s)
 
-    def _bring(self, database: Database, after: int, upto: int) -> None:
-        self._recovery.fill_gap(database, after, upto, self._take_census)
+    def _fill_gap(self, database: Database, after: int, upto: int) -> None:
+        """Recover the history of log entries `(after, upto]` from peers, or else from the current state."""
+        self._recovery.fill_gap(database, after, upto, self._resync_history)
 
-    def _take_census(self, database: Database) -> None:
-        from flurm.accounting.history.taking import take_census
+    def _resync_history(self, database: Database) -> None:
+        """Reconcile the history with the cluster's current jobs, nodes and reservations."""
+        from flurm.accounting.history.taking import resync_history
 
         self._end_undone_runs()
         cluster, now_s = self._env.published.cluster, int(time.time())
-        told = [
-            *chronicle.census(cluster, now_s),
-            *chronicle.texts_of(cluster, cluster.jobs, self._env.store.blobs.get),
+        events = [
+            *chronicle.full_state_events(cluster, now_s),
+            *chronicle.job_text_events(cluster, cluster.jobs, self._env.store.blobs.get),
         ]
-        take_census(database, self.own_cluster, told, list(cluster.jobs), now_s)
+        resync_history(database, self.local_cluster, events, list(cluster.jobs), now_s)
 
-    def _unsent(self, payload: bytes) -> bytes:
-        raise Away("this controller does not use an external accounting daemon")
+    def _serve_unsent(self, payload: bytes) -> bytes:
+        """Reject a peer's request for undelivered events, which only the slurmdbd agent has."""
+        raise AccountingUnavailableError("this controller does not use an external accounting daemon")
 
-    def serve(self, kind: str, payload: bytes, answer: Answer) -> None:
-        """Another controller asks; it is answered from a thread that may wait."""
+    def serve(self, kind: str, payload: bytes, reply: Responder) -> None:
+        """Handle another controller's accounting call in a background thread."""
 
-        served = {
-            SPEND: self._spend,
+        handlers = {
+            MARK_CREDENTIAL_USED: self._mark_credential_used,
             recovery.COPY: self._recovery.serve_copy,
             recovery.COPY_PARTIAL: self._recovery.serve_partial_copy,
             recovery.INVENTORY: self._recovery.serve_inventory,
-            recovery.UNSENT: self._unsent,
+            recovery.UNSENT: self._serve_unsent,
             query_failover.START: self._failover.serve_start,
             query_failover.FETCH: self._failover.serve_fetch,
         }
 
-        def work() -> None:
+        def run_handler() -> None:
             try:
-                if kind != SPEND:
+                if kind != MARK_CREDENTIAL_USED:
                     self._check_not_diverged()
-                answer(served[kind](payload))
-            except (Away, OSError, msgspec.DecodeError) as error:
-                answer.fail(str(error))
+                reply(handlers[kind](payload))
+            except (AccountingUnavailableError, OSError, msgspec.DecodeError) as error:
+                reply.fail(str(error))
             except Exception as error:
                 log.exception("unexpected error in an accounting call from another controller", kind=kind)
-                answer.fail(in_words(error))
+                reply.fail(describe_error(error))
 
-        helper("handles an accounting request from another controller", work).start()
+        background_thread("handles an accounting request from another controller", run_handler).start()

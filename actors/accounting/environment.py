@@ -1,25 +1,25 @@
-"""What the processes of accounting ask of their environment."""
+"""The environment interface that the accounting actors depend on."""
 
 from __future__ import annotations
 
 from typing import Protocol
 
-from actors.failures import Failures
-from flurm.accounting.keeper import Keeper
-from protocol.auth import Authority
+from actors.failures import FailureTracker
+from flurm.accounting.keeper import AccountingBackend
+from protocol.auth import Authenticator
 
 __all__ = ["AccountingEnvironment"]
 
 
 class AccountingEnvironment(Protocol):
-    """A controller's has it, and flurmdbd's."""
+    """The services that both a controller and flurmdbd provide to the accounting actors."""
 
-    authority: Authority
-
-    @property
-    def accounts(self) -> Keeper | None:
-        """None where none are kept."""
+    authority: Authenticator
 
     @property
-    def failures(self) -> Failures:
-        """What `flurm status` tells of."""
+    def accounts(self) -> AccountingBackend | None:
+        """The accounting backend, or None if accounting is disabled."""
+
+    @property
+    def failures(self) -> FailureTracker:
+        """The tracker of the failures that `flurm status` shows."""

@@ -1,7 +1,7 @@
-"""Tells one cluster's controller what has changed in flurmdbd's registry.
+"""Pushes changes of flurmdbd's registry to a cluster's controller.
 
-slurmctld reads the registry when it starts and never again, and it connects only when it has something to report. So it
-is told where it has last registered, connected or not, and what it has missed is told later.
+slurmctld reads the registry only at startup and connects only when it has something to report. Updates therefore go to
+its last registered address whether or not it is connected, and missed updates are retried.
 """
 
 from __future__ import annotations
@@ -11,80 +11,90 @@ import time
 
 import structlog
 
-from flurm.accounting.controllers import updates
+from flurm.accounting.controllers import build_registry_updates
 from flurm.core.records.registry import Registry
 from flurm.net import rpc
-from flurm.threads import helper
+from flurm.threads import background_thread
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.messages import AccountingUpdate, ReturnCode
 
-__all__ = ["PUSH_S", "Herald"]
+__all__ = ["PUSH_TIMEOUT_S", "UpdateSender"]
 
-PUSH_S = 5.0
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 60.0
+PUSH_TIMEOUT_S = 5.0
+MIN_RETRY_DELAY_S, MAX_RETRY_DELAY_S = 1.0, 60.0
 
 log = structlog.get_logger(__name__)
 
 
-class Herald:
-    """`known` is what that controller has. For many threads; one that does not answer is not waited for again."""
+class UpdateSender:
+    """A sender of account, user and QOS changes from flurmdbd to one controller.
+
+    `known` is the registry that the controller already has. Thread-safe. After a failed delivery, `wait()` returns
+    immediately while retries continue.
+    """
 
     def __init__(self, cluster: str, known: Registry, signer: FrameSigner) -> None:
         self._cluster, self._signer = cluster, signer
-        self._known = self._newest = known
-        self._pause_s = self._next_s = 0.0
-        self._is_under_way = False
+        self._known = self._latest = known
+        self._retry_delay_s = self._next_attempt_s = 0.0
+        self._is_sending = False
         self._changed = threading.Condition()
 
-    def tell(self, newest: Registry) -> None:
-        """Set out where there is something to tell, and it is time. Waits for nothing."""
+    def push(self, latest: Registry) -> None:
+        """Start sending the changes up to `latest` in the background, unless a send is running or backing off."""
         with self._changed:
-            self._newest = newest
-            if newest is not self._known and not self._is_under_way and time.monotonic() >= self._next_s:
-                helper("sends accounting updates to a controller", self._go).start()
-                self._is_under_way = True
+            self._latest = latest
+            if latest is not self._known and not self._is_sending and time.monotonic() >= self._next_attempt_s:
+                background_thread("sends accounting updates to a controller", self._run_attempt).start()
+                self._is_sending = True
 
     def wait(self, until_s: float) -> None:
-        """For the controller to know."""
+        """Wait until the current delivery ends or the monotonic time `until_s` is reached."""
         with self._changed:
-            self._changed.wait_for(lambda: self._pause_s or not self._is_under_way, until_s - time.monotonic())
+            self._changed.wait_for(lambda: self._retry_delay_s or not self._is_sending, until_s - time.monotonic())
 
-    def is_back(self) -> None:
-        """The controller has registered."""
-        self._pause_s = self._next_s = 0.0
+    def reset_backoff(self) -> None:
+        """Allow an immediate retry, because the controller has registered again."""
+        self._retry_delay_s = self._next_attempt_s = 0.0
 
-    def _go(self) -> None:
-        told, is_heard = self._newest, False
+    def _run_attempt(self) -> None:
+        """Attempt one delivery, update the backoff and start the next attempt if one is due."""
+        registry, delivered = self._latest, False
         try:
-            is_heard = self._is_heard(told)
+            delivered = self._send_updates(registry)
         finally:
             with self._changed:
-                self._known = told if is_heard else self._known
-                self._pause_s = 0.0 if is_heard else min(2 * self._pause_s or FIRST_PAUSE_S, LONGEST_PAUSE_S)
-                self._next_s, self._is_under_way = time.monotonic() + self._pause_s, False
-                self.tell(self._newest)
+                self._known = registry if delivered else self._known
+                self._retry_delay_s = (
+                    0.0 if delivered else min(2 * self._retry_delay_s or MIN_RETRY_DELAY_S, MAX_RETRY_DELAY_S)
+                )
+                self._next_attempt_s, self._is_sending = time.monotonic() + self._retry_delay_s, False
+                self.push(self._latest)
                 self._changed.notify_all()
 
-    def _is_heard(self, told: Registry) -> bool:
-        site = told.sites[self._cluster]
-        if not (news := updates(self._known, told, site.name)):
+    def _send_updates(self, registry: Registry) -> bool:
+        """Send the changes that lead to `registry`. Return False if the delivery must be retried."""
+        cluster = registry.sites[self._cluster]
+        if not (changes := build_registry_updates(self._known, registry, cluster.name)):
             return True
-        address, kind = (site.host, site.port), MessageType.ACCOUNTING_UPDATE_MSG
-        patience_s = PUSH_S + self._pause_s  # one that is slow is given longer each time; nobody waits for that
+        address, kind = (cluster.host, cluster.port), MessageType.ACCOUNTING_UPDATE_MSG
+        timeout_s = PUSH_TIMEOUT_S + self._retry_delay_s  # retries block no client, so they can wait longer
         try:
-            answer = rpc.call(
-                address, kind, AccountingUpdate(news), version=site.version, signer=self._signer,
-                timeout_s=patience_s, connect_s=PUSH_S,
+            response = rpc.call(
+                address, kind, AccountingUpdate(changes), version=cluster.version, signer=self._signer,
+                timeout_s=timeout_s, connect_s=PUSH_TIMEOUT_S,
             ).body  # fmt: skip
-        except (rpc.Unreachable, ProtocolError) as error:
-            if not self._pause_s:
+        except (rpc.UnreachableError, ProtocolError) as error:
+            if not self._retry_delay_s:
                 log.warning(
-                    "cannot send accounting updates to a controller; will retry", cluster=site.name, reason=str(error)
+                    "cannot send accounting updates to a controller; will retry",
+                    cluster=cluster.name,
+                    reason=str(error),
                 )
             return False
-        if answer != ReturnCode():
-            log.warning("controller rejected accounting updates", cluster=site.name, answer=repr(answer))
-        return answer != ReturnCode(Errno.ESLURM_IN_STANDBY_MODE)
+        if response != ReturnCode():
+            log.warning("controller rejected accounting updates", cluster=cluster.name, answer=repr(response))
+        return response != ReturnCode(Errno.ESLURM_IN_STANDBY_MODE)

@@ -1,8 +1,8 @@
-"""Porter: lets flurmdbd's clients in, as the connection handlers do in a controller.
+"""Accepts flurmdbd's client connections, as the connection handlers do in a controller.
 
-Infos    LOOK, to itself
-Effects  starts a session for each opening whose credential holds
-Errors   a bug costs one connection
+Infos    POLL from itself
+Effects  starts a session for each connection with a valid credential
+Errors   a bug affects only one connection
 """
 
 from __future__ import annotations
@@ -10,45 +10,45 @@ from __future__ import annotations
 import contextlib
 from typing import Any
 
-from actors.accounting.session import WAIT_S, admit
-from actors.failures import Failures
+from actors.accounting.session import POLL_TIMEOUT_S, accept_connection
+from actors.failures import FailureTracker
 from actors.net.listener import Listener
-from flurm.accounting.keeper import Keeper
+from flurm.accounting.keeper import AccountingBackend
 from flurm.otp import Environment, GenServer, NoReply, Ok
-from protocol.auth import Authority
-from protocol.persist import Form
+from protocol.auth import Authenticator
+from protocol.persist import PersistTarget
 
-LOOK = "look"
+POLL = "look"
 
 
-class DaemonEnvironment(Environment):
-    """That of flurmdbd's processes."""
+class DbdEnvironment(Environment):
+    """The environment of flurmdbd's actors."""
 
     listener: Listener
-    authority: Authority
-    accounts: Keeper
-    failures: Failures
+    authority: Authenticator
+    accounts: AccountingBackend
+    failures: FailureTracker
 
 
-class Porter(GenServer[DaemonEnvironment]):
-    """Has no state."""
+class ConnectionAcceptor(GenServer[DbdEnvironment]):
+    """The stateless actor that accepts flurmdbd's connections."""
 
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
-        self.info(self.pid, LOOK)
+        self.info(self.pid, POLL)
         return Ok(None)
 
     def handle_info(self, message: Any, state: None) -> NoReply:
         env = self.system.env
-        if message == LOOK:
-            if (arrival := env.listener.next(WAIT_S)) is not None:
-                env.listener.served(arrival)
+        if message == POLL:
+            if (arrival := env.listener.next(POLL_TIMEOUT_S)) is not None:
+                env.listener.release(arrival)
                 with (
                     arrival.connection,
-                    env.failures.of("accepting accounting connections"),
+                    env.failures.guard("accepting accounting connections"),
                     contextlib.suppress(OSError),
                 ):
-                    admit(arrival, Form.ACCOUNTING, self.system)
-            self.info(self.pid, LOOK)
+                    accept_connection(arrival, PersistTarget.ACCOUNTING, self.system)
+            self.info(self.pid, POLL)
         return NoReply(state)

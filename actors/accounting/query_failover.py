@@ -22,12 +22,12 @@ from actors.accounting import session
 from actors.net.peers import PeerError
 from actors.net.peers.frames import FrameError
 from flurm.accounting import reports
-from flurm.accounting.errors import Away
-from flurm.accounting.keeper import Keeper
-from flurm.accounting.registry.draft import Draft
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.keeper import AccountingBackend
+from flurm.accounting.registry.draft import RegistryTransaction
 from flurm.bridge import users
-from flurm.net.persistent import TurnedDown
-from flurm.threads import begun
+from flurm.net.persistent import PersistentRpcError
+from flurm.threads import run_in_thread
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError
 
@@ -46,6 +46,8 @@ log = structlog.get_logger(__name__)
 
 
 class _Request(msgspec.Struct):
+    """A history query forwarded to another controller, with the client's identity."""
+
     query: str
     argument: bytes
     min_index: int
@@ -58,63 +60,79 @@ class _Request(msgspec.Struct):
 
 
 class _Response(msgspec.Struct, omit_defaults=True):
+    """A forwarded query's result and encoded events, or its `(error code, message)`."""
+
     result: msgspec.Raw = msgspec.Raw()
     records: bytes = b""
     refusal: tuple[int, str | None] | None = None
 
 
-class _Running(msgspec.Struct):
+class _RunningQuery(msgspec.Struct):
+    """A query that runs for another controller, with the time at which its result was last polled."""
+
     uid: int
     response: Future[bytes]
     polled_s: float
 
 
 class QueryFailover:
-    """Both ends of forwarded history queries. Thread-safe. `others` returns the other members' names."""
+    """The client and server sides of forwarded history queries.
 
-    def __init__(self, keeper: Keeper, env: Any, others: Callable[[], Sequence[str]]) -> None:
-        self._keeper, self._books, self._env, self._others = keeper, keeper.books, env, others
-        self._running: dict[bytes, _Running] = {}
+    Thread-safe. `peer_names` returns the other members' names.
+    """
+
+    def __init__(self, backend: AccountingBackend, env: Any, peer_names: Callable[[], Sequence[str]]) -> None:
+        self._backend, self._store, self._env, self._peer_names = backend, backend.store, env, peer_names
+        self._running: dict[bytes, _RunningQuery] = {}
         self._lock = threading.Lock()
         self._last_member = ""
 
-    def query(self, name: str, argument: Any, draft: Draft) -> Any:
-        """Return the result of a query from the local store, or else from any member's. Raises Away or TurnedDown."""
-        # An abandoned local attempt may finish later, and must not change the client's draft then.
-        scratch = dataclasses.replace(draft, reports=[])
+    def query(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
+        """Return the result of a query from the local store, or else from any member's.
+
+        Raises `AccountingUnavailableError` or `PersistentRpcError`.
+        """
+        # An abandoned local attempt may finish later, and must not change the client's transaction then.
+        scratch = dataclasses.replace(txn, events=[])
         local, error = None, None
-        if self._books.is_responsive:
-            local = begun("queries the accounting history", lambda: self._keeper.query_locally(name, argument, scratch))
-            while not local.done() and self._books.is_responsive:
+        if self._store.is_responsive:
+            local = run_in_thread(
+                "queries the accounting history", lambda: self._backend.query_locally(name, argument, scratch)
+            )
+            while not local.done() and self._store.is_responsive:
                 wait([local], POLL_S)
-        needs_peer = local is None or not local.done() or isinstance(error := local.exception(), Away)
-        if needs_peer and (response := self._forward(name, argument, draft)):
+        needs_peer = (
+            local is None or not local.done() or isinstance(error := local.exception(), AccountingUnavailableError)
+        )
+        if needs_peer and (response := self._forward(name, argument, txn)):
             if error is not None:  # it succeeded elsewhere, so the store is at fault and not the query
                 log.warning("accounting query failed; another controller answered it", reason=str(error))
-                self._env.failures.tell("accounting", str(error))
-            return _unpack(name, response, draft)
-        result = local.result() if local else self._keeper.query_locally(name, argument, scratch)
-        draft.reports += scratch.reports
+                self._env.failures.report("accounting", str(error))
+            return _unpack(name, response, txn)
+        result = local.result() if local else self._backend.query_locally(name, argument, scratch)
+        txn.events += scratch.events
         return result
 
-    def _forward(self, name: str, argument: Any, draft: Draft) -> _Response | None:
+    def _forward(self, name: str, argument: Any, txn: RegistryTransaction) -> _Response | None:
+        """Try the query on each peer, starting with the last that answered. Return None if all fail."""
         from flurm.accounting.queries import QUERIES
 
-        encoded = QUERIES[name].encode_argument(argument, draft.version)
-        client = {field: getattr(draft, field) for field in _CLIENT_FIELDS}
+        encoded = QUERIES[name].encode_argument(argument, txn.version)
+        client = {field: getattr(txn, field) for field in _CLIENT_FIELDS}
         request = msgspec.msgpack.encode(_Request(name, encoded, self._env.published.cluster_index, **client))
-        for member in sorted(self._others(), key=lambda each: each != self._last_member):
+        for member in sorted(self._peer_names(), key=lambda peer: peer != self._last_member):
             try:
-                response = self._ask(member, request)
+                response = self._query_peer(member, request)
             except (PeerError, FrameError) as error:
                 log.debug("forwarded accounting query failed", controller=member, reason=str(error))
                 continue
             self._last_member = member
-            self._keeper.forwarded_queries += 1
+            self._backend.forwarded_queries += 1
             return response
         return None
 
-    def _ask(self, member: str, request: bytes) -> _Response:
+    def _query_peer(self, member: str, request: bytes) -> _Response:
+        """Start a query on a peer and fetch its result chunk by chunk."""
         peers, received, is_complete = self._env.peers, bytearray(), False
         query_id = peers.call(member, START, request, CALL_TIMEOUT_S)
         while not is_complete:
@@ -126,35 +144,40 @@ class QueryFailover:
     def serve_start(self, payload: bytes) -> bytes:
         """Start another controller's query and return its id. The limits are those of client sessions."""
         request, query_id = msgspec.msgpack.decode(payload, type=_Request), secrets.token_bytes(16)
-        if fault := self._books.fault:
-            raise Away(fault)
+        if fault := self._store.fault:
+            raise AccountingUnavailableError(fault)
         if not self._env.listener.is_open:
-            raise Away("this controller is not serving clients")
+            raise AccountingUnavailableError("this controller is not serving clients")
         with self._lock:
-            uids = [each.uid for each in self._running.values()]
-            if len(uids) >= session.MOST or uids.count(request.uid) >= session.MOST_OF_ONE:
-                raise Away("too many forwarded accounting queries are running")
-            response = begun("queries the accounting history for another controller", lambda: self._run(request))
-            self._running[query_id] = _Running(request.uid, response, time.monotonic())
+            uids = [running.uid for running in self._running.values()]
+            if len(uids) >= session.MAX_SESSIONS or uids.count(request.uid) >= session.MAX_SESSIONS_PER_USER:
+                raise AccountingUnavailableError("too many forwarded accounting queries are running")
+            response = run_in_thread(
+                "queries the accounting history for another controller", lambda: self._run(request)
+            )
+            self._running[query_id] = _RunningQuery(request.uid, response, time.monotonic())
         return query_id
 
     def _run(self, request: _Request) -> bytes:
+        """Run a forwarded query once the log has caught up, and return the encoded response."""
         from flurm.accounting.queries import QUERIES
 
         if request.query not in QUERIES:
-            raise Away(f"this release does not know the accounting query {request.query!r}")
+            raise AccountingUnavailableError(f"this release does not know the accounting query {request.query!r}")
         deadline_s = time.monotonic() + CATCH_UP_TIMEOUT_S
         while self._env.published.cluster_index < request.min_index:
             if time.monotonic() > deadline_s:
-                raise Away("this controller has not applied the required Raft log entries yet")
+                raise AccountingUnavailableError("this controller has not applied the required Raft log entries yet")
             time.sleep(POLL_S)
-        keeper, client = self._keeper, {field: getattr(request, field) for field in _CLIENT_FIELDS}
-        draft = Draft(keeper.registry(), private=keeper.config.private_data, uid_of=users.uid_in_any_case, **client)
+        backend, client = self._backend, {field: getattr(request, field) for field in _CLIENT_FIELDS}
+        txn = RegistryTransaction(
+            backend.registry(), private_data=backend.config.private_data, uid_of=users.uid_ignoring_case, **client
+        )
         argument = QUERIES[request.query].decode_argument(request.argument, request.version)
         try:
-            response = _Response(keeper.query_locally(request.query, argument, draft), reports.encode(draft.reports))
-        except TurnedDown as refusal:
-            response = _Response(refusal=(refusal.number, refusal.text))
+            response = _Response(backend.query_locally(request.query, argument, txn), reports.encode_events(txn.events))
+        except PersistentRpcError as refusal:
+            response = _Response(refusal=(refusal.code, refusal.text))
         except HostlistError as error:
             response = _Response(refusal=(Errno.ESLURM_INVALID_NODE_NAME, str(error)))
         return msgspec.msgpack.encode(response)
@@ -163,11 +186,11 @@ class QueryFailover:
         """Return the chunk of a result at an offset and whether it is the last. It is empty while the query runs."""
         query_id, offset = msgspec.msgpack.decode(payload, type=tuple[bytes, int])
         if (running := self._running.get(query_id)) is None:
-            raise Away("the result of the accounting query has expired")
+            raise AccountingUnavailableError("the result of the accounting query has expired")
         running.polled_s = time.monotonic()
         if not wait([running.response], FETCH_WAIT_S).done:
-            if fault := self._books.fault:
-                raise Away(fault)
+            if fault := self._store.fault:
+                raise AccountingUnavailableError(fault)
             return msgspec.msgpack.encode((b"", False))
         end = offset + CHUNK_BYTES
         if is_last := running.response.exception() is not None or end >= len(running.response.result()):
@@ -183,10 +206,11 @@ class QueryFailover:
                     del self._running[query_id]
 
 
-def _unpack(name: str, response: _Response, draft: Draft) -> Any:
+def _unpack(name: str, response: _Response, txn: RegistryTransaction) -> Any:
+    """Decode a forwarded query's result and add its events to `txn`, or raise its error."""
     from flurm.accounting.queries import QUERIES
 
     if response.refusal is not None:
-        raise TurnedDown(*response.refusal)
-    draft.reports += reports.decode(response.records)
+        raise PersistentRpcError(*response.refusal)
+    txn.events += reports.decode_events(response.records)
     return msgspec.msgpack.decode(response.result, type=QUERIES[name].result_type)

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import structlog
 
-from actors.net.peers import PeerError, PeerRefused
+from actors.net.peers import PeerError, PeerRemoteError
 from flurm.accounting import gaps, reports
-from flurm.accounting.errors import Away
-from flurm.accounting.keeper import Keeper
-from flurm.accounting.outbox import Outbox, Stretch
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.keeper import AccountingBackend
+from flurm.accounting.outbox import EventBatch, Outbox
 
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["CALLS", "UNSENT", "Recovery"]
+__all__ = ["CALLS", "UNSENT", "HistoryRecovery"]
 
 CALLS = COPY, COPY_PARTIAL, INVENTORY, UNSENT = "history", "partial history", "history inventory", "unsent"
 """Releases of machine version 2 know only COPY and UNSENT."""
@@ -32,145 +32,163 @@ MAX_BATCH_BYTES = 4 << 20
 log = structlog.get_logger(__name__)
 
 
-class Recovery:
-    """Both ends of the peer calls that fill gaps in the history. `others` returns the other members' names."""
+class HistoryRecovery:
+    """The client and server sides of the peer calls that fill gaps in the history.
 
-    def __init__(self, keeper: Keeper, env: Any, others: Callable[[], Sequence[str]]) -> None:
-        self._keeper, self._books, self._env, self._others = keeper, keeper.books, env, others
+    `peer_names` returns the other members' names.
+    """
+
+    def __init__(self, backend: AccountingBackend, env: Any, peer_names: Callable[[], Sequence[str]]) -> None:
+        self._backend, self._store, self._env, self._peer_names = backend, backend.store, env, peer_names
 
     def fill_gap(self, database: Database, after: int, upto: int, resynchronize: Callable[[Database], None]) -> None:
         """Write the history of the log entries `(after, upto]`. `resynchronize` substitutes for lost ones.
 
-        Raises Away if the gap cannot be filled yet.
+        Raises `AccountingUnavailableError` if the gap cannot be filled yet.
         """
-        from flurm.accounting.history.taking import position_of
+        from flurm.accounting.history.taking import applied_index
 
-        keeper, cluster = self._keeper, self._keeper.own_cluster
-        if keeper.has_copies and any(self._copy(database, each, COPY, after, upto) for each in self._others()):
+        backend, cluster = self._backend, self._backend.local_cluster
+        if backend.has_replicas and any(
+            self._copy(database, member, COPY, after, upto) for member in self._peer_names()
+        ):
             return
-        while (after := position_of(database, cluster)) < upto:
-            step = self.next_step(self._books.outbox, after, upto)
-            if position_of(database, cluster) != after:  # another controller is writing to the shared database
+        while (after := applied_index(database, cluster)) < upto:
+            source = self.find_gap_source(self._store.outbox, after, upto)
+            if applied_index(database, cluster) != after:  # another controller is writing to the shared database
                 continue
-            if isinstance(step, Stretch):
-                self._books.write_batches([step])
+            if isinstance(source, EventBatch):
+                self._store.write_batches([source])
                 continue
-            if isinstance(step, gaps.Delivered) and keeper.has_copies:
-                if not self._copy(database, step.member, COPY_PARTIAL, after, step.upto):
-                    raise Away(f"copying the accounting history from {step.member} failed")
+            if isinstance(source, gaps.DeliveredRange) and backend.has_replicas:
+                if not self._copy(database, source.member, COPY_PARTIAL, after, source.upto):
+                    raise AccountingUnavailableError(f"copying the accounting history from {source.member} failed")
             elif not self._has_current_state(upto):
-                raise Away("the accounting history has a gap, and waits for a leader to resynchronize it")
+                raise AccountingUnavailableError(
+                    "the accounting history has a gap, and waits for a leader to resynchronize it"
+                )
             else:
                 # A shared database that lacks delivered records has been replaced or restored.
-                log.warning("accounting history has a gap that no controller can fill", after=after, upto=step.upto)
+                log.warning("accounting history has a gap that no controller can fill", after=after, upto=source.upto)
                 resynchronize(database)
-            self._books.write_batches([Stretch(cluster, after, step.upto)])
+            self._store.write_batches([EventBatch(cluster, after, source.upto)])
 
     def _has_current_state(self, min_index: int) -> bool:
-        """Resynchronizing from a stale state would end jobs that still run."""
-        env, keeper = self._env, self._keeper
-        if env.peers is None or keeper.leads:
-            return True
-        return keeper.has_copies and env.listener.is_open and env.published.cluster_index >= min_index
+        """Return whether the cluster state is fresh enough to resynchronize from.
 
-    def next_step(self, outbox: Outbox, after: int, upto: int) -> Stretch | gaps.Delivered | gaps.Lost:
-        """Ask the members for the first part of a gap in `outbox`, until one can supply it. Raises Away."""
-        members = self._others()
-        found = {self._keeper.config.member_name: self._inventory(outbox, after, upto)}
+        A stale one would end running jobs.
+        """
+        env, backend = self._env, self._backend
+        if env.peers is None or backend.is_leader:
+            return True
+        return backend.has_replicas and env.listener.is_open and env.published.cluster_index >= min_index
+
+    def find_gap_source(
+        self, outbox: Outbox, after: int, upto: int
+    ) -> EventBatch | gaps.DeliveredRange | gaps.LostRange:
+        """Ask the members for the first part of a gap in `outbox`, until one can supply it.
+
+        Raises `AccountingUnavailableError` if the source cannot be determined yet.
+        """
+        members = self._peer_names()
+        inventories = {self._backend.config.member_name: self._local_inventory(outbox, after, upto)}
         for member in members:
-            if any(each.queued and each.queued.after <= after for each in found.values()):
+            if any(inventory.queued and inventory.queued.after <= after for inventory in inventories.values()):
                 break
             with contextlib.suppress(PeerError):  # the decision names members that did not answer
-                found[member] = self._ask_inventory(member, outbox.name, after, upto)
-        return gaps.next_step(after, upto, members, found)
+                inventories[member] = self._fetch_inventory(member, outbox.name, after, upto)
+        return gaps.choose_gap_source(after, upto, members, inventories)
 
     def has_complete_copy(self, member: str) -> bool:
         """Return whether a member has an up-to-date store that it is ready to copy."""
-        from flurm.accounting.history.pages import Bookmark
+        from flurm.accounting.history.pages import PageCursor
 
         try:
-            return bool(self._call(member, COPY, (0, Bookmark()), INVENTORY_TIMEOUT_S))
+            return bool(self._call(member, COPY, (0, PageCursor()), INVENTORY_TIMEOUT_S))
         except PeerError:
             return False
 
     def _call(self, member: str, kind: str, request: object, timeout_s: float) -> bytes:
         return self._env.peers.call(member, kind, msgspec.msgpack.encode(request), timeout_s)
 
-    def _ask_inventory(self, member: str, queue: str, after: int, upto: int) -> gaps.Inventory:
+    def _fetch_inventory(self, member: str, queue: str, after: int, upto: int) -> gaps.GapInventory:
+        """Ask a peer which part of the gap `(after, upto]` in the named queue it can supply."""
         try:
             reply = self._call(member, INVENTORY, (queue, after, upto), INVENTORY_TIMEOUT_S)
-        except PeerRefused:
-            if queue == self._books.outbox.name:
+        except PeerRemoteError:
+            if queue == self._store.outbox.name:
                 raise
-            return self._ask_older_release(member, after, upto)
+            return self._fetch_legacy_inventory(member, after, upto)
         delivered_index, batch, is_final = msgspec.msgpack.decode(reply, type=tuple[int, bytes | None, bool])
-        return gaps.Inventory(delivered_index, Stretch.decode(batch) if batch else None, is_final)
+        return gaps.GapInventory(delivered_index, EventBatch.decode(batch) if batch else None, is_final)
 
-    def _ask_older_release(self, member: str, after: int, upto: int) -> gaps.Inventory:
+    def _fetch_legacy_inventory(self, member: str, after: int, upto: int) -> gaps.GapInventory:
+        """Build a peer's inventory from the UNSENT call, for releases that lack INVENTORY."""
         reply = self._call(member, UNSENT, (after, upto), INVENTORY_TIMEOUT_S)
         if not (entries := msgspec.msgpack.decode(reply, type=list[tuple[int, bytes]])):
-            return gaps.Inventory()
-        batch = Stretch(self._keeper.own_cluster, entries[0][0] - 1, entries[-1][0])
-        batch.entries = [(index, 0, reports.decode(records)) for index, records in entries]
-        return gaps.Inventory(queued=batch)
+            return gaps.GapInventory()
+        batch = EventBatch(self._backend.local_cluster, entries[0][0] - 1, entries[-1][0])
+        batch.entries = [(index, 0, reports.decode_events(records)) for index, records in entries]
+        return gaps.GapInventory(queued=batch)
 
     def _copy(self, database: Database, member: str, kind: str, after: int, upto: int) -> bool:
         """Copy the rows that changed after an index. Return False if the member cannot supply all of them."""
-        from flurm.accounting.history.pages import Bookmark, Page, behind, load
+        from flurm.accounting.history.pages import Page, PageCursor, initial_cursor, load_page
 
-        mark: Bookmark | None = behind(database, after, int(time.time()))
-        while mark is not None:
+        cursor: PageCursor | None = initial_cursor(database, after, int(time.time()))
+        while cursor is not None:
             try:
-                reply = self._call(member, kind, (upto, mark), COPY_TIMEOUT_S)
+                reply = self._call(member, kind, (upto, cursor), COPY_TIMEOUT_S)
             except PeerError as error:
                 log.debug("cannot copy accounting history", controller=member, reason=str(error))
                 return False
             if not reply:
                 return False
-            page, mark = msgspec.msgpack.decode(reply, type=tuple[Page, Bookmark | None])
-            load(database, page)
+            page, cursor = msgspec.msgpack.decode(reply, type=tuple[Page, PageCursor | None])
+            load_page(database, page)
         log.info("accounting history copied from another controller", controller=member, after=after)
         return True
 
     def serve_copy(self, payload: bytes) -> bytes:
         """Answer COPY with a page of rows, or with nothing if this store has a gap too."""
-        from flurm.accounting.history.pages import Bookmark, following
+        from flurm.accounting.history.pages import PageCursor, read_page
 
-        upto, mark = msgspec.msgpack.decode(payload, type=tuple[int, Bookmark])
+        upto, cursor = msgspec.msgpack.decode(payload, type=tuple[int, PageCursor])
         if self._env.published.cluster_index < upto:
-            raise Away("this controller has not applied the required Raft log entries yet")
-        if self._books.has_gap:
+            raise AccountingUnavailableError("this controller has not applied the required Raft log entries yet")
+        if self._store.has_gap:
             return b""
-        if fault := self._books.fault:
-            raise Away(fault)
-        return msgspec.msgpack.encode(following(self._books.current(), mark))
+        if fault := self._store.fault:
+            raise AccountingUnavailableError(fault)
+        return msgspec.msgpack.encode(read_page(self._store.flushed_database(), cursor))
 
     def serve_partial_copy(self, payload: bytes) -> bytes:
         """Answer COPY_PARTIAL from the store as it is, which works while it is full or waits at a later gap."""
-        from flurm.accounting.history.pages import Bookmark, following
+        from flurm.accounting.history.pages import PageCursor, read_page
 
-        upto, mark = msgspec.msgpack.decode(payload, type=tuple[int, Bookmark])
-        database = self._books.database()
-        return msgspec.msgpack.encode(following(database, mark)) if self._books.position() >= upto else b""
+        upto, cursor = msgspec.msgpack.decode(payload, type=tuple[int, PageCursor])
+        database = self._store.database()
+        return msgspec.msgpack.encode(read_page(database, cursor)) if self._store.position() >= upto else b""
 
     def serve_inventory(self, payload: bytes) -> bytes:
-        """Answer INVENTORY."""
+        """Answer INVENTORY with the part of a gap that this controller can supply."""
         queue, after, upto = msgspec.msgpack.decode(payload, type=tuple[str, int, int])
-        outbox = next((each for each in self._keeper.outboxes if each.name == queue), None)
-        found = self._inventory(outbox, after, upto) if outbox else gaps.Inventory()
-        batch = found.queued.encode(MAX_BATCH_BYTES) if found.queued else None
-        return msgspec.msgpack.encode((found.delivered_index, batch, found.is_final))
+        outbox = next((candidate for candidate in self._backend.outboxes if candidate.name == queue), None)
+        inventory = self._local_inventory(outbox, after, upto) if outbox else gaps.GapInventory()
+        batch = inventory.queued.encode(MAX_BATCH_BYTES) if inventory.queued else None
+        return msgspec.msgpack.encode((inventory.delivered_index, batch, inventory.is_final))
 
-    def _inventory(self, outbox: Outbox, after: int, upto: int) -> gaps.Inventory:
+    def _local_inventory(self, outbox: Outbox, after: int, upto: int) -> gaps.GapInventory:
+        """Return the part of the gap `(after, upto]` that this controller has queued or delivered."""
         applied = self._env.published.cluster_index
         outbox.add(applied, 0, ())  # the last entries may not have been commands
         # Records move from the queue to their destination, so reading in that order cannot miss any.
         queued = outbox.first_within(after, upto)
         if queued and queued.after <= after:
-            return gaps.Inventory(queued=queued)
-        if not (self._keeper.has_copies and outbox is self._books.outbox):
-            return gaps.Inventory(outbox.delivered_index, queued, applied >= upto)
+            return gaps.GapInventory(queued=queued)
+        if not (self._backend.has_replicas and outbox is self._store.outbox):
+            return gaps.GapInventory(outbox.delivered_index, queued, applied >= upto)
         try:
-            return gaps.Inventory(self._books.position(), queued, applied >= upto)
-        except Away:
-            return gaps.Inventory(queued=queued, is_final=False)
+            return gaps.GapInventory(self._store.position(), queued, applied >= upto)
+        except AccountingUnavailableError:
+            return gaps.GapInventory(queued=queued, is_final=False)

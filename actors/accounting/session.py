@@ -1,10 +1,10 @@
-"""Session: one persistent connection, of sacct, sacctmgr, sreport or a controller, from its opening to its close.
+"""Serves one persistent accounting connection from sacct, sacctmgr, sreport or a controller.
 
-Infos    READ, to itself
-Effects  those of its requests (`flurm.accounting.requests`)
-Errors   what the client does wrong is answered, or he is hung up on; a bug costs this connection
+Infos    READ from itself
+Effects  those of the client's requests (`flurm.accounting.requests`)
+Errors   a client error gets an error reply or a disconnect; a bug ends only this connection
 
-Whoever has a credential of the cluster may have one, and so many at a time.
+Any client with a valid cluster credential may open sessions, up to a limit.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ import msgspec
 import structlog
 
 from actors.accounting.environment import AccountingEnvironment
-from actors.net.listener import Arrival
+from actors.net.listener import IncomingRequest
 from actors.net.sockets import send_all
-from flurm.accounting.desk import Desk
-from flurm.accounting.keeper import Keeper
+from flurm.accounting.desk import ClientSession
+from flurm.accounting.keeper import AccountingBackend
 from flurm.bridge.configure import slurm_user_id
-from flurm.bridge.readable import make_readable
-from flurm.core.records.case import lowered
-from flurm.keepalive import keep_alive
-from flurm.net.persistent import TurnedDown
+from flurm.bridge.readable import sanitize_record
+from flurm.core.records.case import ascii_lower
+from flurm.keepalive import enable_keepalive
+from flurm.net.persistent import PersistentRpcError
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
 from protocol.auth import CredentialError
 from protocol.auth.authority import AccessDenied
@@ -35,153 +35,164 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import DecodeError, EncodeError
 from protocol.messages import ReturnCode
-from protocol.persist import Closing, Form, Opening, PersistServer, Request, State
+from protocol.persist import CloseReceived, InitReceived, PersistServer, PersistState, PersistTarget, RequestReceived
 
-__all__ = ["Session", "admit"]
+__all__ = ["Session", "accept_connection"]
 
 SESSIONS = "flurm_accounting_sessions"
 READ = "read"
-WAIT_S = 0.5
-SEND_S = 300.0
-MOST, MOST_OF_ONE = 512, 128
-"""Sessions of all ordinary users, and of one."""
-MOST_REQUEST, MOST_OF_DAEMONS = 4 << 20, 256 << 20
+POLL_TIMEOUT_S = 0.5
+SEND_TIMEOUT_S = 300.0
+MAX_SESSIONS, MAX_SESSIONS_PER_USER = 512, 128
+"""These limits apply to all users except root and SlurmUser."""
+MAX_REQUEST_BYTES, MAX_DAEMON_REQUEST_BYTES = 4 << 20, 256 << 20
 
 log = structlog.get_logger(__name__)
 
 
-class Conversation(msgspec.Struct):
-    """The state of a session."""
+class SessionState(msgspec.Struct):
+    """The socket, protocol state and client session of one accounting connection."""
 
     connection: socket.socket
     server: PersistServer
-    desk: Desk
+    session: ClientSession
 
 
-def admit(arrival: Arrival, form: Form, system: SystemPort[Any]) -> None:
-    """Answer an opening; who is let in has a session with a socket of its own. Raises OSError."""
-    server = PersistServer(form, limit=MOST_REQUEST)
+def accept_connection(arrival: IncomingRequest, form: PersistTarget, system: SystemPort[Any]) -> None:
+    """Authenticate a new persistent connection, reply, and start a session actor for it. Raises OSError."""
+    server = PersistServer(form, limit=MAX_REQUEST_BYTES)
     try:
-        desk, answer = _opened(server, arrival, system.env)
-    except TurnedDown as refusal:
+        session, reply = _authenticate(server, arrival, system.env)
+    except PersistentRpcError as refusal:
         log.warning("accounting connection refused", peer=arrival.peer[0], reason=str(refusal))
-        send_all(arrival.connection, [server.refuse(refusal.number, str(refusal))], WAIT_S)
+        send_all(arrival.connection, [server.refuse(refusal.code, str(refusal))], POLL_TIMEOUT_S)
         return
-    send_all(arrival.connection, [answer], WAIT_S)
+    send_all(arrival.connection, [reply], POLL_TIMEOUT_S)
     with contextlib.suppress(OtpError):
-        system.start_child(SESSIONS, {"conversation": Conversation(arrival.connection, server, desk)})
+        system.start_child(SESSIONS, {"conversation": SessionState(arrival.connection, server, session)})
 
 
-def _opened(server: PersistServer, arrival: Arrival, env: AccountingEnvironment) -> tuple[Desk, bytes]:
+def _authenticate(
+    server: PersistServer, arrival: IncomingRequest, env: AccountingEnvironment
+) -> tuple[ClientSession, bytes]:
+    """Validate the connection request and return `(client session, acceptance reply)`, or raise
+    `PersistentRpcError`.
+    """
     try:
         server.receive_data(len(arrival.data).to_bytes(4) + arrival.data)
         opening = server.next_event()
-        assert isinstance(opening, Opening)
+        assert isinstance(opening, InitReceived)
         if opening.version is None:
-            raise TurnedDown(Errno.SLURM_PROTOCOL_VERSION_ERROR)
+            raise PersistentRpcError(Errno.SLURM_PROTOCOL_VERSION_ERROR)
         uid = env.authority.identify(opening.frame, time.time(), arrival.peer[0]).uid
     except DecodeError as error:
-        raise TurnedDown(errno.EINVAL, f"Invalid request to open an accounting connection: {error}") from error
+        raise PersistentRpcError(errno.EINVAL, f"Invalid request to open an accounting connection: {error}") from error
     except AccessDenied as error:
-        raise TurnedDown(Errno.ESLURM_ACCESS_DENIED) from error
+        raise PersistentRpcError(Errno.ESLURM_ACCESS_DENIED) from error
     except CredentialError as error:
-        raise TurnedDown(Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR) from error
-    if env.accounts is None or server.form is not env.accounts.form:
-        raise TurnedDown(
+        raise PersistentRpcError(Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR) from error
+    if env.accounts is None or server.target is not env.accounts.connection_type:
+        raise PersistentRpcError(
             Errno.ESLURM_NOT_SUPPORTED, "This controller does not store accounting data; check AccountingStorageType"
         )
     if uid in (0, slurm_user_id(env.accounts.config)):
-        server.limit = MOST_OF_DAEMONS
+        server.limit = MAX_DAEMON_REQUEST_BYTES
     else:
-        _check_room(env.accounts, uid)
-    env.accounts.has_let_in(arrival.data[2:])
-    make_readable(opening.init)
-    cluster, (host, port, *_) = lowered(opening.init.cluster_name or ""), arrival.connection.getsockname()
-    desk = Desk(env.accounts, uid, opening.version, cluster, arrival.peer[0], (host.removeprefix("::ffff:"), port))
-    return desk, server.accept(opening.version)
+        _check_user_may_connect(env.accounts, uid)
+    env.accounts.on_connection_accepted(arrival.data[2:])
+    sanitize_record(opening.init)
+    cluster, (host, port, *_) = ascii_lower(opening.init.cluster_name or ""), arrival.connection.getsockname()
+    session = ClientSession(
+        env.accounts, uid, opening.version, cluster, arrival.peer[0], (host.removeprefix("::ffff:"), port)
+    )
+    return session, server.accept(opening.version)
 
 
-def _check_room(keeper: Keeper, uid: int) -> None:
-    uids = list(keeper.clients.copy().values())
-    if keeper.form is Form.CONTROLLER:
-        raise TurnedDown(Errno.ESLURM_ACCESS_DENIED)
-    if len(uids) >= MOST or uids.count(uid) >= MOST_OF_ONE:
-        raise TurnedDown(
+def _check_user_may_connect(backend: AccountingBackend, uid: int) -> None:
+    """Reject an ordinary user if a session limit is reached or the backend accepts only daemons."""
+    uids = list(backend.clients.copy().values())
+    if backend.connection_type is PersistTarget.CONTROLLER:
+        raise PersistentRpcError(Errno.ESLURM_ACCESS_DENIED)
+    if len(uids) >= MAX_SESSIONS or uids.count(uid) >= MAX_SESSIONS_PER_USER:
+        raise PersistentRpcError(
             errno.EAGAIN, f"Too many connections to accounting: {uids.count(uid)} of {len(uids)} are yours"
         )
 
 
 class Session(GenServer[AccountingEnvironment]):
-    """Answers until the client hangs up."""
+    """The actor that answers one client's accounting requests until it disconnects."""
 
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
-        state: Conversation = args["conversation"]
+        state: SessionState = args["conversation"]
         state.connection = state.connection.dup()
-        keep_alive(state.connection)
+        enable_keepalive(state.connection)
         state.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        state.desk.keeper.clients[state.desk] = state.desk.uid
+        state.session.backend.clients[state.session] = state.session.uid
         self.info(self.pid, READ)
         return Ok(state)
 
-    def handle_info(self, message: Any, state: Conversation) -> NoReply | Stop:
+    def handle_info(self, message: Any, state: SessionState) -> NoReply | Stop:
         if message != READ:
             return NoReply(state)
         try:
             self._read(state)
         except (OSError, DecodeError) as error:
-            log.debug("accounting client disconnected", peer=state.desk.peer, reason=str(error))
-            state.desk.is_over = True
-        if state.desk.is_over or not self.system.is_alive(self.pid):
-            self.terminate("normal", state)  # for one that was killed nobody else does
+            log.debug("accounting client disconnected", peer=state.session.peer, reason=str(error))
+            state.session.is_closed = True
+        if state.session.is_closed or not self.system.is_alive(self.pid):
+            self.terminate("normal", state)  # the runtime does not do this for a killed actor
             return Stop("normal", state)
         self.info(self.pid, READ)
         return NoReply(state)
 
-    def _read(self, state: Conversation) -> None:
-        state.connection.settimeout(WAIT_S)
+    def _read(self, state: SessionState) -> None:
+        """Wait briefly for data from the client and reply to every complete request."""
+        state.connection.settimeout(POLL_TIMEOUT_S)
         try:
             data = state.connection.recv(1 << 18)
         except TimeoutError:
             return
         state.server.receive_data(data)
-        state.desk.is_over |= not data
-        state.connection.settimeout(SEND_S)
-        while not state.desk.is_over and (answer := _next_answer(state)):
-            state.connection.sendall(answer)
+        state.session.is_closed |= not data
+        state.connection.settimeout(SEND_TIMEOUT_S)
+        while not state.session.is_closed and (reply := _next_reply(state)):
+            state.connection.sendall(reply)
 
-    def terminate(self, reason: Any, state: Conversation) -> None:
-        state.desk.is_over = True
-        state.desk.keeper.clients.pop(state.desk, None)
+    def terminate(self, reason: Any, state: SessionState) -> None:
+        state.session.is_closed = True
+        state.session.backend.clients.pop(state.session, None)
         state.connection.close()
 
-    def format_status(self, state: Conversation) -> Any:
-        return {"uid": state.desk.uid, "peer": state.desk.peer, "cluster": state.desk.cluster}
+    def format_status(self, state: SessionState) -> Any:
+        return {"uid": state.session.uid, "peer": state.session.peer, "cluster": state.session.cluster}
 
 
-def _next_answer(state: Conversation) -> bytes | None:
+def _next_reply(state: SessionState) -> bytes | None:
+    """Handle the next buffered request and return the encoded reply, or None if there is no request."""
     try:
         event = state.server.next_event()
-        state.desk.is_over |= isinstance(event, Closing)
-        return state.server.answer(*_answer(event, state.desk)) if isinstance(event, Request) else None
+        state.session.is_closed |= isinstance(event, CloseReceived)
+        return state.server.respond(*_dispatch(event, state.session)) if isinstance(event, RequestReceived) else None
     except (DecodeError, EncodeError, OSError, OverflowError, ValueError) as error:
-        if state.server.state is not State.OPEN:
+        if state.server.state is not PersistState.OPEN:
             raise
-        log.warning("accounting request refused", uid=state.desk.uid, reason=repr(error))
-        return state.server.reply(errno.EINVAL, f"The accounting request cannot be processed: {error}")
+        log.warning("accounting request refused", uid=state.session.uid, reason=repr(error))
+        return state.server.reply_rc(errno.EINVAL, f"The accounting request cannot be processed: {error}")
 
 
-def _answer(request: Request, desk: Desk) -> tuple[int, Any]:
-    keeper, began_s = desk.keeper, time.monotonic()
-    if keeper.form is Form.CONTROLLER:
-        keeper.hear_of_changes()
+def _dispatch(request: RequestReceived, session: ClientSession) -> tuple[int, Any]:
+    """Handle a request, update the statistics and return the reply's `(message type, body)`."""
+    backend, started_s = session.backend, time.monotonic()
+    if backend.connection_type is PersistTarget.CONTROLLER:
+        backend.on_registry_changed()
         return MessageType.RESPONSE_SLURM_RC, ReturnCode()
-    from flurm.accounting.requests import answer  # with it comes SQLAlchemy
+    from flurm.accounting.requests import handle_request  # imports SQLAlchemy
 
     if request.record is not None:
-        make_readable(request.record)
-    answered = answer(request.number, request.record, desk)
-    keeper.requests[request.number, desk.uid] += 1
-    keeper.requests_us[request.number, desk.uid] += int((time.monotonic() - began_s) * 1e6)
-    return answered
+        sanitize_record(request.record)
+    reply = handle_request(request.number, request.record, session)
+    backend.request_counts[request.number, session.uid] += 1
+    backend.request_times_us[request.number, session.uid] += int((time.monotonic() - started_s) * 1e6)
+    return reply

@@ -1,1 +1,4 @@
-"""The controller in charge among its siblings: a manager, and for each sibling a line to it and a visit from it."""
+"""The actors that connect the active leader to its federation siblings.
+
+Start with `manager`. Each sibling has one `outbound` and one `inbound` connection actor.
+"""

@@ -1,9 +1,9 @@
-"""Federation manager: keeps a line to each sibling, and the federation's clock, while this controller is in charge.
+"""Federation manager: maintains the outbound sibling connections and periodic checks on the active leader.
 
-Casts    Changed, from the state manager
-Infos    LOOK, to itself, each second; outside of a federation it hears nothing
-Effects  starts and wakes lines; TendFederation; tells the accounting daemon when the cluster has drained
-Errors   what a new process would die of again costs one look (`Failures`)
+Casts    `StateChanged`, from the state manager
+Infos    TICK, from its own timer every second; it receives nothing outside a federation
+Effects  starts and wakes outbound connections; commits `FederationTick`; reports a drained cluster to accounting
+Errors   an exception that would recur after a restart skips one tick (`FailureTracker`)
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ import structlog
 from actors import messages as m
 from actors.environment import ControllerEnvironment
 from actors.names import JOB_MANAGER
-from flurm.accounting.errors import Away
-from flurm.accounting.keeper import Keeper
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.keeper import AccountingBackend
 from flurm.core import commands as c
 from flurm.core.effects import Reply
 from flurm.core.federation import post
@@ -27,121 +27,139 @@ from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, NoReply, Ok, OtpError
 from flurm.raft.effects import Reject
 
-__all__ = ["FederationManager", "NotCommitted", "commit", "confirm", "line_name", "member_of"]
+__all__ = [
+    "FederationManager",
+    "NotCommittedError",
+    "active_sibling_name",
+    "commit",
+    "confirm_leadership",
+    "outbound_process_name",
+]
 
-LINES = "flurm_sibling_lines"
-LOOK = "look"
-LOOK_S, COMMIT_S, DRAINED_AGAIN_S = 1.0, 8.0, 15.0
+OUTBOUND_SUPERVISOR = "flurm_sibling_lines"
+TICK = "look"
+TICK_INTERVAL_S, COMMIT_TIMEOUT_S, DRAINED_NOTICE_INTERVAL_S = 1.0, 8.0, 15.0
 
 log = structlog.get_logger(__name__)
 
 
-class NotCommitted(Exception):
-    """Nobody knows whether a command was carried out, or whether this controller still leads."""
+class NotCommittedError(Exception):
+    """It is unknown whether a command was committed, or whether this controller is still the leader."""
 
 
-def line_name(sibling: int) -> str:
-    """What the line to a sibling is called."""
+def outbound_process_name(sibling: int) -> str:
+    """Return the registered name of the outbound connection actor for a sibling."""
     return f"flurm_line_{sibling}"
 
 
-def member_of(env: ControllerEnvironment, sibling: int) -> str | None:
-    """The name of the sibling with this number; None where there is none, or another controller is in charge."""
+def active_sibling_name(env: ControllerEnvironment, sibling: int) -> str | None:
+    """Return a sibling's cluster name, or None if it is not a sibling or this controller is not the leader."""
     federation = env.published.cluster.federation
-    is_one = env.published.in_charge and federation is not None and sibling in federation.siblings
-    return federation.members[sibling].name if federation is not None and is_one else None
+    is_active = env.published.is_active_leader and federation is not None and sibling in federation.siblings
+    return federation.members[sibling].name if federation is not None and is_active else None
 
 
 def commit(process: GenServer[ControllerEnvironment], command: c.AnyCommand) -> Reply:
-    """Have a command carried out, and wait for that. Raises NotCommitted."""
-    reply: Reply = _ask(process, m.Request(command))
+    """Commit a command through the job manager and return its reply. Raises NotCommittedError."""
+    reply: Reply = _call_job_manager(process, m.Request(command))
     return reply
 
 
-def confirm(process: GenServer[ControllerEnvironment]) -> None:
-    """Make sure that no other controller has come to speak for this cluster. Raises NotCommitted."""
+def confirm_leadership(process: GenServer[ControllerEnvironment]) -> None:
+    """Raise NotCommittedError unless this controller is confirmed to still be the leader."""
     if process.system.env.peers is not None:
-        _ask(process, m.Confirm())
+        _call_job_manager(process, m.ConfirmLeadership())
 
 
-def _ask(process: GenServer[ControllerEnvironment], request: m.Request | m.Confirm) -> Any:
+def _call_job_manager(process: GenServer[ControllerEnvironment], request: m.Request | m.ConfirmLeadership) -> Any:
     try:
-        answer = process.call(JOB_MANAGER, request, COMMIT_S)
+        reply = process.call(JOB_MANAGER, request, COMMIT_TIMEOUT_S)
     except OtpError as error:
-        raise NotCommitted(str(error)) from error
-    if isinstance(answer, m.Unavailable | Reject):
-        raise NotCommitted(answer.reason.value)
-    return answer
+        raise NotCommittedError(str(error)) from error
+    if isinstance(reply, m.Unavailable | Reject):
+        raise NotCommittedError(reply.reason.value)
+    return reply
 
 
 class State(msgspec.Struct):
-    """What is under way."""
+    """The federation manager's timer state."""
 
-    looks: bool = False
-    drained_s: float | None = None
-    """When the accounting daemon was last told so."""
+    is_tick_scheduled: bool = False
+    drained_notice_s: float | None = None
+    """When the accounting daemon was last notified that the cluster has drained."""
 
 
 class FederationManager(GenServer[ControllerEnvironment]):
-    """What is to be sent stands in the cluster's state: it only says when to look."""
+    """The actor that starts and wakes outbound sibling connections, whose messages are in the cluster state."""
 
     vsn = 1
-    coalesced = (m.Changed,)
+    coalesced = (m.StateChanged,)
 
     def init(self, args: dict[str, Any]) -> Ok:
         if (cluster := self.system.env.published.known_cluster) is not None and cluster.federation is not None:
-            self.cast(self.pid, m.Changed())
+            self.cast(self.pid, m.StateChanged())
         return Ok(State())
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
-        self._wake_lines(state)
+        self._wake_outbound(state)
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
-        if message == LOOK:
-            state.looks = False
-            if self._wake_lines(state):
-                with self.system.env.failures.of("periodic federation checks"):
-                    self._look(self.system.env.published.cluster, state)
+        if message == TICK:
+            state.is_tick_scheduled = False
+            if self._wake_outbound(state):
+                with self.system.env.failures.guard("periodic federation checks"):
+                    self._tick(self.system.env.published.cluster, state)
         return NoReply(state)
 
-    def _wake_lines(self, state: State) -> bool:
-        """Whether there is a federation to look after."""
+    def _wake_outbound(self, state: State) -> bool:
+        """Start or wake each sibling's outbound actor. Return False if not federated or not the active leader."""
         cluster = self.system.env.published.cluster
-        if cluster.federation is None or not self.system.env.published.in_charge:
+        if cluster.federation is None or not self.system.env.published.is_active_leader:
             return False
         for sibling in cluster.federation.siblings:
-            name = line_name(sibling)
+            name = outbound_process_name(sibling)
             if self.system.whereis(name) is None:
-                with contextlib.suppress(OtpError):  # at the next look, then
-                    own = {"sibling": sibling, "name": cluster.federation.members[sibling].name}
-                    self.system.start_child(LINES, own, name)
-            elif post.waiting(cluster, sibling):
-                self.cast(name, m.Changed())
-        if not state.looks:
-            state.looks = True
-            self.send_after(LOOK_S, LOOK)
+                with contextlib.suppress(OtpError):  # The next tick retries.
+                    args = {"sibling": sibling, "name": cluster.federation.members[sibling].name}
+                    self.system.start_child(OUTBOUND_SUPERVISOR, args, name)
+            elif post.peek_messages(cluster, sibling):
+                self.cast(name, m.StateChanged())
+        if not state.is_tick_scheduled:
+            state.is_tick_scheduled = True
+            self.send_after(TICK_INTERVAL_S, TICK)
         return True
 
-    def _look(self, cluster: Cluster, state: State) -> None:
+    def _tick(self, cluster: Cluster, state: State) -> None:
+        """Commit due federation maintenance, and notify accounting once a draining cluster is empty."""
         from flurm.core.federation import rules
 
         env, now_s = self.system.env, int(self.now_s())
-        if rules.is_due(cluster, now_s):
-            with contextlib.suppress(NotCommitted):
-                commit(self, c.TendFederation(now_s=now_s))
-        if cluster.federation is None or not cluster.federation.here.is_draining or cluster.pending or cluster.active:
+        if rules.is_tick_due(cluster, now_s):
+            with contextlib.suppress(NotCommittedError):
+                commit(self, c.FederationTick(now_s=now_s))
+        if (
+            cluster.federation is None
+            or not cluster.federation.local_member.is_draining
+            or cluster.pending
+            or cluster.active
+        ):
             return
-        owes = any(post.waiting(cluster, n) for n, each in env.published.contacts.copy().items() if each.is_open)
-        is_told = state.drained_s is not None and self.monotonic_s() - state.drained_s < DRAINED_AGAIN_S
-        if env.accounts is not None and not owes and not is_told:
-            state.drained_s = self.monotonic_s()
-            tell = partial(_tell_drained, env.accounts, leaves=cluster.federation.here.is_leaving)
-            self.system.beside(tell, "notifies the accounting daemon that the cluster has drained")
+        has_undelivered = any(
+            post.peek_messages(cluster, n) for n, contact in env.published.contacts.copy().items() if contact.is_open
+        )
+        recently_notified = (
+            state.drained_notice_s is not None
+            and self.monotonic_s() - state.drained_notice_s < DRAINED_NOTICE_INTERVAL_S
+        )
+        if env.accounts is not None and not has_undelivered and not recently_notified:
+            state.drained_notice_s = self.monotonic_s()
+            notify = partial(_notify_drained, env.accounts, is_leaving=cluster.federation.local_member.is_leaving)
+            self.system.beside(notify, "notifies the accounting daemon that the cluster has drained")
 
 
-def _tell_drained(keeper: Keeper, *, leaves: bool) -> None:
+def _notify_drained(backend: AccountingBackend, *, is_leaving: bool) -> None:
     try:
-        keeper.has_drained(leaves=leaves)
-    except Away as error:
+        backend.report_drained(leaves=is_leaving)
+    except AccountingUnavailableError as error:
         log.warning("cannot notify the accounting daemon that this federated cluster has drained", reason=str(error))

@@ -1,1 +1,5 @@
-"""Sockets for the actors: the listener that connection handlers share, and calls to other daemons."""
+"""Services that the controller's actors use.
+
+Start with `rpc`, which serves Slurm requests, and `agent`, which sends RPCs to nodes. `ha` and `peers` connect the
+controllers to each other, and `join` adds hosts to a cluster.
+"""

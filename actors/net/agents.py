@@ -1,10 +1,10 @@
-"""The node manager's agents: any number of tasks under way, and a few threads for what there is to do about them.
+"""Runs any number of the node manager's agent tasks on a few threads.
 
-Waiting for a node takes no thread, so nodes that take no connection or give no answer keep nobody else waiting. A user
-who has to be looked up takes one thread, which is none of the few, however many of his tasks wait for it.
+Waiting for a response occupies no thread, so unresponsive nodes do not delay other nodes. A user lookup runs on a
+separate thread, shared by all tasks that need that user.
 
-A node has only so many orders to begin and end jobs at a time. With hundreds in its queue they, and every srun behind
-them, would time out there and come again.
+Launch and termination requests are limited per node. If hundreds were queued on a node, they and every srun behind them
+would time out and be resent.
 """
 
 from __future__ import annotations
@@ -16,81 +16,87 @@ from collections import Counter, deque
 from collections.abc import Callable
 from typing import Literal
 
-from actors.net.agent import Course, Kind, Question, Sent, Task, is_wanted
-from actors.net.lateness import PAUSE_S
-from actors.surroundings import Surroundings
+from actors.net.agent import AgentRpc, AgentTask, TaskKind, TaskResult, TaskRun, is_task_needed
+from actors.net.lateness import STALL_THRESHOLD_S
+from actors.surroundings import BaseEnvironment
 from flurm.bridge import users
 from flurm.core.records.cluster import Cluster
 from flurm.net import rpc
-from flurm.net.post import Begun, Came, Post, ask_briefly
-from flurm.threads import helper, pool
+from flurm.net.post import InFlightRequest, RpcFanout, RpcOutcome, try_inline_rpc
+from flurm.threads import background_thread, create_thread_pool
 from protocol.exchange import make_request
 
-AGENTS, ROUTINE_AGENTS = 16, 2
-"""Threads. The first ones also look for files of users and read scripts from the disk, which may take its time."""
-ROUTINE = frozenset({
-    Kind.PING, Kind.REGISTER, Kind.RECONFIGURE, Kind.HEALTH, Kind.LOOK_FOR_SUBMITTER, Kind.ROLL_CALL,
-    Kind.ROLL_CALL_AFTER_GAP, Kind.PROBE,
+AGENT_THREADS, ROUTINE_THREADS = 16, 2
+"""Thread pool sizes. The main pool also checks users' files and reads scripts from disk, which can be slow."""
+ROUTINE_KINDS = frozenset({
+    TaskKind.PING, TaskKind.REGISTER, TaskKind.RECONFIGURE, TaskKind.HEALTH, TaskKind.CHECK_INACTIVE,
+    TaskKind.PING_CLIENT,
+    TaskKind.PING_CLIENT_AFTER_OUTAGE, TaskKind.PROBE,
 })  # fmt: skip
-"""What all nodes are asked at once; a job's beginning and end do not wait for it."""
-WITH_CREDENTIALS = frozenset({Kind.PROLOG, Kind.LAUNCH, Kind.LAUNCH_STEP, Kind.TERMINATE})
-"""These say who the job's user is."""
-OF_ONE_NODE = 16
-"""So many of them are under way to a node."""
+"""Tasks sent to all nodes at once. They have their own pool so that they do not delay launches and terminations."""
+CREDENTIAL_KINDS = frozenset({TaskKind.PROLOG, TaskKind.LAUNCH, TaskKind.LAUNCH_STEP, TaskKind.TERMINATE})
+"""Tasks whose requests carry the identity of the job's user."""
+MAX_IN_FLIGHT_PER_NODE = 16
+"""The limit on concurrent `CREDENTIAL_KINDS` tasks for one node."""
 
-Tell = Callable[[Sent], None]
+ResultCallback = Callable[[TaskResult], None]
 
 
-class Agents:
-    """What a simulation puts in their place has the same two methods."""
+class AgentPool:
+    """A concurrent runner of agent tasks. The simulator's replacement has the same two public methods."""
 
-    def __init__(self, env: Surroundings) -> None:
+    def __init__(self, env: BaseEnvironment) -> None:
         self._env = env
-        self._pool = pool("sends requests to nodes", AGENTS)
-        self._routine = pool("sends periodic pings to nodes", ROUTINE_AGENTS)
-        self._post = Post("waits for replies from nodes")
-        self._of_users: dict[int, list[tuple[Task, int, Tell]]] = {}
-        """What waits until its user has been looked up."""
-        self._under_way: Counter[str] = Counter()
-        self._of_nodes: dict[str, deque[tuple[Task, int, Tell]]] = {}
-        """What waits until its node has fewer orders."""
-        self._guard = threading.Lock()
+        self._pool = create_thread_pool("sends requests to nodes", AGENT_THREADS)
+        self._routine_pool = create_thread_pool("sends periodic pings to nodes", ROUTINE_THREADS)
+        self._multiplexer = RpcFanout("waits for replies from nodes")
+        self._queued_by_uid: dict[int, list[tuple[AgentTask, int, ResultCallback]]] = {}
+        """Tasks that wait for a user lookup."""
+        self._in_flight: Counter[str] = Counter()
+        self._queued_by_node: dict[str, deque[tuple[AgentTask, int, ResultCallback]]] = {}
+        """Tasks that wait for a free slot on their node."""
+        self._lock = threading.Lock()
 
-    def start(self, task: Task, attempt: int, cluster: Cluster, tell: Tell) -> None:
-        """Have a task carried out, and `tell` called with what came of it."""
-        job = cluster.jobs.get(task.job_id) if task.kind in WITH_CREDENTIALS else None
-        if job is None or users.is_at_hand(uid := job.spec.user_id):
-            self._line_up(task, attempt, cluster, tell)
+    def start(self, task: AgentTask, attempt: int, cluster: Cluster, on_done: ResultCallback) -> None:
+        """Start a task in the background, and call `on_done` with its result."""
+        job = cluster.jobs.get(task.job_id) if task.kind in CREDENTIAL_KINDS else None
+        if job is None or users.is_identity_cached(uid := job.spec.user_id):
+            self._start_or_queue(task, attempt, cluster, on_done)
             return
-        with self._guard:
-            if uid not in self._of_users:
-                helper("looks up a job's user", lambda: self._look_up(uid)).start()
-            self._of_users.setdefault(uid, []).append((task, attempt, tell))
+        with self._lock:
+            if uid not in self._queued_by_uid:
+                background_thread("looks up a job's user", lambda: self._resolve_user(uid)).start()
+            self._queued_by_uid.setdefault(uid, []).append((task, attempt, on_done))
 
-    def _look_up(self, uid: int) -> None:
-        """Then his tasks begin, as far as they are still wanted: a job may have been cancelled meanwhile."""
-        with contextlib.suppress(Exception):  # each task meets it again, and says so
+    def _resolve_user(self, uid: int) -> None:
+        """Look up a user, then start the tasks that waited for the lookup and are still needed."""
+        with contextlib.suppress(Exception):  # Each task hits the same error and reports it.
             users.identity_of(uid, uid)
-        with self._guard:
-            waiting = self._of_users.pop(uid)
-        for task, attempt, tell in waiting:
-            if (cluster := self._if_wanted(task, attempt, tell)) is not None:
-                self._line_up(task, attempt, cluster, tell)
+        with self._lock:
+            queued = self._queued_by_uid.pop(uid)
+        for task, attempt, on_done in queued:
+            if (cluster := self._revalidate(task, attempt, on_done)) is not None:
+                self._start_or_queue(task, attempt, cluster, on_done)
 
-    def _if_wanted(self, task: Task, attempt: int, tell: Tell) -> Cluster | None:
-        """The cluster in which a task that has waited is to be done. None where it is not: `tell` has heard why."""
+    def _revalidate(self, task: AgentTask, attempt: int, on_done: ResultCallback) -> Cluster | None:
+        """Return the current cluster state if a queued task should still run.
+
+        Otherwise pass a result to `on_done` and return None.
+        """
         published = self._env.published
-        if not (published.in_charge and is_wanted(task, cluster := published.cluster, again=attempt > 0)):
-            tell(Sent(task, attempt, reached=False, done=True))
+        if not (
+            published.is_active_leader and is_task_needed(task, cluster := published.cluster, is_retry=attempt > 0)
+        ):
+            on_done(TaskResult(task, attempt, reached=False, done=True))
         elif self._may_be_deposed():
-            tell(
-                Sent(
+            on_done(
+                TaskResult(
                     task,
                     attempt,
                     reached=True,
                     done=False,
                     error="this controller may no longer be the leader",
-                    retry_after_s=PAUSE_S,
+                    retry_after_s=STALL_THRESHOLD_S,
                 )
             )
         else:
@@ -98,94 +104,106 @@ class Agents:
         return None
 
     def _may_be_deposed(self) -> bool:
-        """A leader that has stood still finds its nodes' answers before it hears that another has ended their jobs."""
+        """Return whether another controller may have become the leader.
+
+        After a stall, a leader sees its nodes' responses before it learns that a new leader has ended their jobs.
+        """
         published = self._env.published
         return self._env.clock.monotonic() >= published.recent_until_s and len(published.members.voters) > 1
 
-    def _line_up(self, task: Task, attempt: int, cluster: Cluster, tell: Tell) -> None:
-        if task.kind not in WITH_CREDENTIALS:
-            self._soon(self._go_on, Course(task, attempt, cluster, self._env, tell), None)
+    def _start_or_queue(self, task: AgentTask, attempt: int, cluster: Cluster, on_done: ResultCallback) -> None:
+        """Start a task, or queue it if its node has reached the in-flight limit."""
+        if task.kind not in CREDENTIAL_KINDS:
+            self._submit(self._advance, TaskRun(task, attempt, cluster, self._env, on_done), None)
             return
-        with self._guard:
-            if self._under_way[task.node] >= OF_ONE_NODE:
-                self._of_nodes.setdefault(task.node, deque()).append((task, attempt, tell))
+        with self._lock:
+            if self._in_flight[task.node] >= MAX_IN_FLIGHT_PER_NODE:
+                self._queued_by_node.setdefault(task.node, deque()).append((task, attempt, on_done))
                 return
-            self._under_way[task.node] += 1
-        self._order(task, attempt, cluster, tell)
+            self._in_flight[task.node] += 1
+        self._start_in_slot(task, attempt, cluster, on_done)
 
-    def _order(self, task: Task, attempt: int, cluster: Cluster, tell: Tell) -> None:
-        """Begin a task that has one of its node's places, and hand that on at its end."""
+    def _start_in_slot(self, task: AgentTask, attempt: int, cluster: Cluster, on_done: ResultCallback) -> None:
+        """Start a task that holds one of its node's slots, and pass the slot on when it finishes."""
 
-        def ended(sent: Sent) -> None:
-            tell(sent)
-            while (waiting := self._next_of(task.node)) is not None:
-                if (now := self._if_wanted(*waiting)) is not None:
-                    self._order(waiting[0], waiting[1], now, waiting[2])
+        def on_task_done(result: TaskResult) -> None:
+            """Report the result and start the node's next queued task that is still needed."""
+            on_done(result)
+            while (queued := self._pop_or_release_slot(task.node)) is not None:
+                if (current := self._revalidate(*queued)) is not None:
+                    self._start_in_slot(queued[0], queued[1], current, queued[2])
                     return
 
-        self._soon(self._go_on, Course(task, attempt, cluster, self._env, ended), None)
+        self._submit(self._advance, TaskRun(task, attempt, cluster, self._env, on_task_done), None)
 
-    def _next_of(self, node: str) -> tuple[Task, int, Tell] | None:
-        """What has waited longest for a node; where nothing does, a place there is free."""
-        with self._guard:
-            if line := self._of_nodes.get(node):
-                return line.popleft()
-            self._of_nodes.pop(node, None)
-            self._under_way[node] -= 1
-            if not self._under_way[node]:
-                del self._under_way[node]
+    def _pop_or_release_slot(self, node: str) -> tuple[AgentTask, int, ResultCallback] | None:
+        """Pop the oldest task queued for a node, or release a slot and return None if there is none."""
+        with self._lock:
+            if queue := self._queued_by_node.get(node):
+                return queue.popleft()
+            self._queued_by_node.pop(node, None)
+            self._in_flight[node] -= 1
+            if not self._in_flight[node]:
+                del self._in_flight[node]
             return None
 
     def close(self) -> None:
-        """Begin nothing more."""
-        self._post.close()
-        for each in (self._pool, self._routine):
-            each.shutdown(wait=False, cancel_futures=True)
+        """Stop sending requests and cancel work that has not started."""
+        self._multiplexer.close()
+        for executor in (self._pool, self._routine_pool):
+            executor.shutdown(wait=False, cancel_futures=True)
 
-    def _soon(self, do: Callable[..., None], course: Course, *what: object) -> None:
-        with contextlib.suppress(RuntimeError):  # closed meanwhile
-            (self._routine if course.task.kind in ROUTINE else self._pool).submit(do, course, *what)
+    def _submit(self, function: Callable[..., None], task_run: TaskRun, *args: object) -> None:
+        """Schedule `function(task_run, *args)` on the thread pool for the task's kind."""
+        with contextlib.suppress(RuntimeError):  # The pool has been shut down.
+            (self._routine_pool if task_run.task.kind in ROUTINE_KINDS else self._pool).submit(
+                function, task_run, *args
+            )
 
-    def _go_on(self, course: Course, answer: rpc.Answer | Exception | None) -> None:
-        """Go on with a task until it is over, or has to wait for a node."""
-        question = course.go_on(answer)
-        while question is not None:
+    def _advance(self, task_run: TaskRun, response: rpc.RpcResponse | Exception | None) -> None:
+        """Advance a task until it finishes or must wait for a node."""
+        agent_rpc = task_run.advance(response)
+        while agent_rpc is not None:
             try:
-                came = self._ask(question, course)
-                if came == "awaited":
+                outcome = self._send(agent_rpc, task_run)
+                if outcome == "awaited":
                     return
-                answer = _read(came, question.address)
+                response = _decode_or_raise(outcome, agent_rpc.address)
             except Exception as error:
-                answer = error
-            question = course.go_on(answer)
+                response = error
+            agent_rpc = task_run.advance(response)
 
-    def _ask(self, question: Question, course: Course) -> Came | Literal["awaited"]:
-        """Ask a node; what does not come at once has the task go on when it comes."""
-        config, address, is_routine = self._env.config, question.address, course.task.kind in ROUTINE
+    def _send(self, agent_rpc: AgentRpc, task_run: TaskRun) -> RpcOutcome | Literal["awaited"]:
+        """Send an RPC and return its outcome if that arrives immediately.
+
+        Otherwise return "awaited". The task resumes when the outcome arrives.
+        """
+        config, address, is_routine = self._env.config, agent_rpc.address, task_run.task.kind in ROUTINE_KINDS
         request = make_request(
-            question.msg_type, question.record, question.version, self._env.authority.signer, time.time(),
-            restrict_uid=question.uid,
+            agent_rpc.msg_type, agent_rpc.record, agent_rpc.version, self._env.authority.signer, time.time(),
+            restrict_uid=agent_rpc.uid,
         )  # fmt: skip
-        came = "unsent" if is_routine else ask_briefly(address, request)
-        if came != "unsent" and not isinstance(came, Begun):
-            return came
-        self._post.send(
-            address, request, lambda came: self._soon(self._came, course, came, address),
-            timeout_s=config.message_timeout, connect_s=config.tcp_timeout or None, can_wait=is_routine,
-            begun=came if isinstance(came, Begun) else None,
+        outcome = "unsent" if is_routine else try_inline_rpc(address, request)
+        if outcome != "unsent" and not isinstance(outcome, InFlightRequest):
+            return outcome
+        self._multiplexer.send(
+            address, request, lambda outcome: self._submit(self._on_response, task_run, outcome, address),
+            timeout_s=config.message_timeout, connect_s=config.tcp_timeout or None, throttled=is_routine,
+            in_flight=outcome if isinstance(outcome, InFlightRequest) else None,
         )  # fmt: skip
         return "awaited"
 
-    def _came(self, course: Course, came: Came, address: tuple[str, int]) -> None:
+    def _on_response(self, task_run: TaskRun, outcome: RpcOutcome, address: tuple[str, int]) -> None:
+        """Resume a task with the response or error of its pending RPC."""
         try:
-            answer: rpc.Answer | Exception = _read(came, address)
+            response: rpc.RpcResponse | Exception = _decode_or_raise(outcome, address)
         except Exception as error:
-            answer = error
-        self._go_on(course, answer)
+            response = error
+        self._advance(task_run, response)
 
 
-def _read(came: Came, address: tuple[str, int]) -> rpc.Answer:
-    """The answer that has come. Raises what came instead."""
-    if isinstance(came, Exception):
-        raise came
-    return rpc.answer_of(came, address)
+def _decode_or_raise(outcome: RpcOutcome, address: tuple[str, int]) -> rpc.RpcResponse:
+    """Decode a raw response, or raise `outcome` if it is an exception."""
+    if isinstance(outcome, Exception):
+        raise outcome
+    return rpc.decode_response(outcome, address)

@@ -1,8 +1,8 @@
-"""How work that a connection handler does calls a manager, and waits.
+"""Calls from connection handlers to manager actors.
 
-Handlers run by turns on one thread (`flurm.otp.Dispatcher`). So whatever calls a manager is a generator: it yields an
-`Ask`, and goes on when the handler sends it the answer or throws the error in. Whatever else may wait or take long
-steps aside first, and has the thread to itself then.
+Handlers share one thread (`flurm.otp.Dispatcher`), so code that calls a manager is a generator. It yields a
+`ManagerCall`, and the handler resumes it with the reply or throws the error into it. Any other blocking or slow code
+must first hand the dispatcher off to another thread.
 """
 
 from __future__ import annotations
@@ -13,49 +13,51 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 from actors import messages as m
 from actors.surroundings import Clock
 from flurm.otp import NoProcess, SystemPort
-from flurm.threads import step_aside
+from flurm.threads import hand_off_dispatcher
 
-__all__ = ["RESTART_POLL_S", "Ask", "Asking", "ask", "await_process", "pause"]
+__all__ = ["RESTART_POLL_S", "ManagerCall", "ManagerCoroutine", "await_process", "call_manager", "cooperative_sleep"]
 
 RESTART_TIMEOUT_S = 5.0
 RESTART_POLL_S = 0.01
 
 
-class Ask(NamedTuple):
-    """A call that the handler is to make."""
+class ManagerCall(NamedTuple):
+    """A call to a manager actor that a generator asks its connection handler to make."""
 
     manager: str
-    request: m.Request | m.Confirm
+    request: m.Request | m.ConfirmLeadership
 
 
 T = TypeVar("T")
-Asking: TypeAlias = Generator[Ask, Any, T]
-"""Work that asks managers on its way to a result."""
+ManagerCoroutine: TypeAlias = Generator[ManagerCall, Any, T]
+"""A generator that yields manager calls and returns a result."""
 
 
-def ask(manager: str, request: m.Request | m.Confirm, system: SystemPort, clock: Clock) -> Asking[Any]:
-    """Call a manager, one that is just being restarted too: what nobody has taken was certainly not carried out.
+def call_manager(
+    manager: str, request: m.Request | m.ConfirmLeadership, system: SystemPort, clock: Clock
+) -> ManagerCoroutine[Any]:
+    """Call a manager, retrying while it restarts. An undelivered request is safe to retry.
 
-    Raises OtpError; of a manager that dies while it has the request nobody knows how far it came.
+    Raises OtpError. If the manager dies while it has the request, the outcome is unknown.
     """
     deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
     while True:
         await_process(manager, system, clock)
         try:
-            return (yield Ask(manager, request))
+            return (yield ManagerCall(manager, request))
         except NoProcess:
             if clock.monotonic() > deadline_s:
                 raise
 
 
 def await_process(name: str, system: SystemPort, clock: Clock) -> None:
-    """Give the supervisors a moment to bring back a process that is not there."""
+    """Wait up to `RESTART_TIMEOUT_S` for the supervisors to restart a missing process."""
     deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
     while system.whereis(name) is None and clock.monotonic() < deadline_s:
-        pause(clock, RESTART_POLL_S)
+        cooperative_sleep(clock, RESTART_POLL_S)
 
 
-def pause(clock: Clock, seconds: float) -> None:
-    """Sleep, while other handlers have their turns."""
-    step_aside()
+def cooperative_sleep(clock: Clock, seconds: float) -> None:
+    """Sleep without blocking the other connection handlers."""
+    hand_off_dispatcher()
     clock.sleep(seconds)

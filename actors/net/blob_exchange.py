@@ -1,8 +1,8 @@
-"""Scripts and environments that a controller lacks: it got the state in a snapshot, and the blobs are not in there.
+"""Fetches missing job scripts and environments (blobs) from other controllers.
 
-They come with the log otherwise (`SubmitJob.blobs`). Whoever has taken a snapshot over asks the leader, then the
-others, for what the jobs in it need; until that has come, launches of such jobs fail and are tried again.
-What a launch finds damaged or missing is asked for as well.
+Blobs normally arrive in the Raft log with the job submission, but snapshots do not contain them. After installing a
+snapshot, a controller requests its jobs' blobs from the leader and then from the other members. Until they arrive,
+launches of those jobs fail and are retried. A blob that a launch finds corrupt or missing is fetched as well.
 """
 
 from __future__ import annotations
@@ -14,30 +14,30 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.net.peers import Answer, PeerError, Peers
+from actors.net.peers import PeerError, Peers, Responder
 from actors.published import Published
 from flurm.storage.blobs import BlobStore
-from flurm.storage.copying import BlobCopy, BlobPiece, Wanted, serve
+from flurm.storage.copying import BlobChunk, BlobDownload, BlobRequest, read_blob_chunks
 from flurm.storage.errors import StorageError
-from flurm.storage.state import blobs_of
-from flurm.threads import helper
+from flurm.storage.state import referenced_blobs
+from flurm.threads import background_thread
 
-CALL = "blobs"
-"""The kind of these calls on the peers' wire."""
-TRY_S = 10.0
-PATIENCE_S = 300.0
-"""Without anything coming."""
-AGAIN_S = 0.5
+BLOBS_CALL = "blobs"
+"""The peer call kind for blob requests."""
+CALL_TIMEOUT_S = 10.0
+STALL_TIMEOUT_S = 300.0
+"""Give up after this long without progress."""
+RETRY_DELAY_S = 0.5
 
 _encoder = msgspec.msgpack.Encoder()
-_wanted = msgspec.msgpack.Decoder(list[Wanted])
-_pieces = msgspec.msgpack.Decoder(list[BlobPiece])
+_request_decoder = msgspec.msgpack.Decoder(list[BlobRequest])
+_chunk_decoder = msgspec.msgpack.Decoder(list[BlobChunk])
 
 log = structlog.get_logger(__name__)
 
 
-class BlobExchange:
-    """Asks for blobs, and gives them; for many threads."""
+class BlobSync:
+    """A thread-safe client and server for copying blobs between controllers."""
 
     def __init__(self, member: str, peers: Peers, blobs: BlobStore, published: Published, clock: Any = time) -> None:
         self._member = member
@@ -46,65 +46,78 @@ class BlobExchange:
         self._blobs = blobs
         self._published = published
 
-    def bring(self) -> None:
-        """Get what the jobs of the published cluster need and is not here; takes as long as it takes.
+    def fetch_missing(self) -> None:
+        """Fetch all missing blobs that current jobs need, blocking for as long as there is progress.
 
-        Raises StorageError where it cannot be made durable.
+        Raises StorageError if they cannot be made durable.
         """
-        copy = BlobCopy(self._blobs, blobs_of(self._published.cluster))
-        missing = len(copy.wanted(1 << 30))
-        deadline_s = self._clock.monotonic() + PATIENCE_S
-        while (wanted := copy.wanted()) and self._clock.monotonic() < deadline_s:
-            if not any(self._ask(whom, wanted, copy) for whom in self._whom()):
-                self._clock.sleep(AGAIN_S)
-            elif copy.wanted() != wanted:
-                deadline_s = self._clock.monotonic() + PATIENCE_S
-        left = len(copy.wanted(1 << 30)) + len(copy.unavailable)
-        if left:
+        transfer = BlobDownload(self._blobs, referenced_blobs(self._published.cluster))
+        missing = len(transfer.next_requests(1 << 30))
+        deadline_s = self._clock.monotonic() + STALL_TIMEOUT_S
+        while (requests := transfer.next_requests()) and self._clock.monotonic() < deadline_s:
+            if not any(self._fetch_from(peer, requests, transfer) for peer in self._peers_leader_first()):
+                self._clock.sleep(RETRY_DELAY_S)
+            elif transfer.next_requests() != requests:
+                deadline_s = self._clock.monotonic() + STALL_TIMEOUT_S
+        still_missing = len(transfer.next_requests(1 << 30)) + len(transfer.unavailable)
+        if still_missing:
             log.error(
-                "job scripts or environments are missing and could not be fetched from other controllers", missing=left
+                "job scripts or environments are missing and could not be fetched from other controllers",
+                missing=still_missing,
             )
         elif missing:
             self._blobs.sync()
             log.info("fetched missing job scripts and environments from other controllers", count=missing)
 
-    def bring_these(self, digests: Set[str]) -> None:
-        """Ask each other controller once for those that are not here."""
-        for whom in self._whom():
-            copy = BlobCopy(self._blobs, digests)
-            while (wanted := copy.wanted()) and self._ask(whom, wanted, copy) and copy.wanted() != wanted:
+    def fetch(self, digests: Set[str]) -> None:
+        """Ask each other controller once for those of the given blobs that are missing locally."""
+        for peer in self._peers_leader_first():
+            transfer = BlobDownload(self._blobs, digests)
+            while (
+                (requests := transfer.next_requests())
+                and self._fetch_from(peer, requests, transfer)
+                and transfer.next_requests() != requests
+            ):
                 pass
 
-    def _whom(self) -> list[str]:
+    def _peers_leader_first(self) -> list[str]:
         leader = self._published.leader
         others = sorted(self._published.members.members - {self._member})
         return sorted(others, key=lambda name: name != leader)
 
-    def _ask(self, whom: str, wanted: list[Wanted], copy: BlobCopy) -> bool:
+    def _fetch_from(self, peer: str, requests: list[BlobRequest], transfer: BlobDownload) -> bool:
+        """Request blob chunks from one peer and store them. Return whether that succeeded."""
         try:
-            copy.take(_pieces.decode(self._peers.call(whom, CALL, _encoder.encode(wanted), TRY_S)))
+            transfer.receive(
+                _chunk_decoder.decode(self._peers.call(peer, BLOBS_CALL, _encoder.encode(requests), CALL_TIMEOUT_S))
+            )
         except (PeerError, msgspec.DecodeError, StorageError) as error:
-            log.debug("cannot fetch job scripts and environments from a controller", controller=whom, reason=str(error))
+            log.debug("cannot fetch job scripts and environments from a controller", controller=peer, reason=str(error))
             return False
         return True
 
-    def give(self, payload: bytes, answer: Answer) -> None:
-        """Another controller asks; answered from a thread that may wait for the disk."""
-        helper("sends job scripts to another controller", lambda: self.give_now(payload, answer)).start()
+    def serve_in_background(self, payload: bytes, respond: Responder) -> None:
+        """Serve another controller's blob request on a new thread, which may block on the disk."""
+        background_thread(
+            "sends job scripts to another controller", lambda: self.serve_request(payload, respond)
+        ).start()
 
-    def give_now(self, payload: bytes, answer: Answer) -> None:
-        """As ``give``, in this thread."""
+    def serve_request(self, payload: bytes, respond: Responder) -> None:
+        """Serve another controller's blob request on the calling thread."""
         try:
-            answer(_encoder.encode(serve(self._blobs, _wanted.decode(payload))))
+            respond(_encoder.encode(read_blob_chunks(self._blobs, _request_decoder.decode(payload))))
         except (StorageError, msgspec.DecodeError) as error:
-            answer.fail(str(error))
+            respond.fail(str(error))
 
 
-def mend(blobs: BlobStore, digests: Set[str], exchange: BlobExchange | None) -> None:
-    """Forget those that are damaged, so that the next submission or another controller can bring them again."""
+def repair_blobs(blobs: BlobStore, digests: Set[str], blob_sync: BlobSync | None) -> None:
+    """Delete those of the given blobs that are corrupt, and refetch them from other controllers.
+
+    A later submission of the same content also restores a deleted blob.
+    """
     try:
         blobs.delete_damaged(digests)
     except StorageError as error:
         log.error("cannot repair damaged job scripts and environments", reason=str(error))
-    if exchange is not None:
-        exchange.bring_these(digests)
+    if blob_sync is not None:
+        blob_sync.fetch(digests)

@@ -1,7 +1,8 @@
-"""The two functions of burst_buffer.lua that a client waits for: the look at a new job, and `scontrol show bbstat`.
+"""The burst_buffer.lua calls that a client waits for: job validation and `scontrol show bbstat`.
 
-They run in front of the managers, as job submit plugins do, and nothing of them is replicated. A connection handler
-waits for its own call, which has a keeper of its own and a time limit. So many run at once; who comes then is told so.
+Like job submit plugins, they run before the request reaches a manager and are not replicated. Each call has its own
+script runner process and a time limit, and the connection handler waits for it. Calls beyond the concurrency limit are
+rejected.
 """
 
 from __future__ import annotations
@@ -12,107 +13,135 @@ import structlog
 
 from actors.net.user_pool import UserPool
 from actors.programs import buffers
-from actors.programs.runner import Ended, Keeper, KeeperGone
-from flurm.bridge.buffers.calls import MOST_TOLD, Answered, Asked, of_job
-from flurm.bridge.calls import Answer, Call
+from actors.programs.runner import ProgramResult, ScriptdClient, ScriptdExited
+from flurm.bridge.buffers.calls import MAX_ERROR_LENGTH, ScriptCall, ScriptResult, build_job_call
+from flurm.bridge.calls import ManagerCall, RpcResponse
 from flurm.bridge.context import Context
-from flurm.core.buffers.stages import terms_of
+from flurm.core.buffers.stages import get_buffer_settings
 from flurm.core.commands import SetCrontab, SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs import acceptance, arrays, entitlement
-from flurm.core.records.buffers import PLUGIN, Function
+from flurm.core.records.buffers import PLUGIN, BufferFunction
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
 from protocol.constants import MessageType
 from protocol.messages import BurstBufferStatusRequest, BurstBufferStatusResponse
 
-__all__ = ["BufferScript", "has_a_say"]
+__all__ = ["BurstBufferScript", "needs_burst_buffer_script"]
 
-MOST_SUBMISSIONS, MOST_STATUSES = 16, 4
+MAX_SUBMIT_CALLS, MAX_STATUS_CALLS = 16, 4
 GRACE_S = 5
-"""For a keeper to start, and to tell that it has killed."""
+"""Extra time for the script runner to start, and to report that it has killed the script."""
 
 log = structlog.get_logger(__name__)
 
 
-def has_a_say(record: object, call: object) -> bool:
-    """Whether the script is asked before a request is carried out, at a site that has one."""
-    return isinstance(record, BurstBufferStatusRequest) or bool(_submissions(call))
+def needs_burst_buffer_script(record: object, call: object) -> bool:
+    """Return whether a request must go through burst_buffer.lua, if the site has one."""
+    return isinstance(record, BurstBufferStatusRequest) or bool(_burst_buffer_submissions(call))
 
 
-def _submissions(call: object) -> list[SubmitJob]:
-    command = call.command if isinstance(call, Call) else None
-    every = [job for _, job in command.entries] if isinstance(command, SetCrontab) else [command]
-    return [each for each in every if isinstance(each, SubmitJob) and each.spec.buffer_bytes is not None]
+def _burst_buffer_submissions(call: object) -> list[SubmitJob]:
+    """Return the job submissions in a call that request a burst buffer, including crontab entries."""
+    command = call.command if isinstance(call, ManagerCall) else None
+    commands = [job for _, job in command.entries] if isinstance(command, SetCrontab) else [command]
+    return [item for item in commands if isinstance(item, SubmitJob) and item.spec.buffer_bytes is not None]
 
 
-class BufferScript:
-    """Shared by all handlers."""
+class BurstBufferScript:
+    """A concurrency-limited caller of burst_buffer.lua, shared by all connection handlers."""
 
     def __init__(self) -> None:
-        self._submissions = UserPool(MOST_SUBMISSIONS)
-        self._statuses = UserPool(MOST_STATUSES)
+        self._submit_slots = UserPool(MAX_SUBMIT_CALLS)
+        self._status_slots = UserPool(MAX_STATUS_CALLS)
 
-    def ask(self, record: object, call: object, context: Context) -> Answer | Rejected | None:
-        """What its sender is told in place of what the request has come to; None where that stands."""
+    def intercept(self, record: object, call: object, context: Context) -> RpcResponse | Rejected | None:
+        """Run the script for a request and return a status response or a rejection, or None to proceed."""
         is_status = isinstance(record, BurstBufferStatusRequest)
-        places = self._statuses if is_status else self._submissions
-        if not places.acquire(context.uid):
+        slots = self._status_slots if is_status else self._submit_slots
+        if not slots.acquire(context.uid):
             return Rejected(Refusal.MAX_JOBS)
         try:
             if isinstance(record, BurstBufferStatusRequest):
-                return _status(record, context)
-            assert isinstance(call, Call)
-            brought = getattr(call.command, "blobs", {})
-            return next(filter(None, (_refusal(each, brought, context) for each in _submissions(call))), None)
+                return _get_status(record, context)
+            assert isinstance(call, ManagerCall)
+            blobs = getattr(call.command, "blobs", {})
+            return next(
+                filter(
+                    None, (_validate_job(submission, blobs, context) for submission in _burst_buffer_submissions(call))
+                ),
+                None,
+            )
         finally:
-            places.release(context.uid)
+            slots.release(context.uid)
 
 
-def _status(request: BurstBufferStatusRequest, context: Context) -> Answer:
-    asked = Asked(Function.GET_STATUS, (str(context.uid), str(context.gid), *(each or "" for each in request.argv)))
-    answer, _ = _called(asked, terms_of(context.cluster).other_s, context)
-    text = f"Error running {Function.GET_STATUS}\n" if answer.has_failed else answer.text
+def _get_status(request: BurstBufferStatusRequest, context: Context) -> RpcResponse:
+    """Run the script's status function and build the response to `scontrol show bbstat`."""
+    script_call = ScriptCall(
+        BufferFunction.GET_STATUS, (str(context.uid), str(context.gid), *(arg or "" for arg in request.argv))
+    )
+    response, _ = _call_script(script_call, get_buffer_settings(context.cluster).other_s, context)
+    text = f"Error running {BufferFunction.GET_STATUS}\n" if response.has_failed else response.text
     return MessageType.RESPONSE_BURST_BUFFER_STATUS, BurstBufferStatusResponse(text)
 
 
-def _refusal(command: SubmitJob, brought: dict[str, bytes], context: Context) -> Rejected | None:
-    """The script sees the job as it would be, with the id that is next. Of its errors users are told nothing."""
+def _validate_job(command: SubmitJob, blobs: dict[str, bytes], context: Context) -> Rejected | None:
+    """Run the script's validation function on a submission, and return a rejection or None.
+
+    The script sees the job as it would be created, with the next job ID. Errors in the script itself are not shown to
+    the user.
+    """
     cluster = context.cluster
-    if (refusal := acceptance.check_rules(cluster, command)) is not None:
+    if (refusal := acceptance.check_basic_rules(cluster, command)) is not None:
         return refusal
-    spec, job_id = entitlement.completed(cluster, command.spec), cluster.next_job_id
+    spec, job_id = entitlement.resolve_spec(cluster, command.spec), cluster.next_job_id
     array = None if command.array is None else arrays.new_array(job_id, command.array)
     job = Job(job_id, spec, command.script, array=array, partition=spec.partitions[0], submit_s=context.now_s)
-    asked = of_job(Function.JOB_PROCESS, job, cluster, lambda digest: brought.get(digest) or context.read_blob(digest))
-    answer, has_returned = _called(asked, terms_of(cluster).validate_s, context)
-    if not answer.has_failed:
+    script_call = build_job_call(
+        BufferFunction.JOB_PROCESS, job, cluster, lambda digest: blobs.get(digest) or context.read_blob(digest)
+    )
+    response, has_returned = _call_script(script_call, get_buffer_settings(cluster).validate_s, context)
+    if not response.has_failed:
         return None
-    text = f"{PLUGIN}: {answer.text[:MOST_TOLD]}" if has_returned and answer.text else None
+    text = f"{PLUGIN}: {response.text[:MAX_ERROR_LENGTH]}" if has_returned and response.text else None
     return Rejected(Refusal.INVALID_BURST_BUFFER_REQUEST, text)
 
 
-def _called(asked: Asked, limit_s: int, context: Context) -> tuple[Answered, bool]:
-    """No longer than a client waits."""
+def _call_script(script_call: ScriptCall, limit_s: int, context: Context) -> tuple[ScriptResult, bool]:
+    """Call a script function, waiting at most MessageTimeout.
+
+    Return its response and whether the function returned normally.
+    """
     limit_s = min(limit_s or context.config.message_timeout, context.config.message_timeout)
     try:
-        ended = _run(buffers.order_of(asked, 0, limit_s, context.cluster, context.config), limit_s + GRACE_S)
+        result = _run_in_scriptd(
+            buffers.build_run_request(script_call, 0, limit_s, context.cluster, context.config), limit_s + GRACE_S
+        )
     except OSError as error:
-        ended = Ended(0, error=str(error))
-    answer, has_returned = buffers.answered(asked.function, None, ended.answer, ended.status, ended.error)
+        result = ProgramResult(0, error=str(error))
+    response, has_returned = buffers.parse_call_result(
+        script_call.function, None, result.answer, result.status, result.error
+    )
     if not has_returned:
-        log.error("burst buffer script failed", program=asked.function.value, reason=answer.text, printed=ended.output)
-    return answer, has_returned
+        log.error(
+            "burst buffer script failed",
+            program=script_call.function.value,
+            reason=response.text,
+            printed=result.output,
+        )
+    return response, has_returned
 
 
-def _run(order: dict[str, object], patience_s: int) -> Ended:
-    told: SimpleQueue[Ended | KeeperGone] = SimpleQueue()
-    keeper = Keeper(0, told.put)
+def _run_in_scriptd(request: dict[str, object], timeout_s: int) -> ProgramResult:
+    """Run one program in a new script runner process and wait for the result."""
+    results: SimpleQueue[ProgramResult | ScriptdExited] = SimpleQueue()
+    scriptd = ScriptdClient(0, results.put)
     try:
-        keeper.begin(order)
-        ended = told.get(timeout=patience_s)
+        scriptd.begin(request)
+        result = results.get(timeout=timeout_s)
     except Empty:
-        return Ended(0, error="the script runner process does not respond")
+        return ProgramResult(0, error="the script runner process does not respond")
     finally:
-        keeper.close()
-    return ended if isinstance(ended, Ended) else Ended(0, error="the script runner process exited")
+        scriptd.close()
+    return result if isinstance(result, ProgramResult) else ProgramResult(0, error="the script runner process exited")

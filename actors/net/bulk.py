@@ -1,4 +1,4 @@
-"""Snapshots on their way to members that are too far behind for the log: read piece by piece beside everything else."""
+"""Sends Raft snapshots, chunk by chunk in the background, to members that are too far behind for the log."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from flurm.raft.messages import InstallSnapshot
 from flurm.storage.errors import StorageError
 from flurm.storage.layout import Store
 
-PIECE_BYTES = 512 * 1024
+CHUNK_BYTES = 512 * 1024
 
 log = structlog.get_logger(__name__)
 
 
 def send_chunk(effect: SendChunk, member: str, store: Store, peers: Any) -> None:
-    """Read the piece that `effect` asks for and send it; one that cannot be read is asked for again later."""
+    """Read and send the snapshot chunk that `effect` requests. Raft requests an unreadable chunk again later."""
     try:
-        piece = store.read_chunk(effect.index, effect.offset, PIECE_BYTES)
+        chunk = store.read_chunk(effect.index, effect.offset, CHUNK_BYTES)
     except StorageError as error:
         log.error("cannot read the Raft snapshot to send it to another controller", to=effect.to, reason=str(error))
         return
@@ -28,12 +28,12 @@ def send_chunk(effect: SendChunk, member: str, store: Store, peers: Any) -> None
         InstallSnapshot(
             sender=member,
             term=effect.term,
-            index=piece.snapshot.index,
-            index_term=piece.snapshot.term,
-            configuration=piece.snapshot.configuration or effect.configuration,
-            offset=piece.offset,
-            data=piece.data,
-            done=piece.done,
+            index=chunk.snapshot.index,
+            index_term=chunk.snapshot.term,
+            configuration=chunk.snapshot.configuration or effect.configuration,
+            offset=chunk.offset,
+            data=chunk.data,
+            done=chunk.done,
             round=effect.round,
         ),
     )

@@ -1,16 +1,11 @@
-"""A socket at which the users of this machine get credentials, and have those of others checked.
+"""Base class for the Unix sockets on which local users create and verify credentials.
 
-One thread serves all connections: a request is small, and answering it costs some ten microseconds. Who asks is what
-the kernel says of the peer. A connection has `patience_s` for its request and the answer; there are at most
-`max_connections` at a time, and when one more comes the oldest goes of the user who has most. What a peer does wrong
-closes its connection and is counted. An answer that needs the name service is put off (`NotYet`): others are served
-meanwhile, and the wait is not held against the connection.
+One thread serves all connections, because a request is small and takes tens of microseconds. The kernel identifies the
+client. Each connection has `timeout_s` for its request and response, and at most `max_connections` are open at a time.
+A client error closes the connection and is counted.
 
-A socket at which somebody answers is left alone (`SocketInUse`); one that a dead process left behind is replaced, under
-a lock, so that of several daemons that start together one serves. Nobody but the daemon's user can open the lock. Where
-others may write to the directory there is no socket, as with munged: they could put one of their own in its place, and
-would be believed. Like the `Listener` it belongs to the application: whatever is restarted inside the tree, clients
-keep their credentials.
+Like the `Listener`, the socket belongs to the application, so restarts within the supervision tree do not affect
+clients.
 """
 
 from __future__ import annotations
@@ -36,129 +31,143 @@ import structlog
 
 from actors.net.peer_credentials import peer_credentials
 from flurm.portable.files import chmod_socket
-from flurm.portable.sockets import LONGEST_PATH, NO_SIGNAL
-from flurm.threads import helper
-from protocol.auth.collecting import Collector
+from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES, NO_SIGNAL
+from flurm.threads import background_thread
+from protocol.auth.collecting import SingleMessageReader
 from protocol.errors import DecodeError
 
-__all__ = ["CredentialSocket", "NotASocket", "NotSafe", "NotYet", "PathTooLong", "Peer", "SocketInUse"]
+__all__ = [
+    "CredentialSocket",
+    "LookupPendingError",
+    "NotASocketError",
+    "PeerProcess",
+    "SocketInUseError",
+    "SocketPathTooLongError",
+    "UnsafeSocketPathError",
+]
 
 MAX_CONNECTIONS = 256
-PATIENCE_S = 3.0
+TIMEOUT_S = 3.0
 BACKLOG = 256
 
-_READ = 65_536
+_RECV_BYTES = 65_536
 _TICK_S = 0.5
 _SO_PEERGROUPS = 59
-_LONGEST_OPTION = 1024
-"""Python asks for no more; 256 groups."""
+_MAX_SOCKOPT_BYTES = 1024
+"""The most that Python's getsockopt can read, enough for 256 groups."""
 
 log = structlog.get_logger(__name__)
 
-MALFORMED, TRUNCATED, TIMED_OUT, DISPLACED, FAILED = DROPPED = (
+MALFORMED, TRUNCATED, TIMED_OUT, DISPLACED, FAILED = DROP_REASONS = (
     "malformed", "truncated", "timed_out", "displaced", "failed",
 )  # fmt: skip
-"""Not a request; ended inside one; took too long; went to make room for others; a fault of ours."""
+"""Why a connection was dropped: invalid request, incomplete request, timeout, eviction, internal error."""
 
 
-class SocketInUse(Exception):
-    """Somebody answers there."""
+class SocketInUseError(Exception):
+    """Another process is listening on the socket path."""
 
 
-class NotASocket(Exception):
-    """Something else lies at the path."""
+class NotASocketError(Exception):
+    """The socket path is occupied by another type of file."""
 
 
-class NotSafe(Exception):
-    """Others could put a socket of their own there."""
+class UnsafeSocketPathError(Exception):
+    """Other users could replace the socket with their own."""
 
 
-class PathTooLong(Exception):
-    """No unix socket can have this path."""
+class SocketPathTooLongError(Exception):
+    """The path exceeds the length limit for Unix sockets."""
 
 
-class NotYet(Exception):
-    """Ask again when `awaited` is done."""
+class LookupPendingError(Exception):
+    """The request needs a name service lookup and must be retried when `future` completes.
 
-    def __init__(self, awaited: Future[Any]) -> None:
-        self.awaited = awaited
+    Other clients are served in the meantime, and the wait does not count toward the connection's timeout.
+    """
 
-
-class Counters(msgspec.Struct):
-    """What the socket has seen: answers by request and error name, connections without an answer by why."""
-
-    answers: dict[tuple[str, str], int] = msgspec.field(default_factory=dict)
-    dropped: dict[str, int] = msgspec.field(default_factory=lambda: dict.fromkeys(DROPPED, 0))
+    def __init__(self, future: Future[Any]) -> None:
+        self.future = future
 
 
-class Peer:
-    """The process at the other end, as it was when it connected."""
+class CredentialSocketStats(msgspec.Struct):
+    """Counts of responses by request and error name, and of dropped connections by reason."""
+
+    responses: dict[tuple[str, str], int] = msgspec.field(default_factory=dict)
+    dropped: dict[str, int] = msgspec.field(default_factory=lambda: dict.fromkeys(DROP_REASONS, 0))
+
+
+class PeerProcess:
+    """The PID, UID and GID of the client process at the time it connected."""
 
     def __init__(self, connection: socket.socket) -> None:
         self._connection = connection
         self.pid, self.uid, self.gid = peer_credentials(connection)
 
     def groups(self) -> frozenset[int]:
-        """Its group and the supplementary ones; where those are too many, the ones that its user should have."""
+        """Return the process's primary and supplementary groups, or its user's groups if it has too many."""
         try:
-            data = self._connection.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _LONGEST_OPTION)
+            data = self._connection.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _MAX_SOCKOPT_BYTES)
         except OSError:
             return frozenset(os.getgrouplist(pwd.getpwuid(self.uid).pw_name, self.gid))
-        return frozenset((self.gid, *(number for (number,) in struct.iter_unpack("I", data))))
+        return frozenset((self.gid, *(gid for (gid,) in struct.iter_unpack("I", data))))
 
 
-class _Conversation:
-    """One connection: its `request` comes in, something may be `awaited`, then `outgoing` goes out."""
+class _ClientSession:
+    """The state of one connection: its request, a pending lookup if any, and the unsent response."""
 
-    __slots__ = ("awaited", "deadline_s", "outgoing", "peer", "reader", "request", "socket")
+    __slots__ = ("deadline_s", "future", "outgoing", "peer", "reader", "request", "socket")
 
-    def __init__(self, connection: socket.socket, reader: Collector, patience_s: float) -> None:
+    def __init__(self, connection: socket.socket, reader: SingleMessageReader, timeout_s: float) -> None:
         self.socket = connection
-        self.peer = Peer(connection)
+        self.peer = PeerProcess(connection)
         self.reader = reader
         self.request: bytes | None = None
-        self.awaited: Future[Any] | None = None
+        self.future: Future[Any] | None = None
         self.outgoing: memoryview | None = None
-        self.deadline_s = time.monotonic() + patience_s
+        self.deadline_s = time.monotonic() + timeout_s
 
 
 class CredentialSocket(ABC):
-    """Serves `path` until `close`. Raises SocketInUse, NotASocket, NotSafe, PathTooLong, OSError."""
+    """A credential server that listens on the Unix socket `path` until it is closed.
+
+    The constructor raises SocketInUseError, NotASocketError, UnsafeSocketPathError, SocketPathTooLongError or OSError.
+    """
 
     NAME: str
-    """What people call it."""
+    """The service name used in log messages."""
 
-    def __init__(self, path: str, *, max_connections: int = MAX_CONNECTIONS, patience_s: float = PATIENCE_S) -> None:
+    def __init__(self, path: str, *, max_connections: int = MAX_CONNECTIONS, timeout_s: float = TIMEOUT_S) -> None:
         self.path = path
-        self.counters = Counters()
-        self._most = max_connections
-        self._patience_s = patience_s
-        self._conversations: dict[int, _Conversation] = {}
+        self.counters = CredentialSocketStats()
+        self._max_connections = max_connections
+        self._timeout_s = timeout_s
+        self._sessions: dict[int, _ClientSession] = {}
         self._socket = _bind(path)
         self._inode = Path(path).stat().st_ino
         self._selector = selectors.DefaultSelector()
-        self._wake, self._waker = socket.socketpair()
-        self._waker.setblocking(False)
+        self._wakeup_reader, self._wakeup_writer = socket.socketpair()
+        self._wakeup_writer.setblocking(False)
         self._selector.register(self._socket, selectors.EVENT_READ)
-        self._selector.register(self._wake, selectors.EVENT_READ)
+        self._selector.register(self._wakeup_reader, selectors.EVENT_READ)
         self._closed = False
-        self._thread = helper(f"serves the {self.NAME} socket", self._serve)
+        self._thread = background_thread(f"serves the {self.NAME} socket", self._serve)
         self._thread.start()
 
     @abstractmethod
-    def reader(self) -> Collector:
-        """For the request of a new connection."""
+    def make_reader(self) -> SingleMessageReader:
+        """Create the parser that assembles a new connection's request."""
 
     @abstractmethod
-    def answer(self, request: bytes, peer: Peer) -> bytes:
-        """What is said to it. Raises DecodeError, NotYet."""
+    def handle_request(self, request: bytes, peer: PeerProcess) -> bytes:
+        """Return the encoded response to a request. Raises DecodeError or LookupPendingError."""
 
-    def waiting(self) -> int:
-        """Connections that have no answer yet."""
-        return len(self._conversations)
+    def connection_count(self) -> int:
+        """Return the number of connections that have not been answered yet."""
+        return len(self._sessions)
 
     def close(self) -> None:
-        """Stop serving and remove the socket, unless somebody else has replaced it."""
+        """Stop serving and remove the socket file, unless another process has replaced it."""
         if self._closed:
             return
         self._closed = True
@@ -167,38 +176,38 @@ class CredentialSocket(ABC):
         with contextlib.suppress(OSError):
             if Path(self.path).stat().st_ino == self._inode:
                 Path(self.path).unlink()
-        for conversation in list(self._conversations.values()):
-            self._end(conversation)
-        for each in (self._socket, self._wake, self._waker, self._selector):
-            each.close()
+        for session in list(self._sessions.values()):
+            self._close_session(session)
+        for resource in (self._socket, self._wakeup_reader, self._wakeup_writer, self._selector):
+            resource.close()
 
     def _serve(self) -> None:
         while not self._closed:
-            for key, _ in self._selector.select(_TICK_S if self._conversations else None):
+            for key, _ in self._selector.select(_TICK_S if self._sessions else None):
                 if key.fileobj is self._socket:
                     self._accept()
-                elif key.fileobj is self._wake:
-                    self._take_up()
+                elif key.fileobj is self._wakeup_reader:
+                    self._resume_deferred()
                 else:
-                    self._proceed(key.data)
-            self._sweep()
+                    self._advance(key.data)
+            self._drop_expired()
 
     def _wake_up(self) -> None:
-        with contextlib.suppress(OSError):  # it has enough to wake it, or is closed
-            self._waker.send(b"x")
+        with contextlib.suppress(OSError):  # A wakeup is already pending, or the socket is closed.
+            self._wakeup_writer.send(b"x")
 
-    def _take_up(self) -> None:
-        """Go on with those who were put off and need wait no longer."""
-        self._wake.recv(_READ)
-        for conversation in list(self._conversations.values()):
-            if (awaited := conversation.awaited) is None or not awaited.done():
+    def _resume_deferred(self) -> None:
+        """Resume the connections whose name service lookup has completed."""
+        self._wakeup_reader.recv(_RECV_BYTES)
+        for session in list(self._sessions.values()):
+            if (future := session.future) is None or not future.done():
                 continue
-            if awaited.exception():
-                self._drop(conversation, FAILED, repr(awaited.exception()))
+            if future.exception():
+                self._drop(session, FAILED, repr(future.exception()))
                 continue
-            conversation.awaited, conversation.deadline_s = None, time.monotonic() + self._patience_s
-            self._selector.register(conversation.socket, selectors.EVENT_READ, conversation)
-            self._proceed(conversation)
+            session.future, session.deadline_s = None, time.monotonic() + self._timeout_s
+            self._selector.register(session.socket, selectors.EVENT_READ, session)
+            self._advance(session)
 
     def _accept(self) -> None:
         try:
@@ -207,109 +216,110 @@ class CredentialSocket(ABC):
             return
         except OSError as error:
             log.warning(f"{self.NAME.lower()} socket: accept failed", reason=str(error))
-            self._displace()
+            self._evict_one()
             return
         connection.setblocking(False)
-        if len(self._conversations) >= self._most:
-            self._displace()
-        conversation = _Conversation(connection, self.reader(), self._patience_s)
-        self._conversations[connection.fileno()] = conversation
-        self._selector.register(connection, selectors.EVENT_READ, conversation)
-        self._proceed(conversation)
+        if len(self._sessions) >= self._max_connections:
+            self._evict_one()
+        session = _ClientSession(connection, self.make_reader(), self._timeout_s)
+        self._sessions[connection.fileno()] = session
+        self._selector.register(connection, selectors.EVENT_READ, session)
+        self._advance(session)
 
-    def _proceed(self, conversation: _Conversation) -> None:
-        """Go as far with a connection as it goes now."""
+    def _advance(self, session: _ClientSession) -> None:
+        """Read, handle and respond on a connection as far as possible without blocking."""
         try:
-            if conversation.request is None:
-                self._receive(conversation)
-            if conversation.request is not None and conversation.outgoing is None:
-                self._answer(conversation.request, conversation)
-            if conversation.outgoing is not None:
-                self._send(conversation)
+            if session.request is None:
+                self._receive(session)
+            if session.request is not None and session.outgoing is None:
+                self._prepare_response(session.request, session)
+            if session.outgoing is not None:
+                self._send(session)
         except (BlockingIOError, InterruptedError):
             pass
         except DecodeError as error:
-            self._drop(conversation, MALFORMED, str(error))
+            self._drop(session, MALFORMED, str(error))
         except OSError as error:
-            self._drop(conversation, TRUNCATED, error.strerror or str(error))
+            self._drop(session, TRUNCATED, error.strerror or str(error))
 
-    def _receive(self, conversation: _Conversation) -> None:
-        data = conversation.socket.recv(_READ)
+    def _receive(self, session: _ClientSession) -> None:
+        data = session.socket.recv(_RECV_BYTES)
         if not data:
-            if conversation.reader.pending:
+            if session.reader.buffered_bytes:
                 self._drop(
-                    conversation,
+                    session,
                     TRUNCATED,
-                    f"the client closed the connection after {conversation.reader.pending} bytes of an incomplete "
+                    f"the client closed the connection after {session.reader.buffered_bytes} bytes of an incomplete "
                     "request",
                 )
             else:
-                self._end(conversation)
+                self._close_session(session)
             return
-        conversation.request = conversation.reader.feed(data)
+        session.request = session.reader.feed(data)
 
-    def _answer(self, request: bytes, conversation: _Conversation) -> None:
+    def _prepare_response(self, request: bytes, session: _ClientSession) -> None:
+        """Build the response to a complete request, or defer the connection until its lookup completes."""
         try:
-            conversation.outgoing = memoryview(self.answer(request, conversation.peer))
+            session.outgoing = memoryview(self.handle_request(request, session.peer))
         except DecodeError:
             raise
-        except NotYet as put_off:
-            conversation.awaited = put_off.awaited
-            self._selector.unregister(conversation.socket)
-            put_off.awaited.add_done_callback(lambda _: self._wake_up())
+        except LookupPendingError as pending:
+            session.future = pending.future
+            self._selector.unregister(session.socket)
+            pending.future.add_done_callback(lambda _: self._wake_up())
             return
         except Exception as error:
             log.exception(f"{self.NAME.lower()} socket: request failed")
-            self._drop(conversation, FAILED, repr(error))
+            self._drop(session, FAILED, repr(error))
             return
-        self._selector.modify(conversation.socket, selectors.EVENT_WRITE, conversation)
+        self._selector.modify(session.socket, selectors.EVENT_WRITE, session)
 
-    def _send(self, conversation: _Conversation) -> None:
-        assert conversation.outgoing is not None
-        sent = conversation.socket.send(conversation.outgoing, NO_SIGNAL)
-        conversation.outgoing = conversation.outgoing[sent:]
-        if not conversation.outgoing:
-            self._end(conversation)
+    def _send(self, session: _ClientSession) -> None:
+        assert session.outgoing is not None
+        sent = session.socket.send(session.outgoing, NO_SIGNAL)
+        session.outgoing = session.outgoing[sent:]
+        if not session.outgoing:
+            self._close_session(session)
 
-    def _sweep(self) -> None:
-        """Drop who has been at it for too long."""
+    def _drop_expired(self) -> None:
+        """Drop the connections that are past their deadline."""
         now_s = time.monotonic()
-        for conversation in list(self._conversations.values()):
-            if conversation.awaited is None and conversation.deadline_s <= now_s:
-                self._drop(
-                    conversation, TIMED_OUT, f"the credential request did not complete within {self._patience_s:g} s"
-                )
+        for session in list(self._sessions.values()):
+            if session.future is None and session.deadline_s <= now_s:
+                self._drop(session, TIMED_OUT, f"the credential request did not complete within {self._timeout_s:g} s")
 
-    def _displace(self) -> None:
-        waiting = self._conversations.values()
-        if waiting:
-            ((crowd, _),) = Counter(each.peer.uid for each in waiting).most_common(1)
-            oldest = next(each for each in waiting if each.peer.uid == crowd)
-            self._drop(oldest, DISPLACED, f"the limit of {self._most} waiting connections was reached")
+    def _evict_one(self) -> None:
+        """Drop the oldest connection of the user who has the most connections."""
+        sessions = self._sessions.values()
+        if sessions:
+            ((busiest_uid, _),) = Counter(session.peer.uid for session in sessions).most_common(1)
+            oldest = next(session for session in sessions if session.peer.uid == busiest_uid)
+            self._drop(oldest, DISPLACED, f"the limit of {self._max_connections} waiting connections was reached")
 
-    def _drop(self, conversation: _Conversation, kind: str, reason: str) -> None:
+    def _drop(self, session: _ClientSession, kind: str, reason: str) -> None:
         self.counters.dropped[kind] += 1
-        peer = conversation.peer
+        peer = session.peer
         log.info(f"{self.NAME.lower()} connection dropped", uid=peer.uid, pid=peer.pid, kind=kind, reason=reason)
-        self._end(conversation)
+        self._close_session(session)
 
-    def _end(self, conversation: _Conversation) -> None:
-        if self._conversations.pop(conversation.socket.fileno(), None) is not None and conversation.awaited is None:
-            self._selector.unregister(conversation.socket)
-        conversation.socket.close()
+    def _close_session(self, session: _ClientSession) -> None:
+        if self._sessions.pop(session.socket.fileno(), None) is not None and session.future is None:
+            self._selector.unregister(session.socket)
+        session.socket.close()
 
 
 def _bind(path: str) -> socket.socket:
-    """A listening socket at `path` that everybody may connect to, in a directory that everybody may enter."""
-    if len(os.fsencode(path)) > LONGEST_PATH:
-        raise PathTooLong(f"socket path {path} is longer than {LONGEST_PATH} bytes")
+    """Create a listening socket at `path` that all users can connect to, creating its directory if needed."""
+    if len(os.fsencode(path)) > MAX_SOCKET_PATH_BYTES:
+        raise SocketPathTooLongError(f"socket path {path} is longer than {MAX_SOCKET_PATH_BYTES} bytes")
     directory = Path(path).parent
     if not directory.exists():
         directory.mkdir(parents=True)
         directory.chmod(0o755)
-    _check_writers(directory)
+    _check_not_world_writable(directory)
+    # The lock ensures that only one of several daemons that start together serves the socket.
     with _locked(Path(f"{path}.flurm-lock")):
-        _make_way(path)
+        _remove_stale_socket(path)
         bound = socket.socket(socket.AF_UNIX)
         try:
             bound.setblocking(False)
@@ -322,14 +332,14 @@ def _bind(path: str) -> socket.socket:
     return bound
 
 
-def _make_way(path: str) -> None:
-    """Remove the socket of a process that is no more."""
+def _remove_stale_socket(path: str) -> None:
+    """Remove a socket left by a dead process. Raise if the path is in use or is not a socket."""
     try:
         mode = os.lstat(path).st_mode
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise NotASocket(f"{path} is not a socket")
+        raise NotASocketError(f"{path} is not a socket")
     with socket.socket(socket.AF_UNIX) as probe:
         probe.settimeout(1.0)
         try:
@@ -337,49 +347,57 @@ def _make_way(path: str) -> None:
         except ConnectionRefusedError:
             Path(path).unlink()
         except TimeoutError as error:
-            raise SocketInUse(f"another process is listening on {path} but does not accept connections") from error
+            raise SocketInUseError(f"another process is listening on {path} but does not accept connections") from error
         else:
-            raise SocketInUse(f"another process is already listening on {path}")
+            raise SocketInUseError(f"another process is already listening on {path}")
 
 
-def _check_writers(directory: Path) -> None:
-    """Raises NotSafe where everybody may rename what lies on the way to the socket."""
-    ways = (directory.absolute(), directory.resolve())  # as it is written, and where links lead
-    for each in {above for way in ways for above in (way, *way.parents)}:
-        mode = each.stat().st_mode
+def _check_not_world_writable(directory: Path) -> None:
+    """Raise UnsafeSocketPathError if any user could rename a component of the socket's path.
+
+    munged makes the same check, because clients would trust a substituted socket.
+    """
+    paths = (directory.absolute(), directory.resolve())  # As written, and with symlinks resolved.
+    for ancestor in {parent for path in paths for parent in (path, *path.parents)}:
+        mode = ancestor.stat().st_mode
         if mode & stat.S_IWOTH and not mode & stat.S_ISVTX:
-            raise NotSafe(f"directory {each} is world-writable, so it is not safe for a credential socket")
+            raise UnsafeSocketPathError(
+                f"directory {ancestor} is world-writable, so it is not safe for a credential socket"
+            )
 
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Hold the lock file at `path`, which is there only meanwhile."""
-    while (handle := _lock(path)) is None:
+    """Hold a lock file at `path` that only this user can open, and remove it afterwards."""
+    while (fd := _try_lock(path)) is None:
         pass
     try:
         yield
     finally:
         path.unlink()
-        os.close(handle)
+        os.close(fd)
 
 
-def _lock(path: Path) -> int | None:
-    """A descriptor of the locked file; None where it has gone meanwhile, or had to: who had it before us has removed
-    it, or others can open it too. Raises OSError."""
+def _try_lock(path: Path) -> int | None:
+    """Lock the file at `path` and return its descriptor, or None if the caller must retry.
+
+    A retry is needed if the previous holder removed the file, or if it had to be removed because other users could open
+    it. Raises OSError.
+    """
     try:
-        handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     except PermissionError:
         if not path.exists():
             raise
         path.unlink(missing_ok=True)
         return None
-    mine = os.fstat(handle)
-    if mine.st_uid != os.geteuid() or mine.st_mode & 0o077:
+    opened = os.fstat(fd)
+    if opened.st_uid != os.geteuid() or opened.st_mode & 0o077:
         path.unlink(missing_ok=True)
     else:
-        fcntl.flock(handle, fcntl.LOCK_EX)
+        fcntl.flock(fd, fcntl.LOCK_EX)
     with contextlib.suppress(FileNotFoundError):
-        if os.path.samestat(path.lstat(), mine):
-            return handle
-    os.close(handle)
+        if os.path.samestat(path.lstat(), opened):
+            return fd
+    os.close(fd)
     return None

@@ -1,37 +1,37 @@
-"""File descriptors: how many connections a daemon may hold so that enough are left for everything else it does.
+"""Limits a daemon's connections so that enough file descriptors remain for its other work.
 
-Whoever can connect can use up descriptors, and a process without any can neither write its log nor answer. The soft
-limit is raised for the connections that are configured; where the hard limit forbids that, there are fewer of them.
+Any client can consume descriptors, and a process that has none left can neither write its log nor respond. The soft
+limit is raised to fit the configured connections. If the hard limit prevents that, fewer connections are allowed.
 """
 
 from __future__ import annotations
 
 import resource
 
-RESERVED = 512
-"""For the log, blobs, handlers with their epolls and connections, agents, the HTTP server."""
-FEWEST = 64
-"""With fewer a controller does not get as far as to say what it lacks."""
+RESERVED_FDS = 512
+"""Kept for the log, blobs, handlers with their epoll instances and connections, agents and the HTTP server."""
+MIN_FDS = 64
+"""With fewer descriptors, a controller fails before it can report the shortage."""
 
 
-def are_too_few() -> bool:
-    """Whether the hard limit leaves no room for a controller."""
-    return 0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[1] < FEWEST
+def is_fd_limit_too_low() -> bool:
+    """Return whether the hard limit on open files is too low to run a controller."""
+    return 0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[1] < MIN_FDS
 
 
-def make_room(connections: int) -> int:
-    """Raise the soft limit of open files for so many idle connections; returns how many there may be."""
+def raise_fd_limit(connections: int) -> int:
+    """Raise the soft limit on open files to fit `connections` idle connections, and return how many fit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = connections + RESERVED
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        soft = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    needed = connections + RESERVED_FDS
+    if soft != resource.RLIM_INFINITY and soft < needed:
+        soft = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    return room(connections)
+    return allowed_connections(connections)
 
 
-def room(connections: int) -> int:
-    """How many of so many idle connections there may be under the limit as it is."""
+def allowed_connections(connections: int) -> int:
+    """Return how many of `connections` idle connections fit under the current limit on open files."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return connections
-    return max(min(connections, soft - RESERVED), min(connections, soft // 4))
+    return max(min(connections, soft - RESERVED_FDS), min(connections, soft // 4))

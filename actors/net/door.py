@@ -1,12 +1,11 @@
-"""The door: how many requests may wait for a manager at a time, and what happens to one more.
+"""Admission control: limits how many requests wait for a manager at the same time.
 
-Handlers are a bounded pool. If all of them waited for commits, there would be nobody left to answer reads, or to tell a
-client that the controller is busy. So some are kept free: no more than `most` requests wait inside. One more waits a
-moment for a place, which is all it takes while the controller is merely busy. Where requests inside stand still, it is
-turned away at once: `Overloaded`, which the client is told in Slurm's terms and tries again. What is turned away has
-not been carried out.
+The handler pool is bounded. If every handler waited for a commit, none could serve reads or report that the controller
+is busy. A request over the limit waits briefly for a slot, which is enough under ordinary load. If the admitted
+requests are stalled, it is rejected immediately with `Overloaded`. A rejected request has not been executed, and the
+client gets a Slurm error that makes it retry.
 
-The places are a `UserPool`, so a reserve beyond `most` stays open to other users when one user has taken them all.
+A reserve beyond the limit stays available to other users when one user holds all slots.
 """
 
 from __future__ import annotations
@@ -17,70 +16,75 @@ from collections.abc import Callable
 
 from actors.net.user_pool import UserPool
 from flurm.otp import Overloaded
-from flurm.threads import step_aside
+from flurm.threads import hand_off_dispatcher
 
-PATIENCE_S = 0.5
-"""How long a request waits for a place."""
-STANDS_STILL_S = 1.0
-"""A full house whose oldest request is older than this will not have a place soon."""
+ADMISSION_TIMEOUT_S = 0.5
+"""How long a request waits for a slot."""
+STALL_THRESHOLD_S = 1.0
+"""If all slots are taken and the oldest request is older than this, no slot is expected soon."""
 
 
-class Door:
-    """Admits `most` at a time; for many threads."""
+class AdmissionControl:
+    """A thread-safe limit on the number of requests that wait for a manager concurrently."""
 
-    def __init__(self, most: int, clock: Callable[[], float] = time.monotonic) -> None:
-        self.most = most
+    def __init__(self, limit: int, clock: Callable[[], float] = time.monotonic) -> None:
+        self.limit = limit
         self._clock = clock
-        self._since_s: dict[object, float] = {}  # when each request inside came in; the oldest is first
-        self._guard = threading.Lock()
-        self._places = UserPool(most)
+        self._admitted_s: dict[object, float] = {}  # Admission time by ticket, oldest first.
+        self._lock = threading.Lock()
+        self._slots = UserPool(limit)
 
     def __len__(self) -> int:
-        return len(self._since_s)
+        return len(self._admitted_s)
 
     @property
-    def is_shut(self) -> bool:
-        """Whether all places are taken and none will be free soon."""
-        if len(self) < self.most:
+    def is_stalled(self) -> bool:
+        """Whether all slots are taken and none is expected to free up soon."""
+        if len(self) < self.limit:
             return False
-        with self._guard:
-            return len(self) >= self.most and self._clock() - next(iter(self._since_s.values())) > STANDS_STILL_S
+        with self._lock:
+            return len(self) >= self.limit and self._clock() - next(iter(self._admitted_s.values())) > STALL_THRESHOLD_S
 
-    def check(self, to: str, uid: int = 0) -> None:
-        """Turn a request away before anything is done for it, where it would be later. Raises Overloaded."""
-        if self.is_shut and not self._places.admits(uid):
-            raise self._refusal(to)
+    def check(self, manager: str, uid: int = 0) -> None:
+        """Raise `Overloaded` early, before any work is done, if the request would not be admitted."""
+        if self.is_stalled and not self._slots.admits(uid):
+            raise self._overloaded_error(manager)
 
-    def admitted(self, to: str, uid: int = 0) -> _Ticket:
-        """For `with`: wait inside for the process `to`. Raises Overloaded."""
-        if not self._places.acquire(uid):
-            self.check(to, uid)
-            step_aside()
-            if not self._places.acquire(uid, timeout_s=PATIENCE_S):
-                raise self._refusal(to)
+    def admit(self, manager: str, uid: int = 0) -> _Ticket:
+        """Acquire a slot for a call to `manager`, and return a context manager that releases it.
+
+        Raises `Overloaded` if no slot is available in time.
+        """
+        if not self._slots.acquire(uid):
+            self.check(manager, uid)
+            hand_off_dispatcher()
+            if not self._slots.acquire(uid, timeout_s=ADMISSION_TIMEOUT_S):
+                raise self._overloaded_error(manager)
         ticket = _Ticket(self, uid)
-        with self._guard:
-            self._since_s[ticket] = self._clock()
+        with self._lock:
+            self._admitted_s[ticket] = self._clock()
         return ticket
 
-    def leave(self, ticket: _Ticket) -> None:
-        """Give a place back."""
-        with self._guard:
-            del self._since_s[ticket]
-        self._places.release(ticket.uid)
+    def release(self, ticket: _Ticket) -> None:
+        """Release a ticket's slot."""
+        with self._lock:
+            del self._admitted_s[ticket]
+        self._slots.release(ticket.uid)
 
-    def _refusal(self, to: str) -> Overloaded:
-        return Overloaded(f"the request queue of {to}", len(self))
+    def _overloaded_error(self, manager: str) -> Overloaded:
+        return Overloaded(f"the request queue of {manager}", len(self))
 
 
 class _Ticket:
-    __slots__ = ("door", "uid")
+    """A context manager that releases an admission slot on exit."""
 
-    def __init__(self, door: Door, uid: int) -> None:
-        self.door, self.uid = door, uid
+    __slots__ = ("admission", "uid")
+
+    def __init__(self, admission: AdmissionControl, uid: int) -> None:
+        self.admission, self.uid = admission, uid
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, *_error: object) -> None:
-        self.door.leave(self)
+        self.admission.release(self)

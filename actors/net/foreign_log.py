@@ -1,12 +1,11 @@
-"""Whether a controller that is to be added has the log of another cluster.
+"""Detects a joining controller whose Raft log belongs to another cluster.
 
-Raft takes entries with the same index and term for the same entries, which holds within one cluster only. One that was
-restored from a backup counts on where its former self did, and any two that were founded apart begin alike: a member
-of the one would keep its own jobs in the other, and acknowledge entries that it has never stored. So a newcomer shows
-the end of its log first, and is not added before it has. A log that ends before the leader's begins cannot be
-compared, and need not be: a snapshot replaces it.
+Raft assumes that entries with the same index and term are identical, which holds only within one cluster. A cluster
+restored from a backup continues the original's numbering, and separately bootstrapped clusters start alike. A member of
+one would keep its own jobs in the other and acknowledge entries that it never stored.
 
-A former member may end otherwise too: what was under way when its leader fell has never counted, and Raft cuts it off.
+A controller is therefore added only after it has shown the tail of its log. A log that ends before the leader's begins
+cannot be compared, but a snapshot replaces it anyway.
 """
 
 from __future__ import annotations
@@ -20,99 +19,118 @@ from pathlib import Path
 
 import msgspec
 
-from actors.net.peers import Answer, PeerError, Peers
-from actors.surroundings import Surroundings
+from actors.net.peers import PeerError, Peers, Responder
+from actors.surroundings import BaseEnvironment
 from flurm.raft.records import Status
 from flurm.storage import dump
 from flurm.storage.errors import StorageError
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-CALL = "end of log"
-RELAY = "end of a newcomer's log"
-"""The kinds of these calls on the peers' wire, which members alone get at."""
-ASK_S = 5.0
-START_S = 20.0
-"""How long a newcomer is waited for: it may just be starting."""
-AGAIN_S = 0.1
-COMPARED = 256
-"""So many entries: those that open a term are the same in every cluster, and many may have been under way."""
+LOG_TAIL_CALL = "end of log"
+RELAY_CALL = "end of a newcomer's log"
+"""The peer call kinds that this module serves. Only members can make these calls."""
+CALL_TIMEOUT_S = 5.0
+STARTUP_TIMEOUT_S = 20.0
+"""How long to wait for a joining controller, which may still be starting."""
+RETRY_DELAY_S = 0.1
+TAIL_ENTRIES = 256
+"""How many entries are compared.
+
+The first entry of a term is the same in every cluster, and many entries may have been in flight.
+"""
 
 
-class Silent(Exception):
-    """The newcomer has shown its log to no member."""
+class JoinerUnreachableError(Exception):
+    """No member could fetch the joining controller's log tail."""
 
 
-class End(msgspec.Struct, frozen=True):
-    """Where a log ends, and term and checksum of its last entries by their index."""
+class LogTail(msgspec.Struct, frozen=True):
+    """The last index of a Raft log, and the (term, CRC) of its last entries by index."""
 
     last_index: int
-    marks: dict[int, tuple[int, int]]
+    checksums: dict[int, tuple[int, int]] = msgspec.field(name="marks")
     commit_index: int | None = None
 
 
 _encoder = msgspec.msgpack.Encoder()
-_ends = msgspec.msgpack.Decoder(End)
-_newcomers = msgspec.msgpack.Decoder(tuple[str, str])
+_tail_decoder = msgspec.msgpack.Decoder(LogTail)
+_relay_decoder = msgspec.msgpack.Decoder(tuple[str, str])
 
 
-def serve(env: Surroundings, status: Callable[[], Status], answer: Callable[[bytes], None]) -> None:
-    """Show a leader the end of this controller's log; from a thread of its own."""
+def serve_log_tail(env: BaseEnvironment, status: Callable[[], Status], respond: Callable[[bytes], None]) -> None:
+    """Reply with the tail of this controller's Raft log, from a background thread."""
 
-    def show() -> None:
-        now = status()
-        answer(_encoder.encode(End(now.last_index, _marks(env, now.last_index), now.commit_index)))
+    def send_tail() -> None:
+        current = status()
+        respond(
+            _encoder.encode(LogTail(current.last_index, _read_checksums(env, current.last_index), current.commit_index))
+        )
 
-    helper("sends the last Raft log position to another controller", show).start()
+    background_thread("sends the last Raft log position to another controller", send_tail).start()
 
 
-def relay(peers: Peers, payload: bytes, answer: Answer) -> None:
-    """Ask a newcomer on the leader's behalf; from a thread of its own."""
-    member, address = _newcomers.decode(payload)
+def relay_log_tail(peers: Peers, payload: bytes, respond: Responder) -> None:
+    """Fetch a joining controller's log tail on the leader's behalf, from a background thread."""
+    member, address = _relay_decoder.decode(payload)
 
-    def ask() -> None:
+    def fetch_tail() -> None:
         try:
-            answer(peers.call_at(member, address, CALL, b"", ASK_S))
+            respond(peers.call_at(member, address, LOG_TAIL_CALL, b"", CALL_TIMEOUT_S))
         except PeerError as error:
-            answer.fail(error.reason)
+            respond.fail(error.reason)
 
-    helper("asks a joining controller for its last Raft log position", ask).start()
+    background_thread("asks a joining controller for its last Raft log position", fetch_tail).start()
 
 
-def is_foreign(env: Surroundings, status: Callable[[], Status], member: str, address: str) -> bool:
-    """Whether that controller has entries which this one, the leader, has not. Raises Silent."""
+def has_foreign_log(env: BaseEnvironment, status: Callable[[], Status], member: str, address: str) -> bool:
+    """Return whether a joining controller has log entries that this leader does not.
+
+    Raises JoinerUnreachableError.
+    """
     assert env.peers is not None
-    theirs = _ends.decode(_await_answer(env.peers, member, address))
-    return differs(theirs, End(status().last_index, _marks(env, theirs.last_index)))
+    remote = _tail_decoder.decode(_fetch_log_tail(env.peers, member, address))
+    return logs_conflict(remote, LogTail(status().last_index, _read_checksums(env, remote.last_index)))
 
 
-def differs(theirs: End, ours: End) -> bool:
-    """Whether a log is another than ours, whose marks are those of the same indexes, in more than a void end."""
-    first = min((index for index, mark in theirs.marks.items() if ours.marks.get(index, mark) != mark), default=None)
+def logs_conflict(remote: LogTail, local: LogTail) -> bool:
+    """Return whether two log tails differ by more than an uncommitted suffix that Raft would truncate.
+
+    `local` must hold the checksums for the same indexes as `remote`.
+    """
+    first = min(
+        (index for index, checksum in remote.checksums.items() if local.checksums.get(index, checksum) != checksum),
+        default=None,
+    )
     if first is None:
-        return theirs.last_index > ours.last_index
-    has_our_past = first - 1 in theirs.marks and first - 1 in ours.marks
-    is_unused = theirs.commit_index is not None and theirs.commit_index < first
-    is_overruled = max(term for term, _ in theirs.marks.values()) < ours.marks[first][0]
-    return not (has_our_past and is_unused and is_overruled)
+        return remote.last_index > local.last_index
+    # A former member may have entries that were in flight when its leader failed and were never committed.
+    shares_prefix = first - 1 in remote.checksums and first - 1 in local.checksums
+    is_uncommitted = remote.commit_index is not None and remote.commit_index < first
+    is_superseded = max(term for term, _ in remote.checksums.values()) < local.checksums[first][0]
+    return not (shares_prefix and is_uncommitted and is_superseded)
 
 
-def _await_answer(peers: Peers, member: str, address: str) -> bytes:
-    """A newcomer lets in only those whom it knows, so all members take turns at asking. Raises Silent."""
-    deadline_s = time.monotonic() + START_S
-    for asker in itertools.cycle([peers.member, *sorted(peers.status().keys() - {member})]):
+def _fetch_log_tail(peers: Peers, member: str, address: str) -> bytes:
+    """Fetch a joining controller's encoded log tail, trying through each member in turn.
+
+    The controller accepts only the members that it knows. Raises JoinerUnreachableError.
+    """
+    deadline_s = time.monotonic() + STARTUP_TIMEOUT_S
+    for via in itertools.cycle([peers.member, *sorted(peers.status().keys() - {member})]):
         with contextlib.suppress(PeerError):
-            if asker == peers.member:
-                return peers.call_at(member, address, CALL, b"", ASK_S)
-            return peers.call(asker, RELAY, _encoder.encode((member, address)), ASK_S)
+            if via == peers.member:
+                return peers.call_at(member, address, LOG_TAIL_CALL, b"", CALL_TIMEOUT_S)
+            return peers.call(via, RELAY_CALL, _encoder.encode((member, address)), CALL_TIMEOUT_S)
         if time.monotonic() >= deadline_s:
             break
-        time.sleep(AGAIN_S)
-    raise Silent(member)
+        time.sleep(RETRY_DELAY_S)
+    raise JoinerUnreachableError(member)
 
 
-def _marks(env: Surroundings, last_index: int) -> dict[int, tuple[int, int]]:
-    found = {}
-    with contextlib.suppress(StorageError, OSError):  # the log is written and cut while it is read
-        for entry in dump.entries(Path(env.config.state_dir), last_index - COMPARED + 1, last_index):
-            found[entry.index] = entry.term, zlib.crc32(entry.payload)
-    return found
+def _read_checksums(env: BaseEnvironment, last_index: int) -> dict[int, tuple[int, int]]:
+    """Return (term, CRC) by index for the last local log entries up to `last_index`."""
+    checksums = {}
+    with contextlib.suppress(StorageError, OSError):  # The log is appended to and truncated concurrently.
+        for entry in dump.entries(Path(env.config.state_dir), last_index - TAIL_ENTRIES + 1, last_index):
+            checksums[entry.index] = entry.term, zlib.crc32(entry.payload)
+    return checksums

@@ -1,20 +1,14 @@
-"""Requests that came to a controller which is not in charge: given to the one that is, and its answer to the client.
+"""Transparent forwarding of client requests from a follower to the active leader.
 
-The client notices nothing. Who forwards has proved who the client is, so the other one believes it: the peers' wire is
-closed to strangers. Every forwarded request has an id of its own. When the leader dies, or stops to lead, before it has
-answered, the request is sent to the next leader with the same id; the cluster remembers what requests with an id were
-answered (flurm.core.answers), so it does not matter whether the first one was committed.
+The follower authenticates the client, and the leader trusts the result because only members can use peer connections.
+Each request has a unique ID. If the leader fails or steps down before it responds, the request goes to the next leader
+with the same ID. The cluster deduplicates by ID (`flurm.core.answers`), so it does not matter whether the first attempt
+was committed.
 
-While there is no leader a request waits, as long as the client would (`message_timeout`), or until this controller is
-known to reach no majority; then the client is told that this controller stands by, and asks the next one. A controller
-that does not reach the leader, or does not know it, asks the others in turn to pass the request on for it: lines may be
-cut between two while both reach a third.
-
-A request may take the leader long, as a site's `job_submit` script can. So whoever has not answered after a moment is
-asked whether it is still there and knows of a leader: the request is waited for as long as it says so.
-
-An answer also says up to where the leader's log was applied. It is passed on once this controller has applied as much,
-so that a client finds here what it has just been told.
+Without a leader, a request waits as long as the client would (`message_timeout`), or until this controller is known to
+have no quorum. The client then gets a standby error and tries the next controller. If the leader is unknown or
+unreachable, the other members are asked to relay the request, because two partitioned controllers may both reach a
+third.
 """
 
 from __future__ import annotations
@@ -31,88 +25,93 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from actors.net.peers import FrameError, PeerError, Peers, PeerTimeout
+from actors.net.peers import FrameError, PeerError, Peers, PeerTimeoutError
 from actors.published import Published
 
-CALL = "slurm"
-"""The kind of these calls on the peers' wire."""
-STILL_THERE = "still there"
-"""The kind of the calls that ask so."""
-POLL_S = 0.005
-CATCH_UP_S = 2.0
-TRY_S = 1.0
-"""So long a controller may take for a request before it is asked whether it is still there."""
-STILL_THERE_S = 0.5
-"""So long it may take to say so before another way is tried."""
-SILENT_S = 3.0
-"""So long it is not asked again then."""
-ASK_OTHERS_AFTER_S = 0.4
-"""Elections take less."""
+FORWARD_CALL = "slurm"
+"""The peer call kind for forwarded requests."""
+LIVENESS_CALL = "still there"
+"""The peer call kind that checks whether a slow controller is alive and knows a leader."""
+POLL_INTERVAL_S = 0.005
+CATCH_UP_TIMEOUT_S = 2.0
+LIVENESS_INTERVAL_S = 1.0
+"""How long a controller may work on a request before its liveness is checked."""
+LIVENESS_TIMEOUT_S = 0.5
+"""How long the liveness check may take before another route is tried."""
+BACKOFF_S = 3.0
+"""How long a controller is avoided after a timeout."""
+RELAY_DELAY_S = 0.4
+"""Longer than an election takes."""
 MARGIN_S = 1.0
-"""The client shall have its answer before it gives up."""
+"""Leaves time to respond before the client times out."""
 
 log = structlog.get_logger(__name__)
 
 
-class NobodyInCharge(Exception):
-    """No controller took the request in time; where one had begun to, it may have been carried out."""
+class NoLeaderError(Exception):
+    """No controller accepted the request in time. `maybe_executed` is set if one had started on it."""
 
-    def __init__(self, what: str, begun: bool = False) -> None:
-        super().__init__(what)
-        self.begun = begun
-
-
-class TooLong(Exception):
-    """No other controller can be given the request."""
+    def __init__(self, message: str, maybe_executed: bool = False) -> None:
+        super().__init__(message)
+        self.maybe_executed = maybe_executed
 
 
-class Forwarded(msgspec.Struct, frozen=True):
-    """A client's request as it came, and what the controller that it came to knows of it."""
+class RequestTooLargeError(Exception):
+    """The request is too large to forward to another controller."""
+
+
+class ForwardedRequest(msgspec.Struct, frozen=True):
+    """A client's raw request, with the identity and address that the receiving controller established."""
 
     request_id: str
     data: bytes
     uid: int
     gid: int
     peer: tuple[str, int]
-    may_pass_on: bool = False
-    """Whether the receiver, where it is not in charge either, may give it to the controller that is."""
-    began_here: bool = False
-    """It has come over HTTP to this very controller, and may go every way that a client's own may."""
-    is_repeated: bool = False
-    """An earlier attempt may still be carried out: its client must not be told to come again."""
+    may_forward: bool = msgspec.field(default=False, name="may_pass_on")
+    """Whether a receiver that is not the active leader may forward the request again."""
+    is_local: bool = msgspec.field(default=False, name="began_here")
+    """Whether it arrived at this controller over HTTP, and so may be routed like a direct client request."""
+    is_retry: bool = msgspec.field(default=False, name="is_repeated")
+    """Whether an earlier attempt may still be executed, in which case the client must not be asked to retry."""
 
 
-class Answer(msgspec.Struct, frozen=True):
-    """What the client is to be sent; `taken` is false where the other controller is not in charge either, and `begun`
-    then true where the request may have been carried out all the same."""
+class ForwardedResponse(msgspec.Struct, frozen=True):
+    """Another controller's response to a forwarded request.
 
-    taken: bool
+    `accepted` is false if that controller is not the active leader, and `maybe_executed` then says whether the request
+    may have taken effect anyway. `index` is the responder's applied log index.
+    """
+
+    accepted: bool = msgspec.field(name="taken")
     parts: tuple[bytes, bytes] | None = None
-    """None: close the connection without a word."""
+    """The reply frame, or None to close the client's connection without a reply."""
     index: int = 0
-    begun: bool = False
+    maybe_executed: bool = msgspec.field(default=False, name="begun")
 
 
 _encoder = msgspec.msgpack.Encoder()
-_requests = msgspec.msgpack.Decoder(Forwarded)
-_answers = msgspec.msgpack.Decoder(Answer)
+_request_decoder = msgspec.msgpack.Decoder(ForwardedRequest)
+_response_decoder = msgspec.msgpack.Decoder(ForwardedResponse)
 
 
-class RequestIds:
-    """Ids that no other request of this cluster ever has: the member, this process, a number."""
+class RequestIdGenerator:
+    """A source of cluster-wide unique request IDs: member name, random process token and counter."""
 
     def __init__(self, member: str) -> None:
         self._prefix = f"{member}/{os.urandom(6).hex()}/"
-        self._numbers = itertools.count()
+        self._counter = itertools.count()
 
     def next(self) -> str:
-        """One more."""
-        return f"{self._prefix}{next(self._numbers)}"
+        """Return a new request ID."""
+        return f"{self._prefix}{next(self._counter)}"
 
 
 class Forwarder:
-    """Finds the controller in charge and asks it; for many threads. `timeout_s` gives how long clients wait now,
-    `clock` has what it uses of the module `time`."""
+    """A thread-safe client that finds the active leader and forwards requests to it.
+
+    `timeout_s` returns the current client timeout. `clock` stands in for the `time` module.
+    """
 
     def __init__(
         self, member: str, peers: Peers, published: Published, timeout_s: Callable[[], float], clock: Any = time
@@ -122,131 +121,137 @@ class Forwarder:
         self._published = published
         self._clock = clock
         self._timeout_s = timeout_s
-        self._silent_until_s: dict[str, float] = {}
-        self._relays: str | None = None
+        self._backoff_until_s: dict[str, float] = {}
+        self._last_relay: str | None = None
         self.forwarded = 0
         self.repeated = 0
 
-    def ask(self, request: Forwarded, through_others: bool) -> Answer | None:
-        """The answer of the controller in charge; None where this one has come to be it.
+    def forward(self, request: ForwardedRequest, allow_relay: bool) -> ForwardedResponse | None:
+        """Forward a request and return the leader's response, or None if this controller became the leader.
 
-        With `through_others` a controller that is not in charge may be asked to pass it on. Raises NobodyInCharge,
-        TooLong.
+        With `allow_relay`, another follower may be asked to relay it. Raises NoLeaderError or RequestTooLargeError.
         """
         self.forwarded += 1
-        began_s, patience_s = self._clock.monotonic(), max(self._timeout_s() - MARGIN_S, MARGIN_S)
-        deadline_s = began_s + patience_s
-        tries, begun = 0, False
+        start_s, timeout_s = self._clock.monotonic(), max(self._timeout_s() - MARGIN_S, MARGIN_S)
+        deadline_s = start_s + timeout_s
+        attempts, maybe_executed = 0, False
         while not self._published.is_alone and self._clock.monotonic() < deadline_s:
-            if self._published.in_charge:
+            if self._published.is_active_leader:
                 return None
             leader = self._published.leader
-            if leader is not None and leader not in self._silent():
-                answer = self._try(leader, request, deadline_s)
-            elif through_others and (whom := self._relay(leader, self._clock.monotonic() - began_s)):
-                answer = self._try(whom, replace(request, may_pass_on=True), deadline_s)
-                self._relays = whom if answer.taken else None
+            if leader is not None and leader not in self._unresponsive_members():
+                response = self._send_to(leader, request, deadline_s)
+            elif allow_relay and (peer := self._choose_relay(leader, self._clock.monotonic() - start_s)):
+                response = self._send_to(peer, replace(request, may_forward=True), deadline_s)
+                self._last_relay = peer if response.accepted else None
             else:
-                self._clock.sleep(POLL_S)
+                self._clock.sleep(POLL_INTERVAL_S)
                 continue
-            tries, begun = tries + 1, begun or answer.begun
-            if answer.taken:
-                self.repeated += tries > 1
-                self._catch_up(answer.index)
-                return answer
-            request = replace(request, is_repeated=True) if begun else request
-            self._clock.sleep(POLL_S)
-        raise NobodyInCharge(request.request_id, begun)
+            attempts, maybe_executed = attempts + 1, maybe_executed or response.maybe_executed
+            if response.accepted:
+                self.repeated += attempts > 1
+                self._catch_up(response.index)
+                return response
+            request = replace(request, is_retry=True) if maybe_executed else request
+            self._clock.sleep(POLL_INTERVAL_S)
+        raise NoLeaderError(request.request_id, maybe_executed)
 
-    def _silent(self) -> set[str]:
-        """Members that let a request wait a moment ago."""
+    def _unresponsive_members(self) -> set[str]:
+        """Return the members that recently timed out on a request."""
         now_s = self._clock.monotonic()
-        return {name for name, until_s in self._silent_until_s.copy().items() if until_s > now_s}
+        return {name for name, until_s in self._backoff_until_s.copy().items() if until_s > now_s}
 
-    def _relay(self, leader: str | None, waited_s: float) -> str | None:
-        """Who may reach the controller in charge: the member that did before, else any other; None for a moment yet."""
-        others = self._published.members.members - {self._member, leader} - self._silent()
-        if self._relays in others:
-            return self._relays
-        if not others or (leader is None and waited_s < ASK_OTHERS_AFTER_S):
+    def _choose_relay(self, leader: str | None, waited_s: float) -> str | None:
+        """Return a member to relay through, preferring the last one that worked, or None to keep waiting."""
+        others = self._published.members.members - {self._member, leader} - self._unresponsive_members()
+        if self._last_relay in others:
+            return self._last_relay
+        if not others or (leader is None and waited_s < RELAY_DELAY_S):
             return None
-        return random.choice(sorted(others))  # noqa: S311 spreads what is tried again
+        return random.choice(sorted(others))  # noqa: S311  # Spreads retries over the members.
 
-    def _try(self, whom: str, request: Forwarded, deadline_s: float) -> Answer:
-        """A member's answer; one that is not taken where it is gone, or does not lead. Raises TooLong."""
+    def _send_to(self, peer: str, request: ForwardedRequest, deadline_s: float) -> ForwardedResponse:
+        """Send a request to one member. The response is not accepted if it is unreachable or not the leader.
 
-        def moment_s() -> float:
-            return min(deadline_s - self._clock.monotonic(), TRY_S)
+        A request can be slow, for example in a `job_submit` script, so the wait continues while the member passes
+        liveness checks. Raises RequestTooLargeError.
+        """
 
-        def longer_s() -> float:
-            return moment_s() if self._is_still_there(whom) else 0
+        def next_wait_s() -> float:
+            return min(deadline_s - self._clock.monotonic(), LIVENESS_INTERVAL_S)
+
+        def extend_timeout_s() -> float:
+            """Return how much longer to wait, or 0 if the member fails the liveness check."""
+            return next_wait_s() if self._is_alive(peer) else 0
 
         try:
-            return _answers.decode(self._peers.call(whom, CALL, _encoder.encode(request), moment_s(), longer_s))
-        except PeerTimeout as error:
-            self._silent_until_s[whom] = self._clock.monotonic() + SILENT_S
-            return Answer(False, begun=error.sent)
+            return _response_decoder.decode(
+                self._peers.call(peer, FORWARD_CALL, _encoder.encode(request), next_wait_s(), extend_timeout_s)
+            )
+        except PeerTimeoutError as error:
+            self._backoff_until_s[peer] = self._clock.monotonic() + BACKOFF_S
+            return ForwardedResponse(False, maybe_executed=error.sent)
         except PeerError as error:
-            log.debug("controller did not answer a forwarded request", controller=whom, reason=str(error))
-            return Answer(False, begun=error.sent)
+            log.debug("controller did not answer a forwarded request", controller=peer, reason=str(error))
+            return ForwardedResponse(False, maybe_executed=error.sent)
         except FrameError as error:
             log.warning("request is too large to forward to the leader", reason=str(error))
-            raise TooLong from error
+            raise RequestTooLargeError from error
 
-    def _is_still_there(self, whom: str) -> bool:
-        """Whether a member says that it knows of a leader."""
+    def _is_alive(self, peer: str) -> bool:
+        """Return whether a member responds and knows a leader."""
         try:
-            return bool(self._peers.call(whom, STILL_THERE, b"", STILL_THERE_S))
+            return bool(self._peers.call(peer, LIVENESS_CALL, b"", LIVENESS_TIMEOUT_S))
         except PeerError:
             return False
 
     def _catch_up(self, index: int) -> None:
-        """Wait until this controller has applied what the answer rests on, or go on without after a while."""
-        deadline_s = self._clock.monotonic() + CATCH_UP_S
+        """Wait briefly until this controller has applied `index`, so that the client can read its own write."""
+        deadline_s = self._clock.monotonic() + CATCH_UP_TIMEOUT_S
         while self._published.leader and self._published.cluster_index < index and self._clock.monotonic() < deadline_s:
             self._clock.sleep(0.001)
 
 
 class ForwardedConnection:
-    """Stands where a handler has the client's socket: what is sent goes back to the controller that forwarded."""
+    """A stand-in for the client's socket that sends the handler's reply to the forwarding controller."""
 
-    def __init__(self, request: Forwarded, answer: Callable[[bytes], None], published: Published) -> None:
+    def __init__(self, request: ForwardedRequest, respond: Callable[[bytes], None], published: Published) -> None:
         self.request = request
-        self._answer = answer
+        self._respond = respond
         self._published = published
-        self._guard = threading.Lock()
-        self._answered = False
+        self._lock = threading.Lock()
+        self._responded = False
 
     def send(self, parts: tuple[bytes, bytes]) -> None:
-        """The reply to the client."""
-        self._once(Answer(True, parts, self._published.cluster_index))
+        """Send the reply frame for the client."""
+        self._respond_once(ForwardedResponse(True, parts, self._published.cluster_index))
 
-    def refuse(self, begun: bool = False) -> None:
-        """This controller is not in charge; it was when it `begun` with the request."""
-        self._once(Answer(False, begun=begun))
+    def refuse(self, maybe_executed: bool = False) -> None:
+        """Report that this controller is not the active leader, and whether it had started on the request."""
+        self._respond_once(ForwardedResponse(False, maybe_executed=maybe_executed))
 
     def close(self) -> None:
-        """No reply, unless there was one."""
-        self._once(Answer(True, None, self._published.cluster_index))
+        """Close the client's connection without a reply, unless one was already sent."""
+        self._respond_once(ForwardedResponse(True, None, self._published.cluster_index))
 
-    def _once(self, answer: Answer) -> None:
-        with self._guard:
-            if self._answered:
+    def _respond_once(self, response: ForwardedResponse) -> None:
+        with self._lock:
+            if self._responded:
                 return
-            self._answered = True
-        self._answer(_encoder.encode(answer))
+            self._responded = True
+        self._respond(_encoder.encode(response))
 
 
-def still_there(published: Published) -> bytes:
-    """What another controller is told that asks so: who leads, as far as this one knows."""
+def liveness_response(published: Published) -> bytes:
+    """Return the response to a liveness check: the known leader's name, or empty bytes."""
     return (published.leader or "").encode()
 
 
-def decode(payload: bytes) -> Forwarded:
-    """A request that another controller forwards. Raises msgspec.DecodeError."""
-    return _requests.decode(payload)
+def decode_request(payload: bytes) -> ForwardedRequest:
+    """Decode a request forwarded by another controller. Raises msgspec.DecodeError."""
+    return _request_decoder.decode(payload)
 
 
-def decode_answer(payload: bytes) -> Answer:
-    """What a `ForwardedConnection` has been sent."""
-    return _answers.decode(payload)
+def decode_response(payload: bytes) -> ForwardedResponse:
+    """Decode the response that a `ForwardedConnection` produced."""
+    return _response_decoder.decode(payload)

@@ -1,8 +1,8 @@
-"""The members of a new cluster stand in its controllers' files alone, until the leader writes them to the log.
+"""Records the initial members of a new cluster in the Raft log.
 
-Before that, one that is restarted with other `controllers` would go on as a cluster of its own. They are written as
-soon as every founder has answered and names the same members at the same addresses: so a slip in a file can still be
-mended there.
+Until then the membership exists only in the configuration files, and a controller restarted with different
+`controllers` would form its own cluster. The leader records it once every initial member reports the same members and
+addresses, so a mistake in a file can still be fixed by editing that file.
 """
 
 from __future__ import annotations
@@ -15,47 +15,49 @@ import msgspec
 from actors.names import CONSENSUS
 from actors.net import introductions
 from actors.net.peers import PeerError, Peers
-from actors.surroundings import Surroundings
+from actors.surroundings import BaseEnvironment
 from flurm.otp import OtpError, SystemPort
 from flurm.raft.effects import Reject
 from flurm.raft.events import ChangeMembership
 from flurm.raft.records import Configuration, Role
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-AGAIN_S = 1.0
-PATIENCE_S = 5.0
-
-
-def write_down(system: SystemPort[Surroundings], members: Configuration) -> bool:
-    """Write the members to the log as they are; returns whether that is done. Raises OtpError."""
-    return not isinstance(system.call(CONSENSUS, ChangeMembership(members.voters, repeats=True), PATIENCE_S), Reject)
+RETRY_DELAY_S = 1.0
+TIMEOUT_S = 5.0
 
 
-class Founding:
-    """Has the members written where this controller leads; `look` from one thread."""
+def record_membership(system: SystemPort[BaseEnvironment], members: Configuration) -> bool:
+    """Write the unchanged membership to the Raft log and return whether that succeeded. Raises OtpError."""
+    return not isinstance(system.call(CONSENSUS, ChangeMembership(members.voters, repeats=True), TIMEOUT_S), Reject)
 
-    def __init__(self, system: SystemPort[Surroundings], peers: Peers) -> None:
+
+class MembershipBootstrap:
+    """A periodic task by which the leader records the initial membership. Call `tick` from one thread."""
+
+    def __init__(self, system: SystemPort[BaseEnvironment], peers: Peers) -> None:
         self._system = system
         self._peers = peers
-        self._again_s = 0.0
-        self._trying: threading.Thread | None = None
+        self._next_attempt_s = 0.0
+        self._thread: threading.Thread | None = None
 
-    def look(self) -> None:
-        """Try, where it is time; does not wait for the outcome."""
+    def tick(self) -> None:
+        """Start a background attempt to record the membership, if one is due."""
         status, now_s = self._system.env.published.consensus, time.monotonic()
         if status is None or status.role is not Role.LEADER or status.has_stored_members or len(status.voters) < 2:
             return
-        if now_s >= self._again_s and not (self._trying and self._trying.is_alive()):
-            self._again_s = now_s + AGAIN_S
-            self._trying = helper(
-                "records the initial cluster members in the Raft log", lambda: self._try(status.configuration)
+        if now_s >= self._next_attempt_s and not (self._thread and self._thread.is_alive()):
+            self._next_attempt_s = now_s + RETRY_DELAY_S
+            self._thread = background_thread(
+                "records the initial cluster members in the Raft log",
+                lambda: self._record_if_agreed(status.configuration),
             )
-            self._trying.start()
+            self._thread.start()
 
-    def _try(self, members: Configuration) -> None:
+    def _record_if_agreed(self, members: Configuration) -> None:
+        """Record the membership if every other member reports the same addresses."""
         others = sorted(members.members - {self._peers.member})
         try:
-            if all(introductions.ask(self._peers, name).addresses == members.addresses for name in others):
-                write_down(self._system, members)
+            if all(introductions.fetch_membership(self._peers, name).addresses == members.addresses for name in others):
+                record_membership(self._system, members)
         except (PeerError, OtpError, msgspec.DecodeError):
-            return  # one is not up yet, or is of a release that does not tell
+            return  # A member is not up yet, or its release does not support the query.

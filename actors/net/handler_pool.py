@@ -1,6 +1,6 @@
-"""How many connection handlers there are: more of them while (nearly) all wait for somebody else.
+"""Sizes the pool of connection handlers, which grows while nearly all of them are blocked.
 
-Handlers that merely compute are no reason for more: one interpreter runs one of them at a time.
+CPU-bound handlers do not cause growth, because the interpreter runs only one at a time.
 """
 
 from __future__ import annotations
@@ -19,57 +19,57 @@ log = structlog.get_logger(__name__)
 
 
 class HandlerPool:
-    """`usual` handlers are always there, spare ones come and go; for many threads."""
+    """Thread-safe bookkeeping for `min_size` permanent connection handlers and temporary spares."""
 
-    def __init__(self, usual: int, most: int) -> None:
-        self.usual = usual
-        self.most = most
+    def __init__(self, min_size: int, max_size: int) -> None:
+        self.min_size = min_size
+        self.max_size = max_size
         self.blocked = 0
-        """Handlers that wait for somebody; changed under the interpreter's lock only."""
+        """The number of blocked handlers. Only the GIL protects it."""
         self.spares: set[Pid] = set()
         self.starting = 0
-        self._growing = threading.Lock()
+        self._lock = threading.Lock()
 
     @contextlib.contextmanager
-    def waiting(self, system: SystemPort) -> Iterator[None]:
-        """What is done inside waits for a manager, a disk or a slow client, and leaves the processor to others.
+    def blocking(self, system: SystemPort) -> Iterator[None]:
+        """Count the caller as blocked on a manager, a disk or a slow client for the duration of the block.
 
-        A spare handler is started where none would be left for a new connection.
+        Starts a spare handler if none would be left for a new connection.
         """
         self.blocked += 1
         try:
-            if self._is_short() and self.grow(system):
+            if self._needs_spare() and self.reserve_spare(system):
                 self._start_spare(system)
             yield
         finally:
             self.blocked -= 1
 
-    def _is_short(self) -> bool:
-        return self.blocked >= self.usual + len(self.spares) - 1
+    def _needs_spare(self) -> bool:
+        return self.blocked >= self.min_size + len(self.spares) - 1
 
-    def grow(self, system: SystemPort) -> bool:
-        """Whether one more handler may be started; the caller then starts it."""
-        with self._growing:
+    def reserve_spare(self, system: SystemPort) -> bool:
+        """Reserve room for one more handler and return whether there was any. The caller then starts it."""
+        with self._lock:
             self.spares = {pid for pid in self.spares if system.is_alive(pid)}
-            if len(self.spares) + self.starting >= self.most - self.usual:
+            if len(self.spares) + self.starting >= self.max_size - self.min_size:
                 return False
             self.starting += 1
             return True
 
-    def spare_began(self, pid: Pid) -> None:
-        """A spare handler is there; it counts until it is not, however it ends."""
-        with self._growing:
+    def register_spare(self, pid: Pid) -> None:
+        """Count a started spare handler until its process exits."""
+        with self._lock:
             self.spares.add(pid)
 
     def _start_spare(self, system: SystemPort) -> None:
-        """From a thread of its own: the caller has a request to serve."""
-        system.beside(lambda: self._start(system), "starts an additional connection handler")
+        """Start a spare handler from a background thread, because the caller has a request to serve."""
+        system.beside(lambda: self._start_child(system), "starts an additional connection handler")
 
-    def _start(self, system: SystemPort) -> None:
+    def _start_child(self, system: SystemPort) -> None:
         try:
             system.start_child(POOL, {"spare": True})
         except OtpError as error:
             log.warning("cannot start an additional connection handler", reason=str(error))
         finally:
-            with self._growing:
+            with self._lock:
                 self.starting -= 1

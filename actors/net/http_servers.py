@@ -1,8 +1,7 @@
-"""HTTP servers: each serves one application on one socket, with a thread, an event loop and workers of its own.
+"""HTTP servers, each with one application, one socket, and its own thread, event loop and workers.
 
-So whoever fills one of them holds up none of the others. On each at most MAX_CONNECTIONS are held: for one too many the
-one that came first goes, so that those that say nothing keep nobody out. Nothing that a request says about where it
-comes from is believed; on unix sockets the kernel says who has connected.
+Overloading one server does not affect the others. A request's claims about its origin are never trusted. On Unix
+sockets the kernel identifies the client.
 """
 
 from __future__ import annotations
@@ -20,63 +19,73 @@ from starlette.responses import JSONResponse
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from actors.net.peer_credentials import peer_credentials
-from flurm.threads import adopt, helper
+from flurm.threads import adopt_library_threads, background_thread
 
-__all__ = ["PEER", "Connection", "HttpServer", "OwnersConnection", "Servers", "UsersConnection", "serve"]
+__all__ = [
+    "PEER",
+    "ControlSocketConnection",
+    "HttpServer",
+    "HttpServerGroup",
+    "LimitedHttpConnection",
+    "UserSocketConnection",
+    "start_http_server",
+]
 
 MAX_CONNECTIONS = 256
 BACKLOG = 128
 GRACE_S = 1
-"""For requests that are under way when a server ends."""
+"""How long in-flight requests get when a server stops."""
 STOP_TIMEOUT_S = 3.0
-ROOT = 0
+ROOT_UID = 0
 PEER = "peer"
-"""The key of the `Credentials` in the state of a request that has come by the users' socket."""
+"""The request state key for the peer credentials of a request on the users' socket."""
 
 
-class Connection(H11Protocol):
-    """One of at most MAX_CONNECTIONS, of anybody's."""
+class LimitedHttpConnection(H11Protocol):
+    """An HTTP connection that evicts the oldest one beyond MAX_CONNECTIONS, so idle clients cannot block others."""
 
-    came_s: float
+    connected_s: float
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        self.came_s = self.loop.time()
+        self.connected_s = self.loop.time()
         super().connection_made(transport)
         if len(self.connections) > MAX_CONNECTIONS:
-            first: Any = min(self.connections, key=lambda each: each.came_s)  # type: ignore[union-attr]
-            self.connections.discard(first)
-            first.transport.abort()
+            oldest: Any = min(self.connections, key=lambda connection: connection.came_s)  # type: ignore[union-attr]
+            self.connections.discard(oldest)
+            oldest.transport.abort()
 
 
-class UsersConnection(Connection):
-    """A connection to the users' socket: each of its requests says who has connected."""
+class UserSocketConnection(LimitedHttpConnection):
+    """A connection to the users' socket, which attaches the peer's credentials to each request."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         self.app_state = {PEER: peer_credentials(transport.get_extra_info("socket"))}
         super().connection_made(transport)
 
 
-class OwnersConnection(Connection):
-    """A connection to the control socket: root's or the controller's own user's, whatever mode the file has."""
+class ControlSocketConnection(LimitedHttpConnection):
+    """A control socket connection, restricted to root and the controller's user regardless of the file mode."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         owner, application = os.geteuid(), self.app
-        self.app = _refusal(owner)
+        self.app = _forbidden_app(owner)
         super().connection_made(transport)
-        if peer_credentials(transport.get_extra_info("socket")).uid in (ROOT, owner):
+        if peer_credentials(transport.get_extra_info("socket")).uid in (ROOT_UID, owner):
             self.app = application
 
 
 class HttpServer(NamedTuple):
-    """A uvicorn server at work, its thread and the sockets that it accepts on."""
+    """A running uvicorn server with its thread and listening sockets."""
 
     server: uvicorn.Server
     thread: threading.Thread
     sockets: list[socket.socket]
 
 
-def serve(application: Any, listening: socket.socket, connection: type[Connection]) -> HttpServer:
-    """Serve an application on a socket that is bound already."""
+def start_http_server(
+    application: Any, listening: socket.socket, connection: type[LimitedHttpConnection]
+) -> HttpServer:
+    """Serve an application on an already bound socket, in a new thread."""
     config = uvicorn.Config(
         application,
         http=connection,
@@ -88,67 +97,67 @@ def serve(application: Any, listening: socket.socket, connection: type[Connectio
         proxy_headers=False,
         server_header=False,
         backlog=BACKLOG,
-        limit_concurrency=MAX_CONNECTIONS + 1,  # of requests, too: they may outlast their connections
+        limit_concurrency=MAX_CONNECTIONS + 1,  # Also limits requests, which can outlive their connections.
     )
     server = uvicorn.Server(config)
-    thread = helper("serves HTTP", lambda: server.run([listening]))
-    adopt("AnyIO worker thread", "answers HTTP requests")
+    thread = background_thread("serves HTTP", lambda: server.run([listening]))
+    adopt_library_threads("AnyIO worker thread", "answers HTTP requests")
     thread.start()
     return HttpServer(server, thread, [listening])
 
 
-class Servers:
-    """HTTP servers that end together."""
+class HttpServerGroup:
+    """HTTP servers that are stopped together."""
 
     def __init__(self, servers: Iterable[HttpServer]) -> None:
         self._servers = tuple(servers)
 
     @property
-    def is_ending(self) -> bool:
-        """Whether they were told to end, so that answers which would go on for ever should too."""
-        return any(each.server.should_exit for each in self._servers)
+    def is_stopping(self) -> bool:
+        """Whether shutdown was requested, in which case streaming responses should end."""
+        return any(http_server.server.should_exit for http_server in self._servers)
 
     @property
     def sockets(self) -> list[socket.socket]:
-        """What they accept on."""
-        return [each for one in self._servers for each in one.sockets]
+        """The listening sockets of all servers."""
+        return [sock for http_server in self._servers for sock in http_server.sockets]
 
-    def retire(self) -> None:
-        """Accept no more, and end once what has been asked is answered, however long that takes."""
-        for each in self._servers:
-            each.server.config.timeout_graceful_shutdown = None
-            if each.server.started:
-                loop = each.server.servers[0].get_loop()
-                asyncio.run_coroutine_threadsafe(_wind_up(each.server), loop)
+    def drain(self) -> None:
+        """Stop accepting connections, and exit once in-flight requests finish, with no time limit."""
+        for http_server in self._servers:
+            http_server.server.config.timeout_graceful_shutdown = None
+            if http_server.server.started:
+                loop = http_server.server.servers[0].get_loop()
+                asyncio.run_coroutine_threadsafe(_drain_server(http_server.server), loop)
             else:
-                each.server.should_exit = True
+                http_server.server.should_exit = True
 
     def stop(self) -> None:
-        """End, and free the addresses."""
-        for each in self._servers:
-            each.server.config.timeout_graceful_shutdown = GRACE_S
-            each.server.should_exit = True
-        for each in self._servers:
-            each.thread.join(STOP_TIMEOUT_S)
-            for one in each.sockets:
-                one.close()
+        """Stop the servers and close their listening sockets."""
+        for http_server in self._servers:
+            http_server.server.config.timeout_graceful_shutdown = GRACE_S
+            http_server.server.should_exit = True
+        for http_server in self._servers:
+            http_server.thread.join(STOP_TIMEOUT_S)
+            for sock in http_server.sockets:
+                sock.close()
 
 
-async def _wind_up(server: uvicorn.Server) -> None:
-    """End a server so that whoever has just connected is still heard.
+async def _drain_server(server: uvicorn.Server) -> None:
+    """Stop a server while still serving clients that have just connected.
 
-    asyncio forgets a connection that it has accepted in the moment in which its listener closes, so that comes last.
+    asyncio loses a connection that it accepts at the moment the listener closes, so closing comes last.
     """
     loop = asyncio.get_running_loop()
     for listener in server.servers:
-        for each in listener.sockets:
-            loop.remove_reader(each)
+        for sock in listener.sockets:
+            loop.remove_reader(sock)
     await asyncio.sleep(GRACE_S)
     server.should_exit = True
 
 
-def _refusal(owner: int) -> Any:
-    """An application that tells who may use the control socket."""
+def _forbidden_app(owner: int) -> Any:
+    """Return an ASGI application that responds with 403 and names the users allowed on the control socket."""
     try:
         name = pwd.getpwuid(owner).pw_name
     except KeyError:

@@ -1,8 +1,8 @@
-"""Who belongs to the cluster, asked of the controllers that one knows by one that hears of no leader.
+"""Peer discovery: a controller that hears from no leader asks its known peers for the membership.
 
-A newcomer knows those alone that its `controllers` name, and one that was away for long those of that time; the leader
-may be neither. Whoever lets the asker in tells it the newest members. They count until its log reaches as far as the
-log of who told: from then on the log says who belongs to the cluster.
+A new controller knows only its configured `controllers`, and one that was down for a long time knows only the members
+of that time. The leader may not be among them. Any peer that accepts the connection returns its latest membership. That
+is used until the local log catches up with the peer's, after which the log is authoritative.
 """
 
 from __future__ import annotations
@@ -13,75 +13,77 @@ from collections.abc import Callable
 
 import msgspec
 
-from actors.net.peers import Answer, PeerError, Peers
+from actors.net.peers import PeerError, Peers, Responder
 from actors.published import Published
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-CALL = "members"
-"""The kind of these calls on the peers' wire."""
-ASK_S = 1.0
-LOST_S = 0.5
-"""Elections take less."""
+MEMBERS_CALL = "members"
+"""The peer call kind for membership queries."""
+CALL_TIMEOUT_S = 1.0
+DISCOVERY_DELAY_S = 0.5
+"""Longer than an election takes."""
 
 
-class Introduction(msgspec.Struct, frozen=True):
-    """The members and where they listen, as a log says that ends with the entry `last_index` of `last_term`."""
+class MembershipInfo(msgspec.Struct, frozen=True):
+    """The members and their addresses according to a log that ends at `last_term` and `last_index`."""
 
     last_term: int
     last_index: int
     addresses: dict[str, str]
 
     def is_newer_than(self, last_term: int, last_index: int) -> bool:
-        """Whether a log that ends there may not know these members yet."""
+        """Return whether this membership comes from a log that is ahead of the given position."""
         return (self.last_term, self.last_index) > (last_term, last_index)
 
 
 _encoder = msgspec.msgpack.Encoder()
-_introductions = msgspec.msgpack.Decoder(Introduction)
+_decoder = msgspec.msgpack.Decoder(MembershipInfo)
 
 
-def serve(published: Published, answer: Answer) -> None:
-    """Tell another controller who belongs to the cluster."""
+def serve_membership(published: Published, respond: Responder) -> None:
+    """Reply to another controller with the current cluster membership."""
     status = published.consensus
     if status is None:
-        answer.fail("this controller is still starting and does not know the cluster members yet")
+        respond.fail("this controller is still starting and does not know the cluster members yet")
         return
-    answer(_encoder.encode(Introduction(status.last_term, status.last_index, status.configuration.addresses)))
+    respond(_encoder.encode(MembershipInfo(status.last_term, status.last_index, status.configuration.addresses)))
 
 
-def ask(peers: Peers, name: str) -> Introduction:
-    """Who belongs to the cluster, as another controller has it. Raises PeerError, msgspec.DecodeError."""
-    return _introductions.decode(peers.call(name, CALL, b"", ASK_S))
+def fetch_membership(peers: Peers, name: str) -> MembershipInfo:
+    """Ask another controller for its view of the membership. Raises PeerError or msgspec.DecodeError."""
+    return _decoder.decode(peers.call(name, MEMBERS_CALL, b"", CALL_TIMEOUT_S))
 
 
-class Introductions:
-    """Asks the others whenever no leader has been heard of for a while; `look` from one thread."""
+class PeerDiscovery:
+    """A periodic task that queries peers for the membership while no leader is known.
 
-    def __init__(self, peers: Peers, published: Published, tell: Callable[[Introduction], None]) -> None:
-        """`tell` is given what others say, in a thread of its own."""
+    Call `tick` from one thread. `on_discovered` receives each response on a background thread.
+    """
+
+    def __init__(self, peers: Peers, published: Published, on_discovered: Callable[[MembershipInfo], None]) -> None:
         self._peers = peers
         self._published = published
-        self._tell = tell
-        self._lost_since_s: float | None = None
-        self._asking: threading.Thread | None = None
+        self._on_discovered = on_discovered
+        self._no_leader_since_s: float | None = None
+        self._thread: threading.Thread | None = None
 
-    def look(self) -> None:
-        """Ask, where it is time; does not wait for the answer."""
+    def tick(self) -> None:
+        """Start querying the peers in the background if there has been no leader for a while."""
         now_s = time.monotonic()
         if self._published.leader is not None:
-            self._lost_since_s = None
-        elif self._lost_since_s is None:
-            self._lost_since_s = now_s
-        elif now_s - self._lost_since_s > LOST_S and not (self._asking and self._asking.is_alive()):
-            self._lost_since_s = now_s
-            self._asking = helper("asks other controllers for the cluster membership", self._ask_all)
-            self._asking.start()
+            self._no_leader_since_s = None
+        elif self._no_leader_since_s is None:
+            self._no_leader_since_s = now_s
+        elif now_s - self._no_leader_since_s > DISCOVERY_DELAY_S and not (self._thread and self._thread.is_alive()):
+            self._no_leader_since_s = now_s
+            self._thread = background_thread("asks other controllers for the cluster membership", self._query_peers)
+            self._thread.start()
 
-    def _ask_all(self) -> None:
+    def _query_peers(self) -> None:
         for name, peer in self._peers.status().items():
             if not peer.lanes["call"].connected:
                 continue
             try:
-                self._tell(ask(self._peers, name))
+                self._on_discovered(fetch_membership(self._peers, name))
             except (PeerError, msgspec.DecodeError):
-                continue  # one that is just leaving, or of a release that does not tell
+                continue  # The peer is leaving, or its release does not support the query.

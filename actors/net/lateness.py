@@ -1,7 +1,8 @@
-"""Whether a controller's own copy of the state is no more than a moment old, so that reads may be answered from it.
+"""Bounds the staleness of reads that a controller serves from its own replica.
 
-It is where the controller has applied what a leader had committed a moment ago. It is not on one that was stopped,
-suspended or cut off, or cannot write its log: that one would tell of jobs as they were, and deny those that came since.
+A replica is fresh if it has applied everything that the leader had committed a few seconds ago. A controller that was
+stopped, suspended or partitioned, or that cannot write its log, is stale: it would report old job states and deny that
+newer jobs exist.
 """
 
 from __future__ import annotations
@@ -11,33 +12,39 @@ from typing import Any
 
 from actors.published import Published
 
-MOMENT_S = 3.0
-PAUSE_S = 1.5
-"""Who has not looked for so long has stood still, and believes nothing for as long again: he hears old news first."""
+MAX_STALENESS_S = 3.0
+STALL_THRESHOLD_S = 1.5
+"""A longer gap between ticks means that the process stalled.
+
+It then distrusts its state for the same time, because it receives old messages first.
+"""
 
 
-class Lateness:
-    """Keeps `Published.recent_until_s`; `clock` has what it uses of the module `time`."""
+class StalenessTracker:
+    """A tracker that publishes until when the local replica is fresh enough to serve reads.
+
+    `clock` stands in for the `time` module.
+    """
 
     def __init__(self, published: Published, clock: Any = time) -> None:
         self._published = published
         self._clock = clock
-        self._looked_s = self._believes_s = clock.monotonic()
-        self._wanted: tuple[int, float] | None = None
-        """An entry that is yet to be applied, and when it was the last committed one."""
-        published.recent_until_s = self._looked_s + MOMENT_S
+        self._last_tick_s = self._trusted_from_s = clock.monotonic()
+        self._target: tuple[int, float] | None = None
+        """A log index that is not yet applied, and the time at which it was the commit index."""
+        published.recent_until_s = self._last_tick_s + MAX_STALENESS_S
 
-    def look(self) -> None:
-        """Several times in a moment."""
+    def tick(self) -> None:
+        """Extend the freshness deadline if the replica has caught up. Call several times per `MAX_STALENESS_S`."""
         published, now_s = self._published, self._clock.monotonic()
-        if now_s - self._looked_s > PAUSE_S:
-            self._believes_s = now_s + PAUSE_S
-        self._looked_s = now_s
-        if now_s < self._believes_s or published.is_diverged:
+        if now_s - self._last_tick_s > STALL_THRESHOLD_S:
+            self._trusted_from_s = now_s + STALL_THRESHOLD_S
+        self._last_tick_s = now_s
+        if now_s < self._trusted_from_s or published.is_diverged:
             return
-        if published.in_charge:
-            self._wanted = 0, now_s
-        elif self._wanted is None and published.leader is not None and published.consensus is not None:
-            self._wanted = published.consensus.known_commit, now_s
-        if self._wanted is not None and published.cluster_index >= self._wanted[0]:
-            published.recent_until_s, self._wanted = self._wanted[1] + MOMENT_S, None
+        if published.is_active_leader:
+            self._target = 0, now_s
+        elif self._target is None and published.leader is not None and published.consensus is not None:
+            self._target = published.consensus.known_commit, now_s
+        if self._target is not None and published.cluster_index >= self._target[0]:
+            published.recent_until_s, self._target = self._target[1] + MAX_STALENESS_S, None

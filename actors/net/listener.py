@@ -1,15 +1,15 @@
-"""Listening sockets that many connection handlers serve.
+"""Listening sockets shared by many connection handlers.
 
-Each handler waits for the sockets itself: the kernel wakes one of them for a new connection, and that one accepts it,
-reads the request, and serves it. No bytes and no requests pass between threads. A client that has not sent its frame
-within `PATIENCE_S`, or at once when no other handler is idle, is parked (park.py), and a handler is woken when its
-frame is complete. All requests together hold at most `max_request_memory` bytes: beyond, the connection that holds most
-is closed.
+Each handler polls the sockets itself. The kernel wakes one per new connection, which accepts, reads and serves the
+request without passing it between threads. A connection is handed to the `PartialRequestWatcher` if its frame is
+incomplete after `INLINE_READ_TIMEOUT_S`, or immediately if no other handler is idle. A handler is woken when the frame
+is complete. If all requests together exceed `max_request_memory` bytes, the largest one's connection is closed.
 
-That is how flurmd and flurmdbd serve; the controller's handlers have no threads to wait with (reception.py).
+flurmd and flurmdbd work this way. The controller's handlers have no threads of their own and use
+`actors.net.reception`.
 
-The listener belongs to the application, not to a handler: when handlers crash or the whole protocol tree restarts, the
-sockets stay open and clients wait in their backlog.
+The listener belongs to the application. When handlers crash or the protocol supervision tree restarts, the sockets stay
+open and clients wait in the backlog.
 """
 
 from __future__ import annotations
@@ -24,54 +24,55 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 import structlog
 
-from actors.net.forwarding import Forwarded, ForwardedConnection
-from actors.net.park import DROPPED, MEMORY, OVERSIZED, TRUNCATED, Park, Partial
-from actors.net.request_memory import Account, RequestMemory, largest
-from actors.net.sockets import accepted, bound, received
-from flurm.portable.sockets import ignore_callers
-from flurm.portable.waiting import FOR_ONE, Bell, Poller, poller
+from actors.net.forwarding import ForwardedConnection, ForwardedRequest
+from actors.net.park import DROP_REASONS, MEMORY, OVERSIZED, TRUNCATED, PartialRequest, PartialRequestWatcher
+from actors.net.request_memory import MemoryAccount, RequestMemory, largest_account
+from actors.net.sockets import accept_connection, bind_sockets, recv_available
+from flurm.portable.sockets import drop_new_connections
+from flurm.portable.waiting import POLL_EXCLUSIVE, Poller, WakeupFd, create_poller
 from protocol.errors import DecodeError
 
 if TYPE_CHECKING:
-    from actors.net.exchange import Exchange
+    from actors.net.exchange import RpcRequest
 
 BACKLOG = 4096
-FIRST_READ = 65_536
-LARGE_READ = 1 << 20
-IDLE_S = 60.0
-PATIENCE_S = 0.02
-LEAVE_POLL_S = 0.005
+MIN_READ_BYTES = 65_536
+MAX_READ_BYTES = 1 << 20
+IDLE_TIMEOUT_S = 60.0
+INLINE_READ_TIMEOUT_S = 0.02
+DRAIN_POLL_S = 0.005
 
 log = structlog.get_logger(__name__)
 
 
-class Arrival(NamedTuple):
-    """A complete frame, and the connection to answer on."""
+class IncomingRequest(NamedTuple):
+    """A complete request frame and the connection to reply on."""
 
     connection: Any
-    """The client's socket; the way back to the controller that forwards its request (ForwardedConnection)."""
+    """The client's socket, or a `ForwardedConnection` back to the forwarding controller."""
     peer: tuple[str, int]
     data: bytes
-    account: Account
-    forwarded: Forwarded | None = None
-    """Where another controller has passed the request on."""
-    exchange: Exchange | None = None
+    account: MemoryAccount
+    forwarded: ForwardedRequest | None = None
+    """Set if another controller forwarded the request."""
+    rpc_request: RpcRequest | None = None
     """The authenticated request, if it comes back from its user's queue (request_shares.py)."""
 
 
-class Counters(msgspec.Struct):
-    """What the listener has seen."""
+class ListenerStats(msgspec.Struct):
+    """Counts of a listener's accepted connections, complete frames and dropped connections."""
 
     accepted: int = 0
     frames: int = 0
-    dropped: dict[str, int] = msgspec.field(default_factory=lambda: dict.fromkeys(DROPPED, 0))
-    """Connections that were closed without a request, by why."""
+    dropped: dict[str, int] = msgspec.field(default_factory=lambda: dict.fromkeys(DROP_REASONS, 0))
+    """Connections closed without a complete request, by reason."""
 
 
 class Listener:
-    """A bound socket for each of `ports` neighbouring ports; `next` gives complete frames to whoever asks.
+    """A TCP listener on `ports` consecutive ports that hands complete request frames to handlers.
 
-    Until `open` clients wait; without `waits` they are refused, and ask another controller.
+    Until `open` is called, clients wait in the backlog. If `waits` is false they are refused instead, and try another
+    controller.
     """
 
     def __init__(
@@ -84,250 +85,262 @@ class Listener:
         max_message: int,
         max_connections: int = 8192,
         max_memory: int = 1 << 30,
-        idle_s: float = IDLE_S,
+        idle_s: float = IDLE_TIMEOUT_S,
         waits: bool = True,
     ) -> None:
-        self.counters = Counters()
+        self.counters = ListenerStats()
         self.memory = RequestMemory(max_memory)
         self.max_message = max_message
-        self._idle = 0
-        self._closed = self._leaving = False
+        self._idle_handlers = 0
+        self._closed = self._draining = False
         self._open = threading.Event()
-        sockets = bound(host, range(port, port + ports), in_each_family=in_each_family)
-        self._sockets = {each.fileno(): each for each in sockets}
-        self._listens = False
+        sockets = bind_sockets(host, range(port, port + ports), in_each_family=in_each_family)
+        self._sockets = {sock.fileno(): sock for sock in sockets}
+        self._is_listening = False
         if waits:
             self._listen()
         self.address: tuple[str, int] = next(iter(self._sockets.values())).getsockname()[:2]
-        self._complete: deque[Arrival] = deque()
-        self._completed = Bell()
+        self._ready: deque[IncomingRequest] = deque()
+        self._ready_signal = WakeupFd()
         self._local = threading.local()
-        self._park = self._new_park(max_connections, idle_s)
+        self._watcher = self._make_watcher(max_connections, idle_s)
 
-    def _new_park(self, most: int, idle_s: float) -> Park:
-        return Park(self, most, idle_s)
+    def _make_watcher(self, max_connections: int, idle_s: float) -> PartialRequestWatcher:
+        return PartialRequestWatcher(self, max_connections, idle_s)
 
-    def _changed(self) -> None:
-        """New clients are served from now on, or no longer; the sockets are as they were while they were served."""
+    def _update_accepting(self) -> None:
+        """Let a subclass react when the listener starts or stops accepting. The sockets are still listening."""
 
     def open(self) -> None:
-        """Begin to give out frames, or begin again after `refuse`."""
-        if not (self._open.is_set() or self._leaving):
+        """Start handing out requests, or resume after `refuse`."""
+        if not (self._open.is_set() or self._draining):
             self._listen()
             self._open.set()
-            self._changed()
+            self._update_accepting()
 
     def _listen(self) -> None:
-        self._listens = True
-        for each in self._sockets.values():
-            each.listen(BACKLOG)
+        self._is_listening = True
+        for sock in self._sockets.values():
+            sock.listen(BACKLOG)
 
     @property
     def is_open(self) -> bool:
-        """Whether clients are served."""
+        """Whether the listener is serving clients."""
         return self._open.is_set()
 
     def refuse(self) -> bool:
-        """Have new clients refused by the kernel, so that they go to another controller at once; `open` ends it.
+        """Make the kernel refuse new connections until `open`, so that clients fail over immediately.
 
-        The ports stay ours. Connections that are there already are served. False where they were refused before.
+        The ports stay bound and existing connections are served. Return False if clients were already being refused.
         """
-        if not self._listens or self._leaving:
+        if not self._is_listening or self._draining:
             return False
-        self._listens = False
+        self._is_listening = False
         self._open.clear()
-        self._changed()
-        for each in self._sockets.values():
-            each.shutdown(socket.SHUT_RDWR)
+        self._update_accepting()
+        for sock in self._sockets.values():
+            sock.shutdown(socket.SHUT_RDWR)
         return True
 
-    def leave(self, patience_s: float) -> bool:
-        """Take in no more clients, for good, and wait until those that are here have been answered.
+    def drain(self, timeout_s: float) -> bool:
+        """Stop accepting permanently, and wait until the connected clients have been answered.
 
-        Who has connected already is one of them; who connects from now on is refused, and goes to another controller.
-        Those that send nothing are not waited for. False where some had no answer after `patience_s`.
+        New clients are refused and try another controller. Connections that send nothing are not waited for. Return
+        False if some are unanswered after `timeout_s`.
         """
-        self._leaving = True
-        self._changed()
-        for each in self._sockets.values():
-            self._take_in(each)  # first, so that hardly anybody calls in the moment in which he is ignored
-            ignore_callers(each)
-            self._take_in(each)
-            each.close()  # and so out of every thread's epoll
-        began_s = time.monotonic()
-        while (passed_s := time.monotonic() - began_s) < 2 * PATIENCE_S or self._somebody_waits():
-            if passed_s > patience_s:
+        self._draining = True
+        self._update_accepting()
+        for sock in self._sockets.values():
+            self._accept_backlog(sock)  # Drain first, to shorten the time in which new clients are ignored.
+            drop_new_connections(sock)
+            self._accept_backlog(sock)
+            sock.close()  # This also removes it from every thread's epoll.
+        start_s = time.monotonic()
+        while (elapsed_s := time.monotonic() - start_s) < 2 * INLINE_READ_TIMEOUT_S or self._has_pending_clients():
+            if elapsed_s > timeout_s:
                 return False
-            time.sleep(LEAVE_POLL_S)
+            time.sleep(DRAIN_POLL_S)
         return True
 
-    def _somebody_waits(self) -> bool:
-        """Whether bytes of a request are held, or a client has connected a moment ago and has not yet sent any."""
-        return self.memory.held > 0 or self._park.has_newcomers()
+    def _has_pending_clients(self) -> bool:
+        """Return whether any request is buffered, or a client has just connected and not yet sent anything."""
+        return self.memory.used_bytes > 0 or self._watcher.has_new_connections()
 
-    def _take_in(self, listening: socket.socket) -> None:
-        """Park the connections that wait in the backlog."""
+    def _accept_backlog(self, listening: socket.socket) -> None:
+        """Accept the connections in a socket's backlog and hand them to the watcher."""
         for _ in range(BACKLOG):
             try:
-                connection, peer = accepted(listening)
+                connection, peer = accept_connection(listening)
             except OSError:
                 return
             self.counters.accepted += 1
-            self._park.add(Partial(connection, peer, self.max_message))
+            self._watcher.add(PartialRequest(connection, peer, self.max_message))
 
-    def waiting(self) -> int:
-        """Connections whose frame is not complete."""
-        return len(self._park.partials)
+    def partial_count(self) -> int:
+        """Return the number of connections whose request is incomplete."""
+        return len(self._watcher.partials)
 
-    def next(self, timeout_s: float) -> Arrival | None:
-        """The next complete frame, or None when none came in time."""
+    def next(self, timeout_s: float) -> IncomingRequest | None:
+        """Return the next complete request, or None on timeout."""
         if not self._open.wait(timeout_s):
             return None
         deadline_s = time.monotonic() + timeout_s
         while not self._closed:
-            self._idle += 1
+            self._idle_handlers += 1
             try:
-                events = self._waiter().poll(max(0.0, deadline_s - time.monotonic()))
+                events = self._thread_poller().poll(max(0.0, deadline_s - time.monotonic()))
             finally:
-                self._idle -= 1
-            for fd in self._in_turn([fd for fd, _ in events]):
-                arrival = self._take_completed() if fd == self._completed.fileno() else self._accept(self._sockets[fd])
-                if arrival is not None:
+                self._idle_handlers -= 1
+            for fd in self._fair_order([fd for fd, _ in events]):
+                incoming = (
+                    self._take_completed() if fd == self._ready_signal.fileno() else self._accept(self._sockets[fd])
+                )
+                if incoming is not None:
                     self._local.last = fd
-                    return arrival
+                    return incoming
             if time.monotonic() >= deadline_s:
                 break
         return None
 
     def close(self) -> None:
-        """Stop listening and drop what is incomplete; a handler that waits finds out within its timeout."""
+        """Stop listening and drop incomplete requests. A waiting handler notices within its timeout."""
         self._closed = True
-        self._changed()
-        self._park.close()
-        for each in self._sockets.values():
-            each.close()
+        self._update_accepting()
+        self._watcher.close()
+        for sock in self._sockets.values():
+            sock.close()
 
-    def completed(self, partial: Partial, frame: bytes) -> None:
-        """A parked connection has sent its frame: wake one handler for it."""
+    def on_frame_complete(self, partial: PartialRequest, frame: bytes) -> None:
+        """Queue the completed frame of a watched connection and wake one handler."""
         self.counters.frames += 1
-        self.give(Arrival(partial.socket, partial.peer, frame, partial))
+        self.enqueue(IncomingRequest(partial.socket, partial.peer, frame, partial))
 
-    def pass_on(self, connection: ForwardedConnection) -> None:
-        """Another controller passes a client's request on: wake one handler for it."""
-        request, account = connection.request, Account()
+    def enqueue_forwarded(self, connection: ForwardedConnection) -> None:
+        """Queue a request that another controller forwarded and wake one handler."""
+        request, account = connection.request, MemoryAccount()
         self.counters.frames += 1
         self.memory.add(account, len(request.data))
-        self.give(Arrival(connection, request.peer, request.data, account, request))
+        self.enqueue(IncomingRequest(connection, request.peer, request.data, account, request))
 
-    def give(self, arrival: Arrival) -> None:
-        """Have a handler take a request."""
-        self._complete.append(arrival)
-        self._completed.ring()
+    def enqueue(self, incoming: IncomingRequest) -> None:
+        """Queue a complete request and wake one handler."""
+        self._ready.append(incoming)
+        self._ready_signal.notify()
 
-    def _waiter(self) -> Poller:
-        """This thread's own epoll: the kernel wakes one thread for each event."""
-        waiter: Poller | None = getattr(self._local, "epoll", None)
-        if waiter is None:
-            waiter = self._local.epoll = poller()
-            for each in (*self._sockets.values(), self._completed):
-                with contextlib.suppress(ValueError):  # the sockets are closed while the last clients are served
-                    waiter.register(each, FOR_ONE)
-        return waiter
+    def _thread_poller(self) -> Poller:
+        """Return this thread's poller, registered so that the kernel wakes one thread per event."""
+        thread_poller: Poller | None = getattr(self._local, "epoll", None)
+        if thread_poller is None:
+            thread_poller = self._local.epoll = create_poller()
+            for source in (*self._sockets.values(), self._ready_signal):
+                with contextlib.suppress(ValueError):  # The sockets are already closed during a drain.
+                    thread_poller.register(source, POLL_EXCLUSIVE)
+        return thread_poller
 
-    def _in_turn(self, ready: list[int]) -> list[int]:
-        """What this thread took from last comes last: the kernel names the same one first again and again, and whoever
-        waits at the other would have to wait for a moment without new clients."""
+    def _fair_order(self, ready: list[int]) -> list[int]:
+        """Order ready descriptors so that the one this thread served last comes last.
+
+        The kernel keeps listing the same descriptor first, which would starve the others under load.
+        """
         last = getattr(self._local, "last", None)
         return sorted(ready, key=lambda fd: fd == last)
 
-    def _take_completed(self) -> Arrival | None:
-        return self._complete.popleft() if self._completed.answer() else None
+    def _take_completed(self) -> IncomingRequest | None:
+        return self._ready.popleft() if self._ready_signal.consume() else None
 
-    def _accept(self, listening: socket.socket) -> Arrival | None:
-        """Accept one connection and wait a moment for its request, unless nobody else could take the next one."""
+    def _accept(self, listening: socket.socket) -> IncomingRequest | None:
+        """Accept one connection and return its request if it is complete, otherwise None.
+
+        Waits briefly for the request only if another handler is idle to take the next connection.
+        """
         try:
-            connection, peer = accepted(listening)
+            connection, peer = accept_connection(listening)
         except (BlockingIOError, InterruptedError):
             return None
         except OSError as error:
-            if not (self._closed or self._leaving) and self._open.is_set():
+            if not (self._closed or self._draining) and self._open.is_set():
                 log.warning("cannot accept a client connection", reason=str(error))
-                self._park.drop_oldest()
+                self._watcher.drop_oldest()
             return None
         self.counters.accepted += 1
-        partial = Partial(connection, peer, self.max_message)
-        frame = self.read(partial, PATIENCE_S if self._idle else 0.0)
+        partial = PartialRequest(connection, peer, self.max_message)
+        frame = self.read(partial, INLINE_READ_TIMEOUT_S if self._idle_handlers else 0.0)
         if frame is None:
             return None
         self.counters.frames += 1
-        return Arrival(connection, peer, frame, partial)
+        return IncomingRequest(connection, peer, frame, partial)
 
     def set_queued(self, count: int) -> None:
         """Record how many connections wait in users' queues. They count against `max_connections`."""
-        self._park.set_queued(count)
+        self._watcher.set_queued(count)
 
-    def served(self, arrival: Arrival) -> None:
-        """The request has been dealt with: its bytes are held no longer."""
-        self.memory.release(arrival.account)
+    def release(self, incoming: IncomingRequest) -> None:
+        """Release the memory charged to a request that has been served."""
+        self.memory.release(incoming.account)
 
-    def read(self, partial: Partial, patience_s: float = 0.0) -> bytes | None:
-        """Read what has come; the frame when it is complete. Parks or drops the connection otherwise."""
+    def read(self, partial: PartialRequest, timeout_s: float = 0.0) -> bytes | None:
+        """Read the available bytes and return the complete frame, or None after watching or dropping the connection."""
         while True:
-            want = min(max(partial.reader.missing, FIRST_READ), LARGE_READ)
+            read_size = min(max(partial.reader.missing_bytes, MIN_READ_BYTES), MAX_READ_BYTES)
             try:
-                data = received(partial.socket, want, patience_s)
-                if data and not self._make_room(partial, len(data)):
+                data = recv_available(partial.socket, read_size, timeout_s)
+                if data and not self._charge_memory(partial, len(data)):
                     return None
                 if data:
                     partial.reader.feed(data)
             except (BlockingIOError, InterruptedError, TimeoutError):
-                self._park.add(partial)
+                self._watcher.add(partial)
                 return None
             except DecodeError as error:
-                self.dropped(partial, OVERSIZED, str(error))
+                self.drop_connection(partial, OVERSIZED, str(error))
                 return None
             except OSError:
                 data = b""
             if not data:
-                self._ended(partial)
+                self._on_eof(partial)
                 return None
             frame = partial.reader.next_frame()
             if frame is not None:
-                self._park.forget(partial)
+                self._watcher.remove(partial)
                 return frame
-            if time.monotonic() - partial.began_s > PATIENCE_S:  # else one byte at a time would hold this thread
-                self._park.add(partial)
+            # A client that trickles bytes must not hold this thread.
+            if time.monotonic() - partial.accepted_s > INLINE_READ_TIMEOUT_S:
+                self._watcher.add(partial)
                 return None
 
-    def _make_room(self, partial: Partial, size: int) -> bool:
-        """Count bytes that have come, and drop who holds most while they are too many; False where it was this one."""
+    def _charge_memory(self, partial: PartialRequest, size: int) -> bool:
+        """Charge received bytes, dropping the largest connections while over the memory limit.
+
+        Return False if `partial` itself was dropped.
+        """
         while self.memory.add(partial, size):
             size = 0
-            victim = largest([partial, *self._park.partials.copy().values()])
-            if not isinstance(victim, Partial):
+            victim = largest_account([partial, *self._watcher.partials.copy().values()])
+            if not isinstance(victim, PartialRequest):
                 break
             reason = (
-                f"request buffers are full: this connection holds {victim.held} of the {self.memory.held} bytes in "
-                f"use, and the limit is {self.memory.bound}"
+                f"request buffers are full: this connection holds {victim.used_bytes} of the "
+                f"{self.memory.used_bytes} bytes in "
+                f"use, and the limit is {self.memory.limit_bytes}"
             )
-            self.dropped(victim, MEMORY, reason)
+            self.drop_connection(victim, MEMORY, reason)
         return not partial.closed
 
-    def dropped(self, partial: Partial, kind: str, reason: str) -> None:
-        """Close a connection that has not sent a request, and tell why."""
-        self._park.drop(partial)
+    def drop_connection(self, partial: PartialRequest, kind: str, reason: str) -> None:
+        """Close a connection that has not sent a complete request, and count and log the reason."""
+        self._watcher.drop(partial)
         self.counters.dropped[kind] += 1
         log.warning(
             "client connection dropped before its request was read", peer=partial.peer[0], kind=kind, reason=reason
         )
 
-    def _ended(self, partial: Partial) -> None:
-        """The peer has closed; that is a fault only inside a request."""
-        if partial.reader.pending:
+    def _on_eof(self, partial: PartialRequest) -> None:
+        """Close a connection that the client has closed, counting an error if it ended mid-request."""
+        if partial.reader.buffered_bytes:
             reason = (
-                f"the client closed the connection after {partial.reader.pending} bytes, with "
-                f"{partial.reader.missing} bytes of the request missing"
+                f"the client closed the connection after {partial.reader.buffered_bytes} bytes, with "
+                f"{partial.reader.missing_bytes} bytes of the request missing"
             )
-            self.dropped(partial, TRUNCATED, reason)
+            self.drop_connection(partial, TRUNCATED, reason)
         else:
-            self._park.drop(partial)
+            self._watcher.drop(partial)

@@ -1,7 +1,6 @@
-"""Requests about the cluster of controllers itself: who belongs to it, who leads, who shall.
+"""Raft membership changes and leadership transfers.
 
-Any controller takes them. What only the leader can do is done by the leader, wherever the request came in: consensus
-there is asked over the peers' wire.
+Any controller accepts these requests and forwards them to the leader over the peer connection if necessary.
 """
 
 from __future__ import annotations
@@ -16,287 +15,316 @@ import structlog
 from actors.names import CONSENSUS
 from actors.net import foreign_log, founding
 from actors.net.peers import PeerError
-from actors.surroundings import Surroundings
+from actors.surroundings import BaseEnvironment
 from flurm.otp import OtpError, SystemPort
 from flurm.raft.effects import Reject, RejectReason, TransferEnded
 from flurm.raft.events import Campaign, ChangeMembership, TransferLeadership
 from flurm.raft.records import Configuration, Status
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-CALL = "consensus"
-"""The kind of these calls on the peers' wire."""
-PATIENCE_S = 30.0
-ADD_S = foreign_log.START_S + foreign_log.ASK_S + 65.0
-"""A new member that has answered has a minute to get the log."""
-ELECTION_S = 10.0
-CAMPAIGN_S = 1.0
-"""After so long without success it campaigns again: whose log lacks what the leader has just written is not elected."""
-POLL_S = 0.02
+MEMBERSHIP_CALL = "consensus"
+"""The peer call kind for membership and leadership requests."""
+TIMEOUT_S = 30.0
+ADD_TIMEOUT_S = foreign_log.STARTUP_TIMEOUT_S + foreign_log.CALL_TIMEOUT_S + 65.0
+"""Gives a new member a minute to catch up on the log after it first responds."""
+ELECTION_TIMEOUT_S = 10.0
+CAMPAIGN_INTERVAL_S = 1.0
+"""How often to campaign again. A candidate loses if its log lacks the leader's latest entries."""
+POLL_INTERVAL_S = 0.02
 
 log = structlog.get_logger(__name__)
 
 
-class Refused(Exception):
-    """The cluster of controllers is not changed; the text says why."""
+class MembershipChangeError(Exception):
+    """A membership change or leadership transfer failed. The message gives the reason."""
 
 
-class Wish(msgspec.Struct, frozen=True):
-    """What the leader is asked for: to `transfer` leadership to `member`, `add` it (at `address`), or `remove` it."""
+class MembershipRequest(msgspec.Struct, frozen=True):
+    """A request to the leader to "transfer" leadership to `member`, "add" it at `address`, or "remove" it."""
 
-    what: str
+    action: str = msgspec.field(name="what")
     member: str | None = None
     address: str = ""
 
     @property
-    def patience_s(self) -> float:
-        """How long the leader may take for it."""
-        return ADD_S if self.what == "add" else PATIENCE_S
+    def timeout_s(self) -> float:
+        """How long the leader may take to execute the request."""
+        return ADD_TIMEOUT_S if self.action == "add" else TIMEOUT_S
 
 
-class Outcome(msgspec.Struct, frozen=True):
-    """How it went; with `again` it can be asked for once more: who was asked does not lead, or is at another change."""
+class MembershipResult(msgspec.Struct, frozen=True):
+    """The result of a membership request.
+
+    `retry` is set if the receiver is not the leader or is busy with another change.
+    """
 
     error: str = ""
-    again: bool = False
+    retry: bool = msgspec.field(default=False, name="again")
     leader: str | None = None
 
 
 _encoder = msgspec.msgpack.Encoder()
-_wishes = msgspec.msgpack.Decoder(Wish)
-_outcomes = msgspec.msgpack.Decoder(Outcome)
+_request_decoder = msgspec.msgpack.Decoder(MembershipRequest)
+_result_decoder = msgspec.msgpack.Decoder(MembershipResult)
 
 
-class Members:
-    """The cluster of controllers, as this one can tell and change it; for many threads."""
+class Membership:
+    """A thread-safe interface for inspecting and changing the controllers' membership and leadership."""
 
-    def __init__(self, system: SystemPort[Surroundings]) -> None:
+    def __init__(self, system: SystemPort[BaseEnvironment]) -> None:
         self._system = system
         self._published = system.env.published
         self._member = system.env.config.member_name
         self._peers = system.env.peers
 
     def status(self) -> Status:
-        """This member: role, term, leader, progress of the others where it leads. Raises OtpError."""
-        status: Status = self._system.call(CONSENSUS, "status", PATIENCE_S)
+        """Return this member's Raft role, term, leader and, on a leader, follower progress. Raises OtpError."""
+        status: Status = self._system.call(CONSENSUS, "status", TIMEOUT_S)
         return status
 
     def transfer(self, to: str | None = None) -> str:
-        """Hand leadership over, and return who leads then. Raises Refused, OtpError."""
-        return self._carry_out(Wish("transfer", to)).leader or "nobody"
+        """Transfer leadership and return the new leader's name. Raises MembershipChangeError or OtpError."""
+        return self._execute(MembershipRequest("transfer", to)).leader or "nobody"
 
-    def hand_over(self, patience_s: float, to: str | None = None) -> str | None:
-        """Where this controller leads, have another lead, else the one that is best fit to; returns who does then.
+    def step_down(self, timeout_s: float, to: str | None = None) -> str | None:
+        """Transfer leadership from this controller to `to` or the best candidate, and return the new leader.
 
-        None where it does not lead, is the only one, or nobody took over: raises nothing, and is over in `patience_s`.
+        Return None if this controller is not the leader, is the only member, or finds no successor within `timeout_s`.
+        Never raises.
         """
         if self._published.leader != self._member or self._peers is None:
             return None
         try:
-            answer = self._system.call(CONSENSUS, TransferLeadership(to), patience_s)
+            reply = self._system.call(CONSENSUS, TransferLeadership(to), timeout_s)
         except OtpError as error:
             log.warning("leadership transfer failed", reason=str(error))
             return None
-        if isinstance(answer, TransferEnded) and answer.leader not in (None, self._member):
-            return answer.leader
-        why = answer.detail if isinstance(answer, Reject) else "no other controller became leader in time"
-        log.warning("leadership transfer failed", reason=why)
+        if isinstance(reply, TransferEnded) and reply.leader not in (None, self._member):
+            return reply.leader
+        reason = reply.detail if isinstance(reply, Reject) else "no other controller became leader in time"
+        log.warning("leadership transfer failed", reason=reason)
         return None
 
     def add(self, member: str, address: str) -> str:
-        """Take a member in and return it: first it catches up, then it votes. Raises Refused, OtpError."""
-        self._carry_out(Wish("add", member, address))
+        """Add a member, which catches up before it votes, and return its name.
+
+        Raises MembershipChangeError or OtpError.
+        """
+        self._execute(MembershipRequest("add", member, address))
         return member
 
     def remove(self, member: str) -> str:
-        """Let a member go and return it. Raises Refused, OtpError."""
-        self._carry_out(Wish("remove", member))
+        """Remove a member and return its name. Raises MembershipChangeError or OtpError."""
+        self._execute(MembershipRequest("remove", member))
         return member
 
     def take_over(self) -> str:
-        """Have this controller lead, whoever leads now; returns who does then. Raises Refused.
-
-        With leases a leader that works is asked to hand over: nothing else takes its lease from it.
-        """
-        leases = self._system.env.config.raft_clock_drift_bound is not None
-        deadline_s = time.monotonic() + ELECTION_S
-        again_s = 0.0
-        while not self._published.in_charge and time.monotonic() < deadline_s:
-            if time.monotonic() > again_s and self._published.leader != self._member:
+        """Make this controller the leader and return its name. Raises MembershipChangeError."""
+        uses_leases = self._system.env.config.raft_clock_drift_bound is not None
+        deadline_s = time.monotonic() + ELECTION_TIMEOUT_S
+        next_campaign_s = 0.0
+        while not self._published.is_active_leader and time.monotonic() < deadline_s:
+            if time.monotonic() > next_campaign_s and self._published.leader != self._member:
                 self._system.cast(CONSENSUS, Campaign())
-                again_s = time.monotonic() + CAMPAIGN_S
-            if leases and self._published.leader not in (None, self._member):
-                with contextlib.suppress(Refused):
+                next_campaign_s = time.monotonic() + CAMPAIGN_INTERVAL_S
+            # A healthy leader gives up its lease only through a transfer.
+            if uses_leases and self._published.leader not in (None, self._member):
+                with contextlib.suppress(MembershipChangeError):
                     self.transfer(self._member)
-            time.sleep(POLL_S)
-        if not self._published.in_charge:
+            time.sleep(POLL_INTERVAL_S)
+        if not self._published.is_active_leader:
             if (status := self._published.consensus) is not None and status.not_voting:
-                raise Refused(f"this controller cannot stand for election: {status.not_voting}")
-            raise Refused(f"this controller lost the election; current leader: {self._published.leader or 'none'}")
+                raise MembershipChangeError(f"this controller cannot stand for election: {status.not_voting}")
+            raise MembershipChangeError(
+                f"this controller lost the election; current leader: {self._published.leader or 'none'}"
+            )
         return self._member
 
-    def serve(self, payload: bytes, answer: Callable[[bytes], None]) -> None:
-        """Another controller asks for something; answered from a thread of its own."""
-        wish = _wishes.decode(payload)
-        helper(
+    def serve(self, payload: bytes, respond: Callable[[bytes], None]) -> None:
+        """Handle another controller's membership request on a background thread."""
+        request = _request_decoder.decode(payload)
+        background_thread(
             "handles a membership or leadership request from another controller",
-            lambda: answer(_encoder.encode(self._try(wish))),
+            lambda: respond(_encoder.encode(self._execute_locally(request))),
         ).start()
 
-    def _carry_out(self, wish: Wish) -> Outcome:
-        deadline_s = time.monotonic() + wish.patience_s
-        asked, outcome = False, Outcome()
+    def _execute(self, request: MembershipRequest) -> MembershipResult:
+        """Run a request on the current leader, retrying across leader changes until it times out."""
+        deadline_s = time.monotonic() + request.timeout_s
+        is_retry, result = False, MembershipResult()
         while time.monotonic() < deadline_s:
-            if asked and self._is_so(wish):
-                return Outcome()  # the leader did it and could not say so any more: perhaps it was the one to go
-            asked = True
+            if is_retry and self._is_applied(request):
+                return MembershipResult()  # The leader applied it but could not reply, perhaps having removed itself.
+            is_retry = True
             leader = self._published.leader
-            outcome = Outcome(again=True)
-            if wish.what == "transfer" and leader is not None and leader == wish.member:
-                return Outcome(leader=leader)
+            result = MembershipResult(retry=True)
+            if request.action == "transfer" and leader is not None and leader == request.member:
+                return MembershipResult(leader=leader)
             if leader == self._member:
-                outcome = self._try(wish)
+                result = self._execute_locally(request)
             elif leader is not None and self._peers is not None:
-                outcome = self._ask(leader, wish)
-            if outcome.error and not outcome.again:
-                raise Refused(outcome.error)
-            if not outcome.again:
-                return outcome
-            if self._published.is_alone:  # or it would be done when the others are back, and nobody waits for it
-                raise Refused(self._why_not())
-            time.sleep(POLL_S)
-        raise Refused(outcome.error or self._why_not())
+                result = self._send_to_leader(leader, request)
+            if result.error and not result.retry:
+                raise MembershipChangeError(result.error)
+            if not result.retry:
+                return result
+            if self._published.is_alone:  # Otherwise it would take effect unexpectedly when the quorum returns.
+                raise MembershipChangeError(self._timeout_message())
+            time.sleep(POLL_INTERVAL_S)
+        raise MembershipChangeError(result.error or self._timeout_message())
 
-    def _why_not(self) -> str:
+    def _timeout_message(self) -> str:
         if (leader := self._published.leader) is not None:
             return f"the leader {leader} did not report the result in time; check `flurm cluster status`"
         return "there is no leader: a majority of the controllers must be up and reach each other"
 
-    def _is_so(self, wish: Wish) -> bool:
-        now: Configuration = self._published.members
-        if now.outgoing or wish.what == "transfer":
+    def _is_applied(self, request: MembershipRequest) -> bool:
+        """Return whether the membership already reflects an add or remove request."""
+        current: Configuration = self._published.members
+        if current.outgoing or request.action == "transfer":
             return False
-        return wish.member in now.voters if wish.what == "add" else wish.member not in now.members
+        return request.member in current.voters if request.action == "add" else request.member not in current.members
 
-    def _ask(self, leader: str, wish: Wish) -> Outcome:
+    def _send_to_leader(self, leader: str, request: MembershipRequest) -> MembershipResult:
         assert self._peers is not None
         try:
-            return _outcomes.decode(self._peers.call(leader, CALL, _encoder.encode(wish), wish.patience_s))
+            return _result_decoder.decode(
+                self._peers.call(leader, MEMBERSHIP_CALL, _encoder.encode(request), request.timeout_s)
+            )
         except PeerError:
-            return Outcome(again=True)
+            return MembershipResult(retry=True)
 
-    def _try(self, wish: Wish) -> Outcome:
-        """Ask this controller's own consensus."""
-        if wish.what != "transfer" and self._published.members.outgoing:  # it may be this wish, from another leader
-            return Outcome("another membership change is in progress", again=True)
+    def _execute_locally(self, request: MembershipRequest) -> MembershipResult:
+        """Submit a request to this controller's consensus actor."""
+        # This may be the same request, started by another leader.
+        if request.action != "transfer" and self._published.members.outgoing:
+            return MembershipResult("another membership change is in progress", retry=True)
         try:
-            answer = self._system.call(CONSENSUS, self._event(wish), wish.patience_s)
-        except (OtpError, Refused) as error:
-            return Outcome(str(error))
-        except foreign_log.Silent:
-            return Outcome(self._silent(wish))
-        match answer:
+            reply = self._system.call(CONSENSUS, self._build_event(request), request.timeout_s)
+        except (OtpError, MembershipChangeError) as error:
+            return MembershipResult(str(error))
+        except foreign_log.JoinerUnreachableError:
+            return MembershipResult(self._unreachable_message(request))
+        match reply:
             case Reject(reason=RejectReason.NOT_LEADER | RejectReason.LEADERSHIP_LOST):
-                return Outcome(again=True)
+                return MembershipResult(retry=True)
             case Reject(reason=RejectReason.BUSY, detail=detail):
-                return Outcome(detail, again=True)
+                return MembershipResult(detail, retry=True)
             case Reject(reason=RejectReason.SILENT):
-                return Outcome(self._silent(wish))
+                return MembershipResult(self._unreachable_message(request))
             case Reject(detail=detail, reason=reason):
-                return Outcome(detail or reason.value)
-            case TransferEnded(leader=leader) if wish.member not in (None, leader):
-                return Outcome(f"{wish.member} did not take over leadership; current leader: {leader or 'none'}")
+                return MembershipResult(detail or reason.value)
+            case TransferEnded(leader=leader) if request.member not in (None, leader):
+                return MembershipResult(
+                    f"{request.member} did not take over leadership; current leader: {leader or 'none'}"
+                )
             case TransferEnded(leader=leader):
-                return Outcome(leader=leader)
-        return Outcome()
+                return MembershipResult(leader=leader)
+        return MembershipResult()
 
-    def _silent(self, wish: Wish) -> str:
+    def _unreachable_message(self, request: MembershipRequest) -> str:
         members = ", ".join(sorted(self._published.members.voters))
         return (
-            f"{wish.member} does not answer at {wish.address} and was not added. Check that it is running there, "
+            f"{request.member} does not answer at {request.address} and was not added. Check that it is running there, "
             "that it has a certificate for this cluster, and that its `controllers` setting lists a running member "
             f"({members}). The log of {self._member} shows the connection error"
         )
 
-    def _event(self, wish: Wish) -> TransferLeadership | ChangeMembership:
-        now: Configuration = self._published.members
-        if wish.what == "transfer":
-            return TransferLeadership(wish.member)
-        if wish.what not in ("add", "remove") or not wish.member:
-            raise Refused(
-                f"this controller does not support the membership request '{wish.what} {wish.member}'; it may run "
+    def _build_event(self, request: MembershipRequest) -> TransferLeadership | ChangeMembership:
+        """Validate a request and convert it to a Raft event. Raises MembershipChangeError."""
+        current: Configuration = self._published.members
+        if request.action == "transfer":
+            return TransferLeadership(request.member)
+        if request.action not in ("add", "remove") or not request.member:
+            raise MembershipChangeError(
+                f"this controller does not support the membership request '{request.action} "
+                f"{request.member}'; it may run "
                 "an older release"
             )
-        if wish.what == "add":
-            _check_address(wish.address)
-            if wish.member in now.voters:
-                if len(now.voters) > 1 and (known := now.addresses.get(wish.member)) != wish.address:
-                    raise Refused(
-                        f"{wish.member} is already a member, at {known}; to change its address, run `flurm cluster "
-                        f"remove {wish.member}` first"
+        if request.action == "add":
+            _check_address(request.address)
+            if request.member in current.voters:
+                if len(current.voters) > 1 and (known := current.addresses.get(request.member)) != request.address:
+                    raise MembershipChangeError(
+                        f"{request.member} is already a member, at {known}; to change its address, run `flurm cluster "
+                        f"remove {request.member}` first"
                     )
-                raise Refused(f"{wish.member} is already a member{self._tell_founders()}")
+                raise MembershipChangeError(f"{request.member} is already a member{self._record_initial_members()}")
             if self._peers is None:
-                raise Refused(
+                raise MembershipChangeError(
                     f"{self._member} was started without a certificate, so it cannot connect to other controllers: "
                     "create one with `flurm cert bootstrap`, list only this controller in its `controllers` "
                     "setting, and restart it"
                 )
-            self._check_log_of(wish.member, wish.address)
-            now = self._published.members  # that may have taken seconds
-            learners = tuple(name for name in now.learners if name != wish.member)  # an earlier try may have left it so
-            addresses = {**self._addresses(now), wish.member: wish.address}
-            return ChangeMembership((*now.voters, wish.member), learners, addresses)
-        if wish.member not in now.members:
-            raise Refused(f"{wish.member} is not a member; the members are {', '.join(sorted(now.members))}")
-        voters = tuple(name for name in now.voters if name != wish.member)
-        if wish.member in now.voters:
-            check_those_left(voters, self.status(), self._system.env.config.raft_election_timeout[1])
-        learners = tuple(name for name in now.learners if name != wish.member)
-        return ChangeMembership(voters, learners, {n: a for n, a in now.addresses.items() if n != wish.member})
+            self._reject_foreign_log(request.member, request.address)
+            current = self._published.members  # The check may have taken seconds.
+            # An earlier attempt may have left it as a learner.
+            learners = tuple(name for name in current.learners if name != request.member)
+            addresses = {**self._addresses(current), request.member: request.address}
+            return ChangeMembership((*current.voters, request.member), learners, addresses)
+        if request.member not in current.members:
+            raise MembershipChangeError(
+                f"{request.member} is not a member; the members are {', '.join(sorted(current.members))}"
+            )
+        voters = tuple(name for name in current.voters if name != request.member)
+        if request.member in current.voters:
+            check_remaining_quorum(voters, self.status(), self._system.env.config.raft_election_timeout[1])
+        learners = tuple(name for name in current.learners if name != request.member)
+        return ChangeMembership(voters, learners, {n: a for n, a in current.addresses.items() if n != request.member})
 
-    def _tell_founders(self) -> str:
-        """A founder that was started with `raft_bootstrap = false` takes itself for a newcomer, and never stands for
-        election, until the log says otherwise. Returns what there is to say of that. Raises OtpError."""
+    def _record_initial_members(self) -> str:
+        """Write the initial membership to the log if it is missing, and return a hint for the error message.
+
+        An initial member started with `raft_bootstrap = false` waits to be added and never campaigns until the log
+        lists it. Raises OtpError.
+        """
         status = self.status()
         if status.has_stored_members or len(status.voters) < 2:
             return ""
-        is_told = founding.write_down(self._system, status.configuration)
+        is_recorded = founding.record_membership(self._system, status.configuration)
         return (
-            f"; if it is waiting to be added, {'it is being notified now' if is_told else 'add it again in a moment'}"
+            f"; if it is waiting to be added, "
+            f"{'it is being notified now' if is_recorded else 'add it again in a moment'}"
         )
 
-    def _check_log_of(self, member: str, address: str) -> None:
-        if foreign_log.is_foreign(self._system.env, self.status, member, address):
-            raise Refused(
+    def _reject_foreign_log(self, member: str, address: str) -> None:
+        if foreign_log.has_foreign_log(self._system.env, self.status, member, address):
+            raise MembershipChangeError(
                 f"{member} has the state of a different cluster: it was not reset when a backup was restored, or it "
                 f"bootstrapped its own cluster. If this cluster has the jobs that you want to keep, stop {member}, "
                 "delete raft, snapshots and blobs in its state directory, start it with `raft_bootstrap = false`, "
                 "and add it again"
             )
 
-    def _addresses(self, now: Configuration) -> dict[str, str]:
-        """One that is alone is where its file says: it may have moved, and nobody could remove and add it for that."""
-        if now.voters != (self._member,):
-            return now.addresses
-        return now.addresses | {self._member: self._system.env.config.members()[self._member]}
+    def _addresses(self, current: Configuration) -> dict[str, str]:
+        """Return the members' addresses, taking a sole member's from its configuration.
+
+        A sole member may have moved, and it cannot be removed and added again to update its address.
+        """
+        if current.voters != (self._member,):
+            return current.addresses
+        return current.addresses | {self._member: self._system.env.config.members()[self._member]}
 
 
-def check_those_left(voters: tuple[str, ...], status: Status, longest_ms: int) -> None:
-    """Without a majority of them a removal can neither end nor be taken back. Raises Refused."""
-    unavailable = {name for name, peer in status.progress.items() if peer.joining or peer.silent_ms >= longest_ms}
-    silent = [name for name in voters if name in unavailable]
-    if silent and 2 * len(silent) >= len(voters):
-        raise Refused(
+def check_remaining_quorum(voters: tuple[str, ...], status: Status, max_silence_ms: int) -> None:
+    """Raise MembershipChangeError unless a majority of the voters that remain after a removal is reachable.
+
+    Without that majority, the removal could neither finish nor be undone.
+    """
+    unavailable = {name for name, peer in status.progress.items() if peer.joining or peer.silent_ms >= max_silence_ms}
+    unreachable = [name for name in voters if name in unavailable]
+    if unreachable and 2 * len(unreachable) >= len(voters):
+        raise MembershipChangeError(
             "the cluster would lose its quorum, because no majority of the remaining controllers "
-            f"({', '.join(voters)}) is reachable: start or remove {', '.join(silent)} first"
+            f"({', '.join(voters)}) is reachable: start or remove {', '.join(unreachable)} first"
         )
 
 
 def _check_address(address: str) -> None:
-    """What stands in the log as a member's address is there for all controllers to connect to. Raises Refused."""
+    """Raise MembershipChangeError unless `address` is a valid host:port for other controllers to connect to."""
     host, _, port = address.rpartition(":")
     if not (host.strip("[]") and port.isascii() and port.isdigit() and 0 < int(port) < 65536):
-        raise Refused(
+        raise MembershipChangeError(
             f"{address!r} is not a valid address: expected host:port, with the new controller's raft_port (default "
             "6816)"
         )

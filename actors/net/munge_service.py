@@ -1,8 +1,8 @@
-"""Who serves the MUNGE socket of this machine: a munged that runs, or we.
+"""Serves this host's MUNGE socket unless munged or another FLURM daemon already does.
 
-Where somebody answers at the path, that one serves, and we stand by: the path is tried again every few seconds, so
-that clients find a socket when munged, or the other FLURM that served it, has ended. What must hold is that both use
-the same key; a munged with another one is told of in the log, for Slurm's clients would be refused here.
+If the socket is in use, the service stands by and checks every few seconds, so that it can take over when the other
+server exits. Both must use the same key. A munged with a different key is logged, because its credentials would be
+rejected.
 """
 
 from __future__ import annotations
@@ -11,13 +11,18 @@ import threading
 
 import structlog
 
-from actors.net.credential_socket import NotASocket, NotSafe, PathTooLong, SocketInUse
+from actors.net.credential_socket import (
+    NotASocketError,
+    SocketInUseError,
+    SocketPathTooLongError,
+    UnsafeSocketPathError,
+)
 from actors.net.munge_socket import MungeSocket
-from flurm.config import Config, own_munge_socket_path
+from flurm.config import Config, builtin_munge_socket_path
 from flurm.net import munge_client
-from flurm.threads import helper
-from protocol.auth.munge import CredentialError, MungeKey, inspect
-from protocol.auth.munged import EncodeRequest, Sealed
+from flurm.threads import background_thread
+from protocol.auth.munge import CredentialError, MungeKey, inspect_credential
+from protocol.auth.munged import EncodeRequest, EncodeResponse
 from protocol.errors import DecodeError
 
 STANDBY_S = 5.0
@@ -26,7 +31,7 @@ log = structlog.get_logger(__name__)
 
 
 class MungeService:
-    """Serves the socket while nobody else does. `start`, then `close`; neither raises."""
+    """A MUNGE socket server that stands by while another process serves it. `start` and `close` never raise."""
 
     def __init__(self, path: str, key: MungeKey, *, standby_s: float = STANDBY_S) -> None:
         self.path = path
@@ -37,26 +42,26 @@ class MungeService:
         self._thread: threading.Thread | None = None
 
     @classmethod
-    def of(cls, config: Config, key: MungeKey) -> MungeService | None:
-        """The service that a configuration asks for, None where its clients prove who they are in another way."""
-        return cls(own_munge_socket_path(config), key) if config.auth_type == "munge" else None
+    def from_config(cls, config: Config, key: MungeKey) -> MungeService | None:
+        """Create the service for a configuration, or return None if it does not use MUNGE authentication."""
+        return cls(builtin_munge_socket_path(config), key) if config.auth_type == "munge" else None
 
     def start(self) -> None:
-        """Serve, or stand by while another does; where neither is possible the log says why."""
+        """Serve the socket, or stand by if it is in use. Log a warning if neither is possible."""
         try:
             self._serve()
-        except SocketInUse:
-            self._look_at_the_other()
-            self._thread = helper("waits to take over the MUNGE socket", self._stand_by)
+        except SocketInUseError:
+            self._check_existing_server()
+            self._thread = background_thread("waits to take over the MUNGE socket", self._stand_by)
             self._thread.start()
-        except (NotASocket, NotSafe, PathTooLong, OSError) as error:
+        except (NotASocketError, UnsafeSocketPathError, SocketPathTooLongError, OSError) as error:
             advice = (
                 "for Slurm's commands to authenticate, run munged or set munge_socket to a path that FLURM can create"
             )
             log.warning("cannot create the MUNGE socket", path=self.path, reason=str(error), advice=advice)
 
     def close(self) -> None:
-        """Stop serving, or standing by."""
+        """Stop serving or standing by."""
         self._stop.set()
         if self._thread is not None:
             self._thread.join(self._standby_s)
@@ -68,14 +73,15 @@ class MungeService:
         log.info("serving the MUNGE socket", path=self.path)
 
     def _stand_by(self) -> None:
+        """Poll until the other server exits, then take over the socket."""
         while not self._stop.wait(self._standby_s):
             if self._is_served():
                 continue
             try:
                 self._serve()
-            except SocketInUse:
+            except SocketInUseError:
                 continue
-            except (NotASocket, NotSafe, OSError) as error:
+            except (NotASocketError, UnsafeSocketPathError, OSError) as error:
                 log.warning(
                     "cannot take over the MUNGE socket after its previous server exited",
                     path=self.path,
@@ -84,21 +90,24 @@ class MungeService:
             return
 
     def _is_served(self) -> bool:
-        """Whether the other still answers; it is asked for something, as a connection that asks nothing is logged."""
+        """Return whether another process still serves the socket.
+
+        This sends a real request, because munged logs empty connections.
+        """
         try:
-            munge_client.ask(self.path, EncodeRequest())
+            munge_client.call_munged(self.path, EncodeRequest())
         except (FileNotFoundError, ConnectionRefusedError):
             return False
         except (OSError, DecodeError):
             return True
         return True
 
-    def _look_at_the_other(self) -> None:
-        """Tell whose credentials clients get, and whether they are any good here."""
+    def _check_existing_server(self) -> None:
+        """Log whether the process that serves the socket issues credentials that are valid for our key."""
         try:
-            sealed = munge_client.ask(self.path, EncodeRequest())
-            assert isinstance(sealed, Sealed)
-            inspect(self._key, sealed.credential.decode())
+            response = munge_client.call_munged(self.path, EncodeRequest())
+            assert isinstance(response, EncodeResponse)
+            inspect_credential(self._key, response.credential.decode())
         except CredentialError:
             advice = "set munge_key to the key file of that munged, or set munge_socket to a different path"
             log.warning(

@@ -1,42 +1,42 @@
-"""The MUNGE socket: libmunge's clients get from FLURM what they would get from munged."""
+"""A munged-compatible socket for libmunge clients."""
 
 from __future__ import annotations
 
 import socket
 import time
 
-from actors.net.credential_socket import PATIENCE_S, CredentialSocket, Peer
+from actors.net.credential_socket import TIMEOUT_S, CredentialSocket, PeerProcess
 from protocol.auth.munge import MungeKey
-from protocol.auth.munged import EncodeRequest, Munged, MungeError, Reader, decode_request, encode_answer
+from protocol.auth.munged import EncodeRequest, Munged, MungeErrno, MungeReader, decode_request, encode_response
 
 __all__ = ["MungeSocket"]
 
 
 class MungeSocket(CredentialSocket):
-    """Seals and opens with `key`, and counts its answers."""
+    """A server that encodes and decodes MUNGE credentials with `key` and counts its responses."""
 
     NAME = "MUNGE"
 
-    def __init__(self, path: str, key: MungeKey, *, patience_s: float = PATIENCE_S) -> None:
-        self._munged = Munged(key, addr=_own_address())
-        super().__init__(path, patience_s=patience_s)
+    def __init__(self, path: str, key: MungeKey, *, timeout_s: float = TIMEOUT_S) -> None:
+        self._munged = Munged(key, addr=_local_ipv4_address())
+        super().__init__(path, timeout_s=timeout_s)
 
-    def reader(self) -> Reader:
-        return Reader()
+    def make_reader(self) -> MungeReader:
+        return MungeReader()
 
-    def answer(self, request: bytes, peer: Peer) -> bytes:
-        asked = decode_request(request)
-        answer = self._munged.answer(asked, peer, time.time())
-        label = ("encode" if isinstance(asked, EncodeRequest) else "decode", MungeError(answer.error).name.lower())
-        self.counters.answers[label] = self.counters.answers.get(label, 0) + 1
-        return encode_answer(answer, asked.retry)
+    def handle_request(self, request: bytes, peer: PeerProcess) -> bytes:
+        decoded = decode_request(request)
+        response = self._munged.handle(decoded, peer, time.time())
+        label = ("encode" if isinstance(decoded, EncodeRequest) else "decode", MungeErrno(response.error).name.lower())
+        self.counters.responses[label] = self.counters.responses.get(label, 0) + 1
+        return encode_response(response, decoded.retry)
 
 
-def _own_address() -> bytes:
-    """The packed IPv4 address by which this host reaches others, without asking anybody; loopback where it has none."""
+def _local_ipv4_address() -> bytes:
+    """Return this host's packed outbound IPv4 address, or loopback if it has none, without a DNS lookup."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect(("192.0.2.1", 9))  # sends nothing: of a datagram socket it only chooses the route
+            probe.connect(("192.0.2.1", 9))  # On a datagram socket this only selects a route and sends nothing.
             return socket.inet_aton(probe.getsockname()[0])
         except OSError:
             return b"\x7f\0\0\1"

@@ -1,8 +1,9 @@
-"""A controller whose key is not that of the majority does not stay the leader: nodes and clients would refuse it.
+"""Makes a leader step down if its authentication key differs from the majority's.
 
-Controllers prove themselves to each other by certificates, so Raft knows nothing of the key, and may elect such a one.
-It then hands over. Each controller compares keys now and then, and remembers those of members that are away: it is when
-one has died that another is elected. Where no key has a majority anybody leads, so a key can be changed one by one.
+Nodes and clients would reject such a leader. Raft can still elect it, because controllers authenticate each other with
+certificates. Each controller compares keys periodically and caches those of unreachable members, since elections happen
+just when a member has died. If no key has a majority, any controller may lead, so a key can be rotated one controller
+at a time.
 """
 
 from __future__ import annotations
@@ -14,68 +15,76 @@ from collections.abc import Mapping, Sequence
 
 import structlog
 
-from actors.net.configurations import Configurations
-from actors.net.members import Members
-from actors.surroundings import Surroundings
+from actors.net.configurations import ConfigSync
+from actors.net.members import Membership
+from actors.surroundings import BaseEnvironment
 from flurm.otp import SystemPort
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-__all__ = ["OddKey", "outvoting"]
+__all__ = ["KeyMismatchMonitor", "majority_with_other_key"]
 
-COMPARE_S = 5.0
-HAND_OVER_S = 2.0
-FROM_MEMORY_S = 4.0
-"""It hands over no more often for keys that it only remembers: two that remember otherwise would do nothing else."""
+COMPARE_INTERVAL_S = 5.0
+TRANSFER_TIMEOUT_S = 2.0
+UNCONFIRMED_TRANSFER_INTERVAL_S = 4.0
+"""The minimum time between transfers that rely on cached keys.
+
+Two controllers with conflicting caches would otherwise pass leadership back and forth continuously.
+"""
 
 log = structlog.get_logger(__name__)
 
 
-def outvoting(member: str, keys: Mapping[str, bytes], voters: Sequence[str]) -> list[str]:
-    """The majority of the voters that has one key, where `member` has another; else nobody."""
+def majority_with_other_key(member: str, keys: Mapping[str, bytes], voters: Sequence[str]) -> list[str]:
+    """Return the majority of voters that share a key different from `member`'s, or an empty list."""
     for key in set(keys.values()) - {keys[member]} if member in keys else ():
-        having = [name for name in voters if keys.get(name) == key]
-        if len(having) * 2 > len(voters):
-            return having
+        holders = [name for name in voters if keys.get(name) == key]
+        if len(holders) * 2 > len(voters):
+            return holders
     return []
 
 
-class OddKey:
-    """Compares keys, and hands over."""
+class KeyMismatchMonitor:
+    """A periodic check that transfers leadership if this leader's authentication key is in the minority."""
 
-    def __init__(self, system: SystemPort[Surroundings]) -> None:
+    def __init__(self, system: SystemPort[BaseEnvironment]) -> None:
         self._system, self._member = system, system.env.config.member_name
         self._keys: dict[str, bytes] = {}
         self._comparing = threading.Lock()
-        self._compared_s = self._from_memory_s = -math.inf
+        self._compared_s = self._unconfirmed_transfer_s = -math.inf
         self._leader: str | None = None
 
-    def look(self) -> None:
-        """Begin to compare where it is time, or somebody else leads; waits for nothing."""
+    def tick(self) -> None:
+        """Start a background key comparison if one is due or the leader has changed."""
         leader, now_s = self._system.env.published.leader, time.monotonic()
-        is_due = leader != self._leader or now_s > self._compared_s + COMPARE_S
+        is_due = leader != self._leader or now_s > self._compared_s + COMPARE_INTERVAL_S
         if is_due and leader is not None and self._comparing.acquire(blocking=False):
             self._leader, self._compared_s = leader, now_s
-            helper("compares the authentication keys of the controllers", self._compare).start()
+            background_thread("compares the authentication keys of the controllers", self._compare).start()
 
     def _compare(self) -> None:
         try:
             voters = self._system.env.published.members.voters
-            told = Configurations(self._system.env).keys_of(voters)
-            self._keys = {name: key for name, key in self._keys.items() if name in voters} | told
-            majority = outvoting(self._member, self._keys, voters)
+            current_keys = ConfigSync(self._system.env).key_fingerprints(voters)
+            self._keys = {name: key for name, key in self._keys.items() if name in voters} | current_keys
+            majority = majority_with_other_key(self._member, self._keys, voters)
             if majority and self._system.env.published.leader == self._member:
-                self._hand_over(majority, told, is_sure=bool(outvoting(self._member, told, voters)))
+                self._step_down(
+                    majority,
+                    current_keys,
+                    is_confirmed=bool(majority_with_other_key(self._member, current_keys, voters)),
+                )
         finally:
             self._comparing.release()
 
-    def _hand_over(self, majority: list[str], told: Mapping[str, bytes], *, is_sure: bool) -> None:
-        if not is_sure and self._compared_s < self._from_memory_s + FROM_MEMORY_S:
+    def _step_down(self, majority: list[str], current_keys: Mapping[str, bytes], *, is_confirmed: bool) -> None:
+        """Transfer leadership to a reachable member of `majority`, rate-limited unless `is_confirmed`."""
+        if not is_confirmed and self._compared_s < self._unconfirmed_transfer_s + UNCONFIRMED_TRANSFER_INTERVAL_S:
             return
         log.error(
             "authentication key differs from that of most controllers; transferring leadership", controllers=majority
         )
         for name in majority:
-            if name in told and Members(self._system).hand_over(HAND_OVER_S, name):
+            if name in current_keys and Membership(self._system).step_down(TRANSFER_TIMEOUT_S, name):
                 self._leader = None
-                self._from_memory_s = self._from_memory_s if is_sure else self._compared_s
+                self._unconfirmed_transfer_s = self._unconfirmed_transfer_s if is_confirmed else self._compared_s
                 return

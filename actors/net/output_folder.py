@@ -1,8 +1,7 @@
-"""Whether the folder of a job's output is still to be made.
+"""Delays a launch briefly while the job's output directory may be about to be created.
 
-Its name may have the job's number in it, which whoever submits has only just been told. FLURM's node daemons make
-it, and so does slurmd from 23.02 on; an older one ends the job, so a launch there is held back. The look is a child's,
-as the job's user, and is given up where the file system does not answer.
+The directory name can contain the job ID, which the submitter has only just received. flurmd and slurmd 23.02 or later
+create the directory, but an older slurmd fails the job.
 """
 
 from __future__ import annotations
@@ -12,54 +11,68 @@ import os
 import subprocess
 from pathlib import Path
 
-from flurm.bridge.nodes.identities import user_of
-from flurm.bridge.readable import as_given
+from flurm.bridge.nodes.identities import job_user_identity
+from flurm.bridge.readable import restore_text
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.node.filenames import expand
+from flurm.node.filenames import expand_filename
 from flurm.node.spec import NO_VAL, LaunchSpec
 from protocol.versions import Version
 
-__all__ = ["is_to_come"]
+__all__ = ["should_wait_for_directory"]
 
-FOLDER_S = 5.0
-"""So long after its submission a job waits for the folder: Slurm takes its time to start a job, FLURM does not."""
-_LOOK_S = 0.5
-_IS_THERE = '[ -d "$1" ] || [ ! -d "$2" ]'
+MAX_WAIT_S = 5.0
+"""How long after submission a job waits for the directory. FLURM starts jobs much sooner than Slurm does."""
+_CHECK_TIMEOUT_S = 0.5
+_CHECK_SCRIPT = '[ -d "$1" ] || [ ! -d "$2" ]'
 
 
-def is_to_come(job: Job, node: Node, now_s: int) -> bool:
-    """True for a few seconds after the submission, while the folder above it is seen and the folder is not."""
-    makes_it = node.facts is not None and (node.facts.is_flurm or node.facts.protocol_version >= Version.V23_02)
-    if makes_it or now_s - job.submit_s > FOLDER_S:
+def should_wait_for_directory(job: Job, node: Node, now_s: int) -> bool:
+    """Return whether a just-submitted job on an old slurmd lacks an output directory whose parent exists."""
+    creates_directory = node.facts is not None and (
+        node.facts.is_flurm or node.facts.protocol_version >= Version.V23_02
+    )
+    if creates_directory or now_s - job.submit_s > MAX_WAIT_S:
         return False
-    return any(_is_missing(folder, job) for folder in _folders(job))
+    return any(_is_missing(directory, job) for directory in _output_directories(job))
 
 
-def _folders(job: Job) -> set[Path]:
-    """Where the output goes, but for the job's own directory and for devices."""
+def _output_directories(job: Job) -> set[Path]:
+    """Return the directories of the job's stdout and stderr, except its working directory and /dev."""
     script, array = job.script, job.array
     task = array.task_id if array is not None and array.task_id is not None else NO_VAL
     spec = LaunchSpec(
         job_id=job.id, uid=job.spec.user_id, gid=job.spec.group_id, script=b"", job_name=script.name,
         user_name=job.spec.user_name or "", array_job_id=array.job_id if array else 0, array_task_id=task,
     )  # fmt: skip
-    home = Path(script.work_dir or "/")
-    paths = (home / expand(path, spec, job.batch_host or "") for path in (script.std_out, script.std_err) if path)
-    return {path.parent for path in paths} - {home, Path("/dev")}
+    work_dir = Path(script.work_dir or "/")
+    paths = (
+        work_dir / expand_filename(path, spec, job.batch_host or "")
+        for path in (script.std_out, script.std_err)
+        if path
+    )
+    return {path.parent for path in paths} - {work_dir, Path("/dev")}
 
 
-def _is_missing(folder: Path, job: Job) -> bool:
+def _is_missing(directory: Path, job: Job) -> bool:
+    """Return whether a directory is missing while its parent exists.
+
+    The check runs in a child process as the job's user, and returns False if the file system hangs.
+    """
     identity: dict[str, object] = {}
     if os.geteuid() == 0:
-        identity = {"user": job.spec.user_id, "group": job.spec.group_id, "extra_groups": user_of(job.spec).gids}
+        identity = {
+            "user": job.spec.user_id,
+            "group": job.spec.group_id,
+            "extra_groups": job_user_identity(job.spec).gids,
+        }
     with contextlib.suppress(OSError, ValueError, subprocess.TimeoutExpired):
-        look = subprocess.Popen(
-            ["/bin/sh", "-c", _IS_THERE, "sh", as_given(str(folder)), as_given(str(folder.parent))],
+        process = subprocess.Popen(
+            ["/bin/sh", "-c", _CHECK_SCRIPT, "sh", restore_text(str(directory)), restore_text(str(directory.parent))],
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, **identity,
         )  # type: ignore[call-overload]  # fmt: skip
         try:
-            return bool(look.wait(_LOOK_S) == 1)
+            return bool(process.wait(_CHECK_TIMEOUT_S) == 1)
         except subprocess.TimeoutExpired:
-            look.kill()  # nobody waits for it: what hangs in the kernel ends when its server answers
+            process.kill()  # Do not wait: a process stuck in the kernel exits only when the file server responds.
     return False

@@ -1,20 +1,20 @@
-"""Who is at the other end of a unix socket: the kernel noted it when they connected, whatever they say themselves."""
+"""The identity of a Unix socket's peer, as recorded by the kernel at connect time."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from flurm.portable.sockets import UnixSocket, peer_of
+from flurm.portable.sockets import UnixSocket, get_peer_ids
 
 
-class Credentials(NamedTuple):
-    """The process that connected, and as whom."""
+class PeerCredentials(NamedTuple):
+    """The PID, UID and GID of the process that connected."""
 
     pid: int
     uid: int
     gid: int
 
 
-def peer_credentials(connection: UnixSocket) -> Credentials:
-    """The credentials of the peer of a unix socket. Raises OSError for another kind of socket."""
-    return Credentials(*peer_of(connection))
+def peer_credentials(connection: UnixSocket) -> PeerCredentials:
+    """Return the credentials of a Unix socket's peer. Raises OSError for other socket types."""
+    return PeerCredentials(*get_peer_ids(connection))

@@ -1,6 +1,6 @@
-"""Commands that begin in a controller itself, at its console or with its accounts: carried out by whoever leads.
+"""Submits commands that originate in a controller, from its console or accounting, to the leader.
 
-Each gets an id, so that it may be given to the next leader too (`flurm.core.answers`).
+Each command gets a request ID, so it can safely be resent to the next leader (`flurm.core.answers`).
 """
 
 from __future__ import annotations
@@ -15,61 +15,69 @@ import msgspec
 from actors import messages as m
 from actors.names import JOB_MANAGER
 from actors.net.peers import PeerError
-from actors.surroundings import Surroundings
+from actors.surroundings import BaseEnvironment
 from flurm.core import commands
 from flurm.core.effects import Reply
 from flurm.otp import OtpError, SystemPort
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-CALL = "command"
-"""The kind of these calls on the peers' wire."""
-TRY_S, PATIENCE_S, POLL_S = 3.0, 15.0, 0.1
-MOST_BYTES = 12 << 20
+COMMAND_CALL = "command"
+"""The peer call kind for proposed commands."""
+ATTEMPT_TIMEOUT_S, TIMEOUT_S, RETRY_DELAY_S = 3.0, 15.0, 0.1
+MAX_COMMAND_BYTES = 12 << 20
 
-_Came = Reply | str
-"""The command's reply, or why there is none."""
-_came = msgspec.msgpack.Decoder(_Came)
-
-
-class Unconfirmed(Exception):
-    """No leader has said what came of the command; the text says why."""
+_ReplyOrError = Reply | str
+"""The command's reply, or an error message."""
+_reply_decoder = msgspec.msgpack.Decoder(_ReplyOrError)
 
 
-def propose(system: SystemPort[Surroundings], command: commands.AnyCommand, gives_up: Callable[[], bool]) -> Reply:
-    """What came of a command; after each attempt in vain `gives_up` is asked. Raises Unconfirmed."""
+class UnconfirmedCommandError(Exception):
+    """No leader confirmed the command, so it may or may not have been applied."""
+
+
+def propose(
+    system: SystemPort[BaseEnvironment], command: commands.AnyCommand, should_give_up: Callable[[], bool]
+) -> Reply:
+    """Submit a command to the current leader, with retries, and return its reply.
+
+    `should_give_up` is checked after each failed attempt. Raises UnconfirmedCommandError.
+    """
     env, payload = system.env, commands.encode(command.with_(request_id=uuid.uuid4().hex))
-    if len(payload) > MOST_BYTES:
-        raise Unconfirmed(f"the change exceeds the limit of {MOST_BYTES >> 20} MiB; split it into smaller changes")
-    deadline_s = time.monotonic() + PATIENCE_S
+    if len(payload) > MAX_COMMAND_BYTES:
+        raise UnconfirmedCommandError(
+            f"the change exceeds the limit of {MAX_COMMAND_BYTES >> 20} MiB; split it into smaller changes"
+        )
+    deadline_s = time.monotonic() + TIMEOUT_S
     while True:
         leader = env.published.leader
-        came: _Came = f"the leader {leader} does not answer"
+        result: _ReplyOrError = f"the leader {leader} does not answer"
         if env.peers is None or leader is None or leader == env.config.member_name:
-            came = _here(system, payload)
+            result = _submit_locally(system, payload)
         else:
             with contextlib.suppress(PeerError):
-                came = _came.decode(env.peers.call(leader, CALL, payload, TRY_S))
-        if not isinstance(came, str):
-            return came
-        if time.monotonic() > deadline_s or gives_up():
-            why = came if leader is not None else "there is no leader"
-            raise Unconfirmed(
-                f"no controller has confirmed the change ({why}); check whether it was applied before you retry"
+                result = _reply_decoder.decode(env.peers.call(leader, COMMAND_CALL, payload, ATTEMPT_TIMEOUT_S))
+        if not isinstance(result, str):
+            return result
+        if time.monotonic() > deadline_s or should_give_up():
+            reason = result if leader is not None else "there is no leader"
+            raise UnconfirmedCommandError(
+                f"no controller has confirmed the change ({reason}); check whether it was applied before you retry"
             )
-        time.sleep(POLL_S)
+        time.sleep(RETRY_DELAY_S)
 
 
-def serve(system: SystemPort[Surroundings], payload: bytes, answer: Callable[[bytes], None]) -> None:
-    """Another controller has a command; it is answered from a thread that may wait."""
-    helper(
+def serve_proposal(system: SystemPort[BaseEnvironment], payload: bytes, respond: Callable[[bytes], None]) -> None:
+    """Commit a command from another controller on a background thread, and respond with the result."""
+    background_thread(
         "commits a change forwarded by another controller",
-        lambda: answer(msgspec.msgpack.encode(_here(system, payload))),
+        lambda: respond(msgspec.msgpack.encode(_submit_locally(system, payload))),
     ).start()
 
 
-def _here(system: SystemPort[Surroundings], payload: bytes) -> _Came:
+def _submit_locally(system: SystemPort[BaseEnvironment], payload: bytes) -> _ReplyOrError:
+    """Pass an encoded command to the local job manager, and return its reply or an error message."""
     try:
-        reply: Reply | m.Unavailable = system.call(JOB_MANAGER, m.Request(commands.decode(payload)), TRY_S)
+        reply: Reply | m.Unavailable = system.call(JOB_MANAGER, m.Request(commands.decode(payload)), ATTEMPT_TIMEOUT_S)
     except (OtpError, msgspec.DecodeError) as error:
         return str(error)
     return reply.detail or reply.reason.value if isinstance(reply, m.Unavailable) else reply

@@ -54,7 +54,7 @@ class _Bucket:
 
 
 class RateLimiter:
-    """Thread-safe token buckets. Each call brings the configuration, so a reconfigure takes effect at once."""
+    """Thread-safe per-user token buckets. Each call passes the configuration, so a reconfigure applies at once."""
 
     def __init__(self) -> None:
         self._buckets: OrderedDict[int, _Bucket] = OrderedDict()

@@ -1,8 +1,8 @@
-"""The controller's listener: connections are accepted and read in turns of the dispatcher; no handler waits for one.
+"""The controller's listener, which accepts and reads connections on the dispatcher thread.
 
-A handler that has nothing to do is noted here, and gets `SERVE` when a frame is complete. It then takes the frame
-itself, so that none lies in a mailbox when its owner dies. While too many wait for a handler, clients wait in the
-kernel's backlog.
+Handlers do not block on sockets. An idle handler registers here and receives `SERVE` when a frame is complete. It then
+takes the frame itself, so that no request is lost in the mailbox of a handler that dies. While too many requests wait
+for a handler, new clients stay in the kernel's backlog.
 """
 
 from __future__ import annotations
@@ -11,35 +11,37 @@ import threading
 from functools import partial as bound
 from typing import Any
 
-from actors.net.listener import Arrival, Listener
-from actors.net.park import Park, Partial
+from actors.net.listener import IncomingRequest, Listener
+from actors.net.park import PartialRequest, PartialRequestWatcher
 from flurm.otp.ports import ProcessPort
-from flurm.otp.runtime.turns import Turns
+from flurm.otp.runtime.turns import RunQueue
 
-__all__ = ["SERVE", "Idle", "Reception"]
+__all__ = ["SERVE", "Acceptor", "IdleHandlers"]
 
 SERVE = "serve"
-MOST_WAITING = 64
-"""Complete frames that no handler has taken."""
+MAX_READY_REQUESTS = 64
+"""The limit on complete frames that no handler has taken yet."""
 
 
-class Idle:
-    """Handlers that have nothing to do."""
+class IdleHandlers:
+    """A stack of connection handlers that wait for a request."""
 
     def __init__(self) -> None:
         self._handlers: dict[ProcessPort, bool] = {}
 
     def add(self, handler: ProcessPort) -> None:
-        """One more."""
+        """Mark a handler as idle."""
         self._handlers[handler] = True
 
     def discard(self, handler: ProcessPort) -> bool:
-        """It has work, or ends. False where it has been woken, or was not idle."""
+        """Remove a handler. Return False if it was not idle or has already been woken."""
         return self._handlers.pop(handler, False)
 
     def wake_one(self) -> None:
-        """The one that worked last, so that those who are not needed stay idle and go; and another where that one is
-        suspended or dead."""
+        """Wake the most recently active handler, and further ones while the chosen one is suspended or dead.
+
+        This order lets surplus handlers stay idle and exit.
+        """
         while True:
             try:
                 handler, _ = self._handlers.popitem()
@@ -50,80 +52,81 @@ class Idle:
                 return
 
 
-class Reception(Listener):
-    """A listener for dispatched handlers: `take` stands in the place of `next`."""
+class Acceptor(Listener):
+    """A listener for handlers that run on the dispatcher. They call `take` instead of `next`."""
 
-    def __init__(self, turns: Turns, host: str, port: int, **how: Any) -> None:
-        self._turns = turns
-        self._handlers = Idle()
-        self._accepts = False
-        self._changing = threading.Lock()
-        super().__init__(host, port, **how)
+    def __init__(self, dispatcher: RunQueue, host: str, port: int, **kwargs: Any) -> None:
+        self._dispatcher = dispatcher
+        self._handlers = IdleHandlers()
+        self._is_accepting = False
+        self._lock = threading.Lock()
+        super().__init__(host, port, **kwargs)
 
-    def take(self, handler: ProcessPort) -> Arrival | None:
-        """The next complete frame; where there is none, the handler will be told of one."""
-        self._handlers.add(handler)  # before the look: what comes later wakes it
-        if not self._complete:
+    def take(self, handler: ProcessPort) -> IncomingRequest | None:
+        """Return the next complete request, or None after registering the handler to be woken for one."""
+        self._handlers.add(handler)  # Register before checking, so that no wakeup is lost.
+        if not self._ready:
             return None
         try:
-            arrival = self._complete.popleft()
+            incoming = self._ready.popleft()
         except IndexError:
             return None
-        if not self._handlers.discard(handler):  # woken meanwhile, for another frame
-            self.goes(handler)
-        if not self._accepts:
-            self._changed()
-        return arrival
+        if not self._handlers.discard(handler):  # It was woken for another frame in the meantime.
+            self.remove_handler(handler)
+        if not self._is_accepting:
+            self._update_accepting()
+        return incoming
 
-    def goes(self, handler: ProcessPort) -> None:
-        """A handler ends: what it was woken for is another's."""
+    def remove_handler(self, handler: ProcessPort) -> None:
+        """Unregister a handler, and wake another one for any request that it leaves behind."""
         self._handlers.discard(handler)
-        if self._complete:
+        if self._ready:
             self._handlers.wake_one()
 
-    def give(self, arrival: Arrival) -> None:
-        """See Listener."""
-        self._complete.append(arrival)
+    def enqueue(self, incoming: IncomingRequest) -> None:
+        """Queue a request and wake a handler. Pause accepting if the queue is full."""
+        self._ready.append(incoming)
         self._handlers.wake_one()
-        if len(self._complete) >= MOST_WAITING:
-            self._changed()
+        if len(self._ready) >= MAX_READY_REQUESTS:
+            self._update_accepting()
 
-    def _changed(self) -> None:
-        with self._changing:
+    def _update_accepting(self) -> None:
+        with self._lock:
             self._watch_sockets(self._may_accept())
-            if not self._accepts and self._may_accept():  # a handler has made room meanwhile, and seen no need
+            # A handler freed a slot in the meantime without noticing the pause.
+            if not self._is_accepting and self._may_accept():
                 self._watch_sockets(True)
 
     def _may_accept(self) -> bool:
-        return self.is_open and not (self._leaving or self._closed) and len(self._complete) < MOST_WAITING
+        return self.is_open and not (self._draining or self._closed) and len(self._ready) < MAX_READY_REQUESTS
 
-    def _watch_sockets(self, accepts: bool) -> None:
-        if accepts == self._accepts:
+    def _watch_sockets(self, accepting: bool) -> None:
+        if accepting == self._is_accepting:
             return
-        self._accepts = accepts
-        for file, listening in self._sockets.items():
-            if accepts:
-                self._turns.watch(file, bound(self._let_in, listening))
+        self._is_accepting = accepting
+        for fd, listening in self._sockets.items():
+            if accepting:
+                self._dispatcher.watch(fd, bound(self._on_connection, listening))
             else:
-                self._turns.forget(file)
+                self._dispatcher.unwatch(fd)
 
-    def _let_in(self, listening: Any) -> None:
-        if (arrival := self._accept(listening)) is not None:
-            self.give(arrival)
+    def _on_connection(self, listening: Any) -> None:
+        if (incoming := self._accept(listening)) is not None:
+            self.enqueue(incoming)
 
-    def _new_park(self, most: int, idle_s: float) -> Park:
-        return _ParkByTurns(self._turns, self, most, idle_s)
+    def _make_watcher(self, max_connections: int, idle_s: float) -> PartialRequestWatcher:
+        return _DispatcherWatcher(self._dispatcher, self, max_connections, idle_s)
 
 
-class _ParkByTurns(Park):
-    """Its own thread is left with those that say nothing for too long."""
+class _DispatcherWatcher(PartialRequestWatcher):
+    """A partial request watcher that reads on the dispatcher. Its own thread only enforces timeouts."""
 
-    def __init__(self, turns: Turns, *how: Any) -> None:
-        self._turns = turns
-        super().__init__(*how)
+    def __init__(self, dispatcher: RunQueue, *args: Any) -> None:
+        self._dispatcher = dispatcher
+        super().__init__(*args)
 
-    def _watch(self, file: int, partial: Partial, again: bool) -> None:
-        self._turns.watch_once(file, bound(self._read, partial), again=again)
+    def _watch(self, fd: int, partial: PartialRequest, rearm: bool) -> None:
+        self._dispatcher.watch_once(fd, bound(self._read, partial), rearm=rearm)
 
-    def _unwatch(self, file: int) -> None:
-        self._turns.forget(file)
+    def _unwatch(self, fd: int) -> None:
+        self._dispatcher.unwatch(fd)

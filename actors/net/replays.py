@@ -1,8 +1,8 @@
-"""A replay cache for many threads: only the look-up is guarded, not the cryptography before it.
+"""A thread-safe cache that detects replayed credentials. Only the lookup is locked, not the cryptography.
 
-It knows what this process has seen. What changes the cluster's state is done once even where another controller has
-seen the credential, or this one before its last start: flurm.core.answers. For what is asked of a controller itself (to
-end, to log more) and for reads this cache is all there is.
+The cache covers only this process. State changes are also deduplicated across controllers and restarts by
+`flurm.core.answers`. For reads and for requests to the controller itself, such as a shutdown or a log level change,
+this cache is the only protection.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from protocol.auth import Credential, ReplayCache
 
 
 class SharedReplayCache(ReplayCache):
-    """Shared by all connection handlers of a daemon."""
+    """A credential replay cache shared by all connection handlers of a daemon."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
 
     def check(self, credential: Credential, now_s: float) -> None:
-        """Remember a credential. Raises ReplayedCredential when it was seen before."""
-        with self._guard:
+        """Record a credential. Raises `ReplayedCredential` if it was seen before."""
+        with self._lock:
             super().check(credential, now_s)

@@ -1,9 +1,8 @@
-"""How many bytes of requests are held over all connections, from the first byte read to the answer.
+"""Limits the memory that requests hold across all connections, from the first byte to the reply.
 
-One frame may be as long as `max_message_size`, and there may be `max_connections` of them; together they would be more
-than any memory. What counts is what has arrived, not what was announced, so that nobody takes room with four bytes.
-Where it becomes too much, the connection that holds most is given up: whoever sends a request of ordinary size is never
-the one.
+`max_connections` frames of `max_message_size` bytes would exceed any host's memory. Only received bytes are charged, so
+a client cannot reserve memory with a length prefix alone. Over the limit, the connection that holds the most is
+dropped, which never affects requests of ordinary size.
 """
 
 from __future__ import annotations
@@ -11,47 +10,47 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable
 
-SMALL = 16_384
-"""A connection that holds no more is never given up: as many as there may be of them are no danger."""
+SMALL_REQUEST_BYTES = 16_384
+"""Connections that hold at most this much are never dropped. Even the maximum number of them is harmless."""
 
 
-class Account:
-    """What one connection holds."""
+class MemoryAccount:
+    """The request bytes charged to one connection."""
 
-    __slots__ = ("closed", "held")
+    __slots__ = ("closed", "used_bytes")
 
     def __init__(self) -> None:
-        self.held = 0
+        self.used_bytes = 0
         self.closed = False
 
 
 class RequestMemory:
-    """The sum of all accounts and its bound; for many threads."""
+    """The thread-safe total of request bytes over all connections, and its limit."""
 
-    def __init__(self, bound: int) -> None:
-        self.bound = bound
-        self.held = 0
-        self.peak = 0
-        self._guard = threading.Lock()
+    def __init__(self, limit_bytes: int) -> None:
+        self.limit_bytes = limit_bytes
+        self.used_bytes = 0
+        self.peak_bytes = 0
+        self._lock = threading.Lock()
 
-    def add(self, account: Account, size: int) -> bool:
-        """Note bytes that have arrived; whether it is too much now. Nothing is noted for a closed account."""
-        with self._guard:
+    def add(self, account: MemoryAccount, size: int) -> bool:
+        """Charge received bytes to an account unless it is closed, and return whether the total exceeds the limit."""
+        with self._lock:
             if not account.closed:
-                account.held += size
-                self.held += size
-                self.peak = max(self.peak, self.held)
-            return self.held > self.bound
+                account.used_bytes += size
+                self.used_bytes += size
+                self.peak_bytes = max(self.peak_bytes, self.used_bytes)
+            return self.used_bytes > self.limit_bytes
 
-    def release(self, account: Account) -> None:
-        """The connection is closed, or its request served; a second time changes nothing."""
-        with self._guard:
-            self.held -= account.held
-            account.held = 0
+    def release(self, account: MemoryAccount) -> None:
+        """Close an account and release its bytes. Idempotent."""
+        with self._lock:
+            self.used_bytes -= account.used_bytes
+            account.used_bytes = 0
             account.closed = True
 
 
-def largest(accounts: Iterable[Account]) -> Account | None:
-    """The account that holds most; None where none holds more than a small request."""
-    found = max(accounts, key=lambda account: account.held, default=None)
-    return found if found is not None and found.held > SMALL else None
+def largest_account(accounts: Iterable[MemoryAccount]) -> MemoryAccount | None:
+    """Return the account that holds the most bytes, or None if all requests are small."""
+    candidate = max(accounts, key=lambda account: account.used_bytes, default=None)
+    return candidate if candidate is not None and candidate.used_bytes > SMALL_REQUEST_BYTES else None

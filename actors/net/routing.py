@@ -1,37 +1,40 @@
-"""Which requests a controller answers that is not in charge, and which it gives to the one that is."""
+"""Decides which requests a follower serves itself and which it forwards to the active leader."""
 
 from __future__ import annotations
 
-from flurm.bridge.requests import By, find
+from flurm.bridge.requests import ServedBy, lookup_rpc
 from flurm.core.records.cluster import Cluster
 from flurm.raft.effects import RejectReason
 from protocol.constants import MessageType
 from protocol.messages import AllocationInfoRequest, JobIdRequest
 from protocol.schema import Record
 
-LEADERSHIP = frozenset({RejectReason.NOT_LEADER, RejectReason.LEADERSHIP_LOST, RejectReason.TRANSFERRING})
-"""Another controller has to be asked: nothing was done, or it knows by the request's id what was."""
+LEADER_CHANGE_REASONS = frozenset({RejectReason.NOT_LEADER, RejectReason.LEADERSHIP_LOST, RejectReason.TRANSFERRING})
+"""Rejections that call for a retry on another controller.
+
+Either nothing was done, or the request ID deduplicates the retry.
+"""
 
 
-def by_whom(msg_type: int, record: Record | None, cluster: Cluster, *, is_late: bool) -> By:
-    """Which controller answers, as one sees it whose copy is `cluster`.
+def route_for(msg_type: int, record: Record | None, cluster: Cluster, *, is_stale: bool) -> ServedBy:
+    """Return which kind of controller must serve a request, given the local replica `cluster`.
 
-    That there is no such job is never said from a copy: whoever waits for the job would take it for over.
+    A replica never reports that a job is unknown, because a client waiting for the job would consider it finished.
     """
-    by = find(msg_type).by
-    if by is By.INFORMED and (is_late or _names_an_unknown_job(record, cluster)):
-        return By.SURE
-    return by
+    route = lookup_rpc(msg_type).served_by
+    if route is ServedBy.UP_TO_DATE and (is_stale or _refers_to_unknown_job(record, cluster)):
+        return ServedBy.CONFIRMED_LEADER
+    return route
 
 
-def is_known_here(msg_type: int, by: By, cluster: Cluster) -> bool:
-    """Whether a controller that is not in charge answers this itself."""
+def can_serve_on_follower(msg_type: int, route: ServedBy, cluster: Cluster) -> bool:
+    """Return whether a controller that is not the active leader may serve the request itself."""
     if msg_type == MessageType.REQUEST_FED_INFO and cluster.federation is not None:
-        return False  # only the one in charge has connections to siblings
-    return by is By.ASKED or (by is By.INFORMED and cluster.version > 0)
+        return False  # Only the leader has connections to siblings.
+    return route is ServedBy.RECEIVER or (route is ServedBy.UP_TO_DATE and cluster.version > 0)
 
 
-def _names_an_unknown_job(record: Record | None, cluster: Cluster) -> bool:
+def _refers_to_unknown_job(record: Record | None, cluster: Cluster) -> bool:
     if not isinstance(record, JobIdRequest | AllocationInfoRequest):
         return False
     job_id = record.job_id or record.step_id.job_id

@@ -1,6 +1,6 @@
-"""Where users get tokens under auth/slurm, as from slurmctld and slurmd: no command of Slurm works without.
+"""The SACK socket, from which Slurm commands get their tokens under auth/slurm.
 
-Its place is fixed, so only daemons that stand in for Slurm's, on a slurm.conf, serve it.
+Its path is fixed, so only daemons that run from a slurm.conf in place of slurmctld or slurmd serve it.
 """
 
 from __future__ import annotations
@@ -12,45 +12,57 @@ from pathlib import Path
 
 import structlog
 
-from actors.net.credential_socket import CredentialSocket, NotASocket, NotSafe, NotYet, Peer, SocketInUse
+from actors.net.credential_socket import (
+    CredentialSocket,
+    LookupPendingError,
+    NotASocketError,
+    PeerProcess,
+    SocketInUseError,
+    UnsafeSocketPathError,
+)
 from flurm.bridge import users
 from flurm.config import Config
 from protocol.auth import FrameSigner, Identity, TokenSigner, sack
 from protocol.auth.identity import TokenIdentity
 
-__all__ = ["SackSocket", "serve"]
+__all__ = ["SackSocket", "start_sack_socket"]
 
 log = structlog.get_logger(__name__)
 
 
 class SackSocket(CredentialSocket):
-    """Makes and checks tokens; they name the user and his groups while `tells_who` says so."""
+    """A server that creates and verifies auth/slurm tokens.
+
+    Tokens include the user's name and groups while `use_client_ids()` is true.
+    """
 
     NAME = "SACK"
 
-    def __init__(self, path: str, signer: TokenSigner, tells_who: Callable[[], bool]) -> None:
-        self._signer, self._tells_who = signer, tells_who
+    def __init__(self, path: str, signer: TokenSigner, use_client_ids: Callable[[], bool]) -> None:
+        self._signer, self._use_client_ids = signer, use_client_ids
         super().__init__(path)
 
-    def reader(self) -> sack.Reader:
-        return sack.Reader()
+    def make_reader(self) -> sack.SackReader:
+        return sack.SackReader()
 
-    def answer(self, request: bytes, peer: Peer) -> bytes:
-        told = _told_of(peer.uid) if self._tells_who() else None
-        return sack.answer(request, self._signer, Identity(peer.uid, peer.gid, told), time.time())
+    def handle_request(self, request: bytes, peer: PeerProcess) -> bytes:
+        identity = _token_identity(peer.uid) if self._use_client_ids() else None
+        return sack.handle_request(request, self._signer, Identity(peer.uid, peer.gid, identity), time.time())
 
 
-def serve(path: str, config: Config, signer: FrameSigner, tells_who: Callable[[], bool]) -> SackSocket | None:
-    """The socket, where the configuration wants one and nobody else serves it; the log says what is in the way."""
+def start_sack_socket(
+    path: str, config: Config, signer: FrameSigner, use_client_ids: Callable[[], bool]
+) -> SackSocket | None:
+    """Start serving the SACK socket. Return None if it is not configured, in use or cannot be created."""
     if config.slurm_conf is None or not isinstance(signer, TokenSigner):
         return None
     try:
-        _make_for(Path(path).parent, signer)
-        served = SackSocket(path, signer, tells_who)
-    except SocketInUse:
+        _create_socket_directory(Path(path).parent, signer)
+        server = SackSocket(path, signer, use_client_ids)
+    except SocketInUseError:
         log.info("another process already serves the auth/slurm (SACK) socket", path=path)
         return None
-    except (NotASocket, NotSafe, OSError) as error:
+    except (NotASocketError, UnsafeSocketPathError, OSError) as error:
         advice = (
             "commands on this host cannot authenticate; make the socket's directory writable for this daemon, or "
             "run sackd"
@@ -58,17 +70,18 @@ def serve(path: str, config: Config, signer: FrameSigner, tells_who: Callable[[]
         log.warning("cannot create the auth/slurm (SACK) socket", path=path, reason=str(error), advice=advice)
         return None
     log.info("serving the auth/slurm (SACK) socket", path=path)
-    return served
+    return server
 
 
-def _told_of(uid: int) -> TokenIdentity | None:
-    if search := users.search_for_tokens(uid):
-        raise NotYet(search)
-    return users.for_tokens(uid)
+def _token_identity(uid: int) -> TokenIdentity | None:
+    """Return the user details to put in a token. Raises LookupPendingError while they are being looked up."""
+    if lookup := users.prefetch_token_identity(uid):
+        raise LookupPendingError(lookup)
+    return users.token_identity(uid)
 
 
-def _make_for(directory: Path, signer: TokenSigner) -> None:
-    """It belongs to whom the daemon is about to become, who removes the socket in the end."""
+def _create_socket_directory(directory: Path, signer: TokenSigner) -> None:
+    """Create the directory for the user that the daemon will switch to, who must later remove the socket."""
     if not directory.exists():
         directory.mkdir(exist_ok=True)
         directory.chmod(0o755)

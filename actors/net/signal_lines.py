@@ -1,62 +1,62 @@
-"""A job's signals go to a node one after the other: a SIGCONT that overtakes its SIGSTOP leaves the job stopped."""
+"""Delivers a job's signals to each node in order. A SIGCONT that overtook its SIGSTOP would leave it stopped."""
 
 from __future__ import annotations
 
 import msgspec
 
-from actors.net.agent_tasks import Task
-from flurm.core.commands import OweSignals
-from flurm.core.jobs.owed_signals import owed
+from actors.net.agent_tasks import AgentTask
+from flurm.core.commands import SetPendingSignals
+from flurm.core.jobs.owed_signals import from_effect
 
-__all__ = ["SignalLines"]
+__all__ = ["SignalQueues"]
 
-Key = tuple[int, int, str]
-"""A job, its run, and a node."""
+QueueKey = tuple[int, int, str]
+"""(job ID, restart count, node name)."""
 
 
-class SignalLines(msgspec.Struct):
-    """The first of each line is under way, or waits to be tried again."""
+class SignalQueues(msgspec.Struct):
+    """Signal tasks queued per job run and node. The head of each queue is in flight or awaiting a retry."""
 
-    lines: dict[Key, list[Task]] = msgspec.field(default_factory=dict)
-    noted: dict[Key, OweSignals | None] = msgspec.field(default_factory=dict)
-    """Lines that have been held up, with what the state was last told of them."""
+    queues: dict[QueueKey, list[AgentTask]] = msgspec.field(default_factory=dict)
+    persisted: dict[QueueKey, SetPendingSignals | None] = msgspec.field(default_factory=dict)
+    """The blocked queues, each with the command that last recorded it in the cluster state."""
 
-    def join(self, task: Task) -> None:
-        """Put it last. Of equal ones that wait, the last counts."""
-        line = self.lines.setdefault(_key(task), [])
-        line[1:] = (each for each in line[1:] if each != task)
-        line.append(task)
+    def enqueue(self, task: AgentTask) -> None:
+        """Append a signal to its queue, dropping any equal signal that is still waiting."""
+        queue = self.queues.setdefault(_key(task), [])
+        queue[1:] = (queued for queued in queue[1:] if queued != task)
+        queue.append(task)
 
-    def is_first(self, task: Task) -> bool:
-        """Whether it is its turn."""
-        return self.lines.get(_key(task), [])[:1] == [task]
+    def is_first(self, task: AgentTask) -> bool:
+        """Return whether the task is at the head of its queue."""
+        return self.queues.get(_key(task), [])[:1] == [task]
 
-    def leave(self, task: Task) -> Task | None:
-        """Be done with the first of a line; whose turn it is then."""
+    def dequeue(self, task: AgentTask) -> AgentTask | None:
+        """Remove `task` if it is the head of its queue, and return the next task to send or None."""
         if not self.is_first(task):
             return None
-        line = self.lines[_key(task)]
-        del line[0]
-        if not line:
-            del self.lines[_key(task)]
-        return line[0] if line else None
+        queue = self.queues[_key(task)]
+        del queue[0]
+        if not queue:
+            del self.queues[_key(task)]
+        return queue[0] if queue else None
 
-    def hold_up(self, task: Task) -> None:
-        """Its node is away: the state is to know of its line until that is empty."""
-        self.noted.setdefault(_key(task), None)
+    def mark_blocked(self, task: AgentTask) -> None:
+        """Mark the task's queue as blocked by an unreachable node, so that it is persisted until it empties."""
+        self.persisted.setdefault(_key(task), None)
 
-    def news(self, task: Task, now_s: int) -> OweSignals | None:
-        """What the state has not been told of its line."""
-        if (key := _key(task)) not in self.noted:
+    def persist_command(self, task: AgentTask, now_s: int) -> SetPendingSignals | None:
+        """Return the command that records a blocked queue in the cluster state, or None if no update is needed."""
+        if (key := _key(task)) not in self.persisted:
             return None
-        signals = tuple(owed(each.node, each.signal) for each in self.lines.get(key, ()) if each.signal)
-        if (last := self.noted[key]) is not None and last.signals == signals:
+        signals = tuple(from_effect(queued.node, queued.signal) for queued in self.queues.get(key, ()) if queued.signal)
+        if (last := self.persisted[key]) is not None and last.signals == signals:
             return None
-        command = self.noted[key] = OweSignals(*key, signals, now_s=now_s)
+        command = self.persisted[key] = SetPendingSignals(*key, signals, now_s=now_s)
         if not signals:
-            del self.noted[key]
+            del self.persisted[key]
         return command
 
 
-def _key(task: Task) -> Key:
+def _key(task: AgentTask) -> QueueKey:
     return task.job_id, task.restarts, task.node

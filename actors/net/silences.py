@@ -1,7 +1,8 @@
-"""For how long nodes have not answered. The first question without an answer marks a node; heartbeats set it down.
+"""Tracks how long nodes have not responded.
 
-Nodes are also pinged when a controller takes charge and at each configuration. Those pings may come within a second,
-so only heartbeats tell how long a node has been silent.
+The first unanswered request marks a node as not responding, and missed heartbeats eventually set it DOWN. Nodes are
+also pinged after a leader change and on each reconfigure. Those pings can fall within one second, so only heartbeats
+measure the duration.
 """
 
 from __future__ import annotations
@@ -10,43 +11,43 @@ from collections.abc import Collection
 
 import msgspec
 
-__all__ = ["Silence", "Silences"]
+__all__ = ["HeartbeatTracker", "MissedResponses"]
 
 
-class Silence(msgspec.Struct):
-    """What a node has left unanswered since it was last heard."""
+class MissedResponses(msgspec.Struct):
+    """Counts of the requests and heartbeats that a node has missed since its last response."""
 
-    questions: int = 0
+    requests: int = 0
     heartbeats: int = 0
     marked: bool = False
-    """Whether the state has been told of it."""
+    """Whether the node is already marked as not responding in the cluster state."""
 
 
-class Silences(msgspec.Struct):
-    """Those of all nodes, as the controller in charge has seen them."""
+class HeartbeatTracker(msgspec.Struct):
+    """The active leader's record of missed responses for all nodes."""
 
-    by_node: dict[str, Silence] = msgspec.field(default_factory=dict)
-    beaten: set[str] = msgspec.field(default_factory=set)
-    """Nodes whose answer to the last heartbeat is still to come."""
+    by_node: dict[str, MissedResponses] = msgspec.field(default_factory=dict)
+    awaiting_response: set[str] = msgspec.field(default_factory=set)
+    """Nodes that have not yet responded to the latest heartbeat."""
 
-    def beat(self, nodes: Collection[str]) -> None:
-        """A heartbeat goes to all nodes that there are. Others are forgotten: in a cloud no name comes twice."""
-        self.beaten = set(nodes)
-        self.by_node = {name: silence for name, silence in self.by_node.items() if name in self.beaten}
+    def start_round(self, nodes: Collection[str]) -> None:
+        """Record a heartbeat to all existing `nodes`, and discard other names, which a cloud never reuses."""
+        self.awaiting_response = set(nodes)
+        self.by_node = {name: missed for name, missed in self.by_node.items() if name in self.awaiting_response}
 
-    def unanswered(self, name: str) -> Silence:
-        """Count a question that a node has not answered."""
-        silence = self.by_node.setdefault(name, Silence())
-        silence.questions += 1
-        silence.heartbeats += name in self.beaten
-        self.beaten.discard(name)
-        return silence
+    def record_miss(self, name: str) -> MissedResponses:
+        """Count an unanswered request and return the node's totals."""
+        missed = self.by_node.setdefault(name, MissedResponses())
+        missed.requests += 1
+        missed.heartbeats += name in self.awaiting_response
+        self.awaiting_response.discard(name)
+        return missed
 
-    def excuse(self, name: str) -> None:
-        """It need not answer yet: it is known to be silent, and nothing counts against it."""
-        self.by_node[name] = Silence()
+    def reset(self, name: str) -> None:
+        """Track a node as unresponsive with zero misses, because it is not expected to respond yet."""
+        self.by_node[name] = MissedResponses()
 
-    def heard(self, name: str) -> bool:
-        """It has spoken; whether that ends a silence that counted."""
-        self.beaten.discard(name)
-        return self.by_node.pop(name, Silence()).questions > 0
+    def record_response(self, name: str) -> bool:
+        """Clear a node's misses, and return whether it had any."""
+        self.awaiting_response.discard(name)
+        return self.by_node.pop(name, MissedResponses()).requests > 0

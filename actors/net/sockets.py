@@ -1,4 +1,4 @@
-"""What a listener and its handlers do with sockets: bind, accept, read and answer, with few system calls."""
+"""Socket operations for listeners and handlers, written to use few system calls."""
 
 from __future__ import annotations
 
@@ -7,52 +7,55 @@ import socket
 from collections.abc import Iterable, Sequence
 from itertools import product
 
-from flurm.net.ports import families_of, to_bind
-from flurm.threads import waiting
+from flurm.net.ports import address_families, bind_address
+from flurm.threads import blocking_section
 
-__all__ = ["accepted", "bound", "received", "send_all"]
+__all__ = ["accept_connection", "bind_sockets", "recv_available", "send_all"]
 
 
-def bound(host: str, ports: Iterable[int], *, in_each_family: bool = False) -> list[socket.socket]:
-    """Sockets that have the ports, and do not listen yet. Raises OSError.
+def bind_sockets(host: str, ports: Iterable[int], *, in_each_family: bool = False) -> list[socket.socket]:
+    """Bind non-blocking sockets to the given ports without listening yet. Raises OSError.
 
-    `::` stands for every address, of IPv4 too. A name that has addresses of both families stands for that of IPv4,
-    unless it is to be bound `in_each_family`.
+    `::` means all addresses, including IPv4. A name with both IPv4 and IPv6 addresses binds only IPv4, unless
+    `in_each_family` is set.
     """
-    made: list[socket.socket] = []
+    sockets: list[socket.socket] = []
     try:
-        for family, port in product(families_of(host)[: None if in_each_family else 1], ports):
-            each = socket.socket(family)
-            made.append(each)
-            each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if each.family == socket.AF_INET6:
-                each.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-            each.setblocking(False)
-            each.bind((to_bind(host, family), port))
+        for family, port in product(address_families(host)[: None if in_each_family else 1], ports):
+            sock = socket.socket(family)
+            sockets.append(sock)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if sock.family == socket.AF_INET6:
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            sock.setblocking(False)
+            sock.bind((bind_address(host, family), port))
     except OSError:
-        for each in made:
-            each.close()
+        for sock in sockets:
+            sock.close()
         raise
-    return made
+    return sockets
 
 
-def accepted(listening: socket.socket) -> tuple[socket.socket, tuple[str, int]]:
-    """A new connection and whom it is from; an IPv4 address looks the same on every socket. Raises OSError."""
+def accept_connection(listening: socket.socket) -> tuple[socket.socket, tuple[str, int]]:
+    """Accept a connection and return it with the peer's address, unmapping IPv4-in-IPv6. Raises OSError."""
     connection, (host, port, *_) = listening.accept()
     return connection, (host.removeprefix("::ffff:"), port)
 
 
-def received(connection: socket.socket, most: int, patience_s: float) -> bytes:
-    """What is there, or comes soon. A socket with a timeout would take two system calls for each read and write."""
+def recv_available(connection: socket.socket, max_bytes: int, timeout_s: float) -> bytes:
+    """Receive the available bytes, waiting up to `timeout_s`. Raises BlockingIOError if there are none.
+
+    This avoids a socket timeout, which would cost two system calls for each read and write.
+    """
     try:
-        return connection.recv(most, socket.MSG_DONTWAIT)
+        return connection.recv(max_bytes, socket.MSG_DONTWAIT)
     except BlockingIOError:
-        if not patience_s:
+        if not timeout_s:
             raise
-    waiter = select.poll()
-    waiter.register(connection, select.POLLIN)
-    waiter.poll(patience_s * 1000)
-    return connection.recv(most, socket.MSG_DONTWAIT)
+    poller = select.poll()
+    poller.register(connection, select.POLLIN)
+    poller.poll(timeout_s * 1000)
+    return connection.recv(max_bytes, socket.MSG_DONTWAIT)
 
 
 def send_all(connection: socket.socket, parts: Sequence[bytes], timeout_s: float) -> None:
@@ -68,7 +71,7 @@ def send_all(connection: socket.socket, parts: Sequence[bytes], timeout_s: float
     if sent == total:
         return
     connection.settimeout(timeout_s)
-    with waiting():
+    with blocking_section():
         for part in parts:
             if sent < len(part):
                 connection.sendall(memoryview(part)[sent:])

@@ -1,32 +1,41 @@
-"""Passing a request on to the node that manages the steps of an imported job (`flurm.bridge.jobs.managed`)."""
+"""Proxies a request to the stepmgr node of an imported job (`flurm.bridge.jobs.managed`)."""
 
 from __future__ import annotations
 
-from actors.surroundings import Surroundings
+from actors.surroundings import BaseEnvironment
 from flurm.bridge import users
-from flurm.bridge.calls import Answer
-from flurm.bridge.replies import number
+from flurm.bridge.calls import RpcResponse
+from flurm.bridge.replies import rc_response
 from flurm.core.records.nodes import Node
-from flurm.net.rpc import Unreachable
+from flurm.net.rpc import UnreachableError
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.messages import ReturnCode
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["ask_manager"]
+__all__ = ["proxy_to_stepmgr"]
 
 
-def ask_manager(node: Node, msg_type: int, record: Record | None, version: int, env: Surroundings) -> Answer:
-    """Its error number, for the client that has asked in `version`. It waits, less long than that client does."""
-    of_the_node = (node.facts and node.facts.protocol_version) or Version.V24_05
-    reader = env.node_uids.get(node.name, users.uid_of(env.config.slurmd_user or "root") or 0)
+def proxy_to_stepmgr(
+    node: Node, msg_type: int, record: Record | None, version: int, env: BaseEnvironment
+) -> RpcResponse:
+    """Send a client's request to a stepmgr node, and return the node's return code as the response.
+
+    `version` is the client's protocol version. The call blocks for less time than the client waits.
+    """
+    node_version = (node.facts and node.facts.protocol_version) or Version.V24_05
+    daemon_uid = env.node_uids.get(node.name, users.uid_of(env.config.slurmd_user or "root") or 0)
     try:
         body = env.call_node(
-            (node.address or node.hostname or node.name, node.port), msg_type, record,
-            version=min(max(version, Version.V24_11), of_the_node), signer=env.authority.signer, restrict_uid=reader,
+            (node.address or node.hostname or node.name, node.port),
+            msg_type,
+            record,
+            version=min(max(version, Version.V24_11), node_version),
+            signer=env.authority.signer,
+            restrict_uid=daemon_uid,
             timeout_s=env.config.message_timeout / 2,
-        ).body  # fmt: skip
-    except (Unreachable, ProtocolError):
-        return number(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR)
-    return number(body.return_code if isinstance(body, ReturnCode) else Errno.SLURM_UNEXPECTED_MSG_ERROR)
+        ).body
+    except (UnreachableError, ProtocolError):
+        return rc_response(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR)
+    return rc_response(body.return_code if isinstance(body, ReturnCode) else Errno.SLURM_UNEXPECTED_MSG_ERROR)

@@ -1,4 +1,4 @@
-"""A pool in a daemon's memory that users share by the rule of `flurm.core.pools`."""
+"""An in-memory resource pool that users share according to the rules in `flurm.core.pools`."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ class UserPool:
             return True
 
     def release(self, uid: int, amount: int = 1) -> None:
-        """Give back an amount that `acquire` has granted."""
+        """Release an amount that `acquire` granted."""
         with self._lock:
             self.total -= amount
-            if left := self._usage.pop(uid, 0) - amount:
-                self._usage[uid] = left
+            if remaining := self._usage.pop(uid, 0) - amount:
+                self._usage[uid] = remaining
             if self._waiters:
                 # Any waiter can use a unit below the capacity, but only some can use the reserve.
                 self._released.notify(amount if self.total < self.capacity else self._waiters)

@@ -1,5 +1,6 @@
-"""The node daemon's processes: they speak the slurmd side of the Slurm wire and run the steps of one node.
+"""The actors of flurmd, which speak slurmd's side of the Slurm protocol and run one node's steps.
 
-`steps` owns the launcher, `registrar` keeps the controllers informed that the node is there, `reporter` delivers what
-happened until a controller has acknowledged it, `handler` serves requests. See supervisors/flurmd_sup.py.
+Start with `steps`, which owns the launcher. `handler` serves requests, `registrar` registers the node with the
+controllers, `reporter` resends reports until a controller acknowledges them, and `srun_notifier` sends task events to
+srun. See supervisors/flurmd_sup.py.
 """

@@ -1,8 +1,8 @@
-"""The node daemon as an application: what must exist before its tree, the tree itself, and the way down.
+"""The flurmd application: startup, supervision tree, reconfiguration and shutdown.
 
-Before the tree: the lock on the spool, the shared key, the listening socket, the MUNGE socket where one is named. They
-outlive every process of the tree. Jobs outlive all of it: each has a step manager of its own, which the next daemon
-finds again.
+The spool lock, the authentication key, the listening socket and the optional MUNGE socket are created before the
+supervision tree and outlive its actors. Jobs outlive the whole daemon: each step has its own stepd, to which the next
+flurmd reconnects.
 """
 
 from __future__ import annotations
@@ -18,62 +18,65 @@ import structlog
 from msgspec import structs
 
 from actors.net import sack_socket
-from actors.net.descriptors import room
+from actors.net.descriptors import allowed_connections
 from actors.net.listener import Listener
 from actors.net.munge_service import MungeService
 from actors.net.replays import SharedReplayCache
 from actors.node_daemon import messages as m
-from actors.node_daemon.controllers import Controllers
-from actors.node_daemon.displays import Displays
+from actors.node_daemon.controllers import ControllerClient
+from actors.node_daemon.displays import X11Displays
 from actors.node_daemon.environment import NodeEnvironment
-from actors.node_daemon.lingering import LAUNCHES, LAUNCHES_OF_ONE_USER, Lingering
-from actors.node_daemon.plugins import check_plugins, with_plugins
+from actors.node_daemon.lingering import MAX_LAUNCHES, MAX_LAUNCHES_PER_USER, SlowRequestPool
+from actors.node_daemon.plugins import check_plugins, load_plugins
 from actors.node_daemon.registrar import REGISTER
-from actors.node_daemon.settings import LASTING, Settings, settings_of
-from actors.node_daemon.tree import Tree
-from actors.node_daemon.upkeep import Upkeep
-from flurm.bridge.users import ids_of
-from flurm.config import Config, ConfigError, authority_of, munge_key_path
-from flurm.config.auth import read_keys_again
+from actors.node_daemon.settings import RESTART_ONLY_SETTINGS, FlurmdSettings, build_flurmd_settings
+from actors.node_daemon.tree import StepCompletionTree
+from actors.node_daemon.upkeep import NodeMaintenance
+from flurm.bridge.users import uid_and_gid
+from flurm.config import Config, ConfigError, create_authenticator, munge_key_path
+from flurm.config.auth import reload_keys
 from flurm.config.munge_key import read_key
-from flurm.config.reconfigure import check_not_emptied
+from flurm.config.reconfigure import check_file_not_empty
 from flurm.log_levels import LEVELS
 from flurm.node import file_limit, predecessor
-from flurm.node.daemon import PROGRAMS_S, SpoolLock, check_scripts_run, port_refused
-from flurm.node.spank.around import Resident
-from flurm.os_errors import in_words, is_shortage
+from flurm.node.daemon import SCRIPT_DRAIN_TIMEOUT_S, SpoolLock, check_spool_allows_exec, make_listen_error
+from flurm.node.spank.around import SlurmdPlugins
+from flurm.os_errors import describe_error, is_resource_exhausted
 from flurm.otp import Crash, OtpError, RuntimeEvent, System
 from flurm.storage import trusted_paths
-from flurm.threads import helper, take_name
-from protocol.auth import Authority, MungeKey, Signer, sack
+from flurm.threads import background_thread, rename_current_thread
+from protocol.auth import Authenticator, MungeKey, Signer, sack
 from protocol.messages import ConfigResponse
 
 HANDLERS = 4
-CONNECTIONS = 512
-"""Clients that may be silent at once: fewer where that would leave too few descriptors for everything else."""
-PATIENCE_S = 5.0
-"""How long the way down waits for requests that further nodes still work on."""
-ANSWERS_S = 1.0
-"""And for the last callers. Later ones are refused, and call again; one that is taken and dropped cannot know to."""
+MAX_CONNECTIONS = 512
+"""The limit on idle client connections. It is lowered if too few descriptors would remain."""
+DRAIN_TIMEOUT_S = 5.0
+"""How long shutdown waits for requests that other nodes are still working on."""
+LISTENER_DRAIN_TIMEOUT_S = 1.0
+"""How long shutdown waits for the last accepted clients. A refused client retries, but a dropped one does not."""
 POLL_S = 0.05
-REPORTS_S = 2.0
-"""How long the way down waits for a controller to hear of the last prolog or epilog."""
-QUIET_S = 0.5
-"""And for the launch that follows the end of an epilog at once, whose prolog would be cut off."""
-SHORTAGE_S = 5.0
-"""How long a tree rests that has given up for want of threads or open files."""
-BLAMED_S = 60.0
-"""How long after such a want the end of a tree is put down to it: its processes may each take their time to end."""
+REPORT_TIMEOUT_S = 2.0
+"""How long shutdown waits for a controller to acknowledge the last prolog or epilog."""
+QUIET_PERIOD_S = 0.5
+"""How long shutdown waits for a launch that immediately follows an epilog, whose prolog would be interrupted."""
+SHORTAGE_RETRY_DELAY_S = 5.0
+"""The delay before restarting a supervision tree that ran out of threads or file descriptors."""
+SHORTAGE_WINDOW_S = 60.0
+"""A tree that exits within this time after a shortage is assumed to have failed from it. Its actors may exit slowly."""
 ROOT, POOL = "flurmd_sup", "flurmd_handler_pool"
 
 log = structlog.get_logger(__name__)
 
 
 class NodeDaemon:
-    """One node. `start`, then `wait`; `request_stop` from anywhere ends the waiting, `stop` the daemon."""
+    """The flurmd daemon for one node.
 
-    at_reconfigure: Callable[[], None] | None = None
-    """What is done each time before the configuration is read again."""
+    Call `start`, `wait` and `stop` in that order. `request_stop` ends the wait from any thread.
+    """
+
+    before_reconfigure: Callable[[], None] | None = None
+    """A callback that runs before each reload of the configuration."""
 
     def __init__(
         self,
@@ -83,19 +86,19 @@ class NodeDaemon:
         log_file: str | None = None,
         replace: bool = False,
         joins_with: str | None = None,
-        take_files: Callable[[ConfigResponse], None] | None = None,
+        save_files: Callable[[ConfigResponse], None] | None = None,
     ) -> None:
-        """`take_files` is given the files that a controller sends with a reconfiguration, before they are read."""
+        """Create the daemon. `save_files` stores the files sent with a reconfigure before they are read."""
         self._read_config = read_config
         self._bind = bind
         self._log_file = log_file
         self._replace = replace
         self._joins_with = joins_with
-        self._take_files = take_files
+        self._save_files = save_files
         self._stop = threading.Event()
-        self._plugins = Resident()
+        self._plugins = SlurmdPlugins()
         self._shortage: tuple[float, str] | None = None
-        """When a process last ended for one, and what was short."""
+        """The time and description of the last resource shortage that crashed an actor."""
         self._lacks_handlers = False
         self.system: System[NodeEnvironment] | None = None
         self.listener: Listener | None = None
@@ -105,87 +108,104 @@ class NodeDaemon:
         self.lock: SpoolLock | None = None
 
     def check(self) -> None:
-        """Refuse the files that `start` would, while another daemon still serves. Raises as `start`."""
-        config, settings, _ = self._read_files()
+        """Validate the configuration and plugins while another flurmd may still run. Raises like `start`."""
+        config, settings, _ = self._load_and_check()
         check_plugins(settings, config)
 
-    def _read_files(self) -> tuple[Config, Settings, Authority]:
+    def _load_and_check(self) -> tuple[Config, FlurmdSettings, Authenticator]:
+        """Read the configuration and keys, and check that the spool is usable."""
         config = self._read_config()
-        settings = self._settings(config)
-        predecessor.check_is_gone(Path(settings.spool_dir), settings.node_name)
-        check_scripts_run(config, Path(settings.spool_dir))
-        os.close(trusted_paths.make_directory(Path(settings.spool_dir)))  # a new key would close the way there
-        return config, settings, authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache(), is_a_node=True)
+        settings = self._build_settings(config)
+        predecessor.check_no_slurmstepd(Path(settings.spool_dir), settings.node_name)
+        check_spool_allows_exec(config, Path(settings.spool_dir))
+        # Creating a new key first would make its parents inaccessible.
+        os.close(trusted_paths.make_directory(Path(settings.spool_dir)))
+        return (
+            config,
+            settings,
+            create_authenticator(config, user_ids=uid_and_gid, replay_cache=SharedReplayCache(), is_node=True),
+        )
 
     def start(self) -> None:
-        """Bring everything up. Raises ConfigError, SpoolHeldError, OSError, StartError."""
-        config, settings, authority = self._read_files()
+        """Start the daemon. Raises ConfigError, SpoolLockedError, OSError or StartError."""
+        config, settings, authority = self._load_and_check()
         self.lock = SpoolLock(settings.spool_dir)
         if self._replace and self.lock.is_held():
             check_plugins(settings, config)
-        self.lock.take(replace=self._replace)
-        file_limit.lift()
+        self.lock.acquire(replace=self._replace)
+        file_limit.raise_soft_limit()
         try:
             self.listener = Listener(
-                settings.bind, settings.port, max_message=settings.max_message, max_connections=room(CONNECTIONS)
+                settings.bind,
+                settings.port,
+                max_message=settings.max_message,
+                max_connections=allowed_connections(MAX_CONNECTIONS),
             )
         except OSError as error:
-            raise port_refused(config, settings.port, error, settings.bind) from error
-        settings = with_plugins(settings, config, self._plugins)
+            raise make_listen_error(config, settings.port, error, settings.bind) from error
+        settings = load_plugins(settings, config, self._plugins)
         if config.munge_socket is not None and isinstance(authority.signer, Signer):
-            self.munge = MungeService.of(config, authority.signer.key)
+            self.munge = MungeService.from_config(config, authority.signer.key)
         if self.munge is not None:
             self.munge.start()
         self._uses_client_ids = config.use_client_ids
-        self.sack = sack_socket.serve(sack.OF_NODE, config, authority.signer, lambda: self._uses_client_ids)
-        self.system = System(self._environment(settings, authority, self.listener))
+        self.sack = sack_socket.start_sack_socket(
+            sack.SLURMD_SOCKET, config, authority.signer, lambda: self._uses_client_ids
+        )
+        self.system = System(self._build_environment(settings, authority, self.listener))
         self.system.observers.append(self._observe)
         self.system.start("supervisors.flurmd_sup:SPEC", ROOT)
         self.listener.open()
         log.info("node daemon ready", node=settings.node_name, port=self.listener.address[1], pid=os.getpid())
 
     def wait(self) -> bool:
-        """Wait until somebody stops the daemon; False where its tree gives up instead, but for a shortage."""
-        take_name("waits for a shutdown request")
+        """Block until a stop is requested and return True, or return False if the supervision tree fails.
+
+        A tree that failed from a resource shortage is restarted instead.
+        """
+        rename_current_thread("waits for a shutdown request")
         while not self._stop.wait(0.5):
             if self.system is None:
                 continue
-            if self.system.whereis(ROOT) is None and not self._outlast_shortage(self.system):
+            if self.system.whereis(ROOT) is None and not self._restart_after_shortage(self.system):
                 log.error("the root supervisor exited after too many process crashes")
                 return False
             if self._lacks_handlers:
                 self._fill_pool()
         return True
 
-    def _outlast_shortage(self, system: System[NodeEnvironment]) -> bool:
-        """Try a new tree in a while where the last one had no room: jobs end, and have to be reported."""
+    def _restart_after_shortage(self, system: System[NodeEnvironment]) -> bool:
+        """Restart the supervision tree after a delay if a resource shortage ended it; otherwise return False.
+
+        Jobs keep finishing and must still be reported.
+        """
         shortage, self._shortage = self._shortage, None
-        if shortage is None or time.monotonic() - shortage[0] > BLAMED_S:
+        if shortage is None or time.monotonic() - shortage[0] > SHORTAGE_WINDOW_S:
             return False
         log.error(
             "node daemon ran out of processes or file descriptors; pausing service",
             reason=shortage[1],
-            retry_s=SHORTAGE_S,
+            retry_s=SHORTAGE_RETRY_DELAY_S,
         )
-        if not self._stop.wait(SHORTAGE_S):
-            with contextlib.suppress(OtpError, RuntimeError):  # the observer has seen why
+        if not self._stop.wait(SHORTAGE_RETRY_DELAY_S):
+            with contextlib.suppress(OtpError, RuntimeError):  # `_observe` has recorded the cause.
                 system.start("supervisors.flurmd_sup:SPEC", ROOT)
                 log.info("node daemon resumed service")
         return True
 
     def request_stop(self) -> None:
-        """Have `wait` return."""
+        """Make `wait` return."""
         self._stop.set()
 
     def stop(self) -> None:
-        """Stop the tree, then let go of everything. Running jobs go on."""
+        """Drain requests, stop the supervision tree and release all resources. Running jobs continue."""
         self._stop.set()
         if self.system is not None:
-            _await_programs(self.system)
-            self.system.env.lingering.wait(PATIENCE_S)
-            self.system.env.listener.leave(ANSWERS_S)
-            self.system.env.launching.wait(PATIENCE_S)
-            self.system.env.ordering.wait(PATIENCE_S)
+            _wait_for_scripts(self.system)
+            self.system.env.slow_requests.wait(DRAIN_TIMEOUT_S)
+            self.system.env.listener.drain(LISTENER_DRAIN_TIMEOUT_S)
+            self.system.env.srun_launches.wait(DRAIN_TIMEOUT_S)
+            self.system.env.job_requests.wait(DRAIN_TIMEOUT_S)
             self.system.stop()
         if self.listener is not None:
             self.listener.close()
@@ -194,86 +214,92 @@ class NodeDaemon:
         if self.sack is not None:
             self.sack.close()
         self._plugins.stop()
-        log.info("node daemon stopped")  # before a successor, which waits for the lock, writes to the same log
+        log.info("node daemon stopped")  # Before releasing the lock, since a successor shares this log.
         if self.lock is not None:
             self.lock.release()
 
     def reconfigure(self, sent: ConfigResponse | None = None) -> None:
-        """Read the configuration again and use it; a faulty one changes nothing. What is LASTING stays. `sent` are
-        the files that came with the request, for a node that has none of its own."""
+        """Reload and apply the configuration. An invalid one changes nothing.
+
+        Settings that require a restart keep their values. `sent` holds the files that came with the request, for a
+        configless node.
+        """
         assert self.system is not None
-        if self.at_reconfigure is not None:
-            self.at_reconfigure()
+        if self.before_reconfigure is not None:
+            self.before_reconfigure()
         try:
-            read_keys_again(self.system.env.authority)
-            if sent is not None and self._take_files is not None:
-                self._take_files(sent)
+            reload_keys(self.system.env.authority)
+            if sent is not None and self._save_files is not None:
+                self._save_files(sent)
             config = self._read_config()
-            settings = with_plugins(self._following(self.system.env.settings, config), config, self._plugins)
+            settings = load_plugins(self._reloaded_settings(self.system.env.settings, config), config, self._plugins)
             if settings.controllers != self.system.env.settings.controllers:
-                check_not_emptied(config)
+                check_file_not_empty(config)
         except (ConfigError, OSError) as error:
             log.error("reconfigure failed; keeping the previous configuration", reason=str(error))
             return
-        if _is_of_another_key(self.system.env.authority, config):
+        if _has_munge_key_changed(self.system.env.authority, config):
             log.warning("restart the node daemon to apply the changed setting", key="munge_key")
         LEVELS.set(config.log_level)
         self._uses_client_ids = config.use_client_ids
         self.system.env.settings = settings
-        self.system.env.controllers.renew(settings.controllers, settings.message_timeout_s, settings.connect_s)
-        for exchanges in (self.system.env.lingering, self.system.env.launching, self.system.env.ordering):
-            exchanges.trusted_uids = settings.trusted_uids
+        self.system.env.controllers.reconfigure(settings.controllers, settings.message_timeout_s, settings.connect_s)
+        for pool in (self.system.env.slow_requests, self.system.env.srun_launches, self.system.env.job_requests):
+            pool.trusted_uids = settings.trusted_uids
         self.system.cast(m.REGISTRAR, REGISTER)
         log.info("node daemon reconfigured")
 
-    def _settings(self, config: Config) -> Settings:
-        return settings_of(
+    def _build_settings(self, config: Config) -> FlurmdSettings:
+        return build_flurmd_settings(
             config, own_uid=os.getuid(), bind=self._bind, log_file=self._log_file, joins_with=self._joins_with
         )
 
-    def _following(self, running: Settings, config: Config) -> Settings:
-        """The settings of a daemon that runs: its jobs are in its spool, and its controllers know its name and port."""
-        asked = self._settings(config)
-        for key in LASTING:
-            if (now := getattr(running, key)) != (then := getattr(asked, key)):
-                log.warning("restart the node daemon to apply the changed setting", key=key, now=now, then=then)
-        if asked.node_name != running.node_name:
-            own = structs.replace(config.slurmd, node_name=running.node_name)
-            asked = self._settings(structs.replace(config, slurmd=own))
-        return structs.replace(asked, **{key: getattr(running, key) for key in LASTING})
+    def _reloaded_settings(self, running: FlurmdSettings, config: Config) -> FlurmdSettings:
+        """Return the new settings, keeping those that need a restart, such as the spool, node name and port."""
+        requested = self._build_settings(config)
+        for key in RESTART_ONLY_SETTINGS:
+            if (old := getattr(running, key)) != (new := getattr(requested, key)):
+                log.warning("restart the node daemon to apply the changed setting", key=key, now=old, then=new)
+        if requested.node_name != running.node_name:
+            slurmd = structs.replace(config.slurmd, node_name=running.node_name)
+            requested = self._build_settings(structs.replace(config, slurmd=slurmd))
+        return structs.replace(requested, **{key: getattr(running, key) for key in RESTART_ONLY_SETTINGS})
 
-    def _environment(self, settings: Settings, authority: Authority, listener: Listener) -> NodeEnvironment:
-        controllers = Controllers(
+    def _build_environment(
+        self, settings: FlurmdSettings, authority: Authenticator, listener: Listener
+    ) -> NodeEnvironment:
+        controllers = ControllerClient(
             settings.controllers, authority.signer, settings.message_timeout_s, settings.connect_s
         )
         return NodeEnvironment(
             settings=settings,
             authority=authority,
             listener=listener,
-            lingering=Lingering(settings.trusted_uids),
-            launching=Lingering(settings.trusted_uids, LAUNCHES, LAUNCHES_OF_ONE_USER),
-            ordering=Lingering(settings.trusted_uids),
-            for_orders=threading.Semaphore(HANDLERS - 1),
+            slow_requests=SlowRequestPool(settings.trusted_uids),
+            srun_launches=SlowRequestPool(settings.trusted_uids, MAX_LAUNCHES, MAX_LAUNCHES_PER_USER),
+            job_requests=SlowRequestPool(settings.trusted_uids),
+            job_request_slots=threading.Semaphore(HANDLERS - 1),
             controllers=controllers,
-            tree=Tree(controllers, authority.signer),
-            displays=Displays(authority.signer),
+            completion_tree=StepCompletionTree(controllers, authority.signer),
+            displays=X11Displays(authority.signer),
             started_s=int(time.time()),
             shutdown=self.request_stop,
-            upkeep=Upkeep(lambda: self.system.env.settings if self.system is not None else settings),
+            maintenance=NodeMaintenance(lambda: self.system.env.settings if self.system is not None else settings),
             reconfigure=self.reconfigure,
         )
 
     def _observe(self, event: RuntimeEvent) -> None:
-        """Fill the pool of handlers whenever it starts: its children are not declared, so a restart begins empty."""
+        """Record resource shortages, and refill the handler pool, which is empty whenever it starts."""
         if event.kind == "started" and event.name == POOL:
             try:
-                helper("starts the request handlers", self._fill_pool).start()
+                background_thread("starts the request handlers", self._fill_pool).start()
             except RuntimeError:
                 self._lacks_handlers = True
-        if isinstance(event.reason, Crash) and is_shortage(event.reason.exception):
-            self._shortage = time.monotonic(), in_words(event.reason.exception)
+        if isinstance(event.reason, Crash) and is_resource_exhausted(event.reason.exception):
+            self._shortage = time.monotonic(), describe_error(event.reason.exception)
 
     def _fill_pool(self) -> None:
+        """Start request handlers until the pool is full."""
         assert self.system is not None
         self._lacks_handlers = False
         try:
@@ -285,29 +311,32 @@ class NodeDaemon:
                 log.warning("cannot start a request handler", reason=str(error))
 
 
-def _await_programs(system: System[NodeEnvironment]) -> None:
-    """Serve on while prologs and epilogs run, and until a controller knows what came of them: an srun that waits for
-    one would fail, and the next daemon run it again."""
+def _wait_for_scripts(system: System[NodeEnvironment]) -> None:
+    """Keep serving until running prologs and epilogs have finished and been reported, up to a timeout.
 
-    def is_at_work(process: str) -> bool:
-        return bool(system.call(process, m.WindDown(), PATIENCE_S))
+    Otherwise a waiting srun would fail, and the next flurmd would run them again.
+    """
 
-    began_s = seen_s = time.monotonic()
-    with contextlib.suppress(OtpError):  # its tree has given up, or hangs
-        if not is_at_work(m.STEPS):
+    def is_busy(process: str) -> bool:
+        """Notify an actor of the shutdown and return whether it still has work."""
+        return bool(system.call(process, m.PrepareToStop(), DRAIN_TIMEOUT_S))
+
+    started_s = last_busy_s = time.monotonic()
+    with contextlib.suppress(OtpError):  # The supervision tree has exited or is hung.
+        if not is_busy(m.STEPS):
             return
-        log.info("waiting for running prologs and epilogs before stopping", at_most_s=PROGRAMS_S)
-        while (now_s := time.monotonic()) < began_s + PROGRAMS_S:
-            if is_at_work(m.STEPS):
-                seen_s = now_s
-            elif now_s > seen_s + (REPORTS_S if is_at_work(m.REPORTER) else QUIET_S):
+        log.info("waiting for running prologs and epilogs before stopping", at_most_s=SCRIPT_DRAIN_TIMEOUT_S)
+        while (now_s := time.monotonic()) < started_s + SCRIPT_DRAIN_TIMEOUT_S:
+            if is_busy(m.STEPS):
+                last_busy_s = now_s
+            elif now_s > last_busy_s + (REPORT_TIMEOUT_S if is_busy(m.REPORTER) else QUIET_PERIOD_S):
                 return
             time.sleep(POLL_S)
         log.warning("stopping with prologs or epilogs still running; they will run again at the next start")
 
 
-def _is_of_another_key(authority: Authority, config: Config) -> bool:
-    """Whether the MUNGE key that a daemon goes by is no longer the one in its file."""
+def _has_munge_key_changed(authority: Authenticator, config: Config) -> bool:
+    """Return whether the MUNGE key file differs from the key in use."""
     if not isinstance(authority.signer, Signer):
         return False
     try:

@@ -1,8 +1,8 @@
-"""Prologs and epilogs of the node's jobs: each is run in a thread of its own, once for each run of a job.
+"""Execution of job prologs and epilogs, each in its own thread and once per run of a job.
 
-The steps process owns this, asks, and is told by `PrologRan` and `EpilogRan`. What is asked for twice is told twice and
-run once. A run of a job is its number and restart count. A daemon that is stopped waits for them. After a restart
-one that was not seen to end is run again, as slurmd does; a prolog that has ended well is not (`prolog_notes`).
+The steps actor owns the runner and receives `PrologFinished` and `EpilogFinished`. A repeated request repeats the
+result but not the script. A run is identified by job ID and restart count. A stopping flurmd waits for the scripts.
+After a restart, an unfinished script runs again, as in slurmd, but a successful prolog does not (see `prolog_state`).
 """
 
 from __future__ import annotations
@@ -16,175 +16,192 @@ import msgspec
 import structlog
 
 from flurm.node import file_limit, prolog_notes
-from flurm.node.programs import PLUGINS, Programs
-from flurm.node.run_program import run_all
-from flurm.node.spank.around import Broken, run_hook
-from flurm.threads import helper
-from protocol.spank import without_options
+from flurm.node.programs import SPANK_MARKER, ProgramSettings
+from flurm.node.run_program import run_site_programs
+from flurm.node.spank.around import PluginCrashError, run_hook
+from flurm.threads import background_thread
+from protocol.spank import strip_spank_options
 
-REMEMBERED = 10_000
-LONG_S = 5.0
+MAX_REMEMBERED = 10_000
+SLOW_THRESHOLD_S = 5.0
 
-Run = tuple[int, int]
+JobRun = tuple[int, int]
 
 log = structlog.get_logger(__name__)
 
 
-class PrologRan(msgspec.Struct, frozen=True):
-    """A job's prolog is over; `failure` says what was wrong, None where nothing was."""
+class PrologFinished(msgspec.Struct, frozen=True):
+    """The result of a job's prolog. `failure` describes the error, or is None on success."""
 
     job_id: int
     restart_count: int
     failure: str | None
-    is_the_nodes_fault: bool = True
-    """Not so where a plugin has crashed or hung: that costs this job alone."""
+    is_node_fault: bool = True
+    """False if a SPANK plugin crashed or hung, which fails only this job."""
 
 
-class EpilogRan(msgspec.Struct, frozen=True):
-    """A job's epilog is over."""
+class EpilogFinished(msgspec.Struct, frozen=True):
+    """The result of a job's epilog. `failure` describes the error, or is None on success."""
 
     job_id: int
     failure: str | None
 
 
-class Around:
-    """`programs` gives what is configured now, `tell` takes what has happened; all methods are for one thread."""
+class PrologEpilogRunner:
+    """The runner and tracker of this node's prologs and epilogs. Not thread-safe.
 
-    def __init__(self, programs: Callable[[], Programs], tell: Callable[[object], None], spool_dir: str) -> None:
-        self.winds_down = False
-        """Whether the daemon is to stop: it begins no epilog, which the controller asks the next one for. A busy node
-        would never be without one."""
+    `programs` returns the current settings, and `notify` receives the results.
+    """
+
+    def __init__(
+        self, programs: Callable[[], ProgramSettings], notify: Callable[[object], None], spool_dir: str
+    ) -> None:
+        self.is_stopping = False
+        """Whether flurmd is shutting down.
+
+        No new epilog starts then, or a busy node could never stop. The controller repeats its request to the next
+        flurmd.
+        """
         self._spool_dir = spool_dir
         self._programs = programs
-        self._tell = tell
-        self._one_at_a_time = threading.Lock()
-        self._places = threading.Semaphore(file_limit.most_programs())
-        self._prologs: OrderedDict[Run, PrologRan | None] = OrderedDict()
-        self._preparing: set[Run] = set()
-        self._to_report: set[Run] = set()
-        self._epilogs: set[int] = set()
-        self._concluded: OrderedDict[tuple[int, ...], None] = OrderedDict()
+        self._notify = notify
+        self._serial_lock = threading.Lock()
+        self._slots = threading.Semaphore(file_limit.max_concurrent_scripts())
+        self._prologs: OrderedDict[JobRun, PrologFinished | None] = OrderedDict()
+        self._running_prologs: set[JobRun] = set()
+        self._to_report: set[JobRun] = set()
+        self._running_epilogs: set[int] = set()
+        self._acknowledged_ends: OrderedDict[tuple[int, ...], None] = OrderedDict()
 
-    def prepare(self, run: Run, environment: dict[str, str], *, reported: bool = False) -> None:
-        """Run a job's prolog, unless it has been; `PrologRan` comes when it is over. `reported`: the controller
-        has asked for it by itself, be it while it runs for a launch, and is to be told."""
-        if reported:
+    def start_prolog(self, run: JobRun, environment: dict[str, str], *, report: bool = False) -> None:
+        """Start a job's prolog unless it has already run. `PrologFinished` delivers the result.
+
+        `report` means that the controller requested the prolog and needs the result, even if a launch has already
+        started it.
+        """
+        if report:
             self._to_report.add(run)
         if run not in self._prologs and prolog_notes.has_run(self._spool_dir, run[0], environment):
-            self.take_as_prepared(run)
+            self.mark_prolog_done(run)
         if run in self._prologs:
-            ran = self._prologs[run]
-            if ran is not None:
-                self._tell(ran)
+            result = self._prologs[run]
+            if result is not None:
+                self._notify(result)
             return
-        _remember(self._prologs, run, None)
-        self._preparing.add(run)
+        _put_bounded(self._prologs, run, None)
+        self._running_prologs.add(run)
         programs = self._programs()
 
-        def work() -> None:
-            failure, broken = self._run("prolog", run[0], programs.prolog, environment, programs.prolog_timeout_s)
-            if not (failure or broken):
-                prolog_notes.note(self._spool_dir, run[0], environment)
-            self._tell(PrologRan(*run, failure or broken, is_the_nodes_fault=failure is not None))
+        def run_prolog() -> None:
+            failure, plugin_crash = self._run("prolog", run[0], programs.prolog, environment, programs.prolog_timeout_s)
+            if not (failure or plugin_crash):
+                prolog_notes.mark_done(self._spool_dir, run[0], environment)
+            self._notify(PrologFinished(*run, failure or plugin_crash, is_node_fault=failure is not None))
 
-        helper(f"runs the prolog of job {run[0]}", work).start()
+        background_thread(f"runs the prolog of job {run[0]}", run_prolog).start()
 
-    def prepared(self, ran: PrologRan) -> bool:
-        """Take note that a prolog is over; whether the controller is to be told."""
-        run = ran.job_id, ran.restart_count
-        is_reported = run in self._to_report
-        self._preparing.discard(run)
+    def on_prolog_finished(self, result: PrologFinished) -> bool:
+        """Record a prolog's result and return whether it must be reported to the controller."""
+        run = result.job_id, result.restart_count
+        should_report = run in self._to_report
+        self._running_prologs.discard(run)
         self._to_report.discard(run)
-        _remember(self._prologs, run, ran)
-        return is_reported
+        _put_bounded(self._prologs, run, result)
+        return should_report
 
-    def take_as_prepared(self, run: Run) -> None:
-        """Its prolog has run under an earlier daemon."""
-        _remember(self._prologs, run, PrologRan(*run, None))
+    def mark_prolog_done(self, run: JobRun) -> None:
+        """Record that a job's prolog need not run, for example because an earlier flurmd ran it."""
+        _put_bounded(self._prologs, run, PrologFinished(*run, None))
 
-    def go_without(self, run: Run, environment: dict[str, str], *, is_noted: bool) -> None:
-        """It begins while the site has no prolog: one that is configured later is not to run under its feet.
-        `is_noted`: no script of it will be here to tell a later daemon."""
+    def skip_prolog(self, run: JobRun, environment: dict[str, str], *, persist: bool) -> None:
+        """Record that a job started with no prolog configured, so that one added later does not run for it.
+
+        `persist` also writes this to the spool, for a job with no batch step here to inform a later flurmd.
+        """
         if run not in self._prologs:
-            self.take_as_prepared(run)
-            if is_noted:
-                prolog_notes.note(self._spool_dir, run[0], environment)
+            self.mark_prolog_done(run)
+            if persist:
+                prolog_notes.mark_done(self._spool_dir, run[0], environment)
 
-    def unprepare(self, run: Run) -> None:
-        """The prolog that has run under this name was another job's."""
+    def reset_prolog(self, run: JobRun) -> None:
+        """Discard a finished prolog's result because it belonged to another job with the same ID."""
         if self._prologs.get(run) is not None:
             del self._prologs[run]
-            self.release(run[0])
+            self.discard_prolog_record(run[0])
 
-    def release(self, job_id: int) -> None:
-        """A job is ended here: no later daemon has to know of its prolog."""
-        prolog_notes.forget(self._spool_dir, job_id)
+    def discard_prolog_record(self, job_id: int) -> None:
+        """Delete the spool's prolog record for a job that has ended on this node."""
+        prolog_notes.discard(self._spool_dir, job_id)
 
-    def is_preparing(self, job_id: int) -> bool:
-        """Whether a prolog of a job runs."""
-        return any(run[0] == job_id for run in self._preparing)
+    def is_prolog_running(self, job_id: int) -> bool:
+        """Return whether a prolog of the job is running."""
+        return any(run[0] == job_id for run in self._running_prologs)
 
-    def is_concluding(self, job_id: int) -> bool:
-        """Whether an epilog of a job runs."""
-        return job_id in self._epilogs
+    def is_epilog_running(self, job_id: int) -> bool:
+        """Return whether an epilog of the job is running."""
+        return job_id in self._running_epilogs
 
     @property
-    def is_at_work(self) -> bool:
-        """Whether any prolog or epilog runs."""
-        return bool(self._preparing or self._epilogs)
+    def is_busy(self) -> bool:
+        """Whether any prolog or epilog is running."""
+        return bool(self._running_prologs or self._running_epilogs)
 
-    def conclude(self, job_id: int, environment: dict[str, str]) -> None:
-        """Run a job's epilog, unless it runs; `EpilogRan` comes when it is over."""
-        if job_id in self._epilogs or self.winds_down:
+    def start_epilog(self, job_id: int, environment: dict[str, str]) -> None:
+        """Start a job's epilog unless it is running or flurmd is stopping. `EpilogFinished` follows."""
+        if job_id in self._running_epilogs or self.is_stopping:
             return
-        self._epilogs.add(job_id)
+        self._running_epilogs.add(job_id)
         programs = self._programs()
 
-        def work() -> None:
+        def run_epilog() -> None:
             failure, _ = self._run("epilog", job_id, programs.epilog, environment, programs.epilog_timeout_s)
-            self._tell(EpilogRan(job_id, failure))
+            self._notify(EpilogFinished(job_id, failure))
 
-        helper(f"runs the epilog of job {job_id}", work).start()
+        background_thread(f"runs the epilog of job {job_id}", run_epilog).start()
 
-    def concluded(self, ran: EpilogRan) -> None:
-        """Take note that an epilog is over."""
-        self._epilogs.discard(ran.job_id)
+    def on_epilog_finished(self, result: EpilogFinished) -> None:
+        """Record that an epilog has finished."""
+        self._running_epilogs.discard(result.job_id)
 
-    def forget(self, end: tuple[int, ...]) -> None:
-        """A controller knows of this end of a job: it needs no further epilog."""
-        _remember(self._concluded, end, None)
+    def mark_end_acknowledged(self, end: tuple[int, ...]) -> None:
+        """Record that a controller has acknowledged this end of a job, which needs no further epilog."""
+        _put_bounded(self._acknowledged_ends, end, None)
 
-    def is_concluded(self, end: tuple[int, ...]) -> bool:
-        """Whether a controller knows of this end of a job already."""
-        return end in self._concluded
+    def is_end_acknowledged(self, end: tuple[int, ...]) -> bool:
+        """Return whether a controller has already acknowledged this end of a job."""
+        return end in self._acknowledged_ends
 
     def _run(
-        self, what: str, job_id: int, patterns: tuple[str, ...], environment: dict[str, str], timeout_s: float | None
+        self, kind: str, job_id: int, patterns: tuple[str, ...], environment: dict[str, str], timeout_s: float | None
     ) -> tuple[str | None, str | None]:
-        """What has failed, and what has become of plugins that are broken. Programs run whatever plugins do."""
-        began_s, failure, broken = time.monotonic(), None, None
+        """Run the SPANK hook and the programs of a prolog or epilog, and return (failure, plugin crash).
+
+        Each value is a description or None. The programs run even if the plugins fail.
+        """
+        started_s, failure, plugin_crash = time.monotonic(), None, None
         try:
-            with self._one_at_a_time if self._programs().serial else self._places:
-                if patterns[:1] == (PLUGINS,):
+            with self._serial_lock if self._programs().serial else self._slots:
+                if patterns[:1] == (SPANK_MARKER,):
                     patterns, stack = patterns[1:], self._programs().spank
                     try:
-                        if stack and not run_hook(stack, f"job_{what}", environment, timeout_s):
-                            failure = f"a required SPANK plugin has failed in job_{what}()"
-                    except Broken as error:
-                        broken = str(error)
-                failure = run_all(patterns, without_options(environment), timeout_s) or failure
+                        if stack and not run_hook(stack, f"job_{kind}", environment, timeout_s):
+                            failure = f"a required SPANK plugin has failed in job_{kind}()"
+                    except PluginCrashError as error:
+                        plugin_crash = str(error)
+                failure = run_site_programs(patterns, strip_spank_options(environment), timeout_s) or failure
         except Exception as error:
-            log.exception("unexpected error while running a prolog or epilog", program=what, job=job_id)
+            log.exception("unexpected error while running a prolog or epilog", program=kind, job=job_id)
             failure = repr(error)
-        took_s = time.monotonic() - began_s
-        if failure or broken:
-            log.error(f"{what} failed", job=job_id, reason=failure or broken)
-        elif took_s > LONG_S:
-            log.info(f"{what} was slow to finish", job=job_id, seconds=round(took_s, 1))
-        return failure, broken
+        elapsed_s = time.monotonic() - started_s
+        if failure or plugin_crash:
+            log.error(f"{kind} failed", job=job_id, reason=failure or plugin_crash)
+        elif elapsed_s > SLOW_THRESHOLD_S:
+            log.info(f"{kind} was slow to finish", job=job_id, seconds=round(elapsed_s, 1))
+        return failure, plugin_crash
 
 
-def _remember(table: OrderedDict, key: object, value: object) -> None:
+def _put_bounded(table: OrderedDict, key: object, value: object) -> None:
+    """Store an entry and evict the oldest ones beyond `MAX_REMEMBERED`."""
     table[key] = value
-    while len(table) > REMEMBERED:
+    while len(table) > MAX_REMEMBERED:
         table.popitem(last=False)

@@ -1,6 +1,6 @@
-"""REQUEST_REATTACH_TASKS: sattach joins a step that runs here, beside its srun.
+"""REQUEST_REATTACH_TASKS: attaching sattach to a running step alongside its srun.
 
-The step's manager connects to it for input and output. Where it listens for the ends of tasks is noted in the spool.
+The stepd connects to sattach for I/O. The address on which sattach listens for task exits is stored in the spool.
 """
 
 from __future__ import annotations
@@ -13,67 +13,69 @@ import structlog
 
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
-from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Response
-from actors.node_daemon.srun_launch import host_of
+from actors.node_daemon.exchange import CALL_TIMEOUT_S, Response, RpcExchange
+from actors.node_daemon.srun_launch import srun_host
 from flurm.node import spool
 from flurm.node.spec import StepKey
-from flurm.node.srun_plan import opening_for
-from flurm.node.streams import MOST_ATTACHED
+from flurm.node.srun_plan import sattach_io_init
+from flurm.node.streams import MAX_ATTACHED
 from protocol.constants import MessageType
-from protocol.credential import io_key
+from protocol.credential import get_io_key
 from protocol.errno import Errno
 from protocol.messages.launch import ReattachTasks, ReattachTasksResponse
-from protocol.stdio import MAX_INIT
+from protocol.stdio import MAX_INIT_BYTES
 
-__all__ = ["attach", "attached_to", "refuse"]
+__all__ = ["attach", "attached_clients", "sattach_error_response"]
 
 ATTACHED = "attached"
 
 log = structlog.get_logger(__name__)
 
 
-def attach(exchange: Exchange, system: NodeSystem) -> Response:
-    """Say which tasks still run, and have their streams joined."""
+def attach(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Connect a step's I/O to sattach and reply with the tasks that are still running."""
     record: ReattachTasks = exchange.record
     settings, step, version = system.env.settings, record.step_id, exchange.frame.version
-    known: tuple[StepKey, ...] = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
-    key = max((key for key in known if (key.job_id, key.step_id) == (step.job_id, step.step_id)), default=StepKey(0))
+    keys: tuple[StepKey, ...] = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
+    key = max((key for key in keys if (key.job_id, key.step_id) == (step.job_id, step.step_id)), default=StepKey(0))
     directory = Path(settings.spool_dir) / key.name
-    secret = io_key(record.slurm_cred) if record.io_key is None else record.io_key  # that of 24.11 is empty
+    secret = get_io_key(record.slurm_cred) if record.io_key is None else record.io_key  # 24.11 sends an empty key.
     plan = spool.read_record(directory, spool.PLAN) or {}
     pids: dict[int, int] = {}
-    if "srun" in plan and record.io_port and record.resp_port and len(secret or "") < MAX_INIT:
-        host = host_of(exchange)
+    if "srun" in plan and record.io_port and record.resp_port and len(secret or "") < MAX_INIT_BYTES:
+        host = srun_host(exchange)
         io_port, resp_port = (ports[plan["node_id"] % len(ports)] for ports in (record.io_port, record.resp_port))
-        who = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}
+        client = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}
         try:
-            spool.write_record(directory, ATTACHED, {"who": [*attached_to(directory), who][-MOST_ATTACHED:]})
-        except FileNotFoundError:  # the step is over by now
-            return refuse(Errno.ESLURM_INVALID_JOB_ID, system)
-        except OSError as error:  # it would never hear that the tasks have ended
+            spool.write_record(directory, ATTACHED, {"who": [*attached_clients(directory), client][-MAX_ATTACHED:]})
+        except FileNotFoundError:  # The step has ended meanwhile.
+            return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
+        except OSError as error:  # sattach would never learn that the tasks have exited.
             log.warning(
                 "cannot record the sattach connection in the spool directory; refusing it",
                 step=key.name,
                 reason=str(error),
             )
-            is_telling = error.errno != errno.EPERM  # that is for who is not let in
-            return refuse((is_telling and error.errno) or errno.EIO, system)
-        pids = system.call(m.STEPS, m.Attach(key, (host, io_port), opening_for(plan, version, secret)), CALL_TIMEOUT_S)
+            can_report_errno = error.errno != errno.EPERM  # EPERM is reserved for unauthorized users.
+            return sattach_error_response((can_report_errno and error.errno) or errno.EIO, system)
+        pids = system.call(
+            m.STEPS, m.Attach(key, (host, io_port), sattach_io_init(plan, version, secret)), CALL_TIMEOUT_S
+        )
     if not pids:
-        return refuse(Errno.ESLURM_INVALID_JOB_ID, system)
-    answer = ReattachTasksResponse(
+        return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
+    response = ReattachTasksResponse(
         settings.node_name, 0, len(pids), list(pids), list(pids.values()), plan["argv"][:1] * len(pids)
     )
-    return Response(MessageType.RESPONSE_REATTACH_TASKS, answer)
+    return Response(MessageType.RESPONSE_REATTACH_TASKS, response)
 
 
-def refuse(number: int, system: NodeSystem) -> Response:
-    """sattach takes no bare number for an answer."""
+def sattach_error_response(error_code: int, system: NodeSystem) -> Response:
+    """Return an error as RESPONSE_REATTACH_TASKS, because sattach does not accept a bare return code."""
     return Response(
-        MessageType.RESPONSE_REATTACH_TASKS, ReattachTasksResponse(system.env.settings.node_name, int(number))
+        MessageType.RESPONSE_REATTACH_TASKS, ReattachTasksResponse(system.env.settings.node_name, int(error_code))
     )
 
 
-def attached_to(directory: Path) -> list[dict[str, Any]]:
-    """Where those listen who have joined the step of this directory lately."""
+def attached_clients(directory: Path) -> list[dict[str, Any]]:
+    """Return the addresses of the sattach clients that most recently attached to a spooled step."""
     return list((spool.read_record(directory, ATTACHED) or {}).get("who", ()))

@@ -1,7 +1,7 @@
-"""REQUEST_FILE_BCAST: a block of a file that sbcast or `srun --bcast` sends to the nodes of a job.
+"""REQUEST_FILE_BCAST: one block of a file that sbcast or `srun --bcast` sends to a job's nodes.
 
-Its credential says whose the file is and for which nodes; a controller has signed it, as with `srun_launch`. Whom the
-request itself names does not count.
+A credential signed by a controller names the file's owner and the nodes. The user named in the request itself is
+ignored.
 """
 
 from __future__ import annotations
@@ -14,61 +14,61 @@ import structlog
 from actors.node_daemon import messages as m
 from actors.node_daemon import wanted
 from actors.node_daemon.environment import NodeSystem
-from actors.node_daemon.errands import have_done
-from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Response, code
+from actors.node_daemon.errands import request_file_op
+from actors.node_daemon.exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from flurm.bridge import users
-from flurm.node.bcast import file_in
-from flurm.node.filenames import LONGEST_NAME
+from flurm.node.bcast import resolve_bcast_path
+from flurm.node.filenames import MAX_PATH_LENGTH
 from flurm.node.spec import StepKey
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential
 from protocol.constants import BroadcastFlag, Compression
-from protocol.credential import open_sbcast_credential
+from protocol.credential import verify_sbcast_credential
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError, contains
 from protocol.messages.credentials import SbcastCredential
 from protocol.messages.launch import FileBcast
 
-__all__ = ["holder", "take_block"]
+__all__ = ["credential_uid", "handle_file_bcast"]
 
-LARGEST_BLOCK = 1 << 28
+MAX_BLOCK_BYTES = 1 << 28
 
 _WITH_LIBRARIES = BroadcastFlag.EXE | BroadcastFlag.SO
 
 log = structlog.get_logger(__name__)
 
 
-def holder(exchange: Exchange, system: NodeSystem) -> int | None:
-    """The user of the file that a request's credential is for; None where no controller has signed it."""
-    credential = _proven(exchange, system)
+def credential_uid(exchange: RpcExchange, system: NodeSystem) -> int | None:
+    """Return the user named in the request's sbcast credential, or None if the credential is invalid."""
+    credential = _verify_credential(exchange, system)
     return None if credential is None else credential.id.uid or credential.uid
 
 
-def take_block(exchange: Exchange, system: NodeSystem) -> Response:
-    """Have a block written by its user, and say what came of it."""
+def handle_file_bcast(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Write one broadcast block as its user and reply with the result."""
     record: FileBcast = exchange.record
-    credential = _proven(exchange, system)
+    credential = _verify_credential(exchange, system)
     if credential is None:
-        return code(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
+        return rc_response(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
     path, size = record.fname or "", record.uncomp_len if record.compress else len(record.block)
-    if not path.startswith("/") or len(path) > LONGEST_NAME or size > LARGEST_BLOCK:
-        return code(errno.EINVAL)
+    if not path.startswith("/") or len(path) > MAX_PATH_LENGTH or size > MAX_BLOCK_BYTES:
+        return rc_response(errno.EINVAL)
     if record.compress not in (Compression.OFF, Compression.LZ4) or record.flags & _WITH_LIBRARIES:
-        return code(Errno.ESLURM_NOT_SUPPORTED)
+        return rc_response(Errno.ESLURM_NOT_SUPPORTED)
     settings, identity = system.env.settings, credential.id
     step = StepKey(credential.job_id or credential.step.job_id, 0, credential.step_id or credential.step.step_id)
     uid, gid = identity.uid or credential.uid, identity.gid or credential.gid
-    part = _whose_folders(step.job_id, uid, system) if settings.private_dirs else step.job_id
-    if part is None:
-        return code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
-    if part == wanted.NO_PART:
-        return code(Errno.ESLURMD_CREDENTIAL_REVOKED)
-    order = {
+    component_id = _private_dirs_job_id(step.job_id, uid, system) if settings.private_dirs else step.job_id
+    if component_id is None:
+        return rc_response(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+    if component_id == wanted.NO_LOCAL_COMPONENT:
+        return rc_response(Errno.ESLURMD_CREDENTIAL_REVOKED)
+    request = {
         "do": "write",
-        "for_job": part,
+        "for_job": component_id,
         "uid": uid,
         "gid": gid,
         "gids": list(identity.gids or credential.gids or users.identity_of(uid, gid).gids),
-        "path": file_in(path, step.job_id, step.step, settings.node_name),
+        "path": resolve_bcast_path(path, step.job_id, step.step, settings.node_name),
         "offset": record.block_offset,
         "size": size,
         "is_packed": record.compress == Compression.LZ4,
@@ -78,33 +78,34 @@ def take_block(exchange: Exchange, system: NodeSystem) -> Response:
         "mode": record.modes & 0o777,
         "times": [record.atime, record.mtime] if record.mtime else [],
     }
-    return code(have_done(order, system, record.block)[0])
+    return rc_response(request_file_op(request, system, record.block)[0])
 
 
-def _whose_folders(job_id: int, uid: int, system: NodeSystem) -> int | None:
-    """The job whose private folders a file goes to: a credential names the first part of a heterogeneous job for all.
+def _private_dirs_job_id(job_id: int, uid: int, system: NodeSystem) -> int | None:
+    """Return the ID of the job whose private directories receive a broadcast file.
 
-    A block may be here before this node has heard of its own part; then it is as `wanted.part_on_this_node` says.
+    For a heterogeneous job, the credential names only the first component. If this node does not know its own component
+    yet, return the result of `actors.node_daemon.wanted.query_local_component`.
     """
-    known: int = system.call(m.STEPS, m.PartOf(job_id, uid), CALL_TIMEOUT_S)
-    if system.call(m.STEPS, m.OwnerOf(known), CALL_TIMEOUT_S) is not None:
-        return known
-    return wanted.part_on_this_node(job_id, system)
+    component_id: int = system.call(m.STEPS, m.ResolveComponent(job_id, uid), CALL_TIMEOUT_S)
+    if system.call(m.STEPS, m.GetJobOwner(component_id), CALL_TIMEOUT_S) is not None:
+        return component_id
+    return wanted.query_local_component(job_id, system)
 
 
-def _proven(exchange: Exchange, system: NodeSystem) -> SbcastCredential | None:
-    """The request's credential; None where it is for other nodes, too old, or signed by no controller."""
+def _verify_credential(exchange: RpcExchange, system: NodeSystem) -> SbcastCredential | None:
+    """Return the request's credential, or None if it is forged, expired or for other nodes."""
     record: FileBcast = exchange.record
     authority, settings, now_s = system.env.authority, system.env.settings, time.time()
-    # A large file takes longer than MUNGE's five minutes: what the signature covers names its own end.
+    # A large file can take longer than MUNGE's five minutes, so rely on the credential's own signed expiry time.
     signed_s = now_s if record.cred.token else record.cred.ctime
     try:
-        if authority.believes_launches:
+        if authority.trusts_unsigned_launches:
             credential = record.cred
         elif authority.launch_key is None:
             raise MalformedCredential("this node has no key to verify job credentials")
         else:
-            credential = open_sbcast_credential(
+            credential = verify_sbcast_credential(
                 record.cred,
                 exchange.frame.version,
                 authority.launch_key,

@@ -1,7 +1,7 @@
-"""Who has sent a request: its connection from the whole frame to the close.
+"""A client's connection to flurmd, from the complete request to the close.
 
-A handler answers in its own thread as long as nothing has to be waited for. What lasts, `linger` takes over, and then
-ends the connection in the handler's place.
+A handler replies in its own thread if nothing blocks. Slow work moves to `run_in_background`, which then closes the
+connection instead of the handler.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from actors.net.listener import Arrival, Listener
+from actors.net.listener import IncomingRequest, Listener
 from actors.net.sockets import send_all
 from actors.node_daemon.exchange import Response
-from actors.node_daemon.lingering import Lingering
-from protocol.auth import Authority, Identity
+from actors.node_daemon.lingering import SlowRequestPool
+from protocol.auth import Authenticator, Identity
 from protocol.exchange import make_reply
 from protocol.frame import Frame, RetItem
 
@@ -26,58 +26,62 @@ NOBODY = Identity(0xFFFFFFFE, 0xFFFFFFFE)
 log = structlog.get_logger(__name__)
 
 
-class Client:
-    """One connection; `identity` is whom its request comes from, once that is proven, and `lingering` whose room it
-    takes where it lasts."""
+class ClientConnection:
+    """The connection of one request to flurmd.
 
-    def __init__(self, arrival: Arrival, listener: Listener, authority: Authority, lingering: Lingering) -> None:
+    `identity` is the sender, once authenticated. `slow_pool` is the pool that runs the request if it is slow.
+    """
+
+    def __init__(
+        self, arrival: IncomingRequest, listener: Listener, authority: Authenticator, slow_pool: SlowRequestPool
+    ) -> None:
         self.peer = arrival.peer
         self.connection: socket.socket = arrival.connection
         self.identity = NOBODY
         self._arrival = arrival
         self._listener = listener
         self._authority = authority
-        self.lingering = lingering
-        self._lasts = False
+        self.slow_pool = slow_pool
+        self._in_background = False
 
-    def identify(self, frame: Frame) -> Identity:
-        """Find out whom the request comes from. Raises CredentialError."""
+    def authenticate(self, frame: Frame) -> Identity:
+        """Authenticate the request and return its sender. Raises CredentialError."""
         self.identity = self._authority.identify(frame, time.time(), self.peer[0])
         return self.identity
 
-    def reply(self, request: Frame, response: Response | None, others: Sequence[RetItem] = ()) -> None:
-        """Answer, with what further nodes have said; None is no answer. Raises OSError."""
+    def reply(self, request: Frame, response: Response | None, forwarded_replies: Sequence[RetItem] = ()) -> None:
+        """Send a response together with the replies of forwarded nodes; None sends nothing. Raises OSError."""
         if response is None:
             return
         data = make_reply(
             request,
             response.msg_type,
             response.body,
-            signer=self._authority.signer_for(request),
+            signer=self._authority.reply_signer(request),
             now_s=time.time(),
             peer_uid=self.identity.uid,
-            ret_list=list(others),
+            ret_list=list(forwarded_replies),
         )
         connection = self.connection
-        if self._lasts:
+        if self._in_background:
             send_all(connection, (data,), SEND_TIMEOUT_S)
             return
-        rest = data[_sent_at_once(connection, data) :]
-        if rest and not self.linger(lambda: send_all(connection, (rest,), SEND_TIMEOUT_S)):
+        unsent = data[_send_nonblocking(connection, data) :]
+        if unsent and not self.run_in_background(lambda: send_all(connection, (unsent,), SEND_TIMEOUT_S)):
             raise OSError("reply dropped: too many clients are reading their replies slowly")
 
-    def linger(self, work: Callable[[], None]) -> bool:
-        """Go on in a thread of its own, which then closes the connection; False where too many do."""
-        self._lasts = True
-        self._lasts = self.lingering.begin(self.identity.uid, lambda: self._go_on(work))
-        return self._lasts
+    def run_in_background(self, work: Callable[[], None]) -> bool:
+        """Run `work` in a new thread, which then closes the connection. Return False if the pool is full."""
+        self._in_background = True
+        self._in_background = self.slow_pool.try_start(self.identity.uid, lambda: self._run_and_close(work))
+        return self._in_background
 
-    def leave(self) -> None:
-        """The handler has done its part: close the connection, unless a thread of its own will."""
-        if not self._lasts:
+    def release(self) -> None:
+        """Close the connection unless a background thread has taken it over."""
+        if not self._in_background:
             self._close()
 
-    def _go_on(self, work: Callable[[], None]) -> None:
+    def _run_and_close(self, work: Callable[[], None]) -> None:
         try:
             work()
         except OSError as error:
@@ -88,12 +92,12 @@ class Client:
             self._close()
 
     def _close(self) -> None:
-        self._listener.served(self._arrival)
+        self._listener.release(self._arrival)
         self.connection.close()
 
 
-def _sent_at_once(connection: socket.socket, data: bytes) -> int:
-    """How many bytes the socket takes without waiting for the client."""
+def _send_nonblocking(connection: socket.socket, data: bytes) -> int:
+    """Send as much as the socket accepts without blocking, and return the byte count."""
     try:
         return connection.send(data, socket.MSG_DONTWAIT)
     except (BlockingIOError, TimeoutError):

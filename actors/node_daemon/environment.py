@@ -1,4 +1,4 @@
-"""The environment of the node daemon's processes: `self.system.env` in each of them."""
+"""The dependencies shared by flurmd's actors, available as `self.system.env`."""
 
 from __future__ import annotations
 
@@ -7,47 +7,47 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from actors.net.listener import Listener
-from actors.node_daemon.controllers import Controllers
-from actors.node_daemon.displays import Displays
-from actors.node_daemon.lingering import Lingering
-from actors.node_daemon.settings import Settings
-from actors.node_daemon.tree import Tree
-from actors.node_daemon.upkeep import Upkeep
+from actors.node_daemon.controllers import ControllerClient
+from actors.node_daemon.displays import X11Displays
+from actors.node_daemon.lingering import SlowRequestPool
+from actors.node_daemon.settings import FlurmdSettings
+from actors.node_daemon.tree import StepCompletionTree
+from actors.node_daemon.upkeep import NodeMaintenance
 from flurm.otp import Environment, SystemPort
-from protocol.auth import Authority
+from protocol.auth import Authenticator
 from protocol.messages import ConfigResponse
 
 __all__ = ["NodeEnvironment", "NodeSystem"]
 
 
 class NodeEnvironment(Environment):
-    """What a node daemon works with."""
+    """The settings and services shared by all actors of one flurmd."""
 
-    settings: Settings
-    """The configuration in force."""
-    authority: Authority
-    """Who sent a frame, and the keys that launches are signed with."""
+    settings: FlurmdSettings
+    """The current configuration."""
+    authority: Authenticator
+    """Authenticates requests and holds the keys that sign job credentials."""
     listener: Listener
-    """Where controllers and users connect."""
-    lingering: Lingering
-    """Exchanges that take no handler."""
-    launching: Lingering
-    """Those of them in which srun has tasks started."""
-    ordering: Lingering
-    """Orders to begin and end jobs that wait for the spool or the user database, where these are slow."""
-    for_orders: threading.Semaphore
-    """Held by a handler that waits for such an order itself: the others are left for pings."""
-    controllers: Controllers
-    tree: Tree
-    displays: Displays
-    upkeep: Upkeep
-    """The site's health check, and what reboots the node."""
+    """Accepts connections from controllers and users."""
+    slow_requests: SlowRequestPool
+    """The pool for slow requests, which must not occupy a handler."""
+    srun_launches: SlowRequestPool
+    """A separate pool for srun's task launches."""
+    job_requests: SlowRequestPool
+    """The pool for job launches and terminations that are waiting for a slow spool or user database."""
+    job_request_slots: threading.Semaphore
+    """Held by a handler that serves such a request itself, so that one stays free for pings."""
+    controllers: ControllerClient
+    completion_tree: StepCompletionTree
+    displays: X11Displays
+    maintenance: NodeMaintenance
+    """Runs HealthCheckProgram and RebootProgram."""
     started_s: int
     shutdown: Callable[[], None]
-    """Ends the daemon."""
+    """Requests that the daemon stop."""
     reconfigure: Callable[[ConfigResponse | None], None]
-    """Reads the configuration again; with the files that a controller has sent, if any."""
+    """Reloads the configuration, using any files that a controller has sent."""
 
 
 NodeSystem: TypeAlias = SystemPort[NodeEnvironment]
-"""A node daemon's system, as its processes see it."""
+"""flurmd's actor system as seen by its actors."""

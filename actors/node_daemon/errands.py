@@ -1,4 +1,4 @@
-"""The daemon's side of `flurm.node.errands`: a user's file is read or written by a child that is that user."""
+"""flurmd's side of `flurm.node.errands`, which reads and writes files in a child running as the user."""
 
 from __future__ import annotations
 
@@ -9,25 +9,27 @@ import socket
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S
-from flurm.node.errands import PATIENCE_S
-from flurm.portable.files import nameless
+from flurm.node.errands import TIMEOUT_S
+from flurm.portable.files import open_anonymous_file
 
-__all__ = ["have_done"]
+__all__ = ["request_file_op"]
 
 
-def have_done(order: dict[str, object], system: NodeSystem, block: bytes = b"") -> tuple[int, bytes]:
-    """Give an order to the zygote and wait for the child that carries it out: its errno, and what it has read."""
-    ours, theirs = socket.socketpair()
-    with nameless() as file, ours, theirs:
+def request_file_op(request: dict[str, object], system: NodeSystem, block: bytes = b"") -> tuple[int, bytes]:
+    """Run a file operation as the user through the zygote, wait for it, and return (errno, data read)."""
+    reply_socket, child_end = socket.socketpair()
+    with open_anonymous_file() as file, reply_socket, child_end:
         file.write(block)
-        handed = system.call(m.STEPS, m.HandOver(json.dumps(order), (file.fileno(), theirs.fileno())), CALL_TIMEOUT_S)
-        theirs.close()
-        if not handed:
+        was_sent = system.call(
+            m.STEPS, m.SendToZygote(json.dumps(request), (file.fileno(), child_end.fileno())), CALL_TIMEOUT_S
+        )
+        child_end.close()
+        if not was_sent:
             return errno.EAGAIN, b""
-        ours.settimeout(PATIENCE_S)
+        reply_socket.settimeout(TIMEOUT_S)
         try:
-            number = int(ours.recv(16) or errno.EIO)
+            error_number = int(reply_socket.recv(16) or errno.EIO)
         except TimeoutError:
             return errno.ETIMEDOUT, b""
         file.seek(len(block))
-        return number, file.read()
+        return error_number, file.read()

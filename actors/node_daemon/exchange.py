@@ -1,4 +1,4 @@
-"""A request that has been read and believed, and what it may be answered with."""
+"""An authenticated, decoded request to flurmd, and the forms that its response can take."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from protocol.messages.credentials import CredentialBody
 from protocol.messages.replies import ReturnCode
 from protocol.schema import Record
 
-__all__ = ["CALL_TIMEOUT_S", "Exchange", "Later", "Response", "code"]
+__all__ = ["CALL_TIMEOUT_S", "DeferredResponse", "Response", "RpcExchange", "rc_response"]
 
 CALL_TIMEOUT_S = 10.0
-"""So long a request waits for the process that has to do with it."""
+"""How long a request handler waits for a call to another actor."""
 
 
-class Exchange(msgspec.Struct):
-    """An authentic, decoded request; `peer` is the address that it has come from."""
+class RpcExchange(msgspec.Struct):
+    """An authenticated, decoded request to flurmd with its connection. `peer` is the sender's address."""
 
     frame: Frame
     identity: Identity
@@ -31,25 +31,28 @@ class Exchange(msgspec.Struct):
     connection: socket.socket
     peer: str = ""
     credential: CredentialBody | None = None
-    """What the launch credential says that it carries, once that is proven."""
-    further: FanOut | None = None
-    """The request on its way to further nodes."""
+    """The contents of the request's launch credential, once verified."""
+    fan_out: FanOut | None = None
+    """The forwarding of this request to other nodes, if any."""
 
 
 class Response(NamedTuple):
-    """What to answer."""
+    """The message type and body of a reply."""
 
     msg_type: int
     body: Record
 
 
-class Later(NamedTuple):
-    """An answer that may take long, which a handler has no time for. Where too many wait, `at_once` does without."""
+class DeferredResponse(NamedTuple):
+    """A response that takes too long for a handler, so `wait` computes it in a background thread.
+
+    If too many requests are already waiting, `fallback` produces a response immediately.
+    """
 
     wait: Callable[[], Response]
-    at_once: Callable[[], Response]
+    fallback: Callable[[], Response]
 
 
-def code(number: int) -> Response:
-    """RESPONSE_SLURM_RC."""
-    return Response(MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=int(number)))
+def rc_response(return_code: int) -> Response:
+    """Return a RESPONSE_SLURM_RC with this return code."""
+    return Response(MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=int(return_code)))

@@ -1,9 +1,9 @@
-"""Request handler: one request at a time, from its complete frame to its answer. Several share one listener.
+"""flurmd's request handler actor, which serves one request at a time. Several share one listener.
 
-Infos    SERVE, to itself: take the next request and serve it
-Effects  see requests.py; replies go out in this thread, unless they have to wait for further nodes or a slow reader
-Errors   what a peer does wrong is answered as slurmd does: an unsupported version is closed, what cannot be
-         authenticated or decoded gets an error number; a bug crashes this handler and costs this one request
+Infos    SERVE, from itself: take the next request and serve it
+Effects  see requests.py; replies are sent from this thread unless they wait for other nodes or a slow reader
+Errors   as in slurmd, an unsupported version closes the connection, and a request that fails authentication or
+         decoding gets an error code; a bug crashes this handler and loses only the current request
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.net.listener import Arrival, Listener
+from actors.net.listener import IncomingRequest, Listener
 from actors.node_daemon import messages as m
-from actors.node_daemon.client import Client
+from actors.node_daemon.client import ClientConnection
 from actors.node_daemon.environment import NodeEnvironment, NodeSystem
-from actors.node_daemon.exchange import Exchange, Later, Response, code
-from actors.node_daemon.forward import FanOut, addresses_of
-from actors.node_daemon.reading import record_in
+from actors.node_daemon.exchange import DeferredResponse, Response, RpcExchange, rc_response
+from actors.node_daemon.forward import FanOut, forward_addresses
+from actors.node_daemon.reading import decode_request
 from actors.node_daemon.registrar import REGISTER
-from actors.node_daemon.requests import SERVED, answer, refused
-from actors.node_daemon.rights import Who
+from actors.node_daemon.requests import ROUTES, authorize_request, serve_request
+from actors.node_daemon.rights import RpcAccess
 from flurm.otp import GenServer, NoReply, Ok, OtpError
-from protocol.auth import Authority, CredentialError
+from protocol.auth import Authenticator, CredentialError
 from protocol.codec import message_name
 from protocol.errno import Errno
 from protocol.errors import DecodeError
@@ -38,15 +38,15 @@ log = structlog.get_logger(__name__)
 
 
 class State(msgspec.Struct):
-    """What this handler works with, and how many requests it has served."""
+    """A handler's listener, authenticator and count of served requests."""
 
     listener: Listener
-    authority: Authority
+    authority: Authenticator
     served: int = 0
 
 
 class Handler(GenServer[NodeEnvironment]):
-    """Serves requests until it is told to stop."""
+    """An actor that takes requests from flurmd's listener and serves them one at a time."""
 
     vsn = 1
 
@@ -66,114 +66,130 @@ class Handler(GenServer[NodeEnvironment]):
     def format_status(self, state: State) -> Any:
         return {"served": state.served}
 
-    def _serve(self, arrival: Arrival, state: State) -> None:
-        client = Client(arrival, state.listener, state.authority, self.system.env.lingering)
+    def _serve(self, arrival: IncomingRequest, state: State) -> None:
+        """Decode and answer one request, then release its connection."""
+        client = ClientConnection(arrival, state.listener, state.authority, self.system.env.slow_requests)
         try:
             frame = decode_frame(arrival.data, is_request=True)
             if is_supported(frame.version):
-                self._reply(client, frame, state)
+                self._handle_request(client, frame, state)
             else:
-                self._introduce(client, frame)
+                self._handle_unsupported_version(client, frame)
         except DecodeError as error:
             log.warning("node daemon cannot decode request", peer=arrival.peer[0], reason=str(error))
         except OSError as error:
             log.debug("client disconnected", peer=arrival.peer[0], reason=str(error))
         finally:
             state.served += 1
-            client.leave()
+            client.release()
 
-    def _reply(self, client: Client, frame: Frame, state: State) -> None:
-        """Refuse a request or serve it. One that is refused is handed on to nobody."""
+    def _handle_request(self, client: ClientConnection, frame: Frame, state: State) -> None:
+        """Authenticate, decode and authorize a request, then serve it. A refused request is not forwarded."""
         try:
-            identity = client.identify(frame)
-            record = record_in(frame)
+            identity = client.authenticate(frame)
+            record = decode_request(frame)
             log.debug("request received by the node daemon", message=message_name(frame.msg_type), uid=identity.uid)
-            exchange = Exchange(frame, identity, record, client.connection, client.peer[0])
-            response = refused(exchange, self.system)
+            exchange = RpcExchange(frame, identity, record, client.connection, client.peer[0])
+            response = authorize_request(exchange, self.system)
             if response is None:
-                self._reply_leaving_room(client, exchange, state)
+                self._dispatch(client, exchange, state)
                 return
         except (CredentialError, DecodeError, OtpError) as error:
-            response = _failure(frame, error)
+            response = _error_response(frame, error)
         self.ensure_alive()
         client.reply(frame, response)
 
-    def _reply_leaving_room(self, client: Client, exchange: Exchange, state: State) -> None:
-        """A node whose spool is slow still answers pings: an order that would take the last handler has a thread."""
+    def _dispatch(self, client: ClientConnection, exchange: RpcExchange, state: State) -> None:
+        """Serve a request, in a background thread if it is a launch or termination that would take the last handler.
+
+        This keeps a node with a slow spool responsive to pings.
+        """
         env = self.system.env
-        if not SERVED[exchange.frame.msg_type].is_order:
-            self._reply_to_allowed(client, exchange, state)
-        elif env.for_orders.acquire(blocking=False):
+        if not ROUTES[exchange.frame.msg_type].uses_spool:
+            self._serve_authorized(client, exchange, state)
+        elif env.job_request_slots.acquire(blocking=False):
             try:
-                self._reply_to_allowed(client, exchange, state)
+                self._serve_authorized(client, exchange, state)
             finally:
-                env.for_orders.release()
+                env.job_request_slots.release()
         else:
             if not (exchange.frame.forward and exchange.frame.forward.nodes):
-                client.lingering = env.ordering
-            self._reply_to_allowed(client, exchange, state, aside=True)
+                client.slow_pool = env.job_requests
+            self._serve_authorized(client, exchange, state, in_background=True)
 
-    def _reply_to_allowed(self, client: Client, exchange: Exchange, state: State, *, aside: bool = False) -> None:
-        """Serve a request here, or leave that to a thread where it lasts, or further nodes have to be waited for."""
+    def _serve_authorized(
+        self, client: ClientConnection, exchange: RpcExchange, state: State, *, in_background: bool = False
+    ) -> None:
+        """Serve a request in this thread, or in a background thread if it is slow or must be forwarded."""
         frame, system = exchange.frame, self.system
-        if SERVED[frame.msg_type].who is Who.HOLDER:
-            client.lingering = system.env.launching
-        fan_out = self._fan_out(client, frame, state) if frame.forward is not None and frame.forward.nodes else None
-        lasts = SERVED[frame.msg_type].lasts
-        if (fan_out or lasts or aside) and client.linger(lambda: _reply_with_others(client, exchange, fan_out, system)):
+        if ROUTES[frame.msg_type].access is RpcAccess.CREDENTIAL_HOLDER:
+            client.slow_pool = system.env.srun_launches
+        fan_out = (
+            self._make_fan_out(client, frame, state) if frame.forward is not None and frame.forward.nodes else None
+        )
+        is_slow = ROUTES[frame.msg_type].is_slow
+        if (fan_out or is_slow or in_background) and client.run_in_background(
+            lambda: _serve_and_forward(client, exchange, fan_out, system)
+        ):
             return
-        response = code(Errno.ESLURMD_TOO_MANY_RPCS) if lasts else _answer(exchange, system)
-        if isinstance(response, Later):
-            later = response
-            if client.linger(lambda: client.reply(frame, later.wait())):
+        response = rc_response(Errno.ESLURMD_TOO_MANY_RPCS) if is_slow else _serve_or_error(exchange, system)
+        if isinstance(response, DeferredResponse):
+            deferred = response
+            if client.run_in_background(lambda: client.reply(frame, deferred.wait())):
                 return
-            response = later.at_once()
+            response = deferred.fallback()
         self.ensure_alive()
-        client.reply(frame, response, fan_out.refuse() if fan_out else [])
+        client.reply(frame, response, fan_out.busy_replies() if fan_out else [])
 
-    def _fan_out(self, client: Client, frame: Frame, state: State) -> FanOut:
+    def _make_fan_out(self, client: ClientConnection, frame: Frame, state: State) -> FanOut:
         settings = self.system.env.settings
-        connections = client.lingering.connections_for(client.identity.uid)
-        addresses = addresses_of(frame, settings, state.authority)
+        connections = client.slow_pool.connections_for(client.identity.uid)
+        addresses = forward_addresses(frame, settings, state.authority)
         return FanOut(frame, client.peer, settings, addresses, connections, client.identity.uid)
 
-    def _introduce(self, client: Client, frame: Frame) -> None:
-        """A controller that does not know us yet asks in the oldest version it has: register, then it knows."""
+    def _handle_unsupported_version(self, client: ClientConnection, frame: Frame) -> None:
+        """Register again if a trusted sender used an unsupported protocol version.
+
+        A controller uses its oldest version for a node that has not registered with it.
+        """
         log.info(
             "request uses an unsupported Slurm protocol version; registering with the controller again",
             version=hex(frame.version),
         )
         try:
-            identity = client.identify(frame)
+            identity = client.authenticate(frame)
         except CredentialError:
             return
         if identity.uid in self.system.env.settings.trusted_uids:
             self.cast(m.REGISTRAR, REGISTER)
 
 
-def _reply_with_others(client: Client, exchange: Exchange, fan_out: FanOut | None, system: NodeSystem) -> None:
-    """Have further nodes, if any, work on their answers, make our own meanwhile, and send all of them."""
+def _serve_and_forward(
+    client: ClientConnection, exchange: RpcExchange, fan_out: FanOut | None, system: NodeSystem
+) -> None:
+    """Forward a request if needed, serve it locally meanwhile, and send all replies together."""
     if fan_out:
         fan_out.start()
-        exchange.further = fan_out
-    response = _answer(exchange, system)
-    if isinstance(response, Later):
+        exchange.fan_out = fan_out
+    response = _serve_or_error(exchange, system)
+    if isinstance(response, DeferredResponse):
         response = response.wait()
     client.reply(exchange.frame, response, fan_out.collect() if fan_out else [])
 
 
-def _answer(exchange: Exchange, system: NodeSystem) -> Response | Later | None:
+def _serve_or_error(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse | None:
+    """Serve a request, converting credential, decoding and actor errors into an error response."""
     try:
-        return answer(exchange, system)
+        return serve_request(exchange, system)
     except (CredentialError, DecodeError, OtpError) as error:
-        return _failure(exchange.frame, error)
+        return _error_response(exchange.frame, error)
 
 
-def _failure(frame: Frame, error: Exception) -> Response:
-    """What to answer where a request cannot be read or believed, or where our own process for it is not there."""
+def _error_response(frame: Frame, error: Exception) -> Response:
+    """Log and return the response for an undecodable or unauthenticated request, or an unavailable actor."""
     name = message_name(frame.msg_type)
     if isinstance(error, OtpError):
         log.error("request failed in the node daemon", message=name, reason=str(error))
-        return code(Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
+        return rc_response(Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
     log.warning("request refused by the node daemon", message=name, reason=str(error))
-    return code(Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET)
+    return rc_response(Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET)

@@ -1,45 +1,53 @@
-"""`flurm logs` asks for a piece of a job's output (`protocol.job_output`). Who may is the job's owner; the request
-names no path, and the file is read with his rights."""
+"""The handler for `flurm logs` requests for a chunk of a job's output (`protocol.job_output`).
+
+The job's owner may make them. A request names no path, and the file is read with the owner's permissions.
+"""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from actors.node_daemon.environment import NodeSystem
-from actors.node_daemon.errands import have_done
-from actors.node_daemon.exchange import Later, Response, code
+from actors.node_daemon.errands import request_file_op
+from actors.node_daemon.exchange import DeferredResponse, Response, rc_response
 from flurm.node import course
-from flurm.node.outputs import noted, opened_file, stale_before_ns
+from flurm.node.outputs import load_paths, opened_file, stale_before_ns
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.job_output import OutputPiece
+from protocol.job_output import JobOutputRequest
 from protocol.messages.launch import ForwardData
 
-__all__ = ["owner", "read"]
+__all__ = ["output_owner", "read_output"]
 
 
-def owner(piece: OutputPiece, system: NodeSystem) -> int | None:
-    """Whose it is; None where the job has not run here."""
-    note = noted(Path(system.env.settings.spool_dir), piece.job_id)
-    return None if note is None else int(note["uid"])
+def output_owner(request: JobOutputRequest, system: NodeSystem) -> int | None:
+    """Return the UID that owns the requested output, or None if the job has not run here."""
+    paths = load_paths(Path(system.env.settings.spool_dir), request.job_id)
+    return None if paths is None else int(paths["uid"])
 
 
-def read(piece: OutputPiece, system: NodeSystem) -> Response | Later:
-    """The piece, once the file system has given it."""
+def read_output(request: JobOutputRequest, system: NodeSystem) -> Response | DeferredResponse:
+    """Respond with a chunk of a job's output, read in the background, or with its usage history."""
     spool_dir = Path(system.env.settings.spool_dir)
-    if piece.stream == "usage":
-        lines = course.read(spool_dir, piece.job_id)
+    if request.stream == "usage":
+        lines = course.read_usage_history(spool_dir, request.job_id)
         return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(lines), lines))
-    note = noted(spool_dir, piece.job_id)
-    if note is None:
-        return code(Errno.ESLURM_INVALID_JOB_ID)
+    paths = load_paths(spool_dir, request.job_id)
+    if paths is None:
+        return rc_response(Errno.ESLURM_INVALID_JOB_ID)
 
-    def wait() -> Response:
-        order = {"do": "read", "path": note[piece.stream], "offset": piece.offset}
-        order |= {"opened": opened_file(spool_dir, note, piece.stream), "for_third_party": piece.for_third_party}
-        number, data = have_done(note | order | {"stale_before_ns": stale_before_ns(spool_dir, note)}, system)
-        if number:
-            return code(number)
-        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(note[piece.stream], len(data), data))
+    def read_as_owner() -> Response:
+        """Read the requested chunk as the job's owner and return the response."""
+        operation = {"do": "read", "path": paths[request.stream], "offset": request.offset}
+        operation |= {
+            "opened": opened_file(spool_dir, paths, request.stream),
+            "for_third_party": request.for_third_party,
+        }
+        error_number, data = request_file_op(
+            paths | operation | {"stale_before_ns": stale_before_ns(spool_dir, paths)}, system
+        )
+        if error_number:
+            return rc_response(error_number)
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(paths[request.stream], len(data), data))
 
-    return Later(wait, lambda: code(Errno.ESLURMD_TOO_MANY_RPCS))
+    return DeferredResponse(read_as_owner, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))

@@ -1,4 +1,4 @@
-"""What the steps process remembers of the jobs here."""
+"""The state that the steps actor keeps about the jobs on this node."""
 
 from __future__ import annotations
 
@@ -7,70 +7,73 @@ from collections import OrderedDict
 import msgspec
 
 from actors.node_daemon import messages as m
-from actors.node_daemon.around import Around
+from actors.node_daemon.around import PrologEpilogRunner
 from actors.node_daemon.environment import NodeEnvironment
-from actors.node_daemon.settings import Settings
-from actors.node_daemon.untold import Untold
+from actors.node_daemon.settings import FlurmdSettings
+from actors.node_daemon.untold import PendingSrunEvents
 from flurm.node import prolog_notes
 from flurm.node.launcher import Launcher
-from flurm.node.pause_notes import PauseNotes
+from flurm.node.pause_notes import SuspendedJobs
 from flurm.node.spec import StepKey
 from flurm.otp import GenServer
 
-Process = GenServer[NodeEnvironment]
+StepsActor = GenServer[NodeEnvironment]
 
 
-class Job(msgspec.Struct):
-    """One job here: what runs of it, what has ended and is not yet known to a controller, and whether it must end.
+class NodeJob(msgspec.Struct):
+    """The state of one job on this node: its running and finished steps and any termination request.
 
-    What runs may still be `waiting` for the job's prolog. `end` is the order to end it, `epilog_rc` what came of the
-    epilog after that (None: not run).
+    Steps in `running` may still be `waiting` for the prolog. `unacknowledged` holds results that no controller has
+    confirmed. `epilog_rc` is the result of the epilog after `termination`, or None if it has not run.
     """
 
     uid: int
-    leader: int = 0
-    """Of its heterogeneous job, as its srun or the controller has said."""
+    het_leader_id: int = 0
+    """The ID of the heterogeneous job's leader, from srun or the controller."""
     start_s: int = 0
-    """When its latest run began, as the launches have said; 0: they have not, or an earlier daemon took them."""
+    """The start time of the latest run; 0 if the launches did not include it or an earlier flurmd received them."""
     running: set[StepKey] = msgspec.field(default_factory=set)
-    unacknowledged: dict[StepKey, m.Ended] = msgspec.field(default_factory=dict)
+    unacknowledged: dict[StepKey, m.StepResult] = msgspec.field(default_factory=dict)
     acknowledged: set[StepKey] = msgspec.field(default_factory=set)
     waiting: set[StepKey] = msgspec.field(default_factory=set)
     disowned: set[StepKey] = msgspec.field(default_factory=set)
-    """Of whose ends no controller is to hear."""
-    end: m.Terminate | None = None
+    """Steps whose results must not be reported to a controller."""
+    termination: m.Terminate | None = None
     epilog_rc: int | None = None
-    is_announced: bool = False
-    """Whether a controller has said that it has this node, whatever runs here."""
-    ends_at_once: bool = False
-    """Whether the last that was launched of it is a script whose end may be all that its controller needs."""
+    is_allocated: bool = False
+    """Whether a controller has announced that the job is allocated this node, even if no step runs here."""
+    fast_completion: bool = False
+    """Whether the last launch was a batch script whose completion report may make a termination request unnecessary."""
 
     @property
-    def ending(self) -> bool:
-        """Whether a controller wants it ended."""
-        return self.end is not None
+    def is_terminating(self) -> bool:
+        """Whether a controller has requested the job's termination."""
+        return self.termination is not None
 
 
 class State(msgspec.Struct):
-    """All jobs; `over` remembers steps that the spool has forgotten, with their job's start, and `revoked` when a job
-    was last told to end, and which of its runs is the first that may still come."""
+    """The state of the steps actor.
+
+    `purged_steps` maps steps that have left the spool to their job's start time. `revoked` maps a job ID to the time of
+    its last termination and the lowest restart count that may still be launched.
+    """
 
     launcher: Launcher
-    around: Around
-    settings: Settings
-    untold: Untold
-    pauses: PauseNotes
-    jobs: dict[int, Job] = msgspec.field(default_factory=dict)
-    over: OrderedDict[StepKey, int] = msgspec.field(default_factory=OrderedDict)
+    scripts: PrologEpilogRunner
+    settings: FlurmdSettings
+    srun_events: PendingSrunEvents
+    suspended: SuspendedJobs
+    jobs: dict[int, NodeJob] = msgspec.field(default_factory=dict)
+    purged_steps: OrderedDict[StepKey, int] = msgspec.field(default_factory=OrderedDict)
     revoked: OrderedDict[int, tuple[int, int | None]] = msgspec.field(default_factory=OrderedDict)
 
 
-def owner_of(job_id: int, state: State) -> int | None:
-    """The user of a job that is here, or has had its prolog under an earlier daemon; None for any other."""
+def job_owner_uid(job_id: int, state: State) -> int | None:
+    """Return the UID of a job that is on this node or had its prolog under an earlier flurmd, else None."""
     job = state.jobs.get(job_id)
-    return job.uid if job else prolog_notes.owner(state.settings.spool_dir, job_id)
+    return job.uid if job else prolog_notes.job_owner(state.settings.spool_dir, job_id)
 
 
-def configured(steps: Process) -> Settings:
-    """What is configured now; the state has what was when the process started."""
+def current_settings(steps: StepsActor) -> FlurmdSettings:
+    """Return the current settings. `State.settings` holds those from when the actor started."""
     return steps.system.env.settings

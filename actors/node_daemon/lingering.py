@@ -1,7 +1,7 @@
-"""Exchanges that last: those that wait for further nodes, and those whose client reads slowly.
+"""Background threads for slow requests, such as forwarded ones or those whose client reads slowly.
 
-Handlers are few, so each such exchange goes on in a thread of its own. There is a bound to how many do, and to the
-connections that they open. Controllers have room of their own: users can not take it, nor one user that of the others.
+There are few handlers, so each slow request gets its own thread. The threads and their outgoing connections are
+limited. Controllers have a separate quota, and no single user can exhaust the quota for users.
 """
 
 from __future__ import annotations
@@ -12,79 +12,92 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 
 from actors.net.user_pool import UserPool
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-__all__ = ["LAUNCHES", "LAUNCHES_OF_ONE_USER", "OF_CONTROLLERS", "OF_ONE_USER", "OF_USERS", "Lingering", "has_room"]
+__all__ = [
+    "MAX_CONTROLLER_REQUESTS",
+    "MAX_LAUNCHES",
+    "MAX_LAUNCHES_PER_USER",
+    "MAX_REQUESTS_PER_USER",
+    "MAX_USER_REQUESTS",
+    "SlowRequestPool",
+    "has_capacity",
+]
 
-OF_CONTROLLERS = 32
-"""slurmctld has some twenty requests to many nodes under way at once."""
-OF_USERS = 16
-OF_ONE_USER = 4
-LAUNCHES = 256
-LAUNCHES_OF_ONE_USER = 64
-"""For srun a launch that is refused has failed, and whoever brings one has a controller's word for its step."""
-CONNECTIONS_FOR_CONTROLLERS = 128
-CONNECTIONS_FOR_USERS = 64
+MAX_CONTROLLER_REQUESTS = 32
+"""slurmctld has about twenty multi-node requests in progress at once."""
+MAX_USER_REQUESTS = 16
+MAX_REQUESTS_PER_USER = 4
+MAX_LAUNCHES = 256
+MAX_LAUNCHES_PER_USER = 64
+"""Generous, because srun does not retry a refused launch and a controller has already authorized the step."""
+MAX_CONTROLLER_CONNECTIONS = 128
+MAX_USER_CONNECTIONS = 64
 
 
-def has_room(
-    under_way: Mapping[int, int],
+def has_capacity(
+    active: Mapping[int, int],
     uid: int,
     trusted_uids: Collection[int],
-    of_users: int = OF_USERS,
-    of_one_user: int = OF_ONE_USER,
+    max_total: int = MAX_USER_REQUESTS,
+    max_per_user: int = MAX_REQUESTS_PER_USER,
 ) -> bool:
-    """Whether one more exchange of a user may last, where so many of each uid do."""
-    alike = sum(number for other, number in under_way.items() if (other in trusted_uids) == (uid in trusted_uids))
+    """Return whether `uid` may start another slow request, given the active count for each UID."""
+    same_class = sum(count for other, count in active.items() if (other in trusted_uids) == (uid in trusted_uids))
     if uid in trusted_uids:
-        return alike < OF_CONTROLLERS
-    return alike < of_users and under_way.get(uid, 0) < of_one_user
+        return same_class < MAX_CONTROLLER_REQUESTS
+    return same_class < max_total and active.get(uid, 0) < max_per_user
 
 
-class Lingering:
-    """The exchanges that last; for many threads. `trusted_uids` are those that controllers may have."""
+class SlowRequestPool:
+    """A thread-safe, quota-limited pool of threads for slow requests. `trusted_uids` count as controllers."""
 
-    def __init__(self, trusted_uids: Collection[int], of_users: int = OF_USERS, of_one_user: int = OF_ONE_USER) -> None:
+    def __init__(
+        self,
+        trusted_uids: Collection[int],
+        max_total: int = MAX_USER_REQUESTS,
+        max_per_user: int = MAX_REQUESTS_PER_USER,
+    ) -> None:
         self.trusted_uids = trusted_uids
-        self._most = of_users, of_one_user
-        self._under_way: Counter[int] = Counter()
+        self._limits = max_total, max_per_user
+        self._active: Counter[int] = Counter()
         self._changed = threading.Condition()
-        self._for_controllers = UserPool(CONNECTIONS_FOR_CONTROLLERS)
-        self._for_users = UserPool(CONNECTIONS_FOR_USERS)
+        self._for_controllers = UserPool(MAX_CONTROLLER_CONNECTIONS)
+        self._for_users = UserPool(MAX_USER_CONNECTIONS)
 
-    def begin(self, uid: int, work: Callable[[], None]) -> bool:
-        """Have an exchange of a user go on in a thread; False, and nothing is done, where there are too many."""
+    def try_start(self, uid: int, work: Callable[[], None]) -> bool:
+        """Run `work` in a new thread for a user. Return False without running it if the quota is exhausted."""
         with self._changed:
-            if not has_room(self._under_way, uid, self.trusted_uids, *self._most):
+            if not has_capacity(self._active, uid, self.trusted_uids, *self._limits):
                 return False
-            self._under_way[uid] += 1
+            self._active[uid] += 1
         try:
-            helper("handles a long-running request", lambda: self._run(uid, work)).start()
-        except RuntimeError:  # the machine has no thread for it
-            self._end(uid)
+            background_thread("handles a long-running request", lambda: self._run(uid, work)).start()
+        except RuntimeError:  # No thread could be started.
+            self._release_slot(uid)
             return False
         return True
 
     def connections_for(self, uid: int) -> UserPool:
-        """What whoever opens a connection in the name of a user has to hold meanwhile."""
+        """Return the pool that limits outgoing connections opened on behalf of a user."""
         return self._for_controllers if uid in self.trusted_uids else self._for_users
 
-    def wait(self, patience_s: float) -> None:
-        """Wait until no exchange is under way, but not for longer than this."""
-        deadline_s = time.monotonic() + patience_s
+    def wait(self, timeout_s: float) -> None:
+        """Wait until no request is active, for at most `timeout_s`."""
+        deadline_s = time.monotonic() + timeout_s
         with self._changed:
-            while self._under_way and (left_s := deadline_s - time.monotonic()) > 0:
-                self._changed.wait(left_s)
+            while self._active and (remaining_s := deadline_s - time.monotonic()) > 0:
+                self._changed.wait(remaining_s)
 
     def _run(self, uid: int, work: Callable[[], None]) -> None:
         try:
             work()
         finally:
-            self._end(uid)
+            self._release_slot(uid)
 
-    def _end(self, uid: int) -> None:
+    def _release_slot(self, uid: int) -> None:
         with self._changed:
-            self._under_way[uid] -= 1
-            if not self._under_way[uid]:
-                del self._under_way[uid]
+            self._active[uid] -= 1
+            if not self._active[uid]:
+                del self._active[uid]
             self._changed.notify_all()

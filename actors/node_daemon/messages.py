@@ -1,4 +1,4 @@
-"""What the node daemon's processes say to each other."""
+"""The messages that flurmd's actors send to each other."""
 
 from __future__ import annotations
 
@@ -8,46 +8,48 @@ import socket
 
 import msgspec
 
-from flurm.node.spec import NO_VAL, LaunchSpec, SignalTarget, StepEnded, StepFailedToStart, StepKey, TasksTold
+from flurm.node.spec import NO_VAL, LaunchSpec, SignalTarget, StepEnded, StepFailedToStart, StepKey, TaskEvent
 from flurm.node.srun_spec import SrunSpec
 from protocol.schema import Record
 
 STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_reporter", "flurmd_sruns"
 
 
-class StandIn(msgspec.Struct, frozen=True):
-    """What the zygote is given where the answer to a launch waits for a prolog (`flurm.node.stand_in`)."""
+class ReplyFallback(msgspec.Struct, frozen=True):
+    """The zygote request and sockets for answering srun if flurmd dies during the prolog."""
 
-    order: str
+    request: str
     connection: socket.socket
-    line: socket.socket
+    channel: socket.socket
 
 
 class Launch(msgspec.Struct, frozen=True):
-    """Run a batch script or the tasks of a step, once; `allocated_s` is when the controller made
-    the launch. Answered with an Errno or 0; with `waits` once the job's prolog is over."""
+    """A call to run a batch script or a step's tasks at most once. The reply is 0 or an Errno.
+
+    `allocated_s` is when the controller created the launch. `wait_for_prolog` delays the reply for the prolog's result.
+    """
 
     spec: LaunchSpec | SrunSpec
     allocated_s: int
     prolog: dict[str, str] = {}
     """The environment of the job's prolog."""
-    waits: bool = False
-    ends_at_once: bool = False
-    """Whether its controller would hear with the script's end that nothing of the job is left."""
-    until_s: float = math.inf
-    """By `time.monotonic`. Afterwards nothing comes of it, and the answer is TOO_SLOW."""
-    stand_in: StandIn | None = None
+    wait_for_prolog: bool = False
+    fast_completion: bool = False
+    """Whether the controller accepts, with the script's completion, a report that nothing of the job remains."""
+    deadline_s: float = math.inf
+    """A `time.monotonic` deadline, after which the launch is dropped and answered with `LAUNCH_TIMED_OUT`."""
+    reply_fallback: ReplyFallback | None = None
 
 
-class PartOf(msgspec.Struct, frozen=True):
-    """Which job of this user here is meant by an id, which may be that of a heterogeneous job's leader."""
+class ResolveComponent(msgspec.Struct, frozen=True):
+    """A call that maps a job ID, possibly a heterogeneous leader's, to the user's component on this node."""
 
     job_id: int
     uid: int
 
 
-class ForPmi(msgspec.Struct, frozen=True):
-    """Give the PMI server of a step what srun has for it. Answered as `Signal`."""
+class SendPmiData(msgspec.Struct, frozen=True):
+    """A call to pass srun's data to a step's PMI server. The reply is whether the step is running."""
 
     job_id: int
     step_id: int
@@ -55,15 +57,15 @@ class ForPmi(msgspec.Struct, frozen=True):
 
 
 class Attach(msgspec.Struct, frozen=True):
-    """Have an sattach join a step. Answered with the process of each task that still runs."""
+    """A call to attach sattach to a step. The reply maps each running task's ID to its PID."""
 
     key: StepKey
     address: tuple[str, int]
-    opening: bytes
+    init_message: bytes
 
 
-class EndStep(msgspec.Struct, frozen=True):
-    """End one step of a job that goes on. Answered as `Signal`."""
+class TerminateStep(msgspec.Struct, frozen=True):
+    """A call to terminate one step while its job continues. The reply is whether the step is running."""
 
     job_id: int
     step_id: int
@@ -71,15 +73,18 @@ class EndStep(msgspec.Struct, frozen=True):
     reason: str
 
 
-class HandOver(msgspec.Struct, frozen=True):
-    """Have the zygote carry an order out, with these open files. Answered with whether it has it."""
+class SendToZygote(msgspec.Struct, frozen=True):
+    """A call to pass a request and file descriptors to the zygote. The reply is whether it was sent."""
 
-    order: str
-    handles: tuple[int, ...]
+    request: str
+    fds: tuple[int, ...]
 
 
-class Prepare(msgspec.Struct, frozen=True):
-    """Run a job's prolog before anything of it is launched, and tell the controller. Answered at once, as `Launch`."""
+class LaunchProlog(msgspec.Struct, frozen=True):
+    """A call to run a job's prolog before any launch and report the result to the controller.
+
+    The reply is immediate: 0 or an Errno.
+    """
 
     job_id: int
     restart_count: int
@@ -87,45 +92,47 @@ class Prepare(msgspec.Struct, frozen=True):
     prolog: dict[str, str]
     allocated_s: int
     extern: LaunchSpec | None = None
-    """The job's extern step, to begin after the prolog."""
+    """The job's extern step, which starts after the prolog."""
     start_s: int = 0
-    """When the job's run began; 0 where the controller does not say."""
-    until_s: float = math.inf
-    leader: int = 0
-    """Of its heterogeneous job."""
+    """The start time of this run of the job; 0 if the controller does not send it."""
+    deadline_s: float = math.inf
+    het_leader_id: int = 0
+    """The ID of the heterogeneous job's leader."""
 
 
 class Terminate(msgspec.Struct, frozen=True):
-    """End whatever of a job is here, then tell the controller. Answered with a `Fate`."""
+    """A call to terminate a job on this node and then notify the controller. The reply is a `TerminateResult`."""
 
     job_id: int
     grace_s: float
     reason: str = ""
     decided_s: int = 0
     epilog: dict[str, str] | None = None
-    """The environment of the job's epilog, None where it is to have none."""
+    """The environment of the job's epilog, or None if no epilog is to run."""
     started_s: int = 0
     restart_count: int = 0
     uid: int = 0
     next_run: int | None = None
-    """The restart count from which on the job's runs are not meant; None where the controller does not say."""
+    """The first restart count that this request does not apply to; None if the controller does not send it."""
 
     @property
-    def end(self) -> tuple[int, ...]:
-        """Names this end of the job among all that it has, being put back in the queue again and again."""
+    def run_key(self) -> tuple[int, ...]:
+        """A key that distinguishes this termination from those of the job's other runs."""
         return self.job_id, self.started_s, self.restart_count
 
 
-class Fate(enum.Enum):
-    """What became of a Terminate."""
+class TerminateResult(enum.Enum):
+    """The reply to `Terminate`: the job is being terminated, or was already gone."""
 
     ENDING = "ending"
     GONE = "gone"
 
 
 class Signal(msgspec.Struct, frozen=True):
-    """Send a signal to a step, or to a job (NO_VAL): to a part of it, None for its steps without the batch script.
-    Answered with whether something of that runs here."""
+    """A call to signal one step, or a whole job (NO_VAL). The reply is whether any of it is running here.
+
+    A `target` of None selects the srun steps but not the batch script.
+    """
 
     job_id: int
     signum: int
@@ -134,95 +141,106 @@ class Signal(msgspec.Struct, frozen=True):
 
 
 class Suspend(msgspec.Struct, frozen=True):
-    """Stop a job's processes, or let them go on. Answered as `Signal`."""
+    """A call to suspend or resume a job. The reply is whether it is running here."""
 
     job_id: int
     resume: bool = False
 
 
 class Notify(msgspec.Struct, frozen=True):
-    """Say something in a job's output. Answered as `Signal`."""
+    """A call to write a message to a job's output. The reply is whether it is running here."""
 
     job_id: int
     text: str
 
 
-class OwnerOf(msgspec.Struct, frozen=True):
-    """Whose job it is. Answered with a uid, None where nothing of the job is here."""
+class GetJobOwner(msgspec.Struct, frozen=True):
+    """A call for a job's UID. The reply is None if the job is unknown on this node."""
 
     job_id: int
 
 
 class ListSteps(msgspec.Struct, frozen=True):
-    """Answered with the keys of the steps that run or whose end nobody has acknowledged."""
+    """A call for the keys of the steps that are running or whose results are unacknowledged."""
 
 
-class WindDown(msgspec.Struct, frozen=True):
-    """The daemon is to stop: begin no further epilog. Answered with whether work is under way."""
+class PrepareToStop(msgspec.Struct, frozen=True):
+    """A call announcing flurmd's shutdown, after which no epilog starts. The reply is whether work remains."""
 
 
-class Disowned(msgspec.Struct, frozen=True):
-    """Another machine is this node now: end these steps at once, and tell no controller, who would take that for the
-    end of their jobs' next runs."""
+class DisownSteps(msgspec.Struct, frozen=True):
+    """A cast to kill steps because another host has taken over this node's name.
+
+    Their ends are not reported, since a controller would attribute them to the jobs' next runs.
+    """
 
     keys: tuple[StepKey, ...]
 
 
-class Resend(msgspec.Struct, frozen=True):
-    """The reporter has started and knows nothing: hand it what is not acknowledged."""
+class ResendReports(msgspec.Struct, frozen=True):
+    """A cast from a newly started reporter that requests all unacknowledged reports."""
 
 
 class Acknowledged(msgspec.Struct, frozen=True):
-    """A controller knows how a step ended; one that has heard that there is `nothing_left` may not come again."""
+    """A cast saying that a controller has acknowledged a step's result.
+
+    With `nothing_left`, the controller may send no termination request for the job.
+    """
 
     key: StepKey
     nothing_left: bool = False
 
 
-class TellSrun(msgspec.Struct, frozen=True):
-    """Tell the srun of a step something of its tasks. What it has been told before is left out."""
+class NotifySrun(msgspec.Struct, frozen=True):
+    """A cast to send a task event to a step's srun. Events already delivered are skipped."""
 
-    told: TasksTold
-
-
-class LastWord(msgspec.Struct, frozen=True):
-    """There is nothing more to tell the srun of a step. `SrunKnows` follows once it has been told all, or is gone."""
-
-    key: StepKey
+    event: TaskEvent
 
 
-class SrunKnows(msgspec.Struct, frozen=True):
-    """The srun of a step knows all of it."""
+class EndOfSrunEvents(msgspec.Struct, frozen=True):
+    """A cast saying that a step has no more task events.
+
+    `SrunEventsDelivered` follows once srun has received them all or is gone.
+    """
 
     key: StepKey
 
 
-class RetellSruns(msgspec.Struct, frozen=True):
-    """The process that tells sruns has started and knows nothing: hand it everything again."""
+class SrunEventsDelivered(msgspec.Struct, frozen=True):
+    """A cast saying that a step's srun has received all task events or is gone."""
+
+    key: StepKey
+
+
+class ResendSrunEvents(msgspec.Struct, frozen=True):
+    """A cast from a newly started srun notifier that requests all pending task events."""
 
 
 class EpilogDelivered(msgspec.Struct, frozen=True):
-    """A controller knows that nothing of a job is left here."""
+    """A cast saying that a controller has received the job's epilog completion."""
 
     job_id: int
 
 
 class Report(msgspec.Struct, frozen=True):
-    """Something that a controller must learn. `name` tells reports of a job apart; those of a job keep their order."""
+    """A message to deliver to a controller. A job's reports are sent in order and deduplicated by `name`.
+
+    `done`, if set, is cast to the steps actor after delivery.
+    """
 
     job_id: int
     name: str
     msg_type: int
     record: Record
     done: object = None
-    otherwise: Report | None = None
-    """What to report instead where a controller refuses this."""
+    fallback: Report | None = None
+    """The report to send instead if a controller refuses this one."""
     is_optional: bool = False
-    """Whether a refusal settles it."""
+    """Whether a refusal counts as delivery."""
 
 
-class Ended(msgspec.Struct, frozen=True):
-    """How a step ended."""
+class StepResult(msgspec.Struct, frozen=True):
+    """A step's final event, and whether nothing of its job remains on this node."""
 
     event: StepEnded | StepFailedToStart
     nothing_left: bool = False

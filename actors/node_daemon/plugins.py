@@ -1,4 +1,4 @@
-"""A site's SPANK plugins as a part of the daemon's settings: read at its start, and when it is reconfigured."""
+"""Loading of the site's SPANK plugins into flurmd's settings, at startup and on reconfigure."""
 
 from __future__ import annotations
 
@@ -7,40 +7,43 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.node_daemon.settings import Settings
+from actors.node_daemon.settings import FlurmdSettings
 from flurm.config import Config
 from flurm.config.plugstack import read_plugstack
-from flurm.node.programs import PLUGINS
-from flurm.node.spank.around import Resident, check_loads
+from flurm.node.programs import SPANK_MARKER
+from flurm.node.spank.around import SlurmdPlugins, check_plugins_load
 from flurm.node.spank.library import DEBUG, INFO
 
-__all__ = ["check_plugins", "with_plugins"]
+__all__ = ["check_plugins", "load_plugins"]
 
 log = structlog.get_logger(__name__)
 
 
-def with_plugins(settings: Settings, config: Config, resident: Resident) -> Settings:
-    """The settings with what plugstack.conf names now, which `resident` has from then on. Raises ConfigError."""
-    plugins, complaints = read_plugstack(config)
-    for text in complaints:
+def load_plugins(settings: FlurmdSettings, config: Config, slurmd_plugins: SlurmdPlugins) -> FlurmdSettings:
+    """Load plugstack.conf into `slurmd_plugins` and return the updated settings. Raises ConfigError."""
+    plugins, errors = read_plugstack(config)
+    for text in errors:
         log.error(text)
-    programs, stack = settings.programs, _stack(plugins, settings, config)
-    resident.change(stack)
+    programs, stack = settings.programs, _stack_settings(plugins, settings, config)
+    slurmd_plugins.reload(stack)
     programs = msgspec.structs.replace(
         programs,
         spank=stack,
-        prolog=(PLUGINS,) * ("job_prolog" in resident.hooks) + programs.prolog,
-        epilog=(PLUGINS,) * ("job_epilog" in resident.hooks) + programs.epilog,
+        prolog=(SPANK_MARKER,) * ("job_prolog" in slurmd_plugins.hooks) + programs.prolog,
+        epilog=(SPANK_MARKER,) * ("job_epilog" in slurmd_plugins.hooks) + programs.epilog,
     )
     return msgspec.structs.replace(settings, programs=programs)
 
 
-def check_plugins(settings: Settings, config: Config) -> None:
-    """Raises ConfigError as `with_plugins`, but calls no hook: the plugins of another daemon may be at work."""
-    if stack := _stack(read_plugstack(config).plugins, settings, config):
-        check_loads(stack)
+def check_plugins(settings: FlurmdSettings, config: Config) -> None:
+    """Raise ConfigError if a required plugin cannot be loaded.
+
+    No hook is called, because another flurmd's plugins may still be active.
+    """
+    if stack := _stack_settings(read_plugstack(config).plugins, settings, config):
+        check_plugins_load(stack)
 
 
-def _stack(plugins: list[dict[str, Any]], settings: Settings, config: Config) -> dict[str, Any]:
+def _stack_settings(plugins: list[dict[str, Any]], settings: FlurmdSettings, config: Config) -> dict[str, Any]:
     level = DEBUG if config.log_level == "debug" else INFO
     return {"plugins": plugins, "slurm_conf": settings.programs.slurm_conf, "level": level} if plugins else {}

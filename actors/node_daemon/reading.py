@@ -1,34 +1,39 @@
-"""A request's body as a record, also where its sender has mislabelled a part of it.
+"""Decoding of request bodies, including launches whose credential has the wrong version label.
 
-slurmctld 26.05 makes a step's credential in the release in which the job's nodes have registered. Its srun hands those
-bytes on, and names its own release as theirs. Whether they were read rightly in the end, their signature shows.
+slurmctld 26.05 encodes a step's credential in the version with which the job's nodes registered. Its srun forwards
+those bytes but labels them with its own version. The signature later confirms that they were decoded correctly.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from actors.node_daemon.settings import NEWEST_SPOKEN
+from actors.node_daemon.settings import PREFERRED_VERSION
 from protocol.codec import decode_body, pack, unpack_at
 from protocol.constants import MessageType
 from protocol.errors import DecodeError
 from protocol.frame import Frame
 from protocol.messages.common import StepId
 
-__all__ = ["record_in"]
+__all__ = ["decode_request"]
 
 
-def record_in(frame: Frame) -> Any:
-    """Raises DecodeError."""
+def decode_request(frame: Frame) -> Any:
+    """Decode a request's body, retrying a task launch with a corrected credential version.
+
+    Raises DecodeError.
+    """
     try:
         return decode_body(frame.msg_type, frame.body, frame.version, trailing=True)
     except DecodeError:
-        if frame.msg_type != MessageType.REQUEST_LAUNCH_TASKS or frame.version <= NEWEST_SPOKEN:
+        if frame.msg_type != MessageType.REQUEST_LAUNCH_TASKS or frame.version <= PREFERRED_VERSION:
             raise
-    return decode_body(frame.msg_type, _relabelled(bytes(frame.body), frame.version), frame.version, trailing=True)
+    return decode_body(
+        frame.msg_type, _fix_credential_version(bytes(frame.body), frame.version), frame.version, trailing=True
+    )
 
 
-def _relabelled(launch: bytes, version: int) -> bytes:
-    """The label stands before the credential, which begins with the same step as the launch."""
-    step = pack(unpack_at(StepId, launch, 0, version)[0], NEWEST_SPOKEN)
-    return launch.replace(version.to_bytes(2, "big") + step, NEWEST_SPOKEN.to_bytes(2, "big") + step, 1)
+def _fix_credential_version(launch: bytes, version: int) -> bytes:
+    """Replace the version label before a launch's credential, which starts with the launch's own step ID."""
+    step = pack(unpack_at(StepId, launch, 0, version)[0], PREFERRED_VERSION)
+    return launch.replace(version.to_bytes(2, "big") + step, PREFERRED_VERSION.to_bytes(2, "big") + step, 1)

@@ -1,6 +1,6 @@
-"""What a node tells of itself: the bodies of registrations, pings and `scontrol show slurmd`, from the machine's facts.
+"""The bodies of a node's registration, ping response and `scontrol show slurmd` response.
 
-Configured numbers replace the machine's, so that several nodes can share one host, as `slurmd`s do with
+Configured values override the detected hardware so that several nodes can share a host, as with
 SlurmdParameters=config_overrides.
 """
 
@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from actors.node_daemon.settings import Settings, release_text
-from flurm.bridge.nodes.reports import CONFINES, OF_FLURM, PARTITIONS, UNHEARD
-from flurm.config.debug_levels import slurms_level
+from actors.node_daemon.settings import FlurmdSettings, release_text
+from flurm.bridge.nodes.reports import CONFINEMENT_FLAGS, FLURMD_FLAG, NO_CONTACT_FLAG, PARTITIONS_KEY
+from flurm.config.debug_levels import to_slurm_level
 from flurm.log_levels import LEVELS
 from flurm.node import inventory
-from flurm.node.cards.card import account_of
-from flurm.node.inventory import Hardware, Vitals
+from flurm.node.cards.card import build_gres_report
+from flurm.node.inventory import Hardware, HostStatus
 from flurm.node.spec import StepKey
 from protocol.codec import pack
 from protocol.constants import NO_VAL, DynamicNode
@@ -26,42 +26,47 @@ from protocol.messages.nodes import NodeRegistration, PingResponse, SlurmdStatus
 _WANTS_RESPONSE = 2
 
 
-def shape(settings: Settings, machine: Hardware) -> Hardware:
-    """The hardware to register: the machine's, unless the configuration says what this node is."""
-    given = (settings.cpus, settings.sockets, settings.cores_per_socket, settings.threads_per_core)
-    cpus, sockets, cores, threads = machine.cpus, machine.sockets, machine.cores_per_socket, machine.threads_per_core
-    if any(given):
+def effective_hardware(settings: FlurmdSettings, detected: Hardware) -> Hardware:
+    """Return the hardware to register: the detected values, overridden by any configured ones."""
+    configured = (settings.cpus, settings.sockets, settings.cores_per_socket, settings.threads_per_core)
+    cpus, sockets, cores, threads = (
+        detected.cpus,
+        detected.sockets,
+        detected.cores_per_socket,
+        detected.threads_per_core,
+    )
+    if any(configured):
         sockets, threads = settings.sockets or 1, settings.threads_per_core or 1
         cores = settings.cores_per_socket or max((settings.cpus or 1) // (sockets * threads), 1)
         cpus = settings.cpus or sockets * cores * threads
     return Hardware(
         hostname=settings.hostname,
-        arch=machine.arch,
-        os=machine.os,
+        arch=detected.arch,
+        os=detected.os,
         cpus=cpus,
-        boards=settings.boards or machine.boards,
+        boards=settings.boards or detected.boards,
         sockets=sockets,
         cores_per_socket=cores,
         threads_per_core=threads,
-        real_memory_mib=machine.real_memory_mib if settings.memory_mib is None else settings.memory_mib,
-        tmp_disk_mib=machine.tmp_disk_mib if settings.tmp_disk_mib is None else settings.tmp_disk_mib,
+        real_memory_mib=detected.real_memory_mib if settings.memory_mib is None else settings.memory_mib,
+        tmp_disk_mib=detected.tmp_disk_mib if settings.tmp_disk_mib is None else settings.tmp_disk_mib,
     )
 
 
-def registration(
-    settings: Settings, hardware: Hardware, steps: Iterable[StepKey], version: int, *, started_s: int, now_s: int,
-    first: bool, joins: bool = False, status: int = 0, unheard: bool = False,
+def build_registration(
+    settings: FlurmdSettings, hardware: Hardware, steps: Iterable[StepKey], version: int, *, started_s: int, now_s: int,
+    first: bool, joins: bool = False, status: int = 0, due_to_silence: bool = False,
 ) -> NodeRegistration:  # fmt: skip
-    """MESSAGE_NODE_REGISTRATION_STATUS; `steps` are those that run or whose end no controller has acknowledged.
+    """Build MESSAGE_NODE_REGISTRATION_STATUS.
 
-    `status` tells of a job that could not be prepared (ESLURMD_PROLOG_FAILED): the controller then drains this node.
-    With `joins` a dynamic node says what it is, so that a controller which does not know it takes it in.
+    `steps` are those that are running or have unacknowledged results. A `status` of ESLURMD_PROLOG_FAILED makes the
+    controller drain the node. With `joins`, a dynamic node includes its definition so that the controller can add it.
     """
-    vitals: Vitals = inventory.vitals()
+    host_status: HostStatus = inventory.read_host_status()
     features = ",".join(settings.features) or None
     line = _node_line(settings, hardware) if joins and settings.joins_with is not None else None
-    gres = pack(account_of(settings.equipment.cards, hardware.cpus, version), version)
-    occasion = (_WANTS_RESPONSE if first else 0) | (UNHEARD if unheard else 0)
+    gres = pack(build_gres_report(settings.node_gres.devices, hardware.cpus, version), version)
+    reason_flags = (_WANTS_RESPONSE if first else 0) | (NO_CONTACT_FLAG if due_to_silence else 0)
     return NodeRegistration(
         timestamp=now_s,
         slurmd_start_time=started_s,
@@ -81,50 +86,50 @@ def registration(
         threads=hardware.threads_per_core,
         real_memory=hardware.real_memory_mib,
         tmp_disk=hardware.tmp_disk_mib,
-        up_time=vitals.up_time_s,
+        up_time=host_status.up_time_s,
         hash_val=NO_VAL,
-        cpu_load=vitals.cpu_load,
-        free_mem=vitals.free_memory_mib,
-        step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.part) for key in steps],
-        flags=OF_FLURM | sum(CONFINES[each] for each in settings.confines) | occasion,
+        cpu_load=host_status.cpu_load,
+        free_mem=host_status.free_memory_mib,
+        step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.component) for key in steps],
+        flags=FLURMD_FLAG | sum(CONFINEMENT_FLAGS[constraint] for constraint in settings.confines) | reason_flags,
         gres_info_size=len(gres),
         gres_info=gres,
         version=release_text(version),
         dynamic_type=DynamicNode.NONE if line is None else DynamicNode.NORM,
         dynamic_conf=line,
-        dynamic_feature=f"{PARTITIONS}={','.join(settings.partitions)}" if line and settings.partitions else None,
+        dynamic_feature=f"{PARTITIONS_KEY}={','.join(settings.partitions)}" if line and settings.partitions else None,
     )
 
 
-def left_out(settings: Settings, partitions: Iterable[PartitionInfo]) -> dict[str, str]:
-    """Partitions that this node names and that do not have it -> why; `partitions` are the controller's."""
-    known = {each.name: each.nodes or "" for each in partitions}
-    why: dict[str, str] = {}
+def find_missing_partitions(settings: FlurmdSettings, partitions: Iterable[PartitionInfo]) -> dict[str, str]:
+    """Return the reason why each partition that this node requested does not contain it on the controller."""
+    known = {partition.name: partition.nodes or "" for partition in partitions}
+    reasons: dict[str, str] = {}
     for name in settings.partitions:
         if name not in known:
-            why[name] = "the partition does not exist on the controller"
+            reasons[name] = "the partition does not exist on the controller"
         elif settings.node_name not in expand(known[name]):
-            why[name] = "the controller's configuration does not list this node in the partition"
-    return why
+            reasons[name] = "the controller's configuration does not list this node in the partition"
+    return reasons
 
 
-def programs_named(site: BuildInfoResponse) -> list[str]:
-    """The keys by which a controller's configuration has nodes run a program."""
-    named = {
-        "Prolog": site.prolog or any(site.prologs),
-        "Epilog": site.epilog or any(site.epilogs),
-        "TaskProlog": site.task_prolog,
-        "TaskEpilog": site.task_epilog,
-        "HealthCheckProgram": site.health_check_program,
-        "RebootProgram": site.reboot_program,
-        "UnkillableStepProgram": site.unkillable_program,
+def configured_node_programs(build_info: BuildInfoResponse) -> list[str]:
+    """Return the keys, such as Prolog, for which the controller's configuration runs a program on nodes."""
+    programs = {
+        "Prolog": build_info.prolog or any(build_info.prologs),
+        "Epilog": build_info.epilog or any(build_info.epilogs),
+        "TaskProlog": build_info.task_prolog,
+        "TaskEpilog": build_info.task_epilog,
+        "HealthCheckProgram": build_info.health_check_program,
+        "RebootProgram": build_info.reboot_program,
+        "UnkillableStepProgram": build_info.unkillable_program,
     }
-    return [key for key, program in named.items() if program]
+    return [key for key, program in programs.items() if program]
 
 
-def _node_line(settings: Settings, hardware: Hardware) -> str:
-    """What a dynamic node is, as a line of slurm.conf; what the administrator gave comes last and counts."""
-    usual = {
+def _node_line(settings: FlurmdSettings, hardware: Hardware) -> str:
+    """Return a dynamic node's slurm.conf definition. The administrator's values come last and take precedence."""
+    defaults = {
         "CPUs": hardware.cpus,
         "Boards": hardware.boards,
         "Sockets": hardware.sockets,
@@ -134,26 +139,31 @@ def _node_line(settings: Settings, hardware: Hardware) -> str:
         "Port": settings.port,
         "Feature": ",".join(settings.features),
     }
-    left = (f"{key}={value}" for key, value in usual.items() if value != "" and not settings.said & {key, f"{key}s"})
-    return " ".join([f"NodeName={settings.node_name}", *left, settings.joins_with or ""]).rstrip()
+    pairs = (
+        f"{key}={value}" for key, value in defaults.items() if value != "" and not settings.join_keys & {key, f"{key}s"}
+    )
+    return " ".join([f"NodeName={settings.node_name}", *pairs, settings.joins_with or ""]).rstrip()
 
 
-def ping(settings: Settings) -> PingResponse:
-    """RESPONSE_PING_SLURMD."""
-    vitals = inventory.vitals()
-    return PingResponse(cpu_load=vitals.cpu_load, free_mem=vitals.free_memory_mib, node_name=settings.node_name)
+def build_ping_response(settings: FlurmdSettings) -> PingResponse:
+    """Build RESPONSE_PING_SLURMD with the current load and free memory."""
+    host_status = inventory.read_host_status()
+    return PingResponse(
+        cpu_load=host_status.cpu_load, free_mem=host_status.free_memory_mib, node_name=settings.node_name
+    )
 
 
-def status(
-    settings: Settings, hardware: Hardware, steps: Iterable[StepKey], version: int, *, started_s: int, heard_s: int,
+def build_slurmd_status(
+    settings: FlurmdSettings, hardware: Hardware, steps: Iterable[StepKey], version: int, *, started_s: int,
+    last_contact_s: int,
     pid: int,
 ) -> SlurmdStatus:  # fmt: skip
-    """RESPONSE_SLURMD_STATUS."""
+    """Build RESPONSE_SLURMD_STATUS for `scontrol show slurmd`."""
     names = ",".join(str(key.job_id) for key in steps)
     return SlurmdStatus(
         booted=started_s,
-        last_slurmctld_msg=heard_s,
-        slurmd_debug=slurms_level(LEVELS.level),
+        last_slurmctld_msg=last_contact_s,
+        slurmd_debug=to_slurm_level(LEVELS.level),
         actual_cpus=hardware.cpus,
         actual_boards=hardware.boards,
         actual_sockets=hardware.sockets,

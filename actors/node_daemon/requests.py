@@ -1,7 +1,7 @@
-"""What a node daemon does with each request, and who may make it: one row per message in `SERVED`.
+"""flurmd's RPC dispatch table, `ROUTES`, with the handler and access level of each message type.
 
-`refused` looks at the rights, `answer` serves what was not refused. The function of a row gets the exchange and the
-daemon's environment and returns a `Response`, or None where Slurm closes the connection without a word.
+`authorize_request` checks access, and `serve_request` calls the handler. A handler takes the request and the actor
+system and returns a `Response`, or None where Slurm closes the connection without a reply.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from actors.node_daemon import (
     whose,
 )
 from actors.node_daemon import messages as m
-from actors.node_daemon.controllers import NO_MANAGER, return_code
+from actors.node_daemon.controllers import NO_STEPMGR_MESSAGE, return_code
 from actors.node_daemon.environment import NodeSystem
-from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response, code
+from actors.node_daemon.exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
 from actors.node_daemon.registrar import REGISTER
-from actors.node_daemon.rights import Who, refusal
+from actors.node_daemon.rights import RpcAccess, authorization_error
 from actors.node_daemon.settings import VERSIONS
 from flurm.accounting.registry import shown
-from flurm.config.debug_levels import nearest_level
-from flurm.core.records.registry import FIRST, STANDARD_TRES
+from flurm.config.debug_levels import from_slurm_level
+from flurm.core.records.registry import INITIAL_REGISTRY, STANDARD_TRES
 from flurm.log_levels import LEVELS
 from flurm.net import rpc
 from flurm.node import inventory
@@ -42,7 +42,7 @@ from flurm.node.spec import EXTERN_STEP
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.job_output import OutputPiece
+from protocol.job_output import JobOutputRequest
 from protocol.messages import Allocation, AllocationInfoRequest
 from protocol.messages.common import StepId
 from protocol.messages.launch import ForwardData
@@ -53,217 +53,242 @@ from protocol.messages.steps import StepPids, StepStat
 log = structlog.get_logger(__name__)
 
 
-def refused(exchange: Exchange, system: NodeSystem) -> Response | None:
-    """The answer to a request that is not served, None where it is. Raises OtpError as `answer`."""
+def authorize_request(exchange: RpcExchange, system: NodeSystem) -> Response | None:
+    """Return the error response for an unknown or unauthorized request, or None if it is allowed.
+
+    Raises OtpError if a required actor is unavailable.
+    """
     msg_type, uid = exchange.frame.msg_type, exchange.identity.uid
-    row = SERVED.get(msg_type)
-    if row is None:
-        return code(Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET)
+    route = ROUTES.get(msg_type)
+    if route is None:
+        return rc_response(Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET)
     settings = system.env.settings
-    owner = HOLDERS.get(msg_type, _owner_of_job)
-    number = refusal(row.who, uid, settings.trusted_uids, lambda: owner(exchange, system))
-    if number is None:
+    get_owner = CREDENTIAL_UID_GETTERS.get(msg_type, _owner_of_job)
+    rc = authorization_error(route.access, uid, settings.trusted_uids, lambda: get_owner(exchange, system))
+    if rc is None:
         return None
-    log.warning("request refused by the node daemon", message=msg_type, uid=uid, reason=number.name)
-    return row.refuse(number, system)
+    log.warning("request refused by the node daemon", message=msg_type, uid=uid, reason=rc.name)
+    return route.error_response(rc, system)
 
 
-def answer(exchange: Exchange, system: NodeSystem) -> Response | Later | None:
-    """Serve a request that is not refused. Raises OtpError where the process that would do it is not there."""
-    row = SERVED[exchange.frame.msg_type]
-    if row.who is Who.CONTROLLER:
-        system.env.controllers.heard()
-    return row.serve(exchange, system)
+def serve_request(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse | None:
+    """Run the handler of an authorized request. Raises OtpError if a required actor is unavailable."""
+    route = ROUTES[exchange.frame.msg_type]
+    if route.access is RpcAccess.CONTROLLER:
+        system.env.controllers.record_contact()
+    return route.serve(exchange, system)
 
 
-def _owner_of_job(exchange: Exchange, system: NodeSystem) -> int | None:
-    """Whose job a request is about: it names the job's step, or is nothing but its name."""
+def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
+    """Return the UID that owns the job a request refers to, or None if the job is unknown here."""
     record = exchange.record
     step: StepId
     if isinstance(record, ForwardData):
-        if piece := OutputPiece.at(record.address):
-            return job_output.owner(piece, system)
-        step = mpi.step_of(exchange, system)
+        if output_request := JobOutputRequest.from_address(record.address):
+            return job_output.output_owner(output_request, system)
+        step = mpi.target_step(exchange, system)
     else:
         step = record if isinstance(record, StepId) else record.step_id
-    owner: int | None = system.call(m.STEPS, m.OwnerOf(step.job_id), CALL_TIMEOUT_S)
+    owner: int | None = system.call(m.STEPS, m.GetJobOwner(step.job_id), CALL_TIMEOUT_S)
     return owner
 
 
-def _ping(exchange: Exchange, system: NodeSystem) -> Response:
-    return Response(MessageType.RESPONSE_PING_SLURMD, registration.ping(system.env.settings))
+def _ping(exchange: RpcExchange, system: NodeSystem) -> Response:
+    return Response(MessageType.RESPONSE_PING_SLURMD, registration.build_ping_response(system.env.settings))
 
 
-def _register(exchange: Exchange, system: NodeSystem) -> Response:
-    """The controller wants to know: tell it in a message of its own, after this answer."""
+def _register(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Reply like a ping and trigger a registration, which is sent as a separate message."""
     system.cast(m.REGISTRAR, REGISTER)
     return _ping(exchange, system)
 
 
-def _nothing_to_do(exchange: Exchange, system: NodeSystem) -> Response:
-    return code(0)
+def _acknowledge(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Reply with success and do nothing."""
+    return rc_response(0)
 
 
-def _forward_data(exchange: Exchange, system: NodeSystem) -> Response | Later:
-    piece = OutputPiece.at(exchange.record.address)
-    return mpi.pass_on(exchange, system) if piece is None else job_output.read(piece, system)
+def _forward_data(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
+    """Dispatch REQUEST_FORWARD_DATA, which carries PMI data or a request for job output."""
+    output_request = JobOutputRequest.from_address(exchange.record.address)
+    return (
+        mpi.forward_pmi_data(exchange, system)
+        if output_request is None
+        else job_output.read_output(output_request, system)
+    )
 
 
-def _watch_steps(exchange: Exchange, system: NodeSystem) -> Response:
-    """swait comes to a job's first node, where Slurm manages its steps. Here the controller does, and will call it.
+def _forward_swait(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Forward the job owner's swait subscription to the controller, which will notify swait.
 
-    It is for the job's owner. Where nothing of the job has come here yet, the controller says who that is.
+    swait contacts the job's first node, where Slurm's stepmgr runs. In FLURM the controller manages steps.
     """
     record, call = msgspec.structs.replace(exchange.record, host=exchange.peer), system.env.controllers.call
 
-    def owner() -> int | None:
+    def get_owner() -> int | None:
+        """Return the job's UID, asking the controller if the job is not known here yet."""
         if (known := _owner_of_job(exchange, system)) is not None:
             return known
-        asked = AllocationInfoRequest(record.step_id.job_id, record.step_id)
-        job = call(MessageType.REQUEST_JOB_ALLOCATION_INFO, asked, exchange.frame.version).body
+        request = AllocationInfoRequest(record.step_id.job_id, record.step_id)
+        job = call(MessageType.REQUEST_JOB_ALLOCATION_INFO, request, exchange.frame.version).body
         return job.uid if isinstance(job, Allocation) else None
 
     try:
-        denial = refusal(Who.OWNER, exchange.identity.uid, system.env.settings.trusted_uids, owner)
-        number = denial or return_code(call(exchange.frame.msg_type, record, exchange.frame.version))
-    except (rpc.Unreachable, ProtocolError):
-        number = None
-    return code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if number is None else number)
+        denial = authorization_error(
+            RpcAccess.OWNER, exchange.identity.uid, system.env.settings.trusted_uids, get_owner
+        )
+        rc = denial or return_code(call(exchange.frame.msg_type, record, exchange.frame.version))
+    except (rpc.UnreachableError, ProtocolError):
+        rc = None
+    return rc_response(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if rc is None else rc)
 
 
-def _hand_on_an_end(exchange: Exchange, system: NodeSystem) -> Response:
-    """A slurmd below this node in a step's tree (`flurm.core.jobs.step_tree`) tells its end. Nothing of it is kept
-    here: unless the answer is that a controller or the node above has it, slurmd asks again, and after four seconds
-    goes to the controller itself."""
-    frame, tree = exchange.frame, system.env.tree
-    is_taken = False if tree.is_early(exchange.record) else tree.tell_above(exchange.record)
-    if is_taken is not None:
-        return code(0 if is_taken else Errno.ESLURMD_JOB_NOTRUNNING)
+def _forward_step_complete(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Forward a step completion from a slurmd lower in the step's tree to the parent node or a controller.
+
+    Nothing is stored here. Unless the reply is a success, slurmd retries, and after four seconds contacts the
+    controller directly.
+    """
+    frame, tree = exchange.frame, system.env.completion_tree
+    is_accepted = False if tree.is_early(exchange.record) else tree.report_to_parent(exchange.record)
+    if is_accepted is not None:
+        return rc_response(0 if is_accepted else Errno.ESLURMD_JOB_NOTRUNNING)
     try:
-        number = return_code(system.env.controllers.call(frame.msg_type, exchange.record, frame.version))
-    except (rpc.Unreachable, ProtocolError):
-        number = None
-    return code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if number is None else number)
+        rc = return_code(system.env.controllers.call(frame.msg_type, exchange.record, frame.version))
+    except (rpc.UnreachableError, ProtocolError):
+        rc = None
+    return rc_response(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if rc is None else rc)
 
 
-def _manage_nothing(exchange: Exchange, system: NodeSystem) -> Response:
-    """slurmctld has sent a command here, as to the manager of its job's steps."""
+def _reject_stepmgr_request(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Reject a request that slurmctld redirected here as if this node ran the job's stepmgr."""
     log.warning(
         "request refused by the node daemon",
         message=exchange.frame.msg_type,
         uid=exchange.identity.uid,
-        reason=NO_MANAGER,
+        reason=NO_STEPMGR_MESSAGE,
     )
-    return Response(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(Errno.ESLURM_NOT_SUPPORTED, NO_MANAGER))
+    return Response(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(Errno.ESLURM_NOT_SUPPORTED, NO_STEPMGR_MESSAGE))
 
 
-def _status(exchange: Exchange, system: NodeSystem) -> Response:
+def _daemon_status(exchange: RpcExchange, system: NodeSystem) -> Response:
     env = system.env
-    hardware = registration.shape(env.settings, inventory.hardware(env.settings.tmp_fs))
+    hardware = registration.effective_hardware(env.settings, inventory.detect_hardware(env.settings.tmp_fs))
     steps = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
-    body = registration.status(
+    body = registration.build_slurmd_status(
         env.settings, hardware, steps, VERSIONS[0], started_s=env.started_s,
-        heard_s=int(env.controllers.heard_s), pid=os.getpid(),
+        last_contact_s=int(env.controllers.last_contact_s), pid=os.getpid(),
     )  # fmt: skip
     return Response(MessageType.RESPONSE_SLURMD_STATUS, body)
 
 
-def _step_stat(exchange: Exchange, system: NodeSystem) -> Response:
+def _step_stat(exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Reply to sstat with a running step's PIDs and, for REQUEST_JOB_STEP_STAT, its resource usage."""
     settings = system.env.settings
     step = exchange.record
     running = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
     key = next((key for key in running if (key.job_id, key.step_id) == (step.job_id, step.step_id)), None)
     pids = usage.step_pids(settings.spool_dir, key) if key else []
     if key is None or not (pids or key.step_id == EXTERN_STEP):
-        return code(Errno.ESLURM_INVALID_JOB_ID)
-    where = StepPids(node_name=settings.node_name, pid=pids)
+        return rc_response(Errno.ESLURM_INVALID_JOB_ID)
+    step_pids = StepPids(node_name=settings.node_name, pid=pids)
     if exchange.frame.msg_type == MessageType.REQUEST_JOB_STEP_PIDS:
-        return Response(MessageType.RESPONSE_JOB_STEP_PIDS, where)
-    so_far, node_id = usage.so_far(settings.spool_dir, key, pids)
-    used = usage.gathered(so_far, node_id)
+        return Response(MessageType.RESPONSE_JOB_STEP_PIDS, step_pids)
+    step_usage, node_id = usage.current_usage(settings.spool_dir, key, pids)
+    jobacct = usage.to_jobacct(step_usage, node_id)
     controllers = system.env.controllers
-    used.tres_list = list(controllers.tracked_tres) or [shown.tres(FIRST.tres[name]) for name in STANDARD_TRES]
-    stat = StepStat(num_tasks=len(so_far.tasks), jobacct=used, step_pids=where)
+    jobacct.tres_list = list(controllers.tracked_tres) or [
+        shown.tres_record(INITIAL_REGISTRY.tres[name]) for name in STANDARD_TRES
+    ]
+    stat = StepStat(num_tasks=len(step_usage.tasks), jobacct=jobacct, step_pids=step_pids)
     return Response(MessageType.RESPONSE_JOB_STEP_STAT, controllers.pad_usage(stat))
 
 
-def _check_health(exchange: Exchange, system: NodeSystem) -> Response:
-    system.env.upkeep.check_health()
-    return code(0)
+def _check_health(exchange: RpcExchange, system: NodeSystem) -> Response:
+    system.env.maintenance.start_health_check()
+    return rc_response(0)
 
 
-def _reboot(exchange: Exchange, system: NodeSystem) -> None:
-    """Run the site's program; the controller waits for no answer, and the program ends this daemon by itself."""
+def _reboot(exchange: RpcExchange, system: NodeSystem) -> None:
+    """Run RebootProgram, which is expected to stop this daemon. The controller expects no reply."""
     record: RebootRequest | None = exchange.record
-    system.env.upkeep.reboot(record.features or "" if record is not None else "")
+    system.env.maintenance.reboot(record.features or "" if record is not None else "")
     if system.env.settings.shuts_down_on_reboot:
         system.env.shutdown()
 
 
-def _reconfigure(exchange: Exchange, system: NodeSystem) -> None:
+def _reconfigure(exchange: RpcExchange, system: NodeSystem) -> None:
     system.env.reconfigure(exchange.record)
 
 
-def _set_log_level(exchange: Exchange, system: NodeSystem) -> Response:
-    LEVELS.set(nearest_level(exchange.record.debug_level))
-    return code(0)
+def _set_log_level(exchange: RpcExchange, system: NodeSystem) -> Response:
+    LEVELS.set(from_slurm_level(exchange.record.debug_level))
+    return rc_response(0)
 
 
-def _shutdown(exchange: Exchange, system: NodeSystem) -> None:
+def _shutdown(exchange: RpcExchange, system: NodeSystem) -> None:
     log.info("node daemon shutdown requested", uid=exchange.identity.uid)
     system.env.shutdown()
 
 
-class Served(NamedTuple):
-    """What is done with a request, and who may make it. One that `lasts` takes no handler: how long is up to users.
-    One that `is_order` begins or ends something, and waits for the spool: these never take all handlers."""
+class Route(NamedTuple):
+    """The handler and access level of one request type.
 
-    serve: Callable[[Exchange, NodeSystem], Response | Later | None]
-    who: Who
-    lasts: bool = False
-    is_order: bool = False
-    refuse: Callable[[int, NodeSystem], Response] = lambda number, system: code(number)
+    An `is_slow` request always runs in a background thread, because users control its duration. A `uses_spool` request
+    starts or ends a job and may block on the spool, so such requests never occupy all handlers.
+    """
+
+    serve: Callable[[RpcExchange, NodeSystem], Response | DeferredResponse | None]
+    access: RpcAccess
+    is_slow: bool = False
+    uses_spool: bool = False
+    error_response: Callable[[int, NodeSystem], Response] = lambda rc, system: rc_response(rc)
 
 
-SERVED: dict[int, Served] = {
-    MessageType.REQUEST_PING: Served(_ping, Who.ANYBODY),
-    MessageType.REQUEST_NODE_REGISTRATION_STATUS: Served(_register, Who.CONTROLLER),
-    MessageType.REQUEST_HEALTH_CHECK: Served(_check_health, Who.CONTROLLER),
-    MessageType.REQUEST_REBOOT_NODES: Served(_reboot, Who.CONTROLLER),
-    MessageType.REQUEST_ACCT_GATHER_UPDATE: Served(_nothing_to_do, Who.CONTROLLER),
-    MessageType.REQUEST_LAUNCH_PROLOG: Served(launching.launch_prolog, Who.CONTROLLER, is_order=True),
-    MessageType.REQUEST_BATCH_JOB_LAUNCH: Served(launching.launch_batch, Who.CONTROLLER, is_order=True),
-    MessageType.REQUEST_LAUNCH_TASKS: Served(srun_launch.launch_tasks, Who.HOLDER, is_order=True),
-    MessageType.REQUEST_FILE_BCAST: Served(bcast.take_block, Who.HOLDER, lasts=True),
-    MessageType.REQUEST_FORWARD_DATA: Served(_forward_data, Who.OWNER),
-    MessageType.REQUEST_REATTACH_TASKS: Served(attaching.attach, Who.OWNER, refuse=attaching.refuse),
-    MessageType.REQUEST_SIGNAL_TASKS: Served(interfering.signal_tasks, Who.OWNER),
-    MessageType.REQUEST_TERMINATE_TASKS: Served(interfering.signal_tasks, Who.OWNER),
-    MessageType.REQUEST_TERMINATE_JOB: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
-    MessageType.REQUEST_KILL_TIMELIMIT: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
-    MessageType.REQUEST_KILL_PREEMPTED: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
-    MessageType.REQUEST_ABORT_JOB: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
-    MessageType.REQUEST_SUSPEND_INT: Served(interfering.suspend, Who.CONTROLLER),
-    MessageType.REQUEST_UPDATE_JOB_MEM: Served(interfering.keep_memory, Who.CONTROLLER),
-    MessageType.REQUEST_JOB_NOTIFY: Served(interfering.notify, Who.OWNER),
-    MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: Served(_watch_steps, Who.ANYBODY, lasts=True),  # it checks the owner
-    MessageType.REQUEST_STEP_COMPLETE: Served(_hand_on_an_end, Who.DAEMON, lasts=True),
-    MessageType.REQUEST_JOB_STEP_CREATE: Served(_manage_nothing, Who.ANYBODY),
-    MessageType.REQUEST_HET_JOB_ALLOC_INFO: Served(_manage_nothing, Who.ANYBODY),
-    MessageType.REQUEST_JOB_SBCAST_CRED: Served(_manage_nothing, Who.ANYBODY),
-    MessageType.REQUEST_DAEMON_STATUS: Served(_status, Who.ANYBODY),
-    MessageType.REQUEST_JOB_STEP_STAT: Served(_step_stat, Who.OWNER, lasts=True),
-    MessageType.REQUEST_JOB_STEP_PIDS: Served(_step_stat, Who.OWNER, lasts=True),
-    MessageType.REQUEST_JOB_ID: Served(whose.job_of_process, Who.ANYBODY, lasts=True),
-    MessageType.REQUEST_NETWORK_CALLERID: Served(whose.job_of_connection, Who.ANYBODY, lasts=True),  # of his own jobs
-    MessageType.REQUEST_RECONFIGURE: Served(_reconfigure, Who.CONTROLLER),
-    MessageType.REQUEST_RECONFIGURE_WITH_CONFIG: Served(_reconfigure, Who.CONTROLLER),
-    MessageType.REQUEST_SET_DEBUG_LEVEL: Served(_set_log_level, Who.CONTROLLER),
-    MessageType.REQUEST_SET_DEBUG_FLAGS: Served(_nothing_to_do, Who.CONTROLLER),  # FLURM logs by module, not by flag
-    MessageType.REQUEST_SHUTDOWN: Served(_shutdown, Who.CONTROLLER),
+ROUTES: dict[int, Route] = {
+    MessageType.REQUEST_PING: Route(_ping, RpcAccess.ANYBODY),
+    MessageType.REQUEST_NODE_REGISTRATION_STATUS: Route(_register, RpcAccess.CONTROLLER),
+    MessageType.REQUEST_HEALTH_CHECK: Route(_check_health, RpcAccess.CONTROLLER),
+    MessageType.REQUEST_REBOOT_NODES: Route(_reboot, RpcAccess.CONTROLLER),
+    MessageType.REQUEST_ACCT_GATHER_UPDATE: Route(_acknowledge, RpcAccess.CONTROLLER),
+    MessageType.REQUEST_LAUNCH_PROLOG: Route(launching.launch_prolog, RpcAccess.CONTROLLER, uses_spool=True),
+    MessageType.REQUEST_BATCH_JOB_LAUNCH: Route(launching.launch_batch, RpcAccess.CONTROLLER, uses_spool=True),
+    MessageType.REQUEST_LAUNCH_TASKS: Route(srun_launch.launch_tasks, RpcAccess.CREDENTIAL_HOLDER, uses_spool=True),
+    MessageType.REQUEST_FILE_BCAST: Route(bcast.handle_file_bcast, RpcAccess.CREDENTIAL_HOLDER, is_slow=True),
+    MessageType.REQUEST_FORWARD_DATA: Route(_forward_data, RpcAccess.OWNER),
+    MessageType.REQUEST_REATTACH_TASKS: Route(
+        attaching.attach, RpcAccess.OWNER, error_response=attaching.sattach_error_response
+    ),
+    MessageType.REQUEST_SIGNAL_TASKS: Route(interfering.signal_tasks, RpcAccess.OWNER),
+    MessageType.REQUEST_TERMINATE_TASKS: Route(interfering.signal_tasks, RpcAccess.OWNER),
+    MessageType.REQUEST_TERMINATE_JOB: Route(interfering.terminate, RpcAccess.CONTROLLER, uses_spool=True),
+    MessageType.REQUEST_KILL_TIMELIMIT: Route(interfering.terminate, RpcAccess.CONTROLLER, uses_spool=True),
+    MessageType.REQUEST_KILL_PREEMPTED: Route(interfering.terminate, RpcAccess.CONTROLLER, uses_spool=True),
+    MessageType.REQUEST_ABORT_JOB: Route(interfering.terminate, RpcAccess.CONTROLLER, uses_spool=True),
+    MessageType.REQUEST_SUSPEND_INT: Route(interfering.suspend, RpcAccess.CONTROLLER),
+    MessageType.REQUEST_UPDATE_JOB_MEM: Route(interfering.decline_memory_update, RpcAccess.CONTROLLER),
+    MessageType.REQUEST_JOB_NOTIFY: Route(interfering.notify, RpcAccess.OWNER),
+    # Checks the owner itself.
+    MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: Route(_forward_swait, RpcAccess.ANYBODY, is_slow=True),
+    MessageType.REQUEST_STEP_COMPLETE: Route(_forward_step_complete, RpcAccess.DAEMON, is_slow=True),
+    MessageType.REQUEST_JOB_STEP_CREATE: Route(_reject_stepmgr_request, RpcAccess.ANYBODY),
+    MessageType.REQUEST_HET_JOB_ALLOC_INFO: Route(_reject_stepmgr_request, RpcAccess.ANYBODY),
+    MessageType.REQUEST_JOB_SBCAST_CRED: Route(_reject_stepmgr_request, RpcAccess.ANYBODY),
+    MessageType.REQUEST_DAEMON_STATUS: Route(_daemon_status, RpcAccess.ANYBODY),
+    MessageType.REQUEST_JOB_STEP_STAT: Route(_step_stat, RpcAccess.OWNER, is_slow=True),
+    MessageType.REQUEST_JOB_STEP_PIDS: Route(_step_stat, RpcAccess.OWNER, is_slow=True),
+    MessageType.REQUEST_JOB_ID: Route(whose.job_of_process, RpcAccess.ANYBODY, is_slow=True),
+    # Only for the caller's own jobs.
+    MessageType.REQUEST_NETWORK_CALLERID: Route(whose.job_of_connection, RpcAccess.ANYBODY, is_slow=True),
+    MessageType.REQUEST_RECONFIGURE: Route(_reconfigure, RpcAccess.CONTROLLER),
+    MessageType.REQUEST_RECONFIGURE_WITH_CONFIG: Route(_reconfigure, RpcAccess.CONTROLLER),
+    MessageType.REQUEST_SET_DEBUG_LEVEL: Route(_set_log_level, RpcAccess.CONTROLLER),
+    # FLURM logs by module, not by flag.
+    MessageType.REQUEST_SET_DEBUG_FLAGS: Route(_acknowledge, RpcAccess.CONTROLLER),
+    MessageType.REQUEST_SHUTDOWN: Route(_shutdown, RpcAccess.CONTROLLER),
 }
-HOLDERS: dict[int, Callable[[Exchange, NodeSystem], int | None]] = {
-    MessageType.REQUEST_LAUNCH_TASKS: srun_launch.holder,
-    MessageType.REQUEST_FILE_BCAST: bcast.holder,
+CREDENTIAL_UID_GETTERS: dict[int, Callable[[RpcExchange, NodeSystem], int | None]] = {
+    MessageType.REQUEST_LAUNCH_TASKS: srun_launch.credential_uid,
+    MessageType.REQUEST_FILE_BCAST: bcast.credential_uid,
 }
-"""Whose credential a request carries, for those that their holder may make."""
+"""For requests authorized by a credential, the function that returns the credential's UID."""

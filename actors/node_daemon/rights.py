@@ -1,7 +1,7 @@
-"""Who may ask a node daemon for what.
+"""Authorization of requests to flurmd.
 
-Root, SlurmUser and the user that the daemon runs as may ask for everything: a controller is one of them. Others are
-refused with the numbers that slurmd 22.05 and 24.11 were seen to give.
+Root, SlurmUser and flurmd's own user may make any request; a controller runs as one of them. Other users are refused
+with the error codes observed from slurmd 22.05 and 24.11.
 """
 
 from __future__ import annotations
@@ -11,29 +11,35 @@ from collections.abc import Callable, Collection
 
 from protocol.errno import Errno
 
-__all__ = ["Who", "refusal"]
+__all__ = ["RpcAccess", "authorization_error"]
 
 
-class Who(enum.Enum):
-    """Who may make a request."""
+class RpcAccess(enum.Enum):
+    """The users who may make a type of request to flurmd."""
 
     CONTROLLER = "root, SlurmUser and the user that the daemon runs as"
     DAEMON = "the same, though it is no controller that asks"
     OWNER = "those, and the owner of the job that it is about"
-    HOLDER = "those, and the user for whom a controller has signed the launch credential that it carries"
+    CREDENTIAL_HOLDER = "those, and the user for whom a controller has signed the launch credential that it carries"
     ANYBODY = "whoever has a valid credential"
 
 
-def refusal(who: Who, uid: int, trusted_uids: Collection[int], owner_of_job: Callable[[], int | None]) -> Errno | None:
-    """The number that a request of `uid` is refused with, None where it may be made.
+def authorization_error(
+    access: RpcAccess, uid: int, trusted_uids: Collection[int], owner_of_job: Callable[[], int | None]
+) -> Errno | None:
+    """Return the error code that refuses a request from `uid`, or None if it is allowed.
 
-    `owner_of_job` is asked only where it matters; None: nothing of the job is here, or nobody has signed for one.
+    `owner_of_job` is called only if needed. It returns None for an unknown job or an invalid credential.
     """
-    if uid in trusted_uids or who is Who.ANYBODY:
+    if uid in trusted_uids or access is RpcAccess.ANYBODY:
         return None
-    if who in (Who.CONTROLLER, Who.DAEMON):
+    if access in (RpcAccess.CONTROLLER, RpcAccess.DAEMON):
         return Errno.ESLURM_USER_ID_MISSING
     owner = owner_of_job()
     if owner is None:
-        return Errno.ESLURMD_INVALID_JOB_CREDENTIAL if who is Who.HOLDER else Errno.ESLURM_INVALID_JOB_ID
+        return (
+            Errno.ESLURMD_INVALID_JOB_CREDENTIAL
+            if access is RpcAccess.CREDENTIAL_HOLDER
+            else Errno.ESLURM_INVALID_JOB_ID
+        )
     return None if owner == uid else Errno.ESLURM_USER_ID_MISSING

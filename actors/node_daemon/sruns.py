@@ -1,13 +1,13 @@
-"""Sruns: tells each srun whose tasks run here that they are launched, and how they have ended.
+"""The actor that notifies each srun of the launch and exit of its tasks on this node.
 
-Casts    TellSrun(told), LastWord(key)
-Infos    Told(key, outcome), from the telling threads; ("again", key)
-Effects  one message after the other to each srun, in threads: an srun that does not answer holds up nobody else, and of
-         a user no more than `OF_ONE_USER` have a thread; tells the steps process when an srun knows all
+Casts    NotifySrun(event), EndOfSrunEvents(key)
+Infos    SendResult(key, outcome), from the sending threads; ("again", key)
+Effects  sends each srun its messages in order, using up to `MAX_THREADS_PER_USER` threads per user so that a slow
+         srun delays no other; notifies the steps actor when an srun has received everything
 
-What an srun has heard is noted in the spool, so that it hears little twice after a restart of the daemon; it takes that
-without harm. Who closes its port is gone. Who is only silent, as an srun that was stopped, is told again for
-`PATIENCE_S`. Each sattach has a line of its own for the ends of tasks, for which neither an srun nor the step waits.
+Progress is recorded in the spool, so a restart of flurmd repeats few messages, and srun tolerates duplicates. An srun
+that refuses connections is gone. An unresponsive one, which may be stopped, is retried for `TIMEOUT_S`. Each sattach
+has its own queue of task exits, which delays neither srun nor the step.
 """
 
 from __future__ import annotations
@@ -23,39 +23,39 @@ import msgspec
 import structlog
 
 from actors.node_daemon import messages as m
-from actors.node_daemon.attaching import attached_to
+from actors.node_daemon.attaching import attached_clients
 from actors.node_daemon.environment import NodeEnvironment, NodeSystem
 from flurm.net import rpc
 from flurm.node import spool
-from flurm.node.spec import StepKey, TasksTold
+from flurm.node.spec import StepKey, TaskEvent
 from flurm.otp import GenServer, NoReply, Ok
-from flurm.threads import helper
+from flurm.threads import background_thread
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
 from protocol.messages.common import StepId
 from protocol.messages.launch import LaunchTasksResponse, TaskExit
 from protocol.schema import Record
 
-HEARD = "heard"
-"""Beside a step in the spool: the number of what its srun is to hear next."""
-OF_ONE_USER = 8
-PATIENCE_S = 600.0
-ATTACHED_PATIENCE_S = 60.0
-AGAIN_S = 5.0
+DELIVERED_FILE = "heard"
+"""The spool file that holds the number of the next event for a step's srun."""
+MAX_THREADS_PER_USER = 8
+TIMEOUT_S = 600.0
+SATTACH_TIMEOUT_S = 60.0
+RETRY_DELAY_S = 5.0
 
 log = structlog.get_logger(__name__)
 
 
-class Outcome(enum.Enum):
-    """What came of telling an srun something."""
+class SendOutcome(enum.Enum):
+    """The outcome of sending a task event to srun or sattach."""
 
-    HEARD = "heard"
-    SILENT = "silent"
+    DELIVERED = "heard"
+    UNRESPONSIVE = "silent"
     GONE = "gone"
 
 
 class Sattach(NamedTuple):
-    """One that has attached to a step."""
+    """The address of an sattach that is attached to a step."""
 
     step: StepKey
     host: str
@@ -63,51 +63,51 @@ class Sattach(NamedTuple):
 
     @property
     def name(self) -> str:
-        """For people."""
+        """A human-readable name with the step and the address."""
         return f"{self.step.name} to {self.host}:{self.port}"
 
 
-Listener = StepKey | Sattach
+Recipient = StepKey | Sattach
 """The srun of a step, or an sattach."""
 
 
-class Told(msgspec.Struct, frozen=True):
-    """An attempt to tell an srun the next thing is over."""
+class SendResult(msgspec.Struct, frozen=True):
+    """The result of one attempt to send a recipient its next task event."""
 
-    key: Listener
-    outcome: Outcome
+    key: Recipient
+    outcome: SendOutcome
 
 
-class Line(msgspec.Struct):
-    """What one srun is still to be told; `srun` says where it is (see flurm.node.srun_plan)."""
+class EventQueue(msgspec.Struct):
+    """The task events still to be sent to one srun or sattach, whose address is in `srun`."""
 
     srun: dict[str, Any]
     uid: int
-    next: int
-    waiting: deque[TasksTold] = msgspec.field(default_factory=deque)
-    is_being_told: bool = False
-    is_over: bool = False
+    next_number: int
+    waiting: deque[TaskEvent] = msgspec.field(default_factory=deque)
+    is_sending: bool = False
+    is_complete: bool = False
     is_gone: bool = False
     silent_since_s: float | None = None
-    is_attached: bool = False
-    passed_on: int = 0
-    """The number of what those who have attached are to hear next."""
+    is_sattach: bool = False
+    next_for_sattach: int = 0
+    """The number of the next event to copy to sattach clients."""
 
     @property
-    def share(self) -> tuple[int, bool]:
-        """Whose threads tell it: a user's sattaches take none from his sruns."""
-        return self.uid, self.is_attached
+    def quota_key(self) -> tuple[int, bool]:
+        """The key of the thread quota for this queue. A user's sruns and sattaches have separate quotas."""
+        return self.uid, self.is_sattach
 
 
 class State(msgspec.Struct):
-    """The line to each srun, and how many threads tell those of each user."""
+    """Each recipient's event queue, and the number of sending threads per quota key."""
 
-    lines: dict[Listener, Line] = msgspec.field(default_factory=dict)
-    under_way: Counter[tuple[int, bool]] = msgspec.field(default_factory=Counter)
+    queues: dict[Recipient, EventQueue] = msgspec.field(default_factory=dict)
+    active_threads: Counter[tuple[int, bool]] = msgspec.field(default_factory=Counter)
 
 
-class Sruns(GenServer[NodeEnvironment]):
-    """Tells sruns of their tasks."""
+class SrunNotifier(GenServer[NodeEnvironment]):
+    """The actor that sends task launch and exit events to srun and sattach."""
 
     vsn = 1
 
@@ -115,102 +115,109 @@ class Sruns(GenServer[NodeEnvironment]):
         return Ok(State(), continue_="ask")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
-        self.cast(m.STEPS, m.RetellSruns())
+        self.cast(m.STEPS, m.ResendSrunEvents())
         return NoReply(state)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
         match message:
-            case m.TellSrun(told):
-                line = self._line(told.key, state)
-                if not line.is_gone and told.number == line.next + len(line.waiting):
-                    line.waiting.append(told)
-                self._go_on(told.key, state)
-                if told.number >= line.passed_on:
-                    line.passed_on = told.number + 1
-                    self._pass_on(told, state)
-            case m.LastWord(key):
-                self._line(key, state).is_over = True
-                self._go_on(key, state)
+            case m.NotifySrun(event):
+                queue = self._get_queue(event.key, state)
+                if not queue.is_gone and event.number == queue.next_number + len(queue.waiting):
+                    queue.waiting.append(event)
+                self._send_next(event.key, state)
+                if event.number >= queue.next_for_sattach:
+                    queue.next_for_sattach = event.number + 1
+                    self._notify_sattaches(event, state)
+            case m.EndOfSrunEvents(key):
+                self._get_queue(key, state).is_complete = True
+                self._send_next(key, state)
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
         match message:
-            case Told():
-                self._told(message, state)
-            case ("again", key) if key in state.lines:
-                state.lines[key].is_being_told = False
-                self._go_on(key, state)
+            case SendResult():
+                self._on_send_result(message, state)
+            case ("again", key) if key in state.queues:
+                state.queues[key].is_sending = False
+                self._send_next(key, state)
         return NoReply(state)
 
     def format_status(self, state: State) -> Any:
-        return {"waiting": {key.name: len(line.waiting) for key, line in state.lines.items()}}
+        return {"waiting": {key.name: len(queue.waiting) for key, queue in state.queues.items()}}
 
-    def _line(self, key: StepKey, state: State) -> Line:
-        if key not in state.lines:
+    def _get_queue(self, key: StepKey, state: State) -> EventQueue:
+        """Return the event queue for a step's srun, creating it from the spool if needed."""
+        if key not in state.queues:
             directory = Path(self.system.env.settings.spool_dir) / key.name
             plan = spool.read_record(directory, spool.PLAN) or {}
-            heard = spool.read_record(directory, HEARD) or {}
-            state.lines[key] = Line(plan.get("srun", {}), plan.get("uid", 0), heard.get("next", 0))
-        return state.lines[key]
+            delivered = spool.read_record(directory, DELIVERED_FILE) or {}
+            state.queues[key] = EventQueue(plan.get("srun", {}), plan.get("uid", 0), delivered.get("next", 0))
+        return state.queues[key]
 
-    def _pass_on(self, told: TasksTold, state: State) -> None:
-        """Have those who have attached told that tasks have ended."""
-        directory = Path(self.system.env.settings.spool_dir) / told.key.name
-        for who in attached_to(directory) if told.wait_status is not None else ():
-            key = Sattach(told.key, who["host"], who["resp_port"])
-            state.lines.setdefault(key, Line(who, who["uid"], 0, is_over=True, is_attached=True)).waiting.append(told)
-            self._go_on(key, state)
+    def _notify_sattaches(self, event: TaskEvent, state: State) -> None:
+        """Queue a task exit event for every sattach that is attached to the step."""
+        directory = Path(self.system.env.settings.spool_dir) / event.key.name
+        for client in attached_clients(directory) if event.wait_status is not None else ():
+            key = Sattach(event.key, client["host"], client["resp_port"])
+            state.queues.setdefault(
+                key, EventQueue(client, client["uid"], 0, is_complete=True, is_sattach=True)
+            ).waiting.append(event)
+            self._send_next(key, state)
 
-    def _go_on(self, key: Listener, state: State) -> None:
-        """Tell an srun the next thing, where there is one and its user has room."""
-        line = state.lines[key]
-        if line.is_being_told:
+    def _send_next(self, key: Recipient, state: State) -> None:
+        """Start sending a recipient's next event if the user's quota allows, or remove a finished queue."""
+        queue = state.queues[key]
+        if queue.is_sending:
             return
-        if not line.waiting:
-            if line.is_over:
-                del state.lines[key]
+        if not queue.waiting:
+            if queue.is_complete:
+                del state.queues[key]
                 if not isinstance(key, Sattach):
-                    self.cast(m.STEPS, m.SrunKnows(key))
-        elif state.under_way[line.share] < OF_ONE_USER:
-            line.is_being_told = True
-            state.under_way[line.share] += 1
-            told, srun, uid, system, pid = line.waiting[0], line.srun, line.uid, self.system, self.pid
-            helper("sends task status to srun", lambda: system.info(pid, _tell(key, told, srun, uid, system))).start()
+                    self.cast(m.STEPS, m.SrunEventsDelivered(key))
+        elif state.active_threads[queue.quota_key] < MAX_THREADS_PER_USER:
+            queue.is_sending = True
+            state.active_threads[queue.quota_key] += 1
+            event, srun, uid, system, pid = queue.waiting[0], queue.srun, queue.uid, self.system, self.pid
+            background_thread(
+                "sends task status to srun", lambda: system.info(pid, _deliver(key, event, srun, uid, system))
+            ).start()
 
-    def _told(self, told: Told, state: State) -> None:
-        """Go on with the next thing, or with the same later where srun is silent."""
-        line = state.lines[told.key]
-        state.under_way[line.share] -= 1
-        now_s, patience_s = time.monotonic(), ATTACHED_PATIENCE_S if line.is_attached else PATIENCE_S
-        line.silent_since_s = (line.silent_since_s or now_s) if told.outcome is Outcome.SILENT else None
-        if line.silent_since_s is not None and now_s < line.silent_since_s + patience_s:
-            self.send_after(AGAIN_S, ("again", told.key))
-        elif told.outcome is Outcome.HEARD:
-            line.waiting.popleft()
-            line.next, line.is_being_told = line.next + 1, False
+    def _on_send_result(self, result: SendResult, state: State) -> None:
+        """Advance the queue after a delivery, retry later if the recipient is unresponsive, or give up."""
+        queue = state.queues[result.key]
+        state.active_threads[queue.quota_key] -= 1
+        now_s, timeout_s = time.monotonic(), SATTACH_TIMEOUT_S if queue.is_sattach else TIMEOUT_S
+        queue.silent_since_s = (queue.silent_since_s or now_s) if result.outcome is SendOutcome.UNRESPONSIVE else None
+        if queue.silent_since_s is not None and now_s < queue.silent_since_s + timeout_s:
+            self.send_after(RETRY_DELAY_S, ("again", result.key))
+        elif result.outcome is SendOutcome.DELIVERED:
+            queue.waiting.popleft()
+            queue.next_number, queue.is_sending = queue.next_number + 1, False
         else:
-            line.waiting.clear()
-            line.is_gone, line.is_being_told = True, False
-        for key in [key for key, other in state.lines.items() if other.share == line.share]:
-            self._go_on(key, state)
+            queue.waiting.clear()
+            queue.is_gone, queue.is_sending = True, False
+        for key in [key for key, other in state.queues.items() if other.quota_key == queue.quota_key]:
+            self._send_next(key, state)
 
 
-def _tell(key: Listener, told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem) -> Told:
-    """Tell an srun or an sattach something, once; runs in a thread."""
-    if isinstance(key, Sattach):  # it gives up soon after the step's end, so each attempt has all of the time
-        return Told(key, _send(told, srun, uid, system, None))
-    outcome = _send(told, srun, uid, system, system.env.settings.connect_s)
-    if outcome is Outcome.HEARD:
+def _deliver(key: Recipient, event: TaskEvent, srun: dict[str, Any], uid: int, system: NodeSystem) -> SendResult:
+    """Send one event to srun or sattach and record srun's progress in the spool. Runs in a thread."""
+    if isinstance(key, Sattach):  # sattach exits soon after the step ends, so each attempt gets the full timeout.
+        return SendResult(key, _send(event, srun, uid, system, None))
+    outcome = _send(event, srun, uid, system, system.env.settings.connect_s)
+    if outcome is SendOutcome.DELIVERED:
         with contextlib.suppress(OSError):
-            spool.write_record(Path(system.env.settings.spool_dir) / key.name, HEARD, {"next": told.number + 1})
-    return Told(key, outcome)
+            spool.write_record(
+                Path(system.env.settings.spool_dir) / key.name, DELIVERED_FILE, {"next": event.number + 1}
+            )
+    return SendResult(key, outcome)
 
 
-def _send(told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem, connect_s: float | None) -> Outcome:
+def _send(event: TaskEvent, srun: dict[str, Any], uid: int, system: NodeSystem, connect_s: float | None) -> SendOutcome:
     if not srun.get("resp_port"):
-        return Outcome.GONE
+        return SendOutcome.GONE
     settings = system.env.settings
-    msg_type, record = _message(told, settings.node_name)
+    msg_type, record = _build_message(event, settings.node_name)
     try:
         rpc.call(
             (srun["host"], srun["resp_port"]),
@@ -222,28 +229,29 @@ def _send(told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem, c
             timeout_s=settings.message_timeout_s,
             connect_s=connect_s,
         )
-    except rpc.NoAnswer:
-        pass  # it has taken the message
-    except (rpc.Unreachable, ProtocolError, KeyError) as error:
-        log.info("cannot send task status to srun", step=told.key.name, reason=str(error))
+    except rpc.NoResponseError:
+        pass  # The message was received.
+    except (rpc.UnreachableError, ProtocolError, KeyError) as error:
+        log.info("cannot send task status to srun", step=event.key.name, reason=str(error))
         is_gone = isinstance(error.__cause__, ConnectionRefusedError) or isinstance(error, KeyError)
-        return Outcome.GONE if is_gone else Outcome.SILENT
-    return Outcome.HEARD
+        return SendOutcome.GONE if is_gone else SendOutcome.UNRESPONSIVE
+    return SendOutcome.DELIVERED
 
 
-def _message(told: TasksTold, node_name: str) -> tuple[int, Record]:
-    step = StepId(job_id=told.key.job_id, step_id=told.key.step_id, step_het_comp=told.key.part)
-    if told.wait_status is not None:
+def _build_message(event: TaskEvent, node_name: str) -> tuple[int, Record]:
+    """Return (message type, body) of the task exit or launch response for an event."""
+    step = StepId(job_id=event.key.job_id, step_id=event.key.step_id, step_het_comp=event.key.component)
+    if event.wait_status is not None:
         ended = TaskExit(
-            return_code=told.wait_status, num_tasks=len(told.ids), task_id_list=list(told.ids), step_id=step
+            return_code=event.wait_status, num_tasks=len(event.ids), task_id_list=list(event.ids), step_id=step
         )
         return MessageType.MESSAGE_TASK_EXIT, ended
     launched = LaunchTasksResponse(
         step_id=step,
-        return_code=told.rc,
+        return_code=event.rc,
         node_name=node_name,
-        count_of_pids=len(told.ids),
-        local_pids=list(told.pids) or [0] * len(told.ids),
-        task_ids=list(told.ids),
+        count_of_pids=len(event.ids),
+        local_pids=list(event.pids) or [0] * len(event.ids),
+        task_ids=list(event.ids),
     )
     return MessageType.RESPONSE_LAUNCH_TASKS, launched

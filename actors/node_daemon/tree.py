@@ -1,8 +1,8 @@
-"""A step's end on its way up slurmd's tree (`flurm.core.jobs.step_tree`), where the controller is a slurmctld.
+"""Reporting of step completions up slurmd's tree (`flurm.core.jobs.step_tree`) under slurmctld.
 
-FLURM's controller tells a slurmd that waits for a flurmd below it; slurmctld does not. There this node tells the one
-above, as slurmd does, and hands on to it what those below say. Above the root is the node that manages the job's steps,
-where one does. Who they are, this node knows from the launch and until it is restarted.
+FLURM's controller notifies a slurmd that is waiting for a flurmd below it, but slurmctld does not. Under slurmctld,
+this node therefore reports to its parent, as slurmd does, and forwards its children's reports. The root's parent is the
+job's stepmgr node, if there is one. The tree is learned from the launch and lost when flurmd restarts.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from actors.node_daemon.controllers import Address, Controllers, return_code
-from actors.node_daemon.settings import Settings
-from flurm.core.jobs.step_tree import WIDTH, branches
+from actors.node_daemon.controllers import Address, ControllerClient, return_code
+from actors.node_daemon.settings import FlurmdSettings
+from flurm.core.jobs.step_tree import WIDTH, subtrees_containing
 from flurm.net import rpc
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType
@@ -24,73 +24,78 @@ from protocol.errors import ProtocolError
 from protocol.messages.common import StepId
 from protocol.messages.steps import StepComplete
 
-__all__ = ["PATIENCE_S", "Tree"]
+__all__ = ["PARENT_TIMEOUT_S", "StepCompletionTree"]
 
-REMEMBERED = 4096
-PATIENCE_S = 4.0
-"""For the node above, at which the step may not have arrived yet."""
-AGAIN_S = 0.1
+MAX_STEPS = 4096
+PARENT_TIMEOUT_S = 4.0
+"""How long to retry the parent node, which may not have received the step yet."""
+RETRY_DELAY_S = 0.1
 
 
-class _Place(NamedTuple):
+class _TreePosition(NamedTuple):
+    """This node's parent in one step's completion tree, and the protocol version to use with it."""
+
     step: StepId
     version: int
-    above: Address | None
-    """None where that is the controller, or has no address."""
-    is_manager: bool
+    parent: Address | None
+    """None if the parent is the controller or has no known address."""
+    parent_is_stepmgr: bool
 
 
-class Tree:
-    """This node's places in the trees of its latest steps. Safe for many threads."""
+class StepCompletionTree:
+    """This node's positions in the completion trees of its recent steps. Thread-safe."""
 
-    def __init__(self, controllers: Controllers, signer: FrameSigner) -> None:
+    def __init__(self, controllers: ControllerClient, signer: FrameSigner) -> None:
         self._controllers, self._signer = controllers, signer
         self._lock = threading.Lock()
-        self._places: OrderedDict[tuple[int, int, int], _Place] = OrderedDict()
+        self._positions: OrderedDict[tuple[int, int, int], _TreePosition] = OrderedDict()
 
-    def join(
-        self, step: StepId, nodes: list[str], version: int, settings: Settings, manager: str | None = None
+    def add_step(
+        self, step: StepId, nodes: list[str], version: int, settings: FlurmdSettings, stepmgr: str | None = None
     ) -> None:
-        """A step on these nodes is launched here, in a version that all of them read."""
+        """Record this node's parent for a newly launched step. All of its nodes understand `version`."""
         if (
-            (len(nodes) < WIDTH and not manager)
+            (len(nodes) < WIDTH and not stepmgr)
             or settings.node_name not in nodes
             or not self._controllers.is_slurmctld
         ):
             return
-        parents = [nodes[each.parent] for each in branches(nodes.index(settings.node_name), len(nodes))]
-        above = settings.node_addresses.get(parents[-1] if parents else manager or "")
+        parents = [nodes[branch.parent] for branch in subtrees_containing(nodes.index(settings.node_name), len(nodes))]
+        parent = settings.node_addresses.get(parents[-1] if parents else stepmgr or "")
         with self._lock:
-            self._places[_key(step)] = _Place(step, version, above, is_manager=not parents)
-            if len(self._places) > REMEMBERED:
-                self._places.popitem(last=False)
+            self._positions[_key(step)] = _TreePosition(step, version, parent, parent_is_stepmgr=not parents)
+            if len(self._positions) > MAX_STEPS:
+                self._positions.popitem(last=False)
 
-    def is_early(self, ended: StepComplete) -> bool:
-        """Whether a node below has told its end before the step has arrived here."""
-        return self._controllers.is_slurmctld and _key(ended.step_id) not in self._places
+    def is_early(self, completion: StepComplete) -> bool:
+        """Return whether a child node reported a step's completion before the step arrived here."""
+        return self._controllers.is_slurmctld and _key(completion.step_id) not in self._positions
 
-    def tell_above(self, ended: StepComplete, patience_s: float = 0.0) -> bool | None:
-        """Whether the node above has taken it; None where there is none, and it is for the controller."""
-        place = self._places.get(_key(ended.step_id))
-        if place is None or place.above is None or not self._controllers.is_slurmctld:
+    def report_to_parent(self, completion: StepComplete, timeout_s: float = 0.0) -> bool | None:
+        """Send a step completion to the parent node and return whether it was accepted.
+
+        Return None if there is no parent, in which case the completion goes to the controller.
+        """
+        position = self._positions.get(_key(completion.step_id))
+        if position is None or position.parent is None or not self._controllers.is_slurmctld:
             return None
-        record = msgspec.structs.replace(ended, step_id=place.step, send_to_stepmgr=place.is_manager)
-        give_up_s = time.monotonic() + patience_s
-        while not self._is_taken(record, place.above, place.version):
-            if time.monotonic() >= give_up_s:
+        record = msgspec.structs.replace(completion, step_id=position.step, send_to_stepmgr=position.parent_is_stepmgr)
+        deadline_s = time.monotonic() + timeout_s
+        while not self._try_send(record, position.parent, position.version):
+            if time.monotonic() >= deadline_s:
                 return False
-            time.sleep(AGAIN_S)
+            time.sleep(RETRY_DELAY_S)
         return True
 
-    def _is_taken(self, record: StepComplete, above: Address, version: int) -> bool:
+    def _try_send(self, record: StepComplete, parent: Address, version: int) -> bool:
         try:
-            answer = rpc.call(
-                above, MessageType.REQUEST_STEP_COMPLETE, self._controllers.pad_usage(record),
+            response = rpc.call(
+                parent, MessageType.REQUEST_STEP_COMPLETE, self._controllers.pad_usage(record),
                 version=version, signer=self._signer, timeout_s=self._controllers.timeout_s,
             )  # fmt: skip
-        except (rpc.Unreachable, ProtocolError):
+        except (rpc.UnreachableError, ProtocolError):
             return False
-        return return_code(answer) == 0
+        return return_code(response) == 0
 
 
 def _key(step: StepId) -> tuple[int, int, int]:

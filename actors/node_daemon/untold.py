@@ -1,10 +1,10 @@
-"""What the sruns of steps here are still to know: kept until `flurmd_sruns` has told them.
+"""Task events for sruns, kept by the steps actor until the srun notifier has delivered them.
 
-That the last tasks of a node have ended srun hears once the controller knows that the step has, or soon after: whoever
-runs one srun after the other is to find the job's CPUs free.
+The exit of a node's last tasks is withheld until the controller knows that the step has ended, or for a short time. A
+following srun then finds the job's CPUs free.
 
-Mostly a step's manager says what srun is to hear. Where there is none, or it died, that is made up here: no srun waits
-for tasks that nobody will tell of any more.
+Events normally come from the stepd. If it never started or has died, they are synthesised here so that srun does not
+wait forever.
 """
 
 from __future__ import annotations
@@ -17,114 +17,127 @@ from typing import Any
 from actors.node_daemon import messages as m
 from flurm.node import spool
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
-from flurm.node.spec import StepEnded, StepFailedToStart, StepKey, TasksTold
+from flurm.node.spec import StepEnded, StepFailedToStart, StepKey, TaskEvent
 from flurm.otp import Sender
 from protocol.errno import Errno
 
-__all__ = ["Untold"]
+__all__ = ["PendingSrunEvents"]
 
 _PROLOG_FAILED = (Errno.ESLURMD_PROLOG_FAILED & 0xFF) << 8
 
 
-class Untold:
-    """For the steps process alone: `cast` sends to others, `reply` answers a launch that has waited."""
+class PendingSrunEvents:
+    """The undelivered task events and deferred launch replies of this node's srun steps.
+
+    Used only by the steps actor. `cast` sends to other actors, and `reply` answers a deferred launch call.
+    """
 
     def __init__(self, spool_dir: str, cast: Callable[[str, Any], None], reply: Callable[[Sender, int], None]) -> None:
         self._spool_dir = Path(spool_dir)
         self._cast = cast
         self._reply = reply
-        self._told: dict[StepKey, list[TasksTold]] = {}
+        self._events: dict[StepKey, list[TaskEvent]] = {}
         self._waiting: dict[StepKey, Sender] = {}
-        self._answered: set[StepKey] = set()
+        self._failed_in_reply: set[StepKey] = set()
         self._held: set[StepKey] = set()
-        """Steps that have ended, as their controller does not know yet."""
+        """Finished steps whose last events are withheld until the controller knows."""
 
     def __contains__(self, key: StepKey) -> bool:
-        return key in self._told
+        return key in self._events
 
-    def living(self, key: StepKey) -> dict[int, int]:
-        """The process of each task of a step that was launched and has not ended."""
-        told = self._told.get(key, [])
-        ended = {task for each in told if each.wait_status is not None for task in each.ids}
-        return {task: pid for each in told for task, pid in zip(each.ids, each.pids, strict=False) if task not in ended}
+    def running_tasks(self, key: StepKey) -> dict[int, int]:
+        """Return the PID of each launched task of a step that has not exited, by task ID."""
+        events = self._events.get(key, [])
+        ended = {task for task_event in events if task_event.wait_status is not None for task in task_event.ids}
+        return {
+            task: pid
+            for task_event in events
+            for task, pid in zip(task_event.ids, task_event.pids, strict=False)
+            if task not in ended
+        }
 
-    def wait(self, key: StepKey, sender: Sender) -> None:
-        """This launch is answered once the prolog of its job is over, or has proved to be a long one."""
+    def defer_launch_reply(self, key: StepKey, sender: Sender) -> None:
+        """Hold the reply to a launch until the job's prolog finishes or takes too long."""
         self._waiting[key] = sender
 
-    def is_waiting(self, key: StepKey) -> bool:
-        """Whether its launch has no answer yet."""
+    def is_reply_pending(self, key: StepKey) -> bool:
+        """Return whether a step's launch has not been answered yet."""
         return key in self._waiting
 
-    def answer(self, key: StepKey, rc: int) -> None:
-        """Answer it. srun needs no message then where its tasks are not launched."""
+    def reply_to_launch(self, key: StepKey, rc: int) -> None:
+        """Send a deferred launch reply, if one is pending. After an error reply, srun needs no task events."""
         sender = self._waiting.pop(key, None)
         if sender is not None:
             self._reply(sender, rc)
             if rc:
-                self._answered.add(key)
+                self._failed_in_reply.add(key)
 
-    def tells_of(self, key: StepKey, rc: int) -> bool:
-        """Whether that is why a step was not launched whose launch was answered with yes."""
-        return any(each.rc == rc for each in self._told.get(key, ()))
+    def has_launch_error(self, key: StepKey, rc: int) -> bool:
+        """Return whether a task event reports this error for a launch that was first answered with success."""
+        return any(task_event.rc == rc for task_event in self._events.get(key, ()))
 
-    def tell(self, told: TasksTold) -> None:
-        """Have srun told something."""
-        self._told.setdefault(told.key, []).append(told)
-        if told.is_last:
-            self._held.add(told.key)
+    def add(self, event: TaskEvent) -> None:
+        """Store a task event and pass it to the srun notifier, withholding the exit of the last tasks."""
+        self._events.setdefault(event.key, []).append(event)
+        if event.is_last:
+            self._held.add(event.key)
         else:
-            self._cast(m.SRUNS, m.TellSrun(told))
+            self._cast(m.SRUNS, m.NotifySrun(event))
 
-    def end(self, event: StepEnded | StepFailedToStart, told: Collection[TasksTold] = ()) -> None:
-        """A step is over, and nothing follows; `told` is what a manager left behind that was not heard to the end."""
+    def on_step_ended(self, event: StepEnded | StepFailedToStart, recovered: Collection[TaskEvent] = ()) -> None:
+        """Finish a step's events, synthesising those for tasks that never launched or were lost.
+
+        `recovered` holds the events that the stepd left in the spool.
+        """
         key = event.key
-        for each in told:
-            self.tell(each)
-        known = self._told.setdefault(key, [])
-        if key in self._answered:
-            self._answered.discard(key)
+        for task_event in recovered:
+            self.add(task_event)
+        known = self._events.setdefault(key, [])
+        if key in self._failed_in_reply:
+            self._failed_in_reply.discard(key)
         elif not known:
-            self._tell_never_launched(event)
+            self._add_launch_failure_events(event)
         elif isinstance(event, StepEnded) and event.lost:
-            ended = {task for each in known if each.wait_status is not None for task in each.ids}
-            if rest := tuple(task for task in self._tasks_of(key) if task not in ended):
-                self.tell(TasksTold(key=key, number=len(known), ids=rest, wait_status=int(signal.SIGKILL)))
+            ended = {task for task_event in known if task_event.wait_status is not None for task in task_event.ids}
+            if remaining := tuple(task for task in self._task_ids(key) if task not in ended):
+                self.add(TaskEvent(key=key, number=len(known), ids=remaining, wait_status=int(signal.SIGKILL)))
         if key not in self._held:
-            self._cast(m.SRUNS, m.LastWord(key))
+            self._cast(m.SRUNS, m.EndOfSrunEvents(key))
 
     def release(self, key: StepKey) -> None:
-        """The controller knows that a step has ended, or has had the time to: srun hears it too."""
+        """Send a step's withheld events, once the controller has acknowledged its end or the wait has expired."""
         if key in self._held:
             self._held.discard(key)
-            self._tell_all(key, is_over=True)
+            self._send_events(key, is_complete=True)
 
-    def tell_again(self, running: Collection[StepKey]) -> None:
-        """Who tells sruns has started anew and knows nothing."""
-        for key in self._told:
-            self._tell_all(key, is_over=key not in running and key not in self._held)
+    def resend_all(self, running: Collection[StepKey]) -> None:
+        """Pass all stored events to a restarted srun notifier."""
+        for key in self._events:
+            self._send_events(key, is_complete=key not in running and key not in self._held)
 
-    def forget(self, key: StepKey) -> None:
-        """The srun of a step knows all."""
-        self._told.pop(key, None)
+    def discard(self, key: StepKey) -> None:
+        """Drop the events of a step after srun has received them all."""
+        self._events.pop(key, None)
 
-    def _tell_never_launched(self, event: StepEnded | StepFailedToStart) -> None:
-        """Slurm's srun takes its exit status from the ends of tasks alone, and leaves with 0 at the news that they were
-        not launched. So it hears first that they have ended, and then why. After a prolog that has failed their status
-        is that of an srun whose launch is refused for it."""
-        key, ids = event.key, self._tasks_of(event.key)
+    def _add_launch_failure_events(self, event: StepEnded | StepFailedToStart) -> None:
+        """Add an exit event and then a launch failure event for tasks that never launched.
+
+        Slurm's srun takes its exit status only from task exits, and exits with 0 on a launch failure alone. After a
+        failed prolog, the status matches that of an srun whose launch was refused for that reason.
+        """
+        key, ids = event.key, self._task_ids(event.key)
         status = _PROLOG_FAILED if event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED else event.wait_status or 1 << 8
-        self.tell(TasksTold(key=key, number=0, ids=ids, wait_status=status))
-        self.tell(TasksTold(key=key, number=1, ids=ids, rc=event.slurm_rc or ESLURMD_FORK_FAILED))
+        self.add(TaskEvent(key=key, number=0, ids=ids, wait_status=status))
+        self.add(TaskEvent(key=key, number=1, ids=ids, rc=event.slurm_rc or ESLURMD_FORK_FAILED))
 
-    def _tell_all(self, key: StepKey, *, is_over: bool) -> None:
-        """Tell everything, whatever srun has heard of it; the end only where that is due."""
-        for told in self._told.get(key, ()):
-            if is_over or not told.is_last:
-                self._cast(m.SRUNS, m.TellSrun(told))
-        if is_over:
-            self._cast(m.SRUNS, m.LastWord(key))
+    def _send_events(self, key: StepKey, *, is_complete: bool) -> None:
+        """Pass all of a step's events to the notifier, including the final ones only if `is_complete`."""
+        for event in self._events.get(key, ()):
+            if is_complete or not event.is_last:
+                self._cast(m.SRUNS, m.NotifySrun(event))
+        if is_complete:
+            self._cast(m.SRUNS, m.EndOfSrunEvents(key))
 
-    def _tasks_of(self, key: StepKey) -> tuple[int, ...]:
+    def _task_ids(self, key: StepKey) -> tuple[int, ...]:
         plan = spool.read_record(self._spool_dir / key.name, spool.PLAN) or {}
         return tuple(task["id"] for task in plan.get("tasks", ()))

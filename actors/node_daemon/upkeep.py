@@ -1,4 +1,4 @@
-"""What a site has done to the node itself: HealthCheckProgram and RebootProgram. Each runs in a thread of its own."""
+"""Execution of HealthCheckProgram and RebootProgram, each in its own thread."""
 
 from __future__ import annotations
 
@@ -10,58 +10,62 @@ from functools import partial
 
 import structlog
 
-from actors.node_daemon.settings import Settings
+from actors.node_daemon.settings import FlurmdSettings
 from flurm.node.programs import health_environment
-from flurm.node.run_program import run_one
-from flurm.threads import helper
+from flurm.node.run_program import run_site_program
+from flurm.threads import background_thread
 
 log = structlog.get_logger(__name__)
 
 
-class Upkeep:
-    """`settings` gives what is configured now; all methods may be called from any thread."""
+class NodeMaintenance:
+    """The thread-safe runner of HealthCheckProgram and RebootProgram. `settings` returns current settings."""
 
-    def __init__(self, settings: Callable[[], Settings]) -> None:
+    def __init__(self, settings: Callable[[], FlurmdSettings]) -> None:
         self._settings = settings
         self._checking = threading.Lock()
 
-    def check_health(self) -> None:
-        """Run the HealthCheckProgram, unless it runs, and return at once."""
+    def start_health_check(self) -> None:
+        """Start HealthCheckProgram in the background, unless it is unset or already running."""
         if self._settings().programs.health_check:
-            helper("runs the health check", self.check_health_now).start()
+            background_thread("runs the health check", self.run_health_check).start()
 
-    def check_health_now(self) -> None:
-        """Run the HealthCheckProgram to its end, unless there is none or it runs. What it finds it must act upon
-        itself; that it failed is only logged."""
+    def run_health_check(self) -> None:
+        """Run HealthCheckProgram and wait for it, unless it is unset or already running.
+
+        A failure is only logged. The program must act on its own findings.
+        """
         settings = self._settings()
         programs = settings.programs
         if not programs.health_check or not self._checking.acquire(blocking=False):
             return
         try:
             environment = health_environment(settings.node_name)
-            failure = run_one([programs.health_check], environment, programs.health_check_timeout_s)
+            failure = run_site_program([programs.health_check], environment, programs.health_check_timeout_s)
         finally:
             self._checking.release()
         if failure is not None:
             log.error("node health check failed (HealthCheckProgram)", reason=failure)
 
     def reboot(self, features: str) -> None:
-        """Start the RebootProgram, with the daemon's own environment and the features wanted afterwards, if any."""
+        """Start RebootProgram with flurmd's environment, passing any features requested for the next boot."""
         programs = self._settings().programs
         if not programs.reboot:
             log.error("cannot reboot the node: RebootProgram is not set")
             return
         log.info("reboot requested; running RebootProgram", program=programs.reboot, features=features)
-        helper("reboots the node", partial(_reboot, programs.reboot, features, programs.slurm_conf)).start()
+        background_thread(
+            "reboots the node", partial(_run_reboot_program, programs.reboot, features, programs.slurm_conf)
+        ).start()
 
 
-def _reboot(program: str, features: str, slurm_conf: str) -> None:
+def _run_reboot_program(program: str, features: str, slurm_conf: str) -> None:
     environment = os.environ | ({"SLURM_CONF": slurm_conf} if slurm_conf else {})
-    is_a_line = " " in program and not os.path.lexists(program)  # as "/sbin/shutdown -r now"
-    words = ["/bin/sh", "-c", f'{program} "$@"' if features else program, "sh"] if is_a_line else [program]
+    is_shell_command = " " in program and not os.path.lexists(program)  # For example, "/sbin/shutdown -r now".
+    argv = ["/bin/sh", "-c", f'{program} "$@"' if features else program, "sh"] if is_shell_command else [program]
     try:
-        done = subprocess.run(
-            [*words, features] if features else words,
+        result = subprocess.run(
+            [*argv, features] if features else argv,
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
@@ -71,5 +75,5 @@ def _reboot(program: str, features: str, slurm_conf: str) -> None:
     except OSError as error:
         log.error("RebootProgram cannot be executed", program=program, reason=error.strerror)
         return
-    if done.returncode:
-        log.error("RebootProgram failed", program=program, status=done.returncode)
+    if result.returncode:
+        log.error("RebootProgram failed", program=program, status=result.returncode)

@@ -1,1 +1,4 @@
-"""Programs that the controller runs around jobs: a process that keeps them, and who tells it what to run."""
+"""Runs site scripts for the controller in a separate process, like Slurm's slurmscriptd.
+
+Start with `runner`, the controller's side, and `scriptd`, the process that runs the scripts.
+"""

@@ -1,4 +1,4 @@
-"""A call of burst_buffer.lua as an order to the keeper, and what its process (`buffer_call.py`) has answered."""
+"""Builds script runner requests for burst_buffer.lua calls, and parses the results of `buffer_call.py`."""
 
 from __future__ import annotations
 
@@ -12,33 +12,33 @@ from typing import Any
 
 import structlog
 
-from actors.programs.trusted import check_writers
-from flurm.bridge.buffers.calls import Answered, Asked
+from actors.programs.trusted import check_script_permissions
+from flurm.bridge.buffers.calls import ScriptCall, ScriptResult
 from flurm.bridge.jobs.hooks import CONSTANTS
 from flurm.bridge.lua import SLURM_TABLE
-from flurm.config.burst_buffer import script_of, terms_of
+from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
 from flurm.core.records.buffers import PLUGIN
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.statuses import exit_parts
-from flurm.extras import lacking
+from flurm.core.records.statuses import split_wait_status
+from flurm.extras import missing_extra_message
 from flurm.interpreter import interpreter_environment
 
-__all__ = ["answered", "check", "order_of"]
+__all__ = ["build_run_request", "check_burst_buffer_config", "parse_call_result"]
 
-_CALLER = Path(__file__).with_name("buffer_call.py")
+_CALL_SCRIPT = Path(__file__).with_name("buffer_call.py")
 
 log = structlog.get_logger(__name__)
 
 
-def check(config: Config) -> None:
-    """Refuse burst buffers without a script that may be run, or without Lua. Raises ConfigError."""
-    if terms_of(config) is None:
+def check_burst_buffer_config(config: Config) -> None:
+    """Raise ConfigError if burst buffers are configured but the script cannot be run or lupa is missing."""
+    if burst_buffer_settings(config) is None:
         return
     try:
-        check_writers(script_of(config))
-        _packages()
+        check_script_permissions(burst_buffer_script_path(config))
+        _lupa_site_directory()
     except OSError as error:
         file = config.slurm_conf or config.source or "defaults"
         raise ConfigError(
@@ -46,20 +46,26 @@ def check(config: Config) -> None:
         ) from error
 
 
-def order_of(asked: Asked, run: int, limit_s: int, cluster: Cluster, config: Config) -> dict[str, Any]:
-    """The order for a call. Raises OSError where the script may not be run."""
-    script, files = script_of(config), asked.files | {"path_file": ""}
-    check_writers(script)
+def build_run_request(
+    script_call: ScriptCall, run_id: int, limit_s: int, cluster: Cluster, config: Config
+) -> dict[str, Any]:
+    """Build the script runner request for a burst_buffer.lua call. Raises OSError if it must not be run."""
+    script, files = burst_buffer_script_path(config), script_call.files | {"path_file": ""}
+    check_script_permissions(script)
     call = {
-        "script": str(script), "function": asked.function.value, "arguments": asked.arguments, "files": list(files),
-        "packages": _packages(), "prelude": SLURM_TABLE,
+        "script": str(script),
+        "function": script_call.function.value,
+        "arguments": script_call.arguments,
+        "files": list(files),
+        "packages": _lupa_site_directory(),
+        "prelude": SLURM_TABLE,
         "constants": CONSTANTS | {"CLUSTER_NAME": config.cluster_name, "SLURM_BB_BUSY": "BUSY"},
-    }  # fmt: skip
-    kept = {name: os.environ[name] for name in ("LUA_PATH", "LUA_CPATH") if name in os.environ}
-    environment = {"PATH": os.environ.get("PATH", os.defpath), **kept, **interpreter_environment()}
+    }
+    lua_paths = {name: os.environ[name] for name in ("LUA_PATH", "LUA_CPATH") if name in os.environ}
+    environment = {"PATH": os.environ.get("PATH", os.defpath), **lua_paths, **interpreter_environment()}
     return {
-        "run": run,
-        "argv": [sys.executable, "-P", "-S", str(_CALLER)],
+        "run": run_id,
+        "argv": [sys.executable, "-P", "-S", str(_CALL_SCRIPT)],
         "env": environment | ({"SLURM_CONF": config.slurm_conf} if config.slurm_conf else {}),
         "names": {},
         "files": files | {"CALL": json.dumps(call), "ANSWER": ""},
@@ -70,27 +76,29 @@ def order_of(asked: Asked, run: int, limit_s: int, cluster: Cluster, config: Con
     }
 
 
-def _packages() -> str:
-    """The folder that has lupa."""
-    found = find_spec("lupa")
-    if found is None or found.origin is None:
-        raise FileNotFoundError(lacking(PLUGIN, "lua"))
-    return str(Path(found.origin).parents[1])
+def _lupa_site_directory() -> str:
+    """Return the directory from which lupa can be imported."""
+    spec = find_spec("lupa")
+    if spec is None or spec.origin is None:
+        raise FileNotFoundError(missing_extra_message(PLUGIN, "lua"))
+    return str(Path(spec.origin).parents[1])
 
 
-def answered(function: str, job_id: int | None, answer: str, status: int, error: str | None) -> tuple[Answered, bool]:
-    """What a call has come to, and whether the function has returned; what the script has logged is logged."""
+def parse_call_result(
+    function: str, job_id: int | None, result_text: str, status: int, error: str | None
+) -> tuple[ScriptResult, bool]:
+    """Parse a call's result file and log its messages. Return (result, whether the function returned)."""
     last: dict[str, Any] = {}
-    for line in answer.splitlines():
-        with suppress(ValueError):  # one that was cut off
+    for line in result_text.splitlines():
+        with suppress(ValueError):  # The line was truncated.
             last = json.loads(line)
             if "log" in last:
                 method = {"error": log.error, "info": log.info}.get(last["log"], log.debug)
                 method(PLUGIN, function=function, job=job_id, said=last["text"])
     if "failed" in last:
-        return Answered(last["failed"], last.get("text"), last.get("path_file", "")), True
-    code, signal_number = exit_parts(status)
-    ended = (
+        return ScriptResult(last["failed"], last.get("text"), last.get("path_file", "")), True
+    code, signal_number = split_wait_status(status)
+    exit_message = (
         f"the script was killed by signal {signal_number}" if signal_number else f"the script exited with status {code}"
     )
-    return Answered(True, last.get("error") or error or ended), False
+    return ScriptResult(True, last.get("error") or error or exit_message), False

@@ -1,25 +1,29 @@
-"""The keeper: a small single-threaded process that runs programs for the controller, and ends with it.
+"""The script runner: a small single-threaded process that runs programs for the controller.
 
-A daemon with threads had better not fork, and a program must not outlive the controller that reports on it. This
-process does nothing but fork, wait and kill. It reads one JSON object a line:
+A multithreaded daemon should not fork, and a program must not outlive the controller that reports its result. This
+process only forks, waits and kills. It reads one JSON object per line, to start a program:
 
     {"run": 7, "argv": [...], "env": {...}, "names": {"VAR": ["user" | "group", number]},
-     "files": {"VAR": "text"}, "answer": "VAR", "uid": null | number, "login": false, "limit_s": 0}     begin a program
-    {"end": 7}                                              kill it; nothing is said of it any more
+     "files": {"VAR": "text"}, "answer": "VAR", "uid": null | number, "login": false, "limit_s": 0}
 
-and writes one for each program that has ended by itself, or could not begin:
+or to kill one without reporting a result:
 
-    {"run": 7, "status": 256, "error": null, "output": "the first of what it printed", "answer": "..."}
+    {"end": 7}
 
-`names` are variables that hold the name of a user or group; looking it up may take long where there is a directory
-server, which holds up that program alone. `files` are variables that name a file with that text, which is the
-program's for as long as it runs. What is in the one that `answer` names at the end is told.
+It writes one line for each program that exits or fails to start:
 
-`login` gives the program its user's HOME, USER, LOGNAME and SHELL and a PATH. A keeper that is not root runs what is
-not `login` as itself, whatever `uid` says. A program is the leader of a session of its own, has nothing open but
-/dev/null and a pipe for what it prints, and is killed with its group when its time is up, when it is told so, and when
-the controller is gone: when the input ends. The keeper waits for none to begin or to die: either can hang on a disk.
-Standard library only; started without site packages.
+    {"run": 7, "status": 256, "error": null, "output": "the start of its output", "answer": "..."}
+
+`names` lists variables to set to a user or group name. A slow lookup delays only that program. `files` lists variables
+to set to the path of a temporary file with the given text, which exists while the program runs. The final content of
+the file that `answer` names is returned. `login` sets the user's HOME, USER, LOGNAME and SHELL, and a PATH. Without
+root, `uid` is ignored unless `login` is set.
+
+Each program leads its own session and has only /dev/null and an output pipe open. Its process group is killed at the
+time limit, on request, and when stdin closes because the controller has exited. The runner never blocks on a program's
+start or death, since either can hang on a disk.
+
+The process starts without site-packages, so it may import only the standard library.
 """
 
 from __future__ import annotations
@@ -38,217 +42,224 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, BinaryIO, NoReturn
 
-MOST_OUTPUT = 2000
-MOST_ANSWER = 1 << 21
-MOST_READS = 16
-DYING_S = 2.0
-"""A program whose time is up is told of after this at the latest, though it is still there."""
+MAX_OUTPUT_BYTES = 2000
+MAX_RESULT_BYTES = 1 << 21
+MAX_FINAL_READS = 16
+KILL_TIMEOUT_S = 2.0
+"""A timed-out program is reported after this long even if it has not died."""
 LOGIN_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None)
 
 
-class Running:
-    """A program that has begun."""
+class RunningProgram:
+    """A forked program with its pipes, temporary files and deadline."""
 
-    def __init__(self, order: dict[str, Any], files: ExitStack) -> None:
-        self.number: int = order["run"]
-        self.until_s = time.monotonic() + order["limit_s"] if order["limit_s"] else float("inf")
+    def __init__(self, request: dict[str, Any], resources: ExitStack) -> None:
+        self.run_id: int = request["run"]
+        self.deadline_s = time.monotonic() + request["limit_s"] if request["limit_s"] else float("inf")
         self.output = b""
         self.error: str | None = None
-        environment = dict(order["env"])
-        owner = order["uid"] if _changes_user(order) else -1
-        for variable, text in order.get("files", {}).items():
-            environment[variable] = _written(text, owner, files)
-        self.answer: BinaryIO | None = None
-        if "answer" in order:
-            self.answer = files.enter_context(Path(environment[order["answer"]]).open("rb"))  # noqa: SIM115 (`files` closes it)
-        with ExitStack() as childs:
-            self.printed, prints = _pipe(files, childs)
-            self.complaint, complains = _pipe(files, childs)
+        environment = dict(request["env"])
+        owner = request["uid"] if _should_switch_user(request) else -1
+        for variable, text in request.get("files", {}).items():
+            environment[variable] = _write_temp_file(text, owner, resources)
+        self.result_file: BinaryIO | None = None
+        if "answer" in request:
+            # `resources` closes it.
+            self.result_file = resources.enter_context(Path(environment[request["answer"]]).open("rb"))  # noqa: SIM115
+        with ExitStack() as child_fds:
+            self.output_fd, output_writer = _pipe(resources, child_fds)
+            self.error_fd, error_writer = _pipe(resources, child_fds)
             self.pid = os.fork()
             if not self.pid:
-                _become(order, environment, prints, complains)
-        self.files = files.pop_all()
+                _exec_child(request, environment, output_writer, error_writer)
+        self.resources = resources.pop_all()
 
     def kill(self) -> None:
-        """End the program and whatever it has begun in its process group.
+        """Kill the program and its process group.
 
-        The number of the group is nobody else's before the program has been waited for.
+        The group ID cannot be reused until the program has been reaped.
         """
         try:
             os.killpg(self.pid, signal.SIGKILL)
-        except (ProcessLookupError, PermissionError):  # it is not in the group; a Mac's word for a group of zombies
+        except (ProcessLookupError, PermissionError):  # It is not in the group, or (macOS) the group has only zombies.
             os.kill(self.pid, signal.SIGKILL)
 
 
-class Keeper:
-    """All programs that run."""
+class ScriptDaemon:
+    """The event loop that starts, monitors and kills programs."""
 
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
-        self._running: dict[int, Running] = {}
+        self._running: dict[int, RunningProgram] = {}
         self._input = b""
         self._selector.register(0, selectors.EVENT_READ, None)
-        self._signals, signalled = os.pipe()
-        os.set_blocking(signalled, False)
-        signal.set_wakeup_fd(signalled, warn_on_full_buffer=False)
+        self._signal_fd, wakeup_fd = os.pipe()
+        os.set_blocking(wakeup_fd, False)
+        signal.set_wakeup_fd(wakeup_fd, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
-        self._selector.register(self._signals, selectors.EVENT_READ, None)
+        self._selector.register(self._signal_fd, selectors.EVENT_READ, None)
 
     def serve(self) -> None:
-        """Run what is asked for until the input ends; then nothing is left."""
+        """Serve requests until stdin closes, then kill all remaining programs."""
         try:
             while True:
-                for key, _ in self._selector.select(self._patience_s()):
-                    if key.fd == self._signals:
-                        self._look_for_ends()
+                for key, _ in self._selector.select(self._select_timeout_s()):
+                    if key.fd == self._signal_fd:
+                        self._reap_children()
                     elif key.data is None:
-                        if not self._read_orders():
+                        if not self._read_requests():
                             return
-                    elif key.data in self._running.values():  # not dropped for another event of the same moment
+                    elif key.data in self._running.values():  # An earlier event in this batch may have removed it.
                         self._read_output(key.data, key.fd)
-                self._kill_late_ones()
+                self._kill_timed_out()
         finally:
-            for running in list(self._running.values()):
-                running.kill()
-                running.files.close()
+            for program in list(self._running.values()):
+                program.kill()
+                program.resources.close()
 
-    def _look_for_ends(self) -> None:
-        os.read(self._signals, 1 << 16)
+    def _reap_children(self) -> None:
+        os.read(self._signal_fd, 1 << 16)
         with suppress(ChildProcessError):
-            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-                for running in [each for each in self._running.values() if each.pid == ended[0]]:
-                    self._over(running, os.waitstatus_to_exitcode(ended[1]))
+            while (reaped := os.waitpid(-1, os.WNOHANG))[0]:
+                for program in [child for child in self._running.values() if child.pid == reaped[0]]:
+                    self._finish(program, os.waitstatus_to_exitcode(reaped[1]))
 
-    def _patience_s(self) -> float | None:
-        soonest_s = min((each.until_s for each in self._running.values()), default=float("inf"))
+    def _select_timeout_s(self) -> float | None:
+        """Return the time until the earliest program deadline, or None if there is none."""
+        soonest_s = min((child.deadline_s for child in self._running.values()), default=float("inf"))
         return None if soonest_s == float("inf") else max(0.0, soonest_s - time.monotonic())
 
-    def _kill_late_ones(self) -> None:
+    def _kill_timed_out(self) -> None:
         now_s = time.monotonic()
-        for running in [each for each in self._running.values() if each.until_s <= now_s]:
-            if running.error is None:
-                running.error, running.until_s = "the program timed out and was killed", now_s + DYING_S
-                running.kill()
+        for program in [child for child in self._running.values() if child.deadline_s <= now_s]:
+            if program.error is None:
+                program.error, program.deadline_s = "the program timed out and was killed", now_s + KILL_TIMEOUT_S
+                program.kill()
             else:
-                running.error = "the program timed out and cannot be killed"
-                self._over(running, -signal.SIGKILL)
+                program.error = "the program timed out and cannot be killed"
+                self._finish(program, -signal.SIGKILL)
 
-    def _read_orders(self) -> bool:
+    def _read_requests(self) -> bool:
+        """Read and execute requests from stdin. Return False at end of file."""
         data = os.read(0, 1 << 16)
         *lines, self._input = (self._input + data).split(b"\n")
         for line in lines:
-            order = json.loads(line)
-            if "end" in order:
-                self._end(order["end"])
+            request = json.loads(line)
+            if "end" in request:
+                self._cancel(request["end"])
             else:
-                self._begin(order)
+                self._start(request)
         return bool(data)
 
-    def _begin(self, order: dict[str, Any]) -> None:
+    def _start(self, request: dict[str, Any]) -> None:
         try:
-            with ExitStack() as so_far:
-                running = Running(order, so_far)
+            with ExitStack() as resources:
+                program = RunningProgram(request, resources)
         except (OSError, KeyError, ValueError) as error:
-            _say(order["run"], 0, _cannot_run(order, error), b"")
+            _report_result(request["run"], 0, _start_error_message(request, error), b"")
             return
-        self._running[running.number] = running
-        self._selector.register(running.printed, selectors.EVENT_READ, running)
+        self._running[program.run_id] = program
+        self._selector.register(program.output_fd, selectors.EVENT_READ, program)
 
-    def _end(self, number: int) -> None:
-        running = self._running.get(number)
-        if running is not None:
-            running.kill()
-            self._drop(running)
+    def _cancel(self, run_id: int) -> None:
+        program = self._running.get(run_id)
+        if program is not None:
+            program.kill()
+            self._drop(program)
 
-    def _read_output(self, running: Running, fd: int) -> bool:
+    def _read_output(self, program: RunningProgram, fd: int) -> bool:
+        """Read a program's available output, and return whether there was any."""
         try:
             data = os.read(fd, 1 << 16)
         except BlockingIOError:
             return False
-        running.output = (running.output + data)[:MOST_OUTPUT]
+        program.output = (program.output + data)[:MAX_OUTPUT_BYTES]
         if not data:
             self._selector.unregister(fd)
         return bool(data)
 
-    def _over(self, running: Running, code: int) -> None:
-        for _ in range(MOST_READS):  # not for ever: what it began may go on printing
-            if running.printed not in self._selector.get_map() or not self._read_output(running, running.printed):
+    def _finish(self, program: RunningProgram, code: int) -> None:
+        """Collect a finished program's output, release its resources and report its result."""
+        for _ in range(MAX_FINAL_READS):  # Bounded, because its children may keep writing.
+            if program.output_fd not in self._selector.get_map() or not self._read_output(program, program.output_fd):
                 break
         status = -code if code < 0 else code << 8
         with suppress(BlockingIOError):
-            if complaint := os.read(running.complaint, MOST_OUTPUT):
-                status, running.error = 0, complaint.decode(errors="replace")
-        answer = running.answer.read(MOST_ANSWER) if running.answer is not None else b""
-        self._drop(running)
-        _say(running.number, status, running.error, running.output, answer)
+            if start_error := os.read(program.error_fd, MAX_OUTPUT_BYTES):
+                status, program.error = 0, start_error.decode(errors="replace")
+        result = program.result_file.read(MAX_RESULT_BYTES) if program.result_file is not None else b""
+        self._drop(program)
+        _report_result(program.run_id, status, program.error, program.output, result)
 
-    def _drop(self, running: Running) -> None:
-        del self._running[running.number]
-        if running.printed in self._selector.get_map():
-            self._selector.unregister(running.printed)
-        running.files.close()
+    def _drop(self, program: RunningProgram) -> None:
+        del self._running[program.run_id]
+        if program.output_fd in self._selector.get_map():
+            self._selector.unregister(program.output_fd)
+        program.resources.close()
 
 
 def _pipe(readers: ExitStack, writers: ExitStack) -> tuple[int, int]:
-    """One whose reader never waits; each end is closed with its stack."""
-    reading, writing = os.pipe()
-    readers.callback(os.close, reading)
-    writers.callback(os.close, writing)
-    os.set_blocking(reading, False)
-    return reading, writing
+    """Create a pipe with a non-blocking read end, and register each end for closing on its stack."""
+    read_fd, write_fd = os.pipe()
+    readers.callback(os.close, read_fd)
+    writers.callback(os.close, write_fd)
+    os.set_blocking(read_fd, False)
+    return read_fd, write_fd
 
 
-def _changes_user(order: dict[str, Any]) -> bool:
-    return order["uid"] not in (None, os.geteuid()) and (os.geteuid() == 0 or order["login"])
+def _should_switch_user(request: dict[str, Any]) -> bool:
+    return request["uid"] not in (None, os.geteuid()) and (os.geteuid() == 0 or request["login"])
 
 
-def _become(order: dict[str, Any], environment: dict[str, str], prints: int, complains: int) -> NoReturn:
-    """In the child: be the program, or write to `complains` why not."""
+def _exec_child(
+    request: dict[str, Any], environment: dict[str, str], output_writer: int, error_writer: int
+) -> NoReturn:
+    """In the forked child, execute the program, or write the failure to `error_writer` and exit."""
     try:
         os.setsid()
         signal.set_wakeup_fd(-1)
-        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
-            signal.signal(number, signal.SIG_DFL)
+        for signum in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these signals.
+            signal.signal(signum, signal.SIG_DFL)
         os.dup2(os.open(os.devnull, os.O_RDWR), 0)
-        os.dup2(prints, 1)
-        os.dup2(prints, 2)
+        os.dup2(output_writer, 1)
+        os.dup2(output_writer, 2)
         os.umask(0o022)
-        environment |= _looked_up(order)
-        if _changes_user(order):
-            entry = pwd.getpwuid(order["uid"])
+        environment |= _name_service_variables(request)
+        if _should_switch_user(request):
+            entry = pwd.getpwuid(request["uid"])
             os.setgroups(os.getgrouplist(entry.pw_name, entry.pw_gid))
             os.setregid(entry.pw_gid, entry.pw_gid)
             os.setreuid(entry.pw_uid, entry.pw_uid)
-        _die_with_me()
-        os.execvpe(order["argv"][0], order["argv"], environment)  # noqa: S606 the site's program
+        _set_parent_death_signal()
+        os.execvpe(request["argv"][0], request["argv"], environment)  # noqa: S606  # The site's own program.
     except Exception as error:
-        os.write(complains, _cannot_run(order, error).encode(errors="replace")[:MOST_OUTPUT])
+        os.write(error_writer, _start_error_message(request, error).encode(errors="replace")[:MAX_OUTPUT_BYTES])
     finally:
         os._exit(127)
 
 
-def _cannot_run(order: dict[str, Any], error: Exception) -> str:
-    return f"cannot run {order['argv'][0]}: {error}"
+def _start_error_message(request: dict[str, Any], error: Exception) -> str:
+    return f"cannot run {request['argv'][0]}: {error}"
 
 
-def _looked_up(order: dict[str, Any]) -> dict[str, str]:
-    """The variables that come from the name service."""
-    found = {variable: _name(kind, number) for variable, (kind, number) in order["names"].items()}
-    if order["login"]:
-        entry = pwd.getpwuid(os.geteuid() if order["uid"] is None else order["uid"])
-        found |= {
+def _name_service_variables(request: dict[str, Any]) -> dict[str, str]:
+    """Return the environment variables that require user or group lookups."""
+    variables = {variable: _lookup_name(kind, numeric_id) for variable, (kind, numeric_id) in request["names"].items()}
+    if request["login"]:
+        entry = pwd.getpwuid(os.geteuid() if request["uid"] is None else request["uid"])
+        variables |= {
             "HOME": entry.pw_dir, "USER": entry.pw_name, "LOGNAME": entry.pw_name, "SHELL": entry.pw_shell,
             "PATH": LOGIN_PATH,
         }  # fmt: skip
-    return found
+    return variables
 
 
-def _written(text: str, uid: int, files: ExitStack) -> str:
-    """The path of a new file that only this user may read."""
+def _write_temp_file(text: str, uid: int, resources: ExitStack) -> str:
+    """Write `text` to a temporary file that only `uid` can read, and return its path."""
     descriptor, path = tempfile.mkstemp(prefix="flurm-program-")
-    files.callback(_remove, path)
+    resources.callback(_remove, path)
     with open(descriptor, "w", encoding="utf-8", errors="surrogateescape") as file:
         file.write(text)
         os.fchown(descriptor, uid, -1)
@@ -256,31 +267,32 @@ def _written(text: str, uid: int, files: ExitStack) -> str:
 
 
 def _remove(path: str) -> None:
-    with suppress(OSError):  # the program may have
+    with suppress(OSError):  # The program may have removed it.
         Path(path).unlink()
 
 
-def _die_with_me() -> None:
-    """Where even the keeper is killed, Linux kills its programs; one thread here, so this may run after fork."""
+def _set_parent_death_signal() -> None:
+    """On Linux, have this child killed if the runner dies. Safe after fork, because the runner has one thread."""
     if sys.platform == "linux":
         _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
-def _name(kind: str, number: int) -> str:
+def _lookup_name(kind: str, numeric_id: int) -> str:
+    """Return the name of a user or group, or its ID as a string if it is unknown."""
     try:
-        return pwd.getpwuid(number).pw_name if kind == "user" else grp.getgrgid(number).gr_name
+        return pwd.getpwuid(numeric_id).pw_name if kind == "user" else grp.getgrgid(numeric_id).gr_name
     except KeyError:
-        return str(number)
+        return str(numeric_id)
 
 
-def _say(number: int, status: int, error: str | None, output: bytes, answer: bytes = b"") -> None:
-    told = {"run": number, "status": status, "error": error, "output": output.decode(errors="replace")}
-    told |= {"answer": answer.decode(errors="replace")} if answer else {}
-    sys.stdout.write(json.dumps(told) + "\n")
+def _report_result(run_id: int, status: int, error: str | None, output: bytes, result: bytes = b"") -> None:
+    message = {"run": run_id, "status": status, "error": error, "output": output.decode(errors="replace")}
+    message |= {"answer": result.decode(errors="replace")} if result else {}
+    sys.stdout.write(json.dumps(message) + "\n")
     sys.stdout.flush()
 
 
 if __name__ == "__main__":
-    for each in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
-        signal.signal(each, lambda *_: None)  # a handler, which programs do not inherit
-    Keeper().serve()
+    for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(signum, lambda *_: None)  # Unlike SIG_IGN, a handler is not inherited by programs.
+    ScriptDaemon().serve()

@@ -1,6 +1,6 @@
-"""Lua as a site's scripts expect it, made of lupa's: with io.popen, and with the distribution's modules.
+"""Builds a lupa runtime with what site scripts expect: io.popen and the distribution's Lua modules.
 
-Standard library and lupa only: the process of a burst buffer's call has no more.
+Imports only the standard library and lupa, because the burst buffer call process has nothing else.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 __all__ = ["VERSIONS", "runtime", "source"]
 
 VERSIONS = ("5.1", "5.4")
-"""In the order in which they are tried: Debian's Slurm has the first."""
+"""Lua versions in the order they are tried. Debian's Slurm uses the first."""
 _POPEN = b"""
 local pipe, close_fd, spawn = ...
 local collectgarbage, io, next, abs = collectgarbage, io, next, math.abs  -- scripts take such names for their own
@@ -49,7 +49,7 @@ local function waiting(close)
 end
 methods.close, io.close = waiting(methods.close), waiting(io.close)
 """
-"""lupa's Luas come without io.popen, which most scripts use."""
+"""lupa's Lua builds lack io.popen, which most scripts use."""
 _FORMAT = b"""
 local format, select, tostring, type, unpack = string.format, select, tostring, type, unpack
 function string.format(text, ...)
@@ -60,8 +60,8 @@ function string.format(text, ...)
     return format(text, unpack(values, 1, count))
 end
 """
-"""For Lua 5.1: scripts for later ones give %s a nil."""
-_FOR_MODULES = b"""
+"""Lets string.format in Lua 5.1 accept nil for %s, as scripts for later versions expect."""
+_MODULE_PATHS = b"""
 local path, cpath, lend = ...
 package.path, package.cpath = package.path .. path, package.cpath .. cpath
 table.insert(package.searchers or package.loaders, 3, function()  -- ahead of those that look for C
@@ -71,19 +71,19 @@ table.insert(package.searchers or package.loaders, 3, function()  -- ahead of th
 end)
 """
 
-_lent: dict[str, str] = {}
+_exported: dict[str, str] = {}
 _unreaped: set[subprocess.Popen[bytes]] = set()
 
 
 def runtime(version: str) -> tuple[Any, Any]:
-    """lupa's module for a version of Lua, and a fresh Lua of it. Raises ImportError."""
-    lupa = _lupa(version)
+    """Return the lupa module for a Lua version and a new runtime of it. Raises ImportError."""
+    lupa = _import_lupa(version)
     lua = lupa.LuaRuntime(encoding=None, register_eval=False, unpack_returned_tuples=True)
     load = lua.eval(b"loadstring or load")
     path = f";/usr/share/lua/{version}/?.lua;/usr/share/lua/{version}/?/init.lua"
-    folders = ("lib", "lib64", f"lib/{sysconfig.get_config_var('MULTIARCH')}")
-    cpath = "".join(f";/usr/{folder}/lua/{version}/?.so" for folder in folders)
-    load(_FOR_MODULES, b"=lua")(path.encode(), cpath.encode(), lambda: _lend(version))
+    lib_dirs = ("lib", "lib64", f"lib/{sysconfig.get_config_var('MULTIARCH')}")
+    cpath = "".join(f";/usr/{lib_dir}/lua/{version}/?.so" for lib_dir in lib_dirs)
+    load(_MODULE_PATHS, b"=lua")(path.encode(), cpath.encode(), lambda: _export_symbols(version))
     load(_POPEN, b"=lua")(os.pipe, os.close, _spawn)
     if version == "5.1":
         load(_FORMAT, b"=lua")()
@@ -91,30 +91,37 @@ def runtime(version: str) -> tuple[Any, Any]:
 
 
 def source(path: Path) -> bytes:
-    """A script as Lua reads it from a file: without a byte order mark, and a first line `#!...`. Raises OSError."""
+    """Read a Lua script, stripping a byte order mark and shebang line as Lua does. Raises OSError."""
     return re.sub(rb"\A(\xef\xbb\xbf)?(#[^\n]*)?", b"", path.read_bytes())
 
 
-def _lupa(version: str) -> Any:
+def _import_lupa(version: str) -> Any:
     return import_module(f"lupa.lua{version.replace('.', '')}")
 
 
-def _lend(version: str) -> bool:
-    """Whether modules in C find this Lua. They look for it in the process, where all versions have the same names: so
-    only one can be there, and the others are loaded before, or they would call it as well."""
-    if _lent.setdefault("version", version) != version:
+def _export_symbols(version: str) -> bool:
+    """Make a Lua version's symbols visible to C modules. Return False if another version's already are.
+
+    All versions use the same symbol names, so only one can be global in a process. The others are loaded first, or they
+    would bind to it too.
+    """
+    if _exported.setdefault("version", version) != version:
         return False
-    files = {each: _lupa(each).__file__ for each in VERSIONS}
+    files = {name: _import_lupa(name).__file__ for name in VERSIONS}
     ctypes.CDLL(files[version], os.RTLD_GLOBAL)
     return True
 
 
-def _spawn(command: bytes, descriptor: int, reads: bool) -> tuple[Callable[[], int] | None, bytes | None]:
-    """Start a command that reads or writes this descriptor, and no other: what waits for it, or why it failed."""
-    _unreaped.difference_update([each for each in list(_unreaped) if each.poll() is not None])
-    stdin, stdout = (descriptor, None) if reads else (None, descriptor)
+def _spawn(command: bytes, descriptor: int, is_stdin: bool) -> tuple[Callable[[], int] | None, bytes | None]:
+    """Start a shell command with `descriptor` as its stdin or stdout.
+
+    Return (wait function, None), or (None, error message).
+    """
+    _unreaped.difference_update([process for process in list(_unreaped) if process.poll() is not None])
+    stdin, stdout = (descriptor, None) if is_stdin else (None, descriptor)
     try:
-        child = subprocess.Popen(command, shell=True, stdin=stdin, stdout=stdout)  # noqa: S602 the site's own
+        # The site's own command.
+        child = subprocess.Popen(command, shell=True, stdin=stdin, stdout=stdout)  # noqa: S602
     except (OSError, ValueError) as error:
         return None, str(error).encode()
     _unreaped.add(child)

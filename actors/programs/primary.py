@@ -1,7 +1,7 @@
-"""SlurmctldPrimaryOnProg and SlurmctldPrimaryOffProg: a controller tells its own host whether it leads.
+"""Runs SlurmctldPrimaryOnProg and SlurmctldPrimaryOffProg when this controller gains or loses leadership.
 
-Sites move the address of SlurmctldAddr with them. They are about this host and not about the cluster, so they are in no
-table of the state. One runs at a time, in a helper thread; what has changed back meanwhile is not told.
+Sites use them to move the SlurmctldAddr address. They concern only this host, so they are not part of the replicated
+state. One runs at a time in a background thread, and a role change that is reverted in the meantime is skipped.
 """
 
 from __future__ import annotations
@@ -12,78 +12,80 @@ from collections.abc import Callable
 
 import structlog
 
-from actors.failures import Failures
+from actors.failures import FailureTracker
 from flurm.config import Config
-from flurm.node.run_program import run_one
-from flurm.threads import helper
+from flurm.node.run_program import run_site_program
+from flurm.threads import background_thread
 
 __all__ = ["PrimaryPrograms"]
 
-LIMIT_S = 300.0
-LEAVING_S = 10.0
-"""So long a controller that ends waits for them."""
-WORK = "running SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg"
+TIMEOUT_S = 300.0
+SHUTDOWN_TIMEOUT_S = 10.0
+"""How long a stopping controller waits for these programs."""
+ACTIVITY = "running SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg"
 
 log = structlog.get_logger(__name__)
 
 
 class PrimaryPrograms:
-    """Outlives the state manager, whose restart moves no address."""
+    """A runner of the primary on/off programs. It outlives the state manager, whose restart must not run them."""
 
-    def __init__(self, config: Callable[[], Config], failures: Failures) -> None:
+    def __init__(self, config: Callable[[], Config], failures: FailureTracker) -> None:
         self._config, self._failures = config, failures
         self._changed = threading.Condition()
-        self._leads: bool | None = None
-        self._is_working = self._is_closed = False
+        self._is_leader: bool | None = None
+        self._is_running = self._is_closed = False
 
-    def tell(self, *, leads: bool) -> None:
-        """Have the program for this role run, unless it was the last one."""
+    def set_role(self, *, is_leader: bool) -> None:
+        """Run the program for the given role in the background, unless the role is unchanged."""
         with self._changed:
-            if self._is_closed or leads == self._leads:
+            if self._is_closed or is_leader == self._is_leader:
                 return
-            self._leads = leads
-            if not self._is_working and self._program(leads=leads):
-                self._is_working = True
-                helper(
-                    "runs SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg", lambda: self._work(leads=leads)
+            self._is_leader = is_leader
+            if not self._is_running and self._program(is_leader=is_leader):
+                self._is_running = True
+                background_thread(
+                    "runs SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg",
+                    lambda: self._run_until_settled(is_leader=is_leader),
                 ).start()
 
     def close(self) -> None:
-        """The controller ends, and leads no more."""
+        """Run SlurmctldPrimaryOffProg at shutdown if this controller is the leader, and wait briefly for it."""
         with self._changed:
-            if self._leads:
-                self.tell(leads=False)
+            if self._is_leader:
+                self.set_role(is_leader=False)
             self._is_closed = True
-            if not self._changed.wait_for(lambda: not self._is_working, LEAVING_S):
+            if not self._changed.wait_for(lambda: not self._is_running, SHUTDOWN_TIMEOUT_S):
                 log.warning(
                     "SlurmctldPrimaryOnProg or SlurmctldPrimaryOffProg is still running; stopping anyway",
-                    waited_s=LEAVING_S,
+                    waited_s=SHUTDOWN_TIMEOUT_S,
                 )
 
-    def _program(self, *, leads: bool) -> str | None:
+    def _program(self, *, is_leader: bool) -> str | None:
         config = self._config()
-        return config.primary_on_prog if leads else config.primary_off_prog
+        return config.primary_on_prog if is_leader else config.primary_off_prog
 
-    def _work(self, *, leads: bool) -> None:
+    def _run_until_settled(self, *, is_leader: bool) -> None:
+        """Run the on and off programs in turn until the last one matches the current role."""
         while True:
-            if program := self._program(leads=leads):
+            if program := self._program(is_leader=is_leader):
                 self._run(program)
             with self._changed:
-                if leads == self._leads:
-                    self._is_working = False
+                if is_leader == self._is_leader:
+                    self._is_running = False
                     self._changed.notify_all()
                     return
-            leads = not leads
+            is_leader = not is_leader
 
     def _run(self, program: str) -> None:
         environment = dict(os.environ)
         if slurm_conf := self._config().slurm_conf:
             environment["SLURM_CONF"] = slurm_conf
         try:
-            with self._failures.watching(WORK, program):
-                fault = run_one([program], environment, LIMIT_S)
-        except RuntimeError as error:  # no thread was to be had
-            fault = f"{program} cannot be run: {error}"
-        if fault:
-            log.error("site-configured program failed", program=program, reason=fault)
-            self._failures.tell(WORK, fault)
+            with self._failures.watch_for_stall(ACTIVITY, program):
+                failure = run_site_program([program], environment, TIMEOUT_S)
+        except RuntimeError as error:  # No thread could be started.
+            failure = f"{program} cannot be run: {error}"
+        if failure:
+            log.error("site-configured program failed", program=program, reason=failure)
+            self._failures.report(ACTIVITY, failure)

@@ -1,12 +1,12 @@
-"""Who runs the programs of `Cluster.programs`: beside the job manager, as node agents are beside the node manager.
+"""Runs the programs listed in `Cluster.programs` on behalf of the job manager.
 
-The table says what is to run. `follow` compares it with what runs: what is new is begun, in order and at most
-`AT_ONCE` of a kind; what is no longer in it is killed. An end is told as `Ended`; the job manager proposes it, and
-again until the table no longer has the program, so that a proposal that is lost loses nothing. A controller that no
-longer leads kills what it runs; the next leader begins it anew.
+`ProgramRunner.reconcile` compares that table with the running programs. It starts new entries in order, up to
+`MAX_RUNNING_PER_KIND`, and kills those that were removed. Each exit is reported as a `ProgramResult`, which the job
+manager proposes until the entry leaves the table, so a lost proposal is harmless. A controller that loses leadership
+kills its programs, and the next leader restarts them.
 
-The processes themselves belong to the keeper (`actors.programs.keeper`), which is started with the first program and
-whose death is told as `KeeperGone`: what ran is begun again, by a new one.
+The programs are children of the script runner process (`actors.programs.keeper`), which starts on first use. If it
+dies, `ScriptdExited` is reported and a new one restarts them.
 """
 
 from __future__ import annotations
@@ -25,88 +25,87 @@ import structlog
 
 from actors.programs import buffers
 from flurm.bridge.buffers import calls
-from flurm.bridge.jobs.programs import order_of
+from flurm.bridge.jobs.programs import build_script_request
 from flurm.config.records import Config
 from flurm.core import pools
 from flurm.core.around import mail
 from flurm.core.around.programs import MAIL, TRIGGER, owner_of
 from flurm.core.commands import BufferCallDone, ProgramDone
-from flurm.core.records.buffers import Function
+from flurm.core.records.buffers import BufferFunction
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import ProgramRun
 from flurm.interpreter import interpreter_environment
 from flurm.storage.errors import StorageError
-from flurm.threads import helper
+from flurm.threads import background_thread
 
-AT_ONCE = 64
-AT_ONCE_FOR_A_USER = 16
-"""Calls of one function of burst_buffer.lua: they may take a day, and are not to keep other users' waiting."""
-AGAIN_S = 5.0
-_OF_BUFFERS = frozenset(Function)
-_KEEPER = Path(__file__).with_name("keeper.py")
+MAX_RUNNING_PER_KIND = 64
+MAX_BUFFER_CALLS_PER_USER = 16
+"""Applies to each burst_buffer.lua function. A call can take a day, and must not block other users' calls."""
+RETRY_DELAY_S = 5.0
+_BURST_BUFFER_KINDS = frozenset(BufferFunction)
+_SCRIPTD_PATH = Path(__file__).with_name("scriptd.py")
 
 log = structlog.get_logger(__name__)
 
 
-class Ended(msgspec.Struct, frozen=True):
-    """A program is over, or could not be begun."""
+class ProgramResult(msgspec.Struct, frozen=True):
+    """The result of a program that exited or failed to start. `answer` is the content of its result file."""
 
     run: int
     status: int = 0
-    """As wait(2) gives it."""
+    """The wait(2) status."""
     error: str | None = None
     output: str = ""
     answer: str = ""
 
     @property
-    def never_began(self) -> bool:
-        """Whether the keeper could not start it."""
+    def failed_to_start(self) -> bool:
+        """Whether the script runner could not start the program."""
         return (self.error or "").startswith("cannot run ")
 
 
-class KeeperGone(msgspec.Struct, frozen=True):
-    """The keeper of this number has ended, and its programs with it."""
+class ScriptdExited(msgspec.Struct, frozen=True):
+    """The script runner process of this generation has exited, and its programs with it."""
 
-    number: int
-
-
-Line = tuple[str, int | None]
-"""Where a program waits for its turn: its kind, and the user whose share it counts for."""
-Tell = Callable[[Ended | KeeperGone], None]
-Done = ProgramDone | BufferCallDone
+    generation: int
 
 
-class Keeper:
-    """The keeper process, and two threads that talk with it; what a simulation puts in its place has the same
-    methods."""
+QueueKey = tuple[str, int | None]
+"""A queue of waiting programs: (kind, UID of the user whose share they count against)."""
+EventCallback = Callable[[ProgramResult | ScriptdExited], None]
+CompletionCommand = ProgramDone | BufferCallDone
 
-    def __init__(self, number: int, tell: Tell) -> None:
-        self._number, self._tell = number, tell
-        self._orders: SimpleQueue[dict[str, Any] | None] = SimpleQueue()
+
+class ScriptdClient:
+    """A script runner process with its reader and writer threads. The simulator's stand-in has the same methods."""
+
+    def __init__(self, generation: int, on_event: EventCallback) -> None:
+        self._generation, self._on_event = generation, on_event
+        self._requests: SimpleQueue[dict[str, Any] | None] = SimpleQueue()
         self._process = subprocess.Popen(
-            [sys.executable, "-P", "-S", str(_KEEPER)], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+            [sys.executable, "-P", "-S", str(_SCRIPTD_PATH)], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
             env=interpreter_environment() | {"LC_ALL": "C.UTF-8"}, start_new_session=True,
         )  # fmt: skip
-        helper("sends commands to the script runner process", self._write).start()
-        helper("reads results from the script runner process", self._read).start()
+        background_thread("sends commands to the script runner process", self._write).start()
+        background_thread("reads results from the script runner process", self._read).start()
 
-    def begin(self, order: dict[str, Any]) -> None:
-        """Run a program."""
-        self._orders.put(order)
+    def begin(self, request: dict[str, Any]) -> None:
+        """Ask the script runner to start a program."""
+        self._requests.put(request)
 
-    def end(self, run: int) -> None:
-        """Kill it."""
-        self._orders.put({"end": run})
+    def end(self, run_id: int) -> None:
+        """Kill a running program without reporting its result."""
+        self._requests.put({"end": run_id})
 
     def close(self) -> None:
-        """Kill all of them."""
-        self._orders.put(None)
+        """Stop the script runner, which kills all of its programs."""
+        self._requests.put(None)
 
     def _write(self) -> None:
         assert self._process.stdin is not None
         try:
-            while (order := self._orders.get()) is not None:
-                self._process.stdin.write(json.dumps(order).encode() + b"\n")
+            while (request := self._requests.get()) is not None:
+                self._process.stdin.write(json.dumps(request).encode() + b"\n")
                 self._process.stdin.flush()
             self._process.stdin.close()
         except OSError as error:
@@ -115,178 +114,191 @@ class Keeper:
     def _read(self) -> None:
         assert self._process.stdout is not None
         for line in self._process.stdout:
-            self._tell(msgspec.json.decode(line, type=Ended))
-        self._orders.put(None)
+            self._on_event(msgspec.json.decode(line, type=ProgramResult))
+        self._requests.put(None)
         self._process.wait()
-        self._tell(KeeperGone(self._number))
+        self._on_event(ScriptdExited(self._generation))
 
 
-class Programs:
-    """What runs, of what is to run; `config` gives the configuration in force, `read_blob` the script of a job."""
+class ProgramRunner:
+    """A runner that keeps the controller's running programs in line with `Cluster.programs`.
+
+    `config` returns the current configuration, and `read_blob` a job's script.
+    """
 
     def __init__(
         self,
         config: Callable[[], Config],
-        tell: Tell,
-        make_keeper: Callable[[int, Tell], Keeper],
+        on_event: EventCallback,
+        make_scriptd: Callable[[int, EventCallback], ScriptdClient],
         read_blob: Callable[[str], bytes],
     ) -> None:
-        self._config, self._tell, self._make_keeper, self._read_blob = config, tell, make_keeper, read_blob
-        self._keeper: Keeper | None = None
-        self._keepers = 0
-        self._seen = 0
-        self._waiting: defaultdict[Line, deque[int]] = defaultdict(deque)
+        self._config, self._on_event, self._make_scriptd, self._read_blob = config, on_event, make_scriptd, read_blob
+        self._scriptd: ScriptdClient | None = None
+        self._generation = 0
+        self._next_unseen_id = 0
+        self._waiting: defaultdict[QueueKey, deque[int]] = defaultdict(deque)
         self._running: dict[int, tuple[ProgramRun, int]] = {}
-        self._told: dict[int, tuple[Done, float]] = {}
-        self._at_once: defaultdict[str, Counter[int]] = defaultdict(Counter)
+        self._uncommitted: dict[int, tuple[CompletionCommand, float]] = {}
+        self._running_counts: defaultdict[str, Counter[int]] = defaultdict(Counter)
         """The number of running programs by kind and by the uid of their queue."""
 
-    def follow(self, cluster: Cluster) -> None:
-        """Begin what is new in the table, kill what is gone from it."""
-        wanted = cluster.programs
-        for number in [number for number in self._running if number not in wanted]:
-            if self._keeper is not None:
-                self._keeper.end(number)
-            self._is_over(number)
-        for number in [number for number in self._told if number not in wanted]:
-            del self._told[number]
-        if self._seen < cluster.next_program:
-            fresh = range(self._seen, cluster.next_program) if self._seen else sorted(wanted)
-            for number in fresh:
-                if number in wanted:
-                    self._waiting[_line(wanted[number])].append(number)
-            self._seen = cluster.next_program
-        self._begin_waiting(cluster)
+    def reconcile(self, cluster: Cluster) -> None:
+        """Start the programs that are new in the cluster state, and kill those that were removed from it."""
+        programs = cluster.programs
+        for run_id in [run_id for run_id in self._running if run_id not in programs]:
+            if self._scriptd is not None:
+                self._scriptd.end(run_id)
+            self._remove_running(run_id)
+        for run_id in [run_id for run_id in self._uncommitted if run_id not in programs]:
+            del self._uncommitted[run_id]
+        if self._next_unseen_id < cluster.next_program:
+            new_ids = range(self._next_unseen_id, cluster.next_program) if self._next_unseen_id else sorted(programs)
+            for run_id in new_ids:
+                if run_id in programs:
+                    self._waiting[_queue_key(programs[run_id])].append(run_id)
+            self._next_unseen_id = cluster.next_program
+        self._start_queued(cluster)
 
-    def _begin_waiting(self, cluster: Cluster) -> None:
-        if not any(self._waiting.values()) or not self._has_keeper():
+    def _start_queued(self, cluster: Cluster) -> None:
+        if not any(self._waiting.values()) or not self._ensure_scriptd():
             return
-        for line, waiting in list(self._waiting.items()):
-            kind, user = line
-            while waiting and self._has_room(kind, user):
-                run = cluster.programs.get(waiting.popleft())
+        for key, queue in list(self._waiting.items()):
+            kind, user = key
+            while queue and self._has_capacity(kind, user):
+                run = cluster.programs.get(queue.popleft())
                 if run is not None:
-                    self._at_once[kind][user or 0] += 1
-                    self._begin(run, 0, cluster)
-            if not waiting:
-                del self._waiting[line]
+                    self._running_counts[kind][user or 0] += 1
+                    self._start(run, 0, cluster)
+            if not queue:
+                del self._waiting[key]
 
-    def _has_room(self, kind: str, user: int | None) -> bool:
-        running = self._at_once[kind]
-        if kind in _OF_BUFFERS:
-            return running.total() < AT_ONCE and (user is None or running[user] < AT_ONCE_FOR_A_USER)
-        return pools.admits(AT_ONCE, running, user or 0)
+    def _has_capacity(self, kind: str, user: int | None) -> bool:
+        running = self._running_counts[kind]
+        if kind in _BURST_BUFFER_KINDS:
+            return running.total() < MAX_RUNNING_PER_KIND and (
+                user is None or running[user] < MAX_BUFFER_CALLS_PER_USER
+            )
+        return pools.admits(MAX_RUNNING_PER_KIND, running, user or 0)
 
-    def _begin(self, run: ProgramRun, place: int, cluster: Cluster) -> None:
-        self._running[run.id] = (run, place)
+    def _start(self, run: ProgramRun, position: int, cluster: Cluster) -> None:
+        """Start the program at index `position` of a run's program list."""
+        self._running[run.id] = (run, position)
         if run.kind == MAIL and run.arguments:
-            words = mail.words_for(run.arguments)
-            if words is None:
-                self._tell(
-                    Ended(
+            arguments = mail.sanitize_mail_args(run.arguments)
+            if arguments is None:
+                self._on_event(
+                    ProgramResult(
                         run.id,
                         error=f"mail recipient {run.arguments[-1]!r} is neither a user name nor an email address",
                     )
                 )
                 return
-            run = msgspec.structs.replace(run, arguments=words)
-        assert self._keeper is not None
-        if run.kind not in _OF_BUFFERS:
-            self._keeper.begin(order_of(run, place, cluster, self._config()))
+            run = msgspec.structs.replace(run, arguments=arguments)
+        assert self._scriptd is not None
+        if run.kind not in _BURST_BUFFER_KINDS:
+            self._scriptd.begin(build_script_request(run, position, cluster, self._config()))
             return
-        function = Function(run.kind)
+        function = BufferFunction(run.kind)
         try:
-            asked = calls.of_job(function, run.job, cluster, self._read_blob) if run.job else calls.Asked(function)
-            self._keeper.begin(buffers.order_of(asked, run.id, run.limit_s, cluster, self._config()))
+            script_call = (
+                calls.build_job_call(function, run.job, cluster, self._read_blob)
+                if run.job
+                else calls.ScriptCall(function)
+            )
+            self._scriptd.begin(buffers.build_run_request(script_call, run.id, run.limit_s, cluster, self._config()))
         except (OSError, StorageError) as error:
-            self._tell(Ended(run.id, error=str(error)))
+            self._on_event(ProgramResult(run.id, error=str(error)))
 
-    def ended(self, ended: Ended, cluster: Cluster, now_s: float) -> Done | None:
-        """What is to be proposed now that a program has ended; None where more of its kind follow, or nobody waits."""
-        known = self._running.get(ended.run)
-        if known is None:
+    def on_result(self, result: ProgramResult, cluster: Cluster, now_s: float) -> CompletionCommand | None:
+        """Handle a program's exit and return the command to propose.
+
+        Return None if the run is unknown or continues with its next program.
+        """
+        entry = self._running.get(result.run)
+        if entry is None:
             return None
-        run, place = known
-        done: Done = ProgramDone(now_s=int(now_s), id=run.id, status=ended.status, error=ended.error)
-        if run.kind in _OF_BUFFERS:
+        run, position = entry
+        command: CompletionCommand = ProgramDone(now_s=int(now_s), id=run.id, status=result.status, error=result.error)
+        if run.kind in _BURST_BUFFER_KINDS:
             job_id = run.job.id if run.job else None
-            answer, _ = buffers.answered(run.kind, job_id, ended.answer, ended.status, ended.error)
-            done = calls.command_of(Function(run.kind), run.id, answer, int(now_s))
-            ended = msgspec.structs.replace(ended, error=done.failure)
-        failed = bool(ended.status) or ended.error is not None
-        _log_end(run, place, ended)
-        if not failed and place + 1 < len(run.programs) and run.id in cluster.programs:
-            self._begin(run, place + 1, cluster)
+            call_result, _ = buffers.parse_call_result(run.kind, job_id, result.answer, result.status, result.error)
+            command = calls.result_to_command(BufferFunction(run.kind), run.id, call_result, int(now_s))
+            result = msgspec.structs.replace(result, error=command.failure)
+        failed = bool(result.status) or result.error is not None
+        _log_result(run, position, result)
+        if not failed and position + 1 < len(run.programs) and run.id in cluster.programs:
+            self._start(run, position + 1, cluster)
             return None
-        self._is_over(run.id)
+        self._remove_running(run.id)
         if run.id in cluster.programs:
-            self._told[run.id] = (done, now_s)
-        self._begin_waiting(cluster)
-        return done
+            self._uncommitted[run.id] = (command, now_s)
+        self._start_queued(cluster)
+        return command
 
-    def is_unrunnable(self, ended: Ended) -> bool:
-        """Whether this is the end of a program that the configuration names, and that the keeper could not begin."""
-        run, _ = self._running.get(ended.run, (None, 0))
-        is_the_sites = run is not None and run.kind != TRIGGER and run.kind not in _OF_BUFFERS
-        return is_the_sites and ended.never_began
+    def is_unrunnable(self, result: ProgramResult) -> bool:
+        """Return whether the result is a start failure of a program that the configuration names."""
+        run, _ = self._running.get(result.run, (None, 0))
+        is_configured = run is not None and run.kind != TRIGGER and run.kind not in _BURST_BUFFER_KINDS
+        return is_configured and result.failed_to_start
 
-    def _is_over(self, number: int) -> None:
-        run, _ = self._running.pop(number)
-        self._at_once[run.kind] -= Counter([_line(run)[1] or 0])
+    def _remove_running(self, run_id: int) -> None:
+        run, _ = self._running.pop(run_id)
+        self._running_counts[run.kind] -= Counter([_queue_key(run)[1] or 0])
 
-    def untaken(self, now_s: float) -> list[Done]:
-        """Ends that were told and are not written down: to be told again."""
-        late = [done for done, told_s in self._told.values() if now_s - told_s >= AGAIN_S]
-        for done in late:
-            self._told[done.id] = (done, now_s)
-        return late
+    def due_retries(self, now_s: float) -> list[CompletionCommand]:
+        """Return the completion commands that are still uncommitted and due to be proposed again."""
+        overdue = [command for command, proposed_s in self._uncommitted.values() if now_s - proposed_s >= RETRY_DELAY_S]
+        for command in overdue:
+            self._uncommitted[command.id] = (command, now_s)
+        return overdue
 
-    def keeper_gone(self, gone: KeeperGone) -> None:
-        """A keeper has ended without being told to: what ran in it waits to begin again, in a new one."""
-        if self._keeper is None or gone.number != self._keepers:
+    def on_scriptd_exit(self, event: ScriptdExited) -> None:
+        """Requeue the programs of a script runner that exited unexpectedly."""
+        if self._scriptd is None or event.generation != self._generation:
             return
         log.error(
             "script runner process exited; restarting the programs that it was running", programs=len(self._running)
         )
-        self._keeper = None
-        for number in sorted(self._running, reverse=True):
-            self._waiting[_line(self._running[number][0])].appendleft(number)
-            self._is_over(number)
+        self._scriptd = None
+        for run_id in sorted(self._running, reverse=True):
+            self._waiting[_queue_key(self._running[run_id][0])].appendleft(run_id)
+            self._remove_running(run_id)
 
     def stop(self) -> None:
-        """Kill everything: another controller leads, or this one ends."""
-        if self._keeper is not None:
-            self._keeper.close()
-        self._keeper = None
-        self._seen = 0
-        for kept in (self._waiting, self._running, self._told, self._at_once):
-            kept.clear()
+        """Kill all programs and reset, on loss of leadership or shutdown."""
+        if self._scriptd is not None:
+            self._scriptd.close()
+        self._scriptd = None
+        self._next_unseen_id = 0
+        for table in (self._waiting, self._running, self._uncommitted, self._running_counts):
+            table.clear()
 
-    def _has_keeper(self) -> bool:
-        """Whether there is a keeper; one that cannot be started is tried again when the table is looked at again."""
-        if self._keeper is None:
-            self._keepers += 1
+    def _ensure_scriptd(self) -> bool:
+        """Start the script runner if needed, and return whether it is running. The next `reconcile` retries."""
+        if self._scriptd is None:
+            self._generation += 1
             try:
-                self._keeper = self._make_keeper(self._keepers, self._tell)
+                self._scriptd = self._make_scriptd(self._generation, self._on_event)
             except OSError as error:
                 log.error(
                     "cannot start the script runner process; site-configured programs cannot run", reason=str(error)
                 )
-        return self._keeper is not None
+        return self._scriptd is not None
 
 
-def _line(run: ProgramRun) -> Line:
+def _queue_key(run: ProgramRun) -> QueueKey:
     if run.kind in (MAIL, TRIGGER):
         return run.kind, owner_of(run)
-    return run.kind, run.job.spec.user_id if run.job is not None and run.kind in _OF_BUFFERS else None
+    return run.kind, run.job.spec.user_id if run.job is not None and run.kind in _BURST_BUFFER_KINDS else None
 
 
-def _log_end(run: ProgramRun, place: int, ended: Ended) -> None:
-    about = {
-        "program": run.programs[place], "kind": run.kind, "job": run.job.id if run.job is not None else None,
-        "status": ended.status,
+def _log_result(run: ProgramRun, position: int, result: ProgramResult) -> None:
+    fields = {
+        "program": run.programs[position], "kind": run.kind, "job": run.job.id if run.job is not None else None,
+        "status": result.status,
     }  # fmt: skip
-    if ended.status or ended.error is not None:
-        log.error("site-configured program failed", reason=ended.error, printed=ended.output, **about)
+    if result.status or result.error is not None:
+        log.error("site-configured program failed", reason=result.error, printed=result.output, **fields)
     else:
-        log.debug("site-configured program finished", **about)
+        log.debug("site-configured program finished", **fields)

@@ -25,7 +25,7 @@ class RoundEnded(msgspec.Struct, frozen=True):
 
 
 class ReplicaChecker(GenServer[ControllerEnvironment]):
-    """Stays idle on a controller that cannot have peers."""
+    """The actor that periodically compares this replica with its peers. It is idle on a standalone controller."""
 
     vsn = 1
 
@@ -40,7 +40,7 @@ class ReplicaChecker(GenServer[ControllerEnvironment]):
         elif isinstance(message, RoundEnded):
             self.send_after(INTERVAL_S, CHECK)
             if message.error is not None:
-                with self.system.env.failures.of("state comparison"):
+                with self.system.env.failures.guard("state comparison"):
                     raise message.error
         return NoReply(state)
 

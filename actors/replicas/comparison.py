@@ -75,13 +75,13 @@ def compare(member: str, digests: Mapping[str, Mapping[int, bytes]], members: Co
     unreachable or runs a release without digests, counts neither for nor against any state.
     """
     dispute = None
-    for index, own in sorted(digests[member].items(), reverse=True):
-        reported = {name: known[index] for name, known in sorted(digests.items()) if index in known}
+    for index, local_digest in sorted(digests[member].items(), reverse=True):
+        reported = {name: by_index[index] for name, by_index in sorted(digests.items()) if index in by_index}
         if majority := _majority(reported, members):
-            if reported[majority[0]] != own:
+            if reported[majority[0]] != local_digest:
                 return Comparison(Agreement.DIVERGED, index, majority)
             return dispute or Comparison(Agreement.AGREES, index)
-        if differing := tuple(name for name, digest in reported.items() if digest != own):
+        if differing := tuple(name for name, digest in reported.items() if digest != local_digest):
             # A slower controller may have decided the question at an earlier index.
             dispute = dispute or Comparison(Agreement.DISPUTED, index, differing)
     return dispute or Comparison()

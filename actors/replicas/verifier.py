@@ -1,9 +1,12 @@
-"""Comparison of this controller's state with that of the others, and the reaction to a difference.
+"""Compares this controller's state with that of the others, and reacts to a difference.
+
+Raft guarantees that all members have the same log, but a faulty release or a change made in the console can still make
+one replica differ.
 
 Every controller computes digests at the log indexes that the `Sampler` selects, and at the last index when the log is
 idle. In each round it asks the others for their recent digests and judges only itself. If a majority of the voters has
 another digest at the same index, the controller stops serving, gives up leadership and repairs its state. It serves
-again after a later comparison, so a repair that did not help is noticed too.
+again only after a later comparison, so an ineffective repair is noticed too.
 """
 
 from __future__ import annotations
@@ -17,20 +20,20 @@ import structlog
 
 from actors import messages as m
 from actors.names import STATE_MANAGER
-from actors.net.peers import Answer, PeerError, PeerRefused, Peers
+from actors.net.peers import PeerError, PeerRemoteError, Peers, Responder
 from actors.replicas import repair
 from actors.replicas.comparison import Agreement, Comparison, Sampler, compare
-from actors.surroundings import Surroundings
+from actors.surroundings import BaseEnvironment
 from flurm.core.digest import Digester
 from flurm.core.records.cluster import Cluster
 from flurm.otp import OtpError, SystemPort
 from flurm.storage.errors import StorageError
-from flurm.threads import helper
+from flurm.threads import background_thread
 
 __all__ = ["CALLS", "ReplicaVerifier"]
 
 DIGESTS_CALL = "state digests"
-CALLS = DIGESTS_CALL, repair.CALL
+CALLS = DIGESTS_CALL, repair.REPAIR_CALL
 MAX_DIGESTS = 16
 CALL_TIMEOUT_S = 2.0
 OLD_RELEASE_RETRY_S = 600.0
@@ -47,7 +50,9 @@ log = structlog.get_logger(__name__)
 
 
 class ReplicaVerifier:
-    """Maintains `Published.comparison`. It outlives the processes of the tree.
+    """A detector and repairer of replica divergence, which outlives all supervised processes.
+
+    It maintains `Published.comparison`.
 
     Args:
         system: The running controller.
@@ -57,9 +62,9 @@ class ReplicaVerifier:
 
     def __init__(self, system: SystemPort[Any], peers: Peers, step_down: Callable[[float], object]) -> None:
         self._system, self._peers, self._step_down = system, peers, step_down
-        self._env: Surroundings = system.env
+        self._env: BaseEnvironment = system.env
         self._sender = repair.StateSender(self._env)
-        self._round = threading.Lock()
+        self._round_lock = threading.Lock()
         self._sampler = Sampler()
         self._sample: tuple[int, Cluster] | None = None
         self._digester = Digester(lambda: self._env.clock.sleep(HASHING_PAUSE_S))
@@ -74,34 +79,37 @@ class ReplicaVerifier:
         """How often the state was replaced since the controller started."""
 
     def observe(self, index: int, timestamp_s: int, cluster: Cluster) -> None:
-        """Take note of an applied command. The state manager calls this, so it does no hashing."""
+        """Save the state after an applied command if it is sampled.
+
+        This runs in the state manager, so it never hashes.
+        """
         if self._sampler.selects(timestamp_s, len(cluster.jobs)):
             self._sample = index, cluster
 
-    def serve(self, peer: str, kind: str, payload: bytes, answer: Answer) -> None:
+    def serve(self, peer: str, kind: str, payload: bytes, respond: Responder) -> None:
         """Answer one of the `CALLS` of another controller without blocking."""
 
         def send_state() -> None:
             try:
-                answer(self._sender.chunk(peer, payload))
-            except (repair.RepairFailed, msgspec.DecodeError) as error:
-                answer.fail(str(error))
+                respond(self._sender.serve_chunk(peer, payload))
+            except (repair.RepairError, msgspec.DecodeError) as error:
+                respond.fail(str(error))
 
         if kind == DIGESTS_CALL:
             self._skip_until_s.pop(peer, None)
-            answer(msgspec.msgpack.encode(self._digests))
+            respond(msgspec.msgpack.encode(self._digests))
         else:
-            helper("sends the state to a diverged controller", send_state).start()
+            background_thread("sends the state to a diverged controller", send_state).start()
 
     def run_round(self) -> None:
         """Compute the digests that are due, compare them, and attempt a repair if one is due. This call blocks."""
-        with self._round:
+        with self._round_lock:
             member, members = self._env.config.member_name, self._env.published.members
             sample, self._sample = self._sample, None
             digests = {}
             if others := members.members - {member}:
                 self._compute_digests(sample)
-                digests = {peer: self._digests_of(peer) for peer in others}
+                digests = {peer: self._fetch_digests(peer) for peer in others}
             self._update_status(compare(member, digests | {member: self._digests}, members))
             if self._env.published.is_diverged:
                 self._step_down(STEP_DOWN_TIMEOUT_S)
@@ -113,25 +121,25 @@ class ReplicaVerifier:
         is_idle, self._previous_index = applied.index == self._previous_index, applied.index
         if sample is not None:
             self._add_digest(*sample)
-        if is_idle and applied.index and (began_s := clock.monotonic()) >= self._next_idle_digest_s:
+        if is_idle and applied.index and (start_s := clock.monotonic()) >= self._next_idle_digest_s:
             self._add_digest(applied.index, applied.cluster)
-            self._next_idle_digest_s = began_s + min(IDLE_REST_FACTOR * (clock.monotonic() - began_s), MAX_IDLE_REST_S)
+            self._next_idle_digest_s = start_s + min(IDLE_REST_FACTOR * (clock.monotonic() - start_s), MAX_IDLE_REST_S)
 
     def _add_digest(self, index: int, cluster: Cluster) -> None:
         # Other threads read the dictionary, so it is replaced and never changed.
         self._digests = dict(sorted((self._digests | {index: self._digester.digest(cluster)}).items())[-MAX_DIGESTS:])
 
-    def _digests_of(self, peer: str) -> dict[int, bytes]:
+    def _fetch_digests(self, peer: str) -> dict[int, bytes]:
         now_s = self._env.clock.monotonic()
         if now_s < self._skip_until_s.get(peer, now_s):
             return {}
         try:
-            answer = self._peers.call(peer, DIGESTS_CALL, b"", CALL_TIMEOUT_S)
+            response = self._peers.call(peer, DIGESTS_CALL, b"", CALL_TIMEOUT_S)
         except PeerError as error:
-            if isinstance(error, PeerRefused):
+            if isinstance(error, PeerRemoteError):
                 self._skip_until_s[peer] = now_s + OLD_RELEASE_RETRY_S
             return {}
-        return msgspec.msgpack.decode(answer, type=dict[int, bytes])
+        return msgspec.msgpack.decode(response, type=dict[int, bytes])
 
     def _update_status(self, new: Comparison) -> None:
         old = self._env.published.comparison
@@ -159,20 +167,20 @@ class ReplicaVerifier:
     def _repair(self) -> None:
         for source in self._env.published.comparison.others:
             try:
-                kept = repair.replace_state(self._env, self._peers, source)
+                archive_dir = repair.replace_state(self._env, self._peers, source)
                 self._system.call(STATE_MANAGER, m.Reload(), RELOAD_TIMEOUT_S)
-            except (repair.RepairFailed, PeerError, StorageError, OtpError) as error:
+            except (repair.RepairError, PeerError, StorageError, OtpError) as error:
                 log.error(
                     "state repair failed: cannot replace this controller's diverged state with another controller's",
                     source=source,
                     reason=str(error),
                 )
-                self._env.failures.tell("state repair", str(error))
+                self._env.failures.report("state repair", str(error))
                 continue
             log.warning(
                 "replaced this controller's diverged state with a copy from another controller",
                 source=source,
-                previous_files=str(kept),
+                previous_files=str(archive_dir),
             )
             self._sample, self._digests, self._needs_repair = None, {}, False
             self._digester.reset()

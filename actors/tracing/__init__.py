@@ -1,8 +1,8 @@
-"""The tracer's spans, and the lives of jobs, for an OpenTelemetry collector: only where `otlp_endpoint` names one.
+"""Exports the tracer's spans and job lifecycles to an OpenTelemetry collector, if `otlp_endpoint` is set.
 
-A job is one trace. Its root is the span `job`, from submission to end; below it stand a span for each stage (`pending`,
-`running` ...) and the tracer's spans that name the job: its submission, its launch, its node's report. Ids are made of
-what all controllers know of the job, so the trace goes on when another one leads. Any other span is its own trace.
+Each job is one trace. Its root span, `job`, runs from submission to end. Its children are one span per stage
+(`pending`, `running` and so on) and the tracer's spans for the job, such as its submission and launch. Trace IDs derive
+from replicated state, so a trace continues across a failover. Any other span is its own trace.
 
-`lives` makes spans of what commands do to jobs, `export` keeps spans until the collector has them, `otlp` talks to it.
+Start with `job_spans`, which turns job changes into spans. `export` queues them, and `otlp` sends them.
 """

@@ -1,7 +1,7 @@
-"""Spans on their way to the collector. Whoever has one appends it and goes on; a helper thread sends them.
+"""Queues spans without blocking, and sends them to the collector from a background thread.
 
-Spans of jobs and all others wait apart, each up to a bound beyond which the oldest go: a flood of squeue costs no job
-its trace, and a collector that is away costs memory up to that bound and nothing else.
+Job spans and other spans have separate bounded queues that drop the oldest. A flood of squeue requests therefore cannot
+displace job traces, and an unreachable collector costs only bounded memory.
 """
 
 from __future__ import annotations
@@ -12,113 +12,118 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from actors.surroundings import Surroundings
+from actors.surroundings import BaseEnvironment
 from actors.tracer import Span
-from actors.tracing.lives import Lives, Traced, trace_of
-from flurm.core.watching import Change
-from flurm.os_errors import in_words
-from flurm.threads import APPLICATION, helper
+from actors.tracing.lives import JobStageTracker, TracedSpan, job_trace_id
+from flurm.core.watching import ChangeSet
+from flurm.os_errors import describe_error
+from flurm.threads import APPLICATION, background_thread
 
-__all__ = ["Export", "Unwanted"]
+__all__ = ["SpanExporter", "SpansRejectedError"]
 
-WORK = "exporting trace spans"
-MOST_OF_JOBS, MOST_OTHERS, AT_ONCE = 50_000, 5_000, 500
-EVERY_S, AGAIN_S, LAST_S = 0.5, 5.0, 1.0
-REST_S = 0.1
-"""After each batch: however many wait, the controller's own work comes first."""
-TIDY_EVERY = 100_000
-"""Commands."""
+ACTIVITY = "exporting trace spans"
+MAX_JOB_SPANS, MAX_OTHER_SPANS, BATCH_SIZE = 50_000, 5_000, 500
+INTERVAL_S, RETRY_DELAY_S, CLOSE_TIMEOUT_S = 0.5, 5.0, 1.0
+BATCH_PAUSE_S = 0.1
+"""A pause after each full batch, so that a backlog does not slow the controller down."""
+COMMANDS_PER_PRUNE = 100_000
 
 log = structlog.get_logger(__name__)
 
 
-class Unwanted(Exception):
-    """The collector will never take these spans."""
+class SpansRejectedError(Exception):
+    """The collector will never accept these spans, so a retry is pointless."""
 
 
-class Export:
-    """Outlives the tracer. `send` raises OSError where another try may do, or Unwanted."""
+class SpanExporter:
+    """A background exporter of spans that outlives the tracer.
 
-    def __init__(self, env: Surroundings, send: Callable[[Sequence[Traced]], None]) -> None:
+    `send` raises OSError for a transient failure, and SpansRejectedError for a permanent one.
+    """
+
+    def __init__(self, env: BaseEnvironment, send: Callable[[Sequence[TracedSpan]], None]) -> None:
         self._env, self._send = env, send
-        self._lives, self._commands = Lives(env.config.cluster_name), 0
-        self._of_jobs: deque[Traced] = deque(maxlen=MOST_OF_JOBS)
-        self._others: deque[Traced] = deque(maxlen=MOST_OTHERS)
-        self._guard, self._closed = threading.Lock(), threading.Event()
-        self._is_away = False
+        self._job_tracker, self._command_count = JobStageTracker(env.config.cluster_name), 0
+        self._job_spans: deque[TracedSpan] = deque(maxlen=MAX_JOB_SPANS)
+        self._other_spans: deque[TracedSpan] = deque(maxlen=MAX_OTHER_SPANS)
+        self._lock, self._closed = threading.Lock(), threading.Event()
+        self._is_collector_down = False
         self.sent = self.dropped = 0
-        self._thread = helper("sends trace spans to the OpenTelemetry collector", self._work, owner=APPLICATION)
+        self._thread = background_thread(
+            "sends trace spans to the OpenTelemetry collector", self._run, owner=APPLICATION
+        )
         self._thread.start()
 
     def add(self, spans: Sequence[Span]) -> None:
-        """Spans of the tracer; those that name a job join its trace."""
+        """Queue the tracer's spans, attaching those that name a job to that job's trace."""
         cluster, name = self._env.published.known_cluster, self._env.config.cluster_name
         for span in spans:
             job_id = span.attributes.get("job")
             job = cluster.jobs.get(job_id) if cluster is not None and isinstance(job_id, int) else None
-            self._keep(Traced(span, trace_of(name, job) if job is not None else None))
+            self._enqueue(TracedSpan(span, job_trace_id(name, job) if job is not None else None))
 
-    def note(self, change: Change) -> None:
-        """A command that was just committed. Every controller follows the jobs, the one in charge tells of them."""
+    def on_change(self, change: ChangeSet) -> None:
+        """Track the job stages that a committed command changed. Only the active leader exports their spans."""
         try:
-            for traced in self._lives.spans(change, self._env.clock.time()):
-                if self._env.published.in_charge:
-                    self._keep(traced)
-        except Exception as error:  # the state manager of every controller would die of it
+            for traced in self._job_tracker.spans(change, self._env.clock.time()):
+                if self._env.published.is_active_leader:
+                    self._enqueue(traced)
+        except Exception as error:  # This would otherwise crash the state manager on every controller.
             log.exception("cannot create trace spans for a state change")
-            self._env.failures.tell(WORK, in_words(error))
-        self._commands += 1
-        if self._commands % TIDY_EVERY == 0:
-            self._lives.forget_all_but(change.outcome.cluster)
+            self._env.failures.report(ACTIVITY, describe_error(error))
+        self._command_count += 1
+        if self._command_count % COMMANDS_PER_PRUNE == 0:
+            self._job_tracker.prune(change.outcome.cluster)
 
     def close(self) -> None:
-        """Send what waits, for a moment."""
+        """Stop the exporter, waiting briefly for queued spans to be sent."""
         self._closed.set()
-        self._thread.join(0 if self._is_away else LAST_S)
+        self._thread.join(0 if self._is_collector_down else CLOSE_TIMEOUT_S)
 
-    def _keep(self, traced: Traced) -> None:
-        waiting = self._others if traced.trace is None else self._of_jobs
-        with self._guard:
-            self.dropped += len(waiting) == waiting.maxlen
-            waiting.append(traced)
+    def _enqueue(self, traced: TracedSpan) -> None:
+        queue = self._other_spans if traced.trace_id is None else self._job_spans
+        with self._lock:
+            self.dropped += len(queue) == queue.maxlen
+            queue.append(traced)
 
-    def _work(self) -> None:
+    def _run(self) -> None:
         while True:
-            is_last = self._closed.is_set()
-            batch = self._take()
-            while batch and not self._is_done_with(batch):
-                if self._closed.wait(AGAIN_S):
+            is_closing = self._closed.is_set()
+            batch = self._take_batch()
+            while batch and not self._try_send(batch):
+                if self._closed.wait(RETRY_DELAY_S):
                     return
-            if len(batch) < AT_ONCE and is_last:
+            if len(batch) < BATCH_SIZE and is_closing:
                 return
-            self._closed.wait(EVERY_S if len(batch) < AT_ONCE else REST_S)
+            self._closed.wait(INTERVAL_S if len(batch) < BATCH_SIZE else BATCH_PAUSE_S)
 
-    def _take(self) -> list[Traced]:
-        batch: list[Traced] = []
-        with self._guard:
-            for waiting in (self._of_jobs, self._others):
-                batch += [waiting.popleft() for _ in range(min(len(waiting), AT_ONCE - len(batch)))]
+    def _take_batch(self) -> list[TracedSpan]:
+        batch: list[TracedSpan] = []
+        with self._lock:
+            for queue in (self._job_spans, self._other_spans):
+                batch += [queue.popleft() for _ in range(min(len(queue), BATCH_SIZE - len(batch)))]
         return batch
 
-    def _is_done_with(self, batch: Sequence[Traced]) -> bool:
+    def _try_send(self, batch: Sequence[TracedSpan]) -> bool:
+        """Send a batch. Return False if it should be retried, and True if it was sent or dropped."""
         try:
             self._send(batch)
         except OSError as error:
-            self._env.failures.tell(WORK, str(error))
-            if not self._is_away:
+            self._env.failures.report(ACTIVITY, str(error))
+            if not self._is_collector_down:
                 log.warning(
                     "cannot send trace spans to the OpenTelemetry collector; will retry",
                     reason=str(error),
-                    again_s=AGAIN_S,
+                    again_s=RETRY_DELAY_S,
                 )
-            self._is_away = True
+            self._is_collector_down = True
             return False
         except Exception as error:
-            self._env.failures.tell(WORK, str(error))
+            self._env.failures.report(ACTIVITY, str(error))
             log.error("trace export failed; dropping spans", spans=len(batch), reason=str(error))
-            with self._guard:
+            with self._lock:
                 self.dropped += len(batch)
         else:
             self.sent += len(batch)
-        self._is_away = False
+        self._is_collector_down = False
         return True

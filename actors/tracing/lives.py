@@ -1,4 +1,4 @@
-"""The stages that jobs go through, as spans: told by what each command has changed."""
+"""Derives a tracing span for each stage of a job from the state changes that commands make."""
 
 from __future__ import annotations
 
@@ -10,109 +10,118 @@ from actors.tracer import Span
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
-from flurm.core.watching import Change
+from flurm.core.watching import ChangeSet
 from protocol.hostlist import fold
 
-__all__ = ["Lives", "Traced", "trace_of"]
+__all__ = ["JobStageTracker", "TracedSpan", "job_trace_id"]
 
-LONGEST_TEXT = 256
-OVER = ""
+MAX_ATTRIBUTE_LENGTH = 256
+FINISHED = ""
 
 
-class Traced(NamedTuple):
-    """A span and its place."""
+class TracedSpan(NamedTuple):
+    """A span together with the trace that it belongs to."""
 
     span: Span
-    trace: bytes | None = None
-    """That of a job; None: one of its own."""
+    trace_id: bytes | None = None
+    """The ID of a job's trace, or None if the span is its own trace."""
     is_root: bool = False
     failure: str = ""
 
 
-class Moments(NamedTuple):
-    """When a job was submitted, and when its stage began."""
+class JobTimes(NamedTuple):
+    """The times at which a job was submitted and entered its current stage."""
 
     submitted_s: float
-    since_s: float
+    stage_start_s: float
 
 
-def trace_of(cluster_name: str, job: Job) -> bytes:
-    """The id of a job's trace: the same on all controllers, and another for a later job with this number."""
+def job_trace_id(cluster_name: str, job: Job) -> bytes:
+    """Return a job's trace ID, which is the same on all controllers and changes if the job ID is reused."""
     return hashlib.sha256(f"{cluster_name} {job.id} {job.submit_s}".encode()).digest()[:16]
 
 
-class Lives:
-    """Follows jobs. Their records tell whole seconds, so the exact moments are kept here; of a job that was there
-    before this controller looked, the record's have to do."""
+class JobStageTracker:
+    """A tracker of job stage transitions that produces tracing spans.
+
+    Job records hold whole seconds, so precise times are kept here. Jobs that predate the tracker use the times in their
+    records.
+    """
 
     def __init__(self, cluster_name: str) -> None:
         self._cluster_name = cluster_name
-        self._moments: dict[int, Moments] = {}
+        self._times: dict[int, JobTimes] = {}
 
-    def spans(self, change: Change, now_s: float) -> Iterator[Traced]:
-        """The stages, and the jobs, that have ended with a command."""
+    def spans(self, change: ChangeSet, now_s: float) -> Iterator[TracedSpan]:
+        """Yield spans for the job stages and the jobs that a command ended."""
         after = change.outcome.cluster
         for job_id in change.touched:
             if isinstance(job_id, int) and (job := after.jobs.get(job_id)) is not None:
-                yield from self._moved(_earlier(job, change.before), job, now_s)
-        for job_id in change.touched:  # only now: the tasks of an array begin with the moments of its waiting rest
-            if isinstance(job_id, int) and _stage(after.jobs.get(job_id)) == OVER:
-                self._moments.pop(job_id, None)
+                yield from self._transition_spans(_previous_record(job, change.before), job, now_s)
+        # A second pass, because array tasks inherit the times of the pending array record.
+        for job_id in change.touched:
+            if isinstance(job_id, int) and _stage(after.jobs.get(job_id)) == FINISHED:
+                self._times.pop(job_id, None)
 
-    def forget_all_but(self, cluster: Cluster) -> None:
-        """Jobs may have ended unseen, behind a snapshot."""
-        self._moments = {job_id: each for job_id, each in self._moments.items() if job_id in cluster.jobs}
+    def prune(self, cluster: Cluster) -> None:
+        """Discard the times of jobs that no longer exist, whose end a snapshot may have skipped."""
+        self._times = {job_id: times for job_id, times in self._times.items() if job_id in cluster.jobs}
 
-    def _moved(self, before: Job | None, job: Job, now_s: float) -> Iterator[Traced]:
+    def _transition_spans(self, before: Job | None, job: Job, now_s: float) -> Iterator[TracedSpan]:
+        """Record a job's stage change, and yield spans for the previous stage and, if it finished, the job."""
         if before is None:
-            moments = Moments(now_s, now_s)
+            times = JobTimes(now_s, now_s)
         else:
-            moments = self._moments.get(before.id) or _recorded(before)
-        was, stage = _stage(before), _stage(job)
-        if was == stage:
+            times = self._times.get(before.id) or _times_from_record(before)
+        old_stage, stage = _stage(before), _stage(job)
+        if old_stage == stage:
             if before is None or before.id != job.id:
-                self._moments[job.id] = moments
+                self._times[job.id] = times
             return
-        self._moments[job.id] = Moments(moments.submitted_s, now_s)
-        trace = trace_of(self._cluster_name, job)
-        if before is not None and was != OVER:
-            yield Traced(_span(was, moments.since_s, now_s, _of_stage(job.id, before)), trace)
-        if stage == OVER:
+        self._times[job.id] = JobTimes(times.submitted_s, now_s)
+        trace_id = job_trace_id(self._cluster_name, job)
+        if before is not None and old_stage != FINISHED:
+            yield TracedSpan(
+                _make_span(old_stage, times.stage_start_s, now_s, _stage_attributes(job.id, before)), trace_id
+            )
+        if stage == FINISHED:
             failure = "" if job.state in (JobState.COMPLETED, JobState.CANCELLED) else job.state.name
-            yield Traced(_span("job", moments.submitted_s, now_s, _of_job(job)), trace, True, failure)
+            yield TracedSpan(_make_span("job", times.submitted_s, now_s, _job_attributes(job)), trace_id, True, failure)
 
 
-def _earlier(job: Job, before: Cluster) -> Job | None:
-    """What it was before: a task that leaves its array was the waiting rest."""
+def _previous_record(job: Job, before: Cluster) -> Job | None:
+    """Return a job's record before the change. For a newly split array task, that is the pending array record."""
     return before.jobs.get(job.id) or (before.jobs.get(job.array.job_id) if job.array is not None else None)
 
 
 def _stage(job: Job | None) -> str:
     if job is None:
-        return OVER
+        return FINISHED
     if job.is_completing:
         return "completing"
-    return OVER if job.state.is_finished else job.state.name.lower()
+    return FINISHED if job.state.is_finished else job.state.name.lower()
 
 
-def _recorded(job: Job) -> Moments:
-    since_s = {"pending": job.queued_s, "completing": job.end_s}.get(_stage(job), job.pause.since_s or job.start_s)
-    return Moments(job.submit_s, since_s or job.submit_s)
+def _times_from_record(job: Job) -> JobTimes:
+    since_s = {"pending": job.queued_s, "completing": job.end_s}.get(_stage(job), job.suspension.since_s or job.start_s)
+    return JobTimes(job.submit_s, since_s or job.submit_s)
 
 
-def _span(name: str, began_s: float, ended_s: float, attributes: dict[str, str | int]) -> Span:
-    said = {
-        key: each[:LONGEST_TEXT] if isinstance(each, str) else each for key, each in attributes.items() if each != ""
+def _make_span(name: str, start_s: float, end_s: float, attributes: dict[str, str | int]) -> Span:
+    trimmed = {
+        key: value[:MAX_ATTRIBUTE_LENGTH] if isinstance(value, str) else value
+        for key, value in attributes.items()
+        if value != ""
     }
-    return Span(name, began_s, max(int((ended_s - began_s) * 1e6), 0), said)
+    return Span(name, start_s, max(int((end_s - start_s) * 1e6), 0), trimmed)
 
 
-def _of_stage(job_id: int, job: Job) -> dict[str, str | int]:
+def _stage_attributes(job_id: int, job: Job) -> dict[str, str | int]:
     return {"job": job_id} | ({} if job.is_pending else {"nodes": fold(job.node_names)})
 
 
-def _of_job(job: Job) -> dict[str, str | int]:
-    told: dict[str, str | int] = {
+def _job_attributes(job: Job) -> dict[str, str | int]:
+    attributes: dict[str, str | int] = {
         "job": job.id,
         "name": job.script.name,
         "uid": job.spec.user_id,
@@ -125,5 +134,5 @@ def _of_job(job: Job) -> dict[str, str | int]:
         "restarts": job.restarts,
     }
     if job.array is not None:
-        told |= {"array": job.array.job_id} | ({} if job.array.task_id is None else {"task": job.array.task_id})
-    return told
+        attributes |= {"array": job.array.job_id} | ({} if job.array.task_id is None else {"task": job.array.task_id})
+    return attributes

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from docs.tools.formatting import code_block, escape, page
 from flurm.cli import flurmd, slurmdbd
-from flurm.cli.catalogue import Entry, Option, entry_of, options_of
+from flurm.cli.catalogue import CommandInfo, OptionInfo, describe_command, describe_options
 from flurm.cli.main import CLIENT_COMMANDS, COMMAND_GROUPS, DAEMON_COMMANDS
 
 PAGE = "cli.md"
@@ -20,26 +20,26 @@ of `flurm`."""
 
 def render() -> str:
     """Return the page, with the commands grouped as in `flurm --help`."""
-    blocks = [_INTRODUCTION, "## flurm", *_description(entry_of())]
+    blocks = [_INTRODUCTION, "## flurm", *_description(describe_command())]
     for heading, names in {**COMMAND_GROUPS, "Slurm-compatible commands": CLIENT_COMMANDS}.items():
         blocks += [f"## {heading}", *_commands(names)]
     blocks += ["## Daemons", "### flurmd", code_block("flurmd [OPTIONS]")]
-    blocks += [*_paragraphs(inspect.cleandoc(flurmd.main.help or "")), _options(options_of(flurmd.main))]
+    blocks += [*_paragraphs(inspect.cleandoc(flurmd.main.help or "")), _options(describe_options(flurmd.main))]
     blocks += ["### flurmdbd", code_block(slurmdbd.USAGE.replace("Usage: slurmdbd", "flurmdbd"))]
     return page("flurm/cli", [*blocks, *_commands(DAEMON_COMMANDS)])
 
 
 def _commands(names: Iterable[str], parent: tuple[str, ...] = ()) -> Iterator[str]:
     for name in names:
-        entry = entry_of(*parent, name)
+        entry = describe_command(*parent, name)
         yield f"{'####' if parent else '###'} flurm {' '.join(entry.path)}"
         yield from _description(entry)
-        yield from _commands(entry.commands, entry.path)
+        yield from _commands(entry.subcommands, entry.path)
 
 
-def _description(entry: Entry) -> Iterator[str]:
+def _description(entry: CommandInfo) -> Iterator[str]:
     yield code_block(" ".join(("flurm", *entry.path, "[OPTIONS]", entry.operands)))
-    yield from _paragraphs(entry.text)
+    yield from _paragraphs(entry.description)
     yield _options(entry.options)
 
 
@@ -54,9 +54,9 @@ def _paragraphs(text: str) -> Iterator[str]:
             yield escape(paragraph)
 
 
-def _options(options: Iterable[Option]) -> str:
+def _options(options: Iterable[OptionInfo]) -> str:
     items = "\n".join(
-        f"- `{option.spelled.strip()}`" + (f": {escape(' '.join(option.help.split()))}" if option.help else "")
+        f"- `{option.usage.strip()}`" + (f": {escape(' '.join(option.help.split()))}" if option.help else "")
         for option in options
         if "--help" not in option.names
     )

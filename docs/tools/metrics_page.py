@@ -2,7 +2,7 @@
 
 from docs.tools.formatting import page
 from flurm.config.reference.markdown import render_table
-from flurm.web.metric_definitions import SECTIONS, Definition
+from flurm.web.metric_definitions import SECTIONS, MetricDefinition
 
 PAGE = "metrics.md"
 _INTRODUCTION = """\
@@ -24,7 +24,7 @@ def render() -> str:
     return page("flurm/web/metric_definitions.py", blocks)
 
 
-def _row(metric: Definition) -> tuple[str, ...]:
+def _row(metric: MetricDefinition) -> tuple[str, ...]:
     name = f"{metric.name}_total" if metric.type == "counter" else metric.name
     alias = f" Also exported as `{metric.name}`." if metric.has_alias else ""
     return f"`{name}`", metric.type, ", ".join(f"`{label}`" for label in metric.labels), f"{metric.help}.{alias}"

@@ -3,8 +3,8 @@
 import errno
 
 from docs.tools.formatting import page
-from flurm.bridge.requests import TABLE, Refused, Request
-from flurm.bridge.rights import in_words
+from flurm.bridge.requests import TABLE, RejectingHandler, RpcSpec
+from flurm.bridge.rights import describe_permission
 from flurm.config.reference.markdown import render_table
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -34,15 +34,21 @@ _EXTENSIONS = """\
 def render() -> str:
     """Return the page, with the requests ordered by message type number."""
     rows = (
-        (str(number), f"`{MessageType(number).name}`", in_words(request.right), request.by, _status(request))
+        (
+            str(number),
+            f"`{MessageType(number).name}`",
+            describe_permission(request.permission),
+            request.served_by,
+            _status(request),
+        )
         for number, request in sorted(TABLE.items())
     )
     table = render_table(("Number", "Request", "Allowed callers", "Answered by", "Status"), rows)
     return page("flurm/bridge/requests.py", [_INTRODUCTION, table, _EXTENSIONS])
 
 
-def _status(request: Request) -> str:
-    if not isinstance(request.function, Refused):
+def _status(request: RpcSpec) -> str:
+    if not isinstance(request.handler, RejectingHandler):
         return "supported"
-    code, reason = request.function.code, request.function.reason
+    code, reason = request.handler.code, request.handler.reason
     return f"rejected with `{code.name if isinstance(code, Errno) else errno.errorcode[code]}`: {reason}"

@@ -1,10 +1,10 @@
-"""Accounting: the *registry* of who may be charged, and the *history* of what has run.
+"""Accounting: the registry (accounts, users, associations, QOS) and the history of jobs and usage.
 
-See docs/administration/accounting.md.
+Start reading at `requests.py`, the table of slurmdbd requests. See also docs/administration/accounting.md.
 
-    a controller's log --chronicle--> reports --outbox--> history/ (SQL) --.
-                          slurmctld --'                                     >-- desk, requests --> sacct, sreport
-                                            sacctmgr --> registry/ (pure) --'
+    Raft log --events/--> accounting events --outbox--> history/ (SQL) --.
+              slurmctld --'                                               >-- session, requests --> sacct, sreport
+                                         sacctmgr --> registry/ (pure) --'
 
-Nothing but `history` imports SQLAlchemy, and that is imported when a database is first needed.
+The modules that use SQLAlchemy are imported only when a database is first needed.
 """

@@ -1,4 +1,7 @@
-"""The books: an outbox, and the database that takes from it. Whoever reads has it take what waits first."""
+"""The accounting store: a history database and the outbox of events that are queued for it.
+
+Readers flush the outbox first, so a query sees every event recorded before it.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,8 @@ from urllib.parse import quote
 import msgspec
 import structlog
 
-from flurm.accounting.errors import Away
-from flurm.accounting.outbox import Outbox, Stretch
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.outbox import EventBatch, Outbox
 from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, sync_directory, write_atomically
 from flurm.storage.placing import RESTORED_HISTORY
@@ -22,9 +25,9 @@ from flurm.storage.placing import RESTORED_HISTORY
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["DIRECTORY", "Books", "sqlite_file"]
+__all__ = ["DIRECTORY", "AccountingStore", "sqlite_file"]
 
-PATIENCE_S = 30
+LOCK_TIMEOUT_S = 30
 STUCK_S = 2.0
 STALL_TIMEOUT_S = 10.0
 PROBE_INTERVAL_S = 5.0
@@ -39,31 +42,35 @@ def sqlite_file(state_dir: Path, url: str | None) -> Path | None:
         return state_dir / DIRECTORY / "history.db"
     if not url.startswith("sqlite"):
         return None
-    from flurm.accounting.history.database import engine_of
+    from flurm.accounting.history.database import create_engine
 
-    return Path(engine_of(url).url.database or "")
+    return Path(create_engine(url).url.database or "")
 
 
-class Books:
-    """In `accounting` of a state directory, but for a database with a `url`. For many threads; all raises Away."""
+class AccountingStore:
+    """The history database and its queue of unwritten accounting events.
+
+    Both live under `accounting` in the state directory, unless `url` names another database. Thread-safe. Methods raise
+    `AccountingUnavailableError` if the database cannot be used.
+    """
 
     def __init__(self, state_dir: Path, url: str | None = None, cluster: str = "") -> None:
         self.directory, self.url = state_dir / DIRECTORY, url
         self.outbox = Outbox(self.directory / "waiting", cluster)
-        self.bring: Callable[[Database, int, int], None] = lambda database, after, upto: None
-        """Gets what the database has missed of the log, behind one entry up to another."""
-        self.check: Callable[[], object] = lambda: None
-        """Comes before each writing. Raises Away where the database must not be written to."""
+        self.fill_gap: Callable[[Database, int, int], None] = lambda database, after, upto: None
+        """Callback that recovers the events of log entries `(after, upto]` that the database has missed."""
+        self.check_writable: Callable[[], object] = lambda: None
+        """Callback run before each write. It raises `AccountingUnavailableError` to forbid the write."""
         self.has_gap = self.is_closed = False
-        self._restored = state_dir / RESTORED_HISTORY
+        self._restore_dir = state_dir / RESTORED_HISTORY
         self._may_be_restored = True
         self._cluster = cluster
-        self._restoring: str | None = None
-        """What is being done because of a backup."""
-        self._trying_since_s: float | None = None
-        """Since when reports are being written, or fail to be."""
+        self._restore_status: str | None = None
+        """A description of the backup restore step in progress, if any."""
+        self._writing_since_s: float | None = None
+        """When the current write, or the current series of failed writes, began."""
         self._database: Database | None = None
-        self._turn = threading.RLock()
+        self._lock = threading.RLock()
         self._busy_since_s: float | None = None
         """When the thread that holds the lock began its latest operation."""
         self._failure: str | None = None
@@ -74,18 +81,18 @@ class Books:
 
     @property
     def is_open(self) -> bool:
-        """Whether the database has been needed."""
+        """Whether the database has been opened, which happens on first use."""
         return self._database is not None
 
     @property
     def is_restored(self) -> bool:
-        """Whether the state is out of a backup, and `settle_restore` is still to come."""
-        return self._may_be_restored and self._restored.is_dir()
+        """Whether the state was restored from a backup and `reconcile_after_restore` has yet to run."""
+        return self._may_be_restored and self._restore_dir.is_dir()
 
     @property
-    def long_work(self) -> str | None:
-        """The work, of any length, for which everybody has to wait now."""
-        return self._restoring or (
+    def blocking_operation(self) -> str | None:
+        """A description of the long-running restore or copy that blocks the store, or None."""
+        return self._restore_status or (
             "the accounting history is being copied from another controller" if self.has_gap else None
         )
 
@@ -96,7 +103,10 @@ class Books:
         if failure := (database and database.corruption) or self._failure:
             return failure
         if self._is_busy_for(STALL_TIMEOUT_S):
-            return self.long_work or "the accounting database does not respond: it may be locked, or its disk frozen"
+            return (
+                self.blocking_operation
+                or "the accounting database does not respond: it may be locked, or its disk frozen"
+            )
         return None
 
     @property
@@ -109,43 +119,47 @@ class Books:
         return since_s is not None and time.monotonic() - since_s >= duration_s
 
     @contextmanager
-    def _alone(self) -> Iterator[None]:
-        if self.is_closed or not self._turn.acquire(timeout=PATIENCE_S):
-            raise Away(
-                self.long_work
+    def _locked(self) -> Iterator[None]:
+        """Hold the store's lock, recording storage errors and raising them as `AccountingUnavailableError`."""
+        if self.is_closed or not self._lock.acquire(timeout=LOCK_TIMEOUT_S):
+            raise AccountingUnavailableError(
+                self.blocking_operation
                 or "the accounting database is busy: it may be locked by another process, or unresponsive"
             )
         is_outermost, self._busy_since_s = self._busy_since_s is None, time.monotonic()
         try:
             yield
-        except (Away, OSError, StorageError) as error:
+        except (AccountingUnavailableError, OSError, StorageError) as error:
             self._failure = str(error)
-            if isinstance(error, Away):
+            if isinstance(error, AccountingUnavailableError):
                 raise
-            raise Away(str(error)) from error
+            raise AccountingUnavailableError(str(error)) from error
         finally:
             if is_outermost:
                 self._busy_since_s = None
-            self._turn.release()
+            self._lock.release()
 
     def position(self) -> int:
-        """Return the log index up to which the database is complete. Raises Away if its rows cannot be trusted."""
-        from flurm.accounting.history.taking import position_of
+        """Return the log index up to which the database is complete.
+
+        Raises `AccountingUnavailableError` if its rows cannot be trusted.
+        """
+        from flurm.accounting.history.taking import applied_index
 
         if self._must_set_aside:
             return 0
         database = self.database()
         if database.corruption:
-            raise Away(database.corruption)
-        return position_of(database, self._cluster)
+            raise AccountingUnavailableError(database.corruption)
+        return applied_index(database, self._cluster)
 
     def probe(self) -> None:
-        """Test the store if that is due, so that `fault` stays accurate while nothing is written. Raises Away."""
+        """Test the store if that is due, so that `fault` stays accurate while nothing is written."""
         if self.fault or (self.is_open and time.monotonic() >= self._probe_at_s):
             self._probe_at_s = time.monotonic() + PROBE_INTERVAL_S
-            with self._alone():
-                if self._failure and not self.take():
-                    self.database().see_to_tables()  # the database may have been recreated
+            with self._locked():
+                if self._failure and not self.flush_oldest():
+                    self.database().ensure_schema()  # the database may have been recreated
                 self.position()
                 self._failure = None
 
@@ -159,6 +173,7 @@ class Books:
             self.outbox.request_gap_check()
 
     def _set_store_aside(self) -> None:
+        """Close the SQLite database and rename its files, so that a rebuild starts with an empty one."""
         if (file := sqlite_file(self.directory.parent, self.url)) is not None:
             database, self._database, file = self._database, None, file.resolve()
             if database is not None:
@@ -176,136 +191,152 @@ class Books:
         self._rebuild_marker.unlink(missing_ok=True)
         self._must_set_aside, self._failure = False, None
         self.outbox.request_gap_check()
-        self.outbox.close()
+        self.outbox.seal_batch()
 
     def database(self) -> Database:
-        """As it is."""
+        """Return the database, opening it if necessary, without flushing queued events."""
         if self._database is None:
-            with self._alone():
-                self._database = self._database or self._opened()
+            with self._locked():
+                self._database = self._database or self._open_database()
         return self._database
 
-    def _opened(self) -> Database:
+    def _open_database(self) -> Database:
+        """Open the database and load any history pages left by a backup restore."""
         from flurm.accounting.history.database import Database
 
         database = Database(self.url or f"sqlite:///{quote(str(make_directory(self.directory)))}/history.db")
-        if files := sorted(self._restored.glob("*")):
-            self._read_in(database, files)
+        if files := sorted(self._restore_dir.glob("*")):
+            self._load_backup_pages(database, files)
         return database
 
-    def _read_in(self, database: Database, files: list[Path]) -> None:
+    def _load_backup_pages(self, database: Database, files: list[Path]) -> None:
+        """Load restored history pages into the database, deleting each file once it is loaded."""
         from flurm.accounting.history import pages
-        from flurm.accounting.history.taking import position_of
+        from flurm.accounting.history.taking import applied_index
 
-        is_empty = not position_of(database, self._cluster)
+        is_empty = not applied_index(database, self._cluster)
         try:
             for done, file in enumerate(files):
-                self._restoring = (
+                self._restore_status = (
                     f"the accounting history is being restored from the backup ({100 * done // len(files)} % so far)"
                 )
                 page = msgspec.msgpack.decode(file.read_bytes(), type=pages.Page)
-                pages.load(
-                    database, page if is_empty else pages.without_what_is_outdated(database, page), is_all=is_empty
+                pages.load_page(
+                    database, page if is_empty else pages.drop_outdated_rows(database, page), is_full_copy=is_empty
                 )
                 file.unlink()
         finally:
-            self._restoring = None
+            self._restore_status = None
         log.info("accounting history restored from the backup")
 
-    def current(self) -> Database:
-        """With all that has been reported by now."""
-        last = self.outbox.close()
+    def flushed_database(self) -> Database:
+        """Write all events queued so far and return the database."""
+        last = self.outbox.seal_batch()
         while True:
-            with self._alone():  # a rebuild must not swap in an empty store between these two steps
-                if not 0 < self.take() < last:
+            with self._locked():  # a rebuild must not swap in an empty store between these two steps
+                if not 0 < self.flush_oldest() < last:
                     return self.database()
 
-    def at_hand(self) -> Database:
-        """`current`, but as it is where reports are stuck."""
-        since_s = self._trying_since_s
-        return self.current() if since_s is None or time.monotonic() - since_s < STUCK_S else self.database()
+    def best_effort_database(self) -> Database:
+        """Return the database, flushing queued events first unless writes are stuck."""
+        since_s = self._writing_since_s
+        return self.flushed_database() if since_s is None or time.monotonic() - since_s < STUCK_S else self.database()
 
-    def take(self) -> int:
-        """Have the database take a lot from the outbox; returns the number of its last stretch, 0 where none waits."""
-        with self._alone():
+    def flush_oldest(self) -> int:
+        """Write the oldest queued batches to the database and remove them from the outbox.
+
+        Return the sequence number of the last batch written, or 0 if none was queued.
+        """
+        with self._locked():
             if self._must_set_aside:
                 self._set_store_aside()
-            lot = self.outbox.oldest()
-            if lot:
-                self.write(lot.values())
+            batches = self.outbox.oldest_batches()
+            if batches:
+                self.write(batches.values())
                 self._failure, self.is_rebuilding = None, self._must_set_aside
-            for number in lot:
-                self.outbox.taken(number)
-            return max(lot, default=0)
+            for number in batches:
+                self.outbox.mark_delivered(number)
+            return max(batches, default=0)
 
-    def expect_another_log(self) -> None:
-        """The log is gone, and the one that comes may be of a restored backup. Raises StorageError."""
+    def mark_log_replaced(self) -> None:
+        """Schedule reconciliation because the Raft log is gone and its replacement may come from a backup.
+
+        Raises StorageError.
+        """
         if self.directory.is_dir():
-            make_directory(self._restored)
+            make_directory(self._restore_dir)
 
-    def settle_restore(self, take_census: Callable[[Database], None]) -> None:
-        """Once after a backup was restored: the history may have jobs that the cluster will never report the end of."""
+    def reconcile_after_restore(self, resync: Callable[[Database], None]) -> None:
+        """Call `resync` on the database once after a backup restore.
+
+        The restored history may contain jobs whose end the cluster will never report.
+        """
         if self.is_restored:
-            with self._alone():
-                database = self.current()
-                self._restoring = "the restored accounting history is being reconciled with the cluster's current jobs"
+            with self._locked():
+                database = self.flushed_database()
+                self._restore_status = (
+                    "the restored accounting history is being reconciled with the cluster's current jobs"
+                )
                 try:
-                    take_census(database)
+                    resync(database)
                 finally:
-                    self._restoring = None
-                self._restored.rmdir()
+                    self._restore_status = None
+                self._restore_dir.rmdir()
         self._may_be_restored = False
 
-    def write(self, stretches: Iterable[Stretch]) -> None:
-        """What the database cannot hold is put aside, and keeps nothing else out."""
-        self.check()
-        if self._trying_since_s is None:
-            self._trying_since_s = time.monotonic()
+    def write(self, batches: Iterable[EventBatch]) -> None:
+        """Write event batches to the database. Rejected events are saved to files and do not block the rest."""
+        self.check_writable()
+        if self._writing_since_s is None:
+            self._writing_since_s = time.monotonic()
         else:
-            self.database().see_to_tables()  # it may have been made anew
-        self.write_batches(list(stretches))
-        self.has_gap, self._trying_since_s = False, None
+            self.database().ensure_schema()  # the database may have been recreated
+        self.write_batches(list(batches))
+        self.has_gap, self._writing_since_s = False, None
 
-    def write_batches(self, batches: list[Stretch]) -> None:
-        """Write batches as a part of `write`. `bring` calls this with the records that it has recovered."""
-        from flurm.accounting.history.taking import take
+    def write_batches(self, batches: list[EventBatch]) -> None:
+        """Write batches as a part of `write`. `fill_gap` calls this with the events that it has recovered."""
+        from flurm.accounting.history.taking import ingest_batches
 
-        def bring(after: int, upto: int) -> None:
+        def fill_gap(after: int, upto: int) -> None:
             self.has_gap = True
-            self.bring(self.database(), after, upto)
+            self.fill_gap(self.database(), after, upto)
 
-        take(self.database(), batches, bring, self._put_aside)
+        ingest_batches(self.database(), batches, fill_gap, self._save_rejected)
 
-    def _put_aside(self, name: str, content: bytes, reason: str) -> None:
+    def _save_rejected(self, name: str, content: bytes, reason: str) -> None:
+        """Save a record that the database rejected to a file and log an error."""
         write_atomically(file := make_directory(self.directory / "refused") / name, [content])
         log.error("accounting database rejected a record; saving it to a file", kept_in=str(file), reason=reason)
 
-    def add_up(self, now_s: int) -> bool:
-        """Some of the usage that is due; False where none is."""
+    def roll_up(self, now_s: int) -> bool:
+        """Roll up the next portion of usage. Return False if none was due."""
         from flurm.accounting.history import rollup
 
-        return rollup.go_on(self.current(), now_s)
+        return rollup.roll_up_due(self.flushed_database(), now_s)
 
     def purge(self, ages: Mapping[str, int], archive_dir: str | None, now_s: int, clusters: Iterable[str] = ()) -> bool:
-        """One lot; False where nothing is too old."""
+        """Purge, and optionally archive, one batch of expired records. Return False if there were none."""
         from flurm.accounting.history import purge
 
         try:
-            return purge.go_on(
-                self.current(), ages, Path(archive_dir or self.directory / "archive"), now_s, [*clusters]
+            return purge.purge_next_batch(
+                self.flushed_database(), ages, Path(archive_dir or self.directory / "archive"), now_s, [*clusters]
             )
         except StorageError as error:
-            raise Away(f"cannot archive old accounting records, so they are not purged: {error}") from error
+            raise AccountingUnavailableError(
+                f"cannot archive old accounting records, so they are not purged: {error}"
+            ) from error
 
-    def pages(self) -> Iterator[bytes]:
-        """All of the history, for a backup; nothing of a database that has backups of its own."""
+    def backup_pages(self) -> Iterator[bytes]:
+        """Yield the whole history as encoded pages, or nothing for an external database with its own backups."""
         if self.url is None:
             from flurm.accounting.history import pages
 
-            yield from pages.every(self.current())
+            yield from pages.dump_pages(self.flushed_database())
 
     def close(self) -> None:
-        """Let go of the database. Raises nothing."""
+        """Close the database. Never raises."""
         self.is_closed = True
         if self._database is not None:
             self._database.close()

@@ -14,9 +14,9 @@ from pathlib import Path
 from flurm.accounting.books import DIRECTORY, sqlite_file
 from flurm.accounting.errors import REPAIR_ADVICE
 from flurm.accounting.history import schema
-from flurm.accounting.outbox import DECODE_ERRORS, Stretch
-from flurm.storage.check import Finding, Report, Severity
-from flurm.threads import begun
+from flurm.accounting.outbox import DECODE_ERRORS, EventBatch
+from flurm.storage.check import CheckReport, Finding, Severity
+from flurm.threads import run_in_thread
 
 __all__ = ["check_history"]
 
@@ -25,10 +25,10 @@ STALL_TIMEOUT_S = 60.0
 MIN_FREE_BYTES = 1 << 20
 
 
-def check_history(report: Report, url: str | None) -> None:
+def check_history(report: CheckReport, url: str | None) -> None:
     """Add the findings about accounting to the report of a state directory. `url` is the `accounting_url`."""
     progress = threading.Event()
-    result = begun("checks the accounting history", lambda: _check(report, url, progress.set))
+    result = run_in_thread("checks the accounting history", lambda: _check(report, url, progress.set))
     while not wait([result], STALL_TIMEOUT_S).done:
         if not progress.is_set():
             problem = f"the accounting history has not responded for {STALL_TIMEOUT_S:.0f} s"
@@ -38,11 +38,12 @@ def check_history(report: Report, url: str | None) -> None:
     result.result()
 
 
-def _add_damage(report: Report, file: Path, problem: str, advice: str) -> None:
+def _add_damage(report: CheckReport, file: Path, problem: str, advice: str) -> None:
     report.findings.append(Finding(Severity.DAMAGE, str(file), 0, problem, advice))
 
 
-def _check(report: Report, url: str | None, on_progress: Callable[[], None]) -> None:
+def _check(report: CheckReport, url: str | None, on_progress: Callable[[], None]) -> None:
+    """Check the queued batch files and the SQLite database, adding findings to `report`."""
     state_dir = Path(report.directory)
     for queue in ("waiting", "unsent"):
         for batch in sorted((state_dir / DIRECTORY / queue).glob("*")):
@@ -61,9 +62,9 @@ def _check(report: Report, url: str | None, on_progress: Callable[[], None]) -> 
         _add_damage(report, file, f"the accounting history cannot be used: {error}", advice)
 
 
-def _check_batch(report: Report, file: Path) -> None:
+def _check_batch(report: CheckReport, file: Path) -> None:
     try:
-        Stretch.decode(zlib.decompress(file.read_bytes()))
+        EventBatch.decode(zlib.decompress(file.read_bytes()))
     except FileNotFoundError:
         return  # a running controller has delivered it
     except (*DECODE_ERRORS, OSError) as error:
@@ -71,7 +72,7 @@ def _check_batch(report: Report, file: Path) -> None:
         _add_damage(report, file, f"queued accounting records cannot be read: {error}", advice)
 
 
-def _check_space(report: Report, file: Path) -> None:
+def _check_space(report: CheckReport, file: Path) -> None:
     space = os.statvfs(file)
     free_bytes = space.f_frsize * (space.f_bavail if os.geteuid() else space.f_bfree)
     report.facts["history"] = {"bytes": file.stat().st_size, "free_bytes": free_bytes}
@@ -80,15 +81,16 @@ def _check_space(report: Report, file: Path) -> None:
         _add_damage(report, file, problem, "Free some space. Queued records are then written automatically.")
 
 
-def _check_database(report: Report, file: Path, on_progress: Callable[[], None]) -> None:
+def _check_database(report: CheckReport, file: Path, on_progress: Callable[[], None]) -> None:
+    """Raise an SQLite error if the database is corrupt, lacks tables or is locked by another process."""
     file = file.resolve()
     # Unless the database is opened as immutable, SQLite creates a write-ahead log even to read it.
     mode = "mode=rw" if report.running else "mode=ro" if Path(f"{file}-wal").exists() else "immutable=1"
     with closing(sqlite3.connect(f"{file.as_uri()}?{mode}", timeout=LOCK_TIMEOUT_S, uri=True)) as connection:
         connection.set_progress_handler(on_progress, 1000)
-        (verdict,) = connection.execute("PRAGMA integrity_check(1)").fetchone()
-        if verdict != "ok":
-            raise sqlite3.DatabaseError(" ".join(verdict.split()))
+        (integrity,) = connection.execute("PRAGMA integrity_check(1)").fetchone()
+        if integrity != "ok":
+            raise sqlite3.DatabaseError(" ".join(integrity.split()))
         tables = {name for (name,) in connection.execute("SELECT name FROM sqlite_master")}
         if tables and (missing := sorted(schema.METADATA.tables.keys() - tables)):
             raise sqlite3.DatabaseError(f"missing tables: {', '.join(missing)}")

@@ -1,4 +1,4 @@
-"""What JobCompType has written, run or sent for a job that has ended, under the names that sites' programs know."""
+"""Job completion records (JobCompType), with the field names that Slurm's jobcomp plugins use."""
 
 from __future__ import annotations
 
@@ -6,17 +6,23 @@ from datetime import UTC, datetime
 from typing import Any
 
 from flurm.bridge import users
-from flurm.bridge.readable import as_given
+from flurm.bridge.readable import restore_text
 from flurm.bridge.shown.jobs import job_info
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from protocol.constants import INFINITE
 from protocol.versions import NEWEST
 
-__all__ = ["document", "environment", "facts_of", "line", "with_names"]
+__all__ = [
+    "build_json_document",
+    "build_script_environment",
+    "collect_jobcomp_fields",
+    "format_filetxt_line",
+    "with_owner_names",
+]
 
-Facts = dict[str, Any]
-_LINE = (
+JobCompFields = dict[str, Any]
+_FILETXT_FORMAT = (
     "JobId={jobid} UserId={username}({user_id}) GroupId={groupname}({group_id}) Name={job_name} JobState={state} "
     "Partition={partition} TimeLimit={limit} StartTime={@start} EndTime={@end} NodeList={nodes} NodeCnt={total_nodes} "
     "ProcCnt={total_cpus} WorkDir={work_dir} ReservationName={reservation_name} Tres={tres_req} "
@@ -24,7 +30,7 @@ _LINE = (
     "WcKey={wc_key} Cluster={cluster} SubmitTime={@submit} EligibleTime={@eligible} {array}"
     "DerivedExitCode={derived_ec} ExitCode={exit_code} "
 )
-_VARIABLES = {
+_FIELD_BY_ENV_VAR = {
     "JOBID": "jobid", "ARRAYJOBID": "array_job_id", "ARRAYTASKID": "array_task_id", "UID": "user_id", "GID": "group_id",
     "USERNAME": "username", "GROUPNAME": "groupname", "JOBNAME": "job_name", "JOBSTATE": "state", "CLUSTER": "cluster",
     "PARTITION": "partition", "ACCOUNT": "account", "QOS": "qos", "SUBMIT": "@submit", "START": "@start", "END": "@end",
@@ -34,12 +40,16 @@ _VARIABLES = {
 }  # fmt: skip
 
 
-def facts_of(cluster: Cluster, job: Job) -> Facts:
-    """All that any of them needs but what `with_names` adds; names of times begin with @. Waits for nothing."""
-    info = job_info(cluster, job.with_(completing=0), NEWEST, 0, lambda _: None)  # with all its nodes
+def collect_jobcomp_fields(cluster: Cluster, job: Job) -> JobCompFields:
+    """Collect a finished job's fields for all jobcomp formats, without blocking.
+
+    User and group names are added later by `with_owner_names`. The keys of timestamps begin with `@`.
+    """
+    # list all nodes, not only completing ones
+    info = job_info(cluster, job.with_(completing=0), NEWEST, 0, lambda _: None)
     has_run = job.allocation is not None
-    alike = "user_id group_id cluster partition account qos nodes work_dir std_in std_out std_err"
-    facts = {name: getattr(info, name) for name in (*alike.split(), "array_job_id", "array_task_id")} | {
+    copied_names = "user_id group_id cluster partition account qos nodes work_dir std_in std_out std_err"
+    fields = {name: getattr(info, name) for name in (*copied_names.split(), "array_job_id", "array_task_id")} | {
         "jobid": job.id,
         "job_name": job.script.name,
         "state": job.state.name,
@@ -57,40 +67,49 @@ def facts_of(cluster: Cluster, job: Job) -> Facts:
         "total_cpus": info.num_cpus * has_run,
         "tres_req": info.tres_req_str,
         "tres_alloc": info.tres_alloc_str,
-        "exit_code": _exit(job.exit_status),
-        "derived_ec": _exit(job.derived_exit_status),
+        "exit_code": _format_exit_code(job.exit_status),
+        "derived_ec": _format_exit_code(job.derived_exit_status),
     }
-    return {name: "" if value is None else value for name, value in facts.items()}
+    return {name: "" if value is None else value for name, value in fields.items()}
 
 
-def with_names(facts: Facts) -> Facts:
-    """With those of the user and the group, for which the directory may take its time."""
-    user, group = users.user_name(facts["user_id"]), users.group_name(facts["group_id"])
-    return facts | {"username": user or "", "groupname": group or ""}
+def with_owner_names(fields: JobCompFields) -> JobCompFields:
+    """Return the fields with user and group names added. May block on the name service."""
+    user, group = users.user_name(fields["user_id"]), users.group_name(fields["group_id"])
+    return fields | {"username": user or "", "groupname": group or ""}
 
 
-def _exit(status: int) -> str:
+def _format_exit_code(status: int) -> str:
+    """Format a wait status as `exit_code:signal`."""
     return f"{status >> 8 & 0xFF}:{status & 0x7F}"
 
 
-def line(facts: Facts) -> str:
-    """For jobcomp/filetxt: one, whatever a job is called."""
+def format_filetxt_line(fields: JobCompFields) -> str:
+    """Format one jobcomp/filetxt line, replacing line breaks in values with underscores."""
     times = {
-        name: datetime.fromtimestamp(at).isoformat() if at else "unknown" for name, at in facts.items() if "@" in name
+        name: datetime.fromtimestamp(time_s).isoformat() if time_s else "unknown"
+        for name, time_s in fields.items()
+        if "@" in name
     }
-    array = "ArrayJobId={array_job_id} ArrayTaskId={array_task_id} ".format_map(facts) if facts["array_job_id"] else ""
-    text = _LINE.format_map(facts | times | {"array": array, "nodes": facts["nodes"] or "(null)"})
+    array = (
+        "ArrayJobId={array_job_id} ArrayTaskId={array_task_id} ".format_map(fields) if fields["array_job_id"] else ""
+    )
+    text = _FILETXT_FORMAT.format_map(fields | times | {"array": array, "nodes": fields["nodes"] or "(null)"})
     return "_".join(text.splitlines()) + "\n"
 
 
-def environment(facts: Facts) -> dict[str, str]:
-    """For jobcomp/script."""
-    told = {variable: as_given(str(facts[name])) for variable, name in _VARIABLES.items()}
-    return told | {"PATH": "/usr/bin:/bin"}
+def build_script_environment(fields: JobCompFields) -> dict[str, str]:
+    """Return the environment variables for jobcomp/script."""
+    variables = {variable: restore_text(str(fields[name])) for variable, name in _FIELD_BY_ENV_VAR.items()}
+    return variables | {"PATH": "/usr/bin:/bin"}
 
 
-def document(facts: Facts) -> Facts:
-    """For jobcomp/elasticsearch and jobcomp/kafka; times are UTC."""
-    times = {name: f"{datetime.fromtimestamp(at, UTC):%Y-%m-%dT%H:%M:%S}" for name, at in facts.items() if "@" in name}
-    limit = {"time_limit": 60 * int(facts["limit"])} if facts["limit"].isdigit() else {}
-    return facts | times | limit | {"cpu_hours": facts["elapsed"] * facts["total_cpus"] / 3600}
+def build_json_document(fields: JobCompFields) -> JobCompFields:
+    """Return the document for jobcomp/elasticsearch and jobcomp/kafka, with times in UTC."""
+    times = {
+        name: f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%dT%H:%M:%S}"
+        for name, time_s in fields.items()
+        if "@" in name
+    }
+    limit = {"time_limit": 60 * int(fields["limit"])} if fields["limit"].isdigit() else {}
+    return fields | times | limit | {"cpu_hours": fields["elapsed"] * fields["total_cpus"] / 3600}

@@ -1,5 +1,8 @@
-"""One client's conversation. What he changes stays in his draft, and holds nobody up, until he commits it; if the
-registry has changed meanwhile, his requests are decided once more on the new one."""
+"""Accounting client sessions with optimistic transactions.
+
+A client's changes stay in its own transaction and block no other client. If the registry has changed by the time of the
+commit, the client's requests are replayed on the new version.
+"""
 
 from __future__ import annotations
 
@@ -8,70 +11,81 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from flurm.accounting.keeper import Keeper
-from flurm.accounting.registry.draft import Draft
+from flurm.accounting.keeper import AccountingBackend
+from flurm.accounting.registry.draft import RegistryTransaction
 from flurm.bridge import users
 from flurm.bridge.configure import slurm_user_id
 from flurm.core.records.registry import Association, Registry, Tres
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from protocol.errno import Errno
 from protocol.messages import DbdLines
 
-__all__ = ["Desk"]
+__all__ = ["ClientSession"]
 
-TRIES = 50
-MOST_CHANGES = 200_000
+MAX_COMMIT_ATTEMPTS = 50
+MAX_CHANGES = 200_000
 
 
 @dataclass(eq=False)
-class Desk:
-    """`uid` is from his credential, `cluster` the one that he says he is of; `here` the address that he has called."""
+class ClientSession:
+    """One accounting client's identity and open transaction.
 
-    keeper: Keeper
+    `uid` comes from the client's credential, `cluster` is the cluster that it claims to belong to, and `local_address`
+    is the address that it connected to.
+    """
+
+    backend: AccountingBackend
     uid: int
     version: int
     cluster: str = ""
     peer: str = ""
-    here: tuple[str, int] = ("", 0)
-    is_over: bool = False
-    """He has hung up, or is to be hung up on."""
+    local_address: tuple[str, int] = ("", 0)
+    is_closed: bool = False
+    """Whether the client has disconnected or should be disconnected."""
     is_controller: bool = False
-    """He is the one that his cluster has."""
+    """Whether the client is the registered controller of its cluster."""
     _base: Registry = field(default_factory=Registry)
     _changes: list[tuple[Callable[[], Any], Any]] = field(default_factory=list)
-    draft: Draft = field(init=False)
+    txn: RegistryTransaction = field(init=False)
 
-    def decide(self, work: Callable[[], Any]) -> Any:
-        """What `work` answers. What it does to the draft counts unless it raises, or answers with an error."""
+    def execute(self, operation: Callable[[], Any]) -> Any:
+        """Run `operation` in the session's transaction and return its result.
+
+        Its changes are undone if it raises or returns an error code.
+        """
         if not self._changes:
             self._begin()
-        draft, registry, reported = self.draft, self.draft.registry, len(self.draft.reports)
-        draft.now_s, counts = int(time.time()), False
+        txn, registry, event_count = self.txn, self.txn.registry, len(self.txn.events)
+        txn.now_s, succeeded = int(time.time()), False
         try:
-            answer = work()
-            if len(draft.reports) > MOST_CHANGES:
-                raise TurnedDown(
+            result = operation()
+            if len(txn.events) > MAX_CHANGES:
+                raise PersistentRpcError(
                     Errno.ESLURM_RESULT_TOO_LARGE,
-                    f"At most {MOST_CHANGES} accounting changes are allowed in one commit",
+                    f"At most {MAX_CHANGES} accounting changes are allowed in one commit",
                 )
-            counts = not (isinstance(answer, DbdLines) and answer.return_code)
+            succeeded = not (isinstance(result, DbdLines) and result.return_code)
         finally:
-            if not counts:
-                draft.registry, draft.reports = registry, draft.reports[:reported]
-        if draft.registry is not registry or len(draft.reports) > reported:
-            if not self._changes:  # Slurm's sacctmgr says that all is well whatever is answered to its commit
-                self.keeper.check_can_commit()
-            self._changes.append((work, answer))
-        return answer
+            if not succeeded:
+                txn.registry, txn.events = registry, txn.events[:event_count]
+        if txn.registry is not registry or len(txn.events) > event_count:
+            if not self._changes:  # Slurm's sacctmgr ignores errors in the commit reply, so fail early
+                self.backend.check_can_commit()
+            self._changes.append((operation, result))
+        return result
 
     def commit(self) -> None:
-        """Make the draft final, or raise TurnedDown or Away; either way the next request begins a new one."""
+        """Commit the transaction, replaying it after a conflict.
+
+        Raises `PersistentRpcError` or `AccountingUnavailableError` on failure. Either way, the next request starts a
+        new transaction.
+        """
         try:
-            for _ in range(TRIES):
-                if not self._changes or self._is_taken():
+            for _ in range(MAX_COMMIT_ATTEMPTS):
+                if not self._changes or self._try_commit():
                     return
-                self._decide_again()
-            raise TurnedDown(
+                self._replay_changes()
+            raise PersistentRpcError(
                 Errno.SLURM_ERROR,
                 "Nothing was changed: the commit repeatedly conflicted with other accounting changes; try again",
             )
@@ -79,49 +93,53 @@ class Desk:
             self.roll_back()
 
     def roll_back(self) -> None:
-        """Forget the draft."""
+        """Discard the uncommitted changes."""
         self._changes = []
 
-    def _is_taken(self) -> bool:
-        rows = tuple(self.draft.registry.rows_since(self._base))
-        is_taken = self.keeper.commit(self._base.version, rows, self.draft.reports)
-        if not self.is_controller and not any(isinstance(row, Tres) for row in rows):  # one that starts adds these
-            self.keeper.await_controllers()
-        return is_taken
+    def _try_commit(self) -> bool:
+        """Attempt the commit once. Return False if the registry has changed concurrently."""
+        rows = tuple(self.txn.registry.rows_since(self._base))
+        committed = self.backend.commit(self._base.version, rows, self.txn.events)
+        if not self.is_controller and not any(isinstance(row, Tres) for row in rows):  # a starting controller adds TRES
+            self.backend.await_controllers()
+        return committed
 
-    def _decide_again(self) -> None:
+    def _replay_changes(self) -> None:
+        """Rerun the uncommitted requests on the latest registry, failing if they now affect additional records."""
         changes, self._changes = self._changes, []
-        for work, before in changes:
-            now = self.decide(work)
-            if isinstance(now, DbdLines) and not {*(now.items or ())} <= {*before.items}:
-                raise TurnedDown(
+        for operation, old_result in changes:
+            result = self.execute(operation)
+            if isinstance(result, DbdLines) and not {*(result.items or ())} <= {*old_result.items}:
+                raise PersistentRpcError(
                     Errno.SLURM_ERROR,
                     "Nothing was changed: after a concurrent change, the command would affect more records than "
                     "were shown",
                 )
 
     def _begin(self) -> None:
-        config, self._base = self.keeper.config, self.keeper.registry()
-        self.draft = Draft(
+        """Start a transaction on the latest registry."""
+        config, self._base = self.backend.config, self.backend.registry()
+        self.txn = RegistryTransaction(
             self._base,
             self.uid,
             is_super_user=self.uid in (0, slurm_user_id(config)),
             name=users.user_name(self.uid) or str(self.uid),
             version=self.version,
-            private=config.private_data,
-            uid_of=users.uid_in_any_case,
-            jobs_of=self._jobs_of,
-            jobs_in=self._jobs_in,
+            private_data=config.private_data,
+            uid_of=users.uid_ignoring_case,
+            jobs_of=self._active_jobs_of,
+            jobs_in=self._active_jobs_in_qos,
         )
 
     def query(self, name: str, argument: Any = None) -> Any:
         """Run one of the history queries of `flurm.accounting.queries` for this client."""
-        return self.keeper.query(name, argument, self.draft)
+        return self.backend.query(name, argument, self.txn)
 
-    def _jobs_in(self, qos_ids: Sequence[int]) -> list[int]:
+    def _active_jobs_in_qos(self, qos_ids: Sequence[int]) -> list[int]:
         return [job.id for job in self.query("active jobs") if job.qos_id in qos_ids]
 
-    def _jobs_of(self, associations: Sequence[Association]) -> list[tuple[int, Association]]:
-        by_id = {(each.cluster, each.id): each for each in associations}
+    def _active_jobs_of(self, associations: Sequence[Association]) -> list[tuple[int, Association]]:
+        """Return `(job id, association)` for each unfinished job of the given associations."""
+        by_id = {(association.cluster, association.id): association for association in associations}
         keys = ((job.id, (job.cluster, job.association_id)) for job in self.query("active jobs"))
         return [(job_id, by_id[key]) for job_id, key in keys if key in by_id]

@@ -1,4 +1,4 @@
-"""What goes wrong around accounting; what a client does wrong is `flurm.net.persistent.TurnedDown`."""
+"""Accounting storage errors. Invalid client requests raise `PersistentRpcError` instead."""
 
 REPAIR_ADVICE = (
     "With several controllers, run `flurm storage repair-history` on this one. Otherwise stop the daemon and move "
@@ -6,5 +6,5 @@ REPAIR_ADVICE = (
 )
 
 
-class Away(Exception):
-    """The database cannot be used now; the text says why."""
+class AccountingUnavailableError(Exception):
+    """The accounting database cannot be used at the moment. The message gives the reason."""

@@ -14,53 +14,53 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
-from flurm.accounting.errors import Away
-from flurm.accounting.outbox import Stretch
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.outbox import EventBatch
 
-__all__ = ["Delivered", "Inventory", "Lost", "next_step"]
+__all__ = ["DeliveredRange", "GapInventory", "LostRange", "choose_gap_source"]
 
 
-class Inventory(msgspec.Struct, frozen=True):
+class GapInventory(msgspec.Struct, frozen=True):
     """The part of a gap that one controller can supply."""
 
     delivered_index: int = 0
     """The log index up to which its records have reached the database or daemon."""
-    queued: Stretch | None = None
+    queued: EventBatch | None = None
     """Its earliest queued batch within the gap."""
     is_final: bool = True
     """False if it may have more later, because it is behind in the log or cannot read its store."""
 
 
-class Delivered(msgspec.Struct, frozen=True):
+class DeliveredRange(msgspec.Struct, frozen=True):
     """The records up to the index `upto` have left the queue of `member` for its database or daemon."""
 
     member: str
     upto: int
 
 
-class Lost(msgspec.Struct, frozen=True):
+class LostRange(msgspec.Struct, frozen=True):
     """No controller has the records up to the index `upto`."""
 
     upto: int
 
 
-def next_step(
-    after: int, upto: int, members: Collection[str], inventories: Mapping[str, Inventory]
-) -> Stretch | Delivered | Lost:
-    """Return the source of the first part of the gap `(after, upto]`, given the answers of some of the `members`.
+def choose_gap_source(
+    after: int, upto: int, members: Collection[str], inventories: Mapping[str, GapInventory]
+) -> EventBatch | DeliveredRange | LostRange:
+    """Return the source of the first part of the gap `(after, upto]`, given the replies of some `members`.
 
-    Raises Away if a member that has not given a final answer could still have that part.
+    Raises `AccountingUnavailableError` if a member that has not given a final reply could still have that part.
     """
-    batches = [each.queued for each in inventories.values() if each.queued]
+    batches = [inventory.queued for inventory in inventories.values() if inventory.queued]
     if adjacent := [batch for batch in batches if batch.after <= after]:
         return max(adjacent, key=lambda batch: batch.upto)
     end = min((batch.after for batch in batches), default=upto)
-    index, member = max(((each.delivered_index, name) for name, each in inventories.items()), default=(0, ""))
+    index, member = max(((inventory.delivered_index, name) for name, inventory in inventories.items()), default=(0, ""))
     if index > after:
-        return Delivered(member, min(index, end))
+        return DeliveredRange(member, min(index, end))
     if awaited := [name for name in members if name not in inventories or not inventories[name].is_final]:
-        raise Away(
+        raise AccountingUnavailableError(
             f"the accounting records of log entries {after + 1} to {end} may exist only on {' or '.join(awaited)}: "
             "start or repair that controller, or give the records up with `flurm cluster remove`"
         )
-    return Lost(end)
+    return LostRange(end)

@@ -1,126 +1,134 @@
-"""Requests about the keeper itself: its configuration, statistics, rollups and archives."""
+"""Handlers for administrative accounting requests: configuration, statistics, rollups and archives."""
 
 from __future__ import annotations
 
 from collections import Counter
 from pathlib import Path
 
-from flurm.accounting.desk import Desk
+from flurm.accounting.desk import ClientSession
 from flurm.accounting.history import purge, rollup
 from flurm.accounting.periods import HOUR_S
-from flurm.accounting.registry.draft import words
-from flurm.bridge.readable import as_given
-from flurm.config.ages import KINDS, age_text
-from flurm.net.persistent import TurnedDown
+from flurm.accounting.registry.draft import lowercase_names
+from flurm.bridge.readable import restore_text
+from flurm.config.ages import PURGE_KINDS, format_purge_age
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, LogLevel
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PURGE_BASE, PurgeFlag
 from protocol.errno import Errno
-from protocol.nested import Message
+from protocol.nested import NestedMessage
 from protocol.versions import Version
 
-__all__ = ["archive", "clear_statistics", "configuration", "load", "roll", "statistics"]
+__all__ = ["clear_statistics", "dump_archive", "get_config", "get_statistics", "load_archive", "roll_up_usage"]
 
-_DONE = "SUCCESS"
+_SUCCESS = "SUCCESS"
 
 
-def configuration(request: wire.DbdGetConfig, desk: Desk) -> Message:
-    """DBD_GET_CONFIG; where the database is, and its password, are nobody's business."""
-    config, (host, port) = desk.keeper.config, desk.here
-    ages = {kind: config.accounting_purge.get(kind, 0) for kind in KINDS}
-    if desk.version >= Version.V26_05:
-        shown = wire.DbdConf(config.accounting_archive_dir, dbd_addr=host, dbd_host=host, dbd_port=port, track_wckey=1)
-        shown.debug_level, shown.syslog_debug, shown.max_time_range = LogLevel.INFO, LogLevel.NOT_SET, INFINITE
+def get_config(request: wire.DbdGetConfig, session: ClientSession) -> NestedMessage:
+    """Handle DBD_GET_CONFIG. The database's location and password are never disclosed."""
+    config, (host, port) = session.backend.config, session.local_address
+    ages = {kind: config.accounting_purge.get(kind, 0) for kind in PURGE_KINDS}
+    if session.version >= Version.V26_05:
+        conf = wire.DbdConf(config.accounting_archive_dir, dbd_addr=host, dbd_host=host, dbd_port=port, track_wckey=1)
+        conf.debug_level, conf.syslog_debug, conf.max_time_range = LogLevel.INFO, LogLevel.NOT_SET, INFINITE
         for kind, age in ages.items():
-            setattr(shown, f"purge_{kind}", age or NO_VAL)
-        return Message(Dbd.DBD_GOT_CONFIG, shown)
+            setattr(conf, f"purge_{kind}", age or NO_VAL)
+        return NestedMessage(Dbd.DBD_GOT_CONFIG, conf)
     pairs = {
-        "ArchiveDir": config.accounting_archive_dir or desk.keeper.books.directory / "archive",
-        **{KINDS[kind][1]: "Yes" if age & PurgeFlag.ARCHIVE else "No" for kind, age in ages.items()},
+        "ArchiveDir": config.accounting_archive_dir or session.backend.store.directory / "archive",
+        **{PURGE_KINDS[kind][1]: "Yes" if age & PurgeFlag.ARCHIVE else "No" for kind, age in ages.items()},
         "AuthType": f"auth/{config.auth_type}",
         "DbdAddr": host,
         "DbdPort": port,
         "PrivateData": ",".join(sorted(config.private_data)) or "none",
-        **{KINDS[kind][0]: age_text(age) for kind, age in ages.items()},
+        **{PURGE_KINDS[kind][0]: format_purge_age(age) for kind, age in ages.items()},
         "SlurmUser": config.slurm_user,
-        "StorageType": (desk.keeper.books.url or "sqlite").partition(":")[0],
+        "StorageType": (session.backend.store.url or "sqlite").partition(":")[0],
         "TrackWCKey": "Yes",
     }
-    return Message(
+    return NestedMessage(
         Dbd.DBD_GOT_CONFIG_KEYPAIRS, wire.DbdConfigPairs([wire.ConfigKeyPair(k, str(v)) for k, v in pairs.items()])
     )
 
 
-def statistics(request: None, desk: Desk) -> wire.DbStats:
-    """DBD_GET_STATS: requests by kind, and by user."""
+def get_statistics(request: None, session: ClientSession) -> wire.DbStats:
+    """Handle DBD_GET_STATS: return request counts and times by message type and by user."""
 
-    def by(part: int) -> list[wire.DbRpcObj]:
+    def totals_by(key_index: int) -> list[wire.DbRpcObj]:
+        """Sum request counts and times by message type (`key_index` 0) or by uid (1)."""
         counts, times = Counter[int](), Counter[int]()
-        for key, count in desk.keeper.requests.copy().items():
-            counts[key[part]] += count
-            times[key[part]] += desk.keeper.requests_us[key]
+        for key, count in session.backend.request_counts.copy().items():
+            counts[key[key_index]] += count
+            times[key[key_index]] += session.backend.request_times_us[key]
         return [wire.DbRpcObj(count, number, times[number]) for number, count in counts.items()]
 
-    return wire.DbStats(wire.DbRollupStats(None, [wire.DbRollup()] * 3), [], by(0), desk.keeper.counted_since_s, by(1))
+    return wire.DbStats(
+        wire.DbRollupStats(None, [wire.DbRollup()] * 3), [], totals_by(0), session.backend.stats_since_s, totals_by(1)
+    )
 
 
-def clear_statistics(request: None, desk: Desk) -> None:
-    """DBD_CLEAR_STATS."""
-    desk.keeper.requests.clear()
-    desk.keeper.requests_us.clear()
-    desk.keeper.counted_since_s = desk.draft.now_s
+def clear_statistics(request: None, session: ClientSession) -> None:
+    """Handle DBD_CLEAR_STATS: reset the request counters."""
+    session.backend.request_counts.clear()
+    session.backend.request_times_us.clear()
+    session.backend.stats_since_s = session.txn.now_s
 
 
-def roll(request: wire.DbdRollUsage, desk: Desk) -> str:
-    """DBD_ROLL_USAGE: these hours anew, or without a start those that are due."""
-    database, now_s = desk.keeper.books.current(), desk.draft.now_s
+def roll_up_usage(request: wire.DbdRollUsage, session: ClientSession) -> str:
+    """Handle DBD_ROLL_USAGE: recompute the given period, or all due hours if no start is given."""
+    database, now_s = session.backend.store.flushed_database(), session.txn.now_s
     if request.start:
-        rollup.roll(database, request.start, min(request.end or now_s, now_s + HOUR_S))
-    while not request.start and rollup.go_on(database, now_s):
+        rollup.roll_up_range(database, request.start, min(request.end or now_s, now_s + HOUR_S))
+    while not request.start and rollup.roll_up_due(database, now_s):
         pass
-    return _DONE
+    return _SUCCESS
 
 
-def _check_alone(desk: Desk) -> None:
-    if desk.keeper.has_copies:
+def _require_single_store(session: ClientSession) -> None:
+    """Reject the request if each controller stores its own copy of the history."""
+    if session.backend.has_replicas:
         text = (
             "Each controller stores its own copy of the accounting history: set accounting_purge in flurm.toml to "
             "purge and archive on all of them"
         )
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, text)
+        raise PersistentRpcError(Errno.ESLURM_NOT_SUPPORTED, text)
 
 
-def archive(cond: wire.DbArchiveCond, desk: Desk) -> str:
-    """DBD_ARCHIVE_DUMP, with the configured ages where it has none."""
-    _check_alone(desk)
-    config, jobs, ages = desk.keeper.config, cond.job_cond, {}
+def dump_archive(cond: wire.DbArchiveCond, session: ClientSession) -> str:
+    """Handle DBD_ARCHIVE_DUMP: archive and purge old records, defaulting to the configured ages."""
+    _require_single_store(session)
+    config, jobs, ages = session.backend.config, cond.job_cond, {}
     if cond.archive_script or any(
-        getattr(jobs, f"{each}_list") for each in ("acct", "associd", "groupid", "partition", "step", "userid")
+        getattr(jobs, f"{field}_list") for field in ("acct", "associd", "groupid", "partition", "step", "userid")
     ):
-        raise TurnedDown(
+        raise PersistentRpcError(
             Errno.ESLURM_NOT_SUPPORTED,
             "FLURM selects records to archive only by age and cluster, and does not support archive scripts",
         )
-    for kind in KINDS:
-        given = getattr(cond, f"purge_{kind}") % NO_VAL
-        if given & PURGE_BASE or kind in config.accounting_purge:
-            ages[kind] = given if given & PURGE_BASE else config.accounting_purge[kind] | given & PurgeFlag.ARCHIVE
-    directory = as_given(cond.archive_dir) or config.accounting_archive_dir
-    while desk.keeper.books.purge(ages, directory, desk.draft.now_s, words(jobs.cluster_list)):
+    for kind in PURGE_KINDS:
+        requested = getattr(cond, f"purge_{kind}") % NO_VAL
+        if requested & PURGE_BASE or kind in config.accounting_purge:
+            ages[kind] = (
+                requested if requested & PURGE_BASE else config.accounting_purge[kind] | requested & PurgeFlag.ARCHIVE
+            )
+    directory = restore_text(cond.archive_dir) or config.accounting_archive_dir
+    while session.backend.store.purge(ages, directory, session.txn.now_s, lowercase_names(jobs.cluster_list)):
         pass
-    return _DONE
+    return _SUCCESS
 
 
-def load(request: wire.DbArchive, desk: Desk) -> str:
-    """DBD_ARCHIVE_LOAD."""
-    _check_alone(desk)
+def load_archive(request: wire.DbArchive, session: ClientSession) -> str:
+    """Handle DBD_ARCHIVE_LOAD: load a FLURM archive file into the history."""
+    _require_single_store(session)
     if not request.archive_file:
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM can load only its own archive files, not SQL statements")
+        raise PersistentRpcError(
+            Errno.ESLURM_NOT_SUPPORTED, "FLURM can load only its own archive files, not SQL statements"
+        )
     try:
-        purge.load(desk.keeper.books.current(), Path(as_given(request.archive_file)))
+        purge.load_archive_file(session.backend.store.flushed_database(), Path(restore_text(request.archive_file)))
     except OSError as error:
-        raise TurnedDown(Errno.SLURM_ERROR, f"cannot read {request.archive_file}: {error.strerror}") from error
+        raise PersistentRpcError(Errno.SLURM_ERROR, f"cannot read {request.archive_file}: {error.strerror}") from error
     except ValueError as error:
-        raise TurnedDown(Errno.SLURM_ERROR, str(error)) from error
-    return _DONE
+        raise PersistentRpcError(Errno.SLURM_ERROR, str(error)) from error
+    return _SUCCESS

@@ -1,9 +1,11 @@
-"""Numbers of jobs' records that this controller has not given, and has to ask the accounting daemon for.
+"""Looks up the `db_index` of job records that this controller did not number.
 
-From 24.11 on the controller numbers a job's record, and slurmdbd finds it by that number alone: told of under ours,
-a job that another controller has started before an import would stay RUNNING there for ever. One that waits needs
-nothing, as its start gives the record our number. An older slurmdbd numbers the records itself and finds them by the
-time of submission, all but the one that a resize ends.
+From 24.11 on, the controller assigns the index and slurmdbd finds a record by that index alone. A job that another
+controller started before an import would stay RUNNING forever if FLURM reported it under its own index. A pending job
+needs no lookup, because its start gives the record FLURM's index. An older slurmdbd assigns indexes itself and finds
+records by submit time, except for a record that a resize ends.
+
+In each function, `call_dbd` sends a request to the accounting daemon and returns the response.
 """
 
 from __future__ import annotations
@@ -11,48 +13,54 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from flurm.accounting.chronicle.jobs import index_of, runs
+from flurm.accounting.chronicle.jobs import is_running_or_suspended, make_db_index
 from flurm.core.records.jobs import Job
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 
-__all__ = ["record_number", "record_numbers", "unknown_runs"]
+__all__ = ["fetch_db_index", "fetch_db_index_map", "find_unrecorded_jobs"]
 
-_EACH = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
-
-
-def record_number(ask: Callable[[int, Any], Any], cluster: str, job_id: int, submit_s: int) -> int:
-    """That of one record; 0 where the daemon has none such."""
-    found = _records_of(ask, cluster, [job_id])
-    return next((job.db_index for job in found if (job.jobid, job.submit) == (job_id, submit_s)), 0)
+_ALL_RECORDS = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
 
 
-def record_numbers(ask: Callable[[int, Any], Any], cluster: str, jobs: Iterable[Job]) -> dict[int, int]:
-    """Their numbers by those that we would give them; `ask` gives the daemon's answer to a request. Of those `jobs`
-    that have shrunk the earlier records count too: steps end in the one in which they began."""
-    states: list[str | None] = [str(int(each)) for each in (JobState.RUNNING, JobState.SUSPENDED)]
-    found = ask(Dbd.DBD_GET_JOBS_COND, wire.DbJobCond(cluster_list=[cluster], state_list=states, flags=_EACH))
-    earlier = _records_of(ask, cluster, [job.id for job in jobs if job.resized_s])
-    numbers = ((index_of(job.jobid, job.submit), job.db_index) for job in (*earlier, *(found.items or ())))
-    return {own: theirs for own, theirs in numbers if own != theirs}
+def fetch_db_index(call_dbd: Callable[[int, Any], Any], cluster: str, job_id: int, submit_s: int) -> int:
+    """Return the accounting daemon's `db_index` for a job record, or 0 if it has no such record."""
+    records = _fetch_job_records(call_dbd, cluster, [job_id])
+    return next((job.db_index for job in records if (job.jobid, job.submit) == (job_id, submit_s)), 0)
 
 
-def unknown_runs(ask: Callable[[int, Any], Any], cluster: str, jobs: Iterable[Job]) -> list[int]:
-    """The ids of those of these jobs that run, and that the daemon does not have as begun and going on. Told of a
-    step of an unknown job, slurmdbd makes a record that was never eligible, and that nobody is charged for."""
-    if not (running := {job.id for job in jobs if runs(job)}):
+def fetch_db_index_map(call_dbd: Callable[[int, Any], Any], cluster: str, jobs: Iterable[Job]) -> dict[int, int]:
+    """Map FLURM's `db_index` to the daemon's for running and suspended jobs where the two differ.
+
+    Earlier records of resized `jobs` are included, because a step ends in the record in which it began.
+    """
+    states: list[str | None] = [str(int(state)) for state in (JobState.RUNNING, JobState.SUSPENDED)]
+    records = call_dbd(
+        Dbd.DBD_GET_JOBS_COND, wire.DbJobCond(cluster_list=[cluster], state_list=states, flags=_ALL_RECORDS)
+    )
+    earlier = _fetch_job_records(call_dbd, cluster, [job.id for job in jobs if job.resized_s])
+    indexes = ((make_db_index(job.jobid, job.submit), job.db_index) for job in (*earlier, *(records.items or ())))
+    return {local: remote for local, remote in indexes if local != remote}
+
+
+def find_unrecorded_jobs(call_dbd: Callable[[int, Any], Any], cluster: str, jobs: Iterable[Job]) -> list[int]:
+    """Return the ids of the running `jobs` that the accounting daemon has not recorded as running.
+
+    Given a step of an unknown job, slurmdbd creates a record that was never eligible and is not charged.
+    """
+    if not (running := {job.id for job in jobs if is_running_or_suspended(job)}):
         return []
-    unended = wire.DbJobCond(cluster_list=[cluster], flags=_EACH, db_flags=DbJobFlag.NOTSET)
-    unended.state_list = [str(int(each)) for each in (JobState.RUNNING, JobState.SUSPENDED)]
-    found = ask(Dbd.DBD_GET_JOBS_COND, unended).items or ()
-    return sorted(running - {job.jobid for job in found if job.start and job.eligible})
+    cond = wire.DbJobCond(cluster_list=[cluster], flags=_ALL_RECORDS, db_flags=DbJobFlag.NOTSET)
+    cond.state_list = [str(int(state)) for state in (JobState.RUNNING, JobState.SUSPENDED)]
+    records = call_dbd(Dbd.DBD_GET_JOBS_COND, cond).items or ()
+    return sorted(running - {job.jobid for job in records if job.start and job.eligible})
 
 
-def _records_of(ask: Callable[[int, Any], Any], cluster: str, job_ids: list[int]) -> Iterable[wire.DbJob]:
+def _fetch_job_records(call_dbd: Callable[[int, Any], Any], cluster: str, job_ids: list[int]) -> Iterable[wire.DbJob]:
     if not job_ids:
         return ()
-    which = [wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL) for job_id in job_ids]
-    cond = wire.DbJobCond(cluster_list=[cluster], step_list=which, flags=_EACH, db_flags=DbJobFlag.NOTSET)
-    return ask(Dbd.DBD_GET_JOBS_COND, cond).items or ()
+    selected = [wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL) for job_id in job_ids]
+    cond = wire.DbJobCond(cluster_list=[cluster], step_list=selected, flags=_ALL_RECORDS, db_flags=DbJobFlag.NOTSET)
+    return call_dbd(Dbd.DBD_GET_JOBS_COND, cond).items or ()

@@ -1,4 +1,7 @@
-"""Whoever keeps accounts for clients: FLURM's controllers, or flurmdbd. What only the daemon does is refused here."""
+"""The interface shared by the controllers' built-in accounting and flurmdbd.
+
+The base class rejects the operations that only flurmdbd supports.
+"""
 
 from __future__ import annotations
 
@@ -13,80 +16,85 @@ from typing import Any
 
 import structlog
 
-from flurm.accounting.books import Books
-from flurm.accounting.errors import Away
+from flurm.accounting.books import AccountingStore
+from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.outbox import Outbox
-from flurm.accounting.registry.draft import Draft
-from flurm.accounting.reports import Report
-from flurm.accounting.uids import Uids
+from flurm.accounting.registry.draft import RegistryTransaction
+from flurm.accounting.reports import AccountingEvent
+from flurm.accounting.uids import UidResolver
 from flurm.config import Config
-from flurm.core.records.registry import Registry, Row, Site
-from flurm.net.persistent import TurnedDown
+from flurm.core.records.registry import ClusterRecord, Registry, Row
+from flurm.net.persistent import PersistentRpcError
 from flurm.storage.errors import StorageError
 from protocol.errno import Errno
-from protocol.persist import Form
+from protocol.persist import PersistTarget
 
-__all__ = ["Keeper"]
+__all__ = ["AccountingBackend"]
 
-TIDY_S = 60.0
+MAINTENANCE_INTERVAL_S = 60.0
 
 log = structlog.get_logger(__name__)
 
 
-class Keeper(ABC):
-    """For many threads. Whatever needs the database raises Away."""
+class AccountingBackend(ABC):
+    """Base class of the services that keep the registry and history for accounting clients.
 
-    own_cluster = ""
-    """That of the controller, where it is one."""
-    form = Form.ACCOUNTING
-    """Of the connections that it takes."""
-    is_missed = False
-    """Set where a sibling seems not to know where this controller is: the daemon is to tell it."""
+    Thread-safe. Methods that need the database may raise `AccountingUnavailableError`.
+    """
 
-    def __init__(self, books: Books) -> None:
-        self.books = books
-        self.outboxes: tuple[Outbox, ...] = (books.outbox,)
-        self.at_work = threading.Lock()
-        """Held around `go_on`."""
+    local_cluster = ""
+    """The controller's cluster name, or empty in flurmdbd."""
+    connection_type = PersistTarget.ACCOUNTING
+    """The type of persistent connection that this backend accepts."""
+    must_announce = False
+    """Set when a federation sibling seems not to know this controller's address, so that the daemon must announce
+    it.
+    """
+
+    def __init__(self, store: AccountingStore) -> None:
+        self.store = store
+        self.outboxes: tuple[Outbox, ...] = (store.outbox,)
+        self.maintenance_lock = threading.Lock()
+        """Held while `run_maintenance` runs."""
         self.clients: dict[object, int] = {}
-        """The uid at each desk."""
-        self.requests: Counter[tuple[int, int]] = Counter()
-        self.requests_us: Counter[tuple[int, int]] = Counter()
-        """By message number and uid."""
+        """The uid of each open client session."""
+        self.request_counts: Counter[tuple[int, int]] = Counter()
+        self.request_times_us: Counter[tuple[int, int]] = Counter()
+        """Total handling time, keyed like `request_counts` by message type and uid."""
         self.forwarded_queries = 0
-        self.counted_since_s = int(time.time())
-        self._tidy_at_s = time.monotonic() + TIDY_S
-        self._uids = Uids()
+        self.stats_since_s = int(time.time())
+        self._next_maintenance_s = time.monotonic() + MAINTENANCE_INTERVAL_S
+        self._uid_resolver = UidResolver()
 
     @property
     @abstractmethod
     def config(self) -> Config:
-        """What is in force."""
+        """The configuration currently in effect."""
 
     @abstractmethod
     def registry(self) -> Registry:
-        """The newest."""
+        """Return the latest registry."""
 
     @abstractmethod
-    def commit(self, based_on: int, rows: Sequence[Row], reports: Sequence[Report]) -> bool:
-        """Make a change final; False where the registry has another version by now."""
+    def commit(self, base_version: int, rows: Sequence[Row], events: Sequence[AccountingEvent]) -> bool:
+        """Commit changed rows and their events. Return False if the registry is no longer at `base_version`."""
 
     def check_can_commit(self) -> None:
-        """Raises Away where it is plain already that `commit` would."""
+        """Raise `AccountingUnavailableError` if `commit` is already known to fail."""
 
     @property
-    def leads(self) -> bool:
-        """Whether what is to be done once for all is done here."""
+    def is_leader(self) -> bool:
+        """Whether this instance runs the tasks that only one instance should run."""
         return True
 
     @property
-    def has_copies(self) -> bool:
-        """Whether others keep the same history in databases of their own."""
+    def has_replicas(self) -> bool:
+        """Whether other controllers keep the same history in their own databases."""
         return False
 
-    def note(self, index: int, time_s: int, told: list[Report]) -> None:
-        """What an entry of the controller's log reports; this waits for nothing."""
-        self.books.outbox.add(index, time_s, told)
+    def queue_events(self, index: int, time_s: int, events: list[AccountingEvent]) -> None:
+        """Queue the accounting events of one Raft log entry without blocking."""
+        self.store.outbox.add(index, time_s, events)
 
     def discard_divergent_history(self, index: int) -> None:
         """Drop the history up to the applied `index`, because it was derived from a divergent state.
@@ -94,104 +102,116 @@ class Keeper(ABC):
         Call this before applying further entries. The history is then fetched from other controllers in the background.
         """
         steps: list[Callable[[], None]] = [partial(outbox.discard, index) for outbox in self.outboxes]
-        for step in (*steps, self.books.request_rebuild):
+        for step in (*steps, self.store.request_rebuild):
             try:
                 step()
             except (OSError, StorageError) as error:  # each step has taken effect in memory
                 log.error("cannot record on disk that the accounting history is divergent", reason=str(error))
 
-    def query(self, name: str, argument: Any, draft: Draft) -> Any:
+    def query(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
         """Run one of the history queries of `flurm.accounting.queries` on a store that works."""
-        return self.query_locally(name, argument, draft)
+        return self.query_locally(name, argument, txn)
 
-    def query_locally(self, name: str, argument: Any, draft: Draft) -> Any:
+    def query_locally(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
         """Run a history query on this daemon's own store."""
         from flurm.accounting.queries import QUERIES
 
         query = QUERIES[name]
-        with (self.books.at_hand() if query.allows_stale else self.books.current()).reading() as connection:
-            return query.run(argument, draft, connection)
+        with (
+            self.store.best_effort_database() if query.allows_stale else self.store.flushed_database()
+        ).reading() as connection:
+            return query.run(argument, txn, connection)
 
-    def has_let_in(self, opening: bytes) -> None:
-        """A client has opened a connection with this frame."""
+    def on_connection_accepted(self, init_frame: bytes) -> None:
+        """Hook called with the first frame of an accepted client connection."""
 
     def await_controllers(self) -> None:
-        """For them to know what has been committed, but not for long."""
+        """Wait briefly for registered controllers to receive the committed changes."""
 
-    def has_drained(self, *, leaves: bool) -> None:
-        """Have the accounting daemon take this cluster for inactive, or out of its federation. Waits; raises Away."""
-        raise Away("a federation needs an accounting daemon")
+    def report_drained(self, *, leaves: bool) -> None:
+        """Ask the accounting daemon to mark this cluster inactive or, with `leaves`, remove it from its federation.
 
-    def hear_of_changes(self) -> None:
-        """A daemon says that its registry has changed."""
+        Blocks, and raises `AccountingUnavailableError` on failure.
+        """
+        raise AccountingUnavailableError("a federation needs an accounting daemon")
+
+    def on_registry_changed(self) -> None:
+        """Hook called when the accounting daemon announces a change to its registry."""
 
     def backlog(self) -> int:
-        """How many reports wait for a daemon or a database that is named; the built-in one is written at leisure."""
-        return self.books.outbox.backlog if self.books.url else 0
+        """Return the number of events queued for an external daemon or database.
 
-    def go_on(self) -> bool:
-        """Do some of what is due; True where there is more. A controller that is soon gone again, as in somebody's
-        tests, and is asked nothing, never pays for a database."""
+        The built-in database is written lazily, so its queue does not count.
+        """
+        return self.store.outbox.backlog if self.store.url else 0
+
+    def run_maintenance(self) -> bool:
+        """Run one round of flushing, rollup, purging and uid lookups. Return True if more work remains.
+
+        The database is opened lazily, so a short-lived controller that gets no queries, as in tests, never opens it.
+        """
         try:
             return self._maintain_store()
         finally:  # users need their uids even while the store fails
-            self._look_up_users()
+            self._refresh_uids()
 
     def _maintain_store(self) -> bool:
-        books, is_due = self.books, time.monotonic() >= self._tidy_at_s
-        if books.outbox.waiting > (0 if books.is_open or books.url or books.is_rebuilding or is_due else 2):
-            books.outbox.close()
-            books.take()
-        books.probe()
-        if is_due and not self._tidy():
-            self._tidy_at_s = time.monotonic() + TIDY_S
-        return is_due or books.outbox.waiting > 2
+        """Flush queued events, probe the store, and roll up or purge if due. Return True if work remains."""
+        store, is_due = self.store, time.monotonic() >= self._next_maintenance_s
+        if store.outbox.pending_batches > (0 if store.is_open or store.url or store.is_rebuilding or is_due else 2):
+            store.outbox.seal_batch()
+            store.flush_oldest()
+        store.probe()
+        if is_due and not self._roll_up_or_purge():
+            self._next_maintenance_s = time.monotonic() + MAINTENANCE_INTERVAL_S
+        return is_due or store.outbox.pending_batches > 2
 
-    def _tidy(self) -> bool:
+    def _roll_up_or_purge(self) -> bool:
+        """Do one unit of rollup or purge work. Return False if there was none."""
         config, now_s = self.config, int(time.time())
-        if not (self.leads or self.has_copies):
+        if not (self.is_leader or self.has_replicas):
             return False
-        return self.books.add_up(now_s) or self.books.purge(
+        return self.store.roll_up(now_s) or self.store.purge(
             config.accounting_purge, config.accounting_archive_dir, now_s
         )
 
-    def _look_up_users(self) -> None:
-        """Users are often added before the host knows them, and a number may go to somebody else."""
-        registry = self.registry() if self.leads else Registry()
-        if rows := self._uids.changes(registry, self._askers):
+    def _refresh_uids(self) -> None:
+        """Commit changes to users' uids. Users are often added before the host knows them, and uids get reused."""
+        registry = self.registry() if self.is_leader else Registry()
+        if rows := self._uid_resolver.poll_changes(registry, self._requester_uids):
             self.commit(registry.version, rows, ())
 
-    def _askers(self) -> list[int]:
-        """The uids that have made requests other than at a desk."""
+    def _requester_uids(self) -> list[int]:
+        """Return the uids that have made requests outside accounting sessions."""
         return []
 
-    def register(self, site: Site, desk: object) -> Site:
-        """A controller says where it is told of changes, for as long as it is at this desk."""
-        raise self.no_daemon()
+    def register(self, cluster: ClusterRecord, session: object) -> ClusterRecord:
+        """Register the address at which a controller receives updates while `session` is open."""
+        raise self.daemon_required_error()
 
-    def report(self, cluster: str, reports: Sequence[Report], desk: object) -> None:
-        """Keep what a controller tells."""
-        raise self.no_daemon()
+    def store_events(self, cluster: str, events: Sequence[AccountingEvent], session: object) -> None:
+        """Durably store the accounting events sent by a cluster's controller."""
+        raise self.daemon_required_error()
 
     def reconfigure(self) -> None:
-        """Read the configuration again."""
-        raise self.no_daemon()
+        """Reload the daemon's configuration."""
+        raise self.daemon_required_error()
 
     def shut_down(self) -> None:
-        """End the daemon."""
-        raise self.no_daemon()
+        """Stop the accounting daemon."""
+        raise self.daemon_required_error()
 
     def close(self) -> None:
-        """Let go of everything; what waits is left in files, where a backup finds it."""
-        self.books.close()
-        with contextlib.suppress(StorageError):  # then the log brings them again
-            for each in self.outboxes:
-                each.save()
+        """Close the store and save queued events to files, where a backup can find them."""
+        self.store.close()
+        with contextlib.suppress(StorageError):  # replaying the log regenerates unsaved events
+            for outbox in self.outboxes:
+                outbox.save()
 
-    def no_daemon(self) -> TurnedDown:
-        """The refusal of what only flurmdbd does."""
+    def daemon_required_error(self) -> PersistentRpcError:
+        """Return the error for an operation that only flurmdbd supports."""
         text = (
-            f"This operation requires flurmdbd, but cluster {self.own_cluster} uses the controller's built-in "
+            f"This operation requires flurmdbd, but cluster {self.local_cluster} uses the controller's built-in "
             "accounting"
         )
-        return TurnedDown(Errno.ESLURM_NOT_SUPPORTED, text)
+        return PersistentRpcError(Errno.ESLURM_NOT_SUPPORTED, text)

@@ -1,4 +1,7 @@
-"""Reports on their way to a database, in order: in memory while the log can bring them again, else in files."""
+"""An ordered queue of accounting events for a database or accounting daemon.
+
+Events stay in memory while replaying the Raft log can regenerate them. Otherwise they are saved to files.
+"""
 
 from __future__ import annotations
 
@@ -12,36 +15,38 @@ import msgspec
 import structlog
 
 from flurm.accounting import reports
-from flurm.accounting.reports import Report
+from flurm.accounting.reports import AccountingEvent
 from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, remove_leftovers, write_atomically
 
-__all__ = ["DECODE_ERRORS", "LOT", "Outbox", "Stretch"]
+__all__ = ["BATCH_SIZE", "DECODE_ERRORS", "EventBatch", "Outbox"]
 
-LOT = 2000
-"""About so many reports go into a file, or a transaction."""
+BATCH_SIZE = 2000
+"""The approximate number of events per file or database transaction."""
 DECODE_ERRORS = (zlib.error, msgspec.DecodeError, KeyError)
-_files = msgspec.msgpack.Decoder(tuple[str, int, int, list[tuple[int, int, bytes]]])
+_batch_decoder = msgspec.msgpack.Decoder(tuple[str, int, int, list[tuple[int, int, bytes]]])
 
 log = structlog.get_logger(__name__)
 
 
-class Stretch(msgspec.Struct):
-    """All that a cluster's log has to report behind one entry, up to another: by index and time of the entry. What
-    does not come from a log has the index 0."""
+class EventBatch(msgspec.Struct):
+    """The accounting events of a cluster's log entries `(after, upto]`.
+
+    `entries` holds `(log index, time, events)`. Events that do not come from a log have index 0.
+    """
 
     cluster: str
     after: int = 0
     upto: int = 0
-    entries: list[tuple[int, int, Sequence[Report]]] = []
+    entries: list[tuple[int, int, Sequence[AccountingEvent]]] = []
     size: int = 0
 
     def encode(self, max_bytes: int | None = None) -> bytes:
         """Serialize this batch, or its first entries up to about `max_bytes`, but at least one."""
         entries: list[tuple[int, int, bytes]] = []
         upto, total = self.upto, 0
-        for index, time_s, records in self.entries:
-            data = reports.encode(records)
+        for index, time_s, events in self.entries:
+            data = reports.encode_events(events)
             total += len(data)
             if entries and max_bytes is not None and total > max_bytes:
                 upto = index - 1
@@ -50,24 +55,27 @@ class Stretch(msgspec.Struct):
         return msgspec.msgpack.encode((self.cluster, self.after, upto, entries))
 
     @classmethod
-    def decode(cls, content: bytes) -> Stretch:
+    def decode(cls, content: bytes) -> EventBatch:
         """Deserialize a batch. Raises one of DECODE_ERRORS."""
-        cluster, after, upto, written = _files.decode(content)
-        entries = [(index, time_s, reports.decode(data)) for index, time_s, data in written]
-        return cls(cluster, after, upto, [*entries], sum(len(records) for *_, records in entries))
+        cluster, after, upto, encoded = _batch_decoder.decode(content)
+        entries = [(index, time_s, reports.decode_events(data)) for index, time_s, data in encoded]
+        return cls(cluster, after, upto, [*entries], sum(len(events) for *_, events in entries))
 
 
 class Outbox:
-    """For many threads; who adds to it never waits for the disk. Stretches are numbered, and taken by one at a time."""
+    """A queue of numbered event batches that await delivery.
+
+    Thread-safe, with one consumer at a time. `add` never waits for the disk.
+    """
 
     def __init__(self, directory: Path, cluster: str = "") -> None:
         remove_leftovers(directory)
-        self._directory, self._open = directory, Stretch(cluster)
-        numbers = sorted(int(each.name) for each in directory.glob("*") if each.name.isdecimal())
-        self._closed: dict[int, Stretch | None] = dict.fromkeys(numbers)
-        """None: it is in its file."""
+        self._directory, self._open = directory, EventBatch(cluster)
+        numbers = sorted(int(file.name) for file in directory.glob("*") if file.name.isdecimal())
+        self._closed: dict[int, EventBatch | None] = dict.fromkeys(numbers)
+        """Sealed batches by sequence number. None means that the batch is in its file."""
         self._sizes: dict[int, int] = {}
-        """Of those that this process has made or read."""
+        """The event counts of the batches that this process has created or read."""
         self._ranges: dict[int, tuple[int, int]] = {}
         """The log indexes `(after, upto)` of the same batches."""
         self._needs_gap_check = False
@@ -75,118 +83,119 @@ class Outbox:
         self._delivered_file = directory.with_suffix(".delivered")
         self.delivered_index = self._saved_index = self._read_delivered_index()
         """The last log index of the batch that was delivered most recently."""
-        self._last = max(numbers, default=0)
-        self._guard, self._files = threading.RLock(), threading.Lock()
+        self._last_number = max(numbers, default=0)
+        self._lock, self._file_lock = threading.RLock(), threading.Lock()
 
     @property
-    def waiting(self) -> int:
-        """Stretches that are not taken."""
+    def pending_batches(self) -> int:
+        """The number of undelivered batches."""
         return len(self._closed) + bool(self._open.size or self._needs_gap_check)
 
     @property
     def backlog(self) -> int:
-        """Reports that are not taken. A file of an earlier process counts as one until it is read."""
-        with self._guard:
+        """The number of undelivered events. A file from an earlier process counts as one until it is read."""
+        with self._lock:
             return sum(self._sizes.get(number, 1) for number in self._closed.copy()) + self._open.size
 
-    def go_on_behind(self, index: int) -> None:
-        """The log goes on behind a snapshot; what lies between is missing here."""
-        with self._guard:
+    def skip_to(self, index: int) -> None:
+        """Continue after a snapshot at log index `index`, leaving a gap for the skipped entries."""
+        with self._lock:
             if index > self._open.upto:
-                self.close()
+                self.seal_batch()
                 self._open.after = self._open.upto = index
                 self.request_gap_check()
 
     def request_gap_check(self) -> None:
         """Queue the open batch even if it stays empty, so that its consumer notices a gap on an idle cluster too."""
-        with self._guard:
+        with self._lock:
             self._needs_gap_check = True
 
     def discard(self, index: int) -> None:
         """Drop all records, set their files aside, and continue after `index`, which may be lower. Raises OSError."""
-        with self._files, self._guard:
+        with self._file_lock, self._lock:
             self._closed, self._sizes, self._ranges = {}, {}, {}
-            self._open = Stretch(self._open.cluster, index, index)
+            self._open = EventBatch(self._open.cluster, index, index)
             self.request_gap_check()
             if any(self._directory.glob("*")):
                 self._directory.rename(self._directory.with_suffix(f".replaced-{time.time_ns()}"))
 
-    def add(self, index: int, time_s: int, told: Sequence[Report]) -> None:
-        """What an entry of the log reports, unless it has been here before."""
-        with self._guard:
+    def add(self, index: int, time_s: int, events: Sequence[AccountingEvent]) -> None:
+        """Queue the events of a log entry, unless that entry has already been added."""
+        with self._lock:
             if index > self._open.upto:
                 self._open.upto = index
-                if told:
-                    self._open.entries.append((index, time_s, told))
-                    self._open.size += len(told)
-                if self._open.size >= LOT:
-                    self.close()
+                if events:
+                    self._open.entries.append((index, time_s, events))
+                    self._open.size += len(events)
+                if self._open.size >= BATCH_SIZE:
+                    self.seal_batch()
 
-    def keep(self, cluster: str, time_s: int, told: Sequence[Report]) -> None:
-        """Durably, what no log has. Raises StorageError."""
-        with self._files:
-            self._write(self._last + 1, Stretch(cluster, entries=[(0, time_s, told)]))
-            self._enter(None, len(told))
+    def add_durably(self, cluster: str, time_s: int, events: Sequence[AccountingEvent]) -> None:
+        """Queue events that are in no log, writing them to disk first. Raises StorageError."""
+        with self._file_lock:
+            self._write_batch_file(self._last_number + 1, EventBatch(cluster, entries=[(0, time_s, events)]))
+            self._enqueue(None, len(events))
 
-    def close(self) -> int:
-        """End the stretch that is being added to; returns the number of the last one."""
-        with self._guard:
+    def seal_batch(self) -> int:
+        """Seal the open batch for delivery and return the sequence number of the last sealed batch."""
+        with self._lock:
             if self._open.upto > self._open.after or self._needs_gap_check:
                 self._needs_gap_check = False
-                self._enter(self._open, self._open.size)
-                self._open = Stretch(self._open.cluster, self._open.upto, self._open.upto)
-            return self._last
+                self._enqueue(self._open, self._open.size)
+                self._open = EventBatch(self._open.cluster, self._open.upto, self._open.upto)
+            return self._last_number
 
-    def _enter(self, stretch: Stretch | None, size: int) -> None:
-        with self._guard:
-            self._last += 1
-            self._sizes[self._last] = size
-            if stretch is not None:
-                self._ranges[self._last] = stretch.after, stretch.upto
-            self._closed[self._last] = stretch
+    def _enqueue(self, batch: EventBatch | None, size: int) -> None:
+        """Append a sealed batch under the next sequence number. None stands for a batch that is already on disk."""
+        with self._lock:
+            self._last_number += 1
+            self._sizes[self._last_number] = size
+            if batch is not None:
+                self._ranges[self._last_number] = batch.after, batch.upto
+            self._closed[self._last_number] = batch
 
     def save(self, index: int = 0) -> None:
-        """Have all in files, before the log is cut at an entry. Raises StorageError."""
+        """Write all queued batches to files before the log is compacted at `index`. Raises StorageError."""
         self.add(index, 0, ())
-        self.close()
-        with self._files:
-            for number, stretch in self._closed.copy().items():
-                if stretch is not None:
-                    self._write(number, stretch)
+        self.seal_batch()
+        with self._file_lock:
+            for number, batch in self._closed.copy().items():
+                if batch is not None:
+                    self._write_batch_file(number, batch)
                     self._closed[number] = None
             self._save_delivered_index()
 
-    def oldest(self) -> dict[int, Stretch]:
-        """A lot of closed stretches, by number. Raises OSError."""
-        found, size = {}, 0
-        for number, held in self._closed.copy().items():
-            found[number] = stretch = held or self._read(number)
-            self._sizes[number] = stretch.size
-            if (size := size + stretch.size + 1) >= LOT:
+    def oldest_batches(self) -> dict[int, EventBatch]:
+        """Return the oldest sealed batches by number, up to about `BATCH_SIZE` events. Raises OSError."""
+        batches, size = {}, 0
+        for number, in_memory in self._closed.copy().items():
+            batches[number] = batch = in_memory or self._read_batch_file(number)
+            self._sizes[number] = batch.size
+            if (size := size + batch.size + 1) >= BATCH_SIZE:
                 break
-        return found
+        return batches
 
-    def first_within(self, after: int, upto: int) -> Stretch | None:
+    def first_within(self, after: int, upto: int) -> EventBatch | None:
         """Return the earliest queued batch that overlaps the entries `(after, upto]`, cut to them. Raises OSError."""
-        self.close()
-        with self._files:
+        self.seal_batch()
+        with self._file_lock:
             queued, overlaps = self._closed.copy(), []
             for number in queued:
                 if number not in self._ranges:
-                    self._read(number)
+                    self._read_batch_file(number)
                 start, end = self._ranges[number]
                 if max(start, after) < min(end, upto):
                     overlaps.append((max(start, after), min(end, upto), number))
             for start, end, number in sorted(overlaps):
-                batch = queued[number] or self._read(number)
+                batch = queued[number] or self._read_batch_file(number)
                 if batch.upto:  # otherwise its file was damaged
                     entries = [entry for entry in batch.entries if start < entry[0] <= end]
-                    return Stretch(batch.cluster, start, end, entries, sum(len(entry[2]) for entry in entries))
+                    return EventBatch(batch.cluster, start, end, entries, sum(len(entry[2]) for entry in entries))
         return None
 
-    def taken(self, number: int) -> None:
-        """Forget a stretch. Raises OSError."""
-        with self._files:
+    def mark_delivered(self, number: int) -> None:
+        """Remove a delivered batch from the queue and advance `delivered_index`. Raises OSError."""
+        with self._file_lock:
             if number not in self._closed:  # it was discarded during its delivery
                 return
             self.delivered_index = self._ranges.pop(number, (0, 0))[1] or self.delivered_index
@@ -197,8 +206,8 @@ class Outbox:
             self._sizes.pop(number, None)
 
     def reset_delivered_index(self) -> None:
-        """Forget the index, because it refers to a log that has been replaced. Raises OSError."""
-        with self._files:
+        """Reset `delivered_index`, because it refers to a log that has been replaced. Raises OSError."""
+        with self._file_lock:
             self.delivered_index = self._saved_index = 0
             self._delivered_file.unlink(missing_ok=True)
 
@@ -218,20 +227,23 @@ class Outbox:
         except StorageError as error:  # a full disk must not keep the queue from draining
             log.warning("cannot save the position of the accounting queue", reason=str(error))
 
-    def _write(self, number: int, stretch: Stretch) -> None:
-        write_atomically(make_directory(self._directory) / str(number), [zlib.compress(stretch.encode(), 1)])
+    def _write_batch_file(self, number: int, batch: EventBatch) -> None:
+        write_atomically(make_directory(self._directory) / str(number), [zlib.compress(batch.encode(), 1)])
 
-    def _read(self, number: int) -> Stretch:
-        file, stretch = self._directory / str(number), Stretch(self._open.cluster)
+    def _read_batch_file(self, number: int) -> EventBatch:
+        """Read a batch from disk. If the file is missing or damaged, log an error and return an empty batch."""
+        file, batch = self._directory / str(number), EventBatch(self._open.cluster)
         try:
-            stretch = Stretch.decode(zlib.decompress(file.read_bytes()))
+            batch = EventBatch.decode(zlib.decompress(file.read_bytes()))
         except DECODE_ERRORS as error:
             self.request_gap_check()
-            aside = file.replace(file.with_name(f"{number}-{file.stat().st_mtime_ns}.damaged"))
+            damaged_file = file.replace(file.with_name(f"{number}-{file.stat().st_mtime_ns}.damaged"))
             log.error(
-                "queued accounting records are unreadable; moving the file aside", file=str(aside), reason=str(error)
+                "queued accounting records are unreadable; moving the file aside",
+                file=str(damaged_file),
+                reason=str(error),
             )
         except FileNotFoundError:
             log.error("file of queued accounting records is missing", file=str(file))
-        self._ranges[number] = stretch.after, stretch.upto
-        return stretch
+        self._ranges[number] = batch.after, batch.upto
+        return batch

@@ -1,7 +1,7 @@
 """The queries that read the accounting history.
 
 Each has a name and serializable argument and result types, so that a controller whose store is faulty can have another
-controller run it. The names are part of the protocol between controllers. A query changes nothing but `draft.reports`.
+controller run it. The names are part of the protocol between controllers. A query changes nothing but `txn.events`.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ import sqlalchemy as sa
 
 from flurm.accounting.history import jobs, listings, usage
 from flurm.accounting.registry import choosing, users
-from flurm.accounting.registry.draft import Draft
-from flurm.accounting.reports import Deed
-from flurm.net.persistent import TurnedDown
+from flurm.accounting.registry.draft import RegistryTransaction
+from flurm.accounting.reports import AuditRecord
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.codec import pack, unpack
 from protocol.errno import Errno
@@ -24,13 +24,13 @@ from protocol.schema import Record
 
 __all__ = ["QUERIES"]
 
-MOST_ANSWER = 512 << 20
+MAX_RESPONSE_BYTES = 512 << 20
 
 
-class Query(NamedTuple):
-    """A function of an argument, the client's draft and a database connection, with the types that it uses."""
+class HistoryQuery(NamedTuple):
+    """A history query function with its argument and result types."""
 
-    run: Callable[[Any, Draft, sa.Connection], Any]
+    run: Callable[[Any, RegistryTransaction, sa.Connection], Any]
     argument_type: Any
     result_type: Any
     allows_stale: bool = False
@@ -41,20 +41,20 @@ class Query(NamedTuple):
         return pack(argument, version) if isinstance(argument, Record) else msgspec.msgpack.encode(argument)
 
     def decode_argument(self, data: bytes, version: int) -> Any:
-        """Reverse `encode_argument`."""
+        """Deserialize an argument produced by `encode_argument`."""
         if isinstance(self.argument_type, type) and issubclass(self.argument_type, Record):
             return unpack(self.argument_type, data, version)
         return msgspec.msgpack.decode(data, type=self.argument_type)
 
 
-def _jobs(cond: wire.DbJobCond, draft: Draft, connection: Any) -> bytearray:
-    """The body of DBD_GOT_JOBS: as records they would take ten times the memory."""
+def _pack_matching_jobs(cond: wire.DbJobCond, txn: RegistryTransaction, connection: Any) -> bytearray:
+    """Return the encoded DBD_GOT_JOBS body for the matching jobs. Records would take ten times the memory."""
     body, count = bytearray(4), 0
-    for job in jobs.found(cond, draft, connection):
-        body += pack(job, draft.version)
+    for job in jobs.find_jobs(cond, txn, connection):
+        body += pack(job, txn.version)
         count += 1
-        if len(body) > MOST_ANSWER:
-            raise TurnedDown(
+        if len(body) > MAX_RESPONSE_BYTES:
+            raise PersistentRpcError(
                 Errno.ESLURM_RESULT_TOO_LARGE, f"More than {count} jobs match the query: request a shorter time range"
             )
     body[:4] = count.to_bytes(4)
@@ -62,36 +62,40 @@ def _jobs(cond: wire.DbJobCond, draft: Draft, connection: Any) -> bytearray:
     return body
 
 
-def _association_usage(cond: wire.DbAssocCond, draft: Draft, connection: sa.Connection) -> wire.DbdAssocs:
-    found = choosing.seen(cond, draft)
-    usage.of_associations(found, cond, draft, connection)
-    return wire.DbdAssocs(found)
+def _association_usage(cond: wire.DbAssocCond, txn: RegistryTransaction, connection: sa.Connection) -> wire.DbdAssocs:
+    """Return the matching associations with their usage."""
+    associations = choosing.visible_associations(cond, txn)
+    usage.attach_association_usage(associations, cond, txn, connection)
+    return wire.DbdAssocs(associations)
 
 
-def _user_usage(argument: tuple[Any, str], draft: Draft, connection: sa.Connection) -> wire.DbdUsers:
+def _user_usage(argument: tuple[Any, str], txn: RegistryTransaction, connection: sa.Connection) -> wire.DbdUsers:
+    """Return users with their associations' usage. `argument` is `(user condition, cluster name)`."""
     cond, cluster = argument
-    found = users.get(cond, draft, cluster)
-    associations = [each for user in found.items or () for each in user.assoc_list or ()]
-    usage.of_associations(associations, cond.assoc_cond, draft, connection)
-    return found
+    response = users.get(cond, txn, cluster)
+    associations = [assoc for user in response.items or () for assoc in user.assoc_list or ()]
+    usage.attach_association_usage(associations, cond.assoc_cond, txn, connection)
+    return response
 
 
 QUERIES = {
-    "jobs": Query(_jobs, wire.DbJobCond, bytearray),
-    "modify jobs": Query(jobs.modify, wire.DbdModifyJob, wire.DbdLines),
-    "end runaway jobs": Query(jobs.end_runaways, wire.DbdJobs, None),
-    "active jobs": Query(lambda _, draft, connection: jobs.active(connection), None, list[jobs.ActiveJob]),
-    "events": Query(listings.events, wire.DbEventCond, wire.DbdEvents),
-    "reservations": Query(listings.reservations, wire.DbReservationCond, wire.DbdReservations),
-    "transactions": Query(listings.transactions, wire.DbTxnCond, wire.DbdTxns),
-    "clusters": Query(usage.of_clusters, wire.DbClusterCond, wire.DbdClusters, allows_stale=True),
-    "cluster usage": Query(usage.of_clusters, wire.DbClusterCond, wire.DbdClusters),
-    "association usage": Query(_association_usage, wire.DbAssocCond, wire.DbdAssocs),
-    "user usage": Query(_user_usage, tuple[wire.DbUserCond, str], wire.DbdUsers),
-    "wckeys": Query(usage.of_wckeys, wire.DbWckeyCond, wire.DbdWckeys),
-    "audit": Query(
-        lambda filters, draft, connection: listings.deeds(connection, *filters),
+    "jobs": HistoryQuery(_pack_matching_jobs, wire.DbJobCond, bytearray),
+    "modify jobs": HistoryQuery(jobs.modify_jobs, wire.DbdModifyJob, wire.DbdLines),
+    "end runaway jobs": HistoryQuery(jobs.end_runaway_jobs, wire.DbdJobs, None),
+    "active jobs": HistoryQuery(
+        lambda _, txn, connection: jobs.find_active_jobs(connection), None, list[jobs.ActiveJob]
+    ),
+    "events": HistoryQuery(listings.get_events, wire.DbEventCond, wire.DbdEvents),
+    "reservations": HistoryQuery(listings.get_reservations, wire.DbReservationCond, wire.DbdReservations),
+    "transactions": HistoryQuery(listings.get_transactions, wire.DbTxnCond, wire.DbdTxns),
+    "clusters": HistoryQuery(usage.get_clusters, wire.DbClusterCond, wire.DbdClusters, allows_stale=True),
+    "cluster usage": HistoryQuery(usage.get_clusters, wire.DbClusterCond, wire.DbdClusters),
+    "association usage": HistoryQuery(_association_usage, wire.DbAssocCond, wire.DbdAssocs),
+    "user usage": HistoryQuery(_user_usage, tuple[wire.DbUserCond, str], wire.DbdUsers),
+    "wckeys": HistoryQuery(usage.get_wckeys, wire.DbWckeyCond, wire.DbdWckeys),
+    "audit": HistoryQuery(
+        lambda filters, txn, connection: listings.get_audit_records(connection, *filters),
         tuple[int, int | None, str | None, int],
-        list[Deed],
+        list[AuditRecord],
     ),
 }

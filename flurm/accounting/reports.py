@@ -1,7 +1,9 @@
-"""Reports: what goes into the history. Those of jobs, steps and nodes are the messages of slurmctld to slurmdbd,
-so that there is one way in for both kinds of controller, and FLURM's can tell a real slurmdbd.
+"""Accounting events, the input of the history, and their serialization.
 
-Each may be taken twice without harm, as long as those that followed it follow again.
+Job, step and node events are the messages that slurmctld sends to slurmdbd. Both kinds of controller therefore share
+one ingestion path, and FLURM can also report to a real slurmdbd.
+
+An event can safely be applied twice, provided that the events after it are also applied again.
 """
 
 from __future__ import annotations
@@ -15,23 +17,32 @@ import msgspec
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
-__all__ = ["KINDS", "Amendment", "Deed", "Own", "Report", "Text", "decode", "encode"]
+__all__ = [
+    "RECORD_TYPES",
+    "AccountingEvent",
+    "AuditRecord",
+    "FlurmEventType",
+    "JobAmendment",
+    "JobText",
+    "decode_events",
+    "encode_events",
+]
 
-Report = tuple[int, Any]
-"""A key of KINDS, and such a record."""
+AccountingEvent = tuple[int, Any]
+"""A key of `RECORD_TYPES` and a record of the corresponding type."""
 
 
-class Own(IntEnum):
-    """Reports that are no message of Slurm's."""
+class FlurmEventType(IntEnum):
+    """The accounting event types that have no Slurm message. They are stored by number."""
 
     TRANSACTION = 1
     AMENDMENT = 2
-    DEED = 3
+    AUDIT = 3
     TEXT = 4
 
 
-class Amendment(msgspec.Struct):
-    """Columns of a job that are changed afterwards."""
+class JobAmendment(msgspec.Struct):
+    """A later change to columns of a stored job record."""
 
     cluster: str
     jobid: int
@@ -39,8 +50,8 @@ class Amendment(msgspec.Struct):
     values: dict[str, int | str]
 
 
-class Deed(msgspec.Struct):
-    """A line of the audit trail."""
+class AuditRecord(msgspec.Struct):
+    """One entry of the audit trail."""
 
     time: int
     uid: int
@@ -51,15 +62,15 @@ class Deed(msgspec.Struct):
     outcome: str
 
 
-class Text(msgspec.Struct):
-    """A script or an environment, byte for byte."""
+class JobText(msgspec.Struct):
+    """The exact content of a batch script or job environment, with its digest."""
 
     digest: str
     content: bytes
     is_script: bool
 
 
-KINDS: dict[int, type] = {
+RECORD_TYPES: dict[int, type] = {
     Dbd.DBD_JOB_START: wire.DbdJobStart,
     Dbd.DBD_JOB_COMPLETE: wire.DbdJobComplete,
     Dbd.DBD_JOB_SUSPEND: wire.DbdJobSuspend,
@@ -71,19 +82,19 @@ KINDS: dict[int, type] = {
     Dbd.DBD_ADD_RESV: wire.DbReservation,
     Dbd.DBD_MODIFY_RESV: wire.DbReservation,
     Dbd.DBD_REMOVE_RESV: wire.DbReservation,
-    Own.TRANSACTION: wire.DbTxn,
-    Own.AMENDMENT: Amendment,
-    Own.DEED: Deed,
-    Own.TEXT: Text,
+    FlurmEventType.TRANSACTION: wire.DbTxn,
+    FlurmEventType.AMENDMENT: JobAmendment,
+    FlurmEventType.AUDIT: AuditRecord,
+    FlurmEventType.TEXT: JobText,
 }
-_pairs = msgspec.msgpack.Decoder(list[tuple[int, msgspec.Raw]])
+_event_decoder = msgspec.msgpack.Decoder(list[tuple[int, msgspec.Raw]])
 
 
-def encode(reports: Iterable[Report]) -> bytes:
-    """For the log and the outbox; fields go by their names, so that later releases read them."""
-    return msgspec.msgpack.encode(list(reports))
+def encode_events(events: Iterable[AccountingEvent]) -> bytes:
+    """Serialize events for the log and the outbox. Fields are stored by name so that later releases can read them."""
+    return msgspec.msgpack.encode(list(events))
 
 
-def decode(data: bytes) -> list[Report]:
-    """What `encode` was given."""
-    return [(kind, msgspec.msgpack.decode(raw, type=KINDS[kind])) for kind, raw in _pairs.decode(data)]
+def decode_events(data: bytes) -> list[AccountingEvent]:
+    """Deserialize the output of `encode_events`."""
+    return [(kind, msgspec.msgpack.decode(raw, type=RECORD_TYPES[kind])) for kind, raw in _event_decoder.decode(data)]

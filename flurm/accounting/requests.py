@@ -1,4 +1,4 @@
-"""Every request that a keeper of accounts serves, a row each: who may make it, what decides, and its reply."""
+"""The dispatch table of accounting requests: the required role, handler and reply type of each."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from flurm.accounting import controllers, housekeeping
-from flurm.accounting.desk import Desk
-from flurm.accounting.errors import Away
+from flurm.accounting.desk import ClientSession
+from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.registry import (
     accounts,
     associations,
@@ -23,26 +23,26 @@ from flurm.accounting.registry import (
     users,
     wckeys,
 )
-from flurm.accounting.registry.draft import Draft, among, denied
-from flurm.accounting.registry.shown import Shown
+from flurm.accounting.registry.draft import RegistryTransaction, access_denied_error, matches_filter
+from flurm.accounting.registry.shown import RegistryView
 from flurm.core.outcome import AdminLevel
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.codec import message_name
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError
-from protocol.nested import Message
+from protocol.nested import NestedMessage
 from protocol.versions import Version
 
-__all__ = ["REQUESTS", "Who", "answer"]
+__all__ = ["REQUESTS", "Role", "handle_request"]
 
-Function = Callable[[Any, Desk], Any]
+Handler = Callable[[Any, ClientSession], Any]
 
 
-class Who(StrEnum):
-    """Whom a request is for; all above him may make it too. What is whose is decided by its function."""
+class Role(StrEnum):
+    """The lowest role that may make a request. Handlers check access to individual records."""
 
     ANYBODY = "anybody"
     COORDINATORS = "coordinators"
@@ -51,195 +51,212 @@ class Who(StrEnum):
     DAEMONS = "root, SlurmUser"
 
 
-class Request(NamedTuple):
-    """Without a `reply` the function gives a text for the client, nothing, or the whole message."""
+class RequestSpec(NamedTuple):
+    """The required role, handler and reply type of one accounting request.
 
-    who: Who
-    function: Function
-    reply: int = 0
-    private: str = ""
-    """The word of PrivateData that keeps it for operators."""
+    Without a `reply_type`, the handler returns a string for the client, None, or a complete message.
+    """
 
-
-def _registry(function: Callable[[Any, Draft], Any]) -> Function:
-    return lambda record, desk: function(record, desk.draft)
-
-
-def _history(query: str) -> Function:
-    return lambda record, desk: desk.query(query, record)
+    role: Role
+    handler: Handler
+    reply_type: int = 0
+    private_data: str = ""
+    """The PrivateData value that restricts the request to operators."""
 
 
-def _associations(cond: wire.DbAssocCond, desk: Desk) -> wire.DbdAssocs:
+def _registry(function: Callable[[Any, RegistryTransaction], Any]) -> Handler:
+    """Return a request handler that calls `function` with the request and the session's transaction."""
+    return lambda record, session: function(record, session.txn)
+
+
+def _history(query: str) -> Handler:
+    """Return a request handler that runs the named history query."""
+    return lambda record, session: session.query(query, record)
+
+
+def _get_associations(cond: wire.DbAssocCond, session: ClientSession) -> wire.DbdAssocs:
     if choosing.wants_usage(cond):
-        return desk.query("association usage", cond)
-    return wire.DbdAssocs(choosing.seen(cond, desk.draft))
+        return session.query("association usage", cond)
+    return wire.DbdAssocs(choosing.visible_associations(cond, session.txn))
 
 
-def _users(cond: wire.DbUserCond, desk: Desk) -> wire.DbdUsers:
+def _get_users(cond: wire.DbUserCond, session: ClientSession) -> wire.DbdUsers:
     if choosing.wants_usage(cond.assoc_cond):
-        return desk.query("user usage", (cond, desk.cluster))
-    return users.get(cond, desk.draft, desk.cluster)
+        return session.query("user usage", (cond, session.cluster))
+    return users.get(cond, session.txn, session.cluster)
 
 
-def _wckeys(cond: wire.DbWckeyCond, desk: Desk) -> wire.DbdWckeys:
+def _get_wckeys(cond: wire.DbWckeyCond, session: ClientSession) -> wire.DbdWckeys:
+    """Return the matching wckeys, from the registry alone if the database is down and no usage is requested."""
     try:
-        return desk.query("wckeys", cond)
-    except Away:  # a controller needs no more than those of the registry
+        return session.query("wckeys", cond)
+    except AccountingUnavailableError:  # a controller needs only the wckeys in the registry
         if cond.with_usage:
             raise
-    return wire.DbdWckeys([*map(Shown(desk.draft.registry).wckey, wckeys.chosen(cond, desk.draft))])
+    return wire.DbdWckeys([*map(RegistryView(session.txn.registry).wckey, wckeys.find_wckeys(cond, session.txn))])
 
 
-def _clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdClusters:
+def _get_clusters(cond: wire.DbClusterCond, session: ClientSession) -> wire.DbdClusters:
+    """Return the matching clusters, from the registry alone if the database is down and no usage is requested."""
     versions = cond.rpc_version_list
-    cond = replace(cond, rpc_version_list=None)  # that of the own cluster is not in the registry
+    cond = replace(cond, rpc_version_list=None)  # the local cluster's version is not in the registry
     try:
-        found = desk.query("cluster usage" if cond.with_usage else "clusters", cond).items or []
-    except Away:  # sbatch -M needs no more than this
+        records = session.query("cluster usage" if cond.with_usage else "clusters", cond).items or []
+    except AccountingUnavailableError:  # the registry is enough for sbatch -M
         if cond.with_usage:
             raise
-        found = clusters.get(cond, desk.draft)
-    for each in found:
-        if each.name == desk.keeper.own_cluster:
-            (each.control_host, each.control_port), each.rpc_version = desk.here, desk.version
-    return wire.DbdClusters([each for each in found if among(each.rpc_version, versions)])
+        records = clusters.get(cond, session.txn)
+    for cluster in records:
+        if cluster.name == session.backend.local_cluster:
+            (cluster.control_host, cluster.control_port), cluster.rpc_version = session.local_address, session.version
+    return wire.DbdClusters([cluster for cluster in records if matches_filter(cluster.rpc_version, versions)])
 
 
-def _remove_clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdLines:
-    if desk.keeper.own_cluster and among(desk.keeper.own_cluster, cond.cluster_list):
-        raise denied("A controller cannot remove its own cluster from accounting")
-    return clusters.remove(cond, desk.draft)
+def _remove_clusters(cond: wire.DbClusterCond, session: ClientSession) -> wire.DbdLines:
+    if session.backend.local_cluster and matches_filter(session.backend.local_cluster, cond.cluster_list):
+        raise access_denied_error("A controller cannot remove its own cluster from accounting")
+    return clusters.remove(cond, session.txn)
 
 
-def _add_federations(request: wire.DbdFederations, desk: Desk) -> None:
-    if desk.keeper.own_cluster:  # no sibling could register here
-        raise desk.keeper.no_daemon()
-    federations.add(request, desk.draft)
+def _add_federations(request: wire.DbdFederations, session: ClientSession) -> None:
+    if session.backend.local_cluster:  # no sibling could register here
+        raise session.backend.daemon_required_error()
+    federations.add(request, session.txn)
 
 
-def _told(number: int) -> Request:
-    return Request(Who.DAEMONS, lambda record, desk: controllers.take([Message(number, record)], desk)[0])
+def _controller_message_spec(message_type: int) -> RequestSpec:
+    """Return the dispatch entry for a message type that controllers send to the daemon."""
+    return RequestSpec(
+        Role.DAEMONS,
+        lambda record, session: controllers.store_messages([NestedMessage(message_type, record)], session)[0],
+    )
 
 
-_LINES = Dbd.DBD_GOT_LIST
-REQUESTS: dict[int, Request] = {
-    Dbd.DBD_GET_JOBS_COND: Request(Who.ANYBODY, _history("jobs"), Dbd.DBD_GOT_JOBS),
-    Dbd.DBD_MODIFY_JOB: Request(Who.ANYBODY, _history("modify jobs"), _LINES),
-    Dbd.DBD_FIX_RUNAWAY_JOB: Request(Who.OPERATORS, _history("end runaway jobs")),
-    Dbd.DBD_GET_EVENTS: Request(Who.ANYBODY, _history("events"), Dbd.DBD_GOT_EVENTS, "events"),
-    Dbd.DBD_GET_RESVS: Request(Who.ANYBODY, _history("reservations"), Dbd.DBD_GOT_RESVS, "reservations"),
-    Dbd.DBD_GET_INSTANCES: Request(Who.ANYBODY, lambda *_: wire.DbdInstances([]), Dbd.DBD_GOT_INSTANCES, "events"),
-    Dbd.DBD_GET_TXN: Request(Who.ANYBODY, _history("transactions"), Dbd.DBD_GOT_TXN),
+_GOT_LIST = Dbd.DBD_GOT_LIST
+REQUESTS: dict[int, RequestSpec] = {
+    Dbd.DBD_GET_JOBS_COND: RequestSpec(Role.ANYBODY, _history("jobs"), Dbd.DBD_GOT_JOBS),
+    Dbd.DBD_MODIFY_JOB: RequestSpec(Role.ANYBODY, _history("modify jobs"), _GOT_LIST),
+    Dbd.DBD_FIX_RUNAWAY_JOB: RequestSpec(Role.OPERATORS, _history("end runaway jobs")),
+    Dbd.DBD_GET_EVENTS: RequestSpec(Role.ANYBODY, _history("events"), Dbd.DBD_GOT_EVENTS, "events"),
+    Dbd.DBD_GET_RESVS: RequestSpec(Role.ANYBODY, _history("reservations"), Dbd.DBD_GOT_RESVS, "reservations"),
+    Dbd.DBD_GET_INSTANCES: RequestSpec(Role.ANYBODY, lambda *_: wire.DbdInstances([]), Dbd.DBD_GOT_INSTANCES, "events"),
+    Dbd.DBD_GET_TXN: RequestSpec(Role.ANYBODY, _history("transactions"), Dbd.DBD_GOT_TXN),
 
-    Dbd.DBD_GET_ACCOUNTS: Request(Who.ANYBODY, _registry(accounts.get), Dbd.DBD_GOT_ACCOUNTS),
-    Dbd.DBD_ADD_ACCOUNTS: Request(Who.COORDINATORS, _registry(accounts.add)),
-    Dbd.DBD_ADD_ACCOUNTS_COND: Request(Who.COORDINATORS, _registry(accounts.add_everywhere)),
-    Dbd.DBD_MODIFY_ACCOUNTS: Request(Who.OPERATORS, _registry(accounts.modify), _LINES),
-    Dbd.DBD_REMOVE_ACCOUNTS: Request(Who.OPERATORS, _registry(accounts.remove), _LINES),
-    Dbd.DBD_ADD_ACCOUNT_COORDS: Request(Who.COORDINATORS, _registry(accounts.add_coordinators)),
-    Dbd.DBD_REMOVE_ACCOUNT_COORDS: Request(Who.COORDINATORS, _registry(accounts.remove_coordinators), _LINES),
+    Dbd.DBD_GET_ACCOUNTS: RequestSpec(Role.ANYBODY, _registry(accounts.get), Dbd.DBD_GOT_ACCOUNTS),
+    Dbd.DBD_ADD_ACCOUNTS: RequestSpec(Role.COORDINATORS, _registry(accounts.add)),
+    Dbd.DBD_ADD_ACCOUNTS_COND: RequestSpec(Role.COORDINATORS, _registry(accounts.add_on_clusters)),
+    Dbd.DBD_MODIFY_ACCOUNTS: RequestSpec(Role.OPERATORS, _registry(accounts.modify), _GOT_LIST),
+    Dbd.DBD_REMOVE_ACCOUNTS: RequestSpec(Role.OPERATORS, _registry(accounts.remove), _GOT_LIST),
+    Dbd.DBD_ADD_ACCOUNT_COORDS: RequestSpec(Role.COORDINATORS, _registry(accounts.add_coordinators)),
+    Dbd.DBD_REMOVE_ACCOUNT_COORDS: RequestSpec(Role.COORDINATORS, _registry(accounts.remove_coordinators), _GOT_LIST),
 
-    Dbd.DBD_GET_USERS: Request(Who.ANYBODY, _users, Dbd.DBD_GOT_USERS),
-    Dbd.DBD_ADD_USERS: Request(Who.COORDINATORS, _registry(users.add)),
-    Dbd.DBD_ADD_USERS_COND: Request(Who.COORDINATORS, _registry(users.add_everywhere)),
-    Dbd.DBD_MODIFY_USERS: Request(Who.ANYBODY, _registry(users.modify), _LINES),
-    Dbd.DBD_REMOVE_USERS: Request(Who.COORDINATORS, _registry(users.remove), _LINES),
+    Dbd.DBD_GET_USERS: RequestSpec(Role.ANYBODY, _get_users, Dbd.DBD_GOT_USERS),
+    Dbd.DBD_ADD_USERS: RequestSpec(Role.COORDINATORS, _registry(users.add)),
+    Dbd.DBD_ADD_USERS_COND: RequestSpec(Role.COORDINATORS, _registry(users.add_on_clusters)),
+    Dbd.DBD_MODIFY_USERS: RequestSpec(Role.ANYBODY, _registry(users.modify), _GOT_LIST),
+    Dbd.DBD_REMOVE_USERS: RequestSpec(Role.COORDINATORS, _registry(users.remove), _GOT_LIST),
 
-    Dbd.DBD_GET_ASSOCS: Request(Who.ANYBODY, _associations, Dbd.DBD_GOT_ASSOCS),
-    Dbd.DBD_ADD_ASSOCS: Request(Who.COORDINATORS, _registry(associations.add_all)),
-    Dbd.DBD_MODIFY_ASSOCS: Request(Who.ANYBODY, _registry(associations.modify), _LINES),
-    Dbd.DBD_REMOVE_ASSOCS: Request(Who.COORDINATORS, _registry(associations.remove), _LINES),
-    Dbd.DBD_GET_PROBS: Request(Who.OPERATORS, _registry(associations.problems), Dbd.DBD_GOT_PROBS),
+    Dbd.DBD_GET_ASSOCS: RequestSpec(Role.ANYBODY, _get_associations, Dbd.DBD_GOT_ASSOCS),
+    Dbd.DBD_ADD_ASSOCS: RequestSpec(Role.COORDINATORS, _registry(associations.add_all)),
+    Dbd.DBD_MODIFY_ASSOCS: RequestSpec(Role.ANYBODY, _registry(associations.modify), _GOT_LIST),
+    Dbd.DBD_REMOVE_ASSOCS: RequestSpec(Role.COORDINATORS, _registry(associations.remove), _GOT_LIST),
+    Dbd.DBD_GET_PROBS: RequestSpec(Role.OPERATORS, _registry(associations.get_problems), Dbd.DBD_GOT_PROBS),
 
-    Dbd.DBD_GET_WCKEYS: Request(Who.ANYBODY, _wckeys, Dbd.DBD_GOT_WCKEYS),
-    Dbd.DBD_ADD_WCKEYS: Request(Who.OPERATORS, _registry(wckeys.add_all)),
-    Dbd.DBD_REMOVE_WCKEYS: Request(Who.OPERATORS, _registry(wckeys.remove), _LINES),
+    Dbd.DBD_GET_WCKEYS: RequestSpec(Role.ANYBODY, _get_wckeys, Dbd.DBD_GOT_WCKEYS),
+    Dbd.DBD_ADD_WCKEYS: RequestSpec(Role.OPERATORS, _registry(wckeys.add_all)),
+    Dbd.DBD_REMOVE_WCKEYS: RequestSpec(Role.OPERATORS, _registry(wckeys.remove), _GOT_LIST),
 
-    Dbd.DBD_GET_QOS: Request(Who.ANYBODY, _registry(qos.get), Dbd.DBD_GOT_QOS),
-    Dbd.DBD_ADD_QOS: Request(Who.ADMINISTRATORS, _registry(qos.add)),
-    Dbd.DBD_MODIFY_QOS: Request(Who.ADMINISTRATORS, _registry(qos.modify), _LINES),
-    Dbd.DBD_REMOVE_QOS: Request(Who.ADMINISTRATORS, _registry(qos.remove), _LINES),
+    Dbd.DBD_GET_QOS: RequestSpec(Role.ANYBODY, _registry(qos.get), Dbd.DBD_GOT_QOS),
+    Dbd.DBD_ADD_QOS: RequestSpec(Role.ADMINISTRATORS, _registry(qos.add)),
+    Dbd.DBD_MODIFY_QOS: RequestSpec(Role.ADMINISTRATORS, _registry(qos.modify), _GOT_LIST),
+    Dbd.DBD_REMOVE_QOS: RequestSpec(Role.ADMINISTRATORS, _registry(qos.remove), _GOT_LIST),
 
-    Dbd.DBD_GET_CLUSTERS: Request(Who.ANYBODY, _clusters, Dbd.DBD_GOT_CLUSTERS),
-    Dbd.DBD_ADD_CLUSTERS: Request(Who.ADMINISTRATORS, _registry(clusters.add)),
-    Dbd.DBD_MODIFY_CLUSTERS: Request(Who.ADMINISTRATORS, _registry(clusters.modify), _LINES),
-    Dbd.DBD_REMOVE_CLUSTERS: Request(Who.ADMINISTRATORS, _remove_clusters, _LINES),
-    Dbd.DBD_GET_TRES: Request(Who.ANYBODY, _registry(clusters.get_tres), Dbd.DBD_GOT_TRES),
-    Dbd.DBD_ADD_TRES: Request(Who.OPERATORS, _registry(clusters.add_tres)),
+    Dbd.DBD_GET_CLUSTERS: RequestSpec(Role.ANYBODY, _get_clusters, Dbd.DBD_GOT_CLUSTERS),
+    Dbd.DBD_ADD_CLUSTERS: RequestSpec(Role.ADMINISTRATORS, _registry(clusters.add)),
+    Dbd.DBD_MODIFY_CLUSTERS: RequestSpec(Role.ADMINISTRATORS, _registry(clusters.modify), _GOT_LIST),
+    Dbd.DBD_REMOVE_CLUSTERS: RequestSpec(Role.ADMINISTRATORS, _remove_clusters, _GOT_LIST),
+    Dbd.DBD_GET_TRES: RequestSpec(Role.ANYBODY, _registry(clusters.get_tres), Dbd.DBD_GOT_TRES),
+    Dbd.DBD_ADD_TRES: RequestSpec(Role.OPERATORS, _registry(clusters.add_tres)),
 
-    Dbd.DBD_GET_FEDERATIONS: Request(Who.ANYBODY, _registry(federations.get), Dbd.DBD_GOT_FEDERATIONS),
-    Dbd.DBD_ADD_FEDERATIONS: Request(Who.ADMINISTRATORS, _add_federations),
-    Dbd.DBD_MODIFY_FEDERATIONS: Request(Who.ADMINISTRATORS, _registry(federations.modify), _LINES),
-    Dbd.DBD_REMOVE_FEDERATIONS: Request(Who.ADMINISTRATORS, _registry(federations.remove), _LINES),
+    Dbd.DBD_GET_FEDERATIONS: RequestSpec(Role.ANYBODY, _registry(federations.get), Dbd.DBD_GOT_FEDERATIONS),
+    Dbd.DBD_ADD_FEDERATIONS: RequestSpec(Role.ADMINISTRATORS, _add_federations),
+    Dbd.DBD_MODIFY_FEDERATIONS: RequestSpec(Role.ADMINISTRATORS, _registry(federations.modify), _GOT_LIST),
+    Dbd.DBD_REMOVE_FEDERATIONS: RequestSpec(Role.ADMINISTRATORS, _registry(federations.remove), _GOT_LIST),
 
-    Dbd.DBD_GET_RES: Request(Who.ANYBODY, _registry(resources.get), Dbd.DBD_GOT_RES),
-    Dbd.DBD_ADD_RES: Request(Who.ADMINISTRATORS, _registry(resources.add)),
-    Dbd.DBD_MODIFY_RES: Request(Who.ADMINISTRATORS, _registry(resources.modify), _LINES),
-    Dbd.DBD_REMOVE_RES: Request(Who.ADMINISTRATORS, _registry(resources.remove), _LINES),
+    Dbd.DBD_GET_RES: RequestSpec(Role.ANYBODY, _registry(resources.get), Dbd.DBD_GOT_RES),
+    Dbd.DBD_ADD_RES: RequestSpec(Role.ADMINISTRATORS, _registry(resources.add)),
+    Dbd.DBD_MODIFY_RES: RequestSpec(Role.ADMINISTRATORS, _registry(resources.modify), _GOT_LIST),
+    Dbd.DBD_REMOVE_RES: RequestSpec(Role.ADMINISTRATORS, _registry(resources.remove), _GOT_LIST),
 
-    Dbd.DBD_GET_CONFIG: Request(Who.ANYBODY, housekeeping.configuration),
-    Dbd.DBD_GET_STATS: Request(Who.ADMINISTRATORS, housekeeping.statistics, Dbd.DBD_GOT_STATS),
-    Dbd.DBD_CLEAR_STATS: Request(Who.ADMINISTRATORS, housekeeping.clear_statistics),
-    Dbd.DBD_ROLL_USAGE: Request(Who.OPERATORS, housekeeping.roll),
-    Dbd.DBD_ARCHIVE_DUMP: Request(Who.DAEMONS, housekeeping.archive),
-    Dbd.DBD_ARCHIVE_LOAD: Request(Who.DAEMONS, housekeeping.load),
-    Dbd.DBD_RECONFIG: Request(Who.ADMINISTRATORS, lambda _, desk: desk.keeper.reconfigure()),
-    Dbd.DBD_SHUTDOWN: Request(Who.ADMINISTRATORS, lambda _, desk: desk.keeper.shut_down()),
+    Dbd.DBD_GET_CONFIG: RequestSpec(Role.ANYBODY, housekeeping.get_config),
+    Dbd.DBD_GET_STATS: RequestSpec(Role.ADMINISTRATORS, housekeeping.get_statistics, Dbd.DBD_GOT_STATS),
+    Dbd.DBD_CLEAR_STATS: RequestSpec(Role.ADMINISTRATORS, housekeeping.clear_statistics),
+    Dbd.DBD_ROLL_USAGE: RequestSpec(Role.OPERATORS, housekeeping.roll_up_usage),
+    Dbd.DBD_ARCHIVE_DUMP: RequestSpec(Role.DAEMONS, housekeeping.dump_archive),
+    Dbd.DBD_ARCHIVE_LOAD: RequestSpec(Role.DAEMONS, housekeeping.load_archive),
+    Dbd.DBD_RECONFIG: RequestSpec(Role.ADMINISTRATORS, lambda _, session: session.backend.reconfigure()),
+    Dbd.DBD_SHUTDOWN: RequestSpec(Role.ADMINISTRATORS, lambda _, session: session.backend.shut_down()),
 
-    Dbd.DBD_SEND_MULT_MSG: Request(Who.DAEMONS, controllers.several, Dbd.DBD_GOT_MULT_MSG),
-    Dbd.DBD_SEND_MULT_JOB_START: Request(Who.DAEMONS, controllers.job_starts, Dbd.DBD_GOT_MULT_JOB_START),
-    **{number: _told(number) for number in sorted(controllers.TOLD)},
+    Dbd.DBD_SEND_MULT_MSG: RequestSpec(Role.DAEMONS, controllers.handle_message_batch, Dbd.DBD_GOT_MULT_MSG),
+    Dbd.DBD_SEND_MULT_JOB_START: RequestSpec(Role.DAEMONS, controllers.handle_job_starts, Dbd.DBD_GOT_MULT_JOB_START),
+    **{message_type: _controller_message_spec(message_type) for message_type in sorted(controllers.CONTROLLER_MESSAGE_TYPES)},
 }  # fmt: skip
-_LEVELS = {
-    Who.ANYBODY: AdminLevel.NONE,
-    Who.COORDINATORS: AdminLevel.OPERATOR,
-    Who.OPERATORS: AdminLevel.OPERATOR,
-    Who.ADMINISTRATORS: AdminLevel.ADMINISTRATOR,
-    Who.DAEMONS: AdminLevel.SUPER_USER,
+_ADMIN_LEVEL_BY_ROLE = {
+    Role.ANYBODY: AdminLevel.NONE,
+    Role.COORDINATORS: AdminLevel.OPERATOR,
+    Role.OPERATORS: AdminLevel.OPERATOR,
+    Role.ADMINISTRATORS: AdminLevel.ADMINISTRATOR,
+    Role.DAEMONS: AdminLevel.SUPER_USER,
 }
-_BEFORE_24_11: dict[int, int] = {
+_ERRNO_BEFORE_24_11: dict[int, int] = {
     Errno.ESLURM_NO_REMOVE_DEFAULT_QOS: Errno.ESLURM_INVALID_QOS,
     Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT: Errno.ESLURM_ACCESS_DENIED,
 }
-"""The closest number for which an older sacctmgr has words: of an addition that is refused it prints nothing else."""
+"""The closest error codes that an older sacctmgr knows. When an addition fails, it prints only the code's text."""
 
 
-def answer(number: int, record: Any, desk: Desk) -> tuple[int, Any]:
-    """The number and the body of the answer to a request."""
+def handle_request(message_type: int, record: Any, session: ClientSession) -> tuple[int, Any]:
+    """Handle an accounting request and return the reply's `(message type, body)`, including for errors."""
     code = 0
     try:
-        said = _said(number, record, desk)
-    except TurnedDown as refusal:
-        code, said = refusal.number, str(refusal)
+        result = _dispatch(message_type, record, session)
+    except PersistentRpcError as rejection:
+        code, result = rejection.code, str(rejection)
     except HostlistError as error:
-        code, said = Errno.ESLURM_INVALID_NODE_NAME, str(error)
-    except Away as error:
-        code, said = Errno.ESLURM_DB_CONNECTION, f"The accounting database cannot be used now: {error}"
-    if desk.version < Version.V24_11:
-        code = _BEFORE_24_11.get(code, code)
-    if isinstance(said, str | None):
-        return MessageType.PERSIST_RC, wire.PersistReply(said, 0, code & 0xFFFFFFFF, number)
-    return (said.number, said.record) if isinstance(said, Message) else (REQUESTS[number].reply, said)
+        code, result = Errno.ESLURM_INVALID_NODE_NAME, str(error)
+    except AccountingUnavailableError as error:
+        code, result = Errno.ESLURM_DB_CONNECTION, f"The accounting database cannot be used now: {error}"
+    if session.version < Version.V24_11:
+        code = _ERRNO_BEFORE_24_11.get(code, code)
+    if isinstance(result, str | None):
+        return MessageType.PERSIST_RC, wire.PersistReply(result, 0, code & 0xFFFFFFFF, message_type)
+    return (
+        (result.number, result.record)
+        if isinstance(result, NestedMessage)
+        else (REQUESTS[message_type].reply_type, result)
+    )
 
 
-def _said(number: int, record: Any, desk: Desk) -> Any:
+def _dispatch(message_type: int, record: Any, session: ClientSession) -> Any:
+    """Run the request's handler in the session's transaction, or commit or roll back on DBD_FINI."""
     if isinstance(record, wire.DbdFini):
-        return desk.commit() if record.commit else desk.roll_back()
-    if number not in REQUESTS:
-        raise TurnedDown(
-            Errno.ESLURM_NOT_SUPPORTED, f"FLURM does not support the accounting request {message_name(number)}"
+        return session.commit() if record.commit else session.roll_back()
+    if message_type not in REQUESTS:
+        raise PersistentRpcError(
+            Errno.ESLURM_NOT_SUPPORTED, f"FLURM does not support the accounting request {message_name(message_type)}"
         )
-    said = desk.decide(partial(_carried_out, REQUESTS[number], record, desk))
-    if number == Dbd.DBD_ADD_TRES or desk.is_controller:  # slurmctld sends no commit, also before it has registered
-        desk.commit()
-    return said
+    result = session.execute(partial(_authorize_and_run, REQUESTS[message_type], record, session))
+    if message_type == Dbd.DBD_ADD_TRES or session.is_controller:  # slurmctld never commits, even before registering
+        session.commit()
+    return result
 
 
-def _carried_out(request: Request, record: Any, desk: Desk) -> Any:
-    draft = desk.draft
-    coordinates = request.who is Who.COORDINATORS and draft.looks_after_any()
-    if draft.level < _LEVELS[request.who] and not coordinates:
-        raise denied()
-    if draft.hides(request.private):
-        raise TurnedDown(Errno.ESLURM_ACCESS_DENIED)
-    return request.function(record, desk)
+def _authorize_and_run(request: RequestSpec, record: Any, session: ClientSession) -> Any:
+    """Check the client's role and PrivateData, then call the request's handler."""
+    txn = session.txn
+    is_coordinator = request.role is Role.COORDINATORS and txn.can_manage_any()
+    if txn.admin_level < _ADMIN_LEVEL_BY_ROLE[request.role] and not is_coordinator:
+        raise access_denied_error()
+    if txn.is_hidden(request.private_data):
+        raise PersistentRpcError(Errno.ESLURM_ACCESS_DENIED)
+    return request.handler(record, session)

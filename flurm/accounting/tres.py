@@ -1,4 +1,4 @@
-"""Amounts of trackable resources as they travel and are stored: `1=4,2=1000`, by id."""
+"""Parses and formats TRES strings such as `1=4,2=1000`, as sent on the wire and stored in the history."""
 
 from __future__ import annotations
 
@@ -7,22 +7,25 @@ from collections.abc import Mapping
 
 from protocol.constants import INFINITE64
 
-__all__ = ["amounts", "name", "text"]
+__all__ = ["format_amounts", "format_name", "parse_amounts"]
 
 _AMOUNT = re.compile(r"([0-9]{1,9})=(-?[0-9]{1,20})")
 
 
-def amounts(written: str | None) -> dict[int, int]:
-    """What such a text says. An amount that stands for none, or for no limit, is -1."""
-    found = ((int(tres), int(amount)) for tres, amount in _AMOUNT.findall(written or ""))
-    return {tres: amount if 0 <= amount < 1 << 63 else -1 for tres, amount in found}
+def parse_amounts(text: str | None) -> dict[int, int]:
+    """Parse a TRES string into amounts by id. Unset and unlimited amounts become -1."""
+    pairs = ((int(tres), int(amount)) for tres, amount in _AMOUNT.findall(text or ""))
+    return {tres: amount if 0 <= amount < 1 << 63 else -1 for tres, amount in pairs}
 
 
-def name(kind: str, which: str | None) -> str:
-    """`cpu`, `gres/gpu`."""
-    return f"{kind}/{which}" if which else kind
+def format_name(kind: str, name: str | None) -> str:
+    """Return a full TRES name such as `cpu` or `gres/gpu`."""
+    return f"{kind}/{name}" if name else kind
 
 
-def text(of: Mapping[int, int]) -> str | None:
-    """The text for these; None for none. -1 is written without its sign, which slurmdbd 26.05 takes for "one less"."""
-    return ",".join([f"{tres}={amount & INFINITE64}" for tres, amount in sorted(of.items())]) or None
+def format_amounts(amounts: Mapping[int, int]) -> str | None:
+    """Format amounts by id as a TRES string, or return None if there are none.
+
+    -1 is written unsigned, because slurmdbd 26.05 reads a minus sign as a decrement.
+    """
+    return ",".join([f"{tres}={amount & INFINITE64}" for tres, amount in sorted(amounts.items())]) or None

@@ -1,8 +1,10 @@
-"""Which uids the registry's users have on this host. The name service may take any time, so helpers ask it.
+"""Resolves the registry's users to uids in background threads, because the name service may block.
 
-That it is away looks just like a user who was deleted. So who is not found keeps his uid until somebody else has it.
-Rights go with the uid: those who have any are looked up every few seconds, and do not keep it for long.
-The registry has names in lower case; a login with capitals may be found only once its uid has made a request.
+A name service outage looks exactly like a deleted user, so a user who is not found keeps the uid until it is
+reassigned. Privileges follow the uid, so privileged users are checked every few seconds and keep it only for a grace
+period.
+
+The registry stores names in lower case. A login with capitals may be found only after its uid has made a request.
 """
 
 from __future__ import annotations
@@ -13,113 +15,130 @@ from concurrent.futures import Future, wait
 from itertools import chain
 
 from flurm.bridge import users
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.registry import Registry, User
-from flurm.threads import begun
+from flurm.threads import run_in_thread
 
-__all__ = ["Uids"]
+__all__ = ["UidResolver"]
 
-ALL_S, URGENT_S = 60.0, 5.0
-MISSED_S = 600.0
-"""For so long the uid of one who is not found has his rights."""
+FULL_SCAN_INTERVAL_S, URGENT_SCAN_INTERVAL_S = 60.0, 5.0
+MISSING_USER_GRACE_S = 600.0
+"""How long a privileged user who cannot be found keeps the uid."""
 
 
-class Uids:
-    """For one thread at a time."""
+class UidResolver:
+    """A periodic background lookup of the uids of accounting users. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._found: dict[str, tuple[int | None, int | None]] = {}
-        """Name -> the uid that he had, and the other one that he has now."""
-        self._missed_since_s: dict[str, float] = {}
-        self._due_s = {period_s: time.monotonic() + period_s for period_s in (ALL_S, URGENT_S)}
-        self._rounds: dict[float, Future[None]] = {}
+        self._changes: dict[str, tuple[int | None, int | None]] = {}
+        """`(old uid, new uid)` by user name."""
+        self._missing_since_s: dict[str, float] = {}
+        self._due_s = {
+            period_s: time.monotonic() + period_s for period_s in (FULL_SCAN_INTERVAL_S, URGENT_SCAN_INTERVAL_S)
+        }
+        self._scans: dict[float, Future[None]] = {}
 
-    def of_new(self, names: list[str], wait_s: float) -> dict[str, int | None]:
-        """As many as are found in that time; the others come as `changes`."""
+    def resolve_new_users(self, names: list[str], wait_s: float) -> dict[str, int | None]:
+        """Return the uids that can be resolved within `wait_s`. The rest arrive through `poll_changes`."""
         if names:
             wait([self._look_up(map(User, names), Registry())], wait_s)
-        return {name: self._found.pop(name)[1] for name in names if name in self._found}
+        return {name: self._changes.pop(name)[1] for name in names if name in self._changes}
 
-    def changes(self, registry: Registry, askers: Callable[[], Iterable[int]]) -> list[User]:
-        """The rows whose uids have been found to be others. Begins the look-ups that are due.
+    def poll_changes(self, registry: Registry, requester_uids: Callable[[], Iterable[int]]) -> list[User]:
+        """Start any due lookups and return updated rows for the users whose uid has changed.
 
-        `askers` gives the uids that have made requests.
+        `requester_uids` returns the uids that have made requests.
         """
-        there = (user for user in registry.users.values() if not user.deleted and user.uid != 0)
-        if self._is_due(ALL_S):
-            self._begin(ALL_S, _all(rows) if (rows := list(there)) else None, registry)
-        elif self._is_due(URGENT_S):
-            strangers = [uid for uid in askers() if uid and registry.user_with(uid) is None]
-            self._begin(URGENT_S, _urgent(list(there), strangers, registry), registry)
-        found = ((registry.users.get(name), *self._found.pop(name)) for name in list(self._found))
-        return [user.with_(uid=uid) for user, had, uid in found if user and not user.deleted and user.uid == had]
+        live_users = (user for user in registry.users.values() if not user.deleted and user.uid != 0)
+        if self._is_due(FULL_SCAN_INTERVAL_S):
+            self._start_scan(
+                FULL_SCAN_INTERVAL_S, _full_scan_users(rows) if (rows := list(live_users)) else None, registry
+            )
+        elif self._is_due(URGENT_SCAN_INTERVAL_S):
+            unknown_uids = [uid for uid in requester_uids() if uid and registry.user_by_uid(uid) is None]
+            self._start_scan(
+                URGENT_SCAN_INTERVAL_S, _urgent_scan_users(list(live_users), unknown_uids, registry), registry
+            )
+        changes = ((registry.users.get(name), *self._changes.pop(name)) for name in list(self._changes))
+        return [
+            user.with_(uid=uid) for user, old_uid, uid in changes if user and not user.deleted and user.uid == old_uid
+        ]
 
     def _is_due(self, period_s: float) -> bool:
-        last = self._rounds.get(period_s)
+        """Return whether the scan with this period is due and its previous run has finished."""
+        last = self._scans.get(period_s)
         return time.monotonic() >= self._due_s[period_s] and (last is None or last.done())
 
-    def _begin(self, period_s: float, rows: Iterable[User] | None, registry: Registry) -> None:
-        """Raises what has ended the round before."""
-        self._due_s[period_s], last = time.monotonic() + period_s, self._rounds.pop(period_s, None)
+    def _start_scan(self, period_s: float, rows: Iterable[User] | None, registry: Registry) -> None:
+        """Start looking up `rows`, schedule the next scan, and re-raise any error of the previous one."""
+        self._due_s[period_s], last = time.monotonic() + period_s, self._scans.pop(period_s, None)
         if rows is not None:
-            self._rounds[period_s] = self._look_up(rows, registry)
+            self._scans[period_s] = self._look_up(rows, registry)
         if last is not None:
             last.result()
 
     def _look_up(self, rows: Iterable[User], registry: Registry) -> Future[None]:
-        def work() -> None:
+        """Look up the users' uids in a background thread and record the changes."""
+
+        def record_uid_changes() -> None:
             for user in rows:
-                if (uid := self._uid_now(user)) != user.uid or _is_to_take_back(user, registry):
-                    self._found[user.name] = user.uid, uid
+                if (uid := self._resolve_uid(user)) != user.uid or _should_reclaim_uid(user, registry):
+                    self._changes[user.name] = user.uid, uid
 
-        return begun("looks up the uids of users", work)
+        return run_in_thread("looks up the uids of users", record_uid_changes)
 
-    def _uid_now(self, user: User) -> int | None:
-        if user.uid is not None and not users.is_login(user.name):
+    def _resolve_uid(self, user: User) -> int | None:
+        """Return the uid that the user should have now, or None. The old uid survives a name service outage."""
+        if user.uid is not None and not users.user_exists(user.name):
             if (owner := users.user_name(user.uid)) is None:
-                missed_s = time.monotonic() - self._missed_since_s.setdefault(user.name, time.monotonic())
-                return None if _has_rights(user) and missed_s >= MISSED_S else user.uid
-            if user.name in (owner, lowered(owner)):
-                self._missed_since_s.pop(user.name, None)
+                missed_s = time.monotonic() - self._missing_since_s.setdefault(user.name, time.monotonic())
+                return None if _is_privileged(user) and missed_s >= MISSING_USER_GRACE_S else user.uid
+            if user.name in (owner, ascii_lower(owner)):
+                self._missing_since_s.pop(user.name, None)
                 return user.uid
-        self._missed_since_s.pop(user.name, None)
-        return users.uid_in_any_case(user.name)
+        self._missing_since_s.pop(user.name, None)
+        return users.uid_ignoring_case(user.name)
 
 
-def _has_rights(user: User) -> bool:
+def _is_privileged(user: User) -> bool:
+    """Return whether the user is an operator, administrator or coordinator."""
     return user.admin_level > 1 or bool(user.coordinates)
 
 
 def _is_displaced(user: User, registry: Registry) -> bool:
-    """A uid stands for the row that was written last with it."""
-    return user.uid is not None and registry.user_with(user.uid) != user
+    """Return whether the user's uid no longer maps to this user. A uid maps to the row last written with it."""
+    return user.uid is not None and registry.user_by_uid(user.uid) != user
 
 
-def _is_to_take_back(user: User, registry: Registry) -> bool:
-    """Whether his row is to be written again: his uid stands for nobody, or an alias. Waits for the name service."""
+def _should_reclaim_uid(user: User, registry: Registry) -> bool:
+    """Return whether the user's row must be rewritten because its uid maps to no user or to an alias.
+
+    Blocks on the name service.
+    """
     if user.uid is None or not _is_displaced(user, registry):
         return False
-    holder, login = registry.user_with(user.uid), users.user_name(user.uid) or ""
-    spellings = login, lowered(login)
+    holder, login = registry.user_by_uid(user.uid), users.user_name(user.uid) or ""
+    spellings = login, ascii_lower(login)
     return holder is None or (user.name in spellings and holder.name not in spellings)
 
 
-def _all(there: list[User]) -> Iterator[User]:
-    """First those with rights, of whom what is remembered is not believed. Waits for the name service."""
-    for user in sorted(there, key=_has_rights, reverse=True):
-        if _has_rights(user) and user.uid is not None:
-            users.forget_if_passed_on(user.name, user.uid)
+def _full_scan_users(rows: list[User]) -> Iterator[User]:
+    """Yield all users, privileged ones first and with their cached uids revalidated. Blocks on the name service."""
+    for user in sorted(rows, key=_is_privileged, reverse=True):
+        if _is_privileged(user) and user.uid is not None:
+            users.invalidate_if_uid_reassigned(user.name, user.uid)
         yield user
 
 
-def _urgent(there: list[User], strangers: list[int], registry: Registry) -> Iterable[User] | None:
-    watched = [user for user in there if _has_rights(user) or _is_displaced(user, registry)]
-    unknown = [user for user in there if user.uid is None]
-    return chain(watched, _met(unknown, strangers)) if unknown else watched or None
+def _urgent_scan_users(rows: list[User], unknown_uids: list[int], registry: Registry) -> Iterable[User] | None:
+    """Return the privileged, displaced and newly resolvable users to check frequently, or None."""
+    watched = [user for user in rows if _is_privileged(user) or _is_displaced(user, registry)]
+    unresolved = [user for user in rows if user.uid is None]
+    return chain(watched, _match_unknown_uids(unresolved, unknown_uids)) if unresolved else watched or None
 
 
-def _met(unknown: list[User], strangers: list[int]) -> Iterator[User]:
-    """Those who may be one of the strangers. Waits for the name service."""
-    for uid in strangers:
+def _match_unknown_uids(unresolved: list[User], unknown_uids: list[int]) -> Iterator[User]:
+    """Yield the users without a uid who may own one of `unknown_uids`. Blocks on the name service."""
+    for uid in unknown_uids:
         users.user_name(uid)
-    yield from (user for user in unknown if users.has_spelling(user.name))
+    yield from (user for user in unresolved if users.has_case_variant(user.name))

@@ -1,8 +1,8 @@
-"""What a restore undoes, as reports to an accounting daemon, whose history has gone on since the backup.
+"""Events that reconcile an accounting daemon's history with a cluster restored from a backup.
 
-A census of the restored cluster is held against all that has not ended in that history. What only the history has ends
-at the restore, and what only the cluster has goes on from then. The past stays. Only Slurm's messages are used, so that
-slurmdbd takes them too.
+The history has continued since the backup, so its open records are compared with the restored state. Records that only
+the history has end at the time of the restore, and those that only the cluster has continue from then. Past records are
+unchanged. Only Slurm's messages are used, so slurmdbd accepts them too.
 """
 
 from __future__ import annotations
@@ -12,104 +12,123 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flurm.accounting.reports import Report
+from flurm.accounting.reports import AccountingEvent
 from protocol import messages as wire
 from protocol.constants import INFINITE, JOB_STATE_BASE, JobState
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, EventType, JobCondFlag, NodeStateChange
 
-__all__ = ["corrections", "to_these_reservations"]
+__all__ = ["build_restore_corrections", "reconcile_reservations"]
 
-_UNENDED = JobCondFlag.RUNAWAY | JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
+_UNFINISHED_FLAGS = JobCondFlag.RUNAWAY | JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
 
 
-def corrections(ask: Callable[[int, Any], Any], cluster: str, census: list[Report], now_s: int) -> list[Report]:
-    """For a census of the restore at `now_s`; `ask` gives the daemon's answer to a request."""
-    current = [each for _, each in census if isinstance(each, wire.DbReservation)]
-    since_s = min([now_s, *(each.time_start for each in current)])
-    jobs = ask(Dbd.DBD_GET_JOBS_COND, wire.DbJobCond(cluster_list=[cluster], flags=_UNENDED, db_flags=DbJobFlag.NOTSET))
-    events = ask(Dbd.DBD_GET_EVENTS, wire.DbEventCond([cluster], event_type=EventType.NODE, period_start=now_s - 1))
-    reservations = ask(Dbd.DBD_GET_RESVS, wire.DbReservationCond([cluster], time_start=since_s, time_end=INFINITE))
+def build_restore_corrections(
+    call_dbd: Callable[[int, Any], Any], cluster: str, state_events: list[AccountingEvent], now_s: int
+) -> list[AccountingEvent]:
+    """Return the events that align the daemon's history with the state restored at `now_s`.
+
+    `state_events` describes the restored state. `call_dbd` sends a request to the daemon and returns the response.
+    """
+    current = [record for _, record in state_events if isinstance(record, wire.DbReservation)]
+    since_s = min([now_s, *(record.time_start for record in current)])
+    jobs = call_dbd(
+        Dbd.DBD_GET_JOBS_COND,
+        wire.DbJobCond(cluster_list=[cluster], flags=_UNFINISHED_FLAGS, db_flags=DbJobFlag.NOTSET),
+    )
+    events = call_dbd(
+        Dbd.DBD_GET_EVENTS, wire.DbEventCond([cluster], event_type=EventType.NODE, period_start=now_s - 1)
+    )
+    reservations = call_dbd(Dbd.DBD_GET_RESVS, wire.DbReservationCond([cluster], time_start=since_s, time_end=INFINITE))
     return [
-        *_of_nodes(events.items or (), census, now_s),
-        *to_these_reservations(reservations.items or (), current, now_s),
-        *_of_jobs(jobs.items or (), census, now_s, keeps_each_run=not _is_slurmdbd(ask)),
+        *_node_corrections(events.items or (), state_events, now_s),
+        *reconcile_reservations(reservations.items or (), current, now_s),
+        *_job_corrections(jobs.items or (), state_events, now_s, keeps_each_run=not _is_slurmdbd(call_dbd)),
     ]
 
 
-def to_these_reservations(
-    known: Iterable[wire.DbReservation], current: list[wire.DbReservation], now_s: int
-) -> list[Report]:
-    """Those that a history knows end now, and the current ones go on from now, unless nothing differs."""
-    last, told = {each.id: each for each in sorted(known, key=lambda each: each.time_start)}, list[Report]()
-    for each in current:
-        if (row := last.get(each.id)) is None:
-            told.append((Dbd.DBD_ADD_RESV, each))
-        elif each.time_end > now_s:
-            if _what_it_holds(each, now_s) == _what_it_holds(row, now_s):
-                del last[each.id]
+def reconcile_reservations(
+    recorded: Iterable[wire.DbReservation], current: list[wire.DbReservation], now_s: int
+) -> list[AccountingEvent]:
+    """Return events that end the `recorded` reservations and start the `current` ones, where they differ."""
+    latest, additions = (
+        {resv.id: resv for resv in sorted(recorded, key=lambda resv: resv.time_start)},
+        list[AccountingEvent](),
+    )
+    for resv in current:
+        if (row := latest.get(resv.id)) is None:
+            additions.append((Dbd.DBD_ADD_RESV, resv))
+        elif resv.time_end > now_s:
+            if _reservation_key(resv, now_s) == _reservation_key(row, now_s):
+                del latest[resv.id]
             else:
-                told.append((Dbd.DBD_ADD_RESV, replace(each, time_start=max(each.time_start, now_s))))
-    ended = (replace(row, time_start_prev=now_s, tres_list=None) for row in last.values() if row.time_end > now_s)
-    return [*((Dbd.DBD_REMOVE_RESV, each) for each in ended), *told]
+                additions.append((Dbd.DBD_ADD_RESV, replace(resv, time_start=max(resv.time_start, now_s))))
+    ended = (replace(row, time_start_prev=now_s, tres_list=None) for row in latest.values() if row.time_end > now_s)
+    return [*((Dbd.DBD_REMOVE_RESV, resv) for resv in ended), *additions]
 
 
-def _is_slurmdbd(ask: Callable[[int, Any], Any]) -> bool:
-    """That names its pid file among its settings, which flurmdbd does not."""
-    told = ask(Dbd.DBD_GET_CONFIG, wire.DbdGetConfig("slurmdbd.conf"))
-    if isinstance(told, wire.DbdConf):
-        return bool(told.pid_file)
-    return any(each.name == "PidFile" for each in told.items or ())
+def _is_slurmdbd(call_dbd: Callable[[int, Any], Any]) -> bool:
+    """Return whether the daemon is slurmdbd, which unlike flurmdbd lists a pid file in its configuration."""
+    config = call_dbd(Dbd.DBD_GET_CONFIG, wire.DbdGetConfig("slurmdbd.conf"))
+    if isinstance(config, wire.DbdConf):
+        return bool(config.pid_file)
+    return any(pair.name == "PidFile" for pair in config.items or ())
 
 
-def _what_it_holds(told: wire.DbReservation, now_s: int) -> tuple[object, ...]:
-    return max(told.time_start, now_s), told.time_end, told.nodes or "", told.tres_str, told.assocs or ""
+def _reservation_key(resv: wire.DbReservation, now_s: int) -> tuple[object, ...]:
+    """Return a reservation's remaining period, nodes, TRES and associations, for comparison."""
+    return max(resv.time_start, now_s), resv.time_end, resv.nodes or "", resv.tres_str, resv.assocs or ""
 
 
-def _of_nodes(events: Iterable[wire.DbEvent], census: list[Report], now_s: int) -> Iterator[Report]:
-    """Those that are back, also where the cluster has them no more; its resources; those that are away."""
-    states = (each for _, each in census if isinstance(each, wire.DbdNodeState))
-    away = {each.hostlist: each for each in states if each.new_state == NodeStateChange.DOWN}
+def _node_corrections(
+    events: Iterable[wire.DbEvent], state_events: list[AccountingEvent], now_s: int
+) -> Iterator[AccountingEvent]:
+    """Yield UP events for recovered or removed nodes, then the cluster's TRES, then DOWN events."""
+    states = (item for _, item in state_events if isinstance(item, wire.DbdNodeState))
+    down = {item.hostlist: item for item in states if item.new_state == NodeStateChange.DOWN}
     for event in events:
-        if not event.period_end and event.node_name not in away:
+        if not event.period_end and event.node_name not in down:
             yield Dbd.DBD_NODE_STATE, wire.DbdNodeState(event.node_name, new_state=NodeStateChange.UP, event_time=now_s)
-    yield from (each for each in census if each[0] == Dbd.DBD_CLUSTER_TRES)
-    yield from ((Dbd.DBD_NODE_STATE, each) for each in away.values())
+    yield from (item for item in state_events if item[0] == Dbd.DBD_CLUSTER_TRES)
+    yield from ((Dbd.DBD_NODE_STATE, item) for item in down.values())
 
 
-def _of_jobs(
-    unended: Iterable[wire.DbJob], census: list[Report], now_s: int, *, keeps_each_run: bool
-) -> Iterator[Report]:
-    """A record is told anew where it is that of a job's present wait or run: that may have been changed since.
+def _job_corrections(
+    unfinished: Iterable[wire.DbJob], state_events: list[AccountingEvent], now_s: int, *, keeps_each_run: bool
+) -> Iterator[AccountingEvent]:
+    """Yield events that cancel or update the history's unfinished jobs to match the restored state.
 
-    slurmdbd writes the next run of a job that waits again into the record of the last, and takes no end back: ended
-    now, that would show as over while it runs, and cost nothing.
+    The record of a job's current wait or run is resent, because it may have changed since the backup.
     """
-    starts = {(e.job_id, e.submit_time): e for _, e in census if isinstance(e, wire.DbdJobStart)}
-    ends = {(e.job_id, e.submit_time): e for _, e in census if isinstance(e, wire.DbdJobComplete)}
-    for record in unended:
+    starts = {(e.job_id, e.submit_time): e for _, e in state_events if isinstance(e, wire.DbdJobStart)}
+    ends = {(e.job_id, e.submit_time): e for _, e in state_events if isinstance(e, wire.DbdJobComplete)}
+    for record in unfinished:
         start = starts.get(key := (record.jobid, record.submit))
         was_suspended = record.state & JOB_STATE_BASE == JobState.SUSPENDED
         is_another_run = start is not None and record.start and not 0 < start.start_time <= record.start
+        # slurmdbd writes the job's next run into this record and never clears an end time. If it were ended now, that
+        # run would appear finished and not be charged.
         if is_another_run and not keeps_each_run and key not in ends:
             continue
         if start is None or is_another_run:
-            yield from [_pause(record, JobState.RUNNING, now_s)] * was_suspended
-            yield Dbd.DBD_JOB_COMPLETE, _cancelled(record, now_s)
+            yield from [_suspend_event(record, JobState.RUNNING, now_s)] * was_suspended
+            yield Dbd.DBD_JOB_COMPLETE, _cancellation_record(record, now_s)
             continue
         if was_suspended != (start.job_state == JobState.SUSPENDED):
-            yield _pause(record, JobState.RUNNING if was_suspended else JobState.SUSPENDED, now_s)
+            yield _suspend_event(record, JobState.RUNNING if was_suspended else JobState.SUSPENDED, now_s)
         yield Dbd.DBD_JOB_START, start
         if key in ends:
             yield Dbd.DBD_JOB_COMPLETE, ends[key]
 
 
-def _pause(record: wire.DbJob, state: JobState, now_s: int) -> Report:
-    told = wire.DbdJobSuspend(record.associd, record.db_index, record.jobid, state, record.submit, now_s)
-    return Dbd.DBD_JOB_SUSPEND, told
+def _suspend_event(record: wire.DbJob, state: JobState, now_s: int) -> AccountingEvent:
+    """Return a DBD_JOB_SUSPEND event that suspends or resumes the job, according to `state`."""
+    message = wire.DbdJobSuspend(record.associd, record.db_index, record.jobid, state, record.submit, now_s)
+    return Dbd.DBD_JOB_SUSPEND, message
 
 
-def _cancelled(record: wire.DbJob, now_s: int) -> wire.DbdJobComplete:
+def _cancellation_record(record: wire.DbJob, now_s: int) -> wire.DbdJobComplete:
+    """Return a completion record that marks the job as cancelled at `now_s`."""
     return wire.DbdJobComplete(
         assoc_id=record.associd,
         db_index=record.db_index,

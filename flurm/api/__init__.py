@@ -1,13 +1,13 @@
 """The public API that `import flurm` exposes. See docs/user-guide/python.md.
 
-    cluster      submit, jobs, nodes, cancel, map; `connecting` finds whom to ask
-    handle       one job: waiting, output
-    options      keywords as sbatch's options; `names`, what stands for a job
+    cluster      submit, jobs, nodes, cancel and map (start here); `connecting` finds the controllers
+    handle       one job: waiting and output
+    options      keyword arguments as sbatch options; `job_refs` parses job references
     records      jobs and nodes as plain values
-    executor     `concurrent.futures`: its `backlog` of calls, its `crew` of jobs, the `door` at which workers call
-    errors       what is raised
+    executor     `concurrent.futures`, built on `call_queue`, `worker_pool` and `worker_listener`
+    errors       the exceptions
 
-The requests themselves are those of the command line (`flurm.client`).
+Requests go through the same client code as the command line (`flurm.client`).
 """
 
 from flurm.api.cluster import Cluster
@@ -21,10 +21,10 @@ __all__ = [
     "WorkerLost", "cancel", "job", "jobs", "map", "nodes", "submit",
 ]  # fmt: skip
 
-_NEAREST = Cluster()
-submit = _NEAREST.submit
-job = _NEAREST.job
-jobs = _NEAREST.jobs
-nodes = _NEAREST.nodes
-cancel = _NEAREST.cancel
-map = _NEAREST.map
+_DEFAULT_CLUSTER = Cluster()
+submit = _DEFAULT_CLUSTER.submit
+job = _DEFAULT_CLUSTER.job
+jobs = _DEFAULT_CLUSTER.jobs
+nodes = _DEFAULT_CLUSTER.nodes
+cancel = _DEFAULT_CLUSTER.cancel
+map = _DEFAULT_CLUSTER.map

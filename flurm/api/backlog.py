@@ -1,4 +1,4 @@
-"""The calls of an executor that have no result yet."""
+"""The queue of an executor's unfinished function calls."""
 
 from __future__ import annotations
 
@@ -13,165 +13,177 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from flurm.api.errors import Error
-from flurm.api.interruptible import Condition
+from flurm.api.interruptible import SignalSafeCondition
 
-__all__ = ["Backlog", "Call"]
+__all__ = ["CallQueue", "RemoteCall"]
 
-AWAKE_S = 0.5
-"""Who waits for a result looks up so often."""
+WAKE_INTERVAL_S = 0.5
+"""A thread that waits for a result wakes up at this interval to notice Ctrl-C."""
 
 
-class _Future(Future[Any]):
-    """Ctrl-C may be given to a thread that is just starting; the main one learns of it only when it runs again."""
+class _InterruptibleFuture(Future[Any]):
+    """A future whose `result` wakes up periodically so that Ctrl-C can interrupt it.
+
+    The signal may be delivered to a starting thread, and the main thread notices it only when it next runs.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        self._condition = Condition()
+        self._condition = SignalSafeCondition()
 
     def result(self, timeout: float | None = None) -> Any:
-        """As that of any future."""
-        until_s = time.monotonic() + (math.inf if timeout is None else timeout)
-        while not self.done() and (left_s := until_s - time.monotonic()) > 0:
+        """Wait for the call's result or exception, like `Future.result`."""
+        deadline_s = time.monotonic() + (math.inf if timeout is None else timeout)
+        while not self.done() and (remaining_s := deadline_s - time.monotonic()) > 0:
             with contextlib.suppress(TimeoutError):
-                self.exception(min(left_s, AWAKE_S))
+                self.exception(min(remaining_s, WAKE_INTERVAL_S))
         value = super().result(0)
-        if (error := self.exception(0)) is not None:  # Python passes over one that is false, as with a length of 0
+        if (error := self.exception(0)) is not None:  # `Future.result` ignores a falsy exception, e.g. one of length 0.
             raise error
         return value
 
 
 @dataclass(eq=False)
-class Call:
-    """A function and its arguments, pickled; `losses` is how many workers have died with it."""
+class RemoteCall:
+    """A pickled function call and its future. `losses` counts the workers that died running it."""
 
     function: bytes
     arguments: bytes
-    future: Future[Any] = field(default_factory=_Future)
+    future: Future[Any] = field(default_factory=_InterruptibleFuture)
     losses: int = 0
 
-    def begins(self) -> bool:
-        """Whether it is still wanted; from now on it cannot be cancelled."""
+    def try_start(self) -> bool:
+        """Mark the call as running, so that it cannot be cancelled. Return False if it already was cancelled."""
         return self.future.running() or self.future.set_running_or_notify_cancel()
 
-    def settle(self, value: memoryview, traceback: memoryview, where: str) -> None:
-        """Give the future what a worker has answered, whatever comes of unpickling that."""
-        told = bytes(traceback).decode().rstrip()
+    def complete(self, value: memoryview, traceback: memoryview, location: str) -> None:
+        """Set the future's result or exception from a worker's reply, even if unpickling fails.
+
+        An empty `traceback` means success. `location` names the job for the exception's note.
+        """
+        traceback_text = bytes(traceback).decode().rstrip()
         try:
-            outcome = pickle.loads(value)  # noqa: S301 sealed by the user's own worker
+            outcome = pickle.loads(value)  # noqa: S301  # authenticated as coming from the user's own worker
         except BaseException as error:
-            if not told:
+            if not traceback_text:
                 self.future.set_exception(error)
                 return
             outcome = None
-        if not told:
+        if not traceback_text:
             self.future.set_result(outcome)
         elif isinstance(outcome, BaseException):
-            with contextlib.suppress(Exception):  # a frozen one takes no note
-                outcome.add_note(f"\nRaised {where}:\n{told}")
+            with contextlib.suppress(Exception):  # A frozen exception cannot take a note.
+                outcome.add_note(f"\nRaised {location}:\n{traceback_text}")
             self.future.set_exception(outcome)
         else:
-            self.future.set_exception(Error(f"the function call {where} raised an exception:\n{told}"))
+            self.future.set_exception(Error(f"the function call {location} raised an exception:\n{traceback_text}"))
 
 
-class Backlog:
-    """Calls in the order of their coming. Futures are settled outside of its lock: their callbacks may submit."""
+class CallQueue:
+    """A thread-safe FIFO queue of an executor's calls.
+
+    Futures are completed outside its lock, because their callbacks may submit more calls.
+    """
 
     def __init__(self) -> None:
-        self._changed = Condition()
-        self._waiting: deque[Call] = deque()
-        self._taken = 0
-        self._refusal: BaseException | None = None
-        self._end: BaseException | None = None
+        self._changed = SignalSafeCondition()
+        self._waiting: deque[RemoteCall] = deque()
+        self._running = 0
+        self._closed_error: BaseException | None = None
+        self._abort_error: BaseException | None = None
 
     @property
     def waiting(self) -> int:
-        """How many no worker has."""
+        """The number of calls that no worker has taken."""
         with self._changed:
             while self._waiting and self._waiting[0].future.cancelled():
-                self._waiting.popleft().begins()
+                self._waiting.popleft().try_start()
             return len(self._waiting)
 
     @property
     def unfinished(self) -> int:
-        """How many wait or run."""
+        """The number of queued and running calls."""
         with self._changed:
-            return self.waiting + self._taken
+            return self.waiting + self._running
 
     @property
     def is_done(self) -> bool:
-        """Whether no call is left, and none can come."""
+        """Whether the queue is closed and all calls have finished."""
         with self._changed:
-            return self._refusal is not None and not self.unfinished
+            return self._closed_error is not None and not self.unfinished
 
-    def add(self, call: Call) -> None:
-        """Raises what it was closed with."""
+    def add(self, call: RemoteCall) -> None:
+        """Queue a call. If the queue is closed, raise the error that was passed to `close`."""
         with self._changed:
-            if self._refusal is not None:
-                raise self._refusal.with_traceback(None)
+            if self._closed_error is not None:
+                raise self._closed_error.with_traceback(None)
             self._waiting.append(call)
             self._changed.notify()
-        if self._end is not None:  # by a signal's handler, in the midst of this
-            self.fail(self._end)
+        if self._abort_error is not None:  # A signal handler aborted the queue during this method.
+            self.fail_queued(self._abort_error)
 
-    def take(self, is_wanted: Callable[[], bool]) -> Call | None:
-        """The next call, to be `finished` or `put_back`; None once the worker is not wanted. `wake` has it look."""
+    def take(self, is_active: Callable[[], bool]) -> RemoteCall | None:
+        """Wait for the next call, or return None once `is_active()` is false.
+
+        The caller must later call `task_done` or `put_back`. `wake` makes it check `is_active` again.
+        """
         with self._changed:
-            while is_wanted():
+            while is_active():
                 if not self._waiting:
                     self._changed.wait()
-                elif (call := self._waiting.popleft()).begins():
-                    self._taken += 1
+                elif (call := self._waiting.popleft()).try_start():
+                    self._running += 1
                     return call
-            self._changed.notify()  # the call that this one was woken for is another's
+            self._changed.notify()  # Pass on any wake-up that this worker consumed.
             return None
 
-    def finished(self) -> None:
-        """A call that was taken has its outcome."""
+    def task_done(self) -> None:
+        """Record that a call returned by `take` is no longer running."""
         with self._changed:
-            self._taken -= 1
+            self._running -= 1
 
-    def put_back(self, call: Call) -> None:
-        """A call that was taken is the next, unless all were given up."""
+    def put_back(self, call: RemoteCall) -> None:
+        """Return a taken call to the front of the queue, or fail it if the queue was aborted."""
         with self._changed:
-            if (end := self._end) is None:
+            if (abort_error := self._abort_error) is None:
                 self._waiting.appendleft(call)
                 self._changed.notify()
-        if end is not None:
-            call.future.set_exception(end)
-        self.finished()
+        if abort_error is not None:
+            call.future.set_exception(abort_error)
+        self.task_done()
 
     def wake(self) -> None:
-        """Have all workers that wait look whether they are wanted."""
+        """Wake all waiting workers so that they check whether they are still active."""
         with self._changed:
             self._changed.notify_all()
 
-    def close(self, refusal: BaseException) -> None:
-        """Take no more calls."""
+    def close(self, error: BaseException) -> None:
+        """Stop accepting calls. `add` will raise `error`."""
         with self._changed:
-            self._refusal = self._refusal or refusal
+            self._closed_error = self._closed_error or error
 
     def cancel(self) -> None:
-        """Cancel the calls that have not begun."""
+        """Cancel the calls that have not started."""
         with self._changed:
             waiting = list(self._waiting)
         for call in waiting:
             call.future.cancel()
 
-    def give_up(self, why: BaseException) -> None:
-        """Have the calls that wait fail, and those that are put back. It has been closed."""
+    def abort(self, error: BaseException) -> None:
+        """Fail the queued calls and any that are put back later. The queue must already be closed."""
         with self._changed:
-            self._end = self._end or why
-        self.fail(why)
+            self._abort_error = self._abort_error or error
+        self.fail_queued(error)
 
-    def fail(self, why: BaseException) -> None:
-        """Have the calls that wait now fail."""
+    def fail_queued(self, error: BaseException) -> None:
+        """Fail the currently queued calls with `error`."""
         with self._changed:
             waiting, self._waiting = self._waiting, deque()
         for call in waiting:
-            if call.begins():
-                call.future.set_exception(why)
+            if call.try_start():
+                call.future.set_exception(error)
 
     @property
-    def is_given_up(self) -> bool:
-        """Whether no call is to run any more."""
-        return self._end is not None
+    def is_aborted(self) -> bool:
+        """Whether the queue was aborted, so that no more calls will run."""
+        return self._abort_error is not None

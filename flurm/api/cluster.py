@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from flurm.api.connecting import connected
-from flurm.api.errors import Error, Unreachable, asking
+from flurm.api.errors import Error, Unreachable, translate_errors
 from flurm.api.executor import Executor
-from flurm.api.handle import Job, submitted
-from flurm.api.names import Named, number_of, several
-from flurm.api.numbers import whole
-from flurm.api.options import Command, Value, check_env, described
+from flurm.api.handle import Job, submit_description
+from flurm.api.names import JobRef, as_iterable, parse_job_ref
+from flurm.api.numbers import require_int
+from flurm.api.options import Command, OptionValue, build_job_description, check_env
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
 from flurm.bridge import states
 from flurm.client import busy, following, jobs
@@ -56,8 +56,8 @@ class Cluster:
         gpus: int | str | None = None,
         name: str | None = None,
         env: Mapping[str, str] | None = None,
-        after: Named | Iterable[Named] | None = None,
-        **options: Value,
+        after: JobRef | Iterable[JobRef] | None = None,
+        **options: OptionValue,
     ) -> Job:
         """Submit a batch job and return without waiting for it to start.
 
@@ -97,10 +97,10 @@ class Cluster:
         check_env(env)
         controller = connected(self.config)
         options |= {"cpus": cpus, "mem": mem, "gpus": gpus, "name": name}
-        job = described(command, options, {**controller.variables, **(env or {})}, controller, after)
-        return submitted(job, controller, busy.PATIENCE_S)
+        job = build_job_description(command, options, {**controller.variables, **(env or {})}, controller, after)
+        return submit_description(job, controller, busy.TIMEOUT_S)
 
-    def job(self, named: Named) -> Job:
+    def job(self, named: JobRef) -> Job:
         """Return a handle for an existing job, without checking that the job exists.
 
         Args:
@@ -115,9 +115,9 @@ class Cluster:
         Example:
             print(flurm.job("12_3").state)
         """
-        if isinstance(held := getattr(named, "blocking", named), Job):
-            return held
-        return Job(connected(self.config), *number_of(named))
+        if isinstance(handle := getattr(named, "blocking", named), Job):
+            return handle
+        return Job(connected(self.config), *parse_job_ref(named))
 
     def jobs(
         self,
@@ -145,20 +145,20 @@ class Cluster:
             for info in flurm.jobs(state="pending"):
                 print(info.id, info.reason)
         """
-        is_wanted, uid = _in_state(state), None if user is None else _uid(user)
-        names = None if name is None else {name} if isinstance(name, str) else set(_words("name", name))
-        partitions = None if partition is None else set(_words("partition", partition))
+        matches_state, uid = _state_filter(state), None if user is None else _resolve_uid(user)
+        names = None if name is None else {name} if isinstance(name, str) else set(_as_string_list("name", name))
+        partitions = None if partition is None else set(_as_string_list("partition", partition))
         controller = connected(self.config)
-        with asking(controller):
-            records = following.all_of(controller, uid)
-        found = (
+        with translate_errors(controller):
+            records = following.fetch_all_jobs(controller, uid)
+        infos = (
             info
             for job in records
-            if is_wanted(job) and (names is None or job.name in names)
+            if matches_state(job) and (names is None or job.name in names)
             if partitions is None or partitions.intersection((job.partition or "").split(","))
             for info in job_infos(job)
         )
-        return sorted(found, key=lambda info: (info.id, info.task_id or 0))
+        return sorted(infos, key=lambda info: (info.id, info.task_id or 0))
 
     def nodes(self) -> list[NodeInfo]:
         """List the cluster's compute nodes.
@@ -170,10 +170,10 @@ class Cluster:
             total_gpus = sum(node.gpus for node in flurm.nodes())
         """
         controller = connected(self.config)
-        with asking(controller):
+        with translate_errors(controller):
             return [node_info(node) for node in load_nodes(controller, ShowFlag.ALL | ShowFlag.DETAIL)]
 
-    def cancel(self, *named: Named | Iterable[Named]) -> None:
+    def cancel(self, *named: JobRef | Iterable[JobRef]) -> None:
         """Cancel jobs. Jobs that have already ended are ignored.
 
         Args:
@@ -186,7 +186,7 @@ class Cluster:
             flurm.cancel(flurm.jobs(name="sweep"))
         """
         failures = []
-        for job in [self.job(each) for some in named for each in several(some)]:
+        for job in [self.job(ref) for refs in named for ref in as_iterable(refs)]:
             try:
                 job.cancel()
             except Unreachable:
@@ -237,31 +237,34 @@ class Cluster:
         return results
 
 
-def _uid(user: str | int) -> int:
+def _resolve_uid(user: str | int) -> int:
+    """Return the UID for a user name or number. Raises TypeError or ValueError."""
     try:
-        return pwd.getpwnam(user).pw_uid if isinstance(user, str) else whole("user", user, 0)
+        return pwd.getpwnam(user).pw_uid if isinstance(user, str) else require_int("user", user, 0)
     except TypeError:
         raise TypeError(f"user={user!r}: expected a single user name or UID") from None
     except KeyError:
         raise ValueError(f"unknown user {user!r}") from None
 
 
-def _words(keyword: str, some: str | Iterable[str]) -> list[str]:
-    words = some.split(",") if isinstance(some, str) else list(several(some))
-    if not all(isinstance(word, str) for word in words):
-        raise TypeError(f"{keyword}={some!r}: expected a string or a list of strings")
-    return words
+def _as_string_list(keyword: str, value: str | Iterable[str]) -> list[str]:
+    """Convert a comma-separated string or an iterable of strings to a list. Raises TypeError."""
+    items = value.split(",") if isinstance(value, str) else list(as_iterable(value))
+    if not all(isinstance(item, str) for item in items):
+        raise TypeError(f"{keyword}={value!r}: expected a string or a list of strings")
+    return items
 
 
-def _in_state(state: str | Iterable[str] | None) -> Callable[[wire.JobInfo], bool]:
+def _state_filter(state: str | Iterable[str] | None) -> Callable[[wire.JobInfo], bool]:
+    """Return a predicate for jobs in the given states. None selects the unfinished jobs."""
     if state is None:
-        return lambda job: not jobs.is_over(job)
-    words = [word.upper() for word in _words("state", state)]
-    if "ALL" in words:
+        return lambda job: not jobs.is_finished(job)
+    names = [name.upper() for name in _as_string_list("state", state)]
+    if "ALL" in names:
         return lambda job: True
-    wanted = set()
-    for word in words:
-        if (number := states.job_state_named(word)) is None:
-            raise ValueError(f"unknown job state {word!r}; use one of {states.JOB_STATE_WORDS.replace(',', ', ')}")
-        wanted.add(states.job_state(number))
-    return lambda job: states.job_state(job.job_state) in wanted
+    selected = set()
+    for name in names:
+        if (number := states.parse_job_state(name)) is None:
+            raise ValueError(f"unknown job state {name!r}; use one of {states.JOB_STATE_NAMES.replace(',', ', ')}")
+        selected.add(states.format_job_state(number))
+    return lambda job: states.format_job_state(job.job_state) in selected

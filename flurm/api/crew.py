@@ -1,10 +1,13 @@
-"""The jobs that work for an executor, and their workers.
+"""The pool of worker jobs behind an executor.
 
-One thread, the foreman, submits jobs while calls wait, looks how they stand, and dismisses those that have nothing to
-do. Each worker has a thread that gives it calls. A job that has ended is replaced, by the time limit for instance; not
-one that somebody has cancelled, nor one that never had a worker, as the next would fare no better, unless it was
-preempted or its node has failed: the calls then do with the jobs that are left. When there is none, they fail.
-What the cluster refuses it may take later, so that fails the calls that wait, and not the executor.
+A manager thread submits jobs while calls are queued, polls their state and retires idle ones. Each connected worker has
+a thread that sends it calls.
+
+A job that ends, for example at its time limit, is replaced. A cancelled job is not. Neither is a job whose worker never
+connected, because its replacement would fail too, unless it was preempted or its node failed. The calls then run on the
+remaining jobs, and fail if there are none.
+
+A rejected submission may succeed later, so it fails the queued calls but does not break the executor.
 """
 
 from __future__ import annotations
@@ -23,316 +26,373 @@ from concurrent.futures import BrokenExecutor, CancelledError
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from flurm.api.backlog import Backlog, Call
-from flurm.api.errors import Error, NoSuchJob, Refused, Unreachable, WorkerLost, asking
-from flurm.api.handle import Job, last_words, log
-from flurm.api.interruptible import Bell
+from flurm.api.backlog import CallQueue, RemoteCall
+from flurm.api.errors import Error, NoSuchJob, Refused, Unreachable, WorkerLost, translate_errors
+from flurm.api.handle import Job, format_output_tail, log
+from flurm.api.interruptible import WakeupEvent
 from flurm.api.records import JobInfo, job_infos
-from flurm.calls.line import Line
+from flurm.calls.line import WorkerChannel
 from flurm.client import following
-from flurm.client.connection import Controller
-from flurm.threads import name_of
+from flurm.client.connection import ControllerClient
+from flurm.threads import format_thread_name
 
-__all__ = ["Crew"]
+__all__ = ["WorkerPool"]
 
-IDLE_S = 10.0
-"""A job that has had nothing to do for so long is dismissed."""
-LEAVING_S = 10.0
-"""One that has not ended so long after is cancelled."""
-RARELY_S = 5.0
-"""The cluster is asked about the jobs this often when nothing happens."""
-ONE_BY_ONE = 4
-"""More jobs than these are asked for by one request."""
-REFUSED_S = 10.0
-"""Where a job was refused, another is submitted after so long, or when one of these has ended."""
-_FOR_GOOD = re.compile(r"Partition|BadConstraints|Invalid|.*NotAllowed|QOSMin|(QOS|Assoc)Max\w+Per(Job|Node)")
-"""Reasons to wait that no other job's end takes away."""
+IDLE_TIMEOUT_S = 10.0
+"""A job that has been idle for this long is retired."""
+EXIT_TIMEOUT_S = 10.0
+"""A retired job that has not ended within this time is cancelled."""
+MAX_POLL_INTERVAL_S = 5.0
+"""The interval at which the jobs are polled while nothing happens."""
+MAX_INDIVIDUAL_QUERIES = 4
+"""With more jobs than this, one request lists them all."""
+SUBMIT_RETRY_DELAY_S = 10.0
+"""A rejected submission is retried after this delay, or when a worker job ends."""
+_PERMANENT_REASONS = re.compile(r"Partition|BadConstraints|Invalid|.*NotAllowed|QOSMin|(QOS|Assoc)Max\w+Per(Job|Node)")
+"""Pending reasons that will not clear when other jobs end."""
 
 
 @dataclass(eq=False)
-class _Hired:
-    """A job, from before its submission."""
+class _WorkerJob:
+    """The pool's record of one worker job, created before the job is submitted."""
 
     job: Job | None = None
-    lines: set[Line] = field(default_factory=set)
-    busy: set[Line] = field(default_factory=set)
-    has_worked: bool = False
+    channels: set[WorkerChannel] = field(default_factory=set)
+    busy: set[WorkerChannel] = field(default_factory=set)
+    has_connected: bool = False
     has_lost_a_call: bool = False
-    needed_s: float = field(default_factory=time.monotonic)
-    left_s: float = -math.inf
-    """When a worker of it has gone last."""
-    dismissed_s: float | None = None
-    """From then on its workers take no call."""
-    sent_away: threading.Event = field(default_factory=threading.Event)
-    """From then on they are hung up on."""
+    last_needed_s: float = field(default_factory=time.monotonic)
+    disconnected_s: float = -math.inf
+    """When one of its workers last disconnected."""
+    retired_s: float | None = None
+    """When the job was retired. Its workers take no more calls after that."""
+    released: threading.Event = field(default_factory=threading.Event)
+    """Set when its workers are to be disconnected."""
 
 
-class Crew:
-    """At most `most` jobs; `hire(number)` submits one, whose workers tell `serve` that number."""
+class WorkerPool:
+    """A pool of up to `max_jobs` worker jobs that execute queued function calls.
 
-    def __init__(self, controller: Controller, hire: Callable[[int], Job], most: int, retries: int) -> None:
-        self.backlog = Backlog()
-        self._controller, self._hire, self._most, self._retries = controller, hire, most, retries
-        self._hired: dict[int, _Hired] = {}
+    `submit_job(number)` submits one job, whose workers identify themselves to `serve` by that number.
+    """
+
+    def __init__(
+        self, controller: ControllerClient, submit_job: Callable[[int], Job], max_jobs: int, retries: int
+    ) -> None:
+        self.queue = CallQueue()
+        self._controller, self._submit_job, self._max_jobs, self._retries = controller, submit_job, max_jobs, retries
+        self._worker_jobs: dict[int, _WorkerJob] = {}
         self._numbers = itertools.count()
-        self._news = Bell()
-        self._told: set[str] = set()
-        self._refused_until_s = 0.0
-        self._left: int | None = None
-        """So many jobs were left when one was lost for good: it counts until no call waits or runs."""
-        self._foreman: threading.Thread | None = None
-        self._thread = threading.local()
+        self._wakeup = WakeupEvent()
+        self._warned: set[str] = set()
+        self._retry_submit_s = 0.0
+        self._surviving_jobs: int | None = None
+        """The number of jobs that remained after one was permanently lost. It caps the pool until all calls finish."""
+        self._manager: threading.Thread | None = None
+        self._thread_state = threading.local()
 
     @property
     def jobs(self) -> list[Job]:
-        """Those that are not known to have ended."""
-        return [each.job for each in list(self._hired.values()) if each.job is not None]
+        """The worker jobs that are not known to have ended."""
+        return [entry.job for entry in list(self._worker_jobs.values()) if entry.job is not None]
 
-    def start(self, is_held: Callable[[], bool], at_end: Callable[[], None]) -> None:
-        """Begin; calls may come while it `is_held`. The program does not end before the foreman has."""
-        name = name_of("manages worker jobs")
-        self._foreman = threading.Thread(target=self._lead, args=(is_held, at_end), name=name, daemon=False)
-        self._foreman.start()
+    def start(self, is_referenced: Callable[[], bool], on_exit: Callable[[], None]) -> None:
+        """Start the manager thread, which the program waits for at exit.
 
-    def add(self, call: Call) -> None:
-        """Have a call made. Raises RuntimeError where no more are taken."""
-        try:
-            self._thread.is_adding = True
-            self.backlog.add(call)
-            if len(self._staying()) < self._wanted():
-                self._news.ring()
-        finally:
-            self._thread.is_adding = False
-
-    def end(self, *, wait: bool) -> None:
-        """Take no more calls, and dismiss all when those that there are have been made.
-
-        A future's callback runs in a thread of the crew, which would wait for itself, and a signal's handler may run
-        in the midst of `add`, with its lock: there is no waiting then.
+        Calls are accepted while `is_referenced()` is true. `on_exit` runs when the thread ends.
         """
-        self.backlog.close(RuntimeError("cannot schedule new futures after shutdown"))
-        self._news.ring()
-        is_own_thread = self._foreman is threading.current_thread() or hasattr(self._thread, "line")
-        if wait and self._foreman is not None and not (is_own_thread or getattr(self._thread, "is_adding", False)):
-            self._foreman.join()
+        name = format_thread_name("manages worker jobs")
+        self._manager = threading.Thread(
+            target=self._run_manager, args=(is_referenced, on_exit), name=name, daemon=False
+        )
+        self._manager.start()
+
+    def add(self, call: RemoteCall) -> None:
+        """Queue a call, and wake the manager if more jobs are needed. Raises RuntimeError after shutdown."""
+        try:
+            self._thread_state.is_adding = True
+            self.queue.add(call)
+            if len(self._active_jobs()) < self._target_size():
+                self._wakeup.set()
+        finally:
+            self._thread_state.is_adding = False
+
+    def shutdown(self, *, wait: bool) -> None:
+        """Stop accepting calls, and retire all jobs once the queued calls have finished.
+
+        `wait` is ignored where it would deadlock: in a future's callback, which runs on a pool thread, and in a signal
+        handler that interrupted `add` while it held the lock.
+        """
+        self.queue.close(RuntimeError("cannot schedule new futures after shutdown"))
+        self._wakeup.set()
+        is_own_thread = self._manager is threading.current_thread() or hasattr(self._thread_state, "line")
+        if (
+            wait
+            and self._manager is not None
+            and not (is_own_thread or getattr(self._thread_state, "is_adding", False))
+        ):
+            self._manager.join()
 
     def abort(self) -> None:
-        """Cancel all calls, also those that run, and the jobs."""
-        self.end(wait=False)
-        self.backlog.cancel()
-        self.backlog.give_up(CancelledError("the executor was aborted"))
-        self.end(wait=True)
+        """Cancel all queued and running calls, and the worker jobs."""
+        self.shutdown(wait=False)
+        self.queue.cancel()
+        self.queue.abort(CancelledError("the executor was aborted"))
+        self.shutdown(wait=True)
 
-    def serve(self, line: Line) -> None:
-        """Give calls to the worker at this line until it goes, or is to. Raises OSError."""
-        self._thread.line = line
-        hired = self._hired.get(int(line.receive()))
-        if hired is None or hired.sent_away.is_set():
+    def serve(self, channel: WorkerChannel) -> None:
+        """Complete a worker's handshake, then send it calls until it disconnects or is retired.
+
+        Raises OSError.
+        """
+        self._thread_state.line = channel
+        worker_job = self._worker_jobs.get(int(channel.receive()))
+        if worker_job is None or worker_job.released.is_set():
             return
-        line.send(json.dumps(sys.version_info[:2]).encode())
-        line.receive()
-        hired.has_worked = True
-        hired.lines.add(line)
+        channel.send(json.dumps(sys.version_info[:2]).encode())
+        channel.receive()
+        worker_job.has_connected = True
+        worker_job.channels.add(channel)
         try:
-            self._give_calls(hired, line)
+            self._dispatch_calls(worker_job, channel)
         finally:
-            hired.left_s = time.monotonic()
-            hired.lines.discard(line)
-            self._news.ring()
+            worker_job.disconnected_s = time.monotonic()
+            worker_job.channels.discard(channel)
+            self._wakeup.set()
 
-    def _give_calls(self, hired: _Hired, line: Line) -> None:
-        known = known_path = b""
-        while call := self.backlog.take(lambda: hired.dismissed_s is None):
-            if line.is_closed():
-                self.backlog.put_back(call)
+    def _dispatch_calls(self, worker_job: _WorkerJob, channel: WorkerChannel) -> None:
+        """Send queued calls to one worker and complete their futures, until it is lost or retired."""
+        sent_function = sent_path = b""
+        while call := self.queue.take(lambda: worker_job.retired_s is None):
+            if channel.is_closed():
+                self.queue.put_back(call)
                 return
-            hired.busy.add(line)
-            path = _search_path()
+            worker_job.busy.add(channel)
+            path = _encode_sys_path()
             try:
-                function = b"" if call.function is known else call.function
-                line.send(b"" if path == known_path else path, function, call.arguments)
-                answer = line.receive(), line.receive()
+                function = b"" if call.function is sent_function else call.function
+                channel.send(b"" if path == sent_path else path, function, call.arguments)
+                reply = channel.receive(), channel.receive()
             except (OSError, MemoryError):
-                self._lost(call, hired)
+                self._handle_lost_call(call, worker_job)
                 return
             finally:
-                hired.needed_s = time.monotonic()
-                hired.busy.discard(line)
-            known, known_path = call.function, path
+                worker_job.last_needed_s = time.monotonic()
+                worker_job.busy.discard(channel)
+            sent_function, sent_path = call.function, path
             try:
-                call.settle(*answer, f"in job {hired.job}")
+                call.complete(*reply, f"in job {worker_job.job}")
             finally:
-                self.backlog.finished()
-            if self.backlog.is_done:
-                self._news.ring()
-        hired.sent_away.wait()
+                self.queue.task_done()
+            if self.queue.is_done:
+                self._wakeup.set()
+        worker_job.released.wait()
 
-    def _lost(self, call: Call, hired: _Hired) -> None:
-        hired.has_lost_a_call = True
+    def _handle_lost_call(self, call: RemoteCall, worker_job: _WorkerJob) -> None:
+        """Requeue a call whose worker died, or fail it with WorkerLost if it has no retries left."""
+        worker_job.has_lost_a_call = True
         call.losses += 1
-        if call.losses <= self._retries or self.backlog.is_given_up:
-            self.backlog.put_back(call)
+        if call.losses <= self._retries or self.queue.is_aborted:
+            self.queue.put_back(call)
             return
-        how_often = "" if call.losses == 1 else f" {call.losses} times, most recently"
-        said = last_words(hired.job) if hired.job else ""
-        call.future.set_exception(WorkerLost(f"the worker running this call died{how_often} in job {hired.job}{said}"))
-        self.backlog.finished()
+        repeats = "" if call.losses == 1 else f" {call.losses} times, most recently"
+        output_tail = format_output_tail(worker_job.job) if worker_job.job else ""
+        call.future.set_exception(
+            WorkerLost(f"the worker running this call died{repeats} in job {worker_job.job}{output_tail}")
+        )
+        self.queue.task_done()
 
-    def _lead(self, is_held: Callable[[], bool], at_end: Callable[[], None]) -> None:
-        pauses, next_look_s = following.pauses(RARELY_S), 0.0
+    def _run_manager(self, is_referenced: Callable[[], bool], on_exit: Callable[[], None]) -> None:
+        """Scale and monitor the worker jobs until the queue is done and all jobs are gone."""
+        pauses, next_poll_s = following.poll_delays(MAX_POLL_INTERVAL_S), 0.0
         try:
-            while self._hired or not self.backlog.is_done:
-                if self._news.has_rung(min(1.0, max(0.0, next_look_s - time.monotonic()))):
-                    pauses, next_look_s = following.pauses(RARELY_S), 0.0
+            while self._worker_jobs or not self.queue.is_done:
+                if self._wakeup.wait(min(1.0, max(0.0, next_poll_s - time.monotonic()))):
+                    pauses, next_poll_s = following.poll_delays(MAX_POLL_INTERVAL_S), 0.0
                 if not threading.main_thread().is_alive():
-                    self.backlog.close(RuntimeError("cannot schedule new futures after interpreter shutdown"))
-                if not is_held():
-                    self.backlog.close(RuntimeError("the executor was garbage-collected"))
-                if self._dismiss() or time.monotonic() >= next_look_s:
-                    self._round()
-                    next_look_s = time.monotonic() + next(pauses)
+                    self.queue.close(RuntimeError("cannot schedule new futures after interpreter shutdown"))
+                if not is_referenced():
+                    self.queue.close(RuntimeError("the executor was garbage-collected"))
+                if self._retire_idle_jobs() or time.monotonic() >= next_poll_s:
+                    self._reconcile()
+                    next_poll_s = time.monotonic() + next(pauses)
         except Exception as error:
-            self._break(error)
-            for hired in self._hired.values():
-                self._send_away(hired, at_once=True)
+            self._mark_broken(error)
+            for worker_job in self._worker_jobs.values():
+                self._release_workers(worker_job, force=True)
             raise
         finally:
-            at_end()
+            on_exit()
 
-    def _round(self) -> None:
-        """Jobs that wait are cancelled before others leave, or they would start in their place."""
+    def _reconcile(self) -> None:
+        """Poll the worker jobs, release the retired ones and submit any that are needed.
+
+        Pending jobs are cancelled before running ones exit, because they would otherwise start in their place.
+        """
         try:
             with contextlib.suppress(Unreachable):
-                self._review()
+                self._poll_jobs()
         except Refused as error:
-            self._go_on_unseen(error)
-        if not self.backlog.unfinished:
-            self._left = None
-        for number, hired in list(self._hired.items()):
-            if hired.dismissed_s is not None:
-                self._send_away(hired, at_once=self.backlog.is_given_up)
-                if not hired.busy and time.monotonic() > max(hired.dismissed_s, hired.needed_s) + 2 * LEAVING_S:
-                    del self._hired[number]  # no controller answers; its workers will find nobody, and end
+            self._handle_poll_refused(error)
+        if not self.queue.unfinished:
+            self._surviving_jobs = None
+        for number, worker_job in list(self._worker_jobs.items()):
+            if worker_job.retired_s is not None:
+                self._release_workers(worker_job, force=self.queue.is_aborted)
+                if (
+                    not worker_job.busy
+                    and time.monotonic() > max(worker_job.retired_s, worker_job.last_needed_s) + 2 * EXIT_TIMEOUT_S
+                ):
+                    del self._worker_jobs[number]  # No controller responds. The workers exit when they cannot connect.
         with contextlib.suppress(Unreachable):
-            while len(self._staying()) < self._wanted() and time.monotonic() >= self._refused_until_s:
-                self._take_on()
+            while len(self._active_jobs()) < self._target_size() and time.monotonic() >= self._retry_submit_s:
+                self._add_job()
 
-    def _staying(self) -> list[_Hired]:
-        return [each for each in list(self._hired.values()) if each.dismissed_s is None]
+    def _active_jobs(self) -> list[_WorkerJob]:
+        """Return the worker jobs that have not been retired."""
+        return [entry for entry in list(self._worker_jobs.values()) if entry.retired_s is None]
 
-    def _wanted(self) -> int:
-        if self.backlog.is_given_up:
+    def _target_size(self) -> int:
+        """Return the number of worker jobs that the unfinished calls need, within the pool's limits."""
+        if self.queue.is_aborted:
             return 0
-        return min(self._most, self._left or self._most, self.backlog.unfinished)
+        return min(self._max_jobs, self._surviving_jobs or self._max_jobs, self.queue.unfinished)
 
-    def _take_on(self) -> None:
-        hired = self._hired[number := next(self._numbers)] = _Hired()
+    def _add_job(self) -> None:
+        """Submit one worker job. On failure, retry later, shrink the pool or fail the queued calls."""
+        worker_job = self._worker_jobs[number := next(self._numbers)] = _WorkerJob()
         try:
-            hired.job = self._hire(number)
+            worker_job.job = self._submit_job(number)
         except Error as error:
-            del self._hired[number]
+            del self._worker_jobs[number]
             if isinstance(error, Unreachable):
                 raise
             if not isinstance(error, Refused):
-                self._do_with(len(self._staying()), error)
-            elif self._hired:
-                self._refused_until_s = time.monotonic() + REFUSED_S
+                self._set_max_jobs(len(self._active_jobs()), error)
+            elif self._worker_jobs:
+                self._retry_submit_s = time.monotonic() + SUBMIT_RETRY_DELAY_S
             else:
-                self.backlog.fail(error)
+                self.queue.fail_queued(error)
 
-    def _go_on_unseen(self, why: Refused) -> None:
-        """The cluster tells no more of the jobs, as when a token has expired. Workers that there are do not need it."""
-        self._tell(str(why.number), f"cannot query the state of the executor's worker jobs: {why}")
-        for number, hired in list(self._hired.items()):
-            if hired.dismissed_s is not None and not hired.lines:
-                self._send_away(self._hired.pop(number), at_once=True)
-                self._refused_until_s = 0.0
-        lately_s, staying = time.monotonic() - LEAVING_S, self._staying()
-        if self.backlog.waiting and staying and not any(each.lines or each.left_s > lately_s for each in staying):
-            self._break(why)
+    def _handle_poll_refused(self, error: Refused) -> None:
+        """Continue with the connected workers when job queries are rejected, e.g. after a token expires.
 
-    def _tell(self, about: str, text: str) -> None:
-        if about not in self._told:
-            self._told.add(about)
+        The executor breaks if calls are queued and no worker has been connected recently.
+        """
+        self._warn_once(str(error.number), f"cannot query the state of the executor's worker jobs: {error}")
+        for number, worker_job in list(self._worker_jobs.items()):
+            if worker_job.retired_s is not None and not worker_job.channels:
+                self._release_workers(self._worker_jobs.pop(number), force=True)
+                self._retry_submit_s = 0.0
+        cutoff_s, active = time.monotonic() - EXIT_TIMEOUT_S, self._active_jobs()
+        if (
+            self.queue.waiting
+            and active
+            and not any(entry.channels or entry.disconnected_s > cutoff_s for entry in active)
+        ):
+            self._mark_broken(error)
+
+    def _warn_once(self, key: str, text: str) -> None:
+        if key not in self._warned:
+            self._warned.add(key)
             log.warning("%s", text)
 
-    def _dismiss(self) -> bool:
-        """Whether a job was dismissed just now."""
-        now_s, staying = time.monotonic(), self._staying()
-        is_over, is_needed = self.backlog.is_done or self.backlog.is_given_up, bool(self.backlog.waiting)
-        for hired in staying:
-            if is_needed or hired.busy:
-                hired.needed_s = now_s
-            if is_over or (now_s > hired.needed_s + IDLE_S and len(self._staying()) > self._wanted()):
-                hired.dismissed_s = now_s
-        return len(self._staying()) < len(staying)
+    def _retire_idle_jobs(self) -> bool:
+        """Retire surplus idle jobs, or all jobs if the queue is finished. Return whether any was retired."""
+        now_s, active = time.monotonic(), self._active_jobs()
+        is_finished, is_needed = self.queue.is_done or self.queue.is_aborted, bool(self.queue.waiting)
+        for worker_job in active:
+            if is_needed or worker_job.busy:
+                worker_job.last_needed_s = now_s
+            if is_finished or (
+                now_s > worker_job.last_needed_s + IDLE_TIMEOUT_S and len(self._active_jobs()) > self._target_size()
+            ):
+                worker_job.retired_s = now_s
+        return len(self._active_jobs()) < len(active)
 
-    def _send_away(self, hired: _Hired, *, at_once: bool) -> None:
-        hired.dismissed_s = hired.dismissed_s or time.monotonic()
-        hired.sent_away.set()
-        self.backlog.wake()
-        for line in list(hired.lines) if at_once else ():
-            line.hang_up()
+    def _release_workers(self, worker_job: _WorkerJob, *, force: bool) -> None:
+        """Retire a job and let its workers disconnect. `force` closes their connections immediately."""
+        worker_job.retired_s = worker_job.retired_s or time.monotonic()
+        worker_job.released.set()
+        self.queue.wake()
+        for channel in list(worker_job.channels) if force else ():
+            channel.disconnect()
 
-    def _review(self) -> None:
-        with asking(self._controller):
-            listed = following.all_of(self._controller, os.getuid()) if len(self._hired) > ONE_BY_ONE else []
-        by_id = {each.job_id: next(job_infos(each)) for each in listed if not each.array_job_id}
-        for number, hired in list(self._hired.items()):
-            assert hired.job is not None
-            info = by_id.get(hired.job.id) or _info(hired.job)
-            if info is None or info.exit_code is not None or (info.ended and hired.dismissed_s is not None):
-                del self._hired[number]
-                self._has_ended(hired, hired.job, info)
-            elif hired.dismissed_s is not None and self._is_to_be_cancelled(hired, hired.dismissed_s, info):
+    def _poll_jobs(self) -> None:
+        """Query the worker jobs: handle ended ones, cancel retired ones and warn about unschedulable ones."""
+        with translate_errors(self._controller):
+            records = (
+                following.fetch_all_jobs(self._controller, os.getuid())
+                if len(self._worker_jobs) > MAX_INDIVIDUAL_QUERIES
+                else []
+            )
+        by_id = {record.job_id: next(job_infos(record)) for record in records if not record.array_job_id}
+        for number, worker_job in list(self._worker_jobs.items()):
+            assert worker_job.job is not None
+            info = by_id.get(worker_job.job.id) or _job_info_or_none(worker_job.job)
+            if info is None or info.exit_code is not None or (info.ended and worker_job.retired_s is not None):
+                del self._worker_jobs[number]
+                self._handle_job_end(worker_job, worker_job.job, info)
+            elif worker_job.retired_s is not None and self._should_cancel(worker_job, worker_job.retired_s, info):
                 with contextlib.suppress(Refused):
-                    hired.job.cancel()
-            elif info.reason and _FOR_GOOD.match(info.reason):
-                text = f"worker job {hired.job} cannot start with the cluster's current configuration: {info.reason}"
-                self._tell(info.reason, text)
+                    worker_job.job.cancel()
+            elif info.reason and _PERMANENT_REASONS.match(info.reason):
+                text = (
+                    f"worker job {worker_job.job} cannot start with the cluster's current configuration: {info.reason}"
+                )
+                self._warn_once(info.reason, text)
 
-    def _is_to_be_cancelled(self, hired: _Hired, dismissed_s: float, info: JobInfo) -> bool:
-        if hired.busy:
-            return self.backlog.is_given_up
-        return info.started is None or time.monotonic() > max(dismissed_s, hired.needed_s) + LEAVING_S
+    def _should_cancel(self, worker_job: _WorkerJob, retired_s: float, info: JobInfo) -> bool:
+        """Return whether a retired job must be cancelled: it is pending, slow to exit, or busy after an abort."""
+        if worker_job.busy:
+            return self.queue.is_aborted
+        return info.started is None or time.monotonic() > max(retired_s, worker_job.last_needed_s) + EXIT_TIMEOUT_S
 
-    def _has_ended(self, hired: _Hired, job: Job, info: JobInfo | None) -> None:
-        was_dismissed, self._refused_until_s = hired.dismissed_s is not None, 0.0
-        self._send_away(hired, at_once=True)
-        if was_dismissed:
+    def _handle_job_end(self, worker_job: _WorkerJob, job: Job, info: JobInfo | None) -> None:
+        """Disconnect an ended job's workers, and shrink the pool if it was cancelled or never connected."""
+        was_retired, self._retry_submit_s = worker_job.retired_s is not None, 0.0
+        self._release_workers(worker_job, force=True)
+        if was_retired:
             return
         if info is not None and info.state == "CANCELLED":
-            self._do_without(hired, WorkerLost(f"the executor's worker job {job} was cancelled"))
-        elif not hired.has_worked and not (info and info.state in ("PREEMPTED", "NODE_FAIL")):
-            how = "ended" if info is None else f"ended as {info.state}"
-            self._do_without(hired, WorkerLost(f"job {job} {how} before its worker connected{last_words(job)}"))
+            self._shrink_after_loss(worker_job, WorkerLost(f"the executor's worker job {job} was cancelled"))
+        elif not worker_job.has_connected and not (info and info.state in ("PREEMPTED", "NODE_FAIL")):
+            outcome = "ended" if info is None else f"ended as {info.state}"
+            self._shrink_after_loss(
+                worker_job, WorkerLost(f"job {job} {outcome} before its worker connected{format_output_tail(job)}")
+            )
 
-    def _do_without(self, hired: _Hired, why: Error) -> None:
-        """No job comes in its place, also where the executor may have more than its calls have needed."""
-        was_idle = hired.has_worked and not (hired.busy or hired.has_lost_a_call)
-        if self.backlog.unfinished and not was_idle:
-            self._left = len(self._staying())
-        self._do_with(0 if self._left == 0 else self._most - 1, why)
+    def _shrink_after_loss(self, worker_job: _WorkerJob, error: Error) -> None:
+        """Lower the pool's limits so that a lost job is not replaced, even if the pool was not full."""
+        was_idle = worker_job.has_connected and not (worker_job.busy or worker_job.has_lost_a_call)
+        if self.queue.unfinished and not was_idle:
+            self._surviving_jobs = len(self._active_jobs())
+        self._set_max_jobs(0 if self._surviving_jobs == 0 else self._max_jobs - 1, error)
 
-    def _do_with(self, most: int, why: Error) -> None:
-        self._most = most
-        if most <= 0:
-            self._break(why)
+    def _set_max_jobs(self, max_jobs: int, error: Error) -> None:
+        """Set the pool's job limit, and break the executor with `error` if the limit reaches zero."""
+        self._max_jobs = max_jobs
+        if max_jobs <= 0:
+            self._mark_broken(error)
 
-    def _break(self, why: Exception) -> None:
-        self.backlog.close(BrokenExecutor(f"this executor has no workers left: {why}"))
-        self.backlog.give_up(why)
-
-
-def _search_path() -> bytes:
-    """`sys.path` as JSON. A relative entry means what it did when Python first looked there, also after a chdir."""
-    found = [getattr(sys.path_importer_cache.get(each), "path", each) for each in sys.path if isinstance(each, str)]
-    with contextlib.suppress(OSError):  # the directory is gone
-        found = [each if each.startswith("/") else str(Path(each).absolute()) for each in found]
-    return json.dumps(found).encode()
+    def _mark_broken(self, error: Exception) -> None:
+        """Fail the queued calls with `error`, and reject new calls with BrokenExecutor."""
+        self.queue.close(BrokenExecutor(f"this executor has no workers left: {error}"))
+        self.queue.abort(error)
 
 
-def _info(job: Job) -> JobInfo | None:
+def _encode_sys_path() -> bytes:
+    """Return `sys.path` as JSON with absolute entries.
+
+    A relative entry resolves to the directory that Python first searched for it, even after a chdir.
+    """
+    paths = [getattr(sys.path_importer_cache.get(entry), "path", entry) for entry in sys.path if isinstance(entry, str)]
+    with contextlib.suppress(OSError):  # The working directory has been deleted.
+        paths = [entry if entry.startswith("/") else str(Path(entry).absolute()) for entry in paths]
+    return json.dumps(paths).encode()
+
+
+def _job_info_or_none(job: Job) -> JobInfo | None:
     try:
         return job.info()
     except NoSuchJob:

@@ -1,4 +1,4 @@
-"""Where the workers of an executor call: a port, the names by which nodes may know this host, a thread for each."""
+"""The TCP listener to which an executor's workers connect, with one thread per worker."""
 
 from __future__ import annotations
 
@@ -12,78 +12,92 @@ import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from flurm.calls.line import Line
-from flurm.client.connection import Controller
-from flurm.client.steps.ports import bound
+from flurm.calls.line import WorkerChannel
+from flurm.client.connection import ControllerClient
+from flurm.client.steps.ports import bind_srun_port
 from flurm.config.addresses import is_loopback
-from flurm.net.hosts import own_address
-from flurm.threads import helper
+from flurm.net.hosts import local_address_for
+from flurm.threads import background_thread
 
-__all__ = ["Door"]
+__all__ = ["WorkerListener"]
 
-STRANGERS = 64
-"""So many at a time may be about to prove that they know the secret."""
+MAX_PENDING_HANDSHAKES = 64
+"""The maximum number of connections that have not authenticated yet."""
 _LOOPBACK = "127.0.0.1"
 _sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
-"""Those of all doors. A fork lets go of them, or workers would not miss a program that it outlives."""
+"""The sockets of all listeners. A forked child closes them, or workers would not notice that its parent has exited."""
 
 
-class Door:
-    """Open from when it is made; on the loopback alone where all nodes are there. Raises NotSetUp."""
+class WorkerListener:
+    """A listener that authenticates workers and passes their channels to `serve`.
+
+    It listens from construction, and only on loopback if the whole cluster is local. `hosts` lists the addresses at
+    which nodes may reach it. Raises `NotConfiguredError`.
+    """
 
     def __init__(
-        self, controller: Controller, nodes: Sequence[str], address: str | None, serve: Callable[[Line], None]
+        self,
+        controller: ControllerClient,
+        nodes: Sequence[str],
+        address: str | None,
+        serve: Callable[[WorkerChannel], None],
     ) -> None:
-        is_local = address is None and bool(nodes) and all(each == "localhost" or is_loopback(each) for each in nodes)
+        is_local = address is None and bool(nodes) and all(peer == "localhost" or is_loopback(peer) for peer in nodes)
         is_local = is_local and all(_is_this_host(host) for host, _ in controller.addresses)
-        self._listener = bound(controller.config, _LOOPBACK if is_local else "")
+        self._listener = bind_srun_port(controller.config, _LOOPBACK if is_local else "")
         _sockets.add(self._listener)
-        self._serve, self._patience_s = serve, controller.timeout_s
-        self._places, self._is_open = threading.Semaphore(STRANGERS), True
+        self._serve, self._timeout_s = serve, controller.timeout_s
+        self._handshake_slots, self._is_open = threading.Semaphore(MAX_PENDING_HANDSHAKES), True
         self.secret = secrets.token_bytes(32)
         self.port: int = self._listener.getsockname()[1]
         if is_local or address:
             self.hosts = [address or _LOOPBACK]
         else:
-            ways = [own_address(each) for each in (*nodes[:1], *nodes[-1:], controller.addresses[0][0])]
-            self.hosts = sorted(dict.fromkeys([*filter(None, ways), socket.gethostname()]), key=is_loopback)
-        helper("accepts worker connections", self._accept).start()
+            local_addresses = [
+                local_address_for(peer) for peer in (*nodes[:1], *nodes[-1:], controller.addresses[0][0])
+            ]
+            self.hosts = sorted(dict.fromkeys([*filter(None, local_addresses), socket.gethostname()]), key=is_loopback)
+        background_thread("accepts worker connections", self._accept_loop).start()
 
     def close(self) -> None:
-        """Let nobody else in."""
+        """Stop accepting connections."""
         self._is_open = False
         with contextlib.suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)  # wakes who accepts; where it does not, closing does
+            self._listener.shutdown(socket.SHUT_RDWR)  # Wakes the accept thread. On some systems, only closing does.
         self._listener.close()
 
-    def _accept(self) -> None:
-        while self._places.acquire() and self._is_open:
+    def _accept_loop(self) -> None:
+        while self._handshake_slots.acquire() and self._is_open:
             try:
-                helper("sends calls to a worker", partial(self._one, self._listener.accept()[0])).start()
-            except (OSError, RuntimeError):  # no descriptor or no thread until somebody has left
-                self._places.release()
+                background_thread(
+                    "sends calls to a worker", partial(self._handle_connection, self._listener.accept()[0])
+                ).start()
+            except (OSError, RuntimeError):  # Out of descriptors or threads until a connection ends.
+                self._handshake_slots.release()
                 time.sleep(0.1 * self._is_open)
 
-    def _one(self, connection: socket.socket) -> None:
+    def _handle_connection(self, connection: socket.socket) -> None:
+        """Authenticate one connection and serve its worker."""
         _sockets.add(connection)
-        with connection, contextlib.suppress(OSError):  # a stranger, or a worker that has gone
+        with connection, contextlib.suppress(OSError):  # An unauthenticated peer, or a worker that disconnected.
             try:
-                line = Line(connection, self.secret, is_worker=False, patience_s=self._patience_s)
+                channel = WorkerChannel(connection, self.secret, is_worker=False, timeout_s=self._timeout_s)
             finally:
-                self._places.release()
-            self._serve(line)
+                self._handshake_slots.release()
+            self._serve(channel)
 
 
-def _let_go() -> None:
-    for each in list(_sockets):
-        each.close()
+def _close_sockets_after_fork() -> None:
+    for sock in list(_sockets):
+        sock.close()
 
 
-os.register_at_fork(after_in_child=_let_go)
+os.register_at_fork(after_in_child=_close_sockets_after_fork)
 
 
 def _is_this_host(name: str) -> bool:
+    """Return whether a host name resolves to this host."""
     with contextlib.suppress(OSError):
-        own = own_address(name) or ""
-        return is_loopback(own) or own in (each[4][0] for each in socket.getaddrinfo(name, None))
+        local_address = local_address_for(name) or ""
+        return is_loopback(local_address) or local_address in (info[4][0] for info in socket.getaddrinfo(name, None))
     return False

@@ -1,48 +1,52 @@
-"""The jobs that another is to start after. A controller takes one that it has forgotten for one that has completed."""
+"""Checks of the `after=` dependencies of a new job.
+
+A controller treats a dependency on a purged job as satisfied, even if that job failed.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flurm.api.errors import Error, JobFailed, NoSuchJob, Unreachable, asking
+from flurm.api.errors import Error, JobFailed, NoSuchJob, Unreachable, translate_errors
 from flurm.api.handle import Job
-from flurm.api.names import Named, number_of
+from flurm.api.names import JobRef, parse_job_ref
 from flurm.api.records import JobInfo
 from flurm.client import following
-from flurm.client.connection import Controller
+from flurm.client.connection import ControllerClient
 
-__all__ = ["check_forgotten"]
+__all__ = ["check_purged_dependencies"]
 
 
-def check_forgotten(earlier: Iterable[Named], controller: Controller) -> list[Job]:
-    """Those of which nobody knows.
+def check_purged_dependencies(dependencies: Iterable[JobRef], controller: ControllerClient) -> list[Job]:
+    """Check dependencies that the controller has purged, and return those with no known outcome.
 
-    Raises JobFailed for one that the controller no longer has, and that has failed; Unreachable.
+    Raises JobFailed if a purged job is known to have failed, or Unreachable.
     """
     unknown = []
-    for named in earlier:
-        held = getattr(named, "blocking", named)
-        job = held if isinstance(held, Job) else Job(controller, *number_of(named))
-        if not _is_forgotten(job, controller):
+    for ref in dependencies:
+        handle = getattr(ref, "blocking", ref)
+        job = handle if isinstance(handle, Job) else Job(controller, *parse_job_ref(ref))
+        if not _is_purged(job, controller):
             continue
-        if (info := _remembered(job)) is None:
+        if (info := _last_known_info(job)) is None:
             unknown.append(job)
         elif info.exit_code:
             raise JobFailed(f"dependency job {info} ({info.name}) is {info.state}, so the new job cannot run", info)
     return unknown
 
 
-def _is_forgotten(job: Job, controller: Controller) -> bool:
+def _is_purged(job: Job, controller: ControllerClient) -> bool:
+    """Return whether the controller has no record of a job."""
     try:
-        with asking(controller, job):
-            following.records_of(str(job), controller)
+        with translate_errors(controller, job):
+            following.fetch_job_records(str(job), controller)
     except NoSuchJob:
         return True
     return False
 
 
-def _remembered(job: Job) -> JobInfo | None:
-    """How it was seen to end, or what the history has; None where neither tells."""
+def _last_known_info(job: Job) -> JobInfo | None:
+    """Return a purged job's details from its handle or from accounting, or None if neither has them."""
     try:
         return job.info()
     except Unreachable:

@@ -8,10 +8,19 @@ from contextlib import contextmanager
 
 from flurm.api.records import JobInfo
 from flurm.client import errors as client
-from flurm.client.connection import Controller
+from flurm.client.connection import ControllerClient
 from protocol.errno import Errno
 
-__all__ = ["Error", "JobFailed", "NoSuchJob", "Refused", "Unreachable", "WorkerLost", "asking", "plain"]
+__all__ = [
+    "Error",
+    "JobFailed",
+    "NoSuchJob",
+    "Refused",
+    "Unreachable",
+    "WorkerLost",
+    "strip_cli_prefix",
+    "translate_errors",
+]
 
 
 class Error(Exception):
@@ -58,26 +67,26 @@ class WorkerLost(Error):
 
 
 @contextmanager
-def asking(controller: Controller, job: object = None) -> Iterator[None]:
-    """Raise what the client's code raises within as one of these; `job` is what is asked about."""
+def translate_errors(controller: ControllerClient, job: object = None) -> Iterator[None]:
+    """Convert client errors raised in the block to public API exceptions, naming `job` if given."""
     try:
         yield
-    except client.Refused as error:
-        if error.passes:
-            where = ", ".join(f"{host}:{port}" for host, port in controller.addresses)
-            more = f"; {error.message}" if error.message else ""
-            raise Unreachable(f"cluster {controller.cluster} at {where}: {error}{more}") from None
+    except client.RpcError as error:
+        if error.is_transient:
+            addresses = ", ".join(f"{host}:{port}" for host, port in controller.addresses)
+            detail = f"; {error.message}" if error.message else ""
+            raise Unreachable(f"cluster {controller.cluster} at {addresses}: {error}{detail}") from None
         if error.number == Errno.ESLURM_INVALID_JOB_ID and job is not None:
             text = f"job {job} was not found in cluster {controller.cluster}; the ID is wrong or the job was purged"
             raise NoSuchJob(text, error.number) from None
-        said = [*([] if job is None else [f"job {job}"]), str(error), *(error.message or "").splitlines()]
-        raise Refused(": ".join(said), error.number) from None
-    except client.NotSetUp as error:
+        fragments = [*([] if job is None else [f"job {job}"]), str(error), *(error.message or "").splitlines()]
+        raise Refused(": ".join(fragments), error.number) from None
+    except client.NotConfiguredError as error:
         raise Unreachable(str(error)) from None
     except client.CommandError as error:
-        raise Error(plain(error)) from None
+        raise Error(strip_cli_prefix(error)) from None
 
 
-def plain(error: Exception) -> str:
-    """What a command would print, without the command's name."""
+def strip_cli_prefix(error: Exception) -> str:
+    """Return a command's error message without the `sbatch:` and severity prefixes or the help hint."""
     return re.sub(r'(?m)^(sbatch: )?(error: |fatal: )?|\nTry ".*', "", str(error))

@@ -1,4 +1,7 @@
-"""`concurrent.futures` on a cluster. `crew` has the jobs that work for it, `flurm.calls` what runs in them."""
+"""A `concurrent.futures` executor for clusters.
+
+`worker_pool` manages its worker jobs, and `flurm.calls` is the code that runs in them.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +19,16 @@ from typing import Any, ParamSpec, Protocol, TypeVar
 
 import msgspec
 
-from flurm.api.backlog import Call
+from flurm.api.backlog import RemoteCall
 from flurm.api.connecting import Connection, connected
-from flurm.api.crew import Crew
-from flurm.api.door import Door
-from flurm.api.earlier import check_forgotten
-from flurm.api.errors import asking
-from flurm.api.handle import Job, submitted
-from flurm.api.names import Named, several
-from flurm.api.numbers import check_timeout, whole
-from flurm.api.options import Value, check_env, described
+from flurm.api.crew import WorkerPool
+from flurm.api.door import WorkerListener
+from flurm.api.earlier import check_purged_dependencies
+from flurm.api.errors import translate_errors
+from flurm.api.handle import Job, submit_description
+from flurm.api.names import JobRef, as_iterable
+from flurm.api.numbers import check_timeout, require_int
+from flurm.api.options import OptionValue, build_job_description, check_env
 from flurm.calls import pickling, worker
 from flurm.client.nodes import load_nodes
 from flurm.config import Config
@@ -35,20 +38,20 @@ from protocol.messages import JobDescription
 
 __all__ = ["Executor", "abort_all"]
 
-MOST_WORKERS = 64
-"""Where nobody says how many."""
+DEFAULT_MAX_WORKERS = 64
+"""The upper limit if `max_workers` is not given."""
 RETRIES = 2
-_TOGETHER = ("ntasks", "nodes", "ntasks_per_node", "ntasks_per_gpu")
-"""With one of these, workers are the tasks of one job."""
-_state_dirs: weakref.WeakKeyDictionary[Crew, Path] = weakref.WeakKeyDictionary()
-"""Of the cluster of each crew that this process has."""
+_SINGLE_JOB_OPTIONS = ("ntasks", "nodes", "ntasks_per_node", "ntasks_per_gpu")
+"""With any of these options, the workers are the tasks of a single job."""
+_state_dirs: weakref.WeakKeyDictionary[WorkerPool, Path] = weakref.WeakKeyDictionary()
+"""The state directory of the cluster of each worker pool in this process."""
 os.register_at_fork(after_in_child=_state_dirs.clear)
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
 class AnyCluster(Protocol):
-    """A `flurm.Cluster`, of which an executor needs to know only which one it is."""
+    """The part of `flurm.Cluster` that an executor needs: its configuration path."""
 
     config: Path | None
 
@@ -96,40 +99,49 @@ class Executor(concurrent.futures.Executor):
         python: str | Path | None = None,
         address: str | None = None,
         env: Mapping[str, str] | None = None,
-        after: Named | Iterable[Named] | None = None,
+        after: JobRef | Iterable[JobRef] | None = None,
         cluster: AnyCluster | None = None,
-        **options: Value,
+        **options: OptionValue,
     ) -> None:
         options = {name: value for name, value in options.items() if value is not None}
-        is_one_job = any(name in options for name in _TOGETHER)
-        max_workers = None if max_workers is None else whole("max_workers", max_workers, 1)
-        retries = RETRIES if retries is None else whole("retries", retries, 0)
-        _check(max_workers, cluster, options, is_one_job)
+        is_one_job = any(name in options for name in _SINGLE_JOB_OPTIONS)
+        max_workers = None if max_workers is None else require_int("max_workers", max_workers, 1)
+        retries = RETRIES if retries is None else require_int("retries", retries, 0)
+        _validate_arguments(max_workers, cluster, options, is_one_job)
         check_env(env)
         self._pid = os.getpid()
         controller = connected(cluster.config if cluster else None)
         if "job_name" not in options:
             options.setdefault("name", "flurm-worker")
-        interpreter = os.path.expanduser(python or sys.executable)  # noqa: PTH111 a Path has no ./
-        script = _script(interpreter, controller.config, is_one_job, keeps_output="output" in options)
-        earlier = [] if after is None else list(several(after))
-        self._job = job = described(script, options, {**controller.variables, **(env or {})}, controller, earlier)
-        job.array_inx, job.warn_signal, job.warn_time, job.warn_flags = None, 0, 0, 0  # SBATCH_* may have said so
-        with asking(controller):
+        interpreter = os.path.expanduser(python or sys.executable)  # noqa: PTH111  # Path would drop a leading ./
+        script = _worker_script(interpreter, controller.config, is_one_job, keeps_output="output" in options)
+        dependencies = [] if after is None else list(as_iterable(after))
+        self._job = job = build_job_description(
+            script, options, {**controller.variables, **(env or {})}, controller, dependencies
+        )
+        job.array_inx, job.warn_signal, job.warn_time, job.warn_flags = None, 0, 0, 0  # Ignore SBATCH_* values.
+        with translate_errors(controller):
             nodes = load_nodes(controller)
-            room = sum(node.cpus // (1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task) for node in nodes)
-            most = 1 if is_one_job else max_workers or min(max(room, 1), MOST_WORKERS)
-            self._crew = Crew(controller, lambda number: _hire(job, earlier, controller, door, number), most, retries)
+            capacity = sum(node.cpus // (1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task) for node in nodes)
+            max_jobs = 1 if is_one_job else max_workers or min(max(capacity, 1), DEFAULT_MAX_WORKERS)
+            self._pool = WorkerPool(
+                controller,
+                lambda number: _submit_worker_job(job, dependencies, controller, listener, number),
+                max_jobs,
+                retries,
+            )
             addresses = [node.node_addr or node.node_hostname or node.name or "" for node in nodes]
-            self._door = door = Door(controller, addresses, address, self._crew.serve)
-        self._max_workers = (max(job.num_tasks, 1) if job.num_tasks < NO_VAL else MOST_WORKERS) if is_one_job else most
-        """Where dask looks how many calls to have made at a time."""
-        held = weakref.ref(self)  # one that the program has dropped makes its calls, and then frees threads and port
-        self._crew.start(is_held=lambda: held() is not None, at_end=door.close)
-        _state_dirs[self._crew] = Path(controller.config.state_dir)
+            self._listener = listener = WorkerListener(controller, addresses, address, self._pool.serve)
+        self._max_workers = (
+            (max(job.num_tasks, 1) if job.num_tasks < NO_VAL else DEFAULT_MAX_WORKERS) if is_one_job else max_jobs
+        )
+        """Dask reads this attribute to decide how many calls to run at once."""
+        self_ref = weakref.ref(self)  # A dropped executor finishes its calls, then frees its threads and port.
+        self._pool.start(is_referenced=lambda: self_ref() is not None, on_exit=listener.close)
+        _state_dirs[self._pool] = Path(controller.config.state_dir)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Wait for the calls, but not after Ctrl-C, of which asyncio makes a CancelledError."""
+        """Wait for the calls, or cancel them after Ctrl-C, which asyncio turns into CancelledError."""
         try:
             if kind is None or issubclass(kind, Exception | SystemExit | GeneratorExit):
                 self.shutdown()
@@ -139,7 +151,7 @@ class Executor(concurrent.futures.Executor):
     @property
     def jobs(self) -> list[Job]:
         """The executor's pending and running worker jobs. Their output contains anything that the calls print."""
-        return self._crew.jobs
+        return self._pool.jobs
 
     def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
         """Queue one function call. The function and arguments are pickled now, so pickling errors are raised here.
@@ -157,8 +169,10 @@ class Executor(concurrent.futures.Executor):
         """
         if os.getpid() != self._pid:
             raise RuntimeError("cannot use an executor after a fork; create a new executor in the child process")
-        call = Call(fn if isinstance(fn, _Pickled) else _pickled(fn), pickling.dumps((args, kwargs)))
-        self._crew.add(call)
+        call = RemoteCall(
+            fn if isinstance(fn, _PickledFunction) else _pickle_function(fn), pickling.dumps((args, kwargs))
+        )
+        self._pool.add(call)
         return call.future
 
     def map(
@@ -179,12 +193,12 @@ class Executor(concurrent.futures.Executor):
         if not iterables:
             raise TypeError("map() requires at least one iterable of arguments")
         check_timeout(timeout)
-        if (size := 1 if chunksize is None else whole("chunksize", chunksize, 1)) == 1:
-            return super().map(_pickled(fn), *iterables, timeout=timeout)
+        if (size := 1 if chunksize is None else require_int("chunksize", chunksize, 1)) == 1:
+            return super().map(_pickle_function(fn), *iterables, timeout=timeout)
         values = zip(*iterables, strict=False)
         chunks = iter(lambda: list(itertools.islice(values, size)), [])
-        each = _pickled(lambda chunk: [fn(*args) for args in chunk])
-        return itertools.chain.from_iterable(super().map(each, chunks, timeout=timeout))
+        run_chunk = _pickle_function(lambda chunk: [fn(*args) for args in chunk])
+        return itertools.chain.from_iterable(super().map(run_chunk, chunks, timeout=timeout))
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop accepting calls, and end the worker jobs once the queued calls have finished.
@@ -196,42 +210,47 @@ class Executor(concurrent.futures.Executor):
         """
         if os.getpid() != self._pid:
             return
-        self._crew.end(wait=False)
+        self._pool.shutdown(wait=False)
         if cancel_futures:
-            self._crew.backlog.cancel()
-        self._crew.end(wait=wait)
+            self._pool.queue.cancel()
+        self._pool.shutdown(wait=wait)
 
     def abort(self) -> None:
         """Cancel all queued and running calls, and cancel the worker jobs."""
         if os.getpid() == self._pid:
-            self._crew.abort()
+            self._pool.abort()
 
 
 def abort_all(state_dir: Path) -> None:
-    """Abort the executors of a cluster that goes for good: they would wait for it, and this program for them."""
-    for crew, its in _state_dirs.copy().items():
-        if its == state_dir:
-            crew.abort()
+    """Abort the executors of a cluster that is being removed, as they would block the program's exit."""
+    for pool, pool_state_dir in _state_dirs.copy().items():
+        if pool_state_dir == state_dir:
+            pool.abort()
 
 
-def _hire(job: JobDescription, after: list[Named], controller: Connection, door: Door, number: int) -> Job:
-    check_forgotten(after, controller)
-    told = {"hosts": door.hosts, "port": door.port, "secret": door.secret.hex(), "number": number}
-    environment = [*job.environment, f"{worker.VARIABLE}={json.dumps(told)}"]
-    return submitted(msgspec.structs.replace(job, environment=environment), controller)
+def _submit_worker_job(
+    job: JobDescription, after: list[JobRef], controller: Connection, listener: WorkerListener, number: int
+) -> Job:
+    """Submit one worker job, with the listener's address and secret in its environment."""
+    check_purged_dependencies(after, controller)
+    settings = {"hosts": listener.hosts, "port": listener.port, "secret": listener.secret.hex(), "number": number}
+    environment = [*job.environment, f"{worker.SETTINGS_VARIABLE}={json.dumps(settings)}"]
+    return submit_description(msgspec.structs.replace(job, environment=environment), controller)
 
 
-class _Pickled(bytes):
-    """Stands for a function in many calls."""
+class _PickledFunction(bytes):
+    """A function that is pickled once and shared by many calls."""
 
 
-def _pickled(function: Callable[..., Any]) -> Any:
+def _pickle_function(function: Callable[..., Any]) -> Any:
     if not callable(function):
         raise TypeError(f"{function!r} is not callable; use flurm.submit to run a command")
-    return _Pickled(pickling.dumps(function))
+    return _PickledFunction(pickling.dumps(function))
 
 
-def _check(max_workers: int | None, cluster: object, options: Mapping[str, Value], is_one_job: bool) -> None:
+def _validate_arguments(
+    max_workers: int | None, cluster: object, options: Mapping[str, OptionValue], is_one_job: bool
+) -> None:
     if cluster is not None and not hasattr(cluster, "config"):
         raise TypeError(f"cluster={cluster!r}: expected a flurm.Cluster")
     if is_one_job and max_workers is not None:
@@ -242,8 +261,11 @@ def _check(max_workers: int | None, cluster: object, options: Mapping[str, Value
         raise ValueError("the signal option would end the workers of an executor; use flurm.submit for such a job")
 
 
-def _script(python: str, config: Config, is_one_job: bool, *, keeps_output: bool) -> str:
-    """Tasks are started by Slurm's srun where a site has it and a slurm.conf, else by FLURM's."""
+def _worker_script(python: str, config: Config, is_one_job: bool, *, keeps_output: bool) -> str:
+    """Return the batch script of a worker job.
+
+    A multi-task job uses Slurm's srun if the site has it and its own slurm.conf, and otherwise FLURM's.
+    """
     python = f"{shlex.quote(python)} -P -m"
     lines = ["#!/bin/sh", f"{python} {worker.__name__}", "status=$?"]
     if is_one_job:

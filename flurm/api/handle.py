@@ -1,4 +1,4 @@
-"""One job, as a program holds it: its number and its cluster. All else is asked for when it is wanted."""
+"""The `Job` handle, which holds a job's ID and cluster and fetches everything else on demand."""
 
 from __future__ import annotations
 
@@ -11,20 +11,29 @@ from collections.abc import Iterator
 from typing import Any, Literal
 
 from flurm.api.connecting import Connection, Whence
-from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, asking
-from flurm.api.numbers import check_timeout, whole
+from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, translate_errors
+from flurm.api.numbers import check_timeout, require_int
 from flurm.api.records import JobInfo, job_infos
 from flurm.client import federation, following, jobs, submitting, written
-from flurm.client.connection import Controller
-from flurm.client.struck_out import NO_RECORD, Roll, standing_for, tasks_asked_for
+from flurm.client.connection import ControllerClient
+from flurm.client.struck_out import PLACEHOLDER_JOB_ID, Roll, cancelled_placeholder, requested_task_ids
 from protocol import messages as wire
 from protocol.constants import KillFlag
 from protocol.errno import Errno
 
-__all__ = ["Job", "Lines", "Stream", "Waiting", "check_cluster", "last_words", "log", "submitted"]
+__all__ = [
+    "Job",
+    "JobWaiter",
+    "OutputFollower",
+    "Stream",
+    "check_same_cluster",
+    "format_output_tail",
+    "log",
+    "submit_description",
+]
 
 Stream = Literal["stdout", "stderr"]
-LAST_LINES, LAST_BYTES = 10, 2000
+TAIL_LINES, TAIL_BYTES = 10, 2000
 
 log = logging.getLogger("flurm")
 
@@ -43,7 +52,7 @@ class Job:
         task_id: The array index, or `None` if the handle does not refer to a single array task.
     """
 
-    def __init__(self, controller: Controller, id: int, task_id: int | None = None) -> None:
+    def __init__(self, controller: ControllerClient, id: int, task_id: int | None = None) -> None:
         self.id, self.task_id = id, task_id
         self._controller = controller
         self._seen: dict[int, wire.JobInfo] = {}
@@ -66,13 +75,13 @@ class Job:
         return hash(str(self))
 
     def __getstate__(self) -> dict[str, Any]:
-        """Its number means it in one cluster only, whichever is the nearest where it is unpickled."""
-        asked = self._controller
-        return vars(self) | {"_controller": Whence.of(asked) if isinstance(asked, Connection) else asked}
+        """Pickle the cluster's identity too, because the loading process may have another default cluster."""
+        controller = self._controller
+        return vars(self) | {"_controller": Whence.of(controller) if isinstance(controller, Connection) else controller}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        asked = state["_controller"]
-        vars(self).update(state, _controller=asked.connected() if isinstance(asked, Whence) else asked)
+        controller = state["_controller"]
+        vars(self).update(state, _controller=controller.connected() if isinstance(controller, Whence) else controller)
 
     def info(self) -> JobInfo:
         """Fetch the job's current details from the cluster.
@@ -90,7 +99,7 @@ class Job:
         Raises:
             NoSuchJob: The job is unknown, or was purged on a cluster without accounting before this handle saw it end.
         """
-        return _foremost(self._infos())
+        return _representative_task(self._fetch_infos())
 
     @property
     def state(self) -> str:
@@ -112,8 +121,9 @@ class Job:
         Returns:
             One `Job` per task, in index order. For a job that is not an array, the list contains only that job.
         """
-        own = (each.task_id for each in self._infos() if each.id == self.id)  # a task may go by a number of its own
-        return [self.task(task_id) for task_id in own if task_id is not None] or [self]
+        # A task may be addressed by its own job ID.
+        task_ids = (info.task_id for info in self._fetch_infos() if info.id == self.id)
+        return [self.task(task_id) for task_id in task_ids if task_id is not None] or [self]
 
     def task(self, task_id: int) -> Job:
         """Select one task of a job array.
@@ -124,10 +134,10 @@ class Job:
         Returns:
             A `Job` that refers to that task.
         """
-        task_id = whole("task_id", task_id, 0)
+        task_id = require_int("task_id", task_id, 0)
         task = Job(self._controller, self.id, task_id)
-        task._seen = {key: each for key, each in self._seen.items() if each.array_task_id == task_id}
-        task._roll = self._roll.of_task(task_id)
+        task._seen = {key: record for key, record in self._seen.items() if record.array_task_id == task_id}
+        task._roll = self._roll.for_task(task_id)
         return task
 
     def wait(self, timeout: float | None = None, *, check: bool = False) -> int:
@@ -147,9 +157,9 @@ class Job:
         Example:
             flurm.submit("make all").wait(timeout=600, check=True)
         """
-        waiting = Waiting(self, timeout, check)
-        while (exit_code := waiting.look()) is None:
-            time.sleep(waiting.pause_s())
+        waiter = JobWaiter(self, timeout, check)
+        while (exit_code := waiter.poll()) is None:
+            time.sleep(waiter.next_delay_s())
         return exit_code
 
     def output(self, stream: Stream = "stdout") -> str:
@@ -182,7 +192,9 @@ class Job:
         Raises:
             Error: The output cannot be read, or the job is a whole array. Read an array's output through `tasks()`.
         """
-        return b"".join(self._news(written.Output(self._controller), stream, self._with_a_script()))
+        return b"".join(
+            self._read_new_output(written.OutputReader(self._controller), stream, self._fetch_batch_record())
+        )
 
     def follow(self, stream: Stream = "stdout") -> Iterator[str]:
         """Stream the job's output until the job ends. After a requeue, the output file is read again from its start.
@@ -200,10 +212,10 @@ class Job:
             for line in job.follow():
                 print(line, end="")
         """
-        lines = Lines(self, stream)
-        for pause_s in following.pauses():
-            yield from lines.news()
-            if lines.is_over:
+        reader = OutputFollower(self, stream)
+        for pause_s in following.poll_delays():
+            yield from reader.read_lines()
+            if reader.is_finished:
                 return
             time.sleep(pause_s)
 
@@ -219,7 +231,7 @@ class Job:
             self._was_cancelled = True
         except NoSuchJob:
             if not self._seen:
-                self._records()
+                self._fetch_records()
         except Refused as error:
             if error.number != Errno.ESLURM_ALREADY_DONE:
                 raise
@@ -236,153 +248,175 @@ class Job:
             ValueError: The signal number is invalid.
             Refused: The job is pending, or the caller may not signal it.
         """
-        if (number := whole("number", number, 1)) >= signals.NSIG:
+        if (number := require_int("number", number, 1)) >= signals.NSIG:
             raise ValueError(f"invalid signal number {number}")
         try:
             self._kill(number, KillFlag.FULL_JOB)
-        except Refused as error:  # Slurm tells of the tasks that wait, when those that run have had it
-            if error.number != Errno.ESLURM_TRANSITION_STATE_NO_UPDATE or not self._runs_in_part():
+        except Refused as error:  # Slurm signals the running tasks, then reports an error for the pending ones.
+            if error.number != Errno.ESLURM_TRANSITION_STATE_NO_UPDATE or not self._is_partly_running():
                 raise
 
-    def _runs_in_part(self) -> bool:
-        return {"RUNNING", "PENDING"} <= {each.state for each in self._infos()}
+    def _is_partly_running(self) -> bool:
+        """Return whether the array has both running and pending tasks."""
+        return {"RUNNING", "PENDING"} <= {info.state for info in self._fetch_infos()}
 
-    def _is_of(self, controller: Controller) -> bool:
-        """Whether its number means it there too. A host may have several names, and a federation shares its numbers."""
-        own, theirs = ((each.cluster, {port for _, port in each.addresses}) for each in (self._controller, controller))
-        return federation.is_federated(self.id) or (own[0] == theirs[0] and bool(own[1] & theirs[1]))
+    def _belongs_to(self, controller: ControllerClient) -> bool:
+        """Return whether this job's ID refers to the same job on `controller`.
+
+        Clusters are compared by name and port, because a host may have several names. A federation shares its job IDs.
+        """
+        this_cluster, other_cluster = (
+            (client.cluster, {port for _, port in client.addresses}) for client in (self._controller, controller)
+        )
+        return federation.is_federated(self.id) or (
+            this_cluster[0] == other_cluster[0] and bool(this_cluster[1] & other_cluster[1])
+        )
 
     def _kill(self, number: int, flags: int) -> None:
-        with asking(self._controller, self):
-            following.kill(str(self), self._controller, number, flags)
+        with translate_errors(self._controller, self):
+            following.kill_job(str(self), self._controller, number, flags)
 
-    def _records(self) -> list[wire.JobInfo]:
-        """As they are now. What was seen to be over is kept: the cluster forgets it, and a history knows less."""
-        over = {key: each for key, each in self._seen.items() if jobs.is_over(each)}
-        ask = following.records_of if over and len(over) == len(self._seen) else following.known_of
+    def _fetch_records(self) -> list[wire.JobInfo]:
+        """Fetch the job's current wire records.
+
+        Records of ended jobs are cached, because the controller purges them and accounting has less detail.
+        """
+        ended = {key: record for key, record in self._seen.items() if jobs.is_finished(record)}
+        fetch = following.fetch_job_records if ended and len(ended) == len(self._seen) else following.fetch_with_history
         try:
-            with asking(self._controller, self):
-                found = self._roll.called(self._narrowest(), self._controller, ask)
-            self._seen = over | {each.job_id: each for each in found}
+            with translate_errors(self._controller, self):
+                records = self._roll.poll(self._query_id(), self._controller, fetch)
+            self._seen = ended | {record.job_id: record for record in records}
         except NoSuchJob:
-            if self._was_cancelled and self.task_id is not None and not over:
-                self._seen = {NO_RECORD: standing_for({self.task_id}, Job(self._controller, self.id)._records()[0])}
-            elif ask is following.known_of:
+            if self._was_cancelled and self.task_id is not None and not ended:
+                self._seen = {
+                    PLACEHOLDER_JOB_ID: cancelled_placeholder(
+                        {self.task_id}, Job(self._controller, self.id)._fetch_records()[0]
+                    )
+                }
+            elif fetch is following.fetch_with_history:
                 raise
         return list(self._seen.values())
 
-    def _narrowest(self) -> str:
-        """Its name; of a task with a record of its own that one's number, for `12_3` brings all records of 12."""
-        own = (key for key in self._seen if key not in (NO_RECORD, self.id))
-        return str(self if self.task_id is None else next(own, self))
+    def _query_id(self) -> str:
+        """Return the most specific ID with which to query this job.
 
-    def _infos(self) -> list[JobInfo]:
-        found = (info for record in self._records() for info in job_infos(record, self.task_id))
-        return sorted(found, key=lambda it: it.task_id or 0)
+        That is a task's own job ID if it has one, because `12_3` fetches all records of array 12.
+        """
+        task_job_ids = (key for key in self._seen if key not in (PLACEHOLDER_JOB_ID, self.id))
+        return str(self if self.task_id is None else next(task_job_ids, self))
 
-    def _with_a_script(self) -> wire.JobInfo:
-        records = self._records()
-        if self.task_id is None and any(each.array_job_id == self.id for each in records):
+    def _fetch_infos(self) -> list[JobInfo]:
+        """Fetch a JobInfo for the job, or for each of its array tasks in index order."""
+        infos = (info for record in self._fetch_records() for info in job_infos(record, self.task_id))
+        return sorted(infos, key=lambda task: task.task_id or 0)
+
+    def _fetch_batch_record(self) -> wire.JobInfo:
+        """Fetch the job record that has the batch script and its output. Raises Error for a whole array."""
+        records = self._fetch_records()
+        if self.task_id is None and any(record.array_job_id == self.id for record in records):
             raise Error(f"job {self} is an array and has no output of its own; read the output of each of its tasks()")
-        with asking(self._controller, self):
-            return following.one_with_a_script(str(self), records)
+        with translate_errors(self._controller, self):
+            return following.single_batch_record(str(self), records)
 
-    def _news(self, output: written.Output, stream: Stream, record: wire.JobInfo) -> Iterator[bytes]:
+    def _read_new_output(self, output: written.OutputReader, stream: Stream, record: wire.JobInfo) -> Iterator[bytes]:
+        """Yield the chunks of a stream that `output` has not read yet."""
         if stream not in written.STREAMS:
             raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(written.STREAMS)}")
-        with asking(self._controller, self):
-            yield from output.news(record, stream, must=jobs.is_over(record))
+        with translate_errors(self._controller, self):
+            yield from output.read_new(record, stream, must_exist=jobs.is_finished(record))
 
 
-class Waiting:
-    """Waiting for a job, for whoever does the sleeping."""
+class JobWaiter:
+    """The polling logic of `Job.wait`. The caller sleeps, so the asyncio API can share it."""
 
     def __init__(self, job: Job, timeout_s: float | None, check: bool) -> None:
         check_timeout(timeout_s)
         self._job, self._timeout_s, self._check = job, timeout_s, check
-        self._until_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
-        self._pauses = following.pauses()
+        self._deadline_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
+        self._pauses = following.poll_delays()
 
-    def look(self) -> int | None:
-        """Its exit code; None while it is not over. Raises as `Job.wait`."""
+    def poll(self) -> int | None:
+        """Return the job's exit code, or None if it has not ended. Raises the same errors as `Job.wait`."""
         try:
             info = self._job.info()
         except Unreachable as error:
-            stands = f"cannot be queried: {error}"
+            status_text = f"cannot be queried: {error}"
         else:
             if info.exit_code and self._check:
                 text = f"job {info} ({info.name}) is {info.state}, exit code {info.exit_code}"
-                ended = self._job if info.task_id is None else self._job.task(info.task_id)
-                raise JobFailed(text + last_words(ended), info)
+                failed_job = self._job if info.task_id is None else self._job.task(info.task_id)
+                raise JobFailed(text + format_output_tail(failed_job), info)
             if info.exit_code is not None:
                 return info.exit_code
-            stands = f"is {info.state}" + (f" ({info.reason})" if info.reason else "")
-        if time.monotonic() >= self._until_s:
-            raise TimeoutError(f"timed out after {self._timeout_s:g} s: job {self._job} {stands}")
+            status_text = f"is {info.state}" + (f" ({info.reason})" if info.reason else "")
+        if time.monotonic() >= self._deadline_s:
+            raise TimeoutError(f"timed out after {self._timeout_s:g} s: job {self._job} {status_text}")
         return None
 
-    def pause_s(self) -> float:
-        """Until the next look."""
-        return max(0.0, min(next(self._pauses), self._until_s - time.monotonic()))
+    def next_delay_s(self) -> float:
+        """Return how long to sleep before the next poll."""
+        return max(0.0, min(next(self._pauses), self._deadline_s - time.monotonic()))
 
 
-class Lines:
-    """Following a job's output, for whoever does the sleeping."""
+class OutputFollower:
+    """The line reader of `Job.follow`. The caller sleeps, so the asyncio API can share it."""
 
     def __init__(self, job: Job, stream: Stream) -> None:
-        self.is_over = False
-        self._job, self._stream, self._output = job, stream, written.Output(job._controller)
+        self.is_finished = False
+        self._job, self._stream, self._output = job, stream, written.OutputReader(job._controller)
         self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
-        self._begun: list[str] = []
-        """The pieces of a line that is not finished, which may be huge."""
+        self._partial_line: list[str] = []
+        """The chunks of an unfinished line, which may be very long."""
 
-    def news(self) -> Iterator[str]:
-        """The lines that were finished since the last time; at the end also one that was not."""
+    def read_lines(self) -> Iterator[str]:
+        """Yield the lines completed since the last call, and any unterminated last line once the job ends."""
         try:
-            record = self._job._with_a_script()
+            record = self._job._fetch_batch_record()
         except Unreachable:
             return
-        for piece in self._job._news(self._output, self._stream, record):
-            *ends, rest = self._decoder.decode(piece).split("\n")
+        for chunk in self._job._read_new_output(self._output, self._stream, record):
+            *ends, rest = self._decoder.decode(chunk).split("\n")
             for end in ends:
-                begun, self._begun = self._begun, []
-                yield "".join([*begun, end, "\n"])
-            self._begun += [rest] if rest else []
-        self.is_over = jobs.is_over(record)
-        if self.is_over and (rest := "".join([*self._begun, self._decoder.decode(b"", final=True)])):
+                prefix, self._partial_line = self._partial_line, []
+                yield "".join([*prefix, end, "\n"])
+            self._partial_line += [rest] if rest else []
+        self.is_finished = jobs.is_finished(record)
+        if self.is_finished and (rest := "".join([*self._partial_line, self._decoder.decode(b"", final=True)])):
             yield rest
 
 
-def submitted(job: wire.JobDescription, controller: Controller, patience_s: float = 0) -> Job:
-    """Submit it; a controller that is busy is waited for so long."""
-    with asking(controller):
-        job_id, said = submitting.submit(job, controller, log.warning, patience_s)
-    for line in said:
+def submit_description(job: wire.JobDescription, controller: ControllerClient, busy_timeout_s: float = 0) -> Job:
+    """Submit a job description and return its handle, retrying a busy controller for `busy_timeout_s`."""
+    with translate_errors(controller):
+        job_id, messages = submitting.submit(job, controller, log.warning, busy_timeout_s)
+    for line in messages:
         log.warning("job %d: %s", job_id, line)
     handle = Job(controller, job_id)
-    handle._roll = Roll(tasks_asked_for(job))
+    handle._roll = Roll(requested_task_ids(job))
     return handle
 
 
-def check_cluster(named: object, controller: Controller) -> None:
-    """Raises ValueError for a job of another cluster, whose number means another job here."""
-    if isinstance(job := getattr(named, "blocking", named), Job) and not job._is_of(controller):
+def check_same_cluster(ref: object, controller: ControllerClient) -> None:
+    """Raise ValueError if `ref` is a Job of another cluster, where its ID means a different job."""
+    if isinstance(job := getattr(ref, "blocking", ref), Job) and not job._belongs_to(controller):
         raise ValueError(f"the new job cannot depend on {job!r}, which belongs to another cluster")
 
 
-def last_words(job: Job) -> str:
-    """The end of a job's errors, as lines to put behind a message; nothing where there are none to be had."""
+def format_output_tail(job: Job) -> str:
+    """Return the last lines of a job's error output as a message suffix, or "" if unavailable."""
     try:
-        record, tail = job._with_a_script(), b""
-        if why := written.unopened(record):
-            return f"; {why}"
+        record, tail = job._fetch_batch_record(), b""
+        if reason := written.open_failure_message(record):
+            return f"; {reason}"
         stream: Stream = "stdout" if record.std_err in (None, record.std_out) else "stderr"
-        for piece in job._news(written.Output(job._controller), stream, record):
-            tail = (tail + piece)[-LAST_BYTES:]
+        for chunk in job._read_new_output(written.OutputReader(job._controller), stream, record):
+            tail = (tail + chunk)[-TAIL_BYTES:]
     except Error:
         return ""
-    return "".join(f"\n  | {line}" for line in tail.decode(errors="replace").splitlines()[-LAST_LINES:])
+    return "".join(f"\n  | {line}" for line in tail.decode(errors="replace").splitlines()[-TAIL_LINES:])
 
 
-def _foremost(tasks: list[JobInfo]) -> JobInfo:
-    return max(tasks, key=lambda it: (it.exit_code is None, it.exit_code or 0, it.started is not None))
+def _representative_task(tasks: list[JobInfo]) -> JobInfo:
+    """Return a running task, or else a pending one, or else the one with the highest exit code."""
+    return max(tasks, key=lambda task: (task.exit_code is None, task.exit_code or 0, task.started is not None))

@@ -1,7 +1,7 @@
-"""Ways to wait that Ctrl-C leaves in order.
+"""Synchronization primitives that stay consistent when Ctrl-C interrupts them.
 
-`with` a `threading.Condition` runs lines of Python while it has the lock, before the block and after. What a signal's
-handler raises there leaves the lock taken for ever, and a thread that does little else but submit calls is often there.
+Entering and leaving a `threading.Condition` runs Python code while the lock is held. An exception from a signal handler
+at that point leaves it locked forever. This is likely in a thread that mostly submits calls.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ import contextlib
 import threading
 from operator import attrgetter
 
-__all__ = ["Bell", "Condition"]
+__all__ = ["SignalSafeCondition", "WakeupEvent"]
 
 
-class Condition(threading.Condition):
-    """`with` goes straight to the lock's own methods, which nothing interrupts."""
+class SignalSafeCondition(threading.Condition):
+    """A Condition whose `with` statement calls the lock's C methods, which signal handlers cannot interrupt."""
 
     def __init__(self) -> None:
         self._own_lock = threading.RLock()
@@ -24,18 +24,18 @@ class Condition(threading.Condition):
     __exit__ = property(attrgetter("_own_lock.__exit__"))
 
 
-class Bell:
-    """Wakes the one thread that listens. Who rings takes no lock."""
+class WakeupEvent:
+    """An auto-resetting event for one waiting thread. Setting it acquires no lock."""
 
     def __init__(self) -> None:
-        self._silence = threading.Lock()
-        self._silence.acquire()
+        self._lock = threading.Lock()
+        self._lock.acquire()
 
-    def ring(self) -> None:
-        """Twice is as once."""
+    def set(self) -> None:
+        """Wake the waiting thread. Repeated calls before it wakes count as one."""
         with contextlib.suppress(RuntimeError):
-            self._silence.release()
+            self._lock.release()
 
-    def has_rung(self, patience_s: float) -> bool:
-        """Since this was last true, or within so long."""
-        return self._silence.acquire(timeout=patience_s)
+    def wait(self, timeout_s: float) -> bool:
+        """Wait until the event is set, and reset it. Return False on timeout."""
+        return self._lock.acquire(timeout=timeout_s)

@@ -1,4 +1,4 @@
-"""What stands for a job where one is to be named."""
+"""Job references in API arguments: a job ID, an ID string, a `Job` or a `JobInfo`."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import re
 from collections.abc import Iterable
 from typing import Any, Protocol
 
-from protocol.job_ids import JOB_ID
+from protocol.job_ids import JOB_ID_PATTERN
 
-__all__ = ["Named", "number_of", "several"]
+__all__ = ["JobRef", "as_iterable", "parse_job_ref"]
 
 
-class _Numbered(Protocol):
-    """A `Job`, of asyncio too, or a `JobInfo`."""
+class _HasJobId(Protocol):
+    """An object with a job ID: a `flurm.Job`, a `flurm.aio.Job` or a `JobInfo`."""
 
     @property
     def id(self) -> int: ...
@@ -21,16 +21,16 @@ class _Numbered(Protocol):
     def task_id(self) -> int | None: ...
 
 
-Named = _Numbered | int | str
+JobRef = _HasJobId | int | str
 
 
-def number_of(named: Named) -> tuple[int, int | None]:
-    """That of the job, and that of the task. Raises ValueError."""
-    if not (found := re.fullmatch(rf"({JOB_ID})(?:_([0-9]{{1,9}}))?", str(named).strip())):
-        raise ValueError(f"invalid job ID {named!r}; expected an ID such as 12 or '12_3'")
-    return int(found[1]), None if found[2] is None else int(found[2])
+def parse_job_ref(ref: JobRef) -> tuple[int, int | None]:
+    """Return `(job ID, array task ID or None)` for a job reference. Raises ValueError."""
+    if not (match := re.fullmatch(rf"({JOB_ID_PATTERN})(?:_([0-9]{{1,9}}))?", str(ref).strip())):
+        raise ValueError(f"invalid job ID {ref!r}; expected an ID such as 12 or '12_3'")
+    return int(match[1]), None if match[2] is None else int(match[2])
 
 
-def several(named: Named | Iterable[Named]) -> Iterable[Any]:
-    """These, or this one."""
-    return named if isinstance(named, Iterable) and not isinstance(named, str | bytes) else [named]
+def as_iterable(value: JobRef | Iterable[JobRef]) -> Iterable[Any]:
+    """Return an iterable unchanged, or wrap a single value (including a string) in a list."""
+    return value if isinstance(value, Iterable) and not isinstance(value, str | bytes) else [value]

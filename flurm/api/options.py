@@ -1,4 +1,7 @@
-"""From Python's values to the job that is sent: keywords are sbatch's long options, with `_` for `-`."""
+"""Conversion of Python arguments to a job description.
+
+The keywords are sbatch's long options, with `_` in place of `-`.
+"""
 
 from __future__ import annotations
 
@@ -10,135 +13,149 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 
-from flurm.api.earlier import check_forgotten
-from flurm.api.errors import plain
-from flurm.api.handle import check_cluster, log
-from flurm.api.names import Named, number_of, several
-from flurm.cli.forms import with_form
+from flurm.api.earlier import check_purged_dependencies
+from flurm.api.errors import strip_cli_prefix
+from flurm.api.handle import check_same_cluster, log
+from flurm.api.names import JobRef, as_iterable, parse_job_ref
+from flurm.cli.forms import add_format_hint
 from flurm.client import submitting
-from flurm.client.connection import Controller
+from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
-from flurm.client.hostfiles import NODES_OR_FILE
-from flurm.client.options import Argument, Given, UsageError
-from flurm.client.sbatch.directives import parts_of
+from flurm.client.hostfiles import NODE_LIST_OPTIONS
+from flurm.client.options import Argument, ParsedOptions, UsageError
+from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
-from flurm.config.errors import nearest
+from flurm.config.errors import closest_match
 from protocol.messages import JobDescription
 
-__all__ = ["Command", "Value", "check_env", "described", "given"]
+__all__ = ["Command", "OptionValue", "build_job_description", "check_env", "to_sbatch_options"]
 
 Command = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
-"""A line for the shell, or a script that begins with `#!`; the path of a script; a program and its arguments."""
-Value = str | int | bool | timedelta | datetime | os.PathLike[str] | Collection[str | int] | None
-"""What an option may be given."""
+"""A shell command line, a script that starts with `#!`, the path of a script, or a program and its arguments."""
+OptionValue = str | int | bool | timedelta | datetime | os.PathLike[str] | Collection[str | int] | None
+"""The types that a job option accepts."""
 
 _BY_KEYWORD = {name.replace("-", "_"): option for option in submitting.OPTIONS for name in option.longs}
 _BY_KEYWORD |= {"name": _BY_KEYWORD["job_name"], "mem_mb": _BY_KEYWORD["mem"]}
-_ELSEWHERE = {
+_FOREIGN_KEYWORDS = {
     "timeout_min": "time", "mem_gb": "mem", "queue": "partition", "cwd": "chdir", "stdout": "output", "stderr": "error",
     "n_jobs": "max_workers", "shell": None, "cores": "cpus",
 }  # fmt: skip
-"""Keywords of submitit, dask, subprocess and joblib, to which the nearest spelling here means something else."""
-_MOMENTS = ("begin", "deadline")
-_SPANS = ("time", "time_min", "delay_boot")
+"""Suggestions for keywords of submitit, Dask, subprocess and joblib, where the closest spelling would mislead."""
+_TIME_OPTIONS = ("begin", "deadline")
+_DURATION_OPTIONS = ("time", "time_min", "delay_boot")
 
 
-def described(
+def build_job_description(
     command: Command,
-    options: Mapping[str, Value],
+    options: Mapping[str, OptionValue],
     env: Mapping[str, str],
-    controller: Controller,
-    after: Named | Iterable[Named] | None = None,
+    controller: ControllerClient,
+    after: JobRef | Iterable[JobRef] | None = None,
 ) -> JobDescription:
-    """The job. Raises TypeError, ValueError; OSError for a script that cannot be read; as `check_forgotten`."""
+    """Build the job description for a command, its options, environment and dependencies.
+
+    Raises TypeError or ValueError for invalid arguments, OSError for an unreadable script, and the errors of
+    `check_purged_dependencies`.
+    """
     for name, value in env.items():
         if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
             raise ValueError(f"env: invalid variable {name!r}={value!r}; use strings without NUL, and no = in the name")
-    for each in (earlier := [] if after is None else list(several(after))):
-        check_cluster(each, controller)
-    if before := ["_".join(str(n) for n in number_of(each) if n is not None) for each in earlier]:
-        also = [_text("dependency", more)] if (more := options.get("dependency")) else []
-        if any("?" in each for each in also):
+    for item in (dependencies := [] if after is None else list(as_iterable(after))):
+        check_same_cluster(item, controller)
+    if after_ids := ["_".join(str(n) for n in parse_job_ref(item) if n is not None) for item in dependencies]:
+        extra = [_format_value("dependency", dependency)] if (dependency := options.get("dependency")) else []
+        if any("?" in item for item in extra):
             raise ValueError(
-                f"after= cannot be combined with dependency={more!r}, because '?' means any one of the jobs"
+                f"after= cannot be combined with dependency={dependency!r}, because '?' means any one of the jobs"
             )
-        options = {"kill_on_invalid_dep": True, **options, "dependency": [":".join(["afterok", *before]), *also]}
-    script, typed = _script(command), given(options)
-    line = " ".join(
-        ["flurm.submit", *(f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in typed)]
+        options = {"kill_on_invalid_dep": True, **options, "dependency": [":".join(["afterok", *after_ids]), *extra]}
+    script, sbatch_options = _build_script(command), to_sbatch_options(options)
+    submit_line = " ".join(
+        ["flurm.submit", *(f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in sbatch_options)]
     )
     try:
-        job = submitting.described(script, typed, line, controller)
+        job = submitting.build_submission(script, sbatch_options, submit_line, controller)
     except (CommandError, UsageError) as error:
-        raise ValueError(with_form(plain(error))) from None
-    for unknown in check_forgotten(earlier, controller):
+        raise ValueError(add_format_hint(strip_cli_prefix(error))) from None
+    for unknown in check_purged_dependencies(dependencies, controller):
         log.warning("after: dependency job %s is unknown or was purged; the new job will not wait for it", unknown)
-    kept = [each for each in job.environment if each and each.partition("=")[0] not in env]
-    job.environment = [*kept, *(f"{name}={value}" for name, value in env.items())]
+    inherited = [item for item in job.environment if item and item.partition("=")[0] not in env]
+    job.environment = [*inherited, *(f"{name}={value}" for name, value in env.items())]
     if sys.getfilesystemencoding() != "utf-8":
-        _put_bytes_of_the_system(job)
+        _restore_os_bytes(job)
     return job
 
 
 def check_env(env: object) -> None:
-    """Raises TypeError, without the value: it may hold secrets."""
+    """Raise TypeError if `env` is not a mapping. The message omits the value, which may hold secrets."""
     if env and not hasattr(env, "keys"):
         raise TypeError(f"env: expected a mapping such as {{'A': '1'}}, not {type(env).__name__}")
 
 
-def given(options: Mapping[str, Value]) -> Given:
-    """The options as if they had been typed; None and False are not. Raises TypeError, ValueError."""
-    found: dict[str, str | None] = {}
+def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
+    """Convert keyword arguments to parsed sbatch options. Raises TypeError or ValueError.
+
+    None and False omit an option, except that `requeue=False` becomes `--no-requeue`.
+    """
+    parsed: dict[str, str | None] = {}
     for keyword, value in options.items():
         if (option := _BY_KEYWORD.get(keyword)) is None:
-            meant = _ELSEWHERE.get(keyword, nearest(keyword, _BY_KEYWORD))
-            raise TypeError(f"unknown job option {keyword!r}" + (f"; did you mean {meant!r}?" if meant else ""))
+            suggestion = _FOREIGN_KEYWORDS.get(keyword, closest_match(keyword, _BY_KEYWORD))
+            raise TypeError(
+                f"unknown job option {keyword!r}" + (f"; did you mean {suggestion!r}?" if suggestion else "")
+            )
         if value is None or (keyword == "gpus" and value == 0):
             continue
         if value is False and keyword == "requeue":
-            found["no_requeue"] = None
+            parsed["no_requeue"] = None
         if value is False and option.argument is not Argument.REQUIRED:
             continue
-        if option.dest in found:
+        if option.dest in parsed:
             raise TypeError(f"the option {keyword} is given twice, under two different names; remove one")
         if option.argument is Argument.NONE and value is not True:
             raise TypeError(f"{keyword}={value!r}: expected True or False")
-        if option.dest in submitting.PATHS and not isinstance(value, str | os.PathLike):  # as subprocess.PIPE is
+        if option.dest in submitting.PATH_OPTIONS and not isinstance(value, str | os.PathLike):  # e.g. subprocess.PIPE
             raise TypeError(f"{keyword}={value!r}: expected a path")
-        is_alone = value is True and option.argument is not Argument.REQUIRED
-        names_a_file = option.dest in submitting.PATHS + NODES_OR_FILE
-        found[option.dest] = None if is_alone else _path(keyword, value) if names_a_file else _text(keyword, value)
-    return list(found.items())
+        is_flag = value is True and option.argument is not Argument.REQUIRED
+        is_path = option.dest in submitting.PATH_OPTIONS + NODE_LIST_OPTIONS
+        parsed[option.dest] = (
+            None if is_flag else _format_path(keyword, value) if is_path else _format_value(keyword, value)
+        )
+    return list(parsed.items())
 
 
-def _path(keyword: str, value: object) -> str:
-    """With the home for `~`. Only a slash tells a file from a node, and `Path("./hosts")` drops its own."""
-    text = os.path.expanduser(_text(keyword, value))  # noqa: PTH111
-    return f"./{text}" if keyword in NODES_OR_FILE and isinstance(value, os.PathLike) and "/" not in text else text
+def _format_path(keyword: str, value: object) -> str:
+    """Format a path option, expanding `~`."""
+    text = os.path.expanduser(_format_value(keyword, value))  # noqa: PTH111
+    # Only a slash distinguishes a host file from a node name, and `Path("./hosts")` drops its slash.
+    return f"./{text}" if keyword in NODE_LIST_OPTIONS and isinstance(value, os.PathLike) and "/" not in text else text
 
 
-def _put_bytes_of_the_system(job: JobDescription) -> None:
-    """Python has read paths and variables by the locale; the job needs the bytes that they were."""
+def _restore_os_bytes(job: JobDescription) -> None:
+    """Recode a job's paths, arguments and environment so it gets their bytes from before locale decoding."""
 
-    def as_they_were(text: str | None) -> str | None:
+    def recode(text: str | None) -> str | None:
+        """Convert a string decoded with the file system encoding to the same bytes decoded as UTF-8."""
         try:
             return text and text.encode(sys.getfilesystemencoding(), "surrogateescape").decode(errors="surrogateescape")
-        except UnicodeEncodeError:  # so it has not come from there
+        except UnicodeEncodeError:  # The string did not come from the OS.
             return text
 
     for name in ("work_dir", "std_in", "std_out", "std_err"):
-        setattr(job, name, as_they_were(getattr(job, name)))
-    job.argv, job.environment = [*map(as_they_were, job.argv)], [*map(as_they_were, job.environment)]
+        setattr(job, name, recode(getattr(job, name)))
+    job.argv, job.environment = [*map(recode, job.argv)], [*map(recode, job.environment)]
 
 
-def _text(keyword: str, value: object) -> str:
+def _format_value(keyword: str, value: object) -> str:
+    """Format a Python value as the argument of an sbatch option. Raises TypeError or ValueError."""
     match value:
-        case datetime() if keyword in _MOMENTS:
-            return f"uts{int(value.timestamp()):07}"  # by the wall clock an hour may come twice
-        case timedelta() if keyword in _MOMENTS + _SPANS:
+        case datetime() if keyword in _TIME_OPTIONS:
+            return f"uts{int(value.timestamp()):07}"  # A timestamp, because a local time can be ambiguous.
+        case timedelta() if keyword in _TIME_OPTIONS + _DURATION_OPTIONS:
             if (seconds := math.ceil(value.total_seconds())) <= 0:
                 raise ValueError(f"{keyword}={value!r}: expected a positive duration")
-            return f"now+{seconds}" if keyword in _MOMENTS else str(math.ceil(seconds / 60))
+            return f"now+{seconds}" if keyword in _TIME_OPTIONS else str(math.ceil(seconds / 60))
         case str() | os.PathLike():
             if "\0" in (text := os.fspath(value)):
                 raise ValueError(f"{keyword}={value!r}: the value must not contain a zero byte")
@@ -148,46 +165,54 @@ def _text(keyword: str, value: object) -> str:
         case Collection() if not isinstance(value, bytes | bytearray | Mapping) and getattr(value, "ndim", 1) > 0:
             if not len(value):
                 raise ValueError(f"{keyword}={value!r}: the value is empty; pass None to omit the option")
-            return ",".join(_text(keyword, each) for each in value)
+            return ",".join(_format_value(keyword, item) for item in value)
         case _ if hasattr(value, "__index__") and not isinstance(value, bool):
             return str(value.__index__())
-    times = "a datetime, a timedelta, " if keyword in _MOMENTS else "a timedelta, " if keyword in _SPANS else ""
-    raise TypeError(f"{keyword}={value!r}: expected {times}a string in sbatch's format or a whole number")
+    time_types = (
+        "a datetime, a timedelta, "
+        if keyword in _TIME_OPTIONS
+        else "a timedelta, "
+        if keyword in _DURATION_OPTIONS
+        else ""
+    )
+    raise TypeError(f"{keyword}={value!r}: expected {time_types}a string in sbatch's format or a whole number")
 
 
-def _script(command: Command) -> Script:
+def _build_script(command: Command) -> Script:
+    """Return a validated batch script from a script path, script text or command."""
     if isinstance(command, os.PathLike):
         path = Path(command).expanduser().absolute()
         script = Script(path.read_bytes().decode(errors="surrogateescape"), path.name, [str(path)])
     elif isinstance(command, str) and command.lstrip("\ufeff \t\r\n").startswith("#!"):
-        script = Script(submitting.unindented(command), "sbatch", [])
+        script = Script(submitting.dedent_script(command), "sbatch", [])
     else:
-        script = _running(command)
+        script = _wrap_command(command)
     if not script.text.startswith("#!"):
-        first = script.text.partition("\n")[0][:40]
-        raise ValueError(f"{script.name}: a batch script must begin with a line such as #!/bin/sh, not {first!r}")
+        first_line = script.text.partition("\n")[0][:40]
+        raise ValueError(f"{script.name}: a batch script must begin with a line such as #!/bin/sh, not {first_line!r}")
     if "\0" in script.text:
         raise ValueError(f"{script.name}: a batch script must not contain a zero byte")
     if "\r\n" in script.text or "\r" in script.text.partition("\n")[0]:
         raise ValueError(f"{script.name}: the script has DOS line breaks (\\r); convert them to Unix line breaks")
-    if len(parts_of(script.text)) > 1:
+    if len(split_hetjob_script(script.text)) > 1:
         raise ValueError(f"{script.name}: flurm.submit does not support heterogeneous jobs; use sbatch")
     return script
 
 
-def _running(command: str | Sequence[str | os.PathLike[str]]) -> Script:
+def _wrap_command(command: str | Sequence[str | os.PathLike[str]]) -> Script:
+    """Wrap a shell command line or an argument list in a batch script."""
     if not isinstance(command, str | list | tuple):
         advice = "; use flurm.map or flurm.Executor to run a function" if callable(command) else ""
         raise TypeError(f"the command must be a string, a path or a list of arguments, not {command!r}{advice}")
-    words = [command] if isinstance(command, str) else [_word(each) for each in command]
-    if not words or not words[0].strip():
+    args = [command] if isinstance(command, str) else [_format_argument(item) for item in command]
+    if not args or not args[0].strip():
         raise ValueError("the command is empty")
-    if path := submitting.unheeded_lines(words):
+    if path := submitting.script_with_ignored_directives(args):
         log.warning("the #SBATCH lines of %s are ignored; use flurm.submit(Path(%r)) to apply them", path, path)
-    return submitting.script_of(words, is_line=isinstance(command, str))
+    return submitting.wrap_command(args, is_shell_line=isinstance(command, str))
 
 
-def _word(value: object) -> str:
+def _format_argument(value: object) -> str:
     if isinstance(value, bool) or not isinstance(value, str | os.PathLike | numbers.Real):
         raise TypeError(f"a command argument must be a string, a path or a number, not {value!r}")
-    return _text("command", value) if isinstance(value, str | os.PathLike | numbers.Integral) else str(value)
+    return _format_value("command", value) if isinstance(value, str | os.PathLike | numbers.Integral) else str(value)

@@ -1,4 +1,4 @@
-"""Jobs and nodes as they were when one asked: plain values, the same of FLURM and of every release of Slurm."""
+"""Immutable snapshots of jobs and nodes, with the same fields for FLURM and every Slurm release."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from flurm.bridge import states
 from flurm.client import following, jobs
 from flurm.client.texts import user_name
-from flurm.core.records.statuses import signal_text
+from flurm.core.records.statuses import describe_signal
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, JobReason, JobState
 from protocol.hostlist import expand
@@ -100,14 +100,17 @@ class NodeInfo:
     features: tuple[str, ...]
 
 
-def job_infos(job: wire.JobInfo, only: int | None = None) -> Iterator[JobInfo]:
-    """The job; of an array's tasks that have not begun, which share a record, each, or `only` this one."""
-    own = None if job.array_task_id == NO_VAL or not job.array_job_id else job.array_task_id
-    has = dict(each.partition("=")[::2] for each in (job.tres_alloc_str or job.tres_req_str or "").split(","))
-    has_begun, is_over = bool(job.nodes) and not jobs.is_pending(job), jobs.is_over(job)
-    reason = _reason(job)
-    for task_id in jobs.task_ids(job.array_task_str) if job.array_task_str else [own]:
-        if only not in (None, task_id):
+def job_infos(job: wire.JobInfo, only_task_id: int | None = None) -> Iterator[JobInfo]:
+    """Yield a JobInfo for a wire record, or one for each pending array task that shares it.
+
+    `only_task_id` restricts the result to that task.
+    """
+    record_task_id = None if job.array_task_id == NO_VAL or not job.array_job_id else job.array_task_id
+    tres = dict(item.partition("=")[::2] for item in (job.tres_alloc_str or job.tres_req_str or "").split(","))
+    has_started, has_ended = bool(job.nodes) and not jobs.is_pending(job), jobs.is_finished(job)
+    reason = _state_reason(job)
+    for task_id in jobs.parse_task_ids(job.array_task_str) if job.array_task_str else [record_task_id]:
+        if only_task_id not in (None, task_id):
             continue
         yield JobInfo(
             id=job.job_id if task_id is None else job.array_job_id,
@@ -116,57 +119,66 @@ def job_infos(job: wire.JobInfo, only: int | None = None) -> Iterator[JobInfo]:
             user=job.user_name or user_name(job.user_id),
             account=job.account or None,
             partition=job.partition or "",
-            state=states.job_state(job.job_state),
+            state=states.format_job_state(job.job_state),
             reason=None if reason == "None" else reason,
-            exit_code=following.status_of(job) if is_over else None,
-            nodes=tuple(expand(job.nodes)) if job.nodes and has_begun else (),
-            cpus=int(has.get("cpu") or job.num_cpus),
-            mem_mib=_mib(has.get("mem", "0")),
-            gpus=int(has.get("gres/gpu") or _gpus(job.tres_per_job) or _gpus(job.tres_per_node) * job.num_nodes),
+            exit_code=following.job_exit_status(job) if has_ended else None,
+            nodes=tuple(expand(job.nodes)) if job.nodes and has_started else (),
+            cpus=int(tres.get("cpu") or job.num_cpus),
+            mem_mib=_parse_mib(tres.get("mem", "0")),
+            gpus=int(
+                tres.get("gres/gpu") or _count_gpus(job.tres_per_job) or _count_gpus(job.tres_per_node) * job.num_nodes
+            ),
             time_limit=None if job.time_limit in (INFINITE, NO_VAL) else timedelta(minutes=job.time_limit),
-            submitted=_moment(job.submit_time),
-            started=_moment(job.start_time) if has_begun else None,
-            ended=_moment(job.end_time) if jobs.base(job) > JobState.SUSPENDED else None,
+            submitted=_to_datetime(job.submit_time),
+            started=_to_datetime(job.start_time) if has_started else None,
+            ended=_to_datetime(job.end_time) if jobs.base_state(job) > JobState.SUSPENDED else None,
             work_dir=job.work_dir or "",
         )
 
 
 def node_info(node: wire.NodeInfo) -> NodeInfo:
-    """The node."""
+    """Convert a node's wire record to a NodeInfo."""
     return NodeInfo(
         name=node.name or "",
-        state=states.node_state(node.node_state).rstrip("*#%~!^@$+-"),
-        flags=tuple(states.node_flag_words(node.node_state)),
+        state=states.format_node_state(node.node_state).rstrip("*#%~!^@$+-"),
+        flags=tuple(states.node_flag_names(node.node_state)),
         reason=node.reason or None,
         cpus=node.cpus_efctv or node.cpus,
         cpus_used=node.select_nodeinfo.alloc_cpus,
         mem_mib=node.real_memory,
         mem_used_mib=node.select_nodeinfo.alloc_memory,
-        gpus=_gpus(node.gres),
-        gpus_used=_gpus(node.gres_used),
+        gpus=_count_gpus(node.gres),
+        gpus_used=_count_gpus(node.gres_used),
         features=tuple(filter(None, (node.features or "").split(","))),
     )
 
 
-def _reason(job: wire.JobInfo) -> str:
-    """In the words of 22.05, which are asked for, a script that a signal has killed could not be launched."""
-    number = job.exit_code & 0x7F if job.exit_code <= 0xFF else 0
-    if number and (jobs.base(job), job.state_reason) == (JobState.FAILED, JobReason.FAIL_LAUNCH):
-        return f"RaisedSignal:{number}({signal_text(number)})"
-    return jobs.reason(job)
+def _state_reason(job: wire.JobInfo) -> str:
+    """Return a job's state reason, with `RaisedSignal` for a script that a signal killed.
+
+    The 22.05 protocol, which the API requests, reports that case as a launch failure.
+    """
+    signum = job.exit_code & 0x7F if job.exit_code <= 0xFF else 0
+    if signum and (jobs.base_state(job), job.state_reason) == (JobState.FAILED, JobReason.FAIL_LAUNCH):
+        return f"RaisedSignal:{signum}({describe_signal(signum)})"
+    return jobs.format_reason(job)
 
 
-def _moment(since_epoch_s: int) -> datetime | None:
+def _to_datetime(since_epoch_s: int) -> datetime | None:
+    """Convert a Unix timestamp to a UTC datetime, or to None if it is 0."""
     return datetime.fromtimestamp(since_epoch_s, UTC) if since_epoch_s else None
 
 
-def _mib(amount: str) -> int:
-    """Of `500M`, `1.50G`."""
+def _parse_mib(amount: str) -> int:
+    """Convert a memory size such as `500M` or `1.50G` to MiB."""
     number = amount.rstrip(_UNITS)
     return round(float(number) * 1024.0 ** (_UNITS.index(amount[len(number) :] or "M") - 1))
 
 
-def _gpus(gres: str | None) -> int:
-    """How many there are in `gpu:a100:2(S:0-1),gpu:v100:1,shard:8`, or in `gres/gpu:2`; a kind alone is one."""
-    items = (re.split("[:=]", each) for each in re.sub(r"\(.*?\)|gres[:/]", "", gres or "").split(","))
-    return sum(int(words[-1]) if words[-1].isdecimal() else 1 for words in items if words[0] == "gpu")
+def _count_gpus(gres: str | None) -> int:
+    """Count the GPUs in a GRES string such as `gpu:a100:2(S:0-1),gpu:v100:1,shard:8` or `gres/gpu:2`.
+
+    An entry without a count is one GPU.
+    """
+    items = (re.split("[:=]", entry) for entry in re.sub(r"\(.*?\)|gres[:/]", "", gres or "").split(","))
+    return sum(int(fields[-1]) if fields[-1].isdecimal() else 1 for fields in items if fields[0] == "gpu")

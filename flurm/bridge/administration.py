@@ -1,20 +1,20 @@
-"""What administrators do: change nodes and partitions, and steer the controller itself."""
+"""Handlers for administrative RPCs that change nodes, partitions or the controller itself."""
 
 from __future__ import annotations
 
 import re
 
 from flurm.bridge import unbuilt
-from flurm.bridge.calls import PARTITION_MANAGER, Call, Mapped, for_jobs
-from flurm.bridge.configure import node_of
+from flurm.bridge.calls import PARTITION_MANAGER, Action, ManagerCall, to_job_manager
+from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
-from flurm.bridge.nodes.features import has_active_features
-from flurm.bridge.nodes.sets import sets_after, without_sets
+from flurm.bridge.nodes.features import has_valid_active_features
+from flurm.bridge.nodes.sets import expand_node_sets, node_set_changes
 from flurm.bridge.orders import ReadAccounts, Reconfigure, SetDebugFlags, SetLogLevel, Show, Shutdown, TakeOver
 from flurm.config import ConfigError
-from flurm.config.cpu_binds import names_two_ways
-from flurm.config.debug_levels import nearest_level
-from flurm.config.from_slurm import node_line
+from flurm.config.cpu_binds import has_conflicting_bindings
+from flurm.config.debug_levels import from_slurm_level
+from flurm.config.from_slurm import parse_node_line
 from flurm.config.records import NodeConfig
 from flurm.core.commands import (
     CreateNodes,
@@ -33,7 +33,7 @@ from flurm.core.places.names import known_nodes
 from flurm.core.records.enums import NodeFlag, PartitionState, Refusal
 from flurm.core.records.enums import NodeState as CoreNodeState
 from flurm.core.records.nodes import CREATED, Node, Partition
-from flurm.core.records.power import IS_OFF
+from flurm.core.records.power import POWER_SAVING_OFF
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import (
@@ -73,7 +73,7 @@ __all__ = [
     "update_partition",
 ]
 
-_NODE_ORDERS = {
+_NODE_STATE_ACTIONS = {
     NodeState.DOWN: "down",
     NodeState.FUTURE: "future",
     NodeState.IDLE: "idle",
@@ -90,50 +90,54 @@ _NODE_ORDERS = {
 }
 
 
-def update_node(record: wire.NodeUpdate, context: Context) -> Mapped:
-    """REQUEST_UPDATE_NODE: scontrol update nodename."""
-    if names_two_ways(record.cpu_bind):
-        return _TWO_WAYS
-    if not (names := without_sets(record.node_names, context)):
+def update_node(record: wire.NodeUpdate, context: Context) -> Action:
+    """Handle REQUEST_UPDATE_NODE (`scontrol update nodename=`)."""
+    if has_conflicting_bindings(record.cpu_bind):
+        return _CONFLICTING_CPU_BIND
+    if not (names := expand_node_sets(record.node_names, context)):
         return Rejected(Refusal.INVALID_NODE_NAME)
-    if refusal := unbuilt.refusal(record, context.cluster.settings):
+    if refusal := unbuilt.check_supported(record, context.cluster.settings):
         return refusal
     state: str | None = None
     if record.node_state != NO_VAL:
-        state = _NODE_ORDERS.get(record.node_state)  # type: ignore[call-overload]
+        state = _NODE_STATE_ACTIONS.get(record.node_state)  # type: ignore[call-overload]
         if state is None:
             return Rejected(Refusal.INVALID_NODE_STATE)
         if state.startswith("power_") and context.cluster.settings.power is None:
-            return Rejected(Refusal.INVALID_NODE_STATE, IS_OFF)
-    if not has_active_features(record, names, context.cluster):
+            return Rejected(Refusal.INVALID_NODE_STATE, POWER_SAVING_OFF)
+    if not has_valid_active_features(record, names, context.cluster):
         return Rejected(Refusal.ACTIVE_FEATURE_NOT_SUBSET)
-    if record.gres and (lack := _lack(record.gres, names, context)):
-        return Rejected(Refusal.INVALID_GRES, f"{lack}; the node daemon must report the additional devices first")
+    if record.gres and (shortage := _find_gres_shortage(record.gres, names, context)):
+        return Rejected(Refusal.INVALID_GRES, f"{shortage}; the node daemon must report the additional devices first")
     command = UpdateNode(
         now_s=context.now_s,
         user_id=context.uid,
         names=names,
         state=state,
         reason=record.reason,
-        changes=_node_changes(record) | _resumption(record.resume_after, state, context.now_s),
+        changes=_node_changes(record) | _resume_after_change(record.resume_after, state, context.now_s),
     )
-    return for_jobs(command)
+    return to_job_manager(command)
 
 
-def _lack(gres: str, names: str, context: Context) -> str | None:
-    """Why one of the nodes would be drained if it were said to have so much."""
+def _find_gres_shortage(gres: str, names: str, context: Context) -> str | None:
+    """Return why one of the nodes would be drained if it were configured with `gres`, or None."""
     nodes = (context.cluster.nodes[name] for name in known_nodes(context.cluster, names) or ())
-    faults = ((each.name, equipment.fault(each.with_(gres=gres), each.found)) for each in nodes if each.found)
+    faults = (
+        (node.name, equipment.validate(node.with_(gres=gres), node.reported_gres))
+        for node in nodes
+        if node.reported_gres
+    )
     return next((f"{name}: {fault}" for name, fault in faults if fault), None)
 
 
-def reboot_nodes(record: wire.RebootRequest, context: Context) -> Mapped:
-    """REQUEST_REBOOT_NODES: scontrol reboot [ASAP] [nextstate=] [reason=] NODES."""
-    return unbuilt.refusal(record, context.cluster.settings) or for_jobs(
+def reboot_nodes(record: wire.RebootRequest, context: Context) -> Action:
+    """Handle REQUEST_REBOOT_NODES (`scontrol reboot [ASAP] [nextstate=] [reason=] NODES`)."""
+    return unbuilt.check_supported(record, context.cluster.settings) or to_job_manager(
         RebootNodes(
             now_s=context.now_s,
             user_id=context.uid,
-            names=without_sets(record.node_list, context),
+            names=expand_node_sets(record.node_list, context),
             asap=bool(record.flags & RebootFlag.ASAP),
             next_state=_NEXT_STATES.get(record.next_state),
             reason=record.reason or None,
@@ -141,21 +145,24 @@ def reboot_nodes(record: wire.RebootRequest, context: Context) -> Mapped:
     )
 
 
-_TWO_WAYS = Rejected(Refusal.INVALID_ARGUMENT, "CpuBind: expected one of none, socket, ldom, core, thread and off")
+_CONFLICTING_CPU_BIND = Rejected(
+    Refusal.INVALID_ARGUMENT, "CpuBind: expected one of none, socket, ldom, core, thread and off"
+)
 _NEXT_STATES: dict[int, str] = {int(NodeState.DOWN): "down", int(NodeStateFlag.RESUME): "resume"}
 
 
 def _node_changes(record: wire.NodeUpdate) -> dict[str, object]:
-    changes = _binding_change(record.cpu_bind)
+    """Return the `Node` fields that the request sets, with their new values."""
+    changes = _cpu_bind_change(record.cpu_bind)
     for name in ("comment", "extra", "gres", "instance_id", "instance_type"):
         text = getattr(record, name)
         if text is not None:
             changes[name] = text or None
     if record.features is not None:
-        changes["features"] = _words(record.features)
+        changes["features"] = _split_commas(record.features)
         changes["active_features"] = None
     if record.features_act is not None:
-        changes["active_features"] = _words(record.features_act)
+        changes["active_features"] = _split_commas(record.features_act)
     if record.weight != NO_VAL:
         changes["weight"] = record.weight
     if record.node_addr:
@@ -165,74 +172,80 @@ def _node_changes(record: wire.NodeUpdate) -> dict[str, object]:
     return changes
 
 
-def _binding_change(bits: int) -> dict[str, object]:
+def _cpu_bind_change(bits: int) -> dict[str, object]:
+    """Return the field change for CpuBind=, or an empty dictionary if it is not given."""
     return {"cpu_bind": 0 if bits & CpuBind.OFF else bits} if bits else {}
 
 
-def _resumption(after_s: int, state: str | None, now_s: int) -> dict[str, object]:
-    """ResumeAfter= goes with DOWN and DRAIN; -1 takes it back."""
+def _resume_after_change(after_s: int, state: str | None, now_s: int) -> dict[str, object]:
+    """Return the field change for ResumeAfter=, which applies only to DOWN and DRAIN. -1 cancels it."""
     if after_s == INFINITE:
         return {"resume_s": 0}
     return {"resume_s": now_s + after_s} if after_s != NO_VAL and state in ("down", "drain") else {}
 
 
-def _words(text: str) -> tuple[str, ...]:
-    return tuple(word for word in text.split(",") if word)
+def _split_commas(text: str) -> tuple[str, ...]:
+    return tuple(item for item in text.split(",") if item)
 
 
-def create_nodes(record: wire.NodeUpdate, context: Context) -> Mapped:
-    """REQUEST_CREATE_NODE: scontrol create nodename=; `extra` is the whole line as in slurm.conf."""
+def create_nodes(record: wire.NodeUpdate, context: Context) -> Action:
+    """Handle REQUEST_CREATE_NODE (`scontrol create nodename=`).
+
+    `record.extra` holds the whole node definition in slurm.conf syntax.
+    """
     line = record.extra or ""
-    only = Rejected(
+    invalid_state = Rejected(
         Refusal.INVALID_NODE_STATE, "Only State=FUTURE and State=CLOUD allowed for nodes created by scontrol"
     )
     try:
-        found = node_line(line, context.config.slurmd_port, context.config.node_defaults)
+        node_configs = parse_node_line(line, context.config.slurmd_port, context.config.node_defaults)
     except (ConfigError, ValueError) as error:
         if isinstance(error, ConfigError) and error.key == "State":
-            return only
-        return Rejected(Refusal.UNSPECIFIED, f"Failed to parse nodeline '{line[:200]}': {_without_place(error)}")
-    if any(each.state.upper() not in ("FUTURE", "CLOUD") for each in found):
-        return only
-    nodes = tuple(_created(each, context.now_s) for each in found)
-    return for_jobs(CreateNodes(now_s=context.now_s, user_id=context.uid, nodes=nodes))
+            return invalid_state
+        return Rejected(
+            Refusal.UNSPECIFIED, f"Failed to parse nodeline '{line[:200]}': {_error_without_location(error)}"
+        )
+    if any(node_config.state.upper() not in ("FUTURE", "CLOUD") for node_config in node_configs):
+        return invalid_state
+    nodes = tuple(_build_dynamic_node(node_config, context.now_s) for node_config in node_configs)
+    return to_job_manager(CreateNodes(now_s=context.now_s, user_id=context.uid, nodes=nodes))
 
 
-def _without_place(error: ConfigError | ValueError) -> str:
-    """What is wrong in a line that stands in no file."""
+def _error_without_location(error: ConfigError | ValueError) -> str:
+    """Return the message of a parse error without its file and line prefix."""
     return str(error.all[0]).partition(": ")[2] if isinstance(error, ConfigError) else str(error)
 
 
-def _created(config: NodeConfig, now_s: int) -> Node:
-    """A node that waits for its daemon: FUTURE ones are hidden, CLOUD ones are powered down."""
-    node = node_of(config, 0, now_s).with_(declared=CREATED)
+def _build_dynamic_node(config: NodeConfig, now_s: int) -> Node:
+    """Build a node that has not registered yet: hidden if FUTURE, powered down if CLOUD."""
+    node = node_from_config(config, 0, now_s).with_(declared=CREATED)
     if config.state.upper() == "FUTURE":
         return node
     return node.with_(state=CoreNodeState.IDLE, flags=NodeFlag.CLOUD | NodeFlag.POWERED_DOWN, last_busy_s=now_s)
 
 
-def delete_nodes(record: wire.NodeUpdate, context: Context) -> Mapped:
-    """REQUEST_DELETE_NODE: scontrol delete nodename=."""
-    names = without_sets(record.node_names, context)
-    return for_jobs(DeleteNodes(now_s=context.now_s, user_id=context.uid, names=names))
+def delete_nodes(record: wire.NodeUpdate, context: Context) -> Action:
+    """Handle REQUEST_DELETE_NODE (`scontrol delete nodename=`)."""
+    names = expand_node_sets(record.node_names, context)
+    return to_job_manager(DeleteNodes(now_s=context.now_s, user_id=context.uid, names=names))
 
 
-def create_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
-    """REQUEST_CREATE_PARTITION: scontrol create partitionname."""
-    if refusal := _refusal_of_partition(record, context):
+def create_partition(record: wire.PartitionUpdate, context: Context) -> Action:
+    """Handle REQUEST_CREATE_PARTITION (`scontrol create partitionname=`)."""
+    if refusal := _validate_partition(record, context):
         return refusal
     partition = Partition(name=record.name or "", min_nodes=1).with_(**_partition_changes(record, context))
     if record.state_up != NO_VAL16:
         partition = partition.with_(state=PartitionState(record.state_up))
-    if (partition.default_time_min or 0) > partition.max_time_min:  # no job could start that names no time
+    if (partition.default_time_min or 0) > partition.max_time_min:  # Jobs with the default limit could never start.
         partition = partition.with_(default_time_min=None)
     command = CreatePartition(now_s=context.now_s, user_id=context.uid, partition=partition)
-    return Call(PARTITION_MANAGER, command)
+    return ManagerCall(PARTITION_MANAGER, command)
 
 
-def update_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
-    """REQUEST_UPDATE_PARTITION: scontrol update partitionname."""
-    if refusal := _refusal_of_partition(record, context):
+def update_partition(record: wire.PartitionUpdate, context: Context) -> Action:
+    """Handle REQUEST_UPDATE_PARTITION (`scontrol update partitionname=`)."""
+    if refusal := _validate_partition(record, context):
         return refusal
     command = UpdatePartition(
         now_s=context.now_s,
@@ -241,16 +254,16 @@ def update_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
         state=None if record.state_up == NO_VAL16 else PartitionState(record.state_up),
         changes=_partition_changes(record, context),
     )
-    return Call(PARTITION_MANAGER, command)
+    return ManagerCall(PARTITION_MANAGER, command)
 
 
-def delete_partition(record: wire.PartitionDelete, context: Context) -> Mapped:
-    """REQUEST_DELETE_PARTITION: scontrol delete partitionname."""
+def delete_partition(record: wire.PartitionDelete, context: Context) -> Action:
+    """Handle REQUEST_DELETE_PARTITION (`scontrol delete partitionname=`)."""
     command = DeletePartition(now_s=context.now_s, user_id=context.uid, name=record.name or "")
-    return Call(PARTITION_MANAGER, command)
+    return ManagerCall(PARTITION_MANAGER, command)
 
 
-_PARTITION_TEXTS = {
+_PARTITION_STRINGS = {
     "allow_accounts": "allow_accounts",
     "allow_groups": "allow_groups",
     "allow_qos": "allow_qos",
@@ -290,85 +303,101 @@ _JOB_DEFAULT = re.compile(r"def(cpu|mem)pergpu=([0-9]{1,9})")
 _TRES = re.compile(r"(cpu|mem|energy|node|billing|vmem|pages)=|(gres|license|bb|fs|ic)[/=]")
 
 
-def _refusal_of_partition(record: wire.PartitionUpdate, context: Context) -> Rejected | None:
-    if names_two_ways(record.cpu_bind):
-        return _TWO_WAYS
+def _validate_partition(record: wire.PartitionUpdate, context: Context) -> Rejected | None:
+    """Return a rejection if the request has an invalid or unsupported setting, otherwise None."""
+    if has_conflicting_bindings(record.cpu_bind):
+        return _CONFLICTING_CPU_BIND
     defaults = filter(None, (record.job_defaults_str or "").lower().replace("(null)", "").split(","))
     if not all(map(_JOB_DEFAULT.fullmatch, defaults)):
         return Rejected(Refusal.INVALID_JOB_DEFAULTS)
-    for word in filter(None, (record.billing_weights_str or "").lower().replace("(null)", "").split(",")):
-        if not _TRES.match(word.strip()):  # it would count for nothing, and jobs might cost nothing
-            return Rejected(Refusal.INVALID_ARGUMENT, f"{word[:40]}: expected weights such as CPU=1,Mem=1G,GRES/gpu=2")
-    return unbuilt.refusal(record, context.cluster.settings)
+    for weight in filter(None, (record.billing_weights_str or "").lower().replace("(null)", "").split(",")):
+        if not _TRES.match(weight.strip()):  # An unknown TRES would be ignored, so jobs might be billed nothing.
+            return Rejected(
+                Refusal.INVALID_ARGUMENT, f"{weight[:40]}: expected weights such as CPU=1,Mem=1G,GRES/gpu=2"
+            )
+    return unbuilt.check_supported(record, context.cluster.settings)
 
 
 def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[str, object]:
-    """The Partition fields that the request gives a value for."""
-    changes = _binding_change(record.cpu_bind)
-    for name, field in _PARTITION_TEXTS.items():
+    """Return the `Partition` fields that the request sets, with their new values."""
+    changes = _cpu_bind_change(record.cpu_bind)
+    for name, field in _PARTITION_STRINGS.items():
         text = getattr(record, name)
         if text is not None:
-            is_for_all = name.startswith("allow_") and text.upper() == "ALL"
-            changes[field] = None if is_for_all or text in ("", "(null)") else text
+            allows_all = name.startswith("allow_") and text.upper() == "ALL"
+            changes[field] = None if allows_all or text in ("", "(null)") else text
     if (record.alternate or "").upper() == "NONE":
         changes["alternate"] = None
     if record.nodes is not None:
-        changes |= _partition_nodes(record.name or "", record.nodes, context)
+        changes |= _partition_node_changes(record.name or "", record.nodes, context)
     for name, (field, unset) in _PARTITION_NUMBERS.items():
         number = getattr(record, name)
         if number != unset:
             changes[field] = number
-    for field, (on, off) in _PARTITION_FLAGS.items():
-        if record.flags & on:
+    for field, (set_flag, clear_flag) in _PARTITION_FLAGS.items():
+        if record.flags & set_flag:
             changes[field] = True
-        elif record.flags & off:
+        elif record.flags & clear_flag:
             changes[field] = False
     if record.over_time_limit != NO_VAL16:
         changes["over_time_limit_min"] = UNLIMITED if record.over_time_limit == INFINITE16 else record.over_time_limit
     if record.preempt_mode != NO_VAL16:
-        changes["preempt_mode"] = ",".join(_preemption(record.preempt_mode)) or "OFF"
+        changes["preempt_mode"] = ",".join(_preempt_mode_names(record.preempt_mode)) or "OFF"
     if record.max_share != NO_VAL16:
-        changes |= _sharing(record.max_share)
-    elif _gives_up_whole_nodes(record, context):
-        changes |= _sharing(1)
+        changes |= _oversubscribe_changes(record.max_share)
+    elif _clears_exclusive_node(record, context):
+        changes |= _oversubscribe_changes(1)
     if record.job_defaults_str is not None:
-        given = dict(_JOB_DEFAULT.findall(record.job_defaults_str.lower()))
-        changes |= {"cpus_per_gpu": int(given.get("cpu", 0)), "memory_per_gpu_mib": int(given.get("mem", 0))}
-    changes |= _partition_memory("default", record.def_mem_per_cpu)
-    changes |= _partition_memory("max", record.max_mem_per_cpu)
+        job_defaults = dict(_JOB_DEFAULT.findall(record.job_defaults_str.lower()))
+        changes |= {
+            "cpus_per_gpu": int(job_defaults.get("cpu", 0)),
+            "memory_per_gpu_mib": int(job_defaults.get("mem", 0)),
+        }
+    changes |= _partition_memory_changes("default", record.def_mem_per_cpu)
+    changes |= _partition_memory_changes("max", record.max_mem_per_cpu)
     return changes
 
 
-def _gives_up_whole_nodes(record: wire.PartitionUpdate, context: Context) -> bool:
-    """Exclusive=NO and USER, which scontrol 26.05 sends as two flags, take the place of Exclusive=NODE."""
-    known = context.cluster.partitions.get(record.name or "")
-    of_users = record.flags & (PartitionFlag.EXCLUSIVE_USER | PartitionFlag.EXC_USER_CLR)
-    is_said = context.version >= Version.V26_05 and of_users and record.flags & PartitionFlag.EXC_TOPO_CLR
-    return bool(is_said and known and known.over_subscribe.upper() == "EXCLUSIVE")
+def _clears_exclusive_node(record: wire.PartitionUpdate, context: Context) -> bool:
+    """Return whether the request replaces Exclusive=NODE with Exclusive=NO or Exclusive=USER.
+
+    scontrol 26.05 sends these values as two flags.
+    """
+    partition = context.cluster.partitions.get(record.name or "")
+    user_flags = record.flags & (PartitionFlag.EXCLUSIVE_USER | PartitionFlag.EXC_USER_CLR)
+    is_requested = context.version >= Version.V26_05 and user_flags and record.flags & PartitionFlag.EXC_TOPO_CLR
+    return bool(is_requested and partition and partition.over_subscribe.upper() == "EXCLUSIVE")
 
 
-def _partition_nodes(name: str, text: str, context: Context) -> dict[str, object]:
-    """The sets of a list also say by which features nodes join from now on."""
-    nodes = without_sets(text, context)
-    sets = sets_after(text, context.cluster.partitions.get(name, Partition(name)), context)
+def _partition_node_changes(name: str, text: str, context: Context) -> dict[str, object]:
+    """Return the field changes for a partition's Nodes=.
+
+    NodeSets in the list also determine which features make a node join the partition later.
+    """
+    nodes = expand_node_sets(text, context)
+    sets = node_set_changes(text, context.cluster.partitions.get(name, Partition(name)), context)
     return sets if text.startswith(SIGNS) and not nodes else {"nodes": nodes, **sets}
 
 
-def _preemption(value: int) -> list[str]:
-    """The words of a preemption mode; left out are bits that mean nothing, and GANG, which is the cluster's."""
+def _preempt_mode_names(value: int) -> list[str]:
+    """Return the names in a PreemptMode mask, omitting unknown bits and the cluster-wide GANG."""
     return [mode.name for mode in PreemptMode if mode.name and value & mode and mode is not PreemptMode.GANG]
 
 
-def _sharing(value: int) -> dict[str, object]:
+def _oversubscribe_changes(value: int) -> dict[str, object]:
+    """Convert the wire's `max_share` to changes of the partition's OverSubscribe fields."""
     count = value & ~SHARED_FORCE
     if value & SHARED_FORCE:
         return {"over_subscribe": "FORCE", "max_share": count}
-    word = "EXCLUSIVE" if count == 0 else "NO" if count == 1 else "YES"
-    return {"over_subscribe": word, "max_share": count}
+    mode = "EXCLUSIVE" if count == 0 else "NO" if count == 1 else "YES"
+    return {"over_subscribe": mode, "max_share": count}
 
 
-def _partition_memory(kind: str, value: int) -> dict[str, object]:
-    """Memory per CPU has the top bit, memory per node has not; 0 takes the limit away."""
+def _partition_memory_changes(kind: str, value: int) -> dict[str, object]:
+    """Return the field changes for a partition's default or maximum memory.
+
+    The top bit of `value` selects memory per CPU instead of per node. 0 removes the limit.
+    """
     if value == NO_VAL64:
         return {}
     per_cpu, per_node = f"{kind}_memory_per_cpu_mib", f"{kind}_memory_per_node_mib"
@@ -377,58 +406,67 @@ def _partition_memory(kind: str, value: int) -> dict[str, object]:
     return {per_node: value or None, per_cpu: None}
 
 
-def reconfigure(record: None, context: Context) -> Mapped:
-    """REQUEST_RECONFIGURE: scontrol reconfigure."""
+def reconfigure(record: None, context: Context) -> Action:
+    """Handle REQUEST_RECONFIGURE (`scontrol reconfigure`)."""
     return Reconfigure()
 
 
-def shutdown(record: wire.ShutdownRequest, context: Context) -> Mapped:
-    """REQUEST_SHUTDOWN: scontrol shutdown; a core file, as it can ask for, is not written."""
+def shutdown(record: wire.ShutdownRequest, context: Context) -> Action:
+    """Handle REQUEST_SHUTDOWN (`scontrol shutdown`). No core file is written, even on request."""
     return Shutdown(context.uid, nodes=record.options == ShutdownOp.ALL)
 
 
-def take_control(record: None, context: Context) -> Mapped:
-    """REQUEST_CONTROL: another controller asks this one to stand back; which leads is for their consensus to say."""
+def take_control(record: None, context: Context) -> Action:
+    """Acknowledge REQUEST_CONTROL, another controller's request to step down, without acting on it.
+
+    Raft alone decides which controller is the leader.
+    """
     return Done()
 
 
-def takeover(record: None, context: Context) -> Mapped:
-    """REQUEST_TAKEOVER: scontrol takeover."""
+def takeover(record: None, context: Context) -> Action:
+    """Handle REQUEST_TAKEOVER (`scontrol takeover`)."""
     return TakeOver()
 
 
-def set_debug_level(record: wire.SetDebugLevel, context: Context) -> Mapped:
-    """REQUEST_SET_DEBUG_LEVEL: scontrol setdebug, with the nearest of our levels."""
-    return SetLogLevel(nearest_level(record.debug_level), record.debug_level)
+def set_debug_level(record: wire.SetDebugLevel, context: Context) -> Action:
+    """Handle REQUEST_SET_DEBUG_LEVEL (`scontrol setdebug`), using the nearest FLURM log level."""
+    return SetLogLevel(from_slurm_level(record.debug_level), record.debug_level)
 
 
-def set_debug_flags(record: wire.SetDebugFlags, context: Context) -> Mapped:
-    """REQUEST_SET_DEBUG_FLAGS: scontrol setdebugflags."""
+def set_debug_flags(record: wire.SetDebugFlags, context: Context) -> Action:
+    """Handle REQUEST_SET_DEBUG_FLAGS (`scontrol setdebugflags`)."""
     return SetDebugFlags(record.debug_flags_plus, record.debug_flags_minus)
 
 
-def set_schedlog_level(record: wire.SetDebugLevel, context: Context) -> Mapped:
-    """REQUEST_SET_SCHEDLOG_LEVEL: refused as in Slurm where SlurmSchedLogFile is not set; we write none."""
+def set_schedlog_level(record: wire.SetDebugLevel, context: Context) -> Action:
+    """Reject REQUEST_SET_SCHEDLOG_LEVEL, as Slurm does without SlurmSchedLogFile.
+
+    FLURM writes no such file.
+    """
     return Rejected(Refusal.DISABLED)
 
 
-def set_dampening_factor(record: wire.SetFsDampeningFactor, context: Context) -> Mapped:
-    """REQUEST_SET_FS_DAMPENING_FACTOR: scontrol fsdampeningfactor."""
+def set_dampening_factor(record: wire.SetFsDampeningFactor, context: Context) -> Action:
+    """Handle REQUEST_SET_FS_DAMPENING_FACTOR (`scontrol fsdampeningfactor`)."""
     return Show("FairShareDampeningFactor", str(record.dampening_factor))
 
 
-def accounts_changed(record: object, context: Context) -> Mapped:
-    """ACCOUNTING_UPDATE_MSG and its kin: what a daemon says is new is not believed, but asked for. Only
-    sacctmgr's RawUsage= comes this way alone."""
-    told = {each.type: each.objects or () for each in getattr(record, "update_list", ())}
-    associations = tuple(each.id for each in told.get(UpdateType.REMOVE_ASSOC_USAGE, ()))
-    if (qos := dict(map(_usage_of, told.get(UpdateType.UPDATE_QOS_USAGE, ())))) or associations:
-        return for_jobs(SetUsage(context.uid, associations, qos, now_s=context.now_s))
-    return ReadAccounts() if context.cluster.accounting.keeper == "daemon" else Rejected(Refusal.INVALID_ARGUMENT)
+def handle_accounting_update(record: object, context: Context) -> Action:
+    """Handle ACCOUNTING_UPDATE_MSG and related messages by reloading the registry from the daemon.
+
+    The updates in the message are not trusted. The exception is sacctmgr's RawUsage=, which arrives in no other way.
+    """
+    updates = {item.type: item.objects or () for item in getattr(record, "update_list", ())}
+    associations = tuple(item.id for item in updates.get(UpdateType.REMOVE_ASSOC_USAGE, ()))
+    if (qos := dict(map(_parse_qos_usage, updates.get(UpdateType.UPDATE_QOS_USAGE, ())))) or associations:
+        return to_job_manager(SetUsage(context.uid, associations, qos, now_s=context.now_s))
+    return ReadAccounts() if context.cluster.accounting.backend == "daemon" else Rejected(Refusal.INVALID_ARGUMENT)
 
 
-def _usage_of(told: wire.DbQos | wire.DbQosWithUsage) -> tuple[int, float]:
-    if isinstance(told, wire.DbQos):
-        return told.id, 0.0
-    whole = (told.usage.usage_raw or "").partition(".")[0]
-    return told.qos.id, float(whole[:20]) if whole.isdecimal() else 0.0
+def _parse_qos_usage(record: wire.DbQos | wire.DbQosWithUsage) -> tuple[int, float]:
+    """Return the (QOS ID, raw usage) of a usage update."""
+    if isinstance(record, wire.DbQos):
+        return record.id, 0.0
+    integer_part = (record.usage.usage_raw or "").partition(".")[0]
+    return record.qos.id, float(integer_part[:20]) if integer_part.isdecimal() else 0.0

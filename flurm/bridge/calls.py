@@ -1,10 +1,10 @@
-"""What a request becomes: a command for the manager that owns it, an order to the application, or an answer at once."""
+"""The results of RPC handlers: a command for a manager, an administrative request or a response."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from flurm.bridge.orders import Order
+from flurm.bridge.orders import AdminRequest
 from flurm.core.commands import AnyCommand
 from flurm.core.effects import Done, Rejected
 from protocol.constants import MessageType
@@ -14,21 +14,24 @@ JOB_MANAGER = "flurm_job_manager"
 PARTITION_MANAGER = "flurm_partition_manager"
 
 
-class Call(NamedTuple):
-    """A command and the manager that carries it out."""
+class ManagerCall(NamedTuple):
+    """A command and the name of the manager process that executes it."""
 
     manager: str
     command: AnyCommand
 
 
-Mapped = Call | Order | Rejected | Done
-"""Done: there is nothing to do and the sender is told so."""
+Action = ManagerCall | AdminRequest | Rejected | Done
+"""The action that a request maps to. `Done` acknowledges the request without doing anything."""
 
-Answer = tuple[MessageType, Record | bytes | None]
-"""The type of a reply, and its body: a record, or ready bytes where kept forms are joined."""
+RpcResponse = tuple[MessageType, Record | bytes | None]
+"""The message type and body of a response. The body is bytes if it is assembled from cached encodings."""
 
 
-def for_jobs(command: AnyCommand) -> Call:
-    """A call to the job manager, which also passes on what concerns nodes: connection handlers talk
-    to no other manager of jobs and nodes."""
-    return Call(JOB_MANAGER, command)
+def to_job_manager(command: AnyCommand) -> ManagerCall:
+    """Address a command to the job manager.
+
+    Node commands take this route too: the job manager forwards them, so connection handlers need no other manager for
+    jobs and nodes.
+    """
+    return ManagerCall(JOB_MANAGER, command)

@@ -1,4 +1,4 @@
-"""The configuration's files on the wire: the answer to REQUEST_CONFIG, and what a reconfigure tells node daemons."""
+"""Messages that carry configuration files: the REQUEST_CONFIG response and reconfigure requests."""
 
 from __future__ import annotations
 
@@ -7,32 +7,34 @@ from protocol import messages as wire
 from protocol.constants import ConfigRequestFlag, MessageType
 from protocol.schema import Record
 
-__all__ = ["response", "tidings", "tidings_for_sackd"]
+__all__ = ["build_config_response", "build_node_reconfigure", "build_sackd_reconfigure"]
 
 
-def response(files: ConfigFiles, version: int, flags: int) -> wire.ConfigResponse:
-    """The answer to who asks for the files: a client, or by `flags` a node daemon or a sackd."""
+def build_config_response(files: ConfigFiles, version: int, flags: int) -> wire.ConfigResponse:
+    """Build the REQUEST_CONFIG response for a client, node daemon or sackd, as selected by `flags`."""
     is_slurmd = bool(flags & ConfigRequestFlag.SLURMD)
     served = files.for_version(version, for_client=not is_slurmd)
-    return wire.ConfigResponse([_file(each) for each in served], files.spool_dir)
+    return wire.ConfigResponse([_file_to_wire(file) for file in served], files.spool_dir)
 
 
-def tidings_for_sackd(files: ConfigFiles, version: int) -> tuple[MessageType, Record]:
-    """What a sackd is told when the configuration has changed."""
-    served = [_file(each) for each in files.for_version(version, for_client=True)]
+def build_sackd_reconfigure(files: ConfigFiles, version: int) -> tuple[MessageType, Record]:
+    """Build the message that sends a changed configuration to a sackd."""
+    served = [_file_to_wire(file) for file in files.for_version(version, for_client=True)]
     return MessageType.REQUEST_RECONFIGURE_SACKD, wire.ConfigResponse(served, None)
 
 
-def tidings(files: ConfigFiles | None, version: int) -> tuple[MessageType, Record | None]:
-    """What a node daemon is told when the configuration has changed: with the files where they are served, as
-    slurmctld does whether or not that daemon got its own from there."""
+def build_node_reconfigure(files: ConfigFiles | None, version: int) -> tuple[MessageType, Record | None]:
+    """Build the message that notifies a node daemon of a configuration change.
+
+    In configless mode it includes the files. As with slurmctld, this is so even if the daemon uses local files.
+    """
     if files is None:
         return MessageType.REQUEST_RECONFIGURE, None
-    served = [_file(each) for each in files.for_version(version, for_client=False)]
+    served = [_file_to_wire(file) for file in files.for_version(version, for_client=False)]
     return MessageType.REQUEST_RECONFIGURE_WITH_CONFIG, wire.ConfigResponse(served, None)
 
 
-def _file(each: ServedFile) -> wire.ConfigFile:
+def _file_to_wire(file: ServedFile) -> wire.ConfigFile:
     return wire.ConfigFile(
-        exists=each.text is not None, execute=each.executable, file_name=each.name, file_content=each.text
+        exists=file.text is not None, execute=file.executable, file_name=file.name, file_content=file.text
     )

@@ -1,4 +1,4 @@
-"""The configuration as the core takes it: settings, nodes and partitions in one `Configure` command."""
+"""Conversion of the configuration to a `Configure` command with settings, nodes and partitions."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from typing import Any
 import msgspec
 
 from flurm.bridge import users
-from flurm.bridge.fingerprints import fingerprint_of, is_same
+from flurm.bridge.fingerprints import compute_fingerprint, is_same_config
 from flurm.bridge.nodes.programs import awaits_prologs
-from flurm.config import ConfigFiles, changed_s, config_files, in_force
-from flurm.config.accounting import accounting_of
-from flurm.config.burst_buffer import terms_of
-from flurm.config.cpu_binds import bits_of_binding
-from flurm.config.mcs import mcs_of
-from flurm.config.power import power_saving_of
-from flurm.config.reconfigure import check_texts
+from flurm.config import ConfigFiles, config_mtime_s, effective_config, load_configless_files
+from flurm.config.accounting import build_accounting_settings
+from flurm.config.burst_buffer import burst_buffer_settings
+from flurm.config.cpu_binds import parse_cpu_bind
+from flurm.config.mcs import build_mcs_settings
+from flurm.config.power import build_power_saving
+from flurm.config.reconfigure import check_utf8
 from flurm.config.records import Config, NodeConfig, PartitionConfig
-from flurm.config.scheduling import scheduling_of
+from flurm.config.scheduling import build_scheduling_settings
 from flurm.core.commands import Configure
 from flurm.core.jobs.targets import parse_tasks
-from flurm.core.places.demand import SELECTION
-from flurm.core.places.offers import last_cores
-from flurm.core.records.bits import bits_of
+from flurm.core.places.demand import SELECT_TYPE_PARAMETERS
+from flurm.core.places.offers import specialized_core_mask
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
 from flurm.core.records.nodes import Node, Partition
@@ -32,56 +32,69 @@ from protocol.constants import CpuBind
 from protocol.hostlist import fold
 from protocol.versions import Version
 
-__all__ = ["Reading", "command", "command_while_running", "is_same", "node_of", "read_from"]
+__all__ = [
+    "LoadedConfig",
+    "build_configure_command",
+    "build_reconfigure_command",
+    "is_same_config",
+    "node_from_config",
+    "prepare_config",
+]
 
 
-class Reading(msgspec.Struct, frozen=True):
-    """A configuration as read from its files, what is served of them, and what tells it from another one."""
+class LoadedConfig(msgspec.Struct, frozen=True):
+    """A loaded configuration with its fingerprint and the files served in configless mode."""
 
     config: Config
     fingerprint: str
     changed_s: int
-    """When the newest of the files was written."""
+    """The modification time of the newest file."""
     files: ConfigFiles | None = None
 
 
-def read_from(config: Config) -> Reading:
-    """What belongs to a configuration that has just been loaded. Raises OSError, ConfigError."""
-    check_texts(config)
-    fingerprint = command(config, now_s=0, keep_changes=True).fingerprint
-    return Reading(config, fingerprint, changed_s(config), config_files(config))
+def prepare_config(config: Config) -> LoadedConfig:
+    """Validate a newly loaded configuration and collect its fingerprint, modification time and files.
+
+    Raises OSError or ConfigError.
+    """
+    check_utf8(config)
+    fingerprint = build_configure_command(config, now_s=0, keep_changes=True).fingerprint
+    return LoadedConfig(config, fingerprint, config_mtime_s(config), load_configless_files(config))
 
 
-def command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
-    """The command that makes a cluster what the configuration says."""
-    settings = _settings(config)
-    nodes = tuple(node_of(each, index, now_s) for index, each in enumerate(config.nodes))
+def build_configure_command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
+    """Build the command that applies a configuration to the cluster."""
+    settings = _build_settings(config)
+    nodes = tuple(node_from_config(entry, index, now_s) for index, entry in enumerate(config.nodes))
     if settings.power is not None:
         nodes = tuple(
-            node.with_(flags=NodeFlag.CLOUD) if each.state.upper() == "CLOUD" else node
-            for node, each in zip(nodes, config.nodes, strict=True)
+            node.with_(flags=NodeFlag.CLOUD) if entry.state.upper() == "CLOUD" else node
+            for node, entry in zip(nodes, config.nodes, strict=True)
         )
-    partitions = tuple(_partition(each, config) for each in config.partitions)
-    built = Configure(
+    partitions = tuple(_partition_from_config(entry, config) for entry in config.partitions)
+    unstamped = Configure(
         now_s=now_s,
         settings=settings,
         nodes=nodes,
         partitions=partitions,
         keep_changes=keep_changes,
-        accounting=accounting_of(config),
-        scheduling=scheduling_of(config),
+        accounting=build_accounting_settings(config),
+        scheduling=build_scheduling_settings(config),
     )
-    return built.with_(fingerprint=str(fingerprint_of(built, config)))
+    return unstamped.with_(fingerprint=str(compute_fingerprint(unstamped, config)))
 
 
-def command_while_running(reading: Reading, running: Config, *, now_s: int, keep_changes: bool) -> Configure:
-    """The same for a controller that goes by `running`: what takes a restart stays, since its processes do. The
-    fingerprint is that of the files, and so is the cluster's name, another one of which the core refuses."""
-    config = msgspec.structs.replace(in_force(running, reading.config), cluster_name=reading.config.cluster_name)
-    return command(config, now_s=now_s, keep_changes=keep_changes).with_(fingerprint=reading.fingerprint)
+def build_reconfigure_command(loaded: LoadedConfig, running: Config, *, now_s: int, keep_changes: bool) -> Configure:
+    """Build the command that applies reloaded files to a controller that currently uses `running`.
+
+    Settings that need a restart keep their running values, because the processes still use them. The fingerprint and
+    the cluster name come from the files; the core rejects a changed name.
+    """
+    config = msgspec.structs.replace(effective_config(running, loaded.config), cluster_name=loaded.config.cluster_name)
+    return build_configure_command(config, now_s=now_s, keep_changes=keep_changes).with_(fingerprint=loaded.fingerprint)
 
 
-def _settings(config: Config) -> Settings:
+def _build_settings(config: Config) -> Settings:
     return Settings(
         cluster_name=config.cluster_name,
         slurm_user_id=slurm_user_id(config),
@@ -124,37 +137,37 @@ def _settings(config: Config) -> Settings:
         prolog_limit_s=config.prolog_limit_s,
         epilog_limit_s=config.epilog_limit_s,
         mail_program=config.mail_prog or DEFAULT_MAIL_PROGRAM,
-        resume_timeout_s=config.resume_timeout or _LONGEST_S,
+        resume_timeout_s=config.resume_timeout or _MAX_RESUME_TIMEOUT_S,
         reboot_program=config.reboot_program if config.reboot_from_controller else None,
         user_triggers=config.allow_user_triggers,
         cpus_per_gpu=config.def_cpu_per_gpu,
         memory_per_gpu_mib=config.def_mem_per_gpu,
-        selection=tuple(word for word in SELECTION if word in config.select_type_parameters.lower()),
-        jobs_may_spare_cores=config.allow_spec_resources_usage,
+        selection=tuple(option for option in SELECT_TYPE_PARAMETERS if option in config.select_type_parameters.lower()),
+        allows_spec_resources=config.allow_spec_resources_usage,
         keeps_partitions=config.keep_part_info,
         keeps_partition_states=config.keep_part_state,
-        power=power_saving_of(config),
-        buffers=terms_of(config),
-        mcs=mcs_of(config),
+        power=build_power_saving(config),
+        buffers=burst_buffer_settings(config),
+        mcs=build_mcs_settings(config),
     )
 
 
-_LONGEST_S = 0xFFFF
-"""What ResumeTimeout=INFINITE comes to."""
+_MAX_RESUME_TIMEOUT_S = 0xFFFF
+"""The value of ResumeTimeout=INFINITE."""
 DEFAULT_MAIL_PROGRAM = "/bin/mail"
-"""/usr/bin/mail where this one is not; who runs it looks."""
+"""The code that runs this program falls back to /usr/bin/mail if it does not exist."""
 
 
 def slurm_user_id(config: Config) -> int:
-    """SlurmUser; where that is root, or nobody here, the user that runs this process and its node daemons."""
+    """Return the uid of SlurmUser, or this process's effective uid if SlurmUser is root or unknown."""
     return users.uid_of(config.slurm_user) or os.geteuid()
 
 
-def node_of(node: NodeConfig, index: int, now_s: int) -> Node:
-    """A node as the core has it before it registers."""
-    state, flags = _node_state(node.state)
+def node_from_config(node: NodeConfig, index: int, now_s: int) -> Node:
+    """Build the core's record of a configured node that has not registered yet."""
+    state, flags = _parse_node_state(node.state)
     reason = node.reason if flags or node.state.upper() in ("DOWN", "FUTURE", "CLOUD") else None
-    new = Node(
+    record = Node(
         name=node.name,
         index=index,
         hostname=node.hostname or node.name,
@@ -169,7 +182,7 @@ def node_of(node: NodeConfig, index: int, now_s: int) -> Node:
         real_memory_mib=node.real_memory_mib,
         tmp_disk_mib=node.tmp_disk_mib,
         weight=node.weight,
-        cpu_bind=_binding(node.cpu_bind),
+        cpu_bind=_parse_cpu_bind(node.cpu_bind),
         features=node.features,
         gres=node.gres,
         state=state,
@@ -177,23 +190,23 @@ def node_of(node: NodeConfig, index: int, now_s: int) -> Node:
         reason=reason,
         system_memory_mib=node.mem_spec_limit_mib,
     )
-    return with_system_cores(new, node.core_spec_count, node.cpu_spec_list)
+    return with_system_cores(record, node.core_spec_count, node.cpu_spec_list)
 
 
 def with_system_cores(node: Node, count: int | None, cpu_list: str | None) -> Node:
-    """With the cores that CoreSpecCount keeps from jobs, else CpuSpecList."""
+    """Return the node with its specialized cores set from CoreSpecCount, or else from CpuSpecList."""
     if count:
-        return node.with_(system_cores=last_cores(node, count))
-    listed = bits_of(parse_tasks(cpu_list or "", node.cpus) or 0)
-    return node.with_(system_cores=sum({1 << cpu // node.cpus_per_core for cpu in listed}))
+        return node.with_(system_cores=specialized_core_mask(node, count))
+    cpu_ids = bit_indexes(parse_tasks(cpu_list or "", node.cpus) or 0)
+    return node.with_(system_cores=sum({1 << cpu // node.cpus_per_core for cpu in cpu_ids}))
 
 
-def _binding(text: str | None) -> int:
-    return bits_of_binding(text) & ~int(CpuBind.OFF)
+def _parse_cpu_bind(text: str | None) -> int:
+    return parse_cpu_bind(text) & ~int(CpuBind.OFF)
 
 
-def _node_state(text: str) -> tuple[NodeState, NodeFlag]:
-    """The state of a node before it registers (slurm.conf(5), State of a node); any other word counts as UNKNOWN."""
+def _parse_node_state(text: str) -> tuple[NodeState, NodeFlag]:
+    """Convert a node's State= in slurm.conf to its initial state and flags. The default is UNKNOWN."""
     match text.upper():
         case "DOWN":
             return NodeState.DOWN, NodeFlag.NONE
@@ -206,9 +219,9 @@ def _node_state(text: str) -> tuple[NodeState, NodeFlag]:
     return NodeState.UNKNOWN, NodeFlag.NONE
 
 
-def _partition(partition: PartitionConfig, config: Config) -> Partition:
-    word = partition.over_subscribe.partition(":")[0].upper()
-    same: dict[str, Any] = {
+def _partition_from_config(partition: PartitionConfig, config: Config) -> Partition:
+    over_subscribe = partition.over_subscribe.partition(":")[0].upper()
+    copied_fields: dict[str, Any] = {
         name: getattr(partition, name)
         for name in (
             "name", "min_nodes", "priority_tier", "priority_job_factor", "exclusive_user", "hidden", "root_only",
@@ -218,31 +231,31 @@ def _partition(partition: PartitionConfig, config: Config) -> Partition:
     }  # fmt: skip
     return Partition(
         nodes="ALL" if partition.all_nodes else fold(partition.nodes),
-        node_sets=tuple(name for name, each in config.node_sets.items() if partition.name in each.partitions),
+        node_sets=tuple(name for name, node_set in config.node_sets.items() if partition.name in node_set.partitions),
         state=PartitionState[partition.state.upper()],
         is_default=partition.default,
-        max_time_min=_unlimited(partition.max_time),
+        max_time_min=_none_to_unlimited(partition.max_time),
         default_time_min=partition.default_time,
-        max_nodes=_unlimited(partition.max_nodes),
+        max_nodes=_none_to_unlimited(partition.max_nodes),
         default_memory_per_cpu_mib=partition.def_mem_per_cpu,
         default_memory_per_node_mib=partition.def_mem_per_node,
         max_memory_per_cpu_mib=partition.max_mem_per_cpu,
         max_memory_per_node_mib=partition.max_mem_per_node,
-        max_cpus_per_node=_unlimited(partition.max_cpus_per_node),
-        max_cpus_per_socket=_unlimited(partition.max_cpus_per_socket),
-        over_subscribe=word,
+        max_cpus_per_node=_none_to_unlimited(partition.max_cpus_per_node),
+        max_cpus_per_socket=_none_to_unlimited(partition.max_cpus_per_socket),
+        over_subscribe=over_subscribe,
         max_share=partition.max_share & 0x7FFF,
         requires_reservation=partition.req_resv,
         least_loaded=partition.lln,
-        cpu_bind=_binding(partition.cpu_bind),
+        cpu_bind=_parse_cpu_bind(partition.cpu_bind),
         grace_time_s=partition.grace_time,
         over_time_limit_min=partition.over_time_limit,
-        allow_accounts=_joined(partition.allow_accounts),
-        deny_accounts=_joined(partition.deny_accounts),
-        allow_groups=_joined(partition.allow_groups),
-        allow_qos=_joined(partition.allow_qos),
-        deny_qos=_joined(partition.deny_qos),
-        allow_alloc_nodes=_joined(partition.alloc_nodes),
+        allow_accounts=_join_commas(partition.allow_accounts),
+        deny_accounts=_join_commas(partition.deny_accounts),
+        allow_groups=_join_commas(partition.allow_groups),
+        allow_qos=_join_commas(partition.allow_qos),
+        deny_qos=_join_commas(partition.deny_qos),
+        allow_alloc_nodes=_join_commas(partition.alloc_nodes),
         billing_weights=partition.tres_billing_weights,
         cpus_per_gpu=partition.def_cpu_per_gpu or 0,
         memory_per_gpu_mib=partition.def_mem_per_gpu or 0,
@@ -250,13 +263,13 @@ def _partition(partition: PartitionConfig, config: Config) -> Partition:
         suspend_timeout_s=partition.suspend_timeout,
         resume_timeout_s=partition.resume_timeout,
         powers_down_on_idle=partition.power_down_on_idle,
-        **same,
+        **copied_fields,
     )
 
 
-def _unlimited(value: int | None) -> int:
+def _none_to_unlimited(value: int | None) -> int:
     return UNLIMITED if value is None else value
 
 
-def _joined(names: tuple[str, ...] | None) -> str | None:
+def _join_commas(names: tuple[str, ...] | None) -> str | None:
     return ",".join(names) if names else None

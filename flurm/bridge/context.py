@@ -1,4 +1,4 @@
-"""What a request may look at: the cluster of that moment, who asks, in which release, and the services around it."""
+"""The context of an RPC: a cluster snapshot, the caller, its protocol version and controller services."""
 
 from __future__ import annotations
 
@@ -6,55 +6,57 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from flurm.bridge import users
-from flurm.bridge.federation.contacts import Contact
-from flurm.bridge.readable import readable
-from flurm.bridge.sackds import Sackds
+from flurm.bridge.federation.contacts import SiblingStatus
+from flurm.bridge.readable import sanitize_text
+from flurm.bridge.sackds import SackdTable
 from flurm.bridge.shown import nodes as show_nodes
 from flurm.bridge.shown import stats as show_stats
-from flurm.bridge.shown.kept import KeptForms
-from flurm.bridge.shown.steps import Names
+from flurm.bridge.shown.kept import ResponseCache
+from flurm.bridge.shown.steps import NameResolver
 from flurm.config.configless import ConfigFiles
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
-from flurm.sched.verdict import Verdict
-from protocol.auth import Authority
+from flurm.sched.verdict import PendingReason
+from protocol.auth import Authenticator
 from protocol.auth.identity import TokenIdentity
 
 
-class HostNames:
-    """Names of users and groups as this machine knows them."""
+class LocalNameResolver:
+    """A resolver of user and group names that uses this host's name service."""
 
     def user(self, uid: int) -> str | None:
-        """The login name of a uid."""
+        """Return the login name for a uid, or None if it is unknown."""
         return users.user_name(uid)
 
     def group(self, gid: int) -> str | None:
-        """The name of a gid."""
+        """Return the group name for a gid, or None if it is unknown."""
         return users.group_name(gid)
 
 
-_HOST_NAMES = HostNames()
+_LOCAL_NAMES = LocalNameResolver()
 
 
-def _no_load(name: str) -> show_nodes.Load | None:
+def _no_load(name: str) -> show_nodes.NodeLoad | None:
     return None
 
 
-def _no_reports() -> int:
+def _no_queued_events() -> int:
     return 0
 
 
 def _no_blob(digest: str) -> bytes:
+    """Raise KeyError. This is the default blob reader of a context without storage."""
     raise KeyError(digest)
 
 
 def _no_store(contents: list[bytes]) -> tuple[list[str], dict[str, bytes]]:
+    """Raise KeyError. This is the default blob writer of a context without storage."""
     raise KeyError("no storage is configured for job scripts and environments")
 
 
 @dataclass(slots=True)
 class Context:
-    """Everything that answering a request may look at."""
+    """The state and services available to the handler of one RPC."""
 
     cluster: Cluster
     version: int
@@ -62,41 +64,45 @@ class Context:
     gid: int
     now_s: int
     config: Config = field(default_factory=Config)
-    names: Names = _HOST_NAMES
-    loads: show_nodes.Loads = _no_load
+    names: NameResolver = _LOCAL_NAMES
+    loads: show_nodes.LoadLookup = _no_load
     read_blob: Callable[[str], bytes] = _no_blob
-    introduce_blobs: Callable[[list[bytes]], tuple[list[str], dict[str, bytes]]] = _no_store
-    """Digests of these contents, and those contents by digest that are not stored yet."""
+    prepare_blobs: Callable[[list[bytes]], tuple[list[str], dict[str, bytes]]] = _no_store
+    """Returns the digests of the given contents and, by digest, the contents that are not stored yet."""
     peer: tuple[str, int] = ("", 0)
-    """Where the client is: an address, or the name of a controller's host (`flurm.config.addresses.known_to_all`)."""
+    """The client's address, or the name of a controller's host (see `routable_client_host`)."""
     submit_host: str | None = None
-    """Where a sibling says that a job was submitted; else `peer` tells."""
-    contacts: Mapping[int, Contact] = field(default_factory=dict)
-    """How this controller stands with each sibling."""
+    """The submit host reported by a federation sibling. If None, it is derived from `peer`."""
+    sibling_status: Mapping[int, SiblingStatus] = field(default_factory=dict)
+    """The state of this controller's connection to each federation sibling."""
     counters: show_stats.Counters = field(default_factory=show_stats.Counters)
-    kept: KeptForms = field(default_factory=KeptForms)
-    verdicts: Mapping[int, Verdict] = field(default_factory=dict)
-    """Of the last scheduling pass."""
+    response_cache: ResponseCache = field(default_factory=ResponseCache)
+    pending_reasons: Mapping[int, PendingReason] = field(default_factory=dict)
+    """The pending reasons found by the last scheduling cycle, by job ID."""
     started_s: int = 0
-    """When this controller took charge."""
+    """The time at which this controller became the active leader."""
     controller_index: int = 0
-    sackds: Sackds = field(default_factory=Sackds)
+    sackds: SackdTable = field(default_factory=SackdTable)
     config_files: ConfigFiles | None = None
-    """What is served to those without a slurm.conf; None where the site does not want that."""
-    authority: Authority | None = None
-    """Who makes tokens of users."""
-    told: TokenIdentity | None = None
-    """Who asks, by his own machine, where the site goes by that (AuthInfo=use_client_ids)."""
-    reports_waiting: Callable[[], int] = _no_reports
-    """How many the accounting daemon or database has not taken yet."""
+    """The files served to hosts without a slurm.conf, or None if configless mode is disabled."""
+    authority: Authenticator | None = None
+    """The issuer of user tokens."""
+    client_identity: TokenIdentity | None = None
+    """The caller's identity as reported by its own host. Set only with AuthInfo=use_client_ids."""
+    accounting_queue_size: Callable[[], int] = _no_queued_events
+    """Returns the number of events that the accounting daemon or database has not accepted yet."""
     token: str | None = field(default=None, repr=False)
     """The auth/jwt token that authenticated the request, if any."""
 
-    def told_of(self, uid: int) -> TokenIdentity | None:
-        """What the request says of a user: of nobody but who asks."""
-        return self.told if uid == self.uid and self.told is not None and self.told.name else None
+    def client_identity_for(self, uid: int) -> TokenIdentity | None:
+        """Return the client-supplied identity if there is one and `uid` is the caller's, otherwise None."""
+        return (
+            self.client_identity
+            if uid == self.uid and self.client_identity is not None and self.client_identity.name
+            else None
+        )
 
     def user_name(self, uid: int) -> str | None:
-        """The login name of whom a request is for."""
-        told = self.told_of(uid)
-        return readable(told.name) if told and told.name else users.user_name(uid)
+        """Return the login name for a uid, preferring the client-supplied identity to a local lookup."""
+        identity = self.client_identity_for(uid)
+        return sanitize_text(identity.name) if identity and identity.name else users.user_name(uid)

@@ -1,7 +1,7 @@
-"""The configuration fingerprint, which tells whether the files were edited since the cluster was last configured.
+"""The configuration fingerprint, which detects edits to the files since the cluster was last configured.
 
-A fingerprint is stored as words joined by slashes. Releases 13b9d49 and 95a7e4d2 wrote three words: the generation, the
-shared digest and the release. Every release finds the generation in the first word and the release in the last.
+A fingerprint is stored as fields joined by slashes. Releases 13b9d49 and 95a7e4d2 wrote three fields: the generation,
+the shared digest and the release. In every release the generation comes first and the release last.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from flurm.core.commands import Configure
 from flurm.core.records import encoding
 from flurm.core.records.cluster import Settings
 from flurm.core.records.nodes import Node, Partition
-from flurm.core.records.power import Kept
+from flurm.core.records.power import SuspendExclusions
 
 
 class Fingerprint(NamedTuple):
-    """The words of a fingerprint. Only `generation` and `portable` are computed alike by all releases."""
+    """A parsed fingerprint. Only `generation` and `portable` are computed identically by all releases."""
 
     generation: str
-    """The state machine discards run-time changes when this word changes. It starts as a copy of `portable`."""
+    """The state machine discards run-time changes when this field changes. It starts as a copy of `portable`."""
     portable: str
     """See `portable_digest`."""
     definitions: str = ""
@@ -39,9 +39,9 @@ class Fingerprint(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Fingerprint:
-        """Split a stored fingerprint of any release into its words."""
-        words = text.split("/")
-        return cls(*words) if len(words) == len(cls._fields) else cls(words[0], words[0], release=words[-1])
+        """Parse a fingerprint stored by any release."""
+        fields = text.split("/")
+        return cls(*fields) if len(fields) == len(cls._fields) else cls(fields[0], fields[0], release=fields[-1])
 
     def __str__(self) -> str:
         return "/".join(self)
@@ -52,12 +52,14 @@ class Fingerprint(NamedTuple):
         return "+" not in self.release
 
 
-def fingerprint_of(command: Configure, config: Config) -> Fingerprint:
+def compute_fingerprint(command: Configure, config: Config) -> Fingerprint:
     """Compute the fingerprint of a configuration and the command that was built from it."""
     settings = command.settings
     portable = portable_digest(settings, config)
-    definitions = _digest((command.nodes, command.partitions, settings.power.kept if settings.power else Kept()))
-    return Fingerprint(portable, portable, definitions, _digest(settings), shared_digest(config), _release())
+    definitions = _digest(
+        (command.nodes, command.partitions, settings.power.exclusions if settings.power else SuspendExclusions())
+    )
+    return Fingerprint(portable, portable, definitions, _digest(settings), shared_digest(config), _release_id())
 
 
 def portable_digest(settings: Settings, config: Config) -> str:
@@ -65,28 +67,31 @@ def portable_digest(settings: Settings, config: Config) -> str:
 
     The result must never change: a leader of that release discards run-time changes if it computes another value.
     """
-    known = as_encoded_by_version_2((settings, config.nodes, config.partitions))
-    return hashlib.sha256(msgspec.json.encode(known)).hexdigest()
+    v2_fields = as_encoded_by_version_2((settings, config.nodes, config.partitions))
+    return hashlib.sha256(msgspec.json.encode(v2_fields)).hexdigest()
 
 
-def is_same(fingerprint: str, other: str) -> bool | None:
+def is_same_config(fingerprint: str, other: str) -> bool | None:
     """Return whether two fingerprints describe the same configuration, or None if their releases differ."""
-    one, two = fingerprint.split("/"), other.split("/")
-    return one[2:] == two[2:] if one[-1] == two[-1] else None
+    fields, other_fields = fingerprint.split("/"), other.split("/")
+    return fields[2:] == other_fields[2:] if fields[-1] == other_fields[-1] else None
 
 
 def _digest(value: object) -> str:
-    return hashlib.sha256(encoding.encoder().encode(_values(value))).hexdigest()[:32]
+    return hashlib.sha256(encoding.make_encoder().encode(_to_nested_lists(value))).hexdigest()[:32]
 
 
-def _values(value: object) -> object:
-    """Spell out every field. The encoder omits a default only if the field holds the very same object."""
+def _to_nested_lists(value: object) -> object:
+    """Convert records to nested lists that include every field.
+
+    The encoder alone is not deterministic: it omits a default only if the field holds the very same object.
+    """
     if isinstance(value, msgspec.Struct):
         value = msgspec.structs.astuple(value)
-    return [_values(each) for each in value] if isinstance(value, tuple) else value
+    return [_to_nested_lists(item) for item in value] if isinstance(value, tuple) else value
 
 
-def _release() -> str:
+def _release_id() -> str:
     """Identify the release. Code that knows other fields counts as another release, whatever its version number."""
     records = (Settings, Node, Partition, Config, NodeConfig, PartitionConfig)
     names = " ".join(name for record in records for name in record.__struct_fields__)

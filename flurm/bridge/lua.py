@@ -1,4 +1,4 @@
-"""The table `slurm` that all of a site's Lua scripts have: constants, the log, and times."""
+"""The `slurm` table available to all site Lua scripts: constants, logging and time parsing."""
 
 SLURM_TABLE = """
 local constants, write, tell = ...
@@ -28,4 +28,4 @@ function slurm.time_str2mins(text)
     return parts[1] or -2
 end
 """
-"""A chunk that is given the constants, who writes a text into the log at a level, and who tells one to the user."""
+"""A Lua chunk that takes the constants, a log function (level, text) and a function that sends the user a message."""

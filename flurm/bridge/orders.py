@@ -1,12 +1,15 @@
-"""Orders to a controller itself, not to its cluster: requests become them, and `flurm.orders` carries them out."""
+"""Administrative requests that act on the controller process instead of the cluster state.
+
+RPC handlers return them and `flurm.orders` executes them. Their class and field names appear in audit records.
+"""
 
 from __future__ import annotations
 
 import msgspec
 
 __all__ = [
+    "AdminRequest",
     "Notify",
-    "Order",
     "ReadAccounts",
     "Reconfigure",
     "SetDebugFlags",
@@ -18,50 +21,50 @@ __all__ = [
 
 
 class Reconfigure(msgspec.Struct, frozen=True):
-    """Read the configuration again."""
+    """A request to reload the configuration."""
 
 
 class Shutdown(msgspec.Struct, frozen=True):
-    """End; the node daemons too, where `nodes` is set."""
+    """A request to stop the controller, and also the node daemons if `nodes` is set."""
 
     user_id: int
     nodes: bool
 
 
 class SetLogLevel(msgspec.Struct, frozen=True):
-    """Log from `level` on, and show Slurm's `number` of it, until the configuration is read again."""
+    """A request to set the log level until the next reconfigure. `number` is the Slurm level to display."""
 
     level: str
     number: int
 
 
 class SetDebugFlags(msgspec.Struct, frozen=True):
-    """Show these flags as set or no longer set, until the configuration is read again; both are masks."""
+    """A request to add and remove displayed DebugFlags until the next reconfigure. Both fields are masks."""
 
     plus: int
     minus: int
 
 
 class Show(msgspec.Struct, frozen=True):
-    """Have `scontrol show config` say `text` for `key`, until the configuration is read again."""
+    """A request to override the value of `key` in `scontrol show config` until the next reconfigure."""
 
     key: str
     text: str
 
 
 class TakeOver(msgspec.Struct, frozen=True):
-    """Lead the cluster."""
+    """A request that this controller become the leader."""
 
 
 class Notify(msgspec.Struct, frozen=True):
-    """Pass a text on to a job that runs, or to whoever waits for its allocation."""
+    """A request to deliver a message to a running job, or to the client that waits for its allocation."""
 
     job_id: int
     text: str
 
 
 class ReadAccounts(msgspec.Struct, frozen=True):
-    """Ask the accounting daemon for its registry again."""
+    """A request to reload the registry from the accounting daemon."""
 
 
-Order = ReadAccounts | Reconfigure | Shutdown | SetLogLevel | SetDebugFlags | Show | TakeOver | Notify
+AdminRequest = ReadAccounts | Reconfigure | Shutdown | SetLogLevel | SetDebugFlags | Show | TakeOver | Notify

@@ -1,6 +1,7 @@
-"""What clients read of the cluster and its controller; of jobs and steps see `flurm.bridge.jobs.queries`.
+"""Handlers for read-only RPCs about the cluster and the controller.
 
-For each request there is a small function over an immutable cluster. Nothing here waits.
+Each handler is a non-blocking function of an immutable cluster snapshot. Job and step queries are in
+`flurm.bridge.jobs.queries`.
 """
 
 from __future__ import annotations
@@ -9,10 +10,10 @@ from collections.abc import Callable
 
 from flurm.bridge import config_files as files
 from flurm.bridge import rights
-from flurm.bridge.calls import Answer
+from flurm.bridge.calls import RpcResponse
 from flurm.bridge.context import Context
-from flurm.bridge.nodes.power_saving import config_in_force
-from flurm.bridge.replies import NO_CHANGE, is_unchanged, number
+from flurm.bridge.nodes.power_saving import effective_config
+from flurm.bridge.replies import NO_CHANGE, is_unchanged, rc_response
 from flurm.bridge.shown import config as show_config
 from flurm.bridge.shown import licenses as show_licenses
 from flurm.bridge.shown import nodes as show_nodes
@@ -31,8 +32,8 @@ __all__ = [
     "burst_buffer_status",
     "config_files",
     "control_status",
+    "expand_hostlist",
     "front_end_info",
-    "hostlist",
     "license_info",
     "node_info",
     "node_info_single",
@@ -44,66 +45,69 @@ __all__ = [
 ]
 
 
-def node_info(request: wire.NodeInfoRequest, context: Context) -> Answer:
-    """REQUEST_NODE_INFO: sinfo, scontrol show nodes."""
-    changed_s = context.kept.node_news.changed_s(context.cluster, context.now_s)
+def node_info(request: wire.NodeInfoRequest, context: Context) -> RpcResponse:
+    """Handle REQUEST_NODE_INFO (`sinfo`, `scontrol show nodes`)."""
+    changed_s = context.response_cache.node_changes.changed_s(context.cluster, context.now_s)
     if is_unchanged(request.last_update, changed_s, context.now_s):
         return NO_CHANGE
-    hidden = rights.unlisted_nodes(context, request.show_flags)
-    shown = show_nodes.nodes_response(
+    hidden = rights.nodes_hidden_from_caller(context, request.show_flags)
+    response = show_nodes.nodes_response(
         context.cluster, context.version, request.show_flags, context.now_s, context.loads, hidden
     )
-    return MessageType.RESPONSE_NODE_INFO, shown
+    return MessageType.RESPONSE_NODE_INFO, response
 
 
-def node_info_single(request: wire.NodeInfoSingleRequest, context: Context) -> Answer:
-    """REQUEST_NODE_INFO_SINGLE: scontrol show node NAME."""
-    hidden = rights.unlisted_nodes(context, request.show_flags)
-    shown = show_nodes.one_node_response(
+def node_info_single(request: wire.NodeInfoSingleRequest, context: Context) -> RpcResponse:
+    """Handle REQUEST_NODE_INFO_SINGLE (`scontrol show node NAME`)."""
+    hidden = rights.nodes_hidden_from_caller(context, request.show_flags)
+    response = show_nodes.one_node_response(
         context.cluster, request.node_name, context.version, context.now_s, context.loads, request.show_flags, hidden
     )
-    return MessageType.RESPONSE_NODE_INFO, shown
+    return MessageType.RESPONSE_NODE_INFO, response
 
 
-def partition_info(request: wire.PartitionInfoRequest, context: Context) -> Answer:
-    """REQUEST_PARTITION_INFO: sinfo, scontrol show partitions."""
-    changed_s = context.kept.partition_news.changed_s(context.cluster, context.now_s)
+def partition_info(request: wire.PartitionInfoRequest, context: Context) -> RpcResponse:
+    """Handle REQUEST_PARTITION_INFO (`sinfo`, `scontrol show partitions`)."""
+    changed_s = context.response_cache.partition_changes.changed_s(context.cluster, context.now_s)
     if is_unchanged(request.last_update, changed_s, context.now_s):
         return NO_CHANGE
     order = (partition.name for partition in context.config.partitions)
-    shown = show_partitions.partitions_response(
+    response = show_partitions.partitions_response(
         context.cluster,
         order,
-        rights.shown(context, request.show_flags),
+        rights.effective_show_flags(context, request.show_flags),
         context.now_s,
-        closed=rights.closed_partitions(context),
+        denied=rights.partitions_denied_to_caller(context),
         version=context.version,
     )
-    return MessageType.RESPONSE_PARTITION_INFO, shown
+    return MessageType.RESPONSE_PARTITION_INFO, response
 
 
-def build_info(request: wire.LastUpdate, context: Context) -> Answer:
-    """REQUEST_BUILD_INFO: scontrol show config."""
+def build_info(request: wire.LastUpdate, context: Context) -> RpcResponse:
+    """Handle REQUEST_BUILD_INFO (`scontrol show config`)."""
     if is_unchanged(request.last_update, context.started_s, context.now_s):
         return NO_CHANGE
-    shown = show_config.build_info(
-        config_in_force(context),
+    response = show_config.build_info(
+        effective_config(context),
         context.version,
         context.now_s,
         started_s=context.started_s,
         next_job_id=context.cluster.next_job_id,
     )
-    return MessageType.RESPONSE_BUILD_INFO, shown
+    return MessageType.RESPONSE_BUILD_INFO, response
 
 
-def stats_info(request: wire.StatsRequest, context: Context) -> Answer:
-    """The counters; only operators may set them back, and then the answer has none (sdiag --reset)."""
+def stats_info(request: wire.StatsRequest, context: Context) -> RpcResponse:
+    """Handle REQUEST_STATS_INFO (`sdiag`): return the counters, or reset them.
+
+    Only operators may reset them. The response to a reset is empty.
+    """
     if request.command_id != _STATS_RESET:
         return MessageType.RESPONSE_STATS_INFO, show_stats.stats_response(
-            context.counters, context.cluster, context.now_s, context.reports_waiting()
+            context.counters, context.cluster, context.now_s, context.accounting_queue_size()
         )
     if not is_operator(context.cluster, context.uid):
-        return number(Errno.ESLURM_ACCESS_DENIED)
+        return rc_response(Errno.ESLURM_ACCESS_DENIED)
     context.counters.reset(context.now_s)
     return MessageType.RESPONSE_STATS_INFO, wire.StatsResponse()
 
@@ -111,51 +115,64 @@ def stats_info(request: wire.StatsRequest, context: Context) -> Answer:
 _STATS_RESET = 0
 
 
-def control_status(request: None, context: Context) -> Answer:
-    """REQUEST_CONTROL_STATUS: which controller this is."""
+def control_status(request: None, context: Context) -> RpcResponse:
+    """Handle REQUEST_CONTROL_STATUS: return this controller's index and the time it became the leader."""
     return MessageType.RESPONSE_CONTROL_STATUS, wire.ControlStatus(context.controller_index, context.started_s)
 
 
-def ping(request: None, context: Context) -> Answer:
-    """REQUEST_PING: scontrol ping."""
-    return number(Errno.SLURM_SUCCESS)
+def ping(request: None, context: Context) -> RpcResponse:
+    """Handle REQUEST_PING (`scontrol ping`)."""
+    return rc_response(Errno.SLURM_SUCCESS)
 
 
-def config_files(request: wire.ConfigRequest, context: Context) -> Answer:
-    """The files, for anybody but those of node daemons; who only says that he is a sackd is not told of new ones."""
+def config_files(request: wire.ConfigRequest, context: Context) -> RpcResponse:
+    """Handle REQUEST_CONFIG: return the configuration files in configless mode.
+
+    Only root and SlurmUser may fetch the node daemon's files or register as a sackd for change notifications.
+    """
     if context.config_files is None:
-        return number(Errno.ESLURM_CONFIGLESS_DISABLED)
+        return rc_response(Errno.ESLURM_CONFIGLESS_DISABLED)
     if request.flags & ConfigRequestFlag.SLURMD and not rights.is_daemon(context):
-        return number(Errno.ESLURM_USER_ID_MISSING)
+        return rc_response(Errno.ESLURM_USER_ID_MISSING)
     if request.flags & ConfigRequestFlag.SACKD and rights.is_daemon(context) and context.peer[0]:
-        context.sackds.note(context.peer[0], request, context.version, context.config.slurmd_port, context.uid)
-    return MessageType.RESPONSE_CONFIG, files.response(context.config_files, context.version, request.flags)
+        context.sackds.register(context.peer[0], request, context.version, context.config.slurmd_port, context.uid)
+    return MessageType.RESPONSE_CONFIG, files.build_config_response(
+        context.config_files, context.version, request.flags
+    )
 
 
-def license_info(request: wire.LicenseInfoRequest, context: Context) -> Answer:
-    """REQUEST_LICENSE_INFO: scontrol show licenses."""
-    return MessageType.RESPONSE_LICENSE_INFO, show_licenses.response(context.cluster, context.now_s)
+def license_info(request: wire.LicenseInfoRequest, context: Context) -> RpcResponse:
+    """Handle REQUEST_LICENSE_INFO (`scontrol show licenses`)."""
+    return MessageType.RESPONSE_LICENSE_INFO, show_licenses.licenses_response(context.cluster, context.now_s)
 
 
-def topology_info(request: wire.TopologyInfoRequest, context: Context) -> Answer:
-    """REQUEST_TOPO_INFO: scontrol show topology."""
-    return MessageType.RESPONSE_TOPO_INFO, show_topology.response(context.cluster, context.config.topology_plugin)
+def topology_info(request: wire.TopologyInfoRequest, context: Context) -> RpcResponse:
+    """Handle REQUEST_TOPO_INFO (`scontrol show topology`)."""
+    return MessageType.RESPONSE_TOPO_INFO, show_topology.topology_response(
+        context.cluster, context.config.topology_plugin
+    )
 
 
-def hostlist(request: wire.HostlistExpansionRequest, context: Context) -> Answer:
-    """REQUEST_HOSTLIST_EXPANSION: the names that a hostlist stands for."""
+def expand_hostlist(request: wire.HostlistExpansionRequest, context: Context) -> RpcResponse:
+    """Handle REQUEST_HOSTLIST_EXPANSION: expand a hostlist expression to host names."""
     try:
         names = expand_untrusted(request.data)
     except HostlistError:
-        return number(Errno.ESLURM_INVALID_NODE_NAME)
+        return rc_response(Errno.ESLURM_INVALID_NODE_NAME)
     return MessageType.RESPONSE_HOSTLIST_EXPANSION, wire.HostlistExpansionResponse(",".join(names))
 
 
-def _empty(msg_type: MessageType, make: Callable[[int], Record]) -> Callable[[object, Context], Answer]:
-    """A query about something that this cluster has none of; `make` builds the answer of a moment."""
-    return lambda request, context: (msg_type, make(context.now_s))
+def _make_empty_handler(
+    msg_type: MessageType, build_response: Callable[[int], Record]
+) -> Callable[[object, Context], RpcResponse]:
+    """Return a handler that always sends an empty response, which it builds from the current time."""
+    return lambda request, context: (msg_type, build_response(context.now_s))
 
 
-front_end_info = _empty(MessageType.RESPONSE_FRONT_END_INFO, lambda now_s: wire.FrontEndInfoResponse(0, now_s, []))
-topology_config = _empty(MessageType.RESPONSE_TOPO_CONFIG, lambda now_s: wire.TopoConfig())
-burst_buffer_status = _empty(MessageType.RESPONSE_BURST_BUFFER_STATUS, lambda now_s: wire.BurstBufferStatusResponse())
+front_end_info = _make_empty_handler(
+    MessageType.RESPONSE_FRONT_END_INFO, lambda now_s: wire.FrontEndInfoResponse(0, now_s, [])
+)
+topology_config = _make_empty_handler(MessageType.RESPONSE_TOPO_CONFIG, lambda now_s: wire.TopoConfig())
+burst_buffer_status = _make_empty_handler(
+    MessageType.RESPONSE_BURST_BUFFER_STATUS, lambda now_s: wire.BurstBufferStatusResponse()
+)

@@ -1,11 +1,11 @@
-"""Texts of requests as everything behind the wire may rely on them: Unicode that ends where C ends it.
+"""Sanitizing of request strings to valid Unicode without NUL bytes.
 
-The log, other controllers and every client hold Unicode only, and programs, paths and names of users know no zero byte.
-A program in C reads no further than to the first one; so nothing else may either, or a hook would judge another name
-than the one that counts.
+The log, other controllers and clients handle only Unicode, and programs, paths and user names cannot contain NUL.
+Strings are truncated at the first NUL, as in C; otherwise a hook could check a different name from the one that takes
+effect.
 
-A job's paths, arguments and name have to come back byte for byte, UTF-8 or not: a character of Unicode's last private
-plane stands in for each stray byte, until `as_given` takes it back.
+A job's paths, arguments and name must round-trip exactly even if they are not UTF-8. Each invalid byte is therefore
+escaped as a character of Unicode's last private-use plane, and `restore_text` reverses this.
 """
 
 from __future__ import annotations
@@ -19,63 +19,65 @@ from typing import Any, TypeVar
 from protocol.native import core
 from protocol.schema import Record
 
-__all__ = ["as_given", "change_texts", "give_back", "make_readable", "readable"]
+__all__ = ["restore_record", "restore_text", "sanitize_record", "sanitize_text", "transform_strings"]
 
 _Text = TypeVar("_Text", str, str | None)
 
-_KEPT_AS_BYTES = frozenset({"script", "environment"})
-"""What these hold is the user's own and goes to his job byte for byte."""
-_STAND_INS = {0xDC00 + byte: 0x10FE00 + byte for byte in range(0x80, 0x100)}
-_STRAY_BYTES = {stand_in: byte for byte, stand_in in _STAND_INS.items()}
+_VERBATIM_FIELDS = frozenset({"script", "environment"})
+"""These fields hold user data that reaches the job byte for byte."""
+_ESCAPE_TABLE = {0xDC00 + byte: 0x10FE00 + byte for byte in range(0x80, 0x100)}
+_UNESCAPE_TABLE = {stand_in: byte for byte, stand_in in _ESCAPE_TABLE.items()}
 
 
-def make_readable(record: Record) -> None:
-    """Replace what is no such text in a request."""
+def sanitize_record(record: Record) -> None:
+    """Apply `sanitize_text` to the strings of a request, in place."""
     if core is None or not core.is_plain(record, Record):
-        change_texts(record, readable)
+        transform_strings(record, sanitize_text)
 
 
-def readable(text: str) -> str:
-    """A text as the state may hold it."""
+def sanitize_text(text: str) -> str:
+    """Truncate a string at its first NUL and escape invalid bytes, so that it can be stored."""
     if "\0" in text:
         text = text[: text.index("\0")]
-    return text if text.isascii() else text.translate(_STAND_INS)
+    return text if text.isascii() else text.translate(_ESCAPE_TABLE)
 
 
-def as_given(text: _Text) -> _Text:
-    """A text with the bytes that it came with."""
-    return text if text is None or text.isascii() else text.translate(_STRAY_BYTES)
+def restore_text(text: _Text) -> _Text:
+    """Restore the non-UTF-8 bytes that `sanitize_text` escaped."""
+    return text if text is None or text.isascii() else text.translate(_UNESCAPE_TABLE)
 
 
-def give_back(record: Record) -> None:
-    """Have all texts of a record as they came, for whoever opens or runs what they name."""
-    change_texts(record, as_given)
+def restore_record(record: Record) -> None:
+    """Restore the escaped bytes in a record's strings, in place, for use as paths or arguments."""
+    transform_strings(record, restore_text)
 
 
-def change_texts(record: Record, change: Callable[[str], str]) -> None:
-    """Put other texts in the place of a record's, also in its lists and in the records in it."""
-    names = _no_numbers(type(record))
+def transform_strings(record: Record, transform: Callable[[str], str]) -> None:
+    """Apply `transform` in place to a record's strings, including those in lists and nested records."""
+    names = _non_integer_fields(type(record))
     for name in compress(names, map(getattr, repeat(record), names)):
         value = getattr(record, name)
-        found = change(value) if type(value) is str else _changed(value, change)
-        if found is not value:
-            setattr(record, name, found)
+        new_value = transform(value) if type(value) is str else _transform_value(value, transform)
+        if new_value is not value:
+            setattr(record, name, new_value)
 
 
-def _changed(value: Any, change: Callable[[str], str]) -> Any:
+def _transform_value(value: Any, transform: Callable[[str], str]) -> Any:
     if isinstance(value, str):
-        return change(value)
+        return transform(value)
     if isinstance(value, Record):
-        change_texts(value, change)
+        transform_strings(value, transform)
     elif isinstance(value, list) and value and not isinstance(value[0], int):
-        return [_changed(item, change) for item in value]
+        return [_transform_value(item, transform) for item in value]
     return value
 
 
 @cache
-def _no_numbers(kind: type[Record]) -> tuple[str, ...]:
-    """The names of a record's fields that hold anything else than a number, as it is written there."""
+def _non_integer_fields(record_type: type[Record]) -> tuple[str, ...]:
+    """Return the names of the fields that are not annotated as `int`, except the verbatim fields."""
     annotations = {
-        name: text for each in reversed(kind.__mro__) for name, text in inspect.get_annotations(each).items()
+        name: text for base in reversed(record_type.__mro__) for name, text in inspect.get_annotations(base).items()
     }
-    return tuple(name for name in kind.__struct_fields__ if annotations[name] != "int" and name not in _KEPT_AS_BYTES)
+    return tuple(
+        name for name in record_type.__struct_fields__ if annotations[name] != "int" and name not in _VERBATIM_FIELDS
+    )

@@ -12,11 +12,17 @@ import msgspec
 
 from flurm.config.records import NodeConfig, PartitionConfig
 from flurm.core.commands import Configure
-from flurm.core.records.buffers import BufferTerms
-from flurm.core.records.cluster import Accounting, Settings
+from flurm.core.records.buffers import BurstBufferSettings
+from flurm.core.records.cluster import AccountingSettings, Settings
 from flurm.core.records.nodes import Node, Partition, Switch
-from flurm.core.records.power import Kept, PowerSaving
-from flurm.core.records.scheduling import Backfilling, Preempting, Priorities, Scheduling, Weights
+from flurm.core.records.power import PowerSaving, SuspendExclusions
+from flurm.core.records.scheduling import (
+    BackfillSettings,
+    PreemptSettings,
+    PrioritySettings,
+    PriorityWeights,
+    SchedulingSettings,
+)
 
 _VERSION_2: dict[type, str] = {
     Configure: "settings nodes partitions fingerprint keep_changes accounting scheduling now_s request_id origin",
@@ -34,8 +40,8 @@ _VERSION_2: dict[type, str] = {
     PowerSaving: """
         resume_program suspend_program resume_fail_program suspend_time_s suspend_timeout_s resume_rate suspend_rate
         kept keeps_changes mends_nodes most_powered requeues_always""",
-    Kept: "nodes partitions states",
-    BufferTerms: """
+    SuspendExclusions: "nodes partitions states",
+    BurstBufferSettings: """
         directive allowed_users denied_users is_private tears_down_failures poll_s stage_in_s stage_out_s validate_s
         other_s staged_tasks""",
     Node: """
@@ -53,12 +59,12 @@ _VERSION_2: dict[type, str] = {
         preempt_mode allow_accounts deny_accounts allow_groups allow_qos deny_qos qos alternate allow_alloc_nodes
         billing_weights max_jobs_per_user features_required dynamic_features node_sets cpus_per_gpu
         memory_per_gpu_mib suspend_time_s suspend_timeout_s resume_timeout_s powers_down_on_idle""",
-    Accounting: "keeper is_named enforced stored tracks_wckeys has_extern_steps tracked",
-    Scheduling: "priorities preempting backfilling over_run_s reservation_prolog reservation_epilog",
-    Priorities: "weights flags favors_small max_age_s period_s half_life_s reset",
-    Weights: "age association fair_share size partition qos tres",
-    Preempting: "by modes exempt_s youngest_first reorders sends_user_signal slice_s",
-    Backfilling: """
+    AccountingSettings: "keeper is_named enforced stored tracks_wckeys has_extern_steps tracked",
+    SchedulingSettings: "priorities preempting backfilling over_run_s reservation_prolog reservation_epilog",
+    PrioritySettings: "weights flags favors_small max_age_s period_s half_life_s reset",
+    PriorityWeights: "age association fair_share size partition qos tres",
+    PreemptSettings: "by modes exempt_s youngest_first reorders sends_user_signal slice_s",
+    BackfillSettings: """
         depth window_s least_priority least_age_s most_tried most_of_a_partition most_of_a_user most_starts
         limits_block""",
     NodeConfig: """
@@ -84,7 +90,7 @@ def for_machine_version(command: Configure, version: int) -> Configure:
 
 def as_encoded_by_version_2(value: Any) -> Any:
     """Convert records to the lists and dictionaries that 95a7e4d2 would encode for them."""
-    return _only_known(value, msgspec.to_builtins(value))
+    return _keep_version_2_fields(value, msgspec.to_builtins(value))
 
 
 def _without_later_fields(value: Any) -> Any:
@@ -93,7 +99,11 @@ def _without_later_fields(value: Any) -> Any:
     return tuple(map(_without_later_fields, value)) if record is tuple else value
 
 
-def _only_known(value: Any, encoded: Any) -> Any:
+def _keep_version_2_fields(value: Any, encoded: Any) -> Any:
     if (record := type(value)) in _VERSION_2:
-        return {name: _only_known(getattr(value, name), encoded[name]) for name in _NAMES[record] if name in encoded}
-    return list(map(_only_known, value, encoded)) if record is tuple else encoded
+        return {
+            name: _keep_version_2_fields(getattr(value, name), encoded[name])
+            for name in _NAMES[record]
+            if name in encoded
+        }
+    return list(map(_keep_version_2_fields, value, encoded)) if record is tuple else encoded

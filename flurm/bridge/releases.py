@@ -1,61 +1,64 @@
-"""Where controllers of different releases decide differently: one function per difference, by the release that asks.
+"""Behaviour that differs between Slurm versions, as one function of the protocol version per difference.
 
-FLURM serves clients of all releases at once and answers each as the controller of its release would, where that costs
-nothing. What only reads differently belongs to the `show_` modules; here is what is taken or refused. Seen were 22.05
-and 24.11; where between them a difference began is not known, and 23.02 is taken for it.
+FLURM serves clients of all versions at once and, where this is cheap, responds as the controller of the client's
+version would. This module covers accepting and rejecting requests; display differences are in `flurm.bridge.shown`.
+Versions 22.05 and 24.11 were observed. A difference between them is assumed to begin with 23.02.
 """
 
 from __future__ import annotations
 
-from flurm.node.filenames import usual_output
+from flurm.node.filenames import default_output_pattern
 from protocol.versions import Version
 
 __all__ = [
-    "counts_tasks_on_nodes",
+    "controller_sets_tasks_per_node",
     "default_output",
     "fills_nodes_with_tasks",
-    "lets_partitions_grow",
-    "refuses_empty_partition",
-    "refuses_mixed_separators",
-    "refuses_what_never_fits",
+    "queues_oversized_jobs",
+    "rejects_empty_partition",
+    "rejects_mixed_separators",
+    "rejects_unsatisfiable_jobs",
 ]
 
 
-def refuses_what_never_fits(version: int) -> bool:
-    """Whether a submission is refused that is larger than its partitions, or waits for the outcome of an unknown job.
+def rejects_unsatisfiable_jobs(version: int) -> bool:
+    """Return whether to reject a job that exceeds its partitions or depends on an unknown job.
 
-    22.05 takes both: the first waits (PartitionConfig, PartitionNodeLimit), the second has nothing to wait for.
+    22.05 accepts both: the first stays pending (PartitionConfig, PartitionNodeLimit), and the second does not wait.
     """
     return version >= Version.V23_02
 
 
-def lets_partitions_grow(version: int) -> bool:
-    """Whether a job that is larger than its partitions waits again, as for nodes that are to join: since 25.11.2."""
+def queues_oversized_jobs(version: int) -> bool:
+    """Return whether a job larger than its partitions waits for nodes to be added, as since 25.11.2."""
     return version >= Version.V25_11
 
 
-def refuses_empty_partition(version: int) -> bool:
-    """Whether `--partition=` is refused, as a template leaves it. 26.05 takes it for the default partition."""
+def rejects_empty_partition(version: int) -> bool:
+    """Return whether to reject an empty `--partition=`, as left by a template. 26.05 uses the default."""
     return version <= Version.V24_11
 
 
-def refuses_mixed_separators(version: int) -> bool:
-    """Whether a dependency with both `,` and `?` is refused. For 24.11 any one of its conditions is enough."""
+def rejects_mixed_separators(version: int) -> bool:
+    """Return whether to reject a dependency with both `,` and `?`. 24.11 treats all conditions as OR."""
     return version >= Version.V26_05
 
 
 def fills_nodes_with_tasks(version: int) -> bool:
-    """Whether salloc tells srun of --ntasks-per-node tasks for every node, though --ntasks has asked for fewer."""
+    """Return whether salloc gives srun --ntasks-per-node tasks on every node even if --ntasks is lower."""
     return version < Version.V23_02
 
 
 def default_output(version: int, *, is_array_task: bool) -> str | None:
-    """The output of a job that names none. Older nodes and clients fill it in; slurmstepd 26.05 dies without it."""
+    """Return the default stdout pattern of a job, or None if nodes and clients fill it in themselves.
+
+    slurmstepd 26.05 crashes without one.
+    """
     if version <= Version.V24_11:
         return None
-    return usual_output(is_of_array=is_array_task)
+    return default_output_pattern(is_array_task=is_array_task)
 
 
-def counts_tasks_on_nodes(version: int) -> bool:
-    """Whether a script has SLURM_TASKS_PER_NODE from the controller. slurmd 26.05 does not set it, as older ones do."""
+def controller_sets_tasks_per_node(version: int) -> bool:
+    """Return whether the controller must set SLURM_TASKS_PER_NODE, which slurmd 26.05 no longer does."""
     return version > Version.V24_11

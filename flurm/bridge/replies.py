@@ -1,78 +1,98 @@
-"""Answers to requests that change something: a core reply becomes the message that slurmctld sends in its place."""
+"""Conversion of the core's replies to the responses that slurmctld sends for state-changing RPCs."""
 
 from __future__ import annotations
 
 import errno as system
 from enum import Enum, auto
 
-from flurm.bridge.calls import Answer
+from flurm.bridge.calls import RpcResponse
 from flurm.bridge.context import Context
-from flurm.bridge.step_ids import selected
-from flurm.core.effects import CrontabSet, Done, NodeTaken, Rejected, Reply, Reserved, Result, Results, Submitted
-from flurm.core.jobs.targets import describe, parse_target
+from flurm.bridge.step_ids import to_selected_step
+from flurm.core.effects import (
+    CrontabSet,
+    Done,
+    FutureNodeAssigned,
+    Rejected,
+    Reply,
+    ReservationCreated,
+    Results,
+    Submitted,
+    TargetResult,
+)
+from flurm.core.jobs.targets import format_tasks, parse_target
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
-from flurm.core.records.memo import Memo
+from flurm.core.records.memo import StateCache
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NO_VAL, KillFlag, MessageType
 from protocol.errno import Errno, errno_text
 from protocol.versions import Version
 
 __all__ = [
-    "NO_CHANGE", "STANDBY", "Form", "code_of", "errno_of_unavailable", "is_unchanged", "number", "to_wire",
-    "with_words",
+    "NO_CHANGE",
+    "STANDBY",
+    "ResponseForm",
+    "add_plugin_message",
+    "errno_for",
+    "errno_of_unavailable",
+    "is_unchanged",
+    "rc_response",
+    "to_wire",
 ]  # fmt: skip
 
 
-class Form(Enum):
-    """How a request is answered that comes to nothing but success or refusal."""
+class ResponseForm(Enum):
+    """The kind of response that reports the success or rejection of a request."""
 
-    NUMBER = auto()
-    """A number; for array tasks with different outcomes a list of them."""
+    RETURN_CODE = auto()
+    """A return code, or a list of codes if array tasks have different outcomes."""
     TEXT = auto()
-    """The same; from 23.02 on with a text, even an empty one."""
-    NEWER_TEXT = auto()
-    """A number; a text beside it only from 23.02 on."""
-    ONE_NUMBER = auto()
-    """One number even for an array: success where any task took it."""
+    """Like RETURN_CODE, but from 23.02 on always with a message, even an empty one."""
+    OPTIONAL_TEXT = auto()
+    """A return code. A message may accompany it only from 23.02 on."""
+    SINGLE_CODE = auto()
+    """One return code, even for an array: success if any task succeeded."""
     JOBS = auto()
-    """A list of the jobs that did not take it; of the others too where the request says so."""
-    RESOURCES = auto()
-    """Which resources are tracked."""
+    """A list of the jobs that failed, or of all jobs if the request is verbose."""
+    TRES_LIST = auto()
+    """The list of tracked resources."""
     ALLOCATION = auto()
-    """What the new job has got, or that it waits; a number where it is refused."""
-    UNLESS_BUSY = auto()
-    """A number. A node daemon of 22.05 takes any error as the end of the matter, and a connection that closes as a
-    failure to be tried again: so it closes where the controller is too busy."""
+    """The new job's allocation, which may be pending, or a return code if the job is rejected."""
+    CLOSE_IF_BUSY = auto()
+    """A return code, but an overloaded controller closes the connection instead. slurmd 22.05 treats any error code as
+    final and retries only after a closed connection.
+    """
     NONE = auto()
-    """Nobody waits for the outcome. Newer senders want a 0 at once; older ones close without reading an answer."""
+    """The sender ignores the outcome. Newer senders expect an immediate 0; older ones close without reading."""
 
 
-def number(code: int) -> Answer:
-    """The answer that is an error number, or 0."""
+def rc_response(code: int) -> RpcResponse:
+    """Build a RESPONSE_SLURM_RC with an error code, or 0 for success."""
     return MessageType.RESPONSE_SLURM_RC, wire.ReturnCode(int(code) & 0xFFFFFFFF)
 
 
-_MOST_AHEAD_S = 600
-"""Controllers whose clocks are further apart do not both take the credentials of one client."""
-NO_CHANGE = number(Errno.SLURM_NO_CHANGE_IN_DATA)
+_MAX_CLOCK_SKEW_S = 600
+"""With a larger skew, two controllers would not both accept one client's credentials."""
+NO_CHANGE = rc_response(Errno.SLURM_NO_CHANGE_IN_DATA)
 
 
 def is_unchanged(last_update_s: int, changed_s: int, now_s: int) -> bool:
-    """Whether a client that was told everything at `last_update_s` would learn nothing new.
+    """Return whether the data that a client fetched at `last_update_s` is still current.
 
-    A time that is soon to come is that of a controller whose clock is ahead, and says nothing about changes here.
+    A time in the near future comes from a controller whose clock is ahead, so the data counts as changed.
     """
-    return last_update_s > changed_s and not now_s < last_update_s <= now_s + _MOST_AHEAD_S
+    return last_update_s > changed_s and not now_s < last_update_s <= now_s + _MAX_CLOCK_SKEW_S
 
 
 STANDBY = int(Errno.ESLURM_IN_STANDBY_USE_BACKUP)
-"""Said by a controller that is not in charge: clients go on to the next one. After ESLURM_IN_STANDBY_MODE those of
-22.05 sleep for a minute first."""
+"""The error from a controller that is not the active leader.
+
+Clients then try the next one. After ESLURM_IN_STANDBY_MODE, 22.05 clients would first sleep for a minute.
+"""
 
 
 def errno_of_unavailable(reason_name: str) -> int:
-    """The error number for a command that could not be written down (`flurm.raft.effects.RejectReason`)."""
+    """Return the error code for a command that could not be committed, given its Raft `RejectReason` name."""
     return _UNAVAILABLE.get(reason_name, STANDBY)
 
 
@@ -85,112 +105,117 @@ _UNAVAILABLE = {
 }
 
 
-def to_wire(form: Form, reply: Reply, context: Context, asked: object = None) -> Answer:
-    """The message type and record of the answer to a request that is answered in this form."""
+def to_wire(form: ResponseForm, reply: Reply, context: Context, request: object = None) -> RpcResponse:
+    """Convert a core reply to a Slurm response of the given form."""
     match reply:
         case Submitted(job_id, message):
-            return MessageType.RESPONSE_SUBMIT_BATCH_JOB, _submitted(job_id, message)
-        case Reserved(name):
+            return MessageType.RESPONSE_SUBMIT_BATCH_JOB, _build_submit_response(job_id, message)
+        case ReservationCreated(name):
             return MessageType.RESPONSE_CREATE_RESERVATION, wire.ReservationName(name)
         case CrontabSet():
-            return MessageType.RESPONSE_UPDATE_CRONTAB, _crontab_set(reply)
+            return MessageType.RESPONSE_UPDATE_CRONTAB, _build_crontab_response(reply)
         case Rejected(code, text):
-            return _code(form, code_of(code), text, context)
-        case Results(results) if form is Form.JOBS:
-            return MessageType.RESPONSE_KILL_JOBS, _killed(results, asked)
-        case Results(results) if form is Form.ONE_NUMBER:
-            return _code(form, _common_code(results), None, context)
+            return _build_code_response(form, errno_for(code), text, context)
+        case Results(results) if form is ResponseForm.JOBS:
+            return MessageType.RESPONSE_KILL_JOBS, _build_kill_response(results, request)
+        case Results(results) if form is ResponseForm.SINGLE_CODE:
+            return _build_code_response(form, _combine_codes(results), None, context)
         case Results(results):
-            return MessageType.RESPONSE_JOB_ARRAY_ERRORS, _array_errors(results)
-        case NodeTaken(name):
-            return MessageType.RESPONSE_NODE_REGISTRATION, _registered(context, name)
-        case Done() if form is Form.RESOURCES:
-            return MessageType.RESPONSE_NODE_REGISTRATION, _registered(context)
-    return _code(form, 0, None, context)
+            return MessageType.RESPONSE_JOB_ARRAY_ERRORS, _build_array_errors(results)
+        case FutureNodeAssigned(name):
+            return MessageType.RESPONSE_NODE_REGISTRATION, _build_registration_response(context, name)
+        case Done() if form is ResponseForm.TRES_LIST:
+            return MessageType.RESPONSE_NODE_REGISTRATION, _build_registration_response(context)
+    return _build_code_response(form, 0, None, context)
 
 
-def with_words(answer: Answer, words: str) -> Answer:
-    """With what job submit plugins have said of a change that they let pass. Of an array it stands with the tasks that
-    took the change: clients show a text in place of a refusal's own."""
-    match answer[1]:
-        case wire.ReturnCodeText() as told:
-            told.err_msg = f"{words}\n{told.err_msg or errno_text(told.return_code)}" if told.return_code else words
-        case wire.JobArrayErrors() as told:
-            for each in told.job_array:
-                each.err_msg = each.err_msg if each.error_code else words
-    return answer
+def add_plugin_message(response: RpcResponse, message: str) -> RpcResponse:
+    """Add the job submit plugins' message to the response to an update that they accepted.
+
+    For an array, only the successful tasks get the message, because clients would print it in place of an error.
+    """
+    match response[1]:
+        case wire.ReturnCodeText() as body:
+            body.err_msg = f"{message}\n{body.err_msg or errno_text(body.return_code)}" if body.return_code else message
+        case wire.JobArrayErrors() as body:
+            for entry in body.job_array:
+                entry.err_msg = entry.err_msg if entry.error_code else message
+    return response
 
 
-def code_of(refusal: Refusal) -> int:
-    """The number of a refusal: Slurm's where the name is one of Slurm's, else the system's."""
-    known = Errno.__members__.get(refusal.value)
-    return int(known) & 0xFFFFFFFF if known is not None else int(getattr(system, refusal.value))
+def errno_for(refusal: Refusal) -> int:
+    """Return the error code of a rejection: Slurm's if Slurm defines the name, otherwise the system's."""
+    slurm_errno = Errno.__members__.get(refusal.value)
+    return int(slurm_errno) & 0xFFFFFFFF if slurm_errno is not None else int(getattr(system, refusal.value))
 
 
-def _code(form: Form, code: int, text: str | None, context: Context) -> Answer:
+def _build_code_response(form: ResponseForm, code: int, text: str | None, context: Context) -> RpcResponse:
+    """Build a return code response, with a message if the form and the protocol version call for one."""
     is_newer = context.version >= Version.V23_02
-    if (text and (is_newer or form is not Form.NEWER_TEXT)) or (form is Form.TEXT and is_newer):
+    if (text and (is_newer or form is not ResponseForm.OPTIONAL_TEXT)) or (form is ResponseForm.TEXT and is_newer):
         return MessageType.RESPONSE_SLURM_RC_MSG, wire.ReturnCodeText(return_code=code, err_msg=text)
-    return number(code)
+    return rc_response(code)
 
 
-def _common_code(results: tuple[Result, ...]) -> int:
-    codes = [code_of(each.code) if each.code else 0 for each in results]
+def _combine_codes(results: tuple[TargetResult, ...]) -> int:
+    """Return 0 if any result is a success, otherwise the first error code."""
+    codes = [errno_for(result.code) if result.code else 0 for result in results]
     return 0 if 0 in codes else codes[0]
 
 
-def _submitted(job_id: int, message: str | None) -> wire.SubmitResponse:
+def _build_submit_response(job_id: int, message: str | None) -> wire.SubmitResponse:
     step = wire.StepId(job_id=job_id, step_id=BATCH_STEP, step_het_comp=NO_VAL)
     return wire.SubmitResponse(job_id=job_id, step=step, job_submit_user_msg=message)
 
 
-def _crontab_set(reply: CrontabSet) -> wire.CrontabUpdateResponse:
+def _build_crontab_response(reply: CrontabSet) -> wire.CrontabUpdateResponse:
     if reply.refusal is None:
         return wire.CrontabUpdateResponse(jobids=list(reply.job_ids))
     lines = "{}-{}".format(*reply.lines) if reply.lines else None
-    return wire.CrontabUpdateResponse(reply.refusal.text, failed_lines=lines, return_code=code_of(reply.refusal.code))
+    return wire.CrontabUpdateResponse(reply.refusal.text, failed_lines=lines, return_code=errno_for(reply.refusal.code))
 
 
-def _array_errors(results: tuple[Result, ...]) -> wire.JobArrayErrors:
-    """Tasks with the same outcome are told together, as scontrol prints them: `12_0-3,7`."""
+def _build_array_errors(results: tuple[TargetResult, ...]) -> wire.JobArrayErrors:
+    """Group array tasks by error code, in the notation that scontrol prints: `12_0-3,7`."""
     tasks: dict[tuple[int, int], int] = {}
-    for each in results:
-        target, code = parse_target(each.target), code_of(each.code) if each.code else 0
+    for result in results:
+        target, code = parse_target(result.target), errno_for(result.code) if result.code else 0
         if target is not None:
             tasks[target.job_id, code] = tasks.get((target.job_id, code), 0) | (target.tasks or 0)
-    in_order = sorted(tasks.items(), key=lambda item: item[1] & -item[1])
+    by_first_task = sorted(tasks.items(), key=lambda item: item[1] & -item[1])
     errors = [
-        wire.JobArrayError(error_code=code, job_array_id=f"{job_id}_{describe(mask)}" if mask else str(job_id))
-        for (job_id, code), mask in in_order
+        wire.JobArrayError(error_code=code, job_array_id=f"{job_id}_{format_tasks(mask)}" if mask else str(job_id))
+        for (job_id, code), mask in by_first_task
     ]
     return wire.JobArrayErrors(job_array=errors)
 
 
-def _killed(results: tuple[Result, ...], asked: object) -> wire.KillJobsResponse:
-    """What went wrong; the rest only for `scancel --verbose`, which prints a line for each."""
-    jobs, is_verbose = [], isinstance(asked, wire.KillJobs) and asked.flags & KillFlag.JOBS_VERBOSE
-    for each in results:
-        if (each.code is None and not is_verbose) or (target := parse_target(each.target)) is None:
+def _build_kill_response(results: tuple[TargetResult, ...], request: object) -> wire.KillJobsResponse:
+    """List the jobs that could not be signalled, or all jobs for `scancel --verbose`."""
+    jobs, is_verbose = [], isinstance(request, wire.KillJobs) and request.flags & KillFlag.JOBS_VERBOSE
+    for result in results:
+        if (result.code is None and not is_verbose) or (target := parse_target(result.target)) is None:
             continue
-        code = 0 if each.code is None else code_of(each.code)
+        code = 0 if result.code is None else errno_for(result.code)
         text = errno_text(code) if code else None
-        jobs.append(wire.KillJobResult(code, text, selected(target), real_job_id=target.job_id))
+        jobs.append(wire.KillJobResult(code, text, to_selected_step(target), real_job_id=target.job_id))
     return wire.KillJobsResponse(jobs=jobs)
 
 
-_TRACKED = Memo[None, list[wire.DbTresNoalloc]]("node_order shape_version")
-"""It takes a look at every node, and every node asks."""
+_TRES_LIST_CACHE = StateCache[None, list[wire.DbTresNoalloc]]("node_order shape_version")
+"""Cached because building the list scans all nodes, and every node requests it."""
 
 
-def _registered(context: Context, name: str | None = None) -> wire.NodeRegistrationResponse:
-    """What node daemons are told at their start: which resources are tracked, by Slurm's fixed numbers."""
-    known = _TRACKED.of(context.cluster)
-    if None not in known:
-        known[None] = _tracked(context.cluster)
-    return wire.NodeRegistrationResponse(tres_list=known[None], node_name=name)
+def _build_registration_response(context: Context, name: str | None = None) -> wire.NodeRegistrationResponse:
+    """Build the response to a node registration, which lists the tracked resources."""
+    cached = _TRES_LIST_CACHE.for_state(context.cluster)
+    if None not in cached:
+        cached[None] = _build_tres_list(context.cluster)
+    return wire.NodeRegistrationResponse(tres_list=cached[None], node_name=name)
 
 
-def _tracked(cluster: Cluster) -> list[wire.DbTresNoalloc]:
+def _build_tres_list(cluster: Cluster) -> list[wire.DbTresNoalloc]:
+    """List the standard TRES with Slurm's fixed IDs and their cluster totals."""
     nodes = cluster.nodes.values()
     cpus = sum(node.cpus for node in nodes)
     rows = (
@@ -203,4 +228,4 @@ def _tracked(cluster: Cluster) -> list[wire.DbTresNoalloc]:
         (7, "vmem", None, 0),
         (8, "pages", None, 0),
     )
-    return [wire.DbTresNoalloc(id=number, type=kind, name=name, count=count) for number, kind, name, count in rows]
+    return [wire.DbTresNoalloc(id=tres_id, type=kind, name=name, count=count) for tres_id, kind, name, count in rows]

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from flurm.bridge import configure
 from flurm.bridge.fingerprints import Fingerprint, portable_digest
-from flurm.config.reconfigure import changed_s
+from flurm.config.reconfigure import config_mtime_s
 from flurm.config.records import Config, PartitionConfig
 from flurm.core.commands import Configure
 from flurm.core.configuration import CONFIGURED_NODE_FIELDS
@@ -45,7 +45,7 @@ def preserve(command: Configure, config: Config, cluster: Cluster) -> Configure:
     if cluster.machine_version < 3 and not stored.definitions and new.portable == stored.portable:
         # A leader of 95a7e4d2 that finds any other fingerprint than its own brings deleted partitions back.
         fingerprint = cluster.fingerprint
-    not_deleted = tuple(each for each in command.partitions if each.name in cluster.partitions)
+    not_deleted = tuple(partition for partition in command.partitions if partition.name in cluster.partitions)
     return command.with_(fingerprint=fingerprint, partitions=not_deleted)
 
 
@@ -60,6 +60,7 @@ def is_applied(command: Configure, cluster: Cluster) -> bool:
 
 
 def _is_edited(command: Configure, config: Config, cluster: Cluster) -> bool:
+    """Return whether the configuration files were edited since the cluster was last configured."""
     new, stored = Fingerprint.parse(command.fingerprint), Fingerprint.parse(cluster.fingerprint)
     if new.release == stored.release:
         # Settings that differ although all keys are equal were only derived differently.
@@ -77,21 +78,23 @@ def _stored_settings(command: Configure, cluster: Cluster) -> Settings:
     stored, configured = cluster.settings.power, command.settings.power
     if stored is None or configured is None:
         return cluster.settings
-    return cluster.settings.with_(power=stored.with_(kept=configured.kept))
+    return cluster.settings.with_(power=stored.with_(exclusions=configured.exclusions))
 
 
 def _from_first_release(command: Configure, config: Config, cluster: Cluster) -> Configure:
     """Carry the stored nodes and partitions in the command, completed by the keys that 13b9d49 ignored."""
     stored = Fingerprint.parse(cluster.fingerprint)
-    readings = _first_release_readings(config)
-    old_config = next((each for each in readings if portable_digest(cluster.settings, each) == stored.portable), None)
+    variants = _first_release_variants(config)
+    old_config = next(
+        (variant for variant in variants if portable_digest(cluster.settings, variant) == stored.portable), None
+    )
     node_fields: Iterable[str] = CONFIGURED_NODE_FIELDS
     if old_config is None:
-        if not 0 < changed_s(config) < cluster.configured_s:
+        if not 0 < config_mtime_s(config) < cluster.configured_s:
             return command
         # The files have not been written since, so this release parses them, or detects the hardware, differently.
         old_config, node_fields = config, ("weight", "features", "active_features")
-    old = configure.command(old_config, now_s=command.now_s, keep_changes=True)
+    old = configure.build_configure_command(old_config, now_s=command.now_s, keep_changes=True)
     nodes = tuple(
         _merge(before, now, cluster.nodes.get(now.name, now), node_fields)
         for before, now in zip(old.nodes, command.nodes, strict=True)
@@ -111,24 +114,28 @@ def _merge(before: R, now: R, stored: R, fields: Iterable[str]) -> R:
     return now.with_(**{name: value for name, value in values.items() if value != getattr(before, name)})
 
 
-def _first_release_readings(config: Config) -> list[Config]:
+def _first_release_variants(config: Config) -> list[Config]:
     """List the ways in which 13b9d49 may have parsed the same files."""
-    own = config.slurmd
+    slurmd = config.slurmd
     differences: tuple[Callable[[PartitionConfig], PartitionConfig], ...] = (
         # It read SuspendTime=INFINITE as unset.
-        lambda each: replace(each, suspend_time=None) if each.suspend_time == UNLIMITED else each,
+        lambda partition: replace(partition, suspend_time=None) if partition.suspend_time == UNLIMITED else partition,
         # Partitions in flurm.toml did not inherit disable_root_jobs.
-        lambda each: (
-            replace(each, disable_root_jobs=False) if config.disable_root_jobs and not config.slurm_conf else each
+        lambda partition: (
+            replace(partition, disable_root_jobs=False)
+            if config.disable_root_jobs and not config.slurm_conf
+            else partition
         ),
         # The embedded node did not join the partitions named in [flurm.slurmd].
-        lambda each: (
-            replace(each, nodes=each.nodes[:-1])
-            if each.name in own.partitions and not each.all_nodes and each.nodes[-1:] == (own.node_name,)
-            else each
+        lambda partition: (
+            replace(partition, nodes=partition.nodes[:-1])
+            if partition.name in slurmd.partitions
+            and not partition.all_nodes
+            and partition.nodes[-1:] == (slurmd.node_name,)
+            else partition
         ),
     )
-    readings = [config.partitions]
+    variants = [config.partitions]
     for undo in differences:
-        readings += [tuple(map(undo, partitions)) for partitions in readings]
-    return [replace(config, partitions=partitions) for partitions in dict.fromkeys(readings)]
+        variants += [tuple(map(undo, partitions)) for partitions in variants]
+    return [replace(config, partitions=partitions) for partitions in dict.fromkeys(variants)]

@@ -1,7 +1,7 @@
-"""Auth daemons on login nodes (sackd) that have fetched their files here, so that they hear of a new configuration.
+"""Tracking of sackd daemons on login nodes, so that they can be sent configuration changes.
 
-Known are those that have asked this controller since it started: a sackd asks once, when it starts, so after a restart
-of the controller it is told again only when it has asked again.
+A sackd registers by fetching its files, which it does once, at startup. Registrations are not stored, so after a
+controller restart a sackd gets no updates until it fetches the files again.
 """
 
 from __future__ import annotations
@@ -11,35 +11,38 @@ from typing import NamedTuple
 
 from protocol.messages import ConfigRequest
 
-__all__ = ["Sackd", "Sackds"]
+__all__ = ["Sackd", "SackdTable"]
 
 
 class Sackd(NamedTuple):
-    """Where one listens, the protocol version that it asked in, and whom its credential proved it to run as."""
+    """The listening address, protocol version and authenticated uid of a sackd."""
 
     address: tuple[str, int]
     version: int
     uid: int
 
 
-MOST_OF_A_HOST = 8
-"""One is usual; all that are known are told of each change."""
+MAX_SACKDS_PER_HOST = 8
+"""One per host is usual. Every registered sackd is notified of each change."""
 
 
-class Sackds:
-    """Each that has asked, by its address. Written by connection handlers."""
+class SackdTable:
+    """The sackd daemons that have fetched their files from this controller. Thread-safe."""
 
     def __init__(self) -> None:
-        self._known: dict[str, dict[int, Sackd]] = {}
-        self._guard = threading.Lock()
+        self._by_host: dict[str, dict[int, Sackd]] = {}
+        self._lock = threading.Lock()
 
-    def note(self, host: str, request: ConfigRequest, version: int, slurmd_port: int, uid: int) -> None:
-        """One has asked; until 24.11 they do not say where they listen: at SlurmdPort."""
+    def register(self, host: str, request: ConfigRequest, version: int, slurmd_port: int, uid: int) -> None:
+        """Record a sackd that requested its files."""
+        # Until 24.11, sackd does not report its port and listens on SlurmdPort.
         port = request.port or slurmd_port
-        with self._guard:
-            others = [(each, known) for each, known in self._known.get(host, {}).items() if each != port]
-            self._known[host] = dict([*others[1 - MOST_OF_A_HOST :], (port, Sackd((host, port), version, uid))])
+        with self._lock:
+            others = [
+                (other_port, sackd) for other_port, sackd in self._by_host.get(host, {}).items() if other_port != port
+            ]
+            self._by_host[host] = dict([*others[1 - MAX_SACKDS_PER_HOST :], (port, Sackd((host, port), version, uid))])
 
-    def known(self) -> list[Sackd]:
-        """All of them."""
-        return [sackd for ports in list(self._known.values()) for sackd in ports.values()]
+    def list_all(self) -> list[Sackd]:
+        """Return all registered sackd daemons."""
+        return [sackd for ports in list(self._by_host.values()) for sackd in ports.values()]

@@ -1,18 +1,18 @@
-"""Names of job, node and partition states, long and short, and how words on a command line are turned into them."""
+"""Formatting and parsing of the long and short names of job, node and partition states."""
 
 from __future__ import annotations
 
 from protocol.constants import JOB_STATE_BASE, NODE_STATE_BASE, JobState, JobStateFlag, NodeState, NodeStateFlag
 
 __all__ = [
-    "job_base",
-    "job_state",
-    "job_state_compact",
-    "job_state_named",
-    "node_state",
-    "node_state_complete",
-    "partition_state",
-    "with_use",
+    "format_job_state",
+    "format_job_state_compact",
+    "format_node_state",
+    "format_node_state_complete",
+    "format_partition_state",
+    "job_base_state",
+    "parse_job_state",
+    "with_cpu_usage",
 ]
 
 _J, _JF, _N, _NF = JobState, JobStateFlag, NodeState, NodeStateFlag
@@ -45,46 +45,51 @@ _JOB_FLAGS = {
     _JF.RESV_DEL_HOLD: ("RESV_DEL_HOLD", "RD"),
     _JF.SIGNALING: ("SIGNALING", "SI"),
 }
-"""Flags that are shown in place of the base state, the first that is set."""
-JOB_STATE_WORDS = (
+"""Flags that are displayed instead of the base state. The first one that is set wins."""
+JOB_STATE_NAMES = (
     "PENDING,RUNNING,SUSPENDED,COMPLETED,CANCELLED,FAILED,TIMEOUT,NODE_FAIL,PREEMPTED,BOOT_FAIL,DEADLINE,"
     "OUT_OF_MEMORY,COMPLETING,CONFIGURING,RESIZING,RESV_DEL_HOLD,REQUEUED,REQUEUE_FED,REQUEUE_HOLD,REVOKED,"
     "SIGNALING,SPECIAL_EXIT,STAGE_OUT,STOPPED"
 )
-NODE_STATE_WORDS = (
+NODE_STATE_NAMES = (
     "unknown,down,idle,allocated,?,mixed,future,drain,drained,draining,no_respond,reserved,perfctrs,cloud,"
     "completing,powering_down,powered_down,power_down,powering_up,fail,maint,reboot,reboot^,unknown"
 )
 
 
-def job_base(state: int) -> int:
-    """The base state without flags."""
+def job_base_state(state: int) -> int:
+    """Return a job state without its flags."""
     return state & JOB_STATE_BASE
 
 
-def job_state(state: int) -> str:
-    """The long name."""
-    return _job_names(state)[0]
+def format_job_state(state: int) -> str:
+    """Return the long name of a job state, such as `PENDING`."""
+    return _job_state_names(state)[0]
 
 
-def job_state_compact(state: int) -> str:
-    """The name of two letters."""
-    return _job_names(state)[1]
+def format_job_state_compact(state: int) -> str:
+    """Return the short name of a job state, such as `PD`."""
+    return _job_state_names(state)[1]
 
 
-def _job_names(state: int) -> tuple[str, str]:
+def _job_state_names(state: int) -> tuple[str, str]:
+    """Return the (long, short) names of a job state."""
     for flag, names in _JOB_FLAGS.items():
         if state & flag:
             return names
-    return _JOB_BASES.get(JobState(job_base(state)), ("?", "?")) if job_base(state) in set(JobState) else ("?", "?")
+    return (
+        _JOB_BASES.get(JobState(job_base_state(state)), ("?", "?"))
+        if job_base_state(state) in set(JobState)
+        else ("?", "?")
+    )
 
 
-def job_state_named(word: str) -> int | None:
-    """The state or flag that a word means, in either form; None where it means none."""
-    wanted = word.upper()
+def parse_job_state(name: str) -> int | None:
+    """Return the job state or flag with this long or short name, or None if there is none."""
+    upper = name.upper()
     for table in (_JOB_BASES, _JOB_FLAGS):
         for state, names in table.items():
-            if wanted in names:
+            if upper in names:
                 return int(state)
     return None
 
@@ -100,74 +105,77 @@ _NODE_BASES = {
 }
 
 
-def with_use(state: int, cpus_used: int, cpus: int) -> int:
-    """A node's state with the base that its use gives it: the controller calls a node allocated that is mixed."""
+def with_cpu_usage(state: int, cpus_used: int, cpus: int) -> int:
+    """Return a node state with its base set to MIXED or ALLOCATED according to the CPUs in use.
+
+    The controller reports a partly used node as ALLOCATED.
+    """
     base = state & NODE_STATE_BASE
     if base not in (_N.ALLOCATED, _N.MIXED, _N.IDLE) or not cpus_used:
         return state
     return (state & ~NODE_STATE_BASE) | (_N.MIXED if cpus_used < cpus else _N.ALLOCATED)
 
 
-def node_state(state: int, *, compact: bool = False) -> str:
-    """A node's state with the one mark for what matters most about it, upper case: `IDLE*`, `DRAINED`."""
-    (name, short), marks = _named(state)
-    return (short if compact else name) + next((mark for flag, mark in marks if state & flag), "")
+def format_node_state(state: int, *, compact: bool = False) -> str:
+    """Format a node state in upper case with its most important suffix, such as `IDLE*` or `DRAINED`."""
+    (name, short), suffixes = _node_state_names(state)
+    return (short if compact else name) + next((suffix for flag, suffix in suffixes if state & flag), "")
 
 
-Marks = tuple[tuple[int, str], ...]
-_SILENT: Marks = ((_NF.NO_RESPOND, "*"),)
-_POWER: Marks = (
+Suffixes = tuple[tuple[int, str], ...]
+_NO_RESPOND: Suffixes = ((_NF.NO_RESPOND, "*"),)
+_POWER: Suffixes = (
     (_NF.POWERING_UP, "#"),
     (_NF.POWERING_DOWN, "%"),
     (_NF.POWERED_DOWN, "~"),
     (_NF.POWER_DOWN, "!"),
 )
-_REBOOT: Marks = ((_NF.REBOOT_ISSUED, "^"), (_NF.REBOOT_REQUESTED, "@"))
-_ALL: Marks = ((_NF.MAINT, "$"), *_REBOOT, *_POWER, *_SILENT)
-_ONLY_KNOWN = {
+_REBOOT: Suffixes = ((_NF.REBOOT_ISSUED, "^"), (_NF.REBOOT_REQUESTED, "@"))
+_ALL: Suffixes = ((_NF.MAINT, "$"), *_REBOOT, *_POWER, *_NO_RESPOND)
+_UNKNOWN_NODE_NAMES = {
     int(flag): str(flag.name)
     for flag in (_NF.CLOUD, _NF.POWERING_UP, _NF.POWER_UP, _NF.POWERING_DOWN, _NF.POWERED_DOWN, _NF.POWER_DOWN)
 }
-"""What a node that has never come up is called where this is all that is known of it."""
+"""The displayed state of a node in state UNKNOWN that has only this one flag."""
 _CHANGING_POWER = _NF.POWERING_UP | _NF.POWERING_DOWN | _NF.POWERED_DOWN
 
 
-def _named(state: int) -> tuple[tuple[str, str], Marks]:
-    """The long and the short name of a state, and the marks that may follow, the first that fits."""
+def _node_state_names(state: int) -> tuple[tuple[str, str], Suffixes]:
+    """Return a node state's (long, short) names and its possible suffixes in order of precedence."""
     base = state & NODE_STATE_BASE
-    at_work = base in (_N.ALLOCATED, _N.MIXED)
+    is_busy = base in (_N.ALLOCATED, _N.MIXED)
     if state & _NF.INVALID_REG:
         return ("INVAL", "INVAL"), ()
-    if state & _NF.MAINT and not state & _NF.DRAIN and base != _N.DOWN and not at_work:
-        return ("MAINT", "MAINT"), _SILENT
-    if state & (_NF.REBOOT_REQUESTED | _NF.REBOOT_ISSUED) and not at_work:
-        return ("REBOOT", "BOOT"), (*_REBOOT[:1], *_SILENT)
+    if state & _NF.MAINT and not state & _NF.DRAIN and base != _N.DOWN and not is_busy:
+        return ("MAINT", "MAINT"), _NO_RESPOND
+    if state & (_NF.REBOOT_REQUESTED | _NF.REBOOT_ISSUED) and not is_busy:
+        return ("REBOOT", "BOOT"), (*_REBOOT[:1], *_NO_RESPOND)
     if state & _NF.DRAIN:
-        return (("DRAINING", "DRNG") if at_work or state & _NF.COMPLETING else ("DRAINED", "DRAIN")), _ALL
+        return (("DRAINING", "DRNG") if is_busy or state & _NF.COMPLETING else ("DRAINED", "DRAIN")), _ALL
     if state & _NF.FAIL:
-        is_failing = at_work or state & _NF.COMPLETING
-        return (("FAILING", "FAILG") if is_failing else ("FAIL", "FAIL")), _SILENT
+        is_failing = is_busy or state & _NF.COMPLETING
+        return (("FAILING", "FAILG") if is_failing else ("FAIL", "FAIL")), _NO_RESPOND
     if state & _NF.COMPLETING and base not in (_N.DOWN, _N.ALLOCATED):
         return ("COMPLETING", "COMP"), _ALL
     if base == _N.UNKNOWN:
-        return (_ONLY_KNOWN.get(state, "UNKNOWN"), "UNK"), _SILENT
+        return (_UNKNOWN_NODE_NAMES.get(state, "UNKNOWN"), "UNK"), _NO_RESPOND
     if base == _N.ALLOCATED:
-        return _plain(base), (*_ALL, (_NF.COMPLETING, "+"))
+        return _node_base_names(base), (*_ALL, (_NF.COMPLETING, "+"))
     if base == _N.MIXED:
-        return _plain(base), (*_ALL, (_NF.PLANNED, "-"))
+        return _node_base_names(base), (*_ALL, (_NF.PLANNED, "-"))
     if base == _N.IDLE and not state & _CHANGING_POWER:
         if state & _NF.RES and not state & (_NF.POWER_DOWN | _NF.NO_RESPOND):
             return ("RESERVED", "RESV"), _ALL
         if state & _NF.PLANNED:
             return ("PLANNED", "PLND"), _ALL
-    return _plain(base), _ALL
+    return _node_base_names(base), _ALL
 
 
-def _plain(base: int) -> tuple[str, str]:
+def _node_base_names(base: int) -> tuple[str, str]:
     return _NODE_BASES[NodeState(base)] if base in set(NodeState) else ("?", "?")
 
 
-_NODE_FLAG_WORDS = (
+_NODE_FLAG_NAMES = (
     (_NF.CLOUD, "CLOUD"),
     (_NF.COMPLETING, "COMPLETING"),
     (_NF.DRAIN, "DRAIN"),
@@ -190,21 +198,21 @@ _NODE_FLAG_WORDS = (
 )
 
 
-def node_flag_words(state: int) -> list[str]:
-    """The names of all flags that are set."""
-    return [word for flag, word in _NODE_FLAG_WORDS if state & flag]
+def node_flag_names(state: int) -> list[str]:
+    """Return the names of all flags that are set in a node state."""
+    return [name for flag, name in _NODE_FLAG_NAMES if state & flag]
 
 
-def node_base_word(state: int) -> str:
-    """The name of the base state alone."""
-    return _plain(state & NODE_STATE_BASE)[0]
+def node_base_name(state: int) -> str:
+    """Return the name of a node's base state, ignoring flags."""
+    return _node_base_names(state & NODE_STATE_BASE)[0]
 
 
-def node_state_complete(state: int) -> str:
-    """Base state and every flag: `IDLE+DRAIN+NOT_RESPONDING`, as scontrol writes it."""
-    return "+".join([node_base_word(state), *node_flag_words(state)])
+def format_node_state_complete(state: int) -> str:
+    """Format a node state with all its flags, as scontrol does: `IDLE+DRAIN+NOT_RESPONDING`."""
+    return "+".join([node_base_name(state), *node_flag_names(state)])
 
 
-def partition_state(state_up: int) -> str:
-    """A partition's state, upper case."""
+def format_partition_state(state_up: int) -> str:
+    """Return the upper-case name of a partition state."""
     return {3: "UP", 1: "DOWN", 2: "DRAIN", 0: "INACTIVE"}.get(state_up, "unknown")

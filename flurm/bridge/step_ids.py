@@ -1,50 +1,53 @@
-"""How the wire names steps and jobs.
+"""Conversion of step and job identifiers to and from the wire format.
 
-A step's id has its number and its part side by side there; in the cluster they are one number.
+The wire has separate fields for a step's number and its heterogeneous component. The core packs both into one integer.
 """
 
 from __future__ import annotations
 
-from flurm.core.jobs.targets import Target, describe
-from flurm.core.records.steps import id_of, number_of, part_of
+from flurm.core.jobs.targets import Target, format_tasks
+from flurm.core.records.steps import make_step_id, step_component_of, step_number_of
 from protocol.constants import NO_VAL
 from protocol.messages import SelectedStep, StepId
 from protocol.wire import Bits
 
-__all__ = ["from_wire", "job_name", "part_in", "selected", "to_wire"]
+__all__ = ["format_selected_job", "from_wire", "het_component_of", "to_selected_step", "to_wire"]
 
 
 def to_wire(job_id: int, step_id: int, sluid: int = 0) -> StepId:
-    """What Slurm's programs call a step; slurmd finds a part only by both."""
-    part = part_of(step_id)
-    return StepId(sluid, job_id, number_of(step_id), NO_VAL if part is None else part)
+    """Build a wire step ID. slurmd needs both the number and the component to find a heterogeneous step."""
+    component = step_component_of(step_id)
+    return StepId(sluid, job_id, step_number_of(step_id), NO_VAL if component is None else component)
 
 
-def from_wire(named: StepId) -> int:
-    """The other way, within its job."""
-    return id_of(named.step_id, part_in(named))
+def from_wire(wire_id: StepId) -> int:
+    """Convert a wire step ID to the core's ID of the step within its job."""
+    return make_step_id(wire_id.step_id, het_component_of(wire_id))
 
 
-def part_in(named: StepId) -> int | None:
-    """Which part of its step is named, if any is."""
-    return named.step_het_comp if named.step_het_comp < NO_VAL else None
+def het_component_of(wire_id: StepId) -> int | None:
+    """Return the heterogeneous component that a wire step ID selects, or None."""
+    return wire_id.step_het_comp if wire_id.step_het_comp < NO_VAL else None
 
 
-def selected(target: Target) -> SelectedStep:
-    """A job, some of its tasks or one of its parts. Before 24.11 several tasks arrive as their array."""
-    part = NO_VAL if target.part is None else target.part
-    named = SelectedStep(StepId(0, target.job_id, NO_VAL, NO_VAL), NO_VAL, part)
+def to_selected_step(target: Target) -> SelectedStep:
+    """Convert a job, set of array tasks or heterogeneous component to a `SelectedStep`.
+
+    Before 24.11, a set of several tasks is received as the whole array.
+    """
+    component = NO_VAL if target.component is None else target.component
+    wire_id = SelectedStep(StepId(0, target.job_id, NO_VAL, NO_VAL), NO_VAL, component)
     if target.tasks and target.tasks.bit_count() == 1:
-        named.array_task_id = target.tasks.bit_length() - 1
+        wire_id.array_task_id = target.tasks.bit_length() - 1
     elif target.tasks:
-        named.array_bitmap = Bits(target.tasks.bit_length(), int(target.tasks))
-    return named
+        wire_id.array_bitmap = Bits(target.tasks.bit_length(), int(target.tasks))
+    return wire_id
 
 
-def job_name(named: SelectedStep) -> str:
-    """`17`, `17_3`, `17_[3-5]`, `17+1`."""
-    if named.array_bitmap:
-        return f"{named.step_id.job_id}_[{describe(named.array_bitmap.mask)}]"
-    if named.array_task_id != NO_VAL:
-        return f"{named.step_id.job_id}_{named.array_task_id}"
-    return str(named.step_id.job_id) + ("" if named.het_job_offset == NO_VAL else f"+{named.het_job_offset}")
+def format_selected_job(wire_id: SelectedStep) -> str:
+    """Format a job selector as `17`, `17_3`, `17_[3-5]` or `17+1`."""
+    if wire_id.array_bitmap:
+        return f"{wire_id.step_id.job_id}_[{format_tasks(wire_id.array_bitmap.mask)}]"
+    if wire_id.array_task_id != NO_VAL:
+        return f"{wire_id.step_id.job_id}_{wire_id.array_task_id}"
+    return str(wire_id.step_id.job_id) + ("" if wire_id.het_job_offset == NO_VAL else f"+{wire_id.het_job_offset}")

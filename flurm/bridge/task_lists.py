@@ -1,49 +1,50 @@
-"""What is left of an array: a bitmap on the wire, ranges for people."""
+"""Conversion of an array's pending task IDs between wire bitmaps and readable ranges."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
 
-__all__ = ["as_written", "ranges", "task_ids"]
+__all__ = ["format_id_ranges", "format_task_expression", "parse_task_ids"]
 
-_SHORTEST_STEPPED = 10
+_MIN_STEPPED_SPAN = 10
 
 
-def task_ids(text: str) -> list[int]:
-    """The numbers in an array's task expression, which is a bitmap `0x..%limit` on the wire, or plain ranges."""
+def parse_task_ids(text: str) -> list[int]:
+    """Return the IDs in an array task expression: a wire bitmap (`0x..%limit`) or a list of ranges."""
     text = text.partition("%")[0]
     if text.startswith("0x"):
         return [index for index, digit in enumerate(reversed(f"{int(text, 16):b}")) if digit == "1"]
-    found: list[int] = []
+    ids: list[int] = []
     for part in filter(None, text.split(",")):
-        ends, _, step = part.partition(":")
-        first, _, last = ends.partition("-")
-        found += range(int(first), int(last or first) + 1, int(step or 1))
-    return found
+        bounds, _, step = part.partition(":")
+        first, _, last = bounds.partition("-")
+        ids += range(int(first), int(last or first) + 1, int(step or 1))
+    return ids
 
 
-def as_written(text: str) -> str:
-    """A task expression as people write it: `0-9`, `0-90:10`."""
+def format_task_expression(text: str) -> str:
+    """Convert a wire bitmap of array tasks to `0-9` or `0-90:10`. Other strings are returned unchanged."""
     if not text.startswith("0x"):
         return text
-    ids = task_ids(text)
-    return _regular(ids) or ranges(ids)
+    ids = parse_task_ids(text)
+    return _format_stepped_range(ids) or format_id_ranges(ids)
 
 
-def ranges(ids: Sequence[int]) -> str:
-    """Numbers in their order as text: `0,2-5`."""
+def format_id_ranges(ids: Sequence[int]) -> str:
+    """Format ascending integers as ranges, such as `0,2-5`."""
     runs: list[list[int]] = []
-    for each in ids:
-        if runs and runs[-1][1] == each - 1:
-            runs[-1][1] = each
+    for value in ids:
+        if runs and runs[-1][1] == value - 1:
+            runs[-1][1] = value
         else:
-            runs.append([each, each])
+            runs.append([value, value])
     return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in runs)
 
 
-def _regular(ids: list[int]) -> str:
+def _format_stepped_range(ids: list[int]) -> str:
+    """Return `first-last:step` for a long, evenly spaced sequence with gaps, otherwise an empty string."""
     steps = {after - before for before, after in pairwise(ids)}
-    if len(steps) == 1 and ids[-1] - ids[0] > _SHORTEST_STEPPED and (step := steps.pop()) > 1:
+    if len(steps) == 1 and ids[-1] - ids[0] > _MIN_STEPPED_SPAN and (step := steps.pop()) > 1:
         return f"{ids[0]}-{ids[-1]}:{step}"
     return ""

@@ -1,4 +1,4 @@
-"""Times and spans as they are typed: `-t 1-12:30`, `--begin=now+1hour`, `--begin=16:00`, `--begin=2026-12-24T18:00`."""
+"""Slurm's syntax for durations and times: `-t 1-12:30`, `--begin=now+1hour`, `--begin=2026-12-24T18:00`."""
 
 from __future__ import annotations
 
@@ -7,21 +7,24 @@ import time
 
 from protocol.constants import INFINITE
 
-__all__ = ["full_span", "parse_minutes", "parse_moment", "parse_seconds"]
+__all__ = ["format_full_duration", "parse_minutes", "parse_seconds", "parse_timestamp"]
 
 _UNITS_S = {"second": 1, "minute": 60, "hour": 3600, "day": 86400, "week": 604800}
-_SPAN = re.compile(r"(?:(\d+)-(?=\d))?(\d+)(?::(\d+))?(?::(\d+))?")
+_DURATION = re.compile(r"(?:(\d+)-(?=\d))?(\d+)(?::(\d+))?(?::(\d+))?")
 _DAY_S = 86400
 
 
 def parse_minutes(text: str) -> int:
-    """A time limit in minutes, a part of one counting as whole: a span, or `infinite`. Raises ValueError."""
+    """Parse a duration or `infinite` as minutes, rounding up. Raises ValueError."""
     return INFINITE if text.lower() in ("infinite", "unlimited", "-1") else -(-parse_seconds(text) // 60)
 
 
 def parse_seconds(text: str) -> int:
-    """A span: `90` (minutes), `1:30` (and seconds), `1:30:00`, `1-2` (days, hours), `1-2:30:00`. Raises ValueError."""
-    if not (match := _SPAN.fullmatch(text)):
+    """Parse a duration as seconds. Raises ValueError.
+
+    The forms are `90` (minutes), `1:30` (minutes and seconds), `1:30:00`, `1-2` (days and hours) and `1-2:30:00`.
+    """
+    if not (match := _DURATION.fullmatch(text)):
         raise ValueError(text)
     days, first, second, third = match.groups()
     if days is not None:
@@ -31,8 +34,8 @@ def parse_seconds(text: str) -> int:
     return int(first) * 60 + int(second or 0)
 
 
-def full_span(seconds: int) -> str:
-    """`[days-]hours:minutes:seconds` with two digits each, as scontrol writes it."""
+def format_full_duration(seconds: int) -> str:
+    """Format a duration as `[days-]HH:MM:SS`, as scontrol does."""
     if seconds < 0:
         return "INVALID"
     days, rest = divmod(seconds, 86_400)
@@ -40,12 +43,12 @@ def full_span(seconds: int) -> str:
     return f"{days}-{clock_text}" if days else clock_text
 
 
-def parse_moment(text: str, now_s: float, *, looks_back: bool = False) -> int:
-    """A point in time in seconds since the epoch: `now+1hour`, or a day, a time of day or both, in any order.
+def parse_timestamp(text: str, now_s: float, *, past: bool = False) -> int:
+    """Parse `now+1hour`, or a date and/or time of day in either order, as Unix time.
 
-    A time without a day is the next one there is, and so is a day without a year; today is now. For who
-    `looks_back` they are today's and this year's, but last year's in a month that is still to come, and today has
-    begun at midnight. Raises ValueError.
+    A time without a date, or a date without a year, means its next occurrence, and `today` means now. With `past`, they
+    refer to today and to this year (last year for a month that is still to come), and `today` means midnight. Raises
+    ValueError.
     """
     if match := _FROM_NOW.fullmatch(text):
         sign, count, unit = match.groups()
@@ -56,46 +59,46 @@ def parse_moment(text: str, now_s: float, *, looks_back: bool = False) -> int:
     today = (now.tm_year, now.tm_mon, now.tm_mday)
     day: tuple[int, int, int] | None = None
     clock: tuple[int, int, int] | None = None
-    place, has_year = 0, True
-    while place < len(text):
-        item = _ITEM.match(text, place)
-        if item is None:
+    position, has_year = 0, True
+    while position < len(text):
+        token = _TOKEN.match(text, position)
+        if token is None:
             raise ValueError(text)
-        place = item.end()
-        match item.lastgroup:
+        position = token.end()
+        match token.lastgroup:
             case "iso" | "date" | "digits":
-                year, *rest = _date(item)
-                usual = today[0] - (looks_back and rest[0] > today[1])
-                day, has_year = (year or usual, *rest), bool(year)  # type: ignore[assignment]
-            case "clock" if clock and text[item.start() - 1] == "-":  # an offset from UTC, as `date -Is` writes it
+                year, *rest = _parse_date(token)
+                default_year = today[0] - (past and rest[0] > today[1])
+                day, has_year = (year or default_year, *rest), bool(year)  # type: ignore[assignment]
+            case "clock" if clock and text[token.start() - 1] == "-":  # A UTC offset, as printed by `date -Is`.
                 raise ValueError(text)
             case "clock":
-                clock = _clock(item)
-            case "word" if (word := item["word"].lower()) in _CLOCKS:
-                clock = _CLOCKS[word]
+                clock = _parse_time_of_day(token)
+            case "word" if (word := token["word"].lower()) in _NAMED_TIMES:
+                clock = _NAMED_TIMES[word]
             case "word":
                 day, has_year = (*today[:2], today[2] + (word == "tomorrow")), True
     if day is None and clock is None:
         raise ValueError(text)
-    if day == today and has_year and clock is None and not looks_back:
+    if day == today and has_year and clock is None and not past:
         return int(now_s)
-    found = _seconds(day or today, clock or (0, 0, 0))
-    if looks_back or found > now_s or (day is not None and has_year):
-        return found
+    timestamp = _to_timestamp(day or today, clock or (0, 0, 0))
+    if past or timestamp > now_s or (day is not None and has_year):
+        return timestamp
     year, month, date = day or today
-    return _seconds((year + 1, month, date) if day else (year, month, date + 1), clock or (0, 0, 0))
+    return _to_timestamp((year + 1, month, date) if day else (year, month, date + 1), clock or (0, 0, 0))
 
 
 _FROM_NOW = re.compile(r"(?i)\s*now\s*(?:([+-])\s*(\d+)\s*(?:(second|minute|hour|day|week)s?)?)?\s*")
 _SINCE_EPOCH = re.compile(r"uts(\d{7,12})")
-_CLOCKS = {
+_NAMED_TIMES = {
     "midnight": (0, 0, 0),
     "elevenses": (11, 0, 0),
     "noon": (12, 0, 0),
     "fika": (15, 0, 0),
     "teatime": (16, 0, 0),
 }
-_ITEM = re.compile(
+_TOKEN = re.compile(
     r"[\sT-]+"
     r"|(?P<iso>(\d{4})-(\d\d)-(\d\d))"
     r"|(?P<clock>(\d{1,2}):(\d\d)(?::(\d\d))?\s*([aApP][mM])?)"
@@ -105,25 +108,26 @@ _ITEM = re.compile(
 )
 
 
-def _seconds(day: tuple[int, int, int], clock: tuple[int, int, int]) -> int:
+def _to_timestamp(day: tuple[int, int, int], clock: tuple[int, int, int]) -> int:
     return int(time.mktime((*day, *clock, 0, 0, -1)))
 
 
-def _clock(item: re.Match[str]) -> tuple[int, int, int]:
-    hour, minute, second, half = int(item[6]), int(item[7]), int(item[8] or 0), (item[9] or "").lower()
-    if hour > (12 if half else 23) or minute > 59 or second > 59:
-        raise ValueError(item.string)
-    return hour % 12 + 12 * (half == "pm") if half else hour, minute, second
+def _parse_time_of_day(token: re.Match[str]) -> tuple[int, int, int]:
+    """Return the (hour, minute, second) of a matched token."""
+    hour, minute, second, am_pm = int(token[6]), int(token[7]), int(token[8] or 0), (token[9] or "").lower()
+    if hour > (12 if am_pm else 23) or minute > 59 or second > 59:
+        raise ValueError(token.string)
+    return hour % 12 + 12 * (am_pm == "pm") if am_pm else hour, minute, second
 
 
-def _date(item: re.Match[str]) -> tuple[int, int, int]:
-    """Year, month and day; a year of 0 was not said."""
-    if item["iso"]:
-        year, month, day = int(item[2]), int(item[3]), int(item[4])
+def _parse_date(token: re.Match[str]) -> tuple[int, int, int]:
+    """Return the (year, month, day) of a matched token. The year is 0 if it was omitted."""
+    if token["iso"]:
+        year, month, day = int(token[2]), int(token[3]), int(token[4])
     else:
-        parts = (item[11], item[13], item[14]) if item["date"] else (item[16], item[17], item[18])
-        month, day, year = (int(each or 0) for each in parts)
+        parts = (token[11], token[13], token[14]) if token["date"] else (token[16], token[17], token[18])
+        month, day, year = (int(part or 0) for part in parts)
         year += 2000 * bool(year)
     if not (1 <= month <= 12 and 1 <= day <= 31):
-        raise ValueError(item.string)
+        raise ValueError(token.string)
     return year, month, day

@@ -1,15 +1,15 @@
-"""Triggers on the wire: strigger's requests, and the list that it prints.
+"""Handlers for strigger's RPCs.
 
-A request carries one trigger. Offsets travel with 0x8000 added, so that they may be negative; who asks is told by the
-credential, never by the record.
+A request carries one trigger. Offsets are sent with 0x8000 added so that they can be negative. The caller's identity
+always comes from the credential, never from the record.
 """
 
 from __future__ import annotations
 
-from flurm.bridge.calls import Answer, Mapped, for_jobs
+from flurm.bridge.calls import Action, RpcResponse, to_job_manager
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.asked import PATH
-from flurm.core.around.triggers import armed
+from flurm.bridge.jobs.asked import MAX_PATH_LEN
+from flurm.core.around.triggers import armed_triggers
 from flurm.core.commands import ClearTriggers, ControllerEvent, SetTrigger
 from flurm.core.effects import Rejected
 from flurm.core.places.names import expansion_work
@@ -19,78 +19,85 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.field_constants import TriggerFlag
 
-__all__ = ["clear_triggers", "pull_trigger", "set_trigger", "trigger_get", "trigger_of"]
+__all__ = ["clear_triggers", "get_triggers", "pull_trigger", "set_trigger", "trigger_from_wire"]
 
-_ZERO_OFFSET = 0x8000
-_LONGEST_LIST = 16 * 1024
+_OFFSET_BIAS = 0x8000
+_MAX_NODE_LIST_LENGTH = 16 * 1024
 
 
-def set_trigger(record: wire.TriggerMessage, context: Context) -> Mapped:
-    """REQUEST_TRIGGER_SET: strigger --set."""
+def set_trigger(record: wire.TriggerMessage, context: Context) -> Action:
+    """Handle REQUEST_TRIGGER_SET (`strigger --set`)."""
     if context.config.disable_triggers:
         return Rejected(Refusal.DISABLED)
-    asked = _only(record)
-    if asked is None:
+    requested = _first_trigger(record)
+    if requested is None:
         return Rejected(Refusal.INVALID_ARGUMENT)
-    if len(asked.trigger_array_program or "") > PATH or len(asked.trigger_array_res_id or "") > _LONGEST_LIST:
+    if (
+        len(requested.trigger_array_program or "") > MAX_PATH_LEN
+        or len(requested.trigger_array_res_id or "") > _MAX_NODE_LIST_LENGTH
+    ):
         return Rejected(Refusal.PATHNAME_TOO_LONG)
     # The list is expanded whenever triggers are checked, so it may not be much larger than the cluster.
-    nodes = asked.trigger_array_res_id or ""
+    nodes = requested.trigger_array_res_id or ""
     if expansion_work(nodes) > len(nodes) + 4 * len(context.cluster.nodes):
         return Rejected(Refusal.INVALID_NODE_NAME)
-    return for_jobs(SetTrigger(now_s=context.now_s, user_id=context.uid, trigger=trigger_of(asked, context.uid)))
-
-
-def trigger_of(asked: wire.Trigger, user_id: int) -> Trigger:
-    """A user's trigger, without an id."""
-    return Trigger(
-        id=0,
-        resource=asked.trigger_array_res_type,
-        kind=asked.trigger_array_trig_type,
-        program=asked.trigger_array_program or "",
-        user_id=user_id,
-        resource_id=asked.trigger_array_res_id,
-        offset_s=asked.trigger_array_offset - _ZERO_OFFSET,
-        permanent=bool(asked.trigger_array_flags & TriggerFlag.PERM),
-        control=asked.trigger_array_control_inx,
+    return to_job_manager(
+        SetTrigger(now_s=context.now_s, user_id=context.uid, trigger=trigger_from_wire(requested, context.uid))
     )
 
 
-def clear_triggers(record: wire.TriggerMessage, context: Context) -> Mapped:
-    """REQUEST_TRIGGER_CLEAR: strigger --clear with --id, --jobid or --user."""
-    asked = _only(record)
-    if asked is None:
+def trigger_from_wire(requested: wire.Trigger, user_id: int) -> Trigger:
+    """Convert a wire trigger to a core record that belongs to `user_id` and has no ID yet."""
+    return Trigger(
+        id=0,
+        resource=requested.trigger_array_res_type,
+        kind=requested.trigger_array_trig_type,
+        program=requested.trigger_array_program or "",
+        user_id=user_id,
+        resource_id=requested.trigger_array_res_id,
+        offset_s=requested.trigger_array_offset - _OFFSET_BIAS,
+        permanent=bool(requested.trigger_array_flags & TriggerFlag.PERM),
+        control=requested.trigger_array_control_inx,
+    )
+
+
+def clear_triggers(record: wire.TriggerMessage, context: Context) -> Action:
+    """Handle REQUEST_TRIGGER_CLEAR (`strigger --clear` with --id, --jobid or --user)."""
+    requested = _first_trigger(record)
+    if requested is None:
         return Rejected(Refusal.NO_SUCH_PROCESS)
-    job = asked.trigger_array_res_id if asked.trigger_array_res_type == TriggerResource.JOB else None
-    return for_jobs(
+    job = requested.trigger_array_res_id if requested.trigger_array_res_type == TriggerResource.JOB else None
+    return to_job_manager(
         ClearTriggers(
             now_s=context.now_s,
             user_id=context.uid,
-            id=asked.trigger_array_trig_id or None,
+            id=requested.trigger_array_trig_id or None,
             job_id=int(job) if job and job.isdecimal() and len(job) <= 10 and int(job) else None,
-            owner=None if asked.trigger_array_user_id == NO_VAL else asked.trigger_array_user_id,
+            owner=None if requested.trigger_array_user_id == NO_VAL else requested.trigger_array_user_id,
         )
     )
 
 
-def pull_trigger(record: wire.TriggerMessage, context: Context) -> Mapped:
-    """REQUEST_TRIGGER_PULL: a daemon says that something has happened which triggers may wait for."""
-    asked = _only(record)
-    if asked is None:
+def pull_trigger(record: wire.TriggerMessage, context: Context) -> Action:
+    """Handle REQUEST_TRIGGER_PULL, with which a daemon reports an event that may fire triggers."""
+    requested = _first_trigger(record)
+    if requested is None:
         return Rejected(Refusal.NO_SUCH_PROCESS)
-    return for_jobs(ControllerEvent(now_s=context.now_s, kinds=asked.trigger_array_trig_type))
+    return to_job_manager(ControllerEvent(now_s=context.now_s, kinds=requested.trigger_array_trig_type))
 
 
-def _only(record: wire.TriggerMessage) -> wire.Trigger | None:
+def _first_trigger(record: wire.TriggerMessage) -> wire.Trigger | None:
     return record.triggers[0] if record.triggers else None
 
 
-def trigger_get(record: None, context: Context) -> Answer:
-    """REQUEST_TRIGGER_GET: all that wait for an event; strigger itself leaves out what was not asked for."""
-    return MessageType.RESPONSE_TRIGGER_GET, wire.TriggerMessage([_shown(each) for each in armed(context.cluster)])
+def get_triggers(record: None, context: Context) -> RpcResponse:
+    """Handle REQUEST_TRIGGER_GET: list all armed triggers. strigger filters the list itself."""
+    return MessageType.RESPONSE_TRIGGER_GET, wire.TriggerMessage(
+        [_trigger_to_wire(trigger) for trigger in armed_triggers(context.cluster)]
+    )
 
 
-def _shown(trigger: Trigger) -> wire.Trigger:
+def _trigger_to_wire(trigger: Trigger) -> wire.Trigger:
     return wire.Trigger(
         trigger_array_flags=int(TriggerFlag.PERM) if trigger.permanent else 0,
         trigger_array_trig_id=trigger.id,
@@ -98,7 +105,7 @@ def _shown(trigger: Trigger) -> wire.Trigger:
         trigger_array_res_id=trigger.resource_id,
         trigger_array_trig_type=trigger.kind,
         trigger_array_control_inx=trigger.control,
-        trigger_array_offset=(trigger.offset_s + _ZERO_OFFSET) & 0xFFFF,
+        trigger_array_offset=(trigger.offset_s + _OFFSET_BIAS) & 0xFFFF,
         trigger_array_user_id=trigger.user_id,
         trigger_array_program=trigger.program,
     )

@@ -1,6 +1,6 @@
-"""What Slurm's commands can ask for and FLURM does not do. It is refused by its name, so that nobody counts on it.
+"""Slurm options that FLURM does not implement. They are rejected by name instead of being ignored.
 
-tests/bridge/test_unheeded.py holds that whatever else these requests can say is read, or known not to matter.
+A test checks that every other field of these requests is either read or known to be irrelevant.
 """
 
 from __future__ import annotations
@@ -16,27 +16,27 @@ from protocol.constants import NO_VAL16, JobFlag, JobShared, PartitionFlag
 from protocol.field_constants import RebootFlag
 from protocol.schema import Record
 
-__all__ = ["UNBUILT", "Unbuilt", "asked_for", "refusal", "refused"]
+__all__ = ["UNSUPPORTED_OPTIONS", "UnsupportedOption", "check_supported", "find_unsupported_options", "reject_option"]
 
 
-class Unbuilt(NamedTuple):
-    """A field of a request, and the option as its user has typed it."""
+class UnsupportedOption(NamedTuple):
+    """An unsupported request field and the name of the option that sets it."""
 
     field: str
     option: str
     bits: int = 0
-    """Of a field of flags: those that ask for it."""
-    asks: Callable[[Any], bool] = bool
-    """Of any other: whether a value does. 0 and the empty text never do."""
-    matters: Callable[[Settings], bool] = lambda _: True
-    """Where it does not, slurmctld does nothing about it either."""
+    """For a flags field, the bits that request the option."""
+    is_requested: Callable[[Any], bool] = bool
+    """For other fields, whether a value requests the option. 0 and the empty string never do."""
+    applies: Callable[[Settings], bool] = lambda _: True
+    """Whether the option has any effect with these settings. If not, slurmctld ignores it too."""
 
 
 def _has_switches(settings: Settings) -> bool:
     return bool(settings.switches)
 
 
-def _has_blocks(settings: Settings) -> bool:
+def _has_block_topology(settings: Settings) -> bool:
     return bool(settings.switches and settings.switches[0].block_size)
 
 
@@ -44,56 +44,65 @@ def _is_set(number: int) -> bool:
     return number != NO_VAL16
 
 
-_POWER_ACTION = Unbuilt("power_action_name", "named power actions")
+_POWER_ACTION = UnsupportedOption("power_action_name", "named power actions")
 
-UNBUILT: dict[type[Record], tuple[Unbuilt, ...]] = {
+UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
     wire.JobDescription: (
-        Unbuilt("bitflags", "--consolidate-segments", int(JobFlag.CONSOLIDATE_SEGMENTS), matters=_has_blocks),
-        Unbuilt("container_id", "--container-id"),
-        Unbuilt("container_type", "--container-type", asks=lambda name: name.rpartition("/")[2] != "oci"),
-        Unbuilt("shared", "--exclusive=topo", asks=lambda way: way == JobShared.TOPO, matters=_has_switches),
-        Unbuilt("bitflags", "--gres-flags=one-task-per-sharing", int(JobFlag.GRES_ONE_TASK_PER_SHARING)),
-        Unbuilt("mem_update_margin", "--mem-update"),
-        Unbuilt("mem_update_delay", "--mem-update"),
-        Unbuilt("reboot", "--reboot", asks=_is_set),
-        Unbuilt("bitflags", "--requeue=expedite", int(JobFlag.EXPEDITED_REQUEUE)),
-        Unbuilt("resv_port_cnt", "--resv-ports", asks=_is_set),
-        Unbuilt("segment_size", "--segment", asks=_is_set, matters=_has_blocks),
-        Unbuilt("bitflags", "--spread-segments", int(JobFlag.SPREAD_SEGMENTS), matters=_has_blocks),
+        UnsupportedOption(
+            "bitflags", "--consolidate-segments", int(JobFlag.CONSOLIDATE_SEGMENTS), applies=_has_block_topology
+        ),
+        UnsupportedOption("container_id", "--container-id"),
+        UnsupportedOption(
+            "container_type", "--container-type", is_requested=lambda name: name.rpartition("/")[2] != "oci"
+        ),
+        UnsupportedOption(
+            "shared", "--exclusive=topo", is_requested=lambda way: way == JobShared.TOPO, applies=_has_switches
+        ),
+        UnsupportedOption("bitflags", "--gres-flags=one-task-per-sharing", int(JobFlag.GRES_ONE_TASK_PER_SHARING)),
+        UnsupportedOption("mem_update_margin", "--mem-update"),
+        UnsupportedOption("mem_update_delay", "--mem-update"),
+        UnsupportedOption("reboot", "--reboot", is_requested=_is_set),
+        UnsupportedOption("bitflags", "--requeue=expedite", int(JobFlag.EXPEDITED_REQUEUE)),
+        UnsupportedOption("resv_port_cnt", "--resv-ports", is_requested=_is_set),
+        UnsupportedOption("segment_size", "--segment", is_requested=_is_set, applies=_has_block_topology),
+        UnsupportedOption("bitflags", "--spread-segments", int(JobFlag.SPREAD_SEGMENTS), applies=_has_block_topology),
     ),
     wire.NodeUpdate: (
-        Unbuilt("cert_token", "CertToken"),
+        UnsupportedOption("cert_token", "CertToken"),
         _POWER_ACTION,
-        Unbuilt("topology_str", "setting the Topology of a node"),
+        UnsupportedOption("topology_str", "setting the Topology of a node"),
     ),
     wire.RebootRequest: (
-        Unbuilt("features", "changing node features on reboot"),
-        Unbuilt("flags", "forced reboots", int(RebootFlag.FORCE)),
+        UnsupportedOption("features", "changing node features on reboot"),
+        UnsupportedOption("flags", "forced reboots", int(RebootFlag.FORCE)),
         _POWER_ACTION,
     ),
     wire.PartitionUpdate: (
-        Unbuilt("flags", "ExclusiveTopo", int(PartitionFlag.EXCLUSIVE_TOPO)),
-        Unbuilt("topology_name", "setting the Topology of a partition"),
+        UnsupportedOption("flags", "ExclusiveTopo", int(PartitionFlag.EXCLUSIVE_TOPO)),
+        UnsupportedOption("topology_name", "setting the Topology of a partition"),
     ),
 }
 
 
-def refusal(record: Record, settings: Settings) -> Rejected | None:
-    """What he is told who asks for any of it."""
-    options = asked_for(type(record), record, settings)
-    return refused(options[0]) if options else None
+def check_supported(record: Record, settings: Settings) -> Rejected | None:
+    """Return a rejection for the first unsupported option in a request, or None if it has none."""
+    options = find_unsupported_options(type(record), record, settings)
+    return reject_option(options[0]) if options else None
 
 
-def asked_for(kind: type[Record], record: Record, settings: Settings) -> list[str]:
-    """The options that a request of this kind has, or what a slurmctld tells of its outcome under the same names."""
+def find_unsupported_options(request_type: type[Record], record: Record, settings: Settings) -> list[str]:
+    """Return the names of the unsupported options that a record uses.
+
+    The record is a request of type `request_type`, or an info record from slurmctld with the same field names.
+    """
     options = []
-    for field, option, bits, asks, matters in UNBUILT[kind]:
+    for field, option, bits, is_requested, applies in UNSUPPORTED_OPTIONS[request_type]:
         value = getattr(record, field, None)
-        if value and (value & bits if bits else asks(value)) and matters(settings):
+        if value and (value & bits if bits else is_requested(value)) and applies(settings):
             options.append(option)
     return options
 
 
-def refused(option: str) -> Rejected:
-    """The answer for one option."""
+def reject_option(option: str) -> Rejected:
+    """Build the rejection for an unsupported option."""
     return Rejected(Refusal.NOT_SUPPORTED, f"FLURM does not support {option}")

@@ -1,8 +1,9 @@
-"""Calls of Python functions on a cluster: the worker's side, and the line to it. `flurm.api.executor` is the other.
+"""The worker side of remote function calls. `flurm.api.executor` is the client side.
 
-A worker is a process in a job. It connects to the program that has submitted the job, and is given one call after
-another; so a call costs a round trip and no job, and neither needs the other's files. What travels are pickles, which
-run code: nothing is unpickled that was not sealed with the secret in the job's environment.
+A worker (start with `worker`) is a process in a job. It connects to the submitting program and executes calls one at a
+time. A call therefore costs one round trip rather than one job, and no shared files are needed. Calls are sent as
+pickles, which can execute code, so only frames that are authenticated with the secret in the job's environment are
+unpickled (`channel`).
 
-Workers start often, so nothing here imports the rest of FLURM.
+Workers start often, so this package avoids importing the rest of FLURM.
 """

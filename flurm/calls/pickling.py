@@ -1,10 +1,13 @@
-"""cloudpickle, and with it what the decorators of functools make of functions that a worker cannot import.
+"""cloudpickle, extended for functools decorators and for classes that make a round trip.
 
-A cached function is pickled by its name, which the worker's main program does not have; the other two hold a lock or
-weak references. Each is made anew from the function that it wraps, with an empty cache.
+An `lru_cache` function is normally pickled by name, which fails if the worker cannot import it. `singledispatch` and
+`cached_property` hold weak references or a lock. Each is rebuilt from the function that it wraps, with an empty cache.
 
-A class of the main program travels whole, and so it comes back with each result that is of it. cloudpickle would put
-that copy's attributes on the class: methods that see the globals of back then, and the worker's counters.
+A class from the main program is pickled by value, and comes back with every result of that class. cloudpickle would
+overwrite the original class with the copy's attributes, such as methods with stale globals and the worker's counters.
+This module prevents that.
+
+Pickles refer to `_furnish`, `_cached` and `_dispatching` by name.
 """
 
 from __future__ import annotations
@@ -21,54 +24,60 @@ import cloudpickle
 
 __all__ = ["dumps"]
 
-_CACHED = type(functools.cache(abs))
-_DISPATCHING = cast(FunctionType, functools.singledispatch(abs)).__code__
-_is_own: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()
-"""Of each class that has travelled whole: whether this process has sent it before it has received it."""
+_LRU_CACHE_TYPE = type(functools.cache(abs))
+_SINGLEDISPATCH_CODE = cast(FunctionType, functools.singledispatch(abs)).__code__
+_is_local_class: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()
+"""For each class pickled by value, whether this process sent it before it received it."""
 
 
 def dumps(value: object) -> bytes:
-    """What `pickle.loads` makes the value of."""
+    """Serialize a value, including functions and classes that cannot be imported, for `pickle.loads`."""
     with io.BytesIO() as file:
         _Pickler(file).dump(value)
         return file.getvalue()
 
 
 class _Pickler(cloudpickle.Pickler):
-    def reducer_override(self, it: Any) -> Any:
-        if type(it) is _CACHED and not _is_importable(it):
-            return _cached, (it.__wrapped__, it.cache_parameters())
-        if type(it) is FunctionType and it.__code__ is _DISPATCHING and not _is_importable(it):
-            return _dispatching, (dict(vars(it)["registry"]),)
-        if type(it) is functools.cached_property:
-            return functools.cached_property, (it.func,), {"attrname": it.attrname}
-        match reduced := super().reducer_override(it):
-            case (make, arguments, state, None, None, furnish) if isinstance(it, type):
-                _is_own.setdefault(it, True)
-                return make, arguments, (furnish, state), None, None, _furnish
+    """A cloudpickle pickler that supports functools wrappers and preserves locally defined classes."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        if type(obj) is _LRU_CACHE_TYPE and not _is_importable(obj):
+            return _cached, (obj.__wrapped__, obj.cache_parameters())
+        if type(obj) is FunctionType and obj.__code__ is _SINGLEDISPATCH_CODE and not _is_importable(obj):
+            return _dispatching, (dict(vars(obj)["registry"]),)
+        if type(obj) is functools.cached_property:
+            return functools.cached_property, (obj.func,), {"attrname": obj.attrname}
+        match reduced := super().reducer_override(obj):
+            case (constructor, arguments, state, None, None, set_state) if isinstance(obj, type):
+                _is_local_class.setdefault(obj, True)
+                return constructor, arguments, (set_state, state), None, None, _furnish
         return reduced
 
 
-def _furnish(kind: type, how: tuple[Callable[[type, object], object], object]) -> None:
-    furnish, state = how
-    if not _is_own.setdefault(kind, False):
-        furnish(kind, state)
+def _furnish(cls: type, setter_and_state: tuple[Callable[[type, object], object], object]) -> None:
+    """Set the attributes of an unpickled class, unless the class originated in this process."""
+    set_state, state = setter_and_state
+    if not _is_local_class.setdefault(cls, False):
+        set_state(cls, state)
 
 
 def _is_importable(function: Any) -> bool:
+    """Return whether a function can be found by its qualified name in a module other than `__main__`."""
     module = getattr(function, "__module__", "__main__")
-    found: object = None if module == "__main__" else sys.modules.get(module)
+    resolved: object = None if module == "__main__" else sys.modules.get(module)
     for name in getattr(function, "__qualname__", "").split("."):
-        found = getattr(found, name, None)
-    return found is function
+        resolved = getattr(resolved, name, None)
+    return resolved is function
 
 
 def _cached(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
+    """Rebuild an `lru_cache` function, with an empty cache, during unpickling."""
     return functools.lru_cache(**parameters)(function)
 
 
 def _dispatching(registry: dict[type, Callable[..., Any]]) -> Any:
-    made = functools.singledispatch(registry[object])
-    for kind, function in registry.items():
-        made.register(kind, function)
-    return made
+    """Rebuild a `singledispatch` function from its registry during unpickling."""
+    dispatcher = functools.singledispatch(registry[object])
+    for cls, function in registry.items():
+        dispatcher.register(cls, function)
+    return dispatcher

@@ -1,12 +1,15 @@
-"""A worker: `python -m flurm.calls.worker`, told by a variable whom to ask for calls.
+"""The worker process (`python -m flurm.calls.worker`), which executes an executor's function calls.
 
-    worker    its job's number among the executor's
-    program   its version of Python
-    worker    an empty frame, where it can work with that
-    program   its sys.path; a function; each empty for the one before; arguments   again and again,
-    worker    the result, or the exception; the traceback, empty for a result      until the program hangs up
+FLURM_WORKER holds the executor's address. The two sides send these frames, and repeat the last two rows until the
+executor disconnects:
 
-Calls run in a child. Its parent replaces one that a call has killed, and kills one whose program has gone.
+    worker     the number of its job within the executor
+    executor   its Python version
+    worker     an empty frame, if the version matches
+    executor   sys.path and the function (each empty if unchanged), then the arguments
+    worker     the result or exception, then the traceback (empty on success)
+
+Calls run in a child process. The parent replaces a child that dies during a call, and kills it if the executor is gone.
 """
 
 from __future__ import annotations
@@ -23,126 +26,133 @@ import traceback
 from typing import Any, NoReturn
 
 from flurm.calls import pickling
-from flurm.calls.line import Line
+from flurm.calls.line import WorkerChannel
 
-__all__ = ["VARIABLE"]
+__all__ = ["SETTINGS_VARIABLE"]
 
-VARIABLE = "FLURM_WORKER"
-"""JSON: `hosts`, `port`, `secret`, `number`."""
-CONNECT_S, GREETING_S, WATCH_S = 10.0, 120.0, 1.0
+SETTINGS_VARIABLE = "FLURM_WORKER"
+"""Holds a JSON object with `hosts`, `port`, `secret` and `number`."""
+CONNECT_TIMEOUT_S, HANDSHAKE_TIMEOUT_S, POLL_INTERVAL_S = 10.0, 120.0, 1.0
 GRACE_S = 3.0
-"""So long a child has to end by itself when the program has gone."""
+"""How long the child has to exit by itself after the executor disconnects."""
 
 
 def main() -> None:
-    """Serve until the program hangs up."""
-    told = json.loads(os.environ.pop(VARIABLE))
+    """Execute calls until the executor disconnects, reconnecting after a call kills the child process."""
+    settings = json.loads(os.environ.pop(SETTINGS_VARIABLE))
     while True:
-        connection, line = _connected(told)
+        connection, channel = _connect(settings)
         with connection:
-            if not _introduced(line, told["number"]):
+            if not _register(channel, settings["number"]):
                 return
-            status = _watched(line)
-            if line.is_closed() or status == -signal.SIGTERM:
+            status = _run_child(channel)
+            if channel.is_closed() or status == -signal.SIGTERM:
                 return
-            how = (
+            outcome = (
                 f"was killed by signal {-status} ({signal.strsignal(-status)})"
                 if status < 0
                 else f"exited with status {status}"
             )
-            print(f"flurm: the worker process {how} during a function call", file=sys.stderr, flush=True)
-            line.hang_up()
+            print(f"flurm: the worker process {outcome} during a function call", file=sys.stderr, flush=True)
+            channel.disconnect()
 
 
-def _connected(told: dict[str, Any]) -> tuple[socket.socket, Line]:
+def _connect(settings: dict[str, Any]) -> tuple[socket.socket, WorkerChannel]:
+    """Connect to the first reachable address of the executor, or exit with an error message."""
     failures = []
-    for host in told["hosts"]:
+    for host in settings["hosts"]:
         try:
-            connection = socket.create_connection((host, told["port"]), CONNECT_S)
-            return connection, Line(connection, bytes.fromhex(told["secret"]), is_worker=True, patience_s=GREETING_S)
+            connection = socket.create_connection((host, settings["port"]), CONNECT_TIMEOUT_S)
+            return connection, WorkerChannel(
+                connection, bytes.fromhex(settings["secret"]), is_worker=True, timeout_s=HANDSHAKE_TIMEOUT_S
+            )
         except OSError as error:
             failures.append(f"{host} ({error.strerror or error})")
     sys.exit(
-        f"flurm: the worker cannot connect to its flurm.Executor on port {told['port']} of {', '.join(failures)}. "
+        f"flurm: the worker cannot connect to its flurm.Executor on port {settings['port']} of {', '.join(failures)}. "
         "If the submitting program is still running, check the firewall or set the executor's `address` option."
     )
 
 
-def _introduced(line: Line, number: int) -> bool:
-    """Whether the program has a use for this worker."""
+def _register(channel: WorkerChannel, number: int) -> bool:
+    """Identify this worker to the executor, and return whether it was accepted.
+
+    Exit with an error if the Python versions differ.
+    """
     try:
-        line.send(str(number).encode())
-        version = json.loads(bytes(line.receive()))
+        channel.send(str(number).encode())
+        version = json.loads(bytes(channel.receive()))
         if version != list(sys.version_info[:2]):
             sys.exit(
                 f"flurm: the worker runs Python {sys.version.split()[0]}, but the submitting program runs "
                 f"{version[0]}.{version[1]}; set the executor's `python` option to a matching interpreter"
             )
-        line.send(b"")
+        channel.send(b"")
     except OSError:
         return False
     return True
 
 
-def _watched(line: Line) -> int:
-    """Have a child serve; how it has ended."""
+def _run_child(channel: WorkerChannel) -> int:
+    """Serve calls in a forked child, and return its exit code (negative for a signal)."""
     if not (child := os.fork()):
-        _serve(line)
+        _serve(channel)
 
     missed = itertools.count()
 
-    def look(*_: object) -> None:
-        if line.is_closed() and next(missed) >= GRACE_S / WATCH_S:
+    def kill_if_orphaned(*_: object) -> None:
+        """Kill the child once the executor has been disconnected for GRACE_S."""
+        if channel.is_closed() and next(missed) >= GRACE_S / POLL_INTERVAL_S:
             os.kill(child, signal.SIGKILL)
 
-    signal.signal(signal.SIGALRM, look)
-    signal.setitimer(signal.ITIMER_REAL, WATCH_S, WATCH_S)
+    signal.signal(signal.SIGALRM, kill_if_orphaned)
+    signal.setitimer(signal.ITIMER_REAL, POLL_INTERVAL_S, POLL_INTERVAL_S)
     try:
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    except ProcessLookupError:  # the alarm came a moment after the child's end
+    except ProcessLookupError:  # The alarm fired just after the child exited.
         return 0
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
 
 
-def _serve(line: Line) -> NoReturn:
-    """Ends as a program does, so that what calls have left open is flushed and closed."""
-    packed, function, pid = memoryview(b""), None, os.getpid()
+def _serve(channel: WorkerChannel) -> NoReturn:
+    """Execute calls until the channel closes, then exit normally so that open files are flushed."""
+    pickled, function, pid = memoryview(b""), None, os.getpid()
     try:
         while True:
-            if path := line.receive():
+            if path := channel.receive():
                 sys.path[:] = dict.fromkeys([*json.loads(bytes(path)), *sys.path])
-            if new := line.receive():
-                packed, function = new, None
-            arguments = line.receive()
+            if new_function := channel.receive():
+                pickled, function = new_function, None
+            arguments = channel.receive()
             try:
-                function = pickle.loads(packed) if function is None else function  # noqa: S301 sealed by its owner
+                function = pickle.loads(pickled) if function is None else function  # noqa: S301  # authenticated
                 args, kwargs = pickle.loads(arguments)  # noqa: S301
-                answer = pickling.dumps(function(*args, **kwargs)), b""
+                reply = pickling.dumps(function(*args, **kwargs)), b""
             except BaseException as error:
                 if os.getpid() != pid:
-                    raise  # a fork of the call's own ends as it would in any program
-                answer = _raised(error)
+                    raise  # A process that the call forked exits as it would in any program.
+                reply = _encode_exception(error)
             if os.getpid() != pid:
                 sys.exit(0)
-            with contextlib.suppress(Exception):  # the call has closed it, or the disk is full: the result counts
+            with contextlib.suppress(Exception):  # Send the result even if stdout is closed or the disk is full.
                 sys.stdout.flush()
-            line.send(*answer)
+            channel.send(*reply)
     except OSError:
         if os.getpid() != pid:
             raise
         sys.exit(0)
 
 
-def _raised(error: BaseException) -> tuple[bytes, bytes]:
-    """One that cannot be pickled is known by its traceback alone."""
-    below = error.__traceback__ and error.__traceback__.tb_next
-    told = "".join(traceback.format_exception(type(error), error, below)).encode(errors="replace")
+def _encode_exception(error: BaseException) -> tuple[bytes, bytes]:
+    """Return the pickled exception (empty if it cannot be pickled) and its formatted traceback."""
+    call_frames = error.__traceback__ and error.__traceback__.tb_next
+    traceback_text = "".join(traceback.format_exception(type(error), error, call_frames)).encode(errors="replace")
     try:
-        return pickling.dumps(error), told
+        return pickling.dumps(error), traceback_text
     except Exception:
-        return b"", told
+        return b"", traceback_text
 
 
 if __name__ == "__main__":

@@ -1,1 +1,5 @@
-"""The `flurm` and `flurmd` programs."""
+"""The `flurm` and `flurmd` command-line programs.
+
+Start with `main.py`, which lists the commands and imports each one from the module of the same name. `daemons` holds
+the startup code of the daemons.
+"""

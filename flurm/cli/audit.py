@@ -1,4 +1,4 @@
-"""`flurm audit`: who has done what to the cluster."""
+"""`flurm audit`: show the audit log of job and cluster changes."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import columns, in_own_zone, read_config, show_result
+from flurm.cli.common import evaluate_and_print, format_table, read_config, to_local_time
 from flurm.cli.main import config_option
-from flurm.client.accounting.asking import moment, uid_of
-from flurm.console.visible import visible
+from flurm.client.accounting.asking import parse_past_time, parse_uid
+from flurm.console.visible import sanitize_text
 
 
 @click.command("audit")
@@ -45,14 +45,18 @@ def command(
       flurm audit --since now-2days --user alice
     """
     try:
-        source = f"accounting.audit({moment(since)}, {uid_of(user) if user else None}, {target!r}, {last})"
+        source = f"accounting.audit({parse_past_time(since)}, {parse_uid(user) if user else None}, {target!r}, {last})"
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    show_result(read_config(config_path), source, as_json, timeout_s=60, show=_shown)
+    evaluate_and_print(read_config(config_path), source, as_json, timeout_s=60, formatter=_format_entries)
 
 
-def _shown(lines: list[dict[str, object]]) -> str:
-    """What users have typed is in there."""
-    order = ("time", "user", "origin", "action", "target", "outcome", "details")
-    named = (line | {"user": line["user"] or line["uid"], "time": in_own_zone(str(line["time"]))} for line in lines)
-    return columns([{name: visible(" ".join(str(line[name]).split())) for name in order} for line in named])
+def _format_entries(entries: list[dict[str, object]]) -> str:
+    """Format audit entries as a table, escaping control characters in user-supplied text."""
+    fields = ("time", "user", "origin", "action", "target", "outcome", "details")
+    rows = (
+        entry | {"user": entry["user"] or entry["uid"], "time": to_local_time(str(entry["time"]))} for entry in entries
+    )
+    return format_table(
+        [{name: sanitize_text(" ".join(str(entry[name]).split())) for name in fields} for entry in rows]
+    )

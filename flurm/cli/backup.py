@@ -1,4 +1,4 @@
-"""`flurm backup`: the cluster's state in one file, and back."""
+"""`flurm backup`: create, verify and restore single-file backups of the cluster state."""
 
 from __future__ import annotations
 
@@ -13,20 +13,27 @@ from pathlib import Path
 
 import click
 
-from flurm.accounting.books import Books
-from flurm.accounting.errors import Away
-from flurm.cli.common import NotRunning, alone, ask, evaluate, json_option, read_config
-from flurm.cli.daemons.daemon import DaemonError, User, keep_files_from_others
+from flurm.accounting.books import AccountingStore
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.cli.common import (
+    NotRunningError,
+    control_request,
+    evaluate,
+    json_option,
+    read_config,
+    single_member_configuration,
+)
+from flurm.cli.daemons.daemon import DaemonError, DaemonUser, set_safe_umask
 from flurm.cli.main import config_option
 from flurm.config import Config
-from flurm.config.nearby import site_without_state
+from flurm.config.nearby import find_uninitialized_site
 from flurm.storage import backup, trusted_paths
-from flurm.storage.errors import StateDirHeld, StorageError
-from flurm.storage.files import replacing
+from flurm.storage.errors import StateDirLockedError, StorageError
+from flurm.storage.files import atomic_writer
 
 CREATE_TIMEOUT_S = 6 * 3600.0
-"""Each million jobs of the history takes minutes."""
-KNOCK_S = 2.0
+"""The timeout is long because each million jobs in the accounting history takes minutes."""
+CONNECT_TIMEOUT_S = 2.0
 
 file_argument = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 
@@ -68,21 +75,23 @@ def create(config_path: Path | None, as_json: bool, file: str) -> None:
         raise click.ClickException(str(error)) from error
     for directory in (target.parent, Path(config.state_dir)):
         backup.remove_abandoned(directory)
-    if _runs(config):
-        write = _written_by_controller if _is_in_reach(config, target.parent) else _fetched
-        _show(write(config, target), "written", as_json)
+    if _is_controller_running(config):
+        write = _create_via_controller if _can_controller_write(config, target.parent) else _create_via_state_dir
+        _print_summary(write(config, target), "written", as_json)
         return
     try:
-        manifest = backup.create_from(Path(config.state_dir), target, config.cluster_name, _history(config))
-    except StateDirHeld as error:
-        who = f"process {error.pid} on {error.host}" if error.pid else "another process"
+        manifest = backup.create_offline(
+            Path(config.state_dir), target, config.cluster_name, _read_offline_history(config)
+        )
+    except StateDirLockedError as error:
+        lock_holder = f"process {error.pid} on {error.host}" if error.pid else "another process"
         raise click.ClickException(
-            f"{who} has locked {config.state_dir} but does not respond here; the controller may be starting or "
+            f"{lock_holder} has locked {config.state_dir} but does not respond here; the controller may be starting or "
             "stopping. Try again shortly on that host"
         ) from error
-    except (StorageError, Away, DaemonError) as error:
+    except (StorageError, AccountingUnavailableError, DaemonError) as error:
         raise click.ClickException(str(error)) from error
-    _show({"file": str(target), **manifest.summary()}, "written", as_json)
+    _print_summary({"file": str(target), **manifest.summary()}, "written", as_json)
 
 
 @command.command("check")
@@ -101,7 +110,7 @@ def check(as_json: bool, file: Path) -> None:
         manifest = backup.check(file)
     except StorageError as error:
         raise click.ClickException(str(error)) from error
-    _show({"file": str(file), **manifest.summary()}, "intact", as_json)
+    _print_summary({"file": str(file), **manifest.summary()}, "intact", as_json)
 
 
 @command.command("restore")
@@ -127,17 +136,19 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
       flurm backup restore --hold flurm.tar.gz
     """
     config = read_config(config_path)
-    keep_files_from_others()
+    set_safe_umask()
     try:
-        sites = site_without_state(config) if config_path is None else None
-        with contextlib.nullcontext(file) if sites is None else _to_read_twice(file) as source:
-            if sites is not None and backup.check(source).cluster == sites.cluster_name:
-                config = sites
-            manifest = backup.restore(source, Path(config.state_dir), force, alone(config), hold=hold)
+        site_config = find_uninitialized_site(config) if config_path is None else None
+        with contextlib.nullcontext(file) if site_config is None else _rereadable_file(file) as source:
+            if site_config is not None and backup.check(source).cluster == site_config.cluster_name:
+                config = site_config
+            manifest = backup.restore(
+                source, Path(config.state_dir), force, single_member_configuration(config), hold=hold
+            )
     except StorageError as error:
         raise click.ClickException(str(error)) from error
-    _show({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)
-    if config is sites:
+    _print_summary({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)
+    if config is site_config:
         click.echo(
             f"The backup was restored to {config.state_dir} for `slurmctld`, because its cluster name matches "
             f"{config.slurm_conf}. If you run this cluster with `flurm start`, restore it again with `--config` and "
@@ -151,7 +162,7 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
             "the accounting history.",
             err=True,
         )
-    if running := ", ".join(_others_running(config)):
+    if running := ", ".join(_other_running_controllers(config)):
         click.echo(
             f"Warning: other controllers are still running: {running}. Stop them before you start this controller. "
             "Otherwise they continue as a second cluster with the old state, and nodes accept commands from both.",
@@ -165,8 +176,8 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
 
 
 @contextlib.contextmanager
-def _to_read_twice(file: Path) -> Iterator[Path]:
-    """The file, or a copy of what comes through a pipe."""
+def _rereadable_file(file: Path) -> Iterator[Path]:
+    """Yield `file`, or a temporary copy if it is a pipe and can be read only once."""
     if not file.is_fifo():
         yield file
         return
@@ -176,84 +187,98 @@ def _to_read_twice(file: Path) -> Iterator[Path]:
         yield Path(copy.name)
 
 
-def _others_running(config: Config) -> Iterator[str]:
-    """The further controllers at whose raft_port somebody listens."""
+def _other_running_controllers(config: Config) -> Iterator[str]:
+    """Yield the names of the other controllers whose raft_port accepts connections."""
     for name, address in sorted(config.members().items()):
         host, _, port = address.rpartition(":")
         if name != config.member_name:
-            with contextlib.suppress(OSError), socket.create_connection((host.strip("[]"), int(port)), KNOCK_S):
+            with (
+                contextlib.suppress(OSError),
+                socket.create_connection((host.strip("[]"), int(port)), CONNECT_TIMEOUT_S),
+            ):
                 yield name
 
 
-def _is_in_reach(config: Config, directory: Path) -> bool:
-    """Whether the controller can write there: as a service it is another user, and has a /tmp of its own."""
-    found = directory.stat()
-    answer = evaluate(config, f"backup.writes_to({str(directory)!r}, {found.st_dev}, {found.st_ino})", json=True)
-    return bool(answer["error"] or answer["value"])  # one of the first release cannot tell
+def _can_controller_write(config: Config, directory: Path) -> bool:
+    """Return whether the controller can write to `directory`.
+
+    As a service, the controller runs as another user and has a private /tmp.
+    """
+    info = directory.stat()
+    response = evaluate(config, f"backup.writes_to({str(directory)!r}, {info.st_dev}, {info.st_ino})", json=True)
+    return bool(response["error"] or response["value"])  # The first release lacks this call.
 
 
-def _written_by_controller(config: Config, target: Path) -> dict[str, object]:
-    answer = evaluate(config, f"backup.create({str(target)!r})", timeout_s=CREATE_TIMEOUT_S, json=True)
-    if answer["error"]:
-        raise click.ClickException(answer["error"])
-    facts: dict[str, object] = answer["value"]
-    return facts
+def _create_via_controller(config: Config, target: Path) -> dict[str, object]:
+    """Make the running controller write a backup to `target`, and return its summary."""
+    response = evaluate(config, f"backup.create({str(target)!r})", timeout_s=CREATE_TIMEOUT_S, json=True)
+    if response["error"]:
+        raise click.ClickException(response["error"])
+    summary: dict[str, object] = response["value"]
+    return summary
 
 
-def _fetched(config: Config, target: Path) -> dict[str, object]:
-    """The controller writes it into its state directory, from where this process takes it."""
-    on_the_way = backup.on_its_way(Path(config.state_dir))
+def _create_via_state_dir(config: Config, target: Path) -> dict[str, object]:
+    """Make the controller write a backup in its state directory, then move it to `target`.
+
+    Return the backup's summary.
+    """
+    staging_path = backup.temp_backup_path(Path(config.state_dir))
     try:
-        with replacing(target) as copy:
-            facts = _written_by_controller(config, on_the_way)
-            with os.fdopen(trusted_paths.open_file(on_the_way, os.O_RDONLY), "rb") as made:
-                shutil.copyfileobj(made, copy)
+        with atomic_writer(target) as copy:
+            summary = _create_via_controller(config, staging_path)
+            with os.fdopen(trusted_paths.open_file(staging_path, os.O_RDONLY), "rb") as staged:
+                shutil.copyfileobj(staged, copy)
     except StorageError as error:
         raise click.ClickException(str(error)) from error
     finally:
-        on_the_way.unlink(missing_ok=True)
-    return facts | {"file": str(target)}
+        staging_path.unlink(missing_ok=True)
+    return summary | {"file": str(target)}
 
 
-def _history(config: Config) -> Iterator[bytes]:
-    """That of a controller which is stopped. Its files are read and made as their owner."""
+def _read_offline_history(config: Config) -> Iterator[bytes]:
+    """Yield a stopped controller's accounting history, acting as the state directory's owner."""
 
-    def bring(*_: object) -> None:
-        raise Away(
+    def fail_incomplete(*_: object) -> None:
+        """Raise an error, because missing history cannot be fetched from other controllers offline."""
+        raise AccountingUnavailableError(
             "this controller's accounting history is incomplete: start the controller so that it catches up, or take "
-            f"the backup on another controller. If the others are lost, move {books.directory} away during the "
+            f"the backup on another controller. If the others are lost, move {store.directory} away during the "
             "backup, and move it back before you restore here"
         )
 
-    owner = User(str(Path(config.state_dir).stat().st_uid), "state directory owner")
-    with owner.at_work():
-        books = Books(Path(config.state_dir), config.accounting_url)
-        books.bring = bring if len(config.all_controllers) > 1 else books.bring
-        if books.is_rebuilding:
-            bring()
-        yield from books.pages() if books.directory.exists() else ()
-        books.close()
+    owner = DaemonUser(str(Path(config.state_dir).stat().st_uid), "state directory owner")
+    with owner.impersonate():
+        store = AccountingStore(Path(config.state_dir), config.accounting_url)
+        store.fill_gap = fail_incomplete if len(config.all_controllers) > 1 else store.fill_gap
+        if store.is_rebuilding:
+            fail_incomplete()
+        yield from store.backup_pages() if store.directory.exists() else ()
+        store.close()
 
 
-def _runs(config: Config) -> bool:
+def _is_controller_running(config: Config) -> bool:
     try:
-        ask(config, "/api/status")
-    except NotRunning as error:
-        return error.is_there
+        control_request(config, "/api/status")
+    except NotRunningError as error:
+        return error.is_listening
     return True
 
 
-def _show(facts: dict[str, object], done: str, as_json: bool) -> None:
+def _print_summary(summary: dict[str, object], outcome: str, as_json: bool) -> None:
     if as_json:
-        click.echo(json.dumps(facts, indent=2))
+        click.echo(json.dumps(summary, indent=2))
         return
-    click.echo(f"{facts['file']}: {done}")
+    click.echo(f"{summary['file']}: {outcome}")
     click.echo(
-        f"cluster   {facts['cluster']}, Raft index {facts['index']}, term {facts['term']}, created {facts['created']}"
+        f"cluster   {summary['cluster']}, Raft index {summary['index']}, term {summary['term']}, created "
+        f"{summary['created']}"
     )
-    click.echo(f"contains  {facts['jobs']} jobs, {facts['nodes']} nodes, {facts['blobs']} scripts and environments")
-    click.echo(f"version   {facts['version']}")
-    if missing := facts["missing"]:
+    click.echo(
+        f"contains  {summary['jobs']} jobs, {summary['nodes']} nodes, {summary['blobs']} scripts and environments"
+    )
+    click.echo(f"version   {summary['version']}")
+    if missing := summary["missing"]:
         assert isinstance(missing, list | tuple)
         click.echo(
             f"missing   {len(missing)} scripts or environments could not be read: their jobs cannot start", err=True

@@ -1,4 +1,4 @@
-"""`flurm cancel`: scancel."""
+"""`flurm cancel`: a wrapper around scancel."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from flurm.cli import everyday
 from flurm.cli.main import config_option
 
 
-@click.command("cancel", context_settings=everyday.PASSES_ON)
+@click.command("cancel", context_settings=everyday.PASSTHROUGH_SETTINGS)
 @config_option
 @click.argument("words", metavar="JOB...", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
@@ -23,4 +23,4 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
       flurm cancel 12 13
       flurm cancel --name train
     """
-    return everyday.as_slurms(config_path, "scancel", *words)
+    return everyday.run_slurm_command(config_path, "scancel", *words)

@@ -1,6 +1,7 @@
-"""Every command of `flurm`, however it reads its line, as one kind of record: for the manual and for completion.
+"""Uniform descriptions of all `flurm` commands, for man pages and shell completion.
 
-Nothing is listed here: a record is made from the command itself, which is imported when its record is asked for.
+Click commands, Slurm clients and daemons parse their arguments differently. Each description is derived from the
+command itself, which is imported on demand.
 """
 
 from __future__ import annotations
@@ -12,124 +13,146 @@ from typing import NamedTuple
 
 import click
 
-from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS, Commands, group
+from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS, LazyGroup, group
 from flurm.client import help as slurms
 from flurm.client.options import Argument
 
-__all__ = ["Entry", "Option", "entry_of", "options_of"]
+__all__ = ["CommandInfo", "OptionInfo", "describe_command", "describe_options"]
 
-PASSES_TO = {"queue": "squeue", "cancel": "scancel", "run": "sbatch", "submit": "sbatch"}
-"""Whose options a command takes beside its own."""
+WRAPPED_COMMANDS = {"queue": "squeue", "cancel": "scancel", "run": "sbatch", "submit": "sbatch"}
+"""For each wrapper command, the Slurm command whose options it also accepts."""
 
 
-class Option(NamedTuple):
-    """`names` with their dashes; `spelled` as help shows it; `needs_value`: the next word is its value."""
+class OptionInfo(NamedTuple):
+    """A command-line option.
+
+    `names` include their dashes. `usage` is the form shown in help. `needs_value` means that the next argument is the
+    option's value.
+    """
 
     names: tuple[str, ...]
-    spelled: str
+    usage: str
     help: str = ""
     needs_value: bool = False
     choices: tuple[str, ...] = ()
 
 
-_CONFIG = Option(("--config",), "--config=FILE", slurms.CONFIG_HELP, needs_value=True)
+_CONFIG_OPTION = OptionInfo(("--config",), "--config=FILE", slurms.CONFIG_HELP, needs_value=True)
 
 
-class Entry(NamedTuple):
-    """A command: the words after `flurm` that name it; `commands` are those below it, with their summaries."""
+class CommandInfo(NamedTuple):
+    """The help text, options and subcommands of one command.
+
+    `path` holds the arguments after `flurm` that select it. `subcommands` maps names to summaries.
+    """
 
     path: tuple[str, ...]
     summary: str
-    text: str
+    description: str
     operands: str
-    options: tuple[Option, ...]
-    commands: dict[str, str]
+    options: tuple[OptionInfo, ...]
+    subcommands: dict[str, str]
     choices: tuple[str, ...] = ()
 
 
-def entry_of(*path: str) -> Entry:
-    """That of `flurm` itself without any word. Raises LookupError."""
+def describe_command(*path: str) -> CommandInfo:
+    """Describe the command at `path`, or `flurm` itself if `path` is empty.
+
+    Raises LookupError for an unknown command.
+    """
     if path and path[0] in CLIENT_COMMANDS:
-        return _of_client(path[0])
+        return _describe_client(path[0])
     if path and path[0] in DAEMON_COMMANDS:
-        return _of_daemon(path[0])
+        return _describe_daemon(path[0])
     command: click.Command = group
     summary = group.get_short_help_str(200).removeprefix("FLURM is ")
     for name in path:
-        summary = _below(command)[name]
+        summary = _subcommand_summaries(command)[name]
         assert isinstance(command, click.Group)
         command = command.get_command(click.Context(command), name) or command
     parameters = command.get_params(context := click.Context(command))
-    operands = [piece for each in parameters for piece in each.get_usage_pieces(context)]
-    choices = [word for each in parameters if isinstance(each, click.Argument) for word in _choices(each)]
-    below = _below(command) | ({} if path else _of_slurms())
-    options = options_of(command)
+    operands = [piece for parameter in parameters for piece in parameter.get_usage_pieces(context)]
+    choices = [
+        choice for parameter in parameters if isinstance(parameter, click.Argument) for choice in _choices(parameter)
+    ]
+    subcommands = _subcommand_summaries(command) | ({} if path else _slurm_command_summaries())
+    options = describe_options(command)
     if not path:
-        options += (_CONFIG._replace(help="Configuration file. It may be given before or after the command name."),)
-    elif PASSES_TO.get(path[0]) == "sbatch":
+        options += (
+            _CONFIG_OPTION._replace(help="Configuration file. It may be given before or after the command name."),
+        )
+    elif WRAPPED_COMMANDS.get(path[0]) == "sbatch":
         from flurm.cli.everyday import JOB_OPTIONS
 
-        options += tuple(Option(tuple(re.findall(r"-[\w-]+", names)), names, text, True) for names, text in JOB_OPTIONS)
+        options += tuple(
+            OptionInfo(tuple(re.findall(r"-[\w-]+", names)), names, text, True) for names, text in JOB_OPTIONS
+        )
     text = inspect.cleandoc(command.help or "")
-    return Entry(path, summary, text, "COMMAND" if below else " ".join(operands), options, below, tuple(choices))
+    return CommandInfo(
+        path, summary, text, "COMMAND" if subcommands else " ".join(operands), options, subcommands, tuple(choices)
+    )
 
 
-def options_of(command: click.Command) -> tuple[Option, ...]:
+def describe_options(command: click.Command) -> tuple[OptionInfo, ...]:
     """Return the options that a click command shows in its help."""
     parameters = command.get_params(context := click.Context(command))
-    return tuple(_option(each, context) for each in parameters if isinstance(each, click.Option) and not each.hidden)
+    return tuple(
+        _describe_option(param, context) for param in parameters if isinstance(param, click.Option) and not param.hidden
+    )
 
 
-def _below(command: click.Command) -> dict[str, str]:
-    if isinstance(command, Commands):
+def _subcommand_summaries(command: click.Command) -> dict[str, str]:
+    if isinstance(command, LazyGroup):
         return dict(command.summaries)
-    return {name: each.get_short_help_str() for name, each in getattr(command, "commands", {}).items()}
+    return {name: subcommand.get_short_help_str() for name, subcommand in getattr(command, "commands", {}).items()}
 
 
-def _of_slurms() -> dict[str, str]:
-    return {name: slurms.ABOUT[name].summary for name in CLIENT_COMMANDS} | {
+def _slurm_command_summaries() -> dict[str, str]:
+    return {name: slurms.COMMAND_INFO[name].summary for name in CLIENT_COMMANDS} | {
         name: f"Run a drop-in replacement for Slurm's {name}, with the same options and signals."
         for name in DAEMON_COMMANDS
     }
 
 
-def _option(option: click.Option, context: click.Context) -> Option:
-    spelled, text = option.get_help_record(context) or ("", "")
+def _describe_option(option: click.Option, context: click.Context) -> OptionInfo:
+    usage_text, text = option.get_help_record(context) or ("", "")
     needs_value = not (option.is_flag or option.count)
-    return Option((*option.opts, *option.secondary_opts), spelled, text, needs_value, _choices(option))
+    return OptionInfo((*option.opts, *option.secondary_opts), usage_text, text, needs_value, _choices(option))
 
 
 def _choices(parameter: click.Parameter) -> tuple[str, ...]:
     return tuple(map(str, parameter.type.choices)) if isinstance(parameter.type, click.Choice) else ()
 
 
-def _of_client(name: str) -> Entry:
+def _describe_client(name: str) -> CommandInfo:
+    """Describe a Slurm client command, such as squeue, from its option table."""
     options = [
-        Option(
-            (*(f"-{letter}" for letter in each.short), *(f"--{long}" for long in each.longs)),
-            slurms.spelled(each),
-            f"Can also be set with ${' or $'.join(each.variable.split())}." if each.variable else "",
-            each.argument is Argument.REQUIRED,
+        OptionInfo(
+            (*(f"-{letter}" for letter in option.short), *(f"--{long}" for long in option.longs)),
+            slurms.format_option(option),
+            f"Can also be set with ${' or $'.join(option.env_var.split())}." if option.env_var else "",
+            option.argument is Argument.REQUIRED,
         )
-        for each in slurms.options_of(name)
+        for option in slurms.command_options(name)
     ]
-    options.append(_CONFIG)
-    about = slurms.ABOUT[name]
-    text = f"{about.summary} The options and output match Slurm's {name}; see its man page for details."
-    return Entry((name,), about.summary, text, about.operands, tuple(options), {})
+    options.append(_CONFIG_OPTION)
+    command_help = slurms.COMMAND_INFO[name]
+    text = f"{command_help.summary} The options and output match Slurm's {name}; see its man page for details."
+    return CommandInfo((name,), command_help.summary, text, command_help.operands, tuple(options), {})
 
 
-def _of_daemon(name: str) -> Entry:
+def _describe_daemon(name: str) -> CommandInfo:
+    """Describe a Slurm-compatible daemon command by parsing its usage text."""
     usage: str = importlib.import_module(DAEMON_COMMANDS[name]).USAGE
     rows = re.findall(r"^ +(-\S+(?: -\S+| [A-Z][][A-Z:]+(?=\s))*)\s+(.*(?:\n {7,}.*)*)", usage, re.M)
     options = (
-        Option(
-            tuple(re.findall(r"(?<!\S)-[\w-]+", spelled)),
-            spelled,
+        OptionInfo(
+            tuple(re.findall(r"(?<!\S)-[\w-]+", usage_text)),
+            usage_text,
             " ".join(text.split()),
-            " " in spelled and "," not in spelled,
+            " " in usage_text and "," not in usage_text,
         )
-        for spelled, text in rows
+        for usage_text, text in rows
     )
-    summary = _of_slurms()[name]
-    return Entry((name,), summary, summary, "", tuple(options), {})
+    summary = _slurm_command_summaries()[name]
+    return CommandInfo((name,), summary, summary, "", tuple(options), {})

@@ -1,7 +1,7 @@
-"""`flurm cert`: certificates with which the controllers of one cluster prove themselves to each other.
+"""`flurm cert`: manage the TLS certificates that controllers use to authenticate each other.
 
-The authority of a cluster is a directory that stays with the administrator; what a controller needs is a directory of
-three files, copied to its `<state_dir>/tls`.
+The cluster's certificate authority (CA) is a directory that the administrator keeps. Each controller needs a directory
+of three files, copied to its `<state_dir>/tls`.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from flurm import tls
 from flurm.cli.common import DIRECTORY, read_config
 from flurm.cli.main import config_option
 from flurm.tls.files import CA, CA_KEY, CERTIFICATE, KEY, read_certificate, read_certificates
-from flurm.tls.making import DAY_S, Description
+from flurm.tls.making import DAY_S, CertificateInfo
 
-CA_DAYS, DAYS, SOON_DAYS = 3650, 825, 30
+CA_DAYS, CERTIFICATE_DAYS, EXPIRY_WARNING_DAYS = 3650, 825, 30
 
 days_option = click.option(
     "--days",
     type=click.IntRange(1, 36500),
-    default=DAYS,
+    default=CERTIFICATE_DAYS,
     show_default=True,
     help="Validity period of the certificate, in days.",
 )
@@ -67,7 +67,7 @@ def make_ca(config_path: Path | None, cluster: str | None, days: int, force: boo
     Example:
       flurm cert ca tls
     """
-    _make_authority(directory, cluster or read_config(config_path).cluster_name, days, force)
+    _create_authority(directory, cluster or read_config(config_path).cluster_name, days, force)
 
 
 @command.command("issue")
@@ -91,7 +91,7 @@ def issue(ca: Path, out: Path | None, hosts: tuple[str, ...], days: int, force: 
     Example:
       flurm cert issue --ca tls ctl4
     """
-    _issue(_authority(ca), name, hosts, days, out or ca / name, force)
+    _issue_certificate(_load_authority(ca), name, hosts, days, out or ca / name, force)
 
 
 @command.command("renew")
@@ -109,23 +109,23 @@ def renew(config_path: Path | None, ca: Path, days: int, directory: Path | None)
     Example:
       flurm cert renew --ca tls
     """
-    place = directory or Path(read_config(config_path).raft_certificate).parent
-    authority = _authority(ca)
+    cert_dir = directory or Path(read_config(config_path).raft_certificate).parent
+    authority = _load_authority(ca)
     try:
-        old = read_certificate(place / CERTIFICATE)
+        old = read_certificate(cert_dir / CERTIFICATE)
         issued = tls.renew(authority, old, now_s=time.time(), days=days)
-        files = dict(tls.Bundle.of_controller(authority, issued).files)
-        if (place / CA).exists():  # it stays: while the authority is changed it holds two
-            if authority.certificate not in read_certificates(place / CA):
+        files = dict(tls.CertificateBundle.for_controller(authority, issued).files)
+        if (cert_dir / CA).exists():  # Keep this file: it holds two certificates during a CA rotation.
+            if authority.certificate not in read_certificates(cert_dir / CA):
                 raise ValueError(
-                    f"{place / CA} does not contain the CA in {ca}, so the other controllers would reject the new "
+                    f"{cert_dir / CA} does not contain the CA in {ca}, so the other controllers would reject the new "
                     "certificate. Pass their CA with --ca, or switch CAs with `flurm cert issue --force`"
                 )
             del files[CA]
-        tls.write(place, tls.Bundle(files), force=True)
+        tls.write_bundle(cert_dir, tls.CertificateBundle(files), force=True)
     except (tls.CertificateError, ValueError) as error:
-        raise click.ClickException(f"{place / CERTIFICATE}: {error}") from error
-    _show(place / CERTIFICATE)
+        raise click.ClickException(f"{cert_dir / CERTIFICATE}: {error}") from error
+    _print_certificate(cert_dir / CERTIFICATE)
 
 
 @command.command("show")
@@ -143,12 +143,12 @@ def show(config_path: Path | None, as_json: bool, file: Path | None) -> None:
       flurm cert show tls/ca.pem
     """
     path = file or Path(read_config(config_path).raft_certificate)
-    said = _describe(path)
+    info = _describe_certificate(path)
     if as_json:
-        click.echo(json.dumps({"file": str(path), **msgspec.to_builtins(said)}, indent=2))
+        click.echo(json.dumps({"file": str(path), **msgspec.to_builtins(info)}, indent=2))
     else:
-        _show(path)
-    if not said.from_s <= time.time() < said.until_s:
+        _print_certificate(path)
+    if not info.from_s <= time.time() < info.until_s:
         raise click.exceptions.Exit(1)
 
 
@@ -172,7 +172,7 @@ def bootstrap(
       flurm cert bootstrap tls ctl1 ctl2 ctl3
     """
     for name in names:
-        _check_name(name)
+        _check_controller_name(name)
         if not force and (directory / name / CERTIFICATE).exists():
             raise click.ClickException(
                 f"{directory / name / CERTIFICATE} exists already: omit {name}, or replace only that certificate with "
@@ -180,90 +180,95 @@ def bootstrap(
                 "CA"
             )
     if force or not (directory / CA).exists():
-        _make_authority(directory, cluster or read_config(config_path).cluster_name, CA_DAYS, force)
-    authority = _authority(directory)
+        _create_authority(directory, cluster or read_config(config_path).cluster_name, CA_DAYS, force)
+    authority = _load_authority(directory)
     if cluster is not None and not tls.is_same_cluster(authority.cluster, cluster):
         raise click.ClickException(f"{directory / CA} is the CA of cluster {authority.cluster}, not of {cluster}")
     for name in dict.fromkeys(names):
-        _issue(authority, name, (), days, directory / name, force)
+        _issue_certificate(authority, name, (), days, directory / name, force)
 
 
-def _make_authority(directory: Path, cluster: str, days: int, force: bool) -> None:
+def _create_authority(directory: Path, cluster: str, days: int, force: bool) -> None:
+    """Create a CA in `directory` and print its details."""
     issued = tls.new_authority(cluster, now_s=time.time(), days=days)
-    _write(directory, tls.Bundle.of_authority(issued), force)
-    _show(directory / CA)
+    _write_bundle(directory, tls.CertificateBundle.for_authority(issued), force)
+    _print_certificate(directory / CA)
     click.echo(
         f"  keep {directory / CA_KEY} secret: anyone who has it can issue controller certificates for cluster {cluster}"
     )
 
 
-def _check_name(name: str) -> None:
+def _check_controller_name(name: str) -> None:
     if not name or "/" in name or "," in name or "[" in name[1:] or name.startswith("."):
         raise click.UsageError(f"expected the name of a controller, found {name!r}")
 
 
-def _issue(authority: tls.Authority, name: str, hosts: tuple[str, ...], days: int, place: Path, force: bool) -> None:
-    _check_name(name)
+def _issue_certificate(
+    authority: tls.CertificateAuthority, name: str, hosts: tuple[str, ...], days: int, cert_dir: Path, force: bool
+) -> None:
+    """Issue a controller certificate, write it to `cert_dir` and print how to install it."""
+    _check_controller_name(name)
     try:
         issued = tls.issue(authority, name, hosts, now_s=time.time(), days=days)
     except ValueError as error:
         raise click.ClickException(f"cannot issue a certificate for {name}: {error}") from error
-    _write(place, tls.Bundle.of_controller(authority, issued), force)
-    _show(place / CERTIFICATE)
-    click.echo(f"  copy {CA}, {CERTIFICATE} and {KEY} from {place} to <state_dir>/tls of {name}")
+    _write_bundle(cert_dir, tls.CertificateBundle.for_controller(authority, issued), force)
+    _print_certificate(cert_dir / CERTIFICATE)
+    click.echo(f"  copy {CA}, {CERTIFICATE} and {KEY} from {cert_dir} to <state_dir>/tls of {name}")
 
 
-def _authority(directory: Path) -> tls.Authority:
+def _load_authority(directory: Path) -> tls.CertificateAuthority:
+    """Load the CA from `directory` and warn if it is invalid or about to expire."""
     try:
         authority = tls.read_authority(directory)
     except tls.CertificateError as error:
         raise click.ClickException(str(error)) from error
-    _warn(directory / CA, Description.of(authority.certificate))
+    _warn_about_validity(directory / CA, CertificateInfo.from_certificate(authority.certificate))
     return authority
 
 
-def _write(directory: Path, bundle: tls.Bundle, force: bool) -> None:
+def _write_bundle(directory: Path, bundle: tls.CertificateBundle, force: bool) -> None:
     try:
-        tls.write(directory, bundle, force=force)
+        tls.write_bundle(directory, bundle, force=force)
     except tls.CertificateError as error:
         raise click.ClickException(str(error)) from error
 
 
-def _describe(path: Path) -> Description:
+def _describe_certificate(path: Path) -> CertificateInfo:
     try:
         return tls.describe(path)
     except tls.CertificateError as error:
         raise click.ClickException(str(error)) from error
 
 
-def _show(path: Path) -> None:
-    said = _describe(path)
-    whose = {
-        "authority": f"certificate authority of cluster {said.cluster}",
-        "controller": f"controller {said.name} of cluster {said.cluster}",
-    }.get(said.kind, "not a FLURM certificate")
-    hosts = f", hosts {', '.join(said.hosts)}" if said.hosts else ""
-    click.echo(f"{path}: {whose}{hosts}")
-    click.echo(f"  valid from {_date(said.from_s)} until {_date(said.until_s)} UTC")
-    click.echo(f"  issued by {said.issuer}, SHA-256 {said.fingerprint}")
-    _warn(path, said)
+def _print_certificate(path: Path) -> None:
+    info = _describe_certificate(path)
+    subject = {
+        "authority": f"certificate authority of cluster {info.cluster}",
+        "controller": f"controller {info.name} of cluster {info.cluster}",
+    }.get(info.kind, "not a FLURM certificate")
+    hosts = f", hosts {', '.join(info.hosts)}" if info.hosts else ""
+    click.echo(f"{path}: {subject}{hosts}")
+    click.echo(f"  valid from {_format_utc(info.from_s)} until {_format_utc(info.until_s)} UTC")
+    click.echo(f"  issued by {info.issuer}, SHA-256 {info.fingerprint}")
+    _warn_about_validity(path, info)
 
 
-def _warn(path: Path, said: Description) -> None:
-    """What does not hold any more, or not for long."""
-    left_s = said.until_s - time.time()
-    again = (
+def _warn_about_validity(path: Path, info: CertificateInfo) -> None:
+    """Print a warning if the certificate is not valid yet, has expired or expires soon."""
+    remaining_s = info.until_s - time.time()
+    advice = (
         "create a new CA with `flurm cert ca`"
-        if said.kind == "authority"
+        if info.kind == "authority"
         else f"renew it with `flurm cert renew --ca DIR {path.parent}`"
     )
-    if said.from_s > time.time():
+    if info.from_s > time.time():
         click.echo(f"warning: {path} is not valid yet: is the clock right?", err=True)
-    elif left_s <= 0:
-        click.echo(f"warning: {path} expired on {_date(said.until_s)}: {again}", err=True)
-    elif left_s < SOON_DAYS * DAY_S:
-        click.echo(f"warning: {path} expires in {int(left_s // DAY_S)} days: {again}", err=True)
+    elif remaining_s <= 0:
+        click.echo(f"warning: {path} expired on {_format_utc(info.until_s)}: {advice}", err=True)
+    elif remaining_s < EXPIRY_WARNING_DAYS * DAY_S:
+        click.echo(f"warning: {path} expires in {int(remaining_s // DAY_S)} days: {advice}", err=True)
 
 
-def _date(moment_s: int) -> str:
-    return datetime.fromtimestamp(moment_s, UTC).strftime("%Y-%m-%d %H:%M")
+def _format_utc(time_s: int) -> str:
+    return datetime.fromtimestamp(time_s, UTC).strftime("%Y-%m-%d %H:%M")

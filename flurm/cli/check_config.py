@@ -1,8 +1,7 @@
-"""`flurm check-config FILE`: what is wrong with a slurm.conf, and what will differ under FLURM.
+"""`flurm check-config`: validate a slurm.conf and list the settings that differ under FLURM.
 
-Every mistake is told at once, with file, line, key and the nearest right name, the files beside it included. Exit
-status: 0 where nothing is wrong, else 1; the last line says what that costs. A FILE named slurmdbd.conf is checked for
-flurmdbd. Without FILE it is $SLURM_CONF, else /etc/slurm/slurm.conf.
+All errors in the file and its companion files are reported together, with file, line, key and the closest valid name.
+The exit status is 1 if there are errors, and the last line of output states their consequence.
 """
 
 from __future__ import annotations
@@ -16,27 +15,27 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from flurm.cli.site_programs import unrunnable
-from flurm.cli.site_scripts import missing_for_scripts
-from flurm.config.drop_in import is_controller_here, load_drop_in, slurm_conf_path
+from flurm.cli.site_programs import find_unrunnable_programs
+from flurm.cli.site_scripts import find_script_problems
+from flurm.config.drop_in import is_controller_host, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
-from flurm.config.from_slurm import interpret
+from flurm.config.from_slurm import build_site_config
 from flurm.config.load import load
-from flurm.config.machine import this_machine
-from flurm.config.own_names import nodes_here
-from flurm.config.reconfigure import check_texts
+from flurm.config.machine import detect_machine
+from flurm.config.own_names import find_local_nodes
+from flurm.config.reconfigure import check_utf8
 from flurm.config.records import Config
-from flurm.config.slurmconf import Grammar, State, read, read_slurm_conf
+from flurm.config.slurmconf import Grammar, Support, parse_file, read_slurm_conf
 from flurm.config.slurmconf.companions import COMPANIONS, GRES_CONF, OCI_CONF
-from flurm.config.slurmconf.report import Finding, companions_of, findings, findings_in
-from flurm.config.slurmdbd import SLURMDBD_CONF, WITHOUT_EFFECT, load_slurmdbd_conf
-from flurm.node.cards.conf import faults_in
-from flurm.node.companions import read_by_nodes
+from flurm.config.slurmconf.report import Finding, check_compatibility, check_file_compatibility, read_companion_files
+from flurm.config.slurmdbd import SLURMDBD_CONF, UNSUPPORTED_NOTE, load_slurmdbd_conf
+from flurm.node.cards.conf import gres_conf_errors
+from flurm.node.companions import node_config_grammars
 
-_NO_START = "the controller cannot start on this host until this is fixed"
-_STARTS, _REFUSED = "FLURM can start with this file", "FLURM cannot start with this file"
-_Verdict = tuple[list[ConfigError], list[str], list[Finding], str]
-"""What is wrong, what is odd, what is not acted on, and what starts."""
+_BLOCKS_START = "the controller cannot start on this host until this is fixed"
+_CAN_START, _CANNOT_START = "FLURM can start with this file", "FLURM cannot start with this file"
+_CheckResult = tuple[list[ConfigError], list[str], list[Finding], str]
+"""Errors, warnings, settings that differ or have no effect, and a summary of which daemons can start."""
 
 
 @click.command("check-config")
@@ -61,7 +60,7 @@ def command(file: str, as_json: bool) -> None:
         raise click.UsageError(
             f"this command checks a slurm.conf; to check a flurm.toml, run `flurm doctor --config {file}`"
         )
-    if (path := Path(file)).name in {each.file for each in COMPANIONS}:
+    if (path := Path(file)).name in {companion.file for companion in COMPANIONS}:
         raise click.UsageError(
             "this file is checked together with its slurm.conf: run `flurm check-config "
             f"{path.with_name('slurm.conf')}`"
@@ -70,78 +69,89 @@ def command(file: str, as_json: bool) -> None:
         raise click.UsageError(
             f"{file} is not a regular file; save it in the directory that holds the other Slurm configuration files"
         )
-    check = _of_slurmdbd_conf if path.name == SLURMDBD_CONF.file else _of_slurm_conf
-    errors, warnings, found, outcome = check(file)
+    check = _check_slurmdbd_conf if path.name == SLURMDBD_CONF.file else _check_slurm_conf
+    errors, warnings, differences, outcome = check(file)
     if as_json:
-        click.echo(json.dumps(_as_json(errors, warnings, found), indent=2))
+        click.echo(json.dumps(_json_report(errors, warnings, differences), indent=2))
     else:
-        _print(errors, warnings, found)
+        _print_report(errors, warnings, differences)
         click.echo(f"{file}: {outcome}{'; fix the errors above' if errors else ''}.")
     sys.exit(1 if errors else 0)
 
 
-def _of_slurmdbd_conf(file: str) -> _Verdict:
-    found = findings_in(read(file, SLURMDBD_CONF), SLURMDBD_CONF)
+def _check_slurmdbd_conf(file: str) -> _CheckResult:
+    differences = check_file_compatibility(parse_file(file, SLURMDBD_CONF), SLURMDBD_CONF)
     try:
         warnings = load_slurmdbd_conf(file).config.warnings
     except ConfigError as error:
-        return list(error.all), [], [each for each in found if each.key != error.key], _REFUSED
-    return [], [each for each in warnings if not each.endswith(WITHOUT_EFFECT)], found, _STARTS
+        return list(error.all), [], [item for item in differences if item.key != error.key], _CANNOT_START
+    return [], [item for item in warnings if not item.endswith(UNSUPPORTED_NOTE)], differences, _CAN_START
 
 
-def _of_slurm_conf(file: str) -> _Verdict:
+def _check_slurm_conf(file: str) -> _CheckResult:
     conf = read_slurm_conf(file)
     warnings: list[str] = []
     errors: list[ConfigError] = []
-    companions = companions_of(file)
+    companions = read_companion_files(file)
     try:
-        site = interpret(conf, this_machine(), warnings)
+        site = build_site_config(conf, detect_machine(), warnings)
         config = replace(Config(**site.settings), nodes=site.nodes, partitions=site.partitions, slurm_conf=file)
-        check_texts(config)
-        warnings += _said_at_start(file)
-        outcome = _outcome(config, [each for each, beside in companions.items() if beside.faults], warnings)
+        check_utf8(config)
+        warnings += _startup_warnings(file)
+        outcome = _describe_outcome(
+            config, [item for item, companion in companions.items() if companion.errors], warnings
+        )
     except ConfigError as error:
         errors += error.all
-        outcome = _REFUSED
-    for beside in companions.values():
-        errors += [each for each in beside.faults if str(each) not in map(str, errors)]
-        warnings += beside.warnings
-        if beside.path.endswith(GRES_CONF.file):
-            warnings += [f"{each}; flurmd cannot start with this error" for each in faults_in(beside)]
-    warnings = [each for each in dict.fromkeys(warnings) if each not in map(str, errors)]
-    return errors, warnings, findings(conf, companions), outcome
+        outcome = _CANNOT_START
+    for companion in companions.values():
+        errors += [item for item in companion.errors if str(item) not in map(str, errors)]
+        warnings += companion.warnings
+        if companion.path.endswith(GRES_CONF.file):
+            warnings += [f"{item}; flurmd cannot start with this error" for item in gres_conf_errors(companion)]
+    warnings = [item for item in dict.fromkeys(warnings) if item not in map(str, errors)]
+    return errors, warnings, check_compatibility(conf, companions), outcome
 
 
-def _outcome(config: Config, faulty: list[Grammar], warnings: list[str]) -> str:
-    """What starts where a controller has taken all that it reads, and these files beside slurm.conf have mistakes."""
-    once = " once the configured scripts can be loaded" if any(each.endswith(_NO_START) for each in warnings) else ""
-    of_nodes = [each for each in faulty if each in read_by_nodes(config)]
-    if of_nodes == [OCI_CONF]:
-        return f"{_STARTS}{once}, but will refuse to reconfigure or run containers"
-    if of_nodes:
+def _describe_outcome(config: Config, faulty: list[Grammar], warnings: list[str]) -> str:
+    """Describe which daemons can start, given that the controller accepts the configuration.
+
+    `faulty` lists the companion files of slurm.conf that have errors.
+    """
+    condition = (
+        " once the configured scripts can be loaded" if any(entry.endswith(_BLOCKS_START) for entry in warnings) else ""
+    )
+    node_files = [entry for entry in faulty if entry in node_config_grammars(config)]
+    if node_files == [OCI_CONF]:
+        return f"{_CAN_START}{condition}, but will refuse to reconfigure or run containers"
+    if node_files:
         return (
-            f"the controller can start with this file{once}, but will refuse to reconfigure, and node daemons cannot "
+            f"the controller can start with this file{condition}, but will refuse to reconfigure, and node "
+            "daemons cannot "
             "start"
         )
     if faulty:
-        return f"{_STARTS}{once}, and does not use {' or '.join(each.file for each in faulty)}"
-    return f"{_STARTS}{once}"
+        return f"{_CAN_START}{condition}, and does not use {' or '.join(entry.file for entry in faulty)}"
+    return f"{_CAN_START}{condition}"
 
 
-def _said_at_start(file: str) -> list[str]:
-    """What is odd in the whole, and shows only when each line is right. Raises ConfigError."""
-    config = _as_at_start(Path(file).absolute())
-    of_lines: list[str] = []  # told already, under the name that was typed
-    interpret(read_slurm_conf(config.slurm_conf or file), this_machine(), of_lines)
-    missing = [f"{each}; {_NO_START}" for each in missing_for_scripts(config)]
-    is_controller, is_node = is_controller_here(config), bool(nodes_here(config.nodes, this_machine().hostname))
+def _startup_warnings(file: str) -> list[str]:
+    """Return the warnings that appear only when the whole configuration is loaded.
+
+    Raises ConfigError.
+    """
+    config = _load_as_at_startup(Path(file).absolute())
+    line_warnings: list[str] = []  # Already reported, under the path that the user typed.
+    build_site_config(read_slurm_conf(config.slurm_conf or file), detect_machine(), line_warnings)
+    missing = [f"{warning}; {_BLOCKS_START}" for warning in find_script_problems(config)]
+    is_controller, is_node = is_controller_host(config), bool(find_local_nodes(config.nodes, detect_machine().hostname))
     if is_controller or is_node:
-        missing += unrunnable(config, is_controller=is_controller, is_node=is_node)
-    return [each for each in config.warnings if each not in of_lines] + missing
+        missing += find_unrunnable_programs(config, is_controller=is_controller, is_node=is_node)
+    return [warning for warning in config.warnings if warning not in line_warnings] + missing
 
 
-def _as_at_start(path: Path) -> Config:
-    """The file by itself; where that will not do, with this machine's flurm.toml, which may mend it."""
+def _load_as_at_startup(path: Path) -> Config:
+    """Load a slurm.conf alone or, if that fails, with the overrides in this host's flurm.toml."""
     try:
         return load(None, overrides={"slurm_conf": str(path), "http_port": 0})
     except ConfigError:
@@ -150,28 +160,31 @@ def _as_at_start(path: Path) -> Config:
         raise
 
 
-def _as_json(errors: list[ConfigError], warnings: list[str], found: list) -> dict[str, object]:
+def _json_report(errors: list[ConfigError], warnings: list[str], differences: list) -> dict[str, object]:
     return {
         "errors": [
-            {"file": each.file, "line": each.line, "key": each.key, "value": each.value, "expected": each.expected,
-             "suggestion": each.suggestion}
-            for each in errors
+            {"file": item.file, "line": item.line, "key": item.key, "value": item.value, "expected": item.expected,
+             "suggestion": item.suggestion}
+            for item in errors
         ],
         "warnings": warnings,
-        "differs": [str(each) for each in found if each.state is State.DIFFERS],
-        "accepted": [str(each) for each in found if each.state is State.ACCEPTED],
+        "differs": [str(item) for item in differences if item.state is Support.DIFFERS],
+        "accepted": [str(item) for item in differences if item.state is Support.NO_EFFECT],
     }  # fmt: skip
 
 
-def _print(errors: list[ConfigError], warnings: list[str], found: list) -> None:
+def _print_report(errors: list[ConfigError], warnings: list[str], differences: list) -> None:
     sections = (
         ("Errors", errors),
         ("Warnings", warnings),
-        ("Settings that behave differently under FLURM", [each for each in found if each.state is State.DIFFERS]),
-        ("Settings that have no effect under FLURM", [each for each in found if each.state is State.ACCEPTED]),
+        (
+            "Settings that behave differently under FLURM",
+            [item for item in differences if item.state is Support.DIFFERS],
+        ),
+        ("Settings that have no effect under FLURM", [item for item in differences if item.state is Support.NO_EFFECT]),
     )
     for title, rows in sections:
         if rows:
             click.echo(f"{title} ({len(rows)}):")
-            for each in rows:
-                click.echo(f"  {each}")
+            for item in rows:
+                click.echo(f"  {item}")

@@ -1,4 +1,4 @@
-"""`flurm client-config`: the slurm.conf that Slurm's own clients, or its slurmd, need to reach this cluster."""
+"""`flurm client-config`: print a slurm.conf that lets Slurm's clients or slurmd reach this cluster."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import click
 from flurm.cli.common import read_config
 from flurm.cli.main import config_option
 from flurm.config import render_slurm_conf
-from flurm.config.nearby import others_slurm_conf
+from flurm.config.nearby import other_cluster_slurm_conf
 
 
 @click.command(name="client-config")
@@ -29,10 +29,10 @@ def command(config_path: Path | None, for_slurmd: bool) -> None:
       SLURM_CONF=$PWD/slurm.conf sbatch --wrap hostname
     """
     config = read_config(config_path)
-    if sites := others_slurm_conf(config):
+    if site_conf := other_cluster_slurm_conf(config):
         click.echo(
             "flurm: this output describes the cluster that `flurm start` would create here, not the cluster in "
-            f"{sites}",
+            f"{site_conf}",
             err=True,
         )
     click.echo(render_slurm_conf(config, for_client=not for_slurmd), nl=False)

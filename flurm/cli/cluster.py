@@ -1,4 +1,4 @@
-"""`flurm cluster`: the controllers of the cluster, who leads, and changes to both."""
+"""`flurm cluster`: show and change the Raft membership and leadership of the controllers."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import columns, json_option, read_config, show_result
+from flurm.cli.common import evaluate_and_print, format_table, json_option, read_config
 from flurm.cli.main import config_option
 
-CHANGE_S = 40.0
-ADD_S = 100.0
+CHANGE_TIMEOUT_S = 40.0
+ADD_TIMEOUT_S = 100.0
 
 
-def _named(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:
+def _reject_empty_name(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:
     if name == "":
         raise click.BadParameter("expected the name of a controller, found an empty string")
     return name
@@ -42,12 +42,12 @@ def status(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm cluster status
     """
-    show_result(read_config(config_path), "consensus.cluster_status()", as_json, show=_shown)
+    evaluate_and_print(read_config(config_path), "consensus.cluster_status()", as_json, formatter=_format_status)
 
 
 @command.command()
 @config_option
-@click.argument("name", callback=_named)
+@click.argument("name", callback=_reject_empty_name)
 @click.argument("address")
 def add(config_path: Path | None, name: str, address: str) -> None:
     """Add the running controller NAME to the cluster.
@@ -59,12 +59,14 @@ def add(config_path: Path | None, name: str, address: str) -> None:
     Example:
       flurm cluster add ctl4 ctl4.example.org:6816
     """
-    show_result(read_config(config_path), f"consensus.add_member({name!r}, {address!r})", False, timeout_s=ADD_S)
+    evaluate_and_print(
+        read_config(config_path), f"consensus.add_member({name!r}, {address!r})", False, timeout_s=ADD_TIMEOUT_S
+    )
 
 
 @command.command()
 @config_option
-@click.argument("name", callback=_named)
+@click.argument("name", callback=_reject_empty_name)
 def remove(config_path: Path | None, name: str) -> None:
     """Remove the controller NAME from the cluster.
 
@@ -72,12 +74,14 @@ def remove(config_path: Path | None, name: str) -> None:
     Example:
       flurm cluster remove ctl4
     """
-    show_result(read_config(config_path), f"consensus.remove_member({name!r})", False, timeout_s=CHANGE_S)
+    evaluate_and_print(
+        read_config(config_path), f"consensus.remove_member({name!r})", False, timeout_s=CHANGE_TIMEOUT_S
+    )
 
 
 @command.command("transfer-leadership")
 @config_option
-@click.argument("name", required=False, callback=_named)
+@click.argument("name", required=False, callback=_reject_empty_name)
 def transfer_leadership(config_path: Path | None, name: str | None) -> None:
     """Transfer leadership to another controller.
 
@@ -88,7 +92,7 @@ def transfer_leadership(config_path: Path | None, name: str | None) -> None:
       flurm cluster transfer-leadership ctl2
     """
     source = f"consensus.transfer_leadership({name!r})" if name else "consensus.transfer_leadership()"
-    show_result(read_config(config_path), source, False, timeout_s=CHANGE_S)
+    evaluate_and_print(read_config(config_path), source, False, timeout_s=CHANGE_TIMEOUT_S)
 
 
 @command.command("force-election")
@@ -100,14 +104,15 @@ def force_election(config_path: Path | None) -> None:
     Example:
       flurm cluster force-election
     """
-    show_result(read_config(config_path), "consensus.force_election()", False, timeout_s=CHANGE_S)
+    evaluate_and_print(read_config(config_path), "consensus.force_election()", False, timeout_s=CHANGE_TIMEOUT_S)
 
 
-def _shown(status: dict[str, Any]) -> str:
-    leads = "there is no leader" if status["leader"] == "none" else f"{status['leader']} is the leader"
+def _format_status(status: dict[str, Any]) -> str:
+    leader_text = "there is no leader" if status["leader"] == "none" else f"{status['leader']} is the leader"
     lines = [
-        f"{leads} in term {status['term']} (reported by {status['asked']}); commit index {status['commit_index']}, "
+        f"{leader_text} in term {status['term']} (reported by {status['asked']}); commit index "
+        f"{status['commit_index']}, "
         f"state machine version {status['machine_version']}",
-        columns(status["members"]),
+        format_table(status["members"]),
     ]
     return "\n".join(lines + [f"{key}: {status[key]}" for key in ("warning", "note") if key in status])

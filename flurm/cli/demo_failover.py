@@ -19,12 +19,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from flurm.cli.common import NotRunning, evaluate
+from flurm.cli.common import NotRunningError, evaluate
 from flurm.cli.demo import free_ports
 from flurm.config import load
 from flurm.node.processes import descendants, signal_all
 from flurm.portable import IS_LINUX
-from flurm.portable.kernel import adopt_orphans
+from flurm.portable.kernel import become_subreaper
 
 CONTROLLERS = ("ctl1", "ctl2", "ctl3")
 NODE, NODE_CPUS = "node1", 2
@@ -95,30 +95,32 @@ class DemoCluster:
         leaders = set()
         for name in self.daemons.keys() - {NODE}:
             try:
-                answer = evaluate(self._configs[name], "consensus.cluster_status()", json=True)
-            except NotRunning:
+                response = evaluate(self._configs[name], "consensus.cluster_status()", json=True)
+            except NotRunningError:
                 return None
-            if answer["error"] or any(each["role"] not in ("leader", "voter") for each in answer["value"]["members"]):
+            if response["error"] or any(
+                member["role"] not in ("leader", "voter") for member in response["value"]["members"]
+            ):
                 return None
-            leaders.add(answer["value"]["leader"])
+            leaders.add(response["value"]["leader"])
         return leaders.pop() if len(leaders) == 1 and leaders <= self.daemons.keys() else None
 
     def flurm(self, *arguments: str, show: bool = False) -> str:
         """Run a `flurm` command and return its output. With `show`, also print the command and its output."""
         line = shlex.join(["flurm", *arguments])
         try:
-            done = subprocess.run(
+            result = subprocess.run(
                 [sys.executable, "-P", "-m", "flurm.cli.main", *arguments],
                 cwd=self.directory, env=self._environment, capture_output=True, text=True,
                 timeout=TIMEOUT_S, check=False,
             )  # fmt: skip
         except subprocess.TimeoutExpired as error:
             raise DemoError(f"`{line}` did not finish within {TIMEOUT_S:g} s") from error
-        if done.returncode:
-            raise DemoError(f"`{line}` exited with status {done.returncode}:\n{done.stdout}{done.stderr}")
+        if result.returncode:
+            raise DemoError(f"`{line}` exited with status {result.returncode}:\n{result.stdout}{result.stderr}")
         if show:
-            print(f"$ {line}\n{done.stdout}", end="", flush=True)
-        return done.stdout
+            print(f"$ {line}\n{result.stdout}", end="", flush=True)
+        return result.stdout
 
     def wait_for(self, description: str, check: Callable[[], _T | None]) -> _T:
         """Poll `check` and return its first true result. Raise DemoError on a timeout or if a daemon exits."""
@@ -162,7 +164,7 @@ def main() -> int:
     try:
         with _workspace() as directory:
             try:
-                _demonstrate(DemoCluster(directory))
+                _run_demo(DemoCluster(directory))
             except DemoError as error:
                 _report_failure(error, directory)
                 return 1
@@ -180,7 +182,8 @@ def check_jobs(submitted: Sequence[str], states: Mapping[str, str], starts: Sequ
         raise DemoError(f"expected jobs {', '.join(submitted)} to be COMPLETED, but found {states}")
 
 
-def _demonstrate(cluster: DemoCluster) -> None:
+def _run_demo(cluster: DemoCluster) -> None:
+    """Submit jobs, kill the leader and check that every job runs exactly once."""
     starts, keep_running = cluster.directory / "starts", cluster.directory / "keep-running"
     starts.touch()
     keep_running.touch()
@@ -229,7 +232,7 @@ def _report_failure(error: DemoError, directory: Path) -> None:
 @contextlib.contextmanager
 def _workspace() -> Iterator[Path]:
     """Yield a temporary directory. On any exit, kill the processes started meanwhile and remove the directory."""
-    adopt_orphans()  # Jobs outlive their node daemon by design; this keeps them among our descendants.
+    become_subreaper()  # Jobs outlive their node daemon by design; this keeps them among our descendants.
     for number in STOP_SIGNALS:
         signal.signal(number, _exit_on_signal)
     directory = tempfile.TemporaryDirectory(prefix="flurm-")

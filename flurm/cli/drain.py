@@ -1,4 +1,4 @@
-"""`flurm drain`: take no new jobs."""
+"""`flurm drain`: stop accepting new jobs on the whole cluster."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import read_config, show_result
+from flurm.cli.common import evaluate_and_print, read_config
 from flurm.cli.main import config_option
 
 
@@ -25,4 +25,4 @@ def command(config_path: Path | None, reason: str) -> None:
     Example:
       flurm drain --reason "storage maintenance"
     """
-    show_result(read_config(config_path), f"drain({reason!r})", False)
+    evaluate_and_print(read_config(config_path), f"drain({reason!r})", False)

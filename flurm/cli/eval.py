@@ -1,4 +1,4 @@
-"""`flurm eval`: one expression, evaluated in the running controller."""
+"""`flurm eval`: evaluate an expression in the running controller."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import SECONDS, read_config, show_result
+from flurm.cli.common import SECONDS, evaluate_and_print, read_config
 from flurm.cli.main import config_option
 
 
@@ -34,4 +34,4 @@ def command(config_path: Path | None, as_json: bool, timeout_s: float, expressio
       flurm eval 'scheduler.debug_job(12)'
       flurm eval 'flurm_node_manager:available_resources().'
     """
-    show_result(read_config(config_path), expression, as_json, timeout_s=timeout_s, is_typed=True)
+    evaluate_and_print(read_config(config_path), expression, as_json, timeout_s=timeout_s, is_user_input=True)

@@ -1,4 +1,7 @@
-"""`flurmd`: the node daemon's command. The daemon's code is loaded only once no reload can end the program."""
+"""`flurmd`: the command that runs the node daemon.
+
+The daemon's code is imported only after signals are deferred, so that an early reload signal cannot kill the process.
+"""
 
 from __future__ import annotations
 
@@ -11,28 +14,30 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flurm.cli.daemons import early_signals
-from flurm.collector import spare_the_collector
-from flurm.inherited import hear_signals
-from flurm.os_errors import told
-from flurm.streams import to_the_end
-from flurm.utf8 import speak_utf8
+from flurm.collector import tune_gc
+from flurm.inherited import reset_inherited_signals
+from flurm.os_errors import format_os_error
+from flurm.streams import run_and_flush
+from flurm.utf8 import ensure_utf8_mode
 
 if TYPE_CHECKING:
-    from actors.net.joining.tokens import Claims
+    from actors.net.joining.tokens import JoinClaims
     from flurm.cli.daemons.logs import LogFile
     from flurm.config import Config
 
-FAILED, HELD = 1, 2
+EXIT_FAILED, EXIT_SPOOL_LOCKED = 1, 2
 _LEVELS = ("debug", "info", "warning", "error")
 
 
-class _Command(click.Command):
+class _FlurmdCommand(click.Command):
+    """A click command that handles errors in writing its output."""
+
     def main(self, *args: Any, **kwargs: Any) -> Any:
-        """As click's, which has no words for help that cannot be written."""
-        sys.exit(to_the_end(functools.partial(super().main, *args, **kwargs)))
+        """Run the command and exit. Unlike click, report a failure to write the help text."""
+        sys.exit(run_and_flush(functools.partial(super().main, *args, **kwargs)))
 
 
-@click.command(cls=_Command, context_settings={"help_option_names": ["-h", "--help"]})
+@click.command(cls=_FlurmdCommand, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("-f", "--config", "config_path", type=click.Path(dir_okay=False), help="Configuration file (flurm.toml).")
 @click.option("-D", "--foreground", is_flag=True, help="Stay in the foreground and log to standard error.")
 @click.option("-N", "--node-name", help="Name of this node (default: the host name).")
@@ -73,7 +78,7 @@ class _Command(click.Command):
 def main(
     config_path: str | None, foreground: bool, bind: str, log_file: str | None, replace: bool,
     dynamic: bool, conf: str, token: str | None,
-    **given: Any,
+    **options: Any,
 ) -> None:  # fmt: skip
     """Run this host as a compute node of a FLURM or Slurm cluster.
 
@@ -85,107 +90,119 @@ def main(
       flurmd --config /etc/flurm/flurm.toml
       flurmd --token token.txt --conf 'Feature=cloud'
     """
-    speak_utf8()
-    hear_signals()
-    early_signals.put_off()
-    spare_the_collector()
+    ensure_utf8_mode()
+    reset_inherited_signals()
+    early_signals.defer_signals()
+    tune_gc()
     from actors.node_daemon.application import NodeDaemon
     from flurm.cli.daemons import logs
-    from flurm.cli.daemons.daemon import detach, keep_files_from_others, stay
+    from flurm.cli.daemons.daemon import detach, noop_notifier, set_safe_umask
     from flurm.cli.daemons.serving import serve_node
-    from flurm.cli.join import BadToken, JoinFailed
-    from flurm.config import ConfigError, find_file
-    from flurm.node.daemon import LOG, SpoolHeldError
+    from flurm.cli.join import InvalidJoinTokenError, JoinError
+    from flurm.config import ConfigError, find_config_file
+    from flurm.node.daemon import LOG_FILE, SpoolLockedError
     from flurm.otp import OtpError
 
-    keep_files_from_others()
+    set_safe_umask()
     dynamic = dynamic or token is not None
-    _check_node_line(conf, dynamic)
-    let_caller_go: Callable[..., None] = stay
+    _validate_conf_option(conf, dynamic)
+    notify_parent: Callable[..., None] = noop_notifier
     try:
-        read_config = _reader(config_path or find_file(), _overrides(given), token)
+        read_config = _make_config_loader(config_path or find_config_file(), _option_overrides(options), token)
         config = read_config()
         if not foreground:
-            log_file = log_file or str(Path(config.log_dir) / LOG)
-            let_caller_go = detach()
-        streams = _log_to(log_file, config)
-        logs.begin(config.log_level, streams)
+            log_file = log_file or str(Path(config.log_dir) / LOG_FILE)
+            notify_parent = detach()
+        streams = _open_log(log_file, config)
+        logs.start_logging(config.log_level, streams)
         daemon = NodeDaemon(
             read_config, bind=bind, log_file=log_file, replace=replace, joins_with=conf if dynamic else None
         )
-        sys.exit(serve_node(daemon, streams, let_caller_go))
-    except SpoolHeldError as held:
-        click.echo(f"flurmd: {held}", err=True)
-        let_caller_go(HELD)
-        sys.exit(HELD)
+        sys.exit(serve_node(daemon, streams, notify_parent))
+    except SpoolLockedError as lock_error:
+        click.echo(f"flurmd: {lock_error}", err=True)
+        notify_parent(EXIT_SPOOL_LOCKED)
+        sys.exit(EXIT_SPOOL_LOCKED)
     except OSError as error:
-        click.echo(f"flurmd: {told(error)}", err=True)
-        sys.exit(FAILED)
-    except (ConfigError, OtpError, BadToken, JoinFailed) as error:
+        click.echo(f"flurmd: {format_os_error(error)}", err=True)
+        sys.exit(EXIT_FAILED)
+    except (ConfigError, OtpError, InvalidJoinTokenError, JoinError) as error:
         click.echo(f"flurmd: {error}", err=True)
-        sys.exit(FAILED)
+        sys.exit(EXIT_FAILED)
 
 
-def _check_node_line(conf: str, is_dynamic: bool) -> None:
-    """Raises UsageError for a --conf that is no good."""
+def _validate_conf_option(conf: str, is_dynamic: bool) -> None:
+    """Raise UsageError if --conf is invalid or is given for a node that is not dynamic."""
     from flurm.config import ConfigError
-    from flurm.config.dynamic_node import dynamic_node
+    from flurm.config.dynamic_node import parse_dynamic_node
 
     if conf and not is_dynamic:
         raise click.UsageError("--conf defines a dynamic node, so it needs -Z or --token")
     try:
-        dynamic_node(conf)
+        parse_dynamic_node(conf)
     except ConfigError as error:
         raise click.UsageError(str(error)) from error
 
 
-def _reader(path: str | Path | None, overrides: dict[str, object], token: str | None) -> Callable[[], Config]:
-    """How the configuration is read, now and at every SIGHUP. With a token the node joins first. Raises as `_join`."""
+def _make_config_loader(
+    path: str | Path | None, overrides: dict[str, object], token: str | None
+) -> Callable[[], Config]:
+    """Return the function that loads the configuration at startup and on each SIGHUP.
+
+    With a token, first join the cluster, which can raise the errors of `_join_cluster`.
+    """
     from flurm.config.load import ConfigFile
-    from flurm.config.roles import Role
+    from flurm.config.roles import ConfigRole
 
     file = ConfigFile(path)
-    claims = None if token is None else _join(token, path, overrides)
+    claims = None if token is None else _join_cluster(token, path, overrides)
 
     def read_config() -> Config:
-        config = file.load(overrides=overrides, role=Role.NODE)
-        return config if claims is None else file.load(overrides=overrides | _of_token(claims, config), role=Role.NODE)
+        config = file.load(overrides=overrides, role=ConfigRole.NODE)
+        return (
+            config
+            if claims is None
+            else file.load(overrides=overrides | _token_overrides(claims, config), role=ConfigRole.NODE)
+        )
 
     return read_config
 
 
-def _of_token(claims: Claims, config: Config) -> dict[str, object]:
-    """Where the controllers are and as whom they give orders, unless the configuration names others."""
-    keys: dict[str, object] = {}
+def _token_overrides(claims: JoinClaims, config: Config) -> dict[str, object]:
+    """Return the join token's controller addresses and SlurmUser, unless `config` sets them."""
+    overrides: dict[str, object] = {}
     if not (config.controllers or config.slurmd.controllers):
-        keys["slurmd.controllers"] = list(claims.controllers)
+        overrides["slurmd.controllers"] = list(claims.controllers)
     if claims.controller_uid and config.slurm_user == "root":
-        keys["slurm_user"] = str(claims.controller_uid)
-    return keys
+        overrides["slurm_user"] = str(claims.controller_uid)
+    return overrides
 
 
-def _join(token: str, path: str | Path | None, overrides: dict[str, object]) -> Claims:
-    """Have the cluster's key and use it where nothing else is said. Raises BadToken, JoinFailed, ConfigError,
-    OSError."""
-    from flurm.cli.join import claims_of, ensure_key, hide_argument
+def _join_cluster(token: str, path: str | Path | None, overrides: dict[str, object]) -> JoinClaims:
+    """Fetch the cluster key if it is missing, and return the join token's claims.
+
+    The key's path is added to `overrides` unless one is set. Raises `InvalidJoinTokenError`, `JoinError`, ConfigError
+    or OSError.
+    """
+    from flurm.cli.join import ensure_key, hide_argument, load_token
     from flurm.config import load
-    from flurm.config.roles import Role
+    from flurm.config.roles import ConfigRole
 
-    claims, text = claims_of(token)
+    claims, text = load_token(token)
     hide_argument(text)
-    config = load(path, overrides=overrides, role=Role.NODE)
+    config = load(path, overrides=overrides, role=ConfigRole.NODE)
     key = overrides.setdefault("munge_key", config.munge_key or f"{config.state_dir}/munge.key")
-    if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name, _say):
-        _say(f"joined cluster {claims.cluster}; its key is in {key}")
+    if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name, _print_notice):
+        _print_notice(f"joined cluster {claims.cluster}; its key is in {key}")
     return claims
 
 
-def _say(text: str) -> None:
+def _print_notice(text: str) -> None:
     click.echo(f"flurmd: {text}", err=True)
 
 
-def _overrides(given: dict[str, Any]) -> dict[str, object]:
-    """The command line as keys of the configuration."""
+def _option_overrides(options: dict[str, Any]) -> dict[str, object]:
+    """Convert command-line options to configuration overrides."""
     keys = {
         "node_name": "slurmd.node_name",
         "port": "slurmd.slurmd_port",
@@ -195,27 +212,27 @@ def _overrides(given: dict[str, Any]) -> dict[str, object]:
         "cpus": "slurmd.cpus",
         "memory": "slurmd.memory",
     }
-    overrides: dict[str, object] = {key: given[name] for name, key in keys.items() if given[name] is not None}
-    for key in ("slurmd.spool_dir", "munge_key"):  # as typed here, not beside the configuration file
+    overrides: dict[str, object] = {key: options[name] for name, key in keys.items() if options[name] is not None}
+    for key in ("slurmd.spool_dir", "munge_key"):  # Relative to the working directory, not the config file.
         if key in overrides:
             overrides[key] = str(Path(str(overrides[key])).absolute())
-    overrides["embedded_node"] = False  # this is no controller, whatever else is in the file
-    if given["controllers"]:
-        overrides["slurmd.controllers"] = list(given["controllers"])
+    overrides["embedded_node"] = False  # This process is not a controller, whatever the file says.
+    if options["controllers"]:
+        overrides["slurmd.controllers"] = list(options["controllers"])
     return overrides
 
 
-def _log_to(path: str | None, config: Config) -> LogFile | None:
-    """Have all that this process prints appended to the file at `path`.
+def _open_log(path: str | None, config: Config) -> LogFile | None:
+    """Redirect stdout and stderr to the file at `path`, and return that log.
 
-    Without one it goes where whoever has started this process has it go: to the usual log, or None.
+    Without a path, leave the streams alone. Return the default log if they already point to it, or else None.
     """
     from flurm.cli.daemons import logs
-    from flurm.node.daemon import LOG
+    from flurm.node.daemon import LOG_FILE
 
     if path is None:
-        return logs.Streams.at(Path(config.log_dir) / LOG, config)
-    streams = logs.Streams(Path(path), config)
+        return logs.StdioLogFile.from_stderr(Path(config.log_dir) / LOG_FILE, config)
+    streams = logs.StdioLogFile(Path(path), config)
     streams.reopen()
     return streams
 

@@ -1,12 +1,12 @@
-"""What sbatch does not say of values that it refuses, for the short commands and for Python."""
+"""Duration parsing and format hints for sbatch options, used by the job commands and Python API."""
 
 import re
 
-__all__ = ["slurm_duration", "with_form"]
+__all__ = ["add_format_hint", "slurm_duration"]
 
 _DURATION = re.compile(r"(?:(\d{1,9})d)?(?:(\d{1,9})h)?(?:(\d{1,9})m(?:in)?)?(?:(\d{1,9})s)?", re.ASCII | re.I)
 
-_FORMS = (
+_FORMAT_HINTS = (
     ("time|time-min", "minutes, or a form such as 2:00:00 (two hours) or 1-12 (a day and a half)"),
     ("mem|mem-per-cpu|mem-per-gpu|tmp", "a whole number with K, M, G or T, such as 1500M"),
     ("begin|deadline", "a form such as 16:00, now+2hours, tomorrow or 2030-01-31T16:00"),
@@ -15,13 +15,13 @@ _FORMS = (
 
 def slurm_duration(text: str) -> str:
     """Convert a duration with units, such as 2h or 1h30m, to minutes, rounding up. Return other text unchanged."""
-    if not text or (found := _DURATION.fullmatch(text)) is None:
+    if not text or (match := _DURATION.fullmatch(text)) is None:
         return text
-    days, hours, minutes, seconds = map(int, found.groups("0"))
+    days, hours, minutes, seconds = map(int, match.groups("0"))
     return str((days * 24 + hours) * 60 + minutes + (seconds + 59) // 60)
 
 
-def with_form(refusal: str) -> str:
-    """A refusal with what was expected, where that is known."""
-    forms = (form for options, form in _FORMS if re.fullmatch(f"Invalid --(?:{options}) specification", refusal))
-    return ": expected ".join([refusal, *forms])
+def add_format_hint(message: str) -> str:
+    """Append the expected format, if known, to sbatch's error message for an invalid value."""
+    hints = (hint for options, hint in _FORMAT_HINTS if re.fullmatch(f"Invalid --(?:{options}) specification", message))
+    return ": expected ".join([message, *hints])

@@ -1,6 +1,6 @@
-"""`flurm import`: begin a cluster with what a running slurmctld has.
+"""`flurm import`: create FLURM's cluster state from a running slurmctld.
 
-Exit status: 0 the state is written, whatever had to be noted; 1 nothing is; 2 wrong usage.
+The exit status is 0 if the state was written (even with differences), 1 if nothing was written and 2 for a usage error.
 """
 
 from __future__ import annotations
@@ -19,36 +19,36 @@ from click.core import ParameterSource
 
 from flurm.bridge import configure, users
 from flurm.bridge.importing import saved
-from flurm.bridge.importing.answers import Answers, Note, backlog
-from flurm.bridge.importing.cluster import Imported, cluster_of
-from flurm.cli.common import DIRECTORY, alone
-from flurm.cli.daemons.daemon import keep_files_from_others
-from flurm.cli.site_scripts import missing_for_scripts
-from flurm.client.connection import own_signer
-from flurm.client.errors import NotSetUp
+from flurm.bridge.importing.answers import ImportNote, SlurmSnapshot, format_backlog_warning
+from flurm.bridge.importing.cluster import ImportResult, convert_cluster
+from flurm.cli.common import DIRECTORY, single_member_configuration
+from flurm.cli.daemons.daemon import set_safe_umask
+from flurm.cli.site_scripts import find_script_problems
+from flurm.client.connection import current_user_signer
+from flurm.client.errors import NotConfiguredError
 from flurm.config import Config, ConfigError, tls_files
 from flurm.config.drop_in import load_drop_in, slurm_conf_path
-from flurm.config.load import STANDARD_FILES
-from flurm.config.reconfigure import check_texts
-from flurm.config.select_types import doubt_about_slurmd
-from flurm.config.slurmconf import State, read_slurm_conf
-from flurm.config.slurmconf.report import companions_of, findings
+from flurm.config.load import SYSTEM_CONFIG_FILES
+from flurm.config.reconfigure import check_utf8
+from flurm.config.select_types import select_type_warning
+from flurm.config.slurmconf import Support, read_slurm_conf
+from flurm.config.slurmconf.report import check_compatibility, read_companion_files
 from flurm.core.records.cluster import Cluster
 from flurm.importing import spool
-from flurm.importing.asking import Asking, CannotImport, of_the_accounts
+from flurm.importing.asking import MigrationError, SlurmctldClient, fetch_accounting_ids
 from flurm.storage import founding
 from flurm.storage.errors import StorageError
-from flurm.uninterrupted import uninterrupted
+from flurm.uninterrupted import defer_signals
 from protocol.errors import ProtocolError
 from protocol.versions import name as version_name
 
-NEVER_TOLD = (
+OPTIONS_NOT_IN_RPCS = (
     "--signal, --no-kill, --cpu-bind, --mem-bind, --acctg-freq, --wait-all-nodes, --distribution, --open-mode (unless "
     "set in the script), --overcommit (unless tasks outnumber CPUs), SPANK plugin options, and limit overrides by an "
     "operator"
 )
-"""What no answer of slurmctld says of a job, only its file `job_state`; what is not known counts as not given."""
-_ENDED_IN_VAIN = (
+"""Job options that are only in slurmctld's `job_state` file. If unknown, they are treated as unset."""
+_FAILED_AFTER_SHUTDOWN = (
     "\nslurmctld was shut down, but nothing was imported. Start slurmctld again; it resumes from its own state."
 )
 
@@ -102,7 +102,7 @@ def command(
       flurm import --from ctl1 --shutdown
     """
     if source and click.get_current_context().get_parameter_source("accounting") is ParameterSource.ENVIRONMENT:
-        accounting = None  # it is still there from the move of the accounts
+        accounting = None  # The variable is left over from the accounting import.
     if accounting and not (source or state_dir or spool_dir or shutdown or force):
         from flurm.cli import import_accounting
 
@@ -114,137 +114,151 @@ def command(
         )
     if shutdown and dry_run:
         raise click.UsageError("--dry-run cannot be combined with --shutdown")
-    with _in_words():
+    with _as_click_errors():
         config = load_drop_in(slurm_conf_path(slurm_conf), "SlurmctldDebug")
-        check_texts(config)
-        in_vain = _not_acted_on(str(slurm_conf_path(slurm_conf)))
+        check_utf8(config)
+        config_differences = _list_config_differences(str(slurm_conf_path(slurm_conf)))
         _check_user(config)
         directory = (state_dir or Path(config.state_dir)).absolute()
         if not dry_run:
-            tls_files(config)  # a controller that could not start for want of certificates is not worth a shutdown
-            if missing := list(missing_for_scripts(config)):
-                raise CannotImport("\n".join(["FLURM's controller would not start:", *missing]))
-            founding.check_free(directory, force)
-        asking = Asking(_address(source, config), own_signer(config))
-        kept_in = spool_dir or _own_spool(config)
-        if (unreported := asking.unreported()) and shutdown:
-            raise CannotImport(f"{backlog(unreported)}. To import without these accounting records, omit --shutdown")
-        ids = of_the_accounts(config, asking.signer)
-        answers = msgspec.structs.replace(asking.all(kept_in), unreported=unreported, **ids)
-        _check_cluster(answers, config, source)
-    # Once slurmctld has ended the site has no controller, and a second try nobody to ask.
-    with uninterrupted() if shutdown else contextlib.nullcontext():
-        with _in_words():
+            tls_files(config)  # Do not shut down slurmctld if FLURM lacks the certificates to start.
+            if missing := list(find_script_problems(config)):
+                raise MigrationError("\n".join(["FLURM's controller would not start:", *missing]))
+            founding.check_can_bootstrap(directory, force)
+        client = SlurmctldClient(_resolve_source(source, config), current_user_signer(config))
+        slurm_state_dir = spool_dir or _find_slurm_state_dir(config)
+        if (unreported := client.wait_for_dbd_queue()) and shutdown:
+            raise MigrationError(
+                f"{format_backlog_warning(unreported)}. To import without these accounting records, omit --shutdown"
+            )
+        ids = fetch_accounting_ids(config, client.signer)
+        responses = msgspec.structs.replace(client.fetch_snapshot(slurm_state_dir), dbd_queue_size=unreported, **ids)
+        _check_cluster(responses, config, source)
+    # Defer interrupts: after the shutdown the site has no controller, and the import cannot be retried.
+    with defer_signals() if shutdown else contextlib.nullcontext():
+        with _as_click_errors():
             if shutdown:
-                asking.shut_down()
-        with _in_words(_ENDED_IN_VAIN if shutdown else ""):
-            if kept_in is not None:
-                answers = msgspec.structs.replace(answers, saved=saved.read(spool.job_state(kept_in)))
-            imported = _translated(answers, config)
+                client.shut_down()
+        with _as_click_errors(_FAILED_AFTER_SHUTDOWN if shutdown else ""):
+            if slurm_state_dir is not None:
+                responses = msgspec.structs.replace(
+                    responses, saved=saved.parse_job_state_file(spool.read_job_state(slurm_state_dir))
+                )
+            imported = _convert_state(responses, config)
             if not dry_run:
-                keep_files_from_others()
-                founding.found(directory, imported.cluster, imported.blobs, force, alone(config))
-        show = _show_json if as_json else _show
-        show(asking.where, answers, imported, in_vain, None if dry_run else directory)
+                set_safe_umask()
+                founding.bootstrap_state_dir(
+                    directory, imported.cluster, imported.blobs, force, single_member_configuration(config)
+                )
+        print_report = _print_json_report if as_json else _print_report
+        print_report(client.endpoint, responses, imported, config_differences, None if dry_run else directory)
         if not as_json:
-            click.echo(_what_next(dry_run, shutdown, directory, len(config.controllers)))
+            click.echo(_format_next_steps(dry_run, shutdown, directory, len(config.controllers)))
         if directory.resolve() != Path(config.state_dir).resolve():
             click.echo(
                 f"Warning: FLURM's slurmctld reads its state from {config.state_dir} and kills running jobs that are "
                 f'not recorded there. Before starting it, set state_dir = "{directory}" in the [flurm] table of '
-                f"{config.source or STANDARD_FILES[0]}.",
+                f"{config.source or SYSTEM_CONFIG_FILES[0]}.",
                 err=True,
             )
 
 
 @contextlib.contextmanager
-def _in_words(then: str = "") -> Iterator[None]:
+def _as_click_errors(suffix: str = "") -> Iterator[None]:
+    """Convert import errors in the block to ClickException, appending `suffix` to the message."""
     try:
         yield
     except ConfigError as error:
-        raise click.ClickException("\n".join(str(each) for each in error.all) + then) from error
-    except (CannotImport, NotSetUp, ProtocolError, StorageError) as error:
-        raise click.ClickException(f"{error}{then}") from error
+        raise click.ClickException("\n".join(str(problem) for problem in error.all) + suffix) from error
+    except (MigrationError, NotConfiguredError, ProtocolError, StorageError) as error:
+        raise click.ClickException(f"{error}{suffix}") from error
 
 
 def _check_user(config: Config) -> None:
-    """Others are shown less, and are given no scripts."""
+    """Require root or SlurmUser, because slurmctld hides job scripts and other data from other users."""
     slurm_uid = users.uid_of(config.slurm_user)
     if os.geteuid() not in (0, slurm_uid):
-        raise CannotImport(
+        raise MigrationError(
             f"only root and SlurmUser ({config.slurm_user}) can read slurmctld's full state: run the import as one of "
             "them"
         )
 
 
-def _address(source: str, config: Config) -> tuple[str, int]:
-    """Where to ask; a controller that slurm.conf names is where slurm.conf says."""
+def _resolve_source(source: str, config: Config) -> tuple[str, int]:
+    """Parse --from into (host, port), resolving a controller name through slurm.conf."""
     host, _, port = source.rpartition(":") if ":" in source and not source.endswith("]") else (source, "", "")
     if port and not (port.isdecimal() and 0 < int(port) < 1 << 16):
         raise click.UsageError(f"--from {source}: expected HOST or HOST:PORT, with a port from 1 to 65535")
-    host = next((each.host for each in config.controllers if each.name == host), host.strip("[]"))
+    host = next((controller.host for controller in config.controllers if controller.name == host), host.strip("[]"))
     return host, int(port) if port else config.slurmctld_port
 
 
-def _own_spool(config: Config) -> Path | None:
-    """StateSaveLocation, where a slurmctld keeps its state there."""
+def _find_slurm_state_dir(config: Config) -> Path | None:
+    """Return StateSaveLocation if it holds slurmctld's state, or else None."""
     path = Path(config.state_save_location or "/var/spool")
-    return path if spool.is_spool(path) else None
+    return path if spool.is_slurm_state_directory(path) else None
 
 
-def _check_cluster(answers: Answers, config: Config, source: str) -> None:
-    if answers.cluster_name != config.cluster_name:
-        raise CannotImport(
-            f"{source} controls cluster {answers.cluster_name}, but slurm.conf describes cluster {config.cluster_name}"
+def _check_cluster(responses: SlurmSnapshot, config: Config, source: str) -> None:
+    """Reject the import if the cluster names differ or slurmd would disagree about SelectType."""
+    if responses.cluster_name != config.cluster_name:
+        raise MigrationError(
+            f"{source} controls cluster {responses.cluster_name}, but slurm.conf describes cluster "
+            f"{config.cluster_name}"
         )
-    if doubt_about_slurmd(config, answers.version):
-        raise CannotImport(
+    if select_type_warning(config, responses.version):
+        raise MigrationError(
             f"{config.slurm_conf} has no SelectType, and FLURM's default differs from Slurm 22.05's, so the existing "
             "slurmd daemons could not run jobs: add SelectType=select/linear. They already use that value and need no "
             "restart"
         )
 
 
-def _not_acted_on(slurm_conf: str) -> tuple[str, ...]:
-    """What slurmctld goes by in the site's files and FLURM does not, in the words of `flurm check-config`."""
-    found = findings(read_slurm_conf(slurm_conf), companions_of(slurm_conf))
-    return tuple(str(each) for each in found if each.state is State.DIFFERS)
+def _list_config_differences(slurm_conf: str) -> tuple[str, ...]:
+    """List the settings that behave differently under FLURM, as `flurm check-config` does."""
+    results = check_compatibility(read_slurm_conf(slurm_conf), read_companion_files(slurm_conf))
+    return tuple(str(finding) for finding in results if finding.state is Support.DIFFERS)
 
 
-def _translated(answers: Answers, config: Config) -> Imported:
-    # As the controller will find it when it starts, so that it keeps the changes of administrators.
-    configured = configure.command(config, now_s=int(time.time()), keep_changes=True)
-    set_features = {name: each.feature for name, each in config.node_sets.items()}
-    return cluster_of(answers, configured, users.user_name, set_features)
+def _convert_state(responses: SlurmSnapshot, config: Config) -> ImportResult:
+    """Convert slurmctld's responses to FLURM's cluster state."""
+    # Configure exactly as the controller will at startup, so that it keeps administrators' runtime changes.
+    configure_command = configure.build_configure_command(config, now_s=int(time.time()), keep_changes=True)
+    set_features = {name: node_set.feature for name, node_set in config.node_sets.items()}
+    return convert_cluster(responses, configure_command, users.user_name, set_features)
 
 
-def _counts(cluster: Cluster) -> dict[str, int]:
-    found = Counter(job.state.name.lower() for job in cluster.jobs.values())
-    return dict(sorted(found.items()))
+def _count_jobs_by_state(cluster: Cluster) -> dict[str, int]:
+    counts = Counter(job.state.name.lower() for job in cluster.jobs.values())
+    return dict(sorted(counts.items()))
 
 
-def _show(where: str, answers: Answers, imported: Imported, in_vain: tuple[str, ...], _: Path | None) -> None:
+def _print_report(
+    address: str, responses: SlurmSnapshot, imported: ImportResult, config_differences: tuple[str, ...], _: Path | None
+) -> None:
     cluster = imported.cluster
-    counts = ", ".join(f"{count} {state}" for state, count in _counts(cluster).items()) or "none"
-    click.echo(f"source       {where}: slurmctld {answers.release}, protocol {version_name(answers.version)}")
-    click.echo(f"cluster      {answers.cluster_name}, {len(cluster.nodes)} nodes, {len(cluster.partitions)} partitions")
+    counts = ", ".join(f"{count} {state}" for state, count in _count_jobs_by_state(cluster).items()) or "none"
+    click.echo(f"source       {address}: slurmctld {responses.release}, protocol {version_name(responses.version)}")
+    click.echo(
+        f"cluster      {responses.cluster_name}, {len(cluster.nodes)} nodes, {len(cluster.partitions)} partitions"
+    )
     click.echo(f"jobs         {len(cluster.jobs)}: {counts}")
     click.echo(f"next job id  {cluster.next_job_id}")
-    _section("Runtime changes that are imported", imported.taken)
-    _section("Imported with differences", imported.differs)
-    _section("Not imported", imported.left)
-    _section("Settings that behave differently under FLURM", in_vain)
-    if imported.told_in_part:
+    _print_section("Runtime changes that are imported", imported.runtime_changes)
+    _print_section("Imported with differences", imported.differences)
+    _print_section("Not imported", imported.skipped)
+    _print_section("Settings that behave differently under FLURM", config_differences)
+    if imported.partial_job_count:
         click.echo(
-            f"\nFor {imported.told_in_part} jobs, these options could not be read and are treated as unset: "
-            f"{NEVER_TOLD}."
+            f"\nFor {imported.partial_job_count} jobs, these options could not be read and are treated as unset: "
+            f"{OPTIONS_NOT_IN_RPCS}."
         )
 
 
-def _what_next(dry_run: bool, shutdown: bool, directory: Path, controllers: int) -> str:
+def _format_next_steps(dry_run: bool, shutdown: bool, directory: Path, controllers: int) -> str:
     if dry_run:
         return "Nothing was written."
-    ended = (
+    slurmctld_status = (
         "Slurm's slurmctld has been shut down"
         if shutdown
         else (
@@ -252,38 +266,43 @@ def _what_next(dry_run: bool, shutdown: bool, directory: Path, controllers: int)
             "slurmctld)"
         )
     )
-    then = f"Written to {directory}. {ended}. Next, start FLURM's slurmctld with the same slurm.conf."
+    message = f"Written to {directory}. {slurmctld_status}. Next, start FLURM's slurmctld with the same slurm.conf."
     if controllers < 2:
-        return then
+        return message
     return (
-        f"{then} It starts as the only controller: start the others with `raft_bootstrap = false`, and add them with "
+        f"{message} It starts as the only controller: start the others with `raft_bootstrap = false`, and "
+        "add them with "
         "`flurm cluster add`."
     )
 
 
-def _section(title: str, rows: tuple[str, ...] | tuple[Note, ...]) -> None:
+def _print_section(title: str, rows: tuple[str, ...] | tuple[ImportNote, ...]) -> None:
     if rows:
         click.echo(f"\n{title}:")
         for row in rows:
             click.echo(f"  {row}")
 
 
-def _show_json(
-    where: str, answers: Answers, imported: Imported, in_vain: tuple[str, ...], directory: Path | None
+def _print_json_report(
+    address: str,
+    responses: SlurmSnapshot,
+    imported: ImportResult,
+    config_differences: tuple[str, ...],
+    directory: Path | None,
 ) -> None:
-    facts = {
-        "from": where,
-        "release": answers.release,
-        "cluster": answers.cluster_name,
-        "jobs": _counts(imported.cluster),
+    report = {
+        "from": address,
+        "release": responses.release,
+        "cluster": responses.cluster_name,
+        "jobs": _count_jobs_by_state(imported.cluster),
         "nodes": len(imported.cluster.nodes),
         "partitions": len(imported.cluster.partitions),
         "next_job_id": imported.cluster.next_job_id,
-        "taken_over": list(imported.taken),
-        "differs": [note._asdict() for note in imported.differs],
-        "left": [note._asdict() for note in imported.left],
-        "configuration_differs": list(in_vain),
-        "told_in_part": imported.told_in_part,
+        "taken_over": list(imported.runtime_changes),
+        "differs": [note._asdict() for note in imported.differences],
+        "left": [note._asdict() for note in imported.skipped],
+        "configuration_differs": list(config_differences),
+        "told_in_part": imported.partial_job_count,
         "state_dir": str(directory) if directory is not None else None,
     }
-    click.echo(json.dumps(facts, indent=2))
+    click.echo(json.dumps(report, indent=2))

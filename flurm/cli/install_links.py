@@ -1,17 +1,16 @@
-"""`flurm install-links DIR`: programs named slurmctld and slurmd, for scripts that look for daemons by name.
+"""`flurm install-links`: install launchers for FLURM under Slurm's program names.
 
-pidof, pgrep, killall and init scripts know a daemon by its process name, by the first word of its command line and by
-the file that it runs (`/proc/PID/exe`). A Python script has that of the interpreter in all three. So each daemon gets
-an interpreter of its own name:
+pidof, pgrep, killall and init scripts identify a daemon by its process name, argv[0] and executable (`/proc/PID/exe`).
+For a Python script, all three name the interpreter. Each daemon therefore gets a renamed copy of the interpreter:
 
-    DIR/slurmctld                    a shell script of two lines; it becomes the next one
-    LIBEXEC/bin/slurmctld            the Python interpreter, copied
-    LIBEXEC/pyvenv.cfg, lib/...      what tells that one where Python and FLURM are
+    DIR/slurmctld                    a two-line shell script that execs the file below
+    LIBEXEC/bin/slurmctld            a copy of the Python interpreter
+    LIBEXEC/pyvenv.cfg, lib/...      files that point the copy to Python and FLURM
 
-LIBEXEC is a virtual environment in all but its size; whatever the daemons start in turn runs under the ordinary
-interpreter again, so that `pidof slurmd` names the daemon and not its step managers.
+LIBEXEC is a minimal virtual environment. The daemons' children use the ordinary interpreter, so that `pidof slurmd`
+finds the daemon and not its stepds.
 
-With `--clients` DIR gets `sbatch`, `squeue` and the rest instead, for programs that call those: short scripts alone.
+With `--clients`, DIR instead gets short scripts named `sbatch`, `squeue` and so on.
 """
 
 from __future__ import annotations
@@ -29,12 +28,12 @@ import click
 
 from flurm import drafts
 from flurm.cli.common import DIRECTORY
-from flurm.cli.daemons.daemon import keep_files_from_others
+from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
 
 CHECK_TIMEOUT_S = 60.0
-_FIRST_LINE_MOST = 127
-"""Linux before 5.1 reads no more of a script's first line."""
+_MAX_SHEBANG_BYTES = 127
+"""Linux before 5.1 truncates a longer shebang line."""
 _PTH = "flurm-links.pth"
 
 
@@ -61,31 +60,32 @@ def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, di
     """
     if clients and (slurmdbd or libexec):
         raise click.UsageError("--slurmdbd and --libexec apply to the daemons and cannot be combined with --clients")
-    keep_files_from_others()
+    set_safe_umask()
     directory = directory.absolute()
     libexec = (libexec or directory.parent / "libexec" / "flurm").absolute()
     daemons = {name: module for name, module in DAEMON_COMMANDS.items() if slurmdbd or name != "slurmdbd"}
     for name in CLIENT_COMMANDS if clients else daemons:
-        if not force and _is_foreign(directory / name):
+        if not force and _is_foreign_program(directory / name):
             raise click.ClickException(
                 f"{directory / name} was not installed by FLURM; choose a different DIR, or use --force to replace it"
             )
     try:
         if clients:
-            _write_clients(directory)
+            _write_client_scripts(directory)
             return
         _check_libexec(libexec, directory, force)
-        _make_environment(libexec)
+        _create_venv(libexec)
         for name, module in daemons.items():
             program = _copy_interpreter(libexec, name)
-            _write(directory / name, _launcher(program, module))
+            _write_file(directory / name, _shell_launcher(program, module))
             click.echo(f"{directory / name}")
     except OSError as error:
         raise click.ClickException(f"cannot write {error.filename or directory}: {error.strerror}") from error
-    _check(libexec, daemons)
+    _verify_interpreters(libexec, daemons)
 
 
 def _check_libexec(libexec: Path, directory: Path, force: bool) -> None:
+    """Reject a `libexec` that overlaps `directory` or, without `force`, is another virtual environment."""
     if (libexec / "bin").resolve() == directory.resolve():
         raise click.ClickException(
             f"{directory} is also the bin directory of --libexec, so the programs would start themselves; choose a "
@@ -97,52 +97,61 @@ def _check_libexec(libexec: Path, directory: Path, force: bool) -> None:
         )
 
 
-def _write_clients(directory: Path) -> None:
-    flags = "-EPXutf8" if _is_found_without_variables() else "-PXutf8"
+def _write_client_scripts(directory: Path) -> None:
+    flags = "-EPXutf8" if _is_importable_without_env() else "-PXutf8"
     for name in CLIENT_COMMANDS:
-        _write(directory / name, _client(name, flags))
+        _write_file(directory / name, _client_script(name, flags))
         click.echo(f"{directory / name}")
 
 
-def _client(name: str, flags: str) -> str:
-    """A Python script: a shell would change the variables that a job is given, and `pkill srun` would not find it.
+def _client_script(name: str, flags: str) -> str:
+    """Return the text of the launcher script for a client command.
 
-    Where the interpreter's path does not fit a first line it takes a shell after all, and bash where there is one: dash
-    drops exported functions, such as `module`. With -p bash hands them on, and reads no BASH_ENV.
+    A Python script is preferred: a shell would alter the job's environment, and `pkill srun` would not find the
+    process.
     """
-    first = f"#!{sys.executable} {flags}"
-    if len(os.fsencode(first)) <= _FIRST_LINE_MOST and len(first.split()) == 2:
-        return f'{first}\nimport sys\nfrom flurm.cli.main import main\nsys.argv.insert(1, "{name}")\nsys.exit(main())\n'
+    shebang = f"#!{sys.executable} {flags}"
+    if len(os.fsencode(shebang)) <= _MAX_SHEBANG_BYTES and len(shebang.split()) == 2:
+        return (
+            f'{shebang}\nimport sys\nfrom flurm.cli.main import main\nsys.argv.insert(1, "{name}")\nsys.exit(main())\n'
+        )
+    # The interpreter's path does not fit a shebang line, so a shell is needed. Prefer bash, because dash drops exported
+    # functions such as `module`. With -p, bash passes them on and does not read BASH_ENV.
     bash = shutil.which("bash", path=os.defpath)
-    return _launcher(Path(sys.executable), f"flurm.cli.main {name}", flags, f"{bash} -p" if bash else "/bin/sh")
+    return _shell_launcher(Path(sys.executable), f"flurm.cli.main {name}", flags, f"{bash} -p" if bash else "/bin/sh")
 
 
-def _is_found_without_variables() -> bool:
-    """Whether this FLURM runs under -E, which keeps the PYTHONPATH and PYTHONHOME of a job from its commands."""
+def _is_importable_without_env() -> bool:
+    """Return whether this FLURM installation can be imported under `python -E`.
+
+    That flag keeps a job's PYTHONPATH and PYTHONHOME from affecting the client commands.
+    """
     argv = [sys.executable, "-E", "-P", "-c", f"import {__name__} as it, flurm.client.connection; print(it.__file__)"]
-    done = subprocess.run(argv, capture_output=True, timeout=CHECK_TIMEOUT_S, check=False)
-    return os.path.realpath(os.fsdecode(done.stdout.rstrip(b"\n"))) == os.path.realpath(__file__)
+    result = subprocess.run(argv, capture_output=True, timeout=CHECK_TIMEOUT_S, check=False)
+    return os.path.realpath(os.fsdecode(result.stdout.rstrip(b"\n"))) == os.path.realpath(__file__)
 
 
-def _is_foreign(path: Path) -> bool:
+def _is_foreign_program(path: Path) -> bool:
+    """Return whether `path` exists and was not installed by FLURM."""
     if not path.exists():
         return False
     with path.open("rb") as file:
         return b"flurm.cli." not in file.read(4096)
 
 
-def _launcher(program: Path, module: str, flags: str = "-X utf8 -P", shell: str = "/bin/sh") -> str:
+def _shell_launcher(program: Path, module: str, flags: str = "-X utf8 -P", shell: str = "/bin/sh") -> str:
+    """Return a shell script that execs `module` with the interpreter `program`."""
     return f'#!{shell}\nexec {shlex.quote(str(program))} {flags} -m {module} "$@"\n'
 
 
-def _make_environment(libexec: Path) -> None:
-    """An environment whose Python is the one below ours, and that finds what ours finds."""
+def _create_venv(libexec: Path) -> None:
+    """Create a virtual environment with this process's base Python and site directories."""
     home = Path(os.path.realpath(getattr(sys, "_base_executable", sys.executable))).parent
-    _write(libexec / "pyvenv.cfg", f"home = {home}\ninclude-system-site-packages = false\n", mode=0o644)
+    _write_file(libexec / "pyvenv.cfg", f"home = {home}\ninclude-system-site-packages = false\n", mode=0o644)
     packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(libexec)}))
     lines = [f"import sys; sys.executable = {sys.executable!r}"]
     lines += [f"import site; site.addsitedir({path!r})" for path in _site_directories()]
-    _write(packages / _PTH, "\n".join(lines) + "\n", mode=0o644)
+    _write_file(packages / _PTH, "\n".join(lines) + "\n", mode=0o644)
 
 
 def _site_directories() -> list[str]:
@@ -151,23 +160,29 @@ def _site_directories() -> list[str]:
 
 
 def _copy_interpreter(libexec: Path, name: str) -> Path:
-    """The base interpreter under another name, replaced as a whole: one that runs keeps its own."""
+    """Copy the interpreter to `libexec/bin/name` and return that path.
+
+    The file is replaced atomically, so a running daemon keeps its old copy.
+    """
     target = libexec / "bin" / name
     target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    drafts.put(target, Path(sys.executable).read_bytes(), 0o755)
+    drafts.replace_file(target, Path(sys.executable).read_bytes(), 0o755)
     return target
 
 
-def _write(path: Path, text: str, mode: int = 0o755) -> None:
+def _write_file(path: Path, text: str, mode: int = 0o755) -> None:
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    drafts.put(path, os.fsencode(text), mode)
+    drafts.replace_file(path, os.fsencode(text), mode)
 
 
-def _check(libexec: Path, daemons: dict[str, str]) -> None:
-    """Have each copy import FLURM. Raises ClickException where it cannot: some Pythons run in their own place only."""
+def _verify_interpreters(libexec: Path, daemons: dict[str, str]) -> None:
+    """Raise ClickException if a copied interpreter cannot import FLURM.
+
+    Some Python builds run only from their original location.
+    """
     for name, module in daemons.items():
         argv = [str(libexec / "bin" / name), "-P", "-c", f"import {module}"]
-        done = subprocess.run(argv, capture_output=True, text=True, timeout=CHECK_TIMEOUT_S, check=False)
-        if done.returncode:
-            reason = (done.stderr.strip().splitlines() or ["it printed no error message"])[-1]
+        result = subprocess.run(argv, capture_output=True, text=True, timeout=CHECK_TIMEOUT_S, check=False)
+        if result.returncode:
+            reason = (result.stderr.strip().splitlines() or ["it printed no error message"])[-1]
             raise click.ClickException(f"{argv[0]}, a copy of {sys.executable}, does not run: {reason}")

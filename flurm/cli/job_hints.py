@@ -6,10 +6,10 @@ import re
 import sys
 from collections.abc import Iterator
 
-from flurm.bridge.times import full_span
+from flurm.bridge.times import format_full_duration
 from flurm.client import following, jobs
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
 from flurm.client.nodes import load_nodes
 from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import Errno
@@ -28,54 +28,58 @@ _RESOURCE_ERRORS = (
 _GPU_COUNT = re.compile(r"(?:^|,)gpu(?::[^:,(]+)*:(\d+)(?=[,(]|$)")
 
 
-def explain_rejection(error: Refused, controller: Controller) -> None:
+def explain_rejection(error: RpcError, controller: ControllerClient) -> None:
     """Add the size of the cluster to the message of a job that was rejected for its resource request."""
-    if error.number in _RESOURCE_ERRORS and (capacity := _capacity(controller)):
+    if error.number in _RESOURCE_ERRORS and (capacity := _describe_capacity(controller)):
         error.message = f"{error.message or error}\n{capacity}"
 
 
-def after_submission(job_id: int, request: JobDescription, controller: Controller) -> Iterator[str]:
+def after_submission(job_id: int, request: JobDescription, controller: ControllerClient) -> Iterator[str]:
     """Yield hints about a job that was accepted. The time limit is only mentioned at a terminal, not to scripts."""
     try:
-        job = following.records_of(str(job_id), controller)[0]
+        job = following.fetch_job_records(str(job_id), controller)[0]
         is_too_large = jobs.is_pending(job) and _exceeds_partitions(job, controller)
-    except Refused:  # The job is submitted, so a missing hint must not make the command fail.
+    except RpcError:  # The job is submitted, so a missing hint must not make the command fail.
         return
     if is_too_large:
         problem = f"job {job_id} cannot start because it needs more CPUs or nodes than partition {job.partition} has."
-        yield f"{problem} {_capacity(controller)}".rstrip()
+        yield f"{problem} {_describe_capacity(controller)}".rstrip()
     elif sys.stderr.isatty() and request.time_limit == NO_VAL and job.time_limit not in (INFINITE, NO_VAL):
-        limit = f"{job.time_limit} min" if job.time_limit <= 120 else full_span(60 * job.time_limit)
+        limit = f"{job.time_limit} min" if job.time_limit <= 120 else format_full_duration(60 * job.time_limit)
         yield f"job {job_id} has the default time limit of {limit}; use --time to request a different limit"
 
 
-def _exceeds_partitions(job: JobInfo, controller: Controller) -> bool:
-    """Compare sizes here, because the scheduler sets the job's pending reason only in its next cycle."""
+def _exceeds_partitions(job: JobInfo, controller: ControllerClient) -> bool:
+    """Return whether the job needs more CPUs or nodes than any of its partitions has.
+
+    The sizes are compared here because the scheduler sets the pending reason only in its next cycle.
+    """
     if job.num_cpus <= 1:
         return False
-    answer = controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest())
+    response = controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest())
     too_small = {
-        each.name
-        for each in answer.partition_array
-        if job.num_cpus > each.total_cpus or job.num_nodes > each.total_nodes
+        partition.name
+        for partition in response.partition_array
+        if job.num_cpus > partition.total_cpus or job.num_nodes > partition.total_nodes
     }
     return too_small.issuperset((job.partition or "").split(","))
 
 
-def _capacity(controller: Controller) -> str:
+def _describe_capacity(controller: ControllerClient) -> str:
     """Describe the nodes that this user may see, or return "" if there are none."""
     try:
         nodes = load_nodes(controller, flags=0)
-    except Refused:  # for example, under PrivateData=nodes
+    except RpcError:  # for example, under PrivateData=nodes
         return ""
     if not nodes:
         return ""
-    cpus = _count(max(node.cpus_efctv or node.cpus for node in nodes), "CPU")
-    gpus = _count(max(sum(map(int, _GPU_COUNT.findall(node.gres or ""))) for node in nodes), "GPU")
+    cpus = _format_count(max(node.cpus_efctv or node.cpus for node in nodes), "CPU")
+    gpus = _format_count(max(sum(map(int, _GPU_COUNT.findall(node.gres or ""))) for node in nodes), "GPU")
     size = f"{cpus}, {max(node.real_memory for node in nodes)} MiB of memory and {gpus}"
     subject = "1 node with" if len(nodes) == 1 else f"{len(nodes)} nodes, each with at most"
     return f"The cluster has {subject} {size}; see `flurm nodes list`."
 
 
-def _count(number: int, noun: str) -> str:
+def _format_count(number: int, noun: str) -> str:
+    """Format a count with its noun, such as "no GPUs", "1 GPU" or "2 GPUs"."""
     return f"{number or 'no'} {noun}{'s' * (number != 1)}"

@@ -1,4 +1,4 @@
-"""What `flurmd --token` does first: get the cluster's key, unless it is here already."""
+"""The first step of `flurmd --token`: fetch the cluster key unless this node already has it."""
 
 from __future__ import annotations
 
@@ -8,57 +8,71 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from actors.net.joining.asking import CalledOff, JoinFailed, fetch_key
-from actors.net.joining.tokens import BadToken, Claims, read
-from flurm.drafts import draft_of
+from actors.net.joining.asking import JoinCancelledError, JoinError, fetch_key
+from actors.net.joining.tokens import InvalidJoinTokenError, JoinClaims, decode_unverified
+from flurm.drafts import temp_path_for
 from flurm.storage import trusted_paths
-from flurm.uninterrupted import uninterrupted
+from flurm.uninterrupted import defer_signals
 
-_FIRST_BEHIND_NAME, _ARG_START, _ARG_END = 3, 48, 49
-"""Fields of /proc/PID/stat, as proc(5) counts them."""
+_FIRST_AFTER_COMM, _ARG_START, _ARG_END = 3, 48, 49
+"""Field numbers in /proc/PID/stat, as listed in proc(5)."""
 
-__all__ = ["BadToken", "JoinFailed", "claims_of", "ensure_key", "hide_argument"]
+__all__ = ["InvalidJoinTokenError", "JoinError", "ensure_key", "hide_argument", "load_token"]
 
 
-def claims_of(token: str) -> tuple[Claims, str]:
-    """What the token says that was given, itself or in a file; and the token. Raises BadToken, OSError."""
+def load_token(token: str) -> tuple[JoinClaims, str]:
+    """Return the claims and text of a join token, given literally or as a file path.
+
+    Raises `InvalidJoinTokenError` or OSError.
+    """
     text = token if token.count(".") == 2 and token.startswith("eyJ") else Path(token).read_text(errors="replace")
-    return read(text), text
+    return decode_unverified(text), text
 
 
 def hide_argument(text: str) -> None:
-    """Have the list of processes show an argument of this program no longer: all users of the host can read that."""
+    """Overwrite `text` in this process's command line, which all users of the host can read."""
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
-    begin, end = (int(fields[number - _FIRST_BEHIND_NAME]) for number in (_ARG_START, _ARG_END))
+    begin, end = (int(fields[number - _FIRST_AFTER_COMM]) for number in (_ARG_START, _ARG_END))
     with contextlib.suppress(OSError), open("/proc/self/mem", "r+b", buffering=0) as memory:
         memory.seek(begin)
-        place = memory.read(end - begin).find(text.encode())
-        if place >= 0:
-            memory.seek(begin + place)
+        offset = memory.read(end - begin).find(text.encode())
+        if offset >= 0:
+            memory.seek(begin + offset)
             memory.write(b"x" * len(text.encode()))
 
 
-def ensure_key(claims: Claims, token: str, path: Path, node: str, tell: Callable[[str], None] | None = None) -> bool:
-    """Have the cluster's key in the file at `path`; whether it was fetched now. Raises JoinFailed, OSError.
+def ensure_key(
+    claims: JoinClaims, token: str, path: Path, node: str, notify: Callable[[str], None] | None = None
+) -> bool:
+    """Fetch the cluster key to `path` if it is missing, and return whether it was fetched.
 
-    A key that is there stays, so that a node can be restarted long after its token has expired. SIGINT and SIGTERM
-    wait for the answer of a controller that is being asked, but not for the next one.
+    An existing key is kept, so a node can restart after its token has expired. SIGINT and SIGTERM take effect after the
+    request in progress, before the next controller is tried. Raises `JoinError` or OSError.
     """
     if path.exists():
         return False
-    with uninterrupted() as came, contextlib.suppress(CalledOff):
-        ends = {signal.SIGINT, signal.SIGTERM}
-        _keep(path, lambda: fetch_key(claims, token, node, tell=tell, is_wanted=lambda: ends.isdisjoint(came)))
+    with defer_signals() as received_signals, contextlib.suppress(JoinCancelledError):
+        stop_signals = {signal.SIGINT, signal.SIGTERM}
+        _fetch_and_store_key(
+            path,
+            lambda: fetch_key(
+                claims, token, node, on_wait=notify, is_wanted=lambda: stop_signals.isdisjoint(received_signals)
+            ),
+        )
     return path.exists()
 
 
-def _keep(path: Path, fetch: Callable[[], bytes]) -> None:
+def _fetch_and_store_key(path: Path, fetch: Callable[[], bytes]) -> None:
+    """Atomically write the result of `fetch` to `path` with mode 0600."""
     os.close(trusted_paths.make_directory(path.parent))
-    with draft_of(path) as draft, os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(b"\0")  # asking uses the token up: first see that there is room for the answer
+    with (
+        temp_path_for(path) as temp_path,
+        os.fdopen(os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file,
+    ):
+        file.write(b"\0")  # Fetching consumes the token, so first check that the disk has space.
         file.flush()
         file.seek(0)
         file.write(fetch())
         file.flush()
         os.fsync(file.fileno())
-        draft.rename(path)
+        temp_path.rename(path)

@@ -1,4 +1,4 @@
-"""`flurm nodes token`: what a node needs to join, in one line of text."""
+"""`flurm nodes token`: manage the tokens with which new nodes join the cluster."""
 
 from __future__ import annotations
 
@@ -7,25 +7,25 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import in_own_zone, read_config, show_result
+from flurm.cli.common import evaluate_and_print, read_config, to_local_time
 from flurm.cli.main import config_option
-from flurm.console.show import text
+from flurm.console.show import format_value
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-_NONE = "There are no valid join tokens. Create one with `flurm nodes token create`."
+_NO_TOKENS_MESSAGE = "There are no valid join tokens. Create one with `flurm nodes token create`."
 
 
-class Duration(click.ParamType):
-    """Seconds, or 30m, 12h, 7d."""
+class DurationType(click.ParamType):
+    """A click type for a duration in seconds or with a unit, such as 30m, 12h or 7d."""
 
     name = "duration"
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        """In seconds."""
-        found = re.fullmatch(r"([1-9][0-9]*)([smhd]?)", str(value))
-        if found is None:
+        """Parse the duration and return it in seconds."""
+        match = re.fullmatch(r"([1-9][0-9]*)([smhd]?)", str(value))
+        if match is None:
             self.fail(f"expected seconds, or a number with m, h or d, found {value!r}", param, ctx)
-        return int(found[1]) * _UNITS_S[found[2] or "s"]
+        return int(match[1]) * _UNITS_S[match[2] or "s"]
 
 
 @click.group(name="token")
@@ -43,7 +43,11 @@ def command() -> None:
 @command.command("create")
 @config_option
 @click.option(
-    "--ttl", type=Duration(), default="1h", show_default=True, help="How long the token is valid, e.g. 30m, 12h or 7d."
+    "--ttl",
+    type=DurationType(),
+    default="1h",
+    show_default=True,
+    help="How long the token is valid, e.g. 30m, 12h or 7d.",
 )
 @click.option(
     "--uses", type=click.IntRange(1), default=1, show_default=True, help="Number of nodes that may join with the token."
@@ -57,7 +61,7 @@ def create(config_path: Path | None, ttl: int, uses: int) -> None:
     Example:
       flurm nodes token create --ttl 12h --uses 10 > token.txt
     """
-    show_result(read_config(config_path), f"join_tokens.create({ttl}, {uses})", False)
+    evaluate_and_print(read_config(config_path), f"join_tokens.create({ttl}, {uses})", False)
 
 
 @command.command("list")
@@ -70,7 +74,7 @@ def list_tokens(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm nodes token list
     """
-    show_result(read_config(config_path), "join_tokens.list()", as_json, show=_shown)
+    evaluate_and_print(read_config(config_path), "join_tokens.list()", as_json, formatter=_format_tokens)
 
 
 @command.command("revoke")
@@ -86,10 +90,10 @@ def revoke(config_path: Path | None, token: str) -> None:
     Example:
       flurm nodes token revoke 3f9a1c0b7d2e4a65
     """
-    show_result(read_config(config_path), f"join_tokens.revoke({token!r})", False)
+    evaluate_and_print(read_config(config_path), f"join_tokens.revoke({token!r})", False)
 
 
-def _shown(rows: list[dict[str, str]]) -> str:
+def _format_tokens(rows: list[dict[str, str]]) -> str:
     for row in rows:
-        row["expires"] = in_own_zone(row["expires"] + row.pop("zone", ""), "%Y-%m-%d %H:%M:%S")
-    return text(rows) if rows else _NONE
+        row["expires"] = to_local_time(row["expires"] + row.pop("zone", ""), "%Y-%m-%d %H:%M:%S")
+    return format_value(rows) if rows else _NO_TOKENS_MESSAGE

@@ -1,4 +1,4 @@
-"""`flurm log-level`: what the running controller logs."""
+"""`flurm log-level`: show or change the log level of the running controller."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import read_config, show_result
+from flurm.cli.common import evaluate_and_print, read_config
 from flurm.cli.main import config_option
 
 
@@ -33,4 +33,4 @@ def command(config_path: Path | None, module: str | None, level: str | None) -> 
         expression = f"log.set_module_level({module!r}, {level!r})"
     else:
         expression = "log.levels()" if level is None else f"log.set_level({level!r})"
-    show_result(read_config(config_path), expression, False)
+    evaluate_and_print(read_config(config_path), expression, False)

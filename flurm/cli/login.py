@@ -1,7 +1,7 @@
-"""`flurm login`: a link that opens the page as the user who asks.
+"""`flurm login`: print a link that logs the current user in to the web UI.
 
-The token stands behind the `#`, which browsers send to no server and no proxy's log. No browser is started with it:
-every user of the machine could read it in the list of processes.
+The token is in the URL fragment, which browsers do not send to servers or proxies. The command does not open a browser,
+because other users could read the token in the process list.
 """
 
 from __future__ import annotations
@@ -13,17 +13,23 @@ from urllib.parse import urlsplit
 import click
 
 from flurm.cli import everyday
-from flurm.cli.common import NotRunning, NotYours, ask
+from flurm.cli.common import ControlPermissionError, NotRunningError, control_request
 from flurm.cli.main import config_option
-from flurm.cli.status import page_of
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
-from flurm.client.login import SHORTENED, NoToken, granted_lifespan_s, lifespan_s, login_token
-from flurm.client.texts import span
-from flurm.config.addresses import is_loopback, named_to_others
-from flurm.config.nearby import USERS_SOCKET
+from flurm.cli.status import describe_web_ui
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.login import (
+    LIFESPAN_CAPPED_MESSAGE,
+    NoTokenError,
+    granted_lifespan_s,
+    login_lifespan_s,
+    request_login_token,
+)
+from flurm.client.texts import format_duration
+from flurm.config.addresses import advertised_host, is_loopback
+from flurm.config.nearby import REST_SOCKET
 from flurm.config.personal import personal_owner, trusted_uids
-from flurm.config.records import Config, bracketed
+from flurm.config.records import Config, bracket_ipv6
 from flurm.net.hosts import LOCALHOST
 from flurm.net.listeners import listener_uids
 from protocol.constants import MessageType
@@ -46,78 +52,87 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
     Example:
       flurm login --minutes 60
     """
-    with everyday.cluster(config_path) as controller:
-        config, seconds = controller.config, 60 * (minutes or 0) or lifespan_s(controller.config)
-        page = url or _verified(_page_of(controller) if config.http_port else _page_nearby(config), config)
+    with everyday.connect(config_path) as controller:
+        config, seconds = controller.config, 60 * (minutes or 0) or login_lifespan_s(controller.config)
+        web_url = url or _verify_web_url(
+            _web_url_from_config(controller) if config.http_port else _discover_web_url(config), config
+        )
         try:
-            token = login_token(
-                lambda asked: controller.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, asked), config, seconds
+            token = request_login_token(
+                lambda request: controller.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, request),
+                config,
+                seconds,
             )
-        except NoToken as error:
+        except NoTokenError as error:
             raise click.ClickException(str(error)) from error
-        except Refused as error:
+        except RpcError as error:
             raise click.ClickException(f"cannot get a login token: {error}") from error
-    click.echo(f"{page.rstrip('/')}/login#{token}")
+    click.echo(f"{web_url.rstrip('/')}/login#{token}")
     if (granted_s := granted_lifespan_s(token)) < seconds:
-        everyday.say(SHORTENED)
-    everyday.say(
-        f"open this link in a browser and keep it secret; anyone who has it can act as you for {span(granted_s)}"
+        everyday.print_notice(LIFESPAN_CAPPED_MESSAGE)
+    everyday.print_notice(
+        f"open this link in a browser and keep it secret; anyone who has it can act as you for "
+        f"{format_duration(granted_s)}"
     )
-    host = named_to_others(controller.addresses[0][0], config)
+    host = advertised_host(controller.addresses[0][0], config)
     if config.http_port and not (url or config.http_host or host == "localhost" or is_loopback(host)):
         port = config.http_port
-        everyday.say(
+        everyday.print_notice(
             "the web UI listens only on the controller's localhost; from another host, open a tunnel: ssh -L "
             f"{port}:localhost:{port} {host}"
         )
 
 
-def _verified(page: str, config: Config) -> str:
+def _verify_web_url(web_url: str, config: Config) -> str:
     """Return the URL to print. Raises ClickException if a controller on this host is not the one that serves it."""
     if personal_owner(config) is not None:
         # Browsers try ::1 first for localhost, and another user can start to listen there at any time.
-        page = page.replace("//localhost:", f"//{LOCALHOST}:", 1)
-    is_beside_file = config.slurm_conf is not None and not config.http_port
-    state_dir = Path(config.slurm_conf or "").resolve().parent if is_beside_file else Path(config.state_dir)
+        web_url = web_url.replace("//localhost:", f"//{LOCALHOST}:", 1)
+    uses_conf_dir = config.slurm_conf is not None and not config.http_port
+    state_dir = Path(config.slurm_conf or "").resolve().parent if uses_conf_dir else Path(config.state_dir)
     try:
-        owner = (state_dir / USERS_SOCKET).lstat().st_uid
-        status = ask(config, "/api/status", door=state_dir / USERS_SOCKET)
-    except (OSError, NotRunning, NotYours):
-        if (personal := personal_owner(config)) is None:
-            return page  # The controller is on another host.
-        owner, status = personal, {}
-    url = urlsplit(page)
+        owner = (state_dir / REST_SOCKET).lstat().st_uid
+        status = control_request(config, "/api/status", socket_path=state_dir / REST_SOCKET)
+    except (OSError, NotRunningError, ControlPermissionError):
+        if (personal_uid := personal_owner(config)) is None:
+            return web_url  # The controller is on another host.
+        owner, status = personal_uid, {}
+    url = urlsplit(web_url)
     addresses = {"localhost": [LOCALHOST, "::1"], LOCALHOST: [LOCALHOST]}.get(url.hostname or "", [])
-    listeners = {uid for each in addresses for uid in listener_uids(each, url.port or 80)}
-    if status.get("page", page) is None or listeners - trusted_uids(config, owner):
+    listeners = {uid for address in addresses for uid in listener_uids(address, url.port or 80)}
+    if status.get("page", web_url) is None or listeners - trusted_uids(config, owner):
         raise click.ClickException(
-            f"no login link: the controller does not serve {page}, or another user's program listens there too; "
+            f"no login link: the controller does not serve {web_url}, or another user's program listens there too; "
             "free the port or change http_port, then restart the controller"
         )
-    return page
+    return web_url
 
 
-def _page_of(controller: Controller) -> str:
+def _web_url_from_config(controller: ControllerClient) -> str:
     config = controller.config
-    own = named_to_others(controller.addresses[0][0], config)
-    known = {"": "localhost", "127.0.0.1": "localhost", "0.0.0.0": own, "::": own}  # noqa: S104 a key
-    return f"http://{bracketed(known.get(config.http_host, config.http_host))}:{config.http_port}"
+    public_host = advertised_host(controller.addresses[0][0], config)
+    # only a dictionary key
+    host_by_bind_address = {"": "localhost", "127.0.0.1": "localhost", "0.0.0.0": public_host, "::": public_host}  # noqa: S104
+    return f"http://{bracket_ipv6(host_by_bind_address.get(config.http_host, config.http_host))}:{config.http_port}"
 
 
-def _page_nearby(config: Config) -> str:
-    """No slurm.conf tells of the page, but a controller that has left one for clients does, on the socket beside it.
-    The token goes where that socket says, so it must be of the file's owner. Raises ClickException."""
+def _discover_web_url(config: Config) -> str:
+    """Get the web UI's URL from the controller's socket next to the generated slurm.conf.
+
+    A slurm.conf does not contain that URL. Raises ClickException if it cannot be determined.
+    """
     if config.source is not None or config.slurm_conf is None:
         raise click.ClickException("the web UI is disabled on this cluster: http_port is 0")
     file = Path(config.slurm_conf).resolve()
-    door = file.with_name(USERS_SOCKET)
-    with contextlib.suppress(OSError, NotRunning, NotYours):
-        if door.lstat().st_uid == file.stat().st_uid:
-            status = ask(config, "/api/status", door=door)
+    socket_path = file.with_name(REST_SOCKET)
+    with contextlib.suppress(OSError, NotRunningError, ControlPermissionError):
+        # The token will be sent to this URL, so the socket must belong to the file's owner.
+        if socket_path.lstat().st_uid == file.stat().st_uid:
+            status = control_request(config, "/api/status", socket_path=socket_path)
             if "error" in status:
                 raise click.ClickException(status["error"])
-            if page := page_of(status):
-                return page
+            if web_url := describe_web_ui(status):
+                return web_url
             raise click.ClickException(
                 "the web UI is unavailable on this cluster: http_port is 0, or another program uses the port"
             )

@@ -1,4 +1,4 @@
-"""`flurm logs`: a job's output without knowing its path or its node."""
+"""`flurm logs`: print a job's output without needing its path or node."""
 
 from __future__ import annotations
 
@@ -26,6 +26,6 @@ def command(config_path: Path | None, follow: bool, job: str) -> int:
       flurm logs --follow 12
       flurm logs '12_[3-5]'
     """
-    with everyday.cluster(config_path) as controller:
-        following.show_outputs(job, controller, everyday.say, follows=follow)
+    with everyday.connect(config_path) as controller:
+        following.show_outputs(job, controller, everyday.print_notice, follow=follow)
     return 0

@@ -1,7 +1,7 @@
-"""The `flurm` command: start, look at and stop a controller, and FLURM's own client commands.
+"""Entry point of the `flurm` command, which dispatches to subcommands, Slurm clients and daemons.
 
-Each command lives in a file of its own and is imported when it is called, so that `flurm squeue` does not wait for what
-only the daemon needs. Exit status: 0 done, 1 failed, 2 wrong usage, 130 interrupted.
+Each command has its own module, imported on demand so that `flurm squeue` does not load the daemon's code. The exit
+status is 0 for success, 1 for failure, 2 for a usage error and 130 for an interrupt.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ import click
 
 from flurm import __version__
 from flurm.cli.daemons import early_signals
-from flurm.collector import spare_the_collector
-from flurm.inherited import hear_signals
-from flurm.streams import BROKEN_PIPE, INTERRUPTED, is_stuck, to_the_end, told_of_output
-from flurm.utf8 import speak_utf8
+from flurm.collector import tune_gc
+from flurm.inherited import reset_inherited_signals
+from flurm.streams import BROKEN_PIPE, INTERRUPTED, format_output_error, has_unwritable_output, run_and_flush
+from flurm.utf8 import ensure_utf8_mode
 
 CLIENT_COMMANDS = (
     "sbatch", "srun", "salloc", "sattach", "sbcast", "squeue", "sinfo", "scancel", "scontrol",
@@ -90,8 +90,11 @@ COMMAND_GROUPS = {
 COMMANDS = {name: summary for commands in COMMAND_GROUPS.values() for name, summary in commands.items()}
 
 
-class Commands(click.Group):
-    """Finds a command's module by its name: `flurm.cli.<prefix><name>`, with `_` behind a word of Python's."""
+class LazyGroup(click.Group):
+    """A click group that imports each subcommand from `flurm.cli.<prefix><name>` on demand.
+
+    A module name that would be a Python keyword has a trailing underscore.
+    """
 
     def __init__(
         self, *args: Any, commands_by_module: dict[str, str] = COMMANDS, prefix: str = "", **kwargs: Any
@@ -100,19 +103,19 @@ class Commands(click.Group):
         self.summaries, self._prefix = commands_by_module, prefix
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Daemon commands only; the client commands are told of in the epilog."""
+        """Return the subcommand names. The Slurm-compatible commands are listed in the epilog instead."""
         return list(self.summaries)
 
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
-        """The command of that name, None where there is none."""
+        """Import and return the subcommand `name`, or return None if it does not exist."""
         if name not in self.summaries:
             return None
         stem = f"{self._prefix}{name.replace('-', '_')}"
         module = importlib.import_module(f"flurm.cli.{stem}_" if iskeyword(stem) else f"flurm.cli.{stem}")
-        return _with_whole_lines(module.command)
+        return _expand_short_help(module.command)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """From the table: no line is cut short, and no command is imported."""
+        """Write the command list with full summaries, without importing any command."""
         groups = COMMAND_GROUPS if self.summaries is COMMANDS else {"Commands": self.summaries}
         width = max(map(len, self.summaries))
         for heading, commands in groups.items():
@@ -120,15 +123,18 @@ class Commands(click.Group):
                 formatter.write_dl([(name.ljust(width), summary) for name, summary in commands.items()])
 
 
-def _with_whole_lines(command: click.Command) -> click.Command:
-    """Have a group list its commands with their first sentences; click would cut them where the line ends."""
-    for each in getattr(command, "commands", {}).values():
-        each.short_help = _with_whole_lines(each).get_short_help_str(sys.maxsize)
+def _expand_short_help(command: click.Command) -> click.Command:
+    """Set each subcommand's short help to its whole first sentence, and return `command`.
+
+    Click would otherwise truncate it to the line width.
+    """
+    for subcommand in getattr(command, "commands", {}).values():
+        subcommand.short_help = _expand_short_help(subcommand).get_short_help_str(sys.maxsize)
     return command
 
 
 @click.group(
-    cls=Commands,
+    cls=LazyGroup,
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog="Slurm-compatible commands, run as `flurm NAME` with Slurm's options: "
     + ", ".join((*CLIENT_COMMANDS, *DAEMON_COMMANDS))
@@ -161,80 +167,85 @@ config_option = click.option(
 def main(argv: list[str] | None = None) -> int:
     """Entry point of the `flurm` program."""
     if argv is None:
-        speak_utf8()
-        hear_signals()
-    spare_the_collector()
-    words = sys.argv[1:] if argv is None else argv
-    status = to_the_end(lambda: _dispatch(_in_order(words)))
-    if argv is None and words[:1] == ["sbatch"] and not status:
-        _end_before_the_job_begins()
+        ensure_utf8_mode()
+        reset_inherited_signals()
+    tune_gc()
+    args = sys.argv[1:] if argv is None else argv
+    status = run_and_flush(lambda: _dispatch(_normalize_args(args)))
+    if argv is None and args[:1] == ["sbatch"] and not status:
+        _exit_without_cleanup()
     return status
 
 
-def _end_before_the_job_begins() -> None:
-    """Python takes as long to clear up as a job to start, and programs that call sbatch lose what their job tells them
-    before sbatch has ended. SPANK plugins are owed an ordinary end: they may have printed into C's buffers."""
+def _exit_without_cleanup() -> None:
+    """Exit at once after sbatch succeeds, unless SPANK support is loaded.
+
+    Python's shutdown takes as long as a job takes to start, and programs that call sbatch lose messages that their job
+    sends before sbatch exits. SPANK plugins need a normal exit to flush C's output buffers.
+    """
     if "flurm.client.spank" not in sys.modules:
         os._exit(0)
 
 
 def _dispatch(arguments: list[str]) -> int:
+    """Run the daemon, Slurm client or click command that `arguments` name, and return its status."""
     if arguments and arguments[0] in DAEMON_COMMANDS:
         daemon = importlib.import_module(DAEMON_COMMANDS[arguments[0]])
         status: int = daemon.main(arguments[1:])
         return status
     if arguments[:1] == ["foreground"]:
-        early_signals.put_off()
+        early_signals.defer_signals()
     try:
         if arguments and arguments[0] in CLIENT_COMMANDS:
             from flurm.client.main import run
 
             return run(arguments[0], arguments[1:])
-        return _run(arguments)
+        return _run_click_command(arguments)
     except Exception as error:
-        if arguments[:1] == ["foreground"]:  # a daemon's log is the place for all of it
+        if arguments[:1] == ["foreground"]:  # The full traceback belongs in the daemon's log.
             raise
-        if isinstance(error, OSError) and is_stuck():
+        if isinstance(error, OSError) and has_unwritable_output():
             raise
-        from flurm.cli.mistakes import tell_of_fault
+        from flurm.cli.mistakes import report_internal_error
 
-        tell_of_fault(error)
+        report_internal_error(error)
         return 1
 
 
-def _in_order(words: list[str]) -> list[str]:
-    """`flurm help start` and `flurm --config FILE status` as they are meant."""
-    first = words[0] if words else ""
+def _normalize_args(args: list[str]) -> list[str]:
+    """Rewrite `help COMMAND` as `COMMAND --help`, and move a leading --config after the command."""
+    first = args[0] if args else ""
     if first == "help":
-        return [*words[1:], "--help"]
+        return [*args[1:], "--help"]
     count = 2 if first == "--config" else 1 if first.startswith("--config=") else 0
-    if not count or len(words) <= count:
-        return words[count:]
-    rest, command, depth = words[count:], group, 0
+    if not count or len(args) <= count:
+        return args[count:]
+    rest, command, depth = args[count:], group, 0
     while isinstance(command, click.Group) and depth < len(rest):
         command, depth = command.get_command(click.Context(command), rest[depth]), depth + 1  # type: ignore[assignment]
-    return [*rest[:depth], *words[:count], *rest[depth:]]
+    return [*rest[:depth], *args[:count], *rest[depth:]]
 
 
-def _run(arguments: list[str]) -> int:
+def _run_click_command(arguments: list[str]) -> int:
+    """Run a click command, print any error and return the exit status."""
     try:
-        ended_with = group.main(args=arguments, prog_name="flurm", standalone_mode=False)
+        result = group.main(args=arguments, prog_name="flurm", standalone_mode=False)
     except click.UsageError as error:
-        from flurm.cli.mistakes import with_suggestion
+        from flurm.cli.mistakes import add_suggestion
 
-        with_suggestion(error, (*CLIENT_COMMANDS, *DAEMON_COMMANDS)).show()
+        add_suggestion(error, (*CLIENT_COMMANDS, *DAEMON_COMMANDS)).show()
         return 2
     except click.ClickException as error:
         error.show()
         return 1
-    except click.Abort as why:
-        return INTERRUPTED if isinstance(why.__cause__, KeyboardInterrupt) else 1
+    except click.Abort as abort:
+        return INTERRUPTED if isinstance(abort.__cause__, KeyboardInterrupt) else 1
     except BrokenPipeError:
-        return BROKEN_PIPE  # whoever read has seen enough
+        return BROKEN_PIPE  # The reader closed the pipe.
     except OSError as error:
-        click.echo(f"Error: {told_of_output(error)}", err=True)
+        click.echo(f"Error: {format_output_error(error)}", err=True)
         return 1
-    return ended_with if isinstance(ended_with, int) else 0
+    return result if isinstance(result, int) else 0
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""`flurm man-pages`: a manual page for `flurm` and for each of its commands, made from the commands themselves."""
+"""`flurm man-pages`: generate man pages for `flurm` and its commands from their help texts."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from pathlib import Path
 import click
 
 from flurm import __version__
-from flurm.cli.catalogue import Entry, entry_of
-from flurm.cli.common import write_whole
+from flurm.cli.catalogue import CommandInfo, describe_command
+from flurm.cli.common import write_public_file
 
 _ENVIRONMENT = {
     "FLURM_CONF": "Path of the configuration file to use instead of /etc/flurm/flurm.toml.",
@@ -34,63 +34,69 @@ def command(directory: Path | None) -> None:
       flurm man-pages
       man flurm-submit
     """
-    usual = Path("/usr/local/share/man") if os.geteuid() == 0 else Path.home() / ".local/share/man"
-    section = (directory or usual) / "man1"
+    default_dir = Path("/usr/local/share/man") if os.geteuid() == 0 else Path.home() / ".local/share/man"
+    section = (directory or default_dir) / "man1"
     section.mkdir(parents=True, exist_ok=True)
-    top = entry_of()
-    entries = [top, *map(entry_of, top.commands)]
+    top = describe_command()
+    entries = [top, *map(describe_command, top.subcommands)]
     for entry in entries:
-        write_whole(section / f"{_name(entry)}.1", "\n".join(_page(entry)) + "\n")
+        write_public_file(section / f"{_page_name(entry)}.1", "\n".join(_render_page(entry)) + "\n")
     click.echo(f"wrote {len(entries)} man pages to {section}")
 
 
-def _name(entry: Entry) -> str:
+def _page_name(entry: CommandInfo) -> str:
     return "-".join(("flurm", *entry.path))
 
 
-def _page(entry: Entry) -> Iterator[str]:
-    yield f'.TH {_name(entry).upper()} 1 "" "FLURM {__version__}" "FLURM Manual"'
-    yield from (".SH NAME", f"{_roff(_name(entry))} \\- {_roff(entry.summary.rstrip('.'))}")
-    yield from (".SH SYNOPSIS", *_synopsis(entry), ".SH DESCRIPTION", *_paragraphs(entry.text))
-    yield from (".SH OPTIONS", *_options(entry))
-    if entry.commands:
+def _render_page(entry: CommandInfo) -> Iterator[str]:
+    """Yield the roff lines of a command's man page."""
+    yield f'.TH {_page_name(entry).upper()} 1 "" "FLURM {__version__}" "FLURM Manual"'
+    yield from (".SH NAME", f"{_escape_roff(_page_name(entry))} \\- {_escape_roff(entry.summary.rstrip('.'))}")
+    yield from (".SH SYNOPSIS", *_render_synopsis(entry), ".SH DESCRIPTION", *_render_paragraphs(entry.description))
+    yield from (".SH OPTIONS", *_render_options(entry))
+    if entry.subcommands:
         yield ".SH COMMANDS"
     if entry.path:
-        yield from (*_commands(entry), ".SH SEE ALSO", ".BR flurm (1)")
+        yield from (*_render_subcommands(entry), ".SH SEE ALSO", ".BR flurm (1)")
         return
-    for name, summary in entry.commands.items():
-        yield from (".TP", f".BR flurm\\-{_roff(name)} (1)", _roff(summary))
+    for name, summary in entry.subcommands.items():
+        yield from (".TP", f".BR flurm\\-{_escape_roff(name)} (1)", _escape_roff(summary))
     yield ".SH ENVIRONMENT"
     for name, text in _ENVIRONMENT.items():
-        yield from (".TP", f".B {name}", _roff(text))
+        yield from (".TP", f".B {name}", _escape_roff(text))
 
 
-def _commands(group: Entry) -> Iterator[str]:
-    for entry in (entry_of(*group.path, name) for name in group.commands):
-        yield from (f".SS {_roff(' '.join(entry.path[1:]))}", *_synopsis(entry), ".PP", *_paragraphs(entry.text))
-        yield from (*_options(entry), *_commands(entry))
+def _render_subcommands(group: CommandInfo) -> Iterator[str]:
+    for entry in (describe_command(*group.path, name) for name in group.subcommands):
+        yield from (
+            f".SS {_escape_roff(' '.join(entry.path[1:]))}",
+            *_render_synopsis(entry),
+            ".PP",
+            *_render_paragraphs(entry.description),
+        )
+        yield from (*_render_options(entry), *_render_subcommands(entry))
 
 
-def _synopsis(entry: Entry) -> Iterator[str]:
-    yield f".B {_roff(' '.join(('flurm', *entry.path)))}"
-    yield _roff(f"[OPTIONS] {entry.operands}".rstrip())
+def _render_synopsis(entry: CommandInfo) -> Iterator[str]:
+    yield f".B {_escape_roff(' '.join(('flurm', *entry.path)))}"
+    yield _escape_roff(f"[OPTIONS] {entry.operands}".rstrip())
 
 
-def _options(entry: Entry) -> Iterator[str]:
+def _render_options(entry: CommandInfo) -> Iterator[str]:
     for option in entry.options:
-        yield from (".TP", f"\\fB{_roff(option.spelled)}\\fR", _roff(option.help) or "\\&")
+        yield from (".TP", f"\\fB{_escape_roff(option.usage)}\\fR", _escape_roff(option.help) or "\\&")
 
 
-def _paragraphs(text: str) -> Iterator[str]:
-    """One that begins with click's `\\b` keeps its lines."""
+def _render_paragraphs(text: str) -> Iterator[str]:
+    """Yield help text as roff, keeping line breaks in paragraphs with click's no-wrap marker."""
     for number, paragraph in enumerate(re.split(r"\n\s*\n", text)):
-        lines = [_roff(line) for line in paragraph.splitlines() if line.strip("\b ")]
+        lines = [_escape_roff(line) for line in paragraph.splitlines() if line.strip("\b ")]
         yield from [".PP"] * bool(number) + ([".nf", *lines, ".fi"] if paragraph.startswith("\b") else lines)
 
 
-def _roff(text: str) -> str:
-    """Text that gives roff no orders, and can be copied from the page as it was written."""
-    for plain, written in (("\\", "\\e"), ("-", "\\-"), ("'", "\\(aq"), ("`", "\\(ga"), ('"', "\\(dq"), ("~", "\\(ti")):
-        text = text.replace(plain, written)
-    text = re.sub(r"[^\x00-\x7f]", lambda found: f"\\[u{ord(found[0]):04X}]", text)
+def _escape_roff(text: str) -> str:
+    """Escape text so that roff prints it literally and it can be copied from the man page."""
+    for plain, escaped in (("\\", "\\e"), ("-", "\\-"), ("'", "\\(aq"), ("`", "\\(ga"), ('"', "\\(dq"), ("~", "\\(ti")):
+        text = text.replace(plain, escaped)
+    text = re.sub(r"[^\x00-\x7f]", lambda match: f"\\[u{ord(match[0]):04X}]", text)
     return f"\\&{text}" if text.startswith(".") else text

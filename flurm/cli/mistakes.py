@@ -1,4 +1,4 @@
-"""What `flurm` says about a command that it does not have, and about a fault of its own."""
+"""Error messages of `flurm` for unknown commands and internal errors."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from collections.abc import Iterable
 
 import click
 
-from flurm.os_errors import NO_THREAD
+from flurm.os_errors import NO_THREAD_MESSAGE
 
-__all__ = ["fault_in_words", "tell_of_fault", "with_suggestion"]
+__all__ = ["add_suggestion", "format_internal_error", "report_internal_error"]
 
-_UNKNOWN = re.compile(r"No such command '(.*?)'\.", re.S)
-_ELSEWHERE = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
-"""What other programs call it."""
+_UNKNOWN_COMMAND = re.compile(r"No such command '(.*?)'\.", re.S)
+_SYNONYMS = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
+"""Command names from other tools, mapped to their FLURM equivalents."""
 _RECONFIGURE = "To reload the configuration, run `flurm scontrol reconfigure`."
 _DRAIN = "To drain one node, run `flurm scontrol update nodename=NODE state=drain reason=WHY`."
 _RESUME = "To resume one node, run `flurm scontrol update nodename=NODE state=resume`."
-_OTHERWISE = {
+_ADVICE = {
     "restore": "`flurm backup restore FILE` restores a backup.",
     "restart": "To restart the controller, run `flurm stop`, then `flurm start`. Running jobs continue.",
     "reconfigure": _RECONFIGURE,
@@ -34,33 +34,40 @@ _OTHERWISE = {
     "release": "To release a held job, run `flurm scontrol release JOB`.",
     "requeue": "To requeue a job, run `flurm scontrol requeue JOB`.",
 }
-"""Words that are no command here, or one that does something else than people try with it."""
-_OTHER_OPERANDS = re.compile(r"Got unexpected extra|Missing argument|No such command '\d")
+"""Advice for commands that do not exist, or that do something other than users expect."""
+_OPERAND_ERROR = re.compile(r"Got unexpected extra|Missing argument|No such command '\d")
 
 
-def with_suggestion(error: click.UsageError, further: Iterable[str]) -> click.UsageError:
-    """The error with the commands that may have been meant, where it is about one; `flurm` itself has `further`."""
-    context, unknown = error.ctx, _UNKNOWN.match(error.message)
+def add_suggestion(error: click.UsageError, extra_commands: Iterable[str]) -> click.UsageError:
+    """Return a usage error extended with advice or similar command names, where they apply.
+
+    `extra_commands` are the top-level commands that click does not know.
+    """
+    context, unknown = error.ctx, _UNKNOWN_COMMAND.match(error.message)
     path = context.command_path.partition(" ")[2] if context else ""
-    if path in _OTHERWISE and _OTHER_OPERANDS.match(said := error.format_message()):
-        return click.UsageError(f"{said.rstrip('.')}. {_OTHERWISE[path]}", context)
+    if path in _ADVICE and _OPERAND_ERROR.match(message := error.format_message()):
+        return click.UsageError(f"{message.rstrip('.')}. {_ADVICE[path]}", context)
     if unknown is None or context is None or not isinstance(context.command, click.Group):
         return error
     typed = unknown[1].lower()
-    if advice := _OTHERWISE.get(f"{path} {typed}".strip()):
+    if advice := _ADVICE.get(f"{path} {typed}".strip()):
         return click.UsageError(f"{unknown[0]} {advice}", context)
-    known = [*context.command.list_commands(context), *(() if context.parent else further)]
-    meant = [each for each in known if each == _ELSEWHERE.get(typed) or (len(typed) > 1 and each.startswith(typed))]
-    meant = list(dict.fromkeys([*meant, *difflib.get_close_matches(typed, known, 1 if meant else 2, 0.65)]))[:3]
-    if meant:
-        hint = f" Did you mean {' or '.join(f'{each!r}' for each in meant)}?"
+    known = [*context.command.list_commands(context), *(() if context.parent else extra_commands)]
+    suggestions = [
+        name for name in known if name == _SYNONYMS.get(typed) or (len(typed) > 1 and name.startswith(typed))
+    ]
+    suggestions = list(
+        dict.fromkeys([*suggestions, *difflib.get_close_matches(typed, known, 1 if suggestions else 2, 0.65)])
+    )[:3]
+    if suggestions:
+        hint = f" Did you mean {' or '.join(f'{name!r}' for name in suggestions)}?"
     else:
         hint = f" Available commands: {', '.join(known)}." if context.parent else ""
     return click.UsageError(unknown[0] + hint, context)
 
 
-def tell_of_fault(error: Exception) -> None:
-    """Say in a line that FLURM has failed, and leave the traceback in a file that only this user reads."""
+def report_internal_error(error: Exception) -> None:
+    """Print a one-line error and save the traceback in a file that only this user can read."""
     import tempfile
     import traceback
 
@@ -74,14 +81,14 @@ def tell_of_fault(error: Exception) -> None:
             traceback.print_exception(error, file=file)
         report = f"Please report this bug and attach {file.name}"
     except OSError:
-        where = traceback.extract_tb(error.__traceback__)[-1]
-        report = f"Please report this bug; it occurred in line {where.lineno} of {where.filename}"
-    click.echo(f"Error: {fault_in_words(str(error), report)}", err=True)
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        report = f"Please report this bug; it occurred in line {frame.lineno} of {frame.filename}"
+    click.echo(f"Error: {format_internal_error(str(error), report)}", err=True)
 
 
-def fault_in_words(message: str, report: str) -> str:
-    """One line, of what an exception says and how to report it."""
-    if message.endswith(NO_THREAD):
+def format_internal_error(message: str, instructions: str) -> str:
+    """Format an exception message and instructions for reporting the bug as one line."""
+    if message.endswith(NO_THREAD_MESSAGE):
         return "cannot start a new thread: raise `ulimit -u`, `ulimit -v` or the container's PID limit"
-    what = " ".join(message.split())[:300]
-    return f"internal error in FLURM{f' ({what})' if what else ''}. {report}"
+    detail = " ".join(message.split())[:300]
+    return f"internal error in FLURM{f' ({detail})' if detail else ''}. {instructions}"

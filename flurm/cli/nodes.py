@@ -1,4 +1,4 @@
-"""`flurm nodes`: what nodes there are, what is free on them, and why one does not register."""
+"""`flurm nodes`: list nodes and free resources, detect hardware and diagnose registration."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 import click
 
 from flurm.cli import join_tokens
-from flurm.cli.common import NoControlAccess, columns, json_option, read_config, show_result
+from flurm.cli.common import NoControlAccessError, evaluate_and_print, format_table, json_option, read_config
 from flurm.cli.main import config_option
-from flurm.console.show import text
+from flurm.console.show import format_value
 from flurm.node import inventory
-from flurm.node.cards.conf import gres_text, lines_for
-from flurm.node.cards.detect import Machine, detected
+from flurm.node.cards.conf import format_node_gres, gres_conf_lines
+from flurm.node.cards.detect import GpuHost, detect_gpus
 
 
 @click.group(name="nodes")
@@ -40,11 +40,11 @@ def list_nodes(config_path: Path | None, as_json: bool) -> None:
       flurm nodes list
     """
     try:
-        show_result(read_config(config_path), "node_manager.list_nodes()", as_json, show=columns)
-    except NoControlAccess as denied:
+        evaluate_and_print(read_config(config_path), "node_manager.list_nodes()", as_json, formatter=format_table)
+    except NoControlAccessError as denied:
         from flurm.cli import user_view
 
-        user_view.show(config_path, denied, user_view.node_rows, None if as_json else columns)
+        user_view.print_view(config_path, denied, user_view.fetch_node_rows, None if as_json else format_table)
 
 
 @command.command("available-resources")
@@ -59,12 +59,14 @@ def available_resources(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm nodes available-resources
     """
-    show_result(read_config(config_path), "node_manager.available_resources()", as_json, show=_resources_text)
+    evaluate_and_print(
+        read_config(config_path), "node_manager.available_resources()", as_json, formatter=_format_resources
+    )
 
 
-def _resources_text(found: dict[str, Any]) -> str:
-    totals = {name: value for name, value in found.items() if name != "by_node"}
-    return f"{text(totals)}\n\n{columns(found['by_node'])}".rstrip()
+def _format_resources(resources: dict[str, Any]) -> str:
+    totals = {name: value for name, value in resources.items() if name != "by_node"}
+    return f"{format_value(totals)}\n\n{format_table(resources['by_node'])}".rstrip()
 
 
 @command.command("register-test")
@@ -81,7 +83,7 @@ def register_test(config_path: Path | None, as_json: bool, name: str) -> None:
     Example:
       flurm nodes register-test node01
     """
-    show_result(read_config(config_path), f"node_manager.register_test({name!r})", as_json, timeout_s=30)
+    evaluate_and_print(read_config(config_path), f"node_manager.register_test({name!r})", as_json, timeout_s=30)
 
 
 @command.command("detect")
@@ -98,14 +100,17 @@ def detect(root: Path) -> None:
     Example:
       flurm nodes detect
     """
-    it, cards = inventory.hardware(), detected(Machine(inventory.core_cpus(), root))
-    shape = f"Sockets={it.sockets} CoresPerSocket={it.cores_per_socket} ThreadsPerCore={it.threads_per_core}"
-    line = f"NodeName={it.hostname} CPUs={it.cpus} {shape} RealMemory={it.real_memory_mib}"
-    if not cards:
+    hardware, gpus = inventory.detect_hardware(), detect_gpus(GpuHost(inventory.core_cpus(), root))
+    topology = (
+        f"Sockets={hardware.sockets} CoresPerSocket={hardware.cores_per_socket} "
+        f"ThreadsPerCore={hardware.threads_per_core}"
+    )
+    line = f"NodeName={hardware.hostname} CPUs={hardware.cpus} {topology} RealMemory={hardware.real_memory_mib}"
+    if not gpus:
         click.echo(f"# slurm.conf; no GPU was found\n{line}")
         return
-    click.echo(f"# slurm.conf\nGresTypes=gpu\n{line} Gres={gres_text(cards)}\n# gres.conf")
-    click.echo("\n".join(lines_for(it.hostname, cards)))
+    click.echo(f"# slurm.conf\nGresTypes=gpu\n{line} Gres={format_node_gres(gpus)}\n# gres.conf")
+    click.echo("\n".join(gres_conf_lines(hardware.hostname, gpus)))
 
 
 command.add_command(join_tokens.command)

@@ -1,4 +1,4 @@
-"""`flurm observer`: the running controller in a terminal application."""
+"""`flurm observer`: monitor the running controller in a terminal UI."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import SECONDS, ask, read_config
+from flurm.cli.common import SECONDS, control_request, read_config
 from flurm.cli.main import config_option
-from flurm.extras import lacking
+from flurm.extras import missing_extra_message
 
 
 @click.command(name="observer")
@@ -28,9 +28,9 @@ def command(config_path: Path | None, interval: float) -> None:
     try:
         from flurm.observer.application import ObserverApplication
     except ImportError as error:
-        raise click.ClickException(lacking("the observer", "observer")) from error
+        raise click.ClickException(missing_extra_message("the observer", "observer")) from error
     config = read_config(config_path)
-    ask(config, "/api/status")
+    control_request(config, "/api/status")
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise click.ClickException(
             "the observer needs a terminal; use `flurm squeue` or `flurm tree` for plain text output"

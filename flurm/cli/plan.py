@@ -1,4 +1,4 @@
-"""`flurm plan`: the timetable that is to be expected."""
+"""`flurm plan`: show the schedule forecast."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import NoControlAccess, columns, in_own_zone, read_config, show_result
+from flurm.cli.common import NoControlAccessError, evaluate_and_print, format_table, read_config, to_local_time
 from flurm.cli.main import config_option
 
-_LAYOUT = "%Y-%m-%d %H:%M"
+_TIME_FORMAT = "%Y-%m-%d %H:%M"
 
 
 @click.command("plan")
@@ -31,27 +31,34 @@ def command(config_path: Path | None, days: int, as_json: bool) -> None:
       flurm plan --days 3
     """
     try:
-        show_result(read_config(config_path), f"scheduler.timetable({days})", as_json, timeout_s=60, show=_for_people)
-    except NoControlAccess as denied:
+        evaluate_and_print(
+            read_config(config_path), f"scheduler.timetable({days})", as_json, timeout_s=60, formatter=_format_forecast
+        )
+    except NoControlAccessError as denied:
         from flurm.cli import user_view
 
-        user_view.show(
-            config_path, denied, lambda controller: user_view.plan(controller, days), None if as_json else _for_people
+        user_view.print_view(
+            config_path,
+            denied,
+            lambda controller: user_view.fetch_plan(controller, days),
+            None if as_json else _format_forecast,
         )
 
 
-def _for_people(found: dict[str, Any]) -> str:
-    rows = [row | {name: in_own_zone(row[name], _LAYOUT) for name in ("start", "end")} for row in found["rows"]]
-    until = in_own_zone(found["until"], _LAYOUT)
-    lines = [columns(rows) or "No jobs or reservations are scheduled."]
-    if found["is_cut"]:
+def _format_forecast(forecast: dict[str, Any]) -> str:
+    rows = [
+        row | {name: to_local_time(row[name], _TIME_FORMAT) for name in ("start", "end")} for row in forecast["rows"]
+    ]
+    until = to_local_time(forecast["until"], _TIME_FORMAT)
+    lines = [format_table(rows) or "No jobs or reservations are scheduled."]
+    if forecast["is_cut"]:
         lines.append(f"The forecast stops at {until} because it took too long to compute.")
-    if too_late := found.get("too_late"):  # an older controller does not tell
+    if too_late := forecast.get("too_late"):  # Older controllers omit this key.
         lines.append(f"Jobs expected to miss their deadlines: {', '.join(too_late)}")
-    if found.get("user_view"):
-        if found["waiting"]:
-            lines.append(f"Pending jobs without an estimated start before {until}: {found['waiting']}")
+    if forecast.get("user_view"):
+        if forecast["waiting"]:
+            lines.append(f"Pending jobs without an estimated start before {until}: {forecast['waiting']}")
         lines.append("Only jobs visible to you are shown, with the scheduler's current start time estimates.")
-    elif found["waiting"]:
-        lines.append(f"Jobs still pending at {until}: {found['waiting']}")
+    elif forecast["waiting"]:
+        lines.append(f"Jobs still pending at {until}: {forecast['waiting']}")
     return "\n".join(lines)

@@ -1,4 +1,4 @@
-"""`flurm queue`: squeue."""
+"""`flurm queue`: a wrapper around squeue."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from flurm.cli import everyday
 from flurm.cli.main import config_option
 
 
-@click.command("queue", context_settings=everyday.PASSES_ON)
+@click.command("queue", context_settings=everyday.PASSTHROUGH_SETTINGS)
 @config_option
 @click.argument("words", metavar="[SQUEUE OPTIONS]", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
@@ -23,4 +23,4 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
       flurm queue
       flurm queue --me --states PENDING
     """
-    return everyday.as_slurms(config_path, "squeue", *words)
+    return everyday.run_slurm_command(config_path, "squeue", *words)

@@ -1,4 +1,4 @@
-"""`flurm release`: make a release of a directory of code, and compare two."""
+"""`flurm release`: create a release from a directory of code, or compare two releases."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import click
 
 from flurm import nesting
 from flurm.otp.code import CodeError
-from flurm.otp.release import Relup, difference, make, process_modules, read, relup_text
-from flurm.otp.reshaping import reshaped
+from flurm.otp.release import Relup, build_release, diff_modules, find_process_modules, format_relup, read_release
+from flurm.otp.reshaping import convert_layout
 
 DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
@@ -47,9 +47,9 @@ def make_release(version: str, name: str, packages: tuple[str, ...], directory: 
     """
     nested = nesting.is_nested(directory)
     if nested and "flurm" in packages:
-        packages = tuple(each for each in packages if each not in nesting.BESIDE)
+        packages = tuple(package for package in packages if package not in nesting.SIBLING_PACKAGES)
     try:
-        release = make(directory, name, version, packages or nesting.packages(nested))
+        release = build_release(directory, name, version, packages or nesting.packages(nested))
     except CodeError as error:
         raise click.ClickException(str(error)) from error
     click.echo(f"{directory / 'release.toml'}: {name} {version}, {len(release.modules)} modules")
@@ -68,9 +68,9 @@ def diff(old: Path, new: Path) -> None:
       flurm release diff /opt/flurm/1.1.0 /opt/flurm/1.2.0
     """
     try:
-        with tempfile.TemporaryDirectory() as place:
-            before, after = reshaped(read(old), nesting.is_nested(new), Path(place)), read(new)
+        with tempfile.TemporaryDirectory() as temp_dir:
+            before, after = convert_layout(read_release(old), nesting.is_nested(new), Path(temp_dir)), read_release(new)
     except CodeError as error:
         raise click.ClickException(str(error)) from error
-    steps = difference(before.modules, after.modules, process_modules(after))
-    click.echo(relup_text(Relup(before.version, after.version, steps)), nl=False)
+    steps = diff_modules(before.modules, after.modules, find_process_modules(after))
+    click.echo(format_relup(Relup(before.version, after.version, steps)), nl=False)

@@ -1,4 +1,4 @@
-"""`flurm reload`: one module, loaded anew in the running controller."""
+"""`flurm reload`: reload one module in the running controller."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import read_config, show_result
+from flurm.cli.common import evaluate_and_print, read_config
 from flurm.cli.main import config_option
 
 
@@ -23,4 +23,4 @@ def command(config_path: Path | None, module: str) -> None:
     Example:
       flurm reload actors.job_manager
     """
-    show_result(read_config(config_path), f"releases.reload({module!r})", False, timeout_s=60)
+    evaluate_and_print(read_config(config_path), f"releases.reload({module!r})", False, timeout_s=60)

@@ -11,12 +11,12 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import NotRunning, ask, evaluate, read_config
+from flurm.cli.common import NotRunningError, control_request, evaluate, read_config
 from flurm.cli.main import config_option
 from flurm.config import Config
 
-PROMPT, MORE = "flurm> ", "  ...> "
-ENDS = ("exit", "exit()", "quit", "quit()", "q().")
+PROMPT, CONTINUATION_PROMPT = "flurm> ", "  ...> "
+EXIT_COMMANDS = ("exit", "exit()", "quit", "quit()", "q().")
 HISTORY_LINES = 2000
 
 
@@ -41,14 +41,15 @@ def command(config_path: Path | None, timeout_s: float) -> None:
     click.echo(banner["text"] or banner["error"] or "")
     click.echo("Type help() to list the available functions, or exit to quit.")
     with _line_editing(config, session):
-        _converse(config, session, timeout_s)
+        _run_repl(config, session, timeout_s)
 
 
-def _converse(config: Config, session: str, timeout_s: float) -> None:
+def _run_repl(config: Config, session: str, timeout_s: float) -> None:
+    """Read statements and evaluate them in the controller until the user exits."""
     lines: list[str] = []
     while True:
         try:
-            lines.append(input(MORE if lines else PROMPT))
+            lines.append(input(CONTINUATION_PROMPT if lines else PROMPT))
         except EOFError:
             click.echo()
             return
@@ -56,51 +57,52 @@ def _converse(config: Config, session: str, timeout_s: float) -> None:
             click.echo()
             lines.clear()
             continue
-        typed = "\n".join(lines)
-        if typed.strip() in ENDS:
+        source = "\n".join(lines)
+        if source.strip() in EXIT_COMMANDS:
             return
-        if not typed.strip():
+        if not source.strip():
             lines.clear()
             continue
-        if _goes_on(typed):
+        if _is_incomplete(source):
             continue
         lines.clear()
-        _show(evaluate(config, typed, session=session, timeout_s=timeout_s))
+        _print_response(evaluate(config, source, session=session, timeout_s=timeout_s))
 
 
-def _goes_on(typed: str) -> bool:
-    """Whether Python would ask for another line; a wrong one is the controller's to tell."""
+def _is_incomplete(source: str) -> bool:
+    """Return whether the statement needs another line. The controller reports syntax errors."""
     try:
-        return code.compile_command(typed) is None
+        return code.compile_command(source) is None
     except (SyntaxError, ValueError, OverflowError):
         return False
 
 
-def _show(answer: dict[str, Any]) -> None:
-    click.echo(answer.get("printed", ""), nl=False)
-    if answer["error"]:
-        click.echo(answer["error"], err=True)
-    elif answer["text"]:
-        click.echo(answer["text"])
+def _print_response(response: dict[str, Any]) -> None:
+    click.echo(response.get("printed", ""), nl=False)
+    if response["error"]:
+        click.echo(response["error"], err=True)
+    elif response["text"]:
+        click.echo(response["text"])
 
 
 @contextlib.contextmanager
 def _line_editing(config: Config, session: str) -> Any:
-    """Completion and history where there is a readline."""
+    """Enable tab completion and persistent history in the block, if readline is available."""
     try:
         import readline
     except ImportError:
         yield
         return
-    found: list[str] = []
+    completions: list[str] = []
 
     def complete(text: str, state: int) -> str | None:
-        nonlocal found
+        """Return completion number `state` for readline, or None after the last one."""
+        nonlocal completions
         if state == 0:
-            with contextlib.suppress(NotRunning):
+            with contextlib.suppress(NotRunningError):
                 body = {"source": text, "session": session}
-                found = ask(config, "/control/complete", method="POST", body=body)
-        return found[state] if state < len(found) else None
+                completions = control_request(config, "/control/complete", method="POST", body=body)
+        return completions[state] if state < len(completions) else None
 
     readline.set_completer(complete)
     readline.set_completer_delims(" \t\n()[]{},:=+-*/<>\"'")

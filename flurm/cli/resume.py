@@ -1,4 +1,4 @@
-"""`flurm resume`: take new jobs again."""
+"""`flurm resume`: accept new jobs again after `flurm drain`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import read_config, show_result
+from flurm.cli.common import evaluate_and_print, read_config
 from flurm.cli.main import config_option
 
 
@@ -19,4 +19,4 @@ def command(config_path: Path | None) -> None:
     Example:
       flurm resume
     """
-    show_result(read_config(config_path), "resume()", False)
+    evaluate_and_print(read_config(config_path), "resume()", False)

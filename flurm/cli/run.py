@@ -1,4 +1,4 @@
-"""`flurm run`: a batch job that feels like a local command."""
+"""`flurm run`: run a batch job as if it were a local command."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import click
 from flurm.cli import everyday, job_hints
 from flurm.cli.main import config_option
 from flurm.client import following, jobs, written
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
 from flurm.streams import INTERRUPTED
 from protocol.constants import JobState
 
 
-@click.command("run", cls=everyday.JobCommand, context_settings=everyday.PASSES_ON)
+@click.command("run", cls=everyday.JobCommand, context_settings=everyday.PASSTHROUGH_SETTINGS)
 @config_option
 @click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
@@ -34,40 +34,49 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
       flurm run hostname
       flurm run --gpus 1 --time 2h python train.py
     """
-    with everyday.cluster(everyday.config_among(words, config_path)) as controller:
-        coming = everyday.described(words, controller, may_be_array=False)
-        output = written.Output(controller, coming)
-        name = str(everyday.submitted(coming, controller))
+    with everyday.connect(everyday.resolve_config_option(words, config_path)) as controller:
+        request = everyday.build_job_description(words, controller, allow_array=False)
+        output = written.OutputReader(controller, request)
+        job_id = str(everyday.submit_job(request, controller))
         try:
-            for hint in job_hints.after_submission(int(name), coming, controller):
-                everyday.say(hint)
-            job = following.show_output(name, controller, everyday.say, follows=True, output=output)
-        except written.Removed as error:
-            everyday.say(str(error))
+            for hint in job_hints.after_submission(int(job_id), request, controller):
+                everyday.print_notice(hint)
+            job = following.show_output(job_id, controller, everyday.print_notice, follow=True, output=output)
+        except written.OutputMissingError as error:
+            everyday.print_notice(str(error))
             job = error.job
-        except (KeyboardInterrupt, BrokenPipeError) as why:
-            _cancel(name, controller)
-            if isinstance(why, BrokenPipeError):
+        except (KeyboardInterrupt, BrokenPipeError) as interruption:
+            _cancel_job(job_id, controller)
+            if isinstance(interruption, BrokenPipeError):
                 raise
             return INTERRUPTED
         except OSError:
-            everyday.say(f"stopped following job {name}, which was not cancelled; `flurm logs {name}` shows its output")
+            everyday.print_notice(
+                f"stopped following job {job_id}, which was not cancelled; `flurm logs {job_id}` shows its output"
+            )
             raise
-    if jobs.base(job) not in (JobState.COMPLETE, JobState.FAILED) or os.WIFSIGNALED(job.exit_code & 0xFFFF):
-        everyday.say(f"job {following.summary(job)}")
-    if jobs.base(job) == JobState.TIMEOUT:
-        everyday.say(f"job {name} reached its time limit of {job.time_limit} min; use --time to request more")
-    return following.status_of(job)
+    if jobs.base_state(job) not in (JobState.COMPLETE, JobState.FAILED) or os.WIFSIGNALED(job.exit_code & 0xFFFF):
+        everyday.print_notice(f"job {following.format_job_summary(job)}")
+    if jobs.base_state(job) == JobState.TIMEOUT:
+        everyday.print_notice(
+            f"job {job_id} reached its time limit of {job.time_limit} min; use --time to request more"
+        )
+    return following.job_exit_status(job)
 
 
-def _cancel(name: str, controller: Controller) -> None:
-    """Ctrl-C often comes twice: from an impatient hand, or from the terminal and from a program that hands it on."""
-    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+def _cancel_job(job_id: str, controller: ControllerClient) -> None:
+    """Cancel the job, ignoring SIGINT meanwhile.
+
+    Ctrl-C often arrives twice, because the user repeats it or a parent process forwards it.
+    """
+    previous_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
-        everyday.say(f"cancelling job {name}")
-        following.kill(name, controller)
-    except Refused as error:
-        if error.passes:  # else it is over already
-            everyday.say(f"job {name} could not be cancelled and may still run; try `flurm cancel {name}`: {error}")
+        everyday.print_notice(f"cancelling job {job_id}")
+        following.kill_job(job_id, controller)
+    except RpcError as error:
+        if error.is_transient:  # Any other error means that the job has already ended.
+            everyday.print_notice(
+                f"job {job_id} could not be cancelled and may still run; try `flurm cancel {job_id}`: {error}"
+            )
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous_handler)

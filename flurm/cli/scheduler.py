@@ -1,4 +1,4 @@
-"""`flurm scheduler`: how the scheduler is, a cycle by hand, and why a job waits."""
+"""`flurm scheduler`: show scheduler statistics, run a cycle or explain a pending job."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import json_option, read_config, show_result
+from flurm.cli.common import evaluate_and_print, json_option, read_config
 from flurm.cli.main import config_option
 
 
@@ -33,22 +33,22 @@ def status(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm scheduler status
     """
-    show_result(read_config(config_path), "scheduler.status()", as_json, show=_status_text)
+    evaluate_and_print(read_config(config_path), "scheduler.status()", as_json, formatter=_format_status)
 
 
-def _status_text(found: dict[str, Any]) -> str:
-    mean_us = found["total_us"] / max(found["cycles"], 1)
-    times_us = {"last": found["last_us"], "mean": mean_us, "max": found["longest_us"]}
+def _format_status(stats: dict[str, Any]) -> str:
+    mean_us = stats["total_us"] / max(stats["cycles"], 1)
+    times_us = {"last": stats["last_us"], "mean": mean_us, "max": stats["longest_us"]}
     lines = {
-        "plugin": found["plugin"],
-        "interval": f"{found['interval_s']:g} s",
-        "cycles": found["cycles"],
+        "plugin": stats["plugin"],
+        "interval": f"{stats['interval_s']:g} s",
+        "cycles": stats["cycles"],
         "cycle time": ", ".join(f"{name} {time_us / 1000:.1f} ms" for name, time_us in times_us.items()),
-        "queue length": found["queue_length"],
-        "jobs started": found["started"],
-        "plugin failures": found.get("failures"),
-        "problem": found.get("trouble"),
-        "note": found.get("note"),
+        "queue length": stats["queue_length"],
+        "jobs started": stats["started"],
+        "plugin failures": stats.get("failures"),
+        "problem": stats.get("trouble"),
+        "note": stats.get("note"),
     }
     return "\n".join(f"{label:16} {value}" for label, value in lines.items() if value is not None)
 
@@ -65,7 +65,7 @@ def run_cycle(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm scheduler run-cycle
     """
-    show_result(read_config(config_path), "scheduler.run_cycle()", as_json, timeout_s=40)
+    evaluate_and_print(read_config(config_path), "scheduler.run_cycle()", as_json, timeout_s=40)
 
 
 @command.command("debug-job")
@@ -81,4 +81,4 @@ def debug_job(config_path: Path | None, as_json: bool, job: str) -> None:
     Example:
       flurm scheduler debug-job 12
     """
-    show_result(read_config(config_path), f"scheduler.debug_job({job!r})", as_json)
+    evaluate_and_print(read_config(config_path), f"scheduler.debug_job({job!r})", as_json)

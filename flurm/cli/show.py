@@ -1,4 +1,4 @@
-"""`flurm show`: scontrol show job."""
+"""`flurm show`: a wrapper around `scontrol show job`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import click
 from flurm.cli import everyday
 from flurm.cli.main import config_option
 from flurm.client import following
-from flurm.client.named_jobs import tasks_of
-from flurm.client.scontrol.show_job import job_text
-from flurm.client.struck_out import NO_RECORD
+from flurm.client.named_jobs import array_task_ids
+from flurm.client.scontrol.show_job import format_job
+from flurm.client.struck_out import PLACEHOLDER_JOB_ID
 
 
 @click.command("show")
@@ -26,11 +26,14 @@ def command(config_path: Path | None, job: str) -> int:
       flurm show 12
     """
     if "[" not in job:
-        return everyday.as_slurms(config_path, "scontrol", "show", "job", job)
-    with everyday.cluster(config_path) as controller:  # scontrol takes no 12_[3-5], as the queue names tasks that wait
-        found = [each for each in following.records_of(job, controller) if each.job_id != NO_RECORD]
-    if not found:
+        return everyday.run_slurm_command(config_path, "scontrol", "show", "job", job)
+    # scontrol does not accept ranges such as 12_[3-5], which squeue prints for pending array tasks.
+    with everyday.connect(config_path) as controller:
+        records = [
+            record for record in following.fetch_job_records(job, controller) if record.job_id != PLACEHOLDER_JOB_ID
+        ]
+    if not records:
         raise click.ClickException(f"job {job} was cancelled while pending, so no details were recorded")
-    for each in sorted(found, key=tasks_of):
-        click.echo(job_text(each, time.time(), one_line=False, details=False, threads={}), nl=False)
+    for record in sorted(records, key=array_task_ids):
+        click.echo(format_job(record, time.time(), one_line=False, details=False, threads={}), nl=False)
     return 0

@@ -1,4 +1,4 @@
-"""`flurm simulate`: the whole tree on simulated machines, with faults that a seed decides."""
+"""`flurm simulate`: run the full supervision tree on simulated hosts with seeded fault injection."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ import click
 import msgspec
 
 from flurm.cli.main import config_option
-from flurm.extras import lacking
+from flurm.extras import missing_extra_message
 
 HASH_SEED = "0"
-MOST_MINUTES = 1e6
+MAX_MINUTES = 1e6
 RUNS_PER_PROCESS = 50
 
 
@@ -35,7 +35,7 @@ RUNS_PER_PROCESS = 50
 )
 @click.option(
     "--minutes",
-    type=click.FloatRange(0, MOST_MINUTES),
+    type=click.FloatRange(0, MAX_MINUTES),
     default=5.0,
     show_default=True,
     help="Simulated minutes of fault injection in each run.",
@@ -106,27 +106,29 @@ def command(
       flurm simulate --workload jobs.swf --config slurm.conf
     """
     if workload is not None:
-        from flurm.cli.workload import replay
+        from flurm.cli.workload import run_replay
 
-        replay(workload, config_path, shares)
+        run_replay(workload, config_path, shares)
         return
     if math.isnan(minutes):
         raise click.UsageError("--minutes: expected a number, found nan")
     if find_spec("greenlet") is None:
-        raise click.ClickException(lacking("the simulation", "sim"))
-    _fix_hashes()
+        raise click.ClickException(missing_extra_message("the simulation", "sim"))
+    _reexec_with_hash_seed()
     from flurm.simulation.tree import plan as plans
 
     if plan_path is not None:
-        todo = [_plan_in(plan_path)]
+        fault_plans = [_load_plan(plan_path)]
     else:
-        todo = [plans.make(each, int(controllers), minutes * 60) for each in range(seed, seed + seeds)]
-    failed = sum(_shown(report, trail) for report in _reports(todo, jobs, trace))
-    click.echo(f"{len(todo)} runs, {failed} failed")
+        fault_plans = [
+            plans.generate_plan(run_seed, int(controllers), minutes * 60) for run_seed in range(seed, seed + seeds)
+        ]
+    failed = sum(_print_report(report, trail) for report in _run_plans(fault_plans, jobs, trace))
+    click.echo(f"{len(fault_plans)} runs, {failed} failed")
     sys.exit(1 if failed else 0)
 
 
-def _plan_in(path: Path) -> Any:
+def _load_plan(path: Path) -> Any:
     from flurm.simulation.tree import plan as plans
 
     try:
@@ -137,40 +139,46 @@ def _plan_in(path: Path) -> Any:
         ) from error
 
 
-def _fix_hashes() -> None:
-    """Strings must hash alike in every run of a seed, which only a new interpreter can see to."""
+def _reexec_with_hash_seed() -> None:
+    """Re-execute this program with a fixed PYTHONHASHSEED, if needed, to make runs reproducible."""
     if os.environ.get("PYTHONHASHSEED") != HASH_SEED:
         os.environ["PYTHONHASHSEED"] = HASH_SEED
-        again = [sys.executable, "-P", "-m", "flurm.cli.main", *sys.argv[1:]]
-        os.execv(sys.executable, again)  # noqa: S606 this program
+        argv = [sys.executable, "-P", "-m", "flurm.cli.main", *sys.argv[1:]]
+        os.execv(sys.executable, argv)  # noqa: S606  # runs this same program
 
 
-def _reports(todo: list[Any], jobs: int, trace: Path | None) -> Iterator[Any]:
+def _run_plans(fault_plans: list[Any], jobs: int, trace: Path | None) -> Iterator[Any]:
+    """Simulate the fault plans, `jobs` at a time, and return an iterator of their reports."""
     if trace is not None:
         trace.mkdir(parents=True, exist_ok=True)
-    run = partial(_run, trace=trace)
-    return map(run, todo) if jobs == 1 else _in_processes(run, todo, jobs)
+    run = partial(_run_plan, trace=trace)
+    return map(run, fault_plans) if jobs == 1 else _map_in_processes(run, fault_plans, jobs)
 
 
-def _in_processes(run: Callable[[Any], Any], todo: list[Any], jobs: int) -> Iterator[Any]:
-    """Fresh ones now and then. A pool with `max_tasks_per_child` would start no more when its first have ended."""
-    most = jobs * RUNS_PER_PROCESS
-    for first in range(0, len(todo), most):
+def _map_in_processes(run: Callable[[Any], Any], fault_plans: list[Any], jobs: int) -> Iterator[Any]:
+    """Yield `run(plan)` for each plan, using a new process pool for each batch.
+
+    A pool with `max_tasks_per_child` would not replace its first workers after they exit.
+    """
+    batch_size = jobs * RUNS_PER_PROCESS
+    for first in range(0, len(fault_plans), batch_size):
         with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
-            yield from pool.map(run, todo[first : first + most])
+            yield from pool.map(run, fault_plans[first : first + batch_size])
 
 
-def _run(plan: Any, trace: Path | None) -> Any:
-    from flurm.simulation.tree.recording import Recorder
+def _run_plan(plan: Any, trace: Path | None) -> Any:
+    """Simulate one fault plan and return its report, writing job events under `trace` if set."""
+    from flurm.simulation.tree.recording import JobTraceRecorder
     from flurm.simulation.tree.world import run
 
     if trace is None:
         return run(plan)
     with (trace / f"seed-{plan.seed}.jsonl").open("wb") as file:
-        return run(plan, Recorder(lambda record: file.write(msgspec.json.encode(record) + b"\n")))
+        return run(plan, JobTraceRecorder(lambda record: file.write(msgspec.json.encode(record) + b"\n")))
 
 
-def _shown(report: Any, trail: bool) -> bool:
+def _print_report(report: Any, show_log: bool) -> bool:
+    """Print the result of a simulation run and return whether it failed."""
     plan = report.plan
     click.echo(
         f"seed {plan.seed}: {'FAILED' if report.failed else 'ok'}, {len(plan.faults)} faults, "
@@ -182,17 +190,18 @@ def _shown(report: Any, trail: bool) -> bool:
         return False
     for violation in report.violations[:5]:
         click.echo(f"  {violation}")
-    if trail:
+    if show_log:
         click.echo("\n".join(report.trail))
-    _show_shrunk(report)
+    _print_minimized_plan(report)
     return True
 
 
-def _show_shrunk(report: Any) -> None:
+def _print_minimized_plan(report: Any) -> None:
+    """Reduce a failed run's fault plan to a smaller one that still fails, and print it."""
     from flurm.simulation.tree import plan as plans
     from flurm.simulation.tree.world import run
 
-    smaller = plans.shrunk(report.plan, lambda plan: run(plan).failed, tries=60)
+    smaller = plans.shrink_plan(report.plan, lambda plan: run(plan).failed, tries=60)
     click.echo(
         f"reduced the {len(report.plan.faults)} faults to this plan, which still fails (replay it with `flurm "
         "simulate --plan FILE`):"

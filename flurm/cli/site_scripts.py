@@ -1,4 +1,4 @@
-"""What a controller would miss of a site's scripts at its start, found out beforehand and without running any."""
+"""Static checks that the controller can load the site's job_submit and burst buffer scripts."""
 
 from __future__ import annotations
 
@@ -6,32 +6,33 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
 
-from actors.programs.trusted import check_writers
+from actors.programs.trusted import check_script_permissions
 from flurm.config import Config
-from flurm.config.burst_buffer import script_of, terms_of
-from flurm.extras import lacking
-from flurm.os_errors import told
+from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
+from flurm.extras import missing_extra_message
+from flurm.os_errors import format_os_error
 
-__all__ = ["missing_for_scripts"]
+__all__ = ["find_script_problems"]
 
 _JOB_SUBMIT = {"lua": "job_submit.lua", "python": "job_submit.py"}
 
 
-def missing_for_scripts(config: Config) -> Iterator[str]:
-    """A line for each thing that keeps a controller from starting on this machine."""
-    for key, path in _scripts(config):
+def find_script_problems(config: Config) -> Iterator[str]:
+    """Yield a message for each plugin script problem that would keep the controller from starting."""
+    for key, path in _configured_scripts(config):
         try:
-            check_writers(path)
+            check_script_permissions(path)
         except OSError as error:
-            yield f"{key}: {told(error)}"
+            yield f"{key}: {format_os_error(error)}"
         if path.suffix == ".lua" and find_spec("lupa") is None:
-            yield lacking(key, "lua")
+            yield missing_extra_message(key, "lua")
 
 
-def _scripts(config: Config) -> Iterator[tuple[str, Path]]:
-    folder = script_of(config).parent
+def _configured_scripts(config: Config) -> Iterator[tuple[str, Path]]:
+    """Yield (setting, path) for each configured job_submit or burst buffer script."""
+    directory = burst_buffer_script_path(config).parent
     for name in config.job_submit_plugins:
         if name in _JOB_SUBMIT:
-            yield f"JobSubmitPlugins={name}", folder / _JOB_SUBMIT[name]
-    if terms_of(config) is not None:
-        yield "BurstBufferType=burst_buffer/lua", script_of(config)
+            yield f"JobSubmitPlugins={name}", directory / _JOB_SUBMIT[name]
+    if burst_buffer_settings(config) is not None:
+        yield "BurstBufferType=burst_buffer/lua", burst_buffer_script_path(config)

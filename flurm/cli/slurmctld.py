@@ -1,8 +1,8 @@
-"""`flurm slurmctld`: the controller, started, told and ended as slurmctld is.
+"""`flurm slurmctld`: run the controller with slurmctld's command line and signals.
 
-It reads slurm.conf where slurmctld does, becomes SlurmUser once it has the keys and its sockets, returns to the caller
-when it serves, and answers to the signals that slurmctld answers to. What Slurm's -R, -r and -i choose between does not
-arise here: all state is recovered, or the start is refused. See docs/administration/migrating-from-slurm.md.
+It finds slurm.conf as slurmctld does, switches to SlurmUser after loading its keys and opening its sockets, and returns
+to the caller once it is serving. Slurm's -R, -r and -i have no effect: either all state is recovered or startup fails.
+See docs/administration/migrating-from-slurm.md.
 """
 
 from __future__ import annotations
@@ -11,12 +11,20 @@ import sys
 from pathlib import Path
 
 from flurm.cli.daemons import early_signals
-from flurm.cli.daemons.options import SLURMCTLD, BadUsage, SlurmctldOptions, asked_to_print, bad_usage, number, parse
+from flurm.cli.daemons.options import (
+    SLURMCTLD,
+    DaemonUsageError,
+    SlurmctldOptions,
+    handle_help_and_version,
+    parse_daemon_args,
+    parse_int_option,
+    report_usage_error,
+)
 
 __all__ = ["main"]
 
-LETTERS = "cDf:hiL:n:qRrsvV"
-"""As getopt(3) has them."""
+SHORT_OPTIONS = "cDf:hiL:n:qRrsvV"
+"""In getopt(3) syntax."""
 USAGE = """\
 Usage: slurmctld [OPTIONS]
   -c          Start with empty state. Job IDs continue, and the old state is moved to the directory `cleared`.
@@ -38,30 +46,30 @@ Example:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the controller; returns its exit status: 0 ended as asked, or printed what was asked for, 1 anything else."""
+    """Run the controller. Return 0 after a requested shutdown, -h or -V, and 1 otherwise."""
     try:
-        given = parse(sys.argv[1:] if argv is None else argv, LETTERS, ("systemd",))
-        options = _options(given)
-    except BadUsage as error:
-        return bad_usage(SLURMCTLD, USAGE, error)
-    if asked_to_print(given, USAGE):
+        parsed = parse_daemon_args(sys.argv[1:] if argv is None else argv, SHORT_OPTIONS, ("systemd",))
+        options = _build_options(parsed)
+    except DaemonUsageError as error:
+        return report_usage_error(SLURMCTLD, USAGE, error)
+    if handle_help_and_version(parsed, USAGE):
         return 0
-    early_signals.put_off()
+    early_signals.defer_signals()
     from flurm.cli.daemons.controller import run
 
     return run(options)
 
 
-def _options(given: list[tuple[str, str]]) -> SlurmctldOptions:
-    words, values = [word for word, _ in given], dict(given)
+def _build_options(parsed: list[tuple[str, str]]) -> SlurmctldOptions:
+    flags, values = [flag for flag, _ in parsed], dict(parsed)
     return SlurmctldOptions(
         slurm_conf=values.get("-f"),
         foreground="-D" in values or "--systemd" in values,
-        clears="-c" in values,
+        clear_state="-c" in values,
         log_file=Path(values["-L"]).absolute() if "-L" in values else None,
-        nice=number("-n", values.get("-n", "0")),
-        louder=words.count("-v") - words.count("-q"),
-        in_state_dir="-s" in values,
+        nice=parse_int_option("-n", values.get("-n", "0")),
+        verbosity=flags.count("-v") - flags.count("-q"),
+        chdir_to_state="-s" in values,
         systemd="--systemd" in values,
     )
 

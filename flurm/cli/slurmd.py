@@ -1,7 +1,7 @@
-"""`flurm slurmd`: the node daemon, started, told and ended as slurmd is.
+"""`flurm slurmd`: run the node daemon with slurmd's command line and signals.
 
-It reads slurm.conf where slurmd does, or has a controller send it (`--conf-server`), finds its node in it by the name
-of this host or by -N, and returns to the caller when it serves. See docs/administration/migrating-from-slurm.md.
+It finds slurm.conf as slurmd does or fetches it from a controller (`--conf-server`), selects its node by host name or
+-N, and returns to the caller once it is serving. See docs/administration/migrating-from-slurm.md.
 """
 
 from __future__ import annotations
@@ -10,12 +10,20 @@ import sys
 from pathlib import Path
 
 from flurm.cli.daemons import early_signals
-from flurm.cli.daemons.options import SLURMD, BadUsage, SlurmdOptions, asked_to_print, bad_usage, number, parse
+from flurm.cli.daemons.options import (
+    SLURMD,
+    DaemonUsageError,
+    SlurmdOptions,
+    handle_help_and_version,
+    parse_daemon_args,
+    parse_int_option,
+    report_usage_error,
+)
 
 __all__ = ["main"]
 
-LETTERS = "bcCd:Df:hL:Mn:N:svVZ"
-"""As getopt(3) has them."""
+SHORT_OPTIONS = "bcCd:Df:hL:Mn:N:svVZ"
+"""In getopt(3) syntax."""
 USAGE = """\
 Usage: slurmd [OPTIONS]
   -b                        Accepted but ignored: reboots are detected from the node's boot time.
@@ -42,60 +50,62 @@ Example:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the node daemon; returns its exit status: 0 ended as asked, or printed what was asked for, else 1."""
+    """Run the node daemon. Return 0 after a requested shutdown, -h, -V or -C, and 1 otherwise."""
     try:
-        given = parse(sys.argv[1:] if argv is None else argv, LETTERS, ("conf=", "conf-server=", "systemd"))
-        options = _options(given)
-    except BadUsage as error:
-        return bad_usage(SLURMD, USAGE, error)
-    if asked_to_print(given, USAGE):
+        parsed = parse_daemon_args(
+            sys.argv[1:] if argv is None else argv, SHORT_OPTIONS, ("conf=", "conf-server=", "systemd")
+        )
+        options = _build_options(parsed)
+    except DaemonUsageError as error:
+        return report_usage_error(SLURMD, USAGE, error)
+    if handle_help_and_version(parsed, USAGE):
         return 0
-    if ("-C", "") in given:
-        _print_machine()
+    if ("-C", "") in parsed:
+        _print_hardware()
         return 0
-    early_signals.put_off()
+    early_signals.defer_signals()
     from flurm.cli.daemons.node import run
 
     return run(options)
 
 
-def _options(given: list[tuple[str, str]]) -> SlurmdOptions:
-    words, values = [word for word, _ in given], dict(given)
+def _build_options(parsed: list[tuple[str, str]]) -> SlurmdOptions:
+    flags, values = [flag for flag, _ in parsed], dict(parsed)
     if "--conf" in values and "-Z" not in values:
-        raise BadUsage("--conf defines a dynamic node, so it needs -Z")
+        raise DaemonUsageError("--conf defines a dynamic node, so it needs -Z")
     if "--conf" in values:
-        _check_line(values["--conf"])
+        _validate_conf_option(values["--conf"])
     return SlurmdOptions(
         slurm_conf=values.get("-f"),
         conf_server=values.get("--conf-server"),
         node_name=values.get("-N"),
         foreground="-D" in values or "--systemd" in values,
         log_file=Path(values["-L"]).absolute() if "-L" in values else None,
-        nice=number("-n", values.get("-n", "0")),
-        louder=words.count("-v"),
-        in_spool_dir="-s" in values,
-        joins="-Z" in values,
-        joins_with=values.get("--conf", ""),
+        nice=parse_int_option("-n", values.get("-n", "0")),
+        verbosity=flags.count("-v"),
+        chdir_to_spool="-s" in values,
+        is_dynamic="-Z" in values,
+        dynamic_conf=values.get("--conf", ""),
         systemd="--systemd" in values,
     )
 
 
-def _check_line(line: str) -> None:
-    """Before the daemon of before is ended. Raises BadUsage."""
+def _validate_conf_option(line: str) -> None:
+    """Validate --conf early, before the previous daemon is stopped. Raises `DaemonUsageError`."""
     from flurm.config import ConfigError
-    from flurm.config.dynamic_node import dynamic_node
+    from flurm.config.dynamic_node import parse_dynamic_node
 
     try:
-        dynamic_node(line)
+        parse_dynamic_node(line)
     except ConfigError as error:
-        raise BadUsage(str(error)) from error
+        raise DaemonUsageError(str(error)) from error
 
 
-def _print_machine() -> None:
-    """`slurmd -C`: what an administrator copies into slurm.conf, and how long the machine has been up."""
+def _print_hardware() -> None:
+    """Print this host's hardware as a slurm.conf line, and its uptime, as `slurmd -C` does."""
     from flurm.node import inventory
 
-    machine, up_s = inventory.hardware(), inventory.vitals().up_time_s
+    machine, up_s = inventory.detect_hardware(), inventory.read_host_status().up_time_s
     print(
         f"NodeName={machine.hostname} CPUs={machine.cpus} Boards={machine.boards}"
         f" SocketsPerBoard={machine.sockets // machine.boards} CoresPerSocket={machine.cores_per_socket}"

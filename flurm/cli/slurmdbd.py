@@ -5,9 +5,17 @@ from __future__ import annotations
 import sys
 
 from flurm.cli.daemons import early_signals
-from flurm.cli.daemons.options import SLURMDBD, BadUsage, SlurmdbdOptions, asked_to_print, bad_usage, number, parse
-from flurm.inherited import hear_signals
-from flurm.streams import to_the_end
+from flurm.cli.daemons.options import (
+    SLURMDBD,
+    DaemonUsageError,
+    SlurmdbdOptions,
+    handle_help_and_version,
+    parse_daemon_args,
+    parse_int_option,
+    report_usage_error,
+)
+from flurm.inherited import reset_inherited_signals
+from flurm.streams import run_and_flush
 
 __all__ = ["main"]
 
@@ -28,26 +36,26 @@ Example:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the daemon; returns its exit status: 0 ended as asked, or printed what was asked for, 1 anything else."""
+    """Run the accounting daemon. Return 0 after a requested shutdown, -h or -V, and 1 otherwise."""
     if argv is None:
-        hear_signals()
-    return to_the_end(lambda: _run(sys.argv[1:] if argv is None else argv))
+        reset_inherited_signals()
+    return run_and_flush(lambda: _parse_and_run(sys.argv[1:] if argv is None else argv))
 
 
-def _run(words: list[str]) -> int:
-    arguments = [each for each in words if not each.startswith("-R")]
+def _parse_and_run(argv: list[str]) -> int:
+    arguments = [arg for arg in argv if not arg.startswith("-R")]
     try:
-        given = parse(arguments, "Dhn:RsvV", ())
-        values = dict(given)
-        nice = number("-n", values.get("-n", "0"))
-    except BadUsage as error:
-        return bad_usage(SLURMDBD, USAGE, error)
-    if asked_to_print(given, USAGE):
+        parsed = parse_daemon_args(arguments, "Dhn:RsvV", ())
+        values = dict(parsed)
+        nice = parse_int_option("-n", values.get("-n", "0"))
+    except DaemonUsageError as error:
+        return report_usage_error(SLURMDBD, USAGE, error)
+    if handle_help_and_version(parsed, USAGE):
         return 0
-    early_signals.put_off()
+    early_signals.defer_signals()
     from flurm.cli.daemons.accounting import run
 
-    return run(SlurmdbdOptions("-D" in values, nice, given.count(("-v", "")), "-s" in values or "-D" not in values))
+    return run(SlurmdbdOptions("-D" in values, nice, parsed.count(("-v", "")), "-s" in values or "-D" not in values))
 
 
 if __name__ == "__main__":

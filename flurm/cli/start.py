@@ -1,4 +1,8 @@
-"""`flurm start`: the controller in the background. Returns when it serves or waits for others, or says why it ended."""
+"""`flurm start`: start the controller in the background.
+
+The command returns once the controller is serving or is waiting for other controllers. If the controller exits, the
+command reports why.
+"""
 
 from __future__ import annotations
 
@@ -15,30 +19,37 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import CONTROLLER_LOG, STARTING_FD, NotRunning, ask, read_config, refuse_root_on_slurm_users_state
-from flurm.cli.daemons.daemon import keep_files_from_others
+from flurm.cli.common import (
+    CONTROLLER_LOG,
+    STARTING_FD_VARIABLE,
+    NotRunningError,
+    control_request,
+    read_config,
+    refuse_root_on_slurm_users_state,
+)
+from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.cli.main import config_option
-from flurm.cli.mistakes import fault_in_words
-from flurm.cli.status import page_of
-from flurm.cli.waiting import what_for
+from flurm.cli.mistakes import format_internal_error
+from flurm.cli.status import describe_web_ui
+from flurm.cli.waiting import describe_wait
 from flurm.config import Config
 from flurm.config.nearby import CLIENT_CONF, CONTROL_SOCKET
-from flurm.node.daemon import LOG as NODE_LOG
+from flurm.node.daemon import LOG_FILE as NODE_LOG
 from flurm.storage import trusted_paths
-from flurm.storage.lock import hand_on, starting
+from flurm.storage.lock import startup_marker, transfer_startup_marker
 
 READY_TIMEOUT_S = 600.0
-"""A start syncs a dozen times, and reads all of the state."""
-SLOW_S = 20.0
-"""After so long it is said that it takes long."""
-ELECTION_S = 10.0
-"""So long the others may take to answer, and to elect a leader."""
-NODE_S = 10.0
-"""So long its own node may take to register."""
+"""The timeout is long because startup syncs to disk a dozen times and reads the whole state."""
+SLOW_NOTICE_AFTER_S = 20.0
+"""When to notify the user that startup is slow."""
+ELECTION_WAIT_S = 10.0
+"""How long the other controllers may take to respond and elect a leader."""
+NODE_TIMEOUT_S = 10.0
+"""How long the local node may take to register."""
 POLL_S = 0.05
-LAST_LINES = 15
-TELLS = "Error: "
-"""So begins what a command says when it fails."""
+LOG_TAIL_LINES = 15
+ERROR_PREFIX = "Error: "
+"""The prefix of a failed command's error message."""
 TRACEBACK = "Traceback (most recent call last):"
 
 
@@ -60,109 +71,118 @@ def command(config_path: Path | None) -> None:
     """
     config = read_config(config_path, to_start=True)
     try:
-        running = ask(config, "/api/status", timeout_s=2.0)
-    except NotRunning as error:
-        if error.is_there:
+        running = control_request(config, "/api/status", timeout_s=2.0)
+    except NotRunningError as error:
+        if error.is_listening:
             raise
     else:
         raise click.ClickException(
             f"the controller is already running: pid {running['pid']} has locked {config.state_dir}"
         )
     refuse_root_on_slurm_users_state(config)
-    keep_files_from_others()
+    set_safe_umask()
     log_path = Path(config.log_dir) / CONTROLLER_LOG
-    with starting(Path(config.state_dir)) as mark:
-        child = _begun(config, config_path, log_path, mark)
-        hand_on(mark, child.process.pid)
-    from flurm import client_conf  # takes long to load, in which time `flurm stop` would know of no start
+    with startup_marker(Path(config.state_dir)) as lock_fd:
+        child = _spawn_controller(config, config_path, log_path, lock_fd)
+        transfer_startup_marker(lock_fd, child.process.pid)
+    # This import is slow. It comes after the spawn so that `flurm stop` can see the start in progress.
+    from flurm import client_conf
 
-    status = _up(config, child, log_path)
-    if _serves(status):
-        _await_own_node(config, child)
+    status = _wait_until_ready(config, child, log_path)
+    if _is_serving(status):
+        _await_local_node(config, child)
         click.echo(f"FLURM serves cluster {status['cluster']} on {status['address']} (pid {status['pid']})")
     else:
-        click.echo(f"{config.member_name} is up (pid {status['pid']}) and is waiting {what_for(status, config)}")
+        click.echo(f"{config.member_name} is up (pid {status['pid']}) and is waiting {describe_wait(status, config)}")
     click.echo(f"log: {log_path}")
-    if page := page_of(status):
-        click.echo(f"web UI: {page}")
-    if not _serves(status):
+    if web_url := describe_web_ui(status):
+        click.echo(f"web UI: {web_url}")
+    if not _is_serving(status):
         return
-    if shutil.which("squeue") and not client_conf.is_found(config):
+    if shutil.which("squeue") and not client_conf.is_default_cluster(config):
         click.echo(f"to use Slurm's own commands: export SLURM_CONF={shlex.quote(f'{config.state_dir}/{CLIENT_CONF}')}")
-    if limit_min := next((each.default_time for each in config.partitions if each.default), None):
+    if limit_min := next((item.default_time for item in config.partitions if item.default), None):
         click.echo(f"default job time limit: {limit_min} min (use --time to request a different limit)")
     click.echo("next:")
-    for each in _next_commands(config_path):
-        click.echo(f"  {each}")
+    for item in _suggested_commands(config_path):
+        click.echo(f"  {item}")
 
 
-class _Child:
-    """The controller's process, and what it has logged since it began."""
+class _ControllerProcess:
+    """A spawned controller process and the log that it has written since it started."""
 
     def __init__(
-        self, arguments: list[str], environment: dict[str, str], log_path: Path, mark: int | None = None
+        self, arguments: list[str], environment: dict[str, str], log_path: Path, lock_fd: int | None = None
     ) -> None:
         with os.fdopen(trusted_paths.open_log(log_path), "ab") as log_file:
-            self._log_path, self._began = log_path, log_file.tell()
+            self._log_path, self._log_offset = log_path, log_file.tell()
             try:
                 self.process = subprocess.Popen(
                     arguments, stdin=subprocess.DEVNULL, stdout=log_file, stderr=log_file, start_new_session=True,
-                    cwd="/", env=environment, pass_fds=() if mark is None else (mark,),
+                    cwd="/", env=environment, pass_fds=() if lock_fd is None else (lock_fd,),
                 )  # fmt: skip
             except BlockingIOError as error:
                 raise click.ClickException(
                     "cannot start the controller: this user's process limit is reached; raise `ulimit -u`"
                 ) from error
 
-    def last_words(self) -> str:
-        """Why it has ended, in its own words; where it found none, the end of what it has logged."""
-        lines = self._lines()
-        told = next((number for number, line in enumerate(lines) if line.startswith(TELLS)), None)
-        if told is not None:
-            return "\n".join(lines[told:]).removeprefix(TELLS)
+    def exit_reason(self) -> str:
+        """Return the error that the controller logged before exiting, or else the end of its log."""
+        lines = self._new_log_lines()
+        error_index = next((number for number, line in enumerate(lines) if line.startswith(ERROR_PREFIX)), None)
+        if error_index is not None:
+            return "\n".join(lines[error_index:]).removeprefix(ERROR_PREFIX)
         if TRACEBACK in lines:
-            return fault_in_words(lines[-1].partition(": ")[2], f"Please report this bug and attach {self._log_path}")
+            return format_internal_error(
+                lines[-1].partition(": ")[2], f"Please report this bug and attach {self._log_path}"
+            )
         return (
-            "\n".join(["", *lines[-LAST_LINES:]])
+            "\n".join(["", *lines[-LOG_TAIL_LINES:]])
             if lines
-            else f"it could not log to {self._log_path}: {self._silence()}"
+            else f"it could not log to {self._log_path}: {self._explain_empty_log()}"
         )
 
-    def why_not_at(self, address: str) -> str | None:
-        """What it has logged as the reason why it cannot listen there."""
-        for line in self._lines():
+    def listen_error(self, address: str) -> str | None:
+        """Return the logged reason why the controller cannot listen on `address`, or None."""
+        for line in self._new_log_lines():
             with contextlib.suppress(ValueError, TypeError, KeyError):
-                if (said := json.loads(line))["address"] == address and said["level"] == "error":
-                    return str(said["reason"])
+                if (record := json.loads(line))["address"] == address and record["level"] == "error":
+                    return str(record["reason"])
         return None
 
-    def _lines(self) -> list[str]:
+    def _new_log_lines(self) -> list[str]:
         with self._log_path.open("rb") as file:
-            file.seek(self._began if os.fstat(file.fileno()).st_size >= self._began else 0)  # else it was rotated
+            # A shorter file was rotated.
+            file.seek(self._log_offset if os.fstat(file.fileno()).st_size >= self._log_offset else 0)
             return file.read().decode(errors="replace").splitlines()
 
-    def _silence(self) -> str:
-        place = os.statvfs(self._log_path.parent)
-        return "no space left on the device" if place.f_bavail == 0 else "run `flurm foreground` to see the error"
+    def _explain_empty_log(self) -> str:
+        fs_stats = os.statvfs(self._log_path.parent)
+        return "no space left on the device" if fs_stats.f_bavail == 0 else "run `flurm foreground` to see the error"
 
 
-def _environment(config: Config) -> dict[str, str]:
-    """For a controller that begins elsewhere: without a file, a relative XDG_STATE_HOME is below this one."""
-    found = dict(os.environ)
-    if config.source is None and (home := found.get("XDG_STATE_HOME")):
-        found["XDG_STATE_HOME"] = str(Path(home).expanduser().absolute())
-    return found
+def _child_environment(config: Config) -> dict[str, str]:
+    """Return the environment for the controller, which starts in another working directory.
+
+    Without a configuration file, a relative XDG_STATE_HOME is made absolute.
+    """
+    environment = dict(os.environ)
+    if config.source is None and (home := environment.get("XDG_STATE_HOME")):
+        environment["XDG_STATE_HOME"] = str(Path(home).expanduser().absolute())
+    return environment
 
 
-def _begun(config: Config, config_path: Path | None, log_path: Path, mark: int | None) -> _Child:
-    """Start the controller. Raises ClickException where it could not log."""
+def _spawn_controller(
+    config: Config, config_path: Path | None, log_path: Path, lock_fd: int | None
+) -> _ControllerProcess:
+    """Start the controller process. Raises ClickException if its log cannot be opened."""
     arguments = [sys.executable, "-P", "-m", "flurm.cli.main", "foreground"]
     if config_path is not None:
         arguments += ["--config", str(config_path.resolve())]
-    inherited = {} if mark is None else {STARTING_FD: str(mark)}
+    inherited = {} if lock_fd is None else {STARTING_FD_VARIABLE: str(lock_fd)}
     try:
         os.close(trusted_paths.make_directory(log_path.parent))
-        return _Child(arguments, _environment(config) | inherited, log_path, mark)
+        return _ControllerProcess(arguments, _child_environment(config) | inherited, log_path, lock_fd)
     except OSError as error:
         key = "state_dir" if log_path.is_relative_to(config.state_dir) else "log_dir"
         raise click.ClickException(
@@ -170,21 +190,23 @@ def _begun(config: Config, config_path: Path | None, log_path: Path, mark: int |
         ) from error
 
 
-def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
-    """Wait until the controller serves, or is known to wait for others; returns its status. Raises ClickException where
-    neither comes to be."""
-    began_s, is_told = time.monotonic(), False
-    while (passed_s := time.monotonic() - began_s) < READY_TIMEOUT_S:
-        _check_runs(child)
+def _wait_until_ready(config: Config, child: _ControllerProcess, log_path: Path) -> dict[str, Any]:
+    """Wait until the controller is serving or waiting for other controllers, and return its status.
+
+    Raises ClickException if it exits or the wait times out.
+    """
+    started_s, has_warned = time.monotonic(), False
+    while (elapsed_s := time.monotonic() - started_s) < READY_TIMEOUT_S:
+        _check_alive(child)
         try:
-            status: dict[str, Any] = ask(config, "/api/status", timeout_s=2.0)
-        except NotRunning:
+            status: dict[str, Any] = control_request(config, "/api/status", timeout_s=2.0)
+        except NotRunningError:
             status = {"pid": None}
-            _end_without_a_socket(config, child)
-        if status["pid"] == child.process.pid and (_serves(status) or _waits(status, passed_s)):
+            _abort_if_socket_failed(config, child)
+        if status["pid"] == child.process.pid and (_is_serving(status) or _is_waiting_for_peers(status, elapsed_s)):
             return status
-        if passed_s > SLOW_S and not is_told:
-            is_told = True
+        if elapsed_s > SLOW_NOTICE_AFTER_S and not has_warned:
+            has_warned = True
             click.echo(
                 f"the controller is still starting (pid {child.process.pid}); the disk may be slow; see {log_path}",
                 err=True,
@@ -196,33 +218,39 @@ def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
     )
 
 
-def _check_runs(child: _Child) -> None:
-    """Raises ClickException where the controller has ended."""
-    if (ended := child.process.poll()) == 0:
+def _check_alive(child: _ControllerProcess) -> None:
+    """Raise ClickException if the controller has exited."""
+    if (exit_status := child.process.poll()) == 0:
         raise click.ClickException("the controller was stopped during startup")
-    if ended is not None:
-        raise click.ClickException(f"the controller did not start: {child.last_words()}")
+    if exit_status is not None:
+        raise click.ClickException(f"the controller did not start: {child.exit_reason()}")
 
 
-def _end_without_a_socket(config: Config, child: _Child) -> None:
-    """One that cannot have its control socket could be neither asked nor stopped. Raises ClickException then."""
+def _abort_if_socket_failed(config: Config, child: _ControllerProcess) -> None:
+    """Terminate the controller and raise ClickException if it cannot create its control socket.
+
+    Without the socket, it could be neither queried nor stopped.
+    """
     path = str(Path(config.state_dir) / CONTROL_SOCKET)
-    with contextlib.suppress(OSError):  # its log is being rotated
-        if why := child.why_not_at(path):
+    with contextlib.suppress(OSError):  # The log is being rotated.
+        if reason := child.listen_error(path):
             child.process.terminate()
             raise click.ClickException(
-                f"the controller cannot create its control socket {path}: {why}; set state_dir to a directory on "
+                f"the controller cannot create its control socket {path}: {reason}; set state_dir to a directory on "
                 "another file system"
             )
 
 
-def _await_own_node(config: Config, child: _Child) -> None:
-    """Until it has registered, a job would be told that its nodes are down. Raises ClickException."""
-    deadline_s = time.monotonic() + NODE_S
+def _await_local_node(config: Config, child: _ControllerProcess) -> None:
+    """Wait for the local node to register, so that a first job does not find it down.
+
+    Print a warning on timeout. Raises ClickException if the controller exits.
+    """
+    deadline_s = time.monotonic() + NODE_TIMEOUT_S
     while time.monotonic() < deadline_s:
-        _check_runs(child)
-        with contextlib.suppress(NotRunning):
-            if not ask(config, "/api/status", timeout_s=2.0)["awaits_own_node"]:
+        _check_alive(child)
+        with contextlib.suppress(NotRunningError):
+            if not control_request(config, "/api/status", timeout_s=2.0)["awaits_own_node"]:
                 return
         time.sleep(POLL_S)
     click.echo(
@@ -231,20 +259,25 @@ def _await_own_node(config: Config, child: _Child) -> None:
     )
 
 
-def _next_commands(config_path: Path | None) -> list[str]:
-    """What somebody who has just started a cluster may type as it stands."""
+def _suggested_commands(config_path: Path | None) -> list[str]:
+    """Return shell commands that the user can paste to try the new cluster."""
     flurm = "flurm" if shutil.which("flurm") else shlex.quote(str(Path(sys.executable).with_name("flurm")))
-    named = []
+    exports = []
     if config_path is not None and os.environ.get("FLURM_CONF") != str(config_path):
-        named = [f"export FLURM_CONF={shlex.quote(str(config_path.absolute()))}"]
-    return [*named, f'{flurm} sbatch --wrap "echo Hello FLURM"', f"{flurm} squeue"]
+        exports = [f"export FLURM_CONF={shlex.quote(str(config_path.absolute()))}"]
+    return [*exports, f'{flurm} sbatch --wrap "echo Hello FLURM"', f"{flurm} squeue"]
 
 
-def _serves(status: dict[str, Any]) -> bool:
+def _is_serving(status: dict[str, Any]) -> bool:
     return bool(status["status"] == "healthy" and status["serves"])
 
 
-def _waits(status: dict[str, Any], passed_s: float) -> bool:
-    """Once it has looked at itself, so that `flurm status` can tell more."""
-    knows = status["status"] != "starting"
-    return knows and (status["waits_for"] == "to be added" or bool(status["waits_for"] and passed_s > ELECTION_S))
+def _is_waiting_for_peers(status: dict[str, Any], elapsed_s: float) -> bool:
+    """Return whether the controller is waiting to be added to a cluster or for a quorum.
+
+    The result is False until its first health check, after which `flurm status` can give details.
+    """
+    has_checked_health = status["status"] != "starting"
+    return has_checked_health and (
+        status["waits_for"] == "to be added" or bool(status["waits_for"] and elapsed_s > ELECTION_WAIT_S)
+    )

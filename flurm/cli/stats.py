@@ -1,4 +1,4 @@
-"""`flurm stats`: a user's week."""
+"""`flurm stats`: summarize a user's recent jobs by day."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from typing import Any
 
 import click
 
-from flurm.accounting.periods import day_of
-from flurm.bridge.times import full_span
+from flurm.accounting.periods import day_start
+from flurm.bridge.times import format_full_duration
 from flurm.cli import everyday
-from flurm.cli.common import columns
+from flurm.cli.common import format_table
 from flurm.cli.main import config_option
-from flurm.client.accounting.asking import accounts, uid_of
-from flurm.client.sacct.fields import Line, tasks_of
+from flurm.client.accounting.asking import open_accounting, parse_uid
+from flurm.client.sacct.fields import SacctRow, expand_array_tasks
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
 from protocol.constants import NO_VAL, DbdMessageType
@@ -48,39 +48,46 @@ def command(config_path: Path | None, user: str | None, days: int, as_json: bool
     Example:
       flurm stats --days 30
     """
-    by_day: dict[str, list[Line]] = defaultdict(list)
-    with everyday.cluster(config_path) as controller, accounts("stats", controller) as asked:
-        flags = JobCondFlag.NO_TRUNC | JobCondFlag.DUP | JobCondFlag.NO_DEFAULT_USAGE  # also what never could start
-        cond = DbJobCond(cluster_list=[asked.cluster], flags=flags)
+    by_day: dict[str, list[SacctRow]] = defaultdict(list)
+    with everyday.connect(config_path) as controller, open_accounting("stats", controller) as session:
+        # Include jobs that never became eligible.
+        flags = JobCondFlag.NO_TRUNC | JobCondFlag.DUP | JobCondFlag.NO_DEFAULT_USAGE
+        cond = DbJobCond(cluster_list=[session.cluster], flags=flags)
         cond.userid_list, cond.usage_start = (
-            [str(uid_of(user) if user else os.getuid())],
-            day_of(int(time.time()), 1 - days),
+            [str(parse_uid(user) if user else os.getuid())],
+            day_start(int(time.time()), 1 - days),
         )
-        for job in asked.items(DbdMessageType.DBD_GET_JOBS_COND, cond):
+        for job in session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond):
             if job.end:
-                by_day[date.fromtimestamp(job.end).isoformat()].append(Line(job, None, asked))
-    figures = {day: _figures(lines) for day, lines in sorted(by_day.items())}
-    total = _figures([line for lines in by_day.values() for line in lines])
+                by_day[date.fromtimestamp(job.end).isoformat()].append(SacctRow(job, None, session))
+    summaries = {day: _summarize(runs) for day, runs in sorted(by_day.items())}
+    total = _summarize([run for runs in by_day.values() for run in runs])
     if as_json:
-        click.echo(json.dumps({"days": figures, "total": total}, indent=2))
+        click.echo(json.dumps({"days": summaries, "total": total}, indent=2))
     else:
-        click.echo(columns([_shown(day, its) for day, its in (figures | {"total": total}).items()]))
+        click.echo(format_table([_format_row(day, summary) for day, summary in (summaries | {"total": total}).items()]))
 
 
-def _figures(lines: list[Line]) -> dict[str, Any]:
-    """A job that was requeued has a line for each run."""
-    held_s, used_s = sum(each.job.elapsed * each.has(CPU) for each in lines), sum(each.cpu_us() for each in lines) / 1e6
-    waits = [max(0, each.job.start - each.job.eligible) for each in lines if 0 < each.job.start < NO_VAL]
+def _summarize(runs: list[SacctRow]) -> dict[str, Any]:
+    """Return job counts, CPU usage and median wait. A requeued job has one entry in `runs` per run."""
+    allocated_s, used_s = (
+        sum(run.job.elapsed * run.allocated(CPU) for run in runs),
+        sum(run.cpu_us() for run in runs) / 1e6,
+    )
+    waits = [max(0, run.job.start - run.job.eligible) for run in runs if 0 < run.job.start < NO_VAL]
     return {
-        "jobs": len({(task.jobid, task.array_task_id) for each in lines for task in tasks_of(each.job)}),
-        "completed": len({each.job.jobid for each in lines if each.job.state == JobState.COMPLETED}),
-        "cpu_held_s": held_s,
+        "jobs": len({(task.jobid, task.array_task_id) for run in runs for task in expand_array_tasks(run.job)}),
+        "completed": len({run.job.jobid for run in runs if run.job.state == JobState.COMPLETED}),
+        "cpu_held_s": allocated_s,
         "cpu_used_s": round(used_s, 3),
-        "efficiency": round(used_s / held_s, 3) if held_s else None,
+        "efficiency": round(used_s / allocated_s, 3) if allocated_s else None,
         "wait_s": statistics.median(waits or [0]),
     }
 
 
-def _shown(day: str, figures: dict[str, Any]) -> dict[str, object]:
-    shown = {name.removesuffix("_s"): full_span(round(n)) if name.endswith("_s") else n for name, n in figures.items()}
-    return {"day": day} | shown | {"efficiency": "-" if shown["efficiency"] is None else f"{shown['efficiency']:.0%}"}
+def _format_row(day: str, summary: dict[str, Any]) -> dict[str, object]:
+    cells = {
+        name.removesuffix("_s"): format_full_duration(round(n)) if name.endswith("_s") else n
+        for name, n in summary.items()
+    }
+    return {"day": day} | cells | {"efficiency": "-" if cells["efficiency"] is None else f"{cells['efficiency']:.0%}"}

@@ -1,4 +1,4 @@
-"""`flurm status`: how the controller and its cluster are."""
+"""`flurm status`: show the health of the controller and its cluster."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import NoControlAccess, ask, read_config
+from flurm.cli.common import NoControlAccessError, control_request, read_config
 from flurm.cli.main import config_option
-from flurm.cli.waiting import of_certificate, what_for
+from flurm.cli.waiting import certificate_warning, describe_wait
 from flurm.config import Config
 from flurm.health_keys import TASK_BY_KEY
 
-INSTEAD = {
+CGROUP_FALLBACKS = {
     "memory": "memory limits are enforced by polling, and CPUs are bound by affinity",
     "devices": "GPU access is restricted only by environment variables",
 }
@@ -49,22 +49,23 @@ def command(config_path: Path | None, as_json: bool) -> None:
     """
     config = read_config(config_path)
     try:
-        status = ask(config, "/api/status?now")
-    except NoControlAccess as denied:
+        status = control_request(config, "/api/status?now")
+    except NoControlAccessError as denied:
         from flurm.cli import user_view
 
-        user_view.show(config_path, denied, user_view.status, None if as_json else user_view.status_text)
+        user_view.print_view(config_path, denied, user_view.fetch_status, None if as_json else user_view.format_status)
         return
     if as_json:
         click.echo(json.dumps(status, indent=2))
     else:
-        for label, text in _lines(status, config):
+        for label, text in _status_lines(status, config):
             click.echo(f"{label:11} {text}")
     if status["status"] != "healthy":
         raise click.exceptions.Exit(1)
 
 
-def _lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
+def _status_lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
+    """Yield the (label, text) lines of the status report."""
     role = status.get("consensus", "unknown")
     yield "cluster", f"{status['cluster']} ({status['status']})"
     yield "controller", f"{status['controller']} on {status['address']}, pid {status['pid']}, {role}"
@@ -73,43 +74,45 @@ def _lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
         yield "native core", native
     if nodes := status.get("nodes"):
         yield "nodes", f"{nodes['up']} up, {nodes['down']} down, {nodes['total']} total"
-    for what, count in status.get("unconfined", {}).items():
-        yield "no cgroups", f"for {what} on {count} node{'s' * (count > 1)}: {INSTEAD[what]}"
+    for resource, count in status.get("unconfined", {}).items():
+        yield "no cgroups", f"for {resource} on {count} node{'s' * (count > 1)}: {CGROUP_FALLBACKS[resource]}"
     if jobs := status.get("jobs"):
         yield "jobs", f"{jobs['running']} running, {jobs['pending']} pending"
     yield "state", status["state_dir"]
-    if where := page_of(status):
-        yield "web UI", where
-    if awaited := what_for(status, config):
+    if url := describe_web_ui(status):
+        yield "web UI", url
+    if awaited := describe_wait(status, config):
         yield "waiting", awaited
-    if ending := of_certificate(status):
-        yield "certificate", ending
-    yield from troubles(status)
+    if expiry := certificate_warning(status):
+        yield "certificate", expiry
+    yield from list_problems(status)
 
 
-def troubles(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """What a controller that runs leaves undone, each with its label."""
+def list_problems(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield (label, text) for each problem that a running controller reports."""
     if keys := status.get("awaits_restart"):
         yield "restart", f"restart the controller to apply the changes to {', '.join(keys)}"
     yield from ((label, f"{meaning}{status[key]}") for key, label, meaning in _FAILURES if status.get(key))
-    yield from (("failing", f"{TASK_BY_KEY.get(key, key)}: {why}") for key, why in status.get("failing", {}).items())
+    yield from (
+        ("failing", f"{TASK_BY_KEY.get(key, key)}: {reason}") for key, reason in status.get("failing", {}).items()
+    )
 
 
-def page_advice(failure: str) -> str:
-    """What to do where the controller could not listen for its page."""
+def web_ui_advice(failure: str) -> str:
+    """Return advice for an error that kept the web UI from listening."""
     if failure == os.strerror(errno.EADDRNOTAVAIL):
         return "set http_host to an address of this host, then restart the controller"
     return "free the port or change http_port, then restart the controller"
 
 
-def page_of(status: dict[str, Any]) -> str | None:
-    """Where a browser finds the controller's page, or why it does not; None where the configuration wants none."""
+def describe_web_ui(status: dict[str, Any]) -> str | None:
+    """Return the web UI's URL or the reason that it is unavailable, or None if it is disabled."""
     address, failure = status.get("page"), status.get("page_failure")
     if address is None:
         return None
     host, _, port = address.rpartition(":")
     if failure is not None:
-        return f"unavailable, as are metrics: cannot listen on http_port = {port}: {failure}; {page_advice(failure)}"
-    own = socket.gethostname()
-    here = {"127.0.0.1": "localhost", "0.0.0.0": own, "[::]": own}  # noqa: S104 what http_host may name
-    return f"http://{here.get(host, host)}:{port}/"
+        return f"unavailable, as are metrics: cannot listen on http_port = {port}: {failure}; {web_ui_advice(failure)}"
+    hostname = socket.gethostname()
+    host_by_bind_address = {"127.0.0.1": "localhost", "0.0.0.0": hostname, "[::]": hostname}  # noqa: S104  # only a key
+    return f"http://{host_by_bind_address.get(host, host)}:{port}/"

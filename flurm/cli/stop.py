@@ -1,4 +1,4 @@
-"""`flurm stop`: end the running controller and wait for it."""
+"""`flurm stop`: stop the running controller and wait for it to exit."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import NoSocket, NotRunning, ask, read_config
+from flurm.cli.common import NoSocketError, NotRunningError, control_request, read_config
 from flurm.cli.main import config_option
 from flurm.config import Config
 from flurm.config.nearby import CONTROL_SOCKET, is_started
-from flurm.portable.sockets import peer_of
-from flurm.portable.waiting import end_of
+from flurm.portable.sockets import get_peer_ids
+from flurm.portable.waiting import open_exit_fd
 
 TIMEOUT_S = 60.0
 POLL_S = 0.05
@@ -34,56 +34,61 @@ def command(config_path: Path | None) -> None:
     """
     config = read_config(config_path)
     try:
-        pid = ask(config, "/api/status")["pid"]
-    except NoSocket:
+        pid = control_request(config, "/api/status")["pid"]
+    except NoSocketError:
         click.echo(f"the controller is starting or stopping; waiting up to {TIMEOUT_S:g} s", err=True)
-        pid = _awaited(config)
+        pid = _wait_for_pid(config)
     if pid is not None:
-        _stop(config, pid)
+        _stop_controller(config, pid)
     click.echo("stopped")
 
 
-def _awaited(config: Config) -> int | None:
-    """The pid of a controller that has no socket, once it answers; None where it has ended. Raises NotRunning."""
+def _wait_for_pid(config: Config) -> int | None:
+    """Wait for a starting or stopping controller to respond and return its PID, or None if it exits.
+
+    Raises `NotRunningError` on timeout.
+    """
     deadline_s = time.monotonic() + TIMEOUT_S
     while True:
         try:
-            return int(ask(config, "/api/status")["pid"])
-        except NotRunning as error:
-            if not (error.is_there or isinstance(error, NoSocket)):
+            return int(control_request(config, "/api/status")["pid"])
+        except NotRunningError as error:
+            if not (error.is_listening or isinstance(error, NoSocketError)):
                 return None
             if time.monotonic() > deadline_s:
                 raise
         time.sleep(POLL_S)
 
 
-def _stop(config: Config, pid: int) -> None:
-    controller = _open(config)
-    ask(config, "/control/stop", method="POST")
-    if not (_has_left(config) if controller is None else _has_ended(controller)):
+def _stop_controller(config: Config, pid: int) -> None:
+    exit_fd = _open_exit_fd(config)
+    control_request(config, "/control/stop", method="POST")
+    if not (_wait_for_socket_removal(config) if exit_fd is None else _wait_for_exit(exit_fd)):
         raise click.ClickException(f"the controller (pid {pid}) has not exited after {TIMEOUT_S:g} s")
 
 
-def _open(config: Config) -> int | None:
-    """A handle on the controller, before it is asked to end: its number may be another's the moment after it has.
+def _open_exit_fd(config: Config) -> int | None:
+    """Return a descriptor that becomes readable when the controller exits, or None if unavailable.
 
-    The kernel says which that is here; in a container the controller knows itself by another.
+    Call this before stopping the controller, because its PID can be reused as soon as it exits.
     """
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as control:
         control.connect(f"{config.state_dir}/{CONTROL_SOCKET}")
-        if pid := peer_of(control)[0]:
-            return end_of(pid)
-    return None  # it runs where this process cannot see it
+        # Use the PID that the kernel reports. In a container, the controller sees a different one.
+        if pid := get_peer_ids(control)[0]:
+            return open_exit_fd(pid)
+    return None  # The controller's process is not visible from here.
 
 
-def _has_ended(process: int) -> bool:
-    end = select.poll()
-    end.register(process, select.POLLIN)
-    return bool(end.poll(TIMEOUT_S * 1000))
+def _wait_for_exit(exit_fd: int) -> bool:
+    """Wait for the process to exit. Return False on timeout."""
+    poller = select.poll()
+    poller.register(exit_fd, select.POLLIN)
+    return bool(poller.poll(TIMEOUT_S * 1000))
 
 
-def _has_left(config: Config) -> bool:
-    """It takes its socket away when its work is done."""
+def _wait_for_socket_removal(config: Config) -> bool:
+    """Wait for the controller to finish its shutdown and remove its socket. Return False on timeout."""
     deadline_s = time.monotonic() + TIMEOUT_S
     while is_started(config.state_dir) and time.monotonic() < deadline_s:
         time.sleep(POLL_S)

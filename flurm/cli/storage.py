@@ -13,12 +13,12 @@ import click
 import msgspec
 
 from flurm.accounting.books import DIRECTORY
-from flurm.cli.common import NotRunning, evaluate, read_config
-from flurm.cli.daemons.daemon import DaemonError, User
+from flurm.cli.common import NotRunningError, evaluate, read_config
+from flurm.cli.daemons.daemon import DaemonError, DaemonUser
 from flurm.cli.main import config_option
 from flurm.config import Config
 from flurm.storage import check, dump
-from flurm.storage.errors import StateDirHeld, StorageError
+from flurm.storage.errors import StateDirLockedError, StorageError
 from flurm.storage.layout import check_holds_state
 from flurm.storage.lock import StateDirLock
 
@@ -57,50 +57,56 @@ def check_command(config_path: Path | None, running: bool, as_json: bool, direct
     Example:
       flurm storage check --running
     """
-    from flurm.accounting.check import check_history  # it imports SQLAlchemy, which is slow
+    from flurm.accounting.check import check_history  # SQLAlchemy is slow to import.
 
     config = Config(state_dir=str(directory)) if directory else read_config(config_path)
     directory = Path(config.state_dir)
-    with _held(directory, running):
+    with _lock_state_dir(directory, running):
         report = check.check(directory, running)
         with _as_owner(directory):
             check_history(report, config.accounting_url)
     if running:
         _add_reported_fault(report, config)
     if as_json:
-        click.echo(json.dumps({**msgspec.to_builtins(report), "sound": report.is_sound}, indent=2))
+        click.echo(json.dumps({**msgspec.to_builtins(report), "sound": report.is_intact}, indent=2))
     else:
-        _show(report)
-    if not report.is_sound:
+        _print_report(report)
+    if not report.is_intact:
         raise click.exceptions.Exit(1)
 
 
 def _as_owner(directory: Path) -> contextlib.AbstractContextManager[None]:
-    """SQLite may create files beside the database, and root must do that as the directory's owner."""
+    """Return a context manager that runs its block as the directory's owner.
+
+    SQLite may create files next to the database, and they must not belong to root.
+    """
     try:
-        return User(str(directory.stat().st_uid), "state directory owner").at_work()
-    except DaemonError:  # a copy from another host, whose owner is no user here
+        return DaemonUser(str(directory.stat().st_uid), "state directory owner").impersonate()
+    except DaemonError:  # The directory was copied from another host, and its owner does not exist here.
         return contextlib.nullcontext()
 
 
-def _add_reported_fault(report: check.Report, config: Config) -> None:
-    """Add what only the running controller knows, such as a stalled write or an unreachable database server."""
-    where = str(Path(config.state_dir, DIRECTORY))
+def _add_reported_fault(report: check.CheckReport, config: Config) -> None:
+    """Add accounting problems known only to the running controller, such as a stalled write or an unreachable
+    database.
+    """
+    location = str(Path(config.state_dir, DIRECTORY))
     try:
-        if fault := _call(config, "accounting.status()")["fault"]:
+        if fault := _evaluate_value(config, "accounting.status()")["fault"]:
             problem = f"the controller cannot use the accounting history: {fault.rstrip('.')}"
-            report.findings.append(check.Finding(check.Severity.DAMAGE, where, 0, problem))
+            report.findings.append(check.Finding(check.Severity.DAMAGE, location, 0, problem))
     except click.ClickException as error:
-        if not isinstance(error, NotRunning) or error.is_there:
+        if not isinstance(error, NotRunningError) or error.is_listening:
             problem = f"the controller did not report the status of its accounting history: {error.message}"
-            report.findings.append(check.Finding(check.Severity.NOTE, where, 0, problem))
+            report.findings.append(check.Finding(check.Severity.NOTE, location, 0, problem))
 
 
-def _call(config: Config, source: str, timeout_s: float = 10.0) -> Any:
-    answer = evaluate(config, source, timeout_s=timeout_s, json=True)
-    if answer["error"]:
-        raise click.ClickException(answer["error"])
-    return answer.get("value")
+def _evaluate_value(config: Config, source: str, timeout_s: float = 10.0) -> Any:
+    """Evaluate an expression in the controller and return its value. Raises ClickException."""
+    response = evaluate(config, source, timeout_s=timeout_s, json=True)
+    if response["error"]:
+        raise click.ClickException(response["error"])
+    return response.get("value")
 
 
 @command.command("repair-history")
@@ -116,9 +122,9 @@ def repair_history_command(config_path: Path | None) -> None:
       flurm storage repair-history
     """
     config = read_config(config_path)
-    _call(config, "accounting.repair_history()", timeout_s=60)
+    _evaluate_value(config, "accounting.repair_history()", timeout_s=60)
     progress_s = time.monotonic()
-    while (status := _call(config, "accounting.status()"))["rebuilding"]:
+    while (status := _evaluate_value(config, "accounting.status()"))["rebuilding"]:
         if not status["fault"]:
             progress_s = time.monotonic()
         elif time.monotonic() - progress_s > REPAIR_FAULT_TIMEOUT_S:
@@ -154,28 +160,28 @@ def dump_command(
       flurm storage dump --running --last 20
     """
     directory = directory or Path(read_config(config_path).state_dir)
-    with _held(directory, running):
+    with _lock_state_dir(directory, running):
         if newest is not None:
             first = max(first, dump.last_index(directory) - newest + 1)
         _print_snapshot(dump.snapshot_summary(directory), as_json)
         for entry in dump.entries(directory, first, last):
-            shown = dump.described(entry)
+            fields = dump.describe_entry(entry)
             if as_json:
-                click.echo(json.dumps(shown))
+                click.echo(json.dumps(fields))
             else:
-                what = {name: value for name, value in shown.items() if name not in ("index", "term", "kind")}
-                text = json.dumps(what.get("command", what)) if what else ""
+                payload = {name: value for name, value in fields.items() if name not in ("index", "term", "kind")}
+                text = json.dumps(payload.get("command", payload)) if payload else ""
                 click.echo(f"{entry.index:>8} {entry.term:>4} {entry.kind.name:<9} {text}".rstrip())
 
 
 @contextlib.contextmanager
-def _held(directory: Path, running: bool) -> Iterator[None]:
-    """The directory to itself, unless it may be ``running``; what goes wrong becomes a message."""
+def _lock_state_dir(directory: Path, running: bool) -> Iterator[None]:
+    """Lock the state directory unless `running` is set, converting storage errors to click errors."""
     try:
         check_holds_state(directory)
         with contextlib.nullcontext() if running else StateDirLock(directory):
             yield
-    except StateDirHeld as error:
+    except StateDirLockedError as error:
         raise click.ClickException(f"{error}, or use --running to read the directory without locking it") from error
     except StorageError as error:
         raise click.ClickException(str(error)) from error
@@ -190,15 +196,15 @@ def _print_snapshot(summary: dict[str, Any] | None, as_json: bool) -> None:
         click.echo("snapshot " + " ".join(f"{name}={json.dumps(value)}" for name, value in summary.items()))
 
 
-def _show(report: check.Report) -> None:
+def _print_report(report: check.CheckReport) -> None:
     for finding in report.findings:
-        where = f"{finding.file}: offset {finding.offset}" if finding.offset else finding.file
-        click.echo(f"{finding.severity.value}: {where}: {finding.problem}. {finding.advice}".rstrip())
+        location = f"{finding.file}: offset {finding.offset}" if finding.offset else finding.file
+        click.echo(f"{finding.severity.value}: {location}: {finding.problem}. {finding.advice}".rstrip())
     for name, facts in report.facts.items():
-        for each in facts if isinstance(facts, list) else [facts]:
-            told = ", ".join(f"{key} {value}" for key, value in each.items() if value is not None)
-            click.echo(f"{name.replace('_', ' '):<11} {told}")
+        for fact in facts if isinstance(facts, list) else [facts]:
+            details = ", ".join(f"{key} {value}" for key, value in fact.items() if value is not None)
+            click.echo(f"{name.replace('_', ' '):<11} {details}")
     damage = sum(finding.severity is check.Severity.DAMAGE for finding in report.findings)
-    beside = " (read without locking)" if report.running else ""
-    verdict = f"damaged items: {damage}" if damage else "nothing is damaged"
-    click.echo(f"{report.directory}{beside}: {verdict}")
+    lock_note = " (read without locking)" if report.running else ""
+    summary = f"damaged items: {damage}" if damage else "nothing is damaged"
+    click.echo(f"{report.directory}{lock_note}: {summary}")

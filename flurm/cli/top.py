@@ -1,4 +1,4 @@
-"""`flurm top`: processes sorted by memory, mailbox, CPU or message rate."""
+"""`flurm top`: list the controller's actors by memory, mailbox length, CPU or message rate."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from flurm.cli.common import SECONDS, evaluate, read_config
 from flurm.cli.main import config_option
 from flurm.config import Config
 
-SORTED_BY = ("memory", "mailbox", "cpu", "messages")
+SORT_KEYS = ("memory", "mailbox", "cpu", "messages")
 
 
 @click.command(name="top")
 @config_option
-@click.option("--sort", default="messages", type=click.Choice(SORTED_BY), show_default=True, help="Column to sort by.")
+@click.option("--sort", default="messages", type=click.Choice(SORT_KEYS), show_default=True, help="Column to sort by.")
 @click.option(
     "-n", "--number", type=click.IntRange(1), default=20, show_default=True, help="Number of processes to show."
 )
@@ -38,55 +38,59 @@ def command(config_path: Path | None, sort: str, number: int, interval: float, o
     """
     config = read_config(config_path)
     console = Console(highlight=False)
-    before, before_s = processes(config), time.monotonic()
+    before, before_s = fetch_process_stats(config), time.monotonic()
     while True:
         time.sleep(interval)
-        after, after_s = processes(config), time.monotonic()
-        rated = rates(before, after, after_s - before_s)
-        rows = sorted(rated.values(), key=lambda row: row[sort], reverse=True)[:number]
+        after, after_s = fetch_process_stats(config), time.monotonic()
+        rows_by_pid = compute_rates(before, after, after_s - before_s)
+        rows = sorted(rows_by_pid.values(), key=lambda row: row[sort], reverse=True)[:number]
         if as_json:
             click.echo(json.dumps(rows, indent=2))
         else:
             if not once:
                 console.clear()
-            console.print(_table(rows))
+            console.print(_build_table(rows))
         if once or as_json:
             return
         before, before_s = after, after_s
 
 
-def processes(config: Config) -> dict[str, dict[str, Any]]:
-    """All processes by pid, as they are now."""
-    answer = evaluate(config, "recon.processes()", json=True)
-    if answer["error"]:
-        raise click.ClickException(answer["error"])
-    return {row["pid"]: row for row in answer["value"]}
+def fetch_process_stats(config: Config) -> dict[str, dict[str, Any]]:
+    """Return the current statistics of the controller's actors, keyed by process ID."""
+    response = evaluate(config, "recon.processes()", json=True)
+    if response["error"]:
+        raise click.ClickException(response["error"])
+    return {row["pid"]: row for row in response["value"]}
 
 
-def rates(
+def compute_rates(
     before: dict[str, dict[str, Any]], after: dict[str, dict[str, Any]], seconds: float
 ) -> dict[str, dict[str, Any]]:
-    """The later rows, with CPU in percent and messages per second between the two."""
+    """Return the rows of `after` with the CPU percentage and messages per second since `before`."""
     rows = {}
-    for pid, now in after.items():
-        then = before.get(pid, {"cpu_s": now["cpu_s"], "handled": now["handled"]})
-        cpu = 100 * (now["cpu_s"] - then["cpu_s"]) / seconds
-        rows[pid] = {**now, "cpu": round(cpu, 1), "messages": round((now["handled"] - then["handled"]) / seconds, 1)}
+    for pid, current in after.items():
+        previous = before.get(pid, {"cpu_s": current["cpu_s"], "handled": current["handled"]})
+        cpu = 100 * (current["cpu_s"] - previous["cpu_s"]) / seconds
+        rows[pid] = {
+            **current,
+            "cpu": round(cpu, 1),
+            "messages": round((current["handled"] - previous["handled"]) / seconds, 1),
+        }
     return rows
 
 
-def _table(rows: list[dict[str, Any]]) -> Table:
+def _build_table(rows: list[dict[str, Any]]) -> Table:
     table = Table("PROCESS", "PID", "STATUS", box=None, pad_edge=False)
     for name in ("MAILBOX", "MSG/S", "CPU%", "MEMORY"):
         table.add_column(name, justify="right")
     for row in rows:
-        figures = (str(row["mailbox"]), f"{row['messages']:.1f}", f"{row['cpu']:.1f}", size(row["memory"]))
-        table.add_row(row["process"], row["pid"], row["status"], *figures)
+        cells = (str(row["mailbox"]), f"{row['messages']:.1f}", f"{row['cpu']:.1f}", format_bytes(row["memory"]))
+        table.add_row(row["process"], row["pid"], row["status"], *cells)
     return table
 
 
-def size(count: float) -> str:
-    """Bytes as a person reads them."""
+def format_bytes(count: float) -> str:
+    """Format a byte count with a binary unit, such as "1.5 MiB"."""
     for unit in ("B", "KiB", "MiB"):
         if count < 1024:
             return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"

@@ -1,4 +1,4 @@
-"""`flurm trace`: the messages of one process as they come and go."""
+"""`flurm trace`: print the messages that one actor receives and sends."""
 
 from __future__ import annotations
 
@@ -7,13 +7,15 @@ from urllib.parse import quote
 
 import click
 
-from flurm.cli.common import read_config, stream
+from flurm.cli.common import read_config, stream_lines
 from flurm.cli.main import config_option
 
 
 @click.command(name="trace")
 @config_option
-@click.option("-n", "--count", "most", type=click.IntRange(1), default=1_000_000, help="Exit after this many messages.")
+@click.option(
+    "-n", "--count", "max_messages", type=click.IntRange(1), default=1_000_000, help="Exit after this many messages."
+)
 @click.argument("process")
 def command(config_path: Path | None, most: int, process: str) -> None:
     """Print the messages that one of the controller's internal processes receives and sends.
@@ -27,7 +29,7 @@ def command(config_path: Path | None, most: int, process: str) -> None:
     """
     config = read_config(config_path)
     try:
-        for line in stream(config, f"/control/trace/{quote(process, safe='')}?most={most}"):
+        for line in stream_lines(config, f"/control/trace/{quote(process, safe='')}?most={most}"):
             if line:
                 click.echo(line)
     except KeyboardInterrupt:

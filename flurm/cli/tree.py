@@ -1,4 +1,4 @@
-"""`flurm tree`: the supervision tree of the running controller."""
+"""`flurm tree`: show the supervision tree of the running controller."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from rich.markup import escape
 from rich.text import Text
 from rich.tree import Tree
 
-from flurm.cli.common import ask, read_config
+from flurm.cli.common import control_request, read_config
 from flurm.cli.main import config_option
-from flurm.cli.top import processes, rates, size
-from flurm.cli.tree_screen import duration, screen
+from flurm.cli.top import compute_rates, fetch_process_stats, format_bytes
+from flurm.cli.tree_screen import format_uptime, render_screen
 from flurm.config import Config
 
-WIDTH = 200
-"""Where there is no terminal: whoever reads it with grep or awk wants a process on a line."""
+PIPE_WIDTH = 200
+"""The output width without a terminal. It keeps each process on one line for grep and awk."""
 
 
 @click.command(name="tree")
@@ -42,72 +42,77 @@ def command(config_path: Path | None, as_json: bool, watch: bool) -> None:
       flurm tree --watch
     """
     config = read_config(config_path)
-    console = Console(highlight=False, width=None if sys.stdout.isatty() else WIDTH)
+    console = Console(highlight=False, width=None if sys.stdout.isatty() else PIPE_WIDTH)
     with contextlib.suppress(KeyboardInterrupt):
-        looks = _looks(config) if watch else itertools.islice(_looks(config), 1)
+        snapshots = _poll_tree(config) if watch else itertools.islice(_poll_tree(config), 1)
         if watch and sys.stdout.isatty() and not as_json:
-            _watch(console, looks)
-        for roots in looks:
+            _watch(console, snapshots)
+        for roots in snapshots:
             if as_json:
                 click.echo(json.dumps(roots, indent=2))
             else:
-                console.print(*(_draw(root, None) for root in roots))
+                console.print(*(_build_tree(root, None) for root in roots))
 
 
-def _looks(config: Config) -> Iterator[list[dict[str, Any]]]:
-    """The tree now, and every second from then on."""
+def _poll_tree(config: Config) -> Iterator[list[dict[str, Any]]]:
+    """Yield the supervision tree with usage statistics, immediately and then once a second."""
     before: dict[str, dict[str, Any]] = {}
     before_s = 0.0
     while True:
-        roots, began_s = _fetch(config), time.monotonic()
-        used = processes(config)
-        _add_usage(roots, rates(before, used, began_s - before_s) if before else used)
+        roots, now_s = _fetch_tree(config), time.monotonic()
+        stats = fetch_process_stats(config)
+        _add_usage(roots, compute_rates(before, stats, now_s - before_s) if before else stats)
         yield roots
-        before, before_s = used, began_s
+        before, before_s = stats, now_s
         time.sleep(1)
 
 
-def _watch(console: Console, looks: Iterator[list[dict[str, Any]]]) -> None:
-    with console.screen() as shown:
-        for roots in looks:
-            shown.update(Text("\n".join(screen(roots, *console.size)), no_wrap=True))
+def _watch(console: Console, snapshots: Iterator[list[dict[str, Any]]]) -> None:
+    """Redraw the full terminal screen for each snapshot of the tree."""
+    with console.screen() as display:
+        for roots in snapshots:
+            display.update(Text("\n".join(render_screen(roots, *console.size)), no_wrap=True))
 
 
-def _fetch(config: Config) -> list[dict[str, Any]]:
-    roots: list[dict[str, Any]] = ask(config, "/api/tree")
+def _fetch_tree(config: Config) -> list[dict[str, Any]]:
+    roots: list[dict[str, Any]] = control_request(config, "/api/tree")
     return roots
 
 
-def _add_usage(rows: list[dict[str, Any]], used: dict[str, dict[str, Any]]) -> None:
-    """Put memory and messages per second beside each process; the average of its life where nothing is compared."""
+def _add_usage(rows: list[dict[str, Any]], stats: dict[str, dict[str, Any]]) -> None:
+    """Add memory use and messages per second to each row, recursively.
+
+    Without an earlier sample, the rate is the average over the process's lifetime.
+    """
     for row in rows:
-        usage = used.get(row["pid"], {})
+        usage = stats.get(row["pid"], {})
         row["memory"] = usage.get("memory", 0)
         average = row["handled"] / row["uptime_s"] if row["uptime_s"] else 0.0
         row["messages_per_s"] = round(usage.get("messages", average), 1)
-        _add_usage(row["children"], used)
+        _add_usage(row["children"], stats)
 
 
-def _draw(row: dict[str, Any], parent: Tree | None) -> Tree:
-    text = _line(row)
+def _build_tree(row: dict[str, Any], parent: Tree | None) -> Tree:
+    """Build the Rich tree for a process and its descendants, under `parent` if given."""
+    text = _format_process(row)
     branch = Tree(text) if parent is None else parent.add(text)
     for purpose, number in row.get("threads", {}).items():
         branch.add(f"[dim]{escape(purpose)}{f' x{number}' if number > 1 else ''}[/dim]")
     for child in row["children"]:
-        _draw(child, branch)
+        _build_tree(child, branch)
     return branch
 
 
-def _line(row: dict[str, Any]) -> str:
-    facts = [row["pid"]]
+def _format_process(row: dict[str, Any]) -> str:
+    fields = [row["pid"]]
     if row["strategy"]:
-        facts.append(row["strategy"])
+        fields.append(row["strategy"])
     if row["status"] != "running":
-        facts.append(row["status"])
-    facts.append(f"up {duration(row['uptime_s'])}")
-    facts.append(f"restarts {row['restarts']}")
+        fields.append(row["status"])
+    fields.append(f"up {format_uptime(row['uptime_s'])}")
+    fields.append(f"restarts {row['restarts']}")
     if row["kind"] == "worker":
-        facts += [f"mailbox {row['mailbox']}", f"handled {row['handled']}"]
-        facts += [f"{row['messages_per_s']:g}/s", size(row["memory"])]
+        fields += [f"mailbox {row['mailbox']}", f"handled {row['handled']}"]
+        fields += [f"{row['messages_per_s']:g}/s", format_bytes(row["memory"])]
     label = row["id"] if row["name"] in (None, row["id"]) else row["name"]
-    return f"{label}  " + "  ".join(facts)
+    return f"{label}  " + "  ".join(fields)

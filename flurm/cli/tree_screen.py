@@ -1,7 +1,7 @@
-"""The supervision tree on one screen: a line for each process, and one for a whole branch where that is too many.
+"""Layout of the supervision tree to fit one terminal screen.
 
-Pools are folded first, then branches from the last; one in which something has been restarted or stands still stays
-open as long as it can. A folded line has the sums of all that is in it.
+Each process has one line. If they do not fit, pools are collapsed first, then branches from the bottom up. Branches
+with a restarted or suspended process are collapsed last. A collapsed line shows the totals of its branch.
 """
 
 from __future__ import annotations
@@ -9,65 +9,75 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from flurm.cli.top import size
+from flurm.cli.top import format_bytes
 
-__all__ = ["duration", "screen"]
+__all__ = ["format_uptime", "render_screen"]
 
 Row = dict[str, Any]
-_FIGURES = "{:>7} {:>8} {:>7} {:>7} {:>9}"
-_HEADING = _FIGURES.format("UP", "RESTARTS", "MAILBOX", "MSG/S", "MEMORY")
-_WIDEST_NAME = 50
+_STATS_FORMAT = "{:>7} {:>8} {:>7} {:>7} {:>9}"
+_HEADING = _STATS_FORMAT.format("UP", "RESTARTS", "MAILBOX", "MSG/S", "MEMORY")
+_MAX_NAME_WIDTH = 50
 
 
-def screen(roots: list[Row], width: int, height: int) -> list[str]:
-    """At most so many lines of so many characters, the first of them a heading."""
-    branches = [row for root in roots for row in _all(root) if row["children"]]
+def render_screen(roots: list[Row], width: int, height: int) -> list[str]:
+    """Render the tree as at most `height` lines of `width` characters, starting with a header."""
+    branches = [row for root in roots for row in _walk(root) if row["children"]]
     pools = [row for row in branches if row["strategy"] == "simple_one_for_one"]
     order = [*sorted(pools, key=lambda row: -len(row["children"])), *reversed(branches)]
-    folded: set[int] = set()
-    for row in sorted(order, key=_is_troubled):
-        if len(list(_shown(roots, folded))) < height:
+    collapsed: set[int] = set()
+    for row in sorted(order, key=_has_problem):
+        if len(list(_visible_rows(roots, collapsed))) < height:
             break
-        folded.add(id(row))
-    room = max(min(width - len(_HEADING) - 1, _WIDEST_NAME), 8)
-    lines = [f"{'PROCESS':{room}} {_HEADING}"]
-    for lead, row in _shown(roots, folded):
-        inside = list(_all(row)) if id(row) in folded else [row]
-        more = (f" +{len(inside) - 1}" if inside[1:] else "") + (f" {row['status']}" * (row["status"] != "running"))
-        name, most = lead + (row["name"] or row["id"]), max(room - len(more), 1)
-        lines.append(f"{(name if len(name) <= most else name[: most - 1] + '…') + more:{room}} {_figures(inside)}")
+        collapsed.add(id(row))
+    name_width = max(min(width - len(_HEADING) - 1, _MAX_NAME_WIDTH), 8)
+    lines = [f"{'PROCESS':{name_width}} {_HEADING}"]
+    for prefix, row in _visible_rows(roots, collapsed):
+        members = list(_walk(row)) if id(row) in collapsed else [row]
+        suffix = (f" +{len(members) - 1}" if members[1:] else "") + (f" {row['status']}" * (row["status"] != "running"))
+        name, max_length = prefix + (row["name"] or row["id"]), max(name_width - len(suffix), 1)
+        lines.append(
+            f"{(name if len(name) <= max_length else name[: max_length - 1] + '…') + suffix:{name_width}} "
+            f"{_format_totals(members)}"
+        )
     return [line[:width] for line in lines[:height]]
 
 
-def duration(seconds: float) -> str:
-    """In two units."""
+def format_uptime(seconds: float) -> str:
+    """Format a duration in its two largest units, such as 3d04h or 5m07s."""
     minutes, rest = divmod(int(seconds), 60)
     hours, minutes = divmod(minutes, 60)
     days, hours = divmod(hours, 24)
     return f"{days}d{hours:02}h" if days else f"{hours}h{minutes:02}m" if hours else f"{minutes}m{rest:02}s"
 
 
-def _all(row: Row) -> Iterator[Row]:
+def _walk(row: Row) -> Iterator[Row]:
+    """Yield the row and all its descendants."""
     yield row
     for child in row["children"]:
-        yield from _all(child)
+        yield from _walk(child)
 
 
-def _is_troubled(branch: Row) -> bool:
-    return any(row["restarts"] or row["status"] != "running" for row in _all(branch))
+def _has_problem(branch: Row) -> bool:
+    """Return whether any process in the branch has restarted or is not running."""
+    return any(row["restarts"] or row["status"] != "running" for row in _walk(branch))
 
 
-def _shown(rows: list[Row], folded: set[int], above: str | None = None) -> Iterator[tuple[str, Row]]:
-    """Each row with the lines that lead to it."""
+def _visible_rows(rows: list[Row], collapsed: set[int], parent_prefix: str | None = None) -> Iterator[tuple[str, Row]]:
+    """Yield (tree-drawing prefix, row) for each row that is not inside a collapsed branch."""
     for row in rows:
         is_last = row is rows[-1]
-        yield ("" if above is None else above + ("└ " if is_last else "├ ")), row
-        if id(row) not in folded:
-            yield from _shown(row["children"], folded, "" if above is None else above + ("  " if is_last else "│ "))
+        yield ("" if parent_prefix is None else parent_prefix + ("└ " if is_last else "├ ")), row
+        if id(row) not in collapsed:
+            yield from _visible_rows(
+                row["children"], collapsed, "" if parent_prefix is None else parent_prefix + ("  " if is_last else "│ ")
+            )
 
 
-def _figures(rows: list[Row]) -> str:
+def _format_totals(rows: list[Row]) -> str:
+    """Format the first row's uptime and the summed statistics of all rows."""
     restarts, mailbox, rate, memory = (
         sum(row[name] for row in rows) for name in ("restarts", "mailbox", "messages_per_s", "memory")
     )
-    return _FIGURES.format(duration(rows[0]["uptime_s"]), restarts, mailbox, f"{rate:.1f}", size(memory))
+    return _STATS_FORMAT.format(
+        format_uptime(rows[0]["uptime_s"]), restarts, mailbox, f"{rate:.1f}", format_bytes(memory)
+    )

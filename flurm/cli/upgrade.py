@@ -1,4 +1,4 @@
-"""`flurm upgrade`: another release in the running controller, or in all of the cluster, without stopping anything."""
+"""`flurm upgrade`: switch one or all controllers to another release without a restart."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import NoAnswer, NotRunning, evaluate, read_config, show_result
+from flurm.cli.common import NoResponseError, NotRunningError, evaluate, evaluate_and_print, read_config
 from flurm.cli.main import config_option
-from flurm.cli.rolling import MemberFailed, OutcomeUnknown, Rolling, RollingFailed
+from flurm.cli.rolling import MemberError, OutcomeUnknownError, RollingUpgrade, RollingUpgradeError
 from flurm.config import Config
 from flurm.console.fleet import REJECTED
-from flurm.console.refused import Refused
+from flurm.console.refused import CallRefusedError
 from flurm.console.releases import DIRECTORY
 
 TIMEOUT_S = 60.0
-TRANSFER_S = 40.0
+TRANSFER_TIMEOUT_S = 40.0
 
 
 @click.command(name="upgrade")
@@ -47,77 +47,79 @@ def command(config_path: Path | None, whole_cluster: bool, rollback: bool, dry_r
     if rollback and dry_run:
         raise click.UsageError("--rollback has no --dry-run; run `flurm versions` to see the previous release")
     config = read_config(config_path)
-    where = place_of(release or "", Path(config.state_dir) / DIRECTORY)
+    location = resolve_release(release or "", Path(config.state_dir) / DIRECTORY)
     if whole_cluster:
-        _roll(Rolling(_Running(config), click.echo), where, rollback, dry_run)
+        _run_rolling_upgrade(RollingUpgrade(_ControlSocketClient(config), click.echo), location, rollback, dry_run)
     elif dry_run:
-        show_result(config, f"releases.plan({where!r})", False, timeout_s=TIMEOUT_S)
+        evaluate_and_print(config, f"releases.plan({location!r})", False, timeout_s=TIMEOUT_S)
     else:
-        _switch_local(config, "releases.rollback()" if rollback else f"releases.upgrade({where!r})")
+        _switch_local(config, "releases.rollback()" if rollback else f"releases.upgrade({location!r})")
 
 
 def _switch_local(config: Config, expression: str) -> None:
     """Change the release of the local controller. A timeout ends only the wait, not the change."""
     try:
-        show_result(config, expression, False, timeout_s=TIMEOUT_S)
+        evaluate_and_print(config, expression, False, timeout_s=TIMEOUT_S)
     except click.ClickException as error:
-        if isinstance(error, NoAnswer) or error.message.startswith("no result in"):
+        if isinstance(error, NoResponseError) or error.message.startswith("no result in"):
             reason = error.message.removesuffix("; it was stopped")
             raise click.ClickException(f"{reason}; the release may still change: check `flurm versions`") from error
         raise
 
 
-def place_of(release: str, ready: Path) -> str:
-    """The directory that is meant, or the version of a release that lies ready.
+def resolve_release(release: str, releases_dir: Path) -> str:
+    """Resolve the RELEASE argument to an absolute directory, or leave it as a version name.
 
-    A bare word is a version first: in the current directory anybody may have put something of that name.
+    A bare name is preferably a version, because another user could have created that name in the current directory.
     """
     path = Path(release)
     if not release or not path.exists():
         return release
-    if path.name == release and ((ready / release).exists() or path.stat().st_uid not in (0, os.geteuid())):
+    if path.name == release and ((releases_dir / release).exists() or path.stat().st_uid not in (0, os.geteuid())):
         return release
     return str(path.absolute())
 
 
-def _roll(rolling: Rolling, where: str, rollback: bool, dry_run: bool) -> None:
+def _run_rolling_upgrade(rolling: RollingUpgrade, location: str, rollback: bool, dry_run: bool) -> None:
     try:
         if rollback:
             rolling.rollback()
         elif dry_run:
-            rolling.check(where)
+            rolling.check(location)
         else:
-            rolling.upgrade(where)
-    except (RollingFailed, MemberFailed) as error:
+            rolling.upgrade(location)
+    except (RollingUpgradeError, MemberError) as error:
         raise click.ClickException(str(error)) from error
 
 
-class _Running:
-    """The cluster of the controller that the configuration names."""
+class _ControlSocketClient:
+    """An `UpgradeClient` that works through the local controller's control socket."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
 
     def status(self) -> dict[str, Any]:
-        found: dict[str, Any] = self._ask("consensus.cluster_status()", TIMEOUT_S)
-        return found
+        result: dict[str, Any] = self._evaluate("consensus.cluster_status()", TIMEOUT_S)
+        return result
 
-    def run(self, member: str, what: str, where: str = "") -> str:
+    def run(self, member: str, action: str, location: str = "") -> str:
+        """Run a release action on a member. Any failure but a rejection has an unknown outcome."""
         try:
-            return str(self._ask(f"fleet.run({member!r}, {what!r}, {where!r})", TIMEOUT_S))
-        except MemberFailed as error:
+            return str(self._evaluate(f"fleet.run({member!r}, {action!r}, {location!r})", TIMEOUT_S))
+        except MemberError as error:
             reason = str(error).removeprefix(f"{member}: ")
-            kind = MemberFailed if reason.startswith(REJECTED) else OutcomeUnknown
-            raise kind(f"{member}: {reason.removeprefix(REJECTED)}") from None
+            error_class = MemberError if reason.startswith(REJECTED) else OutcomeUnknownError
+            raise error_class(f"{member}: {reason.removeprefix(REJECTED)}") from None
 
     def transfer(self, to: str) -> str:
-        return str(self._ask(f"consensus.transfer_leadership({to!r})", TRANSFER_S))
+        return str(self._evaluate(f"consensus.transfer_leadership({to!r})", TRANSFER_TIMEOUT_S))
 
-    def _ask(self, source: str, timeout_s: float) -> Any:
+    def _evaluate(self, source: str, timeout_s: float) -> Any:
+        """Evaluate an expression in the controller and return its value. Raises MemberError."""
         try:
-            answer = evaluate(self._config, source, timeout_s=timeout_s, json=True)
-        except NotRunning as error:
-            raise MemberFailed(error.message) from error
-        if answer["error"]:
-            raise MemberFailed(answer["error"].removeprefix(f"{Refused.__module__}.Refused: "))
-        return answer["value"]
+            response = evaluate(self._config, source, timeout_s=timeout_s, json=True)
+        except NotRunningError as error:
+            raise MemberError(error.message) from error
+        if response["error"]:
+            raise MemberError(response["error"].removeprefix(f"{CallRefusedError.__module__}.Refused: "))
+        return response["value"]

@@ -19,82 +19,83 @@ import click
 
 from flurm.cli import everyday
 from flurm.client import jobs
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
-from flurm.client.named_jobs import tasks_of
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.named_jobs import array_task_ids
 from flurm.client.nodes import load_nodes
 from flurm.client.texts import user_name
-from flurm.config.records import bracketed
+from flurm.config.records import bracket_ipv6
 from flurm.core.records.enums import NodeFlag
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, NODE_STATE_BASE, JobState, MessageType, NodeState, NodeStateFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand
 
-__all__ = ["node_rows", "plan", "show", "status", "status_text"]
+__all__ = ["fetch_node_rows", "fetch_plan", "fetch_status", "format_status", "print_view"]
 
 
-def show(
+def print_view(
     config_path: Path | None,
     denied: click.ClickException,
-    view: Callable[[Controller], Any],
+    view: Callable[[ControllerClient], Any],
     to_text: Callable[[Any], str] | None,
 ) -> None:
     """Print a view, as JSON if `to_text` is None. Raise `denied` if the cluster does not serve this user at all."""
     if os.geteuid() == 0:  # Root's scripts rely on the error to learn that no controller runs on this host.
         raise denied
     try:
-        with everyday.cluster(config_path) as controller:
-            found = view(controller)
+        with everyday.connect(config_path) as controller:
+            result = view(controller)
     except click.ClickException as error:
         cause = error.__cause__
-        if cause is None or (isinstance(cause, Refused) and cause.passes):
+        if cause is None or (isinstance(cause, RpcError) and cause.is_transient):
             raise
         raise denied from error
-    click.echo(to_text(found) if to_text else json.dumps(found, indent=2))
+    click.echo(to_text(result) if to_text else json.dumps(result, indent=2))
 
 
-def status(controller: Controller) -> dict[str, Any]:
+def fetch_status(controller: ControllerClient) -> dict[str, Any]:
     """Return the counts of visible nodes and jobs. Nodes are left out if they are private."""
     counts: Counter[int] = Counter()
     for job in _visible_jobs(controller):
-        counts[jobs.base(job)] += len(tasks_of(job)) or 1
-    found: dict[str, Any] = {
+        counts[jobs.base_state(job)] += len(array_task_ids(job)) or 1
+    result: dict[str, Any] = {
         "cluster": controller.config.cluster_name,
         "user_view": True,
-        "controllers": [f"{bracketed(host)}:{port}" for host, port in controller.addresses],
+        "controllers": [f"{bracket_ipv6(host)}:{port}" for host, port in controller.addresses],
         "jobs": {"running": counts[JobState.RUNNING], "pending": counts[JobState.PENDING]},
     }
     if (nodes := _visible_nodes(controller)) is not None:
         down = sum(map(_is_down, nodes))
-        found["nodes"] = {"total": len(nodes), "up": len(nodes) - down, "down": down}
-    return found
+        result["nodes"] = {"total": len(nodes), "up": len(nodes) - down, "down": down}
+    return result
 
 
-def status_text(found: dict[str, Any]) -> str:
-    """Format the result of `status`."""
-    nodes = found.get("nodes")
+def format_status(result: dict[str, Any]) -> str:
+    """Format the result of `fetch_status`."""
+    nodes = result.get("nodes")
     lines = {
-        "cluster": f"{found['cluster']} (responding)",
-        "controllers": ", ".join(found["controllers"]),
+        "cluster": f"{result['cluster']} (responding)",
+        "controllers": ", ".join(result["controllers"]),
         "nodes": "{up} up, {down} down, {total} total".format(**nodes) if nodes else "hidden by PrivateData",
-        "jobs": "{running} running, {pending} pending".format(**found["jobs"]),
+        "jobs": "{running} running, {pending} pending".format(**result["jobs"]),
         "note": "only nodes and jobs visible to you are counted; root on a controller host also sees controller health",
     }
     return "\n".join(f"{label:11} {text}" for label, text in lines.items())
 
 
-def node_rows(controller: Controller) -> list[dict[str, Any]]:
+def fetch_node_rows(controller: ControllerClient) -> list[dict[str, Any]]:
     """Return the rows of `flurm nodes list` for the visible nodes, counting only visible jobs."""
-    visible_jobs = _visible_jobs(controller)  # first, so that a user with no access at all is not told of PrivateData
+    # Fetch jobs first, so that a user with no access at all does not get the PrivateData message.
+    visible_jobs = _visible_jobs(controller)
     if (nodes := _visible_nodes(controller)) is None:
         raise click.ClickException("this cluster shows nodes only to operators (PrivateData=nodes)")
-    active = (job for job in visible_jobs if not jobs.is_pending(job) and not jobs.is_over(job))
+    active = (job for job in visible_jobs if not jobs.is_pending(job) and not jobs.is_finished(job))
     job_counts = Counter(name for job in active for name in expand(job.nodes))
     return [
         {
             "node": node.name,
-            "state": _state_text(node.node_state),
+            "state": _format_node_state(node.node_state),
             "cpus": f"{node.select_nodeinfo.alloc_cpus}/{node.cpus}",
             "memory_mib": f"{node.select_nodeinfo.alloc_memory}/{node.real_memory}",
             "jobs": job_counts[node.name or ""],
@@ -104,63 +105,86 @@ def node_rows(controller: Controller) -> list[dict[str, Any]]:
     ]
 
 
-def plan(controller: Controller, days: int) -> dict[str, Any]:
+def fetch_plan(controller: ControllerClient, days: int) -> dict[str, Any]:
     """Return the visible running jobs, reservations, and pending jobs for which the scheduler has a start time."""
     now_s = int(time.time())
     until_s, waiting, rows = now_s + days * 86400, 0, []
     for job in _visible_jobs(controller):
         if jobs.is_pending(job) and not 0 < job.start_time < until_s:
             waiting += 1
-        elif jobs.base(job) <= JobState.SUSPENDED:
+        elif jobs.base_state(job) <= JobState.SUSPENDED:
             nodes = job.sched_nodes if jobs.is_pending(job) else job.nodes
             rows.append(
-                (job.start_time, _end_text(job), jobs.job_id_text(job), job.name, user_name(job.user_id), nodes)
+                (
+                    job.start_time,
+                    _format_end_time(job),
+                    jobs.format_job_id(job),
+                    job.name,
+                    user_name(job.user_id),
+                    nodes,
+                )
             )
     request = MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()
-    for each in controller.fetch(wire.ReservationInfoResponse, *request).reservation_array:
-        if each.start_time < until_s and each.end_time > now_s:
-            owners = ",".join(filter(None, (each.users, each.groups, each.accounts)))
-            rows.append((each.start_time, _timestamp(each.end_time), "reserved", each.name, owners, each.node_list))
-    shown = [
-        {"start": _timestamp(start_s), "end": end, "job": job_id, "name": name, "user": user, "nodes": nodes or ""}
+    for reservation in controller.fetch(wire.ReservationInfoResponse, *request).reservation_array:
+        if reservation.start_time < until_s and reservation.end_time > now_s:
+            owners = ",".join(filter(None, (reservation.users, reservation.groups, reservation.accounts)))
+            rows.append(
+                (
+                    reservation.start_time,
+                    _format_timestamp(reservation.end_time),
+                    "reserved",
+                    reservation.name,
+                    owners,
+                    reservation.node_list,
+                )
+            )
+    formatted = [
+        {
+            "start": _format_timestamp(start_s),
+            "end": end,
+            "job": job_id,
+            "name": name,
+            "user": user,
+            "nodes": nodes or "",
+        }
         for start_s, end, job_id, name, user, nodes in sorted(rows, key=lambda row: row[:3])
     ]
-    until = _timestamp(until_s)
-    return {"rows": shown, "until": until, "is_cut": False, "waiting": waiting, "too_late": [], "user_view": True}
+    until = _format_timestamp(until_s)
+    return {"rows": formatted, "until": until, "is_cut": False, "waiting": waiting, "too_late": [], "user_view": True}
 
 
-def _visible_jobs(controller: Controller) -> list[wire.JobInfo]:
+def _visible_jobs(controller: ControllerClient) -> list[wire.JobInfo]:
     return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest()).jobs
 
 
-def _visible_nodes(controller: Controller) -> list[wire.NodeInfo] | None:
-    """Return None under PrivateData=nodes."""
+def _visible_nodes(controller: ControllerClient) -> list[wire.NodeInfo] | None:
+    """Return the nodes visible to this user, or None if PrivateData=nodes hides them."""
     try:
         return load_nodes(controller, flags=0)
-    except Refused as error:
+    except RpcError as error:
         if error.number != Errno.ESLURM_ACCESS_DENIED:
             raise
         return None
 
 
 def _is_down(node: wire.NodeInfo) -> bool:
-    is_silent = node.node_state & NodeStateFlag.NO_RESPOND and not node.node_state & NodeStateFlag.POWERING_UP
-    return bool(is_silent) or node.node_state & NODE_STATE_BASE in (NodeState.DOWN, NodeState.UNKNOWN)
+    is_unresponsive = node.node_state & NodeStateFlag.NO_RESPOND and not node.node_state & NodeStateFlag.POWERING_UP
+    return bool(is_unresponsive) or node.node_state & NODE_STATE_BASE in (NodeState.DOWN, NodeState.UNKNOWN)
 
 
-def _state_text(state: int) -> str:
+def _format_node_state(state: int) -> str:
     flags = [str(flag.name) for flag in NodeFlag if state & flag]
     is_reserved = state & NodeStateFlag.RES and not state & NodeStateFlag.MAINT
     return "+".join([NodeState(state & NODE_STATE_BASE).name, *flags, *(["RESERVED"] if is_reserved else [])])
 
 
-def _end_text(job: wire.JobInfo) -> str:
-    if jobs.base(job) == JobState.SUSPENDED:
+def _format_end_time(job: wire.JobInfo) -> str:
+    if jobs.base_state(job) == JobState.SUSPENDED:
         return "suspended"
     if job.time_limit in (INFINITE, NO_VAL):
         return "none"
-    return _timestamp(job.start_time + 60 * job.time_limit if jobs.is_pending(job) else job.end_time)
+    return _format_timestamp(job.start_time + 60 * job.time_limit if jobs.is_pending(job) else job.end_time)
 
 
-def _timestamp(time_s: int) -> str:
+def _format_timestamp(time_s: int) -> str:
     return datetime.fromtimestamp(time_s).astimezone().isoformat(" ", "minutes")

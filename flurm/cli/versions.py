@@ -1,4 +1,4 @@
-"""`flurm versions`: which releases run, ran before, and lie ready."""
+"""`flurm versions`: list the running, previous and available releases."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import in_own_zone, read_config, show_result
+from flurm.cli.common import evaluate_and_print, read_config, to_local_time
 from flurm.cli.main import config_option
-from flurm.console.show import text
+from flurm.console.show import format_value
 
 
 @click.command(name="versions")
@@ -24,10 +24,10 @@ def command(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm versions
     """
-    show_result(read_config(config_path), "versions()", as_json, show=_shown)
+    evaluate_and_print(read_config(config_path), "versions()", as_json, formatter=_format_releases)
 
 
-def _shown(rows: list[dict[str, str]]) -> str:
+def _format_releases(rows: list[dict[str, str]]) -> str:
     for row in rows:
-        row["since"] = in_own_zone(row["since"] + row.pop("zone", ""))
-    return text(rows)
+        row["since"] = to_local_time(row["since"] + row.pop("zone", ""))
+    return format_value(rows)

@@ -1,4 +1,4 @@
-"""`flurm wait`: the ends of jobs, for scripts."""
+"""`flurm wait`: wait for jobs to finish, for use in scripts."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> int:
       flurm wait 12 13
     """
     highest = 0
-    with everyday.cluster(config_path) as controller:
-        for job in following.end_of(list(names), controller, everyday.say):
-            click.echo(following.summary(job))
-            highest = max(highest, following.status_of(job))
+    with everyday.connect(config_path) as controller:
+        for job in following.wait_for_jobs(list(names), controller, everyday.print_notice):
+            click.echo(following.format_job_summary(job))
+            highest = max(highest, following.job_exit_status(job))
     return highest

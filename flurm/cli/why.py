@@ -1,4 +1,4 @@
-"""`flurm why`: what a job waits for."""
+"""`flurm why`: explain why a job is pending."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from flurm.bridge import states
 from flurm.cli import everyday
 from flurm.cli.main import config_option
 from flurm.client import following, jobs
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
-from flurm.client.named_jobs import tasks_of
-from flurm.client.struck_out import NO_RECORD
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.named_jobs import array_task_ids
+from flurm.client.struck_out import PLACEHOLDER_JOB_ID
 from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.errno import Errno
 from protocol.messages import JobDescription, JobInfo, WillRunResponse
@@ -33,11 +33,11 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> None:
       flurm why 12
     """
     has_failed = False
-    with everyday.cluster(config_path) as controller:
+    with everyday.connect(config_path) as controller:
         for name in names:
             try:
-                _tell(name, controller)
-            except Refused as error:
+                _print_explanation(name, controller)
+            except RpcError as error:
                 if error.number not in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_ACCESS_DENIED):
                     raise
                 is_foreign, has_failed = error.number == Errno.ESLURM_ACCESS_DENIED, True
@@ -47,30 +47,34 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> None:
         click.get_current_context().exit(1)
 
 
-def _tell(name: str, controller: Controller) -> None:
-    records = following.known_of(name, controller)
-    tasks = Counter(states.job_state(job.job_state) for job in records for _ in tasks_of(job))
-    if tasks.total() > 1 and all(map(jobs.is_over, records)):
-        ends = ", ".join(f"{count} {state}" for state, count in sorted(tasks.items()))
-        click.echo(f"Job {name} is not pending: all of its array tasks have ended ({ends}).")
+def _print_explanation(name: str, controller: ControllerClient) -> None:
+    """Print why the job or each of its array tasks is waiting, or else its state."""
+    records = following.fetch_with_history(name, controller)
+    tasks = Counter(states.format_job_state(job.job_state) for job in records for _ in array_task_ids(job))
+    if tasks.total() > 1 and all(map(jobs.is_finished, records)):
+        state_counts = ", ".join(f"{count} {state}" for state, count in sorted(tasks.items()))
+        click.echo(f"Job {name} is not pending: all of its array tasks have ended ({state_counts}).")
         return
-    waiting = sorted((each for each in records if jobs.base(each) in _WAITING), key=tasks_of)
-    for job in waiting or [min(records, key=jobs.is_over)]:
-        click.echo(_why(job, controller))
+    waiting = sorted((record for record in records if jobs.base_state(record) in _WAITING), key=array_task_ids)
+    for job in waiting or [min(records, key=jobs.is_finished)]:
+        click.echo(_explain_job(job, controller))
 
 
-def _why(job: JobInfo, controller: Controller) -> str:
-    """In the controller's words. Slurm's has none, and refuses the question about a job that is not pending."""
-    asked = JobDescription(job_id=job.job_id, select_jobinfo=SELECT_CONS_TRES)
+def _explain_job(job: JobInfo, controller: ControllerClient) -> str:
+    """Return the controller's explanation of why a job is waiting, or else its reason or state.
+
+    Slurm's controller gives no explanation, and rejects the request for a job that is not pending.
+    """
+    request = JobDescription(job_id=job.job_id, select_jobinfo=SELECT_CONS_TRES)
     try:
-        if job.job_id != NO_RECORD:  # which would ask about a new job
-            answer = controller.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, asked)
-            if answer.job_submit_user_msg:
-                return answer.job_submit_user_msg
-    except Refused as error:
-        is_forgotten = error.number == Errno.ESLURM_INVALID_JOB_ID and jobs.is_over(job)
-        if not is_forgotten and error.number != Errno.ESLURM_DISABLED:
+        if job.job_id != PLACEHOLDER_JOB_ID:  # With this ID, the request would test a new job.
+            response = controller.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, request)
+            if response.job_submit_user_msg:
+                return response.job_submit_user_msg
+    except RpcError as error:
+        is_purged = error.number == Errno.ESLURM_INVALID_JOB_ID and jobs.is_finished(job)
+        if not is_purged and error.number != Errno.ESLURM_DISABLED:
             raise
     if jobs.is_pending(job):
-        return f"Job {jobs.job_id_text(job)} is pending: {jobs.reason(job)}."
-    return f"Job {jobs.job_id_text(job)} is not pending: it is {states.job_state(job.job_state)}."
+        return f"Job {jobs.format_job_id(job)} is pending: {jobs.format_reason(job)}."
+    return f"Job {jobs.format_job_id(job)} is not pending: it is {states.format_job_state(job.job_state)}."

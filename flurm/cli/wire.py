@@ -1,10 +1,10 @@
-"""`flurm wire`: look at the Slurm wire. Each command lives in a file of its own, as those of `flurm` do."""
+"""`flurm wire`: inspect Slurm protocol messages. Each subcommand is in a `wire_*` module."""
 
 from __future__ import annotations
 
 import click
 
-from flurm.cli.main import Commands
+from flurm.cli.main import LazyGroup
 
 COMMANDS = {
     "decode": "Print recorded messages in readable form.",
@@ -14,7 +14,7 @@ COMMANDS = {
 }
 
 
-@click.group(name="wire", cls=Commands, commands_by_module=COMMANDS, prefix="wire_")
+@click.group(name="wire", cls=LazyGroup, commands_by_module=COMMANDS, prefix="wire_")
 def command() -> None:
     """Record, decode and inspect Slurm protocol messages.
 

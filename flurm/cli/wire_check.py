@@ -8,17 +8,19 @@ from pathlib import Path
 import click
 import msgspec
 
-from flurm.client.wire.check import VERDICTS, Tally, check_files
-from flurm.client.wire.recordings import RecordingError, find
+from flurm.client.wire.check import VERDICTS, RoundTripReport, check_files
+from flurm.client.wire.recordings import RecordingError, find_recordings
 
-SHOWN_PROBLEMS = 50
+MAX_PROBLEMS_SHOWN = 50
 
 
 @click.command(name="check")
 @click.argument("paths", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path), metavar="DIR|FILE...")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option("--quiet", "-q", is_flag=True, help="Print only the totals and problems.")
-@click.option("--all", "everything", is_flag=True, help=f"Print every problem, not only the first {SHOWN_PROBLEMS}.")
+@click.option(
+    "--all", "everything", is_flag=True, help=f"Print every problem, not only the first {MAX_PROBLEMS_SHOWN}."
+)
 def command(paths: tuple[Path, ...], as_json: bool, quiet: bool, everything: bool) -> None:
     """Verify that recorded messages decode and re-encode to the same bytes.
 
@@ -30,52 +32,52 @@ def command(paths: tuple[Path, ...], as_json: bool, quiet: bool, everything: boo
       flurm wire check recording
     """
     try:
-        tally = check_files(find(paths))
+        results = check_files(find_recordings(paths))
     except RecordingError as error:
         raise click.ClickException(str(error)) from error
     if as_json:
-        click.echo(json.dumps(_plain(tally), indent=2))
+        click.echo(json.dumps(_json_report(results), indent=2))
     else:
         if not quiet:
-            _print_table(tally)
-        _print_problems(tally, everything)
-        click.echo(_totals(tally))
-    if not tally.good:
+            _print_table(results)
+        _print_problems(results, everything)
+        click.echo(_format_totals(results))
+    if not results.is_ok:
         raise click.exceptions.Exit(1)
 
 
-def _print_table(tally: Tally) -> None:
-    shown = [verdict for verdict in VERDICTS if verdict == "exact" or tally.totals[verdict]]
-    width = max((len(message) for _, message in tally.counts), default=7)
-    click.echo(f"{'version':8}{'message':{width}}{'frames':>8}" + "".join(f"{verdict:>11}" for verdict in shown))
-    for (version, message), counts in sorted(tally.counts.items()):
-        figures = "".join(f"{counts[verdict]:>11}" for verdict in shown)
-        click.echo(f"{version:8}{message:{width}}{counts.total():>8}{figures}")
-    versions = sorted({version for version, _ in tally.counts})
+def _print_table(results: RoundTripReport) -> None:
+    outcomes = [outcome for outcome in VERDICTS if outcome == "exact" or results.totals[outcome]]
+    width = max((len(message) for _, message in results.counts), default=7)
+    click.echo(f"{'version':8}{'message':{width}}{'frames':>8}" + "".join(f"{outcome:>11}" for outcome in outcomes))
+    for (version, message), counts in sorted(results.counts.items()):
+        cells = "".join(f"{counts[outcome]:>11}" for outcome in outcomes)
+        click.echo(f"{version:8}{message:{width}}{counts.total():>8}{cells}")
+    versions = sorted({version for version, _ in results.counts})
     for version in versions:
-        mine = [counts for (one, _), counts in tally.counts.items() if one == version]
-        figures = "".join(f"{sum(counts[verdict] for counts in mine):>11}" for verdict in shown)
-        click.echo(f"{version:8}{'all':{width}}{sum(counts.total() for counts in mine):>8}{figures}")
+        version_counts = [counts for (row_version, _), counts in results.counts.items() if row_version == version]
+        cells = "".join(f"{sum(counts[outcome] for counts in version_counts):>11}" for outcome in outcomes)
+        click.echo(f"{version:8}{'all':{width}}{sum(counts.total() for counts in version_counts):>8}{cells}")
 
 
-def _print_problems(tally: Tally, everything: bool) -> None:
-    shown = tally.problems if everything else tally.problems[:SHOWN_PROBLEMS]
+def _print_problems(results: RoundTripReport, show_all: bool) -> None:
+    shown = results.problems if show_all else results.problems[:MAX_PROBLEMS_SHOWN]
     for problem in shown:
         click.echo(problem.text())
-    if len(shown) < len(tally.problems):
-        click.echo(f"... {len(tally.problems) - len(shown)} more problems (--all shows them)")
+    if len(shown) < len(results.problems):
+        click.echo(f"... {len(results.problems) - len(shown)} more problems (--all shows them)")
 
 
-def _totals(tally: Tally) -> str:
-    totals = tally.totals
+def _format_totals(results: RoundTripReport) -> str:
+    totals = results.totals
     parts = [f"{name} {totals[name]}" for name in ("frames", "exact")]
     parts += [f"{name} {totals[name]}" for name in (*VERDICTS[1:], "raw") if totals[name]]
     return " ".join(parts)
 
 
-def _plain(tally: Tally) -> dict:
+def _json_report(results: RoundTripReport) -> dict:
     rows = [
-        {"version": version, "message": message, "frames": counts.total(), **{one: counts[one] for one in VERDICTS}}
-        for (version, message), counts in sorted(tally.counts.items())
+        {"version": version, "message": message, "frames": counts.total(), **{item: counts[item] for item in VERDICTS}}
+        for (version, message), counts in sorted(results.counts.items())
     ]
-    return {**tally.totals, "messages": rows, "problems": [msgspec.structs.asdict(one) for one in tally.problems]}
+    return {**results.totals, "messages": rows, "problems": [msgspec.structs.asdict(item) for item in results.problems]}

@@ -1,4 +1,4 @@
-"""`flurm wire decode`: print recorded messages readably."""
+"""`flurm wire decode`: print recorded messages in readable form."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from typing import Any
 import click
 import msgspec
 
-from flurm.client.wire.recordings import Item, RecordingError, find, from_bytes, messages
+from flurm.client.wire.recordings import RecordingError, RecordingItem, find_recordings, from_bytes, read_messages
 from protocol import versions
-from protocol.describe import Node, lines, to_json
-from protocol.describe_frame import describe_fault, describe_message, hexdump, title
-from protocol.kinds import Fault, Message, Unreadable, read
+from protocol.describe import DisplayNode, format_tree, to_json
+from protocol.describe_frame import describe_failure, describe_message, format_title, hexdump
+from protocol.kinds import MalformedMessageError, RecordedMessage, UnsupportedMessageError, decode_recorded
 
 
 @click.command(name="decode")
@@ -26,7 +26,7 @@ from protocol.kinds import Fault, Message, Unreadable, read
 @click.option("--all", "everything", is_flag=True, help="Print long lists and strings in full.")
 @click.option(
     "--frame",
-    "wanted",
+    "frame_numbers",
     type=int,
     multiple=True,
     metavar="N",
@@ -48,75 +48,77 @@ def command(
       flurm wire decode --frame 1 recording
     """
     key = key_path.read_bytes() if key_path else None
-    version = _version(release)
-    good = True
+    version = _parse_version(release)
+    is_ok = True
     try:
-        for item in _items(file, version):
+        for item in _read_messages(file, version):
             if wanted and item.number not in wanted:
                 continue
             item.kind, item.version = kind or item.kind, item.version or version
-            good &= _print_json(item, key) if as_json else _print_text(item, key, everything)
+            is_ok &= _print_json(item, key) if as_json else _print_text(item, key, everything)
     except BrokenPipeError:
         raise
     except (RecordingError, OSError) as error:
         raise click.ClickException(str(error)) from error
-    if not good:
+    if not is_ok:
         raise click.exceptions.Exit(1)
 
 
-def _items(file: Path, version: int | None) -> Iterable[Item]:
+def _read_messages(file: Path, version: int | None) -> Iterable[RecordingItem]:
+    """Read the messages from standard input ("-"), a recording or a file of raw messages."""
     if str(file) == "-":
         return from_bytes(sys.stdin.buffer.read(), "-", version)
     if file.is_dir() or file.name in ("frames.bin", "meta.json"):
-        return (item for path in find([file]) for item in messages(path))
+        return (item for path in find_recordings([file]) for item in read_messages(path))
     return from_bytes(file.read_bytes(), str(file), version)
 
 
-def _version(release: str | None) -> int | None:
+def _parse_version(release: str | None) -> int | None:
     try:
         return None if release is None else versions.by_name(release)
     except KeyError as error:
-        names = ", ".join(versions.name(one) for one in versions.Version)
+        names = ", ".join(versions.name(version) for version in versions.Version)
         raise click.UsageError(f"unknown Slurm release {release!r}; expected one of {names}") from error
 
 
-def _print_text(item: Item, key: bytes | None, everything: bool) -> bool:
-    head = f"message {item.number}, {len(item.data)} bytes at {item.offset}"
+def _print_text(item: RecordingItem, key: bytes | None, show_all: bool) -> bool:
+    """Print one message as text and return False if it cannot be decoded."""
+    heading = f"message {item.number}, {len(item.data)} bytes at {item.offset}"
     if item.direction:
-        head += f", connection {item.conn} {item.direction}"
+        heading += f", connection {item.conn} {item.direction}"
     if item.step:
-        head += f", {item.step}"
+        heading += f", {item.step}"
     if item.kind == "stream":
-        _print_raw(head, "stream: raw bytes, not split into messages", item.data, everything)
+        _print_hexdump(heading, "stream: raw bytes, not split into messages", item.data, show_all)
         return True
     try:
-        message = read(item.kind, item.data, item.version)
-    except Unreadable as error:
-        _print_raw(head, f"{item.name or item.kind}: {error}", item.data, everything)
+        message = decode_recorded(item.kind, item.data, item.version)
+    except UnsupportedMessageError as error:
+        _print_hexdump(heading, f"{item.name or item.kind}: {error}", item.data, show_all)
         return False
-    except Fault as fault:
-        click.echo(f"{title(fault.message)}  [{head}]")
-        _print_nodes(describe_fault(fault, key), everything)
+    except MalformedMessageError as fault:
+        click.echo(f"{format_title(fault.message)}  [{heading}]")
+        _print_fields(describe_failure(fault, key), show_all)
         click.echo(f"  cannot be decoded: {fault}")
         for line in hexdump(item.data, fault.offset or 0):
             click.echo(f"  {line}")
         click.echo()
         return False
-    click.echo(f"{title(message)}  [{head}]")
-    _print_nodes(describe_message(message, key), everything)
+    click.echo(f"{format_title(message)}  [{heading}]")
+    _print_fields(describe_message(message, key), show_all)
     click.echo()
     return True
 
 
-def _print_nodes(nodes: list[Node], everything: bool) -> None:
+def _print_fields(nodes: list[DisplayNode], show_all: bool) -> None:
     for node in nodes:
-        for line in lines(node, everything=everything, indent=1):
+        for line in format_tree(node, show_all=show_all, indent=1):
             click.echo(line)
 
 
-def _print_raw(head: str, text: str, data: bytes, everything: bool) -> None:
-    click.echo(f"{text}  [{head}]")
-    shown = data if everything else data[:256]
+def _print_hexdump(heading: str, text: str, data: bytes, show_all: bool) -> None:
+    click.echo(f"{text}  [{heading}]")
+    shown = data if show_all else data[:256]
     for line in hexdump(shown):
         click.echo(f"  {line}")
     if len(shown) < len(data):
@@ -124,27 +126,28 @@ def _print_raw(head: str, text: str, data: bytes, everything: bool) -> None:
     click.echo()
 
 
-def _print_json(item: Item, key: bytes | None) -> bool:
+def _print_json(item: RecordingItem, key: bytes | None) -> bool:
+    """Print one message as a line of JSON and return False if it cannot be decoded."""
     out: dict[str, Any] = {"number": item.number, "offset": item.offset, "length": len(item.data), "kind": item.kind}
     out |= {name: getattr(item, name) for name in ("direction", "conn", "step") if getattr(item, name)}
-    good = True
+    is_ok = True
     try:
         if item.kind == "stream":
             out["data"] = item.data.hex()
         else:
-            message = read(item.kind, item.data, item.version)
-            out |= _facts(message) | {node.name: to_json(node) for node in describe_message(message, key)}
-    except Unreadable as error:
+            message = decode_recorded(item.kind, item.data, item.version)
+            out |= _header_fields(message) | {node.name: to_json(node) for node in describe_message(message, key)}
+    except UnsupportedMessageError as error:
         out |= {"error": {"reason": str(error)}, "data": item.data.hex()}
-        good = False
-    except Fault as fault:
-        out |= _facts(fault.message) | {node.name: to_json(node) for node in describe_fault(fault, key)}
+        is_ok = False
+    except MalformedMessageError as fault:
+        out |= _header_fields(fault.message) | {node.name: to_json(node) for node in describe_failure(fault, key)}
         out["error"] = {"field": fault.field, "offset": fault.offset, "reason": fault.error.reason}
-        good = False
+        is_ok = False
     click.echo(json.dumps(msgspec.to_builtins(out)))
-    return good
+    return is_ok
 
 
-def _facts(message: Message) -> dict[str, Any]:
+def _header_fields(message: RecordedMessage) -> dict[str, Any]:
     version = versions.name(message.version) if message.version else None
     return {"message": message.name, "type": message.number, "version": version}

@@ -1,4 +1,4 @@
-"""`flurm wire show`: what a message consists of in a version."""
+"""`flurm wire show`: show the layout of a message in a protocol version."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import click
 import msgspec
 
 import protocol.messages  # noqa: F401  (registers every body)
-from flurm.client.wire.show import Row, Subject, UnknownSubject, find_subject, rows, sources
+from flurm.client.wire.show import LayoutRow, SchemaInfo, UnknownSchemaError, codec_sources, find_schema, layout_rows
 from protocol import versions
-from protocol.meaning import value_names
+from protocol.meaning import list_enum_members
 from protocol.schema import Field, Record
 
 
@@ -31,84 +31,86 @@ def command(message: str, release: str, source: bool, as_json: bool) -> None:
     Example:
       flurm wire show --version 24.11 REQUEST_JOB_INFO
     """
-    version = _version(release)
+    version = _parse_version(release)
     try:
-        subject = find_subject(message)
-    except UnknownSubject as error:
+        subject = find_schema(message)
+    except UnknownSchemaError as error:
         raise click.ClickException(str(error)) from error
     first, last = subject.bounds
     if version is not None and not first <= version <= last:
-        where = f"{versions.name(first)} to {versions.name(last)}"
-        raise click.ClickException(f"{subject.name} does not exist in {release}; it exists from Slurm {where}")
+        releases = f"{versions.name(first)} to {versions.name(last)}"
+        raise click.ClickException(f"{subject.name} does not exist in {release}; it exists from Slurm {releases}")
     if as_json:
-        click.echo(json.dumps(_plain(subject, version, source), indent=2))
+        click.echo(json.dumps(_layout_as_json(subject, version, source), indent=2))
         return
-    click.echo(_title(subject, release))
+    click.echo(_format_title(subject, release))
     if subject.record is not None:
-        _print_rows(rows(subject.record, version))
-        _print_values(subject.record, version)
+        _print_rows(layout_rows(subject.record, version))
+        _print_enum_values(subject.record, version)
         if source:
             _print_sources(subject.record, version or versions.NEWEST)
 
 
-def _version(release: str) -> int | None:
+def _parse_version(release: str) -> int | None:
+    """Return the protocol version of a Slurm release name, or None for "all"."""
     if release == "all":
         return None
     try:
         return versions.by_name(release)
     except KeyError as error:
-        names = ", ".join(versions.name(one) for one in versions.Version)
+        names = ", ".join(versions.name(version) for version in versions.Version)
         raise click.UsageError(f"unknown Slurm release {release!r}; expected one of {names} or all") from error
 
 
-def _title(subject: Subject, release: str) -> str:
+def _format_title(subject: SchemaInfo, release: str) -> str:
     name = subject.name if subject.number is None else f"{subject.name} ({subject.number})"
     if not subject.known:
         return f"{name}: FLURM has no layout for this message type"
     if subject.record is None:
         return f"{name}: empty body"
-    where = "all releases" if release == "all" else release
-    about = click.wrap_text(subject.record.__doc__ or "", width=110, initial_indent="  ", subsequent_indent="  ")
-    return f"{name} in {where}: {subject.record.__name__}\n{about}\n"
+    releases = "all releases" if release == "all" else release
+    description = click.wrap_text(subject.record.__doc__ or "", width=110, initial_indent="  ", subsequent_indent="  ")
+    return f"{name} in {releases}: {subject.record.__name__}\n{description}\n"
 
 
-def _print_rows(found: list[Row]) -> None:
-    if not found:
+def _print_rows(field_rows: list[LayoutRow]) -> None:
+    if not field_rows:
         click.echo("  no fields in this version")
         return
-    cells = [("  " * row.depth + row.name, row.type, row.bounds, row.means, row.unit) for row in found]
-    named = [cell for cell, row in zip(cells, found, strict=True) if row.type]
-    widths = [max((len(cell[column]) for cell in named), default=0) for column in range(5)]
+    cells = [("  " * row.depth + row.name, row.type, row.bounds, row.means, row.unit) for row in field_rows]
+    typed_cells = [cell for cell, row in zip(cells, field_rows, strict=True) if row.type]
+    widths = [max((len(cell[column]) for cell in typed_cells), default=0) for column in range(5)]
     for cell in (("field", "type", "releases", "meaning", "unit"), *cells):
         click.echo("  " + "  ".join(text.ljust(width) for text, width in zip(cell, widths, strict=True)).rstrip())
 
 
-def _print_values(record: type[Record], version: int | None) -> None:
-    """Of each enum that the table names, its values."""
-    wanted = {row.means for row in rows(record, version) if row.means}
-    for enum in sorted(_enums(record.WIRE), key=lambda one: one.__name__):
-        if enum.__name__ in wanted:
-            click.echo(f"\n  {enum.__name__}: {', '.join(value_names(enum))}")
+def _print_enum_values(record: type[Record], version: int | None) -> None:
+    """Print the values of each enum that the record's fields use in this version."""
+    used_names = {row.means for row in layout_rows(record, version) if row.means}
+    for enum in sorted(_collect_enums(record.WIRE), key=lambda cls: cls.__name__):
+        if enum.__name__ in used_names:
+            click.echo(f"\n  {enum.__name__}: {', '.join(list_enum_members(enum))}")
 
 
-def _enums(entries: tuple) -> set:
-    found = set()
+def _collect_enums(entries: tuple) -> set:
+    """Return the enums used by a wire layout, including its conditional blocks."""
+    enums = set()
     for entry in entries:
         if isinstance(entry, Field):
-            found |= {entry.means} if entry.means else set()
+            enums |= {entry.means} if entry.means else set()
             continue
-        blocks = [then for _, then in entry.cases] if hasattr(entry, "cases") else [entry.then, entry.otherwise]
+        blocks = [branch for _, branch in entry.cases] if hasattr(entry, "cases") else [entry.then, entry.otherwise]
         for block in blocks:
-            found |= _enums(block)
-    return found
+            enums |= _collect_enums(block)
+    return enums
 
 
 def _print_sources(record: type[Record], version: int) -> None:
-    for text in sources(record, version).values():
+    for text in codec_sources(record, version).values():
         click.echo(f"\n{text}".rstrip())
 
 
-def _plain(subject: Subject, version: int | None, source: bool) -> dict[str, Any]:
+def _layout_as_json(subject: SchemaInfo, version: int | None, source: bool) -> dict[str, Any]:
     out: dict[str, Any] = {
         "name": subject.name,
         "number": subject.number,
@@ -118,7 +120,7 @@ def _plain(subject: Subject, version: int | None, source: bool) -> dict[str, Any
     }
     if subject.record is not None:
         out["record"] = subject.record.__name__
-        out["fields"] = [msgspec.to_builtins(row) for row in rows(subject.record, version)]
+        out["fields"] = [msgspec.to_builtins(row) for row in layout_rows(subject.record, version)]
         if source:
-            out["source"] = sources(subject.record, version or versions.NEWEST)
+            out["source"] = codec_sources(subject.record, version or versions.NEWEST)
     return out

@@ -1,4 +1,4 @@
-"""`flurm simulate --workload`: jobs of the past on the cluster of a configuration."""
+"""`flurm simulate --workload`: replay a recorded job trace on a configured cluster."""
 
 from __future__ import annotations
 
@@ -7,34 +7,34 @@ from pathlib import Path
 
 import click
 
-from actors.sched_plugin import installed, policies_of
+from actors.sched_plugin import create_policies, installed_plugins
 from flurm.cli.common import read_config
 from flurm.config import ConfigError, load
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.simulation.workload import traces
-from flurm.simulation.workload.trial import trial
+from flurm.simulation.workload.trial import replay_workload
 
 
-def replay(path: Path, config_path: Path | None, shares_text: str) -> None:
-    """Print what comes of it under a flurm.toml or a slurm.conf."""
+def run_replay(path: Path, config_path: Path | None, shares_text: str) -> None:
+    """Simulate the job trace at `path` under a flurm.toml or slurm.conf, and print the results."""
     try:
-        is_slurms = config_path is not None and config_path.suffix == ".conf"
-        config = load(None, overrides={"slurm_conf": str(config_path)}) if is_slurms else read_config(config_path)
-        trace, left_out = traces.read(path)
-        policies = policies_of(config.scheduler_plugins, installed())
-    except traces.NoTrace as error:
+        is_slurm_conf = config_path is not None and config_path.suffix == ".conf"
+        config = load(None, overrides={"slurm_conf": str(config_path)}) if is_slurm_conf else read_config(config_path)
+        trace, skipped = traces.read_trace(path)
+        policies = create_policies(config.scheduler_plugins, installed_plugins())
+    except traces.InvalidTraceError as error:
         raise click.ClickException(f"{path}: {error}") from error
     except ConfigError as error:
         raise click.ClickException(str(error)) from error
     except KeyError as error:
         raise click.ClickException(f"scheduler plugin {error} is not installed") from error
-    shares, known = {}, {name for each in trace for name in (each.user, each.account)}
-    for word in filter(None, lowered(shares_text).split(",")):
-        if (found := re.fullmatch(r"(.+)=([0-9]{1,9})", word)) is None or found[1] not in known:
+    shares, known = {}, {name for job in trace for name in (job.user, job.account)}
+    for item in filter(None, ascii_lower(shares_text).split(",")):
+        if (match := re.fullmatch(r"(.+)=([0-9]{1,9})", item)) is None or match[1] not in known:
             raise click.UsageError(
-                f"--shares {word}: expected NAME=NUMBER, where NAME is a user or account in the workload"
+                f"--shares {item}: expected NAME=NUMBER, where NAME is a user or account in the workload"
             )
-        shares[found[1]] = int(found[2])
-    click.echo(f"workload     {len(trace)} jobs" + f", excluding {left_out} with no run time" * bool(left_out))
-    for line in trial(config, trace, policies, shares):
+        shares[match[1]] = int(match[2])
+    click.echo(f"workload     {len(trace)} jobs" + f", excluding {skipped} with no run time" * bool(skipped))
+    for line in replay_workload(config, trace, policies, shares):
         click.echo(line)

@@ -1,0 +1,5 @@
+"""FLURM's implementations of Slurm's client commands (sbatch, srun, squeue, scontrol and others).
+
+Each command is a module or package of the same name. Start with `connection`, which sends RPCs to the controller, and
+`options`, which parses command lines.
+"""

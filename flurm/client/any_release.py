@@ -1,8 +1,8 @@
-"""A controller of whichever release: FLURM, or slurmctld from 22.05 to 26.05.
+"""Protocol version negotiation with FLURM or with slurmctld 22.05 to 26.05.
 
-FLURM answers in the version that it is asked in; slurmctld only in its own and a few before. So a request goes out in
-22.05, which costs nothing where that is understood. Where it fails, pings find the version that is; as the request was
-not understood then, it may be made again.
+FLURM responds in the version of the request, whereas slurmctld accepts only its own version and a few earlier ones.
+Requests are first sent as 22.05, which needs no extra round trip if that is accepted. Otherwise, pings find a supported
+version. The request is safe to resend because the controller could not decode it.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from typing import cast
 import msgspec
 
 from flurm.client import clusters
-from flurm.client.connection import VERSION, Controller
-from flurm.client.errors import Refused
+from flurm.client.connection import VERSION, ControllerClient
+from flurm.client.errors import RpcError
 from flurm.net import rpc
 from protocol.auth import JwtSigner
 from protocol.constants import NO_VAL, NO_VAL16, NOBODY, JobShared, MessageType, PartitionFlag
@@ -44,39 +44,42 @@ from protocol.schema import Record
 from protocol.versions import Version
 from protocol.versions import name as release_name
 
-__all__ = ["AnyRelease"]
+__all__ = ["NegotiatingClient"]
 
-SPOKEN = (VERSION, Version.V24_11, Version.V23_11)
-"""Each release understands one of these."""
-_NOT_UNDERSTOOD = (
+PROBE_VERSIONS = (VERSION, Version.V24_11, Version.V23_11)
+"""Every supported Slurm release accepts at least one of these versions."""
+_VERSION_MISMATCH_ERRORS = (
     Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR,
     Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR,
     Errno.SLURM_PROTOCOL_VERSION_ERROR,
 )
-_OF_ANOTHER = (Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_GROUP_ID_MISSING)
-_MOST_DETOURS = 4
-_UNSAID = NO_VAL, None, None
+_OWNER_MISMATCH_ERRORS = (Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_GROUP_ID_MISSING)
+_MAX_REROUTES = 4
+_UNSET_NODE_FIELDS = NO_VAL, None, None
 _POWER_DOWN_ON_IDLE = PartitionFlag.PDOI | PartitionFlag.PDOI_CLR
-_COUNTED = (
+_TRES_FIELDS = (
     "cpus_per_tres", "mem_per_tres", "tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_step",
     "tres_per_task",
 )  # fmt: skip
 
 
-class AnyRelease(Controller):
-    """The same controllers, asked in a version that they understand.
+class NegotiatingClient(ControllerClient):
+    """A controller client that negotiates the protocol version and follows reroutes.
 
-    With `tells_of_the_key` the message of a refused credential is printed, for a command that prints numbers alone.
+    `prints_auth_errors` prints why a credential was rejected, for commands that otherwise report only the error code.
     """
 
-    def __init__(self, known: Controller, *, tells_of_the_key: bool = False) -> None:
-        vars(self).update(vars(known))
-        self._tells_of_the_key = tells_of_the_key
+    def __init__(self, client: ControllerClient, *, prints_auth_errors: bool = False) -> None:
+        vars(self).update(vars(client))
+        self._prints_auth_errors = prints_auth_errors
         self.version: int | None = None
-        self._away: set[tuple[str, int]] = set()
-        """Who has not been there for the last request: no other version helps, and a ping would wait as long."""
+        self._unreachable: set[tuple[str, int]] = set()
+        """Controllers that the last request could not reach.
 
-    def ask(
+        They are not pinged, since that would only time out again.
+        """
+
+    def request(
         self,
         msg_type: MessageType,
         record: Record | None = None,
@@ -84,160 +87,193 @@ class AnyRelease(Controller):
         address: tuple[str, int] | None = None,
         version: int = VERSION,
     ) -> Record:
-        """As `Controller.ask`; what is the matter of another cluster of the federation is asked there, and so is the
-        node that manages the steps of a job."""
-        asked: AnyRelease = self
-        for _ in range(_MOST_DETOURS):
-            answer = asked._ask(msg_type, record, address if asked is self else None, version)
-            if isinstance(answer, Reroute) and answer.stepmgr:
-                return asked._ask_manager(answer.stepmgr, msg_type, record, version)
-            if isinstance(answer, StepInfoResponse) and isinstance(record, StepInfoRequest):
-                return asked._with_managed_steps(answer, record, version)
-            if not (isinstance(answer, Reroute) and answer.has_working_cluster_rec):
-                return answer
-            asked = copy.copy(self)
-            asked.turn_to(answer.working_cluster_rec)
-        raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+        """Send a request, following reroutes to a federation sibling or to the job's stepmgr node."""
+        client: NegotiatingClient = self
+        for _ in range(_MAX_REROUTES):
+            response = client._request_with_negotiation(msg_type, record, address if client is self else None, version)
+            if isinstance(response, Reroute) and response.stepmgr:
+                return client._request_from_stepmgr(response.stepmgr, msg_type, record, version)
+            if isinstance(response, StepInfoResponse) and isinstance(record, StepInfoRequest):
+                return client._add_stepmgr_steps(response, record, version)
+            if not (isinstance(response, Reroute) and response.has_working_cluster_rec):
+                return response
+            client = copy.copy(self)
+            client.switch_cluster(response.working_cluster_rec)
+        raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
 
-    def _ask_manager(self, node: str, msg_type: MessageType, record: Record | None, version: int) -> Record:
-        from flurm.client.nodes import address_of
+    def _request_from_stepmgr(self, node: str, msg_type: MessageType, record: Record | None, version: int) -> Record:
+        from flurm.client.nodes import resolve_node_address
 
-        spoken, until_s = max(version, self.version or VERSION), time.monotonic() + self.timeout_s
+        wire_version, deadline_s = max(version, self.version or VERSION), time.monotonic() + self.timeout_s
         while True:
             try:
-                return super().ask(msg_type, _as_of(spoken, record), address=address_of(self, node), version=spoken)
-            except Refused as error:  # the job is told as ready a moment before its manager is
+                return super().request(
+                    msg_type,
+                    _adapt_request(wire_version, record),
+                    address=resolve_node_address(self, node),
+                    version=wire_version,
+                )
+            except RpcError as error:  # The job is reported ready just before its stepmgr is.
                 is_early = error.number == Errno.ESLURM_INVALID_JOB_ID and isinstance(record, StepCreateRequest)
-                if not is_early or time.monotonic() > until_s:
+                if not is_early or time.monotonic() > deadline_s:
                     raise
             time.sleep(0.1)
 
-    def _with_managed_steps(self, told: StepInfoResponse, asked: StepInfoRequest, version: int) -> StepInfoResponse:
-        """As with Slurm's commands, only where a job is named: else each job's node would be asked."""
-        for job in told.stepmgr_jobs or () if asked.step_id.job_id != NO_VAL else ():
-            own = msgspec.structs.replace(asked.step_id, job_id=job.job_id or job.step_id.job_id)
-            request = msgspec.structs.replace(asked, step_id=own)
-            with contextlib.suppress(Refused):  # it may have ended
-                more = self._ask_manager(job.stepmgr or "", MessageType.REQUEST_JOB_STEP_INFO, request, version)
-                steps = more.job_steps if isinstance(more, StepInfoResponse) else []  # all of them, with 24.11
-                told.job_steps += [each for each in steps if own.step_id in (NO_VAL, each.step_id.step_id)]
-        return told
+    def _add_stepmgr_steps(self, response: StepInfoResponse, query: StepInfoRequest, version: int) -> StepInfoResponse:
+        """Add the steps that stepmgr nodes manage to a step info response.
 
-    def turn_to(self, record: DbCluster) -> None:
-        """It may be of another release."""
-        before = self.addresses
-        super().turn_to(record)
-        self.version = self.version if self.addresses == before else None
+        As in Slurm, this is done only if the query names a job, to avoid contacting a node of every job.
+        """
+        for job in response.stepmgr_jobs or () if query.step_id.job_id != NO_VAL else ():
+            step_id = msgspec.structs.replace(query.step_id, job_id=job.job_id or job.step_id.job_id)
+            request = msgspec.structs.replace(query, step_id=step_id)
+            with contextlib.suppress(RpcError):  # The job may have ended.
+                stepmgr_response = self._request_from_stepmgr(
+                    job.stepmgr or "", MessageType.REQUEST_JOB_STEP_INFO, request, version
+                )
+                # 24.11 returns all steps.
+                steps = stepmgr_response.job_steps if isinstance(stepmgr_response, StepInfoResponse) else []
+                response.job_steps += [step for step in steps if step_id.step_id in (NO_VAL, step.step_id.step_id)]
+        return response
 
-    def prefer(self, version: int) -> None:
-        """Pings find out. An older controller is asked as before, and what it cannot tell stays empty."""
+    def switch_cluster(self, record: DbCluster) -> None:
+        """Switch to another cluster, and forget the negotiated version if the addresses change."""
+        old_addresses = self.addresses
+        super().switch_cluster(record)
+        self.version = self.version if self.addresses == old_addresses else None
+
+    def prefer_version(self, version: int) -> None:
+        """Use at least `version` from now on if a ping shows that the controller supports it.
+
+        With an older controller the version is unchanged, and the response fields that it lacks stay empty.
+        """
         if version > (self.version or VERSION):
-            self.version = self._understood((version, *(each for each in SPOKEN if each > version))) or self.version
+            self.version = (
+                self._probe_version((version, *(candidate for candidate in PROBE_VERSIONS if candidate > version)))
+                or self.version
+            )
 
-    def _ask(
+    def _request_with_negotiation(
         self, msg_type: MessageType, record: Record | None, address: tuple[str, int] | None, version: int
     ) -> Record:
-        """Where a credential is refused, the error's message says which."""
-        spoken, self._away = max(version, self.version or VERSION, _first_for(record)), set()
-        record = self._with_nodes_once(record)
-        try:
-            answer = super().ask(msg_type, _as_of(spoken, record), address=address, version=spoken)
-        except Refused as error:
-            may_be_repeated = not isinstance(record, JobDescription | JobDescriptionList)
-            if error.unreachable and address is None and self._has_moved() and may_be_repeated:
-                return self._ask(msg_type, record, address, version)
-            if error.number in _OF_ANOTHER and isinstance(self.signer, JwtSigner) and (left := _for_anybody(record)):
-                return self._ask(msg_type, left, address, version)
-            if error.number in _NOT_UNDERSTOOD and self.version is None:
-                self.version = self._understood()
-            if error.number in _NOT_UNDERSTOOD and (self.version or VERSION) > spoken:
-                return self._ask(msg_type, record, address, version)
-            if error.number in _NOT_UNDERSTOOD and (self.version or spoken) < _first_for(record):
-                needs = f"this request requires a controller of Slurm {release_name(spoken)} or newer"
-                raise Refused(Errno.ESLURM_NOT_SUPPORTED, needs) from error
-            if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
-                error.message = f"the cluster {self._takes_none()}"
-                if self._tells_of_the_key:
-                    super()._tell_of_the_key(address or self.addresses[0])
-            raise
-        self.version = self.version or (spoken if spoken in SPOKEN else None)
-        return _as_in_22_05(answer)
+        """Send a request, retrying after a version mismatch, a change of address or a JWT owner mismatch.
 
-    def _with_nodes_once(self, record: Record | None) -> Record | None:
-        """slurmctld 22.05 gives a new job as many nodes as its list has names: three for `-w n3,n1,n3`."""
+        If the credential is rejected, the error message identifies it.
+        """
+        wire_version, self._unreachable = max(version, self.version or VERSION, _min_version_for(record)), set()
+        record = self._deduplicate_required_nodes(record)
+        try:
+            response = super().request(
+                msg_type, _adapt_request(wire_version, record), address=address, version=wire_version
+            )
+        except RpcError as error:
+            can_retry = not isinstance(record, JobDescription | JobDescriptionList)
+            if error.unreachable and address is None and self._refresh_remote_address() and can_retry:
+                return self._request_with_negotiation(msg_type, record, address, version)
+            if (
+                error.number in _OWNER_MISMATCH_ERRORS
+                and isinstance(self.signer, JwtSigner)
+                and (ownerless := _without_owner(record))
+            ):
+                return self._request_with_negotiation(msg_type, ownerless, address, version)
+            if error.number in _VERSION_MISMATCH_ERRORS and self.version is None:
+                self.version = self._probe_version()
+            if error.number in _VERSION_MISMATCH_ERRORS and (self.version or VERSION) > wire_version:
+                return self._request_with_negotiation(msg_type, record, address, version)
+            if error.number in _VERSION_MISMATCH_ERRORS and (self.version or wire_version) < _min_version_for(record):
+                message = f"this request requires a controller of Slurm {release_name(wire_version)} or newer"
+                raise RpcError(Errno.ESLURM_NOT_SUPPORTED, message) from error
+            if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
+                error.message = f"the cluster {self._describe_auth_error()}"
+                if self._prints_auth_errors:
+                    super()._print_auth_error(address or self.addresses[0])
+            raise
+        self.version = self.version or (wire_version if wire_version in PROBE_VERSIONS else None)
+        return _normalize_response(response)
+
+    def _deduplicate_required_nodes(self, record: Record | None) -> Record | None:
+        """Remove duplicates from a submission's node list if the controller is slurmctld 22.05.
+
+        That release allocates one node per name, so `-w n3,n1,n3` would get three nodes.
+        """
         if isinstance(record, JobDescriptionList):
-            return JobDescriptionList([cast(JobDescription, self._with_nodes_once(job)) for job in record.job_req_list])
+            return JobDescriptionList(
+                [cast(JobDescription, self._deduplicate_required_nodes(job)) for job in record.job_req_list]
+            )
         if isinstance(record, JobDescription) and record.req_nodes and not record.job_id_str:
-            with contextlib.suppress(HostlistError):  # the controller refuses it
+            with contextlib.suppress(HostlistError):  # The controller rejects an invalid hostlist.
                 names = expand(record.req_nodes)
-                if len(set(names)) < len(names) and self._understood((Version.V23_11, VERSION)) == VERSION:
+                if len(set(names)) < len(names) and self._probe_version((Version.V23_11, VERSION)) == VERSION:
                     return msgspec.structs.replace(record, req_nodes=fold_sorted(set(names)))
         return record
 
-    def _has_moved(self) -> bool:
-        """Whether another controller of a remote cluster has registered meanwhile; then that one is asked."""
-        if not self.is_remote or not self._away:
+    def _refresh_remote_address(self) -> bool:
+        """Look up an unreachable remote cluster's controller again, and return whether its address changed."""
+        if not self.is_remote or not self._unreachable:
             return False
-        before, self.addresses = self.addresses, clusters.addresses_now(self) or self.addresses
-        return self.addresses != before
+        old_addresses, self.addresses = self.addresses, clusters.lookup_registered_addresses(self) or self.addresses
+        return self.addresses != old_addresses
 
-    def _has_failed(self, address: tuple[str, int], error: Exception) -> None:
-        if not _has_hung_up(error):
-            self._away.add(address)
+    def _on_controller_failure(self, address: tuple[str, int], error: Exception) -> None:
+        if not _is_hangup_or_bad_reply(error):
+            self._unreachable.add(address)
 
-    def _tell_of_the_key(self, address: tuple[str, int]) -> None:
-        """Nothing is printed: slurmctld 24.11 says the same of a version that is too old."""
+    def _print_auth_error(self, address: tuple[str, int]) -> None:
+        """Print nothing, because slurmctld 24.11 also reports an outdated version as an authentication error."""
 
-    def _understood(self, versions: Sequence[int] = SPOKEN) -> int | None:
-        """The first version in which a ping is answered; None where there is none."""
-        for address in (each for each in self.addresses if each not in self._away):
+    def _probe_version(self, versions: Sequence[int] = PROBE_VERSIONS) -> int | None:
+        """Return the first of `versions` in which a ping succeeds, or None."""
+        for address in (candidate for candidate in self.addresses if candidate not in self._unreachable):
             for version in versions:
                 try:
-                    answer = rpc.call(
+                    response = rpc.call(
                         address, MessageType.REQUEST_PING, None, version=version, signer=self.signer,
                         timeout_s=self.timeout_s, connect_s=self.config.tcp_timeout or None, check=self.check_server,
                     )  # fmt: skip
-                except (rpc.Unreachable, ProtocolError) as error:
-                    if _has_hung_up(error):
+                except (rpc.UnreachableError, ProtocolError) as error:
+                    if _is_hangup_or_bad_reply(error):
                         continue
                     break
-                if isinstance(answer.body, ReturnCode) and answer.body.return_code not in _NOT_UNDERSTOOD:
+                if isinstance(response.body, ReturnCode) and response.body.return_code not in _VERSION_MISMATCH_ERRORS:
                     return version
         return None
 
 
-def _has_hung_up(error: Exception) -> bool:
-    """Or said something else than a frame: what a controller does with a version that it does not know."""
-    has_not_read = isinstance(error.__cause__, ConnectionResetError | BrokenPipeError)
-    return has_not_read or isinstance(error, rpc.NoAnswer | ProtocolError)
+def _is_hangup_or_bad_reply(error: Exception) -> bool:
+    """Return whether the peer hung up or sent an invalid frame, as it does for an unknown version."""
+    was_reset = isinstance(error.__cause__, ConnectionResetError | BrokenPipeError)
+    return was_reset or isinstance(error, rpc.NoResponseError | ProtocolError)
 
 
-def _for_anybody(record: Record | None) -> Record | None:
-    """A submission in the name of who runs this, with the owner left to the credential; None for anything else.
+def _without_owner(record: Record | None) -> Record | None:
+    """Return the current user's submission with uid and gid unset, or None for any other request.
 
-    The user of a token need not be this process's, as in a container. slurmctld 22.05 wants to be told him.
+    The credential then determines the owner. A token's user can differ from the process's, as in a container. slurmctld
+    22.05 requires an explicit owner.
     """
     if isinstance(record, JobDescriptionList):
-        parts = [cast(JobDescription, part) for each in record.job_req_list if (part := _for_anybody(each))]
-        return JobDescriptionList(parts) if parts and len(parts) == len(record.job_req_list) else None
+        components = [
+            cast(JobDescription, component) for job in record.job_req_list if (component := _without_owner(job))
+        ]
+        return JobDescriptionList(components) if components and len(components) == len(record.job_req_list) else None
     if not isinstance(record, JobDescription) or record.job_id_str:
         return None
-    is_own = (record.user_id, record.group_id) == (os.getuid(), os.getgid())
-    return msgspec.structs.replace(record, user_id=NO_VAL, group_id=NO_VAL) if is_own else None
+    is_current_user = (record.user_id, record.group_id) == (os.getuid(), os.getgid())
+    return msgspec.structs.replace(record, user_id=NO_VAL, group_id=NO_VAL) if is_current_user else None
 
 
-def _first_for(record: Record | None) -> int:
-    """The first version that is spoken in which nothing of a request is lost."""
+def _min_version_for(record: Record | None) -> int:
+    """Return the oldest protocol version in use that can encode the request without loss."""
     match record:
-        case NodeUpdate() if (record.resume_after, record.instance_id, record.instance_type) != _UNSAID:
+        case NodeUpdate() if (record.resume_after, record.instance_id, record.instance_type) != _UNSET_NODE_FIELDS:
             return Version.V23_11
         case JobDescriptionList():
-            return max(map(_first_for, record.job_req_list), default=VERSION)
+            return max(map(_min_version_for, record.job_req_list), default=VERSION)
         case JobDescription() if record.oom_kill_step != NO_VAL16 or record.shared == JobShared.TOPO:
             return Version.V24_11
-        case JobDescription() if _changes(record, "mcs_label"):
+        case JobDescription() if _updates_field(record, "mcs_label"):
             return Version.V24_11
-        case JobDescription() if record.job_size_str or _changes(record, "extra"):
+        case JobDescription() if record.job_size_str or _updates_field(record, "extra"):
             return Version.V23_11
         case ReservationUpdate() if (record.qos, record.allowed_parts) != (None, None):
             return Version.V25_11
@@ -250,39 +286,42 @@ def _first_for(record: Record | None) -> int:
     return VERSION
 
 
-def _changes(job: JobDescription, field: str) -> bool:
-    """Older releases have the field for submissions, and pass it over in an update."""
+def _updates_field(job: JobDescription, field: str) -> bool:
+    """Return whether `job` is an update that sets `field`, which older releases accept only at submission."""
     return bool(job.job_id_str) and getattr(job, field) is not None
 
 
-def _as_of(version: int, record: Record | None) -> Record | None:
-    """From 23.11 on a job or step asks for `gres/gpu:1` in place of `gres:gpu:1`, and binds `gres/gpu` for `gpu`.
+def _adapt_request(version: int, record: Record | None) -> Record | None:
+    """Convert a request from the conventions of 22.05 to those of `version`.
 
-    A change that names no user and no group has NOBODY for them. A reservation has one count of nodes, and of cores.
+    Since 23.11, a job or step requests `gres/gpu:1` instead of `gres:gpu:1` and binds `gres/gpu` instead of `gpu`. An
+    unset user or group is NOBODY, and a reservation has a single node count and a single core count.
     """
     if isinstance(record, JobDescriptionList):
-        return JobDescriptionList([cast(JobDescription, _as_of(version, each)) for each in record.job_req_list])
+        return JobDescriptionList([cast(JobDescription, _adapt_request(version, job)) for job in record.job_req_list])
     if version >= Version.V23_11 and isinstance(record, ReservationUpdate):
-        if record.core_cnts[1:]:  # of their sum the first node would get the most
-            raise Refused(
+        if record.core_cnts[1:]:  # Sending the sum would put most of the cores on the first node.
+            raise RpcError(
                 Errno.ESLURM_NOT_SUPPORTED, "with Slurm 23.11 and newer, CoreCnt must be a single total for all nodes"
             )
         nodes, cores = sum(record.node_cnts) or record.node_cnt, sum(record.core_cnts) or record.core_cnt
         return msgspec.structs.replace(record, node_cnt=nodes, core_cnt=cores)
     if version < Version.V23_11 or not isinstance(record, JobDescription | StepCreateRequest):
         return record
-    counted = {name: getattr(record, name, None) for name in _COUNTED}
-    spelt: dict[str, object] = {name: re.sub(r"(^|,)gres:", r"\1gres/", text) for name, text in counted.items() if text}
-    spelt |= {name: NOBODY for name in ("user_id", "group_id") if getattr(record, name, None) == NO_VAL}
+    tres_fields = {name: getattr(record, name, None) for name in _TRES_FIELDS}
+    changes: dict[str, object] = {
+        name: re.sub(r"(^|,)gres:", r"\1gres/", text) for name, text in tres_fields.items() if text
+    }
+    changes |= {name: NOBODY for name in ("user_id", "group_id") if getattr(record, name, None) == NO_VAL}
     if record.tres_bind:
-        spelt["tres_bind"] = f"gres/{record.tres_bind}"
-    return msgspec.structs.replace(record, **spelt)
+        changes["tres_bind"] = f"gres/{record.tres_bind}"
+    return msgspec.structs.replace(record, **changes)
 
 
-def _as_in_22_05(answer: Record) -> Record:
-    """From 24.05 on a configuration has lists of the programs around jobs."""
-    if isinstance(answer, BuildInfoResponse):
+def _normalize_response(response: Record) -> Record:
+    """Fill the 22.05 prolog and epilog fields of a config response from the lists used since 24.05."""
+    if isinstance(response, BuildInfoResponse):
         for name in ("prolog", "epilog", "prolog_slurmctld", "epilog_slurmctld"):
-            several = getattr(answer, name.replace("log", "logs"))
-            setattr(answer, name, getattr(answer, name) or ",".join(filter(None, several)) or None)
-    return answer
+            scripts = getattr(response, name.replace("log", "logs"))
+            setattr(response, name, getattr(response, name) or ",".join(filter(None, scripts)) or None)
+    return response

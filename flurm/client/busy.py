@@ -1,4 +1,4 @@
-"""A submission that a busy controller has turned away is made again, as Slurm's own commands do it."""
+"""Retries of submissions that a busy controller has rejected, as in Slurm's commands."""
 
 from __future__ import annotations
 
@@ -7,36 +7,38 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from flurm.client.errors import Refused
+from flurm.client.errors import RpcError
 
-__all__ = ["PATIENCE_S", "insisting"]
+__all__ = ["TIMEOUT_S", "retry_while_busy"]
 
-PATIENCE_S = 120.0
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.5, 10.0
-RETRYING = "Slurm temporarily unable to accept job, sleeping and retrying"
+TIMEOUT_S = 120.0
+INITIAL_DELAY_S, MAX_DELAY_S = 0.5, 10.0
+RETRY_MESSAGE = "Slurm temporarily unable to accept job, sleeping and retrying"
 
 _T = TypeVar("_T")
 
 
-def insisting(
+def retry_while_busy(
     submit: Callable[[], _T],
-    say: Callable[[str], object],
-    patience_s: float = PATIENCE_S,
-    pause: Callable[[float], object] | None = None,
+    log: Callable[[str], object],
+    timeout_s: float = TIMEOUT_S,
+    sleep: Callable[[float], object] | None = None,
 ) -> _T:
-    """What `submit` gives once it is let in, within `patience_s` of pauses. Raises Refused.
+    """Return the result of `submit`, retrying with exponential backoff while the controller is busy.
 
-    A refusal in words is final: it names a limit, or says that the job may be there.
+    Sleeps for at most `timeout_s` in total. Raises RpcError.
     """
-    pause_s = FIRST_PAUSE_S
+    delay_s = INITIAL_DELAY_S
     while True:
         try:
             return submit()
-        except Refused as error:
-            if not error.is_busy or error.message or patience_s <= 0:
+        except RpcError as error:
+            # An error with a message is final: it names a limit, or warns that the job may already exist.
+            if not error.is_busy or error.message or timeout_s <= 0:
                 raise
-        if pause_s == FIRST_PAUSE_S:
-            say(RETRYING)
-        this_s = min(patience_s, pause_s * random.uniform(0.5, 1))  # noqa: S311 a burst is not to come back as one
-        (pause or time.sleep)(this_s)
-        patience_s, pause_s = patience_s - this_s, min(2 * pause_s, LONGEST_PAUSE_S)
+        if delay_s == INITIAL_DELAY_S:
+            log(RETRY_MESSAGE)
+        # jitter spreads out a burst of retries
+        sleep_s = min(timeout_s, delay_s * random.uniform(0.5, 1))  # noqa: S311
+        (sleep or time.sleep)(sleep_s)
+        timeout_s, delay_s = timeout_s - sleep_s, min(2 * delay_s, MAX_DELAY_S)

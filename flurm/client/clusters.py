@@ -1,7 +1,7 @@
-"""Which clusters a command asks: its own, those of `-M NAMES` or SLURM_CLUSTERS, or all of its federation.
+"""Selection of a command's clusters: the local one, `-M NAMES`, SLURM_CLUSTERS or the federation.
 
-The accounting daemon knows where the controllers of other clusters are; a controller knows its siblings. Where
-slurm.conf names no accounting, the own cluster is all there is, and is asked as if it had not been named.
+The accounting daemon supplies the controller addresses of other clusters, and a controller supplies those of its
+siblings.
 """
 
 from __future__ import annotations
@@ -13,195 +13,220 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from flurm.client.errors import CommandError, Refused
-from flurm.core.records.case import lowered
+from flurm.client.errors import CommandError, RpcError
+from flurm.core.records.case import ascii_lower
 from protocol.constants import SELECT_CONS_TRES, MessageType
 from protocol.messages import DbCluster, DbClusterCond, DbFederation, JobDescription, WillRunResponse
 from protocol.versions import OLDEST, Version
 
 if TYPE_CHECKING:
-    from flurm.client.connection import Controller
+    from flurm.client.connection import ControllerClient
 
 __all__ = [
-    "addresses_now",
-    "choose",
-    "federation_of",
-    "first_other",
-    "in_turn",
-    "named",
-    "of_the_allocation",
-    "one",
-    "soonest_sibling",
+    "allocation_cluster",
+    "choose_cluster",
+    "earliest_start_sibling",
+    "federation_members",
+    "fetch_federation",
+    "first_remote_name",
+    "format_working_cluster",
+    "lookup_registered_addresses",
+    "requested_clusters",
+    "show_each_cluster",
+    "single_cluster",
     "wants_federation",
-    "with_siblings",
-    "working_cluster",
 ]
 
-Home = Callable[[], "Controller"]
+ControllerFactory = Callable[[], "ControllerClient"]
 Options = Mapping[str, str | None]
-_VARIABLE = "SLURM_CLUSTERS"
+_CLUSTERS_ENV_VAR = "SLURM_CLUSTERS"
 
 
-def named(program: str, options: Options, home: Home) -> list[Controller]:
-    """Those that are named and can be reached, by name; none where none is named. Raises CommandError."""
-    if options.get("clusters") == "":  # an unset variable does not mean the own cluster
+def requested_clusters(program: str, options: Options, local: ControllerFactory) -> list[ControllerClient]:
+    """Return clients for the registered clusters named by `-M` or SLURM_CLUSTERS, or [] if neither is set.
+
+    Raises CommandError.
+    """
+    if options.get("clusters") == "":  # An unset shell variable must not select the local cluster.
         raise CommandError(f"{program}: error: --clusters requires at least one cluster name")
-    text = options.get("clusters") or os.environ.get(_VARIABLE)
+    text = options.get("clusters") or os.environ.get(_CLUSTERS_ENV_VAR)
     if not text:
         return []
-    from flurm.config.accounting import keeper_of
+    from flurm.config.accounting import accounting_backend
 
-    if home().config.accounting_storage_type is None or keeper_of(home().config) == "nobody":
-        if other := first_other(text, home()):
-            raise _not_reached(program, other, bool(options.get("clusters")))
+    # Without accounting only the local cluster is known, and naming it has no effect.
+    if local().config.accounting_storage_type is None or accounting_backend(local().config) == "nobody":
+        if other := first_remote_name(text, local()):
+            raise _unreachable_error(program, other, bool(options.get("clusters")))
         return []
-    found = [home().of_cluster(each) for each in _registered(program, text, home())]
-    if not found:
-        raise _not_reached(program, text, bool(options.get("clusters")))
-    return found
+    clients = [local().for_cluster(record) for record in _fetch_registered_clusters(program, text, local())]
+    if not clients:
+        raise _unreachable_error(program, text, bool(options.get("clusters")))
+    return clients
 
 
-def one(program: str, options: Options, home: Home) -> Home:
-    """For a command that takes no more. Raises CommandError."""
-    found = named(program, options, home)
-    if found[1:]:
+def single_cluster(program: str, options: Options, local: ControllerFactory) -> ControllerFactory:
+    """Return a client factory for the requested or local cluster. Raises CommandError if several are named."""
+    clients = requested_clusters(program, options, local)
+    if clients[1:]:
         raise CommandError(f"{program}: fatal: Only one cluster can be used at a time with {program}")
-    return (lambda: found[0]) if found else home
+    return (lambda: clients[0]) if clients else local
 
 
-def in_turn(found: Sequence[Controller], show: Callable[[Controller], object], *, header: bool = True) -> int:
-    """Show each under its name; one that fails keeps no other from it. The exit status."""
+def show_each_cluster(
+    clients: Sequence[ControllerClient], show: Callable[[ControllerClient], object], *, header: bool = True
+) -> int:
+    """Call `show` for each cluster under a header, continuing after errors, and return the exit status."""
     status = 0
-    for number, each in enumerate(found):
+    for index, client in enumerate(clients):
         if header:
-            print("\n" * bool(number) + f"CLUSTER: {each.cluster}", flush=True)
+            print("\n" * bool(index) + f"CLUSTER: {client.cluster}", flush=True)
         try:
-            show(each)
+            show(client)
         except CommandError as error:
             print(error, file=sys.stderr)
             status = max(status, error.status)
     return status
 
 
-def choose(program: str, found: Sequence[Controller], jobs: Sequence[JobDescription], home: Home) -> Controller:
-    """Of those that are named, where all parts of a job would have started first; of equals where fewer are preempted,
-    and then at home. In a federation the job stays within those. Raises CommandError."""
+def choose_cluster(
+    program: str, clients: Sequence[ControllerClient], jobs: Sequence[JobDescription], local: ControllerFactory
+) -> ControllerClient:
+    """Choose the cluster on which all components of a job would start first.
+
+    Ties go to fewer preemptions, then to the local cluster. Also sets each component's `clusters`, which keeps a
+    federated job within the given clusters. Raises CommandError.
+    """
     for job in jobs:
-        job.clusters = ",".join(each.cluster or "" for each in found) or None
-    return _soonest(program, found, jobs) if found[1:] else found[0] if found else home()
+        job.clusters = ",".join(client.cluster or "" for client in clients) or None
+    return _earliest_start_cluster(program, clients, jobs) if clients[1:] else clients[0] if clients else local()
 
 
-def soonest_sibling(chosen: Controller, job: JobDescription) -> Controller:
-    """For --test-only: of its federation, as far as the job may go there, who would start it first. Arrays stay at
-    home. Where none would, the one that was chosen says why."""
+def earliest_start_sibling(chosen: ControllerClient, job: JobDescription) -> ControllerClient:
+    """Return the eligible federation member that would start the job first, for --test-only.
+
+    Returns `chosen` for a job array, and also if no member can run the job, so that it reports the reason.
+    """
     names = job.clusters.split(",") if job.clusters else None
-    members = [] if job.array_inx else [each for each in with_siblings(chosen) if not names or each.cluster in names]
-    offers = []
-    for each in members if members[1:] else ():
-        with contextlib.suppress(Refused):
-            offers.append((each.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, job).start_time, each))
-    return min(offers, key=lambda offer: offer[0])[1] if offers else chosen
+    members = (
+        []
+        if job.array_inx
+        else [client for client in federation_members(chosen) if not names or client.cluster in names]
+    )
+    estimates = []
+    for client in members if members[1:] else ():
+        with contextlib.suppress(RpcError):
+            estimates.append((client.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, job).start_time, client))
+    return min(estimates, key=lambda estimate: estimate[0])[1] if estimates else chosen
 
 
-def working_cluster(controller: Controller) -> str:
-    """SLURM_WORKING_CLUSTER, by which an srun in an allocation finds its way to another cluster."""
+def format_working_cluster(controller: ControllerClient) -> str:
+    """Return the SLURM_WORKING_CLUSTER value that directs srun in an allocation to this cluster."""
     (host, port), version = controller.addresses[0], getattr(controller, "version", None) or OLDEST
     return f"{controller.cluster}:{host}:{port}:{version:d}" + f":{SELECT_CONS_TRES}" * (version < Version.V23_11)
 
 
-def of_the_allocation(typed: Options, home: Home) -> Controller:
-    """Where the job is that an srun is in. Raises CommandError."""
-    if typed.get("clusters"):
-        return one("srun", typed, home)()
-    found = re.fullmatch(
+def allocation_cluster(options: Options, local: ControllerFactory) -> ControllerClient:
+    """Return a client for the cluster of the allocation in which srun runs. Raises CommandError."""
+    if options.get("clusters"):
+        return single_cluster("srun", options, local)()
+    match = re.fullmatch(
         r"([^:]+):\[?(.+?)\]?:(\d{1,5}):\d{4,5}(?::\d{1,3})?", os.environ.get("SLURM_WORKING_CLUSTER", "")
     )
-    if found is None:
-        return home()
-    return home().of_cluster(DbCluster(name=found[1], control_host=found[2], control_port=int(found[3])))
+    if match is None:
+        return local()
+    return local().for_cluster(DbCluster(name=match[1], control_host=match[2], control_port=int(match[3])))
 
 
-def wants_federation(program: str, options: Options, controller: Controller) -> bool:
-    """Whether options, variables such as SQUEUE_FEDERATION or FederationParameters ask for all of it."""
-    said = {word for word in ("local", "federation", "sibling") if word in options}
-    said = said or {word for word in ("local", "federation", "sibling") if f"{program}_{word}".upper() in os.environ}
-    if "local" in said or options.get("clusters") or os.environ.get(_VARIABLE):
+def wants_federation(program: str, options: Options, controller: ControllerClient) -> bool:
+    """Return whether options, the environment or FederationParameters request the federated view.
+
+    The variables are named after the command, such as SQUEUE_FEDERATION.
+    """
+    scopes = {scope for scope in ("local", "federation", "sibling") if scope in options}
+    scopes = scopes or {
+        scope for scope in ("local", "federation", "sibling") if f"{program}_{scope}".upper() in os.environ
+    }
+    if "local" in scopes or options.get("clusters") or os.environ.get(_CLUSTERS_ENV_VAR):
         return False
-    return bool(said) or "fed_display" in (controller.config.federation_parameters or "").lower()
+    return bool(scopes) or "fed_display" in (controller.config.federation_parameters or "").lower()
 
 
-def federation_of(controller: Controller) -> DbFederation:
-    """As that controller knows it; without a name where it is in none. Raises Refused."""
+def fetch_federation(controller: ControllerClient) -> DbFederation:
+    """Fetch the cluster's federation record, which has no name if it is not federated. Raises RpcError."""
     return controller.fetch(DbFederation, MessageType.REQUEST_FED_INFO)
 
 
-def with_siblings(controller: Controller) -> list[Controller]:
-    """The cluster, and after it those of its siblings that have an address; none where it is in no federation."""
+def federation_members(controller: ControllerClient) -> list[ControllerClient]:
+    """Return clients for the cluster and then its siblings with an address, or [] if it is not federated."""
     try:
-        members = federation_of(controller).cluster_list or []
-    except Refused:  # the next request will say so
+        members = fetch_federation(controller).cluster_list or []
+    except RpcError:  # The next request will report the error.
         return []
-    own = lowered(controller.cluster or "")
-    members.sort(key=lambda each: (each.name != own, each.name))
-    return [controller.of_cluster(each) for each in members if each.name == own or each.control_port]
+    local_name = ascii_lower(controller.cluster or "")
+    members.sort(key=lambda member: (member.name != local_name, member.name))
+    return [controller.for_cluster(member) for member in members if member.name == local_name or member.control_port]
 
 
-def addresses_now(controller: Controller) -> list[tuple[str, int]]:
-    """Where the accounting daemon has that cluster's controller; nowhere where it does not say."""
+def lookup_registered_addresses(controller: ControllerClient) -> list[tuple[str, int]]:
+    """Return the cluster's controller addresses from the accounting daemon, or [] if they are unavailable."""
     try:
-        found = _registered("flurm", controller.cluster or "", controller)
+        records = _fetch_registered_clusters("flurm", controller.cluster or "", controller)
     except CommandError:
         return []
-    return [(each.control_host or "", each.control_port) for each in found]
+    return [(record.control_host or "", record.control_port) for record in records]
 
 
-def first_other(given: str | None, home: Controller) -> str | None:
-    """For who stays with the own cluster: the first other one that `-M` or the variable names."""
-    names = (given or os.environ.get(_VARIABLE) or "").split(",")
-    return next((name for name in names if name and home.cluster and name not in (home.cluster, "all")), None)
+def first_remote_name(option_value: str | None, local: ControllerClient) -> str | None:
+    """Return the first non-local cluster named by `-M` or SLURM_CLUSTERS, or None."""
+    names = (option_value or os.environ.get(_CLUSTERS_ENV_VAR) or "").split(",")
+    return next((name for name in names if name and local.cluster and name not in (local.cluster, "all")), None)
 
 
-def _soonest(program: str, found: Sequence[Controller], jobs: Sequence[JobDescription]) -> Controller:
-    """One of a federation answers for all of it."""
-    offers, federations, failure = [], set[str](), None
-    for each in (each for each in found if each.federation not in federations):
+def _earliest_start_cluster(
+    program: str, clients: Sequence[ControllerClient], jobs: Sequence[JobDescription]
+) -> ControllerClient:
+    """Return the cluster that would start the jobs first, querying only one member per federation."""
+    estimates, federations, failure = [], set[str](), None
+    for client in (client for client in clients if client.federation not in federations):
         try:
-            answers = [each.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, job) for job in jobs]
-        except Refused as error:
-            print(f"{program}: error: Problem with submit to cluster {each.cluster}: {error}", file=sys.stderr)
+            responses = [client.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, job) for job in jobs]
+        except RpcError as error:
+            print(f"{program}: error: Problem with submit to cluster {client.cluster}: {error}", file=sys.stderr)
             failure = error
             continue
-        federations |= {each.federation} if each.federation else set()
-        preempted = sum(len(answer.preemptee_job_id or ()) for answer in answers)
-        offers.append(((max(answer.start_time for answer in answers), preempted, each.is_remote), each))
-    if not offers:
+        federations |= {client.federation} if client.federation else set()
+        preempted = sum(len(response.preemptee_job_id or ()) for response in responses)
+        estimates.append(((max(response.start_time for response in responses), preempted, client.is_remote), client))
+    if not estimates:
         raise CommandError(
-            f"{program}: error: Can't run on any of the specified clusters\n{_NO_DATABASE.format(program, failure)}"
+            f"{program}: error: Can't run on any of the specified "
+            f"clusters\n{_DATABASE_ERROR_FORMAT.format(program, failure)}"
         )
-    return min(offers, key=lambda offer: offer[0])[1]
+    return min(estimates, key=lambda estimate: estimate[0])[1]
 
 
-def _registered(program: str, text: str, home: Controller) -> list[DbCluster]:
-    from flurm.client.accounting.asking import accounts, parts
+def _fetch_registered_clusters(program: str, text: str, local: ControllerClient) -> list[DbCluster]:
+    from flurm.client.accounting.asking import open_accounting, split_commas
     from protocol.constants import DbdMessageType
 
-    names = [] if "all" in parts(lowered(text)) else parts(lowered(text))
-    with accounts(program, home) as asked:
-        known = asked.items(DbdMessageType.DBD_GET_CLUSTERS, DbClusterCond(cluster_list=[*names] or None))
-    for name in (name for name in names if all(each.name != name for each in known)):
+    names = [] if "all" in split_commas(ascii_lower(text)) else split_commas(ascii_lower(text))
+    with open_accounting(program, local) as session:
+        records = session.fetch_items(DbdMessageType.DBD_GET_CLUSTERS, DbClusterCond(cluster_list=[*names] or None))
+    for name in (name for name in names if all(record.name != name for record in records)):
         print(f"{program}: error: No cluster '{name}' known by database.", file=sys.stderr)
-    return [each for each in known if each.control_port]
+    return [record for record in records if record.control_port]
 
 
-def _not_reached(program: str, text: str, is_option: bool) -> CommandError:
+def _unreachable_error(program: str, text: str, is_option: bool) -> CommandError:
     return CommandError(
         f"{program}: error: '{text}' can't be reached now, or it is an invalid entry for "
-        f"{'--cluster' if is_option else _VARIABLE}.  Use 'sacctmgr list clusters' to see available clusters."
+        f"{'--cluster' if is_option else _CLUSTERS_ENV_VAR}.  Use 'sacctmgr list clusters' to see available clusters."
     )
 
 
-_NO_DATABASE = (
+_DATABASE_ERROR_FORMAT = (
     "{}: error: There is a problem talking to the database: {}.  Only local cluster communication is available, "
     "remove --cluster from your command line or contact your admin to resolve the problem."
 )
-"""Slurm's words for it, though the database is well."""
+"""Slurm prints this message even though the database is not at fault."""

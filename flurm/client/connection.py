@@ -1,11 +1,10 @@
-"""Requests to the controller: which address, in whose name, and what an answer means.
+"""The RPC client for a cluster's controllers, with authentication and failover.
 
-The configuration is that of the nearest cluster (`flurm.config.nearby`). Every controller serves every request, so the
-first one that answers will do. One that has failed is asked last from then on: it may hang.
+The configuration is discovered by `flurm.config.nearby`. Any controller can serve any request, so the first response is
+used.
 
-One that took a request and gave no answer may have carried it out. So the next gets the very same frame, and the
-cluster knows it by its MUNGE credential (`flurm.core.answers`). Other credentials name no request: with them a
-submission that may have been seen goes to nobody else.
+A controller that received a request but did not respond may have executed it. The next controller therefore gets the
+identical frame, which the cluster deduplicates by its MUNGE credential (`flurm.core.answers`).
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ import time
 from collections.abc import Sequence
 from typing import TypeVar
 
-from flurm.client.credentials import own_credentials
-from flurm.client.errors import STANDBY, CommandError, NotSetUp, Refused
+from flurm.client.credentials import current_user_credentials
+from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
 from flurm.config import Config, ConfigError
-from flurm.config.nearby import load_nearest
-from flurm.config.personal import ForeignListener, check_server
-from flurm.core.records.case import lowered
-from flurm.net.rpc import NotConnected, Unreachable, send
+from flurm.config.nearby import discover_config
+from flurm.config.personal import ForeignListenerError, check_server
+from flurm.core.records.case import ascii_lower
+from flurm.net.rpc import NotConnectedError, UnreachableError, send
 from protocol.auth import FrameSigner, JwtSigner, Signer
 from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.errno import Errno
@@ -35,15 +34,15 @@ from protocol.versions import Version
 
 _R = TypeVar("_R", bound=Record)
 
-__all__ = ["VERSION", "Controller", "configured", "own_signer"]
+__all__ = ["VERSION", "ControllerClient", "client_from_config", "current_user_signer"]
 
 VERSION = Version.V22_05
-"""The version that these commands speak and whose layouts they print."""
+"""The protocol version that the commands use, and whose output formats they reproduce."""
 BACKOFF_S, MAX_BACKOFFS = 1.0, 120
 
 
-class Controller:
-    """The controllers of a cluster, as one who can be asked."""
+class ControllerClient:
+    """An RPC client for one cluster that fails over between its controllers."""
 
     def __init__(
         self,
@@ -52,7 +51,7 @@ class Controller:
         timeout_s: float = 10.0,
         names: Sequence[str] | None = None,
         cluster: str | None = None,
-        made_with: str | None = None,
+        credential_source: str | None = None,
         config: Config | None = None,
     ) -> None:
         self.config = config or Config()
@@ -61,29 +60,32 @@ class Controller:
         self.signer = signer
         self.timeout_s = timeout_s
         self.cluster = cluster
-        self._made_with = made_with
-        self.is_silent = False
-        """Whether nobody has answered the last request."""
-        self.failed: set[tuple[str, int]] = set()
-        """Those that have not answered when they were asked last."""
+        self._credential_source = credential_source
+        self.is_unreachable = False
+        """Whether no controller responded to the last request."""
+        self.failed_addresses: set[tuple[str, int]] = set()
+        """Controllers that did not respond when last contacted."""
         self.is_remote = False
-        """Whether it is another cluster than the one that `config` describes."""
+        """Whether this is a different cluster from the one in `config`."""
         self.federation = ""
-        """As far as that is known."""
+        """The name of the cluster's federation, if known."""
 
-    def of_cluster(self, record: DbCluster) -> Controller:
-        """That cluster's controller, asked in the same way."""
-        other = copy.copy(self)
-        other.turn_to(record)
-        return other
+    def for_cluster(self, record: DbCluster) -> ControllerClient:
+        """Return a copy of this client that talks to the given cluster."""
+        client = copy.copy(self)
+        client.switch_cluster(record)
+        return client
 
-    def turn_to(self, record: DbCluster) -> None:
-        """Ask that cluster from now on. Of the own one all controllers are known, of another the one that leads."""
-        self.federation, name = record.fed_name or "", lowered(record.name or "")
-        if name != lowered(self.cluster or ""):
-            self.is_remote = name != lowered(self.config.cluster_name)
-            own = [(each.host, each.port) for each in self.config.all_controllers]
-            self.addresses = [(record.control_host or "", record.control_port)] if self.is_remote else own
+    def switch_cluster(self, record: DbCluster) -> None:
+        """Send future requests to the given cluster.
+
+        All controllers of the local cluster are known, but only the leader of a remote one.
+        """
+        self.federation, name = record.fed_name or "", ascii_lower(record.name or "")
+        if name != ascii_lower(self.cluster or ""):
+            self.is_remote = name != ascii_lower(self.config.cluster_name)
+            local_addresses = [(controller.host, controller.port) for controller in self.config.all_controllers]
+            self.addresses = [(record.control_host or "", record.control_port)] if self.is_remote else local_addresses
             self.names = [host for host, _ in self.addresses]
         self.cluster = name
 
@@ -92,10 +94,10 @@ class Controller:
         if not self.is_remote and self.config.state_dir:
             check_server(self.config, connection)
 
-    def prefer(self, version: int) -> None:
-        """Ask in this version at least from now on, where it is known to be understood: here it never is."""
+    def prefer_version(self, version: int) -> None:
+        """Use at least this protocol version if it is supported. The base class does nothing."""
 
-    def ask(
+    def request(
         self,
         msg_type: MessageType,
         record: Record | None = None,
@@ -103,139 +105,153 @@ class Controller:
         address: tuple[str, int] | None = None,
         version: int = VERSION,
     ) -> Record:
-        """Send a request and return the body of its answer. Raises Refused for an error number and for silence.
+        """Send a request and return the response body. Raises RpcError on an error code or no response.
 
-        One that `version` does not have is sent as the first release has it that knows it. A request that is
-        told to back off is sent again, except for submissions, whose callers decide how long to retry.
+        A message type newer than `version` is sent in the first version that has it. Requests are retried after a
+        backoff response, except for submissions, whose callers decide how long to retry.
         """
         retries = 0 if msg_type in _SUBMISSIONS else MAX_BACKOFFS
         while True:
             try:
-                return self._ask_once(msg_type, record, address, version)
-            except Refused as error:
-                if error.number != Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF or error.may_be_done or not retries:
+                return self._request_once(msg_type, record, address, version)
+            except RpcError as error:
+                if error.number != Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF or error.may_have_executed or not retries:
                     raise
             retries -= 1
             time.sleep(BACKOFF_S)
 
-    def _ask_once(
+    def _request_once(
         self, msg_type: MessageType, record: Record | None, address: tuple[str, int] | None, version: int
     ) -> Record:
+        """Try each controller in turn until one handles the request."""
         version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
         request = unanswered = b""
-        is_late = False
-        order = [address] if address else sorted(self.addresses, key=self.failed.__contains__)
-        for each in order:
+        timed_out = False
+        # Try controllers that failed before last, since they may hang.
+        targets = [address] if address else sorted(self.addresses, key=self.failed_addresses.__contains__)
+        for target in targets:
             try:
                 request = unanswered or make_request(msg_type, record, version, self.signer, time.time())
-                answer = send(each, request, timeout_s=self.timeout_s, check=self.check_server)
+                response = send(target, request, timeout_s=self.timeout_s, check=self.check_server)
             except EncodeError as error:
                 raise CommandError(f"error: {error.field.replace('_', ' ')} is out of range") from None
-            except (Unreachable, ProtocolError) as error:
-                self.is_silent = True
-                self.failed.add(each)
-                self._has_failed(each, error)
-                if isinstance(error.__cause__, ForeignListener) and len(self.addresses) == 1:
-                    raise NotSetUp(str(error)) from error
-                if not isinstance(error, NotConnected):
+            except (UnreachableError, ProtocolError) as error:
+                self.is_unreachable = True
+                self.failed_addresses.add(target)
+                self._on_controller_failure(target, error)
+                if isinstance(error.__cause__, ForeignListenerError) and len(self.addresses) == 1:
+                    raise NotConfiguredError(str(error)) from error
+                if not isinstance(error, NotConnectedError):
                     unanswered = request
-                    is_late |= isinstance(error.__cause__, TimeoutError)
+                    timed_out |= isinstance(error.__cause__, TimeoutError)
+                    # Only a MUNGE credential identifies a request. Without one, resending could duplicate the job.
                     if msg_type in _SUBMISSIONS and not isinstance(self.signer, Signer):
                         break
                 continue
-            self.is_silent = False
-            self.failed.discard(each)
-            if isinstance(answer.body, ReturnCode | ReturnCodeText):
-                number = _signed(answer.body.return_code) if answer.msg_type in _PLAIN_ANSWERS else 0
-                if number in STANDBY and (unanswered or each != order[-1]):
+            self.is_unreachable = False
+            self.failed_addresses.discard(target)
+            if isinstance(response.body, ReturnCode | ReturnCodeText):
+                code = _to_int32(response.body.return_code) if response.msg_type in _RETURN_CODE_TYPES else 0
+                if code in STANDBY_ERRORS and (unanswered or target != targets[-1]):
                     continue
-                if number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
-                    self._tell_of_the_key(each)
-                if number:
-                    refusal = Refused(number, getattr(answer.body, "err_msg", None))
-                    raise _in_doubt(refusal, msg_type) if unanswered and refusal.is_busy else refusal
-            if answer.body is not None:
-                return answer.body
-            raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        silence = Refused(_SILENT, worded_as=_LATE if is_late else _SILENT)
-        raise _in_doubt(silence, msg_type) if unanswered else silence
+                if code == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
+                    self._print_auth_error(target)
+                if code:
+                    rpc_error = RpcError(code, getattr(response.body, "err_msg", None))
+                    raise _mark_in_doubt(rpc_error, msg_type) if unanswered and rpc_error.is_busy else rpc_error
+            if response.body is not None:
+                return response.body
+            raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+        no_response = RpcError(_CONNECTION_ERRNO, display_code=_TIMEOUT_ERRNO if timed_out else _CONNECTION_ERRNO)
+        raise _mark_in_doubt(no_response, msg_type) if unanswered else no_response
 
-    def _has_failed(self, address: tuple[str, int], error: Exception) -> None:
-        """Of one controller, before the next is asked."""
+    def _on_controller_failure(self, address: tuple[str, int], error: Exception) -> None:
+        """Handle the failure of one controller before the next is tried. This is a hook for subclasses."""
 
-    def _tell_of_the_key(self, address: tuple[str, int]) -> None:
-        """What the error number does not say: whose credentials were refused."""
-        if self._made_with is not None:
-            where = "{}:{}".format(*address)
-            print(f"error: {where} {self._takes_none()}", file=sys.stderr)
+    def _print_auth_error(self, address: tuple[str, int]) -> None:
+        """Print which credential was rejected, since the error code does not identify it."""
+        if self._credential_source is not None:
+            endpoint = "{}:{}".format(*address)
+            print(f"error: {endpoint} {self._describe_auth_error()}", file=sys.stderr)
 
-    def _takes_none(self) -> str:
-        """What a cluster does that refuses these credentials, and why it may."""
-        why = "the cluster uses a different key, or the clocks are out of sync"
+    def _describe_auth_error(self) -> str:
+        """Return a phrase that names the rejected credential and the likely cause."""
+        cause = "the cluster uses a different key, or the clocks are out of sync"
         if isinstance(self.signer, JwtSigner):
-            why = "the token has expired or belongs to another cluster; unset SLURM_JWT or get a new token"
-        return f"rejected the credential created with {self._made_with}: {why}"
+            cause = "the token has expired or belongs to another cluster; unset SLURM_JWT or get a new token"
+        return f"rejected the credential created with {self._credential_source}: {cause}"
 
     def fetch(
         self, expected: type[_R], msg_type: MessageType, record: Record | None = None, version: int = VERSION
     ) -> _R:
-        """`ask` for an answer of one class; any other is an error. What is for a terminal gives that no orders."""
-        body = self.ask(msg_type, record, version=version)
-        if not isinstance(body, expected):
-            raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        if sys.stdout.isatty() and expected not in _NOT_SHOWN:
-            from flurm.bridge.readable import change_texts
-            from flurm.console.visible import visible
+        """Send a request and return its response, raising RpcError unless it has the `expected` type.
 
-            change_texts(body, visible)
+        If stdout is a terminal, control characters in the response's strings are escaped.
+        """
+        body = self.request(msg_type, record, version=version)
+        if not isinstance(body, expected):
+            raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+        if sys.stdout.isatty() and expected not in _VERBATIM_RESPONSES:
+            from flurm.bridge.readable import transform_strings
+            from flurm.console.visible import sanitize_text
+
+            transform_strings(body, sanitize_text)
         return body
 
 
-_NOT_SHOWN = (BatchScript, JobSbcastCred, StepCreateResponse)
-"""Answers that are passed on byte for byte."""
+_VERBATIM_RESPONSES = (BatchScript, JobSbcastCred, StepCreateResponse)
+"""Responses that must be passed on byte for byte."""
 _SUBMISSIONS = (
     MessageType.REQUEST_SUBMIT_BATCH_JOB,
     MessageType.REQUEST_SUBMIT_BATCH_HET_JOB,
     MessageType.REQUEST_RESOURCE_ALLOCATION,
     MessageType.REQUEST_HET_JOB_ALLOCATION,
 )
-_SILENT, _LATE = Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT
-_MAY_BE_THERE = "the job was sent, but the controller did not reply; check squeue before you submit it again"
-_PLAIN_ANSWERS = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
+_CONNECTION_ERRNO, _TIMEOUT_ERRNO = (
+    Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR,
+    Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT,
+)
+_SUBMISSION_IN_DOUBT_MESSAGE = (
+    "the job was sent, but the controller did not reply; check squeue before you submit it again"
+)
+_RETURN_CODE_TYPES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 
-def configured(config: Config | None = None) -> Controller:
-    """The controller of this machine's configuration, asked in the name of the user who runs this. Raises NotSetUp."""
+def client_from_config(config: Config | None = None) -> ControllerClient:
+    """Create a controller client for the current user from the given or discovered configuration.
+
+    Raises NotConfiguredError.
+    """
     try:
-        config = config or load_nearest()
-        credentials = own_credentials(config)
+        config = config or discover_config()
+        credentials = current_user_credentials(config)
     except ConfigError as error:
-        raise NotSetUp(str(error)) from error
-    addresses = [(each.host, each.port) for each in config.all_controllers]
-    names = [each.name or each.host for each in config.all_controllers]
-    return Controller(
+        raise NotConfiguredError(str(error)) from error
+    addresses = [(controller.host, controller.port) for controller in config.all_controllers]
+    names = [controller.name or controller.host for controller in config.all_controllers]
+    return ControllerClient(
         addresses,
         credentials.signer,
         max(config.message_timeout, 1),
         names,
         config.cluster_name,
-        credentials.made_with,
+        credentials.source,
         config,
     )
 
 
-def own_signer(config: Config) -> FrameSigner:
-    """What makes the credentials of the user who runs this. Raises NotSetUp, ConfigError."""
-    return own_credentials(config).signer
+def current_user_signer(config: Config) -> FrameSigner:
+    """Return the credential signer for the current user. Raises NotConfiguredError or ConfigError."""
+    return current_user_credentials(config).signer
 
 
-def _in_doubt(refusal: Refused, msg_type: MessageType) -> Refused:
-    """The same where a controller has taken the request and given no answer."""
-    refusal.may_be_done = True
+def _mark_in_doubt(rpc_error: RpcError, msg_type: MessageType) -> RpcError:
+    """Mark and return the error of a request that a controller received but never responded to."""
+    rpc_error.may_have_executed = True
     if msg_type in _SUBMISSIONS:
-        refusal.message = _MAY_BE_THERE
-    return refusal
+        rpc_error.message = _SUBMISSION_IN_DOUBT_MESSAGE
+    return rpc_error
 
 
-def _signed(number: int) -> int:
+def _to_int32(number: int) -> int:
     return number - (1 << 32) if number >= 1 << 31 else number

@@ -1,28 +1,28 @@
-"""What the statistics of sdiag and of sacctmgr write alike."""
+"""Formatting of RPC statistics, shared by sdiag and sacctmgr."""
 
 from typing import NamedTuple
 
 from flurm.client import texts
 
-__all__ = ["Calls", "stamp"]
+__all__ = ["RpcStats", "format_time_with_epoch"]
 
 
-class Calls(NamedTuple):
-    """Requests of one kind, or of one user."""
+class RpcStats(NamedTuple):
+    """The RPC count and total time for one message type or uid, identified by `key`."""
 
-    number: int
-    made: int
+    key: int
+    calls: int
     total_us: int
 
     @property
     def mean_us(self) -> int:
-        """What one has taken."""
-        return self.total_us // (self.made or 1)
+        """The mean time per RPC in microseconds."""
+        return self.total_us // (self.calls or 1)
 
     def __str__(self) -> str:
-        return f"count:{self.made:<6} ave_time:{self.mean_us:<6} total_time:{self.total_us}"
+        return f"count:{self.calls:<6} ave_time:{self.mean_us:<6} total_time:{self.total_us}"
 
 
-def stamp(when_s: int) -> str:
-    """A moment in words and in seconds."""
-    return f"{texts.clock(when_s)} ({when_s})"
+def format_time_with_epoch(time_s: int) -> str:
+    """Format a time as a date followed by its Unix timestamp in parentheses."""
+    return f"{texts.format_ctime(time_s)} ({time_s})"

@@ -1,4 +1,4 @@
-"""What can go wrong for a command: the request was refused, nobody answered, or this machine is not set up."""
+"""Exceptions of the client commands: failed RPCs, fatal command errors and missing configuration."""
 
 from __future__ import annotations
 
@@ -9,62 +9,66 @@ from contextlib import contextmanager
 
 from protocol.errno import Errno, errno_text
 
-__all__ = ["STANDBY", "CommandError", "NotSetUp", "Refused", "with_exit_variables"]
+__all__ = ["STANDBY_ERRORS", "CommandError", "NotConfiguredError", "RpcError", "exit_status_overrides"]
 
-STANDBY = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
-"""Another controller is in charge, and nothing has come of the request."""
+STANDBY_ERRORS = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
+"""Errors meaning that another controller is the active leader and that the request had no effect."""
 
 
-class Refused(Exception):
-    """The controller's answer is an error number; also used where there was no answer at all.
+class RpcError(Exception):
+    """The controller returned a Slurm error code or did not respond.
 
-    To programs one that is late is one that is away; for people it is `worded_as` another number.
+    `display_code` selects the text of a different code. Callers can thus treat a timeout as a connection failure while
+    users still see it as a timeout.
     """
 
-    def __init__(self, number: int, text: str | None = None, *, worded_as: int = 0) -> None:
+    def __init__(self, number: int, text: str | None = None, *, display_code: int = 0) -> None:
         self.number = number
         self.message = text
-        self.may_be_done = False
-        """Whether a controller took the request and gave no answer."""
-        super().__init__(errno_text(worded_as or number))
+        self.may_have_executed = False
+        """Whether a controller received the request but did not respond."""
+        super().__init__(errno_text(display_code or number))
 
     @property
     def unreachable(self) -> bool:
-        """Whether no controller answered."""
+        """Whether no controller responded."""
         return self.number == Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR
 
     @property
     def is_busy(self) -> bool:
-        """Whether a controller has said to come again."""
+        """Whether the controller asked the client to retry later."""
         return self.number in (errno.EAGAIN, Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF)
 
     @property
-    def passes(self) -> bool:
-        """Whether the controllers are away or busy, so that the same may be asked again."""
-        return self.unreachable or self.is_busy or self.number in STANDBY
+    def is_transient(self) -> bool:
+        """Whether the controllers are unreachable, busy or in standby, so that a retry may succeed."""
+        return self.unreachable or self.is_busy or self.number in STANDBY_ERRORS
 
 
 class CommandError(Exception):
-    """The command ends here: the text goes to stderr as it is, the status is its exit status."""
+    """A fatal error whose text is printed to stderr unchanged before the command exits with `status`."""
 
     def __init__(self, text: str, status: int = 1) -> None:
         super().__init__(text)
         self.status = status
 
 
-class NotSetUp(Exception):
-    """Configuration or key is missing; the text says what to do about it."""
+class NotConfiguredError(Exception):
+    """The configuration or key is missing. The message explains how to fix it."""
 
 
 @contextmanager
-def with_exit_variables() -> Iterator[None]:
-    """SLURM_EXIT_ERROR lets a caller tell a failure of the command from one of what it runs, and SLURM_EXIT_IMMEDIATE
-    one for want of room from both."""
+def exit_status_overrides() -> Iterator[None]:
+    """Apply SLURM_EXIT_ERROR or SLURM_EXIT_IMMEDIATE to a CommandError raised in the block.
+
+    They let a caller distinguish a failure of the command, or a lack of free resources, from a failure of the user's
+    program.
+    """
     try:
         yield
     except CommandError as error:
-        is_busy = isinstance(error.__cause__, Refused) and error.__cause__.number == Errno.ESLURM_NODES_BUSY
-        wanted = os.environ.get("SLURM_EXIT_IMMEDIATE" if is_busy else "SLURM_EXIT_ERROR", "")
-        if wanted.isdecimal() and 0 < int(wanted[:4]) < 256 and error.status in (1, 255):
-            error.status = int(wanted)
+        is_busy = isinstance(error.__cause__, RpcError) and error.__cause__.number == Errno.ESLURM_NODES_BUSY
+        override = os.environ.get("SLURM_EXIT_IMMEDIATE" if is_busy else "SLURM_EXIT_ERROR", "")
+        if override.isdecimal() and 0 < int(override[:4]) < 256 and error.status in (1, 255):
+            error.status = int(override)
         raise

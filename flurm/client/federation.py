@@ -1,4 +1,4 @@
-"""A federation as one cluster: what all of its controllers answer, put together."""
+"""The federated view: queries to all members of a federation, merged as if from one cluster."""
 
 from __future__ import annotations
 
@@ -8,17 +8,28 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from flurm.client.clusters import federation_of, with_siblings
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.jobs import is_over
-from flurm.core.records.case import lowered
+from flurm.client.clusters import federation_members, fetch_federation
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.jobs import is_finished
+from flurm.core.records.case import ascii_lower
 from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
 from protocol.dbd_constants import FEDERATION_STATE_BASE, FederationState
 from protocol.errno import Errno
 from protocol.messages import DbCluster, JobIdRequest, JobInfo, JobInfoResponse, SelectedStep
 
-__all__ = ["STATES", "followed", "from_all", "is_federated", "job", "jobs_of", "member", "runs", "show", "state_text"]
+__all__ = [
+    "STATES",
+    "fetch_federated_job",
+    "find_sibling",
+    "format_federation_state",
+    "is_federated",
+    "load_federated_jobs",
+    "locate_job",
+    "query_members",
+    "resolve_revoked_job",
+    "show_federation",
+]
 
 T = TypeVar("T")
 _DRAIN, _REMOVE = 16, 32
@@ -30,129 +41,149 @@ STATES = {
 
 
 def is_federated(job_id: int) -> bool:
-    """Whether the id has the number of a cluster in it."""
+    """Return whether the job ID contains a federation cluster ID."""
     return job_id >> 26 > 0
 
 
-def state_text(state: int) -> str:
-    """A cluster's state in its federation."""
-    plain = state if state & _DRAIN else state & FEDERATION_STATE_BASE
-    return next((word for word, number in STATES.items() if number == plain), "?")
+def format_federation_state(state: int) -> str:
+    """Return the name of a cluster's federation state."""
+    base_state = state if state & _DRAIN else state & FEDERATION_STATE_BASE
+    return next((name for name, value in STATES.items() if value == base_state), "?")
 
 
-def from_all(members: Sequence[Controller], load: Callable[[Controller], T]) -> list[tuple[Controller, T]]:
-    """What each answers, asked side by side. One that does not is named and left out; raises Refused if all are."""
+def query_members(
+    members: Sequence[ControllerClient], load: Callable[[ControllerClient], T]
+) -> list[tuple[ControllerClient, T]]:
+    """Query all members concurrently and return (member, result) pairs.
+
+    Members that fail are reported on stderr and omitted. Raises RpcError if all fail.
+    """
     if len(members) == 1:
         return [(members[0], load(members[0]))]
-    from flurm.threads import pool
+    from flurm.threads import create_thread_pool
 
-    def tried(member: Controller) -> T | Refused:
+    def load_or_error(member: ControllerClient) -> T | RpcError:
         try:
             return load(member)
-        except Refused as error:
+        except RpcError as error:
             return error
 
-    with pool("queries federation clusters", len(members)) as asking:
-        answers = list(zip(members, asking.map(tried, members), strict=True))
-    failures = [(member, answer) for member, answer in answers if isinstance(answer, Refused)]
-    if len(failures) == len(answers):
+    with create_thread_pool("queries federation clusters", len(members)) as executor:
+        responses = list(zip(members, executor.map(load_or_error, members), strict=True))
+    failures = [(member, response) for member, response in responses if isinstance(response, RpcError)]
+    if len(failures) == len(responses):
         raise failures[0][1]
     for member, error in failures:
         if error.number != Errno.ESLURM_INVALID_JOB_ID:
             print(f"error: omitting cluster {member.cluster} from the output: {error}", file=sys.stderr)
-    return [(member, answer) for member, answer in answers if not isinstance(answer, Refused)]
+    return [(member, response) for member, response in responses if not isinstance(response, RpcError)]
 
 
-def jobs_of(
-    members: Sequence[Controller], load: Callable[[Controller], list[JobInfo]], *, every_copy: bool = False
+def load_federated_jobs(
+    members: Sequence[ControllerClient], load: Callable[[ControllerClient], list[JobInfo]], *, all_copies: bool = False
 ) -> list[JobInfo]:
-    """The jobs of all, each once: the first copy that is not revoked. Those that a sibling had before it joined are
-    its own matter. Raises Refused."""
-    answers = from_all(members, load)
+    """Load the jobs of all members, keeping the first unrevoked copy of each unless `all_copies` is set.
+
+    Jobs that a sibling had before it joined the federation are omitted. Raises RpcError.
+    """
+    responses = query_members(members, load)
     if len(members) == 1:
-        return answers[0][1]
-    copies = [one for each, jobs in answers for one in jobs if each is members[0] or is_federated(one.job_id)]
-    if every_copy:
+        return responses[0][1]
+    copies = [
+        record for client, jobs in responses for record in jobs if client is members[0] or is_federated(record.job_id)
+    ]
+    if all_copies:
         return copies
-    chosen: dict[int, JobInfo] = {}
-    for one in copies:
-        if one.job_id not in chosen or chosen[one.job_id].job_state & ~one.job_state & JobStateFlag.REVOKED:
-            chosen[one.job_id] = one
-    return list(chosen.values())
+    by_id: dict[int, JobInfo] = {}
+    for record in copies:
+        if record.job_id not in by_id or by_id[record.job_id].job_state & ~record.job_state & JobStateFlag.REVOKED:
+            by_id[record.job_id] = record
+    return list(by_id.values())
 
 
-def job(
-    job_id: int, controller: Controller, flags: int, *, is_local: bool = False, every_copy: bool = False
+def fetch_federated_job(
+    job_id: int, controller: ControllerClient, flags: int, *, is_local: bool = False, all_copies: bool = False
 ) -> list[JobInfo]:
-    """The records of one job, from wherever in the federation it is. Raises Refused."""
-    members = with_siblings(controller) if is_federated(job_id) and not is_local else []
-    asked, kind = JobIdRequest(job_id=job_id, show_flags=int(flags)), MessageType.REQUEST_JOB_INFO_SINGLE
-    return jobs_of(
-        members or [controller], lambda each: each.fetch(JobInfoResponse, kind, asked).jobs, every_copy=every_copy
+    """Fetch the records of one job from whichever federation members have it. Raises RpcError."""
+    members = federation_members(controller) if is_federated(job_id) and not is_local else []
+    request, msg_type = JobIdRequest(job_id=job_id, show_flags=int(flags)), MessageType.REQUEST_JOB_INFO_SINGLE
+    return load_federated_jobs(
+        members or [controller],
+        lambda client: client.fetch(JobInfoResponse, msg_type, request).jobs,
+        all_copies=all_copies,
     )
 
 
-def followed(record: JobInfo, controller: Controller) -> JobInfo:
-    """In the place of the record that an origin keeps, that of the one sibling which has the job, under its name.
+def resolve_revoked_job(record: JobInfo, controller: ControllerClient) -> JobInfo:
+    """Replace an origin's revoked job record with the active sibling's, labelled with that cluster.
 
-    Whether the job is over is the origin's to say: a run that has ended may be followed by another.
+    The origin decides whether the job has finished, because a run that has ended may be followed by another.
     """
     if not record.job_state & JobStateFlag.REVOKED:
         return record
-    plain = replace(record, job_state=record.job_state & ~JobStateFlag.REVOKED)
-    if (there := member(record.fed_siblings_active_str, controller)) is None:
-        return plain
+    unrevoked = replace(record, job_state=record.job_state & ~JobStateFlag.REVOKED)
+    if (sibling := find_sibling(record.fed_siblings_active_str, controller)) is None:
+        return unrevoked
     try:
-        copies = job(record.job_id, there, ShowFlag.ALL, is_local=True)
-    except Refused:
+        copies = fetch_federated_job(record.job_id, sibling, ShowFlag.ALL, is_local=True)
+    except RpcError:
         copies = []
-    return replace(next((each for each in copies if is_over(each) == is_over(record)), plain), cluster=there.cluster)
+    return replace(
+        next((candidate for candidate in copies if is_finished(candidate) == is_finished(record)), unrevoked),
+        cluster=sibling.cluster,
+    )
 
 
-def runs(named: SelectedStep, controller: Controller) -> tuple[int, Controller]:
-    """The own id of a job, a task of an array or a part of a job, and the cluster that has it. Raises Refused."""
-    job_id, which = named.step_id.job_id, (named.array_task_id, named.het_job_offset)
-    is_whole = which == (NO_VAL, NO_VAL)
+def locate_job(selected: SelectedStep, controller: ControllerClient) -> tuple[int, ControllerClient]:
+    """Return the raw job ID and the cluster of a job, array task or hetjob component. Raises RpcError."""
+    job_id, task_and_offset = selected.step_id.job_id, (selected.array_task_id, selected.het_job_offset)
+    is_whole = task_and_offset == (NO_VAL, NO_VAL)
     if is_whole and not is_federated(job_id):
         return job_id, controller
-    for each in job(job_id, controller, ShowFlag.ALL):
+    for record in fetch_federated_job(job_id, controller, ShowFlag.ALL):
         if (
-            each.job_id == job_id
+            record.job_id == job_id
             if is_whole
-            else which in ((each.array_task_id, NO_VAL), (NO_VAL, each.het_job_offset))
+            else task_and_offset in ((record.array_task_id, NO_VAL), (NO_VAL, record.het_job_offset))
         ):
-            return each.job_id, member(each.fed_siblings_active_str, controller) or controller
-    raise Refused(Errno.ESLURM_INVALID_JOB_ID)
+            return record.job_id, find_sibling(record.fed_siblings_active_str, controller) or controller
+    raise RpcError(Errno.ESLURM_INVALID_JOB_ID)
 
 
-def member(name: str | None, controller: Controller) -> Controller | None:
-    """The sibling of this name; None where there is none that has an address."""
-    if not name or "," in name or lowered(name) == lowered(controller.cluster or ""):
+def find_sibling(name: str | None, controller: ControllerClient) -> ControllerClient | None:
+    """Return a client for the named sibling, or None if it is unknown or has no address."""
+    if not name or "," in name or ascii_lower(name) == ascii_lower(controller.cluster or ""):
         return None
-    return next((each for each in with_siblings(controller) if each.cluster == name), None)
+    return next((client for client in federation_members(controller) if client.cluster == name), None)
 
 
-def show(controller: Controller) -> int:
-    """`scontrol show federation`: nothing where there is none."""
+def show_federation(controller: ControllerClient) -> int:
+    """Run `scontrol show federation`, which prints nothing outside a federation."""
     try:
-        federation = federation_of(controller)
-    except Refused as error:
+        federation = fetch_federation(controller)
+    except RpcError as error:
         raise CommandError(f"slurm_load_federation error: {error}") from error
-    own = lowered(controller.cluster or "")
+    local_name = ascii_lower(controller.cluster or "")
     if federation.name:
         print(f"Federation: {federation.name}")
-    for each in sorted(federation.cluster_list or (), key=lambda each: (each.name != own, each.name)):
-        print(f"Self:       {_line(each)}" if each.name == own else f"Sibling:    {_line(each)} {_link(each)}")
+    for cluster in sorted(
+        federation.cluster_list or (), key=lambda cluster: (cluster.name != local_name, cluster.name)
+    ):
+        print(
+            f"Self:       {_format_member(cluster)}"
+            if cluster.name == local_name
+            else f"Sibling:    {_format_member(cluster)} {_format_connection_state(cluster)}"
+        )
     return 0
 
 
-def _line(member: DbCluster) -> str:
-    where = f"{member.name}:{member.control_host or ''}:{member.control_port}"
+def _format_member(member: DbCluster) -> str:
+    endpoint = f"{member.name}:{member.control_host or ''}:{member.control_port}"
     features = ",".join(sorted(filter(None, member.fed_feature_list or ())))
-    return f"{where} ID:{member.fed_id} FedState:{state_text(member.fed_state)} Features:{features}"
+    return f"{endpoint} ID:{member.fed_id} FedState:{format_federation_state(member.fed_state)} Features:{features}"
 
 
-def _link(member: DbCluster) -> str:
-    sends, hears, synced = ("Yes" if each else "No" for each in (member.fed_send_open, member.fed_recv_open,
+def _format_connection_state(member: DbCluster) -> str:
+    sends, receives, synced = ("Yes" if flag else "No" for flag in (member.fed_send_open, member.fed_recv_open,
                                                                  member.fed_sync_recvd))  # fmt: skip
-    return f"PersistConnSend/Recv:{sends}/{hears} Synced:{synced}"
+    return f"PersistConnSend/Recv:{sends}/{receives} Synced:{synced}"

@@ -1,6 +1,7 @@
-"""A batch job seen from afar: how it stands, what it has written, how it has ended.
+"""Monitoring of a batch job's state, output and exit status.
 
-For `flurm run`, `logs` and `wait`, and for Python. A job of a federation is followed to the sibling that runs it.
+Used by `flurm run`, `flurm logs`, `flurm wait` and the Python API. A federated job is followed to the sibling that runs
+it.
 """
 
 from __future__ import annotations
@@ -14,243 +15,281 @@ from typing import BinaryIO
 
 from flurm.bridge import states
 from flurm.client import federation, jobs
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.named_jobs import is_range, narrowed, target_of, tasks_of
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.named_jobs import array_task_ids, filter_by_target, is_task_range, parse_job_target
 from flurm.client.steps.ends import exit_status
 from flurm.client.struck_out import Roll
-from flurm.client.written import STREAMS, Output, is_configuring, path_of
+from flurm.client.written import STREAMS, OutputReader, is_configuring, stream_path
 from flurm.core.records.enums import Reason
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag, MessageType, ShowFlag
 from protocol.errno import Errno
 
 __all__ = [
-    "all_of",
-    "end_of",
-    "kill",
-    "known_of",
-    "one_with_a_script",
-    "pauses",
-    "records_of",
+    "fetch_all_jobs",
+    "fetch_job_records",
+    "fetch_with_history",
+    "format_job_summary",
+    "job_exit_status",
+    "kill_job",
+    "poll_delays",
     "show_output",
     "show_outputs",
-    "status_of",
-    "summary",
+    "single_batch_record",
+    "wait_for_jobs",
 ]
 
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 1.0
-WAITS_S = 1.0
-"""Why a job waits is said after so long."""
+INITIAL_POLL_DELAY_S, MAX_POLL_DELAY_S = 0.02, 1.0
+PENDING_NOTICE_DELAY_S = 1.0
+"""How long to wait before printing why a job is pending."""
 
 
-def records_of(name: str, controller: Controller) -> list[wire.JobInfo]:
-    """The job of this name: all its records, or those of `12_3`, `12_[3-5]`, `12+1`. Raises Refused."""
-    return _named(name, lambda job_id: _shown(job_id, controller))
+def fetch_job_records(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch the records that match a job ID such as `12`, `12_3`, `12_[3-5]` or `12+1`. Raises RpcError."""
+    return _lookup_records(name, lambda job_id: _fetch_from_controller(job_id, controller))
 
 
-def known_of(name: str, controller: Controller) -> list[wire.JobInfo]:
-    """As `records_of`, with what the history has of the records that the controller has forgotten."""
-    return _named(name, lambda job_id: _shown(job_id, controller), lambda job_id: _remembered(job_id, controller))
+def fetch_with_history(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch the records that match a job ID, using accounting for those that the controller has purged."""
+    return _lookup_records(
+        name,
+        lambda job_id: _fetch_from_controller(job_id, controller),
+        lambda job_id: _fetch_from_accounting(job_id, controller),
+    )
 
 
-def all_of(controller: Controller, uid: int | None = None) -> list[wire.JobInfo]:
-    """The records that the controller has of a user's jobs, or of everybody's. Raises Refused."""
+def fetch_all_jobs(controller: ControllerClient, uid: int | None = None) -> list[wire.JobInfo]:
+    """Fetch the controller's jobs for one user, or for all users if `uid` is None. Raises RpcError."""
     if uid is None:
-        everybodys = wire.JobInfoRequest(show_flags=int(ShowFlag.ALL))
-        return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, everybodys).jobs
-    his = wire.UserJobsRequest(uid, int(ShowFlag.ALL))
-    return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, his).jobs
+        request = wire.JobInfoRequest(show_flags=int(ShowFlag.ALL))
+        return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, request).jobs
+    user_request = wire.UserJobsRequest(uid, int(ShowFlag.ALL))
+    return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, user_request).jobs
 
 
-def pauses(longest_s: float = LONGEST_PAUSE_S) -> Iterator[float]:
-    """How long to wait between two looks at a job: ever longer."""
-    pause_s = FIRST_PAUSE_S
+def poll_delays(max_delay_s: float = MAX_POLL_DELAY_S) -> Iterator[float]:
+    """Yield growing delays, in seconds, to sleep between polls of a job."""
+    delay_s = INITIAL_POLL_DELAY_S
     while True:
-        yield (pause_s := min(pause_s * 1.2, longest_s))
+        yield (delay_s := min(delay_s * 1.2, max_delay_s))
 
 
-def end_of(names: list[str], controller: Controller, say: Callable[[str], None]) -> Iterator[wire.JobInfo]:
-    """The records of these jobs as they end: one that ends early may be forgotten before the others have."""
-    told: set[tuple[str, str]] = set()
-    for waited in _looks(names, controller, say):
-        for name, found in list(waited.items()):
-            for job in filter(jobs.is_pending, found):
-                if (reason := jobs.reason_word(job.state_reason)) in _STUCK and (name, reason) not in told:
-                    told.add((name, reason))
-                    say(f"job {jobs.job_id_text(job)} will not start without intervention: {jobs.reason(job)}")
-            if all(map(jobs.is_over, found)):
-                del waited[name]
-                for job in sorted(found, key=lambda job: job.array_task_id):
+def wait_for_jobs(names: list[str], controller: ControllerClient, log: Callable[[str], None]) -> Iterator[wire.JobInfo]:
+    """Wait for jobs and yield their records as they finish.
+
+    All jobs are polled together, because one that ends early may be purged before the others end.
+    """
+    reported: set[tuple[str, str]] = set()
+    for records_by_name in _poll_jobs(names, controller, log):
+        for name, records in list(records_by_name.items()):
+            for job in filter(jobs.is_pending, records):
+                if (reason := jobs.reason_name(job.state_reason)) in _STUCK_REASONS and (name, reason) not in reported:
+                    reported.add((name, reason))
+                    log(f"job {jobs.format_job_id(job)} will not start without intervention: {jobs.format_reason(job)}")
+            if all(map(jobs.is_finished, records)):
+                del records_by_name[name]
+                for job in sorted(records, key=lambda job: job.array_task_id):
                     if job.job_state & JobStateFlag.STAGE_OUT:
-                        its = jobs.job_id_text(job)
-                        say(
-                            f"job {its} has ended, but its burst buffer data has not been staged "
-                            f"out: {jobs.reason(job)}"
+                        label = jobs.format_job_id(job)
+                        log(
+                            f"job {label} has ended, but its burst buffer data has not been staged "
+                            f"out: {jobs.format_reason(job)}"
                         )
                     yield job
 
 
-def kill(name: str, controller: Controller, number: int = signal.SIGKILL, flags: int = 0) -> None:
-    """Cancel a job, or send it another signal. Raises Refused."""
-    asked = wire.KillStep(wire.StepId(0, NO_VAL, NO_VAL, NO_VAL), name, signal=int(number), flags=int(flags))
-    controller.ask(MessageType.REQUEST_KILL_JOB, asked)
+def kill_job(name: str, controller: ControllerClient, signum: int = signal.SIGKILL, flags: int = 0) -> None:
+    """Cancel a job, or send it another signal. Raises RpcError."""
+    request = wire.KillStep(wire.StepId(0, NO_VAL, NO_VAL, NO_VAL), name, signal=int(signum), flags=int(flags))
+    controller.request(MessageType.REQUEST_KILL_JOB, request)
 
 
-def status_of(job: wire.JobInfo) -> int:
-    """The exit status of its script as a shell would have it; 1 where the job has failed without one."""
-    return exit_status(job.exit_code) or int(jobs.base(job) != JobState.COMPLETE)
+def job_exit_status(job: wire.JobInfo) -> int:
+    """Return the script's shell-style exit status, or 1 if the job failed without one."""
+    return exit_status(job.exit_code) or int(jobs.base_state(job) != JobState.COMPLETE)
 
 
-def summary(job: wire.JobInfo) -> str:
-    """Id, state and exit status."""
-    return f"{jobs.job_id_text(job)} {states.job_state(job.job_state)} {status_of(job)}"
+def format_job_summary(job: wire.JobInfo) -> str:
+    """Format a job's ID, state and exit status on one line."""
+    return f"{jobs.format_job_id(job)} {states.format_job_state(job.job_state)} {job_exit_status(job)}"
 
 
 def show_output(
-    name: str, controller: Controller, say: Callable[[str], None], *, follows: bool, output: Output | None = None
+    name: str,
+    controller: ControllerClient,
+    log: Callable[[str], None],
+    *,
+    follow: bool,
+    output: OutputReader | None = None,
 ) -> wire.JobInfo:
-    """Write what a job has written, or all until it is over; the job as it was last. Raises Refused, CommandError."""
-    output, said, began_s = output or Output(controller), "", time.monotonic()
-    for waited in _looks([name], controller, say) if follows else [{name: known_of(name, controller)}]:
-        job = one_with_a_script(name, waited[name])
-        is_last = jobs.is_over(job) or not follows
-        is_early = _is_made_ready(job)
-        if (is_early or jobs.is_pending(job)) and (is_last or time.monotonic() > began_s + WAITS_S):
-            reason = "its nodes are being prepared" if is_early else jobs.reason(job)
-            has_reason = reason != "None"  # the scheduler has yet to look at it
-            if reason != said and (has_reason or not follows):
-                is_stuck = follows and jobs.reason_word(job.state_reason) in _STUCK
-                does = "will not start without intervention" if is_stuck else "is pending"
-                say(f"job {name} {does}" + f": {(said := reason)}" * has_reason)
-        if not follows and jobs.is_pending(job):
-            _tell_of_last_run(job, say)
+    """Print a job's output so far, or until it ends if `follow` is set, and return its latest record.
+
+    Raises RpcError or CommandError.
+    """
+    output, last_reason, start_s = output or OutputReader(controller), "", time.monotonic()
+    for records_by_name in (
+        _poll_jobs([name], controller, log) if follow else [{name: fetch_with_history(name, controller)}]
+    ):
+        job = single_batch_record(name, records_by_name[name])
+        is_last = jobs.is_finished(job) or not follow
+        is_preparing = _is_preparing_nodes(job)
+        if (is_preparing or jobs.is_pending(job)) and (is_last or time.monotonic() > start_s + PENDING_NOTICE_DELAY_S):
+            reason = "its nodes are being prepared" if is_preparing else jobs.format_reason(job)
+            has_reason = reason != "None"  # The scheduler may not have evaluated the job yet.
+            if reason != last_reason and (has_reason or not follow):
+                is_stuck = follow and jobs.reason_name(job.state_reason) in _STUCK_REASONS
+                status_text = "will not start without intervention" if is_stuck else "is pending"
+                log(f"job {name} {status_text}" + f": {(last_reason := reason)}" * has_reason)
+        if not follow and jobs.is_pending(job):
+            _log_previous_output_path(job, log)
         for stream in STREAMS:
-            to: BinaryIO = getattr(sys, stream).buffer
-            for piece in output.news(job, stream, must=is_last and not is_early):
-                to.write(piece)
-                to.flush()
+            sink: BinaryIO = getattr(sys, stream).buffer
+            for chunk in output.read_new(job, stream, must_exist=is_last and not is_preparing):
+                sink.write(chunk)
+                sink.flush()
         if is_last:
             break
     return job
 
 
-def show_outputs(name: str, controller: Controller, say: Callable[[str], None], *, follows: bool) -> None:
-    """As `show_output`; of a range of tasks, that of one after the other."""
-    if not is_range(target_of(name)):
-        _show_or_explain(name, controller, say, follows)
+def show_outputs(name: str, controller: ControllerClient, log: Callable[[str], None], *, follow: bool) -> None:
+    """Print the output of a job, or of each task in an array range in turn."""
+    if not is_task_range(parse_job_target(name)):
+        _show_or_explain(name, controller, log, follow)
         return
-    found = next(_looks([name], controller, say))[name] if follows else known_of(name, controller)
-    waiting = [] if follows else [job for job in found if jobs.is_pending(job)]
+    records = next(_poll_jobs([name], controller, log))[name] if follow else fetch_with_history(name, controller)
+    pending = [] if follow else [job for job in records if jobs.is_pending(job)]
     missing = []
-    for task in sorted(task for job in found if follows or not jobs.is_pending(job) for task in tasks_of(job)):
-        its = f"{found[0].array_job_id}_{task}"
-        say(f"job {its}:")
+    for task in sorted(task for job in records if follow or not jobs.is_pending(job) for task in array_task_ids(job)):
+        label = f"{records[0].array_job_id}_{task}"
+        log(f"job {label}:")
         try:
-            _show_or_explain(its, controller, say, follows)
+            _show_or_explain(label, controller, log, follow)
         except CommandError as error:
-            say(str(error))
+            log(str(error))
             missing.append(task)
-    for job in waiting:
-        say(f"job {jobs.job_id_text(job)} is pending" + f": {jobs.reason(job)}" * (jobs.reason(job) != "None"))
+    for job in pending:
+        log(
+            f"job {jobs.format_job_id(job)} is pending"
+            + f": {jobs.format_reason(job)}" * (jobs.format_reason(job) != "None")
+        )
     if missing:
-        raise CommandError(f"cannot read the output of array tasks {found[0].array_job_id}_[{jobs.ranges(missing)}]")
+        raise CommandError(
+            f"cannot read the output of array tasks {records[0].array_job_id}_[{jobs.format_id_ranges(missing)}]"
+        )
 
 
-def one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
-    """The record that has the output of this name. Raises CommandError."""
-    if (whole := found[0].het_job_id) and not (found := [job for job in found if job.job_id == whole]):
-        raise CommandError(f"job {name} is a component of heterogeneous job {whole}; specify {whole} to see the output")
-    if target_of(name).tasks is None and (len(found) > 1 or found[0].array_task_str):
-        first = min((task for job in found for task in tasks_of(job)), default=1)
-        raise CommandError(f"job {name} is an array: specify one of its tasks, such as {found[0].array_job_id}_{first}")
-    if not found[0].batch_flag:
+def single_batch_record(name: str, records: list[wire.JobInfo]) -> wire.JobInfo:
+    """Return the record whose batch script writes the named job's output.
+
+    Raises CommandError for a whole array, a non-leading hetjob component or a non-batch job.
+    """
+    if (leader_id := records[0].het_job_id) and not (records := [job for job in records if job.job_id == leader_id]):
+        raise CommandError(
+            f"job {name} is a component of heterogeneous job {leader_id}; specify {leader_id} to see the output"
+        )
+    if parse_job_target(name).tasks is None and (len(records) > 1 or records[0].array_task_str):
+        first = min((task for job in records for task in array_task_ids(job)), default=1)
+        raise CommandError(
+            f"job {name} is an array: specify one of its tasks, such as {records[0].array_job_id}_{first}"
+        )
+    if not records[0].batch_flag:
         raise CommandError(f"job {name} is not a batch job, so its output goes to srun; try `flurm sattach {name}.0`")
-    return found[0]
+    return records[0]
 
 
-def _show_or_explain(name: str, controller: Controller, say: Callable[[str], None], follows: bool) -> None:
-    job = show_output(name, controller, say, follows=follows)
-    if jobs.base(job) in _ENDS_IN_THE_QUEUE and not job.batch_host:
-        say(f"job {name} {_ENDS_IN_THE_QUEUE[jobs.base(job)]} while pending")
-        _tell_of_last_run(job, say)
+def _show_or_explain(name: str, controller: ControllerClient, log: Callable[[str], None], follow: bool) -> None:
+    """Print a job's output, or explain that it ended while pending."""
+    job = show_output(name, controller, log, follow=follow)
+    if jobs.base_state(job) in _ENDED_WHILE_PENDING and not job.batch_host:
+        log(f"job {name} {_ENDED_WHILE_PENDING[jobs.base_state(job)]} while pending")
+        _log_previous_output_path(job, log)
 
 
-def _tell_of_last_run(job: wire.JobInfo, say: Callable[[str], None]) -> None:
-    if job.restart_cnt and os.access(path := path_of(job, "stdout"), os.F_OK):
-        say(f"the job was requeued; the output of its previous run is in {path}")
+def _log_previous_output_path(job: wire.JobInfo, log: Callable[[str], None]) -> None:
+    if job.restart_cnt and os.access(path := stream_path(job, "stdout"), os.F_OK):
+        log(f"the job was requeued; the output of its previous run is in {path}")
 
 
-def _is_made_ready(job: wire.JobInfo) -> bool:
-    """While the Prolog runs on some of its nodes, the script may have begun on the first."""
-    return is_configuring(job) or (jobs.base(job) == JobState.RUNNING and job.state_reason == JobReason.PROLOG)
+def _is_preparing_nodes(job: wire.JobInfo) -> bool:
+    """Return whether the job is configuring or running its Prolog.
+
+    The script may already have started on the first node while the Prolog runs on others.
+    """
+    return is_configuring(job) or (jobs.base_state(job) == JobState.RUNNING and job.state_reason == JobReason.PROLOG)
 
 
-def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:
-    """The records of this name. A later source is asked where they are missing, or may be: tasks of an array that is
-    over have ended one by one."""
-    target = target_of(name)
-    found: dict[int, wire.JobInfo] = {}
+def _lookup_records(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:
+    """Collect the records that match a job ID, trying later sources only if some may be missing.
+
+    A finished array always needs the later sources, since its tasks end and are purged one by one.
+    """
+    target = parse_job_target(name)
+    records: dict[int, wire.JobInfo] = {}
     for source in sources:
-        for job in narrowed(source(target.job_id), target):
-            found.setdefault(job.job_id, job)
-        are_several = target.tasks is None or is_range(target)
-        is_array = are_several and any(job.array_job_id == target.job_id for job in found.values())
-        if found and not (is_array and all(map(jobs.is_over, found.values()))):
+        for job in filter_by_target(source(target.job_id), target):
+            records.setdefault(job.job_id, job)
+        may_match_many = target.tasks is None or is_task_range(target)
+        is_array = may_match_many and any(job.array_job_id == target.job_id for job in records.values())
+        if records and not (is_array and all(map(jobs.is_finished, records.values()))):
             break
-    if not found:
-        raise Refused(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name}: the job does not exist or has been purged")
-    return list(found.values())
+    if not records:
+        raise RpcError(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name}: the job does not exist or has been purged")
+    return list(records.values())
 
 
-def _shown(job_id: int, controller: Controller) -> list[wire.JobInfo]:
-    asked = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.ALL | ShowFlag.STRUCK_OUT))
+def _fetch_from_controller(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
+    request = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.ALL | ShowFlag.STRUCK_OUT))
     try:
-        found = controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, asked).jobs
-    except Refused as error:
+        records = controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, request).jobs
+    except RpcError as error:
         if error.number == Errno.ESLURM_INVALID_JOB_ID:
             return []
         raise
-    return [federation.followed(job, controller) for job in found]
+    return [federation.resolve_revoked_job(job, controller) for job in records]
 
 
-def _remembered(job_id: int, controller: Controller) -> list[wire.JobInfo]:
-    from flurm.client.remembered import remembered
+def _fetch_from_accounting(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
+    from flurm.client.remembered import fetch_finished_history
 
-    return remembered(job_id, controller)
+    return fetch_finished_history(job_id, controller)
 
 
-def _looks(
-    names: list[str], controller: Controller, say: Callable[[str], None]
+def _poll_jobs(
+    names: list[str], controller: ControllerClient, log: Callable[[str], None]
 ) -> Iterator[dict[str, list[wire.JobInfo]]]:
-    """The records by name, ever more rarely, until the caller has taken all out.
+    """Yield job records by name at growing intervals until the caller has deleted every entry.
 
-    Controllers may be away meanwhile. Where they are from the first, that is said: the cluster may not run at all.
+    Polling continues through controller outages. A failure of the first poll is logged, since the cluster may not be
+    running at all.
     """
-    rolls = {name: Roll() for name in names}
-    waited: dict[str, list[wire.JobInfo]] = {name: [] for name in names}
+    trackers = {name: Roll() for name in names}
+    records_by_name: dict[str, list[wire.JobInfo]] = {name: [] for name in names}
     is_first = True
-    for pause_s in pauses():
+    for delay_s in poll_delays():
         try:
-            waited = {name: rolls[name].called(name, controller, known_of) for name in waited}
-        except Refused as error:
-            if not error.passes:
+            records_by_name = {
+                name: trackers[name].poll(name, controller, fetch_with_history) for name in records_by_name
+            }
+        except RpcError as error:
+            if not error.is_transient:
                 raise
             if is_first:
-                say(f"{error}; retrying until a controller responds")
+                log(f"{error}; retrying until a controller responds")
         else:
-            yield waited
-        if not waited:
+            yield records_by_name
+        if not records_by_name:
             return
         is_first = False
-        time.sleep(pause_s)
+        time.sleep(delay_s)
 
 
-_STUCK = (
+_STUCK_REASONS = (
     Reason.DEPENDENCY_NEVER_SATISFIED, Reason.HELD_USER, Reason.HELD_ADMIN, Reason.BAD_CONSTRAINTS,
     Reason.PARTITION_TIME_LIMIT, Reason.PARTITION_NODE_LIMIT, Reason.PARTITION_CONFIG, Reason.TOO_MUCH_MEMORY,
     Reason.RESERVATION_DELETED, Reason.BURST_BUFFER_OPERATION, Reason.ACCOUNT_NOT_ALLOWED, Reason.QOS_NOT_ALLOWED,
     Reason.INVALID_ACCOUNT, Reason.INVALID_QOS, "AssocMaxWallDurationPerJobLimit", "QOSMaxWallDurationPerJobLimit",
 )  # fmt: skip
-"""Reasons that last until somebody does something."""
-_ENDS_IN_THE_QUEUE: dict[int, str] = {JobState.CANCELLED: "was cancelled", JobState.DEADLINE: "missed its deadline"}
+"""Pending reasons that persist until a user or administrator intervenes."""
+_ENDED_WHILE_PENDING: dict[int, str] = {JobState.CANCELLED: "was cancelled", JobState.DEADLINE: "missed its deadline"}

@@ -1,21 +1,21 @@
-"""What FLURM says beyond the words of Slurm's programs: to people at a terminal, never to a program that reads them."""
+"""Hints appended to Slurm's error messages, only at a terminal so that scripts never see them."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
 
-__all__ = ["for_people", "meant"]
+__all__ = ["did_you_mean", "terminal_hint"]
 
 
-def for_people(line: str) -> str:
-    """A further line for a message; nothing where that goes to no terminal."""
+def terminal_hint(line: str) -> str:
+    """Return `line` preceded by a newline if stderr is a terminal, or an empty string otherwise."""
     return f"\n{line}" if sys.stderr.isatty() else ""
 
 
-def meant(typed: str, known: Iterable[str]) -> str:
-    """A further line with the word that was probably meant, where there is one."""
-    from flurm.config.errors import nearest
+def did_you_mean(typed: str, known: Iterable[str]) -> str:
+    """Return a terminal hint that suggests the closest known word, or an empty string."""
+    from flurm.config.errors import closest_match
 
-    found = nearest(typed, known)
-    return for_people(f"Did you mean '{found}'?") if found else ""
+    suggestion = closest_match(typed, known)
+    return terminal_hint(f"Did you mean '{suggestion}'?") if suggestion else ""

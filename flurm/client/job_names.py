@@ -1,19 +1,22 @@
-"""From a job as squeue shows it to its own id, for requests that take no more than a number."""
+"""Resolution of displayed job IDs to raw IDs, for RPCs that accept only a number."""
 
 from __future__ import annotations
 
 from flurm.client import federation
-from flurm.client.connection import Controller
-from flurm.client.steps.names import selected
+from flurm.client.connection import ControllerClient
+from flurm.client.steps.names import parse_selected_step
 from protocol.constants import NO_VAL
 
-__all__ = ["own_id"]
+__all__ = ["resolve_raw_job_id"]
 
 
-def own_id(name: str, controller: Controller) -> int:
-    """Of `12`, of the part `12+1`, of the task `12_3` once it has one. Raises ValueError, Refused."""
+def resolve_raw_job_id(name: str, controller: ControllerClient) -> int:
+    """Return the numeric ID of job `12`, hetjob component `12+1` or array task `12_3`.
+
+    An array task must already have its own record. Raises ValueError or RpcError.
+    """
     if name.isdecimal():
         return int(name)
-    if (named := selected(name)).step_id.step_id != NO_VAL:
+    if (parsed := parse_selected_step(name)).step_id.step_id != NO_VAL:
         raise ValueError(f"{name} is a step id, not a job id")
-    return federation.runs(named, controller)[0]
+    return federation.locate_job(parsed, controller)[0]

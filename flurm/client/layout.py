@@ -1,9 +1,7 @@
-"""The format languages of squeue and sinfo.
+"""The output format strings of squeue and sinfo, which are parsed into lists of columns.
 
-`-o "%.18i %9P|..."`: a percent sign, a dot for right alignment, a width, a letter, and text up to the next one.
-`-O "JobID:8|,Name:.10"`: words, with dot, width and text behind a colon, 20 wide where there is no colon. Both become a
-list of columns. Of `-o` a column that was not understood stays as the text that it was written as, of `-O` it is left
-out, after a complaint on stderr.
+In `-o "%.18i %9P|..."`, each column has a percent sign, a dot for right alignment, a width, a letter and a suffix. In
+`-O "JobID:8|,Name:.10"`, each has a name, then a colon with the dot, width and suffix. Without a colon the width is 20.
 """
 
 from __future__ import annotations
@@ -15,130 +13,136 @@ from typing import Any, Literal, NamedTuple
 
 __all__ = [
     "Column",
-    "Cut",
-    "Field",
-    "complain_to_stderr",
-    "every_field",
-    "long_format",
+    "FormatField",
+    "Truncation",
+    "all_columns",
+    "parse_long_format",
+    "parse_short_format",
+    "print_to_stderr",
     "render",
-    "short_format",
-    "version_for",
+    "required_version",
 ]
 
 
-Cut = Literal["all", "heading", "text", "reason", "nothing"]
+Truncation = Literal["all", "heading", "text", "reason", "nothing"]
 
 
-class Field(NamedTuple):
-    """One thing that can be shown: its heading and how its text comes from an item and its surroundings.
+class FormatField(NamedTuple):
+    """An output field: its header and the function that formats it from an item and a context.
 
-    `cut` says what is cut off where it is too long for a column that stands to the right: with `reason`, only a text
-    in parentheses. The `mark` at the end of a text stays. `since` is the first version of the wire that tells it, for
-    one that 22.05's does not.
+    `truncation` selects what is truncated in a right-aligned column; "reason" means only text in parentheses.
+    `trailing_mark` survives truncation. `min_version` is the first protocol version with the field, if 22.05 lacks it.
     """
 
     header: str
     text: Callable[[Any, Any], str | None]
-    cut: Cut = "all"
-    mark: str = ""
-    since: int = 0
+    truncation: Truncation = "all"
+    trailing_mark: str = ""
+    min_version: int = 0
 
 
 class Column(NamedTuple):
-    """A field with its place; without a field the suffix is all there is."""
+    """A field with its width, alignment and suffix, or only a literal suffix if `field` is None."""
 
-    field: Field | None
+    field: FormatField | None
     width: int = 0
     right: bool = False
     suffix: str = ""
 
     def heading(self) -> str:
-        """The field's heading in its place."""
-        return self._fit(self.field.header, self.field.cut in ("all", "heading")) if self.field else self.suffix
+        """Return the header, padded or truncated to the column width."""
+        return self._fit(self.field.header, self.field.truncation in ("all", "heading")) if self.field else self.suffix
 
     def text(self, item: Any, view: Any) -> str:
-        """What the item has there, in its place."""
+        """Return the item's value, padded or truncated to the column width."""
         if not self.field:
             return self.suffix
-        text, cut = self.field.text(item, view), self.field.cut
-        return self._fit(text, cut in ("all", "text") or (cut == "reason" and (text or "").startswith("(")))
+        text, truncation = self.field.text(item, view), self.field.truncation
+        return self._fit(
+            text, truncation in ("all", "text") or (truncation == "reason" and (text or "").startswith("("))
+        )
 
-    def _fit(self, text: str | None, is_cut: bool) -> str:
-        if text is None:  # as the C library prints what is not there
+    def _fit(self, text: str | None, truncate: bool) -> str:
+        if text is None:  # Match how glibc prints a NULL string.
             text = "" if 0 < self.width < len(_NULL) and not self.right else _NULL
         if not self.width:
             return text + self.suffix
-        if len(text) > self.width and (is_cut or not self.right):
-            mark = self.field.mark if self.field and text.endswith(self.field.mark) else ""
+        if len(text) > self.width and (truncate or not self.right):
+            mark = self.field.trailing_mark if self.field and text.endswith(self.field.trailing_mark) else ""
             text = text[: self.width - len(mark)] + mark
         return (text.rjust(self.width) if self.right else text.ljust(self.width)) + self.suffix
 
 
 _NULL = "(null)"
-_SHORT = re.compile(r"(\.?)(\d*)(.?)(.*)", re.S)
-_LONG = re.compile(r"(\.?)(\d*)(.*)", re.S)
+_SHORT_SPEC = re.compile(r"(\.?)(\d*)(.?)(.*)", re.S)
+_LONG_SPEC = re.compile(r"(\.?)(\d*)(.*)", re.S)
 _DEFAULT_WIDTH = 20
-_WIDEST = 4096
-"""Columns are no wider, whatever is asked for."""
+_MAX_WIDTH = 4096
+"""Larger requested widths are clamped to this."""
 
 
-def complain_to_stderr(text: str) -> None:
-    """How complaints about a format are made unless a test wants them."""
+def print_to_stderr(text: str) -> None:
+    """Print a format error. This is the default error handler, which tests replace."""
     print(text, file=sys.stderr)
 
 
-def short_format(
-    text: str, fields: Mapping[str, Field], complaint: str, complain: Callable[[str], None] = complain_to_stderr
+def parse_short_format(
+    text: str, fields: Mapping[str, FormatField], error_prefix: str, on_error: Callable[[str], None] = print_to_stderr
 ) -> list[Column]:
-    """The columns of a `-o` format; `complaint` is what stands before a letter that is none."""
-    before, _, rest = text.partition("%")
-    columns = [Column(None, suffix=before)] if before else []
+    """Parse a `-o` format into columns. An unknown letter is reported and kept as literal text."""
+    prefix, _, rest = text.partition("%")
+    columns = [Column(None, suffix=prefix)] if prefix else []
     if rest.startswith("all"):
-        return columns + every_field(fields, rest[3:].removeprefix("%")[:1] or "|")
-    for written in filter(None, rest.split("%")):
-        dot, width, letter, suffix = _SHORT.fullmatch(written).groups()  # type: ignore[union-attr]
+        return columns + all_columns(fields, rest[3:].removeprefix("%")[:1] or "|")
+    for spec in filter(None, rest.split("%")):
+        dot, width, letter, suffix = _SHORT_SPEC.fullmatch(spec).groups()  # type: ignore[union-attr]
         if letter in fields:
-            columns.append(Column(fields[letter], _width(width), bool(dot), suffix))
+            columns.append(Column(fields[letter], _parse_width(width), bool(dot), suffix))
         else:
-            complain(f"{complaint}: {letter}")
-            columns.append(Column(None, suffix=f"%{written}"))
+            on_error(f"{error_prefix}: {letter}")
+            columns.append(Column(None, suffix=f"%{spec}"))
     return columns
 
 
-def every_field(fields: Mapping[str, Field], separator: str) -> list[Column]:
-    """All fields that have a letter in 22.05, small letters first."""
-    letters = sorted((each for each in fields if not fields[each].since), key=lambda letter: (letter.isupper(), letter))
-    ends = [separator] * (len(letters) - 1) + [""]
-    return [Column(fields[each], suffix=end) for each, end in zip(letters, ends, strict=True)]
+def all_columns(fields: Mapping[str, FormatField], separator: str) -> list[Column]:
+    """Return the columns for `%all`: every field that has a letter in 22.05, lowercase first."""
+    letters = sorted(
+        (key for key in fields if not fields[key].min_version), key=lambda letter: (letter.isupper(), letter)
+    )
+    suffixes = [separator] * (len(letters) - 1) + [""]
+    return [Column(fields[key], suffix=suffix) for key, suffix in zip(letters, suffixes, strict=True)]
 
 
-def long_format(
-    text: str, fields: Mapping[str, Field], complaint: str, complain: Callable[[str], None] = complain_to_stderr
+def parse_long_format(
+    text: str, fields: Mapping[str, FormatField], error_prefix: str, on_error: Callable[[str], None] = print_to_stderr
 ) -> list[Column]:
-    """The columns of a `-O` format; fields are found by lower-case name."""
+    """Parse a `-O` format into columns. An unknown name is reported and omitted.
+
+    The keys of `fields` must be lowercase.
+    """
     columns: list[Column] = []
-    for word in filter(None, text.split(",")):
-        name, colon, place = word.partition(":")
-        dot, width, suffix = _LONG.fullmatch(place).groups()  # type: ignore[union-attr]
+    for token in filter(None, text.split(",")):
+        name, colon, spec = token.partition(":")
+        dot, width, suffix = _LONG_SPEC.fullmatch(spec).groups()  # type: ignore[union-attr]
         if (field := fields.get(name.strip().lower())) is None:
-            complain(f"{complaint}: {name}")
+            on_error(f"{error_prefix}: {name}")
             continue
-        columns.append(Column(field, _width(width) if colon else _DEFAULT_WIDTH, bool(dot), suffix))
+        columns.append(Column(field, _parse_width(width) if colon else _DEFAULT_WIDTH, bool(dot), suffix))
     return columns
 
 
-def version_for(columns: Iterable[Column]) -> int:
-    """The first version of the wire that tells all that they show; 0 for any."""
-    return max((each.field.since for each in columns if each.field), default=0)
+def required_version(columns: Iterable[Column]) -> int:
+    """Return the oldest protocol version that supplies all the columns, or 0 if any does."""
+    return max((column.field.min_version for column in columns if column.field), default=0)
 
 
-def _width(digits: str) -> int:
-    return min(int(digits[:9] or 0), _WIDEST)
+def _parse_width(digits: str) -> int:
+    return min(int(digits[:9] or 0), _MAX_WIDTH)
 
 
 def render(columns: Sequence[Column], items: Iterable[Any], view: Any, *, header: bool = True) -> Iterable[str]:
-    """The lines: headings first, then one per item."""
+    """Yield the header line, if requested, and then one line per item."""
     if header:
-        yield "".join(each.heading() for each in columns)
+        yield "".join(column.heading() for column in columns)
     for item in items:
-        yield "".join(each.text(item, view) for each in columns)
+        yield "".join(column.text(item, view) for column in columns)

@@ -1,4 +1,4 @@
-"""The token of a login to the page, for `flurm login` and for the page itself."""
+"""Login tokens for the web UI, used by `flurm login` and by the web UI itself."""
 
 from __future__ import annotations
 
@@ -6,33 +6,42 @@ from collections.abc import Callable
 from typing import cast
 
 from flurm.config import Config
-from protocol.auth.tokens import read_token
+from protocol.auth.tokens import read_unverified_payload
 from protocol.messages import TokenRequest, TokenResponse
 
-__all__ = ["NEEDED", "SHORTENED", "NoToken", "granted_lifespan_s", "lifespan_s", "login_token"]
+__all__ = [
+    "JWT_REQUIRED_MESSAGE",
+    "LIFESPAN_CAPPED_MESSAGE",
+    "NoTokenError",
+    "granted_lifespan_s",
+    "login_lifespan_s",
+    "request_login_token",
+]
 
-USUAL_S = 12 * 3600
-NEEDED = "this cluster's slurm.conf needs AuthAltTypes=auth/jwt (and jwt_key in AuthAltParameters if jwks is set)"
-SHORTENED = "the new token expires with the token in SLURM_JWT; unset that variable to get a longer one"
+DEFAULT_LIFESPAN_S = 12 * 3600
+JWT_REQUIRED_MESSAGE = (
+    "this cluster's slurm.conf needs AuthAltTypes=auth/jwt (and jwt_key in AuthAltParameters if jwks is set)"
+)
+LIFESPAN_CAPPED_MESSAGE = "the new token expires with the token in SLURM_JWT; unset that variable to get a longer one"
 
 
-class NoToken(Exception):
-    """The text says why."""
+class NoTokenError(Exception):
+    """The controller did not issue a token. The message gives the reason."""
 
 
-def lifespan_s(config: Config) -> int:
-    """A working day, where the site allows so long."""
-    return min(USUAL_S, config.max_token_lifespan or USUAL_S)
+def login_lifespan_s(config: Config) -> int:
+    """Return the default login token lifespan: 12 hours, capped by the site's maximum."""
+    return min(DEFAULT_LIFESPAN_S, config.max_token_lifespan or DEFAULT_LIFESPAN_S)
 
 
-def login_token(ask: Callable[[TokenRequest], TokenResponse], config: Config, seconds: int = 0) -> str:
-    """One for who asks. Raises NoToken, and what `ask` raises."""
-    if not (token := ask(TokenRequest(lifespan=seconds or lifespan_s(config))).token):
-        raise NoToken(f"cannot create a token: {NEEDED}")
+def request_login_token(send_request: Callable[[TokenRequest], TokenResponse], config: Config, seconds: int = 0) -> str:
+    """Request a token for the caller. Raises NoTokenError, and propagates errors from `send_request`."""
+    if not (token := send_request(TokenRequest(lifespan=seconds or login_lifespan_s(config))).token):
+        raise NoTokenError(f"cannot create a token: {JWT_REQUIRED_MESSAGE}")
     return token
 
 
 def granted_lifespan_s(token: str) -> int:
     """Return the lifespan of a token that a controller has just issued."""
-    claims = cast("dict[str, int]", read_token(token))
+    claims = cast("dict[str, int]", read_unverified_payload(token))
     return claims["exp"] - claims["iat"]

@@ -1,7 +1,7 @@
-"""The door to the commands: `run("squeue", argv)` does what Slurm's squeue would do with that command line.
+"""The entry point of the client commands: `run("squeue", argv)` behaves like Slurm's squeue.
 
-A command prints to stdout and stderr and returns its exit status. Whatever goes wrong in an expected way ends here
-with the words that Slurm's program has for it.
+A command prints to stdout and stderr and returns its exit status. Expected errors are caught here and printed in
+Slurm's wording.
 """
 
 from __future__ import annotations
@@ -13,26 +13,26 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from flurm.client import choices, plugins
-from flurm.client.errors import CommandError, NotSetUp
-from flurm.client.help import ABOUT, help_text, inquiry, options_of, parse_as
-from flurm.client.hints import for_people
-from flurm.client.lacked import LACKED_VARIABLES
-from flurm.client.options import UsageError, says_no
+from flurm.client.errors import CommandError, NotConfiguredError
+from flurm.client.help import COMMAND_INFO, command_options, detect_help_request, help_text, parse_command_line
+from flurm.client.hints import terminal_hint
+from flurm.client.lacked import UNSUPPORTED_ENV_VARS
+from flurm.client.options import UsageError, is_false_value
 from flurm.client.version import VERSION_TEXT
-from flurm.collector import spare_the_collector
-from flurm.streams import BROKEN_PIPE, INTERRUPTED, to_the_end, told_of_output
-from flurm.utf8 import speak_utf8
+from flurm.collector import tune_gc
+from flurm.streams import BROKEN_PIPE, INTERRUPTED, format_output_error, run_and_flush
+from flurm.utf8 import ensure_utf8_mode
 from protocol.hostlist import HostlistError
 
 if TYPE_CHECKING:
-    from flurm.client.connection import Controller
+    from flurm.client.connection import ControllerClient
     from flurm.config import Config
 
 __all__ = ["COMMANDS", "run"]
 
-COMMANDS = tuple(ABOUT)
-_NOBODY = "No controller is responding at {}. {}Run `flurm doctor` to diagnose the problem."
-_TELLING_TIMES = ("scontrol", "sinfo", "squeue")
+COMMANDS = tuple(COMMAND_INFO)
+_NO_CONTROLLER_HINT = "No controller is responding at {}. {}Run `flurm doctor` to diagnose the problem."
+_TIME_FORMAT_COMMANDS = ("scontrol", "sinfo", "squeue")
 _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 
 
@@ -40,34 +40,47 @@ def run(name: str, argv: list[str]) -> int:
     """Run a command with its arguments (without its name) and return its exit status."""
     if name not in COMMANDS:
         raise ValueError(f"unknown command {name!r}; valid commands are {', '.join(COMMANDS)}")
-    controller = _Once()
+    controller = _LazyController()
     status = _run(name, argv, controller)
-    if status and (hint := for_people(_NOBODY)) and controller.found is not None and controller.found.is_silent:
-        from flurm.config.nearby import is_others
+    if (
+        status
+        and (hint := terminal_hint(_NO_CONTROLLER_HINT))
+        and controller.client is not None
+        and controller.client.is_unreachable
+    ):
+        from flurm.config.nearby import uses_other_cluster
 
-        where = ", ".join(f"{host}:{port}" for host, port in controller.found.addresses)
-        print(hint.lstrip().format(where, "" if is_others() else "Start one with `flurm start`. "), file=sys.stderr)
+        addresses = ", ".join(f"{host}:{port}" for host, port in controller.client.addresses)
+        print(
+            hint.lstrip().format(addresses, "" if uses_other_cluster() else "Start one with `flurm start`. "),
+            file=sys.stderr,
+        )
     return status
 
 
-def _run(name: str, argv: list[str], controller: _Once) -> int:
+def _run(name: str, argv: list[str], controller: _LazyController) -> int:
+    """Handle help options or run the command, and convert expected errors to exit statuses."""
     try:
-        argv = _without_config(name, list(argv))
+        argv = _extract_config_option(name, list(argv))
         if argv[:1] in (["--version"], ["-V"]):
             print(VERSION_TEXT, flush=True)
             return 0
         with plugins.loaded(name, controller.config() if name in plugins.COMMANDS else None):
-            if wish := inquiry(name, argv, plugins.present().options):
-                told = [VERSION_TEXT] if wish == "version" else [help_text(name), *plugins.present().help_lines()]
-                print(*told, sep="\n", flush=True)
+            if help_request := detect_help_request(name, argv, plugins.active_hooks().options):
+                lines = (
+                    [VERSION_TEXT]
+                    if help_request == "version"
+                    else [help_text(name), *plugins.active_hooks().help_lines()]
+                )
+                print(*lines, sep="\n", flush=True)
                 return 0
-            own = options_of(name) + plugins.present().options
-            if (answered := choices.answered(name, own, argv, controller)) is not None:
+            options = command_options(name) + plugins.active_hooks().options
+            if (help_status := choices.handle_option_help(name, options, argv, controller)) is not None:
                 sys.stdout.flush()
-                return answered
-            if name in _TELLING_TIMES and (wanted := os.environ.get("SLURM_TIME_FORMAT")):
-                _check_time_format(name, wanted)
-            _warn_of_variables(name)
+                return help_status
+            if name in _TIME_FORMAT_COMMANDS and (time_format := os.environ.get("SLURM_TIME_FORMAT")):
+                _check_time_format(name, time_format)
+            _warn_unsupported_env_vars(name)
             status: int = import_module(f"flurm.client.{name}.command").run(argv, controller)
             sys.stdout.flush()
             return status
@@ -82,84 +95,84 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
     except HostlistError as error:
         print(f"{name}: error: Invalid node name: {error}", file=sys.stderr)
         return 1
-    except NotSetUp as error:
+    except NotConfiguredError as error:
         print(f"{name}: fatal: {error}", file=sys.stderr)
         return 1
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
         return BROKEN_PIPE
     except OSError as error:
-        print(f"{name}: fatal: {told_of_output(error)}", file=sys.stderr)
+        print(f"{name}: fatal: {format_output_error(error)}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return INTERRUPTED
 
 
-def _without_config(name: str, argv: list[str]) -> list[str]:
-    """Take `--config FILE` as FLURM_CONF, where it is an option of the command and not a word of what that runs."""
-    for at, word in enumerate(argv):
-        if word.partition("=")[0] != "--config" or "--" in argv[:at]:
+def _extract_config_option(name: str, argv: list[str]) -> list[str]:
+    """Remove `--config FILE` from `argv` and set FLURM_CONF, unless it belongs to the user's program."""
+    for index, arg in enumerate(argv):
+        if arg.partition("=")[0] != "--config" or "--" in argv[:index]:
             continue
         try:
-            operands = parse_as(name, options_of(name), argv[:at])[1]
-        except UsageError:  # it is the value of the option before it, or that will be told again
+            operands = parse_command_line(name, command_options(name), argv[:index])[1]
+        except UsageError:  # Either this is the previous option's value, or the command will report the error.
             continue
-        if operands and ABOUT[name].runs_them:
+        if operands and COMMAND_INFO[name].runs_operands:
             break
-        rest = argv[at + 1 :]
-        path = word.partition("=")[2] if "=" in word else rest.pop(0) if rest else ""
+        rest = argv[index + 1 :]
+        path = arg.partition("=")[2] if "=" in arg else rest.pop(0) if rest else ""
         if not path:
             raise UsageError(f"{name}: option '--config' requires an argument")
         os.environ["FLURM_CONF"] = os.path.abspath(path)  # noqa: PTH100
-        return _without_config(name, [*argv[:at], *rest])
+        return _extract_config_option(name, [*argv[:index], *rest])
     return argv
 
 
-def _warn_of_variables(name: str) -> None:
-    for variable in LACKED_VARIABLES.get(name, ()):
-        if not says_no(os.environ.get(variable) or "no"):
+def _warn_unsupported_env_vars(name: str) -> None:
+    for variable in UNSUPPORTED_ENV_VARS.get(name, ()):
+        if not is_false_value(os.environ.get(variable) or "no"):
             print(
                 f"{name}: Warning: {variable} is ignored: FLURM's {name} does not support this option", file=sys.stderr
             )
 
 
-def _check_time_format(name: str, wanted: str) -> None:
+def _check_time_format(name: str, time_format: str) -> None:
     from flurm.client.texts import is_time_format
 
-    if not is_time_format(wanted):
-        print(f"{name}: error: invalid SLURM_TIME_FORMAT = '{wanted}'", file=sys.stderr)
+    if not is_time_format(time_format):
+        print(f"{name}: error: invalid SLURM_TIME_FORMAT = '{time_format}'", file=sys.stderr)
 
 
-class _Once:
-    """The configured controller, looked up when it is first needed: bad options are told without one."""
+class _LazyController:
+    """A callable that creates the controller client on first use, so usage errors need no cluster."""
 
     def __init__(self) -> None:
-        self.found: Controller | None = None
+        self.client: ControllerClient | None = None
         self._config: Config | None = None
 
     def config(self) -> Config | None:
-        """None where it is faulty, which is told when the controller is needed."""
+        """Load the configuration, or return None if it is invalid. The error is reported on first use."""
         from flurm.config import ConfigError
-        from flurm.config.nearby import load_nearest
+        from flurm.config.nearby import discover_config
 
         with contextlib.suppress(ConfigError):
-            self._config = load_nearest()
+            self._config = discover_config()
         return self._config
 
-    def __call__(self) -> Controller:
-        if self.found is None:
-            from flurm.client.any_release import AnyRelease
-            from flurm.client.connection import configured
+    def __call__(self) -> ControllerClient:
+        if self.client is None:
+            from flurm.client.any_release import NegotiatingClient
+            from flurm.client.connection import client_from_config
 
-            self.found = AnyRelease(configured(self._config), tells_of_the_key=True)
-        return self.found
+            self.client = NegotiatingClient(client_from_config(self._config), prints_auth_errors=True)
+        return self.client
 
 
 def main() -> int:
-    """`python -m flurm.client.main squeue ...`, for a shell without the `flurm` command."""
-    speak_utf8()
-    spare_the_collector()
-    return to_the_end(lambda: run(sys.argv[1], sys.argv[2:]))
+    """Run `python -m flurm.client.main squeue ...`, for shells without the `flurm` command."""
+    ensure_utf8_mode()
+    tune_gc()
+    return run_and_flush(lambda: run(sys.argv[1], sys.argv[2:]))
 
 
 if __name__ == "__main__":

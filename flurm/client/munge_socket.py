@@ -1,7 +1,8 @@
-"""Credentials from a running munged (or FLURM's stand-in for it), for users who may not read the key.
+"""MUNGE credentials from munged or FLURM's built-in replacement, for users who cannot read the key.
 
-munged learns who asks from the socket itself. The stand-in lies in a controller's state directory and is away whenever
-that controller is. Who may read the key there, as the owner of a private cluster may, goes on with that meanwhile.
+munged identifies the caller from the socket. The built-in socket is in a controller's state directory and is
+unavailable while that controller is down. A user who can read the key there, such as the owner of a personal cluster,
+then falls back to the key.
 """
 
 from __future__ import annotations
@@ -10,84 +11,90 @@ import os
 import time
 from pathlib import Path
 
-from flurm.client.errors import NotSetUp
+from flurm.client.errors import NotConfiguredError
 from flurm.config.errors import ConfigError
-from flurm.config.munge_key import OWN_KEY, read_key
-from flurm.net.munge_client import ask
-from flurm.net.rpc import NotConnected
-from protocol.auth import ANY, Authority, Signer, body_digest
-from protocol.auth.identity import check_body
+from flurm.config.munge_key import KEY_FILE_NAME, read_key
+from flurm.net.munge_client import call_munged
+from flurm.net.rpc import NotConnectedError
+from protocol.auth import ANY, Authenticator, Signer, body_digest
+from protocol.auth.identity import check_body_hash
 from protocol.auth.munge import CredentialError, MungeKey
-from protocol.auth.munged import DecodeRequest, EncodeRequest, Opened, Sealed
+from protocol.auth.munged import DecodeRequest, DecodeResponse, EncodeRequest, EncodeResponse
 from protocol.constants import AUTH_PLUGIN_MUNGE, HASH_K12
 from protocol.errors import DecodeError
 from protocol.frame import AuthSection, Frame
 
-__all__ = ["ControllerAway", "SocketSigner", "encode"]
+__all__ = ["MungeSocketSigner", "MungeUnavailableError", "encode"]
 
 
-class ControllerAway(NotSetUp, NotConnected):
-    """No credential, because the controller that gives them is away: as good as a peer that does not answer."""
+class MungeUnavailableError(NotConfiguredError, NotConnectedError):
+    """The controller that issues MUNGE credentials is down. Handled like an unreachable peer."""
 
 
-class SocketSigner(Signer, frozen=True):
-    """A signer without a key: munged signs."""
+class MungeSocketSigner(Signer, frozen=True):
+    """A signer that has no key and delegates to munged."""
 
     path: str = ""
 
     @classmethod
-    def at(cls, path: str, uid: int, gid: int) -> SocketSigner:
-        """The signer whose munged listens at `path`."""
+    def from_socket(cls, path: str, uid: int, gid: int) -> MungeSocketSigner:
+        """Create a signer that uses the munged socket at `path`."""
         return cls(MungeKey(bytes(32)), uid, gid, path=path)
 
     def auth_section(
         self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
-        """The auth section of a frame with this body; the time is munged's."""
+        """Return the auth section for a frame with this body. munged supplies the timestamp."""
         payload = bytes((HASH_K12,)) + body_digest(msg_type, body)
         return AuthSection(AUTH_PLUGIN_MUNGE, self.seal(payload, now_s, restrict_uid))
 
     def seal(self, payload: bytes, now_s: float, restrict_uid: int = ANY) -> str:
-        """A bare credential for `payload`."""
+        """Return a MUNGE credential for `payload`."""
         try:
             return encode(self.path, payload, restrict_uid)
-        except ControllerAway as away:
-            return self._with_key(away).seal(payload, now_s, restrict_uid)
+        except MungeUnavailableError as error:
+            return self._fallback_signer(error).seal(payload, now_s, restrict_uid)
 
-    def sender_of(self, frame: Frame, peer: str) -> int:
-        """The uid that munged finds in a frame's credential. Raises CredentialError, NotSetUp."""
+    def authenticate(self, frame: Frame, peer: str) -> int:
+        """Verify a frame through munged and return the sender's uid.
+
+        Raises CredentialError or NotConfiguredError.
+        """
         token = frame.auth.token if frame.auth is not None else None
         try:
-            opened = _ask(self.path, DecodeRequest((token or "").encode(errors="replace")))
-        except ControllerAway as away:
-            return Authority(self._with_key(away)).identify(frame, time.time(), peer).uid
-        if opened.error or not isinstance(opened, Opened) or opened.credential is None:
-            raise CredentialError(opened.text)
-        check_body(frame, opened.credential.payload)
-        return opened.credential.uid
+            decoded = _call_munged(self.path, DecodeRequest((token or "").encode(errors="replace")))
+        except MungeUnavailableError as error:
+            return Authenticator(self._fallback_signer(error)).identify(frame, time.time(), peer).uid
+        if decoded.error or not isinstance(decoded, DecodeResponse) or decoded.credential is None:
+            raise CredentialError(decoded.text)
+        check_body_hash(frame, decoded.credential.payload)
+        return decoded.credential.uid
 
-    def _with_key(self, away: ControllerAway) -> Signer:
+    def _fallback_signer(self, error: MungeUnavailableError) -> Signer:
+        """Return a signer for the key next to the socket, or raise `error` if the key is unreadable."""
         try:
-            return Signer(MungeKey(read_key(str(Path(self.path).with_name(OWN_KEY)), "munge_key")), self.uid, self.gid)
+            return Signer(
+                MungeKey(read_key(str(Path(self.path).with_name(KEY_FILE_NAME)), "munge_key")), self.uid, self.gid
+            )
         except ConfigError:
-            raise away from None
+            raise error from None
 
 
 def encode(path: str, payload: bytes, reader_uid: int = ANY) -> str:
-    """Have the munged at `path` make a credential. Raises NotSetUp where it does not."""
-    answer = _ask(path, EncodeRequest(payload, uid_restriction=reader_uid))
-    if answer.error or not isinstance(answer, Sealed):
-        raise NotSetUp(f"munged at {path} rejected the request: {answer.text}")
-    return answer.credential.decode()
+    """Request a credential from the munged at `path`. Raises NotConfiguredError on failure."""
+    response = _call_munged(path, EncodeRequest(payload, uid_restriction=reader_uid))
+    if response.error or not isinstance(response, EncodeResponse):
+        raise NotConfiguredError(f"munged at {path} rejected the request: {response.text}")
+    return response.credential.decode()
 
 
-def _ask(path: str, request: EncodeRequest | DecodeRequest) -> Sealed | Opened:
+def _call_munged(path: str, request: EncodeRequest | DecodeRequest) -> EncodeResponse | DecodeResponse:
     try:
-        return ask(path, request)
+        return call_munged(path, request)
     except (OSError, DecodeError) as error:
         state_dir = Path(path).parent
         if not isinstance(error, PermissionError) and os.access(state_dir / "raft", os.F_OK):
-            raise ControllerAway(
+            raise MungeUnavailableError(
                 f"cannot get a MUNGE credential: the controller with state directory {state_dir} is not responding"
             ) from error
-        raise NotSetUp(f"cannot get a credential from munged at {path}: {error}") from error
+        raise NotConfiguredError(f"cannot get a credential from munged at {path}: {error}") from error

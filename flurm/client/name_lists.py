@@ -1,4 +1,4 @@
-"""`--helpformat`, `--helpstate` and their like: the words that another option takes. Slurm's bash completion asks."""
+"""Options such as `--helpformat` and `--helpstate`, which list valid values for bash completion."""
 
 from __future__ import annotations
 
@@ -7,29 +7,29 @@ from typing import NamedTuple
 
 from flurm.client.options import Option, flag
 
-__all__ = ["NameList", "options_for", "told"]
+__all__ = ["HelpList", "help_list_options", "print_if_requested"]
 
 
-class NameList(NamedTuple):
-    """The option that asks for it, and how its names are laid out."""
+class HelpList(NamedTuple):
+    """A list of valid names, the option that prints it, and its layout."""
 
     option: str
     names: Collection[str]
-    on_a_line: int = 1
+    per_line: int = 1
     width: int = 0
     letter: str = ""
 
 
-def options_for(lists: Iterable[NameList]) -> list[Option]:
-    """Those that ask for them."""
-    return [flag(each.option, each.letter) for each in lists]
+def help_list_options(lists: Iterable[HelpList]) -> list[Option]:
+    """Return the command-line flags that print the given lists."""
+    return [flag(entry.option, entry.letter) for entry in lists]
 
 
-def told(lists: Iterable[NameList], given: Container[str]) -> bool:
-    """Whether one is asked for; then it has been printed, and the command is to do nothing else."""
-    if (asked := next((each for each in lists if each.option in given), None)) is None:
+def print_if_requested(lists: Iterable[HelpList], options: Container[str]) -> bool:
+    """Print the list that the options request, if any. Return True if the command should now exit."""
+    if (requested := next((entry for entry in lists if entry.option in options), None)) is None:
         return False
-    names = [name.ljust(asked.width) for name in asked.names]
-    for first in range(0, len(names), asked.on_a_line):
-        print(" ".join(names[first : first + asked.on_a_line]))
+    names = [name.ljust(requested.width) for name in requested.names]
+    for first in range(0, len(names), requested.per_line):
+        print(" ".join(names[first : first + requested.per_line]))
     return True

@@ -1,40 +1,43 @@
-"""What srun, sbatch and salloc ask of SPANK plugins (see `plugins`), as it is answered where a site has none."""
+"""The SPANK hooks that srun, sbatch and salloc call, with no-op defaults (see `plugins`)."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from flurm.client.options import Given, Option
+from flurm.client.options import Option, ParsedOptions
 
 if TYPE_CHECKING:
     from protocol import messages as wire
 
-__all__ = ["NONE", "Plugins"]
+__all__ = ["NO_PLUGINS", "SpankHooks"]
 
 
-class Plugins:
-    """None at all; `flurm.client.spank` has some."""
+class SpankHooks:
+    """No-op hooks for a site without SPANK plugins. `flurm.client.spank` overrides them."""
 
     options: tuple[Option, ...] = ()
-    """Theirs, for the command's parser."""
+    """The options that plugins add to the command's parser."""
 
     def help_lines(self) -> list[str]:
-        """What --help says of those."""
+        """Return the `--help` lines for the plugins' options."""
         return []
 
-    def settle(self, given: Given) -> None:
-        """Tells them which were given, among all the command's. Raises CommandError."""
+    def apply_options(self, given: ParsedOptions) -> None:
+        """Pass the plugins their options from the parsed command line. Raises CommandError."""
 
-    def put_into(self, job: wire.JobDescription) -> None:
-        """Adds to a job what has to reach its nodes."""
+    def add_to_job(self, job: wire.JobDescription) -> None:
+        """Add the plugin options and environment that must reach the job's nodes."""
 
     def before_launch(self, request: wire.LaunchTasks, argv: Sequence[str]) -> dict[str, str | None]:
-        """The same of a step, which they hear of first; what they have done to the environment. Raises CommandError."""
+        """Run the pre-launch hook and add the plugins' options and environment to the launch request.
+
+        Returns the variables that the plugins changed, with None for removed ones. Raises CommandError.
+        """
         return {}
 
     def finish(self) -> None:
-        """The command is over."""
+        """Run the plugins' exit hooks when the command ends."""
 
 
-NONE = Plugins()
+NO_PLUGINS = SpankHooks()

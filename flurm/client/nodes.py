@@ -1,45 +1,45 @@
-"""Loading nodes: the controller's records, with the state that their use gives them."""
+"""Queries for node records and node daemon addresses."""
 
 from __future__ import annotations
 
-from flurm.bridge.states import with_use
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
+from flurm.bridge.states import with_cpu_usage
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
 from flurm.config.records import NodeConfig
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.messages import NodeInfo, NodeInfoRequest, NodeInfoResponse, NodeInfoSingleRequest
 
-__all__ = ["address_of", "load_nodes", "told_of"]
+__all__ = ["fetch_node", "load_nodes", "resolve_node_address"]
 
 
-def load_nodes(controller: Controller, flags: int = int(ShowFlag.ALL)) -> list[NodeInfo]:
-    """Every node that may be shown. Raises Refused."""
-    asked = NodeInfoRequest(show_flags=flags | ShowFlag.MIXED)
-    found = controller.fetch(NodeInfoResponse, MessageType.REQUEST_NODE_INFO, asked).node_array
-    nodes = [node for node in found if node is not None and node.name]
+def load_nodes(controller: ControllerClient, flags: int = int(ShowFlag.ALL)) -> list[NodeInfo]:
+    """Fetch all visible nodes, with their state adjusted for allocated CPUs. Raises RpcError."""
+    request = NodeInfoRequest(show_flags=flags | ShowFlag.MIXED)
+    records = controller.fetch(NodeInfoResponse, MessageType.REQUEST_NODE_INFO, request).node_array
+    nodes = [node for node in records if node is not None and node.name]
     for node in nodes:
-        node.node_state = with_use(node.node_state, node.select_nodeinfo.alloc_cpus, node.cpus_efctv or node.cpus)
+        node.node_state = with_cpu_usage(node.node_state, node.select_nodeinfo.alloc_cpus, node.cpus_efctv or node.cpus)
     return nodes
 
 
-def address_of(controller: Controller, name: str, *, for_files: bool = False) -> tuple[str, int]:
-    """Where a node's daemon listens; `for_files`: at its BcastAddr, if it has one. Raises Refused."""
+def resolve_node_address(controller: ControllerClient, name: str, *, for_bcast: bool = False) -> tuple[str, int]:
+    """Return a node daemon's (host, port), preferring BcastAddr if `for_bcast` is set. Raises RpcError."""
     node = None if controller.is_remote else controller.config.node(name)
     if node is not None and node.state.upper() not in ("CLOUD", "FUTURE"):
-        return _host_of(node, for_files), node.port
-    told = told_of(controller, name)
-    return (for_files and told.bcast_address) or told.node_addr or told.node_hostname or name, told.port
+        return _configured_host(node, for_bcast), node.port
+    info = fetch_node(controller, name)
+    return (for_bcast and info.bcast_address) or info.node_addr or info.node_hostname or name, info.port
 
 
-def told_of(controller: Controller, name: str) -> NodeInfo:
-    """One node. Raises Refused."""
-    asked = NodeInfoSingleRequest(name, int(ShowFlag.ALL))
-    found = controller.fetch(NodeInfoResponse, MessageType.REQUEST_NODE_INFO_SINGLE, asked).node_array
-    if not found or found[0] is None:
-        raise Refused(Errno.ESLURM_INVALID_NODE_NAME)
-    return found[0]
+def fetch_node(controller: ControllerClient, name: str) -> NodeInfo:
+    """Fetch one node's record. Raises RpcError."""
+    request = NodeInfoSingleRequest(name, int(ShowFlag.ALL))
+    records = controller.fetch(NodeInfoResponse, MessageType.REQUEST_NODE_INFO_SINGLE, request).node_array
+    if not records or records[0] is None:
+        raise RpcError(Errno.ESLURM_INVALID_NODE_NAME)
+    return records[0]
 
 
-def _host_of(node: NodeConfig, for_files: bool) -> str:
-    return (for_files and node.bcast_address) or node.address or node.hostname or node.name
+def _configured_host(node: NodeConfig, for_bcast: bool) -> str:
+    return (for_bcast and node.bcast_address) or node.address or node.hostname or node.name

@@ -1,8 +1,8 @@
-"""Command lines as GNU getopt_long reads them, because Slurm's programs use it and scripts rely on its habits.
+"""A command-line parser compatible with GNU getopt_long, which Slurm uses and scripts rely on.
 
-Long options may be shortened while they stay unique, short ones may be bundled, an option's argument may stand in the
-next word, and optional arguments only in the same one. Options and operands may be mixed unless a program says that
-the first operand ends its options (`sbatch job.sh --not-for-sbatch`). The complaints are getopt's own.
+Long options may be abbreviated to a unique prefix, and short options may be bundled. A required value may be in the
+next argument, but an optional value must be attached. Options and operands may be mixed unless the program stops at the
+first operand (`sbatch job.sh --not-for-sbatch`). Error messages match getopt's.
 """
 
 from __future__ import annotations
@@ -12,14 +12,25 @@ from collections.abc import Container, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from flurm.client.hints import meant
-from flurm.client.lacked import LACKED, LACKED_LETTERS
+from flurm.client.hints import did_you_mean
+from flurm.client.lacked import UNSUPPORTED_OPTIONS, UNSUPPORTED_SHORT_OPTIONS
 
-__all__ = ["DOCUMENTS", "Argument", "Option", "UsageError", "flag", "maybe", "parse", "says_no", "shows_all", "takes"]
+__all__ = [
+    "JSON_YAML_OPTIONS",
+    "Argument",
+    "Option",
+    "UsageError",
+    "flag",
+    "is_false_value",
+    "optional_arg",
+    "parse",
+    "shows_all",
+    "with_arg",
+]
 
 
 class Argument(Enum):
-    """Whether an option has an argument."""
+    """Whether an option takes no argument, a required one or an optional one."""
 
     NONE = 0
     REQUIRED = 1
@@ -27,141 +38,162 @@ class Argument(Enum):
 
 
 class UsageError(Exception):
-    """A command line that cannot be read; the text is what the program prints about it."""
+    """An invalid command line. The message is printed unchanged."""
 
 
 class Option(NamedTuple):
-    """One option: where it is stored, its letters, long names and argument, and the variable that stands for it (or
-    several, the first that is set)."""
+    """A command-line option: its result key, short letters, long names, argument and environment variable.
+
+    `env_var` may list several variables, of which the first that is set applies.
+    """
 
     dest: str
     short: str
     longs: tuple[str, ...]
     argument: Argument = Argument.NONE
-    variable: str = ""
-    apart: tuple[str, ...] = ()
-    """Optional arguments that count in the next word too."""
+    env_var: str = ""
+    detached_values: tuple[str, ...] = ()
+    """Values of an optional argument that are also accepted as the next command-line argument."""
     never_empty: bool = False
-    """Of a job's options: `--name=` is refused, as by Slurm; its reader would take it for no option."""
+    """For job options: reject `--name=` as Slurm does, because the field's parser would treat it as unset."""
 
 
-def flag(dest: str, short: str = "", *longs: str, variable: str = "") -> Option:
-    """An option without an argument; its long name is `dest` where none is given."""
-    return Option(dest, short, longs or (dest.replace("_", "-"),), variable=variable)
+def flag(dest: str, short: str = "", *longs: str, env_var: str = "") -> Option:
+    """Define an option without an argument. Its long name defaults to `dest`."""
+    return Option(dest, short, longs or (dest.replace("_", "-"),), env_var=env_var)
 
 
-def takes(dest: str, short: str = "", *longs: str, variable: str = "", never_empty: bool = False) -> Option:
-    """An option that needs an argument."""
-    return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.REQUIRED, variable, (), never_empty)
+def with_arg(dest: str, short: str = "", *longs: str, env_var: str = "", never_empty: bool = False) -> Option:
+    """Define an option that requires an argument."""
+    return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.REQUIRED, env_var, (), never_empty)
 
 
-def maybe(
-    dest: str, short: str = "", *longs: str, variable: str = "", apart: tuple[str, ...] = (), never_empty: bool = False
+def optional_arg(
+    dest: str,
+    short: str = "",
+    *longs: str,
+    env_var: str = "",
+    detached_values: tuple[str, ...] = (),
+    never_empty: bool = False,
 ) -> Option:
-    """An option whose argument may be left out."""
-    return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.OPTIONAL, variable, apart, never_empty)
+    """Define an option whose argument may be omitted."""
+    return Option(
+        dest, short, longs or (dest.replace("_", "-"),), Argument.OPTIONAL, env_var, detached_values, never_empty
+    )
 
 
-DOCUMENTS = (maybe("json"), maybe("yaml"))
-"""Options for `flurm.client.documents`; the argument is a version."""
+JSON_YAML_OPTIONS = (optional_arg("json"), optional_arg("yaml"))
+"""The options for `structured_output`. Their argument is a data_parser version."""
 
-Given = list[tuple[str, str | None]]
+ParsedOptions = list[tuple[str, str | None]]
 
 
 def parse(
-    program: str, options: Sequence[Option], argv: Sequence[str], *, operands_end: bool = False, signed_after: str = ""
-) -> tuple[Given, list[str]]:
-    """The options in their order as (dest, argument), and the operands. Behind a first operand that begins with
-    `signed_after`, `-word` is an operand and no bundle of letters. Raises UsageError."""
-    return _Parser(program, options, operands_end, signed_after).run(list(argv))
+    program: str,
+    options: Sequence[Option],
+    argv: Sequence[str],
+    *,
+    stop_at_operand: bool = False,
+    dash_operands_after: str = "",
+) -> tuple[ParsedOptions, list[str]]:
+    """Parse `argv` into ordered (dest, argument) pairs and a list of operands. Raises UsageError.
+
+    If the first operand starts with `dash_operands_after`, a later `-word` is an operand rather than bundled short
+    options.
+    """
+    return _Parser(program, options, stop_at_operand, dash_operands_after).run(list(argv))
 
 
-def says_no(value: str) -> bool:
-    """Whether a variable with this value leaves its switch off."""
+def is_false_value(value: str) -> bool:
+    """Return whether an environment variable's value turns its flag off."""
     return bool(re.fullmatch(r"0+|n|no|f|false|off", value, re.IGNORECASE))
 
 
-def shows_all(options: Container[str], given: Given) -> bool:
-    """Whether `--all` is among the options, typed or by a variable, and no later `--hide` takes it back."""
+def shows_all(options: Container[str], given: ParsedOptions) -> bool:
+    """Return whether `--all` is set, by option or variable, and not overridden by a later `--hide`."""
     last = next((name for name, _ in reversed(given) if name in ("all", "hide")), None)
     return "all" in options and last != "hide"
 
 
 class _Parser:
-    def __init__(self, program: str, options: Sequence[Option], operands_end: bool, signed_after: str) -> None:
-        self.program, self.operands_end, self.signed_after = program, operands_end, signed_after
-        self.shorts = {letter: each for each in options for letter in each.short}
-        self.longs = {name: each for each in options for name in each.longs}
-        self.given: Given = []
+    """The state of parsing one command line."""
+
+    def __init__(
+        self, program: str, options: Sequence[Option], stop_at_operand: bool, dash_operands_after: str
+    ) -> None:
+        self.program, self.stop_at_operand, self.dash_operands_after = program, stop_at_operand, dash_operands_after
+        self.shorts = {letter: option for option in options for letter in option.short}
+        self.longs = {name: option for option in options for name in option.longs}
+        self.parsed: ParsedOptions = []
         self.operands: list[str] = []
 
-    def run(self, words: list[str]) -> tuple[Given, list[str]]:
-        while words:
-            word = words.pop(0)
-            if word == "--":
-                self.operands += words
+    def run(self, args: list[str]) -> tuple[ParsedOptions, list[str]]:
+        while args:
+            arg = args.pop(0)
+            if arg == "--":
+                self.operands += args
                 break
-            if word.startswith("--"):
-                self._long(word[2:], words)
-            elif word.startswith("-") and word != "-" and not self._is_signed(word):
-                self._short(word[1:], words)
+            if arg.startswith("--"):
+                self._parse_long(arg[2:], args)
+            elif arg.startswith("-") and arg != "-" and not self._is_dash_operand(arg):
+                self._parse_short(arg[1:], args)
             else:
-                self.operands.append(word)
-                if self.operands_end:
-                    self.operands += words
+                self.operands.append(arg)
+                if self.stop_at_operand:
+                    self.operands += args
                     break
-        return self.given, self.operands
+        return self.parsed, self.operands
 
-    def _is_signed(self, word: str) -> bool:
+    def _is_dash_operand(self, arg: str) -> bool:
         first = "".join(self.operands[:1]).lower()
-        return bool(self.signed_after) and first.startswith(self.signed_after) and len(word) > 2
+        return bool(self.dash_operands_after) and first.startswith(self.dash_operands_after) and len(arg) > 2
 
-    def _long(self, text: str, words: list[str]) -> None:
+    def _parse_long(self, text: str, args: list[str]) -> None:
         name, equals, value = text.partition("=")
-        option = self.longs.get(name) or self._shortened(name, text)
-        full = next(each for each in option.longs if each.startswith(name))
+        option = self.longs.get(name) or self._resolve_abbreviation(name, text)
+        full = next(long_name for long_name in option.longs if long_name.startswith(name))
         if equals and option.argument is Argument.NONE:
-            if {f"{full}=", f"{full}={value.lower()}"} & {*LACKED.get(self.program, ())}:
-                raise self._lacked(f"--{text}")
+            if {f"{full}=", f"{full}={value.lower()}"} & {*UNSUPPORTED_OPTIONS.get(self.program, ())}:
+                raise self._unsupported_error(f"--{text}")
             raise self._error(f"option '--{full}' doesn't allow an argument")
-        if not equals and (option.argument is Argument.REQUIRED or "".join(words[:1]).lower() in option.apart):
-            if not words:
+        if not equals and (option.argument is Argument.REQUIRED or "".join(args[:1]).lower() in option.detached_values):
+            if not args:
                 raise self._error(f"option '--{full}' requires an argument")
-            equals, value = "=", words.pop(0)
-        self.given.append((option.dest, value if equals else None))
+            equals, value = "=", args.pop(0)
+        self.parsed.append((option.dest, value if equals else None))
 
-    def _shortened(self, name: str, text: str) -> Option:
-        if name in LACKED.get(self.program, ()):
-            raise self._lacked(f"--{name}")
-        found = [each for each in self.longs if each.startswith(name)]
-        if not found:
-            hint = meant(f"--{name}", (f"--{each}" for each in self.longs))
+    def _resolve_abbreviation(self, name: str, text: str) -> Option:
+        if name in UNSUPPORTED_OPTIONS.get(self.program, ()):
+            raise self._unsupported_error(f"--{name}")
+        matches = [long_name for long_name in self.longs if long_name.startswith(name)]
+        if not matches:
+            hint = did_you_mean(f"--{name}", (f"--{long_name}" for long_name in self.longs))
             raise self._error(f"unrecognized option '--{text}'{hint}")
-        if len({self.longs[each].dest for each in found}) > 1:
-            possible = "".join(f" '--{each}'" for each in found)
+        if len({self.longs[long_name].dest for long_name in matches}) > 1:
+            possible = "".join(f" '--{long_name}'" for long_name in matches)
             raise self._error(f"option '--{text}' is ambiguous; possibilities:{possible}")
-        return self.longs[found[0]]
+        return self.longs[matches[0]]
 
-    def _short(self, letters: str, words: list[str]) -> None:
+    def _parse_short(self, letters: str, args: list[str]) -> None:
         while letters:
             letter, letters = letters[0], letters[1:]
             option = self.shorts.get(letter)
-            if letter in LACKED_LETTERS.get(self.program, ""):
-                raise self._lacked(f"-{letter}")
+            if letter in UNSUPPORTED_SHORT_OPTIONS.get(self.program, ""):
+                raise self._unsupported_error(f"-{letter}")
             if option is None:
                 raise self._error(f"invalid option -- '{letter}'")
             if option.argument is Argument.NONE:
-                self.given.append((option.dest, None))
+                self.parsed.append((option.dest, None))
                 continue
             value: str | None = letters or None
             if value is None and option.argument is Argument.REQUIRED:
-                if not words:
+                if not args:
                     raise self._error(f"option requires an argument -- '{letter}'")
-                value = words.pop(0)
-            self.given.append((option.dest, value))
+                value = args.pop(0)
+            self.parsed.append((option.dest, value))
             return
 
-    def _lacked(self, option: str) -> UsageError:
+    def _unsupported_error(self, option: str) -> UsageError:
         return self._error(f"Slurm option '{option}' is not supported by FLURM's {self.program}")
 
     def _error(self, text: str) -> UsageError:

@@ -1,9 +1,8 @@
-"""A site's SPANK plugins in srun (local context), sbatch and salloc (allocator context).
+"""Loading of SPANK plugins in srun (local context), sbatch and salloc (allocator context).
 
-See docs/administration/spank.md.
-
-They are loaded into the command's own process before its options are read, as they bring options. `present()` is them
-for the rest of the command. Where plugstack.conf names none, that is `NONE`, and nothing else of SPANK is imported.
+Plugins add options, so they are loaded into the command's process before it parses its arguments. `active_hooks()`
+returns them for the rest of the command. If plugstack.conf lists none, it returns `NO_PLUGINS` and no other SPANK code
+is imported. See docs/administration/spank.md.
 """
 
 from __future__ import annotations
@@ -12,37 +11,37 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from flurm.client.no_plugins import NONE, Plugins
+from flurm.client.no_plugins import NO_PLUGINS, SpankHooks
 
 if TYPE_CHECKING:
     from flurm.config import Config
 
-__all__ = ["COMMANDS", "NONE", "loaded", "present"]
+__all__ = ["COMMANDS", "NO_PLUGINS", "active_hooks", "loaded"]
 
 COMMANDS = ("salloc", "sbatch", "srun")
 
-_present: list[Plugins] = []
+_active: list[SpankHooks] = []
 
 
-def present() -> Plugins:
-    """Those of the command that runs."""
-    return _present[0] if _present else NONE
+def active_hooks() -> SpankHooks:
+    """Return the SPANK hooks of the running command."""
+    return _active[0] if _active else NO_PLUGINS
 
 
 @contextlib.contextmanager
 def loaded(command: str, config: Config | None) -> Iterator[None]:
-    """Has them for the time of a command. Raises CommandError."""
-    if config is None or _present:
+    """Keep the site's SPANK plugins loaded for the duration of the block. Raises CommandError."""
+    if config is None or _active:
         yield
         return
     from flurm.config.plugstack import plugstack_file
 
     if plugstack_file(config):
-        from flurm.client.spank import plugins_of
+        from flurm.client.spank import load_plugins
 
-        _present.append(plugins_of(command, config))
+        _active.append(load_plugins(command, config))
     try:
         yield
     finally:
-        if _present:
-            _present.pop().finish()
+        if _active:
+            _active.pop().finish()

@@ -1,24 +1,24 @@
-"""PreemptMode as commands show it. A partition that has none of its own is told without one, and has the cluster's."""
+"""Display of PreemptMode. A partition that is reported without a mode inherits the cluster's."""
 
 from collections.abc import Iterable
 
-from flurm.client.connection import Controller
+from flurm.client.connection import ControllerClient
 from protocol.constants import NO_VAL16, MessageType, PreemptMode
 from protocol.messages import BuildInfoResponse, LastUpdate, PartitionInfo
 
-__all__ = ["give_clusters_mode", "preempt_text"]
+__all__ = ["format_preempt_mode", "inherit_preempt_mode"]
 
-_IN_ORDER = (PreemptMode.GANG, PreemptMode.SUSPEND, PreemptMode.REQUEUE, PreemptMode.CANCEL)
-
-
-def preempt_text(mode: int) -> str:
-    """A mode in words."""
-    return ",".join(flag.name or "" for flag in _IN_ORDER if mode != NO_VAL16 and mode & flag) or "OFF"
+_DISPLAY_ORDER = (PreemptMode.GANG, PreemptMode.SUSPEND, PreemptMode.REQUEUE, PreemptMode.CANCEL)
 
 
-def give_clusters_mode(parts: Iterable[PartitionInfo], controller: Controller) -> None:
-    """To those that have none. Raises Refused."""
-    if without := [part for part in parts if part.preempt_mode == NO_VAL16]:
+def format_preempt_mode(mode: int) -> str:
+    """Format PreemptMode flags as comma-separated names, or `OFF`."""
+    return ",".join(flag.name or "" for flag in _DISPLAY_ORDER if mode != NO_VAL16 and mode & flag) or "OFF"
+
+
+def inherit_preempt_mode(partitions: Iterable[PartitionInfo], controller: ControllerClient) -> None:
+    """Set the cluster's PreemptMode on partitions that have none. Raises RpcError."""
+    if unset := [partition for partition in partitions if partition.preempt_mode == NO_VAL16]:
         mode = controller.fetch(BuildInfoResponse, MessageType.REQUEST_BUILD_INFO, LastUpdate()).preempt_mode
-        for part in without:
-            part.preempt_mode = mode
+        for partition in unset:
+            partition.preempt_mode = mode

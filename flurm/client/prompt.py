@@ -1,7 +1,7 @@
-"""scontrol, sacctmgr and sreport without a command take one from each line of their standard input.
+"""The interactive mode of scontrol, sacctmgr and sreport, which reads commands from stdin.
 
-A line is carried out as if it stood behind the options on the command line, with a connection of its own: so nothing
-of a command that has failed is committed with the next. As in Slurm the lines behind such a one are carried out too.
+Each line runs as if it followed the options on the command line. It gets its own connection, so changes from a failed
+command are never committed with the next one. As in Slurm, a failure does not stop later lines.
 """
 
 from __future__ import annotations
@@ -14,49 +14,49 @@ from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 
 from flurm.client.errors import CommandError
-from flurm.client.help import help_text, inquiry, parse_as
+from flurm.client.help import detect_help_request, help_text, parse_command_line
 from flurm.client.options import Argument, Option, UsageError
-from flurm.client.shortened import Word
-from flurm.client.shortened import words as shortened
+from flurm.client.shortened import Keyword
+from flurm.client.shortened import parse_keywords as shortened
 from flurm.client.version import VERSION_TEXT
 from protocol.hostlist import HostlistError
 
-__all__ = ["serve"]
+__all__ = ["run_interactive"]
 
 _OPTION = re.compile("--?[A-Za-z]")
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"[^"]*")|(?<!\S)#.*""")
-_SETTINGS = {"scontrol": (Word("clusters", 2), "-M"), "sreport": (Word("time", 1), "-t")}
-"""A command with a value that stands for an option."""
-_ALONE = {
+_OPTION_COMMANDS = {"scontrol": (Keyword("clusters", 2), "-M"), "sreport": (Keyword("time", 1), "-t")}
+"""Interactive commands that are equivalent to an option with a value."""
+_STANDALONE_KEYWORDS = {
     "sacctmgr": "ass[ociations] o[neliner] quie[t] read[only] verb[ose]",
     "scontrol": "al[l] d[etails] ex[it] hi[de] o[neliner] quie[t] verb[ose]",
     "sreport": "e[xit] loc[al] quie[t] verb[ose]",
 }
-"""What may be shortened where it is all of a line."""
+"""Keywords that may be abbreviated when they are alone on a line."""
 
 
-def serve(program: str, options: Sequence[Option], argv: list[str], run: Callable[[list[str]], int]) -> int:
-    """Until `exit`, `quit` or the end of the input; the worst status.
+def run_interactive(program: str, options: Sequence[Option], argv: list[str], run: Callable[[list[str]], int]) -> int:
+    """Run commands from stdin until `exit`, `quit` or EOF, and return the highest exit status.
 
-    Options hold for their line. Without a command they hold from then on, as does a flag's name such as `oneliner`.
-    Raises CommandError for a setting that is not understood: the lines behind it were meant for another cluster.
+    Options apply only to their own line. Options without a command, and flag names such as `oneliner`, apply to all
+    later lines. An invalid setting raises CommandError, since later lines could run against the wrong cluster.
     """
-    flags = {name for each in options if each.argument is Argument.NONE for name in each.longs} - {"version"}
-    given, status = [word for word in argv if word != "--"], 0
-    for line in (_spelled_as_option(program, each) for each in _lines(f"{program}: ")):
+    flags = {name for entry in options if entry.argument is Argument.NONE for name in entry.longs} - {"version"}
+    session_args, status = [arg for arg in argv if arg != "--"], 0
+    for line in (_expand_shorthand(program, entry) for entry in _read_lines(f"{program}: ")):
         try:
-            words = _words(program, line)
-            if "".join(words[:1]).lower() in ("exit", "quit"):
+            args = _split_line(program, line)
+            if "".join(args[:1]).lower() in ("exit", "quit"):
                 break
-            if wish := inquiry(program, words):
-                print(VERSION_TEXT if wish == "version" else help_text(program))
+            if help_request := detect_help_request(program, args):
+                print(VERSION_TEXT if help_request == "version" else help_text(program))
                 continue
-            words = words if any(map(_OPTION.match, words)) else ["--", *words]
-            operands = parse_as(program, options, words)[1]
-            if all(word.lower() in flags for word in operands):
-                given += [f"--{word.lower()}" if word in operands else word for word in words if word != "--"]
+            args = args if any(map(_OPTION.match, args)) else ["--", *args]
+            operands = parse_command_line(program, options, args)[1]
+            if all(arg.lower() in flags for arg in operands):
+                session_args += [f"--{arg.lower()}" if arg in operands else arg for arg in args if arg != "--"]
             else:
-                status = max(status, run([*given, *words]))
+                status = max(status, run([*session_args, *args]))
         except (CommandError, HostlistError, UsageError) as error:
             sys.stdout.flush()
             if str(error):
@@ -65,11 +65,11 @@ def serve(program: str, options: Sequence[Option], argv: list[str], run: Callabl
     return status
 
 
-def _lines(prompt: str) -> Iterator[str]:
-    """`!!` is the line before. What nobody types is shown as if somebody did."""
+def _read_lines(prompt: str) -> Iterator[str]:
+    """Yield input lines, expanding `!!` to the previous line and echoing non-terminal input."""
     if sys.stdin is None:
         return
-    if is_typed := sys.stdin.isatty():
+    if is_tty := sys.stdin.isatty():
         with contextlib.suppress(ImportError):
             import_module("readline")
     last = ""
@@ -81,29 +81,36 @@ def _lines(prompt: str) -> Iterator[str]:
             return
         except UnicodeDecodeError as error:
             raise CommandError(f"error: the input is not valid {error.encoding}") from None
-        if not is_typed:
+        if not is_tty:
             print(line, flush=True)
         last = last if line == "!!" else line
         yield last
 
 
-def _spelled_as_option(program: str, line: str) -> str:
-    """`cluster far` is `-M far`, and `one` is `oneliner`."""
+def _expand_shorthand(program: str, line: str) -> str:
+    """Rewrite a setting as an option (`cluster far` to `-M far`), or expand a keyword such as `one`."""
     name, *values = _QUOTED_OR_COMMENT.sub(r"\1", line).split() or [""]
-    if not values and (alone := next((each for each in shortened(_ALONE[program]) if each.is_meant(name)), None)):
-        return alone.full
-    if program not in _SETTINGS or not _SETTINGS[program][0].is_meant(name):
+    if not values and (
+        keyword := next(
+            (candidate for candidate in shortened(_STANDALONE_KEYWORDS[program]) if candidate.matches(name)), None
+        )
+    ):
+        return keyword.full
+    if program not in _OPTION_COMMANDS or not _OPTION_COMMANDS[program][0].matches(name):
         return line
     if len(values) != 1 or values[0].count('"') % 2 or values[0].count("'") % 2:
         raise CommandError(f"{program}: error: `{name}` requires exactly one value; the remaining input is ignored")
-    return f"{_SETTINGS[program][1]} {values[0]}"
+    return f"{_OPTION_COMMANDS[program][1]} {values[0]}"
 
 
-def _words(program: str, line: str) -> list[str]:
-    """Quotes hold words together; `#` counts at the start of a word only, a backslash nowhere. Raises CommandError."""
-    reader = shlex.shlex(_QUOTED_OR_COMMENT.sub(r"\1", line), posix=True)
-    reader.whitespace_split, reader.commenters, reader.escape = True, "", ""
+def _split_line(program: str, line: str) -> list[str]:
+    """Split a line into arguments, honouring quotes. Raises CommandError.
+
+    `#` starts a comment only at the beginning of a word, and backslashes are literal.
+    """
+    lexer = shlex.shlex(_QUOTED_OR_COMMENT.sub(r"\1", line), posix=True)
+    lexer.whitespace_split, lexer.commenters, lexer.escape = True, "", ""
     try:
-        return list(reader)
+        return list(lexer)
     except ValueError:
         raise CommandError(f"{program}: error: unterminated quote: {line}") from None

@@ -1,4 +1,4 @@
-"""Tokens of auth/slurm from a daemon of this machine, for users who may not read the key."""
+"""auth/slurm tokens from a local daemon's SACK socket, for users who cannot read the key."""
 
 from __future__ import annotations
 
@@ -6,62 +6,69 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flurm.client.errors import NotSetUp
+from flurm.client.errors import NotConfiguredError
 from flurm.net.munge_client import exchange
-from flurm.net.rpc import NotConnected
+from flurm.net.rpc import NotConnectedError
 from protocol.auth import ANY, CredentialError, TokenKey, TokenSigner, sack
-from protocol.auth.identity import check_body, check_reader
-from protocol.auth.slurm_token import claims_in
+from protocol.auth.identity import check_body_hash, check_uid_restriction
+from protocol.auth.slurm_token import parse_unverified_claims
 from protocol.errors import DecodeError
 from protocol.frame import Frame
 
-__all__ = ["SackSigner", "sockets_of"]
+__all__ = ["SackSigner", "sack_socket_paths"]
 
 
-class DaemonAway(NotSetUp, NotConnected):
-    """No token while the daemon is restarted: as good as a peer that does not answer."""
+class SackUnavailableError(NotConfiguredError, NotConnectedError):
+    """The token daemon is unreachable, as during a restart. Handled like an unreachable peer."""
 
 
-def sockets_of(cluster: str) -> tuple[str, ...]:
-    """Where Slurm's newest commands look, in their order."""
-    named = os.environ.get("SLURM_SACK_SOCKET")
-    return (named,) if named else (f"/run/slurm-{cluster}/sack.socket", *sack.SOCKETS)
+def sack_socket_paths(cluster: str) -> tuple[str, ...]:
+    """Return the SACK socket paths in the order in which the newest Slurm commands try them."""
+    override = os.environ.get("SLURM_SACK_SOCKET")
+    return (override,) if override else (f"/run/slurm-{cluster}/sack.socket", *sack.SOCKETS)
 
 
 class SackSigner(TokenSigner, frozen=True):
-    """A signer without a key: the first daemon that answers signs."""
+    """A signer that has no key and delegates to the first daemon that responds."""
 
     paths: Sequence[str] = ()
 
     @classmethod
-    def at(cls, paths: Sequence[str]) -> SackSigner:
-        """That of the user who runs this."""
+    def from_sockets(cls, paths: Sequence[str]) -> SackSigner:
+        """Create a signer for the current user."""
         return cls(TokenKey(b"none"), os.getuid(), os.getgid(), "", "", paths=paths)
 
-    def token(
+    def issue_token(
         self, context: str, payload: bytes | None, version: int, now_s: float, *, restrict_uid: int = ANY, **more: Any
     ) -> str:
-        """A token for a frame; all else in it is the daemon's. Raises NotSetUp."""
-        token = self._ask(sack.create(payload or b"", restrict_uid, version), sack.token_in)
+        """Request a token for a frame. The daemon fills in the other claims. Raises NotConfiguredError."""
+        token = self._call_daemon(
+            sack.encode_create_request(payload or b"", restrict_uid, version), sack.decode_create_response
+        )
         if not token:
-            raise NotSetUp(f"the daemon at {' or '.join(self.paths)} refused to create an auth/slurm token")
+            raise NotConfiguredError(f"the daemon at {' or '.join(self.paths)} refused to create an auth/slurm token")
         return token
 
-    def sender_of(self, frame: Frame, peer: str) -> int:
-        """The uid in a frame's token, once the daemon has found it genuine. Raises CredentialError, NotSetUp."""
+    def authenticate(self, frame: Frame, peer: str) -> int:
+        """Verify a frame's token through the daemon and return the sender's uid.
+
+        Raises CredentialError or NotConfiguredError.
+        """
         token = (frame.auth.token if frame.auth is not None else None) or ""
-        if self._ask(sack.verify(token, frame.version), bytes.hex) != sack.GENUINE.hex():
+        if self._call_daemon(sack.encode_verify_request(token, frame.version), bytes.hex) != sack.VERIFY_OK.hex():
             raise CredentialError("the auth/slurm token is invalid")
-        claims = claims_in(token)
-        check_reader(claims.uid, claims.ruid, (self.uid,))
-        check_body(frame, claims.data)
+        claims = parse_unverified_claims(token)
+        check_uid_restriction(claims.uid, claims.ruid, (self.uid,))
+        check_body_hash(frame, claims.payload_bytes)
         return claims.uid
 
-    def _ask(self, request: bytes, read: Callable[[bytes], str]) -> str:
+    def _call_daemon(self, request: bytes, decode: Callable[[bytes], str]) -> str:
         problems = []
         for path in self.paths:
             try:
-                return read(exchange(path, request))
+                return decode(exchange(path, request))
             except (OSError, DecodeError) as error:
                 problems.append(f"{path}: {error}")
-        raise DaemonAway(f"cannot reach a daemon that creates auth/slurm tokens on this host ({'; '.join(problems)})")
+        raise SackUnavailableError(
+            f"cannot reach a daemon that creates auth/slurm tokens on this host ({'; '.join(problems)})"
+        )

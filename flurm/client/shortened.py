@@ -1,4 +1,4 @@
-"""Words that may be shortened, as tables write them: of `TimeL[imit]` at least `TimeL` must be typed."""
+"""Keywords that can be abbreviated. In tables, `TimeL[imit]` means that at least `TimeL` is required."""
 
 from __future__ import annotations
 
@@ -6,46 +6,50 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, TypeVar
 
-__all__ = ["Word", "find", "in_full", "words"]
+__all__ = ["Keyword", "lookup_keyword", "parse_keywords", "primary_keywords"]
 
 _T = TypeVar("_T")
 
 
-class Word(NamedTuple):
-    """A word, and how much of it is enough."""
+class Keyword(NamedTuple):
+    """A keyword and the length of its shortest abbreviation."""
 
     full: str
-    enough: int
+    min_length: int
 
-    def is_meant(self, typed: str) -> bool:
-        """Whether somebody who typed this means the word; case does not matter."""
-        return len(typed) >= self.enough and self.full.lower().startswith(typed.lower())
-
-
-def words(text: str) -> Iterator[Word]:
-    """The words of a text with blanks between them."""
-    for each in text.split():
-        yield Word(re.sub(r"[\[\]]", "", each), len(each.partition("[")[0]))
+    def matches(self, typed: str) -> bool:
+        """Return whether `typed` is a valid abbreviation of the keyword, ignoring case."""
+        return len(typed) >= self.min_length and self.full.lower().startswith(typed.lower())
 
 
-def in_full(*tables: Iterable[str]) -> list[str]:
-    """The first word of each row of these tables."""
-    return [next(words(text)).full for table in tables for text in table]
+def parse_keywords(text: str) -> Iterator[Keyword]:
+    """Yield the keywords in a space-separated specification such as `al[l] d[etails]`."""
+    for spec in text.split():
+        yield Keyword(re.sub(r"[\[\]]", "", spec), len(spec.partition("[")[0]))
 
 
-def find(typed: str, table: Mapping[str, _T]) -> tuple[str, _T] | None:
-    """The word that is meant and what the table has for it, the first that fits; None where none does."""
+def primary_keywords(*tables: Iterable[str]) -> list[str]:
+    """Return the first keyword of each table row, spelled in full."""
+    return [next(parse_keywords(text)).full for table in tables for text in table]
+
+
+def lookup_keyword(typed: str, table: Mapping[str, _T]) -> tuple[str, _T] | None:
+    """Return (full keyword, value) for the first table entry that `typed` abbreviates, or None."""
     for text, value in table.items():
-        for word in words(text):
-            if word.is_meant(typed):
-                return word.full, value
-    return _only(typed, ((word.full, value) for text, value in table.items() for word in words(text)))
+        for keyword in parse_keywords(text):
+            if keyword.matches(typed):
+                return keyword.full, value
+    return _match_unique_prefix(
+        typed, ((keyword.full, value) for text, value in table.items() for keyword in parse_keywords(text))
+    )
 
 
-def _only(typed: str, known: Iterable[tuple[str, _T]]) -> tuple[str, _T] | None:
-    """What three letters or more can only mean counts as well."""
-    meant = [each for each in known if len(typed) >= _LEAST and each[0].lower().startswith(typed.lower())]
-    return meant[0] if len(meant) == 1 else None
+def _match_unique_prefix(typed: str, known: Iterable[tuple[str, _T]]) -> tuple[str, _T] | None:
+    """Return the only entry that starts with `typed` (at least three letters), or None."""
+    matches = [
+        entry for entry in known if len(typed) >= _MIN_PREFIX_LENGTH and entry[0].lower().startswith(typed.lower())
+    ]
+    return matches[0] if len(matches) == 1 else None
 
 
-_LEAST = 3
+_MIN_PREFIX_LENGTH = 3

@@ -1,4 +1,4 @@
-"""What srun, sbatch and salloc do with SPANK plugins, where a site has some (see `plugins`)."""
+"""The hooks of srun, sbatch and salloc at a site that has SPANK plugins (see `plugins`)."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from itertools import count, takewhile
 from typing import TYPE_CHECKING
 
-from flurm.client.errors import CommandError, NotSetUp
-from flurm.client.help import options_of
-from flurm.client.no_plugins import NONE, Plugins
-from flurm.client.options import Argument, Given, Option
+from flurm.client.errors import CommandError, NotConfiguredError
+from flurm.client.help import command_options
+from flurm.client.no_plugins import NO_PLUGINS, SpankHooks
+from flurm.client.options import Argument, Option, ParsedOptions
 from flurm.config import Config, ConfigError
 from flurm.config.plugstack import read_plugstack
 from protocol.spank import INHERITED_PREFIX, NO_ARGUMENT, OPTION_PREFIX, OPTION_TYPE
@@ -22,129 +22,136 @@ if TYPE_CHECKING:
     from flurm.node.spank import stack
     from protocol import messages as wire
 
-__all__ = ["plugins_of"]
+__all__ = ["load_plugins"]
 
-_COLUMN, _WIDTH = 30, 79
+_HELP_INDENT, _HELP_WIDTH = 30, 79
 
 
-def plugins_of(command: str, config: Config) -> Plugins:
-    """Those that plugstack.conf names, after their init. Raises CommandError, NotSetUp."""
+def load_plugins(command: str, config: Config) -> SpankHooks:
+    """Load and initialize the plugins in plugstack.conf. Raises CommandError or NotConfiguredError."""
     try:
-        lines, complaints = read_plugstack(config)
+        lines, errors = read_plugstack(config)
     except ConfigError as error:
-        raise NotSetUp(str(error)) from error
-    for text in complaints:
+        raise NotConfiguredError(str(error)) from error
+    for text in errors:
         print(f"{command}: error: {text}", file=sys.stderr)
     if not lines:
-        return NONE
-    from flurm.node.spank.library import INFO, Context
-    from flurm.node.spank.stack import Stack, Voice
+        return NO_PLUGINS
+    from flurm.node.spank.library import INFO, SpankContext
+    from flurm.node.spank.stack import LogTarget, PluginStack
 
-    context = Context.LOCAL if command == "srun" else Context.ALLOCATOR
-    loaded = Stack(context, Voice(2, INFO, f"{command}: "), Voice())
-    told = ((name, value) for name, value in os.environ.items() if name.startswith(INHERITED_PREFIX))
-    loaded.scene.control = {name.removeprefix(INHERITED_PREFIX): value for name, value in told if command == "srun"}
-    if not (loaded.load(lines, config.slurm_conf or "") and loaded.call("init")):
-        words = "Plug-in initialization failed" if command == "srun" else "Failed to initialize plugin stack"
-        raise CommandError(f"{command}: error: {words}")
-    _take_environment()
-    return _Loaded(command, loaded)
+    context = SpankContext.LOCAL if command == "srun" else SpankContext.ALLOCATOR
+    plugin_stack = PluginStack(context, LogTarget(2, INFO, f"{command}: "), LogTarget())
+    inherited = ((name, value) for name, value in os.environ.items() if name.startswith(INHERITED_PREFIX))
+    plugin_stack.state.control = {
+        name.removeprefix(INHERITED_PREFIX): value for name, value in inherited if command == "srun"
+    }
+    if not (plugin_stack.load(lines, config.slurm_conf or "") and plugin_stack.call("init")):
+        message = "Plug-in initialization failed" if command == "srun" else "Failed to initialize plugin stack"
+        raise CommandError(f"{command}: error: {message}")
+    _sync_environ()
+    return _LoadedSpankHooks(command, plugin_stack)
 
 
-class _Loaded(Plugins):
-    def __init__(self, command: str, loaded: stack.Stack) -> None:
-        self._command, self._stack, self._scene = command, loaded, loaded.scene
-        taken = {name for each in options_of(command) for name in each.longs}
-        for each in loaded.options:
-            if each.name in taken:
-                loaded.complain(
-                    f'spank: option "{each.name}" of plugin {each.plugin} conflicts with a built-in '
+class _LoadedSpankHooks(SpankHooks):
+    """Hooks that call a loaded SPANK plugin stack."""
+
+    def __init__(self, command: str, plugin_stack: stack.PluginStack) -> None:
+        self._command, self._stack, self._context = command, plugin_stack, plugin_stack.state
+        builtin_names = {name for option in command_options(command) for name in option.longs}
+        for option in plugin_stack.options:
+            if option.name in builtin_names:
+                plugin_stack.log_error(
+                    f'spank: option "{option.name}" of plugin {option.plugin} conflicts with a built-in '
                     f"{command} option. Ignoring."
                 )
-        self._by_dest = {f"spank {each.name}": each for each in loaded.options if each.name not in taken}
+        self._by_dest = {
+            f"spank {option.name}": option for option in plugin_stack.options if option.name not in builtin_names
+        }
         self.options = tuple(
-            Option(dest, "", (each.name,), Argument(each.has_arg)) for dest, each in self._by_dest.items()
+            Option(dest, "", (option.name,), Argument(option.has_arg)) for dest, option in self._by_dest.items()
         )
 
     def help_lines(self) -> list[str]:
         lines = ["Options provided by plugins:"] if self._by_dest else []
-        for each in self._by_dest.values():
-            value = ("", "={}", "[={}]")[each.has_arg].format(each.argument or "VALUE")
-            head, text = f"      --{each.name}{value}", textwrap.wrap(each.usage, _WIDTH - _COLUMN)
-            lines.append(f"{head:{_COLUMN}}{text.pop(0)}" if text and len(head) < _COLUMN else head)
-            lines += [" " * _COLUMN + line for line in text]
+        for option in self._by_dest.values():
+            value = ("", "={}", "[={}]")[option.has_arg].format(option.argument or "VALUE")
+            head, text = f"      --{option.name}{value}", textwrap.wrap(option.usage, _HELP_WIDTH - _HELP_INDENT)
+            lines.append(f"{head:{_HELP_INDENT}}{text.pop(0)}" if text and len(head) < _HELP_INDENT else head)
+            lines += [" " * _HELP_INDENT + line for line in text]
         return lines
 
-    def settle(self, given: Given) -> None:
+    def apply_options(self, given: ParsedOptions) -> None:
         from flurm.node.spank.library import INFO
-        from flurm.node.spank.stack import Voice
+        from flurm.node.spank.stack import LogTarget
 
-        louder = sum((dest == "verbose") - (dest == "quiet") for dest, _ in given)
-        self._stack.listen("user", Voice(2, INFO + max(-1, louder), f"{self._command}: "))
-        for each in self._by_dest.values():
-            name = INHERITED_PREFIX + each.variable
-            if name in os.environ and not self._give(
-                each, None if os.environ[name] == NO_ARGUMENT else os.environ[name]
+        verbosity = sum((dest == "verbose") - (dest == "quiet") for dest, _ in given)
+        self._stack.set_log_target("user", LogTarget(2, INFO + max(-1, verbosity), f"{self._command}: "))
+        for option in self._by_dest.values():
+            name = INHERITED_PREFIX + option.variable
+            if name in os.environ and not self._set_option(
+                option, None if os.environ[name] == NO_ARGUMENT else os.environ[name]
             ):
-                raise self._failure(f"Invalid argument ({os.environ[name]}) for environment variable: {name}")
+                raise self._error(f"Invalid argument ({os.environ[name]}) for environment variable: {name}")
         for dest, argument in given:
-            if dest in self._by_dest and not self._give(self._by_dest[dest], argument):
-                raise self._failure(f"Invalid --{self._by_dest[dest].name} argument: {argument or NO_ARGUMENT}", 255)
+            if dest in self._by_dest and not self._set_option(self._by_dest[dest], argument):
+                raise self._error(f"Invalid --{self._by_dest[dest].name} argument: {argument or NO_ARGUMENT}", 255)
         if not self._stack.call("init_post_opt"):
-            raise self._failure("Plugin stack post-option processing failed" + "." * (self._command == "srun"))
-        _take_environment()
+            raise self._error("Plugin stack post-option processing failed" + "." * (self._command == "srun"))
+        _sync_environ()
 
-    def put_into(self, job: wire.JobDescription) -> None:
-        job.spank_job_env = self._control()
-        own = {name: value for name, value in os.environ.items() if name.startswith(OPTION_PREFIX)}
+    def add_to_job(self, job: wire.JobDescription) -> None:
+        job.spank_job_env = self._job_control_env()
+        spank_env = {name: value for name, value in os.environ.items() if name.startswith(OPTION_PREFIX)}
         if self._command != "srun":
-            own |= {INHERITED_PREFIX + name: value for name, value in self._scene.control.items()}
-        others = (each for each in job.environment if each and each.partition("=")[0] not in own)
-        job.environment = [*others, *(f"{name}={value}" for name, value in own.items())]
+            spank_env |= {INHERITED_PREFIX + name: value for name, value in self._context.control.items()}
+        others = (entry for entry in job.environment if entry and entry.partition("=")[0] not in spank_env)
+        job.environment = [*others, *(f"{name}={value}" for name, value in spank_env.items())]
 
     def before_launch(self, request: wire.LaunchTasks, argv: Sequence[str]) -> dict[str, str | None]:
         from protocol.messages.stepmgr import JobOptionInfo
 
-        step, before = request.step_id, dict(os.environ)
-        self._scene.environment = before
-        self._scene.items = {
+        step, old_env = request.step_id, dict(os.environ)
+        self._context.environment = old_env
+        self._context.items = {
             "uid": os.getuid(), "gid": os.getgid(), "job_id": step.job_id, "step_id": step.step_id,
             "nodes": request.nnodes, "tasks": request.ntasks, "argv": list(argv), "environment": True,
         }  # fmt: skip
-        goes_on = self._stack.call("local_user_init")
-        self._scene.items = {}
-        if not goes_on:
-            raise self._failure("Failure in local plugin stack")
-        _take_environment()
-        request.spank_job_env = self._control()
+        succeeded = self._stack.call("local_user_init")
+        self._context.items = {}
+        if not succeeded:
+            raise self._error("Failure in local plugin stack")
+        _sync_environ()
+        request.spank_job_env = self._job_control_env()
         request.options.items = [
-            JobOptionInfo(OPTION_TYPE, f"{each.name}:{each.plugin}", self._scene.given[each.variable])
-            for each in self._stack.options
-            if each.variable in self._scene.given
+            JobOptionInfo(OPTION_TYPE, f"{option.name}:{option.plugin}", self._context.option_values[option.variable])
+            for option in self._stack.options
+            if option.variable in self._context.option_values
         ]
-        changed = (name for name in before.keys() | os.environ.keys() if before.get(name) != os.environ.get(name))
+        changed = (name for name in old_env.keys() | os.environ.keys() if old_env.get(name) != os.environ.get(name))
         return {name: os.environ.get(name) for name in changed}
 
     def finish(self) -> None:
         self._stack.call("exit")
 
-    def _give(self, option: stack.Option, argument: str | None) -> bool:
+    def _set_option(self, option: stack.PluginOption, argument: str | None) -> bool:
+        """Export a plugin option, run its callback and return whether the plugin accepted it."""
         os.environ[option.variable] = argument or ""
-        self._scene.control[option.variable] = NO_ARGUMENT if argument is None else argument
-        return self._stack.give(option, argument)
+        self._context.control[option.variable] = NO_ARGUMENT if argument is None else argument
+        return self._stack.apply_option(option, argument)
 
-    def _control(self) -> list[str | None]:
-        return [f"{name}={value}" for name, value in self._scene.control.items()]
+    def _job_control_env(self) -> list[str | None]:
+        return [f"{name}={value}" for name, value in self._context.control.items()]
 
-    def _failure(self, text: str, status: int = 1) -> CommandError:
+    def _error(self, text: str, status: int = 1) -> CommandError:
         return CommandError(f"{self._command}: error: {text}", status)
 
 
-def _take_environment() -> None:
-    """Has Python know what plugins have done with setenv(3) and its kin."""
+def _sync_environ() -> None:
+    """Update `os.environ` with changes that plugins made through setenv(3) and related functions."""
     environ = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
-    items = takewhile(lambda each: each is not None, (environ[index] for index in count())) if environ else ()
-    now = {name: value for name, equals, value in (each.partition(b"=") for each in items) if name and equals}
-    for name in os.environb.keys() - now.keys():
+    items = takewhile(lambda entry: entry is not None, (environ[index] for index in count())) if environ else ()
+    c_env = {name: value for name, equals, value in (entry.partition(b"=") for entry in items) if name and equals}
+    for name in os.environb.keys() - c_env.keys():
         del os.environb[name]
-    os.environb.update({name: value for name, value in now.items() if os.environb.get(name) != value})
+    os.environb.update({name: value for name, value in c_env.items() if os.environb.get(name) != value})

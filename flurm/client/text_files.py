@@ -1,15 +1,15 @@
-"""Files that people write for a command, as whichever editor has saved them."""
+"""Decoding of user-written text files, whichever editor saved them."""
 
 from __future__ import annotations
 
 import codecs
 import os
 
-__all__ = ["text_of"]
+__all__ = ["decode_text_file"]
 
 
-def text_of(data: bytes) -> str:
-    """Without a byte order mark, and with plain ends of lines; bytes that are no UTF-8 stay as they are."""
+def decode_text_file(data: bytes) -> str:
+    """Decode a file, dropping the byte order mark and normalizing newlines. Invalid UTF-8 is preserved."""
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         text = data.decode("utf-16", errors="replace")
     else:

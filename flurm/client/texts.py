@@ -1,4 +1,4 @@
-"""How Slurm's commands write values: times, spans of time, amounts, users, and things that are not there."""
+"""Slurm-compatible formatting of times, durations, quantities, users and missing values."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from functools import cache
 from protocol.constants import INFINITE, INFINITE16, NICE_OFFSET, NO_VAL, NO_VAL16
 
 __all__ = [
-    "amount",
-    "clock",
+    "count_or_star",
+    "format_ctime",
+    "format_duration",
+    "format_memory",
+    "format_quantity",
+    "format_time",
     "group_name",
     "is_time_format",
-    "memory",
-    "moment",
     "nice_value",
     "or_null",
-    "span",
-    "star",
     "user_name",
 ]
 
 _UNITS = "KMGTP"
-_CALENDAR_S = 1 << 55
-"""Not much further from 1970 the C library knows no year."""
+_MAX_TIMESTAMP_S = 1 << 55
+"""The C library cannot represent years much further from 1970."""
 _MINUTE, _HOUR, _DAY = 60, 3600, 86400
 
 
-def span(seconds: int) -> str:
-    """`[days-][hours:]minutes:seconds`, as squeue and sinfo write it."""
+def format_duration(seconds: int) -> str:
+    """Format seconds as `[days-][hours:]minutes:seconds`, like squeue and sinfo."""
     if seconds < 0:
         return "INVALID"
     days, rest = divmod(seconds, _DAY)
@@ -43,18 +43,21 @@ def span(seconds: int) -> str:
     return f"{hours}:{minutes:02}:{secs:02}" if hours else f"{minutes}:{secs:02}"
 
 
-def moment(when_s: int, absent: str = "Unknown") -> str:
-    """A point in time by the local clock; SLURM_TIME_FORMAT may say `relative`, or hold another strftime format."""
-    if when_s in (0, NO_VAL, INFINITE) or abs(when_s) > _CALENDAR_S:
-        return absent
-    wanted, when = os.environ.get("SLURM_TIME_FORMAT", ""), time.localtime(when_s)
-    if wanted == "relative":
-        wanted = _seen_from(time.localtime(), when)
-    return time.strftime(wanted if "%" in wanted else "%Y-%m-%dT%H:%M:%S", when)
+def format_time(time_s: int, default: str = "Unknown") -> str:
+    """Format a timestamp in local time, or return `default` if it is unset.
+
+    SLURM_TIME_FORMAT may be `relative` or a strftime format.
+    """
+    if time_s in (0, NO_VAL, INFINITE) or abs(time_s) > _MAX_TIMESTAMP_S:
+        return default
+    time_format, when = os.environ.get("SLURM_TIME_FORMAT", ""), time.localtime(time_s)
+    if time_format == "relative":
+        time_format = _relative_time_format(time.localtime(), when)
+    return time.strftime(time_format if "%" in time_format else "%Y-%m-%dT%H:%M:%S", when)
 
 
-def _seen_from(now: time.struct_time, when: time.struct_time) -> str:
-    """How near a day is, as a format."""
+def _relative_time_format(now: time.struct_time, when: time.struct_time) -> str:
+    """Return the strftime format for `when`, depending on how many days it is from `now`."""
     if when.tm_year != now.tm_year:
         return "%-d %b %Y"
     match when.tm_yday - now.tm_yday:
@@ -71,19 +74,20 @@ def _seen_from(now: time.struct_time, when: time.struct_time) -> str:
 
 
 def is_time_format(text: str) -> bool:
-    """Whether SLURM_TIME_FORMAT may say so."""
+    """Return whether `text` is a valid SLURM_TIME_FORMAT value."""
     return text in ("", "standard", "relative") or "%" in text
 
 
-def clock(now_s: float) -> str:
-    """The date line above long listings."""
+def format_ctime(now_s: float) -> str:
+    """Format the date line that precedes long listings."""
     return time.strftime("%a %b %d %H:%M:%S %Y", time.localtime(now_s))
 
 
-def amount(value: float, unit: str = "", *, exact: bool = True) -> str:
-    """A number with the largest unit of 1024 that fits it: 2048 MiB are 2G. `unit` is the one that value has.
+def format_quantity(value: float, unit: str = "", *, exact: bool = True) -> str:
+    """Format a value given in `unit` with the largest binary unit that fits, such as 2048M as 2G.
 
-    An exact amount is only converted to wholes and halves, 1536 MiB to 1.50G; otherwise two decimals are kept.
+    With `exact`, only whole and half units are converted (1536M to 1.50G). Otherwise the result is rounded to two
+    decimals.
     """
     if value == 0:
         return f"{0}"
@@ -95,14 +99,14 @@ def amount(value: float, unit: str = "", *, exact: bool = True) -> str:
     return number + (_UNITS[index] if index >= 0 else "")
 
 
-def memory(mib: int) -> str:
-    """MiB with their unit."""
-    return amount(mib, "M")
+def format_memory(mib: int) -> str:
+    """Format a size in MiB with a unit suffix."""
+    return format_quantity(mib, "M")
 
 
 @cache
 def user_name(uid: int) -> str:
-    """The name of a user, the number where there is none."""
+    """Return the user name for a uid, or `nobody` if it is unknown."""
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
@@ -111,7 +115,7 @@ def user_name(uid: int) -> str:
 
 @cache
 def group_name(gid: int) -> str:
-    """The name of a group, the number where there is none."""
+    """Return the group name for a gid, or the number if it is unknown."""
     try:
         return grp.getgrgid(gid).gr_name
     except KeyError:
@@ -119,15 +123,15 @@ def group_name(gid: int) -> str:
 
 
 def or_null(text: str | None) -> str:
-    """A string, `(null)` where there is none."""
+    """Return `text`, or `(null)` if it is None."""
     return "(null)" if text is None else text
 
 
-def star(value: int) -> str:
-    """A 16-bit count, `*` where it was not asked for."""
+def count_or_star(value: int) -> str:
+    """Format a 16-bit count, or return `*` if it is unset."""
     return "*" if value in (NO_VAL16, INFINITE16) else str(value)
 
 
 def nice_value(wire: int) -> int:
-    """Nice, which travels with an offset."""
+    """Convert a nice value from its offset wire encoding."""
     return wire - NICE_OFFSET

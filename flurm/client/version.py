@@ -1,4 +1,4 @@
-"""What the programs that stand for Slurm's say when they are asked for their version."""
+"""The version string that the Slurm-compatible commands print."""
 
 VERSION_TEXT = "slurm 22.05.8-flurm"
-"""Programs read the numbers in it to learn how to talk to a command."""
+"""Other tools parse this version number to decide how to call a command."""

@@ -1,31 +1,33 @@
-"""FLURM's configuration: flurm.toml and slurm.conf into one validated value.
+"""Configuration loading: combines flurm.toml and slurm.conf into one validated `Config`.
 
-load() reads and checks everything at once and gives a frozen Config; whatever is wrong is a ConfigError that names
-file, line, key, value and what would be right. The rest turns a Config into what others need: the slurm.conf of real
-Slurm programs (render), the answer to `scontrol show config` (show), the MUNGE key, the difference between two
-configurations.
+Start with `load()`, which reads and validates everything at once and returns a frozen `Config` (see records.py). Any
+mistake raises a `ConfigError` with the file, line, key, value and expected value.
+
+Other modules derive data from a `Config`: the slurm.conf for Slurm's own programs (render.py), the response to
+`scontrol show config` (show.py), authentication keys (auth.py) and the difference between two configurations
+(reconfigure.py).
 """
 
 import flurm.config.show as show
-from flurm.config.auth import authority_of, jwt_key_of, signer_of, slurm_key_path
-from flurm.config.configless import ConfigFiles, config_files
+from flurm.config.auth import create_authenticator, create_signer, load_jwt_key, slurm_key_path
+from flurm.config.configless import ConfigFiles, load_configless_files
 from flurm.config.errors import ConfigError
-from flurm.config.load import find_file, load
-from flurm.config.machine import Machine, this_machine
+from flurm.config.load import find_config_file, load
+from flurm.config.machine import Machine, detect_machine
 from flurm.config.membership import TlsFiles, tls_files
 from flurm.config.munge_key import (
+    builtin_munge_socket_path,
     load_or_create_munge_key,
     munge_key_path,
     munge_socket_path,
-    own_munge_socket_path,
 )
-from flurm.config.reconfigure import Change, changed_s, in_force, shared_digest, validate_for_reconfigure
+from flurm.config.reconfigure import ConfigChange, config_mtime_s, diff_configs, effective_config, shared_digest
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig, SlurmdConfig
 from flurm.config.render import render_slurm_conf
 
 __all__ = [
-    "Change",
     "Config",
+    "ConfigChange",
     "ConfigError",
     "ConfigFiles",
     "ControllerAddress",
@@ -34,23 +36,23 @@ __all__ = [
     "PartitionConfig",
     "SlurmdConfig",
     "TlsFiles",
-    "authority_of",
-    "changed_s",
-    "config_files",
-    "find_file",
-    "in_force",
-    "jwt_key_of",
+    "builtin_munge_socket_path",
+    "config_mtime_s",
+    "create_authenticator",
+    "create_signer",
+    "detect_machine",
+    "diff_configs",
+    "effective_config",
+    "find_config_file",
     "load",
+    "load_configless_files",
+    "load_jwt_key",
     "load_or_create_munge_key",
     "munge_key_path",
     "munge_socket_path",
-    "own_munge_socket_path",
     "render_slurm_conf",
     "shared_digest",
     "show",
-    "signer_of",
     "slurm_key_path",
-    "this_machine",
     "tls_files",
-    "validate_for_reconfigure",
 ]

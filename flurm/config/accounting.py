@@ -1,7 +1,7 @@
-"""Who keeps a cluster's accounts, by its configuration, and how Slurm's programs are told where.
+"""Accounting settings: which service stores accounting data, and how Slurm's programs find it.
 
-The controllers do, and answer on the port that they have anyway; unless AccountingStorageType says that nobody does,
-or names a daemon on another port.
+By default the controllers store the data and serve it on their regular port. AccountingStorageType can instead disable
+accounting or select a separate daemon on another port.
 """
 
 from __future__ import annotations
@@ -9,71 +9,90 @@ from __future__ import annotations
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.records import Config
 from flurm.config.show_fields import ENFORCE_BITS
-from flurm.core.records.cluster import Accounting
+from flurm.core.records.cluster import AccountingSettings
 from protocol.constants import SLURMDBD_PORT
 
-__all__ = ["accounting_of", "daemon_addresses", "has_extern_steps", "keeper_of", "texts_for_clients", "tracked"]
+__all__ = [
+    "accounting_addresses",
+    "accounting_backend",
+    "build_accounting_settings",
+    "client_accounting_settings",
+    "has_extern_steps",
+    "tracked_tres",
+]
 
-_DAEMON = "accounting_storage/slurmdbd"
-_OTHER_NAMES = {"all": 31, "1": 1, "2": 3, "accounts": 1}
+_SLURMDBD_PLUGIN = "accounting_storage/slurmdbd"
+_ENFORCE_ALIASES = {"all": 31, "1": 1, "2": 3, "accounts": 1}
 
 
-def keeper_of(config: Config) -> str:
-    """As `Accounting.keeper` has it."""
+def accounting_backend(config: Config) -> str:
+    """Return the service that stores accounting data: "controllers", "daemon" or "nobody"."""
     if config.accounting_storage_type is None:
         return "controllers"
-    if config.accounting_storage_type != _DAEMON:
+    if config.accounting_storage_type != _SLURMDBD_PLUGIN:
         return "nobody"
-    return "controllers" if _port(config) in (each.port for each in config.all_controllers) else "daemon"
+    return (
+        "controllers"
+        if _storage_port(config) in (controller.port for controller in config.all_controllers)
+        else "daemon"
+    )
 
 
-def _port(config: Config) -> int:
+def _storage_port(config: Config) -> int:
     return config.accounting_storage_port or SLURMDBD_PORT
 
 
-def accounting_of(config: Config) -> Accounting:
-    """What the rules of the cluster go by."""
-    if (keeper := keeper_of(config)) == "nobody":
-        return Accounting()
-    known, bits = dict(ENFORCE_BITS.words), 0
-    is_named = config.slurm_conf is None or config.accounting_storage_type is not None
-    for word in config.accounting_storage_enforce.lower().split(",") if is_named else ():
-        bits |= (known | _OTHER_NAMES).get(word.strip(), 0)
-    enforced = tuple(word for word, its in known.items() if its and bits & its == its)
-    stored = tuple(sorted(each.lower() for each in config.accounting_store_flags))
+def build_accounting_settings(config: Config) -> AccountingSettings:
+    """Build the state machine's accounting settings from the configuration."""
+    if (backend := accounting_backend(config)) == "nobody":
+        return AccountingSettings()
+    bits_by_option, bits = dict(ENFORCE_BITS.codes), 0
+    is_explicit = config.slurm_conf is None or config.accounting_storage_type is not None
+    for option in config.accounting_storage_enforce.lower().split(",") if is_explicit else ():
+        bits |= (bits_by_option | _ENFORCE_ALIASES).get(option.strip(), 0)
+    enforced = tuple(option for option, mask in bits_by_option.items() if mask and bits & mask == mask)
+    store_flags = tuple(sorted(flag.lower() for flag in config.accounting_store_flags))
     tracks_wckeys = config.track_wckey or "wckeys" in enforced
-    return Accounting(keeper, is_named, enforced, stored, tracks_wckeys, has_extern_steps(config), tracked(config))
+    return AccountingSettings(
+        backend, is_explicit, enforced, store_flags, tracks_wckeys, has_extern_steps(config), tracked_tres(config)
+    )
 
 
-def tracked(config: Config) -> tuple[str, ...]:
-    """What is accounted for beyond the standard resources. GPUs are, where there is no slurm.conf to say it."""
-    named = [*config.accounting_storage_tres.split(","), *(["gres/gpu"] if config.slurm_conf is None else [])]
-    return tuple(dict.fromkeys(each for each in named if each.startswith(("gres/", "license/", "bb/"))))
+def tracked_tres(config: Config) -> tuple[str, ...]:
+    """Return the GRES, license and burst buffer TRES that are tracked in addition to the standard ones.
+
+    Without a slurm.conf, GPUs are always tracked.
+    """
+    names = [*config.accounting_storage_tres.split(","), *(["gres/gpu"] if config.slurm_conf is None else [])]
+    return tuple(dict.fromkeys(name for name in names if name.startswith(("gres/", "license/", "bb/"))))
 
 
 def has_extern_steps(config: Config) -> bool:
-    """Whether each job has a step for what runs on its nodes beside its other steps."""
+    """Return whether PrologFlags gives each job an extern step for processes outside its regular steps."""
     return not config.prolog_flags.isdisjoint(("contain", "x11"))
 
 
-def daemon_addresses(config: Config) -> list[tuple[str, int]]:
-    """Where accounts are asked for, in turn."""
-    if keeper_of(config) != "daemon":
-        return [(each.host, each.port) for each in config.all_controllers]
+def accounting_addresses(config: Config) -> list[tuple[str, int]]:
+    """Return the (host, port) pairs of the accounting service, in the order to try them."""
+    if accounting_backend(config) != "daemon":
+        return [(controller.host, controller.port) for controller in config.all_controllers]
     hosts = config.accounting_storage_host, config.accounting_storage_backup_host
-    return [(host, _port(config)) for host in hosts if host]
+    return [(host, _storage_port(config)) for host in hosts if host]
 
 
-def texts_for_clients(config: Config, hosts: list[str]) -> dict[str, str | None]:
-    """What a slurm.conf says for Slurm's programs to find the controllers' accounts, at the first two hosts."""
-    socket, texts = munge_socket_path(config), {}
-    if keeper_of(config) != "nobody" and config.auth_type == "munge" and socket != SYSTEM_SOCKET:
-        texts = {"AccountingStoragePass": socket}
+def client_accounting_settings(config: Config, hosts: list[str]) -> dict[str, str | None]:
+    """Return the slurm.conf settings that Slurm's programs need to reach the accounting service.
+
+    Unless AccountingStorageType is set, the first two `hosts` become the primary and backup storage hosts.
+    """
+    socket, settings = munge_socket_path(config), {}
+    if accounting_backend(config) != "nobody" and config.auth_type == "munge" and socket != SYSTEM_SOCKET:
+        settings = {"AccountingStoragePass": socket}
     if config.accounting_storage_type is not None:
-        return {**texts}
+        return {**settings}
     return {
-        **texts,
-        "AccountingStorageType": _DAEMON,
+        **settings,
+        "AccountingStorageType": _SLURMDBD_PLUGIN,
         "AccountingStorageHost": hosts[0],
         "AccountingStorageBackupHost": next(iter(hosts[1:]), None),
         "AccountingStoragePort": str(config.slurmctld_port),

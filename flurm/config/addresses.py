@@ -1,4 +1,4 @@
-"""What a daemon listens on that serves all addresses of its host, and which of them are of the loopback."""
+"""Wildcard, loopback and advertised network addresses of the daemons."""
 
 from __future__ import annotations
 
@@ -7,40 +7,51 @@ from pathlib import Path
 
 from flurm.config.records import Config
 
-__all__ = ["every_address", "is_loopback", "known_to_all", "named_to_others", "uses_ipv6"]
+__all__ = ["advertised_host", "is_loopback", "routable_client_host", "uses_ipv6", "wildcard_address"]
 
 _IPV6_INTERFACES = Path("/proc/net/if_inet6")
 
 
 def uses_ipv6(config: Config) -> bool:
-    """Whether CommunicationParameters=EnableIPv6 says so, or a controller or a node has such an address."""
+    """Return whether CommunicationParameters has EnableIPv6, or a controller or node has an IPv6 address."""
     controllers = (*config.all_controllers, *config.slurmd.controllers)
-    hosts = (*(each.host for each in controllers), *(each.address for each in config.nodes))
-    return config.enable_ipv6 or any(":" in each for each in hosts if each != "::")
+    hosts = (*(entry.host for entry in controllers), *(entry.address for entry in config.nodes))
+    return config.enable_ipv6 or any(":" in entry for entry in hosts if entry != "::")
 
 
-def every_address(config: Config) -> str:
-    """Every address of this host: those of IPv6 too where the cluster uses that, and the host has any."""
+def wildcard_address(config: Config) -> str:
+    """Return the address for listening on all interfaces, with IPv6 if both cluster and host use it."""
     return "::" if uses_ipv6(config) and _IPV6_INTERFACES.exists() else "0.0.0.0"  # noqa: S104 Slurm's default
 
 
-def known_to_all(host: str, config: Config) -> str:
-    """A client's host, so that it is the same one to every controller: where they are on several hosts, the loopback
-    becomes this controller's entry in `controllers`, which may be a name."""
-    every = config.controllers
-    if len(every) < 2 or not is_loopback(host.removeprefix("::ffff:")) or (own := config.own_address) is None:
+def routable_client_host(host: str, config: Config) -> str:
+    """Return a client's address in a form that identifies the same host on every controller.
+
+    If the controllers run on several hosts, a loopback address is replaced by this controller's host in `controllers`,
+    which may be a host name.
+    """
+    controllers = config.controllers
+    if (
+        len(controllers) < 2
+        or not is_loopback(host.removeprefix("::ffff:"))
+        or (local := config.local_controller) is None
+    ):
         return host
-    is_shared = own.host == "localhost" or is_loopback(own.host) or all(each.host == own.host for each in every)
-    return host if is_shared else own.host
+    is_shared = (
+        local.host == "localhost"
+        or is_loopback(local.host)
+        or all(controller.host == local.host for controller in controllers)
+    )
+    return host if is_shared else local.host
 
 
-def named_to_others(host: str, config: Config) -> str:
-    """A controller's host as other hosts are told it: one that listens at every address goes by its name."""
+def advertised_host(host: str, config: Config) -> str:
+    """Return the controller address to give to other hosts, replacing a wildcard with the controller's name."""
     return config.controller_name if host in ("", "0.0.0.0", "::") else host  # noqa: S104
 
 
 def is_loopback(host: str) -> bool:
-    """Whether this is an address that only this host reaches; a name is none."""
+    """Return whether `host` is a loopback IP address. Host names always give False."""
     try:
         return ip_address(host).is_loopback
     except ValueError:

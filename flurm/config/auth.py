@@ -1,14 +1,11 @@
-"""Keys and plugins of authentication: from the configuration to the one object that says who sent a frame.
+"""Builds credential signers and the message authenticator from the configured plugins and keys.
 
-`auth_type` is the main plugin: munge, slurm (tokens signed with slurm.key, or a key of slurm.jwks) or none (believed of
-this host alone). `auth_alt_types` may add jwt: tokens of users, signed with jwt_key. A key that is named must be there;
-one that is not is found where Slurm keeps it, or made below the state directory on first use. Both keys are a file's
-bytes as they are, however many, be it a PEM file or a line of text: sites have such. Without a slurm.conf a controller
-gives and takes tokens anyway, so that page and REST work from the first start: their key is then derived from the main
-plugin's.
+`auth_type` selects the main plugin: munge, slurm (tokens signed with slurm.key or a key from slurm.jwks) or none
+(claimed identities are trusted, but only from this host). `auth_alt_types` may add jwt: user tokens signed with
+`jwt_key`.
 
-With none everybody is believed to be who he says he is. A daemon that is root would run his jobs as whoever that is,
-root too: it does not start unless that is meant, and nobody but the users of this host can reach it.
+An explicitly configured key must exist. Otherwise the key is read from Slurm's usual location, or created in the state
+directory on first use.
 """
 
 import hmac
@@ -19,88 +16,98 @@ from pathlib import Path
 
 from flurm.config.addresses import is_loopback
 from flurm.config.errors import ConfigError
-from flurm.config.key_set import SUFFIX, KeySet, ProviderFile
+from flurm.config.key_set import JWKS_SUFFIX, KeySet, ProviderKeyFile
 from flurm.config.munge_key import (
-    ANYBODYS,
-    NOT_FOR_OTHERS,
-    OWN_BYTES,
+    DENY_NONE,
+    DENY_OTHERS,
+    GENERATED_KEY_BYTES,
     create_key,
     load_or_create_munge_key,
     munge_key_path,
     read_key,
 )
 from flurm.config.records import Config
-from protocol.auth import Authority, MungeKey, NoneSigner, ReplayCache, Signer, TokenKey, TokenSigner
-from protocol.auth.authority import UserIds
+from protocol.auth import Authenticator, MungeKey, NoneSigner, ReplayCache, Signer, TokenKey, TokenSigner
+from protocol.auth.authority import UserIdLookup
 from protocol.credential import LaunchSigner
 
 __all__ = [
-    "authority_of",
-    "jwt_key_of",
-    "provider_of",
-    "read_keys_again",
-    "signer_of",
+    "create_authenticator",
+    "create_signer",
+    "load_jwt_key",
+    "load_provider_keys",
+    "reload_keys",
     "slurm_key_path",
-    "system_slurm_key",
+    "system_slurm_key_path",
 ]
 
 SYSTEM_SLURM_KEY = "/etc/slurm/slurm.key"
 _UNKNOWN_UID = 0xFFFFFFFE
 
 
-def signer_of(config: Config, ids: tuple[int, int] | None = None) -> Signer | TokenSigner | NoneSigner:
-    """What this process makes its own credentials with. Raises ConfigError where the key cannot be had.
+def create_signer(config: Config, ids: tuple[int, int] | None = None) -> Signer | TokenSigner | NoneSigner:
+    """Create the signer for this process's credentials. Raises ConfigError if the key is unavailable.
 
-    ids: uid and gid that it will have, where it is about to become somebody else.
+    `ids` is the (uid, gid) to sign as if the process is about to switch users.
     """
     (uid, gid), host = ids or (os.getuid(), os.getgid()), socket.gethostname().partition(".")[0]
     match config.auth_type:
         case "slurm":
             path = slurm_key_path(config)
-            may_create = config.slurm_key is None and path == _own_slurm_key(config)
-            key = KeySet(path) if path.endswith(SUFFIX) else _key_of(path, "slurm_key", may_create=may_create)
+            may_create = config.slurm_key is None and path == _generated_slurm_key_path(config)
+            key = (
+                KeySet(path)
+                if path.endswith(JWKS_SUFFIX)
+                else _load_token_key(path, "slurm_key", may_create=may_create)
+            )
             return TokenSigner(key, uid, gid, config.cluster_name, host)
         case "none":
             return NoneSigner(uid, gid, host)
     return Signer(MungeKey(load_or_create_munge_key(config)), uid, gid, config.munge_ttl)
 
 
-def read_keys_again(authority: Authority) -> None:
-    """Have it go by its sets of keys as their files are now. Raises ConfigError, and then it keeps what it had."""
+def reload_keys(authority: Authenticator) -> None:
+    """Reload the authenticator's JWKS files. If one is invalid, keep its old keys and raise ConfigError."""
     if isinstance(authority.signer, TokenSigner) and isinstance(authority.signer.key, KeySet):
-        authority.signer.key.read_again()
-    if isinstance(authority.provider, ProviderFile):
-        authority.provider.read_again()
+        authority.signer.key.reload()
+    if isinstance(authority.provider, ProviderKeyFile):
+        authority.provider.reload()
 
 
-def authority_of(
+def create_authenticator(
     config: Config,
     *,
-    user_ids: UserIds,
+    user_ids: UserIdLookup,
     replay_cache: ReplayCache | None = None,
     ids: tuple[int, int] | None = None,
     serves_users: bool = False,
-    is_a_node: bool = False,
-) -> Authority:
-    """Who decides for a daemon of this configuration whom a frame is from. Raises ConfigError.
+    is_node: bool = False,
+) -> Authenticator:
+    """Create the object with which a daemon authenticates the senders of messages.
 
-    ids: uid and gid that this process will have, where it is about to become somebody else.
-    serves_users: users come to it with tokens, as to a controller.
-    is_a_node: it takes their tokens only if it has their key, which sites keep off their nodes.
+    Args:
+        ids: The future (uid, gid) of this process, if it is about to switch users.
+        serves_users: Whether users present tokens to this daemon, as they do to a controller.
+        is_node: Accept user tokens only if the JWT key is readable. Sites keep that key off their nodes.
+
+    Raises:
+        ConfigError: A key is unavailable or the authentication settings are invalid.
     """
-    slurm_user_uid = _uid_of(config.slurm_user)
+    slurm_user_uid = _resolve_uid(config.slurm_user)
     own_uid = os.getuid() if ids is None else ids[0]
     if config.auth_type == "none" and os.getuid() == 0:
-        _check_that_root_may_believe_everybody(config)
-    signer = signer_of(config, ids)
-    jwt_key, provider = (_jwt_key_at_hand(config), None) if is_a_node else (jwt_key_of(config), provider_of(config))
+        _check_auth_none_is_local(config)
+    signer = create_signer(config, ids)
+    jwt_key, provider = (
+        (_load_jwt_key_if_readable(config), None) if is_node else (load_jwt_key(config), load_provider_keys(config))
+    )
     # Peers address a daemon by its configured account, even if it runs as another user.
-    reader_uids = {slurm_user_uid, _uid_of(config.slurmd_user)} if is_a_node else {slurm_user_uid}
-    return Authority(
+    reader_uids = {slurm_user_uid, _resolve_uid(config.slurmd_user)} if is_node else {slurm_user_uid}
+    return Authenticator(
         signer,
-        launch_signer=_launch_signer(config, signer),
+        launch_signer=_select_launch_signer(config, signer),
         reader_uids=reader_uids - {_UNKNOWN_UID},
-        jwt_key=jwt_key or (_derived_jwt_key(config, signer) if serves_users else None),
+        jwt_key=jwt_key or (_derive_jwt_key(config, signer) if serves_users else None),
         provider=provider,
         user_claim=config.jwt_user_claim,
         user_ids=user_ids,
@@ -110,22 +117,32 @@ def authority_of(
     )
 
 
-def _check_that_root_may_believe_everybody(config: Config) -> None:
-    """Raises ConfigError where auth_type none would give root to the network, and not to users of this host alone."""
-    addresses = (config.slurmctld_host, *(each.host for each in config.controllers), *(n.address for n in config.nodes))
-    beyond = next((each for each in addresses if not (each == "localhost" or is_loopback(each))), None)
-    if beyond is None:
+def _check_auth_none_is_local(config: Config) -> None:
+    """Raise ConfigError unless all controllers and nodes use loopback addresses.
+
+    With auth_type none, a daemon that runs as root lets any client run jobs as any user, including root.
+    """
+    addresses = (
+        config.slurmctld_host,
+        *(entry.host for entry in config.controllers),
+        *(node.address for node in config.nodes),
+    )
+    external = next((entry for entry in addresses if not (entry == "localhost" or is_loopback(entry))), None)
+    if external is None:
         return
-    why = (
+    message = (
         "authentication is disabled, so anyone who can connect could run jobs as root. A daemon that runs as root "
-        f"allows this only on loopback addresses, but the configuration uses {beyond or 'every address'}; set "
+        f"allows this only on loopback addresses, but the configuration uses {external or 'every address'}; set "
         "auth_type to munge (which needs no munged) or slurm"
     )
-    raise ConfigError(why, file=config.source or "defaults", key="auth_type", value=config.auth_type)
+    raise ConfigError(message, file=config.source or "defaults", key="auth_type", value=config.auth_type)
 
 
-def _launch_signer(config: Config, signer: Signer | TokenSigner | NoneSigner) -> LaunchSigner | None:
-    """What launches are signed with: tokens need auth/slurm, all else MUNGE's key. None where that cannot be had."""
+def _select_launch_signer(config: Config, signer: Signer | TokenSigner | NoneSigner) -> LaunchSigner | None:
+    """Return the signer for launch credentials, or None if the MUNGE key that it needs is unavailable.
+
+    Token credentials require auth/slurm. Other signed credentials use the MUNGE key.
+    """
     if config.has_launch_tokens and not isinstance(signer, TokenSigner):
         expected = "expected munge or none, because cred_type = slurm requires auth_type = slurm"
         raise ConfigError(expected, file=config.source or "defaults", key="cred_type", value=config.cred_type)
@@ -133,78 +150,92 @@ def _launch_signer(config: Config, signer: Signer | TokenSigner | NoneSigner) ->
         return signer
     try:
         key = read_key(munge_key_path(config), "munge_key")
-    except ConfigError:  # batch jobs need none
+    except ConfigError:  # Batch jobs do not need a launch credential.
         return None
     return Signer(MungeKey(key), signer.uid, signer.gid, config.munge_ttl)
 
 
-def jwt_key_of(config: Config) -> TokenKey | None:
-    """The key of users' tokens; None where they are not taken, or only a provider's. Raises ConfigError."""
+def load_jwt_key(config: Config) -> TokenKey | None:
+    """Load or create the key that signs user tokens. Raises ConfigError on failure.
+
+    Return None if JWT is disabled or only an identity provider's tokens are accepted.
+    """
     if "jwt" not in config.auth_alt_types or (config.jwks and not config.jwt_key):
         return None
-    path = config.jwt_key or _usual_jwt_key(config)
-    return _key_of(path, "jwt_key", may_create=config.jwt_key is None)
+    path = config.jwt_key or _default_jwt_key_path(config)
+    return _load_token_key(path, "jwt_key", may_create=config.jwt_key is None)
 
 
-def _jwt_key_at_hand(config: Config) -> TokenKey | None:
-    """As `jwt_key_of`, where that needs no file but one that is there to be read."""
-    return jwt_key_of(config) if os.access(config.jwt_key or _usual_jwt_key(config), os.R_OK) else None
+def _load_jwt_key_if_readable(config: Config) -> TokenKey | None:
+    """Load the JWT key without creating it. Return None if it is unused, missing or unreadable."""
+    return load_jwt_key(config) if os.access(config.jwt_key or _default_jwt_key_path(config), os.R_OK) else None
 
 
-def provider_of(config: Config) -> ProviderFile | None:
-    """The keys of who signs users' tokens elsewhere, if anybody does. Raises ConfigError."""
-    return ProviderFile(config.jwks) if config.jwks and "jwt" in config.auth_alt_types else None
+def load_provider_keys(config: Config) -> ProviderKeyFile | None:
+    """Load the identity provider's public keys, or return None if there is none. Raises ConfigError."""
+    return ProviderKeyFile(config.jwks) if config.jwks and "jwt" in config.auth_alt_types else None
 
 
-def _derived_jwt_key(config: Config, signer: Signer | TokenSigner | NoneSigner) -> TokenKey | None:
-    """A key that all controllers have without a file of its own, and that tells nothing of the one it is made of."""
+def _derive_jwt_key(config: Config, signer: Signer | TokenSigner | NoneSigner) -> TokenKey | None:
+    """Derive a JWT key from the main plugin's key. Return None if the cluster has a slurm.conf.
+
+    This lets the web UI and REST API work from the first start. All controllers derive the same key without an extra
+    file, and it reveals nothing about the main key. With auth_type none, the key is random.
+    """
     if config.slurm_conf is not None:
         return None
     if isinstance(signer, NoneSigner):
-        return TokenKey(os.urandom(OWN_BYTES))
+        return TokenKey(os.urandom(GENERATED_KEY_BYTES))
     secret = signer.key.secret if isinstance(signer, TokenSigner) else load_or_create_munge_key(config)
     return TokenKey(hmac.digest(secret, f"tokens of the users of {config.cluster_name}".encode(), "sha256"))
 
 
-def _usual_jwt_key(config: Config) -> str:
-    """A key that FLURM has made here stays; else the one in StateSaveLocation, where Slurm keeps its own."""
-    ours = f"{config.state_dir}/jwt_hs256.key"
-    slurms = f"{config.state_save_location}/jwt_hs256.key"
-    is_slurms = config.state_save_location and os.access(slurms, os.F_OK) and not os.access(ours, os.F_OK)
-    return slurms if is_slurms else ours
+def _default_jwt_key_path(config: Config) -> str:
+    """Return the JWT key path in the state directory, or in StateSaveLocation if only that key exists."""
+    flurm_path = f"{config.state_dir}/jwt_hs256.key"
+    slurm_path = f"{config.state_save_location}/jwt_hs256.key"
+    use_slurm_key = config.state_save_location and os.access(slurm_path, os.F_OK) and not os.access(flurm_path, os.F_OK)
+    return slurm_path if use_slurm_key else flurm_path
 
 
 def slurm_key_path(config: Config) -> str:
-    """The key of auth/slurm: the one named, the one beside the site's slurm.conf, the system's, else our own."""
+    """Return the path of the auth/slurm key.
+
+    The order of preference is the configured key, the key next to the site's slurm.conf, the system key and finally,
+    without a slurm.conf, a key in the state directory.
+    """
     if config.slurm_key is not None:
         return config.slurm_key
     if not config.slurm_conf:
-        return SYSTEM_SLURM_KEY if os.access(SYSTEM_SLURM_KEY, os.R_OK) else _own_slurm_key(config)
-    beside = _key_or_set(Path(config.slurm_conf).with_name("slurm.key"))  # a controller sends none with its files
-    return next((each for each in (beside, system_slurm_key()) if os.access(each, os.F_OK)), beside)
+        return SYSTEM_SLURM_KEY if os.access(SYSTEM_SLURM_KEY, os.R_OK) else _generated_slurm_key_path(config)
+    site_key = _prefer_jwks(Path(config.slurm_conf).with_name("slurm.key"))  # Configless mode does not send the key.
+    return next((path for path in (site_key, system_slurm_key_path()) if os.access(path, os.F_OK)), site_key)
 
 
-def system_slurm_key() -> str:
-    """Where Slurm's programs look that know of no other folder."""
-    return _key_or_set(Path(SYSTEM_SLURM_KEY))
+def system_slurm_key_path() -> str:
+    """Return the path of the auth/slurm key in /etc/slurm, where Slurm's programs look by default."""
+    return _prefer_jwks(Path(SYSTEM_SLURM_KEY))
 
 
-def _key_or_set(key: Path) -> str:
-    """As with Slurm's programs, a set counts before the key beside it."""
-    return str(key.with_suffix(SUFFIX) if os.access(key.with_suffix(SUFFIX), os.F_OK) else key)
+def _prefer_jwks(key: Path) -> str:
+    """Return the path of the .jwks file next to `key` if it exists, as Slurm does, or else of `key`."""
+    return str(key.with_suffix(JWKS_SUFFIX) if os.access(key.with_suffix(JWKS_SUFFIX), os.F_OK) else key)
 
 
-def _own_slurm_key(config: Config) -> str:
+def _generated_slurm_key_path(config: Config) -> str:
     return f"{config.state_dir}/slurm.key"
 
 
-def _key_of(path: str, name: str, *, may_create: bool) -> TokenKey:
+def _load_token_key(path: str, name: str, *, may_create: bool) -> TokenKey:
+    """Load the key file of the setting `name`, first creating it if it is missing and `may_create` is set."""
     if may_create and not Path(path).exists():
         create_key(path, name)
-    return TokenKey(read_key(path, name, lowest_bytes=1, forbidden=NOT_FOR_OTHERS if name == "slurm_key" else ANYBODYS))
+    # The key is the file's raw bytes, of any length, because sites use both PEM files and lines of text.
+    return TokenKey(read_key(path, name, min_bytes=1, forbidden=DENY_OTHERS if name == "slurm_key" else DENY_NONE))
 
 
-def _uid_of(user: str) -> int:
+def _resolve_uid(user: str) -> int:
+    """Return the uid for a user name or number, or `_UNKNOWN_UID` if the name is unknown."""
     try:
         return int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
     except KeyError:

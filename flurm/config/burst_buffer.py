@@ -1,4 +1,4 @@
-"""burst_buffer.conf and burst_buffer.lua: where they lie, what the first says, and what is wrong with that."""
+"""Locates burst_buffer.lua, and reads and validates burst_buffer.conf."""
 
 from __future__ import annotations
 
@@ -7,69 +7,73 @@ from pathlib import Path
 import msgspec
 
 from flurm.config.records import Config
-from flurm.config.slurmconf import Setting, read
+from flurm.config.slurmconf import Setting, parse_file
 from flurm.config.slurmconf.companions import BURST_BUFFER_CONF
-from flurm.core.records.buffers import PLUGIN, BufferTerms
+from flurm.core.records.buffers import PLUGIN, BurstBufferSettings
 
-__all__ = ["script_of", "terms_file", "terms_of", "with_terms"]
+__all__ = ["apply_burst_buffer_conf", "burst_buffer_conf_path", "burst_buffer_script_path", "burst_buffer_settings"]
 
-LONGEST_S = 24 * 86_400
-_SECONDS = {
+MAX_TIMEOUT_S = 24 * 86_400
+_DURATION_FIELDS = {
     "PollInterval": "poll_s", "StageInTimeout": "stage_in_s", "StageOutTimeout": "stage_out_s",
     "ValidateTimeout": "validate_s", "OtherTimeout": "other_s",
 }  # fmt: skip
-_IDLE_FLAGS = ("disablepersistent", "enablepersistent", "emulatecray")
-"""They are DataWarp's."""
-_FLAGS = {"privatedata": "is_private", "teardownfailure": "tears_down_failures"}
+_IGNORED_FLAGS = ("disablepersistent", "enablepersistent", "emulatecray")
+"""Flags that apply only to DataWarp."""
+_FLAG_FIELDS = {"privatedata": "is_private", "teardownfailure": "tears_down_failures"}
 
 
-def script_of(config: Config) -> Path:
-    """Where the site's script is."""
+def burst_buffer_script_path(config: Config) -> Path:
+    """Return the path of burst_buffer.lua, next to the main configuration file."""
     return Path(config.slurm_conf or config.source or "/etc/slurm/slurm.conf").with_name("burst_buffer.lua")
 
 
-def terms_file(config: Config) -> Path:
-    """Where its terms are, if anywhere."""
-    usual = script_of(config).with_name(BURST_BUFFER_CONF.file)
-    return usual if usual.exists() else usual.with_name("burst_buffer_lua.conf")
+def burst_buffer_conf_path(config: Config) -> Path:
+    """Return the path of burst_buffer.conf if it exists, or else of burst_buffer_lua.conf."""
+    path = burst_buffer_script_path(config).with_name(BURST_BUFFER_CONF.file)
+    return path if path.exists() else path.with_name("burst_buffer_lua.conf")
 
 
-def terms_of(config: Config) -> BufferTerms | None:
-    """What the rules go by; None where there are no burst buffers."""
-    if PLUGIN not in _words(config.burst_buffer_type or ""):
+def burst_buffer_settings(config: Config) -> BurstBufferSettings | None:
+    """Return the state machine's burst buffer settings, or None if the Lua plugin is not enabled."""
+    if PLUGIN not in _split_commas(config.burst_buffer_type or ""):
         return None
-    return config.burst_buffer.with_(staged_tasks=config.bb_array_stage_cnt or BufferTerms().staged_tasks)
+    return config.burst_buffer.with_(staged_tasks=config.bb_array_stage_cnt or BurstBufferSettings().staged_tasks)
 
 
-def with_terms(config: Config, warnings: list[str]) -> Config:
-    """The configuration with what its burst_buffer.conf says. Raises ConfigError."""
-    others = [name for name in _words(config.burst_buffer_type or "") if name not in (PLUGIN, "burst_buffer/none")]
-    warnings += [f"BurstBufferType: {name} is ignored because FLURM supports only {PLUGIN}" for name in others]
-    if terms_of(config) is None or not terms_file(config).exists():
+def apply_burst_buffer_conf(config: Config, warnings: list[str]) -> Config:
+    """Return `config` with the settings from burst_buffer.conf. Raises ConfigError if they are invalid."""
+    unsupported = [
+        name for name in _split_commas(config.burst_buffer_type or "") if name not in (PLUGIN, "burst_buffer/none")
+    ]
+    warnings += [f"BurstBufferType: {name} is ignored because FLURM supports only {PLUGIN}" for name in unsupported]
+    if burst_buffer_settings(config) is None or not burst_buffer_conf_path(config).exists():
         return config
-    parsed = read(str(terms_file(config)), BURST_BUFFER_CONF).checked()
+    parsed = parse_file(str(burst_buffer_conf_path(config)), BURST_BUFFER_CONF).require_valid()
     warnings += parsed.warnings
-    last = parsed.last()
-    if "AllowUsers" in last and "DenyUsers" in last:
-        raise last["DenyUsers"].wrong("expected AllowUsers or DenyUsers, not both")
-    found: dict[str, object] = {}
-    for setting in last.values():
+    effective = parsed.effective_settings()
+    if "AllowUsers" in effective and "DenyUsers" in effective:
+        raise effective["DenyUsers"].error("expected AllowUsers or DenyUsers, not both")
+    fields: dict[str, object] = {}
+    for setting in effective.values():
         try:
-            found |= _terms_in(setting)
-        except ValueError as wrong:
-            raise setting.wrong(str(wrong)) from None
-    return msgspec.structs.replace(config, burst_buffer=BufferTerms().with_(**found))
+            fields |= _parse_setting(setting)
+        except ValueError as error:
+            raise setting.error(str(error)) from None
+    return msgspec.structs.replace(config, burst_buffer=BurstBufferSettings().with_(**fields))
 
 
-def _terms_in(setting: Setting) -> dict[str, object]:
-    """Raises ValueError with what would be right."""
+def _parse_setting(setting: Setting) -> dict[str, object]:
+    """Convert one burst_buffer.conf setting to field values. Raises ValueError with the expected format."""
     key, text = BURST_BUFFER_CONF.key(setting.key), setting.value
     assert key is not None
     match key.name:
-        case name if name in _SECONDS:
-            return {_SECONDS[name]: min(int(str(key.kind.wire(text))), LONGEST_S)}
+        case name if name in _DURATION_FIELDS:
+            return {_DURATION_FIELDS[name]: min(int(str(key.kind.to_wire(text))), MAX_TIMEOUT_S)}
         case "AllowUsers" | "DenyUsers":
-            return {"allowed_users" if key.name == "AllowUsers" else "denied_users": _words(text.replace(":", ","))}
+            return {
+                "allowed_users" if key.name == "AllowUsers" else "denied_users": _split_commas(text.replace(":", ","))
+            }
         case "Directive":
             if len(text.split()) != 1:
                 raise ValueError("expected a single word without the leading #")
@@ -77,11 +81,11 @@ def _terms_in(setting: Setting) -> dict[str, object]:
         case "PrivateData":
             return {"is_private": True} if key.kind.parse(text) else {}
         case "Flags":
-            if not {*_words(text.lower())} <= {*_FLAGS, *_IDLE_FLAGS}:
+            if not {*_split_commas(text.lower())} <= {*_FLAG_FIELDS, *_IGNORED_FLAGS}:
                 raise ValueError("expected a comma-separated list of the flags PrivateData and TeardownFailure")
-            return {_FLAGS[word]: True for word in _words(text.lower()) if word in _FLAGS}
+            return {_FLAG_FIELDS[flag]: True for flag in _split_commas(text.lower()) if flag in _FLAG_FIELDS}
     return {}
 
 
-def _words(text: str) -> tuple[str, ...]:
-    return tuple(word.strip() for word in text.split(",") if word.strip())
+def _split_commas(text: str) -> tuple[str, ...]:
+    return tuple(item.strip() for item in text.split(",") if item.strip())

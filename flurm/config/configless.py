@@ -1,12 +1,11 @@
-"""The files that slurmd, sackd and clients without a slurm.conf get from the controller ("configless" Slurm).
+"""Configless mode: the files that the controller serves to slurmd, sackd and clients.
 
-A site that has its own slurm.conf says there whether it wants that (SlurmctldParameters=enable_configless), and the
-file is served as it stands, with those beside it that slurmctld serves: files by well-known names, files that are
-included by a bare name, and, for 23.11 and newer, prologs and epilogs that are named without a folder. What lies
-elsewhere must be on the node, as with Slurm. Without a slurm.conf of a site what `flurm client-config` prints is served
-to whoever asks.
+A site with its own slurm.conf opts in with SlurmctldParameters=enable_configless. That file is served unchanged, along
+with the files in its directory that slurmctld would serve: those with standard names, those included by a bare name
+and, from 23.11, prologs and epilogs named without a directory. As in Slurm, any other file must exist on the node. A
+cluster without a slurm.conf always serves the output of `flurm client-config`.
 
-Files are read once, when the configuration is: what is served is what is in force, until the next reconfigure.
+The files are read together with the configuration, so they match the active one until the next reconfigure.
 """
 
 from pathlib import Path
@@ -18,8 +17,9 @@ from flurm.config.render import render_slurm_conf
 from flurm.config.slurmconf.lexer import Lexer
 from protocol.versions import Version
 
-# In the order in which slurmctld names them. Each release sends all that it knows, to have the others deleted.
-_WELL_KNOWN: tuple[tuple[str, Version | None, Version | None], ...] = (
+# (name, first release, first release without it), in slurmctld's order. Each release lists every file that it knows, so
+# that the receiver deletes those that do not exist.
+_STANDARD_FILES: tuple[tuple[str, Version | None, Version | None], ...] = (
     ("acct_gather.conf", None, None),
     ("cgroup.conf", None, None),
     ("cli_filter.lua", None, None),
@@ -36,7 +36,7 @@ _WELL_KNOWN: tuple[tuple[str, Version | None, Version | None], ...] = (
     ("topology.conf", None, None),
     ("topology.yaml", Version.V25_05, None),
 )
-_FOR_CLIENTS: dict[str, Version] = {
+_CLIENT_FILES: dict[str, Version] = {
     "cli_filter.lua": Version.V22_05,
     "plugstack.conf": Version.V22_05,
     "topology.conf": Version.V22_05,
@@ -44,13 +44,18 @@ _FOR_CLIENTS: dict[str, Version] = {
     "oci.conf": Version.V23_02,
     "scrun.lua": Version.V23_02,
 }
-"""Of these what clients and sackd get beside slurm.conf and what it includes, in that order, and from which release on;
-node daemons get all."""
+"""The standard files for clients and sackd, in order, each with the first release that receives it.
+
+They follow slurm.conf and its includes. Node daemons receive all files.
+"""
 _SCRIPTS_SINCE = Version.V23_11
 
 
 class ServedFile(msgspec.Struct, frozen=True):
-    """One file: its name without a folder, its text (None: there is none), and the releases that it is for."""
+    """A file served in configless mode to protocol versions in the range [`since`, `before`).
+
+    `name` has no directory. `text` is None if the file does not exist.
+    """
 
     name: str
     text: str | None
@@ -58,91 +63,104 @@ class ServedFile(msgspec.Struct, frozen=True):
     since: int = 0
     before: int = 1 << 16
     is_main: bool = False
-    """slurm.conf, or what it or a file of clients includes: for all."""
+    """Whether this is slurm.conf, or is included by it or by a client file. All programs receive these."""
 
 
 class ConfigFiles(msgspec.Struct, frozen=True):
-    """Everything that is served; clients without a site's slurm.conf get another one than node daemons."""
+    """All files served in configless mode.
+
+    If the site has no slurm.conf, `client_conf` is the generated one for clients, which differs from the node daemons'.
+    """
 
     files: tuple[ServedFile, ...]
     client_conf: str | None = None
     spool_dir: str = ""
 
     def for_version(self, version: int, *, for_client: bool) -> tuple[ServedFile, ...]:
-        """The files for a program that speaks this protocol version, slurm.conf first, then what that includes."""
-        found = [each for each in self.files if each.since <= version < each.before]
+        """Return the files to serve for a protocol version, starting with slurm.conf and its includes."""
+        files = [file for file in self.files if file.since <= version < file.before]
         if not for_client:
-            return tuple(found)
-        wanted = [name for name, since in _FOR_CLIENTS.items() if version >= since]
-        beside = {each.name: each for each in found if each.name in wanted}
-        found = [each for each in found if each.is_main] + [beside[name] for name in wanted if name in beside]
+            return tuple(files)
+        client_names = [name for name, since in _CLIENT_FILES.items() if version >= since]
+        by_name = {file.name: file for file in files if file.name in client_names}
+        files = [file for file in files if file.is_main] + [by_name[name] for name in client_names if name in by_name]
         if self.client_conf is not None:
-            found[0] = msgspec.structs.replace(found[0], text=self.client_conf)
-        return tuple(found)
+            files[0] = msgspec.structs.replace(files[0], text=self.client_conf)
+        return tuple(files)
 
 
-def config_files(config: Config) -> ConfigFiles | None:
-    """Read what is to be served; None where the site's slurm.conf does not want it. Raises OSError."""
+def load_configless_files(config: Config) -> ConfigFiles | None:
+    """Read the files to serve, or return None if configless mode is disabled. Raises OSError."""
     if config.slurm_conf is None:
-        own = ServedFile("slurm.conf", render_slurm_conf(config, for_client=False), is_main=True)
+        generated = ServedFile("slurm.conf", render_slurm_conf(config, for_client=False), is_main=True)
         spool_dir = config.slurmd_spool_dir or f"{config.spool_dir}/slurmd.%n"
-        return ConfigFiles((own, *_absent()), render_slurm_conf(config), spool_dir)
-    if not is_enabled(config):
+        return ConfigFiles((generated, *_absent_standard_files()), render_slurm_conf(config), spool_dir)
+    if not is_configless_enabled(config):
         return None
     path = Path(config.slurm_conf)
-    main = [ServedFile("slurm.conf", _text_of(path), is_main=True)]
-    main += [ServedFile(name, _text_of(path.with_name(name)), is_main=True) for name in _included(path)]
-    beside = [
-        ServedFile(name, _text_of(path.with_name(name)), since=int(since or 0), before=int(before or 1 << 16))
-        for name, since, before in _WELL_KNOWN
+    main = [ServedFile("slurm.conf", _read_text_if_exists(path), is_main=True)]
+    main += [
+        ServedFile(name, _read_text_if_exists(path.with_name(name)), is_main=True)
+        for name in _included_file_names(path)
     ]
-    found: dict[str, ServedFile] = {}
-    for each in (*main, *beside):
-        found.setdefault(each.name, each)
-    for source in (each for each in beside if each.text is not None):
-        for name in _included(path.with_name(source.name)):
-            text = _text_of(path.with_name(name))
-            found.setdefault(name, ServedFile(name, text, is_main=source.name in _FOR_CLIENTS))
-    for each in _scripts(config, path):
-        found.setdefault(each.name, each)
-    return ConfigFiles(tuple(found.values()), spool_dir=config.slurmd_spool_dir or "/var/spool/slurmd")
+    standard = [
+        ServedFile(
+            name, _read_text_if_exists(path.with_name(name)), since=int(since or 0), before=int(before or 1 << 16)
+        )
+        for name, since, before in _STANDARD_FILES
+    ]
+    by_name: dict[str, ServedFile] = {}
+    for file in (*main, *standard):
+        by_name.setdefault(file.name, file)
+    for source in (file for file in standard if file.text is not None):
+        for name in _included_file_names(path.with_name(source.name)):
+            text = _read_text_if_exists(path.with_name(name))
+            by_name.setdefault(name, ServedFile(name, text, is_main=source.name in _CLIENT_FILES))
+    for file in _read_scripts(config, path):
+        by_name.setdefault(file.name, file)
+    return ConfigFiles(tuple(by_name.values()), spool_dir=config.slurmd_spool_dir or "/var/spool/slurmd")
 
 
-def is_enabled(config: Config) -> bool:
-    """Whether this cluster serves its configuration (SlurmctldParameters=enable_configless)."""
+def is_configless_enabled(config: Config) -> bool:
+    """Return whether the controller serves its configuration (SlurmctldParameters=enable_configless)."""
     return config.slurm_conf is None or config.enable_configless
 
 
-def _absent() -> tuple[ServedFile, ...]:
+def _absent_standard_files() -> tuple[ServedFile, ...]:
+    """Return an entry for each standard file that marks it as nonexistent."""
     return tuple(
         ServedFile(name, None, since=int(since or 0), before=int(before or 1 << 16))
-        for name, since, before in _WELL_KNOWN
+        for name, since, before in _STANDARD_FILES
     )
 
 
-def _text_of(path: Path) -> str | None:
+def _read_text_if_exists(path: Path) -> str | None:
     try:
         return path.read_text(encoding="utf-8", errors="surrogateescape")
     except FileNotFoundError:
         return None
 
 
-def _included(path: Path) -> list[str]:
-    """The names of files beside this one that it includes, also through others; what is wrong is told elsewhere."""
+def _included_file_names(path: Path) -> list[str]:
+    """Return the names of the files in the same directory that `path` includes, directly or indirectly.
+
+    Errors are ignored here because they are reported elsewhere.
+    """
     if path.suffix != ".conf":
         return []
     lexer = Lexer()
     for _ in lexer.lines(str(path)):
         pass
-    return [Path(each).name for each in lexer.included if Path(each).parent == path.parent]
+    return [Path(included).name for included in lexer.included if Path(included).parent == path.parent]
 
 
-def _scripts(config: Config, path: Path) -> list[ServedFile]:
-    found = []
+def _read_scripts(config: Config, path: Path) -> list[ServedFile]:
+    """Read the prologs and epilogs that are named without a directory and exist next to `path`."""
+    scripts = []
     for name in (*config.epilog, *config.prolog):
         if "/" in name:
             continue
-        text = _text_of(path.with_name(name))
+        text = _read_text_if_exists(path.with_name(name))
         if text is not None:
-            found.append(ServedFile(name, text, executable=True, since=int(_SCRIPTS_SINCE)))
-    return found
+            scripts.append(ServedFile(name, text, executable=True, since=int(_SCRIPTS_SINCE)))
+    return scripts

@@ -1,37 +1,44 @@
-"""`CpuBind` of a node or a partition: what tasks are bound to whose step has no wish. Kept as the bits that travel."""
+"""The `CpuBind` setting of nodes and partitions: the default CPU binding of steps, as protocol flags."""
 
 from protocol.constants import CpuBind
 
-__all__ = ["binding_in_words", "bits_of_binding", "names_two_ways", "with_usual_binding"]
+__all__ = ["format_cpu_bind_flags", "has_conflicting_bindings", "parse_cpu_bind", "with_default_binding"]
 
-_WORDS = {
+_BIND_FLAGS = {
     "verbose": CpuBind.VERBOSE, "threads": CpuBind.TO_THREADS, "cores": CpuBind.TO_CORES,
     "sockets": CpuBind.TO_SOCKETS, "ldoms": CpuBind.TO_LDOMS, "none": CpuBind.NONE, "off": CpuBind.OFF,
 }  # fmt: skip
-_AS_LAST_RESORT = {
+_AUTOBIND_FLAGS = {
     "autobind=threads": CpuBind.CPU_AUTO_BIND_TO_THREADS, "autobind=cores": CpuBind.CPU_AUTO_BIND_TO_CORES,
     "autobind=sockets": CpuBind.CPU_AUTO_BIND_TO_SOCKETS,
 }  # fmt: skip
-_SPELLINGS = _WORDS | {word.removesuffix("s"): bit for word, bit in _WORDS.items()} | {"v": CpuBind.VERBOSE}
+_SPELLINGS = _BIND_FLAGS | {name.removesuffix("s"): bit for name, bit in _BIND_FLAGS.items()} | {"v": CpuBind.VERBOSE}
 
 
-def bits_of_binding(text: str | None) -> int:
-    """Of `core`, `verbose,sockets` ...; 0 where a word is unknown, or they name two ways."""
-    bits = [int(_SPELLINGS.get(word, 0)) for word in (text or "").lower().split(",")]
-    ways = [bit for bit in bits if bit != CpuBind.VERBOSE]
-    return sum(set(bits)) if all(bits) and len(ways) <= 1 else 0
+def parse_cpu_bind(text: str | None) -> int:
+    """Parse a CpuBind value such as `core` or `verbose,sockets` into flags.
+
+    Return 0 if an option is unknown or more than one binding type is given.
+    """
+    bits = [int(_SPELLINGS.get(name, 0)) for name in (text or "").lower().split(",")]
+    bind_types = [bit for bit in bits if bit != CpuBind.VERBOSE]
+    return sum(set(bits)) if all(bits) and len(bind_types) <= 1 else 0
 
 
-def names_two_ways(bits: int) -> bool:
-    """Whether they contradict each other; `off` takes any other back."""
-    return not bits & CpuBind.OFF and (bits & sum(_WORDS.values()) & ~int(CpuBind.VERBOSE)).bit_count() > 1
+def has_conflicting_bindings(bits: int) -> bool:
+    """Return whether the flags select more than one binding type. `off` overrides any conflict."""
+    return not bits & CpuBind.OFF and (bits & sum(_BIND_FLAGS.values()) & ~int(CpuBind.VERBOSE)).bit_count() > 1
 
 
-def with_usual_binding(wish: int, usual: int) -> int:
-    """What a step's tasks are bound by: a wish that names no way has the usual one."""
-    return wish if wish & ~int(CpuBind.VERBOSE) else wish | usual & sum(_WORDS.values()) & ~int(CpuBind.OFF)
+def with_default_binding(requested: int, default: int) -> int:
+    """Return a step's CPU binding flags, adding `default` if `requested` selects no binding type."""
+    return (
+        requested
+        if requested & ~int(CpuBind.VERBOSE)
+        else requested | default & sum(_BIND_FLAGS.values()) & ~int(CpuBind.OFF)
+    )
 
 
-def binding_in_words(bits: int) -> str:
-    """As scontrol shows it."""
-    return ",".join(word for word, bit in (_WORDS | _AS_LAST_RESORT).items() if bits & bit)
+def format_cpu_bind_flags(bits: int) -> str:
+    """Format CPU binding flags as scontrol does."""
+    return ",".join(name for name, bit in (_BIND_FLAGS | _AUTOBIND_FLAGS).items() if bits & bit)

@@ -1,19 +1,19 @@
-"""Slurm's log levels, quiet (0) to debug5 (9), and which of ours they come nearest to (scontrol(1), setdebug)."""
+"""Conversion between FLURM's log levels and Slurm's, quiet (0) to debug5 (9); see `scontrol setdebug`."""
 
 import flurm.config.show_fields as f
 
-__all__ = ["INFO", "LOUDEST", "nearest_level", "slurms_level"]
+__all__ = ["INFO", "MAX_DEBUG_LEVEL", "from_slurm_level", "to_slurm_level"]
 
-INFO, LOUDEST = f.LEVELS.words["info"], max(f.LEVELS.words.values())
-_OURS = ("critical", "critical", "error", "info", "info", "debug")
-"""quiet, fatal, error, info, verbose, debug; higher numbers are more of debug."""
-
-
-def nearest_level(number: int) -> str:
-    """Return our name of Slurm's level."""
-    return _OURS[min(max(number, 0), len(_OURS) - 1)]
+INFO, MAX_DEBUG_LEVEL = f.LEVELS.codes["info"], max(f.LEVELS.codes.values())
+_LOG_LEVELS = ("critical", "critical", "error", "info", "info", "debug")
+"""FLURM's levels for Slurm's quiet, fatal, error, info, verbose and debug. Higher levels also map to debug."""
 
 
-def slurms_level(name: str) -> int:
-    """The lowest of Slurm's levels that has all of ours; its errors have our warnings."""
-    return _OURS.index("error" if name == "warning" else name) or 1
+def from_slurm_level(number: int) -> str:
+    """Return the name of the FLURM log level closest to a Slurm debug level."""
+    return _LOG_LEVELS[min(max(number, 0), len(_LOG_LEVELS) - 1)]
+
+
+def to_slurm_level(name: str) -> int:
+    """Return the lowest Slurm debug level that covers a FLURM log level. Warnings map to Slurm's error."""
+    return _LOG_LEVELS.index("error" if name == "warning" else name) or 1

@@ -14,7 +14,10 @@ SYSTEM_DIRECTORIES = {"log_dir": "/var/log/flurm", "spool_dir": "/var/spool/flur
 
 
 def default_directory(key: str, nested: str, warnings: list[str], *, state_dir_is_explicit: bool) -> str:
-    """Return the default for `key`: its system directory, or `nested`, its place inside the state directory."""
+    """Return the default spool or log directory: the system one, or `nested` inside the state directory.
+
+    `key` is "spool_dir" or "log_dir". A directory that is already in use takes precedence.
+    """
     system = SYSTEM_DIRECTORIES[key]
     previous, other = (nested, system) if state_dir_is_explicit else (system, nested)
     if not _is_owned(other):
@@ -30,7 +33,10 @@ def default_directory(key: str, nested: str, warnings: list[str], *, state_dir_i
 
 
 def _is_owned(directory: str) -> bool:
-    """Whether this user created the directory. A service account's controller creates an empty spool of its own."""
+    """Return whether the current user owns the directory.
+
+    Existence is not enough, because a controller that runs under a service account creates an empty spool of its own.
+    """
     try:
         return Path(directory).stat().st_uid == os.geteuid()
     except OSError:

@@ -1,8 +1,7 @@
-"""The configuration of a daemon that was started as Slurm's: from slurm.conf, found where Slurm finds it.
+"""Configuration of a daemon that runs as a drop-in replacement for slurmctld or slurmd.
 
-What slurm.conf has no word for (http_port, raft_port, the names of keys ...) may stand in a flurm.toml in the usual
-place; without one there is no HTTP. A site's daemon listens on every address, as Slurm's do, unless
-CommunicationParameters says NoInAddrAny or NoCtldInAddrAny, or the file gives it an address of the loopback.
+It reads slurm.conf from the same locations as Slurm. Settings without a slurm.conf key (http_port, raft_port, key paths
+and so on) can go in a flurm.toml in the standard location. Without that file, HTTP is disabled.
 """
 
 import os
@@ -11,70 +10,80 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.config.addresses import every_address, is_loopback
-from flurm.config.debug_levels import INFO, nearest_level
-from flurm.config.load import find_file, load
+from flurm.config.addresses import is_loopback, wildcard_address
+from flurm.config.debug_levels import INFO, from_slurm_level
+from flurm.config.load import find_config_file, load
 from flurm.config.records import Config
-from flurm.config.roles import Role
+from flurm.config.roles import ConfigRole
 
-__all__ = ["address_for_clients", "is_controller_here", "load_drop_in", "log_path", "pid_path", "slurm_conf_path"]
+__all__ = ["controller_listen_address", "is_controller_host", "load_drop_in", "log_path", "pid_path", "slurm_conf_path"]
 
-STANDARD_FILE = "/etc/slurm/slurm.conf"
+SYSTEM_SLURM_CONF = "/etc/slurm/slurm.conf"
 
 
-def slurm_conf_path(given: str | None) -> Path:
-    """Return the path of the slurm.conf: what was given, $SLURM_CONF, or where every Slurm program looks."""
-    return Path(given or os.environ.get("SLURM_CONF") or STANDARD_FILE).absolute()
+def slurm_conf_path(explicit: str | None) -> Path:
+    """Return the absolute path of slurm.conf: `explicit`, else $SLURM_CONF, else Slurm's default."""
+    return Path(explicit or os.environ.get("SLURM_CONF") or SYSTEM_SLURM_CONF).absolute()
 
 
 def load_drop_in(
     slurm_conf: Path,
     level_key: str,
     *,
-    louder: int = 0,
+    verbosity: int = 0,
     overrides: Mapping[str, object] | None = None,
-    role: Role = Role.CONTROLLER,
+    role: ConfigRole = ConfigRole.CONTROLLER,
 ) -> Config:
-    """Return the configuration of the site whose slurm.conf that is. Raises ConfigError.
+    """Load a site's slurm.conf, plus flurm.toml if one exists. Raises ConfigError if either is invalid.
 
-    level_key: SlurmctldDebug or SlurmdDebug, whichever this daemon logs by; louder: steps above it, as -v asks for.
+    Args:
+        level_key: The key that sets this daemon's log level, SlurmctldDebug or SlurmdDebug.
+        verbosity: The number of levels to add to it, as requested with -v.
     """
-    own_file = find_file()
-    quiet = {} if own_file is not None else {"http_port": 0}
-    config = load(own_file, overrides={**quiet, **(overrides or {}), "slurm_conf": str(slurm_conf)}, role=role)
-    given = config.slurmctld_debug if level_key == "SlurmctldDebug" else config.slurmd_debug
-    if louder or given is not None:
-        config = msgspec.structs.replace(config, log_level=nearest_level((INFO if given is None else given) + louder))
-    if not _listens_as_told(config):
-        config = msgspec.structs.replace(config, slurmctld_host=every_address(config))
+    toml_path = find_config_file()
+    no_http = {} if toml_path is not None else {"http_port": 0}
+    config = load(toml_path, overrides={**no_http, **(overrides or {}), "slurm_conf": str(slurm_conf)}, role=role)
+    level = config.slurmctld_debug if level_key == "SlurmctldDebug" else config.slurmd_debug
+    if verbosity or level is not None:
+        config = msgspec.structs.replace(
+            config, log_level=from_slurm_level((INFO if level is None else level) + verbosity)
+        )
+    # Slurm's daemons listen on all addresses by default.
+    if not _binds_single_address(config):
+        config = msgspec.structs.replace(config, slurmctld_host=wildcard_address(config))
     return config
 
 
-def address_for_clients(config: Config) -> str:
-    """Where a controller listens, however it was started: SlurmctldAddr comes and goes, so that takes every address."""
-    moves = config.slurmctld_addr and not _listens_as_told(config)
-    return every_address(config) if moves else config.slurmctld_host
+def controller_listen_address(config: Config) -> str:
+    """Return the address on which a controller listens for clients, however it was started.
+
+    SlurmctldAddr can move between hosts, so it requires the wildcard address.
+    """
+    has_floating_address = config.slurmctld_addr and not _binds_single_address(config)
+    return wildcard_address(config) if has_floating_address else config.slurmctld_host
 
 
-def is_controller_here(config: Config) -> bool:
-    """Whether a SlurmctldHost line names this host."""
-    return config.controller_name in {each.name for each in config.controllers}
+def is_controller_host(config: Config) -> bool:
+    """Return whether a SlurmctldHost line names this host."""
+    return config.controller_name in {controller.name for controller in config.controllers}
 
 
 def pid_path(config: Config, key: str, name: str, host: str) -> Path:
-    """Return the pid file, %n and %h filled in: SlurmctldPidFile or SlurmdPidFile."""
-    return _filled(config.slurmctld_pid_file if key == "SlurmctldPidFile" else config.slurmd_pid_file, name, host)
+    """Return the path that `key` (SlurmctldPidFile or SlurmdPidFile) sets, with %n and %h expanded."""
+    return _expand_path(config.slurmctld_pid_file if key == "SlurmctldPidFile" else config.slurmd_pid_file, name, host)
 
 
 def log_path(config: Config, key: str, name: str, host: str) -> Path | None:
-    """Return the log file, %n and %h filled in; None where the log goes to syslog."""
-    text = config.slurmctld_log_file if key == "SlurmctldLogFile" else config.slurmd_log_file
-    return None if text is None else _filled(text, name, host)
+    """Return the path of SlurmctldLogFile or SlurmdLogFile with %n and %h expanded, or None for syslog."""
+    pattern = config.slurmctld_log_file if key == "SlurmctldLogFile" else config.slurmd_log_file
+    return None if pattern is None else _expand_path(pattern, name, host)
 
 
-def _filled(text: str, name: str, host: str) -> Path:
-    return Path(text.replace("%n", name).replace("%h", host))
+def _expand_path(pattern: str, name: str, host: str) -> Path:
+    """Replace %n with the node name and %h with the host name."""
+    return Path(pattern.replace("%n", name).replace("%h", host))
 
 
-def _listens_as_told(config: Config) -> bool:
+def _binds_single_address(config: Config) -> bool:
+    """Return whether a loopback address, NoInAddrAny or NoCtldInAddrAny rules out the wildcard address."""
     return is_loopback(config.slurmctld_host) or config.no_in_addr_any or config.no_ctld_in_addr_any

@@ -1,8 +1,7 @@
-"""What `--conf` of a node daemon says of a node that no configuration names: a NodeName line without its beginning.
+"""Parses the `--conf` option of a dynamic node: a NodeName line without the leading `NodeName=`.
 
-As with slurmd (seen with 22.05), who says anything about processors says all: what the line leaves out of them follows
-from the rest as in slurm.conf, and the machine's own do not count. Memory and disk are what the node is to have; where
-the machine has less, it is drained.
+As in slurmd (observed with 22.05), any CPU key replaces the whole detected topology, and omitted counts are derived by
+the slurm.conf rules. Memory and disk are requirements: a node that has less is drained.
 """
 
 from __future__ import annotations
@@ -13,15 +12,15 @@ from collections.abc import Mapping
 import msgspec
 
 from flurm.config.errors import ConfigError
-from flurm.config.from_slurm import node_line
+from flurm.config.from_slurm import parse_node_line
 from flurm.config.records import NodeConfig
 from flurm.config.slurmconf import parse_slurm_conf
 
-__all__ = ["DynamicNode", "dynamic_node", "joining_defaults"]
+__all__ = ["DynamicNode", "dynamic_node_defaults", "parse_dynamic_node"]
 
-_PROCESSORS = frozenset({"CPUs", "Procs", "Boards", "Sockets", "SocketsPerBoard", "CoresPerSocket", "ThreadsPerCore"})
-_NAME = re.compile(r"(?i)(?:^|\s)nodename\s*=")
-_SAID_ELSEWHERE = {
+_CPU_KEYS = frozenset({"CPUs", "Procs", "Boards", "Sockets", "SocketsPerBoard", "CoresPerSocket", "ThreadsPerCore"})
+_NODE_NAME_KEY = re.compile(r"(?i)(?:^|\s)nodename\s*=")
+_FORBIDDEN_KEYS = {
     "Port": "not allowed here: a dynamic node uses the port that its daemon listens on",
     "NodeHostname": "not allowed here: a dynamic node uses the host name of its machine",
     "NodeAddr": "not allowed here: controllers contact a dynamic node at the address from which it registers",
@@ -30,43 +29,46 @@ _SAID_ELSEWHERE = {
 
 
 class DynamicNode(msgspec.Struct, frozen=True):
-    """A node as its line has it, and the keys that the line names, as Slurm spells them."""
+    """A dynamic node's definition and the keys that its `--conf` line sets, in Slurm's spelling."""
 
     node: NodeConfig
     keys: frozenset[str]
 
     @property
-    def has_processors(self) -> bool:
-        """Whether the line says which processors the node has."""
-        return bool(self.keys & _PROCESSORS)
+    def has_cpu_topology(self) -> bool:
+        """Whether the line sets any CPU, board, socket, core or thread count."""
+        return bool(self.keys & _CPU_KEYS)
 
     @property
-    def settled(self) -> frozenset[str]:
-        """The keys of which nothing but this line has a say."""
-        return self.keys | _PROCESSORS if self.has_processors else self.keys
+    def explicit_keys(self) -> frozenset[str]:
+        """The keys that only the `--conf` line determines. Setting one CPU key determines all of them."""
+        return self.keys | _CPU_KEYS if self.has_cpu_topology else self.keys
 
 
-def joining_defaults(site: Mapping[str, str]) -> dict[str, str]:
-    """What a node that joins takes of a site's NodeName=DEFAULT: its daemon tells its place and hardware."""
-    own = {*_PROCESSORS, *_SAID_ELSEWHERE, "RealMemory", "State", "Reason"}
-    return {key: text for key, text in site.items() if key not in own}
+def dynamic_node_defaults(defaults: Mapping[str, str]) -> dict[str, str]:
+    """Return the NodeName=DEFAULT settings that a joining node inherits.
+
+    Its address, CPUs, memory and state are excluded because they come from its daemon.
+    """
+    excluded = {*_CPU_KEYS, *_FORBIDDEN_KEYS, "RealMemory", "State", "Reason"}
+    return {key: text for key, text in defaults.items() if key not in excluded}
 
 
-def dynamic_node(line: str) -> DynamicNode:
-    """The node that a line describes, e.g. "CPUs=8 Feature=x". Raises ConfigError for what cannot be honoured."""
+def parse_dynamic_node(line: str) -> DynamicNode:
+    """Parse a `--conf` line such as "CPUs=8 Feature=x". Raises ConfigError if it is invalid."""
     if "\n" in line:
         raise ConfigError("expected a node definition on a single line", file="--conf", value=line)
-    if _NAME.search(line):
+    if _NODE_NAME_KEY.search(line):
         raise ConfigError("not allowed here: use -N to set the node name", file="--conf", key="NodeName")
-    parsed = parse_slurm_conf(f"NodeName=unnamed {line}", "--conf").checked()
+    parsed = parse_slurm_conf(f"NodeName=unnamed {line}", "--conf").require_valid()
     records = parsed.records["NodeName"]
     if len(records) != 1 or parsed.settings:
         raise ConfigError("expected a node definition, e.g. CPUs=8 Feature=x", file="--conf", value=line)
-    for key, why in _SAID_ELSEWHERE.items():
+    for key, message in _FORBIDDEN_KEYS.items():
         if key in records[0].settings:
-            raise ConfigError(why, file="--conf", key=key)
+            raise ConfigError(message, file="--conf", key=key)
     try:
-        (node,) = node_line(f"NodeName=unnamed {line}", 0)
+        (node,) = parse_node_line(f"NodeName=unnamed {line}", 0)
     except ValueError as error:
         raise ConfigError(str(error), file="--conf", value=line) from error
     return DynamicNode(node, frozenset(records[0].settings))

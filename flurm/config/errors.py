@@ -1,8 +1,7 @@
-"""What is wrong with a configuration, told so that it can be mended without opening the manual.
+"""Configuration errors with enough detail to fix them without the manual.
 
-Every refusal names the file, the line, the key and its value, says what would be right and, where a name is
-misspelt, which name was probably meant. The mistake is always the administrator's: a bug of ours is never a
-ConfigError.
+An error gives the file, line, key, value and expected value, and suggests a correction for a misspelled name.
+`ConfigError` always means a mistake in the configuration, never a bug in FLURM.
 """
 
 import difflib
@@ -10,12 +9,16 @@ from collections.abc import Iterable, Sequence
 
 
 class ConfigError(Exception):
-    """A configuration that cannot be used; str() is one line, ready to be shown; a line each where several
-    things are wrong at once.
+    """An invalid configuration. `str()` gives one printable line for each mistake.
 
-    file: path as given, or "overrides" or "defaults"; line: 1-based, None where unknown; key: dotted name;
-    value: as written; expected: what would be right; suggestion: the nearest right name, None where none is near;
-    all: each mistake by itself, in file order.
+    Attributes:
+        file: The path as given, or "overrides" or "defaults".
+        line: The 1-based line number, or None if unknown.
+        key: The dotted name of the key.
+        value: The value as written.
+        expected: A description of the valid values.
+        suggestion: The closest valid name, or None if none is close.
+        all: The individual errors, in file order.
     """
 
     def __init__(
@@ -31,16 +34,16 @@ class ConfigError(Exception):
         self.expected, self.file, self.line = expected, file, line
         self.key, self.value, self.suggestion = key, value, suggestion
         self.all: tuple[ConfigError, ...] = (self,)
-        super().__init__(self._text())
+        super().__init__(self._format_message())
 
     @classmethod
-    def of_all(cls, errors: Sequence["ConfigError"]) -> "ConfigError":
-        """Return one error that says all of them, a line each; it has the place of the first."""
-        every = tuple(each for error in errors for each in error.all)
-        first = every[0]
-        if len(every) == 1:
+    def combine(cls, errors: Sequence["ConfigError"]) -> "ConfigError":
+        """Combine errors into one that has a line for each and the location of the first."""
+        flattened = tuple(single for error in errors for single in error.all)
+        first = flattened[0]
+        if len(flattened) == 1:
             return first
-        found = cls(
+        combined = cls(
             first.expected,
             file=first.file,
             line=first.line,
@@ -48,24 +51,29 @@ class ConfigError(Exception):
             value=first.value,
             suggestion=first.suggestion,
         )
-        found.all, found.args = every, ("\n".join(map(str, every)),)
-        return found
+        combined.all, combined.args = flattened, ("\n".join(map(str, flattened)),)
+        return combined
 
-    def _text(self) -> str:
-        where = self.file if self.line is None else f"{self.file}:{self.line}"
+    def _format_message(self) -> str:
+        location = self.file if self.line is None else f"{self.file}:{self.line}"
         subject = (
-            "" if self.key is None else f"{self.key}: " if self.value is None else f"{self.key} = {self._shown()}: "
+            ""
+            if self.key is None
+            else f"{self.key}: "
+            if self.value is None
+            else f"{self.key} = {self._format_value()}: "
         )
         hint = "" if self.suggestion is None else f"; did you mean {self.suggestion}?"
-        return f"{where}: {subject}{self.expected}{hint}"
+        return f"{location}: {subject}{self.expected}{hint}"
 
-    def _shown(self) -> str:
+    def _format_value(self) -> str:
+        """Return the repr of the value, shortened to 80 characters."""
         text = repr(self.value)
-        return text if len(text) <= 80 else f"{text[:30]}...{text[-47:]}"  # of a path the end tells most
+        return text if len(text) <= 80 else f"{text[:30]}...{text[-47:]}"  # The end of a path is the most useful part.
 
 
-def nearest(name: str, names: Iterable[str]) -> str | None:
-    """Return the one of names that name was probably meant to be, None where nothing is near; case does not count."""
-    by_lower = {each.lower(): each for each in names}
-    found = difflib.get_close_matches(name.lower(), by_lower, n=1, cutoff=0.6)
-    return by_lower[found[0]] if found else None
+def closest_match(name: str, names: Iterable[str]) -> str | None:
+    """Return the entry of `names` most similar to `name`, ignoring case, or None if none is close."""
+    by_lower = {candidate.lower(): candidate for candidate in names}
+    matches = difflib.get_close_matches(name.lower(), by_lower, n=1, cutoff=0.6)
+    return by_lower[matches[0]] if matches else None

@@ -1,8 +1,8 @@
-"""What an existing site's slurm.conf means for FLURM.
+"""Converts a parsed slurm.conf into FLURM's settings, controllers, nodes and partitions.
 
-What a key sets is said by its row in flurm.config.slurmconf; every key is kept as text as well, so that `scontrol show
-config` gives it back. Nodes and partitions follow Slurm's rules: host lists in names, addresses and ports, DEFAULT
-records, node sets, the last default partition wins.
+The key tables in `flurm.config.slurmconf` map each key to a setting. The raw text of every key is also kept for
+`scontrol show config`. Nodes and partitions follow Slurm's rules for DEFAULT records, node sets, and host lists in
+names, addresses and ports.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -12,27 +12,30 @@ import msgspec
 
 import flurm.config.nodes as nodes
 import flurm.config.settings as settings
-from flurm.config.errors import ConfigError, nearest
+from flurm.config.errors import ConfigError, closest_match
 from flurm.config.machine import Machine
-from flurm.config.reading import defaults, settings_of, value_of
+from flurm.config.reading import parse_key_settings, parse_key_value, slurm_conf_defaults
 from flurm.config.records import Config, ControllerAddress, NodeConfig, NodeSetConfig, PartitionConfig
-from flurm.config.roles import Role
-from flurm.config.show_cgroup import settings_beside
+from flurm.config.roles import ConfigRole
+from flurm.config.show_cgroup import read_cgroup_settings
 from flurm.config.site_settings import SiteSettings
-from flurm.config.slurmconf import SLURM_CONF, Parsed, Record, Setting, parse_slurm_conf, read_slurm_conf
+from flurm.config.slurmconf import SLURM_CONF, ParsedFile, Record, Setting, parse_slurm_conf, read_slurm_conf
 from flurm.config.slurmconf.keys import Key
 from flurm.config.slurmconf.kinds import port_range
-from flurm.config.topology import switches_beside
+from flurm.config.topology import load_switches
 from flurm.config.values import Parser, port, strings
-from protocol.hostlist import expand, fold, in_order
+from protocol.hostlist import expand, fold, sort_hostnames
 
-_PER_HOST = ("hostname", "address", "bcast_address", "port")
-_NODE = {each.target: each.parse for each in settings.NODE}
-_PARTITION = {each.target: each.parse for each in settings.PARTITION}
+_PER_NODE_FIELDS = ("hostname", "address", "bcast_address", "port")
+_NODE_PARSERS = {each.target: each.parse for each in settings.NODE}
+_PARTITION_PARSERS = {each.target: each.parse for each in settings.PARTITION}
 
 
-class Site(msgspec.Struct):
-    """A site as its slurm.conf describes it; settings are attributes of Config that do not follow from texts."""
+class SiteConfig(msgspec.Struct):
+    """The settings, controllers, nodes and partitions that a site's slurm.conf defines.
+
+    `settings` holds the `Config` attributes, except those that `Config` derives from the raw text itself.
+    """
 
     settings: dict[str, Any]
     controllers: tuple[ControllerAddress, ...]
@@ -40,334 +43,384 @@ class Site(msgspec.Struct):
     partitions: tuple[PartitionConfig, ...]
 
 
-def read(path: str, machine: Machine, warnings: list[str], role: Role = Role.CONTROLLER) -> Site:
-    """Read the slurm.conf at path. Raises ConfigError, which tells all that is wrong."""
-    return interpret(read_slurm_conf(path), machine, warnings, role)
+def load_site_config(
+    path: str, machine: Machine, warnings: list[str], role: ConfigRole = ConfigRole.CONTROLLER
+) -> SiteConfig:
+    """Read and interpret the slurm.conf at `path`. Raises one ConfigError that lists all mistakes."""
+    return build_site_config(read_slurm_conf(path), machine, warnings, role)
 
 
-def interpret(conf: Parsed, machine: Machine, warnings: list[str], role: Role = Role.CONTROLLER) -> Site:
-    """Return what conf means on this machine; oddities that Slurm lets pass are added to warnings."""
+def build_site_config(
+    conf: ParsedFile, machine: Machine, warnings: list[str], role: ConfigRole = ConfigRole.CONTROLLER
+) -> SiteConfig:
+    """Interpret a parsed slurm.conf for this machine. Problems that Slurm tolerates go to `warnings`."""
     warnings += conf.warnings
-    faults = Faults(conf.faults)
-    last = conf.last()
-    found: dict[str, Any] = {"default_time_limit": None, "max_time_limit": None} | defaults()
-    for setting in last.values():
-        with faults:
-            found |= _settings(setting, warnings)
-    found |= _derived(found, last)
-    with faults:
-        _check_ids(found, last)
-    controllers = _controllers(conf, found.get("slurmctld_port", 6817))
-    unseen = [each.host for each in controllers if ":" in each.host and not found.get("enable_ipv6")]
+    errors = ErrorCollector(conf.errors)
+    effective = conf.effective_settings()
+    values: dict[str, Any] = {"default_time_limit": None, "max_time_limit": None} | slurm_conf_defaults()
+    for setting in effective.values():
+        with errors:
+            values |= _parse_cluster_setting(setting, warnings)
+    values |= _derive_settings(values, effective)
+    with errors:
+        _check_job_id_range(values, effective)
+    controllers = _parse_controllers(conf, values.get("slurmctld_port", 6817))
+    unreachable = [item.host for item in controllers if ":" in item.host and not values.get("enable_ipv6")]
     warnings += [
-        (f"Slurm's programs need CommunicationParameters=EnableIPv6 to reach the controller address {each}")
-        for each in unseen
+        (f"Slurm's programs need CommunicationParameters=EnableIPv6 to reach the controller address {item}")
+        for item in unreachable
     ]
-    here = (each for name in (machine.hostname, "localhost") for each in controllers if each.name.split(".")[0] == name)
-    own = next(here, None)
-    if own is not None:
-        found |= {"controller_name": own.name, "slurmctld_host": own.host}
-    site_nodes = _nodes(conf, found.get("slurmd_port", 6818), warnings, faults)
-    usual = {"disable_root_jobs": found.get("disable_root_jobs", False)}
-    by_name = {each.name: each for each in site_nodes}
-    site_partitions = tuple(nodes.settled(each, warnings) for each in _partitions(conf, by_name, usual, faults))
-    warnings += _of_no_memory(conf)
-    found["node_defaults"] = {key: each.value for key, each in conf.defaults["NodeName"].items()}
-    found["node_sets"] = {
-        each.name.value: NodeSetConfig(each.text("Nodes") or "", each.text("Feature"), _made_of(conf, each.name.value))
-        for each in conf.records["NodeSet"]
+    candidates = (
+        item for name in (machine.hostname, "localhost") for item in controllers if item.name.split(".")[0] == name
+    )
+    local = next(candidates, None)
+    if local is not None:
+        values |= {"controller_name": local.name, "slurmctld_host": local.host}
+    site_nodes = _build_nodes(conf, values.get("slurmd_port", 6818), warnings, errors)
+    fallback = {"disable_root_jobs": values.get("disable_root_jobs", False)}
+    by_name = {item.name: item for item in site_nodes}
+    site_partitions = tuple(
+        nodes.drop_invalid_default_time(item, warnings) for item in _build_partitions(conf, by_name, fallback, errors)
+    )
+    warnings += _zero_memory_warnings(conf)
+    values["node_defaults"] = {key: item.value for key, item in conf.defaults["NodeName"].items()}
+    values["node_sets"] = {
+        item.name.value: NodeSetConfig(
+            item.text("Nodes") or "", item.text("Feature"), _partitions_using(conf, item.name.value)
+        )
+        for item in conf.records["NodeSet"]
     }
-    with faults:
-        plugin = last["TopologyPlugin"].value if "TopologyPlugin" in last and role is not Role.COMMAND else None
-        found["switches"] = switches_beside(conf.path, plugin, [each.name for each in site_nodes], warnings)
-    found["cgroup"] = settings_beside(conf.path, warnings)
-    texts = raw(conf)
-    if "SuspendExcNodes" in last and conf.records["NodeSet"]:
-        with faults:
-            texts["SuspendExcNodes"] = _without_sets(last["SuspendExcNodes"], _node_sets(conf, by_name, Faults(())))
-    faults.raise_all()
-    found = {name: value for name, value in found.items() if name not in SiteSettings.__struct_fields__}
-    found |= {"slurm_conf": conf.path, "slurm": texts}
-    return Site(found, controllers, site_nodes, site_partitions)
+    with errors:
+        plugin = (
+            effective["TopologyPlugin"].value
+            if "TopologyPlugin" in effective and role is not ConfigRole.COMMAND
+            else None
+        )
+        values["switches"] = load_switches(conf.path, plugin, [item.name for item in site_nodes], warnings)
+    values["cgroup"] = read_cgroup_settings(conf.path, warnings)
+    texts = raw_settings(conf)
+    if "SuspendExcNodes" in effective and conf.records["NodeSet"]:
+        with errors:
+            texts["SuspendExcNodes"] = _expand_excluded_node_sets(
+                effective["SuspendExcNodes"], _resolve_node_sets(conf, by_name, ErrorCollector(()))
+            )
+    errors.raise_all()
+    values = {name: value for name, value in values.items() if name not in SiteSettings.__struct_fields__}
+    values |= {"slurm_conf": conf.path, "slurm": texts}
+    return SiteConfig(values, controllers, site_nodes, site_partitions)
 
 
-def raw(conf: Parsed) -> dict[str, str]:
-    """Return key -> text in force, of keys that may stand several times all of it, joined by commas."""
+def raw_settings(conf: ParsedFile) -> dict[str, str]:
+    """Return the effective text of each key, joining the values of repeatable keys with commas."""
     repeated = [key.name for key in SLURM_CONF.keys if key.repeated]
-    joined = {key: ",".join(each.value for each in conf.all_of(key)) for key in repeated}
-    return {key: joined.get(key, each.value) for key, each in conf.last().items()}
+    joined = {key: ",".join(setting.value for setting in conf.occurrences(key)) for key in repeated}
+    return {key: joined.get(key, setting.value) for key, setting in conf.effective_settings().items()}
 
 
-def _of_no_memory(conf: Parsed) -> list[str]:
-    """Under older releases a partition's jobs that name no memory then count for none, and share a node."""
-    last = conf.last()
-    is_counted = "SelectTypeParameters" not in last or "memory" in last["SelectTypeParameters"].value.lower()
-    if not is_counted or _is_without_memory(last):
+def _zero_memory_warnings(conf: ParsedFile) -> list[str]:
+    """Return a warning for each partition-level DefMemPerCPU=0 that is ignored.
+
+    In older Slurm releases, the partition's jobs without a memory request were allocated no memory and shared nodes.
+    """
+    effective = conf.effective_settings()
+    is_consumable = (
+        "SelectTypeParameters" not in effective or "memory" in effective["SelectTypeParameters"].value.lower()
+    )
+    if not is_consumable or _has_zero_def_mem_per_cpu(effective):
         return []
     zeros = (
-        each.settings["DefMemPerCPU"] for each in conf.records["PartitionName"] if _is_without_memory(each.settings)
+        entry.settings["DefMemPerCPU"]
+        for entry in conf.records["PartitionName"]
+        if _has_zero_def_mem_per_cpu(entry.settings)
     )
-    said = (
+    message = (
         "DefMemPerCPU=0 is ignored on a partition, as in Slurm 26.05; to allocate no memory to jobs that request "
         "none, set DefMemPerCPU=0 for the whole cluster"
     )
-    return [*dict.fromkeys(f"{each.file}:{each.line}: {said}" for each in zeros)]
+    return [*dict.fromkeys(f"{entry.file}:{entry.line}: {message}" for entry in zeros)]
 
 
-def _is_without_memory(settings: Mapping[str, Setting]) -> bool:
+def _has_zero_def_mem_per_cpu(settings: Mapping[str, Setting]) -> bool:
     return "DefMemPerCPU" in settings and settings["DefMemPerCPU"].value == "0"
 
 
-class Faults:
-    """A block that begins `with faults:` may raise ConfigError; all of them are told at the end."""
+class ErrorCollector:
+    """A reusable context manager that collects ConfigErrors so that they can be raised together."""
 
-    def __init__(self, found: Sequence[ConfigError]) -> None:
-        self.found = list(found)
+    def __init__(self, errors: Sequence[ConfigError]) -> None:
+        self.errors = list(errors)
 
     def __enter__(self) -> None: ...
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> bool:
         if isinstance(error, ConfigError):
-            self.found.append(error)
+            self.errors.append(error)
         return isinstance(error, ConfigError)
 
     def raise_all(self) -> None:
-        """Raise what has been found, if anything."""
-        if self.found:
-            raise ConfigError.of_all(self.found)
+        """Raise the collected errors as one ConfigError, if there are any."""
+        if self.errors:
+            raise ConfigError.combine(self.errors)
 
 
-def node_line(
-    text: str, default_port: int, site: Mapping[str, str] | None = None, **usual: object
+def parse_node_line(
+    text: str, default_port: int, site_defaults: Mapping[str, str] | None = None, **fallback: object
 ) -> tuple[NodeConfig, ...]:
-    """Return the nodes of one line NodeName=..., as administrators and dynamic nodes send it.
+    """Parse one `NodeName=...` line, as sent by an administrator or a dynamic node.
 
-    What the line leaves out is taken from site (key -> text, as of NodeName=DEFAULT), else from usual (attributes of
-    NodeConfig). Raises ConfigError, ValueError.
+    Omitted values come from `site_defaults` (the NodeName=DEFAULT text by key), then from `fallback` (`NodeConfig`
+    attributes). Raises ConfigError or ValueError if the line is invalid.
     """
     if "\n" in text or not text.lower().startswith("nodename="):
         raise ConfigError("expected one line that begins with NodeName=", value=text[:80])
-    conf = parse_slurm_conf(text, "node line").checked()
+    conf = parse_slurm_conf(text, "node line").require_valid()
     records = conf.records["NodeName"]
     if conf.settings or len(records) != 1:
         raise ConfigError("expected one or more node names after NodeName=", value=text[:80])
-    (own,) = records
-    inherited = {key: Setting(key, value, "NodeName=DEFAULT", 0) for key, value in (site or {}).items()}
-    return tuple(_nodes_of(Record(own.name, inherited | own.settings), default_port, [], usual))
+    (record,) = records
+    inherited = {key: Setting(key, value, "NodeName=DEFAULT", 0) for key, value in (site_defaults or {}).items()}
+    return tuple(_expand_node_record(Record(record.name, inherited | record.settings), default_port, [], fallback))
 
 
-def one_by_one(given: Mapping[str, object], count: int) -> list[dict[str, object]]:
-    """What is given for so many nodes, for each of them: addresses, names and ports may be host lists.
+def expand_per_node(values: Mapping[str, object], count: int) -> list[dict[str, object]]:
+    """Split the values for `count` nodes into one dict per node, expanding name, address and port lists.
 
-    Raises ValueError where a list has neither one entry nor count of them.
+    Raises ValueError if a list has neither 1 nor `count` entries.
     """
     lists: dict[str, list[str]] = {}
-    for key in _PER_HOST:
-        if isinstance(value := given.get(key), str):
-            each = expand(_bracketed_ports(value) if key == "port" else value)
-            if len(each) not in (1, count):
-                raise ValueError(f"expected 1 or {count} values (one per node) in {key} {value!r}, found {len(each)}")
-            lists[key] = each if len(each) == count else each * count
-    return [{**given, **{key: each[number] for key, each in lists.items()}} for number in range(count)]
+    for key in _PER_NODE_FIELDS:
+        if isinstance(value := values.get(key), str):
+            items = expand(_ports_as_hostlist(value) if key == "port" else value)
+            if len(items) not in (1, count):
+                raise ValueError(f"expected 1 or {count} values (one per node) in {key} {value!r}, found {len(items)}")
+            lists[key] = items if len(items) == count else items * count
+    return [{**values, **{key: items[index] for key, items in lists.items()}} for index in range(count)]
 
 
-def _bracketed_ports(text: str) -> str:
-    """Ports are numbers alone, so 7001-7003 is a range without brackets too."""
+def _ports_as_hostlist(text: str) -> str:
+    """Add brackets to a port range such as 7001-7003 so that it expands as a host list."""
     return text if "[" in text else f"[{text}]"
 
 
-def _settings(setting: Setting, warnings: list[str]) -> dict[str, object]:
-    """What a line sets that is no record. Raises ConfigError."""
+def _parse_cluster_setting(setting: Setting, warnings: list[str]) -> dict[str, object]:
+    """Return the `Config` attributes that one cluster-wide setting defines. Raises ConfigError."""
     key = SLURM_CONF.key(setting.key)
-    odd: list[str] = []
-    if key is None or key.sets == "controllers":
+    problems: list[str] = []
+    if key is None or key.setting == "controllers":
         return {}
     try:
-        found = settings_of(key, setting.value, odd)
-    except ValueError as wrong:
-        raise setting.wrong(str(wrong)) from None
-    warnings += [f"{setting.file}:{setting.line}: {each}" for each in odd]
-    return found
+        values = parse_key_settings(key, setting.value, problems)
+    except ValueError as error:
+        raise setting.error(str(error)) from None
+    warnings += [f"{setting.file}:{setting.line}: {problem}" for problem in problems]
+    return values
 
 
-def _derived(found: Mapping[str, Any], last: Mapping[str, Setting]) -> dict[str, object]:
-    """Settings that follow from others: a node is asked three times while it may be silent, FLURM's state lies in a
-    folder of its own beside slurmctld's, and a range of ports is its first and their number."""
+def _derive_settings(values: Mapping[str, Any], effective: Mapping[str, Setting]) -> dict[str, object]:
+    """Return settings that follow from others, such as the heartbeat interval and the state directory."""
     derived: dict[str, object] = {}
-    if "SlurmdTimeout" in last:
-        derived["heartbeat_interval"] = min(30_000, max(found["heartbeat_timeout"] // 3, 1))
-    if _is_without_memory(last):  # in flurm.toml 0 means that there is no default
+    if "SlurmdTimeout" in effective:
+        # Ping a node at least three times before it times out.
+        derived["heartbeat_interval"] = min(30_000, max(values["heartbeat_timeout"] // 3, 1))
+    if _has_zero_def_mem_per_cpu(effective):  # In flurm.toml, 0 means that there is no default.
         derived["def_mem_per_cpu"] = 0
-    if folder := found.get("state_save_location"):
-        derived["state_dir"] = f"{folder.rstrip('/')}/flurm"
-    if "slurmctld_port" in found and "SlurmctldPort" in last:
-        derived["slurmctld_port_count"] = len(port_range(last["SlurmctldPort"].value))
+    if directory := values.get("state_save_location"):
+        # Keep FLURM's state apart from slurmctld's files.
+        derived["state_dir"] = f"{directory.rstrip('/')}/flurm"
+    if "slurmctld_port" in values and "SlurmctldPort" in effective:
+        # A port range is stored as its first port and a count.
+        derived["slurmctld_port_count"] = len(port_range(effective["SlurmctldPort"].value))
     return derived
 
 
-def _check_ids(found: Mapping[str, Any], last: Mapping[str, Setting]) -> None:
-    lowest, highest = (found.get(name, getattr(Config(), name)) for name in ("first_job_id", "max_job_id"))
+def _check_job_id_range(values: Mapping[str, Any], effective: Mapping[str, Setting]) -> None:
+    """Raise ConfigError if MaxJobId is less than FirstJobId."""
+    lowest, highest = (values.get(name, getattr(Config(), name)) for name in ("first_job_id", "max_job_id"))
     if highest < lowest:
-        key = last.get("MaxJobId") or last["FirstJobId"]
-        raise key.wrong(f"MaxJobId ({highest}) must not be less than FirstJobId ({lowest})")
+        setting = effective.get("MaxJobId") or effective["FirstJobId"]
+        raise setting.error(f"MaxJobId ({highest}) must not be less than FirstJobId ({lowest})")
 
 
-def _controllers(conf: Parsed, default_port: int) -> tuple[ControllerAddress, ...]:
-    """Return every SlurmctldHost=name[(address)]; ControlMachine and BackupController are their older names."""
-    found = []
-    for setting in conf.all_of("SlurmctldHost"):
+def _parse_controllers(conf: ParsedFile, default_port: int) -> tuple[ControllerAddress, ...]:
+    """Return the controllers from SlurmctldHost lines, or the legacy ControlMachine and BackupController."""
+    controllers = []
+    for setting in conf.occurrences("SlurmctldHost"):
         name, _, address = setting.value.partition("(")
-        found.append(ControllerAddress(address.rstrip(")") or name, default_port, name))
-    last = conf.last()
-    for old, old_address in (("ControlMachine", "ControlAddr"), ("BackupController", "BackupAddr")):
-        if not conf.all_of("SlurmctldHost") and old in last:
-            name = last[old].value
-            found.append(ControllerAddress(last.get(old_address, last[old]).value, default_port, name))
-    return tuple(found)
+        controllers.append(ControllerAddress(address.rstrip(")") or name, default_port, name))
+    effective = conf.effective_settings()
+    for name_key, address_key in (("ControlMachine", "ControlAddr"), ("BackupController", "BackupAddr")):
+        if not conf.occurrences("SlurmctldHost") and name_key in effective:
+            name = effective[name_key].value
+            controllers.append(
+                ControllerAddress(effective.get(address_key, effective[name_key]).value, default_port, name)
+            )
+    return tuple(controllers)
 
 
-def _values(record: Record, parsers: Mapping[str, Parser], per_host: tuple[str, ...] = ()) -> dict[str, Any]:
-    """Return attribute -> parsed value of a record; attributes in per_host stay text, being host lists."""
-    found: dict[str, Any] = {}
+def _parse_record(record: Record, parsers: Mapping[str, Parser], per_host: tuple[str, ...] = ()) -> dict[str, Any]:
+    """Return a record's parsed values by attribute. Those in `per_host` are host lists and remain text."""
+    values: dict[str, Any] = {}
     for key in SLURM_CONF.records[record.name.key].keys:
         setting = record.settings.get(key.name)
-        if setting is not None and key.sets in parsers and key.sets not in found:
-            found[key.sets] = setting.value if key.sets in per_host else _parsed(setting, key, parsers)
-    return found
+        if setting is not None and key.setting in parsers and key.setting not in values:
+            values[key.setting] = setting.value if key.setting in per_host else _parse_value(setting, key, parsers)
+    return values
 
 
-def _parsed(setting: Setting, key: Key, parsers: Mapping[str, Parser]) -> Any:
+def _parse_value(setting: Setting, key: Key, parsers: Mapping[str, Parser]) -> Any:
+    """Parse a setting's value. Raises ConfigError with the setting's location if it is invalid."""
     try:
-        return value_of(key, setting.value, parsers)
-    except ValueError as wrong:
-        raise setting.wrong(str(wrong)) from None
+        return parse_key_value(key, setting.value, parsers)
+    except ValueError as error:
+        raise setting.error(str(error)) from None
 
 
-def _expanded(setting: Setting, text: str | None = None) -> list[str]:
+def _expand_hostlist(setting: Setting, text: str | None = None) -> list[str]:
+    """Expand `text`, or else the setting's value, into host names. Raises ConfigError."""
     try:
         return [name for part in strings(setting.value if text is None else text) for name in expand(part)]
-    except ValueError as wrong:
-        raise setting.wrong(str(wrong)) from None
+    except ValueError as error:
+        raise setting.error(str(error)) from None
 
 
-def _nodes(conf: Parsed, default_port: int, warnings: list[str], faults: Faults) -> tuple[NodeConfig, ...]:
-    found: dict[str, NodeConfig] = {}
+def _build_nodes(
+    conf: ParsedFile, default_port: int, warnings: list[str], errors: ErrorCollector
+) -> tuple[NodeConfig, ...]:
+    """Return the nodes of all NodeName records, sorted by name and with DownNodes applied."""
+    by_name: dict[str, NodeConfig] = {}
     for record in conf.records["NodeName"]:
-        with faults:
-            for each in _nodes_of(record, default_port, warnings):
-                if each.name in found:
-                    raise record.name.wrong(f"node {each.name} is defined more than once")
-                found[each.name] = each
+        with errors:
+            for node in _expand_node_record(record, default_port, warnings):
+                if node.name in by_name:
+                    raise record.name.error(f"node {node.name} is defined more than once")
+                by_name[node.name] = node
     for record in conf.records["DownNodes"]:
-        with faults:
-            _take_down(record, found, warnings)
-    return tuple(found[name] for name in in_order(found))
+        with errors:
+            _apply_down_nodes(record, by_name, warnings)
+    return tuple(by_name[name] for name in sort_hostnames(by_name))
 
 
-def _nodes_of(
-    record: Record, default_port: int, warnings: list[str], usual: Mapping[str, object] | None = None
+def _expand_node_record(
+    record: Record, default_port: int, warnings: list[str], fallback: Mapping[str, object] | None = None
 ) -> list[NodeConfig]:
-    given = {**(usual or {}), **_values(record, _NODE, _PER_HOST)}
-    names = _expanded(record.name)
-    found = []
+    """Return a `NodeConfig` for each name in one NodeName record."""
+    values = {**(fallback or {}), **_parse_record(record, _NODE_PARSERS, _PER_NODE_FIELDS)}
+    names = _expand_hostlist(record.name)
+    node_configs = []
     try:
-        for name, own in zip(names, one_by_one(given, len(names)), strict=True):
-            if "port" in own:
-                own["port"] = port(own["port"])
-            found.append(nodes.node(name, own, default_port, warnings))
-    except ValueError as wrong:
-        raise record.name.wrong(str(wrong)) from None
-    return found
+        for name, node_values in zip(names, expand_per_node(values, len(names)), strict=True):
+            if "port" in node_values:
+                node_values["port"] = port(node_values["port"])
+            node_configs.append(nodes.build_node(name, node_values, default_port, warnings))
+    except ValueError as error:
+        raise record.name.error(str(error)) from None
+    return node_configs
 
 
-def _take_down(record: Record, found: dict[str, NodeConfig], warnings: list[str]) -> None:
-    """Give the nodes of a DownNodes line its state and reason; as in Slurm, unknown names and states are no error."""
+def _apply_down_nodes(record: Record, by_name: dict[str, NodeConfig], warnings: list[str]) -> None:
+    """Set the state and reason of a DownNodes record on its nodes in `by_name`.
+
+    As in Slurm, an unknown node or state only causes a warning.
+    """
     state = (record.text("State") or "DOWN").upper()
-    where = f"{record.name.file}:{record.name.line}"
+    location = f"{record.name.file}:{record.name.line}"
     if state not in ("DOWN", "DRAIN", "FAIL", "FAILING"):
         warnings.append(
-            f"{where}: State = {state!r}: expected DOWN, DRAIN, FAIL or FAILING; this DownNodes line is ignored"
+            f"{location}: State = {state!r}: expected DOWN, DRAIN, FAIL or FAILING; this DownNodes line is ignored"
         )
         return
-    for name in _expanded(record.name):
-        if name not in found:
-            warnings.append(f"{where}: DownNodes lists the unknown node {name}, which is ignored")
+    for name in _expand_hostlist(record.name):
+        if name not in by_name:
+            warnings.append(f"{location}: DownNodes lists the unknown node {name}, which is ignored")
             continue
         reason = record.text("Reason") or "Set in slurm.conf"
-        found[name] = msgspec.structs.replace(found[name], state=state, reason=reason)
+        by_name[name] = msgspec.structs.replace(by_name[name], state=state, reason=reason)
 
 
-def _partitions(
-    conf: Parsed, known: Mapping[str, NodeConfig], usual: Mapping[str, Any], faults: Faults
+def _build_partitions(
+    conf: ParsedFile, known_nodes: Mapping[str, NodeConfig], fallback: Mapping[str, Any], errors: ErrorCollector
 ) -> tuple[PartitionConfig, ...]:
-    sets = _node_sets(conf, known, faults)
+    """Return the partitions of all PartitionName records. If several claim to be the default, the last wins."""
+    sets = _resolve_node_sets(conf, known_nodes, errors)
     by_feature = {
         record.name.value: text for record in conf.records["NodeSet"] if (text := record.text("Feature")) is not None
     }
-    found: dict[str, PartitionConfig] = {}
+    by_name: dict[str, PartitionConfig] = {}
     for record in conf.records["PartitionName"]:
-        with faults:
-            given = _values(record, _PARTITION) | _old_priority(record)
-            given["dynamic_features"] = tuple(
+        with errors:
+            values = _parse_record(record, _PARTITION_PARSERS) | _parse_legacy_priority(record)
+            values["dynamic_features"] = tuple(
                 by_feature[part] for part in strings(record.text("Nodes") or "") if part in by_feature
             )
-            members, everyone = _members(record, known, sets)
+            members, all_nodes = _partition_nodes(record, known_nodes, sets)
             name = record.name.value
-            if name in found:
-                raise record.name.wrong(f"partition {name} is defined more than once")
-            found[name] = PartitionConfig(name=name, nodes=members, all_nodes=everyone, **{**usual, **given})
-    default = next((each.name for each in reversed(found.values()) if each.default), None)
-    return tuple(msgspec.structs.replace(each, default=each.name == default) for each in found.values())
+            if name in by_name:
+                raise record.name.error(f"partition {name} is defined more than once")
+            by_name[name] = PartitionConfig(name=name, nodes=members, all_nodes=all_nodes, **{**fallback, **values})
+    default = next((partition.name for partition in reversed(by_name.values()) if partition.default), None)
+    return tuple(
+        msgspec.structs.replace(partition, default=partition.name == default) for partition in by_name.values()
+    )
 
 
-def _old_priority(record: Record) -> dict[str, Any]:
-    """Return what Priority= means: tier and job factor both, unless they are named as close by as it is."""
-    old = record.settings.get("Priority")
-    if old is None:
+def _parse_legacy_priority(record: Record) -> dict[str, Any]:
+    """Return the priority tier and job factor that a partition's legacy `Priority=` sets.
+
+    PriorityTier and PriorityJobFactor take precedence if they are on the same line or a later one.
+    """
+    setting = record.settings.get("Priority")
+    if setting is None:
         return {}
     key = SLURM_CONF.records["PartitionName"].key("Priority")
     assert key is not None
-    both = _parsed(old, key, _PARTITION)
+    priority = _parse_value(setting, key, _PARTITION_PARSERS)
     names = {"priority_tier": "PriorityTier", "priority_job_factor": "PriorityJobFactor"}
-    nearer = {name for name, key in names.items() if key in record.settings and record.settings[key].line >= old.line}
-    return {name: both for name in names if name not in nearer}
+    overridden = {
+        name for name, key in names.items() if key in record.settings and record.settings[key].line >= setting.line
+    }
+    return {name: priority for name in names if name not in overridden}
 
 
-def _node_sets(conf: Parsed, known: Mapping[str, NodeConfig], faults: Faults) -> dict[str, list[str]]:
-    found: dict[str, list[str]] = {}
+def _resolve_node_sets(
+    conf: ParsedFile, known_nodes: Mapping[str, NodeConfig], errors: ErrorCollector
+) -> dict[str, list[str]]:
+    """Return the node names of each NodeSet."""
+    node_sets: dict[str, list[str]] = {}
     for record in conf.records["NodeSet"]:
         members: list[str] = []
-        with faults:
+        with errors:
             if feature := record.settings.get("Feature"):
-                members += [each.name for each in known.values() if feature.value in each.features]
-            if named := record.settings.get("Nodes"):
-                members += _checked(named, _expanded(named), known)
-        found[record.name.value] = members
-    return found
+                members += [node.name for node in known_nodes.values() if feature.value in node.features]
+            if setting := record.settings.get("Nodes"):
+                members += _require_known_nodes(setting, _expand_hostlist(setting), known_nodes)
+        node_sets[record.name.value] = members
+    return node_sets
 
 
-def _made_of(conf: Parsed, node_set: str) -> tuple[str, ...]:
-    """Return the partitions that name a set."""
+def _partitions_using(conf: ParsedFile, node_set: str) -> tuple[str, ...]:
+    """Return the names of the partitions whose Nodes list includes the node set."""
     records = conf.records["PartitionName"]
-    return tuple(each.name.value for each in records if node_set in strings(each.text("Nodes") or ""))
+    return tuple(record.name.value for record in records if node_set in strings(record.text("Nodes") or ""))
 
 
-def _without_sets(setting: Setting, sets: Mapping[str, list[str]]) -> str:
-    """Return SuspendExcNodes with the nodes of the sets that it names."""
-    words: list[str] = []
-    for word in strings(setting.value):
-        name, colon, count = word.partition(":")
-        lists = strings(fold(sets[name])) if name in sets else (name,)
-        if colon and len(lists) > 1:
-            raise setting.wrong(
+def _expand_excluded_node_sets(setting: Setting, sets: Mapping[str, list[str]]) -> str:
+    """Return the SuspendExcNodes value with each node set replaced by its nodes."""
+    entries: list[str] = []
+    for entry in strings(setting.value):
+        name, colon, count = entry.partition(":")
+        hostlists = strings(fold(sets[name])) if name in sets else (name,)
+        if colon and len(hostlists) > 1:
+            raise setting.error(
                 f"cannot apply a count to node set {name}: its nodes must form a single host range, such as n[1-8]"
             )
-        words += [each + colon + count for each in lists]
-    return ",".join(words)
+        entries += [hostlist + colon + count for hostlist in hostlists]
+    return ",".join(entries)
 
 
-def _members(record: Record, known: Collection[str], sets: Mapping[str, list[str]]) -> tuple[tuple[str, ...], bool]:
-    """Return the nodes of a partition record, in order and each once, and whether it takes every node."""
+def _partition_nodes(
+    record: Record, known: Collection[str], sets: Mapping[str, list[str]]
+) -> tuple[tuple[str, ...], bool]:
+    """Return a partition record's unique node names, in order, and whether it has Nodes=ALL."""
     setting = record.settings.get("Nodes")
     if setting is None or not setting.value:
         return (), False
@@ -375,12 +428,13 @@ def _members(record: Record, known: Collection[str], sets: Mapping[str, list[str
     for part in strings(setting.value):
         if part.upper() == "ALL":
             return tuple(known), True
-        names += sets[part] if part in sets else _checked(setting, _expanded(setting, part), known)
+        names += sets[part] if part in sets else _require_known_nodes(setting, _expand_hostlist(setting, part), known)
     return tuple(dict.fromkeys(names)), False
 
 
-def _checked(setting: Setting, names: list[str], known: Collection[str]) -> list[str]:
+def _require_known_nodes(setting: Setting, names: list[str], known: Collection[str]) -> list[str]:
+    """Return `names` unchanged, or raise ConfigError if one of them is not in `known`."""
     for name in names:
         if name not in known:
-            raise setting.wrong(f"unknown node {name}", nearest(name, known))
+            raise setting.error(f"unknown node {name}", closest_match(name, known))
     return names

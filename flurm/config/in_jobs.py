@@ -1,47 +1,56 @@
-"""What a command can tell of the job that it runs in, so that `flurm.config.nearby` leads it to that job's cluster."""
+"""Detects the job in which a command runs, so that cluster discovery selects that job's cluster."""
 
 import os
 import re
 from pathlib import Path
 
-__all__ = ["cluster_named_in", "has_started", "is_in_a_job", "is_jobs_cluster", "started_in"]
+__all__ = [
+    "is_current_job_cluster",
+    "is_inside_job",
+    "read_cluster_name",
+    "started_in_job_comment",
+    "was_started_by_current_job",
+]
 
-_NAME = re.compile(r'^\s*ClusterName\s*=\s*"?([^\s#"]+)', re.I | re.M)
-
-
-def is_in_a_job() -> bool:
-    """On a node, or in the shell of salloc; not where SLURM_JOB_ID was set by hand."""
-    is_given = os.environ.get("SLURMD_NODENAME") or os.environ.get("SLURM_CLUSTER_NAME")
-    return bool(is_given) and _job().isdecimal()
-
-
-def started_in() -> str:
-    """The last line of the slurm.conf that a controller leaves; none outside of a job."""
-    return f"# Started in job {_job()}.\n" if is_in_a_job() else ""
+_CLUSTER_NAME = re.compile(r'^\s*ClusterName\s*=\s*"?([^\s#"]+)', re.I | re.M)
 
 
-def has_started(slurm_conf: str) -> bool:
-    """Whether this job has started the controller that left the file."""
-    return is_in_a_job() and started_in() in _text_of(slurm_conf)
+def is_inside_job() -> bool:
+    """Return whether this process runs in a job or salloc shell. SLURM_JOB_ID alone does not count."""
+    job_context = os.environ.get("SLURMD_NODENAME") or os.environ.get("SLURM_CLUSTER_NAME")
+    return bool(job_context) and _job_id_from_env().isdecimal()
 
 
-def is_jobs_cluster(slurm_conf: str) -> bool | None:
-    """Whether the file has the name of this job's cluster; None where it tells none."""
-    name = cluster_named_in(slurm_conf)
+def started_in_job_comment() -> str:
+    """Return the comment that ends a controller's generated slurm.conf and names the job that started it.
+
+    The result is empty outside a job.
+    """
+    return f"# Started in job {_job_id_from_env()}.\n" if is_inside_job() else ""
+
+
+def was_started_by_current_job(slurm_conf: str) -> bool:
+    """Return whether the current job started the controller that wrote this slurm.conf."""
+    return is_inside_job() and started_in_job_comment() in _read_text_or_empty(slurm_conf)
+
+
+def is_current_job_cluster(slurm_conf: str) -> bool | None:
+    """Return whether a slurm.conf names the current job's cluster, or None if it has no ClusterName."""
+    name = read_cluster_name(slurm_conf)
     return name.lower() == os.environ.get("SLURM_CLUSTER_NAME", "").lower() if name else None
 
 
-def cluster_named_in(slurm_conf: str) -> str | None:
-    """The file's ClusterName; None where it tells none, or cannot be read."""
-    found = _NAME.search(_text_of(slurm_conf))
-    return found[1] if found else None
+def read_cluster_name(slurm_conf: str) -> str | None:
+    """Return the ClusterName in a slurm.conf, or None if it has none or cannot be read."""
+    match = _CLUSTER_NAME.search(_read_text_or_empty(slurm_conf))
+    return match[1] if match else None
 
 
-def _job() -> str:
+def _job_id_from_env() -> str:
     return os.environ.get("SLURM_JOB_ID") or os.environ.get("SLURM_JOBID", "")
 
 
-def _text_of(path: str) -> str:
+def _read_text_or_empty(path: str) -> str:
     try:
         return Path(path).read_text(errors="replace")
     except OSError:

@@ -1,10 +1,11 @@
-"""Files with sets of keys, which daemons read again when they are reconfigured.
+"""JSON Web Key Set files (RFC 7517), which daemons reload on reconfigure.
 
-slurm.jwks (RFC 7517) has secrets of auth/slurm, so that a site can go from one to the next while its cluster runs. One
-of them, the default, signs, and a token names the key that it was signed with. A new key is first added everywhere,
-then made the default, then the old one is taken out: so every token is signed with a key that its reader has.
+slurm.jwks holds the auth/slurm secrets and allows key rotation on a running cluster. The default key signs, and each
+token names its key. To rotate, add the new key on all hosts, make it the default, then remove the old one. This way the
+receiver of a token always has its key.
 
-The file that `jwks` names has the public keys of who signs tokens of users (`protocol.auth.provider`).
+The file in the `jwks` setting holds the public keys of the identity provider that signs user tokens (see
+`protocol.auth.provider`).
 """
 
 from __future__ import annotations
@@ -18,59 +19,62 @@ from typing import Literal
 import msgspec
 
 from flurm.config.errors import ConfigError
-from flurm.config.munge_key import NOT_FOR_OTHERS, read_key
+from flurm.config.munge_key import DENY_OTHERS, read_key
 from protocol.auth.munge import ExpiredCredential, ForgedCredential
 from protocol.auth.provider import ProviderKeys
-from protocol.auth.tokens import TokenKey, header_of
+from protocol.auth.tokens import TokenKey, read_unverified_header
 
-__all__ = ["SUFFIX", "KeySet", "ProviderFile"]
+__all__ = ["JWKS_SUFFIX", "KeySet", "ProviderKeyFile"]
 
-SUFFIX = ".jwks"
-_LOWEST_BYTES = 16
+JWKS_SUFFIX = ".jwks"
+_MIN_SECRET_BYTES = 16
 
 
 class KeySet(TokenKey):
-    """The keys in a file, as it was when it was last read. Raises ConfigError."""
+    """The auth/slurm keys last loaded from a slurm.jwks file. Raises ConfigError if the file is invalid."""
 
     __slots__ = ("_keys", "_path")
 
     def __init__(self, path: str) -> None:
         self._path = path
-        self.read_again()
-        super().__init__(self.signing().secret)
+        self.reload()
+        super().__init__(self.get_signing_key().secret)
 
-    def read_again(self) -> None:
-        """Go by the file as it is now. Raises ConfigError, and then nothing has changed."""
-        text = read_key(self._path, "slurm_key", lowest_bytes=0, forbidden=NOT_FOR_OTHERS)
+    def reload(self) -> None:
+        """Reload the keys from the file. On failure, keep the old keys and raise ConfigError."""
+        text = read_key(self._path, "slurm_key", min_bytes=0, forbidden=DENY_OTHERS)
         try:
-            self._keys = _keys_in(text)
+            self._keys = _parse_jwks(text)
         except (msgspec.DecodeError, ValueError) as error:
             raise ConfigError(f"invalid JWKS key file: {error}", key="slurm_key", value=self._path) from error
 
-    def signing(self) -> TokenKey:
-        """The default."""
+    def get_signing_key(self) -> TokenKey:
+        """Return the default key, which signs new tokens."""
         return self._keys[None][0]
 
-    def that_signed(self, token: str, now_s: float) -> TokenKey:
-        """The one that a token names, or the default. Raises CredentialError."""
-        if (found := self._keys.get(header_of(token, len(token)).get("kid"))) is None:
+    def get_verification_key(self, token: str, now_s: float) -> TokenKey:
+        """Return the key named in a token's header, or the default key if the header names none.
+
+        Raises CredentialError if the key is unknown or has expired.
+        """
+        if (entry := self._keys.get(read_unverified_header(token, len(token)).get("kid"))) is None:
             raise ForgedCredential(f"the token was signed with a key that is not in {self._path}")
-        key, ends_s = found
-        if ends_s and now_s > ends_s:
+        key, expires_s = entry
+        if expires_s and now_s > expires_s:
             raise ExpiredCredential(f"the token was signed with the key {key.name}, which has expired")
         return key
 
 
-class ProviderFile(ProviderKeys):
-    """The public keys in a file, as it was when it was last read. Raises ConfigError."""
+class ProviderKeyFile(ProviderKeys):
+    """An identity provider's public keys, as last loaded from a JWKS file. Raises ConfigError."""
 
     def __init__(self, path: str) -> None:
         super().__init__()
         self._path = path
-        self.read_again()
+        self.reload()
 
-    def read_again(self) -> None:
-        """Go by the file as it is now. Raises ConfigError, and then nothing has changed."""
+    def reload(self) -> None:
+        """Reload the keys from the file. On failure, keep the old keys and raise ConfigError."""
         try:
             with Path(self._path).open("rb") as file:
                 if os.fstat(file.fileno()).st_mode & stat.S_IWOTH:
@@ -78,13 +82,15 @@ class ProviderFile(ProviderKeys):
                         "the file is world-writable, so anyone could add a key and impersonate any user; run "
                         f"`chmod o-w {self._path}`"
                     )
-                self.take(file.read())
+                self.load(file.read())
         except (OSError, ValueError) as error:
-            why = f"cannot load the identity provider's public keys: {getattr(error, 'strerror', error)}"
-            raise ConfigError(why, key="jwks", value=self._path) from error
+            message = f"cannot load the identity provider's public keys: {getattr(error, 'strerror', error)}"
+            raise ConfigError(message, key="jwks", value=self._path) from error
 
 
-class _Entry(msgspec.Struct):
+class _Jwk(msgspec.Struct):
+    """One symmetric key in slurm.jwks."""
+
     kid: str
     k: str
     alg: Literal["HS256"]
@@ -93,31 +99,36 @@ class _Entry(msgspec.Struct):
     exp: int = 0
 
 
-class _File(msgspec.Struct):
-    keys: list[_Entry]
+class _JwkSet(msgspec.Struct):
+    """The top-level JSON object of slurm.jwks."""
+
+    keys: list[_Jwk]
 
 
-def _keys_in(text: bytes) -> dict[str | None, tuple[TokenKey, int]]:
-    """Name -> the key and when it ends, 0 for never; the default also under None."""
-    entries = msgspec.json.decode(text, type=_File).keys
-    found: dict[str | None, tuple[TokenKey, int]] = {e.kid: (TokenKey(_secret_of(e), e.kid), e.exp) for e in entries}
-    defaults = [each for each in entries if each.use.lower() == "default"]
+def _parse_jwks(text: bytes) -> dict[str | None, tuple[TokenKey, int]]:
+    """Parse slurm.jwks into a mapping from key ID to (key, expiry time), where 0 means no expiry.
+
+    The default key is also stored under None.
+    """
+    entries = msgspec.json.decode(text, type=_JwkSet).keys
+    keys: dict[str | None, tuple[TokenKey, int]] = {e.kid: (TokenKey(_decode_secret(e), e.kid), e.exp) for e in entries}
+    defaults = [entry for entry in entries if entry.use.lower() == "default"]
     if not entries:
         raise ValueError("the file contains no keys")
-    if len(found) < len(entries):
+    if len(keys) < len(entries):
         raise ValueError("two keys have the same key ID (`kid`)")
     if len(defaults) > 1:
         raise ValueError('more than one key has `"use": "default"`')
-    return found | {None: found[(defaults or entries)[0].kid]}
+    return keys | {None: keys[(defaults or entries)[0].kid]}
 
 
-def _secret_of(entry: _Entry) -> bytes:
-    """Sites write either alphabet of base64, padded or not."""
+def _decode_secret(entry: _Jwk) -> bytes:
+    """Decode a key's secret from standard or URL-safe base64, with or without padding."""
     text = entry.k.rstrip("=")
     try:
         secret = base64.b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
     except ValueError:
         raise ValueError(f"the secret (`k`) of key {entry.kid} is not base64") from None
-    if len(secret) < _LOWEST_BYTES:
-        raise ValueError(f"the secret (`k`) of key {entry.kid} has fewer than {_LOWEST_BYTES} bytes")
+    if len(secret) < _MIN_SECRET_BYTES:
+        raise ValueError(f"the secret (`k`) of key {entry.kid} has fewer than {_MIN_SECRET_BYTES} bytes")
     return secret

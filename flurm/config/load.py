@@ -1,7 +1,7 @@
-"""Makes one validated Config from flurm.toml, from a site's slurm.conf that it names, and from overrides.
+"""Builds a validated `Config` from flurm.toml, the slurm.conf that it names, and overrides.
 
-Later beats earlier: the defaults of this machine, then slurm.conf, then flurm.toml, then the overrides (from the
-command line). Every value passes the same tables of settings.py, wherever it comes from.
+From lowest to highest precedence, the sources are this machine's defaults, slurm.conf, flurm.toml and command-line
+overrides. The tables in settings.py validate values from all sources.
 """
 
 import os
@@ -19,30 +19,30 @@ import flurm.config.power as power
 import flurm.config.settings as settings
 import flurm.config.slurm_table as slurm_table
 from flurm.config.directories import SYSTEM_DIRECTORIES, default_directory
-from flurm.config.errors import nearest
-from flurm.config.machine import Machine, this_machine
+from flurm.config.errors import closest_match
+from flurm.config.machine import Machine, detect_machine
 from flurm.config.mcs import mcs_warnings
-from flurm.config.oddities import oddities_of
-from flurm.config.own_names import nodes_here
+from flurm.config.oddities import lint_config
+from flurm.config.own_names import find_local_nodes
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig, SlurmdConfig
-from flurm.config.roles import Role
+from flurm.config.roles import ConfigRole
 from flurm.config.toml_lines import Path as KeyPath
-from flurm.config.toml_source import Source, short
+from flurm.config.toml_source import TomlSource, display_value
 from flurm.config.values import name as parse_name
 from flurm.config.values import port as parse_port
 from flurm.config.values import strings
 from flurm.portable.machine import disk_mib
 from protocol.hostlist import expand
 
-STANDARD_FILES = ("/etc/flurm/flurm.toml",)
-MACHINE_STATE = "/var/lib/flurm"
-"""Where the cluster of a machine lives, which root has started without a state_dir."""
+SYSTEM_CONFIG_FILES = ("/etc/flurm/flurm.toml",)
+SYSTEM_STATE_DIR = "/var/lib/flurm"
+"""The state directory of the system-wide cluster, which root starts without setting state_dir."""
 
 
-def find_file() -> str | None:
-    """Return the configuration file to use where none is named: $FLURM_CONF, else the first standard one there is."""
-    named = os.environ.get("FLURM_CONF")
-    return named or next((each for each in STANDARD_FILES if Path(each).is_file()), None)
+def find_config_file() -> str | None:
+    """Return $FLURM_CONF, else the first standard flurm.toml that exists, else None."""
+    env_path = os.environ.get("FLURM_CONF")
+    return env_path or next((path for path in SYSTEM_CONFIG_FILES if Path(path).is_file()), None)
 
 
 class ConfigFile:
@@ -57,7 +57,7 @@ class ConfigFile:
 
     def load(self, **options: Any) -> Config:
         """Read the file with the options of `load`. Raises ConfigError."""
-        config = load(self._path or find_file(), **options)
+        config = load(self._path or find_config_file(), **options)
         self._path = config.source
         return config
 
@@ -67,164 +67,182 @@ def load(
     *,
     overrides: Mapping[str, object] | None = None,
     machine: Machine | None = None,
-    role: Role = Role.CONTROLLER,
+    role: ConfigRole = ConfigRole.CONTROLLER,
 ) -> Config:
-    """Return the configuration in the file at path; without one, that of a one-machine cluster on this host.
+    """Load and validate the configuration at `path`. With None, configure a single-machine cluster.
 
-    overrides: keys of [flurm] (dotted below it, "slurmd.cpus") -> values, as the file would have them.
-    machine: what this host is, found out where not given. role: who reads. Raises ConfigError.
+    Args:
+        overrides: TOML values by key of [flurm]. Nested keys are dotted, as in "slurmd.cpus".
+        machine: This host's hardware and user. Detected by default.
+        role: The kind of program that reads the configuration.
+
+    Raises:
+        ConfigError: The configuration is invalid.
     """
-    file = Source.read(path)
+    file = TomlSource.read(path)
     file.override(overrides or {})
-    return _Loader(file, machine or this_machine(), role).config()
+    return _ConfigBuilder(file, machine or detect_machine(), role).build()
 
 
-class _Loader:
-    """Carries what has been read so far from one step to the next; used once."""
+class _ConfigBuilder:
+    """A single-use builder that holds the inputs and warnings while a `Config` is assembled."""
 
-    def __init__(self, file: Source, machine: Machine, role: Role) -> None:
+    def __init__(self, file: TomlSource, machine: Machine, role: ConfigRole) -> None:
         self.file, self.machine, self.role = file, machine, role
         self.warnings: list[str] = []
 
-    def config(self) -> Config:
-        """Return the whole configuration."""
-        given = self.file.values(self.file.table, settings.CLUSTER, (), tuple(settings.CLUSTER_TABLES))
-        slurm_table.check_words(given, self.file, self.warnings)
-        site = self._site()
+    def build(self) -> Config:
+        """Merge all sources and return the validated configuration."""
+        explicit = self.file.parse_table(self.file.table, settings.CLUSTER, (), tuple(settings.CLUSTER_TABLES))
+        slurm_table.check_option_lists(explicit, self.file, self.warnings)
+        site = self._load_slurm_conf()
         base: dict[str, Any] = _machine_defaults(self.machine) | (site.settings if site else {})
-        if "slurmctld_port" in given and given["slurmctld_port"] != base.get("slurmctld_port"):
-            base["slurmctld_port_count"] = 1  # a range of slurm.conf goes with its own first port
-        base |= given
-        if texts := slurm_table.read(self.file, self.warnings):
+        if "slurmctld_port" in explicit and explicit["slurmctld_port"] != base.get("slurmctld_port"):
+            base["slurmctld_port_count"] = 1  # A port range in slurm.conf applies only with its own first port.
+        base |= explicit
+        if texts := slurm_table.read_slurm_table(self.file, self.warnings):
             base["slurm"] = dict(base.get("slurm", {})) | texts
-            base |= slurm_table.own_settings(texts)
-        base |= self._patience(base, given) | self._directories(base, site)
-        slurm_user = base["slurm_user"] if site or "slurm_user" in given else None
+            base |= slurm_table.parse_shared_settings(texts)
+        base |= self._derive_heartbeat_timeout(base, explicit) | self._resolve_paths(base, site)
+        slurm_user = base["slurm_user"] if site or "slurm_user" in explicit else None
         base.setdefault("owner_only", _is_personal(self.machine, slurm_user))
-        base["slurmd"] = self._slurmd(base)
-        base["controllers"] = self._controllers(base, site)
+        base["slurmd"] = self._build_slurmd_config(base)
+        base["controllers"] = self._resolve_controllers(base, site)
         base |= {"source": None if self.file.name == "defaults" else self.file.name}
         config = Config(**base)
-        config = self._with_members(config, site, "embedded_node" in given)
-        self._check(config)
-        power.check(config, self.warnings)
-        if self.role is Role.CONTROLLER:
-            config = burst_buffer.with_terms(config, self.warnings)
-            self.warnings += oddities_of(config)
+        config = self._with_nodes_and_partitions(config, site, "embedded_node" in explicit)
+        self._check_consistency(config)
+        power.check_power_saving(config, self.warnings)
+        if self.role is ConfigRole.CONTROLLER:
+            config = burst_buffer.apply_burst_buffer_conf(config, self.warnings)
+            self.warnings += lint_config(config)
             self.warnings += mcs_warnings(config)
         return msgspec.structs.replace(config, warnings=tuple(self.warnings))
 
-    def _site(self) -> "from_slurm.Site | None":
-        named = self.file.table.get("slurm_conf")
-        if named is None:
+    def _load_slurm_conf(self) -> "from_slurm.SiteConfig | None":
+        """Load the slurm.conf that the `slurm_conf` key names, or return None if the key is unset."""
+        configured = self.file.table.get("slurm_conf")
+        if configured is None:
             return None
-        if not isinstance(named, str):
-            raise self.file.error("expected a path", ("slurm_conf",), named)
-        for other in ("nodes", "partitions"):
-            if other in self.file.table:
+        if not isinstance(configured, str):
+            raise self.file.error("expected a path", ("slurm_conf",), configured)
+        for table_name in ("nodes", "partitions"):
+            if table_name in self.file.table:
                 raise self.file.error(
                     "cannot be combined with slurm_conf; define nodes and partitions in the slurm.conf instead",
-                    (other,),
+                    (table_name,),
                 )
-        path = self._path(named)
+        path = self._absolute_path(configured)
         if not Path(path).is_file():
-            raise self.file.error("file not found; expected the path of a slurm.conf", ("slurm_conf",), named)
-        return from_slurm.read(path, self.machine, self.warnings, self.role)
+            raise self.file.error("file not found; expected the path of a slurm.conf", ("slurm_conf",), configured)
+        return from_slurm.load_site_config(path, self.machine, self.warnings, self.role)
 
-    def _patience(self, base: Mapping[str, Any], given: Mapping[str, object]) -> dict[str, int]:
-        """How long a node may be silent, where nobody says it in seconds: as long as its missed heartbeats take."""
+    def _derive_heartbeat_timeout(self, base: Mapping[str, Any], explicit: Mapping[str, object]) -> dict[str, int]:
+        """Return `heartbeat_timeout` as interval times `node_down_threshold`, or {} to keep a configured one."""
         interval, missed = (
             base.get(key, getattr(Config(), key)) for key in ("heartbeat_interval", "node_down_threshold")
         )
-        if "heartbeat_timeout" in given or ("heartbeat_timeout" in base and missed == Config().node_down_threshold):
+        if "heartbeat_timeout" in explicit or ("heartbeat_timeout" in base and missed == Config().node_down_threshold):
             return {}
         return {"heartbeat_timeout": interval * missed}
 
-    def _directories(self, base: Mapping[str, Any], site: "from_slurm.Site | None") -> dict[str, str]:
-        """Return every directory, absolute; what is not given lies where this user keeps such things."""
-        default_state = MACHINE_STATE if self.machine.is_root else f"{self.machine.state_home}/flurm"
-        state = self._path(base.get("state_dir") or default_state)
-        usual = {"log_dir": f"{state}/log", "spool_dir": f"{state}/spool", "checkpoint_dir": f"{state}/checkpoint"}
-        if self.machine.is_root and state == MACHINE_STATE and not (site and "state_dir" in site.settings):
+    def _resolve_paths(self, base: Mapping[str, Any], site: "from_slurm.SiteConfig | None") -> dict[str, str]:
+        """Return the absolute paths of directories and key files, using the current user's defaults if unset."""
+        default_state = SYSTEM_STATE_DIR if self.machine.is_root else f"{self.machine.state_home}/flurm"
+        state = self._absolute_path(base.get("state_dir") or default_state)
+        defaults = {"log_dir": f"{state}/log", "spool_dir": f"{state}/spool", "checkpoint_dir": f"{state}/checkpoint"}
+        if self.machine.is_root and state == SYSTEM_STATE_DIR and not (site and "state_dir" in site.settings):
             for key in SYSTEM_DIRECTORIES.keys() - base.keys():
-                usual[key] = default_directory(
-                    key, usual[key], self.warnings, state_dir_is_explicit="state_dir" in base
+                defaults[key] = default_directory(
+                    key, defaults[key], self.warnings, state_dir_is_explicit="state_dir" in base
                 )
-        found = {key: self._path(base.get(key, value)) for key, value in usual.items()}
+        directories = {key: self._absolute_path(base.get(key, value)) for key, value in defaults.items()}
         optional = ("accounting_archive_dir", "jwks", "jwt_key", "munge_key", "munge_socket", "slurm_key")
-        files = {key: self._path(base[key]) for key in optional if base.get(key)}
+        files = {key: self._absolute_path(base[key]) for key in optional if base.get(key)}
         tls = {"raft_ca": "ca.pem", "raft_certificate": "cert.pem", "raft_key": "key.pem"}
-        files |= {key: self._path(base.get(key, f"{state}/tls/{name}")) for key, name in tls.items()}
-        return {"state_dir": state} | found | files
+        files |= {key: self._absolute_path(base.get(key, f"{state}/tls/{name}")) for key, name in tls.items()}
+        return {"state_dir": state} | directories | files
 
-    def _path(self, text: str) -> str:
-        folder = Path() if self.file.name == "defaults" else Path(self.file.name).parent
-        return os.path.normpath((folder / Path(text).expanduser()).absolute())
+    def _absolute_path(self, text: str) -> str:
+        """Expand `~` and resolve a path relative to the configuration file's directory."""
+        directory = Path() if self.file.name == "defaults" else Path(self.file.name).parent
+        return os.path.normpath((directory / Path(text).expanduser()).absolute())
 
-    def _slurmd(self, base: Mapping[str, Any]) -> SlurmdConfig:
+    def _build_slurmd_config(self, base: Mapping[str, Any]) -> SlurmdConfig:
+        """Build the node daemon's settings from [flurm.slurmd] and the cluster-wide defaults."""
         table = self.file.table.get("slurmd", {})
         if not isinstance(table, dict):
-            raise self.file.error("expected a table [flurm.slurmd]", ("slurmd",), short(table))
-        given: dict[str, Any] = {
+            raise self.file.error("expected a table [flurm.slurmd]", ("slurmd",), display_value(table))
+        values: dict[str, Any] = {
             "node_name": self.machine.hostname,
             "slurmd_port": base.get("slurmd_port", 6818),
             "spool_dir": base.get("slurm", {}).get("SlurmdSpoolDir") or f"{base['spool_dir']}/slurmd",
             "heartbeat_interval": base.get("heartbeat_interval", 30000),
-        } | self.file.values(table, settings.SLURMD, ("slurmd",), ("controllers",))
-        given["spool_dir"] = self._path(given["spool_dir"])
-        given["controllers"] = self._addresses(table.get("controllers", []), ("slurmd", "controllers"), 6817)
-        return nodes.without_detected_topology(SlurmdConfig(**given), self.machine)
+        } | self.file.parse_table(table, settings.SLURMD, ("slurmd",), ("controllers",))
+        values["spool_dir"] = self._absolute_path(values["spool_dir"])
+        values["controllers"] = self._parse_addresses(table.get("controllers", []), ("slurmd", "controllers"), 6817)
+        return nodes.without_detected_topology(SlurmdConfig(**values), self.machine)
 
-    def _controllers(self, base: Mapping[str, Any], site: "from_slurm.Site | None") -> tuple[ControllerAddress, ...]:
+    def _resolve_controllers(
+        self, base: Mapping[str, Any], site: "from_slurm.SiteConfig | None"
+    ) -> tuple[ControllerAddress, ...]:
+        """Return the controllers from flurm.toml, or from slurm.conf if flurm.toml does not list them."""
         if "controllers" not in self.file.table:
             return site.controllers if site else ()
-        return self._addresses(self.file.table["controllers"], ("controllers",), base.get("slurmctld_port", 6817))
+        return self._parse_addresses(self.file.table["controllers"], ("controllers",), base.get("slurmctld_port", 6817))
 
-    def _addresses(self, found: object, at: KeyPath, port: int) -> tuple[ControllerAddress, ...]:
+    def _parse_addresses(self, entries: object, key_path: KeyPath, default_port: int) -> tuple[ControllerAddress, ...]:
         expected = 'expected a list of ["host", port], "host:port" or { name, host, port, raft_port } with host = "..."'
-        if not isinstance(found, list | tuple):
-            raise self.file.error(expected, at, short(found))
-        return tuple(self._address(each, at, port, expected) for each in found)
+        if not isinstance(entries, list | tuple):
+            raise self.file.error(expected, key_path, display_value(entries))
+        return tuple(self._parse_address(entry, key_path, default_port, expected) for entry in entries)
 
-    def _address(self, value: object, at: KeyPath, port: int, expected: str) -> ControllerAddress:
-        rest: dict[str, Any] = {}
+    def _parse_address(self, value: object, key_path: KeyPath, port: int, expected: str) -> ControllerAddress:
+        """Parse a controller address given as a table, a [host, port] pair or a "host:port" string."""
+        extra: dict[str, Any] = {}
         match value:
             case {"host": str(host), **others} if set(others) <= {"port", "name", "raft_port"}:
-                rest = {str(key): each for key, each in others.items()}
-                number = rest.pop("port", port)
+                extra = {str(key): item for key, item in others.items()}
+                number = extra.pop("port", port)
             case [str(host), number]:
                 pass
             case str(host):
                 host, _, number = host.rpartition(":") if re.search(r"[^:]:\d+$", host) else (host, "", port)
             case _:
-                raise self.file.error(expected, at, value)
+                raise self.file.error(expected, key_path, value)
         host = host.strip("[]")
-        if not host or host.count(":") == 1:  # IPv6 has more
-            raise self.file.error(expected, at, value)
+        if not host or host.count(":") == 1:  # An IPv6 address has more than one colon.
+            raise self.file.error(expected, key_path, value)
         try:
-            rest = {key: parse_port(each) if key == "raft_port" else parse_name(each) for key, each in rest.items()}
-            return ControllerAddress(host, parse_port(number), **rest)
-        except ValueError as wrong:
-            raise self.file.error(str(wrong), at, value) from None
+            extra = {key: parse_port(item) if key == "raft_port" else parse_name(item) for key, item in extra.items()}
+            return ControllerAddress(host, parse_port(number), **extra)
+        except ValueError as error:
+            raise self.file.error(str(error), key_path, value) from None
 
-    def _with_members(self, config: Config, site: "from_slurm.Site | None", embedded_given: bool) -> Config:
-        """Return config with its nodes and partitions, this host among the nodes where it serves one itself."""
-        declared = site.nodes if site else self._nodes(config)
-        embedded = config.embedded_node if embedded_given else self._embeds(config, declared, site is not None)
-        names = {each.name for each in declared}
+    def _with_nodes_and_partitions(
+        self, config: Config, site: "from_slurm.SiteConfig | None", embedded_is_set: bool
+    ) -> Config:
+        """Return `config` with its nodes and partitions, including the embedded node if it is enabled."""
+        declared = site.nodes if site else self._build_nodes(config)
+        embedded = (
+            config.embedded_node
+            if embedded_is_set
+            else self._embeds_node_by_default(config, declared, site is not None)
+        )
+        names = {item.name for item in declared}
         if embedded and config.slurmd.node_name not in names:
             if site:
-                own = next(iter(nodes_here(declared, self.machine.hostname)), None)
-                if own is None:
+                name = next(iter(find_local_nodes(declared, self.machine.hostname)), None)
+                if name is None:
                     raise self.file.error(
                         "to run jobs on the controller's host, slurm.conf needs a NodeName line for "
                         f"{config.slurmd.node_name}",
                         ("embedded_node",),
                         True,
                     )
-                config = msgspec.structs.replace(config, slurmd=msgspec.structs.replace(config.slurmd, node_name=own))
+                config = msgspec.structs.replace(config, slurmd=msgspec.structs.replace(config.slurmd, node_name=name))
             else:
-                declared = (*declared, self._local(config))
+                declared = (*declared, self._build_local_node(config))
         config = msgspec.structs.replace(config, nodes=declared, embedded_node=embedded)
         if site:
             return msgspec.structs.replace(config, partitions=site.partitions)
@@ -233,102 +251,109 @@ class _Loader:
             and config.def_mem_per_node is None
             and "def_mem_per_cpu" not in self.file.table
         ):
-            config = msgspec.structs.replace(config, def_mem_per_cpu=nodes.shared_memory_per_cpu(declared))
-        found = self._partitions(config) or (nodes.only_partition(config),)
+            config = msgspec.structs.replace(config, def_mem_per_cpu=nodes.default_memory_per_cpu(declared))
+        partitions = self._build_partitions(config) or (nodes.build_default_partition(config),)
         if embedded and config.slurmd.node_name not in names:
-            found = tuple(nodes.joined_by(config.slurmd, each) for each in found)
-        return msgspec.structs.replace(config, partitions=found)
+            partitions = tuple(nodes.with_local_node(config.slurmd, item) for item in partitions)
+        return msgspec.structs.replace(config, partitions=partitions)
 
-    def _embeds(self, config: Config, declared: tuple[NodeConfig, ...], has_site: bool) -> bool:
-        """Tell whether this process is a node too where the file does not say.
+    def _embeds_node_by_default(self, config: Config, declared: tuple[NodeConfig, ...], has_site: bool) -> bool:
+        """Return whether the controller also acts as a compute node when `embedded_node` is unset.
 
-        It is on a cluster of one machine, unless nodes are declared.
+        This applies to a single-machine cluster that declares no nodes.
         """
         if declared or has_site or len(config.controllers) > 1:
             return False
-        wanted = [each.get("nodes", "ALL") for each in self.file.tables("partitions")]
-        named = {name for each in wanted for part in strings(each) for name in expand(part)}
-        return not wanted or bool(named & {"ALL", "all", config.slurmd.node_name}) or "slurmd" in self.file.table
+        node_lists = [entry.get("nodes", "ALL") for entry in self.file.tables("partitions")]
+        node_names = {name for entry in node_lists for part in strings(entry) for name in expand(part)}
+        return (
+            not node_lists or bool(node_names & {"ALL", "all", config.slurmd.node_name}) or "slurmd" in self.file.table
+        )
 
-    def _local(self, config: Config) -> NodeConfig:
+    def _build_local_node(self, config: Config) -> NodeConfig:
         machine = self.machine
         if "TmpFS" in config.slurm:
-            folder = config.tmp_fs_of(config.slurmd.node_name, machine.hostname)
-            machine = msgspec.structs.replace(machine, tmp_disk_mib=disk_mib(folder))
+            directory = config.node_tmp_fs(config.slurmd.node_name, machine.hostname)
+            machine = msgspec.structs.replace(machine, tmp_disk_mib=disk_mib(directory))
         try:
-            return nodes.local_node(machine, config.slurmd, config.slurmctld_host, self.warnings)
-        except ValueError as wrong:
-            raise self.file.error(str(wrong), ("slurmd",)) from None
+            return nodes.build_local_node(machine, config.slurmd, config.slurmctld_host, self.warnings)
+        except ValueError as error:
+            raise self.file.error(str(error), ("slurmd",)) from None
 
-    def _nodes(self, config: Config) -> tuple[NodeConfig, ...]:
-        found: dict[str, NodeConfig] = {}
+    def _build_nodes(self, config: Config) -> tuple[NodeConfig, ...]:
+        """Build the nodes from the [[flurm.nodes]] tables."""
+        by_name: dict[str, NodeConfig] = {}
         for index, table in enumerate(self.file.tables("nodes")):
-            at: KeyPath = ("nodes", index)
-            given = self.file.values(table, settings.NODE, at, ("name",))
-            names = self._expanded(table.get("name"), (*at, "name"))
+            key_path: KeyPath = ("nodes", index)
+            values = self.file.parse_table(table, settings.NODE, key_path, ("name",))
+            names = self._expand_hostlist(table.get("name"), (*key_path, "name"))
             try:
-                for name, own in zip(names, from_slurm.one_by_one(given, len(names)), strict=True):
-                    if name in found:
-                        raise self.file.error("this name is defined more than once", (*at, "name"), name)
-                    found[name] = nodes.node(name, own, config.slurmd_port, self.warnings)
-            except ValueError as wrong:
-                raise self.file.error(str(wrong), at) from None
-        return tuple(found.values())
+                for name, node_values in zip(names, from_slurm.expand_per_node(values, len(names)), strict=True):
+                    if name in by_name:
+                        raise self.file.error("this name is defined more than once", (*key_path, "name"), name)
+                    by_name[name] = nodes.build_node(name, node_values, config.slurmd_port, self.warnings)
+            except ValueError as error:
+                raise self.file.error(str(error), key_path) from None
+        return tuple(by_name.values())
 
-    def _expanded(self, value: object, at: KeyPath) -> list[str]:
+    def _expand_hostlist(self, value: object, key_path: KeyPath) -> list[str]:
         if value is None:
-            raise self.file.error("expected a name", at)
+            raise self.file.error("expected a name", key_path)
         try:
             return [name for part in strings(value) for name in expand(part)]
-        except ValueError as wrong:
-            raise self.file.error(str(wrong), at, value) from None
+        except ValueError as error:
+            raise self.file.error(str(error), key_path, value) from None
 
-    def _partitions(self, config: Config) -> tuple[PartitionConfig, ...]:
+    def _build_partitions(self, config: Config) -> tuple[PartitionConfig, ...]:
+        """Build the partitions from [[flurm.partitions]], rejecting duplicate names and a second default."""
         tables = self.file.tables("partitions")
-        found: dict[str, PartitionConfig] = {}
+        by_name: dict[str, PartitionConfig] = {}
         for index, table in enumerate(tables):
-            at: KeyPath = ("partitions", index)
-            each = self._partition(config, table, at, only=len(tables) == 1)
-            if each.name in found:
-                raise self.file.error("this name is defined more than once", (*at, "name"), each.name)
-            if each.default and (other := next((p for p in found.values() if p.default), None)):
+            key_path: KeyPath = ("partitions", index)
+            partition = self._build_partition(config, table, key_path, only=len(tables) == 1)
+            if partition.name in by_name:
+                raise self.file.error("this name is defined more than once", (*key_path, "name"), partition.name)
+            if partition.default and (other := next((p for p in by_name.values() if p.default), None)):
                 raise self.file.error(
                     f"only one partition can be the default, and {other.name} is already the default",
-                    (*at, "default"),
+                    (*key_path, "default"),
                     True,
                 )
-            found[each.name] = nodes.settled(each, self.warnings)
-        return tuple(found.values())
+            by_name[partition.name] = nodes.drop_invalid_default_time(partition, self.warnings)
+        return tuple(by_name.values())
 
-    def _partition(self, config: Config, table: dict[str, Any], at: KeyPath, *, only: bool) -> PartitionConfig:
-        given = self.file.values(table, settings.PARTITION, at, ("name", "nodes"))
+    def _build_partition(
+        self, config: Config, table: dict[str, Any], key_path: KeyPath, *, only: bool
+    ) -> PartitionConfig:
+        """Build a partition from its table. If it is the `only` one, it is the default unless set otherwise."""
+        values = self.file.parse_table(table, settings.PARTITION, key_path, ("name", "nodes"))
         try:
             name = settings.v.name(table.get("name"))
-        except ValueError as wrong:
-            raise self.file.error(str(wrong), (*at, "name"), table.get("name")) from None
-        given = {
+        except ValueError as error:
+            raise self.file.error(str(error), (*key_path, "name"), table.get("name")) from None
+        values = {
             "default": only,
             "max_time": config.max_time_limit,
             "disable_root_jobs": config.disable_root_jobs,
-        } | given
-        top, own = config.max_time_limit, given["max_time"]
-        if top is not None and (own is None or own > top):
+        } | values
+        cluster_limit, max_time = config.max_time_limit, values["max_time"]
+        if cluster_limit is not None and (max_time is None or max_time > cluster_limit):
             raise self.file.error(
-                f"expected at most max_time_limit ({top} minutes)", (*at, "max_time"), table["max_time"]
+                f"expected at most max_time_limit ({cluster_limit} minutes)", (*key_path, "max_time"), table["max_time"]
             )
-        shorter = [each for each in (config.default_time_limit, own) if each is not None]
-        given.setdefault("default_time", min(shorter, default=None))
-        names = self._expanded(table.get("nodes", "ALL"), (*at, "nodes"))
-        everyone = any(each.upper() == "ALL" for each in names)
-        names = [each.name for each in config.nodes] if everyone else list(dict.fromkeys(names))
-        return PartitionConfig(name=name, nodes=tuple(names), all_nodes=everyone, **given)
+        limits = [item for item in (config.default_time_limit, max_time) if item is not None]
+        values.setdefault("default_time", min(limits, default=None))
+        names = self._expand_hostlist(table.get("nodes", "ALL"), (*key_path, "nodes"))
+        all_nodes = any(item.upper() == "ALL" for item in names)
+        names = [item.name for item in config.nodes] if all_nodes else list(dict.fromkeys(names))
+        return PartitionConfig(name=name, nodes=tuple(names), all_nodes=all_nodes, **values)
 
-    def _check(self, config: Config) -> None:
-        """Refuse what is right by itself but not together."""
-        low, _ = config.raft_election_timeout
-        if config.raft_heartbeat_interval >= low:
+    def _check_consistency(self, config: Config) -> None:
+        """Raise ConfigError if individually valid settings conflict with each other."""
+        min_timeout_ms, _ = config.raft_election_timeout
+        if config.raft_heartbeat_interval >= min_timeout_ms:
             raise self.file.error(
-                f"expected less than raft_election_timeout ({low} ms)",
+                f"expected less than raft_election_timeout ({min_timeout_ms} ms)",
                 ("raft_heartbeat_interval",),
                 config.raft_heartbeat_interval,
             )
@@ -350,10 +375,10 @@ class _Loader:
                 config.max_request_memory,
             )
         self._check_ports(config)
-        self._check_names(config)
+        self._check_slurmd_partitions(config)
 
     def _check_ports(self, config: Config) -> None:
-        """Refuse a port that two things listen on."""
+        """Raise ConfigError if two listeners share a port or the controller's port range exceeds 65535."""
         end = config.slurmctld_port + config.slurmctld_port_count
         if end > 65536:
             expected = (
@@ -368,32 +393,37 @@ class _Loader:
         if config.embedded_node:
             single["slurmd_port"] = config.slurmd.slurmd_port
         ports |= {key: range(port, port + 1) for key, port in single.items() if port}
-        for key in sorted(ports, key=lambda each: each not in self.file.table):
-            same = next((other for other in ports if other != key and set(ports[other]) & set(ports[key])), None)
-            if same is not None and len(own := ports[key]) > 1:
+        for key in sorted(ports, key=lambda name: name not in self.file.table):
+            conflict = next((other for other in ports if other != key and set(ports[other]) & set(ports[key])), None)
+            if conflict is not None and len(span := ports[key]) > 1:
                 expected = (
-                    f"the port range {own[0]}-{own[-1]} includes {same} ({ports[same][0]}); set a different {same} "
+                    f"the port range {span[0]}-{span[-1]} includes {conflict} ({ports[conflict][0]}); set a "
+                    f"different {conflict} "
                     "in flurm.toml"
                 )
-                raise self.file.error(expected, (key,), own.start)
-            if same is not None:
+                raise self.file.error(expected, (key,), span.start)
+            if conflict is not None:
                 raise self.file.error(
-                    f"this port is also used for {same}; choose a different port", (key,), ports[key].start
+                    f"this port is also used for {conflict}; choose a different port", (key,), ports[key].start
                 )
 
-    def _check_names(self, config: Config) -> None:
-        """Refuse partitions of this host's node that there are not; tell of those that do not have it."""
-        known, own, at = [each.name for each in config.partitions], config.slurmd.node_name, ("slurmd", "partitions")
+    def _check_slurmd_partitions(self, config: Config) -> None:
+        """Validate `slurmd.partitions`: reject unknown partitions and warn about those that omit this node."""
+        known, node_name, key_path = (
+            [p.name for p in config.partitions],
+            config.slurmd.node_name,
+            ("slurmd", "partitions"),
+        )
         for name in config.slurmd.partitions:
             partition = config.partition(name)
             if partition is None and config.embedded_node:
-                raise self.file.error("unknown partition", at, name, nearest(name, known))
-            if partition is not None and config.node(own) is not None and own not in partition.nodes:
-                told = (
-                    f"ignored because node {own} is defined in the configuration; add it to the partition's node "
+                raise self.file.error("unknown partition", key_path, name, closest_match(name, known))
+            if partition is not None and config.node(node_name) is not None and node_name not in partition.nodes:
+                message = (
+                    f"ignored because node {node_name} is defined in the configuration; add it to the partition's node "
                     "list instead"
                 )
-                self.warnings.append(str(self.file.error(told, at, name)))
+                self.warnings.append(str(self.file.error(message, key_path, name)))
 
 
 def _is_personal(machine: Machine, slurm_user: str | None) -> bool:
@@ -402,5 +432,6 @@ def _is_personal(machine: Machine, slurm_user: str | None) -> bool:
 
 
 def _machine_defaults(machine: Machine) -> dict[str, Any]:
+    """Return the default controller name and daemon users for this machine."""
     user = machine.user
     return {"controller_name": machine.hostname, "slurm_user": user, "slurmd_user": user}

@@ -1,7 +1,7 @@
-"""What this machine is: its name, processors, memory and the identity we run under.
+"""Detects the local host's name, CPUs, memory and current user.
 
-Read once when a configuration is loaded, because the defaults of a one-machine cluster come from here. Tests hand in
-a Machine of their own instead.
+These are read once per configuration load and provide the defaults of a single-machine cluster. Tests pass their own
+`Machine` instead.
 """
 
 import os
@@ -17,13 +17,13 @@ import psutil
 from flurm.portable.machine import disk_mib, usable_cpus
 
 _FIRST_USER_UID = 500 if sys.platform == "darwin" else 1000
-_TOPOLOGY = "/sys/devices/system/cpu/cpu{}/topology/{}"
-_NO_PART_OF_A_NAME = re.compile(r"""[\s"'()\[\],=#\\\udc80-\udcff]+""")
-"""What a host may have in its name, as in `(none)` or `Ada's Mac`, and neither a host list nor a slurm.conf."""
+_TOPOLOGY_PATH = "/sys/devices/system/cpu/cpu{}/topology/{}"
+_INVALID_NAME_CHARS = re.compile(r"""[\s"'()\[\],=#\\\udc80-\udcff]+""")
+"""Characters that occur in host names, as in `(none)` or `Ada's Mac`, but are invalid in host lists and slurm.conf."""
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """The hardware of one host and who runs FLURM on it; memory and disk in MiB."""
+    """The hardware of one host and the user that runs FLURM on it."""
 
     hostname: str
     cpus: int = 1
@@ -39,22 +39,22 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     """The uid of `user`, unless that is root or a service account."""
 
 
-def this_machine() -> Machine:
-    """Look at the host that this process runs on."""
-    cpus, sockets, cores, threads = _processors()
+def detect_machine() -> Machine:
+    """Detect the hardware and current user of the local host."""
+    cpus, sockets, cores, threads = _detect_cpu_topology()
     uid = os.geteuid()
     return Machine(
-        hostname=_NO_PART_OF_A_NAME.sub("-", platform.node().split(".")[0]).strip("-") or "localhost",
+        hostname=_INVALID_NAME_CHARS.sub("-", platform.node().split(".")[0]).strip("-") or "localhost",
         cpus=cpus,
         sockets=sockets,
         cores_per_socket=cores,
         threads_per_core=threads,
         memory_mib=psutil.virtual_memory().total >> 20,
-        tmp_disk_mib=disk_mib("/tmp"),  # noqa: S108 TmpFS as Slurm has it
+        tmp_disk_mib=disk_mib("/tmp"),  # noqa: S108  # Slurm's default TmpFS
         user=_user_name(uid),
         is_root=uid == 0,
         ordinary_uid=uid if is_ordinary_user(uid) else None,
-        state_home=os.environ.get("XDG_STATE_HOME") or f"{_home().rstrip('/')}/.local/state",
+        state_home=os.environ.get("XDG_STATE_HOME") or f"{_home_directory().rstrip('/')}/.local/state",
     )
 
 
@@ -70,8 +70,8 @@ def is_ordinary_user(uid: int) -> bool:
     return entry.pw_name == "nobody" or Path(entry.pw_shell).name not in ("nologin", "false")
 
 
-def _home() -> str:
-    """A container may run as a number that has no entry and no $HOME."""
+def _home_directory() -> str:
+    """Return the home directory, or "/" if there is no passwd entry and no $HOME, as in some containers."""
     try:
         return str(Path.home())
     except RuntimeError:
@@ -85,19 +85,20 @@ def _user_name(uid: int) -> str:
         return str(uid)
 
 
-def _processors() -> tuple[int, int, int, int]:
-    """Return (cpus, sockets, cores per socket, threads per core) of the processors that we may use."""
+def _detect_cpu_topology() -> tuple[int, int, int, int]:
+    """Return (CPUs, sockets, cores per socket, threads per core) for the CPUs that this process may use."""
     usable = sorted(usable_cpus())
-    places = [(_topology(cpu, "physical_package_id"), _topology(cpu, "core_id")) for cpu in usable]
-    sockets = len({socket for socket, _ in places})
-    cores = len(set(places))
+    core_ids = [(_read_topology_id(cpu, "physical_package_id"), _read_topology_id(cpu, "core_id")) for cpu in usable]
+    sockets = len({socket for socket, _ in core_ids})
+    cores = len(set(core_ids))
     if sockets and cores % sockets == 0 and len(usable) % cores == 0:
         return len(usable), sockets, cores // sockets, len(usable) // cores
     return len(usable), 1, len(usable), 1
 
 
-def _topology(cpu: int, what: str) -> int:
+def _read_topology_id(cpu: int, attribute: str) -> int:
+    """Read a CPU's socket or core ID from sysfs. If that fails, assume one socket and one core per CPU."""
     try:
-        return int(Path(_TOPOLOGY.format(cpu, what)).read_text())
+        return int(Path(_TOPOLOGY_PATH.format(cpu, attribute)).read_text())
     except (OSError, ValueError):
-        return 0 if what == "physical_package_id" else cpu
+        return 0 if attribute == "physical_package_id" else cpu

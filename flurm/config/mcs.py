@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from flurm.config.accounting import accounting_of
+from flurm.config.accounting import build_accounting_settings
 from flurm.config.records import Config
 from flurm.core.records.mcs import Mcs
 
@@ -11,15 +11,15 @@ _SELECT = ("noselect", "ondemandselect", "select")
 _OPTIONS = ("ondemand", "enforced", *_SELECT, "privatedata")
 
 
-def mcs_of(config: Config) -> Mcs | None:
+def build_mcs_settings(config: Config) -> Mcs | None:
     """Return the MCS settings, or None without a plugin."""
     if config.mcs_plugin is None:
         return None
-    options = _options(config)
+    options = _parse_options(config)
     return Mcs(
         config.mcs_plugin,
         enforced="enforced" in options,
-        select=next((each for each in _SELECT if each in options), "ondemandselect"),
+        select=next((mode for mode in _SELECT if mode in options), "ondemandselect"),
         private_data="privatedata" in options,
         groups=tuple(filter(None, config.mcs_parameters.partition(":")[2].split("|"))),
     )
@@ -27,13 +27,13 @@ def mcs_of(config: Config) -> Mcs | None:
 
 def mcs_warnings(config: Config) -> Iterator[str]:
     """Warn about settings that Slurm accepts, but that isolate less than they appear to."""
-    if (mcs := mcs_of(config)) is None:
+    if (mcs := build_mcs_settings(config)) is None:
         return
-    for option in sorted(_options(config).difference(_OPTIONS)):
+    for option in sorted(_parse_options(config).difference(_OPTIONS)):
         yield f"MCSParameters: unknown option {option} is ignored; expected {', '.join(_OPTIONS)}"
     if mcs.plugin == "group" and not mcs.groups:
         yield "MCSParameters lists no groups, so mcs/group labels no job; append :GROUP|GROUP"
-    if mcs.plugin == "account" and "associations" not in accounting_of(config).enforced:
+    if mcs.plugin == "account" and "associations" not in build_accounting_settings(config).enforced:
         yield "MCSPlugin=mcs/account lets users claim any account's label; set AccountingStorageEnforce=associations"
     if mcs.private_data and "jobs" not in config.private_data:
         yield "MCSParameters=privatedata hides no job without PrivateData=jobs"
@@ -41,5 +41,6 @@ def mcs_warnings(config: Config) -> Iterator[str]:
         yield "MCSParameters=privatedata shows all jobs to all users under mcs/label; remove it to keep jobs private"
 
 
-def _options(config: Config) -> set[str]:
+def _parse_options(config: Config) -> set[str]:
+    """Return the lowercase options in MCSParameters, without the group list."""
     return set(re.findall(r"\w+", config.mcs_parameters.partition(":")[0].lower()))

@@ -1,16 +1,13 @@
-"""What was meant by a key that its table of flurm.toml does not have, or by a line that is no TOML.
-
-A right name in the wrong table counts before a near one: what is added at the end of a file falls into its last table.
-"""
+"""Suggested corrections for unknown keys and invalid lines in flurm.toml."""
 
 import re
 from collections.abc import Collection
 
 import flurm.config.settings as settings
-from flurm.config.errors import nearest
+from flurm.config.errors import closest_match
 from flurm.config.slurmconf import SLURM_CONF, Grammar, RecordKind
 
-__all__ = ["key_meant", "line_meant"]
+__all__ = ["suggest_key", "suggest_line"]
 
 _TABLES: dict[str, tuple[tuple[settings.Key, ...], Grammar | RecordKind]] = {
     "[flurm]": (settings.CLUSTER, SLURM_CONF),
@@ -18,34 +15,37 @@ _TABLES: dict[str, tuple[tuple[settings.Key, ...], Grammar | RecordKind]] = {
     "[[flurm.nodes]]": (settings.NODE, SLURM_CONF.records["NodeName"]),
     "[flurm.slurmd]": (settings.SLURMD, SLURM_CONF.records["NodeName"]),
 }
-"""The keys of each, and those that slurm.conf has for the same."""
-_ALSO_CALLED = {"gpu": "gres", "gpus": "gres"}
-_BARE = re.compile(r"\s*(\w+)\s*=\s*([\w/][\w:./,\[\]-]*)\s*(?:#.*)?")
+"""The keys of each TOML table and the corresponding slurm.conf grammar."""
+_ALIASES = {"gpu": "gres", "gpus": "gres"}
+_UNQUOTED_ASSIGNMENT = re.compile(r"\s*(\w+)\s*=\s*([\w/][\w:./,\[\]-]*)\s*(?:#.*)?")
 
 
-def key_meant(name: str, keys: tuple[settings.Key, ...], other: Collection[str]) -> str | None:
-    """For a name that is neither among the keys of its table nor among the other names there."""
-    name = _ALSO_CALLED.get(name, name)
-    found = {table: own for table, both in _TABLES.items() if (own := _in_table(name, *both))}
-    if here := next((own for table, own in found.items() if _TABLES[table][0] is keys), None):
-        return here
-    if found:
-        first = next(iter(found.values()))
-        return f"{first} under {' or '.join(table for table, own in found.items() if own == first)}"
-    if (slurms := SLURM_CONF.key(name.replace("_", ""))) is not None:
-        return f"{slurms.name} under [flurm.slurm]"
-    return nearest(name, [*(each.name for each in keys), *other])
+def suggest_key(name: str, keys: tuple[settings.Key, ...], extra_names: Collection[str]) -> str | None:
+    """Suggest a replacement for a name that is in neither `keys` nor `extra_names`, or return None."""
+    name = _ALIASES.get(name, name)
+    matches = {table: match for table, schemas in _TABLES.items() if (match := _find_toml_key(name, *schemas))}
+    if in_same_table := next((match for table, match in matches.items() if _TABLES[table][0] is keys), None):
+        return in_same_table
+    # Prefer an exact name in another table to a similar name, because a line appended to the file ends up in its last
+    # table.
+    if matches:
+        first = next(iter(matches.values()))
+        return f"{first} under {' or '.join(table for table, match in matches.items() if match == first)}"
+    if (slurm_key := SLURM_CONF.key(name.replace("_", ""))) is not None:
+        return f"{slurm_key.name} under [flurm.slurm]"
+    return closest_match(name, [*(key.name for key in keys), *extra_names])
 
 
-def line_meant(line: str) -> str | None:
-    """For one whose value lacks its quotes, or is Python's True or False."""
-    if not (found := _BARE.fullmatch(line)):
+def suggest_line(line: str) -> str | None:
+    """Return a corrected TOML line if its value lacks quotes or is Python's True or False, or else None."""
+    if not (match := _UNQUOTED_ASSIGNMENT.fullmatch(line)):
         return None
-    name, value = found.groups()
-    meant = value.lower() if value.lower() in ("true", "false") or value.isdecimal() else f'"{value}"'
-    return None if meant == value else f"{name} = {meant}"
+    name, value = match.groups()
+    corrected = value.lower() if value.lower() in ("true", "false") or value.isdecimal() else f'"{value}"'
+    return None if corrected == value else f"{name} = {corrected}"
 
 
-def _in_table(name: str, keys: tuple[settings.Key, ...], slurms: Grammar | RecordKind) -> str | None:
-    same = slurms.key(name.replace("_", ""))
-    return next((each.name for each in keys if each.name == name or (same and same.sets == each.target)), None)
+def _find_toml_key(name: str, keys: tuple[settings.Key, ...], grammar: Grammar | RecordKind) -> str | None:
+    """Return the TOML key in `keys` that `name` denotes in TOML or slurm.conf spelling, or None."""
+    slurm_key = grammar.key(name.replace("_", ""))
+    return next((key.name for key in keys if key.name == name or (slurm_key and slurm_key.setting == key.target)), None)

@@ -1,7 +1,7 @@
-"""Whether a controller may take its place among several: what only matters once there are others.
+"""Validates a controller's membership and TLS files in a cluster with several controllers.
 
-Programs that read the same file on other machines (clients, node daemons) have neither a place nor certificates, so
-load() asks for neither; the controller does when it starts.
+Clients and node daemons read the same configuration but are not members and have no certificates. The controller
+therefore runs these checks at startup, and `load()` does not.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from flurm.config.records import Config, ControllerAddress
 
 
 class TlsFiles(msgspec.Struct, frozen=True):
-    """Paths in PEM: the certificate authority of the cluster, this controller's certificate and its key."""
+    """The paths of the cluster's CA certificate and this controller's certificate and key, in PEM format."""
 
     ca: str
     certificate: str
@@ -24,13 +24,13 @@ class TlsFiles(msgspec.Struct, frozen=True):
 
 
 def tls_files(config: Config) -> TlsFiles | None:
-    """What this controller proves itself to the others with; None where it is the only one.
+    """Return the files that authenticate this controller to its peers, or None if it has no peers.
 
-    Raises ConfigError where it is not among `controllers`, where two of them are the same, or a file is not there.
+    Raises ConfigError if it is missing from `controllers`, that list has duplicates, or a file is unreadable.
     """
     if len(config.controllers) < 2:
         if not config.raft_bootstrap:
-            raise _wrong(
+            raise _config_error(
                 config,
                 "this controller is set to join an existing cluster, so `controllers` must also list that "
                 "cluster's controllers",
@@ -38,42 +38,43 @@ def tls_files(config: Config) -> TlsFiles | None:
                 False,
             )
         return None
-    _check_place(config)
+    _check_membership(config)
     for key in ("raft_ca", "raft_certificate", "raft_key"):
         path = getattr(config, key)
         if not os.access(path, os.R_OK):
-            raise _wrong(config, f"{_why(path)}; {_remedy(config)}", key, path)
+            raise _config_error(config, f"{_unreadable_reason(path)}; {_certificate_hint(config)}", key, path)
     return TlsFiles(config.raft_ca, config.raft_certificate, config.raft_key)
 
 
-def _check_place(config: Config) -> None:
-    own = config.own_address
-    if own is None:
+def _check_membership(config: Config) -> None:
+    """Raise ConfigError unless `controllers` has a matching entry for this controller and no duplicates."""
+    local = config.local_controller
+    if local is None:
         here = f"{config.slurmctld_host}:{config.slurmctld_port}"
         expected = (
             "this controller is missing from the list; add an entry that matches its slurmctld_host and "
             f"slurmctld_port ({here}) or its controller_name ({config.controller_name})"
         )
-        raise _wrong(config, expected, "controllers", _shown(config.controllers))
-    if own.raft_port not in (0, config.raft_port):
-        expected = f"does not match the raft_port of this controller's entry in `controllers` ({own.raft_port})"
-        raise _wrong(config, expected, "raft_port", config.raft_port)
+        raise _config_error(config, expected, "controllers", _format_controllers(config.controllers))
+    if local.raft_port not in (0, config.raft_port):
+        expected = f"does not match the raft_port of this controller's entry in `controllers` ({local.raft_port})"
+        raise _config_error(config, expected, "raft_port", config.raft_port)
     members = config.members()
     if len(members) < len(config.controllers) or len(set(members.values())) < len(members):
         expected = "each controller needs a unique name and a unique address"
-        raise _wrong(config, expected, "controllers", _shown(config.controllers))
+        raise _config_error(config, expected, "controllers", _format_controllers(config.controllers))
 
 
-def _shown(controllers: tuple[ControllerAddress, ...]) -> str:
-    return ", ".join(f"{each.name or '-'} {each.host}:{each.port}" for each in controllers)
+def _format_controllers(controllers: tuple[ControllerAddress, ...]) -> str:
+    return ", ".join(f"{entry.name or '-'} {entry.host}:{entry.port}" for entry in controllers)
 
 
-def _why(path: str) -> str:
+def _unreadable_reason(path: str) -> str:
     return "the current user cannot read this file" if Path(path).exists() else "the file does not exist"
 
 
-def _remedy(config: Config) -> str:
-    """The command that makes what is missing."""
+def _certificate_hint(config: Config) -> str:
+    """Return instructions for creating the missing TLS certificates."""
     names = " ".join(config.members())
     cluster = f"--cluster {config.cluster_name} " if config.cluster_name != Config().cluster_name else ""
     return (
@@ -82,5 +83,5 @@ def _remedy(config: Config) -> str:
     )
 
 
-def _wrong(config: Config, expected: str, key: str, value: object) -> ConfigError:
+def _config_error(config: Config, expected: str, key: str, value: object) -> ConfigError:
     return ConfigError(expected, file=config.source or "defaults", key=key, value=value)

@@ -1,7 +1,7 @@
-"""The secret that MUNGE credentials are sealed with: found, or made where there is none.
+"""Locates, reads and creates the secret key for MUNGE credentials.
 
-Order: `munge_key` where configured, the system's key where we may read it, else a key of our own below the state
-directory, made on first use. Every machine of a cluster needs the same key.
+The order of preference is the `munge_key` setting, the system key if it is readable, and a key generated in the state
+directory on first use. All hosts of a cluster need the same key.
 """
 
 import contextlib
@@ -12,23 +12,24 @@ from pathlib import Path
 
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
-from flurm.drafts import draft_of
+from flurm.drafts import temp_path_for
 
 SYSTEM_KEY = "/etc/munge/munge.key"
 SYSTEM_SOCKET = "/run/munge/munge.socket.2"
-OWN_KEY = "munge.key"
-"""In the state directory."""
-_has_read: set[str] = set()
-"""Paths of keys that this process has read. It may have become SlurmUser since, who may not."""
-OWNERS_ALONE, NOT_FOR_OTHERS, ANYBODYS = 0o066, 0o006, 0
-"""What a key's file may not permit: munged wants the first of munge.key, slurmctld the second of slurm.key."""
-LOWEST_BYTES, HIGHEST_BYTES, OWN_BYTES = 32, 16 << 20, 128
+KEY_FILE_NAME = "munge.key"
+"""The name of the generated key in the state directory."""
+_read_key_paths: set[str] = set()
+"""The keys that this process has read. It may since have switched to SlurmUser and lost access to them."""
+DENY_GROUP_AND_OTHERS, DENY_OTHERS, DENY_NONE = 0o066, 0o006, 0
+"""Forbidden permission bits of key files. munged applies the first to munge.key, slurmctld the second to slurm.key."""
+MIN_KEY_BYTES, MAX_KEY_BYTES, GENERATED_KEY_BYTES = 32, 16 << 20, 128
 
 
 def load_or_create_munge_key(config: Config) -> bytes:
-    """Return the key, creating one (1024 random bits, mode 0600) where none is configured and the system has none.
+    """Return the MUNGE key, generating one if there is no configured or readable system key.
 
-    Raises ConfigError where the key cannot be read, written, is shorter than 256 bits, or others have it too.
+    A generated key has 1024 random bits and mode 0600. Raises ConfigError if the key cannot be read or written, is
+    shorter than 256 bits, or is accessible to other users.
     """
     path = munge_key_path(config)
     if config.munge_key is None and path != SYSTEM_KEY and not Path(path).exists():
@@ -37,48 +38,49 @@ def load_or_create_munge_key(config: Config) -> bytes:
 
 
 def munge_key_path(config: Config) -> str:
-    """Return the path of the key that is used."""
+    """Return the path of the MUNGE key in use: the configured, system or generated one."""
     if config.munge_key is not None:
         return config.munge_key
-    is_ours = SYSTEM_KEY in _has_read or os.access(SYSTEM_KEY, os.R_OK)
-    return SYSTEM_KEY if is_ours else f"{config.state_dir}/{OWN_KEY}"
+    use_system_key = SYSTEM_KEY in _read_key_paths or os.access(SYSTEM_KEY, os.R_OK)
+    return SYSTEM_KEY if use_system_key else f"{config.state_dir}/{KEY_FILE_NAME}"
 
 
 def munge_socket_path(config: Config) -> str:
-    """Return the socket where clients get their credentials: a running munged's where its key is ours, else our own."""
+    """Return the socket where clients get credentials: munged's if FLURM uses its key, or else FLURM's."""
     if config.munge_socket is None and munge_key_path(config) == SYSTEM_KEY and is_socket(SYSTEM_SOCKET):
         return SYSTEM_SOCKET
-    return own_munge_socket_path(config)
+    return builtin_munge_socket_path(config)
 
 
-def is_key_withheld(config: Config) -> bool:
-    """Whether a munged runs here that clients go to, and has a key that we may not read and were not given."""
-    ours = config.auth_type != "munge" or config.munge_key is not None or config.munge_socket is not None
-    return not ours and is_socket(SYSTEM_SOCKET) and munge_key_path(config) != SYSTEM_KEY
+def is_munged_key_unreadable(config: Config) -> bool:
+    """Return whether clients use a local munged whose key FLURM cannot read, with no other key configured."""
+    ignores_munged = config.auth_type != "munge" or config.munge_key is not None or config.munge_socket is not None
+    return not ignores_munged and is_socket(SYSTEM_SOCKET) and munge_key_path(config) != SYSTEM_KEY
 
 
 def is_socket(path: str) -> bool:
-    """Whether there is a socket, as far as this user may see."""
+    """Return whether `path` is a socket that is visible to the current user."""
     try:
-        return stat.S_ISSOCK(os.stat(path).st_mode)  # noqa: PTH116 Path.is_socket raises where a directory is closed
+        # Path.is_socket raises on an inaccessible directory
+        return stat.S_ISSOCK(os.stat(path).st_mode)  # noqa: PTH116
     except OSError:
         return False
 
 
-def own_munge_socket_path(config: Config) -> str:
-    """Return the socket that FLURM serves, unless somebody else does."""
+def builtin_munge_socket_path(config: Config) -> str:
+    """Return the MUNGE socket that FLURM serves unless another process already serves it."""
     return config.munge_socket or f"{config.state_dir}/munge.socket.2"
 
 
-def read_key(path: str, name: str, *, lowest_bytes: int = LOWEST_BYTES, forbidden: int = OWNERS_ALONE) -> bytes:
-    """The secret in a file that the configuration calls `name`, all of it. Raises ConfigError.
+def read_key(path: str, name: str, *, min_bytes: int = MIN_KEY_BYTES, forbidden: int = DENY_GROUP_AND_OTHERS) -> bytes:
+    """Return the entire contents of the key file for the setting `name`.
 
-    forbidden: permissions that would give it away.
+    Raises ConfigError if the file is unreadable, has an invalid size, or has any of the `forbidden` permission bits.
     """
     try:
         with Path(path).open("rb") as file:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-            key = file.read(HIGHEST_BYTES + 1)
+            key = file.read(MAX_KEY_BYTES + 1)
     except OSError as error:
         hint = (
             "copy the key from another host of the cluster; for a new cluster, create a file of at least 32 random "
@@ -88,30 +90,30 @@ def read_key(path: str, name: str, *, lowest_bytes: int = LOWEST_BYTES, forbidde
             hint = "run as the owner of the key file, or configure a key that the current user can read"
         raise ConfigError(f"cannot read the key: {error.strerror}; {hint}", key=name, value=path) from error
     if mode & forbidden:
-        whom = "its owner" if forbidden == OWNERS_ALONE else "its owner and group"
+        allowed = "its owner" if forbidden == DENY_GROUP_AND_OTHERS else "its owner and group"
         expected = (
-            f"the key file's permissions are too open (mode {mode:04o}): only {whom} may have access, because "
+            f"the key file's permissions are too open (mode {mode:04o}): only {allowed} may have access, because "
             f"anyone with the key can impersonate any user; run `chmod {mode & ~forbidden:04o} {path}`"
         )
         raise ConfigError(expected, key=name, value=path)
-    if len(key) < lowest_bytes:
-        raise ConfigError(f"expected a key of {lowest_bytes} bytes or more, found {len(key)}", key=name, value=path)
-    if len(key) > HIGHEST_BYTES:
-        raise ConfigError(f"expected a key of at most {HIGHEST_BYTES >> 20} MiB", key=name, value=path)
-    _has_read.add(path)
+    if len(key) < min_bytes:
+        raise ConfigError(f"expected a key of {min_bytes} bytes or more, found {len(key)}", key=name, value=path)
+    if len(key) > MAX_KEY_BYTES:
+        raise ConfigError(f"expected a key of at most {MAX_KEY_BYTES >> 20} MiB", key=name, value=path)
+    _read_key_paths.add(path)
     return key
 
 
 def create_key(path: str, name: str) -> None:
-    """Write a new key so that it is whole or absent; one that somebody else made meanwhile stays."""
+    """Atomically create a random key file. If another process creates it first, keep that key."""
     try:
         Path(path).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with draft_of(Path(path)) as draft:
-            with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-                file.write(secrets.token_bytes(OWN_BYTES))
+        with temp_path_for(Path(path)) as temp_path:
+            with os.fdopen(os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+                file.write(secrets.token_bytes(GENERATED_KEY_BYTES))
                 file.flush()
                 os.fsync(file.fileno())
             with contextlib.suppress(FileExistsError):
-                os.link(draft, path)
+                os.link(temp_path, path)
     except OSError as error:
         raise ConfigError(f"cannot create the key: {error.strerror}", key=name, value=path) from error

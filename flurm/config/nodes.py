@@ -1,7 +1,7 @@
-"""Builds the records of nodes and partitions from the values that a file gave, with Slurm's rules for what is left out.
+"""Builds node and partition records from parsed values, with Slurm's defaults for omitted ones.
 
-Both files come here with the same shape: attribute -> parsed value. Names are expanded before, so that each call
-makes exactly one record.
+Both flurm.toml and slurm.conf provide a mapping from attribute to parsed value. Host lists are already expanded, so
+each call builds one record.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,26 +12,26 @@ import msgspec
 from flurm.config.machine import Machine
 from flurm.config.records import Config, NodeConfig, PartitionConfig, SlurmdConfig
 
-MOST_CPUS, MOST_MEMORY_MIB = 0xFFFF, 1 << 44
-"""Of a node: more CPUs no list of nodes holds, more memory no sum over them."""
+MAX_NODE_CPUS, MAX_NODE_MEMORY_MIB = 0xFFFF, 1 << 44
+"""Per-node limits. More CPUs would overflow the node list's field, and more memory would overflow sums over nodes."""
 
 
-def node(name: str, given: Mapping[str, Any], port: int, warnings: list[str]) -> NodeConfig:
-    """Return the node called name; processors that do not add up are put right with a warning, or refused.
+def build_node(name: str, configured: Mapping[str, Any], port: int, warnings: list[str]) -> NodeConfig:
+    """Build a node's configuration, filling in its CPU topology, host name, address and port.
 
-    Raises ValueError with what would be right.
+    An inconsistent CPU count is either corrected with a warning or rejected. Raises ValueError with the expected value.
     """
-    values = dict(given)
+    values = dict(configured)
     boards = int(values.get("boards", 1))
     per_board = values.pop("sockets_per_board", None)
     if per_board is not None:
         values["sockets"] = boards * per_board
-    values |= _processors(name, values, warnings)
-    if values["cpus"] > MOST_CPUS:
-        raise ValueError(f"expected at most {MOST_CPUS} CPUs on a node, found {values['cpus']}")
-    if values.get("real_memory_mib", 0) > MOST_MEMORY_MIB:
+    values |= _resolve_cpu_topology(name, values, warnings)
+    if values["cpus"] > MAX_NODE_CPUS:
+        raise ValueError(f"expected at most {MAX_NODE_CPUS} CPUs on a node, found {values['cpus']}")
+    if values.get("real_memory_mib", 0) > MAX_NODE_MEMORY_MIB:
         raise ValueError(
-            f"expected at most {MOST_MEMORY_MIB} MiB of memory on a node, found {values['real_memory_mib']}"
+            f"expected at most {MAX_NODE_MEMORY_MIB} MiB of memory on a node, found {values['real_memory_mib']}"
         )
     values.setdefault("hostname", name)
     values.setdefault("address", values["hostname"])
@@ -39,20 +39,21 @@ def node(name: str, given: Mapping[str, Any], port: int, warnings: list[str]) ->
     return NodeConfig(name=name, **values)
 
 
-def _processors(name: str, given: Mapping[str, Any], warnings: list[str]) -> dict[str, int]:
-    cores, threads = int(given.get("cores_per_socket", 1)), int(given.get("threads_per_core", 1))
-    cpus, sockets = given.get("cpus"), given.get("sockets")
+def _resolve_cpu_topology(name: str, values: Mapping[str, Any], warnings: list[str]) -> dict[str, int]:
+    """Return consistent CPU, socket, core and thread counts, deriving the omitted ones as Slurm does."""
+    cores, threads = int(values.get("cores_per_socket", 1)), int(values.get("threads_per_core", 1))
+    cpus, sockets = values.get("cpus"), values.get("sockets")
     if sockets is None:
         sockets = max(int(cpus or 0) // (cores * threads), 1)
-    found_cores = int(sockets) * cores
-    total = found_cores * threads
-    if cpus not in (None, found_cores, total):
+    total_cores = int(sockets) * cores
+    total = total_cores * threads
+    if cpus not in (None, total_cores, total):
         if cpus == sockets:
             raise ValueError(
-                f"the CPU count must equal the node's number of cores ({found_cores}) or threads ({total})"
+                f"the CPU count must equal the node's number of cores ({total_cores}) or threads ({total})"
             )
         warnings.append(
-            f"node {name}: the CPU count {cpus} matches neither its {found_cores} cores nor its {total} threads; "
+            f"node {name}: the CPU count {cpus} matches neither its {total_cores} cores nor its {total} threads; "
             f"using {total}"
         )
         cpus = total
@@ -75,35 +76,35 @@ def without_detected_topology(slurmd: SlurmdConfig, machine: Machine) -> SlurmdC
     return slurmd
 
 
-def local_node(machine: Machine, slurmd: SlurmdConfig, controller_host: str, warnings: list[str]) -> NodeConfig:
-    """Return this host as a node: its hardware, with what [flurm.slurmd] says laid over it."""
-    shape = {
+def build_local_node(machine: Machine, slurmd: SlurmdConfig, controller_host: str, warnings: list[str]) -> NodeConfig:
+    """Build the local node's configuration from its hardware and the overrides in [flurm.slurmd]."""
+    topology = {
         "cpus": slurmd.cpus,
         "sockets": slurmd.sockets,
         "cores_per_socket": slurmd.cores_per_socket,
         "threads_per_core": slurmd.threads_per_core,
     }
-    given: dict[str, Any] = {key: value for key, value in shape.items() if value is not None}
-    if not given:
-        given = {key: getattr(machine, key) for key in shape}
+    values: dict[str, Any] = {key: value for key, value in topology.items() if value is not None}
+    if not values:
+        values = {key: getattr(machine, key) for key in topology}
     memory = machine.memory_mib if slurmd.memory is None else slurmd.memory
-    given |= {"boards": slurmd.boards or 1, "real_memory_mib": memory}
-    given |= {"tmp_disk_mib": machine.tmp_disk_mib if slurmd.tmp_disk is None else slurmd.tmp_disk}
-    given |= {"features": slurmd.features, "gres": slurmd.gres, "weight": slurmd.weight}
-    is_ipv6_alone = ":" in controller_host and controller_host != "::"  # such a host may have no 127.0.0.1
-    given |= {"hostname": machine.hostname, "address": "::1" if is_ipv6_alone else "127.0.0.1"}
-    return node(slurmd.node_name, given, slurmd.slurmd_port, warnings)
+    values |= {"boards": slurmd.boards or 1, "real_memory_mib": memory}
+    values |= {"tmp_disk_mib": machine.tmp_disk_mib if slurmd.tmp_disk is None else slurmd.tmp_disk}
+    values |= {"features": slurmd.features, "gres": slurmd.gres, "weight": slurmd.weight}
+    is_ipv6_only = ":" in controller_host and controller_host != "::"  # Such a host may have no 127.0.0.1.
+    values |= {"hostname": machine.hostname, "address": "::1" if is_ipv6_only else "127.0.0.1"}
+    return build_node(slurmd.node_name, values, slurmd.slurmd_port, warnings)
 
 
-def joined_by(slurmd: SlurmdConfig, partition: PartitionConfig) -> PartitionConfig:
-    """Return the partition with this host's node, where [flurm.slurmd] says that it belongs there."""
+def with_local_node(slurmd: SlurmdConfig, partition: PartitionConfig) -> PartitionConfig:
+    """Return the partition with the local node added if [flurm.slurmd] lists the partition."""
     if partition.name not in slurmd.partitions or slurmd.node_name in partition.nodes:
         return partition
     return msgspec.structs.replace(partition, nodes=(*partition.nodes, slurmd.node_name))
 
 
-def settled(partition: PartitionConfig, warnings: list[str]) -> PartitionConfig:
-    """A partition without a default time limit that is beyond its own, which Slurm drops."""
+def drop_invalid_default_time(partition: PartitionConfig, warnings: list[str]) -> PartitionConfig:
+    """Return the partition without its DefaultTime if that exceeds MaxTime, as Slurm does, and warn."""
     limit, default = partition.max_time, partition.default_time
     if limit is None or default is None or default <= limit:
         return partition
@@ -111,14 +112,14 @@ def settled(partition: PartitionConfig, warnings: list[str]) -> PartitionConfig:
     return msgspec.structs.replace(partition, default_time=None)
 
 
-def only_partition(config: Config) -> PartitionConfig:
-    """Return the partition of a cluster that configures none: every node, the cluster's time limits.
+def build_default_partition(config: Config) -> PartitionConfig:
+    """Build the partition of a cluster that configures none, with all nodes and the cluster's time limits.
 
-    It is called debug because Slurm's sample configuration calls it so: what people copy from tutorials then runs.
+    It is named debug, as in Slurm's sample configuration, so that examples from tutorials work.
     """
     return PartitionConfig(
         name="debug",
-        nodes=tuple(each.name for each in config.nodes),
+        nodes=tuple(node_config.name for node_config in config.nodes),
         all_nodes=True,
         default=True,
         default_time=config.default_time_limit,
@@ -127,6 +128,6 @@ def only_partition(config: Config) -> PartitionConfig:
     )
 
 
-def shared_memory_per_cpu(nodes: Sequence[NodeConfig]) -> int | None:
-    """Return the memory per CPU, in MiB, that lets every CPU of the poorest node run a job; None without nodes."""
-    return min((max(each.real_memory_mib // each.cpus, 1) for each in nodes), default=None)
+def default_memory_per_cpu(nodes: Sequence[NodeConfig]) -> int | None:
+    """Return the MiB per CPU at which every CPU of every node can run a job, or None without nodes."""
+    return min((max(node_config.real_memory_mib // node_config.cpus, 1) for node_config in nodes), default=None)

@@ -1,32 +1,34 @@
-"""Whole numbers as Slurm's configuration files hold them: as in C, with powers of 1024."""
+"""Parses integers in Slurm's configuration files: C syntax, with suffixes for powers of 1024."""
 
 import re
 from collections.abc import Callable
 
 _NUMBER = re.compile(r"([+-]?)(0[xX][0-9a-fA-F]+|\d+)([kKmMgG]?)")
 _UNLIMITED = ("unlimited", "infinite")
-_POWERS = {"": 0, "k": 10, "m": 20, "g": 30}
+_SUFFIX_SHIFTS = {"": 0, "k": 10, "m": 20, "g": 30}
 
 
-def whole_number(bits: int) -> Callable[[str], int]:
-    """Return a parser of numbers of so many bits, as C reads them."""
-    largest = (1 << bits) - 1
+def uint_parser(bits: int) -> Callable[[str], int]:
+    """Return a parser for unsigned integers of the given bit width, in C syntax."""
+    max_value = (1 << bits) - 1
 
     def parse(text: str) -> int:
+        """Parse an unsigned integer, where "unlimited" is the maximum. Raises ValueError if it is invalid."""
         if text.lower() in _UNLIMITED:
-            return largest
-        found = _NUMBER.fullmatch(text)
-        if found is None or (found[3] and bits < 32):
-            raise ValueError(f"expected a whole number from 0 to {largest}, or unlimited")
-        number = _c_number(found[2]) << _POWERS[found[3].lower()]
-        if number > largest or (found[1] == "-" and number):
-            raise ValueError(f"expected a whole number from 0 to {largest}, or unlimited")
+            return max_value
+        match = _NUMBER.fullmatch(text)
+        if match is None or (match[3] and bits < 32):
+            raise ValueError(f"expected a whole number from 0 to {max_value}, or unlimited")
+        number = _parse_c_integer(match[2]) << _SUFFIX_SHIFTS[match[3].lower()]
+        if number > max_value or (match[1] == "-" and number):
+            raise ValueError(f"expected a whole number from 0 to {max_value}, or unlimited")
         return number
 
     return parse
 
 
-def _c_number(digits: str) -> int:
+def _parse_c_integer(digits: str) -> int:
+    """Parse a decimal, octal or hexadecimal C integer literal."""
     if digits.lower().startswith("0x"):
         return int(digits, 16)
     if digits.startswith("0") and len(digits) > 1:

@@ -1,24 +1,27 @@
-"""How a node runs containers: as its oci.conf says, and without one by the crun or runc that it has."""
+"""A node's container runtime settings: from oci.conf, or else for an installed runc or crun."""
 
 from __future__ import annotations
 
 import shutil
 from pathlib import Path
 
-from flurm.config.slurmconf import read
+from flurm.config.slurmconf import parse_file
 from flurm.config.slurmconf.companions import OCI_CONF
 
-__all__ = ["runtime_in"]
+__all__ = ["load_oci_settings"]
 
-_USUAL = {"runc": "--rootless=true", "crun": "--cgroup-manager=disabled"}
-"""With what they leave a container in its job's control group."""
+_DEFAULT_RUNTIMES = {"runc": "--rootless=true", "crun": "--cgroup-manager=disabled"}
+"""Each runtime and the option that keeps its containers in the job's cgroup."""
 
 
-def runtime_in(directory: str) -> dict[str, str]:
-    """The settings of the oci.conf there, by key; under "fault" why no container can be run."""
+def load_oci_settings(directory: str) -> dict[str, str]:
+    """Return the settings of the oci.conf in `directory`, or defaults for an installed runtime.
+
+    If containers cannot run, the result has only the key "fault", which holds the reason.
+    """
     path = Path(directory, OCI_CONF.file)
     if not path.exists():
-        for name, option in _USUAL.items():
+        for name, option in _DEFAULT_RUNTIMES.items():
             if program := shutil.which(name):
                 return {"RunTimeRun": f"{program} {option} --root=%b/state run -b %b %n.%j.%s.%t"}
         return {
@@ -26,12 +29,12 @@ def runtime_in(directory: str) -> dict[str, str]:
                 f"no container runtime on this node: {path} does not exist, and neither crun nor runc is installed"
             )
         }
-    parsed = read(str(path), OCI_CONF)
-    settings = {each.key: each.value for each in parsed.settings}
-    if parsed.faults or "RunTimeRun" not in settings:
+    parsed = parse_file(str(path), OCI_CONF)
+    settings = {setting.key: setting.value for setting in parsed.settings}
+    if parsed.errors or "RunTimeRun" not in settings:
         return {
-            "fault": str(parsed.faults[0])
-            if parsed.faults
+            "fault": str(parsed.errors[0])
+            if parsed.errors
             else (f"flurmd needs RunTimeRun in {path} to run containers")
         }
     return settings

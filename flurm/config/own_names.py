@@ -1,4 +1,4 @@
-"""Which node of a slurm.conf this host is: it goes by several names, which are tried in slurmd's order."""
+"""Finds the local host among the configured nodes by trying its host names in slurmd's order."""
 
 import socket
 from collections.abc import Iterator, Sequence
@@ -6,22 +6,25 @@ from contextlib import suppress
 
 from flurm.config.records import NodeConfig
 
-__all__ = ["nodes_here"]
+__all__ = ["find_local_nodes"]
 
 
-def nodes_here(nodes: Sequence[NodeConfig], hostname: str) -> list[str]:
-    """The nodes that have the first of this host's names that any has; `hostname` is its short one."""
-    for name in _names(hostname):
-        if found := [each.name for each in nodes if name in (each.hostname, each.name)]:
-            return found
+def find_local_nodes(nodes: Sequence[NodeConfig], hostname: str) -> list[str]:
+    """Return the names of the nodes configured for this host, whose short name is `hostname`.
+
+    Only the first of the host's names that matches any node is used.
+    """
+    for name in _candidate_hostnames(hostname):
+        if matches := [node.name for node in nodes if name in (node.hostname, node.name)]:
+            return matches
     return []
 
 
-def _names(hostname: str) -> Iterator[str]:
-    """The resolver, which may be slow, is asked only where the host's own names have not done."""
+def _candidate_hostnames(hostname: str) -> Iterator[str]:
+    """Yield this host's names lazily, so that a slow resolver is queried only if local names do not match."""
     yield hostname
     yield (full := socket.gethostname())
     with suppress(OSError, UnicodeError):
-        known_as, aliases, _ = socket.gethostbyname_ex(full)
-        yield from (known_as, *aliases)
+        canonical, aliases, _ = socket.gethostbyname_ex(full)
+        yield from (canonical, *aliases)
     yield "localhost"

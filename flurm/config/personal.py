@@ -15,10 +15,10 @@ from flurm.config.machine import is_ordinary_user
 from flurm.config.records import Config
 from flurm.net.listeners import server_uids
 
-__all__ = ["ForeignListener", "check_server", "personal_owner", "trusted_uids"]
+__all__ = ["ForeignListenerError", "check_server", "personal_owner", "trusted_uids"]
 
 
-class ForeignListener(ConnectionError):
+class ForeignListenerError(ConnectionError):
     """Another user's process listens on a port of a personal cluster."""
 
 
@@ -26,7 +26,7 @@ def personal_owner(config: Config) -> int | None:
     """Return the ordinary user who runs the cluster that a client is configured for, or None if there is none."""
     if config.slurm_conf is not None:
         # The slurm.conf that a controller writes for its clients names the owner as SlurmUser.
-        for uid in _uids(config.slurm_user):
+        for uid in _resolve_uids(config.slurm_user):
             if os.geteuid() in (0, uid) and is_ordinary_user(uid):
                 return uid
         if config.source is None:
@@ -40,7 +40,7 @@ def personal_owner(config: Config) -> int | None:
 
 def trusted_uids(config: Config, owner: int) -> set[int]:
     """Return the users who may listen on the ports of a cluster that `owner` runs."""
-    return {0, os.geteuid(), owner, *_uids(config.slurm_user), *_uids(config.slurmd_user)}
+    return {0, os.geteuid(), owner, *_resolve_uids(config.slurm_user), *_resolve_uids(config.slurmd_user)}
 
 
 def check_server(config: Config, connection: socket.socket) -> None:
@@ -51,13 +51,14 @@ def check_server(config: Config, connection: socket.socket) -> None:
     if not uids:
         raise ConnectionRefusedError("the process that listens on this port cannot be identified")
     if foreign := uids - trusted_uids(config, owner):
-        raise ForeignListener(
+        raise ForeignListenerError(
             f"the port is held by uid {min(foreign)}, but this cluster belongs to uid {owner}, so nothing was sent; "
             "start the cluster on other ports, or set slurm_user if that user runs it"
         )
 
 
-def _uids(user: str) -> set[int]:
+def _resolve_uids(user: str) -> set[int]:
+    """Return a set with the uid of a user name or number, or an empty set if the name is unknown."""
     try:
         return {int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid}
     except KeyError:

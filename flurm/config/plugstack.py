@@ -1,9 +1,10 @@
-"""plugstack.conf: which SPANK plugins a site has, in which order, and what each is told (docs/administration/spank.md).
+"""Parses plugstack.conf, the ordered list of SPANK plugins and their arguments.
 
     required|optional PLUGIN [ARGUMENT...]
     include PATTERN
 
-A line that is none of these is passed over with a complaint, as in Slurm. Nothing is loaded here.
+As in Slurm, any other line is skipped with a warning. This module does not load plugins. See
+docs/administration/spank.md.
 """
 
 from __future__ import annotations
@@ -16,56 +17,64 @@ from flurm.config.records import Config
 
 __all__ = ["Plugstack", "plugstack_file", "read_plugstack"]
 
-_USUAL_DIRS = ("/usr/lib/*/slurm-wlm", "/usr/lib64/slurm", "/usr/lib/slurm", "/usr/local/lib/slurm")
-_DEEPEST = 16
+_DEFAULT_PLUGIN_DIRS = ("/usr/lib/*/slurm-wlm", "/usr/lib64/slurm", "/usr/lib/slurm", "/usr/local/lib/slurm")
+_MAX_INCLUDE_DEPTH = 16
 
 
 class Plugstack(NamedTuple):
-    """Each of `plugins` has its `path`, `required`, `arguments`, and the `place` where it is named."""
+    """The plugins in plugstack.conf and the warnings about its invalid lines.
+
+    Each plugin has the keys `path`, `required`, `arguments` and `place` (the file and line that define it).
+    """
 
     plugins: list[dict[str, Any]]
-    complaints: list[str]
+    warnings: list[str]
 
 
 def plugstack_file(config: Config) -> str | None:
-    """PlugStackConfig, or plugstack.conf beside the configuration; None where there is no such file."""
-    if not (beside := config.slurm_conf or config.source):
+    """Return the path of PlugStackConfig or the default plugstack.conf, or None if it does not exist."""
+    if not (config_path := config.slurm_conf or config.source):
         return None
-    path = os.path.join(os.path.dirname(beside), config.plug_stack_config or "plugstack.conf")  # noqa: PTH118, PTH120
+    path = os.path.join(os.path.dirname(config_path), config.plug_stack_config or "plugstack.conf")  # noqa: PTH118, PTH120
     return os.path.abspath(path) if os.access(path, os.F_OK) else None  # noqa: PTH100
 
 
 def read_plugstack(config: Config) -> Plugstack:
-    """What the site wants; nothing where it has no such file. Raises ConfigError where one cannot be read."""
-    found = Plugstack([], [])
+    """Read the site's SPANK plugin list, which is empty without a file. Raises ConfigError if unreadable."""
+    stack = Plugstack([], [])
     if path := plugstack_file(config):
-        _read(path, config.plugin_dir, found, 0)
-    return found
+        _parse_file(path, config.plugin_dir, stack, 0)
+    return stack
 
 
-def _read(path: str, plugin_dir: str | None, found: Plugstack, depth: int) -> None:
-    for number, line in enumerate(_lines_of(path), 1):
-        place = f"{path}:{number}"
+def _parse_file(path: str, plugin_dir: str | None, stack: Plugstack, depth: int) -> None:
+    """Add the plugins and warnings of one file and its includes to `stack`."""
+    for number, line in enumerate(_read_lines(path), 1):
+        location = f"{path}:{number}"
         match line.partition("#")[0].split():
             case []:
                 pass
             case ["include", *patterns] if patterns:
-                if depth == _DEEPEST:
+                if depth == _MAX_INCLUDE_DEPTH:
                     raise ConfigError(
                         "includes are nested too deeply; check whether a file includes itself", file=path, line=number
                     )
-                for included in _matching(patterns, os.path.dirname(path)):  # noqa: PTH120
-                    _read(included, plugin_dir, found, depth + 1)
+                for included in _expand_globs(patterns, os.path.dirname(path)):  # noqa: PTH120
+                    _parse_file(included, plugin_dir, stack, depth + 1)
             case ["required" | "optional" as kind, name, *arguments]:
-                plugin = {"path": _path_of(name, plugin_dir), "required": kind == "required", "arguments": arguments}
-                found.plugins.append(plugin | {"place": place})
+                plugin = {
+                    "path": _resolve_plugin_path(name, plugin_dir),
+                    "required": kind == "required",
+                    "arguments": arguments,
+                }
+                stack.plugins.append(plugin | {"place": location})
             case [first, *_]:
                 if first not in ("required", "optional", "include"):
-                    found.complaints.append(f'spank: Invalid option "{first}". Must be required, optional or include')
-                found.complaints.append(f"spank: {place}: Invalid line. Ignoring.")
+                    stack.warnings.append(f'spank: Invalid option "{first}". Must be required, optional or include')
+                stack.warnings.append(f"spank: {location}: Invalid line. Ignoring.")
 
 
-def _lines_of(path: str) -> list[str]:
+def _read_lines(path: str) -> list[str]:
     try:
         with open(path, encoding="utf-8-sig", errors="surrogateescape") as file:
             text = file.read()
@@ -76,19 +85,22 @@ def _lines_of(path: str) -> list[str]:
     return text.split("\n")
 
 
-def _matching(patterns: list[str] | tuple[str, ...], folder: str) -> list[str]:
+def _expand_globs(patterns: list[str] | tuple[str, ...], directory: str) -> list[str]:
     import glob
 
-    wholes = (os.path.join(glob.escape(folder), each) for each in patterns)  # noqa: PTH118
-    return [path for whole in wholes for path in sorted(glob.glob(whole))]  # noqa: PTH207
+    full_patterns = (os.path.join(glob.escape(directory), pattern) for pattern in patterns)  # noqa: PTH118
+    return [path for full_pattern in full_patterns for path in sorted(glob.glob(full_pattern))]  # noqa: PTH207
 
 
-def _path_of(name: str, plugin_dir: str | None) -> str:
-    """Where a plugin lies. One that is nowhere is left to the system's loader, which never looks into a folder by the
-    way, as it would with a relative path."""
+def _resolve_plugin_path(name: str, plugin_dir: str | None) -> str:
+    """Return a plugin's path, searching PluginDir or the default directories."""
     if name.startswith("/"):
         return name
-    folders = [each for each in plugin_dir.split(":") if each] if plugin_dir else _matching(_USUAL_DIRS, "/")
-    paths = [f"{folder}/{name}" for folder in folders]
-    otherwise = name if "/" not in name else paths[0] if paths else f"/{name}"
-    return next((path for path in paths if os.access(path, os.F_OK)), otherwise)
+    directories = (
+        [entry for entry in plugin_dir.split(":") if entry] if plugin_dir else _expand_globs(_DEFAULT_PLUGIN_DIRS, "/")
+    )
+    paths = [f"{directory}/{name}" for directory in directories]
+    # Leave a bare name that is not found to the dynamic loader. Never pass it a relative path, which it would resolve
+    # against the working directory.
+    fallback = name if "/" not in name else paths[0] if paths else f"/{name}"
+    return next((path for path in paths if os.access(path, os.F_OK)), fallback)

@@ -1,6 +1,7 @@
-"""What the text of a slurm.conf key sets: its row says which setting, and for keys made of words parameters.py does.
+"""Converts the text of slurm.conf keys into setting values.
 
-A setting that flurm.toml knows too passes the parser there, so that both files have the same bounds.
+The key tables name the setting for each key, and slurmconf/parameters.py does so for keys that hold option lists. A
+setting that also exists in flurm.toml passes through its TOML parser, so both files enforce the same bounds.
 """
 
 from __future__ import annotations
@@ -11,21 +12,28 @@ from contextlib import suppress
 import flurm.config.settings as own
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import RELEASES, Key
-from flurm.config.slurmconf.parameters import KEYS, settings_in
+from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, parse_option_settings
 from flurm.config.values import Parser, is_unlimited
 
-__all__ = ["CLUSTER", "RESTART_SETTINGS", "defaults", "settings_of", "site_settings", "value_of"]
+__all__ = [
+    "CLUSTER_PARSERS",
+    "RESTART_SETTINGS",
+    "parse_key_settings",
+    "parse_key_value",
+    "parse_site_settings",
+    "slurm_conf_defaults",
+]
 
-CLUSTER = {each.target: each.parse for each in own.CLUSTER}
-"""Setting -> parser of flurm.toml."""
+CLUSTER_PARSERS = {each.target: each.parse for each in own.CLUSTER}
+"""The flurm.toml parser for each setting."""
 
-RESTART_SETTINGS = own.RESTART_KEYS | {key.sets for key in SLURM_CONF.keys if key.restart}
-"""Settings of which a change takes a restart of the controller."""
+RESTART_SETTINGS = own.RESTART_KEYS | {key.setting for key in SLURM_CONF.keys if key.restart}
+"""The settings that cannot change without a controller restart."""
 
 
-def value_of(key: Key, text: str, parsers: Mapping[str, Parser] = CLUSTER) -> object:
-    """The value that a text gives to the setting of a key. Raises ValueError with what would be right."""
-    parse = parsers.get(key.sets)
+def parse_key_value(key: Key, text: str, parsers: Mapping[str, Parser] = CLUSTER_PARSERS) -> object:
+    """Parse a slurm.conf key's text into its setting's value. Raises ValueError with the expected format."""
+    parse = parsers.get(key.setting)
     if parse is None:
         return key.kind.parse(text)
     if is_unlimited(text):
@@ -34,28 +42,28 @@ def value_of(key: Key, text: str, parsers: Mapping[str, Parser] = CLUSTER) -> ob
     return parse(key.kind.parse(text))
 
 
-def settings_of(key: Key, text: str, odd: list[str]) -> dict[str, object]:
-    """Setting -> value for all that a key's text sets; what is bad and lets something else hold is added to odd.
+def parse_key_settings(key: Key, text: str, warnings: list[str]) -> dict[str, object]:
+    """Return all settings that a key's text defines, including those from its options, by setting name.
 
-    Raises ValueError with what would be right.
+    Invalid options that have a fallback are added to `warnings`. Otherwise raises ValueError with the expected format.
     """
-    value = value_of(key, text)
-    found = {key.sets: value} if key.sets else {}
-    return found | (settings_in(key.name, text, odd) if key.name in KEYS else {})
+    value = parse_key_value(key, text)
+    values = {key.setting: value} if key.setting else {}
+    return values | (parse_option_settings(key.name, text, warnings) if key.name in OPTION_LIST_KEYS else {})
 
 
-def defaults() -> dict[str, object]:
-    """Setting -> value where a slurm.conf leaves a key out and Slurm's default is not that of flurm.toml."""
-    rows = [(key, key.default_in(RELEASES[-1])) for key in SLURM_CONF.keys if key.sets in CLUSTER]
-    return {key.sets: value_of(key, text) for key, text in rows if text is not None}
+def slurm_conf_defaults() -> dict[str, object]:
+    """Return the defaults for omitted slurm.conf keys where Slurm's default differs from flurm.toml's."""
+    rows = [(key, key.default_in(RELEASES[-1])) for key in SLURM_CONF.keys if key.setting in CLUSTER_PARSERS]
+    return {key.setting: parse_key_value(key, text) for key, text in rows if text is not None}
 
 
-def site_settings(texts: Mapping[str, str | None], names: Iterable[str]) -> dict[str, object]:
-    """Those of the settings called names that texts, key -> text, set. Raises ValueError."""
-    wanted = frozenset(names)
-    found: dict[str, object] = {}
+def parse_site_settings(texts: Mapping[str, str | None], names: Iterable[str]) -> dict[str, object]:
+    """Parse raw slurm.conf values by key and return the settings listed in `names`. Raises ValueError."""
+    selected = frozenset(names)
+    values: dict[str, object] = {}
     for name, text in texts.items():
         key = SLURM_CONF.key(name)
-        if key is not None and text is not None and (key.sets in wanted or key.name in KEYS):
-            found |= settings_of(key, text, [])
-    return {name: value for name, value in found.items() if name in wanted}
+        if key is not None and text is not None and (key.setting in selected or key.name in OPTION_LIST_KEYS):
+            values |= parse_key_settings(key, text, [])
+    return {name: value for name, value in values.items() if name in selected}

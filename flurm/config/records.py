@@ -1,19 +1,19 @@
-"""The configuration as one frozen value, and the records inside it.
+"""The immutable `Config` and the records that it contains.
 
-An attribute has the name of its key in flurm.toml, so that one word serves the file, the code and the messages.
+Attributes are named after their flurm.toml keys, so the file, the code and error messages use the same names.
 docs/reference/flurm-toml.md lists every key with its unit and default.
 """
 
 import msgspec
 
-from flurm.config.reading import site_settings
+from flurm.config.reading import parse_site_settings
 from flurm.config.site_settings import SiteSettings
-from flurm.core.records.buffers import BufferTerms
+from flurm.core.records.buffers import BurstBufferSettings
 from flurm.core.records.nodes import Switch
 
 
 class ControllerAddress(msgspec.Struct, frozen=True):
-    """Where a controller listens; name is how slurm.conf calls it, raft_port 0 stands for the common one."""
+    """A controller's address and its name in slurm.conf. A `raft_port` of 0 means the cluster-wide port."""
 
     host: str
     port: int
@@ -22,7 +22,7 @@ class ControllerAddress(msgspec.Struct, frozen=True):
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """One node as configured. sockets counts the whole node; memory and disk in MiB; gres is Slurm's text."""
+    """The configuration of one node. `sockets` is the total over all boards; `gres` uses Slurm's syntax."""
 
     name: str
     hostname: str = ""
@@ -50,9 +50,9 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeSetConfig(msgspec.Struct, frozen=True):
-    """What the name of a NodeSet line stands for: these nodes, and all that have the feature.
+    """A NodeSet: the listed nodes plus all nodes that have the feature.
 
-    partitions are those that name it. That is only shown.
+    `partitions` lists the partitions that use the set, for display only.
     """
 
     nodes: str = ""
@@ -61,11 +61,15 @@ class NodeSetConfig(msgspec.Struct, frozen=True):
 
 
 class PartitionConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """One partition, with Slurm's defaults. Times in minutes unless told otherwise; None is no limit, or all.
+    """The configuration of one partition, with Slurm's defaults.
 
-    nodes holds expanded names in the order written; all_nodes tells that every node belongs, also those that
-    register later; dynamic_features that those do which then have one of these (a node set by feature). allow_* and
-    alloc_nodes are None where everyone may.
+    Times are in minutes unless documented otherwise. None means no limit, or for `allow_*` and `alloc_nodes` no
+    restriction.
+
+    Attributes:
+        nodes: The expanded node names, in the order written.
+        all_nodes: Whether every node is a member, including nodes that register later.
+        dynamic_features: Nodes that register later with one of these features become members (NodeSet by feature).
     """
 
     name: str
@@ -120,14 +124,17 @@ class PartitionConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def max_share(self) -> int:
-        """Slurm's number: 0 exclusive, 1 no, n for YES:n, n + 0x8000 for FORCE:n; n is 4 unless told."""
-        word, _, count = self.over_subscribe.partition(":")
-        base = {"EXCLUSIVE": 0, "NO": 1}.get(word)
-        return base if base is not None else int(count or 4) | (0x8000 if word == "FORCE" else 0)
+        """OverSubscribe in Slurm's numeric encoding.
+
+        This is 0 for EXCLUSIVE, 1 for NO, n for YES:n and n + 0x8000 for FORCE:n, where n defaults to 4.
+        """
+        mode, _, count = self.over_subscribe.partition(":")
+        base = {"EXCLUSIVE": 0, "NO": 1}.get(mode)
+        return base if base is not None else int(count or 4) | (0x8000 if mode == "FORCE" else 0)
 
 
 class SlurmdConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """[flurm.slurmd]: what the node daemon on this host is. None means: as the hardware has it."""
+    """The local node daemon's settings from [flurm.slurmd]. None means the detected hardware value."""
 
     node_name: str = ""
     controllers: tuple[ControllerAddress, ...] = ()
@@ -148,7 +155,10 @@ class SlurmdConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Config(SiteSettings, frozen=True, kw_only=True):
-    """Everything that was configured, checked. Intervals that Slurm knows are in seconds, FLURM's own in ms."""
+    """The complete, validated configuration.
+
+    Intervals that also exist in Slurm are in seconds. Those specific to FLURM are in milliseconds.
+    """
 
     source: str | None = None
     slurm_conf: str | None = None
@@ -159,11 +169,11 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     slurmctld_host: str = "localhost"
     slurmctld_port: int = 6817
     slurmctld_port_count: int = 1
-    """So many ports from slurmctld_port on serve clients alike: these choose one of them by chance."""
+    """The number of consecutive client ports that start at `slurmctld_port`. Clients pick one at random."""
     slurmd_port: int = 6818
     raft_port: int = 6816
     join_port: int = 0
-    """Where nodes that show a token get the cluster's key; 0: nowhere."""
+    """The port on which joining nodes exchange a token for the cluster key. 0 disables it."""
     http_host: str = ""
     http_port: int = 9090
     http_local_login: bool = True
@@ -179,7 +189,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     checkpoint_interval: int = 60000
     accounting_url: str | None = None
     accounting_purge: dict[str, int] = {}
-    """See flurm.config.ages."""
+    """The retention period for each kind of record, encoded as in `flurm.config.purge_ages`."""
     accounting_archive_dir: str | None = None
 
     scheduler_plugin: str = "flurm_sched_backfill"
@@ -210,7 +220,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     jwt_user_claim: str | None = None
     disable_token_creation: bool = False
     max_token_lifespan: int = 0
-    """Seconds that a token which users ask for may hold; 0: any."""
+    """The maximum lifetime in seconds of a token that a user requests. 0 means no limit."""
     slurm_key: str | None = None
     munge_key: str | None = None
     munge_socket: str | None = None
@@ -260,7 +270,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     licenses: str | None = None
     switches: tuple[Switch, ...] = ()
     cgroup: dict[str, str] = {}
-    burst_buffer: BufferTerms = BufferTerms()
+    burst_buffer: BurstBufferSettings = BurstBufferSettings()
     job_submit_plugins: tuple[str, ...] = ()
 
     max_message_size: int = 1 << 30
@@ -272,61 +282,66 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     slurmd: SlurmdConfig = SlurmdConfig()
     nodes: tuple[NodeConfig, ...] = ()
     node_defaults: dict[str, str] = {}
-    """Key -> text of NodeName=DEFAULT at the end of slurm.conf, for nodes that are created or join later."""
+    """The NodeName=DEFAULT values in effect at the end of slurm.conf, for nodes that are created or join later."""
     node_sets: dict[str, NodeSetConfig] = {}
     partitions: tuple[PartitionConfig, ...] = ()
     slurm: dict[str, str] = {}
-    """The texts of slurm.conf and [flurm.slurm], to be shown and handed on; what is to be acted on is an attribute."""
+    """The raw values of slurm.conf and [flurm.slurm], for display and rendering. Behavior depends on the attributes."""
 
     def __post_init__(self) -> None:
-        """Settings that slurm.conf alone has a word for follow from the texts."""
+        """Derive the `SiteSettings` attributes from the raw slurm.conf values."""
         texts = {**self.slurm, "SchedulerParameters": self.scheduler_parameters}
-        for name, value in site_settings(texts, SiteSettings.__struct_fields__).items():
+        for name, value in parse_site_settings(texts, SiteSettings.__struct_fields__).items():
             msgspec.structs.force_setattr(self, name, value)
 
     @property
     def has_launch_tokens(self) -> bool:
-        """Whether launch credentials are tokens: where said, else with auth/slurm unless a slurm.conf says nothing."""
+        """Whether launch credentials are auth/slurm tokens.
+
+        `cred_type` decides if it is set. Otherwise they are tokens under auth/slurm, unless there is a slurm.conf.
+        """
         if self.cred_type is not None:
             return self.cred_type == "slurm"
         return self.auth_type == "slurm" and self.slurm_conf is None
 
     @property
     def has_unsigned_launches(self) -> bool:
-        """Whether nothing at all is signed: auth/none with cred/none, which a slurm.conf has to say."""
+        """Whether nothing is signed: auth/none with cred/none, which a slurm.conf must set explicitly."""
         return self.auth_type == "none" and (self.cred_type == "none" or not (self.cred_type or self.slurm_conf))
 
     @property
-    def slurmd_wants_no_signature(self) -> bool:
-        """Whether its slurm.conf has cred/none, which `cred_type` in flurm.toml alone does not put there."""
+    def slurmd_uses_cred_none(self) -> bool:
+        """Whether slurmd's slurm.conf has CredType=cred/none. `cred_type` in flurm.toml does not imply this."""
         return self.slurm.get("CredType") == "cred/none"
 
     @property
     def implied_cred_type(self) -> str | None:
-        """The CredType that Slurm's programs have to be told even where nobody has written it."""
+        """The CredType that Slurm's programs need even if none is configured, or None if the default works."""
         return "auth/slurm" if self.has_launch_tokens else "cred/none" if self.has_unsigned_launches else None
 
     @property
     def primary_name(self) -> str:
-        """What the first controller that the configuration names is called among the members."""
+        """The Raft member name of the first configured controller."""
         return self._member_name_of(self.all_controllers[0])
 
     @property
-    def beats_until_down(self) -> int:
-        """So many heartbeats in a row a node misses before it is down: node_down_threshold, and all that fit into
-        heartbeat_timeout."""
+    def max_missed_heartbeats(self) -> int:
+        """The number of consecutive missed heartbeats after which a node is marked down.
+
+        It is at least `node_down_threshold`, and large enough to span `heartbeat_timeout`.
+        """
         return max(self.node_down_threshold, -(-self.heartbeat_timeout // self.heartbeat_interval))
 
     @property
     def scheduler_plugins(self) -> tuple[str, ...]:
-        """Those that `scheduler_plugin` names, the first to be asked first."""
+        """The plugin names in `scheduler_plugin`, in the order in which they are consulted."""
         return tuple(name.strip() for name in self.scheduler_plugin.split(","))
 
     @property
     def max_node_count(self) -> int:
-        """Most nodes, dynamic ones included (MaxNodeCount).
+        """The maximum number of nodes, including dynamic ones (MaxNodeCount).
 
-        Where nothing is said: with a slurm.conf those that it names, as in Slurm; without one 65536.
+        The default is the number of nodes in slurm.conf, as in Slurm, or 65536 without a slurm.conf.
         """
         if self.most_nodes is not None:
             return max(self.most_nodes, len(self.nodes))
@@ -334,69 +349,74 @@ class Config(SiteSettings, frozen=True, kw_only=True):
 
     @property
     def default_partition(self) -> str | None:
-        """The name of the partition that jobs go to which name none."""
-        return next((each.name for each in self.partitions if each.default), None)
+        """The name of the partition for jobs that request none, or None if there is no default."""
+        return next((partition.name for partition in self.partitions if partition.default), None)
 
     @property
     def embedded_node_name(self) -> str | None:
-        """The name of the node that this process serves itself, None where it serves none."""
+        """The name of the compute node that runs inside this process, or None if there is none."""
         return self.slurmd.node_name if self.embedded_node else None
 
     @property
     def all_controllers(self) -> tuple[ControllerAddress, ...]:
-        """The controllers of the cluster, this one included, never empty."""
-        own = ControllerAddress(self.slurmctld_host, self.slurmctld_port, self.controller_name)
-        return self.controllers or (own,)
+        """All controllers of the cluster, including this one. Never empty."""
+        local = ControllerAddress(self.slurmctld_host, self.slurmctld_port, self.controller_name)
+        return self.controllers or (local,)
 
     @property
-    def own_address(self) -> ControllerAddress | None:
-        """This controller's entry in `controllers`: the one with its host and port, else the one with its name."""
-        every = self.all_controllers
-        mine = (each for each in every if (each.host, each.port) == (self.slurmctld_host, self.slurmctld_port))
-        return next(mine, None) or next((each for each in every if each.name == self.controller_name), None)
+    def local_controller(self) -> ControllerAddress | None:
+        """This controller's entry in `controllers`, matched by address and then by name, or None if absent."""
+        controllers = self.all_controllers
+        by_address = (
+            entry for entry in controllers if (entry.host, entry.port) == (self.slurmctld_host, self.slurmctld_port)
+        )
+        return next(by_address, None) or next(
+            (entry for entry in controllers if entry.name == self.controller_name), None
+        )
 
     @property
     def member_name(self) -> str:
-        """What this controller is called among the members of its cluster, and in its certificate."""
-        own = self.own_address
-        return self.controller_name if own is None else self._member_name_of(own)
+        """This controller's name in the Raft membership and in its certificate."""
+        local = self.local_controller
+        return self.controller_name if local is None else self._member_name_of(local)
 
     def members(self) -> dict[str, str]:
-        """The members of the cluster, name -> "host:raft_port", this controller included.
+        """Return the "host:raft_port" address of each Raft member by name, including this controller.
 
-        Every controller finds the same names: those in `controllers` where each entry has one, else "host:port" for
-        all of them, host and port being where Slurm's clients find it.
+        All controllers derive the same names: those in `controllers` if every entry has one, or else the client-facing
+        "host:port" of each.
         """
         return {
-            self._member_name_of(each): f"{bracketed(each.host)}:{each.raft_port or self.raft_port}"
-            for each in self.all_controllers
+            self._member_name_of(entry): f"{bracket_ipv6(entry.host)}:{entry.raft_port or self.raft_port}"
+            for entry in self.all_controllers
         }
 
-    def _member_name_of(self, each: ControllerAddress) -> str:
+    def _member_name_of(self, entry: ControllerAddress) -> str:
+        """Return a controller's Raft member name: its name if all controllers have one, or else "host:port"."""
         has_names = all(other.name for other in self.all_controllers)
-        return each.name if has_names else f"{bracketed(each.host)}:{each.port}"
+        return entry.name if has_names else f"{bracket_ipv6(entry.host)}:{entry.port}"
 
     def node(self, name: str) -> NodeConfig | None:
-        """Return the node of that name, None where none is configured."""
-        return next((each for each in self.nodes if each.name == name), None)
+        """Return the node with this name, or None if it is not configured."""
+        return next((node for node in self.nodes if node.name == name), None)
 
     def partition(self, name: str) -> PartitionConfig | None:
-        """Return the partition of that name, None where none is configured."""
-        return next((each for each in self.partitions if each.name == name), None)
+        """Return the partition with this name, or None if it is not configured."""
+        return next((partition for partition in self.partitions if partition.name == name), None)
 
-    def spool_dir_of(self, node_name: str, hostname: str) -> str:
-        """Return the node daemon's spool directory with Slurm's %n (node) and %h (host) filled in."""
-        return _for_node(self.slurmd.spool_dir, node_name, hostname)
+    def node_spool_dir(self, node_name: str, hostname: str) -> str:
+        """Return the node daemon's spool directory with %n (node) and %h (host) expanded."""
+        return _expand_node_path(self.slurmd.spool_dir, node_name, hostname)
 
-    def tmp_fs_of(self, node_name: str, hostname: str) -> str:
-        """Return the folder whose file system is a node's TmpDisk, filled in likewise."""
-        return _for_node(self.tmp_fs, node_name, hostname)
+    def node_tmp_fs(self, node_name: str, hostname: str) -> str:
+        """Return the TmpFS directory, which determines a node's TmpDisk, with %n and %h expanded."""
+        return _expand_node_path(self.tmp_fs, node_name, hostname)
 
 
-def _for_node(path: str, node_name: str, hostname: str) -> str:
+def _expand_node_path(path: str, node_name: str, hostname: str) -> str:
     return path.replace("%n", node_name).replace("%h", hostname)
 
 
-def bracketed(host: str) -> str:
-    """A host as it stands before ":port": an IPv6 address goes into brackets."""
+def bracket_ipv6(host: str) -> str:
+    """Return a host for use in "host:port", enclosing an IPv6 address in brackets."""
     return f"[{host}]" if ":" in host else host

@@ -1,12 +1,18 @@
-"""Who reads a configuration. A file beside slurm.conf that he does not go by may be closed to him, or out of date."""
+"""The kinds of programs that load a configuration.
+
+Each reads only the companion files of slurm.conf that it needs, because the others may be unreadable or out of date.
+"""
 
 import enum
 
-__all__ = ["Role"]
+__all__ = ["ConfigRole"]
 
 
-class Role(enum.Enum):
-    """Controllers read topology.conf and burst_buffer.conf, nodes the first, commands neither."""
+class ConfigRole(enum.Enum):
+    """The kind of program that loads the configuration.
+
+    Controllers read topology.conf and burst_buffer.conf, nodes only topology.conf, and commands neither.
+    """
 
     CONTROLLER = enum.auto()
     NODE = enum.auto()

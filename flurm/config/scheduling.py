@@ -1,35 +1,41 @@
-"""What a configuration says of priorities, preemption, backfill and reservations, as the core takes it."""
+"""Converts the priority, preemption, backfill and reservation settings for the state machine."""
 
 from __future__ import annotations
 
 from flurm.config.records import Config
 from flurm.config.show_fields import NO_VAL16
-from flurm.config.slurmconf.kinds import lower_words
+from flurm.config.slurmconf.kinds import parse_option_set
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.scheduling import Backfilling, Preempting, Priorities, Scheduling, Weights
+from flurm.core.records.scheduling import (
+    BackfillSettings,
+    PreemptSettings,
+    PrioritySettings,
+    PriorityWeights,
+    SchedulingSettings,
+)
 
-__all__ = ["scheduling_of"]
+__all__ = ["build_scheduling_settings"]
 
-MOST_PROMISES = 500
-"""To the jobs of a partition, where all are to have one and bf_max_job_test says nothing."""
+MAX_BACKFILL_RESERVATIONS = 500
+"""The limit per partition if every job should get a backfill reservation and bf_max_job_test is unset."""
 
 
-def scheduling_of(config: Config) -> Scheduling:
-    """What the rules of the cluster go by."""
+def build_scheduling_settings(config: Config) -> SchedulingSettings:
+    """Build the state machine's scheduling settings from the configuration."""
     over_run_s = UNLIMITED if config.resv_over_run >= NO_VAL16 else 60 * config.resv_over_run
-    parts = _priorities(config), _preempting(config), _backfilling(config)
-    return Scheduling(*parts, over_run_s, config.resv_prolog, config.resv_epilog)
+    sections = _priority_settings(config), _preemption_settings(config), _backfill_settings(config)
+    return SchedulingSettings(*sections, over_run_s, config.resv_prolog, config.resv_epilog)
 
 
-def _priorities(config: Config) -> Priorities:
-    weights = Weights(
+def _priority_settings(config: Config) -> PrioritySettings:
+    weights = PriorityWeights(
         config.priority_weight_age, config.priority_weight_assoc, config.priority_weight_fair_share,
         config.priority_weight_job_size, config.priority_weight_partition, config.priority_weight_qos,
         config.priority_weight_tres or None,
     )  # fmt: skip
-    return Priorities(
-        weights=weights if weights != Weights() and config.priority_type == "priority/multifactor" else None,
-        flags=tuple(sorted(lower_words(config.priority_flags))),
+    return PrioritySettings(
+        weights=weights if weights != PriorityWeights() and config.priority_type == "priority/multifactor" else None,
+        flags=tuple(sorted(parse_option_set(config.priority_flags))),
         favors_small=config.priority_favor_small,
         max_age_s=UNLIMITED if config.priority_max_age is None else 60 * config.priority_max_age,
         period_s=60 * (config.priority_calc_period or 5),
@@ -38,10 +44,10 @@ def _priorities(config: Config) -> Priorities:
     )
 
 
-def _preempting(config: Config) -> Preempting:
-    return Preempting(
+def _preemption_settings(config: Config) -> PreemptSettings:
+    return PreemptSettings(
         by=(config.preempt_type or "none").lower().removeprefix("preempt/"),
-        modes=tuple(sorted(lower_words(config.preempt_mode) - {"off"})),
+        modes=tuple(sorted(parse_option_set(config.preempt_mode) - {"off"})),
         exempt_s=config.preempt_exempt_s or 0,
         youngest_first=config.preempt_youngest_first,
         reorders=config.preempt_reorder_count,
@@ -50,16 +56,16 @@ def _preempting(config: Config) -> Preempting:
     )
 
 
-def _backfilling(config: Config) -> Backfilling:
+def _backfill_settings(config: Config) -> BackfillSettings:
     depth = config.bf_job_part_count_reserve
-    return Backfilling(
-        depth=(config.bf_max_job_test or MOST_PROMISES) if depth == 0 else depth,
+    return BackfillSettings(
+        depth=(config.bf_max_job_test or MAX_BACKFILL_RESERVATIONS) if depth == 0 else depth,
         window_s=60 * config.bf_window,
-        least_priority=config.bf_min_prio_reserve,
-        least_age_s=config.bf_min_age_reserve,
-        most_tried=config.bf_max_job_test,
-        most_of_a_partition=config.bf_max_job_part,
-        most_of_a_user=config.bf_max_job_user,
-        most_starts=config.sched_max_job_start,
-        limits_block=config.assoc_limit_stop,
+        min_prio_reserve=config.bf_min_prio_reserve,
+        min_age_reserve_s=config.bf_min_age_reserve,
+        max_job_test=config.bf_max_job_test,
+        max_job_part=config.bf_max_job_part,
+        max_job_user=config.bf_max_job_user,
+        max_job_start=config.sched_max_job_start,
+        assoc_limit_stop=config.assoc_limit_stop,
     )

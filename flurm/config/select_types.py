@@ -1,7 +1,7 @@
-"""SelectType places no job here, but Slurm's programs that read the same file go by it.
+"""SelectType compatibility with Slurm's programs. The setting does not affect FLURM's job placement.
 
-slurmd 22.05 loads that plugin alone, and cannot read a message that names another. Under select/linear, which is that
-release's default, every program of Slurm ends at SelectTypeParameters that hand out parts of nodes.
+slurmd 22.05 loads only the configured select plugin and cannot decode a message that names another. Under
+select/linear, that release's default, all Slurm programs exit if SelectTypeParameters allocates parts of nodes.
 """
 
 from __future__ import annotations
@@ -12,26 +12,30 @@ from flurm.config.records import Config
 from protocol.field_constants import SelectPlugin
 from protocol.versions import Version
 
-__all__ = ["doubt_about_slurmd", "plugin_of_slurmd", "unsaid"]
+__all__ = ["incompatible_select_keys", "select_type_warning", "slurmd_select_plugin"]
 
-_PARTS_OF_NODES = re.compile("CR_(CPU|Core|Socket)", re.IGNORECASE)
+_CONSUMABLE_CPUS = re.compile("CR_(CPU|Core|Socket)", re.IGNORECASE)
 
 
-def plugin_of_slurmd(config: Config) -> SelectPlugin:
-    """The one that slurmd 22.05 is taken to have."""
+def slurmd_select_plugin(config: Config) -> SelectPlugin:
+    """Return the select plugin that slurmd 22.05 is assumed to have loaded."""
     return SelectPlugin[config.select_type.removeprefix("select/").upper()]
 
 
-def unsaid(config: Config) -> tuple[str, ...]:
-    """The keys that a slurm.conf which FLURM writes has to leave out."""
-    is_fatal = config.select_type == "select/linear" and _PARTS_OF_NODES.search(config.select_type_parameters)
+def incompatible_select_keys(config: Config) -> tuple[str, ...]:
+    """Return the keys to omit from a generated slurm.conf because they would make Slurm's programs exit."""
+    is_fatal = config.select_type == "select/linear" and _CONSUMABLE_CPUS.search(config.select_type_parameters)
     return ("SelectTypeParameters",) if is_fatal else ()
 
 
-def doubt_about_slurmd(config: Config, version: int) -> str | None:
-    """Where the site's slurm.conf names none, nothing tells whether slurmd reads that file or the one FLURM writes."""
-    is_named = config.slurm_conf is None or "SelectType" in config.slurm or config.select_type != "select/cons_tres"
-    if is_named or version > Version.V22_05:
+def select_type_warning(config: Config, version: int) -> str | None:
+    """Return a warning if a slurmd 22.05 may use a different select plugin than the controller, or None.
+
+    This can happen if the site's slurm.conf has no SelectType, because slurmd may read either that file or FLURM's
+    generated one.
+    """
+    is_explicit = config.slurm_conf is None or "SelectType" in config.slurm or config.select_type != "select/cons_tres"
+    if is_explicit or version > Version.V22_05:
         return None
     return (
         f"{config.slurm_conf} has no SelectType. A slurmd 22.05 that reads this file defaults to a different plugin "

@@ -1,22 +1,24 @@
-"""The keys of flurm.toml, a row each: its name, how its value is read, whether a change takes a restart.
+"""Tables of the flurm.toml keys, with each key's parser and whether changing it needs a restart.
 
-The name is that of the attribute which the value belongs to, unless the row says otherwise; defaults stand in the
-records themselves. Which key of slurm.conf sets the same attribute is said in flurm.config.slurmconf, and a value from
-there passes the parser here too.
+A key sets the attribute of the same name unless its row names another. The defaults are in records.py.
+`flurm.config.slurmconf` maps slurm.conf keys to the same attributes, and their values also pass through these parsers.
 """
 
 import msgspec
 
 import flurm.config.values as v
-from flurm.config.ages import ages
+from flurm.config.ages import parse_purge_ages
 
-BOUNDED = v.integer(0, 65535)
+UINT16 = v.integer(0, 65535)
 POSITIVE = v.integer(1)
 
 
 class Key(msgspec.Struct, frozen=True):
-    """A key: its name, its parser, the attribute where that has another name, and whether a change, being bound to
-    sockets, files or the identity of the process, takes a restart."""
+    """The definition of a flurm.toml key.
+
+    `attribute` is set only if it differs from `name`. `restart` marks keys that cannot change at runtime because they
+    determine sockets, files or the identity of the process.
+    """
 
     name: str
     parse: v.Parser
@@ -25,7 +27,7 @@ class Key(msgspec.Struct, frozen=True):
 
     @property
     def target(self) -> str:
-        """The attribute that the parsed value belongs to."""
+        """The name of the attribute that receives the parsed value."""
         return self.attribute or self.name
 
 
@@ -49,7 +51,7 @@ CLUSTER = (
     Key("checkpoint_dir", v.text, restart=True),
     Key("checkpoint_interval", POSITIVE),
     Key("accounting_url", v.database_url, restart=True),
-    Key("accounting_purge", ages),
+    Key("accounting_purge", parse_purge_ages),
     Key("accounting_archive_dir", v.text),
     Key("scheduler_plugin", v.text),
     Key("schedule_interval", POSITIVE),
@@ -57,7 +59,7 @@ CLUSTER = (
     Key("max_job_count", POSITIVE),
     Key("default_time_limit", v.minutes),
     Key("max_time_limit", v.minutes),
-    Key("raft_election_timeout", v.pair, restart=True),
+    Key("raft_election_timeout", v.range_ms, restart=True),
     Key("raft_heartbeat_interval", POSITIVE, restart=True),
     Key("raft_snapshot_interval", POSITIVE),
     Key("raft_clock_drift_bound", v.fraction, restart=True),
@@ -95,21 +97,21 @@ CLUSTER = (
     Key("enforce_part_limits", v.enforce_part_limits),
     Key("priority_type", v.one_of("priority/multifactor", "priority/basic")),
     Key("preempt_type", v.preempt_type),
-    Key("preempt_mode", v.words_of("OFF", "CANCEL", "GANG", "PRIORITY", "REQUEUE", "SUSPEND", "WITHIN")),
+    Key("preempt_mode", v.list_of("OFF", "CANCEL", "GANG", "PRIORITY", "REQUEUE", "SUSPEND", "WITHIN")),
     Key("job_requeue", v.flag),
     Key("job_file_append", v.flag),
     Key("propagate_prio_process", v.integer(0, 2)),
-    Key("propagate_resource_limits", v.words_of(*v.RLIMITS)),
-    Key("propagate_resource_limits_except", v.words_of(*v.RLIMITS)),
+    Key("propagate_resource_limits", v.list_of(*v.RLIMITS)),
+    Key("propagate_resource_limits_except", v.list_of(*v.RLIMITS)),
     Key("vsize_factor", v.integer(0, 65533)),
     Key("kill_on_bad_exit", v.flag),
     Key("disable_root_jobs", v.flag),
-    Key("kill_wait", BOUNDED),
-    Key("complete_wait", BOUNDED),
-    Key("inactive_limit", BOUNDED),
-    Key("wait_time", BOUNDED),
+    Key("kill_wait", UINT16),
+    Key("complete_wait", UINT16),
+    Key("inactive_limit", UINT16),
+    Key("wait_time", UINT16),
     Key("over_time_limit", v.minutes),
-    Key("batch_start_timeout", BOUNDED),
+    Key("batch_start_timeout", UINT16),
     Key("min_job_age", v.integer()),
     Key("first_job_id", POSITIVE),
     Key("max_job_id", v.integer(1, 0x03FFFFFF)),
@@ -118,7 +120,7 @@ CLUSTER = (
     Key("max_tasks_per_node", v.integer(1, 65533)),
     Key("max_batch_requeue", v.integer()),
     Key("message_timeout", v.integer(1, 65534)),
-    Key("tcp_timeout", BOUNDED),
+    Key("tcp_timeout", UINT16),
     Key("tree_width", v.integer(1, 65533)),
     Key("return_to_service", v.integer(0, 2)),
     Key("licenses", v.licenses),
@@ -166,19 +168,19 @@ NODE = (
     Key("weight", v.integer()),
     Key("state", v.one_of("UNKNOWN", "CLOUD", "DOWN", "DRAIN", "EXTERNAL", "FAIL", "FAILING", "FUTURE", "IDLE")),
     Key("reason", v.text),
-    Key("core_spec_count", BOUNDED),
+    Key("core_spec_count", UINT16),
     Key("cpu_spec_list", v.text),
     Key("mem_spec_limit", v.memory_mib, attribute="mem_spec_limit_mib"),
     Key("cpu_bind", v.text),
     Key("tres_weights", v.text),
-    Key("restricted_cores_per_gpu", BOUNDED),
+    Key("restricted_cores_per_gpu", UINT16),
 )
 
 PARTITION = (
-    Key("alloc_nodes", v.limited_names),
-    Key("allow_accounts", v.limited_names),
-    Key("allow_groups", v.limited_names),
-    Key("allow_qos", v.limited_names),
+    Key("alloc_nodes", v.names_or_all),
+    Key("allow_accounts", v.names_or_all),
+    Key("allow_groups", v.names_or_all),
+    Key("allow_qos", v.names_or_all),
     Key("deny_accounts", v.strings),
     Key("deny_qos", v.strings),
     Key("alternate", v.text),
@@ -208,9 +210,9 @@ PARTITION = (
     Key("over_subscribe", v.over_subscribe),
     Key("over_time_limit", v.over_time_limit),
     Key("power_down_on_idle", v.flag),
-    Key("preempt_mode", v.words_of("OFF", "CANCEL", "GANG", "PRIORITY", "REQUEUE", "SUSPEND", "WITHIN")),
-    Key("priority_job_factor", BOUNDED),
-    Key("priority_tier", BOUNDED),
+    Key("preempt_mode", v.list_of("OFF", "CANCEL", "GANG", "PRIORITY", "REQUEUE", "SUSPEND", "WITHIN")),
+    Key("priority_job_factor", UINT16),
+    Key("priority_tier", UINT16),
     Key("qos", v.text),
     Key("req_resv", v.flag),
     Key("resume_timeout", v.seconds),
@@ -231,7 +233,7 @@ CLUSTER_TABLES = {
     "partitions": False,
     "slurm": False,
 }
-"""Keys that hold tables or lists of records, which load.py reads, and whether a change takes a restart."""
+"""The keys that load.py parses itself, mostly tables and lists, and whether changing each needs a restart."""
 
 RESTART_KEYS = frozenset(
     (*(each.target for each in CLUSTER if each.restart), *(name for name, restart in CLUSTER_TABLES.items() if restart))

@@ -1,27 +1,27 @@
-"""What `scontrol show config` is told: every field of Slurm's configuration record, as the wire has it.
+"""Builds the response to `scontrol show config`: all fields of Slurm's configuration record.
 
-A field comes from the text of its key that is in force, else from Slurm's own default in the release that asks; the row
-of the key says which field, and how the text is sent. Numbers are ints in the wire's units, unlimited and unset in the
-values that Slurm uses for them; text is str or None. Fields made of several settings are in show_combined.py. What only
-the running cluster knows (times, the next job id) is handed in.
+Each field comes from the effective text of its key, or else from Slurm's default in the client's release. The key
+tables define the field and its encoding. Numbers use the protocol's units and Slurm's sentinels for unlimited and
+unset; strings may be None. Fields that combine several settings are in show_combined.py. The caller supplies runtime
+values such as times and the next job ID.
 """
 
 import re
 from typing import Any
 
 import flurm.config.show_fields as f
-from flurm.config.accounting import texts_for_clients
+from flurm.config.accounting import client_accounting_settings
 from flurm.config.records import Config
-from flurm.config.show_combined import combined, memory_limit, user_id
+from flurm.config.show_combined import combined_fields, encode_memory_limit, uid_or_no_val
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import Key, Since, is_before
 from flurm.config.slurmconf.kinds import PROGRAMS
-from flurm.config.texts import binding_told, text_in_force
+from flurm.config.texts import effective_text, implied_task_plugin
 
-__all__ = ["memory_limit", "user_id", "values"]
+__all__ = ["config_fields", "encode_memory_limit", "uid_or_no_val"]
 
 
-def values(
+def config_fields(
     config: Config,
     version_name: str = "24.11",
     *,
@@ -30,15 +30,25 @@ def values(
     next_job_id: int | None = None,
     release: str | None = None,
 ) -> dict[str, Any]:
-    """Return field name -> value for every field that any release from 22.05 to 26.05 has.
+    """Return the value of every configuration field that exists in any release from 22.05 to 26.05.
 
-    version_name: the release that asks ("22.05"); release: what SLURM_VERSION shows, version_name + ".0" by default.
+    Args:
+        version_name: The client's release, such as "22.05".
+        release: The value shown as SLURM_VERSION. Defaults to `version_name` followed by ".0".
     """
-    own = {} if config.slurm_conf else texts_for_clients(config, [each.host for each in config.all_controllers])
-    own = own | binding_told(config)
-    shown = {key.field: _field(config, key, version_name, own.get(key.name)) for key in SLURM_CONF.keys if key.field}
-    shown |= combined(config, shown, version_name)
-    return shown | {
+    overrides = (
+        {}
+        if config.slurm_conf
+        else client_accounting_settings(config, [entry.host for entry in config.all_controllers])
+    )
+    overrides = overrides | implied_task_plugin(config)
+    fields = {
+        key.field: _encode_field(config, key, version_name, overrides.get(key.name))
+        for key in SLURM_CONF.keys
+        if key.field
+    }
+    fields |= combined_fields(config, fields, version_name)
+    return fields | {
         "last_update": now_s,
         "boot_time": boot_time_s,
         "next_job_id": config.first_job_id if next_job_id is None else next_job_id,
@@ -47,15 +57,16 @@ def values(
     }
 
 
-def _field(config: Config, key: Key, release: str, own: str | None) -> Any:
-    text = own or text_in_force(config, key)
+def _encode_field(config: Config, key: Key, release: str, override: str | None) -> Any:
+    """Return a key's protocol value, from `override`, the configuration or the release's default."""
+    text = override or effective_text(config, key)
     if text is None:
         text = key.default_in(release)
     if key.kind is PROGRAMS and not is_before(release, "24.05"):
         return text.split(",") if text else []
-    is_none = isinstance(key.default, Since) and not is_before(release, "23.11") and _NONE.fullmatch(text or "")
-    return None if text is None or is_none else key.kind.wire(text)
+    is_none = isinstance(key.default, Since) and not is_before(release, "23.11") and _NONE_PLUGIN.fullmatch(text or "")
+    return None if text is None or is_none else key.kind.to_wire(text)
 
 
-_NONE = re.compile(r"(\w+/)?none")
-"""From 23.11 on a plugin "none" is shown as no plugin at all, also where it was configured."""
+_NONE_PLUGIN = re.compile(r"(\w+/)?none")
+"""From 23.11, a "none" plugin is shown as no plugin, even if it is configured explicitly."""

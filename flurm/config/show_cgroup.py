@@ -1,6 +1,6 @@
-"""cgroup.conf as `scontrol show config` prints it under "Cgroup Support Configuration".
+"""The "Cgroup Support Configuration" section of `scontrol show config`.
 
-Node daemons read their own; shown is what the file beside slurm.conf says, else Slurm's defaults.
+It shows the cgroup.conf next to the controller's slurm.conf, or Slurm's defaults. Node daemons read their own copy.
 """
 
 from __future__ import annotations
@@ -9,20 +9,20 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from flurm.config.slurmconf.companions import CGROUP_CONF
-from flurm.config.slurmconf.parser import read
+from flurm.config.slurmconf.parser import parse_file
 
-__all__ = ["FILE", "is_yes", "pairs", "settings_beside"]
+__all__ = ["FILE", "format_cgroup_settings", "is_yes", "read_cgroup_settings"]
 
 FILE = CGROUP_CONF.file
-_NEW_STYLE = "23.11"
-_OLD = {
+_NEW_FORMAT_RELEASE = "23.11"
+_OLD_DEFAULTS = {
     "AllowedKmemSpace": None, "AllowedRAMSpace": "100", "AllowedSwapSpace": "0", "CgroupAutomount": "no",
     "CgroupMountpoint": "/sys/fs/cgroup", "CgroupPlugin": None, "ConstrainCores": "no", "ConstrainDevices": "no",
     "ConstrainKmemSpace": "no", "ConstrainRAMSpace": "no", "ConstrainSwapSpace": "no", "IgnoreSystemd": "no",
     "IgnoreSystemdOnFailure": "no", "MaxKmemPercent": "100", "MaxRAMPercent": "100", "MaxSwapPercent": "100",
     "MemorySwappiness": None, "MinKmemSpace": "30", "MinRAMSpace": "30",
 }  # fmt: skip
-_NEW = {
+_NEW_DEFAULTS = {
     "AllowedRAMSpace": "100", "AllowedSwapSpace": "0", "CgroupMountpoint": "/sys/fs/cgroup",
     "CgroupPlugin": "autodetect", "ConstrainCores": "no", "ConstrainDevices": "no", "ConstrainRAMSpace": "no",
     "ConstrainSwapSpace": "no", "EnableControllers": "no", "IgnoreSystemd": "no", "IgnoreSystemdOnFailure": "no",
@@ -30,38 +30,45 @@ _NEW = {
     "SystemdTimeout": "1000",
 }  # fmt: skip
 _PERCENT = {"AllowedRAMSpace", "AllowedSwapSpace", "MaxKmemPercent", "MaxRAMPercent", "MaxSwapPercent"}
-_YES_NO = {name for name, usual in (*_OLD.items(), *_NEW.items()) if usual == "no"}
+_YES_NO = {name for name, usual in (*_OLD_DEFAULTS.items(), *_NEW_DEFAULTS.items()) if usual == "no"}
 
 
-def settings_beside(slurm_conf: str, warnings: list[str]) -> dict[str, str]:
-    """Key -> text in the cgroup.conf beside a slurm.conf; what is wrong there is slurmd's to refuse, and told here."""
+def read_cgroup_settings(slurm_conf: str, warnings: list[str]) -> dict[str, str]:
+    """Return the raw settings of the cgroup.conf next to a slurm.conf.
+
+    Errors are only added to `warnings`, because rejecting the file is up to the node daemon.
+    """
     path = Path(slurm_conf).with_name(FILE)
     if not path.is_file():
         return {}
-    parsed = read(str(path), CGROUP_CONF)
-    warnings += [*map(str, parsed.faults), *parsed.warnings]
-    return {key: each.value for key, each in parsed.last().items()}
+    parsed = parse_file(str(path), CGROUP_CONF)
+    warnings += [*map(str, parsed.errors), *parsed.warnings]
+    return {key: setting.value for key, setting in parsed.effective_settings().items()}
 
 
-def slips_beside(slurm_conf: str) -> list[str]:
-    """Those of its warnings for which a node daemon refuses that file."""
+def cgroup_conf_errors(slurm_conf: str) -> list[str]:
+    """Return the errors for which a node daemon would reject the cgroup.conf next to a slurm.conf."""
     path = Path(slurm_conf).with_name(FILE)
-    return [*map(str, read(str(path), CGROUP_CONF).faults)] if path.is_file() else []
+    return [*map(str, parse_file(str(path), CGROUP_CONF).errors)] if path.is_file() else []
 
 
-def pairs(given: Mapping[str, str], version_name: str) -> list[tuple[str, str | None]]:
-    """What a client of a release is shown, in its order."""
-    new = version_name >= _NEW_STYLE
-    usual: Mapping[str, str | None] = _NEW if new else _OLD
-    return [(name, _shown(name, given.get(name, default), new=new)) for name, default in usual.items()]
+def format_cgroup_settings(settings: Mapping[str, str], version_name: str) -> list[tuple[str, str | None]]:
+    """Return the (name, value) pairs shown to a client of the given release, in that release's order."""
+    new_format = version_name >= _NEW_FORMAT_RELEASE
+    defaults: Mapping[str, str | None] = _NEW_DEFAULTS if new_format else _OLD_DEFAULTS
+    return [
+        (name, _format_value(name, settings.get(name, default), new_format=new_format))
+        for name, default in defaults.items()
+    ]
 
 
 def is_yes(text: str) -> bool:
-    """Whether a value switches something on."""
+    """Return whether the text is one of Slurm's spellings of true."""
     return text.lower() in ("yes", "true", "up", "1")
 
 
-def _shown(name: str, text: str | None, *, new: bool) -> str | None:
+def _format_value(name: str, text: str | None, *, new_format: bool) -> str | None:
+    """Format a cgroup.conf value with its unit, as scontrol does."""
     if text is None:
         return None
     if name in _YES_NO:
@@ -72,5 +79,5 @@ def _shown(name: str, text: str | None, *, new: bool) -> str | None:
         except ValueError:
             return text
     if name in ("MinKmemSpace", "MinRAMSpace"):
-        return f"{text}MB" if new else f"{text} MB"
+        return f"{text}MB" if new_format else f"{text} MB"
     return f"{text} ms" if name == "SystemdTimeout" else text

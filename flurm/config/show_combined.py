@@ -1,6 +1,6 @@
-"""Fields of Slurm's configuration record that are made of several settings, or of none.
+"""The `scontrol show config` fields that do not correspond to exactly one setting.
 
-Each function gives field name -> value for one subject; `combined` gives all of them.
+Each helper returns the fields of one topic by name, and `combined_fields` merges them.
 """
 
 import pwd
@@ -12,31 +12,34 @@ from typing import Any
 
 import flurm.config.show_cgroup as show_cgroup
 import flurm.config.show_fields as f
-from flurm.config.accounting import tracked
+from flurm.config.accounting import tracked_tres
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.records import Config
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import is_before
-from flurm.config.slurmconf.kinds import lower_words, yes_or_no
+from flurm.config.slurmconf.kinds import parse_option_set, parse_yes_no
 from protocol.constants import SLURMDBD_PORT
 from protocol.field_constants import HealthCheckState
 
-__all__ = ["combined", "memory_limit", "user_id"]
+__all__ = ["combined_fields", "encode_memory_limit", "uid_or_no_val"]
 
 CPU_GOVERNORS = 2256535552
-"""OnDemand, Performance and UserSpace: the governors that Slurm lets a job ask for where nothing is configured."""
+"""OnDemand, Performance and UserSpace: the governors that Slurm allows jobs to request by default."""
 
 
-def combined(config: Config, shown: Mapping[str, Any], release: str) -> dict[str, Any]:
-    """Return those fields; shown holds the fields that are a key's own."""
+def combined_fields(config: Config, key_fields: Mapping[str, Any], release: str) -> dict[str, Any]:
+    """Return the configuration fields that derive from several settings or from none.
+
+    `key_fields` holds the fields that map directly to one key.
+    """
     return {
         **_NOT_CONFIGURED,
-        **_controllers(config),
-        **_accounting(config, shown),
-        **_authentication(config),
-        **_limits(config, release),
-        **_node_programs(config, release),
-        **_health_checks(config, release),
+        **_controller_fields(config),
+        **_accounting_fields(config, key_fields),
+        **_auth_fields(config),
+        **_limit_fields(config, release),
+        **_process_tracking_fields(config, release),
+        **_health_check_fields(config, release),
         "conf_flags": _conf_flags(config),
     }
 
@@ -49,96 +52,101 @@ _NOT_CONFIGURED: dict[str, Any] = {
 }  # fmt: skip
 
 
-def _controllers(config: Config) -> dict[str, Any]:
-    """Who controls the cluster, on which ports, and where it keeps things."""
-    every, raw = config.all_controllers, config.slurm
+def _controller_fields(config: Config) -> dict[str, Any]:
+    """Return the fields for controller addresses, ports, directories and daemon users."""
+    controllers, raw = config.all_controllers, config.slurm
     state, spool = ("/var/spool", "/var/spool/slurmd") if config.slurm_conf is not None else ("", "")
-    first, last = _range(raw.get("SrunPortRange"))
+    first, last = _parse_port_range(raw.get("SrunPortRange"))
     return {
         "control_machine": [
-            each.name or (config.controller_name if each.host == config.slurmctld_host else each.host) for each in every
+            entry.name or (config.controller_name if entry.host == config.slurmctld_host else entry.host) for entry in controllers
         ],
-        "control_addr": [each.host for each in every],
+        "control_addr": [entry.host for entry in controllers],
         "slurmctld_port_count": config.slurmctld_port_count,
         "srun_port_range": first, "srun_port_range__2": last,
         "slurm_conf": config.slurm_conf or config.source or "/etc/slurm/slurm.conf",
         "state_save_location": config.state_save_location or state or config.state_dir,
         "slurmd_spooldir": config.slurmd_spool_dir or spool or config.slurmd.spool_dir,
-        "slurm_user_id": user_id(config.slurm_user), "slurmd_user_id": user_id(config.slurmd_user),
+        "slurm_user_id": uid_or_no_val(config.slurm_user), "slurmd_user_id": uid_or_no_val(config.slurmd_user),
     }  # fmt: skip
 
 
-def _accounting(config: Config, shown: Mapping[str, Any]) -> dict[str, Any]:
-    """What a site counts beyond the standard resources comes behind them; slurmdbd has a port and no user."""
+def _accounting_fields(config: Config, key_fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the accounting fields: standard TRES followed by the site's, and slurmdbd's port and user."""
     key = SLURM_CONF.key("AccountingStorageTRES")
     assert key is not None
-    named = [*(config.slurm.get(key.name) or "").split(","), *tracked(config)]
-    extra = ",".join(dict.fromkeys(filter(None, named))) if config.slurm_conf is None else config.slurm.get(key.name)
-    found: dict[str, Any] = {"accounting_storage_tres": f"{key.default},{extra}" if extra else key.default}
+    names = [*(config.slurm.get(key.name) or "").split(","), *tracked_tres(config)]
+    extra = ",".join(dict.fromkeys(filter(None, names))) if config.slurm_conf is None else config.slurm.get(key.name)
+    fields: dict[str, Any] = {"accounting_storage_tres": f"{key.default},{extra}" if extra else key.default}
     if (config.slurm.get("AccountingStorageType") or "").endswith("slurmdbd"):
-        port = shown["accounting_storage_port"] or SLURMDBD_PORT
-        found |= {"accounting_storage_port": port, "accounting_storage_user": "N/A"}
-    return found
+        port = key_fields["accounting_storage_port"] or SLURMDBD_PORT
+        fields |= {"accounting_storage_port": port, "accounting_storage_user": "N/A"}
+    return fields
 
 
-def _authentication(config: Config) -> dict[str, Any]:
+def _auth_fields(config: Config) -> dict[str, Any]:
     socket = munge_socket_path(config)
-    own = f"socket={socket}" if config.auth_type == "munge" and socket != SYSTEM_SOCKET else None
-    usual = config.implied_cred_type or "cred/munge"
-    return {"authinfo": config.slurm.get("AuthInfo", own), "cred_type": config.slurm.get("CredType") or usual}
+    auth_info = f"socket={socket}" if config.auth_type == "munge" and socket != SYSTEM_SOCKET else None
+    cred_type = config.implied_cred_type or "cred/munge"
+    return {"authinfo": config.slurm.get("AuthInfo", auth_info), "cred_type": config.slurm.get("CredType") or cred_type}
 
 
-def _limits(config: Config, release: str) -> dict[str, Any]:
-    """Limits that are packed together, or follow from others."""
+def _limit_fields(config: Config, release: str) -> dict[str, Any]:
+    """Return the limits that share a field or derive from other settings."""
     width = SLURM_CONF.key("TreeWidth")
     assert width is not None
-    is_usual = "TreeWidth" not in config.slurm and config.tree_width == Config().tree_width
+    is_default = "TreeWidth" not in config.slurm and config.tree_width == Config().tree_width
     return {
-        "def_mem_per_cpu": memory_limit(config.def_mem_per_cpu, config.def_mem_per_node),
-        "max_mem_per_cpu": memory_limit(config.max_mem_per_cpu, config.max_mem_per_node),
+        "def_mem_per_cpu": encode_memory_limit(config.def_mem_per_cpu, config.def_mem_per_node),
+        "max_mem_per_cpu": encode_memory_limit(config.max_mem_per_cpu, config.max_mem_per_node),
         "max_node_cnt": config.max_node_count,
-        "tree_width": int(width.default_in(release) or 0) if is_usual else config.tree_width,
+        "tree_width": int(width.default_in(release) or 0) if is_default else config.tree_width,
         "job_defaults_list": _job_defaults(config.slurm),
     }
 
 
-def memory_limit(per_cpu: int | None, per_node: int | None) -> int:
-    """Return a memory limit as Slurm packs it: MiB, the top bit set where it is per CPU, 0 where there is none."""
+def encode_memory_limit(per_cpu: int | None, per_node: int | None) -> int:
+    """Encode a memory limit as Slurm does: in MiB, with the top bit set if per CPU, or 0 for no limit."""
     return per_cpu | f.MEM_PER_CPU if per_cpu is not None else per_node or 0
 
 
 def _job_defaults(raw: Mapping[str, str]) -> list[dict[str, int]] | None:
-    """What jobs get for each GPU where they do not say."""
+    """Return DefCpuPerGPU and DefMemPerGPU as Slurm's job defaults list, or None if neither is set."""
     kinds = {"DefCpuPerGPU": 1, "DefMemPerGPU": 2}
-    found = [{"type": kind, "value": int(raw[key])} for key, kind in kinds.items() if raw.get(key, "").isdecimal()]
-    return found or None
+    defaults = [{"type": kind, "value": int(raw[key])} for key, kind in kinds.items() if raw.get(key, "").isdecimal()]
+    return defaults or None
 
 
-def _health_checks(config: Config, release: str) -> dict[str, Any]:
-    """The words of HealthCheckNodeState have other bits from 25.11 on."""
+def _health_check_fields(config: Config, release: str) -> dict[str, Any]:
+    """Return HealthCheckNodeState in the bit encoding of 25.11 and later, or {} for older releases."""
     if is_before(release, "25.11"):
         return {}
-    bits = (HealthCheckState.__members__.get(word.upper(), 0) for word in config.health_check_node_state)
+    bits = (HealthCheckState.__members__.get(state.upper(), 0) for state in config.health_check_node_state)
     return {"health_check_node_state": int(reduce(or_, bits, 0))}
 
 
-def _node_programs(config: Config, release: str) -> dict[str, Any]:
-    """How node daemons follow and confine processes: by cgroups where a site has a slurm.conf that does not say."""
-    raw, found = config.slurm, dict[str, Any]()
+def _process_tracking_fields(config: Config, release: str) -> dict[str, Any]:
+    """Return the fields for process tracking, cgroups, namespaces and resource limit propagation.
+
+    With a slurm.conf, ProctrackType defaults to proctrack/cgroup.
+    """
+    raw, fields = config.slurm, dict[str, Any]()
     if config.slurm_conf is not None and "ProctrackType" not in raw:
-        found["proctrack_type"] = "proctrack/cgroup"
+        fields["proctrack_type"] = "proctrack/cgroup"
     plugins = [raw.get(key, "") for key in ("ProctrackType", "TaskPlugin", "JobAcctGatherType")]
-    uses_cgroups = any("cgroup" in each for each in (*plugins, found.get("proctrack_type", "")))
-    found["cgroup_conf"] = {"pairs": show_cgroup.pairs(config.cgroup, release) if uses_cgroups else None}
+    uses_cgroups = any("cgroup" in plugin for plugin in (*plugins, fields.get("proctrack_type", "")))
+    fields["cgroup_conf"] = {
+        "pairs": show_cgroup.format_cgroup_settings(config.cgroup, release) if uses_cgroups else None
+    }
     if config.namespace_type:
-        found["namespace_plugin"] = config.namespace_type
+        fields["namespace_plugin"] = config.namespace_type
     if "PropagateResourceLimitsExcept" in raw and "PropagateResourceLimits" not in raw:
-        found["propagate_rlimits"] = None
-    return found
+        fields["propagate_rlimits"] = None
+    return fields
 
 
 def _conf_flags(config: Config) -> int:
-    """The bits that several keys have in common."""
+    """Return the `conf_flags` bit field, which combines several boolean settings."""
     raw = config.slurm
     bits = {
         1: config.config_overrides,
@@ -147,8 +155,8 @@ def _conf_flags(config: Config) -> int:
         16: _is_yes(raw.get("UsePam")),
         32: _is_yes(raw.get("TrackWCKey")),
     }
-    options = lower_words(raw.get("CommunicationParameters", ""))
-    stored = lower_words(raw.get("AccountingStoreFlags", ""))
+    options = parse_option_set(raw.get("CommunicationParameters", ""))
+    stored = parse_option_set(raw.get("AccountingStoreFlags", ""))
     bits |= {64: "disableipv4" not in options, 128: "enableipv6" in options}
     bits |= {
         2: "job_comment" in stored,
@@ -160,16 +168,17 @@ def _conf_flags(config: Config) -> int:
 
 
 def _is_yes(text: str | None) -> bool:
-    return text is not None and yes_or_no(text)
+    return text is not None and parse_yes_no(text)
 
 
-def _range(text: str | None) -> tuple[int, int]:
-    found = re.fullmatch(r"(\d+)-(\d+)", text or "")
-    return (int(found[1]), int(found[2])) if found else (0, 0)
+def _parse_port_range(text: str | None) -> tuple[int, int]:
+    """Parse "first-last", or return (0, 0) if the text is missing or malformed."""
+    match = re.fullmatch(r"(\d+)-(\d+)", text or "")
+    return (int(match[1]), int(match[2])) if match else (0, 0)
 
 
-def user_id(user: str) -> int:
-    """Return the uid of a user given by name or number; NO_VAL where this host does not know it."""
+def uid_or_no_val(user: str) -> int:
+    """Return the uid for a user name or number, or NO_VAL if this host does not know the name."""
     if user.isdecimal():
         return int(user)
     try:

@@ -1,7 +1,7 @@
-"""Settings that slurm.conf alone has a word for, each named by a row of flurm.config.slurmconf.
+"""Settings that exist only in slurm.conf, each set by a row in `flurm.config.slurmconf`.
 
-They are part of Config, and follow from its texts: a configuration that is given a text has the setting too. Those that
-flurm.toml knows as well stand in records.py.
+`Config` inherits them and derives them from its raw slurm.conf values, so setting a raw value also sets the attribute.
+Settings that also exist in flurm.toml are in records.py.
 """
 
 from __future__ import annotations
@@ -11,11 +11,14 @@ import msgspec
 __all__ = ["MAX_SCRIPT_BYTES", "SiteSettings"]
 
 MAX_SCRIPT_BYTES = 4 << 20
-"""A script has fewer, whatever max_script_size says."""
+"""Batch scripts must be smaller than this, regardless of max_script_size."""
 
 
 class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """What slurm.conf, or [flurm.slurm], says. Times in seconds, 0: as long as it takes; words in lower case."""
+    """The settings from slurm.conf or [flurm.slurm] that have no key under [flurm].
+
+    Times are in seconds unless noted, and a timeout of 0 means no limit. Option sets are lowercase.
+    """
 
     private_data: frozenset[str] = frozenset()
     mcs_plugin: str | None = None
@@ -33,14 +36,14 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     allow_spec_resources_usage: bool = False
     job_container_type: str | None = None
     namespace_type: str | None = None
-    tmp_fs: str = "/tmp"  # noqa: S108 as Slurm has it
+    tmp_fs: str = "/tmp"  # noqa: S108  # Slurm's default
     track_wckey: bool = False
     job_acct_gather_frequency: str = "30"
     acct_gather_node_freq: int = 0
     job_comp_type: str | None = None
     job_comp_loc: str = ""
     most_nodes: int | None = None
-    """MaxNodeCount as given; see Config.max_node_count."""
+    """MaxNodeCount as configured. `Config.max_node_count` is the effective value."""
     state_save_location: str | None = None
     slurmd_spool_dir: str | None = None
 
@@ -58,7 +61,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     prolog_timeout: int | None = None
     epilog_timeout: int | None = None
     prolog_epilog_timeout: int = 0
-    """For those of the two above that are None; see prolog_limit_s."""
+    """The fallback for `prolog_timeout` and `epilog_timeout` when they are None."""
     health_check_program: str | None = None
     health_check_interval: int = 0
     health_check_node_state: frozenset[str] = frozenset({"any"})
@@ -101,7 +104,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     priority_max_age: int | None = 7 * 24 * 60
     resv_over_run: int = 0
     bf_window: int = 0
-    """The five up to here are in minutes."""
+    """In minutes, as are the four preceding settings."""
     preempt_exempt_s: int | None = 0
     bf_job_part_count_reserve: int | None = None
     bf_max_job_part: int = 0
@@ -177,6 +180,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     nohold_on_prolog_fail: bool = False
     oom_kill_step: bool = False
     task_binding: str | None = None
+    # TaskPluginParam=Verbose: report the CPU binding of tasks.
     tells_task_binding: bool = False
     over_memory_kill: bool = False
     reboot_from_controller: bool = False
@@ -192,16 +196,19 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     use_client_ids: bool = False
     user_resv_delete: bool = False
 
-    def least_memory_percent(self, *, is_cloud: bool) -> float:
-        """How much of its RealMemory a node must have. A cloud's machine has a little less than its type says."""
+    def min_memory_percent(self, *, is_cloud: bool) -> float:
+        """Return the percentage of its configured RealMemory that a node must have.
+
+        The default is lower for cloud nodes, which have slightly less memory than their instance type advertises.
+        """
         return self.node_reg_mem_percent or (90.0 if is_cloud else 100.0)
 
     @property
     def prolog_limit_s(self) -> int:
-        """How long a prolog may take, PrologTimeout before PrologEpilogTimeout."""
+        """The prolog time limit: PrologTimeout if it is set, or else PrologEpilogTimeout."""
         return self.prolog_epilog_timeout if self.prolog_timeout is None else self.prolog_timeout
 
     @property
     def epilog_limit_s(self) -> int:
-        """How long an epilog may take, EpilogTimeout before PrologEpilogTimeout."""
+        """The epilog time limit: EpilogTimeout if it is set, or else PrologEpilogTimeout."""
         return self.prolog_epilog_timeout if self.epilog_timeout is None else self.epilog_timeout

@@ -1,80 +1,93 @@
-"""[flurm.slurm] in flurm.toml: keys under slurm.conf's own names, which go by the same rows as in a slurm.conf."""
+"""The [flurm.slurm] table of flurm.toml, which holds slurm.conf keys and follows the same key tables."""
 
 from collections.abc import Mapping
 
 import flurm.config.settings as settings
-from flurm.config.errors import nearest
-from flurm.config.reading import CLUSTER, settings_of, site_settings
+from flurm.config.errors import closest_match
+from flurm.config.reading import CLUSTER_PARSERS, parse_key_settings, parse_site_settings
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import Key
-from flurm.config.slurmconf.parameters import KEYS, PARAMETERS
+from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS
 from flurm.config.toml_lines import Path as KeyPath
-from flurm.config.toml_source import Source, short
+from flurm.config.toml_source import TomlSource, display_value
 
-__all__ = ["check_words", "own_settings", "read"]
+__all__ = ["check_option_lists", "parse_shared_settings", "read_slurm_table"]
 
-_ALSO_HERE = ("PropagatePrioProcess", "PropagateResourceLimits", "PropagateResourceLimitsExcept", "VSizeFactor")
-"""These have keys under [flurm], which win; the first release had none, and took them here."""
-_PASSED_OVER = ("ControlMachine", "ControlAddr", "BackupController", "BackupAddr")
-"""The first release took these here, and made nothing of them."""
+_LEGACY_ALLOWED_KEYS = (
+    "PropagatePrioProcess",
+    "PropagateResourceLimits",
+    "PropagateResourceLimitsExcept",
+    "VSizeFactor",
+)
+"""Still accepted here because the first release had no [flurm] keys for them. The [flurm] keys take precedence."""
+_LEGACY_IGNORED_KEYS = ("ControlMachine", "ControlAddr", "BackupController", "BackupAddr")
+"""The first release accepted these keys here and ignored them."""
 
 
-def read(file: Source, warnings: list[str]) -> dict[str, str]:
-    """Return key -> text, keys as Slurm spells them. Raises ConfigError."""
+def read_slurm_table(file: TomlSource, warnings: list[str]) -> dict[str, str]:
+    """Validate [flurm.slurm] and return its values as text, by Slurm's key names. Raises ConfigError."""
     table = file.table.get("slurm", {})
     if not isinstance(table, dict):
-        raise file.error("expected a table [flurm.slurm]", ("slurm",), short(table))
-    found = {}
+        raise file.error("expected a table [flurm.slurm]", ("slurm",), display_value(table))
+    texts = {}
     for name, value in table.items():
         key = SLURM_CONF.key(name)
         if key is None:
-            hint = nearest(name, [each.name for each in SLURM_CONF.keys])
-            raise file.error("unknown key", ("slurm", name), short(value), hint)
-        at, own = ("slurm", name), _own_names(key)
-        if key.name in _PASSED_OVER or (key.name in _ALSO_HERE and own in file.table):
+            hint = closest_match(name, [known.name for known in SLURM_CONF.keys])
+            raise file.error("unknown key", ("slurm", name), display_value(value), hint)
+        key_path, toml_key = ("slurm", name), _toml_equivalents(key)
+        if key.name in _LEGACY_IGNORED_KEYS or (key.name in _LEGACY_ALLOWED_KEYS and toml_key in file.table):
             warnings.append(
-                str(file.error(f"this key is ignored; FLURM uses {own} under [flurm] instead", at, short(value)))
+                str(
+                    file.error(
+                        f"this key is ignored; FLURM uses {toml_key} under [flurm] instead",
+                        key_path,
+                        display_value(value),
+                    )
+                )
             )
-        elif own and key.name not in _ALSO_HERE:
-            raise file.error(f"not allowed in [flurm.slurm]; set {own} under [flurm] instead", at, short(value))
+        elif toml_key and key.name not in _LEGACY_ALLOWED_KEYS:
+            raise file.error(
+                f"not allowed in [flurm.slurm]; set {toml_key} under [flurm] instead", key_path, display_value(value)
+            )
         else:
-            found[key.name] = _checked(key, value, file, at, warnings)
-    return found
+            texts[key.name] = _validate_value(key, value, file, key_path, warnings)
+    return texts
 
 
-def own_settings(texts: Mapping[str, str]) -> dict[str, object]:
-    """Setting -> value for those of what `read` gives that have a key under [flurm] too."""
-    return site_settings(texts, CLUSTER)
+def parse_shared_settings(texts: Mapping[str, str]) -> dict[str, object]:
+    """Return the parsed values of those [flurm.slurm] keys that also have a key under [flurm]."""
+    return parse_site_settings(texts, CLUSTER_PARSERS)
 
 
-def check_words(given: Mapping[str, object], file: Source, warnings: list[str]) -> None:
-    """Look at the words in what flurm.toml's own keys say, such as scheduler_parameters. Raises ConfigError."""
+def check_option_lists(values: Mapping[str, object], file: TomlSource, warnings: list[str]) -> None:
+    """Validate the options inside [flurm] keys such as scheduler_parameters. Raises ConfigError."""
     for key in SLURM_CONF.keys:
-        if (key.name in KEYS or key.name == "SelectTypeParameters") and key.sets in given:
-            _checked(key, given[key.sets], file, (key.sets,), warnings)
+        if (key.name in OPTION_LIST_KEYS or key.name == "SelectTypeParameters") and key.setting in values:
+            _validate_value(key, values[key.setting], file, (key.setting,), warnings)
 
 
-def _checked(key: Key, value: object, file: Source, at: KeyPath, warnings: list[str]) -> str:
-    """Return a value as text that is good for a key, with a warning where something else holds instead."""
-    text, odd = key.in_full(_text(value)), list[str]()
+def _validate_value(key: Key, value: object, file: TomlSource, key_path: KeyPath, warnings: list[str]) -> str:
+    """Validate a TOML value and return it as slurm.conf text, warning about options that fall back."""
+    text, problems = key.qualify_plugins(_to_slurm_text(value)), list[str]()
     try:
-        settings_of(key, text, odd)
-    except ValueError as wrong:
-        raise file.error(str(wrong), at, short(value)) from None
-    warnings += [str(file.error(each, at)) for each in odd]
+        parse_key_settings(key, text, problems)
+    except ValueError as error:
+        raise file.error(str(error), key_path, display_value(value)) from None
+    warnings += [str(file.error(problem, key_path)) for problem in problems]
     return text
 
 
-def _own_names(key: Key) -> str:
-    """The keys of flurm.toml that set what a key of slurm.conf sets; empty where there are none."""
-    elsewhere = {"slurmd_spool_dir": "spool_dir of [flurm.slurmd]", "state_save_location": "state_dir"}
-    if key.sets in elsewhere:
-        return elsewhere[key.sets]
-    names = [key.sets, *(each.sets for each in PARAMETERS if each.key == key.name)]
-    return " and ".join(name for name in names if name in CLUSTER or name in settings.CLUSTER_TABLES)
+def _toml_equivalents(key: Key) -> str:
+    """Return the names of the flurm.toml keys that replace a slurm.conf key, or "" if there are none."""
+    renamed = {"slurmd_spool_dir": "spool_dir of [flurm.slurmd]", "state_save_location": "state_dir"}
+    if key.setting in renamed:
+        return renamed[key.setting]
+    names = [key.setting, *(option.setting for option in PARAMETERS if option.key == key.name)]
+    return " and ".join(name for name in names if name in CLUSTER_PARSERS or name in settings.CLUSTER_TABLES)
 
 
-def _text(value: object) -> str:
+def _to_slurm_text(value: object) -> str:
     if isinstance(value, bool):
         return "YES" if value else "NO"
-    return ",".join(str(each) for each in value) if isinstance(value, list) else str(value)
+    return ",".join(str(item) for item in value) if isinstance(value, list) else str(value)

@@ -1,4 +1,4 @@
-"""slurmdbd.conf, as flurmdbd reads it. What it has in common with a controller is a `Config` too."""
+"""Reads slurmdbd.conf for flurmdbd. Settings that it shares with a controller are held in a `Config`."""
 
 from __future__ import annotations
 
@@ -9,30 +9,30 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from flurm.config.ages import KINDS, age
+from flurm.config.ages import PURGE_KINDS, parse_purge_age
 from flurm.config.drop_in import slurm_conf_path
 from flurm.config.errors import ConfigError
-from flurm.config.load import find_file, load
-from flurm.config.reading import settings_of
-from flurm.config.records import Config, bracketed
-from flurm.config.slurmconf import SLURM_CONF, Grammar, Key, State, read
-from flurm.config.slurmconf.keys import block
-from flurm.config.slurmconf.kinds import LEVEL, TEXT, U16, YES_NO, Kind
+from flurm.config.load import find_config_file, load
+from flurm.config.reading import parse_key_settings
+from flurm.config.records import Config, bracket_ipv6
+from flurm.config.slurmconf import SLURM_CONF, Grammar, Key, Support, parse_file
+from flurm.config.slurmconf.keys import key_group
+from flurm.config.slurmconf.kinds import LEVEL, TEXT, U16, YES_NO, ValueType
 from protocol.constants import SLURMDBD_PORT
 from protocol.dbd_constants import PurgeFlag
 
 __all__ = [
     "SLURMDBD_CONF",
-    "WITHOUT_EFFECT",
-    "DaemonConfig",
-    "hosts_in",
-    "is_among",
+    "UNSUPPORTED_NOTE",
+    "DbdConfig",
+    "includes_this_host",
     "load_slurmdbd_conf",
+    "read_dbd_hosts",
     "slurmdbd_conf_path",
 ]
 
-WITHOUT_EFFECT = "ignored because flurmdbd does not support it"
-_AS_IN_SLURM_CONF = (
+UNSUPPORTED_NOTE = "ignored because flurmdbd does not support it"
+_SHARED_KEYS = (
     "AuthAltParameters",
     "AuthAltTypes",
     "AuthInfo",
@@ -41,53 +41,54 @@ _AS_IN_SLURM_CONF = (
     "PrivateData",
     "SlurmUser",
 )
-_TLS = {
+_TLS_OPTIONS = {
     "SSL_CA": "ssl_ca",
     "SSL_CAPATH": "ssl_capath",
     "SSL_CERT": "ssl_cert",
     "SSL_KEY": "ssl_key",
     "SSL_CIPHER": "ssl_cipher",
 }
-_HOSTS = ("DbdHost", "DbdBackupHost")
-_OFF = ("", "no", "false", "down", "0", "none", "tls/none")
+_HOST_KEYS = ("DbdHost", "DbdBackupHost")
+_DISABLED_VALUES = ("", "no", "false", "down", "0", "none", "tls/none")
 
 
-def _texts(names: str) -> list[Key]:
-    return [Key(name, TEXT, same=_OFF) for name in names.split()]
+def _text_keys(names: str) -> list[Key]:
+    """Return a string-valued key for each of the space-separated names."""
+    return [Key(name, TEXT, compatible=_DISABLED_VALUES) for name in names.split()]
 
 
 SLURMDBD_CONF = Grammar(
     "slurmdbd.conf",
     (
-        *block(
-            State.ACTS, "",
-            *(key for key in SLURM_CONF.keys if key.name in _AS_IN_SLURM_CONF),
-            *_texts("ArchiveDir DbdAddr DbdBackupHost DbdHost LogFile PidFile"),
-            *_texts("StorageHost StorageLoc StorageParameters StoragePass StorageUser"),
+        *key_group(
+            Support.SUPPORTED, "",
+            *(key for key in SLURM_CONF.keys if key.name in _SHARED_KEYS),
+            *_text_keys("ArchiveDir DbdAddr DbdBackupHost DbdHost LogFile PidFile"),
+            *_text_keys("StorageHost StorageLoc StorageParameters StoragePass StorageUser"),
             Key("DbdPort", U16), Key("StoragePort", U16), Key("DebugLevel", LEVEL),
-            *(Key(purge, Kind("age", age)) for purge, _ in KINDS.values()),
-            *(Key(archive, YES_NO) for _, archive in KINDS.values()),
+            *(Key(purge, ValueType("age", parse_purge_age)) for purge, _ in PURGE_KINDS.values()),
+            *(Key(archive, YES_NO) for _, archive in PURGE_KINDS.values()),
         ),
-        *block(
-            State.ACCEPTED, "not needed: flurmdbd has built-in behavior for this setting",
-            *_texts("CommitDelay DebugFlags DebugLevelSyslog HashPlugin LogTimeFormat MaxPurgeLimit MessageTimeout"),
-            *_texts("PluginDir StorageType TCPTimeout TrackWCKey"),
+        *key_group(
+            Support.NO_EFFECT, "not needed: flurmdbd has built-in behavior for this setting",
+            *_text_keys("CommitDelay DebugFlags DebugLevelSyslog HashPlugin LogTimeFormat MaxPurgeLimit MessageTimeout"),
+            *_text_keys("PluginDir StorageType TCPTimeout TrackWCKey"),
         ),
-        *block(
-            State.DIFFERS, WITHOUT_EFFECT,
-            *_texts("AllowNoDefAcct AllResourcesAbsolute ArchiveJobEnv ArchiveJobScript ArchiveScript DefaultQOS"),
-            *_texts("DisableArchiveCommands DisableCoordDBD DisableRollups MaxQueryTimeRange Parameters"),
-            *_texts("PurgeJobEnvAfter PurgeJobScriptAfter StorageBackupHost StoragePassScript TLSParameters TLSType"),
-            *_texts("TrackSlurmctldDown"),
+        *key_group(
+            Support.DIFFERS, UNSUPPORTED_NOTE,
+            *_text_keys("AllowNoDefAcct AllResourcesAbsolute ArchiveJobEnv ArchiveJobScript ArchiveScript DefaultQOS"),
+            *_text_keys("DisableArchiveCommands DisableCoordDBD DisableRollups MaxQueryTimeRange Parameters"),
+            *_text_keys("PurgeJobEnvAfter PurgeJobScriptAfter StorageBackupHost StoragePassScript TLSParameters TLSType"),
+            *_text_keys("TrackSlurmctldDown"),
         ),
     ),
 )  # fmt: skip
-_REFUSED = ("ArchiveScript", "DisableCoordDBD", "TLSType")
-"""To go on without these would lose records, or give rights that the site does not."""
+_REJECTED_KEYS = ("ArchiveScript", "DisableCoordDBD", "TLSType")
+"""Ignoring these keys would lose records or grant permissions that the site has not granted."""
 
 
-class DaemonConfig(NamedTuple):
-    """`hosts` may run the daemon."""
+class DbdConfig(NamedTuple):
+    """The configuration of flurmdbd. `hosts` lists the hosts that may run it."""
 
     config: Config
     hosts: tuple[str, ...]
@@ -97,44 +98,47 @@ class DaemonConfig(NamedTuple):
 
 
 def slurmdbd_conf_path() -> Path:
-    """Where the daemon looks: beside slurm.conf."""
+    """Return the default path of slurmdbd.conf, next to slurm.conf."""
     return slurm_conf_path(None).with_name(SLURMDBD_CONF.file)
 
 
-def hosts_in(path: Path) -> tuple[str, ...]:
-    """The hosts that may run the daemon, whatever else is wrong with the file."""
-    said = read(str(path), SLURMDBD_CONF).last()
-    return tuple(said[name].value for name in _HOSTS if name in said and said[name].value)
+def read_dbd_hosts(path: Path) -> tuple[str, ...]:
+    """Return DbdHost and DbdBackupHost from a slurmdbd.conf, ignoring any errors in the file."""
+    settings = parse_file(str(path), SLURMDBD_CONF).effective_settings()
+    return tuple(settings[name].value for name in _HOST_KEYS if name in settings and settings[name].value)
 
 
-def is_among(hosts: Iterable[str]) -> bool:
-    """Whether this host is one of these."""
-    return bool({socket.gethostname().partition(".")[0], "localhost"} & {each.partition(".")[0] for each in hosts})
+def includes_this_host(hosts: Iterable[str]) -> bool:
+    """Return whether `hosts` contains this host's short name or localhost."""
+    return bool({socket.gethostname().partition(".")[0], "localhost"} & {host.partition(".")[0] for host in hosts})
 
 
-def load_slurmdbd_conf(given: str | None = None) -> DaemonConfig:
-    """That file, or the one beside slurm.conf. What it has no word for stands in flurm.toml. Raises ConfigError."""
-    path = Path(given or slurmdbd_conf_path())
-    parsed = read(str(path), SLURMDBD_CONF).checked()
-    said: dict[str, Any] = {}
+def load_slurmdbd_conf(explicit_path: str | None = None) -> DbdConfig:
+    """Load slurmdbd.conf from `explicit_path` or its default location. Raises ConfigError if it is invalid.
+
+    The key paths and state directory, which have no slurmdbd.conf keys, come from flurm.toml.
+    """
+    path = Path(explicit_path or slurmdbd_conf_path())
+    parsed = parse_file(str(path), SLURMDBD_CONF).require_valid()
+    values: dict[str, Any] = {}
     shared: dict[str, Any] = {}
     warnings: list[str] = []
-    for each in parsed.settings:
-        key = SLURMDBD_CONF.key(each.key)
+    for setting in parsed.settings:
+        key = SLURMDBD_CONF.key(setting.key)
         assert key is not None
         try:
-            said[key.name] = key.kind.parse(each.value) if each.value else None
-            shared |= settings_of(key, each.value, warnings) if key.name in _AS_IN_SLURM_CONF else {}
-            if key.state is State.DIFFERS and each.value.lower() not in key.same:
-                if key.name in _REFUSED:
+            values[key.name] = key.kind.parse(setting.value) if setting.value else None
+            shared |= parse_key_settings(key, setting.value, warnings) if key.name in _SHARED_KEYS else {}
+            if key.state is Support.DIFFERS and setting.value.lower() not in key.compatible:
+                if key.name in _REJECTED_KEYS:
                     raise ValueError(
                         "flurmdbd does not support this setting and cannot safely ignore it; remove the line"
                     )
-                warnings.append(f"{path}: {key.name} is {WITHOUT_EFFECT}")
+                warnings.append(f"{path}: {key.name} is {UNSUPPORTED_NOTE}")
         except ValueError as error:
-            raise each.wrong(str(error)) from None
-    said = {name: value for name, value in said.items() if value is not None}
-    if "DbdHost" not in said:
+            raise setting.error(str(error)) from None
+    values = {name: value for name, value in values.items() if value is not None}
+    if "DbdHost" not in values:
         raise ConfigError(
             "this required key is missing; set it to the name of the host that runs flurmdbd",
             file=str(path),
@@ -144,44 +148,50 @@ def load_slurmdbd_conf(given: str | None = None) -> DaemonConfig:
         raise ConfigError(
             "permissions are too open for a file that may hold passwords; run `chmod 600` on it", file=str(path)
         )
-    ours = load(find_file())
-    shared |= {"munge_key": ours.munge_key, "slurm_key": ours.slurm_key, "state_dir": f"{ours.state_dir}-dbd"}
-    config = Config(**shared | _own(said, shared), slurm_conf=str(path), warnings=tuple(warnings))
-    return DaemonConfig(
+    toml_config = load(find_config_file())
+    shared |= {
+        "munge_key": toml_config.munge_key,
+        "slurm_key": toml_config.slurm_key,
+        "state_dir": f"{toml_config.state_dir}-dbd",
+    }
+    config = Config(**shared | _daemon_settings(values, shared), slurm_conf=str(path), warnings=tuple(warnings))
+    return DbdConfig(
         config,
-        tuple(said[name] for name in _HOSTS if name in said),
-        Path(said.get("PidFile", "/run/slurmdbd.pid")),
-        Path(said["LogFile"]) if "LogFile" in said else None,
-        said.get("DebugLevel", 3),
+        tuple(values[name] for name in _HOST_KEYS if name in values),
+        Path(values.get("PidFile", "/run/slurmdbd.pid")),
+        Path(values["LogFile"]) if "LogFile" in values else None,
+        values.get("DebugLevel", 3),
     )
 
 
-def _own(said: dict[str, Any], shared: dict[str, Any]) -> dict[str, Any]:
-    anywhere = "::" if shared.get("enable_ipv6") else "0.0.0.0"  # noqa: S104 as slurmdbd
+def _daemon_settings(values: dict[str, Any], shared: dict[str, Any]) -> dict[str, Any]:
+    """Return the `Config` attributes for the daemon's listener, database, archive and purging."""
+    wildcard = "::" if shared.get("enable_ipv6") else "0.0.0.0"  # noqa: S104  # slurmdbd's default
     return {
         "controller_name": socket.gethostname().partition(".")[0],
-        "slurmctld_host": said.get("DbdAddr", said["DbdHost"]) if shared.get("no_in_addr_any") else anywhere,
-        "slurmctld_port": said.get("DbdPort", SLURMDBD_PORT),
-        "accounting_url": _url(said),
-        "accounting_archive_dir": said.get("ArchiveDir"),
+        "slurmctld_host": values.get("DbdAddr", values["DbdHost"]) if shared.get("no_in_addr_any") else wildcard,
+        "slurmctld_port": values.get("DbdPort", SLURMDBD_PORT),
+        "accounting_url": _database_url(values),
+        "accounting_archive_dir": values.get("ArchiveDir"),
         "accounting_purge": {
-            kind: said[purge] | (int(PurgeFlag.ARCHIVE) if said.get(archive) else 0)
-            for kind, (purge, archive) in KINDS.items()
-            if purge in said
+            kind: values[purge] | (int(PurgeFlag.ARCHIVE) if values.get(archive) else 0)
+            for kind, (purge, archive) in PURGE_KINDS.items()
+            if purge in values
         },
     }
 
 
-def _url(said: dict[str, Any]) -> str:
-    """StorageLoc is a whole URL, or the name of a database of MariaDB. To its library `localhost` means the socket."""
-    name, host = said.get("StorageLoc", "slurm_acct_db"), said.get("StorageHost", "localhost")
+def _database_url(values: dict[str, Any]) -> str:
+    """Build the database URL. StorageLoc is either a complete URL or the name of a MariaDB database."""
+    name, host = values.get("StorageLoc", "slurm_acct_db"), values.get("StorageHost", "localhost")
     if "://" in name:
         return name
-    pairs = (each.partition("=") for each in said.get("StorageParameters", "").split(","))
-    options = {_TLS[key.upper()]: value for key, _, value in pairs if key.upper() in _TLS}
-    for place in ("/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock") if host == "localhost" else ():
-        options |= {"unix_socket": place} if os.access(place, os.F_OK) else {}
-    who = ":".join(
-        quote(said.get(key, usual), safe="") for key, usual in (("StorageUser", "root"), ("StoragePass", ""))
+    pairs = (option.partition("=") for option in values.get("StorageParameters", "").split(","))
+    options = {_TLS_OPTIONS[key.upper()]: value for key, _, value in pairs if key.upper() in _TLS_OPTIONS}
+    # MariaDB's client library treats `localhost` as the Unix socket.
+    for socket_path in ("/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock") if host == "localhost" else ():
+        options |= {"unix_socket": socket_path} if os.access(socket_path, os.F_OK) else {}
+    userinfo = ":".join(
+        quote(values.get(key, default), safe="") for key, default in (("StorageUser", "root"), ("StoragePass", ""))
     )
-    return f"mariadb://{who}@{bracketed(host)}:{said.get('StoragePort', 3306)}/{quote(name)}?{urlencode(options)}"
+    return f"mariadb://{userinfo}@{bracket_ipv6(host)}:{values.get('StoragePort', 3306)}/{quote(name)}?{urlencode(options)}"

@@ -1,7 +1,7 @@
-"""Where in a flurm.toml each key stands, for error messages; tomllib does not tell.
+"""Finds the line number of each key in flurm.toml for error messages, which tomllib does not provide.
 
-A light scan: it follows table headers and the keys at the start of lines, and skips what lies inside strings and
-brackets that run over several lines. Something inside an inline table or an array has the line of its key.
+This is a light scan, not a parser. It follows table headers and keys at the start of a line, and skips multi-line
+strings and brackets. Entries of an inline table or array get the line of the enclosing key.
 """
 
 import re
@@ -15,35 +15,38 @@ _PART = re.compile(r"""[\w-]+|"[^"]*"|'[^']*'""")
 _TOKEN = re.compile(r"""\"\"\"|'{3}|"(?:\\.|[^"\\])*"|'[^']*'|\#.*|[\[\]{}]""")
 
 
-def locate(text: str) -> dict[Path, int]:
-    """Return the line, counted from 1, of each key and table; an array of tables counts its tables from 0."""
+def locate_keys(text: str) -> dict[Path, int]:
+    """Return the 1-based line of each key and table by path. Arrays of tables are indexed from 0."""
     lines: dict[Path, int] = {}
     counts: dict[Path, int] = {}
     table: Path = ()
-    for number, line in _statements(text):
+    for number, line in _statement_lines(text):
         if header := _HEADER.match(line):
-            table = _table(header[1] == "[[", _parts(header[2]), counts)
+            table = _open_table(header[1] == "[[", _split_dotted_key(header[2]), counts)
             lines.setdefault(table, number)
         elif key := _KEY.match(line):
-            lines.setdefault(table + _parts(key[1]), number)
+            lines.setdefault(table + _split_dotted_key(key[1]), number)
     return lines
 
 
 def nearest_line(lines: dict[Path, int], path: Path) -> int | None:
-    """Return the line of path, of the first thing within it, or of the closest thing around it."""
-    if path not in lines and (within := [line for each, line in lines.items() if each[: len(path)] == path]):
+    """Return the line of `path`, or else of its first descendant or closest ancestor, or else None."""
+    if path not in lines and (within := [line for key, line in lines.items() if key[: len(path)] == path]):
         return min(within)
     while path and path not in lines:
         path = path[:-1]
     return lines.get(path)
 
 
-def _parts(dotted: str) -> Path:
+def _split_dotted_key(dotted: str) -> Path:
     return tuple(part.strip("\"'") for part in _PART.findall(dotted))
 
 
-def _table(is_array: bool, parts: Path, counts: dict[Path, int]) -> Path:
-    """Return the path of the table that a header opens; what belongs to an array of tables goes to its last one."""
+def _open_table(is_array: bool, parts: Path, counts: dict[Path, int]) -> Path:
+    """Return the path of the table that a header opens, updating the array lengths in `counts`.
+
+    A table nested in an array of tables belongs to the array's last element.
+    """
     path: Path = ()
     for part in parts[:-1]:
         path += (part,)
@@ -56,19 +59,19 @@ def _table(is_array: bool, parts: Path, counts: dict[Path, int]) -> Path:
     return (*path, counts[path] - 1)
 
 
-def _statements(text: str) -> Iterator[tuple[int, str]]:
-    """Yield (number, line) of the lines that begin a statement."""
+def _statement_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Yield (line number, line) for each line that is not inside a multi-line string or bracket."""
     depth, quote = 0, ""
     for number, line in enumerate(text.splitlines(), 1):
         if not depth and not quote:
             yield number, line
             if _HEADER.match(line):
                 continue
-        depth, quote = _after(line, depth, quote)
+        depth, quote = _scan_line(line, depth, quote)
 
 
-def _after(line: str, depth: int, quote: str) -> tuple[int, str]:
-    """Return the bracket depth and the open multi-line quote behind line."""
+def _scan_line(line: str, depth: int, quote: str) -> tuple[int, str]:
+    """Return the bracket depth and any open multi-line quote at the end of `line`."""
     position = 0
     while position < len(line):
         if quote:
@@ -77,15 +80,15 @@ def _after(line: str, depth: int, quote: str) -> tuple[int, str]:
                 return depth, quote
             position, quote = end + 3, ""
             continue
-        found = _TOKEN.search(line, position)
-        if found is None:
+        match = _TOKEN.search(line, position)
+        if match is None:
             break
-        position = found.end()
-        token = found[0]
+        position = match.end()
+        token = match[0]
         if token in ('"""', "'''"):
             quote = token
-        elif token in "[{":  # noqa: S105 a piece of TOML
+        elif token in "[{":  # noqa: S105  # a TOML token, not a password
             depth += 1
-        elif token in "]}":  # noqa: S105 a piece of TOML
+        elif token in "]}":  # noqa: S105  # a TOML token, not a password
             depth -= 1
     return max(depth, 0), quote

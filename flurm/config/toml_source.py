@@ -1,4 +1,4 @@
-"""The [flurm] table of a flurm.toml with the place of each key, so that every message names file and line."""
+"""Reads the [flurm] table of flurm.toml and tracks key locations, so that errors give file and line."""
 
 import datetime
 import re
@@ -8,92 +8,99 @@ from pathlib import Path
 from typing import Any
 
 import flurm.config.settings as settings
-from flurm.config.errors import ConfigError, nearest
-from flurm.config.meant import key_meant, line_meant
+from flurm.config.errors import ConfigError, closest_match
+from flurm.config.meant import suggest_key, suggest_line
 from flurm.config.toml_lines import Path as KeyPath
-from flurm.config.toml_lines import locate, nearest_line
+from flurm.config.toml_lines import locate_keys, nearest_line
 
-__all__ = ["Source", "short"]
+__all__ = ["TomlSource", "display_value"]
 
 
-class Source:
-    """The [flurm] table of a file, with the place of each key for messages."""
+class TomlSource:
+    """The [flurm] table of a configuration file, with the line of each key for error messages."""
 
     def __init__(self, name: str, table: dict[str, Any], lines: dict[KeyPath, int]) -> None:
         self.name, self.table, self.lines = name, table, lines
         self.overridden: set[KeyPath] = set()
 
     @classmethod
-    def read(cls, path: str | Path | None) -> "Source":
-        """Read the file at path; None gives an empty table."""
+    def read(cls, path: str | Path | None) -> "TomlSource":
+        """Read and parse the file at `path`, or return an empty table for None. Raises ConfigError."""
         if path is None:
             return cls("defaults", {}, {})
-        text = _text_of(path)
+        text = _read_text(path)
         try:
             document = tomllib.loads(text)
         except tomllib.TOMLDecodeError as error:
-            place = re.search(r" \(at line (\d+), column \d+\)", str(error))
-            what = str(error).replace(place[0], "") if place else str(error)
-            line = int(place[1]) if place else None
-            hint = line_meant(text.split("\n")[line - 1]) if line else None
-            raise ConfigError(f"not TOML: {what}", file=str(path), line=line, suggestion=hint) from error
-        return cls(str(path), _flurm_table(document, str(path), locate(text)), locate(text))
+            location = re.search(r" \(at line (\d+), column \d+\)", str(error))
+            message = str(error).replace(location[0], "") if location else str(error)
+            line = int(location[1]) if location else None
+            hint = suggest_line(text.split("\n")[line - 1]) if line else None
+            raise ConfigError(f"not TOML: {message}", file=str(path), line=line, suggestion=hint) from error
+        return cls(str(path), _flurm_table(document, str(path), locate_keys(text)), locate_keys(text))
 
     def override(self, overrides: Mapping[str, object]) -> None:
-        """Lay overrides, dotted key -> value, over the table."""
+        """Apply overrides, given by dotted key, to the table."""
         for dotted, value in overrides.items():
-            *above, last = dotted.split(".")
+            *parents, last = dotted.split(".")
             table = self.table
-            for part in above:
+            for part in parents:
                 table = table.setdefault(part, {})
             table[last] = value
-            self.overridden.add((*above, last))
+            self.overridden.add((*parents, last))
 
     def error(self, expected: str, path: KeyPath, value: object = None, hint: str | None = None) -> ConfigError:
-        """Return the error that what stands at path (below [flurm]) is wrong."""
+        """Build a ConfigError with the file and line of the key at `path`, which is relative to [flurm]."""
         dotted = ".".join(str(part) if isinstance(part, str) else f"[{part}]" for part in path).replace(".[", "[")
         if path in self.overridden:
             return ConfigError(expected, file="overrides", key=dotted, value=value, suggestion=hint)
         line = nearest_line(self.lines, ("flurm", *path))
         return ConfigError(expected, file=self.name, line=line, key=dotted, value=value, suggestion=hint)
 
-    def values(
-        self, table: Mapping[str, Any], keys: tuple[settings.Key, ...], at: KeyPath, other: tuple[str, ...]
+    def parse_table(
+        self, table: Mapping[str, Any], keys: tuple[settings.Key, ...], key_path: KeyPath, skipped: tuple[str, ...]
     ) -> dict:
-        """Return attribute -> parsed value of what table holds; other names keys that the caller reads."""
-        known = {each.name: each for each in keys}
-        found: dict[str, object] = {}
+        """Return a table's parsed values by attribute. Raises ConfigError for an unknown key or invalid value.
+
+        `skipped` names the keys that the caller parses itself.
+        """
+        known = {key.name: key for key in keys}
+        values: dict[str, object] = {}
         for name, value in table.items():
-            if name in other:
+            if name in skipped:
                 continue
             if name not in known:
-                raise self.error("unknown key", (*at, name), short(value), key_meant(name, keys, other))
-            if isinstance(value, datetime.time):  # to TOML 02:00:00 is a time of day
                 raise self.error(
-                    "put this value in quotes; without them, TOML reads it as a time of day", (*at, name), str(value)
+                    "unknown key", (*key_path, name), display_value(value), suggest_key(name, keys, skipped)
+                )
+            if isinstance(value, datetime.time):  # TOML reads 02:00:00 as a time of day.
+                raise self.error(
+                    "put this value in quotes; without them, TOML reads it as a time of day",
+                    (*key_path, name),
+                    str(value),
                 )
             try:
-                found[known[name].target] = known[name].parse(value)
-            except ValueError as wrong:
-                raise self.error(str(wrong), (*at, name), value) from None
-        return found
+                values[known[name].target] = known[name].parse(value)
+            except ValueError as error:
+                raise self.error(str(error), (*key_path, name), value) from None
+        return values
 
     def tables(self, name: str) -> list[dict[str, Any]]:
-        """Return the tables of [[flurm.name]]."""
-        found = self.table.get(name, [])
-        if not isinstance(found, list) or not all(isinstance(each, dict) for each in found):
-            raise self.error(f"expected tables [[flurm.{name}]]", (name,), short(found))
-        return found
+        """Return the array of tables [[flurm.<name>]]. Raises ConfigError if the key has another type."""
+        tables = self.table.get(name, [])
+        if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
+            raise self.error(f"expected tables [[flurm.{name}]]", (name,), display_value(tables))
+        return tables
 
 
-def short(value: object) -> object:
-    """Return value for a message; a table is not shown."""
+def display_value(value: object) -> object:
+    """Return a value for an error message, or None if it is a table or an array of tables."""
     return (
         None if isinstance(value, dict) or (isinstance(value, list) and value and isinstance(value[0], dict)) else value
     )
 
 
-def _text_of(path: str | Path) -> str:
+def _read_text(path: str | Path) -> str:
     try:
         return Path(path).read_text(encoding="utf-8-sig")
     except OSError as error:
@@ -103,15 +110,20 @@ def _text_of(path: str | Path) -> str:
 
 
 def _flurm_table(document: dict[str, Any], file: str, lines: dict[KeyPath, int]) -> dict[str, Any]:
-    """Return the [flurm] table, which is all that the file may hold."""
-    names = [*(each.name for each in settings.CLUSTER), *settings.CLUSTER_TABLES]
+    """Return the [flurm] table. Raises ConfigError if the document has any other top-level key."""
+    names = [*(key.name for key in settings.CLUSTER), *settings.CLUSTER_TABLES]
     for name, value in document.items():
         if name == "flurm" and isinstance(value, dict):
             continue
-        hint = f"{name} under [flurm]" if name in names else nearest(name, ["flurm", *names])
-        if name in names and short(value) is None:
+        hint = f"{name} under [flurm]" if name in names else closest_match(name, ["flurm", *names])
+        if name in names and display_value(value) is None:
             hint = f"[flurm.{name}]" if isinstance(value, dict) else f"[[flurm.{name}]]"
         raise ConfigError(
-            "unknown key", file=file, line=nearest_line(lines, (name,)), key=name, value=short(value), suggestion=hint
+            "unknown key",
+            file=file,
+            line=nearest_line(lines, (name,)),
+            key=name,
+            value=display_value(value),
+            suggestion=hint,
         )
     return document.get("flurm", {})

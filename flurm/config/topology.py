@@ -1,9 +1,7 @@
-"""topology.conf of a site with TopologyPlugin=topology/tree: switches with nodes below them, and switches above those.
+"""Reads the switch hierarchy from topology.conf, for topology/tree and topology/block.
 
-As slurmctld reads it: a tree that is none is refused; nodes that are not configured, or that no switch or several leaf
-switches reach, are odd and no more.
-
-Under topology/block each block is a leaf, neighbours make the larger sizes of BlockSizes, and one switch is above all.
+As in slurmctld, switches that do not form a tree are an error. Unknown nodes, and nodes on no leaf switch or on
+several, only cause warnings.
 """
 
 from __future__ import annotations
@@ -13,21 +11,22 @@ from pathlib import Path
 
 from flurm.config.errors import ConfigError
 from flurm.config.slurmconf.companions import TOPOLOGY_CONF
-from flurm.config.slurmconf.parser import Record, Setting, read
+from flurm.config.slurmconf.parser import Record, Setting, parse_file
 from flurm.core.records.nodes import Switch
 from flurm.core.records.record import UNLIMITED
-from protocol.hostlist import HostlistError, expand, fold, in_order
+from protocol.hostlist import HostlistError, expand, fold, sort_hostnames
 
-__all__ = ["FILE", "address_variables", "switches_beside"]
+__all__ = ["FILE", "load_switches", "topology_address_env"]
 
 FILE = "topology.conf"
 _TREE, _BLOCK = "topology/tree", "topology/block"
 
 
-def switches_beside(slurm_conf: str, plugin: str | None, nodes: list[str], warnings: list[str]) -> tuple[Switch, ...]:
-    """The switches in the topology.conf beside a slurm.conf, in file order; none without a plugin that has some.
+def load_switches(slurm_conf: str, plugin: str | None, nodes: list[str], warnings: list[str]) -> tuple[Switch, ...]:
+    """Return the switches of the topology.conf next to a slurm.conf, in file order.
 
-    nodes: the names of all that are configured, in their order. Raises ConfigError.
+    The result is empty unless `plugin` is topology/tree or topology/block. `nodes` lists all configured node names in
+    order. Raises ConfigError if the file is invalid.
     """
     if plugin is None or plugin.lower() not in (_TREE, _BLOCK):
         return ()
@@ -38,131 +37,147 @@ def switches_beside(slurm_conf: str, plugin: str | None, nodes: list[str], warni
             "network topology"
         )
         return ()
-    parsed = read(str(path), TOPOLOGY_CONF).checked()
+    parsed = parse_file(str(path), TOPOLOGY_CONF).require_valid()
     warnings += parsed.warnings
     if plugin.lower() == _BLOCK:
-        named = {name for each in parsed.records["BlockName"] for name in _names(each.text("Nodes") or "", each)}
-        if missing := [name for name in nodes if name not in named]:
+        block_nodes = {
+            name for entry in parsed.records["BlockName"] for name in _expand_hostlist(entry.text("Nodes") or "", entry)
+        }
+        if missing := [name for name in nodes if name not in block_nodes]:
             warnings.append(f"{FILE}: nodes that are not in any block: {fold(missing)}")
-        return _blocks(
-            parsed.records["BlockName"], next((each for each in parsed.settings if each.key == "BlockSizes"), None)
+        return _blocks_as_switches(
+            parsed.records["BlockName"], next((entry for entry in parsed.settings if entry.key == "BlockSizes"), None)
         )
-    return _Tree(parsed.records["SwitchName"], nodes, warnings).switches()
+    return _SwitchTreeBuilder(parsed.records["SwitchName"], nodes, warnings).build()
 
 
-def address_variables(switches: tuple[Switch, ...], node: str) -> dict[str, str]:
-    """How tasks are told the way from the top of the tree to their node, or its block; empty where there is none."""
-    above = [each for each in switches if not (each.block_size and each.level) and node in expand(each.nodes)]
-    if not above:
+def topology_address_env(switches: tuple[Switch, ...], node: str) -> dict[str, str]:
+    """Return the SLURM_TOPOLOGY_ADDR variables for a node, or {} if it is not in the topology.
+
+    They give the path from the top switch, or from the node's block, down to the node.
+    """
+    ancestors = [
+        switch for switch in switches if not (switch.block_size and switch.level) and node in expand(switch.nodes)
+    ]
+    if not ancestors:
         return {}
-    levels = sorted({each.level for each in above}, reverse=True)
-    names = [fold([each.name for each in above if each.level == level]) for level in levels]
-    kinds = ["block" if above[0].block_size else "switch"] * len(names)
+    levels = sorted({switch.level for switch in ancestors}, reverse=True)
+    names = [fold([switch.name for switch in ancestors if switch.level == level]) for level in levels]
+    kinds = ["block" if ancestors[0].block_size else "switch"] * len(names)
     return {"SLURM_TOPOLOGY_ADDR": ".".join([*names, node]), "SLURM_TOPOLOGY_ADDR_PATTERN": ".".join([*kinds, "node"])}
 
 
-def _blocks(records: list[Record], given: Setting | None) -> tuple[Switch, ...]:
-    members = {each.name.value: _names(each.text("Nodes") or "", each) for each in records}
+def _blocks_as_switches(records: list[Record], block_sizes: Setting | None) -> tuple[Switch, ...]:
+    """Convert BlockName records into a switch hierarchy.
+
+    Each block is a leaf, adjacent blocks combine into the larger BlockSizes, and one root switch covers all of them.
+    """
+    members = {item.name.value: _expand_hostlist(item.text("Nodes") or "", item) for item in records}
     if not any(members.values()):
         return ()
     smallest = min(filter(None, map(len, members.values())))
     sizes = [smallest << power for power in range(len(members).bit_length())]
-    if given is not None:
-        sizes = sorted(int(each) if each.isdecimal() else 0 for each in given.value.split(","))
-        if not 0 < sizes[0] <= smallest or any(each % sizes[0] for each in sizes):
-            raise given.wrong(
+    if block_sizes is not None:
+        sizes = sorted(int(item) if item.isdecimal() else 0 for item in block_sizes.value.split(","))
+        if not 0 < sizes[0] <= smallest or any(item % sizes[0] for item in sizes):
+            raise block_sizes.error(
                 f"the smallest block size must be from 1 to {smallest} nodes, and the other sizes must be multiples "
                 "of it"
             )
-    found, names = [], list(members)
+    switches, names = [], list(members)
     for level, size in enumerate(sizes):
         for group in (names[first : first + size // sizes[0]] for first in range(0, len(names), size // sizes[0])):
             if len(group) > 1 or not level:
-                found.append(
-                    Switch(fold(group), level, fold([n for each in group for n in members[each]]), block_size=size)
+                switches.append(
+                    Switch(fold(group), level, fold([n for item in group for n in members[item]]), block_size=size)
                 )
-    return (*found, Switch("", len(sizes), fold([n for each in members.values() for n in each]), block_size=UNLIMITED))
+    return (
+        *switches,
+        Switch("", len(sizes), fold([n for item in members.values() for n in item]), block_size=UNLIMITED),
+    )
 
 
-class _Tree:
-    """The records of one file; used once."""
+class _SwitchTreeBuilder:
+    """A single-use builder that validates SwitchName records and converts them to switches."""
 
     def __init__(self, records: list[Record], nodes: list[str], warnings: list[str]) -> None:
         self._records: dict[str, Record] = {}
-        self._rank = {name: number for number, name in enumerate(nodes)}
+        self._node_order = {name: index for index, name in enumerate(nodes)}
         self._warnings = warnings
-        self._reach: dict[str, tuple[int, set[str]]] = {}
+        self._subtrees: dict[str, tuple[int, set[str]]] = {}
         for record in records:
             if record.name.value in self._records:
-                raise record.name.wrong("this switch is defined more than once")
+                raise record.name.error("this switch is defined more than once")
             self._records[record.name.value] = record
 
-    def switches(self) -> tuple[Switch, ...]:
-        """All of them."""
-        found = tuple(self._switch(name) for name in self._records)
-        self._look_for_oddities(found)
-        return found
+    def build(self) -> tuple[Switch, ...]:
+        """Return all switches in file order, and warn about unknown or badly connected nodes."""
+        switches = tuple(self._build_switch(name) for name in self._records)
+        self._warn_about_nodes(switches)
+        return switches
 
-    def _switch(self, name: str) -> Switch:
+    def _build_switch(self, name: str) -> Switch:
         record = self._records[name]
-        level, reached = self._reached(name, ())
+        level, descendants = self._resolve_subtree(name, ())
         nodes, children = record.text("Nodes"), record.text("Switches")
         speed = record.settings.get("LinkSpeed")
         return Switch(
             name=name,
             level=level,
-            nodes=nodes if nodes is not None else fold(sorted(reached, key=self._rank.__getitem__)),
+            nodes=nodes if nodes is not None else fold(sorted(descendants, key=self._node_order.__getitem__)),
             switches=children,
             link_speed=1 if speed is None else int(speed.value),
         )
 
-    def _reached(self, name: str, above: tuple[str, ...]) -> tuple[int, set[str]]:
-        """The switch's level, 0 where nodes are, and the configured nodes below it."""
-        if name in self._reach:
-            return self._reach[name]
+    def _resolve_subtree(self, name: str, ancestors: tuple[str, ...]) -> tuple[int, set[str]]:
+        """Return a switch's level (0 for a leaf) and the configured nodes below it."""
+        if name in self._subtrees:
+            return self._subtrees[name]
         record = self._records[name]
         nodes, children = record.settings.get("Nodes"), record.settings.get("Switches")
         if nodes is not None and children is not None:
-            raise record.name.wrong("expected Nodes or Switches, found both")
+            raise record.name.error("expected Nodes or Switches, found both")
         if nodes is not None:
-            found = 0, {each for each in _names(nodes.value, record) if each in self._rank}
+            subtree = 0, {node for node in _expand_hostlist(nodes.value, record) if node in self._node_order}
         elif children is not None:
-            found = self._above(record, _names(children.value, record), (*above, name))
+            subtree = self._merge_children(record, _expand_hostlist(children.value, record), (*ancestors, name))
         else:
-            raise record.name.wrong("expected Nodes or Switches")
-        self._reach[name] = found
-        return found
+            raise record.name.error("expected Nodes or Switches")
+        self._subtrees[name] = subtree
+        return subtree
 
-    def _above(self, record: Record, children: list[str], path: tuple[str, ...]) -> tuple[int, set[str]]:
-        level, reached = 0, set[str]()
+    def _merge_children(self, record: Record, children: list[str], path: tuple[str, ...]) -> tuple[int, set[str]]:
+        """Return a switch's level and nodes from its children. Raises ConfigError for a cycle or unknown child."""
+        level, nodes = 0, set[str]()
         for child in children:
             if child not in self._records:
-                raise record.settings["Switches"].wrong(f"switch {child} is not defined")
+                raise record.settings["Switches"].error(f"switch {child} is not defined")
             if child in path:
-                raise record.settings["Switches"].wrong(
+                raise record.settings["Switches"].error(
                     f"the switches must form a tree, but {child} is part of a cycle"
                 )
-            child_level, below = self._reached(child, path)
-            level, reached = max(level, child_level + 1), reached | below
-        return level, reached
+            child_level, child_nodes = self._resolve_subtree(child, path)
+            level, nodes = max(level, child_level + 1), nodes | child_nodes
+        return level, nodes
 
-    def _look_for_oddities(self, switches: tuple[Switch, ...]) -> None:
-        leaves = [each for each in switches if each.level == 0]
-        named = [name for each in leaves for name in dict.fromkeys(expand(each.nodes))]
-        unknown = sorted({name for name in named if name not in self._rank})
-        counts = Counter(named)
-        twice = [name for name, count in counts.items() if count > 1 and name in self._rank]
-        missing = [name for name in self._rank if name not in counts]
-        for what, names in (
+    def _warn_about_nodes(self, switches: tuple[Switch, ...]) -> None:
+        """Warn about nodes that are unknown, on several leaf switches or on none."""
+        leaves = [switch for switch in switches if switch.level == 0]
+        connected = [name for switch in leaves for name in dict.fromkeys(expand(switch.nodes))]
+        unknown = sorted({name for name in connected if name not in self._node_order})
+        counts = Counter(connected)
+        duplicates = [name for name, count in counts.items() if count > 1 and name in self._node_order]
+        missing = [name for name in self._node_order if name not in counts]
+        for problem, names in (
             ("not defined in slurm.conf", unknown),
-            ("connected to more than one leaf switch", in_order(twice)),
+            ("connected to more than one leaf switch", sort_hostnames(duplicates)),
             ("not connected to any switch", missing),
         ):
             if names:
-                self._warnings.append(f"{FILE}: nodes {what}: {fold(names)}")
+                self._warnings.append(f"{FILE}: nodes {problem}: {fold(names)}")
 
 
-def _names(text: str, record: Record) -> list[str]:
+def _expand_hostlist(text: str, record: Record) -> list[str]:
     try:
         return expand(text)
     except HostlistError as error:

@@ -1,15 +1,16 @@
-"""Parsers of single values, shared by flurm.toml (typed values) and slurm.conf (text).
+"""Parsers for single values, shared by flurm.toml (typed values) and slurm.conf (text).
 
-Each takes what the file holds and returns the value that the configuration keeps, or raises ValueError with what
-would have been right. Numbers may come as text because slurm.conf knows nothing else, and lists as comma separated
-text for the same reason.
+Each parser is named after the type that it accepts. It returns the value to store, or raises ValueError with the
+expected format. Numbers may be strings and lists may be comma-separated, because slurm.conf has only text.
+
+The reference generator looks up parsers by function name, and reads `low`, `high` and `choices` from their closures.
 """
 
 import re
 from collections.abc import Callable, Iterable
 
 from flurm.core.places.licenses import parse as parse_licenses
-from flurm.core.policy.tres import weights_in
+from flurm.core.policy.tres import parse_weights
 
 Parser = Callable[[object], object]
 
@@ -21,33 +22,33 @@ _MIB = {"": 1, "m": 1, "g": 1024, "t": 1024 * 1024}
 
 
 def text(value: object) -> str:
-    """A piece of text that is not empty."""
+    """Validate a non-empty string."""
     if isinstance(value, str) and value.strip():
         return value
     raise ValueError("expected a non-empty string")
 
 
 def any_text(value: object) -> str:
-    """Text that may be empty."""
+    """Validate a string that may be empty."""
     if isinstance(value, str):
         return value
     raise ValueError("expected a string")
 
 
 def name(value: object) -> str:
-    """A name: letters, digits, '.', '_' and '-'."""
+    """Validate a name made of letters, digits, '.', '_' and '-'."""
     if isinstance(value, str) and re.fullmatch(r"[A-Za-z0-9][\w.-]*", value):
         return value
     raise ValueError("expected a name of letters, digits, '.', '_' and '-'")
 
 
 def flag(value: object) -> bool:
-    """A yes or a no, as a boolean or in Slurm's words."""
+    """Parse a boolean, given as a TOML boolean or in one of Slurm's spellings."""
     if isinstance(value, bool):
         return value
-    word = str(value).lower()
-    if isinstance(value, str | int) and word in _TRUE | _FALSE:
-        return word in _TRUE
+    spelling = str(value).lower()
+    if isinstance(value, str | int) and spelling in _TRUE | _FALSE:
+        return spelling in _TRUE
     raise ValueError("expected true or false (in slurm.conf YES or NO)")
 
 
@@ -55,9 +56,10 @@ RLIMITS = ("ALL", "NONE", "AS", "CORE", "CPU", "DATA", "FSIZE", "MEMLOCK", "NOFI
 
 
 def integer(low: int = 0, high: int = 0xFFFFFFFF) -> Parser:
-    """Return a parser of whole numbers from low to high."""
+    """Return a parser for integers from `low` to `high`, inclusive."""
 
     def parse(value: object) -> int:
+        """Parse an integer, given as a number or a string, and check its bounds."""
         if isinstance(value, str) and re.fullmatch(r"[+-]?\d+", value):
             value = int(value)
         if isinstance(value, int) and not isinstance(value, bool) and low <= value <= high:
@@ -68,26 +70,27 @@ def integer(low: int = 0, high: int = 0xFFFFFFFF) -> Parser:
 
 
 def integer_or_unlimited(low: int = 0, high: int = 0xFFFFFFF0) -> Parser:
-    """Return a parser of whole numbers that also takes "unlimited", which becomes None."""
+    """Return a parser for bounded integers that also accepts "unlimited" as None."""
 
     def parse(value: object) -> int | None:
+        """Parse a bounded integer, or return None for "unlimited"."""
         if is_unlimited(value):
             return None
         try:
             return integer(low, high)(value)  # type: ignore[return-value]
-        except ValueError as wrong:
-            raise ValueError(f'{wrong}, or "unlimited"') from None
+        except ValueError as error:
+            raise ValueError(f'{error}, or "unlimited"') from None
 
     return parse
 
 
 def is_unlimited(value: object) -> bool:
-    """Tell whether value says that there is no limit."""
+    """Return whether a value means no limit: -1, "unlimited", "infinite" or "none"."""
     return value == -1 or (isinstance(value, str) and value.lower() in _UNLIMITED)
 
 
 def port(value: object) -> int:
-    """A TCP port."""
+    """Parse a TCP port number."""
     try:
         return integer(1, 65535)(value)  # type: ignore[return-value]
     except ValueError:
@@ -95,106 +98,110 @@ def port(value: object) -> int:
 
 
 def minutes(value: object) -> int | None:
-    """A time limit in minutes: a number or Slurm's text ([days-]hours:minutes:seconds ...); None where unlimited."""
+    """Parse a number of minutes or a Slurm time string into minutes, rounding up. None means unlimited."""
     if is_unlimited(value):
         return None
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value < 0xFFFFFFF0:
         return value
-    return -(-_span_s(value, "minutes") // 60)
+    return -(-_parse_time_s(value, "minutes") // 60)
 
 
-def exact_minutes(value: object) -> int | None:
-    """The same in seconds, and not rounded up."""
-    return None if is_unlimited(value) else _span_s(value, "minutes")
+def duration_s(value: object) -> int | None:
+    """Parse a Slurm time string, in which a bare number is minutes, into seconds. None means unlimited."""
+    return None if is_unlimited(value) else _parse_time_s(value, "minutes")
 
 
-def _span_s(value: object, unit: str) -> int:
-    """Slurm's text, in which a number alone is minutes; `unit` is what the caller takes such a number for."""
-    found = _TIME.fullmatch(value) if isinstance(value, str) else None
-    if found is None:
+def _parse_time_s(value: object, unit: str) -> int:
+    """Parse a Slurm time string into seconds, reading a bare number as minutes.
+
+    `unit` is the caller's unit for bare numbers. It appears only in the error message.
+    """
+    match = _TIME.fullmatch(value) if isinstance(value, str) else None
+    if match is None:
         raise ValueError(f'expected {unit}, "[days-]hours:minutes:seconds" or "unlimited"')
-    days, *rest = found.groups()
-    given = [int(part) for part in rest if part is not None]
-    has_hours = days is not None or len(given) == 3
-    hours, mins, secs = ([*given, 0, 0] if has_hours else [0, *given, 0])[:3]
+    days, *rest = match.groups()
+    numbers = [int(part) for part in rest if part is not None]
+    has_hours = days is not None or len(numbers) == 3
+    hours, mins, secs = ([*numbers, 0, 0] if has_hours else [0, *numbers, 0])[:3]
     return int(days or 0) * 86400 + hours * 3600 + mins * 60 + secs
 
 
 def over_time_limit(value: object) -> int:
-    """How many minutes a job may overrun its limit; without end is 65535, which none is told from."""
-    found = minutes(value)
-    return 65535 if found is None else found
+    """Parse OverTimeLimit in minutes. Unlimited becomes 65535, to distinguish it from unset (None)."""
+    limit = minutes(value)
+    return 65535 if limit is None else limit
 
 
 def seconds_or_never(value: object) -> int:
-    """A span in seconds where leaving it out means something else; 2**32 - 1 where unlimited, as Slurm has it."""
-    found = seconds(value)
-    return 0xFFFFFFFF if found is None else min(found, 0xFFFFFFFF)
+    """Parse a duration in seconds. As in Slurm, unlimited becomes 2**32 - 1, so that None can mean unset."""
+    duration = seconds(value)
+    return 0xFFFFFFFF if duration is None else min(duration, 0xFFFFFFFF)
 
 
 def seconds(value: object) -> int | None:
-    """A span in seconds: a number or Slurm's text; None where unlimited."""
+    """Parse a number of seconds or a Slurm time string into seconds. None means unlimited."""
     if is_unlimited(value):
         return None
     if isinstance(value, str) and re.fullmatch(r"\d+", value):
         return int(value)
     if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
         return value
-    return _span_s(value, "seconds")
+    return _parse_time_s(value, "seconds")
 
 
 def memory_mib(value: object) -> int:
-    """An amount of memory or disk: MiB as a number, or text with K, M, G or T."""
+    """Parse a memory or disk size into MiB, from a number of MiB or a string with a K, M, G or T suffix."""
     if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
         return value
-    found = _MEMORY.fullmatch(value.strip()) if isinstance(value, str) else None
-    if found is None:
+    match = _MEMORY.fullmatch(value.strip()) if isinstance(value, str) else None
+    if match is None:
         raise ValueError('expected MiB as a number, or a string like "64G"')
-    count, unit = int(found[1]), found[2].lower()
+    count, unit = int(match[1]), match[2].lower()
     return -(-count // 1024) if unit == "k" else count * _MIB[unit]
 
 
 def memory_or_unlimited(value: object) -> int | None:
-    """An amount of memory in MiB; None where unlimited (0 counts as unlimited, as in Slurm)."""
+    """Parse a memory size into MiB, or None if unlimited. As in Slurm, 0 means unlimited."""
     return None if is_unlimited(value) else (memory_mib(value) or None)
 
 
 def strings(value: object) -> tuple[str, ...]:
-    """A list of names, as a list or as comma separated text; a comma inside [...] does not separate."""
+    """Parse names from a list or a comma-separated string. Commas inside brackets do not separate."""
     if isinstance(value, str):
-        return tuple(each for each in split_outside_brackets(value) if each)
-    if isinstance(value, list | tuple) and all(isinstance(each, str) and each for each in value):
+        return tuple(item for item in split_outside_brackets(value) if item)
+    if isinstance(value, list | tuple) and all(isinstance(item, str) and item for item in value):
         return tuple(value)
     raise ValueError("expected a list of names")
 
 
 def host_patterns(value: object) -> tuple[str, ...]:
     """Parse a list of host names, in which `*.example.org` matches all subdomains and `*` matches any name."""
-    found = strings(value)
-    if not all(re.fullmatch(r"\*|(\*\.)?[\w-]+(\.[\w-]+)*", each, re.ASCII) for each in found):
+    patterns = strings(value)
+    if not all(re.fullmatch(r"\*|(\*\.)?[\w-]+(\.[\w-]+)*", item, re.ASCII) for item in patterns):
         raise ValueError('expected host names without a scheme or port, such as "hpc.example.org" or "*.example.org"')
-    return found
+    return patterns
 
 
-def limited_names(value: object) -> tuple[str, ...] | None:
-    """A list of names; None where all are meant ("ALL")."""
-    found = strings(value)
-    return None if len(found) == 1 and found[0].upper() == "ALL" else found
+def names_or_all(value: object) -> tuple[str, ...] | None:
+    """Parse a list of names, or return None for "ALL"."""
+    names = strings(value)
+    return None if len(names) == 1 and names[0].upper() == "ALL" else names
 
 
 def split_outside_brackets(value: str) -> list[str]:
-    """Split comma separated text, leaving the commas inside square brackets alone."""
-    return [each.strip() for each in re.split(r",(?![^\[]*\])", value)]
+    """Split a string at the commas that are outside square brackets."""
+    return [item.strip() for item in re.split(r",(?![^\[]*\])", value)]
 
 
-def one_of(*words: str) -> Parser:
-    """Return a parser that takes one of words in any case and returns it as spelt here."""
-    by_lower = {word.lower(): word for word in words}
+def one_of(*choices: str) -> Parser:
+    """Return a parser that accepts one of `choices` in any case and returns its canonical spelling."""
+    by_lower = {choice.lower(): choice for choice in choices}
 
     def parse(value: object) -> str:
+        """Return the canonical spelling of an allowed choice, or raise ValueError."""
         if isinstance(value, str) and value.lower() in by_lower:
             return by_lower[value.lower()]
-        raise ValueError(f"expected one of {listing(words)}")
+        raise ValueError(f"expected one of {format_choices(choices)}")
 
     return parse
 
@@ -203,53 +210,54 @@ JOB_SUBMIT_PLUGINS = ("all_partitions", "logging", "lua", "python", "require_tim
 
 
 def job_submit_plugins(value: object) -> tuple[str, ...]:
-    """Plugins that look at submissions, in their order, with or without "job_submit/"."""
-    found = tuple(each.strip().removeprefix("job_submit/") for each in strings(value))
-    if unknown := [each for each in found if each not in JOB_SUBMIT_PLUGINS]:
+    """Parse an ordered list of job submit plugins, with or without the "job_submit/" prefix."""
+    plugins = tuple(item.strip().removeprefix("job_submit/") for item in strings(value))
+    if unknown := [item for item in plugins if item not in JOB_SUBMIT_PLUGINS]:
         raise ValueError(
             f"expected one or more of {', '.join(JOB_SUBMIT_PLUGINS)}; FLURM does not support {', '.join(unknown)}"
         )
-    return found
+    return plugins
 
 
 def auth_alt_types(value: object) -> tuple[str, ...]:
-    """Further plugins that credentials may come from; jwt (in slurm.conf auth/jwt) is the only one."""
+    """Parse the list of alternative authentication plugins. Only jwt (auth/jwt) is supported."""
     try:
-        found = tuple(dict.fromkeys(each.lower().removeprefix("auth/") for each in strings(value)))
+        plugins = tuple(dict.fromkeys(item.lower().removeprefix("auth/") for item in strings(value)))
     except ValueError:
-        found = ("",)
-    if set(found) <= {"jwt"}:
-        return found
+        plugins = ("",)
+    if set(plugins) <= {"jwt"}:
+        return plugins
     raise ValueError("expected jwt, the only supported alternative authentication type")
 
 
-def words_of(*words: str) -> Parser:
-    """Return a parser of comma separated words, each one of words; returns them as spelt here, joined by commas."""
-    one = one_of(*words)
+def list_of(*choices: str) -> Parser:
+    """Return a parser for a list of `choices` that returns their canonical spellings joined by commas."""
+    parse_choice = one_of(*choices)
 
     def parse(value: object) -> str:
+        """Return a list of allowed choices as canonical comma-separated text, or raise ValueError."""
         try:
-            return ",".join(str(one(each)) for each in strings(value))
+            return ",".join(str(parse_choice(item)) for item in strings(value))
         except ValueError:
-            raise ValueError(f"expected one or more of {listing(words)}") from None
+            raise ValueError(f"expected one or more of {format_choices(choices)}") from None
 
     return parse
 
 
-def listing(words: Iterable[str]) -> str:
-    """Return words as they are shown in a message."""
-    return ", ".join(words)
+def format_choices(choices: Iterable[str]) -> str:
+    """Join choices with commas for an error message."""
+    return ", ".join(choices)
 
 
 def fraction(value: object) -> float:
-    """A part of one: 0 or more, less than 1."""
+    """Validate a number that is at least 0 and less than 1."""
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < 1:
         raise ValueError("expected a number from 0 to less than 1, such as 0.01")
     return float(value)
 
 
-def pair(value: object) -> tuple[int, int]:
-    """A range of milliseconds [low, high] with 0 < low <= high."""
+def range_ms(value: object) -> tuple[int, int]:
+    """Parse a [low, high] range of milliseconds with 0 < low <= high."""
     if isinstance(value, list | tuple) and len(value) == 2:
         low, high = value
         if type(low) is int and type(high) is int and 0 < low <= high:
@@ -258,7 +266,7 @@ def pair(value: object) -> tuple[int, int]:
 
 
 def licenses(value: object) -> str:
-    """Licenses as Slurm's text ("matlab:4,ansys"); empty for none."""
+    """Validate a license list in Slurm's syntax, such as "matlab:4,ansys". It may be empty."""
     try:
         text = any_text(value)
         parse_licenses(text)
@@ -268,72 +276,73 @@ def licenses(value: object) -> str:
 
 
 def weights(value: object) -> str:
-    """What resources count for, as Slurm's text ("CPU=1,Mem=0.25G")."""
-    weights_in(found := text(value))
-    return found
+    """Validate TRES weights in Slurm's syntax, such as "CPU=1,Mem=0.25G"."""
+    parse_weights(spec := text(value))
+    return spec
 
 
 PREEMPT_TYPES = ("preempt/none", "preempt/partition_prio", "preempt/qos")
 
 
 def preempt_type(value: object) -> object:
-    """One of these, with or without "preempt/"."""
+    """Parse a preemption plugin name, with or without the "preempt/" prefix."""
     return one_of(*PREEMPT_TYPES)(value if "/" in str(value) else f"preempt/{value}")
 
 
 def gres(value: object) -> str:
-    """Generic resources as Slurm's text ("gpu:a100:4"); a list of such, or a table { gpu = { type, count } }."""
+    """Convert a GRES string, list or table ({ gpu = { type, count } }) to Slurm's syntax ("gpu:a100:4")."""
     if isinstance(value, str):
         return value
     if isinstance(value, list | tuple):
-        return ",".join(gres(each) for each in value)
+        return ",".join(gres(item) for item in value)
     if isinstance(value, dict):
-        return ",".join(_gres_of(str(key), each) for key, each in value.items())
+        return ",".join(_format_gres_entry(str(key), item) for key, item in value.items())
     raise ValueError(
         'expected a string like "gpu:a100:4", a list of such strings, or { gpu = { type = "a100", count = 4 } }'
     )
 
 
-def _gres_of(kind: str, value: object) -> str:
+def _format_gres_entry(kind: str, value: object) -> str:
+    """Format one entry of a GRES table, which is a count, a { type, count } table or a list of those."""
     if isinstance(value, int) and not isinstance(value, bool) and value > 0:
         return f"{kind}:{value}"
     if isinstance(value, list):
-        return ",".join(_gres_of(kind, each) for each in value)
+        return ",".join(_format_gres_entry(kind, item) for item in value)
     if isinstance(value, dict) and set(value) <= {"type", "count"} and isinstance(value.get("count", 1), int):
         return ":".join(str(part) for part in (kind, value.get("type"), value.get("count", 1)) if part is not None)
     raise ValueError('expected a count or { type = "a100", count = 4 }')
 
 
 def over_subscribe(value: object) -> str:
-    """How many jobs may share a resource: NO, YES[:n], FORCE[:n] or EXCLUSIVE, in capitals."""
+    """Parse OverSubscribe into uppercase NO, YES[:n], FORCE[:n] or EXCLUSIVE."""
     if isinstance(value, bool):
         return "YES" if value else "NO"
-    found = re.fullmatch(r"(NO|EXCLUSIVE|(?:YES|FORCE)(?::[1-9]\d{0,3})?)", str(value).upper())
-    if found is None:
+    match = re.fullmatch(r"(NO|EXCLUSIVE|(?:YES|FORCE)(?::[1-9]\d{0,3})?)", str(value).upper())
+    if match is None:
         raise ValueError("expected NO, YES[:count], FORCE[:count] or EXCLUSIVE")
-    return found[1]
+    return match[1]
 
 
 def enforce_part_limits(value: object) -> str:
-    """Which partition limits a submission must meet: ALL, ANY or NO (true is ALL, false is NO)."""
+    """Parse EnforcePartLimits into ALL, ANY or NO. True means ALL and false means NO."""
     if isinstance(value, bool):
         return "ALL" if value else "NO"
-    word = str(value).upper()
-    if word not in ("ALL", "ANY", "NO", "YES"):
+    mode = str(value).upper()
+    if mode not in ("ALL", "ANY", "NO", "YES"):
         raise ValueError("expected ALL, ANY or NO")
-    return "ALL" if word == "YES" else word
+    return "ALL" if mode == "YES" else mode
 
 
 def http_url(value: object) -> str:
-    """Where a server is; without a password, as users may read the file."""
-    found = re.fullmatch(r"https?://([\w.-]+|\[[0-9a-f:]+\])(?::(\d+))?(/[\w./~%-]*)?", text(value), re.A | re.I)
-    if found is None or not 0 < int(found[2] or 80) < 65536:
+    """Validate an HTTP or HTTPS URL. Credentials are rejected because users may read the file."""
+    match = re.fullmatch(r"https?://([\w.-]+|\[[0-9a-f:]+\])(?::(\d+))?(/[\w./~%-]*)?", text(value), re.A | re.I)
+    if match is None or not 0 < int(match[2] or 80) < 65536:
         raise ValueError("expected http://HOST:PORT or https://HOST:PORT, without user and password")
     return str(value)
 
 
 def database_url(value: object) -> str:
-    """Where accounts are kept."""
+    """Validate the URL of the accounting database."""
     if not text(value).startswith(("sqlite:////", "postgresql://", "mariadb://", "mysql://")):
         raise ValueError("expected postgresql://USER@HOST/NAME, mariadb://USER@HOST/NAME or sqlite:////PATH")
     return str(value)

@@ -1,7 +1,6 @@
-"""The console: Python expressions, evaluated in the running controller for its administrator.
+"""The administrator's console, which evaluates Python expressions in the running controller.
 
-`source` makes safe code of what was typed (the documented Erlang spelling too), `names` is what it may call,
-`evaluate` runs it under a time limit, `show` makes text or JSON of what came out. The HTTP application serves it on
-the control socket alone (`/control/eval`); its users are `flurm eval`, `flurm remote_console` and the commands that are
-built on them.
+Start with `calls.py`, which defines what an expression can call. `source.py` compiles Python or Erlang-style input,
+`evaluate.py` runs it under a time limit, and `formatting.py` renders the result. The console is served only on the
+control socket (`/control/eval`), for `flurm eval`, `flurm remote_console` and the administrative commands.
 """

@@ -1,4 +1,4 @@
-"""The documented consensus calls: how the controllers of the cluster are, and changes to who they are and who leads."""
+"""Console calls for Raft status, membership and leadership."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from typing import Any
 
 from actors.environment import ControllerSystem
 from actors.net import members
-from actors.net.configurations import Configurations
-from actors.net.members import Members
-from actors.net.odd_key import outvoting
-from flurm.console.fleet import About, Fleet
-from flurm.console.refused import Refused
-from flurm.console.show import plain
+from actors.net.configurations import ConfigSync
+from actors.net.members import Membership
+from actors.net.odd_key import majority_with_other_key
+from flurm.console.fleet import ControllerInfo, Fleet
+from flurm.console.refused import CallRefusedError
+from flurm.console.show import to_jsonable
 from flurm.raft.records import Status
 
 __all__ = ["Consensus"]
 
 
 class Consensus:
-    """The controllers of the cluster."""
+    """The console's `consensus` object, which inspects and changes the set of controllers."""
 
     def __init__(self, system: ControllerSystem) -> None:
         self._system = system
@@ -29,22 +29,22 @@ class Consensus:
 
     def status(self) -> dict[str, Any]:
         """Return this controller's Raft role, term, leader, and committed and durable log indexes."""
-        return plain(self._members.status())
+        return to_jsonable(self._members.status())
 
     def cluster_status(self) -> dict[str, Any]:
         """Return the role, replication progress, release and state machine versions of every controller."""
         status = self._members.status()
-        leads = status.leader == status.member
+        is_leader = status.leader == status.member
         names = tuple(sorted(status.configuration.members))
-        files = Configurations(self._system.env)
-        configured = files.of(names)
-        differing = [name for name, found in configured.items() if found == "DIFFERS"]
-        about = self._fleet.about_all(names)
-        strangers = files.with_other_keys(tuple(name for name in names if about[name] is not None))
-        outside = sorted({*self._system.env.config.members(), status.member} - set(names))
-        configured |= dict.fromkeys(strangers, "OTHER KEY")
-        troubles = (_OTHER_KEY, strangers), (_DIFFERING, differing), (_OUTSIDE, outside)
-        warnings = [text.format(", ".join(who)) for text, who in troubles if who]
+        files = ConfigSync(self._system.env)
+        configured = files.compare_members(names)
+        differing = [name for name, state in configured.items() if state == "DIFFERS"]
+        info = self._fleet.about_all(names)
+        key_mismatches = files.find_key_mismatches(tuple(name for name in names if info[name] is not None))
+        non_members = sorted({*self._system.env.config.members(), status.member} - set(names))
+        configured |= dict.fromkeys(key_mismatches, "OTHER KEY")
+        problems = (_OTHER_KEY, key_mismatches), (_DIFFERING, differing), (_NOT_MEMBERS, non_members)
+        warnings = [text.format(", ".join(affected)) for text, affected in problems if affected]
         warnings += filter(None, [self._system.env.published.clocks.warning])
         if status.not_voting:
             warnings.append(f"{status.member} does not vote: {status.not_voting}")
@@ -57,42 +57,44 @@ class Consensus:
             **({"warning": "; ".join(warnings)} if warnings else {}),
             "machine_version": cluster.machine_version if cluster is not None else 0,
             "members": [
-                _member_row(name, status) | _about(about[name]) | {"configuration": configured[name]} for name in names
+                _member_row(name, status) | _release_columns(info[name]) | {"configuration": configured[name]}
+                for name in names
             ],
             **(
                 {}
-                if leads or not status.leader
+                if is_leader or not status.leader
                 else {"note": "run this command on the leader to see the replication progress of each controller"}
             ),
         }
 
     def transfer_leadership(self, to: str | None = None) -> str:
         """Transfer leadership to the named controller, or to one that the leader chooses."""
-        return self._change(lambda: self._leads(self._members.transfer(to)))
+        return self._run_change(lambda: self._describe_new_leader(self._members.transfer(to)))
 
     def force_election(self) -> str:
         """Make this controller start a leader election, even if there is a leader."""
-        return self._change(lambda: self._leads(self._members.take_over()))
+        return self._run_change(lambda: self._describe_new_leader(self._members.take_over()))
 
     def add_member(self, name: str, address: str) -> str:
         """Add a controller to the cluster. `address` is its host:raft_port."""
-        return self._change(lambda: f"{self._members.add(name, address)} is now a member of the cluster")
+        return self._run_change(lambda: f"{self._members.add(name, address)} is now a member of the cluster")
 
     def remove_member(self, name: str) -> str:
         """Remove a controller from the cluster."""
-        return self._change(lambda: f"{self._members.remove(name)} was removed from the cluster")
+        return self._run_change(lambda: f"{self._members.remove(name)} was removed from the cluster")
 
     @property
-    def _members(self) -> Members:
-        return Members(self._system)
+    def _members(self) -> Membership:
+        return Membership(self._system)
 
     @property
     def _fleet(self) -> Fleet:
         return Fleet(self._system)
 
-    def _leads(self, member: str) -> str:
+    def _describe_new_leader(self, member: str) -> str:
+        """Report that `member` is the leader, and whether a key mismatch will make it step down."""
         voters = self._system.env.published.members.voters
-        majority = outvoting(member, Configurations(self._system.env).keys_of(voters), voters)
+        majority = majority_with_other_key(member, ConfigSync(self._system.env).key_fingerprints(voters), voters)
         return f"{member} is the leader" + (
             (
                 ", but will transfer leadership again because its authentication key differs from that of "
@@ -101,18 +103,19 @@ class Consensus:
             * bool(majority)
         )
 
-    def _change(self, change: Callable[[], str]) -> str:
+    def _run_change(self, change: Callable[[], str]) -> str:
+        """Run a membership or leadership change, converting a rejection to a console error."""
         try:
             return change()
-        except members.Refused as error:
-            raise Refused(str(error)) from None
+        except members.MembershipChangeError as error:
+            raise CallRefusedError(str(error)) from None
 
 
 _OTHER_KEY = (
     "the authentication key of {} differs from this controller's, and nodes and clients reject a leader with the "
     "wrong key: install the same key on all controllers, and restart those whose key changed"
 )
-_OUTSIDE = (
+_NOT_MEMBERS = (
     "listed in `controllers` but not a cluster member: {}. Add each with `flurm cluster add`, or stop it and remove "
     "it from the list. A controller that kept running during a restore acts as a second cluster on the same nodes"
 )
@@ -122,17 +125,19 @@ _DIFFERING = (
 )
 
 
-def _about(about: About | None) -> dict[str, Any]:
-    if about is None:
+def _release_columns(info: ControllerInfo | None) -> dict[str, Any]:
+    """Return a member's release, state machine versions and applied index, or "?" if unknown."""
+    if info is None:
         return {"release": "?", "machine": "?"}
     return {
-        "release": about.release,
-        "machine": f"{about.oldest}-{about.newest}",
-        "applied": about.applied_index,
+        "release": info.release,
+        "machine": f"{info.oldest}-{info.newest}",
+        "applied": info.applied_index,
     }
 
 
 def _member_row(name: str, status: Status) -> dict[str, Any]:
+    """Return a member's role, address and replication progress for `cluster_status`."""
     configuration = status.configuration
     progress = status.progress.get(name)
     role = "leader" if name == status.leader else "voter" if name in configuration.voters else "learner"

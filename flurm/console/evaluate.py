@@ -1,8 +1,8 @@
-"""Runs console code beside the cluster: in a thread of its own, for a limited time, with what it prints caught.
+"""Evaluation of console input in a separate thread, with a time limit and captured output.
 
-A thread that overruns its time has an exception raised in it, again and again until it ends. One that cannot be reached
-(it waits in a system call) is left behind; when too many are, nothing more is evaluated until some have ended.
-Sessions keep their variables between lines, and there is a bounded number of them.
+After a timeout, an exception is raised in the thread repeatedly until it exits. A thread that is blocked in a system
+call is abandoned, and new input is rejected while too many are. A bounded number of sessions keep their variables
+between lines.
 """
 
 from __future__ import annotations
@@ -19,80 +19,84 @@ from typing import Any
 
 import msgspec
 
-from flurm.config.errors import nearest
-from flurm.console.source import GUARDS, BadExpression, parse
-from flurm.os_errors import in_words
-from flurm.threads import helper
+from flurm.config.errors import closest_match
+from flurm.console.source import GUARDS, ConsoleSyntaxError, compile_input
+from flurm.os_errors import describe_error
+from flurm.threads import background_thread
 
-__all__ = ["Evaluator", "Outcome"]
+__all__ = ["EvalResult", "Evaluator"]
 
 DEFAULT_TIMEOUT_S = 10.0
 MAX_TIMEOUT_S = 24 * 3600.0
-STOP_S = 1.0
-MAX_LEFT_BEHIND = 4
+INTERRUPT_TIMEOUT_S = 1.0
+MAX_ABANDONED_THREADS = 4
 MAX_SESSIONS = 16
 MAX_OUTPUT = 1 << 20
-PURPOSE = "evaluates a console expression"
+THREAD_PURPOSE = "evaluates a console expression"
 
 
-class Outcome(msgspec.Struct):
-    """What an evaluation gave: a value, or the error that ended it, and what was printed on the way."""
+class EvalResult(msgspec.Struct):
+    """The value or error of an evaluation, and the output that it printed."""
 
     value: Any = None
     error: str | None = None
     printed: str = ""
 
 
-class OutOfTime(BaseException):
-    """Raised in a console thread that has used up its time."""
+class EvalTimeoutError(BaseException):
+    """The exception raised asynchronously in a console thread that exceeds its time limit."""
 
 
 class Evaluator:
-    """Evaluates expressions in sessions; `names()` gives a fresh namespace for each of them."""
+    """An evaluator of console input that keeps a namespace per session, created by `make_namespace`."""
 
-    def __init__(self, names: Callable[[], dict[str, Any]]) -> None:
-        self._names = names
+    def __init__(self, make_namespace: Callable[[], dict[str, Any]]) -> None:
+        self._make_namespace = make_namespace
         self._sessions: OrderedDict[str, dict[str, Any]] = OrderedDict()
-        self._guard = threading.Lock()
-        self._left_behind: list[threading.Thread] = []
+        self._lock = threading.Lock()
+        self._abandoned: list[threading.Thread] = []
 
-    def evaluate(self, typed: str, session: str | None = None, timeout_s: float = DEFAULT_TIMEOUT_S) -> Outcome:
-        """Evaluate one line. Raises nothing: what goes wrong is in the outcome."""
+    def evaluate(self, source: str, session: str | None = None, timeout_s: float = DEFAULT_TIMEOUT_S) -> EvalResult:
+        """Evaluate one console input. Errors are returned in the result, not raised."""
         try:
-            statements, value = parse(typed)
-        except BadExpression as error:
-            return Outcome(error=f"syntax error: {error}")
-        with self._guard:
-            self._left_behind = [thread for thread in self._left_behind if thread.is_alive()]
-            if len(self._left_behind) >= MAX_LEFT_BEHIND:
-                return Outcome(
-                    error=f"the console cannot evaluate more input while {MAX_LEFT_BEHIND} timed-out expressions are "
+            statements, value = compile_input(source)
+        except ConsoleSyntaxError as error:
+            return EvalResult(error=f"syntax error: {error}")
+        with self._lock:
+            self._abandoned = [thread for thread in self._abandoned if thread.is_alive()]
+            if len(self._abandoned) >= MAX_ABANDONED_THREADS:
+                return EvalResult(
+                    error=f"the console cannot evaluate more input while {MAX_ABANDONED_THREADS} timed-out "
+                    "expressions are "
                     "still running"
                 )
-        run = _Run(statements, value, self.namespace(session))
+        run = _Evaluation(statements, value, self.namespace(session))
         if run.wait(max(0.1, min(timeout_s, MAX_TIMEOUT_S))):
-            return run.outcome
+            return run.result
         stopped = run.interrupt()
         if not stopped:
-            with self._guard:
-                self._left_behind.append(run.thread)
-        end = "it was stopped" if stopped else "it could not be stopped and still runs"
-        return Outcome(error=f"no result in {timeout_s:g} s; {end}", printed=run.printed())
+            with self._lock:
+                self._abandoned.append(run.thread)
+        detail = "it was stopped" if stopped else "it could not be stopped and still runs"
+        return EvalResult(error=f"no result in {timeout_s:g} s; {detail}", printed=run.printed())
 
     def namespace(self, session: str | None) -> dict[str, Any]:
-        """The variables of a session; of none: fresh ones. The session used longest ago is forgotten for a new one."""
+        """Return the session's variables, or a new namespace if `session` is None.
+
+        At the session limit, the least recently used session is evicted.
+        """
         if session is None:
-            return {**self._names(), **GUARDS}
-        with self._guard:
-            found = self._sessions.pop(session, None) or {**self._names(), **GUARDS}
-            self._sessions[session] = found
+            return {**self._make_namespace(), **GUARDS}
+        with self._lock:
+            variables = self._sessions.pop(session, None) or {**self._make_namespace(), **GUARDS}
+            self._sessions[session] = variables
             while len(self._sessions) > MAX_SESSIONS:
                 self._sessions.popitem(last=False)
-            return found
+            return variables
 
     def complete(self, text: str, session: str | None = None) -> list[str]:
-        """Names that the dotted name at the end of `text` may become; nothing is called to find out."""
-        dotted = _last_name(text)
+        """Return completions for the dotted name at the end of `text`, without evaluating it."""
+        dotted = _trailing_dotted_name(text)
         head, _, start = dotted.rpartition(".")
         names = self.namespace(session)
         if not head:
@@ -100,75 +104,77 @@ class Evaluator:
         value: Any = names.get(head.split(".")[0])
         for part in head.split(".")[1:]:
             value = vars(value).get(part) if hasattr(value, "__dict__") else None
-        found = [] if value is None else [name for name in dir(value) if name.startswith(start)]
-        return [f"{head}.{name}" for name in found if not name.startswith("_")]
+        matches = [] if value is None else [name for name in dir(value) if name.startswith(start)]
+        return [f"{head}.{name}" for name in matches if not name.startswith("_")]
 
 
-class _Run:
-    """One evaluation in its thread."""
+class _Evaluation:
+    """One evaluation, which starts in its own thread on construction."""
 
     def __init__(self, statements: CodeType | None, value: CodeType | None, names: dict[str, Any]) -> None:
-        self.outcome = Outcome()
+        self.result = EvalResult()
         self._code, self._value, self._names = statements, value, names
-        self._output = _Output()
+        self._output = _BoundedOutput()
         self._done = threading.Event()
-        self.thread = helper(PURPOSE, self._run)
+        self.thread = background_thread(THREAD_PURPOSE, self._run)
         self.thread.start()
 
     def wait(self, timeout_s: float) -> bool:
+        """Wait for the evaluation to finish. Return False on timeout."""
         return self._done.wait(timeout_s)
 
     def printed(self) -> str:
         return self._output.getvalue()
 
     def interrupt(self) -> bool:
-        """Raise OutOfTime in the thread until it has ended; whether it has."""
-        deadline_s = time.monotonic() + STOP_S
-        number = ctypes.c_ulong(self.thread.ident or 0)
+        """Raise EvalTimeoutError in the thread repeatedly, and return whether it exited in time."""
+        deadline_s = time.monotonic() + INTERRUPT_TIMEOUT_S
+        thread_id = ctypes.c_ulong(self.thread.ident or 0)
         while self.thread.is_alive() and time.monotonic() < deadline_s:
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(number, ctypes.py_object(OutOfTime))
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(thread_id, ctypes.py_object(EvalTimeoutError))
             self.thread.join(0.02)
         return not self.thread.is_alive()
 
     def _run(self) -> None:
+        """Execute the statements, evaluate the final expression and store the result or error."""
         try:
             names = self._names
             names["print"] = self._print
             if self._code is not None:
-                exec(self._code, names)  # noqa: S102 what a console is for
+                exec(self._code, names)  # noqa: S102  # the console exists to run code
             if self._value is not None:
-                self.outcome.value = eval(self._value, names)  # noqa: S307 what a console is for
-                if self.outcome.value is not None:
-                    names["_"] = self.outcome.value
-        except OutOfTime:
+                self.result.value = eval(self._value, names)  # noqa: S307  # the console exists to run code
+                if self.result.value is not None:
+                    names["_"] = self.result.value
+        except EvalTimeoutError:
             return
         except BaseException as error:
-            self.outcome.error = _told(error, self._names)
-        with contextlib.suppress(OutOfTime):
-            self.outcome.printed = self.printed()
+            self.result.error = _format_error(error, self._names)
+        with contextlib.suppress(EvalTimeoutError):
+            self.result.printed = self.printed()
             self._done.set()
 
     def _print(self, *values: Any, sep: str = " ", end: str = "\n", **_: Any) -> None:
         self._output.write(sep.join(map(str, values)) + end)
 
 
-class _Output(io.StringIO):
-    """Keeps the beginning of what is printed."""
+class _BoundedOutput(io.StringIO):
+    """A text buffer that keeps only the first `MAX_OUTPUT` characters."""
 
     def write(self, text: str, /) -> int:
         return super().write(text[: max(0, MAX_OUTPUT - self.tell())])
 
 
-def _told(error: BaseException, names: Iterable[str]) -> str:
-    """The error in a line; for a name that is not there, with the one that may have been meant."""
+def _format_error(error: BaseException, names: Iterable[str]) -> str:
+    """Format an error as one line, suggesting a close match for an unknown name or attribute."""
     if not isinstance(error, NameError | AttributeError) or not error.name:
-        return in_words(error)
+        return describe_error(error)
     kind, known = ("attribute", dir(error.obj)) if isinstance(error, AttributeError) else ("name", names)
-    meant = nearest(error.name, [name for name in known if not name.startswith("_")])
-    return f"there is no {kind} {error.name!r}" + (f"; did you mean {meant!r}?" if meant else "")
+    suggestion = closest_match(error.name, [name for name in known if not name.startswith("_")])
+    return f"there is no {kind} {error.name!r}" + (f"; did you mean {suggestion!r}?" if suggestion else "")
 
 
-def _last_name(text: str) -> str:
+def _trailing_dotted_name(text: str) -> str:
     end = len(text)
     start = end
     while start and (text[start - 1].isalnum() or text[start - 1] in "._"):

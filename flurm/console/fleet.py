@@ -1,6 +1,7 @@
-"""The code of every controller of the cluster: what each runs, and how to change that on any of them.
+"""Console calls that query or change the release of any controller.
 
-Any controller can be asked about any other, over the wire of the peers; `flurm upgrade --cluster` goes through all so.
+Requests for other controllers use the peer connections, so `flurm upgrade --cluster` needs only the local control
+socket.
 """
 
 from __future__ import annotations
@@ -11,30 +12,36 @@ import msgspec
 
 from actors.environment import ControllerSystem
 from actors.net.peers import PeerError
-from flurm.console.refused import Refused
+from flurm.console.refused import CallRefusedError
 from flurm.console.releases import Releases
 from flurm.core import machine
-from flurm.otp.upgrade import UpgradeFailed
-from flurm.threads import helper, pool
+from flurm.otp.upgrade import UpgradeError
+from flurm.threads import background_thread, create_thread_pool
 
-CALL = "release"
-"""The kind of these calls on the peers' wire."""
-ABOUT_S = 0.7
-WORK_S = 60.0
+PEER_CALL_KIND = "release"
+"""Identifies these calls on the peer connections."""
+QUERY_TIMEOUT_S = 0.7
+UPGRADE_TIMEOUT_S = 60.0
 REJECTED = "rejected: "
 """The prefix of an error that the controller itself replied with. After any other error the outcome is unknown."""
 
 
-class Order(msgspec.Struct, frozen=True):
-    """What a controller is asked for: `about`, its release `before`, or to `check`, `upgrade` to (`where`), or
-    `rollback` its release."""
+class ReleaseRequest(msgspec.Struct, frozen=True):
+    """A request to query or change a controller's release.
+
+    `what` is "about" (get its `ControllerInfo`), "before" (get the previous release), "check", "upgrade" or "rollback".
+    `where` is the release to check or upgrade to.
+    """
 
     what: str
     where: str = ""
 
 
-class About(msgspec.Struct, frozen=True):
-    """What a controller runs, which versions of the state machine it can do, which is in force there, how far it is."""
+class ControllerInfo(msgspec.Struct, frozen=True):
+    """A controller's release, state machine versions and applied Raft index.
+
+    `oldest` and `newest` bound the supported state machine versions. `in_force` is the active one.
+    """
 
     release: str
     oldest: int
@@ -42,24 +49,24 @@ class About(msgspec.Struct, frozen=True):
     in_force: int
     applied_index: int
     time_s: float | None = None
-    """What its clock shows; earlier releases do not say."""
+    """The controller's wall-clock time, or None from older releases."""
 
 
-class Outcome(msgspec.Struct, frozen=True):
-    """How it went."""
+class ReleaseReply(msgspec.Struct, frozen=True):
+    """The reply to a `ReleaseRequest`: a message (`said`), an error or controller information (`about`)."""
 
     said: str = ""
     error: str = ""
-    about: About | None = None
+    about: ControllerInfo | None = None
 
 
 _encoder = msgspec.msgpack.Encoder()
-_orders = msgspec.msgpack.Decoder(Order)
-_outcomes = msgspec.msgpack.Decoder(Outcome)
+_request_decoder = msgspec.msgpack.Decoder(ReleaseRequest)
+_reply_decoder = msgspec.msgpack.Decoder(ReleaseReply)
 
 
 class Fleet:
-    """The controllers of the cluster and their releases; for many threads."""
+    """The console's `fleet` object, which queries and changes any controller's release. Thread-safe."""
 
     def __init__(self, system: ControllerSystem) -> None:
         self._system, self._member, self._peers = system, system.env.config.member_name, system.env.peers
@@ -67,69 +74,76 @@ class Fleet:
     def __repr__(self) -> str:
         return "<Fleet: about_all, run>"
 
-    def about_all(self, names: Iterable[str]) -> dict[str, About | None]:
+    def about_all(self, names: Iterable[str]) -> dict[str, ControllerInfo | None]:
         """Return release information for each named controller, or None for those that time out."""
         names = list(names)
-        with pool("queries the release of each controller", max(len(names), 1)) as asking:
-            return dict(zip(names, asking.map(self.about, names), strict=True))
+        with create_thread_pool("queries the release of each controller", max(len(names), 1)) as executor:
+            return dict(zip(names, executor.map(self.about, names), strict=True))
 
-    def about(self, member: str) -> About | None:
+    def about(self, member: str) -> ControllerInfo | None:
         """Return release information for one controller, or None if it times out."""
         try:
-            return self.ask(member, Order("about"), ABOUT_S).about
-        except Refused:
+            return self.ask(member, ReleaseRequest("about"), QUERY_TIMEOUT_S).about
+        except CallRefusedError:
             return None
 
-    def ask(self, member: str, order: Order, timeout_s: float = WORK_S) -> Outcome:
-        """Send an upgrade request to a controller. Raises Refused if it fails or gets no reply."""
+    def ask(self, member: str, order: ReleaseRequest, timeout_s: float = UPGRADE_TIMEOUT_S) -> ReleaseReply:
+        """Send an upgrade request to a controller. Raises an error if it fails or gets no reply."""
         if member == self._member:
-            outcome = self._carry_out(order)
+            reply = self._execute(order)
         elif self._peers is None:
-            raise Refused(f"{member} is not a member: this cluster has only one controller")
+            raise CallRefusedError(f"{member} is not a member: this cluster has only one controller")
         else:
             try:
-                outcome = _outcomes.decode(self._peers.call(member, CALL, _encoder.encode(order), timeout_s))
+                reply = _reply_decoder.decode(
+                    self._peers.call(member, PEER_CALL_KIND, _encoder.encode(order), timeout_s)
+                )
             except PeerError as error:
-                raise Refused(error.reason) from None
-        if outcome.error:
-            raise Refused(REJECTED + outcome.error)
-        return outcome
+                raise CallRefusedError(error.reason) from None
+        if reply.error:
+            raise CallRefusedError(REJECTED + reply.error)
+        return reply
 
     def run(self, member: str, what: str, where: str = "") -> str:
         """Run "check", "upgrade", "rollback" or "before" (get the previous release) on a controller."""
-        return self.ask(member, Order(what, where)).said
+        return self.ask(member, ReleaseRequest(what, where)).said
 
     def serve(self, payload: bytes, answer: Callable[[bytes], None]) -> None:
         """Handle another controller's upgrade request in a background thread (internal)."""
-        order = _orders.decode(payload)
-        helper(
-            "handles a release query or upgrade request", lambda: answer(_encoder.encode(self._carry_out(order)))
+        request = _request_decoder.decode(payload)
+        background_thread(
+            "handles a release query or upgrade request", lambda: answer(_encoder.encode(self._execute(request)))
         ).start()
 
-    def _carry_out(self, order: Order) -> Outcome:
+    def _execute(self, request: ReleaseRequest) -> ReleaseReply:
+        """Execute a release request on this controller. An upgrade failure is returned in the reply."""
         releases = Releases(self._system)
         try:
-            match order.what:
+            match request.what:
                 case "about":
-                    return Outcome(about=self._about(releases))
+                    return ReleaseReply(about=self._local_info(releases))
                 case "check":
-                    return Outcome(releases.check(order.where))
+                    return ReleaseReply(releases.check(request.where))
                 case "upgrade":
-                    return Outcome(releases.upgrade(order.where))
+                    return ReleaseReply(releases.upgrade(request.where))
                 case "before":
-                    return Outcome(releases.before)
+                    return ReleaseReply(releases.before)
                 case "rollback":
-                    return Outcome(releases.rollback())
-        except UpgradeFailed as error:
-            return Outcome(error=str(error))
-        return Outcome(
-            error=f"this controller does not support the upgrade request '{order.what}'; it may run an older release"
+                    return ReleaseReply(releases.rollback())
+        except UpgradeError as error:
+            return ReleaseReply(error=str(error))
+        return ReleaseReply(
+            error=f"this controller does not support the upgrade request '{request.what}'; it may run an older release"
         )
 
-    def _about(self, releases: Releases) -> About:
+    def _local_info(self, releases: Releases) -> ControllerInfo:
         published = self._system.env.published
         cluster = published.known_cluster
-        in_force = cluster.machine_version if cluster is not None else 0
-        return About(
-            releases.version, *machine.supported(), in_force, published.cluster_index, self._system.env.clock.time()
+        active_version = cluster.machine_version if cluster is not None else 0
+        return ControllerInfo(
+            releases.version,
+            *machine.supported_range(),
+            active_version,
+            published.cluster_index,
+            self._system.env.clock.time(),
         )

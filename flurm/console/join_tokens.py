@@ -1,4 +1,4 @@
-"""Tokens with which nodes join: made, listed and revoked on the controller that leads."""
+"""Console calls that create, list and revoke node join tokens on the leader."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from actors import messages as m
 from actors.environment import ControllerSystem
 from actors.names import JOB_MANAGER
 from actors.net.joining import tokens
-from actors.net.joining.door import JoinDoor
-from flurm.config.addresses import named_to_others
-from flurm.console.refused import Refused
+from actors.net.joining.door import JoinServer
+from flurm.config.addresses import advertised_host
+from flurm.console.refused import CallRefusedError
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
@@ -22,13 +22,13 @@ from flurm.tls.files import CertificateError, read_certificates
 
 __all__ = ["JoinTokens"]
 
-CALL_S = 5.0
-LONGEST_S = 366 * 86400
-MOST_USES = 10_000
+CALL_TIMEOUT_S = 5.0
+MAX_TTL_S = 366 * 86400
+MAX_USES = 10_000
 
 
 class JoinTokens:
-    """Tokens that give nodes the cluster's key."""
+    """The console's `join_tokens` object, which manages the tokens that give nodes the cluster key."""
 
     def __init__(self, system: ControllerSystem) -> None:
         self._system = system
@@ -38,28 +38,30 @@ class JoinTokens:
 
     def create(self, ttl_s: int = 3600, uses: int = 1) -> str:
         """Create a join token with which `uses` nodes can obtain the cluster key within `ttl_s` seconds."""
-        if not 0 < ttl_s <= LONGEST_S or not 0 < uses <= MOST_USES:
-            raise Refused(
-                f"join token: expected 1 to {LONGEST_S} seconds and 1 to {MOST_USES} uses, found {ttl_s} seconds and "
+        if not 0 < ttl_s <= MAX_TTL_S or not 0 < uses <= MAX_USES:
+            raise CallRefusedError(
+                f"join token: expected 1 to {MAX_TTL_S} seconds and 1 to {MAX_USES} uses, found {ttl_s} seconds and "
                 f"{uses} uses"
             )
-        door, config = self._door(), self._system.env.config
+        listener, config = self._join_listener(), self._system.env.config
         now_s = int(time.time())
-        made = c.CreateJoinToken(
+        command = c.CreateJoinToken(
             now_s=now_s, user_id=0, id=secrets.token_hex(8), expires_s=now_s + int(ttl_s), uses=int(uses)
         )
-        places = [(named_to_others(each.host, config), each.port) for each in config.all_controllers]
-        claims = tokens.Claims(
+        addresses = [
+            (advertised_host(controller.host, config), controller.port) for controller in config.all_controllers
+        ]
+        claims = tokens.JoinClaims(
             cluster=config.cluster_name,
-            id=made.id,
-            expires_s=made.expires_s,
-            authorities=_authorities(door.files.ca),
-            doors=tuple(f"{host}:{config.join_port}" for host, _ in places),
-            controllers=tuple(f"{host}:{port}" for host, port in places),
+            id=command.id,
+            expires_s=command.expires_s,
+            authorities=_load_authorities(listener.files.ca),
+            join_addresses=tuple(f"{host}:{config.join_port}" for host, _ in addresses),
+            controllers=tuple(f"{host}:{port}" for host, port in addresses),
             controller_uid=os.geteuid(),
         )
-        self._carry_out(made)
-        return tokens.seal(door.key, claims, now_s)
+        self._commit(command)
+        return tokens.sign_token(listener.key, claims, now_s)
 
     def list(self) -> list[dict[str, Any]]:
         """List unexpired join tokens with their remaining uses and the nodes that used them."""
@@ -67,43 +69,46 @@ class JoinTokens:
         now_s = time.time()
         return [
             {
-                "token": each.id,
-                "expires": time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(each.expires_s)),
-                "zone": time.strftime("%z", time.localtime(each.expires_s)),
-                "uses_left": each.uses,
-                "joined": ",".join(each.joined),
+                "token": record.id,
+                "expires": time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(record.expires_s)),
+                "zone": time.strftime("%z", time.localtime(record.expires_s)),
+                "uses_left": record.uses,
+                "joined": ",".join(record.joined),
             }
-            for each in sorted(cluster.join_tokens.values(), key=lambda token: token.expires_s)
-            if each.expires_s > now_s
+            for record in sorted(cluster.join_tokens.values(), key=lambda token: token.expires_s)
+            if record.expires_s > now_s
         ]
 
     def revoke(self, token: str) -> str:
         """Revoke a join token by its ID. Nodes that have already joined stay in the cluster."""
-        self._carry_out(c.RevokeJoinToken(now_s=int(time.time()), user_id=0, id=token))
+        self._commit(c.RevokeJoinToken(now_s=int(time.time()), user_id=0, id=token))
         return f"join token {token} was revoked"
 
-    def _door(self) -> JoinDoor:
-        door: JoinDoor | None = self._system.env.join_door
-        if door is None:
-            raise Refused("join tokens are disabled: set join_port on every controller, and restart them")
-        return door
+    def _join_listener(self) -> JoinServer:
+        """Return the listener for join requests, or reject the call if join_port is not set."""
+        listener: JoinServer | None = self._system.env.join_server
+        if listener is None:
+            raise CallRefusedError("join tokens are disabled: set join_port on every controller, and restart them")
+        return listener
 
-    def _carry_out(self, command: c.AnyCommand) -> None:
-        if not self._system.env.published.in_charge:
-            raise Refused(
+    def _commit(self, command: c.AnyCommand) -> None:
+        """Commit a command through the job manager, rejecting the call on a follower or on failure."""
+        if not self._system.env.published.is_active_leader:
+            raise CallRefusedError(
                 "this controller is not the leader: run the command on "
                 f"{self._system.env.published.leader or 'the leader'}"
             )
-        reply = self._system.call(JOB_MANAGER, m.Request(command), CALL_S)
+        reply = self._system.call(JOB_MANAGER, m.Request(command), CALL_TIMEOUT_S)
         if isinstance(reply, Rejected):
-            raise Refused(reply.text or reply.code.value)
+            raise CallRefusedError(reply.text or reply.code.value)
         if isinstance(reply, m.Unavailable):
-            raise Refused(reply.detail or reply.reason.value)
+            raise CallRefusedError(reply.detail or reply.reason.value)
 
 
-def _authorities(path: str) -> tuple[bytes, ...]:
+def _load_authorities(path: str) -> tuple[bytes, ...]:
+    """Return the certificate authorities in the file at `path`, as a join token records them."""
     try:
-        read_certificates(Path(path))  # says what is wrong with the file, which OpenSSL does not name
+        read_certificates(Path(path))  # Unlike OpenSSL's errors, these name the file and its problem.
     except CertificateError as error:
-        raise Refused(str(error)) from error
-    return tokens.authorities_of(path)
+        raise CallRefusedError(str(error)) from error
+    return tokens.load_ca_certificates(path)

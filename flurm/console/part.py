@@ -1,4 +1,4 @@
-"""What the console's objects for the cluster, its scheduler, nodes and jobs have in common."""
+"""The base class of the console objects for the cluster, scheduler, nodes and jobs."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from typing import Any
 
 from actors.environment import ControllerSystem
 from actors.net import proposals
-from flurm.console.refused import Refused
+from flurm.console.refused import CallRefusedError
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
 
-__all__ = ["Part"]
+__all__ = ["ConsoleObject"]
 
 
-class Part:
-    """A part of the controller, by way of its running system."""
+class ConsoleObject:
+    """Base class for a group of console calls with access to the running controller."""
 
     def __init__(self, system: ControllerSystem) -> None:
         self._system = system
@@ -29,16 +29,19 @@ class Part:
     def _cluster(self) -> Cluster:
         return self._system.env.published.cluster
 
-    def _carry_out(self, command: c.AnyCommand) -> Any:
-        published, own = self._system.env.published, self._system.env.config.member_name
-        if not published.has_vote(own):
-            raise Refused(f"{own} is not a member of the cluster: run the command on a controller that is a member")
+    def _commit(self, command: c.AnyCommand) -> Any:
+        """Propose a command through Raft and return its reply. Raises CallRefusedError on failure."""
+        published, member = self._system.env.published, self._system.env.config.member_name
+        if not published.has_vote(member):
+            raise CallRefusedError(
+                f"{member} is not a member of the cluster: run the command on a controller that is a member"
+            )
         try:
             reply = proposals.propose(self._system, command, lambda: published.is_alone)
-        except proposals.Unconfirmed as error:
-            raise Refused(str(error)) from None
+        except proposals.UnconfirmedCommandError as error:
+            raise CallRefusedError(str(error)) from None
         if isinstance(reply, Rejected):
-            raise Refused(reply.text or reply.code.value)
+            raise CallRefusedError(reply.text or reply.code.value)
         return reply
 
     def _now_s(self) -> int:

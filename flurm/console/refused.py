@@ -1,5 +1,5 @@
-"""What a console call raises when the controller would not do it."""
+"""The exception with which console calls reject a request."""
 
 
-class Refused(Exception):
-    """The controller would not do it; the text says why."""
+class CallRefusedError(Exception):
+    """The controller refused a console call. The message gives the reason."""

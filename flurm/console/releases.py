@@ -1,4 +1,4 @@
-"""Releases on the console: which run, and how to go to another and back (`flurm upgrade`, `reload`, `versions`)."""
+"""Console calls that list, upgrade and roll back releases (`flurm upgrade`, `reload`, `versions`)."""
 
 from __future__ import annotations
 
@@ -19,52 +19,52 @@ from actors.snapshots import snapshot_now
 from flurm import nesting
 from flurm.otp import OtpError
 from flurm.otp.code import CodeError
-from flurm.otp.release import MANIFEST, read
-from flurm.otp.reshaping import reshaped
-from flurm.otp.upgrade import UpgradeFailed
+from flurm.otp.release import MANIFEST, read_release
+from flurm.otp.reshaping import convert_layout
+from flurm.otp.upgrade import UpgradeError
 
 __all__ = ["Releases"]
 
 DIRECTORY = "releases"
 RESHAPED = ".reshaped"
-"""In that directory: copies of releases that came in the other shape."""
-PLAN_S = 35.0
+"""The subdirectory for copies of releases converted between the checkout and wheel layouts."""
+CYCLE_TIMEOUT_S = 35.0
 _INSTALLED = Path(flurm.__spec__.origin or "")
-"""Unlike `__file__` it stays through upgrades."""
+"""Unlike `__file__`, this path does not change during an upgrade."""
 _VERSION = re.compile(r'^__version__ = "(.+)"$', re.M)
 
 log = structlog.get_logger(__name__)
 
 
 class Releases:
-    """The code that runs."""
+    """The console's `releases` object, which manages the code that this controller runs."""
 
     def __init__(self, system: ControllerSystem) -> None:
         self._system = system
         assert system.env.upgrader is not None
         self._upgrader = system.env.upgrader
-        self._home = Path(system.env.config.state_dir) / DIRECTORY
+        self._releases_dir = Path(system.env.config.state_dir) / DIRECTORY
 
     def versions(self) -> list[dict[str, Any]]:
         """List the running, previous and available releases."""
-        installed = _installed()
-        at_the_start = "installed package (used after a restart)"
+        installed = _installed_version()
+        installed_label = "installed package (used after a restart)"
         rows = [
             {
-                "version": each.version,
+                "version": generation.version,
                 "state": "runs" if number == 0 else "before",
-                "since": time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(each.since_s)),
-                "zone": time.strftime("%z", time.localtime(each.since_s)),
+                "since": time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(generation.since_s)),
+                "zone": time.strftime("%z", time.localtime(generation.since_s)),
                 "from": str(
-                    each.directory
+                    generation.directory
                     or (
-                        at_the_start
-                        if each.version == installed
+                        installed_label
+                        if generation.version == installed
                         else "package that was installed when the controller started"
                     )
                 ),
             }
-            for number, each in enumerate(self._upgrader.generations)
+            for number, generation in enumerate(self._upgrader.generations)
         ]
         known = {row["version"] for row in rows}
         if installed is not None and installed not in known:
@@ -77,9 +77,9 @@ class Releases:
                     "from": "installed package (used after a restart)",
                 }
             )
-        for path in sorted(self._home.glob("*/release.toml")):
+        for path in sorted(self._releases_dir.glob("*/release.toml")):
             try:
-                version = read(path.parent).version
+                version = read_release(path.parent).version
             except CodeError:
                 version = path.parent.name + " (incomplete)"
             if version not in known:
@@ -88,39 +88,39 @@ class Releases:
 
     def plan(self, where: str) -> list[dict[str, Any]]:
         """Check an upgrade and return its steps without changing anything."""
-        steps = self._upgrader.rehearse(self._in_own_shape(where))
+        steps = self._upgrader.dry_run(self._prepare_layout(where))
         return [{"do": step.do, "module": step.module, "extra": step.extra} for step in steps]
 
     def upgrade(self, where: str) -> str:
         """Upgrade to a release, given as a directory or as a version in STATE_DIR/releases."""
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         snapshot_now(self._system.env)
-        generation = self._upgrader.upgrade(self._in_own_shape(where))
-        self._clear_copies()
-        self._plan_anew()
-        return f"release {generation.version} is running ({(time.monotonic() - began_s) * 1000:.0f} ms)"
+        generation = self._upgrader.upgrade(self._prepare_layout(where))
+        self._remove_unused_copies()
+        self._run_scheduler_cycle()
+        return f"release {generation.version} is running ({(time.monotonic() - started_s) * 1000:.0f} ms)"
 
     def rollback(self) -> str:
         """Roll back to the previous release."""
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         snapshot_now(self._system.env)
         generation = self._upgrader.rollback()
-        self._plan_anew()
-        return f"release {generation.version} is running again ({(time.monotonic() - began_s) * 1000:.0f} ms)"
+        self._run_scheduler_cycle()
+        return f"release {generation.version} is running again ({(time.monotonic() - started_s) * 1000:.0f} ms)"
 
     def reload(self, module: str) -> str:
         """Reload one Python module from its source file."""
-        said = self._upgrader.reload(nesting.meant(module))
-        self._plan_anew()
-        return said
+        message = self._upgrader.reload(nesting.resolve_module_name(module))
+        self._run_scheduler_cycle()
+        return message
 
     def check(self, where: str) -> str:
         """Check that this controller can run a release, and return its version and manifest digest."""
-        directory = self._directory(where)
+        directory = self._find_directory(where)
         try:
-            version = read(directory).version
+            version = read_release(directory).version
         except CodeError as error:
-            raise UpgradeFailed(str(error)) from error
+            raise UpgradeError(str(error)) from error
         if version != self.version:
             self.plan(where)
         digest = hashlib.sha256((directory / MANIFEST).read_bytes()).hexdigest()[:12]
@@ -128,50 +128,51 @@ class Releases:
 
     @property
     def version(self) -> str:
-        """The release that runs."""
+        """The version of the running release."""
         return self._upgrader.current.version
 
     @property
     def before(self) -> str:
-        """The release that `rollback` leads to; empty where there is none."""
-        return next((each.version for each in self._upgrader.generations[1:]), "")
+        """The version that `rollback` returns to, or "" if there is none."""
+        return next((generation.version for generation in self._upgrader.generations[1:]), "")
 
-    def _plan_anew(self) -> None:
-        """What was decided by other code may be decided otherwise now, though nothing in the cluster has changed."""
+    def _run_scheduler_cycle(self) -> None:
+        """Run a scheduling cycle, because new code may decide differently for the same state."""
         try:
-            self._system.call(SCHEDULER, m.RunCycle(), PLAN_S)
+            self._system.call(SCHEDULER, m.RunCycle(), CYCLE_TIMEOUT_S)
         except OtpError as error:
             log.warning("could not run a scheduling cycle after the code upgrade", reason=str(error))
 
-    def _in_own_shape(self, where: str) -> Path:
-        """The release's directory, or that of a copy."""
-        directory = self._directory(where)
+    def _prepare_layout(self, location: str) -> Path:
+        """Return the release's directory, or a converted copy if its package layout differs from ours."""
+        directory = self._find_directory(location)
         if nesting.is_nested(directory) == nesting.IS_NESTED:
             return directory
         try:
-            return reshaped(read(directory), nesting.IS_NESTED, self._home / RESHAPED).directory
+            return convert_layout(read_release(directory), nesting.IS_NESTED, self._releases_dir / RESHAPED).directory
         except CodeError as error:
-            raise UpgradeFailed(str(error)) from error
+            raise UpgradeError(str(error)) from error
 
-    def _clear_copies(self) -> None:
-        """Those stay in which imports still look."""
-        used = {Path(each).parent for each in flurm.__path__}
-        for each in set((self._home / RESHAPED).glob("*")) - used:
-            shutil.rmtree(each, ignore_errors=True)
+    def _remove_unused_copies(self) -> None:
+        """Delete the converted release copies that are no longer on the import path."""
+        used = {Path(path).parent for path in flurm.__path__}
+        for path in set((self._releases_dir / RESHAPED).glob("*")) - used:
+            shutil.rmtree(path, ignore_errors=True)
 
-    def _directory(self, where: str) -> Path:
-        places = dict.fromkeys((self._home / where, Path(where)))
-        for path in places:
+    def _find_directory(self, location: str) -> Path:
+        """Return the directory of a release given as a version or path. Raises `UpgradeError`."""
+        candidates = dict.fromkeys((self._releases_dir / location, Path(location)))
+        for path in candidates:
             if (path / "release.toml").exists():
                 return path.absolute()
-        looked_in = ", nor in ".join(map(str, reversed(places)))
-        raise UpgradeFailed(f"there is no release in {looked_in}; create one with `flurm release make`")
+        searched = ", nor in ".join(map(str, reversed(candidates)))
+        raise UpgradeError(f"there is no release in {searched}; create one with `flurm release make`")
 
 
-def _installed() -> str | None:
-    """The version that lies now where this process has started from; None where none does."""
+def _installed_version() -> str | None:
+    """Return the version now installed at the path from which this process started, or None."""
     try:
-        found = _VERSION.search(_INSTALLED.read_text(encoding="utf-8"))
+        match = _VERSION.search(_INSTALLED.read_text(encoding="utf-8"))
     except OSError:
         return None
-    return found[1] if found else None
+    return match[1] if match else None

@@ -1,4 +1,4 @@
-"""Values of the console as text for people and as data for programs."""
+"""Conversion of console values to readable text and to JSON-compatible data."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from flurm.console.visible import visible
+from flurm.console.visible import sanitize_text
 
-__all__ = ["plain", "text"]
+__all__ = ["format_value", "to_jsonable"]
 
 WIDTH = 110
 MAX_TEXT = 256 * 1024
@@ -19,22 +19,25 @@ MAX_CELL = 60
 MAX_DEPTH = 12
 
 
-def text(value: Any) -> str:
-    """For people: texts as they are, equal records as a table, the rest as Python writes it, nothing for None."""
+def format_value(value: Any) -> str:
+    """Format a console value for display.
+
+    Strings appear unquoted, uniform rows as a table, and None as "". Other values are pretty-printed.
+    """
     if value is None:
         return ""
     if isinstance(value, str):
-        return _cut(visible(value, lines=True))
+        return _truncate(sanitize_text(value, multiline=True))
     if _is_table(value):
-        return _cut(_table(value))
-    if isinstance(value, Mapping) and value and all(_is_simple(each) for each in value.values()):
-        wide = max(len(str(key)) for key in value)
-        return _cut("\n".join(f"{key!s:<{wide}}  {_cell(each)}" for key, each in value.items()))
-    return _cut(pprint.pformat(value, width=WIDTH, sort_dicts=False))
+        return _truncate(_format_table(value))
+    if isinstance(value, Mapping) and value and all(_is_scalar(item) for item in value.values()):
+        key_width = max(len(str(key)) for key in value)
+        return _truncate("\n".join(f"{key!s:<{key_width}}  {_format_cell(item)}" for key, item in value.items()))
+    return _truncate(pprint.pformat(value, width=WIDTH, sort_dicts=False))
 
 
-def plain(value: Any, depth: int = 0) -> Any:
-    """The same as JSON can hold it; what it cannot hold becomes its text."""
+def to_jsonable(value: Any, depth: int = 0) -> Any:
+    """Convert a value to JSON-compatible data, using `repr` for unsupported types."""
     if isinstance(value, Enum):
         return value.name
     if value is None or isinstance(value, bool | int | float | str):
@@ -42,38 +45,43 @@ def plain(value: Any, depth: int = 0) -> Any:
     if depth > MAX_DEPTH:
         return repr(value)
     if isinstance(value, msgspec.Struct):
-        return {name: plain(getattr(value, name), depth + 1) for name in value.__struct_fields__}
+        return {name: to_jsonable(getattr(value, name), depth + 1) for name in value.__struct_fields__}
     if isinstance(value, Mapping):
-        return {str(key): plain(each, depth + 1) for key, each in value.items()}
+        return {str(key): to_jsonable(item, depth + 1) for key, item in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
-        return [plain(each, depth + 1) for each in value]
+        return [to_jsonable(item, depth + 1) for item in value]
     return repr(value)
 
 
 def _is_table(value: Any) -> bool:
+    """Return whether `value` is a non-empty list of dictionaries with the same keys and scalar values."""
     if not isinstance(value, list) or not value or not all(isinstance(row, dict) for row in value):
         return False
     keys = list(value[0])
-    return all(list(row) == keys for row in value) and all(_is_simple(each) for row in value for each in row.values())
+    return all(list(row) == keys for row in value) and all(_is_scalar(item) for row in value for item in row.values())
 
 
-def _is_simple(value: Any) -> bool:
+def _is_scalar(value: Any) -> bool:
     return value is None or isinstance(value, str | int | float)
 
 
-def _table(rows: list[dict[str, Any]]) -> str:
+def _format_table(rows: list[dict[str, Any]]) -> str:
     columns = list(rows[0])
-    cells = [columns, *([_cell(row[name]) for name in columns] for row in rows)]
+    cells = [columns, *([_format_cell(row[name]) for name in columns] for row in rows)]
     widths = [max(len(line[i]) for line in cells) for i in range(len(columns))]
     return "\n".join(
         "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() for line in cells
     )
 
 
-def _cell(value: Any) -> str:
-    shown = "" if value is None else value.name if isinstance(value, Enum) else visible(str(value))
-    return shown if len(shown) <= MAX_CELL else shown[: MAX_CELL - 1] + "…"
+def _format_cell(value: Any) -> str:
+    rendered = "" if value is None else value.name if isinstance(value, Enum) else sanitize_text(str(value))
+    return rendered if len(rendered) <= MAX_CELL else rendered[: MAX_CELL - 1] + "…"
 
 
-def _cut(shown: str) -> str:
-    return shown if len(shown) <= MAX_TEXT else f"{shown[:MAX_TEXT]}\n… {len(shown) - MAX_TEXT} more characters"
+def _truncate(rendered: str) -> str:
+    return (
+        rendered
+        if len(rendered) <= MAX_TEXT
+        else f"{rendered[:MAX_TEXT]}\n… {len(rendered) - MAX_TEXT} more characters"
+    )

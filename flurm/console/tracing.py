@@ -1,7 +1,7 @@
-"""A process's messages as they come and go, for whoever watches (`flurm trace`).
+"""Live tracing of an actor's messages, for `flurm trace`.
 
-The watcher is told through a bounded queue: when it reads too slowly, events are left out and counted, and the process
-waits for nobody. It is untold when it goes away, and after a limited number of events.
+Events pass through a bounded queue. If the client reads too slowly, events are dropped and counted, so the actor never
+blocks. Tracing stops when the client disconnects or the event limit is reached.
 """
 
 from __future__ import annotations
@@ -11,34 +11,36 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from flurm.console.processes import describe_event, find
+from flurm.console.processes import describe_event, find_process
 from flurm.otp import OtpError, debug
 
-__all__ = ["watch"]
+__all__ = ["trace_process"]
 
-QUEUE = 1000
+MAX_QUEUED_EVENTS = 1000
 POLL_S = 0.25
 
 
-def watch(system: Any, name: str, most: int) -> Iterator[str]:
-    """Lines: seconds since the start, since the event before, what happened. Raises LookupError at once.
+def trace_process(system: Any, name: str, max_events: int) -> Iterator[str]:
+    """Start tracing an actor and return an iterator of lines. Raises LookupError for an unknown actor.
 
-    A line that is empty says that nothing happened for a moment: whoever writes it finds out that nobody reads.
+    A line holds the time since the start, the time since the previous event, and the event. Empty lines are yielded
+    while the actor is idle, so that the writer can detect a disconnected client.
     """
-    process = find(system, name)
-    events: queue.Queue[tuple[float, str]] = queue.Queue(QUEUE)
+    process = find_process(system, name)
+    events: queue.Queue[tuple[float, str]] = queue.Queue(MAX_QUEUED_EVENTS)
     key = object()
-    debug.install(system, process.pid, _Put(events), 0, key)
-    return _lines(system, process, events, key, most)
+    debug.install(system, process.pid, _TraceHook(events), 0, key)
+    return _trace_lines(system, process, events, key, max_events)
 
 
-class _Put:
-    """Runs in the traced process: must not wait."""
+class _TraceHook:
+    """A debug hook that queues events. It runs in the traced actor and must not block."""
 
     def __init__(self, events: queue.Queue[tuple[float, str]]) -> None:
         self._events = events
 
     def __call__(self, lost: int, event: Any, _process: str) -> int:
+        """Queue the event, and return the number of events dropped since the last one that was queued."""
         text = describe_event(event)
         try:
             self._events.put_nowait(
@@ -49,10 +51,13 @@ class _Put:
         return 0
 
 
-def _lines(system: Any, process: Any, events: queue.Queue[tuple[float, str]], key: object, most: int) -> Iterator[str]:
-    began_s = before_s = time.monotonic()
+def _trace_lines(
+    system: Any, process: Any, events: queue.Queue[tuple[float, str]], key: object, max_events: int
+) -> Iterator[str]:
+    """Yield queued events as lines until the limit or the actor's exit, then remove the hook."""
+    started_s = previous_s = time.monotonic()
     try:
-        for _ in range(most):
+        for _ in range(max_events):
             while True:
                 try:
                     at_s, text = events.get(timeout=POLL_S)
@@ -62,10 +67,10 @@ def _lines(system: Any, process: Any, events: queue.Queue[tuple[float, str]], ke
                         yield f"{process.name or process.pid} has exited: {process.reason}"
                         return
                     yield ""
-            yield f"{at_s - began_s:10.6f} {(at_s - before_s) * 1000:+10.3f} ms  {text}"
-            before_s = at_s
+            yield f"{at_s - started_s:10.6f} {(at_s - previous_s) * 1000:+10.3f} ms  {text}"
+            previous_s = at_s
     finally:
         try:
             debug.remove(system, process.pid, key)
         except OtpError:
-            pass  # it has ended, and with it what was installed
+            pass  # The actor has exited, which removed the hook.

@@ -1,21 +1,20 @@
-"""What users write, as it may be put on somebody else's terminal.
+"""Sanitizing of user-supplied text for display on another user's terminal.
 
-Jobs, comments and reasons may hold any characters, also those that terminals take for orders: to hide lines, to write
-others, to change the title. Slurm's own commands print them; on a terminal FLURM's show a question mark in their place,
-as ls does.
+Job names, comments and reasons can contain control characters that hide or forge lines or change the window title.
+Slurm's commands print them unchanged. On a terminal, FLURM's commands print a question mark instead, as ls does.
 """
 
 from __future__ import annotations
 
 import re
 
-__all__ = ["visible"]
+__all__ = ["sanitize_text"]
 
-_ORDERS = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069"
-_IN_LINES = re.compile(f"[{_ORDERS}]")
-_IN_A_LINE = re.compile(rf"[\t\n{_ORDERS}]")
+_CONTROL_CHARACTERS = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069"
+_UNSAFE_IN_TEXT = re.compile(f"[{_CONTROL_CHARACTERS}]")
+_UNSAFE_IN_LINE = re.compile(rf"[\t\n{_CONTROL_CHARACTERS}]")
 
 
-def visible(text: str, *, lines: bool = False) -> str:
-    """The text without anything that a terminal acts on; with `lines` it may have several, and tabs."""
-    return text if text.isprintable() else (_IN_LINES if lines else _IN_A_LINE).sub("?", text)
+def sanitize_text(text: str, *, multiline: bool = False) -> str:
+    """Replace control characters with "?". With `multiline`, keep newlines and tabs."""
+    return text if text.isprintable() else (_UNSAFE_IN_TEXT if multiline else _UNSAFE_IN_LINE).sub("?", text)

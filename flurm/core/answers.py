@@ -1,15 +1,13 @@
-"""Requests that may come twice: what the first one was answered is remembered, and said again.
+"""Request deduplication: a repeated request gets the stored reply and changes nothing.
 
-A controller that forwards a client's request to the leader sends it again when the leader dies before it has answered.
-Whether the first one was committed nobody can know, so both carry the same id, and the cluster itself knows the answer.
+A controller that forwards a request to the leader resends it if the leader dies before replying. It cannot know whether
+the first attempt was committed, so both carry the same id and the reply is cached in the replicated state.
 
-Somebody who has recorded a request may send it again as well. Each controller refuses a credential that it has seen,
-but knows neither what the others have seen nor what it had seen before it was restarted. So the id of a request is that
-of its MUNGE credential: wherever it comes a second time, it changes nothing.
+The cache also prevents replay attacks. A controller rejects credentials that it has seen, but does not know those seen
+by other controllers or before its own restart. A request's id is therefore the id of its MUNGE credential.
 
-So an answer is kept for as long as its credential may hold, whatever comes after it, and the newest `KEPT` longer: many
-more than can be under way at once. Beyond `MOST` the oldest go all the same, which takes 400 changes a second for ten
-minutes.
+A reply is cached for as long as its credential may be valid. The newest `MIN_CACHED_REPLIES`, far more than can be in
+flight, never expire. Above `MAX_CACHED_REPLIES` (400 changes per second for ten minutes), the oldest are evicted early.
 """
 
 from immutables import Map
@@ -17,42 +15,47 @@ from immutables import Map
 from flurm.core.effects import Reply
 from flurm.core.records.cluster import Cluster
 
-KEPT = 16_384
-MOST = 250_000
-HOLDS_S = 600
-"""A credential holds for five minutes, and counts from its maker's clock, which may be five minutes ahead."""
-_LAST = 63
-"""Of so many and one more answers, the time of the last one is kept for all."""
+MIN_CACHED_REPLIES = 16_384
+MAX_CACHED_REPLIES = 250_000
+REPLY_TTL_S = 600
+"""A credential is valid for five minutes by its issuer's clock, which may be five minutes ahead."""
+_BLOCK_MASK = 63
+"""Replies share one timestamp per block of 64: that of the block's last reply."""
 
 
-def remembered(cluster: Cluster, request_id: str) -> Reply | None:
-    """What this request was answered before; None where it is new, or has no id."""
-    return cluster.answers.get(request_id) if request_id else None
+def get_cached_reply(cluster: Cluster, request_id: str) -> Reply | None:
+    """Return the earlier reply to a request, or None if the request is new or has no id."""
+    return cluster.replies.get(request_id) if request_id else None
 
 
-def with_answer(cluster: Cluster, request_id: str, reply: Reply, now_s: int) -> dict[str, object]:
-    """What changes in the cluster when an answer is kept, and what is too old forgotten."""
+def cache_reply(cluster: Cluster, request_id: str, reply: Reply, now_s: int) -> dict[str, object]:
+    """Return the `Cluster` field changes that cache a reply and evict expired ones."""
     if not request_id:
         return {}
-    number, times = cluster.answers_given, cluster.answered_s
-    answers = cluster.answers.set(request_id, reply)
-    answered = cluster.answered.set(number, request_id)
+    sequence, times = cluster.reply_count, cluster.reply_times_s
+    replies = cluster.replies.set(request_id, reply)
+    request_ids = cluster.reply_order.set(sequence, request_id)
     if cluster.machine_version >= 2:
-        times = times.set(number, now_s) if number & _LAST == _LAST else times
-        outdated = _outdated(times, number - len(answered) + 1, len(answered), now_s)
-    else:  # then the newest were kept, however old
-        outdated = [number - KEPT] if number >= KEPT else []
-    for oldest in outdated:
-        answers, answered = answers.delete(answered[oldest]), answered.delete(oldest)
+        times = times.set(sequence, now_s) if sequence & _BLOCK_MASK == _BLOCK_MASK else times
+        evicted = _select_evictions(times, sequence - len(request_ids) + 1, len(request_ids), now_s)
+    else:  # version 1 keeps a fixed number of replies, regardless of age
+        evicted = [sequence - MIN_CACHED_REPLIES] if sequence >= MIN_CACHED_REPLIES else []
+    for oldest in evicted:
+        replies, request_ids = replies.delete(request_ids[oldest]), request_ids.delete(oldest)
         times = times.delete(oldest) if oldest in times else times
-    return {"answers": answers, "answered": answered, "answered_s": times, "answers_given": number + 1}
+    return {"replies": replies, "reply_order": request_ids, "reply_times_s": times, "reply_count": sequence + 1}
 
 
-def _outdated(times: Map[int, int], first: int, count: int, now_s: int) -> list[int]:
-    """Up to two of the oldest numbers: more than come in, so that what a busy time has left behind goes in the end."""
-    found: list[int] = []
-    for number in (first, first + 1):
-        kept = count - len(found)
-        if kept > KEPT and (kept > MOST or now_s - times.get(number | _LAST, 0) > HOLDS_S):
-            found.append(number)
-    return found
+def _select_evictions(times: Map[int, int], first: int, count: int, now_s: int) -> list[int]:
+    """Return the sequence numbers of up to two old replies to evict.
+
+    Evicting two for each insertion lets the cache shrink after a burst.
+    """
+    evicted: list[int] = []
+    for sequence in (first, first + 1):
+        remaining = count - len(evicted)
+        if remaining > MIN_CACHED_REPLIES and (
+            remaining > MAX_CACHED_REPLIES or now_s - times.get(sequence | _BLOCK_MASK, 0) > REPLY_TTL_S
+        ):
+            evicted.append(sequence)
+    return evicted

@@ -1,8 +1,8 @@
-"""`apply`: one command makes one cluster into the next.
+"""The entry point of the state machine: apply one command to the cluster state.
 
-It is pure and total: no clock, no chance, no exception for any command that decodes, and the same log gives the same
-cluster on every controller. Each command's rules live in the module that the table names; where a later version of the
-machine has another rule, and the cluster has switched to it, that one counts (`flurm.core.machine`).
+`apply` is pure and total. It uses no clock or randomness and never raises for a command that decodes, so the same log
+produces the same state on every controller. `RULES` maps each command type to its rule. A later machine version can
+override a rule (`flurm.core.machine`).
 """
 
 import traceback
@@ -52,14 +52,18 @@ from flurm.core.reservations import changes as reservations
 from flurm.core.reservations import upkeep
 
 
-def _wake(cluster: Cluster, command: c.Wake) -> Outcome:
+def _apply_wake(cluster: Cluster, command: c.WakeJobs) -> Outcome:
+    """Re-evaluate the pending jobs whose begin time has arrived."""
     return lifecycle.wake(cluster, command.now_s)
 
 
-def _of_a_federation(cluster: Cluster, command: c.Hear | c.Delivered | c.TendFederation) -> Outcome:
+def _apply_federation_command(
+    cluster: Cluster, command: c.ReceiveSiblingMessages | c.SiblingAcked | c.FederationTick
+) -> Outcome:
+    """Dispatch a federation command, importing the federation rules on first use."""
     from flurm.core.federation import rules
 
-    return rules.OWN[type(command)](cluster, command)
+    return rules.FEDERATION_RULES[type(command)](cluster, command)
 
 
 RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
@@ -68,116 +72,121 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.KillJob: kills.kill,
     c.KillJobs: kills.kill_many,
     c.RequeueJob: requeues.requeue,
-    c.TopJobs: top.top,
+    c.TopJobs: top.move_to_top,
     c.CreateStep: steps.create,
-    c.StepLaunched: steps.launched,
-    c.CallWaitingSteps: step_ends.call_more,
-    c.WatchSteps: steps.watch,
-    c.StepEnded: steps.ended,
+    c.StepLaunched: steps.handle_launched,
+    c.WakeWaitingSteps: step_ends.wake_next_batch,
+    c.WatchSteps: steps.add_watcher,
+    c.StepEnded: steps.handle_ended,
     c.KillStep: steps.kill,
     c.UpdateStep: step_times.update,
     c.ExpireSteps: step_times.expire,
-    c.ApplyPlan: plans.carry_out,
-    c.Reckon: usage.reckon,
-    c.Rank: priority.rank,
+    c.ApplyPlan: plans.apply_plan,
+    c.DecayUsage: usage.apply_decay,
+    c.RecalculatePriorities: priority.update_priorities,
     c.SetUsage: usage.set_usage,
-    c.SuspendJob: suspension.by_hand,
-    c.TakeTurns: suspension.take_turns,
-    c.PauseTold: suspension.told,
-    c.Reserve: reservations.reserve,
-    c.Unreserve: reservations.unreserve,
-    c.TendReservations: upkeep.tend,
+    c.SuspendJob: suspension.handle_suspend_request,
+    c.GangTick: suspension.gang_tick,
+    c.SuspendAcked: suspension.handle_ack,
+    c.SetReservation: reservations.set_reservation,
+    c.DeleteReservation: reservations.delete_reservation,
+    c.ReservationTick: upkeep.tick,
     c.SetCrontab: recurring.set_crontab,
-    c.Recur: recurring.recur,
-    c.LaunchDone: lifecycle.launch_done,
-    c.BatchEnded: lifecycle.batch_ended,
-    c.PrologTaken: lifecycle.prolog_taken,
-    c.PrologDone: lifecycle.prolog_done,
-    c.EpilogDone: lifecycle.epilog_done,
+    c.ScheduleCronJobs: recurring.schedule_next_runs,
+    c.LaunchDone: lifecycle.handle_launch_done,
+    c.BatchEnded: lifecycle.handle_batch_ended,
+    c.PrologAccepted: lifecycle.handle_prolog_accepted,
+    c.PrologDone: lifecycle.handle_prolog_done,
+    c.EpilogDone: lifecycle.handle_epilog_done,
     c.ExpireJobs: lifecycle.expire,
-    c.SubmitterGone: lifecycle.submitter_gone,
-    c.SubmitterSeen: allocators.seen,
-    c.OweSignals: owed_signals.note,
+    c.SubmitterGone: lifecycle.handle_submitter_gone,
+    c.SubmitterSeen: allocators.record_client_contact,
+    c.SetPendingSignals: owed_signals.set_pending_signals,
     c.PurgeJobs: lifecycle.purge,
-    c.Wake: _wake,
+    c.WakeJobs: _apply_wake,
     c.RegisterNode: nodes.register,
-    c.NodesResponded: nodes.responded,
-    c.NodesMissing: nodes.missing,
+    c.NodesResponded: nodes.handle_responding,
+    c.NodesMissing: nodes.handle_not_responding,
     c.UpdateNode: node_updates.update,
     c.CreateNodes: dynamic_nodes.create,
     c.DeleteNodes: dynamic_nodes.delete,
-    c.TakeFutureNode: future.take,
+    c.ClaimFutureNode: future.claim,
     c.CreatePartition: partitions.create,
     c.UpdatePartition: partitions.update,
     c.DeletePartition: partitions.delete,
-    c.ProgramDone: program_ends.done,
-    c.RemindJobs: program_ends.remind_jobs,
+    c.ProgramDone: program_ends.handle_program_done,
+    c.SendTimeLimitWarnings: program_ends.send_time_limit_warnings,
     c.SetTrigger: triggers.set_trigger,
-    c.ClearTriggers: triggers.clear,
-    c.ControllerEvent: triggers.controller_event,
-    c.RunTriggers: triggers.run,
+    c.ClearTriggers: triggers.clear_triggers,
+    c.ControllerEvent: triggers.record_controller_event,
+    c.RunTriggers: triggers.run_triggers,
     c.RebootNodes: reboots.request,
-    c.LookAtReboots: reboots.look,
-    c.RebootTold: reboots.told,
-    c.LookAtPower: power.look,
-    c.KeepPowered: power.keep,
-    c.LookAtBuffers: buffer_answers.look,
-    c.BufferCallDone: buffer_answers.done,
+    c.RebootTick: reboots.tick,
+    c.RebootSent: reboots.handle_sent,
+    c.PowerSaveTick: power.tick,
+    c.SetSuspendExclusions: power.set_exclusions,
+    c.BurstBufferTick: buffer_answers.tick,
+    c.BufferCallDone: buffer_answers.handle_call_done,
     c.CloseQueue: submission.close_queue,
     c.OpenQueue: submission.open_queue,
     c.Configure: configuration.configure,
     c.ChangeRegistry: accounts.change_registry,
-    c.Ordered: lambda cluster, command: Outcome(cluster),
-    c.Reported: accounts.reported,
+    c.AuditAdminRequest: lambda cluster, command: Outcome(cluster),
+    c.AccountingAcked: accounts.record_accounting_ack,
     c.CreateJoinToken: join_tokens.create,
     c.UseJoinToken: join_tokens.use,
     c.RevokeJoinToken: join_tokens.revoke,
-    c.EndLogin: logins.end,
-    c.Hear: _of_a_federation,
-    c.Delivered: _of_a_federation,
-    c.TendFederation: _of_a_federation,
+    c.RevokeLogin: logins.revoke_login,
+    c.ReceiveSiblingMessages: _apply_federation_command,
+    c.SiblingAcked: _apply_federation_command,
+    c.FederationTick: _apply_federation_command,
 }
 
 
-def _settled(outcome: Outcome, now_s: int) -> Outcome:
-    """What else follows for jobs that belong together, for burst buffers, and for those that wait for others."""
+def _propagate_changes(outcome: Outcome, now_s: int) -> Outcome:
+    """Propagate job changes to hetjob components, burst buffers and dependent jobs until none remain."""
     while True:
-        outcome = parts.settle(outcome, now_s) if outcome.cluster.moved_parts else outcome
-        outcome = buffer_stages.settle(outcome, now_s) if outcome.cluster.moved_buffers else outcome
-        cluster, more = dependents.settle(outcome.cluster, now_s)
-        outcome = Outcome(cluster, outcome.reply, (*outcome.effects, *more))
-        if not (cluster.moved_parts or cluster.moved_buffers):
+        outcome = parts.propagate_changes(outcome, now_s) if outcome.cluster.changed_components else outcome
+        outcome = buffer_stages.propagate_changes(outcome, now_s) if outcome.cluster.changed_buffers else outcome
+        cluster, effects = dependents.propagate_changes(outcome.cluster, now_s)
+        outcome = Outcome(cluster, outcome.reply, (*outcome.effects, *effects))
+        if not (cluster.changed_components or cluster.changed_buffers):
             return outcome
 
 
-def _carried_out(rule: machine.Rule, cluster: Cluster, command: c.AnyCommand) -> Outcome:
-    """A cluster that is in no federation, and does not come into one, has not even imported its rules."""
+def _run_rule(rule: machine.Rule, cluster: Cluster, command: c.AnyCommand) -> Outcome:
+    """Run a command's rule and propagate its changes, through the federation layer if necessary.
+
+    The federation rules are imported only if the cluster is in a federation or is joining one.
+    """
     if cluster.federation is None:
         outcome = rule(cluster, command)
         after = outcome.cluster
-        if type(command) not in c.NAMING_MEMBERS or not after.registry.federation_of(after.settings.cluster_name):
-            return _settled(outcome, command.now_s)
+        if type(command) not in c.FEDERATION_MEMBERSHIP_COMMANDS or not after.registry.federation_of(
+            after.settings.cluster_name
+        ):
+            return _propagate_changes(outcome, command.now_s)
     from flurm.core.federation import rules
 
-    return rules.carry_out(rule, cluster, command, _settled)
+    return rules.apply_federated(rule, cluster, command, _propagate_changes)
 
 
 def apply(cluster: Cluster, command: c.AnyCommand) -> Outcome:
-    """Apply one committed command.
+    """Apply one committed command and return the new state, the reply and the effects.
 
-    A rule that fails is a bug, but a log that cannot be replayed would be a catastrophe: the command then changes
-    nothing, its sender is told so, and the `RuleFailed` effect carries what went wrong.
+    An exception in a rule is a bug, but the log must remain replayable. The command is then rejected with INTERNAL and
+    changes nothing, and a `RuleFailed` effect carries the traceback.
     """
-    known = answers.remembered(cluster, command.request_id)
-    if known is not None:
-        return Outcome(cluster.with_(version=cluster.version + 1), known)
+    cached_reply = answers.get_cached_reply(cluster, command.request_id)
+    if cached_reply is not None:
+        return Outcome(cluster.with_(version=cluster.version + 1), cached_reply)
     try:
-        rule = machine.later_rule(cluster.machine_version, type(command)) or RULES[type(command)]
-        outcome = _carried_out(rule, cluster, command)
+        rule = machine.find_rule_override(cluster.machine_version, type(command)) or RULES[type(command)]
+        outcome = _run_rule(rule, cluster, command)
     except Exception:
-        failed = RuleFailed(type(command).__name__, traceback.format_exc())
-        outcome = Outcome(cluster, Rejected(Refusal.INTERNAL), (failed,))
-    kept = answers.with_answer(outcome.cluster, command.request_id, outcome.reply, command.now_s)
-    after = outcome.cluster.with_(version=cluster.version + 1, **kept)
+        failure = RuleFailed(type(command).__name__, traceback.format_exc())
+        outcome = Outcome(cluster, Rejected(Refusal.INTERNAL), (failure,))
+    cache_changes = answers.cache_reply(outcome.cluster, command.request_id, outcome.reply, command.now_s)
+    after = outcome.cluster.with_(version=cluster.version + 1, **cache_changes)
     effects = outcome.effects if after.programs is cluster.programs else (*outcome.effects, ProgramsChanged())
     return Outcome(after, outcome.reply, effects)

@@ -1,7 +1,8 @@
-"""Everything that can change a cluster, as plain data: what the log holds.
+"""The commands that change the cluster state. They are the entries of the Raft log.
 
-A command carries its time (`now_s`) and who asked (`user_id`); ids of new jobs are given when it is applied, which is
-the same on every controller. `encode` and `decode` turn it into the bytes of a log entry and back.
+A command is plain data that includes its timestamp (`now_s`) and the requesting user (`user_id`). Job ids are assigned
+when a command is applied, identically on every controller. `encode` and `decode` convert to and from the bytes of a log
+entry.
 """
 
 import contextlib
@@ -12,22 +13,22 @@ from flurm.core import first_release, machine
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records import encoding
-from flurm.core.records.bits import EMPTY, Mask, keep_mask
-from flurm.core.records.buffers import Pool
-from flurm.core.records.cluster import Accounting, Settings
-from flurm.core.records.crontabs import Recurrence
+from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
+from flurm.core.records.buffers import BufferPool
+from flurm.core.records.cluster import AccountingSettings, Settings
+from flurm.core.records.crontabs import CronSchedule
 from flurm.core.records.enums import JobState, PartitionState, Reason
 from flurm.core.records.gres import Devices
-from flurm.core.records.jobs import Allocation, Dependency, JobSpec, OwedSignal, Script
-from flurm.core.records.letters import Requeue, Said, Sync, Word
+from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script, UndeliveredSignal
+from flurm.core.records.letters import SiblingMessage, SiblingRequeue, SiblingSync, VerbatimMessage
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.record import Record
 from flurm.core.records.registry import Row
-from flurm.core.records.reservations import Wish
-from flurm.core.records.scheduling import Ranking, Scheduling
+from flurm.core.records.reservations import ReservationRequest
+from flurm.core.records.scheduling import PriorityState, SchedulingSettings
 from flurm.core.records.steps import Srun, StepSpec
 from flurm.core.records.triggers import Trigger
-from flurm.core.records.used import NOTHING_USED, Used
+from flurm.core.records.used import NO_USAGE, StepUsage
 
 
 class Command(Record, frozen=True, tag=True, kw_only=True):
@@ -35,13 +36,13 @@ class Command(Record, frozen=True, tag=True, kw_only=True):
 
     now_s: int
     request_id: str = ""
-    """Where given, a second command with it is not carried out: its sender is told what the first one's was told."""
+    """The deduplication key. If set, a later command with the same id is skipped and gets the first one's reply."""
     origin: str = ""
-    """For the audit trail: the address from which a user has asked for it."""
+    """The client's address, for the audit trail."""
 
 
 class SubmitJob(Command, frozen=True):
-    """A batch job, or a job array where `array` is given. Reply: Submitted or Rejected."""
+    """Submit a job, or a job array if `array` is set. Reply: Submitted or Rejected."""
 
     spec: JobSpec
     script: Script = Script()
@@ -49,22 +50,23 @@ class SubmitJob(Command, frozen=True):
     dependencies: tuple[Dependency, ...] = ()
     hold: bool = False
     blobs: dict[str, bytes] = {}
-    """Script and environment by digest, where the proposer did not have them yet: every controller keeps them."""
+    """Script and environment contents by digest, if new to the proposer. Every controller stores them."""
     strict: bool = False
-    """Refuse what no partition can run as it is configured, and dependencies on jobs that never were, rather than let
-    the job wait."""
-    followers: tuple["SubmitJob", ...] = ()
-    """The further parts of a heterogeneous job."""
+    """Reject, rather than queue, a job that no partition can run as configured or that depends on a job that never
+    existed.
+    """
+    other_components: tuple["SubmitJob", ...] = msgspec.field(default=(), name="followers")
+    """The components of a heterogeneous job after the first."""
     job_id: int = 0
-    """Of a copy: the one that its origin has given it."""
+    """For a federated sibling job, the id assigned by its origin cluster."""
     grants_priority: bool = False
-    """The priority that is requested counts though the job is no operator's: the site's plugins want it."""
-    waits_for_growth: bool = False
-    """Though strict, a job that is larger than its partitions waits for them to get nodes, or higher limits."""
+    """Honor the requested priority even for a non-operator, because a site plugin set it."""
+    allow_oversized: bool = msgspec.field(default=False, name="waits_for_growth")
+    """Despite `strict`, queue a job that is too large for its partitions until they gain nodes or higher limits."""
 
     @property
     def task_count(self) -> int:
-        """How many jobs it makes."""
+        """The number of jobs that this submission creates."""
         return 1 if self.array is None else self.array.tasks.bit_count()
 
 
@@ -74,20 +76,20 @@ class UpdateJob(Command, frozen=True):
     user_id: int
     target: Target
     spec_changes: dict[str, object] = {}
-    """Fields of its JobSpec and its Script, by name."""
+    """New values of JobSpec and Script fields, by name."""
     dependencies: tuple[Dependency, ...] | None = None
-    """None: as they are."""
+    """None leaves the dependencies unchanged."""
     priority: int | None = None
     """0 holds, UNLIMITED releases."""
     hold_kind: str | None = None
     """"user" or "admin" for a hold."""
     array_limit: int | None = None
     resets_age: bool = False
-    """What it has gained by waiting is forgotten (ResetAccrueTime)."""
+    """Reset the job's accrued age priority (ResetAccrueTime)."""
     strict: bool = False
-    """Refuse dependencies on how jobs have ended that are not known."""
+    """Reject dependencies on the outcome of unknown jobs."""
     end_s: int = 0
-    """When those that run are to end (EndTime): each gets the time limit that follows for it."""
+    """The new EndTime of running jobs. Each job's time limit is derived from it."""
 
 
 class KillJob(Command, frozen=True):
@@ -98,18 +100,18 @@ class KillJob(Command, frozen=True):
     signal: int = 9
     batch_only: bool = False
     whole_job: bool = False
-    """--full: the batch script too, not only its steps."""
+    """--full: signal the batch script as well as the steps."""
     steps_only: bool = False
     array_only: bool = False
-    spares_crontabs: bool = False
+    skip_cron_jobs: bool = msgspec.field(default=False, name="spares_crontabs")
     hurry: bool = False
-    """--hurry: nothing is staged out of its burst buffer."""
+    """--hurry: skip the burst buffer stage-out."""
     sibling: str = ""
-    """Only the copy that this cluster of the federation has."""
+    """If set, affect only the sibling job on this cluster of the federation."""
 
 
 class KillJobs(Command, frozen=True):
-    """The same for several jobs at once, each as far as the user may. Reply: Results."""
+    """Signal or cancel several jobs, checking permission for each. Reply: Results."""
 
     user_id: int
     targets: tuple[Target, ...]
@@ -117,7 +119,7 @@ class KillJobs(Command, frozen=True):
     batch_only: bool = False
     whole_job: bool = False
     steps_only: bool = False
-    spares_crontabs: bool = False
+    skip_cron_jobs: bool = msgspec.field(default=False, name="spares_crontabs")
     hurry: bool = False
     admin_comment: str | None = None
 
@@ -129,37 +131,39 @@ class RequeueJob(Command, frozen=True):
     target: Target
     hold: bool = False
     special_exit: bool = False
-    """Held, and shown as SPECIAL_EXIT until it is released."""
+    """Hold the job and show it as SPECIAL_EXIT until it is released."""
     incomplete: bool = False
-    """Those that have ended stay so, and those that wait are no fault."""
+    """Skip finished jobs, and do not treat pending jobs as an error."""
     launch_failed: bool = False
-    """A node daemon asks: it could not start the job."""
+    """Whether the request comes from a node daemon that could not launch the job."""
 
 
 class TopJobs(Command, frozen=True):
-    """Move a user's jobs ahead of his others (scontrol top). Reply: Done or Rejected."""
+    """Move jobs ahead of the same user's other jobs (`scontrol top`). Reply: Done or Rejected."""
 
     user_id: int
     targets: tuple[Target, ...]
 
 
 class CreateStep(Command, frozen=True):
-    """Have a step run in a job. Reply: StepCreated, or Rejected: with NODES_BUSY, PROLOG_RUNNING or DISABLED
-    it may ask again when it is called."""
+    """Create a job step. Reply: StepCreated or Rejected.
+
+    After NODES_BUSY, PROLOG_RUNNING or DISABLED, srun may retry when it is notified.
+    """
 
     user_id: int
     job_id: int
     spec: StepSpec
     blobs: dict[str, bytes] = {}
-    """As of a job, for the spec's `orders`."""
+    """The contents of the spec's launch request, by digest, as in `SubmitJob`."""
     step_id: int | None = None
-    """Its number, where an earlier part of it has got one: in this job, or in another part of a heterogeneous job."""
-    part: int | None = None
-    """Which it is of a step that has all its parts in this job."""
+    """The id already assigned to an earlier component of the step, in this job or another hetjob component."""
+    component: int | None = msgspec.field(default=None, name="part")
+    """The component index, for a heterogeneous step that runs entirely within this job."""
 
 
 class StepLaunched(Command, frozen=True):
-    """A node has taken a step from the controller, or has refused it. Reply: Done."""
+    """Record that a node accepted or refused a step launched by the controller. Reply: Done."""
 
     job_id: int
     restarts: int
@@ -168,29 +172,29 @@ class StepLaunched(Command, frozen=True):
     is_refused: bool = False
 
 
-class CallWaitingSteps(Command, frozen=True):
-    """Have the next sruns of a job that wait for room ask again. Reply: Done."""
+class WakeWaitingSteps(Command, frozen=True, tag="CallWaitingSteps"):
+    """Notify the next sruns that wait for resources in a job to retry. Reply: Done."""
 
     job_id: int
 
 
 class WatchSteps(Command, frozen=True):
-    """Have somebody called when a job has no step any more. Reply: Done, or Rejected where it has none now."""
+    """Request a notification when a job has no steps left. Reply: Done, or Rejected if it has none now."""
 
     job_id: int
     watcher: Srun
 
 
 class StepEnded(Command, frozen=True):
-    """The tasks of a step are over on some of its nodes, counted from 0. Reply: Done or Rejected."""
+    """Record that a step finished on its nodes `first` to `last` (zero-based). Reply: Done or Rejected."""
 
     job_id: int
     step_id: int
     first: int = 0
     last: int = 0
     exit_status: int = 0
-    """The highest of the tasks', as wait(2) gives it."""
-    used: Used = NOTHING_USED
+    """The highest wait(2) status among the tasks."""
+    used: StepUsage = NO_USAGE
 
 
 class KillStep(Command, frozen=True):
@@ -203,7 +207,7 @@ class KillStep(Command, frozen=True):
 
 
 class UpdateStep(Command, frozen=True):
-    """Give a step, or all steps of a job, another time limit. Reply: Done or Rejected."""
+    """Change the time limit of one step or all steps of a job. Reply: Done or Rejected."""
 
     user_id: int
     job_id: int
@@ -212,14 +216,14 @@ class UpdateStep(Command, frozen=True):
 
 
 class ExpireSteps(Command, frozen=True):
-    """The time of these steps is up. Reply: Done."""
+    """Terminate steps that have reached their time limit. Reply: Done."""
 
     steps: tuple[tuple[int, int], ...]
-    """Ids of job and step."""
+    """(job id, step id) pairs."""
 
 
-class Start(Record, frozen=True):
-    """One decision of the scheduler: this job (this task of an array) starts here."""
+class StartDecision(Record, frozen=True):
+    """A scheduler decision to start a job or array task on an allocation."""
 
     job_id: int
     allocation: Allocation
@@ -227,77 +231,82 @@ class Start(Record, frozen=True):
     task_id: int | None = None
     by: str = "Main"
     revision: int | None = None
-    """Of the job that was planned for."""
+    """The job revision that the scheduler saw."""
     reservation: str | None = None
     time_limit_min: int | None = None
-    """Where it makes do with less than it would like (--time-min)."""
+    """The reduced time limit, if the job starts with less than it requested (--time-min)."""
     licenses: str | None = None
-    """Where it has left a choice."""
+    """The selected licenses, if the job requested alternatives."""
     is_preferred: bool = False
-    """The nodes are of its --prefer."""
+    """Whether the nodes satisfy the job's --prefer."""
 
 
 class Preemption(Record, frozen=True):
-    """Another decision: this run gives way to a job that waits, in a mode of `flurm.core.policy.precedence`."""
+    """A scheduler decision to preempt a running job for a pending one.
+
+    `mode` is a preemption mode from `flurm.core.policy.precedence`.
+    """
 
     job_id: int
     restarts: int
-    to: int
+    preemptor_id: int = msgspec.field(name="to")
     mode: str
     grace_s: int = 0
     has_borrowed: bool = False
 
 
-class Outlook(Record, frozen=True):
-    """What the scheduler knows of a job that it did not start."""
+class PendingUpdate(Record, frozen=True):
+    """The scheduler's update of a pending job's reason, expected start time and planned nodes."""
 
     job_id: int
     reason: Reason
     text: str | None = None
     start_s: int = 0
     nodes: Mask = EMPTY
-    is_heir: bool = False
-    """Others give way so that it can have these nodes."""
+    awaits_preemption: bool = msgspec.field(default=False, name="is_heir")
+    """Whether other jobs are being preempted to free `nodes` for this job."""
     hold_revision: int | None = None
     """If set, the job is held, unless it was updated since this revision. Used from machine version 3."""
 
     def __post_init__(self) -> None:
         if type(self.nodes) is not Mask:
-            keep_mask(self, "nodes")
+            coerce_mask_field(self, "nodes")
 
 
 class ApplyPlan(Command, frozen=True):
-    """A scheduling pass's decisions. Starts that no longer fit are left out. Reply: Done; Planned where it `goes_on`
-    and was not dropped."""
+    """Apply the decisions of a scheduling cycle, skipping starts that no longer fit.
 
-    starts: tuple[Start, ...] = ()
-    outlooks: tuple[Outlook, ...] = ()
+    Reply: `PlanChunkApplied` if `has_more` is set and the plan was not discarded, otherwise Done.
+    """
+
+    starts: tuple[StartDecision, ...] = ()
+    pending_updates: tuple[PendingUpdate, ...] = msgspec.field(default=(), name="outlooks")
     shape_version: int | None = None
-    """Of the cluster that was planned on: where nodes have changed since, the plan's node numbers mean nothing."""
+    """The node layout version that the scheduler saw. If it has changed, the plan's node indexes are invalid."""
     terms_version: int | None = None
     preemptions: tuple[Preemption, ...] = ()
     site_factors: dict[int, int] = {}
-    goes_on: bool = False
-    """Further pieces of the same plan are to follow."""
+    has_more: bool = msgspec.field(default=False, name="goes_on")
+    """Whether more chunks of the same plan follow."""
 
 
-class Reckon(Command, frozen=True):
-    """Charge running jobs, and let usage fade until this part of it is left. Reply: Done."""
+class DecayUsage(Command, frozen=True, tag="Reckon"):
+    """Charge the usage of running jobs and decay past usage by `decay_factor`. Reply: Done."""
 
     since_s: int
-    left: float
-    ranking: Ranking
+    decay_factor: float = msgspec.field(name="left")
+    ranking: PriorityState
 
 
-class Rank(Command, frozen=True):
-    """Work out the priorities of these jobs anew. Reply: Done."""
+class RecalculatePriorities(Command, frozen=True, tag="Rank"):
+    """Recalculate the priorities of a batch of jobs. Reply: Done."""
 
     ids: tuple[int, ...]
     is_last: bool = True
 
 
 class SetUsage(Command, frozen=True):
-    """Forget what associations have used, and say what QOS have; by their ids. Reply: Done."""
+    """Reset the raw usage of associations and set the raw usage of QOS, both by id. Reply: Done."""
 
     user_id: int
     associations: tuple[int, ...] = ()
@@ -305,94 +314,97 @@ class SetUsage(Command, frozen=True):
 
 
 class SuspendJob(Command, frozen=True):
-    """Stop a job, or let it go on. Reply: Done, Rejected or Results."""
+    """Suspend or resume a job. Reply: Done, Rejected or Results."""
 
     user_id: int
     target: Target
     resumes: bool = False
 
 
-class TakeTurns(Command, frozen=True):
-    """It is time for suspended jobs to go on, or for others to stop. Reply: Done."""
+class GangTick(Command, frozen=True, tag="TakeTurns"):
+    """Resume or suspend the jobs that are due under gang scheduling or suspend preemption. Reply: Done."""
 
 
-class PauseTold(Command, frozen=True):
-    """A node has stopped a job, or let it go on. Reply: Done."""
+class SuspendAcked(Command, frozen=True, tag="PauseTold"):
+    """Record that a node has suspended or resumed a job. Reply: Done."""
 
     job_id: int
     node: str
     turn: int
 
 
-class Reserve(Command, frozen=True):
-    """Make a reservation, which may leave its name open, or change one. Reply: Reserved, Done or Rejected."""
+class SetReservation(Command, frozen=True, tag="Reserve"):
+    """Create or update a reservation. Reply: ReservationCreated, Done or Rejected.
+
+    A new reservation with an empty name gets a generated one.
+    """
 
     user_id: int
     name: str
-    wish: Wish
+    request: ReservationRequest = msgspec.field(name="wish")
     is_new: bool = False
 
 
-class Unreserve(Command, frozen=True):
+class DeleteReservation(Command, frozen=True, tag="Unreserve"):
     """Delete a reservation. Reply: Done or Rejected."""
 
     user_id: int
     name: str
-    is_his: bool = False
-    """The leader has found him among its users."""
+    is_member: bool = msgspec.field(default=False, name="is_his")
+    """Whether the leader found the requester among the reservation's users."""
 
 
-class TendReservations(Command, frozen=True):
-    """Time has come for these reservations. Reply: Done."""
+class ReservationTick(Command, frozen=True, tag="TendReservations"):
+    """Run the periodic maintenance that is due for the given reservations. Reply: Done."""
 
     utc_offsets_s: dict[str, int]
 
 
 class SetCrontab(Command, frozen=True):
-    """Give a user another crontab, or none. Reply: CrontabSet or Rejected."""
+    """Replace or remove a user's scrontab. Reply: CrontabSet or Rejected."""
 
     user_id: int
     owner: int
     text: str = ""
-    entries: tuple[tuple[Recurrence, SubmitJob], ...] = ()
+    entries: tuple[tuple[CronSchedule, SubmitJob], ...] = ()
     blobs: dict[str, bytes] = {}
 
 
-class Recur(Command, frozen=True):
-    """When jobs of crontabs are to begin next, by id. Reply: Done."""
+class ScheduleCronJobs(Command, frozen=True, tag="Recur"):
+    """Set the next begin times of scrontab jobs, by job id. Reply: Done."""
 
-    begins: dict[int, int]
+    begin_times: dict[int, int] = msgspec.field(name="begins")
 
 
 class LaunchDone(Command, frozen=True):
-    """The batch host has accepted the script, or could not be made to. Reply: Done."""
+    """Record that the batch host accepted the script, or that the launch failed. Reply: Done."""
 
     job_id: int
     restarts: int
     error: str | None = None
     drain_node: str | None = None
-    """Where set, the node is drained with the error as its reason, and the job is held."""
+    """If set, this node is drained with the error as its reason, and the job is held."""
 
 
 class BatchEnded(Command, frozen=True):
-    """The batch script is over. Reply: Done, or Rejected when it is no running job of this node."""
+    """Record that a batch script exited. Reply: Done, or Rejected if the job is not running on this node."""
 
     job_id: int
     node: str
     exit_status: int
     slurm_rc: int = 0
-    """Where the node could not run the job: why, as the node's number; the job is put back and held."""
+    """The node's error code if it could not run the job. The job is then requeued and held."""
     drain_reason: str | None = None
-    """Where the node had better run no other job either: why."""
-    used: Used = NOTHING_USED
-    nothing_left: bool = False
-    """Whether the node has nothing more to do about the job, unless that has had steps."""
+    """If set, the node is drained with this reason."""
+    used: StepUsage = NO_USAGE
+    is_cleaned_up: bool = msgspec.field(default=False, name="nothing_left")
+    """Whether the node needs no further cleanup, provided that the job had no steps."""
     run: int | None = None
-    """The restart count with which the script began, where its node says that."""
+    """The job's restart count when the script started, if the node reports it."""
 
 
-class PrologTaken(Command, frozen=True):
-    """The node's slurmd has the order for the Prolog of this run of the job, and will tell of its end. Reply: Done."""
+class PrologAccepted(Command, frozen=True, tag="PrologTaken"):
+    """Record that slurmd accepted the Prolog request for this run and will report its end. Reply: Done."""
 
     job_id: int
     restarts: int
@@ -400,14 +412,14 @@ class PrologTaken(Command, frozen=True):
 
 
 class PrologDone(Command, frozen=True):
-    """The job's Prolog is over on the node. Reply: Done."""
+    """Record that a job's Prolog finished on a node. Reply: Done."""
 
     job_id: int
     node: str
 
 
 class EpilogDone(Command, frozen=True):
-    """Nothing of the job is left on the node. Reply: Done."""
+    """Record that a node has finished cleaning up after a job. Reply: Done."""
 
     job_id: int
     node: str
@@ -415,77 +427,77 @@ class EpilogDone(Command, frozen=True):
 
 
 class ExpireJobs(Command, frozen=True):
-    """Time has come for these jobs: limits, deadlines, ages. Reply: Done."""
+    """End jobs that have reached a time limit, deadline or age limit. Reply: Done."""
 
     ids: tuple[int, ...]
     state: JobState = JobState.TIMEOUT
-    is_by_the_clock: bool = False
-    """For no other reason than their own times: one that has been given more since is spared."""
+    recheck_expiry: bool = msgspec.field(default=False, name="is_by_the_clock")
+    """Whether the jobs expire only because of their own times, so that a job extended since then is skipped."""
 
 
 class SubmitterGone(Command, frozen=True):
-    """The salloc or srun of an allocation has not answered for InactiveLimit. Reply: Done."""
+    """Record that an allocation's salloc or srun has not responded for InactiveLimit. Reply: Done."""
 
     job_id: int
 
 
 class SubmitterSeen(Command, frozen=True):
-    """The salloc or srun of an allocation answers this controller; without one, does so no more. Reply: Done."""
+    """Record which controller can reach an allocation's salloc or srun (empty for none). Reply: Done."""
 
     job_id: int
-    heard_by: str = ""
+    controller: str = msgspec.field(default="", name="heard_by")
 
 
-class OweSignals(Command, frozen=True):
-    """These signals, and no others, have still to reach a node for this run of a job. Reply: Done."""
+class SetPendingSignals(Command, frozen=True, tag="OweSignals"):
+    """Replace the list of signals not yet delivered to a node for one run of a job. Reply: Done."""
 
     job_id: int
     restarts: int
     node: str
-    signals: tuple[OwedSignal, ...] = ()
+    signals: tuple[UndeliveredSignal, ...] = ()
 
 
 class PurgeJobs(Command, frozen=True):
-    """Forget ended jobs that are older than MinJobAge. Reply: Done."""
+    """Purge finished jobs that are older than MinJobAge. Reply: Done."""
 
     ids: tuple[int, ...]
 
 
-class Wake(Command, frozen=True):
-    """The begin time of waiting jobs has come. Reply: Done."""
+class WakeJobs(Command, frozen=True, tag="Wake"):
+    """Re-evaluate the pending jobs whose begin time has arrived. Reply: Done."""
 
 
 class RegisterNode(Command, frozen=True):
-    """A node daemon says who it is and what runs there. Reply: Done or Rejected."""
+    """Register a node with its hardware, its jobs and the GRES devices that it `found`. Reply: Done or Rejected."""
 
     name: str
     facts: NodeFacts
     jobs: tuple[int, ...] = ()
     """Ids of jobs that the daemon knows, running or not yet acknowledged."""
     steps: tuple[tuple[int, int], ...] = ()
-    """Those that srun has launched there: the job's id and the step's."""
+    """(job id, step id) of the steps that srun has launched on the node."""
     since_s: int = 0
     """Launches accepted before this time must be among `jobs`, or are lost."""
     startup: bool = False
     drain_reason: str | None = None
-    """Where the daemon says that its node had better run no job: why."""
-    joins: Node | None = None
-    """Where the daemon wants to be a node without being configured (`slurmd -Z`): what it says it is."""
-    found: Devices | None = None
+    """Set if the daemon asks for its node to be drained."""
+    dynamic_node: Node | None = msgspec.field(default=None, name="joins")
+    """The node's own definition, if it registers as a dynamic node (`slurmd -Z`)."""
+    reported_gres: Devices | None = msgspec.field(default=None, name="found")
     reached_at: tuple[str, str] | None = None
-    """Address and host name of a CLOUD node that is wherever it has been started."""
+    """The address and hostname of a CLOUD node, which depend on where it was started."""
     labels: dict[str, str] = {}
-    """What a daemon was started with (`slurmd --instance-id`), by the node's fields."""
-    least_memory_percent: float = 100.0
-    """With less of its configured memory the node is drained."""
-    unheard: bool = False
-    """Whether the daemon registers only because no controller has spoken to it. The log never has this."""
+    """Values from the daemon's command line (`slurmd --instance-id`), by node field name."""
+    min_memory_percent: float = msgspec.field(default=100.0, name="least_memory_percent")
+    """The node is drained if it has less than this percentage of its configured memory."""
+    no_controller_contact: bool = msgspec.field(default=False, name="unheard")
+    """Whether the daemon registers only because no controller has contacted it. Never written to the log."""
     sender: str = ""
-    """The address that such a registration comes from. Nor this."""
+    """The source address of such a registration. Never written to the log."""
 
 
-class TakeFutureNode(Command, frozen=True):
-    """A daemon asks which node it is to be (`slurmd -F`). Reply: NodeTaken or Rejected."""
+class ClaimFutureNode(Command, frozen=True, tag="TakeFutureNode"):
+    """Assign a FUTURE node to a daemon (`slurmd -F`). Reply: FutureNodeAssigned or Rejected."""
 
     hostname: str
     address: str
@@ -494,13 +506,13 @@ class TakeFutureNode(Command, frozen=True):
 
 
 class NodesResponded(Command, frozen=True):
-    """These nodes answer again. Reply: Done."""
+    """Mark nodes as responding again. Reply: Done."""
 
     names: tuple[str, ...]
 
 
 class NodesMissing(Command, frozen=True):
-    """These nodes did not answer; `down` where they have been away too long. Reply: Done."""
+    """Mark nodes as not responding, and as DOWN if `down` is set. Reply: Done."""
 
     names: tuple[str, ...]
     down: bool = False
@@ -508,7 +520,7 @@ class NodesMissing(Command, frozen=True):
 
 
 class UpdateNode(Command, frozen=True):
-    """An administrator changes nodes. Reply: Done or Rejected."""
+    """Change the state or fields of nodes (`scontrol update`). Reply: Done or Rejected."""
 
     user_id: int
     names: str
@@ -520,21 +532,24 @@ class UpdateNode(Command, frozen=True):
 
 
 class CreateNodes(Command, frozen=True):
-    """An administrator declares nodes at run time (`scontrol create nodename=`). Reply: Done or Rejected."""
+    """Create dynamic nodes (`scontrol create nodename=`). Reply: Done or Rejected."""
 
     user_id: int
     nodes: tuple[Node, ...]
 
 
 class DeleteNodes(Command, frozen=True):
-    """Forget nodes that no job uses. Reply: Done, or Rejected where some stay; those that can go do all the same."""
+    """Delete nodes that no job uses.
+
+    Reply: Done, or Rejected if some cannot be deleted. The others are deleted regardless.
+    """
 
     user_id: int
     names: str
 
 
 class CreateJoinToken(Command, frozen=True):
-    """Let `uses` nodes have the cluster's key with this token until `expires_s`. Reply: Done or Rejected."""
+    """Create a token that lets `uses` nodes fetch the cluster key until `expires_s`. Reply: Done or Rejected."""
 
     user_id: int
     id: str
@@ -543,36 +558,36 @@ class CreateJoinToken(Command, frozen=True):
 
 
 class UseJoinToken(Command, frozen=True):
-    """A node has shown this token, and its signature is right. Reply: Done where it may have the key, or Rejected."""
+    """Redeem a join token whose signature was verified. Reply: Done if the node may join, or Rejected."""
 
     id: str
     node: str
 
 
 class RevokeJoinToken(Command, frozen=True):
-    """Let nobody join with this token any more. Reply: Done or Rejected."""
+    """Revoke a join token. Reply: Done or Rejected."""
 
     user_id: int
     id: str
 
 
-class EndLogin(Command, frozen=True):
-    """The user's token with these times counts no more over HTTP. Reply: Done."""
+class RevokeLogin(Command, frozen=True, tag="EndLogin"):
+    """Revoke a user's HTTP token, identified by its issue and expiry times. Reply: Done."""
 
     user_id: int
-    made_s: int
+    issued_s: int = msgspec.field(name="made_s")
     expires_s: int
 
 
 class CreatePartition(Command, frozen=True):
-    """Reply: Done or Rejected."""
+    """Create a partition. Reply: Done or Rejected."""
 
     user_id: int
     partition: Partition
 
 
 class UpdatePartition(Command, frozen=True):
-    """Reply: Done or Rejected."""
+    """Change the state or fields of a partition. Reply: Done or Rejected."""
 
     user_id: int
     name: str
@@ -581,38 +596,38 @@ class UpdatePartition(Command, frozen=True):
 
 
 class DeletePartition(Command, frozen=True):
-    """Reply: Done or Rejected."""
+    """Delete a partition. Reply: Done or Rejected."""
 
     user_id: int
     name: str
 
 
 class ProgramDone(Command, frozen=True):
-    """A program of `Cluster.programs` has ended. Reply: Done."""
+    """Record the result of a program in `Cluster.programs`. Reply: Done."""
 
     id: int
     status: int = 0
-    """As wait(2) gives it, of the last one that was run."""
+    """The wait(2) status of the last executable that ran."""
     error: str | None = None
-    """Why it could not be run, or was killed."""
+    """The reason why the program could not run or was killed."""
 
 
-class RemindJobs(Command, frozen=True):
-    """These jobs have reached a part of their time limit that their users, or they, want to hear of. Reply: Done."""
+class SendTimeLimitWarnings(Command, frozen=True, tag="RemindJobs"):
+    """Send the time limit mails and warning signals that are due for these jobs. Reply: Done."""
 
     ids: tuple[int, ...]
 
 
 class SetTrigger(Command, frozen=True):
-    """Have a program run at an event. Reply: Done or Rejected."""
+    """Register a program to run when an event occurs. Reply: Done or Rejected."""
 
     user_id: int
     trigger: Trigger
-    """Its id and its owner are given when it is applied."""
+    """The trigger's id and owner are assigned when the command is applied."""
 
 
 class ClearTriggers(Command, frozen=True):
-    """Forget the triggers that all of these fit. Reply: Done or Rejected."""
+    """Delete the triggers that match all given filters. Reply: Done or Rejected."""
 
     user_id: int
     id: int | None = None
@@ -621,14 +636,14 @@ class ClearTriggers(Command, frozen=True):
 
 
 class ControllerEvent(Command, frozen=True):
-    """Something that triggers may wait for has happened to a controller. Reply: Done."""
+    """Record a controller event for triggers. Reply: Done."""
 
     kinds: int
     """A mask of flurm.core.records.triggers.TriggerKind."""
 
 
 class RunTriggers(Command, frozen=True):
-    """Run the programs whose event has been. Reply: Done."""
+    """Fire the triggers whose event has occurred. Reply: Done."""
 
 
 class RebootNodes(Command, frozen=True):
@@ -638,69 +653,69 @@ class RebootNodes(Command, frozen=True):
     names: str
     asap: bool = False
     next_state: str | None = None
-    """"resume", "down", or as it was before."""
+    """The state after the reboot: "resume", "down", or None to keep the previous state."""
     reason: str | None = None
 
 
-class LookAtReboots(Command, frozen=True):
-    """Have nodes reboot that are free for it, and give up those that did not come back. Reply: Done."""
+class RebootTick(Command, frozen=True, tag="LookAtReboots"):
+    """Issue requested reboots to idle nodes, and time out nodes that did not return. Reply: Done."""
 
 
-class RebootTold(Command, frozen=True):
-    """A node was told to reboot. Reply: Done."""
+class RebootSent(Command, frozen=True, tag="RebootTold"):
+    """Record that a reboot request was sent to a node. Reply: Done."""
 
     name: str
     issued_s: int
-    """Which reboot it was told of."""
+    """The issue time, which identifies the reboot."""
 
 
-class LookAtPower(Command, frozen=True):
-    """Power nodes up and down, give up those that did not come, let jobs go on whose nodes have. Reply: Done."""
+class PowerSaveTick(Command, frozen=True, tag="LookAtPower"):
+    """Power nodes up and down, time out failed resumes, and launch jobs whose nodes are up. Reply: Done."""
 
     is_new_leader: bool = False
-    """Nothing of that: nodes that are powering up have their time anew."""
+    """If set, only restart the timeout of the nodes that are powering up."""
 
 
-class LookAtBuffers(Command, frozen=True):
-    """Call the functions of burst_buffer.lua that the clock has made due. Reply: Done."""
+class BurstBufferTick(Command, frozen=True, tag="LookAtBuffers"):
+    """Start the periodic and retried burst_buffer.lua calls that are due. Reply: Done."""
 
 
 class BufferCallDone(Command, frozen=True):
-    """A function of burst_buffer.lua, which is a program of `Cluster.programs`, has ended. Reply: Done."""
+    """Record the result of a burst_buffer.lua call in `Cluster.programs`. Reply: Done."""
 
     id: int
     failure: str | None = None
     is_busy: bool = False
-    """The data that it was to test have not arrived yet."""
+    """Whether the data transfer that the call polled is still in progress."""
     size: int = 0
     variables: tuple[str, ...] = ()
-    pools: tuple[Pool, ...] = ()
+    pools: tuple[BufferPool, ...] = ()
 
 
-class KeepPowered(Command, frozen=True):
-    """An administrator says what is not to be powered down. Reply: Done or Rejected."""
+class SetSuspendExclusions(Command, frozen=True, tag="KeepPowered"):
+    """Set SuspendExcNodes, SuspendExcParts or SuspendExcStates. Reply: Done or Rejected."""
 
     user_id: int
-    what: str
+    kind: str = msgspec.field(name="what")
     """One of "nodes", "partitions" or "states"."""
-    words: tuple[str, ...] = ()
+    values: tuple[str, ...] = msgspec.field(default=(), name="words")
 
 
 class CloseQueue(Command, frozen=True):
-    """Take no new jobs until OpenQueue; what waits and runs goes on. Reply: Done or Rejected."""
+    """Stop accepting jobs until OpenQueue. Existing jobs are unaffected. Reply: Done or Rejected."""
 
     user_id: int
     reason: str = "drained"
 
 
 class OpenQueue(Command, frozen=True):
-    """Take new jobs again. Reply: Done or Rejected."""
+    """Accept new jobs again. Reply: Done or Rejected."""
 
     user_id: int
 
 
 class Configure(Command, frozen=True):
-    """The configuration as read at a start or a reconfigure. Reply: Done."""
+    """Apply the configuration read at startup or on reconfigure. Reply: Done."""
 
     settings: Settings
     nodes: tuple[Node, ...]
@@ -708,130 +723,137 @@ class Configure(Command, frozen=True):
     fingerprint: str = ""
     keep_changes: bool = False
     """A plain restart keeps what administrators changed at run time (states, reasons, partition states)."""
-    accounting: Accounting = Accounting()
-    scheduling: Scheduling = Scheduling()
+    accounting: AccountingSettings = AccountingSettings()
+    scheduling: SchedulingSettings = SchedulingSettings()
 
 
 class ChangeRegistry(Command, frozen=True):
-    """What sacctmgr has made final, or a daemon has told. Reply: Done, or Rejected where it is to be decided anew."""
+    """Apply registry changes committed by sacctmgr or sent by the accounting daemon.
 
-    based_on: int
-    """The registry's version."""
+    Reply: Done, or Rejected if the changes must be recomputed against a newer registry.
+    """
+
+    base_version: int = msgspec.field(name="based_on")
+    """The registry version that the changes were computed from."""
     rows: tuple[Row, ...] = ()
-    reports: bytes = b""
-    """What goes into the history with it (`flurm.accounting.reports`)."""
+    events: bytes = msgspec.field(default=b"", name="reports")
+    """Encoded accounting events to record with the change (`flurm.accounting.reports`)."""
 
 
-class Ordered(Command, frozen=True):
-    """Somebody has given an order to a controller itself; this changes nothing but the audit trail. Reply: Done."""
+class AuditAdminRequest(Command, frozen=True, tag="Ordered"):
+    """Add an administrative request to the audit trail without changing the state. Reply: Done."""
 
     user_id: int
     name: str
     details: dict[str, object] = {}
 
 
-class Reported(Command, frozen=True):
-    """The accounting daemon has what happened up to an entry of the log. Reply: Done."""
+class AccountingAcked(Command, frozen=True, tag="Reported"):
+    """Record that the accounting daemon has all events up to a log index. Reply: Done."""
 
     index: int
 
 
-class Offered(Word, frozen=True):
-    """An `Offer` as it is heard: the submission of the copy, or why this cluster would refuse that."""
+class ReceivedOffer(SiblingMessage, frozen=True, tag="Offered"):
+    """A received `Offer`, converted to the sibling job's submission or to this cluster's rejection."""
 
     job: SubmitJob | Rejected
     viable: int = 0
     round: int = 0
 
 
-class Updated(Word, frozen=True):
-    """Likewise an `Amend`."""
+class ReceivedUpdate(SiblingMessage, frozen=True, tag="Updated"):
+    """A received `UpdateCopy`, converted to a job update or to this cluster's rejection."""
 
     change: UpdateJob | Rejected
     viable: int = 0
 
 
-Heard = Said | Offered | Updated | Requeue | Sync
+InboundMessage = VerbatimMessage | ReceivedOffer | ReceivedUpdate | SiblingRequeue | SiblingSync
 
 
-class Hear(Command, frozen=True):
-    """A sibling says these, each with the number of its letter. Reply: Done, or Rejected where the last one asks for a
-    lock in vain."""
+class ReceiveSiblingMessages(Command, frozen=True, tag="Hear"):
+    """Process (sequence number, message) pairs from a federation sibling.
+
+    Reply: Done, or Rejected if the last message is a lock request that is denied.
+    """
 
     sibling: int
-    words: tuple[tuple[int, Heard], ...]
+    messages: tuple[tuple[int, InboundMessage], ...] = msgspec.field(name="words")
     blobs: dict[str, bytes] = {}
 
 
-class Delivered(Command, frozen=True):
-    """A sibling has its letters up to this number. Reply: Done or Rejected."""
+class SiblingAcked(Command, frozen=True, tag="Delivered"):
+    """Record that a sibling received all messages up to a sequence number. Reply: Done or Rejected."""
 
     sibling: int
     upto: int = 0
-    answers: tuple[tuple[int, int, bool], ...] = ()
-    """To those that ask for a lock: their number, the job, and whether it is granted."""
+    lock_replies: tuple[tuple[int, int, bool], ...] = msgspec.field(default=(), name="answers")
+    """Replies to lock requests, as (sequence number, job id, granted)."""
 
 
-class TendFederation(Command, frozen=True):
-    """Time has come for claims, or there is something to tell of watches. Reply: Done."""
+class FederationTick(Command, frozen=True, tag="TendFederation"):
+    """Expire overdue lock claims and report changes to watched dependencies. Reply: Done."""
 
 
-NAMING_MEMBERS = (ChangeRegistry, Configure)
+FEDERATION_MEMBERSHIP_COMMANDS = (ChangeRegistry, Configure)
 """The commands by which a cluster may join or leave a federation."""
 
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
-    | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | OweSignals | PrologDone
-    | PrologTaken
-    | ExpireJobs | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
+    | StepLaunched | WakeWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | SetPendingSignals | PrologDone
+    | PrologAccepted
+    | ExpireJobs | PurgeJobs | WakeJobs | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
-    | CreateJoinToken | UseJoinToken | RevokeJoinToken | EndLogin
-    | ProgramDone | RemindJobs | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
-    | RebootNodes | LookAtReboots | RebootTold | LookAtPower | KeepPowered
-    | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | Ordered | Reported
-    | Reckon | Rank | SetUsage | SuspendJob | TakeTurns | PauseTold | Reserve | Unreserve | TendReservations
-    | LookAtBuffers | BufferCallDone
-    | TakeFutureNode | SetCrontab | Recur | Hear | Delivered | TendFederation
+    | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin
+    | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
+    | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
+    | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest | AccountingAcked
+    | DecayUsage | RecalculatePriorities | SetUsage | SuspendJob | GangTick | SuspendAcked | SetReservation | DeleteReservation | ReservationTick
+    | BurstBufferTick | BufferCallDone
+    | ClaimFutureNode | SetCrontab | ScheduleCronJobs | ReceiveSiblingMessages | SiblingAcked | FederationTick
 )  # fmt: skip
 
-_encoder = encoding.encoder()
-_decoder: msgspec.msgpack.Decoder[AnyCommand] = encoding.decoder(AnyCommand)
+_encoder = encoding.make_encoder()
+_decoder: msgspec.msgpack.Decoder[AnyCommand] = encoding.make_decoder(AnyCommand)
 
 
-def hearing(sibling: int, words: list[tuple[int, Heard]], now_s: int) -> Hear:
-    """The command for these words, which brings the scripts of all copies along, each once."""
+def build_receive_command(
+    sibling: int, messages: list[tuple[int, InboundMessage]], now_s: int
+) -> ReceiveSiblingMessages:
+    """Build the command for a sibling's messages, storing each offered job script only once."""
     blobs: dict[str, bytes] = {}
-    bare: list[tuple[int, Heard]] = []
-    for number, word in words:
-        if isinstance(word, Offered) and isinstance(word.job, SubmitJob):
-            blobs |= word.job.blobs
-            bare.append((number, word.with_(job=word.job.with_(blobs={}))))
+    stripped: list[tuple[int, InboundMessage]] = []
+    for sequence, message in messages:
+        if isinstance(message, ReceivedOffer) and isinstance(message.job, SubmitJob):
+            blobs |= message.job.blobs
+            stripped.append((sequence, message.with_(job=message.job.with_(blobs={}))))
         else:
-            bare.append((number, word))
-    return Hear(sibling, tuple(bare), blobs, now_s=now_s)
+            stripped.append((sequence, message))
+    return ReceiveSiblingMessages(sibling, tuple(stripped), blobs, now_s=now_s)
 
 
-def blobs_in(command: AnyCommand) -> dict[str, bytes]:
-    """The contents that a command brings along, by digest."""
-    return command.blobs if isinstance(command, SubmitJob | CreateStep | SetCrontab | Hear) else {}
+def get_blobs(command: AnyCommand) -> dict[str, bytes]:
+    """Return the blobs (such as scripts and environments) that a command carries, by digest."""
+    return command.blobs if isinstance(command, SubmitJob | CreateStep | SetCrontab | ReceiveSiblingMessages) else {}
 
 
 def encode(command: AnyCommand) -> bytes:
-    """The bytes of a command in the log."""
+    """Serialize a command for the Raft log."""
     return _encoder.encode(command)
 
 
 def decode(data: bytes) -> AnyCommand:
-    """The command that `encode` made the bytes of.
+    """Deserialize a command from the Raft log.
 
-    Raises machine.Unsupported where a newer release has written it, msgspec.DecodeError for anything else.
+    Raises `UnsupportedVersionError` if a newer release wrote it, and `msgspec.DecodeError` for other invalid data.
     """
-    if not first_release.may_have_written(data):
+    if not first_release.may_be_legacy(data):
         with contextlib.suppress(msgspec.ValidationError):
             return _decoder.decode(data)
     try:
-        return _decoder.decode(first_release.rewritten(data))
-    except msgspec.ValidationError as unknown:
-        raise machine.Unsupported(
-            f"the Raft log contains data that this FLURM release does not recognize: {unknown}"
-        ) from unknown
+        return _decoder.decode(first_release.convert_command(data))
+    except msgspec.ValidationError as error:
+        raise machine.UnsupportedVersionError(
+            f"the Raft log contains data that this FLURM release does not recognize: {error}"
+        ) from error

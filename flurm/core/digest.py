@@ -34,7 +34,7 @@ ROWS_BETWEEN_PAUSES = 50
 
 _EMPTY = Cluster()
 _STORED_NAMES = {
-    field.name: field.encode_name for field in msgspec.structs.fields(Cluster) if field.name in snapshot.WRITTEN
+    field.name: field.encode_name for field in msgspec.structs.fields(Cluster) if field.name in snapshot.STORED_FIELDS
 }
 _ALREADY_CANONICAL = frozenset({str, int, bytes, type(None)})
 _MAX_MSGPACK_INT = (1 << 64) - 1
@@ -88,6 +88,7 @@ def _changed_rows(before: Cluster, after: Cluster) -> Iterator[tuple[int, tuple[
 
 
 def _table_changes(old: Map[Any, Any], new: Map[Any, Any]) -> Iterator[tuple[int, object, object]]:
+    """Yield (sign, key, row) with +1 for each new row version and -1 for each replaced or removed one."""
     added, old_row_of = 0, old.get
     for key, row in new.items():
         if (old_row := old_row_of(key, msgspec.UNSET)) is not row:
@@ -110,6 +111,7 @@ def canonical(value: Any) -> Any:
 
 @functools.cache
 def _converter(kind: type) -> Callable[[Any], Any]:
+    """Return the function that converts values of a type to canonical form."""
     if issubclass(kind, msgspec.Struct):
         return _record_converter(kind)
     if issubclass(kind, enum.Enum):
@@ -124,13 +126,17 @@ def _converter(kind: type) -> Callable[[Any], Any]:
 
 
 def _canonical_number(number: float) -> object:
-    """Treat True, 1 and 1.0 alike: the leader may hold one where a follower has decoded another from the log."""
+    """Normalize a number so that True, 1 and 1.0 encode identically.
+
+    The leader may hold one form while a follower has decoded another from the log.
+    """
     if isinstance(number, float) and not number.is_integer():
         return repr(number)
     return int(number) if abs(number) <= _MAX_MSGPACK_INT else hex(int(number))
 
 
 def _record_converter(kind: type[msgspec.Struct]) -> Callable[[Any], dict[str, Any]]:
+    """Build a function that converts a record to its tag and its sorted non-default fields."""
     fields = msgspec.structs.fields(kind)
     names = [field.encode_name for field in fields]
     defaults = [
@@ -139,8 +145,9 @@ def _record_converter(kind: type[msgspec.Struct]) -> Callable[[Any], dict[str, A
     tag = {} if kind.__struct_config__.tag is None else {"": kind.__struct_config__.tag}
 
     def convert(record: msgspec.Struct) -> dict[str, Any]:
+        """Return the record's tag and non-default fields in canonical form, sorted by stored name."""
         values = msgspec.structs.astuple(record)
-        given = compress(zip(names, values, strict=True), map(operator.ne, values, defaults))
-        return tag | {name: canonical(value) for name, value in sorted(given)}
+        non_default = compress(zip(names, values, strict=True), map(operator.ne, values, defaults))
+        return tag | {name: canonical(value) for name, value in sorted(non_default)}
 
     return convert

@@ -1,8 +1,7 @@
-"""What is to be done in the world after a command, and what its sender is told.
+"""The side effects and replies that result from applying a command.
 
-Effects are hints to act now: everything they ask for is also in the state (`Job.launch`, `Job.completing`,
-`Cluster.programs`), so that it is taken up again when the one who should have acted died before acting. Receivers treat
-a second one as none.
+An effect is a prompt to act now. The outstanding work is also recorded in the state (`Job.launch`, `Job.completing`,
+`Cluster.programs`), so it is resumed if the responsible process dies first. Receivers ignore duplicates.
 """
 
 import enum
@@ -21,7 +20,7 @@ class LaunchBatch(msgspec.Struct, frozen=True):
 
 
 class TerminateJob(msgspec.Struct, frozen=True):
-    """End all that is left of the job on these nodes, and have them say so."""
+    """Kill the job's remaining processes on these nodes, which then report completion."""
 
     job_id: int
     nodes: tuple[str, ...]
@@ -37,18 +36,18 @@ class SignalJob(msgspec.Struct, frozen=True):
     whole_job: bool = False
     steps_only: bool = False
     step_id: int | None = None
-    """Where given, to this step alone."""
+    """If set, signal only this step."""
 
 
-class PauseJob(msgspec.Struct, frozen=True):
-    """Have these nodes stop a job or let it go on, as its state says."""
+class SyncSuspendState(msgspec.Struct, frozen=True):
+    """Suspend or resume a job on these nodes to match its current state."""
 
     job_id: int
     nodes: tuple[str, ...]
 
 
 class LaunchStep(msgspec.Struct, frozen=True):
-    """Have these nodes start their tasks of a step that no srun attends."""
+    """Launch the tasks of a step that has no srun on these nodes."""
 
     job_id: int
     step_id: int
@@ -56,16 +55,18 @@ class LaunchStep(msgspec.Struct, frozen=True):
 
 
 class ExpireStep(msgspec.Struct, frozen=True):
-    """Have a node end a step whose time is up."""
+    """Terminate a step that has reached its time limit on these nodes."""
 
     job_id: int
     step_id: int
     nodes: tuple[str, ...]
 
 
-class TellParent(msgspec.Struct, frozen=True):
-    """Tell a slurmd that a step is over on these of its places, which it waits to hear (`flurm.core.jobs.step_tree`).
-    Nobody takes it up again: slurmd gives up after a minute."""
+class ForwardStepCompletion(msgspec.Struct, frozen=True):
+    """Report a range of a step's nodes as complete to the parent slurmd (`flurm.core.jobs.step_tree`).
+
+    This effect is not recovered after a failure, because slurmd stops waiting after a minute.
+    """
 
     job_id: int
     step_id: int
@@ -74,8 +75,8 @@ class TellParent(msgspec.Struct, frozen=True):
     last: int
 
 
-class News(enum.Enum):
-    """What an srun or salloc is called about."""
+class SrunEvent(enum.Enum):
+    """The kind of notification sent to an srun or salloc."""
 
     OVER = "what it runs or waits for is over"
     TIME_UP = "the same, for its time limit"
@@ -84,19 +85,21 @@ class News(enum.Enum):
     MESSAGE = "somebody has a text for its user"
 
 
-class CallSruns(msgspec.Struct, frozen=True):
-    """Tell these sruns that there is news of their steps: one that waits asks again, one whose step was cancelled ends.
-    A call that is lost does no harm, as they find out by themselves."""
+class NotifySruns(msgspec.Struct, frozen=True):
+    """Notify sruns of an event: a waiting srun retries, and one whose step was cancelled exits.
+
+    A lost notification is harmless, because srun eventually finds out by itself.
+    """
 
     job_id: int
     sruns: tuple[tuple[Srun, int | None], ...]
-    """Each with the number of its step, None where it has none yet."""
-    news: News = News.OVER
+    """(srun, step id) pairs. The id is None if the step has not been created yet."""
+    event: SrunEvent = SrunEvent.OVER
     text: str = ""
 
 
 class NotifyJob(msgspec.Struct, frozen=True):
-    """Have a line written into a job's output, or said by its salloc or srun. Nothing of it is in the state."""
+    """Print a message in a job's output or through its salloc or srun. Not recorded in the state."""
 
     job_id: int
     text: str
@@ -110,7 +113,7 @@ class JobEnded(msgspec.Struct, frozen=True):
 
 
 class ScheduleSoon(msgspec.Struct, frozen=True):
-    """Something changed that may let a job start."""
+    """Request a scheduling cycle, because a change may allow a job to start."""
 
 
 class PingNodes(msgspec.Struct, frozen=True):
@@ -119,35 +122,35 @@ class PingNodes(msgspec.Struct, frozen=True):
     nodes: tuple[str, ...]
 
 
-class CallMoreSruns(msgspec.Struct, frozen=True):
-    """Have further sruns of a job ask again in a moment: those who were called may have gone, or may not fit."""
+class WakeMoreSruns(msgspec.Struct, frozen=True):
+    """Wake more of a job's waiting sruns after a delay, in case those already woken exited or do not fit."""
 
     job_id: int
 
 
-class AskAgain(msgspec.Struct, frozen=True):
-    """Have a node register once more in a while: what it said now cannot tell yet whether it has lost a job."""
+class RequestRegistrationLater(msgspec.Struct, frozen=True):
+    """Ask a node to register again after a delay, because it is too early to know whether it lost a job."""
 
     node: str
     after_s: int
 
 
 class RebootNode(msgspec.Struct, frozen=True):
-    """Tell a node to reboot."""
+    """Send a reboot request to a node."""
 
     name: str
 
 
 class ProgramsChanged(msgspec.Struct, frozen=True):
-    """`Cluster.programs` is another one: run what is new in it, end what is no longer there."""
+    """`Cluster.programs` changed: start the added programs and kill the removed ones."""
 
 
 class SiblingsChanged(msgspec.Struct, frozen=True):
-    """The federation has other members, or there are other letters for them."""
+    """The federation's membership or its outgoing messages changed."""
 
 
 class RuleFailed(msgspec.Struct, frozen=True):
-    """A rule raised instead of answering: a bug to be reported."""
+    """A rule raised an exception, which must be reported as a bug."""
 
     command: str
     traceback: str
@@ -157,17 +160,17 @@ Effect = (
     LaunchBatch
     | TerminateJob
     | SignalJob
-    | PauseJob
+    | SyncSuspendState
     | LaunchStep
     | ExpireStep
-    | TellParent
-    | CallSruns
-    | CallMoreSruns
+    | ForwardStepCompletion
+    | NotifySruns
+    | WakeMoreSruns
     | NotifyJob
     | JobEnded
     | ScheduleSoon
     | PingNodes
-    | AskAgain
+    | RequestRegistrationLater
     | RebootNode
     | ProgramsChanged
     | SiblingsChanged
@@ -176,68 +179,78 @@ Effect = (
 
 
 class Done(Record, frozen=True, tag=True):
-    """The command was carried out."""
+    """The reply to a command that succeeded."""
 
 
 class Submitted(Record, frozen=True, tag=True):
-    """The job exists under this id."""
+    """The reply to a successful submission, with the new job's id."""
 
     job_id: int
     message: str | None = None
 
 
 class StepCreated(Record, frozen=True, tag=True):
-    """The step has its place in the job, and may be launched there."""
+    """The reply for a step that was allocated resources and may be launched."""
 
     job_id: int
     step_id: int
 
 
 class Rejected(Record, frozen=True, tag=True):
-    """The command was turned down and changed nothing."""
+    """The reply to a command that was refused and changed nothing."""
 
     code: Refusal
     text: str | None = None
-    """A sentence for the user beyond the code's own, or None."""
+    """An optional message for the user, in addition to the standard text of the error code."""
 
 
-class Result(Record, frozen=True):
-    """Outcome for one part of an array."""
+class TargetResult(Record, frozen=True):
+    """The result for one job or set of array tasks. `code` is None on success."""
 
     target: str
     code: Refusal | None = None
 
 
 class Results(Record, frozen=True, tag=True):
-    """Outcomes that differ between the tasks of an array."""
+    """A reply with separate results for several jobs or array tasks."""
 
-    results: tuple[Result, ...]
-
-
-class Reserved(Record, frozen=True, tag=True):
-    """There is a reservation of this name now."""
-
-    name: str
+    results: tuple[TargetResult, ...]
 
 
-class NodeTaken(Record, frozen=True, tag=True):
-    """The daemon is to register as this node."""
+class ReservationCreated(Record, frozen=True, tag="Reserved"):
+    """The reply with the name of a new reservation."""
 
     name: str
 
 
-class Planned(Record, frozen=True, tag=True):
-    """A piece of a plan was carried out; the next holds under these terms."""
+class FutureNodeAssigned(Record, frozen=True, tag="NodeTaken"):
+    """The reply with the name of the FUTURE node that the daemon must register as."""
+
+    name: str
+
+
+class PlanChunkApplied(Record, frozen=True, tag="Planned"):
+    """The reply to one chunk of a scheduling plan, with the version that the next chunk must carry."""
 
     terms_version: int
 
 
 class CrontabSet(Record, frozen=True, tag=True):
-    """The jobs of a crontab; or why nothing has changed, and which lines are to blame."""
+    """The reply to `SetCrontab`: the new job ids, or a rejection and the offending line range."""
 
     job_ids: tuple[int, ...] = ()
     refusal: Rejected | None = None
     lines: tuple[int, int] | None = None
 
 
-Reply = Done | Submitted | Reserved | CrontabSet | StepCreated | Rejected | Results | NodeTaken | Planned
+Reply = (
+    Done
+    | Submitted
+    | ReservationCreated
+    | CrontabSet
+    | StepCreated
+    | Rejected
+    | Results
+    | FutureNodeAssigned
+    | PlanChunkApplied
+)

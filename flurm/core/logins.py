@@ -1,30 +1,35 @@
-"""Logins to the web page that were ended before their tokens expire.
+"""Revocation of web UI login tokens before they expire.
 
-A token is known by its user and by when it was made and ends, however it is written. Of a user only so many are kept:
-beyond, the oldest stands for all that were made until then, so that none comes to count again.
+A token is identified by its user, issue time and expiry time, regardless of its encoding. The list for each user is
+bounded. On overflow, the oldest entry becomes a cutoff that revokes all tokens issued until then, so no token becomes
+valid again.
 """
 
 from __future__ import annotations
 
-from flurm.core.commands import EndLogin
+from flurm.core.commands import RevokeLogin
 from flurm.core.outcome import Outcome
-from flurm.core.records.cluster import Cluster, EndedLogins
+from flurm.core.records.cluster import Cluster, RevokedLogins
 
-__all__ = ["end", "has_ended"]
+__all__ = ["is_login_revoked", "revoke_login"]
 
-MOST = 100
-
-
-def end(cluster: Cluster, command: EndLogin) -> Outcome:
-    """One more of this user's; those of his that have expired are forgotten."""
-    his = cluster.ended_logins.get(command.user_id) or EndedLogins()
-    tokens = sorted(each for each in {*his.tokens, (command.made_s, command.expires_s)} if each[1] > command.now_s)
-    until_s = max(his.made_until_s, tokens.pop(0)[0]) if len(tokens) > MOST else his.made_until_s
-    ended = cluster.ended_logins.set(command.user_id, EndedLogins(tuple(tokens), until_s))
-    return Outcome(cluster.with_(ended_logins=ended))
+MAX_REVOKED_PER_USER = 100
 
 
-def has_ended(cluster: Cluster, user_id: int, made_s: int, expires_s: int) -> bool:
-    """Whether a token of this user with these times counts no more."""
-    his = cluster.ended_logins.get(user_id)
-    return his is not None and (made_s <= his.made_until_s or (made_s, expires_s) in his.tokens)
+def revoke_login(cluster: Cluster, command: RevokeLogin) -> Outcome:
+    """Revoke a token, and drop the user's revoked tokens that have expired."""
+    revoked = cluster.revoked_logins.get(command.user_id) or RevokedLogins()
+    tokens = sorted(
+        token for token in {*revoked.tokens, (command.issued_s, command.expires_s)} if token[1] > command.now_s
+    )
+    until_s = (
+        max(revoked.issued_until_s, tokens.pop(0)[0]) if len(tokens) > MAX_REVOKED_PER_USER else revoked.issued_until_s
+    )
+    revoked_by_user = cluster.revoked_logins.set(command.user_id, RevokedLogins(tuple(tokens), until_s))
+    return Outcome(cluster.with_(revoked_logins=revoked_by_user))
+
+
+def is_login_revoked(cluster: Cluster, user_id: int, issued_s: int, expires_s: int) -> bool:
+    """Return whether the user's token with these issue and expiry times is revoked."""
+    revoked = cluster.revoked_logins.get(user_id)
+    return revoked is not None and (issued_s <= revoked.issued_until_s or (issued_s, expires_s) in revoked.tokens)

@@ -1,26 +1,27 @@
-"""Versions of the replicated state machine: what `apply` does may only change on all controllers at the same entry.
+"""Versions of the replicated state machine.
 
-A release that applies a command otherwise than the one before it (another rule, another order, another default) would
-let controllers of both releases drift apart. So it brings a new version with it. The cluster goes on with the version
-in force (`Cluster.machine_version`) until every controller can do the new one; then the leader writes a MACHINE_VERSION
-entry, and from the next entry on the new version counts, on every controller and whenever the log is replayed.
+The behavior of `apply` must change on all controllers at the same log entry, or their states diverge. A release that
+changes a rule, an ordering or a default therefore adds a machine version. The cluster keeps the active version
+(`Cluster.machine_version`) until every controller supports the new one. The leader then writes a MACHINE_VERSION entry,
+and the new version applies from the next entry, also on replay.
 
-To change what `apply` does:
+To change the behavior of `apply`:
 
-1. give `VERSIONS` the next number, with the `rules` that are new or different, by command; the module that holds the
-   old rule keeps it beside the new one. Where only a detail differs, a rule may ask `cluster.machine_version` instead.
-2. a `migrate` function turns the state over at the switch, where the new version wants it otherwise.
-3. who proposes a command, or a field of one, that came with version n looks first whether
-   `cluster.machine_version >= n`: controllers that are older cannot read it.
-4. freeze the new version with `python -m tests.upgrade.frozen` before it reaches main. From then on, the tests fail if
+1. Add the next number to `VERSIONS`, with the new or changed `rules` by command type. Keep the old rule beside the new
+   one. For a small difference, a rule can check `cluster.machine_version` instead.
+2. Provide a `migrate` function if the state must be converted at the switch.
+3. Check `cluster.machine_version >= n` before proposing a command or field added in version n. Older controllers cannot
+   decode it.
+4. Freeze the new version with `python -m tests.upgrade.frozen` before it reaches main. From then on, the tests fail if
    any reply, state or stored name of that version changes.
-5. a version may be taken out, with its rules, when no cluster is supposed to come from it any more: `VERSIONS` then
-   begins with a later one, and older clusters are refused.
+5. Remove a version and its rules once upgrades from it are no longer supported. Clusters older than the first entry of
+   `VERSIONS` are refused.
 
 Controllers of the first release never run beside later ones, but their logs are read as version 1.
 `flurm.core.first_release` converts their format, and `tests/upgrade/test_replay.py` compares the results.
 
-What does not touch `apply` (the scheduler, the wire, everything in actors) needs no version: there the leader decides.
+Code outside `apply` (the scheduler, the wire protocol, the actors) needs no version, because only the leader decides
+there.
 """
 
 from collections.abc import Callable
@@ -34,156 +35,168 @@ from flurm.core.records.cluster import Cluster
 Rule = Callable[[Cluster, Any], Outcome]
 
 
-def _as_it_is(cluster: Cluster) -> Cluster:
+def _no_migration(cluster: Cluster) -> Cluster:
     return cluster
 
 
-class Version(msgspec.Struct, frozen=True):
-    """What differs from the version before: rules by command, and what happens to the state at the switch."""
+class MachineVersion(msgspec.Struct, frozen=True):
+    """The changes in one machine version: rule overrides by command type, and a state migration."""
 
     rules: dict[type[msgspec.Struct], Rule] = {}
-    migrate: Callable[[Cluster], Cluster] = _as_it_is
+    migrate: Callable[[Cluster], Cluster] = _no_migration
 
 
-VERSIONS: dict[int, Version] = {1: Version(), 2: Version(), 3: Version()}
-"""By number, without gaps. Version 1 is `flurm.core.apply.RULES` alone; in version 2 these ask for it:
+VERSIONS: dict[int, MachineVersion] = {1: MachineVersion(), 2: MachineVersion(), 3: MachineVersion()}
+"""The supported versions, numbered without gaps. Version 1 is `flurm.core.apply.RULES` alone.
 
-- a dependency that has failed stays so when the job that it is about is forgotten (`flurm.core.jobs.dependencies`);
-- who holds his job while the administrator holds it does not make that hold his own (`flurm.core.jobs.updates`);
-- each task of an array waits for its own counterpart (`--dependency=aftercorr`, `flurm.core.jobs.dependencies`);
-- `after` without a delay is met once the job has begun, whatever the clock says (the same);
-- a singleton waits for whole submissions, and for later ones that run (the same);
-- a job is requeued without a reservation that is gone, and not into such a partition (`flurm.core.jobs.requeues`);
-- the batch script runs where --batch wants it, and no longer than to the job's deadline (`flurm.core.jobs.plans`);
-- jobs that `scontrol top` names keep the order in which they are named (`flurm.core.jobs.top`);
-- a node that is down keeps its reason when it is undrained, and one that cannot have a state keeps no other from it
-  (`flurm.core.nodes.updates`, `ordered_states`);
-- a node that is undrained is no longer failing, and one that is in service is given no reason (the same);
-- a node that is resumed is given no reason, also while it is powered down (the same);
-- several nodes get a list of addresses, host names or instances one each (`flurm.core.nodes.updates`);
-- a node that is named twice is changed once (the same);
-- a job for which a partition has CPUs only with those kept for the system is refused (`flurm.core.places.placement`);
-- so is one that needs nodes which no switch connects (the same);
-- a job may be requeued while it is COMPLETING, also by its exit code once its time is up (`flurm.core.jobs.lifecycle`);
-- no job ends before its start (the same);
-- a job that cannot end by its deadline does not start; it has an exit status, as has one whose node fails (the same);
-- a deadline shortens the time that limits give (`flurm.core.jobs.defaults`);
-- outside a federation an id that is yet to come counts as forgotten (`flurm.core.jobs.acceptance`);
-- `scontrol requeuehold state=SpecialExit` is shown so, until the job is released or ends (`flurm.core.jobs.requeues`);
-- such a special exit of a job or a task fulfils `afternotok` (`flurm.core.jobs.dependencies`);
-- jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
-  (`flurm.core.jobs.defaults`);
-- a job that names a reservation and no partition goes to the reservation's (the same);
-- of a job's partitions only the first one's default time counts, as it is at the submission (the same);
-- a waiting job without any time follows its limits (`flurm.core.jobs.open_times`);
-- no memory for each CPU is all memory of the nodes (`flurm.core.jobs.defaults`);
-- all memory of a node, and whole nodes, count for a partition's limits; CPUs that pay for memory widen a lone task
-  (`flurm.core.places.memory`, `flurm.core.places.demand`);
-- a job has the defaults of the partition that runs it, and an update changes what followed from its request
-  (`flurm.core.jobs.defaults`, `flurm.core.jobs.following`);
-- an update that stops a job from oversubscribing gives it no whole nodes (`flurm.core.jobs.following`);
-- a job that gives up its GPUs has the usual memory in place of theirs (the same);
-- a reservation is given nodes of another one last (`flurm.core.reservations.choosing`);
-- a job's TRES of a task name the CPUs that a limit or a hook has given it (`flurm.core.jobs.defaults`);
-- tasks beyond a MaxArraySize that was lowered can be named (`flurm.core.jobs.arrays`);
-- tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
-- nodes are added to a partition with `+`, and taken out with `-`, be it that a feature brought them
-  (`flurm.core.nodes.partitions`);
-- a partition can be changed though a node of its list is gone, but gets no default time beyond its longest (the same);
-- to resume a node takes back the reboot that it waits for (`flurm.core.nodes.ordered_states`);
-- who has asked for a mail at the end alone gets one for a failure too (`flurm.core.around.mail`);
-- a run that fails is told under FAIL also where the job is requeued (the same);
-- a mail about tasks that have never begun has their array's number, and is a summary if theirs are (the same);
-- nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
-- of more required nodes than a job may have any will do (the same);
-- a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
-- a node in service is drained also for the Epilog of a job that has left it (the same);
-- a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`), and which slurmd has the order;
-- a job that has lost a node waits until an old slurmd would run its Prolog again (`flurm.core.nodes.registration`);
-- a running job that is released loses the reason of its hold, and an ended one that is requeued its nodes
-  (`flurm.core.jobs.updates`, `flurm.core.jobs.lifecycle`);
-- a waiting job that is released loses the exit status of its last run (`flurm.core.jobs.updates`);
-- tasks of an array that are released together get one priority (the same);
-- a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.kills`);
-- a signal for the batch shell of a job that has none is refused, and so is one for a job that slurmd has suspended;
-  SIGKILL for the batch shell cancels a job that is configuring or suspended (the same);
-- signals that have not reached a node are kept (`flurm.core.jobs.owed_signals`);
-- jobs are warned before their time is up (`flurm.core.jobs.warning`);
-- jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
-- a step that is cancelled in the first part of a heterogeneous job ends in all parts (`flurm.core.jobs.steps`);
-- an allocation knows how the step of its srun has ended, and whether its submitter answers
-  (`flurm.core.jobs.allocators`);
-- a job loses a node that has come back without its steps (`flurm.core.nodes.registration`);
-- a node that registers for the first time loses the reason that it was declared with (the same);
-- a FUTURE node is neither marked nor set down for its silence (the same);
-- a daemon may ask for a FUTURE node (`flurm.core.nodes.future`);
-- a node takes a new state from its line, and its jobs follow a change of its threads (`flurm.core.nodes.redeclared`);
-- jobs that run hold their memory once that is counted (the same);
-- an ended job remembers what it had of nodes that are deleted (`flurm.core.nodes.numbering`);
-- job ids go on at a FirstJobId that was raised, and below a MaxJobId that was lowered (`flurm.core.configuration`);
-- a configuration that renames the cluster, or was cut short and would end jobs, is refused (the same);
-- a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.updates`);
-- an update gives a job no fewer tasks than nodes, and no generic resources that contradict each other (the same);
-- jobs may end for their memory (`flurm.core.jobs.lifecycle`);
-- jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
-- DenyOnLimit counts the nodes that follow from `--ntasks-per-node`, and `--mem=0` (`flurm.core.policy.tally`);
-- room for a submission, and dependencies that lead nowhere, are looked at when they are applied
-  (`flurm.core.jobs.submission`, `flurm.core.jobs.updates`);
-- a plan heeds partitions, accounts, throttles and jobs that were changed since it was made (`flurm.core.jobs.plans`);
-- an array is not forgotten when a task of it has just been requeued (`flurm.core.jobs.lifecycle`);
-- a held job notes how one has ended that it depends on, before that is forgotten (`flurm.core.jobs.dependents`);
-- an id that a job waits for is not given again (`flurm.core.records.tables`);
-- a job that runs or is requeued no longer names partitions that are gone (`flurm.core.jobs.lifecycle`);
-- `scontrol top` lowers no job that is still COMPLETING, and keeps nice values in range (`flurm.core.jobs.top`);
-- `scontrol top` moves the records of the tasks that it names, and all parts of a job, past all others (the same);
-- a new throttle is also that of an array's ended tasks (the same);
-- the mail about an array tells of tasks that were out of time, or preempted (`flurm.core.around.mail`);
-- that tasks were requeued is told once, at the end of their array (the same);
-- a job that depends on another's end waits for its EpilogSlurmctld too (`flurm.core.jobs.dependencies`);
-- with ACCRUE_ALWAYS a requeued job ages from its requeue (`flurm.core.policy.priority`);
-- an update may repeat what a running job has, and changes its nice value (`flurm.core.jobs.updates`);
-- a priority that is set takes the place of the nice value, and so does a release of what is not held (the same);
-- a partition that running jobs have only listed can be deleted (`flurm.core.nodes.partitions`);
-- the end of an earlier run's script does not end a job (`flurm.core.jobs.lifecycle`);
-- a reboot that waits outlasts `state=down`; nodes keep why they were down or failing (`flurm.core.nodes.reboots`);
-- a step that ends with its job gives it the exit status that its nodes have told before (`flurm.core.jobs.steps`);
-- FAIL and DRAIN replace each other (`flurm.core.nodes.ordered_states`);
-- a site may take unknown features, forbid shrinking, and let users delete reservations (`Settings`);
-- a job is eligible from when its dependency is met (`flurm.core.jobs.submission`);
-- an array notes when its limit lets the next task go (`flurm.core.jobs.plans`);
-- fair shares count the fraction of a job's billing (`flurm.core.policy.usage`);
-- a new EndTime holds to the second, for each task that runs (`flurm.core.jobs.updates`);
-- a waiting job counts for `max_jobs_per_user` in all its partitions (`flurm.core.jobs.acceptance`);
-- jobs may have burst buffers (`flurm.core.buffers`);
-- clusters may be in a federation (`flurm.core.federation`);
-- what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`);
-- an update is judged by what it changes (`flurm.core.jobs.entitlement`), starts from the request that MaxMemPerCPU has
-  widened, and cards and their CPUs follow it (`flurm.core.jobs.following`);
-- a reservation's users and accounts need associations (`flurm.core.reservations.changes`), and its cores are dealt
-  unevenly where equal parts do not fit (`flurm.core.reservations.choosing`);
-- where memory is not counted, an amount is still held to limits and to the nodes' size (`flurm.core.places.memory`);
-- a job in an account that is not its user's has his default one, unless that is refused (`flurm.core.jobs.accounts`);
-- time and CPUs of a partition that is down keep no job from its others (`flurm.core.jobs.acceptance`);
-- a job that is alone may have the core within which MaxCPUsPerNode ends (`flurm.core.places.quotas`);
-- a node stays drained through an invalid registration, is valid again at once after a reboot, and may register with a
-  share of its memory (`flurm.core.nodes.registration`); an invalid one is not resumed, unless it is powered down or
-  FUTURE, and is valid once it is made FUTURE (`flurm.core.nodes.ordered_states`);
-- a failing node keeps its reason when a job's script fails (`flurm.core.jobs.lifecycle`);
-- a trigger's program is told `n[9-10]` for `n9,n10` (`flurm.core.around.triggers`);
-- a job ages within the limits of all its associations (`flurm.core.policy.priority`);
-- a user who sets a priority is told that it may not last (`flurm.core.jobs.updates`); a change that is made in spite of
-  such an answer is made for single tasks too (`flurm.core.jobs.on_target`);
-- `state=idle` is refused for a node that is taken out and runs jobs; one that is taken out before it has come loses
-  its jobs, and one that is resumed before its instance is ended gets none until then
-  (`flurm.core.nodes.ordered_states`);
-- a reservation replaces nodes that have left its partition, and the one node of its cores
-  (`flurm.core.reservations.upkeep`).
+Version 2 differs from version 1 as follows. The rules check `cluster.machine_version` for each difference.
+
+Dependencies (`flurm.core.jobs.dependencies`, `flurm.core.jobs.dependents`):
+- A failed dependency stays failed when its target is purged. A held job records the target's result before the purge.
+- With `aftercorr`, each array task waits for its own counterpart.
+- `after` without a delay is satisfied once the target has started, regardless of the clock.
+- A singleton waits for whole submissions, and for later ones that are running.
+- SPECIAL_EXIT of a job or task satisfies `afternotok`.
+- A dependency on a job's end also waits for its EpilogSlurmctld.
+- Array tasks cancelled while pending count for their dependents.
+- A job id is not reused while another job depends on it.
+- A job is eligible from the time that its dependency is satisfied.
+
+Submission (`flurm.core.jobs.submission`, `flurm.core.jobs.acceptance`, `flurm.core.jobs.entitlement`):
+- Outside a federation, a job id that is not yet assigned counts as purged.
+- A job needs access to its QOS and reservation, and must fit the submit limits.
+- Queue capacity and unsatisfiable dependencies are checked when the command is applied.
+- A pending job counts toward `max_jobs_per_user` in all its partitions.
+- The time and CPU limits of a DOWN partition do not keep a job from its other partitions.
+- A job in an account that its user lacks gets the user's default account, unless that is rejected.
+- Array tasks beyond a lowered MaxArraySize can still be addressed.
+
+Defaults (`flurm.core.jobs.defaults`, `flurm.core.jobs.open_times`):
+- A deadline shortens a time limit that is derived from limits.
+- A job can move to an Alternate partition, and gets extra CPUs for its memory and the partition's MinNodes.
+- A job with a reservation and no partition uses the reservation's partition.
+- Only the first partition's DefaultTime applies, as of submission.
+- A pending job without a time limit follows changes to its limits.
+- Zero memory per CPU means all memory of the nodes.
+- A job has the defaults of the partition that runs it.
+- A job's TRES per task include the CPUs that a limit or hook gave it.
+
+Node selection (`flurm.core.places`):
+- A job is rejected if it needs CPUs reserved for the system, or nodes that no switch connects.
+- Requests for all memory or whole nodes count toward partition limits. CPUs added for memory widen a single task.
+- Partitions determine whether nodes are shared or exclusive to one user.
+- If a job lists more required nodes than it may have, any subset is acceptable.
+- If memory is not a consumable resource, requests are still checked against limits and node sizes.
+- A job that is alone may use the core within which MaxCPUsPerNode ends.
+
+Job start (`flurm.core.jobs.plans`):
+- The batch script runs on a node that satisfies --batch, and not past the job's deadline.
+- The state records that a job waits for node Prologs, and which slurmd has accepted the request.
+- A plan respects changes to partitions, accounts, throttles and jobs since it was computed.
+- An array records when its throttle releases the next task.
+
+Job end and requeue (`flurm.core.jobs.lifecycle`, `flurm.core.jobs.requeues`):
+- A requeue drops a deleted reservation, and does not put a job into a deleted partition.
+- A running or requeued job no longer lists deleted partitions.
+- A job can be requeued while COMPLETING, also by its exit code after a timeout.
+- A finished job loses its nodes when it is requeued.
+- `scontrol requeuehold state=SpecialExit` is displayed until the job is released or ends.
+- A job's end time is never before its start time.
+- A job that cannot meet its deadline does not start. It gets an exit status, as does a job whose node fails.
+- A job that repeatedly fails to launch is held for its user.
+- A node in service is also drained for the Epilog of a job that has already left it.
+- A failing node keeps its reason when a job's script fails.
+- A job can end as out of memory.
+- The script exit of an earlier run does not end a job.
+- An array is not purged if one of its tasks has just been requeued.
+
+Job updates (`flurm.core.jobs.updates`, `flurm.core.jobs.following`, `flurm.core.jobs.top`):
+- A user hold does not replace an administrator hold.
+- A release clears a running job's hold reason and a pending job's previous exit status.
+- Array tasks that are released together get the same priority.
+- An update recomputes derived fields, including GPUs and their CPUs, starting from the request that MaxMemPerCPU
+  widened.
+- An update is validated by the fields that it changes.
+- Turning off oversubscription does not give a job whole nodes.
+- A job that gives up its GPUs gets the default memory instead of its per-GPU memory.
+- A job may request as many nodes as any of its current or new partitions has.
+- An update cannot produce fewer tasks than nodes, or contradictory GRES.
+- An update may repeat a running job's current values, and can change its nice value.
+- Setting a priority replaces the nice value, as does releasing a job that is not held.
+- A user who sets a priority is warned that it may not last. A change made despite such a reply also applies to single
+  tasks.
+- A new EndTime is exact to the second for each running task.
+- A new throttle also applies to an array's finished tasks.
+- `scontrol top` keeps the given order, lowers no COMPLETING job and keeps nice values in range.
+- `scontrol top` moves the records of the named tasks, and all hetjob components, past all other jobs.
+
+Signals and steps (`flurm.core.jobs.kills`, `flurm.core.jobs.steps`):
+- A job is marked as stopped between SIGSTOP and SIGCONT.
+- A signal is rejected if it targets a nonexistent batch shell or a job that slurmd has suspended.
+- SIGKILL for the batch shell cancels a configuring or suspended job.
+- Undelivered signals are stored, and jobs get a warning signal before their time limit.
+- Jobs have steps, and can continue with fewer nodes.
+- A step cancelled in the first hetjob component ends in all components.
+- An allocation records how its srun's step ended, and whether its submitter responds.
+- A step that ends with its job passes on the exit status that its nodes have already reported.
+
+Node updates (`flurm.core.nodes.updates`, `flurm.core.nodes.ordered_states`, `flurm.core.nodes.reboots`):
+- UNDRAIN keeps the reason of a DOWN node and clears FAIL. FAIL and DRAIN replace each other.
+- An invalid transition for one node does not block the other nodes.
+- A node that is in service or resumed gets no reason, even while powered down.
+- Lists of addresses, hostnames or instances are assigned one per node. A node named twice is changed once.
+- RESUME cancels a pending reboot, but `state=down` does not. Rebooted nodes keep their DOWN or FAIL reason.
+- An invalid node cannot be resumed unless it is powered down or FUTURE. Making it FUTURE makes it valid.
+- `state=idle` is rejected for an out-of-service node that runs jobs.
+- A node taken out of service while powering up loses its jobs.
+- A node resumed before its instance is terminated gets no jobs until then.
+
+Node registration (`flurm.core.nodes.registration`, `flurm.core.nodes.future`):
+- A job that lost a node waits until an old slurmd would run its Prolog again.
+- A job loses a node that returns without the job's steps.
+- A node's first registration clears its configured reason.
+- A FUTURE node is not marked unresponsive or set DOWN, and a daemon can claim one.
+- A node stays drained through an invalid registration, and is valid again immediately after a reboot.
+- A node may register with a percentage of its configured memory.
+
+Configuration and partitions (`flurm.core.configuration`, `flurm.core.nodes.redeclared`, `flurm.core.nodes.partitions`):
+- A node takes a changed state from its definition, and its jobs follow a change of its thread count.
+- Running jobs hold their memory once it becomes a consumable resource.
+- A finished job keeps a record of its resources on deleted nodes.
+- Job ids respect a raised FirstJobId and a lowered MaxJobId.
+- A configuration is rejected if it renames the cluster, or is truncated and would end jobs.
+- `+` adds nodes to a partition and `-` removes them, even if they were included by a feature.
+- A partition that lists a deleted node can be updated, but its DefaultTime cannot exceed its MaxTime.
+- A partition that running jobs merely listed can be deleted.
+- A site can accept unknown features, forbid shrinking, and let users delete reservations (`Settings`).
+
+Reservations (`flurm.core.reservations`):
+- Nodes of another reservation are selected last.
+- A reservation's users and accounts need associations.
+- Cores are distributed unevenly if equal shares do not fit.
+- A reservation replaces nodes that left its partition, and the single node of a core reservation.
+
+Mail and triggers (`flurm.core.around.mail`, `flurm.core.around.triggers`):
+- A user who requested only END also gets mail for a failure.
+- A failed run sends FAIL mail even if the job is requeued.
+- Mail about tasks that never started has the array's id, and is a summary if the array uses summaries.
+- An array summary covers timed-out and preempted tasks. Requeues are reported once, when the array ends.
+- A trigger program receives `n[9-10]` for `n9,n10`.
+
+Priority and limits (`flurm.core.policy`):
+- DenyOnLimit counts the nodes implied by `--ntasks-per-node`, and `--mem=0`.
+- With ACCRUE_ALWAYS, a requeued job ages from its requeue.
+- A job accrues age within the limits of all its associations.
+- Fair share counts the fractional part of a job's billing.
+
+Other:
+- Burst buffers and federation are supported.
+- A reply is cached for as long as its request can be replayed (`flurm.core.answers`).
 
 Version 3 differs from version 2 as follows:
-
 - A batch job that a SPANK plugin rejects fails if it may not be requeued, and is held after MaxBatchRequeue attempts
   (`flurm.core.jobs.lifecycle`).
-- A plan can hold a job that exceeds the scheduling budget (`Outlook.hold_revision`).
+- A plan can hold a job that exceeds the scheduling budget (`PendingUpdate.hold_revision`).
 - The pools of long texts, dependencies, triggers and programs keep a reserve for other users (`flurm.core.pools`).
 - `scontrol top` moves priority only within one user, partition list, account and QOS (`flurm.core.jobs.top`).
 - MCS labels are checked and keep jobs on separate nodes. `Settings.mcs` is None in earlier versions.
@@ -191,45 +204,45 @@ Version 3 differs from version 2 as follows:
 """
 
 
-class Unsupported(msgspec.DecodeError):
-    """The state or the log is of a machine version that this release does not know; the text says what to do."""
+class UnsupportedVersionError(msgspec.DecodeError):
+    """The snapshot or log uses a machine version that this release does not support."""
 
 
-def supported() -> tuple[int, int]:
-    """The oldest and the newest version that this release can do."""
+def supported_range() -> tuple[int, int]:
+    """Return the oldest and newest machine versions that this release supports."""
     return min(VERSIONS), max(VERSIONS)
 
 
-def check(version: int, known: tuple[int, int] | None = None) -> None:
-    """Raises Unsupported where `version` is not among the `known` ones, which are this release's own if not given."""
-    oldest, newest = known or supported()
+def check_supported(version: int, version_range: tuple[int, int] | None = None) -> None:
+    """Raise `UnsupportedVersionError` if `version` is outside the range (by default this release's)."""
+    oldest, newest = version_range or supported_range()
     if not oldest <= version <= newest:
         advice = (
             "the newer release that the other controllers run" if version > newest else "an intermediate release first"
         )
-        raise Unsupported(
+        raise UnsupportedVersionError(
             f"the cluster's state machine is at version {version}, but this release supports only versions "
             f"{oldest} to {newest}: run {advice}"
         )
 
 
-def later_rule(version: int, command: type[msgspec.Struct]) -> Rule | None:
-    """The rule that a version later than the first one has for a command; None where the first one's counts."""
+def find_rule_override(version: int, command: type[msgspec.Struct]) -> Rule | None:
+    """Return the newest override of a command's rule up to `version`, or None to use version 1's rule."""
     for number in range(version, 1, -1):
-        known = VERSIONS.get(number)
-        if known is not None and command in known.rules:
-            return known.rules[command]
+        changes = VERSIONS.get(number)
+        if changes is not None and command in changes.rules:
+            return changes.rules[command]
     return None
 
 
-def switch(cluster: Cluster, version: int) -> Cluster:
-    """The cluster from a switch to `version` on; one to a version that is not later changes nothing.
+def switch_version(cluster: Cluster, version: int) -> Cluster:
+    """Migrate the state to a newer machine version. An older or equal version changes nothing.
 
-    Raises Unsupported.
+    Raises `UnsupportedVersionError` if this release does not support the version.
     """
     if version <= cluster.machine_version:
         return cluster
-    check(version)
+    check_supported(version)
     for number in range(cluster.machine_version + 1, version + 1):
         if number in VERSIONS:
             cluster = VERSIONS[number].migrate(cluster)

@@ -1,17 +1,17 @@
-"""What applying a command gives: the new cluster, the answer, the effects."""
+"""The result of applying a command, and the permission checks that rules share."""
 
 from enum import IntEnum
 from typing import NamedTuple
 
 from flurm.core.effects import Done, Effect, Rejected, Reply
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
 
 
 class Outcome(NamedTuple):
-    """Result of one command."""
+    """The result of one command: the new state, the reply and the effects to execute."""
 
     cluster: Cluster
     reply: Reply = Done()
@@ -19,12 +19,12 @@ class Outcome(NamedTuple):
 
 
 def rejected(cluster: Cluster, code: Refusal, text: str | None = None) -> Outcome:
-    """An outcome that changes nothing."""
+    """Return an outcome that rejects the command and leaves the state unchanged."""
     return Outcome(cluster, Rejected(code, text))
 
 
 class AdminLevel(IntEnum):
-    """What the registry makes of a user (sacctmgr(1)); root and SlurmUser are above it."""
+    """A user's AdminLevel (sacctmgr(1)), with an extra level for root and SlurmUser."""
 
     NONE = 1
     OPERATOR = 2
@@ -33,39 +33,39 @@ class AdminLevel(IntEnum):
 
 
 def admin_level(cluster: Cluster, user_id: int) -> AdminLevel:
-    """The level of a user."""
+    """Return a user's administrative level."""
     if is_super_user(cluster, user_id):
         return AdminLevel.SUPER_USER
-    user = cluster.registry.user_with(user_id)
+    user = cluster.registry.user_by_uid(user_id)
     return AdminLevel.NONE if user is None else AdminLevel(user.admin_level)
 
 
 def is_super_user(cluster: Cluster, user_id: int) -> bool:
-    """Whether he is root or SlurmUser: only they may act in the name of others, and have the cluster's key."""
+    """Return whether the user is root or SlurmUser, who alone may impersonate users and get the cluster key."""
     return user_id in (0, cluster.settings.slurm_user_id)
 
 
 def is_administrator(cluster: Cluster, user_id: int) -> bool:
-    """Whether he may change nodes, partitions and the controller."""
+    """Return whether the user has at least Administrator level, to change nodes, partitions and the controller."""
     return admin_level(cluster, user_id) >= AdminLevel.ADMINISTRATOR
 
 
 def is_operator(cluster: Cluster, user_id: int) -> bool:
-    """Whether he may see everything, and change everybody's jobs."""
+    """Return whether the user has at least Operator level, to view everything and modify any job."""
     return admin_level(cluster, user_id) >= AdminLevel.OPERATOR
 
 
 def is_coordinator(cluster: Cluster, user_id: int, job: Job) -> bool:
-    """Whether he looks after the account of a job."""
-    user, here = cluster.registry.user_with(user_id), lowered(cluster.settings.cluster_name)
-    return user is not None and cluster.registry.coordinates(user, here, job.spec.account or "")
+    """Return whether the user is a coordinator of the job's account."""
+    user, cluster_name = cluster.registry.user_by_uid(user_id), ascii_lower(cluster.settings.cluster_name)
+    return user is not None and cluster.registry.is_coordinator(user, cluster_name, job.spec.account or "")
 
 
-def may_touch(cluster: Cluster, job: Job, user_id: int) -> bool:
-    """Whether a user may change a job: its owner, operators, and coordinators of its account."""
+def can_modify_job(cluster: Cluster, job: Job, user_id: int) -> bool:
+    """Return whether the user is the job's owner, an operator or a coordinator of its account."""
     return job.spec.user_id == user_id or is_operator(cluster, user_id) or is_coordinator(cluster, user_id, job)
 
 
-def may_act_as(cluster: Cluster, user_id: int, job: Job) -> bool:
-    """Whether he may have files read and written as the job's owner."""
+def can_act_as_owner(cluster: Cluster, user_id: int, job: Job) -> bool:
+    """Return whether the user may read and write files as the job's owner."""
     return job.spec.user_id == user_id or is_super_user(cluster, user_id)

@@ -1,8 +1,8 @@
 """The rule that divides a bounded pool (of handlers, memory, triggers and so on) between users.
 
-A pool's capacity goes to whoever asks first, so a user who is alone can have all of it. On top of the capacity lies a
-reserve of one quarter, which is open only to users who hold at most one sixteenth of the capacity. A user who fills a
-pool therefore cannot lock the others out.
+A pool's capacity is first come, first served, so a single user can take all of it. An additional reserve of one quarter
+is open only to users who hold at most one sixteenth of the capacity. A user who fills a pool therefore cannot lock the
+others out.
 """
 
 from collections import Counter

@@ -1,19 +1,21 @@
-"""What is still to be done in the world, read off the state: the effects that a restart takes up again."""
+"""Derive unfinished effects from the state, so that they can be resumed after a restart."""
 
-from flurm.core.effects import Effect, LaunchBatch, PauseJob, RebootNode, TerminateJob
+from flurm.core.effects import Effect, LaunchBatch, RebootNode, SyncSuspendState, TerminateJob
 from flurm.core.jobs import owed_signals
-from flurm.core.jobs.step_ends import called
-from flurm.core.jobs.step_queue import drained, launches
-from flurm.core.jobs.step_times import end_in_time
-from flurm.core.nodes.reboots import must_be_told
+from flurm.core.jobs.step_ends import wake_effects
+from flurm.core.jobs.step_queue import launch_effects, notify_if_drained
+from flurm.core.jobs.step_times import expire_effect
+from flurm.core.nodes.reboots import has_unsent_reboot
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 
 
-def outstanding(cluster: Cluster) -> tuple[Effect, ...]:
-    """Launches not yet accepted, prologs, ends and pauses not yet confirmed, signals that have not arrived, sruns that
-    may not have heard that they are to ask again, steps whose time is up, and nodes that do not know yet that they are
-    to reboot."""
+def outstanding_effects(cluster: Cluster) -> tuple[Effect, ...]:
+    """Return the effects that the state shows as not yet completed.
+
+    These are unconfirmed launches, Prologs, terminations and suspensions, undelivered signals, srun notifications that
+    may have been lost, expired steps and unsent reboot requests.
+    """
     effects: list[Effect] = []
     for job_id in cluster.active:
         job = cluster.jobs[job_id]
@@ -21,15 +23,15 @@ def outstanding(cluster: Cluster) -> tuple[Effect, ...]:
             effects.append(TerminateJob(job_id, tuple(cluster.names_in(job.completing))))
         elif job.state is JobState.RUNNING and job.launch == "wanted":
             effects.append(LaunchBatch(job_id))
-        elif job.pause.untold:
-            effects.append(PauseJob(job_id, job.pause.untold))
-        if job.preparing and job.launch in (None, "sent"):
+        elif job.suspension.unacked_nodes:
+            effects.append(SyncSuspendState(job_id, job.suspension.unacked_nodes))
+        if job.prolog_nodes and job.launch in (None, "sent"):
             effects.append(LaunchBatch(job_id))
-        effects += owed_signals.to_send(job)
+        effects += owed_signals.resend_effects(job)
     for job_id, steps in cluster.steps.items():
-        effects += called(job_id, steps.waiting)
-        effects += drained(job_id, steps)
-        effects += [launch for step in steps.running for launch in launches(job_id, step)]
-        effects += [end_in_time(job_id, step) for step in steps.running if step.expired]
-    effects += [RebootNode(name) for name in cluster.rebooting if must_be_told(cluster.nodes[name])]
+        effects += wake_effects(job_id, steps.waiting)
+        effects += notify_if_drained(job_id, steps)
+        effects += [launch for step in steps.running for launch in launch_effects(job_id, step)]
+        effects += [expire_effect(job_id, step) for step in steps.running if step.expired]
+    effects += [RebootNode(name) for name in cluster.rebooting if has_unsent_reboot(cluster.nodes[name])]
     return tuple(effects)

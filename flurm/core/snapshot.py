@@ -1,14 +1,15 @@
-"""A cluster as bytes and back: what snapshots hold.
+"""Serialize the cluster state to and from snapshots.
 
-What there is to write follows from `Cluster` itself: its plain fields, then its tables, some hundred rows at a time.
-(Whoever encodes a hundred thousand jobs in one go keeps every other thread of the interpreter, heartbeats among them,
-waiting for it.) Indexes are left out, and made anew when it is read.
+The format is derived from `Cluster`: first its non-table fields, then its tables in sections of a few hundred rows.
+Encoding 100,000 jobs in one call would block all other threads, including heartbeats. Indexes are not stored and are
+rebuilt on load.
 
     magic            8 bytes
-    part, ...        length (4 bytes, big endian), msgpack of [table, rows]; rows are pairs of key and record. The first
-                     part has no table's name, and holds the plain fields by theirs
+    section, ...     length (4 bytes, big endian), then msgpack of [table, rows]
 
-How releases read what others have written: docs/decisions/012-stored-data-compatibility.md.
+Rows are (key, record) pairs. The first section has an empty table name and holds the non-table fields by name.
+
+For compatibility between releases, see docs/decisions/012-stored-data-compatibility.md.
 """
 
 from __future__ import annotations
@@ -25,99 +26,107 @@ from flurm.core.records import encoding
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.record import is_index
 from flurm.core.records.stored_jobs import JobReader
-from flurm.core.records.tables import reindexed
+from flurm.core.records.tables import rebuild_indexes
 
 MAGIC = b"FLURM-3\n"
-ROWS_IN_A_PART = 500
+ROWS_PER_SECTION = 500
 _LENGTH = struct.Struct(">I")
 
-WRITTEN = {name: kind for name, kind in get_type_hints(Cluster, include_extras=True).items() if not is_index(kind)}
-"""Every field of a cluster that is written down, with its type."""
-TABLES = {name: kind for name, kind in WRITTEN.items() if get_origin(kind) is Map}
-"""Those of them that are tables."""
+STORED_FIELDS = {
+    name: kind for name, kind in get_type_hints(Cluster, include_extras=True).items() if not is_index(kind)
+}
+"""The type of each `Cluster` field that is stored."""
+TABLES = {name: kind for name, kind in STORED_FIELDS.items() if get_origin(kind) is Map}
+"""The stored fields that are tables."""
 
 
-class _Part(msgspec.Struct, array_like=True):
+class _Section(msgspec.Struct, array_like=True):
+    """A snapshot section to encode: a table name and some of its rows."""
+
     table: str
     rows: Any
 
 
-class _Read(msgspec.Struct, array_like=True):
+class _RawSection(msgspec.Struct, array_like=True):
+    """A snapshot section whose rows are not yet decoded."""
+
     table: str
     rows: msgspec.Raw
 
 
-class _Version(msgspec.Struct):
-    """What is read first: a state of a version that this release does not know may hold anything else."""
+class _VersionHeader(msgspec.Struct):
+    """The machine version of a snapshot, decoded first because an unknown version may have any other fields."""
 
     machine_version: int = 1
 
 
 _Plain = msgspec.defstruct(
     "_Plain",
-    [(each.name, WRITTEN[each.name], each.default) for each in msgspec.structs.fields(Cluster)
-     if each.name in WRITTEN and each.name not in TABLES],
+    [(each.name, STORED_FIELDS[each.name], each.default) for each in msgspec.structs.fields(Cluster)
+     if each.name in STORED_FIELDS and each.name not in TABLES],
     omit_defaults=True,
     forbid_unknown_fields=True,
 )  # fmt: skip
-"""The fields of a cluster that are no tables."""
+"""The stored fields that are not tables."""
 
-_encoder = encoding.encoder()
-_parts = msgspec.msgpack.Decoder(_Read)
-_versions = msgspec.msgpack.Decoder(_Version)
-_plain: msgspec.msgpack.Decoder[Any] = encoding.decoder(_Plain)
-_rows: dict[str, msgspec.msgpack.Decoder[Any]] = {
-    name: encoding.decoder(list[tuple[get_args(kind)]])  # type: ignore[misc]
+_encoder = encoding.make_encoder()
+_section_decoder = msgspec.msgpack.Decoder(_RawSection)
+_version_decoder = msgspec.msgpack.Decoder(_VersionHeader)
+_header_decoder: msgspec.msgpack.Decoder[Any] = encoding.make_decoder(_Plain)
+_row_decoders: dict[str, msgspec.msgpack.Decoder[Any]] = {
+    name: encoding.make_decoder(list[tuple[get_args(kind)]])  # type: ignore[misc]
     for name, kind in TABLES.items()
 }
 
 
 def dump(cluster: Cluster) -> bytes:
-    """The bytes of a cluster. Equal clusters give equal bytes."""
-    return b"".join(parts(cluster))
+    """Serialize the cluster state. Equal states produce equal bytes."""
+    return b"".join(dump_chunks(cluster))
 
 
-def parts(cluster: Cluster) -> Iterator[bytes]:
-    """The same in pieces, none of which takes long to make."""
+def dump_chunks(cluster: Cluster) -> Iterator[bytes]:
+    """Yield the serialized state in chunks that are each quick to encode."""
     yield MAGIC
-    yield _part("", _Plain(**{name: getattr(cluster, name) for name in _Plain.__struct_fields__}))
+    yield _encode_section("", _Plain(**{name: getattr(cluster, name) for name in _Plain.__struct_fields__}))
     for name in TABLES:
         table = getattr(cluster, name)
         keys = sorted(table)
-        for first in range(0, len(keys), ROWS_IN_A_PART):
-            yield _part(name, [(key, table[key]) for key in keys[first : first + ROWS_IN_A_PART]])
+        for first in range(0, len(keys), ROWS_PER_SECTION):
+            yield _encode_section(name, [(key, table[key]) for key in keys[first : first + ROWS_PER_SECTION]])
 
 
-def _part(table: str, rows: object) -> bytes:
-    data = _encoder.encode(_Part(table, rows))
+def _encode_section(table: str, rows: object) -> bytes:
+    """Encode one length-prefixed snapshot section."""
+    data = _encoder.encode(_Section(table, rows))
     return _LENGTH.pack(len(data)) + data
 
 
 def load(data: bytes) -> Cluster:
-    """The cluster that `dump` made the bytes of, or that the first release has written.
+    """Deserialize a snapshot in the current or legacy format.
 
-    Raises machine.Unsupported where a newer release has written it, msgspec.DecodeError for anything else.
+    Raises `UnsupportedVersionError` if a newer release wrote it, and `msgspec.DecodeError` for other invalid data.
     """
-    found = _split(data) if data.startswith(MAGIC) else first_release.tables(data)
-    _, plain = next(found)
-    machine.check(_versions.decode(plain).machine_version)
+    sections = _split_sections(data) if data.startswith(MAGIC) else first_release.convert_snapshot(data)
+    _, header = next(sections)
+    machine.check_supported(_version_decoder.decode(header).machine_version)
     tables: dict[str, Any] = {name: Map().mutate() for name in TABLES}
     reader, jobs = JobReader(), []
     try:
-        fields = msgspec.structs.asdict(_plain.decode(plain))
-        for name, rows in found:
+        fields = msgspec.structs.asdict(_header_decoder.decode(header))
+        for name, rows in sections:
             if name == "jobs":
                 jobs += reader.read(rows)
             else:
-                tables[name].update(_rows[name].decode(rows))
-    except (KeyError, msgspec.ValidationError) as unknown:
-        raise machine.Unsupported(
-            f"the snapshot contains data that this FLURM release does not recognize: {unknown}"
-        ) from unknown
-    return reindexed(Cluster(**fields, **{name: table.finish() for name, table in tables.items()}), jobs)
+                tables[name].update(_row_decoders[name].decode(rows))
+    except (KeyError, msgspec.ValidationError) as error:
+        raise machine.UnsupportedVersionError(
+            f"the snapshot contains data that this FLURM release does not recognize: {error}"
+        ) from error
+    return rebuild_indexes(Cluster(**fields, **{name: table.finish() for name, table in tables.items()}), jobs)
 
 
-def _split(data: bytes) -> Iterator[tuple[str, msgspec.Raw]]:
+def _split_sections(data: bytes) -> Iterator[tuple[str, msgspec.Raw]]:
+    """Yield (table name, undecoded rows) for each section. Raises msgspec.DecodeError if truncated."""
     view, offset = memoryview(data), len(MAGIC)
     while offset < len(view):
         if offset + _LENGTH.size > len(view):
@@ -130,6 +139,6 @@ def _split(data: bytes) -> Iterator[tuple[str, msgspec.Raw]]:
             raise msgspec.DecodeError(
                 f"truncated snapshot: expected {length} bytes at offset {offset}, found {len(view) - offset}"
             )
-        part = _parts.decode(view[offset : offset + length])
-        yield part.table, part.rows
+        section = _section_decoder.decode(view[offset : offset + length])
+        yield section.table, section.rows
         offset += length

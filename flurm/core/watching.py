@@ -1,4 +1,4 @@
-"""What a command has changed, for whoever keeps the history: found without a look at all the jobs that it has not."""
+"""Track which jobs and nodes a command changes, so that accounting need not scan the whole state."""
 
 from typing import NamedTuple
 
@@ -7,24 +7,24 @@ from flurm.core.commands import AnyCommand
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 
-__all__ = ["Change", "watched"]
+__all__ = ["ChangeSet", "apply_tracked"]
 
 
-class Change(NamedTuple):
-    """A command, and what came of it."""
+class ChangeSet(NamedTuple):
+    """An applied command with the previous state, its outcome and the records that it wrote."""
 
     command: AnyCommand
     before: Cluster
     outcome: Outcome
     touched: list[int | str]
-    """Ids of jobs, and names of nodes, that were stored anew or whose steps were; some may be as they were."""
+    """The job ids and node names whose records or steps were written. Some may be unchanged."""
 
 
-def watched(cluster: Cluster, command: AnyCommand) -> Change:
-    """Apply a command."""
+def apply_tracked(cluster: Cluster, command: AnyCommand) -> ChangeSet:
+    """Apply a command and record which jobs and nodes it wrote."""
     after, reply, effects = apply(cluster.with_(touched=()), command)
-    keys, earlier = {}, after.touched
-    while earlier:
-        key, earlier = earlier
+    keys, chain = {}, after.touched
+    while chain:
+        key, chain = chain
         keys[key] = True
-    return Change(command, cluster, Outcome(after.with_(touched=None), reply, effects), [*reversed(keys)])
+    return ChangeSet(command, cluster, Outcome(after.with_(touched=None), reply, effects), [*reversed(keys)])

@@ -1,6 +1,5 @@
-"""Taking over from a running slurmctld (`flurm import`): asking it, and reading what it keeps beside its state.
+"""Migration from a running slurmctld (`flurm import`).
 
-``asking``   every request that is made, and in which order
-``spool``    environments of batch jobs, from the slurmctld's StateSaveLocation: no request gives them
-What the answers mean is `flurm.bridge.importing`'s to say, and `flurm.storage.founding` writes the state.
+Start with `fetch`, which sends all the RPCs. `spool` reads job environments, which no RPC returns, from
+StateSaveLocation. `convert` turns this data into a cluster, and `flurm.storage.founding` writes the state.
 """

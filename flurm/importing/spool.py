@@ -1,8 +1,8 @@
-"""What slurmctld keeps in its StateSaveLocation that no request gives: environments of batch jobs, and `job_state`.
+"""Reading of job environments and `job_state` from slurmctld's StateSaveLocation. No RPC returns them.
 
-Below StateSaveLocation each batch job has a directory, an array one for all of its tasks, named by its id and sorted by
-the last digit of that: `hash.7/job.1027/`. Its file `script` is what was submitted; `environment` is a count (32 bits,
-in the byte order of the machine) and as many `NAME=value`, each ended by a zero byte.
+Each batch job or array has a directory named after its ID and grouped by the ID's last digit: `hash.7/job.1027/`. The
+file `script` is the submitted script. The file `environment` holds a 32-bit count in native byte order, followed by
+that many NUL-terminated `NAME=value` strings.
 """
 
 from __future__ import annotations
@@ -10,46 +10,52 @@ from __future__ import annotations
 import struct
 from pathlib import Path
 
-__all__ = ["directory_of", "environment", "is_spool", "job_state", "parse"]
+__all__ = ["is_slurm_state_directory", "job_directory", "parse_environment", "read_environment", "read_job_state"]
 
 _COUNT = struct.Struct("=I")
 
 
-def is_spool(state_save_location: Path) -> bool:
-    """Whether a slurmctld keeps, or kept, its state there."""
+def is_slurm_state_directory(state_save_location: Path) -> bool:
+    """Return whether a slurmctld uses, or has used, this directory as its StateSaveLocation."""
     try:
         return any(state_save_location.glob("hash.[0-9]"))
     except OSError:
         return False
 
 
-def directory_of(state_save_location: Path, job_id: int) -> Path:
-    """Where the files of a job are; of an array's tasks, those of the array."""
+def job_directory(state_save_location: Path, job_id: int) -> Path:
+    """Return the directory with a job's files. Array tasks use the directory of the array's ID."""
     return state_save_location / f"hash.{job_id % 10}" / f"job.{job_id}"
 
 
-def job_state(state_save_location: Path) -> bytes:
-    """The file of all jobs, written every few seconds and when slurmctld ends; empty where it cannot be read."""
+def read_job_state(state_save_location: Path) -> bytes:
+    """Return the contents of `job_state`, or empty bytes if it cannot be read.
+
+    slurmctld writes this file every few seconds and at shutdown.
+    """
     try:
         return (state_save_location / "job_state").read_bytes()
     except OSError:
         return b""
 
 
-def environment(state_save_location: Path, job_id: int, script: bytes) -> tuple[bytes, ...] | None:
-    """The environment that a job was submitted with; None where it is not there, cannot be read, or the script beside
-    it is not the `script` that slurmctld has, so that it is another cluster's or an earlier job's."""
-    directory = directory_of(state_save_location, job_id)
+def read_environment(state_save_location: Path, job_id: int, script: bytes) -> tuple[bytes, ...] | None:
+    """Return the environment that a job was submitted with, or None if it is missing or unreadable.
+
+    Also return None if the stored script differs from `script`: the files then belong to another cluster or an earlier
+    job.
+    """
+    directory = job_directory(state_save_location, job_id)
     try:
         if (directory / "script").read_bytes().rstrip(b"\0") != script.rstrip(b"\0"):
             return None
-        return parse((directory / "environment").read_bytes())
+        return parse_environment((directory / "environment").read_bytes())
     except OSError:
         return None
 
 
-def parse(data: bytes) -> tuple[bytes, ...] | None:
-    """The variables in an environment file; None where it is not one."""
+def parse_environment(data: bytes) -> tuple[bytes, ...] | None:
+    """Return the variables in an environment file, or None if it is malformed."""
     if len(data) < _COUNT.size:
         return None
     (count,) = _COUNT.unpack_from(data)

@@ -1,1 +1,4 @@
-"""One request and its answer, for daemons and commands: Slurm's protocol over TCP, MUNGE's over its socket."""
+"""Networking shared by daemons and commands: Slurm RPCs over TCP, and MUNGE over its Unix socket.
+
+Start with `rpc`, the client for one request. `server` has the listeners and credential sockets.
+"""

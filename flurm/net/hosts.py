@@ -1,4 +1,4 @@
-"""Connecting in two steps, since the time that the name service takes says nothing about the peer."""
+"""Resolves and connects as separate steps, so that slow DNS does not count against the peer's timeout."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ import socket
 import time
 from collections.abc import Callable, Sequence
 
-__all__ = ["LOCALHOST", "ServerCheck", "addresses_of", "connected", "is_address", "own_address"]
+__all__ = ["LOCALHOST", "ServerCheck", "connect_any", "is_ip_address", "local_address_for", "resolve_host"]
 
 ServerCheck = Callable[[socket.socket], None]
 """Inspects a new connection before anything is sent, and raises OSError to reject its server."""
 
 LOCALHOST = "127.0.0.1"
-"""Where `localhost` is listened at and found, also where /etc/hosts has only ::1 for it, or nothing."""
-AWAY_S = 60.0
-"""How long a name service that was away is not asked for that host again: each question may take many seconds."""
-_MOST = 1 << 16
-_last: dict[str, tuple[list[str], float]] = {}
-"""Host -> its addresses as they were last found, and until when nobody looks for others."""
+"""The address used for `localhost`, even if /etc/hosts has only ::1 for it or no entry."""
+DNS_RETRY_DELAY_S = 60.0
+"""How long a host is not looked up again after a name service outage. Each attempt can take many seconds."""
+_MAX_CACHED_HOSTS = 1 << 16
+_address_cache: dict[str, tuple[list[str], float]] = {}
+"""Maps a host to its last known addresses and the time before which it is not looked up again."""
 
 
-def is_address(host: str) -> bool:
-    """Whether there is nothing to look up."""
+def is_ip_address(host: str) -> bool:
+    """Return whether `host` is a literal IPv4 or IPv6 address."""
     try:
         socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
     except (OSError, ValueError):
@@ -30,48 +30,56 @@ def is_address(host: str) -> bool:
     return True
 
 
-def addresses_of(host: str) -> list[str]:
-    """Those of a host, at least one, in the order in which they are to be tried. Raises OSError."""
-    if is_address(host):
+def resolve_host(host: str) -> list[str]:
+    """Return a host's IP addresses, at least one, in the order to try them. Raises OSError."""
+    if is_ip_address(host):
         return [host]
     if host != "localhost":
-        return _looked_up(host)
+        return _resolve_with_fallback(host)
     with contextlib.suppress(OSError):
         # The daemons listen on 127.0.0.1, so the same port on ::1 is free for any other user to take.
-        return list(dict.fromkeys([LOCALHOST, *_looked_up(host)]))
+        return list(dict.fromkeys([LOCALHOST, *_resolve_with_fallback(host)]))
     return [LOCALHOST]
 
 
-def _looked_up(host: str) -> list[str]:
-    """While the name service is away a host is where it was, or all nodes would be down and their jobs lost."""
-    known, until_s = _last.get(host, ([], 0.0))
-    if known and time.monotonic() < until_s:
-        return known
+def _resolve_with_fallback(host: str) -> list[str]:
+    """Resolve a host, falling back to its last known addresses during a name service outage.
+
+    Otherwise an outage would take all nodes down and lose their jobs.
+    """
+    cached, retry_at_s = _address_cache.get(host, ([], 0.0))
+    if cached and time.monotonic() < retry_at_s:
+        return cached
     try:
-        found = _asked_for(host)
+        addresses = _getaddrinfo(host)
     except OSError as error:
-        if not known or error.errno not in (socket.EAI_AGAIN, socket.EAI_FAIL):
-            _last.pop(host, None)
+        if not cached or error.errno not in (socket.EAI_AGAIN, socket.EAI_FAIL):
+            _address_cache.pop(host, None)
             raise
-        _last[host] = known, time.monotonic() + AWAY_S
-        return known
-    if len(_last) >= _MOST:  # in a cloud no name comes twice
-        _last.clear()
-    _last[host] = found, 0.0
-    return found
+        _address_cache[host] = cached, time.monotonic() + DNS_RETRY_DELAY_S
+        return cached
+    if len(_address_cache) >= _MAX_CACHED_HOSTS:  # Cloud host names are never reused.
+        _address_cache.clear()
+    _address_cache[host] = addresses, 0.0
+    return addresses
 
 
-def _asked_for(host: str) -> list[str]:
+def _getaddrinfo(host: str) -> list[str]:
     try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        results = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except UnicodeError as error:
         raise OSError(f"{host!r} is not a valid host name") from error
-    scoped = (f"{at[0]}%{at[3]}" if len(at) == 4 and at[3] else str(at[0]) for *_, at in found)
+    scoped = (f"{addr[0]}%{addr[3]}" if len(addr) == 4 and addr[3] else str(addr[0]) for *_, addr in results)
     return list(dict.fromkeys(scoped))
 
 
-def connected(addresses: Sequence[str], port: int, timeout_s: float, check: ServerCheck | None = None) -> socket.socket:
-    """To the first that takes a connection; each has so long. Raises OSError, also if `check` rejects the server."""
+def connect_any(
+    addresses: Sequence[str], port: int, timeout_s: float, check: ServerCheck | None = None
+) -> socket.socket:
+    """Connect to the first address that accepts, allowing `timeout_s` for each.
+
+    Raises OSError, also if `check` rejects the server.
+    """
     connection = _connect_to_first(addresses, port, timeout_s)
     try:
         if check is not None:
@@ -83,18 +91,18 @@ def connected(addresses: Sequence[str], port: int, timeout_s: float, check: Serv
 
 
 def _connect_to_first(addresses: Sequence[str], port: int, timeout_s: float) -> socket.socket:
-    for each in addresses[:-1]:
+    for address in addresses[:-1]:
         with contextlib.suppress(OSError):
-            return socket.create_connection((each, port), timeout=timeout_s)
+            return socket.create_connection((address, port), timeout=timeout_s)
     return socket.create_connection((addresses[-1], port), timeout=timeout_s)
 
 
-def own_address(peer: str) -> str | None:
-    """That of this host on the way to another; None where there is no way. Nothing is sent."""
+def local_address_for(peer: str) -> str | None:
+    """Return the local address that routes to `peer`, or None if there is no route. Sends nothing."""
     with contextlib.suppress(OSError):
-        for each in addresses_of(peer):
-            family = socket.AF_INET6 if ":" in each else socket.AF_INET
+        for address in resolve_host(peer):
+            family = socket.AF_INET6 if ":" in address else socket.AF_INET
             with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-                probe.connect((each, 9))
+                probe.connect((address, 9))
                 return str(probe.getsockname()[0])
     return None

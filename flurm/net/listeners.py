@@ -8,7 +8,7 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.net.ports import diagnose
+from flurm.net.ports import query_sock_diag
 
 __all__ = ["listener_uids", "server_uids"]
 
@@ -28,16 +28,16 @@ def server_uids(connection: socket.socket) -> set[int] | None:
         return None
     # A connection has no owner until it is accepted. Until then the listener stands in for it.
     listener = bytes(len(server[0])), 0
-    for find in (_from_netlink, _from_proc):
+    for find in (_owners_from_netlink, _owners_from_proc):
         if uids := set(find(server, client)) or set(find(server, listener)):
             return uids
-    return set() if set(_from_netlink(client, server)) or set(_from_proc(client, server)) else None
+    return set() if set(_owners_from_netlink(client, server)) or set(_owners_from_proc(client, server)) else None
 
 
 def listener_uids(address: str, port: int) -> set[int]:
     """Return the users who listen on a port at an IP address of this host."""
     server = _endpoint(address, port)
-    return set(_from_proc(server, (bytes(len(server[0])), 0)))
+    return set(_owners_from_proc(server, (bytes(len(server[0])), 0)))
 
 
 def _endpoint(address: str, port: int) -> _Endpoint:
@@ -45,24 +45,25 @@ def _endpoint(address: str, port: int) -> _Endpoint:
     return socket.inet_pton(family, address.partition("%")[0]).removeprefix(_IPV4_MAPPED), port
 
 
-def _from_netlink(local: _Endpoint, remote: _Endpoint) -> Iterator[int]:
+def _owners_from_netlink(local: _Endpoint, remote: _Endpoint) -> Iterator[int]:
     with contextlib.suppress(OSError, AttributeError):
-        _, uid, inode = diagnose(socket.AF_INET if len(local[0]) == 4 else socket.AF_INET6, local, remote)
+        _, uid, inode = query_sock_diag(socket.AF_INET if len(local[0]) == 4 else socket.AF_INET6, local, remote)
         if inode:
             yield uid
 
 
-def _from_proc(local: _Endpoint, remote: _Endpoint) -> Iterator[int]:
+def _owners_from_proc(local: _Endpoint, remote: _Endpoint) -> Iterator[int]:
     addresses = local[0], bytes(len(local[0])), bytes(16)
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
             for row in map(str.split, Path("/proc/net", table).read_text().splitlines()[1:]):
                 if row[1].endswith(f":{local[1]:04X}") and row[2].endswith(f":{remote[1]:04X}") and row[9] != "0":
-                    is_peer = not remote[1] or _address(row[2]) == remote[0]
-                    if is_peer and _address(row[1]) in addresses:
+                    is_peer = not remote[1] or _parse_proc_address(row[2]) == remote[0]
+                    if is_peer and _parse_proc_address(row[1]) in addresses:
                         yield int(row[7])
 
 
-def _address(column: str) -> bytes:
+def _parse_proc_address(column: str) -> bytes:
+    """Convert an address column of /proc/net/tcp to packed bytes."""
     words = struct.iter_unpack("!I", bytes.fromhex(column.partition(":")[0]))
     return b"".join(struct.pack("=I", *word) for word in words).removeprefix(_IPV4_MAPPED)

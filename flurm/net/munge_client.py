@@ -1,36 +1,48 @@
-"""Asking a munged: one request, one answer. Imports little, because every client command does it."""
+"""A minimal munged client. It imports little, because every client command uses it."""
 
 from __future__ import annotations
 
 import socket
 import time
 
-from protocol.auth.munged import DecodeRequest, EncodeRequest, Opened, Sealed, decode_answer, encode_request
+from protocol.auth.munged import (
+    DecodeRequest,
+    DecodeResponse,
+    EncodeRequest,
+    EncodeResponse,
+    decode_response,
+    encode_request,
+)
 
-__all__ = ["ask", "exchange"]
+__all__ = ["call_munged", "exchange"]
 
 _NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
-_LONGEST = 1 << 22
-"""More than any munged answers."""
+_MAX_RESPONSE_BYTES = 1 << 22
+"""Larger than any response from munged."""
 
 
-def ask(path: str, request: EncodeRequest | DecodeRequest, timeout_s: float = 5.0) -> Sealed | Opened:
-    """What the munged at `path` answers, all of it in this time. Raises OSError, DecodeError."""
-    return decode_answer(exchange(path, encode_request(request), timeout_s))
+def call_munged(
+    path: str, request: EncodeRequest | DecodeRequest, timeout_s: float = 5.0
+) -> EncodeResponse | DecodeResponse:
+    """Send a request to the munged at `path` and return its response within `timeout_s`.
+
+    Raises OSError or DecodeError.
+    """
+    return decode_response(exchange(path, encode_request(request), timeout_s))
 
 
 def exchange(path: str, request: bytes, timeout_s: float = 5.0) -> bytes:
-    """All that is answered at a socket that closes after one request. Raises OSError."""
+    """Send raw bytes to a Unix socket and return everything received until it closes. Raises OSError."""
     deadline_s = time.monotonic() + timeout_s
-    answer = b""
+    response = b""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(timeout_s)
         connection.connect(path)
         connection.sendall(request, _NO_SIGNAL)
-        while len(answer) < _LONGEST and (data := connection.recv(1 << 16)):
-            answer += data
-            left_s = deadline_s - time.monotonic()
-            if left_s <= 0:
+        while len(response) < _MAX_RESPONSE_BYTES and (data := connection.recv(1 << 16)):
+            response += data
+            remaining_s = deadline_s - time.monotonic()
+            if remaining_s <= 0:
                 raise TimeoutError(f"{path}: no complete reply from the MUNGE socket within {timeout_s:g} s")
-            connection.settimeout(left_s)
-    return answer
+            connection.settimeout(remaining_s)
+    return response

@@ -1,4 +1,4 @@
-"""The asking end of a persistent connection (`protocol.persist`) to whoever keeps accounts, or to a sibling."""
+"""The client side of a persistent connection (`protocol.persist`) to an accounting daemon or a sibling."""
 
 from __future__ import annotations
 
@@ -9,35 +9,38 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from flurm.keepalive import keep_alive
-from flurm.net.hosts import ServerCheck, addresses_of, connected
-from flurm.net.rpc import DEFAULT_TIMEOUT_S, Unreachable
+from flurm.keepalive import enable_keepalive
+from flurm.net.hosts import ServerCheck, connect_any, resolve_host
+from flurm.net.rpc import DEFAULT_TIMEOUT_S, UnreachableError
 from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth import FrameSigner
 from protocol.dbd_constants import PersistType
 from protocol.errno import Errno, errno_text
 from protocol.errors import DecodeError
 from protocol.messages import PersistInit, PersistReply
-from protocol.persist import Answer, Form, Opened, PersistClient, Refused, State
+from protocol.persist import InitAccepted, InitRefused, PersistClient, PersistState, PersistTarget, ReplyReceived
 from protocol.schema import Record
 from protocol.versions import NEWEST, OLDEST, Version
 
-__all__ = ["Connection", "TurnedDown", "connect"]
+__all__ = ["PersistentConnection", "PersistentRpcError", "connect_to_accounting"]
 
-ANSWER_S = 900.0
-_FINAL = (Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, Errno.ESLURM_NOT_SUPPORTED, Errno.ESLURM_ACCESS_DENIED)
-
-
-class TurnedDown(Exception):
-    """The other end has answered with an error number."""
-
-    def __init__(self, number: int, text: str | None = None) -> None:
-        super().__init__(text or errno_text(number))
-        self.number, self.text = number, text
+RESPONSE_TIMEOUT_S = 900.0
+_FATAL_ERRORS = (Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, Errno.ESLURM_NOT_SUPPORTED, Errno.ESLURM_ACCESS_DENIED)
 
 
-class Connection:
-    """Open when it is made; a context manager. All of it raises Unreachable, TurnedDown."""
+class PersistentRpcError(Exception):
+    """A request on a persistent connection was rejected with a Slurm error code."""
+
+    def __init__(self, code: int, text: str | None = None) -> None:
+        super().__init__(text or errno_text(code))
+        self.code, self.text = code, text
+
+
+class PersistentConnection:
+    """A persistent connection that opens on construction and works as a context manager.
+
+    Opening and calling raise UnreachableError or PersistentRpcError.
+    """
 
     def __init__(
         self,
@@ -50,50 +53,51 @@ class Connection:
         source: str = "",
         check: ServerCheck | None = None,
     ) -> None:
-        self._where = "{}:{}".format(*address)
+        self._peer = "{}:{}".format(*address)
         self._client = PersistClient(
-            Form.CONTROLLER if init.persist_type == PersistType.FED else Form.ACCOUNTING, version
+            PersistTarget.CONTROLLER if init.persist_type == PersistType.FED else PersistTarget.ACCOUNTING, version
         )
         try:
-            self._socket = _socket_to(address, min(timeout_s, DEFAULT_TIMEOUT_S), source, check)
-            keep_alive(self._socket)
+            self._socket = _open_socket(address, min(timeout_s, DEFAULT_TIMEOUT_S), source, check)
+            enable_keepalive(self._socket)
         except OSError as error:
-            raise Unreachable(f"{self._where}: {error}") from error
+            raise UnreachableError(f"{self._peer}: {error}") from error
         opened = self._exchange(self._client.initiate(init, signer, time.time()))
-        if isinstance(opened, Refused):
+        if isinstance(opened, InitRefused):
             self._socket.close()
-            raise TurnedDown(opened.reply.rc, opened.reply.comment)
+            raise PersistentRpcError(opened.reply.rc, opened.reply.comment)
         self._socket.settimeout(timeout_s)
         self.version = self._client.version or OLDEST
 
-    def ask(self, number: int, record: Record | None = None) -> Any:
-        """The body of the answer."""
-        answer = self._exchange(self._client.send(number, record))
-        assert isinstance(answer, Answer)
-        if isinstance(answer.record, PersistReply) and answer.record.rc:
-            raise TurnedDown(answer.record.rc, answer.record.comment)
-        return answer.record
+    def ask(self, msg_type: int, record: Record | None = None) -> Any:
+        """Send a request and return the body of its response."""
+        response = self._exchange(self._client.send(msg_type, record))
+        assert isinstance(response, ReplyReceived)
+        if isinstance(response.record, PersistReply) and response.record.rc:
+            raise PersistentRpcError(response.record.rc, response.record.comment)
+        return response.record
 
     @property
-    def is_hung_up(self) -> bool:
-        """Whether the other end, which says nothing unasked, has closed it. Raises nothing."""
+    def is_closed_by_peer(self) -> bool:
+        """Whether the peer, which sends nothing unsolicited, has closed the connection. Never raises."""
         with selectors.DefaultSelector() as selector:
             selector.register(self._socket, selectors.EVENT_READ)
             return bool(selector.select(0))
 
     def close(self) -> None:
-        """Say so, and hang up; what was not committed is forgotten. Raises nothing."""
+        """Notify the peer and close the connection, discarding uncommitted changes. Never raises."""
         with self._socket, contextlib.suppress(OSError):
-            if self._client.state is State.OPEN and self._client.form is Form.ACCOUNTING:
+            if self._client.state is PersistState.OPEN and self._client.target is PersistTarget.ACCOUNTING:
                 self._socket.sendall(self._client.close(), NO_SIGNAL)
 
-    def __enter__(self) -> Connection:
+    def __enter__(self) -> PersistentConnection:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _exchange(self, request: bytes) -> Opened | Refused | Answer:
+    def _exchange(self, request: bytes) -> InitAccepted | InitRefused | ReplyReceived:
+        """Send encoded bytes and return the next protocol event."""
         try:
             self._socket.sendall(request, NO_SIGNAL)
             while (event := self._client.next_event()) is None:
@@ -102,41 +106,43 @@ class Connection:
                 self._client.receive_data(data)
         except (OSError, DecodeError) as error:
             self._socket.close()
-            raise Unreachable(f"{self._where}: {error}") from error
+            raise UnreachableError(f"{self._peer}: {error}") from error
         return event
 
 
-def _socket_to(address: tuple[str, int], timeout_s: float, source: str, check: ServerCheck | None) -> socket.socket:
+def _open_socket(address: tuple[str, int], timeout_s: float, source: str, check: ServerCheck | None) -> socket.socket:
     if source and check is None:
-        with contextlib.suppress(OSError):  # no way may lead there from that address
+        with contextlib.suppress(OSError):  # There may be no route from that source address.
             return socket.create_connection(address, timeout_s, (source, 0))
-    return connected(addresses_of(address[0]), address[1], timeout_s, check)
+    return connect_any(resolve_host(address[0]), address[1], timeout_s, check)
 
 
-def connect(
+def connect_to_accounting(
     addresses: Sequence[tuple[str, int]],
     cluster: str,
     signer: FrameSigner,
     source: str = "",
-    newest: int = NEWEST,
+    max_version: int = NEWEST,
     check: ServerCheck | None = None,
-) -> Connection:
-    """To the first keeper of accounts that answers, in the newest release that it speaks; from the host `source` where
-    that can be. Raises as Connection does."""
+) -> PersistentConnection:
+    """Connect to the first accounting daemon that responds, in the newest protocol version that it supports.
+
+    Binds to the address `source` if possible. Raises UnreachableError or PersistentRpcError.
+    """
     init = PersistInit(cluster_name=cluster, persist_type=PersistType.DBD)
-    failures: dict[tuple[str, int], Unreachable] = {}
+    failures: dict[tuple[str, int], UnreachableError] = {}
     for address in addresses:
-        for version in sorted((each for each in Version if each <= newest), reverse=True):
+        for version in sorted((item for item in Version if item <= max_version), reverse=True):
             try:
-                return Connection(
-                    address, init, signer, version=version, timeout_s=ANSWER_S, source=source, check=check
+                return PersistentConnection(
+                    address, init, signer, version=version, timeout_s=RESPONSE_TIMEOUT_S, source=source, check=check
                 )
-            except TurnedDown as refusal:
-                if refusal.number in _FINAL or version == OLDEST:
+            except PersistentRpcError as rejection:
+                if rejection.code in _FATAL_ERRORS or version == OLDEST:
                     raise
-            except Unreachable as error:
+            except UnreachableError as error:
                 failures[address] = error
                 if not isinstance(error.__cause__, ConnectionResetError | DecodeError):
                     break
-    cause = next((each.__cause__ for each in reversed(failures.values())), None)
-    raise Unreachable("; ".join(map(str, failures.values())) or "no host to connect to is configured") from cause
+    cause = next((item.__cause__ for item in reversed(failures.values())), None)
+    raise UnreachableError("; ".join(map(str, failures.values())) or "no host to connect to is configured") from cause

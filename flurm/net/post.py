@@ -1,6 +1,6 @@
-"""Requests to many peers at a time: one thread waits for all those that do not answer at once.
+"""Concurrent RPCs to many peers, with one thread waiting for all responses that are not immediate.
 
-So peers that take no connection, or never answer, hold no thread of those who ask them, and cost nobody else anything.
+An unreachable or unresponsive peer therefore occupies none of the caller's threads and delays no other request.
 """
 
 from __future__ import annotations
@@ -14,246 +14,269 @@ import threading
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 
-from flurm.net.hosts import addresses_of, connected, is_address
-from flurm.net.rpc import DEFAULT_TIMEOUT_S, NobodyListens, NotConnected, TooLarge, Unreachable
-from flurm.portable.sockets import unacknowledged
-from flurm.threads import helper, pool
+from flurm.net.hosts import connect_any, is_ip_address, resolve_host
+from flurm.net.rpc import DEFAULT_TIMEOUT_S, NotConnectedError, PortClosedError, SlowUploadError, UnreachableError
+from flurm.portable.sockets import unacknowledged_bytes
+from flurm.threads import background_thread, create_thread_pool
 from protocol.errors import ProtocolError
 from protocol.frame import FrameReader
 
-Came = bytes | None | Unreachable | ProtocolError
-"""A whole frame, None where the peer closed without one, or what went wrong."""
-AT_ONCE = 256
-"""Connections for what can wait, at a time: with two seconds of patience, that is 128 dead peers a second."""
-FOUND_S = 300.0
-"""How long the addresses of a host count, unless it takes no connection there. In the second half of that time they
-are looked up anew, and nobody waits for it."""
-LOOKUPS = 64
-"""Hosts that are looked up at a time."""
-OWN_LOOKUPS = 4
-"""Threads that may wait for the name service by themselves; further ones leave their request to the post."""
-BRIEFLY_S = 0.05
-"""How long an answer is waited for on the thread that asks: a change of threads would cost a healthy peer more."""
-SHORT = 32 << 10
-"""Bytes that a connection takes at once."""
-LOOKS = 10
-"""How often within its time it is looked whether a larger request gets on."""
-_CHUNK = 1 << 16
-"""Bytes read at a time: memory for much more is mapped anew for each answer."""
-_own_lookups = threading.Semaphore(OWN_LOOKUPS)
+RpcOutcome = bytes | None | UnreachableError | ProtocolError
+"""A complete response frame, None if the peer closed without one, or the error."""
+MAX_THROTTLED_REQUESTS = 256
+"""The limit on concurrent low-priority requests. With a 2 s timeout, that covers 128 dead peers per second."""
+DNS_TTL_S = 300.0
+"""How long resolved addresses are cached unless a connection fails.
+
+They are refreshed in the background during the second half of this time.
+"""
+RESOLVER_THREADS = 64
+MAX_INLINE_LOOKUPS = 4
+"""How many calling threads may block on DNS. Further requests go to the fan-out thread."""
+INLINE_TIMEOUT_S = 0.05
+"""How long the calling thread waits for a response itself. For a healthy peer, a thread switch would cost more."""
+SMALL_REQUEST_BYTES = 32 << 10
+"""The largest request that fits in the socket buffer in one write."""
+PROGRESS_CHECKS = 10
+"""How many times per timeout period a large request is checked for progress."""
+_READ_BYTES = 1 << 16
+"""A much larger read buffer would need a new memory mapping for each response."""
+_inline_lookups = threading.Semaphore(MAX_INLINE_LOOKUPS)
 
 
-class Begun(NamedTuple):
-    """A connection on which a request was sent, and as much of the answer as has come."""
+class InFlightRequest(NamedTuple):
+    """A connection on which a request was sent, with the part of the response received so far."""
 
     connection: socket.socket
     frames: FrameReader
 
 
-def ask_briefly(address: tuple[str, int], request: bytes) -> Came | Begun | Literal["unsent"]:
-    """Send a short request and wait for the answer for a moment."""
-    if len(request) > SHORT:
+def try_inline_rpc(address: tuple[str, int], request: bytes) -> RpcOutcome | InFlightRequest | Literal["unsent"]:
+    """Send a small request on the calling thread and wait briefly for the response.
+
+    Return the outcome, an `InFlightRequest` if the response is still pending, or "unsent".
+    """
+    if len(request) > SMALL_REQUEST_BYTES:
         return "unsent"
-    where = f"{address[0]}:{address[1]}"
+    peer = f"{address[0]}:{address[1]}"
     try:
-        if (found := _looked_up(address[0])) is None:
+        if (addresses := _try_resolve(address[0])) is None:
             return "unsent"
-        connection = connected(found, address[1], BRIEFLY_S)
+        connection = connect_any(addresses, address[1], INLINE_TIMEOUT_S)
     except TimeoutError:
         return "unsent"
     except OSError as error:
-        return Unreachable(f"{where}: {error}")
+        return UnreachableError(f"{peer}: {error}")
     frames = FrameReader(1 << 30)
     try:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.sendall(request)
         while (frame := frames.next_frame()) is None:
-            if not (data := connection.recv(_CHUNK)):
+            if not (data := connection.recv(_READ_BYTES)):
                 break
             frames.feed(data)
     except TimeoutError:
-        return Begun(connection, frames)
+        return InFlightRequest(connection, frames)
     except (OSError, ProtocolError) as error:
         connection.close()
-        return error if isinstance(error, ProtocolError) else Unreachable(f"{where}: {error}")
+        return error if isinstance(error, ProtocolError) else UnreachableError(f"{peer}: {error}")
     connection.close()
     return frame
 
 
-def _looked_up(host: str) -> list[str] | None:
-    """None where others wait for the name service already. Raises OSError."""
-    if is_address(host):
+def _try_resolve(host: str) -> list[str] | None:
+    """Resolve a host, or return None if too many threads are already waiting for DNS. Raises OSError."""
+    if is_ip_address(host):
         return [host]
-    if not _own_lookups.acquire(blocking=False):
+    if not _inline_lookups.acquire(blocking=False):
         return None
     try:
-        return addresses_of(host)
+        return resolve_host(host)
     finally:
-        _own_lookups.release()
+        _inline_lookups.release()
 
 
-class Post:
-    """`purpose` names the thread."""
+class RpcFanout:
+    """An event loop thread that runs many RPCs concurrently. `purpose` names the thread."""
 
-    def __init__(self, purpose: str, at_once: int = AT_ONCE) -> None:
+    def __init__(self, purpose: str, max_throttled: int = MAX_THROTTLED_REQUESTS) -> None:
         self._loop = asyncio.new_event_loop()
-        self._loop.set_default_executor(pool("resolves host names", LOOKUPS))
-        self._room = asyncio.Semaphore(at_once)
+        self._loop.set_default_executor(create_thread_pool("resolves host names", RESOLVER_THREADS))
+        self._throttle = asyncio.Semaphore(max_throttled)
         self._is_closed = False
-        self._under_way: set[asyncio.Task[None]] = set()
-        self._found: dict[str, tuple[list[str], float]] = {}
-        """Host -> its addresses, and until when they count."""
-        self._looking: dict[str, asyncio.Future[list[str]]] = {}
-        self._prune_s = 0.0
-        helper(purpose, self._run).start()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._dns_cache: dict[str, tuple[list[str], float]] = {}
+        """Maps a host to its addresses and their expiry time."""
+        self._lookups: dict[str, asyncio.Future[list[str]]] = {}
+        self._next_prune_s = 0.0
+        background_thread(purpose, self._run).start()
 
     def send(
         self,
         address: tuple[str, int],
         request: bytes,
-        then: Callable[[Came], None],
+        on_done: Callable[[RpcOutcome], None],
         *,
         timeout_s: float = DEFAULT_TIMEOUT_S,
         connect_s: float | None = None,
-        can_wait: bool = False,
-        begun: Begun | None = None,
+        throttled: bool = False,
+        in_flight: InFlightRequest | None = None,
     ) -> None:
-        """Have a complete frame sent, and `then` called with what came back, on the thread that waits: it has to be
-        quick there. Times as in `rpc.call`. `can_wait`: only so many such requests are under way at a time. `begun`: it
-        was sent, and the answer is to come. The time of a large request begins anew for as long as it gets on."""
-        patience_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
+        """Send an encoded request in the background, and call `on_done` with the outcome.
+
+        `on_done` runs on the event loop thread and must not block. Timeouts are as in `rpc.call`, but a large request's
+        timeout restarts while it makes progress. Only a limited number of `throttled` requests run at once. With
+        `in_flight`, the request was already sent and only the response is awaited.
+        """
+        connect_timeout_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
 
         async def deliver() -> None:
-            if can_wait:
-                async with self._room:
-                    then(await self._exchange(address, request, timeout_s, patience_s, begun))
+            if throttled:
+                async with self._throttle:
+                    on_done(await self._exchange(address, request, timeout_s, connect_timeout_s, in_flight))
             else:
-                then(await self._exchange(address, request, timeout_s, patience_s, begun))
+                on_done(await self._exchange(address, request, timeout_s, connect_timeout_s, in_flight))
 
-        with contextlib.suppress(RuntimeError):  # closed meanwhile
-            self._loop.call_soon_threadsafe(self._begin, deliver)
+        with contextlib.suppress(RuntimeError):  # The loop has been closed.
+            self._loop.call_soon_threadsafe(self._start_task, deliver)
 
     def close(self) -> None:
-        """Wait for nothing more."""
-        with contextlib.suppress(RuntimeError):  # it is
-            self._loop.call_soon_threadsafe(self._end)
+        """Stop the event loop and abandon the pending requests."""
+        with contextlib.suppress(RuntimeError):  # Already closed.
+            self._loop.call_soon_threadsafe(self._stop_loop)
 
-    def _end(self) -> None:
+    def _stop_loop(self) -> None:
         self._is_closed = True
         self._loop.stop()
 
-    def _begin(self, deliver: Callable[[], asyncio._CoroutineLike[None]]) -> None:
+    def _start_task(self, deliver: Callable[[], asyncio._CoroutineLike[None]]) -> None:
         if self._is_closed:
             return
         task = self._loop.create_task(deliver())
-        self._under_way.add(task)  # the loop itself would forget it
-        task.add_done_callback(self._under_way.discard)
+        self._tasks.add(task)  # The loop keeps only a weak reference.
+        task.add_done_callback(self._tasks.discard)
 
     async def _exchange(
-        self, address: tuple[str, int], request: bytes, timeout_s: float, connect_s: float, begun: Begun | None
-    ) -> Came:
+        self,
+        address: tuple[str, int],
+        request: bytes,
+        timeout_s: float,
+        connect_s: float,
+        in_flight: InFlightRequest | None,
+    ) -> RpcOutcome:
+        """Send a request, or resume one in flight, and return its response frame or error."""
         host, port = address
-        failure = NotConnected if begun is None else Unreachable
+        error_class = NotConnectedError if in_flight is None else UnreachableError
         try:
             async with asyncio.timeout(timeout_s) as limit:
-                if begun is not None:
-                    reader, writer = await asyncio.open_connection(sock=begun.connection)
+                if in_flight is not None:
+                    reader, writer = await asyncio.open_connection(sock=in_flight.connection)
                 else:
                     reader, writer = await self._connect(host, port, connect_s, timeout_s)
-                    failure = Unreachable
+                    error_class = UnreachableError
                     writer.write(request)
                 try:
-                    if len(request) > SHORT:
+                    if len(request) > SMALL_REQUEST_BYTES:
                         limit.reschedule(None)
-                        return await _answer_to_large(reader, writer, len(request), timeout_s, f"{host}:{port}")
-                    return await _frame(reader, begun.frames if begun is not None else FrameReader(1 << 30))
+                        return await _await_large_request(reader, writer, len(request), timeout_s, f"{host}:{port}")
+                    return await _read_frame(
+                        reader, in_flight.frames if in_flight is not None else FrameReader(1 << 30)
+                    )
                 finally:
                     writer.transport.abort()
         except ProtocolError as error:
             return error
         except TimeoutError:
-            return failure(f"{host}:{port}: timed out")
+            return error_class(f"{host}:{port}: timed out")
         except OSError as error:
-            why = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
-            kind = NobodyListens if isinstance(error, ConnectionRefusedError) else failure
-            return kind(f"{host}:{port}: {why}")
+            reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
+            final_class = PortClosedError if isinstance(error, ConnectionRefusedError) else error_class
+            return final_class(f"{host}:{port}: {reason}")
 
     async def _connect(
         self, host: str, port: int, connect_s: float, timeout_s: float
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """The time of the name service is not the peer's, nor that of one address the next one's."""
-        *others, last = await self._addresses_of(host)
-        for each in others:
+        """Connect to the host's first reachable address. Each has its own timeout, which excludes DNS time."""
+        *others, last = await self._resolve(host)
+        for address in others:
             with contextlib.suppress(OSError):
                 async with asyncio.timeout(min(connect_s, timeout_s / (len(others) + 1))):
-                    return await asyncio.open_connection(each, port)
+                    return await asyncio.open_connection(address, port)
         try:
             async with asyncio.timeout(connect_s):
                 return await asyncio.open_connection(last, port)
         except OSError:
-            self._found.pop(host, None)
+            self._dns_cache.pop(host, None)
             raise
 
-    async def _addresses_of(self, host: str) -> list[str]:
-        """One look serves all who want the host, and the next attempt where they have given up by its end."""
-        if is_address(host):
-            return [host]
-        known, until_s = self._found.get(host, ([], 0.0))
-        if (left_s := until_s - self._loop.time()) > FOUND_S / 2:
-            return known
-        if (looking := self._looking.get(host)) is None:
-            looking = self._looking[host] = self._loop.run_in_executor(None, addresses_of, host)
-            looking.add_done_callback(lambda done: self._note(host, done))
-        return known if left_s > 0 else await asyncio.shield(looking)
+    async def _resolve(self, host: str) -> list[str]:
+        """Return a host's addresses from the cache or from a lookup shared by all callers.
 
-    def _note(self, host: str, done: asyncio.Future[list[str]]) -> None:
-        del self._looking[host]
+        The lookup continues if its callers time out, so the next attempt can use the result.
+        """
+        if is_ip_address(host):
+            return [host]
+        cached, expires_s = self._dns_cache.get(host, ([], 0.0))
+        if (remaining_s := expires_s - self._loop.time()) > DNS_TTL_S / 2:
+            return cached
+        if (lookup := self._lookups.get(host)) is None:
+            lookup = self._lookups[host] = self._loop.run_in_executor(None, resolve_host, host)
+            lookup.add_done_callback(lambda done: self._on_resolved(host, done))
+        return cached if remaining_s > 0 else await asyncio.shield(lookup)
+
+    def _on_resolved(self, host: str, done: asyncio.Future[list[str]]) -> None:
+        del self._lookups[host]
         now_s = self._loop.time()
         if not done.cancelled() and done.exception() is None:
-            self._found[host] = done.result(), now_s + FOUND_S
-        if now_s >= self._prune_s:  # nodes of a cloud come and go, each time with other names
-            self._found = {name: found for name, found in self._found.items() if found[1] >= now_s}
-            self._prune_s = now_s + FOUND_S
+            self._dns_cache[host] = done.result(), now_s + DNS_TTL_S
+        if now_s >= self._next_prune_s:  # Cloud nodes come and go under new names.
+            self._dns_cache = {name: entry for name, entry in self._dns_cache.items() if entry[1] >= now_s}
+            self._next_prune_s = now_s + DNS_TTL_S
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
         self._loop.run_forever()
-        for task in self._under_way:
+        for task in self._tasks:
             task.cancel()
-        self._loop.run_until_complete(asyncio.gather(*self._under_way, return_exceptions=True))
+        self._loop.run_until_complete(asyncio.gather(*self._tasks, return_exceptions=True))
         self._loop.close()
 
 
-async def _frame(reader: asyncio.StreamReader, frames: FrameReader) -> bytes | None:
+async def _read_frame(reader: asyncio.StreamReader, frames: FrameReader) -> bytes | None:
     while (frame := frames.next_frame()) is None:
-        data = await reader.read(_CHUNK)
+        data = await reader.read(_READ_BYTES)
         if not data:
             return None
         frames.feed(data)
     return frame
 
 
-async def _answer_to_large(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, size: int, timeout_s: float, where: str
-) -> Came:
-    """A slow line is not a dead one. Raises TimeoutError, OSError, ProtocolError."""
+async def _await_large_request(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, size: int, timeout_s: float, peer: str
+) -> RpcOutcome:
+    """Wait for the response to a large request, extending the timeout while the upload makes progress.
+
+    Raises TimeoutError, OSError or ProtocolError.
+    """
     loop = asyncio.get_running_loop()
-    answer = loop.create_task(_frame(reader, FrameReader(1 << 30)))
-    left, moves, until_s = size, 0, loop.time() + timeout_s
+    response = loop.create_task(_read_frame(reader, FrameReader(1 << 30)))
+    unsent, advances, deadline_s = size, 0, loop.time() + timeout_s
     try:
-        while not (await asyncio.wait([answer], timeout=timeout_s / LOOKS))[0]:
-            if (now := _on_its_way(writer)) < left:
-                left, moves, until_s = now, moves + 1, loop.time() + timeout_s
-            elif loop.time() >= until_s:
+        while not (await asyncio.wait([response], timeout=timeout_s / PROGRESS_CHECKS))[0]:
+            if (unacked := _unacknowledged_bytes(writer)) < unsent:
+                unsent, advances, deadline_s = unacked, advances + 1, loop.time() + timeout_s
+            elif loop.time() >= deadline_s:
                 raise TimeoutError
     finally:
-        answer.cancel()
-    if left and moves > 1 and (answer.exception() is not None or answer.result() is None):
-        return TooLarge(f"{where}: the peer closed the connection before receiving the last {left} of {size} bytes")
-    return answer.result()
+        response.cancel()
+    if unsent and advances > 1 and (response.exception() is not None or response.result() is None):
+        return SlowUploadError(
+            f"{peer}: the peer closed the connection before receiving the last {unsent} of {size} bytes"
+        )
+    return response.result()
 
 
-def _on_its_way(writer: asyncio.StreamWriter) -> int:
+def _unacknowledged_bytes(writer: asyncio.StreamWriter) -> int:
     if writer.is_closing():
         return sys.maxsize
-    return writer.transport.get_write_buffer_size() + unacknowledged(writer.get_extra_info("socket"))
+    return writer.transport.get_write_buffer_size() + unacknowledged_bytes(writer.get_extra_info("socket"))

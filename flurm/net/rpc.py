@@ -1,4 +1,4 @@
-"""One request, one reply: how daemons and commands call each other on the Slurm wire."""
+"""The blocking Slurm RPC client that daemons and commands use: one request and one reply per connection."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import socket
 import time
 from typing import NamedTuple
 
-from flurm.net.hosts import ServerCheck, addresses_of, connected
+from flurm.net.hosts import ServerCheck, connect_any, resolve_host
 from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth import ANY, FrameSigner
 from protocol.codec import decode_body
@@ -19,28 +19,28 @@ from protocol.schema import Record
 DEFAULT_TIMEOUT_S = 10.0
 
 
-class Unreachable(Exception):
-    """The peer did not take the request or did not answer it."""
+class UnreachableError(Exception):
+    """The peer did not accept the request or did not respond to it."""
 
 
-class NotConnected(Unreachable):
-    """The peer has certainly not seen the request."""
+class NotConnectedError(UnreachableError):
+    """No connection was established, so the peer certainly did not receive the request."""
 
 
-class NobodyListens(NotConnected):
-    """The peer's host has refused the connection."""
+class PortClosedError(NotConnectedError):
+    """The peer's host refused the connection."""
 
 
-class NoAnswer(Unreachable):
-    """The peer took the request and closed the connection without a byte."""
+class NoResponseError(UnreachableError):
+    """The peer accepted the request and closed the connection without responding."""
 
 
-class TooLarge(Unreachable):
-    """The request was getting through, but so slowly that the peer has not waited for its end."""
+class SlowUploadError(UnreachableError):
+    """A large request was being sent so slowly that the peer closed the connection before it was complete."""
 
 
-class Answer(NamedTuple):
-    """A reply: its frame and its decoded body."""
+class RpcResponse(NamedTuple):
+    """A response frame with its message type and decoded body."""
 
     frame: Frame
     msg_type: int
@@ -59,12 +59,12 @@ def call(
     connect_s: float | None = None,
     limit: int = 1 << 30,
     check: ServerCheck | None = None,
-) -> Answer:
-    """Send a request, for a peer that runs as `restrict_uid` alone, and wait for its reply.
+) -> RpcResponse:
+    """Sign and send a request that only `restrict_uid` can authenticate, and wait for the response.
 
-    `timeout_s` counts for all of it but the name service, `connect_s` for the peer to take the connection (None: all
-    of the time). Raises Unreachable when there is no reply, NoAnswer when the peer closes instead, ProtocolError when
-    it is broken.
+    `timeout_s` covers everything except DNS. `connect_s` limits the connection attempt and defaults to `timeout_s`.
+    Raises UnreachableError if there is no response, NoResponseError if the peer closes instead, and ProtocolError if
+    the response is malformed.
     """
     request = make_request(msg_type, record, version, signer, time.time(), restrict_uid=restrict_uid)
     return send(address, request, timeout_s=timeout_s, connect_s=connect_s, limit=limit, check=check)
@@ -78,18 +78,18 @@ def send(
     connect_s: float | None = None,
     limit: int = 1 << 30,
     check: ServerCheck | None = None,
-) -> Answer:
-    """As `call`, for a request that is a complete frame already."""
-    where = f"{address[0]}:{address[1]}"
-    patience_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
+) -> RpcResponse:
+    """Send an already encoded request frame and wait for the response. Timeouts and errors are as in `call`."""
+    peer = f"{address[0]}:{address[1]}"
+    connect_timeout_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
     try:
-        found = addresses_of(address[0])
+        addresses = resolve_host(address[0])
         deadline_s = time.monotonic() + timeout_s
-        connection = connected(found, address[1], patience_s, check)
+        connection = connect_any(addresses, address[1], connect_timeout_s, check)
     except ConnectionRefusedError as error:
-        raise NobodyListens(f"{where}: {error}") from error
+        raise PortClosedError(f"{peer}: {error}") from error
     except OSError as error:
-        raise NotConnected(f"{where}: {error}") from error
+        raise NotConnectedError(f"{peer}: {error}") from error
     try:
         with contextlib.closing(connection):
             connection.settimeout(timeout_s)
@@ -97,31 +97,31 @@ def send(
             connection.sendall(request, NO_SIGNAL)
             data = receive(connection, deadline_s, limit)
     except OSError as error:
-        raise Unreachable(f"{where}: {error}") from error
-    return answer_of(data, address)
+        raise UnreachableError(f"{peer}: {error}") from error
+    return decode_response(data, address)
 
 
-def answer_of(data: bytes | None, address: tuple[str, int]) -> Answer:
-    """Read the frame that a peer has sent, None where it closed instead. Raises NoAnswer, ProtocolError."""
+def decode_response(data: bytes | None, address: tuple[str, int]) -> RpcResponse:
+    """Decode a response frame. Raises NoResponseError if `data` is None, or ProtocolError."""
     if data is None:
-        raise NoAnswer(f"{address[0]}:{address[1]}: closed without an answer")
+        raise NoResponseError(f"{address[0]}:{address[1]}: closed without an answer")
     frame = decode_frame(data)
     try:
         body = decode_body(frame.msg_type, frame.body, frame.version, trailing=True)
     except ProtocolError:
         body = None
-    return Answer(frame, frame.msg_type, body)
+    return RpcResponse(frame, frame.msg_type, body)
 
 
 def receive(connection: socket.socket, deadline_s: float, limit: int) -> bytes | None:
-    """The next frame; None where the peer closes before its end. Raises OSError, ProtocolError."""
+    """Read the next frame, or return None if the peer closes first. Raises OSError or ProtocolError."""
     reader = FrameReader(limit)
     while (frame := reader.next_frame()) is None:
-        left_s = deadline_s - time.monotonic()
-        if left_s <= 0:
+        remaining_s = deadline_s - time.monotonic()
+        if remaining_s <= 0:
             raise TimeoutError("timed out waiting for a reply")
-        connection.settimeout(left_s)
-        data = connection.recv(min(max(reader.missing, 65_536), 1 << 20))
+        connection.settimeout(remaining_s)
+        data = connection.recv(min(max(reader.missing_bytes, 65_536), 1 << 20))
         if not data:
             return None
         reader.feed(data)

@@ -1,29 +1,29 @@
-"""Two connections joined, so that each reads what the other writes."""
+"""A bidirectional relay between two sockets."""
 
 from __future__ import annotations
 
 import contextlib
 import socket
 
-from flurm.threads import helper
+from flurm.threads import background_thread
 
 __all__ = ["splice"]
 
 
-def splice(one: socket.socket, other: socket.socket) -> None:
-    """Copy both ways until either has closed."""
-    one.settimeout(None)
-    other.settimeout(None)
-    back = helper("relays data between two connections", lambda: _copy(other, one))
-    back.start()
-    _copy(one, other)
-    back.join()
+def splice(first: socket.socket, second: socket.socket) -> None:
+    """Copy data in both directions between two sockets until either one closes."""
+    first.settimeout(None)
+    second.settimeout(None)
+    reverse_thread = background_thread("relays data between two connections", lambda: _copy(second, first))
+    reverse_thread.start()
+    _copy(first, second)
+    reverse_thread.join()
 
 
 def _copy(source: socket.socket, target: socket.socket) -> None:
     with contextlib.suppress(OSError):
         while data := source.recv(1 << 16):
             target.sendall(data)
-    for each in (source, target):
+    for sock in (source, target):
         with contextlib.suppress(OSError):
-            each.shutdown(socket.SHUT_RDWR)
+            sock.shutdown(socket.SHUT_RDWR)

@@ -1,4 +1,4 @@
-"""Asking a step's manager on this machine, FLURM's or Slurm's, at its socket (`protocol.step_socket`)."""
+"""A client for the Unix socket of a local FLURM or Slurm step daemon (`protocol.step_socket`)."""
 
 from __future__ import annotations
 
@@ -7,44 +7,47 @@ import struct
 from pathlib import Path
 from typing import Any
 
-from flurm.portable.sockets import NO_SIGNAL, connect_in
-from protocol.step_socket import NUMBER, READING, TASK, Ask, Task, numbers
+from flurm.portable.sockets import NO_SIGNAL, connect_unix
+from protocol.step_socket import TASK_STRUCT, UINT32, USAGE_STRUCT, StepSocketRequest, TaskInfo, pack_uint32s
 from protocol.versions import Version
 
-__all__ = ["pids_of", "reading_of", "tasks_of"]
+__all__ = ["list_step_pids", "list_step_tasks", "read_step_usage"]
 
-PATIENCE_S = 5.0
-
-
-def tasks_of(path: Path) -> list[Task]:
-    """The step's tasks here. Raises OSError, as all of these."""
-    return [Task(*each) for each in _ask(path, Ask.TASKS, TASK)]
+TIMEOUT_S = 5.0
 
 
-def pids_of(path: Path) -> list[int]:
-    """All its processes."""
-    return [pid for (pid,) in _ask(path, Ask.PIDS, NUMBER)]
+def list_step_tasks(path: Path) -> list[TaskInfo]:
+    """Return the step's tasks on this node. Raises OSError."""
+    return [TaskInfo(*fields) for fields in _query(path, StepSocketRequest.TASKS, TASK_STRUCT)]
 
 
-def reading_of(path: Path) -> tuple[int, ...]:
-    """What the logins in an extern step of FLURM's have used, as `flurm.node.meter.Reading`."""
-    return _ask(path, Ask.READING, READING)[0]
+def list_step_pids(path: Path) -> list[int]:
+    """Return the PIDs of all of the step's processes on this node. Raises OSError."""
+    return [pid for (pid,) in _query(path, StepSocketRequest.PIDS, UINT32)]
 
 
-def _ask(path: Path, ask: Ask, item: struct.Struct) -> list[tuple[Any, ...]]:
-    """An answer that is a count, and so many items."""
+def read_step_usage(path: Path) -> tuple[int, ...]:
+    """Return the resource usage of the login sessions in a FLURM extern step.
+
+    The tuple has the fields of `flurm.node.meter.UsageSample`. Raises OSError.
+    """
+    return _query(path, StepSocketRequest.USAGE, USAGE_STRUCT)[0]
+
+
+def _query(path: Path, request: StepSocketRequest, item: struct.Struct) -> list[tuple[Any, ...]]:
+    """Send a request to the step daemon, and unpack its response: a count followed by that many items."""
     with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(PATIENCE_S)
-        connect_in(connection, path.parent, path.name)
-        connection.sendall(numbers(Version.V24_11, ask), NO_SIGNAL)
-        _, (count,) = NUMBER.iter_unpack(_exactly(connection, 2 * NUMBER.size))
-        return list(item.iter_unpack(_exactly(connection, count * item.size)))
+        connection.settimeout(TIMEOUT_S)
+        connect_unix(connection, path.parent, path.name)
+        connection.sendall(pack_uint32s(Version.V24_11, request), NO_SIGNAL)
+        _, (count,) = UINT32.iter_unpack(_recv_exactly(connection, 2 * UINT32.size))
+        return list(item.iter_unpack(_recv_exactly(connection, count * item.size)))
 
 
-def _exactly(connection: socket.socket, size: int) -> bytes:
+def _recv_exactly(connection: socket.socket, size: int) -> bytes:
     data = bytearray()
     while len(data) < size:
-        if not (more := connection.recv(min(size - len(data), 1 << 16))):
+        if not (chunk := connection.recv(min(size - len(data), 1 << 16))):
             raise ConnectionResetError(0, "the step daemon closed the connection")
-        data += more
+        data += chunk
     return bytes(data)

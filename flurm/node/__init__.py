@@ -1,0 +1,6 @@
+"""Job execution on a compute node: launching, confining and supervising steps.
+
+Start with `launcher`, which flurmd uses to start and control steps. `launch` turns launch RPCs into step plans, and
+`stepd` is the step daemon that executes a plan, like slurmstepd. `gres`, `pmix` and `spank` implement the Slurm
+features of those names.
+"""

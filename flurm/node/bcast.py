@@ -1,6 +1,6 @@
-"""Files that sbcast and `srun --bcast` send to a job's nodes: each block is written by a child that is its user.
+"""Writing of the files that sbcast and `srun --bcast` send to a job's nodes.
 
-See `errands`. Standard library only.
+Each block is written by a child process that runs as the user (see `user_file_ops`). Standard library only.
 """
 
 from __future__ import annotations
@@ -10,54 +10,60 @@ import os
 from pathlib import Path
 from typing import Any
 
-__all__ = ["file_in", "unpack_lz4", "write_block"]
+__all__ = ["decompress_lz4", "resolve_bcast_path", "write_block"]
 
 
-def file_in(path: str, job_id: int, step: str, node: str) -> str:
-    """The file that a path means here: one that ends with a slash is a folder, and the file has the step's name."""
+def resolve_bcast_path(path: str, job_id: int, step: str, node: str) -> str:
+    """Return the destination file, named after the step if `path` ends with a slash."""
     return f"{path}slurm_bcast_{job_id}.{step}_{node}" if path.endswith("/") else path
 
 
-def write_block(order: dict[str, Any], block: int) -> None:
-    """Writes what the open file `block` holds where the order wants it. Raises OSError, ValueError."""
-    data = mmap.mmap(block, 0, prot=mmap.PROT_READ) if os.fstat(block).st_size else b""
-    _write(order, unpack_lz4(bytes(data), order["size"]) if order["is_packed"] else data)
+def write_block(request: dict[str, Any], block_fd: int) -> None:
+    """Write the data in `block_fd` to the requested file and offset, decompressing it if needed.
+
+    Raises OSError or ValueError.
+    """
+    data = mmap.mmap(block_fd, 0, prot=mmap.PROT_READ) if os.fstat(block_fd).st_size else b""
+    _write(request, decompress_lz4(bytes(data), request["size"]) if request["is_packed"] else data)
 
 
-def _write(order: dict[str, Any], data: bytes | mmap.mmap) -> None:
-    """The first block makes the file, which must be new unless it may be replaced; the last gives it mode and times."""
-    path, offset = Path(order["path"]), order["offset"]
-    making = os.O_CREAT | (os.O_TRUNC if order["replaces"] else os.O_EXCL)
-    handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC | (making if order["is_first"] else 0), 0o600)
+def _write(request: dict[str, Any], data: bytes | mmap.mmap) -> None:
+    """Write one block. The first block creates the file, and the last sets its mode and times.
+
+    An existing file is an error unless the request allows replacing it.
+    """
+    path, offset = Path(request["path"]), request["offset"]
+    create_flags = os.O_CREAT | (os.O_TRUNC if request["replaces"] else os.O_EXCL)
+    fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC | (create_flags if request["is_first"] else 0), 0o600)
     try:
-        with memoryview(data) as rest:
-            done = 0
-            while done < len(rest):
-                done += os.pwrite(handle, rest[done:], offset + done)
-        if order["is_last"]:
-            os.fchmod(handle, order["mode"])
-            if order["times"]:
-                os.utime(handle, tuple(order["times"]))
+        with memoryview(data) as view:
+            written = 0
+            while written < len(view):
+                written += os.pwrite(fd, view[written:], offset + written)
+        if request["is_last"]:
+            os.fchmod(fd, request["mode"])
+            if request["times"]:
+                os.utime(fd, tuple(request["times"]))
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
-def unpack_lz4(packed: bytes, size: int) -> bytes:
-    """The content of an LZ4 block, `size` bytes at most. Raises ValueError where it is none."""
-    out, at = bytearray(), 0
+def decompress_lz4(compressed: bytes, size: int) -> bytes:
+    """Decompress an LZ4 block to at most `size` bytes. Raises ValueError if it is invalid."""
+    out, position = bytearray(), 0
     try:
-        while at < len(packed):
-            token = packed[at]
-            length, at = _length(packed, at + 1, token >> 4)
-            out += packed[at : at + length]
-            at += length
-            if at == len(packed):
+        while position < len(compressed):
+            token = compressed[position]
+            length, position = _read_lz4_length(compressed, position + 1, token >> 4)
+            out += compressed[position : position + length]
+            position += length
+            if position == len(compressed):
                 break
-            back = packed[at] | packed[at + 1] << 8
-            length, at = _length(packed, at + 2, token & 15)
-            if not 0 < back <= len(out) or len(out) + length + 4 > size:
+            distance = compressed[position] | compressed[position + 1] << 8
+            length, position = _read_lz4_length(compressed, position + 2, token & 15)
+            if not 0 < distance <= len(out) or len(out) + length + 4 > size:
                 raise ValueError("invalid LZ4 block in a compressed sbcast file")
-            _repeat(out, back, length + 4)
+            _copy_lz4_match(out, distance, length + 4)
     except IndexError as error:
         raise ValueError("truncated LZ4 block in a compressed sbcast file") from error
     if len(out) > size:
@@ -65,18 +71,21 @@ def unpack_lz4(packed: bytes, size: int) -> bytes:
     return bytes(out)
 
 
-def _length(packed: bytes, at: int, nibble: int) -> tuple[int, int]:
-    """A length that goes on in further bytes from 15 on, and where the data behind it begins."""
+def _read_lz4_length(compressed: bytes, position: int, nibble: int) -> tuple[int, int]:
+    """Decode an LZ4 length and return it with the position of the following data.
+
+    A nibble of 15 means that the length continues in further bytes.
+    """
     length = nibble
     while nibble == 15:
-        length += packed[at]
-        at += 1
-        if packed[at - 1] != 255:
+        length += compressed[position]
+        position += 1
+        if compressed[position - 1] != 255:
             break
-    return length, at
+    return length, position
 
 
-def _repeat(out: bytearray, back: int, length: int) -> None:
-    """Appends what stands so far back; it may reach into what is being appended."""
-    piece = out[-back:]
-    out += (piece * (length // back + 1))[:length]
+def _copy_lz4_match(out: bytearray, distance: int, length: int) -> None:
+    """Append `length` bytes starting `distance` bytes before the end of `out`. The ranges may overlap."""
+    window = out[-distance:]
+    out += (window * (length // distance + 1))[:length]

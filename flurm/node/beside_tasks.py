@@ -1,7 +1,7 @@
-"""The children that a step's manager has beside its tasks: for epilogs, a line in the job's output, other work that
-is the user's, and the site's program for what cannot be killed.
+"""Child processes of a stepd other than its tasks.
 
-As with tasks, the manager itself touches nothing of the user's. Standard library only.
+They run task epilogs and UnkillableStepProgram, write messages to the job's output, and do other work as the user. The
+stepd itself never touches the user's files. Standard library only.
 """
 
 from __future__ import annotations
@@ -15,82 +15,94 @@ from collections.abc import Callable
 from typing import Any
 
 from flurm.node import task_programs
-from flurm.node.cgroups import StepGroup
-from flurm.node.identity import become_user, enter_job, fork, let_go
-from flurm.node.loop import with_input
-from flurm.node.task import speaker_of
-from flurm.node.task_files import complain
+from flurm.node.cgroups import Cgroup
+from flurm.node.identity import become_user, close_fds_except, enter_job, fork_with_signals_blocked
+from flurm.node.loop import wait_readable
+from flurm.node.task import message_prefix
+from flurm.node.task_files import write_task_error
 
-__all__ = ["as_user", "as_user_unconfined", "epilogs_of", "run_epilogs", "say", "spawn_detached"]
+__all__ = [
+    "fork_as_user",
+    "fork_as_user_unconfined",
+    "run_epilogs",
+    "spawn_unkillable_step_program",
+    "task_epilog_paths",
+    "write_as_user",
+]
 
-_SAY_PATIENCE_S = 1.0
+_WRITE_TIMEOUT_S = 1.0
 
 
-def as_user(plan: dict[str, Any], cgroup: StepGroup | None, work: Callable[[], object], *kept: int) -> int:
-    """Has a child do some work in the job, with its identity and these open files; returns its process number."""
-    pid = fork()
+def fork_as_user(plan: dict[str, Any], cgroup: Cgroup | None, work: Callable[[], object], *keep_fds: int) -> int:
+    """Fork a child that calls `work` inside the job as the job's user, and return its PID."""
+    pid = fork_with_signals_blocked()
     if pid == 0:
         try:
-            let_go(*kept)
+            close_fds_except(*keep_fds)
             enter_job(plan, cgroup)
             become_user(plan)
-            os.chdir("/tmp")  # noqa: S108 the user's, as in Slurm
+            os.chdir("/tmp")  # noqa: S108  # Same fallback directory as in Slurm.
             work()
         finally:
             os._exit(0)
     return pid
 
 
-def as_user_unconfined(plan: dict[str, Any], work: Callable[[], object]) -> int:
-    """Like `as_user`, but outside the job's cgroup. The work must not execute any program."""
-    return as_user(plan | {"denied": ()}, None, work)
+def fork_as_user_unconfined(plan: dict[str, Any], work: Callable[[], object]) -> int:
+    """Fork a child that calls `work` as the job's user outside the job's cgroup, and return its PID.
+
+    `work` must not execute any program.
+    """
+    return fork_as_user(plan | {"denied": ()}, None, work)
 
 
-def epilogs_of(plan: dict[str, Any]) -> list[str]:
-    """What is to be run after a task: srun's --task-epilog, then the site's TaskEpilog."""
+def task_epilog_paths(plan: dict[str, Any]) -> list[str]:
+    """Return the programs to run after a task: srun's --task-epilog, then the site's TaskEpilog."""
     return [path for path in (plan.get("task_epilog"), plan.get("programs", {}).get("task_epilog")) if path]
 
 
-def run_epilogs(plan: dict[str, Any], own: dict[str, str], stderr: int) -> None:
-    """Runs those of a task, whose own variables and error output these are; for `as_user`."""
+def run_epilogs(plan: dict[str, Any], task_env: dict[str, str], stderr: int) -> None:
+    """Run a task's epilogs with its environment and stderr. Call it through `fork_as_user`."""
     os.dup2(stderr, 2)
     with contextlib.suppress(OSError, ValueError):
         os.chdir(plan["work_dir"])
-    for path in epilogs_of(plan):
-        _run_epilog(path, plan, plan["environment"] | own)
+    for path in task_epilog_paths(plan):
+        _run_epilog(path, plan, plan["environment"] | task_env)
 
 
 def _run_epilog(path: str, plan: dict[str, Any], environment: dict[str, str]) -> None:
     try:
         task_programs.run_task_epilog(path, environment, plan["programs"]["slurm_conf"])
     except OSError as error:
-        complain(2, f"TaskEpilog {path} cannot be executed: {error.strerror}", speaker_of(plan))
+        write_task_error(2, f"TaskEpilog {path} cannot be executed: {error.strerror}", message_prefix(plan))
 
 
-def say(plan: dict[str, Any], stderr: int, data: bytes) -> bool:
-    """Has a child with the user's identity say something in the job's error output. A pipe that nobody reads keeps that
-    child waiting, and its manager for a second at most: then it is False."""
+def write_as_user(plan: dict[str, Any], stderr: int, data: bytes) -> bool:
+    """Write `data` to the job's stderr from a child process that runs as the user.
+
+    Return False if the write blocks for more than a second, for example on a pipe with no reader.
+    """
     reader, writer = os.pipe()
     try:
-        pid = fork()
+        pid = fork_with_signals_blocked()
         if pid == 0:
             try:
-                let_go(stderr, writer)
+                close_fds_except(stderr, writer)
                 become_user(plan)
                 os.write(stderr, data)
             finally:
                 os._exit(0)
     finally:
         os.close(writer)
-        ended = with_input([reader], _SAY_PATIENCE_S)
+        ended = wait_readable([reader], _WRITE_TIMEOUT_S)
         os.close(reader)
     if not ended:
         os.kill(pid, signal.SIGKILL)
     return bool(ended)
 
 
-def spawn_detached(program: str, plan: dict[str, Any]) -> None:
-    """Starts the site's UnkillableStepProgram as this process's user; nobody waits for it."""
+def spawn_unkillable_step_program(program: str, plan: dict[str, Any]) -> None:
+    """Start UnkillableStepProgram as this process's user without waiting for it."""
     environment = {"SLURM_JOB_ID": str(plan["job_id"]), "SLURM_STEP_ID": plan["step"]}
     try:
         subprocess.Popen(

@@ -1,7 +1,7 @@
-"""What is wrong with the files beside the configuration that node daemons read and controllers do not go by.
+"""Validation, on the controller, of configuration files that only nodes use, such as gres.conf.
 
-A node answers no reconfiguration: flurmd goes on as it was, and slurmd ends. So the controller looks at its own copies
-first, which most sites share with their nodes or serve to them. One that only root may read is left to the nodes.
+Nodes do not reply to a reconfigure request: on an error flurmd keeps its old configuration and slurmd exits. The
+controller therefore first checks its own copies, which most sites share with or serve to their nodes.
 """
 
 import os
@@ -10,27 +10,33 @@ from pathlib import Path
 
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
-from flurm.config.slurmconf import Grammar, read
+from flurm.config.slurmconf import Grammar, parse_file
 from flurm.config.slurmconf.companions import CGROUP_CONF, GRES_CONF, JOB_CONTAINER_CONF, OCI_CONF
-from flurm.node.cards.conf import faults_in
+from flurm.node.cards.conf import gres_conf_errors
 
-__all__ = ["check_companions", "read_by_nodes"]
+__all__ = ["check_node_config_files", "node_config_grammars"]
 
 
-def read_by_nodes(config: Config) -> tuple[Grammar, ...]:
-    """The files that count under this configuration."""
+def node_config_grammars(config: Config) -> tuple[Grammar, ...]:
+    """Return the grammars of the auxiliary files that nodes read under this configuration."""
     has_private_dirs = (config.namespace_type or config.job_container_type or "").endswith("tmpfs")
     return GRES_CONF, CGROUP_CONF, OCI_CONF, *[JOB_CONTAINER_CONF] * has_private_dirs
 
 
-def check_companions(config: Config, own_nodes: Collection[str]) -> None:
-    """Raises ConfigError. `own_nodes` have flurmd, which does not take every value of gres.conf that slurmd does."""
-    if not (beside := config.slurm_conf or config.source):
+def check_node_config_files(config: Config, flurmd_nodes: Collection[str]) -> None:
+    """Raise ConfigError if gres.conf, cgroup.conf, oci.conf or job_container.conf is invalid.
+
+    `flurmd_nodes` run flurmd, which accepts fewer gres.conf values than slurmd.
+    """
+    if not (main_config := config.slurm_conf or config.source):
         return
-    faults: list[ConfigError] = []
-    for grammar in read_by_nodes(config):
-        if (path := Path(beside).with_name(grammar.file)).is_file() and os.access(path, os.R_OK):
-            parsed = read(str(path), grammar)
-            faults += parsed.faults or (faults_in(parsed, own_nodes) if grammar is GRES_CONF and own_nodes else ())
-    if faults:
-        raise ConfigError.of_all(faults)
+    errors: list[ConfigError] = []
+    for grammar in node_config_grammars(config):
+        # A file that only root can read is left for the nodes to check.
+        if (path := Path(main_config).with_name(grammar.file)).is_file() and os.access(path, os.R_OK):
+            parsed = parse_file(str(path), grammar)
+            errors += parsed.errors or (
+                gres_conf_errors(parsed, flurmd_nodes) if grammar is GRES_CONF and flurmd_nodes else ()
+            )
+    if errors:
+        raise ConfigError.combine(errors)

@@ -1,7 +1,8 @@
-"""Who follows a step: the daemon that has asked for it, and those that come back later to `control` in its directory.
+"""The control connections between a stepd and flurmd.
 
-Everybody hears all that has happened, also what was before his time, and may give orders: one JSON object a line in
-both directions. Standard library only.
+The flurmd that launched the step is connected from the start. A restarted flurmd connects to the `control` socket in
+the step's directory. Every client receives all events, including earlier ones, and may send commands. Both directions
+use one JSON object per line. Standard library only.
 """
 
 from __future__ import annotations
@@ -15,31 +16,34 @@ from collections.abc import Callable
 from typing import Any
 
 from flurm.node import spool
-from flurm.node.loop import Loop
+from flurm.node.loop import EventLoop
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["Control"]
+__all__ = ["ControlServer"]
 
-Obey = Callable[[dict[str, Any]], None]
+CommandHandler = Callable[[dict[str, Any]], None]
 
 
-class Control:
-    """The connections of one step manager; `obey` is given each order, `told` is all that has happened."""
+class ControlServer:
+    """The stepd's end of its control connections, which publishes events and receives commands.
 
-    def __init__(self, loop: Loop, obey: Obey) -> None:
-        self.told: list[dict[str, Any]] = []
+    `events` holds every event published so far.
+    """
+
+    def __init__(self, loop: EventLoop, on_command: CommandHandler) -> None:
+        self.events: list[dict[str, Any]] = []
         self._loop = loop
-        self._obey = obey
+        self._on_command = on_command
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._followers: set[_Follower] = set()
+        self._clients: set[_ControlClient] = set()
 
     @property
     def is_connected(self) -> bool:
         """Whether a daemon is connected."""
-        return bool(self._followers)
+        return bool(self._clients)
 
     def listen(self) -> None:
-        """Lets daemons join that come to the step's directory, which is the current one."""
+        """Listen on the control socket in the current directory, which is the step's spool directory."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(spool.CONTROL)  # noqa: PTH108
         self._listener.bind(spool.CONTROL)
@@ -47,76 +51,85 @@ class Control:
         self._listener.setblocking(False)
         self._loop.watch(self._listener.fileno(), select.POLLIN, self._accept)
 
-    def join(self, connection: socket.socket) -> None:
-        """Adds somebody who follows."""
-        follower = _Follower(connection, self._loop, self._obey, self._followers.discard)
-        self._followers.add(follower)
-        for event in self.told:
-            follower.tell(event)
+    def add_client(self, connection: socket.socket) -> None:
+        """Add a connection and replay all earlier events to it."""
+        client = _ControlClient(connection, self._loop, self._on_command, self._clients.discard)
+        self._clients.add(client)
+        for event in self.events:
+            client.send_event(event)
 
-    def tell(self, event: dict[str, Any]) -> None:
-        """Tells everybody what has happened, once."""
-        if event in self.told:
+    def publish(self, event: dict[str, Any]) -> None:
+        """Send an event to all clients unless it was already published."""
+        if event in self.events:
             return
-        self.told.append(event)
-        for follower in list(self._followers):
-            follower.tell(event)
+        self.events.append(event)
+        for client in list(self._clients):
+            client.send_event(event)
 
-    def tell_started(self, pid: int) -> None:
-        """Tells that the step runs, as which process, and under which."""
-        self.tell({"event": "started", "pid": pid, "manager": os.getpid()})
+    def publish_started(self, pid: int) -> None:
+        """Publish the "started" event with the PIDs of the task and of this stepd."""
+        self.publish({"event": "started", "pid": pid, "manager": os.getpid()})
 
-    def close(self, kept: socket.socket | None) -> bool:
-        """Closes all connections but one; whether that is open, with no half of a line on it in either direction."""
+    def close(self, keep: socket.socket | None) -> bool:
+        """Close the listener and all connections except `keep`.
+
+        Return whether `keep` is reusable: still open, with no partial line in either direction.
+        """
         self._listener.close()
-        is_kept = False
-        for follower in self._followers:
-            if follower.connection is kept:
-                is_kept = follower.is_between_lines
+        is_reusable = False
+        for client in self._clients:
+            if client.connection is keep:
+                is_reusable = client.is_drained
             else:
-                follower.connection.close()
-        return is_kept
+                client.connection.close()
+        return is_reusable
 
     def _accept(self, events: int) -> None:
         with contextlib.suppress(OSError):
-            self.join(self._listener.accept()[0])
+            self.add_client(self._listener.accept()[0])
 
 
-class _Follower:
-    """One connection; what a busy daemon does not take now is sent when it does."""
+class _ControlClient:
+    """One non-blocking control connection, which buffers events until flurmd reads them."""
 
-    def __init__(self, connection: socket.socket, loop: Loop, obey: Obey, leave: Callable[[_Follower], None]) -> None:
+    def __init__(
+        self,
+        connection: socket.socket,
+        loop: EventLoop,
+        on_command: CommandHandler,
+        on_close: Callable[[_ControlClient], None],
+    ) -> None:
         connection.setblocking(False)
-        self.connection, self._loop, self._obey, self._leave = connection, loop, obey, leave
+        self.connection, self._loop, self._on_command, self._on_close = connection, loop, on_command, on_close
         self._received = b""
         self._unsent = bytearray()
-        self._watch()
+        self._update_poll_events()
 
     @property
-    def is_between_lines(self) -> bool:
-        """Whether all is sent, and no order has come in part."""
+    def is_drained(self) -> bool:
+        """Whether all events are sent and no command is partly received."""
         return not (self._received or self._unsent)
 
-    def tell(self, event: dict[str, Any]) -> None:
-        """Sends an event."""
+    def send_event(self, event: dict[str, Any]) -> None:
+        """Queue an event and send as much as the socket accepts."""
         self._unsent += json.dumps(event).encode() + b"\n"
-        self._send()
+        self._flush()
 
-    def _watch(self) -> None:
+    def _update_poll_events(self) -> None:
         events = select.POLLIN | (select.POLLOUT if self._unsent else 0)
-        self._loop.watch(self.connection.fileno(), events, self._serve)
+        self._loop.watch(self.connection.fileno(), events, self._on_ready)
 
-    def _serve(self, events: int) -> None:
+    def _on_ready(self, events: int) -> None:
         if events & select.POLLOUT:
-            self._send()
+            self._flush()
         if events & ~select.POLLOUT:
             self._receive()
 
-    def _send(self) -> None:
-        with contextlib.suppress(OSError):  # who is gone is noticed by reading
+    def _flush(self) -> None:
+        with contextlib.suppress(OSError):  # A disconnect is detected by the next read.
             while self._unsent:
                 del self._unsent[: self.connection.send(self._unsent, NO_SIGNAL)]
-        self._watch()
+        self._update_poll_events()
 
     def _receive(self) -> None:
         try:
@@ -126,10 +139,10 @@ class _Follower:
         except OSError:
             data = b""
         if not data:
-            self._loop.leave(self.connection.fileno())
+            self._loop.unwatch(self.connection.fileno())
             self.connection.close()
-            self._leave(self)
+            self._on_close(self)
             return
         *lines, self._received = (self._received + data).split(b"\n")
         for line in lines:
-            self._obey(json.loads(line))
+            self._on_command(json.loads(line))

@@ -1,8 +1,8 @@
-"""What the jobs of this node have used over time, for their pages. Standard library only.
+"""CPU and memory usage of this node's jobs over time, for the web UI.
 
-The spool has a file for each of the last jobs, which outlasts the job. Each of its steps adds a line now and then, the
-more seldom the older it is: from when to when, the milliseconds of CPU time in between, and the bytes of memory then.
-A step runs without it too, and one that ends before its tasks are first looked at writes nothing.
+The spool has one file per recent job, which outlives the job. Each step appends lines at an interval that grows with
+its age. A line holds the start and end time, the CPU milliseconds in between, and the memory in bytes. Recording is
+best effort, and a step that ends before its first sample writes nothing. Standard library only.
 """
 
 from __future__ import annotations
@@ -13,62 +13,65 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["Course", "read"]
+__all__ = ["UsageHistory", "read_usage_history"]
 
-FOLDER = "usage"
-KEPT, LARGEST = 1000, 128 << 10
-"""Files, and the bytes of one: those of a step that runs for a month take a tenth."""
-SHARE_OF_AGE = 1 / 30
+USAGE_DIR = "usage"
+MAX_FILES, MAX_FILE_BYTES = 1000, 128 << 10
+"""A step that runs for a month fills a tenth of one file."""
+INTERVAL_AGE_RATIO = 1 / 30
 
 
-class Course:
-    """Of one step."""
+class UsageHistory:
+    """The writer of one step's usage samples to its job's history file."""
 
     def __init__(self, spool_dir: Path, job_id: int) -> None:
         self._spool_dir, self._name = spool_dir, str(job_id)
-        self._began_s = self._noted_s = time.time()
+        self._started_s = self._last_write_s = time.time()
         self._cpu_ms = self._memory = 0
 
-    def note(self, cpu_ms: int, memory: int) -> None:
-        """Take in the CPU time of its tasks so far, and the memory that they hold."""
+    def record(self, cpu_ms: int, memory: int) -> None:
+        """Record a sample of the tasks' cumulative CPU time and current memory, writing a line if one is due."""
         now_s, self._memory = time.time(), max(self._memory, memory)
-        if now_s - self._noted_s < SHARE_OF_AGE * (now_s - self._began_s):
+        if now_s - self._last_write_s < INTERVAL_AGE_RATIO * (now_s - self._started_s):
             return
-        line = f"{self._noted_s:.1f} {now_s:.1f} {cpu_ms - self._cpu_ms} {self._memory}\n"
-        self._noted_s, self._cpu_ms, self._memory = now_s, cpu_ms, 0
-        with contextlib.suppress(OSError), _folder(self._spool_dir) as folder:
-            with open(os.open(self._name, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600, dir_fd=folder), "ab") as file:
-                if (size := file.tell()) < LARGEST:
+        line = f"{self._last_write_s:.1f} {now_s:.1f} {cpu_ms - self._cpu_ms} {self._memory}\n"
+        self._last_write_s, self._cpu_ms, self._memory = now_s, cpu_ms, 0
+        with contextlib.suppress(OSError), _open_usage_dir(self._spool_dir) as dir_fd:
+            with open(os.open(self._name, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600, dir_fd=dir_fd), "ab") as file:
+                if (size := file.tell()) < MAX_FILE_BYTES:
                     file.write(line.encode())
             if not size:
-                _forget_the_oldest(folder)
+                _prune_oldest_files(dir_fd)
 
 
-def read(spool_dir: Path, job_id: int) -> bytes:
-    """The lines of a job; none where it has not run here lately."""
+def read_usage_history(spool_dir: Path, job_id: int) -> bytes:
+    """Return a job's usage history file, or empty bytes if the job has not run here recently."""
     try:
-        with _folder(spool_dir) as folder, open(os.open(str(job_id), os.O_RDONLY, dir_fd=folder), "rb") as file:
-            return file.read(2 * LARGEST)
+        with _open_usage_dir(spool_dir) as dir_fd, open(os.open(str(job_id), os.O_RDONLY, dir_fd=dir_fd), "rb") as file:
+            return file.read(2 * MAX_FILE_BYTES)
     except OSError:
         return b""
 
 
 @contextlib.contextmanager
-def _folder(spool_dir: Path) -> Iterator[int]:
-    """Raises OSError, also for one that was put there while the spool was somebody else's."""
+def _open_usage_dir(spool_dir: Path) -> Iterator[int]:
+    """Yield a descriptor of the usage directory, creating the directory if needed.
+
+    Raises OSError, also if the directory belongs to another user, such as a previous owner of the spool.
+    """
     with contextlib.suppress(FileExistsError):
-        (spool_dir / FOLDER).mkdir(0o700)
-    folder = os.open(spool_dir / FOLDER, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        (spool_dir / USAGE_DIR).mkdir(0o700)
+    dir_fd = os.open(spool_dir / USAGE_DIR, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
-        if os.fstat(folder).st_uid != os.geteuid():
+        if os.fstat(dir_fd).st_uid != os.geteuid():
             raise PermissionError
-        yield folder
+        yield dir_fd
     finally:
-        os.close(folder)
+        os.close(dir_fd)
 
 
-def _forget_the_oldest(folder: int) -> None:
-    if len(names := os.listdir(folder)) > KEPT:
-        names.sort(key=lambda name: os.stat(name, dir_fd=folder).st_mtime_ns)
-        for name in names[: len(names) - KEPT * 9 // 10]:
-            os.unlink(name, dir_fd=folder)
+def _prune_oldest_files(dir_fd: int) -> None:
+    if len(names := os.listdir(dir_fd)) > MAX_FILES:
+        names.sort(key=lambda name: os.stat(name, dir_fd=dir_fd).st_mtime_ns)
+        for name in names[: len(names) - MAX_FILES * 9 // 10]:
+            os.unlink(name, dir_fd=dir_fd)

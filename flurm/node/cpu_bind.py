@@ -1,7 +1,7 @@
-"""Which CPUs of a step each of its tasks here has: srun's `--cpu-bind`, as slurmd with task/affinity was seen to bind.
+"""Binding of tasks to CPUs (`--cpu-bind`), matching the observed behaviour of task/affinity.
 
-Without a wish tasks have their own threads, cores or sockets where the step has just as many, and else all share all.
-CPUs are named by their numbers, as Linux has them.
+By default, tasks get their own threads, cores or sockets if the step has exactly as many as they need. Otherwise all
+tasks share all of the step's CPUs. CPUs are identified by their Linux numbers.
 """
 
 from __future__ import annotations
@@ -15,36 +15,36 @@ import msgspec
 
 from protocol.constants import CpuBindType, TaskDistribution
 
-__all__ = ["CpuBindError", "CpuBinding", "Layout", "bind"]
+__all__ = ["CpuBindError", "CpuBinding", "CpuLayout", "compute_cpu_binding"]
 
-_LARGEST = 1 << 16
-_WORDS = {"MAP ": "map_cpu:", "MASK": "mask_cpu:", "RANK": "rank", "NONE": "none"}
-_WORDS |= {"LDMAP ": "map_ldom:", "LDMASK": "mask_ldom:", "LDRANK": "rank_ldom"}
-_KINDS = {CpuBindType[kind.strip()]: kind for kind in _WORDS}
-_OVER_SOCKETS = 0xF0
+_MAX_CPUS = 1 << 16
+_BIND_TYPE_NAMES = {"MAP ": "map_cpu:", "MASK": "mask_cpu:", "RANK": "rank", "NONE": "none"}
+_BIND_TYPE_NAMES |= {"LDMAP ": "map_ldom:", "LDMASK": "mask_ldom:", "LDRANK": "rank_ldom"}
+_KINDS = {CpuBindType[kind.strip()]: kind for kind in _BIND_TYPE_NAMES}
+_SOCKET_DISTRIBUTION_MASK = 0xF0
 
 
 class CpuBindError(Exception):
-    """A wish that a step's CPUs do not allow; srun prints it."""
+    """A requested binding is invalid for the step's CPUs. srun prints the message."""
 
 
 class CpuBinding(msgspec.Struct, frozen=True):
-    """The CPUs of each task, by what `kind` of wish, whether tasks say so, and what their environment tells of it."""
+    """The CPUs of each task, with the binding type, verbosity and SLURM_CPU_BIND* variables."""
 
     kind: str
     cpu_ids: tuple[tuple[int, ...], ...]
     is_verbose: bool
     variables: dict[str, str]
 
-    def notice(self, node: str, task_id: int, local: int) -> str:
-        """What a task says where that is wanted, but for the number of its process."""
-        mask = 0 if self.kind == "NONE" else _mask(self.cpu_ids[local])
-        done = "" if self.kind == "NONE" else " set"
-        return f"cpu-bind={self.kind} - {node}, task {task_id:2} {local:2} [{{pid}}]: mask {mask:#x}{done}"
+    def verbose_message(self, node: str, task_id: int, local_id: int) -> str:
+        """Return a task's `--cpu-bind=verbose` line, with a `{pid}` placeholder."""
+        mask = 0 if self.kind == "NONE" else _to_mask(self.cpu_ids[local_id])
+        suffix = "" if self.kind == "NONE" else " set"
+        return f"cpu-bind={self.kind} - {node}, task {task_id:2} {local_id:2} [{{pid}}]: mask {mask:#x}{suffix}"
 
 
-class Layout(NamedTuple):
-    """The CPUs of each of a machine's cores, sockets and NUMA nodes, and the --distribution of a step."""
+class CpuLayout(NamedTuple):
+    """The CPUs of each core, socket and NUMA node of a host, and the step's --distribution."""
 
     cores: Sequence[Sequence[int]]
     sockets: Sequence[Sequence[int]]
@@ -52,91 +52,118 @@ class Layout(NamedTuple):
     distribution: int = 0
 
 
-def bind(
-    wish: int, given: str, cpu_ids: Sequence[int], tasks: int, cpus_per_task: int, layout: Layout | None = None
+def compute_cpu_binding(
+    bind_type: int,
+    bind_list: str,
+    cpu_ids: Sequence[int],
+    tasks: int,
+    cpus_per_task: int,
+    layout: CpuLayout | None = None,
 ) -> CpuBinding:
-    """Binds so many tasks. `wish` is srun's cpu_bind_type, `given` the list that goes with it. Raises CpuBindError."""
-    layout = layout or Layout([(each,) for each in cpu_ids], [cpu_ids], [cpu_ids])
-    kind = next((kind for flag, kind in _KINDS.items() if wish & flag), "")
-    alone: dict[int, tuple[int, ...]] = {each: (each,) for each in cpu_ids}
-    places = _within(layout.domains, cpu_ids) if kind.startswith("LD") else alone
+    """Return the CPU binding for the tasks of a step on this node.
+
+    `bind_type` is srun's cpu_bind_type, and `bind_list` is its map or mask list. Raises CpuBindError.
+    """
+    layout = layout or CpuLayout([(cpus,) for cpus in cpu_ids], [cpu_ids], [cpu_ids])
+    kind = next((kind for flag, kind in _KINDS.items() if bind_type & flag), "")
+    single_cpus: dict[int, tuple[int, ...]] = {cpus: (cpus,) for cpus in cpu_ids}
+    units = _restrict_groups(layout.domains, cpu_ids) if kind.startswith("LD") else single_cpus
     if kind == "NONE":
-        own, told = [tuple(cpu_ids)] * tasks, ""
+        task_cpus, list_text = [tuple(cpu_ids)] * tasks, ""
     elif kind.endswith("RANK"):
-        own, told = list(islice(cycle(places.values()), tasks)), ""
+        task_cpus, list_text = list(islice(cycle(units.values()), tasks)), ""
     elif kind:
-        own, told = _given(given, places, tasks, are_masks=kind.endswith("MASK")), given
+        task_cpus, list_text = _parse_bind_list(bind_list, units, tasks, are_masks=kind.endswith("MASK")), bind_list
     else:
-        each = 1 if cpus_per_task in (0, 0xFFFE, 0xFFFF) else cpus_per_task
-        kind, own = "MASK", _shares(cpu_ids, tasks, each, wish, layout)
-        told = ",".join(f"{_mask(each):#x}" for each in own[: len(cpu_ids)])
-    is_verbose = bool(wish & CpuBindType.VERBOSE)
-    word, verbosity = _WORDS[kind], "verbose" if is_verbose else "quiet"
-    variables = {"": f"{verbosity},{word}{told}", "_LIST": told, "_TYPE": word, "_VERBOSE": verbosity}
+        cpus = 1 if cpus_per_task in (0, 0xFFFE, 0xFFFF) else cpus_per_task
+        kind, task_cpus = "MASK", _auto_bind(cpu_ids, tasks, cpus, bind_type, layout)
+        list_text = ",".join(f"{_to_mask(cpus):#x}" for cpus in task_cpus[: len(cpu_ids)])
+    is_verbose = bool(bind_type & CpuBindType.VERBOSE)
+    type_name, verbosity = _BIND_TYPE_NAMES[kind], "verbose" if is_verbose else "quiet"
+    variables = {
+        "": f"{verbosity},{type_name}{list_text}",
+        "_LIST": list_text,
+        "_TYPE": type_name,
+        "_VERBOSE": verbosity,
+    }
     return CpuBinding(
-        kind, tuple(own), is_verbose, {f"SLURM_CPU_BIND{name}": value for name, value in variables.items()}
+        kind, tuple(task_cpus), is_verbose, {f"SLURM_CPU_BIND{name}": value for name, value in variables.items()}
     )
 
 
-def _within(groups: Sequence[Sequence[int]], cpu_ids: Sequence[int]) -> dict[int, tuple[int, ...]]:
-    """What a step has of each group, by its number."""
+def _restrict_groups(groups: Sequence[Sequence[int]], cpu_ids: Sequence[int]) -> dict[int, tuple[int, ...]]:
+    """Return the CPUs of each group that are in `cpu_ids`, by group index, omitting empty groups."""
     usable = set(cpu_ids)
-    return {n: own for n, group in enumerate(groups) if (own := tuple(cpu for cpu in group if cpu in usable))}
+    return {n: cpus for n, group in enumerate(groups) if (cpus := tuple(cpu for cpu in group if cpu in usable))}
 
 
-def _shares(cpu_ids: Sequence[int], tasks: int, each: int, wish: int, layout: Layout) -> list[tuple[int, ...]]:
-    """Each task has the threads, cores, sockets or NUMA nodes that its CPUs are on."""
-    threads = 1 if wish & CpuBindType.ONE_THREAD_PER_CORE else None
-    in_order = [cpu for core in _within(layout.cores, cpu_ids).values() for cpu in core[:threads]]
-    cores, sockets, domains = (list(_within(groups, in_order).values()) for groups in layout[:3])
-    alone: list[tuple[int, ...]] = [(cpu,) for cpu in in_order]
+def _auto_bind(
+    cpu_ids: Sequence[int], tasks: int, cpus_per_task: int, bind_type: int, layout: CpuLayout
+) -> list[tuple[int, ...]]:
+    """Distribute CPUs to tasks and widen each task's set to whole cores, sockets or NUMA nodes as needed."""
+    threads = 1 if bind_type & CpuBindType.ONE_THREAD_PER_CORE else None
+    in_order = [cpu for core in _restrict_groups(layout.cores, cpu_ids).values() for cpu in core[:threads]]
+    cores, sockets, domains = (list(_restrict_groups(groups, in_order).values()) for groups in layout[:3])
+    single_cpus: list[tuple[int, ...]] = [(cpu,) for cpu in in_order]
     levels = {
-        CpuBindType.TO_THREADS: alone, CpuBindType.TO_CORES: cores,
+        CpuBindType.TO_THREADS: single_cpus, CpuBindType.TO_CORES: cores,
         CpuBindType.TO_SOCKETS: sockets, CpuBindType.TO_LDOMS: domains,
     }  # fmt: skip
-    asked = [units for flag, units in levels.items() if wish & flag]
-    units = next(iter(asked or [units for units in levels.values() if len(units) == tasks * each]), [tuple(in_order)])
-    is_apart = units is cores and tasks * -(-each // len(cores[0])) <= len(cores)
-    pieces = cores if is_apart else alone
-    count = -(-each // len(cores[0])) if is_apart and asked else min(each, len(pieces))
-    way = layout.distribution & _OVER_SOCKETS
-    rows = [pieces] if way == TaskDistribution.SOCKBLOCK else [[e for e in pieces if e[0] in s] for s in sockets]
-    dealt = _dealt(rows, tasks, count, spreads=way == TaskDistribution.SOCKCFULL)
-    units = list(_within(layout.cores, cpu_ids).values()) if asked and units is cores else units
-    return [tuple(sorted(cpu for unit in units if not own.isdisjoint(unit) for cpu in unit)) for own in dealt]
+    requested = [units for flag, units in levels.items() if bind_type & flag]
+    units = next(
+        iter(requested or [units for units in levels.values() if len(units) == tasks * cpus_per_task]),
+        [tuple(in_order)],
+    )
+    use_whole_cores = units is cores and tasks * -(-cpus_per_task // len(cores[0])) <= len(cores)
+    pieces = cores if use_whole_cores else single_cpus
+    count = -(-cpus_per_task // len(cores[0])) if use_whole_cores and requested else min(cpus_per_task, len(pieces))
+    distribution = layout.distribution & _SOCKET_DISTRIBUTION_MASK
+    rows = (
+        [pieces] if distribution == TaskDistribution.SOCKBLOCK else [[e for e in pieces if e[0] in s] for s in sockets]
+    )
+    assigned = _distribute_cyclic(rows, tasks, count, full_cyclic=distribution == TaskDistribution.SOCKCFULL)
+    units = list(_restrict_groups(layout.cores, cpu_ids).values()) if requested and units is cores else units
+    return [tuple(sorted(cpu for unit in units if not cpus.isdisjoint(unit) for cpu in unit)) for cpus in assigned]
 
 
-def _dealt(rows: list[list[tuple[int, ...]]], tasks: int, count: int, *, spreads: bool) -> Iterator[set[int]]:
-    """So many pieces for each task, the next task's from the next row; with `spreads` the next piece is."""
-    left: deque[deque[tuple[int, ...]]] = deque()
+def _distribute_cyclic(
+    rows: list[list[tuple[int, ...]]], tasks: int, count: int, *, full_cyclic: bool
+) -> Iterator[set[int]]:
+    """Yield each task's CPUs, taking `count` CPU groups per task from the rows (sockets) in rotation.
+
+    The row advances after each task, or after each CPU group with `full_cyclic`.
+    """
+    remaining: deque[deque[tuple[int, ...]]] = deque()
     for _ in range(tasks):
-        own: set[int] = set()
+        cpus: set[int] = set()
         for taken in range(1, count + 1):
-            left = left or deque(map(deque, rows))
-            own.update(left[0].popleft())
-            if not left[0]:
-                left.popleft()
-            elif spreads or taken == count:
-                left.rotate(-1)
-        yield own
+            remaining = remaining or deque(map(deque, rows))
+            cpus.update(remaining[0].popleft())
+            if not remaining[0]:
+                remaining.popleft()
+            elif full_cyclic or taken == count:
+                remaining.rotate(-1)
+        yield cpus
 
 
-def _given(text: str, places: dict[int, tuple[int, ...]], tasks: int, *, are_masks: bool) -> list[tuple[int, ...]]:
-    """The CPUs of the places that a list names; tasks go through it in turns."""
+def _parse_bind_list(
+    text: str, units: dict[int, tuple[int, ...]], tasks: int, *, are_masks: bool
+) -> list[tuple[int, ...]]:
+    """Return each task's CPUs from a map or mask list, repeating the list as needed. Raises CpuBindError."""
     try:
-        numbers = [int(word, 16 if are_masks or "x" in word else 10) for word in text.split(",")]
+        numbers = [int(token, 16 if are_masks or "x" in token else 10) for token in text.split(",")]
     except ValueError as error:
         raise CpuBindError(f"invalid CPU list in --cpu-bind: {text[:100]}") from error
-    named = [_bits(number) if are_masks else (number,) for number in numbers]
-    if any(not each or not {*each} <= {*places} for each in named):
-        allocated = f"allocated CPUs are: {sum(map(_mask, places.values())):#x}."
+    entries = [_set_bit_indexes(number) if are_masks else (number,) for number in numbers]
+    if any(not entry or not {*entry} <= {*units} for entry in entries):
+        allocated = f"allocated CPUs are: {sum(map(_to_mask, units.values())):#x}."
         raise CpuBindError(f"CPU binding outside of job step allocation, {allocated}")
-    return [tuple(cpu for place in named[local % len(named)] for cpu in places[place]) for local in range(tasks)]
+    return [tuple(cpu for unit in entries[local_id % len(entries)] for cpu in units[unit]) for local_id in range(tasks)]
 
 
-def _mask(cpu_ids: Sequence[int]) -> int:
+def _to_mask(cpu_ids: Sequence[int]) -> int:
     return sum(1 << cpu for cpu in cpu_ids)
 
 
-def _bits(mask: int) -> tuple[int, ...]:
-    return tuple(bit for bit in range(min(mask.bit_length(), _LARGEST)) if mask >> bit & 1)
+def _set_bit_indexes(mask: int) -> tuple[int, ...]:
+    return tuple(bit for bit in range(min(mask.bit_length(), _MAX_CPUS)) if mask >> bit & 1)

@@ -1,4 +1,4 @@
-"""What surrounds a node daemon: the command that starts one, and the lock that keeps a spool to one daemon."""
+"""Starting flurmd: its command line, preflight checks and the lock on its spool directory."""
 
 from __future__ import annotations
 
@@ -13,168 +13,174 @@ from pathlib import Path
 
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.addresses import is_loopback
-from flurm.config.records import bracketed
-from flurm.net.ports import listening
+from flurm.config.records import bracket_ipv6
+from flurm.net.ports import listen_on
 from flurm.node import spool
 from flurm.portable import processes
 from flurm.storage import owner_lock, trusted_paths
 
-LOCK = "flurmd.pid"
-LOG = "flurmd.log"
-"""In log_dir."""
-PROGRAMS_S = 60.0
-"""So long a daemon that is to stop waits for prologs and epilogs; systemd kills it after 90 s."""
+LOCK_FILE = "flurmd.pid"
+LOG_FILE = "flurmd.log"
+"""The name of the log file in log_dir."""
+SCRIPT_DRAIN_TIMEOUT_S = 60.0
+"""How long a stopping flurmd waits for prologs and epilogs. systemd kills it after 90 s."""
 _POLL_S = 0.02
 
 
-class SpoolHeldError(Exception):
-    """Another daemon has the spool."""
+class SpoolLockedError(Exception):
+    """Another flurmd is using the spool directory."""
 
 
-def command(config: Config, config_path: str | Path | None = None, *, bind: str = "") -> list[str]:
-    """The argv of the node daemon that serves this host for a controller with this configuration.
+def flurmd_command(config: Config, config_path: str | Path | None = None, *, bind: str = "") -> list[str]:
+    """Return the argv that starts flurmd on this host for a controller with this configuration.
 
-    It takes over from a daemon that an earlier controller has left behind. To let it survive the controller, start it
-    with `start_new_session=True`. No module is taken from the current directory (-P), which may be anybody's.
+    The new daemon replaces one left by an earlier controller. Start it with `start_new_session=True` to let it outlive
+    the controller. `-P` prevents imports from the current directory, which is untrusted.
     """
-    own = config.slurmd
+    slurmd = config.slurmd
     argv = [sys.executable, "-P", "-m", "flurm.cli.flurmd", "--foreground", "--replace"]
     if config_path is not None:
         argv += ["--config", str(config_path)]
-    if config.source is None or config.source != str(config_path):  # else it reads them itself, and reads them again
-        for each in own.controllers or config.all_controllers:
-            argv += ["--controller", f"{bracketed(each.host)}:{each.port}"]
-    argv += ["--node-name", own.node_name, "--port", str(own.slurmd_port), "--spool-dir", own.spool_dir]
+    if config.source is None or config.source != str(config_path):  # Otherwise flurmd reads and reloads them itself.
+        for controller in slurmd.controllers or config.all_controllers:
+            argv += ["--controller", f"{bracket_ipv6(controller.host)}:{controller.port}"]
+    argv += ["--node-name", slurmd.node_name, "--port", str(slurmd.slurmd_port), "--spool-dir", slurmd.spool_dir]
     argv += ["--munge-key", munge_key_path(config), "--log-level", config.log_level]
-    bind = bind or loopback_of(config)
+    bind = bind or loopback_bind_address(config)
     if bind:
         argv += ["--bind", bind]
-    given = (("--cpus", own.cpus), ("--memory", own.memory))
-    for option, value in given:
+    overrides = (("--cpus", slurmd.cpus), ("--memory", slurmd.memory))
+    for option, value in overrides:
         if value is not None:
             argv += [option, str(value)]
     return argv
 
 
-def port_of(config: Config, name: str) -> int:
-    """Where the daemon of that node listens: its own declaration counts where [flurm.slurmd] names no other port."""
-    own, node = config.slurmd.slurmd_port, config.node(name)
-    return node.port if node is not None and own == config.slurmd_port else own
+def flurmd_port(config: Config, name: str) -> int:
+    """Return the port of a node's daemon: the node's own setting, unless [flurm.slurmd] overrides it."""
+    port, node = config.slurmd.slurmd_port, config.node(name)
+    return node.port if node is not None and port == config.slurmd_port else port
 
 
-def port_refused(config: Config, port: int, error: OSError, bind: str = "") -> ConfigError:
-    """What to say where a node daemon cannot listen."""
+def make_listen_error(config: Config, port: int, error: OSError, bind: str = "") -> ConfigError:
+    """Return the ConfigError that explains why flurmd cannot listen on a port."""
     if error.errno == errno.EADDRINUSE:
-        expected = "the node daemon cannot listen: the port is in use; stop the other program or set a free port"
+        message = "the node daemon cannot listen: the port is in use; stop the other program or set a free port"
     else:
         where = f" on {bind}" if bind else ""
-        expected = f"the node daemon cannot listen{where}: {error.strerror or error}"
-    return ConfigError(expected, file=config.source or "defaults", key="slurmd_port", value=port)
+        message = f"the node daemon cannot listen{where}: {error.strerror or error}"
+    return ConfigError(message, file=config.source or "defaults", key="slurmd_port", value=port)
 
 
-def check(config: Config) -> None:
-    """Raises ConfigError where this host's node daemon could not serve: its spool is closed, or its port taken.
-
-    A daemon from before that still serves the spool makes room for the next, and so does not count.
-    """
-    own = config.slurmd
-    spool_dir = _spool_of(config)
+def check_can_start(config: Config) -> None:
+    """Raise ConfigError if flurmd cannot start here because its spool or port is unusable."""
+    slurmd = config.slurmd
+    spool_dir = _local_spool_dir(config)
     try:
         os.close(trusted_paths.make_directory(spool_dir))
         if not os.access(spool_dir, os.W_OK):
             raise PermissionError(errno.EACCES, "the directory is not writable by this user")
     except OSError as error:
-        expected = f"the node daemon cannot use this spool directory: {error.strerror}; choose a different one"
+        message = f"the node daemon cannot use this spool directory: {error.strerror}; choose a different one"
         raise ConfigError(
-            expected, file=config.source or "defaults", key="slurmd.spool_dir", value=str(spool_dir)
+            message, file=config.source or "defaults", key="slurmd.spool_dir", value=str(spool_dir)
         ) from error
-    check_scripts_run(config, spool_dir)
-    if is_serving(config):
+    check_spool_allows_exec(config, spool_dir)
+    # A running flurmd releases the port to its replacement.
+    if is_flurmd_running(config):
         return
-    port = port_of(config, own.node_name)
+    port = flurmd_port(config, slurmd.node_name)
     try:
-        listening(loopback_of(config), port).close()
+        listen_on(loopback_bind_address(config), port).close()
     except OSError as error:
-        raise port_refused(config, port, error) from error
+        raise make_listen_error(config, port, error) from error
 
 
-def check_scripts_run(config: Config, spool_dir: Path) -> None:
-    """Raises ConfigError where no batch script could be executed in a spool, which need not be there yet."""
-    nearest = next(each for each in (spool_dir, *spool_dir.parents) if os.access(each, os.F_OK))
+def check_spool_allows_exec(config: Config, spool_dir: Path) -> None:
+    """Raise ConfigError if the spool directory, which need not exist yet, is on a noexec mount."""
+    nearest = next(path for path in (spool_dir, *spool_dir.parents) if os.access(path, os.F_OK))
     if os.statvfs(nearest).f_flag & getattr(os, "ST_NOEXEC", 0):
-        expected = (
+        message = (
             "batch scripts run from the spool directory, but its file system is mounted noexec; choose a different "
             "directory"
         )
-        raise ConfigError(expected, file=config.source or "defaults", key="slurmd.spool_dir", value=str(spool_dir))
+        raise ConfigError(message, file=config.source or "defaults", key="slurmd.spool_dir", value=str(spool_dir))
 
 
-def is_serving(config: Config) -> bool:
-    """Whether a daemon serves this host's spool."""
-    return SpoolLock(_spool_of(config)).is_held()
+def is_flurmd_running(config: Config) -> bool:
+    """Return whether a flurmd holds the lock on this host's spool directory."""
+    return SpoolLock(_local_spool_dir(config)).is_held()
 
 
-def _spool_of(config: Config) -> Path:
-    return Path(config.spool_dir_of(config.slurmd.node_name, socket.gethostname().partition(".")[0]))
+def _local_spool_dir(config: Config) -> Path:
+    return Path(config.node_spool_dir(config.slurmd.node_name, socket.gethostname().partition(".")[0]))
 
 
 class SpoolLock:
-    """Held for as long as a daemon serves a spool; the file says by its process number who that is."""
+    """The lock file that restricts a spool directory to one flurmd and holds that daemon's PID."""
 
     def __init__(self, spool_dir: str | Path) -> None:
-        self.path = Path(spool_dir) / LOCK
-        self._handle = -1
+        self.path = Path(spool_dir) / LOCK_FILE
+        self._fd = -1
 
-    def take(self, *, replace: bool = False, patience_s: float = PROGRAMS_S + 20.0) -> None:
-        """Take the lock. With `replace`, whoever holds it is asked to stop first (its jobs run on). Raises
-        SpoolHeldError, OSError."""
-        spool.take_over(self.path.parent)
-        deadline_s = time.monotonic() + patience_s
-        asked: set[int] = set()
-        while not self._try():
-            holder = self.holder()
+    def acquire(self, *, replace: bool = False, timeout_s: float = SCRIPT_DRAIN_TIMEOUT_S + 20.0) -> None:
+        """Acquire the lock. With `replace`, first stop the flurmd that holds it; its jobs keep running.
+
+        Raises SpoolLockedError or OSError.
+        """
+        spool.ensure_owned(self.path.parent)
+        deadline_s = time.monotonic() + timeout_s
+        signalled: set[int] = set()
+        while not self._try_acquire():
+            holder = self.holder_pid()
             if not replace or time.monotonic() > deadline_s:
-                raise SpoolHeldError(
+                raise SpoolLockedError(
                     f"spool directory {self.path.parent} is in use by another flurmd (process "
                     f"{holder or 'unknown'}): stop it, or use a different --spool-dir"
                 )
-            if holder and holder not in asked and self._ask_to_stop(holder):
-                asked.add(holder)
+            if holder and holder not in signalled and self._terminate_holder(holder):
+                signalled.add(holder)
             time.sleep(_POLL_S)
-        os.ftruncate(self._handle, 0)
-        os.pwrite(self._handle, f"{os.getpid()}\n".encode(), 0)
+        os.ftruncate(self._fd, 0)
+        os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
 
-    def holder(self) -> int | None:
-        """The process number in the file, None where there is none."""
+    def holder_pid(self) -> int | None:
+        """Return the PID in the lock file, or None if there is none."""
         try:
             return int(self.path.read_text())
         except (OSError, ValueError):
             return None
 
     def is_held(self) -> bool:
-        """Whether a daemon of this host serves the spool."""
-        return bool((holder := self.holder()) and processes.has_open(holder, self.path))
+        """Return whether a running process on this host holds the lock."""
+        return bool((holder := self.holder_pid()) and processes.has_open(holder, self.path))
 
     def release(self) -> None:
-        """Let go; the file stays, empty."""
-        if self._handle >= 0:
-            os.ftruncate(self._handle, 0)
-            os.close(self._handle)
-            self._handle = -1
+        """Release the lock and leave the file empty."""
+        if self._fd >= 0:
+            os.ftruncate(self._fd, 0)
+            os.close(self._fd)
+            self._fd = -1
 
-    def _try(self) -> bool:
+    def _try_acquire(self) -> bool:
         with contextlib.suppress(BlockingIOError):
-            self._handle = owner_lock.take(self.path)
+            self._fd = owner_lock.acquire(self.path)
             return True
         return False
 
-    def _ask_to_stop(self, holder: int) -> bool:
-        """Whether the daemon that the file names was asked: one that was killed leaves a number that others get."""
-        return processes.signal_one(holder, signal.SIGTERM, lambda: processes.has_open(holder, self.path))
+    def _terminate_holder(self, holder: int) -> bool:
+        """Send SIGTERM to the lock's holder and return whether it was sent.
+
+        The process must have the lock file open, because the PID of a killed daemon may have been reused.
+        """
+        return processes.send_signal(holder, signal.SIGTERM, lambda: processes.has_open(holder, self.path))
 
 
-def loopback_of(config: Config) -> str:
-    """The loopback address that this node has for its controller: then nobody else need reach it. Empty for others."""
+def loopback_bind_address(config: Config) -> str:
+    """Return this node's address if it is a loopback address, or "" otherwise.
+
+    A node that the controller reaches by loopback need not listen on any other address.
+    """
     node = config.node(config.slurmd.node_name)
     address = node.address if node is not None else ""
     return address if is_loopback(address) else ""

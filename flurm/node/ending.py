@@ -1,5 +1,4 @@
-"""What is done to a step's processes, and when: signals now, SIGSTOP or SIGKILL later, and an end where they hold more
-memory than they may. Standard library only."""
+"""Termination, suspension and memory enforcement for a step's processes. Standard library only."""
 
 from __future__ import annotations
 
@@ -9,128 +8,131 @@ import time
 from typing import Any
 
 from flurm.node import processes
-from flurm.node.cgroups import StepGroup, allowed_mib
+from flurm.node.cgroups import Cgroup, memory_limit_mib
 
-__all__ = ["Ending"]
+__all__ = ["StepTerminator"]
 
-MEMORY_CHECK_S = 1.0
-UNKILLABLE_S = 60.0
-SUSPEND_NOTICE_S = 2.0
-KILL_AGAIN_S = 1.0
+MEMORY_CHECK_INTERVAL_S = 1.0
+UNKILLABLE_TIMEOUT_S = 60.0
+SUSPEND_GRACE_S = 2.0
+KILL_RETRY_DELAY_S = 1.0
 
 
-class Ending:
-    """The processes below this one, which lead a session of their own, and what is still to be done to them."""
+class StepTerminator:
+    """The signals and timers that terminate, suspend and memory-limit the descendants of a stepd."""
 
-    def __init__(self, plan: dict[str, Any], cgroup: StepGroup | None) -> None:
+    def __init__(self, plan: dict[str, Any], cgroup: Cgroup | None) -> None:
         self.killed_s: float | None = None
         self._oom_kills = 0
-        self.uncounted: set[int] = set()
-        """Processes of ours among the user's, whose memory is mostly this one's."""
-        self.epilog = 0
-        """The process that runs a task's epilogs. They are to clean up after a step that is ended too, so they are
-        spared, for half of UnkillableStepTimeout after the others were killed."""
+        self.helper_pids: set[int] = set()
+        """The stepd's helper processes. Their memory is mostly shared with the stepd and does not count for the job."""
+        self.epilog_pid = 0
+        """The process that runs a task's epilogs.
+
+        Epilogs must also clean up after a terminated step, so they are spared for half of UnkillableStepTimeout after
+        the other processes are killed.
+        """
         self._cgroup = cgroup
-        self._memory_mib = allowed_mib(plan, "memory_mib")
-        self._unkillable_s = float(plan.get("programs", {}).get("unkillable_s", UNKILLABLE_S))
+        self._memory_mib = memory_limit_mib(plan, "memory_mib")
+        self._unkillable_s = float(plan.get("programs", {}).get("unkillable_s", UNKILLABLE_TIMEOUT_S))
         self._kill_at_s: float | None = None
         self._stop_at_s: float | None = None
         self._is_suspended = False
         watches_memory = bool(self._memory_mib) and not (cgroup and cgroup.limits_memory)
-        self._memory_check_s = time.monotonic() + MEMORY_CHECK_S if watches_memory else None
+        self._memory_check_s = time.monotonic() + MEMORY_CHECK_INTERVAL_S if watches_memory else None
 
     @property
-    def give_up_s(self) -> float:
-        """When UnkillableStepTimeout has passed since everything was killed, or will have if it is killed now."""
+    def unkillable_deadline_s(self) -> float:
+        """The monotonic time at which UnkillableStepTimeout expires, counted from the first SIGKILL or now."""
         return (self.killed_s or time.monotonic()) + self._unkillable_s
 
     @property
-    def is_defied(self) -> bool:
-        """Whether that time is over."""
-        return self.killed_s is not None and time.monotonic() > self.give_up_s
+    def is_unkillable(self) -> bool:
+        """Whether UnkillableStepTimeout has expired since the first SIGKILL."""
+        return self.killed_s is not None and time.monotonic() > self.unkillable_deadline_s
 
     @property
-    def may_spare(self) -> bool:
-        """Whether less than half of that time is over."""
+    def can_spare_epilog(self) -> bool:
+        """Whether less than half of UnkillableStepTimeout has passed since the first SIGKILL, if any."""
         return self.killed_s is None or time.monotonic() < self.killed_s + self._unkillable_s / 2
 
     @property
-    def has_begun(self) -> bool:
-        """Whether somebody wants the step ended."""
+    def is_terminating(self) -> bool:
+        """Whether termination of the step has been requested."""
         return self._kill_at_s is not None
 
-    def everyone(self) -> list[int]:
-        """The step's processes."""
+    def all_pids(self) -> list[int]:
+        """Return the PIDs of the step's processes."""
         return processes.descendants(os.getpid())
 
-    def all_but_epilogs(self) -> list[int]:
-        """Those that signals to the step are for."""
-        everyone = self.everyone()
-        spared = {self.epilog, *processes.descendants(self.epilog)} if self.epilog else ()
-        return [pid for pid in everyone if pid not in spared]
+    def pids_except_epilogs(self) -> list[int]:
+        """Return the PIDs that receive signals sent to the step: all except task epilogs."""
+        pids = self.all_pids()
+        spared = {self.epilog_pid, *processes.descendants(self.epilog_pid)} if self.epilog_pid else ()
+        return [pid for pid in pids if pid not in spared]
 
     def oom_kills(self) -> int:
-        """How often something was killed for its memory: by the kernel's count, or once by this process."""
+        """Return the number of OOM kills: the kernel's count, or 1 if this stepd enforced the limit."""
         if self._cgroup:
-            self._oom_kills = max(self._oom_kills, self._cgroup.count("memory.events", "oom_kill"))
+            self._oom_kills = max(self._oom_kills, self._cgroup.read_counter("memory.events", "oom_kill"))
         return self._oom_kills
 
-    def begin(self, grace_s: float) -> None:
-        """SIGCONT and SIGTERM now, SIGKILL after the grace; who wants it sooner gets it sooner. What is suspended has
-        no grace, as on slurmd: its CPUs may be another job's."""
-        if self._is_suspended and not self.has_begun:
+    def terminate(self, grace_s: float) -> None:
+        """Send SIGCONT and SIGTERM now, and schedule SIGKILL after `grace_s`. The earliest deadline wins."""
+        # As in slurmd, a suspended step gets no grace period: another job may be using its CPUs.
+        if self._is_suspended and not self.is_terminating:
             grace_s = 0
-            processes.signal_all(self.all_but_epilogs(), signal.SIGKILL)
+            processes.signal_all(self.pids_except_epilogs(), signal.SIGKILL)
         deadline_s = time.monotonic() + grace_s
         if self._kill_at_s is None:
-            everything = self.all_but_epilogs()
-            processes.signal_all(self.everyone(), signal.SIGCONT)
+            pids = self.pids_except_epilogs()
+            processes.signal_all(self.all_pids(), signal.SIGCONT)
             if grace_s > 0:
-                processes.signal_all(everything, signal.SIGTERM)
+                processes.signal_all(pids, signal.SIGTERM)
             self._stop_at_s = None
         self._kill_at_s = deadline_s if self._kill_at_s is None else min(deadline_s, self._kill_at_s)
 
     def suspend(self) -> None:
-        """SIGTSTP now, SIGSTOP in two seconds."""
-        processes.signal_all(self.everyone(), signal.SIGTSTP)
-        self._stop_at_s = time.monotonic() + SUSPEND_NOTICE_S
+        """Send SIGTSTP now and schedule SIGSTOP in two seconds."""
+        processes.signal_all(self.all_pids(), signal.SIGTSTP)
+        self._stop_at_s = time.monotonic() + SUSPEND_GRACE_S
         self._is_suspended = True
 
     def resume(self) -> None:
-        """Lets everything go on. What was not suspended hears nothing: a controller may be making sure."""
+        """Send SIGCONT if the step is suspended. A controller may also resume a running step as a precaution."""
         if self._is_suspended:
             self._stop_at_s, self._is_suspended = None, False
-            processes.signal_all(self.everyone(), signal.SIGCONT)
+            processes.signal_all(self.all_pids(), signal.SIGCONT)
 
     def kill_all(self) -> None:
-        """SIGKILL to whatever there is."""
+        """Send SIGKILL to all of the step's processes."""
         self.killed_s = self.killed_s or time.monotonic()
         if self._cgroup:
             self._cgroup.kill()
-        processes.kill_own()
+        processes.kill_descendants()
 
-    def next_ms(self) -> int | None:
-        """How long there is nothing to do; None: until somebody wants something."""
+    def next_timeout_ms(self) -> int | None:
+        """Return the time until the next timer is due, or None if no timer is set."""
         deadlines = [at_s for at_s in (self._kill_at_s, self._stop_at_s, self._memory_check_s) if at_s is not None]
         return max(0, int((min(deadlines) - time.monotonic()) * 1000) + 1) if deadlines else None
 
-    def keep_time(self) -> None:
-        """Does what is due."""
+    def run_timers(self) -> None:
+        """Perform any SIGKILL, SIGSTOP or memory check that is due."""
         now_s = time.monotonic()
         if self._kill_at_s is not None and now_s >= self._kill_at_s:
-            if self.epilog and self.may_spare:
+            if self.epilog_pid and self.can_spare_epilog:
                 self.killed_s = self.killed_s or now_s
-                processes.signal_all(self.all_but_epilogs(), signal.SIGKILL)
+                processes.signal_all(self.pids_except_epilogs(), signal.SIGKILL)
             else:
                 self.kill_all()
-            self._kill_at_s = now_s + KILL_AGAIN_S
+            self._kill_at_s = now_s + KILL_RETRY_DELAY_S
         if self._stop_at_s is not None and now_s >= self._stop_at_s:
-            processes.signal_all(self.everyone(), signal.SIGSTOP)
+            processes.signal_all(self.all_pids(), signal.SIGSTOP)
             self._stop_at_s = None
         if self._memory_check_s is not None and now_s >= self._memory_check_s:
-            counted = [pid for pid in self.everyone() if pid not in self.uncounted]
+            counted = [pid for pid in self.all_pids() if pid not in self.helper_pids]
             if processes.exceeds_memory(counted, self._memory_mib):
                 self._oom_kills = 1
                 self.kill_all()
             # Reading the PSS of a large job can take seconds, so the checks get at most a tenth of the time.
-            self._memory_check_s = now_s + max(MEMORY_CHECK_S, 10 * (time.monotonic() - now_s))
+            self._memory_check_s = now_s + max(MEMORY_CHECK_INTERVAL_S, 10 * (time.monotonic() - now_s))

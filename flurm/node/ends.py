@@ -1,4 +1,4 @@
-"""How steps ended that have no manager any more: by what it wrote down or said, or by what is left of them."""
+"""Results of steps whose stepd has finished or died, and cleanup of orphaned processes."""
 
 from __future__ import annotations
 
@@ -13,34 +13,43 @@ from flurm.node import processes, spool
 from flurm.node.daemon import SpoolLock
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.extern_step import kill_logins
-from flurm.node.meter import Reading
-from flurm.node.spec import StepEnded, StepFailedToStart, StepKey, TasksTold, Usage
-from flurm.node.step_socket import remove_if_dead
+from flurm.node.meter import UsageSample
+from flurm.node.spec import MeasuredUsage, StepEnded, StepFailedToStart, StepKey, TaskEvent
+from flurm.node.step_socket import remove_stale_socket
 from flurm.portable.machine import boot_id
 
-__all__ = ["give_up", "story", "tasks_told", "told", "write_down"]
+__all__ = [
+    "parse_task_event",
+    "record_stepd_failure",
+    "record_unstarted_step",
+    "resolve_step_result",
+    "task_events_from_status",
+]
 
 log = structlog.get_logger(__name__)
 
 
-def story(directory: Path, key: StepKey, status: dict[str, Any] | None) -> StepEnded | StepFailedToStart:
-    """How a step ended, by its `status`. Where there is none its manager died, and what that left behind is killed."""
+def resolve_step_result(directory: Path, key: StepKey, status: dict[str, Any] | None) -> StepEnded | StepFailedToStart:
+    """Convert a step's status record into its final event.
+
+    A `status` of None means that the stepd died: kill the orphaned processes and report the step as lost.
+    """
     if status is None:
         plan = spool.read_record(directory, spool.PLAN) or {}
         started = spool.read_record(directory, spool.STARTED) or {}
-        if not _is_a_copy(directory, started):
+        if not _is_copy_of_live_spool(directory, started):
             _kill_orphans(plan, started, key.job_id)
         if "socket" in plan:
-            remove_if_dead(directory.with_name(plan["socket"]))
+            remove_stale_socket(directory.with_name(plan["socket"]))
         log.error("step daemon exited without recording the step's result", step=key.name)
-        return StepEnded(key, int(signal.SIGKILL), Usage(), lost=True)
+        return StepEnded(key, int(signal.SIGKILL), MeasuredUsage(), lost=True)
     if status["error"] is not None:
         return StepFailedToStart(key, status["stage"], status["error"], status["wait_status"], status["slurm_rc"])
-    usage = Usage(
+    usage = MeasuredUsage(
         user_s=status["user_s"],
         system_s=status["system_s"],
         max_rss_kib=status["max_rss_kib"],
-        tasks=tuple((task, Reading(*used)) for task, used in status.get("used", ())),
+        tasks=tuple((task, UsageSample(*used)) for task, used in status.get("used", ())),
         started_s=status["started_s"],
         ended_s=status["ended_s"],
     )
@@ -50,30 +59,30 @@ def story(directory: Path, key: StepKey, status: dict[str, Any] | None) -> StepE
     )
 
 
-def told(key: StepKey, status: dict[str, Any] | None) -> tuple[TasksTold, ...]:
-    """What the srun of an ended step is to know."""
-    return tuple(tasks_told(key, event) for event in (status or {}).get("tasks", ()))
+def task_events_from_status(key: StepKey, status: dict[str, Any] | None) -> tuple[TaskEvent, ...]:
+    """Return the task events for srun that are stored in a finished step's status record."""
+    return tuple(parse_task_event(key, event) for event in (status or {}).get("tasks", ()))
 
 
-def tasks_told(key: StepKey, event: dict[str, Any]) -> TasksTold:
-    """What a manager has for srun, as a record."""
-    return msgspec.convert({name: value for name, value in event.items() if name != "event"} | {"key": key}, TasksTold)
+def parse_task_event(key: StepKey, event: dict[str, Any]) -> TaskEvent:
+    """Convert a stepd's JSON task event into a record for srun."""
+    return msgspec.convert({name: value for name, value in event.items() if name != "event"} | {"key": key}, TaskEvent)
 
 
-def give_up(directory: Path) -> dict[str, Any]:
-    """Writes down, where that is possible, that no manager could be had for a step, so that none begins it later."""
+def record_stepd_failure(directory: Path) -> dict[str, Any]:
+    """Record that the stepd could not be started, so that the step never runs, and return the status."""
     status = {
         "stage": "manager",
         "error": "the step daemon could not be started",
         "wait_status": 256,
         "slurm_rc": ESLURMD_FORK_FAILED,
     }
-    write_down(directory, status)
+    record_unstarted_step(directory, status)
     return status
 
 
-def write_down(directory: Path, status: dict[str, Any]) -> None:
-    """Writes down how a step ended that was never begun."""
+def record_unstarted_step(directory: Path, status: dict[str, Any]) -> None:
+    """Write the final status of a step that never started to the spool, logging any error."""
     try:
         spool.write_record(directory, spool.STARTED, {})
         spool.write_record(directory, spool.STATUS, status)
@@ -82,17 +91,17 @@ def write_down(directory: Path, status: dict[str, Any]) -> None:
         log.error("cannot record the step's failure in the spool directory", directory=str(directory), error=str(error))
 
 
-def _is_a_copy(directory: Path, started: dict[str, Any]) -> bool:
-    """Whether the step was copied from a spool that is still served: its processes are that daemon's."""
+def _is_copy_of_live_spool(directory: Path, started: dict[str, Any]) -> bool:
+    """Return whether the step was copied from the spool of a running flurmd, which owns its processes."""
     original = started.get("spool")
     return bool(original and SpoolLock(original).is_held() and not directory.parent.samefile(original))
 
 
 def _kill_orphans(plan: dict[str, Any], started: dict[str, Any], job_id: int) -> None:
-    """Kills what a dead manager left behind: its session and what is below its script, if they are of this boot."""
+    """Kill a dead stepd's session and its script's descendants, unless the node has rebooted since."""
     if started.get("boot") != boot_id() or not started.get("session"):
         return
-    reached = processes.signal_all(processes.left_behind(started, job_id), signal.SIGKILL)
+    killed = processes.signal_all(processes.find_orphans(started, job_id), signal.SIGKILL)
     if plan and started.get("adopted"):
-        reached += kill_logins(plan, started)
-    log.warning("killed the orphaned processes of a step whose step daemon exited", processes=reached)
+        killed += kill_logins(plan, started)
+    log.warning("killed the orphaned processes of a step whose step daemon exited", processes=killed)

@@ -1,6 +1,7 @@
-"""The energy that this node's processors and memory draw, by the kernel's RAPL counters. Standard library only.
+"""Energy consumed by this node's processors and memory, from the kernel's RAPL counters.
 
-As in Slurm it is the whole node's, whoever else works there. Only root may read the counters.
+As in Slurm, the value covers the whole node, including other jobs. Only root can read the counters. Standard library
+only.
 """
 
 from __future__ import annotations
@@ -9,32 +10,35 @@ import contextlib
 import functools
 from pathlib import Path
 
-__all__ = ["Energy"]
+__all__ = ["EnergyMeter"]
 
 POWERCAP = Path("/sys/class/powercap")
 
 
-class Energy:
-    """From now on. A counter goes round within some minutes, and has to be looked at more often."""
+class EnergyMeter:
+    """A meter of the node's energy consumption since the meter was created.
+
+    A RAPL counter wraps around within minutes, so it must be read more often than that.
+    """
 
     def __init__(self, powercap: Path = POWERCAP) -> None:
-        self._drawn_uj = 0
+        self._consumed_uj = 0
         self._last_uj: dict[Path, int] = {}
-        for zone in _zones(powercap):
+        for zone in _rapl_zones(powercap):
             with contextlib.suppress(OSError, ValueError):
-                if (zone / "name").read_text().startswith(("package", "dram")):  # the others overlap these
+                if (zone / "name").read_text().startswith(("package", "dram")):  # Other zones overlap these.
                     self._last_uj[zone] = int((zone / "energy_uj").read_text())
 
-    def joules(self) -> int:
-        """Look; all that has been drawn so far."""
+    def read_joules(self) -> int:
+        """Read the counters and return the total energy consumed so far."""
         for zone, last_uj in self._last_uj.items():
             with contextlib.suppress(OSError, ValueError):
-                now_uj, most_uj = (int((zone / name).read_text()) for name in ("energy_uj", "max_energy_range_uj"))
-                self._drawn_uj += (now_uj - last_uj) % (most_uj + 1)
+                now_uj, max_uj = (int((zone / name).read_text()) for name in ("energy_uj", "max_energy_range_uj"))
+                self._consumed_uj += (now_uj - last_uj) % (max_uj + 1)
                 self._last_uj[zone] = now_uj
-        return self._drawn_uj // 10**6
+        return self._consumed_uj // 10**6
 
 
 @functools.cache
-def _zones(powercap: Path) -> list[Path]:
+def _rapl_zones(powercap: Path) -> list[Path]:
     return list(powercap.glob("intel-rapl:*"))

@@ -1,13 +1,13 @@
-"""The environment of a batch script, as slurmstepd makes it.
+"""The environment of a batch script, built as slurmstepd builds it.
 
-What the user submitted (already completed by the submitting program and the controller) comes first; what the node
-knows is set on top. Variables that only carry the submitter's limits to the node (`SLURM_RLIMIT_*`, `SLURM_UMASK`) are
-taken out and applied. What slurmd 22.05 was seen to add, recorded in tests/data/node, is the reference here.
+The node's variables override the submitted environment. Variables that only carry the submitter's limits
+(`SLURM_RLIMIT_*`, `SLURM_UMASK`) are removed and applied. The reference is the behaviour of slurmd 22.05, recorded in
+tests/data/node.
 
-Set by the submitting program: SLURM_SUBMIT_DIR, SLURM_SUBMIT_HOST, SLURM_JOB_NAME, SLURM_PRIO_PROCESS, SLURM_NTASKS,
-SLURM_NPROCS, SLURM_CPUS_PER_TASK, SLURM_NTASKS_PER_NODE, SLURM_DISTRIBUTION, SLURM_EXPORT_ENV, SLURM_GET_USER_ENV,
-SLURM_OPEN_MODE. Set by the controller: SLURM_ARRAY_TASK_COUNT, _MIN, _MAX, _STEP, and by `from_wire`:
-SLURM_OOM_KILL_STEP, SLURM_JOB_LICENSES. All else is set here.
+The submitting command sets SLURM_SUBMIT_DIR, SLURM_SUBMIT_HOST, SLURM_JOB_NAME, SLURM_PRIO_PROCESS, SLURM_NTASKS,
+SLURM_NPROCS, SLURM_CPUS_PER_TASK, SLURM_NTASKS_PER_NODE, SLURM_DISTRIBUTION, SLURM_EXPORT_ENV, SLURM_GET_USER_ENV and
+SLURM_OPEN_MODE. The controller sets SLURM_ARRAY_TASK_COUNT, _MIN, _MAX and _STEP. `from_wire` sets SLURM_OOM_KILL_STEP
+and SLURM_JOB_LICENSES. This module sets the rest.
 """
 
 from __future__ import annotations
@@ -21,92 +21,101 @@ import msgspec
 from flurm.node.spec import MEM_PER_CPU, NO_VAL, LaunchSpec
 from protocol.hostlist import HostlistError, expand
 
-_CARRIERS = ("SLURM_RLIMIT_",)
+_RLIMIT_PREFIXES = ("SLURM_RLIMIT_",)
 _LIMIT = re.compile(r"(U?)([0-9]{1,20})")
-"""A U says that --propagate has named it."""
+"""A leading U marks a limit that the user listed in --propagate."""
 _NICE = re.compile(r"-?[0-9]{1,2}")
 _UMASK = re.compile(r"0*[0-7]{1,3}")
 
 
-class Submitted(msgspec.Struct, frozen=True):
-    """What a job's environment list says: variables, soft limits by name ('NOFILE'), umask, login wanted."""
+class SubmittedEnvironment(msgspec.Struct, frozen=True):
+    """A parsed job environment: variables, soft limits by name ('NOFILE'), umask and --get-user-env."""
 
     variables: dict[str, str]
     limits: dict[str, int]
     umask: int | None
     wants_login: bool
-    named_limits: frozenset[str] = frozenset()
-    """Those that --propagate has named."""
+    explicit_limits: frozenset[str] = frozenset()
+    """The limits listed in --propagate."""
 
 
 class Propagation(msgspec.Struct, frozen=True):
-    """What the site lets tasks have of their submitter: PropagateResourceLimits, its exceptions, which count in its
-    place, and PropagatePrioProcess."""
+    """The site's settings for passing the submitter's resource limits and nice value to tasks.
+
+    The fields are PropagateResourceLimits, PropagateResourceLimitsExcept (which takes precedence) and
+    PropagatePrioProcess.
+    """
 
     limits: tuple[str, ...] = ("ALL",)
     exceptions: tuple[str, ...] = ()
     priority: int = 0
 
-    def planned(self, environment: Iterable[str], uid: int, own_nice: int) -> dict[str, object]:
-        """What differs for that in the plan of a step."""
-        if self == USUAL_PROPAGATION:
+    def plan_overrides(self, environment: Iterable[str], uid: int, daemon_nice: int) -> dict[str, object]:
+        """Return the step plan entries that these settings change; empty for the default settings."""
+        if self == DEFAULT_PROPAGATION:
             return {}
-        submitted = read_submitted(environment)
-        return {"limits": self.limits_of(submitted), "nicer_by": self.nicer_by(submitted, uid, own_nice)}
-
-    def limits_of(self, submitted: Submitted) -> dict[str, int]:
-        """The submitter's limits that count."""
+        submitted = parse_submitted_environment(environment)
         return {
-            name: soft for name, soft in submitted.limits.items() if name in submitted.named_limits or self._lets(name)
+            "limits": self.propagated_limits(submitted),
+            "nicer_by": self.nice_increment(submitted, uid, daemon_nice),
         }
 
-    def nicer_by(self, submitted: Submitted, uid: int, own_nice: int) -> int:
-        """What a task adds to the nice value of the daemon. Only root's get ahead of that."""
+    def propagated_limits(self, submitted: SubmittedEnvironment) -> dict[str, int]:
+        """Return the submitter's soft limits that apply to the tasks."""
+        return {
+            name: soft
+            for name, soft in submitted.limits.items()
+            if name in submitted.explicit_limits or self._propagates(name)
+        }
+
+    def nice_increment(self, submitted: SubmittedEnvironment, uid: int, daemon_nice: int) -> int:
+        """Return the amount a task adds to flurmd's nice value. It can be negative only for root."""
         if not self.priority:
             return 0
         text = submitted.variables.get("SLURM_PRIO_PROCESS", "")
-        wanted = int(text) - own_nice if _NICE.fullmatch(text) else 0
-        return wanted if uid == 0 else max(wanted, int(self.priority == 2))
+        increment = int(text) - daemon_nice if _NICE.fullmatch(text) else 0
+        return increment if uid == 0 else max(increment, int(self.priority == 2))
 
-    def _lets(self, limit: str) -> bool:
+    def _propagates(self, limit: str) -> bool:
+        """Return whether the site's settings propagate the named resource limit."""
         if self.exceptions:
             return {"ALL", limit}.isdisjoint(self.exceptions)
         return not {"ALL", limit}.isdisjoint(self.limits)
 
 
-USUAL_PROPAGATION = Propagation()
+DEFAULT_PROPAGATION = Propagation()
 
 
-def read_submitted(environment: Iterable[str]) -> Submitted:
-    """Sorts a list of 'NAME=value' into variables and what they only carry; text without '=' is dropped."""
+def parse_submitted_environment(environment: Iterable[str]) -> SubmittedEnvironment:
+    """Split NAME=value strings into variables, resource limits and umask. Items without '=' are dropped."""
     variables: dict[str, str] = {}
     for item in environment:
         name, equals, value = item.partition("=")
         if equals and name:
             variables[name] = value
-    carried = {
-        name.removeprefix("SLURM_RLIMIT_"): found
+    rlimits = {
+        name.removeprefix("SLURM_RLIMIT_"): match
         for name, value in variables.items()
-        if name.startswith("SLURM_RLIMIT_") and (found := _LIMIT.fullmatch(value))
+        if name.startswith("SLURM_RLIMIT_") and (match := _LIMIT.fullmatch(value))
     }
-    limits = {name: int(found[2]) for name, found in carried.items()}
-    named = frozenset(name for name, found in carried.items() if found[1])
+    limits = {name: int(match[2]) for name, match in rlimits.items()}
+    explicit = frozenset(name for name, match in rlimits.items() if match[1])
     text = variables.pop("SLURM_UMASK", "")
     umask = int(text, 8) if _UMASK.fullmatch(text) else None
-    kept = {name: value for name, value in variables.items() if not name.startswith(_CARRIERS)}
-    return Submitted(kept, limits, umask, "SLURM_GET_USER_ENV" in kept, named)
+    exported = {name: value for name, value in variables.items() if not name.startswith(_RLIMIT_PREFIXES)}
+    return SubmittedEnvironment(exported, limits, umask, "SLURM_GET_USER_ENV" in exported, explicit)
 
 
 def batch_variables(
     spec: LaunchSpec, node_name: str, working_cluster: str = "", slurm_conf: str = ""
 ) -> dict[str, str]:
-    """The variables that the node sets for a batch script, all but SLURM_TASK_PID, which its process sets itself.
+    """Return the variables that the node sets for a batch script, except SLURM_TASK_PID.
 
-    `working_cluster` is Slurm's name:host:port:version:plugin of the controller, `slurm_conf` the path of the file that
-    the node daemon has; what is empty is left out.
+    `working_cluster` is the controller's name:host:port:version:plugin, and `slurm_conf` is the path of flurmd's
+    configuration file. Empty optional values are omitted. The script's process sets SLURM_TASK_PID itself.
     """
     cpus = expand_counts(spec.cpus_per_node, spec.cpu_count_reps)
-    listed = tasks_as_listed(spec.environment, spec.node_list, spec.ntasks)
+    listed = arbitrary_task_counts(spec.environment, spec.node_list, spec.ntasks)
     tasks = listed or tasks_per_node(spec.ntasks, spec.cpus_per_task, cpus)
     on_node = cpus[spec.node_id] if spec.node_id < len(cpus) else 1
     variables = {
@@ -160,33 +169,33 @@ def batch_variables(
 def batch_environment(
     spec: LaunchSpec, node_name: str, working_cluster: str = "", slurm_conf: str = ""
 ) -> dict[str, str]:
-    """The whole environment of a batch script (without a login environment and without SLURM_TASK_PID)."""
-    environment = read_submitted(spec.environment).variables
+    """Return a batch script's full environment, without the login environment and SLURM_TASK_PID."""
+    environment = parse_submitted_environment(spec.environment).variables
     variables = batch_variables(spec, node_name, working_cluster, slurm_conf)
     if "SLURM_JOB_NAME" in environment and not spec.job_name:
         del variables["SLURM_JOB_NAME"]
-    environment.pop("SLURM_WORKING_CLUSTER", None)  # that of whoever has submitted it would lead srun astray
+    environment.pop("SLURM_WORKING_CLUSTER", None)  # The submitter's value would misdirect srun.
     environment.update((name, value) for name, value in variables.items() if value)
-    environment.setdefault("TMPDIR", "/tmp")  # noqa: S108 the user's, as in Slurm
+    environment.setdefault("TMPDIR", "/tmp")  # noqa: S108  # Same default as in Slurm.
     return environment
 
 
 def tasks_per_node(ntasks: int, cpus_per_task: int, cpus: Sequence[int]) -> list[int]:
-    """How many tasks each node gets: one after the other in turns while there is room; all CPUs when none are asked."""
+    """Return each node's task count, assigned round-robin. Fill all CPUs if `ntasks` is unset."""
     per_task = max(1, cpus_per_task)
-    room = [max(1, count // per_task) for count in cpus]
+    capacity = [max(1, count // per_task) for count in cpus]
     if ntasks in (0, NO_VAL):
-        return room
-    return _in_turns(ntasks, room)
+        return capacity
+    return _distribute_round_robin(ntasks, capacity)
 
 
 def expand_counts(values: Sequence[int], repetitions: Sequence[int]) -> list[int]:
-    """(3, 1), (2, 1) -> [3, 3, 1]."""
+    """Expand run-length encoded counts: (3, 1), (2, 1) -> [3, 3, 1]."""
     return [value for value, count in zip(values, repetitions, strict=True) for _ in range(count)]
 
 
 def compress_counts(counts: Sequence[int]) -> str:
-    """[3, 3, 1] -> '3(x2),1'."""
+    """Format counts in Slurm's run-length notation: [3, 3, 1] -> '3(x2),1'."""
     groups: list[list[int]] = []
     for count in counts:
         if groups and groups[-1][0] == count:
@@ -196,10 +205,13 @@ def compress_counts(counts: Sequence[int]) -> str:
     return ",".join(f"{value}(x{times})" if times > 1 else str(value) for value, times in groups)
 
 
-def tasks_as_listed(environment: Iterable[str], node_list: str, ntasks: int) -> list[int]:
-    """Those of each node with --distribution=arbitrary; none where the list is not this job's: it may be inherited."""
-    start = "SLURM_ARBITRARY_NODELIST="
-    text = next((item.removeprefix(start) for item in environment if item.startswith(start)), "")
+def arbitrary_task_counts(environment: Iterable[str], node_list: str, ntasks: int) -> list[int]:
+    """Return each node's task count under --distribution=arbitrary.
+
+    Return an empty list if SLURM_ARBITRARY_NODELIST is unset or does not match this job; it may be inherited.
+    """
+    prefix = "SLURM_ARBITRARY_NODELIST="
+    text = next((item.removeprefix(prefix) for item in environment if item.startswith(prefix)), "")
     if not text:
         return []
     try:
@@ -209,16 +221,18 @@ def tasks_as_listed(environment: Iterable[str], node_list: str, ntasks: int) -> 
     return [listed[name] for name in nodes] if listed.keys() == set(nodes) and listed.total() == ntasks else []
 
 
-def _in_turns(ntasks: int, room: Sequence[int]) -> list[int]:
-    tasks, left = [0] * len(room), ntasks
-    while left and any(tasks[index] < available for index, available in enumerate(room)):
-        for index, available in enumerate(room):
-            if left and tasks[index] < available:
+def _distribute_round_robin(ntasks: int, capacity: Sequence[int]) -> list[int]:
+    """Assign tasks to nodes in rotation up to their capacity, then spread any excess evenly."""
+    tasks, remaining = [0] * len(capacity), ntasks
+    while remaining and any(tasks[index] < available for index, available in enumerate(capacity)):
+        for index, available in enumerate(capacity):
+            if remaining and tasks[index] < available:
                 tasks[index] += 1
-                left -= 1
-    return _spread(tasks, left)
+                remaining -= 1
+    return _spread_excess(tasks, remaining)
 
 
-def _spread(tasks: list[int], left: int) -> list[int]:
-    each, rest = divmod(left, len(tasks))
-    return [count + each + (index < rest) for index, count in enumerate(tasks)]
+def _spread_excess(tasks: list[int], remaining: int) -> list[int]:
+    """Add `remaining` tasks evenly to the per-node counts."""
+    per_node, extra = divmod(remaining, len(tasks))
+    return [count + per_node + (index < extra) for index, count in enumerate(tasks)]

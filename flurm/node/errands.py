@@ -1,7 +1,7 @@
-"""What the daemon has done with a user's file, by a child of the zygote that has become that user.
+"""Operations on a user's files, run for flurmd by a child of the zygote that becomes that user.
 
-An order says what, as whom and where; with it come a block, as an open file, and a socket on which the child answers
-with an errno, 0 where all is done. Standard library only.
+A request names the operation, the user and the path. It comes with a file descriptor for the data block and a socket on
+which the child replies with an errno, or 0 on success. Standard library only.
 """
 
 from __future__ import annotations
@@ -14,33 +14,33 @@ from typing import Any
 
 from flurm.node import private_dirs
 from flurm.node.bcast import write_block
-from flurm.node.identity import become_user, let_go, reset_signals
-from flurm.node.outputs import add_complaint, read_piece
+from flurm.node.identity import become_user, close_fds_except, reset_signals
+from flurm.node.outputs import append_error, read_output_chunk
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["PATIENCE_S", "run_errand"]
+__all__ = ["TIMEOUT_S", "run_file_op"]
 
-PATIENCE_S = 60
-"""So long a file system has for a block."""
-_ERRANDS = {"write": write_block, "read": read_piece, "complain": add_complaint}
+TIMEOUT_S = 60
+"""How long the file system may take for one block."""
+_OPERATIONS = {"write": write_block, "read": read_output_chunk, "complain": append_error}
 
 
-def run_errand(order: dict[str, Any], block: int, answer: socket.socket) -> None:
-    """Carries an order out, and answers. This process has nothing else to do."""
-    number = errno.EIO
+def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.socket) -> None:
+    """Become the user, perform a file operation and reply with its errno. Call it in a dedicated process."""
+    error_number = errno.EIO
     try:
-        let_go(block, answer.fileno())
+        close_fds_except(block_fd, reply_socket.fileno())
         reset_signals()
-        signal.alarm(PATIENCE_S + 1)
-        if order.get("private"):
-            private_dirs.enter(order["private"])
-        become_user({"umask": 0o022} | order)
-        _ERRANDS[order["do"]](order, block)
-        number = 0
+        signal.alarm(TIMEOUT_S + 1)
+        if request.get("private"):
+            private_dirs.enter_namespace(request["private"])
+        become_user({"umask": 0o022} | request)
+        _OPERATIONS[request["do"]](request, block_fd)
+        error_number = 0
     except OSError as error:
-        number = error.errno or errno.EIO
+        error_number = error.errno or errno.EIO
     except ValueError:
-        number = errno.EINVAL
+        error_number = errno.EINVAL
     finally:
-        with contextlib.suppress(BrokenPipeError):  # nobody waits
-            answer.send(str(number).encode(), NO_SIGNAL)
+        with contextlib.suppress(BrokenPipeError):  # The requester has stopped waiting.
+            reply_socket.send(str(error_number).encode(), NO_SIGNAL)

@@ -1,4 +1,4 @@
-"""A job's extern step on this node: from the controller's REQUEST_LAUNCH_PROLOG to the plan of its manager."""
+"""Conversion of REQUEST_LAUNCH_PROLOG into the plan for a job's extern step on this node."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 
 from flurm.node import from_wire, scratch
-from flurm.node.cards.granted import Equipment, sight_of
+from flurm.node.cards.granted import NodeGres, compute_gres_access
 from flurm.node.environment import expand_counts
-from flurm.node.plan import StepPrograms, make_plan
+from flurm.node.plan import StepdSettings, make_plan
 from flurm.node.spec import EXTERN_STEP, LaunchSpec
 from flurm.node.srun_spec import Display
 from protocol.messages.credentials import CredentialBody
@@ -19,16 +19,16 @@ __all__ = ["ExternSpec", "extern_spec", "make_extern_plan"]
 
 
 class ExternSpec(LaunchSpec, frozen=True, kw_only=True):
-    """Whose the job is and all that it has here, as for a batch script; there is none."""
+    """The launch spec of an extern step: the job's owner and resources on this node, with no script."""
 
     display: Display | None = None
 
 
 def extern_spec(
-    credential: CredentialBody, node_id: int, core_cpus: Sequence[Sequence[int]], equipment: Equipment
+    credential: CredentialBody, node_id: int, core_cpus: Sequence[Sequence[int]], node_gres: NodeGres
 ) -> ExternSpec:
-    """On the node that has this place among the job's. Raises CardsDiffer."""
-    (uid, gid), identity = from_wire.owner_of(credential), credential.id
+    """Build the extern step's spec for the job's node with index `node_id`. Raises `GresMismatchError`."""
+    (uid, gid), identity = from_wire.credential_owner(credential), credential.id
     memory = expand_counts(credential.job_mem_alloc, credential.job_mem_alloc_rep_count) or [0]
     return ExternSpec(
         job_id=credential.step_id.job_id,
@@ -42,15 +42,15 @@ def extern_spec(
         node_id=node_id,
         cpu_ids=from_wire.allocated_cpus(credential, node_id, core_cpus),
         memory_mib=memory[min(node_id, len(memory) - 1)],
-        sight=sight_of(equipment, credential.job_gres_list, node_id),
+        gres_access=compute_gres_access(node_gres, credential.job_gres_list, node_id),
     )
 
 
-def make_extern_plan(spec: ExternSpec, node: str, cgroup_root: str, programs: StepPrograms) -> dict[str, Any]:
-    """Raises `LaunchRefusedError` where this daemon may not run the job."""
+def make_extern_plan(spec: ExternSpec, node: str, cgroup_root: str, programs: StepdSettings) -> dict[str, Any]:
+    """Build the stepd plan for an extern step. Raises `LaunchRefusedError` if flurmd may not run the job."""
     return make_plan(spec, node, "", "", cgroup_root, programs) | {
         "tasks": [],
         "node_id": spec.node_id,
         "display": spec.display and msgspec.structs.asdict(spec.display),
-        "scratch": spec.display and scratch.new_name(),
+        "scratch": spec.display and scratch.new_path(),
     }

@@ -1,8 +1,8 @@
-"""The manager of a job's extern step (PrologFlags=Contain): it has no task, and is there for as long as the job.
+"""The stepd of a job's extern step (PrologFlags=Contain), which has no task and lasts as long as the job.
 
-By its socket pam_slurm_adopt learns that a user has a job here, hands it his login (`sessions`), and gets the job's
-display and private folders. Logins are suspended, held to the job's memory and ended as the tasks of any step are, but
-the step outlasts them. Standard library only.
+pam_slurm_adopt uses the step's socket to find a user's job, to hand over a login (see `adopted_logins`), and to get the
+job's X11 display and private directories. Logins are suspended, memory-limited and terminated like tasks, but the step
+outlives them. Standard library only.
 """
 
 from __future__ import annotations
@@ -18,156 +18,171 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import beside_tasks, cgroups, private_dirs, processes, scratch
-from flurm.node.cgroups import StepGroup
-from flurm.node.ending import Ending
-from flurm.node.meter import Reading
-from flurm.node.sessions import Sessions
-from flurm.node.step_socket import Served, Who
-from flurm.node.stepd import StepManager
+from flurm.node.cgroups import Cgroup
+from flurm.node.ending import StepTerminator
+from flurm.node.meter import UsageSample
+from flurm.node.sessions import AdoptedLogins
+from flurm.node.step_socket import AccessLevel, SocketHandler
+from flurm.node.stepd import Stepd
 from protocol import step_socket as wire
-from protocol.step_socket import Ask
+from protocol.step_socket import StepSocketRequest
 
-__all__ = ["ExternStep", "kill_logins"]
+__all__ = ["ExternStepd", "kill_logins"]
 
-LOOK_MS, ENDING_LOOK_MS = 1000, 50
-_NO_PROCESS = -1
-"""That of the one task that Slurm shows of such a step."""
+POLL_INTERVAL_MS, TERMINATION_POLL_INTERVAL_MS = 1000, 50
+_PLACEHOLDER_PID = -1
+"""The PID of the single task that Slurm lists for an extern step."""
 
 
-class ExternStep(StepManager):
-    """One job's on this node."""
+class ExternStepd(Stepd):
+    """The stepd of one job's extern step on this node."""
 
-    outlives_power = False
+    needs_durable_status = False
 
     def __init__(self, plan: dict[str, Any], directory: Path, channel: socket.socket | None) -> None:
         super().__init__(plan, directory, channel)
-        self.sessions = Sessions(plan, self.cgroup)
-        self.ending = _EndingOfLogins(plan, self.cgroup, self.sessions)
-        self.has_place = True
-        """Whether logins can be given all that the job's tasks have."""
-        self._look_at_s = 0.0
+        self.sessions = AdoptedLogins(plan, self.cgroup)
+        self.terminator = _LoginTerminator(plan, self.cgroup, self.sessions)
+        self.can_adopt = True
+        """False if the job's private directories could not be set up for logins."""
+        self._next_sample_s = 0.0
 
     def run(self) -> None:
-        """The step's whole life."""
+        """Serve requests until the step is terminated, then wait for the logins to exit and clean up."""
         self._listen()
         self._start()
-        while not self.ending.has_begun:
-            self._serve(LOOK_MS if self.sessions.are_there else None)
+        while not self.terminator.is_terminating:
+            self._run_once(POLL_INTERVAL_MS if self.sessions.has_processes else None)
         self.step_socket.close()
-        while self.sessions.find() and not self.ending.is_defied:
-            self._serve(ENDING_LOOK_MS)
-        self.unkillable = bool(self.sessions.find())
+        while self.sessions.scan() and not self.terminator.is_unkillable:
+            self._run_once(TERMINATION_POLL_INTERVAL_MS)
+        self.unkillable = bool(self.sessions.scan())
         self._clean_up()
         self._finish()
 
     def close(self) -> bool:
-        """No step follows: this process may see the job's folders."""
+        """Close the step and return False: this process may be in the job's namespace and cannot be reused."""
         super().close()
         return False
 
     def _start(self) -> None:
+        """Record the start and register the step socket handlers for pam_slurm_adopt."""
         self._record_started()
-        task_shown = wire.Task(0, self.plan["node_id"], _NO_PROCESS)
-        self.step_socket.served |= {
-            Ask.TASKS: Served(Who.ANYBODY, partial(wire.tasks, [task_shown])),
-            Ask.ADOPT: Served(Who.ROOT, self._adopt, wire.numbers(wire.FAILED), takes_number=True),
-            Ask.READING: Served(Who.OWNER, lambda: wire.numbers(1) + wire.READING.pack(*self._look())),
-            **self._folders(),
-            Ask.DISPLAY: self._display(),
+        placeholder_task = wire.TaskInfo(0, self.plan["node_id"], _PLACEHOLDER_PID)
+        self.step_socket.handlers |= {
+            StepSocketRequest.TASKS: SocketHandler(AccessLevel.ANYBODY, partial(wire.pack_tasks, [placeholder_task])),
+            StepSocketRequest.ADOPT: SocketHandler(
+                AccessLevel.ROOT, self._adopt, wire.pack_uint32s(wire.FAILED), takes_number=True
+            ),
+            StepSocketRequest.USAGE: SocketHandler(
+                AccessLevel.OWNER, lambda: wire.pack_uint32s(1) + wire.USAGE_STRUCT.pack(*self._sample_usage())
+            ),
+            **self._set_up_namespace(),
+            StepSocketRequest.DISPLAY: self._set_up_display(),
         }
-        self.control.tell_started(0)
+        self.control.publish_started(0)
 
-    def _folders(self) -> dict[int, Served]:
-        """Enters the job's private folders, so that there is a namespace for logins to join."""
-        handle = None
-        if places := self.plan.pop("private", None):
+    def _set_up_namespace(self) -> dict[int, SocketHandler]:
+        """Enter the job's mount namespace and return the request handlers that pass it to logins."""
+        fd = None
+        if directories := self.plan.pop("private", None):
             try:
-                private_dirs.enter(places)
-                handle = os.open("/proc/self/ns/mnt", os.O_RDONLY)
+                private_dirs.enter_namespace(directories)
+                fd = os.open("/proc/self/ns/mnt", os.O_RDONLY)
             except OSError as error:
-                self.has_place = False
-                self._log(str(error.strerror))
-        one, several = ((0,), (0,)) if handle is None else ((1,), (1, private_dirs.NEW_NAMESPACE))
+                self.can_adopt = False
+                self._log_error(str(error.strerror))
+        single_reply, list_reply = ((0,), (0,)) if fd is None else ((1,), (1, private_dirs.NEW_NAMESPACE))
         return {
-            Ask.NAMESPACE: Served(Who.ROOT, partial(wire.numbers, *one), handle=handle),
-            Ask.NAMESPACES: Served(Who.ROOT, partial(wire.numbers, *several), handle=handle),
+            StepSocketRequest.NAMESPACE: SocketHandler(
+                AccessLevel.ROOT, partial(wire.pack_uint32s, *single_reply), fd=fd
+            ),
+            StepSocketRequest.NAMESPACES: SocketHandler(
+                AccessLevel.ROOT, partial(wire.pack_uint32s, *list_reply), fd=fd
+            ),
         }
 
-    def _display(self) -> Served:
-        """Has the user write the file that lets his logins into the job's display."""
+    def _set_up_display(self) -> SocketHandler:
+        """Write the X authority file as the user and return the handler for display requests."""
         number, authority = 0, ""
         if self.plan["display"]:
-            number, authority = self.plan["display"]["number"], str(scratch.authority_of(self.plan, 0))
+            number, authority = self.plan["display"]["number"], str(scratch.xauthority_path(self.plan, 0))
             with contextlib.suppress(OSError):
-                beside_tasks.as_user_unconfined(self.plan, partial(scratch.variables_for_display, self.plan, 0))
-        return Served(Who.OWNER, lambda: wire.numbers(number) + wire.text(authority))
+                beside_tasks.fork_as_user_unconfined(self.plan, partial(scratch.write_xauthority, self.plan, 0))
+        return SocketHandler(AccessLevel.OWNER, lambda: wire.pack_uint32s(number) + wire.pack_string(authority))
 
     def _adopt(self, pid: int) -> bytes:
+        """Adopt a login process into the job and return the encoded reply."""
         try:
-            if not self.has_place:
+            if not self.can_adopt:
                 raise PermissionError(0, "the job's private directories could not be set up")
             self.sessions.adopt(pid)
         except OSError as error:
-            self._log(f"cannot adopt process {pid} into the job: {error.strerror}")
-            return wire.numbers(wire.FAILED)
+            self._log_error(f"cannot adopt process {pid} into the job: {error.strerror}")
+            return wire.pack_uint32s(wire.FAILED)
         with contextlib.suppress(OSError):
-            self._record_started(adopted=[(each, each.start) for each in self.sessions.adopted])
-        return wire.numbers(0)
+            self._record_started(adopted=[(process, process.start) for process in self.sessions.adopted])
+        return wire.pack_uint32s(0)
 
-    def _serve(self, most_ms: int | None = None) -> None:
-        self.loop.serve(min((ms for ms in (self.ending.next_ms(), most_ms) if ms is not None), default=None))
-        if self.sessions.are_there and time.monotonic() >= self._look_at_s:
-            self._look()
-        self.ending.keep_time()
+    def _run_once(self, max_wait_ms: int | None = None) -> None:
+        """Run one event loop iteration, then any usage sample and timers that are due."""
+        self.loop.run_once(
+            min((ms for ms in (self.terminator.next_timeout_ms(), max_wait_ms) if ms is not None), default=None)
+        )
+        if self.sessions.has_processes and time.monotonic() >= self._next_sample_s:
+            self._sample_usage()
+        self.terminator.run_timers()
 
-    def _look(self) -> Reading:
-        """Takes note of what the logins use; the most that they have."""
-        now = self.sessions.reading()
-        self.meter.note(_NO_PROCESS, now)
-        if self.sessions.are_there:
-            self.course.note(self.meter.most[_NO_PROCESS].cpu_ms, now.memory)
-        self._look_at_s = time.monotonic() + LOOK_MS / 1000
-        return self.meter.most[_NO_PROCESS]
+    def _sample_usage(self) -> UsageSample:
+        """Sample the logins' resource usage and return the peak so far."""
+        sample = self.sessions.sample_usage()
+        self.meter.record(_PLACEHOLDER_PID, sample)
+        if self.sessions.has_processes:
+            self.usage_history.record(self.meter.peaks[_PLACEHOLDER_PID].cpu_ms, sample.memory)
+        self._next_sample_s = time.monotonic() + POLL_INTERVAL_MS / 1000
+        return self.meter.peaks[_PLACEHOLDER_PID]
 
-    def _obey(self, command: dict[str, Any]) -> None:
+    def _handle_command(self, command: dict[str, Any]) -> None:
         if command.get("do") == "terminate":
-            self._look()
+            self._sample_usage()
         if command.get("do") != "notify":
-            super()._obey(command)
+            super()._handle_command(command)
 
-    def _announce_the_end(self, reason: str = "") -> None:
-        """It has no output."""
+    def _write_cancel_notice(self, reason: str = "") -> None:
+        """Do nothing: an extern step has no output for a termination message."""
 
     def _outcome(self) -> dict[str, Any]:
-        used = self._look()
+        used = self._sample_usage()
         return {"wait_status": 0, "user_s": used.cpu_ms / 1000, "system_s": 0.0, "used": [(self.plan["node_id"], used)]}
 
-    def _log(self, text: str) -> None:
+    def _log_error(self, text: str) -> None:
         print(f"flurm stepd: {self.plan['name']}: {text}", file=sys.stderr, flush=True)
 
 
-class _EndingOfLogins(Ending):
-    def __init__(self, plan: dict[str, Any], cgroup: StepGroup | None, sessions: Sessions) -> None:
+class _LoginTerminator(StepTerminator):
+    """A step terminator that acts on adopted logins instead of the stepd's descendants."""
+
+    def __init__(self, plan: dict[str, Any], cgroup: Cgroup | None, sessions: AdoptedLogins) -> None:
         super().__init__(plan, cgroup)
         self._sessions = sessions
 
-    def everyone(self) -> list[int]:
-        return list(self._sessions.find())
+    def all_pids(self) -> list[int]:
+        return list(self._sessions.scan())
 
     def kill_all(self) -> None:
-        """Logins that were killed for their memory begin no UnkillableStepTimeout: others may follow."""
-        processes.signal_all(self.everyone(), signal.SIGKILL)
-        if self.has_begun:
+        """Kill all logins. An OOM kill does not start UnkillableStepTimeout, since new logins may follow."""
+        processes.signal_all(self.all_pids(), signal.SIGKILL)
+        if self.is_terminating:
             super().kill_all()
 
-    def next_ms(self) -> int | None:
-        return super().next_ms() if self._sessions.are_there else None
+    def next_timeout_ms(self) -> int | None:
+        return super().next_timeout_ms() if self._sessions.has_processes else None
 
 
 def kill_logins(plan: dict[str, Any], started: dict[str, Any]) -> int:
-    """Kills those of an extern step whose manager has died, by what that wrote down; how many processes it reached."""
-    group = cgroups.existing_group(plan)
-    reached = processes.signal_all(Sessions(plan, group, started.get("adopted", ())).find(), signal.SIGKILL)
+    """Kill the recorded logins of an extern step whose stepd died; return the number of processes."""
+    group = cgroups.find_step_cgroup(plan)
+    killed = processes.signal_all(AdoptedLogins(plan, group, started.get("adopted", ())).scan(), signal.SIGKILL)
     if group:
         group.kill()
-    return reached
+    return killed

@@ -1,8 +1,8 @@
-"""How many files a node daemon may have open, and how many what it starts for users.
+"""The open file limit (RLIMIT_NOFILE) of flurmd and of the processes that it starts for users.
 
-The daemon has a connection to each step. A job that calls srun has two or three steps, so a node of 384 CPUs needs
-more than the 1,024 files that a shell or systemd gives. Jobs are not to notice that: programs that use select(2) fail
-with more. So the zygote, from which all of them descend, goes back to what the daemon was given. Standard library only.
+flurmd has one connection per step. A job that calls srun has two or three steps, so a node with 384 CPUs needs more
+than the usual 1,024 files. Jobs must not inherit the higher limit, because it breaks programs that use select(2). The
+zygote, from which all jobs descend, therefore restores the original limit. Standard library only.
 """
 
 from __future__ import annotations
@@ -11,31 +11,34 @@ import contextlib
 import functools
 import resource
 
-__all__ = ["as_given", "lift", "most_programs", "set_soft"]
+__all__ = ["max_concurrent_scripts", "original_soft_limit", "raise_soft_limit", "set_soft_limit"]
 
-ENOUGH = 1 << 17
+TARGET_LIMIT = 1 << 17
 
 
 @functools.cache
-def as_given() -> int:
-    """The soft limit before `lift`."""
+def original_soft_limit() -> int:
+    """Return the soft open file limit from before `raise_soft_limit` was called."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
-def lift() -> None:
-    """Raises this process's soft limit to what the most crowded node needs, or to the hard limit."""
-    if 0 <= as_given() < ENOUGH:
-        set_soft(ENOUGH)
+def raise_soft_limit() -> None:
+    """Raise this process's soft open file limit to `TARGET_LIMIT`, capped by the hard limit."""
+    if 0 <= original_soft_limit() < TARGET_LIMIT:
+        set_soft_limit(TARGET_LIMIT)
 
 
-def most_programs() -> int:
-    """How many prologs and epilogs may run at a time. Each takes four files as it begins, and half are for the rest."""
+def max_concurrent_scripts() -> int:
+    """Return how many prologs and epilogs may run at once under the open file limit.
+
+    Each needs four descriptors while it starts, and half of the limit is reserved for other uses.
+    """
     soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return max(1, (ENOUGH if soft < 0 else soft) // 8)
+    return max(1, (TARGET_LIMIT if soft < 0 else soft) // 8)
 
 
-def set_soft(wanted: int) -> None:
-    """Sets the soft limit, as far as the hard one allows. It stays where the system refuses, as an old Mac may."""
+def set_soft_limit(limit: int) -> None:
+    """Set the soft open file limit, capped by the hard limit. Ignore a refusal, as on old macOS."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted if hard < 0 else min(wanted, hard), hard))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limit if hard < 0 else min(limit, hard), hard))

@@ -1,14 +1,12 @@
-r"""File name patterns of a job's input and output, as slurmd expands them.
+"""Expansion of filename patterns for a job's input and output, as in slurmd.
 
-A replacement is `%` + optional width + letter; numbers are padded with zeros to the width (at most ten digits), words
-are not. `%%` is a percent sign, an unknown letter stays as it is written. Of a width that no known letter follows
-only the last digit is left. A backslash anywhere switches expansion off for the whole name, and one backslash is taken
-off each that is there.
+A specifier is `%`, an optional width and a letter. Numbers are zero-padded to the width (at most ten digits); strings
+are not. `%%` is a percent sign, and an unknown letter is left unchanged.
 
     %j job id       %A array's job id   %a array task id   %n node id (from 0)   %t task id (from 0)
     %J job[.step]   %x job name         %u user            %N host               %s step name ('batch')
-    %b array task id modulo ten (releases before 23.02 keep it as written)
-    %r restart count (24.11 keeps it as written)
+    %b array task id modulo ten (not expanded before 23.02)
+    %r restart count (not expanded by 24.11)
 """
 
 from __future__ import annotations
@@ -19,33 +17,41 @@ from flurm.node.spec import BATCH_STEP, NO_VAL, LaunchSpec
 
 _PATTERN = re.compile(r"%([0-9]*)((?<=%)%|[A-Za-z]?)")
 _MAX_WIDTH = 10
-LONGEST_NAME = 4096
-"""As long as Linux takes it for a file."""
+MAX_PATH_LENGTH = 4096
+"""Linux's PATH_MAX."""
 
 
-def expand(pattern: str, spec: LaunchSpec, host: str, task_id: int = 0, kept: str = "") -> str:
-    """The file name that `pattern` stands for in this step on this host, but for the letters that are `kept`."""
+def expand_filename(pattern: str, spec: LaunchSpec, host: str, task_id: int = 0, skip_letters: str = "") -> str:
+    """Expand a filename pattern for a step on this host, leaving specifiers in `skip_letters` unchanged."""
+    # Any backslash disables expansion for the whole name. One level of backslashes is removed.
     if "\\" in pattern:
         return re.sub(r"\\(.?)", r"\1", pattern, flags=re.DOTALL)
-    numbers, words = _values(spec, host, task_id)
+    numbers, strings = _specifier_values(spec, host, task_id)
 
     def replace(match: re.Match[str]) -> str:
+        """Return the expansion of one % specifier."""
         width, letter = match[1], match[2]
-        if letter and letter in kept:
+        if letter and letter in skip_letters:
             return match[0]
         if letter == "%":
             return "%"
-        if letter in words:
-            return words[letter]
+        if letter in strings:
+            return strings[letter]
         if letter in numbers:
             return f"{numbers[letter]:0{min(int(width.lstrip('0')[:3] or 0), _MAX_WIDTH)}d}"
+        # If no known letter follows a width, only its last digit remains.
         return width[-1] + letter if width else match[0]
 
     return _PATTERN.sub(replace, pattern)
 
 
-def names_in(job_id: int, step_id: int, user_name: str, variables: dict[str, str], node_id: int = 0) -> LaunchSpec:
-    """What patterns stand for in a step of srun, whose environment alone knows the job's name and array."""
+def srun_filename_spec(
+    job_id: int, step_id: int, user_name: str, variables: dict[str, str], node_id: int = 0
+) -> LaunchSpec:
+    """Build a minimal LaunchSpec for expanding filename patterns in an srun step.
+
+    The job name and array IDs come from the step's environment, which is their only source.
+    """
     array = [variables.get(f"SLURM_ARRAY_{name}_ID", "") for name in ("JOB", "TASK")]
     job, task = (int(text) if text.isdecimal() and len(text) <= _MAX_WIDTH else NO_VAL for text in array)
     return LaunchSpec(
@@ -55,16 +61,17 @@ def names_in(job_id: int, step_id: int, user_name: str, variables: dict[str, str
 
 
 def stdout_pattern(spec: LaunchSpec) -> str:
-    """The output pattern of a job: its own, else Slurm's default."""
-    return spec.std_out or usual_output(is_of_array=spec.is_array_task)
+    """Return the job's output filename pattern, or Slurm's default if it has none."""
+    return spec.std_out or default_output_pattern(is_array_task=spec.is_array_task)
 
 
-def usual_output(*, is_of_array: bool) -> str:
-    """The output pattern of a batch job that names none."""
-    return "slurm-%A_%a.out" if is_of_array else "slurm-%j.out"
+def default_output_pattern(*, is_array_task: bool) -> str:
+    """Return Slurm's default output filename pattern for a batch job."""
+    return "slurm-%A_%a.out" if is_array_task else "slurm-%j.out"
 
 
-def _values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], dict[str, str]]:
+def _specifier_values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], dict[str, str]]:
+    """Return the numeric values and the string values of the % specifiers, by letter."""
     numbers = {
         "A": spec.array_job_id if spec.is_array_task else spec.job_id,
         "a": spec.array_task_id,
@@ -74,11 +81,11 @@ def _values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], 
         "r": spec.restart_count,
         "t": task_id,
     }
-    words = {"N": host, "s": spec.key.step, "u": spec.user_name, "x": spec.job_name}
-    if words["s"].isdecimal():
-        numbers["s"] = int(words.pop("s"))
+    strings = {"N": host, "s": spec.key.step, "u": spec.user_name, "x": spec.job_name}
+    if strings["s"].isdecimal():
+        numbers["s"] = int(strings.pop("s"))
     if spec.step_id == BATCH_STEP:
         numbers["J"] = spec.job_id
     else:
-        words["J"] = f"{spec.job_id}.{spec.step_id}"
-    return numbers, words
+        strings["J"] = f"{spec.job_id}.{spec.step_id}"
+    return numbers, strings

@@ -1,8 +1,7 @@
-"""From the wire's REQUEST_BATCH_JOB_LAUNCH to a `LaunchSpec`: the only file here that knows the wire's records.
+"""Conversion of REQUEST_BATCH_JOB_LAUNCH and job credentials into a `LaunchSpec` and prolog data.
 
-The launch leaves some things to its credential (which cores and how much memory were given), and the job's name to the
-environment, where the submitting program put it. Who the job runs as is what the credential says, whatever else the
-launch does.
+The allocated cores and memory come from the credential, and the job name from the submitted environment. The credential
+alone determines the user that the job runs as.
 """
 
 from __future__ import annotations
@@ -12,16 +11,16 @@ from collections.abc import Sequence
 
 import msgspec
 
-from flurm.node.cards.card import Card
-from flurm.node.cards.granted import for_programs
-from flurm.node.environment import expand_counts, read_submitted
-from flurm.node.programs import JobFacts
+from flurm.node.cards.card import GresDevice
+from flurm.node.cards.granted import prolog_gres_variables
+from flurm.node.environment import expand_counts, parse_submitted_environment
+from flurm.node.programs import PrologJobInfo
 from flurm.node.spec import BATCH_STEP, MEM_PER_CPU, NO_VAL, LaunchSpec, OpenMode
 from protocol.constants import CORE_SPEC_THREAD, NO_VAL16, JobShared
 from protocol.hostlist import expand
 from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import BatchLaunch, KillJob, LaunchTasks
-from protocol.spank import control_variables
+from protocol.spank import sanitize_control_env
 from protocol.versions import Version
 
 _UNSET_CPUS = (0, 0xFFFE, 0xFFFF)
@@ -32,34 +31,37 @@ _SHARING: dict[int, tuple[str, str]] = {
     JobShared.MCS: ("MCS", "MCS"),
     JobShared.TOPO: ("TOPO", "TOPO"),
 }
-"""SLURM_JOB_OVERSUBSCRIBE as 24.11 has it, and SLURM_JOB_EXCLUSIVE."""
+"""The values of SLURM_JOB_OVERSUBSCRIBE (as in 24.11) and SLURM_JOB_EXCLUSIVE."""
 _EXCLUSIVE = {1: "NODE", 2: "USER", 3: "MCS", 4: "TOPO"}
-"""26.05 tells this apart."""
+"""26.05 sends exclusivity in a separate field."""
 
 
 def contradicts_credential(message: BatchLaunch | LaunchTasks, version: int) -> bool:
-    """Whether a launch is for another user or group than its credential. From 23.11 on it names neither."""
-    return version <= Version.V23_02 and (message.uid, message.gid) != owner_of(message.cred.credential)
+    """Return whether a launch names a different user or group than its credential.
+
+    Since 23.11 a launch request names neither.
+    """
+    return version <= Version.V23_02 and (message.uid, message.gid) != credential_owner(message.cred.credential)
 
 
-def owner_of(credential: CredentialBody) -> tuple[int, int]:
-    """The user and group whom a credential is for."""
+def credential_owner(credential: CredentialBody) -> tuple[int, int]:
+    """Return the (uid, gid) of a job credential."""
     return credential.uid or credential.id.uid, credential.gid or credential.id.gid
 
 
 def launch_spec(
     message: BatchLaunch, *, cluster_name: str = "", node_index: int = 0, core_cpus: Sequence[Sequence[int]] = ()
 ) -> LaunchSpec:
-    """What this node shall run.
+    """Build a `LaunchSpec` from a batch launch request.
 
-    `node_index` is this node's place in the allocation (the first, unless --batch wants another). `core_cpus` gives the
-    logical CPUs of each core of this machine in Slurm's order, see `inventory.core_cpus`; without it, and where the
-    allocation names cores that the machine does not have, nothing is bound.
+    `node_index` is this node's index in the allocation: 0 unless --batch selects another node. `core_cpus` lists the
+    logical CPUs of each core in Slurm's order. If it is empty or does not match the allocation, the job is not bound to
+    CPUs.
     """
     credential = message.cred.credential
     identity = credential.id
-    uid, gid = owner_of(credential)
-    environment = tuple(present(message.environment))
+    uid, gid = credential_owner(credential)
+    environment = tuple(drop_none(message.environment))
     if message.cred_version >= Version.V24_11:
         environment += (f"SLURM_OOM_KILL_STEP={message.oom_kill_step:d}",)
         environment += (f"SLURM_JOB_LICENSES={credential.job_licenses}",) if credential.job_licenses else ()
@@ -76,11 +78,11 @@ def launch_spec(
         het_job_id=message.het_job_id if message.het_job_id != NO_VAL else 0,
         array_job_id=message.array_job_id,
         array_task_id=message.array_task_id,
-        job_name=read_submitted(environment).variables.get("SLURM_JOB_NAME", ""),
+        job_name=parse_submitted_environment(environment).variables.get("SLURM_JOB_NAME", ""),
         script=(message.script or "").encode(errors="surrogateescape"),
-        argv=tuple(present(message.argv)),
+        argv=tuple(drop_none(message.argv)),
         environment=environment,
-        work_dir=message.work_dir or "/tmp",  # noqa: S108 the user's, as in Slurm
+        work_dir=message.work_dir or "/tmp",  # noqa: S108  # Same default as in Slurm.
         std_in=message.std_in or "/dev/null",
         std_out=message.std_out or "",
         std_err=message.std_err or "",
@@ -107,18 +109,20 @@ def launch_spec(
     )
 
 
-def job_facts(
-    credential: CredentialBody, *, work_dir: str | None = None, cards: tuple[Card, ...] = (), node: str = "",
+def job_info_from_credential(
+    credential: CredentialBody, *, work_dir: str | None = None, devices: tuple[GresDevice, ...] = (), node: str = "",
     control: Sequence[str | None] = (), het_job_id: int = 0, version: int = Version.V24_11,
-) -> JobFacts:  # fmt: skip
-    """What a prolog or an epilog is told of the job that a launch, a prolog's launch or a termination is about;
-    `version` is the credential's, which is newer than the daemon's only where srun brings it."""
+) -> PrologJobInfo:  # fmt: skip
+    """Build the job information for a prolog or epilog from a job credential.
+
+    `version` is the credential's protocol version. It can be newer than flurmd's only if srun sent the credential.
+    """
     identity = credential.id
-    uid, gid = owner_of(credential)
+    uid, gid = credential_owner(credential)
     counts, repetitions = tuple(credential.cpu_array), tuple(credential.cpu_array_reps)
     hosts = expand(credential.job_hostlist or "") if credential.job_gres_list else []
-    facts = JobFacts(
-        cards=for_programs(cards, credential.job_gres_list, hosts.index(node)) if node in hosts else {},
+    info = PrologJobInfo(
+        gres_env=prolog_gres_variables(devices, credential.job_gres_list, hosts.index(node)) if node in hosts else {},
         job_id=credential.step_id.job_id,
         uid=uid,
         gid=gid,
@@ -141,33 +145,35 @@ def job_facts(
         std_in=credential.job_std_in or "",
         std_out=credential.job_std_out or "",
         std_err=credential.job_std_err or "",
-        control=control_variables(control),
+        spank_env=sanitize_control_env(control),
         start_s=credential.job_start_time,
         end_s=credential.job_end_time,
     )
-    return _with_sharing(facts, credential, version) if facts.start_s else facts
+    return _with_sharing(info, credential, version) if info.start_s else info
 
 
-def _with_sharing(facts: JobFacts, credential: CredentialBody, version: int) -> JobFacts:
-    """With what the job has for itself and leaves to the system, which programs are told after 22.05."""
+def _with_sharing(info: PrologJobInfo, credential: CredentialBody, version: int) -> PrologJobInfo:
+    """Add the oversubscribe, exclusive and core specialization values, which scripts get after 22.05."""
     sharing, exclusive = _SHARING.get(credential.job_oversubscribe, ("OK", "NO"))
     if version >= Version.V26_05:
         exclusive = _EXCLUSIVE.get(credential.job_exclusive, "NO")
-    spared = 0 if credential.job_core_spec == NO_VAL16 else credential.job_core_spec
+    core_spec = 0 if credential.job_core_spec == NO_VAL16 else credential.job_core_spec
     return msgspec.structs.replace(
-        facts,
+        info,
         sharing=sharing,
         exclusive=exclusive,
-        core_spec_count=str(spared & ~CORE_SPEC_THREAD),
-        core_spec_type="threads" if spared & CORE_SPEC_THREAD else "cores",
+        core_spec_count=str(core_spec & ~CORE_SPEC_THREAD),
+        core_spec_type="threads" if core_spec & CORE_SPEC_THREAD else "cores",
     )
 
 
-def bare_facts(record: KillJob, owner: int | None = None) -> JobFacts:
-    """What an epilog is told where a termination has no credential. `owner`: the user as this node knows him, of a job
-    that the controller has forgotten."""
-    uid, gid = (record.job_uid, record.job_gid) if owner is None else (owner, _usual_group(owner))
-    return JobFacts(
+def job_info_from_kill_request(record: KillJob, owner: int | None = None) -> PrologJobInfo:
+    """Build the job information for an epilog from a termination request that has no credential.
+
+    `owner` is the UID recorded on this node, for a job that the controller has purged.
+    """
+    uid, gid = (record.job_uid, record.job_gid) if owner is None else (owner, _primary_gid(owner))
+    return PrologJobInfo(
         job_id=record.step_id.job_id,
         uid=uid,
         gid=gid,
@@ -175,11 +181,12 @@ def bare_facts(record: KillJob, owner: int | None = None) -> JobFacts:
         user_name=_user_name(uid),
         node_list=record.nodes or "",
         work_dir=record.work_dir or "",
-        control=control_variables(record.spank_job_env),
+        spank_env=sanitize_control_env(record.spank_job_env),
     )
 
 
-def _usual_group(uid: int) -> int:
+def _primary_gid(uid: int) -> int:
+    """Return the user's primary GID, or the UID if the user is unknown."""
     try:
         return pwd.getpwuid(uid).pw_gid
     except KeyError:
@@ -194,20 +201,18 @@ def _user_name(uid: int) -> str:
 
 
 def allocated_cpus(
-    credential: CredentialBody, node_index: int, core_cpus: Sequence[Sequence[int]], *, of_step: bool = False
+    credential: CredentialBody, node_index: int, core_cpus: Sequence[Sequence[int]], *, for_step: bool = False
 ) -> tuple[int, ...]:
-    """The logical CPUs behind the credential's bitmap of the job's cores, or of the step's, on the job's node of that
-    index; empty where they cannot be told."""
-    own, width = allocated_cores(credential, node_index, of_step=of_step)
+    """Return the logical CPUs allocated to the job or step on a node; empty if they are unknown."""
+    mask, width = allocated_cores(credential, node_index, for_step=for_step)
     if width != len(core_cpus):
         return ()
-    return tuple(sorted(cpu for core, cpus in enumerate(core_cpus) if own >> core & 1 for cpu in cpus))
+    return tuple(sorted(cpu for core, cpus in enumerate(core_cpus) if mask >> core & 1 for cpu in cpus))
 
 
-def allocated_cores(credential: CredentialBody, node_index: int, *, of_step: bool = False) -> tuple[int, int]:
-    """The job's cores, or the step's, on the job's node of that index, as a mask, and how many the node has; 0 and 0
-    where they cannot be told."""
-    cores = credential.step_core_bitmap if of_step else credential.job_core_bitmap
+def allocated_cores(credential: CredentialBody, node_index: int, *, for_step: bool = False) -> tuple[int, int]:
+    """Return (mask of allocated cores, core count) for the job or step on a node; (0, 0) if unknown."""
+    cores = credential.step_core_bitmap if for_step else credential.job_core_bitmap
     sockets = zip(credential.cores_per_socket, credential.sockets_per_node, strict=True)
     widths = expand_counts([cores * count for cores, count in sockets], credential.sock_core_rep_count)
     if cores is None or node_index >= len(widths):
@@ -216,15 +221,16 @@ def allocated_cores(credential: CredentialBody, node_index: int, *, of_step: boo
 
 
 def _memory_mib(message: BatchLaunch, credential: CredentialBody, node_index: int) -> int:
-    given = expand_counts(credential.job_mem_alloc, credential.job_mem_alloc_rep_count)
-    if given:
-        return given[min(node_index, len(given) - 1)]
+    """Return the memory allocated to the job on the node with this index."""
+    per_node = expand_counts(credential.job_mem_alloc, credential.job_mem_alloc_rep_count)
+    if per_node:
+        return per_node[min(node_index, len(per_node) - 1)]
     if message.job_mem & MEM_PER_CPU:
         cpus = expand_counts(message.cpus_per_node, message.cpu_count_reps)
         return (message.job_mem & ~MEM_PER_CPU) * (cpus[node_index] if node_index < len(cpus) else 1)
     return message.job_mem
 
 
-def present(items: Sequence[str | None]) -> list[str]:
-    """A list of text without what is none."""
+def drop_none(items: Sequence[str | None]) -> list[str]:
+    """Return the strings that are not None."""
     return [item for item in items if item is not None]

@@ -1,7 +1,7 @@
-"""Orders for steps that wait for their job's prolog, kept until each has a manager to give them to.
+"""Commands for steps that are waiting for the job's prolog, deferred until they have a stepd.
 
-Kept are the last word on whether a step is suspended, and that it is to end. Other signals are for programs that run:
-one that came before a script could set its trap would end it.
+Only the latest suspend or resume and a termination are kept. Other signals are dropped, because they would kill a
+script before it could set its traps.
 """
 
 from __future__ import annotations
@@ -15,41 +15,45 @@ from typing import Any
 from flurm.node import spool
 from flurm.node.spec import StepKey
 
-__all__ = ["HeldOrders"]
+__all__ = ["DeferredCommands"]
 
-Order = dict[str, Any]
+StepCommand = dict[str, Any]
 
 
-class HeldOrders:
-    """Those of one spool, where they outlast the daemon. The launcher's lock guards them."""
+class DeferredCommands:
+    """Commands for steps that have not started, saved in the spool to survive a flurmd restart.
+
+    Guarded by the launcher's lock.
+    """
 
     def __init__(self, spool_dir: Path) -> None:
         self._spool_dir = spool_dir
-        self._held: dict[StepKey, dict[str, Order]] = {}
+        self._deferred: dict[StepKey, dict[str, StepCommand]] = {}
 
-    def expect(self, key: StepKey) -> None:
-        """This step waits, perhaps since an earlier daemon."""
-        self._held[key] = spool.read_record(self._spool_dir / key.name, spool.ORDERS) or {}
+    def register(self, key: StepKey) -> None:
+        """Register a waiting step and load any commands that an earlier flurmd saved for it."""
+        self._deferred[key] = spool.read_record(self._spool_dir / key.name, spool.DEFERRED_COMMANDS) or {}
 
-    def hold(self, order: Order, is_meant: Callable[[StepKey], bool]) -> bool:
-        """Whether it is kept for any step."""
-        matter = _matter_of(order)
-        if matter is None:
+    def defer(self, command: StepCommand, matches: Callable[[StepKey], bool]) -> bool:
+        """Save a command for all matching steps and return whether it was saved for any."""
+        category = _command_category(command)
+        if category is None:
             return False
-        meant = [key for key in self._held if is_meant(key)]
-        for key in meant:
-            self._held[key][matter] = order
+        keys = [key for key in self._deferred if matches(key)]
+        for key in keys:
+            self._deferred[key][category] = command
             with contextlib.suppress(OSError):
-                spool.write_record(self._spool_dir / key.name, spool.ORDERS, self._held[key])
-        return bool(meant)
+                spool.write_record(self._spool_dir / key.name, spool.DEFERRED_COMMANDS, self._deferred[key])
+        return bool(keys)
 
-    def take(self, key: StepKey) -> list[Order]:
-        """What was kept for a step that waits no longer."""
-        held = self._held.pop(key, {})
-        return [held["end"]] if "end" in held else list(held.values())
+    def pop(self, key: StepKey) -> list[StepCommand]:
+        """Unregister a step and return its deferred commands. A termination supersedes the others."""
+        deferred = self._deferred.pop(key, {})
+        return [deferred["end"]] if "end" in deferred else list(deferred.values())
 
 
-def _matter_of(order: Order) -> str | None:
-    if order["do"] in ("suspend", "resume"):
+def _command_category(command: StepCommand) -> str | None:
+    """Return "pause" for suspend and resume, "end" for termination, or None if the command is not deferred."""
+    if command["do"] in ("suspend", "resume"):
         return "pause"
-    return "end" if order["do"] == "terminate" or order.get("signum") == signal.SIGKILL else None
+    return "end" if command["do"] == "terminate" or command.get("signum") == signal.SIGKILL else None

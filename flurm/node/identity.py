@@ -1,8 +1,8 @@
-"""From root's process to the user's: what a child of a step manager does before it touches anything of the user's.
+"""Setup of a stepd's child process, from root to the job's user, before it touches the user's files.
 
-`let_go` drops what its parent had open, `enter_job` takes it into the job's control group, CPUs and limits, and
-`become_user` gives it the user's identity for good: from then on the user's rights, quotas and groups decide, and what
-keeps it waiting keeps this one job alone. `starter.c` takes the same steps for a plain script. Standard library only.
+`close_fds_except` drops the inherited descriptors, `enter_job` applies the job's cgroup, CPU affinity and limits, and
+`become_user` drops privileges permanently. From then on the user's permissions, quotas and groups apply, and a blocked
+call delays only this job. `starter.c` performs the same steps for a plain script. Standard library only.
 """
 
 from __future__ import annotations
@@ -14,63 +14,72 @@ import signal
 from typing import Any
 
 from flurm.node import private_dirs
-from flurm.node.cgroups import StepGroup
+from flurm.node.cgroups import Cgroup
 from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
 from flurm.node.task_files import SetupError
 from flurm.portable import files, kernel
 
 __all__ = [
-    "UNUSUAL",
-    "become_user", "enter_job", "fork", "ignore_signals", "let_go", "limit_address_space", "limits_of",
-    "reset_signals", "set_oom_score", "take_groups", "unmet_limits",
+    "NON_DEFAULT_SIGNALS",
+    "become_user",
+    "close_fds_except",
+    "compute_rlimits",
+    "enter_job",
+    "fork_with_signals_blocked",
+    "ignore_signals",
+    "limit_address_space",
+    "reset_signals",
+    "set_oom_score",
+    "set_supplementary_groups",
+    "unmet_limit_warnings",
 ]  # fmt: skip
 
 _IGNORED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTSTP}
 _INHERITED = {signum for signum in signal.valid_signals() if signal.getsignal(signum) not in (signal.SIG_DFL, None)}
-UNUSUAL = tuple(_IGNORED | _INHERITED | {signal.SIGCHLD})
-"""All signals to which zygote or manager may have another disposition than the usual one."""
+NON_DEFAULT_SIGNALS = tuple(_IGNORED | _INHERITED | {signal.SIGCHLD})
+"""The signals that may have a non-default disposition in the zygote or a stepd."""
 
 
 def set_oom_score(score: int) -> None:
-    """Tells the kernel whom to spare when memory runs out; needs privileges to go down."""
+    """Set this process's oom_score_adj, ignoring errors. Lowering it requires privileges."""
     with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as stream:
         stream.write(b"%d" % score)
 
 
 def ignore_signals() -> None:
-    """Has what ends other programs pass a step manager by, and lets it wait for its children."""
+    """Make a stepd ignore termination signals, and restore SIGCHLD so that it can wait for children."""
     for signum in _IGNORED:
         signal.signal(signum, signal.SIG_IGN)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
 
 
-def fork() -> int:
-    """Forks; the child holds signals back until it has dispositions of its own, so that none is lost on its way."""
-    pid, before = -1, signal.pthread_sigmask(signal.SIG_BLOCK, UNUSUAL)
+def fork_with_signals_blocked() -> int:
+    """Fork with signals blocked in the child until it calls `reset_signals`, so that none is lost."""
+    pid, old_mask = -1, signal.pthread_sigmask(signal.SIG_BLOCK, NON_DEFAULT_SIGNALS)
     try:
         pid = os.fork()
     finally:
         if pid != 0:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+            signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
     return pid
 
 
-def let_go(*kept: int) -> None:
-    """Closes all files but these; input, output and error output are /dev/null then."""
+def close_fds_except(*keep_fds: int) -> None:
+    """Close all file descriptors except `keep_fds`, redirecting the standard streams to /dev/null."""
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
-    for standard in {0, 1, 2} - {*kept}:
-        os.dup2(null, standard)
-    highest = max(files.open_ones())
+    for std_fd in {0, 1, 2} - {*keep_fds}:
+        os.dup2(null, std_fd)
+    highest = max(files.list_open_fds())
     first = 3
-    for handle in sorted(handle for handle in (*kept, highest + 1) if handle > 2):
-        os.closerange(first, handle)
-        first = handle + 1
+    for fd in sorted(fd for fd in (*keep_fds, highest + 1) if fd > 2):
+        os.closerange(first, fd)
+        first = fd + 1
 
 
-def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
-    """Takes this process, while it is root's, into the job's control group, folders, CPUs and limits.
+def enter_job(plan: dict[str, Any], cgroup: Cgroup | None) -> None:
+    """Apply the job's cgroup, private directories, CPU affinity and limits to this process, as root.
 
-    Raises SetupError where the job is to be kept from devices, and there is no control group to do that.
+    Raises SetupError if the job must be denied devices but has no cgroup.
     """
     if plan.get("denied") and cgroup is None:
         raise SetupError(
@@ -80,49 +89,50 @@ def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
         )
     reset_signals()
     set_oom_score(0)
-    kernel.leave_keyring()
+    kernel.join_new_keyring()
     if cgroup:
-        cgroup.enter()
-    private_dirs.enter_as_planned(plan)
+        cgroup.add_process()
+    private_dirs.enter_step_namespace(plan)
     kernel.bind_cpus(plan["cpu_ids"])
     with contextlib.suppress(PermissionError):
         os.nice(plan.get("nicer_by", 0))
-    for kind, soft, hard in limits_of(plan):
+    for kind, soft, hard in compute_rlimits(plan):
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(kind, (soft, hard))
 
 
-def unmet_limits(plan: dict[str, Any]) -> list[str]:
-    """What is to be said of limits that --propagate names, and that this process has not got. RSS tells the job's
-    memory."""
-    texts = []
+def unmet_limit_warnings(plan: dict[str, Any]) -> list[str]:
+    """Return a warning for each limit in --propagate that this process could not be given.
+
+    RSS is skipped because it reports the job's memory.
+    """
+    warnings = []
     for name in plan.get("named_limits", ()):
         if name != "RSS" and (kind := getattr(resource, f"RLIMIT_{name}", None)) is not None:
             soft, _ = resource.getrlimit(kind)
             if soft != resource.RLIM_INFINITY and soft < plan["limits"][name]:
-                texts.append(
+                warnings.append(
                     f"--propagate: RLIMIT_{name} is {soft}, less than submitted, because of this node's hard limit"
                 )
-    return texts
+    return warnings
 
 
 def limit_address_space(plan: dict[str, Any]) -> None:
-    """VSizeFactor. The last thing before a program is executed: this process may itself be larger."""
+    """Apply VSizeFactor as RLIMIT_AS. Call it just before exec, since this process may exceed the limit."""
     if size := (plan["memory_mib"] << 20) * plan.get("programs", {}).get("vsize_percent", 0) // 100:
-        with contextlib.suppress(OSError, ValueError, OverflowError):  # the daemon's own is lower
+        with contextlib.suppress(OSError, ValueError, OverflowError):  # flurmd's own limit is lower.
             resource.setrlimit(resource.RLIMIT_AS, (size, size))
 
 
-def become_user(plan: dict[str, Any], *, for_good: bool = True) -> None:
-    """Takes the user's identity on, with no way back where that is `for_good`; until it executes something, nobody may
-    trace this process.
+def become_user(plan: dict[str, Any], *, permanently: bool = True) -> None:
+    """Switch to the job's user, groups and umask, and forbid tracing until the next exec.
 
-    Raises OSError where the kernel refuses.
+    With `permanently=False`, the saved UID remains root. Raises OSError.
     """
     if os.getuid() == 0:
-        take_groups(plan["gids"], plan["uid"])
+        set_supplementary_groups(plan["gids"], plan["uid"])
         os.setgid(plan["gid"])
-        if for_good:
+        if permanently:
             os.setuid(plan["uid"])
         else:
             os.setresuid(plan["uid"], plan["uid"], 0)
@@ -130,10 +140,10 @@ def become_user(plan: dict[str, Any], *, for_good: bool = True) -> None:
     os.umask(plan["umask"])
 
 
-def take_groups(gids: list[int], uid: int) -> None:
-    """Takes the groups of a user on. A container's root may be denied that: his own jobs then keep the daemon's.
+def set_supplementary_groups(gids: list[int], uid: int) -> None:
+    """Set this process's supplementary groups. Raises OSError.
 
-    Raises OSError.
+    In a container, root may be denied setgroups(2). Root's own jobs then keep flurmd's groups.
     """
     try:
         os.setgroups(gids)
@@ -143,18 +153,18 @@ def take_groups(gids: list[int], uid: int) -> None:
 
 
 def reset_signals() -> None:
-    """Gives this process the usual dispositions, and whatever signal has waited for it."""
-    for signum in UNUSUAL:
+    """Restore the default signal dispositions and unblock all signals, delivering any pending ones."""
+    for signum in NON_DEFAULT_SIGNALS:
         signal.signal(signum, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
 
-def limits_of(plan: dict[str, Any]) -> list[tuple[int, int, int]]:
-    """Which limit is to be set, its soft and its hard value: the submitter's soft limits, as far as this process's hard
-    limits allow, and what Slurm says about memory.
+def compute_rlimits(plan: dict[str, Any]) -> list[tuple[int, int, int]]:
+    """Return the resource limits for a task as (resource, soft, hard).
 
-    The limits that bind (AS, DATA) count reserved address space and break programs that reserve much and use little;
-    the memory itself is held by cgroup or by the manager.
+    These are the submitter's soft limits, capped by this process's hard limits, and the advisory limit in which Slurm
+    reports the job's memory. The cgroup or the stepd enforces memory, because RLIMIT_AS and RLIMIT_DATA break programs
+    that reserve much more address space than they use.
     """
     limits = []
     for name, value in plan["limits"].items():
@@ -166,6 +176,6 @@ def limits_of(plan: dict[str, Any]) -> list[tuple[int, int, int]]:
         if hard != resource.RLIM_INFINITY and (soft == resource.RLIM_INFINITY or soft > hard):
             soft = hard
         limits.append((kind, soft, hard))
-    if (size := plan["memory_mib"] << 20) and kernel.TELLS_MEMORY is not None:
-        limits.append((kernel.TELLS_MEMORY, size, size))
+    if (size := plan["memory_mib"] << 20) and kernel.ADVISORY_MEMORY_RLIMIT is not None:
+        limits.append((kernel.ADVISORY_MEMORY_RLIMIT, size, size))
     return limits

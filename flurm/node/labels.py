@@ -1,7 +1,7 @@
-"""`srun --label` for what a task writes to files on its node, which srun never sees.
+"""Support for `srun --label` when a task writes to files on its node instead of to srun.
 
-A process of the task's user stands between the task and its files, and puts the task's number before each line. It is
-no child of the task, takes no signal but SIGKILL, and ends once the task has. Standard library only.
+A process running as the user sits between the task and its files and prefixes each line with the task ID. It is not a
+child of the task, blocks every signal it can, and exits after the task. Standard library only.
 """
 
 from __future__ import annotations
@@ -11,59 +11,59 @@ import os
 import resource
 import signal
 
-from flurm.node.identity import let_go
-from flurm.node.loop import with_input
-from flurm.portable.waiting import own_end
+from flurm.node.identity import close_fds_except
+from flurm.node.loop import wait_readable
+from flurm.portable.waiting import open_own_exit_fd
 
-__all__ = ["label_files"]
+__all__ = ["start_labeller"]
 
-AT_ONCE = 1 << 20
-"""All that a pipe may hold; a longer line is cut."""
-_NOT_OURS = (resource.RLIMIT_AS, resource.RLIMIT_DATA)
-"""Limits that a small task may have, and in which Python has no room."""
+MAX_READ_BYTES = 1 << 20
+"""The largest capacity of a pipe. Longer lines are split."""
+_LIFTED_RLIMITS = (resource.RLIMIT_AS, resource.RLIMIT_DATA)
+"""Limits that a small task may set too low for Python."""
 
 
-def label_files(label: str, handles: list[int], *, whole_lines: bool) -> int:
-    """Has labelled what this process writes to these open files from now on; the number of the process that does it."""
+def start_labeller(label: str, fds: list[int], *, whole_lines: bool) -> int:
+    """Redirect `fds` through a new process that prefixes each line with `label`, and return its PID."""
     files = {}
-    for handle in handles:
+    for fd in fds:
         reader, writer = os.pipe()
-        files[reader] = os.dup(handle)
-        os.dup2(writer, handle)
+        files[reader] = os.dup(fd)
+        os.dup2(writer, fd)
         os.close(writer)
-    task, (told, tell) = own_end(), os.pipe()
-    if (between := os.fork()) == 0:
+    task_exit_fd, (pid_reader, pid_writer) = open_own_exit_fd(), os.pipe()
+    if (intermediate_pid := os.fork()) == 0:
         try:
-            os.setreuid(os.getuid(), os.getuid())  # a task with plugins still has a way back to root
+            os.setreuid(os.getuid(), os.getuid())  # A task with SPANK plugins can still regain root here.
             signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
             if os.fork() == 0:
-                os.write(tell, b"%d" % os.getpid())
-                let_go(task, *files, *files.values())
-                for kind in _NOT_OURS:
+                os.write(pid_writer, b"%d" % os.getpid())
+                close_fds_except(task_exit_fd, *files, *files.values())
+                for kind in _LIFTED_RLIMITS:
                     with contextlib.suppress(OSError, ValueError):
-                        resource.setrlimit(kind, (most := resource.getrlimit(kind)[1], most))
-                _copy(label.encode(), files, task, AT_ONCE if whole_lines else 0)
+                        resource.setrlimit(kind, (hard := resource.getrlimit(kind)[1], hard))
+                _copy_with_labels(label.encode(), files, task_exit_fd, MAX_READ_BYTES if whole_lines else 0)
         finally:
             os._exit(0)
-    for handle in (task, tell, *files, *files.values()):
-        os.close(handle)
-    os.waitpid(between, 0)
-    with open(told, "rb") as answer:
-        return int(answer.read())
+    for fd in (task_exit_fd, pid_writer, *files, *files.values()):
+        os.close(fd)
+    os.waitpid(intermediate_pid, 0)
+    with open(pid_reader, "rb") as stream:
+        return int(stream.read())
 
 
-def _copy(label: bytes, files: dict[int, int], task: int, most_held: int) -> None:
-    """From each pipe to its file, until the task has ended."""
-    begun = dict.fromkeys(files, b"")
-    while begun:
-        ready = with_input([task, *begun])
-        for pipe in [each for each in begun if each in ready or task in ready]:
-            data = os.read(pipe, AT_ONCE) if with_input([pipe], 0) else b""
-            is_over = not data or task in ready
-            *lines, rest = (begun.pop(pipe) + data).split(b"\n")
-            if rest and (is_over or len(rest) > most_held):
+def _copy_with_labels(label: bytes, files: dict[int, int], task_exit_fd: int, max_partial_bytes: int) -> None:
+    """Copy labelled lines from each pipe to its file until the task exits."""
+    partial_lines = dict.fromkeys(files, b"")
+    while partial_lines:
+        ready = wait_readable([task_exit_fd, *partial_lines])
+        for pipe in [fd for fd in partial_lines if fd in ready or task_exit_fd in ready]:
+            data = os.read(pipe, MAX_READ_BYTES) if wait_readable([pipe], 0) else b""
+            is_done = not data or task_exit_fd in ready
+            *lines, rest = (partial_lines.pop(pipe) + data).split(b"\n")
+            if rest and (is_done or len(rest) > max_partial_bytes):
                 lines, rest = [*lines, rest], b""
-            with contextlib.suppress(OSError):  # a full disk costs the output, not the task
+            with contextlib.suppress(OSError):  # A full disk loses output but must not kill the task.
                 os.write(files[pipe], b"".join(label + line + b"\n" for line in lines))
-            if not is_over:
-                begun[pipe] = rest
+            if not is_done:
+                partial_lines[pipe] = rest

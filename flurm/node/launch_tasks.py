@@ -1,4 +1,4 @@
-"""What follows from a step's layout in every request that launches it, be it srun's or a controller's."""
+"""The parts of REQUEST_LAUNCH_TASKS that derive from a step's layout, for srun and the controller."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from flurm.node.environment import compress_counts
 from protocol import messages as wire
 from protocol.constants import INFINITE16, NO_VAL, TaskDistribution
 
-__all__ = ["launch_tasks", "step_variables"]
+__all__ = ["build_launch_tasks", "step_variables"]
 
 
-def launch_tasks(step: wire.StepId, layout: wire.StepLayout, **fields: Any) -> wire.LaunchTasks:
-    """The request, with these further fields."""
+def build_launch_tasks(step: wire.StepId, layout: wire.StepLayout, **fields: Any) -> wire.LaunchTasks:
+    """Build a REQUEST_LAUNCH_TASKS message from a step's layout and additional fields."""
     return wire.LaunchTasks(
         step_id=step, ntasks=layout.task_cnt, nnodes=layout.node_cnt, task_dist=layout.task_dist,
         node_tasks=[wire.NodeTasks(len(tasks), tasks) for tasks in layout.tids], complete_nodelist=layout.node_list,
@@ -22,17 +22,20 @@ def launch_tasks(step: wire.StepId, layout: wire.StepLayout, **fields: Any) -> w
     )  # fmt: skip
 
 
-def step_variables(step_id: int, layout: wire.StepLayout, port: int, keeps_sizes: bool) -> dict[str, str]:
-    """What tasks are told of their step, whose srun has `port`; with `keeps_sizes` those of the job stay."""
+def step_variables(step_id: int, layout: wire.StepLayout, port: int, keep_job_sizes: bool) -> dict[str, str]:
+    """Return the SLURM_* variables that describe a step whose srun listens on `port`.
+
+    With `keep_job_sizes`, the job's task and node count variables are not overridden.
+    """
     per_node = compress_counts([len(tasks) for tasks in layout.tids])
-    told: dict[str, object] = {
+    values: dict[str, object] = {
         "STEP_ID": step_id, "STEPID": step_id, "STEP_NODELIST": layout.node_list, "STEP_NUM_NODES": layout.node_cnt,
         "STEP_NUM_TASKS": layout.task_cnt, "STEP_TASKS_PER_NODE": per_node, "STEP_LAUNCHER_PORT": port,
         "SRUN_COMM_PORT": port,
     }  # fmt: skip
-    if not keeps_sizes:
-        told |= {"NTASKS": layout.task_cnt, "NPROCS": layout.task_cnt}
-        told |= {"NNODES": layout.node_cnt, "TASKS_PER_NODE": per_node}
+    if not keep_job_sizes:
+        values |= {"NTASKS": layout.task_cnt, "NPROCS": layout.task_cnt}
+        values |= {"NNODES": layout.node_cnt, "TASKS_PER_NODE": per_node}
         if layout.task_dist == TaskDistribution.CYCLIC:
-            told["DISTRIBUTION"] = "cyclic"
-    return {f"SLURM_{name}": str(value) for name, value in told.items()}
+            values["DISTRIBUTION"] = "cyclic"
+    return {f"SLURM_{name}": str(value) for name, value in values.items()}

@@ -1,15 +1,14 @@
-"""Starts, follows, signals and recovers the steps of one node.
+"""Launching, monitoring, signalling and recovery of the steps on one node.
 
-`launch` writes the step into the spool and gives it to a manager that rests, or asks the zygote for one; from then on
-the step belongs to its manager (see `stepd`), to which this process holds one connection. Each connection tells when
-the script runs and that it has ended; an end of file without that means that the manager died. One thread listens to
-all of them and calls `on_event`.
+`launch` writes a step to the spool and hands it to an idle stepd, or to a new one from the zygote. The launcher keeps
+one connection to each stepd, which reports when the step starts and ends. End of file without a result means that the
+stepd died. One thread reads all connections and calls `on_event`.
 
-A step may have to wait for its job's prolog: `launch` then only enters it, and `begin` or `refuse` decides. What is
-ordered meanwhile waits with it (see `held_orders`).
+If a step must wait for the job's prolog, `launch` only spools it, and `start_waiting_step` or `fail_waiting_step`
+follows. Commands that arrive meanwhile are deferred (see `deferred_commands`).
 
-Whatever is started is started at most once per `StepKey`, whoever crashes when: the spool remembers. A step stays in
-the spool until `forget`, so that a daemon which restarts before its controller knew can report it again.
+The spool ensures that each `StepKey` starts at most once, whichever process crashes. A step stays in the spool until
+`purge`, so a restarted flurmd can resend a result that the controller has not received.
 """
 
 from __future__ import annotations
@@ -29,22 +28,22 @@ from typing import Any
 import structlog
 
 from flurm.node import cgroups, ends, outputs, private_dirs, spool, systemd_scope
-from flurm.node.environment import USUAL_PROPAGATION, Propagation
+from flurm.node.environment import DEFAULT_PROPAGATION, Propagation
 from flurm.node.extern_plan import ExternSpec, make_extern_plan
-from flurm.node.held_orders import HeldOrders
-from flurm.node.manager_line import ManagerLine, reach
-from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
-from flurm.node.resting import Resting, wake
-from flurm.node.run_program import patiently
+from flurm.node.held_orders import DeferredCommands
+from flurm.node.manager_line import StepdConnection, connect_to_stepd
+from flurm.node.plan import DEFAULT_STEPD_SETTINGS, StepdSettings, make_plan
+from flurm.node.resting import IdleStepdPool, wake_stepd
+from flurm.node.run_program import retry_on_shortage
 from flurm.node.spec import (
     BATCH_STEP,
     PROLOG_STAGE,
-    Event,
     FinishedStep,
     LaunchSpec,
     RunningStep,
     SignalTarget,
     StepEnded,
+    StepEvent,
     StepFailedToStart,
     StepKey,
     StepStarted,
@@ -52,11 +51,11 @@ from flurm.node.spec import (
 )
 from flurm.node.srun_plan import make_srun_plan
 from flurm.node.srun_spec import SrunSpec
-from flurm.node.step_socket import remove_if_dead
+from flurm.node.step_socket import remove_stale_socket
 from flurm.node.zygote_process import ZygoteProcess
 from flurm.portable import IS_LINUX
-from flurm.threads import helper
-from protocol.step_socket import name_of
+from flurm.threads import background_thread
+from protocol.step_socket import format_socket_name
 
 log = structlog.get_logger(__name__)
 
@@ -64,7 +63,7 @@ KILL_WAIT_S = 30
 _MAX_ATTEMPTS = 3
 
 
-Which = Callable[[StepKey], bool]
+StepFilter = Callable[[StepKey], bool]
 
 
 def _any_step(key: StepKey) -> bool:
@@ -72,13 +71,16 @@ def _any_step(key: StepKey) -> bool:
 
 
 class Launcher:
-    """The node's steps. All methods may be called from any thread; `on_event` is called from one thread of its own."""
+    """flurmd's interface for starting and controlling the steps on its node.
+
+    Thread-safe. `on_event` is called from the launcher's own thread.
+    """
 
     def __init__(
         self,
         spool_dir: str | Path,
         node_name: str,
-        on_event: Callable[[Event], object],
+        on_event: Callable[[StepEvent], object],
         *,
         working_cluster: str = "",
         use_cgroups: bool = True,
@@ -92,10 +94,10 @@ class Launcher:
         root = systemd_scope.job_cgroup_root() if use_cgroups else None
         self._cgroup_root = str(root) if root else ""
         # Jobs that were adopted from an earlier release have their cgroups below the daemon's own unit.
-        self._unit_cgroup = cgroups.delegated_root(prepares=False) if root else None
-        self._steps: dict[StepKey, ManagerLine] = {}
-        self._resting = Resting()
-        self._held = HeldOrders(self.spool_dir)
+        self._unit_cgroup = cgroups.delegated_root(enable_controllers=False) if root else None
+        self._steps: dict[StepKey, StepdConnection] = {}
+        self._idle_stepds = IdleStepdPool()
+        self._deferred = DeferredCommands(self.spool_dir)
         self._lock = threading.RLock()
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._waker = socket.socketpair()
@@ -103,19 +105,19 @@ class Launcher:
         self._stopping = False
 
     def start(self) -> None:
-        """Makes the spool, starts the zygote and the listening thread."""
+        """Prepare the spool and start the zygote and the event thread."""
         spool.prepare(self.spool_dir)
         self._selector.register(self._wakeup, selectors.EVENT_READ, None)
         with self._lock:
             self.zygote.start()
-        thread = helper("receives events from step daemons", self._listen)
+        thread = background_thread("receives events from step daemons", self._run_event_loop)
         thread.start()
         self._thread = thread
-        if notes := private_dirs.given_up(self.spool_dir):
-            _remove_folders(notes)
+        if records := private_dirs.pending_removals(self.spool_dir):
+            _remove_private_dirs(records)
 
     def stop(self) -> None:
-        """Lets go of everything; steps run on under their managers, for the next `recover`."""
+        """Stop the zygote and disconnect from all stepds. Steps keep running until the next `recover`."""
         self._stopping = True
         with contextlib.suppress(OSError):
             self._waker.send(b"\0")
@@ -123,24 +125,24 @@ class Launcher:
             self._thread.join()
         with self._lock:
             self.zygote.stop()
-            self._resting.dismiss()
+            self._idle_stepds.close_all()
             for step in self._steps.values():
-                self._leave(step)
+                self._release_connection(step)
             self._steps.clear()
 
     def launch(
         self,
         spec: LaunchSpec | SrunSpec,
-        programs: StepPrograms = NO_PROGRAMS,
+        programs: StepdSettings = DEFAULT_STEPD_SETTINGS,
         *,
         prolog: dict[str, str] | None = None,
-        propagation: Propagation = USUAL_PROPAGATION,
+        propagation: Propagation = DEFAULT_PROPAGATION,
     ) -> bool:
-        """Takes a step on; False where this very step was taken before. Durable against a crash of this process.
+        """Spool a step and start it. Return False if the same step was already accepted.
 
-        With `prolog`, the environment of the job's prolog, it does not begin before `begin`.
-
-        Raises `LaunchRefusedError` for a user whose jobs this daemon cannot run, OSError where the spool is full.
+        The step survives a crash of this process. If `prolog`, the environment of the job's prolog, is given, the step
+        waits for `start_waiting_step`. Raises `LaunchRefusedError` if flurmd cannot run this user's jobs, and OSError
+        if the spool is full.
         """
         key = spec.key
         if isinstance(spec, SrunSpec):
@@ -150,140 +152,155 @@ class Launcher:
         else:
             plan = make_plan(spec, self.node_name, self._host, self.working_cluster, self._cgroup_root, programs)
         if not isinstance(spec, ExternSpec):
-            plan |= propagation.planned(spec.environment, spec.uid, os.getpriority(os.PRIO_PROCESS, 0))
+            plan |= propagation.plan_overrides(spec.environment, spec.uid, os.getpriority(os.PRIO_PROCESS, 0))
         plan["environment"] |= programs.topology
-        plan["socket"] = name_of(self.node_name, key.job_id, key.step_id)
+        plan["socket"] = format_socket_name(self.node_name, key.job_id, key.step_id)
         with self._lock:
             if not os.access(self.spool_dir, os.F_OK):
                 log.warning("spool directory was deleted; recreating it", spool=str(self.spool_dir))
                 spool.prepare(self.spool_dir)
-            plan["private"] = self.private_places(spec.job_id, spec.uid, spec.gid, programs.private_dirs)
-            if not spool.create(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):
+            plan["private"] = self.ensure_private_dirs(spec.job_id, spec.uid, spec.gid, programs.private_dirs)
+            if not spool.create_step(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):
                 return False
             if prolog is None:
                 try:
-                    self._request_manager(key, spec.uid)
-                except OSError:  # or a later daemon would begin what was refused, and may run elsewhere by then
-                    spool.remove(self.spool_dir, key.name)
+                    self._assign_stepd(key, spec.uid)
+                except OSError:
+                    # Otherwise a later flurmd would start the rejected step, which may be running elsewhere by then.
+                    spool.remove_step(self.spool_dir, key.name)
                     raise
             else:
-                self._held.expect(key)
+                self._deferred.register(key)
             if key.is_batch:
-                outputs.note(self.spool_dir, plan)
+                outputs.record_paths(self.spool_dir, plan)
         return True
 
-    def private_places(self, job_id: int, uid: int, gid: int, bases: dict[str, str]) -> dict[str, str]:
-        """The folders that a job has for itself. Raises OSError."""
+    def ensure_private_dirs(self, job_id: int, uid: int, gid: int, bases: dict[str, str]) -> dict[str, str]:
+        """Create a job's private directories if needed and return them by mount point. Raises OSError."""
         with self._lock:
-            return private_dirs.of_job(self.spool_dir, job_id, uid, gid, bases)
+            return private_dirs.ensure_for_job(self.spool_dir, job_id, uid, gid, bases)
 
-    def release(self, job_id: int) -> None:
-        """Removes what the steps of a job that is over have had in common."""
+    def clean_up_job(self, job_id: int) -> None:
+        """Remove the cgroup and the private directories of a finished job."""
         for root in filter(None, (self._cgroup_root, self._unit_cgroup)):
-            cgroups.job_group(str(root), job_id).remove()
-        if (note := private_dirs.give_up(self.spool_dir, job_id)) is not None:
-            _remove_folders([note])
+            cgroups.job_cgroup(str(root), job_id).remove()
+        if (record := private_dirs.mark_for_removal(self.spool_dir, job_id)) is not None:
+            _remove_private_dirs([record])
 
-    def begin(self, key: StepKey) -> None:
-        """Starts a step that has waited for its prolog."""
+    def start_waiting_step(self, key: StepKey) -> None:
+        """Start a step that was waiting for its prolog, and send it any deferred commands."""
         with self._lock:
             if key in self._steps:
                 return
             directory = self.spool_dir / key.name
-            (directory / spool.WAITS).unlink(missing_ok=True)
-            self._request_manager(key, (spool.read_record(directory, spool.PLAN) or {}).get("uid"))
-            for order in self._held.take(key):
-                self._command(key.job_id, order, lambda each: each == key)
+            (directory / spool.PENDING_PROLOG).unlink(missing_ok=True)
+            self._assign_stepd(key, (spool.read_record(directory, spool.PLAN) or {}).get("uid"))
+            for command in self._deferred.pop(key):
+                self._send_command(key.job_id, command, lambda other: other == key)
 
-    def refuse(
+    def fail_waiting_step(
         self, key: StepKey, error: str, *, wait_status: int, slurm_rc: int = 0, stage: str = PROLOG_STAGE
     ) -> StepFailedToStart:
-        """Ends a step that has waited, without starting it; durable. Returns its story, which nobody announces."""
+        """Durably record that a waiting step failed, and return the event without calling `on_event`."""
         status = {"stage": stage, "error": error, "wait_status": wait_status, "slurm_rc": slurm_rc}
         with self._lock:
-            self._held.take(key)
-        ends.write_down(self.spool_dir / key.name, status)
+            self._deferred.pop(key)
+        ends.record_unstarted_step(self.spool_dir / key.name, status)
         return StepFailedToStart(key, stage, error, wait_status, slurm_rc)
 
-    def complain(self, key: StepKey, text: str) -> None:
-        """Has a line written to the error output of a batch step that has waited, as its user; waits for nothing."""
+    def write_job_error(self, key: StepKey, text: str) -> None:
+        """Append a message, as the user, to the stderr file of an unstarted batch step. Does not wait."""
         with contextlib.suppress(OSError, KeyError):
-            order = outputs.complaint(spool.read_record(self.spool_dir / key.name, spool.PLAN) or {}, text)
-            block, answer = socket.socketpair()
-            with block, answer:
-                self.hand_over(json.dumps(order), (block.fileno(), answer.fileno()))
+            request = outputs.build_append_error_request(
+                spool.read_record(self.spool_dir / key.name, spool.PLAN) or {}, text
+            )
+            block, reply_socket = socket.socketpair()
+            with block, reply_socket:
+                self.send_to_zygote(json.dumps(request), (block.fileno(), reply_socket.fileno()))
 
     def signal(
-        self, job_id: int, signum: int, target: SignalTarget = SignalTarget.ALL, *, of: Which = _any_step
+        self, job_id: int, signum: int, target: SignalTarget = SignalTarget.ALL, *, only: StepFilter = _any_step
     ) -> bool:
-        """Sends a signal to a job's processes here, those of some steps only; False where nothing of that runs."""
-        return self._command(job_id, {"do": "signal", "signum": int(signum), "target": target.value}, of)
+        """Signal the job's steps that match `only`. Return False if none is running here."""
+        return self._send_command(job_id, {"do": "signal", "signum": int(signum), "target": target.value}, only)
 
-    def terminate(self, job_id: int, grace_s: float = KILL_WAIT_S, reason: str = "", *, of: Which = _any_step) -> bool:
-        """Ends a job, or some of its steps: SIGCONT and SIGTERM now, SIGKILL after the grace. `reason` goes into the
-        notice in its output."""
-        return self._command(job_id, {"do": "terminate", "grace_s": grace_s, "reason": reason}, of)
+    def terminate(
+        self, job_id: int, grace_s: float = KILL_WAIT_S, reason: str = "", *, only: StepFilter = _any_step
+    ) -> bool:
+        """Send SIGCONT and SIGTERM to the job's matching steps, then SIGKILL after `grace_s`.
 
-    def suspend(self, job_id: int, *, of: Which = _any_step) -> bool:
-        """Stops a job's processes, or those of some steps: SIGTSTP, SIGSTOP two seconds later."""
-        return self._command(job_id, {"do": "suspend"}, of)
+        `reason` appears in the notice in the job's output. Return whether any step matched.
+        """
+        return self._send_command(job_id, {"do": "terminate", "grace_s": grace_s, "reason": reason}, only)
+
+    def suspend(self, job_id: int, *, only: StepFilter = _any_step) -> bool:
+        """Send SIGTSTP, then SIGSTOP after two seconds, to the job's matching steps; return whether any matched."""
+        return self._send_command(job_id, {"do": "suspend"}, only)
 
     def resume(self, job_id: int) -> bool:
-        """Lets a suspended job go on."""
-        return self._command(job_id, {"do": "resume"})
+        """Resume a suspended job and return whether it has any step here."""
+        return self._send_command(job_id, {"do": "resume"})
 
     def notify(self, job_id: int, text: str) -> bool:
-        """Says something in the error output of a job's script, as Slurm does with `scontrol notify`; without one
-        here, in that of its steps."""
-        order = {"do": "notify", "text": text}
-        return self._command(job_id, order, lambda key: key.step_id == BATCH_STEP) or self._command(job_id, order)
+        """Write a `scontrol notify` message to the stderr of the job's batch step, or else of its other steps."""
+        command = {"do": "notify", "text": text}
+        return self._send_command(job_id, command, lambda key: key.step_id == BATCH_STEP) or self._send_command(
+            job_id, command
+        )
 
-    def running(self) -> list[StepKey]:
-        """The steps that have not ended."""
+    def running_steps(self) -> list[StepKey]:
+        """Return the keys of the steps that have not ended."""
         with self._lock:
             return sorted(self._steps)
 
-    def forget(self, job_id: int, *, of: Which = _any_step) -> None:
-        """Removes a job's ended steps from the spool, or some of them, once the controller knows how they ended."""
-        for key in self._entries(StepKey(job_id).name.partition(".")[0] + "."):
-            if of(key):
+    def purge(self, job_id: int, *, only: StepFilter = _any_step) -> None:
+        """Remove a job's matching finished steps from the spool once the controller has their results."""
+        for key in self._spooled_keys(StepKey(job_id).name.partition(".")[0] + "."):
+            if only(key):
                 with self._lock:
                     if key not in self._steps:
-                        spool.remove(self.spool_dir, key.name)
-                        self._resting.forget(key.name)
+                        spool.remove_step(self.spool_dir, key.name)
+                        self._idle_stepds.on_step_purged(key.name)
 
     def recover(self) -> list[RunningStep | FinishedStep | WaitingStep]:
-        """Finds what an earlier daemon left: follows what runs, starts what was accepted but never begun.
+        """Scan the spool after a restart, reconnect to running steps and start accepted ones that never began.
 
-        What waits for a prolog goes on waiting: the caller runs that again, then begins. Finished steps are returned,
-        not announced: the caller reports them and then forgets them.
+        Steps that were waiting for a prolog keep waiting; the caller reruns the prolog and then starts them. Finished
+        steps are returned without calling `on_event`; the caller reports and then purges them.
         """
-        found: list[RunningStep | FinishedStep | WaitingStep] = []
-        for key in self._entries():
+        recovered: list[RunningStep | FinishedStep | WaitingStep] = []
+        for key in self._spooled_keys():
             with self._lock:
                 if key in self._steps:
                     continue
                 directory = self.spool_dir / key.name
-                prolog = spool.read_record(directory, spool.WAITS)
-                has_died = spool.is_cut_short(directory) and not spool.has_manager(directory)  # with the machine
+                prolog = spool.read_record(directory, spool.PENDING_PROLOG)
+                has_died = spool.is_corrupt(directory) and not spool.has_live_stepd(directory)  # The node crashed.
                 if has_died:
-                    remove_if_dead(self.spool_dir / name_of(self.node_name, key.job_id, key.step_id))
+                    remove_stale_socket(self.spool_dir / format_socket_name(self.node_name, key.job_id, key.step_id))
                 if prolog is not None and not has_died and not (directory / spool.STATUS).exists():
-                    self._held.expect(key)
-                    found.append(WaitingStep(key, prolog))
+                    self._deferred.register(key)
+                    recovered.append(WaitingStep(key, prolog))
                 elif (
                     not has_died
                     and spool.read_record(directory, spool.STATUS) is None
-                    and self._take_up(key, directory)
+                    and self._reconnect_or_start(key, directory)
                 ):
                     record = spool.read_record(directory, spool.STARTED) or {}
-                    found.append(RunningStep(key, record.get("manager_pid", 0), record.get("script_pid", 0)))
+                    recovered.append(RunningStep(key, record.get("manager_pid", 0), record.get("script_pid", 0)))
                 else:
                     status = spool.read_record(directory, spool.STATUS)
-                    found.append(FinishedStep(key, ends.story(directory, key, status), ends.told(key, status)))
-        return found
+                    recovered.append(
+                        FinishedStep(
+                            key,
+                            ends.resolve_step_result(directory, key, status),
+                            ends.task_events_from_status(key, status),
+                        )
+                    )
+        return recovered
 
-    def _entries(self, prefix: str = "") -> list[StepKey]:
+    def _spooled_keys(self, prefix: str = "") -> list[StepKey]:
+        """Return the sorted keys of the spooled steps whose directory name starts with `prefix`."""
         try:
             names = os.listdir(self.spool_dir)  # noqa: PTH208
         except FileNotFoundError:
@@ -291,81 +308,91 @@ class Launcher:
         keys = (StepKey.parse(name) for name in names if name.startswith(prefix))
         return sorted(key for key in keys if key is not None)
 
-    def _take_up(self, key: StepKey, directory: Path) -> bool:
-        """Joins a step that is not over; False where it is."""
+    def _reconnect_or_start(self, key: StepKey, directory: Path) -> bool:
+        """Reconnect to a spooled step, or start it if it never began. Return False if its stepd is gone."""
         if not (directory / spool.STARTED).exists():
-            self._request_manager(key)
+            self._assign_stepd(key)
             return True
-        if (channel := reach(directory)) is not None:
-            self._follow(key, channel)
+        if (channel := connect_to_stepd(directory)) is not None:
+            self._track_step(key, channel)
         return channel is not None
 
-    def for_pmi(self, job_id: int, data: bytes, *, of: Which) -> bool:
-        """Gives the PMI server of a step what srun has for it; False where no such step runs."""
-        return self._command(job_id, {"do": "pmi", "data": base64.b64encode(data).decode()}, of)
+    def send_pmi_data(self, job_id: int, data: bytes, *, only: StepFilter) -> bool:
+        """Pass data from srun to a step's PMI server. Return False if no such step is running."""
+        return self._send_command(job_id, {"do": "pmi", "data": base64.b64encode(data).decode()}, only)
 
-    def attach(self, key: StepKey, address: tuple[str, int], opening: bytes) -> bool:
-        """Has a step's streams joined by the sattach there; False where no such step runs."""
-        order = {"do": "attach", "host": address[0], "port": address[1], "opening": base64.b64encode(opening).decode()}
-        return self._command(key.job_id, order, lambda other: other == key)
+    def attach(self, key: StepKey, address: tuple[str, int], init_message: bytes) -> bool:
+        """Connect a step's I/O to the sattach at `address`. Return False if the step is not running."""
+        command = {
+            "do": "attach",
+            "host": address[0],
+            "port": address[1],
+            "opening": base64.b64encode(init_message).decode(),
+        }
+        return self._send_command(key.job_id, command, lambda other: other == key)
 
-    def hand_over(self, order: str, handles: Sequence[int]) -> bool:
-        """Has the zygote carry an order out in a child of its own, with these open files; False where it takes none."""
+    def send_to_zygote(self, request: str, fds: Sequence[int]) -> bool:
+        """Ask the zygote to run a request in a child with these descriptors. Return False if sending fails."""
         with self._lock:
             try:
-                self.zygote.ask(order, handles)
+                self.zygote.send_request(request, fds)
             except OSError as error:
                 log.error("cannot send a request to the step daemon launcher (zygote)", error=str(error))
                 return False
             return True
 
-    def _request_manager(self, key: StepKey, uid: int | None = None, attempts: int = 1) -> None:
-        ours = self._resting.engage(uid, key.name) if uid is not None and attempts == 1 else None
-        if ours is None:
-            ours, theirs = socket.socketpair()
-            with theirs:
-                self.zygote.ask(key.name, [theirs.fileno()])
-        self._follow(key, ours, attempts, uid)
+    def _assign_stepd(self, key: StepKey, uid: int | None = None, attempts: int = 1) -> None:
+        """Hand a spooled step to an idle stepd of the same user, or to a new one from the zygote."""
+        channel = self._idle_stepds.assign(uid, key.name) if uid is not None and attempts == 1 else None
+        if channel is None:
+            channel, stepd_end = socket.socketpair()
+            with stepd_end:
+                self.zygote.send_request(key.name, [stepd_end.fileno()])
+        self._track_step(key, channel, attempts, uid)
 
-    def _follow(self, key: StepKey, channel: socket.socket, attempts: int = 1, uid: int | None = None) -> None:
-        step = ManagerLine(key, channel, attempts, uid)
+    def _track_step(self, key: StepKey, channel: socket.socket, attempts: int = 1, uid: int | None = None) -> None:
+        """Start reading a step's events from its stepd connection."""
+        step = StepdConnection(key, channel, attempts, uid)
         self._steps[key] = step
         self._selector.register(channel, selectors.EVENT_READ, step)
-        self._look_anew()
+        self._refresh_selector()
 
-    def _look_anew(self) -> None:
-        """Has the listening thread take in what it is to watch; epoll does while it waits."""
+    def _refresh_selector(self) -> None:
+        """Wake the event thread so that it sees changed registrations. This is unnecessary with epoll."""
         if not IS_LINUX:
             with contextlib.suppress(OSError):
                 self._waker.send(b"\0", socket.MSG_DONTWAIT)
 
-    def _command(self, job_id: int, command: dict[str, Any], of: Which = _any_step) -> bool:
-        """Gives each manager of a job an order. One that is busy gets it later, and holds up nobody meanwhile."""
+    def _send_command(self, job_id: int, command: dict[str, Any], only: StepFilter = _any_step) -> bool:
+        """Queue a command for the job's matching steps without blocking on a busy stepd.
+
+        Return whether it was queued or deferred for any step.
+        """
         line = json.dumps(command).encode() + b"\n"
         with self._lock:
-            steps = [step for step in self._steps.values() if step.key.job_id == job_id and of(step.key)]
+            steps = [step for step in self._steps.values() if step.key.job_id == job_id and only(step.key)]
             if command["do"] in ("notify", "pmi", "attach"):
-                steps = [step for step in steps if not step.is_clogged]
+                steps = [step for step in steps if not step.is_backlogged]
             for step in steps:
                 step.unsent += line
-            reached = [self._send(step) for step in steps]
-            is_held = self._held.hold(command, lambda key: key.job_id == job_id and of(key))
-            return is_held or any(reached)
+            reached = [self._flush(step) for step in steps]
+            is_deferred = self._deferred.defer(command, lambda key: key.job_id == job_id and only(key))
+            return is_deferred or any(reached)
 
-    def _send(self, step: ManagerLine) -> bool:
-        """Sends what a manager takes now; the listening thread sends the rest. False where there is no manager."""
+    def _flush(self, step: StepdConnection) -> bool:
+        """Send as much as the stepd accepts, leaving the rest to the event thread; False if it is gone."""
         with self._lock:
-            if step.has_left:
+            if step.is_released:
                 return False
-            is_there = step.flush()
+            is_connected = step.flush()
             events = selectors.EVENT_READ | (selectors.EVENT_WRITE if step.unsent else 0)
             self._selector.modify(step.channel, events, step)
-            self._look_anew()
-            if is_there:
-                wake(step.manager_pid)
-            return is_there
+            self._refresh_selector()
+            if is_connected:
+                wake_stepd(step.stepd_pid)
+            return is_connected
 
-    def _listen(self) -> None:
+    def _run_event_loop(self) -> None:
         while not self._stopping:
             for ready, events in self._selector.select():
                 if ready.data is None:
@@ -373,44 +400,48 @@ class Launcher:
                     continue
                 try:
                     if events & selectors.EVENT_WRITE:
-                        self._send(ready.data)
+                        self._flush(ready.data)
                     if events & selectors.EVENT_READ:
-                        self._hear(ready.data)
+                        self._read_events(ready.data)
                 except Exception:
                     log.exception(
                         "unexpected error while monitoring a step; it is untracked until the spool is next scanned",
                         step=ready.data.key.name,
                     )
-                    self._drop(ready.data)
+                    self._untrack_step(ready.data)
 
-    def _drop(self, step: ManagerLine) -> None:
+    def _untrack_step(self, step: StepdConnection) -> None:
         with self._lock:
-            self._leave(step)
+            self._release_connection(step)
             if self._steps.get(step.key) is step:
                 del self._steps[step.key]
 
-    def _leave(self, step: ManagerLine) -> None:
-        """Takes its connection from a step: no order that is meant for it may reach the manager's next one."""
-        if step.has_left:
+    def _release_connection(self, step: StepdConnection) -> None:
+        """Detach a step from its connection, then close it or add the stepd to the idle pool.
+
+        No command for this step may reach the stepd's next step.
+        """
+        if step.is_released:
             return
-        step.has_left = True
+        step.is_released = True
         self._selector.unregister(step.channel)
         if step.status and step.uid is not None and not (step.received or step.unsent or self._stopping):
-            self._resting.add(step.uid, step.channel, step.key.name, rests=step.rests, pid=step.manager_pid)
+            self._idle_stepds.add(step.uid, step.channel, step.key.name, is_idle=step.is_idle, pid=step.stepd_pid)
         else:
             step.channel.close()
 
-    def _hear(self, step: ManagerLine) -> None:
-        for event in step.heard(data := step.read()):
-            self._announce(event)
+    def _read_events(self, step: StepdConnection) -> None:
+        """Emit the events received from a stepd, and handle the end of the step or connection."""
+        for event in step.parse_events(data := step.read()):
+            self._emit(event)
         if not data or step.status:
-            self._lose(step)
+            self._on_stepd_done(step)
 
-    def _lose(self, step: ManagerLine) -> None:
-        """The step has ended, was never begun, or has lost its manager."""
+    def _on_stepd_done(self, step: StepdConnection) -> None:
+        """Report the result of a step that ended or lost its stepd, or retry one that never started."""
         directory = self.spool_dir / step.key.name
         with self._lock:
-            self._leave(step)
+            self._release_connection(step)
             if self._stopping or self._steps.get(step.key) is not step:
                 return
             status = step.status or spool.read_record(directory, spool.STATUS)
@@ -421,28 +452,31 @@ class Launcher:
                         step=step.key.name,
                         attempts=step.attempts,
                     )
-                    self._request_manager(step.key, step.uid, step.attempts + 1)
+                    self._assign_stepd(step.key, step.uid, step.attempts + 1)
                     return
-                status = ends.give_up(directory)
-        story = ends.story(directory, step.key, status)
-        if isinstance(story, StepEnded) and not step.announced and not story.lost:
+                status = ends.record_stepd_failure(directory)
+        result = ends.resolve_step_result(directory, step.key, status)
+        if isinstance(result, StepEnded) and not step.start_reported and not result.lost:
             record = spool.read_record(directory, spool.STARTED) or {}
-            self._announce(StepStarted(step.key, record.get("script_pid", 0)))
+            self._emit(StepStarted(step.key, record.get("script_pid", 0)))
         with self._lock:
             del self._steps[step.key]
-        self._announce(story)
+        self._emit(result)
 
-    def _announce(self, event: Event) -> None:
+    def _emit(self, event: StepEvent) -> None:
+        """Call `on_event`, logging any exception."""
         try:
             self._on_event(event)
         except Exception:
             log.exception("unexpected error while handling a step event", event_record=event)
 
 
-def _remove_folders(notes: list[Path]) -> None:
-    def work() -> None:
-        with contextlib.suppress(OSError):  # the next daemon finds the notes
-            for note in notes:
-                patiently(partial(private_dirs.remove, note))
+def _remove_private_dirs(records: list[Path]) -> None:
+    """Remove the private directories listed in these spool records in a background thread."""
 
-    helper("removes a job's private directories", work).start()
+    def remove_all() -> None:
+        with contextlib.suppress(OSError):  # The next flurmd finds the remaining records.
+            for record in records:
+                retry_on_shortage(partial(private_dirs.remove, record))
+
+    background_thread("removes a job's private directories", remove_all).start()

@@ -1,7 +1,4 @@
-"""One connection for the input and output of a step: to its srun, or to an sattach (see `protocol.stdio`).
-
-Standard library only.
-"""
+"""A step's I/O connection to its srun or to an sattach (see `protocol.stdio`). Standard library only."""
 
 from __future__ import annotations
 
@@ -10,98 +7,106 @@ import select
 import socket
 from collections.abc import Callable
 
-from flurm.node.loop import Loop
-from flurm.portable.sockets import HANGS_UP, has_unsent
+from flurm.node.loop import EventLoop
+from flurm.portable.sockets import POLL_HANGUP, has_unsent
 from protocol.io_packets import ALL_TASKS, HEADER, MAX_PAYLOAD, PacketType
 
-__all__ = ["INPUT_HELD", "Link"]
+__all__ = ["INPUT_BUFFER_BYTES", "IoConnection"]
 
-INPUT_HELD = 1 << 14
-"""Bytes of input that are read at once, and held for each task that reads."""
-_STILL_HERE = HEADER.pack(PacketType.CONNECTION_TEST, 0, 0, 0)
+INPUT_BUFFER_BYTES = 1 << 14
+"""The amount of input that is read at once, and buffered for each task that reads it."""
+_CONNECTION_TEST_PACKET = HEADER.pack(PacketType.CONNECTION_TEST, 0, 0, 0)
 
 
-class Link:
-    """`take` is given the input for a task or ALL_TASKS, `changed` is called whenever something has happened here."""
+class IoConnection:
+    """A non-blocking connection that carries a step's output to srun or sattach and receives its input.
 
-    def __init__(self, loop: Loop, take: Callable[[int, bytes], None], changed: Callable[[], None]) -> None:
-        self.is_connected = self.is_lost = False
+    `on_input` is called with a task ID (or ALL_TASKS) and the data. `on_change` is called after every socket event.
+    """
+
+    def __init__(self, loop: EventLoop, on_input: Callable[[int, bytes], None], on_change: Callable[[], None]) -> None:
+        self.is_connected = self.is_closed = False
         self.was_reset = False
-        """Whether it was lost in a way that a firewall can bring about as well."""
+        """Whether the connection was reset, which a firewall can also cause."""
         self.unsent = bytearray()
-        self._loop, self._take, self._changed = loop, take, changed
+        self._loop, self._on_input, self._on_change = loop, on_input, on_change
         self._connection = socket.socket()
         self._received = bytearray()
         self._events = 0
 
     @property
-    def has_more(self) -> bool:
-        """Whether anything is still here. The kernel drops what it holds when input comes after the close."""
-        if self.is_lost or self.unsent or not self.is_connected:
+    def has_pending_output(self) -> bool:
+        """Whether output is still buffered here or in the kernel.
+
+        The kernel discards its buffer if input arrives after the socket is closed.
+        """
+        if self.is_closed or self.unsent or not self.is_connected:
             return bool(self.unsent)
         return has_unsent(self._connection)
 
-    def connect(self, address: tuple[str, int], opening: bytes) -> None:
-        """Begins to open it: `is_connected` or `is_lost` tells what came of that."""
+    def connect(self, address: tuple[str, int], init_message: bytes) -> None:
+        """Start connecting and queue the first message. `is_connected` or `is_closed` later shows the outcome."""
         self._connection = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
         self._connection.setblocking(False)
-        self.unsent += opening
+        self.unsent += init_message
         if self._connection.connect_ex(address) in (0, errno.EINPROGRESS):
-            self._loop.watch(self._connection.fileno(), select.POLLOUT, self._connected)
+            self._loop.watch(self._connection.fileno(), select.POLLOUT, self._on_connect)
         else:
-            self.lose()
+            self.close()
 
     def send(self, packets: bytes) -> None:
-        """Sends what is taken now, and holds the rest."""
-        if self.is_lost:
+        """Send as much as the socket accepts and buffer the rest."""
+        if self.is_closed:
             return
         was_idle = self.is_connected and not self.unsent
         self.unsent += packets
         if was_idle:
-            self._exchange(select.POLLOUT)
+            self._transfer(select.POLLOUT)
 
-    def watch(self, *, reads: bool) -> None:
-        """Has it watched for what may go on now."""
-        events = (select.POLLIN if reads else 0) | (select.POLLOUT if self.unsent else 0) | HANGS_UP
-        if self.is_connected and not self.is_lost and events != self._events:
+    def update_poll_events(self, *, reads: bool) -> None:
+        """Poll for hangups, for input if `reads` is set, and for writability if output is buffered."""
+        events = (select.POLLIN if reads else 0) | (select.POLLOUT if self.unsent else 0) | POLL_HANGUP
+        if self.is_connected and not self.is_closed and events != self._events:
             self._events = events
-            self._loop.watch(self._connection.fileno(), events, self._serve)
+            self._loop.watch(self._connection.fileno(), events, self._on_ready)
 
-    def lose(self) -> None:
-        """Closes it; what was not sent never is."""
-        self.is_lost = True
-        self._loop.leave(self._connection.fileno())
+    def close(self) -> None:
+        """Close the connection and discard unsent output."""
+        self.is_closed = True
+        self._loop.unwatch(self._connection.fileno())
         self._connection.close()
         self.unsent.clear()
 
-    def _connected(self, events: int) -> None:
+    def _on_connect(self, events: int) -> None:
         self.is_connected = not self._connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         self._connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._serve(select.POLLOUT if self.is_connected else select.POLLERR)
+        self._on_ready(select.POLLOUT if self.is_connected else select.POLLERR)
 
-    def _serve(self, events: int) -> None:
-        self._exchange(events)
-        self._changed()
+    def _on_ready(self, events: int) -> None:
+        self._transfer(events)
+        self._on_change()
 
-    def _exchange(self, events: int) -> None:
+    def _transfer(self, events: int) -> None:
+        """Send and receive as the poll events allow, closing the connection on an error or hangup."""
         try:
             if events & select.POLLOUT:
                 del self.unsent[: self._connection.send(self.unsent)]
             if events & select.POLLIN:
                 self._receive()
-            elif events & (HANGS_UP | select.POLLHUP | select.POLLERR):
+            elif events & (POLL_HANGUP | select.POLLHUP | select.POLLERR):
                 self.was_reset = self._connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNRESET
-                self.lose()
+                self.close()
         except BlockingIOError:
             pass
         except (OSError, ValueError) as error:
             self.was_reset = isinstance(error, ConnectionResetError)
-            self.lose()
+            self.close()
 
     def _receive(self) -> None:
-        data = self._connection.recv(INPUT_HELD)
+        """Read from the socket, pass on complete input packets and answer connection tests."""
+        data = self._connection.recv(INPUT_BUFFER_BYTES)
         if not data:
-            self.lose()
+            self.close()
             return
         self._received += data
         while len(self._received) >= HEADER.size:
@@ -113,6 +118,7 @@ class Link:
             payload = bytes(self._received[HEADER.size : HEADER.size + length])
             del self._received[: HEADER.size + length]
             if kind in (PacketType.STDIN, PacketType.ALL_STDIN):
-                self._take(ALL_TASKS if kind == PacketType.ALL_STDIN else gtaskid, payload)
-            elif kind == PacketType.CONNECTION_TEST and not self.unsent.endswith(_STILL_HERE):  # none pile up
-                self.unsent += _STILL_HERE
+                self._on_input(ALL_TASKS if kind == PacketType.ALL_STDIN else gtaskid, payload)
+            elif kind == PacketType.CONNECTION_TEST and not self.unsent.endswith(_CONNECTION_TEST_PACKET):
+                # Do not let replies pile up.
+                self.unsent += _CONNECTION_TEST_PACKET

@@ -1,48 +1,50 @@
-"""The files of one thread, each with what is to be done when it is ready. Standard library only."""
+"""A minimal single-threaded event loop based on poll(2). Standard library only."""
 
 from __future__ import annotations
 
 import select
 from collections.abc import Callable, Iterable
 
-__all__ = ["Loop", "with_input"]
+__all__ = ["EventLoop", "wait_readable"]
 
 Handler = Callable[[int], None]
-"""Is given the events that have come (select.poll)."""
+"""A callback that receives the `select.poll` event mask."""
 
 
-class Loop:
-    """Waits for files and calls whoever watches them."""
+class EventLoop:
+    """An event loop that calls a handler when its file descriptor is ready."""
 
     def __init__(self) -> None:
         self._poll = select.poll()
         self._handlers: dict[int, Handler] = {}
 
-    def watch(self, handle: int, events: int, handler: Handler) -> None:
-        """Has a file watched for these events, and for no others that it was watched for before; none: it is left."""
+    def watch(self, fd: int, events: int, handler: Handler) -> None:
+        """Set the events and handler for a descriptor, replacing earlier ones. `events=0` stops watching it."""
         if not events:
-            self.leave(handle)
+            self.unwatch(fd)
             return
-        self._poll.register(handle, events)
-        self._handlers[handle] = handler
+        self._poll.register(fd, events)
+        self._handlers[fd] = handler
 
-    def leave(self, handle: int) -> None:
-        """Watches a file no more, before it is closed; nothing where it is not watched."""
-        if self._handlers.pop(handle, None) is not None:
-            self._poll.unregister(handle)
+    def unwatch(self, fd: int) -> None:
+        """Stop watching a descriptor, if it is watched. Call this before closing it."""
+        if self._handlers.pop(fd, None) is not None:
+            self._poll.unregister(fd)
 
-    def serve(self, timeout_ms: int | None) -> None:
-        """Waits once, for so long at most, and has done what is to be done."""
-        for handle, events in self._poll.poll(timeout_ms):
-            handler = self._handlers.get(handle)
+    def run_once(self, timeout_ms: int | None) -> None:
+        """Poll once, for at most `timeout_ms`, and call the handlers of the ready descriptors."""
+        for fd, events in self._poll.poll(timeout_ms):
+            handler = self._handlers.get(fd)
             if handler is not None:
                 handler(events)
 
 
-def with_input(handles: Iterable[int], timeout_s: float | None = None) -> list[int]:
-    """Those that have something to read or have ended, once one has or the time is over. Unlike select(2) it takes
-    any number: a step has three open files for each task."""
-    waiter = select.poll()
-    for handle in handles:
-        waiter.register(handle, select.POLLIN)
-    return [handle for handle, _ in waiter.poll(None if timeout_s is None else max(0.0, timeout_s) * 1000)]
+def wait_readable(fds: Iterable[int], timeout_s: float | None = None) -> list[int]:
+    """Wait until a descriptor is readable or at EOF, and return the ready ones; empty on timeout.
+
+    Unlike select(2), this accepts any descriptor number. A step has three open files per task.
+    """
+    poller = select.poll()
+    for fd in fds:
+        poller.register(fd, select.POLLIN)
+    return [fd for fd, _ in poller.poll(None if timeout_s is None else max(0.0, timeout_s) * 1000)]

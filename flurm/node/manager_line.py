@@ -1,4 +1,4 @@
-"""The connection to the manager of one step (see `stepd`): orders go there, and news come, as lines of JSON."""
+"""flurmd's connection to one stepd, which carries commands and events as JSON lines."""
 
 from __future__ import annotations
 
@@ -10,18 +10,20 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import ends, spool
-from flurm.node.spec import Event, StepGivesUp, StepKey, StepStarted
-from flurm.portable.sockets import NO_SIGNAL, connect_in
+from flurm.node.spec import StepAbortRequested, StepEvent, StepKey, StepStarted
+from flurm.portable.sockets import NO_SIGNAL, connect_unix
 
-__all__ = ["ManagerLine", "reach"]
+__all__ = ["StepdConnection", "connect_to_stepd"]
 
-_CONNECT_PATIENCE_S = 5.0
-_MOST_UNSENT = 64 * 1024
+_CONNECT_TIMEOUT_S = 5.0
+_MAX_UNSENT_BYTES = 64 * 1024
 
 
-class ManagerLine:
-    """That of a step that is not known to have ended, and what was heard over it. With the `uid` of its user, its
-    manager may be given another step."""
+class StepdConnection:
+    """flurmd's connection to the stepd of an active step, with the state received over it.
+
+    If `uid` is set, the stepd may be reused for another step of that user.
+    """
 
     def __init__(self, key: StepKey, channel: socket.socket, attempts: int, uid: int | None) -> None:
         self.key = key
@@ -29,20 +31,20 @@ class ManagerLine:
         self.channel = channel
         self.received = b""
         self.unsent = bytearray()
-        self.manager_pid = 0
-        self.announced = self.rests = False
+        self.stepd_pid = 0
+        self.start_reported = self.is_idle = False
         self.status: dict[str, Any] | None = None
         self.attempts = attempts
-        self.has_left = False
-        """Whether the connection is closed, or no longer this step's."""
+        self.is_released = False
+        """Whether the connection is closed or no longer belongs to this step."""
 
     @property
-    def is_clogged(self) -> bool:
-        """Whether a busy manager has left so much untaken that what users send is dropped; a signal is not."""
-        return len(self.unsent) >= _MOST_UNSENT
+    def is_backlogged(self) -> bool:
+        """Whether so much is unsent that messages from users are dropped. Signals are still queued."""
+        return len(self.unsent) >= _MAX_UNSENT_BYTES
 
     def flush(self) -> bool:
-        """Sends what the manager takes now; False where there is no manager."""
+        """Send as much as the stepd accepts without blocking. Return False if it is gone."""
         try:
             while self.unsent:
                 del self.unsent[: self.channel.send(self.unsent, NO_SIGNAL | socket.MSG_DONTWAIT)]
@@ -54,38 +56,38 @@ class ManagerLine:
         return True
 
     def read(self) -> bytes:
-        """What has come; nothing where the manager is gone."""
+        """Return the received bytes, or empty bytes if the stepd is gone."""
         try:
             return self.channel.recv(65536)
         except OSError:
             return b""
 
-    def heard(self, data: bytes) -> Iterator[Event]:
-        """The news in it, but for the step's end: that is noted in `status`."""
+    def parse_events(self, data: bytes) -> Iterator[StepEvent]:
+        """Yield the events in received data. The step's end is stored in `status` instead."""
         *lines, self.received = (self.received + data).split(b"\n")
         for line in lines:
             event = json.loads(line)
             match event["event"]:
-                case "started" if not self.announced:
-                    self.announced, self.manager_pid = True, event.get("manager", 0)
+                case "started" if not self.start_reported:
+                    self.start_reported, self.stepd_pid = True, event.get("manager", 0)
                     yield StepStarted(self.key, event["pid"])
                 case "tasks":
-                    yield ends.tasks_told(self.key, event)
+                    yield ends.parse_task_event(self.key, event)
                 case "gives up":
-                    yield StepGivesUp(self.key)
+                    yield StepAbortRequested(self.key)
                 case "ended":
                     self.status = event["status"]
                 case "rests":
-                    self.rests = True
+                    self.is_idle = True
 
 
-def reach(directory: Path) -> socket.socket | None:
-    """A new connection to the manager of the step that is spooled there; None where it has none."""
-    deadline = time.monotonic() + _CONNECT_PATIENCE_S
-    while spool.has_manager(directory):
+def connect_to_stepd(directory: Path) -> socket.socket | None:
+    """Connect to the stepd of the step spooled in `directory`. Return None if it has no stepd."""
+    deadline = time.monotonic() + _CONNECT_TIMEOUT_S
+    while spool.has_live_stepd(directory):
         channel = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
-            connect_in(channel, directory, spool.CONTROL)
+            connect_unix(channel, directory, spool.CONTROL)
         except OSError:
             channel.close()
         else:

@@ -1,6 +1,6 @@
-"""srun's `--mem-bind`: from which NUMA nodes a task has its memory. The task binds itself, once it is on its CPUs.
+"""Binding of a task's memory to NUMA nodes (`--mem-bind`).
 
-Standard library only.
+The task binds itself after its CPU affinity is set. Standard library only.
 """
 
 from __future__ import annotations
@@ -15,41 +15,50 @@ from flurm.portable.machine import usable_cpus
 __all__ = ["bind_memory", "numa_mask"]
 
 _SET_MEMPOLICY = {"x86_64": 238, "ppc64le": 261, "s390x": 270}
-_SET_MEMPOLICY_ELSEWHERE = 237
+_SET_MEMPOLICY_DEFAULT = 237
 _PREFERRED, _BIND = 1, 2
-_MOST_NODES = 1024
+_MAX_NUMA_NODES = 1024
 
 
-def numa_mask(kind: str, listed: str, local: int, of_cpus: dict[int, int], own_cpus: set[int]) -> int:
-    """The NUMA nodes of the task at this place on its node; `of_cpus` says where each CPU is. Raises ValueError."""
-    everywhere = sorted(set(of_cpus.values()))
+def numa_mask(kind: str, bind_list: str, local_id: int, numa_by_cpu: dict[int, int], task_cpus: set[int]) -> int:
+    """Return the mask of NUMA nodes that --mem-bind selects for a task. Raises ValueError."""
+    numa_nodes = sorted(set(numa_by_cpu.values()))
     if kind in ("MAP", "MASK"):
-        words = listed.split(",")
-        word = words[local % len(words)]
-        return int(word, 16) if kind == "MASK" else 1 << min(int(word, 16 if "x" in word else 10), _MOST_NODES)
+        tokens = bind_list.split(",")
+        token = tokens[local_id % len(tokens)]
+        return int(token, 16) if kind == "MASK" else 1 << min(int(token, 16 if "x" in token else 10), _MAX_NUMA_NODES)
     if kind == "RANK":
-        return 1 << everywhere[local % len(everywhere)]
-    return sum({1 << node for cpu, node in of_cpus.items() if kind == "NONE" or cpu in own_cpus})
+        return 1 << numa_nodes[local_id % len(numa_nodes)]
+    return sum({1 << node for cpu, node in numa_by_cpu.items() if kind == "NONE" or cpu in task_cpus})
 
 
-def bind_memory(wish: dict[str, Any], node: str, task_id: int, local: int) -> str:
-    """Binds this process; what the task says of it. Raises ValueError where the node has no such memory."""
+def bind_memory(request: dict[str, Any], node: str, task_id: int, local_id: int) -> str:
+    """Bind this process's memory and return the `--mem-bind=verbose` line.
+
+    Raises ValueError if the selected NUMA nodes have no memory.
+    """
     links = Path("/sys/devices/system/node").glob("node[0-9]*/cpu[0-9]*")
-    of_cpus = {int(link.name[3:]): int(link.parent.name[4:]) for link in links}
-    own = usable_cpus()
-    mask = numa_mask(wish["kind"], wish["listed"], local, of_cpus or dict.fromkeys(own, 0), own)
-    binds = wish["kind"] != "NONE"
-    if binds and not (_set_policy(mask, wish["prefers"]) if of_cpus else mask == 1):  # a kernel without NUMA has one
+    numa_by_cpu = {int(link.name[3:]): int(link.parent.name[4:]) for link in links}
+    task_cpus = usable_cpus()
+    mask = numa_mask(
+        request["kind"], request["listed"], local_id, numa_by_cpu or dict.fromkeys(task_cpus, 0), task_cpus
+    )
+    binds = request["kind"] != "NONE"
+    # A kernel without NUMA has only node 0.
+    if binds and not (_set_policy(mask, request["prefers"]) if numa_by_cpu else mask == 1):
         raise ValueError(f"{node} has no memory at NUMA mask {mask:#x}, which --mem-bind selects")
-    how = f"{' PREFER ' if wish['prefers'] else '='}{wish['kind']}"
-    return f"mem-bind{how} - {node}, task {task_id:2} {local:2} [{os.getpid()}]: mask {mask:#x}{' set' * binds}"
+    mode = f"{' PREFER ' if request['prefers'] else '='}{request['kind']}"
+    return f"mem-bind{mode} - {node}, task {task_id:2} {local_id:2} [{os.getpid()}]: mask {mask:#x}{' set' * binds}"
 
 
 def _set_policy(mask: int, prefers: bool) -> bool:
-    if not 0 < mask < 1 << _MOST_NODES:
+    """Call set_mempolicy(2) and return whether it succeeded."""
+    if not 0 < mask < 1 << _MAX_NUMA_NODES:
         return False
-    words = (ctypes.c_uint64 * (_MOST_NODES // 64))(*(mask >> at & (1 << 64) - 1 for at in range(0, _MOST_NODES, 64)))
-    number = ctypes.c_long(_SET_MEMPOLICY.get(os.uname().machine, _SET_MEMPOLICY_ELSEWHERE))
+    words = (ctypes.c_uint64 * (_MAX_NUMA_NODES // 64))(
+        *(mask >> shift & (1 << 64) - 1 for shift in range(0, _MAX_NUMA_NODES, 64))
+    )
+    number = ctypes.c_long(_SET_MEMPOLICY.get(os.uname().machine, _SET_MEMPOLICY_DEFAULT))
     return not ctypes.CDLL(None).syscall(
-        number, _PREFERRED if prefers else _BIND, words, ctypes.c_ulong(_MOST_NODES + 1)
+        number, _PREFERRED if prefers else _BIND, words, ctypes.c_ulong(_MAX_NUMA_NODES + 1)
     )

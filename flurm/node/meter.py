@@ -1,7 +1,8 @@
-"""What each task of a step uses. Standard library only.
+"""Resource usage of each task in a step, as gathered by Slurm's jobacct_gather.
 
-The kernel adds up time, page faults and bytes for a process and all that it has waited for, and knows the most memory
-that any one of them has had; none of that is missed. What several of them hold together is looked at now and then.
+The kernel totals CPU time, page faults and I/O for a process and its reaped children, and records the highest memory
+peak among them, so these values are complete. The combined memory of several processes is sampled periodically.
+Standard library only.
 """
 
 from __future__ import annotations
@@ -12,20 +13,20 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from flurm.node import processes
-from flurm.node.cgroups import StepGroup
-from flurm.node.course import Course
-from flurm.node.energy import Energy
+from flurm.node.cgroups import Cgroup
+from flurm.node.course import UsageHistory
+from flurm.node.energy import EnergyMeter
 from flurm.portable import processes as table
 
-__all__ = ["Meter", "Reading", "reading_of"]
+__all__ = ["UsageMeter", "UsageSample", "sample_task_usage"]
 
-FIRST_LOOK_S, MOST_APART_S = 1.0, 30.0
-SETTING_UP_BYTES = 2 << 20
-"""By so much a task may grow before it becomes its program; the kernel's counts of pages are not exact either."""
+MIN_SAMPLE_INTERVAL_S, MAX_SAMPLE_INTERVAL_S = 1.0, 30.0
+SETUP_OVERHEAD_BYTES = 2 << 20
+"""The allowance for a task's growth before exec, and for the kernel's inexact page counts."""
 
 
-class Reading(NamedTuple):
-    """Amounts are bytes."""
+class UsageSample(NamedTuple):
+    """A measurement of a task's resource usage. Memory and I/O are in bytes."""
 
     cpu_ms: int = 0
     memory: int = 0
@@ -36,67 +37,79 @@ class Reading(NamedTuple):
     joules: int = 0
 
 
-def reading_of(pid: int) -> Reading:
-    """Of a task that runs, with all below it."""
-    found, peak = [Reading()], 0
-    for each in (pid, *processes.descendants(pid)):
-        if use := table.use_of(each):
-            found.append(Reading(use.cpu_ms, use.memory, use.virtual_memory, use.faults, *table.moved_by(each)))
-            peak = max(peak, use.peak_memory)
-    total = Reading(*map(sum, zip(*found, strict=True)))
+def sample_task_usage(pid: int) -> UsageSample:
+    """Return the combined usage of a running task and its descendants."""
+    samples, peak = [UsageSample()], 0
+    for member in (pid, *processes.descendants(pid)):
+        if usage := table.get_process_usage(member):
+            samples.append(
+                UsageSample(usage.cpu_ms, usage.memory, usage.virtual_memory, usage.faults, *table.get_io_bytes(member))
+            )
+            peak = max(peak, usage.peak_memory)
+    total = UsageSample(*map(sum, zip(*samples, strict=True)))
     return total._replace(memory=max(total.memory, peak))
 
 
-class Meter:
-    """Of the step manager's children. `most` has the highest readings of tasks, by process; the times and the peak
-    are those of all that were reaped."""
+class UsageMeter:
+    """The collector of resource usage for a stepd's children.
+
+    `peaks` holds each task's highest values by PID. `user_s`, `system_s` and `peak_bytes` cover all reaped children.
+    """
 
     def __init__(self) -> None:
-        self.most: dict[int, Reading] = {}
+        self.peaks: dict[int, UsageSample] = {}
         self.user_s = self.system_s = 0.0
         self.peak_bytes = 0
-        self.energy = Energy()
-        self._began_s = time.monotonic()
-        self._look_at_s = self._began_s + FIRST_LOOK_S
+        self.energy = EnergyMeter()
+        self._started_s = time.monotonic()
+        self._next_sample_s = self._started_s + MIN_SAMPLE_INTERVAL_S
 
-    def next_ms(self) -> int:
-        """Until the next look."""
-        return max(0, int((self._look_at_s - time.monotonic()) * 1000) + 1)
+    def next_timeout_ms(self) -> int:
+        """Return the time until the next sample is due."""
+        return max(0, int((self._next_sample_s - time.monotonic()) * 1000) + 1)
 
-    def keep_time(self, tasks: Iterable[int], course: Course) -> None:
-        """Looks at these where that is due: the more seldom the older the step is."""
-        if (now_s := time.monotonic()) >= self._look_at_s:
-            self.energy.joules()
-            readings = {pid: reading_of(pid) for pid in tasks}
-            for pid, reading in readings.items():
-                self.note(pid, reading)
-            course.note(sum(each.cpu_ms for each in self.most.values()), sum(each.memory for each in readings.values()))
-            self._look_at_s = time.monotonic() + min(max(FIRST_LOOK_S, (now_s - self._began_s) / 10), MOST_APART_S)
+    def sample_if_due(self, tasks: Iterable[int], history: UsageHistory) -> None:
+        """Sample the usage of these task PIDs if a sample is due. The interval grows with the step's age."""
+        if (now_s := time.monotonic()) >= self._next_sample_s:
+            self.energy.read_joules()
+            samples = {pid: sample_task_usage(pid) for pid in tasks}
+            for pid, sample in samples.items():
+                self.record(pid, sample)
+            history.record(
+                sum(usage.cpu_ms for usage in self.peaks.values()), sum(usage.memory for usage in samples.values())
+            )
+            self._next_sample_s = time.monotonic() + min(
+                max(MIN_SAMPLE_INTERVAL_S, (now_s - self._started_s) / 10), MAX_SAMPLE_INTERVAL_S
+            )
 
-    def finish(self, tasks: list[int], group: StepGroup | None) -> None:
-        """The first task stands for the node's energy. A control group knows best what a step's only task has used."""
+    def finish(self, tasks: list[int], group: Cgroup | None) -> None:
+        """Record final values: the node's energy on the first task, and the cgroup's totals for a sole task."""
         if tasks:
-            self.note(tasks[0], Reading(joules=self.energy.joules()))
+            self.record(tasks[0], UsageSample(joules=self.energy.read_joules()))
         if group and len(tasks) == 1:
-            self.note(tasks[0], Reading(group.count("cpu.stat", "usage_usec") // 1000, group.count("memory.peak")))
+            self.record(
+                tasks[0],
+                UsageSample(group.read_counter("cpu.stat", "usage_usec") // 1000, group.read_counter("memory.peak")),
+            )
 
-    def note(self, pid: int, reading: Reading) -> None:
-        """Keeps what is higher than before."""
-        self.most[pid] = Reading(*map(max, self.most.get(pid, reading), reading))
+    def record(self, pid: int, sample: UsageSample) -> None:
+        """Merge a sample into a task's peak values."""
+        self.peaks[pid] = UsageSample(*map(max, self.peaks.get(pid, sample), sample))
 
-    def reap(self) -> tuple[int, int, Reading] | None:
-        """A child that has ended, its wait status and what it has used. Raises ChildProcessError where there is none.
+    def reap(self) -> tuple[int, int, UsageSample] | None:
+        """Reap an exited child and return (pid, wait status, usage), or None if all are still running.
 
-        A task begins as a copy of this process, so a peak that is hardly higher says nothing of its program.
+        Raises ChildProcessError if there are no children.
         """
         if (ended := table.reap()) is None:
             return None
-        pid, status, used, moved = ended
-        self.user_s += used.ru_utime
-        self.system_s += used.ru_stime
-        peak_bytes = used.ru_maxrss * table.MAX_RSS_BYTES
+        pid, status, rusage, io_bytes = ended
+        self.user_s += rusage.ru_utime
+        self.system_s += rusage.ru_stime
+        peak_bytes = rusage.ru_maxrss * table.MAX_RSS_BYTES
         self.peak_bytes = max(self.peak_bytes, peak_bytes)
+        # A task starts as a fork of this process, so a barely higher peak says nothing about its program.
         inherited_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * table.MAX_RSS_BYTES
-        is_its_own = peak_bytes > inherited_bytes + SETTING_UP_BYTES
-        cpu_ms = int((used.ru_utime + used.ru_stime) * 1000)
-        return pid, status, Reading(cpu_ms, is_its_own * peak_bytes, 0, used.ru_majflt, *moved)
+        is_task_peak = peak_bytes > inherited_bytes + SETUP_OVERHEAD_BYTES
+        cpu_ms = int((rusage.ru_utime + rusage.ru_stime) * 1000)
+        return pid, status, UsageSample(cpu_ms, is_task_peak * peak_bytes, 0, rusage.ru_majflt, *io_bytes)

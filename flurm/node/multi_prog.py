@@ -1,55 +1,57 @@
-"""srun's `--multi-prog`: a text that says which program each task runs.
+"""The configuration file of `srun --multi-prog`, which assigns a program to each task.
 
-    # tasks          program and arguments; %t is the task's number, %o its place among the line's tasks
+    # tasks          program and arguments; %t is the task ID, %o its offset among the line's tasks
     0,4-5            ./server --rank %t
     *                ./worker "two words"
 
-A task goes by the first line that names it; * stands for all. A backslash continues a line. Within single quotes
-and after a backslash nothing is replaced. Read by the task itself: the text is its user's. Standard library only.
+A task uses the first line that lists it, and * matches all tasks. A backslash continues a line. Nothing is substituted
+inside single quotes or after a backslash. The task parses the text itself, because it comes from the user. Standard
+library only.
 """
 
 from __future__ import annotations
 
 import re
 
-__all__ = ["command_of", "tasks_named"]
+__all__ = ["multi_prog_command", "multi_prog_task_count"]
 
-_WORD = re.compile(r"""(?:[^\s"'\\]|\\.|"[^"]*"|'[^']*')+""", re.DOTALL)
-_PIECE = re.compile(r"""\\(.)|'([^']*)'|"([^"]*)"|(%[to])""", re.DOTALL)
+_TOKEN = re.compile(r"""(?:[^\s"'\\]|\\.|"[^"]*"|'[^']*')+""", re.DOTALL)
+_QUOTED_OR_SPECIFIER = re.compile(r"""\\(.)|'([^']*)'|"([^"]*)"|(%[to])""", re.DOTALL)
 
 
-def command_of(text: str, task_id: int) -> list[str]:
-    """The program of a task and its arguments; empty where no line names it."""
-    for tasks, *words in _lines(text):
-        place = _place(tasks, task_id)
-        if place is not None:
-            return [_meant(word, task_id, place) for word in words]
+def multi_prog_command(text: str, task_id: int) -> list[str]:
+    """Return a task's argv from a --multi-prog file, or an empty list if no line matches."""
+    for tasks, *tokens in _tokenize_lines(text):
+        offset = _task_offset(tasks, task_id)
+        if offset is not None:
+            return [_expand_token(token, task_id, offset) for token in tokens]
     return []
 
 
-def tasks_named(text: str) -> int:
-    """How many tasks it takes for each to run that a line names by its number."""
-    named = (tasks for tasks, *_ in _lines(text) if re.fullmatch(r"[0-9,-]+", tasks))
-    return max((int(number) + 1 for tasks in named for number in re.findall(r"[0-9]{1,9}", tasks)), default=0)
+def multi_prog_task_count(text: str) -> int:
+    """Return the number of tasks needed to cover every task ID that a --multi-prog file lists."""
+    ranges = (tasks for tasks, *_ in _tokenize_lines(text) if re.fullmatch(r"[0-9,-]+", tasks))
+    return max((int(number) + 1 for tasks in ranges for number in re.findall(r"[0-9]{1,9}", tasks)), default=0)
 
 
-def _lines(text: str) -> list[list[str]]:
-    whole = re.sub(r"\\(\r\n?|\n)", " ", text.removeprefix("\ufeff"))
-    return [words for line in whole.splitlines() if (words := _WORD.findall(line))]
+def _tokenize_lines(text: str) -> list[list[str]]:
+    joined = re.sub(r"\\(\r\n?|\n)", " ", text.removeprefix("\ufeff"))
+    return [tokens for line in joined.splitlines() if (tokens := _TOKEN.findall(line))]
 
 
-def _meant(word: str, task_id: int, place: int) -> str:
-    """A word without its quotes, and with the task's numbers."""
+def _expand_token(token: str, task_id: int, offset: int) -> str:
+    """Remove the quoting from a token and substitute %t and %o."""
 
-    def piece(found: re.Match[str]) -> str:
-        kept, filled = found[1] or found[2], found[3] or found[4] or ""
-        return kept or filled.replace("%t", str(task_id)).replace("%o", str(place))
+    def substitute(match: re.Match[str]) -> str:
+        """Return the replacement for one escape, quoted string or % specifier."""
+        literal, template = match[1] or match[2], match[3] or match[4] or ""
+        return literal or template.replace("%t", str(task_id)).replace("%o", str(offset))
 
-    return _PIECE.sub(piece, word)
+    return _QUOTED_OR_SPECIFIER.sub(substitute, token)
 
 
-def _place(tasks: str, task_id: int) -> int | None:
-    """Where a task stands among those that are named, as 0,4-5; None where it does not."""
+def _task_offset(tasks: str, task_id: int) -> int | None:
+    """Return a task's index within a range list such as 0,4-5, or None if it is not listed."""
     if tasks == "*":
         return task_id
     before = 0

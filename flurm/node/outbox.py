@@ -1,4 +1,4 @@
-"""Sends a message to whoever listens somewhere, without waiting for it. Standard library only."""
+"""Non-blocking delivery of a single message over a new TCP connection. Standard library only."""
 
 from __future__ import annotations
 
@@ -7,34 +7,35 @@ import select
 import socket
 from collections.abc import Callable
 
-from flurm.node.loop import Loop
+from flurm.node.loop import EventLoop
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["send_away"]
+__all__ = ["send_async"]
 
 
-def send_away(loop: Loop, address: tuple[str, int], message: bytes, lost: Callable[[], None]) -> None:
-    """Connects, sends, and closes, as the loop goes on; `lost` is called where that fails."""
+def send_async(loop: EventLoop, address: tuple[str, int], message: bytes, on_failure: Callable[[], None]) -> None:
+    """Connect, send a message and close, driven by the event loop. Call `on_failure` if that fails."""
     connection = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, socket.SOCK_STREAM)
     connection.setblocking(False)
-    rest = bytearray(message)
+    unsent = bytearray(message)
 
-    def go_on(events: int) -> None:
+    def on_writable(events: int) -> None:
+        """Send more of the message, and close the connection when it is done or has failed."""
         try:
             if error := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                 raise OSError(error, f"the step daemon cannot connect to {address[0]}:{address[1]}")
-            del rest[: connection.send(rest, NO_SIGNAL)]
+            del unsent[: connection.send(unsent, NO_SIGNAL)]
         except BlockingIOError:
             return
         except OSError:
-            rest.clear()
-            lost()
-        if not rest:
-            loop.leave(connection.fileno())
+            unsent.clear()
+            on_failure()
+        if not unsent:
+            loop.unwatch(connection.fileno())
             connection.close()
 
     if connection.connect_ex(address) in (0, errno.EINPROGRESS):
-        loop.watch(connection.fileno(), select.POLLOUT, go_on)
+        loop.watch(connection.fileno(), select.POLLOUT, on_writable)
     else:
         connection.close()
-        lost()
+        on_failure()

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Iterator
 from typing import NamedTuple
 
-__all__ = ["FOREIGN_LINK", "OutputFile", "describe", "error", "open_output", "read"]
+__all__ = ["FOREIGN_LINK", "OutputFile", "describe_file", "make_os_error", "open_output", "read"]
 
 FOREIGN_LINK = "the path leads through another user's symbolic link, or through too many links"
 """The meaning of ELOOP for a job's output."""
@@ -37,12 +37,12 @@ class OutputFile(NamedTuple):
     has_foreign_link: bool
 
 
-def error(number: int) -> OSError:
+def make_os_error(number: int) -> OSError:
     """Return the exception for an error number."""
     return OSError(number, FOREIGN_LINK if number == errno.ELOOP else os.strerror(number))
 
 
-def describe(fd: int) -> list[int]:
+def describe_file(fd: int) -> list[int]:
     """Return the size of an open file, followed by the numbers that identify it. `starter.c` reports the same list.
 
     The generation and the mode detect a reused inode number. The device is omitted because a remount changes it.
@@ -66,7 +66,7 @@ def open_output(path: str, owner_uid: int) -> Iterator[OutputFile]:
             entry = os.lstat(name, dir_fd=fd)
             if stat.S_ISLNK(entry.st_mode):
                 if (links := links + 1) > _MAX_LINKS:
-                    raise error(errno.ELOOP)
+                    raise make_os_error(errno.ELOOP)
                 # The owner of a project directory may link its subdirectories to other places.
                 is_layout = remaining and entry.st_uid == directory.st_uid and not directory.st_mode & stat.S_IWOTH
                 has_foreign_link |= entry.st_uid not in (0, owner_uid) and not is_layout
@@ -74,11 +74,11 @@ def open_output(path: str, owner_uid: int) -> Iterator[OutputFile]:
                 remaining[:0] = target.split("/")
                 name = "/" if target.startswith("/") else "."
             elif not remaining and not stat.S_ISREG(entry.st_mode):
-                raise error(errno.ESPIPE)
+                raise make_os_error(errno.ESPIPE)
             parent, fd = fd, os.open(name, _DIRECTORY_FLAGS if remaining else _FILE_FLAGS, dir_fd=fd)
             os.close(parent)
         if not stat.S_ISREG(mode := os.fstat(fd).st_mode):
-            raise error(errno.ESPIPE)
+            raise make_os_error(errno.ESPIPE)
         yield OutputFile(fd, is_public and bool(mode & stat.S_IROTH), has_foreign_link)
     finally:
         os.close(fd)
@@ -92,7 +92,7 @@ def read(path: str, owner_uid: int, offset: int, length: int) -> tuple[int, byte
     with open_output(path, owner_uid) as file:
         status = os.fstat(file.fd)
         if file.has_foreign_link:
-            raise error(errno.ELOOP)
+            raise make_os_error(errno.ELOOP)
         if owner_uid not in (os.geteuid(), status.st_uid) and not file.is_public:
             raise PermissionError(errno.EACCES, "the output file does not belong to the job's owner")
         position = max(0, status.st_size + offset) if offset < 0 else offset

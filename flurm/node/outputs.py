@@ -1,9 +1,8 @@
-"""Where the batch jobs of this node have written, for `flurm logs`; and the child that reads or adds to it as the user.
+"""The output locations of this node's batch jobs, for `flurm logs`, and access to them as the user.
 
-The spool has a note for each of the last jobs, which outlasts the job: whose it was, and its two files.
-A second record identifies the files that the job really opened. Reads use the owner's permissions, so a third party
-(an operator in the web UI) gets only what the job wrote to those files, or a file that every user may read anyway.
-Standard library only.
+The spool has a record of the owner and the output paths of each recent job, which outlives the job. A second record
+identifies the files that the job really opened. Reads use the owner's permissions, so a third party (an operator in the
+web UI) gets only what the job wrote to those files, or a file that every user may read anyway. Standard library only.
 """
 
 from __future__ import annotations
@@ -16,106 +15,119 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import spool
-from flurm.node.output_file import describe, error, open_output
-from flurm.node.task_files import complain, enter_directory, make_folder_of, writing
+from flurm.node.output_file import describe_file, make_os_error, open_output
+from flurm.node.task_files import enter_directory, make_parent_dirs, output_open_flags, write_task_error
 
 __all__ = [
-    "add_complaint",
-    "complaint",
-    "note",
-    "noted",
+    "append_error",
+    "build_append_error_request",
+    "load_paths",
     "opened_file",
-    "read_piece",
+    "read_output_chunk",
     "record_opened",
+    "record_paths",
     "stale_before_ns",
 ]
 
-FOLDER = "outputs"
-KEPT = 10_000
-"""A note takes the place of that of the job whose number is lower by this."""
-PIECE = 1 << 20
-OPENED_WITHIN_S = 5.0
-"""So long after its start a script is taken to have opened its files, whatever the clock of their server says."""
+RECORDS_DIR = "outputs"
+MAX_RECORDS = 10_000
+"""Records are stored by job ID modulo this number, so newer ones replace older ones."""
+CHUNK_BYTES = 1 << 20
+OPEN_GRACE_S = 5.0
+"""This long after its start, a script is assumed to have opened its files, regardless of the file server's clock."""
 
 
-def note(spool_dir: Path, plan: dict[str, Any]) -> None:
-    """Notes the files of a batch step. A job runs without the note too."""
+def record_paths(spool_dir: Path, plan: dict[str, Any]) -> None:
+    """Record a batch step's owner and output paths in the spool, ignoring errors."""
     record = {name: plan[name] for name in ("name", "job_id", "uid", "gid", "gids", "work_dir", "stdout")}
     record["stderr"] = plan["stderr"] or plan["stdout"]
-    _write(spool_dir, str(plan["job_id"] % KEPT), record)
+    _write_record(spool_dir, str(plan["job_id"] % MAX_RECORDS), record)
 
 
 def record_opened(spool_dir: Path, plan: dict[str, Any], files: dict[str, list[int]]) -> None:
-    """Record the files that a batch script opened, by stream, as `output_file.describe` lists them."""
-    _write(spool_dir, f"{plan['job_id'] % KEPT}.opened", {**files, "name": plan["name"]})
+    """Record the files that a batch script opened, by stream, in the format of `describe_file`."""
+    _write_record(spool_dir, f"{plan['job_id'] % MAX_RECORDS}.opened", {**files, "name": plan["name"]})
 
 
-def opened_file(spool_dir: Path, note: dict[str, Any], stream: str) -> list[int] | None:
-    """Return the description of the file that the noted step opened for a stream, or None if it opened none."""
-    record = spool.read_record(spool_dir / FOLDER, f"{note['job_id'] % KEPT}.opened")
-    return record.get(stream) if record and record["name"] == note.get("name") else None
+def opened_file(spool_dir: Path, paths: dict[str, Any], stream: str) -> list[int] | None:
+    """Return the description of the file that the recorded step opened for a stream, or None."""
+    record = spool.read_record(spool_dir / RECORDS_DIR, f"{paths['job_id'] % MAX_RECORDS}.opened")
+    return record.get(stream) if record and record["name"] == paths.get("name") else None
 
 
-def _write(spool_dir: Path, name: str, record: dict[str, Any]) -> None:
+def _write_record(spool_dir: Path, name: str, record: dict[str, Any]) -> None:
     with contextlib.suppress(OSError):
         with contextlib.suppress(FileExistsError):
-            (spool_dir / FOLDER).mkdir(0o700)
-        if _is_ours(spool_dir):
-            spool.write_record(f"{spool_dir}/{FOLDER}", name, record)
+            (spool_dir / RECORDS_DIR).mkdir(0o700)
+        if _owns_records_dir(spool_dir):
+            spool.write_record(f"{spool_dir}/{RECORDS_DIR}", name, record)
 
 
-def noted(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
-    """The note of a job; None where its script has not run here lately."""
-    record = spool.read_record(spool_dir / FOLDER, str(job_id % KEPT)) if _is_ours(spool_dir) else None
+def load_paths(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
+    """Return the record of a job's owner and output paths, or None if it has not run here recently."""
+    record = (
+        spool.read_record(spool_dir / RECORDS_DIR, str(job_id % MAX_RECORDS)) if _owns_records_dir(spool_dir) else None
+    )
     return record if record is not None and record["job_id"] == job_id else None
 
 
-def stale_before_ns(spool_dir: Path, note: dict[str, Any]) -> int:
-    """While a job has yet to open its files, when it came here: what was written before that is an earlier job's, and
-    about to be cut off. Else 0."""
-    step = spool_dir / note.get("name", "")
+def stale_before_ns(spool_dir: Path, paths: dict[str, Any]) -> int:
+    """Return the job's arrival time if it may not have opened its output yet, and 0 otherwise.
+
+    A file last modified before that time holds an earlier job's output and is about to be truncated.
+    """
+    step = spool_dir / paths.get("name", "")
     with contextlib.suppress(FileNotFoundError):
-        if (step / spool.STATUS).exists() or time.time() - (step / spool.STARTED).stat().st_mtime > OPENED_WITHIN_S:
+        if (step / spool.STATUS).exists() or time.time() - (step / spool.STARTED).stat().st_mtime > OPEN_GRACE_S:
             return 0
     with contextlib.suppress(FileNotFoundError):
         return (step / spool.PLAN).stat().st_mtime_ns
     return 0
 
 
-def read_piece(order: dict[str, Any], block: int) -> None:
-    """Copies a piece of a file into `block`. Raises OSError, also for a pipe or a device: what is read is gone."""
-    directory = Path.cwd() if enter_directory(order["work_dir"]) else order["work_dir"]
-    with open_output(str(Path(directory, order["path"])), order["uid"]) as file:
-        if os.fstat(file.fd).st_mtime_ns < order["stale_before_ns"]:
+def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
+    """Copy a chunk of a job's output file to `block_fd`.
+
+    Raises OSError, also for a pipe or device, where reading would consume the data.
+    """
+    directory = Path.cwd() if enter_directory(request["work_dir"]) else request["work_dir"]
+    with open_output(str(Path(directory, request["path"])), request["uid"]) as file:
+        if os.fstat(file.fd).st_mtime_ns < request["stale_before_ns"]:
             return
-        initial_size, *identity = order.get("opened") or [0]
-        is_original, offset = describe(file.fd)[1:] == identity, order["offset"]
+        initial_size, *identity = request.get("opened") or [0]
+        is_original, offset = describe_file(file.fd)[1:] == identity, request["offset"]
         if file.has_foreign_link and not is_original:
-            raise error(errno.ELOOP)
-        if order.get("for_third_party") and not file.is_public:
+            raise make_os_error(errno.ELOOP)
+        if request.get("for_third_party") and not file.is_public:
             if not is_original:
-                raise error(errno.EPERM)
+                raise make_os_error(errno.EPERM)
             offset += initial_size  # The job may have been made to append to a private file.
-        os.write(block, os.pread(file.fd, PIECE, offset))
+        os.write(block_fd, os.pread(file.fd, CHUNK_BYTES, offset))
 
 
-def complaint(plan: dict[str, Any], text: str) -> dict[str, Any]:
-    """The order that says something in the error output of a batch step which will not begin."""
-    order = {name: plan[name] for name in ("uid", "gid", "gids", "umask", "work_dir")}
-    return order | {"do": "complain", "path": plan["stderr"] or plan["stdout"], "text": text}
+def build_append_error_request(plan: dict[str, Any], text: str) -> dict[str, Any]:
+    """Build the file operation that appends a message to the stderr of a batch step that will not start."""
+    request = {name: plan[name] for name in ("uid", "gid", "gids", "umask", "work_dir")}
+    return request | {"do": "complain", "path": plan["stderr"] or plan["stdout"], "text": text}
 
 
-def add_complaint(order: dict[str, Any], block: int) -> None:
-    """What the file holds stays: the job's next run may be writing to it. Raises OSError."""
-    enter_directory(order["work_dir"])
-    make_folder_of(order["path"])
-    handle = os.open(order["path"], writing({"append": True}) | os.O_NONBLOCK | os.O_NOCTTY, 0o666)
-    complain(handle, order["text"], "slurmstepd")
+def append_error(request: dict[str, Any], block_fd: int) -> None:
+    """Append an error message to a job's output file. Raises OSError.
+
+    The file is never truncated, because the job's next run may be writing to it.
+    """
+    enter_directory(request["work_dir"])
+    make_parent_dirs(request["path"])
+    fd = os.open(request["path"], output_open_flags({"append": True}) | os.O_NONBLOCK | os.O_NOCTTY, 0o666)
+    write_task_error(fd, request["text"], "slurmstepd")
 
 
-def _is_ours(spool_dir: Path) -> bool:
-    """A note says as whom a file is read, so none counts that was put there while the spool was somebody else's."""
+def _owns_records_dir(spool_dir: Path) -> bool:
+    """Return whether the records directory belongs to this process's user.
+
+    A record determines which user reads a file, so records from a previous owner of the spool are not trusted.
+    """
     try:
-        return os.lstat(f"{spool_dir}/{FOLDER}").st_uid == os.geteuid()
+        return os.lstat(f"{spool_dir}/{RECORDS_DIR}").st_uid == os.geteuid()
     except FileNotFoundError:
         return False

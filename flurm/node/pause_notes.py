@@ -1,6 +1,7 @@
-"""Since when jobs are suspended, also those that have nothing here: a step that was granted before may be on its way.
+"""Suspension times of jobs, including jobs that have no step on this node yet.
 
-The spool has a note for each, as that step may come to a later daemon. One that is left over stops no later step.
+A step created before the suspension may still arrive, even after flurmd restarts, so the times are stored in the spool.
+A stale record does not suspend steps created later.
 """
 
 from __future__ import annotations
@@ -11,40 +12,40 @@ from pathlib import Path
 
 from flurm.node import spool
 
-__all__ = ["PauseNotes"]
+__all__ = ["SuspendedJobs"]
 
-_KEPT_S = 3600.0
-"""No credential holds so long."""
+_MAX_AGE_S = 3600.0
+"""Longer than the lifetime of any credential."""
 
 
-class PauseNotes:
-    """Those of one spool, for one thread."""
+class SuspendedJobs:
+    """The times at which jobs were suspended, stored in the spool. Not thread-safe."""
 
     def __init__(self, spool_dir: str) -> None:
-        self._folder = Path(spool_dir) / spool.PAUSES
+        self._directory = Path(spool_dir) / spool.SUSPENDED_DIR
         self._since_s: dict[int, float] = {}
 
     def recover(self) -> None:
-        """Takes up what earlier daemons have noted."""
+        """Load the records of earlier daemons from the spool and delete expired ones."""
         with contextlib.suppress(OSError):
-            for job_id in [int(each.name) for each in self._folder.iterdir() if each.name.isdecimal()]:
-                self._since_s[job_id] = (spool.read_record(self._folder, str(job_id)) or {}).get("since_s", 0)
-                if self._since_s[job_id] < time.time() - _KEPT_S:
-                    self.forget(job_id)
+            for job_id in [int(path.name) for path in self._directory.iterdir() if path.name.isdecimal()]:
+                self._since_s[job_id] = (spool.read_record(self._directory, str(job_id)) or {}).get("since_s", 0)
+                if self._since_s[job_id] < time.time() - _MAX_AGE_S:
+                    self.discard(job_id)
 
-    def since_s(self, job_id: int) -> float:
-        """0 for a job that is not suspended."""
+    def suspended_at_s(self, job_id: int) -> float:
+        """Return the time at which a job was suspended, or 0 if it is not suspended."""
         return self._since_s.get(job_id, 0)
 
-    def note(self, job_id: int) -> None:
-        """A job is suspended now."""
+    def add(self, job_id: int) -> None:
+        """Record that a job is suspended as of now."""
         self._since_s[job_id] = time.time()
         with contextlib.suppress(OSError):
-            self._folder.mkdir(0o700, exist_ok=True)
-            spool.write_record(self._folder, str(job_id), {"since_s": self._since_s[job_id]})
+            self._directory.mkdir(0o700, exist_ok=True)
+            spool.write_record(self._directory, str(job_id), {"since_s": self._since_s[job_id]})
 
-    def forget(self, job_id: int) -> None:
-        """It goes on, or is over here."""
+    def discard(self, job_id: int) -> None:
+        """Delete the record of a job that has resumed or ended on this node."""
         if self._since_s.pop(job_id, None) is not None:
             with contextlib.suppress(OSError):
-                (self._folder / str(job_id)).unlink()
+                (self._directory / str(job_id)).unlink()

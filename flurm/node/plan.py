@@ -1,6 +1,6 @@
-"""From a `LaunchSpec` to the plan that a step manager carries out: every decision is taken here, none by the manager.
+"""Conversion of a `LaunchSpec` into the plan that a stepd executes. All decisions are made here.
 
-The plan is a plain dictionary that the spool keeps as JSON; `task` and `stepd` read it without any library.
+A plan is a plain dictionary stored in the spool as JSON, so the stepd and its tasks need no library to read it.
 """
 
 from __future__ import annotations
@@ -12,29 +12,29 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from flurm.config.oci import runtime_in
+from flurm.config.oci import load_oci_settings
 from flurm.node import environment, filenames, scratch
 from flurm.node.error_numbers import ESLURMD_UID_NOT_FOUND
-from flurm.node.login import LOGIN_PATIENCE_S
+from flurm.node.login import LOGIN_TIMEOUT_S
 from flurm.node.spec import LaunchSpec, OpenMode
 from flurm.node.srun_spec import SrunSpec
 
 DEFAULT_UMASK = 0o022
 
 
-class StepPrograms(msgspec.Struct, frozen=True, kw_only=True):
-    """What the site wants of a step manager: programs, as paths, empty for none, and how long it waits for what.
+class StepdSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The site's settings for a stepd: program paths (empty for none), timeouts and memory limits.
 
-    `login_required`: a job whose user's login environment cannot be had goes back to the queue. `appends`: what the
-    files of a job hold already stays there, where it says nothing of --open-mode. A step may use `ram_percent` of its
-    memory (0: any amount) but at least `least_ram_mib`, and `swap_percent` of that as swap (None: any amount).
+    The field names are keys in the stored plan. `login_required` requeues a job whose login environment is unavailable.
+    `appends` makes append the default --open-mode. A step may use `ram_percent` of its memory (0 is unlimited) but at
+    least `least_ram_mib`, plus `swap_percent` of that as swap (None is unlimited).
     """
 
     task_prolog: str = ""
     task_epilog: str = ""
     unkillable: str = ""
     unkillable_s: float = 60.0
-    login_s: float = LOGIN_PATIENCE_S
+    login_s: float = LOGIN_TIMEOUT_S
     login_required: bool = False
     appends: bool = False
     slurm_conf: str = ""
@@ -43,17 +43,17 @@ class StepPrograms(msgspec.Struct, frozen=True, kw_only=True):
     least_ram_mib: int = 0
     swap_percent: float | None = 0.0
     vsize_percent: int = 0
-    """Of its memory each process may have so much as address space; 0: any amount."""
+    """VSizeFactor: each process's address space limit as a percentage of the step's memory; 0 is unlimited."""
     private_dirs: dict[str, str] = {}
     topology: dict[str, str] = {}
-    """Variables for all tasks, where the node is in a tree of switches."""
+    """The topology variables for all tasks, if the node is in a switch tree."""
 
 
-NO_PROGRAMS = StepPrograms()
+DEFAULT_STEPD_SETTINGS = StepdSettings()
 
 
 class LaunchRefusedError(Exception):
-    """This node cannot run the step at all; `slurm_rc` is the error to answer with."""
+    """This node cannot run the step. `slurm_rc` is the error code for the reply."""
 
     def __init__(self, message: str, slurm_rc: int = ESLURMD_UID_NOT_FOUND) -> None:
         super().__init__(message)
@@ -66,28 +66,29 @@ def make_plan(
     host: str,
     working_cluster: str = "",
     cgroup_root: str = "",
-    programs: StepPrograms = NO_PROGRAMS,
+    programs: StepdSettings = DEFAULT_STEPD_SETTINGS,
 ) -> dict[str, Any]:
-    """The plan of a batch step on this node; raises `LaunchRefusedError` where this daemon may not run it."""
-    spec = complete_user(spec)
-    submitted = environment.read_submitted(spec.environment)
+    """Build the stepd plan for a batch step. Raises `LaunchRefusedError` if flurmd may not run it."""
+    spec = resolve_user(spec)
+    submitted = environment.parse_submitted_environment(spec.environment)
     variables = environment.batch_environment(spec, node_name, working_cluster, programs.slurm_conf)
     return {
         **common_plan(spec, submitted, node_name, cgroup_root, programs),
         "arguments": list(spec.argv[1:]),
-        "environment": spec.sight.inherited(variables) | spec.sight.variables[0],
+        "environment": spec.gres_access.drop_stale(variables) | spec.gres_access.variables[0],
         "job_memory_mib": spec.memory_mib,
         "login": submitted.wants_login,
-        "work_dir": spec.work_dir or "/tmp",  # noqa: S108 the user's, as in Slurm
-        "stdin": filenames.expand(spec.std_in or "/dev/null", spec, host),
-        **_outputs(spec, host),
+        "work_dir": spec.work_dir or "/tmp",  # noqa: S108  # Same default as in Slurm.
+        "stdin": filenames.expand_filename(spec.std_in or "/dev/null", spec, host),
+        **_output_paths(spec, host),
     }
 
 
-def _outputs(spec: LaunchSpec, host: str) -> dict[str, str | None]:
-    """One that is named as the other, as by `-e /dev/stdout`, joins that: opened, it would be the step manager's."""
-    stdout = filenames.expand(filenames.stdout_pattern(spec), spec, host)
-    stderr = filenames.expand(spec.std_err, spec, host) if spec.std_err else None
+def _output_paths(spec: LaunchSpec, host: str) -> dict[str, str | None]:
+    """Return the expanded stdout and stderr paths of a batch step."""
+    stdout = filenames.expand_filename(filenames.stdout_pattern(spec), spec, host)
+    stderr = filenames.expand_filename(spec.std_err, spec, host) if spec.std_err else None
+    # Merge a stream that names the other, as in `-e /dev/stdout`. Opening that path would give the stepd's stream.
     if stderr in ("/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"):
         stderr = None
     elif stderr and stdout in ("/dev/stderr", "/dev/fd/2", "/proc/self/fd/2"):
@@ -96,10 +97,10 @@ def _outputs(spec: LaunchSpec, host: str) -> dict[str, str | None]:
 
 
 def common_plan(
-    spec: LaunchSpec | SrunSpec, submitted: environment.Submitted, node_name: str, cgroup_root: str,
-    programs: StepPrograms,
+    spec: LaunchSpec | SrunSpec, submitted: environment.SubmittedEnvironment, node_name: str, cgroup_root: str,
+    programs: StepdSettings,
 ) -> dict[str, Any]:  # fmt: skip
-    """What the plans of all kinds of steps say alike: whose the step is, what it may use, what the site wants."""
+    """Return the plan entries common to all kinds of step: owner, resources and site settings."""
     return {
         "name": spec.key.name,
         "job_id": spec.job_id,
@@ -111,43 +112,53 @@ def common_plan(
         "uid": spec.uid,
         "gid": spec.gid,
         "gids": list(spec.gids),
-        "denied": list(spec.sight.denied),
+        "denied": list(spec.gres_access.denied),
         "limits": submitted.limits,
-        "named_limits": sorted(submitted.named_limits),
+        "named_limits": sorted(submitted.explicit_limits),
         "umask": DEFAULT_UMASK if submitted.umask is None else submitted.umask,
         "append": spec.open_mode is OpenMode.APPEND or (programs.appends and spec.open_mode is OpenMode.DEFAULT),
         "cpu_ids": list(spec.cpu_ids),
         "memory_mib": spec.memory_mib,
         "cgroup_root": cgroup_root,
         "programs": msgspec.structs.asdict(programs),
-        **_container(spec.container, programs),
+        **_container_entries(spec.container, programs),
         **({"spank": spec.spank} if spec.spank else {}),
     }
 
 
-def _container(bundle: str, programs: StepPrograms) -> dict[str, Any]:
-    """What a plan has whose tasks run in a container (see `containers`)."""
+def _container_entries(bundle: str, programs: StepdSettings) -> dict[str, Any]:
+    """Return the plan entries for running tasks in a container; empty without a bundle."""
     if not bundle:
         return {}
-    return {"container": {"bundle": bundle, "runtime": runtime_in(programs.conf_dir)}, "scratch": scratch.new_name()}
+    return {
+        "container": {"bundle": bundle, "runtime": load_oci_settings(programs.conf_dir)},
+        "scratch": scratch.new_path(),
+    }
 
 
 _S = TypeVar("_S", LaunchSpec, SrunSpec)
 
 
-def looked_up(spec: _S) -> _S:
-    """`complete_user` ahead of the plan, by a thread that may wait for the user database; the plan refuses."""
+def try_resolve_user(spec: _S) -> _S:
+    """Fill in the spec's user details early, in a thread that may block on the user database.
+
+    On failure, return the spec unchanged. Building the plan rejects it later.
+    """
     with contextlib.suppress(LaunchRefusedError):
-        return complete_user(spec)
+        return resolve_user(spec)
     return spec
 
 
-def complete_user(spec: _S) -> _S:
-    """Fills in what the launch leaves to the node's own user database; refuses users that this daemon cannot become."""
-    own = os.geteuid()
-    if own != 0 and spec.uid != own:
+def resolve_user(spec: _S) -> _S:
+    """Fill in a missing user name, home, shell and groups from this node's user database.
+
+    Raises `LaunchRefusedError` if flurmd cannot become the user.
+    """
+    daemon_uid = os.geteuid()
+    if daemon_uid != 0 and spec.uid != daemon_uid:
         raise LaunchRefusedError(
-            f"job {spec.job_id} belongs to uid {spec.uid}, but this node daemon runs as uid {own} and can only run "
+            f"job {spec.job_id} belongs to uid {spec.uid}, but this node daemon runs as uid {daemon_uid} "
+            "and can only run "
             "that user's jobs: start flurmd as root to serve others"
         )
     if spec.user_name and spec.home and spec.shell and spec.gids:
@@ -157,8 +168,9 @@ def complete_user(spec: _S) -> _S:
     except KeyError:
         if spec.user_name and spec.gids:
             return spec
-        if own != 0:  # a container may run as a number without an entry; this daemon has nobody else to become
-            name, gids = spec.user_name or str(own), spec.gids or (spec.gid,)
+        # A container may run under a UID with no passwd entry, and this daemon cannot switch users.
+        if daemon_uid != 0:
+            name, gids = spec.user_name or str(daemon_uid), spec.gids or (spec.gid,)
             return msgspec.structs.replace(spec, user_name=name, gids=gids)
         raise LaunchRefusedError(f"job {spec.job_id}: uid {spec.uid} is unknown on this node") from None
     gids = spec.gids or tuple(os.getgrouplist(entry.pw_name, entry.pw_gid))

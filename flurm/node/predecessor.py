@@ -1,4 +1,4 @@
-"""Jobs that Slurm's slurmd has left on a node: flurmd cannot take them up, and must not have them run a second time."""
+"""Detection of jobs left running by Slurm's slurmd, which flurmd cannot adopt and must not rerun."""
 
 from __future__ import annotations
 
@@ -7,31 +7,31 @@ import re
 import socket
 from pathlib import Path
 
-from flurm.node.daemon import SpoolHeldError
+from flurm.node.daemon import SpoolLockedError
 from flurm.portable import processes, sockets
 
-__all__ = ["check_is_gone"]
+__all__ = ["check_no_slurmstepd"]
 
 
-def check_is_gone(spool_dir: Path, node: str) -> None:
-    """Raises SpoolHeldError while a slurmstepd runs a step of this node."""
-    step, jobs = re.compile(rf"{re.escape(node)}_([0-9]+)\.[0-9.]+"), set()
+def check_no_slurmstepd(spool_dir: Path, node: str) -> None:
+    """Raise SpoolLockedError if a slurmstepd is still running a step of this node."""
+    socket_pattern, jobs = re.compile(rf"{re.escape(node)}_([0-9]+)\.[0-9.]+"), set()
     with contextlib.suppress(OSError):
-        names = [each.name for each in spool_dir.iterdir()]
-        own = {name.partition(".")[0] for name in names if "." in name}
-        for found in filter(None, map(step.fullmatch, names)):
-            if f"job{int(found[1]):05}" not in own and _is_slurms(spool_dir, found[0]):
-                jobs.add(int(found[1]))
+        names = [path.name for path in spool_dir.iterdir()]
+        flurmd_jobs = {name.partition(".")[0] for name in names if "." in name}
+        for match in filter(None, map(socket_pattern.fullmatch, names)):
+            if f"job{int(match[1]):05}" not in flurmd_jobs and _is_slurmstepd_socket(spool_dir, match[0]):
+                jobs.add(int(match[1]))
     if jobs:
-        raise SpoolHeldError(
+        raise SpoolLockedError(
             f"Slurm's slurmstepd still runs job {', '.join(map(str, sorted(jobs)))} on {node}, which flurmd cannot "
             "take over: drain the node, and keep running Slurm's slurmd until its jobs have finished"
         )
 
 
-def _is_slurms(spool_dir: Path, name: str) -> bool:
+def _is_slurmstepd_socket(spool_dir: Path, name: str) -> bool:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection, contextlib.suppress(OSError):
         connection.setblocking(False)
-        sockets.connect_in(connection, spool_dir, name)
-        return processes.name_of(sockets.peer_of(connection)[0]) == "slurmstepd"
+        sockets.connect_unix(connection, spool_dir, name)
+        return processes.name_of(sockets.get_peer_ids(connection)[0]) == "slurmstepd"
     return False

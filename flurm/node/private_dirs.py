@@ -1,8 +1,8 @@
-"""A /tmp and a /dev/shm that one job has for itself (job_container/tmpfs). Standard library only.
+"""Private /tmp and /dev/shm directories for each job (job_container/tmpfs).
 
-The daemon makes a folder for each, inside one that is root's, and notes them in its spool. Every process of the job
-mounts them in a namespace of its own. When the job is over its user empties them. So the files that a job names for its
-input and output are those of the machine, as with slurmd (`outside`).
+flurmd creates each directory inside a root-owned parent and records it in the spool. Every process of the job mounts
+them in its own namespace. They are emptied, as the user, when the job ends. As in slurmd, the job's input and output
+paths therefore refer to the host's files (see `host_path`). Standard library only.
 """
 
 from __future__ import annotations
@@ -17,146 +17,176 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import spool
-from flurm.os_errors import is_shortage
+from flurm.os_errors import is_resource_exhausted
 
 __all__ = [
     "NEW_NAMESPACE",
-    "NoPrivateDirs",
-    "enter",
-    "enter_as_planned",
-    "give_up",
-    "given_up",
-    "has_any",
-    "of_job",
-    "outside",
+    "PrivateDirsError",
+    "ensure_for_job",
+    "enter_namespace",
+    "enter_step_namespace",
+    "has_private_dirs",
+    "host_path",
+    "mark_for_removal",
+    "pending_removals",
     "remove",
 ]
 
 NEW_NAMESPACE, _BIND, _RECURSIVE_SLAVE = 0x20000, 0x1000, 0x84000
-_MOST_LINKS = 40
-_GIVEN_UP = "private-over-"
-_EMPTY = 'chmod -R u+rwX "$@"; find "$@" -xdev -mindepth 1 -delete'
+_MAX_LINKS = 40
+_PENDING_REMOVAL_PREFIX = "private-over-"
+_EMPTY_DIRS_SCRIPT = 'chmod -R u+rwX "$@"; find "$@" -xdev -mindepth 1 -delete'
 
 
-class NoPrivateDirs(OSError):
-    """This node can give no job its folders; `filename` is the one that stands in the way."""
+class PrivateDirsError(OSError):
+    """This node cannot create private directories for any job. `filename` is the offending directory."""
 
 
-def of_job(spool_dir: Path, job_id: int, uid: int, gid: int, bases: Mapping[str, str]) -> dict[str, str]:
-    """Where each private folder really is, made below its base at the job's first step. Raises OSError."""
+def ensure_for_job(spool_dir: Path, job_id: int, uid: int, gid: int, bases: Mapping[str, str]) -> dict[str, str]:
+    """Return a job's private directories by mount point, creating them on first use. Raises OSError."""
     if not bases:
         return {}
-    noted = spool.read_record(spool_dir, f"private{job_id}")
-    if noted is None or noted["uid"] != uid or not all(map(os.path.isdir, noted["places"].values())):
-        for folder in (*bases, *bases.values()):
-            if not Path(folder).is_dir():
-                raise NoPrivateDirs(errno.ENOENT, os.strerror(errno.ENOENT), folder)
-        places = {seen_as: _made_below(base, job_id, uid, gid) for seen_as, base in bases.items()}
-        noted = {"uid": uid, "gid": gid, "places": places}
-        spool.write_record(spool_dir, f"private{job_id}", noted)
-    return dict(noted["places"])
+    record = spool.read_record(spool_dir, f"private{job_id}")
+    if record is None or record["uid"] != uid or not all(map(os.path.isdir, record["places"].values())):
+        for directory in (*bases, *bases.values()):
+            if not Path(directory).is_dir():
+                raise PrivateDirsError(errno.ENOENT, os.strerror(errno.ENOENT), directory)
+        sources = {mount_point: _create_private_dir(base, job_id, uid, gid) for mount_point, base in bases.items()}
+        record = {"uid": uid, "gid": gid, "places": sources}
+        spool.write_record(spool_dir, f"private{job_id}", record)
+    return dict(record["places"])
 
 
-def _made_below(base: str, job_id: int, uid: int, gid: int) -> str:
-    import tempfile  # it brings `random`, which has work to do at each fork of a manager
+def _create_private_dir(base: str, job_id: int, uid: int, gid: int) -> str:
+    """Create a directory for the user inside a new root-owned directory under `base`; return its path."""
+    import tempfile  # Imported late because it loads `random`, which adds work to every fork of a stepd.
 
     try:
-        own = Path(tempfile.mkdtemp(prefix=f"flurm-job{job_id}-", dir=base), "own")
-        own.mkdir(0o700)
-        os.chown(own, uid, gid)
-        own.parent.chmod(0o711)
+        directory = Path(tempfile.mkdtemp(prefix=f"flurm-job{job_id}-", dir=base), "own")
+        directory.mkdir(0o700)
+        os.chown(directory, uid, gid)
+        directory.parent.chmod(0o711)
     except OSError as error:
-        if is_shortage(error):
+        if is_resource_exhausted(error):
             raise
-        raise NoPrivateDirs(error.errno, error.strerror, base) from error
-    return str(own)
+        raise PrivateDirsError(error.errno, error.strerror, base) from error
+    return str(directory)
 
 
-def enter(places: Mapping[str, str]) -> None:
-    """Has this process see them; what the machine mounts later it sees too. Raises OSError."""
+def enter_namespace(sources: Mapping[str, str]) -> None:
+    """Enter a new mount namespace and bind-mount the private directories. Raises OSError.
+
+    Later mounts on the host remain visible.
+    """
     libc = ctypes.CDLL(None, use_errno=True)
-    _check(libc.unshare(NEW_NAMESPACE) or libc.mount(None, b"/", None, ctypes.c_ulong(_RECURSIVE_SLAVE), None))
-    for seen_as, handle in [(seen_as, os.open(place, os.O_PATH)) for seen_as, place in places.items()]:
-        _check(libc.mount(b"/proc/self/fd/%d" % handle, os.fsencode(seen_as), None, ctypes.c_ulong(_BIND), None))
-        os.close(handle)
+    _check_libc_result(
+        libc.unshare(NEW_NAMESPACE) or libc.mount(None, b"/", None, ctypes.c_ulong(_RECURSIVE_SLAVE), None)
+    )
+    for mount_point, fd in [(mount_point, os.open(source, os.O_PATH)) for mount_point, source in sources.items()]:
+        _check_libc_result(
+            libc.mount(b"/proc/self/fd/%d" % fd, os.fsencode(mount_point), None, ctypes.c_ulong(_BIND), None)
+        )
+        os.close(fd)
 
 
-def enter_as_planned(plan: dict[str, Any]) -> None:
-    """`enter` for a step that has any, once. Its plan keeps a way out until a program is executed. Raises OSError."""
+def enter_step_namespace(plan: dict[str, Any]) -> None:
+    """Mount a step's private directories, if it has any and they are not mounted yet. Raises OSError.
+
+    A descriptor of the host's root is kept in the plan until exec.
+    """
     if plan.get("private") and "machines_root" not in plan:
         plan["machines_root"] = os.open("/", os.O_PATH | os.O_CLOEXEC)
-        enter(plan["private"])
+        enter_namespace(plan["private"])
 
 
-def outside(plan: dict[str, Any], path: str) -> str:
-    """The way to the machine's file of this name where a private folder hides it, else the path itself."""
+def host_path(plan: dict[str, Any], path: str) -> str:
+    """Return a path to the host's file if a private directory hides `path`, or else `path` itself."""
     if "machines_root" not in plan:
         return path
     root = f"/proc/self/fd/{plan['machines_root']}"
-    whole = _without_links(root, Path(plan["work_dir"], path))
-    is_hidden = any(whole.is_relative_to(_without_links(root, Path(each))) for each in plan["private"])
-    return f"{root}{whole}" if is_hidden else path
+    resolved = _resolve_under_root(root, Path(plan["work_dir"], path))
+    is_hidden = any(
+        resolved.is_relative_to(_resolve_under_root(root, Path(mount_point))) for mount_point in plan["private"]
+    )
+    return f"{root}{resolved}" if is_hidden else path
 
 
-def _without_links(root: str, path: Path) -> Path:
-    """Where a path leads below another root. The kernel would follow a link that begins with / from this process's
-    own, back into the private folders. Those of /proc name open files, and are left alone."""
-    way, rest, links = Path("/"), list(path.parts), 0
-    while rest:
-        name = rest.pop(0)
-        way = way.parent if name == ".." else way / name
-        if way.name and links < _MOST_LINKS and not way.is_relative_to("/proc"):
-            with contextlib.suppress(OSError):  # no link, or not there yet
-                rest[:0] = Path(f"{root}{way}").readlink().parts
-                way, links = way.parent, links + 1
-    return way
+def _resolve_under_root(root: str, path: Path) -> Path:
+    """Resolve the symbolic links in `path` as if `root` were the root directory.
+
+    The kernel would resolve an absolute link from this process's root, back into the private directories. Links in
+    /proc name open files and are not resolved.
+    """
+    resolved, remaining, links = Path("/"), list(path.parts), 0
+    while remaining:
+        name = remaining.pop(0)
+        resolved = resolved.parent if name == ".." else resolved / name
+        if resolved.name and links < _MAX_LINKS and not resolved.is_relative_to("/proc"):
+            with contextlib.suppress(OSError):  # Not a link, or does not exist yet.
+                remaining[:0] = Path(f"{root}{resolved}").readlink().parts
+                resolved, links = resolved.parent, links + 1
+    return resolved
 
 
-def _check(result: int) -> None:
+def _check_libc_result(result: int) -> None:
     if result:
         raise OSError(
             ctypes.get_errno(), f"cannot set up the job's private directories: {os.strerror(ctypes.get_errno())}"
         )
 
 
-def has_any(spool_dir: Path, job_id: int) -> bool:
-    """Whether a job has folders here."""
+def has_private_dirs(spool_dir: Path, job_id: int) -> bool:
+    """Return whether a job has private directories on this node."""
     return (spool_dir / f"private{job_id}").exists()
 
 
-def give_up(spool_dir: Path, job_id: int) -> Path | None:
-    """The note of what is to be removed of a job; should it run again, it gets new ones."""
+def mark_for_removal(spool_dir: Path, job_id: int) -> Path | None:
+    """Mark a job's private directories for removal and return their record's path, or None if it has none.
+
+    If the job runs again, it gets new directories.
+    """
     try:
-        return (spool_dir / f"private{job_id}").rename(spool_dir / f"{_GIVEN_UP}{os.urandom(8).hex()}")
+        return (spool_dir / f"private{job_id}").rename(spool_dir / f"{_PENDING_REMOVAL_PREFIX}{os.urandom(8).hex()}")
     except FileNotFoundError:
         return None
 
 
-def given_up(spool_dir: Path) -> list[Path]:
-    """The notes of what an earlier daemon has not come to remove."""
-    return [each for each in spool_dir.glob(f"{_GIVEN_UP}*") if each.lstat().st_uid == os.geteuid()]
+def pending_removals(spool_dir: Path) -> list[Path]:
+    """Return the records of private directories that an earlier flurmd did not finish removing."""
+    return [path for path in spool_dir.glob(f"{_PENDING_REMOVAL_PREFIX}*") if path.lstat().st_uid == os.geteuid()]
 
 
-def remove(note: Path) -> None:
-    """That may take long. Raises OSError for a shortage: the note stays then."""
+def remove(record_path: Path) -> None:
+    """Remove the private directories in a record, then the record itself. This can be slow.
+
+    On a resource shortage, raise OSError and keep the record.
+    """
     try:
-        if (noted := spool.read_record(note.parent, note.name)) is not None:
-            _remove(noted)
+        if (record := spool.read_record(record_path.parent, record_path.name)) is not None:
+            _remove_dirs(record)
     except OSError as error:
-        if is_shortage(error):
+        if is_resource_exhausted(error):
             raise
     with contextlib.suppress(OSError):
-        note.unlink()
+        record_path.unlink()
 
 
-def _remove(noted: dict[str, Any]) -> None:
-    places = list(noted["places"].values())
+def _remove_dirs(record: dict[str, Any]) -> None:
+    """Empty the recorded directories as their user, then remove them and their parents."""
+    sources = list(record["places"].values())
     subprocess.run(
-        ["/bin/sh", "-c", _EMPTY, "sh", *places], user=noted["uid"], group=noted["gid"], extra_groups=[], cwd="/",
-        env={"PATH": os.defpath}, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
+        ["/bin/sh", "-c", _EMPTY_DIRS_SCRIPT, "sh", *sources],
+        user=record["uid"],
+        group=record["gid"],
+        extra_groups=[],
+        cwd="/",
+        env={"PATH": os.defpath},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
         check=False,
-    )  # fmt: skip
-    for place in map(Path, places):
-        for folder in (place, place.parent):
+    )
+    for source in map(Path, sources):
+        for directory in (source, source.parent):
             with contextlib.suppress(OSError):
-                folder.rmdir()
+                directory.rmdir()

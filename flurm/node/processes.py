@@ -1,8 +1,8 @@
-"""Processes of a step. Standard library only.
+"""Finding and signalling the processes of a step.
 
-A step's manager is a child subreaper: whatever its script starts stays below it, daemons included, so the processes of
-a step are the descendants of its manager; on a Mac, which has no such thing, with the orphans of its session. Numbers
-of processes come back: a process is named by its number and its start time, and that is checked when it is signalled.
+A stepd is a child subreaper, so a step's processes, including daemons, are the stepd's descendants. macOS has no
+subreapers, so the orphans in the stepd's session are added there. Because PIDs are reused, a process is identified by
+its PID and start time, which is checked before signalling it. Standard library only.
 """
 
 from __future__ import annotations
@@ -18,39 +18,41 @@ from flurm.portable import processes as table
 
 
 class Process(int):
-    """The number of a process that was found, with the time when it started and the process group that it was in. A
-    plain number is that of a child that has not been waited for: nobody else gets it."""
+    """A PID together with the process's start time and process group.
+
+    A plain int is used for an unreaped child, whose PID cannot be reused.
+    """
 
     start: int
     group: int
 
     @classmethod
-    def of(cls, pid: int, start: int, group: int = 0) -> Process:
-        """The process of that number that started then."""
+    def create(cls, pid: int, start: int, group: int = 0) -> Process:
+        """Create a Process from a PID, a start time and a process group."""
         process = cls(pid)
         process.start, process.group = start, group
         return process
 
 
 def start_time(pid: int) -> int | None:
-    """When a process started, as the system counts; None where there is no such process (a zombie is none)."""
-    facts = table.facts_of(pid)
-    return None if facts is None or facts.has_ended else facts.start
+    """Return a process's start time in system units, or None if it is gone or a zombie."""
+    info = table.get_process_info(pid)
+    return None if info is None or info.has_ended else info.start
 
 
 def descendants(pid: int) -> list[int]:
-    """All processes below `pid`, each a `Process`, parents before children."""
-    return list(_found_below(pid))
+    """Return all descendants of `pid` as `Process` values, parents before children."""
+    return list(_iter_descendants(pid))
 
 
-def kill_own() -> None:
-    """Kills all processes below this one, which leads a session.
+def kill_descendants() -> None:
+    """Send SIGKILL to all descendants of this process, which must be a session leader.
 
-    One that forks and ends all the time is another by the time it is signalled, but does not fork its way out of its
-    group. All in that group are ours, as none joins a group of another session; only this process's own group, which
-    they may have joined, is not killed as one.
+    Whole process groups are killed, because a process that keeps forking and exiting changes its PID but not its group.
+    This is safe, since no process can join a group in another session. Members of this process's own group are killed
+    individually.
     """
-    for child in _found_below(os.getpid()):
+    for child in _iter_descendants(os.getpid()):
         if child.group == os.getpgrp():
             signal_all([child], signal.SIGKILL)
         else:
@@ -58,66 +60,67 @@ def kill_own() -> None:
                 os.killpg(child.group, signal.SIGKILL)
 
 
-def left_behind(started: Mapping[str, Any], job_id: int) -> list[int]:
-    """What is left of a step whose manager was killed, by what that had written down in this boot."""
-    script = Process.of(started.get("script_pid") or 0, started.get("script_start") or 0)
-    lives = bool(script) and start_time(script) == script.start
+def find_orphans(started: Mapping[str, Any], job_id: int) -> list[int]:
+    """Return the surviving processes of a step whose stepd died, given its start record from this boot."""
+    script = Process.create(started.get("script_pid") or 0, started.get("script_start") or 0)
+    is_alive = bool(script) and start_time(script) == script.start
     session = started.get("session") or 0
     members = _session_members(session) if session else []
-    if not lives or script not in members:  # the number of a session that has ended may be another's by now
-        members = [each for each in members if table.has_variable(each, "SLURM_JOB_ID", str(job_id))]
-    return list(dict.fromkeys([*members, *([script, *descendants(script)] if lives else [])]))
+    if not is_alive or script not in members:  # The ID of an ended session may have been reused.
+        members = [pid for pid in members if table.has_variable(pid, "SLURM_JOB_ID", str(job_id))]
+    return list(dict.fromkeys([*members, *([script, *descendants(script)] if is_alive else [])]))
 
 
 def signal_all(pids: Iterable[int], signum: int) -> int:
-    """Sends a signal to each process that is still there and may be signalled; how many it reached."""
-    reached = 0
+    """Signal each process that still exists and may be signalled, and return how many were signalled."""
+    signalled = 0
     for pid in pids:
         with contextlib.suppress(PermissionError):
-            reached += table.signal_one(pid, signum, partial(_is_still, pid))
-    return reached
+            signalled += table.send_signal(pid, signum, partial(_is_same_process, pid))
+    return signalled
 
 
 def exceeds_memory(pids: Sequence[int], limit_mib: int) -> bool:
     """Return whether the processes together use more than the limit, counting shared pages once."""
     # The resident size is a cheap upper bound, whereas PSS walks page tables. PSS is read twice because a process
     # that exits during one pass leaves its share to the others, where it is counted again.
-    measures = (table.own_memory_of, table.pss_of, table.pss_of)
+    measures = (table.anon_rss_of, table.pss_of, table.pss_of)
     return all(sum(map(measure, pids)) >> 20 > limit_mib for measure in measures)
 
 
-def _is_still(pid: int) -> bool:
+def _is_same_process(pid: int) -> bool:
+    """Return whether a PID still belongs to the process it was recorded for."""
     if not isinstance(pid, Process):
         return True
-    facts = table.facts_of(pid)
-    return facts is not None and facts.start == pid.start
+    info = table.get_process_info(pid)
+    return info is not None and info.start == pid.start
 
 
-def _found_below(pid: int) -> Iterator[Process]:
-    """The processes below `pid`, each at the moment at which it is found."""
-    waiting = [pid]
-    for number in table.orphans_of(pid):
-        if facts := table.facts_of(number):
-            waiting.append(Process.of(number, facts.start, facts.group))
-            yield Process.of(number, facts.start, facts.group)
-    while waiting:
-        parent = waiting.pop()
-        for number in table.children_of(parent):
-            child = _child(number, parent, pid)
+def _iter_descendants(pid: int) -> Iterator[Process]:
+    """Yield each descendant of `pid` as soon as it is found."""
+    stack = [pid]
+    for candidate in table.orphans_of(pid):
+        if info := table.get_process_info(candidate):
+            stack.append(Process.create(candidate, info.start, info.group))
+            yield Process.create(candidate, info.start, info.group)
+    while stack:
+        parent = stack.pop()
+        for candidate in table.children_of(parent):
+            child = _verify_child(candidate, parent, pid)
             if child is not None:
                 yield child
-                waiting.append(child)
+                stack.append(child)
 
 
-def _child(pid: int, parent: int, root: int) -> Process | None:
-    """A process that was seen below `parent`, if it still is the one; it is below `root` where the parent has ended."""
-    facts = table.facts_of(pid)
-    if facts is None:
+def _verify_child(pid: int, parent: int, root: int) -> Process | None:
+    """Return the process if it is still a child of `parent` or was reparented to `root`, else None."""
+    info = table.get_process_info(pid)
+    if info is None:
         return None
-    process = Process.of(pid, facts.start, facts.group)
-    return process if facts.parent == root or (facts.parent == parent and _is_still(parent)) else None
+    process = Process.create(pid, info.start, info.group)
+    return process if info.parent == root or (info.parent == parent and _is_same_process(parent)) else None
 
 
 def _session_members(session: int) -> list[Process]:
-    found = ((pid, table.facts_of(pid)) for pid in table.numbers())
-    return [Process.of(pid, facts.start) for pid, facts in found if facts is not None and facts.session == session]
+    candidates = ((pid, table.get_process_info(pid)) for pid in table.list_pids())
+    return [Process.create(pid, info.start) for pid, info in candidates if info is not None and info.session == session]

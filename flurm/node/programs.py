@@ -1,8 +1,8 @@
-"""A site's programs around a job, as slurm.conf names them: which, when, with what environment. Nothing is run here.
+"""Settings and environments for Prolog, Epilog and the other site programs. Nothing is run here.
 
-`programs_of` reads the configuration, `matching` finds what a pattern means on this node, `prolog_environment` and
-`epilog_environment` make what slurmd 22.05 was seen to make (tests/data/node/program_environments.json): no variable of
-the daemon's own, not even PATH, reaches Prolog, Epilog or HealthCheckProgram.
+`program_settings` reads the configuration, and `expand_program_patterns` resolves patterns on this node. The
+environments match those recorded from slurmd 22.05 (tests/data/node/program_environments.json). None of flurmd's own
+variables, not even PATH, reaches Prolog, Epilog or HealthCheckProgram.
 """
 
 from __future__ import annotations
@@ -20,40 +20,40 @@ from flurm.config.values import strings
 from flurm.node.environment import Propagation, compress_counts, expand_counts
 
 __all__ = [
-    "PLUGINS",
-    "JobFacts",
-    "NoSuchProgram",
-    "Programs",
+    "SPANK_MARKER",
+    "ProgramNotFoundError",
+    "ProgramSettings",
+    "PrologJobInfo",
     "epilog_environment",
+    "expand_program_patterns",
     "health_environment",
-    "matching",
-    "programs_of",
+    "program_settings",
     "prolog_environment",
 ]
 
 HEALTH_CHECK_TIMEOUT_S = 60.0
-USUAL_UNKILLABLE_S = 60.0
-PLUGINS = "SPANK"
-"""Stands first among the prologs, or the epilogs, where a plugin has such a hook."""
+DEFAULT_UNKILLABLE_TIMEOUT_S = 60.0
+SPANK_MARKER = "SPANK"
+"""The first entry in the list of prologs or epilogs if a SPANK plugin has the corresponding hook."""
 
 
-class NoSuchProgram(Exception):
-    """A path or pattern of slurm.conf means nothing on this node."""
+class ProgramNotFoundError(Exception):
+    """A program path or pattern in slurm.conf matches nothing on this node."""
 
 
-class Programs(msgspec.Struct, frozen=True, kw_only=True):
-    """What slurm.conf says. Empty: no such program. Times in seconds, None: as long as it takes.
+class ProgramSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The site programs and job launch settings from slurm.conf.
 
-    `serial`: one prolog or epilog at a time. `holds`: a job whose prolog failed is held when it goes back to the queue.
-    `login_required`: a job does not run without the login environment that it asked for. `appends`: what its files hold
-    already stays there, where it says nothing of that.
+    An empty path means no program, and a timeout of None means no limit. `serial` runs one prolog or epilog at a time.
+    `holds` holds a job that is requeued after a prolog failure. `login_required` keeps a job from running without the
+    login environment it requested. `appends` makes append the default --open-mode.
     """
 
     slurm_conf: str = ""
-    own_state: str = ""
-    """The state directory, where the daemon is a user's: a controller there has left a slurm.conf for his jobs."""
+    user_state_dir: str = ""
+    """The state directory of an unprivileged flurmd, where the controller writes a slurm.conf for the user's jobs."""
     conf_dir: str = ""
-    """Where oci.conf, gres.conf and their kin are looked for."""
+    """The directory of oci.conf, gres.conf and related files."""
     prolog: tuple[str, ...] = ()
     epilog: tuple[str, ...] = ()
     task_prolog: str = ""
@@ -64,7 +64,7 @@ class Programs(msgspec.Struct, frozen=True, kw_only=True):
     prolog_timeout_s: float | None = None
     epilog_timeout_s: float | None = None
     health_check_timeout_s: float = HEALTH_CHECK_TIMEOUT_S
-    unkillable_s: float = USUAL_UNKILLABLE_S
+    unkillable_s: float = DEFAULT_UNKILLABLE_TIMEOUT_S
     serial: bool = False
     holds: bool = True
     login_required: bool = False
@@ -72,17 +72,25 @@ class Programs(msgspec.Struct, frozen=True, kw_only=True):
     vsize_percent: int = 0
     propagation: Propagation = Propagation()
     spank: dict[str, Any] = {}
-    """Where the site has plugins: `plugins` (see `flurm.config.plugstack`), `slurm_conf`, the `level` of the log."""
+    """The SPANK settings, if the site has plugins: `plugins` (from plugstack.conf), `slurm_conf` and the log
+    `level`.
+    """
 
     def conf_for_jobs(self) -> str:
-        """Their SLURM_CONF, by which commands find the cluster whatever a script does to HOME; root's needs none."""
-        if self.slurm_conf or not (self.own_state and is_started(self.own_state)):
+        """Return the SLURM_CONF for jobs, which lets commands find the cluster even if a script changes HOME.
+
+        It can be empty, since a cluster run by root needs none.
+        """
+        if self.slurm_conf or not (self.user_state_dir and is_started(self.user_state_dir)):
             return self.slurm_conf
-        return f"{self.own_state}/{CLIENT_CONF}"
+        return f"{self.user_state_dir}/{CLIENT_CONF}"
 
 
-class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """What a prolog or an epilog is told of a job. `cpus_per_node` is run-length coded; empty text: not told."""
+class PrologJobInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """The job information that is exported to a prolog or epilog.
+
+    `cpus_per_node` is run-length encoded. Empty strings are not exported.
+    """
 
     job_id: int
     uid: int
@@ -112,21 +120,23 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
     std_err: str = ""
     start_s: int = 0
     end_s: int = 0
-    cards: dict[str, str] = {}
-    control: dict[str, str] = {}
-    """What SPANK plugins in the user's command have set."""
+    gres_env: dict[str, str] = {}
+    spank_env: dict[str, str] = {}
+    """The job control variables set by SPANK plugins in the user's command."""
 
 
-def programs_of(config: Config) -> Programs:
-    """What the configuration says. A program named without a folder lies beside the slurm.conf, where a controller
-    sent it."""
-    beside = Path(config.slurm_conf or "/").parent
-    return Programs(
+def program_settings(config: Config) -> ProgramSettings:
+    """Extract the site programs and job launch settings from the configuration.
+
+    Relative Prolog and Epilog paths are resolved beside slurm.conf, where a configless controller sends them.
+    """
+    conf_dir = Path(config.slurm_conf or "/").parent
+    return ProgramSettings(
         slurm_conf=config.slurm_conf or "",
-        own_state=str(Path(config.state_dir).absolute()) if os.geteuid() else "",
+        user_state_dir=str(Path(config.state_dir).absolute()) if os.geteuid() else "",
         conf_dir=str(Path(config.slurm_conf or config.source or "/etc/slurm/slurm.conf").parent),
-        prolog=tuple(str(beside / each) for each in config.prolog),
-        epilog=tuple(str(beside / each) for each in config.epilog),
+        prolog=tuple(str(conf_dir / pattern) for pattern in config.prolog),
+        epilog=tuple(str(conf_dir / pattern) for pattern in config.epilog),
         task_prolog=config.task_prolog or "",
         task_epilog=config.task_epilog or "",
         health_check=config.health_check_program or "",
@@ -135,7 +145,7 @@ def programs_of(config: Config) -> Programs:
         prolog_timeout_s=config.prolog_limit_s or None,
         epilog_timeout_s=config.epilog_limit_s or None,
         health_check_timeout_s=config.health_check_timeout or HEALTH_CHECK_TIMEOUT_S,
-        unkillable_s=config.unkillable_step_timeout or USUAL_UNKILLABLE_S,
+        unkillable_s=config.unkillable_step_timeout or DEFAULT_UNKILLABLE_TIMEOUT_S,
         serial="serial" in config.prolog_flags,
         holds=not config.nohold_on_prolog_fail,
         login_required=config.no_env_cache or config.requeue_setup_env_fail,
@@ -149,35 +159,36 @@ def programs_of(config: Config) -> Programs:
     )
 
 
-def matching(patterns: tuple[str, ...]) -> list[str]:
-    """The programs behind paths and glob(7) patterns in the order in which Slurm runs them: each pattern's matches in
-    reverse alphabetical order. Raises NoSuchProgram where one of them means nothing here, OSError where no folder can
-    be read for want of open files."""
-    found: list[str] = []
+def expand_program_patterns(patterns: tuple[str, ...]) -> list[str]:
+    """Expand glob patterns into program paths, each pattern's in reverse alphabetical order as in Slurm.
+
+    Raises ProgramNotFoundError if a pattern matches nothing, and OSError if file descriptors are exhausted.
+    """
+    paths: list[str] = []
     for pattern in patterns:
-        if not (matches := _matches(pattern)):
-            os.close(os.open(os.devnull, os.O_RDONLY))  # glob keeps quiet about a shortage
-            matches = _matches(pattern)
+        if not (matches := _glob_reversed(pattern)):
+            os.close(os.open(os.devnull, os.O_RDONLY))  # glob hides a descriptor shortage; this raises it.
+            matches = _glob_reversed(pattern)
         if not matches:
-            raise NoSuchProgram(f"no program matches {pattern}")
-        found += matches
-    return found
+            raise ProgramNotFoundError(f"no program matches {pattern}")
+        paths += matches
+    return paths
 
 
-def _matches(pattern: str) -> list[str]:
-    return sorted(glob.glob(pattern), reverse=True)  # noqa: PTH207 (patterns begin at the root)
+def _glob_reversed(pattern: str) -> list[str]:
+    return sorted(glob.glob(pattern), reverse=True)  # noqa: PTH207  # The patterns are absolute.
 
 
-def prolog_environment(facts: JobFacts, node_name: str, cluster_name: str, slurm_conf: str) -> dict[str, str]:
-    """The environment of a Prolog."""
-    return _environment(facts, node_name, cluster_name, slurm_conf, "prolog_slurmd")
+def prolog_environment(job: PrologJobInfo, node_name: str, cluster_name: str, slurm_conf: str) -> dict[str, str]:
+    """Return the environment for a Prolog."""
+    return _common_environment(job, node_name, cluster_name, slurm_conf, "prolog_slurmd")
 
 
 def epilog_environment(
-    facts: JobFacts, node_name: str, cluster_name: str, slurm_conf: str, *, exit_status: int, derived_status: int
+    job: PrologJobInfo, node_name: str, cluster_name: str, slurm_conf: str, *, exit_status: int, derived_status: int
 ) -> dict[str, str]:
-    """The environment of an Epilog; both statuses are as wait(2) gives them."""
-    return _environment(facts, node_name, cluster_name, slurm_conf, "epilog_slurmd") | {
+    """Return the environment for an Epilog. Both statuses are in wait(2) format."""
+    return _common_environment(job, node_name, cluster_name, slurm_conf, "epilog_slurmd") | {
         "SLURM_JOB_DERIVED_EC": str(derived_status),
         "SLURM_JOB_EXIT_CODE": str(exit_status),
         "SLURM_JOB_EXIT_CODE2": f"{exit_status >> 8 & 0xFF}:{exit_status & 0x7F}",
@@ -185,49 +196,52 @@ def epilog_environment(
 
 
 def health_environment(node_name: str) -> dict[str, str]:
-    """The environment of a HealthCheckProgram."""
+    """Return the environment for HealthCheckProgram."""
     return {"SLURMD_NODENAME": node_name}
 
 
-def _environment(facts: JobFacts, node_name: str, cluster_name: str, slurm_conf: str, context: str) -> dict[str, str]:
-    cpus = compress_counts(expand_counts(facts.cpus_per_node, facts.cpu_count_reps))
+def _common_environment(
+    job: PrologJobInfo, node_name: str, cluster_name: str, slurm_conf: str, context: str
+) -> dict[str, str]:
+    """Return the variables that Prolog and Epilog share."""
+    cpus = compress_counts(expand_counts(job.cpus_per_node, job.cpu_count_reps))
     always = {
         "SLURMD_NODENAME": node_name,
         "SLURM_CLUSTER_NAME": cluster_name,
-        "SLURM_JOBID": str(facts.job_id),
-        "SLURM_JOB_GID": str(facts.gid),
-        "SLURM_JOB_ID": str(facts.job_id),
-        "SLURM_JOB_NODELIST": facts.node_list,
-        "SLURM_JOB_NUM_NODES": str(facts.node_count),
-        "SLURM_JOB_RESTART_COUNT": str(facts.restart_count),
-        "SLURM_JOB_UID": str(facts.uid),
-        "SLURM_JOB_USER": facts.user_name,
-        "SLURM_NODELIST": facts.node_list,
+        "SLURM_JOBID": str(job.job_id),
+        "SLURM_JOB_GID": str(job.gid),
+        "SLURM_JOB_ID": str(job.job_id),
+        "SLURM_JOB_NODELIST": job.node_list,
+        "SLURM_JOB_NUM_NODES": str(job.node_count),
+        "SLURM_JOB_RESTART_COUNT": str(job.restart_count),
+        "SLURM_JOB_UID": str(job.uid),
+        "SLURM_JOB_USER": job.user_name,
+        "SLURM_NODELIST": job.node_list,
         "SLURM_SCRIPT_CONTEXT": context,
-        "SLURM_UID": str(facts.uid),
+        "SLURM_UID": str(job.uid),
     }
-    told = {
+    optional = {
         "SLURM_CONF": slurm_conf,
-        "SLURM_HET_JOB_ID": str(facts.het_job_id or ""),
-        "SLURM_PACK_JOB_ID": str(facts.het_job_id or ""),
-        "SLURM_JOB_ACCOUNT": facts.account,
-        "SLURM_JOB_COMMENT": facts.comment,
-        "SLURM_JOB_CONSTRAINTS": facts.constraints,
-        "SLURM_JOB_CORE_SPEC_COUNT": facts.core_spec_count,
-        "SLURM_JOB_CORE_SPEC_TYPE": facts.core_spec_type,
+        "SLURM_HET_JOB_ID": str(job.het_job_id or ""),
+        "SLURM_PACK_JOB_ID": str(job.het_job_id or ""),
+        "SLURM_JOB_ACCOUNT": job.account,
+        "SLURM_JOB_COMMENT": job.comment,
+        "SLURM_JOB_CONSTRAINTS": job.constraints,
+        "SLURM_JOB_CORE_SPEC_COUNT": job.core_spec_count,
+        "SLURM_JOB_CORE_SPEC_TYPE": job.core_spec_type,
         "SLURM_JOB_CPUS_PER_NODE": cpus,
-        "SLURM_JOB_END_TIME": str(facts.end_s or ""),
-        "SLURM_JOB_EXCLUSIVE": facts.exclusive,
-        "SLURM_JOB_EXTRA": facts.extra,
-        "SLURM_JOB_LICENSES": facts.licenses,
-        "SLURM_JOB_NTASKS": str(facts.task_count or ""),
-        "SLURM_JOB_OVERSUBSCRIBE": facts.sharing,
-        "SLURM_JOB_PARTITION": facts.partition,
-        "SLURM_JOB_RESERVATION": facts.reservation,
-        "SLURM_JOB_START_TIME": str(facts.start_s or ""),
-        "SLURM_JOB_STDERR": facts.std_err,
-        "SLURM_JOB_STDIN": facts.std_in,
-        "SLURM_JOB_STDOUT": facts.std_out,
-        "SLURM_JOB_WORK_DIR": facts.work_dir,
+        "SLURM_JOB_END_TIME": str(job.end_s or ""),
+        "SLURM_JOB_EXCLUSIVE": job.exclusive,
+        "SLURM_JOB_EXTRA": job.extra,
+        "SLURM_JOB_LICENSES": job.licenses,
+        "SLURM_JOB_NTASKS": str(job.task_count or ""),
+        "SLURM_JOB_OVERSUBSCRIBE": job.sharing,
+        "SLURM_JOB_PARTITION": job.partition,
+        "SLURM_JOB_RESERVATION": job.reservation,
+        "SLURM_JOB_START_TIME": str(job.start_s or ""),
+        "SLURM_JOB_STDERR": job.std_err,
+        "SLURM_JOB_STDIN": job.std_in,
+        "SLURM_JOB_STDOUT": job.std_out,
+        "SLURM_JOB_WORK_DIR": job.work_dir,
     }
-    return facts.control | always | facts.cards | {name: value for name, value in told.items() if value}
+    return job.spank_env | always | job.gres_env | {name: value for name, value in optional.items() if value}

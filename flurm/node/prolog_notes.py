@@ -1,7 +1,8 @@
-"""For which jobs the prolog has run on this node, so that a later daemon does not run it under their feet.
+"""Records of completed prologs, so that a restarted flurmd does not rerun one during its job.
 
-The spool has a note for each, from the end of its prolog to its own. The job's steps do not tell: between two sruns
-none is here. A note holds for one run of the job and one boot of the machine. Without it the prolog only runs again.
+A record stays in the spool from the end of the prolog to the end of the job. Spooled steps are not enough, because a
+job has none between two sruns. A record is valid for one run of the job and one boot. Losing it only makes the prolog
+run again.
 """
 
 from __future__ import annotations
@@ -14,45 +15,51 @@ from typing import Any
 from flurm.node import spool
 from flurm.portable.machine import boot_id
 
-__all__ = ["FOLDER", "forget", "has_run", "note", "owner"]
+__all__ = ["RECORDS_DIR", "discard", "has_run", "job_owner", "mark_done"]
 
-FOLDER = "prologs"
+RECORDS_DIR = "prologs"
 
 
-def note(spool_dir: str, job_id: int, environment: Mapping[str, str]) -> None:
-    """Notes that a prolog with this environment has ended well, or that the job has begun where there was none."""
+def mark_done(spool_dir: str, job_id: int, environment: Mapping[str, str]) -> None:
+    """Record that the job's prolog succeeded, or that the job started with no prolog configured."""
     with contextlib.suppress(OSError):
-        os.makedirs(f"{spool_dir}/{FOLDER}", 0o700, exist_ok=True)  # noqa: PTH103
-        spool.write_record(f"{spool_dir}/{FOLDER}", str(job_id), _record(environment))
+        os.makedirs(f"{spool_dir}/{RECORDS_DIR}", 0o700, exist_ok=True)  # noqa: PTH103
+        spool.write_record(f"{spool_dir}/{RECORDS_DIR}", str(job_id), _build_record(environment))
 
 
 def has_run(spool_dir: str, job_id: int, environment: Mapping[str, str]) -> bool:
-    """Whether it has for this very job: a cluster that begins anew gives its number to another. Credentials of 22.05
-    do not tell when a job has started."""
-    noted = _noted(spool_dir, job_id)
-    return noted is not None and all(noted.get(name, value) == value for name, value in _record(environment).items())
+    """Return whether the prolog has run for this run of this job.
+
+    The environment is compared because a reinitialised cluster reuses job IDs. 22.05 credentials lack the start time.
+    """
+    record = _load_record(spool_dir, job_id)
+    return record is not None and all(
+        record.get(name, value) == value for name, value in _build_record(environment).items()
+    )
 
 
-def owner(spool_dir: str, job_id: int) -> int | None:
-    """The user of the job for which it has run; None where it has not."""
-    uid = (_noted(spool_dir, job_id) or {}).get("SLURM_JOB_UID")
+def job_owner(spool_dir: str, job_id: int) -> int | None:
+    """Return the UID of a job whose prolog has run, or None if there is no record."""
+    uid = (_load_record(spool_dir, job_id) or {}).get("SLURM_JOB_UID")
     return None if uid is None else int(uid)
 
 
-def forget(spool_dir: str, job_id: int) -> None:
-    """The job is over here."""
+def discard(spool_dir: str, job_id: int) -> None:
+    """Delete the prolog record of a job that has ended on this node."""
     with contextlib.suppress(OSError):
-        os.unlink(f"{spool_dir}/{FOLDER}/{job_id}")  # noqa: PTH108
+        os.unlink(f"{spool_dir}/{RECORDS_DIR}/{job_id}")  # noqa: PTH108
 
 
-def _noted(spool_dir: str, job_id: int) -> dict[str, Any] | None:
+def _load_record(spool_dir: str, job_id: int) -> dict[str, Any] | None:
+    """Return a job's prolog record from the current boot, or None."""
     try:
-        noted = spool.read_record(f"{spool_dir}/{FOLDER}", str(job_id))
+        record = spool.read_record(f"{spool_dir}/{RECORDS_DIR}", str(job_id))
     except OSError:
         return None
-    return noted if noted is not None and noted.get("boot") == boot_id() else None
+    return record if record is not None and record.get("boot") == boot_id() else None
 
 
-def _record(environment: Mapping[str, str]) -> dict[str, Any]:
-    telling = ("SLURM_JOB_RESTART_COUNT", "SLURM_JOB_UID", "SLURM_JOB_START_TIME")
-    return {"boot": boot_id()} | {name: environment[name] for name in telling if name in environment}
+def _build_record(environment: Mapping[str, str]) -> dict[str, Any]:
+    """Return the boot ID and the prolog variables that identify one run of a job."""
+    identifying = ("SLURM_JOB_RESTART_COUNT", "SLURM_JOB_UID", "SLURM_JOB_START_TIME")
+    return {"boot": boot_id()} | {name: environment[name] for name in identifying if name in environment}

@@ -1,4 +1,4 @@
-"""The daemon's side of managers whose step has ended, and who may take another of the same user (see `tenure`)."""
+"""flurmd's pool of stepds that have finished a step and can run another for the same user."""
 
 from __future__ import annotations
 
@@ -12,68 +12,75 @@ import msgspec
 
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["Resting", "wake"]
+__all__ = ["IdleStepdPool", "wake_stepd"]
 
-MOST = 64
+MAX_IDLE = 64
 
 
-def wake(pid: int) -> None:
-    """Has a manager go on who has been sent an order: one that somebody has stopped would swallow it. 0: not known."""
+def wake_stepd(pid: int) -> None:
+    """Send SIGCONT so that a stopped stepd reads its commands. A PID of 0 means unknown and is ignored."""
     with contextlib.suppress(OSError):
         if pid:
             os.kill(pid, signal.SIGCONT)
 
 
-class _Manager(msgspec.Struct, eq=False):
+class _IdleStepd(msgspec.Struct, eq=False):
+    """A stepd in the idle pool."""
+
     uid: int
     channel: socket.socket
-    rests: bool
-    last: str
-    """Its last step, as long as the spool has that: it would sync its end before it begins another."""
+    is_idle: bool
+    last_step: str
+    """The previous step while it is still in the spool. The stepd must sync that result before starting another."""
     pid: int
 
 
-class Resting:
-    """Their connections, to which nobody listens meanwhile; for one thread at a time."""
+class IdleStepdPool:
+    """The connections to reusable stepds, which are not polled while idle. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._managers: list[_Manager] = []
+        self._stepds: list[_IdleStepd] = []
 
-    def add(self, uid: int, channel: socket.socket, last: str, *, rests: bool, pid: int = 0) -> None:
-        """Keeps one, who has said already that it `rests`, or may yet. One whose connection is closed ends."""
-        self._managers.append(_Manager(uid, channel, rests, last, pid))
-        if len(self._managers) > MOST:
-            self._managers.pop(0).channel.close()
+    def add(self, uid: int, channel: socket.socket, last_step: str, *, is_idle: bool, pid: int = 0) -> None:
+        """Add a stepd to the pool. `is_idle` says whether it has already reported that it is idle.
 
-    def forget(self, step: str) -> None:
-        """The spool has a step no more."""
-        for manager in self._managers:
-            if manager.last == step:
-                manager.last = ""
+        If the pool is full, close the oldest connection, which makes that stepd exit.
+        """
+        self._stepds.append(_IdleStepd(uid, channel, is_idle, last_step, pid))
+        if len(self._stepds) > MAX_IDLE:
+            self._stepds.pop(0).channel.close()
 
-    def engage(self, uid: int, step: str) -> socket.socket | None:
-        """Gives a step to the user's manager that has had one last, first to those with nothing to sync: its
-        connection. None where none rests."""
-        order = json.dumps({"do": "manage", "step": step}).encode() + b"\n"
-        his = [each for each in reversed(self._managers) if each.uid == uid]
-        for manager in sorted(his, key=lambda each: bool(each.last)):
+    def on_step_purged(self, step: str) -> None:
+        """Record that a step has left the spool, so its stepd no longer needs to sync the result."""
+        for stepd in self._stepds:
+            if stepd.last_step == step:
+                stepd.last_step = ""
+
+    def assign(self, uid: int, step: str) -> socket.socket | None:
+        """Give a step to one of the user's idle stepds and return its connection, or None if none is idle.
+
+        Prefer a stepd with nothing to sync, then the most recently used.
+        """
+        command = json.dumps({"do": "manage", "step": step}).encode() + b"\n"
+        candidates = [entry for entry in reversed(self._stepds) if entry.uid == uid]
+        for stepd in sorted(candidates, key=lambda entry: bool(entry.last_step)):
             try:
-                if not (manager.rests or manager.channel.recv(4096, socket.MSG_DONTWAIT)):
+                if not (stepd.is_idle or stepd.channel.recv(4096, socket.MSG_DONTWAIT)):
                     raise ConnectionResetError
-                if manager.channel.send(order, NO_SIGNAL | socket.MSG_DONTWAIT) < len(order):
+                if stepd.channel.send(command, NO_SIGNAL | socket.MSG_DONTWAIT) < len(command):
                     raise ConnectionResetError
             except BlockingIOError:
                 continue
             except OSError:
-                manager.channel.close()
-                self._managers.remove(manager)
+                stepd.channel.close()
+                self._stepds.remove(stepd)
             else:
-                self._managers.remove(manager)
-                wake(manager.pid)
-                return manager.channel
+                self._stepds.remove(stepd)
+                wake_stepd(stepd.pid)
+                return stepd.channel
         return None
 
-    def dismiss(self) -> None:
-        """Has all of them end."""
-        while self._managers:
-            self._managers.pop().channel.close()
+    def close_all(self) -> None:
+        """Close all connections, which makes the idle stepds exit."""
+        while self._stepds:
+            self._stepds.pop().channel.close()

@@ -1,9 +1,10 @@
-"""Runs a site's programs one after the other, as the daemon's own user, and says what became of them.
+"""Execution of site programs, such as Prolog and Epilog, as flurmd's own user.
 
-Each is a process group of its own with /dev/null as its input. What it prints is kept for the message of a failure and
-for nothing else. A program is over when its process has ended: what it leaves in the background lives on.
-Its time also holds for finding and loading it, which may hang on a file server. One for which the system has no
-process or open file has not failed: it is begun when there is one, within `SHORTAGE_S`.
+Each program gets its own process group and /dev/null as input. Its output is used only in the failure message. A
+program is finished when its main process exits, and its background processes keep running.
+
+The timeout also applies to finding and loading the program, which can hang on a file server. If the system is out of
+processes or file descriptors, the start is retried for up to `SHORTAGE_TIMEOUT_S`.
 """
 
 from __future__ import annotations
@@ -21,113 +22,123 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from typing import IO, TypeVar
 
-from flurm.node.programs import NoSuchProgram, matching
-from flurm.os_errors import is_shortage
+from flurm.node.programs import ProgramNotFoundError, expand_program_patterns
+from flurm.os_errors import is_resource_exhausted
 from flurm.portable import files
-from flurm.portable.waiting import end_of
-from flurm.threads import begun
+from flurm.portable.waiting import open_exit_fd
+from flurm.threads import run_in_thread
 
-__all__ = ["patiently", "run_all", "run_one"]
+__all__ = ["retry_on_shortage", "run_site_program", "run_site_programs"]
 
-SHORTAGE_S, _AGAIN_S = 60.0, 0.2
-_ROOM_BYTES = 16 << 20
+SHORTAGE_TIMEOUT_S, _RETRY_DELAY_S = 60.0, 0.2
+_MIN_TMP_FREE_BYTES = 16 << 20
 _T = TypeVar("_T")
 _TERM_GRACE_S = 1.0
-_KEPT_BYTES = 2048
+_MAX_OUTPUT_BYTES = 2048
 _MAX_VARIABLE_BYTES = 128 << 10
 """Linux's MAX_ARG_STRLEN: the limit on one NAME=value string, including its terminating NUL."""
-_VFORK_STOPS_ALL = sys.version_info < (3, 11, 5)
-"""These may keep the interpreter's lock until the program is loaded; where a user is named they fork instead."""
+_VFORK_HOLDS_GIL = sys.version_info < (3, 11, 5)
+"""These versions may hold the GIL until the program is loaded. Passing `user` makes them use fork instead."""
 
 
-def run_all(patterns: tuple[str, ...], environment: Mapping[str, str], timeout_s: float | None = None) -> str | None:
-    """Run all programs of a Prolog or Epilog, each for at most `timeout_s`; the first that fails ends the row.
+def run_site_programs(
+    patterns: tuple[str, ...], environment: Mapping[str, str], timeout_s: float | None = None
+) -> str | None:
+    """Run the programs of a Prolog or Epilog in order, each for at most `timeout_s`, until one fails.
 
-    Returns what was wrong, None where nothing was.
+    Return a description of the failure, or None on success.
     """
     try:
-        paths = patiently(
-            lambda: begun("locates site-configured programs", lambda: matching(patterns)).result(timeout_s)
+        paths = retry_on_shortage(
+            lambda: run_in_thread("locates site-configured programs", lambda: expand_program_patterns(patterns)).result(
+                timeout_s
+            )
         )
-    except NoSuchProgram as error:
+    except ProgramNotFoundError as error:
         return str(error)
     except TimeoutError:
         return f"looking up {','.join(patterns)} timed out after {timeout_s:g} s: its file system is not responding"
     for path in paths:
-        failure = run_one([path], environment, timeout_s)
+        failure = run_site_program([path], environment, timeout_s)
         if failure is not None:
             return failure
     return None
 
 
-def run_one(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None = None) -> str | None:
-    """Run one program; returns what was wrong with it, None where it ended with 0."""
+def run_site_program(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None = None) -> str | None:
+    """Run one program and return a description of its failure, or None if it exited with status 0."""
     try:
-        return patiently(lambda: _run(argv, environment, timeout_s))
+        return retry_on_shortage(lambda: _run(argv, environment, timeout_s))
     except OSError as error:
         return f"{argv[0]} cannot be executed: {error.strerror}"
 
 
-def patiently(attempt: Callable[[], _T]) -> _T:
-    """What comes of an attempt, which is made again while the system is short of processes, threads or open files."""
-    until_s = time.monotonic() + SHORTAGE_S
+def retry_on_shortage(attempt: Callable[[], _T]) -> _T:
+    """Return `attempt()`, retrying for a limited time while processes, threads or descriptors run short."""
+    deadline_s = time.monotonic() + SHORTAGE_TIMEOUT_S
     while True:
         try:
             return attempt()
         except (OSError, RuntimeError) as error:
-            if not is_shortage(error) or time.monotonic() > until_s:
+            if not is_resource_exhausted(error) or time.monotonic() > deadline_s:
                 raise
-        time.sleep(_AGAIN_S)
+        time.sleep(_RETRY_DELAY_S)
 
 
 def _run(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None) -> str | None:
-    """Raises OSError and RuntimeError only where the program has not begun."""
-    with _for_output() as output:
-        loading = begun("starts a site-configured program", lambda: _started(argv, environment, output))
+    """Run a program once and return a failure description, or None on success.
+
+    Raises OSError or RuntimeError only if the program did not start.
+    """
+    with _open_capture_file() as output:
+        loading = run_in_thread("starts a site-configured program", lambda: _spawn(argv, environment, output))
         if not wait([loading], timeout_s).done:
-            loading.add_done_callback(_end_late_one)
+            loading.add_done_callback(_kill_late_process)
             return f"{argv[0]} did not start within {timeout_s:g} s: its file system is not responding"
         process = loading.result()
         try:
             status = process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             with contextlib.suppress(OSError):
-                patiently(lambda: _end(process))
-            return f"{argv[0]} timed out and was killed after {timeout_s:g} s{_printed(output)}"
+                retry_on_shortage(lambda: _kill_process_group(process))
+            return f"{argv[0]} timed out and was killed after {timeout_s:g} s{_format_output(output)}"
         if status == 0:
             return None
-        how = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
-        return f"{argv[0]} {how}{_printed(output)}"
+        outcome = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
+        return f"{argv[0]} {outcome}{_format_output(output)}"
 
 
-def _for_output() -> IO[bytes]:
-    """In memory where jobs have filled /tmp: a program may fail of a line that it cannot print."""
+def _open_capture_file() -> IO[bytes]:
+    """Open a temporary file for a program's output, in memory if a full /tmp could make its writes fail."""
     with contextlib.suppress(OSError):
-        if shutil.disk_usage(tempfile.gettempdir()).free >= _ROOM_BYTES:
+        if shutil.disk_usage(tempfile.gettempdir()).free >= _MIN_TMP_FREE_BYTES:
             return tempfile.TemporaryFile()
-    return files.nameless()
+    return files.open_anonymous_file()
 
 
-def _started(argv: Sequence[str], environment: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:
+def _spawn(argv: Sequence[str], environment: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         argv,
-        env=_within_exec_limits(_as_c_reads(environment)),
+        env=_within_exec_limits(_encode_environment(environment)),
         stdin=subprocess.DEVNULL,
         stdout=output,
         stderr=subprocess.STDOUT,
         process_group=0,
-        user=os.getuid() if _VFORK_STOPS_ALL and os.getuid() == os.geteuid() else None,
+        user=os.getuid() if _VFORK_HOLDS_GIL and os.getuid() == os.geteuid() else None,
     )
 
 
-def _end_late_one(loading: Future[subprocess.Popen[bytes]]) -> None:
+def _kill_late_process(loading: Future[subprocess.Popen[bytes]]) -> None:
+    """Kill a program that started only after its timeout had expired."""
     if loading.exception() is None:
-        _end(loading.result())
+        _kill_process_group(loading.result())
 
 
-def _as_c_reads(environment: Mapping[str, str]) -> dict[str, bytes]:
-    """The variables up to their first NUL, whatever this daemon's locale: a text that some user has written must not
-    keep a site's program from running, as a node whose Prolog fails gets no further jobs."""
+def _encode_environment(environment: Mapping[str, str]) -> dict[str, bytes]:
+    """Encode the values as UTF-8, regardless of the locale, and cut each at its first NUL.
+
+    User-supplied text must not keep a site program from running, because a failed Prolog drains the node.
+    """
     return {name: value.partition("\0")[0].encode("utf-8", "surrogateescape") for name, value in environment.items()}
 
 
@@ -139,30 +150,35 @@ def _within_exec_limits(environment: dict[str, bytes]) -> dict[str, bytes]:
     """
     sizes = {name: len(os.fsencode(name)) + len(value) + len(b"=\0") for name, value in environment.items()}
     free_bytes = os.sysconf("SC_ARG_MAX") // 2  # The other half is for the commands that the program runs.
-    kept = dict(environment)
+    trimmed = dict(environment)
     for name in sorted(sizes, key=sizes.__getitem__):
         free_bytes -= sizes[name]
         if sizes[name] > _MAX_VARIABLE_BYTES or free_bytes < 0:
-            del kept[name]
-    return kept
+            del trimmed[name]
+    return trimmed
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
-    """End a program with its group, whose number nobody else gets before the program has been waited for."""
-    handle, end = end_of(process.pid), select.poll()
-    end.register(handle, select.POLLIN)
+def _kill_process_group(process: subprocess.Popen[bytes]) -> None:
+    """Send SIGTERM and then SIGKILL to a program's process group, and reap the program.
+
+    The group ID cannot be reused before the program is reaped.
+    """
+    exit_fd, poller = open_exit_fd(process.pid), select.poll()
+    poller.register(exit_fd, select.POLLIN)
     try:
         for signum in (signal.SIGTERM, signal.SIGKILL):
-            with contextlib.suppress(ProcessLookupError, PermissionError):  # a Mac's word for a group of zombies
+            # macOS returns EPERM for a group of zombies.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(process.pid, signum)
-            end.poll(_TERM_GRACE_S * 1000)
+            poller.poll(_TERM_GRACE_S * 1000)
     finally:
-        os.close(handle)
+        os.close(exit_fd)
     with contextlib.suppress(subprocess.TimeoutExpired):
         process.wait(_TERM_GRACE_S)
 
 
-def _printed(output: IO[bytes]) -> str:
+def _format_output(output: IO[bytes]) -> str:
+    """Return the start of the captured output as a suffix for a failure message, or "" if there is none."""
     output.seek(0)
-    text = output.read(_KEPT_BYTES).decode(errors="replace").strip()
+    text = output.read(_MAX_OUTPUT_BYTES).decode(errors="replace").strip()
     return f": {text}" if text else ""

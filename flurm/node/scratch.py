@@ -1,5 +1,7 @@
-"""A folder that lasts as long as a step, for bundles of containers, the files of PMIx and the cookie of a display. It
-is the user's, and only his processes touch it. Standard library only."""
+"""A step's temporary directory for container bundles, PMIx files and X11 cookies.
+
+It belongs to the user, and only the user's processes access it. Standard library only.
+"""
 
 from __future__ import annotations
 
@@ -9,36 +11,39 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-__all__ = ["authority_of", "make", "new_name", "sweep", "variables_for_display"]
+__all__ = ["create", "new_path", "remove", "write_xauthority", "xauthority_path"]
 
 
-def new_name() -> str:
-    """A path that nobody can guess."""
-    return f"/tmp/flurm-step-{os.urandom(12).hex()}"  # noqa: S108 the user's
+def new_path() -> str:
+    """Return an unguessable path for a step's scratch directory."""
+    return f"/tmp/flurm-step-{os.urandom(12).hex()}"  # noqa: S108  # Accessed only as the user.
 
 
-def make(plan: dict[str, Any]) -> None:
-    """Makes it, unless another process of the step has. Raises OSError."""
-    folder = Path(plan["scratch"])
-    folder.mkdir(0o700, exist_ok=True)
-    if folder.lstat().st_uid != os.getuid():
-        raise OSError(errno.EPERM, f"scratch directory {folder} is owned by another user")
+def create(plan: dict[str, Any]) -> None:
+    """Create the step's scratch directory if needed and verify its owner. Raises OSError."""
+    directory = Path(plan["scratch"])
+    directory.mkdir(0o700, exist_ok=True)
+    if directory.lstat().st_uid != os.getuid():
+        raise OSError(errno.EPERM, f"scratch directory {directory} is owned by another user")
 
 
-def authority_of(plan: dict[str, Any], task_id: int) -> Path:
-    """Where a task's Xauthority is."""
+def xauthority_path(plan: dict[str, Any], task_id: int) -> Path:
+    """Return the path of a task's Xauthority file."""
     return Path(plan["scratch"], f"Xauthority.{task_id}")
 
 
-def variables_for_display(plan: dict[str, Any], task_id: int) -> dict[str, str]:
-    """Writes a task's Xauthority: one entry, for the display's number on any host. Raises OSError, ValueError."""
-    make(plan)
-    number, path = plan["display"]["number"], authority_of(plan, task_id)
+def write_xauthority(plan: dict[str, Any], task_id: int) -> dict[str, str]:
+    """Write a task's Xauthority file and return its DISPLAY and XAUTHORITY variables.
+
+    The file has one entry, for the display number on any host. Raises OSError or ValueError.
+    """
+    create(plan)
+    number, path = plan["display"]["number"], xauthority_path(plan, task_id)
     fields = (b"", b"%d" % number, b"MIT-MAGIC-COOKIE-1", bytes.fromhex(plan["display"]["cookie"]))
-    path.write_bytes(b"\xff\xff" + b"".join(len(each).to_bytes(2, "big") + each for each in fields))
+    path.write_bytes(b"\xff\xff" + b"".join(len(field).to_bytes(2, "big") + field for field in fields))
     return {"DISPLAY": f"localhost:{number}.0", "XAUTHORITY": str(path)}
 
 
-def sweep(plan: dict[str, Any]) -> None:
+def remove(plan: dict[str, Any]) -> None:
     """Remove the step's scratch directory."""
     shutil.rmtree(plan["scratch"], ignore_errors=True)

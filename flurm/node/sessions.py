@@ -1,9 +1,8 @@
-"""The logins that a job has adopted on this node: which processes they are, and what they have used.
+"""Tracking of the processes and resource usage of SSH logins that a job has adopted.
 
-They are sshd's children, so no end of theirs is told to the step's manager: it looks. Theirs is whatever is in the
-step's control group, what was theirs at the last look, and all below. Without a control group, a process whose parent
-has ended between two looks is known by its user and by the one variable that pam_slurm_adopt sets, which steps and
-salloc have only with its older twin. Standard library only.
+Logins are children of sshd, so the stepd must poll for their exit. A process belongs to them if it is in the step's
+cgroup, was found by the previous poll, or descends from such a process. Without a cgroup, a process orphaned between
+two polls is recognised by its user and environment. Standard library only.
 """
 
 from __future__ import annotations
@@ -15,112 +14,123 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from flurm.node import processes
-from flurm.node.cgroups import StepGroup
-from flurm.node.meter import Reading
+from flurm.node.cgroups import Cgroup
+from flurm.node.meter import UsageSample
 from flurm.node.processes import Process
 from flurm.portable import kernel
 from flurm.portable import processes as table
 
-__all__ = ["Sessions"]
+__all__ = ["AdoptedLogins"]
 
 
-class _Seen(NamedTuple):
+class _ProcessSample(NamedTuple):
+    """The parent PID and resource usage of a process at one poll."""
+
     parent: int
-    used: Reading
+    usage: UsageSample
 
 
-class Sessions:
-    """Those of the job that `plan` is of; `adopted`: the numbers and start times of those that are known already."""
+class AdoptedLogins:
+    """The SSH login processes adopted into one job. `adopted` lists known ones as (pid, start time)."""
 
-    def __init__(self, plan: dict[str, Any], cgroup: StepGroup | None, adopted: Iterable[list[int]] = ()) -> None:
-        self.adopted = [Process.of(*each) for each in adopted]
+    def __init__(self, plan: dict[str, Any], cgroup: Cgroup | None, adopted: Iterable[list[int]] = ()) -> None:
+        self.adopted = [Process.create(*process) for process in adopted]
         self._plan, self._cgroup = plan, cgroup
         self._known = list(self.adopted)
-        self._judged: set[int] = set()
-        self._seen: dict[tuple[int, int], _Seen] = {}
-        self._of_ended = Reading()
+        self._checked_pids: set[int] = set()
+        self._samples: dict[tuple[int, int], _ProcessSample] = {}
+        self._exited_usage = UsageSample()
 
     @property
-    def are_there(self) -> bool:
-        """Whether there were any at the last look."""
-        return bool(self._known or self._seen or (self._cgroup and self._cgroup.members()))
+    def has_processes(self) -> bool:
+        """Whether the last poll found any login process, or the cgroup contains one."""
+        return bool(self._known or self._samples or (self._cgroup and self._cgroup.pids()))
 
     def adopt(self, pid: int) -> None:
-        """Takes a process into the job's control group and onto its CPUs. Raises OSError."""
+        """Move a process into the job's cgroup and bind it to the job's CPUs. Raises OSError."""
         if pid <= 1 or pid == os.getpid() or (start := processes.start_time(pid)) is None:
             raise ProcessLookupError(0, "the SSH login process from pam_slurm_adopt has exited or has an invalid PID")
         if self._cgroup:
-            self._cgroup.enter(pid)
+            self._cgroup.add_process(pid)
         elif self._plan["denied"]:
             raise PermissionError(0, "cannot restrict the SSH login to the job's devices without a cgroup")
         kernel.bind_cpus(self._plan["cpu_ids"], pid)
-        self.adopted = [*filter(_lives, self.adopted), Process.of(pid, start)]
+        self.adopted = [*filter(_is_alive, self.adopted), Process.create(pid, start)]
         self._known.append(self.adopted[-1])
 
-    def find(self) -> list[Process]:
-        """All their processes now; once none is left nobody looks for any, until the next login."""
-        if not self.are_there:
+    def scan(self) -> list[Process]:
+        """Return all current login processes. Once none is left, scanning stops until the next login."""
+        if not self.has_processes:
             return []
-        living = list(filter(_lives, self._known))
-        numbers = self._cgroup.members() if self._cgroup else self._strays()
-        others = [Process.of(pid, start) for pid in numbers if (start := processes.start_time(pid)) is not None]
-        found: dict[int, Process] = {}
-        for each in (*living, *others):
-            if each not in found:
-                below = [child for child in processes.descendants(each) if isinstance(child, Process)]
-                found |= {member: member for member in (each, *filter(_lives, below))}
-        self._known = [each for each in found.values() if each != os.getpid()]
+        living = list(filter(_is_alive, self._known))
+        pids = self._cgroup.pids() if self._cgroup else self._find_orphans()
+        others = [Process.create(pid, start) for pid in pids if (start := processes.start_time(pid)) is not None]
+        by_pid: dict[int, Process] = {}
+        for process in (*living, *others):
+            if process not in by_pid:
+                children = [child for child in processes.descendants(process) if isinstance(child, Process)]
+                by_pid |= {member: member for member in (process, *filter(_is_alive, children))}
+        self._known = [process for process in by_pid.values() if process != os.getpid()]
         if not self._known:
-            self._judged.clear()
+            self._checked_pids.clear()
         return list(self._known)
 
-    def reading(self) -> Reading:
-        """The memory that they hold now, and all else since the first began.
+    def sample_usage(self) -> UsageSample:
+        """Return the logins' current memory use and their cumulative usage of other resources.
 
-        The kernel adds what a process has used to the parent that waits for it. So one that has gone counts by itself,
-        as it was seen last, only where nobody above it is left.
+        The kernel adds a process's usage to the parent that reaps it. An exited process's last sample therefore counts
+        only if none of its ancestors remains.
         """
-        now = {(int(each), each.start): seen for each in self.find() if (seen := _look_at(each))}
-        left, parents = {pid for pid, _ in now}, {pid: seen.parent for (pid, _), seen in self._seen.items()}
-        for (pid, start), seen in self._seen.items():
-            if (pid, start) not in now and left.isdisjoint(_above(pid, parents)):
-                self._of_ended = _sum(self._of_ended, seen.used._replace(memory=0, virtual_memory=0))
-        self._seen, total = now, self._of_ended
-        for seen in now.values():
-            total = _sum(total, seen.used)
+        current = {
+            (int(process), process.start): sample for process in self.scan() if (sample := _sample_process(process))
+        }
+        live_pids, parents = (
+            {pid for pid, _ in current},
+            {pid: sample.parent for (pid, _), sample in self._samples.items()},
+        )
+        for (pid, start), sample in self._samples.items():
+            if (pid, start) not in current and live_pids.isdisjoint(_ancestors(pid, parents)):
+                self._exited_usage = _add_samples(self._exited_usage, sample.usage._replace(memory=0, virtual_memory=0))
+        self._samples, total = current, self._exited_usage
+        for sample in current.values():
+            total = _add_samples(total, sample.usage)
         if self._cgroup:
-            return total._replace(cpu_ms=max(total.cpu_ms, self._cgroup.count("cpu.stat", "usage_usec") // 1000))
+            return total._replace(cpu_ms=max(total.cpu_ms, self._cgroup.read_counter("cpu.stat", "usage_usec") // 1000))
         return total
 
-    def _strays(self) -> list[int]:
-        """Of the processes that are new since the last look."""
-        before, self._judged = self._judged, set(table.numbers())
+    def _find_orphans(self) -> list[int]:
+        """Return the PIDs, new since the last poll, whose user and environment mark them as this job's logins."""
+        before, self._checked_pids = self._checked_pids, set(table.list_pids())
         job = str(self._plan["job_id"])
+        # pam_slurm_adopt sets only SLURM_JOB_ID, whereas steps and salloc also set SLURM_JOBID.
         return [
             pid
-            for pid in self._judged - before
+            for pid in self._checked_pids - before
             if table.user_of(pid) == self._plan["uid"]
             and table.has_variable(pid, "SLURM_JOB_ID", job)
             and not table.has_variable(pid, "SLURM_JOBID", job)
         ]
 
 
-def _lives(process: Process) -> bool:
+def _is_alive(process: Process) -> bool:
     return processes.start_time(process) == process.start
 
 
-def _look_at(pid: int) -> _Seen | None:
-    facts, use = table.facts_of(pid), table.use_of(pid)
-    if facts is None or use is None:
+def _sample_process(pid: int) -> _ProcessSample | None:
+    info, usage = table.get_process_info(pid), table.get_process_usage(pid)
+    if info is None or usage is None:
         return None
-    return _Seen(facts.parent, Reading(use.cpu_ms, use.memory, use.virtual_memory, use.faults, *table.moved_by(pid)))
+    return _ProcessSample(
+        info.parent,
+        UsageSample(usage.cpu_ms, usage.memory, usage.virtual_memory, usage.faults, *table.get_io_bytes(pid)),
+    )
 
 
-def _above(pid: int, parents: dict[int, int]) -> Iterator[int]:
+def _ancestors(pid: int, parents: dict[int, int]) -> Iterator[int]:
     with contextlib.suppress(KeyError):
         for _ in parents:
             yield (pid := parents[pid])
 
 
-def _sum(one: Reading, other: Reading) -> Reading:
-    return Reading(*map(operator.add, one, other))
+def _add_samples(first: UsageSample, second: UsageSample) -> UsageSample:
+    return UsageSample(*map(operator.add, first, second))

@@ -1,9 +1,9 @@
-"""Tells a step that was killed by a node shutdown from one that ended by itself. Standard library only.
+"""Detection of steps that were killed by a node shutdown. Standard library only.
 
 At shutdown, init sends SIGTERM to every process. A job then dies, or traps the signal and exits with any status, so its
-exit status says nothing about its work. Its step manager receives the same signal and records the step as
-`interrupted`. That alone proves no shutdown, because an administrator can send SIGTERM too. The step counts as lost
-with its node only if the node restarts before a controller has learned the result.
+exit status says nothing about its work. Its stepd receives the same signal and records the step as `interrupted`. That
+alone does not prove a shutdown, because an administrator can send SIGTERM too. The step counts as lost with its node
+only if the node restarts before a controller has learned the result.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from flurm.portable.machine import boot_id
 __all__ = ["SIGTERM_STATUSES", "SigtermWatch", "boot_record", "killed_by_shutdown"]
 
 SIGNAL_SKEW_S = 0.5
-"""Init signals one process after another, so a task can exit this long before its manager receives SIGTERM."""
+"""Init signals one process after another, so a task can exit this long before its stepd receives SIGTERM."""
 MAX_SHUTDOWN_S = 900.0
 """A SIGTERM that the tasks survive for longer than this did not come from a shutdown."""
 SIGTERM_STATUSES = (int(signal.SIGTERM), (128 + signal.SIGTERM) << 8)
@@ -27,7 +27,7 @@ SIGTERM_STATUSES = (int(signal.SIGTERM), (128 + signal.SIGTERM) << 8)
 
 
 class SigtermWatch:
-    """Records whether a step manager received SIGTERM around the time when its tasks exited."""
+    """A record of whether a stepd received SIGTERM around the time when its tasks exited."""
 
     def __init__(self) -> None:
         self._signal_s: float | None = None
@@ -59,6 +59,6 @@ def boot_record() -> dict[str, Any]:
 
 def killed_by_shutdown(started: Mapping[str, Any], status: Mapping[str, Any]) -> bool:
     """Return whether the spool records of a step show that it was interrupted and that the node restarted since."""
-    # Step managers of earlier releases record neither `interrupted` nor `init_start`.
+    # The stepds of earlier releases record neither `interrupted` nor `init_start`.
     interrupted = status.get("interrupted", status["wait_status"] in SIGTERM_STATUSES)
     return bool(interrupted) and any(started.get(key, value) != value for key, value in boot_record().items())

@@ -1,8 +1,8 @@
-"""What a node is asked to run and what it reports back, as plain records.
+"""Records that describe the steps a node runs and the events it reports about them.
 
-`LaunchSpec` is everything that a node must know to run the batch script of one job; `from_wire` builds it from the
-wire's launch request, the `Launcher` carries it out. What happened comes back as `StepStarted`, `StepEnded` and
-`StepFailedToStart`. A step is named by a `StepKey`: the same key is never run twice on a node.
+`LaunchSpec` holds everything needed to run one batch script. `from_wire` builds it from the launch request, and the
+`Launcher` runs it. Results come back as `StepStarted`, `StepEnded` and `StepFailedToStart`. A `StepKey` identifies a
+step, and a node never runs the same key twice.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.node.meter import Reading
+from flurm.node.meter import UsageSample
 
 BATCH_STEP = 0xFFFFFFFB
-"""Step number of a batch script, as on the wire."""
+"""The step ID of a batch script on the wire."""
 
 EXTERN_STEP = 0xFFFFFFFC
-"""That of the step that holds a job's logins."""
+"""The ID of the extern step, which holds a job's logins."""
 
-WHOLE = 0xFFFFFFFE
-"""The part of a step that has none."""
+NO_COMPONENT = 0xFFFFFFFE
+"""The component number of a step that is not heterogeneous."""
 
 _NAMED_STEPS = {BATCH_STEP: "batch", 0xFFFFFFFA: "interactive", EXTERN_STEP: "extern"}
 
 NO_VAL = 0xFFFFFFFE
-"""'Not set' in 32 bits, as on the wire: the array ids of a job that is no array task."""
+"""The 32-bit wire value for "not set", such as the array IDs of a job that is not an array task."""
 
 MEM_PER_CPU = 1 << 63
-"""Set in a memory request that counts per CPU and not per node."""
+"""The flag that marks a memory request as per CPU instead of per node."""
 
 
 class OpenMode(enum.IntEnum):
@@ -42,7 +42,7 @@ class OpenMode(enum.IntEnum):
 
 
 class SignalTarget(enum.StrEnum):
-    """Whom a signal is for: the batch script alone, what it started, or both (scancel --batch, default, --full)."""
+    """The recipients of a signal: the batch script, its children or both (scancel --batch, default, --full)."""
 
     SCRIPT = "script"
     CHILDREN = "children"
@@ -50,70 +50,73 @@ class SignalTarget(enum.StrEnum):
 
 
 class StepKey(NamedTuple):
-    """Names one run of one step: a requeued job comes back with a higher restart count."""
+    """The identifier of one run of one step. A requeued job has a higher restart count."""
 
     job_id: int
     restart_count: int = 0
     step_id: int = BATCH_STEP
-    part: int = WHOLE
-    """Of a step that has several in one job. No node has two, so a step is found without it."""
+    component: int = NO_COMPONENT
+    """The component of a heterogeneous step within one job. A node runs at most one, so lookups can omit it."""
 
     @property
     def name(self) -> str:
         """Name of the step's directory in the spool, e.g. 'job00042.0.batch'."""
         step = "batch" if self.step_id == BATCH_STEP else str(self.step_id)
-        return f"job{self.job_id:05d}.{self.restart_count}.{step}{self.plus_part}"
+        return f"job{self.job_id:05d}.{self.restart_count}.{step}{self.component_suffix}"
 
     @property
     def step(self) -> str:
-        """The step as people know it: '0', 'batch', 'interactive'."""
+        """The step ID as shown to users: '0', 'batch' or 'interactive'."""
         return _NAMED_STEPS.get(self.step_id, str(self.step_id))
 
     @property
-    def plus_part(self) -> str:
-        """What stands behind that: '+1', or nothing."""
-        return "" if self.part == WHOLE else f"+{self.part}"
+    def component_suffix(self) -> str:
+        """The heterogeneous component suffix of the step's name, such as '+1', or an empty string."""
+        return "" if self.component == NO_COMPONENT else f"+{self.component}"
 
     @property
-    def is_sruns(self) -> bool:
-        """Whether srun has started it."""
+    def is_srun_step(self) -> bool:
+        """Whether srun launched the step, so that it is neither the batch nor the extern step."""
         return self.step_id not in (BATCH_STEP, EXTERN_STEP)
 
     @property
     def is_batch(self) -> bool:
-        """Whether it is a job's script."""
+        """Whether the step is the job's batch script."""
         return self.step_id == BATCH_STEP
 
     @classmethod
     def parse(cls, name: str) -> StepKey | None:
-        """The key that a spool directory's name stands for; None where it is no such name."""
-        if not (found := re.fullmatch(r"job([0-9]+)\.([0-9]+)\.(?:batch|([0-9]+)(?:\+([0-9]+))?)", name)):
+        """Parse the name of a step's spool directory. Return None for any other name."""
+        if not (match := re.fullmatch(r"job([0-9]+)\.([0-9]+)\.(?:batch|([0-9]+)(?:\+([0-9]+))?)", name)):
             return None
-        return cls(int(found[1]), int(found[2]), int(found[3] or BATCH_STEP), int(found[4] or WHOLE))
+        return cls(int(match[1]), int(match[2]), int(match[3] or BATCH_STEP), int(match[4] or NO_COMPONENT))
 
 
-class Sight(msgspec.Struct, frozen=True):
-    """What a step sees of its node's cards: the variables of each task, those that it does not inherit, the files that
-    it cannot open, and what each task says of that."""
+class GresAccess(msgspec.Struct, frozen=True):
+    """A step's access to the node's GRES devices.
+
+    `variables` and `notices` hold each task's environment and verbose binding message. `stale` lists variables that
+    must not be inherited, and `denied` lists device files that the step cannot open.
+    """
 
     variables: tuple[dict[str, str], ...] = ({},)
     stale: tuple[str, ...] = ()
     denied: tuple[str, ...] = ()
     notices: tuple[str, ...] = ()
 
-    def inherited(self, environment: dict[str, str]) -> dict[str, str]:
-        """What stays of an environment."""
+    def drop_stale(self, environment: dict[str, str]) -> dict[str, str]:
+        """Return the environment without the GRES variables that the step must not inherit."""
         return {name: value for name, value in environment.items() if name not in self.stale}
 
 
 class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One batch script to run on this node.
+    """A batch script to run on this node, with its owner, resources and environment.
 
-    `environment` holds 'NAME=value' strings; text that is not UTF-8 travels as surrogate escapes. `cpus_per_node` and
-    `cpu_count_reps` are the run-length coded CPU counts of the allocation's nodes, in the order of `node_list`.
-    `cpu_ids` are the CPUs of this node that the step may use (empty: no binding). `memory_mib` is this node's share
-    (0: no limit); `mem_request` is what the user asked for, with `MEM_PER_CPU` set where it counts per CPU. `start_s`
-    and `end_s` are the job's start and its expected end (0: not told, as before 23.02).
+    `environment` holds 'NAME=value' strings, with surrogate escapes for bytes that are not UTF-8. `cpus_per_node` and
+    `cpu_count_reps` are the run-length encoded CPU counts of the nodes in `node_list`. `cpu_ids` are the CPUs that the
+    step may use here (empty: no binding). `memory_mib` is this node's share (0: no limit). `mem_request` is the user's
+    request, with `MEM_PER_CPU` set if it is per CPU. `start_s` and `end_s` are the job's start and expected end (0 if
+    unknown, as before 23.02).
     """
 
     job_id: int
@@ -132,7 +135,7 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     job_name: str = ""
     argv: tuple[str, ...] = ()
     environment: tuple[str, ...] = ()
-    work_dir: str = "/tmp"  # noqa: S108 the user's, as in Slurm
+    work_dir: str = "/tmp"  # noqa: S108  # Same default as in Slurm.
     std_in: str = "/dev/null"
     std_out: str = ""
     std_err: str = ""
@@ -156,13 +159,13 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     container: str = ""
     start_s: int = 0
     end_s: int = 0
-    sight: Sight = Sight()
+    gres_access: GresAccess = GresAccess()
     spank: dict[str, Any] = {}
-    """For the site's plugins, where it has some (see `spank.wishes`)."""
+    """The data for the site's SPANK plugins, if any (see `spank.launch_options`)."""
 
     @property
     def key(self) -> StepKey:
-        """Names this run of this step."""
+        """The identifier of this run of the step."""
         return StepKey(self.job_id, self.restart_count, self.step_id)
 
     @property
@@ -171,21 +174,23 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
         return self.array_job_id not in (0, NO_VAL) and self.array_task_id != NO_VAL
 
 
-class Usage(msgspec.Struct, frozen=True, kw_only=True):
-    """What a finished step used: CPU seconds of all its processes, and the largest one's resident set in KiB."""
+class MeasuredUsage(msgspec.Struct, frozen=True, kw_only=True):
+    """A finished step's usage: the CPU time of all its processes and the peak RSS of the largest."""
 
     user_s: float = 0.0
     system_s: float = 0.0
     max_rss_kib: int = 0
-    tasks: tuple[tuple[int, Reading], ...] = ()
-    """By their ids."""
+    tasks: tuple[tuple[int, UsageSample], ...] = ()
+    """The usage of each task, as (task ID, usage)."""
     started_s: float = 0.0
     ended_s: float = 0.0
 
 
-class TasksTold(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that srun is to be told of tasks here: that they are launched, or could not be (`rc`), or that they
-    have ended with `wait_status`. `number` counts what one step has to tell; `is_last`: no task is left here."""
+class TaskEvent(msgspec.Struct, frozen=True, kw_only=True):
+    """An event for srun: tasks on this node started, failed to start (`rc`) or exited (`wait_status`).
+
+    `number` is the sequence number within the step. `is_last` means that no task is left on this node.
+    """
 
     key: StepKey
     number: int
@@ -196,31 +201,30 @@ class TasksTold(msgspec.Struct, frozen=True, kw_only=True):
     is_last: bool = False
 
 
-class StepGivesUp(msgspec.Struct, frozen=True):
-    """A task of srun's step, or what the step needs and has lost, wants all of it ended."""
+class StepAbortRequested(msgspec.Struct, frozen=True):
+    """A request to terminate a whole srun step, because a task aborted or the step lost something it needs."""
 
     key: StepKey
 
 
 class StepStarted(msgspec.Struct, frozen=True):
-    """The script runs; `pid` is its process."""
+    """The event that a step is running. `pid` is the process of its script."""
 
     key: StepKey
     pid: int
 
 
 class StepEnded(msgspec.Struct, frozen=True):
-    """The script has ended and nothing of the step is left.
+    """The event that a step has ended and has been cleaned up.
 
-    `wait_status` is as waitpid gives it and as REQUEST_COMPLETE_BATCH_SCRIPT carries it in job_rc; `slurm_rc` is 0
-    or an error of the node itself; `lost` says that the step's manager died before it could learn the real status;
-    `unkillable` that processes of it are left which could not be killed in time; `interrupted` that a node
-    shutdown may have ended it (see `shutdown`).
+    `wait_status` is in waitpid format, as in the job_rc of REQUEST_COMPLETE_BATCH_SCRIPT. `slurm_rc` is 0 or an error
+    of the node itself. `lost` means that the stepd died before it learned the real status, `unkillable` that some
+    processes could not be killed in time, and `interrupted` that a node shutdown may have ended the step.
     """
 
     key: StepKey
     wait_status: int
-    usage: Usage
+    usage: MeasuredUsage
     slurm_rc: int = 0
     lost: bool = False
     unkillable: bool = False
@@ -231,7 +235,10 @@ PROLOG_STAGE = "prolog"
 
 
 class StepFailedToStart(msgspec.Struct, frozen=True):
-    """The script was never executed: `stage` and `error` say what failed; the numbers are as for `StepEnded`."""
+    """The event that a step was never executed. `stage` and `error` describe the failure.
+
+    `wait_status` and `slurm_rc` are as in `StepEnded`.
+    """
 
     key: StepKey
     stage: str
@@ -240,27 +247,27 @@ class StepFailedToStart(msgspec.Struct, frozen=True):
     slurm_rc: int = 0
 
 
-Event = StepStarted | TasksTold | StepGivesUp | StepEnded | StepFailedToStart
+StepEvent = StepStarted | TaskEvent | StepAbortRequested | StepEnded | StepFailedToStart
 
 
 class WaitingStep(msgspec.Struct, frozen=True):
-    """A step that was found in the spool, whose prolog was not seen to end; `prolog` is that one's environment."""
+    """A recovered step whose prolog is not known to have finished. `prolog` is the prolog's environment."""
 
     key: StepKey
     prolog: dict[str, str]
 
 
 class RunningStep(msgspec.Struct, frozen=True):
-    """A step that was found alive in the spool."""
+    """A step recovered from the spool that is still running."""
 
     key: StepKey
-    manager_pid: int
+    stepd_pid: int
     script_pid: int
 
 
 class FinishedStep(msgspec.Struct, frozen=True):
-    """A step that was found in the spool and has ended; `event` tells how, `told` what its srun is to know."""
+    """A step recovered from the spool that has ended, with its result and its task events for srun."""
 
     key: StepKey
     event: StepEnded | StepFailedToStart
-    told: tuple[TasksTold, ...] = ()
+    task_events: tuple[TaskEvent, ...] = ()

@@ -1,23 +1,23 @@
-"""The spool: one directory per step, which tells after any crash what was asked, what runs and how it ended.
+"""flurmd's spool: one directory per step, which records its plan, processes and result across crashes.
 
-    job00042.0.batch/     job 42, first run, batch step; only the daemon's user may look in
-        plan              what to execute, as JSON (written before the directory gets its name)
-        slurm_script      the script, for the user to read and execute, and for no other; a step of srun has none
-        waits             there while the job's prolog runs: what that needs to run again after a crash
-        orders            what it was told meanwhile (see `held_orders`)
-        lock              locked (flock) by the step's manager until the step is over
-        control           unix socket of the manager, for a daemon that comes back
-        started           manager's and script's process, their start times, the boot they belong to
-        status            how it ended; of a batch script made durable unless a controller knows it at once
-        heard, attached   of a step of srun: what that has been told, and where each sattach listens
-    n1_42.4294967291      where Slurm's programs ask a step that runs (see `step_socket`)
-    outputs/              where the last jobs have written (see `outputs`)
-    prologs/              for which jobs the prolog has run (see `prolog_notes`)
-    pauses/               which jobs are suspended (see `pause_notes`)
+    job00042.0.batch/     job 42, first run, batch step; only flurmd's user can list it
+        plan              the step's plan as JSON, written before the directory gets its name
+        slurm_script      the batch script, which only the job's user may read and execute; absent for srun steps
+        waits             exists while the prolog runs, with the environment to rerun it after a crash
+        orders            commands received during the prolog (see `deferred_commands`)
+        lock              locked (flock) by the stepd until the step ends
+        control           the stepd's Unix socket, for a restarted flurmd
+        started           PIDs and start times of the stepd and the script, and the boot ID
+        status            the result; synced for a batch step unless a controller receives it promptly
+        heard, attached   for srun steps: the events delivered to srun, and each sattach's address
+    n1_42.4294967291      the socket on which Slurm's programs query a running step (see `step_socket`)
+    outputs/              output paths of recent jobs (see `output_records`)
+    prologs/              jobs whose prolog has run (see `prolog_state`)
+    pauses/               suspended jobs (see `suspend_state`)
 
-A directory gets its final name by one rename when its content is complete, so what has a name was accepted. No
-`started` means: may be handed to a manager. `started`, no `status` and no lock means: the manager died or the machine
-was restarted. Standard library only: the step manager is forked from a small process.
+A step directory is renamed into place once it is complete, so its presence means that the step was accepted. Without
+`started`, it may be handed to a stepd. With `started` but no `status` and no lock, the stepd died or the node rebooted.
+Standard library only, because stepds are forked from a small process.
 """
 
 # Making a Path costs more than most of the calls here.
@@ -38,31 +38,32 @@ from flurm.portable import files
 from flurm.storage import trusted_paths
 
 PLAN, SCRIPT, LOCK, CONTROL, STARTED, STATUS = "plan", "slurm_script", "lock", "control", "started", "status"
-WAITS, ORDERS = "waits", "orders"
-PAUSES = "pauses"
-_ACL, _NOBODY = "system.posix_acl_access", 0xFFFFFFFF
+PENDING_PROLOG, DEFERRED_COMMANDS = "waits", "orders"
+SUSPENDED_DIR = "pauses"
+_ACL, _UNDEFINED_ID = "system.posix_acl_access", 0xFFFFFFFF
 _OWNER, _USER, _GROUP, _MASK, _OTHERS = 0x01, 0x02, 0x04, 0x10, 0x20
-"""Whom an entry of an access control list is about (acl(5), linux/posix_acl_xattr.h)."""
-_UNFINISHED, _STEP = ".new-", "job"
+"""The tag types of ACL entries (acl(5), linux/posix_acl_xattr.h)."""
+_TEMP_PREFIX, _STEP_PREFIX = ".new-", "job"
 
 
 def prepare(spool: Path) -> None:
-    """Makes the spool directory: others see which steps there are, as scontrol must, and read only their script.
+    """Create the spool directory and remove incomplete steps and steps owned by other users.
 
-    What somebody else has put there is no step of ours, and is removed: a plan says as whom it is to be carried out.
+    Foreign steps are untrusted because a plan names the user to run as. All users can list the spool, as scontrol
+    requires, but can read only their own scripts.
     """
-    take_over(spool)
+    ensure_owned(spool)
     spool.chmod(0o755)
     for entry in spool.iterdir():
-        is_foreign = entry.name.startswith(_STEP) and entry.lstat().st_uid != os.geteuid()
+        is_foreign = entry.name.startswith(_STEP_PREFIX) and entry.lstat().st_uid != os.geteuid()
         if entry.is_symlink() and is_foreign:
             entry.unlink()
-        elif is_foreign or entry.name.startswith(_UNFINISHED):
+        elif is_foreign or entry.name.startswith(_TEMP_PREFIX):
             shutil.rmtree(entry, ignore_errors=True)
 
 
-def take_over(spool: Path) -> None:
-    """Makes the spool directory where it is missing, and root's where root serves it: nobody else may write there."""
+def ensure_owned(spool: Path) -> None:
+    """Create the spool directory if needed. When running as root, make root its owner and only writer."""
     directory = trusted_paths.make_directory(spool)
     try:
         if os.geteuid() == 0 != os.fstat(directory).st_uid:
@@ -71,108 +72,118 @@ def take_over(spool: Path) -> None:
         os.close(directory)
 
 
-def create(
-    spool: Path, name: str, plan: Mapping[str, Any], script: bytes | None, uid: int, gid: int, waits: object = None
+def create_step(
+    spool: Path, name: str, plan: Mapping[str, Any], script: bytes | None, uid: int, gid: int, prolog_env: object = None
 ) -> bool:
-    """Enters a step; False where it was entered before. What is there afterwards is complete. `waits`: what must be
-    done before it may begin, None where it may at once."""
-    final, fresh = f"{spool}/{name}", f"{spool}/{_UNFINISHED}{name}-{os.getpid()}"
+    """Atomically create a step's spool directory. Return False if it already exists.
+
+    `prolog_env` is the environment of the prolog that must finish first, or None if the step may start now.
+    """
+    final, temp = f"{spool}/{name}", f"{spool}/{_TEMP_PREFIX}{name}-{os.getpid()}"
     if os.access(final, os.F_OK):
         return False
-    _remove(fresh)
+    _remove(temp)
     try:
-        os.mkdir(fresh, 0o711)
-        os.chmod(fresh, 0o711)
-        _write(f"{fresh}/{PLAN}", json.dumps(plan).encode(), 0o600)
-        if waits is not None:
-            _write(f"{fresh}/{WAITS}", json.dumps(waits).encode(), 0o600)
+        os.mkdir(temp, 0o711)
+        os.chmod(temp, 0o711)
+        _write(f"{temp}/{PLAN}", json.dumps(plan).encode(), 0o600)
+        if prolog_env is not None:
+            _write(f"{temp}/{PENDING_PROLOG}", json.dumps(prolog_env).encode(), 0o600)
         if script is not None:
-            _write(f"{fresh}/{SCRIPT}", script, 0o700)
+            _write(f"{temp}/{SCRIPT}", script, 0o700)
             if os.geteuid() == 0:
-                _let_execute(f"{fresh}/{SCRIPT}", uid, gid)
-        os.rename(fresh, final)
+                _grant_execute(f"{temp}/{SCRIPT}", uid, gid)
+        os.rename(temp, final)
     except OSError:
-        _remove(fresh)
+        _remove(temp)
         raise
     return True
 
 
-def remove(spool: Path, name: str) -> None:
-    """Forgets a step."""
+def remove_step(spool: Path, name: str) -> None:
+    """Remove a step's directory from the spool."""
     _remove(f"{spool}/{name}")
 
 
 def write_record(directory: Path | str, name: str, record: Mapping[str, Any]) -> None:
-    """Writes one record of a step in one piece."""
+    """Atomically write a JSON record, without syncing it."""
     _write(f"{directory}/.{name}", json.dumps(record).encode(), 0o600)
     os.rename(f"{directory}/.{name}", f"{directory}/{name}")
 
 
 def make_durable(directory: Path | str, name: str) -> None:
-    """Has a record survive a power cut once this returns."""
+    """Fsync a record and its directory so that it survives a power failure."""
     for path in (f"{directory}/{name}", directory):
-        handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            os.fsync(handle)
+            os.fsync(fd)
         finally:
-            os.close(handle)
+            os.close(fd)
 
 
 def read_record(directory: Path | str, name: str) -> dict[str, Any] | None:
-    """One record of a step; None where it was not written, or a power cut has left none of it but its name."""
+    """Return a JSON record, or None if it is missing or was truncated by a power failure."""
     try:
-        return json.loads(files.content(f"{directory}/{name}"))
+        return json.loads(files.read_small_file(f"{directory}/{name}"))
     except (FileNotFoundError, ValueError):
         return None
 
 
-def is_cut_short(directory: Path) -> bool:
-    """Whether nobody can tell any more what a step was to do, or what it waits for."""
-    return any((directory / name).exists() and read_record(directory, name) is None for name in (PLAN, WAITS))
+def is_corrupt(directory: Path) -> bool:
+    """Return whether a step's plan or pending prolog record exists but cannot be parsed."""
+    return any((directory / name).exists() and read_record(directory, name) is None for name in (PLAN, PENDING_PROLOG))
 
 
 def take_lock(directory: Path) -> int | None:
-    """Locks a step for its manager: the open lock, or None where a manager lives."""
-    handle = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    """Try to lock a step and return the lock's descriptor, or None if a stepd holds it."""
+    fd = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        os.close(handle)
+        os.close(fd)
         return None
-    return handle
+    return fd
 
 
-def has_manager(directory: Path) -> bool:
-    """Whether a step's manager lives."""
-    handle = take_lock(directory)
-    if handle is None:
+def has_live_stepd(directory: Path) -> bool:
+    """Return whether a running stepd holds the step's lock."""
+    fd = take_lock(directory)
+    if fd is None:
         return True
-    os.close(handle)
+    os.close(fd)
     return False
 
 
-def _let_execute(script: str, uid: int, gid: int) -> None:
-    """Lets a user read and execute a script that stays root's: who may write here can fill the disk, and no job of
-    anybody would begin. Where the file system has no access control lists the script becomes the user's."""
-    entries = ((_OWNER, 7, _NOBODY), (_USER, 5, uid), (_GROUP, 0, _NOBODY), (_MASK, 5, _NOBODY), (_OTHERS, 0, _NOBODY))
+def _grant_execute(script: str, uid: int, gid: int) -> None:
+    """Let a user read and execute a root-owned script through an ACL, or chown it if ACLs are unsupported.
+
+    The user should not have write access, since filling the spool's disk would block every job.
+    """
+    entries = (
+        (_OWNER, 7, _UNDEFINED_ID),
+        (_USER, 5, uid),
+        (_GROUP, 0, _UNDEFINED_ID),
+        (_MASK, 5, _UNDEFINED_ID),
+        (_OTHERS, 0, _UNDEFINED_ID),
+    )
     try:
         os.setxattr(script, _ACL, struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries))
-    except (OSError, AttributeError):  # a Mac has no setxattr
+    except (OSError, AttributeError):  # macOS has no setxattr.
         os.chown(script, uid, gid, follow_symlinks=False)
 
 
 def _write(path: str, content: bytes, mode: int) -> None:
-    handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, mode)
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, mode)
     try:
-        os.fchmod(handle, mode)
+        os.fchmod(fd, mode)
         while content:
-            content = content[os.write(handle, content) :]
+            content = content[os.write(fd, content) :]
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
 def _remove(directory: str) -> None:
-    """Removes the directory of a step, in which nobody else can write."""
+    """Remove a step directory, ignoring errors. Assumes that no other user can write to it."""
     try:
         for name in os.listdir(directory):
             os.unlink(f"{directory}/{name}")

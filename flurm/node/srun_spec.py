@@ -1,4 +1,4 @@
-"""What a node is asked to run of a step of srun, as plain records."""
+"""Records that describe this node's part of an srun step."""
 
 from __future__ import annotations
 
@@ -7,24 +7,26 @@ from typing import Any
 import msgspec
 
 from flurm.node.cpu_bind import CpuBinding
-from flurm.node.spec import WHOLE, OpenMode, Sight, StepKey
+from flurm.node.spec import NO_COMPONENT, GresAccess, OpenMode, StepKey
 
-__all__ = ["Display", "MemoryWish", "PmiAddress", "PmixPlace", "SrunAddress", "SrunSpec", "Terminal"]
+__all__ = ["Display", "MemBindRequest", "PmiAddress", "PmixLayout", "SrunAddress", "SrunSpec", "Terminal"]
 
 
 class SrunAddress(msgspec.Struct, frozen=True, kw_only=True):
-    """The srun that has started a step: where it takes input and output, where messages, in which version, and the
-    opening of the connection for input and output. Ports are 0 where none attends it (--async)."""
+    """The I/O and message ports of a step's srun, with its protocol version and the I/O init message.
+
+    The ports are 0 if no srun is attached (--async).
+    """
 
     host: str
     io_port: int
     resp_port: int
     version: int
-    opening: bytes
+    io_init: bytes
 
 
 class Terminal(msgspec.Struct, frozen=True, kw_only=True):
-    """The terminal that srun --pty is in: the size of its window, and where srun tells of other sizes (0: nowhere)."""
+    """The window size of `srun --pty` and the port on which srun reports resizes (0 for none)."""
 
     columns: int = 80
     rows: int = 24
@@ -32,15 +34,15 @@ class Terminal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PmiAddress(msgspec.Struct, frozen=True, kw_only=True):
-    """Where srun collects what the tasks of an MPI program put for each other, and how these lie on the nodes."""
+    """The port of srun's PMI-2 server, the mapping of tasks to nodes, and the total task count."""
 
     port: int
     mapping: str
     size: int
 
 
-class PmixPlace(msgspec.Struct, frozen=True, kw_only=True):
-    """All nodes of a step and their tasks, the address of the first, and what only they know (in hex)."""
+class PmixLayout(msgspec.Struct, frozen=True, kw_only=True):
+    """A PMIx step's nodes, the ranks on each, the first node's address, and a shared secret in hex."""
 
     nodes: list[str]
     ranks: list[list[int]]
@@ -49,14 +51,14 @@ class PmixPlace(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Display(msgspec.Struct, frozen=True):
-    """An X display on this node, and what lets programs in."""
+    """An X11 display number on this node and its authentication cookie."""
 
     number: int
     cookie: str
 
 
-class MemoryWish(msgspec.Struct, frozen=True, kw_only=True):
-    """--mem-bind: NONE, RANK, LOC, or MAP and MASK with their list."""
+class MemBindRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """The --mem-bind option. `kind` is NONE, RANK, LOC, MAP or MASK, and `listed` is the map or mask list."""
 
     kind: str
     listed: str
@@ -65,19 +67,20 @@ class MemoryWish(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The tasks of one step on this node.
+    """The tasks of one srun step to run on this node.
 
-    `task_ids` are their numbers in the step, in order. `argv` is the command line of all, or with `is_multi_prog` a
-    file's name and the text that has one for each. `std_in`, `std_out` and `std_err` are the files of each: patterns,
-    None where srun reads or writes. `environment` holds 'NAME=value' strings. `cpu_ids` are the CPUs of this node that
-    the step may use (empty: no binding), `binding` says which of them each task has, `memory_mib` is its memory (0: no
-    limit).
+    `task_ids` are their IDs within the step, in order. `argv` is their command line or, with `is_multi_prog`, the
+    configuration file's name and text. `environment` holds 'NAME=value' strings. `std_in`, `std_out` and `std_err` hold
+    a filename pattern per task, or None for a stream connected to srun.
 
-    `pmi` is there where the tasks may be those of an MPI program. `terminal`: the step's first task has one, and the
-    others read and write nothing. `is_unbuffered`: tasks write to a pseudo-terminal, and srun gets that at once instead
-    of line by line. The numbers of tasks and nodes in their environment begin with `first_task` and `first_node`, where
-    the step is a part of a heterogeneous one. `start_s` and `end_s` are the job's start and expected end (0: not told,
-    as before 23.02), `oom_kill_step` is from 24.11 on.
+    `cpu_ids` are the step's CPUs on this node (empty: no binding), `binding` assigns them to tasks, and `memory_mib` is
+    the step's memory (0: no limit). `pmi` is set if the tasks may use MPI. With `terminal`, the first task gets a
+    terminal and the others have no I/O. With `is_unbuffered`, tasks write to a pseudo-terminal and output is forwarded
+    immediately instead of by line.
+
+    In a heterogeneous step, `first_task` and `first_node` offset the task and node IDs in the environment. `start_s`
+    and `end_s` are the job's start and expected end (0 if unknown, as before 23.02). `oom_kill_step` is set from 24.11
+    on.
     """
 
     job_id: int
@@ -94,7 +97,7 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     home: str = ""
     shell: str = ""
     gids: tuple[int, ...] = ()
-    work_dir: str = "/tmp"  # noqa: S108 the user's, as in Slurm
+    work_dir: str = "/tmp"  # noqa: S108  # Same default as in Slurm.
     std_in: tuple[str | None, ...] = ()
     std_out: tuple[str | None, ...] = ()
     std_err: tuple[str | None, ...] = ()
@@ -102,21 +105,21 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     is_unbuffered: bool = False
     terminal: Terminal | None = None
     pmi: PmiAddress | None = None
-    pmix: PmixPlace | None = None
-    mem_bind: MemoryWish | None = None
+    pmix: PmixLayout | None = None
+    mem_bind: MemBindRequest | None = None
     display: Display | None = None
     kills_on_bad_exit: bool = False
-    """Where no srun does that."""
+    """Whether the stepd enforces --kill-on-bad-exit, because no srun is attached to do so."""
     container: str = ""
     tres_bind: str = ""
     tres_freq: str = ""
-    """As srun has put them, for the tasks' environment."""
+    """Passed unchanged from srun to the tasks' environment, like `tres_bind`."""
     label_width: int = 0
-    """Digits of the task's number before each line in its files; 0: none."""
+    """The width of the task ID that prefixes each line in output files; 0 for no labels."""
     first_task: int = 0
     first_node: int = 0
     het_job_id: int = 0
-    part: int = WHOLE
+    component: int = NO_COMPONENT
     task_prolog: str = ""
     task_epilog: str = ""
     node_id: int = 0
@@ -128,15 +131,15 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     start_s: int = 0
     end_s: int = 0
     oom_kill_step: bool | None = None
-    sight: Sight = Sight()
+    gres_access: GresAccess = GresAccess()
     job_memory_mib: int = 0
     spank: dict[str, Any] = {}
-    """For the site's plugins, where it has some (see `spank.wishes`)."""
+    """The data for the site's SPANK plugins, if any (see `spank.launch_options`)."""
 
     script = None
-    """A step of srun has none."""
+    """An srun step has no batch script."""
 
     @property
     def key(self) -> StepKey:
-        """Names this step in this run of its job."""
-        return StepKey(self.job_id, self.restart_count, self.step_id, self.part)
+        """The identifier of this step in this run of its job."""
+        return StepKey(self.job_id, self.restart_count, self.step_id, self.component)

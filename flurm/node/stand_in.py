@@ -1,7 +1,7 @@
-"""Who answers an srun in the daemon's place, should that die while the answer waits for a prolog.
+"""A process that replies to srun's launch request if flurmd dies while waiting for the prolog.
 
-The step is in the spool by then, and the next daemon begins it; but srun gives up on a connection that breaks. So a
-child of the zygote holds the connection too, with the answer that the step is taken. Standard library only.
+The step is already spooled, and the next flurmd starts it, but srun gives up if its connection breaks. A child of the
+zygote therefore also holds the connection, with a prepared success reply. Standard library only.
 """
 
 from __future__ import annotations
@@ -13,31 +13,34 @@ import signal
 import socket
 from typing import Any
 
-from flurm.node.identity import let_go, reset_signals
+from flurm.node.identity import close_fds_except, reset_signals
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["STAND_IN", "dismiss", "order_to_say", "stand_in"]
+__all__ = ["FALLBACK_REPLY_OP", "build_fallback_request", "cancel_fallback", "run_reply_fallback"]
 
-STAND_IN = "stand in"
-_PATIENCE_S = 60
-
-
-def order_to_say(answer: bytes) -> str:
-    """The order for the zygote; with it go srun's connection and one end of a line to the daemon."""
-    return json.dumps({"do": STAND_IN, "answer": base64.b64encode(answer).decode()})
+FALLBACK_REPLY_OP = "stand in"
+_TIMEOUT_S = 60
 
 
-def dismiss(line: socket.socket) -> None:
-    """The daemon answers by itself."""
+def build_fallback_request(reply: bytes) -> str:
+    """Return the zygote request for a fallback reply. Send it with srun's socket and a channel to flurmd."""
+    return json.dumps({"do": FALLBACK_REPLY_OP, "answer": base64.b64encode(reply).decode()})
+
+
+def cancel_fallback(channel: socket.socket) -> None:
+    """Notify the fallback process that flurmd will reply itself."""
     with contextlib.suppress(OSError):
-        line.send(b"\0", NO_SIGNAL)
+        channel.send(b"\0", NO_SIGNAL)
 
 
-def stand_in(order: dict[str, Any], connection: int, line: socket.socket) -> None:
-    """Gives the answer where the line ends without a word. This process has nothing else to do."""
-    let_go(connection, line.fileno())
+def run_reply_fallback(request: dict[str, Any], connection: int, channel: socket.socket) -> None:
+    """Send the prepared reply to srun if flurmd closes `channel` without cancelling.
+
+    Call it in a dedicated process.
+    """
+    close_fds_except(connection, channel.fileno())
     reset_signals()
-    signal.alarm(_PATIENCE_S)
+    signal.alarm(_TIMEOUT_S)
     with contextlib.suppress(OSError):
-        if not line.recv(1):
-            socket.socket(fileno=connection).sendall(base64.b64decode(order["answer"]), NO_SIGNAL)
+        if not channel.recv(1):
+            socket.socket(fileno=connection).sendall(base64.b64decode(request["answer"]), NO_SIGNAL)

@@ -1,8 +1,8 @@
-"""Starts a plain batch script through a small program in C (`starter.c`), which costs a fraction of a fork of Python.
+"""Fast launch of plain batch scripts through a small C program (`starter.c`) instead of a Python fork.
 
-Like the native core it is optional, and declines: what it is not sure of, and all that goes wrong, is left to `task`,
-which stays the one place that says what a task is given and why it could not begin. Plain is a plan that has nothing
-but what is listed here, so whatever is added to plans goes the way of `task` by itself. Standard library only.
+Like the native core, the starter is optional. It declines any unusual case or error, and `task` then takes over as the
+single definition of task setup and its error messages. A plan is plain if it uses only the keys listed here, so new
+plan features fall back to `task` automatically. Standard library only.
 """
 
 from __future__ import annotations
@@ -14,94 +14,111 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import identity, task_files
-from flurm.node.cgroups import StepGroup
+from flurm.node.cgroups import Cgroup
 from flurm.portable import IS_LINUX, files
 from flurm.portable.sockets import message_pair
 
-__all__ = ["PROGRAM", "SOURCES", "is_there", "spawn"]
+__all__ = ["PROGRAM", "SOURCES", "is_available", "spawn"]
 
 PROGRAM = str(Path(__file__).with_name("_starter"))
 SOURCES = "344c651d3d867d72"
-"""The digest of the C that this is written for, which `make native` keeps true. A build of other C declines all."""
-_MANAGER = 3
-_PLAIN = {
+"""The digest of the matching C source, updated by `make native`.
+
+A binary built from other source declines every task.
+"""
+_STEPD_FD = 3
+_SUPPORTED_PLAN_KEYS = {
     "name", "job_id", "step", "node", "user", "home", "shell", "uid", "gid", "gids", "arguments", "environment",
     "denied", "job_memory_mib", "limits", "umask", "work_dir", "stdin", "stdout", "stderr", "append", "cpu_ids",
     "memory_mib", "cgroup_root", "programs", "socket",
 }  # fmt: skip
-_PLAIN_PROGRAMS = {
+_SUPPORTED_SETTINGS = {
     "task_epilog", "unkillable", "unkillable_s", "login_s", "login_required", "appends", "slurm_conf", "conf_dir",
     "ram_percent", "least_ram_mib", "swap_percent", "private_dirs",
 }  # fmt: skip
 
 
-def is_there() -> bool:
-    """Whether it was built, and is not turned off."""
+def is_available() -> bool:
+    """Return whether the native starter is built and enabled."""
     return IS_LINUX and os.environ.get("FLURM_NATIVE") != "0" and os.access(PROGRAM, os.X_OK)
 
 
-def spawn(plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None) -> tuple[int, socket.socket] | None:
-    """As `task.spawn`; None where that is to do it, as it is once the starter has told {"declines": true}."""
-    if not (_is_plain(plan, cgroup) and is_there()):
+def spawn(plan: dict[str, Any], task_plan: dict[str, Any], cgroup: Cgroup | None) -> tuple[int, socket.socket] | None:
+    """Start a batch script with the native starter and return (pid, setup socket).
+
+    Return None if `task.spawn` must be used instead. The starter can also decline later by sending {"declines": true}.
+    """
+    if not (_is_supported_plan(plan, cgroup) and is_available()):
         return None
     try:
-        ours, theirs = message_pair()
+        channel, task_end = message_pair()
     except OSError:
         return None
-    with theirs:
+    with task_end:
         try:
-            return _run(_words(plan, own, cgroup), theirs.fileno()), ours
+            return _spawn_starter(_build_args(plan, task_plan, cgroup), task_end.fileno()), channel
         except (OSError, ValueError):
-            ours.close()
+            channel.close()
             return None
 
 
-def _is_plain(plan: dict[str, Any], cgroup: StepGroup | None) -> bool:
+def _is_supported_plan(plan: dict[str, Any], cgroup: Cgroup | None) -> bool:
     is_confined = cgroup is not None or not plan.get("denied")
-    is_known = _has_only(plan, _PLAIN) and _has_only(plan.get("programs", {}), _PLAIN_PROGRAMS)
+    is_known = _uses_only_keys(plan, _SUPPORTED_PLAN_KEYS) and _uses_only_keys(
+        plan.get("programs", {}), _SUPPORTED_SETTINGS
+    )
     return is_confined and is_known and "TMPDIR" in plan["environment"]
 
 
-def _has_only(settings: Mapping[str, Any], known: set[str]) -> bool:
+def _uses_only_keys(settings: Mapping[str, Any], known: set[str]) -> bool:
     return not any(settings[name] for name in settings.keys() - known)
 
 
-def _words(plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None) -> list[object]:
-    """A line for each thing that the starter does."""
+def _build_args(plan: dict[str, Any], task_plan: dict[str, Any], cgroup: Cgroup | None) -> list[object]:
+    """Return the starter's arguments. Each line of the list corresponds to one of its setup steps."""
     variables = [f"{name}={value}" for name, value in plan["environment"].items() if name != "SLURM_TASK_PID"]
-    limits = identity.limits_of(plan)
-    errors = own["stdout"] if own["stderr"] is None else own["stderr"]
+    limits = identity.compute_rlimits(plan)
+    stderr = task_plan["stdout"] if task_plan["stderr"] is None else task_plan["stderr"]
     tmpdir = plan["environment"]["TMPDIR"]
     return [
-        SOURCES, *_counted(own["argv"]), *_counted(variables),
-        max(files.open_ones()),
+        SOURCES, *_with_count(task_plan["argv"]), *_with_count(variables),
+        max(files.list_open_fds()),
         cgroup.path / "cgroup.procs" if cgroup else "",
-        *_counted(plan["cpu_ids"]),
+        *_with_count(plan["cpu_ids"]),
         len(limits), *(number for limit in limits for number in limit),
-        *_counted(plan["gids"]), plan["gid"], plan["uid"], plan["umask"],
-        plan["work_dir"], task_files.writing(plan), own["stdin"], own["stdout"], errors, tmpdir,
+        *_with_count(plan["gids"]), plan["gid"], plan["uid"], plan["umask"],
+        plan["work_dir"], task_files.output_open_flags(plan), task_plan["stdin"], task_plan["stdout"], stderr, tmpdir,
         '{"opened": true}', '{"begins": true}',
     ]  # fmt: skip
 
 
-def _counted(words: Collection[object]) -> tuple[object, ...]:
-    return len(words), *words
+def _with_count(args: Collection[object]) -> tuple[object, ...]:
+    return len(args), *args
 
 
-def _run(words: list[object], manager: int) -> int:
-    """It begins as root, so with nothing of the user's environment. Raises OSError, ValueError."""
-    text = os.fsencode("\0".join(map(str, words)) + "\0")
-    if text.count(0) != len(words):
+def _spawn_starter(args: list[object], channel_fd: int) -> int:
+    """Spawn the starter with `args` on its stdin and return its PID. Raises OSError or ValueError.
+
+    It starts as root, so it must not inherit the user's environment.
+    """
+    text = os.fsencode("\0".join(map(str, args)) + "\0")
+    if text.count(0) != len(args):
         raise ValueError("an argument for the helper program that starts batch scripts contains a NUL byte")
-    with files.nameless() as given:
-        if given.write(text) != len(text):
+    with files.open_anonymous_file() as args_file:
+        if args_file.write(text) != len(text):
             raise OSError("the arguments for the helper program that starts batch scripts were only partly written")
-        handles = [
-            (os.POSIX_SPAWN_DUP2, given.fileno(), 0),
-            (os.POSIX_SPAWN_DUP2, manager, _MANAGER),
+        file_actions = [
+            (os.POSIX_SPAWN_DUP2, args_file.fileno(), 0),
+            (os.POSIX_SPAWN_DUP2, channel_fd, _STEPD_FD),
             (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_RDWR, 0),
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ]
         return os.posix_spawn(
-            PROGRAM, ["flurm-starter"], {}, file_actions=handles, setpgroup=0, setsigdef=identity.UNUSUAL, setsigmask=()
+            PROGRAM,
+            ["flurm-starter"],
+            {},
+            file_actions=file_actions,
+            setpgroup=0,
+            setsigdef=identity.NON_DEFAULT_SIGNALS,
+            setsigmask=(),
         )

@@ -1,8 +1,8 @@
-"""Where Slurm's programs on the node ask a step's manager: a socket in the spool (`protocol.step_socket`).
+"""The Unix socket in the spool on which Slurm's programs query a stepd (`protocol.step_socket`).
 
-Anybody may connect, and the kernel says who it is. `served` has a row for each question, with who may ask it; to any
-other the manager hangs up. It never waits for a caller: each has one question answered at a turn, and the next when he
-has taken that answer. Standard library only.
+Any user may connect and is identified by the socket's peer credentials. `handlers` lists the supported requests and
+their access levels; any other request closes the connection. The stepd never blocks on a client. It handles one request
+per iteration, and the next only after sending the reply. Standard library only.
 """
 
 from __future__ import annotations
@@ -18,64 +18,79 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from flurm.node.child import Child
-from flurm.node.loop import Loop
-from flurm.portable.sockets import NO_SIGNAL, connect_in, peer_of
+from flurm.node.child import TaskProcess
+from flurm.node.loop import EventLoop
+from flurm.portable.sockets import NO_SIGNAL, connect_unix, get_peer_ids
 from protocol import step_socket as wire
-from protocol.step_socket import NUMBER, Ask
+from protocol.step_socket import UINT32, StepSocketRequest
 
-__all__ = ["Served", "StepSocket", "Who", "remove_if_dead"]
+__all__ = ["AccessLevel", "SocketHandler", "StepSocket", "remove_stale_socket"]
 
-MOST_CALLERS = 128
-"""For one more, the user who has most of them loses the one that has been silent for longest."""
+MAX_CLIENTS = 128
+"""Above this limit, the user with the most connections loses the one that has been idle longest."""
 
 
-class Who(enum.Enum):
-    """Who may ask something."""
+class AccessLevel(enum.Enum):
+    """The users who may make a request on the step socket."""
 
     ANYBODY = "what the table of processes shows him too"
     OWNER = "the job's user, and those below"
     ROOT = "root, and the user that the daemon runs as"
 
 
-class Served(NamedTuple):
-    """A question: who may ask it, and the answer to him and to others (none: they are hung up on). One that
-    `takes_number` is given that. An open file follows the answer where there is a `handle`. Whatever is said after
-    one that `is_last` is passed over."""
+class SocketHandler(NamedTuple):
+    """The access level and reply function for one type of step socket request.
 
-    who: Who
-    answer: Callable[..., bytes]
-    refusal: bytes = b""
+    Unauthorized clients get `denied_reply`, or are disconnected if it is empty. With `takes_number`, `reply` receives
+    the request's integer argument. `fd`, if set, is passed after the reply. With `is_last`, all further input from the
+    client is ignored.
+    """
+
+    access: AccessLevel
+    reply: Callable[..., bytes]
+    denied_reply: bytes = b""
     takes_number: bool = False
-    handle: int | None = None
+    fd: int | None = None
     is_last: bool = False
 
 
-class _Caller:
+class _Client:
+    """One connection to the step socket, with the peer's UID and its buffers."""
+
     def __init__(self, connection: socket.socket) -> None:
-        self.connection, self.uid = connection, peer_of(connection)[1]
-        self.is_greeted = self.is_done = False
+        self.connection, self.uid = connection, get_peer_ids(connection)[1]
+        self.handshake_done = self.is_done = False
         self.received = b""
         self.unsent = bytearray()
 
 
 class StepSocket:
-    """That of one step, whose directory is the current one; `pids` finds its processes."""
+    """The server for one step's slurmstepd-compatible socket.
 
-    def __init__(self, loop: Loop, plan: dict[str, Any], tasks: Sequence[Child], pids: Callable[[], list[int]]) -> None:
-        self.served: dict[int, Served] = {
-            Ask.UID: Served(Who.ANYBODY, lambda: wire.numbers(plan["uid"])),
-            Ask.TASKS: Served(Who.ANYBODY, partial(_tasks, tasks)),
-            Ask.PIDS: Served(Who.ANYBODY, lambda: wire.numbers(len(found := pids()), *found)),
-            Ask.ADOPT: Served(Who.ANYBODY, lambda pid: wire.numbers(wire.FAILED), takes_number=True),
+    The step's spool directory must be the current directory. `pids` returns the step's processes.
+    """
+
+    def __init__(
+        self, loop: EventLoop, plan: dict[str, Any], tasks: Sequence[TaskProcess], pids: Callable[[], list[int]]
+    ) -> None:
+        self.handlers: dict[int, SocketHandler] = {
+            StepSocketRequest.UID: SocketHandler(AccessLevel.ANYBODY, lambda: wire.pack_uint32s(plan["uid"])),
+            StepSocketRequest.TASKS: SocketHandler(AccessLevel.ANYBODY, partial(_encode_tasks, tasks)),
+            StepSocketRequest.PIDS: SocketHandler(
+                AccessLevel.ANYBODY, lambda: wire.pack_uint32s(len(step_pids := pids()), *step_pids)
+            ),
+            StepSocketRequest.ADOPT: SocketHandler(
+                AccessLevel.ANYBODY, lambda pid: wire.pack_uint32s(wire.FAILED), takes_number=True
+            ),
         }
         self._loop, self._plan = loop, plan
         self._listener: socket.socket | None = None
-        self._callers: list[_Caller] = []
-        """Who has been silent for longest is first."""
+        self._clients: list[_Client] = []
+        """Ordered by last activity, oldest first."""
 
     def open(self) -> None:
-        """Lets callers in. Raises OSError. A plan of the first release names no socket."""
+        """Start listening. Raises OSError."""
+        # Plans written by the first release have no socket.
         if "socket" not in self._plan:
             return
         path, listener = f"../{self._plan['socket']}", socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -84,106 +99,109 @@ class StepSocket:
             try:
                 listener.bind(path)
             except OSError:
-                os.unlink(path)  # noqa: PTH108 an earlier run of the job has left it
+                os.unlink(path)  # noqa: PTH108  # Left over from an earlier run of the job.
                 listener.bind(path)
         except OSError:
             listener.close()
             raise
         finally:
             os.umask(mask)
-        listener.listen(MOST_CALLERS)
+        listener.listen(MAX_CLIENTS)
         listener.setblocking(False)
         self._listener = listener
         self._loop.watch(listener.fileno(), select.POLLIN, partial(self._accept, listener))
 
     def close(self) -> None:
-        """The step is gone for all who look."""
+        """Remove the socket and disconnect all clients, so that the step is no longer listed."""
         if self._listener is None:
             return
         with contextlib.suppress(OSError):
             os.unlink(f"../{self._plan['socket']}")  # noqa: PTH108
-        self._loop.leave(self._listener.fileno())
+        self._loop.unwatch(self._listener.fileno())
         self._listener.close()
         self._listener = None
-        while self._callers:
-            self._drop(self._callers[0])
+        while self._clients:
+            self._drop(self._clients[0])
 
     def _accept(self, listener: socket.socket, events: int) -> None:
         with contextlib.suppress(OSError):
-            caller = _Caller(listener.accept()[0])
-            caller.connection.setblocking(False)
-            self._callers.append(caller)
-            self._loop.watch(caller.connection.fileno(), select.POLLIN, partial(self._serve, caller))
-        if len(self._callers) > MOST_CALLERS:
-            ((greediest, _),) = Counter(each.uid for each in self._callers).most_common(1)
-            self._drop(next(each for each in self._callers if each.uid == greediest))
+            client = _Client(listener.accept()[0])
+            client.connection.setblocking(False)
+            self._clients.append(client)
+            self._loop.watch(client.connection.fileno(), select.POLLIN, partial(self._on_ready, client))
+        if len(self._clients) > MAX_CLIENTS:
+            ((busiest_uid, _),) = Counter(other.uid for other in self._clients).most_common(1)
+            self._drop(next(other for other in self._clients if other.uid == busiest_uid))
 
-    def _drop(self, caller: _Caller) -> None:
-        self._callers.remove(caller)
-        self._loop.leave(caller.connection.fileno())
-        caller.connection.close()
+    def _drop(self, client: _Client) -> None:
+        self._clients.remove(client)
+        self._loop.unwatch(client.connection.fileno())
+        client.connection.close()
 
-    def _serve(self, caller: _Caller, events: int) -> None:
-        self._callers.remove(caller)
-        self._callers.append(caller)
+    def _on_ready(self, client: _Client, events: int) -> None:
+        self._clients.remove(client)
+        self._clients.append(client)
         try:
-            if caller.unsent:
-                del caller.unsent[: caller.connection.send(caller.unsent, NO_SIGNAL)]
+            if client.unsent:
+                del client.unsent[: client.connection.send(client.unsent, NO_SIGNAL)]
             else:
-                self._hear(caller)
+                self._read_request(client)
         except BlockingIOError:
             return
         except OSError:
-            self._drop(caller)
+            self._drop(client)
             return
-        wanted = select.POLLOUT if caller.unsent else select.POLLIN
-        self._loop.watch(caller.connection.fileno(), wanted, partial(self._serve, caller))
+        poll_events = select.POLLOUT if client.unsent else select.POLLIN
+        self._loop.watch(client.connection.fileno(), poll_events, partial(self._on_ready, client))
 
-    def _hear(self, caller: _Caller) -> None:
-        """Takes in one number at most. Raises OSError where the caller is to be hung up on."""
-        if not (more := caller.connection.recv(NUMBER.size - len(caller.received) % NUMBER.size)):
+    def _read_request(self, client: _Client) -> None:
+        """Read at most one integer and handle the request once it is complete. Raises OSError to disconnect."""
+        if not (data := client.connection.recv(UINT32.size - len(client.received) % UINT32.size)):
             raise ConnectionResetError
-        if caller.is_done:
+        if client.is_done:
             return
-        caller.received += more
-        if len(caller.received) % NUMBER.size:
+        client.received += data
+        if len(client.received) % UINT32.size:
             return
-        ask, *given = (number for (number,) in NUMBER.iter_unpack(caller.received))
-        if not caller.is_greeted:
-            caller.unsent += caller.received  # all releases ask alike: he hears his own
-            caller.is_greeted = True
-        elif (row := self.served.get(ask)) is None:
+        request, *args = (number for (number,) in UINT32.iter_unpack(client.received))
+        if not client.handshake_done:
+            client.unsent += client.received  # All releases use the same requests, so echo the client's version.
+            client.handshake_done = True
+        elif (handler := self.handlers.get(request)) is None:
             raise ConnectionRefusedError
-        elif row.takes_number and not given:
+        elif handler.takes_number and not args:
             return
         else:
-            self._answer(caller, row, given)
-            caller.is_done = row.is_last
-        caller.received = b""
+            self._reply(client, handler, args)
+            client.is_done = handler.is_last
+        client.received = b""
 
-    def _answer(self, caller: _Caller, row: Served, given: list[int]) -> None:
-        is_owner = row.who is Who.OWNER and caller.uid == self._plan["uid"]
-        if not (row.who is Who.ANYBODY or is_owner or caller.uid in (0, os.geteuid())):
-            if not row.refusal:
+    def _reply(self, client: _Client, handler: SocketHandler, args: list[int]) -> None:
+        """Check the client's access and send the handler's reply or its denial."""
+        is_owner = handler.access is AccessLevel.OWNER and client.uid == self._plan["uid"]
+        if not (handler.access is AccessLevel.ANYBODY or is_owner or client.uid in (0, os.geteuid())):
+            if not handler.denied_reply:
                 raise PermissionError
-            caller.unsent += row.refusal
-        elif row.handle is None:
-            caller.unsent += row.answer(*given)
+            client.unsent += handler.denied_reply
+        elif handler.fd is None:
+            client.unsent += handler.reply(*args)
         else:
-            caller.connection.sendall(row.answer(*given), NO_SIGNAL)
-            socket.send_fds(caller.connection, [b"\0"], [row.handle], NO_SIGNAL)
+            client.connection.sendall(handler.reply(*args), NO_SIGNAL)
+            socket.send_fds(client.connection, [b"\0"], [handler.fd], NO_SIGNAL)
 
 
-def remove_if_dead(path: Path) -> None:
-    """Removes a step's socket that its manager has left behind; a later run of the job may have it by now."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as trial, contextlib.suppress(OSError):
-        trial.setblocking(False)
+def remove_stale_socket(path: Path) -> None:
+    """Remove a step's socket if nothing listens on it. A later run of the job may be using the path."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe, contextlib.suppress(OSError):
+        probe.setblocking(False)
         try:
-            connect_in(trial, path.parent, path.name)
+            connect_unix(probe, path.parent, path.name)
         except ConnectionRefusedError:
             path.unlink()
 
 
-def _tasks(tasks: Sequence[Child]) -> bytes:
-    begun = ((local, child) for local, child in enumerate(tasks) if child.pid)
-    return wire.tasks([wire.Task(local, each.plan.get("id", 0), each.pid, not each.lives) for local, each in begun])
+def _encode_tasks(tasks: Sequence[TaskProcess]) -> bytes:
+    started = ((local_id, child) for local_id, child in enumerate(tasks) if child.pid)
+    return wire.pack_tasks(
+        [wire.TaskInfo(local_id, task.plan.get("id", 0), task.pid, not task.is_alive) for local_id, task in started]
+    )

@@ -1,8 +1,8 @@
-"""What a step answers a slurmd that was started in its flurmd's place.
+"""A stepd's replies to a slurmd that has replaced its flurmd.
 
-Nobody would report the step's end there, so it says that it does not run, and the controller takes its job for lost.
-slurmd is then told to end the job, and asks every step in the spool. That order is obeyed, and slurmd is kept waiting
-until the step is gone: the job's next run must not meet this one. Standard library only.
+The step's result can no longer be reported, so the stepd claims not to be running and the controller treats the job as
+lost. slurmd is then asked to terminate the job and contacts every step in the spool. The stepd complies and keeps
+slurmd waiting until the step is gone, so that the job's next run cannot overlap with it. Standard library only.
 """
 
 from __future__ import annotations
@@ -10,30 +10,36 @@ from __future__ import annotations
 import signal
 from collections.abc import Callable
 
-from flurm.node.control import Obey
-from flurm.node.step_socket import Served, Who
-from protocol.step_socket import Ask, numbers
+from flurm.node.control import CommandHandler
+from flurm.node.step_socket import AccessLevel, SocketHandler
+from protocol.step_socket import StepSocketRequest, pack_uint32s
 
-__all__ = ["questions_of_slurmd"]
+__all__ = ["slurmd_request_handlers"]
 
 _NOT_RUNNING, _RUNNING = 0, 2
 _TERM_KILL, _ABORT = 991, 997
-_LONGEST_GRACE_S = 600.0
-"""slurmd says itself when KillWait is over."""
-_GRACES_S = {signal.SIGTERM: _LONGEST_GRACE_S, _TERM_KILL: _LONGEST_GRACE_S, signal.SIGKILL: 0.0, _ABORT: 0.0}
-"""By the signals that end a step. Others are of no use to one that is lost."""
+_MAX_GRACE_S = 600.0
+"""slurmd sends SIGKILL itself when KillWait expires."""
+_GRACE_S_BY_SIGNAL = {signal.SIGTERM: _MAX_GRACE_S, _TERM_KILL: _MAX_GRACE_S, signal.SIGKILL: 0.0, _ABORT: 0.0}
+"""Only terminating signals are listed. Others are pointless for a lost step."""
 
 
-def questions_of_slurmd(obey: Obey, is_ending: Callable[[], bool]) -> dict[int, Served]:
-    """The rows for a step's socket; `obey` takes orders as a flurmd gives them."""
+def slurmd_request_handlers(on_command: CommandHandler, is_terminating: Callable[[], bool]) -> dict[int, SocketHandler]:
+    """Return the step socket handlers for slurmd's state, signal and terminate requests.
 
-    def signalled(number: int) -> bytes:
-        if number in _GRACES_S:
-            obey({"do": "terminate", "grace_s": _GRACES_S[number], "reason": ""})
-        return numbers(0, 0)
+    `on_command` receives commands in flurmd's format.
+    """
+
+    def handle_signal(signum: int) -> bytes:
+        """Terminate the step for a terminating signal, ignore any other, and return a success reply."""
+        if signum in _GRACE_S_BY_SIGNAL:
+            on_command({"do": "terminate", "grace_s": _GRACE_S_BY_SIGNAL[signum], "reason": ""})
+        return pack_uint32s(0, 0)
 
     return {
-        Ask.STATE: Served(Who.ROOT, lambda: numbers(_RUNNING if is_ending() else _NOT_RUNNING)),
-        Ask.SIGNAL: Served(Who.ROOT, signalled, takes_number=True, is_last=True),
-        Ask.TERMINATE: Served(Who.ROOT, lambda: signalled(signal.SIGKILL)),
+        StepSocketRequest.STATE: SocketHandler(
+            AccessLevel.ROOT, lambda: pack_uint32s(_RUNNING if is_terminating() else _NOT_RUNNING)
+        ),
+        StepSocketRequest.SIGNAL: SocketHandler(AccessLevel.ROOT, handle_signal, takes_number=True, is_last=True),
+        StepSocketRequest.TERMINATE: SocketHandler(AccessLevel.ROOT, lambda: handle_signal(signal.SIGKILL)),
     }

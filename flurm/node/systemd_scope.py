@@ -5,7 +5,7 @@ systemd could therefore not start a new daemon in it while a job runs. They get 
 
     system.slice/flurmd.service             the daemon, prologs and epilogs
     system.slice/flurmd-jobs.scope/
-        system                              the zygote, the step managers, and a `sleep` that keeps the scope active
+        system                              the zygote, the stepds, and a `sleep` that keeps the scope active
         flurm-job42/job00042.0.batch        the tasks of one step
 
 Only root may create such a scope. Other daemons, and those without systemd, use the cgroup that was delegated to them.
@@ -26,7 +26,7 @@ __all__ = ["attach", "job_cgroup_root"]
 
 TIMEOUT_S = 20.0
 _SYSTEMD_RUNTIME_DIR = Path("/run/systemd/system")
-_MANAGER_GROUP = "system"
+_STEPD_CGROUP = "system"
 
 log = structlog.get_logger(__name__)
 
@@ -41,7 +41,7 @@ def attach(pid: int) -> None:
     """Move a process into the scope, if this daemon uses one. A scope that was stopped is started again."""
     if service := _service_with_scope():
         try:
-            _ensure_scope(service).enter(pid)
+            _ensure_scope(service).add_process(pid)
         except OSError as error:
             log.error("cannot enter the systemd scope for jobs; restart the node daemon", error=str(error))
 
@@ -49,7 +49,7 @@ def attach(pid: int) -> None:
 @functools.cache
 def _service_with_scope() -> Path | None:
     """Return the cgroup of the daemon's service if a scope could be started for it. This is decided once."""
-    service = cgroups.delegated_root(prepares=False)
+    service = cgroups.delegated_root(enable_controllers=False)
     if service is None or os.geteuid() != 0 or not _is_system_service(service):
         return None
     try:
@@ -70,17 +70,17 @@ def _scope_path(service: Path) -> Path:
     return service.with_name(f"{service.stem.replace('@', '-')}-jobs.scope")
 
 
-def _ensure_scope(service: Path) -> cgroups.StepGroup:
-    """Start and prepare the scope, or finish doing so, and return the step managers' cgroup. Raises OSError."""
-    scope = cgroups.StepGroup(_scope_path(service))
-    if not scope.count("cgroup.events", "populated"):
+def _ensure_scope(service: Path) -> cgroups.Cgroup:
+    """Start and prepare the scope, or finish doing so, and return the cgroup for stepds. Raises OSError."""
+    scope = cgroups.Cgroup(_scope_path(service))
+    if not scope.read_counter("cgroup.events", "populated"):
         _start_scope(service)
-    managers = cgroups.StepGroup(scope.path / _MANAGER_GROUP)
-    managers.path.mkdir(exist_ok=True)
-    for pid in scope.members():
-        managers.enter(pid)
-    scope.hand_down()
-    return managers
+    stepd_cgroup = cgroups.Cgroup(scope.path / _STEPD_CGROUP)
+    stepd_cgroup.path.mkdir(exist_ok=True)
+    for pid in scope.pids():
+        stepd_cgroup.add_process(pid)
+    scope.enable_controllers()
+    return stepd_cgroup
 
 
 def _start_scope(service: Path) -> None:

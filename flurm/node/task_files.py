@@ -1,8 +1,7 @@
-"""The user's files of a task: its directory, input, output and error output. Opened by the task itself, as the user.
+"""A task's working directory and standard streams, opened by the task itself as the user.
 
-An open may wait: a named pipe for whoever reads it, a line for its carrier, a file system for its server. That is the
-job's own time, as with slurmd: it runs, its script begins when the file is there, and it can be cancelled meanwhile.
-Standard library only.
+An open can block, for example on a named pipe, a serial line or a file server. As in slurmd, that time counts for the
+job: it is running and can be cancelled, and its script starts when the file opens. Standard library only.
 """
 
 from __future__ import annotations
@@ -12,15 +11,26 @@ import os
 from typing import Any
 
 from flurm.node.error_numbers import ESLURMD_IO_ERROR
-from flurm.node.private_dirs import outside
+from flurm.node.private_dirs import host_path
 
-__all__ = ["SetupError", "complain", "enter_directory", "make_folder_of", "make_tmpdir", "open_files", "writing"]
+__all__ = [
+    "SetupError",
+    "enter_directory",
+    "make_parent_dirs",
+    "make_tmpdir",
+    "open_files",
+    "output_open_flags",
+    "write_task_error",
+]
 
-_FALLBACK_DIR = "/tmp"  # noqa: S108 the user's, as in Slurm
+_FALLBACK_DIR = "/tmp"  # noqa: S108  # Same fallback as in Slurm.
 
 
 class SetupError(Exception):
-    """A script cannot be run; carries what its completion must report. `wait_status` None: as the task ends."""
+    """Task setup failed. Carries the values for the completion report.
+
+    A `wait_status` of None means that the task's own exit status is reported.
+    """
 
     def __init__(self, stage: str, message: str, wait_status: int | None = None, slurm_rc: int = 0) -> None:
         super().__init__(message)
@@ -29,37 +39,39 @@ class SetupError(Exception):
         self.slurm_rc = slurm_rc
 
 
-def open_files(plan: dict[str, Any], own: dict[str, Any], streams: tuple[int, int, int], speaker: str) -> None:
-    """Goes to the job's directory and makes the task's own files its input and output, and `streams` where they are
-    open; raises SetupError."""
+def open_files(plan: dict[str, Any], task_plan: dict[str, Any], streams: tuple[int, int, int], prefix: str) -> None:
+    """Enter the job's working directory and set up stdin, stdout and stderr. Raises SetupError.
+
+    Descriptors in `streams` take precedence over the files in the task's plan.
+    """
     work_dir = plan["work_dir"]
-    if (complaint := enter_directory(work_dir)) and "tasks" not in plan and _lies_in(work_dir, own["stdout"]):
-        make_folder_of(f"{outside(plan, work_dir)}/")  # it is a folder of the script's output like any other
-        complaint = enter_directory(work_dir)
+    if (warning := enter_directory(work_dir)) and "tasks" not in plan and _is_within(work_dir, task_plan["stdout"]):
+        make_parent_dirs(f"{host_path(plan, work_dir)}/")  # Create it like any other missing output directory.
+        warning = enter_directory(work_dir)
     stdin, stdout, stderr = streams
     if stdin < 0:
-        stdin = _open(plan, "stdin", own["stdin"], os.O_RDONLY)
+        stdin = _open(plan, "stdin", task_plan["stdin"], os.O_RDONLY)
     if stdout < 0:
-        stdout = _open_output(plan, "stdout", own["stdout"])
+        stdout = _open_output(plan, "stdout", task_plan["stdout"])
     if stderr < 0:
-        same = own["stderr"] in (None, own["stdout"])
-        stderr = stdout if same else _open_output(plan, "stderr", own["stderr"])
+        same = task_plan["stderr"] in (None, task_plan["stdout"])
+        stderr = stdout if same else _open_output(plan, "stderr", task_plan["stderr"])
     for target, source in enumerate((stdin, stdout, stderr)):
         os.dup2(source, target, inheritable=True)
     for source in {stdin, stdout, stderr}:
         os.close(source)
-    if complaint:
+    if warning:
         for _ in ("the step manager", "the task"):
-            complain(2, complaint, speaker)
+            write_task_error(2, warning, prefix)
 
 
-def writing(plan: dict[str, Any]) -> int:
-    """The flags with which output is opened."""
+def output_open_flags(plan: dict[str, Any]) -> int:
+    """Return the open(2) flags for the job's output files."""
     return os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if plan["append"] else os.O_TRUNC)
 
 
 def enter_directory(work_dir: str) -> str:
-    """Goes to a job's directory, or to /tmp where this node has none such; what is to be said of that."""
+    """Change to the job's working directory, or to /tmp if that fails. Return a warning, or "" on success."""
     try:
         os.chdir(work_dir)
     except (OSError, ValueError) as error:
@@ -69,37 +81,38 @@ def enter_directory(work_dir: str) -> str:
     return ""
 
 
-def make_tmpdir(path: str, speaker: str) -> str:
-    """The job's TMPDIR, made where it is missing; /tmp where it cannot be made, or no file in it."""
-    if complaint := _made(path):
-        complain(2, complaint, speaker)
-        complain(2, f"Setting TMPDIR to {_FALLBACK_DIR}", speaker)
+def make_tmpdir(path: str, prefix: str) -> str:
+    """Create the job's TMPDIR if needed and return it. Warn and return /tmp if it is unusable."""
+    if warning := _try_create_tmpdir(path):
+        write_task_error(2, warning, prefix)
+        write_task_error(2, f"Setting TMPDIR to {_FALLBACK_DIR}", prefix)
         return _FALLBACK_DIR
     return path
 
 
-def make_folder_of(path: str) -> None:
-    """With those above it, where that can be done: who opens the file then learns whether it could."""
+def make_parent_dirs(path: str) -> None:
+    """Create the missing parent directories of `path`. Errors are left for the later open to report."""
     with contextlib.suppress(OSError, ValueError):
-        os.makedirs(path.rpartition("/")[0], exist_ok=True)  # noqa: PTH103 (a task starts without pathlib)
+        os.makedirs(path.rpartition("/")[0], exist_ok=True)  # noqa: PTH103  # Task startup avoids pathlib.
 
 
-def complain(stderr: int, text: str, speaker: str) -> None:
-    """Says something in the job's error output, under the name that people look for."""
+def write_task_error(stderr: int, text: str, prefix: str) -> None:
+    """Write "prefix: error: text" to the job's stderr, ignoring failures."""
     with contextlib.suppress(OSError):
-        os.write(stderr, f"{speaker}: error: {text}\n".encode(errors="surrogateescape"))
+        os.write(stderr, f"{prefix}: error: {text}\n".encode(errors="surrogateescape"))
 
 
-def _lies_in(folder: str, path: str) -> bool:
-    return not path.startswith("/") or path.startswith(f"{folder}/")
+def _is_within(directory: str, path: str) -> bool:
+    """Return whether `path` is relative or lies under `directory`."""
+    return not path.startswith("/") or path.startswith(f"{directory}/")
 
 
-def _made(tmpdir: str) -> str:
-    """Makes a TMPDIR; what is wrong with it."""
+def _try_create_tmpdir(tmpdir: str) -> str:
+    """Create a TMPDIR and return an error message, or "" if it is usable."""
     try:
-        os.mkdir(tmpdir, 0o700)  # noqa: PTH102 (a task starts without pathlib)
+        os.mkdir(tmpdir, 0o700)  # noqa: PTH102  # Task startup avoids pathlib.
     except FileExistsError:
-        if not os.path.isdir(tmpdir):  # noqa: PTH112 (the same)
+        if not os.path.isdir(tmpdir):  # noqa: PTH112  # Task startup avoids pathlib.
             return f"TMPDIR [{tmpdir}] is not a directory"
         if tmpdir != _FALLBACK_DIR and not os.access(tmpdir, os.W_OK | os.X_OK):
             return f"TMPDIR [{tmpdir}] is not writeable"
@@ -108,20 +121,20 @@ def _made(tmpdir: str) -> str:
     return ""
 
 
-def _open_output(plan: dict[str, Any], role: str, path: str) -> int:
-    """Folders that are missing are made, as by slurmd from 23.02 on."""
+def _open_output(plan: dict[str, Any], stream: str, path: str) -> int:
+    """Open an output file, creating missing directories as slurmd does since 23.02."""
     try:
-        return _open(plan, role, path, writing(plan))
+        return _open(plan, stream, path, output_open_flags(plan))
     except SetupError as error:
         if not isinstance(error.__cause__, FileNotFoundError):
             raise
-    make_folder_of(outside(plan, path))
-    return _open(plan, role, path, writing(plan))
+    make_parent_dirs(host_path(plan, path))
+    return _open(plan, stream, path, output_open_flags(plan))
 
 
-def _open(plan: dict[str, Any], role: str, path: str, flags: int) -> int:
+def _open(plan: dict[str, Any], stream: str, path: str, flags: int) -> int:
     try:
-        return os.open(outside(plan, path), flags | os.O_CLOEXEC | os.O_NOCTTY, 0o666)
+        return os.open(host_path(plan, path), flags | os.O_CLOEXEC | os.O_NOCTTY, 0o666)
     except (OSError, ValueError) as error:
-        message = f"Could not open {role} file {path}: {getattr(error, 'strerror', None) or error}"
+        message = f"Could not open {stream} file {path}: {getattr(error, 'strerror', None) or error}"
         raise SetupError("io", message, wait_status=ESLURMD_IO_ERROR) from error

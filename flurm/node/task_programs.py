@@ -1,8 +1,7 @@
-"""TaskProlog and TaskEpilog: run as the job's user, in its working directory, before and after its script.
+"""TaskProlog and TaskEpilog, which run as the user in the working directory before and after a task.
 
-What a TaskProlog prints are orders for the script to come (slurm.conf(5)): `export NAME=value`, `unset NAME`, and
-`print text` for a line in the job's output. An order begins its line; what is none of the three is passed over, and so
-is whatever it says on standard error. Standard library only.
+A TaskProlog prints directives for the task (slurm.conf(5)): `export NAME=value`, `unset NAME`, and `print text` for a
+line in the job's output. A directive must start its line. Other lines and stderr are ignored. Standard library only.
 """
 
 from __future__ import annotations
@@ -11,38 +10,41 @@ import subprocess
 from collections.abc import Mapping
 from typing import NamedTuple
 
-__all__ = ["Orders", "orders_of", "run_task_epilog", "run_task_prolog"]
+__all__ = ["TaskPrologResult", "parse_task_prolog_output", "run_task_epilog", "run_task_prolog"]
 
 
-class Orders(NamedTuple):
-    """What a TaskProlog wants: the environment as it is then, and lines for the job's standard output."""
+class TaskPrologResult(NamedTuple):
+    """The effect of a TaskProlog: the updated environment and the lines to print to the job's stdout."""
 
     environment: dict[str, str]
     lines: list[str]
 
 
-def orders_of(printed: str, environment: Mapping[str, str]) -> Orders:
-    """Apply what a TaskProlog printed to an environment. A value is everything after the first '=', blanks included."""
+def parse_task_prolog_output(output: str, environment: Mapping[str, str]) -> TaskPrologResult:
+    """Apply a TaskProlog's export, unset and print directives to a copy of the environment.
+
+    A value is everything after the first '=', including spaces.
+    """
     changed, lines = dict(environment), []
-    for line in printed.split("\n"):
-        word, _, rest = line.partition(" ")
-        if word == "print" and line != word:
+    for line in output.split("\n"):
+        directive, _, rest = line.partition(" ")
+        if directive == "print" and line != directive:
             lines.append(rest.lstrip())
-        elif word == "unset":
+        elif directive == "unset":
             changed.pop(rest.strip(), None)
-        elif word == "export":
+        elif directive == "export":
             name, equals, value = rest.partition("=")
             if equals and name.strip():
                 changed[name.strip()] = value
-    return Orders(changed, lines)
+    return TaskPrologResult(changed, lines)
 
 
 def run_task_prolog(path: str, environment: Mapping[str, str], slurm_conf: str = "") -> tuple[int, str]:
-    """Run it to its end: its exit status (128 and the signal where it was killed) and what it printed.
+    """Run a task prolog and return (exit status, stdout). The status is 128 + N for signal N.
 
-    Raises OSError where it cannot be executed.
+    Raises OSError if it cannot be executed.
     """
-    done = subprocess.run(
+    result = subprocess.run(
         [path],
         env=_environment(environment, "prolog_task", slurm_conf),
         stdin=subprocess.DEVNULL,
@@ -51,12 +53,12 @@ def run_task_prolog(path: str, environment: Mapping[str, str], slurm_conf: str =
         check=False,
         process_group=0,
     )
-    status = done.returncode if done.returncode >= 0 else 128 - done.returncode
-    return status, done.stdout.decode("utf-8", "surrogateescape")
+    status = result.returncode if result.returncode >= 0 else 128 - result.returncode
+    return status, result.stdout.decode("utf-8", "surrogateescape")
 
 
 def run_task_epilog(path: str, environment: Mapping[str, str], slurm_conf: str = "") -> int:
-    """Run it to its end; what it prints is lost, but for standard error, which is the job's. Returns its status."""
+    """Run a task epilog and return its exit status. Its stdout is discarded, and its stderr is the job's."""
     return subprocess.run(
         [path],
         env=_environment(environment, "epilog_task", slurm_conf),
@@ -68,5 +70,5 @@ def run_task_epilog(path: str, environment: Mapping[str, str], slurm_conf: str =
 
 
 def _environment(environment: Mapping[str, str], context: str, slurm_conf: str) -> dict[str, str]:
-    own = {"SLURM_SCRIPT_CONTEXT": context} | ({"SLURM_CONF": slurm_conf} if slurm_conf else {})
-    return {**environment, **own}
+    added = {"SLURM_SCRIPT_CONTEXT": context} | ({"SLURM_CONF": slurm_conf} if slurm_conf else {})
+    return {**environment, **added}

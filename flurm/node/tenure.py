@@ -1,15 +1,12 @@
-"""The life of a step manager's process: one step after the other, of one user.
+"""The main loop of a stepd process, which runs successive steps of one user.
 
-Forking a manager and warming its memory costs more than all else about a short job. So one whose step has left nothing
-behind, no process and no open file, says so and rests, for `REST_S` at most, until the daemon has another step for it:
+Forking a stepd and warming its memory is the largest cost of a short job. If a step leaves no process or open file
+behind, the stepd reports that it is idle and waits up to `IDLE_TIMEOUT_S` for another step:
 
-    to the daemon     {"event": "rests"}
-    from the daemon   {"do": "manage", "step": "job00043.0.batch"}
+    to flurmd     {"event": "rests"}
+    from flurmd   {"do": "manage", "step": "job00043.0.batch"}
 
-How the step ended has to outlive a power cut, here or with a controller. A sync would hold up everybody who writes to
-the same disk, so the report has `REPORTED_S` to get there first, and the daemon to forget the step.
-
-Its memory may still hold what earlier steps had, and its tasks begin as copies of it: hence one user.
+A stepd serves only one user, because its memory may still hold data of earlier steps and tasks are forked from it.
 Standard library only.
 """
 
@@ -25,46 +22,50 @@ import socket
 from pathlib import Path
 
 from flurm.node import identity, spool
-from flurm.node.extern_step import ExternStep
-from flurm.node.loop import with_input
-from flurm.node.srun_step import SrunStep
-from flurm.node.stepd import StepManager
+from flurm.node.extern_step import ExternStepd
+from flurm.node.loop import wait_readable
+from flurm.node.srun_step import SrunStepd
+from flurm.node.stepd import Stepd
 from flurm.portable import files, kernel
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["manage_steps"]
+__all__ = ["run_stepd"]
 
-REST_S = 10.0
-REPORTED_S = 0.1
-MOST_STEPS = 1000
-_RESTS = b'{"event": "rests"}\n'
+IDLE_TIMEOUT_S = 10.0
+SYNC_DELAY_S = 0.1
+MAX_STEPS = 1000
+_IDLE_EVENT = b'{"event": "rests"}\n'
 
 
-def manage_steps(spool_dir: Path, name: str, daemon: socket.socket) -> None:
-    """Makes this process the manager of a step, and of those that the daemon names afterwards."""
+def run_stepd(spool_dir: Path, name: str, daemon: socket.socket) -> None:
+    """Turn this process into a stepd and run the named step, then any further steps that flurmd assigns."""
     identity.ignore_signals()
     os.setsid()
     os.umask(0o077)
-    kernel.adopt_orphans()
+    kernel.become_subreaper()
     identity.set_oom_score(-1000)
-    at_first = _belongings()
-    for left in reversed(range(MOST_STEPS)):
+    initial_state = _process_state()
+    for remaining in reversed(range(MAX_STEPS)):
         directory = spool_dir / name
-        is_clean, outlives_power = _manage(directory, daemon)
+        is_clean, needs_sync = _run_step(directory, daemon)
         gc.collect()
-        rests = bool(left) and is_clean and _belongings() == at_first and _offer(daemon)
-        if outlives_power:
-            if rests:
-                with_input([daemon.fileno()], REPORTED_S)
-            with contextlib.suppress(FileNotFoundError):  # a controller knows
+        is_idle = bool(remaining) and is_clean and _process_state() == initial_state and _report_idle(daemon)
+        # The result must survive a power failure, here or on a controller. A sync would delay every writer on this
+        # disk, so first give flurmd a moment to report and purge the step.
+        if needs_sync:
+            if is_idle:
+                wait_readable([daemon.fileno()], SYNC_DELAY_S)
+            with contextlib.suppress(FileNotFoundError):  # A controller already has the result.
                 spool.make_durable(directory, spool.STATUS)
-        if not (rests and (name := _next_step(daemon))):
+        if not (is_idle and (name := _wait_for_next_step(daemon))):
             return
 
 
-def _manage(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
-    """Locks a step and manages it to its end, unless it was started before. Whether another may follow, and whether
-    this one's end is to outlive a power cut."""
+def _run_step(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
+    """Lock a step and run it to completion, unless it was already started.
+
+    Return (whether this process can be reused, whether the result must be synced).
+    """
     os.chdir(directory)
     lock = os.open(spool.LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)
@@ -75,48 +76,48 @@ def _manage(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
         raise RuntimeError(
             f"step directory {directory} contains no launch plan (the file that tells the step daemon what to run)"
         )
-    kind = SrunStep if "srun" in plan else ExternStep if plan.get("step") == "extern" else StepManager
+    stepd_class = SrunStepd if "srun" in plan else ExternStepd if plan.get("step") == "extern" else Stepd
     if "spank" in plan:
-        from flurm.node.spank.steps import SrunStepWithPlugins, StepWithPlugins
+        from flurm.node.spank.steps import SpankSrunStepd, SpankStepd
 
-        kind = SrunStepWithPlugins if "srun" in plan else StepWithPlugins
-    manager = kind(plan, directory, daemon)
-    manager.run()
-    is_clean = manager.close()
+        stepd_class = SpankSrunStepd if "srun" in plan else SpankStepd
+    stepd = stepd_class(plan, directory, daemon)
+    stepd.run()
+    is_clean = stepd.close()
     os.close(lock)
     os.chdir("/")
-    return is_clean, manager.outlives_power
+    return is_clean, stepd.needs_durable_status
 
 
-def _belongings() -> object:
-    """What a step may have changed about this process."""
-    return len(files.open_ones()), resource.getrlimit(resource.RLIMIT_NOFILE)
+def _process_state() -> object:
+    """Return the open file count and limit, to detect whether a step changed this process."""
+    return len(files.list_open_fds()), resource.getrlimit(resource.RLIMIT_NOFILE)
 
 
-def _offer(daemon: socket.socket) -> bool:
-    """Says that it rests; whether the daemon is there."""
+def _report_idle(daemon: socket.socket) -> bool:
+    """Report that this stepd is idle, and return whether flurmd is still connected."""
     try:
-        daemon.settimeout(REST_S)
-        daemon.sendall(_RESTS, NO_SIGNAL)
+        daemon.settimeout(IDLE_TIMEOUT_S)
+        daemon.sendall(_IDLE_EVENT, NO_SIGNAL)
     except OSError:
         return False
     return True
 
 
-def _next_step(daemon: socket.socket) -> str:
-    """Its name; empty where none comes. Orders that were too late for the last step are passed over."""
+def _wait_for_next_step(daemon: socket.socket) -> str:
+    """Return the name of the next assigned step, or "" if none arrives. Late commands are skipped."""
     with contextlib.suppress(OSError):
-        while line := _line(daemon):
-            if (order := json.loads(line))["do"] == "manage":
-                return str(order["step"])
+        while line := _read_line(daemon):
+            if (command := json.loads(line))["do"] == "manage":
+                return str(command["step"])
     return ""
 
 
-def _line(daemon: socket.socket) -> bytes:
-    """The next one, and no byte more: what follows is for the step. Empty where the daemon has gone."""
+def _read_line(daemon: socket.socket) -> bytes:
+    """Read exactly one line, leaving later data for the step. Return empty bytes at EOF."""
     line = b""
     while not line.endswith(b"\n"):
-        if not (coming := daemon.recv(4096, socket.MSG_PEEK)):
+        if not (peeked := daemon.recv(4096, socket.MSG_PEEK)):
             return b""
-        line += daemon.recv(coming.find(b"\n") + 1 or len(coming))
+        line += daemon.recv(peeked.find(b"\n") + 1 or len(peeked))
     return line

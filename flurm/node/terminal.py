@@ -1,7 +1,4 @@
-"""Pseudo-terminals for the tasks of srun: what they write they write at once, and --pty gives the first a whole one.
-
-Standard library only.
-"""
+"""Pseudo-terminals for srun tasks, used for unbuffered output and for --pty. Standard library only."""
 
 from __future__ import annotations
 
@@ -12,41 +9,44 @@ import socket
 import struct
 import termios
 
-from flurm.node.loop import Loop
+from flurm.node.loop import EventLoop
 
-__all__ = ["Window", "open_terminal", "resize", "take_as_own"]
+__all__ = ["WindowResizer", "open_terminal", "resize", "set_controlling_terminal"]
 
 _SIZE = struct.Struct(">HH")
-"""Columns and rows, as srun sends them whenever its window changes."""
+"""The columns and rows that srun sends whenever its window is resized."""
 
 
-def open_terminal(uid: int, *, plain: bool) -> tuple[int, int]:
-    """A new terminal of a user: our end, and that of the task. A `plain` one changes nothing that is written to it."""
-    ours, theirs = os.openpty()
-    if plain:
-        means = termios.tcgetattr(theirs)
-        means[1] &= ~termios.OPOST
-        termios.tcsetattr(theirs, termios.TCSANOW, means)
+def open_terminal(uid: int, *, raw_output: bool) -> tuple[int, int]:
+    """Open a pseudo-terminal owned by the user and return (master, slave).
+
+    `raw_output` disables output processing.
+    """
+    master_fd, slave_fd = os.openpty()
+    if raw_output:
+        attributes = termios.tcgetattr(slave_fd)
+        attributes[1] &= ~termios.OPOST
+        termios.tcsetattr(slave_fd, termios.TCSANOW, attributes)
     if os.getuid() == 0:
-        os.fchown(theirs, uid, -1)
-    return ours, theirs
+        os.fchown(slave_fd, uid, -1)
+    return master_fd, slave_fd
 
 
-def take_as_own(terminal: int) -> None:
-    """Makes a terminal the one that this process and its children are controlled by."""
+def set_controlling_terminal(terminal: int) -> None:
+    """Start a new session with this terminal as its controlling terminal."""
     os.setsid()
     fcntl.ioctl(terminal, termios.TIOCSCTTY, 0)
 
 
 def resize(terminal: int, columns: int, rows: int) -> None:
-    """Tells a terminal how large its window is, and its programs with it."""
+    """Set a terminal's window size, which also notifies its programs."""
     fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 
 
-class Window:
-    """Follows the window of an srun, for as long as that tells."""
+class WindowResizer:
+    """A connection to `srun --pty` that applies its window size changes to a task's terminal."""
 
-    def __init__(self, loop: Loop, terminal: int, address: tuple[str, int]) -> None:
+    def __init__(self, loop: EventLoop, terminal: int, address: tuple[str, int]) -> None:
         self._loop = loop
         self._terminal = os.dup(terminal)
         self._received = b""
@@ -63,7 +63,7 @@ class Window:
         except OSError:
             data = b""
         if not data:
-            self._loop.leave(self._connection.fileno())
+            self._loop.unwatch(self._connection.fileno())
             self._connection.close()
             os.close(self._terminal)
             return

@@ -1,11 +1,11 @@
-"""The zygote: a small single-threaded process that forks step managers (`tenure`).
+"""The zygote: a small single-threaded process that forks stepds for flurmd.
 
-A daemon with threads must not fork, and starting an interpreter takes tens of milliseconds; this process is started
-once, imports what a step manager needs and then only forks. A request is one message: the name of the step's
-directory, and with it the manager's end of a socket pair to the daemon; or an order in JSON about a user's file
-(`errands`) or an srun that waits (`stand_in`). There is no answer: the daemon sees on its own end what becomes of it.
-The zygote ends with its daemon; the managers that it forked live on.
-Standard library only.
+A multithreaded daemon must not fork, and starting an interpreter takes tens of milliseconds. The zygote starts once,
+imports the stepd's modules and then only forks. Each request is one message: either a step directory's name with the
+stepd's end of a socket pair, or a JSON request for `user_file_ops` or `launch_reply_fallback`. The zygote does not
+reply; flurmd sees the outcome on its end of the socket pair.
+
+The zygote exits with flurmd, but its stepds keep running. Standard library only.
 """
 
 from __future__ import annotations
@@ -20,33 +20,37 @@ import traceback
 from pathlib import Path
 
 from flurm.node import file_limit
-from flurm.node.errands import run_errand
-from flurm.node.stand_in import STAND_IN, stand_in
-from flurm.node.tenure import manage_steps
+from flurm.node.errands import run_file_op
+from flurm.node.stand_in import FALLBACK_REPLY_OP, run_reply_fallback
+from flurm.node.tenure import run_stepd
 from flurm.portable.sockets import receive_message
 
 REQUEST_BYTES = 1 << 16
 
 
 def main() -> int:
-    """`python -m flurm.node.zygote SPOOL FD [FILES]`: serves requests on the socket FD until its other end is closed.
-    FILES is its soft limit of open files; a daemon that has run since before an upgrade names none."""
+    """Serve fork requests until flurmd closes the socket.
+
+    Usage: `python -m flurm.node.zygote SPOOL FD [FILES]`. FD is the request socket, and FILES is the soft open file
+    limit, which a flurmd started before an upgrade may omit.
+    """
     spool, requests = Path(sys.argv[1]), socket.socket(fileno=int(sys.argv[2]))
     if sys.argv[3:]:
-        file_limit.set_soft(int(sys.argv[3]))
+        file_limit.set_soft_limit(int(sys.argv[3]))
     os.setsid()
     os.chdir("/")
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     gc.disable()
     gc.freeze()
     while True:
-        request, handles = receive_message(requests, REQUEST_BYTES, 2)
+        request, fds = receive_message(requests, REQUEST_BYTES, 2)
         if not request:
             return 0
-        _fork(request.decode(), handles, requests, spool)
+        _fork_for_request(request.decode(), fds, requests, spool)
 
 
-def _fork(request: str, handles: list[int], requests: socket.socket, directory: Path) -> None:
+def _fork_for_request(request: str, fds: list[int], requests: socket.socket, directory: Path) -> None:
+    """Fork a child that runs a stepd, a file operation or a fallback reply."""
     try:
         pid = os.fork()
     except OSError as error:
@@ -57,18 +61,18 @@ def _fork(request: str, handles: list[int], requests: socket.socket, directory: 
         try:
             requests.close()
             if request.startswith("{"):
-                order = json.loads(request)
-                carry_out = stand_in if order["do"] == STAND_IN else run_errand
-                carry_out(order, handles[0], socket.socket(fileno=handles[1]))
+                operation = json.loads(request)
+                handler = run_reply_fallback if operation["do"] == FALLBACK_REPLY_OP else run_file_op
+                handler(operation, fds[0], socket.socket(fileno=fds[1]))
             else:
-                manage_steps(directory, request, socket.socket(fileno=handles[0]))
+                run_stepd(directory, request, socket.socket(fileno=fds[0]))
             status = 0
         except BaseException:
             traceback.print_exc()
         finally:
             os._exit(status)
-    for handle in handles:
-        os.close(handle)
+    for fd in fds:
+        os.close(fd)
 
 
 if __name__ == "__main__":

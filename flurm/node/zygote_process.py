@@ -1,4 +1,4 @@
-"""The daemon's side of the zygote (see `zygote`): starts it, and another where it was killed."""
+"""flurmd's side of the zygote (see `zygote`): starting it, sending requests and restarting it."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from flurm.portable.sockets import message_pair, send_message
 
 __all__ = ["ZygoteProcess"]
 
-_STOP_S = 5.0
+_STOP_TIMEOUT_S = 5.0
 
 log = structlog.get_logger(__name__)
 
 
 class ZygoteProcess:
-    """The process that forks for a daemon with threads; for one thread at a time."""
+    """flurmd's handle on the zygote, the process that forks on its behalf. Not thread-safe."""
 
     def __init__(self, spool_dir: Path, *, use_cgroups: bool = False) -> None:
         self.module = "flurm.node.zygote"
@@ -36,48 +36,48 @@ class ZygoteProcess:
 
     @property
     def pid(self) -> int:
-        """Its number; 0 while there is none."""
+        """The zygote's PID, or 0 if it is not started."""
         return self._process.pid if self._process else 0
 
     def start(self) -> None:
-        """Starts it."""
-        ours, theirs = message_pair()
+        """Start the zygote and, if cgroups are in use, move it into the systemd scope for jobs."""
+        channel, zygote_end = message_pair()
         native = {"FLURM_NATIVE": os.environ.get("FLURM_NATIVE", "")}
-        arguments = (self._spool_dir.resolve(), theirs.fileno(), file_limit.as_given())
-        with theirs:
+        arguments = (self._spool_dir.resolve(), zygote_end.fileno(), file_limit.original_soft_limit())
+        with zygote_end:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-m", self.module, *map(str, arguments)],
-                pass_fds=(theirs.fileno(),),
+                pass_fds=(zygote_end.fileno(),),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 env=package_environment() | native,
             )
         if self._use_cgroups:
             systemd_scope.attach(self._process.pid)
-        self._requests = ours
+        self._requests = channel
         log.debug("step daemon launcher (zygote) started", pid=self._process.pid)
 
     def stop(self) -> None:
-        """Lets it end; what it has forked lives on."""
+        """Close the request socket and wait for the zygote to exit. Its children keep running."""
         if self._requests is not None:
             self._requests.close()
         if self._process is not None:
             with contextlib.suppress(subprocess.TimeoutExpired):
-                self._process.wait(_STOP_S)
+                self._process.wait(_STOP_TIMEOUT_S)
         self._requests = self._process = None
 
-    def ask(self, request: str, handles: Sequence[int]) -> None:
-        """Sends a request with open files, to another zygote where there is none any more. Raises OSError."""
+    def send_request(self, request: str, fds: Sequence[int]) -> None:
+        """Send a request with file descriptors, restarting the zygote if it is gone. Raises OSError."""
         try:
-            self._send(request, handles)
+            self._send(request, fds)
         except OSError as error:
             log.warning("step daemon launcher (zygote) is unreachable; restarting it", error=str(error))
             self.stop()
             self.start()
-            self._send(request, handles)
+            self._send(request, fds)
 
-    def _send(self, request: str, handles: Sequence[int]) -> None:
+    def _send(self, request: str, fds: Sequence[int]) -> None:
         if self._requests is None or self._process is None:
             raise OSError("the step daemon launcher (zygote) is not running")
-        self._process.send_signal(signal.SIGCONT)  # one that somebody has stopped would swallow every job
-        send_message(self._requests, request.encode(), handles, closes_them=True)
+        self._process.send_signal(signal.SIGCONT)  # A stopped zygote would silently stall every job.
+        send_message(self._requests, request.encode(), fds, will_close_fds=True)

@@ -1,1 +1,4 @@
-"""The observer: a terminal application (textual) that shows a running controller through its control socket."""
+"""The observer, a Textual terminal UI that monitors a controller through its control socket.
+
+Start with `application.py`. `polling.py` fetches the data that it displays.
+"""

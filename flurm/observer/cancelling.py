@@ -1,4 +1,4 @@
-"""Cancelling a job from the observer: a question, then the request that scancel makes, in the name of who watches."""
+"""Job cancellation in the observer: a confirmation dialog, and scancel's request sent as the current user."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from textual.binding import BindingType
 from textual.screen import ModalScreen
 from textual.widgets import Static
 
-from flurm.client.connection import configured
-from flurm.client.errors import NotSetUp, Refused
+from flurm.client.connection import client_from_config
+from flurm.client.errors import NotConfiguredError, RpcError
 from flurm.config import Config
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import KillStep, StepId
 
-__all__ = ["Question", "cancel"]
+__all__ = ["ConfirmDialog", "cancel_job"]
 
 _SIGKILL = 9
 
 
-class Question(ModalScreen[bool]):
-    """Yes or no."""
+class ConfirmDialog(ModalScreen[bool]):
+    """A modal dialog that asks a yes-or-no question."""
 
     CSS = """
-    Question { align: center middle; }
-    Question Static { width: 60; max-width: 100%; padding: 1 2; border: round $warning; background: $surface; }
+    ConfirmDialog { align: center middle; }
+    ConfirmDialog Static { width: 60; max-width: 100%; padding: 1 2; border: round $warning; background: $surface; }
     """
     BINDINGS: ClassVar[list[BindingType]] = [("y", "dismiss(True)", "Yes"), ("n,escape,q", "dismiss(False)", "No")]
 
@@ -35,15 +35,17 @@ class Question(ModalScreen[bool]):
         self._text = text
 
     def compose(self) -> ComposeResult:
-        """The question, which is no markup."""
+        """Show the question as plain text, without parsing markup."""
         yield Static(Text(f"{self._text}\n\ny: yes   n: no"))
 
 
-def cancel(config: Config, job: str) -> str:
-    """Cancel a job, named as scancel takes it; what came of that."""
-    nothing = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
+def cancel_job(config: Config, job: str) -> str:
+    """Cancel a job, given in scancel's syntax, and return a message about the outcome."""
+    no_step = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
     try:
-        configured(config).ask(MessageType.REQUEST_KILL_JOB, KillStep(step_id=nothing, sjob_id=job, signal=_SIGKILL))
-    except (Refused, NotSetUp) as error:
+        client_from_config(config).request(
+            MessageType.REQUEST_KILL_JOB, KillStep(step_id=no_step, sjob_id=job, signal=_SIGKILL)
+        )
+    except (RpcError, NotConfiguredError) as error:
         return f"Job {job} could not be cancelled: {error}"
     return f"Job {job} is cancelled."

@@ -1,4 +1,4 @@
-"""One look at a running controller: everything that the observer shows, fetched together, as plain data."""
+"""Queries that fetch the observer's data from the running controller."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
-from flurm.cli.common import NotRunning, NotYours, ask
+from flurm.cli.common import ControlPermissionError, NotRunningError, control_request
 from flurm.config import Config
 
-__all__ = ["Look", "leave_process", "look", "process_page"]
+__all__ = ["ControllerSnapshot", "fetch_process_details", "fetch_snapshot", "stop_recording"]
 
-KEPT_MESSAGES = 30
+MAX_RECORDED_MESSAGES = 30
 
 _EXPRESSION = """{
     "status": status(),
@@ -25,8 +25,8 @@ _EXPRESSION = """{
 }"""
 
 
-class Look(msgspec.Struct):
-    """What was seen, and when; `error` where nothing answered."""
+class ControllerSnapshot(msgspec.Struct):
+    """The data from one poll of the controller. `error` is set if the poll failed."""
 
     at_s: float
     tree: list[dict[str, Any]] = []
@@ -40,35 +40,39 @@ class Look(msgspec.Struct):
 
     @property
     def handled(self) -> int:
-        """Messages that all processes have handled."""
+        """The total number of messages that all actors have handled."""
         return sum(row["handled"] for row in self.processes.values())
 
 
-def look(config: Config) -> Look:
-    """Look once; a controller that does not answer is part of what is seen."""
+def fetch_snapshot(config: Config) -> ControllerSnapshot:
+    """Poll the controller once. A failure is returned in the snapshot's `error`."""
     at_s = time.monotonic()
     try:
-        tree = ask(config, "/api/tree")
-        seen = _evaluate(config, _EXPRESSION)
-    except (NotRunning, NotYours, ValueError) as error:
-        return Look(at_s, error=str(error))
-    processes = {row["pid"]: row for row in seen.pop("processes")}
-    return Look(at_s, tree=tree, processes=processes, **seen)
+        tree = control_request(config, "/api/tree")
+        data = _evaluate(config, _EXPRESSION)
+    except (NotRunningError, ControlPermissionError, ValueError) as error:
+        return ControllerSnapshot(at_s, error=str(error))
+    processes = {row["pid"]: row for row in data.pop("processes")}
+    return ControllerSnapshot(at_s, tree=tree, processes=processes, **data)
 
 
-def process_page(config: Config, pid: str) -> dict[str, Any]:
-    """All about one process, which from now on keeps its last messages. Raises NotRunning, ValueError: it is gone."""
-    return _evaluate(config, f"(sys.log({pid!r}, {KEPT_MESSAGES}), recon.info({pid!r}))[1]")
+def fetch_process_details(config: Config, pid: str) -> dict[str, Any]:
+    """Return an actor's details and start recording its recent messages.
+
+    Raises `NotRunningError`, or ValueError if the actor has exited.
+    """
+    return _evaluate(config, f"(sys.log({pid!r}, {MAX_RECORDED_MESSAGES}), recon.info({pid!r}))[1]")
 
 
-def leave_process(config: Config, pid: str) -> None:
-    """Have a process keep no more messages."""
-    with contextlib.suppress(NotRunning, ValueError):
+def stop_recording(config: Config, pid: str) -> None:
+    """Stop recording an actor's messages."""
+    with contextlib.suppress(NotRunningError, ValueError):
         _evaluate(config, f"sys.log({pid!r}, 0)")
 
 
 def _evaluate(config: Config, source: str) -> Any:
-    answer = ask(config, "/control/eval", method="POST", body={"source": source, "json": True})
-    if answer["error"]:
-        raise ValueError(answer["error"])
-    return answer["value"]
+    """Evaluate a console expression and return its value. Raises ValueError if it fails."""
+    response = control_request(config, "/control/eval", method="POST", body={"source": source, "json": True})
+    if response["error"]:
+        raise ValueError(response["error"])
+    return response["value"]

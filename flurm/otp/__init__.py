@@ -1,4 +1,8 @@
-"""Supervised processes with the semantics of Erlang/OTP. See docs/internals/actor-runtime.md."""
+"""Supervised actor processes with the semantics of Erlang/OTP.
+
+Start with `gen_server` (how to write a process) and `specs` (how to supervise it). `runtime` runs processes, and
+`upgrade` replaces their code without a restart. See docs/internals/actor-runtime.md.
+"""
 
 from flurm.otp.environment import Environment
 from flurm.otp.errors import (

@@ -1,7 +1,8 @@
-"""`sys` of OTP: look at a process, hold it, trace it, change its code or end it, between two of its messages.
+"""Inspect, suspend, trace, upgrade or terminate a running process, like OTP's `sys` module.
 
-It is served whatever waits in the inbox, and by a suspended process too. Each function takes a name or a pid and raises
-what `System.call` raises; `CallbackFailed` where the process's own code failed at it, which does the process no harm.
+A process serves these requests between two messages, ahead of its mailbox, even while it is suspended. Each function
+takes a name or a pid and raises the same errors as `System.call`. If a callback of the process fails, the caller gets
+`CallbackFailed` and the process keeps running.
 """
 
 from __future__ import annotations
@@ -16,33 +17,33 @@ from flurm.otp.runtime.system import SystemCore
 __all__ = ["DONE", "CallbackFailed", "Down", "Downgrade", "NotSuspended", "Statistics", "Status"]
 
 Down = Downgrade
-"""What older code calls it."""
+"""Alias for backward compatibility."""
 
 Target = str | Pid
 
 
 def get_state(system: SystemCore, target: Target, timeout_s: float = 5.0) -> Any:
-    """The process's state as it is now; not a copy. Of a GenStatem `(state, data)`."""
+    """Return the process's current state (not a copy), or `(state, data)` for a GenStatem."""
     return system.sys_request(target, "get_state", timeout_s=timeout_s)
 
 
 def replace_state(system: SystemCore, target: Target, change: Callable[[Any], Any], timeout_s: float = 5.0) -> Any:
-    """Put `change(state)` in the place of the state; returns the new one."""
+    """Replace the process's state with `change(state)` and return the new state."""
     return system.sys_request(target, "replace_state", change, timeout_s)
 
 
 def get_status(system: SystemCore, target: Target, timeout_s: float = 5.0) -> Status:
-    """What the process is and does, with the state as the module's `format_status` shows it."""
+    """Return the process's status, including its state as filtered by `format_status`."""
     return system.sys_request(target, "get_status", timeout_s=timeout_s)
 
 
 def suspend(system: SystemCore, target: Target, timeout_s: float = 5.0) -> None:
-    """Let messages wait until `resume`; exit signals are still obeyed."""
+    """Suspend message handling until `resume` is called. Exit signals are still handled."""
     system.sys_request(target, "suspend", timeout_s=timeout_s)
 
 
 def resume(system: SystemCore, target: Target, timeout_s: float = 5.0) -> None:
-    """Go on with the messages in the order in which they came."""
+    """Resume a suspended process, which then handles its queued messages in arrival order."""
     system.sys_request(target, "resume", timeout_s=timeout_s)
 
 
@@ -54,47 +55,56 @@ def change_code(
     extra: Any = None,
     timeout_s: float = 5.0,
 ) -> None:
-    """In a suspended process, have the module turn its state over; `start` names a new class for it.
+    """Migrate the state of a suspended process, and switch it to the class `start` if given.
 
-    The new class does that; where `old_vsn` is a `Downgrade`, the one that the process has run so far. Where
-    `code_change` raises, nothing has changed and `CallbackFailed` says why; `NotSuspended` otherwise. A supervisor
-    makes its specification anew.
+    The new class's `code_change` migrates the state, or the current class's if `old_vsn` is a `Downgrade`. A supervisor
+    rebuilds its specification.
+
+    Raises:
+        CallbackFailed: `code_change` raised an exception. Nothing has changed.
+        NotSuspended: The process is not suspended.
     """
     system.sys_request(target, "change_code", (start, old_vsn, extra), timeout_s)
 
 
 def terminate(system: SystemCore, target: Target, reason: Any, timeout_s: float = 5.0) -> None:
-    """Have the process end with `reason`. Returns before it has; `System.stop_process` waits."""
+    """Ask the process to exit with `reason`. Unlike `System.stop_process`, do not wait for the exit."""
     system.sys_request(target, "terminate", reason, timeout_s)
 
 
 def statistics(system: SystemCore, target: Target, on: bool, timeout_s: float = 5.0) -> None:
-    """Begin to count messages, or stop it."""
+    """Enable or disable counting of the process's messages."""
     system.sys_request(target, "statistics", on, timeout_s)
 
 
 def get_statistics(system: SystemCore, target: Target, timeout_s: float = 5.0) -> Statistics | None:
-    """The counts, None where they are off."""
+    """Return the process's message counts, or None if counting is disabled."""
     return system.sys_request(target, "statistics", "get", timeout_s)
 
 
 def trace(system: SystemCore, target: Target, on: bool, timeout_s: float = 5.0) -> None:
-    """Log every event of the process, or no longer."""
+    """Enable or disable logging of every debug event of the process."""
     system.sys_request(target, "trace", on, timeout_s)
 
 
 def log(system: SystemCore, target: Target, size: int, timeout_s: float = 5.0) -> None:
-    """Keep the last `size` events; 0 keeps none."""
+    """Keep the process's last `size` debug events in memory. A size of 0 disables the event log."""
     system.sys_request(target, "log", size, timeout_s)
 
 
 def get_log(system: SystemCore, target: Target, timeout_s: float = 5.0) -> list[Any]:
-    """The events kept, oldest first: `("in", "call", request, pid)`, `("out", value, pid)` and so on."""
+    """Return the recorded debug events, oldest first.
+
+    Events are tuples such as `("in", "call", request, pid)` and `("out", value, pid)`.
+    """
     return system.sys_request(target, "log", "get", timeout_s)
 
 
 def log_to_file(system: SystemCore, target: Target, path: Any, timeout_s: float = 5.0) -> None:
-    """Append every event to a file, a line each; None ends that. Raises CallbackFailed where it cannot be opened."""
+    """Append each debug event to a file as one line, or stop doing so if `path` is None.
+
+    Raises CallbackFailed if the file cannot be opened.
+    """
     system.sys_request(target, "log_to_file", path, timeout_s)
 
 
@@ -106,19 +116,19 @@ def install(
     name: Any = None,
     timeout_s: float = 5.0,
 ) -> None:
-    """Have `function(state, event, process)` called in the process at every event; it returns its next state.
+    """Install a hook that the process calls as `function(state, event, process)` on each debug event.
 
-    It is taken out by `remove`, by returning DONE, and by raising. A second under the same name (by default the
-    function itself) is not installed.
+    The hook returns its next state. It is removed by `remove`, or when it returns DONE or raises. Nothing happens if a
+    hook with the same name (by default, the function itself) is already installed.
     """
     system.sys_request(target, "install", (function if name is None else name, function, state), timeout_s)
 
 
 def remove(system: SystemCore, target: Target, name: Any, timeout_s: float = 5.0) -> None:
-    """Take out what was installed under this name, or this function."""
+    """Remove a debug hook, identified by its name or by the function that was installed."""
     system.sys_request(target, "remove", name, timeout_s)
 
 
 def no_debug(system: SystemCore, target: Target, timeout_s: float = 5.0) -> None:
-    """End all tracing of the process."""
+    """Disable all tracing, event logs, statistics and debug hooks of the process."""
     system.sys_request(target, "no_debug", timeout_s=timeout_s)

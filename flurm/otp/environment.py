@@ -1,7 +1,7 @@
-"""What an application gives its processes to work with: `System.env`, an instance of a class of the application's own.
+"""Typed dependencies that an application shares with its processes through `System.env`.
 
-The class names each field once, with its type, a default where it has one, and a word on what it is; mypy finds who
-uses a name that is not there. A process says whose environment it has:
+The application defines a subclass that declares each field once, with its type, an optional default and a description,
+so that mypy catches unknown names. A process declares which environment it uses:
 
     class Kitchen(Environment):
         recipes: Recipes
@@ -9,9 +9,9 @@ uses a name that is not there. A process says whose environment it has:
 
     class Cook(GenServer[Kitchen]): ...  # self.system.env.recipes
 
-It is neither a struct nor a dataclass: those are values, and newer code cannot change what a value is. An environment
-lives as long as its system, through every upgrade, and has what newer code adds to its class by the default. A new
-field without one is `missing`, and such an upgrade has to be refused.
+An environment is neither a struct nor a dataclass, because a hot upgrade cannot change those. It lives as long as its
+system, and fields that an upgrade adds take their class default. A new field without a default is reported by
+`missing`, and the upgrade must be refused.
 """
 
 from __future__ import annotations
@@ -24,10 +24,13 @@ __all__ = ["Environment"]
 
 @dataclass_transform(kw_only_default=True)
 class Environment:
-    """Base of an environment's class: made with its fields by name. Raises TypeError for wrong and missing names."""
+    """Base class for the dependencies that an application shares with its processes.
+
+    Fields are passed as keyword arguments. Unknown or missing fields raise TypeError.
+    """
 
     def __init__(self, **fields: Any) -> None:
-        unknown = fields.keys() - _names(type(self))
+        unknown = fields.keys() - _field_names(type(self))
         if unknown:
             raise TypeError(f"{type(self).__name__} got unknown fields: {', '.join(sorted(unknown))}")
         vars(self).update(fields)
@@ -35,9 +38,10 @@ class Environment:
             raise TypeError(f"{type(self).__name__} is missing required fields: {', '.join(missing)}")
 
     def missing(self) -> list[str]:
-        """Fields that have neither a value nor a default."""
-        return [name for name in _names(type(self)) if not hasattr(self, name)]
+        """Return the names of the fields that have neither a value nor a default."""
+        return [name for name in _field_names(type(self)) if not hasattr(self, name)]
 
 
-def _names(cls: type) -> dict[str, None]:
-    return {name: None for each in reversed(cls.__mro__) for name in inspect.get_annotations(each)}
+def _field_names(cls: type) -> dict[str, None]:
+    """Return the annotated field names of a class and its bases, as an ordered set."""
+    return {name: None for base in reversed(cls.__mro__) for name in inspect.get_annotations(base)}

@@ -1,9 +1,10 @@
-"""What can go wrong between processes, as exceptions.
+"""Exceptions and exit reasons of the actor runtime.
 
-A caller sees `CallError`: the other side is gone (`ProcessDown`, `NoProcess`) or slow (`CallTimeout`).
-Whoever starts something sees `StartError`; whoever asks a supervisor for the impossible sees `Refused`.
-`ProcessExit` is different: it is raised inside a process that has been told to exit while it waits, and is a
-`BaseException` so that no handler's `except Exception` keeps a dying process alive.
+A failed call raises a `CallError`: the callee has exited (`ProcessDown`, `NoProcess`) or is too slow (`CallTimeout`). A
+failed start raises `StartError`, and a request that a supervisor rejects raises `RequestRejectedError`.
+
+`ProcessExit` is raised inside a process that receives an exit signal while it waits. It is a `BaseException`, so that
+`except Exception` in a handler cannot keep the process alive.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ import msgspec
 
 
 class OtpError(Exception):
-    """Any failure that the runtime reports to a caller."""
+    """Base class of the errors that the runtime reports to callers."""
 
 
 class SpecError(OtpError, ValueError):
-    """A child or supervisor specification contradicts itself."""
+    """A child or supervisor specification is invalid."""
 
 
 class NotRunning(OtpError):
@@ -27,11 +28,11 @@ class NotRunning(OtpError):
 
 
 class CallError(OtpError):
-    """A call that was not answered."""
+    """A call did not get a reply."""
 
 
 class CallTimeout(CallError):
-    """No answer in time. The request may still be carried out."""
+    """A call got no reply within its timeout. The callee may still execute the request."""
 
     def __init__(self, target: object, timeout_s: float) -> None:
         super().__init__(f"no answer from {target} within {timeout_s:g} s")
@@ -40,7 +41,7 @@ class CallTimeout(CallError):
 
 
 class Overloaded(CallError):
-    """The target has too many messages waiting to take another call; try again later."""
+    """A call was rejected because the target's mailbox is full. The caller can retry later."""
 
     def __init__(self, target: object, waiting: int) -> None:
         super().__init__(f"{target} is overloaded: {waiting} messages are waiting")
@@ -49,7 +50,7 @@ class Overloaded(CallError):
 
 
 class ProcessDown(CallError):
-    """The callee died before it answered; `reason` is its exit reason."""
+    """The callee exited before it replied. `reason` is its exit reason."""
 
     def __init__(self, target: object, reason: Any) -> None:
         super().__init__(f"{target} is down: {describe(reason)}")
@@ -58,14 +59,14 @@ class ProcessDown(CallError):
 
 
 class NoProcess(ProcessDown):
-    """There is no such process, or no more."""
+    """The target process does not exist or has already exited."""
 
     def __init__(self, target: object) -> None:
         super().__init__(target, "noproc")
 
 
 class StartError(OtpError):
-    """A process did not start; `reason` is what its `init` said or raised."""
+    """A process failed to start. `reason` is the failure that its `init` returned or raised."""
 
     def __init__(self, target: object, reason: Any) -> None:
         super().__init__(f"{target} did not start: {describe(reason)}")
@@ -74,7 +75,7 @@ class StartError(OtpError):
 
 
 class Refused(OtpError):
-    """A supervisor refused an administrative request; `reason` is OTP's word for why, such as `not_found`."""
+    """A request to a supervisor or the name registry was rejected, with an OTP `reason` like `not_found`."""
 
     def __init__(self, target: object, reason: Any) -> None:
         super().__init__(f"{target}: {describe(reason)}")
@@ -83,7 +84,7 @@ class Refused(OtpError):
 
 
 class ProcessExit(BaseException):
-    """Unwinds the stack of a process that has to exit now."""
+    """Raised inside a process to unwind its stack when it must exit immediately."""
 
     def __init__(self, reason: Any) -> None:
         super().__init__(describe(reason))
@@ -91,7 +92,7 @@ class ProcessExit(BaseException):
 
 
 class Crash(msgspec.Struct, frozen=True, eq=False):
-    """Exit reason of a process that died of an exception."""
+    """The exit reason of a process that was ended by an unhandled exception."""
 
     kind: str
     message: str
@@ -100,7 +101,7 @@ class Crash(msgspec.Struct, frozen=True, eq=False):
 
     @classmethod
     def of(cls, error: BaseException) -> Crash:
-        """The crash that `error` is, with its traceback as text so that no frames stay alive."""
+        """Build a Crash from an exception, replacing its traceback with text to release the frames."""
         text = "".join(traceback.format_exception(error))
         error.__traceback__ = None
         return cls(type(error).__name__, str(error), error, text)
@@ -110,14 +111,17 @@ class Crash(msgspec.Struct, frozen=True, eq=False):
 
 
 def describe(reason: Any) -> str:
-    """An exit reason on one line: `shutdown`, `ValueError: no`, `shutdown: failed_to_start_child: a: ...`."""
+    """Format an exit reason on one line.
+
+    Examples: `shutdown`, `ValueError: no`, `shutdown: failed_to_start_child: a: ...`.
+    """
     if isinstance(reason, tuple):
         return ": ".join(describe(part) for part in reason)
     return str(reason)
 
 
-def is_orderly(reason: Any) -> bool:
-    """Whether `reason` is a normal end: `normal`, `shutdown` or `("shutdown", why)`."""
+def is_normal_exit(reason: Any) -> bool:
+    """Return whether an exit reason is `normal`, `shutdown` or `("shutdown", detail)`."""
     if isinstance(reason, tuple):
         return len(reason) > 0 and isinstance(reason[0], str) and reason[0] == "shutdown"
     return isinstance(reason, str) and reason in ("normal", "shutdown")

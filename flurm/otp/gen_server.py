@@ -1,12 +1,12 @@
-"""GenServer: the behaviour that every process of a FLURM tree implements.
+"""GenServer, the behaviour that every process in a FLURM supervision tree implements.
 
-A subclass is a behaviour module: it holds no state of its own beyond what the runtime sets (`system`, `name`, `pid`);
-the state travels through the handlers and back in their results, as in OTP. All handlers of a process run
-one at a time. An exception in a handler ends the process: whoever waits for it gets `ProcessDown`, its
-supervisor starts another one.
+A subclass corresponds to an OTP callback module. It has no attributes other than those that the runtime sets (`system`,
+`name`, `pid`). The state is passed to each handler and returned in its result. The handlers of a process run one at a
+time. An exception in a handler ends the process: waiting callers get `ProcessDown`, and the supervisor starts a
+replacement.
 
-`terminate` runs on every exit except a kill. (OTP runs it on a supervisor's shutdown only for processes that trap
-exits, because ports close with their owner; Python's sockets and files do not.)
+`terminate` runs on every exit except a kill. On a supervisor's shutdown, OTP runs it only for processes that trap
+exits, because Erlang ports close with their owner. Python's sockets and files do not.
 """
 
 from __future__ import annotations
@@ -18,26 +18,29 @@ from flurm.otp.messages import Ignore, MonitorRef, NoReply, Ok, Pid, Reply, Stop
 from flurm.otp.ports import ProcessPort, SystemPort
 from flurm.otp.runtime.sender import Sender
 from flurm.otp.runtime.timers import TimerRef
-from flurm.otp.specs import resolve
+from flurm.otp.specs import resolve_start
 
 INFINITE_S: Final = float("inf")
 E = TypeVar("E")
-"""The class of the environment that a process has."""
+"""The type of the process's environment."""
 
 
 class Behaviour(Generic[E]):
-    """What every kind of process can do: set up by the runtime before `init` runs."""
+    """Base class that gives every process messaging, timers, links and monitors.
+
+    The runtime sets `system`, `name` and `pid` before `init` runs.
+    """
 
     vsn: ClassVar[int] = 1
 
     max_mailbox: int = 10_000
-    """Calls to a process that has more messages waiting fail at once, with `Overloaded`."""
+    """Calls fail immediately with `Overloaded` while more messages than this are queued."""
     coalesced: tuple[type, ...] = ()
-    """Types of casts and infos of which one at most waits: a second becomes one with it, by `coalesce`."""
+    """Cast and info types that are queued at most once. `coalesce` merges a new message with the queued one."""
     dispatched: ClassVar[bool] = False
-    """Whether a `Dispatcher` runs it by turns with others instead of on a thread: its messages are many and brief."""
+    """Whether a `Dispatcher` runs the process on its shared thread. This suits processes with many short messages."""
     urgent: ClassVar[bool] = False
-    """Whether its turn comes before those of the others."""
+    """Whether the dispatcher runs this process ahead of the others."""
 
     system: SystemPort[E]
     name: str | None
@@ -45,23 +48,26 @@ class Behaviour(Generic[E]):
     _process: ProcessPort
 
     def coalesce(self, waiting: Any, arrived: Any) -> Any:
-        """Of two messages of a coalesced type the one to handle. Runs in the sender; the newer one by default."""
+        """Merge a queued and a new message of a coalesced type, and return the message to handle.
+
+        This runs in the sender. The default keeps the new message.
+        """
         return arrived
 
     def code_class(self) -> type[Behaviour]:
-        """The class whose code the process runs."""
+        """Return the class that implements the process's callbacks."""
         return type(self)
 
     def module_name(self) -> str:
-        """The behaviour module, as reports name it."""
+        """Return the callback class as `module:ClassName`, for use in reports."""
         return f"{self.code_class().__module__}:{self.code_class().__qualname__}"
 
     def call(self, target: str | Pid, request: Any, timeout_s: float = 5.0) -> Any:
-        """Ask `target` and wait. Raises CallTimeout, NoProcess or ProcessDown."""
+        """Send a request to `target` and return its reply. Raises CallTimeout, NoProcess or ProcessDown."""
         return self.system.call(target, request, timeout_s)
 
     def cast(self, target: str | Pid, message: Any) -> None:
-        """Send `message` to the target's `handle_cast`; a target that is not there swallows it."""
+        """Send `message` to the target's `handle_cast`. It is dropped if the target does not exist."""
         self.system.cast(target, message)
 
     def info(self, target: str | Pid, message: Any) -> None:
@@ -69,148 +75,165 @@ class Behaviour(Generic[E]):
         self.system.info(target, message)
 
     def reply(self, sender: Sender, value: Any) -> None:
-        """Answer a call whose handler returned `NoReply`."""
+        """Reply to a call whose handler returned `NoReply`."""
         self.system.reply(sender, value)
 
     def send_request(self, target: str | Pid, request: Any, tag: Any) -> None:
-        """Ask without waiting: the answer arrives as `Response(tag, value)` or `ResponseDown(tag, reason)`."""
+        """Send a request without waiting for the reply.
+
+        The result arrives in `handle_info` as `Response(tag, value)` or `ResponseDown(tag, reason)`.
+        """
         self.system.send_request(self._process, target, request, tag)
 
     def send_after(self, delay_s: float, message: Any, target: str | Pid | None = None) -> TimerRef:
-        """Have `message` arrive in `handle_info` (own, unless a target is given) after `delay_s` seconds."""
+        """Deliver `message` to the `handle_info` of `target` (default: this process) after a delay."""
         return self.system.send_after(delay_s, message, self.pid if target is None else target)
 
     def cancel_timer(self, ref: TimerRef) -> float | None:
-        """Cancel a timer; returns the seconds that were left, None where it has fired. Its message may be waiting."""
+        """Cancel a timer and return its remaining seconds.
+
+        Return None if it has already fired. Its message may then still be in the mailbox.
+        """
         return self.system.cancel_timer(ref)
 
     def monitor(self, target: str | Pid) -> MonitorRef:
-        """Have one `Down` arrive when `target` exits, at once where it is not there."""
+        """Request one `Down` message when `target` exits, or immediately if it does not exist."""
         return self.system.monitor(self._process, target)
 
     def demonitor(self, ref: MonitorRef) -> None:
-        """Take a monitor back. A Down that has arrived stays in the inbox."""
+        """Cancel a monitor. A `Down` message that has already arrived stays in the mailbox."""
         self.system.demonitor(ref)
 
     def link(self, target: str | Pid) -> None:
-        """Die together with `target`, or get an `Exit` when trapping exits."""
+        """Link to `target`, so that its failure ends this process, or sends `Exit` if exits are trapped."""
         self.system.link(self._process, target)
 
     def unlink(self, target: str | Pid) -> None:
-        """Take a link back."""
+        """Remove the link to `target`."""
         self.system.unlink(self._process, target)
 
     def start_link(
         self, start: Any, args: dict[str, Any] | None = None, name: str | None = None, timeout_s: float = INFINITE_S
     ) -> Pid | None:
-        """Start a process as a child of this one, linked to it. Raises StartError, None where it is ignored."""
+        """Start a linked child process and return its pid, or None if its `init` returned Ignore.
+
+        Raises StartError if it fails to start.
+        """
         return self.system.spawn(start, args, name, self._process, timeout_s=timeout_s)
 
     def start_monitor(
         self, start: Any, args: dict[str, Any] | None = None, name: str | None = None
     ) -> tuple[Pid, MonitorRef] | None:
-        """Start a process and monitor it. Raises StartError, None where it is ignored."""
+        """Start a monitored process and return its pid and the monitor reference.
+
+        Return None if its `init` returned Ignore. Raises StartError if it fails to start.
+        """
         pid = self.system.spawn(start, args, name)
         return (pid, self.monitor(pid)) if pid is not None else None
 
     def join(self, group: Any) -> None:
-        """Become a member of a process group; as often as it joined, it has to leave."""
+        """Join a process group. Each join needs its own `leave`."""
         self.system.join(group, self.pid)
 
     def leave(self, group: Any) -> bool:
-        """Leave a group; False where this process is no member."""
+        """Leave a process group. Return False if this process is not a member."""
         return self.system.leave(group, self.pid)
 
     def monitor_group(self, group: Any) -> tuple[MonitorRef, list[Pid]]:
-        """Have `GroupChanged` arrive when members come and go; returns who is in it now."""
+        """Subscribe to `GroupChanged` messages. Return the monitor reference and the current members."""
         return self.system.monitor_group(self._process, group)
 
     @property
     def epoch(self) -> int:
-        """Which holder of its name this process is, counted from 1; 0 without a name."""
+        """The number of processes that have held this name, including this one. 0 if it has no name."""
         return self._process.epoch
 
     def trap_exit(self, on: bool) -> None:
-        """Receive exits of linked processes as `Exit` messages instead of dying with them."""
+        """Set whether the exit of a linked process arrives as an `Exit` message instead of ending this one."""
         self._process.trapping = on
 
     def told_to_exit(self) -> bool:
-        """Whether this process has been told to exit, or was killed: for a handler that works for long to look at."""
+        """Return whether this process has been asked to exit or was killed. Long handlers can poll this."""
         return self._process.exited or self._process.exiting is not None
 
     def ensure_alive(self) -> None:
-        """Raise ProcessExit in a process that has been killed: call before an effect on the outside world."""
+        """Raise ProcessExit if this process has been killed. Call this before an external side effect."""
         self._process.ensure_alive()
 
     def now_s(self) -> float:
-        """Wall clock in seconds since 1970."""
+        """Return the wall-clock time in seconds since the Unix epoch."""
         return self.system.now_s()
 
     def monotonic_s(self) -> float:
-        """Clock for intervals, in seconds."""
+        """Return the monotonic time in seconds, for measuring intervals."""
         return self.system.monotonic_s()
 
 
 class GenServer(Behaviour[E]):
-    """Base class of all behaviour modules."""
+    """Base class of actors that handle calls, casts and info messages, like OTP's `gen_server`."""
 
     def init(self, args: dict[str, Any]) -> Ok | StopInit | Ignore:
-        """Build the first state. The starter waits for this; do slow work in `handle_continue`."""
+        """Build the initial state. The starter blocks on this, so do slow work in `handle_continue`."""
         return Ok(None)
 
     def handle_call(self, request: Any, sender: Sender, state: Any) -> Reply | NoReply | Stop:
-        """Answer a request, now (`Reply`) or later (`NoReply`, then `reply(sender, value)`)."""
+        """Handle a request. Return `Reply`, or return `NoReply` and call `reply(sender, value)` later."""
         raise NotImplementedError(f"actor {type(self).__name__} does not implement handle_call: {request!r}")
 
     def handle_cast(self, message: Any, state: Any) -> NoReply | Stop:
-        """Take a message that nobody waits for."""
+        """Handle an asynchronous message that needs no reply."""
         raise NotImplementedError(f"actor {type(self).__name__} does not implement handle_cast: {message!r}")
 
     def handle_info(self, message: Any, state: Any) -> NoReply | Stop:
-        """Take what the runtime sends: timers, Down, Exit, Response, TIMEOUT. Ignores it by default, as OTP does."""
+        """Handle a timer message, Down, Exit, Response or TIMEOUT. The default ignores it, as in OTP."""
         return NoReply(state)
 
     def handle_continue(self, what: Any, state: Any) -> NoReply | Stop:
-        """Go on after a result with `continue_`, before the next message."""
+        """Run the work that a result requested with `continue_`, before the next message is handled."""
         raise NotImplementedError(f"actor {type(self).__name__} does not implement handle_continue: {what!r}")
 
     def terminate(self, reason: Any, state: Any) -> None:
-        """Release what the process holds. Runs on every exit but a kill."""
+        """Release the process's resources. This runs on every exit except a kill."""
 
     def code_change(self, old_vsn: int, state: Any, extra: Any) -> Any:
-        """The state in the shape that this version of the code wants; where `old_vsn` is a `Downgrade`, in the shape
-        that the older version named there wants."""
+        """Return the state migrated to this version of the code during a hot upgrade.
+
+        If `old_vsn` is a `Downgrade`, migrate the state to the older version that it names instead.
+        """
         return state
 
     def format_status(self, state: Any) -> Any:
-        """The state as it may be shown: without secrets, not too long."""
+        """Return a short view of the state, without secrets, for status and crash reports."""
         return state
 
     def system_get_state(self, state: Any) -> Any:
-        """What `debug.get_state` returns."""
+        """Return the state as `debug.get_state` reports it."""
         return state
 
     def system_replace_state(self, change: Callable[[Any], Any], state: Any) -> Any:
-        """The state after `debug.replace_state`."""
+        """Apply `change` to the state for `debug.replace_state`, and return the new state."""
         return change(state)
 
     def system_code_change(self, old_vsn: Any, state: Any, extra: Any) -> Any:
-        """The state after `debug.change_code`."""
+        """Return the migrated state for `debug.change_code`."""
         return self.code_change(old_vsn, state, extra)
 
     def system_new_module(self, start: Any) -> GenServer:
-        """The module instance that goes on where `debug.change_code` names new code."""
-        cls = resolve(start)
+        """Return an instance of the class `start` with this instance's attributes, for `debug.change_code`."""
+        cls = resolve_start(start)
         module: GenServer = cls.__new__(cls)
         module.__dict__.update(self.__dict__)
         return module
 
     def runs_code_of(self, state: Any) -> tuple[str, ...]:
-        """Further Python modules whose objects the state holds: when one changes, `code_change` is called as well."""
+        """Return the names of other Python modules whose objects the state holds.
+
+        A hot upgrade of any of those modules also calls this process's `code_change`.
+        """
         return ()
 
-    def shown(self, state: Any) -> Any:
-        """The state as `format_status` shows it; where that fails, nothing of it but the failure's name."""
+    def safe_format_status(self, state: Any) -> Any:
+        """Return `format_status(state)`, or a message with only the exception type if that fails."""
         try:
             return self.format_status(state)
         except Exception as error:

@@ -1,19 +1,19 @@
-"""GenStatem: a process as a state machine, with OTP's events, time-outs and postponing.
+"""GenStatem, a process that is a state machine with OTP's events, timeouts and postponing.
 
-An event is a record: `Call`, `Cast`, `Info`, `Internal`, `TimedOut`, and `Enter` where `state_enter` is set. It goes to
-the method named after the state, or to `handle_event` for all states, as `callback_mode` says. What that returns says
-where to go (`NextState`, `KeepState`, `RepeatState`, `Halt`) and what to do on the way (actions).
+An event is a `Call`, `Cast`, `Info`, `Internal` or `TimedOut` record, or `Enter` if `state_enter` is set. Depending on
+`callback_mode`, it goes to the method named after the current state or to `handle_event`. The callback returns a
+transition (`NextState`, `KeepState`, `RepeatState`, `Halt`) with the actions to perform.
 
-In which order things happen, after every event (OTP's order):
+After each event, these steps run in the same order as in OTP:
 
-1. the actions, in turn: answers go out at once, the others are noted;
-2. in a new or repeated state its `Enter` call, which may add actions, but neither postpone nor insert events;
-3. the event is postponed, if it should be;
-4. in a new state, the state time-out is cancelled and all postponed events come again, oldest first;
-5. events from `NextEvent` go before everything that waits;
-6. time-outs are armed; one of zero seconds comes after what waits here, and before what waits in the mailbox.
+1. The actions are processed in order. Replies are sent immediately, and the other actions are collected.
+2. A new or repeated state gets its `Enter` call, which may add actions but may not postpone or insert events.
+3. The event is postponed, if requested.
+4. If the state changed, the state timeout is cancelled and postponed events are requeued, oldest first.
+5. Events from `NextEvent` go to the front of the queue.
+6. Timeouts are armed. A zero timeout fires after the queued events and before the messages in the mailbox.
 
-Every event cancels the event time-out. A time-out is known by its name; arming it again replaces it.
+Every event cancels the event timeout. Timeouts are identified by name, and arming one again replaces it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ import msgspec
 from flurm.otp.gen_server import Behaviour, E, GenServer
 from flurm.otp.messages import Ignore, NoReply, Ok, Stop, StopInit
 from flurm.otp.runtime.sender import Sender
-from flurm.otp.specs import resolve
+from flurm.otp.specs import resolve_start
 
 HANDLE_EVENT: Final = "handle_event"
 STATE_FUNCTIONS: Final = "state_functions"
@@ -37,47 +37,47 @@ EVENT_TIMEOUT: Final = "timeout"
 
 
 class Unchanged(msgspec.Struct, frozen=True):
-    """Type of `UNCHANGED`."""
+    """The type of the `UNCHANGED` sentinel."""
 
 
 UNCHANGED: Final = Unchanged()
-"""In the place of data: as it was."""
+"""Pass this as `data` to keep the current data."""
 
 
 class Call(msgspec.Struct, frozen=True):
-    """Somebody asks and waits: answer with `ReplyTo(sender, value)`, now or later."""
+    """The event for a synchronous request. Reply now or later with `ReplyTo(sender, value)`."""
 
     request: Any
     sender: Sender
 
 
 class Cast(msgspec.Struct, frozen=True):
-    """Somebody tells."""
+    """The event for an asynchronous message sent with `cast`."""
 
     message: Any
 
 
 class Info(msgspec.Struct, frozen=True):
-    """The runtime tells: Down, Exit, Response, or what was sent with `info`."""
+    """The event for a Down, Exit or Response message, or for a message sent with `info`."""
 
     message: Any
 
 
 class Internal(msgspec.Struct, frozen=True):
-    """The machine to itself, with `NextEvent`."""
+    """An event that the state machine sends to itself with `NextEvent`."""
 
     content: Any
 
 
 class TimedOut(msgspec.Struct, frozen=True):
-    """A time-out: `name` is STATE_TIMEOUT, EVENT_TIMEOUT or the name that it was armed with."""
+    """The event for an expired timeout. `name` is STATE_TIMEOUT, EVENT_TIMEOUT or a custom name."""
 
     name: Any
     content: Any
 
 
 class Enter(msgspec.Struct, frozen=True):
-    """The state is entered, from `old`."""
+    """The event for entering a state. `old` is the previous state."""
 
     old: Any
 
@@ -86,24 +86,24 @@ Event = Call | Cast | Info | Internal | TimedOut | Enter
 
 
 class Postpone(msgspec.Struct, frozen=True):
-    """Have this event again in the next state."""
+    """An action that defers the current event until the next state change."""
 
 
 class NextEvent(msgspec.Struct, frozen=True):
-    """Take this event before all that wait; several come in the order given."""
+    """An action that inserts an event ahead of all queued events. Several keep their given order."""
 
     event: Any
 
 
 class ReplyTo(msgspec.Struct, frozen=True):
-    """Answer a call."""
+    """An action that replies to a call."""
 
     sender: Sender
     value: Any
 
 
 class Timer(msgspec.Struct, frozen=True):
-    """Have `TimedOut(name, content)` after `after_s` seconds; None takes the time-out back."""
+    """An action that schedules `TimedOut(name, content)`, or cancels it if `after_s` is None."""
 
     name: Any
     after_s: float | None
@@ -111,7 +111,7 @@ class Timer(msgspec.Struct, frozen=True):
 
 
 class Update(msgspec.Struct, frozen=True):
-    """Change the content of an armed time-out; one that is not armed comes at once."""
+    """An action that replaces the content of a timeout. A timeout that is not armed fires immediately."""
 
     name: Any
     content: Any
@@ -122,17 +122,17 @@ Actions = Sequence[Any]
 
 
 def state_timeout(after_s: float | None, content: Any = None) -> Timer:
-    """A time-out that leaving the state cancels."""
+    """Return an action that arms a timeout which is cancelled when the state changes."""
     return Timer(STATE_TIMEOUT, after_s, content)
 
 
 def event_timeout(after_s: float | None, content: Any = None) -> Timer:
-    """A time-out that any event cancels."""
+    """Return an action that arms a timeout which is cancelled by any event."""
     return Timer(EVENT_TIMEOUT, after_s, content)
 
 
 class Begin(msgspec.Struct):
-    """`init` succeeded: the machine begins in `state`."""
+    """The result of a successful `init`: the initial state, data and actions."""
 
     state: Any
     data: Any
@@ -140,7 +140,7 @@ class Begin(msgspec.Struct):
 
 
 class NextState(msgspec.Struct):
-    """Go to `state`; where it is the state of now, stay."""
+    """A callback result that moves to `state`. Naming the current state is not a state change."""
 
     state: Any
     data: Any = UNCHANGED
@@ -148,21 +148,21 @@ class NextState(msgspec.Struct):
 
 
 class KeepState(msgspec.Struct):
-    """Stay."""
+    """A callback result that stays in the current state."""
 
     data: Any = UNCHANGED
     actions: Actions = ()
 
 
 class RepeatState(msgspec.Struct):
-    """Stay, and make the `Enter` call again."""
+    """A callback result that stays in the current state and repeats its `Enter` call."""
 
     data: Any = UNCHANGED
     actions: Actions = ()
 
 
 class Halt(msgspec.Struct):
-    """Answer the calls in `replies`, run `terminate`, and exit with `reason`."""
+    """A callback result that sends `replies`, runs `terminate` and exits with `reason`."""
 
     reason: Any = "normal"
     data: Any = UNCHANGED
@@ -173,65 +173,71 @@ Result = NextState | KeepState | RepeatState | Halt
 
 
 class GenStatem(Behaviour[E]):
-    """Base class of state machines. In STATE_FUNCTIONS mode each state is a string, and a method of that name."""
+    """Base class of state machine actors, like OTP's `gen_statem`.
+
+    In STATE_FUNCTIONS mode, each state is a string that names the method which handles its events.
+    """
 
     callback_mode: ClassVar[str] = HANDLE_EVENT
     state_enter: ClassVar[bool] = False
 
     def init(self, args: dict[str, Any]) -> Begin | StopInit | Ignore:
-        """The first state and the first data. The starter waits for this."""
+        """Return the initial state and data. The starter blocks until this returns."""
         raise NotImplementedError(f"state machine actor {type(self).__name__} does not implement init")
 
     def handle_event(self, event: Any, state: Any, data: Any) -> Result:
-        """Take an event in a state (HANDLE_EVENT mode)."""
+        """Handle an event and return the transition. Used for all states in HANDLE_EVENT mode."""
         raise NotImplementedError(
             f"state machine actor {type(self).__name__} does not implement handle_event: {event!r} in state {state!r}"
         )
 
     def terminate(self, reason: Any, state: Any, data: Any) -> None:
-        """Release what the process holds. Runs on every exit but a kill."""
+        """Release the process's resources. This runs on every exit except a kill."""
 
     def code_change(self, old_vsn: Any, state: Any, data: Any, extra: Any) -> tuple[Any, Any]:
-        """State and data in the shape that this version of the code wants."""
+        """Return `(state, data)` migrated to this version of the code during a hot upgrade."""
         return state, data
 
     def runs_code_of(self, state: Any, data: Any) -> tuple[str, ...]:
-        """Further Python modules whose objects the data holds: when one changes, `code_change` is called as well."""
+        """Return the names of other Python modules whose objects the data holds.
+
+        A hot upgrade of any of those modules also calls this process's `code_change`.
+        """
         return ()
 
     def format_status(self, state: Any, data: Any) -> Any:
-        """State and data as they may be shown: without secrets, not too long."""
+        """Return a short view of the state and data, without secrets, for status and crash reports."""
         return state, data
 
 
-class Machine(msgspec.Struct, eq=False):
-    """Where a machine is, and what waits in it."""
+class StatemState(msgspec.Struct, eq=False):
+    """The current state, data, queued events and timeouts of a running GenStatem."""
 
     state: Any
     data: Any
-    waiting: deque[Any] = msgspec.field(default_factory=deque)
+    queued: deque[Any] = msgspec.field(default_factory=deque)
     postponed: list[Any] = msgspec.field(default_factory=list)
-    armed: dict[Any, _Armed] = msgspec.field(default_factory=dict)
-    due: deque[_Armed] = msgspec.field(default_factory=deque)
-    """Time-outs of zero seconds, in the order in which they were armed."""
+    armed: dict[Any, _ArmedTimeout] = msgspec.field(default_factory=dict)
+    due: deque[_ArmedTimeout] = msgspec.field(default_factory=deque)
+    """Zero-second timeouts, in the order in which they were armed."""
 
 
-class _Armed(msgspec.Struct, eq=False):
-    """A time-out that is armed; `timer` is None for one of zero seconds."""
+class _ArmedTimeout(msgspec.Struct, eq=False):
+    """A pending timeout. `timer` is None for a zero-second timeout."""
 
     name: Any
     content: Any
     timer: Any = None
 
 
-class _Rings(msgspec.Struct, frozen=True):
-    """A timer of the runtime has come."""
+class _TimerFired(msgspec.Struct, frozen=True):
+    """The message that the runtime's timer sends when a timeout expires."""
 
-    armed: _Armed
+    armed: _ArmedTimeout
 
 
 class _Transition(msgspec.Struct):
-    """What the actions of one event add up to."""
+    """The deferred actions collected while one event is handled."""
 
     postpone: bool = False
     events: list[Any] = msgspec.field(default_factory=list)
@@ -239,11 +245,11 @@ class _Transition(msgspec.Struct):
 
 
 class BadAction(TypeError):
-    """An action that is none, or that is not allowed there."""
+    """A state machine callback returned an invalid action, or one that its event does not allow."""
 
 
 class StatemServer(GenServer):
-    """Runs a GenStatem: the GenServer whose state is a Machine."""
+    """An adapter that runs a GenStatem as a GenServer whose state is a `StatemState`."""
 
     def __init__(self, module: GenStatem) -> None:
         self.module = module
@@ -252,35 +258,35 @@ class StatemServer(GenServer):
     def init(self, args: dict[str, Any]) -> Ok | StopInit | Ignore:
         inner = self.module
         inner.system, inner.name, inner.pid, inner._process = self.system, self.name, self.pid, self._process
-        begun: Any = inner.init(args)
-        if not isinstance(begun, Begin):
-            return begun
-        machine = Machine(begun.state, begun.data)
-        return Ok(machine, continue_=begun.actions or _NOTHING)
+        result: Any = inner.init(args)
+        if not isinstance(result, Begin):
+            return result
+        machine = StatemState(result.state, result.data)
+        return Ok(machine, continue_=result.actions or _NOTHING)
 
-    def handle_continue(self, what: Any, state: Machine) -> NoReply | Stop:
+    def handle_continue(self, what: Any, state: StatemState) -> NoReply | Stop:
         transition = _Transition()
-        self._act(() if what is _NOTHING else what, transition, None)
-        return self._settle(state, transition, entered_from=state.state) or self._drain(state)
+        self._collect_actions(() if what is _NOTHING else what, transition, None)
+        return self._complete_transition(state, transition, entered_from=state.state) or self._drain(state)
 
-    def handle_call(self, request: Any, sender: Any, state: Machine) -> NoReply | Stop:
-        return self._take(Call(request, sender), state)
+    def handle_call(self, request: Any, sender: Any, state: StatemState) -> NoReply | Stop:
+        return self._enqueue_and_drain(Call(request, sender), state)
 
-    def handle_cast(self, message: Any, state: Machine) -> NoReply | Stop:
-        return self._take(Cast(message), state)
+    def handle_cast(self, message: Any, state: StatemState) -> NoReply | Stop:
+        return self._enqueue_and_drain(Cast(message), state)
 
-    def handle_info(self, message: Any, state: Machine) -> NoReply | Stop:
-        if not isinstance(message, _Rings):
-            return self._take(Info(message), state)
+    def handle_info(self, message: Any, state: StatemState) -> NoReply | Stop:
+        if not isinstance(message, _TimerFired):
+            return self._enqueue_and_drain(Info(message), state)
         armed = message.armed
         if state.armed.get(armed.name) is not armed:
             return NoReply(state)
         del state.armed[armed.name]
-        return self._take(TimedOut(armed.name, armed.content), state)
+        return self._enqueue_and_drain(TimedOut(armed.name, armed.content), state)
 
-    def terminate(self, reason: Any, state: Machine) -> None:
+    def terminate(self, reason: Any, state: StatemState) -> None:
         for name in list(state.armed):
-            self._disarm(state, name)
+            self._cancel_timeout(state, name)
         self.module.terminate(reason, state.state, state.data)
 
     def coalesce(self, waiting: Any, arrived: Any) -> Any:
@@ -289,40 +295,42 @@ class StatemServer(GenServer):
     def code_class(self) -> type[Behaviour]:
         return type(self.module)
 
-    def runs_code_of(self, state: Machine) -> tuple[str, ...]:
+    def runs_code_of(self, state: StatemState) -> tuple[str, ...]:
         return self.module.runs_code_of(state.state, state.data)
 
-    def format_status(self, state: Machine) -> Any:
+    def format_status(self, state: StatemState) -> Any:
         return self.module.format_status(state.state, state.data)
 
-    def system_get_state(self, state: Machine) -> Any:
+    def system_get_state(self, state: StatemState) -> Any:
         return state.state, state.data
 
-    def system_replace_state(self, change: Callable[[Any], Any], state: Machine) -> Machine:
+    def system_replace_state(self, change: Callable[[Any], Any], state: StatemState) -> StatemState:
         state.state, state.data = change((state.state, state.data))
         return state
 
-    def system_code_change(self, old_vsn: Any, state: Machine, extra: Any) -> Machine:
+    def system_code_change(self, old_vsn: Any, state: StatemState, extra: Any) -> StatemState:
         name, data = self.module.code_change(old_vsn, state.state, state.data, extra)
-        return msgspec.structs.replace(state, state=name, data=data)  # so that the former can be put back
+        # A copy, so that a failed upgrade can restore the old state.
+        return msgspec.structs.replace(state, state=name, data=data)
 
     def system_new_module(self, start: Any) -> GenServer:
-        cls = resolve(start)
+        cls = resolve_start(start)
         module = cls.__new__(cls)
         module.__dict__.update(self.module.__dict__)
         server = StatemServer(module)
         server.__dict__.update({key: value for key, value in self.__dict__.items() if key != "module"})
         return server
 
-    def _take(self, event: Any, machine: Machine) -> NoReply | Stop:
-        machine.waiting.append(event)
+    def _enqueue_and_drain(self, event: Any, machine: StatemState) -> NoReply | Stop:
+        """Queue an event, then handle all queued events."""
+        machine.queued.append(event)
         return self._drain(machine)
 
-    def _drain(self, machine: Machine) -> NoReply | Stop:
-        """Handle what waits in the machine, and what that brings about."""
+    def _drain(self, machine: StatemState) -> NoReply | Stop:
+        """Handle queued events and zero-second timeouts until none remain or the machine stops."""
         while True:
-            if machine.waiting:
-                event = machine.waiting.popleft()
+            if machine.queued:
+                event = machine.queued.popleft()
             elif machine.due:
                 armed = machine.due.popleft()
                 if machine.armed.get(armed.name) is not armed:
@@ -331,29 +339,31 @@ class StatemServer(GenServer):
                 event = TimedOut(armed.name, armed.content)
             else:
                 return NoReply(machine)
-            stop = self._handle(event, machine)
+            stop = self._process_event(event, machine)
             if stop is not None:
                 return stop
 
-    def _handle(self, event: Any, machine: Machine) -> Stop | None:
-        self._disarm(machine, EVENT_TIMEOUT)
+    def _process_event(self, event: Any, machine: StatemState) -> Stop | None:
+        """Run one event's callback and transition. Return Stop if the machine halts, otherwise None."""
+        self._cancel_timeout(machine, EVENT_TIMEOUT)
         transition = _Transition()
-        before = machine.state
-        result = self._ask(event, machine)
+        old_state = machine.state
+        result = self._invoke_callback(event, machine)
         if isinstance(result, Halt):
             return self._halt(result, machine)
-        entered = self._go(result, machine)
-        self._act(result.actions, transition, event)
-        return self._settle(machine, transition, before if entered else _NOTHING, event)
+        entered = self._apply_result(result, machine)
+        self._collect_actions(result.actions, transition, event)
+        return self._complete_transition(machine, transition, old_state if entered else _NOTHING, event)
 
-    def _ask(self, event: Any, machine: Machine) -> Any:
+    def _invoke_callback(self, event: Any, machine: StatemState) -> Any:
+        """Pass an event to the state's method or to `handle_event`, and return the result."""
         module = self.module
         if module.callback_mode == STATE_FUNCTIONS:
             return getattr(module, machine.state)(event, machine.data)
         return module.handle_event(event, machine.state, machine.data)
 
-    def _go(self, result: Any, machine: Machine) -> bool:
-        """Take over the new state and data; whether the state is entered, anew or again."""
+    def _apply_result(self, result: Any, machine: StatemState) -> bool:
+        """Store a callback's new state and data. Return whether a state is entered or repeated."""
         if not isinstance(result, NextState | KeepState | RepeatState):
             raise TypeError(f"{self.module_name()}: bad return value {result!r} from a state machine callback")
         if result.data is not UNCHANGED:
@@ -363,7 +373,8 @@ class StatemServer(GenServer):
             return True
         return isinstance(result, RepeatState)
 
-    def _act(self, actions: Actions, transition: _Transition, event: Any) -> None:
+    def _collect_actions(self, actions: Actions, transition: _Transition, event: Any) -> None:
+        """Send replies and collect the other actions in `transition`. Raises BadAction."""
         for action in actions if isinstance(actions, Sequence) else (actions,):
             match action:
                 case ReplyTo(sender, value):
@@ -379,54 +390,63 @@ class StatemServer(GenServer):
                         f"{self.module_name()}: action {action!r} is not allowed after event {type(event).__name__}"
                     )
 
-    def _settle(self, machine: Machine, transition: _Transition, entered_from: Any, event: Any = None) -> Stop | None:
-        """Steps 2 to 6 of a transition; a Stop where the `Enter` call says so."""
+    def _complete_transition(
+        self, machine: StatemState, transition: _Transition, entered_from: Any, event: Any = None
+    ) -> Stop | None:
+        """Make the `Enter` call, postpone and requeue events, and arm timeouts.
+
+        These are steps 2 to 6 in the module docstring. Return Stop if the `Enter` call halts the machine, otherwise
+        None.
+        """
         entered = entered_from is not _NOTHING
         changed = entered and event is not None and entered_from != machine.state
         if changed:
-            self._disarm(machine, STATE_TIMEOUT)
-            self._process.note(("state", machine.state))
+            self._cancel_timeout(machine, STATE_TIMEOUT)
+            self._process.trace_event(("state", machine.state))
         if entered and self.module.state_enter:
-            stop = self._enter(machine, transition, entered_from)
+            stop = self._enter_state(machine, transition, entered_from)
             if stop is not None:
                 return stop
         if transition.postpone:
-            self._process.note(("postpone", event, machine.state))
+            self._process.trace_event(("postpone", event, machine.state))
             machine.postponed.append(event)
         if changed:
-            machine.waiting.extendleft(reversed(machine.postponed))
+            machine.queued.extendleft(reversed(machine.postponed))
             machine.postponed.clear()
-        machine.waiting.extendleft(reversed(transition.events))
+        machine.queued.extendleft(reversed(transition.events))
         for timer in transition.timers:
-            self._arm(machine, timer)
+            self._arm_timeout(machine, timer)
         return None
 
-    def _enter(self, machine: Machine, transition: _Transition, old: Any) -> Stop | None:
-        event = Enter(old)
+    def _enter_state(self, machine: StatemState, transition: _Transition, old_state: Any) -> Stop | None:
+        """Make the `Enter` call until it stops returning RepeatState. Return Stop if it halts."""
+        event = Enter(old_state)
         while True:
-            before = machine.state
-            result = self._ask(event, machine)
+            entered_state = machine.state
+            result = self._invoke_callback(event, machine)
             if isinstance(result, Halt):
                 return self._halt(result, machine)
-            again = self._go(result, machine)
-            if machine.state != before:
+            repeat = self._apply_result(result, machine)
+            if machine.state != entered_state:
                 raise BadAction(
-                    f"{self.module_name()}: the Enter callback of state {before!r} may not change the state to "
+                    f"{self.module_name()}: the Enter callback of state {entered_state!r} may not change the state to "
                     f"{machine.state!r}"
                 )
-            self._act(result.actions, transition, event)
-            if not again:
+            self._collect_actions(result.actions, transition, event)
+            if not repeat:
                 return None
             event = Enter(machine.state)
 
-    def _halt(self, result: Halt, machine: Machine) -> Stop:
+    def _halt(self, result: Halt, machine: StatemState) -> Stop:
+        """Store the final data, send the final replies and return the matching Stop result."""
         if result.data is not UNCHANGED:
             machine.data = result.data
         for reply in result.replies:
             self.reply(reply.sender, reply.value)
         return Stop(result.reason, machine)
 
-    def _arm(self, machine: Machine, action: Any) -> None:
+    def _arm_timeout(self, machine: StatemState, action: Any) -> None:
+        """Start, replace, update or cancel a timeout according to a Timer or Update action."""
         name = action.name
         if isinstance(action, Update):
             armed = machine.armed.get(name)
@@ -434,16 +454,16 @@ class StatemServer(GenServer):
                 armed.content = action.content
                 return
             action = Timer(name, 0, action.content)
-        self._disarm(machine, name)
+        self._cancel_timeout(machine, name)
         if action.after_s is None:
             return
-        armed = machine.armed[name] = _Armed(name, action.content)
+        armed = machine.armed[name] = _ArmedTimeout(name, action.content)
         if action.after_s > 0:
-            armed.timer = self.send_after(action.after_s, _Rings(armed))
+            armed.timer = self.send_after(action.after_s, _TimerFired(armed))
         else:
             machine.due.append(armed)
 
-    def _disarm(self, machine: Machine, name: Any) -> None:
+    def _cancel_timeout(self, machine: StatemState, name: Any) -> None:
         armed = machine.armed.pop(name, None)
         if armed is not None and armed.timer is not None:
             self.cancel_timer(armed.timer)

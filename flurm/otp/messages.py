@@ -1,7 +1,7 @@
-"""What handlers return, and what arrives in `handle_info` without anybody having sent it.
+"""Handler results, and the messages that the runtime itself delivers to `handle_info`.
 
-The results are OTP's tuples as records: `{reply, Value, State}` is `Reply(value, state)`. `continue_` runs
-`handle_continue` before the next message; `timeout_s` delivers `TIMEOUT` when no message comes in that time.
+The results are OTP's tuples as records: `{reply, Value, State}` is `Reply(value, state)`. Setting `continue_` runs
+`handle_continue` before the next message. Setting `timeout_s` delivers `TIMEOUT` if no message arrives in that time.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import msgspec
 
 
 class Pid:
-    """Identity of one process incarnation; a restarted process has another one."""
+    """The identifier of a process. A restarted process gets a new one."""
 
     __slots__ = ("number",)
 
@@ -23,18 +23,18 @@ class Pid:
         return f"<0.{self.number}>"
 
 
-class NoAnswer:
-    """Type of `NO_REPLY`, which tells an absent reply from a reply of None."""
+class NoReplySentinel:
+    """The type of `NO_REPLY`, which distinguishes an absent reply from a reply of None."""
 
     def __repr__(self) -> str:
         return "NO_REPLY"
 
 
-NO_REPLY: Final = NoAnswer()
+NO_REPLY: Final = NoReplySentinel()
 
 
 class Ok(msgspec.Struct):
-    """`init` succeeded."""
+    """The result of a successful `init`, with the initial state."""
 
     state: Any
     continue_: Any = None
@@ -42,18 +42,21 @@ class Ok(msgspec.Struct):
 
 
 class StopInit(msgspec.Struct):
-    """`init` failed: the starter gets `StartError(reason)`. `silent` is OTP's `{error, Reason}`: no crash report."""
+    """The result of a failed `init`. The starter gets `StartError(reason)`.
+
+    `silent` suppresses the crash report, like OTP's `{error, Reason}`.
+    """
 
     reason: Any
     silent: bool = False
 
 
 class Ignore(msgspec.Struct):
-    """`init` decided that this process is not needed; not an error."""
+    """The result of an `init` that decides that the process is not needed. This is not an error."""
 
 
 class Reply(msgspec.Struct):
-    """Answer the call with `value` and go on."""
+    """A handler result that replies to the call with `value` and continues with `state`."""
 
     value: Any
     state: Any
@@ -62,7 +65,10 @@ class Reply(msgspec.Struct):
 
 
 class NoReply(msgspec.Struct):
-    """Go on; a call answered so is answered later, by anybody, with `reply(sender, value)`."""
+    """A handler result that continues with `state` without replying.
+
+    Any process or thread can reply to the call later with `reply(sender, value)`.
+    """
 
     state: Any
     continue_: Any = None
@@ -70,7 +76,7 @@ class NoReply(msgspec.Struct):
 
 
 class Stop(msgspec.Struct):
-    """Run `terminate` and exit with `reason`; `reply`, where given, still answers the call."""
+    """A handler result that runs `terminate`, sends `reply` if given, and exits with `reason`."""
 
     reason: Any
     state: Any
@@ -78,14 +84,14 @@ class Stop(msgspec.Struct):
 
 
 class Timeout(msgspec.Struct, frozen=True):
-    """Arrives in `handle_info` when `timeout_s` passed without a message."""
+    """The message that `handle_info` receives when no other message arrives within `timeout_s`."""
 
 
 TIMEOUT: Final = Timeout()
 
 
 class MonitorRef:
-    """Identity of one monitor."""
+    """A unique reference to one monitor."""
 
     __slots__ = ("pid", "target")
 
@@ -95,7 +101,7 @@ class MonitorRef:
 
 
 class Down(msgspec.Struct, frozen=True):
-    """A monitored process is gone. `target` is what was monitored: a name or a pid."""
+    """Notification that a monitored process has exited. `target` is the monitored name or pid."""
 
     ref: MonitorRef
     target: Any
@@ -104,28 +110,31 @@ class Down(msgspec.Struct, frozen=True):
 
 
 class Exit(msgspec.Struct, frozen=True):
-    """A linked process is gone; arrives only in a process that traps exits. `pid` is None where a thread sent it."""
+    """Notification that a linked process has exited, for a process that traps exits.
+
+    `pid` is None if the exit signal came from a plain thread.
+    """
 
     pid: Pid | None
     reason: Any
 
 
 class Response(msgspec.Struct, frozen=True):
-    """Answer to `send_request`."""
+    """The reply to a request made with `send_request`."""
 
     tag: Any
     value: Any
 
 
 class ResponseDown(msgspec.Struct, frozen=True):
-    """The process asked with `send_request` died, or was not there, before it answered."""
+    """Notification that the target of `send_request` did not exist or exited before replying."""
 
     tag: Any
     reason: Any
 
 
 class GroupChanged(msgspec.Struct, frozen=True):
-    """Members of a monitored group: `kind` is `join` or `leave`."""
+    """Notification that a monitored group's membership changed. `kind` is `join` or `leave`."""
 
     ref: MonitorRef
     kind: str
@@ -134,7 +143,10 @@ class GroupChanged(msgspec.Struct, frozen=True):
 
 
 class RuntimeEvent(msgspec.Struct, frozen=True):
-    """What observers of a system are told: `kind` is `started`, `exited`, `restarted`, `overloaded` or `relieved`."""
+    """A process lifecycle event, sent to the observers of a system.
+
+    `kind` is `started`, `exited`, `restarted`, `overloaded` or `relieved`.
+    """
 
     kind: str
     pid: Pid

@@ -1,7 +1,7 @@
-"""What the parts of the runtime see of each other: a process of its system, a GenServer of its process.
+"""Interfaces between the runtime's system, processes and GenServers.
 
-The runtime's classes need each other's services in a ring. These protocols name the services, so that every file
-imports downwards only, and another runtime may give the same services its own way.
+These classes depend on each other. Describing them as protocols avoids import cycles and allows other runtimes to
+implement the same services.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from flurm.otp.messages import MonitorRef, Pid
 
 Target = str | Pid
 E_co = TypeVar("E_co", covariant=True)
-"""The class of the application's environment."""
+"""The type of the application's environment."""
 
 
 class ProcessPort(Protocol):
-    """A process as others see it."""
+    """The interface of a process, as used by its GenServer and the rest of the runtime."""
 
     pid: Pid
     name: str | None
@@ -36,35 +36,35 @@ class ProcessPort(Protocol):
 
     @property
     def cpu_s(self) -> float | None:
-        """Processor time that it has used; None where that is its thread's to know."""
+        """The CPU time used, or None if the process has its own thread, which accounts for it."""
 
     @property
     def label(self) -> str:
-        """Its name, or what it runs and its pid; its thread is called so."""
+        """The registered name, or else the class name and pid. Also used as the thread name."""
 
     @property
     def status(self) -> str:
-        """running, suspended or exiting."""
+        """The lifecycle status: `starting`, `running`, `suspended` or `exited`."""
 
     @property
     def mailbox(self) -> int:
-        """Messages that wait."""
+        """The number of queued messages."""
 
     def ensure_alive(self) -> None:
-        """Raise ProcessExit where it has been killed."""
+        """Raise ProcessExit if the process has been killed."""
 
-    def note(self, event: tuple[Any, ...]) -> None:
-        """Tell whoever traces it."""
+    def trace_event(self, event: tuple[Any, ...]) -> None:
+        """Record a debug event if debugging is enabled for the process."""
 
     def put_info(self, message: Any) -> None:
         """Queue a message for `handle_info`."""
 
     def put_exit(self, sender: Pid | None, reason: Any, *, from_parent: bool = False) -> None:
-        """Put an exit signal on the system lane."""
+        """Queue an exit signal, which is handled ahead of ordinary messages."""
 
 
 class SystemPort(Protocol[E_co]):
-    """A system as its processes see it; every method is described at `System`."""
+    """The interface of an actor system, as used by its processes. `System` documents the methods."""
 
     lock: Any
 
@@ -107,8 +107,11 @@ class SystemPort(Protocol[E_co]):
     def start_child(self, supervisor: Any, child: Any, name: str | None = None) -> Pid | None: ...
     def kill(self, target: Target) -> bool: ...
     def emit(self, kind: str, process: Any, reason: Any = None, supervisor: str | None = None) -> None: ...
-    def forget(self, process: Any) -> None: ...
+    def unregister_process(self, process: Any) -> None: ...
     def processes(self) -> list[Any]: ...
-    def beside(self, function: Any, purpose: str = ...) -> None: ...
+    def beside(self, function: Any, purpose: str = ...) -> None:
+        """Run `function` in the background."""
+        ...
+
     def now_s(self) -> float: ...
     def monotonic_s(self) -> float: ...

@@ -1,8 +1,8 @@
-"""Progress, supervisor, crash and overload reports, with the fields that OTP gives them, as log events.
+"""Logging of OTP-style progress, supervisor, crash and overload reports.
 
-The shape is OTP's (`proc_lib` and `supervisor`), so that who knows one knows the other: a supervisor report names its
-supervisor, the context, the reason and the offender with its whole specification; a crash report describes the process
-and its neighbours; a server's own report shows its last message and its state as `format_status` does.
+The fields follow OTP's `proc_lib` and `supervisor`, so they are familiar to Erlang users. A supervisor report has the
+supervisor, the context, the reason and the offending child's specification. A crash report describes the process and
+its linked neighbours. A termination report has the server's last message and its state, filtered by `format_status`.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ import structlog
 from flurm.otp.errors import describe
 
 _log = structlog.get_logger("flurm.otp")
-SHOWN_MESSAGES = 10
+MAX_REPORTED_EVENTS = 10
 
 
-def crash(process: Any, reason: Any) -> None:
-    """A process died of something other than an orderly reason."""
+def log_crash(process: Any, reason: Any) -> None:
+    """Log a crash report for a process that exited abnormally."""
     _log.error(
         "internal actor process crashed",
         report="crash",
@@ -27,62 +27,65 @@ def crash(process: Any, reason: Any) -> None:
         registered_name=process.name,
         error_info=describe(reason),
         traceback=getattr(reason, "traceback", None),
-        ancestors=[repr(above) for above in process.ancestors],
+        ancestors=[repr(ancestor) for ancestor in process.ancestors],
         message_queue_len=process.mailbox,
-        links=[repr(other) for other in process.links],
+        links=[repr(linked) for linked in process.links],
         monitors=len(process.watching),
         trap_exit=process.trapping,
         status="starting" if process.starting else "running",
         handled=process.handled,
-        neighbours=[_neighbour(other) for other in process.links if other is not process.parent],
+        neighbours=[_describe_neighbour(linked) for linked in process.links if linked is not process.parent],
     )
 
 
-def terminated(process: Any, reason: Any) -> None:
-    """A server's own account of its end."""
+def log_termination(process: Any, reason: Any) -> None:
+    """Log the last message, state and recent debug events of a server that exited abnormally."""
     _log.error(
         "internal actor is terminating after an error",
         report="terminate",
         label=("gen_server", "terminate"),
         name=repr(process),
-        last_message=_short(process.last_message),
-        state=_short(process.module.shown(process.state)),
+        last_message=_truncated_repr(process.last_message),
+        state=_truncated_repr(process.module.safe_format_status(process.state)),
         reason=describe(reason),
-        log=list(process.debug.log)[-SHOWN_MESSAGES:] if process.debug is not None and process.debug.log else [],
+        log=list(process.debug.log)[-MAX_REPORTED_EVENTS:] if process.debug is not None and process.debug.log else [],
     )
 
 
-def supervisor(name: str, context: str, reason: Any, spec: Any, pid: Any) -> None:
-    """`context` is OTP's: start_error, child_terminated, shutdown_error, shutdown."""
+def log_supervisor_error(name: str, context: str, reason: Any, spec: Any, pid: Any) -> None:
+    """Log a supervisor report about a failed child.
+
+    `context` is OTP's start_error, child_terminated, shutdown_error or shutdown.
+    """
     _log.error(
         "supervisor reports a failure of one of its actors",
         report="supervisor",
         supervisor=name,
         error_context=context,
         reason=describe(reason),
-        offender=offender(spec, pid),
+        offender=describe_child(spec, pid),
     )
 
 
-def progress(name: str, spec: Any, pid: Any, *, restarted: bool) -> None:
-    """A child was started; told louder when it was started again."""
+def log_child_started(name: str, spec: Any, pid: Any, *, restarted: bool) -> None:
+    """Log a progress report, at info level for a restart and at debug level otherwise."""
     log = _log.info if restarted else _log.debug
     log(
         "supervisor started an actor",
         report="progress",
         supervisor=name,
-        started=offender(spec, pid),
+        started=describe_child(spec, pid),
         restarted=restarted,
     )
 
 
-def overloaded(process: Any, waiting: int) -> None:
-    """A mailbox is longer than its bound."""
-    _log.warning("actor mailbox exceeds its size limit", process=repr(process), pid=str(process.pid), waiting=waiting)
+def log_overload(process: Any, queued: int) -> None:
+    """Warn that a process's mailbox exceeds its size limit."""
+    _log.warning("actor mailbox exceeds its size limit", process=repr(process), pid=str(process.pid), waiting=queued)
 
 
-def offender(spec: Any, pid: Any) -> dict[str, Any]:
-    """A child specification in the words of OTP's reports."""
+def describe_child(spec: Any, pid: Any) -> dict[str, Any]:
+    """Return a child's pid and specification with the field names of OTP's reports."""
     return {
         "pid": str(pid),
         "id": spec.id,
@@ -94,7 +97,8 @@ def offender(spec: Any, pid: Any) -> dict[str, Any]:
     }
 
 
-def _neighbour(process: Any) -> dict[str, Any]:
+def _describe_neighbour(process: Any) -> dict[str, Any]:
+    """Return the crash report fields for a linked process."""
     return {
         "pid": str(process.pid),
         "registered_name": process.name,
@@ -105,6 +109,6 @@ def _neighbour(process: Any) -> dict[str, Any]:
     }
 
 
-def _short(value: Any, limit: int = 1000) -> str:
+def _truncated_repr(value: Any, limit: int = 1000) -> str:
     text = repr(value)
     return text if len(text) <= limit else text[:limit] + "..."

@@ -1,6 +1,7 @@
-"""A release in the other shape (`flurm.nesting`): a checkout for an installed controller, or the other way round.
+"""Conversion of a release between the checkout and the installed package layout (`flurm.nesting`).
 
-Modules are replaced by name, and compared by their text. So such a release is copied, in the shape that runs.
+A hot upgrade matches modules by name and compares their source. A release in the other layout is therefore first copied
+into the layout of the running controller.
 """
 
 from __future__ import annotations
@@ -13,32 +14,39 @@ import msgspec
 
 from flurm import nesting
 from flurm.otp.code.errors import CodeError
-from flurm.otp.release import MANIFEST, RELUP, Release, make, read, read_relup, relup_text
+from flurm.otp.release import MANIFEST, RELUP, Release, build_release, format_relup, read_release, read_relup
 
-__all__ = ["reshaped"]
+__all__ = ["convert_layout"]
 
 
-def reshaped(release: Release, nested: bool, place: Path) -> Release:
-    """The release in a shape: itself, or a copy in a directory below `place`. Raises CodeError."""
-    has = nesting.packages(nesting.is_nested(release.directory))
-    if has == nesting.packages(nested) or not set(has) <= set(release.packages):
+def convert_layout(release: Release, nested: bool, cache_dir: Path) -> Release:
+    """Return the release in the nested or flat package layout.
+
+    If it needs converting, the result is a copy under `cache_dir`. Raises CodeError.
+    """
+    flurm_packages = nesting.packages(nesting.is_nested(release.directory))
+    if flurm_packages == nesting.packages(nested) or not set(flurm_packages) <= set(release.packages):
         return release
-    others = [each for each in release.packages if each not in has]
+    extra_packages = [package for package in release.packages if package not in flurm_packages]
     try:
         digest = hashlib.sha256((release.directory / MANIFEST).read_bytes()).hexdigest()[:12]
-        if not (directory := place / digest).exists():
-            shutil.rmtree(draft := place / "draft", ignore_errors=True)
-            nesting.copy(release.directory, draft, nested, others)
-            make(draft, release.name, release.version, [*nesting.packages(nested), *others])
-            draft.rename(directory)
-        _copy_instructions(release, directory / RELUP, nested)
+        if not (directory := cache_dir / digest).exists():
+            shutil.rmtree(temp_dir := cache_dir / "draft", ignore_errors=True)
+            nesting.copy(release.directory, temp_dir, nested, extra_packages)
+            build_release(temp_dir, release.name, release.version, [*nesting.packages(nested), *extra_packages])
+            temp_dir.rename(directory)
+        _copy_relup(release, directory / RELUP, nested)
     except (OSError, UnicodeDecodeError) as error:
-        raise CodeError(f"{release.directory} cannot be copied to {place}: {error}") from error
-    return read(directory)
+        raise CodeError(f"{release.directory} cannot be copied to {cache_dir}: {error}") from error
+    return read_release(directory)
 
 
-def _copy_instructions(release: Release, to: Path, nested: bool) -> None:
-    to.unlink(missing_ok=True)
+def _copy_relup(release: Release, destination: Path, nested: bool) -> None:
+    """Copy the release's relup.toml, if any, with module names converted to the target layout."""
+    destination.unlink(missing_ok=True)
     if (relup := read_relup(release, None)) is not None:
-        steps = (msgspec.structs.replace(it, module=nesting.name_in(it.module, nested)) for it in relup.instructions)
-        to.write_text(relup_text(msgspec.structs.replace(relup, instructions=tuple(steps))))
+        steps = (
+            msgspec.structs.replace(step, module=nesting.convert_module_name(step.module, nested))
+            for step in relup.instructions
+        )
+        destination.write_text(format_relup(msgspec.structs.replace(relup, instructions=tuple(steps))))

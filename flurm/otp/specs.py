@@ -1,8 +1,8 @@
-"""Child and supervisor specifications: plain declared data, checked when it is made.
+"""Declarative child and supervisor specifications, validated on construction.
 
-A `Child` names its code by string (`"actors.acceptor:AcceptorPool"`), so that every start runs the newest code. By
-convention an upper-case attribute (`"supervisors.core_sup:SPEC"`) is a `Supervisor`. A `GenServer` subclass, a
-`Supervisor`, or a function from the child's arguments to a `Supervisor`, may stand there directly as well.
+A `Child` names its code with a string (`"actors.acceptor:AcceptorPool"`), so that every start runs the newest code. By
+convention, an upper-case attribute (`"supervisors.core_sup:SPEC"`) is a `Supervisor`. `start` may also be a `GenServer`
+subclass, a `Supervisor`, or a function that builds a `Supervisor` from the child's arguments.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ ALL_SIGNIFICANT: Final = "all_significant"
 
 
 class Child(msgspec.Struct, frozen=True):
-    """One child of a supervisor.
+    """The specification of how a supervisor starts, restarts and stops one child.
 
-    `shutdown_ms` is the time between the order to exit and the kill: milliseconds, BRUTAL or INFINITY; by default
-    5,000 for a worker and INFINITY for a supervisor. `type` is inferred from `start` where it is not given.
+    `shutdown_ms` is the time between the exit signal and the kill: milliseconds, BRUTAL or INFINITY. It defaults to
+    5,000 for a worker and INFINITY for a supervisor. If `type` is omitted, it is inferred from `start`.
     """
 
     id: str
@@ -73,7 +73,7 @@ class Child(msgspec.Struct, frozen=True):
 
     @property
     def kind(self) -> str:
-        """WORKER or SUPERVISOR."""
+        """The child's type, WORKER or SUPERVISOR, inferred from `start` unless `type` is set."""
         if self.type is not None:
             return self.type
         if isinstance(self.start, str):
@@ -82,14 +82,17 @@ class Child(msgspec.Struct, frozen=True):
 
     @property
     def deadline_ms(self) -> int | str:
-        """`shutdown_ms` with its default applied."""
+        """The effective shutdown timeout: `shutdown_ms`, or the default for the child's type."""
         if self.shutdown_ms is not None:
             return self.shutdown_ms
         return INFINITY if self.kind == SUPERVISOR else 5000
 
 
 class Supervisor(msgspec.Struct, frozen=True):
-    """A supervisor: how it restarts, how often in `period_s` it may (`intensity`), and its children in start order."""
+    """The specification of a supervisor: its restart strategy and its children in start order.
+
+    The supervisor shuts down if more than `intensity` restarts occur within `period_s`.
+    """
 
     strategy: str = ONE_FOR_ONE
     intensity: int = 10
@@ -113,14 +116,14 @@ class Supervisor(msgspec.Struct, frozen=True):
                 f"invalid auto_shutdown value {self.auto_shutdown!r}: this option sets when a supervisor exits with "
                 f"its children, and must be {NEVER}, {ANY_SIGNIFICANT} or {ALL_SIGNIFICANT}"
             )
-        strays = [child for child in self.children if not isinstance(child, Child)]
-        if strays:
-            raise SpecError(f"invalid child spec: {strays[0]!r}; each child of a supervisor must be a Child object")
+        invalid = [child for child in self.children if not isinstance(child, Child)]
+        if invalid:
+            raise SpecError(f"invalid child spec: {invalid[0]!r}; each child of a supervisor must be a Child object")
         ids = [child.id for child in self.children]
-        twice = {id for id in ids if ids.count(id) > 1}
-        if twice:
+        duplicates = {id for id in ids if ids.count(id) > 1}
+        if duplicates:
             raise SpecError(
-                f"the children of a supervisor need unique IDs; duplicate child: {', '.join(sorted(twice))}"
+                f"the children of a supervisor need unique IDs; duplicate child: {', '.join(sorted(duplicates))}"
             )
         if self.strategy == SIMPLE_ONE_FOR_ONE and len(ids) != 1:
             raise SpecError(
@@ -139,8 +142,8 @@ class Supervisor(msgspec.Struct, frozen=True):
             )
 
 
-def resolve(start: Any) -> Any:
-    """The class or specification that `start` names; imports the module where it is a string."""
+def resolve_start(start: Any) -> Any:
+    """Import and return the object that a `module:Name` string names. Return other values unchanged."""
     if not isinstance(start, str):
         return start
     module, _, attribute = start.partition(":")

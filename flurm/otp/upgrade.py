@@ -1,17 +1,17 @@
-"""Carrying a release into a running system: all of it, or nothing.
+"""Atomic hot upgrade of a running system to another release.
 
-    1. the new code is compared with the old and compiled (`flurm.otp.code`)
-    2. the processes of updated modules are suspended, each within its time
-    3. what changed is executed
-    4. `code_change` turns their states over, and they take their new classes
-    5. they go on, with every message that came meanwhile
+1. The new code is compared with the old code and compiled (`flurm.otp.code`).
+2. The processes of updated modules are suspended, each within its timeout.
+3. The changed statements are executed.
+4. `code_change` migrates each process's state, and the process switches to its new class.
+5. The processes resume and handle the messages that arrived in the meantime.
 
-Whatever fails on the way puts the code, the states and the classes back and lets everything go on as it was. So a
-`code_change` must return a new state and leave the old one alone. Going back to the release before is an upgrade like
-any other, except that the newer code's `code_change` makes the older state: its `old_vsn` is then a `Downgrade`.
+Any failure restores the code, states and classes, and resumes the processes. `code_change` must therefore return a new
+state and not modify the old one. A rollback works like an upgrade, except that the newer code's `code_change` builds
+the older state and receives a `Downgrade` as `old_vsn`.
 
-Whether an upgrade would succeed is found out by making it, from the second step on, in a copy of this process
-(`flurm.otp.runtime.rehearsal`). What it cannot tell is whether all processes will stand still in time.
+A dry run performs the upgrade in a fork of this process (`flurm.otp.runtime.rehearsal`). It cannot predict whether all
+processes will suspend in time.
 """
 
 from __future__ import annotations
@@ -27,51 +27,54 @@ import msgspec
 import structlog
 
 from flurm.otp import debug
-from flurm.otp.code import CodeError, Load, Loader, NotReplaceable, Prepared
+from flurm.otp.code import AppliedChanges, CodeError, Loader, NotReplaceableError, PreparedChanges
 from flurm.otp.environment import Environment
 from flurm.otp.errors import CallError, CallTimeout, NoProcess, ProcessDown
 from flurm.otp.gen_server import Behaviour, GenServer
 from flurm.otp.gen_statem import GenStatem
 from flurm.otp.messages import RuntimeEvent
-from flurm.otp.release import ADD, LOAD, REMOVE, UPDATE, Instruction, Release, difference, read, read_relup
+from flurm.otp.release import ADD, LOAD, REMOVE, UPDATE, Instruction, Release, diff_modules, read_release, read_relup
 from flurm.otp.runtime.debugging import Downgrade
-from flurm.otp.runtime.rehearsal import rehearse
-from flurm.otp.runtime.sender import ANSWERED, DOWN
+from flurm.otp.runtime.rehearsal import try_in_fork
+from flurm.otp.runtime.sender import DOWN, REPLIED
 from flurm.otp.supervisor import SupervisorServer
 
-__all__ = ["Down", "Downgrade", "Generation", "UpgradeFailed", "Upgrader"]
+__all__ = ["Down", "Downgrade", "Generation", "UpgradeError", "Upgrader"]
 
 Down = Downgrade
-"""What older code calls it."""
+"""Alias for backward compatibility."""
 
-KEPT_GENERATIONS = 2
-PATIENCE = 2
-"""How many times the time that a process has to stand still may go by until all do."""
-RESUME_S = 0.1
+MAX_GENERATIONS = 2
+SUSPEND_TIMEOUT_FACTOR = 2
+"""Suspending all processes may take this multiple of the longest per-process timeout."""
+RESUME_TIMEOUT_S = 0.1
 
 _log = structlog.get_logger(__name__)
 
 
-class UpgradeFailed(Exception):
-    """The upgrade was not made; everything is as it was. The text says which part failed and why."""
+class UpgradeError(Exception):
+    """A hot upgrade failed and changed nothing. The message names the failed step and the cause."""
 
 
-class _Outdated(UpgradeFailed):
-    """A process that was started meanwhile has imported a module of the release from where it lay before."""
+class _StalePlanError(UpgradeError):
+    """The upgrade plan is stale: a newly started process imported a module from its old location."""
 
 
 class Generation(msgspec.Struct, frozen=True):
-    """A release that runs or ran in this process. The first one is what was installed: it has no directory."""
+    """A release that is or was loaded in this process. The originally installed one has no directory."""
 
     version: str
     directory: Path | None
     since_s: float
     sources: dict[str, tuple[Path, str]] = {}
-    """Module name -> where its source lies, and the source: what an older generation is brought back from."""
+    """The path and source of each module by name, used to roll back to this generation."""
 
 
-class _Held(msgspec.Struct):
-    """A process that was told to stand still; from when it does, what it was. `module` is None until then."""
+class _SuspendedProcess(msgspec.Struct):
+    """A process that an upgrade suspends, with its saved server instance, state and version.
+
+    `module` is None until the process has confirmed the suspension.
+    """
 
     process: Any
     step: Instruction
@@ -79,33 +82,37 @@ class _Held(msgspec.Struct):
     state: Any = None
     vsn: Any = None
 
-    def stands_still(self) -> None:
-        """It does now. The version is noted, because a class that has subclasses is changed in place."""
+    def save(self) -> None:
+        """Save the suspended process's server instance, state and version."""
         self.module, self.state = self.process.module, self.process.state
+        # Save the version separately, because a class with subclasses is patched in place.
         self.vsn = self.module.code_class().vsn
 
-    def put_back(self) -> None:
-        """Be what it was."""
+    def restore(self) -> None:
+        """Restore the saved server instance and state, unless the process has exited."""
         if self.module is not None and not self.process.exited:
             self.process.module, self.process.state = self.module, self.state
 
 
-class _Answer:
-    """Stands where a sender waits."""
+class _ReplyRecorder:
+    """A substitute for `Sender` that stores the reply instead of waking a caller."""
 
     value: Any = None
 
     def reply(self, value: Any) -> None:
-        """What the process says."""
+        """Store the process's reply."""
         self.value = value
 
 
-TurnOver = Callable[[_Held, Any, Any], None]
-"""Has a process take its new class (None: it keeps its own) and the state that `code_change` makes for a version."""
+MigrateState = Callable[[_SuspendedProcess, Any, Any], None]
+"""Switches a process to a new class (None keeps the current one) and runs `code_change` with the given version."""
 
 
 class Upgrader:
-    """Knows which releases run. One upgrade at a time; a second one is refused at once."""
+    """The coordinator of hot upgrades and rollbacks, which tracks the loaded releases.
+
+    Only one operation runs at a time. A concurrent one is refused immediately.
+    """
 
     def __init__(
         self,
@@ -115,31 +122,38 @@ class Upgrader:
         now_s: Callable[[], float] = time.time,
         accept: Callable[[], None] = lambda: None,
     ) -> None:
-        """`accept` is asked while the new code is in place and all stand still; what it raises undoes everything."""
+        """Create an upgrader for a system that is running `version`.
+
+        `accept` is called after the new code is loaded, while the processes are still suspended. If it raises, the
+        upgrade is undone.
+        """
         self._system, self._loader, self._now_s, self._accept = system, loader, now_s, accept
         self._busy = threading.Lock()
-        loader.remember()
-        system.observers.append(self._observe)
+        loader.cache_sources()
+        system.observers.append(self._on_runtime_event)
         self.generations = [Generation(version, None, now_s())]
-        """Newest first; the first is the one that runs."""
+        """Newest first. The first entry is the running release."""
 
-    def _observe(self, event: RuntimeEvent) -> None:
-        """A process that starts may have imported its module: its source is read before somebody edits the file."""
+    def _on_runtime_event(self, event: RuntimeEvent) -> None:
+        """Cache the source of modules that a new process has imported, before the files can be edited."""
         if event.kind == "started":
-            self._loader.remember()
+            self._loader.cache_sources()
 
     @property
     def current(self) -> Generation:
-        """The release that runs."""
+        """The running release."""
         return self.generations[0]
 
-    def rehearse(self, directory: Path) -> tuple[Instruction, ...]:
-        """What upgrading to the release in a directory does. Raises UpgradeFailed where that would; changes nothing."""
-        steps: tuple[Instruction, ...] = self._by_itself(lambda: self._rehearse(directory))
+    def dry_run(self, directory: Path) -> tuple[Instruction, ...]:
+        """Test an upgrade to the release in `directory` without applying it, and return its instructions.
+
+        Raises UpgradeError if the upgrade would fail.
+        """
+        steps: tuple[Instruction, ...] = self._run_exclusively(lambda: self._dry_run(directory))
         return steps
 
     def plan(self, release: Release) -> tuple[Instruction, ...]:
-        """What upgrading to a release would do: its own instructions, or those that follow from what runs."""
+        """Return the instructions from the release's relup.toml, or derive them from the running code."""
         relup = read_relup(release, self.current.version)
         if relup is not None:
             return relup.instructions
@@ -149,27 +163,30 @@ class Upgrader:
             source = self._loader.source(module)
             if source is not None or module in self._loader.modules():
                 old[module] = source or ""
-        return difference(old, new, self._modules_with_processes())
+        return diff_modules(old, new, self._modules_with_processes())
 
     def upgrade(self, directory: Path) -> Generation:
-        """Go to the release in a directory. Raises UpgradeFailed; then nothing has changed."""
-        done: Generation = self._by_itself(lambda: self._upgrade(directory))
-        return done
+        """Upgrade to the release in `directory`. On failure, change nothing and raise UpgradeError."""
+        generation: Generation = self._run_exclusively(lambda: self._upgrade(directory))
+        return generation
 
     def rollback(self) -> Generation:
-        """Go back to the release before. Raises UpgradeFailed; then nothing has changed."""
-        done: Generation = self._by_itself(self._rollback)
-        return done
+        """Roll back to the previous release. On failure, change nothing and raise UpgradeError."""
+        generation: Generation = self._run_exclusively(self._rollback)
+        return generation
 
     def reload(self, module: str) -> str:
-        """Load one module anew from its file. Raises UpgradeFailed; then nothing has changed."""
-        told: str = self._by_itself(lambda: self._reload(module))
-        return told
+        """Reload one module from its file and return a status message.
 
-    def _way_to(self, directory: Path) -> tuple[Release, tuple[Instruction, ...], dict[str, tuple[Path, str]]]:
-        """The release in a directory, what is to be done, and the sources for it. Raises UpgradeFailed."""
+        On failure, change nothing and raise UpgradeError.
+        """
+        message: str = self._run_exclusively(lambda: self._reload(module))
+        return message
+
+    def _prepare_release(self, directory: Path) -> tuple[Release, tuple[Instruction, ...], dict[str, tuple[Path, str]]]:
+        """Return the release in `directory`, its upgrade steps and their sources. Raises UpgradeError."""
         try:
-            release = read(directory)
+            release = read_release(directory)
             loaded = self._loader.modules()
             _check_modules_remain(release, loaded)
             steps = tuple(
@@ -182,87 +199,95 @@ class Upgrader:
                 if step.do != REMOVE
             }
         except (CodeError, OSError, UnicodeDecodeError) as error:
-            raise UpgradeFailed(str(error)) from error
+            raise UpgradeError(str(error)) from error
         if release.version == self.current.version:
-            raise UpgradeFailed(f"release {release.version} is already running")
+            raise UpgradeError(f"release {release.version} is already running")
         return release, steps, sources
 
-    def _rehearse(self, directory: Path) -> tuple[Instruction, ...]:
-        release, steps, sources = self._way_to(directory)
-        held: dict[Any, _Held] = {}
+    def _dry_run(self, directory: Path) -> tuple[Instruction, ...]:
+        """Try the upgrade in a forked process and return its instructions. Raises UpgradeError."""
+        release, steps, sources = self._prepare_release(directory)
+        suspended: dict[Any, _SuspendedProcess] = {}
         for step in steps:
             if step.do in (UPDATE, LOAD):
-                running = [each for each in self._processes_of(step.module) if each.status == "running"]
-                held = {each: _Held(each, step) for each in running} | held
+                running = [process for process in self._processes_using(step.module) if process.status == "running"]
+                suspended = {process: _SuspendedProcess(process, step) for process in running} | suspended
 
-        def change() -> None:
-            prepared = self._loader.prepare(_executed(steps, sources))
-            for process, each in held.items():
+        def apply_in_fork() -> None:
+            """Apply the upgrade in the forked process, where no actor threads are running."""
+            prepared = self._loader.prepare(_sources_to_load(steps, sources))
+            for process, entry in suspended.items():
                 process.suspended = True
-                each.stands_still()
-            _prefer(release)
-            self._change(prepared, list(held.values()), down=False, ask=_turn_over_here)
+                entry.save()
+            _add_import_paths(release)
+            self._load_and_migrate(prepared, list(suspended.values()), downgrade=False, migrate=_change_code_inline)
 
-        if failure := rehearse(change):
-            raise UpgradeFailed(failure)
+        if failure := try_in_fork(apply_in_fork):
+            raise UpgradeError(failure)
         return steps
 
     def _upgrade(self, directory: Path) -> Generation:
-        release, steps, sources = self._way_to(directory)
-        before = self._running(sources)
+        release, steps, sources = self._prepare_release(directory)
+        old_sources = self._running_sources(sources)
         try:
-            self._carry_out(steps, sources, down=False, move=lambda: _prefer(release))
-        except _Outdated:
+            self._apply_steps(steps, sources, downgrade=False, switch_paths=lambda: _add_import_paths(release))
+        except _StalePlanError:
             return self._upgrade(directory)
-        self.generations[0] = msgspec.structs.replace(self.current, sources=before)
+        self.generations[0] = msgspec.structs.replace(self.current, sources=old_sources)
         self.generations.insert(0, Generation(release.version, directory, self._now_s()))
-        del self.generations[KEPT_GENERATIONS:]
+        del self.generations[MAX_GENERATIONS:]
         _log.info("hot code upgrade completed", version=release.version, steps=len(steps))
         return self.current
 
     def _rollback(self) -> Generation:
         if len(self.generations) < 2:
-            raise UpgradeFailed(
+            raise UpgradeError(
                 f"there is no release before {self.current.version} to roll back to; the upgrade history does not "
                 "survive a restart. Install the release that you want, and restart"
             )
-        former = self.generations[1]
-        held = self._modules_with_processes()
-        _look_where_parents_do(self._loader.modules())
-        sources = {**self._imported_since(), **former.sources}
-        steps = tuple(Instruction(UPDATE if module in held else LOAD, module) for module in sources)
-        self._carry_out(steps, sources, down=True, move=lambda: _prefer_no_longer(self.current))
+        previous = self.generations[1]
+        process_modules = self._modules_with_processes()
+        _inherit_parent_paths(self._loader.modules())
+        sources = {**self._previous_sources_of_new_imports(), **previous.sources}
+        steps = tuple(Instruction(UPDATE if module in process_modules else LOAD, module) for module in sources)
+        self._apply_steps(steps, sources, downgrade=True, switch_paths=lambda: _remove_import_paths(self.current))
         self.generations = [
-            msgspec.structs.replace(former, since_s=self._now_s(), sources={}),
+            msgspec.structs.replace(previous, since_s=self._now_s(), sources={}),
             *self.generations[2:],
         ]
-        _log.info("hot code upgrade rolled back", version=former.version, steps=len(steps))
+        _log.info("hot code upgrade rolled back", version=previous.version, steps=len(steps))
         return self.current
 
     def _reload(self, module: str) -> str:
-        found = self._loader.modules().get(module)
-        path = getattr(found, "__file__", None)
+        loaded = self._loader.modules().get(module)
+        path = getattr(loaded, "__file__", None)
         if path is None:
-            raise UpgradeFailed(f"{module} is not a loaded module of {', '.join(self._loader.packages)}")
+            raise UpgradeError(f"{module} is not a loaded module of {', '.join(self._loader.packages)}")
         try:
             source = Path(path).read_text()
         except (OSError, UnicodeDecodeError) as error:
-            raise UpgradeFailed(f"{path}: {error}") from error
+            raise UpgradeError(f"{path}: {error}") from error
         if source == self._loader.source(module):
             return f"{module} has not changed: the running code is identical to {path}"
-        held = module in self._modules_with_processes()
-        self._carry_out((Instruction(UPDATE if held else LOAD, module),), {module: (Path(path), source)}, down=False)
+        has_processes = module in self._modules_with_processes()
+        self._apply_steps(
+            (Instruction(UPDATE if has_processes else LOAD, module),), {module: (Path(path), source)}, downgrade=False
+        )
         return f"{module} was loaded from {path}"
 
-    def _by_itself(self, work: Callable[[], Any]) -> Any:
-        """Do it beside the caller, who may give up waiting without leaving it half done. One at a time."""
+    def _run_exclusively(self, work: Callable[[], Any]) -> Any:
+        """Run `work` in the background under the upgrade lock, and wait for its result.
+
+        The work completes even if the caller stops waiting. Raises UpgradeError if another upgrade is in progress.
+        """
         outcome = self._system.new_outcome()
 
         def run() -> None:
-            result: tuple[int, Any] = DOWN, UpgradeFailed("another upgrade is in progress; try again when it is done")
+            """Run the work if the upgrade lock is free, and pass its result or exception to the caller."""
+            result: tuple[int, Any] = DOWN, UpgradeError("another upgrade is in progress; try again when it is done")
             if self._busy.acquire(blocking=False):
                 try:
-                    result = ANSWERED, work()
+                    result = REPLIED, work()
                 except BaseException as error:
                     result = DOWN, error
                 finally:
@@ -275,176 +300,192 @@ class Upgrader:
             raise value
         return value
 
-    def _running(self, sources: Iterable[str]) -> dict[str, tuple[Path, str]]:
-        """The sources that run now, of those modules that are about to change."""
-        found = {}
-        for module in sources:
+    def _running_sources(self, modules: Iterable[str]) -> dict[str, tuple[Path, str]]:
+        """Return the path and currently running source of each given module that is loaded."""
+        sources = {}
+        for module in modules:
             source, loaded = self._loader.source(module), self._loader.modules().get(module)
             if source is not None and loaded is not None and loaded.__file__:
-                found[module] = (Path(loaded.__file__), source)
-        return found
+                sources[module] = (Path(loaded.__file__), source)
+        return sources
 
-    def _imported_since(self) -> dict[str, tuple[Path, str]]:
-        """What the release before has in the place of modules that were first imported from the present one."""
-        found = {}
+    def _previous_sources_of_new_imports(self) -> dict[str, tuple[Path, str]]:
+        """Return the previous release's sources of modules that were first imported from the current one."""
+        sources = {}
         for name, module in self._loader.modules().items():
             package = sys.modules.get(name.rpartition(".")[0])
-            if package is None or not _is_from(module.__file__, self.current.directory):
+            if package is None or not _is_in_directory(module.__file__, self.current.directory):
                 continue
-            own = name.rpartition(".")[2]
-            for each in package.__path__:
-                path = Path(each, own, "__init__.py") if _is_package(module) else Path(each, f"{own}.py")
-                if not _is_from(each, self.current.directory) and path.is_file():
-                    found[name] = (path, path.read_text())
+            basename = name.rpartition(".")[2]
+            for directory in package.__path__:
+                path = (
+                    Path(directory, basename, "__init__.py")
+                    if _is_package(module)
+                    else Path(directory, f"{basename}.py")
+                )
+                if not _is_in_directory(directory, self.current.directory) and path.is_file():
+                    sources[name] = (path, path.read_text())
                     break
-        return found
+        return sources
 
     def _modules_with_processes(self) -> set[str]:
-        """Modules that define the class of some process (or a base of it)."""
-        return {module for process in self._system.processes() for module in _modules_of(process)}
+        """Return the names of the modules whose code any running process uses."""
+        return {module for process in self._system.processes() for module in _modules_used_by(process)}
 
-    def _carry_out(
+    def _apply_steps(
         self,
         steps: tuple[Instruction, ...],
         sources: dict[str, tuple[Path, str]],
         *,
-        down: bool,
-        move: Callable[[], None] = lambda: None,
+        downgrade: bool,
+        switch_paths: Callable[[], None] = lambda: None,
     ) -> None:
-        """All steps or none; `move` has imports look in another place from when the code changes."""
-        held: list[_Held] = []
+        """Suspend the affected processes, apply all steps or none, and resume the processes.
+
+        `switch_paths` redirects future imports just before the code changes. Raises UpgradeError.
+        """
+        suspended: list[_SuspendedProcess] = []
         paths = {module: list(module.__path__) for module in self._loader.modules().values() if _is_package(module)}
         try:
-            prepared = self._loader.prepare(_executed(steps, sources), rollback=down)
-            self._hold(steps, held)
+            prepared = self._loader.prepare(_sources_to_load(steps, sources), rollback=downgrade)
+            self._suspend_affected(steps, suspended)
             if any(step.do == ADD and step.module in self._loader.modules() for step in steps):
-                raise _Outdated("a module was imported while the upgrade was being prepared")
-            move()
-            self._change(prepared, held, down=down, ask=self._ask_to_turn_over)
+                raise _StalePlanError("a module was imported while the upgrade was being prepared")
+            switch_paths()
+            self._load_and_migrate(prepared, suspended, downgrade=downgrade, migrate=self._request_code_change)
         except BaseException as error:
             for package, path in paths.items():
                 package.__path__ = path
-            if isinstance(error, UpgradeFailed):
+            if isinstance(error, UpgradeError):
                 raise
-            raise UpgradeFailed(str(error)) from error
+            raise UpgradeError(str(error)) from error
         finally:
-            self._system.allow_births()
-            self._resume(held)
+            self._system.allow_spawns()
+            self._resume(suspended)
 
-    def _change(self, prepared: Prepared, held: list[_Held], *, down: bool, ask: TurnOver) -> None:
-        """Have all that stand still go over to the new code, or back to where they were."""
-        load = self._loader.carry_out(prepared)
+    def _load_and_migrate(
+        self, prepared: PreparedChanges, suspended: list[_SuspendedProcess], *, downgrade: bool, migrate: MigrateState
+    ) -> None:
+        """Load the new code and migrate every suspended process. Undo both on any failure."""
+        load = self._loader.apply(prepared)
         try:
-            for each in held:
-                self._turn_over(each, load, down, ask)
+            for entry in suspended:
+                self._migrate_process(entry, load, downgrade, migrate)
             _check_environment(self._system.env)
             self._accept()
         except BaseException:
             load.undo()
-            for each in held:
-                each.put_back()
+            for entry in suspended:
+                entry.restore()
             raise
 
-    def _hold(self, steps: Iterable[Instruction], held: list[_Held]) -> None:
-        """Have all processes of updated modules stand still, and nobody born until the code is whole again.
-
-        Births are held last, when all stand still: a supervisor that is to stand still may have to start a child first.
-        A module that no process ran when the plan was made may have one by now, born a moment before births were held.
-        """
+    def _suspend_affected(self, steps: Iterable[Instruction], suspended: list[_SuspendedProcess]) -> None:
+        """Suspend the processes of updated modules, add them to `suspended`, and block new spawns."""
+        # Include LOAD steps: a module may have gained a process between planning and blocking spawns.
         updates = [step for step in steps if step.do in (UPDATE, LOAD)]
-        last_s = self._system.monotonic_s() + PATIENCE * max((step.timeout_s for step in updates), default=0.0)
+        deadline_s = self._system.monotonic_s() + SUSPEND_TIMEOUT_FACTOR * max(
+            (step.timeout_s for step in updates), default=0.0
+        )
         while True:
-            known = {each.process for each in held}
-            wanted = [
-                _Held(process, step)
+            known = {entry.process for entry in suspended}
+            pending = [
+                _SuspendedProcess(process, step)
                 for step in updates
-                for process in self._processes_of(step.module)
+                for process in self._processes_using(step.module)
                 if process not in known
             ]
-            if not wanted and self._system.births_held:
+            if not pending and self._system.spawns_blocked:
                 return
-            if not wanted:
-                self._system.hold_births()
+            if not pending:
+                # Block spawns last, because a supervisor may have to start a child before it can suspend.
+                self._system.block_spawns()
                 continue
-            self._system.allow_births()
-            if self._system.monotonic_s() > last_s:
-                raise UpgradeFailed(
-                    f"processes of {wanted[0].step.module} start faster than the upgrade can suspend them"
+            self._system.allow_spawns()
+            if self._system.monotonic_s() > deadline_s:
+                raise UpgradeError(
+                    f"processes of {pending[0].step.module} start faster than the upgrade can suspend them"
                 )
-            held += wanted
-            self._suspend(wanted)
+            suspended += pending
+            self._suspend(pending)
 
-    def _suspend(self, wanted: list[_Held]) -> None:
-        """Have processes stand still, each within its time, counted from now for all of them."""
-        began_s = self._system.monotonic_s()
-        for each, asked in self._ask(wanted, "suspend"):
-            process, timeout_s = each.process, each.step.timeout_s
+    def _suspend(self, pending: list[_SuspendedProcess]) -> None:
+        """Suspend processes concurrently and save their states. Raises UpgradeError if one times out."""
+        started_s = self._system.monotonic_s()
+        for entry, request in self._send_sys_requests(pending, "suspend"):
+            process, timeout_s = entry.process, entry.step.timeout_s
             try:
-                left_s = max(began_s + timeout_s - self._system.monotonic_s(), 0)
-                self._system.sys_answer(asked, process.pid, left_s)
+                remaining_s = max(started_s + timeout_s - self._system.monotonic_s(), 0)
+                self._system.await_sys_reply(request, process.pid, remaining_s)
             except CallTimeout as error:
                 name = process.name or process.pid
-                raise UpgradeFailed(
+                raise UpgradeError(
                     f"process {name} could not be suspended for the upgrade within {timeout_s:g} s"
                 ) from error
             except ProcessDown:
                 continue
-            each.stands_still()
+            entry.save()
 
-    def _ask(self, held: Iterable[_Held], kind: str) -> list[tuple[_Held, Any]]:
-        """A request to each process that still lives."""
-        asked = []
-        for each in held:
+    def _send_sys_requests(
+        self, entries: Iterable[_SuspendedProcess], kind: str
+    ) -> list[tuple[_SuspendedProcess, Any]]:
+        """Send a `sys` request to each live process, and return `(entry, pending request)` pairs."""
+        requests = []
+        for entry in entries:
             try:
-                asked.append((each, self._system.sys_post(each.process.pid, kind)))
+                requests.append((entry, self._system.send_sys_request(entry.process.pid, kind)))
             except NoProcess:
                 continue
-        return asked
+        return requests
 
-    def _processes_of(self, module: str) -> Iterator[Any]:
+    def _processes_using(self, module: str) -> Iterator[Any]:
+        """Yield the processes that run code from a module."""
         for process in self._system.processes():
-            if module in _modules_of(process):
+            if module in _modules_used_by(process):
                 yield process
 
-    def _turn_over(self, held: _Held, load: Load, down: bool, ask: TurnOver) -> None:
-        """Have the newer class make the state of the older one, or the other way round.
-
-        A process that ends in the meantime is none of ours: whoever starts it anew starts the new code.
-        """
-        process = held.process
-        if process.exited or held.module is None:
+    def _migrate_process(
+        self, entry: _SuspendedProcess, load: AppliedChanges, downgrade: bool, migrate: MigrateState
+    ) -> None:
+        """Migrate one suspended process to the loaded code, if that affects it. Raises UpgradeError."""
+        process = entry.process
+        # A process that has exited needs no migration, because it restarts with the new code.
+        if process.exited or entry.module is None:
             return
-        old: type[Behaviour] = held.module.code_class()
-        new = load.swapped.get(old)
-        if new is None and not _modules_of(process) & load.changed.keys():
+        old_class: type[Behaviour] = entry.module.code_class()
+        new_class = load.swapped.get(old_class)
+        if new_class is None and not _modules_used_by(process) & load.changed.keys():
             return
-        older: Any = new or old
-        vsn = Downgrade(older.vsn) if down else held.vsn
+        target_class: Any = new_class or old_class
+        vsn = Downgrade(target_class.vsn) if downgrade else entry.vsn
         name = process.name or process.pid
         try:
-            ask(held, new, vsn)
+            migrate(entry, new_class, vsn)
         except ProcessDown:
             return
         except CallTimeout as error:
             self._system.kill(process.pid)
-            raise UpgradeFailed(
+            raise UpgradeError(
                 f"code_change of {name} timed out while converting that actor's state for the hot upgrade; restarting"
                 " the process"
             ) from error
         except Exception as error:
-            raise UpgradeFailed(
+            raise UpgradeError(
                 f"cannot convert an actor's state for the hot upgrade: code_change of {name} failed: {error}"
             ) from error
 
-    def _ask_to_turn_over(self, held: _Held, new: Any, vsn: Any) -> None:
-        debug.change_code(self._system, held.process.pid, new, vsn, held.step.extra, held.step.timeout_s)
+    def _request_code_change(self, entry: _SuspendedProcess, new_class: Any, vsn: Any) -> None:
+        """Ask a suspended process to run `code_change`, and wait for it to finish."""
+        debug.change_code(self._system, entry.process.pid, new_class, vsn, entry.step.extra, entry.step.timeout_s)
 
-    def _resume(self, held: Iterable[_Held]) -> None:
-        """Let all go on; one that is busy finds this after the request to stand still, and goes on, too."""
-        for each, asked in self._ask(held, "resume"):
-            if each.module is not None:
+    def _resume(self, suspended: Iterable[_SuspendedProcess]) -> None:
+        """Resume the suspended processes.
+
+        A process that is still busy handles this request right after the suspend request.
+        """
+        for entry, request in self._send_sys_requests(suspended, "resume"):
+            if entry.module is not None:
                 try:
-                    self._system.sys_answer(asked, each.process.pid, RESUME_S)
+                    self._system.await_sys_reply(request, entry.process.pid, RESUME_TIMEOUT_S)
                 except CallError:
                     continue
 
@@ -459,43 +500,42 @@ def _check_modules_remain(release: Release, loaded: dict[str, Any]) -> None:
         if not has_source or name.partition(".")[0] not in release.packages:
             continue
         if name not in release.modules or _is_package(module) != (release.path(name).name == "__init__.py"):
-            raise NotReplaceable(
+            raise NotReplaceableError(
                 f"release {release.version} removes, renames or moves the loaded module {name}: "
                 "this change needs a rolling upgrade"
             )
 
 
-def _executed(steps: Iterable[Instruction], sources: dict[str, tuple[Path, str]]) -> dict[str, tuple[Path, str]]:
-    """The sources that take the place of loaded ones; others wait for their first import."""
+def _sources_to_load(steps: Iterable[Instruction], sources: dict[str, tuple[Path, str]]) -> dict[str, tuple[Path, str]]:
+    """Return the sources that replace loaded modules. Added modules are loaded on first import."""
     return {step.module: sources[step.module] for step in steps if step.do not in (ADD, REMOVE)}
 
 
-def _turn_over_here(held: _Held, new: Any, vsn: Any) -> None:
-    """Have a process that has no thread here do it."""
-    answer = _Answer()
-    held.process.take_request("change_code", answer, (new, vsn, held.step.extra))
-    if isinstance(answer.value, Exception):
-        raise answer.value
+def _change_code_inline(entry: _SuspendedProcess, new_class: Any, vsn: Any) -> None:
+    """Run a process's `code_change` on the calling thread, for a dry run in which it has no thread."""
+    recorder = _ReplyRecorder()
+    entry.process.handle_sys_request("change_code", recorder, (new_class, vsn, entry.step.extra))
+    if isinstance(recorder.value, Exception):
+        raise recorder.value
 
 
 def _check_environment(env: Any) -> None:
-    """The processes' environment lives on, without what newer code expects to be set at the start. Raises
-    UpgradeFailed."""
+    """Raise UpgradeError if the running environment lacks a field that the new code requires."""
     missing = env.missing() if isinstance(env, Environment) else []
     if missing:
-        raise UpgradeFailed(
+        raise UpgradeError(
             f"the running {type(env).__name__} lacks {', '.join(missing)}, which can be created only at startup: "
             "this change needs a rolling upgrade"
         )
 
 
-def _modules_of(process: Any) -> set[str]:
-    """The modules whose code a process runs: of its class and bases, of its state, of a supervisor's specification."""
+def _modules_used_by(process: Any) -> set[str]:
+    """Return the modules that define a process's class, bases, state and supervisor specification."""
     modules = {cls.__module__ for cls in process.module.code_class().__mro__ if issubclass(cls, Behaviour)}
     if isinstance(process.module, SupervisorServer) and isinstance(process.module.start, str):
         modules.add(process.module.start.partition(":")[0])
     state = process.state
-    if state is not None:  # it has none before its init, and after its end
+    if state is not None:  # There is no state before `init` or after exit.
         modules.update(process.module.runs_code_of(state))
     return modules - {GenServer.__module__, GenStatem.__module__}
 
@@ -504,32 +544,38 @@ def _is_package(module: Any) -> bool:
     return hasattr(module, "__path__")
 
 
-def _is_from(path: str | None, directory: Path | None) -> bool:
+def _is_in_directory(path: str | None, directory: Path | None) -> bool:
     return path is not None and directory is not None and Path(path).is_relative_to(directory)
 
 
-def _prefer(release: Release) -> None:
-    """Modules that are imported from now on come from the release."""
+def _add_import_paths(release: Release) -> None:
+    """Put the release first in each loaded package's `__path__`, so that future imports use it."""
     for name in release.modules:
         package = sys.modules.get(name)
         path = release.path(name)
         if package is not None and path.name == "__init__.py" and hasattr(package, "__path__"):
-            package.__path__ = [str(path.parent), *(each for each in package.__path__ if each != str(path.parent))]
+            package.__path__ = [str(path.parent), *(entry for entry in package.__path__ if entry != str(path.parent))]
 
 
-def _look_where_parents_do(modules: dict[str, Any]) -> None:
-    """A package that was first imported after an upgrade knows that release's directory alone."""
+def _inherit_parent_paths(modules: dict[str, Any]) -> None:
+    """Extend each package's `__path__` with the matching directories under its parent's `__path__`.
+
+    A package that was first imported after an upgrade otherwise knows only that release's directory.
+    """
     for name, package in sorted(modules.items()):
-        parent, _, own = name.rpartition(".")
+        parent, _, basename = name.rpartition(".")
         if _is_package(package) and parent in modules:
-            places = (Path(each, own) for each in modules[parent].__path__)
-            package.__path__ = [*dict.fromkeys([*package.__path__, *(str(each) for each in places if each.is_dir())])]
+            directories = (Path(entry, basename) for entry in modules[parent].__path__)
+            package.__path__ = [
+                *dict.fromkeys([*package.__path__, *(str(entry) for entry in directories if entry.is_dir())])
+            ]
 
 
-def _prefer_no_longer(generation: Generation) -> None:
+def _remove_import_paths(generation: Generation) -> None:
+    """Remove a generation's directories from the `__path__` of every loaded package."""
     if generation.directory is None:
         return
     for module in list(sys.modules.values()):
         path = getattr(module, "__path__", None)
-        if path is not None and any(Path(each).is_relative_to(generation.directory) for each in path):
-            module.__path__ = [each for each in path if not Path(each).is_relative_to(generation.directory)]
+        if path is not None and any(Path(entry).is_relative_to(generation.directory) for entry in path):
+            module.__path__ = [entry for entry in path if not Path(entry).is_relative_to(generation.directory)]

@@ -1,13 +1,16 @@
-"""What FLURM asks of Linux, each thing with the way that is left on a system without it: a Mac.
+"""Wrappers for the Linux features that FLURM uses, with fallbacks for macOS.
 
-``files``      durable writes, directories held open       ``sockets``   who is at the other end, whole messages
-``waiting``    for many files, for a bell, for a process   ``machine``   processors, memory, the boot
-``kernel``     what a process has done to itself           ``processes`` which there are: by /proc, or by psutil
-``newer_calls`` those that some builds of Python lack
+    files       durable writes and operations on open directories
+    sockets     peer credentials and message-oriented socket pairs
+    polling     waiting for many descriptors, a wakeup or a process exit
+    machine     CPUs, memory and boot ID
+    kernel      per-process kernel settings
+    processes   the process table, from /proc or psutil
+    syscalls    Linux calls that some Python builds lack
 
-A call that only Linux has stands here, or in a file that serves Linux alone (control groups, several controllers):
-`tests/first_minute/test_mac.py` looks for others, and runs jobs with all of them taken away. Standard library only,
-but for psutil where there is no /proc.
+A Linux-only call belongs here or in a Linux-only module (cgroups, multiple controllers). `tests.first_minute.test_mac`
+checks for others and runs jobs with all of them removed. Standard library only, except for psutil on systems without
+/proc.
 """
 
 import sys

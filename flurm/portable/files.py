@@ -1,4 +1,4 @@
-"""Files: making them durable, and doing things to what is open rather than to what has a name."""
+"""Portable file operations: durable writes, and operations on descriptors instead of paths."""
 
 from __future__ import annotations
 
@@ -13,37 +13,37 @@ from typing import BinaryIO
 from flurm.portable import IS_LINUX, newer_calls
 
 __all__ = [
-    "HOLD",
+    "O_LOOKUP",
     "allocate",
     "chmod_socket",
     "chown",
-    "content",
-    "link_in",
-    "nameless",
-    "open_ones",
+    "drop_page_cache",
+    "list_open_fds",
+    "open_anonymous_file",
+    "read_small_file",
+    "read_symlink",
     "sync",
     "sync_data",
-    "uncache",
 ]
 
-HOLD = os.O_PATH if IS_LINUX else os.O_RDONLY
-"""The flag that opens a directory to look names up in it. Only Linux does that for one that may not be read."""
+O_LOOKUP = os.O_PATH if IS_LINUX else os.O_RDONLY
+"""The flag for opening a directory only to look up names. Only Linux allows this without read permission."""
 
 
 def sync(file: int) -> None:
-    """Make a file or directory durable. A Mac's fsync leaves it in the disk's cache. Raises OSError."""
+    """Make a file or directory durable, including past the disk cache on macOS. Raises OSError."""
     if hasattr(fcntl, "F_FULLFSYNC"):
         try:
             fcntl.fcntl(file, fcntl.F_FULLFSYNC)
             return
         except OSError as error:
-            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # of a file system without it
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # The file system lacks F_FULLFSYNC.
                 raise
     os.fsync(file)
 
 
 def sync_data(file: int) -> None:
-    """Make a file's content durable, maybe not its times. Raises OSError."""
+    """Make a file's contents durable, but not necessarily its timestamps. Raises OSError."""
     if IS_LINUX:
         os.fdatasync(file)
     else:
@@ -51,21 +51,21 @@ def sync_data(file: int) -> None:
 
 
 def allocate(file: int, size: int) -> None:
-    """Extend a file with zeros; on Linux they have their place on the disk. Raises OSError."""
+    """Extend a file with zeros to `size`. On Linux, also reserve the disk space. Raises OSError."""
     if IS_LINUX:
         os.posix_fallocate(file, 0, size)
     elif os.fstat(file).st_size < size:
         os.ftruncate(file, size)
 
 
-def uncache(file: int) -> None:
-    """Have the next reads of a file come from the disk, where that can be had."""
+def drop_page_cache(file: int) -> None:
+    """Evict a file from the page cache so that the next reads come from disk. Linux only."""
     if IS_LINUX:
         os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def nameless() -> BinaryIO:
-    """An empty file without a name, unbuffered, to hand to another process."""
+def open_anonymous_file() -> BinaryIO:
+    """Return an empty, unbuffered file with no name, suitable for passing to another process."""
     if IS_LINUX:
         return open(newer_calls.memfd_create("block"), "r+b", buffering=0)
     import tempfile
@@ -73,62 +73,65 @@ def nameless() -> BinaryIO:
     return tempfile.TemporaryFile("r+b", buffering=0)
 
 
-def content(path: str) -> bytes:
-    """All of a small file, at a third of what `Path.read_bytes` costs. Raises OSError."""
-    handle, read = os.open(path, os.O_RDONLY | os.O_CLOEXEC), b""
+def read_small_file(path: str) -> bytes:
+    """Return a small file's contents, at a third of the cost of `Path.read_bytes`. Raises OSError."""
+    fd, data = os.open(path, os.O_RDONLY | os.O_CLOEXEC), b""
     try:
-        while more := os.read(handle, max(16384, len(read))):
-            read += more
+        while chunk := os.read(fd, max(16384, len(data))):
+            data += chunk
     finally:
-        os.close(handle)
-    return read
+        os.close(fd)
+    return data
 
 
-def open_ones() -> list[int]:
-    """The files that this process has open."""
+def list_open_fds() -> list[int]:
+    """Return this process's open file descriptors."""
     return [int(name) for name in os.listdir("/proc/self/fd" if IS_LINUX else "/dev/fd")]  # noqa: PTH208
 
 
 def chown(directory: int, uid: int, gid: int) -> None:
-    """Give a directory away that was opened with HOLD. Raises OSError."""
+    """Change the owner of a directory that was opened with `O_LOOKUP`. Raises OSError."""
     os.chown(f"/proc/self/fd/{directory}" if IS_LINUX else directory, uid, gid)
 
 
 def chmod_socket(path: str, mode: int) -> None:
-    """Set the mode of a socket, and of nothing that a link in its place leads to. Raises OSError."""
+    """Set a socket's mode without following a symbolic link at its path. Raises OSError."""
     if not IS_LINUX:
         if stat.S_ISSOCK(os.lstat(path).st_mode):
             os.chmod(path, mode, follow_symlinks=False)  # noqa: PTH101
         return
-    handle = os.open(path, os.O_PATH | os.O_NOFOLLOW)
+    fd = os.open(path, os.O_PATH | os.O_NOFOLLOW)
     try:
-        if stat.S_ISSOCK(os.fstat(handle).st_mode):
-            Path(f"/proc/self/fd/{handle}").chmod(mode)
+        if stat.S_ISSOCK(os.fstat(fd).st_mode):
+            Path(f"/proc/self/fd/{fd}").chmod(mode)
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
-def link_in(directory: int, name: str) -> tuple[int, str] | None:
-    """Whose a symbolic link is and where it leads, both of the same link; None for what is none. Raises OSError."""
+def read_symlink(directory: int, name: str) -> tuple[int, str] | None:
+    """Return (owner UID, target) of a symbolic link, or None if `name` is not one. Raises OSError.
+
+    Both values belong to the same link, even if it is replaced concurrently.
+    """
     with contextlib.suppress(FileNotFoundError):
-        return _held_link(directory, name) if IS_LINUX else _named_link(directory, name)
+        return _read_symlink_by_fd(directory, name) if IS_LINUX else _read_symlink_by_name(directory, name)
     return None
 
 
-def _held_link(directory: int, name: str) -> tuple[int, str] | None:
-    handle = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
+def _read_symlink_by_fd(directory: int, name: str) -> tuple[int, str] | None:
+    fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
     try:
-        found = os.fstat(handle)
-        return (found.st_uid, os.readlink("", dir_fd=handle)) if stat.S_ISLNK(found.st_mode) else None
+        status = os.fstat(fd)
+        return (status.st_uid, os.readlink("", dir_fd=fd)) if stat.S_ISLNK(status.st_mode) else None
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
-def _named_link(directory: int, name: str) -> tuple[int, str] | None:
-    found = os.lstat(name, dir_fd=directory)
-    if not stat.S_ISLNK(found.st_mode):
+def _read_symlink_by_name(directory: int, name: str) -> tuple[int, str] | None:
+    status = os.lstat(name, dir_fd=directory)
+    if not stat.S_ISLNK(status.st_mode):
         return None
-    target, again = os.readlink(name, dir_fd=directory), os.lstat(name, dir_fd=directory)
-    if not os.path.samestat(found, again) or found.st_ctime_ns != again.st_ctime_ns:
+    target, status_after = os.readlink(name, dir_fd=directory), os.lstat(name, dir_fd=directory)
+    if not os.path.samestat(status, status_after) or status.st_ctime_ns != status_after.st_ctime_ns:
         raise PermissionError(errno.EPERM, f"the symbolic link {name} was replaced while it was being read")
-    return found.st_uid, target
+    return status.st_uid, target

@@ -1,5 +1,7 @@
-"""What Linux does for a process that asks. Elsewhere nothing is done: jobs are not bound, and what they
-leave behind is found by its session (`processes`)."""
+"""Per-process Linux kernel settings, which do nothing on other systems.
+
+On those systems jobs are not bound to CPUs, and their orphans are found by session (see `processes`).
+"""
 
 from __future__ import annotations
 
@@ -11,80 +13,91 @@ import signal
 from flurm.portable import IS_LINUX
 
 __all__ = [
-    "TELLS_MEMORY",
-    "adopt_orphans", "bind_cpus", "end_with_parent", "forbid_tracing", "give_back_heap", "is_clock_kept",
-    "leave_keyring", "limit_files_of", "missing_address_space", "spare_address_space",
+    "ADVISORY_MEMORY_RLIMIT",
+    "become_subreaper",
+    "bind_cpus",
+    "die_with_parent",
+    "forbid_tracing",
+    "is_clock_synchronized",
+    "join_new_keyring",
+    "limit_malloc_arenas",
+    "required_address_space_limit",
+    "set_process_file_limit",
+    "trim_heap",
 ]  # fmt: skip
 
-TELLS_MEMORY = resource.RLIMIT_RSS if IS_LINUX else None
-"""The limit that binds nothing, for programs that read it. On a Mac it is another name for that of address space."""
+ADVISORY_MEMORY_RLIMIT = resource.RLIMIT_RSS if IS_LINUX else None
+"""An unenforced limit from which programs can read their memory allocation.
+
+None on macOS, where it aliases RLIMIT_AS.
+"""
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 1, 4, 36
 _KEYCTL = {"x86_64": 250, "ppc64le": 271, "s390x": 280}
-_KEYCTL_ELSEWHERE = 219
+_KEYCTL_DEFAULT = 219
 _KEYCTL_JOIN_SESSION_KEYRING = 1
 _TIME_ERROR = 5
 _M_ARENA_MAX = -8
-_USUAL_STACK = 8 << 20
+_DEFAULT_STACK_BYTES = 8 << 20
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def adopt_orphans() -> None:
-    """Makes orphans of this process's descendants its own children."""
+def become_subreaper() -> None:
+    """Make this process the new parent of its orphaned descendants."""
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
-def end_with_parent() -> None:
-    """Has this process killed when its parent ends; that holds until it changes its user."""
+def die_with_parent() -> None:
+    """Have the kernel kill this process when its parent exits. Changing the user resets this."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def forbid_tracing() -> None:
-    """Lets nobody trace this process until it executes something."""
+    """Prevent other processes from tracing this one until its next exec."""
     _prctl(_PR_SET_DUMPABLE, 0)
 
 
-def leave_keyring() -> None:
-    """Takes a session keyring of its own: whoever shares one can read its keys, such as another user's tickets."""
+def join_new_keyring() -> None:
+    """Join a new session keyring, since a shared one would expose keys such as other users' tickets."""
     if IS_LINUX and os.getuid() == 0:
-        keyctl = _KEYCTL.get(os.uname().machine, _KEYCTL_ELSEWHERE)
+        keyctl = _KEYCTL.get(os.uname().machine, _KEYCTL_DEFAULT)
         _libc.syscall(ctypes.c_long(keyctl), ctypes.c_long(_KEYCTL_JOIN_SESSION_KEYRING), None)
 
 
 def bind_cpus(cpu_ids: list[int], pid: int = 0) -> None:
-    """Has a process, or this one, run on these CPUs alone, as far as it may; on all that it may where it is none."""
+    """Bind a process, by default this one, to those of `cpu_ids` that it may use. Do nothing if there are none."""
     if IS_LINUX and (usable := set(cpu_ids) & os.sched_getaffinity(pid)):
         os.sched_setaffinity(pid, usable)
 
 
-def spare_address_space() -> None:
-    """Under `ulimit -v`, has threads share their heap: glibc sets 64 MiB aside for each, gigabytes in a controller."""
+def limit_malloc_arenas() -> None:
+    """Use one malloc arena under `ulimit -v`. glibc reserves 64 MiB per thread, gigabytes in a controller."""
     if IS_LINUX and resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY and hasattr(_libc, "mallopt"):
         _libc.mallopt(_M_ARENA_MAX, 1)
 
 
-def give_back_heap() -> None:
-    """Returns the free pages of the heap, which glibc keeps for the very threads that have used them."""
+def trim_heap() -> None:
+    """Release free heap pages, which glibc otherwise keeps for the threads that used them."""
     if IS_LINUX and hasattr(_libc, "malloc_trim"):
         _libc.malloc_trim(0)
 
 
-def missing_address_space(size: int, threads: int) -> int:
-    """How many bytes `ulimit -v` would have to give for a program of this size and its threads; 0 where it does."""
+def required_address_space_limit(size: int, threads: int) -> int:
+    """Return the `ulimit -v` in bytes that a program and its threads need, or 0 if the current one suffices."""
     limit, stack = (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_STACK))
-    needed = size + threads * (_USUAL_STACK if stack == resource.RLIM_INFINITY else stack)
+    needed = size + threads * (_DEFAULT_STACK_BYTES if stack == resource.RLIM_INFINITY else stack)
     return needed if IS_LINUX and limit != resource.RLIM_INFINITY and limit < needed else 0
 
 
-def limit_files_of(pid: int, limits: tuple[int, int]) -> None:
-    """Sets how many files another process may have open. Raises OSError."""
+def set_process_file_limit(pid: int, limits: tuple[int, int]) -> None:
+    """Set another process's (soft, hard) open file limit. Raises OSError."""
     if IS_LINUX:
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
 
 
-def is_clock_kept() -> bool:
-    """Whether NTP keeps this host's clock, as the kernel knows; a Mac is asked the same way."""
-    asking = ctypes.create_string_buffer(512)  # a struct timex that sets nothing
-    return hasattr(_libc, "ntp_adjtime") and _libc.ntp_adjtime(asking) not in (-1, _TIME_ERROR)
+def is_clock_synchronized() -> bool:
+    """Return whether the kernel reports the clock as synchronized by NTP. Also works on macOS."""
+    timex = ctypes.create_string_buffer(512)  # A zeroed struct timex only queries.
+    return hasattr(_libc, "ntp_adjtime") and _libc.ntp_adjtime(timex) not in (-1, _TIME_ERROR)
 
 
 def _prctl(option: int, value: int) -> None:

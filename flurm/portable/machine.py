@@ -1,4 +1,4 @@
-"""This machine: its processors, its memory, its boot."""
+"""This host's CPUs, memory, disks and boot."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ __all__ = ["boot_id", "disk_mib", "free_memory", "up_time_s", "usable_cpus"]
 
 
 def usable_cpus() -> set[int]:
-    """The numbers of the processors that this process may run on."""
+    """Return the IDs of the CPUs that this process may run on."""
     return os.sched_getaffinity(0) if IS_LINUX else set(range(os.cpu_count() or 1))
 
 
 def free_memory() -> int:
-    """In bytes."""
+    """Return the host's free memory in bytes."""
     if IS_LINUX:
         return os.sysconf("SC_AVPHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     import psutil
@@ -27,7 +27,7 @@ def free_memory() -> int:
 
 
 def up_time_s() -> float:
-    """Since the boot, sleep included."""
+    """Return the time since boot, including time spent suspended."""
     if IS_LINUX:
         return time.clock_gettime(time.CLOCK_BOOTTIME)
     import psutil
@@ -36,17 +36,19 @@ def up_time_s() -> float:
 
 
 def boot_id() -> str:
-    """Names this boot: process numbers of another boot mean nothing. Empty off Linux, where the start of a process is
-    a date, and so says that by itself."""
+    """Return the ID of the current boot, which scopes recorded PIDs.
+
+    It is empty outside Linux, where process start times are absolute and already distinguish boots.
+    """
     with contextlib.suppress(OSError):
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return ""
 
 
-def disk_mib(folder: str) -> int:
-    """The size of the file system in which a folder lies; 0 where it is missing, as a disk that is not mounted."""
+def disk_mib(directory: str) -> int:
+    """Return the size of the file system that contains a directory, or 0 if it is missing or unmounted."""
     try:
-        disk = os.statvfs(folder)
+        disk = os.statvfs(directory)
     except OSError:
         return 0
     return disk.f_blocks * disk.f_frsize >> 20

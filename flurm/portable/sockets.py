@@ -1,6 +1,6 @@
-"""Sockets: who is at the other end, and pairs that carry whole messages with open files.
+"""Portable socket helpers: peer credentials, TCP state, and pairs that carry messages with descriptors.
 
-Linux has such pairs (SOCK_SEQPACKET). Elsewhere they are streams, on which each message follows its length.
+The pairs use SOCK_SEQPACKET on Linux and length-prefixed messages on a stream elsewhere.
 """
 
 from __future__ import annotations
@@ -19,67 +19,78 @@ from typing import Protocol
 from flurm.portable import IS_LINUX
 
 __all__ = [
-    "HANGS_UP", "LONGEST_PATH", "NO_SIGNAL", "UnixSocket",
-    "connect_in", "has_hung_up", "has_unsent", "ignore_callers", "message_pair", "peer_of", "receive_message",
-    "send_message", "unacknowledged", "unanswered_s",
+    "MAX_SOCKET_PATH_BYTES",
+    "NO_SIGNAL",
+    "POLL_HANGUP",
+    "UnixSocket",
+    "connect_unix",
+    "connection_age_s",
+    "drop_new_connections",
+    "get_peer_ids",
+    "has_hung_up",
+    "has_unsent",
+    "message_pair",
+    "receive_message",
+    "send_message",
+    "unacknowledged_bytes",
 ]  # fmt: skip
 
-LONGEST_PATH = 107 if IS_LINUX else 103
-"""Bytes that the path of a unix socket may have."""
+MAX_SOCKET_PATH_BYTES = 107 if IS_LINUX else 103
+"""The maximum length of a Unix socket's path."""
 NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
-"""The flag for sending to whoever may have gone."""
-HANGS_UP = select.POLLRDHUP if IS_LINUX else select.POLLHUP
-"""The event of a peer that has closed its side."""
+"""The send flag that suppresses SIGPIPE if the peer is gone."""
+POLL_HANGUP = select.POLLRDHUP if IS_LINUX else select.POLLHUP
+"""The poll event for a peer that has closed its side."""
 
 _UCRED, _XUCRED = struct.Struct("iII"), struct.Struct("IIh16I")
 _SOL_LOCAL, _LOCAL_PEERCRED, _LOCAL_PEERPID = 0, 1, 2
 _SIOCOUTQ, _SIOCOUTQNSD, _SO_NWRITE = 0x5411, 0x894B, 0x1024
 _LAST_DATA_SENT = struct.Struct("44xI")
-"""Of TCP_INFO: milliseconds since then, or since the connection was made."""
-_HEAD = struct.Struct("I?")
-"""A message's length, and whether its sender waits to hear that it has come."""
-_PATIENCE_S = 30.0
+"""The TCP_INFO field with the milliseconds since data was last sent, or since the connection was made."""
+_HEADER = struct.Struct("I?")
+"""A message's length, and whether the sender waits for an acknowledgement."""
+_TIMEOUT_S = 30.0
 _SO_ATTACH_FILTER = 26
 _ALL_BUT_SYN = ((0x30, 0, 0, 13), (0x45, 0, 1, 0x02), (0x06, 0, 0, 0), (0x06, 0, 0, 0xFFFFFFFF))
-"""Classic BPF over a TCP segment: load its flags; is SYN among them; then keep nothing; else keep all."""
+"""A classic BPF filter that loads a TCP segment's flags, drops it if SYN is set, and accepts it otherwise."""
 
 
 class UnixSocket(Protocol):
-    """What can be asked for its options: a socket, or what asyncio shows of one."""
+    """An object with `getsockopt`: a socket or asyncio's wrapper for one."""
 
     def getsockopt(self, level: int, option: int, size: int, /) -> bytes: ...
 
 
-def peer_of(connection: UnixSocket) -> tuple[int, int, int]:
-    """Process, user and group of whoever has connected, as the kernel noted them. Raises OSError."""
+def get_peer_ids(connection: UnixSocket) -> tuple[int, int, int]:
+    """Return the (pid, uid, gid) of a Unix socket's peer, as recorded by the kernel. Raises OSError."""
     if IS_LINUX:
         pid, uid, gid = _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
         return pid, uid, gid
     _, uid, _, gid, *_ = _XUCRED.unpack(connection.getsockopt(_SOL_LOCAL, _LOCAL_PEERCRED, _XUCRED.size))
     pid = 0
-    with contextlib.suppress(OSError):  # it has gone already
+    with contextlib.suppress(OSError):  # The peer has already exited.
         (pid,) = struct.unpack("i", connection.getsockopt(_SOL_LOCAL, _LOCAL_PEERPID, 4))
     return pid, uid, gid
 
 
 def has_unsent(connection: socket.socket) -> bool:
-    """Whether the kernel still holds something that was written to a connection over TCP."""
+    """Return whether the kernel still has unsent data for a TCP connection."""
     if IS_LINUX:
         return any(fcntl.ioctl(connection, _SIOCOUTQNSD, bytes(4)))
     return connection.getsockopt(socket.SOL_SOCKET, _SO_NWRITE) > 0
 
 
-def unacknowledged(connection: socket.socket) -> int:
-    """Bytes that were written to a connection over TCP, and that the other side's kernel does not have yet."""
+def unacknowledged_bytes(connection: socket.socket) -> int:
+    """Return the number of bytes written to a TCP connection that the peer has not acknowledged."""
     if IS_LINUX:
         return int(struct.unpack("i", fcntl.ioctl(connection, _SIOCOUTQ, bytes(4)))[0])
     return connection.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
 
 
-def unanswered_s(connection: socket.socket) -> float:
-    """How old a connection over TCP is on which nothing was written yet, with its time in the backlog.
+def connection_age_s(connection: socket.socket) -> float:
+    """Return the age of a TCP connection on which nothing has been sent, including its time in the backlog.
 
-    Only Linux tells; elsewhere it is 0.
+    Return 0 outside Linux.
     """
     if not IS_LINUX:
         return 0.0
@@ -88,80 +99,83 @@ def unanswered_s(connection: socket.socket) -> float:
 
 
 def has_hung_up(connection: socket.socket) -> bool:
-    """Whether the peer has closed its side, or the connection is broken."""
-    watch = select.poll()
-    watch.register(connection, HANGS_UP)
-    return bool(watch.poll(0))
+    """Return whether the peer has closed its side or the connection is broken."""
+    poller = select.poll()
+    poller.register(connection, POLL_HANGUP)
+    return bool(poller.poll(0))
 
 
-def ignore_callers(listening: socket.socket) -> None:
-    """Let nobody else into the backlog, whom closing the socket would reset: their kernels call again in a second.
+def drop_new_connections(listener: socket.socket) -> None:
+    """Drop new SYNs on a listening socket, so that clients retry instead of being reset when it closes.
 
-    Only Linux can; elsewhere nothing changes.
+    Their kernels retry after a second. Does nothing outside Linux.
     """
     if not IS_LINUX:
         return
-    program = array.array("B", b"".join(struct.pack("HBBI", *each) for each in _ALL_BUT_SYN))
-    where = struct.pack("HP", len(_ALL_BUT_SYN), program.buffer_info()[0])
-    with contextlib.suppress(OSError):  # a sandbox may forbid filters
-        listening.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, where)
+    program = array.array("B", b"".join(struct.pack("HBBI", *instruction) for instruction in _ALL_BUT_SYN))
+    filter_program = struct.pack("HP", len(_ALL_BUT_SYN), program.buffer_info()[0])
+    with contextlib.suppress(OSError):  # A sandbox may forbid socket filters.
+        listener.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, filter_program)
 
 
-def connect_in(connection: socket.socket, directory: Path, name: str) -> None:
-    """Connect to a unix socket, however long the path of its directory is. Raises OSError."""
+def connect_unix(connection: socket.socket, directory: Path, name: str) -> None:
+    """Connect to a Unix socket in a directory whose path may exceed the length limit. Raises OSError."""
     if IS_LINUX:
-        handle = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        fd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            connection.connect(f"/proc/self/fd/{handle}/{name}")
+            connection.connect(f"/proc/self/fd/{fd}/{name}")
         finally:
-            os.close(handle)
+            os.close(fd)
         return
     import tempfile
 
-    with tempfile.TemporaryDirectory(dir="/tmp") as short:
-        Path(short, "to").symlink_to(directory.absolute())
-        connection.connect(f"{short}/to/{name}")
+    with tempfile.TemporaryDirectory(dir="/tmp") as short_dir:
+        Path(short_dir, "to").symlink_to(directory.absolute())
+        connection.connect(f"{short_dir}/to/{name}")
 
 
 def message_pair() -> tuple[socket.socket, socket.socket]:
-    """Two ends for `send_message` and `receive_message`."""
+    """Return a socket pair for `send_message` and `receive_message`."""
     return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET if IS_LINUX else socket.SOCK_STREAM)
 
 
-def send_message(end: socket.socket, data: bytes, handles: Sequence[int] = (), *, closes_them: bool = False) -> None:
-    """Send a message with open files. Raises OSError.
+def send_message(sock: socket.socket, data: bytes, fds: Sequence[int] = (), *, will_close_fds: bool = False) -> None:
+    """Send one message with file descriptors. Raises OSError.
 
-    A Mac may lose a file on its way that the sender has closed: with `closes_them` it waits until they have come.
+    macOS can lose a descriptor that the sender closes in transit, so `will_close_fds` waits there until it has arrived.
     """
     if IS_LINUX:
-        socket.send_fds(end, [data], handles, NO_SIGNAL)
+        socket.send_fds(sock, [data], fds, NO_SIGNAL)
         return
-    whole = _HEAD.pack(len(data), closes_them) + data
-    sent = socket.send_fds(end, [whole], handles) if handles else 0
-    if whole[sent:]:
-        end.sendall(whole[sent:], NO_SIGNAL)
-    if closes_them:
-        _exactly(end, 1)
+    frame = _HEADER.pack(len(data), will_close_fds) + data
+    sent = socket.send_fds(sock, [frame], fds) if fds else 0
+    if frame[sent:]:
+        sock.sendall(frame[sent:], NO_SIGNAL)
+    if will_close_fds:
+        _recv_exactly(sock, 1)
 
 
-def receive_message(end: socket.socket, most_bytes: int, most_handles: int = 0) -> tuple[bytes, list[int]]:
-    """The next message, empty where the other end is closed, and its files. Raises OSError, BlockingIOError."""
-    data, handles, _, _ = socket.recv_fds(end, most_bytes if IS_LINUX else _HEAD.size, most_handles)
-    for handle in handles:
-        os.set_inheritable(handle, False)
+def receive_message(sock: socket.socket, max_bytes: int, max_fds: int = 0) -> tuple[bytes, list[int]]:
+    """Return the next message and its file descriptors. The message is empty at EOF.
+
+    Raises OSError, including BlockingIOError.
+    """
+    data, fds, _, _ = socket.recv_fds(sock, max_bytes if IS_LINUX else _HEADER.size, max_fds)
+    for fd in fds:
+        os.set_inheritable(fd, False)
     if data and not IS_LINUX:
-        length, is_awaited = _HEAD.unpack(data + _exactly(end, _HEAD.size - len(data)))
-        data = _exactly(end, length)
-        if is_awaited:
-            end.send(b"\0", NO_SIGNAL)
-    return data, handles
+        length, needs_ack = _HEADER.unpack(data + _recv_exactly(sock, _HEADER.size - len(data)))
+        data = _recv_exactly(sock, length)
+        if needs_ack:
+            sock.send(b"\0", NO_SIGNAL)
+    return data, fds
 
 
-def _exactly(end: socket.socket, count: int) -> bytes:
-    data, coming = b"", select.poll()
-    coming.register(end, select.POLLIN)
+def _recv_exactly(sock: socket.socket, count: int) -> bytes:
+    data, poller = b"", select.poll()
+    poller.register(sock, select.POLLIN)
     while len(data) < count:
-        if not coming.poll(_PATIENCE_S * 1000) or not (more := end.recv(count - len(data))):
+        if not poller.poll(_TIMEOUT_S * 1000) or not (chunk := sock.recv(count - len(data))):
             raise ConnectionResetError("the peer stopped sending in the middle of a message")
-        data += more
+        data += chunk
     return data

@@ -1,4 +1,4 @@
-"""Waiting: for a bell that another thread rings, for many files at once, for the end of a process."""
+"""Portable waiting for a wakeup from another thread, for many descriptors, or for a process to exit."""
 
 from __future__ import annotations
 
@@ -11,102 +11,107 @@ from typing import Any, Protocol
 
 from flurm.portable import IS_LINUX, newer_calls, processes
 
-__all__ = ["FOR_ONE", "ONCE", "Bell", "Poller", "end_of", "own_end", "poller"]
+__all__ = ["POLL_EXCLUSIVE", "POLL_ONESHOT", "Poller", "WakeupFd", "create_poller", "open_exit_fd", "open_own_exit_fd"]
 
-FOR_ONE = select.EPOLLIN | newer_calls.EPOLLEXCLUSIVE if IS_LINUX else 0
-"""Watches a file that other threads watch too; on Linux only one of them is woken."""
-ONCE = select.EPOLLIN | select.EPOLLONESHOT if IS_LINUX else 1
-"""Watches a file until it is ready, and again after `modify`."""
-_LOOK_AGAIN_S = 0.02
+POLL_EXCLUSIVE = select.EPOLLIN | newer_calls.EPOLLEXCLUSIVE if IS_LINUX else 0
+"""Watch a descriptor that other threads also watch. On Linux only one of them wakes up."""
+POLL_ONESHOT = select.EPOLLIN | select.EPOLLONESHOT if IS_LINUX else 1
+"""Watch a descriptor until it is ready once. `modify` rearms it."""
+_POLL_INTERVAL_S = 0.02
 
 
-class Bell:
-    """A file that is ready for as many answers as it was rung."""
+class WakeupFd:
+    """A pollable semaphore: a descriptor that is readable until every `notify` has been consumed."""
 
     def __init__(self) -> None:
         if IS_LINUX:
-            self._heard = self._rung = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_SEMAPHORE)
+            self._read_fd = self._write_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_SEMAPHORE)
         else:
-            self._heard, self._rung = os.pipe()
-            os.set_blocking(self._heard, False)
+            self._read_fd, self._write_fd = os.pipe()
+            os.set_blocking(self._read_fd, False)
 
     def fileno(self) -> int:
-        """What to watch."""
-        return self._heard
+        """Return the descriptor to poll."""
+        return self._read_fd
 
-    def ring(self) -> None:
-        """Once more."""
+    def notify(self) -> None:
+        """Add one wakeup."""
         if IS_LINUX:
-            os.eventfd_write(self._rung, 1)
+            os.eventfd_write(self._write_fd, 1)
         else:
-            os.write(self._rung, b"\0")
+            os.write(self._write_fd, b"\0")
 
-    def answer(self) -> bool:
-        """Take one ring; False where there is none, or another thread was quicker."""
+    def consume(self) -> bool:
+        """Take one wakeup without blocking. Return False if there is none or another thread took it."""
         try:
-            os.read(self._heard, 8 if IS_LINUX else 1)
+            os.read(self._read_fd, 8 if IS_LINUX else 1)
         except BlockingIOError:
             return False
         return True
 
     def close(self) -> None:
-        """Give its files back."""
-        for handle in {self._heard, self._rung}:
-            os.close(handle)
+        """Close the descriptors."""
+        for fd in {self._read_fd, self._write_fd}:
+            os.close(fd)
 
 
 class Poller(Protocol):
-    """What is used of epoll: files are watched for input, FOR_ONE or ONCE, and may come and go while a thread waits."""
+    """The subset of epoll that FLURM uses to wait for input, with POLL_EXCLUSIVE or POLL_ONESHOT.
 
-    def register(self, file: Any, how: int, /) -> None: ...
-    def modify(self, file: Any, how: int, /) -> None: ...
+    Descriptors may be added and removed while a thread is waiting.
+    """
+
+    def register(self, file: Any, mode: int, /) -> None: ...
+    def modify(self, file: Any, mode: int, /) -> None: ...
     def unregister(self, file: Any, /) -> None: ...
     def poll(self, timeout_s: float, /) -> list[tuple[int, int]]: ...
     def close(self) -> None: ...
 
 
-def poller() -> Poller:
-    """A new one."""
-    return select.epoll() if IS_LINUX else _ByPoll()
+def create_poller() -> Poller:
+    """Return a new epoll object, or an emulation of one outside Linux."""
+    return select.epoll() if IS_LINUX else _PollEmulation()
 
 
-class _ByPoll:
+class _PollEmulation:
+    """A `Poller` implemented with poll(2), for systems without epoll."""
+
     def __init__(self) -> None:
         self._watched: dict[Any, int] = {}
-        self._changed = Bell()
+        self._changed = WakeupFd()
         self._is_stale = False
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
 
-    def register(self, file: Any, how: int) -> None:
-        with self._guard:
-            self._watched[file] = how
-            self._tell()
+    def register(self, file: Any, mode: int) -> None:
+        with self._lock:
+            self._watched[file] = mode
+            self._wake_poller()
 
     modify = register
 
     def unregister(self, file: Any) -> None:
-        with self._guard:
+        with self._lock:
             self._watched.pop(file, None)
-            self._tell()
+            self._wake_poller()
 
-    def _tell(self) -> None:
+    def _wake_poller(self) -> None:
         if not self._is_stale:
             self._is_stale = True
-            self._changed.ring()
+            self._changed.notify()
 
     def poll(self, timeout_s: float) -> list[tuple[int, int]]:
-        with self._guard:
-            self._changed.answer()
+        with self._lock:
+            self._changed.consume()
             self._is_stale = False
-            files = {each if isinstance(each, int) else each.fileno(): each for each in self._watched}
+            files = {file if isinstance(file, int) else file.fileno(): file for file in self._watched}
         waiter = select.poll()
-        for handle in {self._changed.fileno(), *files} - {-1}:  # that of a socket that was closed
-            waiter.register(handle, select.POLLIN)
-        ready = [(handle, events) for handle, events in waiter.poll(timeout_s * 1000) if handle in files]
-        with self._guard:
-            for handle, _ in ready:
-                if self._watched.get(files[handle]) == ONCE:
-                    del self._watched[files[handle]]
+        for fd in {self._changed.fileno(), *files} - {-1}:  # A closed socket has descriptor -1.
+            waiter.register(fd, select.POLLIN)
+        ready = [(fd, events) for fd, events in waiter.poll(timeout_s * 1000) if fd in files]
+        with self._lock:
+            for fd, _ in ready:
+                if self._watched.get(files[fd]) == POLL_ONESHOT:
+                    del self._watched[files[fd]]
         return ready
 
     def close(self) -> None:
@@ -116,27 +121,39 @@ class _ByPoll:
         self._changed.close()
 
 
-def end_of(pid: int) -> int:
-    """A file that is ready once a process has ended, which is not reaped by that. Raises ProcessLookupError."""
+def open_exit_fd(pid: int) -> int:
+    """Return a descriptor that becomes readable when a process exits, without reaping it.
+
+    Raises ProcessLookupError.
+    """
     if IS_LINUX and newer_calls.has_pidfd():
         return newer_calls.pidfd_open(pid)
-    from flurm.threads import helper
+    from flurm.threads import background_thread
 
-    first = processes.facts_of(pid)
+    initial = processes.get_process_info(pid)
     reader, writer = os.pipe()
 
     def watch() -> None:
-        while first and (now := processes.facts_of(pid)) and now.start == first.start and not now.has_ended:
-            time.sleep(_LOOK_AGAIN_S)
+        """Poll until the process has exited, then close the pipe's write end."""
+        while (
+            initial
+            and (current := processes.get_process_info(pid))
+            and current.start == initial.start
+            and not current.has_ended
+        ):
+            time.sleep(_POLL_INTERVAL_S)
         with contextlib.suppress(OSError):
             os.close(writer)
 
-    helper("waits for a process to exit", watch).start()
+    background_thread("waits for a process to exit", watch).start()
     return reader
 
 
-def own_end() -> int:
-    """A file for another process, ready once this one has ended; without pidfd, with all that it starts from now on."""
+def open_own_exit_fd() -> int:
+    """Return a descriptor, for another process, that becomes readable when this process exits.
+
+    Without pidfds, it also waits for all children that this process starts afterwards.
+    """
     if IS_LINUX and newer_calls.has_pidfd():
         return newer_calls.pidfd_open(os.getpid())
     reader, writer = os.pipe()

@@ -1,14 +1,14 @@
-"""Agreement: a pure Raft server. Events go in, effects come out; no clock, no file, no thread, no socket.
+"""A pure Raft implementation: events go in and effects come out, with no clocks, files, threads or sockets.
 
-``records``   entries, hard state, configurations     ``limits``    timeouts and bounds
-``events``    what can happen to a server            ``effects``   what a server wants done
-``messages``  what members say to each other         ``quorum``    majorities over one or two sets of voters
-``log``       the part of the log that is in memory  ``progress``  what a leader knows of another member
-``member``    the state of one member                ``server``    takes events in, hands them to the rules
+The driver (an actor, a test or a simulator) passes in one event at a time and executes the effects in order. Start with
+``server``.
 
-and the rules: ``election``, ``following``, ``replication``, ``membership``, ``snapshotting``, ``reads``, ``transfer``,
-``machine``, ``joining``.
+    server     dispatches events to the rules        member     the state of one member
+    events     the inputs of a server                effects    the outputs of a server
+    messages   the RPCs between members              records    entries, hard state, configurations
+    log        the in-memory part of the log         progress   a leader's view of another member
+    quorum     simple and joint majorities           limits     timeouts and size limits
 
-Whoever drives a server (an actor, a test, a simulator) hands it one event at a time and carries out the effects in the
-order in which they come.
+The rules are in ``election``, ``following``, ``replication``, ``membership``, ``snapshotting``, ``reads``,
+``transfer``, ``machine_versions`` and ``joining``.
 """

@@ -1,4 +1,4 @@
-"""What a Raft server wants done. Effects are carried out in the order in which they are returned."""
+"""The outputs of a Raft server. The driver must execute them in the order returned."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from flurm.raft.records import Configuration, Entry, HardState
 
 
 class Append(msgspec.Struct, frozen=True):
-    """Make ``hard_state`` (where given), then ``entries`` durable and answer with ``Appended`` or ``AppendFailed``.
+    """Persist ``hard_state`` (if set) and then ``entries``, and report ``Appended`` or ``AppendFailed``.
 
-    Entries replace whatever the log on disk holds from the first one's index on. Several appends may be written with
-    one sync, then one ``Appended`` for the last of them is enough.
+    The entries replace the on-disk log from the first one's index. Several appends may share one sync and a single
+    ``Appended`` for the last of them.
     """
 
     entries: tuple[Entry, ...] = ()
@@ -24,9 +24,9 @@ class Append(msgspec.Struct, frozen=True):
 
 
 class Commit(msgspec.Struct, frozen=True):
-    """These entries are agreed on for good: apply them in order.
+    """Apply these committed entries in order.
 
-    ``tokens`` has one item per entry: the proposer's token, None where the entry was not proposed through this server.
+    ``tokens`` has the proposer's token for each entry, or None if it was not proposed through this server.
     """
 
     entries: tuple[Entry, ...]
@@ -34,22 +34,22 @@ class Commit(msgspec.Struct, frozen=True):
 
 
 class BecameLeader(msgspec.Struct, frozen=True):
-    """This member leads in ``term``. It knows all commits only once the no-op entry of this term commits."""
+    """This member became leader in ``term``. Its commit index is current only once its no-op entry commits."""
 
     term: int
 
 
 class SteppedDown(msgspec.Struct, frozen=True):
-    """This member led and no longer does; ``leader`` is the new one where known."""
+    """This member is no longer the leader. ``leader`` is the new one, if known."""
 
     term: int
     leader: str | None
 
 
 class RejectReason(enum.Enum):
-    """Why a proposal was not taken.
+    """The reason why a request was rejected.
 
-    After LEADERSHIP_LOST the entry may still be committed by another leader; after every other reason it never will.
+    After LEADERSHIP_LOST, another leader may still commit the entry. After any other reason, it is never committed.
     """
 
     NOT_LEADER = "not the leader"
@@ -64,7 +64,7 @@ class RejectReason(enum.Enum):
 
 
 class Reject(msgspec.Struct, frozen=True):
-    """The proposal with ``token`` is refused; ``detail`` is for people, ``leader`` is who to ask instead, if known."""
+    """Reject the request with ``token``. ``detail`` is a readable message and ``leader`` a redirect hint."""
 
     token: Any
     reason: RejectReason
@@ -73,30 +73,30 @@ class Reject(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """Give ``message`` to member ``to``; it may get lost."""
+    """Send ``message`` to the member ``to``. Delivery is not guaranteed."""
 
     to: str
     message: Message
 
 
 class ReadReady(msgspec.Struct, frozen=True):
-    """Whoever reads the state once it has applied ``index`` reads what was current when it asked."""
+    """The read with ``token`` is linearizable once the state machine has applied ``index``."""
 
     token: Any
     index: int
 
 
 class TransferEnded(msgspec.Struct, frozen=True):
-    """The transfer asked for with ``token`` is over; ``leader`` leads now, None where nobody is known to."""
+    """The leadership transfer with ``token`` has ended. ``leader`` is the current leader, or None if unknown."""
 
     token: Any
     leader: str | None
 
 
 class LeaderChanged(msgspec.Struct, frozen=True):
-    """``leader`` leads in ``term`` as far as this member knows; None while it knows of none.
+    """The known leader of ``term`` changed. ``leader`` is None if there is no known leader.
 
-    Where it is this member itself, or was until now, ``BecameLeader`` or ``SteppedDown`` says so instead.
+    If this member itself gains or loses leadership, ``BecameLeader`` or ``SteppedDown`` is emitted instead.
     """
 
     term: int
@@ -104,17 +104,17 @@ class LeaderChanged(msgspec.Struct, frozen=True):
 
 
 class ConfigurationChanged(msgspec.Struct, frozen=True):
-    """This is the cluster from now on: talk to these members. In force before it is committed, as Raft has it."""
+    """The membership changed. As usual in Raft, it takes effect before it is committed."""
 
     configuration: Configuration
 
 
 class SendChunk(msgspec.Struct, frozen=True):
-    """Send ``to`` an ``InstallSnapshot`` of the snapshot that ends at ``index``, from byte ``offset``.
+    """Send ``to`` an ``InstallSnapshot`` chunk of the snapshot at ``index``, starting at byte ``offset``.
 
-    Where that one is gone, send the newest from its beginning. A snapshot that is being sent should be kept until
-    another one is sent to that member, or a slow transfer would begin anew with every snapshot taken meanwhile.
-    ``configuration`` goes with a snapshot that names no members, as that of a cluster of one.
+    If that snapshot is gone, send the newest one from its start. Keep a snapshot until another is sent to that member,
+    or every new snapshot would restart a slow transfer. ``configuration`` is used if the snapshot lists no members, as
+    in a single-member cluster.
     """
 
     to: str
@@ -126,19 +126,19 @@ class SendChunk(msgspec.Struct, frozen=True):
 
 
 class TakeSnapshot(msgspec.Struct, frozen=True):
-    """Take a snapshot now that ends at ``index`` or later, and say so with ``SnapshotTaken``.
+    """Take a snapshot at ``index`` or later, and report ``SnapshotTaken``.
 
-    A member needs entries that are no longer in memory, and the newest snapshot ends before them.
+    A member needs entries that are neither in memory nor covered by the newest snapshot.
     """
 
     index: int
 
 
 class StoreChunk(msgspec.Struct, frozen=True):
-    """Keep this piece of a leader's snapshot; answer with ``ChunkStored`` or ``ChunkFailed``, for the last one with
-    ``SnapshotStored`` or ``ChunkFailed``. A piece at offset 0 begins anew.
+    """Persist a chunk of the leader's snapshot. A chunk at offset 0 starts a new snapshot.
 
-    With the last piece the log on disk is replaced, whatever it holds: none of it belongs after this snapshot.
+    Report ``ChunkStored`` (``SnapshotStored`` for the last chunk) or ``ChunkFailed``. The last chunk also discards the
+    whole on-disk log, because none of it follows this snapshot.
     """
 
     index: int
@@ -150,7 +150,7 @@ class StoreChunk(msgspec.Struct, frozen=True):
 
 
 class Restore(msgspec.Struct, frozen=True):
-    """The applied state is to be replaced by the snapshot that ends at ``index``; commits go on after it."""
+    """Replace the applied state with the snapshot at ``index``. Later commits continue from there."""
 
     index: int
 

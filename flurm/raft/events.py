@@ -1,8 +1,8 @@
-"""What can happen to a Raft server.
+"""The inputs of a Raft server.
 
-Storage is asynchronous: an ``Append`` effect goes out, ``Appended`` or ``AppendFailed`` comes back later, in order. The
-epoch ties them together. It grows each time the server has dropped entries because storage refused them; answers from
-an older epoch speak of entries that no longer exist and are ignored.
+Storage is asynchronous: each ``Append`` effect is answered later, in order, by ``Appended`` or ``AppendFailed``. They
+carry an epoch, which increases whenever the server drops entries after a storage failure. Results from an older epoch
+refer to dropped entries and are ignored.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from flurm.raft.records import Configuration, Entry, EntryKind, HardState
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """Storage has been read back: the first event of every server.
+    """The state read from storage. This must be a server's first event.
 
-    ``entries`` are all entries after the snapshot, oldest first; everything here is already durable. ``configuration``
-    is the one at the snapshot; None where there is no snapshot, then the one that the server was made with holds.
+    ``entries`` are all durable entries after the snapshot, oldest first. ``configuration`` is the snapshot's. Without a
+    snapshot it is None, and the server's initial configuration applies.
     """
 
     hard_state: HardState = HardState()
@@ -33,15 +33,15 @@ class Recovered(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Time has passed; ``now_ms`` comes from a clock that never goes back."""
+    """A timer tick. ``now_ms`` comes from a monotonic clock."""
 
     now_ms: int
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """Somebody wants ``command`` in the log; ``token`` comes back with its commit or its refusal, unlooked at.
+    """A request to append ``command`` to the log. The opaque ``token`` is returned on commit or rejection.
 
-    ``kind`` is COMMAND, or MACHINE_VERSION for what switches the state machine.
+    ``kind`` is COMMAND, or MACHINE_VERSION to switch the state machine version.
     """
 
     command: bytes
@@ -50,7 +50,7 @@ class Propose(msgspec.Struct, frozen=True):
 
 
 class Appended(msgspec.Struct, frozen=True):
-    """Everything up to the entry (``last_index``, ``last_term``), and ``hard_state`` where given, is durable."""
+    """The log up to (``last_index``, ``last_term``) is durable, and so is ``hard_state`` if set."""
 
     last_index: int
     last_term: int
@@ -59,10 +59,10 @@ class Appended(msgspec.Struct, frozen=True):
 
 
 class FailureKind(enum.Enum):
-    """Why storage could not take an append.
+    """The reason why storage failed an append.
 
-    FULL passes when there is room again, FAILED needs people; POISONED means that storage has to be opened anew before
-    it takes anything again, so the owner should restart.
+    FULL clears when space is freed. FAILED needs an operator. POISONED means that storage must be reopened, so its
+    owner should restart.
     """
 
     FULL = "full"
@@ -86,16 +86,16 @@ class Received(msgspec.Struct, frozen=True):
 
 
 class Read(msgspec.Struct, frozen=True):
-    """Somebody wants to read what is current: answered by ``ReadReady`` or ``Reject`` with ``token``."""
+    """A request for a linearizable read, answered by ``ReadReady`` or ``Reject`` with ``token``."""
 
     token: Any
 
 
 class ChangeMembership(msgspec.Struct, frozen=True):
-    """Make these the cluster's voters and learners, through a joint configuration; answered as a proposal is.
+    """A request to change the voters and learners by joint consensus, answered like a proposal.
 
-    New voters are learners first, until they have nearly the whole log. ``addresses`` are those of all members.
-    With ``repeats`` they must be the members that there are, which are then written to the log for all to know.
+    New voters start as learners until they have nearly the whole log. ``addresses`` covers all members. With
+    ``repeats``, the membership must equal the current one, which is then written to the log.
     """
 
     voters: tuple[str, ...]
@@ -106,9 +106,10 @@ class ChangeMembership(msgspec.Struct, frozen=True):
 
 
 class TransferLeadership(msgspec.Struct, frozen=True):
-    """Hand leadership over, to ``to`` or to whoever is best fit to lead; answered by ``TransferEnded`` or ``Reject``.
+    """A request to transfer leadership to ``to``, or to the best successor if that is None.
 
-    Proposals are refused meanwhile. It is given up after an election timeout.
+    It is answered by ``TransferEnded`` or ``Reject``. Proposals are rejected during the transfer, which is abandoned
+    after an election timeout.
     """
 
     to: str | None = None
@@ -116,38 +117,38 @@ class TransferLeadership(msgspec.Struct, frozen=True):
 
 
 class Campaign(msgspec.Struct, frozen=True):
-    """Try to become leader now, whoever leads: an administrator asks (`force-election`)."""
+    """An administrator's request to start an election despite a current leader (`force-election`)."""
 
 
 class StateLags(msgspec.Struct, frozen=True):
-    """Whether the state that committed entries are applied to is far behind them: it could not serve as leader yet."""
+    """A report of whether the state machine is too far behind the committed log to serve as leader."""
 
     lags: bool
 
 
 class MachineKnown(msgspec.Struct, frozen=True):
-    """Which version of the state machine is in force here, and the oldest and newest that this member can do."""
+    """A report of the active state machine version, and of the (oldest, newest) that this member supports."""
 
     in_force: int
     supported: tuple[int, int]
 
 
 class SnapshotTaken(msgspec.Struct, frozen=True):
-    """Storage holds a snapshot of the state after (``index``, ``term``): older entries need not be held any more."""
+    """A snapshot up to (``index``, ``term``) is durable, so older entries can be released."""
 
     index: int
     term: int
 
 
 class ChunkStored(msgspec.Struct, frozen=True):
-    """The bytes of the snapshot ``index`` up to ``offset`` are durable; no piece of it before was lost."""
+    """All bytes of the snapshot at ``index`` up to ``offset`` are durable."""
 
     index: int
     offset: int
 
 
 class SnapshotStored(msgspec.Struct, frozen=True):
-    """The last piece came, the snapshot is whole and durable, and the log on disk is empty and begins after it."""
+    """A received snapshot is complete and durable, and the on-disk log is empty and starts after it."""
 
     index: int
     term: int
@@ -155,7 +156,7 @@ class SnapshotStored(msgspec.Struct, frozen=True):
 
 
 class ChunkFailed(msgspec.Struct, frozen=True):
-    """A piece could not be stored, or the whole is damaged: the snapshot has to be sent again from byte ``offset``."""
+    """A chunk could not be stored or the snapshot is corrupt. The transfer must resume at byte ``offset``."""
 
     index: int
     offset: int

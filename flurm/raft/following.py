@@ -1,129 +1,129 @@
-"""A follower's side of replication (Raft paper, section 5.3).
+"""The follower's side of log replication (Raft paper, section 5.3).
 
-The leader's entries go to disk as they come; the answer goes out when they are durable, and only then do they count.
-What the follower may say and apply follows from three indexes: up to ``verified_index`` its log is the leader's, up to
-``durable_index`` it is on disk, up to ``leader_commit`` it is agreed on. It answers for the smaller of the first two
-and applies up to the smallest of all three.
+Entries are written as they arrive and acknowledged once durable. The log matches the leader's up to ``verified_index``,
+is on disk up to ``durable_index``, and is committed up to ``leader_commit``. The follower acknowledges the minimum of
+the first two and applies the minimum of all three.
 
-A heartbeat is answered at once, whatever the disk does, so that a slow disk does not look like a lost member. But no
-answer goes out before the term in which it is given is durable: after a crash the member would listen to older leaders
-again.
+Heartbeats are answered immediately, so that a slow disk does not look like a failed member. However, nothing is
+acknowledged before the current term is durable, because after a crash the member would accept older leaders again.
 """
 
 from __future__ import annotations
 
 from flurm.raft.log import LogView
-from flurm.raft.member import Following, Member
+from flurm.raft.member import FollowerState, Member
 from flurm.raft.messages import AppendEntries, AppendReply
 from flurm.raft.records import Entry, Role
 
 
-def hear(me: Member, leader: str) -> None:
-    """The leader of the present term has spoken: wait for it, and for nobody else."""
+def record_leader_contact(me: Member, leader: str) -> None:
+    """Follow the current term's leader, from which a message arrived, and reset the election timer."""
     assert me.role is not Role.LEADER, f"{leader} and {me.member} are both Raft leaders in term {me.term}"
     if me.role is not Role.FOLLOWER or me.leader != leader or me.ballot is not None:
-        me.follow(leader)
+        me.become_follower(leader)
         me.longest_silence_ms = 0
-    elif me.heard_ms is not None:
-        me.longest_silence_ms = max(me.longest_silence_ms, me.now_ms - me.heard_ms)
-    me.heard_ms = me.now_ms
-    me.arm_election()
+    elif me.last_contact_ms is not None:
+        me.longest_silence_ms = max(me.longest_silence_ms, me.now_ms - me.last_contact_ms)
+    me.last_contact_ms = me.now_ms
+    me.reset_election_timer()
 
 
-def append_entries(me: Member, message: AppendEntries) -> None:
-    """Take entries over where they fit, say where they may fit otherwise."""
-    hear(me, message.sender)
+def handle_append_entries(me: Member, message: AppendEntries) -> None:
+    """Append the leader's entries if the logs match, or else reject them with a hint where they may match."""
+    record_leader_contact(me, message.sender)
     following = me.following
     following.round = max(following.round, message.round)
     following.leader_commit = max(following.leader_commit, message.commit_index)
     following.postponed = None
     if me.installing:
         acknowledge(me)
-    elif not _matches(me, message.previous_index, message.previous_term):
-        _refuse(me, message)
+    elif not _log_matches(me, message.previous_index, message.previous_term):
+        _reject_append(me, message)
     else:
-        _take(me, message, following)
+        _accept_entries(me, message, following)
 
 
-def _matches(me: Member, index: int, term: int) -> bool:
-    """Whether the logs agree up to ``index``; what is committed agrees with every leader's (leader completeness)."""
+def _log_matches(me: Member, index: int, term: int) -> bool:
+    """Return whether the log matches the leader's at ``index``. Committed entries always do."""
     return index <= me.commit_index or me.log.term_at(index) == term
 
 
-def _take(me: Member, message: AppendEntries, following: Following) -> None:
-    missing = _missing(me, message.entries)
-    if missing and (missing[0].index <= me.log.last_index or me.disk_holds_more):
+def _accept_entries(me: Member, message: AppendEntries, following: FollowerState) -> None:
+    """Append new entries, truncating conflicting ones. Defer the message if truncation must wait for storage."""
+    missing = _new_entries(me, message.entries)
+    if missing and (missing[0].index <= me.log.last_index or me.disk_has_stale_tail):
         if me.storage_is_busy():
             following.postponed = message
             acknowledge(me)
             return
         if missing[0].index <= me.log.last_index:
-            me.cut_log(missing[0].index)
+            me.truncate_from(missing[0].index)
     if missing:
         me.append(missing)
     following.verified_index = max(following.verified_index, message.previous_index + len(message.entries))
-    advance(me)
+    advance_commit(me)
     if not missing:
         acknowledge(me)
 
 
-def _missing(me: Member, entries: tuple[Entry, ...]) -> list[Entry]:
-    """What follows the part of ``entries`` that the log has already."""
+def _new_entries(me: Member, entries: tuple[Entry, ...]) -> list[Entry]:
+    """Return the suffix of ``entries`` that the log does not already contain."""
     for position, entry in enumerate(entries):
         if entry.index > me.commit_index and me.log.term_at(entry.index) != entry.term:
             return list(entries[position:])
     return []
 
 
-def _refuse(me: Member, message: AppendEntries) -> None:
-    index = me.log.newest_not_above(message.previous_index, message.previous_term)
+def _reject_append(me: Member, message: AppendEntries) -> None:
+    """Reject an AppendEntries, naming the newest local entry that may match the leader's log."""
+    index = me.log.find_match_hint(message.previous_index, message.previous_term)
     term = me.log.term_at(index) or 0
-    me.send(message.sender, _reply(me, False, index, term))
+    me.send(message.sender, _build_reply(me, False, index, term))
 
 
-def _reply(me: Member, accepted: bool, index: int, term: int = 0) -> AppendReply:
+def _build_reply(me: Member, accepted: bool, index: int, term: int = 0) -> AppendReply:
     joining = me.joining is not None
     return AppendReply(
-        me.member, me.term, accepted, index, term, me.following.round, me.machines, me.state_lags, joining
+        me.member, me.term, accepted, index, term, me.following.round, me.supported_versions, me.state_lags, joining
     )
 
 
-def stored(me: Member) -> None:
-    """More of the log is durable: answer for it, apply what may be, and take what had to wait for it."""
-    advance(me)
+def on_entries_durable(me: Member) -> None:
+    """Commit and acknowledge newly durable entries, and process any deferred AppendEntries."""
+    advance_commit(me)
     postponed = me.following.postponed
     if postponed is not None and not me.storage_is_busy():
         me.following.postponed = None
-        _take(me, postponed, me.following)
+        _accept_entries(me, postponed, me.following)
     else:
         acknowledge(me)
 
 
-def term_saved(me: Member) -> None:
-    """The present term is durable: give the answer that waited for it."""
-    if me.following.answer_due:
+def on_term_saved(me: Member) -> None:
+    """Send the acknowledgement that was waiting for the current term to become durable."""
+    if me.following.reply_due:
         acknowledge(me)
 
 
 def acknowledge(me: Member) -> None:
-    """Tell the leader how far the log is its own and durable."""
+    """Send the leader the last index that is both matching and durable, once the term is durable."""
     if me.leader is None or me.leader == me.member:
         return
-    me.following.answer_due = me.saved.term != me.term
-    if not me.following.answer_due:
+    me.following.reply_due = me.saved.term != me.term
+    if not me.following.reply_due:
         index = min(me.following.verified_index, me.durable_index)
-        me.send(me.leader, _reply(me, True, index))
+        me.send(me.leader, _build_reply(me, True, index))
 
 
-def advance(me: Member) -> None:
-    """Commit what the leader says is committed, as far as it is here and on disk."""
+def advance_commit(me: Member) -> None:
+    """Commit up to the leader's commit index, as far as the local log is verified and durable."""
     index = min(me.following.leader_commit, me.following.verified_index, me.durable_index)
     if index > me.commit_index:
         me.commit(index)
 
 
 def replace_log(me: Member, index: int, term: int) -> None:
-    """The log begins anew after a snapshot that ends at (``index``, ``term``)."""
+    """Reset the log to start after an installed snapshot at (``index``, ``term``)."""
     me.log = LogView(index, term)
     me.commit_index = me.durable_index = me.following.verified_index = index
-    me.replacing_from, me.disk_holds_more = None, False
+    me.replacing_from, me.disk_has_stale_tail = None, False

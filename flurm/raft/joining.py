@@ -22,7 +22,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from flurm.raft import quorum, replication
-from flurm.raft.member import Joining, Member
+from flurm.raft.member import JoinState, Member
 from flurm.raft.messages import AppendEntries, InstallSnapshot, Message, ProbeReply, RequestVote, VoteReply
 from flurm.raft.records import Configuration, HardState, StorageIdentity, StorageState
 
@@ -44,7 +44,7 @@ def identify_storage(me: Member, new_id: str) -> None:
     elif stored.state is StorageState.MEMBER and (stored.member != me.member or not me.log.last_index):
         # The storage is a copy of a peer's, or its log was deleted. The new identity is saved before any entry.
         me.hard_state = HardState(me.term, None, StorageIdentity(new_id, me.member, StorageState.JOINING))
-        me.joining = Joining(new_id)
+        me.joining = JoinState(new_id)
         return
     else:
         state = stored.state
@@ -52,10 +52,10 @@ def identify_storage(me: Member, new_id: str) -> None:
     # A restart would reach the same decision, so the identity is only written along with the next term or vote.
     me.hard_state = me.saved = replace(me.hard_state, identity=identity)
     if state is StorageState.JOINING:
-        me.joining = Joining(identity.id)
+        me.joining = JoinState(identity.id)
 
 
-def tick(me: Member, joining: Joining) -> None:
+def tick(me: Member, joining: JoinState) -> None:
     """Probe the peers once per heartbeat interval."""
     assert me.recovered_ms is not None
     if not joining.timed_out and me.now_ms - me.recovered_ms >= me.timing.probe_timeout_ms:
@@ -63,20 +63,20 @@ def tick(me: Member, joining: Joining) -> None:
         joining.replies.clear()
     if me.now_ms >= joining.probe_due_ms:
         joining.probe_due_ms = me.now_ms + me.timing.heartbeat_ms
-        peers = _voters(_configuration(me, joining)) | joining.contacts
+        peers = _voters(_best_known_configuration(me, joining)) | joining.contacts
         for name in sorted(peers - {me.member}):
             me.send(name, RequestVote(me.member, 0, 0, 0, pre=True, probe=joining.nonce))
 
 
 def answer_probe(me: Member, request: RequestVote) -> None:
-    """Tell a joining member what this member's storage holds."""
+    """Reply to a joining member's probe with the state of this member's storage."""
     if request.sender in me.progress:
         me.progress[request.sender].joining = True
     state = me.hard_state.storage_state
     me.send(request.sender, ProbeReply(me.member, me.term, request.probe, state, me.log.last_index, me.configuration))
 
 
-def admit(me: Member, joining: Joining, message: Message) -> bool:
+def admit(me: Member, joining: JoinState, message: Message) -> bool:
     """Take in a message for a joining member, and return whether the ordinary Raft rules may process it."""
     match message:
         case ProbeReply() if message.probe == joining.nonce:
@@ -89,7 +89,7 @@ def admit(me: Member, joining: Joining, message: Message) -> bool:
             return _is_only_other_voter(me, joining, message.sender)
         case AppendEntries() | InstallSnapshot():
             if message.term > me.term:
-                me.follow_in(message.term)
+                me.adopt_term(message.term)
             if message.term == me.term != joining.target_term and isinstance(message, AppendEntries):
                 _confirm_leader(me, joining, message)
             return message.term < me.term or joining.target_term == me.term
@@ -100,41 +100,41 @@ def advance(me: Member) -> None:
     """Move the storage to its next state if the last event has made that possible."""
     joining = me.joining
     if joining is None:
-        if me.commit_index and me.leader is not None and replication.has_committed(me):
-            _enter(me, StorageState.MEMBER)
+        if me.commit_index and me.leader is not None and replication.has_committed_in_term(me):
+            _set_storage_state(me, StorageState.MEMBER)
     elif me.hard_state.storage_state is not StorageState.JOINING:
         if me.saved.identity == me.hard_state.identity:
             me.joining = None
     elif me.term == 0:
         if may_bootstrap(me, joining):
-            _enter(me, StorageState.BOOTSTRAP)
+            _set_storage_state(me, StorageState.BOOTSTRAP)
     elif has_caught_up(me, joining):
         # The lost disk may have held a vote in this term, so the member must not be free to cast another.
         me.hard_state = replace(me.hard_state, voted_for=me.hard_state.voted_for or joining.leader)
-        _enter(me, StorageState.MEMBER)
+        _set_storage_state(me, StorageState.MEMBER)
 
 
-def may_bootstrap(me: Member, joining: Joining) -> bool:
+def may_bootstrap(me: Member, joining: JoinState) -> bool:
     """Return whether enough initial members have replied, given that none of them knows of a cluster."""
     invited = any(
         name in me.voters and reply.state is StorageState.BOOTSTRAP for name, reply in joining.replies.items()
     )
-    if not (me.votes or invited):
+    if not (me.is_voter or invited):
         return False
     voters = me.voters | {me.member}
     replied = voters & {me.member, *joining.replies}
     return replied == voters or (joining.timed_out and len(replied) >= quorum.majority(voters))
 
 
-def has_caught_up(me: Member, joining: Joining) -> bool:
+def has_caught_up(me: Member, joining: JoinState) -> bool:
     """Return whether the durable log holds everything that this member may have acknowledged on a lost disk."""
     index = min(me.following.verified_index, me.durable_index)
     return joining.target_term == me.term and index >= joining.target_index and me.log.term_at(index) == me.term
 
 
-def knows_current_term(me: Member, joining: Joining) -> bool:
+def knows_current_term(me: Member, joining: JoinState) -> bool:
     """Return whether the replies rule out a leader of a later term that this member helped to elect."""
-    configuration = _configuration(me, joining)
+    configuration = _best_known_configuration(me, joining)
     if not _silent_voters(me, joining):
         return True
     if me.member in _voters(configuration) and not joining.timed_out:
@@ -144,12 +144,12 @@ def knows_current_term(me: Member, joining: Joining) -> bool:
     return all(len(set(voters) - intact) < quorum.majority(voters) for voters in sides)
 
 
-def describe(me: Member, joining: Joining) -> str:
+def describe(me: Member, joining: JoinState) -> str:
     """Explain to an operator why this member does not vote."""
     silent = ", ".join(sorted(_silent_voters(me, joining)))
     no_reply = f" (no reply from {silent})" if silent else ""
     if me.term == 0:
-        awaited = "a majority of the initial members" if me.votes else "a leader"
+        awaited = "a majority of the initial members" if me.is_voter else "a leader"
         return f"its storage is empty, and it is waiting for {awaited}{no_reply}"
     if joining.target_term == me.term:
         return f"its storage is new, and it is copying the log from {joining.leader} up to entry {joining.target_index}"
@@ -163,10 +163,11 @@ def describe(me: Member, joining: Joining) -> str:
 def _learn_term(me: Member, reply: ProbeReply) -> None:
     """Adopt the term of an existing cluster. A joining member that has a term never bootstraps."""
     if reply.term > me.term and (me.term or reply.state is not StorageState.BOOTSTRAP):
-        me.follow_in(reply.term)
+        me.adopt_term(reply.term)
 
 
-def _record_legacy_reply(me: Member, joining: Joining, refusal: VoteReply) -> None:
+def _record_legacy_reply(me: Member, joining: JoinState, refusal: VoteReply) -> None:
+    """Treat an older release's pre-vote refusal as its reply to a probe."""
     state = StorageState.MEMBER if refusal.term else StorageState.BOOTSTRAP
     reply = ProbeReply(refusal.sender, refusal.term, "", state, 0, me.configuration)
     _learn_term(me, reply)
@@ -175,11 +176,12 @@ def _record_legacy_reply(me: Member, joining: Joining, refusal: VoteReply) -> No
         joining.replies[reply.sender] = reply
 
 
-def _confirm_leader(me: Member, joining: Joining, message: AppendEntries) -> None:
+def _confirm_leader(me: Member, joining: JoinState, message: AppendEntries) -> None:
+    """Set the catch-up target once the probe replies confirm that the sender is the current leader."""
     joining.leader = message.sender
     joining.contacts.add(message.sender)
     reply = joining.replies.get(message.sender)
-    if reply is None or reply.term != me.term or any(each.term > me.term for each in joining.replies.values()):
+    if reply is None or reply.term != me.term or any(other.term > me.term for other in joining.replies.values()):
         return
     if knows_current_term(me, joining):
         # An earlier release reports no last index, but it resumes sending after the entries that were acknowledged.
@@ -187,26 +189,31 @@ def _confirm_leader(me: Member, joining: Joining, message: AppendEntries) -> Non
         joining.target_term = me.term
 
 
-def _is_only_other_voter(me: Member, joining: Joining, candidate: str) -> bool:
-    """With two voters the candidate has been part of every majority, so a vote for it cannot lose anything."""
+def _is_only_other_voter(me: Member, joining: JoinState, candidate: str) -> bool:
+    """Return whether the candidate and this member are the only two voters.
+
+    The candidate has then been part of every majority, so a vote for it cannot lose anything.
+    """
     reply = joining.replies.get(candidate)
     return me.term > 0 and reply is not None and _voters(reply.configuration) == {me.member, candidate}
 
 
-def _enter(me: Member, state: StorageState) -> None:
+def _set_storage_state(me: Member, state: StorageState) -> None:
+    """Change the state in the storage identity and persist it."""
     assert me.hard_state.identity is not None
     me.hard_state = replace(me.hard_state, identity=replace(me.hard_state.identity, state=state))
     me.save_hard_state()
 
 
-def _configuration(me: Member, joining: Joining) -> Configuration:
-    """Prefer the leader's configuration: this member's own comes from a file or from an incomplete log."""
+def _best_known_configuration(me: Member, joining: JoinState) -> Configuration:
+    """Return the leader's configuration if known. The member's own comes from a file or an incomplete log."""
     reply = joining.replies.get(joining.leader or "")
     return reply.configuration if reply else me.configuration
 
 
-def _silent_voters(me: Member, joining: Joining) -> set[str]:
-    return _voters(_configuration(me, joining)) - {me.member, *joining.replies}
+def _silent_voters(me: Member, joining: JoinState) -> set[str]:
+    """Return the other voters that have not replied to a probe."""
+    return _voters(_best_known_configuration(me, joining)) - {me.member, *joining.replies}
 
 
 def _voters(configuration: Configuration) -> set[str]:

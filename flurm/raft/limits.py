@@ -1,7 +1,7 @@
-"""What a Raft server is told about time and room.
+"""The timeouts and size limits of a Raft server.
 
-All of it may differ between members without harm to safety, but for what leases rest on: where one member has a
-``clock_drift_bound``, all need the same, and the same shortest election timeout.
+Members may use different values without affecting safety, except with leases. If one member sets ``clock_drift_bound``,
+all need the same bound and the same minimum election timeout.
 """
 
 from __future__ import annotations
@@ -10,17 +10,20 @@ import msgspec
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """How long to wait: an election timeout is drawn from ``election_ms`` anew each time."""
+    """The timeouts of a Raft server. Each election timeout is drawn at random from the range ``election_ms``."""
 
     election_ms: tuple[int, int] = (150, 300)
     heartbeat_ms: int = 50
     catch_up_ms: int = 60_000
-    """How long a new voter may take to get the log before the change of membership is given up."""
+    """The time that a new voter has to catch up before the membership change is aborted."""
     answer_ms: int = 20_000
-    """How long it may take to answer at all."""
+    """The time that a new voter has to send its first reply."""
     clock_drift_bound: float | None = None
-    """In the time in which the fastest member's clock shows 1 s, the slowest one's shows at least 1 s less this. None:
-    nobody has said, so clocks decide nothing and there are no leases (``reads``)."""
+    """The maximum relative clock drift: while the fastest clock advances 1 s, the slowest advances at least 1 s minus
+    this value.
+
+    None disables leases (``reads``).
+    """
     min_probe_timeout_ms: int = 3_000
     """The time that running peers need to connect to a member that has just started."""
 
@@ -31,15 +34,17 @@ class Timing(msgspec.Struct, frozen=True):
 
     @property
     def lease_ms(self) -> int:
-        """How long after a heartbeat, by the leader's clock, nobody who has answered it helps to elect another leader;
-        0 without leases. A millisecond less than clocks would allow: all times are cut to whole ones."""
+        """The duration of the leader's lease from a confirmed heartbeat, by its own clock, or 0 without leases.
+
+        One millisecond is subtracted because all times are truncated to whole milliseconds.
+        """
         if self.clock_drift_bound is None:
             return 0
         return max(int(self.election_ms[0] * (1 - self.clock_drift_bound)) - 1, 0)
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """Bounds on what one server holds for others, and on what it has under way to each member."""
+    """The limits on a server's pending requests, retained entries and in-flight data per member."""
 
     waiting_entries: int = 10_000
     waiting_bytes: int = 64 * 1024 * 1024
@@ -50,6 +55,6 @@ class Limits(msgspec.Struct, frozen=True):
     window_messages: int = 16
     window_bytes: int = 8 * 1024 * 1024
     kept_entries: int = 5_000
-    """How many entries before a snapshot stay in memory, for members that are a little behind."""
+    """The number of entries before a snapshot that stay in memory for members that are slightly behind."""
     learner_lag: int = 100
-    """A learner that lacks no more entries than this may become a voter, and a voter be preferred as successor."""
+    """The most entries that a learner may lack to be promoted, or a voter to be preferred as successor."""

@@ -1,7 +1,7 @@
-"""The part of the log that a Raft server keeps in memory: the entries after a base, without gaps.
+"""The in-memory part of the Raft log: the contiguous entries after a base.
 
-The base is the last entry that is no longer held (a snapshot, or one that was committed and handed out); of it only
-index and term are known. Everything older is storage's.
+The base is the last entry that was released, either to a snapshot or after being committed and applied. Only its index
+and term are kept. Older entries exist only in storage.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from flurm.raft.records import Entry
 
 
 class LogView:
-    """Entries base+1 .. last, in memory."""
+    """The log entries from ``base_index + 1`` to ``last_index``, held in memory."""
 
     def __init__(self, base_index: int = 0, base_term: int = 0, entries: Iterable[Entry] = ()) -> None:
         self._base_index = base_index
@@ -23,7 +23,7 @@ class LogView:
 
     @property
     def base_index(self) -> int:
-        """Index of the last entry that is not held any more."""
+        """The index of the last entry that was released from memory."""
         return self._base_index
 
     @property
@@ -37,7 +37,7 @@ class LogView:
         return self._entries[-1].term if self._entries else self._base_term
 
     def term_at(self, index: int) -> int | None:
-        """Term of the entry at ``index``; None where the view does not know it."""
+        """Return the term of the entry at ``index``, or None if it is before the base or after the end."""
         if index == self._base_index:
             return self._base_term
         if self._base_index < index <= self.last_index:
@@ -45,12 +45,12 @@ class LogView:
         return None
 
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
-        """The entries ``first`` .. ``last``, both included; all of them must be held."""
+        """Return the entries from ``first`` to ``last`` inclusive, which must all be in memory."""
         assert self._base_index < first and last <= self.last_index, (first, last, self._base_index, self.last_index)
         return tuple(self._entries[first - self._base_index - 1 : last - self._base_index])
 
     def batch(self, first: int, max_entries: int, max_bytes: int) -> tuple[Entry, ...]:
-        """The entries from ``first`` on that fit into one message: at least one where there is one."""
+        """Return the entries from ``first`` that fit the limits, and always at least one if any exists."""
         start = first - self._base_index - 1
         assert start >= 0, (first, self._base_index)
         stop, size = start, 0
@@ -61,8 +61,8 @@ class LogView:
             stop += 1
         return tuple(self._entries[start:stop])
 
-    def newest_not_above(self, index: int, term: int) -> int:
-        """The newest index up to ``index`` whose entry's term is at most ``term``; the base where no entry is."""
+    def find_match_hint(self, index: int, term: int) -> int:
+        """Return the highest index up to ``index`` whose term is at most ``term``, or else the base index."""
         index = min(index, self.last_index)
         while index > self._base_index and self._entries[index - self._base_index - 1].term > term:
             index -= 1
@@ -77,7 +77,7 @@ class LogView:
         self._entries.append(entry)
 
     def truncate_after(self, index: int) -> None:
-        """Forget the entries after ``index``."""
+        """Discard the entries after ``index``."""
         assert index >= self._base_index, (
             f"cannot truncate the Raft log at entry {index}, which was already released from memory (base "
             f"{self._base_index})"
@@ -85,7 +85,7 @@ class LogView:
         del self._entries[index - self._base_index :]
 
     def release(self, upto: int) -> None:
-        """Stop holding the entries up to ``upto``, which becomes the base."""
+        """Release the entries up to ``upto`` from memory, making it the new base."""
         term = self.term_at(upto)
         assert term is not None, f"Raft log entry {upto} is not in memory"
         del self._entries[: upto - self._base_index]

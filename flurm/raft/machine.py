@@ -1,9 +1,9 @@
-"""Which version of the state machine the members apply entries with.
+"""Negotiation of the state machine version.
 
-Each member knows which versions it can do and says so with every answer to its leader. The version in force is a matter
-of the applied state; its owner tells the server. A leader appends a MACHINE_VERSION entry as soon as every member,
-learners among them, has lately said that it can do a newer one, and never before: whoever applies the log then switches
-at that entry. A newcomer that cannot do the version in force does not become a voter.
+Each member reports its supported versions in every append reply. The active version is part of the applied state, whose
+owner reports it to the server. The leader appends a MACHINE_VERSION entry once every member, including learners, has
+recently reported support for a newer version. All members switch at that entry. A new member that does not support the
+active version cannot become a voter.
 """
 
 from __future__ import annotations
@@ -15,50 +15,55 @@ from flurm.raft.records import EntryKind
 
 
 def encode(version: int) -> bytes:
-    """The payload of a MACHINE_VERSION entry."""
+    """Encode a version as the payload of a MACHINE_VERSION entry."""
     return b"%d" % version
 
 
 def decode(payload: bytes) -> int:
-    """The reverse of ``encode``. Raises ValueError."""
+    """Decode the payload of a MACHINE_VERSION entry. Raises ValueError."""
     return int(payload)
 
 
-def known(me: Member, event: MachineKnown) -> None:
-    """The owner of the state says what is in force, and what this member can do."""
-    me.machine_version, me.machines = event.in_force, event.supported
+def record_versions(me: Member, event: MachineKnown) -> None:
+    """Record the active machine version and the range that this member supports."""
+    me.machine_version, me.supported_versions = event.in_force, event.supported
 
 
-def in_force(me: Member) -> int:
-    """The version that counts at the end of the leader's log; 0 while that is not known."""
+def effective_version(me: Member) -> int:
+    """Return the machine version at the end of the leader's log, or 0 if it is not yet known."""
     return max(me.machine_version, me.machine_proposed)
 
 
 def advance(me: Member) -> None:
-    """After any event of a leader: switch to what all can do by now."""
-    if not me.machine_version or me.machines[1] <= in_force(me):
+    """Append a switch to the newest version that all members support, if possible. Called on the leader."""
+    if not me.machine_version or me.supported_versions[1] <= effective_version(me):
         return
-    if me.transfer is not None or me.change is not None or me.outgoing or not replication.has_committed(me):
+    if me.transfer is not None or me.change is not None or me.outgoing or not replication.has_committed_in_term(me):
         return
-    ranges = [_lately_said(me, name) for name in me.others]
-    able = [me.machines, *(each for each in ranges if each is not None)]
-    version = min(newest for _, newest in able)
-    if len(able) > len(ranges) and version > in_force(me) and all(oldest <= version for oldest, _ in able):
+    ranges = [_recently_reported_range(me, name) for name in me.others]
+    supported = [me.supported_versions, *(versions for versions in ranges if versions is not None)]
+    version = min(newest for _, newest in supported)
+    if (
+        len(supported) > len(ranges)
+        and version > effective_version(me)
+        and all(oldest <= version for oldest, _ in supported)
+    ):
         me.machine_proposed = version
         me.append([me.next_entry(EntryKind.MACHINE_VERSION, encode(version))])
 
 
-def _lately_said(me: Member, name: str) -> tuple[int, int] | None:
+def _recently_reported_range(me: Member, name: str) -> tuple[int, int] | None:
+    """Return a member's supported version range, or None if it has not replied recently."""
     progress = me.progress.get(name)
-    return progress.machines if progress is not None and replication.answers(me, progress) else None
+    return progress.supported_versions if progress is not None and replication.is_responsive(me, progress) else None
 
 
-def unfit(me: Member, name: str) -> str:
-    """Why a member cannot be a voter of this cluster; empty where it can, or has not said anything yet."""
-    progress, version = me.progress.get(name), in_force(me)
-    if progress is None or progress.machines is None or not version:
+def describe_incompatibility(me: Member, name: str) -> str:
+    """Return an error message if a member does not support the active version, or "" if it does or is unknown."""
+    progress, version = me.progress.get(name), effective_version(me)
+    if progress is None or progress.supported_versions is None or not version:
         return ""
-    oldest, newest = progress.machines
+    oldest, newest = progress.supported_versions
     if oldest <= version <= newest:
         return ""
     return (

@@ -1,15 +1,14 @@
-"""What one member knows, and the few steps that all rules are made of.
+"""The state of one Raft member, and the primitive operations on it.
 
-``Member`` is the state that the rules (``election``, ``following``, ``replication``, ``membership``, ``snapshotting``,
-``reads``, ``transfer``) read and change; ``RaftServer`` in ``server`` calls them. Nothing here decides anything: it
-keeps what belongs together in step, such as a log and the configurations in it, and gathers the effects.
+The rule modules read and modify ``Member``, and ``RaftServer`` calls them. This module makes no protocol decisions. It
+keeps related state consistent, such as the log and its configurations, and collects effects.
 
-Two rules about storage hold everywhere:
+Two storage invariants hold everywhere:
 
-- Nothing is counted, for a vote as for a match index, before storage has said that it is durable, and ``commit_index``
-  never passes ``durable_index``: what this member has handed out for application it also has on its own disk.
-- Entries on disk are replaced only when no append is under way, so that an answer can never speak of entries that have
-  been replaced meanwhile. Whoever wants to replace some earlier has to wait.
+- A vote or match index counts only once it is durable, and ``commit_index`` never exceeds ``durable_index``. Every
+  entry that a member applies is therefore on its own disk.
+- Entries on disk are replaced only while no append is in flight, so a storage result never refers to replaced entries.
+  An earlier truncation must wait.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ from flurm.raft.progress import Progress
 from flurm.raft.records import Configuration, Entry, EntryKind, HardState, Role
 
 
-class Waiting(msgspec.Struct, frozen=True):
+class PendingProposal(msgspec.Struct, frozen=True):
     """A proposal that has not been committed."""
 
     token: Any
@@ -47,32 +46,32 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class Ballot(msgspec.Struct):
-    """An election that this member holds: for real in its own term, or ``pre`` for the next one."""
+    """An election that this member is holding: a vote in its current term, or a pre-vote for the next."""
 
     term: int
     pre: bool
     transfer: bool = False
-    heir: str | None = None
-    """In whose place it stands, and to whom it hands over where it wins."""
+    successor: str | None = None
+    """The candidate on whose behalf this member campaigns, and to which it transfers leadership if it wins."""
     votes: dict[str, bool] = {}
-    asked: bool = False
-    ask_again_ms: int = 0
+    requests_sent: bool = False
+    resend_due_ms: int = 0
 
 
-class Following(msgspec.Struct):
-    """What a member knows of its log in the present term while somebody else leads."""
+class FollowerState(msgspec.Struct):
+    """A follower's replication state in the current term."""
 
     verified_index: int
-    """Up to here its log is the leader's."""
+    """The last index known to match the leader's log."""
     leader_commit: int = 0
     round: int = 0
-    answer_due: bool = False
-    """An answer waits for the term to be durable."""
+    reply_due: bool = False
+    """Whether a reply is waiting for the term to become durable."""
     postponed: AppendEntries | None = None
-    """It wants to replace entries that are still being written."""
+    """A deferred message that replaces entries that are still being written."""
 
 
-class Joining(msgspec.Struct):
+class JoinState(msgspec.Struct):
     """The probe replies and the catch-up target of a member with new storage."""
 
     storage_id: str
@@ -93,39 +92,39 @@ class Joining(msgspec.Struct):
         return f"{self.storage_id}/{self.timed_out:d}"
 
 
-class Receiving(msgspec.Struct):
-    """A snapshot that comes in pieces from ``sender``: bytes up to ``stored`` are durable."""
+class IncomingSnapshot(msgspec.Struct):
+    """A snapshot being received in chunks from ``sender``, of which ``stored_bytes`` are durable."""
 
     sender: str
     index: int
     term: int
-    stored: int = 0
+    stored_bytes: int = 0
     storing: bool = False
-    """A piece is being written; nothing else is taken meanwhile."""
+    """Whether a chunk is being written. No other chunk is accepted meanwhile."""
     installing: bool = False
-    """It is the last one: the log is about to be replaced."""
+    """Whether that chunk is the last one, so that the log is about to be replaced."""
 
 
-class Change(msgspec.Struct):
-    """A change of membership that is under way, from ``before``; the last entry of it takes the token over."""
+class PendingChange(msgspec.Struct):
+    """A membership change in progress from ``before``. Its final entry carries the request's token."""
 
     request: ChangeMembership
     before: Configuration
-    began_ms: int
+    started_ms: int
 
 
-class Transfer(msgspec.Struct):
-    """Leadership is being handed to ``target``."""
+class PendingTransfer(msgspec.Struct):
+    """A leadership transfer to ``target`` that is in progress."""
 
     target: str
     token: Any
     term: int
-    give_up_ms: int
-    told: bool = False
+    deadline_ms: int
+    timeout_now_sent: bool = False
 
 
 class PendingRead(msgspec.Struct, frozen=True):
-    """A read that is answered once a majority has answered heartbeat ``round``."""
+    """A read that completes once a majority has acknowledged heartbeat ``round``."""
 
     round: int
     token: Any
@@ -138,7 +137,7 @@ class Member:
         self.member = member
         self.timing = timing
         self.limits = limits
-        self.random = random.Random(f"{member}/{seed}")  # noqa: S311 decided by the seed
+        self.random = random.Random(f"{member}/{seed}")  # noqa: S311  # deterministic by design
         self.effects: list[Effect] = []
         self.now_ms = 0
         self.role = Role.RECOVERING
@@ -151,39 +150,39 @@ class Member:
         self.durable_index = 0
         self.epoch = 0
         self.replacing_from: int | None = None
-        self.disk_holds_more = False
+        self.disk_has_stale_tail = False
         self.configurations: list[tuple[int, Configuration]] = []
         self.configuration = Configuration()
-        self.origin = configuration
-        """What holds where neither log nor snapshot names members."""
-        self.waiting: dict[int, Waiting] = {}
+        self.initial_configuration = configuration
+        """The configuration to use if neither the log nor a snapshot has one."""
+        self.waiting: dict[int, PendingProposal] = {}
         self.waiting_bytes = 0
-        self.joining: Joining | None = None
+        self.joining: JoinState | None = None
         self.ballot: Ballot | None = None
         self.election_due_ms: int | None = None
-        self.heard_ms: int | None = None
+        self.last_contact_ms: int | None = None
         self.recovered_ms: int | None = None
-        """The first tick after it recovered."""
+        """The time of the first tick after recovery."""
         self.longest_silence_ms = 0
-        """Between two messages of the leader that is followed now: how late its heartbeats have been."""
+        """The longest gap between two messages from the current leader."""
         self.state_lags = False
         self.machine_version = 0
-        self.machines = (1, 1)
+        self.supported_versions = (1, 1)
         self.machine_proposed = 0
-        self.following = Following(0)
+        self.following = FollowerState(0)
         self.progress: dict[str, Progress] = {}
         self.round = 0
         self.rounds_sent: deque[tuple[int, int]] = deque()
-        """Heartbeats of this term and when they were sent, as long as a lease may rest on them."""
-        self.handed_over_in = 0
-        """The newest term in which this member, leading, has told another one to take over."""
+        """(round, send time) of this term's heartbeats that may still support a lease."""
+        self.last_transfer_term = 0
+        """The latest term in which this member sent TimeoutNow for a transfer."""
         self.sent_index = 0
-        """The last entry of this term that anybody else may have seen."""
+        """The last index of this term that was sent to any other member."""
         self.heartbeat_due_ms = 0
         self.reads: list[PendingRead] = []
-        self.change: Change | None = None
-        self.transfer: Transfer | None = None
-        self.receiving: Receiving | None = None
+        self.change: PendingChange | None = None
+        self.transfer: PendingTransfer | None = None
+        self.receiving: IncomingSnapshot | None = None
         self.snapshot_index = 0
         self.snapshot_wanted = 0
         self.reset_configuration(0, configuration)
@@ -197,7 +196,7 @@ class Member:
     @property
     def has_stored_members(self) -> bool:
         """Whether the configuration comes from the log or a snapshot."""
-        return self.configuration is not self.origin
+        return self.configuration is not self.initial_configuration
 
     @property
     def installing(self) -> bool:
@@ -205,15 +204,15 @@ class Member:
         return self.receiving is not None and self.receiving.installing
 
     def send(self, to: str, message: Message) -> None:
-        """Have ``message`` sent."""
+        """Emit an effect that sends ``message`` to another member."""
         self.effects.append(Send(to, message))
 
     def reject(self, token: Any, reason: RejectReason, detail: str = "") -> None:
-        """Refuse what came with ``token``."""
+        """Emit an effect that rejects the request identified by ``token``."""
         self.effects.append(Reject(token, reason, detail or reason.value, self.leader))
 
     def append(self, entries: list[Entry]) -> None:
-        """Add ``entries`` to the log and have them made durable."""
+        """Add ``entries`` to the log, adopt any configuration among them and emit an effect to persist them."""
         for entry in entries:
             self.log.append(entry)
             if entry.kind is EntryKind.CONFIGURATION:
@@ -223,7 +222,7 @@ class Member:
         self.effects.append(Append(entries=tuple(entries), epoch=self.epoch))
 
     def recover_log(self, entries: tuple[Entry, ...], configuration: Configuration | None) -> None:
-        """Take over what storage holds after the snapshot, in which ``configuration`` held."""
+        """Load the stored entries that follow the snapshot, whose membership was ``configuration``."""
         configurations = [(self.log.base_index, configuration or self.configuration)]
         for entry in entries:
             self.log.append(entry)
@@ -233,17 +232,17 @@ class Member:
         self._use_newest_configuration()
 
     def next_entry(self, kind: EntryKind, payload: bytes = b"", offset: int = 0) -> Entry:
-        """The entry that a leader appends next, or ``offset`` places later."""
+        """Build an entry of the current term for the next log index plus ``offset``, without appending it."""
         return Entry(self.log.last_index + 1 + offset, self.term, kind, payload)
 
     def storage_is_busy(self) -> bool:
-        """Whether entries on disk must not be replaced now: an answer still to come could be misread afterwards."""
+        """Return whether a write is in flight, so that entries on disk must not be replaced yet."""
         if self.durable_index < self.log.last_index:
             return True
-        return self.disk_holds_more and self.hard_state_in_flight
+        return self.disk_has_stale_tail and self.hard_state_in_flight
 
-    def cut_log(self, first: int) -> None:
-        """Forget the entries from ``first`` on, which a leader contradicts; the next append replaces them on disk."""
+    def truncate_from(self, first: int) -> None:
+        """Discard conflicting entries from ``first`` on. The next append overwrites them on disk."""
         assert first > self.commit_index, (
             f"cannot overwrite the Raft log: entry {first} is committed (up to {self.commit_index})"
         )
@@ -251,10 +250,13 @@ class Member:
         self._truncate_after(first - 1)
         self.replacing_from = first
 
-    def lose_unstored(self, last_index: int, poisoned: bool) -> None:
-        """Forget what storage refused: the log on disk ends at ``last_index``, and its end may be of an older log."""
+    def discard_unstored(self, last_index: int, poisoned: bool) -> None:
+        """Discard the entries that storage failed to write.
+
+        The on-disk log ends at ``last_index``, and its tail may still hold entries that were to be replaced.
+        """
         if self.replacing_from is not None and last_index >= self.replacing_from:
-            last_index, self.disk_holds_more = self.replacing_from - 1, True
+            last_index, self.disk_has_stale_tail = self.replacing_from - 1, True
         last_index = max(last_index, self.commit_index)
         self._truncate_after(min(last_index, self.log.last_index))
         self.machine_proposed = 0
@@ -262,6 +264,7 @@ class Member:
             self.durable_index = self.log.last_index
 
     def _truncate_after(self, index: int) -> None:
+        """Truncate the log, and roll back the indexes and configurations that depend on the removed entries."""
         self.log.truncate_after(index)
         self.durable_index = min(self.durable_index, index)
         self.following.verified_index = min(self.following.verified_index, index)
@@ -270,14 +273,14 @@ class Member:
                 self.configurations.pop()
             self._use_newest_configuration()
 
-    def durable(self, index: int) -> None:
-        """The log is on disk up to ``index``."""
+    def mark_durable(self, index: int) -> None:
+        """Record that the log is on disk up to ``index``."""
         self.durable_index = index
         if self.replacing_from is not None and index >= self.replacing_from:
-            self.replacing_from, self.disk_holds_more = None, False
+            self.replacing_from, self.disk_has_stale_tail = None, False
 
     def save_hard_state(self) -> None:
-        """Have term and vote made durable; once, where the same event changed both one after the other."""
+        """Emit an effect to persist the term and vote, replacing a directly preceding one."""
         last = self.effects[-1] if self.effects else None
         if isinstance(last, Append) and not last.entries:
             self.effects.pop()
@@ -285,12 +288,12 @@ class Member:
         self.effects.append(Append(hard_state=self.hard_state, epoch=self.epoch))
 
     def save_term_first(self) -> None:
-        """Where storage refused the term, have it stored now: entries of a term must not get to disk before it."""
+        """Retry a failed write of the hard state, because a term must reach disk before its entries."""
         if self.saved != self.hard_state and not self.hard_state_in_flight:
             self.save_hard_state()
 
     def commit(self, index: int) -> None:
-        """Everything up to ``index`` is agreed on."""
+        """Advance the commit index to ``index`` and emit the newly committed entries."""
         entries = self.log.slice(self.commit_index + 1, index)
         self.commit_index = index
         if self.alone:
@@ -302,7 +305,7 @@ class Member:
         self.effects.append(Commit(entries, tokens))
 
     def take_token(self, index: int) -> Any:
-        """The token of the proposal at ``index``, which waits no more; None where nobody waits."""
+        """Remove the pending proposal at ``index`` and return its token, or None if there is none."""
         waiting = self.waiting.pop(index, None)
         if waiting is None:
             return None
@@ -310,70 +313,74 @@ class Member:
         return waiting.token
 
     def reject_waiting(self, after: int, reason: RejectReason, detail: str) -> None:
-        """Refuse the proposals whose entries are after ``after``."""
+        """Reject the pending proposals with an index greater than ``after``."""
         for index in sorted(index for index in self.waiting if index > after):
             self.reject(self.take_token(index), reason, detail)
 
     def reset_configuration(self, index: int, configuration: Configuration) -> None:
-        """``configuration`` holds at ``index``, the beginning of the log, and what comes later is in the log."""
+        """Replace the configuration history with ``configuration`` at ``index``, the start of the log."""
         self.configurations = [(index, configuration)]
         self._use_newest_configuration()
 
-    def forget_configurations(self, upto: int) -> None:
-        """Nobody will ask any more which configuration held before ``upto``."""
+    def compact_configurations(self, upto: int) -> None:
+        """Drop the configurations that were superseded at or before ``upto``."""
         while len(self.configurations) > 1 and self.configurations[1][0] <= upto:
             del self.configurations[0]
 
     def configuration_at(self, index: int) -> Configuration:
-        """The configuration that holds once the entry ``index`` is applied, for whoever takes a snapshot there.
+        """Return the configuration in effect at ``index``, for inclusion in a snapshot.
 
-        ``index`` must not be before the newest snapshot.
+        ``index`` must not precede the newest snapshot.
         """
-        return next(configuration for at, configuration in reversed(self.configurations) if at <= index)
+        return next(configuration for start, configuration in reversed(self.configurations) if start <= index)
 
     def _use_newest_configuration(self) -> None:
-        """Work out once what is asked often: whether this member's vote counts, whether it decides alone, and whether
-        it is alone altogether, so that nobody else ever sees its log."""
+        """Adopt the newest configuration and cache the values derived from it.
+
+        ``sole_voter`` means that this member decides alone. ``alone`` means that it also has no learners, so no other
+        member sees its log.
+        """
         changed = self.configuration != self.configurations[-1][1]
         self.configuration = self.configurations[-1][1]
         self.voters = frozenset(self.configuration.voters)
         self.outgoing = frozenset(self.configuration.outgoing)
         self.others = self.configuration.members - {self.member}
-        self.votes = self.member in self.voters or self.member in self.outgoing
+        self.is_voter = self.member in self.voters or self.member in self.outgoing
         self.sole_voter = self.voters == {self.member} and not self.outgoing
         self.alone = self.sole_voter and not self.others
         if changed:
             self.effects.append(ConfigurationChanged(self.configuration))
 
-    def follow(self, leader: str | None) -> None:
-        """Be a follower in the present term. Who has led begins to wait for a leader only now: its last wait is long
-        over, and it would stand against the member that it hands over to."""
-        led = self.role is Role.LEADER
+    def become_follower(self, leader: str | None) -> None:
+        """Become a follower of ``leader`` (None if unknown) in the current term."""
+        was_leader = self.role is Role.LEADER
         self.role = Role.FOLLOWER
         self.ballot = None
         self.progress = {}
-        if led:
-            self.arm_election()
+        if was_leader:
+            # A leader's election timer expired long ago. Without a reset, it would campaign against its successor.
+            self.reset_election_timer()
             self.leader = leader
             self.effects.append(SteppedDown(self.term, leader))
-            self._give_up_what_waits()
+            self._reject_pending_requests()
         else:
-            self.know_leader(leader)
+            self.set_leader(leader)
 
-    def follow_in(self, term: int) -> None:
-        """Take on a newer term, whose leader is not known yet."""
+    def adopt_term(self, term: int) -> None:
+        """Become a follower in a newer term whose leader is not yet known, and persist the term."""
         self.hard_state = HardState(term, None, self.hard_state.identity)
-        self.following = Following(self.commit_index)
-        self.follow(None)
+        self.following = FollowerState(self.commit_index)
+        self.become_follower(None)
         self.save_hard_state()
 
-    def know_leader(self, leader: str | None) -> None:
-        """Remember who leads, and tell where that is news."""
+    def set_leader(self, leader: str | None) -> None:
+        """Record the current leader, and emit ``LeaderChanged`` if it changed."""
         if self.leader != leader:
             self.leader = leader
             self.effects.append(LeaderChanged(self.term, leader))
 
-    def _give_up_what_waits(self) -> None:
+    def _reject_pending_requests(self) -> None:
+        """Reject all pending proposals, reads and membership changes with LEADERSHIP_LOST."""
         reason = RejectReason.LEADERSHIP_LOST
         self.reject_waiting(after=self.commit_index, reason=reason, detail=reason.value)
         for read in self.reads:
@@ -383,11 +390,11 @@ class Member:
             self.reject(self.change.request.token, reason)
             self.change = None
 
-    def arm_election(self) -> None:
-        """Begin to wait for a leader; the wait is drawn at random, so that members do not campaign together.
+    def reset_election_timer(self) -> None:
+        """Restart the election timer with a random timeout, so that members do not campaign simultaneously.
 
-        A member that could not serve yet lets the others stand first; where they cannot win, it does.
+        A member whose state machine lags waits longer, so that others campaign first.
         """
         shortest_ms, longest_ms = self.timing.election_ms
-        waits_ms = longest_ms if self.state_lags else 0
-        self.election_due_ms = self.now_ms + waits_ms + self.random.randint(shortest_ms, longest_ms)
+        delay_ms = longest_ms if self.state_lags else 0
+        self.election_due_ms = self.now_ms + delay_ms + self.random.randint(shortest_ms, longest_ms)

@@ -1,7 +1,6 @@
-"""What members say to each other: the Raft paper's messages, with pre-vote, pipelining, snapshots in chunks, transfer.
+"""The messages between members: the Raft RPCs plus pre-vote, pipelining, chunked snapshots and transfer.
 
-A message may be lost, delayed, doubled or overtaken by another; whoever sends one sends it again until an answer says
-that it is not needed any more. ``encode`` and ``decode`` give them bytes.
+Messages may be lost, delayed, duplicated or reordered. The sender retries until a reply makes that unnecessary.
 """
 
 from __future__ import annotations
@@ -14,10 +13,9 @@ from flurm.raft.records import Configuration, Entry, StorageState
 
 
 class Message(msgspec.Struct, frozen=True, tag=True):
-    """Base of every message between members: who sent it, in which term.
+    """The base class of all messages, with the sender and its term.
 
-    A pre-vote, and the answer that grants it, carry the term that the candidate would take on, which nobody takes over
-    from them.
+    A pre-vote request and a reply that grants it carry the candidate's next term, which receivers do not adopt.
     """
 
     sender: str
@@ -25,9 +23,9 @@ class Message(msgspec.Struct, frozen=True, tag=True):
 
 
 class RequestVote(Message, frozen=True, tag=True):
-    """The sender wants to lead in ``term`` (``pre``: would want to); its log ends at (``last_index``, ``last_term``).
+    """A request for a vote (or pre-vote) in ``term``, with the position of the candidate's last entry.
 
-    With ``transfer`` the present leader has asked it to, so that nobody holds on to that leader.
+    ``transfer`` means that the current leader asked for this election, so voters need not wait for it to time out.
     """
 
     last_index: int
@@ -48,16 +46,16 @@ class ProbeReply(Message, frozen=True, tag=True):
 
 
 class VoteReply(Message, frozen=True, tag=True):
-    """Answer to RequestVote."""
+    """The reply to RequestVote."""
 
     granted: bool
     pre: bool = False
 
 
 class AppendEntries(Message, frozen=True, tag=True):
-    """The leader's entries after (``previous_index``, ``previous_term``); without any a heartbeat.
+    """The leader's entries after (``previous_index``, ``previous_term``), or a heartbeat if there are none.
 
-    ``round`` numbers the leader's heartbeats: answers with it prove that the leader still led when it was sent.
+    ``round`` is the heartbeat number. Replies that echo it prove that the sender was still leader when it was sent.
     """
 
     previous_index: int
@@ -68,10 +66,10 @@ class AppendEntries(Message, frozen=True, tag=True):
 
 
 class AppendReply(Message, frozen=True, tag=True):
-    """Answer to AppendEntries.
+    """The reply to AppendEntries.
 
-    Accepted: everything up to ``index`` matches the leader's log and is durable here. Otherwise ``index`` and
-    ``index_term`` are the newest entry of the sender that may match.
+    If accepted, the sender's log is durable and matches the leader's up to ``index``. Otherwise, ``index`` and
+    ``index_term`` identify its newest entry that may match.
     """
 
     accepted: bool
@@ -79,15 +77,15 @@ class AppendReply(Message, frozen=True, tag=True):
     index_term: int = 0
     round: int = 0
     machines: tuple[int, int] = (1, 1)
-    """The oldest and the newest version of the state machine that the sender can do."""
+    """The oldest and newest state machine versions that the sender supports."""
     state_lags: bool = False
-    """The sender could not serve as leader yet."""
+    """Whether the sender's state machine is too far behind to serve as leader."""
     joining: bool = False
     """The sender has new storage and does not vote yet."""
 
 
 class InstallSnapshot(Message, frozen=True, tag=True):
-    """A piece of the snapshot of the state after (``index``, ``index_term``), from byte ``offset``."""
+    """A chunk, starting at byte ``offset``, of the snapshot at (``index``, ``index_term``)."""
 
     index: int
     index_term: int
@@ -99,7 +97,7 @@ class InstallSnapshot(Message, frozen=True, tag=True):
 
 
 class SnapshotReply(Message, frozen=True, tag=True):
-    """The sender has the snapshot's bytes up to ``offset``, durably; with ``done`` it has taken the snapshot over."""
+    """The reply to InstallSnapshot: bytes up to ``offset`` are durable, or the snapshot is installed if ``done``."""
 
     index: int
     offset: int
@@ -108,7 +106,7 @@ class SnapshotReply(Message, frozen=True, tag=True):
 
 
 class TimeoutNow(Message, frozen=True, tag=True):
-    """The leader hands over: the receiver shall campaign at once."""
+    """The leader's request that the receiver campaign immediately, to transfer leadership."""
 
 
 AnyMessage: TypeAlias = (
@@ -120,10 +118,10 @@ _DECODER = msgspec.msgpack.Decoder(AnyMessage)
 
 
 def encode(message: Message) -> bytes:
-    """The bytes of a message between members."""
+    """Serialize a Raft message."""
     return _ENCODER.encode(message)
 
 
 def decode(data: bytes) -> AnyMessage:
-    """The reverse of ``encode``. Raises msgspec.DecodeError, msgspec.ValidationError."""
+    """Deserialize a Raft message. Raises msgspec.DecodeError or msgspec.ValidationError."""
     return _DECODER.decode(data)

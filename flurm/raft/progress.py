@@ -1,8 +1,8 @@
-"""What a leader knows of another member: how much of the log it has, what is on its way to it, when it was last heard.
+"""The leader's record of replication progress for each other member.
 
-A member is probed with one message at a time until it is known where its log meets the leader's. Then entries are
-streamed to it, ``next_index`` running ahead of the answers as far as the window allows. One that needs entries that
-the leader no longer holds gets a snapshot first.
+A member is probed with one message at a time until the leader finds where their logs match. Entries are then streamed,
+with ``next_index`` running ahead of the replies as far as the window allows. A member that needs released entries gets
+a snapshot first.
 """
 
 from __future__ import annotations
@@ -17,50 +17,53 @@ from flurm.raft.records import Entry
 
 
 class Phase(enum.Enum):
-    """How a member is sent the log at the moment."""
+    """The current mode of replication to a member."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"
 
 
-class SnapshotSent(msgspec.Struct):
-    """Where the transfer of a snapshot stands: the member has the bytes up to ``offset``."""
+class OutgoingSnapshot(msgspec.Struct):
+    """The progress of a snapshot transfer. The member has the bytes up to ``offset``."""
 
     index: int
     offset: int = 0
     in_flight: bool = False
     sent_ms: int = 0
-    patience: int = 1
-    """Election timeouts until a piece is sent again: on a slow line its copies would keep the next pieces waiting."""
-    is_repeated: bool = False
-    """Whether this piece was, so that nobody knows to which copy an answer belongs."""
+    retry_backoff: int = 1
+    """The number of election timeouts before a chunk is resent.
+
+    On a slow link, duplicates would delay the next chunks.
+    """
+    is_resent: bool = False
+    """Whether this chunk was resent, so that a reply cannot be matched to one transmission."""
 
 
 class Progress(msgspec.Struct):
-    """One member as its leader sees it."""
+    """The leader's replication state for one member."""
 
     next_index: int
-    heard_ms: int
+    last_contact_ms: int
     match_index: int = 0
     phase: Phase = Phase.PROBE
     round: int = 0
     probing: bool = False
-    snapshot: SnapshotSent | None = None
+    snapshot: OutgoingSnapshot | None = None
     window: deque[tuple[int, int]] = msgspec.field(default_factory=deque)
-    """Messages under way: (last index, bytes)."""
+    """(last index, size in bytes) of each message in flight."""
     window_bytes: int = 0
-    told_commit: int = 0
-    """The commit index in the last message to it."""
-    machines: tuple[int, int] | None = None
-    """The oldest and the newest version of the state machine that it can do, once it has said so in this term."""
+    sent_commit: int = 0
+    """The commit index in the last message sent to the member."""
+    supported_versions: tuple[int, int] | None = None
+    """The oldest and newest state machine versions that the member supports, once reported in this term."""
     state_lags: bool = False
     joining: bool = False
     leaving_until_ms: int | None = None
-    """It no longer belongs to the cluster and is told so until then."""
+    """For a removed member, the time until which it still receives the log so that it learns of its removal."""
 
     def probe(self, next_index: int) -> None:
-        """Find out whether the member has what comes before ``next_index``."""
+        """Enter the PROBE phase, to check whether the member has the entry before ``next_index``."""
         self.phase, self.next_index = Phase.PROBE, max(next_index, self.match_index + 1)
         self.probing = False
         self.snapshot = None
@@ -68,23 +71,23 @@ class Progress(msgspec.Struct):
         self.window_bytes = 0
 
     def replicate(self) -> None:
-        """Stream what follows ``match_index``."""
+        """Enter the REPLICATE phase, to stream the entries after ``match_index``."""
         self.probe(self.match_index + 1)
         self.phase = Phase.REPLICATE
 
     def await_snapshot(self, index: int) -> None:
-        """The member gets the snapshot that ends at ``index``."""
+        """Enter the SNAPSHOT phase, to send the snapshot at ``index``."""
         self.probe(self.next_index)
-        self.phase, self.snapshot = Phase.SNAPSHOT, SnapshotSent(index)
+        self.phase, self.snapshot = Phase.SNAPSHOT, OutgoingSnapshot(index)
 
-    def sent(self, last_index: int, size: int) -> None:
-        """Entries up to ``last_index`` are on their way."""
+    def record_sent(self, last_index: int, size: int) -> None:
+        """Add a message with entries up to ``last_index`` to the in-flight window."""
         self.window.append((last_index, size))
         self.window_bytes += size
         self.next_index = last_index + 1
 
-    def matched(self, index: int) -> bool:
-        """The member holds everything up to ``index``; whether that is news."""
+    def record_match(self, index: int) -> bool:
+        """Record an acknowledgement up to ``index``, and return whether ``match_index`` advanced."""
         while self.window and self.window[0][0] <= index:
             self.window_bytes -= self.window.popleft()[1]
         if index <= self.match_index:
@@ -93,11 +96,11 @@ class Progress(msgspec.Struct):
         self.next_index = max(self.next_index, index + 1)
         return True
 
-    def has_room(self, limits: Limits) -> bool:
-        """Whether another message may be sent before the next answer."""
+    def can_send(self, limits: Limits) -> bool:
+        """Return whether the in-flight window has space for another message."""
         return len(self.window) < limits.window_messages and self.window_bytes < limits.window_bytes
 
 
-def size_of(entries: tuple[Entry, ...]) -> int:
-    """What ``entries`` count in a window, in bytes."""
+def payload_bytes(entries: tuple[Entry, ...]) -> int:
+    """Return the total payload size of the entries."""
     return sum(len(entry.payload) for entry in entries)

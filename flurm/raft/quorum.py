@@ -1,7 +1,4 @@
-"""Majorities: what a set of voters has agreed on.
-
-Plain functions over sets of voters and what each is known to hold; joint consensus is the smaller of two answers.
-"""
+"""Majority calculations for commits and elections. Under joint consensus, both voter sets must agree."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ from collections.abc import Collection, Mapping
 
 
 class Vote(enum.Enum):
-    """Where an election stands."""
+    """The status of an election."""
 
     PENDING = "pending"
     WON = "won"
@@ -18,15 +15,14 @@ class Vote(enum.Enum):
 
 
 def majority(voters: Collection[str]) -> int:
-    """How many of ``voters`` decide."""
+    """Return the number of voters that form a majority."""
     return len(voters) // 2 + 1
 
 
 def committed_index(voters: Collection[str], match: Mapping[str, int]) -> int:
-    """The highest index that a majority of ``voters`` holds durably.
+    """Return the highest index that a majority of ``voters`` has stored, or 0 if there are no voters.
 
-    ``match`` maps a member to the last index it is known to hold; who is missing holds nothing. No voters agree on
-    nothing: 0.
+    ``match`` maps each member to its last durable index. A missing member counts as 0.
     """
     if not voters:
         return 0
@@ -35,9 +31,9 @@ def committed_index(voters: Collection[str], match: Mapping[str, int]) -> int:
 
 
 def tally(voters: Collection[str], votes: Mapping[str, bool]) -> Vote:
-    """Where the election stands once ``votes`` (member to granted) have come in; other members' votes do not count.
+    """Return the election status for ``votes``, which maps members to whether they granted their vote.
 
-    Without voters nobody can win.
+    Votes of non-voters are ignored. An election without voters cannot be won.
     """
     granted = sum(votes.get(voter, False) for voter in voters)
     refused = sum(not votes.get(voter, True) for voter in voters)
@@ -49,13 +45,13 @@ def tally(voters: Collection[str], votes: Mapping[str, bool]) -> Vote:
 
 
 def joint_index(voters: Collection[str], outgoing: Collection[str], match: Mapping[str, int]) -> int:
-    """As ``committed_index``, where ``voters`` and, unless empty, ``outgoing`` must agree (Raft paper, section 6)."""
+    """Return the highest index stored by a majority of ``voters`` and, if not empty, of ``outgoing``."""
     index = committed_index(voters, match)
     return min(index, committed_index(outgoing, match)) if outgoing else index
 
 
 def joint_tally(voters: Collection[str], outgoing: Collection[str], votes: Mapping[str, bool]) -> Vote:
-    """As ``tally``, where the candidate must win among ``voters`` and, unless empty, among ``outgoing``."""
+    """Return the status of an election that needs a majority of ``voters`` and, if not empty, of ``outgoing``."""
     outcomes = {tally(voters, votes)} | ({tally(outgoing, votes)} if outgoing else set())
     if Vote.LOST in outcomes:
         return Vote.LOST

@@ -1,6 +1,6 @@
-"""The plain values of the Raft core: entries, hard state, roles.
+"""The immutable value types of Raft: entries, configurations, hard state and roles.
 
-They are frozen, know no encoding and no file; ``flurm.storage`` gives them bytes.
+``flurm.storage`` defines their on-disk format.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import msgspec
 
 
 class EntryKind(enum.IntEnum):
-    """What an entry of the log is. The numbers stand on disk: never reuse one."""
+    """The type of a log entry. The values are stored on disk and must never be reused."""
 
     COMMAND = 1
     NOOP = 2
@@ -29,11 +29,11 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """Who belongs to the cluster. Names are sorted, so that equal configurations have equal bytes.
+    """The membership of a Raft cluster. Names are sorted, so equal configurations encode identically.
 
-    While ``outgoing`` is not empty the configuration is joint: a majority of ``voters`` and one of ``outgoing`` decide
-    together (Raft paper, section 6). Learners receive the log and decide nothing. ``addresses`` says where a member
-    listens for its peers (``host:port``); consensus itself never looks at it.
+    If ``outgoing`` is not empty, the configuration is joint and needs majorities of both ``voters`` and ``outgoing``
+    (Raft paper, section 6). Learners receive the log but do not vote. ``addresses`` holds each member's peer
+    ``host:port``, which consensus itself does not use.
     """
 
     voters: tuple[str, ...] = ()
@@ -43,16 +43,16 @@ class Configuration(msgspec.Struct, frozen=True):
 
     @property
     def members(self) -> frozenset[str]:
-        """Everybody that the leader sends the log to."""
+        """All members that receive the log: voters, learners and outgoing voters."""
         return frozenset((*self.voters, *self.learners, *self.outgoing))
 
     def encode(self) -> bytes:
-        """The payload of a CONFIGURATION entry."""
+        """Encode the configuration as the payload of a CONFIGURATION entry."""
         return msgspec.msgpack.encode(self, order="deterministic")
 
     @staticmethod
     def decode(payload: bytes) -> Configuration:
-        """The reverse of ``encode``. Raises msgspec.DecodeError."""
+        """Decode the payload of a CONFIGURATION entry. Raises msgspec.DecodeError."""
         return msgspec.msgpack.decode(payload, type=Configuration)
 
 
@@ -76,7 +76,7 @@ class StorageIdentity(msgspec.Struct, frozen=True):
 
 
 class HardState(msgspec.Struct, frozen=True):
-    """What a member must never forget: its term and whom it voted for in that term (Raft paper, figure 2)."""
+    """A member's persistent term and vote (Raft paper, figure 2), and its storage identity."""
 
     term: int = 0
     voted_for: str | None = None
@@ -89,7 +89,7 @@ class HardState(msgspec.Struct, frozen=True):
 
 
 class Role(enum.Enum):
-    """What a member is at the moment. RECOVERING lasts until the log has been read back from disk."""
+    """A member's current Raft role. RECOVERING lasts until the log has been read from disk."""
 
     RECOVERING = "recovering"
     FOLLOWER = "follower"
@@ -98,8 +98,7 @@ class Role(enum.Enum):
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """Another member as its leader sees it: what it holds durably, what is sent next, and how; ``silent_ms`` since it
-    was last heard."""
+    """The leader's report of one member's replication progress. ``silent_ms`` is the time since its last reply."""
 
     match_index: int
     next_index: int
@@ -109,7 +108,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """A server at one moment, for people and metrics."""
+    """The state of a Raft server at one moment, for status output and metrics."""
 
     member: str
     role: Role
@@ -124,14 +123,14 @@ class Status(msgspec.Struct, frozen=True):
     configuration: Configuration = Configuration()
     snapshot_index: int = 0
     progress: dict[str, MemberStatus] = {}
-    """On a leader, of every other member."""
+    """On a leader, the progress of every other member."""
     longest_silence_ms: int = 0
-    """At a follower: the longest time between two messages of the present leader."""
+    """On a follower, the longest gap between two messages from the current leader."""
     known_commit: int = 0
-    """So much is committed as far as this member has heard; it may lack the end of it."""
+    """The highest commit index that this member knows of. It may not have all those entries yet."""
     last_term: int = 0
-    """Of the entry at `last_index`."""
+    """The term of the entry at `last_index`."""
     has_stored_members: bool = True
-    """`configuration` is from the log or a snapshot, and not the one that the server was made with."""
+    """Whether `configuration` comes from the log or a snapshot, rather than being the initial one."""
     not_voting: str = ""
     """Why this member's storage does not allow it to vote; empty if it does."""

@@ -1,20 +1,18 @@
-"""The Raft server: one member's rules as a machine. ``handle(event)`` returns the effects; nothing else happens.
+"""The Raft server: ``handle(event)`` updates one member's state and returns the effects.
 
-A member recovers, then it is a follower, a candidate or a leader. This file takes events in and hands each to the rule
-that it belongs to; the rules are in ``election``, ``following``, ``replication``, ``membership``, ``snapshotting``,
-``reads`` and ``transfer``, what they work on is in ``member``. Handlers note what has become known; ``_settle`` then
-does, for a leader, whatever has become possible.
+After recovery, a member is a follower, a candidate or a leader. This module dispatches each event to a rule module
+(``election``, ``following``, ``replication``, ``membership``, ``snapshotting``, ``reads``, ``transfer``), which
+operates on ``member``. Handlers record new information, and ``_advance`` then does any work that has become possible.
 
-A member that is the only voter waits for nobody: it campaigns as soon as it has recovered, its own durable vote elects
-it, its own durable append commits. That is the path every cluster takes, with a majority of one.
+A sole voter uses the same code with a majority of one. It campaigns right after recovery, is elected by its own durable
+vote and commits on its own durable append.
 
-Where storage refuses an append, the entries never existed: a member that is alone drops them and refuses their
-proposals at once; a leader whose entries may have been sent to others, and live on there, steps down, because it must
-never give their places to others in the same term. The next epoch tells late answers about dropped entries from those
-about new ones.
+If storage fails an append, the entries are dropped. A member that is alone rejects their proposals immediately. A
+leader that may have sent them to others steps down, because it must not reuse their indexes in the same term. A new
+epoch separates late results for dropped entries from results for new ones.
 
-``Tick`` is all the time there is: an election timeout or a heartbeat happens with the first tick at or after
-``next_deadline_ms``. Another event happens at the time that ``handle`` is told, or else at the last tick.
+Election timeouts and heartbeats fire on the first ``Tick`` at or after ``next_deadline_ms``. Other events occur at the
+time passed to ``handle``, or else at the last tick.
 """
 
 from __future__ import annotations
@@ -43,7 +41,7 @@ from flurm.raft.events import (
 )
 from flurm.raft.limits import Limits, Timing
 from flurm.raft.log import LogView
-from flurm.raft.member import Member, Waiting
+from flurm.raft.member import Member, PendingProposal
 from flurm.raft.messages import (
     AppendEntries,
     AppendReply,
@@ -61,14 +59,14 @@ __all__ = ["Limits", "RaftServer", "Timing"]
 
 
 _RETRY_MS = 10
-"""How long to leave storage alone that has refused something."""
+"""The delay before a failed storage write is retried."""
 
 
 class RaftServer(Member):
-    """One member. Feed it ``Recovered`` first, then whatever happens, and carry out what it returns, in order.
+    """One Raft member. Pass it ``Recovered`` first, then all other events, and execute the effects in order.
 
-    ``configuration`` holds where storage has neither a snapshot nor a configuration in the log; a member that is to be
-    added to a cluster begins with an empty one. ``seed`` decides the election timeouts.
+    ``configuration`` applies if neither a snapshot nor the log has one. A member that will be added to an existing
+    cluster starts with an empty one. ``seed`` determines the election timeouts.
     """
 
     def __init__(
@@ -82,7 +80,7 @@ class RaftServer(Member):
         super().__init__(member, configuration, timing, limits, seed)
 
     def status(self) -> Status:
-        """The server at this moment, as a value."""
+        """Return an immutable summary of the server's current state."""
         return Status(
             member=self.member,
             role=self.role,
@@ -97,7 +95,9 @@ class RaftServer(Member):
             configuration=self.configuration,
             snapshot_index=self.snapshot_index,
             progress={
-                name: MemberStatus(p.match_index, p.next_index, p.phase.value, self.now_ms - p.heard_ms, p.joining)
+                name: MemberStatus(
+                    p.match_index, p.next_index, p.phase.value, self.now_ms - p.last_contact_ms, p.joining
+                )
                 for name, p in self.progress.items()
             },
             longest_silence_ms=self.longest_silence_ms,
@@ -109,31 +109,37 @@ class RaftServer(Member):
 
     @property
     def next_deadline_ms(self) -> int | None:
-        """When the next tick is needed; None where none is."""
+        """The time at which the next tick is needed, or None if no timer is pending."""
         if self.role is Role.LEADER:
-            return self.heartbeat_due_ms if self.progress else self.now_ms + _RETRY_MS if self._unsaved else None
-        due = [self.now_ms + _RETRY_MS] if self._unsaved or self.sole_voter else []
-        if self.election_due_ms is not None and election.may_stand(self):
+            return (
+                self.heartbeat_due_ms
+                if self.progress
+                else self.now_ms + _RETRY_MS
+                if self._needs_storage_retry
+                else None
+            )
+        due = [self.now_ms + _RETRY_MS] if self._needs_storage_retry or self.sole_voter else []
+        if self.election_due_ms is not None and election.can_campaign(self):
             due.append(self.election_due_ms)
-        if self.ballot is not None and self.ballot.asked:
-            due.append(self.ballot.ask_again_ms)
+        if self.ballot is not None and self.ballot.requests_sent:
+            due.append(self.ballot.resend_due_ms)
         if self.transfer is not None:
-            due.append(self.transfer.give_up_ms)
+            due.append(self.transfer.deadline_ms)
         if self.joining is not None:
             due.append(self.joining.probe_due_ms)
         return min(due, default=None)
 
     @property
-    def _unsaved(self) -> bool:
-        """Whether storage has refused what has to be stored all the same."""
+    def _needs_storage_retry(self) -> bool:
+        """Whether a failed write of the hard state or of the leader's no-op entry must be retried."""
         if self.role is Role.LEADER and self.log.last_term < self.term:
             return True
         return self.saved != self.hard_state and not self.hard_state_in_flight
 
     def handle(self, event: Event, now_ms: int | None = None) -> tuple[Effect, ...]:
-        """Take one event in and return what is to be done, in order.
+        """Process one event and return the effects to execute, in order.
 
-        ``now_ms`` is the time by the clock that the ticks show, where the caller knows it; else that of the last tick.
+        ``now_ms`` is the current time on the tick clock. It defaults to the time of the last tick.
         """
         if now_ms is not None and now_ms > self.now_ms:
             self.now_ms = now_ms
@@ -141,60 +147,62 @@ class RaftServer(Member):
             case Propose():
                 self._propose(event)
             case Appended():
-                self._appended(event)
+                self._on_appended(event)
             case Received():
                 self._receive(event.message)
             case Tick():
                 self._tick(event)
             case AppendFailed():
-                self._append_failed(event)
+                self._on_append_failed(event)
             case Recovered():
-                self._recovered(event)
+                self._on_recovered(event)
             case _:
-                self._administer(event)
-        self._settle()
+                self._handle_control_event(event)
+        self._advance()
         effects, self.effects = tuple(self.effects), []
         return effects
 
-    def _administer(self, event: Event) -> None:
+    def _handle_control_event(self, event: Event) -> None:
+        """Dispatch read, membership, leadership, state machine and snapshot events."""
         match event:
             case Read():
-                reads.read(self, event)
+                reads.handle_read(self, event)
             case ChangeMembership():
-                membership.change(self, event)
+                membership.begin_change(self, event)
             case TransferLeadership():
                 transfer.begin(self, event)
             case Campaign() if self.role in (Role.FOLLOWER, Role.CANDIDATE):
-                election.force(self)
+                election.force_campaign(self)
             case StateLags(lags):
                 self.state_lags = lags
             case MachineKnown():
-                machine.known(self, event)
+                machine.record_versions(self, event)
             case SnapshotTaken():
-                snapshotting.taken(self, event)
+                snapshotting.on_snapshot_taken(self, event)
             case ChunkStored():
-                snapshotting.chunk_stored(self, event)
+                snapshotting.on_chunk_stored(self, event)
             case SnapshotStored():
-                snapshotting.stored(self, event)
+                snapshotting.on_snapshot_stored(self, event)
             case ChunkFailed():
-                snapshotting.chunk_failed(self, event)
+                snapshotting.on_chunk_failed(self, event)
 
-    def _settle(self) -> None:
-        """Do what the event has made possible."""
+    def _advance(self) -> None:
+        """Continue joins, membership changes, reads, version switches, transfers and replication after an event."""
         if self.joining is not None or (self.others and self.hard_state.storage_state is StorageState.BOOTSTRAP):
             joining.advance(self)
         if self.role is Role.LEADER:
-            if self.change is not None or self.outgoing or not self.votes:
+            if self.change is not None or self.outgoing or not self.is_voter:
                 membership.advance(self)
             if self.reads:
-                reads.answer(self)
+                reads.complete_ready(self)
             machine.advance(self)
         if self.transfer is not None:
             transfer.advance(self)
         if self.progress:
             replication.send_entries(self)
 
-    def _recovered(self, event: Recovered) -> None:
+    def _on_recovered(self, event: Recovered) -> None:
+        """Initialize from stored state and become a follower. A sole voter campaigns immediately if it can."""
         assert self.role is Role.RECOVERING, "a Raft server can recover only once"
         self.hard_state = self.saved = event.hard_state
         self.log = LogView(event.snapshot_index, event.snapshot_term)
@@ -208,10 +216,11 @@ class RaftServer(Member):
         self.role = Role.FOLLOWER
         if event.new_storage_id is not None:
             joining.identify_storage(self, event.new_storage_id)
-        if self.sole_voter and not election.has_promised(self):
+        if self.sole_voter and not election.is_bound_by_lease(self):
             election.campaign(self)
 
     def _tick(self, event: Tick) -> None:
+        """Advance the clock, retry failed writes and run the timers of the current role."""
         self.now_ms = max(self.now_ms, event.now_ms)
         self.save_term_first()
         if self.recovered_ms is None and self.role is not Role.RECOVERING:
@@ -226,16 +235,18 @@ class RaftServer(Member):
             if self.log.last_term < self.term:
                 self.append([self.next_entry(EntryKind.NOOP)])
         else:
-            self._lead()
+            self._tick_leader()
 
-    def _lead(self) -> None:
+    def _tick_leader(self) -> None:
+        """Check the quorum and send a heartbeat if one is due."""
         election.check_quorum(self)
         if self.role is Role.LEADER and self.now_ms >= self.heartbeat_due_ms:
             replication.heartbeat(self)
-            transfer.tell_again(self)
+            transfer.retry_timeout_now(self)
 
     def _propose(self, event: Propose) -> None:
-        refusal = self._refusal(event)
+        """Append a proposal to the log, or reject it."""
+        refusal = self._check_proposal(event)
         if refusal is not None:
             self.reject(event.token, refusal)
             return
@@ -244,11 +255,12 @@ class RaftServer(Member):
             entries.append(self.next_entry(EntryKind.NOOP))
         entry = self.next_entry(event.kind, event.command, offset=len(entries))
         entries.append(entry)
-        self.waiting[entry.index] = Waiting(event.token, len(event.command))
+        self.waiting[entry.index] = PendingProposal(event.token, len(event.command))
         self.waiting_bytes += len(event.command)
         self.append(entries)
 
-    def _refusal(self, event: Propose) -> RejectReason | None:
+    def _check_proposal(self, event: Propose) -> RejectReason | None:
+        """Return the reason to reject a proposal, or None to accept it."""
         if self.role is not Role.LEADER:
             return RejectReason.NOT_LEADER
         if self.transfer is not None:
@@ -262,42 +274,46 @@ class RaftServer(Member):
             return RejectReason.BUSY
         return None
 
-    def _appended(self, event: Appended) -> None:
+    def _on_appended(self, event: Appended) -> None:
+        """Record a durable write, and commit or acknowledge the entries that it covers."""
         if event.epoch != self.epoch:
             return
         if event.hard_state is not None:
-            self._hard_state_saved(event.hard_state)
+            self._on_hard_state_saved(event.hard_state)
         if event.last_index > self.durable_index and self.log.term_at(event.last_index) == event.last_term:
-            self.durable(event.last_index)
+            self.mark_durable(event.last_index)
             if self.role is Role.LEADER:
                 replication.advance_commit(self)
             else:
-                following.stored(self)
+                following.on_entries_durable(self)
 
-    def _hard_state_saved(self, saved: HardState) -> None:
+    def _on_hard_state_saved(self, saved: HardState) -> None:
+        """Record the durable hard state and, if it is current, send the messages that were waiting for it."""
         self.saved = saved
         if saved == self.hard_state:
             self.hard_state_in_flight = False
-            election.vote_saved(self)
-            following.term_saved(self)
+            election.on_vote_saved(self)
+            following.on_term_saved(self)
 
-    def _append_failed(self, event: AppendFailed) -> None:
+    def _on_append_failed(self, event: AppendFailed) -> None:
+        """Drop the unwritten entries. Reject their proposals if alone, or else step down and delay campaigning."""
         if event.epoch != self.epoch:
             return
         self.epoch += 1
         self.hard_state_in_flight = False
-        unseen = self.alone and self.sent_index <= event.last_index
-        self.lose_unstored(event.last_index, poisoned=event.kind is FailureKind.POISONED)
-        if unseen:
+        never_sent = self.alone and self.sent_index <= event.last_index
+        self.discard_unstored(event.last_index, poisoned=event.kind is FailureKind.POISONED)
+        if never_sent:
             full = event.kind is FailureKind.FULL
             reason = RejectReason.STORAGE_FULL if full else RejectReason.STORAGE_FAILED
             self.reject_waiting(after=event.last_index, reason=reason, detail=event.detail)
             return
         if self.role is Role.LEADER:
-            self.follow(None)
-        election.stand_back(self)
+            self.become_follower(None)
+        election.delay_election(self)
 
     def _receive(self, message: Message) -> None:
+        """Route an incoming message to the join protocol or to the ordinary Raft rules."""
         if self.role is Role.RECOVERING or message.sender == self.member:
             return
         if isinstance(message, RequestVote) and message.probe:
@@ -309,42 +325,43 @@ class RaftServer(Member):
             self._step(message)
 
     def _step(self, message: Message) -> None:
-        """Take a message from another member: the rule of terms first, then the message's own rule."""
+        """Apply the pre-vote and term rules to a message, then dispatch it."""
         if isinstance(message, RequestVote):
             if message.pre:
-                election.answer_beforehand(self, message)
+                election.handle_pre_vote(self, message)
                 return
-            if message.term > self.term and not election.takes_part(self, message):
+            if message.term > self.term and not election.should_consider_vote(self, message):
                 return
         elif isinstance(message, VoteReply) and message.pre and message.granted:
-            election.vote_reply(self, message)
+            election.handle_vote_reply(self, message)
             return
         if message.term < self.term:
-            self._correct(message)
+            self._reject_stale(message)
             return
         if message.term > self.term:
-            self.follow_in(message.term)
+            self.adopt_term(message.term)
         self._dispatch(message)
 
     def _dispatch(self, message: Message) -> None:
+        """Pass a message of the current term to its handler."""
         match message:
             case AppendEntries():
-                following.append_entries(self, message)
+                following.handle_append_entries(self, message)
             case AppendReply():
-                replication.append_reply(self, message)
+                replication.handle_append_reply(self, message)
             case RequestVote():
-                election.request_vote(self, message)
+                election.handle_request_vote(self, message)
             case VoteReply():
-                election.vote_reply(self, message)
+                election.handle_vote_reply(self, message)
             case InstallSnapshot():
-                snapshotting.install(self, message)
+                snapshotting.handle_install_snapshot(self, message)
             case SnapshotReply():
-                snapshotting.reply(self, message)
+                snapshotting.handle_snapshot_reply(self, message)
             case TimeoutNow():
-                election.timeout_now(self, message)
+                election.handle_timeout_now(self, message)
 
-    def _correct(self, message: Message) -> None:
-        """Tell a leader or candidate of an older term that its time is over; else it could wait for ever."""
+    def _reject_stale(self, message: Message) -> None:
+        """Reply with the current term to a leader or candidate of an older term, so that it steps down."""
         match message:
             case AppendEntries() | InstallSnapshot():
                 self.send(message.sender, AppendReply(self.member, self.term, accepted=False, index=0))

@@ -1,12 +1,12 @@
-"""Snapshots: what the log may forget, and how a member gets one that needs what has been forgotten.
+"""Log compaction and snapshot transfer (Raft paper, section 7).
 
-Committed entries stay in memory until storage holds a snapshot that covers them, and ``kept_entries`` before it, so
-that a member that is a little behind gets entries (Raft paper, section 7). One that is further behind gets the newest
-snapshot, a piece at a time: the leader asks for the piece to be sent, the member has it stored and names the offset up
-to which it is durable, where the leader goes on. A member that alone is the cluster holds nothing that is committed.
+Committed entries stay in memory until a snapshot covers them, and ``kept_entries`` more are retained for members that
+are slightly behind. A member that is further behind gets the newest snapshot in chunks. It stores each chunk and
+replies with its durable offset, from which the leader continues. A single-member cluster keeps no committed entries in
+memory.
 
-A member takes a snapshot only where its own log does not hold the entry at which the snapshot ends. Otherwise all it
-contains is here already, and is committed. So whatever log there is never belongs after an installed snapshot.
+A member installs a snapshot only if its log lacks the snapshot's last entry. Otherwise it already has the contents,
+which are committed. No existing entry can therefore follow an installed snapshot.
 """
 
 from __future__ import annotations
@@ -14,117 +14,125 @@ from __future__ import annotations
 from flurm.raft import following, replication
 from flurm.raft.effects import Restore, StoreChunk
 from flurm.raft.events import ChunkFailed, ChunkStored, SnapshotStored, SnapshotTaken
-from flurm.raft.member import Member, Receiving
+from flurm.raft.member import IncomingSnapshot, Member
 from flurm.raft.messages import InstallSnapshot, SnapshotReply
 from flurm.raft.progress import Phase
 from flurm.raft.records import Role
 
 
-def taken(me: Member, event: SnapshotTaken) -> None:
-    """Storage holds a newer snapshot: forget what it covers, except what slow members may need.
+def on_snapshot_taken(me: Member, event: SnapshotTaken) -> None:
+    """Release the entries that a new snapshot covers, except those that slow members may need.
 
-    Nor is anything forgotten that follows a snapshot on its way to a member that answers: it would need another one.
+    Entries after a snapshot being sent to a responsive member are kept, or that member would need another snapshot.
     """
     if event.index <= me.snapshot_index or event.index > me.commit_index:
         return
     me.snapshot_index = event.index
-    me.forget_configurations(event.index)
+    me.compact_configurations(event.index)
     being_sent = [
         progress.snapshot.index
         for progress in me.progress.values()
-        if progress.snapshot and replication.answers(me, progress)
+        if progress.snapshot and replication.is_responsive(me, progress)
     ]
     upto = min([event.index - me.limits.kept_entries, *being_sent])
     if not me.alone and upto > me.log.base_index:
         me.log.release(upto)
 
 
-def reply(me: Member, message: SnapshotReply) -> None:
-    """A leader: a member has stored a piece, or the whole."""
+def handle_snapshot_reply(me: Member, message: SnapshotReply) -> None:
+    """Update a member's progress on the leader after it stored a chunk or installed the snapshot."""
     progress = me.progress.get(message.sender)
     if me.role is not Role.LEADER or progress is None:
         return
-    progress.heard_ms = me.now_ms
+    progress.last_contact_ms = me.now_ms
     progress.round = max(progress.round, message.round)
-    sent = progress.snapshot
+    outgoing = progress.snapshot
     if message.done:
-        news = progress.matched(message.index)
+        advanced = progress.record_match(message.index)
         if progress.phase is Phase.SNAPSHOT and progress.match_index >= me.log.base_index:
             progress.replicate()
-        if news:
+        if advanced:
             replication.advance_commit(me)
-    elif sent is not None and message.index >= sent.index:
-        if (message.index, message.offset) == (sent.index, sent.offset):
-            return  # of a copy of the piece before: the one that it asks for is on its way
-        if not sent.is_repeated:
-            sent.patience = min(sent.patience, 2 * (me.now_ms - sent.sent_ms) // me.timing.election_ms[1] + 1)
-        sent.index, sent.offset, sent.in_flight, sent.is_repeated = message.index, message.offset, False, False
+    elif outgoing is not None and message.index >= outgoing.index:
+        if (message.index, message.offset) == (outgoing.index, outgoing.offset):
+            return  # a duplicate reply: the requested chunk is already in flight
+        if not outgoing.is_resent:
+            outgoing.retry_backoff = min(
+                outgoing.retry_backoff, 2 * (me.now_ms - outgoing.sent_ms) // me.timing.election_ms[1] + 1
+            )
+        outgoing.index, outgoing.offset, outgoing.in_flight, outgoing.is_resent = (
+            message.index,
+            message.offset,
+            False,
+            False,
+        )
 
 
-def install(me: Member, message: InstallSnapshot) -> None:
-    """A follower: a piece of the leader's snapshot has come."""
-    following.hear(me, message.sender)
+def handle_install_snapshot(me: Member, message: InstallSnapshot) -> None:
+    """Store a snapshot chunk on a follower, or reply that its log already covers the snapshot."""
+    following.record_leader_contact(me, message.sender)
     me.following.round = max(me.following.round, message.round)
-    if _is_here(me, message.index, message.index_term):
+    if _has_entry(me, message.index, message.index_term):
         me.following.verified_index = max(me.following.verified_index, message.index)
         me.following.leader_commit = max(me.following.leader_commit, message.index)
-        following.advance(me)
-        _answer(me, message.index, message.offset, done=True)
+        following.advance_commit(me)
+        _send_reply(me, message.index, message.offset, done=True)
     elif me.receiving is None or not me.receiving.storing:
-        _take(me, message)
+        _store_chunk(me, message)
 
 
-def _is_here(me: Member, index: int, term: int) -> bool:
+def _has_entry(me: Member, index: int, term: int) -> bool:
+    """Return whether the entry is already committed or is durable in the local log."""
     return index <= me.commit_index or (index <= me.durable_index and me.log.term_at(index) == term)
 
 
-def _take(me: Member, message: InstallSnapshot) -> None:
-    """Have the piece stored where it follows what is there; else say where to go on."""
+def _store_chunk(me: Member, message: InstallSnapshot) -> None:
+    """Store a chunk if it is the next one, or else reply with the expected offset."""
     receiving = me.receiving
     origin = (message.sender, message.index, message.index_term)
     if receiving is None or (receiving.sender, receiving.index, receiving.term) != origin:
-        receiving = me.receiving = Receiving(*origin)
-    if message.offset != receiving.stored:
-        _answer(me, receiving.index, receiving.stored)
+        receiving = me.receiving = IncomingSnapshot(*origin)
+    if message.offset != receiving.stored_bytes:
+        _send_reply(me, receiving.index, receiving.stored_bytes)
         return
     me.save_term_first()
     if message.done and (me.storage_is_busy() or me.saved.term < me.term):
         return
     receiving.storing, receiving.installing = True, message.done
-    piece = (message.index, message.index_term, message.configuration, message.offset, message.data, message.done)
-    me.effects.append(StoreChunk(*piece))
+    chunk = (message.index, message.index_term, message.configuration, message.offset, message.data, message.done)
+    me.effects.append(StoreChunk(*chunk))
 
 
-def chunk_stored(me: Member, event: ChunkStored) -> None:
-    """A piece is durable: ask for the next one."""
+def on_chunk_stored(me: Member, event: ChunkStored) -> None:
+    """Acknowledge a durable chunk, which prompts the leader to send the next one."""
     receiving = me.receiving
     if receiving is None or receiving.index != event.index or not receiving.storing or receiving.installing:
         return
-    receiving.storing, receiving.stored = False, event.offset
-    _answer(me, event.index, event.offset)
+    receiving.storing, receiving.stored_bytes = False, event.offset
+    _send_reply(me, event.index, event.offset)
 
 
-def chunk_failed(me: Member, event: ChunkFailed) -> None:
-    """A piece was not stored. The leader sends again in its own time and is told then where to go on."""
+def on_chunk_failed(me: Member, event: ChunkFailed) -> None:
+    """Rewind the expected offset after a failed chunk. The leader learns it when it retries."""
     receiving = me.receiving
     if receiving is None or receiving.index != event.index:
         return
     receiving.storing = receiving.installing = False
-    receiving.stored = event.offset
+    receiving.stored_bytes = event.offset
 
 
-def stored(me: Member, event: SnapshotStored) -> None:
-    """The snapshot is whole and has replaced the log on disk: do the same here."""
+def on_snapshot_stored(me: Member, event: SnapshotStored) -> None:
+    """Reset the log and configuration to a fully stored snapshot, and restore the state machine from it."""
     assert me.installing, f"a snapshot at index {event.index} was stored, but no snapshot installation was in progress"
     me.receiving = None
     me.snapshot_index = event.index
     following.replace_log(me, event.index, event.term)
     me.reset_configuration(event.index, event.configuration)
     me.effects.append(Restore(event.index))
-    _answer(me, event.index, 0, done=True)
+    _send_reply(me, event.index, 0, done=True)
 
 
-def _answer(me: Member, index: int, offset: int, done: bool = False) -> None:
-    """Tell the leader; as with entries, not before the term is durable, and then its next piece asks again."""
+def _send_reply(me: Member, index: int, offset: int, done: bool = False) -> None:
+    """Send a SnapshotReply if the current term is durable. Otherwise, the leader's retry asks again."""
     if me.leader is not None and me.leader != me.member and me.saved.term == me.term:
         me.send(me.leader, SnapshotReply(me.member, me.term, index, offset, done, me.following.round))

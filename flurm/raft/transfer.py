@@ -1,8 +1,8 @@
-"""Handing leadership over (Raft thesis, section 3.10).
+"""Leadership transfer (Raft thesis, section 3.10).
 
-The leader takes no more proposals, waits until the target has the whole log, and tells it to stand at once. The target
-then has the best log and no election timeout to wait for. Where it has not taken over within an election timeout, the
-leader goes on as before.
+The leader stops accepting proposals, waits until the target has the whole log, and sends it TimeoutNow. The target then
+campaigns immediately with an up-to-date log. If it has not taken over within an election timeout, the leader resumes
+normal operation.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from __future__ import annotations
 from flurm.raft import replication
 from flurm.raft.effects import RejectReason, TransferEnded
 from flurm.raft.events import TransferLeadership
-from flurm.raft.member import Member, Transfer
+from flurm.raft.member import Member, PendingTransfer
 from flurm.raft.messages import TimeoutNow
 from flurm.raft.records import Role
 
 
 def begin(me: Member, event: TransferLeadership) -> None:
-    """Begin a transfer, or say why not."""
+    """Start a leadership transfer, or reject the request."""
     if me.role is not Role.LEADER:
         me.reject(event.token, RejectReason.NOT_LEADER)
         return
@@ -26,20 +26,21 @@ def begin(me: Member, event: TransferLeadership) -> None:
         )
         return
     target = event.to if event.to is not None else best_successor(me)
-    problem = _problem(me, target)
+    problem = _validate_target(me, target)
     if problem is not None or target is None:
         me.reject(event.token, RejectReason.INVALID, problem or "")
         return
-    me.transfer = Transfer(target, event.token, me.term, me.now_ms + me.timing.election_ms[1])
+    me.transfer = PendingTransfer(target, event.token, me.term, me.now_ms + me.timing.election_ms[1])
 
 
-def pass_on(me: Member, heir: str) -> None:
-    """Begin one that nobody has asked for, where it can be."""
-    if me.transfer is None and _problem(me, heir) is None:
-        begin(me, TransferLeadership(heir))
+def try_transfer_to(me: Member, successor: str) -> None:
+    """Start an unrequested leadership transfer if the successor is eligible and none is in progress."""
+    if me.transfer is None and _validate_target(me, successor) is None:
+        begin(me, TransferLeadership(successor))
 
 
-def _problem(me: Member, target: str | None) -> str | None:
+def _validate_target(me: Member, target: str | None) -> str | None:
+    """Return an error message if leadership cannot be transferred to the target, otherwise None."""
     if target is None:
         return "there is no other voting controller to transfer leadership to"
     if target == me.member:
@@ -50,44 +51,52 @@ def _problem(me: Member, target: str | None) -> str | None:
 
 
 def best_successor(me: Member) -> str | None:
-    """Of the other voters that answer, one that could serve at once; then by how much of the log it has, and when it
-    was heard."""
+    """Return the responsive voter best suited to lead, or None if there is none.
+
+    Voters that can serve immediately come first, then the longest log, then the most recent contact.
+    """
 
     def fitness(name: str) -> tuple[bool, int, int]:
-        its = me.progress[name]
-        is_ready = not (its.state_lags or its.joining) and me.commit_index - its.match_index <= me.limits.learner_lag
-        return is_ready, its.match_index, its.heard_ms
+        """Return the sort key (ready to serve, match index, last contact) of a voter."""
+        progress = me.progress[name]
+        is_ready = (
+            not (progress.state_lags or progress.joining)
+            and me.commit_index - progress.match_index <= me.limits.learner_lag
+        )
+        return is_ready, progress.match_index, progress.last_contact_ms
 
-    voters = [name for name in sorted(me.voters & me.progress.keys()) if replication.answers(me, me.progress[name])]
+    voters = [
+        name for name in sorted(me.voters & me.progress.keys()) if replication.is_responsive(me, me.progress[name])
+    ]
     return max(voters, key=fitness, default=None)
 
 
 def tick(me: Member) -> None:
-    """Give the transfer up where it has taken too long."""
-    if me.transfer is not None and me.now_ms >= me.transfer.give_up_ms:
-        _end(me, me.transfer)
+    """Abandon the transfer if its deadline has passed."""
+    if me.transfer is not None and me.now_ms >= me.transfer.deadline_ms:
+        _end_transfer(me, me.transfer)
 
 
-def tell_again(me: Member) -> None:
-    """What told the target may have been lost."""
+def retry_timeout_now(me: Member) -> None:
+    """Mark TimeoutNow for resending, in case it was lost."""
     if me.transfer is not None:
-        me.transfer.told = False
+        me.transfer.timeout_now_sent = False
 
 
 def advance(me: Member) -> None:
-    """After any event: tell the target once it has everything; the transfer is over when somebody else leads."""
+    """Send TimeoutNow once the target has the whole log, and end the transfer when a new leader is known."""
     transfer = me.transfer
     assert transfer is not None
     if me.role is Role.LEADER and me.term == transfer.term:
         progress = me.progress.get(transfer.target)
-        if not transfer.told and progress is not None and progress.match_index == me.log.last_index:
-            transfer.told = True
-            me.handed_over_in = me.term
+        if not transfer.timeout_now_sent and progress is not None and progress.match_index == me.log.last_index:
+            transfer.timeout_now_sent = True
+            me.last_transfer_term = me.term
             me.send(transfer.target, TimeoutNow(me.member, me.term))
     elif me.leader is not None:
-        _end(me, transfer)
+        _end_transfer(me, transfer)
 
 
-def _end(me: Member, transfer: Transfer) -> None:
+def _end_transfer(me: Member, transfer: PendingTransfer) -> None:
     me.transfer = None
     me.effects.append(TransferEnded(transfer.token, me.leader))

@@ -1,11 +1,11 @@
-"""slurmrestd's documents and operations, without HTTP: `flurm.web.rest` serves them, `--json` prints them.
+"""The slurmrestd-compatible API, independent of HTTP. `flurm.web.rest` serves it and `--json` prints it.
 
-A *shape* (`shapes`) is a table that says, a row for each key, how a record of Slurm's protocol looks as JSON in which
-versions of the API. The row's *kind* (`kinds`) writes the value, reads it, and describes it. So answers, the reading of
-requests and the OpenAPI document (`openapi`) come from the same rows (`tables`).
+Start with record_codec.py. A `RecordCodec` is a table with one `Row` per JSON key that maps a Slurm protocol record to
+JSON in each API version. Each row's codec (codecs.py) writes, reads and describes one value. Responses, request parsing
+and the OpenAPI document (openapi.py) therefore all derive from the same rows, in `tables`.
 
-An *operation* (`operations`) is a path with the shapes of its query, body and answer, and a function that asks the
-controller or the keeper of accounts in the user's name. None of them decides a right.
+An `Operation`, in `operations`, combines a path, the codecs of its query, body and response, and a handler. Handlers
+call the controller or the accounting service as the user, and make no authorization decisions themselves.
 """
 
 TOKEN_HEADER, NAME_HEADER = "X-SLURM-USER-TOKEN", "X-SLURM-USER-NAME"

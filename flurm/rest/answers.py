@@ -1,4 +1,4 @@
-"""The document of an answer: its records, who has answered whom, errors and warnings; as JSON or YAML, in pieces."""
+"""Builds REST responses (records, metadata, errors and warnings) and streams them as JSON or YAML."""
 
 from __future__ import annotations
 
@@ -12,26 +12,29 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.config.accounting import keeper_of
+from flurm.config.accounting import accounting_backend
 from flurm.rest import versions
-from flurm.rest.calls import LEFT_OUT, Call, Result
-from flurm.rest.kinds import GROUP, MOMENT, TEXT, TEXTS, U32, USER, Kind
-from flurm.rest.scene import Scene
-from flurm.rest.shapes import Many, Row, Shape
+from flurm.rest.calls import OMITTED, ApiCall, Result
+from flurm.rest.kinds import GROUP, TEXT, TEXTS, TIMESTAMP, U32, USER, Codec
+from flurm.rest.scene import RequestContext
+from flurm.rest.shapes import ListOf, RecordCodec, Row
 from protocol.errno import errno_text
 from protocol.versions import name as release_name
 
-__all__ = ["Meta", "as_json", "as_yaml", "entries", "sent_back", "shape_of"]
+__all__ = ["ResponseMeta", "response_codec", "response_entries", "round_trip_codec", "stream_json", "stream_yaml"]
 
-AT_ONCE = 200
-"""So many records of a list are written in one piece."""
-_MICRO = "5"
+CHUNK_RECORDS = 200
+"""The number of list items that are encoded in one chunk."""
+_MICRO_VERSION = "5"
 
 
-class Meta(NamedTuple):
-    """`area` is slurm, slurmdb or util, and empty for a command's `--json`; `source` where the request came from."""
+class ResponseMeta(NamedTuple):
+    """The data for the `meta` object of a response.
 
-    call: Call
+    `area` is slurm, slurmdb or util, or empty for a command's `--json` output. `source` is the origin of the request.
+    """
+
+    call: ApiCall
     area: str
     source: str
     uid: int
@@ -40,23 +43,25 @@ class Meta(NamedTuple):
 
     @property
     def plugin(self) -> str:
+        """The name of the slurmrestd OpenAPI plugin that serves this area."""
         return {"slurm": "slurmctld", "slurmdb": "slurmdbd"}.get(self.area, self.area)
 
     @property
     def release(self) -> list[str]:
-        return [*release_name(versions.release_of(self.call.scene.version)).split("."), _MICRO]
+        """The Slurm release to report for this API version, as [major, minor, micro]."""
+        return [*release_name(versions.slurm_release(self.call.context.version)).split("."), _MICRO_VERSION]
 
 
-def _storage(meta: Meta) -> str:
-    return "" if keeper_of(meta.call.config) == "nobody" else "accounting_storage/slurmdbd"
+def _accounting_plugin(meta: ResponseMeta) -> str:
+    return "" if accounting_backend(meta.call.config) == "nobody" else "accounting_storage/slurmdbd"
 
 
-_META = Shape(
+_META = RecordCodec(
     "openapi_meta",
     Row("plugin.type", TEXT, lambda meta: meta.plugin and f"openapi/{meta.plugin}"),
     Row("plugin.name", TEXT, lambda meta: "FLURM"),
-    Row("plugin.data_parser", TEXT, lambda meta: f"data_parser/{versions.name(meta.call.scene.version)}"),
-    Row("plugin.accounting_storage", TEXT, _storage),
+    Row("plugin.data_parser", TEXT, lambda meta: f"data_parser/{versions.format_version(meta.call.context.version)}"),
+    Row("plugin.accounting_storage", TEXT, _accounting_plugin),
     Row("client.source", TEXT, "source"),
     Row("client.user", USER, "uid"),
     Row("client.group", GROUP, "gid"),
@@ -67,91 +72,94 @@ _META = Shape(
     Row("slurm.release", TEXT, lambda meta: ".".join(meta.release)),
     Row("slurm.cluster", TEXT, "call.config.cluster_name"),
 )
-_ERROR = Shape(
+_ERROR = RecordCodec(
     "openapi_error",
     Row("description", TEXT),
     Row("error_number", U32, "number"),
-    Row("error", TEXT, lambda remark: errno_text(remark.number, remark.description)),
+    Row("error", TEXT, lambda error: errno_text(error.number, error.description)),
     Row("source", TEXT),
 )
-_WARNING = Shape("openapi_warning", Row("description", TEXT), Row("source", TEXT))
-_AROUND = Row("meta", _META), Row("errors", Many(_ERROR)), Row("warnings", Many(_WARNING))
+_WARNING = RecordCodec("openapi_warning", Row("description", TEXT), Row("source", TEXT))
+_ENVELOPE = Row("meta", _META), Row("errors", ListOf(_ERROR)), Row("warnings", ListOf(_WARNING))
 
 
-def shape_of(name: str, rows: Iterable[Row]) -> Shape:
-    """Of a whole answer, with the keys that all have."""
-    return Shape(name, *rows, *_AROUND)
+def response_codec(name: str, rows: Iterable[Row]) -> RecordCodec:
+    """Return the codec of a complete response: `rows` plus meta, errors and warnings."""
+    return RecordCodec(name, *rows, *_ENVELOPE)
 
 
-def sent_back(name: str, lists: Sequence[Row], *others: Row) -> Shape:
-    """Of a body that may be the answer of a GET: keys other than those of its lists mean nothing."""
-    passed_over = (row._replace(source=lambda body: None) for row in (*others, *_AROUND))
-    return Shape(name, *lists, *passed_over, make=lambda: SimpleNamespace(**{row.key: [] for row in lists}))
+def round_trip_codec(name: str, lists: Sequence[Row], *ignored_rows: Row) -> RecordCodec:
+    """Return the codec of a request body that may be a GET response sent back. Only `lists` are read."""
+    ignored = (row._replace(source=lambda body: None) for row in (*ignored_rows, *_ENVELOPE))
+    return RecordCodec(name, *lists, *ignored, factory=lambda: SimpleNamespace(**{row.key: [] for row in lists}))
 
 
 Entry = tuple[str, Any]
-"""A key and its value; an iterator in the place of a list gives that in pieces."""
+"""A top-level key and its value. A list may be given as an iterator of chunks."""
 
 
-def entries(rows: Iterable[Row], result: Result | None, meta: Meta) -> Iterator[Entry]:
-    """What the document holds. Without a result lists are empty and times 0: generated clients insist on those."""
-    scene = meta.call.scene
-    record = SimpleNamespace(**result or {}, meta=meta, errors=scene.errors, warnings=scene.warnings)
-    for row in shape_of("", rows).rows_in(scene.version):
-        if result is not None or row in _AROUND:
+def response_entries(rows: Iterable[Row], result: Result | None, meta: ResponseMeta) -> Iterator[Entry]:
+    """Yield the top-level (key, value) pairs of a response.
+
+    If `result` is None, lists are empty and timestamps are 0, because generated clients require those keys.
+    """
+    context = meta.call.context
+    record = SimpleNamespace(**result or {}, meta=meta, errors=context.errors, warnings=context.warnings)
+    for row in response_codec("", rows).rows_in(context.version):
+        if result is not None or row in _ENVELOPE:
             value = row.source(record) if callable(row.source) else attrgetter(row.source or row.key)(record)
-        elif isinstance(row.kind, Many) or row.kind is MOMENT:
+        elif isinstance(row.codec, ListOf) or row.codec is TIMESTAMP:
             value = 0
         else:
             continue
-        if value is LEFT_OUT:
+        if value is OMITTED:
             continue
-        write = partial(_written, row.kind, scene)
-        yield row.key, map(write, _pieces(value)) if isinstance(row.kind, Many) else write(value)
+        write = partial(_write_value, row.codec, context)
+        yield row.key, map(write, _chunk_records(value)) if isinstance(row.codec, ListOf) else write(value)
 
 
-def _written(kind: Kind, scene: Scene, value: Any) -> Any:
-    return kind.write(value, scene)
+def _write_value(codec: Codec, context: RequestContext, value: Any) -> Any:
+    return codec.write(value, context)
 
 
-def _pieces(records: Iterable[Any] | None) -> Iterator[list[Any]]:
-    rest = iter(records or ())
-    while piece := list(islice(rest, AT_ONCE)):
-        yield piece
+def _chunk_records(records: Iterable[Any] | None) -> Iterator[list[Any]]:
+    remaining = iter(records or ())
+    while chunk := list(islice(remaining, CHUNK_RECORDS)):
+        yield chunk
 
 
-def as_json(document: Iterable[Entry]) -> Iterator[bytes]:
-    """On one line."""
+def stream_json(document: Iterable[Entry]) -> Iterator[bytes]:
+    """Yield a response as chunks of single-line JSON."""
     for index, (key, value) in enumerate(document):
-        yield (b"," if index else b"{") + _encoded(key) + b":"
+        yield (b"," if index else b"{") + _encode_json(key) + b":"
         if isinstance(value, Iterator):
             yield b"["
-            yield from (b"," * bool(number) + _encoded(piece)[1:-1] for number, piece in enumerate(value))
+            yield from (b"," * bool(position) + _encode_json(chunk)[1:-1] for position, chunk in enumerate(value))
             yield b"]"
         else:
-            yield _encoded(value)
+            yield _encode_json(value)
     yield b"}\n"
 
 
-def _encoded(value: Any) -> bytes:
+def _encode_json(value: Any) -> bytes:
     try:
         return msgspec.json.encode(value)
-    except UnicodeEncodeError:  # a script may hold bytes that are no text
+    except UnicodeEncodeError:  # A batch script may contain bytes that are not valid UTF-8.
         return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
 
 
-def as_yaml(document: Iterable[Entry]) -> Iterator[bytes]:
-    """In block style."""
+def stream_yaml(document: Iterable[Entry]) -> Iterator[bytes]:
+    """Yield a response as chunks of block-style YAML."""
     for key, value in document:
-        pieces = value if isinstance(value, Iterator) else iter([value])
-        yield _dumped({key: next(pieces, [])})
-        yield from map(_dumped, pieces)
+        chunks = value if isinstance(value, Iterator) else iter([value])
+        yield _encode_yaml({key: next(chunks, [])})
+        yield from map(_encode_yaml, chunks)
 
 
-def _dumped(value: Any) -> bytes:
-    """By way of JSON: so nothing stands twice in it, which YAML would write as a reference."""
+def _encode_yaml(value: Any) -> bytes:
+    """Encode a value as YAML, copying it through JSON so that shared objects do not become YAML aliases."""
     import yaml
 
     dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
-    plain = msgspec.json.decode(_encoded(value))
+    plain = msgspec.json.decode(_encode_json(value))
     return yaml.dump(plain, Dumper=dumper, sort_keys=False, allow_unicode=True).encode()

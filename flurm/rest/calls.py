@@ -1,4 +1,4 @@
-"""An operation of the API, and one call of it: who is asked in the user's name, and what has come with the request."""
+"""The definition of a REST operation, and the state of one call to it."""
 
 from __future__ import annotations
 
@@ -7,93 +7,109 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from flurm.config import Config
-from flurm.config.accounting import daemon_addresses, keeper_of
+from flurm.config.accounting import accounting_addresses, accounting_backend
 from flurm.net.hosts import ServerCheck
-from flurm.net.persistent import Connection, connect
+from flurm.net.persistent import PersistentConnection, connect_to_accounting
 from flurm.rest import versions
-from flurm.rest.kinds import Kind
-from flurm.rest.scene import Failure, Scene
-from flurm.rest.shapes import Row, Shape
+from flurm.rest.kinds import Codec
+from flurm.rest.scene import ApiError, RequestContext
+from flurm.rest.shapes import RecordCodec, Row
 from protocol.auth import FrameSigner
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["LEFT_OUT", "NO_QUERY", "Ask", "Call", "Operation", "Result"]
+__all__ = ["NO_QUERY", "OMITTED", "ApiCall", "ControllerRpc", "Operation", "Result"]
 
-Ask = Callable[[int, Record | None, int], Record]
-"""Message type, request and release -> the controller's answer, whose `jobs` may be an iterator. Raises TurnedDown."""
+ControllerRpc = Callable[[int, Record | None, int], Record]
+"""Sends (message type, request, release) to the controller and returns the response, whose `jobs` may be an iterator.
+
+Raises PersistentRpcError on an error reply.
+"""
 Result = dict[str, Any]
-"""The records of an answer, by the sources of its rows."""
-LEFT_OUT = object()
-"""In the place of a record: the answer does not have its key."""
-NO_QUERY = Shape("no_query")
+"""The records of a response, keyed by the `source` of its rows."""
+OMITTED = object()
+"""A value in a `Result` that omits its key from the response."""
+NO_QUERY = RecordCodec("no_query")
 
 
-class Call:
-    """`ask` and `signer` speak for the user. `name` is what the path names; `query` and `body` have been read by the
-    operation's shapes. Whoever makes one closes it."""
+class ApiCall:
+    """One REST request, with access to the controller and the accounting service as the requesting user.
 
-    def __init__(self, version: int, config: Config, ask: Ask, signer: FrameSigner) -> None:
-        self.scene = Scene(version, self.listed)
+    `name` is the path parameter. `query` and `body` hold the values parsed by the operation's codecs. The creator must
+    call `close()`.
+    """
+
+    def __init__(self, version: int, config: Config, rpc: ControllerRpc, signer: FrameSigner) -> None:
+        self.context = RequestContext(version, self.fetch_records)
         self.config, self.signer = config, signer
         self.name = ""
         self.query: Any = None
         self.body: Any = None
-        self._ask = ask
+        self._rpc = rpc
         self.check_server: ServerCheck | None = None
-        self._keeper: Connection | None = None
+        self._accounting: PersistentConnection | None = None
 
-    def ask(self, msg_type: int, record: Record | None = None) -> Any:
-        """The controller's answer. Raises TurnedDown."""
-        return self._ask(msg_type, record, versions.release_of(self.scene.version))
+    def rpc(self, msg_type: int, record: Record | None = None) -> Any:
+        """Send a request to the controller and return its response. Raises PersistentRpcError if rejected."""
+        return self._rpc(msg_type, record, versions.slurm_release(self.context.version))
 
-    def keepers(self) -> list[tuple[str, int]]:
-        """Where accounts are asked for, this controller first. Raises Failure where nobody keeps any."""
-        if keeper_of(self.config) == "nobody":
-            raise Failure(
+    def accounting_servers(self) -> list[tuple[str, int]]:
+        """Return the accounting service's addresses, this controller first. Raises ApiError if it is disabled."""
+        if accounting_backend(self.config) == "nobody":
+            raise ApiError(
                 "accounting is disabled on this cluster; see AccountingStorageType", Errno.ESLURM_NOT_SUPPORTED
             )
-        own = self.config.slurmctld_host, self.config.slurmctld_port
-        return sorted(daemon_addresses(self.config), key=lambda address: address != own)
+        local = self.config.slurmctld_host, self.config.slurmctld_port
+        return sorted(accounting_addresses(self.config), key=lambda address: address != local)
 
-    def ask_keeper(self, number: int, record: Record | None = None) -> Any:
-        """The answer of whoever keeps accounts; all of one call is one transaction. Raises TurnedDown, Unreachable."""
-        if self._keeper is None:
-            self._keeper = connect(self.keepers(), self.config.cluster_name, self.signer, check=self.check_server)
-        return self._keeper.ask(number, record)
+    def accounting_rpc(self, msg_type: int, record: Record | None = None) -> Any:
+        """Send a request to the accounting service and return its response.
 
-    def listed(self, number: int, cond: Any) -> list[Any]:
-        """The records that he answers a question with."""
-        return self.ask_keeper(number, cond).items or []
+        All requests of one call share a transaction. Raises PersistentRpcError or UnreachableError on failure.
+        """
+        if self._accounting is None:
+            self._accounting = connect_to_accounting(
+                self.accounting_servers(), self.config.cluster_name, self.signer, check=self.check_server
+            )
+        return self._accounting.ask(msg_type, record)
+
+    def fetch_records(self, msg_type: int, cond: Any) -> list[Any]:
+        """Query the accounting service and return the records that match `cond`."""
+        return self.accounting_rpc(msg_type, cond).items or []
 
     def close(self) -> None:
-        """What was not committed is forgotten."""
-        if self._keeper is not None:
-            self._keeper.close()
-            self._keeper = None
+        """Close the accounting connection, discarding uncommitted changes."""
+        if self._accounting is not None:
+            self._accounting.close()
+            self._accounting = None
 
 
 class Operation(NamedTuple):
-    """`route` is the method and what follows the version in the path; `name` the operation's id without its area."""
+    """A REST endpoint with its handler and the codecs of its query, body and response.
+
+    `route` is the HTTP method and the path after the version. `name` is the OpenAPI operation ID without its prefix.
+    """
 
     route: str
     name: str
-    about: str
-    function: Callable[[Call], Result | None]
-    answer: tuple[Row, ...] = ()
-    query: Shape = NO_QUERY
-    body: Kind | None = None
+    summary: str
+    handler: Callable[[ApiCall], Result | None]
+    response: tuple[Row, ...] = ()
+    query: RecordCodec = NO_QUERY
+    body: Codec | None = None
     since: int = versions.OLDEST
 
     @property
     def method(self) -> str:
+        """The HTTP method of the route."""
         return self.route.partition(" ")[0]
 
     @property
     def path(self) -> str:
+        """The path template that follows the API version, such as `job/{job_id}`."""
         return self.route.partition(" ")[2]
 
 
 def with_defaults(**values: Any) -> Callable[[], SimpleNamespace]:
-    """The `make` of a query or body that is no record of the protocol."""
+    """Return a factory for a namespace with these defaults, for a query or body with no protocol record."""
     return lambda: SimpleNamespace(**values)

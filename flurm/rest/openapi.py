@@ -1,4 +1,4 @@
-"""The OpenAPI document, made of the tables of operations and their shapes."""
+"""Generates the OpenAPI document from the operation tables and their codecs."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from flurm.rest.calls import Operation
 from flurm.rest.kinds import Schemas
 from flurm.rest.operations import AREAS
 
-__all__ = ["document"]
+__all__ = ["openapi_document"]
 
-_ABOUT = {
+_AREA_DESCRIPTIONS = {
     "slurm": "Jobs, nodes, partitions, reservations and controller status",
     "slurmdb": "Accounting and job history",
     "util": "Hostlist utilities",
@@ -44,15 +44,15 @@ _SECURITY = {
 
 
 @functools.cache
-def document() -> bytes:
-    """As JSON, with all versions."""
-    named: Schemas = {}
+def openapi_document() -> bytes:
+    """Return the OpenAPI document for all API versions as JSON."""
+    schemas: Schemas = {}
     paths: dict[str, dict[str, Any]] = {}
     for version_name, version in versions.BY_NAME.items():
         for area, operations in AREAS.items():
-            for each in (each for each in operations if each.since <= version):
-                path = paths.setdefault(f"/{area}/{version_name}/{each.path}", {})
-                path[each.method.lower()] = _described(area, each, version, named)
+            for operation in (operation for operation in operations if operation.since <= version):
+                path = paths.setdefault(f"/{area}/{version_name}/{operation.path}", {})
+                path[operation.method.lower()] = _describe_operation(area, operation, version, schemas)
     return msgspec.json.encode(
         {
             "openapi": "3.0.3",
@@ -62,38 +62,42 @@ def document() -> bytes:
                 "description": "FLURM's slurmrestd-compatible REST API.",
             },
             "servers": [{"url": "/"}],
-            "tags": [{"name": area, "description": _ABOUT[area]} for area in AREAS],
+            "tags": [{"name": area, "description": _AREA_DESCRIPTIONS[area]} for area in AREAS],
             "security": [{"user": [], "token": []}, {"token": []}, {"bearerAuth": []}],
             "paths": paths,
-            "components": {"schemas": named, "securitySchemes": _SECURITY},
+            "components": {"schemas": schemas, "securitySchemes": _SECURITY},
         }
     )
 
 
-def _described(area: str, operation: Operation, version: int, named: Schemas) -> dict[str, Any]:
-    answer = answers.shape_of(f"{area}_{operation.name}_answer", operation.answer).schema(version, named)
-    in_path = [
+def _describe_operation(area: str, operation: Operation, version: int, schemas: Schemas) -> dict[str, Any]:
+    """Return the OpenAPI object for an operation, adding the schemas that it uses to `schemas`."""
+    response = answers.response_codec(f"{area}_{operation.name}_answer", operation.response).schema(version, schemas)
+    path_params = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
         for name in re.findall(r"{(\w+)}", operation.path)
     ]
-    in_query = [
+    query_params = [
         {"name": row.key, "in": "query", "schema": {"type": "string"}} for row in operation.query.rows_in(version)
     ]
-    described = {
+    spec = {
         "tags": [area],
         "operationId": f"{area}_v00{version}_{operation.name}",
-        "summary": operation.about,
-        "parameters": in_path + in_query,
+        "summary": operation.summary,
+        "parameters": path_params + query_params,
         "responses": {
-            "200": {"description": "The request succeeded", "content": _json(answer)},
-            "default": {"description": "The request was rejected or failed; see `errors`", "content": _json(answer)},
+            "200": {"description": "The request succeeded", "content": _json_content(response)},
+            "default": {
+                "description": "The request was rejected or failed; see `errors`",
+                "content": _json_content(response),
+            },
         },
     }
     if operation.body is not None:
-        body = {"schema": operation.body.schema(version, named)}
-        described["requestBody"] = {"required": True, "content": {"application/json": body, "application/yaml": body}}
-    return described
+        body = {"schema": operation.body.schema(version, schemas)}
+        spec["requestBody"] = {"required": True, "content": {"application/json": body, "application/yaml": body}}
+    return spec
 
 
-def _json(schema: dict[str, Any]) -> dict[str, Any]:
+def _json_content(schema: dict[str, Any]) -> dict[str, Any]:
     return {"application/json": {"schema": schema}}

@@ -1,4 +1,4 @@
-"""What writing or reading one document needs besides its records, and what can be wrong with a request."""
+"""The context for reading a REST request and writing its response, and the errors that it can report."""
 
 from __future__ import annotations
 
@@ -11,66 +11,76 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag, QosCondFlag
 from protocol.errno import Errno
 
-__all__ = ["Failure", "Remark", "Scene"]
+__all__ = ["ApiError", "Diagnostic", "RequestContext"]
 
-MOST_REMARKS = 100
-_ONE_BY_ONE = 20
+MAX_WARNINGS = 100
+_MAX_SINGLE_LOOKUPS = 20
 
 
-class Remark(NamedTuple):
-    """An error or a warning of an answer; `source` is the place in the request that it is about."""
+class Diagnostic(NamedTuple):
+    """An error or warning in a response.
+
+    `number` is the Slurm error number. `source` is the part of the request that it concerns.
+    """
 
     description: str
     number: int = 0
     source: str = ""
 
 
-class Failure(Exception):
-    """A request that is not carried out."""
+class ApiError(Exception):
+    """A rejected REST request. `diagnostic` is the error to report in the response."""
 
     def __init__(self, description: str, number: int = Errno.ESLURM_REST_INVALID_QUERY, source: str = "") -> None:
         super().__init__(description)
-        self.remark = Remark(description, number, source)
+        self.diagnostic = Diagnostic(description, number, source)
 
 
-class Scene:
-    """`listed` gives the records that the keeper of accounts answers a question with; he is asked for names when the
-    first is needed."""
+class RequestContext:
+    """The API version, errors, warnings and cached accounting lookups of one request.
 
-    def __init__(self, version: int, listed: Callable[[int, Any], list[Any]]) -> None:
+    `fetch_records` queries the accounting service. Names are fetched when they are first needed.
+    """
+
+    def __init__(self, version: int, fetch_records: Callable[[int, Any], list[Any]]) -> None:
         self.version = version
-        self.listed = listed
-        self.errors: list[Remark] = []
-        self.warnings: list[Remark] = []
+        self.fetch_records = fetch_records
+        self.errors: list[Diagnostic] = []
+        self.warnings: list[Diagnostic] = []
         self._associations: dict[tuple[str, int], wire.DbAssocMembers | None] = {}
 
     def warn(self, description: str, source: str = "") -> None:
-        """Tell of something that does not keep the request from being carried out."""
-        if len(self.warnings) < MOST_REMARKS:
-            self.warnings.append(Remark(description, source=source))
+        """Add a warning to the response without failing the request, up to `MAX_WARNINGS`."""
+        if len(self.warnings) < MAX_WARNINGS:
+            self.warnings.append(Diagnostic(description, source=source))
 
-    def forget_names(self) -> None:
-        """There may be new ones."""
+    def clear_name_cache(self) -> None:
+        """Drop the cached TRES and QOS so that newly added ones are found."""
         for name in ("tres", "qos"):
             vars(self).pop(name, None)
 
     @cached_property
     def tres(self) -> dict[int, wire.DbTresNoalloc]:
-        """Trackable resources by id."""
-        return {each.id: each for each in self.listed(Dbd.DBD_GET_TRES, wire.DbTresCond(with_deleted=1))}
+        """The TRES records by ID, including deleted ones."""
+        return {record.id: record for record in self.fetch_records(Dbd.DBD_GET_TRES, wire.DbTresCond(with_deleted=1))}
 
     @cached_property
     def qos(self) -> dict[int, str]:
-        """Names by id."""
+        """The QOS names by ID, including deleted ones."""
         cond = wire.DbQosCond(with_deleted=1, flags=QosCondFlag.WITH_DELETED)
-        return {each.id: each.name for each in self.listed(Dbd.DBD_GET_QOS, cond)}
+        return {record.id: record.name for record in self.fetch_records(Dbd.DBD_GET_QOS, cond)}
 
-    def association(self, cluster: str, number: int) -> wire.DbAssocMembers | None:
-        """One that the user may see. The first few are asked for one by one, then all: a site has thousands."""
-        if (cluster, number) not in self._associations and len(self._associations) <= _ONE_BY_ONE:
-            self._associations[cluster, number] = None
+    def association(self, cluster: str, assoc_id: int) -> wire.DbAssocMembers | None:
+        """Return an association by ID, or None if the user cannot see it.
+
+        A site may have thousands, so the first few are fetched individually, and only then all at once.
+        """
+        if (cluster, assoc_id) not in self._associations and len(self._associations) <= _MAX_SINGLE_LOOKUPS:
+            self._associations[cluster, assoc_id] = None
             cond = wire.DbAssocCond(with_deleted=1, flags=AssocCondFlag.WITH_DELETED)
-            if len(self._associations) <= _ONE_BY_ONE:
-                cond.cluster_list, cond.id_list = [cluster], [str(number)]
-            self._associations |= {(each.cluster, each.id): each for each in self.listed(Dbd.DBD_GET_ASSOCS, cond)}
-        return self._associations.get((cluster, number))
+            if len(self._associations) <= _MAX_SINGLE_LOOKUPS:
+                cond.cluster_list, cond.id_list = [cluster], [str(assoc_id)]
+            self._associations |= {
+                (record.cluster, record.id): record for record in self.fetch_records(Dbd.DBD_GET_ASSOCS, cond)
+            }
+        return self._associations.get((cluster, assoc_id))

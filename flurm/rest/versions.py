@@ -1,22 +1,25 @@
-"""The versions of the API, by their last number: 42 is v0.0.42."""
+"""REST API versions, identified by their last component: 42 means v0.0.42."""
 
 from __future__ import annotations
 
 from protocol.versions import Version
 
-__all__ = ["BY_NAME", "NEWEST", "OLDEST", "name", "release_of"]
+__all__ = ["BY_NAME", "NEWEST", "OLDEST", "format_version", "slurm_release"]
 
 OLDEST, NEWEST = 40, 45
 
 
-def name(version: int) -> str:
-    """As it stands in paths."""
+def format_version(version: int) -> str:
+    """Format an API version as it appears in URL paths, such as "v0.0.42"."""
     return f"v0.0.{version}"
 
 
-def release_of(version: int) -> Version:
-    """The release whose slurmrestd it is held against, and in whose form the controller is asked."""
+def slurm_release(version: int) -> Version:
+    """Return the Slurm release for an API version.
+
+    Requests to the controller use its protocol, and the output is tested against its slurmrestd.
+    """
     return Version.V24_11 if version < 42 else Version.V26_05
 
 
-BY_NAME = {name(version): version for version in range(OLDEST, NEWEST + 1)}
+BY_NAME = {format_version(version): version for version in range(OLDEST, NEWEST + 1)}

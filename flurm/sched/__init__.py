@@ -1,0 +1,6 @@
+"""The scheduler: decides which pending jobs start, on which nodes, and why the others wait.
+
+Start with `plan`, which runs one scheduling cycle over the order from `queue`. It uses `eligibility`, `backfill` and
+`preemption`. `policies` is the plugin interface. The subpackages hold fair share (`priority`), caches kept between
+cycles (`cache`), and explanations and forecasts (`diagnostics`).
+"""

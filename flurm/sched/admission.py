@@ -1,7 +1,7 @@
-"""To whom partitions are open: one rule for submissions, tests of one, updates and starts.
+"""Partition access checks, shared by job submission, test-only submission, update and start.
 
-A job that waits in a partition that was closed to its user since goes on waiting there, as PartitionConfig says, until
-it is open to him again. Groups are what the host's database says, so whoever asks brings the function that knows them.
+If a user loses access to a partition, the jobs there stay pending with reason PartitionConfig until access is restored.
+Group membership comes from the host's database, so callers pass in a lookup function.
 """
 
 from __future__ import annotations
@@ -11,41 +11,43 @@ from itertools import filterfalse
 from operator import attrgetter
 from typing import NamedTuple, Protocol
 
-from flurm.core.commands import Outlook
-from flurm.core.jobs.accounts import is_welcome
+from flurm.core.commands import PendingUpdate
+from flurm.core.jobs.accounts import partition_allows_account
 from flurm.core.outcome import is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
-from flurm.core.records.reservations import Reservation, lets_in
+from flurm.core.records.reservations import Reservation, access_list_allows
 from flurm.sched.queue import partitions_to_try
 
 __all__ = [
-    "Admitted",
-    "admitted",
-    "closed_to",
+    "AdmittedQueue",
+    "admit_queue",
+    "check_partition_access",
+    "completing_partitions",
+    "expand_reservation_groups",
     "has_allowed_group",
-    "is_in_its_groups",
-    "that_complete",
-    "with_members",
+    "has_reservation_group_access",
 ]
 
 
-class Groups(Protocol):
-    """Those of one user; a set of their names will do."""
+class UserGroups(Protocol):
+    """The Unix groups of one user. A set of group names satisfies this protocol."""
 
     def intersection(self, names: Iterable[str], /) -> frozenset[str]:
-        """Those of these names that are of his groups."""
+        """Return the groups in `names` that the user belongs to."""
 
 
-GroupsOf = Callable[[int], Groups]
-"""By uid."""
-_ASKER = attrgetter("spec.user_id", "spec.user_name", "spec.account", "spec.partitions", "partition")
+GroupLookup = Callable[[int], UserGroups]
+"""Returns the groups of a uid."""
+_ACCESS_KEY = attrgetter("spec.user_id", "spec.user_name", "spec.account", "spec.partitions", "partition")
 
 
-def closed_to(cluster: Cluster, partition: Partition, user_id: int, groups_of: GroupsOf) -> Refusal | None:
-    """Why a user's jobs may not be in a partition; None where they may."""
+def check_partition_access(
+    cluster: Cluster, partition: Partition, user_id: int, groups_of: GroupLookup
+) -> Refusal | None:
+    """Return the error that denies a user access to a partition, or None if access is allowed."""
     if partition.disable_root_jobs and user_id == 0:
         return Refusal.USER_ID_MISSING
     if partition.root_only and not is_super_user(cluster, user_id):
@@ -53,25 +55,28 @@ def closed_to(cluster: Cluster, partition: Partition, user_id: int, groups_of: G
     return None if has_allowed_group(cluster, partition, user_id, groups_of) else Refusal.PARTITION_GROUP
 
 
-def has_allowed_group(cluster: Cluster, partition: Partition, user_id: int, groups_of: GroupsOf) -> bool:
-    """Whether AllowGroups of a partition has one of the user's groups, primary or other; super users need none."""
+def has_allowed_group(cluster: Cluster, partition: Partition, user_id: int, groups_of: GroupLookup) -> bool:
+    """Return whether the user is a superuser or has a primary or supplementary group in AllowGroups."""
     if partition.allow_groups is None or is_super_user(cluster, user_id):
         return True
     return bool(groups_of(user_id).intersection(partition.allow_groups.split(",")))
 
 
-class Admitted(NamedTuple):
-    """What a scheduling pass may plan with: each job names only the partitions that are open to its user."""
+class AdmittedQueue(NamedTuple):
+    """The input of a scheduling cycle, in which each job lists only the partitions that it may use."""
 
     cluster: Cluster
     order: tuple[int, ...]
-    outlooks: tuple[Outlook, ...] = ()
-    """What is new for those that are left out, because none is."""
+    updates: tuple[PendingUpdate, ...] = ()
+    """Pending reason updates for the jobs that were left out."""
 
 
-def that_complete(cluster: Cluster, now_s: int, wait_s: int) -> frozenset[str]:
-    """Partitions on whose nodes a job completes that ended a moment ago: they start nothing until all of its nodes are
-    free, so that large jobs find more than single nodes (slurm.conf(5), CompleteWait)."""
+def completing_partitions(cluster: Cluster, now_s: int, wait_s: int) -> frozenset[str]:
+    """Return the partitions with a job that ended within the last `wait_s` and is still completing.
+
+    They start no jobs until all nodes of that job are free, which reduces fragmentation for large jobs (slurm.conf(5),
+    CompleteWait).
+    """
     mask = 0
     for job in (cluster.jobs[job_id] for job_id in cluster.active) if wait_s else ():
         if job.is_completing and job.end_s + wait_s > now_s:
@@ -79,85 +84,108 @@ def that_complete(cluster: Cluster, now_s: int, wait_s: int) -> frozenset[str]:
     return frozenset(name for name, partition in cluster.partitions.items() if partition.node_mask & mask)
 
 
-def admitted(
-    cluster: Cluster, order: tuple[int, ...], groups_of: GroupsOf, completing: frozenset[str] = frozenset()
-) -> Admitted:
-    """The queue without what may not start; for partitions that are `completing` see `that_complete`."""
+def admit_queue(
+    cluster: Cluster, order: tuple[int, ...], groups_of: GroupLookup, completing: frozenset[str] = frozenset()
+) -> AdmittedQueue:
+    """Remove jobs from the queue that partition access, CompleteWait or federation rules block.
+
+    `completing` is the result of `completing_partitions`.
+    """
     if cluster.federation is None:
-        return _in_open_partitions(cluster, order, groups_of, completing)
-    from flurm.core.federation.rules import is_barred
+        return _filter_by_partition_access(cluster, order, groups_of, completing)
+    from flurm.core.federation.rules import is_lock_unavailable
 
-    if not cluster.federation.here.starts_jobs:
-        return Admitted(cluster, ())
-    barred = {job.id: job for job in map(cluster.jobs.__getitem__, order) if job.tie and is_barred(cluster, job)}
-    rest = _in_open_partitions(cluster, tuple(filterfalse(barred.__contains__, order)), groups_of, completing)
-    told = [Outlook(job.id, Reason.FED_JOB_LOCK) for job in barred.values() if job.reason is not Reason.FED_JOB_LOCK]
-    return rest._replace(outlooks=(*rest.outlooks, *told))
+    if not cluster.federation.local_member.starts_jobs:
+        return AdmittedQueue(cluster, ())
+    locked = {
+        job.id: job
+        for job in map(cluster.jobs.__getitem__, order)
+        if job.federation and is_lock_unavailable(cluster, job)
+    }
+    rest = _filter_by_partition_access(cluster, tuple(filterfalse(locked.__contains__, order)), groups_of, completing)
+    updates = [
+        PendingUpdate(job.id, Reason.FED_JOB_LOCK) for job in locked.values() if job.reason is not Reason.FED_JOB_LOCK
+    ]
+    return rest._replace(updates=(*rest.updates, *updates))
 
 
-def _in_open_partitions(
-    cluster: Cluster, order: tuple[int, ...], groups_of: GroupsOf, completing: frozenset[str]
-) -> Admitted:
-    cluster = with_members(cluster, (cluster.jobs[job_id].spec.user_id for job_id in order), groups_of)
+def _filter_by_partition_access(
+    cluster: Cluster, order: tuple[int, ...], groups_of: GroupLookup, completing: frozenset[str]
+) -> AdmittedQueue:
+    """Restrict each queued job to the partitions that it may use now, and drop jobs that have none."""
+    cluster = expand_reservation_groups(cluster, (cluster.jobs[job_id].spec.user_id for job_id in order), groups_of)
     restricted = {
-        name for name, each in cluster.partitions.items()
-        if each.root_only or each.disable_root_jobs or each.allow_groups is not None
-        or (cluster.accounting.enforced and (each.allow_accounts or each.deny_accounts))
+        name for name, partition in cluster.partitions.items()
+        if partition.root_only or partition.disable_root_jobs or partition.allow_groups is not None
+        or (cluster.accounting.enforced and (partition.allow_accounts or partition.deny_accounts))
     }  # fmt: skip
     if not restricted and not completing:
-        return Admitted(cluster, order)
-    waiting = [*map(cluster.jobs.__getitem__, order)]
-    askers = [*map(_ASKER, waiting)]
-    one_of_each = dict(zip(askers, waiting, strict=True))
-    found = {asker: _open_to(cluster, job, restricted, groups_of) for asker, job in one_of_each.items()}
-    if not completing and all(found[asker][0] == _named(job) for asker, job in one_of_each.items()):
-        return Admitted(cluster, order)
-    jobs, kept, outlooks = cluster.jobs.mutate(), [], []
-    for job, (open_, reason) in zip(waiting, map(found.__getitem__, askers), strict=True):
-        job_id, named = job.id, _named(job)
-        if open_ and completing:
-            open_ = tuple(name for name in _worth_a_try(cluster, job, open_) if name not in completing)
-        elif not open_ and job.reason is not reason:
-            outlooks.append(Outlook(job_id, reason))
-        if not open_:
+        return AdmittedQueue(cluster, order)
+    pending = [*map(cluster.jobs.__getitem__, order)]
+    keys = [*map(_ACCESS_KEY, pending)]
+    job_by_key = dict(zip(keys, pending, strict=True))
+    access_by_key = {key: _allowed_partitions(cluster, job, restricted, groups_of) for key, job in job_by_key.items()}
+    if not completing and all(access_by_key[key][0] == _requested_partitions(job) for key, job in job_by_key.items()):
+        return AdmittedQueue(cluster, order)
+    jobs, admitted_ids, updates = cluster.jobs.mutate(), [], []
+    for job, (allowed, reason) in zip(pending, map(access_by_key.__getitem__, keys), strict=True):
+        job_id, requested = job.id, _requested_partitions(job)
+        if allowed and completing:
+            allowed = tuple(name for name in _candidate_partitions(cluster, job, allowed) if name not in completing)
+        elif not allowed and job.reason is not reason:
+            updates.append(PendingUpdate(job_id, reason))
+        if not allowed:
             continue
-        kept.append(job_id)
-        if len(open_) < len(named):
-            jobs[job_id] = job.with_(spec=job.spec.with_(partitions=open_))
-    return Admitted(cluster.with_(jobs=jobs.finish()), tuple(kept), tuple(outlooks))
+        admitted_ids.append(job_id)
+        if len(allowed) < len(requested):
+            jobs[job_id] = job.with_(spec=job.spec.with_(partitions=allowed))
+    return AdmittedQueue(cluster.with_(jobs=jobs.finish()), tuple(admitted_ids), tuple(updates))
 
 
-def _worth_a_try(cluster: Cluster, job: Job, open_: tuple[str, ...]) -> Iterable[str]:
-    """Settled while it has all that are open to it: left with one, it would be made as wide as that one's MinNodes."""
-    return partitions_to_try(cluster, job.with_(spec=job.spec.with_(partitions=open_))) if len(open_) > 1 else open_
+def _candidate_partitions(cluster: Cluster, job: Job, allowed: tuple[str, ...]) -> Iterable[str]:
+    """Return the allowed partitions that the scheduler would try for a job.
+
+    Call this before excluding completing partitions: a job left with one partition would be widened to its MinNodes.
+    """
+    return (
+        partitions_to_try(cluster, job.with_(spec=job.spec.with_(partitions=allowed))) if len(allowed) > 1 else allowed
+    )
 
 
-def _open_to(cluster: Cluster, job: Job, restricted: set[str], groups_of: GroupsOf) -> tuple[tuple[str, ...], Reason]:
-    """Those of its partitions that are open to a job, and what it is told where none is."""
-    open_ = tuple(
-        name for name in _named(job)
-        if name not in restricted or not closed_to(cluster, cluster.partitions[name], job.spec.user_id, groups_of)
-    )  # fmt: skip
-    welcome = tuple(n for n in open_ if n not in restricted or is_welcome(cluster, job.spec, cluster.partitions[n]))
-    return welcome, Reason.ACCOUNT_NOT_ALLOWED if open_ else Reason.PARTITION_CONFIG
+def _allowed_partitions(
+    cluster: Cluster, job: Job, restricted: set[str], groups_of: GroupLookup
+) -> tuple[tuple[str, ...], Reason]:
+    """Return the requested partitions that a job may use, and the pending reason if there are none."""
+    user_allowed = tuple(
+        name
+        for name in _requested_partitions(job)
+        if name not in restricted
+        or not check_partition_access(cluster, cluster.partitions[name], job.spec.user_id, groups_of)
+    )
+    account_allowed = tuple(
+        n
+        for n in user_allowed
+        if n not in restricted or partition_allows_account(cluster, job.spec, cluster.partitions[n])
+    )
+    return account_allowed, Reason.ACCOUNT_NOT_ALLOWED if user_allowed else Reason.PARTITION_CONFIG
 
 
-def is_in_its_groups(reservation: Reservation, user_id: int, groups_of: GroupsOf) -> bool:
-    """Whether the groups of a reservation let a user in."""
-    named = [each.removeprefix("-") for each in reservation.groups]
-    return not named or lets_in(reservation.groups, groups_of(user_id).intersection(named))
+def has_reservation_group_access(reservation: Reservation, user_id: int, groups_of: GroupLookup) -> bool:
+    """Return whether a reservation's group list admits a user. An empty list does."""
+    names = [group.removeprefix("-") for group in reservation.groups]
+    return not names or access_list_allows(reservation.groups, groups_of(user_id).intersection(names))
 
 
-def with_members(cluster: Cluster, user_ids: Iterable[int], groups_of: GroupsOf) -> Cluster:
-    """The cluster with those of these users in the place of its reservations' groups who are in them."""
-    grouped = [each for each in cluster.reservations.values() if each.groups]
-    asking = sorted(set(user_ids)) if grouped else []
-    for each in grouped:
-        if uids := {str(uid): uid for uid in asking if is_in_its_groups(each, uid, groups_of)}:
-            known = each.with_(groups=(), users=tuple(uids), uids=uids)
-            cluster = cluster.with_(reservations=cluster.reservations.set(each.name, known))
+def expand_reservation_groups(cluster: Cluster, user_ids: Iterable[int], groups_of: GroupLookup) -> Cluster:
+    """Return the cluster with each reservation's groups replaced by the `user_ids` that they admit."""
+    grouped = [reservation for reservation in cluster.reservations.values() if reservation.groups]
+    candidates = sorted(set(user_ids)) if grouped else []
+    for reservation in grouped:
+        if uids := {str(uid): uid for uid in candidates if has_reservation_group_access(reservation, uid, groups_of)}:
+            expanded = reservation.with_(groups=(), users=tuple(uids), uids=uids)
+            cluster = cluster.with_(reservations=cluster.reservations.set(reservation.name, expanded))
     return cluster
 
 
-def _named(job: Job) -> tuple[str, ...]:
+def _requested_partitions(job: Job) -> tuple[str, ...]:
     return job.spec.partitions or (job.partition,)

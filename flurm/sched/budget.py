@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from flurm.core.commands import Outlook
+from flurm.core.commands import PendingUpdate
 from flurm.core.jobs.budget import HOLD_REASON, SCHEDULING_BUDGET
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
@@ -27,16 +27,16 @@ class OverBudget(NamedTuple):
     to_hold: tuple[int, ...] = ()
     deferred: tuple[int, ...] = ()
 
-    def outlooks(self, cluster: Cluster) -> Iterator[Outlook]:
+    def pending_updates(self, cluster: Cluster) -> Iterator[PendingUpdate]:
         """Yield the updates that hold these jobs or set their pending reason."""
         for job in filter(None, map(cluster.jobs.get, self.to_hold)):
             if cluster.machine_version >= 3:
-                yield Outlook(job.id, Reason.HELD_USER, HOLD_REASON, hold_revision=job.revision)
+                yield PendingUpdate(job.id, Reason.HELD_USER, HOLD_REASON, hold_revision=job.revision)
             elif job.reason_text != HOLD_REASON:
-                yield Outlook(job.id, Reason.BAD_CONSTRAINTS, HOLD_REASON)
+                yield PendingUpdate(job.id, Reason.BAD_CONSTRAINTS, HOLD_REASON)
         for job in filter(None, map(cluster.jobs.get, self.deferred)):
             if job.reason_text != DEFERRED_REASON:
-                yield Outlook(job.id, Reason.PRIORITY, DEFERRED_REASON)
+                yield PendingUpdate(job.id, Reason.PRIORITY, DEFERRED_REASON)
 
 
 def find_over_budget(cluster: Cluster, work_by_job: Iterable[tuple[int, int]]) -> OverBudget:
@@ -44,8 +44,8 @@ def find_over_budget(cluster: Cluster, work_by_job: Iterable[tuple[int, int]]) -
     # The components of a heterogeneous job start together, so they are charged together.
     groups: dict[int, dict[int, int]] = {}
     for job_id, work in work_by_job:
-        parts = cluster.jobs[job_id].parts
-        groups.setdefault(parts[0] if parts else job_id, {})[job_id] = work
+        components = cluster.jobs[job_id].het_components
+        groups.setdefault(components[0] if components else job_id, {})[job_id] = work
     to_hold, deferred, spent = list[int](), list[int](), Counter[int]()
     for group in groups.values():
         uid, work = cluster.jobs[next(iter(group))].spec.user_id, sum(group.values())

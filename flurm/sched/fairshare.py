@@ -1,16 +1,16 @@
-"""Fair share: users who have used less of the cluster lately go first.
+"""Per-user fair share for the `fairshare` policy: users with less recent usage go first.
 
-The usage of a user at time t is the sum over his jobs that run or are still remembered of
+A user's usage at time t is the sum, over running jobs and finished jobs that are not yet purged, of
 
     CPUs x seconds run x 0.5 ** ((t - end) / half life)
 
-with end = t for a running job: what is over counts half after one half life, a quarter after two. A user's factor is
+where end = t for a running job. The user's factor is
 
     2 ** -(usage / (total usage / number of users))
 
-as in Slurm's classic formula with equal shares: 1 for who used nothing, one half for who had just his share. The queue
-keeps the order of partition tiers; within a tier it is sorted by factor, and stays as it was among jobs of one user.
-Where nobody used anything, nothing changes.
+as in Slurm's classic formula with equal shares: 1 for no usage and 0.5 for exactly one share. The queue is sorted by
+partition tier and then by factor. The sort is stable, so it keeps the order of one user's jobs, and changes nothing if
+there is no usage.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from flurm.core.records.jobs import Job
 HALF_LIFE_S = 7 * 24 * 3600
 
 
-def usage(cluster: Cluster, now_s: int, half_life_s: int = HALF_LIFE_S) -> dict[int, float]:
-    """Decayed CPU seconds by user id."""
+def usage_by_user(cluster: Cluster, now_s: int, half_life_s: int = HALF_LIFE_S) -> dict[int, float]:
+    """Return decayed CPU-seconds by uid."""
     used: defaultdict[int, float] = defaultdict(float)
     for job in cluster.jobs.values():
         if job.state is not JobState.PENDING and job.allocation is not None:
-            used[job.spec.user_id] += _cpu_seconds(job, now_s, half_life_s)
+            used[job.spec.user_id] += _decayed_cpu_seconds(job, now_s, half_life_s)
     return dict(used)
 
 
-def factors(cluster: Cluster, now_s: int, half_life_s: int = HALF_LIFE_S) -> dict[int, float]:
-    """The factor of every user who has jobs, from 1 (used nothing) towards 0."""
-    used = usage(cluster, now_s, half_life_s)
+def factors_by_user(cluster: Cluster, now_s: int, half_life_s: int = HALF_LIFE_S) -> dict[int, float]:
+    """Return the fair-share factor of each user with jobs, from 1 (no usage) down towards 0."""
+    used = usage_by_user(cluster, now_s, half_life_s)
     users = {job.spec.user_id for job in map(cluster.jobs.__getitem__, cluster.pending)} | used.keys()
     total = sum(used.values())
     if total <= 0:
@@ -45,19 +45,20 @@ def factors(cluster: Cluster, now_s: int, half_life_s: int = HALF_LIFE_S) -> dic
 
 
 def reorder(cluster: Cluster, order: tuple[int, ...], now_s: int, half_life_s: int = HALF_LIFE_S) -> tuple[int, ...]:
-    """The queue sorted by tier, then by the factor of the job's user; the sort is stable."""
-    by_user = factors(cluster, now_s, half_life_s)
+    """Return the queue stably sorted by partition tier and then by each user's fair-share factor."""
+    by_user = factors_by_user(cluster, now_s, half_life_s)
     tiers = {partition.name: partition.priority_tier for partition in cluster.partitions.values()}
 
-    def rank(job_id: int) -> tuple[int, float]:
+    def sort_key(job_id: int) -> tuple[int, float]:
+        """Return a key that sorts higher tiers and then higher fair-share factors first."""
         job = cluster.jobs[job_id]
         tier = max((tiers.get(name, 0) for name in job.spec.partitions or (job.partition,)), default=0)
         return -tier, -by_user.get(job.spec.user_id, 1.0)
 
-    return tuple(sorted((job_id for job_id in order if job_id in cluster.jobs), key=rank))
+    return tuple(sorted((job_id for job_id in order if job_id in cluster.jobs), key=sort_key))
 
 
-def _cpu_seconds(job: Job, now_s: int, half_life_s: int) -> float:
+def _decayed_cpu_seconds(job: Job, now_s: int, half_life_s: int) -> float:
     assert job.allocation is not None
     ended_s = min(job.end_s, now_s) if job.state.is_finished else now_s
     seconds = max(0, ended_s - job.start_s)

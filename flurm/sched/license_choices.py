@@ -1,4 +1,4 @@
-"""Which license a job gets that leaves a choice (`-L 'a|b'`)."""
+"""Selection among alternative licenses (`-L 'a|b'`)."""
 
 from __future__ import annotations
 
@@ -8,22 +8,25 @@ from typing import TypeVar
 from flurm.core.places import licenses
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Job
-from flurm.sched.verdict import Verdict
+from flurm.sched.verdict import PendingReason
 
 T = TypeVar("T")
 
 
-def choose_licenses(parts: list[Job], prepare: Callable[[list[Job]], T | Verdict]) -> tuple[list[Job], T] | Verdict:
-    """The parts with the first choice of licenses that nothing keeps back, and what `prepare` makes of them.
+def choose_licenses(
+    components: list[Job], prepare: Callable[[list[Job]], T | PendingReason]
+) -> tuple[list[Job], T] | PendingReason:
+    """Return the jobs with the first license choice that `prepare` accepts, and the result of `prepare`.
 
-    Where there is none, a license that will come free says more than a limit on another one.
+    If every choice is blocked, return a pending reason. A busy license is reported in preference to a limit on another
+    license.
     """
-    if not any("|" in (job.spec.licenses or "") for job in parts):
-        return found if isinstance(found := prepare(parts), Verdict) else (parts, found)
-    verdicts = []
-    for specs in licenses.ways(job.spec for job in parts):
-        way = [job.with_(spec=spec) for job, spec in zip(parts, specs, strict=True)]
-        if not isinstance(found := prepare(way), Verdict):
-            return way, found
-        verdicts.append(found)
-    return min(verdicts, key=lambda each: each.reason is not Reason.LICENSES)
+    if not any("|" in (job.spec.licenses or "") for job in components):
+        return result if isinstance(result := prepare(components), PendingReason) else (components, result)
+    reasons = []
+    for specs in licenses.combinations(job.spec for job in components):
+        choice = [job.with_(spec=spec) for job, spec in zip(components, specs, strict=True)]
+        if not isinstance(result := prepare(choice), PendingReason):
+            return choice, result
+        reasons.append(result)
+    return min(reasons, key=lambda pending: pending.reason is not Reason.LICENSES)

@@ -1,74 +1,86 @@
-"""Accounts, QOS and their limits as a pass sees them. A job that they keep back holds nobody up."""
+"""Account, QOS and limit checks in a scheduling cycle. A job blocked by them does not block others."""
 
 from __future__ import annotations
 
 import msgspec
 
 from flurm.core.jobs import accounts
-from flurm.core.jobs.defaults import with_usual_memory
+from flurm.core.jobs.defaults import with_default_memory
 from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure
-from flurm.core.policy.tally import Excess, Need
-from flurm.core.policy.terms import NO_RESERVE, Terms, terms_of
-from flurm.core.records.case import lowered
+from flurm.core.policy.tally import JobUsage, LimitViolation
+from flurm.core.policy.terms import NO_RESERVE, EffectiveLimits, effective_limits_of
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import NODE
-from flurm.sched.shapes import Shape
-from flurm.sched.verdict import Verdict
+from flurm.sched.shapes import JobShape
+from flurm.sched.verdict import PendingReason
 
 _LIMIT, _SIZES = Reason.LIMIT, (Measure.SIZE, Measure.HELD)
 
 
-class Standing(msgspec.Struct, frozen=True, gc=False):
-    """What holds for all jobs of one payer."""
+class LimitContext(msgspec.Struct, frozen=True, gc=False):
+    """The effective limits and access check result shared by all jobs with one limit key."""
 
-    terms: Terms
-    refused: Verdict | None
-    most_nodes: int
-    least_priority: int
-    """Below it a job is promised nothing."""
-
-
-def standing_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> Standing:
-    """Of a job in a partition."""
-    terms = terms_of(cluster, spec, partition.name)
-    least = terms.of_any_qos("min_prio_thresh", 0) or terms.of_association("min_prio_thresh")
-    least = UNLIMITED if terms.qos.flags & NO_RESERVE else least or cluster.scheduling.backfilling.least_priority
-    return Standing(terms, _refused(cluster, spec, partition, terms), terms.most(NODE, *_SIZES), least)
+    limits: EffectiveLimits
+    denial: PendingReason | None
+    max_nodes: int
+    min_reserve_priority: int
+    """A job with a lower priority gets no backfill reservation."""
 
 
-def _refused(cluster: Cluster, spec: JobSpec, partition: Partition, terms: Terms) -> Verdict | None:
-    if not cluster.accounting.is_named:
+def limit_context_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> LimitContext:
+    """Resolve the limits and account and QOS access of a job in a partition."""
+    effective = effective_limits_of(cluster, spec, partition.name)
+    threshold = effective.first_qos_value("min_prio_thresh", 0) or effective.association_value("min_prio_thresh")
+    threshold = (
+        UNLIMITED if effective.qos.flags & NO_RESERVE else threshold or cluster.scheduling.backfill.min_prio_reserve
+    )
+    return LimitContext(
+        effective,
+        _check_account_and_qos(cluster, spec, partition, effective),
+        effective.lowest_limit(NODE, *_SIZES),
+        threshold,
+    )
+
+
+def _check_account_and_qos(
+    cluster: Cluster, spec: JobSpec, partition: Partition, effective: EffectiveLimits
+) -> PendingReason | None:
+    """Return the pending reason if a job's account or QOS does not allow it to run, else None."""
+    if not cluster.accounting.is_configured:
         return None
-    accounting, is_known = cluster.accounting, lowered(cluster.settings.cluster_name) in cluster.registry.sites
-    if accounting.has_limits and accounting.keeper == "daemon" and not is_known:
-        return Verdict(_LIMIT, "waiting for limits from the accounting daemon")
-    if is_known and not terms.lineage and "associations" in accounting.enforced:
-        return Verdict(Reason.INVALID_ACCOUNT)
-    if not accounts.has_its_qos(cluster, terms):
-        return Verdict(Reason.INVALID_QOS)
-    if not accounts.is_qos_welcome(spec, partition):
+    accounting, is_known = cluster.accounting, ascii_lower(cluster.settings.cluster_name) in cluster.registry.sites
+    if accounting.enforces_limits and accounting.backend == "daemon" and not is_known:
+        return PendingReason(_LIMIT, "waiting for limits from the accounting daemon")
+    if is_known and not effective.lineage and "associations" in accounting.enforced:
+        return PendingReason(Reason.INVALID_ACCOUNT)
+    if not accounts.association_allows_qos(cluster, effective):
+        return PendingReason(Reason.INVALID_QOS)
+    if not accounts.partition_allows_qos(spec, partition):
         allows_all = (partition.allow_qos or "all").lower() == "all"
         rule = f"denies {partition.deny_qos} including" if allows_all else f"allows {partition.allow_qos} not"
         text = f"Job's QOS not permitted to use this partition ({partition.name} {rule} {spec.qos})"
-        return Verdict(Reason.QOS_NOT_ALLOWED, text)
-    return Verdict(Reason.USAGE_THRESHOLD) if accounts.is_below_threshold(cluster, terms) else None
+        return PendingReason(Reason.QOS_NOT_ALLOWED, text)
+    return PendingReason(Reason.USAGE_THRESHOLD) if accounts.is_below_threshold(cluster, effective) else None
 
 
-def need_of(cluster: Cluster, spec: JobSpec, shape: Shape, allocation: Allocation | None = None) -> Need:
-    """What a job counts for with a place, or at least."""
+def requested_usage(cluster: Cluster, spec: JobSpec, shape: JobShape, allocation: Allocation | None = None) -> JobUsage:
+    """Return the usage that a job counts against limits: its allocation's, or else its minimum request."""
     name, minutes = shape.partition.name, shape.duration_s // 60
     if allocation is None:
-        return Need(tres.asked_for(cluster, with_usual_memory(cluster, spec, shape.partition), name), minutes)
-    on_nodes = [tres.tracked(cluster, tres.by_name(e.gres)) for e in allocation.shares if e.gres]
-    densest = dict(sorted(pair for each in on_nodes for pair in each.items())) if on_nodes else None
-    return Need(tres.given(cluster, spec, name, allocation), minutes, allocation, densest)
+        return JobUsage(
+            tres.requested_tres(cluster, with_default_memory(cluster, spec, shape.partition), name), minutes
+        )
+    gres_by_node = [tres.tracked_amounts(cluster, tres.by_name(e.gres)) for e in allocation.shares if e.gres]
+    max_per_node = dict(sorted(pair for amounts in gres_by_node for pair in amounts.items())) if gres_by_node else None
+    return JobUsage(tres.allocated_tres(cluster, spec, name, allocation), minutes, allocation, max_per_node)
 
 
-def verdict_of(excess: Excess) -> Verdict:
-    """For a job that a limit keeps back."""
-    return Verdict(_LIMIT, excess.bound.reason, excess=excess)
+def reason_for_violation(violation: LimitViolation) -> PendingReason:
+    """Return the pending reason for a limit violation."""
+    return PendingReason(_LIMIT, violation.bound.reason, violation=violation)

@@ -23,16 +23,18 @@ class _LabelUse:
         self._index: tuple[list[int], list[int]] | None = None
 
     def add(self, end_s: int, nodes: int) -> None:
+        """Record that a job with this label uses the nodes until `end_s`."""
         self.nodes |= nodes
         self._by_end_s[end_s] |= nodes
         self._index = None
 
-    def nodes_at(self, moment_s: int) -> int:
+    def nodes_at(self, time_s: int) -> int:
+        """Return the mask of nodes that this label still uses at the given time."""
         if self._index is None:
             ends_s = sorted(self._by_end_s, reverse=True)
             self._index = ends_s, [0, *accumulate(map(self._by_end_s.__getitem__, ends_s), or_)]
         ends_s, unions = self._index
-        return unions[bisect_left(ends_s, -moment_s, key=neg)]
+        return unions[bisect_left(ends_s, -time_s, key=neg)]
 
 
 class NodeLabels:
@@ -43,6 +45,7 @@ class NodeLabels:
 
     @cached_property
     def _uses(self) -> dict[str | None, _LabelUse]:
+        """The node usage of active jobs, by MCS label."""
         uses: dict[str | None, _LabelUse] = defaultdict(_LabelUse)
         now_s, soon_s = self._timeline.now_s, self._timeline.soon_s
         for job in map(self._cluster.jobs.__getitem__, self._cluster.active):
@@ -63,9 +66,10 @@ class NodeLabels:
             return also
         others = [use for other, use in self._uses.items() if other != label]
 
-        def closed_at(moment_s: int) -> int:
-            is_now = moment_s < self._timeline.soon_s
-            masks = (use.nodes if is_now else use.nodes_at(moment_s) for use in others)
-            return reduce(or_, masks, also(moment_s) if also else 0)
+        def closed_at(time_s: int) -> int:
+            """Return the mask of nodes that other labels, or `also`, make unavailable at this time."""
+            is_now = time_s < self._timeline.soon_s
+            masks = (use.nodes if is_now else use.nodes_at(time_s) for use in others)
+            return reduce(or_, masks, also(time_s) if also else 0)
 
         return closed_at

@@ -1,7 +1,7 @@
-"""What passes keep for later ones: what is free, who holds the rest, who waits. It saves work and decides nothing.
+"""Cache of free resources, active jobs and pending jobs, kept between scheduling cycles.
 
-It is corrected by the jobs and nodes that have changed. When the rules change (`rules_of`), or what a node is, only
-that stays which follows from the records of jobs.
+The cache saves work but never affects a decision. It is updated from the jobs and nodes that have changed. When the
+configuration or a node's definition changes, only the data derived from job records is kept.
 """
 
 from __future__ import annotations
@@ -9,76 +9,88 @@ from __future__ import annotations
 from itertools import filterfalse
 from operator import attrgetter, is_
 
-from flurm.core.places.placement import Free
-from flurm.core.policy.holders import Holders
-from flurm.core.policy.terms import terms_of
+from flurm.core.places.placement import FreeResources
+from flurm.core.policy.holders import ActiveJobIndex
+from flurm.core.policy.terms import effective_limits_of
 from flurm.core.records.changes import changed_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.sched.queue import Begins
-from flurm.sched.roster import Roster
-from flurm.sched.stretches import Stretches
+from flurm.sched.queue import BeginTimes
+from flurm.sched.roster import JobCache
+from flurm.sched.stretches import ChunkCache
 
-rules_of = attrgetter(
+scheduling_config_of = attrgetter(
     "node_order", "shape_version", "machine_version", "partitions", "settings", "scheduling", "accounting", "registry",
-    "ranking.fair_shares",
+    "priority_state.fair_shares",
 )  # fmt: skip
-_COUNTED = attrgetter("spec", "partition", "allocation", "is_completing")
+_LIMIT_FIELDS = attrgetter("spec", "partition", "allocation", "is_completing")
 
 
-class Memory:
-    """Of one state at one moment."""
+class CycleCache:
+    """The scheduler's derived data for one cluster state at one time."""
 
     def __init__(self, cluster: Cluster, now_s: int) -> None:
         self.cluster, self.now_s = cluster, now_s
-        self.free, self.holders, self.roster = Free.of(cluster), Holders(cluster), Roster()
-        self.stretches = Stretches(self.roster)
-        self._begins: Begins | None = None
+        self.free, self.active_jobs, self.job_cache = (
+            FreeResources.from_cluster(cluster),
+            ActiveJobIndex(cluster),
+            JobCache(),
+        )
+        self.chunks = ChunkCache(self.job_cache)
+        self._begin_times: BeginTimes | None = None
 
     def next_begin_s(self) -> int | None:
-        """The earliest begin time of a pending job that is still to come."""
-        if self._begins is None:
-            others = filterfalse(self.roster.entries.__contains__, self.cluster.pending)
-            self._begins = Begins(map(self.cluster.jobs.__getitem__, others), self.now_s)
-        self._begins.come(self.now_s)
-        return self._begins.next_s
+        """Return the earliest future begin time of a pending job, or None."""
+        if self._begin_times is None:
+            uncached = filterfalse(self.job_cache.entries.__contains__, self.cluster.pending)
+            self._begin_times = BeginTimes(map(self.cluster.jobs.__getitem__, uncached), self.now_s)
+        self._begin_times.pop_due(self.now_s)
+        return self._begin_times.next_s
 
-    def can_follow(self, cluster: Cluster, now_s: int) -> bool:
-        """Not where the clock has gone back, or where it may have grown much larger than a new one would be."""
-        return now_s >= self.now_s and self.roster.made < 8 * (len(cluster.pending) + len(cluster.active)) + 1000
+    def can_advance(self, cluster: Cluster, now_s: int) -> bool:
+        """Return whether the cache is reusable: the clock has not gone back and it has not grown too large."""
+        return (
+            now_s >= self.now_s and self.job_cache.miss_count < 8 * (len(cluster.pending) + len(cluster.active)) + 1000
+        )
 
-    def has_the_rules_of(self, cluster: Cluster) -> bool:
-        """Whether that state has the very same."""
-        return all(map(is_, rules_of(cluster), rules_of(self.cluster)))
+    def has_same_config(self, cluster: Cluster) -> bool:
+        """Return whether `cluster` has the same configuration objects as the cached state."""
+        return all(map(is_, scheduling_config_of(cluster), scheduling_config_of(self.cluster)))
 
-    def follow(self, cluster: Cluster, now_s: int, changed: list[int]) -> None:
-        """Become that of another state, in which these jobs are not what they were."""
-        holding = [job_id for job_id in changed if job_id in self.holders.jobs or job_id in cluster.active]
-        self._follow_nodes(cluster, bool(holding))
+    def advance(self, cluster: Cluster, now_s: int, changed: list[int]) -> None:
+        """Update the cache to a new state, given the IDs of the jobs that have changed."""
+        active_ids = [job_id for job_id in changed if job_id in self.active_jobs.jobs or job_id in cluster.active]
+        self._update_nodes(cluster, bool(active_ids))
         self.cluster, self.now_s = cluster, now_s
-        for job_id in holding:
-            self._hold(self.holders.jobs.get(job_id), cluster.jobs[job_id] if job_id in cluster.active else None)
+        for job_id in active_ids:
+            self._update_active_job(
+                self.active_jobs.jobs.get(job_id), cluster.jobs[job_id] if job_id in cluster.active else None
+            )
         for job_id in changed:
-            self.roster.entries.pop(job_id, None)
-            self.stretches.forget(job_id, is_gone=job_id not in cluster.pending)
-            if self._begins is not None:
-                self._begins.note(job_id, cluster, now_s)
+            self.job_cache.entries.pop(job_id, None)
+            self.chunks.invalidate(job_id, is_removed=job_id not in cluster.pending)
+            if self._begin_times is not None:
+                self._begin_times.update(job_id, cluster, now_s)
 
-    def _follow_nodes(self, cluster: Cluster, holders_changed: bool) -> None:
-        if self.has_the_rules_of(cluster):
+    def _update_nodes(self, cluster: Cluster, active_changed: bool) -> None:
+        """Update free resources incrementally, or rebuild them and clear configuration-dependent data."""
+        if self.has_same_config(cluster):
             names = changed_nodes(self.cluster, cluster)
-            if free := self.free.following(cluster, names) if names or holders_changed else self.free:
+            if free := self.free.updated(cluster, names) if names or active_changed else self.free:
                 self.free = free
                 return
-        self.free = Free.of(cluster)
-        self.holders.forget_notes()
-        self.roster.forget_terms()
+        self.free = FreeResources.from_cluster(cluster)
+        self.active_jobs.clear_caches()
+        self.job_cache.clear_limits()
 
-    def _hold(self, before: Job | None, after: Job | None) -> None:
+    def _update_active_job(self, before: Job | None, after: Job | None) -> None:
+        """Replace a job in the active job index and invalidate the limit checks that it affects."""
         if before is not None:
-            self.holders.remove(before.id)
+            self.active_jobs.remove(before.id)
         if after is not None:
-            self.holders.add(after)
-        if self.cluster.accounting.has_limits and not (before and after and _COUNTED(before) == _COUNTED(after)):
+            self.active_jobs.add(after)
+        if self.cluster.accounting.enforces_limits and not (
+            before and after and _LIMIT_FIELDS(before) == _LIMIT_FIELDS(after)
+        ):
             for job in filter(None, (before, after)):
-                self.roster.recount(terms_of(self.cluster, job.spec, job.partition).groups)
+                self.job_cache.invalidate(effective_limits_of(self.cluster, job.spec, job.partition).groups)

@@ -1,16 +1,21 @@
-"""A scheduling pass: which of the waiting jobs start now, and why the others wait.
+"""One scheduling cycle: decide which pending jobs start now and why the others wait.
 
-`plan` walks the queue once. A job that fits starts. One that does not blocks its partition; what that means for those
-behind it is the reservation `depth`, the number of blocked jobs per partition that are promised a place in the future:
+`plan` walks the queue once. A job that fits starts, and one that does not blocks its partition. The effect on later
+jobs depends on `depth`, the number of blocked jobs per partition that get a backfill reservation:
 
-- 0, FIFO: nobody of the partition starts any more, nor does anybody else on its nodes;
-- 1, EASY backfill: who does not delay the first blocked job may start;
-- more, up to conservative backfill: who does not delay any of so many.
+- 0 (FIFO): no further job starts in the partition or on its nodes.
+- 1 (EASY backfill): a job may start if it does not delay the first blocked job.
+- More (up to conservative backfill): a job may start if it delays none of that many jobs.
 
-Each job is asked the same, in this order: may it run at all (`screening`), does it fit (`timeline`, `reserved`) within
-its limits (`prospects`), may others give way (`preemption`), and when will it fit (`waiting`); a heterogeneous job
-for all its `parts` at once. What makes that fast are `shapes`, and what passes leave to one another (`memory`,
-`stretches`). Nothing is proposed for a job whose record already says what was found.
+Each job goes through these steps, a heterogeneous job with all its components at once (`hetjob`):
+
+1. Is it eligible to run (`eligibility`)?
+2. Does it fit now (`timeline`, `reservations`) within its limits (`post_select_limits`)?
+3. Can it preempt other jobs (`preemption`)?
+4. When will it fit (`backfill`)?
+
+For speed, equivalent jobs share results (`job_shapes`) and cycles reuse earlier work (`cache`). No update is proposed
+for a job whose record is already current.
 """
 
 from __future__ import annotations
@@ -21,377 +26,443 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from flurm.core.commands import Outlook, Start
+from flurm.core.commands import PendingUpdate, StartDecision
 from flurm.core.jobs import arrays
-from flurm.core.jobs.preferences import as_preferred, is_as_preferred
+from flurm.core.jobs.preferences import uses_preferred_features, with_preferred_features
 from flurm.core.records.bits import as_mask
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.reservations.access import names_in
+from flurm.core.reservations.access import reservation_names
 from flurm.sched import together
 from flurm.sched.license_choices import choose_licenses
-from flurm.sched.limits import Standing
-from flurm.sched.memory import Memory
-from flurm.sched.parts import PartsFinder
+from flurm.sched.limits import LimitContext
+from flurm.sched.memory import CycleCache
+from flurm.sched.parts import HetJobScheduler
 from flurm.sched.preemption import Preemptor
-from flurm.sched.prospects import Prospects
+from flurm.sched.prospects import AllocationLimitChecker
 from flurm.sched.queue import is_ready, partitions_to_try
-from flurm.sched.roster import Entry
-from flurm.sched.screening import Screen
-from flurm.sched.shapes import Shape
-from flurm.sched.stretches import Stretch, Verdicts
+from flurm.sched.roster import QueueEntry
+from flurm.sched.screening import EligibilityChecker
+from flurm.sched.shapes import JobShape
+from flurm.sched.stretches import ChainedReasons, QueueChunk
 from flurm.sched.timeline import YEAR_S, Timeline
-from flurm.sched.verdict import Plan, Verdict
-from flurm.sched.waiting import BEHIND, Waiting
+from flurm.sched.verdict import PendingReason, Plan
+from flurm.sched.waiting import BLOCKED_BY_PRIORITY, BackfillState
 
-__all__ = ["Pass", "Plan", "plan"]
-
-
-class NoRoom(NamedTuple):
-    """All that keeps a job from a start in one place is that it does not fit."""
-
-    shape: Shape
-    standing: Standing
+__all__ = ["Plan", "SchedulingCycle", "plan"]
 
 
-Tried = Verdict | NoRoom | None
-"""None: the job has started."""
+class NoFit(NamedTuple):
+    """The result for a job that is eligible in a partition but lacks free resources."""
+
+    shape: JobShape
+    context: LimitContext
+
+
+AttemptResult = PendingReason | NoFit | None
+"""None means that the job has started."""
 START_TOLERANCE_S = 60
-"""An expected start that moved by no more than this is not worth a change of the record."""
-LOOK_AGAIN_S = 30
-"""Where time alone may let a job start, and nobody knows when."""
+"""An expected start that moves by no more than this does not cause a record update."""
+RECHECK_INTERVAL_S = 30
+"""Used when time alone may let a job start but the exact time is unknown."""
 
 
 def plan(cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
-    """Decide what starts now. `order` holds the ids of pending jobs, the first to start first: it is what counts."""
-    scheduler = Pass(Memory(cluster, now_s), depth)
-    scheduler.walk(order)
-    return scheduler.result()
+    """Run one scheduling cycle. `order` lists the pending job IDs and alone determines their precedence."""
+    cycle = SchedulingCycle(CycleCache(cluster, now_s), depth)
+    cycle.schedule(order)
+    return cycle.result()
 
 
-class Pass:
-    """One pass under way, over the state and at the moment that its memory is of."""
+class SchedulingCycle:
+    """A scheduling cycle in progress, for the cluster state and time of its cache."""
 
-    def __init__(self, memory: Memory, depth: int) -> None:
-        cluster, now_s = memory.cluster, memory.now_s
-        memory.roster.begin_a_pass()
-        memory.stretches.begin_a_pass()
-        self.memory, self.cluster, self.now_s, self.depth = memory, cluster, now_s, depth
-        self.timeline = Timeline(cluster, now_s, memory.free.copy(), memory.holders)
-        self.starts: list[Start] = []
-        self.outlooks: dict[int, Outlook] = {}
+    def __init__(self, cache: CycleCache, depth: int) -> None:
+        cluster, now_s = cache.cluster, cache.now_s
+        cache.job_cache.begin_cycle()
+        cache.chunks.begin_cycle()
+        self.cache, self.cluster, self.now_s, self.depth = cache, cluster, now_s, depth
+        self.timeline = Timeline(cluster, now_s, cache.free.copy(), cache.active_jobs)
+        self.starts: list[StartDecision] = []
+        self.updates: dict[int, PendingUpdate] = {}
         self.considered = 0
-        self._verdicts: list[dict[int, Verdict]] = []
+        self._reasons: list[dict[int, PendingReason]] = []
         self._order: tuple[int, ...] = ()
         self._admitted: set[int] | None = None
-        self._answers: dict[Entry, Verdict] = {}
-        """What glances have found since the last job was tried."""
-        self._settled: dict[tuple[bytes, int], Verdict] = {}
-        """By line and most nodes: what further jobs are told that nothing bars, since no more can be done for them."""
-        self._rules = cluster.scheduling.backfilling
-        self._waiting = Waiting(self.timeline, depth, self._rules)
-        self._screen = Screen(cluster, self.timeline, self._waiting, memory.roster)
-        self._calendar = self._screen.calendar
-        self._prospects = Prospects(cluster, now_s, self._screen, self._waiting)
+        self._confirmed_reasons: dict[QueueEntry, PendingReason] = {}
+        """Cached reasons that have been confirmed since the last full evaluation of a job."""
+        self._reason_by_class: dict[tuple[bytes, int], PendingReason] = {}
+        """The reason for all further jobs of a (job class, max nodes) that no limit blocks, once none can progress."""
+        self._settings = cluster.scheduling.backfill
+        self._backfill = BackfillState(self.timeline, depth, self._settings)
+        self._eligibility = EligibilityChecker(cluster, self.timeline, self._backfill, cache.job_cache)
+        self._calendar = self._eligibility.calendar
+        self._limit_checker = AllocationLimitChecker(cluster, now_s, self._eligibility, self._backfill)
         self._preemptor = Preemptor(cluster, self.timeline)
-        self._may_preempt = cluster.scheduling.preempting.by != "none" or bool(self._calendar.lending)
+        self._may_preempt = cluster.scheduling.preemption.by != "none" or bool(self._calendar.borrowable)
         self._partitions = dict(cluster.partitions)
-        self._allowed: dict[int, int] = {}
-        self._together: dict[tuple[int, ...], Verdict | None] = {}
+        self._array_slots: dict[int, int] = {}
+        self._hetjob_results: dict[tuple[int, ...], PendingReason | None] = {}
 
     def result(self) -> Plan:
-        """What has been decided."""
-        begin_s = self.memory.next_begin_s() if self.considered < len(self.cluster.pending) else None
-        wakes = {begin_s, *self._screen.wakes_s, *self._preemptor.wakes_s}
-        if self._verdicts and (self.cluster.accounting.has_limits or self._calendar.booked or self._rules.least_age_s):
-            wakes.add(self.now_s + LOOK_AGAIN_S)
+        """Return the plan of all decisions made so far."""
+        begin_s = self.cache.next_begin_s() if self.considered < len(self.cluster.pending) else None
+        wakes = {begin_s, *self._eligibility.wakes_s, *self._preemptor.wakes_s}
+        if self._reasons and (
+            self.cluster.accounting.enforces_limits or self._calendar.resolved or self._settings.min_age_reserve_s
+        ):
+            wakes.add(self.now_s + RECHECK_INTERVAL_S)
         wake_s, preemptions = min(filter(None, wakes), default=None), tuple(self._preemptor.decided.values())
-        outlooks = tuple(self.outlooks.values())
-        verdicts = Verdicts(self._verdicts)
-        return Plan(tuple(self.starts), outlooks, wake_s, self.considered, preemptions, {}, verdicts)
+        updates = tuple(self.updates.values())
+        reasons = ChainedReasons(self._reasons)
+        return Plan(tuple(self.starts), updates, wake_s, self.considered, preemptions, {}, reasons)
 
-    def walk(self, order: Iterable[int]) -> None:
-        """Through these jobs, which stand behind all that it has seen."""
-        self.cluster, self._order, self._admitted = self.memory.cluster, tuple(order), None
-        for stretch in self.memory.stretches.of(self._order, self.cluster, self.now_s):
-            if not (stretch.was_glanced_at and self._fares_as_before(stretch)):
-                self._look_at(stretch)
-            self.considered += len(stretch.entries)
-            self.outlooks |= stretch.outlooks
-            if stretch.verdicts:
-                self._verdicts.append(stretch.verdicts)
+    def schedule(self, order: Iterable[int]) -> None:
+        """Evaluate these jobs, which are queued behind all jobs that this cycle has already seen."""
+        self.cluster, self._order, self._admitted = self.cache.cluster, tuple(order), None
+        for chunk in self.cache.chunks.split(self._order, self.cluster, self.now_s):
+            if not (chunk.all_cached and self._is_chunk_unchanged(chunk)):
+                self._schedule_chunk(chunk)
+            self.considered += len(chunk.entries)
+            self.updates |= chunk.updates
+            if chunk.reasons:
+                self._reasons.append(chunk.reasons)
 
-    def _fares_as_before(self, stretch: Stretch) -> bool:
-        """Whether a glance at each of its jobs would find what it found the last time."""
-        before, now = self.memory.stretches.answers_in(stretch), self._answers
-        if before.items() <= now.items():
+    def _is_chunk_unchanged(self, chunk: QueueChunk) -> bool:
+        """Return whether every job in a chunk would get the same cached pending reason as last time."""
+        previous, confirmed = self.cache.chunks.class_reasons(chunk), self._confirmed_reasons
+        if previous.items() <= confirmed.items():
             return True
-        for entry, verdict in before.items():
-            if (now.get(entry) or self._glance(entry)) != verdict:
+        for entry, reason in previous.items():
+            if (confirmed.get(entry) or self._cached_pending_reason(entry)) != reason:
                 return False
-            now[entry] = verdict
+            confirmed[entry] = reason
         return True
 
-    def _look_at(self, stretch: Stretch) -> None:
-        glance, verdicts = self._glance, dict[int, Verdict]()
-        stretch.verdicts, stretch.outlooks, stretch.answers, stretch.was_glanced_at = verdicts, {}, None, True
-        for entry in stretch.entries:
-            if (verdict := glance(entry)) is None:
-                stretch.was_glanced_at = False
-                verdict = (
-                    self._try_for_its_line(entry) if entry.line and entry.payer.terms else self._try_alone(entry.job)
+    def _schedule_chunk(self, chunk: QueueChunk) -> None:
+        """Start each job in a chunk or record its pending reason, using cached reasons where possible."""
+        lookup, reasons = self._cached_pending_reason, dict[int, PendingReason]()
+        chunk.reasons, chunk.updates, chunk.class_reasons, chunk.all_cached = reasons, {}, None, True
+        for entry in chunk.entries:
+            if (reason := lookup(entry)) is None:
+                chunk.all_cached = False
+                reason = (
+                    self._try_and_cache(entry)
+                    if entry.job_class and entry.limit_group.context
+                    else self._try_uncached(entry.job)
                 )
-            if verdict is not None:
-                verdicts[entry.id] = verdict
-                if verdict != entry.told:
-                    _tell(entry, verdict, stretch.outlooks)
-        if not stretch.was_glanced_at:
-            self._answers.clear()
+            if reason is not None:
+                reasons[entry.id] = reason
+                if reason != entry.recorded_reason:
+                    _record_pending_update(entry, reason, chunk.updates)
+        if not chunk.all_cached:
+            self._confirmed_reasons.clear()
 
-    def _glance(self, entry: Entry) -> Verdict | None:
-        """Most of a long queue stands in lines (`roster`), and is told what its like were: its payer's bar, or else
-        what has been settled for the line. Each would have found that itself in `try_to_start`. None: it has to."""
-        line, payer = entry.line, entry.payer
-        if not (line and (payer.terms or self._screen.may_go_by_its_line(entry))):
+    def _cached_pending_reason(self, entry: QueueEntry) -> PendingReason | None:
+        """Return the pending reason already found for an equivalent job.
+
+        The result equals that of `try_to_start`. None is a cache miss: evaluate the job in full.
+        """
+        job_class, group = entry.job_class, entry.limit_group
+        if not (job_class and (group.context or self._eligibility.prepare_limit_group(entry))):
             return None
-        barred = payer.bars[line] if line in payer.bars else self._screen.bar(entry)
-        return barred or self._settled.get((line, payer.most_nodes))
+        # An association or QOS limit takes precedence over a lack of resources.
+        limit_reason = (
+            group.limit_reasons[job_class] if job_class in group.limit_reasons else self._eligibility.check_class(entry)
+        )
+        return limit_reason or self._reason_by_class.get((job_class, group.max_nodes))
 
-    def _try_alone(self, job: Job) -> Verdict | None:
-        """Start the job, or as many tasks of the array record as fit, or say why not."""
-        if job.parts:
-            if job.parts not in self._together:
-                self._together[job.parts] = self._start_parts(self.cluster.parts_of(job))
-            return self._together[job.parts]
-        return self.try_to_start(job, None) if job.array is None else self._start_tasks(job, job.array)
+    def _try_uncached(self, job: Job) -> PendingReason | None:
+        """Try to start a job, array record or heterogeneous job. Return its pending reason, or None."""
+        if job.het_components:
+            if job.het_components not in self._hetjob_results:
+                self._hetjob_results[job.het_components] = self._start_hetjob(self.cluster.components_of(job))
+            return self._hetjob_results[job.het_components]
+        return self.try_to_start(job, None) if job.array is None else self._start_array_tasks(job, job.array)
 
-    def _try_for_its_line(self, entry: Entry) -> Verdict | None:
-        if (found := self._screen.prepare_line(entry)) is None:
+    def _try_and_cache(self, entry: QueueEntry) -> PendingReason | None:
+        """Try to start a job and cache any reason that applies to its whole class. None means it started."""
+        if (prepared := self._eligibility.shared_shape(entry)) is None:
             return self.try_to_start(entry.job, None)
-        job, (shape, standing) = entry.job, found
-        tried = self._settled_for(job, shape) or self._find_a_place(job, None, shape, standing)
-        verdict = self._wait(job, tried) if isinstance(tried, NoRoom) else tried
-        if (settled := self._settled_for(job, shape)) is not None:
-            self._settled[entry.line, entry.payer.most_nodes] = settled
-        return verdict
+        job, (shape, context) = entry.job, prepared
+        attempt = self._shared_reason(job, shape) or self._start_or_preempt(job, None, shape, context)
+        reason = self._block_job(job, attempt) if isinstance(attempt, NoFit) else attempt
+        if (class_reason := self._shared_reason(job, shape)) is not None:
+            self._reason_by_class[entry.job_class, entry.limit_group.max_nodes] = class_reason
+        return reason
 
-    def _start_tasks(self, job: Job, array: ArrayTask) -> Verdict | None:
-        """Start the record's one task, or its waiting tasks from the lowest, as far as the array's limit allows."""
-        allowed = self._allowed_tasks(array)
-        waiting = array.waiting if array.task_id is None else 1 << array.task_id
-        claimed = None
-        while waiting:
+    def _start_array_tasks(self, job: Job, array: ArrayTask) -> PendingReason | None:
+        """Start a record's array tasks in ID order, up to the array's limit.
+
+        Return the pending reason of the remaining tasks, or None if all have started.
+        """
+        allowed = self._remaining_array_slots(array)
+        pending_tasks = array.waiting if array.task_id is None else 1 << array.task_id
+        preempting = None
+        while pending_tasks:
             if allowed <= 0:
-                return claimed or Verdict(Reason.JOB_ARRAY_TASK_LIMIT)
-            lowest = waiting & -waiting
-            verdict = self.try_to_start(job, lowest.bit_length() - 1)
-            if verdict is not None and not verdict.leaving:
-                return claimed or verdict
-            if verdict is not None:
-                claimed = replace(claimed, nodes=as_mask(claimed.nodes | verdict.nodes)) if claimed else verdict
-            waiting ^= lowest
+                return preempting or PendingReason(Reason.JOB_ARRAY_TASK_LIMIT)
+            lowest = pending_tasks & -pending_tasks
+            reason = self.try_to_start(job, lowest.bit_length() - 1)
+            if reason is not None and not reason.victim_ids:
+                return preempting or reason
+            if reason is not None:
+                preempting = (
+                    replace(preempting, nodes=as_mask(preempting.nodes | reason.nodes)) if preempting else reason
+                )
+            pending_tasks ^= lowest
             allowed -= 1
-            self._allowed[array.job_id] = allowed
-        return claimed
+            self._array_slots[array.job_id] = allowed
+        return preempting
 
-    def _start_parts(self, parts: list[Job]) -> Verdict | None:
-        """Those of a heterogeneous job, if all are ready."""
+    def _start_hetjob(self, components: list[Job]) -> PendingReason | None:
+        """Start all components of a heterogeneous job and return None, or return its pending reason."""
         self._admitted = self._admitted or set(self._order)
-        for job in parts:
+        for job in components:
             if job.id not in self._admitted or not is_ready(job, self.now_s):
-                return Verdict(Reason.RESOURCES, f"Component {arrays.shown_id(job)} is not ready", part=job.id)
-        found = PartsFinder(self.cluster, self._screen, self._waiting, self._prospects, self._place_parts).places(parts)
-        if isinstance(found, Verdict):
-            return found
-        for job, shape, standing, place in found:
-            self._screen.take(job, shape, standing, place)
-            self._note_start(job, None, shape, place)
+                return PendingReason(
+                    Reason.RESOURCES, f"Component {arrays.format_squeue_id(job)} is not ready", component_id=job.id
+                )
+        result = HetJobScheduler(
+            self.cluster, self._eligibility, self._backfill, self._limit_checker, self._place_components
+        ).find_allocations(components)
+        if isinstance(result, PendingReason):
+            return result
+        for job, shape, context, allocation in result:
+            self._eligibility.claim(job, shape, context, allocation)
+            self._record_start(job, None, shape, allocation)
         return None
 
-    def _place_parts(self, shapes: list[Shape]) -> list[Allocation] | None:
+    def _place_components(self, shapes: list[JobShape]) -> list[Allocation] | None:
+        """Return an allocation for each component on the currently free resources, or None."""
         free = self.timeline.free_for(max(shape.duration_s for shape in shapes))
-        return together.places(shapes, [*map(self._candidates, shapes)], free, self.now_s)
+        return together.place_components(shapes, [*map(self._candidate_nodes, shapes)], free, self.now_s)
 
-    def _allowed_tasks(self, array: ArrayTask) -> int:
-        """How many more tasks of the array may start in this pass."""
+    def _remaining_array_slots(self, array: ArrayTask) -> int:
+        """Return how many more tasks of the array may start in this cycle."""
         if not array.max_running:
             return UNLIMITED
-        if array.job_id not in self._allowed:
-            self._allowed[array.job_id] = array.max_running - arrays.running_tasks(self.cluster, array.job_id)
-        return self._allowed[array.job_id]
+        if array.job_id not in self._array_slots:
+            self._array_slots[array.job_id] = array.max_running - arrays.count_running_tasks(self.cluster, array.job_id)
+        return self._array_slots[array.job_id]
 
-    def try_to_start(self, job: Job, task_id: int | None) -> Verdict | None:
-        """Start the job in the first of its partitions and reservations where it fits; else the verdict that tells
-        most. It is promised nothing before it has tried them all, or it would be in its own way."""
-        spec, tries = job.spec, list[tuple[str, Verdict | NoRoom]]()
+    def try_to_start(self, job: Job, task_id: int | None) -> PendingReason | None:
+        """Start a job in the first of its partitions and reservations in which it fits.
+
+        Return None on success, or else the most informative pending reason.
+        """
+        spec, attempts = job.spec, list[tuple[str, PendingReason | NoFit]]()
         names = spec.partitions if len(spec.partitions) == 1 else partitions_to_try(self.cluster, job)
-        preferred, tier = as_preferred(job) if len(names) > 1 else None, None
+        preferred, tier = with_preferred_features(job) if len(names) > 1 else None, None
         for name in names:
             if (partition := self._partitions.get(name)) is None:
                 continue
             if preferred is not None and partition.priority_tier != tier:
                 tier = partition.priority_tier
-                if self._starts_in_tier(preferred, task_id, names, tier):
+                if self._try_start_in_tier(preferred, task_id, names, tier):
                     return None
-            for drawing in () if spec.reservation else self._calendar.magnetic:
-                if self._try_in(job, task_id, partition, drawing.name, insists=False) is None:
+            for magnetic in () if spec.reservation else self._calendar.magnetic:
+                if self._try_in_partition(job, task_id, partition, magnetic.name, may_wait=False) is None:
                     return None
-            for reservation in names_in(spec) if spec.reservation else (None,):
-                found = self._try_in(job, task_id, partition, reservation)
-                if found is None or (isinstance(found, Verdict) and found.has_its_place):
-                    return found
-                tries.append((name, found))
+            for reservation in reservation_names(spec) if spec.reservation else (None,):
+                result = self._try_in_partition(job, task_id, partition, reservation)
+                if result is None or (isinstance(result, PendingReason) and result.is_start_in_progress):
+                    return result
+                attempts.append((name, result))
+        # Make backfill reservations only after trying every option, or the job would block itself.
         best = None
-        for name, found in tries:
-            verdict = found if isinstance(found, Verdict) else self._wait(job, found)
-            if best is None or verdict.tells_more_than(best):
+        for name, result in attempts:
+            reason = result if isinstance(result, PendingReason) else self._block_job(job, result)
+            if best is None or reason.is_more_informative(best):
                 is_other = name != job.partition and len(spec.partitions) > 1
-                best = replace(verdict, partition=name) if is_other else verdict
-        return best or Verdict(Reason.PARTITION_DOWN)
+                best = replace(reason, partition=name) if is_other else reason
+        return best or PendingReason(Reason.PARTITION_DOWN)
 
-    def _starts_in_tier(self, job: Job, task_id: int | None, names: Iterable[str], tier: int) -> bool:
-        """On free nodes of any of these partitions that has the tier."""
-        equals = [each for each in map(self._partitions.__getitem__, names) if each.priority_tier == tier]
-        unnamed = [*(each.name for each in self._calendar.magnetic), None]
-        reservations = names_in(job.spec) or unnamed
-        return any(self._try_in(job, task_id, *at, insists=False) is None for at in product(equals, reservations))
+    def _try_start_in_tier(self, job: Job, task_id: int | None, names: Iterable[str], tier: int) -> bool:
+        """Try to start a job on free nodes in the named partitions of one tier. Return whether it started."""
+        in_tier = [item for item in map(self._partitions.__getitem__, names) if item.priority_tier == tier]
+        unnamed = [*(item.name for item in self._calendar.magnetic), None]
+        reservations = reservation_names(job.spec) or unnamed
+        return any(
+            self._try_in_partition(job, task_id, *option, may_wait=False) is None
+            for option in product(in_tier, reservations)
+        )
 
-    def _wait(self, job: Job, lack: NoRoom) -> Verdict:
-        shape = self._to_wait_for(job.spec, *lack)
-        closed_at, ignored = self._screen.closed_to(shape), self._preemptor.not_waited_for(job, shape)
-        return self._waiting.verdict(job, shape, lack.standing.least_priority, closed_at, ignored)
+    def _block_job(self, job: Job, no_fit: NoFit) -> PendingReason:
+        """Hand a job that does not fit to backfill planning and return its pending reason."""
+        shape = self._backfill_shape(job.spec, *no_fit)
+        closed_at, ignored = self._eligibility.closed_to(shape), self._preemptor.ignorable_suspended_jobs(job, shape)
+        return self._backfill.block_job(job, shape, no_fit.context.min_reserve_priority, closed_at, ignored)
 
-    def _try_in(
-        self, job: Job, task_id: int | None, partition: Partition, reservation: str | None, *, insists: bool = True
-    ) -> Tried:
-        """Where it does not insist it takes what is free, and neither preempts nor waits."""
-        choice = choose_licenses([job], lambda way: self._screen.prepare(way[0], partition, reservation))
-        if isinstance(choice, Verdict):
+    def _try_in_partition(
+        self, job: Job, task_id: int | None, partition: Partition, reservation: str | None, *, may_wait: bool = True
+    ) -> AttemptResult:
+        """Try to start a job in one partition and reservation. None means that it started.
+
+        If `may_wait` is false, the job takes only free resources and neither preempts nor waits.
+        """
+        choice = choose_licenses([job], lambda jobs: self._eligibility.check(jobs[0], partition, reservation))
+        if isinstance(choice, PendingReason):
             return choice
-        (job,), (shape, standing) = choice
-        return self._settled_for(job, shape) or self._find_a_place(job, task_id, shape, standing, insists=insists)
+        (job,), (shape, context) = choice
+        return self._shared_reason(job, shape) or self._start_or_preempt(
+            job, task_id, shape, context, may_wait=may_wait
+        )
 
-    def _settled_for(self, job: Job, shape: Shape) -> Verdict | None:
-        """What its like were told, unless it may preempt."""
-        if shape.settled is None or (self._may_preempt and self._preemptor.may_help(job, shape)):
+    def _shared_reason(self, job: Job, shape: JobShape) -> PendingReason | None:
+        """Return the pending reason shared by the job's shape, or None if unset or the job may preempt."""
+        if shape.shared_reason is None or (self._may_preempt and self._preemptor.may_preempt(job, shape)):
             return None
-        return shape.settled
+        return shape.shared_reason
 
-    def _find_a_place(
-        self, job: Job, task_id: int | None, shape: Shape, standing: Standing, *, insists: bool = True
-    ) -> Tried:
-        is_behind = (shape.partition.name, shape.reservation) in self._waiting.blocked
-        if is_behind and not self._waiting.may_overtake(job, task_id, shape):
-            return shape.unavailable or BEHIND
-        if 0 < self._rules.most_starts <= len(self.starts):
-            return BEHIND
-        if shape.settled is None:
-            over = None
-            for asking, way in self._ways(job, shape, standing):
-                if (allocation := self._place_now(way)) is not None:
-                    over = self._start_within_limits(asking, task_id, way, standing, allocation)
-                    if over is None or not job.spec.prefer:
-                        return over
-            if over is not None:
-                return over
-        if not insists:
-            return BEHIND
-        room = self._preemptor.room_for(job, shape, self._candidates(shape)) if self._may_preempt else None
-        if room is None:
-            return self._prospects.bar(job, shape, standing) or NoRoom(shape, standing)
+    def _start_or_preempt(
+        self, job: Job, task_id: int | None, shape: JobShape, context: LimitContext, *, may_wait: bool = True
+    ) -> AttemptResult:
+        """Start an eligible job on free resources or by preemption.
+
+        Return None if it started, `NoFit` if it only lacks resources, or else its pending reason.
+        """
+        is_behind = (shape.partition.name, shape.reservation) in self._backfill.blocked
+        if is_behind and not self._backfill.may_backfill(job, task_id, shape):
+            return shape.unavailable or BLOCKED_BY_PRIORITY
+        if 0 < self._settings.max_job_start <= len(self.starts):
+            return BLOCKED_BY_PRIORITY
+        if shape.shared_reason is None:
+            limit_reason = None
+            for variant, variant_shape in self._request_variants(job, shape, context):
+                if (allocation := self._place_now(variant_shape)) is not None:
+                    limit_reason = self._start_within_limits(variant, task_id, variant_shape, context, allocation)
+                    if limit_reason is None or not job.spec.prefer:
+                        return limit_reason
+            if limit_reason is not None:
+                return limit_reason
+        if not may_wait:
+            return BLOCKED_BY_PRIORITY
+        option = self._preemptor.find_option(job, shape, self._candidate_nodes(shape)) if self._may_preempt else None
+        if option is None:
+            return self._limit_checker.check_on_idle_nodes(job, shape, context) or NoFit(shape, context)
         if job.spec.time_min_min:
-            shape = self._screen.shortened(job.spec, shape, standing, room.allocation)
-        if (verdict := self._screen.over_a_limit(job, shape, standing, room.allocation)) is not None:
-            return self._prospects.in_the_long_run(job, shape, standing, verdict)
-        self._preemptor.clear(room, job)
-        self._screen.take(job, shape, standing, room.allocation)
-        if room.leaving:
-            start_s, nodes = self._preemptor.empty_s(room), as_mask(room.allocation.node_mask)
-            return Verdict(Reason.RESOURCES, start_s=start_s, nodes=nodes, leaving=room.leaving)
-        self._note_start(job, task_id, shape, room.allocation)
+            shape = self._eligibility.shorten_to_limits(job.spec, shape, context, option.allocation)
+        if (reason := self._eligibility.check_allocation(job, shape, context, option.allocation)) is not None:
+            return self._limit_checker.refine_reason(job, shape, context, reason)
+        self._preemptor.preempt(option, job)
+        self._eligibility.claim(job, shape, context, option.allocation)
+        if option.terminating_ids:
+            start_s, nodes = self._preemptor.vacated_at_s(option), as_mask(option.allocation.node_mask)
+            return PendingReason(Reason.RESOURCES, start_s=start_s, nodes=nodes, victim_ids=option.terminating_ids)
+        self._record_start(job, task_id, shape, option.allocation)
         return None
 
-    def _ways(self, job: Job, shape: Shape, standing: Standing) -> Iterable[tuple[Job, Shape]]:
-        """For all its time, then until something is in the way (--time-min); each first on the nodes it prefers."""
-        spec, preferred = job.spec, as_preferred(job)
+    def _request_variants(self, job: Job, shape: JobShape, context: LimitContext) -> Iterable[tuple[Job, JobShape]]:
+        """Yield the (job, shape) variants to try: the full time limit, then shorter ones (--time-min).
+
+        Shorter limits end when a reservation begins. For each limit, the --prefer variant comes first.
+        """
+        spec, preferred = job.spec, with_preferred_features(job)
         if preferred is not None:
-            is_cut = (spec.time_min_min or spec.deadline_s) and shape.duration_s < YEAR_S
-            whole = shape.duration_s // 60 if is_cut else spec.time_limit_min
-            yield preferred, self._timed(preferred.spec, whole, shape, standing)
+            is_shortened = (spec.time_min_min or spec.deadline_s) and shape.duration_s < YEAR_S
+            full_minutes = shape.duration_s // 60 if is_shortened else spec.time_limit_min
+            yield preferred, self._shape_with_time_limit(preferred.spec, full_minutes, shape, context)
         yield job, shape
         if spec.time_min_min and self.depth:
-            starts_s = [each.start_s for each in self.timeline.promises] + [
-                s for s, _ in shape.fence.windows(self.now_s)
+            starts_s = [item.start_s for item in self.timeline.reservations] + [
+                s for s, _ in shape.constraints.next_windows(self.now_s)
             ]
-            for minutes in sorted({(each - self.now_s) // 60 for each in starts_s}, reverse=True):
+            for minutes in sorted({(item - self.now_s) // 60 for item in starts_s}, reverse=True):
                 if spec.time_min_min <= minutes < shape.duration_s // 60:
-                    for each in filter(None, (preferred, job)):
-                        yield each, self._timed(each.spec, minutes, shape, standing)
+                    for item in filter(None, (preferred, job)):
+                        yield item, self._shape_with_time_limit(item.spec, minutes, shape, context)
 
-    def _timed(self, spec: JobSpec, minutes: int | None, like: Shape, standing: Standing) -> Shape:
-        """The request for so long, in the place of another shape."""
+    def _shape_with_time_limit(
+        self, spec: JobSpec, minutes: int | None, template: JobShape, context: LimitContext
+    ) -> JobShape:
+        """Return the shape of a spec with another time limit, in the template's partition and reservation."""
         spec = spec.with_(time_limit_min=minutes)
-        return self._screen.shape_of(spec, like.partition, standing, like.reservation, like.demand.most_switches)
+        return self._eligibility.shape_of(
+            spec, template.partition, context, template.reservation, template.demand.max_switches
+        )
 
-    def _to_wait_for(self, spec: JobSpec, shape: Shape, standing: Standing) -> Shape:
-        """Among reservations, a place for its --time-min: else later jobs would take the room before the next one."""
-        if not (spec.time_min_min and self.depth and shape.fence.others):
+    def _backfill_shape(self, spec: JobSpec, shape: JobShape, context: LimitContext) -> JobShape:
+        """Return the shape for which to make a backfill reservation.
+
+        Around advance reservations this uses --time-min, or later jobs would fill the gap before the next one.
+        """
+        if not (spec.time_min_min and self.depth and shape.constraints.others):
             return shape
-        return self._timed(spec, min(spec.time_min_min, shape.duration_s // 60), shape, standing)
+        return self._shape_with_time_limit(spec, min(spec.time_min_min, shape.duration_s // 60), shape, context)
 
-    def _candidates(self, shape: Shape) -> int:
+    def _candidate_nodes(self, shape: JobShape) -> int:
+        """Return the mask of nodes on which a shape may start now."""
         candidates = (
-            shape.eligible if self.depth or shape.reservation else shape.eligible & ~self._waiting.blocked_nodes
+            shape.eligible if self.depth or shape.reservation else shape.eligible & ~self._backfill.blocked_nodes
         )
         if shape.mcs_label is not None:
             # A label closes the whole node, so even spare cores would delay a job with a backfill reservation there.
-            candidates &= ~self.timeline.promised_before(self.now_s + shape.duration_s)
-        closed_at = self._screen.closed_to(shape)
+            candidates &= ~self.timeline.nodes_reserved_before(self.now_s + shape.duration_s)
+        closed_at = self._eligibility.closed_to(shape)
         return candidates if closed_at is None else candidates & ~closed_at(self.now_s)
 
-    def _place_now(self, shape: Shape, among: int = -1) -> Allocation | None:
-        """Where the shape fits now without breaking a promise."""
-        if shape.failed or shape.standing is not None:
+    def _place_now(self, shape: JobShape, among: int = -1) -> Allocation | None:
+        """Return an allocation that is free now and delays no backfill reservation, or None."""
+        if shape.failed or shape.static_reason is not None:
             return None
         free, end_s = self.timeline.free_for(shape.duration_s), self.now_s + shape.duration_s
-        allocation = shape.fence.place(shape.demand, free, self._candidates(shape) & among, self.now_s, end_s)
+        allocation = shape.constraints.place(
+            shape.demand, free, self._candidate_nodes(shape) & among, self.now_s, end_s
+        )
         shape.failed = allocation is None and among == -1
         return allocation
 
     def _start_within_limits(
-        self, job: Job, task_id: int | None, shape: Shape, standing: Standing, allocation: Allocation
-    ) -> Verdict | None:
-        found = self._prospects.within_limits(job, shape, standing, allocation, self._place_now)
-        if isinstance(found, Verdict):
-            return found
-        shape, allocation = found
-        self._screen.take(job, shape, standing, allocation)
-        self._note_start(job, task_id, shape, allocation)
+        self, job: Job, task_id: int | None, shape: JobShape, context: LimitContext, allocation: Allocation
+    ) -> PendingReason | None:
+        """Start a job on this allocation or another within its limits. Return the pending reason, or None."""
+        result = self._limit_checker.fit_within_limits(job, shape, context, allocation, self._place_now)
+        if isinstance(result, PendingReason):
+            return result
+        shape, allocation = result
+        self._eligibility.claim(job, shape, context, allocation)
+        self._record_start(job, task_id, shape, allocation)
         return None
 
-    def _note_start(self, job: Job, task_id: int | None, shape: Shape, allocation: Allocation) -> None:
+    def _record_start(self, job: Job, task_id: int | None, shape: JobShape, allocation: Allocation) -> None:
+        """Add a job start to the plan."""
         name, reservation = shape.partition.name, shape.reservation
-        by = "Backfill" if (name, reservation) in self._waiting.blocked else "Main"
+        scheduled_by = "Backfill" if (name, reservation) in self._backfill.blocked else "Main"
         minutes = shape.duration_s // 60 if job.spec.time_min_min and shape.duration_s < YEAR_S else None
-        chosen = job.spec.licenses if job.spec.license_choice else None
-        place, is_preferred = shape.owned(allocation), is_as_preferred(job.spec)
+        chosen_licenses = job.spec.licenses if job.spec.license_choice else None
+        owned, is_preferred = shape.apply_owner(allocation), uses_preferred_features(job.spec)
         self.starts.append(
-            Start(job.id, place, name, task_id, by, job.revision, reservation, minutes, chosen, is_preferred)
+            StartDecision(
+                job.id,
+                owned,
+                name,
+                task_id,
+                scheduled_by,
+                job.revision,
+                reservation,
+                minutes,
+                chosen_licenses,
+                is_preferred,
+            )
         )
 
 
-def _tell(entry: Entry, verdict: Verdict, outlooks: dict[int, Outlook]) -> None:
-    job, is_heir = entry.job, bool(verdict.leaving)
+def _record_pending_update(entry: QueueEntry, pending: PendingReason, updates: dict[int, PendingUpdate]) -> None:
+    """Add an update if the job's record differs from its pending reason; otherwise mark it as current."""
+    job, is_preempting = entry.job, bool(pending.victim_ids)
     if (
-        job.reason is not verdict.reason
-        or job.reason_text != verdict.text
-        or job.planned_nodes != verdict.nodes
-        or job.is_heir is not is_heir
-        or abs(job.start_s - verdict.start_s) > START_TOLERANCE_S
+        job.reason is not pending.reason
+        or job.reason_text != pending.text
+        or job.planned_nodes != pending.nodes
+        or job.awaits_preemption is not is_preempting
+        or abs(job.start_s - pending.start_s) > START_TOLERANCE_S
     ):
-        outlooks[job.id] = Outlook(job.id, verdict.reason, verdict.text, verdict.start_s, verdict.nodes, is_heir)
+        updates[job.id] = PendingUpdate(
+            job.id, pending.reason, pending.text, pending.start_s, pending.nodes, is_preempting
+        )
     else:
-        entry.told = verdict
+        entry.recorded_reason = pending

@@ -1,7 +1,7 @@
-"""One pass after the other, each deciding as `flurm.sched.plan.plan` would, with less work.
+"""Incremental scheduling: the same decisions as `flurm.sched.plan.plan`, with less work.
 
-A pass has the `memory` of those before it. Where all that has happened since the last one is that jobs have joined the
-end of the queue, within the same second, there is not even a new pass: the last one walks on.
+Each cycle reuses the cache of the previous one. If the only change within the same second is that jobs were appended to
+the queue, the previous cycle simply continues.
 """
 
 from __future__ import annotations
@@ -9,62 +9,71 @@ from __future__ import annotations
 from collections.abc import Iterable
 from operator import attrgetter, is_
 
-from flurm.core.jobs.plans import told
+from flurm.core.jobs.plans import with_pending_update
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
-from flurm.sched.memory import Memory, rules_of
-from flurm.sched.plan import Pass, Plan
+from flurm.sched.memory import CycleCache, scheduling_config_of
+from flurm.sched.plan import Plan, SchedulingCycle
 
-_BESIDE_JOBS = attrgetter("nodes", "reservations", "ranking", "usage", "qos_usage", "pools", "buffers")
+_NON_JOB_TABLES = attrgetter("nodes", "reservations", "priority_state", "usage", "qos_usage", "pools", "buffers")
 
 
-def looked_at(cluster: Cluster) -> tuple[object, ...]:
-    """All of a state that a pass goes by."""
-    return cluster.jobs, *_BESIDE_JOBS(cluster), *rules_of(cluster)
+def scheduling_inputs(cluster: Cluster) -> tuple[object, ...]:
+    """Return all parts of the cluster state that a scheduling cycle reads."""
+    return cluster.jobs, *_NON_JOB_TABLES(cluster), *scheduling_config_of(cluster)
 
 
 class Planner:
-    """For one thread."""
+    """Runner of successive scheduling cycles that share a cache. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._last: Pass | None = None
+        self._last: SchedulingCycle | None = None
         self._order: tuple[int, ...] = ()
 
     def plan(self, cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
-        """See `flurm.sched.plan.plan`."""
-        last, self._last = self._last, None  # one that fails leaves nothing half corrected
+        """Run a scheduling cycle like `flurm.sched.plan.plan`, reusing work from the previous one."""
+        last, self._last = self._last, None  # A failure must not leave a half-updated cache.
         order = tuple(order)
-        if last is None or not last.memory.can_follow(cluster, now_s):
-            scheduler, seen = Pass(Memory(cluster, now_s), depth), 0
+        if last is None or not last.cache.can_advance(cluster, now_s):
+            cycle, seen = SchedulingCycle(CycleCache(cluster, now_s), depth), 0
         else:
             changed, seen = changed_jobs(last.cluster, cluster), len(self._order)
-            is_the_same = (last.now_s, last.depth) == (now_s, depth) and self._order == order[:seen]
-            walks_on = is_the_same and _still_holds(last, cluster, changed) and _may_join(last, cluster, order[seen:])
-            last.memory.follow(cluster, now_s, changed)
-            scheduler, seen = (last, seen) if walks_on else (Pass(last.memory, depth), 0)
+            has_same_prefix = (last.now_s, last.depth) == (now_s, depth) and self._order == order[:seen]
+            can_continue = (
+                has_same_prefix
+                and _is_cycle_current(last, cluster, changed)
+                and _can_append(last, cluster, order[seen:])
+            )
+            last.cache.advance(cluster, now_s, changed)
+            cycle, seen = (last, seen) if can_continue else (SchedulingCycle(last.cache, depth), 0)
             for job_id in changed:
-                scheduler.outlooks.pop(job_id, None)  # it has been told
-        scheduler.walk(order[seen:])
-        self._last, self._order = scheduler, order
-        return scheduler.result()
+                cycle.updates.pop(job_id, None)  # The update has been applied.
+        cycle.schedule(order[seen:])
+        self._last, self._order = cycle, order
+        return cycle.result()
 
 
-def _still_holds(last: Pass, cluster: Cluster, changed: list[int]) -> bool:
-    """Whether all that a pass has looked at is as it was, but that jobs have been told what it found."""
-    is_same = all(map(is_, _BESIDE_JOBS(cluster), _BESIDE_JOBS(last.cluster)))
-    if not (is_same and last.memory.has_the_rules_of(cluster)):
+def _is_cycle_current(last: SchedulingCycle, cluster: Cluster, changed: list[int]) -> bool:
+    """Return whether a cycle's inputs are unchanged, apart from its own pending reason updates."""
+    is_same = all(map(is_, _NON_JOB_TABLES(cluster), _NON_JOB_TABLES(last.cluster)))
+    if not (is_same and last.cache.has_same_config(cluster)):
         return False
     for job_id in changed:
-        before, job, outlook = last.cluster.jobs.get(job_id), cluster.jobs.get(job_id), last.outlooks.get(job_id)
-        if before and job and outlook and job == told(before, outlook, job.last_evaluated_s):
+        before, job, update = last.cluster.jobs.get(job_id), cluster.jobs.get(job_id), last.updates.get(job_id)
+        if before and job and update and job == with_pending_update(before, update, job.last_evaluated_s):
             continue
-        is_known = last.memory.stretches.has_met(job_id) or job_id in last.cluster.active or job_id in cluster.active
-        if is_known or any(each.parts for each in (before, job) if each):
+        is_known = last.cache.chunks.has_seen(job_id) or job_id in last.cluster.active or job_id in cluster.active
+        if is_known or any(record.het_components for record in (before, job) if record):
             return False
     return True
 
 
-def _may_join(last: Pass, cluster: Cluster, ids: tuple[int, ...]) -> bool:
-    """Not parts of heterogeneous jobs: the others may have been told that these are missing."""
-    has_met = last.memory.stretches.has_met
-    return not any(has_met(job_id) or (job_id in cluster.jobs and cluster.jobs[job_id].parts) for job_id in ids)
+def _can_append(last: SchedulingCycle, cluster: Cluster, ids: tuple[int, ...]) -> bool:
+    """Return whether these jobs can be appended to a cycle: all are unseen and none is heterogeneous.
+
+    The other components of a heterogeneous job may already be recorded as waiting for the new one.
+    """
+    has_seen = last.cache.chunks.has_seen
+    return not any(
+        has_seen(job_id) or (job_id in cluster.jobs and cluster.jobs[job_id].het_components) for job_id in ids
+    )

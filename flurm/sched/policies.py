@@ -1,8 +1,8 @@
-"""Scheduling policies: what a plugin of the scheduler is.
+"""The scheduler plugin interface and the built-in scheduling policies.
 
-A policy is a class with a `name` and `plan(cluster, order, now_s)`; the entry point group `flurm.schedulers` finds
-those of other packages. `order` is the queue as the queue manager sees it, and a policy may reorder it. A policy object
-may remember what it has seen to save work, never to decide: the same cluster, order and time give the same plan.
+A policy is a class with a `name` and a `plan(cluster, order, now_s)` method. Other packages register policies in the
+entry point group `flurm.schedulers`. `order` is the queue manager's order, which a policy may change. A policy may
+cache data to save work, but the same cluster, order and time must always give the same plan.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.sched import fairshare
 from flurm.sched.plan import Plan
-from flurm.sched.planner import Planner, looked_at
+from flurm.sched.planner import Planner, scheduling_inputs
 
-MOST_FACTOR = 0x7FFFFFFD
+MAX_SITE_FACTOR = 0x7FFFFFFD
 
 
 class Policy:
-    """Base of all policies. A quiet pass, in which nothing has changed since the last, is answered at once."""
+    """Base class of scheduling policies. Subclasses implement `decide`."""
 
     name: ClassVar[str] = ""
 
@@ -32,49 +32,63 @@ class Policy:
         self._planner = Planner()
 
     def plan(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan | None:
-        """What starts now and why the rest waits."""
-        seen = looked_at(cluster)
-        if self._is_quiet(seen, now_s) and order == self._order:
+        """Return the jobs to start and the pending reasons of the rest, or None to defer to the next plugin.
+
+        If nothing has changed since the last cycle, return an empty plan without calling `decide`.
+        """
+        inputs = scheduling_inputs(cluster)
+        if self._can_skip_cycle(inputs, now_s) and order == self._order:
             return Plan(wake_s=self._quiet_until_s)
-        decided = self.decide(cluster, order, now_s)
-        if decided is None:
+        result = self.decide(cluster, order, now_s)
+        if result is None:
             return None
         if type(self).site_factor is not Policy.site_factor:
             jobs = [cluster.jobs[job_id] for job_id in order]
-            given = ((job, max(-MOST_FACTOR, min(int(self.site_factor(cluster, job)), MOST_FACTOR))) for job in jobs)
-            if changed := {job.id: factor for job, factor in given if factor != job.spec.site_factor}:
-                decided = msgspec.structs.replace(decided, site_factors=changed)
-        self._seen, self._order = (() if decided.is_news else seen), order
-        self._quiet_until_s = decided.wake_s
-        return decided
+            factors = (
+                (job, max(-MAX_SITE_FACTOR, min(int(self.site_factor(cluster, job)), MAX_SITE_FACTOR))) for job in jobs
+            )
+            if changed := {job.id: factor for job, factor in factors if factor != job.spec.site_factor}:
+                result = msgspec.structs.replace(result, site_factors=changed)
+        self._seen, self._order = (() if result.is_news else inputs), order
+        self._quiet_until_s = result.wake_s
+        return result
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan | None:
-        """The policy itself: a pure function. None leaves the pass to the next plugin."""
+        """Compute the plan for one cycle. This must be a pure function.
+
+        Args:
+            cluster: The current cluster state.
+            order: The IDs of the pending jobs, highest precedence first.
+            now_s: The current time in seconds since the epoch.
+
+        Returns:
+            The plan, or None to defer to the next plugin.
+        """
         raise NotImplementedError
 
     def site_factor(self, cluster: Cluster, job: Job) -> int:
-        """What is added to the priority of a job that waits."""
+        """Return the amount to add to a pending job's priority."""
         return job.spec.site_factor
 
-    def _is_quiet(self, seen: tuple[object, ...], now_s: int) -> bool:
-        """Whether the last pass decided nothing and saw these very tables, and no begin time has come since."""
-        if len(seen) != len(self._seen) or any(now is not then for now, then in zip(seen, self._seen, strict=True)):
+    def _can_skip_cycle(self, inputs: tuple[object, ...], now_s: int) -> bool:
+        """Return whether the last cycle changed nothing, had the same inputs, and no wake-up time is due."""
+        if len(inputs) != len(self._seen) or any(new is not old for new, old in zip(inputs, self._seen, strict=True)):
             return False
         return self._quiet_until_s is None or now_s < self._quiet_until_s
 
 
 class Fifo(Policy):
-    """Strictly in order: a job that does not fit stops its partition."""
+    """Strict queue order: a job that does not fit blocks its partition."""
 
     name = "fifo"
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
-        """See Policy."""
+        """Plan a cycle without backfill."""
         return self._planner.plan(cluster, order, now_s, depth=0)
 
 
 class Backfill(Policy):
-    """In order, and around blocked jobs whoever does not delay the first `depth` of them in their partition."""
+    """Backfill: later jobs may start if they do not delay a partition's first `depth` blocked jobs."""
 
     name = "backfill"
 
@@ -87,13 +101,13 @@ class Backfill(Policy):
         self.depth = depth
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
-        """See Policy."""
-        depth = cluster.scheduling.backfilling.depth or self.depth
+        """Plan a cycle with the cluster's configured backfill depth, or else the policy's."""
+        depth = cluster.scheduling.backfill.depth or self.depth
         return self._planner.plan(cluster, order, now_s, depth=depth)
 
 
 class Fairshare(Backfill):
-    """Backfill over a queue in which users who had less of the cluster lately come first (`flurm.sched.fairshare`)."""
+    """Backfill over a queue in which users with less recent usage come first."""
 
     name = "fairshare"
 
@@ -102,7 +116,7 @@ class Fairshare(Backfill):
         self.half_life_s = half_life_s
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
-        """See Policy."""
+        """Sort the queue by per-user fair share and plan a backfill cycle."""
         return super().decide(cluster, fairshare.reorder(cluster, order, now_s, self.half_life_s), now_s)
 
 

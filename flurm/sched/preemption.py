@@ -1,8 +1,8 @@
-"""Who gives way to a job that does not fit: nobody, if it fits once those are gone that leave anyway; else the lowest
-first, and of equals the smallest or the youngest, until it fits. Only those go that are in its way then.
+"""Selection of the jobs to preempt for a job that does not fit.
 
-The one whose going made it fit may have been enough alone, so it is tried first next time round: once, and
-`reorder_count` times more.
+No job is preempted if the jobs that are already terminating free enough resources. Otherwise victims are added until
+the job fits: lowest rank first, then smallest or youngest. Only victims that conflict with the final allocation are
+preempted.
 """
 
 from __future__ import annotations
@@ -14,46 +14,46 @@ from typing import NamedTuple
 
 from flurm.core.commands import Preemption
 from flurm.core.places import devices
-from flurm.core.places.growing import first_enough
-from flurm.core.places.placement import Free
-from flurm.core.places.quotas import held_by
+from flurm.core.places.growing import first_sufficient
+from flurm.core.places.placement import FreeResources
+from flurm.core.places.quotas import held_allocation
 from flurm.core.policy import precedence
 from flurm.core.policy.precedence import CANCEL, OFF, SUSPEND
-from flurm.core.records.bits import bits_of
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
-from flurm.sched.releases import awaits_its_cores
-from flurm.sched.shapes import Shape
+from flurm.sched.releases import is_waiting_to_resume
+from flurm.sched.shapes import JobShape
 from flurm.sched.timeline import Timeline
 
-PATIENCE_S = 60
-"""A job that is not gone so long after its SIGKILL is no longer counted on."""
-MOST_VICTIMS = 200
-"""With so many a pass picks no more, which bounds its time and its signals; the next one goes on."""
-Kind = tuple[str, str | None, str | None]
-"""Of a job that waits: its partition, QOS and reservation."""
+TERMINATION_TIMEOUT_S = 60
+"""A job that is still present this long after SIGKILL is no longer expected to free its resources."""
+MAX_VICTIMS = 200
+"""Bounds the time and the signals of one cycle. The next cycle continues."""
+PreemptorKey = tuple[str, str | None, str | None]
+"""The partition, QOS and reservation of a pending job."""
 
 
-class Placing(NamedTuple):
-    """Where a job would fit if so much were free."""
+class PlacementProbe(NamedTuple):
+    """A callable that tests whether a job fits into a hypothetical set of free resources."""
 
-    shape: Shape
+    shape: JobShape
     nodes: int
     now_s: int
 
-    def __call__(self, free: Free) -> Allocation | None:
-        """Its place."""
+    def __call__(self, free: FreeResources) -> Allocation | None:
+        """Return the job's allocation within `free`, or None if it does not fit."""
         shape = self.shape
-        return shape.fence.place(shape.demand, free, self.nodes, self.now_s, self.now_s + shape.duration_s)
+        return shape.constraints.place(shape.demand, free, self.nodes, self.now_s, self.now_s + shape.duration_s)
 
-    def lack(self, free: Free) -> int:
-        """So many more cores have to be free at least."""
+    def missing_cores(self, free: FreeResources) -> int:
+        """Return a lower bound on the number of additional cores that must become free."""
         demand = self.shape.demand
-        return 0 if demand.shared_in else demand.cpus // free.layout.most_threads - free.cores_in(self.nodes)
+        return 0 if demand.shared_in else demand.cpus // free.layout.max_threads - free.cores_in(self.nodes)
 
 
 class Victim(NamedTuple):
-    """A job that may give way, or does so already: then it has no mode."""
+    """A preemption candidate. `mode` is empty if the job is already terminating."""
 
     job: Job
     nodes: int
@@ -61,268 +61,295 @@ class Victim(NamedTuple):
     has_borrowed: bool = False
 
 
-class Room(NamedTuple):
-    """A place, and who has to leave it first."""
+class PreemptionOption(NamedTuple):
+    """An allocation and the jobs that must vacate it first."""
 
     allocation: Allocation
     victims: list[Victim]
 
     @property
-    def leaving(self) -> tuple[int, ...]:
-        """Those that it takes time to be rid of."""
-        return tuple(each.job.id for each in self.victims if each.mode != SUSPEND)
+    def terminating_ids(self) -> tuple[int, ...]:
+        """The IDs of the victims that must terminate, as opposed to being suspended immediately."""
+        return tuple(victim.job.id for victim in self.victims if victim.mode != SUSPEND)
 
 
 class Preemptor:
-    """The preemptions of one pass."""
+    """The preemption search and decisions of one scheduling cycle."""
 
     def __init__(self, cluster: Cluster, timeline: Timeline) -> None:
         self._cluster, self._timeline, self._now_s = cluster, timeline, timeline.now_s
         self.decided: dict[int, Preemption] = {}
         self.wakes_s: set[int] = set()
-        self._below: dict[Kind, list[Victim]] = {}
-        self._not_waited_for: dict[tuple[int, str | None], frozenset[int]] = {}
-        self._is_mighty: dict[Kind, bool] = {}
-        self._in_vain: set[tuple[Shape, str | None]] = set()
-        self._gone: set[int] = set()
-        self._at_best: dict[int, Free] = {}
+        self._victims_by_key: dict[PreemptorKey, list[Victim]] = {}
+        self._ignorable: dict[tuple[int, str | None], frozenset[int]] = {}
+        self._has_victims: dict[PreemptorKey, bool] = {}
+        self._failed: set[tuple[JobShape, str | None]] = set()
+        self._released: set[int] = set()
+        self._best_case: dict[int, FreeResources] = {}
         self._useful: dict[int, list[Victim]] = {}
 
     @cached_property
-    def _kinds(self) -> list[list[Job]]:
-        """Jobs that stay, by all that decides who outranks them."""
-        return [[*jobs.values()] for kind, jobs in self._timeline.holders.by(_kind).items() if kind]
+    def _job_groups(self) -> list[list[Job]]:
+        """The active jobs that could be preempted, grouped by partition and QOS."""
+        return [[*jobs.values()] for key, jobs in self._timeline.active_jobs.group_by(_group_key).items() if key]
 
     @cached_property
-    def _leaving(self) -> list[Victim]:
-        found = []
-        for _, job in sorted(self._timeline.holders.by(_kind).get(None, {}).items()):
+    def _terminating(self) -> list[Victim]:
+        """The preempted or completing jobs that are expected to free their resources soon."""
+        victims = []
+        for _, job in sorted(self._timeline.active_jobs.group_by(_group_key).get(None, {}).items()):
             if job.allocation is not None and (job.preempted_s or job.is_completing):
-                until_s = (job.end_s or job.queued_s) + self._cluster.settings.kill_wait_s + PATIENCE_S
+                until_s = (job.end_s or job.queued_s) + self._cluster.settings.kill_wait_s + TERMINATION_TIMEOUT_S
                 if until_s > self._now_s:
                     self.wakes_s.add(until_s)
-                    found.append(Victim(job, job.completing if job.is_completing else job.allocation.node_mask))
-        return found
+                    victims.append(Victim(job, job.completing if job.is_completing else job.allocation.node_mask))
+        return victims
 
     @cached_property
-    def _soon(self) -> Free:
-        """What is free once all have left that are leaving."""
-        free = self._timeline.follower()
-        self._without(free, self._leaving, self._gone)
+    def _free_soon(self) -> FreeResources:
+        """The resources that will be free once all terminating jobs have ended."""
+        free = self._timeline.tracking_copy()
+        self._release_victims(free, self._terminating, self._released)
         return free
 
-    def may_help(self, job: Job, shape: Shape) -> bool:
-        """Whether such a job outranks anybody, and has not tried in vain."""
-        kind = shape.partition.name, job.spec.qos, shape.reservation
-        if kind not in self._is_mighty:
-            leaving = (self._may_have(job, shape, each.job) for each in self._leaving)
-            self._is_mighty[kind] = bool(self._outranked(job, shape)) or any(leaving)
-        return self._is_mighty[kind] and (shape, kind[1]) not in self._in_vain
+    def may_preempt(self, job: Job, shape: JobShape) -> bool:
+        """Return whether a job has potential victims and no equivalent job has already failed to preempt."""
+        key = shape.partition.name, job.spec.qos, shape.reservation
+        if key not in self._has_victims:
+            claimable = (self._can_displace(job, shape, victim.job) for victim in self._terminating)
+            self._has_victims[key] = bool(self._preemptable_jobs(job, shape)) or any(claimable)
+        return self._has_victims[key] and (shape, key[1]) not in self._failed
 
-    def not_waited_for(self, job: Job, shape: Shape) -> frozenset[int]:
-        """The suspended jobs whose cores such a job can have before they end: it outranks them, or shares theirs."""
+    def ignorable_suspended_jobs(self, job: Job, shape: JobShape) -> frozenset[int]:
+        """Return the IDs of jobs not to wait for if suspended, because this job can preempt or share with them."""
         if not self._timeline.contested:
             return frozenset()
-        shared_in = shape.demand.shared_in if shape.demand.most_on_a_core > 1 else None
-        if (key := (id(below := self._outranked(job, shape)), shared_in)) not in self._not_waited_for:
-            suspended = self._timeline.holders.by(awaits_its_cores)[True].values() if shared_in else ()
-            sharing = [each.id for each in suspended if each.allocation and each.allocation.shared_in == shared_in]
-            self._not_waited_for[key] = frozenset([*sharing, *(each.job.id for each in below)])
-        return self._not_waited_for[key]
+        shared_in = shape.demand.shared_in if shape.demand.jobs_per_core > 1 else None
+        if (key := (id(preemptable := self._preemptable_jobs(job, shape)), shared_in)) not in self._ignorable:
+            suspended = self._timeline.active_jobs.group_by(is_waiting_to_resume)[True].values() if shared_in else ()
+            sharing = [other.id for other in suspended if other.allocation and other.allocation.shared_in == shared_in]
+            self._ignorable[key] = frozenset([*sharing, *(other.job.id for other in preemptable)])
+        return self._ignorable[key]
 
-    def room_for(self, job: Job, shape: Shape, nodes: int) -> Room | None:
-        """Where a job could be that does not fit as things are, off promised nodes; nothing is decided yet."""
-        if not self.may_help(job, shape):
+    def find_option(self, job: Job, shape: JobShape, nodes: int) -> PreemptionOption | None:
+        """Find an allocation and the victims to preempt for it, or return None. Nothing is committed.
+
+        Nodes with a conflicting backfill reservation are excluded.
+        """
+        if not self.may_preempt(job, shape):
             return None
-        nodes &= ~self._timeline.promised_before(self._now_s + shape.duration_s)
-        room = self._search(job, shape, Placing(shape, nodes, self._now_s))
-        if room is None:
-            self._in_vain.add((shape, job.spec.qos))
-        return room
+        nodes &= ~self._timeline.nodes_reserved_before(self._now_s + shape.duration_s)
+        option = self._select_victims(job, shape, PlacementProbe(shape, nodes, self._now_s))
+        if option is None:
+            self._failed.add((shape, job.spec.qos))
+        return option
 
-    def _search(self, job: Job, shape: Shape, placing: Placing) -> Room | None:
-        cluster, below = self._cluster, self._outranked(job, shape)
-        if allocation := placing(self._soon):
-            return self._room(allocation, [])
-        if len(self.decided) >= MOST_VICTIMS:
+    def _select_victims(self, job: Job, shape: JobShape, probe: PlacementProbe) -> PreemptionOption | None:
+        """Search for a small set of victims whose resources let the job fit. Return None if there is none."""
+        cluster, preemptable = self._cluster, self._preemptable_jobs(job, shape)
+        if allocation := probe(self._free_soon):
+            return self._keep_needed_victims(allocation, [])
+        if len(self.decided) >= MAX_VICTIMS:
             self.wakes_s.add(self._now_s + 1)
             return None
-        if id(below) in self._at_best and not placing(self._at_best[id(below)]):
+        if id(preemptable) in self._best_case and not probe(self._best_case[id(preemptable)]):
             return None
         candidates = (
-            each for each in (below if shape.demand.shared_in else self._of_use(below))
-            if each.job.id not in self.decided and each.nodes & shape.eligible
-            and (job.priority > each.job.priority or each.has_borrowed
-                 or not precedence.takes_more_priority(cluster, job, each.job))
+            victim for victim in (preemptable if shape.demand.shared_in else self._useful_victims(preemptable))
+            if victim.job.id not in self.decided and victim.nodes & shape.eligible
+            and (job.priority > victim.job.priority or victim.has_borrowed
+                 or not precedence.requires_higher_priority(cluster, job, victim.job))
         )  # fmt: skip
-        found = self._until_it_fits(candidates, placing)
-        if found is None:
-            self._best_without(below)
+        option = self._add_victims_until_fit(candidates, probe)
+        if option is None:
+            self._best_case_free(preemptable)
             return None
-        for _ in range(min(cluster.scheduling.preempting.reorders + 1, len(found.victims) - 1)):
-            found = self._until_it_fits([found.victims[-1], *found.victims[:-1]], placing) or found
-        return self._room(*found)
+        # The last victim may be enough by itself, so retry with it first: once, plus `reorder_count` times.
+        for _ in range(min(cluster.scheduling.preemption.reorders + 1, len(option.victims) - 1)):
+            option = self._add_victims_until_fit([option.victims[-1], *option.victims[:-1]], probe) or option
+        return self._keep_needed_victims(*option)
 
-    def _best_without(self, below: list[Victim]) -> Free:
-        if id(below) not in self._at_best:
-            self._at_best[id(below)] = best = self._timeline.follower(self._soon)
-            self._without(best, below, set(self._gone))
-        return self._at_best[id(below)]
+    def _best_case_free(self, preemptable: list[Victim]) -> FreeResources:
+        """Return, and cache, the resources that would be free if all these jobs were preempted."""
+        if id(preemptable) not in self._best_case:
+            self._best_case[id(preemptable)] = best = self._timeline.tracking_copy(self._free_soon)
+            self._release_victims(best, preemptable, set(self._released))
+        return self._best_case[id(preemptable)]
 
-    def _of_use(self, below: list[Victim]) -> list[Victim]:
-        """Without those who are suspended already for a job that stays: they have nothing more to give."""
+    def _useful_victims(self, preemptable: list[Victim]) -> list[Victim]:
+        """Return the candidates except those already suspended for a job that keeps their cores."""
         if not self._timeline.contested:
-            return below
-        if id(below) not in self._useful:
-            cores = self._best_without(below).cores
-            self._useful[id(below)] = [each for each in below if not _is_buried(each, cores)]
-        return self._useful[id(below)]
+            return preemptable
+        if id(preemptable) not in self._useful:
+            cores = self._best_case_free(preemptable).cores
+            self._useful[id(preemptable)] = [victim for victim in preemptable if not _frees_no_cores(victim, cores)]
+        return self._useful[id(preemptable)]
 
-    def _may_have(self, job: Job, shape: Shape, other: Job) -> bool:
-        own = self._cluster.reservations.get(shape.reservation or "")
+    def _can_displace(self, job: Job, shape: JobShape, other: Job) -> bool:
+        """Return whether `job` may preempt `other` by rank or because `other` borrows its reservation."""
+        reservation = self._cluster.reservations.get(shape.reservation or "")
         return other.partition in self._cluster.partitions and (
-            precedence.borrows(other.spec, own) or precedence.outranks(self._cluster, job, shape.partition, other)
+            precedence.may_borrow(other.spec, reservation)
+            or precedence.outranks(self._cluster, job, shape.partition, other)
         )
 
-    def _outranked(self, job: Job, shape: Shape) -> list[Victim]:
-        """All whose place a job of its kind may take now, the first to go first."""
+    def _preemptable_jobs(self, job: Job, shape: JobShape) -> list[Victim]:
+        """Return the jobs that this job may preempt now, in preemption order."""
         cluster, key = self._cluster, (shape.partition.name, job.spec.qos, shape.reservation)
-        if key not in self._below:
-            found, own = [], cluster.reservations.get(shape.reservation or "")
-            by_age = cluster.scheduling.preempting.youngest_first
-            for alike in self._kinds:
-                outranks = precedence.outranks(cluster, job, shape.partition, alike[0])
+        if key not in self._victims_by_key:
+            ranked, reservation = [], cluster.reservations.get(shape.reservation or "")
+            by_age = cluster.scheduling.preemption.youngest_first
+            for group in self._job_groups:
+                outranks = precedence.outranks(cluster, job, shape.partition, group[0])
                 mode, rank = (
-                    precedence.mode_of(cluster, alike[0]) if outranks else OFF,
-                    precedence.rank_of(cluster, alike[0]),
+                    precedence.mode_of(cluster, group[0]) if outranks else OFF,
+                    precedence.rank_of(cluster, group[0]),
                 )
-                exempt_s = 0 if mode == SUSPEND else precedence.exempt_s(cluster, alike[0])
-                for other in alike if mode != OFF or (own and own.max_start_delay_s) else ():
+                exempt_s = 0 if mode == SUSPEND else precedence.exempt_s(cluster, group[0])
+                for other in group if mode != OFF or (reservation and reservation.max_start_delay_s) else ():
                     assert other.allocation is not None
-                    borrows = own is not None and precedence.borrows(other.spec, own)
-                    is_below = mode != OFF and (not other.parts or self._outranks_all_of(job, shape, other))
-                    if borrows or (is_below and self._is_ripe(other, mode, exempt_s)):
-                        place = -other.start_s if by_age else len(other.allocation.shares)
+                    borrows = reservation is not None and precedence.may_borrow(other.spec, reservation)
+                    is_preemptable = mode != OFF and (
+                        not other.het_components or self._outranks_all_components(job, shape, other)
+                    )
+                    if borrows or (is_preemptable and self._is_preemptable_now(other, mode, exempt_s)):
+                        tiebreak = -other.start_s if by_age else len(other.allocation.shares)
                         victim = Victim(other, other.allocation.node_mask, CANCEL if borrows else mode, borrows)
-                        found.append((not borrows, rank, place, -other.id, victim))
-            self._below[key] = [each[-1] for each in sorted(found)]
-        return self._below[key]
+                        ranked.append((not borrows, rank, tiebreak, -other.id, victim))
+            self._victims_by_key[key] = [entry[-1] for entry in sorted(ranked)]
+        return self._victims_by_key[key]
 
-    def _outranks_all_of(self, job: Job, shape: Shape, other: Job) -> bool:
-        """All parts of a heterogeneous job go with one."""
-        parts = (each for each in self._cluster.parts_of(other) if not each.state.is_finished)
-        return all(precedence.outranks(self._cluster, job, shape.partition, each) for each in parts)
+    def _outranks_all_components(self, job: Job, shape: JobShape, other: Job) -> bool:
+        """Return whether `job` outranks every unfinished component of `other`, since they end together."""
+        components = (component for component in self._cluster.components_of(other) if not component.state.is_finished)
+        return all(precedence.outranks(self._cluster, job, shape.partition, component) for component in components)
 
-    def _is_ripe(self, job: Job, mode: str, exempt_s: int) -> bool:
+    def _is_preemptable_now(self, job: Job, mode: str, exempt_s: int) -> bool:
+        """Return whether a job is past its exempt time and supports the mode. Schedule a wake-up if exempt."""
         if exempt_s and job.start_s + exempt_s > self._now_s:
             self.wakes_s.add(job.start_s + exempt_s)
             return False
-        return mode != SUSPEND or (job.is_launched and not job.parts)
+        return mode != SUSPEND or (job.is_launched and not job.het_components)
 
-    def _until_it_fits(self, candidates: Iterable[Victim], placing: Placing) -> Room | None:
-        free, gone, victims = self._soon.copy(), set(self._gone), []
+    def _add_victims_until_fit(self, candidates: Iterable[Victim], probe: PlacementProbe) -> PreemptionOption | None:
+        """Return an allocation and the shortest prefix of candidates that frees it, or None."""
+        free, released, victims = self._free_soon.copy(), set(self._released), []
 
-        def counts() -> Iterator[int]:
-            lack = placing.lack(free)
-            for each in candidates:
-                victims.append(each)
-                lack -= self._without(free, (each,), gone)
-                if lack <= 0:
+        def victim_counts() -> Iterator[int]:
+            """Release candidates one at a time, yielding each count at which enough cores may be free."""
+            missing = probe.missing_cores(free)
+            for victim in candidates:
+                victims.append(victim)
+                missing -= self._release_victims(free, (victim,), released)
+                if missing <= 0:
                     yield len(victims)
 
-        def room_without(count: int) -> Room | None:
-            then = free
+        def option_for_count(count: int) -> PreemptionOption | None:
+            """Return the placement with the first `count` victims preempted, or None if the job does not fit."""
+            available = free
             if count < len(victims):
-                self._without(then := self._soon.copy(), victims[:count], set(self._gone))
-            allocation = placing(then)
-            return None if allocation is None else Room(allocation, victims[:count])
+                self._release_victims(available := self._free_soon.copy(), victims[:count], set(self._released))
+            allocation = probe(available)
+            return None if allocation is None else PreemptionOption(allocation, victims[:count])
 
-        return first_enough(counts(), room_without)
+        return first_sufficient(victim_counts(), option_for_count)
 
-    def _without(self, free: Free, victims: Iterable[Victim], gone: set[int]) -> int:
-        """Give back what they hold, but for cores that somebody else has too; who is suspended keeps the rest. Tells
-        how many cores that are at most."""
+    def _release_victims(self, free: FreeResources, victims: Iterable[Victim], released: set[int]) -> int:
+        """Add the victims' resources to `free` and return an upper bound on the number of cores released.
+
+        Cores that another job also holds stay in use. A suspended victim keeps its memory and GRES.
+        """
         jobs, cores = self._cluster.jobs, 0
         for job, nodes, mode, _ in victims:
-            held = held_by(self._cluster, job)
-            if held is None or job.allocation is None or job.id in gone:
+            held = held_allocation(self._cluster, job)
+            if held is None or job.allocation is None or job.id in released:
                 continue
-            gone.add(job.id)
-            free.give(held)
-            for share in (each for each in job.allocation.shares if nodes >> each.node & 1):
+            released.add(job.id)
+            free.release(held)
+            for share in (item for item in job.allocation.shares if nodes >> item.node & 1):
                 index = share.node
-                cores += free.layout.most_cores if held.whole_nodes else share.cores.bit_count()
+                cores += free.layout.max_cores if held.whole_nodes else share.cores.bit_count()
                 others = self._timeline.taken.get(index, 0)
                 if index in self._timeline.contested or held.shared_in or job.allocation.is_idle:
-                    for other in (jobs[i] for i in free.layout.nodes[index].jobs if i not in gone):
-                        others |= 0 if other.pause.by_hand else _share(other, index).cores
-                kept_mib = share.held.memory_mib if mode == SUSPEND else 0
-                left = (free.cores[index] | share.cores) & free.layout.all_cores[index] & ~others
-                free.put(index, left, free.memory[index] - kept_mib)
+                    for other in (jobs[i] for i in free.layout.nodes[index].jobs if i not in released):
+                        others |= 0 if other.suspension.is_manual else _share_on_node(other, index).cores
+                retained_mib = share.held.memory_mib if mode == SUSPEND else 0
+                free_cores = (free.cores[index] | share.cores) & free.layout.all_cores[index] & ~others
+                free.set_node(index, free_cores, free.memory[index] - retained_mib)
                 if share.gres and mode == SUSPEND:
                     free.grant(index, share.gres)
         return cores
 
-    def _room(self, allocation: Allocation, victims: list[Victim]) -> Room:
-        """With those alone that are on its cores or devices, or whose memory it needs."""
+    def _keep_needed_victims(self, allocation: Allocation, victims: list[Victim]) -> PreemptionOption:
+        """Return the allocation with only the victims that hold cores, devices or memory that it needs."""
         needed: dict[int, Victim] = {}
         nodes = allocation.node_mask
-        there = [each for each in (*self._leaving, *victims) if each.nodes & nodes]
+        overlapping = [victim for victim in (*self._terminating, *victims) if victim.nodes & nodes]
         by_node = defaultdict(list)
-        for each in there:
-            for node in bits_of(each.nodes & nodes):
-                by_node[node].append(each)
+        for victim in overlapping:
+            for node in bit_indexes(victim.nodes & nodes):
+                by_node[node].append(victim)
         for share in allocation.shares:
-            lack_mib = share.held.memory_mib - self._timeline.free.memory[share.node]
-            here = [(not self._is_in_the_way(e, share), e) for e in by_node[share.node]]
-            for is_aside, each in sorted(here, key=lambda pair: pair[0]):
-                if not is_aside or (lack_mib > 0 and each.mode != SUSPEND):
-                    needed[each.job.id] = each
-                    lack_mib -= 0 if each.mode == SUSPEND else _share(each.job, share.node).held.memory_mib
-        return Room(allocation, list(needed.values()))
+            missing_mib = share.held.memory_mib - self._timeline.free.memory[share.node]
+            on_node = [(not self._conflicts_with(e, share), e) for e in by_node[share.node]]
+            for is_disjoint, victim in sorted(on_node, key=lambda pair: pair[0]):
+                if not is_disjoint or (missing_mib > 0 and victim.mode != SUSPEND):
+                    needed[victim.job.id] = victim
+                    missing_mib -= (
+                        0 if victim.mode == SUSPEND else _share_on_node(victim.job, share.node).held.memory_mib
+                    )
+        return PreemptionOption(allocation, list(needed.values()))
 
-    def _is_in_the_way(self, victim: Victim, share: NodeShare) -> bool:
-        his = _share(victim.job, share.node)
-        if his.cores & share.cores or not (his.gres and share.gres) or victim.mode == SUSPEND:
-            return bool(his.cores & share.cores)
+    def _conflicts_with(self, victim: Victim, share: NodeShare) -> bool:
+        """Return whether a victim holds cores or devices that a node share needs."""
+        victim_share = _share_on_node(victim.job, share.node)
+        if victim_share.cores & share.cores or not (victim_share.gres and share.gres) or victim.mode == SUSPEND:
+            return bool(victim_share.cores & share.cores)
         free = self._timeline.free
-        every = free.layout.nodes[share.node].devices
-        lacking = [each for each in share.gres if not devices.has_all(free.stock(share.node), (each,))]
-        wanted = tuple(e.grant(e.count) for e in every if any((e.name, e.index) == (g.name, g.index) for g in lacking))
-        return not devices.has_all(devices.left(every, his.gres), wanted)
+        all_devices = free.layout.nodes[share.node].devices
+        lacking = [grant for grant in share.gres if not devices.has_all(free.devices_on(share.node), (grant,))]
+        needed = tuple(
+            e.grant(e.count) for e in all_devices if any((e.name, e.index) == (g.name, g.index) for g in lacking)
+        )
+        return not devices.has_all(devices.available_devices(all_devices, victim_share.gres), needed)
 
-    def empty_s(self, room: Room) -> int:
-        """When the last of those who were told to leave it has had his time."""
+    def vacated_at_s(self, option: PreemptionOption) -> int:
+        """Return the time at which the last terminating victim's grace time or time limit ends."""
         ends_s = (
             min(job.end_s, self._now_s + self.decided[job.id].grace_s) if job.id in self.decided else job.end_s
-            for job in map(self._cluster.jobs.__getitem__, room.leaving)
+            for job in map(self._cluster.jobs.__getitem__, option.terminating_ids)
         )
         return max(self._now_s, *ends_s)
 
-    def clear(self, room: Room, heir: Job) -> None:
-        """Decide that they give way. Nobody is suspended before all have left that are to."""
-        for each in room.victims:
-            job, mode = each.job, each.mode
-            if mode and not (mode == SUSPEND and room.leaving):
-                grace_s = job.spec.warn_time_s if each.has_borrowed else precedence.grace_s(self._cluster, job)
-                self.decided[job.id] = Preemption(job.id, job.restarts, heir.id, mode, grace_s, each.has_borrowed)
+    def preempt(self, option: PreemptionOption, preempting_job: Job) -> None:
+        """Record the preemptions of an option. Suspensions wait until all terminating victims have ended."""
+        for victim in option.victims:
+            job, mode = victim.job, victim.mode
+            if mode and not (mode == SUSPEND and option.terminating_ids):
+                grace_s = job.spec.warn_time_s if victim.has_borrowed else precedence.grace_s(self._cluster, job)
+                self.decided[job.id] = Preemption(
+                    job.id, job.restarts, preempting_job.id, mode, grace_s, victim.has_borrowed
+                )
                 if mode != SUSPEND:
-                    self._without(self._soon, (each,), self._gone)
-                    self._leaving.append(Victim(job, each.nodes))
+                    self._release_victims(self._free_soon, (victim,), self._released)
+                    self._terminating.append(Victim(job, victim.nodes))
 
 
-def _kind(job: Job) -> tuple[str, str | None] | None:
-    return None if job.is_completing or job.preempted_s or job.pause.by_hand else (job.partition, job.spec.qos)
+def _group_key(job: Job) -> tuple[str, str | None] | None:
+    """Return a job's (partition, QOS), or None if it is completing, preempted or manually suspended."""
+    return None if job.is_completing or job.preempted_s or job.suspension.is_manual else (job.partition, job.spec.qos)
 
 
-def _is_buried(victim: Victim, cores_at_best: list[int]) -> bool:
+def _frees_no_cores(victim: Victim, best_case_cores: list[int]) -> bool:
+    """Return whether a victim is already suspended and none of its cores can become free."""
     held = victim.job.allocation
     if victim.mode != SUSPEND or held is None or not held.is_idle:
         return False
-    return not any(share.cores & cores_at_best[share.node] for share in held.shares)
+    return not any(share.cores & best_case_cores[share.node] for share in held.shares)
 
 
-def _share(job: Job, node: int) -> NodeShare:
+def _share_on_node(job: Job, node: int) -> NodeShare:
+    """Return a job's share of a node, or an empty share if it has none."""
     assert job.allocation is not None
     for share in job.allocation.shares:
         if share.node == node:

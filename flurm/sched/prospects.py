@@ -1,8 +1,10 @@
-"""Limits held against a place, which may be more than a job asked for: whole nodes or cores, all memory, all cards.
+"""Limit checks after node selection.
 
-A job that has found a place may start there, on a thinner one, or on nodes of another kind. A job that has found none
-is tried in the same way on idle nodes: if a limit would keep it back even then, that is what it waits for, and no nodes
-are emptied for it.
+An allocation can exceed the request, because it may include whole nodes or cores, all memory or all GPUs. If it
+violates a limit, smaller allocations and other node types are tried.
+
+A job with no allocation is checked in the same way against an idle cluster. If a limit would block it even then, that
+limit is its pending reason and no nodes are freed for it.
 """
 
 from __future__ import annotations
@@ -13,183 +15,263 @@ from operator import or_
 
 from msgspec.structs import replace
 
-from flurm.core.policy.limits import Bound
-from flurm.core.policy.terms import Terms
+from flurm.core.policy.limits import AppliedLimit
+from flurm.core.policy.terms import EffectiveLimits
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.registry import NODE
 from flurm.sched import limits, together
-from flurm.sched.limits import Standing
-from flurm.sched.reserved import Fence
-from flurm.sched.screening import TOO_MANY_POWERED, Screen
-from flurm.sched.shapes import Shape
-from flurm.sched.thinning import thinned
-from flurm.sched.verdict import Verdict
-from flurm.sched.waiting import Waiting
+from flurm.sched.limits import LimitContext
+from flurm.sched.reserved import ReservationConstraints
+from flurm.sched.screening import TOO_MANY_POWERED, EligibilityChecker
+from flurm.sched.shapes import JobShape
+from flurm.sched.thinning import reduce_shape
+from flurm.sched.verdict import PendingReason
+from flurm.sched.waiting import BackfillState
 
-MOST_KINDS = 10
-"""Further kinds of nodes that a job is tried on."""
-ALMOST = 0.98
-"""Nodes that were bought together differ by so little memory."""
+MAX_NODE_TYPES = 10
+"""The number of additional node types to try for a job."""
+MEMORY_TOLERANCE = 0.98
+"""Nodes of the same model report memory sizes within this ratio."""
 
-Part = tuple[Job, Shape, Standing]
-Placed = tuple[Job, Shape, Standing, Allocation]
-Found = tuple[Shape, Allocation] | Verdict
-Placer = Callable[[Shape, int], Allocation | None]
-"""A place for a shape among the nodes of a mask."""
-PartsPlacer = Callable[[list[Shape]], list[Allocation] | None]
+Component = tuple[Job, JobShape, LimitContext]
+PlacedComponent = tuple[Job, JobShape, LimitContext, Allocation]
+PlacementResult = tuple[JobShape, Allocation] | PendingReason
+Placer = Callable[[JobShape, int], Allocation | None]
+"""Finds an allocation for a shape within a node mask."""
+ComponentPlacer = Callable[[list[JobShape]], list[Allocation] | None]
 
 
-class Prospects:
-    """Of the jobs of one pass."""
+class AllocationLimitChecker:
+    """Checker of selected allocations against association and QOS limits in one scheduling cycle."""
 
-    def __init__(self, cluster: Cluster, now_s: int, screen: Screen, waiting: Waiting) -> None:
-        self._cluster, self._now_s, self._screen, self._waiting = cluster, now_s, screen, waiting
-        self._on_idle_nodes: dict[tuple[Shape, Terms], Verdict | None] = {}
-        self._on_free_nodes: dict[tuple[Shape, Terms], Verdict] = {}
+    def __init__(self, cluster: Cluster, now_s: int, eligibility: EligibilityChecker, backfill: BackfillState) -> None:
+        self._cluster, self._now_s, self._eligibility, self._backfill = cluster, now_s, eligibility, backfill
+        self._on_idle_nodes: dict[tuple[JobShape, EffectiveLimits], PendingReason | None] = {}
+        self._on_free_nodes: dict[tuple[JobShape, EffectiveLimits], PendingReason] = {}
 
-    def within_limits(self, job: Job, shape: Shape, standing: Standing, place: Allocation, placer: Placer) -> Found:
-        """This place, or another that is free now."""
-        found = self._thin_enough(job, shape, standing, place, placer)
-        if not (isinstance(found, Verdict) and found.excess):
-            return found
-        if (key := (shape, standing.terms)) not in self._on_free_nodes:
-            other = self._on_another_kind(job, shape, standing, place, placer, found)
-            if not isinstance(other, Verdict):
+    def fit_within_limits(
+        self, job: Job, shape: JobShape, context: LimitContext, allocation: Allocation, placer: Placer
+    ) -> PlacementResult:
+        """Return (shape, allocation) for this or another free allocation within limits, or a pending reason."""
+        result = self._shrink_to_limits(job, shape, context, allocation, placer)
+        if not (isinstance(result, PendingReason) and result.violation):
+            return result
+        if (key := (shape, context.limits)) not in self._on_free_nodes:
+            other = self._try_smaller_node_types(job, shape, context, allocation, placer, result)
+            if not isinstance(other, PendingReason):
                 return other
-            self._on_free_nodes[key] = self.in_the_long_run(job, shape, standing, other)
-        return self._on_free_nodes[key] if _is_for_good(found) else found
+            self._on_free_nodes[key] = self.refine_reason(job, shape, context, other)
+        return self._on_free_nodes[key] if _is_permanent_violation(result) else result
 
-    def in_the_long_run(self, job: Job, shape: Shape, standing: Standing, verdict: Verdict) -> Verdict:
-        """The verdict of a place; where that says "never", what idle nodes make of it."""
-        if not _is_for_good(verdict):
-            return verdict
-        return self.bar(job, shape, standing) or replace(verdict, fits_smaller_nodes=True)
+    def refine_reason(self, job: Job, shape: JobShape, context: LimitContext, reason: PendingReason) -> PendingReason:
+        """Recheck a seemingly permanent limit violation on idle nodes and return the resulting reason."""
+        if not _is_permanent_violation(reason):
+            return reason
+        return self.check_on_idle_nodes(job, shape, context) or replace(reason, fits_smaller_nodes=True)
 
-    def all_in_the_long_run(self, parts: list[Part], verdict: Verdict) -> Verdict:
-        """The same for the parts of a heterogeneous job."""
-        if not _is_for_good(verdict):
-            return verdict
-        return self.bar_of_all(parts) or replace(verdict, fits_smaller_nodes=True)
+    def refine_hetjob_reason(self, components: list[Component], reason: PendingReason) -> PendingReason:
+        """Recheck a heterogeneous job's seemingly permanent limit violation on idle nodes."""
+        if not _is_permanent_violation(reason):
+            return reason
+        return self.check_hetjob_on_idle_nodes(components) or replace(reason, fits_smaller_nodes=True)
 
-    def _on_another_kind(
-        self, job: Job, shape: Shape, standing: Standing, place: Allocation, placer: Placer, verdict: Verdict
-    ) -> Found:
-        """Whole nodes of another kind may be less than those of a place of which this is the verdict."""
-        left = -1
-        for _ in range(MOST_KINDS):
-            left &= ~self._largest_kind_in(place, shape)
-            if (other := placer(shape, left)) is None:
+    def _try_smaller_node_types(
+        self,
+        job: Job,
+        shape: JobShape,
+        context: LimitContext,
+        allocation: Allocation,
+        placer: Placer,
+        reason: PendingReason,
+    ) -> PlacementResult:
+        """Retry a placement that violates a limit, excluding the largest node type on each attempt."""
+        remaining = -1
+        for _ in range(MAX_NODE_TYPES):
+            remaining &= ~self._largest_type_mask(allocation, shape)
+            if (other := placer(shape, remaining)) is None:
                 break
-            place, found = other, self._thin_enough(job, shape, standing, other, partial(_among, placer, left))
-            if not isinstance(found, Verdict):
-                return found
-            verdict = found if _is_for_good(verdict) and not _is_for_good(found) else verdict
-        return verdict
+            allocation, result = (
+                other,
+                self._shrink_to_limits(job, shape, context, other, partial(_place_within, placer, remaining)),
+            )
+            if not isinstance(result, PendingReason):
+                return result
+            reason = result if _is_permanent_violation(reason) and not _is_permanent_violation(result) else reason
+        return reason
 
-    def _largest_kind_in(self, place: Allocation, shape: Shape) -> int:
-        """The node of which it has most, and all that are no smaller and have the same devices. Those that the job
-        names are left out; where it has no others, no node is left to try."""
-        layout, named = self._waiting.idle.layout, shape.demand.required
-        chosen = [each for each in place.shares if not named >> each.node & 1]
+    def _largest_type_mask(self, allocation: Allocation, shape: JobShape) -> int:
+        """Return the mask of the node with the largest share and of all similar nodes that are no smaller.
+
+        Nodes that the job requires are left out. If the allocation has only required nodes, return -1 (all nodes).
+        """
+        layout, required = self._backfill.idle.layout, shape.demand.required
+        chosen = [s for s in allocation.shares if not required >> s.node & 1]
         if not chosen:
             return -1
-        share = max(chosen, key=lambda each: (len(each.gres), each.held.cpus, each.held.memory_mib))
-        large = layout.nodes[share.node]
-        return reduce(or_, (mask for node, mask in layout.kinds if _is_no_less(node, large)), 1 << share.node) & ~named
+        share = max(chosen, key=lambda s: (len(s.gres), s.held.cpus, s.held.memory_mib))
+        largest = layout.nodes[share.node]
+        return (
+            reduce(
+                or_, (mask for node, mask in layout.node_types if _is_similar_or_larger(node, largest)), 1 << share.node
+            )
+            & ~required
+        )
 
-    def _thin_enough(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation, placer: Placer) -> Found:
-        """A job that may not have so much of a node, or of a type of cards, is tried with less of each, and one that
-        may have no further node on those that its group has."""
-        screen = self._screen
+    def _shrink_to_limits(
+        self, job: Job, shape: JobShape, context: LimitContext, allocation: Allocation, placer: Placer
+    ) -> PlacementResult:
+        """Reduce a request until its allocation is within limits. Return both, or a pending reason.
+
+        This retries with less of each node or GPU type. At a node count limit, it tries the nodes that the job's limit
+        group already uses.
+        """
+        eligibility = self._eligibility
         if job.spec.time_min_min:
-            shape = screen.shortened(job.spec, shape, standing, allocation)
-        while (verdict := screen.over_a_limit(job, shape, standing, allocation)) and verdict.excess:
-            thinner = thinned(self._cluster, shape, verdict.excess, allocation)
-            if thinner is shape or (place := placer(thinner, -1)) is None:
+            shape = eligibility.shorten_to_limits(job.spec, shape, context, allocation)
+        while (reason := eligibility.check_allocation(job, shape, context, allocation)) and reason.violation:
+            reduced = reduce_shape(self._cluster, shape, reason.violation, allocation)
+            if reduced is shape or (candidate := placer(reduced, -1)) is None:
                 break
-            shape, allocation = thinner, place
-        if verdict is not None and verdict.excess is not None and verdict.excess.bound.tres == NODE:
-            allocation = placer(shape, screen.tally.sums(verdict.excess.bound.group, NODE)[1]) or allocation
-            verdict = screen.over_a_limit(job, shape, standing, allocation)
-        return verdict or (shape, allocation)
+            shape, allocation = reduced, candidate
+        if reason is not None and reason.violation is not None and reason.violation.bound.tres == NODE:
+            allocation = (
+                placer(shape, eligibility.limit_usage.totals(reason.violation.bound.group, NODE)[1]) or allocation
+            )
+            reason = eligibility.check_allocation(job, shape, context, allocation)
+        return reason or (shape, allocation)
 
-    def all_within_limits(
-        self, parts: list[Part], places: list[Allocation], placer: PartsPlacer, kinds: int = MOST_KINDS
-    ) -> list[Placed] | Verdict:
-        """`within_limits` for the parts of a heterogeneous job: those under the broken limit are tried with less."""
-        if self._screen.ceiling.bars(reduce(or_, (place.node_mask for place in places))):
+    def fit_hetjob_within_limits(
+        self,
+        components: list[Component],
+        allocations: list[Allocation],
+        placer: ComponentPlacer,
+        types_left: int = MAX_NODE_TYPES,
+    ) -> list[PlacedComponent] | PendingReason:
+        """Return component placements that are within limits together, or a pending reason.
+
+        Components that count against a violated limit are retried with smaller allocations.
+        """
+        if self._eligibility.power_limit.would_exceed(
+            reduce(or_, (allocation.node_mask for allocation in allocations))
+        ):
             return TOO_MANY_POWERED
-        placed = [(*each, place) for each, place in zip(parts, places, strict=True)]
-        needs = [(its.terms, limits.need_of(self._cluster, job.spec, shape, at)) for job, shape, its, at in placed]
-        if not (self._cluster.accounting.has_limits and (excess := self._screen.tally.excess_of_all(needs))):
+        placed = [(*component, allocation) for component, allocation in zip(components, allocations, strict=True)]
+        usages = [
+            (context.limits, limits.requested_usage(self._cluster, job.spec, shape, alloc))
+            for job, shape, context, alloc in placed
+        ]
+        if not (
+            self._cluster.accounting.enforces_limits
+            and (violation := self._eligibility.limit_usage.find_joint_violation(usages))
+        ):
             return placed
-        thinner = [
-            (job, thinned(self._cluster, shape, excess, at) if excess.bound in its.terms.bounds else shape, its)
-            for job, shape, its, at in placed
+        reduced = [
+            (
+                job,
+                reduce_shape(self._cluster, shape, violation, alloc)
+                if violation.bound in context.limits.bounds
+                else shape,
+                context,
+            )
+            for job, shape, context, alloc in placed
         ]
-        if thinner == parts and kinds:
-            thinner, kinds = self._off_the_largest_kind(placed, excess.bound), kinds - 1
-        others = None if thinner == parts else placer([shape for _, shape, _ in thinner])
-        return limits.verdict_of(excess) if others is None else self.all_within_limits(thinner, others, placer, kinds)
+        if reduced == components and types_left:
+            reduced, types_left = self._exclude_largest_type(placed, violation.bound), types_left - 1
+        others = None if reduced == components else placer([shape for _, shape, _ in reduced])
+        return (
+            limits.reason_for_violation(violation)
+            if others is None
+            else self.fit_hetjob_within_limits(reduced, others, placer, types_left)
+        )
 
-    def _off_the_largest_kind(self, placed: list[Placed], bound: Bound) -> list[Part]:
-        """The parts; of those that take all of something and count for the limit, the largest is kept off that kind."""
+    def _exclude_largest_type(self, placed: list[PlacedComponent], bound: AppliedLimit) -> list[Component]:
+        """Return the components with the largest one excluded from its current node type.
+
+        Only components that take whole nodes or all memory and count against `bound` are considered.
+        """
         greedy = [
-            e for e in placed if bound in e[2].terms.bounds and (e[1].demand.whole_nodes or e[1].demand.all_memory)
+            e for e in placed if bound in e[2].limits.bounds and (e[1].demand.whole_nodes or e[1].demand.all_memory)
         ]
-        worst = max(greedy, key=lambda each: max(share.held.cpus for share in each[3].shares), default=None)
+        largest = max(greedy, key=lambda entry: max(share.held.cpus for share in entry[3].shares), default=None)
         return [
-            (job, shape.without(self._largest_kind_in(at, shape)) if worst and job is worst[0] else shape, its)
-            for job, shape, its, at in placed
+            (
+                job,
+                shape.excluding(self._largest_type_mask(alloc, shape)) if largest and job is largest[0] else shape,
+                context,
+            )
+            for job, shape, context, alloc in placed
         ]
 
-    def bar(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
-        """The limit that would keep a job back if all nodes were idle."""
-        if not standing.terms.bounds:
+    def check_on_idle_nodes(self, job: Job, shape: JobShape, context: LimitContext) -> PendingReason | None:
+        """Return the limit that would block a job even if all nodes were idle, or None."""
+        if not context.limits.bounds:
             return None
-        if (key := (shape, standing.terms)) not in self._on_idle_nodes:
-            self._on_idle_nodes[key] = self._bar_on_every_kind(job, shape, standing)
+        if (key := (shape, context.limits)) not in self._on_idle_nodes:
+            self._on_idle_nodes[key] = self._check_all_node_types(job, shape, context)
         return self._on_idle_nodes[key]
 
-    def bar_of_all(self, parts: list[Part]) -> Verdict | None:
-        """The same for the parts of a heterogeneous job."""
+    def check_hetjob_on_idle_nodes(self, components: list[Component]) -> PendingReason | None:
+        """Return the limit that would block a heterogeneous job even if all nodes were idle, or None."""
 
-        def placer(shapes: list[Shape]) -> list[Allocation] | None:
-            return together.places(shapes, [each.eligible for each in shapes], self._waiting.idle, self._now_s)
+        def placer(shapes: list[JobShape]) -> list[Allocation] | None:
+            """Place all components on an idle cluster, or return None."""
+            return together.place_components(shapes, [s.eligible for s in shapes], self._backfill.idle, self._now_s)
 
-        if not self._cluster.accounting.has_limits or (places := placer([shape for _, shape, _ in parts])) is None:
+        if (
+            not self._cluster.accounting.enforces_limits
+            or (allocations := placer([shape for _, shape, _ in components])) is None
+        ):
             return None
-        found = self.all_within_limits(parts, places, placer)
-        return found if isinstance(found, Verdict) and self._keeps_no_place(found) else None
+        result = self.fit_hetjob_within_limits(components, allocations, placer)
+        return result if isinstance(result, PendingReason) and self._prevents_backfill_reservation(result) else None
 
-    def _bar_on_every_kind(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
-        idle, fence, end_s = self._waiting.idle, Fence(shape.fence.own), self._now_s + shape.duration_s
+    def _check_all_node_types(self, job: Job, shape: JobShape, context: LimitContext) -> PendingReason | None:
+        """Return the limit that blocks a job on every idle node type tried, or None."""
+        idle, constraints, end_s = (
+            self._backfill.idle,
+            ReservationConstraints(shape.constraints.own),
+            self._now_s + shape.duration_s,
+        )
 
-        def placer(way: Shape, among: int) -> Allocation | None:
-            return fence.place(way.demand, idle, shape.eligible & among, self._now_s, end_s)
+        def placer(variant: JobShape, among: int) -> Allocation | None:
+            """Place a shape on the idle eligible nodes within a mask, or return None."""
+            return constraints.place(variant.demand, idle, shape.eligible & among, self._now_s, end_s)
 
-        if (place := placer(shape, -1)) is None:
+        if (allocation := placer(shape, -1)) is None:
             return None
-        if isinstance(found := self._thin_enough(job, shape, standing, place, placer), Verdict) and found.excess:
-            found = self._on_another_kind(job, shape, standing, place, placer, found)
-        return found if isinstance(found, Verdict) and self._keeps_no_place(found) else None
+        if (
+            isinstance(result := self._shrink_to_limits(job, shape, context, allocation, placer), PendingReason)
+            and result.violation
+        ):
+            result = self._try_smaller_node_types(job, shape, context, allocation, placer, result)
+        return result if isinstance(result, PendingReason) and self._prevents_backfill_reservation(result) else None
 
-    def _keeps_no_place(self, verdict: Verdict) -> bool:
-        """With assoc_limit_stop one is kept for a job that only the jobs of its group are in the way of."""
-        excess = verdict.excess
-        return excess is not None and not (self._cluster.scheduling.backfilling.limits_block and excess.taken)
+    def _prevents_backfill_reservation(self, reason: PendingReason) -> bool:
+        """Return whether a reason is a limit violation for which no resources are reserved.
+
+        With assoc_limit_stop, a job that is blocked only by its group's other jobs still gets a reservation.
+        """
+        violation = reason.violation
+        return violation is not None and not (self._cluster.scheduling.backfill.assoc_limit_stop and violation.used)
 
 
-def _among(placer: Placer, nodes: int, shape: Shape, among: int) -> Allocation | None:
+def _place_within(placer: Placer, nodes: int, shape: JobShape, among: int) -> Allocation | None:
+    """Call `placer` with the intersection of two node masks."""
     return placer(shape, nodes & among)
 
 
-def _is_no_less(node: Node, other: Node) -> bool:
-    is_alike = (node.gres, node.cpus_per_core) == (other.gres, other.cpus_per_core)
-    return is_alike and node.job_cpus >= other.job_cpus and node.real_memory_mib >= ALMOST * other.real_memory_mib
+def _is_similar_or_larger(node: Node, other: Node) -> bool:
+    """Return whether `node` has the same GRES and threads per core as `other` and is at least as large."""
+    is_similar = (node.gres, node.cpus_per_core) == (other.gres, other.cpus_per_core)
+    return (
+        is_similar
+        and node.job_cpus >= other.job_cpus
+        and node.real_memory_mib >= MEMORY_TOLERANCE * other.real_memory_mib
+    )
 
 
-def _is_for_good(verdict: Verdict) -> bool:
-    return verdict.excess is not None and verdict.excess.is_for_good
+def _is_permanent_violation(reason: PendingReason) -> bool:
+    """Return whether a pending reason is a limit violation that waiting cannot resolve."""
+    return reason.violation is not None and reason.violation.is_permanent

@@ -1,7 +1,7 @@
-"""Reservations as a pass sees them: around each job there is a fence, which moves with the time.
+"""The constraints that advance reservations place on jobs during a scheduling cycle.
 
-A job in no reservation is kept off all that hold at any moment of its run. One in a reservation is kept within it, and
-off others but for those that its own may overlap.
+A job outside reservations must avoid all that are active at any time during its run. A job in a reservation must stay
+within it, and avoid all others that its own may not overlap.
 """
 
 from __future__ import annotations
@@ -10,20 +10,20 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from flurm.core.places import licenses
-from flurm.core.places.placement import Demand, Free, place
-from flurm.core.policy.precedence import borrows
-from flurm.core.records.bits import bits_of
+from flurm.core.places.placement import Demand, FreeResources, select_nodes
+from flurm.core.policy.precedence import may_borrow
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import Grants
 from flurm.core.records.jobs import Allocation, JobSpec
-from flurm.core.records.memo import Memo
+from flurm.core.records.memo import StateCache
 from flurm.core.records.reservations import Reservation
-from flurm.core.records.resources import NOTHING, Resources
+from flurm.core.records.resources import NO_RESOURCES, Resources
 from flurm.core.reservations import access
 
 
-class Booked(NamedTuple):
-    """A reservation with its nodes as a mask, and its cores by node index where it has not all."""
+class ResolvedReservation(NamedTuple):
+    """A reservation with its nodes as a mask and, if partial, its cores and GRES by node index."""
 
     reservation: Reservation
     nodes: int
@@ -31,126 +31,147 @@ class Booked(NamedTuple):
     grants: dict[int, Grants]
 
 
-class Fence(NamedTuple):
-    """`own`: the reservation that a job is in; `others`: those that it is kept off."""
+class ReservationConstraints(NamedTuple):
+    """The reservation that a job runs in (`own`) and the reservations that it must avoid (`others`)."""
 
-    own: Booked | None = None
-    others: tuple[Booked, ...] = ()
+    own: ResolvedReservation | None = None
+    others: tuple[ResolvedReservation, ...] = ()
 
     @property
-    def within(self) -> int:
-        """The nodes that it may ever have."""
-        return -1 if self.own is None or self.own.reservation.has("FLEX", "ANY_NODES") else self.own.nodes
+    def allowed_nodes(self) -> int:
+        """The mask of nodes that the job's own reservation allows; -1 means all."""
+        return -1 if self.own is None or self.own.reservation.has_flag("FLEX", "ANY_NODES") else self.own.nodes
 
-    def is_over(self, moment_s: int) -> bool:
-        """Whether the reservation that a job is in has no time left for it then."""
+    def has_ended(self, time_s: int) -> bool:
+        """Return whether the job's own reservation, unless FLEX, has no occurrence left at this time."""
         own = self.own
-        return own is not None and not own.reservation.has("FLEX") and own.reservation.window(moment_s) is None
+        return own is not None and not own.reservation.has_flag("FLEX") and own.reservation.next_window(time_s) is None
 
-    def met(self, start_s: int, end_s: int) -> list[Booked]:
-        """The others that a run would reach into."""
-        return [each for each in self.others if each.reservation.meets(start_s, end_s)]
+    def overlapping(self, start_s: int, end_s: int) -> list[ResolvedReservation]:
+        """Return the other reservations that overlap a time interval."""
+        return [other for other in self.others if other.reservation.overlaps(start_s, end_s)]
 
-    def place(self, demand: Demand, free: Free, candidates: int, start_s: int, end_s: int) -> Allocation | None:
-        """`place` for such a run; who may leave his reservation has as much of it as he can."""
+    def place(
+        self, demand: Demand, free: FreeResources, candidates: int, start_s: int, end_s: int
+    ) -> Allocation | None:
+        """Select an allocation for a time interval that respects reservations, or return None.
+
+        A job that may leave its reservation uses as much of it as possible.
+        """
         own, closed = self.own, list[tuple[int, int]]()
-        for each in self.met(start_s, end_s) if self.others else ():
-            candidates &= -1 if each.cores else ~each.nodes
-            closed += each.cores.items()
-        if own is not None and self.within != -1:
+        for other in self.overlapping(start_s, end_s) if self.others else ():
+            candidates &= -1 if other.cores else ~other.nodes
+            closed += other.cores.items()
+        if own is not None and self.allowed_nodes != -1:
             closed += [(node, ~cores) for node, cores in own.cores.items()]
         if closed:
             free = free.without(closed)
-            self._close_devices(free, start_s, end_s)
-        if own is not None and self.within == -1 and (inside := candidates & own.nodes):
-            outside = bits_of(candidates & ~inside & free.with_cores(1))
+            self._exclude_reserved_devices(free, start_s, end_s)
+        if own is not None and self.allowed_nodes == -1 and (inside := candidates & own.nodes):
+            outside = bit_indexes(candidates & ~inside & free.nodes_with_cores(1))
             for count in (0, *(1 << power for power in range(len(outside).bit_length()))):
-                if found := place(demand, free, inside | sum(1 << node for node in outside[:count])):
-                    return found
-        return place(demand, free, candidates)
+                if allocation := select_nodes(demand, free, inside | sum(1 << node for node in outside[:count])):
+                    return allocation
+        return select_nodes(demand, free, candidates)
 
-    def _close_devices(self, free: Free, start_s: int, end_s: int) -> None:
-        for each in self.met(start_s, end_s):
-            for node, grants in each.grants.items():
+    def _exclude_reserved_devices(self, free: FreeResources, start_s: int, end_s: int) -> None:
+        """Remove from `free` the GRES that others have reserved or that lies outside the job's reservation."""
+        for item in self.overlapping(start_s, end_s):
+            for node, grants in item.grants.items():
                 free.grant(node, grants)
-        for node, own in self.own.grants.items() if self.own is not None and self.within != -1 else ():
-            cards = {(each.name, each.index) for each in own}
-            named = (each for each in free.stock(node) if any(each.name == name for name, _ in cards))
-            free.grant(node, tuple(each.grant(each.count) for each in named if (each.name, each.index) not in cards))
+        for node, own_grants in self.own.grants.items() if self.own is not None and self.allowed_nodes != -1 else ():
+            own_devices = {(item.name, item.index) for item in own_grants}
+            same_name = (item for item in free.devices_on(node) if any(item.name == name for name, _ in own_devices))
+            free.grant(
+                node, tuple(item.grant(item.count) for item in same_name if (item.name, item.index) not in own_devices)
+            )
 
-    def windows(self, after_s: int) -> Iterator[tuple[int, int]]:
-        """The next times of the others."""
-        return filter(None, (each.reservation.window(after_s) for each in self.others))
-
-
-OPEN = Fence()
-_BOOKED = Memo[str, Booked]("reservations node_order shape_version")
+    def next_windows(self, after_s: int) -> Iterator[tuple[int, int]]:
+        """Yield the (start, end) of the next occurrence of each other reservation."""
+        return filter(None, (other.reservation.next_window(after_s) for other in self.others))
 
 
-class Calendar:
-    """A cluster's reservations at one moment, and the licenses that are left."""
+UNCONSTRAINED = ReservationConstraints()
+_RESOLVED_CACHE = StateCache[str, ResolvedReservation]("reservations node_order shape_version")
+
+
+class ReservationCalendar:
+    """A cluster's reservations and remaining licenses at one point in time."""
 
     def __init__(self, cluster: Cluster, now_s: int) -> None:
         self._cluster, self._now_s = cluster, now_s
-        known = _BOOKED.of(cluster)
-        self.booked: dict[str, Booked] = {}
-        for name, each in sorted(cluster.reservations.items()):
-            if name not in known:
-                cores = access.cores_of(cluster, each) if each.cores else {}
-                known[name] = Booked(each, access.nodes_of(cluster, each), cores, access.grants_of(cluster, each))
-            self.booked[name] = known[name]._replace(reservation=each.at(now_s))
-        self._fences: dict[tuple[str | None, tuple[str, ...]], Fence] = {}
-        every = [each.reservation for each in self.booked.values()]
-        self.magnetic = [each for each in every if each.has("MAGNETIC") and each.meets(now_s, now_s + 1)]
-        self.lending = [each for each in every if each.max_start_delay_s]
-        self._free_licenses = licenses.free(cluster) if licenses.configured(cluster) else NOTHING
-        self._kept_licenses = {
-            each.name: licenses.wanted(each.licenses) - licenses.used(cluster, each.name)
-            for each in every
-            if each.licenses
+        cache = _RESOLVED_CACHE.for_state(cluster)
+        self.resolved: dict[str, ResolvedReservation] = {}
+        for name, resv in sorted(cluster.reservations.items()):
+            if name not in cache:
+                cores = access.reserved_cores(cluster, resv) if resv.cores else {}
+                cache[name] = ResolvedReservation(
+                    resv, access.reserved_node_mask(cluster, resv), cores, access.reserved_devices(cluster, resv)
+                )
+            self.resolved[name] = cache[name]._replace(reservation=resv.as_of(now_s))
+        self._constraints: dict[tuple[str | None, tuple[str, ...]], ReservationConstraints] = {}
+        reservations = [resv.reservation for resv in self.resolved.values()]
+        self.magnetic = [resv for resv in reservations if resv.has_flag("MAGNETIC") and resv.overlaps(now_s, now_s + 1)]
+        self.borrowable = [resv for resv in reservations if resv.max_start_delay_s]
+        self._free_licenses = licenses.free(cluster) if licenses.configured(cluster) else NO_RESOURCES
+        self._reserved_licenses = {
+            resv.name: licenses.requested(resv.licenses) - licenses.used(cluster, resv.name)
+            for resv in reservations
+            if resv.licenses
         }
 
-    def borrowed_by(self, spec: JobSpec) -> tuple[str, ...]:
-        """Those that do not keep a job off."""
-        return tuple([each.name for each in self.lending if borrows(spec, each)])
+    def borrowable_by(self, spec: JobSpec) -> tuple[str, ...]:
+        """Return the names of the reservations that a job may overlap under MaxStartDelay."""
+        return tuple([resv.name for resv in self.borrowable if may_borrow(spec, resv)])
 
-    def fence(self, name: str | None, borrowed: tuple[str, ...] = ()) -> Fence:
-        """Around a job in the reservation of this name, or in none."""
-        if (name, borrowed) not in self._fences:
-            self._fences[name, borrowed] = self._fence(name, borrowed)
-        return self._fences[name, borrowed]
+    def constraints_for(self, name: str | None, borrowed: tuple[str, ...] = ()) -> ReservationConstraints:
+        """Return the cached constraints for a job in the named reservation, or in none."""
+        if (name, borrowed) not in self._constraints:
+            self._constraints[name, borrowed] = self._build_constraints(name, borrowed)
+        return self._constraints[name, borrowed]
 
-    def _fence(self, name: str | None, borrowed: tuple[str, ...]) -> Fence:
-        own = self.booked.get(name or "")
-        others = [each for key, each in self.booked.items() if each is not own and key not in borrowed]
-        if own is not None and own.reservation.has("MAINT", "OVERLAP"):
-            others = [each for each in others if each.reservation.has("MAINT") and not own.reservation.has("MAINT")]
-        return Fence(own, tuple(others))
+    def _build_constraints(self, name: str | None, borrowed: tuple[str, ...]) -> ReservationConstraints:
+        """Determine which reservations a job must avoid, given the MAINT and OVERLAP flags of its own."""
+        own = self.resolved.get(name or "")
+        others = [other for key, other in self.resolved.items() if other is not own and key not in borrowed]
+        if own is not None and own.reservation.has_flag("MAINT", "OVERLAP"):
+            others = [
+                other
+                for other in others
+                if other.reservation.has_flag("MAINT") and not own.reservation.has_flag("MAINT")
+            ]
+        return ReservationConstraints(own, tuple(others))
 
-    def opens_s(self, name: str, spec: JobSpec, partition: str) -> int | None:
-        """From when on a job may start in a reservation; None: never."""
-        its = self.booked[name].reservation if name in self.booked else None
-        if its is None or its.groups or not access.admits(self._cluster, its, spec, partition):
+    def earliest_start_s(self, name: str, spec: JobSpec, partition: str) -> int | None:
+        """Return the earliest time at which a job may start in a reservation, or None if it never may."""
+        reservation = self.resolved[name].reservation if name in self.resolved else None
+        if (
+            reservation is None
+            or reservation.groups
+            or not access.allows_job(self._cluster, reservation, spec, partition)
+        ):
             return None
-        window = (self._now_s, 0) if its.has("FLEX") else its.window(self._now_s)
+        window = (self._now_s, 0) if reservation.has_flag("FLEX") else reservation.next_window(self._now_s)
         return max(self._now_s, window[0]) if window else None
 
-    def cuts_short(self, name: str, duration_s: int) -> bool:
-        """Whether the end of a reservation would end a run in it that starts now, before its time limit."""
-        its = self.booked[name].reservation
-        window = None if its.has("FLEX") else its.window(self._now_s)
+    def ends_before_job(self, name: str, duration_s: int) -> bool:
+        """Return whether a reservation's end would terminate a job that starts now before its time limit."""
+        reservation = self.resolved[name].reservation
+        window = None if reservation.has_flag("FLEX") else reservation.next_window(self._now_s)
         return window is not None and self._now_s + duration_s > window[1] + self._cluster.scheduling.over_run_s
 
-    def licenses_for(self, fence: Fence, duration_s: int, start_s: int | None = None) -> Resources:
-        """Of those that no job has now, what a job could have which starts then, or now."""
-        left, start_s = self._free_licenses, start_s or self._now_s
-        for each in fence.met(start_s, start_s + duration_s) if self._kept_licenses else ():
-            kept = self._kept_licenses.get(each.reservation.name, NOTHING)
-            left -= Resources.counted({name: max(0, count) for name, count in kept.counts})
-        return left
+    def available_licenses(
+        self, constraints: ReservationConstraints, duration_s: int, start_s: int | None = None
+    ) -> Resources:
+        """Return the unused licenses that are not reserved for others during a run from `start_s` or now."""
+        available, start_s = self._free_licenses, start_s or self._now_s
+        for other in constraints.overlapping(start_s, start_s + duration_s) if self._reserved_licenses else ():
+            reserved = self._reserved_licenses.get(other.reservation.name, NO_RESOURCES)
+            available -= Resources.from_counts({name: max(0, count) for name, count in reserved.counts})
+        return available
 
     def take_licenses(self, spec: JobSpec, reservation: str | None) -> None:
-        """A job has those that it asks for."""
-        self._free_licenses -= licenses.wanted(spec.licenses)
-        if reservation in self._kept_licenses:
-            self._kept_licenses[reservation] -= licenses.wanted(spec.licenses)
+        """Deduct a starting job's licenses from the free counts and from its reservation."""
+        self._free_licenses -= licenses.requested(spec.licenses)
+        if reservation in self._reserved_licenses:
+            self._reserved_licenses[reservation] -= licenses.requested(spec.licenses)

@@ -1,9 +1,10 @@
-"""The jobs of the queue with what passes have found of them, so that one for which nothing has changed costs a glance.
+"""Per-job cache of the pending queue, so that an unchanged job costs only a lookup.
 
-Plain jobs that ask for the same in the same place stand in one *line*. Whether their `Payer`'s terms keep them back is
-the same for all that he has in a line, and stays so until a job starts or ends that counts for one of his limits: so
-long it is kept among his *bars*. Records of several tasks, arrays with a limit, heterogeneous jobs and whatever else is
-not plain stand in no line, and are tried in every pass.
+Simple jobs with the same request and partition form a *job class*. The limit check has the same result for all jobs of
+one class and `LimitGroup`. It stays cached until a job that counts against one of those limits starts or ends.
+
+Array meta records, throttled arrays, heterogeneous jobs and other special jobs have no class and are evaluated in every
+cycle.
 """
 
 from __future__ import annotations
@@ -14,97 +15,99 @@ from itertools import filterfalse
 
 import msgspec
 
-from flurm.core.policy.limits import Group, Measure
+from flurm.core.policy.limits import Measure, UsageGroup
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
-from flurm.sched.likeness import NO_LINE, likenesses
-from flurm.sched.limits import Standing
+from flurm.sched.likeness import NO_CLASS, get_key_cache
+from flurm.sched.limits import LimitContext
 from flurm.sched.queue import is_ready
-from flurm.sched.verdict import Verdict
+from flurm.sched.verdict import PendingReason
 
-_CLOCK: Group = "clock", 0, None
-_HELD, _BY_THE_CLOCK = Measure.HELD, (Measure.MINUTES_LEFT, Measure.MINUTES_SPENT)
-
-
-class Payer(msgspec.Struct, gc=False, eq=False):
-    """Somebody with jobs in a partition; `screening` fills it in."""
-
-    bars: dict[bytes, Verdict | None] = {}
-    """By line: what keeps his jobs back though there be room; None where nothing does."""
-    terms: tuple[Partition, Standing] | None = None
-    most_nodes: int = 0
-    """Jobs of a line have one shape where this is the same."""
+_CLOCK: UsageGroup = "clock", 0, None
+_HELD, _TIME_MEASURES = Measure.HELD, (Measure.MINUTES_LEFT, Measure.MINUTES_SPENT)
 
 
-class Entry(msgspec.Struct, gc=False, eq=False):
-    """A job that is ready."""
+class LimitGroup(msgspec.Struct, gc=False, eq=False):
+    """Cached limit checks for the jobs that share a limit key. The eligibility checker fills it in."""
+
+    limit_reasons: dict[bytes, PendingReason | None] = {}
+    """By job class, the reason that blocks the jobs regardless of free resources, or None."""
+    context: tuple[Partition, LimitContext] | None = None
+    max_nodes: int = 0
+    """Jobs of one class share a shape if this value is equal."""
+
+
+class QueueEntry(msgspec.Struct, gc=False, eq=False):
+    """The cache entry of a pending job that is ready to be scheduled."""
 
     id: int
     job: Job
-    line: bytes
-    payer: Payer
-    told: Verdict | None = None
-    """A verdict that the job's record is known to agree with."""
+    job_class: bytes
+    limit_group: LimitGroup
+    recorded_reason: PendingReason | None = None
+    """A pending reason that the job's record is known to match."""
 
 
-class Roster:
-    """`entries` are by job id. Whoever changes a job takes its entry out."""
+class JobCache:
+    """Cache of queue entries by job ID. The caller must remove the entry of a job that changes."""
 
     def __init__(self) -> None:
-        self.entries: dict[int, Entry] = {}
-        self.made = 0
-        """How many entries have been asked for: payers and bars outlive them."""
-        self._payers: dict[bytes, Payer] = defaultdict(Payer)
-        self._watchers: dict[Group, set[Payer]] = defaultdict(set)
-        self._taken: set[Group] = set()
+        self.entries: dict[int, QueueEntry] = {}
+        self.miss_count = 0
+        """The number of uncached lookups so far. It bounds the size, since limit groups outlive their entries."""
+        self._limit_groups: dict[bytes, LimitGroup] = defaultdict(LimitGroup)
+        self._watchers: dict[UsageGroup, set[LimitGroup]] = defaultdict(set)
+        self._planned_groups: set[UsageGroup] = set()
 
-    def of(self, ids: Sequence[int], cluster: Cluster, now_s: int) -> list[Entry]:
-        """Those of the jobs that are ready."""
-        self._enter([*filterfalse(self.entries.__contains__, ids)], cluster, now_s)
+    def entries_for(self, ids: Sequence[int], cluster: Cluster, now_s: int) -> list[QueueEntry]:
+        """Return the entries of the ready jobs among `ids`, creating missing ones."""
+        self._add_entries([*filterfalse(self.entries.__contains__, ids)], cluster, now_s)
         return [*filter(None, map(self.entries.get, ids))]
 
-    def _enter(self, ids: list[int], cluster: Cluster, now_s: int) -> None:
-        entries, payers, known = self.entries, self._payers, likenesses(len(cluster.pending))
+    def _add_entries(self, ids: list[int], cluster: Cluster, now_s: int) -> None:
+        entries, limit_groups, key_cache = self.entries, self._limit_groups, get_key_cache(len(cluster.pending))
         for job in [*map(cluster.jobs.get, ids)]:
             if job is not None and is_ready(job, now_s):
-                like = known[job.spec]
-                line = like.line if _is_single(job) else NO_LINE
-                entries[job.id] = Entry(job.id, job, line, payers[like.payer])
-        self.made += len(ids)
+                keys = key_cache[job.spec]
+                job_class = keys.job_class if _is_independent(job) else NO_CLASS
+                entries[job.id] = QueueEntry(job.id, job, job_class, limit_groups[keys.limit_key])
+        self.miss_count += len(ids)
 
-    def watch(self, payer: Payer, standing: Standing) -> None:
-        """Have his bars forgotten when something changes that his limits count."""
-        for bound in standing.terms.bounds:
+    def watch(self, limit_group: LimitGroup, context: LimitContext) -> None:
+        """Arrange to clear a limit group's cached reasons when usage that counts against its limits changes."""
+        for bound in context.limits.bounds:
             if (measure := bound.limit.measure) is _HELD:
-                self._watchers[bound.group].add(payer)
-            elif measure in _BY_THE_CLOCK:
-                self._watchers[bound.group].add(payer)
-                self._watchers[_CLOCK].add(payer)
+                self._watchers[bound.group].add(limit_group)
+            elif measure in _TIME_MEASURES:
+                self._watchers[bound.group].add(limit_group)
+                self._watchers[_CLOCK].add(limit_group)
 
-    def recount(self, groups: Iterable[Group]) -> None:
-        """A job that counts in these has started or ended."""
+    def invalidate(self, groups: Iterable[UsageGroup]) -> None:
+        """Clear the cached limit reasons that depend on these usage groups, after a job starts or ends."""
         for group in groups:
-            for payer in self._watchers.pop(group, ()):
-                payer.bars.clear()
+            for limit_group in self._watchers.pop(group, ()):
+                limit_group.limit_reasons.clear()
 
-    def take(self, groups: tuple[Group, ...]) -> None:
-        """The same for one that a pass means to start."""
-        self._taken.update(groups)
-        self.recount(groups)
+    def record_planned_start(self, groups: tuple[UsageGroup, ...]) -> None:
+        """Invalidate these usage groups for a planned job start, now and again at the next cycle."""
+        self._planned_groups.update(groups)
+        self.invalidate(groups)
 
-    def begin_a_pass(self) -> None:
-        """It counts what runs, not what the last one meant to start; and minutes have gone by."""
-        self.recount((*self._taken, _CLOCK))
-        self._taken.clear()
+    def begin_cycle(self) -> None:
+        """Invalidate results that depend on elapsed time or on the previous cycle's planned starts."""
+        self.invalidate((*self._planned_groups, _CLOCK))
+        self._planned_groups.clear()
 
-    def forget_terms(self) -> None:
-        """Only what follows from the jobs' requests stays."""
+    def clear_limits(self) -> None:
+        """Discard all cached limits and results, keeping only data derived from job requests."""
         self._watchers.clear()
-        for payer in self._payers.values():
-            payer.bars, payer.terms = {}, None
+        for limit_group in self._limit_groups.values():
+            limit_group.limit_reasons, limit_group.context = {}, None
 
 
-def _is_single(job: Job) -> bool:
-    """Whether it starts alone and whenever it fits: so does a task in its own record, of an array without limit."""
-    return not job.parts and (job.array is None or (job.array.task_id is not None and not job.array.max_running))
+def _is_independent(job: Job) -> bool:
+    """Return whether a record is one non-heterogeneous job, or one task of an unthrottled array."""
+    return not job.het_components and (
+        job.array is None or (job.array.task_id is not None and not job.array.max_running)
+    )

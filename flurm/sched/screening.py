@@ -1,4 +1,4 @@
-"""May a job run at all? What it asks for and on which terms, or what keeps it back though there be room."""
+"""Eligibility checks: whether limits, licenses or reservations block a job even if nodes are free."""
 
 from __future__ import annotations
 
@@ -7,210 +7,233 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from flurm.core.buffers.room import Claims
-from flurm.core.nodes.power.ceiling import Ceiling
+from flurm.core.buffers.room import StageInAdmission
+from flurm.core.nodes.power.ceiling import PoweredNodeLimit
 from flurm.core.places import licenses
-from flurm.core.places.placement import wanted_of
-from flurm.core.places.tenancy import Tenants, wants_to_be_alone
+from flurm.core.places.placement import resource_request_of
+from flurm.core.places.tenancy import NodeUsers, needs_user_exclusive
 from flurm.core.policy.mcs import label_for_nodes
-from flurm.core.policy.tally import Need, Tally
-from flurm.core.policy.terms import MOST_KEPT
-from flurm.core.records.bulk import SMALL
+from flurm.core.policy.tally import JobUsage, LimitUsage
+from flurm.core.policy.terms import MAX_CACHED_LIMITS
+from flurm.core.records.bulk import MAX_UNCOUNTED_CHARS
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, Job, JobSpec
-from flurm.core.records.memo import Memo
+from flurm.core.records.memo import StateCache
 from flurm.core.records.nodes import Partition
 from flurm.sched import limits, shapes
-from flurm.sched.likeness import likenesses
-from flurm.sched.limits import Standing
+from flurm.sched.likeness import get_key_cache
+from flurm.sched.limits import LimitContext
 from flurm.sched.mcs import NodeLabels
-from flurm.sched.reserved import OPEN, Calendar, Fence
-from flurm.sched.roster import Entry, Roster
-from flurm.sched.shapes import Shape
+from flurm.sched.reserved import UNCONSTRAINED, ReservationCalendar, ReservationConstraints
+from flurm.sched.roster import JobCache, QueueEntry
+from flurm.sched.shapes import JobShape
 from flurm.sched.timeline import YEAR_S, ClosedAt, Timeline
-from flurm.sched.verdict import Verdict
-from flurm.sched.waiting import Waiting
+from flurm.sched.verdict import PendingReason
+from flurm.sched.waiting import BackfillState
 
-TOO_MANY_POWERED = Verdict(Reason.MAX_POWERED_NODES, Reason.MAX_POWERED_NODES.value)
-"""With a text, for clients that are older than this reason."""
+TOO_MANY_POWERED = PendingReason(Reason.MAX_POWERED_NODES, Reason.MAX_POWERED_NODES.value)
+"""Includes a text for clients that are too old to know this reason code."""
 _OWNER = attrgetter("owner")
-_STANDINGS = Memo[tuple[bytes, str], Standing](
-    "registry partitions accounting scheduling settings ranking.fair_shares", MOST_KEPT
+_CONTEXT_CACHE = StateCache[tuple[bytes, str], LimitContext](
+    "registry partitions accounting scheduling settings ranking.fair_shares", MAX_CACHED_LIMITS
 )
-_BLANKS = Memo[tuple[object, ...], Shape]("node_order shape_version partitions settings machine_version")
-"""Shapes outside of reservations, as they are before a pass has found anything out."""
+_TEMPLATE_CACHE = StateCache[tuple[object, ...], JobShape](
+    "node_order shape_version partitions settings machine_version"
+)
+"""Shapes outside reservations, without any per-cycle results."""
 
 
-class Screen:
-    """Limits, licenses, reservations and whose nodes are whose, as they stand in one pass."""
+class EligibilityChecker:
+    """The state of limits, licenses, reservations and exclusive node use during one scheduling cycle."""
 
-    def __init__(self, cluster: Cluster, timeline: Timeline, waiting: Waiting, roster: Roster) -> None:
-        self._cluster, self._timeline, self._waiting, self._roster = cluster, timeline, waiting, roster
+    def __init__(self, cluster: Cluster, timeline: Timeline, backfill: BackfillState, job_cache: JobCache) -> None:
+        self._cluster, self._timeline, self._backfill, self._job_cache = cluster, timeline, backfill, job_cache
         self._layout, self._now_s = timeline.free.layout, timeline.now_s
-        self.calendar = Calendar(cluster, self._now_s)
-        self.tally = Tally(cluster, self._now_s, timeline.holders)
-        self.ceiling = Ceiling(cluster)
-        self._claims = Claims(cluster)
+        self.calendar = ReservationCalendar(cluster, self._now_s)
+        self.limit_usage = LimitUsage(cluster, self._now_s, timeline.active_jobs)
+        self.power_limit = PoweredNodeLimit(cluster)
+        self._buffer_claims = StageInAdmission(cluster)
         self.wakes_s: set[int] = set()
-        self._limits_block = cluster.scheduling.backfilling.limits_block
-        self._likenesses = likenesses(len(cluster.pending))
-        self._standings, self._blanks = _STANDINGS.of(cluster), _BLANKS.of(cluster, len(cluster.pending))
-        self._shapes: dict[tuple[object, ...], Shape] = {}
-        self._of_lines: dict[tuple[bytes, int], Shape] = {}
-        self._last_need = Need({}, 0)
-        self._stays: list[tuple[int, int, Allocation]] = []
-        self._labels = NodeLabels(cluster, timeline)
-        self._tenants: Tenants | None = None
-        """Only where somebody has nodes for his own jobs alone, or wants to."""
-        if {*map(_OWNER, self._layout.nodes)} - {None}:
-            self._tenants = self._who_is_where()
-        self._has_lines = not (self._limits_block or self.calendar.magnetic or self.calendar.lending)
-        """Whether a plain job has its one try and no other, and one that is kept back does nothing to others."""
-        if not self._has_lines:
-            roster.forget_terms()
-
-    def prepare(self, job: Job, partition: Partition, reservation: str | None) -> tuple[Shape, Standing] | Verdict:
-        """For a try in one partition and reservation."""
-        spec, name = shapes.until_its_deadline(self._cluster, job, partition, self._now_s), partition.name
-        if reservation is not None and (opens_s := self.calendar.opens_s(reservation, spec, name)) != self._now_s:
-            return Verdict(Reason.RESERVATION, start_s=opens_s or 0, reservation=reservation)
-        standing = self._standing_of(spec, partition)
-        shape = self.shape_of(
-            spec, partition, standing, reservation, self._most_switches(job) if spec.req_switch else 0
+        self._limits_block = cluster.scheduling.backfill.assoc_limit_stop
+        self._keys = get_key_cache(len(cluster.pending))
+        self._contexts, self._templates = (
+            _CONTEXT_CACHE.for_state(cluster),
+            _TEMPLATE_CACHE.for_state(cluster, len(cluster.pending)),
         )
+        self._shapes: dict[tuple[object, ...], JobShape] = {}
+        self._shape_by_class: dict[tuple[bytes, int], JobShape] = {}
+        self._last_usage = JobUsage({}, 0)
+        self._started: list[tuple[int, int, Allocation]] = []
+        self._labels = NodeLabels(cluster, timeline)
+        self._node_users: NodeUsers | None = None
+        """Built only if a job has or requests user-exclusive nodes."""
+        if {*map(_OWNER, self._layout.nodes)} - {None}:
+            self._node_users = self._build_node_users()
+        self._can_cache = not (self._limits_block or self.calendar.magnetic or self.calendar.borrowable)
+        """Whether a simple job gets exactly one attempt and a job blocked by a limit has no effect on others."""
+        if not self._can_cache:
+            job_cache.clear_limits()
+
+    def check(
+        self, job: Job, partition: Partition, reservation: str | None
+    ) -> tuple[JobShape, LimitContext] | PendingReason:
+        """Return a job's shape and limits if it is eligible in a partition and reservation, else the reason."""
+        spec, name = shapes.limit_to_deadline(self._cluster, job, partition, self._now_s), partition.name
+        if (
+            reservation is not None
+            and (opens_s := self.calendar.earliest_start_s(reservation, spec, name)) != self._now_s
+        ):
+            return PendingReason(Reason.RESERVATION, start_s=opens_s or 0, reservation=reservation)
+        context = self._limit_context(spec, partition)
+        shape = self.shape_of(spec, partition, context, reservation, self._max_switches(job) if spec.req_switch else 0)
         if spec.time_min_min:
-            shape = self.shortened(spec, shape, standing)
-        if not spec.reservation and self._outlasts_its_reservation(shape):  # a MAGNETIC one does not draw it then
-            return Verdict(Reason.RESERVATION, reservation=reservation)
-        return standing.refused or shape.standing or self._kept_back(job, shape, standing) or (shape, standing)
+            shape = self.shorten_to_limits(spec, shape, context)
+        if not spec.reservation and self._outlasts_reservation(shape):  # Too long for a MAGNETIC one.
+            return PendingReason(Reason.RESERVATION, reservation=reservation)
+        return context.denial or shape.static_reason or self._blocking_reason(job, shape, context) or (shape, context)
 
-    def _outlasts_its_reservation(self, shape: Shape) -> bool:
-        """By its time limit; of a job without one nobody knows."""
+    def _outlasts_reservation(self, shape: JobShape) -> bool:
+        """Return whether a shape's time limit extends past its reservation. False if it has no limit."""
         name, duration_s = shape.reservation, shape.duration_s
-        return name is not None and duration_s != YEAR_S and self.calendar.cuts_short(name, duration_s)
+        return name is not None and duration_s != YEAR_S and self.calendar.ends_before_job(name, duration_s)
 
-    def shortened(self, spec: JobSpec, shape: Shape, standing: Standing, place: Allocation | None = None) -> Shape:
-        """For no longer than the partition and the limits allow, if --time-min is content with that."""
-        asked = shape.duration_s // 60
-        minutes = allowed = min(asked, standing.terms.relaxed(shape.partition).max_time_min)
-        least = spec.time_min_min or asked
-        if standing.terms.bounds:
-            need = limits.need_of(self._cluster, spec, shape, place)
-            while minutes > 0 and (excess := self.tally.excess(standing.terms, replace(need, minutes=minutes))):
-                minutes = excess.minutes_within(minutes)
-        minutes = allowed if minutes < least else minutes  # it waits then, and is told of the limit
-        if not least <= minutes < asked:
+    def shorten_to_limits(
+        self, spec: JobSpec, shape: JobShape, context: LimitContext, allocation: Allocation | None = None
+    ) -> JobShape:
+        """Return the shape with its time limit cut to the partition and accounting limits, if --time-min allows."""
+        requested = shape.duration_s // 60
+        minutes = allowed = min(requested, context.limits.relax_partition(shape.partition).max_time_min)
+        minimum = spec.time_min_min or requested
+        if context.limits.bounds:
+            usage = limits.requested_usage(self._cluster, spec, shape, allocation)
+            while minutes > 0 and (
+                violation := self.limit_usage.find_violation(context.limits, replace(usage, minutes=minutes))
+            ):
+                minutes = violation.allowed_minutes(minutes)
+        minutes = allowed if minutes < minimum else minutes  # The job will wait for the limit.
+        if not minimum <= minutes < requested:
             return shape
         shorter = spec.with_(time_limit_min=minutes)
-        return self.shape_of(shorter, shape.partition, standing, shape.reservation, shape.demand.most_switches)
+        return self.shape_of(shorter, shape.partition, context, shape.reservation, shape.demand.max_switches)
 
-    def _standing_of(self, spec: JobSpec, partition: Partition) -> Standing:
-        standing = self._standings.get(payer := (self._likenesses[spec].payer, partition.name))
-        if standing is None:
-            standing = self._standings[payer] = limits.standing_of(self._cluster, spec, partition)
-        return standing
+    def _limit_context(self, spec: JobSpec, partition: Partition) -> LimitContext:
+        """Return the cached limit context of a spec in a partition."""
+        context = self._contexts.get(key := (self._keys[spec].limit_key, partition.name))
+        if context is None:
+            context = self._contexts[key] = limits.limit_context_of(self._cluster, spec, partition)
+        return context
 
-    def may_go_by_its_line(self, entry: Entry) -> bool:
-        """Whether `bar` and `prepare_line` can answer for it; then its payer is given his terms."""
-        spec, payer = entry.job.spec, entry.payer
-        partition = self._cluster.partitions.get(spec.partitions[0]) if self._has_lines else None
+    def prepare_limit_group(self, entry: QueueEntry) -> bool:
+        """Fill in an entry's limit group if its checks can be cached by job class. Return whether they can."""
+        spec, group = entry.job.spec, entry.limit_group
+        partition = self._cluster.partitions.get(spec.partitions[0]) if self._can_cache else None
         if partition is None or partition.exclusive_user:
             return False
-        standing = self._standing_of(spec, partition)
-        payer.terms, payer.most_nodes = (partition, standing), standing.most_nodes
+        context = self._limit_context(spec, partition)
+        group.context, group.max_nodes = (partition, context), context.max_nodes
         return True
 
-    def bar(self, entry: Entry) -> Verdict | None:
-        """What `prepare` would answer, if that is a verdict; noted for its like."""
-        payer, line = entry.payer, entry.line
-        assert payer.terms is not None
-        standing, shape = payer.terms[1], self._of_lines.get((line, payer.most_nodes)) or self._shape_of_line(entry)
-        if not payer.bars:
-            self._roster.watch(payer, standing)
-        found = standing.refused or shape.standing
-        if found is None and standing.terms.bounds:
-            shape.need = shape.need or limits.need_of(self._cluster, entry.job.spec, shape)
-            if excess := self.tally.excess(standing.terms, shape.need):
-                found = limits.verdict_of(excess)
-        payer.bars[line] = found
-        return found
+    def check_class(self, entry: QueueEntry) -> PendingReason | None:
+        """Return the reason that makes an entry ineligible, or None, and cache it for equivalent jobs."""
+        group, job_class = entry.limit_group, entry.job_class
+        assert group.context is not None
+        context, shape = (
+            group.context[1],
+            self._shape_by_class.get((job_class, group.max_nodes)) or self._cache_class_shape(entry),
+        )
+        if not group.limit_reasons:
+            self._job_cache.watch(group, context)
+        reason = context.denial or shape.static_reason
+        if reason is None and context.limits.bounds:
+            shape.usage = shape.usage or limits.requested_usage(self._cluster, entry.job.spec, shape)
+            if violation := self.limit_usage.find_violation(context.limits, shape.usage):
+                reason = limits.reason_for_violation(violation)
+        group.limit_reasons[job_class] = reason
+        return reason
 
-    def prepare_line(self, entry: Entry) -> tuple[Shape, Standing] | None:
-        """What it would answer one that nothing bars; None where that is not the same shape for all users."""
-        payer = entry.payer
-        if self._tenants is not None or payer.terms is None:
+    def shared_shape(self, entry: QueueEntry) -> tuple[JobShape, LimitContext] | None:
+        """Return the shape and limits for an eligible entry's class, or None if the shape depends on the user."""
+        group = entry.limit_group
+        if self._node_users is not None or group.context is None:
             return None
-        return self._of_lines.get((entry.line, payer.most_nodes)) or self._shape_of_line(entry), payer.terms[1]
+        return self._shape_by_class.get((entry.job_class, group.max_nodes)) or self._cache_class_shape(
+            entry
+        ), group.context[1]
 
-    def _shape_of_line(self, entry: Entry) -> Shape:
-        assert entry.payer.terms is not None
-        shape = self.shape_of(entry.job.spec, *entry.payer.terms, None, 0)
-        self._of_lines[entry.line, entry.payer.most_nodes] = shape
+    def _cache_class_shape(self, entry: QueueEntry) -> JobShape:
+        """Compute, cache and return the shape of an entry's job class."""
+        assert entry.limit_group.context is not None
+        shape = self.shape_of(entry.job.spec, *entry.limit_group.context, None, 0)
+        self._shape_by_class[entry.job_class, entry.limit_group.max_nodes] = shape
         return shape
 
-    def _kept_back(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
-        """By a limit, licenses or its buffer: as in Slurm no place is kept for it, unless assoc_limit_stop says so."""
+    def _blocking_reason(self, job: Job, shape: JobShape, context: LimitContext) -> PendingReason | None:
+        """Return the pending reason if a limit, a license or the burst buffer blocks a job, else None."""
         spec = job.spec
-        if standing.terms.bounds:
-            shape.need = shape.need or limits.need_of(self._cluster, spec, shape)
-            if excess := self.tally.excess(standing.terms, shape.need):
-                if self._limits_block and excess.taken:
-                    self._waiting.verdict(job, copy(shape), 0, None)
-                return limits.verdict_of(excess)
-        if spec.licenses and not licenses.wanted(spec.licenses).fits(
-            self.calendar.licenses_for(shape.fence, shape.duration_s)
+        if context.limits.bounds:
+            shape.usage = shape.usage or limits.requested_usage(self._cluster, spec, shape)
+            if violation := self.limit_usage.find_violation(context.limits, shape.usage):
+                # As in Slurm, such a job gets a backfill reservation only with assoc_limit_stop.
+                if self._limits_block and violation.used:
+                    self._backfill.block_job(job, copy(shape), 0, None)
+                return limits.reason_for_violation(violation)
+        if spec.licenses and not licenses.requested(spec.licenses).fits(
+            self.calendar.available_licenses(shape.constraints, shape.duration_s)
         ):
-            return Verdict(Reason.LICENSES)
-        if spec.buffer_bytes is not None and (reason := self._claims.reason_to_wait(job)) is not None:
-            return Verdict(reason)
+            return PendingReason(Reason.LICENSES)
+        if spec.buffer_bytes is not None and (reason := self._buffer_claims.pending_reason(job)) is not None:
+            return PendingReason(reason)
         return None
 
-    def over_a_limit(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation) -> Verdict | None:
-        """With the place that was found, which may be more than it asked for."""
-        if self.ceiling.is_there and self.ceiling.bars(allocation.node_mask):
+    def check_allocation(
+        self, job: Job, shape: JobShape, context: LimitContext, allocation: Allocation
+    ) -> PendingReason | None:
+        """Return the pending reason if an allocation, which may exceed the request, violates a limit."""
+        if self.power_limit.is_enabled and self.power_limit.would_exceed(allocation.node_mask):
             return TOO_MANY_POWERED
-        if not standing.terms.bounds:
+        if not context.limits.bounds:
             return None
-        excess = self.tally.excess(standing.terms, self._need(job, shape, allocation))
-        return limits.verdict_of(excess) if excess else None
+        violation = self.limit_usage.find_violation(context.limits, self._allocation_usage(job, shape, allocation))
+        return limits.reason_for_violation(violation) if violation else None
 
-    def _need(self, job: Job, shape: Shape, allocation: Allocation) -> Need:
-        if self._last_need.allocation is not allocation or self._last_need.minutes != shape.duration_s // 60:
-            self._last_need = limits.need_of(self._cluster, job.spec, shape, allocation)
-        return self._last_need
+    def _allocation_usage(self, job: Job, shape: JobShape, allocation: Allocation) -> JobUsage:
+        """Return the usage that an allocation counts against limits, reusing the last result if possible."""
+        if self._last_usage.allocation is not allocation or self._last_usage.minutes != shape.duration_s // 60:
+            self._last_usage = limits.requested_usage(self._cluster, job.spec, shape, allocation)
+        return self._last_usage
 
-    def take(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation) -> None:
-        """All that the job needs is no longer there for others."""
+    def claim(self, job: Job, shape: JobShape, context: LimitContext, allocation: Allocation) -> None:
+        """Deduct a job's nodes, limit usage and licenses from what is available in this cycle."""
         self._timeline.start(allocation, shape.duration_s)
-        if self.ceiling.is_there:
-            self.ceiling.take(allocation.node_mask)
-        self._stays.append((self._now_s + shape.duration_s, job.spec.user_id, shape.owned(allocation)))
-        if self._tenants is not None:
-            self._tenants.start(*self._stays[-1])
+        if self.power_limit.is_enabled:
+            self.power_limit.add(allocation.node_mask)
+        self._started.append((self._now_s + shape.duration_s, job.spec.user_id, shape.apply_owner(allocation)))
+        if self._node_users is not None:
+            self._node_users.start(*self._started[-1])
         self._labels.add(shape.mcs_label, self._now_s + shape.duration_s, allocation)
-        if self._cluster.accounting.has_limits:
-            self.tally.add(standing.terms, self._need(job, shape, allocation))
-            self._roster.take(standing.terms.groups)
+        if self._cluster.accounting.enforces_limits:
+            self.limit_usage.add(context.limits, self._allocation_usage(job, shape, allocation))
+            self._job_cache.record_planned_start(context.limits.groups)
         if job.spec.licenses:
             self.calendar.take_licenses(job.spec, shape.reservation)
 
-    def _who_is_where(self) -> Tenants:
-        """The users on all nodes, those included whose jobs this pass has started."""
-        tenants = Tenants(self._cluster, self._timeline.soon_s)
-        for stay in self._stays:
-            tenants.start(*stay)
-        return tenants
+    def _build_node_users(self) -> NodeUsers:
+        """Build the index of users by node, including the jobs started in this cycle."""
+        node_users = NodeUsers(self._cluster, self._timeline.soon_s)
+        for started in self._started:
+            node_users.start(*started)
+        return node_users
 
-    def closed_to(self, shape: Shape) -> ClosedAt | None:
-        """Return the nodes that jobs of other users or with other MCS labels keep from a shape."""
+    def closed_to(self, shape: JobShape) -> ClosedAt | None:
+        """Return a function of time for the nodes that other users or MCS labels close to a shape, or None."""
         by_user = None
-        if self._tenants is not None and shape.user_id is not None:
-            by_user = self._tenants.closed_to(shape.user_id, alone=shape.alone)
+        if self._node_users is not None and shape.user_id is not None:
+            by_user = self._node_users.closed_to(shape.user_id, exclusive=shape.is_user_exclusive)
         return self._labels.closed_to(shape.mcs_label, by_user)
 
-    def _most_switches(self, job: Job) -> int:
-        """How many leaf switches the job may be spread over now (--switches=count@max-time); 0: as many as need be."""
+    def _max_switches(self, job: Job) -> int:
+        """Return how many leaf switches a job may span now (--switches=count@max-time); 0 means any number."""
         spec = job.spec
         if not self._layout.switches:
             return 0
@@ -221,36 +244,44 @@ class Screen:
         return spec.req_switch
 
     def shape_of(
-        self, spec: JobSpec, partition: Partition, standing: Standing, reservation: str | None, most_switches: int
-    ) -> Shape:
-        """What the job asks for there, shared by all that ask for the same."""
-        borrowed = self.calendar.borrowed_by(spec) if spec.warn_flags else ()
-        asking = self._likenesses[spec].asking
-        lasting = asking, partition.name, standing.terms.qos.flags, standing.most_nodes, most_switches
+        self, spec: JobSpec, partition: Partition, context: LimitContext, reservation: str | None, max_switches: int
+    ) -> JobShape:
+        """Return a job's shape in a partition and reservation, shared by all jobs with the same request."""
+        borrowed = self.calendar.borrowable_by(spec) if spec.warn_flags else ()
+        request_key = self._keys[spec].request
+        template_key = request_key, partition.name, context.limits.qos.flags, context.max_nodes, max_switches
         label = label_for_nodes(self._cluster.settings.mcs, spec)
-        key = lasting, reservation, borrowed, label, None if self._tenants is None else spec.user_id
+        key = template_key, reservation, borrowed, label, None if self._node_users is None else spec.user_id
         if (shape := self._shapes.get(key)) is not None:
             return shape
-        fence = self.calendar.fence(reservation, borrowed)
-        if reservation is not None or len(asking) > SMALL:
-            shape = self._new_shape(spec, partition, standing, fence, most_switches)
+        constraints = self.calendar.constraints_for(reservation, borrowed)
+        if reservation is not None or len(request_key) > MAX_UNCOUNTED_CHARS:
+            shape = self._new_shape(spec, partition, context, constraints, max_switches)
         else:
-            if lasting not in self._blanks:
-                self._blanks[lasting] = self._new_shape(spec, partition, standing, OPEN, most_switches)
-            shape = self._blanks[lasting].behind(fence)
+            if template_key not in self._templates:
+                self._templates[template_key] = self._new_shape(spec, partition, context, UNCONSTRAINED, max_switches)
+            shape = self._templates[template_key].fresh_copy(constraints)
         self._shapes[key] = shape
         shape.mcs_label = label
-        if shape.alone and self._tenants is None:
-            self._tenants = self._who_is_where()
-        shape.user_id = None if self._tenants is None else spec.user_id
+        if shape.is_user_exclusive and self._node_users is None:
+            self._node_users = self._build_node_users()
+        shape.user_id = None if self._node_users is None else spec.user_id
         return shape
 
     def _new_shape(
-        self, spec: JobSpec, partition: Partition, standing: Standing, fence: Fence, most_switches: int
-    ) -> Shape:
-        wanted = wanted_of(spec)
-        shape = shapes.shape_of(self._cluster, self._layout, wanted, standing.terms.relaxed(partition), fence)
-        shape.duration_s = shapes.duration_s(wanted, partition)
-        shape.demand = shapes.narrowed(shape, self._layout, standing.most_nodes, most_switches)
-        shape.alone = wants_to_be_alone(wanted, partition) and self._cluster.machine_version >= 2
+        self,
+        spec: JobSpec,
+        partition: Partition,
+        context: LimitContext,
+        constraints: ReservationConstraints,
+        max_switches: int,
+    ) -> JobShape:
+        """Build a shape with QOS overrides and the node and switch limits applied."""
+        request = resource_request_of(spec)
+        shape = shapes.build_shape(
+            self._cluster, self._layout, request, context.limits.relax_partition(partition), constraints
+        )
+        shape.duration_s = shapes.max_duration_s(request, partition)
+        shape.demand = shapes.restrict_demand(shape, self._layout, context.max_nodes, max_switches)
+        shape.is_user_exclusive = needs_user_exclusive(request, partition) and self._cluster.machine_version >= 2
         return shape

@@ -1,6 +1,6 @@
-"""Which plugin plans: those of the configuration are asked in their order, then FLURM's own, until one has a plan.
+"""The scheduler plugin chain: configured plugins, then built-in ones, until one returns a plan.
 
-One that has failed several times in a row is only tried now and then, one that has not come back not at all.
+A plugin that fails repeatedly is retried only at intervals. One that has not returned is skipped.
 """
 
 from __future__ import annotations
@@ -8,49 +8,54 @@ from __future__ import annotations
 import msgspec
 
 BACKFILL, FIFO = "flurm_sched_backfill", "flurm_sched_fifo"
-MOST_FAILURES = 3
-TRY_AGAIN_S = 10.0
+MAX_FAILURES = 3
+RETRY_DELAY_S = 10.0
 
 
-class _Failing(msgspec.Struct, frozen=True):
-    times: int = 0
-    why: str = ""
-    again_s: float = 0.0
+class _FailureRecord(msgspec.Struct, frozen=True):
+    """A plugin's number of consecutive failures, last error and next retry time."""
+
+    count: int = 0
+    reason: str = ""
+    retry_s: float = 0.0
 
 
-class Selection(msgspec.Struct):
-    """The plugins, and how they have done."""
+class PluginChain(msgspec.Struct):
+    """The configured scheduler plugins and their failure state."""
 
     configured: tuple[str, ...]
-    failing: dict[str, _Failing] = {}
+    failing: dict[str, _FailureRecord] = {}
     stuck: set[str] = set()
 
     @property
-    def _all(self) -> list[str]:
+    def _chain(self) -> list[str]:
+        """The configured plugins, followed by the built-in fallbacks unless FIFO is configured."""
         return list(dict.fromkeys(self.configured if FIFO in self.configured else (*self.configured, BACKFILL, FIFO)))
 
-    def in_order(self, now_s: float) -> list[str]:
-        """Those that are asked now."""
-        rested = (name for name in self._all if name == FIFO or self.failing.get(name, _Failing()).again_s <= now_s)
-        return [name for name in rested if name not in self.stuck]
+    def available(self, now_s: float) -> list[str]:
+        """Return the plugins to try now, in order, without those that are stuck or await a retry."""
+        due = (
+            name for name in self._chain if name == FIFO or self.failing.get(name, _FailureRecord()).retry_s <= now_s
+        )
+        return [name for name in due if name not in self.stuck]
 
-    def has_one_to_try(self, now_s: float) -> bool:
-        """Whether one that has failed may show that it works again, whatever else has changed."""
-        return next(iter(self.in_order(now_s)), None) in self.failing
+    def is_retry_due(self, now_s: float) -> bool:
+        """Return whether the first available plugin has failed before and should be retried."""
+        return next(iter(self.available(now_s)), None) in self.failing
 
-    def failed(self, name: str, why: str, now_s: float) -> None:
-        """It has raised, or was late."""
-        times = self.failing.get(name, _Failing()).times + 1
-        is_out = times >= MOST_FAILURES or name in self.stuck
-        self.failing[name] = _Failing(times, why, now_s + TRY_AGAIN_S if is_out else 0.0)
+    def record_failure(self, name: str, reason: str, now_s: float) -> None:
+        """Record that a plugin raised or timed out. Delay its retry if it is stuck or keeps failing."""
+        count = self.failing.get(name, _FailureRecord()).count + 1
+        is_suspended = count >= MAX_FAILURES or name in self.stuck
+        self.failing[name] = _FailureRecord(count, reason, now_s + RETRY_DELAY_S if is_suspended else 0.0)
 
-    def succeeded(self, name: str) -> None:
-        """It has answered."""
+    def record_success(self, name: str) -> None:
+        """Clear a plugin's failure record."""
         self.failing.pop(name, None)
 
     @property
-    def trouble(self) -> str | None:
-        """Why a configured plugin does not plan."""
-        instead = next((f", falling back to {name}" for name in self._all if name not in self.failing), "")
-        out = (name for name in self.configured if self.failing.get(name, _Failing()).again_s)
-        return next((f"scheduler {name} is failing{instead}: {self.failing[name].why}" for name in out), None)
+    def failure_message(self) -> str | None:
+        """A description of why a configured plugin is not being used, or None."""
+        fallback = next((f", falling back to {name}" for name in self._chain if name not in self.failing), "")
+        suspended = (name for name in self.configured if self.failing.get(name, _FailureRecord()).retry_s)
+        return next((f"scheduler {name} is failing{fallback}: {self.failing[name].reason}" for name in suspended), None)

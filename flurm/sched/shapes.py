@@ -1,4 +1,4 @@
-"""Jobs that ask for the same in the same place are of one `Shape`, and what a pass finds of one holds for all."""
+"""Job shapes, through which jobs with the same request in the same partition share scheduling results."""
 
 from __future__ import annotations
 
@@ -7,131 +7,159 @@ from dataclasses import dataclass, field, replace
 import msgspec
 
 from flurm.core.jobs.defaults import time_limit_at, time_limit_of
-from flurm.core.places.asks import BadGres
-from flurm.core.places.names import BadNodeList, compress
-from flurm.core.places.placement import Demand, Free, Layout, Wanted, demand_of, eligible_for, fits_when_idle, misfit_of
-from flurm.core.policy.tally import Need
+from flurm.core.places.asks import InvalidGresError
+from flurm.core.places.names import NodeListError, compress
+from flurm.core.places.placement import (
+    Demand,
+    FreeResources,
+    NodeLayout,
+    ResourceRequest,
+    demand_of,
+    eligible_for,
+    fits_when_idle,
+    infeasibility_of,
+)
+from flurm.core.policy.tally import JobUsage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.sched.reserved import OPEN, Fence
+from flurm.sched.reserved import UNCONSTRAINED, ReservationConstraints
 from flurm.sched.timeline import YEAR_S
-from flurm.sched.verdict import Verdict
+from flurm.sched.verdict import PendingReason
 
 
 @dataclass(slots=True, eq=False)
-class Shape:
-    """What such jobs need, and what is known of that so far."""
+class JobShape:
+    """The resource needs of a set of equivalent jobs, and this cycle's results for them."""
 
     partition: Partition
     demand: Demand = field(default_factory=Demand)
     eligible: int = 0
     duration_s: int = 0
-    standing: Verdict | None = None
-    """Why they cannot run there, however idle it is."""
-    fence: Fence = OPEN
+    static_reason: PendingReason | None = None
+    """The reason that the jobs cannot run in the partition even if it is idle."""
+    constraints: ReservationConstraints = UNCONSTRAINED
     reservation: str | None = None
     user_id: int | None = None
-    """Whose jobs these are, where that decides on which nodes they may be."""
-    alone: bool = False
+    """The jobs' owner, if that affects which nodes they may use."""
+    is_user_exclusive: bool = False
     mcs_label: str | None = None
     """The MCS label that these jobs give their nodes."""
-    need: Need | None = None
+    usage: JobUsage | None = None
     failed: bool = False
-    """Resources only shrink during a pass: what did not fit does not fit again."""
-    is_looked_into: bool = False
-    unavailable: Verdict | None = None
-    settled: Verdict | None = None
-    """What all further ones are told, since no more of them is promised anything."""
-    thinner: dict[Demand, Shape] = field(default_factory=dict)
-    """The ways that limits have led them to try (`thinning`)."""
+    """Whether placement has failed. Free resources only shrink during a cycle, so a retry would fail too."""
+    availability_checked: bool = False
+    unavailable: PendingReason | None = None
+    shared_reason: PendingReason | None = None
+    """The pending reason for all further jobs of this shape, once none can get a backfill reservation."""
+    reduced: dict[Demand, JobShape] = field(default_factory=dict)
+    """Smaller variants tried in order to satisfy limits (`limit_fallback`)."""
 
-    def behind(self, fence: Fence) -> Shape:
-        """One for another pass, of which nothing is known yet."""
-        return Shape(
-            self.partition, self.demand, self.eligible, self.duration_s, self.standing, fence, alone=self.alone
+    def fresh_copy(self, constraints: ReservationConstraints) -> JobShape:
+        """Return a copy for a new cycle, with these reservation constraints and no per-cycle results."""
+        return JobShape(
+            self.partition,
+            self.demand,
+            self.eligible,
+            self.duration_s,
+            self.static_reason,
+            constraints,
+            is_user_exclusive=self.is_user_exclusive,
         )
 
-    def without(self, nodes: int) -> Shape:
-        """One that may not have these."""
-        return replace(self, eligible=self.eligible & ~nodes, thinner={})
+    def excluding(self, nodes: int) -> JobShape:
+        """Return a copy that may not use the nodes in a mask."""
+        return replace(self, eligible=self.eligible & ~nodes, reduced={})
 
-    def owned(self, allocation: Allocation) -> Allocation:
-        """With its user, if he has the nodes for himself."""
-        return allocation.with_(owner=self.user_id) if self.alone else allocation
+    def apply_owner(self, allocation: Allocation) -> Allocation:
+        """Return the allocation with its owner set if the jobs are user-exclusive."""
+        return allocation.with_(owner=self.user_id) if self.is_user_exclusive else allocation
 
 
-def shape_of(cluster: Cluster, layout: Layout, wanted: Wanted, partition: Partition, fence: Fence = OPEN) -> Shape:
-    """A new one."""
+def build_shape(
+    cluster: Cluster,
+    layout: NodeLayout,
+    request: ResourceRequest,
+    partition: Partition,
+    constraints: ReservationConstraints = UNCONSTRAINED,
+) -> JobShape:
+    """Build the shape of a request in a partition, setting `static_reason` if it cannot run there."""
     try:
-        demand = demand_of(cluster, wanted, partition)
-    except (KeyError, BadNodeList, BadGres):
-        return Shape(partition, standing=Verdict(Reason.BAD_CONSTRAINTS))
+        demand = demand_of(cluster, request, partition)
+    except (KeyError, NodeListError, InvalidGresError):
+        return JobShape(partition, static_reason=PendingReason(Reason.BAD_CONSTRAINTS))
     eligible, name = (
-        eligible_for(layout, demand, partition) & fence.within,
-        fence.own.reservation.name if fence.own else None,
+        eligible_for(layout, demand, partition) & constraints.allowed_nodes,
+        constraints.own.reservation.name if constraints.own else None,
     )
-    shape = Shape(partition, demand, eligible, duration_s(wanted, partition), None, fence, name)
+    shape = JobShape(partition, demand, eligible, max_duration_s(request, partition), None, constraints, name)
     if not partition.starts_jobs:
-        shape.standing = Verdict(Reason.PARTITION_DOWN if partition.takes_jobs else Reason.PARTITION_INACTIVE)
-    elif misfit := misfit_of(layout, wanted, demand, partition):
-        shape.standing = Verdict(misfit.reason or Reason.BAD_CONSTRAINTS)
+        shape.static_reason = PendingReason(
+            Reason.PARTITION_DOWN if partition.accepts_jobs else Reason.PARTITION_INACTIVE
+        )
+    elif misfit := infeasibility_of(layout, request, demand, partition):
+        shape.static_reason = PendingReason(misfit.reason or Reason.BAD_CONSTRAINTS)
     elif partition.requires_reservation if name is None else not fits_when_idle(demand, layout, eligible):
-        shape.standing = Verdict(Reason.RESERVATION, reservation=name)
+        shape.static_reason = PendingReason(Reason.RESERVATION, reservation=name)
     return shape
 
 
-def narrowed(shape: Shape, layout: Layout, most_nodes: int, most_switches: int) -> Demand:
-    """Its demand on no more of its nodes than a limit allows, if that can be, and below so many leaf switches."""
+def restrict_demand(shape: JobShape, layout: NodeLayout, max_nodes: int, max_switches: int) -> Demand:
+    """Return a shape's demand capped at `max_switches` and, if it can still fit, at `max_nodes`."""
     demand = shape.demand
-    if demand.min_nodes <= most_nodes < demand.max_nodes:
-        fewer = msgspec.structs.replace(demand, max_nodes=most_nodes, target_nodes=min(demand.target_nodes, most_nodes))
+    if demand.min_nodes <= max_nodes < demand.max_nodes:
+        fewer = msgspec.structs.replace(demand, max_nodes=max_nodes, target_nodes=min(demand.target_nodes, max_nodes))
         demand = fewer if fits_when_idle(fewer, layout, shape.eligible) else demand
-    return msgspec.structs.replace(demand, most_switches=most_switches)
+    return msgspec.structs.replace(demand, max_switches=max_switches)
 
 
-def unavailable(shape: Shape, idle: Free, now_s: int, told: dict[int, Verdict]) -> Verdict | None:
-    """The verdict for a shape that even an idle cluster could not serve now: nodes are out of service, or reserved.
+def unavailable_nodes_reason(
+    shape: JobShape, idle: FreeResources, now_s: int, cache: dict[int, PendingReason]
+) -> PendingReason | None:
+    """Return the pending reason if out-of-service or reserved nodes block a shape on an idle cluster.
 
-    `told` keeps it by the nodes that are missing: thousands of names take long to spell, and many shapes miss the same.
+    Return None otherwise. `cache` maps masks of missing nodes to reasons, because formatting thousands of names is slow
+    and many shapes miss the same nodes.
     """
     demand, end_s, needed = shape.demand, now_s + shape.duration_s, shape.demand.required or shape.eligible
     if (missing := needed & ~idle.usable) and not fits_when_idle(demand, idle.layout, shape.eligible & idle.usable):
-        if missing not in told:
+        if missing not in cache:
             names, reason = compress(idle.layout.names_in(missing)), Reason.NODE_NOT_AVAIL
-            told[missing] = Verdict(reason, f"{reason}, UnavailableNodes:{names}", missing=names)
-        return told[missing]
-    met, untouched = (
-        [each for each in shape.fence.met(now_s, end_s) if each.nodes & needed],
+            cache[missing] = PendingReason(reason, f"{reason}, UnavailableNodes:{names}", missing_nodes=names)
+        return cache[missing]
+    overlapping, unreserved = (
+        [other for other in shape.constraints.overlapping(now_s, end_s) if other.nodes & needed],
         shape.eligible & idle.usable,
     )
-    for each in met:
-        untouched &= ~each.nodes
+    for other in overlapping:
+        unreserved &= ~other.nodes
     if (
-        not met
-        or fits_when_idle(demand, idle.layout, untouched)
-        or shape.fence.place(demand, idle, shape.eligible, now_s, end_s)
+        not overlapping
+        or fits_when_idle(demand, idle.layout, unreserved)
+        or shape.constraints.place(demand, idle, shape.eligible, now_s, end_s)
     ):
         return None
-    first = min((each.reservation for each in met), key=lambda each: (not each.has("MAINT"), each.start_s))
-    why = "Reserved for maintenance" if first.has("MAINT") else "May be reserved for other job"
-    return Verdict(Reason.NODE_NOT_AVAIL, f"{Reason.NODE_NOT_AVAIL}, {why}", reservation=first.name)
+    first = min(
+        (other.reservation for other in overlapping), key=lambda other: (not other.has_flag("MAINT"), other.start_s)
+    )
+    detail = "Reserved for maintenance" if first.has_flag("MAINT") else "May be reserved for other job"
+    return PendingReason(Reason.NODE_NOT_AVAIL, f"{Reason.NODE_NOT_AVAIL}, {detail}", reservation=first.name)
 
 
-def until_its_deadline(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> JobSpec:
-    """A job without a time limit, with the one that its deadline would give it if it started now."""
+def limit_to_deadline(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> JobSpec:
+    """Return a job's spec with an implicit time limit cut so that a start now would meet its deadline."""
     spec = job.spec
-    if not spec.deadline_s or not spec.has_open_time or cluster.machine_version < 2:
+    if not spec.deadline_s or not spec.has_implicit_time_limit or cluster.machine_version < 2:
         return spec
     minutes = time_limit_at(job, partition, now_s)
     return spec.with_(time_limit_min=minutes) if minutes < time_limit_of(job, partition) else spec
 
 
-def duration_s(wanted: Wanted, partition: Partition) -> int:
-    """How long the job may run at most; a year where that has no end."""
-    limit = wanted.time_limit_min
+def max_duration_s(request: ResourceRequest, partition: Partition) -> int:
+    """Return a request's time limit in seconds, or one year if it is unlimited."""
+    limit = request.time_limit_min
     if limit is None:
-        limit = partition.usual_time_min(wanted.takes_max_time)
+        limit = partition.implicit_time_limit_min(request.takes_max_time)
     return YEAR_S if limit >= UNLIMITED else limit * 60

@@ -1,8 +1,8 @@
-"""The order of the queue in stretches of some hundred jobs, so that a pass need not even glance at most of them.
+"""The pending queue in chunks of a few hundred jobs, so that a cycle can skip most of them.
 
-Far back in a long queue nothing is tried: each job is told what its like were (`roster`). A stretch in which that was
-so for all notes what each payer was told in each line. While its jobs are the same, in the same order, and those
-answers are too, a later pass takes over all that was found.
+Far down a long queue, every job gets the cached pending reason of an equivalent job (`job_cache`). A chunk in which all
+jobs did so records the reason for each limit group and job class. A later cycle reuses the whole chunk if its jobs,
+their order and those reasons are unchanged.
 """
 
 from __future__ import annotations
@@ -12,117 +12,124 @@ from dataclasses import dataclass, field
 from itertools import chain, compress, count
 from operator import attrgetter
 
-from flurm.core.commands import Outlook
+from flurm.core.commands import PendingUpdate
 from flurm.core.records.cluster import Cluster
-from flurm.sched.roster import Entry, Payer, Roster
-from flurm.sched.verdict import Verdict
+from flurm.sched.roster import JobCache, LimitGroup, QueueEntry
+from flurm.sched.verdict import PendingReason
 
-LENGTH = 256
-"""Give or take a half. So many jobs stay in the processor's cache until they are looked at."""
-_LIKE = attrgetter("payer", "line")
+CHUNK_SIZE = 256
+"""Actual sizes vary by up to half. This many jobs stay in the CPU cache until they are evaluated."""
+_GROUP_AND_CLASS = attrgetter("limit_group", "job_class")
 
 
 @dataclass(slots=True, eq=False)
-class Stretch:
-    """Jobs that stand behind one another, with what the last pass that came by has found. That is never added to."""
+class QueueChunk:
+    """Consecutive queued jobs and the last cycle's results, which are replaced but never extended."""
 
     ids: tuple[int, ...]
-    entries: list[Entry]
-    """Of those that are ready."""
-    last_pass: int
-    verdicts: dict[int, Verdict] = field(default_factory=dict)
-    outlooks: dict[int, Outlook] = field(default_factory=dict)
-    was_glanced_at: bool = False
-    """Whether none of them had to be tried."""
-    answers: dict[Entry, Verdict] | None = None
-    """See `Stretches.answers_in`."""
+    entries: list[QueueEntry]
+    """The entries of the jobs that are ready."""
+    last_cycle: int
+    reasons: dict[int, PendingReason] = field(default_factory=dict)
+    updates: dict[int, PendingUpdate] = field(default_factory=dict)
+    all_cached: bool = False
+    """Whether no job needed a full evaluation."""
+    class_reasons: dict[QueueEntry, PendingReason] | None = None
+    """See `ChunkCache.class_reasons`."""
 
 
-class Stretches:
-    """Those of the passes so far. Whoever changes a job has it forgotten."""
+class ChunkCache:
+    """The queue chunks of earlier cycles. The caller must invalidate each job that changes."""
 
-    def __init__(self, roster: Roster) -> None:
-        self._roster, self._pass = roster, 0
-        self._of: dict[int, Stretch] = {}
-        self._whole: dict[int, Stretch] = {}
-        """Those that may serve again, by their first job."""
-        self._likes: dict[tuple[Payer, bytes], Entry] = {}
+    def __init__(self, job_cache: JobCache) -> None:
+        self._job_cache, self._cycle = job_cache, 0
+        self._chunk_by_job: dict[int, QueueChunk] = {}
+        self._reusable: dict[int, QueueChunk] = {}
+        """Reusable chunks by their first job ID."""
+        self._representatives: dict[tuple[LimitGroup, bytes], QueueEntry] = {}
 
-    def begin_a_pass(self) -> None:
-        """It has met no job yet."""
-        self._pass += 1
+    def begin_cycle(self) -> None:
+        """Start a new cycle, in which no job has been seen yet."""
+        self._cycle += 1
 
-    def has_met(self, job_id: int) -> bool:
-        """Whether the job was in the order of this pass."""
-        return job_id in self._of and self._of[job_id].last_pass == self._pass
+    def has_seen(self, job_id: int) -> bool:
+        """Return whether the job has appeared in the current cycle's queue order."""
+        return job_id in self._chunk_by_job and self._chunk_by_job[job_id].last_cycle == self._cycle
 
-    def of(self, order: tuple[int, ...], cluster: Cluster, now_s: int) -> Iterator[Stretch]:
-        """All of the order, but for jobs that this pass has met before."""
+    def split(self, order: tuple[int, ...], cluster: Cluster, now_s: int) -> Iterator[QueueChunk]:
+        """Yield cached or new chunks that cover `order`, skipping jobs already seen in this cycle."""
         start = 0
         while start < len(order):
-            known = self._whole.get(order[start])
-            if known and known.last_pass != self._pass and known.ids == order[start : start + len(known.ids)]:
-                known.last_pass, start = self._pass, start + len(known.ids)
-                yield known
+            cached = self._reusable.get(order[start])
+            if cached and cached.last_cycle != self._cycle and cached.ids == order[start : start + len(cached.ids)]:
+                cached.last_cycle, start = self._cycle, start + len(cached.ids)
+                yield cached
             else:
-                ids = order[start : self._end(order, start)]
+                ids = order[start : self._chunk_end(order, start)]
                 start += len(ids)
-                yield self._new(ids, cluster, now_s)
+                yield self._create_chunk(ids, cluster, now_s)
 
-    def answers_in(self, stretch: Stretch) -> dict[Entry, Verdict]:
-        """Of one that `was_glanced_at`: what each payer was told in each line, by an entry that stands for all such."""
-        if stretch.answers is None:
-            likes = map(self._likes.setdefault, map(_LIKE, stretch.entries), stretch.entries)
-            stretch.answers = dict(zip(likes, stretch.verdicts.values(), strict=True))
-        return stretch.answers
+    def class_reasons(self, chunk: QueueChunk) -> dict[QueueEntry, PendingReason]:
+        """Return an `all_cached` chunk's reasons, keyed by one entry per limit group and job class."""
+        if chunk.class_reasons is None:
+            representatives = map(self._representatives.setdefault, map(_GROUP_AND_CLASS, chunk.entries), chunk.entries)
+            chunk.class_reasons = dict(zip(representatives, chunk.reasons.values(), strict=True))
+        return chunk.class_reasons
 
-    def forget(self, job_id: int, *, is_gone: bool) -> None:
-        """A job has changed; where it `is_gone` it no longer waits."""
-        if (stretch := self._of.pop(job_id, None) if is_gone else self._of.get(job_id)) is not None:
-            self._break(stretch)
+    def invalidate(self, job_id: int, *, is_removed: bool) -> None:
+        """Invalidate the chunk of a changed job. `is_removed` means that the job is no longer pending."""
+        if (
+            chunk := self._chunk_by_job.pop(job_id, None) if is_removed else self._chunk_by_job.get(job_id)
+        ) is not None:
+            self._discard(chunk)
 
-    def _end(self, order: tuple[int, ...], start: int) -> int:
-        """Where a known one begins, if any is near: else each would be broken by the one before it."""
-        least = start + (LENGTH + 1) // 2
-        begins = map(self._whole.__contains__, order[least : least + LENGTH] if self._whole else ())
-        return next(compress(count(least), begins), start + LENGTH)
+    def _chunk_end(self, order: tuple[int, ...], start: int) -> int:
+        """Return the end index of a new chunk, aligned with a nearby cached chunk if possible.
 
-    def _new(self, ids: tuple[int, ...], cluster: Cluster, now_s: int) -> Stretch:
-        stretch = Stretch((), [], self._pass)
-        own = dict.fromkeys(ids, stretch)
-        for other in filter(None, {*map(self._of.get, ids)}):
-            self._break(other)
-            for job_id in other.ids if other.last_pass == self._pass else ():
-                own.pop(job_id, None)
-        stretch.ids = tuple(own)
-        stretch.entries = self._roster.of(stretch.ids, cluster, now_s)
-        self._of |= own
-        if len(stretch.entries) == len(own) >= LENGTH / 2:  # the clock alone makes a job ready
-            self._whole[stretch.ids[0]] = stretch
-        return stretch
+        Without alignment, each new chunk would invalidate the next.
+        """
+        min_end = start + (CHUNK_SIZE + 1) // 2
+        begins = map(self._reusable.__contains__, order[min_end : min_end + CHUNK_SIZE] if self._reusable else ())
+        return next(compress(count(min_end), begins), start + CHUNK_SIZE)
 
-    def _break(self, stretch: Stretch) -> None:
-        if self._whole.get(stretch.ids[0]) is stretch:
-            del self._whole[stretch.ids[0]]
+    def _create_chunk(self, ids: tuple[int, ...], cluster: Cluster, now_s: int) -> QueueChunk:
+        """Create a chunk of the jobs not yet seen in this cycle, invalidating the chunks that held them."""
+        chunk = QueueChunk((), [], self._cycle)
+        members = dict.fromkeys(ids, chunk)
+        for other in filter(None, {*map(self._chunk_by_job.get, ids)}):
+            self._discard(other)
+            for job_id in other.ids if other.last_cycle == self._cycle else ():
+                members.pop(job_id, None)
+        chunk.ids = tuple(members)
+        chunk.entries = self._job_cache.entries_for(chunk.ids, cluster, now_s)
+        self._chunk_by_job |= members
+        if len(chunk.entries) == len(members) >= CHUNK_SIZE / 2:  # Time alone can make other jobs ready.
+            self._reusable[chunk.ids[0]] = chunk
+        return chunk
+
+    def _discard(self, chunk: QueueChunk) -> None:
+        """Remove a chunk from the reusable set."""
+        if self._reusable.get(chunk.ids[0]) is chunk:
+            del self._reusable[chunk.ids[0]]
 
 
-class Verdicts(Mapping[int, Verdict]):
-    """Those of several stretches, by job id and in their order."""
+class ChainedReasons(Mapping[int, PendingReason]):
+    """A read-only view of several chunks' pending reasons, by job ID in queue order."""
 
-    def __init__(self, pieces: Sequence[dict[int, Verdict]]) -> None:
-        self._pieces = tuple(pieces)
+    def __init__(self, mappings: Sequence[dict[int, PendingReason]]) -> None:
+        self._mappings = tuple(mappings)
 
-    def __getitem__(self, job_id: int) -> Verdict:
-        for piece in self._pieces:
-            if job_id in piece:
-                return piece[job_id]
+    def __getitem__(self, job_id: int) -> PendingReason:
+        for mapping in self._mappings:
+            if job_id in mapping:
+                return mapping[job_id]
         raise KeyError(job_id)
 
     def __iter__(self) -> Iterator[int]:
-        return chain.from_iterable(self._pieces)
+        return chain.from_iterable(self._mappings)
 
     def __len__(self) -> int:
-        return sum(map(len, self._pieces))
+        return sum(map(len, self._mappings))
 
     def __repr__(self) -> str:
-        return repr(dict(chain.from_iterable(piece.items() for piece in self._pieces)))
+        return repr(dict(chain.from_iterable(mapping.items() for mapping in self._mappings)))

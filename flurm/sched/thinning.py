@@ -1,67 +1,73 @@
-"""Another way to place a job whose first place breaks a limit: less of each node, other types of cards, fewer nodes."""
+"""Fallbacks for an allocation that violates a limit: less per node, other GPU types or fewer nodes."""
 
 from dataclasses import replace
 
 import msgspec
 
-from flurm.core.places.asks import Ask
-from flurm.core.places.caps import Caps
+from flurm.core.places.asks import GresRequest
+from flurm.core.places.caps import NodeCaps
 from flurm.core.places.demand import Demand
-from flurm.core.places.offers import cpus_of
-from flurm.core.policy.limits import Measure, name_of
-from flurm.core.policy.tally import Excess
+from flurm.core.places.offers import usable_cpus
+from flurm.core.policy.limits import Measure, tres_name_of
+from flurm.core.policy.tally import LimitViolation
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.registry import CPU, MEMORY
-from flurm.sched.shapes import Shape
+from flurm.sched.shapes import JobShape
 
-_OF_ALL_NODES = Measure.SIZE, Measure.HELD, Measure.MINUTES, Measure.MINUTES_LEFT
+_JOB_TOTAL_MEASURES = Measure.SIZE, Measure.HELD, Measure.MINUTES, Measure.MINUTES_LEFT
 
 
-def thinned(cluster: Cluster, shape: Shape, excess: Excess, place: Allocation) -> Shape:
-    """A shape that asks for less of what the place has too much of; the same one where that is of no help."""
-    demand = _within(cluster, shape.demand, excess, place)
+def reduce_shape(cluster: Cluster, shape: JobShape, violation: LimitViolation, allocation: Allocation) -> JobShape:
+    """Return a shape that uses less of the resource over its limit, or `shape` itself if none can."""
+    demand = _cap_per_node(cluster, shape.demand, violation, allocation)
     if demand == shape.demand:
-        demand = _on_fewer_nodes(demand, excess, len(place.shares))
+        demand = _cap_node_count(demand, violation, len(allocation.shares))
     if demand == shape.demand:
         return shape
-    if demand not in shape.thinner:
-        shape.thinner[demand] = replace(shape, demand=demand, thinner={})
-    return shape.thinner[demand]
+    if demand not in shape.reduced:
+        shape.reduced[demand] = replace(shape, demand=demand, reduced={})
+    return shape.reduced[demand]
 
 
-def _within(cluster: Cluster, demand: Demand, excess: Excess, place: Allocation) -> Demand:
-    bound, caps = excess.bound, demand.caps or Caps()
-    is_of_a_node = bound.limit.measure is Measure.SIZE_ON_A_NODE
-    if is_of_a_node and bound.tres == CPU:
-        return _with_cpus(cluster, demand, bound.most, place)
-    if is_of_a_node and bound.tres == MEMORY:
-        return msgspec.structs.replace(demand, caps=caps._replace(memory_mib=bound.most))
-    kind, _, named = name_of(cluster.registry, bound.tres).partition("/")
-    cap = Ask(*named.partition(":")[::2])
-    has_a_choice = cap.type and any(each.name == cap.name and not each.type for each in demand.gres)
-    if kind != "gres" or demand.whole_nodes or bound.limit.measure is Measure.LEAST_SIZE:
+def _cap_per_node(cluster: Cluster, demand: Demand, violation: LimitViolation, allocation: Allocation) -> Demand:
+    """Return the demand with a per-node cap on the CPUs, memory or GRES that violated a limit, if useful."""
+    bound, caps = violation.bound, demand.caps or NodeCaps()
+    is_per_node = bound.limit.measure is Measure.SIZE_PER_NODE
+    if is_per_node and bound.tres == CPU:
+        return _cap_cpus_per_node(cluster, demand, bound.amount, allocation)
+    if is_per_node and bound.tres == MEMORY:
+        return msgspec.structs.replace(demand, caps=caps._replace(memory_mib=bound.amount))
+    kind, _, gres_name = tres_name_of(cluster.registry, bound.tres).partition("/")
+    cap = GresRequest(*gres_name.partition(":")[::2])
+    has_type_choice = cap.type and any(gres.name == cap.name and not gres.type for gres in demand.gres)
+    if kind != "gres" or demand.whole_nodes or bound.limit.measure is Measure.MIN_SIZE:
         return demand
-    if not (is_of_a_node or has_a_choice):
+    if not (is_per_node or has_type_choice):
         return demand
-    is_counted = is_of_a_node or bound.limit.measure in (Measure.SIZE, Measure.HELD)
-    room = cap._replace(per_node=max(0, bound.most - int(excess.taken)) if is_counted else 0)
-    more = next((each for each in (room, cap) if each not in caps.gres), None)  # several nodes may add up to more
-    return demand if more is None else msgspec.structs.replace(demand, caps=caps._replace(gres=(*caps.gres, more)))
+    is_counted = is_per_node or bound.limit.measure in (Measure.SIZE, Measure.HELD)
+    remaining = cap._replace(per_node=max(0, bound.amount - int(violation.used)) if is_counted else 0)
+    new_cap = next((gres for gres in (remaining, cap) if gres not in caps.gres), None)  # Nodes may sum to more.
+    return (
+        demand if new_cap is None else msgspec.structs.replace(demand, caps=caps._replace(gres=(*caps.gres, new_cap)))
+    )
 
 
-def _on_fewer_nodes(demand: Demand, excess: Excess, count: int) -> Demand:
-    """Of a job that leaves their number open: as many as the limit has room for, were they alike."""
-    if count <= demand.min_nodes or excess.bound.limit.measure not in _OF_ALL_NODES or not excess.asked:
+def _cap_node_count(demand: Demand, violation: LimitViolation, count: int) -> Demand:
+    """Reduce a flexible node count to as many nodes as the limit allows, assuming identical nodes."""
+    if count <= demand.min_nodes or violation.bound.limit.measure not in _JOB_TOTAL_MEASURES or not violation.requested:
         return demand
-    most = max(demand.min_nodes, min(count - 1, int(count * (excess.bound.most - excess.taken) // excess.asked)))
-    return msgspec.structs.replace(demand, max_nodes=most, target_nodes=min(demand.target_nodes, most))
+    max_nodes = max(
+        demand.min_nodes, min(count - 1, int(count * (violation.bound.amount - violation.used) // violation.requested))
+    )
+    return msgspec.structs.replace(demand, max_nodes=max_nodes, target_nodes=min(demand.target_nodes, max_nodes))
 
 
-def _with_cpus(cluster: Cluster, demand: Demand, most: int, place: Allocation) -> Demand:
-    """A limit counts whole cores, where tasks may use fewer of their threads; under CR_CPU it counts those in use."""
-    node = cluster.node_at(max(place.shares, key=lambda share: share.held.cpus).node)
+def _cap_cpus_per_node(cluster: Cluster, demand: Demand, max_cpus: int, allocation: Allocation) -> Demand:
+    """Return the demand capped to a per-node CPU limit, or unchanged if that is below its minimum."""
+    node = cluster.node_at(max(allocation.shares, key=lambda share: share.held.cpus).node)
+    # Except under CR_CPU, a limit counts whole cores even if tasks use only some of their threads.
     if not demand.counts_threads:
-        most = cpus_of(demand, node, most // node.cpus_per_core)
-    most = min(demand.ceiling, most - most % demand.unit)
-    return msgspec.structs.replace(demand, ceiling=most) if most >= demand.floor else demand
+        max_cpus = usable_cpus(demand, node, max_cpus // node.cpus_per_core)
+    max_cpus = min(demand.max_node_cpus, max_cpus - max_cpus % demand.task_cpus)
+    return msgspec.structs.replace(demand, max_node_cpus=max_cpus) if max_cpus >= demand.min_node_cpus else demand

@@ -1,8 +1,7 @@
-"""Free resources over time: what is free now, what running jobs will release, what is promised to waiting ones.
+"""Free resources over time: those free now, those that jobs will release, and backfill reservations.
 
-Nothing frees resources but the ends of running jobs (`releases`), so that, promises aside, the earliest moment a demand
-fits is found by bisection over these. A `Promise` is a place in the future that planning keeps for a job;
-whoever runs into its time may not use its cores.
+Only job ends free resources (`expected_ends`). Apart from backfill reservations, the earliest time at which a demand
+fits can therefore be found by bisection. A job whose run overlaps a backfill reservation may not use its cores.
 """
 
 from __future__ import annotations
@@ -13,239 +12,268 @@ from functools import reduce
 from operator import or_
 from typing import NamedTuple
 
-from flurm.core.places.all_cores import AllCores, as_bits
-from flurm.core.places.placement import Demand, Free, fits
-from flurm.core.policy.holders import Holders
-from flurm.core.records.bits import bits_of
+from flurm.core.places.all_cores import FreeCoreBitmap, core_bitmap_of
+from flurm.core.places.placement import Demand, FreeResources, fits
+from flurm.core.policy.holders import ActiveJobIndex
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.core.records.record import UNLIMITED
-from flurm.sched.releases import Releases, awaits_its_cores
-from flurm.sched.reserved import OPEN, Fence
+from flurm.sched.releases import ReleaseSchedule, is_waiting_to_resume
+from flurm.sched.reserved import UNCONSTRAINED, ReservationConstraints
 
 YEAR_S = 365 * 24 * 3600
-"""What counts as the duration of a job without a time limit."""
+"""The assumed duration of a job without a time limit."""
 
-MOST_PROBES = 100
-"""Moments that are tried one by one after the first possible one; of the rest as many are picked."""
+MAX_PROBES = 100
+"""This many start times are tried consecutively. Up to as many more are sampled from the rest."""
 
 
 ClosedAt = Callable[[int], int]
 
 
-def is_endless(job: Job) -> bool:
-    """Whether the end of a job that has started is only the year that stands for none."""
+def has_unlimited_time(job: Job) -> bool:
+    """Return whether a started job has no time limit, so its end time is only the one-year placeholder."""
     return job.time_limit_min == UNLIMITED and job.end_s >= job.start_s + YEAR_S
 
 
-def _nothing(_: int) -> int:
+def _no_closed_nodes(_: int) -> int:
+    """Return an empty node mask for any time."""
     return 0
 
 
-class Promise(NamedTuple):
-    """Resources kept for a waiting job from `start_s` to `end_s`; `spare` is the memory then left on each node."""
+class BackfillReservation(NamedTuple):
+    """Resources set aside for a pending job from `start_s` to `end_s`.
+
+    `spare_mib` is the memory left on each of its nodes at the start.
+    """
 
     start_s: int
     end_s: int
     job_id: int
     allocation: Allocation
-    spare: dict[int, int]
+    spare_mib: dict[int, int]
     nodes: int
     cores: int
     bits: int
 
 
 class Timeline:
-    """The free resources of now (`free`, which planning takes from) and of later."""
+    """Current and future free resources. A cycle allocates from `free`."""
 
-    def __init__(self, cluster: Cluster, now_s: int, free: Free, holders: Holders | None = None) -> None:
+    def __init__(
+        self, cluster: Cluster, now_s: int, free: FreeResources, active_jobs: ActiveJobIndex | None = None
+    ) -> None:
         self.now_s = now_s
         self.soon_s = (now_s // 60 + 1) * 60
-        """When jobs are over that should have ended."""
+        """The time at which overdue jobs are assumed to end."""
         self.free = free
-        self.promises: list[Promise] = []
+        self.reservations: list[BackfillReservation] = []
         self._cluster = cluster
-        self._releases: Releases | None = None
+        self._releases: ReleaseSchedule | None = None
         self._started: list[tuple[int, Allocation]] = []
-        self._shadows: dict[int, Free] = {}
-        self._followers: list[Free] = []
+        self._views: dict[int, FreeResources] = {}
+        self._tracking_copies: list[FreeResources] = []
         self.taken: dict[int, int] = {}
-        """By node: the cores that this pass has given out."""
+        """The cores allocated in this cycle, by node index."""
         self.contested: set[int] = set()
-        """Nodes where suspended jobs wait for their cores, which are kept for them."""
-        self.holders = holders or Holders(cluster)
-        for job in self.holders.by(awaits_its_cores).get(True, {}).values():
+        """Nodes on which cores are reserved for suspended jobs."""
+        self.active_jobs = active_jobs or ActiveJobIndex(cluster)
+        for job in self.active_jobs.group_by(is_waiting_to_resume).get(True, {}).values():
             for share in job.allocation.shares if job.allocation else ():
-                free.close(share.node, share.cores)
+                free.block_cores(share.node, share.cores)
                 self.contested.add(share.node)
 
-    def follower(self, of: Free | None = None) -> Free:
-        """A copy of what is free, from which all is taken too that starts from now on."""
-        self._followers.append((of or self.free).copy())
-        return self._followers[-1]
+    def tracking_copy(self, source: FreeResources | None = None) -> FreeResources:
+        """Return a copy of the free resources from which all later job starts are also deducted."""
+        self._tracking_copies.append((source or self.free).copy())
+        return self._tracking_copies[-1]
 
-    def promised_before(self, end_s: int) -> int:
-        """The nodes of promises that begin until then."""
-        return reduce(or_, (promise.nodes for promise in self.promises if promise.start_s < end_s), 0)
+    def nodes_reserved_before(self, end_s: int) -> int:
+        """Return the mask of nodes with a backfill reservation that starts before `end_s`."""
+        return reduce(or_, (resv.nodes for resv in self.reservations if resv.start_s < end_s), 0)
 
     def start(self, allocation: Allocation, duration_s: int) -> None:
-        """A job takes its place now."""
+        """Deduct the allocation of a job that starts now, and schedule its release."""
         self.free.take(allocation)
         for share in allocation.shares:
             self.taken[share.node] = self.taken.get(share.node, 0) | share.cores
-        for shadow in (*self._shadows.values(), *self._followers):
-            shadow.take(allocation)
+        for view in (*self._views.values(), *self._tracking_copies):
+            view.take(allocation)
         end_s = self.now_s + duration_s
-        self._leave_less(allocation, self.now_s, end_s)
+        self._reduce_spare_memory(allocation, self.now_s, end_s)
         if self._releases is None:
             self._started.append((end_s, allocation))
         else:
             self._releases.add(end_s, allocation)
 
-    def promise(self, job_id: int, start_s: int, duration_s: int, allocation: Allocation, then: Free) -> None:
-        """Keep a place that `earliest` found. `then` is what it found to be free at that moment.
-
-        Its cores are shared with nobody: until then they may be a job's that shares none.
-        """
+    def reserve(
+        self, job_id: int, start_s: int, duration_s: int, allocation: Allocation, free_at_start: FreeResources
+    ) -> None:
+        """Add a backfill reservation for a result of `earliest_start`."""
+        # Reserve the cores exclusively: until the start, they may belong to a job that does not share.
         allocation = allocation.with_(shared_in=None)
-        self._leave_less(allocation, start_s, start_s + duration_s)
-        spare = {share.node: then.memory[share.node] - share.held.memory_mib for share in allocation.shares}
+        self._reduce_spare_memory(allocation, start_s, start_s + duration_s)
+        spare = {share.node: free_at_start.memory[share.node] - share.held.memory_mib for share in allocation.shares}
         cores = sum(share.cores.bit_count() for share in allocation.shares)
-        bits = as_bits(allocation, then.layout)
-        promised = Promise(start_s, start_s + duration_s, job_id, allocation, spare, allocation.node_mask, cores, bits)
-        insort(self.promises, promised, key=lambda p: p[:3])
-        self._shadows.clear()
+        bits = core_bitmap_of(allocation, free_at_start.layout)
+        resv = BackfillReservation(
+            start_s, start_s + duration_s, job_id, allocation, spare, allocation.node_mask, cores, bits
+        )
+        insort(self.reservations, resv, key=lambda p: p[:3])
+        self._views.clear()
 
-    def _leave_less(self, allocation: Allocation, start_s: int, end_s: int) -> None:
-        """Promises that begin meanwhile have so much less memory to spare."""
-        for promise in self.promises:
-            for share in allocation.shares if start_s <= promise.start_s < end_s else ():
-                if share.node in promise.spare:
-                    promise.spare[share.node] -= share.held.memory_mib
+    def _reduce_spare_memory(self, allocation: Allocation, start_s: int, end_s: int) -> None:
+        """Deduct an allocation's memory from the backfill reservations that start within an interval."""
+        for resv in self.reservations:
+            for share in allocation.shares if start_s <= resv.start_s < end_s else ():
+                if share.node in resv.spare_mib:
+                    resv.spare_mib[share.node] -= share.held.memory_mib
 
-    def keep_planned(self, cluster: Cluster) -> None:
-        """Keep the nodes that waiting jobs were promised by earlier passes, whole, from their expected start on."""
+    def reserve_planned_nodes(self, cluster: Cluster) -> None:
+        """Reserve the whole nodes that earlier cycles planned for pending jobs, from their expected starts."""
         for job_id in cluster.planned:
             job = cluster.jobs[job_id]
             if not job.start_s:
                 continue
-            nodes = [(index, self.free.layout.all_cores[index]) for index in bits_of(job.planned_nodes)]
+            nodes = [(index, self.free.layout.all_cores[index]) for index in bit_indexes(job.planned_nodes)]
             allocation = Allocation(tuple(NodeShare(index, cores) for index, cores in nodes))
             limit = job.spec.time_limit_min or cluster.partitions[job.partition].max_time_min
             start_s = max(job.start_s, self.now_s)
-            self.promise(job_id, start_s, YEAR_S if limit >= UNLIMITED else limit * 60, allocation, self.free)
+            self.reserve(job_id, start_s, YEAR_S if limit >= UNLIMITED else limit * 60, allocation, self.free)
 
-    def free_for(self, duration_s: int) -> Free:
-        """What a job of this duration may use if it starts now: nothing promised to start before it ends."""
-        end_s, met = self.now_s + duration_s, 0
-        for promise in self.promises:
-            if promise.start_s >= end_s:
+    def free_for(self, duration_s: int) -> FreeResources:
+        """Return the resources that a job starting now can use without delaying a backfill reservation."""
+        end_s, count = self.now_s + duration_s, 0
+        for resv in self.reservations:
+            if resv.start_s >= end_s:
                 break
-            met += 1
-        if not met:
+            count += 1
+        if not count:
             return self.free
-        shadow = self._shadows.get(met)
-        if shadow is None:
-            shadow = self.free.copy()
-            for promise in self.promises[:met]:
-                shadow.take(promise.allocation, promise.spare)
-            self._shadows[met] = shadow
-        return shadow
+        view = self._views.get(count)
+        if view is None:
+            view = self.free.copy()
+            for resv in self.reservations[:count]:
+                view.take(resv.allocation, resv.spare_mib)
+            self._views[count] = view
+        return view
 
-    def earliest(
-        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None, fence: Fence = OPEN,
+    def earliest_start(
+        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None,
+        constraints: ReservationConstraints = UNCONSTRAINED,
         ignored: Container[int] = (),
-    ) -> tuple[int, Allocation, Free] | None:  # fmt: skip
-        """When and where the demand fits first, and what is free then; None where it never does. `closed_at` has the
-        candidates that are out of the question at a moment; `ignored` are the ids of suspended jobs that it does
-        not wait for."""
-        chances = self.chances(demand, candidates, duration_s, closed_at or _nothing, fence, ignored)
-        for moment, open_, then, window in chances:
-            if (allocation := fence.place(demand, window, open_, moment, moment + duration_s)) is not None:
-                return moment, allocation, then
+    ) -> tuple[int, Allocation, FreeResources] | None:  # fmt: skip
+        """Return (start time, allocation, resources free then) for the earliest fit, or None.
+
+        `closed_at` gives the nodes that are unavailable at a time. `ignored` contains the IDs of suspended jobs that
+        need not be waited for.
+        """
+        starts = self.candidate_starts(
+            demand, candidates, duration_s, closed_at or _no_closed_nodes, constraints, ignored
+        )
+        for time_s, available, free_at_start, window in starts:
+            if (allocation := constraints.place(demand, window, available, time_s, time_s + duration_s)) is not None:
+                return time_s, allocation, free_at_start
         return None
 
-    def chances(
-        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _nothing, fence: Fence = OPEN,
+    def candidate_starts(
+        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _no_closed_nodes,
+        constraints: ReservationConstraints = UNCONSTRAINED,
         ignored: Container[int] = (),
-    ) -> Iterator[tuple[int, int, Free, Free]]:  # fmt: skip
-        """The moments at which it may fit: with the open candidates, what is free then, and what stays so."""
-        releases = self._release_times()
-        free, passed = self._first_fit(demand, candidates, closed_at, ignored)
-        room: AllCores | None = None
-        for moment in self._probes(releases.moments, passed, fence):
-            before, passed = passed, bisect_right(releases.moments, moment)
-            releases.give(free, before, passed, ignored)
-            if room is not None:
-                room.note(free, (each for at_s in releases.moments[before:passed] for each in releases.at(at_s)))
-            met = [each for each in self.promises if each.start_s < moment + duration_s and each.end_s > moment]
-            if met and demand.most_on_a_core == 1:
-                room = room or AllCores(free, candidates)
-                if room.count_but(each.bits for each in met) * free.layout.most_threads < demand.cpus:
-                    continue
-            open_ = candidates & ~closed_at(moment)
-            if not self._is_too_full(demand, free, open_, moment):
-                yield moment, open_, *_window(free, met, moment)
+    ) -> Iterator[tuple[int, int, FreeResources, FreeResources]]:  # fmt: skip
+        """Yield the times at which a demand may fit.
 
-    def _probes(self, moments: list[int], passed: int, fence: Fence) -> Iterator[int]:
-        """The last moment that has passed, which mostly will do; then later ones at which something is given up."""
-        yield (first_s := moments[passed - 1] if passed else self.now_s)
-        probes = [first_s, *moments[bisect_right(moments, first_s) :]]
-        for end_s in (promise.end_s for promise in self.promises if promise.end_s > first_s):
-            if probes[(place := bisect_right(probes, end_s)) - 1] != end_s:
-                probes.insert(place, end_s)
-        if len(probes) > MOST_PROBES:
-            step = -(-len(probes) // MOST_PROBES)
-            probes = [*probes[:MOST_PROBES], *probes[MOST_PROBES::step], probes[-1]]
-        if fence.others:
-            probes = sorted({*probes, *(end_s for each in (first_s, probes[-1]) for _, end_s in fence.windows(each))})
+        Each item is (time, available nodes, resources free at that time, resources free for the whole run).
+        """
+        releases = self._release_schedule()
+        free, passed = self._first_fit(demand, candidates, closed_at, ignored)
+        core_map: FreeCoreBitmap | None = None
+        for time_s in self._probe_times(releases.times_s, passed, constraints):
+            before, passed = passed, bisect_right(releases.times_s, time_s)
+            releases.release_into(free, before, passed, ignored)
+            if core_map is not None:
+                core_map.add_released(
+                    free, (item for at_s in releases.times_s[before:passed] for item in releases.released_at(at_s))
+                )
+            overlapping = [
+                item for item in self.reservations if item.start_s < time_s + duration_s and item.end_s > time_s
+            ]
+            if overlapping and demand.jobs_per_core == 1:
+                core_map = core_map or FreeCoreBitmap(free, candidates)
+                if core_map.count_excluding(item.bits for item in overlapping) * free.layout.max_threads < demand.cpus:
+                    continue
+            available = candidates & ~closed_at(time_s)
+            if not self._is_too_full(demand, free, available, time_s):
+                yield time_s, available, *_subtract_reservations(free, overlapping, time_s)
+
+    def _probe_times(self, times_s: list[int], passed: int, constraints: ReservationConstraints) -> Iterator[int]:
+        """Yield start times to test: the first possible one, then later ends of jobs and reservations."""
+        yield (first_s := times_s[passed - 1] if passed else self.now_s)
+        probes = [first_s, *times_s[bisect_right(times_s, first_s) :]]
+        for end_s in (resv.end_s for resv in self.reservations if resv.end_s > first_s):
+            if probes[(index := bisect_right(probes, end_s)) - 1] != end_s:
+                probes.insert(index, end_s)
+        if len(probes) > MAX_PROBES:
+            step = -(-len(probes) // MAX_PROBES)
+            probes = [*probes[:MAX_PROBES], *probes[MAX_PROBES::step], probes[-1]]
+        if constraints.others:
+            probes = sorted(
+                {*probes, *(end_s for time_s in (first_s, probes[-1]) for _, end_s in constraints.next_windows(time_s))}
+            )
         yield from probes[1:]
 
     def _first_fit(
         self, demand: Demand, candidates: int, closed_at: ClosedAt, ignored: Container[int]
-    ) -> tuple[Free, int]:
-        """What is free when the demand fits first, promises aside, and how many moments of release have passed then."""
-        releases = self._release_times()
-        free, moments = self.free.copy(), releases.moments
-        if not moments or fits(demand, free, candidates & ~closed_at(self.now_s)):
+    ) -> tuple[FreeResources, int]:
+        """Return the free resources at the earliest fit and the number of release times passed by then.
+
+        Backfill reservations are ignored.
+        """
+        releases = self._release_schedule()
+        free, times_s = self.free.copy(), releases.times_s
+        if not times_s or fits(demand, free, candidates & ~closed_at(self.now_s)):
             return free, 0
-        low, high = 1, len(moments)
+        low, high = 1, len(times_s)
         while low < high:
-            middle = min((low + high) // 2, 2 * low + 16)  # mostly it is among the first
+            middle = min((low + high) // 2, 2 * low + 16)  # The fit is usually early.
             probe = free.copy()
-            releases.give(probe, low - 1, middle, ignored)
-            if fits(demand, probe, candidates & ~closed_at(moments[middle - 1])):
+            releases.release_into(probe, low - 1, middle, ignored)
+            if fits(demand, probe, candidates & ~closed_at(times_s[middle - 1])):
                 high = middle
             else:
                 free, low = probe, middle + 1
-        releases.give(free, low - 1, low, ignored)
+        releases.release_into(free, low - 1, low, ignored)
         return free, low
 
-    def _is_too_full(self, demand: Demand, free: Free, candidates: int, moment: int) -> bool:
-        """Whether, of the cores free at the moment, promises then in force leave too few: a bound, cheap to have."""
-        if demand.most_on_a_core > 1:
+    def _is_too_full(self, demand: Demand, free: FreeResources, candidates: int, time_s: int) -> bool:
+        """Return whether a cheap bound shows that active backfill reservations leave too few cores."""
+        if demand.jobs_per_core > 1:
             return False
-        under_way = [promise for promise in self.promises if promise.start_s <= moment < promise.end_s]
-        promised = sum([promise.cores for promise in under_way if not promise.nodes & ~candidates])
-        left = free.cores_in(candidates & free.usable) - promised
-        return left * free.layout.most_threads < demand.cpus
+        active = [resv for resv in self.reservations if resv.start_s <= time_s < resv.end_s]
+        reserved = sum([resv.cores for resv in active if not resv.nodes & ~candidates])
+        remaining = free.cores_in(candidates & free.usable) - reserved
+        return remaining * free.layout.max_threads < demand.cpus
 
-    def _release_times(self) -> Releases:
+    def _release_schedule(self) -> ReleaseSchedule:
+        """Return the release schedule, building it on first use."""
         if self._releases is None:
-            self._releases = Releases(self._cluster, self.holders, self.now_s, self.soon_s)
+            self._releases = ReleaseSchedule(self._cluster, self.active_jobs, self.now_s, self.soon_s)
             for end_s, allocation in self._started:
                 self._releases.add(end_s, allocation)
         return self._releases
 
 
-def _window(free: Free, met: list[Promise], start_s: int) -> tuple[Free, Free]:
-    """What the promises that a run meets leave at its start, and what they leave all the time until its end."""
-    if not met:
+def _subtract_reservations(
+    free: FreeResources, overlapping: list[BackfillReservation], start_s: int
+) -> tuple[FreeResources, FreeResources]:
+    """Return the resources that backfill reservations leave free at a run's start and throughout it."""
+    if not overlapping:
         return free, free
-    then = free.copy()
-    for promise in (each for each in met if each.start_s <= start_s):
-        then.take(promise.allocation)
-    window = then.copy()
-    for promise in (each for each in met if each.start_s > start_s):
-        window.take(promise.allocation, promise.spare)
-    return then, window
+    free_at_start = free.copy()
+    for resv in (other for other in overlapping if other.start_s <= start_s):
+        free_at_start.take(resv.allocation)
+    window = free_at_start.copy()
+    for resv in (other for other in overlapping if other.start_s > start_s):
+        window.take(resv.allocation, resv.spare_mib)
+    return free_at_start, window

@@ -1,7 +1,8 @@
-"""Places for all parts of a heterogeneous job at one moment: on nodes of their own where that can be.
+"""Simultaneous node selection for all components of a heterogeneous job, on separate nodes if possible.
 
-The choosiest part is placed first, so that no other takes what only it can use. Where that fails, the largest is. Parts
-that would like more nodes than they need come last then, and in the end make do with the fewest.
+The most constrained component is placed first, so that no other takes the only nodes that it can use. If that fails,
+the largest goes first. Next, components that prefer more nodes than they need go last, and finally they get only their
+minimum.
 """
 
 from __future__ import annotations
@@ -13,38 +14,46 @@ from operator import or_
 
 from msgspec.structs import replace
 
-from flurm.core.places.placement import Demand, Free
+from flurm.core.places.placement import Demand, FreeResources
 from flurm.core.records.jobs import Allocation
-from flurm.sched.shapes import Shape
+from flurm.sched.shapes import JobShape
 
-__all__ = ["places"]
+__all__ = ["place_components"]
 
 
-def places(shapes: Sequence[Shape], candidates: Sequence[int], free: Free, at_s: int) -> list[Allocation] | None:
-    """One for each shape, out of its candidates; None unless there is one for all."""
-    for (turns, demands), is_apart in product(_ways([each.demand for each in shapes], candidates), (True, False)):
-        left, used, found = free.copy(), 0, dict[int, Allocation]()
-        for n in turns:
+def place_components(
+    shapes: Sequence[JobShape], candidates: Sequence[int], free: FreeResources, at_s: int
+) -> list[Allocation] | None:
+    """Return an allocation for each shape within its candidate nodes, or None unless all fit."""
+    for (order, demands), is_disjoint in product(
+        _placement_strategies([other.demand for other in shapes], candidates), (True, False)
+    ):
+        remaining, used, allocations = free.copy(), 0, dict[int, Allocation]()
+        for n in order:
             shape = shapes[n]
-            other_labels = (each.node_mask for k, each in found.items() if shapes[k].mcs_label != shape.mcs_label)
+            other_labels = (
+                other.node_mask for k, other in allocations.items() if shapes[k].mcs_label != shape.mcs_label
+            )
             closed = reduce(or_, other_labels, used)
-            place = shape.fence.place(demands[n], left, candidates[n] & ~closed, at_s, at_s + shape.duration_s)
-            if place is None:
+            allocation = shape.constraints.place(
+                demands[n], remaining, candidates[n] & ~closed, at_s, at_s + shape.duration_s
+            )
+            if allocation is None:
                 break
-            left.take(place)
-            found[n], used = place, used | place.node_mask * is_apart
+            remaining.take(allocation)
+            allocations[n], used = allocation, used | allocation.node_mask * is_disjoint
         else:
-            return [found[n] for n in sorted(found)]
+            return [allocations[n] for n in sorted(allocations)]
     return None
 
 
-def _ways(demands: list[Demand], candidates: Sequence[int]) -> Iterator[tuple[list[int], list[Demand]]]:
-    """In which order the parts are placed, and what they ask for."""
+def _placement_strategies(demands: list[Demand], candidates: Sequence[int]) -> Iterator[tuple[list[int], list[Demand]]]:
+    """Yield the (component order, demands) combinations to try."""
     order = sorted(range(len(demands)), key=lambda n: (not demands[n].required, candidates[n].bit_count()))
     by_size = sorted(order, key=lambda n: (not demands[n].required, -demands[n].cpus))
     orders = [order] if by_size == order else [order, by_size]
-    yield from ((each, demands) for each in orders)
-    if any(wants_more := [each.target_nodes > each.min_nodes for each in demands]):
+    yield from ((item, demands) for item in orders)
+    if any(wants_more := [item.target_nodes > item.min_nodes for item in demands]):
         yield sorted(order, key=wants_more.__getitem__), demands
-        modest = [replace(each, target_nodes=each.min_nodes) for each in demands]
-        yield from ((each, modest) for each in orders)
+        minimal = [replace(item, target_nodes=item.min_nodes) for item in demands]
+        yield from ((item, minimal) for item in orders)

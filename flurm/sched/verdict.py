@@ -1,4 +1,4 @@
-"""What a pass finds: of one job, and of all."""
+"""The results of a scheduling cycle: each job's pending reason and the overall plan."""
 
 from __future__ import annotations
 
@@ -6,92 +6,103 @@ from collections.abc import Mapping
 
 import msgspec
 
-from flurm.core.commands import ApplyPlan, Outlook, Preemption, Start
-from flurm.core.policy.tally import Excess
+from flurm.core.commands import ApplyPlan, PendingUpdate, Preemption, StartDecision
+from flurm.core.policy.tally import LimitViolation
 from flurm.core.records.bits import EMPTY, Mask
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 
-MOST_AT_ONCE = 40_000
-"""Jobs that one pass starts, and that it tells why they wait; the next pass finds the others again."""
-_NEVER_THERE = frozenset({
+MAX_JOBS_PER_PLAN = 40_000
+"""The limit on starts, and on pending reason updates, in one plan. The next cycle handles the rest."""
+_PERMANENT_REASONS = frozenset({
     Reason.PARTITION_TIME_LIMIT, Reason.PARTITION_NODE_LIMIT, Reason.PARTITION_CONFIG, Reason.TOO_MUCH_MEMORY,
     Reason.QOS_NOT_ALLOWED,
 })  # fmt: skip
 
 
-class Verdict(msgspec.Struct, frozen=True, gc=False):
-    """Why a job does not start now in one partition."""
+class PendingReason(msgspec.Struct, frozen=True, gc=False):
+    """The reason that a job cannot start now in one partition, with its expected start if known."""
 
     reason: Reason
     text: str | None = None
     start_s: int = 0
     nodes: Mask = EMPTY
     blocks: bool = False
-    """Whether those behind it in the partition have to respect it."""
-    excess: Excess | None = None
+    """Whether the job blocks later jobs in the partition."""
+    violation: LimitViolation | None = None
     fits_smaller_nodes: bool = False
-    """The excess comes of the size of the nodes that it could have now; others would do."""
+    """Whether the violation is due to the size of the nodes available now, and other nodes would avoid it."""
     reservation: str | None = None
-    """The one that it waits for, or that is in its way."""
-    missing: str = ""
-    """Nodes out of service, without which it cannot start."""
-    leaving: tuple[int, ...] = ()
-    """Jobs that make room for it."""
+    """The reservation that the job waits for or that blocks it."""
+    missing_nodes: str = ""
+    """Out-of-service nodes that the job needs."""
+    victim_ids: tuple[int, ...] = ()
+    """The jobs that are terminating to free resources for this one."""
     partition: str | None = None
-    """Where it was found, if the job names several and that is not the first."""
-    part: int = 0
-    """The part of a heterogeneous job that keeps all of them back, where it is one alone."""
+    """The partition that this reason applies to, if it is not the first that the job requests."""
+    component_id: int = 0
+    """The heterogeneous job component that blocks all others, if a single one does."""
 
     @property
     def weight(self) -> int:
-        """Of a job with several places to try: one where it has a turn tells most, then any other that is open, then
-        one that is closed, then one whose limits it breaks, and one without the nodes for it least."""
+        """The rank used to choose among the reasons from a job's partitions; the highest is reported.
+
+        From high to low: queued for resources, otherwise waiting in an open partition, partition closed, limits
+        exceeded, no suitable nodes.
+        """
         if self.blocks:
             return 3
         if self.reason is Reason.BAD_CONSTRAINTS:
             return -1
-        is_never = self.reason in _NEVER_THERE or (self.reason is Reason.RESERVATION and self.reservation is None)
-        if is_never or (self.excess and not (self.excess.taken or self.fits_smaller_nodes)):
+        is_permanent = self.reason in _PERMANENT_REASONS or (
+            self.reason is Reason.RESERVATION and self.reservation is None
+        )
+        if is_permanent or (self.violation and not (self.violation.used or self.fits_smaller_nodes)):
             return 0
         return 1 if self.reason in (Reason.PARTITION_DOWN, Reason.PARTITION_INACTIVE) else 2
 
     @property
-    def has_its_place(self) -> bool:
-        """Whether room is being made for it, or its data are on their way."""
-        return bool(self.leaving) or self.reason is Reason.BURST_BUFFER_STAGE_IN
+    def is_start_in_progress(self) -> bool:
+        """Whether preemption or burst buffer stage-in is under way for the job."""
+        return bool(self.victim_ids) or self.reason is Reason.BURST_BUFFER_STAGE_IN
 
-    def tells_more_than(self, other: Verdict) -> bool:
-        """Of two of one weight, the one with the earlier start does."""
+    def is_more_informative(self, other: PendingReason) -> bool:
+        """Return whether this reason has a higher weight than `other`, or an equal one and an earlier start."""
         if self.weight != other.weight:
             return self.weight > other.weight
         return bool(self.start_s) and not 0 < other.start_s <= self.start_s
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What a pass decided. `wake_s`: when the queue changes though nothing happens (begin times), if ever."""
+    """The decisions of a scheduling cycle.
 
-    starts: tuple[Start, ...] = ()
-    outlooks: tuple[Outlook, ...] = ()
+    `outlooks` holds the updates to pending reasons and expected starts. `wake_s` is the next time at which the queue
+    changes by itself, such as a begin time, or None.
+    """
+
+    starts: tuple[StartDecision, ...] = ()
+    outlooks: tuple[PendingUpdate, ...] = ()
     wake_s: int | None = None
     considered: int = 0
     preemptions: tuple[Preemption, ...] = ()
     site_factors: dict[int, int] = {}
-    verdicts: Mapping[int, Verdict] = {}
-    """Of all that wait, in the order of the queue; empty where they are those of the pass before."""
+    verdicts: Mapping[int, PendingReason] = {}
+    """The reasons of all pending jobs in queue order. Empty if unchanged since the previous cycle."""
 
     @property
     def is_news(self) -> bool:
-        """Whether anything is to change."""
+        """Whether the plan contains any change to apply."""
         return bool(self.starts or self.outlooks or self.preemptions or self.site_factors)
 
     def bounded(self) -> Plan:
-        """This one, or its beginning where all of it may be too much for an entry of the log."""
-        if max(len(self.starts), len(self.outlooks)) <= MOST_AT_ONCE:
+        """Return the plan, truncated if it could be too large for one log entry."""
+        if max(len(self.starts), len(self.outlooks)) <= MAX_JOBS_PER_PLAN:
             return self
-        return msgspec.structs.replace(self, starts=self.starts[:MOST_AT_ONCE], outlooks=self.outlooks[:MOST_AT_ONCE])
+        return msgspec.structs.replace(
+            self, starts=self.starts[:MAX_JOBS_PER_PLAN], outlooks=self.outlooks[:MAX_JOBS_PER_PLAN]
+        )
 
     def command(self, cluster: Cluster, now_s: int) -> ApplyPlan:
-        """What carries it out, where it was made of this cluster."""
-        versions = cluster.shape_version, cluster.terms_version
+        """Return the command that applies this plan. `cluster` is the state that it was computed from."""
+        versions = cluster.shape_version, cluster.limits_version
         return ApplyPlan(self.starts, self.outlooks, *versions, self.preemptions, self.site_factors, now_s=now_s)

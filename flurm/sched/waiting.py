@@ -1,4 +1,8 @@
-"""What becomes of jobs that do not fit: the first of each lane, a partition or a reservation, are promised a place."""
+"""Backfill planning for jobs that do not fit now.
+
+Each (partition, reservation) pair forms a queue. Its first blocked jobs get backfill reservations, which later jobs
+must not delay.
+"""
 
 from __future__ import annotations
 
@@ -10,154 +14,198 @@ from operator import or_
 
 import msgspec
 
-from flurm.core.places.placement import NODES_UNAVAILABLE, Free, fits_when_idle
+from flurm.core.places.placement import NODES_UNAVAILABLE, FreeResources, fits_when_idle
 from flurm.core.records.bits import as_mask
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.scheduling import Backfilling
+from flurm.core.records.scheduling import BackfillSettings
 from flurm.sched import shapes, together
-from flurm.sched.reserved import Fence
-from flurm.sched.shapes import Shape
+from flurm.sched.reserved import ReservationConstraints
+from flurm.sched.shapes import JobShape
 from flurm.sched.timeline import ClosedAt, Timeline
-from flurm.sched.verdict import Verdict
+from flurm.sched.verdict import PendingReason
 
-BEHIND = Verdict(Reason.PRIORITY, blocks=True)
+BLOCKED_BY_PRIORITY = PendingReason(Reason.PRIORITY, blocks=True)
 
 
-class Waiting:
-    """The blocked jobs of one pass."""
+class BackfillState:
+    """The blocked jobs and backfill reservations of one scheduling cycle."""
 
-    def __init__(self, timeline: Timeline, depth: int, rules: Backfilling) -> None:
-        self._timeline, self._depth, self._rules = timeline, depth, rules
+    def __init__(self, timeline: Timeline, depth: int, settings: BackfillSettings) -> None:
+        self._timeline, self._depth, self._settings = timeline, depth, settings
         self.blocked: set[tuple[str, str | None]] = set()
         self.blocked_nodes = 0
-        self._promised: Counter[object] = Counter()
-        self._tried: Counter[object] = Counter()
+        self._reserved: Counter[object] = Counter()
+        self._tested: Counter[object] = Counter()
         self._short_of_nodes: set[str] = set()
-        self._told: dict[int, Verdict] = {}
-        self._counts = bool(rules.most_tried or rules.most_of_a_partition or rules.most_of_a_user)
+        self._unavailable_cache: dict[int, PendingReason] = {}
+        self._has_test_limits = bool(settings.max_job_test or settings.max_job_part or settings.max_job_user)
 
     @cached_property
-    def idle(self) -> Free:
-        """The nodes in service, without any job."""
-        return Free.empty(self._timeline.free.layout, self._timeline.free.usable)
+    def idle(self) -> FreeResources:
+        """The resources of all usable nodes as if no job were running."""
+        return FreeResources.all_idle(self._timeline.free.layout, self._timeline.free.usable)
 
-    def may_overtake(self, job: Job, task_id: int | None, shape: Shape) -> bool:
-        """Whether a job is tried that stands behind a blocked one; where no further one is, its shape is settled.
-        It counts once in a partition, for all its reservations and preferences."""
-        rules = self._rules
-        if self._depth and not self._counts:
+    def may_backfill(self, job: Job, task_id: int | None, shape: JobShape) -> bool:
+        """Return whether a job behind a blocked one may be tested for backfill, and count the test.
+
+        If no further job may be tested, also set the shape's shared pending reason.
+        """
+        settings = self._settings
+        if self._depth and not self._has_test_limits:
             return True
-        if (turn := (job.id, task_id, shape.partition.name)) in self._tried:
+        # A job counts once per partition, whatever its reservations and preferences.
+        if (attempt := (job.id, task_id, shape.partition.name)) in self._tested:
             return True
-        for_all = (None, rules.most_tried), (shape.partition.name, rules.most_of_a_partition)
-        if not self._depth or any(0 < count <= self._tried[key] for key, count in for_all):
-            shape.settled = shape.settled or shape.unavailable or BEHIND
+        shared_limits = (None, settings.max_job_test), (shape.partition.name, settings.max_job_part)
+        if not self._depth or any(0 < count <= self._tested[key] for key, count in shared_limits):
+            shape.shared_reason = shape.shared_reason or shape.unavailable or BLOCKED_BY_PRIORITY
             return False
-        if 0 < rules.most_of_a_user <= self._tried[job.spec.user_id]:
+        if 0 < settings.max_job_user <= self._tested[job.spec.user_id]:
             return False
-        self._tried.update((None, shape.partition.name, job.spec.user_id, turn))
+        self._tested.update((None, shape.partition.name, job.spec.user_id, attempt))
         return True
 
-    def verdict(
-        self, job: Job, shape: Shape, least_priority: int, closed_at: ClosedAt | None, ignored: Container[int] = ()
-    ) -> Verdict:
-        """Why it waits, and until when."""
-        name, found = shape.partition.name, self._unavailable(shape)
-        lane = name, shape.reservation
-        if found is not None and found.reservation is None:
-            if lane in self.blocked or shape.demand.required or name in self._short_of_nodes:
-                if not (self._counts or self._rules.most_starts):  # else each has to be counted
-                    shape.settled = found
-                return found
+    def block_job(
+        self, job: Job, shape: JobShape, min_priority: int, closed_at: ClosedAt | None, ignored: Container[int] = ()
+    ) -> PendingReason:
+        """Record a job that does not fit, reserve resources if it qualifies, and return its pending reason."""
+        name, reason = shape.partition.name, self._unavailable_reason(shape)
+        queue = name, shape.reservation
+        if reason is not None and reason.reservation is None:
+            if queue in self.blocked or shape.demand.required or name in self._short_of_nodes:
+                if not (self._has_test_limits or self._settings.max_job_start):  # Otherwise each job must be counted.
+                    shape.shared_reason = reason
+                return reason
             self._short_of_nodes.add(name)
-            return Verdict(Reason.RESOURCES, NODES_UNAVAILABLE, missing=found.missing)
-        if found is None and lane not in self.blocked:
-            found = Verdict(Reason.RESOURCES, None if shape.reservation else self._spoken_for(shape), blocks=True)
-            self.blocked.add(lane)
-            self._tried.update((None, name, job.spec.user_id))
+            return PendingReason(Reason.RESOURCES, NODES_UNAVAILABLE, missing_nodes=reason.missing_nodes)
+        if reason is None and queue not in self.blocked:
+            reason = PendingReason(
+                Reason.RESOURCES, None if shape.reservation else self._contention_text(shape), blocks=True
+            )
+            self.blocked.add(queue)
+            self._tested.update((None, name, job.spec.user_id))
             self.blocked_nodes |= shape.eligible if shape.reservation else shape.partition.node_mask
-        found = found or BEHIND
-        if self._promised[lane, found.reservation] >= self._depth:
-            shape.settled = shape.unavailable or BEHIND
-            return found
-        return self._promise(job, shape, found, closed_at, ignored) if self._deserves(job, least_priority) else found
+        reason = reason or BLOCKED_BY_PRIORITY
+        if self._reserved[queue, reason.reservation] >= self._depth:
+            shape.shared_reason = shape.unavailable or BLOCKED_BY_PRIORITY
+            return reason
+        return (
+            self._reserve(job, shape, reason, closed_at, ignored)
+            if self._qualifies_for_reservation(job, min_priority)
+            else reason
+        )
 
-    def verdict_together(self, parts: list[Job], every: list[Shape], closed: list[ClosedAt | None]) -> Verdict:
-        """Why the parts of a heterogeneous job wait; they are promised one moment. They block all their lanes, unless
-        the nodes of one are out of service or reserved."""
-        eligible, found = [shape.eligible for shape in every], self._unavailable_to_a_part(parts, every)
-        if found is not None and found.reservation is None:
-            return found
-        unfenced = [dataclasses.replace(shape, fence=Fence(shape.fence.own)) for shape in every]
-        if together.places(unfenced, eligible, self.idle, self._timeline.now_s) is None:
-            return Verdict(Reason.RESOURCES, "The available nodes cannot run all components of the job at once")
-        lanes = {(shape.partition.name, shape.reservation) for shape in every}
-        if found is None:
-            found = BEHIND if lanes <= self.blocked else Verdict(Reason.RESOURCES, blocks=True)
-            self.blocked |= lanes
+    def block_hetjob(
+        self, components: list[Job], het_shapes: list[JobShape], closed: list[ClosedAt | None]
+    ) -> PendingReason:
+        """Reserve a common start for a heterogeneous job that does not fit, and return its pending reason.
+
+        The job blocks the queues of all its components, unless one needs nodes that are out of service or reserved.
+        """
+        eligible, reason = (
+            [shape.eligible for shape in het_shapes],
+            self._unavailable_component_reason(components, het_shapes),
+        )
+        if reason is not None and reason.reservation is None:
+            return reason
+        unconstrained = [
+            dataclasses.replace(shape, constraints=ReservationConstraints(shape.constraints.own))
+            for shape in het_shapes
+        ]
+        if together.place_components(unconstrained, eligible, self.idle, self._timeline.now_s) is None:
+            return PendingReason(Reason.RESOURCES, "The available nodes cannot run all components of the job at once")
+        queues = {(shape.partition.name, shape.reservation) for shape in het_shapes}
+        if reason is None:
+            reason = BLOCKED_BY_PRIORITY if queues <= self.blocked else PendingReason(Reason.RESOURCES, blocks=True)
+            self.blocked |= queues
             self.blocked_nodes |= reduce(or_, eligible)
-        if all(self._promised[lane, found.reservation] >= self._depth for lane in lanes):
-            return found
-        self._promised.update((lane, found.reservation) for lane in lanes)
-        return msgspec.structs.replace(found, start_s=self._promise_together(parts[0], every, closed))
+        if all(self._reserved[queue, reason.reservation] >= self._depth for queue in queues):
+            return reason
+        self._reserved.update((queue, reason.reservation) for queue in queues)
+        return msgspec.structs.replace(reason, start_s=self._reserve_hetjob(components[0], het_shapes, closed))
 
-    def _promise_together(self, job: Job, every: list[Shape], closed: list[ClosedAt | None]) -> int:
-        """The moment; 0 where there is none."""
+    def _reserve_hetjob(self, job: Job, het_shapes: list[JobShape], closed: list[ClosedAt | None]) -> int:
+        """Reserve resources for all components at a common start time. Return that time, or 0 if none exists."""
         timeline = self._timeline
-        widest, longest_s = max(every, key=lambda e: e.demand.cpus), max(each.duration_s for each in every)
-        for at_s, _, then, window in timeline.chances(widest.demand, widest.eligible, longest_s, fence=widest.fence):
-            if any(shape.fence.is_over(at_s) for shape in every):
+        widest, longest_s = max(het_shapes, key=lambda e: e.demand.cpus), max(s.duration_s for s in het_shapes)
+        for at_s, _, free_at_start, window in timeline.candidate_starts(
+            widest.demand, widest.eligible, longest_s, constraints=widest.constraints
+        ):
+            if any(shape.constraints.has_ended(at_s) for shape in het_shapes):
                 break
-            open_ = [shape.eligible & ~(at(at_s) if at else 0) for shape, at in zip(every, closed, strict=True)]
-            if places := together.places(every, open_, window, at_s):
-                for shape, place in zip(every, places, strict=True):
-                    timeline.promise(job.id, at_s, shape.duration_s, _kept_for(shape, place, then), then)
-                    then.take(place)
+            available = [
+                shape.eligible & ~(closed_at(at_s) if closed_at else 0)
+                for shape, closed_at in zip(het_shapes, closed, strict=True)
+            ]
+            if allocations := together.place_components(het_shapes, available, window, at_s):
+                for shape, allocation in zip(het_shapes, allocations, strict=True):
+                    timeline.reserve(
+                        job.id,
+                        at_s,
+                        shape.duration_s,
+                        _allocation_to_reserve(shape, allocation, free_at_start),
+                        free_at_start,
+                    )
+                    free_at_start.take(allocation)
                 return at_s
         return 0
 
-    def _unavailable(self, shape: Shape) -> Verdict | None:
-        if not shape.is_looked_into:
-            shape.is_looked_into = True
-            shape.unavailable = shapes.unavailable(shape, self.idle, self._timeline.now_s, self._told)
+    def _unavailable_reason(self, shape: JobShape) -> PendingReason | None:
+        """Return the cached reason if a shape needs out-of-service or reserved nodes, else None."""
+        if not shape.availability_checked:
+            shape.availability_checked = True
+            shape.unavailable = shapes.unavailable_nodes_reason(
+                shape, self.idle, self._timeline.now_s, self._unavailable_cache
+            )
         return shape.unavailable
 
-    def _unavailable_to_a_part(self, parts: list[Job], every: list[Shape]) -> Verdict | None:
-        for part, shape in zip(parts, every, strict=True):
-            if (found := self._unavailable(shape)) is not None:
-                return msgspec.structs.replace(found, part=part.id)
+    def _unavailable_component_reason(self, components: list[Job], het_shapes: list[JobShape]) -> PendingReason | None:
+        """Return the reason of the first component that needs out-of-service or reserved nodes, or None."""
+        for component, shape in zip(components, het_shapes, strict=True):
+            if (reason := self._unavailable_reason(shape)) is not None:
+                return msgspec.structs.replace(reason, component_id=component.id)
         return None
 
-    def _deserves(self, job: Job, least_priority: int) -> bool:
-        least_age_s = self._rules.least_age_s
-        is_old = 0 < least_age_s <= self._timeline.now_s - job.eligible_s and least_priority < UNLIMITED
-        return is_old or (job.priority >= least_priority if least_priority else not least_age_s)
+    def _qualifies_for_reservation(self, job: Job, min_priority: int) -> bool:
+        """Return whether a job meets the priority or age threshold for a backfill reservation."""
+        min_age_s = self._settings.min_age_reserve_s
+        is_old = 0 < min_age_s <= self._timeline.now_s - job.eligible_s and min_priority < UNLIMITED
+        return is_old or (job.priority >= min_priority if min_priority else not min_age_s)
 
-    def _promise(
-        self, job: Job, shape: Shape, verdict: Verdict, closed_at: ClosedAt | None, ignored: Container[int]
-    ) -> Verdict:
-        timeline, window_s = self._timeline, self._rules.window_s
-        self._promised[(shape.partition.name, shape.reservation), verdict.reservation] += 1
-        found = timeline.earliest(shape.demand, shape.eligible, shape.duration_s, closed_at, shape.fence, ignored)
-        if found is None or (window_s and found[0] > timeline.now_s + window_s) or shape.fence.is_over(found[0]):
-            return verdict
-        start_s, allocation, then = found
-        timeline.promise(job.id, start_s, shape.duration_s, _kept_for(shape, allocation, then), then)
-        return msgspec.structs.replace(verdict, start_s=start_s, nodes=as_mask(allocation.node_mask))
+    def _reserve(
+        self, job: Job, shape: JobShape, reason: PendingReason, closed_at: ClosedAt | None, ignored: Container[int]
+    ) -> PendingReason:
+        """Reserve a job's earliest start, if possible, and return `reason` with the planned time and nodes."""
+        timeline, window_s = self._timeline, self._settings.window_s
+        self._reserved[(shape.partition.name, shape.reservation), reason.reservation] += 1
+        start = timeline.earliest_start(
+            shape.demand, shape.eligible, shape.duration_s, closed_at, shape.constraints, ignored
+        )
+        if (
+            start is None
+            or (window_s and start[0] > timeline.now_s + window_s)
+            or shape.constraints.has_ended(start[0])
+        ):
+            return reason
+        start_s, allocation, free_at_start = start
+        timeline.reserve(
+            job.id, start_s, shape.duration_s, _allocation_to_reserve(shape, allocation, free_at_start), free_at_start
+        )
+        return msgspec.structs.replace(reason, start_s=start_s, nodes=as_mask(allocation.node_mask))
 
-    def _spoken_for(self, shape: Shape) -> str | None:
-        """What to say where the nodes of blocked jobs in other partitions are what the job would need."""
+    def _contention_text(self, shape: JobShape) -> str | None:
+        """Return the reason text if a job needs the nodes of blocked jobs in other partitions, else None."""
         if not self.blocked_nodes & shape.eligible:
             return None
         others = shape.eligible & self.idle.usable & ~self.blocked_nodes
         return None if fits_when_idle(shape.demand, self.idle.layout, others) else NODES_UNAVAILABLE
 
 
-def _kept_for(shape: Shape, place: Allocation, free: Free) -> Allocation:
-    """All cores of its nodes, where it shares them with no other user or MCS label."""
-    if not shape.alone and shape.mcs_label is None:
-        return place
+def _allocation_to_reserve(shape: JobShape, allocation: Allocation, free: FreeResources) -> Allocation:
+    """Return the allocation, widened to all cores of its nodes if it is user- or MCS-exclusive."""
+    if not shape.is_user_exclusive and shape.mcs_label is None:
+        return allocation
     cores = free.layout.all_cores
-    return place.with_(shares=tuple(e.with_(cores=cores[e.node]) for e in place.shares))
+    return allocation.with_(shares=tuple(e.with_(cores=cores[e.node]) for e in allocation.shares))

@@ -1,4 +1,7 @@
-"""Why a job waits, in one sentence for its owner, from what the last pass has found. No other user's job is named."""
+"""One-sentence explanations of why a job is pending, based on the last scheduling cycle.
+
+They are meant for the job's owner and never name another user's job.
+"""
 
 from __future__ import annotations
 
@@ -9,16 +12,16 @@ from itertools import islice, takewhile
 
 from flurm.core.jobs import arrays, dependencies, targets
 from flurm.core.jobs.budget import HOLD_REASON
-from flurm.core.jobs.defaults import misses_its_deadline, time_limit_of, with_usual_memory
+from flurm.core.jobs.defaults import misses_deadline, time_limit_of, with_default_memory
 from flurm.core.nodes import reboots
 from flurm.core.places import licenses
-from flurm.core.places.names import BadNodeList, compress, expand
-from flurm.core.places.placement import wanted_of
+from flurm.core.places.names import NodeListError, compress, expand
+from flurm.core.places.placement import resource_request_of
 from flurm.core.places.wanted import takes_whole_nodes
 from flurm.core.policy import tres
-from flurm.core.policy.limits import Measure, name_of
-from flurm.core.policy.tally import Excess, Need, alone
-from flurm.core.policy.terms import terms_of
+from flurm.core.policy.limits import Measure, tres_name_of
+from flurm.core.policy.tally import JobUsage, LimitViolation, check_job_alone
+from flurm.core.policy.terms import effective_limits_of
 from flurm.core.records.awaiting import SINGLETON
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, Reason
@@ -27,95 +30,108 @@ from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.sched.budget import DEFERRED_REASON
-from flurm.sched.shapes import duration_s
-from flurm.sched.timeline import YEAR_S, is_endless
-from flurm.sched.verdict import Verdict
-from flurm.sched.why_no_room import counted, no_room
+from flurm.sched.shapes import max_duration_s
+from flurm.sched.timeline import YEAR_S, has_unlimited_time
+from flurm.sched.verdict import PendingReason
+from flurm.sched.why_no_room import describe_resource_shortage, pluralize
 
-MOST_COUNTED = 1000
-"""A page asks about hundreds of jobs at once."""
-MOST_SECONDS = 600
-"""What is further away is told by the calendar."""
+MAX_JOBS_COUNTED = 1000
+"""Bounds the queue scan, because a web page asks about hundreds of jobs at once."""
+MAX_RELATIVE_S = 600
+"""Times further away than this are shown as a date."""
 _TOO_FEW_NODES = (Reason.BAD_CONSTRAINTS, Reason.PARTITION_CONFIG, Reason.PARTITION_NODE_LIMIT)
 
 
-def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int) -> str:
-    """Where no verdict is at hand, the job's record has to do."""
-    said = _over_budget(job) or _not_in_the_queue(cluster, job, now_s)
-    if said is None:
-        verdict = verdicts.get(job.id) or Verdict(job.reason, job.reason_text, job.start_s)
-        said = _in_the_queue(cluster, job, verdict, verdicts, now_s)
-        if verdict.start_s > now_s and not _stays_ahead(cluster, verdict):
-            said += f"; {_when(cluster, job, verdict, now_s)}"
-    return f"Job {arrays.shown_id(job)} {said}."
+def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingReason], now_s: int) -> str:
+    """Return a sentence on why a job is waiting, from `reasons` or else from the job's record."""
+    text = _describe_over_budget(job) or _describe_not_queued(cluster, job, now_s)
+    if text is None:
+        pending = reasons.get(job.id) or PendingReason(job.reason, job.reason_text, job.start_s)
+        text = _describe_queued(cluster, job, pending, reasons, now_s)
+        if pending.start_s > now_s and not _is_blocked_by_floating(cluster, pending):
+            text += f"; {_describe_start(cluster, job, pending, now_s)}"
+    return f"Job {arrays.format_squeue_id(job)} {text}."
 
 
-def _over_budget(job: Job) -> str | None:
+def _describe_over_budget(job: Job) -> str | None:
+    """Describe a job held or deferred by the scheduling budget. Return None for other jobs."""
     if not job.is_pending or job.reason_text not in (HOLD_REASON, DEFERRED_REASON):
         return None
     advice = "simplify its constraints, node lists or node counts with `scontrol update`"
     if job.priority:
         return f"is not being scheduled ({job.reason_text}): {advice}"
-    return f"is held ({job.reason_text}): {advice}, then run `scontrol release {_to_type(job)}`"
+    return f"is held ({job.reason_text}): {advice}, then run `scontrol release {_command_line_id(job)}`"
 
 
-def is_expected(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> bool:
-    """Whether the start that a pass has found is one to tell."""
+def has_meaningful_start(cluster: Cluster, job: Job, pending: PendingReason, now_s: int) -> bool:
+    """Return whether a job's expected start time is reliable enough to show."""
     return not (
-        _stays_ahead(cluster, verdict)
-        or _is_behind_an_endless_job(cluster, job, verdict, now_s)
-        or misses_its_deadline(cluster, job.spec, verdict.start_s)
+        _is_blocked_by_floating(cluster, pending)
+        or _is_behind_unlimited_job(cluster, job, pending, now_s)
+        or misses_deadline(cluster, job.spec, pending.start_s)
     )
 
 
-def _when(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str:
-    if _is_behind_an_endless_job(cluster, job, verdict, now_s):
+def _describe_start(cluster: Cluster, job: Job, pending: PendingReason, now_s: int) -> str:
+    """Describe a job's expected start, or why it is unknown or too late."""
+    if _is_behind_unlimited_job(cluster, job, pending, now_s):
         return "its start time is unknown because a job ahead of it has no time limit"
-    start = _with_zone(verdict.start_s)
-    if misses_its_deadline(cluster, job.spec, verdict.start_s):
-        return f"its expected start at {start} is too late for its deadline of {on_the_wall(job.spec.deadline_s)}"
+    start = _format_with_zone(pending.start_s)
+    if misses_deadline(cluster, job.spec, pending.start_s):
+        return f"its expected start at {start} is too late for its deadline of {format_local_time(job.spec.deadline_s)}"
     return f"it is expected to start at {start}"
 
 
-def _is_behind_an_endless_job(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> bool:
-    """Plans give such a job a year, be it one that runs or one that is promised the place before."""
-    partition = cluster.partitions.get(verdict.partition or job.partition)
-    nodes = verdict.nodes & partition.node_mask if partition else 0  # some may have been removed since the pass
-    there = (cluster.jobs[each] for node in cluster.nodes_in(nodes) for each in node.jobs)
-    return any(is_endless(each) and each.end_s <= verdict.start_s for each in there) or (
-        verdict.start_s >= now_s + YEAR_S and not verdict.reservation
+def _is_behind_unlimited_job(cluster: Cluster, job: Job, pending: PendingReason, now_s: int) -> bool:
+    """Return whether the expected start depends on a running or planned job without a time limit.
+
+    Plans assume that such a job takes one year.
+    """
+    partition = cluster.partitions.get(pending.partition or job.partition)
+    nodes = pending.nodes & partition.node_mask if partition else 0  # Nodes may have been removed since.
+    running = (cluster.jobs[other] for node in cluster.nodes_in(nodes) for other in node.jobs)
+    return any(has_unlimited_time(other) and other.end_s <= pending.start_s for other in running) or (
+        pending.start_s >= now_s + YEAR_S and not pending.reservation
     )
 
 
-def _stays_ahead(cluster: Cluster, verdict: Verdict) -> bool:
-    """Whether the end of the reservation that is in the way never comes nearer."""
-    other = cluster.reservations.get(verdict.reservation or "")
-    return other is not None and other.has("TIME_FLOAT") and not other.has_fixed_end
+def _is_blocked_by_floating(cluster: Cluster, pending: PendingReason) -> bool:
+    """Return whether the blocking reservation floats, so that its end never gets closer."""
+    other = cluster.reservations.get(pending.reservation or "")
+    return other is not None and other.has_flag("TIME_FLOAT") and not other.has_fixed_end
 
 
-def _in_the_queue(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[int, Verdict], now_s: int) -> str:
-    if verdict.part != job.id and (other := cluster.jobs.get(verdict.part)) is not None:
-        its = _not_in_the_queue(cluster, other, now_s) or (
-            _in_the_queue(cluster, other, verdict, verdicts, now_s)
-            if other.id in verdicts
+def _describe_queued(
+    cluster: Cluster, job: Job, pending: PendingReason, reasons: Mapping[int, PendingReason], now_s: int
+) -> str:
+    """Describe why a job that the scheduler considers has not started."""
+    if pending.component_id != job.id and (other := cluster.jobs.get(pending.component_id)) is not None:
+        component_text = _describe_not_queued(cluster, other, now_s) or (
+            _describe_queued(cluster, other, pending, reasons, now_s)
+            if other.id in reasons
             else f"is pending: {other.reason}"
         )
-        return f"must start together with component {arrays.shown_id(other)}, which {its}"
-    if job.id not in verdicts and job.reason is not Reason.NONE and (job.parts or len(job.spec.partitions) > 1):
-        return f"is pending: {job.reason_text or job.reason}"  # the record does not say for which part or partition
-    if verdict.partition is not None and verdict.partition in cluster.partitions:
-        job = job.with_(partition=verdict.partition)
-    return _by_cause(cluster, job, verdict, now_s) or _by_reason(cluster, job, verdict, verdicts, now_s)
+        return f"must start together with component {arrays.format_squeue_id(other)}, which {component_text}"
+    if job.id not in reasons and job.reason is not Reason.NONE and (job.het_components or len(job.spec.partitions) > 1):
+        return f"is pending: {job.reason_text or job.reason}"  # The component or partition is not recorded.
+    if pending.partition is not None and pending.partition in cluster.partitions:
+        job = job.with_(partition=pending.partition)
+    return _describe_specific_cause(cluster, job, pending, now_s) or _describe_reason_code(
+        cluster, job, pending, reasons, now_s
+    )
 
 
-def _not_pending(cluster: Cluster, job: Job) -> str | None:
+def _describe_not_pending(cluster: Cluster, job: Job) -> str | None:
+    """Describe the state of a job that is not simply pending. Return None if it is."""
     if job.state is JobState.SUSPENDED:
-        return f"is suspended until {'an operator resumes it' if job.pause.by_hand else 'its CPUs are free again'}"
+        return (
+            f"is suspended until {'an operator resumes it' if job.suspension.is_manual else 'its CPUs are free again'}"
+        )
     if job.state is JobState.PENDING and job.is_completing:
         where = f" on {compress(cluster.names_in(job.completing))}" if job.completing else " by EpilogSlurmctld"
         return f"was requeued and is waiting for its previous run to be cleaned up{where}"
     if job.flags & JobFlag.CONFIGURING:
-        return f"is waiting for its allocated nodes to be {'powered up' if job.awaits_nodes else 'configured'}"
+        return f"is waiting for its allocated nodes to be {'powered up' if job.awaits_power_up else 'configured'}"
     if job.flags & JobFlag.STAGE_OUT and job.state.is_finished:
         if job.reason is Reason.BURST_BUFFER_OPERATION:
             return f"is {job.state.name}, and its burst buffer data could not be staged out ({job.reason_text})"
@@ -123,239 +139,287 @@ def _not_pending(cluster: Cluster, job: Job) -> str | None:
     if job.is_stopped:
         return (
             "was stopped by a signal, but its time limit still applies; resume it with `scancel -f "
-            f"-s CONT {_to_type(job)}`"
+            f"-s CONT {_command_line_id(job)}`"
         )
-    if job.preparing:
+    if job.prolog_nodes:
         return "is waiting for the Prolog to finish on its allocated nodes"
     return None if job.is_pending else f"is not pending: it is {'COMPLETING' if job.is_completing else job.state.name}"
 
 
-def _not_in_the_queue(cluster: Cluster, job: Job, now_s: int) -> str | None:
-    if job.is_elsewhere and job.is_pending:
+def _describe_not_queued(cluster: Cluster, job: Job, now_s: int) -> str | None:
+    """Describe why the scheduler does not consider a job, or return None if it does."""
+    if job.is_on_sibling and job.is_pending:
         return "is assigned to another cluster of the federation; `squeue --federation` shows which one"
     if job.state is JobState.RUNNING and job.preempted_s:
-        return f"is being preempted and may run for another {counted(max(0, job.end_s - now_s), 'second')}"
-    if said := _not_pending(cluster, job):
-        return said
+        return f"is being preempted and may run for another {pluralize(max(0, job.end_s - now_s), 'second')}"
+    if text := _describe_not_pending(cluster, job):
+        return text
     if not job.priority:
-        how = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
-        how = "because its previous run ended in state SPECIAL_EXIT" if job.flags & JobFlag.SPECIAL_EXIT else how
+        cause = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
+        cause = "because its previous run ended in state SPECIAL_EXIT" if job.flags & JobFlag.SPECIAL_EXIT else cause
         advice = "an operator can release it" if job.hold == "admin" else "release it"
-        return f"is held {how}; {advice} with `scontrol release {_to_type(job)}`"
+        return f"is held {cause}; {advice} with `scontrol release {_command_line_id(job)}`"
     if job.dependencies:
-        awaited = dependencies.describe(job.dependencies) or ""
+        conditions = dependencies.format_dependencies(job.dependencies) or ""
         if job.reason is not Reason.DEPENDENCY_NEVER_SATISFIED:
-            rule = "; jobs with the same user and job name run one at a time" * (SINGLETON in awaited)
-            return f"is waiting for its dependencies: {awaited}{rule}"
+            rule = "; jobs with the same user and job name run one at a time" * (SINGLETON in conditions)
+            return f"is waiting for its dependencies: {conditions}{rule}"
         return (
-            f"has a dependency that can never be satisfied: {awaited}; cancel the job, or clear the dependency with "
-            f"`scontrol update job={_to_type(job)} dependency=`"
+            f"has a dependency that can never be satisfied: {conditions}; cancel the job, or clear the dependency with "
+            f"`scontrol update job={_command_line_id(job)} dependency=`"
         )
-    if job.tie is not None and job.tie.doubts & job.tie.viable:
+    if job.federation is not None and job.federation.unsynced_siblings & job.federation.viable:
         return (
             "was restored from a backup and is waiting for the other clusters of the federation to confirm that "
             "they have not started it"
         )
-    if job.tie is not None and job.tie.declined and not job.tie.viable & ~job.tie.declined:
+    if job.federation is not None and job.federation.declined and not job.federation.viable & ~job.federation.declined:
         return "cannot start as requested: every eligible cluster of the federation rejected it; see their logs"
     if job.flags & JobFlag.REVOKED:
         return "is pending on other clusters of the federation; `squeue --sibling` shows why"
-    if cluster.federation is not None and not cluster.federation.here.starts_jobs:
+    if cluster.federation is not None and not cluster.federation.local_member.starts_jobs:
         return "cannot start on this cluster, which is INACTIVE in its federation"
     if job.flags & JobFlag.STAGE_OUT:
         return "was requeued and is waiting for the burst buffer data of its previous run to be staged out"
     if job.reason is Reason.FED_JOB_LOCK:
         return "is waiting for its origin cluster to confirm that no other cluster of the federation is starting it"
-    left_s = job.spec.begin_s - now_s
-    if left_s <= 0:
+    remaining_s = job.spec.begin_s - now_s
+    if remaining_s <= 0:
         return None
-    again = "was requeued and " if job.restarts and job.spec.cronspec is None else ""
-    if left_s > MOST_SECONDS:
-        return f"{again}is not eligible to start before {_with_zone(job.spec.begin_s)}"
-    return f"{again}is not eligible to start for another {counted(left_s, 'second')}"
+    requeued = "was requeued and " if job.restarts and job.spec.cronspec is None else ""
+    if remaining_s > MAX_RELATIVE_S:
+        return f"{requeued}is not eligible to start before {_format_with_zone(job.spec.begin_s)}"
+    return f"{requeued}is not eligible to start for another {pluralize(remaining_s, 'second')}"
 
 
-def _to_type(job: Job) -> str:
-    """What names this record in a command: with the other parts of its job, without other tasks of its array."""
-    if job.parts:
-        return str(job.parts[0])
+def _command_line_id(job: Job) -> str:
+    """Return the ID to use in a command: the whole heterogeneous job, or only this record's array tasks."""
+    if job.het_components:
+        return str(job.het_components[0])
     if job.array is None or job.array.task_id is not None:
-        return arrays.shown_id(job)
-    return f"'{job.array.job_id}_[{targets.describe(job.array.waiting)}]'"
+        return arrays.format_squeue_id(job)
+    return f"'{job.array.job_id}_[{targets.format_tasks(job.array.waiting)}]'"
 
 
-def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str | None:
-    if verdict.excess is not None:
-        return _of_limit(cluster, _lasting(cluster, job, verdict.excess), verdict.fits_smaller_nodes)
-    if verdict.missing:
-        nodes = [*map(cluster.nodes.get, expand(verdict.missing))]
-        if all(node is not None and node.flags & NodeFlag.POWERING_DOWN and not node.is_out for node in nodes):
-            return f"needs nodes that must finish powering down before they can be powered up again: {verdict.missing}"
-        if all(node is not None and _serves_after_a_reboot(cluster, node, now_s) for node in nodes):
-            return f"needs nodes that must reboot first: {verdict.missing}"
-        return f"needs nodes that are out of service: {verdict.missing}"
-    if verdict.reason in _TOO_FEW_NODES and (gone := _named_in_vain(cluster, job)):
-        return f"cannot start as requested: it requires {gone}"
-    if verdict.leaving:
-        return f"is waiting for {counted(len(verdict.leaving), 'job')} to finish terminating on the nodes that it needs"
-    if verdict.reason is Reason.RESERVATION:
+def _describe_specific_cause(cluster: Cluster, job: Job, pending: PendingReason, now_s: int) -> str | None:
+    """Describe the limit, nodes, preemption or reservation that blocks a job, or return None."""
+    if pending.violation is not None:
+        return _describe_limit(
+            cluster, _most_relevant_violation(cluster, job, pending.violation), pending.fits_smaller_nodes
+        )
+    if pending.missing_nodes:
+        nodes = [*map(cluster.nodes.get, expand(pending.missing_nodes))]
+        if all(
+            node is not None and node.flags & NodeFlag.POWERING_DOWN and not node.is_out_of_service for node in nodes
+        ):
+            return (
+                f"needs nodes that must finish powering down before they can be powered up again: "
+                f"{pending.missing_nodes}"
+            )
+        if all(node is not None and _is_usable_after_reboot(cluster, node, now_s) for node in nodes):
+            return f"needs nodes that must reboot first: {pending.missing_nodes}"
+        return f"needs nodes that are out of service: {pending.missing_nodes}"
+    if pending.reason in _TOO_FEW_NODES and (missing := _describe_missing_nodes(cluster, job)):
+        return f"cannot start as requested: it requires {missing}"
+    if pending.victim_ids:
+        return (
+            f"is waiting for {pluralize(len(pending.victim_ids), 'job')} to finish terminating on the nodes "
+            "that it needs"
+        )
+    if pending.reason is Reason.RESERVATION:
         if not job.spec.reservation:
             return f"has no reservation, but partition {job.partition} requires one (--reservation)"
-        how = "has not started yet" if verdict.start_s else "has ended, is too small or does not allow this job"
-        return f"is waiting for reservation {job.spec.reservation}, which {how}"
-    other = cluster.reservations.get(verdict.reservation or "")
-    if other is None or (window := other.at(now_s).window(now_s)) is None:
+        problem = "has not started yet" if pending.start_s else "has ended, is too small or does not allow this job"
+        return f"is waiting for reservation {job.spec.reservation}, which {problem}"
+    other = cluster.reservations.get(pending.reservation or "")
+    if other is None or (window := other.as_of(now_s).next_window(now_s)) is None:
         return None
     minutes = (window[0] - now_s) // 60
     option = "--time-min" if job.spec.time_min_min else "--time"
     hint = f" (with {option}={minutes} the job would end before the reservation starts)" if minutes > 0 else ""
-    if _stays_ahead(cluster, verdict):
+    if _is_blocked_by_floating(cluster, pending):
         return (
             f"would overlap floating reservation {other.name}, which always starts "
-            f"{counted(minutes, 'minute')} from now{hint}"
+            f"{pluralize(minutes, 'minute')} from now{hint}"
         )
     return (
-        f"would overlap reservation {other.name}, which lasts from {on_the_wall(window[0])} to "
-        f"{_with_zone(window[1])}{hint}"
+        f"would overlap reservation {other.name}, which lasts from {format_local_time(window[0])} to "
+        f"{_format_with_zone(window[1])}{hint}"
     )
 
 
-def _named_in_vain(cluster: Cluster, job: Job) -> str | None:
-    """Those of the nodes that it requires which have been deleted, or else those outside its partition."""
+def _describe_missing_nodes(cluster: Cluster, job: Job) -> str | None:
+    """Describe required nodes that were deleted or are outside the job's partition, or return None."""
     text = job.spec.required_nodes or ""
     try:
-        named = cluster.node_order if text.upper() == "ALL" else tuple(dict.fromkeys(expand(text)))
-    except BadNodeList:
+        required = cluster.node_order if text.upper() == "ALL" else tuple(dict.fromkeys(expand(text)))
+    except NodeListError:
         return None
-    if deleted := [name for name in named if name not in cluster.nodes]:
+    if deleted := [name for name in required if name not in cluster.nodes]:
         return f"{compress(deleted)}, which the cluster no longer has"
-    if outside := cluster.mask_of(named) & ~cluster.partitions[job.partition].node_mask:
+    if outside := cluster.mask_of(required) & ~cluster.partitions[job.partition].node_mask:
         return f"{compress(cluster.names_in(outside))}, which partition {job.partition} does not have"
     return None
 
 
-def _serves_after_a_reboot(cluster: Cluster, node: Node, now_s: int) -> bool:
+def _is_usable_after_reboot(cluster: Cluster, node: Node, now_s: int) -> bool:
+    """Return whether a node has a reboot requested and will be in service afterwards."""
     if node.reboot is None:
         return False
-    return not reboots.come_back(cluster, node.with_(reboot=node.reboot.with_(issued_s=now_s)), now_s).is_out
+    return not reboots.complete_reboot(
+        cluster, node.with_(reboot=node.reboot.with_(issued_s=now_s)), now_s
+    ).is_out_of_service
 
 
-def _lasting(cluster: Cluster, job: Job, met: Excess) -> Excess:
-    """A pass stops at the first limit. Where other jobs fill that, one that this job breaks alone tells more."""
-    if not met.taken or job.parts or len(job.spec.partitions) > 1:
-        return met
+def _most_relevant_violation(cluster: Cluster, job: Job, first: LimitViolation) -> LimitViolation:
+    """Return a limit that the job violates by itself, if any, or else the violation found by the cycle.
+
+    A cycle stops at the first violated limit, which may only be used up by other jobs.
+    """
+    if not first.used or job.het_components or len(job.spec.partitions) > 1:
+        return first
     spec, partition = job.spec, cluster.partitions[job.partition]
-    terms = terms_of(cluster, spec, partition.name)
-    amounts = _least_of(cluster, with_usual_memory(cluster, spec, partition), partition)
-    minutes = min(duration_s(wanted_of(spec), partition) // 60, terms.relaxed(partition).max_time_min)
-    whole, least = Need(amounts, minutes), Need(amounts, spec.time_min_min or minutes)
-    broken = (alone(each, whole if each.limit.name == "max_wall_pj" else least) for each in terms.bounds)
-    if spec.time_min_min and met.bound.limit.measure is Measure.MINUTES_LEFT:
-        met = Excess(met.bound, met.taken, met.asked * least.minutes / minutes)
-    return next(filter(None, broken), met)
+    limits = effective_limits_of(cluster, spec, partition.name)
+    amounts = _minimum_tres(cluster, with_default_memory(cluster, spec, partition), partition)
+    minutes = min(
+        max_duration_s(resource_request_of(spec), partition) // 60, limits.relax_partition(partition).max_time_min
+    )
+    full, minimal = JobUsage(amounts, minutes), JobUsage(amounts, spec.time_min_min or minutes)
+    violations = (
+        check_job_alone(bound, full if bound.limit.name == "max_wall_pj" else minimal) for bound in limits.bounds
+    )
+    if spec.time_min_min and first.bound.limit.measure is Measure.MINUTES_LEFT:
+        first = LimitViolation(first.bound, first.used, first.requested * minimal.minutes / minutes)
+    return next(filter(None, violations), first)
 
 
-def _least_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> tres.Amounts:
-    """What a job counts for wherever it starts: with whole nodes, the CPUs of the smallest."""
-    amounts = tres.asked_for(cluster, spec, partition.name)
+def _minimum_tres(cluster: Cluster, spec: JobSpec, partition: Partition) -> tres.Amounts:
+    """Return the least TRES that a job counts against limits. Whole-node jobs count the smallest nodes."""
+    amounts = tres.requested_tres(cluster, spec, partition.name)
     if not takes_whole_nodes(spec, partition):
         return amounts
     sizes = (min(node.job_cpus, partition.max_cpus_per_node) for node in cluster.nodes_in(partition.node_mask))
     return {**amounts, CPU: max(amounts[CPU], sum(heapq.nsmallest(spec.min_nodes, sizes)))}
 
 
-def _of_limit(cluster: Cluster, excess: Excess, fits_smaller_nodes: bool) -> str:
-    bound, name = excess.bound, name_of(cluster.registry, excess.bound.tres)
+def _describe_limit(cluster: Cluster, violation: LimitViolation, fits_smaller_nodes: bool) -> str:
+    """Describe a violated association or QOS limit."""
+    bound, name = violation.bound, tres_name_of(cluster.registry, violation.bound.tres)
     is_time = not name and bound.limit.measure in (Measure.MINUTES, Measure.MINUTES_SPENT)
     unit = " minutes" if is_time else "M" if bound.tres == MEMORY else ""
-    limit = f"{bound.whose} has the limit {bound.limit.title}={name}{'=' * bool(name)}{bound.most}{unit}"
-    needed = f"{excess.asked:.0f}{unit}" + (f" ({name})" if name else "")
+    limit = f"{bound.owner} has the limit {bound.limit.title}={name}{'=' * bool(name)}{bound.amount}{unit}"
+    needed = f"{violation.requested:.0f}{unit}" + (f" ({name})" if name else "")
     if fits_smaller_nodes:
         return f"is waiting for smaller nodes: on the nodes available now it would use {needed}, but {limit}"
-    if excess.is_for_good or bound.limit.measure is Measure.LEAST_SIZE:
+    if violation.is_permanent or bound.limit.measure is Measure.MIN_SIZE:
         return f"cannot start as requested: it needs {needed}, but {limit}"
-    more = f", and the job needs {excess.asked:.0f}{unit} more" if excess.asked else ""
-    return f"is pending because {limit}, with {excess.taken:.0f}{unit} already used{more}"
+    more = f", and the job needs {violation.requested:.0f}{unit} more" if violation.requested else ""
+    return f"is pending because {limit}, with {violation.used:.0f}{unit} already used{more}"
 
 
-def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[int, Verdict], now_s: int) -> str:
+def _describe_reason_code(
+    cluster: Cluster, job: Job, pending: PendingReason, reasons: Mapping[int, PendingReason], now_s: int
+) -> str:
+    """Describe why a job is pending, based on its Slurm reason code."""
     spec, partition = job.spec, cluster.partitions[job.partition]
-    there = f"partition {partition.name}"
-    match verdict.reason:
-        case Reason.RESOURCES if verdict.text is None:
-            return no_room(cluster, job, partition, now_s)
-        case Reason.RESOURCES if verdict.blocks:
-            return f"{no_room(cluster, job, partition, now_s)}; jobs in other partitions have priority on these nodes"
-        case Reason.PRIORITY if job.id in verdicts:
-            return _behind(cluster, job, verdicts)
+    where = f"partition {partition.name}"
+    match pending.reason:
+        case Reason.RESOURCES if pending.text is None:
+            return describe_resource_shortage(cluster, job, partition, now_s)
+        case Reason.RESOURCES if pending.blocks:
+            return (
+                f"{describe_resource_shortage(cluster, job, partition, now_s)}; jobs in other partitions have "
+                "priority on these nodes"
+            )
+        case Reason.PRIORITY if job.id in reasons:
+            return _describe_queue_position(cluster, job, reasons)
         case Reason.LICENSES:
-            return _of_licenses(cluster, [job] if verdict.part else cluster.parts_of(job))
+            return _describe_licenses(cluster, [job] if pending.component_id else cluster.components_of(job))
         case Reason.PARTITION_CONFIG:
             nodes = cluster.nodes_in(partition.node_mask)
-            most = sum(min(node.job_cpus, partition.max_cpus_per_node) for node in nodes)
-            if (cpus := tres.asked_for(cluster, spec, partition.name)[CPU]) > most:
+            maximum = sum(min(node.job_cpus, partition.max_cpus_per_node) for node in nodes)
+            if (cpus := tres.requested_tres(cluster, spec, partition.name)[CPU]) > maximum:
                 return (
-                    f"cannot start as requested: it needs {counted(cpus, 'CPU')}, but {there} provides at most {most}"
+                    f"cannot start as requested: it needs {pluralize(cpus, 'CPU')}, but {where} provides at "
+                    f"most {maximum}"
                 )
-        case Reason.BURST_BUFFER_RESOURCES if (pool := cluster.pools.named(spec.buffer_pool)) is not None:
-            if (size := pool.rounded(spec.buffer_bytes or 0)) > pool.total:
+        case Reason.BURST_BUFFER_RESOURCES if (pool := cluster.pools.find(spec.buffer_pool)) is not None:
+            if (size := pool.round_up(spec.buffer_bytes or 0)) > pool.total:
                 return (
                     f"cannot start as requested: it needs {size >> 20} MiB, but burst buffer pool {pool.name} has "
                     f"only {pool.total >> 20} MiB"
                 )
         case Reason.PARTITION_TIME_LIMIT:
             minutes = time_limit_of(job, partition) or 1
-            asked = "unlimited time" if minutes == UNLIMITED else counted(minutes, "minute")
+            requested = "unlimited time" if minutes == UNLIMITED else pluralize(minutes, "minute")
             return (
-                f"cannot start as requested: it needs {asked}, but {there} allows at most "
+                f"cannot start as requested: it needs {requested}, but {where} allows at most "
                 f"{partition.max_time_min} minutes"
             )
         case Reason.PARTITION_NODE_LIMIT:
-            most = min(partition.max_nodes, partition.node_mask.bit_count())
-            asked = counted(spec.max_nodes or spec.min_nodes, "node")
-            asked = f"{spec.min_nodes} to {asked}" if spec.min_nodes < (spec.max_nodes or 0) else asked
+            maximum = min(partition.max_nodes, partition.node_mask.bit_count())
+            requested = pluralize(spec.max_nodes or spec.min_nodes, "node")
+            requested = f"{spec.min_nodes} to {requested}" if spec.min_nodes < (spec.max_nodes or 0) else requested
             return (
-                f"cannot start as requested: it needs {asked}, but {there} allows {partition.min_nodes or 1} to {most}"
+                f"cannot start as requested: it needs {requested}, but {where} allows "
+                f"{partition.min_nodes or 1} to {maximum}"
             )
         case Reason.INVALID_ACCOUNT if not spec.account:
             return "cannot start as requested: it specifies no account, and its user has no default account"
         case Reason.JOB_ARRAY_TASK_LIMIT if job.array:
-            return f"is pending because its job array is limited to {counted(job.array.max_running, 'task')} at a time"
-    return _PLAIN.get(verdict.reason, "is pending in {there}: {text}").format(
-        there=there, spec=spec, text=verdict.text or verdict.reason
+            return (
+                f"is pending because its job array is limited to {pluralize(job.array.max_running, 'task')} at a time"
+            )
+    return _REASON_TEMPLATES.get(pending.reason, "is pending in {there}: {text}").format(
+        there=where, spec=spec, text=pending.text or pending.reason
     )
 
 
-def _behind(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict]) -> str:
-    before = list(islice(takewhile(job.id.__ne__, verdicts), MOST_COUNTED))
+def _describe_queue_position(cluster: Cluster, job: Job, reasons: Mapping[int, PendingReason]) -> str:
+    """Describe a job's priority and the number of jobs ahead of it in its partition."""
+    before = list(islice(takewhile(job.id.__ne__, reasons), MAX_JOBS_COUNTED))
     ahead: dict[object, int] = {}
     for other in filter(None, map(cluster.jobs.get, before)):
-        verdict = verdicts[other.id]
-        if verdict.blocks and (verdict.partition or other.partition) == job.partition and other.id not in job.parts:
-            ahead.setdefault(other.parts or other.id, other.priority)
-    count = "at least " * (len(before) == MOST_COUNTED) + counted(len(ahead), "job")
+        pending = reasons[other.id]
+        if (
+            pending.blocks
+            and (pending.partition or other.partition) == job.partition
+            and other.id not in job.het_components
+        ):
+            ahead.setdefault(other.het_components or other.id, other.priority)
+    count = "at least " * (len(before) == MAX_JOBS_COUNTED) + pluralize(len(ahead), "job")
     first = f"; the first job in the queue has priority {next(iter(ahead.values()))}" if ahead else ""
     return f"has priority {job.priority} and is queued behind {count} in partition {job.partition}{first}"
 
 
-def _of_licenses(cluster: Cluster, parts: list[Job]) -> str:
-    asked = ",".join(each.spec.licenses for each in parts if each.spec.licenses)
-    have, free = licenses.parse(licenses.configured(cluster)), licenses.free(cluster)
-    ways = [licenses.wanted(licenses.of_all(way)) for way in licenses.ways(each.spec for each in parts)]
-    too_few = [[name for name, wanted in way.counts if wanted > have.get(name, 0)] for way in ways]
-    if all(too_few):
-        there = f"the cluster has {have.get(too_few[0][0], 0)} of license {too_few[0][0]}"
-        return f"cannot start as requested: it needs the licenses {asked}, but {there}"
-    left = ", ".join(dict.fromkeys(f"{max(0, free.count(name))} of {name}" for way in ways for name, _ in way.counts))
-    are_kept = any(way.fits(free) for way in ways) and any(each.licenses for each in cluster.reservations.values())
-    said = f"is waiting for the licenses {asked} (unused: {left}){'; too many of them are reserved' * are_kept}"
-    lent = [
-        f"{n} of {name}" for name, n in sorted(cluster.license_deficits.items()) if any(w.count(name) for w in ways)
+def _describe_licenses(cluster: Cluster, components: list[Job]) -> str:
+    """Describe the licenses that a job is waiting for and their availability."""
+    requested = ",".join(item.spec.licenses for item in components if item.spec.licenses)
+    configured, free = licenses.parse(licenses.configured(cluster)), licenses.free(cluster)
+    choices = [
+        licenses.requested(licenses.join_requests(choice))
+        for choice in licenses.combinations(item.spec for item in components)
     ]
-    return f"{said}; {', '.join(lent)} are in use outside the cluster (LastConsumed)" if lent else said
+    too_few = [[name for name, count in choice.counts if count > configured.get(name, 0)] for choice in choices]
+    if all(too_few):
+        supply = f"the cluster has {configured.get(too_few[0][0], 0)} of license {too_few[0][0]}"
+        return f"cannot start as requested: it needs the licenses {requested}, but {supply}"
+    unused = ", ".join(
+        dict.fromkeys(f"{max(0, free.count(name))} of {name}" for choice in choices for name, _ in choice.counts)
+    )
+    are_reserved = any(choice.fits(free) for choice in choices) and any(
+        item.licenses for item in cluster.reservations.values()
+    )
+    text = (
+        f"is waiting for the licenses {requested} (unused: {unused}){'; too many of them are reserved' * are_reserved}"
+    )
+    external = [
+        f"{n} of {name}" for name, n in sorted(cluster.license_deficits.items()) if any(w.count(name) for w in choices)
+    ]
+    return f"{text}; {', '.join(external)} are in use outside the cluster (LastConsumed)" if external else text
 
 
-_PLAIN = {
+_REASON_TEMPLATES = {
     Reason.NONE: "has not been evaluated by the scheduler yet",
     Reason.PRIORITY: "is queued behind other jobs in {there}",
     Reason.BURST_BUFFER_RESOURCES: "is waiting for burst buffer space; `scontrol show burst` shows the current usage",
@@ -376,11 +440,11 @@ _PLAIN = {
 }
 
 
-def on_the_wall(moment_s: int) -> str:
-    """A moment for people."""
-    return time.strftime("%Y-%m-%d %H:%M", time.localtime(moment_s))
+def format_local_time(time_s: int) -> str:
+    """Format a timestamp as a local date and time."""
+    return time.strftime("%Y-%m-%d %H:%M", time.localtime(time_s))
 
 
-def _with_zone(moment_s: int) -> str:
-    """Who reads the sentence may be in another zone than the controller, and have squeue tell times in that."""
-    return f"{on_the_wall(moment_s)} {time.localtime(moment_s).tm_zone}"
+def _format_with_zone(time_s: int) -> str:
+    """Format a local time with its zone name, because the reader's squeue may use another zone."""
+    return f"{format_local_time(time_s)} {time.localtime(time_s).tm_zone}"

@@ -1,14 +1,15 @@
-"""Simulation: the cluster's cores in one thread, on virtual time, with everything that can go wrong going wrong.
+"""Deterministic simulation of the cluster in one thread, with virtual time and injected faults.
 
-A run is a function of its fault plan, and a plan of its seed: the same seed gives the same run, step by step. Nothing
-here sleeps, opens a file or draws randomness that a seed did not decide.
+A seed determines a fault plan, and the plan determines the run, so the same seed reproduces a run step by step. The
+Raft simulation never sleeps, uses real storage or draws unseeded random numbers. Start reading at `raft_world`.
 
-``faults``      what goes wrong when, as data; plans drawn from a seed
-``network``     messages that are lost, late, doubled, overtaken, or cut off
-``disk``        storage that answers later, refuses, is slow, and loses in a crash what was not synced
-``raft_world``  members of a Raft cluster on such disks and such a network, and clients
-``invariants``  what must hold at every step
-``shrink``      the fewest faults with which a run still fails
-``tree``        the whole tree of several controllers, with nodes and clients
-``workload``    jobs of the past under a scheduling policy, without faults
+- `raft_world`: a Raft cluster and its clients on simulated disks and a simulated network.
+- `faults`: fault plans, and their generation from a seed.
+- `network`: message loss, delay, duplication, reordering and partitions.
+- `disk`: asynchronous storage that can be slow or fail, and loses unsynced writes in a crash.
+- `invariants`: the Raft safety properties that are checked at every step.
+- `recording`: traces for validation against the TLA+ specification.
+- `shrink`: reduction of a failing plan to the faults that matter.
+- `tree`: the full supervision trees of several controllers, with nodes and clients.
+- `workload`: replay of historical jobs under a scheduling policy, without faults.
 """

@@ -13,13 +13,16 @@ from pathlib import Path
 import msgspec
 
 from flurm.simulation import raft_world
-from flurm.simulation.faults import Plan, plan_of, with_disk_wipes
-from flurm.simulation.recording import Recorder
+from flurm.simulation.faults import Plan, generate_plan, with_disk_wipes
+from flurm.simulation.recording import RaftTraceRecorder
 from flurm.simulation.shrink import shrink
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the seeds asked for. 0 where all held, 1 where one failed, 2 for wrong arguments."""
+    """Run the requested simulations and return 0 if all passed, or 1 if any failed.
+
+    Invalid arguments exit with status 2.
+    """
     parser = argparse.ArgumentParser(prog="python -m flurm.simulation", description=__doc__)
     parser.add_argument("world", choices=["raft"], help="the component to simulate")
     parser.add_argument(
@@ -43,27 +46,29 @@ def main(arguments: list[str] | None = None) -> int:
         options.trace.mkdir(parents=True, exist_ok=True)
     if options.plan:
         plan = msgspec.json.decode(options.plan.read_bytes(), type=Plan)
-        return _report_one(_run(plan, options.trace), plan)
-    return _run_many(options.first, options.seeds, options.processes, options.trace, options.wipes)
+        return _report_outcome(_run_plan(plan, options.trace), plan)
+    return _run_and_report(options.first, options.seeds, options.processes, options.trace, options.wipes)
 
 
-def _run_many(first: int, count: int, processes: int, traces: Path | None, wipes: bool) -> int:
-    started, failed, steps, commits, elections = time.monotonic(), 0, 0, 0, 0
-    for outcome in _outcomes(range(first, first + count), processes, traces, wipes):
+def _run_and_report(first_seed: int, count: int, processes: int, trace_dir: Path | None, wipes: bool) -> int:
+    """Run consecutive seeds, print each failure and a summary, and return the exit status."""
+    start_s, failed, steps, commits, elections = time.monotonic(), 0, 0, 0, 0
+    for outcome in _run_seeds(range(first_seed, first_seed + count), processes, trace_dir, wipes):
         steps, commits, elections = steps + outcome.steps, commits + outcome.commits, elections + outcome.elections
         if outcome.problem:
             failed += 1
-            _report_one(outcome, _plan(outcome.seed, wipes), wipes)
-    took_s = time.monotonic() - started
+            _report_outcome(outcome, _plan_for_seed(outcome.seed, wipes), wipes)
+    elapsed_s = time.monotonic() - start_s
     print(
-        f"{count} seeds from {first}: {failed} failed, {steps} steps, {elections} elections, "
-        f"{commits} entries committed, {took_s:.1f} s ({1000 * took_s * processes / count:.1f} ms per seed)"
+        f"{count} seeds from {first_seed}: {failed} failed, {steps} steps, {elections} elections, "
+        f"{commits} entries committed, {elapsed_s:.1f} s ({1000 * elapsed_s * processes / count:.1f} ms per seed)"
     )
     return 1 if failed else 0
 
 
-def _outcomes(seeds: range, processes: int, traces: Path | None, wipes: bool) -> Iterator[raft_world.Outcome]:
-    run = functools.partial(_run_seed, traces=traces, wipes=wipes)
+def _run_seeds(seeds: range, processes: int, trace_dir: Path | None, wipes: bool) -> Iterator[raft_world.Outcome]:
+    """Yield the outcome of each seed, in completion order if several processes are used."""
+    run = functools.partial(_run_seed, trace_dir=trace_dir, wipes=wipes)
     if processes == 1:
         yield from map(run, seeds)
         return
@@ -71,32 +76,34 @@ def _outcomes(seeds: range, processes: int, traces: Path | None, wipes: bool) ->
         yield from pool.imap_unordered(run, seeds, chunksize=20)
 
 
-def _plan(seed: int, wipes: bool) -> Plan:
-    return with_disk_wipes(plan_of(seed)) if wipes else plan_of(seed)
+def _plan_for_seed(seed: int, wipes: bool) -> Plan:
+    return with_disk_wipes(generate_plan(seed)) if wipes else generate_plan(seed)
 
 
-def _run_seed(seed: int, traces: Path | None, wipes: bool) -> raft_world.Outcome:
-    return _run(_plan(seed, wipes), traces)
+def _run_seed(seed: int, trace_dir: Path | None, wipes: bool) -> raft_world.Outcome:
+    return _run_plan(_plan_for_seed(seed, wipes), trace_dir)
 
 
-def _run(plan: Plan, traces: Path | None) -> raft_world.Outcome:
-    if traces is None:
+def _run_plan(plan: Plan, trace_dir: Path | None) -> raft_world.Outcome:
+    """Run a plan, and write its trace to `trace_dir` if one is given."""
+    if trace_dir is None:
         return raft_world.run(plan)
-    with (traces / f"seed-{plan.seed}.jsonl").open("wb") as file:
-        return raft_world.run(plan, Recorder(lambda record: file.write(msgspec.json.encode(record) + b"\n")))
+    with (trace_dir / f"seed-{plan.seed}.jsonl").open("wb") as file:
+        return raft_world.run(plan, RaftTraceRecorder(lambda record: file.write(msgspec.json.encode(record) + b"\n")))
 
 
-def _report_one(outcome: raft_world.Outcome, plan: Plan, wipes: bool = False) -> int:
+def _report_outcome(outcome: raft_world.Outcome, plan: Plan, wipes: bool = False) -> int:
+    """Print the outcome of one run, with a reduced plan if it failed, and return the exit status."""
     if not outcome.problem:
         print(f"seed {outcome.seed}: all invariants held, {outcome.steps} steps, {outcome.commits} entries committed")
         return 0
-    small = shrink(plan, lambda candidate: bool(raft_world.run(candidate).problem))
+    minimal_plan = shrink(plan, lambda candidate: bool(raft_world.run(candidate).problem))
     print(f"seed {outcome.seed}: {outcome.problem} (at {outcome.ended_ms:.0f} ms, step {outcome.steps})")
     print(
         f"  to reproduce: python -m flurm.simulation raft --seeds 1 --first {outcome.seed}{' --wipes' if wipes else ''}"
     )
-    print(f"  with fewer faults: {raft_world.run(small).problem}")
-    print(f"  plan: {msgspec.json.encode(small).decode()}")
+    print(f"  with fewer faults: {raft_world.run(minimal_plan).problem}")
+    print(f"  plan: {msgspec.json.encode(minimal_plan).decode()}")
     return 1
 
 

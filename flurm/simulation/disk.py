@@ -1,11 +1,9 @@
-"""A model of one member's storage: what it is asked for happens later, and a crash keeps only what was synced.
+"""In-memory model of a Raft member's asynchronous storage.
 
-It behaves as ``flurm.storage`` promises: requests are carried out in order, neighbouring appends share one sync, hard
-state before entries, a replaced suffix is cut off before the new one is written. What is being written when the member
-crashes may have reached the disk wholly, in part, or not at all; what waited behind it has not.
+The model follows the contract of `flurm.storage`. Requests are executed in order, consecutive appends share one sync,
+hard state is written before entries, and a conflicting log suffix is truncated before its replacement is written.
 
-A full disk refuses an append, having cut off the suffix before or not, and everything else of that epoch. A broken one
-must be opened anew: its owner restarts.
+In a crash, the write in progress may reach the disk completely, partly or not at all. Queued requests are lost.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ from flurm.raft.records import Configuration, Entry, HardState
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """The state after (``index``, ``term``), as bytes."""
+    """The serialized state machine after the entry at `index` and `term`."""
 
     index: int = 0
     term: int = 0
@@ -42,18 +40,22 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 Request: TypeAlias = Append | StoreChunk | Snapshot
-Later: TypeAlias = Callable[[float, Callable[[], None]], None]
+CallLater: TypeAlias = Callable[[float, Callable[[], None]], None]
 
 
 class Disk:
-    """One member's storage. ``later`` has something happen after some milliseconds, ``notify`` takes the answers."""
+    """The simulated storage of one Raft member.
+
+    `call_later` schedules a callback after a delay in milliseconds, and `notify` receives completion events. A `full`
+    disk rejects writes. A `broken` disk must be reopened, so its member has to restart.
+    """
 
     def __init__(
-        self, draw: random.Random, sync_ms: tuple[float, float], later: Later, notify: Callable[[Event], None]
+        self, rng: random.Random, sync_ms: tuple[float, float], call_later: CallLater, notify: Callable[[Event], None]
     ) -> None:
-        self._draw = draw
+        self._rng = rng
         self._sync_ms = sync_ms
-        self._later = later
+        self._call_later = call_later
         self._notify = notify
         self.slow_ms = 0.0
         self.full = False
@@ -62,134 +64,147 @@ class Disk:
         self.snapshot = Snapshot()
         self.base_index = 0
         self.entries: list[Entry] = []
-        self._pieces = b""
+        self._received_chunks = b""
         self._queue: deque[Request] = deque()
         self._writing: list[Request] = []
-        self._refused_epoch = -1
-        self._mount = 0
+        self._failed_epoch = -1
+        self._generation = 0
 
     @property
-    def last(self) -> tuple[int, int]:
-        """Index and term of the last entry on disk."""
+    def last_position(self) -> tuple[int, int]:
+        """The index and term of the last entry on disk."""
         if self.entries:
             return self.entries[-1].index, self.entries[-1].term
         return (self.base_index, self.snapshot.term) if self.base_index else (0, 0)
 
     @property
     def continues_snapshot(self) -> bool:
-        """Whether the log begins at the snapshot or reaches over it; what does not is left from before it."""
+        """Whether the log starts right after the snapshot or contains the snapshot's last entry.
+
+        Any other log is left over from before the snapshot was installed.
+        """
         if self.base_index == self.snapshot.index:
             return True
         position = self.snapshot.index - self.base_index - 1
         return 0 <= position < len(self.entries) and self.entries[position].term == self.snapshot.term
 
-    def holds(self, entry: Entry) -> bool:
-        """Whether the entry, or a snapshot after it, is durable."""
+    def has_entry(self, entry: Entry) -> bool:
+        """Return whether the entry is durable, either in the log or covered by the snapshot."""
         if entry.index <= self.snapshot.index:
             return True
         position = entry.index - self.base_index - 1
         return 0 <= position < len(self.entries) and self.entries[position].term == entry.term
 
     def submit(self, request: Request) -> None:
-        """Queue a request; the answer comes through ``notify``."""
+        """Queue a request. Its result is delivered later through `notify`."""
         self._queue.append(request)
         if not self._writing:
-            self._begin()
+            self._start_write()
 
     def crash(self) -> None:
-        """Lose what is not durable: of what is being written a part may have arrived."""
-        self._mount += 1
-        if self._writing and self._draw.random() < 0.7:
-            self._arrive_in_part(self._writing)
-        self._writing, self._pieces = [], b""
+        """Discard all pending requests. Part of the write in progress may still reach the disk."""
+        self._generation += 1
+        if self._writing and self._rng.random() < 0.7:
+            self._write_partially(self._writing)
+        self._writing, self._received_chunks = [], b""
         self._queue.clear()
 
     def recover(self) -> Recovered:
-        """Open what is there; a log that does not continue the snapshot is left from before it and goes."""
+        """Reopen the disk and return its contents, dropping a log that does not continue the snapshot."""
         snapshot = self.snapshot
         if not self.continues_snapshot:
             self.entries = []
         self.entries = [entry for entry in self.entries if entry.index > snapshot.index]
         self.base_index = snapshot.index
-        self._refused_epoch = -1
+        self._failed_epoch = -1
         self.broken = False
         return Recovered(self.hard_state, snapshot.index, snapshot.term, tuple(self.entries), snapshot.configuration)
 
-    def _begin(self) -> None:
-        """Write the next request, and with an append those that continue it."""
+    def _start_write(self) -> None:
+        """Start the next request, batching an append with the contiguous appends queued behind it."""
         request = self._queue.popleft()
         self._writing = [request]
-        while isinstance(request, Append) and self._queue and _continued(request, self._queue[0]):
+        while isinstance(request, Append) and self._queue and _can_batch(request, self._queue[0]):
             request = self._queue.popleft()
             self._writing.append(request)
         low, high = self._sync_ms
-        duration = low + (high - low) * self._draw.random() + self.slow_ms * self._draw.random()
-        mount = self._mount
-        self._later(duration, lambda: self._finish(mount))
+        duration_ms = low + (high - low) * self._rng.random() + self.slow_ms * self._rng.random()
+        generation = self._generation
+        self._call_later(duration_ms, lambda: self._finish_write(generation))
 
-    def _finish(self, mount: int) -> None:
-        if mount != self._mount:
+    def _finish_write(self, generation: int) -> None:
+        """Complete the write in progress and report its result, unless the disk has crashed since."""
+        if generation != self._generation:
             return
-        done, self._writing = self._writing, []
-        answer = self._carry_out(done)
+        batch, self._writing = self._writing, []
+        event = self._execute(batch)
         if self._queue:
-            self._begin()
-        if answer is not None:
-            self._notify(answer)
+            self._start_write()
+        if event is not None:
+            self._notify(event)
 
-    def _carry_out(self, requests: list[Request]) -> Event | None:
+    def _execute(self, requests: list[Request]) -> Event | None:
+        """Apply a batch of requests to the disk and return the completion event, if there is one."""
         request = requests[0]
         if isinstance(request, Append):
             return self._append([append for append in requests if isinstance(append, Append)])
         if isinstance(request, StoreChunk):
-            return self._store(request)
-        return self._take(request)
+            return self._store_chunk(request)
+        return self._save_snapshot(request)
 
-    def _append(self, group: list[Append]) -> Event | None:
-        epoch = group[0].epoch
-        if epoch <= self._refused_epoch:
+    def _append(self, batch: list[Append]) -> Event | None:
+        """Write a batch of appends and return the result, or None if their epoch has already failed."""
+        epoch = batch[0].epoch
+        if epoch <= self._failed_epoch:
             return None
-        entries = [entry for append in group for entry in append.entries]
+        entries = [entry for append in batch for entry in append.entries]
         if self.full or self.broken:
-            self._refused_epoch = epoch
-            if entries and self._draw.random() < 0.5:
-                self._cut(entries[0].index)
+            self._failed_epoch = epoch
+            # A failed append may or may not have truncated the conflicting suffix.
+            if entries and self._rng.random() < 0.5:
+                self._truncate_from(entries[0].index)
             kind = FailureKind.POISONED if self.broken else FailureKind.FULL
-            return AppendFailed(self.last[0], kind, "no space" if self.full else "broken", epoch)
-        self._write(group[0].hard_state, entries)
-        return Appended(*self.last, group[0].hard_state, epoch)
+            return AppendFailed(self.last_position[0], kind, "no space" if self.full else "broken", epoch)
+        self._write(batch[0].hard_state, entries)
+        return Appended(*self.last_position, batch[0].hard_state, epoch)
 
     def _write(self, hard_state: HardState | None, entries: list[Entry]) -> None:
         if hard_state is not None:
             self.hard_state = hard_state
         if entries:
-            self._cut(entries[0].index)
-            last = self.last[0]
-            assert entries[0].index == last + 1, (
-                f"non-contiguous Raft log: entry {entries[0].index} written after {last}"
+            self._truncate_from(entries[0].index)
+            last_index = self.last_position[0]
+            assert entries[0].index == last_index + 1, (
+                f"non-contiguous Raft log: entry {entries[0].index} written after {last_index}"
             )
             self.entries += entries
 
-    def _cut(self, first: int) -> None:
-        assert first > self.base_index, f"cannot replace entry {first}: the log on disk begins after {self.base_index}"
-        del self.entries[first - self.base_index - 1 :]
+    def _truncate_from(self, first_index: int) -> None:
+        assert first_index > self.base_index, (
+            f"cannot replace entry {first_index}: the log on disk begins after {self.base_index}"
+        )
+        del self.entries[first_index - self.base_index - 1 :]
 
-    def _store(self, piece: StoreChunk) -> Event:
+    def _store_chunk(self, chunk: StoreChunk) -> Event:
+        """Store a chunk of the leader's snapshot, and install the snapshot after the last chunk."""
         if self.full:
-            return ChunkFailed(piece.index, 0, "no space")
-        if piece.offset == 0:
-            self._pieces = b""
-        if piece.offset != len(self._pieces):
-            return ChunkFailed(piece.index, 0, "a snapshot chunk is missing")
-        self._pieces += piece.data
-        if not piece.done:
-            return ChunkStored(piece.index, len(self._pieces))
-        self.snapshot = Snapshot(piece.index, piece.term, piece.configuration, self._pieces)
-        self.entries, self.base_index = [], piece.index
-        return SnapshotStored(piece.index, piece.term, piece.configuration)
+            return ChunkFailed(chunk.index, 0, "no space")
+        if chunk.offset == 0:
+            self._received_chunks = b""
+        if chunk.offset != len(self._received_chunks):
+            return ChunkFailed(chunk.index, 0, "a snapshot chunk is missing")
+        self._received_chunks += chunk.data
+        if not chunk.done:
+            return ChunkStored(chunk.index, len(self._received_chunks))
+        self.snapshot = Snapshot(chunk.index, chunk.term, chunk.configuration, self._received_chunks)
+        self.entries, self.base_index = [], chunk.index
+        return SnapshotStored(chunk.index, chunk.term, chunk.configuration)
 
-    def _take(self, snapshot: Snapshot) -> Event | None:
-        """Keep a snapshot of the own state, and of the log only what follows it."""
+    def _save_snapshot(self, snapshot: Snapshot) -> Event | None:
+        """Save a local snapshot and compact the log.
+
+        Return None if the disk is full or the snapshot is no newer than the stored one.
+        """
         if self.full or snapshot.index <= self.snapshot.index:
             return None
         self.snapshot = snapshot
@@ -197,24 +212,26 @@ class Disk:
         self.base_index = snapshot.index
         return SnapshotTaken(snapshot.index, snapshot.term)
 
-    def _arrive_in_part(self, requests: list[Request]) -> None:
+    def _write_partially(self, requests: list[Request]) -> None:
+        """Persist a random part of a write that a crash interrupted."""
         request = requests[0]
         if isinstance(request, Append):
             entries = [entry for append in requests if isinstance(append, Append) for entry in append.entries]
-            if request.epoch <= self._refused_epoch or self.full or self.broken:
+            if request.epoch <= self._failed_epoch or self.full or self.broken:
                 return
-            arrived = entries[: self._draw.randint(0, len(entries))]
-            if entries and not arrived and self._draw.random() < 0.5:
-                self._cut(entries[0].index)
-            self._write(request.hard_state, arrived)
+            written = entries[: self._rng.randint(0, len(entries))]
+            if entries and not written and self._rng.random() < 0.5:
+                self._truncate_from(entries[0].index)
+            self._write(request.hard_state, written)
         elif isinstance(request, Snapshot):
-            self._take(request)
-        elif request.done and request.offset == len(self._pieces) and not self.full:
-            data = self._pieces + request.data
+            self._save_snapshot(request)
+        elif request.done and request.offset == len(self._received_chunks) and not self.full:
+            data = self._received_chunks + request.data
             self.snapshot = Snapshot(request.index, request.term, request.configuration, data)
 
 
-def _continued(last: Append, request: Request) -> bool:
-    if not isinstance(request, Append) or request.hard_state is not None or request.epoch != last.epoch:
+def _can_batch(previous: Append, request: Request) -> bool:
+    """Return whether `request` directly continues the previous append and can share its sync."""
+    if not isinstance(request, Append) or request.hard_state is not None or request.epoch != previous.epoch:
         return False
-    return bool(last.entries and request.entries) and request.entries[0].index == last.entries[-1].index + 1
+    return bool(previous.entries and request.entries) and request.entries[0].index == previous.entries[-1].index + 1

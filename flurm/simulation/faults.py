@@ -1,6 +1,7 @@
-"""What goes wrong, as data: a plan is drawn from a seed, and any fault can be left out to see whether it matters.
+"""Fault plans for the Raft simulation.
 
-Times are virtual milliseconds since the start of the run.
+A plan is plain data generated from a seed, so any fault can be removed to see whether a failure depends on it. Times
+are virtual milliseconds since the start of the run.
 """
 
 from __future__ import annotations
@@ -12,7 +13,11 @@ import msgspec
 
 
 class FaultKind(enum.Enum):
-    """What can go wrong, or be asked for at a bad moment."""
+    """The failures and badly timed operations that a plan can inject.
+
+    `CUT` blocks one direction of a link. `OVERTAKE` gradually isolates the leader, so that another one is elected
+    without its knowledge.
+    """
 
     CRASH = "crash"
     PAUSE = "pause"
@@ -34,11 +39,11 @@ class FaultKind(enum.Enum):
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """One thing that goes wrong from ``at_ms`` to ``until_ms``.
+    """One fault, which lasts from `at_ms` to `until_ms`.
 
-    ``members`` are those it happens to: one side of a partition, sender and receiver of a one-way cut, the voters of a
-    change of membership (``others`` its learners). ``leader`` takes whoever leads at that moment instead. ``amount`` is
-    a probability, a factor or milliseconds, as the kind has it.
+    `members` are its targets: one side of a partition, the sender and receiver of a one-way cut, or the voters of a
+    membership change (whose learners are `others`). If `leader` is set, the target is the current leader instead.
+    Depending on the kind, `amount` is a probability, a factor or a number of milliseconds.
     """
 
     kind: FaultKind
@@ -51,7 +56,7 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """A whole run: who belongs to the cluster, who could join it, what the clients do, what goes wrong."""
+    """The input of one run: initial voters, spare members that may join, client load and faults."""
 
     seed: int
     voters: tuple[str, ...]
@@ -64,21 +69,21 @@ class Plan(msgspec.Struct, frozen=True):
     snapshot_every: int = 1_000
     kept_entries: int = 10
     clock_drift_bound: float | None = None
-    """What members believe of their clocks; with leases where not None."""
+    """The maximum clock drift that members assume. None disables leader leases."""
 
     @property
-    def everybody(self) -> tuple[str, ...]:
-        """Members and those that may become members."""
+    def all_members(self) -> tuple[str, ...]:
+        """The initial voters and the spare members."""
         return self.voters + self.spares
 
 
-RATES = (0.7, 0.9, 1.1, 1.5)
-"""How fast clocks go that do not go right."""
+CLOCK_RATES = (0.7, 0.9, 1.1, 1.5)
+"""Speeds of drifting clocks, relative to true time."""
 DRIFT_BOUND = 0.54
-"""What holds for any two of them: 0.7 is more than 1 - 0.54 of 1.5."""
-_NAMES = "abcdefg"
-_SIZES = (3, 3, 3, 3, 3, 5, 5, 5, 4, 2, 1)
-_WEIGHTS = {
+"""A drift bound that holds for any two of `CLOCK_RATES`, because 0.7 > (1 - 0.54) * 1.5."""
+_MEMBER_NAMES = "abcdefg"
+_CLUSTER_SIZES = (3, 3, 3, 3, 3, 5, 5, 5, 4, 2, 1)
+_FAULT_WEIGHTS = {
     FaultKind.CRASH: 8,
     FaultKind.PAUSE: 2,
     FaultKind.PARTITION: 6,
@@ -97,145 +102,158 @@ _WEIGHTS = {
 }
 
 
-def plan_of(seed: int) -> Plan:
-    """The plan that ``seed`` stands for."""
-    draw = random.Random(f"plan/{seed}")
-    size = draw.choice(_SIZES)
-    voters = tuple(_NAMES[:size])
-    spares = tuple(_NAMES[size : size + draw.choice((0, 0, 1, 2))])
-    duration = draw.choice((1_000, 2_000, 3_000))
-    count = draw.randint(3, 6 * duration // 1_000)
-    faults = [_fault(draw, voters, spares, duration) for _ in range(count)]
-    for _ in range(draw.choice((0, 1, 5, 20)) if size > 2 else 0):
-        faults += _contest(draw, voters, duration)
-    for _ in range(draw.choice((0, 0, 1, 4)) if size > 2 else 0):
-        faults += _divided_change(draw, voters + spares, duration)
-    leases = draw.random() < 0.3
-    for _ in range(draw.choice((2, 4, 8)) if leases and size > 2 else 0):
-        faults += _overtaken(draw, voters, duration)
-    busy = leases or draw.random() < 0.3
-    delay = (5.0, 60.0) if draw.random() < 0.15 else (0.2, draw.choice((1.0, 5.0, 20.0)))
+def generate_plan(seed: int) -> Plan:
+    """Generate the fault plan for a seed."""
+    rng = random.Random(f"plan/{seed}")
+    size = rng.choice(_CLUSTER_SIZES)
+    voters = tuple(_MEMBER_NAMES[:size])
+    spares = tuple(_MEMBER_NAMES[size : size + rng.choice((0, 0, 1, 2))])
+    duration_ms = rng.choice((1_000, 2_000, 3_000))
+    count = rng.randint(3, 6 * duration_ms // 1_000)
+    faults = [_random_fault(rng, voters, spares, duration_ms) for _ in range(count)]
+    for _ in range(rng.choice((0, 1, 5, 20)) if size > 2 else 0):
+        faults += _contested_election_faults(rng, voters, duration_ms)
+    for _ in range(rng.choice((0, 0, 1, 4)) if size > 2 else 0):
+        faults += _partitioned_membership_faults(rng, voters + spares, duration_ms)
+    use_leases = rng.random() < 0.3
+    for _ in range(rng.choice((2, 4, 8)) if use_leases and size > 2 else 0):
+        faults += _stale_lease_faults(rng, voters, duration_ms)
+    busy = use_leases or rng.random() < 0.3
+    delay_ms = (5.0, 60.0) if rng.random() < 0.15 else (0.2, rng.choice((1.0, 5.0, 20.0)))
     return Plan(
         seed=seed,
         voters=voters,
         spares=spares,
         faults=tuple(sorted(faults, key=lambda fault: fault.at_ms)),
-        duration_ms=duration,
+        duration_ms=duration_ms,
         proposal_every_ms=5.0 if busy else 25.0,
-        delay_ms=delay,
-        sync_ms=(0.3, draw.choice((1.0, 3.0, 15.0))),
-        snapshot_every=draw.choice((5, 20, 50, 1_000)),
-        kept_entries=draw.choice((0, 3, 30)),
-        clock_drift_bound=DRIFT_BOUND if leases else None,
+        delay_ms=delay_ms,
+        sync_ms=(0.3, rng.choice((1.0, 3.0, 15.0))),
+        snapshot_every=rng.choice((5, 20, 50, 1_000)),
+        kept_entries=rng.choice((0, 3, 30)),
+        clock_drift_bound=DRIFT_BOUND if use_leases else None,
     )
 
 
 def with_disk_wipes(plan: Plan) -> Plan:
-    """Add disk wipes to a plan, some of them at the moment when the wiped member's vote would lose entries."""
-    draw = random.Random(f"wipes/{plan.seed}")
+    """Return the plan with disk wipes added.
+
+    Some wipes are timed so that a vote by the wiped member would lose entries.
+    """
+    rng = random.Random(f"wipes/{plan.seed}")
     faults = list(plan.faults)
-    for _ in range(draw.randint(2, 6)):
-        at_ms = draw.randint(400, plan.duration_ms + 2_000)
-        back_ms = at_ms + draw.choice((1, 20, 300))
-        victim, *others = draw.sample(plan.voters, len(plan.voters))
-        faults.append(Fault(FaultKind.DISK_WIPE, at_ms, back_ms, (victim,)))
-        if draw.random() < 0.5:
+    for _ in range(rng.randint(2, 6)):
+        at_ms = rng.randint(400, plan.duration_ms + 2_000)
+        restart_ms = at_ms + rng.choice((1, 20, 300))
+        victim, *others = rng.sample(plan.voters, len(plan.voters))
+        faults.append(Fault(FaultKind.DISK_WIPE, at_ms, restart_ms, (victim,)))
+        if rng.random() < 0.5:
             # The member restarts while it is catching up.
-            crash_ms = back_ms + draw.randint(10, 200)
+            crash_ms = restart_ms + rng.randint(10, 200)
             faults.append(Fault(FaultKind.CRASH, crash_ms, crash_ms + 5, (victim,)))
-        if draw.random() < 0.7 and len(others) > 1:
+        if rng.random() < 0.7 and len(others) > 1:
             # A minority misses entries or an election, and then forms a majority with the wiped member.
             stale = tuple(others[: len(others) // 2])
-            split_ms = at_ms + draw.choice((0, 0, 60, 120))
+            split_ms = at_ms + rng.choice((0, 0, 60, 120))
             faults += [
-                Fault(FaultKind.PARTITION, at_ms - draw.choice((100, 300)), at_ms, stale),
+                Fault(FaultKind.PARTITION, at_ms - rng.choice((100, 300)), at_ms, stale),
                 Fault(FaultKind.CAMPAIGN, at_ms - 80, at_ms, (others[-1],)),
-                Fault(FaultKind.PARTITION, split_ms, split_ms + draw.choice((600, 2_000)), (victim, *stale)),
+                Fault(FaultKind.PARTITION, split_ms, split_ms + rng.choice((600, 2_000)), (victim, *stale)),
             ]
     return msgspec.structs.replace(plan, faults=tuple(sorted(faults, key=lambda fault: fault.at_ms)))
 
 
-def _fault(draw: random.Random, voters: tuple[str, ...], spares: tuple[str, ...], duration_ms: int) -> Fault:
-    everybody = voters + spares
-    kind = draw.choices(list(_WEIGHTS), list(_WEIGHTS.values()))[0]
-    at_ms = draw.randint(0, duration_ms)
-    until_ms = at_ms + int(draw.triangular(5, 1_200, 150) if draw.random() < 0.8 else draw.triangular(1, 30, 5))
-    one = (draw.choice(everybody),)
-    leader = draw.random() < 0.5
+def _random_fault(rng: random.Random, voters: tuple[str, ...], spares: tuple[str, ...], duration_ms: int) -> Fault:
+    all_members = voters + spares
+    kind = rng.choices(list(_FAULT_WEIGHTS), list(_FAULT_WEIGHTS.values()))[0]
+    at_ms = rng.randint(0, duration_ms)
+    until_ms = at_ms + int(rng.triangular(5, 1_200, 150) if rng.random() < 0.8 else rng.triangular(1, 30, 5))
+    target = (rng.choice(all_members),)
+    leader = rng.random() < 0.5
     match kind:
         case FaultKind.PARTITION:
-            side = tuple(sorted(draw.sample(everybody, draw.randint(1, max(1, len(everybody) - 1)))))
+            side = tuple(sorted(rng.sample(all_members, rng.randint(1, max(1, len(all_members) - 1)))))
             return Fault(kind, at_ms, until_ms, side)
-        case FaultKind.CUT if len(everybody) > 1:
-            return Fault(kind, at_ms, until_ms, tuple(draw.sample(everybody, 2)))
+        case FaultKind.CUT if len(all_members) > 1:
+            return Fault(kind, at_ms, until_ms, tuple(rng.sample(all_members, 2)))
         case FaultKind.LOSS | FaultKind.DUPLICATE:
-            return Fault(kind, at_ms, until_ms, amount=draw.choice((0.05, 0.2, 0.5)))
+            return Fault(kind, at_ms, until_ms, amount=rng.choice((0.05, 0.2, 0.5)))
         case FaultKind.DELAY:
-            return Fault(kind, at_ms, until_ms, amount=draw.choice((30.0, 150.0, 400.0)))
+            return Fault(kind, at_ms, until_ms, amount=rng.choice((30.0, 150.0, 400.0)))
         case FaultKind.DISK_SLOW:
-            return Fault(kind, at_ms, until_ms, one, amount=draw.choice((20.0, 100.0, 500.0)), leader=leader)
+            return Fault(kind, at_ms, until_ms, target, amount=rng.choice((20.0, 100.0, 500.0)), leader=leader)
         case FaultKind.DRIFT:
-            return Fault(kind, at_ms, until_ms, one, amount=draw.choice(RATES))
+            return Fault(kind, at_ms, until_ms, target, amount=rng.choice(CLOCK_RATES))
         case FaultKind.MEMBERSHIP:
-            names = draw.sample(everybody, len(everybody))
-            size = draw.randint(1, len(names))
-            learners = names[size:] if draw.random() < 0.3 else []
+            names = rng.sample(all_members, len(all_members))
+            size = rng.randint(1, len(names))
+            learners = names[size:] if rng.random() < 0.3 else []
             return Fault(kind, at_ms, until_ms, tuple(names[:size]), tuple(learners))
-    return Fault(kind, at_ms, until_ms, one, leader=leader and kind is not FaultKind.CAMPAIGN)
+    return Fault(kind, at_ms, until_ms, target, leader=leader and kind is not FaultKind.CAMPAIGN)
 
 
-def _contest(draw: random.Random, voters: tuple[str, ...], duration_ms: int) -> list[Fault]:
-    """Two members stand in one term, cannot hear each other, and a third crashes as it votes, and may not hear whom it
-    has voted for when it is back: chance is too rare."""
-    one, other, voter = draw.sample(voters, 3)
-    at_ms = draw.randint(0, duration_ms)
-    crash_ms = at_ms + draw.randint(1, 25)
-    contest = [
-        Fault(FaultKind.CAMPAIGN, at_ms, at_ms, (one,)),
-        Fault(FaultKind.CAMPAIGN, at_ms + draw.randint(0, 3), at_ms, (other,)),
-        Fault(FaultKind.CRASH, crash_ms, crash_ms + draw.randint(1, 10), (voter,)),
-        Fault(FaultKind.CUT, at_ms, at_ms + draw.randint(50, 200), (one, other)),
-        Fault(FaultKind.CUT, at_ms, at_ms + draw.randint(50, 200), (other, one)),
+def _contested_election_faults(rng: random.Random, voters: tuple[str, ...], duration_ms: int) -> list[Fault]:
+    """Return faults that make a voter crash during a contested election.
+
+    Two candidates campaign in the same term and cannot reach each other. A third member crashes while it votes, and
+    after its restart it may be cut off from the candidate it voted for. Independent random faults rarely produce this
+    scenario.
+    """
+    candidate, rival, voter = rng.sample(voters, 3)
+    at_ms = rng.randint(0, duration_ms)
+    crash_ms = at_ms + rng.randint(1, 25)
+    faults = [
+        Fault(FaultKind.CAMPAIGN, at_ms, at_ms, (candidate,)),
+        Fault(FaultKind.CAMPAIGN, at_ms + rng.randint(0, 3), at_ms, (rival,)),
+        Fault(FaultKind.CRASH, crash_ms, crash_ms + rng.randint(1, 10), (voter,)),
+        Fault(FaultKind.CUT, at_ms, at_ms + rng.randint(50, 200), (candidate, rival)),
+        Fault(FaultKind.CUT, at_ms, at_ms + rng.randint(50, 200), (rival, candidate)),
     ]
-    if draw.random() < 0.5:
-        contest.append(Fault(FaultKind.CUT, crash_ms, crash_ms + draw.randint(100, 300), (one, voter)))
-    if draw.random() < 0.5:
-        contest.append(Fault(FaultKind.DISK_SLOW, at_ms, crash_ms + 1, (voter,), amount=40.0))
-    return contest
+    if rng.random() < 0.5:
+        faults.append(Fault(FaultKind.CUT, crash_ms, crash_ms + rng.randint(100, 300), (candidate, voter)))
+    if rng.random() < 0.5:
+        faults.append(Fault(FaultKind.DISK_SLOW, at_ms, crash_ms + 1, (voter,), amount=40.0))
+    return faults
 
 
-def _overtaken(draw: random.Random, voters: tuple[str, ...], duration_ms: int) -> list[Fault]:
-    """A leader is cut off at the moment that is worst for whoever trusts its lease: those who have just answered it
-    restart, it was about to hand over, or somebody stands at once; and its clock is slow and the others' fast."""
-    at_ms = draw.randint(200, duration_ms)
-    alone_ms, until_ms = at_ms + 300, at_ms + 600
-    worst = draw.choice(("restart", "restart", "restart", "transfer", "transfer", "campaign"))
-    restarts_ms = draw.choice((1.0, 5.0)) if worst == "restart" else 0.0
-    overtaken = [Fault(FaultKind.OVERTAKE, at_ms, until_ms, (voters[0],), amount=restarts_ms, leader=True)]
-    if draw.random() < 0.8:
-        overtaken += [Fault(FaultKind.DRIFT, at_ms, until_ms, (name,), amount=max(RATES)) for name in voters]
-        overtaken.append(Fault(FaultKind.DRIFT, at_ms + 1, until_ms, (voters[0],), amount=min(RATES), leader=True))
-    if worst == "transfer":
-        handed_ms = alone_ms - draw.randint(1, 5)
-        overtaken.append(Fault(FaultKind.TRANSFER, handed_ms, handed_ms, (voters[0],), leader=True))
-    if worst == "campaign":
-        stands_ms = alone_ms + draw.randint(0, 30)
-        overtaken.append(Fault(FaultKind.CAMPAIGN, stands_ms, stands_ms, (draw.choice(voters),)))
-    return overtaken
+def _stale_lease_faults(rng: random.Random, voters: tuple[str, ...], duration_ms: int) -> list[Fault]:
+    """Return faults that isolate the leader at the worst moment for lease-based reads.
+
+    Either the followers that just acknowledged it restart, or it was about to transfer leadership, or a member
+    campaigns immediately. Usually the leader's clock also runs slow while the others run fast.
+    """
+    at_ms = rng.randint(200, duration_ms)
+    isolated_ms, until_ms = at_ms + 300, at_ms + 600
+    scenario = rng.choice(("restart", "restart", "restart", "transfer", "transfer", "campaign"))
+    downtime_ms = rng.choice((1.0, 5.0)) if scenario == "restart" else 0.0
+    faults = [Fault(FaultKind.OVERTAKE, at_ms, until_ms, (voters[0],), amount=downtime_ms, leader=True)]
+    if rng.random() < 0.8:
+        faults += [Fault(FaultKind.DRIFT, at_ms, until_ms, (name,), amount=max(CLOCK_RATES)) for name in voters]
+        faults.append(Fault(FaultKind.DRIFT, at_ms + 1, until_ms, (voters[0],), amount=min(CLOCK_RATES), leader=True))
+    if scenario == "transfer":
+        transfer_ms = isolated_ms - rng.randint(1, 5)
+        faults.append(Fault(FaultKind.TRANSFER, transfer_ms, transfer_ms, (voters[0],), leader=True))
+    if scenario == "campaign":
+        campaign_ms = isolated_ms + rng.randint(0, 30)
+        faults.append(Fault(FaultKind.CAMPAIGN, campaign_ms, campaign_ms, (rng.choice(voters),)))
+    return faults
 
 
-def _divided_change(draw: random.Random, everybody: tuple[str, ...], duration_ms: int) -> list[Fault]:
-    """The members change while the network splits, and somebody stands on either side: two majorities, if it can be."""
-    at_ms = draw.randint(0, duration_ms)
-    split_ms = at_ms + draw.randint(0, 60)
-    mended_ms = split_ms + draw.randint(200, 800)
-    names = draw.sample(everybody, len(everybody))
-    side = names[: draw.randint(1, len(names) - 1)]
-    other = names[len(side) :]
-    change = draw.sample(everybody, draw.randint(1, len(everybody)))
+def _partitioned_membership_faults(rng: random.Random, all_members: tuple[str, ...], duration_ms: int) -> list[Fault]:
+    """Return faults that partition the network during a membership change.
+
+    A member on each side then campaigns, to provoke two disjoint majorities.
+    """
+    at_ms = rng.randint(0, duration_ms)
+    split_ms = at_ms + rng.randint(0, 60)
+    healed_ms = split_ms + rng.randint(200, 800)
+    names = rng.sample(all_members, len(all_members))
+    side = names[: rng.randint(1, len(names) - 1)]
+    other_side = names[len(side) :]
+    new_voters = rng.sample(all_members, rng.randint(1, len(all_members)))
     return [
-        Fault(FaultKind.MEMBERSHIP, at_ms, at_ms, tuple(change)),
-        Fault(FaultKind.PARTITION, split_ms, mended_ms, tuple(sorted(side))),
-        Fault(FaultKind.CAMPAIGN, split_ms + draw.randint(1, 150), split_ms, (draw.choice(side),)),
-        Fault(FaultKind.CAMPAIGN, split_ms + draw.randint(1, 150), split_ms, (draw.choice(other),)),
+        Fault(FaultKind.MEMBERSHIP, at_ms, at_ms, tuple(new_voters)),
+        Fault(FaultKind.PARTITION, split_ms, healed_ms, tuple(sorted(side))),
+        Fault(FaultKind.CAMPAIGN, split_ms + rng.randint(1, 150), split_ms, (rng.choice(side),)),
+        Fault(FaultKind.CAMPAIGN, split_ms + rng.randint(1, 150), split_ms, (rng.choice(other_side),)),
     ]

@@ -1,7 +1,7 @@
-"""What must hold at every step of a Raft cluster (Raft paper, figure 3), checked from outside.
+"""Checks of the Raft safety properties (Raft paper, figure 3).
 
-``History`` sees what every member does and compares it with what any of them has done before. It knows the rules from
-the paper, not from the code: majorities are counted here anew, on what the disks hold.
+`History` observes each member from outside and compares its actions with all earlier ones. The checks follow the paper
+and are independent of the implementation. For example, majorities are recounted from the contents of the disks.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from collections.abc import Callable, Collection
 from flurm.raft.records import Configuration, Entry
 
 
-class Violation(Exception):
-    """Something happened that never may."""
+class InvariantViolationError(Exception):
+    """A Raft safety or liveness property was violated."""
 
 
 class History:
-    """All that has been agreed on so far, and by whom."""
+    """The cluster-wide record of elected leaders and of appended and committed entries."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, str] = {}
         self.entries: dict[tuple[int, int], tuple[int, bytes]] = {}
         self.committed: list[Entry] = []
         self.commit_terms: list[int] = []
-        """For each of them the term of the leader that committed it: it never falls."""
+        """For each committed entry, the term of the leader that committed it. The values never decrease."""
         self.digests: list[int] = [0]
         self.acknowledged: dict[int, bytes] = {}
 
@@ -34,41 +34,44 @@ class History:
         """The highest index that any member has committed."""
         return len(self.committed)
 
-    def became_leader(self, member: str, term: int, term_at: Callable[[int], int | None], base_index: int) -> None:
-        """Election safety, and leader completeness: its log holds whatever was committed in earlier terms."""
+    def record_leader(self, member: str, term: int, term_at: Callable[[int], int | None], base_index: int) -> None:
+        """Record an election, and check election safety and leader completeness.
+
+        A term has at most one leader, whose log must contain every entry committed in earlier terms.
+        """
         if term in self.leaders:
-            raise Violation(f"two leaders in term {term}: {member} and {self.leaders[term]}")
+            raise InvariantViolationError(f"two leaders in term {term}: {member} and {self.leaders[term]}")
         self.leaders[term] = member
         index = bisect.bisect_left(self.commit_terms, term)
         if index > base_index and term_at(index) != self.committed[index - 1].term:
-            raise Violation(
+            raise InvariantViolationError(
                 f"{member} is leader in term {term} without entry {index}, which was committed in term "
                 f"{self.commit_terms[index - 1]}"
             )
 
-    def appended(self, member: str, entries: tuple[Entry, ...], previous_term: int) -> None:
-        """Log matching: an entry is known by index and term, and so is everything before it."""
+    def record_append(self, member: str, entries: tuple[Entry, ...], previous_term: int) -> None:
+        """Record appended entries, and check that index and term identify an entry and its log prefix."""
         for entry in entries:
-            known = self.entries.setdefault((entry.index, entry.term), (previous_term, entry.payload))
-            if known != (previous_term, entry.payload):
-                raise Violation(
+            recorded = self.entries.setdefault((entry.index, entry.term), (previous_term, entry.payload))
+            if recorded != (previous_term, entry.payload):
+                raise InvariantViolationError(
                     f"log mismatch: entry {entry.index} of term {entry.term} on {member} differs from the other members"
                 )
             previous_term = entry.term
 
-    def never_existed(self, after: int, term: int) -> None:
-        """Entries of ``term`` after ``after`` were refused by the disk of a member that is alone."""
-        index = after + 1
+    def discard_entries(self, after_index: int, term: int) -> None:
+        """Forget the entries of `term` after `after_index`, which a sole member failed to write to disk."""
+        index = after_index + 1
         while self.entries.pop((index, term), None) is not None:
             index += 1
 
-    def committed_by(self, member: str, term: int, entries: tuple[Entry, ...]) -> None:
-        """State-machine safety: what is committed at an index is the same everywhere."""
+    def record_commit(self, member: str, term: int, entries: tuple[Entry, ...]) -> None:
+        """Record committed entries, and check that all members commit the same entry at each index."""
         for entry in entries:
             if entry.index <= self.commit_index:
                 agreed = self.committed[entry.index - 1]
                 if (agreed.term, agreed.payload) != (entry.term, entry.payload):
-                    raise Violation(
+                    raise InvariantViolationError(
                         f"{member} commits entry {entry.index} of term {entry.term}, but other members "
                         f"committed it with term {agreed.term}"
                     )
@@ -77,30 +80,33 @@ class History:
                 self.commit_terms.append(term)
                 self.digests.append(zlib.crc32(entry.payload, self.digests[-1]))
             else:
-                raise Violation(
+                raise InvariantViolationError(
                     f"{member} commits entry {entry.index}, but no member has committed entry {self.commit_index + 1}"
                 )
 
     def digest(self, index: int) -> int:
-        """What the state after ``index`` looks like."""
+        """Return the checksum that represents the state machine after entry `index`."""
         return self.digests[index]
 
 
-def commit_is_durable(entry: Entry, configuration: Configuration, holders: Collection[str]) -> None:
-    """What is committed is on the disks of a majority, of both sides where the configuration is joint."""
+def check_commit_durable(entry: Entry, configuration: Configuration, stored_on: Collection[str]) -> None:
+    """Check that a committed entry is on the disks of a majority of the voters.
+
+    A joint configuration needs a majority of both voter sets.
+    """
     for voters in filter(None, (configuration.voters, configuration.outgoing)):
-        if 2 * len(set(voters) & set(holders)) <= len(voters):
-            raise Violation(
+        if 2 * len(set(voters) & set(stored_on)) <= len(voters):
+            raise InvariantViolationError(
                 f"entry {entry.index} of term {entry.term} is committed without a majority: of the voters "
-                f"{', '.join(voters)}, only {', '.join(sorted(set(voters) & set(holders))) or 'nobody'} has it "
+                f"{', '.join(voters)}, only {', '.join(sorted(set(voters) & set(stored_on))) or 'nobody'} has it "
                 "on disk"
             )
 
 
-def commit_is_of_own_term(member: str, entry: Entry, term: int) -> None:
-    """A leader commits by count only what is of its own term (Raft paper, section 5.4.2)."""
+def check_commit_term(member: str, entry: Entry, term: int) -> None:
+    """Check that a leader counts replicas only for entries of its own term (Raft paper, 5.4.2)."""
     if entry.term != term:
-        raise Violation(
+        raise InvariantViolationError(
             f"{member}, leader in term {term}, commits entry {entry.index} of earlier term "
             f"{entry.term} by counting replicas"
         )

@@ -1,6 +1,7 @@
-"""A network that loses, delays, doubles and reorders messages, and whose links can be cut in either direction.
+"""Model of a network that loses, delays, duplicates and reorders messages.
 
-It knows no messages and keeps no time: it says after how long a message arrives, as often as it arrives.
+Each direction of a link can be cut separately. The model holds no messages and has no clock. It only chooses the delays
+after which the copies of a message arrive.
 """
 
 from __future__ import annotations
@@ -10,46 +11,46 @@ from collections.abc import Iterable
 
 
 class Network:
-    """Links between all members; a message on each takes its own time, so that later ones overtake."""
+    """The simulated links between members. Messages get independent delays, so they can be reordered."""
 
-    def __init__(self, draw: random.Random, delay_ms: tuple[float, float]) -> None:
-        self._draw = draw
+    def __init__(self, rng: random.Random, delay_ms: tuple[float, float]) -> None:
+        self._rng = rng
         self._delay_ms = delay_ms
         self.loss = 0.0
         self.duplication = 0.0
         self.extra_ms = 0.0
-        self._cuts: dict[tuple[str, str], int] = {}
+        self._cut_counts: dict[tuple[str, str], int] = {}
 
-    def arrivals(self, sender: str, to: str) -> tuple[float, ...]:
-        """After how many milliseconds a message from ``sender`` arrives at ``to``: never, once, or twice."""
-        if self._cuts.get((sender, to)) or (self.loss and self._draw.random() < self.loss):
+    def delivery_delays_ms(self, sender: str, to: str) -> tuple[float, ...]:
+        """Return the delay of each delivery of a message: none if it is lost, two if it is duplicated."""
+        if self._cut_counts.get((sender, to)) or (self.loss and self._rng.random() < self.loss):
             return ()
-        if self.duplication and self._draw.random() < self.duplication:
-            return self._delay(), self._delay()
-        return (self._delay(),)
+        if self.duplication and self._rng.random() < self.duplication:
+            return self._random_delay_ms(), self._random_delay_ms()
+        return (self._random_delay_ms(),)
 
-    def _delay(self) -> float:
+    def _random_delay_ms(self) -> float:
         low, high = self._delay_ms
-        delay = low + (high - low) * self._draw.random()
-        return delay + self.extra_ms * self._draw.random() if self.extra_ms else delay
+        delay_ms = low + (high - low) * self._rng.random()
+        return delay_ms + self.extra_ms * self._rng.random() if self.extra_ms else delay_ms
 
     def cut(self, links: Iterable[tuple[str, str]]) -> None:
-        """Let nothing through on ``links`` (sender, receiver) until each is mended as often as it was cut."""
+        """Block the given (sender, receiver) links until each is restored as often as it was cut."""
         for link in links:
-            self._cuts[link] = self._cuts.get(link, 0) + 1
+            self._cut_counts[link] = self._cut_counts.get(link, 0) + 1
 
-    def mend(self, links: Iterable[tuple[str, str]]) -> None:
-        """Undo one ``cut``."""
+    def restore(self, links: Iterable[tuple[str, str]]) -> None:
+        """Undo one `cut` of the given links."""
         for link in links:
-            self._cuts[link] -= 1
+            self._cut_counts[link] -= 1
 
     def heal(self) -> None:
-        """From now on nothing is lost, and nothing takes long."""
+        """Remove all network faults and use short delays from now on."""
         self._delay_ms = (0.2, 5.0)
         self.loss = self.duplication = self.extra_ms = 0.0
-        self._cuts.clear()
+        self._cut_counts.clear()
 
 
-def between(side: Iterable[str], others: Iterable[str]) -> list[tuple[str, str]]:
-    """The links between two sides of a partition, in both directions."""
-    return [link for one in side for other in others for link in ((one, other), (other, one))]
+def links_between(side: Iterable[str], others: Iterable[str]) -> list[tuple[str, str]]:
+    """Return the links between the two sides of a partition, in both directions."""
+    return [link for member in side for other in others for link in ((member, other), (other, member))]

@@ -1,11 +1,11 @@
-"""A Raft cluster on a simulated network and simulated disks, with clients, under a plan of faults.
+"""Simulation of a Raft cluster and its clients under a fault plan.
 
-``run(plan)`` plays the plan from its first millisecond: members start, clients propose and read, faults come and go.
-After the last fault everything is mended, and the cluster must come back: elect a leader, commit what is proposed then,
-and bring every member to the same state. The invariants are checked at every step. A ``Violation``, or a crash of the
-code itself, is the outcome of a failed run.
+`run(plan)` starts the members on simulated disks and a simulated network. Clients propose and read while faults begin
+and end. After the last fault the cluster must recover: elect a leader, commit new proposals and bring every member to
+the same state.
 
-Every step can be recorded (``recording``): what happened, and what the members looked like after it.
+Invariants are checked at every step. A run fails if one is violated or the code under test raises an exception. The
+`recording` module can log each step with the resulting member states.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from flurm.raft.records import Configuration, Entry, Role, StorageState
 from flurm.raft.server import RaftServer
 from flurm.simulation.disk import Disk, Snapshot
 from flurm.simulation.faults import Fault, FaultKind, Plan
-from flurm.simulation.invariants import History, Violation, commit_is_durable, commit_is_of_own_term
-from flurm.simulation.network import Network, between
+from flurm.simulation.invariants import History, InvariantViolationError, check_commit_durable, check_commit_term
+from flurm.simulation.network import Network, links_between
 
 TIMING = Timing(catch_up_ms=1_000, min_probe_timeout_ms=0)
-PATIENCE_MS = 6_000
+RECOVERY_TIMEOUT_MS = 6_000
 TICK_MS = 10
 CHUNK_BYTES = 16
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """How a run ended; ``problem`` is empty where everything held."""
+    """The result and statistics of a run. `problem` is empty if the run passed."""
 
     seed: int
     problem: str = ""
@@ -48,24 +48,27 @@ class Outcome(msgspec.Struct, frozen=True):
     wipes: int = 0
 
 
-class Member:
-    """One member: its server while it runs, its disk, its clock, what it has applied."""
+class SimMember:
+    """A simulated Raft member with its own disk and clock. `server` is None while it is down."""
 
-    def __init__(self, name: str, origin: Configuration, disk: Disk) -> None:
+    def __init__(self, name: str, initial_configuration: Configuration, disk: Disk) -> None:
         self.name = name
-        self.origin = origin
+        self.initial_configuration = initial_configuration
         self.disk = disk
         self.lost_disks: list[Disk] = []
         self.server: RaftServer | None = None
-        self.configuration = origin
-        """The one in force, as the effects tell of it: a commit counts under the one before those that follow it."""
-        self.life = 0
-        self.applied = 0
-        self.sending: dict[str, Snapshot] = {}
+        self.configuration = initial_configuration
+        """The configuration last announced by an effect.
+
+        A commit is checked against this one, even if a later effect of the same step changes it.
+        """
+        self.incarnation = 0
+        self.applied_index = 0
+        self.outgoing_snapshots: dict[str, Snapshot] = {}
         self.paused_until = 0.0
         self.tick_at: float | None = None
-        self.clock_from = 0.0
-        self.clock_shown = 0.0
+        self.rate_changed_at = 0.0
+        self.clock_at_rate_change = 0.0
         self.clock_rate = 1.0
 
     @property
@@ -75,33 +78,36 @@ class Member:
         return identity.state if identity else StorageState.JOINING
 
     def has_stored(self, entry: Entry) -> bool:
-        """Whether the entry reached a disk. A leader may count an acknowledgement from a disk that was lost since."""
-        return any(disk.holds(entry) for disk in (self.disk, *self.lost_disks))
+        """Return whether the entry reached the member's current disk or one that was wiped.
 
-    def clock(self, now: float) -> int:
-        """What its clock shows, in milliseconds; it never goes back."""
-        return int(self.clock_shown + (now - self.clock_from) * self.clock_rate)
+        A leader may count an acknowledgement from a disk that has since been lost.
+        """
+        return any(disk.has_entry(entry) for disk in (self.disk, *self.lost_disks))
 
-    def set_rate(self, now: float, rate: float) -> None:
-        """Let the clock go faster or slower from now on."""
-        self.clock_shown += (now - self.clock_from) * self.clock_rate
-        self.clock_from, self.clock_rate = now, rate
+    def clock_ms(self, now: float) -> int:
+        """Return the reading of the member's monotonic clock at virtual time `now`."""
+        return int(self.clock_at_rate_change + (now - self.rate_changed_at) * self.clock_rate)
 
-
-class Record(Protocol):
-    """Whoever writes a run down, as ``recording`` does."""
-
-    def begin(self, world: World) -> None:
-        """The cluster, before anybody has started."""
-
-    def note(self, world: World, member: Member, event: v.Event | None) -> None:
-        """An event has happened to a member; None: it has crashed."""
+    def set_clock_rate(self, now: float, rate: float) -> None:
+        """Change the speed of the member's clock from `now` on."""
+        self.clock_at_rate_change += (now - self.rate_changed_at) * self.clock_rate
+        self.rate_changed_at, self.clock_rate = now, rate
 
 
-class World:
-    """The simulated cluster: a queue of things to come, in the order of their virtual time."""
+class StepRecorder(Protocol):
+    """The interface for recording the steps of a run, implemented in `recording`."""
 
-    def __init__(self, plan: Plan, record: Record | None = None) -> None:
+    def record_start(self, world: RaftWorld) -> None:
+        """Record the initial state of the cluster, before any member starts."""
+
+    def record_step(self, world: RaftWorld, member: SimMember, event: v.Event | None) -> None:
+        """Record that a member handled an event, or that it crashed if `event` is None."""
+
+
+class RaftWorld:
+    """A simulated Raft cluster, driven by a queue of callbacks ordered by virtual time."""
+
+    def __init__(self, plan: Plan, recorder: StepRecorder | None = None) -> None:
         self.plan = plan
         self.now = 0.0
         self.steps = 0
@@ -109,61 +115,67 @@ class World:
         self.acknowledged = 0
         self.reads = 0
         self.healed = False
-        self._draw = random.Random(f"world/{plan.seed}")
+        self._rng = random.Random(f"world/{plan.seed}")
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._sequence = 0
-        self._record = record
-        self._proposed = 0
-        self._markers: set[int] = set()
-        self._reads: dict[int, int] = {}
-        self._reads_until = 0.0
-        self._down: dict[str, int] = {}
+        self._recorder = recorder
+        self._request_count = 0
+        self._pending_recovery_writes: set[int] = set()
+        self._min_read_index: dict[int, int] = {}
+        self._read_only_until = 0.0
+        self._active_crashes: dict[str, int] = {}
         self._voter_sets = {plan.voters}
-        """Every set of voters that some member may go by."""
+        """Every voter set that some member may be using."""
         self.network = Network(random.Random(f"network/{plan.seed}"), plan.delay_ms)
-        self.members: dict[str, Member] = {}
-        for name in plan.everybody:
-            origin = Configuration(plan.voters) if name in plan.voters else Configuration()
-            self.members[name] = Member(name, origin, self._new_disk(name))
+        self.members: dict[str, SimMember] = {}
+        for name in plan.all_members:
+            configuration = Configuration(plan.voters) if name in plan.voters else Configuration()
+            self.members[name] = SimMember(name, configuration, self._new_disk(name))
 
     def _new_disk(self, name: str) -> Disk:
-        draw = random.Random(f"disk/{name}/{self.plan.seed}")
-        return Disk(draw, self.plan.sync_ms, self.later, lambda event: self.tell(self.members[name], event))
+        rng = random.Random(f"disk/{name}/{self.plan.seed}")
+        return Disk(rng, self.plan.sync_ms, self.call_later, lambda event: self.deliver(self.members[name], event))
 
-    def later(self, after_ms: float, what: Callable[[], None]) -> None:
-        """Have ``what`` happen in ``after_ms``."""
+    def call_later(self, after_ms: float, callback: Callable[[], None]) -> None:
+        """Schedule a callback to run after `after_ms` of virtual time."""
         self._sequence += 1
-        heapq.heappush(self._queue, (self.now + after_ms, self._sequence, what))
+        heapq.heappush(self._queue, (self.now + after_ms, self._sequence, callback))
 
     def run(self) -> None:
-        """Play the whole plan. Raises Violation, and whatever the code under test raises."""
-        if self._record is not None:
-            self._record.begin(self)
+        """Run the plan, then remove all faults and wait for the cluster to recover.
+
+        Raises `InvariantViolationError`, or any exception from the code under test.
+        """
+        if self._recorder is not None:
+            self._recorder.record_start(self)
         for member in self.members.values():
             self.start(member)
         for fault in self.plan.faults:
-            self.later(fault.at_ms, lambda fault=fault: self._begin_fault(fault))  # type: ignore[misc]
-        self.later(self._draw.random() * self.plan.proposal_every_ms, self._client)
-        end = max((fault.until_ms for fault in self.plan.faults), default=0)
-        self._run_until(max(self.plan.duration_ms, end) + 1.0, lambda: False)
+            self.call_later(fault.at_ms, lambda fault=fault: self._inject_fault(fault))  # type: ignore[misc]
+        self.call_later(self._rng.random() * self.plan.proposal_every_ms, self._send_client_request)
+        last_fault_ms = max((fault.until_ms for fault in self.plan.faults), default=0)
+        self._run_until(max(self.plan.duration_ms, last_fault_ms) + 1.0, lambda: False)
         self.heal()
-        if not self._run_until(self.now + PATIENCE_MS, self._is_well):
-            raise Violation(f"{PATIENCE_MS} ms after the last fault: {self._what_is_missing()}")
+        if not self._run_until(self.now + RECOVERY_TIMEOUT_MS, self._has_recovered):
+            raise InvariantViolationError(
+                f"{RECOVERY_TIMEOUT_MS} ms after the last fault: {self._describe_recovery_problem()}"
+            )
 
-    def _run_until(self, end: float, done: Callable[[], bool]) -> bool:
+    def _run_until(self, end_ms: float, is_done: Callable[[], bool]) -> bool:
+        """Run callbacks until `is_done()` or virtual time `end_ms`, and return whether it became true."""
         check_at = self.now
-        while self._queue and self._queue[0][0] <= end:
-            self.now, _, what = heapq.heappop(self._queue)
-            what()
+        while self._queue and self._queue[0][0] <= end_ms:
+            self.now, _, callback = heapq.heappop(self._queue)
+            callback()
             if self.now >= check_at:
                 check_at = self.now + 20.0
-                if done():
+                if is_done():
                     return True
-        self.now = end
-        return done()
+        self.now = end_ms
+        return is_done()
 
-    def start(self, member: Member) -> None:
-        """Bring a member up with what is on its disk; in every second life its state lags."""
+    def start(self, member: SimMember) -> None:
+        """Start a member from its disk. Every second incarnation reports that its state machine lags."""
         recovered = member.disk.recover()
         limits = Limits(
             kept_entries=self.plan.kept_entries,
@@ -172,111 +184,123 @@ class World:
             waiting_entries=200,
             learner_lag=3,
         )
-        member.life += 1
-        seed = self.plan.seed * 1_000 + member.life
+        member.incarnation += 1
+        seed = self.plan.seed * 1_000 + member.incarnation
         timing = msgspec.structs.replace(TIMING, clock_drift_bound=self.plan.clock_drift_bound)
-        member.server = RaftServer(member.name, member.origin, timing, limits, seed)
-        member.applied = recovered.snapshot_index
+        member.server = RaftServer(member.name, member.initial_configuration, timing, limits, seed)
+        member.applied_index = recovered.snapshot_index
         member.tick_at = None
-        member.configuration = member.origin
-        member.sending = {}
+        member.configuration = member.initial_configuration
+        member.outgoing_snapshots = {}
         self._check_snapshot(member)
-        self.tell(member, msgspec.structs.replace(recovered, new_storage_id=f"{member.name}{member.life}"))
-        self.tell(member, v.StateLags(member.life % 2 == 0))
-        self.tell(member, v.Tick(member.clock(self.now)))
+        self.deliver(member, msgspec.structs.replace(recovered, new_storage_id=f"{member.name}{member.incarnation}"))
+        self.deliver(member, v.StateLags(member.incarnation % 2 == 0))
+        self.deliver(member, v.Tick(member.clock_ms(self.now)))
 
-    def crash(self, member: Member) -> None:
-        """A member loses everything that is not on its disk."""
+    def crash(self, member: SimMember) -> None:
+        """Crash a member, which loses all state that is not on its disk."""
         if member.server is not None:
             member.server = None
             member.disk.crash()
-            if self._record is not None:
-                self._record.note(self, member, None)
+            if self._recorder is not None:
+                self._recorder.record_step(self, member, None)
 
-    def tell(self, member: Member, event: v.Event) -> None:
-        """Have an event happen to a member, now or when it wakes up; nothing happens to one that is down."""
+    def deliver(self, member: SimMember, event: v.Event) -> None:
+        """Deliver an event to a member and execute the resulting effects.
+
+        The event is delayed if the member is paused, and dropped if it is down.
+        """
         server = member.server
         if server is None:
             return
         if self.now < member.paused_until:
-            life = member.life
-            self.later(
-                member.paused_until - self.now, lambda: self.tell(member, event) if life == member.life else None
+            incarnation = member.incarnation
+            self.call_later(
+                member.paused_until - self.now,
+                lambda: self.deliver(member, event) if incarnation == member.incarnation else None,
             )
             return
         self.steps += 1
-        now_ms = member.clock(self.now)
-        committed = server.commit_index
-        leader_before, alone, term = server.role is Role.LEADER, server.alone, server.term
-        previous = server.log.last_term if event.__class__ is v.Propose else None
+        now_ms = member.clock_ms(self.now)
+        old_commit_index = server.commit_index
+        was_leader, was_sole_member, term = server.role is Role.LEADER, server.alone, server.term
+        last_log_term = server.log.last_term if event.__class__ is v.Propose else None
         effects = server.handle(event, now_ms)
-        if self._record is not None:
-            self._record.note(self, member, event)
-        if event.__class__ is v.AppendFailed and alone and server.role is Role.LEADER:
-            self.history.never_existed(server.log.last_index, term)
-        if server.commit_index < committed:
-            raise Violation(f"the commit index of {member.name} decreased from {committed} to {server.commit_index}")
+        if self._recorder is not None:
+            self._recorder.record_step(self, member, event)
+        if event.__class__ is v.AppendFailed and was_sole_member and server.role is Role.LEADER:
+            self.history.discard_entries(server.log.last_index, term)
+        if server.commit_index < old_commit_index:
+            raise InvariantViolationError(
+                f"the commit index of {member.name} decreased from {old_commit_index} to {server.commit_index}"
+            )
         if effects:
-            self._carry_out(member, server, effects, term if leader_before else None, previous)
+            self._execute_effects(member, server, effects, term if was_leader else None, last_log_term)
         if event.__class__ is v.AppendFailed and event.kind is v.FailureKind.POISONED:
-            self._restart_soon(member)
+            self._crash_and_restart(member)
         elif member.server is server:
-            self._wake(member, server)
+            self._schedule_tick(member, server)
 
-    def _wake(self, member: Member, server: RaftServer) -> None:
-        """See to it that the tick that the server waits for comes, up to a tick's length late."""
-        due = server.next_deadline_ms
-        if due is None:
+    def _schedule_tick(self, member: SimMember, server: RaftServer) -> None:
+        """Schedule a tick for the server's next deadline, up to `TICK_MS` late."""
+        deadline_ms = server.next_deadline_ms
+        if deadline_ms is None:
             return
-        after = (due - member.clock(self.now)) / member.clock_rate
-        at = self.now + max(after, 0.0) + self._draw.random() * TICK_MS
-        if member.tick_at is None or at < member.tick_at - TICK_MS:
-            member.tick_at = at
-            life = member.life
-            self.later(at - self.now, lambda: self._tick(member, life, at))
+        delay_ms = (deadline_ms - member.clock_ms(self.now)) / member.clock_rate
+        tick_at = self.now + max(delay_ms, 0.0) + self._rng.random() * TICK_MS
+        if member.tick_at is None or tick_at < member.tick_at - TICK_MS:
+            member.tick_at = tick_at
+            incarnation = member.incarnation
+            self.call_later(tick_at - self.now, lambda: self._tick(member, incarnation, tick_at))
 
-    def _tick(self, member: Member, life: int, at: float) -> None:
-        if member.server is None or member.life != life or member.tick_at != at:
+    def _tick(self, member: SimMember, incarnation: int, tick_at: float) -> None:
+        """Deliver a scheduled tick, unless it is obsolete or has to be postponed."""
+        if member.server is None or member.incarnation != incarnation or member.tick_at != tick_at:
             return
         if self.now < member.paused_until:
             member.tick_at = wake_at = member.paused_until
-            self.later(wake_at - self.now, lambda: self._tick(member, life, wake_at))
+            self.call_later(wake_at - self.now, lambda: self._tick(member, incarnation, wake_at))
             return
         member.tick_at = None
-        due = member.server.next_deadline_ms
-        if due is not None and due > member.clock(self.now):
-            self._wake(member, member.server)
+        deadline_ms = member.server.next_deadline_ms
+        if deadline_ms is not None and deadline_ms > member.clock_ms(self.now):
+            self._schedule_tick(member, member.server)
         else:
-            self.tell(member, v.Tick(member.clock(self.now)))
+            self.deliver(member, v.Tick(member.clock_ms(self.now)))
 
-    def _carry_out(
+    def _execute_effects(
         self,
-        member: Member,
+        member: SimMember,
         server: RaftServer,
         effects: tuple[e.Effect, ...],
-        led: int | None,
-        previous: int | None,
+        leader_term: int | None,
+        last_log_term: int | None,
     ) -> None:
+        """Execute a server's effects and check them against the invariants.
+
+        `leader_term` is the member's term before the event, or None if it was not the leader. `last_log_term` is the
+        term of its last entry before a proposal, or None for other events.
+        """
         for effect in effects:
             match effect:
                 case e.Send(to, message):
                     self._send(member.name, to, message)
                 case e.Append(entries):
                     if entries:
-                        first = entries[0].index
-                        term = previous if previous is not None else server.log.term_at(first - 1)
-                        self.history.appended(member.name, entries, term or 0)
+                        first_index = entries[0].index
+                        term = last_log_term if last_log_term is not None else server.log.term_at(first_index - 1)
+                        self.history.record_append(member.name, entries, term or 0)
                     member.disk.submit(effect)
                 case e.Commit(entries, tokens):
-                    self._committed(member, server, entries, tokens, led)
+                    self._apply_committed(member, server, entries, tokens, leader_term)
                 case e.BecameLeader(term):
-                    self.history.became_leader(member.name, term, server.log.term_at, server.log.base_index)
+                    self.history.record_leader(member.name, term, server.log.term_at, server.log.base_index)
                 case e.ConfigurationChanged(configuration):
                     member.configuration = configuration
                 case e.ReadReady(token, index):
                     self.reads += 1
-                    if index < self._reads.pop(token):
-                        raise Violation(f"{member.name} served a stale read at log index {index}")
+                    if index < self._min_read_index.pop(token):
+                        raise InvariantViolationError(f"{member.name} served a stale read at log index {index}")
                 case e.SendChunk():
                     self._send_chunk(member, effect)
                 case e.StoreChunk():
@@ -284,40 +308,47 @@ class World:
                 case e.TakeSnapshot():
                     self._take_snapshot(member, server)
                 case e.Restore(index):
-                    member.applied = index
+                    member.applied_index = index
                     self._check_snapshot(member)
 
-    def _committed(
-        self, member: Member, server: RaftServer, entries: tuple[Entry, ...], tokens: tuple[Any, ...], led: int | None
+    def _apply_committed(
+        self,
+        member: SimMember,
+        server: RaftServer,
+        entries: tuple[Entry, ...],
+        tokens: tuple[Any, ...],
+        leader_term: int | None,
     ) -> None:
-        if entries[0].index != member.applied + 1:
-            raise Violation(
-                f"{member.name} applies entry {entries[0].index} out of order, after entry {member.applied}"
+        """Apply and check committed entries, acknowledge their proposals, and take a snapshot if due."""
+        if entries[0].index != member.applied_index + 1:
+            raise InvariantViolationError(
+                f"{member.name} applies entry {entries[0].index} out of order, after entry {member.applied_index}"
             )
-        news = entries[-1].index > self.history.commit_index
-        self.history.committed_by(member.name, server.term, entries)
-        member.applied = entries[-1].index
-        if news:
-            holders = [name for name, other in self.members.items() if other.has_stored(entries[-1])]
-            commit_is_durable(entries[-1], member.configuration, holders)
-        if led == server.term and server.role is Role.LEADER:
-            commit_is_of_own_term(member.name, entries[-1], server.term)
+        is_first_commit = entries[-1].index > self.history.commit_index
+        self.history.record_commit(member.name, server.term, entries)
+        member.applied_index = entries[-1].index
+        if is_first_commit:
+            stored_on = [name for name, other in self.members.items() if other.has_stored(entries[-1])]
+            check_commit_durable(entries[-1], member.configuration, stored_on)
+        if leader_term == server.term and server.role is Role.LEADER:
+            check_commit_term(member.name, entries[-1], server.term)
         for entry, token in zip(entries, tokens, strict=True):
             if token is not None:
                 self.acknowledged += 1
                 self.history.acknowledged[entry.index] = entry.payload
-                self._markers.discard(token)
-        if member.applied - server.snapshot_index >= self.plan.snapshot_every:
+                self._pending_recovery_writes.discard(token)
+        if member.applied_index - server.snapshot_index >= self.plan.snapshot_every:
             self._take_snapshot(member, server)
 
-    def _take_snapshot(self, member: Member, server: RaftServer) -> None:
-        index = member.applied
+    def _take_snapshot(self, member: SimMember, server: RaftServer) -> None:
+        index = member.applied_index
         if index > max(member.disk.snapshot.index, server.snapshot_index):
             term = self.history.committed[index - 1].term
             content = f"{index} {term} {self.history.digest(index)} {'.' * (index % 50)}".encode()
             member.disk.submit(Snapshot(index, term, server.configuration_at(index), content))
 
-    def _check_snapshot(self, member: Member) -> None:
+    def _check_snapshot(self, member: SimMember) -> None:
+        """Check that the snapshot on a member's disk matches the committed history."""
         snapshot = member.disk.snapshot
         if snapshot.index:
             index, term, digest = snapshot.data.decode().split()[:3]
@@ -326,244 +357,267 @@ class World:
                 snapshot.term,
                 self.history.digest(snapshot.index),
             ):
-                raise Violation(
+                raise InvariantViolationError(
                     f"the snapshot of {member.name} at index {snapshot.index} does not match the committed state"
                 )
 
     def _send(self, sender: str, to: str, message: Message) -> None:
         receiver = self.members.get(to)
         if receiver is not None:
-            for after_ms in self.network.arrivals(sender, to):
-                self.later(after_ms, lambda: self.tell(receiver, v.Received(message)))
+            for after_ms in self.network.delivery_delays_ms(sender, to):
+                self.call_later(after_ms, lambda: self.deliver(receiver, v.Received(message)))
 
-    def _send_chunk(self, member: Member, effect: e.SendChunk) -> None:
-        snapshot = member.sending.get(effect.to)
+    def _send_chunk(self, member: SimMember, effect: e.SendChunk) -> None:
+        """Read a snapshot chunk and send it to a follower as an `InstallSnapshot` message."""
+        snapshot = member.outgoing_snapshots.get(effect.to)
         if snapshot is None or snapshot.index != effect.index:
-            snapshot = member.sending[effect.to] = member.disk.snapshot
+            snapshot = member.outgoing_snapshots[effect.to] = member.disk.snapshot
         if snapshot.configuration is None:
             return
         offset = effect.offset if effect.index == snapshot.index else 0
         data = snapshot.data[offset : offset + CHUNK_BYTES]
         done = offset + CHUNK_BYTES >= len(snapshot.data)
-        place = (snapshot.index, snapshot.term, snapshot.configuration, offset, data, done)
-        self._send(member.name, effect.to, InstallSnapshot(member.name, effect.term, *place, effect.round))
+        chunk_fields = (snapshot.index, snapshot.term, snapshot.configuration, offset, data, done)
+        self._send(member.name, effect.to, InstallSnapshot(member.name, effect.term, *chunk_fields, effect.round))
 
-    def _client(self) -> None:
-        """Somebody proposes something, or reads, at a member that it takes for the leader."""
-        every_ms = 40.0 if self.healed else self.plan.proposal_every_ms
-        self.later(self._draw.random() * 2 * every_ms, self._client)
+    def _send_client_request(self) -> None:
+        """Send a random proposal or read, usually to a leader, and schedule the next request."""
+        interval_ms = 40.0 if self.healed else self.plan.proposal_every_ms
+        self.call_later(self._rng.random() * 2 * interval_ms, self._send_client_request)
         running = [member for member in self.members.values() if member.server is not None]
         if not running:
             return
         leaders = [member for member in running if member.server is not None and member.server.role is Role.LEADER]
-        candidates = leaders if leaders and self._draw.random() < 0.8 else running
-        member = candidates[int(self._draw.random() * len(candidates))]
-        self._proposed += 1
-        if self._draw.random() < 0.2 or self.now < self._reads_until:
-            self._reads[self._proposed] = self.history.commit_index if self.history.commit_index else 0
-            self.tell(member, v.Read(self._proposed))
+        candidates = leaders if leaders and self._rng.random() < 0.8 else running
+        member = candidates[int(self._rng.random() * len(candidates))]
+        self._request_count += 1
+        if self._rng.random() < 0.2 or self.now < self._read_only_until:
+            self._min_read_index[self._request_count] = self.history.commit_index if self.history.commit_index else 0
+            self.deliver(member, v.Read(self._request_count))
             return
         if self.healed:
-            self._markers.add(self._proposed)
-        self.tell(member, v.Propose(b"%d" % self._proposed, self._proposed))
+            self._pending_recovery_writes.add(self._request_count)
+        self.deliver(member, v.Propose(b"%d" % self._request_count, self._request_count))
 
-    def _begin_fault(self, fault: Fault) -> None:
+    def _inject_fault(self, fault: Fault) -> None:
         if not self.healed:
-            _FAULTS[fault.kind](self, fault)
+            _FAULT_INJECTORS[fault.kind](self, fault)
 
-    def _until(self, fault: Fault, undo: Callable[[], None]) -> None:
-        self.later(fault.until_ms - self.now, lambda: None if self.healed else undo())
+    def _schedule_undo(self, fault: Fault, undo: Callable[[], None]) -> None:
+        """Schedule `undo` for the end of the fault. It is skipped if the cluster is healed by then."""
+        self.call_later(fault.until_ms - self.now, lambda: None if self.healed else undo())
 
-    def _victim(self, fault: Fault) -> Member:
+    def _fault_target(self, fault: Fault) -> SimMember:
+        """Return the current leader if the fault targets it and there is one, else the named member."""
         if fault.leader:
             for member in self.members.values():
                 if member.server is not None and member.server.role is Role.LEADER:
                     return member
         return self.members[fault.members[0]]
 
-    def _crash(self, fault: Fault) -> None:
-        member = self._victim(fault)
+    def _inject_crash(self, fault: Fault) -> None:
+        member = self._fault_target(fault)
         self.crash(member)
-        self._down[member.name] = self._down.get(member.name, 0) + 1
-        self._until(fault, lambda: self._come_back(member))
+        self._active_crashes[member.name] = self._active_crashes.get(member.name, 0) + 1
+        self._schedule_undo(fault, lambda: self._end_crash(member))
 
-    def _come_back(self, member: Member) -> None:
-        self._down[member.name] -= 1
-        if not self._down[member.name] and member.server is None:
+    def _end_crash(self, member: SimMember) -> None:
+        """Restart a crashed member, unless an overlapping crash fault still keeps it down."""
+        self._active_crashes[member.name] -= 1
+        if not self._active_crashes[member.name] and member.server is None:
             self.start(member)
 
-    def _restart_soon(self, member: Member) -> None:
+    def _crash_and_restart(self, member: SimMember) -> None:
         self.crash(member)
-        self._down[member.name] = self._down.get(member.name, 0) + 1
-        self.later(5.0, lambda: self._come_back(member) if not self.healed else None)
+        self._active_crashes[member.name] = self._active_crashes.get(member.name, 0) + 1
+        self.call_later(5.0, lambda: self._end_crash(member) if not self.healed else None)
 
-    def _pause(self, fault: Fault) -> None:
-        self._victim(fault).paused_until = float(fault.until_ms)
+    def _inject_pause(self, fault: Fault) -> None:
+        self._fault_target(fault).paused_until = float(fault.until_ms)
 
-    def _partition(self, fault: Fault) -> None:
-        links = between(fault.members, [name for name in self.members if name not in fault.members])
+    def _inject_partition(self, fault: Fault) -> None:
+        links = links_between(fault.members, [name for name in self.members if name not in fault.members])
         self.network.cut(links)
-        self._until(fault, lambda: self.network.mend(links))
+        self._schedule_undo(fault, lambda: self.network.restore(links))
 
-    def _overtake(self, fault: Fault) -> None:
-        """One member does not hear the leader any more; later nobody does, and perhaps those that did until then
-        restart: who is elected now, the leader does not know. Clients only read, so that all logs are equal."""
-        self._reads_until = float(fault.until_ms)
-        leader = self._victim(fault)
-        first, *rest = [member for member in self.members.values() if member is not leader]
+    def _inject_leader_isolation(self, fault: Fault) -> None:
+        """Isolate the leader in two stages, so that it does not learn of the next election.
 
-        def cut(links: list[tuple[str, str]]) -> None:
+        First one follower stops receiving from the leader. Later all are cut off, and those that were connected until
+        then may restart. Clients only read meanwhile, so that all logs stay equal.
+        """
+        self._read_only_until = float(fault.until_ms)
+        leader = self._fault_target(fault)
+        first_follower, *other_followers = [member for member in self.members.values() if member is not leader]
+
+        def cut_until_fault_ends(links: list[tuple[str, str]]) -> None:
             self.network.cut(links)
-            self._until(fault, lambda: self.network.mend(links))
+            self._schedule_undo(fault, lambda: self.network.restore(links))
 
-        def be_alone() -> None:
+        def isolate_leader() -> None:
+            """Cut all links of the leader, and restart the other followers if the fault asks for it."""
             if self.healed:
                 return
-            cut(between([leader.name], [first.name, *(member.name for member in rest)]))
+            cut_until_fault_ends(
+                links_between([leader.name], [first_follower.name, *(member.name for member in other_followers)])
+            )
             if fault.amount > 0:
-                for member in rest:
-                    self._crash(Fault(FaultKind.CRASH, int(self.now), int(self.now + fault.amount), (member.name,)))
+                for member in other_followers:
+                    self._inject_crash(
+                        Fault(FaultKind.CRASH, int(self.now), int(self.now + fault.amount), (member.name,))
+                    )
 
-        self.later((fault.until_ms - self.now) / 6, lambda: None if self.healed else cut([(leader.name, first.name)]))
-        self.later((fault.until_ms - self.now) / 2, be_alone)
+        self.call_later(
+            (fault.until_ms - self.now) / 6,
+            lambda: None if self.healed else cut_until_fault_ends([(leader.name, first_follower.name)]),
+        )
+        self.call_later((fault.until_ms - self.now) / 2, isolate_leader)
 
-    def _cut(self, fault: Fault) -> None:
+    def _inject_link_cut(self, fault: Fault) -> None:
         if len(fault.members) == 2:
             links = [(fault.members[0], fault.members[1])]
             self.network.cut(links)
-            self._until(fault, lambda: self.network.mend(links))
+            self._schedule_undo(fault, lambda: self.network.restore(links))
 
-    def _disturb(self, attribute: str) -> Callable[[Fault], None]:
-        def disturb(fault: Fault) -> None:
+    def _network_fault_injector(self, attribute: str) -> Callable[[Fault], None]:
+        """Return a function that sets a network attribute to a fault's `amount` while the fault lasts."""
+
+        def inject(fault: Fault) -> None:
+            """Set the network attribute, and schedule its reset for the end of the fault."""
             setattr(self.network, attribute, fault.amount)
-            self._until(fault, lambda: setattr(self.network, attribute, 0.0))
+            self._schedule_undo(fault, lambda: setattr(self.network, attribute, 0.0))
 
-        return disturb
+        return inject
 
-    def _disk_full(self, fault: Fault) -> None:
-        disk = self._victim(fault).disk
+    def _inject_disk_full(self, fault: Fault) -> None:
+        disk = self._fault_target(fault).disk
         disk.full = True
-        self._until(fault, lambda: setattr(disk, "full", False))
+        self._schedule_undo(fault, lambda: setattr(disk, "full", False))
 
-    def _disk_slow(self, fault: Fault) -> None:
-        disk = self._victim(fault).disk
+    def _inject_disk_slow(self, fault: Fault) -> None:
+        disk = self._fault_target(fault).disk
         disk.slow_ms = fault.amount
-        self._until(fault, lambda: setattr(disk, "slow_ms", 0.0))
+        self._schedule_undo(fault, lambda: setattr(disk, "slow_ms", 0.0))
 
-    def _disk_broken(self, fault: Fault) -> None:
-        self._victim(fault).disk.broken = True
+    def _inject_disk_broken(self, fault: Fault) -> None:
+        self._fault_target(fault).disk.broken = True
 
-    def _disk_wipe(self, fault: Fault) -> None:
+    def _inject_disk_wipe(self, fault: Fault) -> None:
         """Replace a member's disk with an empty one, unless no protocol could survive that."""
-        member = self._victim(fault)
+        member = self._fault_target(fault)
         lost = {name for name, other in self.members.items() if other.storage_state is not StorageState.MEMBER}
-        if all(_survives(voters, lost | {member.name}) for voters in self._voter_sets):
-            self._crash(fault)
+        if all(_has_quorum_without(voters, lost | {member.name}) for voters in self._voter_sets):
+            self._inject_crash(fault)
             member.lost_disks.append(member.disk)
             member.disk = self._new_disk(member.name)
 
-    def _drift(self, fault: Fault) -> None:
-        member = self._victim(fault)
-        member.set_rate(self.now, fault.amount)
-        self._until(fault, lambda: member.set_rate(self.now, 1.0))
+    def _inject_clock_drift(self, fault: Fault) -> None:
+        member = self._fault_target(fault)
+        member.set_clock_rate(self.now, fault.amount)
+        self._schedule_undo(fault, lambda: member.set_clock_rate(self.now, 1.0))
 
-    def _snapshot(self, fault: Fault) -> None:
-        member = self._victim(fault)
+    def _trigger_snapshot(self, fault: Fault) -> None:
+        member = self._fault_target(fault)
         if member.server is not None:
             self._take_snapshot(member, member.server)
 
-    def _transfer(self, fault: Fault) -> None:
-        self._tell_leader(v.TransferLeadership(None if fault.leader else fault.members[0], "transfer"))
+    def _trigger_leadership_transfer(self, fault: Fault) -> None:
+        self._deliver_to_leaders(v.TransferLeadership(None if fault.leader else fault.members[0], "transfer"))
 
-    def _campaign(self, fault: Fault) -> None:
-        self.tell(self._victim(fault), v.Campaign())
+    def _trigger_election(self, fault: Fault) -> None:
+        self.deliver(self._fault_target(fault), v.Campaign())
 
-    def _membership(self, fault: Fault) -> None:
-        """Change the voters, unless the rest could not elect a leader; `flurm cluster remove` refuses that too."""
+    def _trigger_membership_change(self, fault: Fault) -> None:
+        """Request a membership change, unless the new voters could not elect a leader.
+
+        `flurm cluster remove` rejects such a change too.
+        """
         joining = {
             name
             for name, member in self.members.items()
             if member.storage_state is StorageState.JOINING and (name in self.plan.voters or member.lost_disks)
         }
-        if _survives(fault.members, joining):
-            self._tell_leader(v.ChangeMembership(fault.members, fault.others))
+        if _has_quorum_without(fault.members, joining):
+            self._deliver_to_leaders(v.ChangeMembership(fault.members, fault.others))
             servers = [member.server for member in self.members.values() if member.server is not None]
             self._voter_sets |= {server.change.request.voters for server in servers if server.change is not None}
 
-    def _tell_leader(self, event: v.Event) -> None:
+    def _deliver_to_leaders(self, event: v.Event) -> None:
+        """Deliver an event to every member that considers itself the leader."""
         for member in self.members.values():
             if member.server is not None and member.server.role is Role.LEADER:
-                self.tell(member, event)
+                self.deliver(member, event)
 
     def heal(self) -> None:
-        """From now on nothing goes wrong: links carry, disks store, whoever is down starts."""
-        self.healed, self._reads_until = True, 0.0
+        """End all faults permanently: repair links, disks and clocks, and start members that are down."""
+        self.healed, self._read_only_until = True, 0.0
         self.network.heal()
         for member in self.members.values():
             member.disk.full, member.disk.slow_ms, member.disk.broken = False, 0.0, False
             member.paused_until = self.now
-            member.set_rate(self.now, 1.0)
+            member.set_clock_rate(self.now, 1.0)
             if member.server is None:
                 self.start(member)
 
-    def _is_well(self) -> bool:
-        return not self._what_is_missing()
+    def _has_recovered(self) -> bool:
+        return not self._describe_recovery_problem()
 
-    def _what_is_missing(self) -> str:
-        """What the healed cluster has not achieved yet."""
+    def _describe_recovery_problem(self) -> str:
+        """Describe why the healed cluster has not recovered yet, or return "" if it has."""
         leaders = [m.server for m in self.members.values() if m.server is not None and m.server.role is Role.LEADER]
         if not leaders:
             return "no leader was elected"
         leader = max(leaders, key=lambda server: server.term)
         if leader.configuration.outgoing or leader.change is not None:
             return "a membership change never finished"
-        if not self._markers and self._proposed and not any(self.history.acknowledged):
+        if not self._pending_recovery_writes and self._request_count and not any(self.history.acknowledged):
             return "no client write was acknowledged"
         if self.history.commit_index == 0 or self.history.committed[-1].term != leader.term:
             return f"leader {leader.member} is not committing entries"
-        behind = [
+        lagging = [
             name
             for name in leader.configuration.members
-            if self.members[name].applied < leader.commit_index - 5
+            if self.members[name].applied_index < leader.commit_index - 5
             or (server := self.members[name].server) is None
             or server.leader != leader.member
             or server.joining is not None
         ]
-        return f"members {', '.join(sorted(behind))} have not caught up with the leader" if behind else ""
+        return f"members {', '.join(sorted(lagging))} have not caught up with the leader" if lagging else ""
 
 
-def _survives(voters: tuple[str, ...], lost: set[str]) -> bool:
+def _has_quorum_without(voters: tuple[str, ...], lost: set[str]) -> bool:
+    """Return whether a majority of `voters` remains without the `lost` members."""
     return 2 * len(lost.intersection(voters)) < len(voters)
 
 
-_FAULTS: dict[FaultKind, Callable[[World, Fault], None]] = {
-    FaultKind.CRASH: World._crash,
-    FaultKind.PAUSE: World._pause,
-    FaultKind.PARTITION: World._partition,
-    FaultKind.CUT: World._cut,
-    FaultKind.LOSS: lambda world, fault: world._disturb("loss")(fault),
-    FaultKind.DELAY: lambda world, fault: world._disturb("extra_ms")(fault),
-    FaultKind.DUPLICATE: lambda world, fault: world._disturb("duplication")(fault),
-    FaultKind.DISK_FULL: World._disk_full,
-    FaultKind.DISK_SLOW: World._disk_slow,
-    FaultKind.DISK_BROKEN: World._disk_broken,
-    FaultKind.DISK_WIPE: World._disk_wipe,
-    FaultKind.DRIFT: World._drift,
-    FaultKind.SNAPSHOT: World._snapshot,
-    FaultKind.TRANSFER: World._transfer,
-    FaultKind.CAMPAIGN: World._campaign,
-    FaultKind.MEMBERSHIP: World._membership,
-    FaultKind.OVERTAKE: World._overtake,
+_FAULT_INJECTORS: dict[FaultKind, Callable[[RaftWorld, Fault], None]] = {
+    FaultKind.CRASH: RaftWorld._inject_crash,
+    FaultKind.PAUSE: RaftWorld._inject_pause,
+    FaultKind.PARTITION: RaftWorld._inject_partition,
+    FaultKind.CUT: RaftWorld._inject_link_cut,
+    FaultKind.LOSS: lambda world, fault: world._network_fault_injector("loss")(fault),
+    FaultKind.DELAY: lambda world, fault: world._network_fault_injector("extra_ms")(fault),
+    FaultKind.DUPLICATE: lambda world, fault: world._network_fault_injector("duplication")(fault),
+    FaultKind.DISK_FULL: RaftWorld._inject_disk_full,
+    FaultKind.DISK_SLOW: RaftWorld._inject_disk_slow,
+    FaultKind.DISK_BROKEN: RaftWorld._inject_disk_broken,
+    FaultKind.DISK_WIPE: RaftWorld._inject_disk_wipe,
+    FaultKind.DRIFT: RaftWorld._inject_clock_drift,
+    FaultKind.SNAPSHOT: RaftWorld._trigger_snapshot,
+    FaultKind.TRANSFER: RaftWorld._trigger_leadership_transfer,
+    FaultKind.CAMPAIGN: RaftWorld._trigger_election,
+    FaultKind.MEMBERSHIP: RaftWorld._trigger_membership_change,
+    FaultKind.OVERTAKE: RaftWorld._inject_leader_isolation,
 }
 
 
-def run(plan: Plan, record: Record | None = None) -> Outcome:
-    """Play a plan and say how it went; whatever the code under test raises is a problem too."""
-    world = World(plan, record)
+def run(plan: Plan, recorder: StepRecorder | None = None) -> Outcome:
+    """Run a plan and return its outcome. An exception in the code under test counts as a failure."""
+    world = RaftWorld(plan, recorder)
     problem = ""
     try:
         world.run()
-    except Violation as violation:
+    except InvariantViolationError as violation:
         problem = str(violation)
     except Exception as error:
         problem = f"{type(error).__name__}: {error}"

@@ -1,8 +1,7 @@
-"""A run of ``raft_world`` written down step by step, in the form that ``specs.traces`` reads.
+"""Step-by-step traces of the Raft simulation, in the format that `specs.traces` reads.
 
-The first record names the cluster and the second how every member begins; each further one is a step of one member:
-what happened, when, and of every member that looks other than before how it looks now. What a disk holds is seen as a
-restart would find it, with what its snapshot stands for taken from what the cluster has agreed on.
+The first record describes the cluster, and the second holds each member's initial state. Every later record is one step
+of one member: the event, its time, and the new state of each member that changed.
 """
 
 from __future__ import annotations
@@ -14,52 +13,60 @@ import msgspec
 
 from flurm.raft import events as v
 from flurm.raft.records import Configuration, Entry, EntryKind, HardState, Role
-from flurm.simulation.raft_world import Member, World
+from flurm.simulation.raft_world import RaftWorld, SimMember
 
 
-class Recorder:
-    """Hands each record of a run, as plain values, to ``write``."""
+class RaftTraceRecorder:
+    """Converts each step of a Raft simulation to a dictionary of plain values for `write`."""
 
     def __init__(self, write: Callable[[dict[str, Any]], object]) -> None:
         self._write = write
         self._logs: dict[str, list[Entry]] = {}
         self._states: dict[str, dict[str, Any]] = {}
 
-    def begin(self, world: World) -> None:
-        """The cluster, before anybody has started."""
+    def record_start(self, world: RaftWorld) -> None:
+        """Record the initial state of the cluster, before any member starts."""
         plan = world.plan
-        self._write({"members": plan.everybody, "voters": plan.voters, "seed": plan.seed})
-        self._write({"action": "begin", "step": 0, "at_ms": 0.0, "members": self._changed(world)})
+        self._write({"members": plan.all_members, "voters": plan.voters, "seed": plan.seed})
+        self._write({"action": "begin", "step": 0, "at_ms": 0.0, "members": self._collect_changes(world)})
 
-    def note(self, world: World, member: Member, event: v.Event | None) -> None:
-        """An event has happened to a member; None: it has crashed."""
-        kind, fields = _told(event)
+    def record_step(self, world: RaftWorld, member: SimMember, event: v.Event | None) -> None:
+        """Record that a member handled an event, or that it crashed if `event` is None."""
+        kind, fields = _describe_event(event)
         self._write(
             {
                 "action": f"{member.name}: {kind}",
                 "step": world.steps,
                 "at_ms": round(world.now, 3),
                 "event": fields,
-                "members": self._changed(world),
+                "members": self._collect_changes(world),
             }
         )
 
-    def _changed(self, world: World) -> dict[str, dict[str, Any]]:
+    def _collect_changes(self, world: RaftWorld) -> dict[str, dict[str, Any]]:
+        """Return the state and log changes of each member that changed since the previous call."""
         changed = {}
         for name, member in world.members.items():
-            log = _log(world, member)
-            before = self._logs.get(name, [])
-            state = _state(member)
-            if state == self._states.get(name) and log == before:
+            log = _durable_log(world, member)
+            old_log = self._logs.get(name, [])
+            state = _member_state(member)
+            if state == self._states.get(name) and log == old_log:
                 continue
-            kept = _common(before, log)
+            prefix_length = _common_prefix_length(old_log, log)
             self._states[name], self._logs[name] = state, log
-            changed[name] = {**state, "kept": kept, "log": [_entry(entry) for entry in log[kept:]]}
+            changed[name] = {
+                **state,
+                "kept": prefix_length,
+                "log": [_summarize_entry(entry) for entry in log[prefix_length:]],
+            }
         return changed
 
 
-def _state(member: Member) -> dict[str, Any]:
-    """What a member goes by and what its disk says of term and vote; one that still reads its disk is not there yet."""
+def _member_state(member: SimMember) -> dict[str, Any]:
+    """Return a member's in-memory Raft state together with its persisted term and vote.
+
+    A member that is still recovering from its disk counts as down.
+    """
     server, saved = member.server, member.disk.hard_state
     alive = server is not None and server.role is not Role.RECOVERING
     return {
@@ -73,39 +80,43 @@ def _state(member: Member) -> dict[str, Any]:
     }
 
 
-def _log(world: World, member: Member) -> list[Entry]:
+def _durable_log(world: RaftWorld, member: SimMember) -> list[Entry]:
+    """Return the log that a restart would find, with the snapshot expanded from the committed history."""
     disk = member.disk
     if disk.continues_snapshot:
         return world.history.committed[: disk.base_index] + disk.entries
     return world.history.committed[: disk.snapshot.index]
 
 
-def _common(before: list[Entry], now: list[Entry]) -> int:
-    most = min(len(before), len(now))
-    if before[:most] == now[:most]:
-        return most
-    return next(index for index in range(most) if before[index] != now[index])
+def _common_prefix_length(old: list[Entry], new: list[Entry]) -> int:
+    max_length = min(len(old), len(new))
+    if old[:max_length] == new[:max_length]:
+        return max_length
+    return next(index for index in range(max_length) if old[index] != new[index])
 
 
-def _entry(entry: Entry) -> tuple[Any, ...]:
+def _summarize_entry(entry: Entry) -> tuple[Any, ...]:
+    """Return an entry's term and kind, followed by the voter sets for a configuration entry."""
     if entry.kind is EntryKind.CONFIGURATION:
         configuration = Configuration.decode(entry.payload)
         return entry.term, "configuration", configuration.voters, configuration.outgoing
     return entry.term, entry.kind.name.lower()
 
 
-def _told(event: v.Event | None) -> tuple[str, dict[str, Any]]:
-    """An event's kind, and its fields, readable and small."""
+def _describe_event(event: v.Event | None) -> tuple[str, dict[str, Any]]:
+    """Return an event's type name and a compact, readable form of its fields. None is a crash."""
     if event is None:
         return "crash", {}
-    told: Any = event.message if isinstance(event, v.Received) else event
-    return type(told).__name__, {name: _plain(value) for name, value in msgspec.structs.asdict(told).items()}
+    payload: Any = event.message if isinstance(event, v.Received) else event
+    return type(payload).__name__, {
+        name: _to_json_value(value) for name, value in msgspec.structs.asdict(payload).items()
+    }
 
 
-def _plain(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     match value:
         case tuple():
-            return [_plain(item) for item in value]
+            return [_to_json_value(item) for item in value]
         case Entry():
             return {"index": value.index, "term": value.term, "kind": value.kind.name}
         case Configuration():

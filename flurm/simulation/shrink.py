@@ -1,4 +1,4 @@
-"""The fewest faults with which a run still fails: those that are left tell what matters."""
+"""Reduction of a failing plan to the faults that are needed to reproduce the failure."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from flurm.simulation.faults import Plan
 
 
 def shrink(plan: Plan, fails: Callable[[Plan], bool]) -> Plan:
-    """``plan`` without every fault, one after the other, that ``fails`` does not need; ``plan`` itself must fail."""
-    smaller = True
-    while smaller:
-        smaller = False
+    """Remove faults from a failing plan one at a time, as long as `fails` stays true."""
+    reduced = True
+    while reduced:
+        reduced = False
         for position in reversed(range(len(plan.faults))):
             faults = plan.faults[:position] + plan.faults[position + 1 :]
             candidate = msgspec.structs.replace(plan, faults=faults)
             if fails(candidate):
-                plan, smaller = candidate, True
+                plan, reduced = candidate, True
     return plan

@@ -1,16 +1,16 @@
-"""Everything that must outlive the process: the segment log, the hard state, snapshots, blobs, and who owns them.
+"""A controller's durable storage: the Raft log, term and vote, snapshots and blobs.
 
-``layout``     opens a state directory as a whole and says what was found in it
-``segments``   the log of entries               ``records``    one record's bytes
-``recovery``   what is a torn tail, what is corruption
-``hard_state`` term and vote                    ``snapshots``  the applied state, now and then
-``blobs``      job scripts and environments     ``writer``     the thread that turns appends into group commits
-``transfer``   snapshots between members        ``copying``    blobs between members
-``state``      what it all amounts to           ``backup``     that, in one file
-``reading``    a directory read as it is        ``check``, ``dump``  what is in it, and what is wrong with it
-``lock``       one process per directory        ``files``      durable file operations      ``errors`` what goes wrong
-``owner_lock``, ``trusted_paths``  locks and files where other users may write, for all daemons
+Start with `layout`, which opens a state directory as a whole.
 
-Everything here raises ``StorageError`` or one of its kinds. What was reported durable is durable; what cannot be read
-back is reported and never skipped.
+- `segments`, `records`, `recovery`, `writer`: the log, its record format, crash recovery and group commit.
+- `hard_state`, `snapshots`: the term and vote, and periodic copies of the applied state.
+- `blobs`, `packs`: job scripts and environments.
+- `snapshot_transfer`, `blob_transfer`: copying between members.
+- `state`, `backup`: rebuilding the cluster state, and saving it in one file.
+- `read_only`, `check`, `dump`: inspecting a directory without changing it.
+- `lock`, `files`, `errors`: the directory lock, durable file operations and exceptions.
+- `owner_lock`, `trusted_paths`: locks and files in directories that other users can write, for all daemons.
+
+All failures raise `StorageError` or a subclass. Data reported as durable is durable, and unreadable data is reported,
+never skipped.
 """

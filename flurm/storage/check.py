@@ -1,8 +1,7 @@
-"""Checks a state directory without changing it: every segment, checksum, snapshot and blob, and that they fit together.
+"""A read-only integrity check of a state directory: its log, snapshots and blobs, and their consistency.
 
-A finding is *damage* where something is not what was written, and a *note* where it is what a crash leaves and the next
-start puts right by itself. Beside a running controller files change while they are read: what cannot be told from that
-is a note there.
+A finding is *damage* if data differs from what was written, and a *note* if it is a normal result of a crash that the
+next start repairs. While a controller is running, anything that its concurrent writes could explain is a note.
 """
 
 from __future__ import annotations
@@ -15,25 +14,25 @@ from typing import Any
 import msgspec
 
 from flurm.storage import hard_state, reading
-from flurm.storage.blobs import BlobMissing, BlobStore
-from flurm.storage.errors import CorruptFile, StorageError
-from flurm.storage.files import TEMPORARY
-from flurm.storage.layout import RESTORING, check_holds_state
+from flurm.storage.blobs import BlobMissingError, BlobStore
+from flurm.storage.errors import CorruptFileError, StorageError
+from flurm.storage.files import TEMP_SUFFIX
+from flurm.storage.layout import RESTORE_MARKER, check_holds_state
 from flurm.storage.snapshots import SnapshotInfo, SnapshotStore
-from flurm.storage.state import State, blobs_of, blobs_of_job, replay
+from flurm.storage.state import AppliedState, job_blob_digests, referenced_blobs, replay
 
-_RESUBMIT = "Cancel and resubmit the jobs that need this script or environment, or restore a backup."
+_RESUBMIT_ADVICE = "Cancel and resubmit the jobs that need this script or environment, or restore a backup."
 
 
 class Severity(enum.Enum):
-    """How bad a finding is."""
+    """Whether a finding is real damage or a harmless note."""
 
     DAMAGE = "damage"
     NOTE = "note"
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """Something worth a line: in which file, from which byte, what it is, and what to do."""
+    """One result of a check: the file, byte offset, problem and advice."""
 
     severity: Severity
     file: str
@@ -42,8 +41,8 @@ class Finding(msgspec.Struct, frozen=True):
     advice: str = ""
 
 
-class Report(msgspec.Struct):
-    """What a check found, and what there is."""
+class CheckReport(msgspec.Struct):
+    """The findings of a state directory check, and a summary of its contents in `facts`."""
 
     directory: str
     running: bool
@@ -51,38 +50,43 @@ class Report(msgspec.Struct):
     facts: dict[str, Any] = {}
 
     @property
-    def is_sound(self) -> bool:
-        """Whether nothing is damaged."""
+    def is_intact(self) -> bool:
+        """Whether the check found no damage."""
         return not any(finding.severity is Severity.DAMAGE for finding in self.findings)
 
 
-def check(directory: Path, running: bool = False) -> Report:
-    """Look at all of the state directory ``directory``. Raises StorageError where there is none.
+def check(directory: Path, running: bool = False) -> CheckReport:
+    """Check a whole state directory and return a report. Raises StorageError if it holds no state.
 
-    The caller holds its lock, or says that somebody else may be ``running`` on it.
+    The caller must hold the directory lock, or set `running` if a controller may be using it.
     """
     check_holds_state(directory)
-    return _Check(directory, running).run()
+    return _Checker(directory, running).run()
 
 
-class _Check:
+class _Checker:
+    """One run of the state directory check, which accumulates a report."""
+
     def __init__(self, directory: Path, running: bool) -> None:
         self._directory, self._running = directory, running
-        self._report = Report(str(directory), running)
-        self._log_is_whole = True
+        self._report = CheckReport(str(directory), running)
+        self._is_log_intact = True
         self._segments: list[reading.Segment] = []
 
-    def run(self) -> Report:
-        if (self._directory / RESTORING).exists():
+    def run(self) -> CheckReport:
+        if (self._directory / RESTORE_MARKER).exists():
             problem = "a backup restore was interrupted"
-            self._damage(
-                self._directory / RESTORING, 0, problem, "Repeat the restore with `flurm backup restore --force FILE`."
+            self._add_damage(
+                self._directory / RESTORE_MARKER,
+                0,
+                problem,
+                "Repeat the restore with `flurm backup restore --force FILE`.",
             )
             return self._report
         self._check_log()
         snapshots = self._check_snapshots()
         self._check_hard_state()
-        self._check_fit(snapshots[-1] if snapshots else None)
+        self._check_log_follows_snapshot(snapshots[-1] if snapshots else None)
         self._check_blobs()
         self._note_leftovers()
         return self._report
@@ -94,21 +98,21 @@ class _Check:
             try:
                 segment = reading.read_segment(path, is_last)
             except StorageError as error:
-                self._log_is_whole = self._unreadable(path, error) and self._log_is_whole
+                self._is_log_intact = self._report_read_error(path, error) and self._is_log_intact
                 continue
             if segment is None:
-                self._note(
+                self._add_note(
                     path,
                     0,
                     "the creation of this Raft log segment was interrupted",
                     "The controller removes this file at its next start.",
                 )
                 continue
-            self._check_follows(segment)
+            self._check_contiguous(segment)
             torn = segment.scan.torn
             if torn is not None:
                 unfinished = f"the Raft log ends with an incomplete write of {torn.length} bytes: {torn.problem}"
-                self._note(
+                self._add_note(
                     path,
                     torn.offset,
                     unfinished,
@@ -125,25 +129,25 @@ class _Check:
                 "last_term": last.last_term,
             }
 
-    def _check_follows(self, segment: reading.Segment) -> None:
+    def _check_contiguous(self, segment: reading.Segment) -> None:
         expected = self._segments[-1].scan.last_index + 1 if self._segments else segment.scan.first_index
-        if segment.scan.first_index != expected and self._log_is_whole:
+        if segment.scan.first_index != expected and self._is_log_intact:
             problem = f"expected the segment that begins with entry {expected}, found {segment.scan.first_index}"
-            self._damage(
+            self._add_damage(
                 segment.path,
                 0,
                 problem,
                 "A Raft log segment is missing or was renamed: put it back, or restore a backup.",
             )
-            self._log_is_whole = False
+            self._is_log_intact = False
 
     def _check_snapshots(self) -> list[SnapshotInfo]:
-        sound = []
+        intact = []
         for path in reading.snapshot_paths(self._directory):
             try:
-                sound.append(SnapshotStore.check(path))
+                intact.append(SnapshotStore.check(path))
             except StorageError as error:
-                self._unreadable(path, error)
+                self._report_read_error(path, error)
         self._report.facts["snapshots"] = [
             {
                 "index": info.index,
@@ -151,82 +155,82 @@ class _Check:
                 "bytes": info.size,
                 "configuration": msgspec.to_builtins(info.configuration),
             }
-            for info in sound
+            for info in intact
         ]
-        return sound
+        return intact
 
     def _check_hard_state(self) -> None:
         path = self._directory / "raft" / "hard_state"
         try:
-            found = hard_state.read(path)
+            state = hard_state.read(path)
         except StorageError as error:
-            self._unreadable(path, error)
+            self._report_read_error(path, error)
             return
-        self._report.facts["hard_state"] = {"term": found.term, "voted_for": found.voted_for}
-        if found.identity is not None:
-            self._report.facts["identity"] = msgspec.to_builtins(found.identity)
+        self._report.facts["hard_state"] = {"term": state.term, "voted_for": state.voted_for}
+        if state.identity is not None:
+            self._report.facts["identity"] = msgspec.to_builtins(state.identity)
         last_term = self._segments[-1].scan.last_term if self._segments else 0
-        if found.term < last_term:
-            lost = "the file is missing" if not path.exists() else f"found {found.term}"
-            self._damage(path, 0, f"expected term {last_term} or later, {lost}", hard_state.ADVICE)
+        if state.term < last_term:
+            detail = "the file is missing" if not path.exists() else f"found {state.term}"
+            self._add_damage(path, 0, f"expected term {last_term} or later, {detail}", hard_state.ADVICE)
 
-    def _check_fit(self, newest: SnapshotInfo | None) -> None:
-        """Whether the log goes on where the newest snapshot that is whole ends."""
+    def _check_log_follows_snapshot(self, newest: SnapshotInfo | None) -> None:
+        """Check that the log continues from the newest intact snapshot."""
         index, term = (newest.index, newest.term) if newest else (0, 0)
-        if not self._segments or not self._log_is_whole:
+        if not self._segments or not self._is_log_intact:
             return
         first, last = self._segments[0].scan, self._segments[-1].scan
         if first.first_index > index + 1:
             problem = f"expected entry {index + 1}, but the Raft log starts at entry {first.first_index}"
             advice = "Entries are missing between the newest readable snapshot and the Raft log. Restore a backup."
-            self._damage(self._segments[0].path, 0, problem, advice)
-            self._log_is_whole = False
-        elif newest is not None and not self._holds(index, term):
-            entries = (
+            self._add_damage(self._segments[0].path, 0, problem, advice)
+            self._is_log_intact = False
+        elif newest is not None and not self._log_contains(index, term):
+            mismatch = (
                 f"Raft log entries {first.first_index} to {last.last_index} do not match the snapshot at index {index}"
             )
-            self._note(
+            self._add_note(
                 newest.path,
                 0,
-                entries,
+                mismatch,
                 "The snapshot came from a leader; at its next start the controller begins a new log after it.",
             )
 
-    def _holds(self, index: int, term: int) -> bool:
+    def _log_contains(self, index: int, term: int) -> bool:
         first = self._segments[0].scan
         if index == first.first_index - 1:
             return term == first.previous_term
-        entries = (each for segment in self._segments for each in segment.entries() if each.index == index)
-        return any(each.term == term for each in entries)
+        entries = (entry for segment in self._segments for entry in segment.entries() if entry.index == index)
+        return any(entry.term == term for entry in entries)
 
     def _check_blobs(self) -> None:
         blobs = BlobStore(self._directory / "blobs", read_only=True)
         for torn in blobs.packs.torn:
-            self._note(
+            self._add_note(
                 torn.path,
                 torn.offset,
                 torn.problem,
                 "A crash interrupted this write. No data is lost, because the Raft log has a copy.",
             )
         for damaged in blobs.packs.damaged:
-            self._add(Severity.NOTE if self._running else Severity.DAMAGE, damaged)
+            self._add_corruption(Severity.NOTE if self._running else Severity.DAMAGE, damaged)
         digests = blobs.digests()
         for digest in sorted(digests):
             try:
                 blobs.get(digest)
-            except BlobMissing:
+            except BlobMissingError:
                 continue
             except StorageError as error:
-                self._unreadable(blobs.directory, error)
+                self._report_read_error(blobs.directory, error)
         self._report.facts["blobs"] = {"count": len(digests)}
         self._check_references(blobs)
 
     def _check_references(self, blobs: BlobStore) -> None:
-        """Whether every script and environment that the newest state refers to is here or in the log."""
+        """Check that every blob that the latest state refers to is in the blob store or the log."""
         in_log: set[str] = set()
-        state = self._state(in_log)
+        state = self._replay_state(in_log)
         if state is None:
-            self._note(
+            self._add_note(
                 self._directory / "blobs",
                 0,
                 "cannot check for missing job scripts, because the cluster state cannot be loaded",
@@ -237,65 +241,66 @@ class _Check:
         self._report.facts["state"] = {
             "index": state.index, "term": state.term, "jobs": len(cluster.jobs), "nodes": len(cluster.nodes),
         }  # fmt: skip
-        for digest in sorted(blobs.missing(blobs_of(cluster)) - in_log):
-            jobs = sorted(job.id for job in cluster.jobs.values() if digest in blobs_of_job(job))
-            wanted = f"blob {digest} (a job script or environment) is missing, needed by {_listed(jobs)}"
+        for digest in sorted(blobs.missing(referenced_blobs(cluster)) - in_log):
+            jobs = sorted(job.id for job in cluster.jobs.values() if digest in job_blob_digests(job))
+            problem = f"blob {digest} (a job script or environment) is missing, needed by {_format_job_ids(jobs)}"
             severity = Severity.NOTE if self._running else Severity.DAMAGE
-            self._report.findings.append(Finding(severity, str(blobs.directory), 0, wanted, _RESUBMIT))
+            self._report.findings.append(Finding(severity, str(blobs.directory), 0, problem, _RESUBMIT_ADVICE))
 
-    def _state(self, in_log: set[str]) -> State | None:
-        if not self._log_is_whole:
+    def _replay_state(self, in_log: set[str]) -> AppliedState | None:
+        """Rebuild the latest state, or return None if that fails. Adds the digests of logged blobs to `in_log`."""
+        if not self._is_log_intact:
             return None
         newest = reading.newest_snapshot(self._directory)
         after = newest.index if newest else 0
-        entries = (each for segment in self._segments for each in segment.entries() if each.index > after)
+        entries = (entry for segment in self._segments for entry in segment.entries() if entry.index > after)
         try:
             return replay(newest, entries, in_log.update)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             advice = "The state was written by another release: run the check with that release."
-            self._damage(self._directory, 0, f"a Raft log entry or snapshot cannot be decoded: {error}", advice)
+            self._add_damage(self._directory, 0, f"a Raft log entry or snapshot cannot be decoded: {error}", advice)
             return None
 
     def _note_leftovers(self) -> None:
         for path in sorted(self._leftovers()):
-            self._note(path, 0, "leftover temporary file", "The controller removes this file at its next start.")
+            self._add_note(path, 0, "leftover temporary file", "The controller removes this file at its next start.")
         for path in sorted((self._directory / "snapshots").glob("*.damaged")):
-            self._note(
+            self._add_note(
                 path,
                 0,
                 "a damaged snapshot that the controller moved aside",
                 "Delete the file unless you need it for diagnosis.",
             )
         for path in sorted((self._directory / "snapshots").glob("incoming-*.part")):
-            self._note(path, 0, "a partially received snapshot", "The leader will send the rest of the snapshot.")
+            self._add_note(path, 0, "a partially received snapshot", "The leader will send the rest of the snapshot.")
 
     def _leftovers(self) -> Iterator[Path]:
         if not self._running:
             for name in ("raft", "snapshots", "blobs"):
-                yield from (self._directory / name).rglob(f"*{TEMPORARY}")
+                yield from (self._directory / name).rglob(f"*{TEMP_SUFFIX}")
 
-    def _unreadable(self, path: Path, error: StorageError) -> bool:
-        """Report ``error``; whether a running controller explains it, which removes files that it does not need."""
+    def _report_read_error(self, path: Path, error: StorageError) -> bool:
+        """Record a read error, and return True if the cause is that the running controller removed the file."""
         if self._running and not path.exists():
-            self._note(path, 0, "the running controller removed this file during the check", "")
+            self._add_note(path, 0, "the running controller removed this file during the check", "")
             return True
-        if isinstance(error, CorruptFile):
-            self._add(Severity.DAMAGE, error)
+        if isinstance(error, CorruptFileError):
+            self._add_corruption(Severity.DAMAGE, error)
         else:
-            self._damage(path, 0, str(error), "Check the disk and the file's permissions.")
+            self._add_damage(path, 0, str(error), "Check the disk and the file's permissions.")
         return False
 
-    def _add(self, severity: Severity, error: CorruptFile) -> None:
+    def _add_corruption(self, severity: Severity, error: CorruptFileError) -> None:
         self._report.findings.append(Finding(severity, str(error.path), error.offset, error.problem, error.advice))
 
-    def _damage(self, path: Path, offset: int, problem: str, advice: str) -> None:
+    def _add_damage(self, path: Path, offset: int, problem: str, advice: str) -> None:
         self._report.findings.append(Finding(Severity.DAMAGE, str(path), offset, problem, advice))
 
-    def _note(self, path: Path, offset: int, problem: str, advice: str) -> None:
+    def _add_note(self, path: Path, offset: int, problem: str, advice: str) -> None:
         self._report.findings.append(Finding(Severity.NOTE, str(path), offset, problem, advice))
 
 
-def _listed(jobs: list[int], most: int = 10) -> str:
-    shown = ", ".join(map(str, jobs[:most]))
-    more = f" and {len(jobs) - most} more" if len(jobs) > most else ""
-    return f"job{'s' if len(jobs) > 1 else ''} {shown}{more}"
+def _format_job_ids(jobs: list[int], limit: int = 10) -> str:
+    ids = ", ".join(map(str, jobs[:limit]))
+    suffix = f" and {len(jobs) - limit} more" if len(jobs) > limit else ""
+    return f"job{'s' if len(jobs) > 1 else ''} {ids}{suffix}"

@@ -1,7 +1,7 @@
-"""Begin anew on a state directory: no jobs, no nodes, nothing that was changed; but job ids and accounts stay.
+"""Clears the jobs, nodes and runtime changes in a state directory, keeping the job ID counter and accounts.
 
-What was there is moved to `cleared` in the same directory, where it stays until the next time. The new state is a
-snapshot that follows the last entry of the old log, so that whatever remembers versions of the state sees it grow.
+The old state moves to the `cleared` subdirectory until the next clear. The new state is a snapshot at the end of the
+old log, so state versions keep increasing for anything that remembers them.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from flurm.raft.records import HardState
 from flurm.storage.errors import StorageError, from_os_error
 from flurm.storage.files import make_directory, sync_directory, write_atomically
 from flurm.storage.hard_state import HardStateFile
-from flurm.storage.layout import RESTORING, Store
+from flurm.storage.layout import RESTORE_MARKER, Store
 from flurm.storage.lock import StateDirLock
-from flurm.storage.placing import PARTS
+from flurm.storage.placing import STATE_SUBDIRS
 from flurm.storage.snapshots import SnapshotStore
-from flurm.storage.state import State, read_back
+from flurm.storage.state import AppliedState, load_latest_state
 
 __all__ = ["CLEARED", "clear"]
 
@@ -28,34 +28,34 @@ _STAGING = "clearing.tmp"
 
 
 def clear(directory: Path) -> Path | None:
-    """Forget the cluster's state in ``directory``; returns where it was put, None where there was none.
+    """Clear the state in `directory` and return where the old one was moved, or None if there was none.
 
-    What a crash cut short is finished by the next call. Whoever runs a controller on it holds it (StateDirHeld). A
-    state that cannot be read is refused (CorruptFile): its job ids are not known. Raises StorageError.
+    The next call completes a clear that a crash interrupted. Raises StateDirLockedError if a controller is running,
+    CorruptFileError if the state and thus its job IDs cannot be read, or StorageError.
     """
-    cut_short = (directory / RESTORING).exists() and (directory / _STAGING).is_dir()
-    if not cut_short and not (directory / "raft").is_dir():
+    was_interrupted = (directory / RESTORE_MARKER).exists() and (directory / _STAGING).is_dir()
+    if not was_interrupted and not (directory / "raft").is_dir():
         return None
-    old = None if cut_short else _newest(directory)
+    old = None if was_interrupted else _read_latest_state(directory)
     with StateDirLock(directory):
         try:
             if old is not None:
-                _build(directory, old)
-            return _change_places(directory)
+                _stage_cleared_state(directory, old)
+            return _swap_in_staged(directory)
         except OSError as error:
             raise from_os_error("clearing the saved cluster state in", directory, error) from error
 
 
-def _newest(directory: Path) -> State:
+def _read_latest_state(directory: Path) -> AppliedState:
     store = Store(directory)
     try:
-        return read_back(store)
+        return load_latest_state(store)
     finally:
         store.close()
 
 
-def _build(directory: Path, old: State) -> None:
-    """The new parts, aside; then the mark that they are to be put in place."""
+def _stage_cleared_state(directory: Path, old: AppliedState) -> None:
+    """Build the cleared state in the staging directory, then write the marker that commits to installing it."""
     staging = directory / _STAGING
     shutil.rmtree(staging, ignore_errors=True)
     cluster = Cluster(
@@ -71,28 +71,28 @@ def _build(directory: Path, old: State) -> None:
     HardStateFile(staging / "raft" / "hard_state").save(HardState(max(old.term, hard_state.term)))
     make_directory(staging / "blobs")
     shutil.rmtree(directory / CLEARED, ignore_errors=True)
-    write_atomically(directory / RESTORING, [])
+    write_atomically(directory / RESTORE_MARKER, [])
 
 
-def _change_places(directory: Path) -> Path:
-    """Put old parts away and new ones in their place, each that has not been yet."""
-    staging, aside = directory / _STAGING, make_directory(directory / CLEARED)
-    for name in PARTS:
+def _swap_in_staged(directory: Path) -> Path:
+    """Move the old subdirectories to `cleared` and the staged ones into place, skipping those already moved."""
+    staging, archive = directory / _STAGING, make_directory(directory / CLEARED)
+    for name in STATE_SUBDIRS:
         if not (staging / name).exists():
             continue
         if (directory / name).exists():
-            (directory / name).rename(aside / name)
-            sync_directory(aside)
+            (directory / name).rename(archive / name)
+            sync_directory(archive)
         (staging / name).rename(directory / name)
     sync_directory(directory)
-    (directory / RESTORING).unlink()
+    (directory / RESTORE_MARKER).unlink()
     sync_directory(directory)
     shutil.rmtree(staging, ignore_errors=True)
-    return aside
+    return archive
 
 
-def check_alone(members: int) -> None:
-    """Raises StorageError for a controller that is not the only one: the state is not its alone to clear."""
+def check_single_controller(members: int) -> None:
+    """Raise StorageError if there are several controllers, because one cannot clear a replicated state."""
     if members > 1:
         raise StorageError(
             "cannot clear a state that is replicated on several controllers: stop them all, and give each an empty "

@@ -1,8 +1,8 @@
-"""Blobs on their way from one member to another: many small ones in one answer, a large one in several.
+"""Transfers blobs between members: many small ones per response, or a large one over several.
 
-Who needs blobs makes a ``BlobCopy`` of their digests and asks a member for what ``wanted`` says; that member answers
-with ``serve``, and the answer goes to ``take``. That repeats until nothing is wanted any more. What has come is kept
-(``BlobStore.keep``): call ``sync`` before anything relies on it.
+The receiver creates a `BlobDownload` and sends its `next_requests` to a member. That member responds with
+`read_blob_chunks`, and the result goes to `receive`. This repeats until nothing is left to request. Received blobs are
+only staged, so call `BlobStore.sync` before relying on them.
 """
 
 from __future__ import annotations
@@ -12,22 +12,22 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from flurm.storage.blobs import BlobMissing, BlobStore
-from flurm.storage.errors import CorruptBlob
+from flurm.storage.blobs import BlobMissingError, BlobStore
+from flurm.storage.errors import CorruptBlobError
 
-ANSWER_BYTES = 1024 * 1024
-ASK_AT_ONCE = 1000
+MAX_RESPONSE_BYTES = 1024 * 1024
+MAX_BLOBS_PER_REQUEST = 1000
 
 
-class Wanted(msgspec.Struct, frozen=True):
-    """A blob that somebody needs from byte ``offset`` on."""
+class BlobRequest(msgspec.Struct, frozen=True):
+    """A request for a blob's content starting at byte `offset`."""
 
     digest: str
     offset: int = 0
 
 
-class BlobPiece(msgspec.Struct, frozen=True):
-    """Bytes of a blob from ``offset``, of ``total`` in all; ``total`` is -1 where the sender does not have it."""
+class BlobChunk(msgspec.Struct, frozen=True):
+    """Part of a blob of `total` bytes, starting at `offset`. `total` is -1 if the sender lacks the blob."""
 
     digest: str
     offset: int
@@ -35,64 +35,66 @@ class BlobPiece(msgspec.Struct, frozen=True):
     total: int
 
 
-def serve(blobs: BlobStore, wanted: Iterable[Wanted], most_bytes: int = ANSWER_BYTES) -> list[BlobPiece]:
-    """The next pieces of what is ``wanted``, in that order, ``most_bytes`` of content in all. Raises StorageError.
+def read_blob_chunks(
+    blobs: BlobStore, requests: Iterable[BlobRequest], max_bytes: int = MAX_RESPONSE_BYTES
+) -> list[BlobChunk]:
+    """Return the requested chunks in order, up to `max_bytes` of content in total. Raises StorageError.
 
-    A blob that is damaged here is answered as one that is not here.
+    A corrupt blob is reported as missing.
     """
-    pieces: list[BlobPiece] = []
-    for each in wanted:
-        if most_bytes <= 0:
+    chunks: list[BlobChunk] = []
+    for request in requests:
+        if max_bytes <= 0:
             break
         try:
-            content = blobs.get(each.digest)
-        except (BlobMissing, CorruptBlob):
-            pieces.append(BlobPiece(each.digest, 0, b"", -1))
+            content = blobs.get(request.digest)
+        except (BlobMissingError, CorruptBlobError):
+            chunks.append(BlobChunk(request.digest, 0, b"", -1))
             continue
-        data = content[each.offset : each.offset + most_bytes]
-        pieces.append(BlobPiece(each.digest, each.offset, data, len(content)))
-        most_bytes -= len(data)
-    return pieces
+        data = content[request.offset : request.offset + max_bytes]
+        chunks.append(BlobChunk(request.digest, request.offset, data, len(content)))
+        max_bytes -= len(data)
+    return chunks
 
 
-class BlobCopy:
-    """Brings those of ``digests`` that ``blobs`` lacks. ``unavailable`` are those that the other side does not have."""
+class BlobDownload:
+    """The progress of downloading the given blobs that a store lacks. The peer lacks those in `unavailable`."""
 
     def __init__(self, blobs: BlobStore, digests: Iterable[str]) -> None:
         self.unavailable: set[str] = set()
         self._blobs = blobs
         self._missing = dict.fromkeys(sorted(blobs.missing(digests)))
-        self._begun: dict[str, bytearray] = {}
+        self._partial: dict[str, bytearray] = {}
 
-    def wanted(self, most: int = ASK_AT_ONCE) -> list[Wanted]:
-        """What to ask for next, what has begun to come first; empty once all has come or is unavailable."""
-        begun = [Wanted(digest, len(data)) for digest, data in self._begun.items()]
-        rest = (Wanted(digest) for digest in self._missing if digest not in self._begun)
-        return begun[:most] + [each for each, _ in zip(rest, range(most - len(begun)), strict=False)]
+    def next_requests(self, limit: int = MAX_BLOBS_PER_REQUEST) -> list[BlobRequest]:
+        """Return the next blob requests, partial downloads first, or an empty list when finished."""
+        resumed = [BlobRequest(digest, len(data)) for digest, data in self._partial.items()]
+        rest = (BlobRequest(digest) for digest in self._missing if digest not in self._partial)
+        return resumed[:limit] + [request for request, _ in zip(rest, range(limit - len(resumed)), strict=False)]
 
-    def take(self, pieces: Sequence[BlobPiece]) -> None:
-        """Take an answer. What was not asked for, came before, or does not fit is passed over.
+    def receive(self, chunks: Sequence[BlobChunk]) -> None:
+        """Add received chunks and store the completed blobs, ignoring unrequested or out-of-order chunks.
 
-        A blob whose content does not have its digest is thrown away and wanted again.
+        A blob that does not match its digest is discarded and requested again.
         """
-        whole: dict[str, bytes] = {}
-        for piece in pieces:
-            if piece.digest not in self._missing:
+        complete: dict[str, bytes] = {}
+        for chunk in chunks:
+            if chunk.digest not in self._missing:
                 continue
-            if piece.total < 0:
-                self._forget(piece.digest)
-                self.unavailable.add(piece.digest)
+            if chunk.total < 0:
+                self._stop_requesting(chunk.digest)
+                self.unavailable.add(chunk.digest)
                 continue
-            so_far = self._begun.setdefault(piece.digest, bytearray())
-            if piece.offset == len(so_far):
-                so_far += piece.data
-            if len(so_far) >= piece.total:
-                content = bytes(self._begun.pop(piece.digest))
-                if hashlib.sha256(content).hexdigest() == piece.digest:
-                    self._forget(piece.digest)
-                    whole[piece.digest] = content
-        self._blobs.keep(whole)
+            buffer = self._partial.setdefault(chunk.digest, bytearray())
+            if chunk.offset == len(buffer):
+                buffer += chunk.data
+            if len(buffer) >= chunk.total:
+                content = bytes(self._partial.pop(chunk.digest))
+                if hashlib.sha256(content).hexdigest() == chunk.digest:
+                    self._stop_requesting(chunk.digest)
+                    complete[chunk.digest] = content
+        self._blobs.stage(complete)
 
-    def _forget(self, digest: str) -> None:
+    def _stop_requesting(self, digest: str) -> None:
         self._missing.pop(digest, None)
-        self._begun.pop(digest, None)
+        self._partial.pop(digest, None)

@@ -10,11 +10,11 @@ from pathlib import Path
 
 from flurm.storage import backup
 from flurm.storage.errors import StorageError
-from flurm.storage.files import make_directory, replacing
+from flurm.storage.files import atomic_writer, make_directory
 from flurm.storage.layout import Store
-from flurm.storage.state import State
+from flurm.storage.state import AppliedState
 
-__all__ = ["BACKUP", "DIRECTORY", "keep"]
+__all__ = ["BACKUP", "DIRECTORY", "archive_state"]
 
 DIRECTORY = "diverged"
 BACKUP = "state.tar.gz"
@@ -22,7 +22,7 @@ MAX_RECENT = 4
 """How many recent repairs are kept. The first repair is kept as well, because it is closest to the cause."""
 
 
-def keep(store: Store, cluster_name: str, state: State) -> Path:
+def archive_state(store: Store, cluster_name: str, state: AppliedState) -> Path:
     """Durably copy `state` and the snapshots of `store` to a new subdirectory, and return it. Raises StorageError."""
     parent = make_directory(store.directory / DIRECTORY)
     numbers = sorted(int(path.name) for path in parent.glob("*") if path.name.isdecimal())
@@ -31,7 +31,7 @@ def keep(store: Store, cluster_name: str, state: State) -> Path:
     try:
         backup.create(store, directory / BACKUP, cluster_name, lambda: state)
         for path in store.snapshots.paths():
-            with replacing(directory / path.name) as copy, path.open("rb") as original:
+            with atomic_writer(directory / path.name) as copy, path.open("rb") as original:
                 shutil.copyfileobj(original, copy)
     except StorageError:
         shutil.rmtree(directory, ignore_errors=True)

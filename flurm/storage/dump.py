@@ -1,4 +1,4 @@
-"""What a state directory holds, as plain data for people and programs: log entries and the snapshot before them."""
+"""Presents a state directory's log entries and newest snapshot as plain data."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from flurm.storage import reading
 
 
 def snapshot_summary(directory: Path) -> dict[str, Any] | None:
-    """What the newest whole snapshot in the state directory is; None where there is none. Raises StorageError."""
+    """Summarize the newest intact snapshot, or return None if there is none. Raises StorageError."""
     newest = reading.newest_snapshot(directory)
     if newest is None:
         return None
@@ -36,8 +36,8 @@ def snapshot_summary(directory: Path) -> dict[str, Any] | None:
 
 
 def entries(directory: Path, first: int = 1, last: int | None = None) -> Iterator[Entry]:
-    """The entries ``first`` to ``last`` of the log, as far as it has them. Raises CorruptLog, StorageError."""
-    for segment in reading.log(directory):
+    """Yield the available log entries from index `first` to `last`. Raises CorruptLogError or StorageError."""
+    for segment in reading.iter_segments(directory):
         if segment.scan.last_index < first or (last is not None and segment.scan.first_index > last):
             continue
         for entry in segment.entries():
@@ -46,36 +46,36 @@ def entries(directory: Path, first: int = 1, last: int | None = None) -> Iterato
 
 
 def last_index(directory: Path) -> int:
-    """Index of the newest entry, 0 where there is none. Raises CorruptLog, StorageError."""
+    """Return the index of the last log entry, or 0 if there is none. Raises CorruptLogError or StorageError."""
     index = 0
-    for segment in reading.log(directory):
+    for segment in reading.iter_segments(directory):
         index = segment.scan.last_index
     return index
 
 
-def described(entry: Entry) -> dict[str, Any]:
-    """An entry as data that JSON has: ``index``, ``term``, ``kind``, and what its payload is.
+def describe_entry(entry: Entry) -> dict[str, Any]:
+    """Convert a log entry to JSON-compatible data: its index, term, kind and decoded payload.
 
-    Scripts and environments stand as their sizes only: they may hold secrets.
+    Scripts and environments appear only as sizes, because they may hold secrets.
     """
-    shown: dict[str, Any] = {"index": entry.index, "term": entry.term, "kind": entry.kind.name}
+    fields: dict[str, Any] = {"index": entry.index, "term": entry.term, "kind": entry.kind.name}
     try:
         match entry.kind:
             case EntryKind.COMMAND:
-                shown["command"] = _command(commands.decode(entry.payload))
+                fields["command"] = _describe_command(commands.decode(entry.payload))
             case EntryKind.CONFIGURATION:
-                shown["configuration"] = msgspec.to_builtins(Configuration.decode(entry.payload))
+                fields["configuration"] = msgspec.to_builtins(Configuration.decode(entry.payload))
             case EntryKind.MACHINE_VERSION:
-                shown["machine_version"] = machine.decode(entry.payload)
+                fields["machine_version"] = machine.decode(entry.payload)
             case _ if entry.payload:
-                shown["payload"] = entry.payload.hex()
+                fields["payload"] = entry.payload.hex()
     except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as error:
-        shown["unreadable"], shown["payload"] = str(error), entry.payload.hex()
-    return shown
+        fields["unreadable"], fields["payload"] = str(error), entry.payload.hex()
+    return fields
 
 
-def _command(command: commands.AnyCommand) -> dict[str, Any]:
-    shown: dict[str, Any] = encoding.plain(command)
-    if blobs := commands.blobs_in(command):
-        shown["blobs"] = {digest: f"{len(content)} bytes" for digest, content in blobs.items()}
-    return shown
+def _describe_command(command: commands.AnyCommand) -> dict[str, Any]:
+    fields: dict[str, Any] = encoding.to_builtins(command)
+    if blobs := commands.get_blobs(command):
+        fields["blobs"] = {digest: f"{len(content)} bytes" for digest, content in blobs.items()}
+    return fields

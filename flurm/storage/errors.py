@@ -1,47 +1,47 @@
-"""What goes wrong with files: no room, a failing device, damaged content, somebody else in the directory."""
+"""Storage exceptions: a full disk, a failing device, corrupt data or a locked directory."""
 
 from __future__ import annotations
 
 import errno
 from pathlib import Path
 
-_NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+_NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 class StorageError(Exception):
-    """The device or the file system refused; what was durable before still is."""
+    """A device or file system operation failed. Data that was already durable is unaffected."""
 
 
-class StorageFull(StorageError):
-    """There is no room (space, quota, file size). Try again when there is; nothing else has to be done."""
+class StorageFullError(StorageError):
+    """A space, quota or file size limit was reached. It is enough to retry once space is available."""
 
 
-class LogPoisoned(StorageError):
-    """A sync failed, so what the file holds is unknown: nothing more is written until it has been opened anew."""
+class LogPoisonedError(StorageError):
+    """A sync failed, so the log file's content is unknown. Writes are refused until it is reopened."""
 
 
-class CorruptFile(StorageError):
-    """A file holds something else than what was written: damage that no crash explains. Never skipped over."""
+class CorruptFileError(StorageError):
+    """A file is damaged in a way that a crash cannot explain. Such damage is never skipped."""
 
     def __init__(self, path: Path, offset: int, problem: str, advice: str) -> None:
         super().__init__(f"{path} is damaged at offset {offset}: {problem}. {advice}")
         self.path, self.offset, self.problem, self.advice = path, offset, problem, advice
 
 
-class CorruptLog(CorruptFile):
-    """The log, or the term and vote beside it, is damaged."""
+class CorruptLogError(CorruptFileError):
+    """The Raft log, or the file with the term and vote, is damaged."""
 
 
-class CorruptSnapshot(CorruptFile):
+class CorruptSnapshotError(CorruptFileError):
     """A snapshot is damaged."""
 
 
-class CorruptBlob(CorruptFile):
-    """A blob's content does not have the digest that is its name."""
+class CorruptBlobError(CorruptFileError):
+    """A blob's content does not match its digest."""
 
 
-class BlobsLost(StorageError):
-    """A sync of blobs failed, and what it was about cannot be read any more: whoever kept them has to do so again."""
+class BlobsLostError(StorageError):
+    """Staged blobs became unreadable after a failed sync, and the caller must stage them again."""
 
     def __init__(self, directory: Path, count: int) -> None:
         super().__init__(
@@ -50,18 +50,18 @@ class BlobsLost(StorageError):
         )
 
 
-class StateDirHeld(StorageError):
+class StateDirLockedError(StorageError):
     """Another process owns the state directory."""
 
     def __init__(self, path: Path, pid: int | None, host: str | None, since: str | None) -> None:
-        who = f"process {pid} on {host}, running since {since}" if pid else "another process"
+        owner = f"process {pid} on {host}, running since {since}" if pid else "another process"
         super().__init__(
-            f"state directory {path} is in use by {who}; stop that process or use a different state directory"
+            f"state directory {path} is in use by {owner}; stop that process or use a different state directory"
         )
         self.path, self.pid, self.host, self.since = path, pid, host, since
 
 
-def from_os_error(doing: str, path: Path, error: OSError) -> StorageError:
-    """The storage error for an ``OSError`` that was raised while ``doing`` something with ``path``."""
-    kind = StorageFull if error.errno in _NO_ROOM else StorageError
-    return kind(f"storage error while {doing} {path}: {error.strerror or error}")
+def from_os_error(action: str, path: Path, error: OSError) -> StorageError:
+    """Convert an OSError raised during `action` on `path` to the matching StorageError."""
+    error_class = StorageFullError if error.errno in _NO_SPACE_ERRNOS else StorageError
+    return error_class(f"storage error while {action} {path}: {error.strerror or error}")

@@ -1,4 +1,4 @@
-"""Durable file operations: whole writes, synced directories, files that appear complete or not at all."""
+"""Durable file operations: complete writes, directory syncs and atomic replacement."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from typing import BinaryIO
 from flurm.portable.files import allocate, sync, sync_data
 from flurm.storage.errors import from_os_error
 
-TEMPORARY = ".tmp"
+TEMP_SUFFIX = ".tmp"
 _serial = itertools.count()
 
 
 def write_all(fd: int, data: bytes) -> None:
-    """Write all of ``data`` to ``fd``; a short write goes on where it stopped. Raises OSError."""
+    """Write all of `data` to `fd`, continuing after short writes. Raises OSError."""
     view = memoryview(data)
     while view:
         view = view[os.write(fd, view) :]
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Put a file of ``data``, for its owner only, at ``path``; nothing is synced. Raises OSError."""
+    """Write a file with mode 0600, without syncing it. Raises OSError."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
         write_all(fd, data)
@@ -43,7 +43,7 @@ def sync_directory(path: Path) -> None:
 
 
 def make_directory(path: Path) -> Path:
-    """Create ``path`` (for its owner only) with its parents where missing, durably, and return it."""
+    """Durably create a directory and any missing parents with mode 0700, and return its path."""
     missing = [p for p in (path, *path.parents) if not p.exists()]
     try:
         for directory in reversed(missing):
@@ -54,32 +54,31 @@ def make_directory(path: Path) -> Path:
     return path
 
 
-def write_over(fd: int, data: bytes) -> None:
-    """Make ``data`` all that an open file holds; where there is no room for it, the file stays as it was. Raises
-    OSError."""
-    found = os.fstat(fd)
-    if not stat.S_ISREG(found.st_mode):
+def overwrite_in_place(fd: int, data: bytes) -> None:
+    """Replace the content of an open file, leaving it unchanged if the disk is full. Raises OSError."""
+    info = os.fstat(fd)
+    if not stat.S_ISREG(info.st_mode):
         write_all(fd, data)
         return
     try:
         os.lseek(fd, 0, os.SEEK_END)
-        write_all(fd, data[found.st_size :])  # what needs more room comes first
+        write_all(fd, data[info.st_size :])  # First write the part that needs new space.
     except OSError:
-        os.ftruncate(fd, found.st_size)
+        os.ftruncate(fd, info.st_size)
         raise
     os.lseek(fd, 0, os.SEEK_SET)
-    write_all(fd, data[: found.st_size])
+    write_all(fd, data[: info.st_size])
     os.ftruncate(fd, len(data))
 
 
 @contextlib.contextmanager
-def replacing(path: Path, mode: int = 0o600, sync_name: bool = True) -> Iterator[BinaryIO]:
-    """A file to write that takes the place of ``path`` when the block ends well, and is gone where it does not.
+def atomic_writer(path: Path, mode: int = 0o600, sync_name: bool = True) -> Iterator[BinaryIO]:
+    """Yield a temporary file that replaces `path` if the block succeeds, and is removed otherwise.
 
-    Readers, also after a crash, see the old file or the whole new one. With ``sync_name`` false the caller syncs the
-    directory itself before it relies on the name. Raises StorageError.
+    Readers see either the old file or the complete new one, even after a crash. If `sync_name` is false, the caller
+    must sync the directory before relying on the name. Raises StorageError.
     """
-    temporary = path.with_name(f"{path.name}.{os.getpid()}-{next(_serial)}{TEMPORARY}")
+    temporary = path.with_name(f"{path.name}.{os.getpid()}-{next(_serial)}{TEMP_SUFFIX}")
     try:
         fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
         with os.fdopen(fd, "wb") as file:
@@ -96,37 +95,37 @@ def replacing(path: Path, mode: int = 0o600, sync_name: bool = True) -> Iterator
 
 
 def write_atomically(path: Path, chunks: Iterable[bytes], mode: int = 0o600, sync_name: bool = True) -> None:
-    """Put a file of ``chunks`` at ``path``, as ``replacing`` does it. Raises StorageError."""
-    with replacing(path, mode, sync_name) as file:
+    """Atomically and durably replace `path` with the concatenated `chunks`. Raises StorageError."""
+    with atomic_writer(path, mode, sync_name) as file:
         for chunk in chunks:
             file.write(chunk)
 
 
 def remove_leftovers(directory: Path) -> None:
     """Delete the temporary files that a crash left in ``directory``."""
-    for path in directory.glob(f"*{TEMPORARY}"):
+    for path in directory.glob(f"*{TEMP_SUFFIX}"):
         path.unlink(missing_ok=True)
 
 
 class Device:
-    """What the log does to an open file. Tests and simulations put a worse disk in its place."""
+    """The log's low-level file operations. Tests and simulations substitute a faulty disk."""
 
     def write(self, fd: int, data: bytes, offset: int) -> None:
-        """Write all of ``data`` at ``offset``. Raises OSError; some of it may have been written then."""
+        """Write all of `data` at `offset`. Raises OSError, possibly after a partial write."""
         view = memoryview(data)
         while view:
             written = os.pwrite(fd, view, offset)
             view, offset = view[written:], offset + written
 
     def allocate(self, fd: int, size: int) -> None:
-        """Extend the file to ``size`` bytes of zeros that have their place on the disk already. Raises OSError."""
+        """Extend the file to `size` bytes with preallocated zeros. Raises OSError."""
         allocate(fd, size)
 
     def sync(self, fd: int) -> None:
-        """Make what was written durable. Raises OSError; what the file holds is unknown then."""
+        """Make written data durable. Raises OSError, after which the file's content is unknown."""
         sync_data(fd)
 
     def truncate(self, fd: int, size: int) -> None:
-        """Cut the file to ``size`` bytes, durably. Raises OSError."""
+        """Durably truncate the file to `size` bytes. Raises OSError."""
         os.ftruncate(fd, size)
         sync(fd)

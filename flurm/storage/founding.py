@@ -1,4 +1,4 @@
-"""Founding a cluster: a state directory whose first snapshot is a cluster that came from elsewhere."""
+"""Creates a state directory whose first snapshot is an imported cluster state."""
 
 from __future__ import annotations
 
@@ -13,51 +13,53 @@ from flurm.storage.errors import from_os_error
 from flurm.storage.files import make_directory
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.lock import StateDirLock
-from flurm.storage.placing import RESTORED_HISTORY, check_empty, staged
+from flurm.storage.placing import RESTORED_HISTORY, check_empty, staged_install
 from flurm.storage.snapshots import SnapshotStore
 
-__all__ = ["check_free", "found"]
+__all__ = ["bootstrap_state_dir", "check_can_bootstrap"]
 
 _STAGING = "founding.tmp"
 _INDEX = _TERM = 1
 _ADVICE = "start the controller with that state, or use --force to move it aside"
 
 
-def check_free(directory: Path, force: bool = False) -> None:
-    """Whether a cluster can be founded there. Raises NotEmpty, StateDirHeld where a controller runs on it."""
+def check_can_bootstrap(directory: Path, force: bool = False) -> None:
+    """Raise StateDirLockedError if a controller uses the directory, or StateExistsError if it has a state.
+
+    `force` skips the second check.
+    """
     if directory.is_dir():
         with StateDirLock(directory):
             if not force:
                 check_empty(directory, _ADVICE)
 
 
-def found(
+def bootstrap_state_dir(
     directory: Path,
     cluster: Cluster,
     blobs: Mapping[str, bytes],
     force: bool = False,
-    alone: Configuration | None = None,
+    membership: Configuration | None = None,
 ) -> None:
-    """Make ``directory`` the state directory of a cluster that begins as ``cluster``, with the scripts and
-    environments that it refers to, by digest.
+    """Initialize a state directory with `cluster` and the blobs that it refers to, keyed by digest.
 
-    As for a restored backup, ``alone`` is the cluster of one that it is whatever the configuration file says of others.
-    Refused where a controller runs on it (StateDirHeld) or there is a state (NotEmpty), unless ``force`` moves that to
-    ``replaced-<time>``. Nothing is half there when it fails. Raises StorageError.
+    As in a restore, `membership` is a single-member configuration that overrides the configuration file, and `force`
+    moves an existing state to `replaced-<time>`. A failure leaves no partial state. Raises StateDirLockedError,
+    StateExistsError or StorageError.
     """
     try:
         directory.mkdir(parents=True, exist_ok=True)
         with StateDirLock(directory):
             if not force:
                 check_empty(directory, _ADVICE)
-            with staged(directory, _STAGING) as staging:
+            with staged_install(directory, _STAGING) as staging:
                 store = BlobStore(staging / "blobs")
                 try:
                     store.put_many(blobs.values())
                 finally:
                     store.close()
-                SnapshotStore(staging / "snapshots").write(_INDEX, _TERM, snapshot.parts(cluster), alone)
-                if force:  # the history stays, and has to be made to agree with this state
+                SnapshotStore(staging / "snapshots").write(_INDEX, _TERM, snapshot.dump_chunks(cluster), membership)
+                if force:  # The accounting history remains and must be reconciled with this state.
                     make_directory(staging / RESTORED_HISTORY)
                 HardStateFile(staging / "raft" / "hard_state").save(HardState(_TERM))
     except OSError as error:

@@ -1,9 +1,9 @@
-"""The hard state on disk: the term and the vote, in one small file that is replaced as a whole.
+"""The Raft hard state on disk: the term and vote, in one small file that is replaced atomically.
 
-A msgpack array of term and vote behind its CRC-32C. A member that forgets its vote can vote twice, so a file that
-cannot be read is an error, not a fresh start; only a file that was never written is.
+The file holds a CRC-32C followed by a msgpack array. A member that forgets its vote could vote twice, so an unreadable
+file is an error. Only a missing file means a fresh start.
 
-The storage identity is in a second file beside it, which earlier releases ignore.
+The storage identity is in a second file in the same directory, which earlier releases ignore.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import msgpack
 import msgspec
 
 from flurm.raft.records import HardState, StorageIdentity, StorageState
-from flurm.storage.errors import CorruptLog, from_os_error
+from flurm.storage.errors import CorruptLogError, from_os_error
 from flurm.storage.files import make_directory, remove_leftovers, write_atomically
 
 IDENTITY = "identity"
@@ -27,7 +27,7 @@ ADVICE = (
 
 
 class HardStateFile:
-    """The hard state in ``path``."""
+    """The file that stores a member's Raft term and vote."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -36,11 +36,11 @@ class HardStateFile:
         remove_leftovers(path.parent)
 
     def load(self) -> HardState:
-        """What was saved last; the initial one where nothing ever was. Raises CorruptLog, StorageError."""
+        """Return the last saved hard state, or the initial one. Raises CorruptLogError or StorageError."""
         return read(self.path)
 
     def save(self, state: HardState) -> None:
-        """Make ``state`` durable. Raises StorageError; the former one stands then."""
+        """Make `state` durable. Raises StorageError, in which case the previous state remains."""
         identity = state.identity
         files = [(self.path, msgpack.packb((state.term, state.voted_for)))]
         if identity is not None and identity != self._saved_identity:
@@ -53,20 +53,26 @@ class HardStateFile:
 
 
 def read(path: Path) -> HardState:
-    """The hard state in ``path``; the initial one where there is no such file. Raises CorruptLog, StorageError."""
+    """Read a hard state file, or return the initial state if it is missing.
+
+    Raises CorruptLogError or StorageError.
+    """
     vote, identity = _read_checked(path), _read_checked(path.with_name(IDENTITY))
     term, voted_for = msgpack.unpackb(vote) if vote else (0, None)
     return HardState(term, voted_for, msgspec.msgpack.decode(identity, type=StorageIdentity) if identity else None)
 
 
 def _read_checked(path: Path) -> bytes | None:
+    """Return a file's content after verifying its CRC, or None if the file does not exist."""
     try:
         data = path.read_bytes()
     except FileNotFoundError:
         return None
     except OSError as error:
         raise from_os_error("reading", path, error) from error
-    expected, found = int.from_bytes(data[:_CRC_SIZE], "little"), google_crc32c.value(data[_CRC_SIZE:])
-    if len(data) <= _CRC_SIZE or expected != found:
-        raise CorruptLog(path, 0, f"checksum mismatch: expected CRC-32C {expected:08x}, found {found:08x}", ADVICE)
+    expected, actual = int.from_bytes(data[:_CRC_SIZE], "little"), google_crc32c.value(data[_CRC_SIZE:])
+    if len(data) <= _CRC_SIZE or expected != actual:
+        raise CorruptLogError(
+            path, 0, f"checksum mismatch: expected CRC-32C {expected:08x}, found {actual:08x}", ADVICE
+        )
     return data[_CRC_SIZE:]

@@ -1,20 +1,15 @@
-"""A state directory as a whole: open it, and get back what the last run left.
+"""Opens a state directory as a whole and recovers what the last run left in it.
 
-::
-
-    lock                    who owns the directory
+    lock                    the process that owns the directory
     raft/hard_state         term and vote
-    raft/identity           the storage's id, its owner, and whether that member may vote
+    raft/identity           the storage's ID, its owner, and whether that member may vote
     raft/log-*.seg          the segment log
     snapshots/*.snap        the last two snapshots
     blobs/                  job scripts and environments
-    checkpoint/             a backup of the newest state (actors.checkpoints); nobody reads it unless told to
+    checkpoint/             a backup of the latest state, read only on request
 
-Opening takes the lock, reads the newest snapshot that is whole, and checks that the log goes on where it ends. A
-damaged snapshot is reported and put aside, and the one before it used, as long as the log reaches back that far.
-
-A snapshot that came from a leader is put in place before the log is begun anew after it. A crash in between shows when
-the directory is opened: a log that ends before the snapshot, or holds another entry where the snapshot ends, goes.
+Opening takes the lock, finds the newest intact snapshot, and checks that the log continues from it. A corrupt snapshot
+is reported and moved aside, and the previous one is used if the log reaches back that far.
 """
 
 from __future__ import annotations
@@ -29,24 +24,27 @@ import structlog
 from flurm.raft.events import Recovered
 from flurm.raft.records import Configuration
 from flurm.storage.blobs import BlobStore
-from flurm.storage.errors import CorruptLog, StorageError, from_os_error
+from flurm.storage.errors import CorruptLogError, StorageError, from_os_error
 from flurm.storage.files import Device
 from flurm.storage.hard_state import ADVICE, HardStateFile
 from flurm.storage.lock import StateDirLock
 from flurm.storage.segments import SEGMENT_BYTES, SegmentLog
-from flurm.storage.snapshots import NewestInfo, SnapshotInfo, SnapshotStore
-from flurm.storage.transfer import Incoming, Outgoing, Piece
-from flurm.storage.writer import LogWriter, Notify
+from flurm.storage.snapshots import LatestSnapshotInfo, SnapshotInfo, SnapshotStore
+from flurm.storage.transfer import SnapshotChunk, SnapshotReader, SnapshotReceiver
+from flurm.storage.writer import EventCallback, LogWriter
 
 log = structlog.get_logger(__name__)
 
 
-RESTORING = "restoring"
-"""A file of this name stands in a directory that a backup is being restored to, or that is being cleared."""
+RESTORE_MARKER = "restoring"
+"""A marker file that exists while the directory is being restored or cleared."""
 
 
 class Store:
-    """An open state directory; ``close`` gives everything back. Raises StateDirHeld, CorruptLog, StorageError."""
+    """An open, locked state directory with its log, hard state, snapshots and blobs.
+
+    The constructor raises StateDirLockedError, CorruptLogError or StorageError.
+    """
 
     def __init__(
         self,
@@ -56,17 +54,17 @@ class Store:
         blob_device: Device | None = None,
     ) -> None:
         self.directory = directory
-        self.use = threading.RLock()
-        """Held by whoever opens the log anew or changes its writer: one that was killed may still be about it."""
+        self.writer_lock = threading.RLock()
+        """Held while reopening the log or replacing its writer, which a killed process may still be doing."""
         self._segment_bytes, self._device = segment_bytes, device
         self.lock = StateDirLock(directory)
         self.lock.acquire()
         try:
-            self._check_whole()
+            self._check_not_interrupted()
             self.hard_state = HardStateFile(directory / "raft" / "hard_state")
             self.snapshots = SnapshotStore(directory / "snapshots")
             self.blobs = BlobStore(directory / "blobs", device=blob_device or device)
-            self._outgoing = Outgoing(self.snapshots)
+            self._outgoing = SnapshotReader(self.snapshots)
             self._open_newest()
         except OSError as error:
             self.lock.release()
@@ -76,9 +74,9 @@ class Store:
             raise
 
     def reopen(self) -> None:
-        """Read snapshot and log anew from disk, keeping the lock; what a poisoned log needs. Writers must be stopped.
+        """Reload the snapshot and log from disk without releasing the lock, to recover from a poisoned log.
 
-        Raises CorruptLog, StorageError.
+        Writers must be stopped first. Raises CorruptLogError or StorageError.
         """
         self.segments.close()
         self._incoming.close()
@@ -89,11 +87,11 @@ class Store:
 
     @property
     def is_deleted(self) -> bool:
-        """Whether the directory was removed since it was opened: what is written goes into files that nobody finds."""
+        """Whether the directory was removed after it was opened, so that writes go to unlinked files."""
         return self.lock.is_deleted and not os.access(self.directory / "raft", os.F_OK)
 
-    def _check_whole(self) -> None:
-        if (self.directory / RESTORING).exists():
+    def _check_not_interrupted(self) -> None:
+        if (self.directory / RESTORE_MARKER).exists():
             problem = f"restoring a backup to {self.directory}, or clearing that directory, was interrupted"
             raise StorageError(f"{problem}: repeat `flurm backup restore --force FILE` or `flurm slurmctld -c`")
 
@@ -101,19 +99,19 @@ class Store:
         newest = self.snapshots.newest_info()
         self.snapshot: SnapshotInfo | None = newest.snapshot
         self.segments = self._open_log(newest, self._segment_bytes, self._device)
-        self._incoming = Incoming(self.snapshots, self._device)
-        self._report(newest)
+        self._incoming = SnapshotReceiver(self.snapshots, self._device)
+        self._report_recovery(newest)
 
-    def recovered(self) -> Recovered:
-        """The first event for a Raft server: hard state, where the snapshot ends, and the entries after it.
+    def recovery_event(self) -> Recovered:
+        """Build a Raft server's first event from the hard state, snapshot position and later log entries.
 
-        Raises CorruptLog where the hard state is older than the log, as when its file was lost.
+        Raises CorruptLogError if the hard state is older than the log, for example because its file was lost.
         """
         index, term = self._snapshot_position()
         hard_state = self.hard_state.load()
         if hard_state.term < self.segments.last_term:
             problem = f"expected term {self.segments.last_term} or later, found {hard_state.term}"
-            raise CorruptLog(self.hard_state.path, 0, problem, ADVICE)
+            raise CorruptLogError(self.hard_state.path, 0, problem, ADVICE)
         return Recovered(
             hard_state=hard_state,
             snapshot_index=index,
@@ -122,8 +120,8 @@ class Store:
             configuration=self.snapshot.configuration if self.snapshot else None,
         )
 
-    def writer(self, notify: Notify, refused_epoch: int = -1) -> LogWriter:
-        """A log writer over this store, not yet started; it drops what is of ``refused_epoch`` or before."""
+    def writer(self, notify: EventCallback, refused_epoch: int = -1) -> LogWriter:
+        """Create an unstarted log writer that drops appends from `refused_epoch` or earlier."""
         return LogWriter(self.segments, self.hard_state, notify, self._incoming, self.blobs.sync, refused_epoch)
 
     def take_snapshot(
@@ -134,10 +132,10 @@ class Store:
         writer: LogWriter | None,
         configuration: Configuration | bytes | None = None,
     ) -> None:
-        """Write a snapshot of the state after (``index``, ``term``), then drop the log that no kept one needs.
+        """Write a snapshot of the state at (`index`, `term`), then compact the log up to the oldest snapshot.
 
-        Blobs that only the log would bring again are made durable before. Takes as long as the disk does: call it from
-        a thread that may wait. Without a ``writer`` the log is not compacted. Raises StorageError.
+        Staged blobs are synced first, because compaction removes their copies in the log. The call blocks on the disk.
+        Without a `writer`, the log is not compacted. Raises StorageError.
         """
         self.blobs.sync()
         self.snapshots.write(index, term, chunks, configuration)
@@ -150,17 +148,16 @@ class Store:
         self.snapshots.remove_before(index)
         self._outgoing.close()
 
-    def read_chunk(self, index: int, offset: int, size: int) -> Piece:
-        """A piece for a member that needs a snapshot; from any thread, also while newer snapshots are taken.
+    def read_chunk(self, index: int, offset: int, size: int) -> SnapshotChunk:
+        """Read a snapshot chunk to send to another member. Thread-safe, even while new snapshots are written.
 
-        It is of snapshot ``index`` from ``offset``, or of the newest from 0 where ``offset`` is 0 or that one is gone:
-        the piece says which. Once a transfer has begun its snapshot stays readable. Raises StorageError, also where
-        there is no snapshot.
+        If `offset` is 0 or snapshot `index` is gone, the chunk is the start of the newest snapshot. A snapshot stays
+        readable once its transfer has begun. Raises StorageError, also if there is no snapshot.
         """
         return self._outgoing.read(index, offset, size)
 
     def close(self) -> None:
-        """Let go of everything; writers must have been stopped."""
+        """Close all files and release the lock. Writers must be stopped first."""
         self.segments.close()
         self._incoming.close()
         self._outgoing.close()
@@ -170,7 +167,7 @@ class Store:
     def _snapshot_position(self) -> tuple[int, int]:
         return (self.snapshot.index, self.snapshot.term) if self.snapshot else (0, 0)
 
-    def _open_log(self, newest: NewestInfo, segment_bytes: int, device: Device | None) -> SegmentLog:
+    def _open_log(self, newest: LatestSnapshotInfo, segment_bytes: int, device: Device | None) -> SegmentLog:
         index, term = self._snapshot_position()
         segments = SegmentLog(self.directory / "raft", index, term, segment_bytes, device)
         base_index, _ = segments.base
@@ -180,16 +177,19 @@ class Store:
             advice = (
                 f"Entries are missing between the newest readable snapshot and the Raft log.{reasons} Restore a backup."
             )
-            raise CorruptLog(segments.directory, 0, problem, advice)
-        if not segments.holds(index, term):
+            raise CorruptLogError(segments.directory, 0, problem, advice)
+        # A leader's snapshot is installed before the log is reset. A crash in between leaves a log that ends before the
+        # snapshot or conflicts with it, and that log is discarded.
+        if not segments.has_entry(index, term):
             self.blobs.sync()
             segments.reset(index, term)
         return segments
 
-    def _report(self, newest: NewestInfo) -> None:
+    def _report_recovery(self, newest: LatestSnapshotInfo) -> None:
+        """Log the damage and torn writes found while opening, and move corrupt snapshots aside."""
         for damaged in newest.damaged:
-            aside = damaged.path.rename(damaged.path.with_suffix(".damaged"))
-            log.error("snapshot is damaged; using the previous snapshot", reason=str(damaged), moved_to=str(aside))
+            moved_to = damaged.path.rename(damaged.path.with_suffix(".damaged"))
+            log.error("snapshot is damaged; using the previous snapshot", reason=str(damaged), moved_to=str(moved_to))
         for missing in self.blobs.packs.damaged:
             log.warning("stored job script or environment is unreadable", reason=str(missing))
         for torn in self.blobs.packs.torn:
@@ -209,6 +209,6 @@ class Store:
 
 
 def check_holds_state(directory: Path) -> None:
-    """Raises StorageError where ``directory`` has neither a state nor one that a restore has left half replaced."""
-    if not ((directory / "raft").is_dir() or (directory / RESTORING).exists()):
+    """Raise StorageError unless `directory` contains a cluster state or an interrupted restore."""
+    if not ((directory / "raft").is_dir() or (directory / RESTORE_MARKER).exists()):
         raise StorageError(f"{directory} contains no cluster state")

@@ -1,9 +1,11 @@
-"""The lock on a state directory: one process owns it, and whoever comes second is told which.
+"""The lock that gives one process a state directory and identifies that process to others.
 
-The lock is the kernel's (flock on ``lock``, see ``owner_lock``), so it goes with its process, however that ends.
-What stands in the file is only there to be read: pid, host and start time of the owner. A controller takes a
-second to get that far; meanwhile it has ``starting``, which keeps nobody out. The command that starts it takes that
-first and hands it on, so that somebody has it also where that command is interrupted.
+It is a flock on the file `lock` (see `owner_lock`), so the kernel releases it however the process exits. The file's
+content is informational: the owner's PID, host and start time.
+
+A controller needs about a second to reach that lock. Until then it holds the file `starting`, which excludes no other
+process. The launching command takes `starting` first and passes it on, so it stays held even if that command is
+interrupted.
 """
 
 from __future__ import annotations
@@ -20,14 +22,14 @@ from typing import Any
 
 from flurm.portable import processes
 from flurm.storage import owner_lock, trusted_paths
-from flurm.storage.errors import StateDirHeld, from_os_error
+from flurm.storage.errors import StateDirLockedError, from_os_error
 from flurm.storage.files import make_directory
 
 _LOCK, _STARTING = "lock", "starting"
 
 
 class StateDirLock:
-    """Owns ``directory`` from ``acquire`` to ``release``; also a context manager."""
+    """An exclusive lock on a state directory, usable as a context manager."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -35,27 +37,29 @@ class StateDirLock:
         self._fd = -1
 
     def acquire(self) -> None:
-        """Take the directory (created where missing). Raises StateDirHeld, StorageError."""
+        """Lock the directory, creating it if needed. Raises StateDirLockedError or StorageError."""
         make_directory(self.directory)
         try:
-            self._fd = owner_lock.take(self._path)
-            _sign(self._fd)
+            self._fd = owner_lock.acquire(self._path)
+            _write_holder(self._fd)
         except BlockingIOError:
-            holder = _holder(self._path)
-            raise StateDirHeld(self.directory, holder.get("pid"), holder.get("host"), holder.get("since")) from None
+            holder = _read_holder(self._path)
+            raise StateDirLockedError(
+                self.directory, holder.get("pid"), holder.get("host"), holder.get("since")
+            ) from None
         except OSError as error:
             self.release()
             raise from_os_error("locking", self._path, error) from error
 
     @property
     def is_deleted(self) -> bool:
-        """Whether the file that is locked has no name any more."""
+        """Whether the locked file has been unlinked."""
         with contextlib.suppress(OSError):
             return os.fstat(self._fd).st_nlink == 0
         return False
 
     def release(self) -> None:
-        """Let go of the directory; nothing happens where it is not held."""
+        """Release the lock if it is held."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
@@ -71,61 +75,67 @@ class StateDirLock:
 
 
 def last_host(directory: Path) -> str | None:
-    """Where the process runs, or ran, that has taken the directory last; None where that cannot be read."""
-    return _holder(directory / _LOCK).get("host")
+    """Return the host of the process that last locked the directory, or None if it is unknown."""
+    return _read_holder(directory / _LOCK).get("host")
 
 
-def holder_here(directory: Path) -> int | None:
-    """The process of this host that has the directory, or starts one that is to; None where there is none that this
-    one may look at."""
+def local_holder_pid(directory: Path) -> int | None:
+    """Return the PID of the local process that holds the directory or is starting a controller on it.
+
+    Return None if there is no such process that the caller may inspect.
+    """
     for path in (directory / _LOCK, directory / _STARTING):
-        pid = _holder(path).get("pid")
+        pid = _read_holder(path).get("pid")
         if isinstance(pid, int) and processes.has_open(pid, path):
             return pid
     return None
 
 
 @contextlib.contextmanager
-def starting(directory: Path, inherited: int | None = None) -> Iterator[int | None]:
-    """Have `holder_here` name this process while it starts a controller; gives the descriptor, which a child may
-    inherit. What is in the way is the controller's to tell: nothing is raised."""
+def startup_marker(directory: Path, inherited: int | None = None) -> Iterator[int | None]:
+    """Mark this process as starting a controller, and yield a descriptor that a child can inherit.
+
+    Errors are ignored, because the controller reports them itself.
+    """
     fd = inherited
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as cleanup:
         with contextlib.suppress(OSError):
             if fd is None:
                 os.close(trusted_paths.make_directory(directory))
-                fd = owner_lock.take(directory / _STARTING)
-                _sign(fd)
+                fd = owner_lock.acquire(directory / _STARTING)
+                _write_holder(fd)
             os.set_inheritable(fd, False)
-            held.callback(os.close, fd)
-            held.callback(_remove_own, directory / _STARTING)
+            cleanup.callback(os.close, fd)
+            cleanup.callback(_remove_if_ours, directory / _STARTING)
         yield fd
 
 
-def hand_on(fd: int | None, pid: int) -> None:
-    """Have `holder_here` name the child that has inherited what `starting` gave."""
+def transfer_startup_marker(fd: int | None, pid: int) -> None:
+    """Record the child that inherited the `startup_marker` descriptor as the marker's holder."""
     if fd is not None:
         with contextlib.suppress(OSError):
-            _sign(fd, pid)
+            _write_holder(fd, pid)
 
 
-def _remove_own(path: Path) -> None:
+def _remove_if_ours(path: Path) -> None:
     with contextlib.suppress(OSError):
-        if _holder(path).get("pid") in (None, os.getpid()):
+        if _read_holder(path).get("pid") in (None, os.getpid()):
             path.unlink()
 
 
-def _sign(fd: int, pid: int | None = None) -> None:
+def _write_holder(fd: int, pid: int | None = None) -> None:
+    """Write the holder's PID, host and start time to a lock file."""
     since = datetime.now(UTC).isoformat(timespec="seconds")
     owner = json.dumps({"pid": pid or os.getpid(), "host": socket.gethostname(), "since": since})
     try:
-        os.ftruncate(fd, os.pwrite(fd, owner.encode() + b"\n", 0))  # one that is handed on is never found empty
+        # Write before truncating, so that readers never see it empty.
+        os.ftruncate(fd, os.pwrite(fd, owner.encode() + b"\n", 0))
     except OSError:
-        # A full disk takes the name tag, not the lock.
+        # On a full disk the holder's details are lost, but the lock is kept.
         os.ftruncate(fd, 0)
 
 
-def _holder(path: Path) -> dict[str, Any]:
+def _read_holder(path: Path) -> dict[str, Any]:
     try:
         holder = json.loads(path.read_bytes())
     except (OSError, ValueError):

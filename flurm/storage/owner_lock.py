@@ -1,12 +1,11 @@
-"""Locks that nobody but the owner of their file can take.
+"""File locks that only the file's owner can take. Standard library only.
 
-`flock` works on whatever one can open, for reading too: who may read a daemon's lock file can keep the daemon from
-starting. So such a file has mode 0600 from the start. One that others could open, as the first release made some, is
-replaced by a new one before it is relied on: somebody may have it open still, and lock it at any time.
+`flock` works on any open descriptor, so a user who can read a daemon's lock file could keep the daemon from starting.
+Lock files are therefore created with mode 0600. A file with wider permissions, as the first release created, is
+replaced before use, because another user may still have it open.
 
-A daemon of that release may run on the old file, and is told from a stranger by what no stranger can do: it has the
-file open for writing. The kernel gives a lease for reading (fcntl(2), F_SETLEASE) where nobody has. Standard library
-only.
+A daemon of that release may be running on the old file. Unlike other users, it has the file open for writing. That is
+detected with a read lease (F_SETLEASE in fcntl(2)), which the kernel grants only if there is no writer.
 """
 
 from __future__ import annotations
@@ -19,64 +18,64 @@ from pathlib import Path
 
 from flurm.storage import trusted_paths
 
-__all__ = ["take"]
+__all__ = ["acquire"]
 
-_OTHERS = 0o077
+_GROUP_OTHER_BITS = 0o077
 
 
-def take(path: Path) -> int:
-    """Lock a file, made where it is missing, until what is returned is closed. It can be read and written.
+def acquire(path: Path) -> int:
+    """Lock a file, creating it if needed, and return a read-write descriptor that holds the lock.
 
-    Raises BlockingIOError where another daemon holds it, OSError.
+    Raises BlockingIOError if another daemon holds it, or OSError.
     """
     while True:
-        with contextlib.ExitStack() as opened:
-            file = _open(path, opened)
-            if os.fstat(file).st_mode & _OTHERS:
-                file = _replace(path, file, opened)
+        with contextlib.ExitStack() as cleanup:
+            fd = _open(path, cleanup)
+            if os.fstat(fd).st_mode & _GROUP_OTHER_BITS:
+                fd = _replace(path, fd, cleanup)
             else:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if trusted_paths.is_at(path, file):
-                return os.dup(file)
+                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if trusted_paths.is_same_file(path, fd):
+                return os.dup(fd)
 
 
-def _open(path: Path, opened: contextlib.ExitStack) -> int:
-    """The file, made for its owner only; it belongs to whom its directory belongs to, who may be the daemon's user."""
-    file = trusted_paths.open_file(path, os.O_RDWR | os.O_CREAT)
-    opened.callback(os.close, file)
+def _open(path: Path, cleanup: contextlib.ExitStack) -> int:
+    """Open or create a private lock file. Root gives it to the directory's owner, who may be the daemon's user."""
+    fd = trusted_paths.open_file(path, os.O_RDWR | os.O_CREAT)
+    cleanup.callback(os.close, fd)
     owner = path.parent.stat()
-    if owner.st_uid and os.geteuid() == 0 == os.fstat(file).st_uid:
-        trusted_paths.give(file, owner.st_uid, owner.st_gid)
-    return file
+    if owner.st_uid and os.geteuid() == 0 == os.fstat(fd).st_uid:
+        trusted_paths.chown_file(fd, owner.st_uid, owner.st_gid)
+    return fd
 
 
-def _replace(path: Path, old: int, opened: contextlib.ExitStack) -> int:
-    """A new file in the place of one that others can open, locked before it gets there.
+def _replace(path: Path, old_fd: int, cleanup: contextlib.ExitStack) -> int:
+    """Replace a lock file that others can open with a new, already locked one, and return its descriptor.
 
-    Whoever holds the lock on the new one is the only one to replace the old.
+    Only the holder of the new file's lock replaces the old file.
     """
-    fresh_path = path.with_name(f"{path.name}.new")
-    fresh = _open(fresh_path, opened)
-    fcntl.flock(fresh, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    if trusted_paths.is_at(fresh_path, fresh) and trusted_paths.is_at(path, old):
-        if _is_held(old):
-            fresh_path.unlink()
+    new_path = path.with_name(f"{path.name}.new")
+    new_fd = _open(new_path, cleanup)
+    fcntl.flock(new_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    if trusted_paths.is_same_file(new_path, new_fd) and trusted_paths.is_same_file(path, old_fd):
+        if _is_held_by_daemon(old_fd):
+            new_path.unlink()
             raise BlockingIOError
-        fresh_path.rename(path)
-    return fresh
+        new_path.rename(path)
+    return new_fd
 
 
-def _is_held(file: int) -> bool:
-    """Whether a daemon has the lock on a file. Where it has not, none gets it before the file is closed."""
+def _is_held_by_daemon(fd: int) -> bool:
+    """Return whether a daemon holds the file's lock. If not, none can take it until `fd` is closed."""
     with contextlib.suppress(BlockingIOError):
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         return False
-    reader = os.open(f"/proc/self/fd/{file}", os.O_RDONLY | os.O_CLOEXEC)
-    os.dup2(reader, file, inheritable=False)  # we ourselves must not have it open for writing
+    reader = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
+    os.dup2(reader, fd, inheritable=False)  # This process must not count as a writer.
     os.close(reader)
-    try:  # who wants to write has us told, by a signal that does nothing
-        fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
-        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-    except OSError:  # a daemon has it, or this file system cannot tell
+    try:  # A lease break sends a signal, so choose one that is ignored.
+        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+    except OSError:  # A daemon has it open, or the file system does not support leases.
         return True
     return False

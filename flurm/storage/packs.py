@@ -1,16 +1,15 @@
-"""Pack files: many small blobs in one append-only file, and one fdatasync for everybody who waits.
+"""Pack files: many small blobs in one append-only file, with one fdatasync for all waiting writers.
 
-A record is: length u32, SHA-256 (32 bytes), CRC-32C of those two u32, content. Which blob is where is kept in memory
-and read back when the packs are opened. A blob's content is always checked when it is read.
+A record is a u32 length, the 32-byte SHA-256, a u32 CRC-32C of those two, and the content. The index is kept in memory
+and rebuilt on open. Content is verified on every read.
 
-``put`` may be called from many threads. Whoever finds nobody writing writes for all that wait, the others wait for it:
-with n callers a sync is shared by about n. ``keep`` only writes; ``sync`` makes all that was kept durable, beside those
-who write.
+`put` is thread-safe and uses group commit: the first caller writes for all waiting callers, so n callers share about
+one sync. `stage` writes without syncing, and `sync` makes staged blobs durable without blocking writers.
 
-Up to where everything is durable stands in the file ``synced`` (pack number u64, offset u64, CRC-32C u32), written
-after each ``sync`` and when the packs are opened. A power cut may have torn what lies behind, so contents are checked
-there, and what cannot be read is dropped without a word: whoever kept it brings it again. Anything unreadable before
-that is damage and reported. A pack whose tail is torn is left as it is and no longer appended to.
+The file `synced` (u64 pack number, u64 offset, u32 CRC-32C) records how far the packs are durable. It is written after
+each `sync` and on open. A power failure may have torn later records, so those are verified and dropped if unreadable;
+the caller stages them again. Unreadable data before that point is reported as corruption. A pack with a torn tail is
+left as it is and never appended to again.
 """
 
 from __future__ import annotations
@@ -26,8 +25,8 @@ from typing import NamedTuple
 
 import google_crc32c
 
-from flurm.portable.files import uncache
-from flurm.storage.errors import BlobsLost, CorruptBlob, StorageError, from_os_error
+from flurm.portable.files import drop_page_cache
+from flurm.storage.errors import BlobsLostError, CorruptBlobError, StorageError, from_os_error
 from flurm.storage.files import Device, make_directory, remove_leftovers, sync_directory, write_atomically
 
 PACK_BYTES = 16 * 1024 * 1024
@@ -39,14 +38,14 @@ _SYNCED = struct.Struct("<QQ")
 _ADVICE = "Restore the file from a backup, or resubmit the job that needs it."
 
 
-class _Place(NamedTuple):
+class _BlobLocation(NamedTuple):
     pack: int
     offset: int
     length: int
 
 
-class _Round:
-    """What is written with one sync: the blobs of all callers that came while the round before was written."""
+class _WriteBatch:
+    """The blobs written with one sync, from all callers that arrived during the previous write."""
 
     def __init__(self) -> None:
         self.blobs: dict[str, bytes] = {}
@@ -55,10 +54,10 @@ class _Round:
 
 
 class PackFiles:
-    """The packs in ``directory``. Raises StorageError.
+    """The pack files in `directory` and their in-memory index. Its methods raise StorageError.
 
-    ``damaged`` lists what opening them found unreadable, ``torn`` what a power cut took from what was not yet durable.
-    ``read_only`` opens them beside whoever writes them, and changes nothing.
+    `damaged` lists the corruption found on open, and `torn` the unsynced records lost to a power failure. With
+    `read_only`, opening changes nothing and is safe while another process writes.
     """
 
     def __init__(
@@ -72,116 +71,116 @@ class PackFiles:
         self._read_only = read_only
         self.pack_bytes = pack_bytes
         self.syncs = 0
-        self.damaged: list[CorruptBlob] = []
-        self.torn: list[CorruptBlob] = []
+        self.damaged: list[CorruptBlobError] = []
+        self.torn: list[CorruptBlobError] = []
         self._device = device or Device()
-        self._places: dict[str, _Place] = {}
+        self._index: dict[str, _BlobLocation] = {}
         self._fd = -1
-        self._number = 0
+        self._current_pack = 0
         self._end = 0
         self._changed = threading.Condition()
-        self._gathering = _Round()
+        self._next_batch = _WriteBatch()
         self._writing = False
         self._volatile: dict[str, int] = {}
-        """What was kept and is not known to be durable: digest to the number of its pack."""
+        """Staged blobs that are not yet known to be durable: digest to pack number."""
         self._suspect: set[str] = set()
-        """Those of them whose sync failed: what the disk has nobody knows."""
+        """Staged blobs whose sync failed, so that their state on disk is unknown."""
         self._lost: set[str] = set()
-        """Those of them that could not be read after that: only whoever kept them can bring them again."""
+        """Blobs that were unreadable after a failed sync. The caller must stage them again."""
         self._unsynced: dict[int, int] = {}
-        """The packs that they are in: number to a file of its own, so that no other sync takes its errors away."""
-        self._named = True
-        self._naming = threading.Lock()
-        self._syncing = threading.Lock()
+        """Packs with staged blobs: number to a separate descriptor, so that no other sync consumes its errors."""
+        self._is_directory_synced = True
+        self._directory_lock = threading.Lock()
+        self._sync_lock = threading.Lock()
         try:
             self._open()
         except OSError as error:
             raise from_os_error("opening the stored job scripts and environments in", directory, error) from error
 
     def __contains__(self, digest: str) -> bool:
-        return digest in self._places
+        return digest in self._index
 
     def digests(self) -> set[str]:
-        """The digests of all blobs here, and of those that are to be kept again."""
-        return set(self._places) | self._lost
+        """Return the digests of all stored blobs, and of lost ones that must be staged again."""
+        return set(self._index) | self._lost
 
     def put(self, blobs: Mapping[str, bytes]) -> None:
         """Make ``blobs`` (digest to content) durable together with those of other callers. Raises StorageError."""
         with self._changed:
-            mine = self._gathering
-            mine.blobs.update(blobs)
-            while self._writing and not mine.done:
+            batch = self._next_batch
+            batch.blobs.update(blobs)
+            while self._writing and not batch.done:
                 self._changed.wait()
-            if not mine.done:
-                self._gathering = _Round()
+            if not batch.done:
+                self._next_batch = _WriteBatch()
                 self._writing = True
-        if not mine.done:
-            self._write_round(mine)
-        if mine.error is not None:
-            raise mine.error
+        if not batch.done:
+            self._write_batch(batch)
+        if batch.error is not None:
+            raise batch.error
 
-    def keep(self, blobs: Mapping[str, bytes]) -> None:
-        """Store ``blobs`` (digest to content) so that they can be read; ``sync`` makes them durable."""
-        with self._exclusively():
+    def stage(self, blobs: Mapping[str, bytes]) -> None:
+        """Write blobs, keyed by digest, so that they are readable now and durable after `sync`."""
+        with self._exclusive_writer():
             try:
                 self._append(blobs, sync=False)
             except OSError as error:
                 raise from_os_error(
-                    "appending job scripts and environments to", self._path(self._number), error
+                    "appending job scripts and environments to", self._path(self._current_pack), error
                 ) from error
 
-    def is_sound(self, digest: str) -> bool:
-        """Whether ``digest`` is here and no sync of it has failed."""
-        return digest in self._places and digest not in self._suspect
+    def is_intact(self, digest: str) -> bool:
+        """Return whether a blob is stored and no sync of it has failed."""
+        return digest in self._index and digest not in self._suspect
 
     def is_durable(self, digest: str) -> bool:
-        """Whether ``digest`` is here to stay."""
-        return digest in self._places and digest not in self._volatile
+        """Return whether a blob is stored and synced to disk."""
+        return digest in self._index and digest not in self._volatile
 
     def sync(self) -> None:
-        """Make everything kept so far durable; who keeps and puts meanwhile does not wait. Raises StorageError.
+        """Make all staged blobs durable without blocking concurrent writers. Raises StorageError.
 
-        After a sync that failed the next one writes what it was about once more, into another pack. What the disk
-        does not give back for that is lost (BlobsLost), then and from now on, until it is kept again or forgotten.
+        After a failed sync, the next call rewrites the affected blobs to another pack. If any cannot be read back,
+        every call raises BlobsLostError until they are staged again or removed.
         """
-        with self._syncing:
-            again = self._suspects()
-            if again:
-                self.keep(again)
-            with self._exclusively():
+        with self._sync_lock:
+            to_rewrite = self._read_suspect_blobs()
+            if to_rewrite:
+                self.stage(to_rewrite)
+            with self._exclusive_writer():
                 unsynced, self._unsynced = self._unsynced, {}
-                kept, upto = dict(self._volatile), (self._number, self._end)
+                staged, position = dict(self._volatile), (self._current_pack, self._end)
             try:
                 if unsynced:
-                    self._sync_packs(unsynced, kept)
-                    self._mark_synced(*upto)
+                    self._sync_packs(unsynced, staged)
+                    self._mark_synced(*position)
             finally:
-                self._suspects()
+                self._read_suspect_blobs()
                 if self._lost:
-                    raise BlobsLost(self.directory, len(self._lost))
+                    raise BlobsLostError(self.directory, len(self._lost))
 
-    def _suspects(self) -> dict[str, bytes]:
-        """The contents of those whose sync has failed; those that cannot be read are lost."""
+    def _read_suspect_blobs(self) -> dict[str, bytes]:
+        """Return the contents of the blobs whose sync failed, and mark the unreadable ones as lost."""
         contents = {}
         for digest in list(self._suspect):
             try:
                 contents[digest] = self.get(digest)
             except KeyError:
-                pass  # forgotten meanwhile
-            except CorruptBlob:
-                self.forget([digest])
+                pass  # It was removed concurrently.
+            except CorruptBlobError:
+                self.remove([digest])
                 self._lost.add(digest)
         return contents
 
-    def _sync_packs(self, unsynced: dict[int, int], kept: dict[str, int]) -> None:
+    def _sync_packs(self, unsynced: dict[int, int], staged: dict[str, int]) -> None:
         try:
             for fd in unsynced.values():
                 self._device.sync(fd)
-            self._sync_names()
+            self._sync_directory()
         except OSError as error:
-            with self._exclusively():
-                self._suspect.update(kept.keys() & self._volatile.keys())
-                if self._number in unsynced:
+            with self._exclusive_writer():
+                self._suspect.update(staged.keys() & self._volatile.keys())
+                if self._current_pack in unsynced:
                     self._close_pack()
             raise from_os_error(
                 "flushing job scripts and environments to disk (fsync) in", self.directory, error
@@ -190,51 +189,51 @@ class PackFiles:
             for fd in unsynced.values():
                 os.close(fd)
         self.syncs += 1
-        for digest, number in kept.items():
+        for digest, number in staged.items():
             if self._volatile.get(digest) == number:
                 self._volatile.pop(digest, None)
 
     def get(self, digest: str) -> bytes:
-        """The content of ``digest``. Raises KeyError, CorruptBlob, StorageError."""
-        place = self._places[digest]
-        path = self._path(place.pack)
+        """Return a blob's verified content. Raises KeyError, CorruptBlobError or StorageError."""
+        location = self._index[digest]
+        path = self._path(location.pack)
         try:
             with path.open("rb") as file:
-                data = os.pread(file.fileno(), place.length, place.offset)
+                data = os.pread(file.fileno(), location.length, location.offset)
         except OSError as error:
-            if self._places.get(digest) != place:
+            if self._index.get(digest) != location:
                 return self.get(digest)
             raise from_os_error("reading a job script or environment from", path, error) from error
         if hashlib.sha256(data).hexdigest() != digest:
-            raise CorruptBlob(
+            raise CorruptBlobError(
                 path,
-                place.offset,
+                location.offset,
                 f"checksum mismatch in a job script or environment: expected content with SHA-256 {digest}",
                 _ADVICE,
             )
         return data
 
-    def forget(self, digests: Iterable[str]) -> None:
-        """Drop ``digests`` from the index; their bytes go when their pack is compacted."""
+    def remove(self, digests: Iterable[str]) -> None:
+        """Remove blobs from the index. Their space is reclaimed when their pack is compacted."""
         for digest in digests:
-            self._places.pop(digest, None)
+            self._index.pop(digest, None)
             self._volatile.pop(digest, None)
             self._suspect.discard(digest)
             self._lost.discard(digest)
 
     def compact(self) -> int:
-        """Rewrite each full pack that is less than half in use; returns the bytes freed. Raises StorageError."""
+        """Rewrite each full pack that is less than half used, and return the bytes freed. Raises StorageError."""
         freed, emptied = 0, []
         for path in self._paths():
-            number, size = _number(path), path.stat().st_size
-            if number >= self._number:
+            number, size = _pack_number(path), path.stat().st_size
+            if number >= self._current_pack:
                 break
-            live = [digest for digest, place in self._places.copy().items() if place.pack == number]
-            used = sum(self._places[digest].length + _OVERHEAD for digest in live)
+            live = [digest for digest, location in self._index.copy().items() if location.pack == number]
+            used = sum(self._index[digest].length + _OVERHEAD for digest in live)
             if live and used * 2 >= size:
                 continue
             if live:
-                self.keep(self._contents(live))
+                self.stage(self._read_existing(live))
             emptied.append(path)
             freed += size - used
         if emptied:
@@ -243,8 +242,8 @@ class PackFiles:
             path.unlink()
         return freed
 
-    def _contents(self, digests: Iterable[str]) -> dict[str, bytes]:
-        """The contents of those of ``digests`` that have not been forgotten meanwhile."""
+    def _read_existing(self, digests: Iterable[str]) -> dict[str, bytes]:
+        """Return the contents of the given blobs, skipping any that were removed concurrently."""
         contents = {}
         for digest in digests:
             with contextlib.suppress(KeyError):
@@ -252,7 +251,7 @@ class PackFiles:
         return contents
 
     def close(self) -> None:
-        """Let go of the files; nothing is synced."""
+        """Close the files without syncing."""
         self._close_pack()
         while self._unsynced:
             os.close(self._unsynced.popitem()[1])
@@ -263,8 +262,8 @@ class PackFiles:
             self._fd = -1
 
     @contextlib.contextmanager
-    def _exclusively(self) -> Iterator[None]:
-        """Be the only one who writes."""
+    def _exclusive_writer(self) -> Iterator[None]:
+        """Wait until no other thread is writing, and exclude other writers for the duration of the block."""
         with self._changed:
             while self._writing:
                 self._changed.wait()
@@ -276,49 +275,52 @@ class PackFiles:
                 self._writing = False
                 self._changed.notify_all()
 
-    def _write_round(self, round_: _Round) -> None:
+    def _write_batch(self, batch: _WriteBatch) -> None:
         try:
-            self._append(round_.blobs, sync=True)
+            self._append(batch.blobs, sync=True)
         except OSError as error:
-            round_.error = from_os_error("appending job scripts and environments to", self._path(self._number), error)
+            batch.error = from_os_error(
+                "appending job scripts and environments to", self._path(self._current_pack), error
+            )
         except BaseException as error:
-            round_.error = StorageError(
-                f"storage error while appending job scripts and environments to {self._path(self._number)}: {error!r}"
+            batch.error = StorageError(
+                f"storage error while appending job scripts and environments to "
+                f"{self._path(self._current_pack)}: {error!r}"
             )
             raise
         finally:
             with self._changed:
-                round_.done = True
+                batch.done = True
                 self._writing = False
                 self._changed.notify_all()
 
     def _append(self, blobs: Mapping[str, bytes], sync: bool) -> None:
         if self._fd < 0 or self._end >= self.pack_bytes:
             self._begin_pack()
-        if not sync and self._number not in self._unsynced:
-            self._unsynced[self._number] = os.open(self._path(self._number), os.O_RDWR | os.O_CLOEXEC)
-        places, records, offset = {}, [], self._end
+        if not sync and self._current_pack not in self._unsynced:
+            self._unsynced[self._current_pack] = os.open(self._path(self._current_pack), os.O_RDWR | os.O_CLOEXEC)
+        locations, records, offset = {}, [], self._end
         for digest, content in blobs.items():
             head = _HEAD.pack(len(content), bytes.fromhex(digest))
             records.append(head + _CRC.pack(google_crc32c.value(head)) + content)
-            places[digest] = _Place(self._number, offset + _OVERHEAD, len(content))
+            locations[digest] = _BlobLocation(self._current_pack, offset + _OVERHEAD, len(content))
             offset += len(records[-1])
         self._write(b"".join(records))
         if sync:
             self._sync_pack()
             self.syncs += 1
         self._end = offset
-        for digest in places:
+        for digest in locations:
             self._suspect.discard(digest)
             self._lost.discard(digest)
             if sync:
                 self._volatile.pop(digest, None)
             else:
-                self._volatile[digest] = self._number
-        self._places.update(places)
+                self._volatile[digest] = self._current_pack
+        self._index.update(locations)
 
     def _write(self, data: bytes) -> None:
-        """Append ``data``. A failed write is cut off; after a failed cut the pack is left alone."""
+        """Append `data`. A failed write is truncated away, and if that fails too, the pack is closed."""
         try:
             self._device.write(self._fd, data, self._end)
         except OSError:
@@ -329,52 +331,54 @@ class PackFiles:
             raise
 
     def _sync_pack(self) -> None:
-        """Make all of the pack durable, its name too; after a failed sync it is left alone."""
+        """Sync the current pack and its directory entry. On failure, close it and mark its staged blobs suspect."""
         try:
             self._device.sync(self._fd)
-            self._sync_names()
+            self._sync_directory()
         except OSError:
-            self._suspect.update(digest for digest, number in self._volatile.copy().items() if number == self._number)
+            self._suspect.update(
+                digest for digest, number in self._volatile.copy().items() if number == self._current_pack
+            )
             self._close_pack()
             raise
 
     def _begin_pack(self) -> None:
         self._close_pack()
-        path = self._path(self._number + 1)
+        path = self._path(self._current_pack + 1)
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        with self._naming:
-            self._named = False
-        self._number += 1
+        with self._directory_lock:
+            self._is_directory_synced = False
+        self._current_pack += 1
         self._end = 0
 
-    def _sync_names(self) -> None:
-        with self._naming:
-            if not self._named:
+    def _sync_directory(self) -> None:
+        with self._directory_lock:
+            if not self._is_directory_synced:
                 sync_directory(self.directory)
-                self._named = True
+                self._is_directory_synced = True
 
     def _open(self) -> None:
         if not self._read_only:
             remove_leftovers(self.directory)
         paths = self._paths()
-        synced = self._synced() or (_number(paths[-1]) if paths else 0, 0)
+        synced = self._read_synced_position() or (_pack_number(paths[-1]) if paths else 0, 0)
         for path in paths:
-            self._number = _number(path)
+            self._current_pack = _pack_number(path)
             self._end = self._scan(path, synced)
         if self._read_only:
             return
         if paths and self._end == paths[-1].stat().st_size:
             self._fd = os.open(paths[-1], os.O_RDWR | os.O_CLOEXEC)
-        if (self._number, self._end) != self._synced():
+        if (self._current_pack, self._end) != self._read_synced_position():
             sync_directory(self.directory)
-            self._mark_synced(self._number, self._end)
+            self._mark_synced(self._current_pack, self._end)
 
     def _mark_synced(self, number: int, offset: int) -> None:
         data = _SYNCED.pack(number, offset)
         write_atomically(self.directory / "synced", [data, _CRC.pack(google_crc32c.value(data))])
 
-    def _synced(self) -> tuple[int, int] | None:
-        """Up to where everything was durable (pack number, offset); None where nobody says so."""
+    def _read_synced_position(self) -> tuple[int, int] | None:
+        """Return the (pack number, offset) up to which data is durable, or None if it is not validly recorded."""
         try:
             data = (self.directory / "synced").read_bytes()
         except FileNotFoundError:
@@ -387,31 +391,31 @@ class PackFiles:
         return number, offset
 
     def _scan(self, path: Path, synced: tuple[int, int]) -> int:
-        """Take up the blobs in ``path``; returns the offset up to which it is readable.
+        """Index the blobs in a pack file, and return the offset up to which it is readable.
 
-        Contents from ``synced`` (pack number, offset) on are checked: a power cut may have torn them.
+        Content from `synced` (pack number, offset) onward is verified, because a power failure may have torn it.
         """
-        data, offset, number = _read_from_disk(path), 0, _number(path)
+        data, offset, number = _read_from_disk(path), 0, _pack_number(path)
         while offset < len(data):
             start = offset + _OVERHEAD
             head = data[offset : offset + _HEAD.size]
             intact = start <= len(data) and google_crc32c.value(head) == _CRC.unpack_from(data, start - _CRC.size)[0]
             length, digest = _HEAD.unpack(head) if intact else (0, b"")
-            unsure = (number, offset) >= synced
-            lost = self.torn if unsure else self.damaged
+            is_unsynced = (number, offset) >= synced
+            problems = self.torn if is_unsynced else self.damaged
             if not intact or start + length > len(data):
                 problem = (
                     f"expected a stored job script or environment, found {len(data) - offset} bytes of invalid data"
                 )
-                lost.append(CorruptBlob(path, offset, problem, "The invalid bytes were left in the file."))
+                problems.append(CorruptBlobError(path, offset, problem, "The invalid bytes were left in the file."))
                 return offset
-            if not unsure or hashlib.sha256(data[start : start + length]).digest() == digest:
-                self._places[digest.hex()] = _Place(number, start, length)
+            if not is_unsynced or hashlib.sha256(data[start : start + length]).digest() == digest:
+                self._index[digest.hex()] = _BlobLocation(number, start, length)
             else:
                 problem = (
                     f"checksum mismatch in a job script or environment: expected content with SHA-256 {digest.hex()}"
                 )
-                lost.append(CorruptBlob(path, start, problem, _ADVICE))
+                problems.append(CorruptBlobError(path, start, problem, _ADVICE))
             offset = start + length
         return offset
 
@@ -422,12 +426,13 @@ class PackFiles:
         return self.directory / _NAME.format(number)
 
 
-def _number(path: Path) -> int:
+def _pack_number(path: Path) -> int:
     return int(path.stem.removeprefix("pack-"))
 
 
 def _read_from_disk(path: Path) -> bytes:
+    """Read a whole file from the disk, bypassing cached pages."""
     with path.open("rb") as file:
         os.fsync(file.fileno())
-        uncache(file.fileno())
+        drop_page_cache(file.fileno())
         return file.read()

@@ -1,8 +1,8 @@
-"""Putting a whole new state into a state directory, at once or not at all.
+"""Installs a complete new state in a state directory, all or nothing.
 
-It is built in a directory beside the state. The parts are then renamed into place; between the first and the last of
-them a marker has everybody refuse to open the directory. What was there is moved to `replaced-<time>`, which the
-marker names for whoever begins again.
+The state is built in a staging directory and its subdirectories are renamed into place. During the renames, a marker
+file prevents the directory from being opened. The previous state moves to `replaced-<time>`, which the marker records
+so that a retry can find it.
 """
 
 from __future__ import annotations
@@ -18,106 +18,116 @@ from pathlib import Path
 from flurm.storage import trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, sync_directory, write_atomically
-from flurm.storage.layout import RESTORING
-from flurm.uninterrupted import uninterrupted
+from flurm.storage.layout import RESTORE_MARKER
+from flurm.uninterrupted import defer_signals
 
-__all__ = ["PARTS", "RESTORED_HISTORY", "NotEmpty", "check_empty", "keeper_of", "staged"]
+__all__ = [
+    "RESTORED_HISTORY",
+    "STATE_SUBDIRS",
+    "StateExistsError",
+    "check_empty",
+    "find_old_state_dir",
+    "staged_install",
+]
 
 RESTORED_HISTORY = "restored-history"
-"""Pages from a backup, until accounting's database has taken them; it goes when the history agrees with the state."""
-PARTS = ("raft", "snapshots", "blobs", RESTORED_HISTORY)
+"""Holds a backup's history pages until accounting has imported them and the history agrees with the state."""
+STATE_SUBDIRS = ("raft", "snapshots", "blobs", RESTORED_HISTORY)
 
 
-class NotEmpty(StorageError):
-    """There is a cluster's state where another one was to be put."""
+class StateExistsError(StorageError):
+    """The target directory already contains a cluster state."""
 
     def __init__(self, directory: Path, advice: str) -> None:
         super().__init__(f"{directory} already contains a cluster state; {advice}")
 
 
 def check_empty(directory: Path, advice: str) -> None:
-    """Raises NotEmpty, with the advice, where there is a state in ``directory``."""
-    if any(map(_has_content, _parts(directory))):
-        raise NotEmpty(directory, advice)
+    """Raise StateExistsError, including `advice`, if `directory` contains a cluster state."""
+    if any(map(_has_content, _state_subdirs(directory))):
+        raise StateExistsError(directory, advice)
 
 
-def keeper_of(directory: Path, part: str) -> Path:
-    """The directory with that part of the state which is being replaced: an earlier try may have moved it aside.
+def find_old_state_dir(directory: Path, subdir: str) -> Path:
+    """Return the directory that holds a subdirectory of the state being replaced. Raises OSError.
 
-    Raises OSError.
+    An interrupted attempt may already have moved it aside.
     """
-    return next((each for each in _cut_short(directory) if (each / part).is_dir()), directory)
+    return next((path for path in _interrupted_archives(directory) if (path / subdir).is_dir()), directory)
 
 
 @contextlib.contextmanager
-def staged(directory: Path, name: str) -> Iterator[Path]:
-    """A directory ``name`` in ``directory``, to build the parts of a state in; they are put in place at the end.
+def staged_install(directory: Path, name: str) -> Iterator[Path]:
+    """Yield a staging directory `name` in which to build a state, and install it if the block succeeds.
 
-    ``directory`` is locked by the caller. What fails on the way leaves all as it was. Raises OSError.
+    The caller must hold the lock on `directory`. A failure in the block leaves everything unchanged. Raises OSError.
     """
     staging = directory / name
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir(mode=0o700)
-    handle = os.open(staging, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    fd = os.open(staging, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
-        if os.fstat(handle).st_uid != os.geteuid():
+        if os.fstat(fd).st_uid != os.geteuid():
             raise PermissionError(
                 errno.EPERM,
                 "the temporary directory for the new cluster state was replaced by one that another user owns",
                 str(staging),
             )
-        is_ours = directory.stat().st_uid in (0, os.geteuid())
-        building = staging if is_ours else Path(f"/proc/self/fd/{handle}")  # wherever its owner moves it
-        yield building
-        _give_to_owner_of(directory, handle)
-        with uninterrupted():
-            _put_in_place(directory, building)
+        is_trusted_owner = directory.stat().st_uid in (0, os.geteuid())
+        build_dir = staging if is_trusted_owner else Path(f"/proc/self/fd/{fd}")  # Valid even if the owner moves it.
+        yield build_dir
+        _chown_to_owner(directory, fd)
+        with defer_signals():
+            _swap_in(directory, build_dir)
     finally:
-        os.close(handle)
+        os.close(fd)
         shutil.rmtree(staging, ignore_errors=True)
 
 
-def _give_to_owner_of(directory: Path, staging: int) -> None:
-    """What root puts there belongs to whom the state directory belongs to, so that the controller can use it.
+def _chown_to_owner(directory: Path, staging: int) -> None:
+    """When run as root, give the staged files to the state directory's owner, for the controller to use.
 
-    That user may move the staging directory away, but not look into it, let alone put links there: it stays root's.
+    The staging directory itself stays root's, so that user can move it but cannot enter it or plant links.
     """
     owner = directory.stat()
     if os.geteuid() == 0 and owner.st_uid != 0:
         for name in os.listdir(staging):
-            part = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=staging)
+            subdir = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=staging)
             try:
-                trusted_paths.give_all(part, owner.st_uid, owner.st_gid)
+                trusted_paths.chown_tree(subdir, owner.st_uid, owner.st_gid)
             finally:
-                os.close(part)
+                os.close(subdir)
 
 
-def _put_in_place(directory: Path, staging: Path) -> None:
-    aside = directory / f"replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"
-    write_atomically(directory / RESTORING, [f"{each.name}\n".encode() for each in (*_cut_short(directory), aside)])
-    for part in _parts(directory):
-        if part.exists():
-            make_directory(aside)
-            part.rename(aside / part.name)
-            sync_directory(aside)
-    for part in _parts(directory):
-        if (staging / part.name).exists():
-            (staging / part.name).rename(part)
+def _swap_in(directory: Path, staging: Path) -> None:
+    """Move the old subdirectories aside and the staged ones into place, guarded by the marker file."""
+    archive = directory / f"replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"
+    write_atomically(
+        directory / RESTORE_MARKER, [f"{path.name}\n".encode() for path in (*_interrupted_archives(directory), archive)]
+    )
+    for subdir in _state_subdirs(directory):
+        if subdir.exists():
+            make_directory(archive)
+            subdir.rename(archive / subdir.name)
+            sync_directory(archive)
+    for subdir in _state_subdirs(directory):
+        if (staging / subdir.name).exists():
+            (staging / subdir.name).rename(subdir)
     sync_directory(directory)
-    (directory / RESTORING).unlink()
+    (directory / RESTORE_MARKER).unlink()
     sync_directory(directory)
 
 
-def _cut_short(directory: Path) -> list[Path]:
-    """Where tries that did not come to their end have moved parts to, the first one first."""
-    marker = directory / RESTORING
+def _interrupted_archives(directory: Path) -> list[Path]:
+    """Return the `replaced-*` directories of interrupted attempts, oldest first."""
+    marker = directory / RESTORE_MARKER
     names = marker.read_text(errors="replace").split() if marker.is_file() else []
-    return sorted(each for each in directory.glob("replaced-*") if each.name in names)
+    return sorted(path for path in directory.glob("replaced-*") if path.name in names)
 
 
-def _parts(directory: Path) -> list[Path]:
-    return [directory / name for name in PARTS]
+def _state_subdirs(directory: Path) -> list[Path]:
+    return [directory / name for name in STATE_SUBDIRS]
 
 
-def _has_content(part: Path) -> bool:
-    return part.is_dir() and any(path.is_file() for path in part.rglob("*"))
+def _has_content(subdir: Path) -> bool:
+    return subdir.is_dir() and any(path.is_file() for path in subdir.rglob("*"))

@@ -1,6 +1,6 @@
-"""A state directory read as it is: nothing is opened for writing, locked, cut off, renamed or removed.
+"""Read-only access to a state directory, for tools such as `flurm storage`.
 
-What `flurm storage` and its like look at. Who opens a directory to work on it uses ``layout``.
+Nothing is locked, truncated, renamed or removed. Use `layout` to open a directory for writing.
 """
 
 from __future__ import annotations
@@ -10,39 +10,39 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.raft.records import Entry
-from flurm.storage.errors import CorruptLog, CorruptSnapshot, from_os_error
+from flurm.storage.errors import CorruptLogError, CorruptSnapshotError, from_os_error
 from flurm.storage.records import decode_record
-from flurm.storage.recovery import DAMAGE_ADVICE, Scan, scan_segment
+from flurm.storage.recovery import DAMAGE_ADVICE, SegmentScan, scan_segment
 from flurm.storage.snapshots import Snapshot, SnapshotStore
 
 
 class Segment(NamedTuple):
-    """One file of the log: its bytes and where its records are."""
+    """One log segment file, with its bytes and record offsets."""
 
     path: Path
     data: bytes
-    scan: Scan
+    scan: SegmentScan
 
     def entries(self) -> Iterator[Entry]:
-        """What it holds, in order."""
+        """Yield the segment's entries in order."""
         for offset in self.scan.offsets:
             yield decode_record(self.data, offset).entry
 
 
 def segment_paths(directory: Path) -> list[Path]:
-    """The files of the log in the state directory ``directory``, oldest first."""
+    """Return the log segment files of a state directory, oldest first."""
     return sorted((directory / "raft").glob("log-*.seg"))
 
 
 def snapshot_paths(directory: Path) -> list[Path]:
-    """The snapshots in the state directory ``directory``, oldest first."""
+    """Return the snapshot files of a state directory, oldest first."""
     return sorted((directory / "snapshots").glob("snapshot-*.snap"))
 
 
 def read_segment(path: Path, is_last: bool) -> Segment | None:
-    """The segment in ``path``; None where it is the last one and its creation was cut short.
+    """Read a segment, or return None if it is the last one and its creation was interrupted.
 
-    Raises CorruptLog, StorageError.
+    Raises CorruptLogError or StorageError.
     """
     try:
         data = path.read_bytes()
@@ -52,8 +52,8 @@ def read_segment(path: Path, is_last: bool) -> Segment | None:
     return Segment(path, data, scan) if scan is not None else None
 
 
-def log(directory: Path) -> Iterator[Segment]:
-    """The segments of the log, oldest first. Raises CorruptLog at the first that is damaged or missing."""
+def iter_segments(directory: Path) -> Iterator[Segment]:
+    """Yield the log's segments, oldest first. Raises CorruptLogError at the first corrupt or missing one."""
     paths = segment_paths(directory)
     expected = None
     for path in paths:
@@ -62,16 +62,16 @@ def log(directory: Path) -> Iterator[Segment]:
             return
         if expected not in (None, segment.scan.first_index):
             problem = f"expected the segment that begins with entry {expected}, found {segment.scan.first_index}"
-            raise CorruptLog(path, 0, problem, DAMAGE_ADVICE)
+            raise CorruptLogError(path, 0, problem, DAMAGE_ADVICE)
         expected = segment.scan.last_index + 1
         yield segment
 
 
 def newest_snapshot(directory: Path) -> Snapshot | None:
-    """The newest snapshot that is whole. Raises StorageError."""
+    """Read the newest intact snapshot, or return None if there is none. Raises StorageError."""
     for path in reversed(snapshot_paths(directory)):
         try:
             return SnapshotStore.read(path)
-        except CorruptSnapshot:
+        except CorruptSnapshotError:
             continue
     return None

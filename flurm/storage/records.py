@@ -1,11 +1,11 @@
-"""One record of the segment log, and the header of a segment file, as bytes.
+"""The binary format of log records and segment headers.
 
 A record is little-endian: payload length u32, CRC-32C u32, term u64, index u64, kind u8, payload. The checksum covers
-everything but itself. The top bit of the kind marks the first record of a batch: a batch is written only after the one
-before it has been synced, so a readable later batch proves that everything before it had reached the disk.
+everything except itself. The top bit of the kind marks the first record of a batch. A batch is written only after the
+previous one is synced, so a readable batch proves that everything before it reached the disk.
 
-A segment begins with a header of 32 bytes: magic, format version u32, index of its first record u64, term of the record
-before that u64, CRC-32C u32 of all that.
+A segment starts with a 32-byte header: magic, format version u32, first index u64, previous entry's term u64, and a
+CRC-32C u32 of those fields.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from flurm.raft.records import Entry, EntryKind
 
 _LENGTH = struct.Struct("<I")
 _CRC = struct.Struct("<I")
-_REST = struct.Struct("<QQB")
+_ENTRY_FIELDS = struct.Struct("<QQB")
 _HEADER = struct.Struct("<8sIQQ")
 _MAGIC = b"FLURMSEG"
 _VERSION = 1
@@ -27,85 +27,93 @@ _BATCH_START = 0x80
 
 _INDEX = struct.Struct("<Q")
 
-RECORD_BEGINNING = _LENGTH.size + _CRC.size
-RECORD_OVERHEAD = _LENGTH.size + _CRC.size + _REST.size
+RECORD_PREFIX_SIZE = _LENGTH.size + _CRC.size
+RECORD_OVERHEAD = _LENGTH.size + _CRC.size + _ENTRY_FIELDS.size
 HEADER_SIZE = _HEADER.size + _CRC.size
-PAYLOAD_MAX = 64 * 1024 * 1024
+MAX_PAYLOAD_BYTES = 64 * 1024 * 1024
 
 
-class Record(NamedTuple):
-    """A record that was read: its entry, whether it begins a batch, and the offset after it."""
+class LogRecord(NamedTuple):
+    """A decoded log record: its entry, whether it starts a batch, and the offset after it."""
 
     entry: Entry
     starts_batch: bool
     end: int
 
 
-class BadRecord(Exception):
-    """The bytes at an offset are no record; says why."""
+class InvalidRecordError(Exception):
+    """The bytes at an offset are not a valid log record or segment header."""
 
 
 def encode_record(entry: Entry, starts_batch: bool) -> bytes:
-    """The bytes of ``entry``."""
+    """Encode a Raft entry as a checksummed log record."""
     kind = entry.kind | _BATCH_START if starts_batch else entry.kind
     length = _LENGTH.pack(len(entry.payload))
-    rest = _REST.pack(entry.term, entry.index, kind) + entry.payload
-    return length + _CRC.pack(google_crc32c.value(length + rest)) + rest
+    body = _ENTRY_FIELDS.pack(entry.term, entry.index, kind) + entry.payload
+    return length + _CRC.pack(google_crc32c.value(length + body)) + body
 
 
-def decode_record(data: bytes, offset: int) -> Record:
-    """The record at ``offset`` of ``data``; BadRecord says why there is none."""
+def decode_record(data: bytes, offset: int) -> LogRecord:
+    """Decode and verify the log record at `offset`. Raises InvalidRecordError."""
     start = offset + RECORD_OVERHEAD
     if start > len(data):
-        raise BadRecord(
+        raise InvalidRecordError(
             f"truncated Raft log record: expected a record header of {RECORD_OVERHEAD} bytes, "
             f"found {len(data) - offset}"
         )
     (length,) = _LENGTH.unpack_from(data, offset)
-    if length > PAYLOAD_MAX:
-        raise BadRecord(f"invalid Raft log record: expected a length of at most {PAYLOAD_MAX}, found {length}")
+    if length > MAX_PAYLOAD_BYTES:
+        raise InvalidRecordError(
+            f"invalid Raft log record: expected a length of at most {MAX_PAYLOAD_BYTES}, found {length}"
+        )
     end = start + length
     if end > len(data):
-        raise BadRecord(f"truncated Raft log record: expected a payload of {length} bytes, found {len(data) - start}")
+        raise InvalidRecordError(
+            f"truncated Raft log record: expected a payload of {length} bytes, found {len(data) - start}"
+        )
     (expected,) = _CRC.unpack_from(data, offset + _LENGTH.size)
-    rest = offset + _LENGTH.size + _CRC.size
-    found = google_crc32c.value(data[offset : offset + _LENGTH.size] + data[rest:end])
-    if found != expected:
-        raise BadRecord(f"checksum mismatch in a Raft log record: expected CRC-32C {expected:08x}, found {found:08x}")
-    term, index, kind = _REST.unpack_from(data, rest)
+    body_start = offset + _LENGTH.size + _CRC.size
+    actual = google_crc32c.value(data[offset : offset + _LENGTH.size] + data[body_start:end])
+    if actual != expected:
+        raise InvalidRecordError(
+            f"checksum mismatch in a Raft log record: expected CRC-32C {expected:08x}, found {actual:08x}"
+        )
+    term, index, kind = _ENTRY_FIELDS.unpack_from(data, body_start)
     try:
         entry = Entry(index, term, EntryKind(kind & ~_BATCH_START), data[start:end])
     except ValueError:
         known = ", ".join(str(int(k)) for k in EntryKind)
-        raise BadRecord(
+        raise InvalidRecordError(
             f"invalid Raft log record: expected an entry kind of {known}, found {kind & ~_BATCH_START}"
         ) from None
-    return Record(entry, bool(kind & _BATCH_START), end)
+    return LogRecord(entry, bool(kind & _BATCH_START), end)
 
 
 def peek_index(data: bytes, offset: int) -> int:
-    """The index that a record at ``offset`` would have; nothing is checked."""
+    """Read the index field of a possible record at `offset`, without validation."""
     (index,) = _INDEX.unpack_from(data, offset + _LENGTH.size + _CRC.size + 8)
     return index
 
 
 def encode_header(first_index: int, previous_term: int) -> bytes:
-    """The header of a segment whose first record will have ``first_index``, after one of ``previous_term``."""
+    """Encode the header of a segment that starts at `first_index`, after an entry of `previous_term`."""
     header = _HEADER.pack(_MAGIC, _VERSION, first_index, previous_term)
     return header + _CRC.pack(google_crc32c.value(header))
 
 
 def decode_header(data: bytes) -> tuple[int, int]:
-    """First index and previous term from a segment's header; BadRecord says why there is none."""
+    """Decode a segment header into (first index, previous term). Raises InvalidRecordError."""
     if len(data) < HEADER_SIZE:
-        raise BadRecord(f"truncated Raft log file: expected a segment header of {HEADER_SIZE} bytes, found {len(data)}")
+        raise InvalidRecordError(
+            f"truncated Raft log file: expected a segment header of {HEADER_SIZE} bytes, found {len(data)}"
+        )
     magic, version, first_index, previous_term = _HEADER.unpack_from(data)
     (expected,) = _CRC.unpack_from(data, _HEADER.size)
-    found = google_crc32c.value(data[: _HEADER.size])
-    if magic != _MAGIC or found != expected:
-        raise BadRecord(
-            f"invalid Raft log file: expected a segment header with CRC-32C {expected:08x}, found {found:08x}"
+    actual = google_crc32c.value(data[: _HEADER.size])
+    if magic != _MAGIC or actual != expected:
+        raise InvalidRecordError(
+            f"invalid Raft log file: expected a segment header with CRC-32C {expected:08x}, found {actual:08x}"
         )
     if version != _VERSION:
-        raise BadRecord(f"unsupported Raft log file: expected format version {_VERSION}, found {version}")
+        raise InvalidRecordError(f"unsupported Raft log file: expected format version {_VERSION}, found {version}")
     return first_index, previous_term

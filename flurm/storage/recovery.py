@@ -1,12 +1,11 @@
-"""Reading a segment back: where it ends, and whether what follows is a torn tail or corruption.
+"""Scans a log segment on recovery, and distinguishes a torn tail from corruption.
 
-A crash may lose or tear whatever was not synced, and only that: the last batch of the last segment. So bytes that are
-no record are a torn tail where nothing readable follows them, or where what follows belongs to the same batch and
-sectors in between were never written. They are cut off and reported. Anything else was once durable: ``CorruptLog``.
+A crash can lose or tear only unsynced data, which is the last batch of the last segment. Invalid bytes are therefore a
+torn tail if no readable record follows, or if the next record is in the same batch and a sector in between was never
+written. A torn tail is truncated and reported. Anything else was once durable and raises `CorruptLogError`.
 
-Zeros up to the end of a file are space that was taken in advance and not used. They hide nothing: records that became
-zeros in an earlier segment are missed by the one that follows it, and at the end of the last one there is no telling
-them from a batch that never reached the disk.
+Trailing zeros are unused preallocated space. Zeroed records in an earlier segment show up as a gap before the next one.
+At the end of the last segment they are indistinguishable from a batch that never reached the disk.
 """
 
 from __future__ import annotations
@@ -17,19 +16,19 @@ from pathlib import Path
 import msgspec
 
 from flurm.raft.records import Entry
-from flurm.storage.errors import CorruptLog
+from flurm.storage.errors import CorruptLogError
 from flurm.storage.records import (
     HEADER_SIZE,
-    RECORD_BEGINNING,
     RECORD_OVERHEAD,
-    BadRecord,
-    Record,
+    RECORD_PREFIX_SIZE,
+    InvalidRecordError,
+    LogRecord,
     decode_header,
     decode_record,
     peek_index,
 )
 
-_SECTOR = 512
+_SECTOR_BYTES = 512
 DAMAGE_ADVICE = (
     "Nothing was changed. On one of several controllers, move raft, snapshots and blobs out of the state directory: "
     "it then copies the leader's log. Restore a single controller from a backup, "
@@ -38,7 +37,7 @@ DAMAGE_ADVICE = (
 
 
 class TornTail(msgspec.Struct, frozen=True):
-    """Bytes that a crash left half-written and that were cut off: never acknowledged, but worth a line in the log."""
+    """An incomplete, unacknowledged write that a crash left at the end of the log."""
 
     path: str
     offset: int
@@ -46,8 +45,8 @@ class TornTail(msgspec.Struct, frozen=True):
     problem: str
 
 
-class Scan(msgspec.Struct):
-    """A segment as read: where its records start, where they end, its last term, and its torn tail."""
+class SegmentScan(msgspec.Struct):
+    """The result of scanning a segment: its record offsets, end offset, last term and torn tail."""
 
     first_index: int
     previous_term: int
@@ -58,28 +57,28 @@ class Scan(msgspec.Struct):
 
     @property
     def last_index(self) -> int:
-        """Index of the last record, one less than ``first_index`` where there is none."""
+        """The index of the last record, or `first_index - 1` if the segment is empty."""
         return self.first_index + len(self.offsets) - 1
 
 
-def scan_segment(path: Path, data: bytes, is_last: bool) -> Scan | None:
-    """Read all of a segment's bytes.
+def scan_segment(path: Path, data: bytes, is_last: bool) -> SegmentScan | None:
+    """Verify a segment's bytes and locate its records. Raises CorruptLogError.
 
-    None where it is the last one and its creation was cut short. Raises CorruptLog.
+    Return None if it is the last segment and its creation was interrupted.
     """
     used = len(data.rstrip(b"\0"))
     try:
         first_index, previous_term = decode_header(data)
-    except BadRecord as error:
+    except InvalidRecordError as error:
         if is_last and used <= HEADER_SIZE:
             return None
-        raise CorruptLog(path, 0, str(error), DAMAGE_ADVICE) from None
-    scan = Scan(first_index, previous_term, array("Q"), HEADER_SIZE, previous_term)
+        raise CorruptLogError(path, 0, str(error), DAMAGE_ADVICE) from None
+    scan = SegmentScan(first_index, previous_term, array("Q"), HEADER_SIZE, previous_term)
     while scan.end < used:
         try:
             record = decode_record(data, scan.end)
-        except BadRecord as error:
-            _judge(path, data, used, scan, str(error), is_last)
+        except InvalidRecordError as error:
+            _check_is_torn_tail(path, data, used, scan, str(error), is_last)
             scan.torn = TornTail(str(path), scan.end, used - scan.end, str(error))
             return scan
         _check_order(path, scan, record.entry)
@@ -88,50 +87,52 @@ def scan_segment(path: Path, data: bytes, is_last: bool) -> Scan | None:
     return scan
 
 
-def _check_order(path: Path, scan: Scan, entry: Entry) -> None:
+def _check_order(path: Path, scan: SegmentScan, entry: Entry) -> None:
     if entry.index != scan.last_index + 1:
         problem = f"expected entry {scan.last_index + 1}, found {entry.index}"
-        raise CorruptLog(path, scan.end, problem, DAMAGE_ADVICE)
+        raise CorruptLogError(path, scan.end, problem, DAMAGE_ADVICE)
     if entry.term < scan.last_term:
         problem = f"expected a term of at least {scan.last_term}, found {entry.term}"
-        raise CorruptLog(path, scan.end, problem, DAMAGE_ADVICE)
+        raise CorruptLogError(path, scan.end, problem, DAMAGE_ADVICE)
 
 
-def _judge(path: Path, data: bytes, used: int, scan: Scan, problem: str, is_last: bool) -> None:
-    """Return where the bytes after ``scan.end`` are a torn tail, raise CorruptLog where they are not."""
+def _check_is_torn_tail(path: Path, data: bytes, used: int, scan: SegmentScan, problem: str, is_last: bool) -> None:
+    """Raise CorruptLogError unless the invalid bytes after `scan.end` are a torn tail."""
     if not is_last:
-        raise CorruptLog(path, scan.end, problem, DAMAGE_ADVICE)
-    following = _next_record(data, used, scan)
+        raise CorruptLogError(path, scan.end, problem, DAMAGE_ADVICE)
+    following = _find_next_record(data, used, scan)
     if following is None:
         return
     start, record = following
-    if record.starts_batch or not _misses_a_sector(data, scan.end, start):
-        readable = (
+    if record.starts_batch or not _has_unwritten_sector(data, scan.end, start):
+        message = (
             f"{problem}, but the later entry {record.entry.index} is readable, so this is not an interrupted write"
         )
-        raise CorruptLog(path, scan.end, readable, DAMAGE_ADVICE)
+        raise CorruptLogError(path, scan.end, message, DAMAGE_ADVICE)
 
 
-def _next_record(data: bytes, used: int, scan: Scan) -> tuple[int, Record] | None:
-    """The first readable record with a later index after the bad one, by trying every offset."""
+def _find_next_record(data: bytes, used: int, scan: SegmentScan) -> tuple[int, LogRecord] | None:
+    """Search every offset after an invalid record for a later valid one. Return (offset, record) or None."""
     lowest = scan.last_index + 2
     highest = lowest + (used - scan.end) // RECORD_OVERHEAD
     for start in range(scan.end + 1, min(used, len(data) - RECORD_OVERHEAD + 1)):
         if lowest <= peek_index(data, start) <= highest:
             try:
                 return start, decode_record(data, start)
-            except BadRecord:
+            except InvalidRecordError:
                 continue
     return None
 
 
-def _misses_a_sector(data: bytes, start: int, end: int) -> bool:
-    """Whether a sector's share of the bytes from ``start``, where a record begins, to ``end`` is all zeros, and too
-    long to be so by nature: where the record begins a length and a checksum are enough."""
-    enough, further = RECORD_BEGINNING, min(end - start, 2 * RECORD_OVERHEAD)
+def _has_unwritten_sector(data: bytes, start: int, end: int) -> bool:
+    """Return whether one sector's part of `data[start:end]` is a run of zeros too long for valid data.
+
+    `start` is a record boundary, where a zero length and checksum are sufficient evidence.
+    """
+    min_zeros, later_min_zeros = RECORD_PREFIX_SIZE, min(end - start, 2 * RECORD_OVERHEAD)
     while start < end:
-        stop = min(end, (start // _SECTOR + 1) * _SECTOR)
-        if stop - start >= enough and not any(data[start:stop]):
+        stop = min(end, (start // _SECTOR_BYTES + 1) * _SECTOR_BYTES)
+        if stop - start >= min_zeros and not any(data[start:stop]):
             return True
-        start, enough = stop, further
+        start, min_zeros = stop, later_min_zeros
     return False

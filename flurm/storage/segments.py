@@ -1,23 +1,20 @@
-"""The segment log: entries in numbered files, appended in batches with one write and one fdatasync each.
+"""The segment log: Raft entries in numbered files, appended in batches of one write and one fdatasync.
 
-A segment is named by the index of its first entry. Only the last one is written; when it has grown large enough the
-next begins. A prefix goes by deleting segments (after a snapshot), a suffix by cutting files (when another leader's
-entries replace it). The offset of every entry is kept in memory, 8 bytes each.
+A segment is named after the index of its first entry. Only the last one is written, and a new one starts when it is
+full. A prefix is removed by deleting segments after a snapshot, and a suffix by truncation when another leader's
+entries replace it. Each entry's offset is kept in memory (8 bytes).
 
-A segment gets its full length when it is begun, as zeros that have their place on the disk: a sync then has no length
-and no new blocks to write down (measured on ext4: the median append of 350 bytes to 50 kB is a sixth to a quarter
-faster). Where there is not plenty of room, or the file system does not have it, the file grows as it is written. What
-is left over is cut off when the next segment begins or the log is closed.
+Segments are preallocated, so a sync has no length or block metadata to write. On ext4 this made the median append of
+350 bytes to 50 kB a sixth to a quarter faster. If space is short or the file system lacks support, the file grows as it
+is written. Unused space is trimmed when the next segment starts or the log is closed.
 
-**When the disk fails.** A write that fails, because the disk is full or broken, is undone: the file is cut back to
-where it was, the error is raised, and the next append finds the log as if nothing had happened. A *sync* that fails
-is another matter: the kernel marks the pages clean although they never reached the disk, so a second sync would
-succeed without having written them, and reading the file would show data that a power cut would lose. The log
-therefore refuses everything after a failed sync (``LogPoisoned``) and has to be opened anew. Opening drops the file
-from the page cache before it is read, so that recovery sees what the disk has, and cuts off what it has not.
+**Disk failures.** A failed write is undone by truncation, and the log stays usable. A failed sync is different: the
+kernel marks the pages clean although they never reached the disk, so a second sync would succeed, and reads would
+return data that a power failure would lose. The log then raises `LogPoisonedError` until it is reopened. Opening drops
+the files from the page cache, so that recovery sees only what is on disk.
 
-One thread at a time. Names and lengths become durable before anything that relies on them is written, and a name is
-gone for good before the next one goes: a crash in between leaves a shorter log, never one with a hole.
+The log is not thread-safe. File names and lengths are synced before anything depends on them, and each deletion is
+synced before the next, so a crash can leave a shorter log but never a gap.
 """
 
 from __future__ import annotations
@@ -28,23 +25,30 @@ from array import array
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from flurm.portable.files import uncache
+from flurm.portable.files import drop_page_cache
 from flurm.raft.records import Entry
-from flurm.storage.errors import CorruptLog, LogPoisoned, StorageError, from_os_error
+from flurm.storage.errors import CorruptLogError, LogPoisonedError, StorageError, from_os_error
 from flurm.storage.files import Device, make_directory, sync_directory
-from flurm.storage.records import HEADER_SIZE, PAYLOAD_MAX, BadRecord, decode_record, encode_header, encode_record
-from flurm.storage.recovery import DAMAGE_ADVICE, Scan, TornTail, scan_segment
+from flurm.storage.records import (
+    HEADER_SIZE,
+    MAX_PAYLOAD_BYTES,
+    InvalidRecordError,
+    decode_record,
+    encode_header,
+    encode_record,
+)
+from flurm.storage.recovery import DAMAGE_ADVICE, SegmentScan, TornTail, scan_segment
 
 SEGMENT_BYTES = 16 * 1024 * 1024
-_PLENTY = 16
-"""Space is taken in advance where this many segments would find room."""
+_MIN_FREE_SEGMENTS = 16
+"""Preallocate only if the disk has room for this many segments."""
 _NAME = "log-{:020d}.seg"
 
 
 class _Segment:
-    """One file: where its entries are."""
+    """One segment file and the offsets of its entries."""
 
-    def __init__(self, path: Path, scan: Scan) -> None:
+    def __init__(self, path: Path, scan: SegmentScan) -> None:
         self.path = path
         self.first_index = scan.first_index
         self.previous_term = scan.previous_term
@@ -66,17 +70,17 @@ class _Segment:
         while offset < len(data):
             try:
                 record = decode_record(data, offset)
-            except BadRecord as error:
-                raise CorruptLog(self.path, start + offset, str(error), DAMAGE_ADVICE) from None
+            except InvalidRecordError as error:
+                raise CorruptLogError(self.path, start + offset, str(error), DAMAGE_ADVICE) from None
             yield record.entry
             offset = record.end
 
 
 class SegmentLog:
-    """The log in ``directory``; opened, it is recovered: ``torn`` says what was cut off, None where nothing was.
+    """The durable Raft log in `directory`. Opening recovers it, and `torn` describes any truncated tail.
 
-    An empty directory begins after the entry (``base_index``, ``base_term``). Raises CorruptLog where the files hold
-    something that no crash explains, StorageError where they cannot be read or written.
+    In an empty directory, the log starts after the entry (`base_index`, `base_term`). Raises CorruptLogError for damage
+    that a crash cannot explain, and StorageError for I/O failures.
     """
 
     def __init__(
@@ -91,7 +95,7 @@ class SegmentLog:
         self.segment_bytes = segment_bytes
         self.torn: TornTail | None = None
         self._device = device or Device()
-        self._poison: str | None = None
+        self._poison_reason: str | None = None
         self._fd = -1
         self._segments: list[_Segment] = []
         self._last_term = base_term
@@ -104,7 +108,7 @@ class SegmentLog:
 
     @property
     def first_index(self) -> int:
-        """Index of the oldest entry held, one more than ``last_index`` where there is none."""
+        """The index of the oldest entry, or `last_index + 1` if the log is empty."""
         return self._segments[0].first_index
 
     @property
@@ -114,7 +118,7 @@ class SegmentLog:
 
     @property
     def last_index(self) -> int:
-        """Index of the newest entry; all up to it are durable."""
+        """The index of the newest entry. All entries up to it are durable."""
         return self._segments[-1].last_index
 
     @property
@@ -124,11 +128,11 @@ class SegmentLog:
 
     @property
     def size(self) -> int:
-        """Bytes in all segments."""
+        """The number of bytes used in all segments."""
         return sum(segment.end for segment in self._segments)
 
-    def holds(self, index: int, term: int) -> bool:
-        """Whether the entry at ``index`` is here with ``term``, or is the one before the first. Raises CorruptLog."""
+    def has_entry(self, index: int, term: int) -> bool:
+        """Return whether (`index`, `term`) is an entry of the log or its base. Raises CorruptLogError."""
         if (index, term) == self.base:
             return True
         if not self.first_index <= index <= self.last_index:
@@ -137,10 +141,10 @@ class SegmentLog:
         return entry.term == term
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Make ``entries``, which must follow the last one, durable with one write and one sync: all or none.
+        """Durably append all of `entries` or none, with one write and one sync. They must follow the last entry.
 
-        Raises StorageFull or StorageError where nothing was written and the log is as before, LogPoisoned where the
-        log must be opened anew.
+        StorageFullError or StorageError means that the log is unchanged. LogPoisonedError means that it must be
+        reopened.
         """
         self._check_usable()
         if not entries:
@@ -152,7 +156,7 @@ class SegmentLog:
         try:
             self._device.write(self._fd, b"".join(data), segment.end)
         except OSError as error:
-            self._cut(segment, segment.end)
+            self._truncate_file(segment, segment.end)
             raise from_os_error("appending to", segment.path, error) from error
         self._sync(segment)
         for record in data:
@@ -161,10 +165,10 @@ class SegmentLog:
         self._last_term = entries[-1].term
 
     def replace(self, entries: Sequence[Entry]) -> None:
-        """Make ``entries`` durable in the place of whatever the log holds from the first one's index on.
+        """Durably write `entries`, first removing any existing entries from their first index onward.
 
-        What they replace is gone for good before they are written: a crash in between leaves neither, never a mixture.
-        Raises as ``append`` and ``truncate_suffix`` do; what was to be replaced may be gone then.
+        The removal is synced first, so a crash never leaves a mixture of old and new entries. Raises as `append` and
+        `truncate_suffix` do, and the old entries may then be gone.
         """
         if entries and entries[0].index <= self.last_index:
             self.truncate_suffix(entries[0].index)
@@ -183,11 +187,11 @@ class SegmentLog:
                 self._open_last()
                 sync_directory(self.directory)
         except OSError as error:
-            raise self._poisoned(f"truncating the Raft log in {self.directory}", error) from error
+            raise self._poison_with(f"truncating the Raft log in {self.directory}", error) from error
         segment = self._segments[-1]
         position = first - segment.first_index
-        self._cut(segment, segment.offsets[position])
-        self._allocate(self._fd, segment.end)
+        self._truncate_file(segment, segment.offsets[position])
+        self._preallocate(self._fd, segment.end)
         del segment.offsets[position:]
         self._last_term = self._read_last_term()
 
@@ -202,7 +206,7 @@ class SegmentLog:
             raise from_os_error("compacting the Raft log in", self.directory, error) from error
 
     def reset(self, base_index: int, base_term: int) -> None:
-        """Forget every entry and go on after (``base_index``, ``base_term``), which a snapshot covers."""
+        """Discard all entries and restart the log after the snapshot at (`base_index`, `base_term`)."""
         self._check_usable()
         try:
             for segment in reversed(self._segments):
@@ -212,43 +216,44 @@ class SegmentLog:
             self._last_term = base_term
             self._begin_segment(base_index + 1)
         except OSError as error:
-            raise self._poisoned(f"resetting the Raft log in {self.directory}", error) from error
+            raise self._poison_with(f"resetting the Raft log in {self.directory}", error) from error
 
     def read(self, first: int, last: int) -> Iterator[Entry]:
-        """The entries from ``first`` to ``last``, both included; all of them must be held."""
+        """Yield the entries from `first` to `last` inclusive, all of which must be in the log."""
         if first <= last and not self.first_index <= first <= last <= self.last_index:
-            asked = f"Raft entries {first} to {last}"
-            raise StorageError(f"{asked} are not all in the log, which has {self.first_index} to {self.last_index}")
+            requested = f"Raft entries {first} to {last}"
+            raise StorageError(f"{requested} are not all in the log, which has {self.first_index} to {self.last_index}")
         for segment in list(self._segments):
             yield from segment.read(max(first, segment.first_index), min(last, segment.last_index))
 
-    def poison(self, why: str) -> None:
-        """Refuse everything from now on, until the log is opened anew."""
-        self._poison = why
+    def poison(self, reason: str) -> None:
+        """Make all further writes fail until the log is reopened."""
+        self._poison_reason = reason
 
     def close(self) -> None:
-        """Let go of the files; everything appended is durable already."""
+        """Close the log. All appended entries are already durable."""
         if self._fd >= 0:
-            if self._poison is None:
+            if self._poison_reason is None:
                 self._trim()
             os.close(self._fd)
             self._fd = -1
-        self._poison = self._poison or "the log was closed"
+        self._poison_reason = self._poison_reason or "the log was closed"
 
     def _encode(self, entries: Sequence[Entry]) -> list[bytes]:
         index, term = self.last_index, self._last_term
         for entry in entries:
             if entry.index != index + 1 or entry.term < term:
-                follows = f"entry {entry.index} of term {entry.term} does not follow {index} of term {term}"
-                raise ValueError(f"{follows}: Raft log entries must be appended in order and without gaps")
-            if len(entry.payload) > PAYLOAD_MAX:
+                problem = f"entry {entry.index} of term {entry.term} does not follow {index} of term {term}"
+                raise ValueError(f"{problem}: Raft log entries must be appended in order and without gaps")
+            if len(entry.payload) > MAX_PAYLOAD_BYTES:
                 raise ValueError(
-                    f"Raft log entry {entry.index} has {len(entry.payload)} bytes; the limit is {PAYLOAD_MAX}"
+                    f"Raft log entry {entry.index} has {len(entry.payload)} bytes; the limit is {MAX_PAYLOAD_BYTES}"
                 )
             index, term = entry.index, entry.term
         return [encode_record(entry, starts_batch=not position) for position, entry in enumerate(entries)]
 
     def _roll(self) -> None:
+        """Start a new segment after the last entry."""
         try:
             self._begin_segment(self.last_index + 1)
         except OSError as error:
@@ -259,7 +264,7 @@ class SegmentLog:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
             self._device.write(fd, encode_header(first_index, self._last_term), 0)
-            self._allocate(fd, HEADER_SIZE)
+            self._preallocate(fd, HEADER_SIZE)
             self._device.sync(fd)
             sync_directory(self.directory)
         except OSError:
@@ -270,22 +275,25 @@ class SegmentLog:
             self._trim()
             os.close(self._fd)
         self._fd = fd
-        scan = Scan(first_index, self._last_term, array("Q"), HEADER_SIZE, self._last_term)
+        scan = SegmentScan(first_index, self._last_term, array("Q"), HEADER_SIZE, self._last_term)
         self._segments.append(_Segment(path, scan))
 
-    def _allocate(self, fd: int, used: int) -> None:
-        """Take the space of a whole segment for the file of ``used`` bytes, where that is to be had for nothing."""
+    def _preallocate(self, fd: int, used: int) -> None:
+        """Preallocate a full segment for a file of `used` bytes if the disk has ample space. Ignores errors."""
         try:
-            room = os.fstatvfs(fd)
-            if room.f_bavail * room.f_frsize >= _PLENTY * self.segment_bytes and used < self.segment_bytes:
+            fs_stats = os.fstatvfs(fd)
+            if (
+                fs_stats.f_bavail * fs_stats.f_frsize >= _MIN_FREE_SEGMENTS * self.segment_bytes
+                and used < self.segment_bytes
+            ):
                 self._device.allocate(fd, self.segment_bytes)
         except OSError:
-            # It may have been extended half-way: zeros behind the end do no harm, but here they are of no use either.
+            # Undo a partial allocation. Trailing zeros are harmless but useless here.
             with contextlib.suppress(OSError):
                 os.ftruncate(fd, used)
 
     def _trim(self) -> None:
-        """Give back what the last segment did not use; after a crash it may still be there, which does no harm."""
+        """Release the last segment's unused preallocation. It is harmless if a crash leaves it in place."""
         if self._segments:
             with contextlib.suppress(OSError):
                 os.ftruncate(self._fd, self._segments[-1].end)
@@ -295,27 +303,30 @@ class SegmentLog:
             os.close(self._fd)
         self._fd = os.open(self._segments[-1].path, os.O_RDWR | os.O_CLOEXEC)
 
-    def _cut(self, segment: _Segment, size: int) -> None:
+    def _truncate_file(self, segment: _Segment, size: int) -> None:
         try:
             self._device.truncate(self._fd, size)
         except OSError as error:
-            raise self._poisoned(f"truncating {segment.path} to {size} bytes", error) from error
+            raise self._poison_with(f"truncating {segment.path} to {size} bytes", error) from error
         segment.end = size
 
     def _sync(self, segment: _Segment) -> None:
         try:
             self._device.sync(self._fd)
         except OSError as error:
-            raise self._poisoned(f"syncing {segment.path}", error) from error
+            raise self._poison_with(f"syncing {segment.path}", error) from error
 
-    def _poisoned(self, doing: str, error: OSError) -> LogPoisoned:
-        self._poison = f"{doing} failed: {error.strerror or error}"
-        return LogPoisoned(f"{self._poison}; the file's contents are uncertain, so the Raft log must be reopened")
+    def _poison_with(self, action: str, error: OSError) -> LogPoisonedError:
+        """Mark the log as poisoned by an I/O error, and return the exception to raise."""
+        self._poison_reason = f"{action} failed: {error.strerror or error}"
+        return LogPoisonedError(
+            f"{self._poison_reason}; the file's contents are uncertain, so the Raft log must be reopened"
+        )
 
     def _check_usable(self) -> None:
-        if self._poison is not None:
-            raise LogPoisoned(
-                f"the Raft log in {self.directory} cannot be written: {self._poison}; it must be reopened"
+        if self._poison_reason is not None:
+            raise LogPoisonedError(
+                f"the Raft log in {self.directory} cannot be written: {self._poison_reason}; it must be reopened"
             )
 
     def _read_last_term(self) -> int:
@@ -335,7 +346,7 @@ class SegmentLog:
                 path.unlink()
                 sync_directory(self.directory)
                 break
-            self._check_follows(path, scan)
+            self._check_contiguous(path, scan)
             self._segments.append(_Segment(path, scan))
             self._last_term = scan.last_term
             self.torn = scan.torn
@@ -343,19 +354,19 @@ class SegmentLog:
             self._open_last()
             if self.torn is not None and self._segments[-1].path == Path(self.torn.path):
                 self._device.truncate(self._fd, self._segments[-1].end)
-            self._allocate(self._fd, self._segments[-1].end)
+            self._preallocate(self._fd, self._segments[-1].end)
 
-    def _check_follows(self, path: Path, scan: Scan) -> None:
+    def _check_contiguous(self, path: Path, scan: SegmentScan) -> None:
         expected = self._segments[-1].last_index + 1 if self._segments else scan.first_index
         if scan.first_index != expected or path.name != _NAME.format(expected):
             problem = f"expected the segment that begins with entry {expected}, found {scan.first_index}"
             advice = "A Raft log segment is missing or was renamed: put it back, or restore a backup."
-            raise CorruptLog(path, 0, problem, advice)
+            raise CorruptLogError(path, 0, problem, advice)
 
 
 def _read_from_disk(path: Path) -> bytes:
-    """All bytes of ``path`` as the disk has them, past whatever the page cache believes."""
+    """Read a whole file from the disk, bypassing cached pages."""
     with path.open("rb") as file:
         os.fsync(file.fileno())
-        uncache(file.fileno())
+        drop_page_cache(file.fileno())
         return file.read()

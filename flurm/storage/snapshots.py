@@ -1,12 +1,12 @@
-"""Snapshots: the applied state as of one log index, as a file that is there whole or not at all.
+"""Snapshot files: the applied state at one log index, written atomically.
 
-A file is a header (magic, format version u32, index u64, term u64, compression u8, length of the configuration u32, the
-configuration, CRC-32C of all that u32), the content, and a footer (length of the content as stored u64, its CRC-32C
-u32). Version 1, still read, had no configuration. It is written to a temporary name, synced, renamed, and the directory
-synced. The last two are kept, so that one damaged file costs no more than the log between them; whoever compacts the
-log keeps it from ``oldest_index`` on.
+A file has a header (magic, format version u32, index u64, term u64, compression u8, configuration length u32, the Raft
+configuration, and a CRC-32C u32 of those fields), the content, and a footer (stored content length u64 and its CRC-32C
+u32). Version 1, which is still readable, has no configuration. A file is written under a temporary name, synced and
+renamed, and then its directory is synced.
 
-Files are written and read piece by piece; only who asks for the content gets all of it at once.
+The last two snapshots are retained, and log compaction stops at `oldest_index`, so one corrupt file only requires
+replaying the log between them. Files are streamed unless the caller asks for the whole content.
 """
 
 from __future__ import annotations
@@ -23,33 +23,33 @@ import google_crc32c
 import msgspec
 
 from flurm.raft.records import Configuration
-from flurm.storage.errors import CorruptSnapshot, from_os_error
+from flurm.storage.errors import CorruptSnapshotError, from_os_error
 from flurm.storage.files import make_directory, remove_leftovers, sync_directory, write_atomically
 
-KEPT = 2
+RETAINED_SNAPSHOTS = 2
 _START = struct.Struct("<8sI")
 _HEADERS = {1: struct.Struct("<8sIQQB"), 2: struct.Struct("<8sIQQBI")}
 _FOOTER = struct.Struct("<QI")
 _CRC = struct.Struct("<I")
 _MAGIC = b"FLURMSNP"
 _VERSION = 2
-_CONFIGURATION_MAX = 1024 * 1024
-_PIECE = 1024 * 1024
+_MAX_CONFIGURATION_BYTES = 1024 * 1024
+_READ_BYTES = 1024 * 1024
 _NAME = "snapshot-{:020d}.snap"
 _ADVICE = "Restore the state directory from a backup or from another controller."
 
 
 class Compression(enum.IntEnum):
-    """How a snapshot's content is stored. The numbers stand on disk."""
+    """The compression of a snapshot's content. The values are stored on disk."""
 
     NONE = 0
     ZLIB = 1
 
 
 class SnapshotInfo(msgspec.Struct, frozen=True):
-    """What a snapshot file is: the state after the entry (index, term), who the cluster was then, its whole size.
+    """A snapshot file's metadata: its log position, Raft configuration, size and path.
 
-    ``configuration`` is None where the file does not say: it was written by a cluster of one.
+    `configuration` is None if the file has none, which means that a single-member cluster wrote it.
     """
 
     index: int
@@ -60,7 +60,7 @@ class SnapshotInfo(msgspec.Struct, frozen=True):
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """A snapshot that was read: the state after the entry (index, term), as its writer encoded it."""
+    """A loaded snapshot: the encoded state after the entry (`index`, `term`)."""
 
     index: int
     term: int
@@ -68,26 +68,26 @@ class Snapshot(msgspec.Struct, frozen=True):
     configuration: Configuration | None = None
 
 
-class Newest(msgspec.Struct, frozen=True):
-    """The newest snapshot that can be read, None where there is none, and what was found wrong with newer ones."""
+class LatestSnapshot(msgspec.Struct, frozen=True):
+    """The newest readable snapshot or None, and the errors of any newer corrupt ones."""
 
     snapshot: Snapshot | None
-    damaged: tuple[CorruptSnapshot, ...] = ()
+    damaged: tuple[CorruptSnapshotError, ...] = ()
 
 
-class NewestInfo(msgspec.Struct, frozen=True):
-    """As ``Newest``, without the content."""
+class LatestSnapshotInfo(msgspec.Struct, frozen=True):
+    """The metadata of the newest readable snapshot or None, and the errors of any newer corrupt ones."""
 
     snapshot: SnapshotInfo | None
-    damaged: tuple[CorruptSnapshot, ...] = ()
+    damaged: tuple[CorruptSnapshotError, ...] = ()
 
 
 class SnapshotStore:
-    """The snapshots in ``directory``. Raises StorageError."""
+    """The snapshot files in `directory`. Its methods raise StorageError."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = make_directory(directory)
-        self._changing = threading.Lock()
+        self._lock = threading.Lock()
         remove_leftovers(directory)
 
     def write(
@@ -98,29 +98,29 @@ class SnapshotStore:
         configuration: Configuration | bytes | None = None,
         compression: Compression = Compression.ZLIB,
     ) -> Path:
-        """Store the state after entry (``index``, ``term``) durably, drop the third newest.
+        """Durably write a snapshot of the state at (`index`, `term`), prune old ones, and return its path.
 
-        ``chunks`` are consumed one by one. ``configuration`` is the one in force at that entry, also as ``encode``
-        made it. Raises StorageError.
+        `chunks` is streamed. `configuration` is the Raft configuration at that entry, and may already be encoded.
+        Raises StorageError.
         """
         if compression is Compression.ZLIB:
-            chunks = _compressed(chunks)
+            chunks = _compress(chunks)
         path = self.path(index)
-        write_atomically(path, _file(_header(index, term, configuration, compression), chunks))
+        write_atomically(path, _file_chunks(_encode_header(index, term, configuration, compression), chunks))
         self._drop_old()
         return path
 
-    def take_over(self, path: Path, configuration: Configuration) -> SnapshotInfo:
-        """Make the file at ``path``, on this file system, one of the snapshots, durably; ``path`` is gone then.
+    def install(self, path: Path, configuration: Configuration) -> SnapshotInfo:
+        """Verify a snapshot file on the same file system and durably move it into the store.
 
-        One that does not say its configuration gets ``configuration``. Raises CorruptSnapshot, StorageError.
+        `configuration` is added if the file has none. Raises CorruptSnapshotError or StorageError.
         """
         info = self.check(path)
         target = self.path(info.index)
         if info.configuration is None:
-            header, chunks = _stored(path)
-            again = _header(info.index, info.term, configuration, header.compression)
-            write_atomically(target, _file(again, chunks))
+            header, chunks = _open_snapshot(path)
+            new_header = _encode_header(info.index, info.term, configuration, header.compression)
+            write_atomically(target, _file_chunks(new_header, chunks))
         try:
             if info.configuration is None:
                 path.unlink()
@@ -132,28 +132,28 @@ class SnapshotStore:
         self._drop_old()
         return msgspec.structs.replace(info, configuration=info.configuration or configuration, path=target)
 
-    def newest(self) -> Newest:
-        """The newest snapshot whose content is what was written, with a report of each newer one that is not."""
-        damaged: list[CorruptSnapshot] = []
+    def newest(self) -> LatestSnapshot:
+        """Load the newest intact snapshot, and report any newer corrupt ones."""
+        damaged: list[CorruptSnapshotError] = []
         for path in reversed(self.paths()):
             try:
-                return Newest(self.read(path), tuple(damaged))
-            except CorruptSnapshot as error:
+                return LatestSnapshot(self.read(path), tuple(damaged))
+            except CorruptSnapshotError as error:
                 damaged.append(error)
-        return Newest(None, tuple(damaged))
+        return LatestSnapshot(None, tuple(damaged))
 
-    def newest_info(self) -> NewestInfo:
-        """What the newest whole snapshot is, read through once and not kept in memory."""
-        damaged: list[CorruptSnapshot] = []
+    def newest_info(self) -> LatestSnapshotInfo:
+        """Find and verify the newest intact snapshot without keeping its content in memory."""
+        damaged: list[CorruptSnapshotError] = []
         for path in reversed(self.paths()):
             try:
-                return NewestInfo(self.check(path), tuple(damaged))
-            except CorruptSnapshot as error:
+                return LatestSnapshotInfo(self.check(path), tuple(damaged))
+            except CorruptSnapshotError as error:
                 damaged.append(error)
-        return NewestInfo(None, tuple(damaged))
+        return LatestSnapshotInfo(None, tuple(damaged))
 
     def oldest_index(self) -> int:
-        """Index of the oldest snapshot kept, 0 where there is none: the log is needed from the next entry on."""
+        """Return the index of the oldest snapshot, or 0 if there is none. Later log entries must be retained."""
         paths = self.paths()
         return _index_of(paths[0]) if paths else 0
 
@@ -167,22 +167,22 @@ class SnapshotStore:
 
     @staticmethod
     def read(path: Path) -> Snapshot:
-        """The snapshot in ``path``. Raises CorruptSnapshot, StorageError."""
-        header, chunks = _stored(path)
+        """Read, verify and decompress a snapshot file. Raises CorruptSnapshotError or StorageError."""
+        header, chunks = _open_snapshot(path)
         if header.compression is Compression.ZLIB:
-            chunks = _decompressed(chunks)
+            chunks = _decompress(chunks)
         try:
             content = b"".join(chunks)
         except zlib.error as error:
-            raise CorruptSnapshot(path, 0, f"the snapshot cannot be decompressed: {error}", _ADVICE) from error
+            raise CorruptSnapshotError(path, 0, f"the snapshot cannot be decompressed: {error}", _ADVICE) from error
         except OSError as error:
             raise from_os_error("reading", path, error) from error
         return Snapshot(header.index, header.term, content, header.configuration)
 
     @staticmethod
     def check(path: Path) -> SnapshotInfo:
-        """What the file at ``path`` is, once all of it has been found whole. Raises CorruptSnapshot, StorageError."""
-        header, chunks = _stored(path)
+        """Verify a whole snapshot file and return its metadata. Raises CorruptSnapshotError or StorageError."""
+        header, chunks = _open_snapshot(path)
         try:
             for _ in chunks:
                 pass
@@ -192,18 +192,18 @@ class SnapshotStore:
         return SnapshotInfo(header.index, header.term, header.configuration, size, path)
 
     def path(self, index: int) -> Path:
-        """Where the snapshot of ``index`` is, or would be."""
+        """Return the file path for the snapshot at `index`, whether or not it exists."""
         return self.directory / _NAME.format(index)
 
     def paths(self) -> list[Path]:
-        """The snapshot files, oldest first."""
+        """Return the snapshot files, oldest first."""
         return sorted(self.directory.glob("snapshot-*.snap"))
 
     def _drop_old(self, min_index: int = 0) -> None:
         try:
-            with self._changing:
+            with self._lock:
                 for age, path in enumerate(reversed(self.paths())):
-                    if age >= KEPT or _index_of(path) < min_index:
+                    if age >= RETAINED_SNAPSHOTS or _index_of(path) < min_index:
                         path.unlink()
                 sync_directory(self.directory)
         except OSError as error:
@@ -221,14 +221,16 @@ class _Header(msgspec.Struct, frozen=True):
     configuration: Configuration | None
 
 
-def _header(index: int, term: int, configuration: Configuration | bytes | None, compression: Compression) -> bytes:
+def _encode_header(
+    index: int, term: int, configuration: Configuration | bytes | None, compression: Compression
+) -> bytes:
     encoded = configuration.encode() if isinstance(configuration, Configuration) else configuration or b""
     header = _HEADERS[_VERSION].pack(_MAGIC, _VERSION, index, term, compression, len(encoded)) + encoded
     return header + _CRC.pack(google_crc32c.value(header))
 
 
-def _file(header: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """A whole file of content ``chunks`` as they are stored."""
+def _file_chunks(header: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the bytes of a snapshot file: the header, the stored content and the footer."""
     yield header
     length, crc = 0, 0
     for chunk in chunks:
@@ -237,22 +239,22 @@ def _file(header: bytes, chunks: Iterable[bytes]) -> Iterator[bytes]:
     yield _FOOTER.pack(length, crc)
 
 
-def _compressed(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def _compress(chunks: Iterable[bytes]) -> Iterator[bytes]:
     compressor = zlib.compressobj(level=1)
     for chunk in chunks:
         yield compressor.compress(chunk)
     yield compressor.flush()
 
 
-def _decompressed(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def _decompress(chunks: Iterable[bytes]) -> Iterator[bytes]:
     decompressor = zlib.decompressobj()
     for chunk in chunks:
         yield decompressor.decompress(chunk)
     yield decompressor.flush()
 
 
-def _stored(path: Path) -> tuple[_Header, Iterator[bytes]]:
-    """The header of the file at ``path``, and its content as it is stored, which is checked as it is read."""
+def _open_snapshot(path: Path) -> tuple[_Header, Iterator[bytes]]:
+    """Return a snapshot file's header and an iterator that verifies its stored content while reading it."""
     try:
         file = path.open("rb")
         try:
@@ -270,38 +272,40 @@ def _read_header(path: Path, file: BinaryIO) -> _Header:
     magic, version = _START.unpack(start) if len(start) == _START.size else (start, 0)
     if magic != _MAGIC or version not in _HEADERS:
         problem = f"expected a snapshot of format version 1 or {_VERSION}, found {magic!r} of version {version}"
-        raise CorruptSnapshot(path, 0, problem, f"{_ADVICE} If a newer release wrote the snapshot, use that release.")
+        raise CorruptSnapshotError(
+            path, 0, problem, f"{_ADVICE} If a newer release wrote the snapshot, use that release."
+        )
     layout = _HEADERS[version]
     data = start + file.read(layout.size - _START.size)
     fields = layout.unpack(data) if len(data) == layout.size else (0, 0, 0, 0, 0)
     _, _, index, term, compression, *length = fields
-    if length and length[0] <= _CONFIGURATION_MAX:
+    if length and length[0] <= _MAX_CONFIGURATION_BYTES:
         data += file.read(length[0])
-    crc, found = file.read(_CRC.size), google_crc32c.value(data)
-    if crc != _CRC.pack(found):
-        problem = f"expected a snapshot header with CRC-32C {crc[::-1].hex()}, found {found:08x}"
-        raise CorruptSnapshot(path, 0, problem, _ADVICE)
+    crc, actual = file.read(_CRC.size), google_crc32c.value(data)
+    if crc != _CRC.pack(actual):
+        problem = f"expected a snapshot header with CRC-32C {crc[::-1].hex()}, found {actual:08x}"
+        raise CorruptSnapshotError(path, 0, problem, _ADVICE)
     encoded = data[layout.size :]
     try:
         configuration = Configuration.decode(encoded) if encoded else None
         return _Header(index, term, Compression(compression), configuration)
     except (ValueError, msgspec.DecodeError) as error:
-        raise CorruptSnapshot(
+        raise CorruptSnapshotError(
             path, 0, str(error), "The snapshot was written by a newer release: use that release."
         ) from error
 
 
 def _read_content(path: Path, file: BinaryIO) -> Iterator[bytes]:
-    """The stored content that follows in ``file``; the footer is behind it and says whether it is whole."""
+    """Yield the stored content that follows the header, and verify it against the footer at the end."""
     with file:
         start = file.tell()
-        length, crc, kept = 0, 0, b""
-        while piece := file.read(_PIECE):
-            piece = kept + piece
-            chunk, kept = piece[: -_FOOTER.size], piece[-_FOOTER.size :]
+        length, crc, tail = 0, 0, b""
+        while block := file.read(_READ_BYTES):
+            block = tail + block
+            chunk, tail = block[: -_FOOTER.size], block[-_FOOTER.size :]
             length, crc = length + len(chunk), google_crc32c.extend(crc, chunk)
             yield chunk
-        expected_length, expected = _FOOTER.unpack(kept) if len(kept) == _FOOTER.size else (0, 0)
-        if len(kept) < _FOOTER.size or expected_length != length or expected != crc:
-            expects = f"expected {expected_length} bytes with CRC-32C {expected:08x}"
-            raise CorruptSnapshot(path, start, f"{expects}, found {length} with {crc:08x}", _ADVICE)
+        expected_length, expected = _FOOTER.unpack(tail) if len(tail) == _FOOTER.size else (0, 0)
+        if len(tail) < _FOOTER.size or expected_length != length or expected != crc:
+            expectation = f"expected {expected_length} bytes with CRC-32C {expected:08x}"
+            raise CorruptSnapshotError(path, start, f"{expectation}, found {length} with {crc:08x}", _ADVICE)

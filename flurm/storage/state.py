@@ -1,7 +1,7 @@
-"""What a state directory holds as a cluster, when no controller runs on it: the newest snapshot, and the log after it.
+"""Rebuilds the cluster state of a stopped controller from its newest snapshot and the log after it.
 
-All of the log counts, also what its last leader may not have had committed when it ended: a cluster of one commits it
-as soon as it starts, and of several members only their majority could tell.
+The whole log is replayed, including entries that may be uncommitted. A single controller commits them at its next
+start, and with several, only a majority could decide.
 """
 
 from __future__ import annotations
@@ -20,48 +20,50 @@ from flurm.storage.layout import Store
 from flurm.storage.snapshots import Snapshot
 
 
-class State(msgspec.Struct, frozen=True):
-    """A cluster as of the entry (index, term)."""
+class AppliedState(msgspec.Struct, frozen=True):
+    """The cluster state after the log entry (`index`, `term`)."""
 
     cluster: Cluster
     index: int
     term: int
 
 
-def read_back(store: Store) -> State:
-    """The newest state in ``store``, which no log writer may be using. Raises CorruptFile, StorageError."""
+def load_latest_state(store: Store) -> AppliedState:
+    """Rebuild the latest state from a store that has no active writer. Raises CorruptFileError or StorageError."""
     newest = store.snapshots.newest().snapshot
-    after = newest.index + 1 if newest else 1
-    return replay(newest, store.segments.read(after, store.segments.last_index), store.blobs.keep)
+    first_index = newest.index + 1 if newest else 1
+    return replay(newest, store.segments.read(first_index, store.segments.last_index), store.blobs.stage)
 
 
-def replay(newest: Snapshot | None, entries: Iterable[Entry], keep: Callable[[Mapping[str, bytes]], object]) -> State:
-    """The state that ``newest`` and the ``entries`` after it make; ``keep`` gets the blobs that the entries bring.
+def replay(
+    base: Snapshot | None, entries: Iterable[Entry], on_blobs: Callable[[Mapping[str, bytes]], object]
+) -> AppliedState:
+    """Apply log entries on top of a snapshot, passing the blobs in them to `on_blobs`.
 
-    Raises msgspec.DecodeError where they hold something that this release does not know.
+    Raises msgspec.DecodeError for content that this release does not know.
     """
     cluster, index, term = Cluster(), 0, 0
-    if newest is not None:
-        cluster, index, term = snapshot.load(newest.content), newest.index, newest.term
+    if base is not None:
+        cluster, index, term = snapshot.load(base.content), base.index, base.term
     for entry in entries:
         index, term = entry.index, entry.term
         if entry.kind is EntryKind.COMMAND:
             command = commands.decode(entry.payload)
-            if blobs := commands.blobs_in(command):
-                keep(blobs)
+            if blobs := commands.get_blobs(command):
+                on_blobs(blobs)
             cluster = apply(cluster, command).cluster
         elif entry.kind is EntryKind.MACHINE_VERSION:
-            cluster = machine.switch(cluster, log_machine.decode(entry.payload))
-    return State(cluster, index, term)
+            cluster = machine.switch_version(cluster, log_machine.decode(entry.payload))
+    return AppliedState(cluster, index, term)
 
 
-def blobs_of(cluster: Cluster) -> set[str]:
-    """The digests of the scripts and environments that ``cluster`` refers to."""
-    steps = (step for each in cluster.steps.values() for step in (*each.running, *each.queued))
-    of_steps = {digest for step in steps for digest in step.spec.orders}
-    return of_steps | {digest for job in cluster.jobs.values() for digest in blobs_of_job(job)}
+def referenced_blobs(cluster: Cluster) -> set[str]:
+    """Return the digests of all scripts and environments that the cluster's jobs and steps refer to."""
+    steps = (step for job_steps in cluster.steps.values() for step in (*job_steps.running, *job_steps.queued))
+    step_digests = {digest for step in steps for digest in step.spec.launch_digests}
+    return step_digests | {digest for job in cluster.jobs.values() for digest in job_blob_digests(job)}
 
 
-def blobs_of_job(job: Job) -> set[str]:
-    """The digests of the job's script and environment."""
+def job_blob_digests(job: Job) -> set[str]:
+    """Return the digests of a job's script and environment."""
     return {digest for digest in (job.script.digest, job.script.environment_digest) if digest}

@@ -1,11 +1,11 @@
-"""Snapshots on their way from one member to another: the file as it is, in pieces.
+"""Transfers snapshot files between members, unchanged and in chunks.
 
-``Outgoing`` hands out pieces of a snapshot. It keeps the file open while it is being sent, so that newer snapshots may
-replace it meanwhile: only the whole of one file is worth anything to the receiver.
+`SnapshotReader` keeps a file open while it is being sent, so the transfer can finish even if newer snapshots replace
+it.
 
-``Incoming`` takes the pieces in, each one durable before it is answered. They gather in a file beside the snapshots
-(``incoming-<index>-<term>.part``) that outlives a restart: all of it but the last megabyte is known to be durable then,
-for at most that much is written between two syncs. The last piece makes it a snapshot, once its checksums are right.
+`SnapshotReceiver` syncs each chunk before acknowledging it. Chunks accumulate in `incoming-<index>-<term>.part`, which
+survives a restart. All but its last MiB is then known to be durable, because at most that much is written between
+syncs. After the last chunk, the file is verified and installed.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ import msgspec
 
 from flurm.raft.effects import StoreChunk
 from flurm.raft.events import ChunkFailed, ChunkStored
-from flurm.storage.errors import CorruptSnapshot, StorageError, from_os_error
+from flurm.storage.errors import CorruptSnapshotError, StorageError, from_os_error
 from flurm.storage.files import Device, sync_directory
 from flurm.storage.snapshots import SnapshotInfo, SnapshotStore
 
-PIECE_BYTES = 1024 * 1024
-_KEPT_OPEN = 4
+MAX_UNSYNCED_BYTES = 1024 * 1024
+_MAX_OPEN_SNAPSHOTS = 4
 _NAME = "incoming-{:020d}-{:020d}.part"
 
 
-class _Open(msgspec.Struct, frozen=True):
+class _OpenSnapshot(msgspec.Struct, frozen=True):
     info: SnapshotInfo
     fd: int
 
 
-class Piece(msgspec.Struct, frozen=True):
-    """Bytes of a snapshot file from ``offset``; with ``done`` they are the last ones."""
+class SnapshotChunk(msgspec.Struct, frozen=True):
+    """Bytes of a snapshot file starting at `offset`. `done` marks the last chunk."""
 
     snapshot: SnapshotInfo
     offset: int
@@ -43,39 +43,39 @@ class Piece(msgspec.Struct, frozen=True):
     done: bool
 
 
-class Outgoing:
-    """Reads pieces of the snapshots in ``snapshots``, for several receivers at once and from any thread."""
+class SnapshotReader:
+    """A thread-safe source of snapshot chunks for several concurrent receivers."""
 
     def __init__(self, snapshots: SnapshotStore) -> None:
         self._snapshots = snapshots
-        self._open: OrderedDict[int, _Open] = OrderedDict()
+        self._open: OrderedDict[int, _OpenSnapshot] = OrderedDict()
         self._lock = threading.Lock()
 
-    def read(self, index: int, offset: int, size: int) -> Piece:
-        """Up to ``size`` bytes of snapshot ``index`` from ``offset``, of the newest from 0 where that is not open.
+    def read(self, index: int, offset: int, size: int) -> SnapshotChunk:
+        """Read up to `size` bytes of snapshot `index`, starting at `offset`.
 
-        A transfer begins with offset 0, whatever the index, and gets the newest. Raises StorageError, also where there
-        is no snapshot.
+        If `offset` is 0 or that snapshot is not open, return the start of the newest one. Raises StorageError, also if
+        there is no snapshot.
         """
         with self._lock:
-            found = self._open.get(index) if offset > 0 else None
-            if found is None or offset > found.info.size:
-                found, offset = self._newest(), 0
-            self._open.move_to_end(found.info.index)
+            opened = self._open.get(index) if offset > 0 else None
+            if opened is None or offset > opened.info.size:
+                opened, offset = self._open_newest(), 0
+            self._open.move_to_end(opened.info.index)
             try:
-                data = os.pread(found.fd, size, offset)
+                data = os.pread(opened.fd, size, offset)
             except OSError as error:
-                raise from_os_error("reading", found.info.path, error) from error
-            return Piece(found.info, offset, data, done=offset + len(data) >= found.info.size)
+                raise from_os_error("reading", opened.info.path, error) from error
+            return SnapshotChunk(opened.info, offset, data, done=offset + len(data) >= opened.info.size)
 
     def close(self) -> None:
-        """Let go of the files."""
+        """Close all open snapshot files."""
         with self._lock:
             while self._open:
                 os.close(self._open.popitem()[1].fd)
 
-    def _newest(self) -> _Open:
-        """The newest snapshot, opened and found whole: a damaged one would be sent in vain, again and again."""
+    def _open_newest(self) -> _OpenSnapshot:
+        """Open the newest intact snapshot. It is verified first, or a corrupt one would be resent forever."""
         paths = self._snapshots.paths()
         last = max(self._open, default=-1)
         if paths and self._snapshots.path(last) == paths[-1]:
@@ -85,37 +85,37 @@ class Outgoing:
             raise StorageError(f"there is no snapshot in {self._snapshots.directory} to send")
         if info.index not in self._open:
             try:
-                self._open[info.index] = _Open(info, os.open(info.path, os.O_RDONLY | os.O_CLOEXEC))
+                self._open[info.index] = _OpenSnapshot(info, os.open(info.path, os.O_RDONLY | os.O_CLOEXEC))
             except FileNotFoundError:
-                return self._newest()
+                return self._open_newest()
             except OSError as error:
                 raise from_os_error("opening", info.path, error) from error
-            while len(self._open) > _KEPT_OPEN:
+            while len(self._open) > _MAX_OPEN_SNAPSHOTS:
                 os.close(self._open.popitem(last=False)[1].fd)
         return self._open[info.index]
 
 
-Stored: TypeAlias = ChunkStored | ChunkFailed | SnapshotInfo
-"""What became of a piece; a SnapshotInfo where it was the last one and the snapshot is in place."""
+ChunkResult: TypeAlias = ChunkStored | ChunkFailed | SnapshotInfo
+"""The result of storing a chunk. A SnapshotInfo means that the snapshot is complete and installed."""
 
 
-class Incoming:
-    """Takes one snapshot at a time into ``snapshots``; for one thread. A piece of another one begins anew."""
+class SnapshotReceiver:
+    """A single-threaded receiver of one snapshot at a time. A chunk of another snapshot restarts it."""
 
     def __init__(self, snapshots: SnapshotStore, device: Device | None = None) -> None:
         self._snapshots = snapshots
         self._device = device or Device()
-        self._part: tuple[int, int] | None = None
+        self._receiving: tuple[int, int] | None = None
         self._fd = -1
         self._end = 0
-        self._placed: tuple[int, int] | None = None
+        self._installed: tuple[int, int] | None = None
 
-    def store(self, chunk: StoreChunk) -> Stored | None:
-        """Make ``chunk`` durable; None where it came before, and its snapshot is in place. Raises nothing.
+    def store(self, chunk: StoreChunk) -> ChunkResult | None:
+        """Durably store a chunk and return the result, or None if its snapshot is already installed.
 
-        ``ChunkFailed`` says from which byte on pieces are wanted.
+        Never raises. A `ChunkFailed` result gives the offset from which to resend.
         """
-        if self._placed == (chunk.index, chunk.term):
+        if self._installed == (chunk.index, chunk.term):
             return None
         try:
             self._open(chunk)
@@ -124,8 +124,8 @@ class Incoming:
                     chunk.index, self._end, f"the snapshot chunks before byte {chunk.offset} are missing"
                 )
             self._write(chunk.data[self._end - chunk.offset :])
-            return self._place(chunk) if chunk.done else ChunkStored(chunk.index, self._end)
-        except CorruptSnapshot as error:
+            return self._install(chunk) if chunk.done else ChunkStored(chunk.index, self._end)
+        except CorruptSnapshotError as error:
             self._discard()
             return ChunkFailed(chunk.index, 0, str(error))
         except OSError as error:
@@ -135,64 +135,65 @@ class Incoming:
             return ChunkFailed(chunk.index, self._end, str(error))
 
     def close(self) -> None:
-        """Let go of the file; what was durable waits for the next piece."""
+        """Close the partial file, leaving it on disk so that the transfer can resume."""
         if self._fd >= 0:
             os.close(self._fd)
-        self._fd, self._part, self._end = -1, None, 0
+        self._fd, self._receiving, self._end = -1, None, 0
 
     def _open(self, chunk: StoreChunk) -> None:
-        """Make the file that ``chunk`` belongs to the open one, emptied where the chunk is the first."""
-        wanted = (chunk.index, chunk.term)
-        if self._part != wanted:
+        """Open the partial file that `chunk` belongs to, truncating it if this is the first chunk."""
+        position = (chunk.index, chunk.term)
+        if self._receiving != position:
             self.close()
-            path = self._path(wanted)
+            path = self._path(position)
             for other in self._snapshots.directory.glob("incoming-*.part"):
                 if other != path:
                     other.unlink()
             self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            self._part = wanted
-            self._end = max(0, os.fstat(self._fd).st_size - PIECE_BYTES)
+            self._receiving = position
+            self._end = max(0, os.fstat(self._fd).st_size - MAX_UNSYNCED_BYTES)
             sync_directory(self._snapshots.directory)
         if chunk.offset == 0:
             self._end = 0
             self._device.truncate(self._fd, 0)
 
     def _write(self, data: bytes) -> None:
-        """Append ``data``, with a sync at least every PIECE_BYTES."""
-        for start in range(0, len(data), PIECE_BYTES):
-            piece = data[start : start + PIECE_BYTES]
+        """Append `data`, syncing at least every `MAX_UNSYNCED_BYTES`."""
+        for start in range(0, len(data), MAX_UNSYNCED_BYTES):
+            block = data[start : start + MAX_UNSYNCED_BYTES]
             try:
-                self._device.write(self._fd, piece, self._end)
+                self._device.write(self._fd, block, self._end)
                 self._device.sync(self._fd)
             except OSError:
-                self._cut()
+                self._truncate_unsynced()
                 raise
-            self._end += len(piece)
+            self._end += len(block)
 
-    def _cut(self) -> None:
-        """Cut off what was not synced; what was stays good, also when a sync failed."""
+    def _truncate_unsynced(self) -> None:
+        """Remove the unsynced bytes. Previously synced data remains valid even after a failed sync."""
         try:
             self._device.truncate(self._fd, self._end)
         except OSError:
             self._discard()
 
-    def _place(self, chunk: StoreChunk) -> SnapshotInfo:
-        assert self._part is not None
+    def _install(self, chunk: StoreChunk) -> SnapshotInfo:
+        """Verify the completed file and move it into the snapshot store."""
+        assert self._receiving is not None
         self._device.truncate(self._fd, self._end)
-        path = self._path(self._part)
+        path = self._path(self._receiving)
         info = self._snapshots.check(path)
-        if (info.index, info.term) != self._part:
-            problem = f"expected the snapshot with index and term {self._part}, found ({info.index}, {info.term})"
-            raise CorruptSnapshot(path, 0, problem, "The leader will send the snapshot again.")
-        info = self._snapshots.take_over(path, chunk.configuration)
-        self._placed = self._part
+        if (info.index, info.term) != self._receiving:
+            problem = f"expected the snapshot with index and term {self._receiving}, found ({info.index}, {info.term})"
+            raise CorruptSnapshotError(path, 0, problem, "The leader will send the snapshot again.")
+        info = self._snapshots.install(path, chunk.configuration)
+        self._installed = self._receiving
         self.close()
         return info
 
     def _discard(self) -> None:
-        if self._part is not None:
-            self._path(self._part).unlink(missing_ok=True)
+        if self._receiving is not None:
+            self._path(self._receiving).unlink(missing_ok=True)
         self.close()
 
-    def _path(self, part: tuple[int, int]) -> Path:
-        return self._snapshots.directory / _NAME.format(*part)
+    def _path(self, position: tuple[int, int]) -> Path:
+        return self._snapshots.directory / _NAME.format(*position)

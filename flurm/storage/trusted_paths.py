@@ -1,9 +1,9 @@
-"""Opening files in directories that somebody else may write in, such as those that root's daemon gave to SlurmUser.
+"""Opens files safely in directories that another user can write, such as SlurmUser's when running as root.
 
-Who may write in a directory may put a link in the place of any name there, at any moment. So a path is walked one name
-at a time below open directories. A symbolic link is followed where root or this process's user has put it there, and
-refused where somebody else has; so is a hard link to a file that is none of theirs. What is given to another user is
-first opened, and only then looked at. Standard library only.
+That user can replace any name with a link at any time, so a path is resolved one component at a time relative to open
+directories. Symbolic links made by root or this process's user are followed and other users' are refused, as are hard
+links to files that they do not own. A file is opened before it is inspected for a change of owner. Standard library
+only.
 """
 
 from __future__ import annotations
@@ -17,86 +17,86 @@ from pathlib import Path
 
 from flurm.portable import files
 
-__all__ = ["give", "give_all", "is_at", "make_directory", "open_file", "open_log"]
+__all__ = ["chown_file", "chown_tree", "is_same_file", "make_directory", "open_file", "open_log"]
 
-_LOG_MODES = 0o640
-"""The most that may be allowed on a log that is there: a site may have let a group read it."""
-_MOST_LINKS = 40
+_MAX_LOG_MODE = 0o640
+"""The widest mode allowed on an existing log. A site may have made it group-readable."""
+_MAX_SYMLINKS = 40
 
-Made = Callable[[int], object]
+CreateCallback = Callable[[int], object]
 
 
 def open_file(path: Path, flags: int, mode: int = 0o600) -> int:
-    """Open a file, whose name nobody else has made another one's. Raises OSError."""
-    with _named(path):
-        parent, name = _parent(path)
+    """Open a file, refusing untrusted symbolic and hard links, and return its descriptor. Raises OSError."""
+    with _errors_with_path(path):
+        parent, name = _open_parent(path)
         try:
-            handle = os.open(name, flags | os.O_CLOEXEC | _no_link(parent), mode, dir_fd=parent)
-            if _is_planted(os.fstat(parent), os.fstat(handle)):
-                os.close(handle)
+            fd = os.open(name, flags | os.O_CLOEXEC | _nofollow_flag(parent), mode, dir_fd=parent)
+            if _is_untrusted_hard_link(os.fstat(parent), os.fstat(fd)):
+                os.close(fd)
                 raise PermissionError(errno.EPERM, "refusing to open a hard link to another user's file")
-            return handle
+            return fd
         finally:
             os.close(parent)
 
 
 def open_log(path: Path) -> int:
-    """Open a file to add to, made for its owner only; one that all may read is so no longer. Raises OSError."""
-    handle = open_file(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-    found = os.fstat(handle)
-    if stat.S_ISREG(found.st_mode) and stat.S_IMODE(found.st_mode) & ~_LOG_MODES:
-        with contextlib.suppress(PermissionError):  # it belongs to somebody else, who lets us write
-            os.fchmod(handle, 0o600)
-    return handle
+    """Open a log for appending, creating it with mode 0600 and tightening wider permissions. Raises OSError."""
+    fd = open_file(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+    info = os.fstat(fd)
+    if stat.S_ISREG(info.st_mode) and stat.S_IMODE(info.st_mode) & ~_MAX_LOG_MODE:
+        with contextlib.suppress(PermissionError):  # Another user owns it and lets us write to it.
+            os.fchmod(fd, 0o600)
+    return fd
 
 
-def make_directory(path: Path, made: Made = lambda directory: None) -> int:
-    """Open a directory (for `dir_fd`), made with all above it where missing. Raises OSError.
+def make_directory(path: Path, on_create: CreateCallback = lambda directory: None) -> int:
+    """Open a directory for use as `dir_fd`, creating it and any missing parents. Raises OSError.
 
-    `made` is called with each directory that was made, open.
+    `on_create` is called with the descriptor of each directory that is created.
     """
-    with _named(path):
-        parent, name = _parent(path, made)
+    with _errors_with_path(path):
+        parent, name = _open_parent(path, on_create)
         try:
-            return _entered(parent, name, made)
+            return _open_subdirectory(parent, name, on_create)
         finally:
             os.close(parent)
 
 
-def give_all(directory: int, uid: int, gid: int) -> None:
-    """Give an open directory to a user with the files and directories in it.
+def chown_tree(directory: int, uid: int, gid: int) -> None:
+    """Recursively change the owner of an open directory, skipping files with several hard links.
 
-    But for what has a second name: that may lie where the user must not write, who has put the link here.
+    The new owner could have planted such a link to a file that they must not write.
     """
-    for _, _, names, handle in os.fwalk(".", dir_fd=directory):
-        os.fchown(handle, uid, gid)
+    for _, _, names, dir_fd in os.fwalk(".", dir_fd=directory):
+        os.fchown(dir_fd, uid, gid)
         for name in names:
-            with contextlib.suppress(OSError):  # a link, a socket, or gone
-                file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=handle)
+            with contextlib.suppress(OSError):  # It is a symlink or a socket, or was deleted.
+                fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=dir_fd)
                 try:
-                    give(file, uid, gid)
+                    chown_file(fd, uid, gid)
                 finally:
-                    os.close(file)
+                    os.close(fd)
 
 
-def give(file: int, uid: int, gid: int) -> None:
-    """Give an open file to a user, unless it has a second name."""
-    found = os.fstat(file)
-    if stat.S_ISREG(found.st_mode) and found.st_nlink == 1:
-        os.fchown(file, uid, gid)
+def chown_file(fd: int, uid: int, gid: int) -> None:
+    """Change the owner of an open regular file, unless it has several hard links."""
+    info = os.fstat(fd)
+    if stat.S_ISREG(info.st_mode) and info.st_nlink == 1:
+        os.fchown(fd, uid, gid)
 
 
-def is_at(path: Path, file: int) -> bool:
-    """Whether a path still leads to an open file."""
+def is_same_file(path: Path, fd: int) -> bool:
+    """Return whether `path` still refers to the open file `fd`."""
     try:
-        return os.path.samestat(path.stat(), os.fstat(file))
+        return os.path.samestat(path.stat(), os.fstat(fd))
     except FileNotFoundError:
         return False
 
 
 @contextlib.contextmanager
-def _named(path: Path) -> Iterator[None]:
-    """Have errors name the whole path: the system is told but the last name of it."""
+def _errors_with_path(path: Path) -> Iterator[None]:
+    """Put the full path in any OSError, because the system calls see only its last component."""
     try:
         yield
     except OSError as error:
@@ -104,29 +104,29 @@ def _named(path: Path) -> Iterator[None]:
         raise
 
 
-def _parent(path: Path, made: Made | None = None) -> tuple[int, str]:
-    """The directory that a path ends in, open, and the last name, which is no link that is to be followed."""
+def _open_parent(path: Path, on_create: CreateCallback | None = None) -> tuple[int, str]:
+    """Resolve a path through trusted symlinks, and return (parent directory descriptor, final name)."""
     names, links = list(reversed(path.absolute().parts)), 0
-    with contextlib.ExitStack() as opened:
-        handle = -1
+    with contextlib.ExitStack() as cleanup:
+        fd = -1
         while True:
             name = names.pop() if names else "."
-            target = _link(handle, name, path) if handle >= 0 else None
+            target = _read_trusted_link(fd, name, path) if fd >= 0 else None
             if target is not None:
                 links += 1
-                if links > _MOST_LINKS:
+                if links > _MAX_SYMLINKS:
                     raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
                 names.extend(reversed(target.parts))
-            elif names or handle < 0:
-                handle = _entered(handle, name, made)
-                opened.callback(os.close, handle)
+            elif names or fd < 0:
+                fd = _open_subdirectory(fd, name, on_create)
+                cleanup.callback(os.close, fd)
             else:
-                return os.dup(handle), name
+                return os.dup(fd), name
 
 
-def _link(directory: int, name: str, path: Path) -> Path | None:
-    """Where a symbolic link leads; None for what is none. Raises PermissionError for one of somebody else."""
-    if not _no_link(directory) or (link := files.link_in(directory, name)) is None:
+def _read_trusted_link(directory: int, name: str, path: Path) -> Path | None:
+    """Return a symlink's target, or None if `name` is not one. Raises PermissionError if it is untrusted."""
+    if not _nofollow_flag(directory) or (link := files.read_symlink(directory, name)) is None:
         return None
     uid, target = link
     if not _is_trusted(os.fstat(directory), uid):
@@ -139,42 +139,42 @@ def _link(directory: int, name: str, path: Path) -> Path | None:
 
 
 def _is_trusted(directory: os.stat_result, uid: int) -> bool:
-    """Whether a link that this user has put into a directory is followed. Root follows none of another user."""
+    """Return whether a symlink owned by `uid` in this directory may be followed. Root follows only its own."""
     if uid in (0, os.geteuid()):
         return True
     return os.geteuid() != 0 and uid == directory.st_uid and not directory.st_mode & stat.S_IWOTH
 
 
-def _entered(directory: int, name: str, made: Made | None) -> int:
-    """The directory of that name, open; it is made where it is missing and there is `made`."""
-    flags = files.HOLD | os.O_DIRECTORY | os.O_CLOEXEC
+def _open_subdirectory(directory: int, name: str, on_create: CreateCallback | None) -> int:
+    """Open a subdirectory, creating it if it is missing and `on_create` is given."""
+    flags = files.O_LOOKUP | os.O_DIRECTORY | os.O_CLOEXEC
     if directory < 0 or name == "/":
         return os.open("/", flags)
-    flags |= _no_link(directory)
+    flags |= _nofollow_flag(directory)
     try:
         return os.open(name, flags, dir_fd=directory)
     except FileNotFoundError:
-        if made is None:
+        if on_create is None:
             raise
     try:
         os.mkdir(name, 0o755, dir_fd=directory)
-    except FileExistsError:  # made by somebody else meanwhile
+    except FileExistsError:  # Another process created it concurrently.
         return os.open(name, flags, dir_fd=directory)
-    handle = os.open(name, flags, dir_fd=directory)
-    made(handle)
-    return handle
+    fd = os.open(name, flags, dir_fd=directory)
+    on_create(fd)
+    return fd
 
 
-def _no_link(directory: int) -> int:
-    """The flag that has no link followed. In /proc they are the kernel's own: /dev/stdout leads there."""
+def _nofollow_flag(directory: int) -> int:
+    """Return O_NOFOLLOW, or 0 inside /proc, whose links are the kernel's own. /dev/stdout leads there."""
     with contextlib.suppress(OSError):
         if os.fstat(directory).st_dev == os.stat("/proc/self").st_dev:  # noqa: PTH116
             return 0
     return os.O_NOFOLLOW
 
 
-def _is_planted(directory: os.stat_result, file: os.stat_result) -> bool:
-    """Whether somebody else may have given a file its name here: one that has several, where others may write."""
+def _is_untrusted_hard_link(directory: os.stat_result, file: os.stat_result) -> bool:
+    """Return whether a file has several hard links and another user could have created this one."""
     if not stat.S_ISREG(file.st_mode) or file.st_nlink < 2:
         return False
     return bool(directory.st_mode & stat.S_IWOTH) or directory.st_uid not in (0, os.geteuid(), file.st_uid)

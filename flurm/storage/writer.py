@@ -1,18 +1,13 @@
-"""The log writer: a thread that turns appends into group commits, so that nobody else waits for a disk.
+"""The log writer: a thread that batches appends into group commits, so that no other thread waits for the disk.
 
-It takes everything that waits, makes one write and one fdatasync of it, and tells the Raft server's owner with the
-events that the Raft core expects: ``Appended`` for the last entry that became durable, ``AppendFailed`` where storage
-refused. While one group is synced the next one gathers; under load a sync is shared by many.
+It writes all queued appends with one write and one fdatasync, while the next group accumulates. It reports `Appended`
+for the last durable entry, or `AppendFailed` on a storage error.
 
-After a refusal the writer drops what is left of that append's epoch, for those entries would leave a gap; the Raft
-server knows, and begins a new epoch. A log that is poisoned stays so: every later append is refused until the owner
-has opened storage anew.
+After a failure the writer drops the remaining appends of that epoch, which would leave a gap, and the Raft server
+starts a new epoch. A poisoned log rejects every append until its owner reopens storage.
 
-Pieces of a leader's snapshot pass through the same queue, one sync each, so that the log is begun anew after the last
-of them in order with the appends around it. Where the log holds the very entry that the snapshot ends with, what
-follows it stays: it may have been acknowledged (Raft paper, section 7).
-
-The queue is bounded. The Raft server's own limits keep it from filling, so a full queue is a programming error.
+Chunks of a leader's snapshot go through the same queue, with one sync each, so that the log reset after the last chunk
+is ordered with the appends. The Raft server's own limits keep the bounded queue from filling, so a full queue is a bug.
 """
 
 from __future__ import annotations
@@ -27,24 +22,24 @@ import structlog
 from flurm.raft.effects import Append, StoreChunk
 from flurm.raft.events import Appended, AppendFailed, ChunkFailed, ChunkStored, FailureKind, SnapshotStored
 from flurm.raft.records import Entry, HardState
-from flurm.storage.errors import LogPoisoned, StorageError, StorageFull
+from flurm.storage.errors import LogPoisonedError, StorageError, StorageFullError
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.segments import SegmentLog
 from flurm.storage.snapshots import SnapshotInfo
-from flurm.storage.transfer import Incoming
-from flurm.threads import helper
+from flurm.storage.transfer import SnapshotReceiver
+from flurm.threads import background_thread
 
-QUEUE_MAX = 65_536
-GROUP_BYTES = 4 * 1024 * 1024
+MAX_QUEUED = 65_536
+MAX_GROUP_BYTES = 4 * 1024 * 1024
 
-Said: TypeAlias = Appended | AppendFailed | ChunkStored | ChunkFailed | SnapshotStored
-Notify: TypeAlias = Callable[[Said], None]
+WriterEvent: TypeAlias = Appended | AppendFailed | ChunkStored | ChunkFailed | SnapshotStored
+EventCallback: TypeAlias = Callable[[WriterEvent], None]
 
 log = structlog.get_logger(__name__)
 
 
-class Counters(msgspec.Struct):
-    """What the writer has done so far."""
+class WriterStats(msgspec.Struct):
+    """Cumulative statistics of a log writer."""
 
     syncs: int = 0
     entries: int = 0
@@ -52,7 +47,7 @@ class Counters(msgspec.Struct):
     failures: int = 0
     largest_group: int = 0
     failure: str | None = None
-    """Why the last entries were refused; None once others were written."""
+    """The error of the last failed append, or None once later entries have been written."""
 
 
 class _Compact(msgspec.Struct, frozen=True):
@@ -67,23 +62,23 @@ _Request: TypeAlias = Append | StoreChunk | _Compact | _Stop
 
 
 class LogWriter:
-    """Owns ``segments`` and ``hard_state`` from ``start`` to ``stop``; ``notify`` is called in the writer's thread.
+    """A thread that owns the segment log and hard state from `start` to `stop`, and writes them in groups.
 
-    ``notify`` must not block and not raise: put the event into a mailbox. ``incoming`` takes pieces of snapshots;
-    ``sync_blobs`` makes durable what else only a log would bring back, before that log goes. ``refused_epoch`` is what
-    the writer before this one had refused: its owner may not have heard of that yet.
+    `notify` runs on that thread and must not block or raise. `incoming` receives snapshot chunks. `sync_blobs` is
+    called before log entries that may hold a blob's only durable copy are discarded. `refused_epoch` is the epoch in
+    which the previous writer failed, which its owner may not know yet.
     """
 
     def __init__(
         self,
         segments: SegmentLog,
         hard_state: HardStateFile,
-        notify: Notify,
-        incoming: Incoming | None = None,
+        notify: EventCallback,
+        incoming: SnapshotReceiver | None = None,
         sync_blobs: Callable[[], None] = lambda: None,
         refused_epoch: int = -1,
     ) -> None:
-        self.counters = Counters()
+        self.counters = WriterStats()
         self.refused_epoch = refused_epoch
         self._segments = segments
         self._hard_state = hard_state
@@ -93,19 +88,19 @@ class LogWriter:
         self._queue: queue.SimpleQueue[_Request] = queue.SimpleQueue()
         self._epoch = 0
         self._crash: Exception | None = None
-        self._thread = helper("writes the Raft log", self._run)
+        self._thread = background_thread("writes the Raft log", self._run)
 
     def start(self) -> None:
-        """Begin to write."""
+        """Start the writer thread."""
         self._thread.start()
 
     def submit(self, work: Append | StoreChunk) -> None:
-        """Queue an append or a piece of a snapshot; ``notify`` will hear of it.
+        """Queue an append or a snapshot chunk. The result is reported through `notify`.
 
-        Raises queue.Full, LogPoisoned where the writer has crashed.
+        Raises queue.Full, or LogPoisonedError if the writer has crashed.
         """
         if self._crash is not None:
-            raise LogPoisoned(f"the Raft log writer crashed, so the log must be reopened: {self._crash!r}")
+            raise LogPoisonedError(f"the Raft log writer crashed, so the log must be reopened: {self._crash!r}")
         self._put(work)
 
     def compact(self, upto: int) -> None:
@@ -113,16 +108,16 @@ class LogWriter:
         self._put(_Compact(upto))
 
     def _put(self, request: _Request) -> None:
-        if self._queue.qsize() >= QUEUE_MAX:
+        if self._queue.qsize() >= MAX_QUEUED:
             raise queue.Full
         self._queue.put(request)
 
-    def waiting(self) -> int:
-        """How many requests are queued."""
+    def queue_length(self) -> int:
+        """Return the number of queued requests."""
         return self._queue.qsize()
 
     def stop(self, timeout_s: float = 30.0) -> None:
-        """Write and report everything queued so far, then end. Raises StorageError where the disk hangs for longer."""
+        """Finish all queued work and stop the thread. Raises StorageError if that takes longer than `timeout_s`."""
         self._queue.put(_Stop())
         self._thread.join(timeout_s)
         if self._thread.is_alive():
@@ -130,15 +125,15 @@ class LogWriter:
 
     def _run(self) -> None:
         try:
-            while self._work(self._queue.get()):
+            while self._process(self._queue.get()):
                 pass
         except Exception as error:
             log.exception("Raft log writer crashed")
             self._crash, self.refused_epoch = error, self._epoch
             self._notify(AppendFailed(0, FailureKind.POISONED, f"the log writer crashed: {error!r}", self._epoch))
 
-    def _work(self, request: _Request | None) -> bool:
-        """Carry out ``request`` and what waits behind it; False where that was the end."""
+    def _process(self, request: _Request | None) -> bool:
+        """Process a request and any appends queued behind it. Return False if the writer should stop."""
         while request is not None:
             if isinstance(request, Append):
                 group, following = self._gather(request)
@@ -155,17 +150,17 @@ class LogWriter:
         return True
 
     def _gather(self, first: Append) -> tuple[list[Append], _Request | None]:
-        """``first`` and what waits and can be written along with it, and the request that ended the group."""
-        group, size = [first], _size(first)
-        while size < GROUP_BYTES:
+        """Collect the queued appends that can be written with `first`. Return them and the next request, if any."""
+        group, size = [first], _payload_bytes(first)
+        while size < MAX_GROUP_BYTES:
             try:
                 request = self._queue.get_nowait()
             except queue.Empty:
                 break
-            if not isinstance(request, Append) or not _continues(group[-1], request):
+            if not isinstance(request, Append) or not _can_batch(group[-1], request):
                 return group, request
             group.append(request)
-            size += _size(request)
+            size += _payload_bytes(request)
         return group, None
 
     def _write(self, group: list[Append]) -> None:
@@ -176,9 +171,9 @@ class LogWriter:
         try:
             hard_state = self._store(group[0].hard_state, entries)
         except StorageError as error:
-            self._refuse(error)
+            self._report_failure(error)
             return
-        self._count(entries)
+        self._update_stats(entries)
         self._notify(Appended(self._segments.last_index, self._segments.last_term, hard_state, self._epoch))
 
     def _store(self, hard_state: HardState | None, entries: list[Entry]) -> HardState | None:
@@ -188,7 +183,7 @@ class LogWriter:
             self._segments.replace(entries)
         return hard_state
 
-    def _refuse(self, error: StorageError) -> None:
+    def _report_failure(self, error: StorageError) -> None:
         self.refused_epoch = self._epoch
         self.counters.failures += 1
         self.counters.failure = str(error)
@@ -202,22 +197,26 @@ class LogWriter:
         assert self._incoming is not None, "this log writer is not set up to receive snapshots"
         stored = self._incoming.store(chunk)
         if isinstance(stored, SnapshotInfo):
-            self._begin_after(stored, chunk)
+            self._restart_log_after(stored, chunk)
         elif stored is not None:
             self._notify(stored)
 
-    def _begin_after(self, snapshot: SnapshotInfo, chunk: StoreChunk) -> None:
-        """Let the log begin after ``snapshot``, which is in place: opening the directory now would do the same."""
+    def _restart_log_after(self, snapshot: SnapshotInfo, chunk: StoreChunk) -> None:
+        """Make the log continue from a newly installed snapshot, as reopening the directory would."""
         try:
             self._sync_blobs()
-            if self._segments.holds(snapshot.index, snapshot.term):
+            # If the log has the snapshot's last entry, keep the later entries: they may have been acknowledged (Raft
+            # paper, section 7).
+            if self._segments.has_entry(snapshot.index, snapshot.term):
                 self._segments.truncate_prefix(snapshot.index)
             else:
                 self._segments.reset(snapshot.index, snapshot.term)
         except StorageError as error:
-            # The log no longer fits the snapshot: nothing may be written to it until storage is opened anew.
+            # The log no longer matches the snapshot, so it must not be written until storage is reopened.
             self._segments.poison(f"resetting the Raft log after snapshot {snapshot.index} failed: {error}")
-            self._refuse(LogPoisoned(f"cannot reset the Raft log after snapshot {snapshot.index}: {error}"))
+            self._report_failure(
+                LogPoisonedError(f"cannot reset the Raft log after snapshot {snapshot.index}: {error}")
+            )
             return
         log.info("snapshot received from the leader", index=snapshot.index, term=snapshot.term, bytes=snapshot.size)
         self._notify(SnapshotStored(snapshot.index, snapshot.term, snapshot.configuration or chunk.configuration))
@@ -229,7 +228,7 @@ class LogWriter:
             # The log is merely longer than it has to be; the next snapshot tries again.
             log.warning("Raft log compaction failed; will retry after the next snapshot", upto=upto, reason=str(error))
 
-    def _count(self, entries: list[Entry]) -> None:
+    def _update_stats(self, entries: list[Entry]) -> None:
         self.counters.failure = None if entries else self.counters.failure
         self.counters.syncs += 1
         self.counters.entries += len(entries)
@@ -238,17 +237,17 @@ class LogWriter:
 
 
 def _failure_kind(error: StorageError) -> FailureKind:
-    if isinstance(error, StorageFull):
+    if isinstance(error, StorageFullError):
         return FailureKind.FULL
-    return FailureKind.POISONED if isinstance(error, LogPoisoned) else FailureKind.FAILED
+    return FailureKind.POISONED if isinstance(error, LogPoisonedError) else FailureKind.FAILED
 
 
-def _size(append: Append) -> int:
+def _payload_bytes(append: Append) -> int:
     return sum(len(entry.payload) for entry in append.entries)
 
 
-def _continues(last: Append, append: Append) -> bool:
-    """Whether ``append`` can be written in one go with ``last``: entries only, of the same epoch, the next ones."""
+def _can_batch(last: Append, append: Append) -> bool:
+    """Return whether `append` directly follows `last` in the same epoch and carries no hard state."""
     if append.hard_state is not None or append.epoch != last.epoch or not append.entries or not last.entries:
         return False
     return append.entries[0].index == last.entries[-1].index + 1

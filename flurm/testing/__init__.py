@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 __all__ = ["cluster"]
 
-OF_A_CLUSTER = ("FLURM_CONF", "SLURM_", "SBATCH_", "SRUN_", "SALLOC_", "SQUEUE_")
-"""So the variables begin that say which cluster is meant, and what is asked of it."""
+CLUSTER_ENV_PREFIXES = ("FLURM_CONF", "SLURM_", "SBATCH_", "SRUN_", "SALLOC_", "SQUEUE_")
+"""The prefixes of environment variables that select a cluster or set options for its commands."""
 
 
-class Shape(TypedDict, total=False):
+class ClusterOptions(TypedDict, total=False):
     """The keyword arguments of `cluster`."""
 
     nodes: int
@@ -34,11 +34,11 @@ class Shape(TypedDict, total=False):
     toml: str
 
 
-USUAL = Shape(nodes=1, cpus=4, mem="16G", gpus=0, toml="")
+DEFAULT_OPTIONS = ClusterOptions(nodes=1, cpus=4, mem="16G", gpus=0, toml="")
 
 
 @contextmanager
-def cluster(**shape: Unpack[Shape]) -> Iterator[Cluster]:
+def cluster(**shape: Unpack[ClusterOptions]) -> Iterator[Cluster]:
     """Run a temporary cluster for the duration of a `with` block.
 
     Inside the block, `FLURM_CONF` and `SLURM_CONF` point to the test cluster, so the Python API, FLURM's commands and
@@ -65,62 +65,68 @@ def cluster(**shape: Unpack[Shape]) -> Iterator[Cluster]:
         with flurm.testing.cluster(nodes=2, gpus=1):
             assert flurm.submit("echo hello", gpus=1).wait() == 0
     """
-    with started(**shape) as config, chosen(config) as it:
-        yield it
+    with run_cluster(**shape) as config, use_cluster(config) as client:
+        yield client
 
 
 @contextmanager
-def started(**shape: Unpack[Shape]) -> Iterator[Path]:
-    """The flurm.toml of a cluster that runs."""
+def run_cluster(**options: Unpack[ClusterOptions]) -> Iterator[Path]:
+    """Run a temporary cluster during the block, and yield the path of its flurm.toml."""
     from flurm.api import Error
     from flurm.api.executor import abort_all
-    from flurm.api.numbers import whole
+    from flurm.api.numbers import require_int
 
-    if unknown := shape.keys() - USUAL.keys():
-        raise TypeError(f"unknown test cluster option {', '.join(sorted(unknown))}; the options are {', '.join(USUAL)}")
-    whole_shape = {**USUAL, **{name: value for name, value in shape.items() if value is not None}}
-    whole_shape |= {name: whole(name, whole_shape[name], 0) for name in ("nodes", "cpus", "gpus")}
-    if not isinstance(mem := whole_shape["mem"], str):
-        whole_shape["mem"] = whole("mem", mem, 0)
-    if not isinstance(toml := whole_shape["toml"], str):
+    if unknown := options.keys() - DEFAULT_OPTIONS.keys():
+        raise TypeError(
+            f"unknown test cluster option {', '.join(sorted(unknown))}; the options are {', '.join(DEFAULT_OPTIONS)}"
+        )
+    settings = {**DEFAULT_OPTIONS, **{name: value for name, value in options.items() if value is not None}}
+    settings |= {name: require_int(name, settings[name], 0) for name in ("nodes", "cpus", "gpus")}
+    if not isinstance(mem := settings["mem"], str):
+        settings["mem"] = require_int("mem", mem, 0)
+    if not isinstance(toml := settings["toml"], str):
         raise TypeError(f"toml={toml!r}: expected a string of TOML lines for the [flurm] table")
-    argv = [sys.executable, "-P", "-m", "flurm.testing.keeper", json.dumps(whole_shape)]
+    argv = [sys.executable, "-P", "-m", "flurm.testing.keeper", json.dumps(settings)]
     pid = os.getpid()
     with subprocess.Popen(
-        argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=_without_others(), start_new_session=True, bufsize=0
-    ) as keeper:
-        assert keeper.stdin is not None and keeper.stdout is not None
+        argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=_clean_environment(), start_new_session=True, bufsize=0
+    ) as launcher:
+        assert launcher.stdin is not None and launcher.stdout is not None
         try:
-            said = json.loads(keeper.stdout.readline() or '{"error": "its launcher process exited"}')
-            if "error" in said:
-                raise Error(f"the test cluster did not start: {said['error']}")
-            config = Path(said["config"])
+            reply = json.loads(launcher.stdout.readline() or '{"error": "its launcher process exited"}')
+            if "error" in reply:
+                raise Error(f"the test cluster did not start: {reply['error']}")
+            config = Path(reply["config"])
             try:
                 yield config
             finally:
                 abort_all(config.parent / "state")
         finally:
-            if os.getpid() == pid:  # a fork that leaves the block leaves the cluster alone
+            if os.getpid() == pid:  # A forked child that leaves the block must not stop the cluster.
                 with suppress(OSError):
-                    keeper.stdin.write(b"\n")  # the pipe may be open in forks of this process
-                keeper.wait()
+                    launcher.stdin.write(b"\n")  # EOF is not enough, because forks may hold the pipe open.
+                launcher.wait()
 
 
 @contextmanager
-def chosen(config: Path) -> Iterator[Cluster]:
-    """Have the variables of this process name this cluster, and nothing of another, in a job of which it may run."""
+def use_cluster(config: Path) -> Iterator[Cluster]:
+    """Make a cluster the default during the block, and yield a client for it.
+
+    Other clusters' environment variables are hidden, because the tests may themselves run inside a job.
+    """
     from flurm.api import Cluster
 
-    others = {name: os.environ.pop(name) for name in os.environ.keys() - _without_others().keys()}
-    own = {"FLURM_CONF": str(config), "SLURM_CONF": str(config.parent / "state" / "slurm.conf")}
-    os.environ.update(own)
+    saved = {name: os.environ.pop(name) for name in os.environ.keys() - _clean_environment().keys()}
+    overrides = {"FLURM_CONF": str(config), "SLURM_CONF": str(config.parent / "state" / "slurm.conf")}
+    os.environ.update(overrides)
     try:
         yield Cluster(config)
     finally:
-        for name in own:
+        for name in overrides:
             os.environ.pop(name, None)
-        os.environ.update(others)
+        os.environ.update(saved)
 
 
-def _without_others() -> Mapping[str, str]:
-    return {name: value for name, value in os.environ.items() if not name.startswith(OF_A_CLUSTER)}
+def _clean_environment() -> Mapping[str, str]:
+    """Return the environment without the variables that match CLUSTER_ENV_PREFIXES."""
+    return {name: value for name, value in os.environ.items() if not name.startswith(CLUSTER_ENV_PREFIXES)}

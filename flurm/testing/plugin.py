@@ -1,4 +1,7 @@
-"""The fixture `flurm_cluster`, which pytest finds wherever FLURM is installed. Nothing starts unasked."""
+"""The pytest plugin with the `flurm_cluster` fixture, available wherever FLURM is installed.
+
+No cluster starts unless a test requests the fixture.
+"""
 
 from __future__ import annotations
 
@@ -30,45 +33,46 @@ def flurm_cluster_options() -> dict[str, Any]:
 
 @pytest.fixture(scope="session")
 def _flurm_config() -> Iterator[Callable[[dict[str, Any]], Path]]:
-    """Gives the flurm.toml of the session's cluster with these options.
+    """Provide a function that returns the flurm.toml of the session's cluster with the given options.
 
-    They are no argument of this fixture: pytest would keep what the first test has made of it, whatever others say.
+    The options are not an argument of this fixture, because pytest would reuse the first test's value for all tests.
     """
-    tried: dict[str, Path | Exception] = {}
+    clusters: dict[str, Path | Exception] = {}
 
-    def config_of(options: dict[str, Any]) -> Path:
-        if (key := repr(sorted((testing.USUAL | options).items()))) not in tried:
+    def get_or_start(options: dict[str, Any]) -> Path:
+        """Return the flurm.toml for these options, starting the cluster on first use. Failures are cached."""
+        if (key := repr(sorted((testing.DEFAULT_OPTIONS | options).items()))) not in clusters:
             try:
-                tried[key] = ending.enter_context(testing.started(**options))
+                clusters[key] = cleanup.enter_context(testing.run_cluster(**options))
             except Exception as error:
-                tried[key] = error
-        if isinstance(config := tried[key], Exception):
+                clusters[key] = error
+        if isinstance(config := clusters[key], Exception):
             raise config.with_traceback(None)
         return config
 
-    with ExitStack() as ending:
-        yield config_of
+    with ExitStack() as cleanup:
+        yield get_or_start
 
 
 @pytest.fixture(autouse=True)
 def _flurm_variables(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Leaves the variables that name a cluster as they were before a test with `flurm_cluster`.
+    """Restore the cluster environment variables after a test that uses `flurm_cluster`.
 
-    A `monkeypatch` that was set up before that fixture ends after it, and puts the test cluster's values back. Being
-    used unasked, this one is set up before both.
+    A `monkeypatch` that is set up before that fixture is torn down after it, and would bring back the test cluster's
+    values. As an autouse fixture, this one is set up before both.
     """
     if "flurm_cluster" not in request.fixturenames:
         yield
         return
-    before = _of_clusters()
+    saved = _cluster_variables()
     yield
-    for name in _of_clusters():
+    for name in _cluster_variables():
         del os.environ[name]
-    os.environ.update(before)
+    os.environ.update(saved)
 
 
-def _of_clusters() -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if name.startswith(testing.OF_A_CLUSTER)}
+def _cluster_variables() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if name.startswith(testing.CLUSTER_ENV_PREFIXES)}
 
 
 @pytest.fixture
@@ -87,10 +91,12 @@ def flurm_cluster(
         def test_job_succeeds(flurm_cluster, tmp_path):
             assert flurm_cluster.submit("true", chdir=tmp_path).wait() == 0
     """
-    from flurm.testing.keeper import emptied
+    from flurm.testing.keeper import cancel_all_and_wait
 
     if not isinstance(flurm_cluster_options, Mapping):
         raise TypeError(f'flurm_cluster_options is {flurm_cluster_options!r}, expected a dict such as {{"cpus": 2}}')
-    with testing.chosen(_flurm_config(flurm_cluster_options)) as cluster:
+    with testing.use_cluster(_flurm_config(flurm_cluster_options)) as cluster:
         yield cluster
-        assert emptied(cluster), f"jobs are still active after the test, although they were cancelled: {cluster.jobs()}"
+        assert cancel_all_and_wait(cluster), (
+            f"jobs are still active after the test, although they were cancelled: {cluster.jobs()}"
+        )

@@ -1,19 +1,19 @@
-"""Certificates with which the controllers of a cluster prove themselves to each other.
+"""The certificates with which a cluster's controllers authenticate each other.
 
-``names``     who a certificate speaks of, as a URI in it      ``making``   a cluster's own authority, what it issues
-``files``     where they lie, how they are written and read
+Start with `issuing`, which creates the cluster's CA and its certificates. `names` defines the identity URIs in them,
+and `files` reads and writes them.
 """
 
-from flurm.tls.files import Bundle, CertificateError, describe, read_authority, write
-from flurm.tls.making import Authority, Description, Issued, issue, new_authority, renew
+from flurm.tls.files import CertificateBundle, CertificateError, describe, read_authority, write_bundle
+from flurm.tls.making import CertificateAuthority, CertificateInfo, IssuedCertificate, issue, new_authority, renew
 from flurm.tls.names import controller_uri, is_same_cluster, parse_uri
 
 __all__ = [
-    "Authority",
-    "Bundle",
+    "CertificateAuthority",
+    "CertificateBundle",
     "CertificateError",
-    "Description",
-    "Issued",
+    "CertificateInfo",
+    "IssuedCertificate",
     "controller_uri",
     "describe",
     "is_same_cluster",
@@ -22,5 +22,5 @@ __all__ = [
     "parse_uri",
     "read_authority",
     "renew",
-    "write",
+    "write_bundle",
 ]

@@ -1,9 +1,8 @@
-"""Where certificates lie and how they are written.
+"""Reads and writes certificate and key files.
 
-An authority is a directory with `ca.pem` (everybody's) and `ca.key` (the administrator's alone); a controller's
-directory has `ca.pem`, `cert.pem` and `key.pem`. They are of use only together, so all are written beside their places
-before the first is moved there; a key is never readable for anybody else, not even for a moment. What exists is not
-overwritten unless asked; a controller's files that root replaces keep their owner, who has to go on reading them.
+A CA directory holds the public `ca.pem` and the administrator's private `ca.key`. A controller's directory holds
+`ca.pem`, `cert.pem` and `key.pem`. The files only work together, so all are written to temporary files before the first
+is renamed into place. A key is never readable by other users, even briefly.
 """
 
 from __future__ import annotations
@@ -18,58 +17,62 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from flurm.drafts import draft_of
-from flurm.tls.making import Authority, Description, Issued
-from flurm.uninterrupted import uninterrupted
+from flurm.drafts import temp_path_for
+from flurm.tls.making import CertificateAuthority, CertificateInfo, IssuedCertificate
+from flurm.uninterrupted import defer_signals
 
 CA, CA_KEY, CERTIFICATE, KEY = "ca.pem", "ca.key", "cert.pem", "key.pem"
 KEY_FILES = frozenset({CA_KEY, KEY})
 
 
 class CertificateError(Exception):
-    """A certificate, key or directory that cannot be used; the text names it and says what would be right."""
+    """A certificate, key or directory is unusable. The message names it and says what is expected."""
 
 
-class Bundle(msgspec.Struct, frozen=True):
-    """Files of one directory, name -> content."""
+class CertificateBundle(msgspec.Struct, frozen=True):
+    """The contents of a certificate directory, by file name."""
 
     files: Mapping[str, bytes]
 
     @classmethod
-    def of_authority(cls, issued: Issued) -> Bundle:
-        """What the administrator keeps."""
+    def for_authority(cls, issued: IssuedCertificate) -> CertificateBundle:
+        """Build the CA directory's bundle: the CA certificate and its key."""
         return cls({CA: issued.certificate, CA_KEY: issued.key})
 
     @classmethod
-    def of_controller(cls, authority: Authority, issued: Issued) -> Bundle:
-        """What a controller needs."""
+    def for_controller(cls, authority: CertificateAuthority, issued: IssuedCertificate) -> CertificateBundle:
+        """Build a controller's bundle: the CA certificate, and the controller's certificate and key."""
         return cls({CA: authority.pem, CERTIFICATE: issued.certificate, KEY: issued.key})
 
 
-def write(directory: Path, bundle: Bundle, *, force: bool = False) -> list[Path]:
-    """Write a bundle, keys with mode 0600; returns the paths. Raises CertificateError, also where one exists already
-    and `force` is not given: then nothing is written."""
+def write_bundle(directory: Path, bundle: CertificateBundle, *, force: bool = False) -> list[Path]:
+    """Write a bundle's files, keys with mode 0600, and return their paths.
+
+    Raises CertificateError. If a file already exists and `force` is not set, nothing is written.
+    """
     paths = {directory / name: content for name, content in bundle.files.items()}
-    taken = [path for path in paths if path.exists()]
-    if taken and not force:
-        raise CertificateError(f"{taken[0]} already exists; use --force to overwrite it")
+    existing = [path for path in paths if path.exists()]
+    if existing and not force:
+        raise CertificateError(f"{existing[0]} already exists; use --force to overwrite it")
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with contextlib.ExitStack() as stack:
-            drafts = {path: stack.enter_context(draft_of(path)) for path in paths}
+            temp_paths = {path: stack.enter_context(temp_path_for(path)) for path in paths}
             for path, content in paths.items():
-                _draft(drafts[path], path, content)
-            with uninterrupted():
-                for path, draft in drafts.items():
-                    draft.rename(path)
+                _write_temp_file(temp_paths[path], path, content)
+            with defer_signals():
+                for path, temp_path in temp_paths.items():
+                    temp_path.rename(path)
     except OSError as error:
         raise CertificateError(f"cannot write to {directory}: {error.strerror}") from error
     return list(paths)
 
 
-def _draft(draft: Path, path: Path, content: bytes) -> None:
+def _write_temp_file(temp_path: Path, path: Path, content: bytes) -> None:
+    """Durably write the temporary file that will replace `path`, with the right mode and owner."""
     mode = 0o600 if path.name in KEY_FILES else 0o644
-    with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+    with os.fdopen(os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        # When root replaces a controller's file, keep its owner, who must still be able to read it.
         if os.geteuid() == 0 and path.name != CA_KEY:
             with contextlib.suppress(FileNotFoundError):
                 old = path.lstat()
@@ -79,10 +82,10 @@ def _draft(draft: Path, path: Path, content: bytes) -> None:
         os.fsync(file.fileno())
 
 
-def read_authority(directory: Path) -> Authority:
-    """The authority in a directory. Raises CertificateError."""
+def read_authority(directory: Path) -> CertificateAuthority:
+    """Load the CA certificate and key from a directory. Raises CertificateError."""
     certificate = read_certificate(directory / CA, f"create a certificate authority with `flurm cert ca {directory}`")
-    if Description.of(certificate).kind != "authority":
+    if CertificateInfo.from_certificate(certificate).kind != "authority":
         raise CertificateError(f"{directory / CA} is not a CA certificate created by `flurm cert ca`")
     data = _read(directory / CA_KEY, "issuing certificates requires the CA's private key")
     try:
@@ -91,11 +94,11 @@ def read_authority(directory: Path) -> Authority:
         raise CertificateError(f"{directory / CA_KEY} does not contain an unencrypted PEM private key") from error
     if key.public_key() != certificate.public_key():
         raise CertificateError(f"{directory / CA_KEY} is not the key of {directory / CA}")
-    return Authority(certificate, key)
+    return CertificateAuthority(certificate, key)
 
 
 def read_certificate(path: Path, remedy: str = "specify a PEM certificate file") -> x509.Certificate:
-    """The first certificate in a file. Raises CertificateError."""
+    """Read the first certificate in a PEM file. Raises CertificateError."""
     data = _read(path, remedy)
     try:
         return x509.load_pem_x509_certificate(data)
@@ -104,24 +107,28 @@ def read_certificate(path: Path, remedy: str = "specify a PEM certificate file")
 
 
 def read_certificates(path: Path) -> list[x509.Certificate]:
-    """All certificates in a file. Raises CertificateError."""
+    """Read all certificates in a PEM file. Raises CertificateError."""
     try:
         return x509.load_pem_x509_certificates(_read(path, "specify a file of PEM certificates"))
     except ValueError as error:
         raise CertificateError(f"{path} does not contain a PEM certificate") from error
 
 
-def describe(path: Path) -> Description:
-    """What the certificate in a file says. Raises CertificateError."""
-    return Description.of(read_certificate(path))
+def describe(path: Path) -> CertificateInfo:
+    """Return the identity and validity period of the certificate in a file. Raises CertificateError."""
+    return CertificateInfo.from_certificate(read_certificate(path))
 
 
-def issuers_of(certificate: x509.Certificate, path: Path) -> list[Description]:
-    """Those of the authorities in a file that have issued a certificate. Raises CertificateError."""
-    return [Description.of(each) for each in read_certificates(path) if _issued(certificate, each)]
+def find_issuers(certificate: x509.Certificate, path: Path) -> list[CertificateInfo]:
+    """Return the CAs in a PEM file that issued `certificate`. Raises CertificateError."""
+    return [
+        CertificateInfo.from_certificate(authority)
+        for authority in read_certificates(path)
+        if _is_issued_by(certificate, authority)
+    ]
 
 
-def _issued(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
+def _is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(authority)
     except (ValueError, TypeError, InvalidSignature):

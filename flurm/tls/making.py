@@ -1,8 +1,8 @@
-"""Makes certificates: X.509 with ECDSA on P-256, which every TLS 1.3 implementation takes.
+"""Issues X.509 certificates with ECDSA on P-256, which every TLS 1.3 implementation accepts.
 
-A cluster has an authority of its own and no other is believed, so that whoever holds a certificate of it is one of the
-cluster's controllers. Certificates are good for both ends of a connection, since every controller calls and is called.
-Nothing here touches a file or a clock: times come in as seconds since 1970.
+Each cluster has its own CA and trusts no other, so any holder of one of its certificates is a controller of that
+cluster. Certificates are valid for both client and server use. This module uses no files or clocks; times are passed in
+as Unix timestamps.
 """
 
 from __future__ import annotations
@@ -20,44 +20,47 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from flurm.tls.names import cluster_uri, controller_uri, is_same_cluster, parse_uri
 
-BACKDATED = timedelta(hours=1)
-"""A certificate holds a little earlier than it was made: clocks of machines differ."""
+CLOCK_SKEW_MARGIN = timedelta(hours=1)
+"""Certificates are backdated by this much, because host clocks differ."""
 DAY_S = 86400
 
 
-class Issued(msgspec.Struct, frozen=True):
-    """A new certificate and its key, in PEM."""
+class IssuedCertificate(msgspec.Struct, frozen=True):
+    """A new certificate and its private key, in PEM format."""
 
     certificate: bytes
     key: bytes
 
 
-class Authority(msgspec.Struct, frozen=True):
-    """What certificates of a cluster are signed with."""
+class CertificateAuthority(msgspec.Struct, frozen=True):
+    """A cluster's CA certificate and signing key."""
 
     certificate: x509.Certificate
     key: PrivateKeyTypes
 
     @classmethod
-    def of(cls, issued: Issued) -> Authority:
-        """The one that has just been made."""
+    def from_issued(cls, issued: IssuedCertificate) -> CertificateAuthority:
+        """Load a CA from its newly issued PEM certificate and key."""
         key = serialization.load_pem_private_key(issued.key, None)
         return cls(x509.load_pem_x509_certificate(issued.certificate), key)
 
     @property
     def cluster(self) -> str:
-        """The cluster that it speaks for."""
-        return Description.of(self.certificate).cluster
+        """The name of the cluster that this CA belongs to."""
+        return CertificateInfo.from_certificate(self.certificate).cluster
 
     @property
     def pem(self) -> bytes:
-        """The certificate that everybody needs."""
+        """The CA certificate in PEM format."""
         return self.certificate.public_bytes(serialization.Encoding.PEM)
 
 
-class Description(msgspec.Struct, frozen=True, kw_only=True):
-    """What a certificate says. Times in seconds since 1970; `kind` is "authority", "controller" or "" for a stranger's,
-    `name` whose it is, empty for an authority."""
+class CertificateInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """The identity and validity period of a certificate.
+
+    `kind` is "authority", "controller", or "" for a non-FLURM certificate. `name` is the controller's name and is empty
+    for a CA. `from_s` and `until_s` are Unix timestamps.
+    """
 
     kind: str
     cluster: str = ""
@@ -69,13 +72,13 @@ class Description(msgspec.Struct, frozen=True, kw_only=True):
     fingerprint: str
 
     @classmethod
-    def of(cls, certificate: x509.Certificate) -> Description:
-        """Read it off a certificate."""
-        uris, hosts = _alternative_names(certificate)
-        ours = next((found for uri in uris if (found := parse_uri(uri)) is not None), None)
-        cluster, kind, name = ours or ("", "", "")
+    def from_certificate(cls, certificate: x509.Certificate) -> CertificateInfo:
+        """Extract the details of an X.509 certificate."""
+        uris, hosts = _read_alt_names(certificate)
+        identity = next((parsed for uri in uris if (parsed := parse_uri(uri)) is not None), None)
+        cluster, kind, name = identity or ("", "", "")
         return cls(
-            kind=kind if ours is None or kind else "authority",
+            kind=kind if identity is None or kind else "authority",
             cluster=cluster,
             name=name,
             hosts=hosts,
@@ -86,54 +89,59 @@ class Description(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def new_authority(cluster: str, *, now_s: float, days: int) -> Issued:
-    """An authority for a cluster."""
+def new_authority(cluster: str, *, now_s: float, days: int) -> IssuedCertificate:
+    """Create a self-signed CA certificate and key for a cluster."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = _subject(f"FLURM authority of {cluster}", cluster)
-    builder = _builder(name, name, key.public_key(), now_s, days)
+    builder = _certificate_builder(name, name, key.public_key(), now_s, days)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-    builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
-    builder = builder.add_extension(_alternatives(cluster_uri(cluster), ()), critical=False)
-    return _signed(builder, key, key, key.public_key())
+    builder = builder.add_extension(_key_usage(signs_certificates=True), critical=True)
+    builder = builder.add_extension(_build_alt_names(cluster_uri(cluster), ()), critical=False)
+    return _sign(builder, key, key, key.public_key())
 
 
-def issue(authority: Authority, name: str, hosts: Iterable[str] = (), *, now_s: float, days: int) -> Issued:
-    """A certificate for controller `name`; `hosts` are names and addresses for other programs, ours go by `name`.
+def issue(
+    authority: CertificateAuthority, name: str, hosts: Iterable[str] = (), *, now_s: float, days: int
+) -> IssuedCertificate:
+    """Issue a certificate for controller `name` that expires no later than the CA.
 
-    It ends no later than the authority does. Raises ValueError for a host that cannot stand in a certificate.
+    `hosts` adds DNS names and addresses for other programs; FLURM checks only `name`. Raises ValueError for a host that
+    is not valid in a certificate.
     """
     key = ec.generate_private_key(ec.SECP256R1())
-    builder = _builder(
+    builder = _certificate_builder(
         _subject(name, authority.cluster), authority.certificate.subject, key.public_key(), now_s, days,
-        last=authority.certificate.not_valid_after_utc,
+        not_after=authority.certificate.not_valid_after_utc,
     )  # fmt: skip
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-    builder = builder.add_extension(_usage(signs_certificates=False), critical=True)
-    both = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
-    builder = builder.add_extension(both, critical=False)
-    alternatives = _alternatives(controller_uri(authority.cluster, name), hosts)
-    builder = builder.add_extension(alternatives, critical=False)
-    return _signed(builder, key, authority.key, authority.certificate.public_key())
+    builder = builder.add_extension(_key_usage(signs_certificates=False), critical=True)
+    extended_usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+    builder = builder.add_extension(extended_usage, critical=False)
+    alt_names = _build_alt_names(controller_uri(authority.cluster, name), hosts)
+    builder = builder.add_extension(alt_names, critical=False)
+    return _sign(builder, key, authority.key, authority.certificate.public_key())
 
 
-def renew(authority: Authority, old: x509.Certificate, *, now_s: float, days: int) -> Issued:
-    """A new certificate, with a new key, for whom the old one is. Raises ValueError where that is no controller of the
-    authority's cluster."""
-    said = Description.of(old)
-    if said.kind != "controller" or not is_same_cluster(said.cluster, authority.cluster):
+def renew(authority: CertificateAuthority, old: x509.Certificate, *, now_s: float, days: int) -> IssuedCertificate:
+    """Issue a new certificate and key with the same identity as `old`.
+
+    Raises ValueError if `old` does not belong to a controller of the CA's cluster.
+    """
+    info = CertificateInfo.from_certificate(old)
+    if info.kind != "controller" or not is_same_cluster(info.cluster, authority.cluster):
         raise ValueError(f"expected the certificate of a controller of cluster {authority.cluster}")
-    return issue(authority, said.name, said.hosts, now_s=now_s, days=days)
+    return issue(authority, info.name, info.hosts, now_s=now_s, days=days)
 
 
 def _subject(common_name: str, cluster: str) -> x509.Name:
-    """X.520 allows no more than 64 characters; what counts are the alternative names."""
+    """Build a subject name, truncated to X.520's 64 characters. The identity is in the alternative names."""
     fields = ((NameOID.ORGANIZATION_NAME, cluster), (NameOID.COMMON_NAME, common_name))
     return x509.Name([x509.NameAttribute(oid, text[:64]) for oid, text in fields])
 
 
-def _builder(
+def _certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now_s: float, days: int,
-    last: datetime | None = None,
+    not_after: datetime | None = None,
 ) -> x509.CertificateBuilder:  # fmt: skip
     now = datetime.fromtimestamp(int(now_s), UTC)
     until = now + timedelta(days=days)
@@ -143,27 +151,27 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(min(now, until) - BACKDATED)
-        .not_valid_after(min(until, last) if last else until)
+        .not_valid_before(min(now, until) - CLOCK_SKEW_MARGIN)
+        .not_valid_after(min(until, not_after) if not_after else until)
     )
 
 
-def _signed(
+def _sign(
     builder: x509.CertificateBuilder,
     key: ec.EllipticCurvePrivateKey,
     signer: PrivateKeyTypes,
     signer_public: object,
-) -> Issued:
-    """Name both keys in it and sign it; without their names strict verifiers refuse a chain."""
-    own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    above = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer_public)  # type: ignore[arg-type]
-    builder = builder.add_extension(own, critical=False).add_extension(above, critical=False)
+) -> IssuedCertificate:
+    """Add the key identifiers that strict verifiers require, and sign the certificate."""
+    subject_key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    authority_key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer_public)  # type: ignore[arg-type]
+    builder = builder.add_extension(subject_key_id, critical=False).add_extension(authority_key_id, critical=False)
     certificate = builder.sign(signer, hashes.SHA256())  # type: ignore[arg-type]
     pem, pkcs8 = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
-    return Issued(certificate.public_bytes(pem), key.private_bytes(pem, pkcs8, serialization.NoEncryption()))
+    return IssuedCertificate(certificate.public_bytes(pem), key.private_bytes(pem, pkcs8, serialization.NoEncryption()))
 
 
-def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
+def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not signs_certificates, key_cert_sign=signs_certificates, crl_sign=signs_certificates,
         content_commitment=False, key_encipherment=False, data_encipherment=False, key_agreement=False,
@@ -171,7 +179,7 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )  # fmt: skip
 
 
-def _alternatives(uri: str, hosts: Iterable[str]) -> x509.SubjectAlternativeName:
+def _build_alt_names(uri: str, hosts: Iterable[str]) -> x509.SubjectAlternativeName:
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri)]
     for host in hosts:
         try:
@@ -181,8 +189,8 @@ def _alternatives(uri: str, hosts: Iterable[str]) -> x509.SubjectAlternativeName
     return x509.SubjectAlternativeName(names)
 
 
-def _alternative_names(certificate: x509.Certificate) -> tuple[list[str], tuple[str, ...]]:
-    """Its URIs, and its hosts."""
+def _read_alt_names(certificate: x509.Certificate) -> tuple[list[str], tuple[str, ...]]:
+    """Return the URIs and the hosts among a certificate's subject alternative names."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:

@@ -1,6 +1,6 @@
-"""Who a certificate speaks of: a URI among its alternative names, `flurm://CLUSTER/controller/NAME`.
+"""The identity URI in a certificate's alternative names: `flurm://CLUSTER/controller/NAME`.
 
-The authority's own certificate has `flurm://CLUSTER`. Names are percent-encoded where a URI asks for it.
+A CA certificate has `flurm://CLUSTER`. Names are percent-encoded.
 """
 
 from __future__ import annotations
@@ -11,17 +11,17 @@ SCHEME = "flurm://"
 
 
 def controller_uri(cluster: str, name: str) -> str:
-    """The URI of controller `name` of `cluster`."""
+    """Return the identity URI of controller `name` in `cluster`."""
     return f"{cluster_uri(cluster)}/controller/{quote(name, safe='')}"
 
 
 def cluster_uri(cluster: str) -> str:
-    """The URI of a cluster's authority."""
+    """Return the identity URI of a cluster's CA."""
     return SCHEME + quote(cluster, safe="")
 
 
 def parse_uri(uri: str) -> tuple[str, str, str] | None:
-    """(cluster, kind, name) of a URI of ours, kind and name empty for an authority; None for any other URI."""
+    """Split a FLURM URI into (cluster, kind, name), or return None for others. A CA has no kind or name."""
     if not uri.startswith(SCHEME):
         return None
     match uri.removeprefix(SCHEME).split("/"):
@@ -33,5 +33,5 @@ def parse_uri(uri: str) -> tuple[str, str, str] | None:
 
 
 def is_same_cluster(certified: str, configured: str) -> bool:
-    """Whether a certificate is of this cluster: the capitals of ClusterName are dropped when slurm.conf is read."""
+    """Compare cluster names case-insensitively, because ClusterName is lowercased when slurm.conf is read."""
     return certified.lower() == configured.lower()

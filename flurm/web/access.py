@@ -1,4 +1,4 @@
-"""Decides whether an HTTP request without a credential is answered.
+"""Access control for HTTP requests that have no credential.
 
 A web site can point its own name at this host (DNS rebinding) and read pages through a visitor's browser, so the `Host`
 header must be an allowed name. An owner-only cluster also requires a connection from its owner or root.
@@ -21,8 +21,8 @@ from actors.environment import ControllerSystem
 from actors.net.http_servers import PEER
 from flurm.config.addresses import is_loopback
 from flurm.config.records import Config
-from flurm.net.hosts import is_address
-from flurm.web.asking import Asker
+from flurm.net.hosts import is_ip_address
+from flurm.web.asking import HttpUser
 
 __all__ = ["AccessControl", "is_allowed_host", "may_view"]
 
@@ -35,7 +35,7 @@ _OWNER_ONLY = "this cluster serves only its owner: run `flurm login` as the owne
 
 
 class AccessControl:
-    """ASGI middleware that applies both checks before any route runs."""
+    """ASGI middleware that applies the `Host` and owner-only checks before any route runs."""
 
     def __init__(self, app: ASGIApp, system: ControllerSystem) -> None:
         self._app, self._system = app, system
@@ -43,10 +43,11 @@ class AccessControl:
         self._threads = anyio.CapacityLimiter(_MAX_THREADS)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        answer = await self._refusal(Request(scope)) or self._app
-        await answer(scope, receive, send)
+        handler = await self._check_access(Request(scope)) or self._app
+        await handler(scope, receive, send)
 
-    async def _refusal(self, request: Request) -> Response | None:
+    async def _check_access(self, request: Request) -> Response | None:
+        """Return the response that rejects the request, or None if it is allowed."""
         system, config, path = self._system, self._system.env.config, request.scope["path"]
         if not (
             path in _FOR_ANY_HOST
@@ -70,12 +71,14 @@ def is_allowed_host(header: str, config: Config) -> bool:
     """Return whether anonymous requests may use this `Host` header."""
     if not config.http_allowed_hosts and not (config.http_host in ("", "localhost") or is_loopback(config.http_host)):
         return True  # The port is open to a network, where proxies and aliases have names that only the site knows.
-    if (found := _HOST_HEADER.fullmatch(header.lower())) is None:
+    if (match := _HOST_HEADER.fullmatch(header.lower())) is None:
         return False
-    host = (found[1] or found[2]).removesuffix(".")
+    host = (match[1] or match[2]).removesuffix(".")
     names = ["localhost", "*.localhost", socket.gethostname(), config.controller_name, config.http_host]
-    names += [name for each in config.all_controllers for name in (each.host, each.name)]
-    return is_address(host) or any(fnmatchcase(host, each.lower()) for each in (*names, *config.http_allowed_hosts))
+    names += [name for entry in config.all_controllers for name in (entry.host, entry.name)]
+    return is_ip_address(host) or any(
+        fnmatchcase(host, entry.lower()) for entry in (*names, *config.http_allowed_hosts)
+    )
 
 
 def may_view(system: ControllerSystem, request: Request) -> bool:
@@ -85,10 +88,10 @@ def may_view(system: ControllerSystem, request: Request) -> bool:
     from flurm.web.pages import sessions  # The pages are loaded for the first visitor, not at startup.
 
     uid = sessions.direct_uid(system, request)
-    return (uid is not None and system.env.authority.serves(uid)) or _has_credential(system, request)
+    return (uid is not None and system.env.authority.is_user_allowed(uid)) or _has_credential(system, request)
 
 
 def _has_credential(system: ControllerSystem, request: Request) -> bool:
     from flurm.web.pages import sessions
 
-    return Asker.known(system, request, sessions.token_of(system, request)) is not None
+    return HttpUser.try_authenticate(system, request, sessions.read_session_token(system, request)) is not None

@@ -1,15 +1,15 @@
-"""Who an HTTP request comes from, and requests of Slurm's protocol in his name.
+"""Authentication of HTTP users, and Slurm RPCs made on their behalf.
 
-A user is known by a token that the controller has signed (`scontrol token`), or by the kernel where he has connected to
-the users' socket. What he asks is handed to the connection handlers as a frame, as a request is that another controller
-has checked. So it takes the way of one that came by TCP: the table of rights, PrivateData, the controller in charge,
-job submit plugins, the audit trail. Nothing that is served over HTTP decides a right a second time.
+A user is identified by a signed token (`scontrol token`) or by peer credentials on the users' socket. Each RPC is
+passed to the connection handlers like one forwarded by another controller. It therefore gets the same permission
+checks, PrivateData filtering, leader forwarding, job_submit plugins and auditing as an RPC over TCP. The HTTP layer
+does not duplicate those decisions.
 
     async def cancel(request):
-        asker = Asker.of(system, request)
-        await asker.in_turn(lambda: asker.ask(MessageType.REQUEST_KILL_JOB, ...))
+        user = HttpUser.authenticate(system, request)
+        await user.run_in_thread(lambda: user.ask(MessageType.REQUEST_KILL_JOB, ...))
 
-A handler is done with a request before its answer is written to the HTTP client, so none waits for a slow one.
+A handler finishes before the HTTP response is written, so a slow client cannot block it.
 """
 
 from __future__ import annotations
@@ -31,35 +31,35 @@ from actors.net import forwarding
 from actors.net.http_servers import PEER
 from actors.net.serving import CALL_TIMEOUT_S, RATE_LIMITED
 from flurm.bridge.users import user_name
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from flurm.rest import NAME_HEADER, TOKEN_HEADER
 from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
 from protocol.codec import decode_body, decode_body_at, encode_body, unpack_at
 from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame, encode_frame
-from protocol.logout import Logout
+from protocol.logout import LogoutRequest
 from protocol.messages import ForwardData, JobInfo, Reroute, ReturnCode, ReturnCodeText
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
-__all__ = ["NAME_HEADER", "TOKEN_HEADER", "Asker", "TurnedDown"]
+__all__ = ["NAME_HEADER", "TOKEN_HEADER", "HttpUser", "PersistentRpcError"]
 
-AT_ONCE = 4
-"""So many of one user's requests are worked on at a time; his others wait, and hold no thread meanwhile."""
-MOST_WAITING = 64
+MAX_CONCURRENT_PER_USER = 4
+"""A user's further requests wait without holding a thread."""
+MAX_QUEUED_PER_USER = 64
 BACKOFF_S = 1.0
 THIS_HOST = ("127.0.0.1", 0)
-_LENGTH, _HEAD = 4, 64
-_PLAIN_ANSWERS = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
+_LENGTH_BYTES, _HEAD_BYTES = 4, 64
+_RETURN_CODE_TYPES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 _R = TypeVar("_R", bound=Record)
 _T = TypeVar("_T")
-_turns: anyio.lowlevel.RunVar[WeakValueDictionary[int, anyio.Semaphore]] = anyio.lowlevel.RunVar("turns")
+_user_semaphores: anyio.lowlevel.RunVar[WeakValueDictionary[int, anyio.Semaphore]] = anyio.lowlevel.RunVar("turns")
 
 
-class Asker:
-    """A user whose credential was checked, and the address that he asks from."""
+class HttpUser:
+    """An authenticated HTTP user on whose behalf RPCs can be made, and the client's address."""
 
     def __init__(self, system: ControllerSystem, identity: Identity, peer: tuple[str, int] = THIS_HOST) -> None:
         self.system = system
@@ -67,145 +67,175 @@ class Asker:
         self.peer = peer
 
     @classmethod
-    def of(cls, system: ControllerSystem, request: HTTPConnection, token: str | None = None) -> Asker:
-        """Who has sent a request: the holder of `token` (a cookie's, say), else of the one in slurmrestd's header or
-        in `Authorization: Bearer`, else who has connected to the users' socket. Root and SlurmUser may name another
-        user in slurmrestd's header for that. Raises CredentialError, whose text says what is wrong.
+    def authenticate(cls, system: ControllerSystem, request: HTTPConnection, token: str | None = None) -> HttpUser:
+        """Return the user who sent the request. Raises CredentialError.
+
+        The first available credential is used: `token` (such as a cookie's), slurmrestd's token header, `Authorization:
+        Bearer`, then the peer of the users' socket. Root and SlurmUser may act as another user through slurmrestd's
+        user name header.
         """
-        authority, named = system.env.authority, _named(request)
-        scheme, _, borne = request.headers.get("Authorization", "").partition(" ")
-        token = token or request.headers.get(TOKEN_HEADER) or (borne.strip() if scheme.lower() == "bearer" else None)
-        connected = request.scope.get("state", {}).get(PEER)
+        authority, username = system.env.authority, _requested_user_name(request)
+        scheme, _, bearer_token = request.headers.get("Authorization", "").partition(" ")
+        token = (
+            token or request.headers.get(TOKEN_HEADER) or (bearer_token.strip() if scheme.lower() == "bearer" else None)
+        )
+        socket_peer = request.scope.get("state", {}).get(PEER)
         if token:
-            holder = authority.holder_of(token, system.env.clock.time())
-        elif connected is not None:
-            holder = Identity(connected.uid, connected.gid)
+            holder = authority.authenticate_token(token, system.env.clock.time())
+        elif socket_peer is not None:
+            holder = Identity(socket_peer.uid, socket_peer.gid)
         else:
             raise NoCredential("the request has no authentication token; create one with `flurm scontrol token`")
-        peer = THIS_HOST if connected is not None or request.client is None else request.client
-        return cls(system, authority.admit(authority.speaker(holder, named)), (peer[0], peer[1]))
+        peer = THIS_HOST if socket_peer is not None or request.client is None else request.client
+        return cls(
+            system, authority.check_access(authority.resolve_effective_user(holder, username)), (peer[0], peer[1])
+        )
 
     @classmethod
-    def known(cls, system: ControllerSystem, request: HTTPConnection, token: str | None = None) -> Asker | None:
-        """As `of`; None for a stranger, and for a token that does not hold."""
+    def try_authenticate(
+        cls, system: ControllerSystem, request: HTTPConnection, token: str | None = None
+    ) -> HttpUser | None:
+        """Return the user who sent the request, or None if the credential is missing or invalid."""
         try:
-            return cls.of(system, request, token)
+            return cls.authenticate(system, request, token)
         except CredentialError:
             return None
 
     @property
     def name(self) -> str:
-        """His login name, or his number where he has none."""
+        """The user's login name, or the UID if there is none."""
         return user_name(self.uid) or str(self.uid)
 
     @property
     def signer(self) -> FrameSigner:
-        """What makes credentials in his name, for daemons other than this one."""
+        """A signer that creates this user's credentials for RPCs to other daemons."""
         return msgspec.structs.replace(self.system.env.authority.signer, uid=self.uid, gid=self.gid)
 
-    def turn(self) -> anyio.Semaphore:
-        """To be held while a request of his is worked on. Raises TurnedDown where MOST_WAITING wait already."""
-        turns = _turns.get(None)
-        if turns is None:
-            _turns.set(turns := WeakValueDictionary())
-        his = turns.setdefault(self.uid, anyio.Semaphore(AT_ONCE))
-        if his.statistics().tasks_waiting >= MOST_WAITING:
-            raise TurnedDown(
-                errno.EAGAIN, f"too many concurrent requests: you already have {MOST_WAITING} queued; try again shortly"
+    def request_slot(self) -> anyio.Semaphore:
+        """Return the semaphore to hold while processing a request of this user.
+
+        Raises `PersistentRpcError` if too many of the user's requests are already queued.
+        """
+        semaphores = _user_semaphores.get(None)
+        if semaphores is None:
+            _user_semaphores.set(semaphores := WeakValueDictionary())
+        semaphore = semaphores.setdefault(self.uid, anyio.Semaphore(MAX_CONCURRENT_PER_USER))
+        if semaphore.statistics().tasks_waiting >= MAX_QUEUED_PER_USER:
+            raise PersistentRpcError(
+                errno.EAGAIN,
+                f"too many concurrent requests: you already have {MAX_QUEUED_PER_USER} queued; try again shortly",
             )
-        return his
+        return semaphore
 
     async def throttle(self, request: str) -> None:
-        """Wait for a token of the user's rate limit without holding a thread. Raises TurnedDown at MessageTimeout."""
+        """Wait until the user's rate limit admits the request, without holding a thread.
+
+        Raises `PersistentRpcError` after MessageTimeout.
+        """
         env = self.system.env
         with anyio.move_on_after(env.config.message_timeout):
             while not env.service.take_token(self.uid, request, self.peer[0]):
                 env.service.count_refusal(RATE_LIMITED)
                 await anyio.sleep(BACKOFF_S)
             return
-        raise TurnedDown(Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF, "RPC rate limit exceeded: try again later")
+        raise PersistentRpcError(Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF, "RPC rate limit exceeded: try again later")
 
-    async def in_turn(self, work: Callable[[], _T]) -> _T:
-        """What `work` gives, done by a worker thread in one of his turns. Raises TurnedDown."""
-        async with self.turn():
+    async def run_in_thread(self, work: Callable[[], _T]) -> _T:
+        """Run `work` in a worker thread within the user's concurrency limit, and return its result.
+
+        Raises `PersistentRpcError` if the user's queue is full.
+        """
+        async with self.request_slot():
             return await anyio.to_thread.run_sync(work)
 
     def ask(
         self, msg_type: int, record: Record | None = None, version: int = NEWEST, *, lazily: bool = False
     ) -> Record:
-        """The body of the answer to a request in this release's form; waits for it. `lazily`: the `jobs` of a listing
-        are an iterator, which takes a fifth of the memory.
+        """Send an RPC to the controller as this user, wait, and return the response body.
 
-        Raises TurnedDown for an error number and for silence, EncodeError where the record does not fit the wire.
+        With `lazily`, the `jobs` of a job listing are an iterator, which needs a fifth of the memory. Raises
+        `PersistentRpcError` for an error code or timeout, and EncodeError if `record` cannot be encoded in `version`.
         """
         frame = Frame(msg_type, version, HeaderFlag.NO_AUTH_CRED, encode_body(msg_type, record, version))
-        answer = self._served(encode_frame(frame)[_LENGTH:])
-        if lazily and answer.msg_type == MessageType.RESPONSE_JOB_INFO:
-            return _job_by_job(bytes(answer.body), answer.version)
-        body = decode_body(answer.msg_type, answer.body, answer.version, trailing=True)
-        if answer.msg_type in _PLAIN_ANSWERS and isinstance(body, ReturnCode | ReturnCodeText) and body.return_code:
-            number = body.return_code - (1 << 32) if body.return_code >= 1 << 31 else body.return_code
-            raise TurnedDown(number, getattr(body, "err_msg", None))
+        response = self._dispatch(encode_frame(frame)[_LENGTH_BYTES:])
+        if lazily and response.msg_type == MessageType.RESPONSE_JOB_INFO:
+            return _decode_jobs_lazily(bytes(response.body), response.version)
+        body = decode_body(response.msg_type, response.body, response.version, trailing=True)
+        if (
+            response.msg_type in _RETURN_CODE_TYPES
+            and isinstance(body, ReturnCode | ReturnCodeText)
+            and body.return_code
+        ):
+            code = body.return_code - (1 << 32) if body.return_code >= 1 << 31 else body.return_code
+            raise PersistentRpcError(code, getattr(body, "err_msg", None))
         if isinstance(body, Reroute):
-            there = body.working_cluster_rec.name
-            raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, f"This request must be sent to cluster {there}")
+            cluster_name = body.working_cluster_rec.name
+            raise PersistentRpcError(Errno.ESLURM_NOT_SUPPORTED, f"This request must be sent to cluster {cluster_name}")
         if body is None:
-            raise TurnedDown(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+            raise PersistentRpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         return body
 
     def fetch(self, expected: type[_R], msg_type: int, record: Record | None = None, version: int = NEWEST) -> _R:
-        """`ask` for an answer of one class."""
+        """Send an RPC as this user and return the response, which must be of the class `expected`."""
         body = self.ask(msg_type, record, version)
         if not isinstance(body, expected):
-            raise TurnedDown(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+            raise PersistentRpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         return body
 
     def log_out(self, token: str) -> None:
-        """Revoke one of this user's tokens on all controllers. Raises TurnedDown, CredentialError."""
-        self.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(_times(self.system, token).address))
+        """Revoke one of this user's tokens on all controllers. Raises `PersistentRpcError` or CredentialError."""
+        self.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(_logout_request(self.system, token).address))
 
-    def _served(self, data: bytes) -> Frame:
+    def _dispatch(self, data: bytes) -> Frame:
+        """Pass an encoded request to the controller's RPC handlers and return the response frame."""
         env = self.system.env
         if not env.listener.is_open:
-            raise TurnedDown(Errno.ESLURM_IN_STANDBY_MODE)
+            raise PersistentRpcError(Errno.ESLURM_IN_STANDBY_MODE)
         if len(data) > env.listener.max_message:
-            raise TurnedDown(Errno.SLURM_PROTOCOL_INSANE_MSG_LENGTH)
+            raise PersistentRpcError(Errno.SLURM_PROTOCOL_INSANE_MSG_LENGTH)
         request_id = env.request_ids.next() if env.request_ids else ""
-        request = forwarding.Forwarded(
-            request_id, data, self.uid, self.gid, self.peer, may_pass_on=True, began_here=True
+        request = forwarding.ForwardedRequest(
+            request_id, data, self.uid, self.gid, self.peer, may_forward=True, is_local=True
         )
-        answers: queue.SimpleQueue[bytes] = queue.SimpleQueue()
-        env.listener.pass_on(forwarding.ForwardedConnection(request, answers.put, env.published))
+        responses: queue.SimpleQueue[bytes] = queue.SimpleQueue()
+        env.listener.enqueue_forwarded(forwarding.ForwardedConnection(request, responses.put, env.published))
         try:
-            answer = forwarding.decode_answer(answers.get(timeout=CALL_TIMEOUT_S + env.config.message_timeout))
+            response = forwarding.decode_response(responses.get(timeout=CALL_TIMEOUT_S + env.config.message_timeout))
         except queue.Empty:
-            raise TurnedDown(Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT) from None
-        if answer.parts is None:
-            raise TurnedDown(Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
-        return decode_frame(b"".join(answer.parts)[_LENGTH:])
+            raise PersistentRpcError(Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT) from None
+        if response.parts is None:
+            raise PersistentRpcError(Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
+        return decode_frame(b"".join(response.parts)[_LENGTH_BYTES:])
 
 
-def _times(system: ControllerSystem, token: str) -> Logout:
-    return Logout.of(system.env.authority.claims_of(token, system.env.clock.time()))
+def _logout_request(system: ControllerSystem, token: str) -> LogoutRequest:
+    """Verify a token and build the request that revokes it."""
+    return LogoutRequest.from_claims(system.env.authority.verify_claims(token, system.env.clock.time()))
 
 
-def _job_by_job(data: bytes, version: int) -> Record:
-    """The body begins with the count of its jobs and ends with them: without any, what is read is its head."""
-    head, first = decode_body_at(MessageType.RESPONSE_JOB_INFO, bytes(_LENGTH) + data[_LENGTH:_HEAD], 0, version)
+def _decode_jobs_lazily(data: bytes, version: int) -> Record:
+    """Decode a RESPONSE_JOB_INFO body so that its `jobs` are decoded during iteration."""
+    # The body starts with the job count and ends with the jobs. A zero count decodes only the header.
+    head, first = decode_body_at(
+        MessageType.RESPONSE_JOB_INFO, bytes(_LENGTH_BYTES) + data[_LENGTH_BYTES:_HEAD_BYTES], 0, version
+    )
 
-    def jobs(offset: int) -> Iterator[JobInfo]:
-        for _ in range(int.from_bytes(data[:_LENGTH])):
+    def iter_jobs(offset: int) -> Iterator[JobInfo]:
+        for _ in range(int.from_bytes(data[:_LENGTH_BYTES])):
             job, offset = unpack_at(JobInfo, data, offset, version)
             yield job
 
     assert head is not None
-    return msgspec.structs.replace(head, jobs=jobs(first))
+    return msgspec.structs.replace(head, jobs=iter_jobs(first))
 
 
-def _named(request: HTTPConnection) -> str | None:
-    """Headers are read as Latin-1, in which Python's clients send a name; curl sends UTF-8."""
-    named = request.headers.get(NAME_HEADER)
+def _requested_user_name(request: HTTPConnection) -> str | None:
+    """Return slurmrestd's user name header, or None if it is absent.
+
+    Python clients encode it as Latin-1 and curl as UTF-8. Both are accepted.
+    """
+    username = request.headers.get(NAME_HEADER)
     try:
-        return named and named.encode("latin-1").decode()
+        return username and username.encode("latin-1").decode()
     except UnicodeError:
-        return named
+        return username

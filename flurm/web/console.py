@@ -1,7 +1,6 @@
-"""The console over HTTP, on the control socket only: `/control/eval`, `/control/complete` and `/control/trace/NAME`.
+"""The console's HTTP routes, served only on the control socket.
 
-The first two take JSON: `source`, what was typed; `session`, under which name variables are kept, if at all;
-`timeout_s`; and `json`, to have the value as data beside its text. The third streams lines.
+`/control/eval` and `/control/complete` take a `ConsoleRequest` as JSON. `/control/trace/NAME` streams lines.
 """
 
 from __future__ import annotations
@@ -19,15 +18,19 @@ from starlette.routing import Route
 from actors.environment import ControllerSystem
 from flurm.console import show
 from flurm.console.evaluate import DEFAULT_TIMEOUT_S, Evaluator
-from flurm.console.names import namespace
-from flurm.console.tracing import watch
+from flurm.console.names import build_namespace
+from flurm.console.tracing import trace_process
 from flurm.otp import OtpError
 
-MOST_EVENTS = 1_000_000
+DEFAULT_MAX_EVENTS = 1_000_000
 
 
-class Asked(msgspec.Struct, forbid_unknown_fields=True):
-    """What a console client sends."""
+class ConsoleRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body of a console request.
+
+    `source` is the input, and `session` optionally names a namespace that keeps its variables. With `json`, the
+    response holds the value as data as well as text.
+    """
 
     source: str
     session: str | None = None
@@ -36,43 +39,45 @@ class Asked(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def routes(system: ControllerSystem) -> list[Route]:
-    """The console of a running system."""
+    """Return the console routes, creating the system's evaluator if necessary."""
     if system.env.console is None:
-        system.env.console = Evaluator(lambda: namespace(system))
+        system.env.console = Evaluator(lambda: build_namespace(system))
     evaluator: Evaluator = system.env.console
 
-    def evaluate(asked: Asked) -> dict[str, Any]:
-        outcome = evaluator.evaluate(asked.source, asked.session, asked.timeout_s)
-        answer = {"error": outcome.error, "printed": outcome.printed, "text": show.text(outcome.value)}
-        if asked.json:
-            answer["value"] = show.plain(outcome.value)
-        return answer
+    def evaluate(body: ConsoleRequest) -> dict[str, Any]:
+        result = evaluator.evaluate(body.source, body.session, body.timeout_s)
+        response = {"error": result.error, "printed": result.printed, "text": show.format_value(result.value)}
+        if body.json:
+            response["value"] = show.to_jsonable(result.value)
+        return response
 
-    def complete(asked: Asked) -> list[str]:
-        return evaluator.complete(asked.source, asked.session)
+    def complete(body: ConsoleRequest) -> list[str]:
+        return evaluator.complete(body.source, body.session)
 
     def trace(request: Request) -> Response:
         try:
-            most = int(request.query_params.get("most", MOST_EVENTS))
-            lines = watch(system, request.path_params["name"], most)
+            max_events = int(request.query_params.get("most", DEFAULT_MAX_EVENTS))
+            lines = trace_process(system, request.path_params["name"], max_events)
         except (LookupError, ValueError, OtpError) as error:
             return JSONResponse({"error": str(error)}, status_code=404)
         return StreamingResponse((f"{line}\n" for line in lines), media_type="text/plain")
 
     return [
-        _route("/control/eval", evaluate),
-        _route("/control/complete", complete),
+        _json_route("/control/eval", evaluate),
+        _json_route("/control/complete", complete),
         Route("/control/trace/{name}", trace),
     ]
 
 
-def _route(path: str, answer: Callable[[Asked], Any]) -> Route:
+def _json_route(path: str, handler: Callable[[ConsoleRequest], Any]) -> Route:
+    """Return a POST route that decodes a `ConsoleRequest` and runs `handler` in a worker thread."""
+
     async def endpoint(request: Request) -> Response:
         try:
-            asked = msgspec.json.decode(await request.body(), type=Asked)
+            body = msgspec.json.decode(await request.body(), type=ConsoleRequest)
         except msgspec.MsgspecError as error:
             return JSONResponse({"error": f"bad request: {error}"}, status_code=400)
-        # NaN and the infinities are no JSON; as Python writes and reads them they survive
-        return Response(json.dumps(await run_in_threadpool(answer, asked)), media_type="application/json")
+        # Python's json module preserves NaN and infinities, which strict JSON does not allow.
+        return Response(json.dumps(await run_in_threadpool(handler, body)), media_type="application/json")
 
     return Route(path, endpoint, methods=["POST"])

@@ -1,7 +1,7 @@
-"""Changing the running controller, on the control socket only.
+"""Routes that stop the controller or kill an actor, served only on the control socket.
 
-`/control/stop` ends it. `/control/kill/NAME` ends a process by name or pid (`?how=crash`: by an exception), with which
-a supervision tree can be tried out while it works.
+`/control/kill/NAME` takes a name or process ID, and is for testing the live supervision tree. With `?how=crash`, the
+actor exits with an exception.
 """
 
 from __future__ import annotations
@@ -14,19 +14,20 @@ from actors.environment import ControllerSystem
 
 
 def routes(system: ControllerSystem) -> list[Route]:
-    """What changes a running system."""
+    """Return the `/control/stop` and `/control/kill/NAME` routes."""
 
     def stop(request: Request) -> Response:
         system.env.control.request_stop("flurm stop")
         return JSONResponse({"stopping": True})
 
     def kill(request: Request) -> Response:
+        """Kill or crash the actor named in the URL."""
         name = request.path_params["name"]
-        victim = next((each for each in system.processes() if name in (each.name, str(each.pid))), None)
+        victim = next((process for process in system.processes() if name in (process.name, str(process.pid))), None)
         if victim is None:
             return JSONResponse({"error": f"the supervision tree has no process named {name}"}, status_code=404)
-        end = system.crash if request.query_params.get("how") == "crash" else system.kill
-        end(victim.pid)
+        terminate = system.crash if request.query_params.get("how") == "crash" else system.kill
+        terminate(victim.pid)
         return JSONResponse({"killed": victim.name, "pid": str(victim.pid)})
 
     return [

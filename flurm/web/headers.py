@@ -1,14 +1,14 @@
-"""What browsers are told of every answer: show it as what it says it is, take nothing from elsewhere, keep no copy.
+"""Security headers that forbid MIME sniffing, external resources, caching, framing and cross-site referrers.
 
-What users write is escaped in the pages; were that forgotten somewhere, no browser would run it all the same, since
-the only script that counts is a file of the controller's. No other site may frame a page or learn its address.
+User-supplied text is escaped in the pages. As a second defense, browsers may run only script files that the controller
+serves.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-__all__ = ["HEADERS", "Careful"]
+__all__ = ["HEADERS", "SecurityHeadersMiddleware"]
 
 HEADERS = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; "
@@ -16,24 +16,24 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
     "Cross-Origin-Resource-Policy": "same-origin",
-    "Referrer-Policy": "same-origin",  # with none at all, browsers would not say where a form comes from either
+    "Referrer-Policy": "same-origin",  # With no-referrer, browsers would also hide a form's origin.
     "Cache-Control": "no-store",
 }
 _RAW = [(name.lower().encode(), value.encode()) for name, value in HEADERS.items()]
 
 
-class Careful:
-    """An application whose answers have these headers, but for those that they set themselves."""
+class SecurityHeadersMiddleware:
+    """ASGI middleware that adds each of `HEADERS` to responses that do not set it."""
 
     def __init__(self, app: Any) -> None:
         self._app = app
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
-        async def with_headers(message: Any) -> None:
+        async def send_with_headers(message: Any) -> None:
             if message["type"] == "http.response.start":
-                own = list(message.get("headers", ()))
-                named = {name for name, _ in own}
-                message["headers"] = [*own, *(each for each in _RAW if each[0] not in named)]
+                existing = list(message.get("headers", ()))
+                names = {name for name, _ in existing}
+                message["headers"] = [*existing, *(header for header in _RAW if header[0] not in names)]
             await send(message)
 
-        await self._app(scope, receive, with_headers)
+        await self._app(scope, receive, send_with_headers)

@@ -3,7 +3,7 @@
 from typing import Literal, NamedTuple
 
 
-class Definition(NamedTuple):
+class MetricDefinition(NamedTuple):
     """One metric. A counter is exported with the suffix `_total`, and also without it if `has_alias` is set."""
 
     type: Literal["counter", "gauge", "histogram"]
@@ -13,12 +13,12 @@ class Definition(NamedTuple):
     has_alias: bool = False
 
 
-def _gauge(name: str, text: str, *labels: str) -> Definition:
-    return Definition("gauge", name, text, labels)
+def _gauge(name: str, text: str, *labels: str) -> MetricDefinition:
+    return MetricDefinition("gauge", name, text, labels)
 
 
-def _counter(name: str, text: str, *labels: str, has_alias: bool = False) -> Definition:
-    return Definition("counter", name, text, labels, has_alias)
+def _counter(name: str, text: str, *labels: str, has_alias: bool = False) -> MetricDefinition:
+    return MetricDefinition("counter", name, text, labels, has_alias)
 
 
 SECTIONS = {
@@ -34,7 +34,7 @@ SECTIONS = {
             has_alias=True,
         ),
         _counter("flurm_jobs_ended", "Number of jobs that ended, by final state", "state"),
-        Definition("histogram", "flurm_scheduler_cycle_ms", "Duration of scheduling cycles in milliseconds", ()),
+        MetricDefinition("histogram", "flurm_scheduler_cycle_ms", "Duration of scheduling cycles in milliseconds", ()),
     ),
     "Nodes and resources": (
         _gauge("flurm_nodes_total", "Number of compute nodes"),

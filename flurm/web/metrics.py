@@ -1,4 +1,4 @@
-"""The documented metrics, read off the published state at the moment they are asked for."""
+"""Prometheus metrics, computed from the controller's published state at each scrape."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from actors.published import Published
 from actors.replicas.comparison import Agreement
 from flurm.bridge import rights
 from flurm.bridge.context import Context
-from flurm.core.jobs.arrays import how_many
+from flurm.core.jobs.arrays import count_jobs
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.gres import GPU
-from flurm.core.records.nodes import TAKEN_OUT, Node
+from flurm.core.records.nodes import OUT_OF_SERVICE, Node
 from flurm.otp import Dispatcher
 from flurm.web.metric_definitions import DEFINITIONS
 from flurm.web.viewer import Viewer
@@ -32,8 +32,8 @@ COMPLETED = ("COMPLETED",)
 FAILED = ("FAILED", "TIMEOUT", "NODE_FAIL", "OUT_OF_MEMORY", "BOOT_FAIL", "DEADLINE")
 
 
-class TreeCollector(Collector):
-    """Collects from a running system, for one request."""
+class ControllerCollector(Collector):
+    """A Prometheus collector of the controller's metrics for one scrape, limited to what `viewer` may see."""
 
     def __init__(self, system: ControllerSystem, viewer: Viewer) -> None:
         self._system = system
@@ -49,22 +49,23 @@ class TreeCollector(Collector):
         yield from self._process.collect()
 
     def _families(self) -> Iterator[Metric]:
-        """All metrics. A controller that is behind tells of itself alone: `max` would take its old figures."""
+        """Yield all of FLURM's metric families."""
         env, published = self._system.env, self._system.env.published
-        follows = published.has_vote(env.config.member_name) and env.clock.monotonic() < published.recent_until_s
-        is_behind = not published.in_charge and not follows
+        is_up_to_date = published.has_vote(env.config.member_name) and env.clock.monotonic() < published.recent_until_s
+        is_behind = not published.is_active_leader and not is_up_to_date
         yield _family("flurm_consensus_is_behind", int(is_behind))
+        # A lagging controller omits cluster metrics, because a `max` query would pick up its stale values.
         if not is_behind:
-            yield from _cluster(self._viewer)
-        yield from _job_events(published)
-        yield from _scheduler(published)
-        yield from _protocol(self._system.env)
-        yield from _munge(self._system.env.munge)
-        yield from _consensus(published)
-        yield from _replica(env)
-        yield from _storage(published)
-        yield from _tree(self._system)
-        yield from _controller(self._system.env)
+            yield from _cluster_metrics(self._viewer)
+        yield from _job_event_metrics(published)
+        yield from _scheduler_metrics(published)
+        yield from _rpc_metrics(self._system.env)
+        yield from _munge_metrics(self._system.env.munge)
+        yield from _raft_metrics(published)
+        yield from _replica_metrics(env)
+        yield from _storage_metrics(published)
+        yield from _actor_metrics(self._system)
+        yield from _controller_metrics(self._system.env)
 
 
 def _family(name: str, value: float | None = None) -> CounterMetricFamily | GaugeMetricFamily:
@@ -82,20 +83,20 @@ def _alias(family: Metric) -> Metric:
     return plain
 
 
-def _cluster(viewer: Viewer) -> Iterator[Metric]:
-    """How things are now; no node, job or partition counts that is hidden from whoever asks."""
-    jobs, context = viewer.census()["jobs"], viewer.context
+def _cluster_metrics(viewer: Viewer) -> Iterator[Metric]:
+    """Yield the job, node and partition gauges, counting only what `viewer` may see."""
+    jobs, context = viewer.count_nodes_and_jobs()["jobs"], viewer.context
     yield _family("flurm_jobs_running", jobs["running"])
     yield _family("flurm_jobs_pending", jobs["pending"])
-    unseen = int(rights.unlisted_nodes(context) != 0)
+    unseen = int(rights.nodes_hidden_from_caller(context) != 0)
     yield _family("flurm_unseen_nodes", unseen)
-    if viewer.sees_nodes():
-        yield from _nodes(nodes := viewer.nodes(context))
-        yield from _resources([node for node in nodes if node.is_up])
-    yield from _partitions(context)
+    if viewer.can_see_nodes():
+        yield from _node_metrics(nodes := viewer.nodes(context))
+        yield from _resource_metrics([node for node in nodes if node.is_up])
+    yield from _partition_metrics(context)
 
 
-def _job_events(published: Published) -> Iterator[Metric]:
+def _job_event_metrics(published: Published) -> Iterator[Metric]:
     counters = published.job_counters
     ended = counters.ended if counters is not None else {}
     submitted = counters.submitted if counters is not None else 0
@@ -110,14 +111,16 @@ def _job_events(published: Published) -> Iterator[Metric]:
     yield by_state
 
 
-def _partitions(context: Context) -> Iterator[Metric]:
-    """Of those that sinfo lists for whoever asks, the jobs that squeue lists; a job counts for its first partition."""
-    if rights.hides(context, PrivateData.PARTITIONS) or rights.hides(context, PrivateData.JOBS):
+def _partition_metrics(context: Context) -> Iterator[Metric]:
+    """Yield job counts for the partitions visible to the user. A job counts in its first partition."""
+    if rights.is_hidden_from_caller(context, PrivateData.PARTITIONS) or rights.is_hidden_from_caller(
+        context, PrivateData.JOBS
+    ):
         return
-    cluster, closed = context.cluster, rights.closed_partitions(context)
+    cluster, closed = context.cluster, rights.partitions_denied_to_caller(context)
     counts: Counter[tuple[str, JobState]] = Counter()
     for job in map(cluster.jobs.__getitem__, (*cluster.active, *cluster.pending)):
-        counts[job.partition, job.state] += how_many(job)
+        counts[job.partition, job.state] += count_jobs(job)
     family = _family("flurm_partition_jobs")
     for name, partition in cluster.partitions.items():
         if is_operator(cluster, context.uid) or not (partition.hidden or name in closed):
@@ -126,12 +129,12 @@ def _partitions(context: Context) -> Iterator[Metric]:
     yield family
 
 
-def _nodes(nodes: list[Node]) -> Iterator[Metric]:
+def _node_metrics(nodes: list[Node]) -> Iterator[Metric]:
     idle = allocated = down = 0
     for node in nodes:
-        if node.is_missed:
+        if node.is_unexpectedly_down:
             down += 1
-        elif node.shown_state in (NodeState.ALLOCATED, NodeState.MIXED):
+        elif node.display_state in (NodeState.ALLOCATED, NodeState.MIXED):
             allocated += 1
         else:
             idle += 1
@@ -139,14 +142,14 @@ def _nodes(nodes: list[Node]) -> Iterator[Metric]:
     yield _family("flurm_nodes_idle", idle)
     yield _family("flurm_nodes_allocated", allocated)
     yield _family("flurm_nodes_down", down)
-    drained = sum(1 for node in nodes if node.flags and node.flags & TAKEN_OUT)
+    drained = sum(1 for node in nodes if node.flags and node.flags & OUT_OF_SERVICE)
     yield _family("flurm_nodes_drained", drained)
 
 
-def _resources(nodes: list[Node]) -> Iterator[Metric]:
-    """What the nodes that are up have for jobs, and what jobs hold of it."""
+def _resource_metrics(nodes: list[Node]) -> Iterator[Metric]:
+    """Yield the usable and allocated CPUs, memory and GPUs of the given nodes."""
     for name, total, allocated in (
-        ("cpus", sum(node.job_cpus for node in nodes), sum(node.taken_cpus for node in nodes)),
+        ("cpus", sum(node.job_cpus for node in nodes), sum(node.occupied_cpus for node in nodes)),
         (
             "memory_bytes",
             sum(node.job_memory_mib for node in nodes) << 20,
@@ -154,24 +157,24 @@ def _resources(nodes: list[Node]) -> Iterator[Metric]:
         ),
         (
             "gpus",
-            sum(each.count for node in nodes for each in node.devices if each.name == GPU),
-            sum(each.count for node in nodes for each in node.used_gres if each.name == GPU),
+            sum(gres.count for node in nodes for gres in node.devices if gres.name == GPU),
+            sum(gres.count for node in nodes for gres in node.used_gres if gres.name == GPU),
         ),
     ):
         yield _family(f"flurm_usable_{name}", total)
         yield _family(f"flurm_allocated_{name}", allocated)
 
 
-def _controller(env: ControllerEnvironment) -> Iterator[Metric]:
+def _controller_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
     info = _family("flurm_build_info")
     info.add_metric((env.release,), 1)
     yield info
     cycles = env.published.cycles
-    plans_in_vain = env.published.in_charge and cycles is not None and cycles.trouble is not None
-    failing = len(env.failures.lasting()) + plans_in_vain
+    is_scheduler_failing = env.published.is_active_leader and cycles is not None and cycles.trouble is not None
+    failing = len(env.failures.current_problems()) + is_scheduler_failing
     yield _family("flurm_failing", failing)
     if env.accounts is not None:
-        is_faulty, forwarded = int(env.accounts.books.fault is not None), env.accounts.forwarded_queries
+        is_faulty, forwarded = int(env.accounts.store.fault is not None), env.accounts.forwarded_queries
         yield _family("flurm_accounting_store_failing", is_faulty)
         yield _family("flurm_accounting_forwarded_queries", forwarded)
     if env.peers is not None:
@@ -182,7 +185,7 @@ def _controller(env: ControllerEnvironment) -> Iterator[Metric]:
         yield _family("flurm_spans_dropped", env.export.dropped)
 
 
-def _scheduler(published: Published) -> Iterator[Metric]:
+def _scheduler_metrics(published: Published) -> Iterator[Metric]:
     statistics = published.cycles
     if statistics is None:
         return
@@ -194,7 +197,7 @@ def _scheduler(published: Published) -> Iterator[Metric]:
     yield HistogramMetricFamily(definition.name, definition.help, buckets, sum_value=statistics.total_us / 1000)
 
 
-def _protocol(env: ControllerEnvironment) -> Iterator[Metric]:
+def _rpc_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
     service = env.service
     family = _family("flurm_protocol_requests")
     for msg_type, calls in env.counters.by_type.copy().items():
@@ -205,48 +208,48 @@ def _protocol(env: ControllerEnvironment) -> Iterator[Metric]:
         refused.add_metric((kind,), count)
     yield refused
     listener = env.listener
-    yield _family("flurm_connections_waiting", listener.waiting())
+    yield _family("flurm_connections_waiting", listener.partial_count())
     dropped = _family("flurm_connections_dropped")
     for kind, count in listener.counters.dropped.items():
         dropped.add_metric((kind,), count)
     yield dropped
     memory = listener.memory
-    yield _family("flurm_request_memory_bytes", memory.held)
-    yield _family("flurm_request_memory_peak_bytes", memory.peak)
-    yield _family("flurm_request_memory_limit_bytes", memory.bound)
-    yield _family("flurm_requests_inside", len(service.door))
-    yield _family("flurm_requests_inside_limit", service.door.most)
+    yield _family("flurm_request_memory_bytes", memory.used_bytes)
+    yield _family("flurm_request_memory_peak_bytes", memory.peak_bytes)
+    yield _family("flurm_request_memory_limit_bytes", memory.limit_bytes)
+    yield _family("flurm_requests_inside", len(service.admission))
+    yield _family("flurm_requests_inside_limit", service.admission.limit)
 
 
-def _munge(service: MungeService | None) -> Iterator[Metric]:
-    served = service.socket if service is not None else None
-    yield _family("flurm_munge_served", int(served is not None))
-    if served is None:
+def _munge_metrics(service: MungeService | None) -> Iterator[Metric]:
+    server = service.socket if service is not None else None
+    yield _family("flurm_munge_served", int(server is not None))
+    if server is None:
         return
-    answers = _family("flurm_munge_requests")
-    for labels, count in served.counters.answers.copy().items():
-        answers.add_metric(labels, count)
-    yield answers
+    requests = _family("flurm_munge_requests")
+    for labels, count in server.counters.responses.copy().items():
+        requests.add_metric(labels, count)
+    yield requests
     dropped = _family("flurm_munge_dropped")
-    for kind, count in served.counters.dropped.items():
+    for kind, count in server.counters.dropped.items():
         dropped.add_metric((kind,), count)
     yield dropped
 
 
-def _consensus(published: Published) -> Iterator[Metric]:
+def _raft_metrics(published: Published) -> Iterator[Metric]:
     status = published.consensus
     if status is None:
         return
     yield _family("flurm_consensus_term", status.term)
-    commits = max(status.commit_index, published.cluster_index)  # consensus begins with none
+    commits = max(status.commit_index, published.cluster_index)  # The commit index is 0 after a start.
     yield _family("flurm_consensus_commits", commits)
-    leads = int(status.role.value == "leader")
-    yield _family("flurm_consensus_is_leader", leads)
+    is_leader = int(status.role.value == "leader")
+    yield _family("flurm_consensus_is_leader", is_leader)
     silence_s = status.longest_silence_ms / 1000
     yield _family("flurm_consensus_longest_silence_seconds", silence_s)
 
 
-def _replica(env: ControllerEnvironment) -> Iterator[Metric]:
+def _replica_metrics(env: ControllerEnvironment) -> Iterator[Metric]:
     comparison = env.published.comparison
     yield _family("flurm_state_diverged", int(env.published.is_diverged))
     yield _family("flurm_state_disputed", int(comparison.agreement is Agreement.DISPUTED))
@@ -255,65 +258,66 @@ def _replica(env: ControllerEnvironment) -> Iterator[Metric]:
     yield _family("flurm_state_repairs", repairs)
 
 
-def _storage(published: Published) -> Iterator[Metric]:
+def _storage_metrics(published: Published) -> Iterator[Metric]:
     writer = published.log_writer
     if writer is not None:
         yield _family("flurm_storage_syncs", writer.counters.syncs)
         yield _family("flurm_storage_entries", writer.counters.entries)
     is_stuck = int(published.written.failure is not None)
     yield _family("flurm_storage_log_failing", is_stuck)
-    for what, how in (("snapshot", published.snapshots), ("checkpoint", published.checkpoints)):
-        name = f"flurm_storage_{what}"
-        yield _family(f"{name}s", how.taken)
-        yield _family(f"{name}_seconds", how.took_s)
-        yield _family(f"{name}_failures", how.failed)
-        failing = int(how.failure is not None)
+    for kind, stats in (("snapshot", published.snapshots), ("checkpoint", published.checkpoints)):
+        name = f"flurm_storage_{kind}"
+        yield _family(f"{name}s", stats.taken)
+        yield _family(f"{name}_seconds", stats.took_s)
+        yield _family(f"{name}_failures", stats.failed)
+        failing = int(stats.failure is not None)
         yield _family(f"{name}_failing", failing)
 
 
-def _tree(system: ControllerSystem) -> Iterator[Metric]:
+def _actor_metrics(system: ControllerSystem) -> Iterator[Metric]:
     restarts = _family("flurm_process_restarts")
     mailbox = _family("flurm_process_mailbox")
     counts = system.env.overloads.restarts
-    for row in _flat(system.tree()):
+    for row in _flatten_tree(system.tree()):
         restarts.add_metric((row["id"],), counts.get(row.get("name") or "", 0))
         if row.get("name"):
             mailbox.add_metric((row["name"],), row.get("mailbox", 0))
     yield restarts
     yield mailbox
-    yield from _messages(system)
+    yield from _mailbox_metrics(system)
     if isinstance(system, Dispatcher):
         yield _family("flurm_dispatcher_overruns", system.turns.overruns)
 
 
-def _messages(system: ControllerSystem) -> Iterator[Metric]:
-    """What the processes handle and what they do not keep up with; nameless ones are added up as `(others)`."""
-    past = dict(system.past)
+def _mailbox_metrics(system: ControllerSystem) -> Iterator[Metric]:
+    """Yield each actor's message and overload counts. Unnamed actors are summed as `(others)`."""
+    past = dict(system.exited_counts)
     handled = Counter({name or OTHERS: counts[0] for name, counts in past.items()})
     collapsed = Counter({name or OTHERS: counts[1] for name, counts in past.items()})
-    too_long: Counter[str] = Counter()
+    overloaded: Counter[str] = Counter()
     for process in system.processes():
         name = process.name or OTHERS
         handled[name] += process.handled
         collapsed[name] += process.collapsed
-        too_long[name] += process.mailbox > process.max_mailbox
+        overloaded[name] += process.mailbox > process.max_mailbox
     overloads = system.env.overloads.counts
-    times = {name: overloads.get(name if name != OTHERS else "", 0) for name in handled}
+    overload_counts = {name: overloads.get(name if name != OTHERS else "", 0) for name in handled}
     for family, counts in (
         (_family("flurm_process_messages"), handled),
         (_family("flurm_process_coalesced"), collapsed),
-        (_family("flurm_process_overloads"), times),
-        (_family("flurm_process_overloaded"), too_long),
+        (_family("flurm_process_overloads"), overload_counts),
+        (_family("flurm_process_overloaded"), overloaded),
     ):
         for name, count in counts.items():
             family.add_metric((name,), count)
         yield family
 
 
-def _flat(rows: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+def _flatten_tree(rows: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    """Yield the rows of a supervision tree, only the first for each ID."""
     seen: dict[str, dict[str, Any]] = {}
     for row in rows:
         seen.setdefault(row["id"], row)
-        for child in _flat(row.get("children", [])):
+        for child in _flatten_tree(row.get("children", [])):
             seen.setdefault(child["id"], child)
     yield from seen.values()

@@ -1,4 +1,4 @@
-"""Which pages and forms there are. What makes them lies in `flurm.web.pages`, and is loaded for the first visitor."""
+"""The web UI's routes. Their handlers are in `flurm.web.pages` and are imported on the first request."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from actors.environment import ControllerSystem
-from flurm.otp.specs import resolve
+from flurm.otp.specs import resolve_start
 
-__all__ = ["FORMS", "PAGES", "routes"]
+__all__ = ["FORMS", "PAGES", "web_ui_routes"]
 
 PAGES = {
     "/": "jobs",
@@ -28,35 +28,37 @@ PAGES = {
     "/submit": "submit",
     "/login": "login",
 }
-"""Path -> the name of its module and of its template."""
+"""Maps each path to the name of its page module and template."""
 FILES = {
-    "/static/{name}": "drawing:static_file",
-    "/jobs/{job}/output": "job:whole_output",
+    "/static/{name}": "render:static_file",
+    "/jobs/{job}/output": "job:download_output",
 }
 FORMS = {
-    "/jobs": "actions:carry_out",
-    "/submit": "submit:carry_out",
+    "/jobs": "actions:apply_action",
+    "/submit": "submit:submit_job",
     "/login": "login:log_in",
     "/logout": "login:log_out",
 }
-"""Path -> what takes a form that is posted there from one of the pages."""
+"""Maps each path to the handler of the form that is posted to it."""
 
 
-def routes(system: ControllerSystem, *, shown_to: int | None = None) -> list[Route]:
-    """The pages of a running system; with `shown_to`, what that uid sees, without a login and without forms."""
+def web_ui_routes(system: ControllerSystem, *, fixed_uid: int | None = None) -> list[Route]:
+    """Return the web UI's routes. With `fixed_uid`, show that user's view without login or forms."""
 
     @cache
-    def site() -> Any:
-        return resolve("flurm.web.pages.site:Site")(system, shown_to)
+    def get_site() -> Any:
+        return resolve_start("flurm.web.pages.site:Site")(system, fixed_uid)
 
-    def route(path: str, way: str, target: str, method: str = "GET") -> Route:
+    def make_route(path: str, handler_name: str, target: str, method: str = "GET") -> Route:
+        """Return a route that lazily imports the named handler and calls it with `target`."""
+
         async def endpoint(request: Request) -> Response:
-            return await resolve(f"flurm.web.pages.answers:{way}")(site(), request, target)
+            return await resolve_start(f"flurm.web.pages.answers:{handler_name}")(get_site(), request, target)
 
         return Route(path, endpoint, methods=[method])
 
     return [
-        *(route(path, "page", name) for path, name in PAGES.items()),
-        *(route(path, "file", target) for path, target in FILES.items()),
-        *(route(path, "form", target, "POST") for path, target in FORMS.items() if shown_to is None),
+        *(make_route(path, "serve_page", name) for path, name in PAGES.items()),
+        *(make_route(path, "serve_file", target) for path, target in FILES.items()),
+        *(make_route(path, "handle_form", target, "POST") for path, target in FORMS.items() if fixed_uid is None),
     ]

@@ -1,12 +1,12 @@
-"""slurmrestd's paths over HTTP: who asks, what is read of the request, the status, and the answer in pieces.
+"""The HTTP layer of the slurmrestd-compatible API: authentication, parsing, status codes and streaming.
 
-What a path means is in `flurm.rest`, which is imported with the first request. No cookie counts here, so a browser
-brings no credential by itself.
+The operations are in `flurm.rest`, which is imported on the first request. Cookies are ignored, so a browser never
+sends a credential automatically.
 
-A request holds one of its user's turns from its body to the last byte of its answer, and a thread only while something
-is computed or asked. A client that sends or reads nothing for PATIENCE_S is hung up on. The threads are not those of
-the pages and metrics, and accounting has its own: a database that hangs holds up nothing else. Nor does what waits
-for the directory, a job_submit script or the disk take the few threads that make listings.
+A request holds one of its user's slots until the response is sent, but holds a thread only while computing or making an
+RPC. A stalled client is disconnected after `CLIENT_TIMEOUT_S`. Each API area has its own threads, separate from the web
+UI and metrics, so a hung accounting database blocks nothing else. Work that waits for the name service, a job_submit
+script or the disk does not use the few threads that build listings.
 """
 
 from __future__ import annotations
@@ -27,24 +27,24 @@ from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
 from actors.environment import ControllerSystem
-from flurm.web.asking import Asker, TurnedDown
+from flurm.web.asking import HttpUser, PersistentRpcError
 from protocol.auth import CredentialError
 from protocol.errno import Errno, errno_text
 
 if TYPE_CHECKING:
-    from flurm.rest.calls import Call
+    from flurm.rest.calls import ApiCall
 
 __all__ = ["routes"]
 
-PATIENCE_S = 30.0
-MOST_BODY = 8 << 20
-PIECE = 1 << 20
-THREADS, WAITING_THREADS = 8, 64
+CLIENT_TIMEOUT_S = 30.0
+MAX_BODY_BYTES = 8 << 20
+CHUNK_BYTES = 1 << 20
+THREADS, BLOCKING_THREADS = 8, 64
 JSON, YAML = "application/json", "application/yaml"
 _FORM, _FIRST_FIELD = "application/x-www-form-urlencoded", re.compile(rb"[\w%+]+=")
-_MOST_FIELDS = 10_000
-_DESCRIPTIONS = ("/openapi/v3", "/openapi", "/openapi.json")
-_STATUS = {
+_MAX_FIELDS = 10_000
+_OPENAPI_PATHS = ("/openapi/v3", "/openapi", "/openapi.json")
+_ERRORS_BY_STATUS = {
     304: (Errno.SLURM_NO_CHANGE_IN_DATA,),
     400: (Errno.ESLURM_REST_FAIL_PARSING,),
     401: (Errno.ESLURM_REST_AUTH_FAIL,),
@@ -64,209 +64,222 @@ _STATUS = {
     ),
     504: (Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT,),
 }
-"""By the number of an answer's first error; 422 for every other."""
-_NOT_THERE = (Errno.ESLURM_INVALID_NODE_NAME, Errno.ESLURM_INVALID_PARTITION_NAME, Errno.ESLURM_RESERVATION_INVALID)
-"""404 where that is what a GET asks for."""
+"""The HTTP status for a response's first error code. Any other code gives 422."""
+_NOT_FOUND_ERRORS = (
+    Errno.ESLURM_INVALID_NODE_NAME,
+    Errno.ESLURM_INVALID_PARTITION_NAME,
+    Errno.ESLURM_RESERVATION_INVALID,
+)
+"""Errors that give 404 for a GET request."""
 
 
 def routes(system: ControllerSystem) -> list[Route]:
-    """For TCP and the users' socket."""
+    """Return the REST API's routes, which are served over TCP and on the users' socket."""
     methods = ["GET", "POST", "DELETE"]
-    areas = {area: Rest(system, is_rate_limited=area == "slurm") for area in ("slurm", "slurmdb", "util")}
-    roots = "/", "//"  # an address that ends with a slash, joined to a path that begins with one
+    areas = {area: RestApp(system, is_rate_limited=area == "slurm") for area in ("slurm", "slurmdb", "util")}
+    roots = "/", "//"  # Clients may join a base URL that ends with a slash to a path that starts with one.
     return [
         *(Route(f"{root}{area}/{{rest:path}}", areas[area], methods=methods) for root in roots for area in areas),
-        *(Route(path, _description) for path in _DESCRIPTIONS),
+        *(Route(path, _serve_openapi) for path in _OPENAPI_PATHS),
     ]
 
 
-def _description(request: Request) -> Response:
-    from flurm.rest.openapi import document
+def _serve_openapi(request: Request) -> Response:
+    from flurm.rest.openapi import openapi_document
 
-    return Response(document(), media_type=JSON)
+    return Response(openapi_document(), media_type=JSON)
 
 
-def _query_of(request: Request) -> dict[str, Any]:
-    """A key that stands more than once has a list; one without `=` is true: `?with_deleted` is a wish."""
+def _parse_query(request: Request) -> dict[str, Any]:
+    """Parse the query string. A repeated key gives a list, and a key without `=` gives True."""
     bare = {
-        unquote_plus(word) for word in request.scope["query_string"].decode("latin-1").split("&") if "=" not in word
+        unquote_plus(field) for field in request.scope["query_string"].decode("latin-1").split("&") if "=" not in field
     }
     values = {key: request.query_params.getlist(key) for key in request.query_params}
-    return {key: each if len(each) > 1 else each[0] or key in bare or "" for key, each in values.items()}
+    return {key: items if len(items) > 1 else items[0] or key in bare or "" for key, items in values.items()}
 
 
-def _status_of(number: int, method: str) -> int:
-    if method == "GET" and number in _NOT_THERE:
+def _http_status(error_code: int, method: str) -> int:
+    if method == "GET" and error_code in _NOT_FOUND_ERRORS:
         return 404
-    return next((status for status, numbers in _STATUS.items() if number in numbers), 422)
+    return next((status for status, codes in _ERRORS_BY_STATUS.items() if error_code in codes), 422)
 
 
-def _refusal(refusal: TurnedDown) -> Response:
-    """Of a request that has not come as far as an operation."""
-    said, status = str(refusal), _status_of(refusal.number, "")
-    error = {"description": said, "error_number": refusal.number, "error": errno_text(refusal.number, said)}
+def _error_response(refusal: PersistentRpcError) -> Response:
+    """Return slurmrestd's error response for a request rejected outside an operation."""
+    message, status = str(refusal), _http_status(refusal.code, "")
+    error = {"description": message, "error_number": refusal.code, "error": errno_text(refusal.code, message)}
     headers = {"WWW-Authenticate": "Bearer"} if status == 401 else {}
     return JSONResponse({"errors": [error | {"source": ""}], "warnings": []}, status, headers)
 
 
-class Rest:
-    """The application of one area."""
+class RestApp:
+    """The ASGI application for one area of the REST API: /slurm, /slurmdb or /util."""
 
     def __init__(self, system: ControllerSystem, *, is_rate_limited: bool = False) -> None:
         self._system = system
         self._is_rate_limited = is_rate_limited
         self._threads = anyio.CapacityLimiter(THREADS)
-        self._for_names = anyio.CapacityLimiter(WAITING_THREADS)
-        self._for_changes = anyio.CapacityLimiter(WAITING_THREADS)
+        self._auth_threads = anyio.CapacityLimiter(BLOCKING_THREADS)
+        self._update_threads = anyio.CapacityLimiter(BLOCKING_THREADS)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
         try:
-            asker = await anyio.to_thread.run_sync(self._asker, request, limiter=self._for_names)
-            async with asker.turn():
+            user = await anyio.to_thread.run_sync(self._authenticate, request, limiter=self._auth_threads)
+            async with user.request_slot():
                 if self._is_rate_limited:
-                    await asker.throttle(f"REST {request.method}")
-                exchange = _Exchange(asker, request, await _body_of(request))
+                    await user.throttle(f"REST {request.method}")
+                exchange = _RestExchange(user, request, await _read_body(request))
                 try:
-                    await self._answer(exchange, receive, send)
+                    await self._respond(exchange, receive, send)
                 finally:
                     exchange.close()
-        except TurnedDown as refusal:
-            await _refusal(refusal)(scope, receive, send)
+        except PersistentRpcError as refusal:
+            await _error_response(refusal)(scope, receive, send)
         except ClientDisconnect:
             return
 
-    def _asker(self, request: Request) -> Asker:
+    def _authenticate(self, request: Request) -> HttpUser:
+        """Return the request's user, rejecting cross-origin requests and invalid credentials."""
         origin = request.headers.get("Origin")
         if origin is not None and origin.partition("://")[2] != request.headers.get("Host"):
-            raise TurnedDown(errno.EPERM, "cross-origin requests are not allowed")
+            raise PersistentRpcError(errno.EPERM, "cross-origin requests are not allowed")
         try:
-            return Asker.of(self._system, request)
+            return HttpUser.authenticate(self._system, request)
         except CredentialError as error:
-            raise TurnedDown(Errno.ESLURM_REST_AUTH_FAIL, str(error)) from error
+            raise PersistentRpcError(Errno.ESLURM_REST_AUTH_FAIL, str(error)) from error
 
-    async def _answer(self, exchange: _Exchange, receive: Receive, send: Send) -> None:
-        threads = self._for_changes if exchange.is_small_change else self._threads
-        piece = await anyio.to_thread.run_sync(exchange.begin, limiter=threads)
+    async def _respond(self, exchange: _RestExchange, receive: Receive, send: Send) -> None:
+        """Execute the request in a worker thread and stream the response in chunks."""
+        threads = self._update_threads if exchange.is_small_change else self._threads
+        chunk = await anyio.to_thread.run_sync(exchange.execute, limiter=threads)
         headers = [(b"content-type", exchange.media_type.encode())]
-        if exchange.is_over:
-            headers.append((b"content-length", str(len(piece)).encode()))
+        if exchange.is_finished:
+            headers.append((b"content-length", str(len(chunk)).encode()))
         await send({"type": "http.response.start", "status": exchange.status, "headers": headers})
         async with anyio.create_task_group() as group:
-            group.start_soon(_end_with_the_client, receive, group.cancel_scope)
-            while await _sent(send, piece, more=not exchange.is_over) and not exchange.is_over:
-                piece = await anyio.to_thread.run_sync(exchange.next_piece, limiter=self._threads)
+            group.start_soon(_cancel_on_disconnect, receive, group.cancel_scope)
+            while await _send_chunk(send, chunk, more=not exchange.is_finished) and not exchange.is_finished:
+                chunk = await anyio.to_thread.run_sync(exchange.next_chunk, limiter=self._threads)
             group.cancel_scope.cancel()
 
 
-async def _body_of(request: Request) -> bytes:
+async def _read_body(request: Request) -> bytes:
+    """Read the request body, enforcing the size limit and timeout."""
     body = bytearray()
-    with anyio.move_on_after(PATIENCE_S):
-        async for piece in request.stream():
-            body += piece
-            if len(body) > MOST_BODY:
-                raise TurnedDown(
-                    Errno.ESLURM_DATA_TOO_LARGE, f"the request body exceeds the limit of {MOST_BODY >> 20} MiB"
+    with anyio.move_on_after(CLIENT_TIMEOUT_S):
+        async for chunk in request.stream():
+            body += chunk
+            if len(body) > MAX_BODY_BYTES:
+                raise PersistentRpcError(
+                    Errno.ESLURM_DATA_TOO_LARGE, f"the request body exceeds the limit of {MAX_BODY_BYTES >> 20} MiB"
                 )
         return bytes(body)
-    raise TurnedDown(errno.ETIMEDOUT, f"timed out after {PATIENCE_S:g} s waiting for the complete request body")
+    raise PersistentRpcError(
+        errno.ETIMEDOUT, f"timed out after {CLIENT_TIMEOUT_S:g} s waiting for the complete request body"
+    )
 
 
-async def _sent(send: Send, piece: bytes, *, more: bool) -> bool:
-    with anyio.move_on_after(PATIENCE_S):
-        await send({"type": "http.response.body", "body": piece, "more_body": more})
+async def _send_chunk(send: Send, chunk: bytes, *, more: bool) -> bool:
+    """Send one chunk of the response body. Return False on timeout."""
+    with anyio.move_on_after(CLIENT_TIMEOUT_S):
+        await send({"type": "http.response.body", "body": chunk, "more_body": more})
         return True
     return False
 
 
-async def _end_with_the_client(receive: Receive, scope: anyio.CancelScope) -> None:
+async def _cancel_on_disconnect(receive: Receive, scope: anyio.CancelScope) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
     scope.cancel()
 
 
-class _Exchange:
-    """What worker threads do for one request."""
+class _RestExchange:
+    """The blocking work of one REST request: executing it and encoding the response."""
 
-    def __init__(self, asker: Asker, request: Request, body: bytes) -> None:
-        self._asker, self._request, self._body = asker, request, body
-        self._call: Call | None = None
-        self._pieces: Iterator[bytes] = iter(())
+    def __init__(self, user: HttpUser, request: Request, body: bytes) -> None:
+        self._user, self._request, self._body = user, request, body
+        self._call: ApiCall | None = None
+        self._chunks: Iterator[bytes] = iter(())
         accepted = request.headers.get("Accept", "")
         self.media_type = YAML if "yaml" in accepted and "json" not in accepted else JSON
         self.status = 200
-        self.is_over = False
-        self.is_small_change = request.method != "GET" and len(body) <= PIECE
-        """Whether it mostly waits, and takes little memory meanwhile."""
+        self.is_finished = False
+        self.is_small_change = request.method != "GET" and len(body) <= CHUNK_BYTES
+        """Whether the request mostly waits and needs little memory."""
 
-    def begin(self) -> bytes:
-        """Carry the request out, and give the first piece of its answer. Raises TurnedDown."""
-        from flurm.net.rpc import Unreachable
+    def execute(self) -> bytes:
+        """Execute the request and return the first chunk of its response. Raises `PersistentRpcError`."""
+        from flurm.net.rpc import UnreachableError
         from flurm.rest import answers, operations
-        from flurm.rest.calls import Call
-        from flurm.rest.scene import Failure
+        from flurm.rest.calls import ApiCall
+        from flurm.rest.scene import ApiError
 
-        asker, request = self._asker, self._request
+        user, request = self._user, self._request
         try:
-            area, version, operation, name = operations.find(request.method, request.scope["path"])
-        except Failure as failure:
-            raise TurnedDown(failure.remark.number, str(failure)) from None
-        call = self._call = Call(version, asker.system.env.config, partial(asker.ask, lazily=True), asker.signer)
+            area, version, operation, name = operations.resolve_route(request.method, request.scope["path"])
+        except ApiError as failure:
+            raise PersistentRpcError(failure.diagnostic.number, str(failure)) from None
+        call = self._call = ApiCall(version, user.system.env.config, partial(user.ask, lazily=True), user.signer)
         call.name = name
-        result = operations.carry_out(operation, call, _query_of(request), self._decoded())
-        if call.scene.errors:
-            self.status = _status_of(call.scene.errors[0].number, request.method)
+        result = operations.execute(operation, call, _parse_query(request), self._decode_body())
+        if call.context.errors:
+            self.status = _http_status(call.context.errors[0].number, request.method)
         if self.status != 304:
-            meta = answers.Meta(call, area, "{}:{}".format(*asker.peer), asker.uid, asker.gid)
-            write = answers.as_yaml if self.media_type == YAML else answers.as_json
-            self._pieces = write(answers.entries(operation.answer, result, meta))
+            meta = answers.ResponseMeta(call, area, "{}:{}".format(*user.peer), user.uid, user.gid)
+            write = answers.stream_yaml if self.media_type == YAML else answers.stream_json
+            self._chunks = write(answers.response_entries(operation.response, result, meta))
         try:
-            return self.next_piece()
-        except Unreachable as error:
-            raise TurnedDown(Errno.ESLURM_DB_CONNECTION, f"accounting storage is not responding: {error}") from error
-
-    def _decoded(self) -> Any:
-        """YAML or a form where it is called so, else JSON. A form must look like one too: curl calls any body that."""
-        from flurm.rest import yaml_bodies
-
-        called = self._request.headers.get("Content-Type", "")
-        read: Callable[[str], Any]
-        if "yaml" in called:
-            what, read = "YAML", yaml_bodies.decoded
-        elif called.startswith(_FORM) and _FIRST_FIELD.match(self._body):
-            what, read = "form", _fields
-        else:
-            what, read = "JSON", msgspec.json.decode
-        try:
-            return read(_as_utf8(self._body)) if self._body.strip() else None
-        except (msgspec.DecodeError, ValueError, RecursionError) as error:
-            raise TurnedDown(
-                Errno.ESLURM_REST_FAIL_PARSING, f"cannot parse the request body as {what}: {error}"
+            return self.next_chunk()
+        except UnreachableError as error:
+            raise PersistentRpcError(
+                Errno.ESLURM_DB_CONNECTION, f"accounting storage is not responding: {error}"
             ) from error
 
-    def next_piece(self) -> bytes:
-        """About PIECE bytes, or the rest."""
-        piece = bytearray()
-        for each in self._pieces:
-            piece += each
-            if len(piece) >= PIECE:
-                return bytes(piece)
-        self.is_over = True
-        return bytes(piece)
+    def _decode_body(self) -> Any:
+        """Decode the body as YAML or a form if Content-Type says so, or else as JSON. Return None if empty."""
+        from flurm.rest import yaml_bodies
+
+        content_type = self._request.headers.get("Content-Type", "")
+        decode: Callable[[str], Any]
+        if "yaml" in content_type:
+            format_name, decode = "YAML", yaml_bodies.parse_yaml_body
+        # Also check the content, because curl labels every body as a form by default.
+        elif content_type.startswith(_FORM) and _FIRST_FIELD.match(self._body):
+            format_name, decode = "form", _parse_form
+        else:
+            format_name, decode = "JSON", msgspec.json.decode
+        try:
+            return decode(_decode_text(self._body)) if self._body.strip() else None
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
+            raise PersistentRpcError(
+                Errno.ESLURM_REST_FAIL_PARSING, f"cannot parse the request body as {format_name}: {error}"
+            ) from error
+
+    def next_chunk(self) -> bytes:
+        """Return about `CHUNK_BYTES` of the response, and set `is_finished` at its end."""
+        chunk = bytearray()
+        for fragment in self._chunks:
+            chunk += fragment
+            if len(chunk) >= CHUNK_BYTES:
+                return bytes(chunk)
+        self.is_finished = True
+        return bytes(chunk)
 
     def close(self) -> None:
-        """Let go of the records, and of the keeper of accounts."""
-        self._pieces = iter(())
+        """Release the response data and the accounting connection."""
+        self._chunks = iter(())
         if self._call is not None:
             self._call.close()
 
 
-def _fields(form: str) -> dict[str, Any]:
-    """A key that stands more than once has a list. Raises ValueError."""
-    found = parse_qs(form.rstrip("\r\n"), keep_blank_values=True, errors="strict", max_num_fields=_MOST_FIELDS)
-    return {key: each if len(each) > 1 else each[0] for key, each in found.items()}
+def _parse_form(form: str) -> dict[str, Any]:
+    """Parse a URL-encoded form. A repeated key gives a list. Raises ValueError."""
+    fields = parse_qs(form.rstrip("\r\n"), keep_blank_values=True, errors="strict", max_num_fields=_MAX_FIELDS)
+    return {key: values if len(values) > 1 else values[0] for key, values in fields.items()}
 
 
-def _as_utf8(body: bytes) -> str:
-    """Editors of Windows put a mark before a file, or write UTF-16."""
+def _decode_text(body: bytes) -> str:
+    """Decode UTF-8 or UTF-16 text, removing the byte order mark that Windows editors add."""
     return body.decode("utf-16" if body[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")

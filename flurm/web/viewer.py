@@ -1,8 +1,7 @@
-"""Who looks at what is served over HTTP, and what he is shown.
+"""Filtering of the cluster state to what an HTTP user may see.
 
-Everybody sees what he sees through squeue, sinfo and scontrol: `flurm.bridge.rights` decides, as it does on Slurm's
-wire. Who has not proved who he is counts as a user without any right. The control socket is an administrator's and
-shows everything.
+A user sees the same data as through squeue, sinfo and scontrol, because `flurm.bridge.rights` decides for both. An
+anonymous user has no privileges. The control socket shows everything.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ from typing import Any
 import msgspec
 
 from actors.environment import ControllerSystem
-from actors.health_checker import census
+from actors.health_checker import count_nodes_and_jobs
 from actors.tracer import Span
 from flurm.bridge import requests, rights
 from flurm.bridge.context import Context
-from flurm.bridge.rights import STRANGER
+from flurm.bridge.rights import ANONYMOUS_UID
 from flurm.bridge.shown.which_jobs import is_hidden
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
@@ -32,14 +31,14 @@ from protocol.messages import PartitionInfoRequest, ReservationInfoRequest
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
-__all__ = ["ADMINISTRATOR", "STRANGER", "Viewer", "listed"]
+__all__ = ["ADMIN_UID", "ANONYMOUS_UID", "Viewer", "filter_visible_jobs"]
 
-ADMINISTRATOR = 0
+ADMIN_UID = 0
 
-_FIGURES = ("plugin", "queue", "started")
-"""What a span says of no user, job or node."""
-_OF_NODES = ("nodes", "unconfined")
-_FAILURES = {
+_PUBLIC_SPAN_ATTRIBUTES = ("plugin", "queue", "started")
+"""Span attributes that identify no user, job or node."""
+_NODE_HEALTH_KEYS = ("nodes", "unconfined")
+_REDACTED_FAILURES = {
     "log_failure": "the controller cannot write the Raft log to disk; see flurm status and the log",
     "snapshot_failure": "the last snapshot failed; see flurm status and the log",
     "scheduler_failure": "the scheduler plugin is failing; see flurm status and the log",
@@ -47,20 +46,23 @@ _FAILURES = {
 }
 
 
-def listed(context: Context, jobs: Iterable[Job]) -> Iterator[Job]:
-    """Of these jobs, in their order, those that squeue lists for whoever asks, and his own in any partition."""
+def filter_visible_jobs(context: Context, jobs: Iterable[Job]) -> Iterator[Job]:
+    """Yield, in order, the jobs that squeue shows this user, plus the user's own in any partition."""
     jobs = list(jobs)
-    shown = set(map(id, rights.listed_jobs(context, jobs)))
-    return (job for job in jobs if id(job) in shown or job.spec.user_id == context.uid)
+    visible_ids = set(map(id, rights.filter_visible_jobs(context, jobs)))
+    return (job for job in jobs if id(job) in visible_ids or job.spec.user_id == context.uid)
 
 
-def _has_hidden(context: Context) -> bool:
-    some = any(each.hidden for each in context.cluster.partitions.values()) or rights.closed_partitions(context)
-    return bool(some) and not is_operator(context.cluster, context.uid)
+def _has_hidden_partitions(context: Context) -> bool:
+    """Return whether any partition is hidden from this user or denies the user access."""
+    any_hidden = any(
+        partition.hidden for partition in context.cluster.partitions.values()
+    ) or rights.partitions_denied_to_caller(context)
+    return bool(any_hidden) and not is_operator(context.cluster, context.uid)
 
 
 class Viewer:
-    """What a uid is shown of a running system, as it is at that moment."""
+    """A view of the controller's current state, filtered for one UID."""
 
     def __init__(self, system: ControllerSystem, uid: int) -> None:
         self._system = system
@@ -68,66 +70,74 @@ class Viewer:
 
     @property
     def context(self) -> Context:
-        """Who asks, and the cluster that he asks about."""
+        """A request context with this user's identity and the current cluster state."""
         cluster = self._system.env.published.known_cluster or Cluster()
         env = self._system.env
         return Context(
-            cluster, NEWEST, self._uid, self._uid, int(time.time()), env.config, verdicts=env.published.verdicts
+            cluster, NEWEST, self._uid, self._uid, int(time.time()), env.config, pending_reasons=env.published.verdicts
         )
 
     @property
     def is_administrator(self) -> bool:
-        """Whether everything may be shown."""
+        """Whether this user has at least operator privileges and may see everything."""
         return is_operator(self.context.cluster, self._uid)
 
-    def sees_nodes(self) -> bool:
-        """Whether PrivateData lets him know of nodes, be it how many there are."""
-        return not rights.hides(self.context, PrivateData.NODES)
+    def can_see_nodes(self) -> bool:
+        """Return whether PrivateData lets this user see nodes, including their number."""
+        return not rights.is_hidden_from_caller(self.context, PrivateData.NODES)
 
     def nodes(self, context: Context | None = None) -> list[Node]:
-        """The nodes that sinfo lists."""
+        """Return the nodes that sinfo shows this user."""
         context = context or self.context
-        cluster, unlisted = context.cluster, rights.unlisted_nodes(context)
+        cluster, unlisted = context.cluster, rights.nodes_hidden_from_caller(context)
         nodes = map(cluster.nodes.__getitem__, cluster.node_order)
         return [node for node in nodes if not unlisted >> node.index & 1 and node.state is not NodeState.FUTURE]
 
     def partitions(self, context: Context) -> list[Partition]:
-        """The partitions that sinfo lists."""
-        answer = self.read(context, MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest())
-        return [context.cluster.partitions[each.name] for each in getattr(answer, "partition_array", ())]
+        """Return the partitions that sinfo shows this user."""
+        response = self.query(context, MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest())
+        return [context.cluster.partitions[info.name] for info in getattr(response, "partition_array", ())]
 
     def reservations(self, context: Context) -> list[Reservation]:
-        """The reservations that scontrol shows, with the times that they have now."""
-        answer = self.read(context, MessageType.REQUEST_RESERVATION_INFO, ReservationInfoRequest())
-        return [context.cluster.reservations[each.name].at(context.now_s) for each in answer.reservation_array]
+        """Return the reservations that scontrol shows this user, with their current start and end times."""
+        response = self.query(context, MessageType.REQUEST_RESERVATION_INFO, ReservationInfoRequest())
+        return [context.cluster.reservations[info.name].as_of(context.now_s) for info in response.reservation_array]
 
-    def read(self, context: Context, msg_type: int, request: Record) -> Any:
-        """What the table of requests answers him to one that only reads; None where he may not make it."""
-        answer = requests.refusal(msg_type, context) or requests.find(msg_type).function(request, context)
-        return answer[1] if isinstance(answer, tuple) else None
+    def query(self, context: Context, msg_type: int, request: Record) -> Any:
+        """Run a read-only RPC's handler as this user, and return the response body or None if denied."""
+        response = requests.authorize_rpc(msg_type, context) or requests.lookup_rpc(msg_type).handler(request, context)
+        return response[1] if isinstance(response, tuple) else None
 
-    def census(self) -> dict[str, Any]:
-        """Counts of nodes and jobs, but for those of partitions that are hidden from him or closed to him."""
+    def count_nodes_and_jobs(self) -> dict[str, Any]:
+        """Return node and job counts, excluding partitions that this user may not see or use."""
         context = self.context
-        if not _has_hidden(context):
-            return census(context.cluster)
-        hides = partial(is_hidden, context.cluster, show_flags=0, closed=rights.closed_partitions(context))
-        return census(context.cluster, rights.unlisted_nodes(context), hides)
+        if not _has_hidden_partitions(context):
+            return count_nodes_and_jobs(context.cluster)
+        is_job_hidden = partial(
+            is_hidden, context.cluster, show_flags=0, denied=rights.partitions_denied_to_caller(context)
+        )
+        return count_nodes_and_jobs(context.cluster, rights.nodes_hidden_from_caller(context), is_job_hidden)
 
-    def health(self, health: dict[str, Any]) -> dict[str, Any]:
-        """What the health checker says: to strangers what failed on the disk, but not with which file."""
+    def filter_health(self, health: dict[str, Any]) -> dict[str, Any]:
+        """Return a health report without the nodes, file paths and error details that this user may not see."""
         if self.is_administrator:
             return health
-        if "jobs" in health and _has_hidden(self.context):
-            health = {name: value for name, value in health.items() if name != "unconfined"} | self.census()
-        told = {name: value for name, value in health.items() if name not in _OF_NODES or self.sees_nodes()}
-        if "failing" in told:
-            told["failing"] = dict.fromkeys(told["failing"], "see flurm status and the log")
-        return told | {name: text for name, text in _FAILURES.items() if name in told}
+        if "jobs" in health and _has_hidden_partitions(self.context):
+            health = {
+                name: value for name, value in health.items() if name != "unconfined"
+            } | self.count_nodes_and_jobs()
+        result = {
+            name: value for name, value in health.items() if name not in _NODE_HEALTH_KEYS or self.can_see_nodes()
+        }
+        if "failing" in result:
+            result["failing"] = dict.fromkeys(result["failing"], "see flurm status and the log")
+        return result | {name: text for name, text in _REDACTED_FAILURES.items() if name in result}
 
-    def span(self, span: Span) -> dict[str, Any]:
-        """A span; strangers are not told whose request it was, nor of which job or node."""
-        told: dict[str, Any] = msgspec.to_builtins(span)
+    def filter_span(self, span: Span) -> dict[str, Any]:
+        """Return a trace span as a dictionary, with user, job and node attributes only for administrators."""
+        result: dict[str, Any] = msgspec.to_builtins(span)
         if not self.is_administrator:
-            told["attributes"] = {name: told["attributes"][name] for name in _FIGURES if name in told["attributes"]}
-        return told
+            result["attributes"] = {
+                name: result["attributes"][name] for name in _PUBLIC_SPAN_ATTRIBUTES if name in result["attributes"]
+            }
+        return result

@@ -1,9 +1,13 @@
-"""Authentication: MUNGE credentials (`munge`), tokens (`slurm_token`, `jwt`), the hash of bodies (`k12`), what they
-prove about a frame (`identity`), and which of them a daemon accepts (`authority`)."""
+"""Authentication of Slurm messages.
+
+Start reading at `authenticator`, which decides which credentials a daemon accepts. `munge` implements MUNGE
+credentials, `slurm_token` and `jwt` implement tokens, `k12` hashes message bodies, and `identity` signs frames and
+determines their sender.
+"""
 
 from __future__ import annotations
 
-from protocol.auth.authority import Authority, NoneSigner, UnknownUser
+from protocol.auth.authority import Authenticator, NoneSigner, UnknownUser
 from protocol.auth.identity import (
     BodyMismatch,
     FrameSigner,
@@ -15,7 +19,7 @@ from protocol.auth.identity import (
     credential_id,
     sign,
 )
-from protocol.auth.jwt import JwtSigner, make_user_token, token_user
+from protocol.auth.jwt import JwtSigner, make_user_token, verify_user_token
 from protocol.auth.k12 import body_digest
 from protocol.auth.munge import (
     ANY,
@@ -32,12 +36,12 @@ from protocol.auth.munge import (
     unseal,
 )
 from protocol.auth.replays import ReplayCache, TooManyCredentials
-from protocol.auth.slurm_token import Claims, TokenSigner, check_token, make_token
+from protocol.auth.slurm_token import Claims, TokenSigner, make_token, verify_slurm_token
 from protocol.auth.tokens import TokenKey
 
 __all__ = [
     "ANY",
-    "Authority",
+    "Authenticator",
     "BodyMismatch",
     "Claims",
     "Credential",
@@ -63,12 +67,12 @@ __all__ = [
     "UnsupportedPlugin",
     "authenticate",
     "body_digest",
-    "check_token",
     "credential_id",
     "make_token",
     "make_user_token",
     "seal",
     "sign",
-    "token_user",
     "unseal",
+    "verify_slurm_token",
+    "verify_user_token",
 ]

@@ -1,10 +1,8 @@
-"""Which credentials a daemon accepts, whose they are, and what its own are made with: one object per daemon.
+"""A daemon's authentication policy: the credentials that it accepts and creates.
 
-A cluster has one main plugin (munge, slurm or none) and may take tokens of users (jwt) beside it. A frame says by its
-plugin id which it was made with; anything but the configured ones is refused. auth/none proves nothing, so its frames
-count only where they come from this host.
-
-A reply that must be signed is signed with the plugin of its request: `signer_for`.
+A cluster has one primary plugin (munge, slurm or none) and may also accept user tokens (jwt). Each frame carries its
+plugin's id, and plugins that are not configured are rejected. auth/none proves nothing, so it is accepted only from the
+local host. A signed reply uses the plugin of its request.
 """
 
 from __future__ import annotations
@@ -22,25 +20,32 @@ from protocol.auth.identity import (
     Signer,
     UnsupportedPlugin,
     authenticate,
-    check_body,
+    check_body_hash,
 )
-from protocol.auth.jwt import MAX_USER_NAME, JwtSigner, TokenId, claimed_user, lineage, user_in
+from protocol.auth.jwt import (
+    MAX_USER_NAME,
+    JwtSigner,
+    TokenId,
+    get_claimed_user_name,
+    parse_token_lineage,
+    resolve_effective_user_name,
+)
 from protocol.auth.munge import ANY, CredentialError, ExpiredCredential, MungeKey, RestrictedCredential
 from protocol.auth.provider import ALGORITHM, ProviderKeys
 from protocol.auth.replays import ReplayCache
-from protocol.auth.slurm_token import AUTH_CONTEXTS, TokenSigner, check_token, claims_in
-from protocol.auth.tokens import TokenKey, header_of, open_token
+from protocol.auth.slurm_token import AUTH_CONTEXTS, TokenSigner, parse_unverified_claims, verify_slurm_token
+from protocol.auth.tokens import TokenKey, read_unverified_header, verify_jwt
 from protocol.constants import AUTH_PLUGIN_JWT, AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, AUTH_PLUGIN_SLURM
 from protocol.frame import AuthSection, Frame
 
-__all__ = ["AccessDenied", "Authority", "NoneSigner", "UnknownUser", "UserIds", "identified"]
+__all__ = ["AccessDenied", "Authenticator", "NoneSigner", "UnknownUser", "UserIdLookup", "get_forwarded_identity"]
 
-UserIds = Callable[[str], tuple[int, int] | None]
-"""uid and gid of a login name, None where there is none."""
+UserIdLookup = Callable[[str], tuple[int, int] | None]
+"""Function that returns (uid, gid) for a user name, or None if the user is unknown."""
 
 
 class UnknownUser(CredentialError):
-    """The token names a user whom this host does not know."""
+    """The token names a user who does not exist on this host."""
 
 
 class AccessDenied(CredentialError):
@@ -48,7 +53,7 @@ class AccessDenied(CredentialError):
 
 
 class NoneSigner(msgspec.Struct, frozen=True):
-    """auth/none and cred/none: says who it is, proves nothing."""
+    """Signer for auth/none and cred/none, which states an identity without proving it."""
 
     uid: int
     gid: int
@@ -57,22 +62,25 @@ class NoneSigner(msgspec.Struct, frozen=True):
     def auth_section(
         self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
-        """The same auth section for every frame."""
+        """Return an unsigned auth section with this signer's uid, gid and host, regardless of the frame."""
         return AuthSection(AUTH_PLUGIN_NONE, uid=self.uid, gid=self.gid, hostname=self.host)
 
     def seal(self, payload: bytes, now_s: float, restrict_uid: int = ANY) -> str:
-        """What stands in a signature's place. slurmd 22.05 takes no other words."""
+        """Return the placeholder signature of cred/none. slurmd 22.05 accepts only this exact text."""
         return "fake signature"
 
 
-class Authority:
-    """Decides who sent a frame. `signer` makes this daemon's own credentials and thereby names the main plugin.
+class Authenticator:
+    """A daemon's verifier of incoming credentials, together with the signers for its own.
 
-    `launch_signer` makes launch credentials; a cluster with auth/slurm may have them as tokens or signed by MUNGE.
-    `jwt_key` or a `provider` is there where tokens of users are taken too, which may name them in `user_claim`;
-    `user_ids` looks the names up, and holders whose uid is in `privileged_uids` may speak for others. A credential
-    that is restricted to a reader must be for the signer's uid or one of `reader_uids`. Root is no exception: a user
-    could otherwise replay to a root daemon any message that was signed for that user.
+    `signer` creates the daemon's credentials, and its type selects the primary plugin. `launch_signer` creates launch
+    credentials, which may be tokens or MUNGE-signed under auth/slurm.
+
+    User tokens are accepted if `jwt_key` or `provider` is set. `user_claim` is an additional claim that may hold the
+    user name, and `user_ids` resolves names. Users in `privileged_uids` may act as other users.
+
+    A credential that is restricted to a reader must be for the signer's uid or one of `reader_uids`. Root is no
+    exception: a user could otherwise replay to a root daemon any message that was signed for that user.
     """
 
     def __init__(
@@ -84,7 +92,7 @@ class Authority:
         jwt_key: TokenKey | None = None,
         provider: ProviderKeys | None = None,
         user_claim: str | None = None,
-        user_ids: UserIds = lambda name: None,
+        user_ids: UserIdLookup = lambda name: None,
         privileged_uids: frozenset[int] = frozenset((0,)),
         privileged_only: bool = False,
         replay_cache: ReplayCache | None = None,
@@ -95,89 +103,93 @@ class Authority:
         self.provider = provider
         self._user_claim = user_claim
         self.reader_uids = frozenset((signer.uid, *reader_uids))
-        self._user_ids = user_ids
+        self._lookup_user_ids = user_ids
         self._privileged_uids = privileged_uids
         self._privileged_only = privileged_only
-        self._replays = replay_cache
+        self._replay_cache = replay_cache
         self.is_revoked: Callable[[TokenId], bool] = lambda token: False
-        """Whether a logout has ended a token. Only a controller knows, and replaces this function."""
+        """Returns whether a logout has revoked a token. Only a controller has this data and replaces the default."""
 
     @property
     def launch_key(self) -> MungeKey | TokenKey | None:
-        """What launch credentials are checked with; None where nobody signs them."""
+        """The key that verifies launch credentials, or None if they are not signed."""
         return self.launch_signer.key if isinstance(self.launch_signer, Signer | TokenSigner) else None
 
     @property
-    def believes_launches(self) -> bool:
-        """Whether launch credentials count unchecked: only where everybody is believed anyway."""
+    def trusts_unsigned_launches(self) -> bool:
+        """Whether launch credentials are accepted unverified, which requires auth/none and cred/none."""
         return isinstance(self.signer, NoneSigner) and isinstance(self.launch_signer, NoneSigner)
 
     def is_privileged(self, uid: int) -> bool:
-        """Whether this user may speak, and have tokens made, for others."""
+        """Return whether this user may act as other users and request tokens for them."""
         return uid in self._privileged_uids
 
-    def serves(self, uid: int) -> bool:
+    def is_user_allowed(self, uid: int) -> bool:
         """Return whether this daemon serves a user. With `privileged_only`, it serves only privileged users."""
         return not self._privileged_only or self.is_privileged(uid)
 
-    def admit(self, identity: Identity) -> Identity:
+    def check_access(self, identity: Identity) -> Identity:
         """Return the identity if this daemon serves its user. Raises AccessDenied."""
-        if not self.serves(identity.uid):
+        if not self.is_user_allowed(identity.uid):
             raise AccessDenied(f"this cluster serves only its owner (owner_only), not uid {identity.uid}")
         return identity
 
     def identify(self, frame: Frame, now_s: float, peer: str = "") -> Identity:
-        """Whom a frame from the address `peer` comes from. Raises the subclass of CredentialError that says what is
-        wrong."""
-        return self.admit(self._sender(frame, now_s, peer))
+        """Authenticate a frame received from address `peer` and return its sender.
 
-    def _sender(self, frame: Frame, now_s: float, peer: str) -> Identity:
+        Raises a CredentialError subclass if the credential is invalid or the user is not allowed.
+        """
+        return self.check_access(self._authenticate(frame, now_s, peer))
+
+    def _authenticate(self, frame: Frame, now_s: float, peer: str) -> Identity:
+        """Verify a frame's credential with the plugin that it names, and return the sender."""
         auth = frame.auth
         if auth is None:
             raise NoCredential("the message has no authentication credential")
         plugin = auth.plugin_id
         if plugin == AUTH_PLUGIN_JWT and (self.jwt_key or self.provider):
-            return self._holder(auth, now_s)
+            return self._authenticate_jwt(auth, now_s)
         signer = self.signer
         if plugin == AUTH_PLUGIN_MUNGE and isinstance(signer, Signer):
             return authenticate(
-                frame, signer.key, now_s, self._replays, reader_uids=self.reader_uids, reader_gid=signer.gid
+                frame, signer.key, now_s, self._replay_cache, reader_uids=self.reader_uids, reader_gid=signer.gid
             )
         if plugin == AUTH_PLUGIN_SLURM and isinstance(signer, TokenSigner):
-            return self._bearer(frame, auth, signer.key, now_s)
+            return self._authenticate_slurm_token(frame, auth, signer.key, now_s)
         if plugin == AUTH_PLUGIN_NONE and isinstance(signer, NoneSigner):
-            return _neighbour(auth, peer)
+            return _authenticate_loopback(auth, peer)
         raise UnsupportedPlugin(f"authentication plugin {auth.plugin_id} is not accepted by this cluster")
 
-    def signer_for(self, request: Frame) -> FrameSigner:
-        """What the reply to a request is signed with, where it is signed at all."""
+    def reply_signer(self, request: Frame) -> FrameSigner:
+        """Return the signer for the reply to `request`, matching the request's auth plugin."""
         if request.auth is not None and request.auth.plugin_id == AUTH_PLUGIN_JWT:
             return JwtSigner()
         return self.signer
 
-    def holder_of(self, token: str, now_s: float) -> Identity:
-        """Whom a user's token was made for. Raises the subclass of CredentialError that says what is wrong."""
+    def authenticate_token(self, token: str, now_s: float) -> Identity:
+        """Verify a user's JWT and return the identity of its owner. Raises CredentialError."""
         return self._verify_token(token, now_s)[1]
 
-    def lineage_of(self, token: str, now_s: float) -> list[TokenId]:
+    def get_token_lineage(self, token: str, now_s: float) -> list[TokenId]:
         """Return the ancestors for a new token that is requested with this one. Raises CredentialError."""
         return self._verify_token(token, now_s)[2]
 
     def _verify_token(self, token: str, now_s: float) -> tuple[str, Identity, list[TokenId]]:
-        claims = self.claims_of(token, now_s)
-        name = user_in(claims, self._user_claim)
-        holder = self._known(name)
-        tokens = lineage(claims, holder.uid)
+        """Verify a JWT and check for revocation. Return (user name, identity, token lineage)."""
+        claims = self.verify_claims(token, now_s)
+        name = get_claimed_user_name(claims, self._user_claim)
+        holder = self._lookup_user(name)
+        tokens = parse_token_lineage(claims, holder.uid)
         if any(map(self.is_revoked, tokens)):
             raise ExpiredCredential("this token was revoked by a logout")
         return name, holder, tokens
 
-    def claims_of(self, token: str, now_s: float) -> dict[str, Any]:
-        """What a user's token says, if it is genuine and valid now. Raises CredentialError."""
-        if self.provider is not None and header_of(token).get("alg") == ALGORITHM:
-            return self.provider.open(token, now_s)
+    def verify_claims(self, token: str, now_s: float) -> dict[str, Any]:
+        """Verify a user JWT's signature and validity period, and return its claims. Raises CredentialError."""
+        if self.provider is not None and read_unverified_header(token).get("alg") == ALGORITHM:
+            return self.provider.verify(token, now_s)
         if self.jwt_key is not None:
-            return open_token(self.jwt_key, token, now_s)
+            return verify_jwt(self.jwt_key, token, now_s)
         if self.provider is not None:
             raise UnsupportedPlugin(
                 f"this cluster accepts only tokens from its identity provider ({ALGORITHM}) because "
@@ -187,49 +199,58 @@ class Authority:
             "token authentication is disabled on this cluster; its slurm.conf needs AuthAltTypes=auth/jwt"
         )
 
-    def speaker(self, holder: Identity, named: str | None) -> Identity:
-        """Whom somebody speaks for who names a user: himself, or anybody if he is privileged. Raises
-        CredentialError."""
-        if not named:
+    def resolve_effective_user(self, holder: Identity, user_name: str | None) -> Identity:
+        """Return the identity that `holder` acts as when a request names `user_name`.
+
+        Only a privileged holder may name another user. Raises CredentialError.
+        """
+        if not user_name:
             return holder
         if self.is_privileged(holder.uid):
-            return self._known(named)
-        if (self._user_ids(named) or (None,))[0] != holder.uid:
-            raise RestrictedCredential(f"only root and SlurmUser may act as user {named[:MAX_USER_NAME]!r}")
+            return self._lookup_user(user_name)
+        if (self._lookup_user_ids(user_name) or (None,))[0] != holder.uid:
+            raise RestrictedCredential(f"only root and SlurmUser may act as user {user_name[:MAX_USER_NAME]!r}")
         return holder
 
-    def _bearer(self, frame: Frame, auth: AuthSection, key: TokenKey, now_s: float) -> Identity:
-        claims = check_token(key, auth.token, now_s, contexts=AUTH_CONTEXTS, reader_uids=self.reader_uids)
-        check_body(frame, claims.data)
+    def _authenticate_slurm_token(self, frame: Frame, auth: AuthSection, key: TokenKey, now_s: float) -> Identity:
+        """Verify a frame's auth/slurm token and body hash, and return the sender."""
+        claims = verify_slurm_token(key, auth.token, now_s, contexts=AUTH_CONTEXTS, reader_uids=self.reader_uids)
+        check_body_hash(frame, claims.payload_bytes)
         return Identity(claims.uid, claims.gid, claims.id)
 
-    def _holder(self, auth: AuthSection, now_s: float) -> Identity:
-        holder, ids, _ = self._verify_token(auth.token or "", now_s)
-        user = claimed_user(auth, holder, privileged=self.is_privileged(ids.uid))
-        return ids if user == holder else self._known(user)
+    def _authenticate_jwt(self, auth: AuthSection, now_s: float) -> Identity:
+        """Verify an auth/jwt credential and return its owner, or the user that a privileged owner acts as."""
+        holder, identity, _ = self._verify_token(auth.token or "", now_s)
+        user = resolve_effective_user_name(auth, holder, privileged=self.is_privileged(identity.uid))
+        return identity if user == holder else self._lookup_user(user)
 
-    def _known(self, name: str) -> Identity:
-        ids = self._user_ids(name)
+    def _lookup_user(self, name: str) -> Identity:
+        """Return the identity for a user name. Raises UnknownUser."""
+        ids = self._lookup_user_ids(name)
         if ids is None:
             raise UnknownUser(f"the token's user {name!r} does not exist on this host")
         return Identity(*ids)
 
 
-def identified(frame: Frame, uid: int, gid: int) -> Identity:
-    """The sender of a frame that another controller has identified by these numbers."""
+def get_forwarded_identity(frame: Frame, uid: int, gid: int) -> Identity:
+    """Return the sender of a frame that another controller has authenticated as `uid` and `gid`.
+
+    The user details in an auth/slurm token are included without verifying the token again.
+    """
     auth = frame.auth
     if auth is None or auth.plugin_id != AUTH_PLUGIN_SLURM or not auth.token:
         return Identity(uid, gid)
-    claims = claims_in(auth.token)
+    claims = parse_unverified_claims(auth.token)
     return Identity(uid, gid, claims.id if claims.uid == uid else None)
 
 
-def _neighbour(auth: AuthSection, peer: str) -> Identity:
+def _authenticate_loopback(auth: AuthSection, peer: str) -> Identity:
+    """Return the identity in an auth/none credential, or raise if `peer` is not a loopback address."""
     try:
         address = ip_address(peer.partition("%")[0])
-        local = (getattr(address, "ipv4_mapped", None) or address).is_loopback
+        is_loopback = (getattr(address, "ipv4_mapped", None) or address).is_loopback
     except ValueError:
-        local = False
-    if not local:
+        is_loopback = False
+    if not is_loopback:
         raise UnsupportedPlugin(f"auth/none is accepted only from the local host, not from {peer or 'an unknown peer'}")
     return Identity(auth.uid, auth.gid)

@@ -1,31 +1,35 @@
-"""One message from a stream, for sockets whose connections have one request."""
+"""Buffering of a single message, for sockets that serve one request per connection."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-__all__ = ["Collector"]
+__all__ = ["SingleMessageReader"]
 
 
-class Collector:
-    """Memory grows with what arrives, never with what is announced.
+class SingleMessageReader:
+    """A buffer that accumulates stream data until it holds one complete message.
 
-    `end_of` gives the length of the whole message from its first `head_bytes`, or raises DecodeError.
+    Memory grows with the bytes received, never with the declared length. `get_length` returns the total message length
+    from the first `header_size` bytes, or raises DecodeError.
     """
 
-    def __init__(self, head_bytes: int, end_of: Callable[[bytearray], int]) -> None:
-        self._head_bytes, self._end_of = head_bytes, end_of
+    def __init__(self, header_size: int, get_length: Callable[[bytearray], int]) -> None:
+        self._header_size, self._get_length = header_size, get_length
         self._data = bytearray()
 
     def feed(self, data: bytes) -> bytes | None:
-        """Take what came; the message once it is whole. What follows it is dropped. Raises DecodeError."""
+        """Buffer `data` and return the message if it is complete, or None.
+
+        Bytes after the message are ignored. Raises DecodeError.
+        """
         self._data += data
-        if len(self._data) < self._head_bytes:
+        if len(self._data) < self._header_size:
             return None
-        end = self._end_of(self._data)
+        end = self._get_length(self._data)
         return bytes(self._data[:end]) if len(self._data) >= end else None
 
     @property
-    def pending(self) -> int:
-        """Bytes that came."""
+    def buffered_bytes(self) -> int:
+        """The number of bytes received so far."""
         return len(self._data)

@@ -1,13 +1,13 @@
-"""Who sent a frame, by MUNGE: making and checking its auth section. `protocol.auth.authority` decides between plugins.
+"""Signing and authentication of frames with MUNGE.
 
-A frame is authentic when its MUNGE credential was sealed with the cluster's key, is neither too old nor from the
-future, was not used before, is meant for this reader, and covers this very body: its payload is a hash type and a
-digest, K12 or SHA-3 (HashPlugin=hash/sha3, from 24.05 on).
+A frame is authentic if its credential was created with the cluster's key, is neither expired nor dated in the future,
+has not been used before, may be decoded by this reader, and matches the body. The credential's payload is a hash type
+and a digest of the body: K12, or SHA-3 with HashPlugin=hash/sha3 (since 24.05).
 
-A credential that covers no body could be lifted off one message and put on another, so it proves nothing. Programs of
-all supported releases send a digest: what Slurm does only under CommunicationParameters=block_null_hash holds always
-here. Hash type 1 (no digest, only the message's number) is there for the 20.11 form alone, in which a controller of
-22.05 makes itself known to nodes; no body of it is ever read.
+A credential without a digest could be copied to another message. All supported releases send one, so FLURM always
+behaves like Slurm with CommunicationParameters=block_null_hash.
+
+`protocol.auth.authority` chooses between MUNGE and the other plugins.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from protocol.auth.munge import (
     CredentialError,
     MungeKey,
     RestrictedCredential,
+    get_credential_serial,
     seal,
-    serial_of,
     unseal,
 )
 from protocol.auth.replays import ReplayCache
@@ -44,30 +44,30 @@ __all__ = [
     "TokenIdentity",
     "UnsupportedPlugin",
     "authenticate",
-    "check_body",
-    "check_reader",
+    "check_body_hash",
+    "check_uid_restriction",
     "credential_id",
     "sign",
 ]
 
-_BY_K12 = bytes((HASH_K12,))
+_K12_PREFIX = bytes((HASH_K12,))
 _U32 = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
 
 
 class NoCredential(CredentialError):
-    """The frame carries no credential at all."""
+    """The frame has no credential."""
 
 
 class UnsupportedPlugin(CredentialError):
-    """The frame was made with an authentication plugin that is not accepted here."""
+    """The frame uses an authentication plugin that this daemon does not accept."""
 
 
 class BodyMismatch(CredentialError):
-    """The credential is genuine but was made for another body."""
+    """The credential is authentic, but its hash does not match the message body."""
 
 
 class TokenIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A user as tokens of auth/slurm carry him; his uid and gid stand in the token itself."""
+    """A user's passwd and group data in an auth/slurm token. The uid and gid are separate claims."""
 
     name: str | None = None
     gecos: str | None = None
@@ -75,29 +75,29 @@ class TokenIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     shell: str | None = None
     gids: list[_U32] = []
     groups: dict[str, _U32] = {}
-    """The same by name, where nss_slurm is to know them."""
+    """Gids by group name, sent when nss_slurm needs the names."""
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """The user that a frame proves to come from."""
+    """The authenticated sender of a frame."""
 
     uid: int
     gid: int
-    told: TokenIdentity | None = None
-    """Who he is on the machine that has made his token, where that says so."""
+    token_identity: TokenIdentity | None = None
+    """The user's passwd and group data on the host that issued the token, if the token includes it."""
 
 
 class FrameSigner(Protocol):
-    """Whatever makes the auth section of a frame, in the name of this process or of the user who runs it."""
+    """Interface for creating a frame's credential on behalf of this process or its user."""
 
     def auth_section(
         self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
-        """The auth section of a frame of `version` with this body, for this reader alone."""
+        """Return the auth section for a frame with this type and body, usable only by `restrict_uid`."""
 
 
 class Signer(msgspec.Struct, frozen=True):
-    """Whose name frames and credentials are made in, and the key that proves it."""
+    """Creator of MUNGE credentials for a given uid and gid, using the cluster's key."""
 
     key: MungeKey
     uid: int
@@ -107,11 +107,11 @@ class Signer(msgspec.Struct, frozen=True):
     def auth_section(
         self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
-        """The auth section of a frame with this body; `restrict_uid` is the only uid that may read it."""
+        """Return a MUNGE auth section for a frame with this body. Only `restrict_uid` may decode it."""
         return sign(msg_type, body, self.key, self.uid, self.gid, now_s, restrict_uid=restrict_uid, ttl_s=self.ttl_s)
 
     def seal(self, payload: bytes, now_s: float, restrict_uid: int = ANY) -> str:
-        """A bare MUNGE credential for `payload`."""
+        """Return a MUNGE credential string that carries `payload`."""
         return seal(
             self.key,
             payload,
@@ -134,8 +134,8 @@ def sign(
     restrict_uid: int = ANY,
     ttl_s: int = DEFAULT_TTL_S,
 ) -> AuthSection:
-    """The auth section of a message from `uid`, tied to its body; the same in all versions."""
-    payload = _BY_K12 + body_digest(msg_type, body)
+    """Return a MUNGE auth section from `uid` that is bound to the body's hash. It suits all versions."""
+    payload = _K12_PREFIX + body_digest(msg_type, body)
     token = seal(key, payload, uid=uid, gid=gid, now_s=now_s, ttl_s=ttl_s, uid_restriction=restrict_uid)
     return AuthSection(AUTH_PLUGIN_MUNGE, token)
 
@@ -150,10 +150,11 @@ def authenticate(
     reader_gid: int | None = None,
     allow_none: bool = False,
 ) -> Identity:
-    """Whom the frame comes from. Raises the subclass of CredentialError that says what is wrong.
+    """Verify a frame's MUNGE credential and return its sender. Raises a CredentialError subclass.
 
     A restricted credential must be for one of `reader_uids` and for `reader_gid`. Omit them only to examine recorded
-    traffic; servers use `Authority`, which always passes both. `allow_none` takes the word of auth/none frames.
+    traffic; servers use `Authenticator`, which always passes both. `allow_none` accepts the unverified identity in
+    auth/none frames.
     """
     auth = frame.auth
     if auth is None:
@@ -163,34 +164,39 @@ def authenticate(
     if auth.plugin_id != AUTH_PLUGIN_MUNGE:
         raise UnsupportedPlugin(f"authentication plugin {auth.plugin_id} is not accepted")
     credential = unseal(key, auth.token, now_s=now_s, reader_gid=reader_gid)
-    check_reader(credential.uid, credential.uid_restriction, reader_uids)
-    check_body(frame, credential.payload)
+    check_uid_restriction(credential.uid, credential.uid_restriction, reader_uids)
+    check_body_hash(frame, credential.payload)
     if replay_cache is not None:
         replay_cache.check(credential, now_s)
     return Identity(credential.uid, credential.gid)
 
 
 def credential_id(frame: Frame) -> str:
-    """What an authentic frame shares with its repetitions alone, on whichever controller they come in.
+    """Return a unique id of an authenticated frame's MUNGE credential, to detect repeats on any controller.
 
-    Empty where there is no such thing: a token is the same for equal requests that are made in the same second.
+    Returns "" for other plugins, because equal requests made in the same second have the same token.
     """
     auth = frame.auth
-    return serial_of(auth.token) if auth is not None and auth.plugin_id == AUTH_PLUGIN_MUNGE else ""
+    return get_credential_serial(auth.token) if auth is not None and auth.plugin_id == AUTH_PLUGIN_MUNGE else ""
 
 
-def check_reader(sender_uid: int, restriction_uid: int, reader_uids: Collection[int]) -> None:
-    """Raises RestrictedCredential where a credential is for a uid that is not one of `reader_uids` (empty: any)."""
+def check_uid_restriction(sender_uid: int, restriction_uid: int, reader_uids: Collection[int]) -> None:
+    """Raise RestrictedCredential if a credential is restricted to a uid outside `reader_uids`.
+
+    An empty `reader_uids` allows any restriction.
+    """
     if reader_uids and restriction_uid != ANY and restriction_uid not in reader_uids:
         raise RestrictedCredential(f"credential of uid {sender_uid} is restricted to uid {restriction_uid}")
 
 
-def check_body(frame: Frame, payload: bytes) -> None:
-    """Compare a frame's body with the hash type and digest that its credential carries. Raises BodyMismatch."""
+def check_body_hash(frame: Frame, payload: bytes) -> None:
+    """Verify a frame's body against the hash type and digest in `payload`. Raises BodyMismatch."""
+    # HASH_NONE covers only the message type. It is allowed only in the 20.11 format, in which a 22.05 controller first
+    # contacts nodes. Such bodies are never decoded.
     if not payload or (payload[0] == HASH_NONE and frame.version >= OLDEST):
         raise BodyMismatch("the credential contains no hash of the message body")
     if payload[0] == HASH_NONE:
-        expected = frame.msg_type.to_bytes(2, _none_order(payload, frame.msg_type))
+        expected = frame.msg_type.to_bytes(2, _detect_byte_order(payload, frame.msg_type))
     elif payload[0] == HASH_K12:
         expected = body_digest(frame.msg_type, frame.body)
     elif payload[0] == HASH_SHA3:
@@ -201,6 +207,6 @@ def check_body(frame: Frame, payload: bytes) -> None:
         raise BodyMismatch("the hash in the credential does not match the message body")
 
 
-def _none_order(payload: bytes, msg_type: int) -> Literal["big", "little"]:
-    """Without a digest the number stands in the sender's own byte order, which is mostly little-endian."""
+def _detect_byte_order(payload: bytes, msg_type: int) -> Literal["big", "little"]:
+    """Return the byte order of the message type in a HASH_NONE payload, which is the sender's native one."""
     return "little" if payload[1:] == msg_type.to_bytes(2, "little") else "big"

@@ -1,9 +1,8 @@
-"""auth/jwt: users who hold a token of the controller's (`scontrol token`) or of a provider's, and no host's credential.
+"""auth/jwt: authentication by user tokens from `scontrol token` or an identity provider.
 
-A token says in `sun`, or in `username` where it has no `sun`, who its holder is, and ends at `exp`. The frame may name
-another user beside it: SlurmUser and root may speak for anyone, everybody else only for himself. The token does not
-cover the frame's body and it is no secret between two parties: who answers such a request signs with an empty token, as
-Slurm's daemons do.
+A token names its owner in the `sun` claim, or else in `username`, and expires at `exp`. The frame may also name a user
+to act as; only SlurmUser and root may name someone else. A token does not cover the frame's body and is not a shared
+secret, so replies carry an empty token, as in Slurm.
 """
 
 from __future__ import annotations
@@ -14,21 +13,21 @@ from typing import Any, NamedTuple
 import msgspec
 
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
-from protocol.auth.tokens import TokenKey, open_token, seal_token
+from protocol.auth.tokens import TokenKey, sign_jwt, verify_jwt
 from protocol.constants import AUTH_PLUGIN_JWT
 from protocol.frame import AuthSection
-from protocol.logout import Logout
+from protocol.logout import LogoutRequest
 
 __all__ = [
     "DEFAULT_LIFESPAN_S",
     "MAX_USER_NAME",
     "JwtSigner",
     "TokenId",
-    "claimed_user",
-    "lineage",
+    "get_claimed_user_name",
     "make_user_token",
-    "token_user",
-    "user_in",
+    "parse_token_lineage",
+    "resolve_effective_user_name",
+    "verify_user_token",
 ]
 
 DEFAULT_LIFESPAN_S = 1800
@@ -47,7 +46,7 @@ class TokenId(NamedTuple):
 
 
 class JwtSigner(msgspec.Struct, frozen=True):
-    """Signs with a user's token, or (a daemon's replies) with none."""
+    """Signer that attaches a user's JWT to frames, or an empty token to a daemon's replies."""
 
     token: str | None = None
     user_name: str | None = None
@@ -55,7 +54,7 @@ class JwtSigner(msgspec.Struct, frozen=True):
     def auth_section(
         self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
-        """The auth section of any frame: the token is the same for all."""
+        """Return an auth section with the token, regardless of the frame's content."""
         return AuthSection(AUTH_PLUGIN_JWT, self.token, self.user_name)
 
 
@@ -63,39 +62,48 @@ def make_user_token(
     key: TokenKey, user_name: str, now_s: float, lifespan_s: int = DEFAULT_LIFESPAN_S, ancestors: Sequence[TokenId] = ()
 ) -> str:
     """Return a token for `user_name` that is valid for `lifespan_s`, but no longer than any of its `ancestors`."""
-    expires_s = min([int(now_s) + lifespan_s, *(each.expires_s for each in ancestors)])
+    expires_s = min([int(now_s) + lifespan_s, *(ancestor.expires_s for ancestor in ancestors)])
     claims: dict[str, Any] = {"exp": expires_s, "iat": int(now_s), "sun": user_name}
     if ancestors:
         claims[_ANCESTORS_CLAIM] = ancestors[:_MAX_ANCESTORS]
-    return seal_token(key, claims)
+    return sign_jwt(key, claims)
 
 
-def lineage(claims: dict[str, Any], uid: int) -> list[TokenId]:
-    """Return a verified token's ancestors, oldest first, and then the token itself. Raises MalformedCredential."""
+def parse_token_lineage(claims: dict[str, Any], uid: int) -> list[TokenId]:
+    """Return a verified token's ancestors, oldest first, and then the token itself.
+
+    Raises MalformedCredential.
+    """
     try:
-        return [*msgspec.convert(claims.get(_ANCESTORS_CLAIM, []), list[TokenId]), TokenId(uid, *Logout.of(claims))]
+        return [
+            *msgspec.convert(claims.get(_ANCESTORS_CLAIM, []), list[TokenId]),
+            TokenId(uid, *LogoutRequest.from_claims(claims)),
+        ]
     except (msgspec.ValidationError, ValueError, TypeError, OverflowError) as error:
         raise MalformedCredential(f"the token has an invalid iat or {_ANCESTORS_CLAIM} claim") from error
 
 
-def token_user(key: TokenKey, text: str | None, now_s: float) -> str:
-    """Whom a token was made for. Raises the subclass of CredentialError that says what is wrong."""
-    return user_in(open_token(key, text, now_s))
+def verify_user_token(key: TokenKey, text: str | None, now_s: float) -> str:
+    """Verify a user's JWT and return its user name. Raises a CredentialError subclass."""
+    return get_claimed_user_name(verify_jwt(key, text, now_s))
 
 
-def user_in(claims: dict[str, Any], user_claim: str | None = None) -> str:
-    """Whom the claims of a token name, with the site's own claim as the last resort. Raises MalformedCredential."""
-    names = ["sun", "username", *filter(None, [user_claim])]
-    user_name = next((claims[each] for each in names if each in claims), None)
+def get_claimed_user_name(claims: dict[str, Any], user_claim: str | None = None) -> str:
+    """Return the user name in the first of the claims `sun`, `username` and `user_claim` that exists.
+
+    Raises MalformedCredential.
+    """
+    claim_names = ["sun", "username", *filter(None, [user_claim])]
+    user_name = next((claims[claim] for claim in claim_names if claim in claims), None)
     if not isinstance(user_name, str) or not 0 < len(user_name) <= MAX_USER_NAME:
-        raise MalformedCredential(f"the token has no user name claim ({', '.join(names)})")
+        raise MalformedCredential(f"the token has no user name claim ({', '.join(claim_names)})")
     return user_name
 
 
-def claimed_user(auth: AuthSection, holder: str, *, privileged: bool) -> str:
-    """Whom a frame is from: the token's holder, or the user that a privileged holder speaks for.
+def resolve_effective_user_name(auth: AuthSection, holder: str, *, privileged: bool) -> str:
+    """Return the user that a JWT frame acts as: the user it names, or else the token's holder.
 
-    Raises RestrictedCredential where the holder is not privileged and names somebody else.
+    Raises RestrictedCredential if an unprivileged holder names another user.
     """
     claimed = auth.user_name
     if not claimed or claimed == holder:

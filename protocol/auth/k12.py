@@ -1,7 +1,7 @@
-"""KangarooTwelve, the hash that ties a credential to the body it was made for.
+"""The KangarooTwelve (K12) hash, which binds a credential to a message body.
 
-The digest is 32 bytes over the body; the customization string is the message number as two big-endian bytes, so that a
-credential cannot be moved to another message with the same body.
+The digest has 32 bytes. The customization string is the message type as two big-endian bytes, so a credential cannot be
+reused for another message type with the same body.
 """
 
 from __future__ import annotations
@@ -10,44 +10,45 @@ from functools import lru_cache
 
 from protocol.native import core
 
-__all__ = ["DIGEST_SIZE", "body_digest", "forget_bodies"]
+__all__ = ["DIGEST_SIZE", "body_digest", "clear_digest_cache"]
 
 DIGEST_SIZE = 32
 
 
 def body_digest(msg_type: int, body: bytes) -> bytes:
-    """Digest of a body for the credential of message `msg_type`."""
-    if len(body) <= _TINY:
-        return _remembered(msg_type, bytes(body))
-    if len(body) < _LARGE:
-        return _digest(msg_type, body)
-    known = _large.get(msg_type)
-    if known is None or known[0] is not body:
-        known = _large[msg_type] = (body, _digest(msg_type, body))
-    return known[1]
+    """Return the K12 digest of a message's type and body. Results for tiny and large bodies are cached."""
+    if len(body) <= _MAX_TINY_BYTES:
+        return _cached_digest(msg_type, bytes(body))
+    if len(body) < _MIN_LARGE_BYTES:
+        return _compute_digest(msg_type, body)
+    cached = _large_body_cache.get(msg_type)
+    if cached is None or cached[0] is not body:
+        cached = _large_body_cache[msg_type] = (body, _compute_digest(msg_type, body))
+    return cached[1]
 
 
-def forget_bodies() -> None:
-    """Let go of the large bodies whose digests are remembered: no other large one may ever take their place."""
-    _large.clear()
+def clear_digest_cache() -> None:
+    """Release the large bodies in the digest cache, which might otherwise never be evicted."""
+    _large_body_cache.clear()
 
 
-_TINY = 4
-_LARGE = 1 << 18
-_large: dict[int, tuple[bytes, bytes]] = {}
-"""The last large body of a message with its digest: a listing that nothing changed is sent as the very same object."""
+_MAX_TINY_BYTES = 4
+_MIN_LARGE_BYTES = 1 << 18
+_large_body_cache: dict[int, tuple[bytes, bytes]] = {}
+"""The last large body and its digest, by message type. An unchanged info response reuses the same object."""
 
 
-def _digest(msg_type: int, body: bytes) -> bytes:
+def _compute_digest(msg_type: int, body: bytes) -> bytes:
+    """Compute the K12 digest with the C extension, falling back to pycryptodome."""
     if core is not None and (digest := core.k12(msg_type, body)) is not None:
         return digest
     from Crypto.Hash import KangarooTwelve
 
     custom = msg_type.to_bytes(2, "big")
-    if hasattr(KangarooTwelve, "digest"):  # faster for short bodies; older releases of the library lack it
+    if hasattr(KangarooTwelve, "digest"):  # Faster for short bodies, but missing in older pycryptodome.
         return KangarooTwelve.digest(body, length=DIGEST_SIZE, custom=custom)
     return KangarooTwelve.new(body, custom=custom).read(DIGEST_SIZE)
 
 
-_remembered = lru_cache(256)(_digest)
-"""For pings and return codes, which are ever the same."""
+_cached_digest = lru_cache(256)(_compute_digest)
+"""Cache for pings and return codes, whose bodies repeat."""

@@ -1,16 +1,17 @@
-"""MUNGE credentials, sealed and opened in this process from the bytes of munge.key; no munged is involved.
+"""In-process encoding and decoding of MUNGE credentials, using munge.key instead of munged.
 
-A credential says "user uid, group gid made this payload at that time" and is worth as much as the secrecy of the key
-that all hosts of a cluster share. Its text is `MUNGE:<base64>:`, inside are
+A credential asserts that a uid and gid created a payload at a given time. Its security depends on the secrecy of the
+key that all hosts of the cluster share. The format is `MUNGE:<base64>:`, with three parts:
 
-    version, cipher, mac, zip (a byte each), realm, IV      in clear, but covered by the MAC
-    MAC
-    salt, address, time, ttl, uid, gid, restrictions, payload      encrypted, optionally compressed before
+1. Outer part, in plaintext: version, cipher, MAC type and compression (one byte each), realm and IV.
+2. The MAC.
+3. Inner part, optionally compressed, then encrypted: salt, address, time, TTL, uid, gid, restrictions, payload.
 
-with k1 = SHA-1(key "1"), k2 = SHA-1(key "2"), MAC = HMAC(k2, clear part + inner part), cipher key = HMAC(k1, MAC).
-What is written here unless told otherwise is what munged writes by default (AES-128-CBC, SHA-256, no compression); the
-other means are in `munge_means`. The native core seals and opens such usual ones, and declines all others. The caller
-tells the time and keeps the `ReplayCache` (`replays`).
+With k1 = SHA-1(key + "1") and k2 = SHA-1(key + "2"), the MAC is HMAC(k2, outer + inner) and the cipher key is HMAC(k1,
+MAC).
+
+The defaults match munged's: AES-128-CBC, SHA-256 and no compression. The C extension handles only these; the other
+algorithms are in `munge_algorithms`. The caller supplies the time and owns the `ReplayCache`.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from protocol.auth.munge_means import (
     CIPHERS,
     MACS,
     ZIPS,
-    CipherKind,
+    BlockCipher,
     CipherType,
     MacType,
     ZipType,
@@ -54,11 +55,11 @@ __all__ = [
     "RewoundCredential",
     "UnsupportedMeans",
     "check_age",
-    "check_means",
-    "check_reader",
-    "inspect",
+    "check_algorithms",
+    "check_restrictions",
+    "get_credential_serial",
+    "inspect_credential",
     "seal",
-    "serial_of",
     "unseal",
 ]
 
@@ -69,24 +70,27 @@ MAX_TTL_S = 3600
 
 _PREFIX, _SUFFIX = "MUNGE:", ":"
 _VERSION = 3
-_SALT = 8
+_SALT_BYTES = 8
 _INNER = Struct(">6I")
 _U32 = Struct(">I")
-_MAX_INNER = (1 << 20) + 1024
-_USUAL_MEANS = (CipherType.AES128, MacType.SHA256, ZipType.NONE)
-_USUAL_NOISE = 16 + _SALT
+_MAX_INNER_BYTES = (1 << 20) + 1024
+_DEFAULT_ALGORITHMS = (CipherType.AES128, MacType.SHA256, ZipType.NONE)
+_IV_AND_SALT_BYTES = 16 + _SALT_BYTES
 
 
 class CredentialError(ProtocolError):
-    """A credential that does not prove anything."""
+    """Base class of authentication failures.
+
+    The controller reports a refused request under the subclass's name, so operators see these names.
+    """
 
 
 class MalformedCredential(CredentialError):
-    """Not the text of a credential, or one made with means that are not supported."""
+    """The credential cannot be parsed or uses an unsupported algorithm."""
 
 
 class UnsupportedMeans(MalformedCredential):
-    """Made, or to be made, with means that do not exist; `part` is "version", "cipher", "mac" or "zip"."""
+    """An unsupported MUNGE algorithm or format. `part` is "version", "cipher", "mac" or "zip"."""
 
     def __init__(self, part: str, detail: str) -> None:
         super().__init__(f"unsupported MUNGE {part}: {detail}")
@@ -94,42 +98,45 @@ class UnsupportedMeans(MalformedCredential):
 
 
 class ForgedCredential(CredentialError):
-    """Made with another key, or altered."""
+    """The credential was created with a different key or has been altered."""
 
 
 class ExpiredCredential(CredentialError):
-    """Older than its time to live."""
+    """The credential is older than its time to live."""
 
 
 class RewoundCredential(CredentialError):
-    """From the future by more than its time to live."""
+    """The credential is dated further in the future than its time to live."""
 
 
 class ReplayedCredential(CredentialError):
-    """Was used before."""
+    """The credential has already been used."""
 
 
 class RestrictedCredential(CredentialError):
-    """Meant for another reader."""
+    """The credential is restricted to a different user or group."""
 
 
 class MungeKey:
-    """The shared secret and what is derived from it. `repr` shows none of it."""
+    """The cipher and MAC keys derived from the shared MUNGE secret. `repr` hides them."""
 
     __slots__ = ("cipher_key", "mac_key")
 
     def __init__(self, secret: bytes) -> None:
         if len(secret) < 32:
             raise ValueError(f"a MUNGE key of {len(secret)} bytes is too short; the minimum is 32 bytes")
-        self.cipher_key = hashlib.sha1(secret + b"1").digest()  # noqa: S324 MUNGE's format names it
-        self.mac_key = hashlib.sha1(secret + b"2").digest()  # noqa: S324 MUNGE's format names it
+        self.cipher_key = hashlib.sha1(secret + b"1").digest()  # noqa: S324  # required by MUNGE
+        self.mac_key = hashlib.sha1(secret + b"2").digest()  # noqa: S324  # required by MUNGE
 
     def __repr__(self) -> str:
         return "MungeKey(...)"
 
 
 class Credential(msgspec.Struct, frozen=True):
-    """What an opened credential says. `mac` identifies it, `means` are its cipher, MAC and compression."""
+    """The contents of a decoded MUNGE credential.
+
+    `mac` identifies it uniquely. `algorithms` is (cipher, MAC type, compression).
+    """
 
     uid: int
     gid: int
@@ -141,7 +148,7 @@ class Credential(msgspec.Struct, frozen=True):
     addr: bytes = b""
     realm: bytes = b""
     mac: bytes = b""
-    means: tuple[int, int, int] = (CipherType.AES128, MacType.SHA256, ZipType.NONE)
+    algorithms: tuple[int, int, int] = (CipherType.AES128, MacType.SHA256, ZipType.NONE)
 
 
 def seal(
@@ -161,30 +168,33 @@ def seal(
     compression: int = ZipType.NONE,
     random: Callable[[int], bytes] = os.urandom,
 ) -> str:
-    """A credential for `payload`. `addr` is the packed IPv4 address of the maker, `random(n)` gives n random bytes.
+    """Create a MUNGE credential that carries `payload`.
 
-    What compression does not make smaller stays as it is. Raises UnsupportedMeans.
+    `addr` is the creator's packed IPv4 address, and `random(n)` returns n random bytes. Compression is skipped if it
+    does not reduce the size. Raises UnsupportedMeans.
     """
-    told = (int(now_s), ttl_s, uid, gid, uid_restriction, gid_restriction)
-    if core is not None and not realm and (cipher, mac, compression) == _USUAL_MEANS:
-        given = None if random is os.urandom else random(_USUAL_NOISE)
-        if (text := core.munge_seal(key.cipher_key, key.mac_key, payload, addr, given, *told)) is not None:
+    metadata = (int(now_s), ttl_s, uid, gid, uid_restriction, gid_restriction)
+    if core is not None and not realm and (cipher, mac, compression) == _DEFAULT_ALGORITHMS:
+        preset_random = None if random is os.urandom else random(_IV_AND_SALT_BYTES)
+        if (text := core.munge_seal(key.cipher_key, key.mac_key, payload, addr, preset_random, *metadata)) is not None:
             return text
-    check_means(cipher, mac, compression)
-    block = CIPHERS[cipher].block if cipher else 0
-    noise = random(block + _SALT)
-    iv, salt = noise[:block], noise[block:]
-    inner = b"".join((salt, bytes((len(addr),)), addr, _INNER.pack(*told), _U32.pack(len(payload)), payload))
+    check_algorithms(cipher, mac, compression)
+    block_size = CIPHERS[cipher].block_size if cipher else 0
+    random_bytes = random(block_size + _SALT_BYTES)
+    iv, salt = random_bytes[:block_size], random_bytes[block_size:]
+    inner = b"".join((salt, bytes((len(addr),)), addr, _INNER.pack(*metadata), _U32.pack(len(payload)), payload))
     if compression:
-        packed = compress(compression, inner)
-        inner, compression = (packed, compression) if len(packed) < len(inner) else (inner, ZipType.NONE)
+        compressed = compress(compression, inner)
+        inner, compression = (compressed, compression) if len(compressed) < len(inner) else (inner, ZipType.NONE)
     outer = bytes((_VERSION, cipher, mac, compression, len(realm))) + realm + iv
-    seal_of = MACS[mac].digest
-    digest = seal_of(key.mac_key, outer + inner)
+    compute_mac = MACS[mac].digest
+    digest = compute_mac(key.mac_key, outer + inner)
     if cipher:
-        kind = CIPHERS[cipher]
-        pad = block - len(inner) % block
-        inner = kind.encrypt(seal_of(key.cipher_key, digest)[: kind.key_size], iv, inner + bytes((pad,)) * pad)
+        block_cipher = CIPHERS[cipher]
+        pad = block_size - len(inner) % block_size
+        inner = block_cipher.encrypt(
+            compute_mac(key.cipher_key, digest)[: block_cipher.key_size], iv, inner + bytes((pad,)) * pad
+        )
     return f"{_PREFIX}{binascii.b2a_base64(outer + digest + inner, newline=False).decode()}{_SUFFIX}"
 
 
@@ -197,32 +207,36 @@ def unseal(
     reader_gid: int | None = None,
     max_ttl_s: int = MAX_TTL_S,
 ) -> Credential:
-    """What a credential says, once everything about it is in order; the subclass of CredentialError says what is not.
+    """Decode a MUNGE credential and verify its MAC, age and restrictions.
 
-    A reader's uid or gid that is not None is compared with the credential's restriction.
+    `reader_uid` and `reader_gid` are checked against the restrictions unless they are None. Raises a CredentialError
+    subclass.
     """
-    credential = inspect(key, text)
+    credential = inspect_credential(key, text)
     if reader_uid is not None or reader_gid is not None:
-        check_reader(credential, reader_uid, None if reader_gid is None else (reader_gid,))
+        check_restrictions(credential, reader_uid, None if reader_gid is None else (reader_gid,))
     check_age(credential, now_s, max_ttl_s)
     return credential
 
 
-def check_reader(credential: Credential, uid: int | None, gids: Container[int] | None) -> None:
-    """Raise RestrictedCredential where it is meant for another user or group; None leaves that one out."""
+def check_restrictions(credential: Credential, uid: int | None, gids: Container[int] | None) -> None:
+    """Raise RestrictedCredential if this uid or these groups may not decode the credential.
+
+    Passing None skips the respective check.
+    """
     if uid is not None and credential.uid_restriction not in (ANY, uid):
-        meant, reader = f"uid {credential.uid_restriction}", f"uid {uid}"
+        restriction, reader = f"uid {credential.uid_restriction}", f"uid {uid}"
     elif gids is not None and credential.gid_restriction != ANY and credential.gid_restriction not in gids:
-        meant, reader = f"gid {credential.gid_restriction}", "the recipient's groups"
+        restriction, reader = f"gid {credential.gid_restriction}", "the recipient's groups"
     else:
         return
     raise RestrictedCredential(
-        f"credential of uid {credential.uid} is restricted to {meant} and cannot be decoded by {reader}"
+        f"credential of uid {credential.uid} is restricted to {restriction} and cannot be decoded by {reader}"
     )
 
 
 def check_age(credential: Credential, now_s: float, max_ttl_s: int = MAX_TTL_S) -> None:
-    """Raise ExpiredCredential or RewoundCredential where it is not of this time."""
+    """Raise ExpiredCredential or RewoundCredential if `now_s` is outside the credential's TTL."""
     ttl_s = min(credential.ttl_s, max_ttl_s)
     if now_s > credential.encode_time_s + ttl_s:
         raise ExpiredCredential(f"credential of uid {credential.uid} expired after {ttl_s} s")
@@ -232,8 +246,8 @@ def check_age(credential: Credential, now_s: float, max_ttl_s: int = MAX_TTL_S) 
         )
 
 
-def check_means(cipher: int, mac: int, compression: int) -> None:
-    """Raise UnsupportedMeans for what does not exist, or a MAC that is too short to give the cipher its key."""
+def check_algorithms(cipher: int, mac: int, compression: int) -> None:
+    """Raise UnsupportedMeans for an unknown algorithm or a MAC shorter than the cipher's key."""
     if cipher and cipher not in CIPHERS:
         raise UnsupportedMeans("cipher", str(cipher))
     if mac not in MACS:
@@ -244,25 +258,29 @@ def check_means(cipher: int, mac: int, compression: int) -> None:
         raise UnsupportedMeans("zip", str(compression))
 
 
-def inspect(key: MungeKey, text: str | None) -> Credential:
-    """What a genuine credential says, whatever its age and whoever may read it. For tools and tests, not for trust."""
+def inspect_credential(key: MungeKey, text: str | None) -> Credential:
+    """Decode a MUNGE credential and verify its MAC, ignoring its age and restrictions.
+
+    This suits tools and tests, but is not enough to authenticate a sender.
+    """
     if core is not None and (fields := core.munge_open(key.cipher_key, key.mac_key, text)) is not None:
         return Credential(*fields)
-    return _open(key, _unarmor(text))
+    return _decode_credential(key, _unarmor(text))
 
 
-def serial_of(text: str | None) -> str:
-    """What a genuine credential shares with no other, however it is written down: the begin of its MAC.
+def get_credential_serial(text: str | None) -> str:
+    """Return a MUNGE credential's unique id: the start of its MAC, independent of the text encoding.
 
-    Whether it is genuine is not looked at. Raises MalformedCredential.
+    The credential is not verified. Raises MalformedCredential.
     """
     if core is not None and (serial := core.munge_serial(text)) is not None:
         return serial
-    _, mac, _ = _parted(_unarmor(text))
+    _, mac, _ = _split_credential(_unarmor(text))
     return binascii.b2a_base64(mac[:16], newline=False).decode().rstrip("=")
 
 
 def _unarmor(text: str | None) -> bytes:
+    """Return the binary data inside a `MUNGE:<base64>:` string. Raises MalformedCredential."""
     if text is None or not text.startswith(_PREFIX):
         raise MalformedCredential("not a MUNGE credential")
     end = text.find(_SUFFIX, len(_PREFIX))
@@ -274,49 +292,54 @@ def _unarmor(text: str | None) -> bytes:
         raise MalformedCredential(f"the MUNGE credential is not valid base64: {error}") from error
 
 
-def _parted(raw: bytes) -> tuple[bytes, bytes, bytes]:
-    """What stands before the MAC, the MAC, and what stands behind it."""
+def _split_credential(raw: bytes) -> tuple[bytes, bytes, bytes]:
+    """Split a binary MUNGE credential into (outer part, MAC, encrypted inner part)."""
     if len(raw) < 5:
         raise MalformedCredential("the MUNGE credential is truncated")
     if raw[0] != _VERSION:
         raise UnsupportedMeans("version", str(raw[0]))
     cipher, mac_type, compression, realm_size = raw[1:5]
-    check_means(cipher, mac_type, compression)
-    outer_size = 5 + realm_size + (CIPHERS[cipher].block if cipher else 0)
+    check_algorithms(cipher, mac_type, compression)
+    outer_size = 5 + realm_size + (CIPHERS[cipher].block_size if cipher else 0)
     mac_end = outer_size + MACS[mac_type].size
     return raw[:outer_size], raw[outer_size:mac_end], raw[mac_end:]
 
 
-def _open(key: MungeKey, raw: bytes) -> Credential:
-    outer, mac, inner = _parted(raw)
+def _decode_credential(key: MungeKey, raw: bytes) -> Credential:
+    """Decrypt a binary MUNGE credential, verify its MAC and parse it."""
+    outer, mac, inner = _split_credential(raw)
     cipher, mac_type, compression, realm_size = outer[1:5]
-    kind = CIPHERS[cipher] if cipher else None
+    block_cipher = CIPHERS[cipher] if cipher else None
     digest = MACS[mac_type].digest
-    if kind is not None:
-        inner = _decrypt(kind, digest(key.cipher_key, mac)[: kind.key_size], outer[-kind.block :], inner)
+    if block_cipher is not None:
+        inner = _decrypt(
+            block_cipher, digest(key.cipher_key, mac)[: block_cipher.key_size], outer[-block_cipher.block_size :], inner
+        )
     if not hmac.compare_digest(digest(key.mac_key, outer + inner), mac):
         raise ForgedCredential("credential was not made with this cluster's MUNGE key")
     if compression:
         try:
-            inner = decompress(compression, inner, _MAX_INNER)
+            inner = decompress(compression, inner, _MAX_INNER_BYTES)
         except ValueError as error:
             raise MalformedCredential(f"invalid compressed MUNGE credential: {error}") from error
-    return _read_inner(inner, realm=raw[5 : 5 + realm_size], mac=mac, means=(cipher, mac_type, compression))
+    return _parse_inner(inner, realm=raw[5 : 5 + realm_size], mac=mac, algorithms=(cipher, mac_type, compression))
 
 
-def _decrypt(kind: CipherKind, secret: bytes, iv: bytes, sealed: bytes) -> bytes:
-    if not sealed or len(sealed) % kind.block:
+def _decrypt(block_cipher: BlockCipher, secret: bytes, iv: bytes, ciphertext: bytes) -> bytes:
+    """Decrypt a credential's inner part, then check and remove the padding."""
+    if not ciphertext or len(ciphertext) % block_cipher.block_size:
         raise MalformedCredential("the MUNGE credential is truncated")
-    padded = kind.decrypt(secret, iv, sealed)
+    padded = block_cipher.decrypt(secret, iv, ciphertext)
     pad = padded[-1]
-    if not 1 <= pad <= kind.block or padded[-pad:] != padded[-1:] * pad:
+    if not 1 <= pad <= block_cipher.block_size or padded[-pad:] != padded[-1:] * pad:
         raise ForgedCredential("credential was not made with this cluster's MUNGE key")
     return padded[:-pad]
 
 
-def _read_inner(inner: bytes, realm: bytes, mac: bytes, means: tuple[int, int, int]) -> Credential:
+def _parse_inner(inner: bytes, realm: bytes, mac: bytes, algorithms: tuple[int, int, int]) -> Credential:
+    """Build a `Credential` from the decrypted and decompressed inner part."""
     try:
-        addr_end = _SALT + 1 + inner[_SALT]
+        addr_end = _SALT_BYTES + 1 + inner[_SALT_BYTES]
         encoded_s, ttl_s, uid, gid, for_uid, for_gid = _INNER.unpack_from(inner, addr_end)
         (size,) = _U32.unpack_from(inner, addr_end + _INNER.size)
     except (StructError, IndexError) as error:
@@ -324,5 +347,5 @@ def _read_inner(inner: bytes, realm: bytes, mac: bytes, means: tuple[int, int, i
     payload = inner[addr_end + _INNER.size + 4 :]
     if len(payload) != size:
         raise MalformedCredential("the MUNGE credential has a wrong payload length")
-    addr = inner[_SALT + 1 : addr_end]
-    return Credential(uid, gid, payload, encoded_s, ttl_s, for_uid, for_gid, addr, realm, mac, means)
+    addr = inner[_SALT_BYTES + 1 : addr_end]
+    return Credential(uid, gid, payload, encoded_s, ttl_s, for_uid, for_gid, addr, realm, mac, algorithms)

@@ -1,8 +1,8 @@
-"""The means that a MUNGE credential may be made with: ciphers, message authentication codes, compressions.
+"""The ciphers, MACs and compression methods of MUNGE credentials.
 
-A credential names each by a number; `munge --list-ciphers` and its like print the names. AES comes from `cryptography`,
-what is too old for it (Blowfish, CAST5, RIPEMD-160) from pycryptodome. Compressed data follows a header of a magic
-number and the length before compression.
+A credential identifies each by a number, as listed by `munge --list-ciphers` and the related options. AES comes from
+`cryptography`, and the legacy algorithms (Blowfish, CAST5, RIPEMD-160) from pycryptodome. Compressed data has a header
+with a magic number and the uncompressed length.
 """
 
 from __future__ import annotations
@@ -18,11 +18,22 @@ from struct import Struct
 from struct import error as StructError
 from typing import Any, NamedTuple
 
-__all__ = ["CIPHERS", "MACS", "ZIPS", "CipherKind", "CipherType", "Mac", "MacType", "ZipType", "compress", "decompress"]
+__all__ = [
+    "CIPHERS",
+    "MACS",
+    "ZIPS",
+    "BlockCipher",
+    "CipherType",
+    "Mac",
+    "MacType",
+    "ZipType",
+    "compress",
+    "decompress",
+]
 
 
 class CipherType(IntEnum):
-    """Ciphers; DEFAULT stands in requests only."""
+    """MUNGE cipher ids. DEFAULT occurs only in requests to munged."""
 
     NONE = 0
     DEFAULT = 1
@@ -33,7 +44,7 @@ class CipherType(IntEnum):
 
 
 class MacType(IntEnum):
-    """Message authentication codes; DEFAULT stands in requests only."""
+    """MUNGE message authentication code ids. DEFAULT occurs only in requests to munged."""
 
     DEFAULT = 1
     MD5 = 2
@@ -44,7 +55,7 @@ class MacType(IntEnum):
 
 
 class ZipType(IntEnum):
-    """Compressions; DEFAULT stands in requests only."""
+    """MUNGE compression ids. DEFAULT occurs only in requests to munged."""
 
     NONE = 0
     DEFAULT = 1
@@ -52,88 +63,94 @@ class ZipType(IntEnum):
     ZLIB = 3
 
 
-Crypt = Callable[[bytes, bytes, bytes], bytes]
-"""(key, IV, whole blocks) -> as many blocks."""
+CipherFunction = Callable[[bytes, bytes, bytes], bytes]
+"""Takes (key, IV, whole blocks) and returns the same number of blocks."""
 
 
-class CipherKind(NamedTuple):
-    """A block cipher in CBC mode; sizes in bytes."""
+class BlockCipher(NamedTuple):
+    """A block cipher in CBC mode. Sizes are in bytes."""
 
     key_size: int
-    block: int
-    encrypt: Crypt
-    decrypt: Crypt
+    block_size: int
+    encrypt: CipherFunction
+    decrypt: CipherFunction
 
 
 class Mac(NamedTuple):
-    """An HMAC: (key, data) -> digest of `size` bytes."""
+    """An HMAC algorithm. `digest(key, data)` returns `size` bytes."""
 
     size: int
     digest: Callable[[bytes, bytes], bytes]
 
 
-def _aes(size: int) -> CipherKind:
-    """The library is imported when it is first needed: beside the native core, hardly ever."""
+def _make_aes_cipher(key_size: int) -> BlockCipher:
+    """Return AES-CBC for a key size in bytes. The library loads lazily, as the C extension usually suffices."""
 
     @cache
-    def library() -> tuple[Any, Any, Any]:
+    def load_library() -> tuple[Any, Any, Any]:
+        """Import `cryptography` and return its (Cipher, AES algorithm, CBC mode) classes."""
         from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
-        return Cipher, algorithms.AES128 if size == 16 else algorithms.AES256, modes.CBC
+        return Cipher, algorithms.AES128 if key_size == 16 else algorithms.AES256, modes.CBC
 
     def encrypt(key: bytes, iv: bytes, data: bytes) -> bytes:
-        cipher, algorithm, mode = library()
+        cipher, algorithm, mode = load_library()
         return cipher(algorithm(key), mode(iv)).encryptor().update(data)
 
     def decrypt(key: bytes, iv: bytes, data: bytes) -> bytes:
-        cipher, algorithm, mode = library()
+        cipher, algorithm, mode = load_library()
         return cipher(algorithm(key), mode(iv)).decryptor().update(data)
 
-    return CipherKind(size, 16, encrypt, decrypt)
+    return BlockCipher(key_size, 16, encrypt, decrypt)
 
 
-def _old_cipher(name: str) -> CipherKind:
-    """A cipher of pycryptodome's, which is imported when somebody asks for it: nearly nobody does."""
+def _make_legacy_cipher(name: str) -> BlockCipher:
+    """Return a rarely used pycryptodome cipher in CBC mode, which is imported on first use."""
 
-    def cipher(key: bytes, iv: bytes) -> Any:
+    def new_cipher(key: bytes, iv: bytes) -> Any:
+        """Import the pycryptodome module and create a CBC cipher object."""
         module = importlib.import_module(f"Crypto.Cipher.{name}")
         return module.new(key, module.MODE_CBC, iv=iv)
 
-    return CipherKind(
-        16, 8, lambda key, iv, data: cipher(key, iv).encrypt(data), lambda key, iv, data: cipher(key, iv).decrypt(data)
+    return BlockCipher(
+        16,
+        8,
+        lambda key, iv, data: new_cipher(key, iv).encrypt(data),
+        lambda key, iv, data: new_cipher(key, iv).decrypt(data),
     )
 
 
-def _ripemd160(key: bytes, data: bytes) -> bytes:
+def _hmac_ripemd160(key: bytes, data: bytes) -> bytes:
     from Crypto.Hash import HMAC, RIPEMD160
 
     return HMAC.new(key, data, RIPEMD160).digest()
 
 
-def _mac(name: str, size: int) -> Mac:
-    """`hmac.digest` would hand the interpreter to another thread for a microsecond of work, four times a request."""
-    keyed = lru_cache(16)(lambda key: hmac.new(key, digestmod=name))
+def _make_hmac(name: str, size: int) -> Mac:
+    """Return the HMAC algorithm for the named hash."""
+    # Avoid `hmac.digest`, which would release the GIL for a microsecond of work, four times per request.
+    get_keyed_hmac = lru_cache(16)(lambda key: hmac.new(key, digestmod=name))
 
     def digest(key: bytes, data: bytes) -> bytes:
-        mac = keyed(key).copy()
+        mac = get_keyed_hmac(key).copy()
         mac.update(data)
         return mac.digest()
 
     return Mac(size, digest)
 
 
-CIPHERS: dict[int, CipherKind] = {
-    CipherType.BLOWFISH: _old_cipher("Blowfish"),
-    CipherType.CAST5: _old_cipher("CAST"),
-    CipherType.AES128: _aes(16),
-    CipherType.AES256: _aes(32),
+CIPHERS: dict[int, BlockCipher] = {
+    CipherType.BLOWFISH: _make_legacy_cipher("Blowfish"),
+    CipherType.CAST5: _make_legacy_cipher("CAST"),
+    CipherType.AES128: _make_aes_cipher(16),
+    CipherType.AES256: _make_aes_cipher(32),
 }
 MACS: dict[int, Mac] = {
-    MacType.MD5: _mac("md5", 16),
-    MacType.SHA1: _mac("sha1", 20),
-    MacType.RIPEMD160: Mac(20, _ripemd160),
-    MacType.SHA256: _mac("sha256", 32),
-    MacType.SHA512: _mac("sha512", 64),
+    MacType.MD5: _make_hmac("md5", 16),
+    MacType.SHA1: _make_hmac("sha1", 20),
+    MacType.RIPEMD160: Mac(20, _hmac_ripemd160),
+    MacType.SHA256: _make_hmac("sha256", 32),
+    MacType.SHA512: _make_hmac("sha512", 64),
 }
 ZIPS = (ZipType.BZLIB, ZipType.ZLIB)
 
@@ -141,23 +158,23 @@ _HEADER = Struct(">II")
 _MAGIC = 0xCACACACA
 
 
-def compress(kind: int, data: bytes) -> bytes:
-    """The compressed form with its header; `data` itself is the better choice where this is not shorter."""
-    packed = zlib.compress(data) if kind == ZipType.ZLIB else bz2.compress(data)
-    return _HEADER.pack(_MAGIC, len(data)) + packed
+def compress(zip_type: int, data: bytes) -> bytes:
+    """Compress `data` and prepend MUNGE's compression header. Callers should use it only if it is shorter."""
+    compressed = zlib.compress(data) if zip_type == ZipType.ZLIB else bz2.compress(data)
+    return _HEADER.pack(_MAGIC, len(data)) + compressed
 
 
-def decompress(kind: int, data: bytes, limit: int) -> bytes:
-    """What was compressed, at most `limit` bytes. Raises ValueError with the reason."""
+def decompress(zip_type: int, data: bytes, limit: int) -> bytes:
+    """Decompress data with a MUNGE compression header, up to `limit` bytes. Raises ValueError."""
     try:
         magic, size = _HEADER.unpack_from(data)
         if magic != _MAGIC or size > limit:
             raise ValueError("the MUNGE payload has a bad compression header")
-        packed = data[_HEADER.size :]
-        if kind == ZipType.ZLIB:
-            plain = zlib.decompressobj().decompress(packed, size + 1)
+        compressed = data[_HEADER.size :]
+        if zip_type == ZipType.ZLIB:
+            plain = zlib.decompressobj().decompress(compressed, size + 1)
         else:
-            plain = bz2.BZ2Decompressor().decompress(packed, size + 1)
+            plain = bz2.BZ2Decompressor().decompress(compressed, size + 1)
     except (StructError, zlib.error, OSError, EOFError) as error:
         raise ValueError(f"the MUNGE payload cannot be decompressed: {error}") from error
     if len(plain) != size:

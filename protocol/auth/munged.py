@@ -1,21 +1,24 @@
-"""What libmunge and munged say to each other on a unix stream socket: bytes in, messages out, and what munged answers.
+"""The Unix socket protocol between libmunge and munged, and munged's request handling.
 
-One request and one answer per connection, all numbers big-endian:
+Each connection has one request and one response. All integers are big-endian.
 
-    header            magic u32, version u8 (4), type u8, retry u8, length of the body u32
-    encode request    cipher, mac, zip (u8 each), realm (u8 length), ttl, for uid, for gid (u32 each),
-                      payload (u32 length)
-    encode answer     error u8, text (u8 length, with its NUL), credential (u32 length, with its NUL)
-    decode request    credential (u32 length)
-    decode answer     error, text, cipher, mac, zip, realm, ttl, address (u8 length), time of encoding and of decoding,
-                      uid, gid, for uid, for gid (u32 each), payload
+Header: magic u32, version u8 (4), type u8, retry u8, body length u32.
 
-Cipher, mac and zip 1, and ttl 0, ask for the daemon's default, ttl 0xFFFFFFFF for its maximum. Who asks is never in a
-message: the socket tells (SO_PEERCRED on Linux; the authentication by file descriptor of other systems is not served).
-An expired, rewound or replayed credential is refused *and* opened: the client decides. A request with retry > 0 is a
-client's second attempt after a broken connection, for which a credential that was decoded before is no replay.
+Encode request: cipher, mac, zip (u8 each), realm (u8 length), TTL, uid restriction, gid restriction (u32 each), payload
+(u32 length).
 
-`Reader` collects a message, `Munged` is the daemon without its socket: `answer(request, peer, now)` gives the bytes.
+Encode response: error u8, error text (u8 length, with NUL), credential (u32 length, with NUL).
+
+Decode request: credential (u32 length).
+
+Decode response: error, error text, cipher, mac, zip, realm, TTL, address (u8 length), encode time, decode time, uid,
+gid, uid restriction, gid restriction (u32 each), payload.
+
+A cipher, mac or zip of 1 and a TTL of 0 select the daemon's default. A TTL of 0xFFFFFFFF selects its maximum. The
+client's identity comes from SO_PEERCRED, never from a message; the file descriptor authentication of other systems is
+not supported.
+
+`MungeReader` buffers a message, and `Munged.handle` computes the response without I/O.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from typing import Protocol
 import msgspec
 
 from protocol.auth import munge
-from protocol.auth.collecting import Collector
+from protocol.auth.collecting import SingleMessageReader
 from protocol.auth.munge import ANY, DEFAULT_TTL_S, MAX_TTL_S, Credential, MungeKey
 from protocol.auth.munge_means import CipherType, MacType, ZipType
 from protocol.auth.replays import ReplayCache, TooManyCredentials
@@ -37,37 +40,39 @@ from protocol.errors import DecodeError
 __all__ = [
     "MAX_BODY",
     "DecodeRequest",
+    "DecodeResponse",
     "EncodeRequest",
-    "MungeError",
+    "EncodeResponse",
+    "MungeErrno",
+    "MungeReader",
     "Munged",
-    "Opened",
     "Peer",
-    "Reader",
-    "Sealed",
-    "decode_answer",
     "decode_request",
-    "encode_answer",
+    "decode_response",
     "encode_request",
-    "error_of",
+    "encode_response",
+    "to_munge_errno",
 ]
 
 MAX_BODY = 1 << 20
-"""Longer messages than this many bytes munged does not take."""
+"""The largest message body that munged accepts, in bytes."""
 
 _MAGIC, _VERSION = 0x00606D4B, 4
 _HEADER = Struct(">IBBBI")
 _U32 = Struct(">I")
-_BLANKS = " \t\r\n\0"
+_PADDING_CHARS = " \t\r\n\0"
 
 
-class _Type(IntEnum):
+class _MessageType(IntEnum):
+    """Message types of the munged socket protocol."""
+
     ENCODE_REQUEST = 2
-    ENCODE_ANSWER = 3
+    ENCODE_RESPONSE = 3
     DECODE_REQUEST = 4
-    DECODE_ANSWER = 5
+    DECODE_RESPONSE = 5
 
 
-class MungeError(IntEnum):
+class MungeErrno(IntEnum):
     """The error numbers of munge.h."""
 
     SUCCESS = 0
@@ -92,7 +97,7 @@ class MungeError(IntEnum):
 
 
 class EncodeRequest(msgspec.Struct, frozen=True):
-    """Make a credential for whoever asks."""
+    """A request to munged to create a credential for the calling user."""
 
     payload: bytes = b""
     cipher: int = CipherType.DEFAULT
@@ -106,31 +111,31 @@ class EncodeRequest(msgspec.Struct, frozen=True):
 
 
 class DecodeRequest(msgspec.Struct, frozen=True):
-    """Open a credential for whoever asks."""
+    """A request to munged to decode and verify a credential for the calling user."""
 
     credential: bytes
     retry: int = 0
 
 
-class Sealed(msgspec.Struct, frozen=True):
-    """The answer to an encode request."""
+class EncodeResponse(msgspec.Struct, frozen=True):
+    """munged's response to an encode request: a credential, or an error code and text."""
 
-    error: int = MungeError.SUCCESS
+    error: int = MungeErrno.SUCCESS
     text: str = ""
     credential: bytes = b""
 
 
-class Opened(msgspec.Struct, frozen=True):
-    """The answer to a decode request; `credential` is None where the error leaves nothing to tell."""
+class DecodeResponse(msgspec.Struct, frozen=True):
+    """munged's response to a decode request. `credential` is None if an error prevents disclosing it."""
 
-    error: int = MungeError.SUCCESS
+    error: int = MungeErrno.SUCCESS
     text: str = ""
     credential: Credential | None = None
     decode_time_s: int = 0
 
 
 class Peer(Protocol):
-    """Who is at the other end, as the system knows it; `groups` is asked only where a credential is for a group."""
+    """The kernel-reported identity of a socket client. `groups` is called only for gid restrictions."""
 
     @property
     def uid(self) -> int:
@@ -143,96 +148,104 @@ class Peer(Protocol):
         ...
 
     def groups(self) -> Container[int]:
-        """All groups of the process, the supplementary ones among them."""
+        """Return all groups of the process, including the supplementary ones."""
         ...
 
 
-class Reader(Collector):
-    """Collects one message of at most MAX_BODY bytes."""
+class MungeReader(SingleMessageReader):
+    """A buffer for one munged message with a body of at most MAX_BODY bytes."""
 
     def __init__(self) -> None:
         super().__init__(_HEADER.size, lambda head: _HEADER.size + _read_header(head)[2])
 
 
 def encode_request(request: EncodeRequest | DecodeRequest) -> bytes:
-    """The message that a client sends."""
+    """Serialize a client's request to munged."""
     if isinstance(request, DecodeRequest):
-        return _message(_Type.DECODE_REQUEST, request.retry, _long(request.credential))
-    means = bytes((request.cipher, request.mac, request.compression))
+        return _pack_message(_MessageType.DECODE_REQUEST, request.retry, _pack_bytes32(request.credential))
+    algorithms = bytes((request.cipher, request.mac, request.compression))
     numbers = (request.ttl_s, request.uid_restriction, request.gid_restriction)
-    body = means + _short(request.realm) + b"".join(map(_U32.pack, numbers)) + _long(request.payload)
-    return _message(_Type.ENCODE_REQUEST, request.retry, body)
+    body = algorithms + _pack_bytes8(request.realm) + b"".join(map(_U32.pack, numbers)) + _pack_bytes32(request.payload)
+    return _pack_message(_MessageType.ENCODE_REQUEST, request.retry, body)
 
 
 def decode_request(message: bytes) -> EncodeRequest | DecodeRequest:
-    """What a client asks for. Raises DecodeError; bytes behind the request are ignored, as munged does."""
-    kind, retry, length = _read_header(message)
-    body = _Body(message, length)
-    if kind == _Type.DECODE_REQUEST:
-        return DecodeRequest(body.long("credential"), retry)
-    if kind != _Type.ENCODE_REQUEST:
-        raise DecodeError("munge request", "type", 5, f"message type {kind} is not a request")
-    cipher, mac, compression = body.u8("cipher"), body.u8("mac"), body.u8("zip")
-    realm = body.short("realm")
-    ttl_s, uid, gid = body.u32("ttl"), body.u32("uid restriction"), body.u32("gid restriction")
-    return EncodeRequest(body.long("payload"), cipher, mac, compression, realm, ttl_s, uid, gid, retry)
+    """Parse a client's request to munged, ignoring trailing bytes as munged does. Raises DecodeError."""
+    msg_type, retry, length = _read_header(message)
+    body = _BodyReader(message, length)
+    if msg_type == _MessageType.DECODE_REQUEST:
+        return DecodeRequest(body.read_bytes32("credential"), retry)
+    if msg_type != _MessageType.ENCODE_REQUEST:
+        raise DecodeError("munge request", "type", 5, f"message type {msg_type} is not a request")
+    cipher, mac, compression = body.read_u8("cipher"), body.read_u8("mac"), body.read_u8("zip")
+    realm = body.read_bytes8("realm")
+    ttl_s, uid, gid = body.read_u32("ttl"), body.read_u32("uid restriction"), body.read_u32("gid restriction")
+    return EncodeRequest(body.read_bytes32("payload"), cipher, mac, compression, realm, ttl_s, uid, gid, retry)
 
 
-def decode_answer(message: bytes) -> Sealed | Opened:
-    """What munged answered. Raises DecodeError."""
-    kind, _, length = _read_header(message, limit=2 * MAX_BODY)
-    body = _Body(message, length)
-    error, text = body.u8("error"), body.short("text").rstrip(b"\0").decode(errors="replace")
-    if kind == _Type.ENCODE_ANSWER:
-        return Sealed(error, text, body.long("credential").rstrip(b"\0"))
-    if kind != _Type.DECODE_ANSWER:
-        raise DecodeError("munge answer", "type", 5, f"message type {kind} is not a response")
-    means = (body.u8("cipher"), body.u8("mac"), body.u8("zip"))
-    realm, ttl_s, addr = body.short("realm"), body.u32("ttl"), body.short("address")
-    encoded_s, decoded_s = body.u32("encode time"), body.u32("decode time")
-    uid, gid, for_uid, for_gid = body.u32("uid"), body.u32("gid"), body.u32("for uid"), body.u32("for gid")
-    payload = body.long("payload")
+def decode_response(message: bytes) -> EncodeResponse | DecodeResponse:
+    """Parse a response from munged. Raises DecodeError."""
+    msg_type, _, length = _read_header(message, limit=2 * MAX_BODY)
+    body = _BodyReader(message, length)
+    error, text = body.read_u8("error"), body.read_bytes8("text").rstrip(b"\0").decode(errors="replace")
+    if msg_type == _MessageType.ENCODE_RESPONSE:
+        return EncodeResponse(error, text, body.read_bytes32("credential").rstrip(b"\0"))
+    if msg_type != _MessageType.DECODE_RESPONSE:
+        raise DecodeError("munge answer", "type", 5, f"message type {msg_type} is not a response")
+    algorithms = (body.read_u8("cipher"), body.read_u8("mac"), body.read_u8("zip"))
+    realm, ttl_s, addr = body.read_bytes8("realm"), body.read_u32("ttl"), body.read_bytes8("address")
+    encoded_s, decoded_s = body.read_u32("encode time"), body.read_u32("decode time")
+    uid, gid, for_uid, for_gid = (
+        body.read_u32("uid"),
+        body.read_u32("gid"),
+        body.read_u32("for uid"),
+        body.read_u32("for gid"),
+    )
+    payload = body.read_bytes32("payload")
     if not encoded_s:
-        return Opened(error, text, None, decoded_s)
-    credential = Credential(uid, gid, payload, encoded_s, ttl_s, for_uid, for_gid, addr, realm, b"", means)
-    return Opened(error, text, credential, decoded_s)
+        return DecodeResponse(error, text, None, decoded_s)
+    credential = Credential(uid, gid, payload, encoded_s, ttl_s, for_uid, for_gid, addr, realm, b"", algorithms)
+    return DecodeResponse(error, text, credential, decoded_s)
 
 
-def error_of(refusal: munge.CredentialError) -> MungeError:
-    """The number that munged gives for a credential that does not hold."""
-    match refusal:
+def to_munge_errno(error: munge.CredentialError) -> MungeErrno:
+    """Return the munged error code that corresponds to a credential exception."""
+    match error:
         case munge.UnsupportedMeans(part=part):
-            return MungeError[f"BAD_{part.upper()}"]
+            return MungeErrno[f"BAD_{part.upper()}"]
         case munge.ForgedCredential():
-            return MungeError.CRED_INVALID
+            return MungeErrno.CRED_INVALID
         case munge.ExpiredCredential():
-            return MungeError.CRED_EXPIRED
+            return MungeErrno.CRED_EXPIRED
         case munge.RewoundCredential():
-            return MungeError.CRED_REWOUND
+            return MungeErrno.CRED_REWOUND
         case munge.ReplayedCredential():
-            return MungeError.CRED_REPLAYED
+            return MungeErrno.CRED_REPLAYED
         case munge.RestrictedCredential():
-            return MungeError.CRED_UNAUTHORIZED
+            return MungeErrno.CRED_UNAUTHORIZED
         case TooManyCredentials():
-            return MungeError.NO_MEMORY
-    return MungeError.BAD_CRED
+            return MungeErrno.NO_MEMORY
+    return MungeErrno.BAD_CRED
 
 
 class Munged:
-    """The daemon without its socket. `addr` is the packed IPv4 address that its credentials name as their origin."""
+    """munged's request handling, without I/O. `addr` is the packed IPv4 origin of its credentials."""
 
     def __init__(self, key: MungeKey, *, addr: bytes = b"\x7f\0\0\1") -> None:
         self._key = key
         self._addr = addr
-        self._replays = ReplayCache()
+        self._replay_cache = ReplayCache()
 
-    def answer(self, request: EncodeRequest | DecodeRequest, peer: Peer, now_s: float) -> Sealed | Opened:
-        """What comes of a request. Raises nothing."""
+    def handle(
+        self, request: EncodeRequest | DecodeRequest, peer: Peer, now_s: float
+    ) -> EncodeResponse | DecodeResponse:
+        """Process an encode or decode request from `peer`. Errors are reported in the response, not raised."""
         if isinstance(request, DecodeRequest):
-            return self._open(request, peer, now_s)
-        return self._make(request, peer, now_s)
+            return self._handle_decode(request, peer, now_s)
+        return self._handle_encode(request, peer, now_s)
 
-    def _make(self, request: EncodeRequest, peer: Peer, now_s: float) -> Sealed:
+    def _handle_encode(self, request: EncodeRequest, peer: Peer, now_s: float) -> EncodeResponse:
+        """Create a credential with the peer's uid and gid."""
         ttl_s = DEFAULT_TTL_S if request.ttl_s == 0 else min(request.ttl_s, MAX_TTL_S)
         try:
             text = munge.seal(
@@ -246,106 +259,124 @@ class Munged:
                 gid_restriction=request.gid_restriction,
                 addr=self._addr,
                 realm=request.realm,
-                cipher=_chosen(request.cipher, CipherType.AES128),
-                mac=_chosen(request.mac, MacType.SHA256),
-                compression=_chosen(request.compression, ZipType.NONE),
+                cipher=_resolve_algorithm(request.cipher, CipherType.AES128),
+                mac=_resolve_algorithm(request.mac, MacType.SHA256),
+                compression=_resolve_algorithm(request.compression, ZipType.NONE),
             )
-        except munge.CredentialError as refusal:
-            return Sealed(error_of(refusal), str(refusal))
-        return Sealed(credential=text.encode())
+        except munge.CredentialError as error:
+            return EncodeResponse(to_munge_errno(error), str(error))
+        return EncodeResponse(credential=text.encode())
 
-    def _open(self, request: DecodeRequest, peer: Peer, now_s: float) -> Opened:
-        text = request.credential.decode(errors="replace").strip(_BLANKS)
+    def _handle_decode(self, request: DecodeRequest, peer: Peer, now_s: float) -> DecodeResponse:
+        """Decode a credential and check its restrictions, its age and the replay cache."""
+        text = request.credential.decode(errors="replace").strip(_PADDING_CHARS)
         if not text:
-            return Opened(MungeError.SNAFU, "there is no credential in the request")
+            return DecodeResponse(MungeErrno.SNAFU, "there is no credential in the request")
         try:
-            credential = munge.inspect(self._key, text)
-            munge.check_reader(credential, peer.uid, None if credential.gid_restriction == ANY else peer.groups())
+            credential = munge.inspect_credential(self._key, text)
+            munge.check_restrictions(credential, peer.uid, None if credential.gid_restriction == ANY else peer.groups())
         except munge.RestrictedCredential:
-            return Opened(MungeError.CRED_UNAUTHORIZED, f"credential is not for uid {peer.uid}, gid {peer.gid}")
-        except munge.CredentialError as refusal:
-            return Opened(error_of(refusal), str(refusal))
+            return DecodeResponse(MungeErrno.CRED_UNAUTHORIZED, f"credential is not for uid {peer.uid}, gid {peer.gid}")
+        except munge.CredentialError as error:
+            return DecodeResponse(to_munge_errno(error), str(error))
         try:
             munge.check_age(credential, int(now_s))
-            if request.retry == 0 or not self._replays.knows(credential):
-                self._replays.check(credential, now_s)
-        except munge.CredentialError as refusal:
-            return Opened(error_of(refusal), str(refusal), credential, int(now_s))
-        return Opened(credential=credential, decode_time_s=int(now_s))
+            # A retry follows a broken connection, so an already decoded credential is not a replay.
+            if request.retry == 0 or not self._replay_cache.has_seen(credential):
+                self._replay_cache.check(credential, now_s)
+        except munge.CredentialError as error:
+            # An expired, rewound or replayed credential is returned with the error, and the client decides.
+            return DecodeResponse(to_munge_errno(error), str(error), credential, int(now_s))
+        return DecodeResponse(credential=credential, decode_time_s=int(now_s))
 
 
-def encode_answer(answer: Sealed | Opened, retry: int = 0) -> bytes:
-    """The message that munged sends."""
-    text = answer.text.encode()[:254] + b"\0" if answer.text else b""
-    body = bytes((answer.error,)) + _short(text)
-    if isinstance(answer, Sealed):
-        credential = answer.credential + b"\0" if answer.credential else b""
-        return _message(_Type.ENCODE_ANSWER, retry, body + _long(credential))
-    told = answer.credential or Credential(ANY, ANY, b"", 0, 0, means=(0, 0, 0))
-    times = _U32.pack(told.encode_time_s) + _U32.pack(answer.decode_time_s)
-    people = (told.uid, told.gid, told.uid_restriction, told.gid_restriction)
-    body += bytes(told.means) + _short(told.realm) + _U32.pack(told.ttl_s) + _short(told.addr) + times
-    return _message(_Type.DECODE_ANSWER, retry, body + b"".join(map(_U32.pack, people)) + _long(told.payload))
+def encode_response(response: EncodeResponse | DecodeResponse, retry: int = 0) -> bytes:
+    """Serialize a response from munged."""
+    text = response.text.encode()[:254] + b"\0" if response.text else b""
+    body = bytes((response.error,)) + _pack_bytes8(text)
+    if isinstance(response, EncodeResponse):
+        credential = response.credential + b"\0" if response.credential else b""
+        return _pack_message(_MessageType.ENCODE_RESPONSE, retry, body + _pack_bytes32(credential))
+    decoded = response.credential or Credential(ANY, ANY, b"", 0, 0, algorithms=(0, 0, 0))
+    times = _U32.pack(decoded.encode_time_s) + _U32.pack(response.decode_time_s)
+    ids = (decoded.uid, decoded.gid, decoded.uid_restriction, decoded.gid_restriction)
+    body += (
+        bytes(decoded.algorithms)
+        + _pack_bytes8(decoded.realm)
+        + _U32.pack(decoded.ttl_s)
+        + _pack_bytes8(decoded.addr)
+        + times
+    )
+    return _pack_message(
+        _MessageType.DECODE_RESPONSE, retry, body + b"".join(map(_U32.pack, ids)) + _pack_bytes32(decoded.payload)
+    )
 
 
-class _Body:
-    """Reads a body from its start; every step checks that enough is left."""
+class _BodyReader:
+    """A bounds-checked sequential reader for the body of a munged message."""
 
     def __init__(self, message: bytes, length: int) -> None:
         if len(message) < _HEADER.size + length:
             raise DecodeError("munge message", "", len(message), f"truncated: expected {length} bytes")
         self._data = message[: _HEADER.size + length]
-        self._at = _HEADER.size
+        self._offset = _HEADER.size
 
-    def take(self, size: int, field: str) -> bytes:
-        begin, self._at = self._at, self._at + size
-        if self._at > len(self._data):
+    def read(self, size: int, field: str) -> bytes:
+        """Consume `size` bytes. Raises DecodeError for `field` if too few remain."""
+        start, self._offset = self._offset, self._offset + size
+        if self._offset > len(self._data):
             raise DecodeError(
                 "munge message",
                 field,
-                begin,
-                f"declared length is {size} bytes, but only {len(self._data) - begin} remain",
+                start,
+                f"declared length is {size} bytes, but only {len(self._data) - start} remain",
             )
-        return self._data[begin : self._at]
+        return self._data[start : self._offset]
 
-    def u8(self, field: str) -> int:
-        return self.take(1, field)[0]
+    def read_u8(self, field: str) -> int:
+        return self.read(1, field)[0]
 
-    def u32(self, field: str) -> int:
-        return int.from_bytes(self.take(4, field), "big")
+    def read_u32(self, field: str) -> int:
+        return int.from_bytes(self.read(4, field), "big")
 
-    def short(self, field: str) -> bytes:
-        return self.take(self.u8(field), field)
+    def read_bytes8(self, field: str) -> bytes:
+        """Read a byte string with a u8 length prefix."""
+        return self.read(self.read_u8(field), field)
 
-    def long(self, field: str) -> bytes:
-        return self.take(self.u32(field), field)
+    def read_bytes32(self, field: str) -> bytes:
+        """Read a byte string with a u32 length prefix."""
+        return self.read(self.read_u32(field), field)
 
 
 def _read_header(data: bytes | bytearray, limit: int = MAX_BODY) -> tuple[int, int, int]:
-    """Type, retry and length of the body. Raises DecodeError."""
+    """Validate a munged header and return (message type, retry count, body length). Raises DecodeError."""
     if len(data) < _HEADER.size:
         raise DecodeError("munge message", "header", len(data), "the header is truncated")
-    magic, version, kind, retry, length = _HEADER.unpack_from(data)
+    magic, version, msg_type, retry, length = _HEADER.unpack_from(data)
     if magic != _MAGIC:
         raise DecodeError("munge message", "magic", 0, f"expected {_MAGIC:#x}, found {magic:#x}")
     if version != _VERSION:
         raise DecodeError("munge message", "version", 4, f"expected {_VERSION}, found {version}")
     if length > limit:
         raise DecodeError("munge message", "length", 7, f"{length} bytes exceed the limit of {limit}")
-    return kind, retry, length
+    return msg_type, retry, length
 
 
-def _message(kind: int, retry: int, body: bytes) -> bytes:
-    return _HEADER.pack(_MAGIC, _VERSION, kind, retry, len(body)) + body
+def _pack_message(msg_type: int, retry: int, body: bytes) -> bytes:
+    """Prepend the munged protocol header to `body`."""
+    return _HEADER.pack(_MAGIC, _VERSION, msg_type, retry, len(body)) + body
 
 
-def _short(data: bytes) -> bytes:
+def _pack_bytes8(data: bytes) -> bytes:
+    """Prefix `data` with its length as a u8."""
     return bytes((len(data),)) + data
 
 
-def _long(data: bytes) -> bytes:
+def _pack_bytes32(data: bytes) -> bytes:
+    """Prefix `data` with its length as a u32."""
     return _U32.pack(len(data)) + data
 
 
-def _chosen(asked: int, default: int) -> int:
-    return default if asked == 1 else asked
+def _resolve_algorithm(requested: int, default: int) -> int:
+    """Return the requested algorithm id, or `default` if the request says DEFAULT (1)."""
+    return default if requested == 1 else requested

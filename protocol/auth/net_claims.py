@@ -33,11 +33,11 @@ class NetClaim(msgspec.Struct, frozen=True):
     @classmethod
     def from_nodes(cls, nodes: list[tuple[str, Address]]) -> NetClaim:
         """Build the claim from pairs of node name and address."""
-        return cls([NodeAddress(name, at.host or _UNRESOLVED, at.port) for name, at in nodes])
+        return cls([NodeAddress(name, address.host or _UNRESOLVED, address.port) for name, address in nodes])
 
     def decode(self) -> tuple[str, list[Address]]:
         """Return the hostlist and the addresses in its order. Raises ValueError."""
-        return fold([each.name for each in self.addrs]), [_address(each.ip, each.port) for each in self.addrs]
+        return fold([entry.name for entry in self.addrs]), [_to_address(entry.ip, entry.port) for entry in self.addrs]
 
 
 class LegacyNetClaim(msgspec.Struct, frozen=True):
@@ -49,14 +49,15 @@ class LegacyNetClaim(msgspec.Struct, frozen=True):
     @classmethod
     def from_claim(cls, claim: NetClaim) -> LegacyNetClaim:
         """Convert a `netcred` claim. This form can hold only one node per IP address."""
-        by_ip = {each.ip: each for each in claim.addrs}
+        by_ip = {entry.ip: entry for entry in claim.addrs}
         entries = [by_ip[ip] for ip in sorted(by_ip)]  # Tokens are serialised with sorted keys.
-        return cls(fold([each.name for each in entries]), {each.ip: socket.htons(each.port) for each in entries})
+        return cls(fold([entry.name for entry in entries]), {entry.ip: socket.htons(entry.port) for entry in entries})
 
     def decode(self) -> tuple[str, list[Address]]:
         """Return the hostlist and the addresses in its order. Raises ValueError."""
-        return self.nodes, [_address(ip, socket.ntohs(port & 0xFFFF)) for ip, port in self.addrs.items()]
+        return self.nodes, [_to_address(ip, socket.ntohs(port & 0xFFFF)) for ip, port in self.addrs.items()]
 
 
-def _address(ip: str, port: int) -> Address:
+def _to_address(ip: str, port: int) -> Address:
+    """Convert a claim's IP and port to an `Address`, which is empty for the unresolved placeholder."""
     return Address() if ip == _UNRESOLVED else Address(ip, port)

@@ -1,7 +1,7 @@
-"""Tokens of users that an identity provider has signed (RS256), checked with its public keys (RFC 7517).
+"""Verification of RS256 user tokens with an identity provider's public keys (JWKS, RFC 7517).
 
-These keys check RS256 and nothing else, and the cluster's secret HS256 and nothing else: a token's header only chooses
-between the two. As in Slurm, `iss` and `aud` are not looked at.
+These keys verify only RS256, and the cluster's secret verifies only HS256. A token's header merely selects between the
+two. As in Slurm, the `iss` and `aud` claims are not checked.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from protocol.auth.munge import ForgedCredential
-from protocol.auth.tokens import check_begun, header_of, verified
+from protocol.auth.tokens import check_not_in_future, decode_verified_claims, read_unverified_header
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
@@ -22,35 +22,43 @@ ALGORITHM = "RS256"
 
 
 class ProviderKeys:
-    """None at first."""
+    """An identity provider's RSA public keys by key id. The set is empty until `load` is called."""
 
     def __init__(self) -> None:
         self._keys: dict[str, RSAPublicKey] = {}
 
-    def take(self, key_set: bytes) -> None:
-        """Go by this set alone; keys for anything but RS256 are passed over. Raises ValueError, and keeps the last."""
+    def load(self, key_set: bytes) -> None:
+        """Replace the keys with the RS256 signing keys in a JWKS document, ignoring all others.
+
+        Raises ValueError and keeps the previous keys if the document is invalid.
+        """
         try:
-            entries = msgspec.json.decode(key_set, type=_File).keys
+            entries = msgspec.json.decode(key_set, type=_JsonWebKeySet).keys
         except msgspec.DecodeError as error:
             raise ValueError(str(error)) from error
-        signing = [each for each in entries if (each.kty, each.alg, each.use) == ("RSA", ALGORITHM, "sig")]
-        if not signing:
+        signing_keys = [entry for entry in entries if (entry.kty, entry.alg, entry.use) == ("RSA", ALGORITHM, "sig")]
+        if not signing_keys:
             raise ValueError(f"the JWKS file has no key for {ALGORITHM}")
-        self._keys = {each.kid: _public_key(each) for each in signing}
+        self._keys = {entry.kid: _to_public_key(entry) for entry in signing_keys}
 
-    def open(self, token: str, now_s: float) -> dict[str, Any]:
-        """The claims of a genuine token that is valid now. Raises CredentialError."""
+    def verify(self, token: str, now_s: float) -> dict[str, Any]:
+        """Verify an RS256 token's signature and validity period, and return its claims.
+
+        Raises CredentialError.
+        """
         import jwt
 
-        key = self._keys.get(header_of(token).get("kid", ""))
+        key = self._keys.get(read_unverified_header(token).get("kid", ""))
         if key is None:
             raise ForgedCredential("the token's key id is not in this cluster's JWKS file")
-        claims = verified(lambda: jwt.PyJWS([ALGORITHM]).decode(token, key, [ALGORITHM]), now_s)
-        check_begun(claims, "nbf", now_s)
+        claims = decode_verified_claims(lambda: jwt.PyJWS([ALGORITHM]).decode(token, key, [ALGORITHM]), now_s)
+        check_not_in_future(claims, "nbf", now_s)
         return claims
 
 
-class _Entry(msgspec.Struct):
+class _JsonWebKey(msgspec.Struct):
+    """One key in a JWKS document."""
+
     kty: str = ""
     alg: str = ALGORITHM
     use: str = "sig"
@@ -59,11 +67,14 @@ class _Entry(msgspec.Struct):
     e: str = ""
 
 
-class _File(msgspec.Struct):
-    keys: list[_Entry]
+class _JsonWebKeySet(msgspec.Struct):
+    """The contents of a JWKS file."""
+
+    keys: list[_JsonWebKey]
 
 
-def _public_key(entry: _Entry) -> RSAPublicKey:
+def _to_public_key(entry: _JsonWebKey) -> RSAPublicKey:
+    """Build an RSA public key from a JWKS entry. Raises ValueError if the entry is incomplete."""
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicNumbers
     from jwt.utils import from_base64url_uint
 

@@ -1,8 +1,8 @@
-"""Which MUNGE credentials were used: each is remembered for as long as it holds, whatever comes after it.
+"""Replay detection for MUNGE credentials.
 
-They lie by the second in which they expire, so that time alone makes room. Memory has a bound all the same. Beyond it
-new ones are refused, those of a user who has sent more than there is room left for: so one who floods a daemon keeps
-nobody else out, and nothing that was used is ever taken again.
+Used credentials are grouped by expiry second and never evicted before they expire, so none is accepted twice. To bound
+memory, a user's new credentials are rejected once that user has as many entries as there is free capacity. A user who
+floods the daemon therefore cannot lock out others.
 """
 
 from __future__ import annotations
@@ -13,61 +13,64 @@ from protocol.auth.munge import MAX_TTL_S, Credential, CredentialError, Replayed
 
 __all__ = ["ReplayCache", "TooManyCredentials"]
 
-_SERIAL = 16
-"""Bytes of a credential's MAC that no other has."""
+_SERIAL_BYTES = 16
+"""Length of the MAC prefix that uniquely identifies a credential."""
 
 
 class TooManyCredentials(CredentialError):
-    """Its maker has used so many that it could not be remembered."""
+    """The user has too many unexpired credentials for the replay cache to store another."""
 
 
 class ReplayCache:
-    """Credentials seen, until they expire; at most `capacity`, of about 100 bytes each."""
+    """The set of used, unexpired credentials. It holds at most `capacity` entries of about 100 bytes."""
 
     def __init__(self, capacity: int = 4_000_000) -> None:
         self.capacity = capacity
-        self._by_second: dict[int, dict[int, set[bytes]]] = {}
-        """Expiry -> uid -> what identifies the credentials."""
-        self._by_uid: Counter[int] = Counter()
+        self._by_expiry: dict[int, dict[int, set[bytes]]] = {}
+        """Expiry time -> uid -> MAC prefixes."""
+        self._count_by_uid: Counter[int] = Counter()
         self._count = 0
-        self._swept_s = 0
+        self._last_purge_s = 0
 
     def __len__(self) -> int:
         return self._count
 
-    def knows(self, credential: Credential) -> bool:
-        """Whether a credential was seen before."""
-        seen = self._by_second.get(_last_second(credential), {})
-        return credential.mac[:_SERIAL] in seen.get(credential.uid, ())
+    def has_seen(self, credential: Credential) -> bool:
+        """Return whether the credential has already been used."""
+        seen = self._by_expiry.get(_expiry_time_s(credential), {})
+        return credential.mac[:_SERIAL_BYTES] in seen.get(credential.uid, ())
 
     def check(self, credential: Credential, now_s: float) -> None:
-        """Remember a credential. Raises ReplayedCredential when it was seen before, TooManyCredentials."""
-        if self.knows(credential):
+        """Record a credential as used.
+
+        Raises ReplayedCredential if it was already used, or TooManyCredentials if its user is over quota.
+        """
+        if self.has_seen(credential):
             raise ReplayedCredential(f"replayed credential: this credential of uid {credential.uid} was used before")
-        self._forget(int(now_s))
+        self._purge_expired(int(now_s))
         uid = credential.uid
-        if self._by_uid[uid] >= self.capacity - self._count:
+        if self._count_by_uid[uid] >= self.capacity - self._count:
             raise TooManyCredentials(
-                f"too many unexpired credentials of uid {uid} in the replay cache ({self._by_uid[uid]})"
+                f"too many unexpired credentials of uid {uid} in the replay cache ({self._count_by_uid[uid]})"
             )
-        second = self._by_second.setdefault(_last_second(credential), {})
-        second.setdefault(uid, set()).add(credential.mac[:_SERIAL])
-        self._by_uid[uid] += 1
+        bucket = self._by_expiry.setdefault(_expiry_time_s(credential), {})
+        bucket.setdefault(uid, set()).add(credential.mac[:_SERIAL_BYTES])
+        self._count_by_uid[uid] += 1
         self._count += 1
 
-    def _forget(self, now_s: int) -> None:
-        """Drop what has expired, once a second."""
-        if now_s == self._swept_s:
+    def _purge_expired(self, now_s: int) -> None:
+        """Remove expired credentials, at most once per second."""
+        if now_s == self._last_purge_s:
             return
-        self._swept_s = now_s
-        for second in [each for each in self._by_second if each < now_s]:
-            for uid, seen in self._by_second.pop(second).items():
+        self._last_purge_s = now_s
+        for expiry_s in [time_s for time_s in self._by_expiry if time_s < now_s]:
+            for uid, seen in self._by_expiry.pop(expiry_s).items():
                 self._count -= len(seen)
-                self._by_uid[uid] -= len(seen)
-                if not self._by_uid[uid]:
-                    del self._by_uid[uid]
+                self._count_by_uid[uid] -= len(seen)
+                if not self._count_by_uid[uid]:
+                    del self._count_by_uid[uid]
 
 
-def _last_second(credential: Credential) -> int:
-    """The last second in which it holds."""
+def _expiry_time_s(credential: Credential) -> int:
+    """Return the last second in which the credential is valid."""
     return credential.encode_time_s + min(credential.ttl_s, MAX_TTL_S)

@@ -1,18 +1,21 @@
-"""auth/slurm: Slurm's own replacement of MUNGE (from 23.11 on). Every credential is a token signed with slurm.key.
+"""auth/slurm, Slurm's replacement for MUNGE (since 23.11). Every credential is a JWT signed with slurm.key.
 
-Claims, in all of them:
+The common claims are:
 
-    iat exp      when it was made, until when it holds
-    ver          protocol version of its maker
-    context      what it is for: "auth" a frame of a process that may read the key, "sack" one of a user for whom a
-                 local daemon (sackd, slurmd, slurmctld) signed, "launch" and "sbcast" credentials, "net" node addresses
-    cluster host uid gid      where it was made, and by whom (in "launch" and "sbcast": the job's user)
-    ruid         the only uid that may use it, ANY for no restriction
-    payload      base64 of what a MUNGE credential would carry: hash type and digest of a frame's body, the packed
-                 body of a launch credential, packed node addresses
+- `iat`, `exp`: issue and expiry time.
+- `ver`: the issuer's protocol version.
+- `context`: the token's purpose (see below).
+- `cluster`, `host`: where it was issued.
+- `uid`, `gid`: the issuing user, or the job's user in "launch" and "sbcast" tokens.
+- `ruid`: the only uid that may use the token, or ANY.
+- `payload`: base64 of the equivalent MUNGE payload (body hash, launch credential body or node addresses).
 
-A launch or sbcast token also has `id`, the user's identity, as has a user's own under AuthInfo=use_client_ids.
-An sbcast token has `sbcast` instead of a payload. A net token has `netcred` and `net` (see `net_claims`).
+The context "auth" marks a frame from a process that can read the key, and "sack" one that a local daemon (sackd, slurmd
+or slurmctld) signed for a user. "launch", "sbcast" and "net" mark the credentials of those names.
+
+Launch and sbcast tokens also carry the user's identity in `id`, as does a user's own token with
+AuthInfo=use_client_ids. An sbcast token has `sbcast` instead of a payload. A net token has `netcred` and `net` (see
+`net_claims`).
 """
 
 from __future__ import annotations
@@ -24,11 +27,11 @@ from typing import Annotated, Any
 
 import msgspec
 
-from protocol.auth.identity import TokenIdentity, check_reader
+from protocol.auth.identity import TokenIdentity, check_uid_restriction
 from protocol.auth.k12 import body_digest
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
 from protocol.auth.net_claims import LegacyNetClaim, NetClaim
-from protocol.auth.tokens import TokenKey, open_token, read_token, seal_token
+from protocol.auth.tokens import TokenKey, read_unverified_payload, sign_jwt, verify_jwt
 from protocol.constants import AUTH_PLUGIN_SLURM, HASH_K12
 from protocol.frame import AuthSection
 from protocol.versions import NEWEST
@@ -42,15 +45,15 @@ __all__ = [
     "SbcastClaims",
     "TokenIdentity",
     "TokenSigner",
-    "check_token",
-    "claims_in",
     "make_token",
+    "parse_unverified_claims",
+    "verify_slurm_token",
 ]
 
 TOKEN_TTL_S = 60
 """How long a token is valid."""
 MAX_AUTH_TOKEN = 256 << 10
-"""Room for the names of some thousand groups."""
+"""Maximum length of a frame's token, which is enough for several thousand group names."""
 MAX_LAUNCH_TOKEN = 16 << 20
 AUTH_CONTEXTS = frozenset(("auth", "sack"))
 """Contexts of tokens that a frame may carry."""
@@ -60,7 +63,7 @@ _U32 = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
 
 
 class SbcastClaims(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What an sbcast token is for. `sluid` (25.11 on) is the job's unique id as text."""
+    """The job, step and nodes that an sbcast token covers. `sluid` is the formatted SLUID (since 25.11)."""
 
     nodes: str
     job_id: _U32
@@ -70,7 +73,7 @@ class SbcastClaims(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a token says; defaults are what it may leave out."""
+    """The claims of an auth/slurm token. Fields with defaults are optional."""
 
     context: str
     cluster: str
@@ -88,8 +91,8 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
     net: LegacyNetClaim | None = None
 
     @property
-    def data(self) -> bytes:
-        """The payload's bytes. Raises MalformedCredential."""
+    def payload_bytes(self) -> bytes:
+        """The base64-decoded payload. Raises MalformedCredential."""
         try:
             return base64.b64decode(self.payload or "", validate=True)
         except binascii.Error as error:
@@ -97,7 +100,7 @@ class Claims(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TokenSigner(msgspec.Struct, frozen=True):
-    """Whose name tokens are made in, and the key that proves it."""
+    """Creator of auth/slurm tokens for a given user, cluster and host, using the cluster's key."""
 
     key: TokenKey
     uid: int
@@ -109,34 +112,46 @@ class TokenSigner(msgspec.Struct, frozen=True):
     def auth_section(
         self, msg_type: int, body: bytes, now_s: float, restrict_uid: int = ANY, version: int = NEWEST
     ) -> AuthSection:
-        """The auth section of a frame with this body; `restrict_uid` is the only uid that may read it."""
+        """Return an auth/slurm auth section for a frame with this body. Only `restrict_uid` may use it."""
         payload = bytes((HASH_K12,)) + body_digest(msg_type, body)
-        return AuthSection(AUTH_PLUGIN_SLURM, self.token("auth", payload, version, now_s, restrict_uid=restrict_uid))
+        return AuthSection(
+            AUTH_PLUGIN_SLURM, self.issue_token("auth", payload, version, now_s, restrict_uid=restrict_uid)
+        )
 
-    def token(
-        self, context: str, payload: bytes | None, version: int, now_s: float, *, restrict_uid: int = ANY, **more: Any
+    def issue_token(
+        self,
+        context: str,
+        payload: bytes | None,
+        version: int,
+        now_s: float,
+        *,
+        restrict_uid: int = ANY,
+        **extra_claims: Any,
     ) -> str:
-        """A token of this process; `more` are further claims (`uid` and `gid` of a job's user, `id`, `sbcast`)."""
-        made_s = int(now_s)
+        """Create a signed token for `context` with this signer's identity.
+
+        `extra_claims` adds or overrides claims, such as a job user's `uid` and `gid`, `id` or `sbcast`.
+        """
+        issued_s = int(now_s)
         claims = {
             "context": context, "cluster": self.cluster, "host": self.host, "uid": self.uid, "gid": self.gid,
-            "ruid": restrict_uid, "ver": int(version), "iat": made_s, "exp": made_s + self.ttl_s,
+            "ruid": restrict_uid, "ver": int(version), "iat": issued_s, "exp": issued_s + self.ttl_s,
             "payload": None if payload is None else base64.b64encode(payload).decode(),
         }  # fmt: skip
-        return make_token(self.key, Claims(**{**claims, **more}))
+        return make_token(self.key, Claims(**{**claims, **extra_claims}))
 
 
 def make_token(key: TokenKey, claims: Claims) -> str:
-    """The token with these claims, byte for byte as Slurm writes it."""
-    return seal_token(key, msgspec.to_builtins(claims, order="sorted"))
+    """Sign `claims` and return a token that is byte-identical to Slurm's."""
+    return sign_jwt(key, msgspec.to_builtins(claims, order="sorted"))
 
 
-def claims_in(text: str) -> Claims:
-    """What a token says that somebody else has checked. Raises MalformedCredential."""
-    return _claims(read_token(text))
+def parse_unverified_claims(text: str) -> Claims:
+    """Parse the claims of an auth/slurm token that was verified elsewhere. Raises MalformedCredential."""
+    return _convert_claims(read_unverified_payload(text))
 
 
-def check_token(
+def verify_slurm_token(
     key: TokenKey,
     text: str | None,
     now_s: float,
@@ -145,22 +160,22 @@ def check_token(
     reader_uids: Collection[int] = (),
     limit: int = MAX_AUTH_TOKEN,
 ) -> Claims:
-    """What a token says, once it is genuine, valid now, for one of `contexts` and for one of `reader_uids` (empty:
-    the restriction is not checked).
+    """Verify an auth/slurm token's signature, expiry, context and uid restriction, and return its claims.
 
-    Raises the subclass of CredentialError that says what is wrong.
+    An empty `reader_uids` skips the restriction check. Raises a CredentialError subclass.
     """
-    claims = _claims(open_token(key, text, now_s, limit=limit))
+    claims = _convert_claims(verify_jwt(key, text, now_s, limit=limit))
     if claims.context not in contexts:
         raise RestrictedCredential(
             f"the token has context {claims.context!r}, expected {' or '.join(sorted(contexts))}"
         )
-    check_reader(claims.uid, claims.ruid, reader_uids)
+    check_uid_restriction(claims.uid, claims.ruid, reader_uids)
     return claims
 
 
-def _claims(found: object) -> Claims:
+def _convert_claims(raw_claims: object) -> Claims:
+    """Validate decoded JSON and convert it to `Claims`. Raises MalformedCredential."""
     try:
-        return msgspec.convert(found, Claims)
+        return msgspec.convert(raw_claims, Claims)
     except msgspec.ValidationError as error:
         raise MalformedCredential(f"the token has invalid claims: {error}") from error

@@ -1,7 +1,8 @@
-"""Signed tokens (JWT, HS256) as both token plugins use them: making one, and taking one apart once it is genuine.
+"""Signing and verification of HS256 JWTs, shared by auth/slurm and auth/jwt.
 
-A secret checks only HS256, whatever a token's own header asks for, so that neither "none" nor a public key used as a
-secret gets anywhere. Time is told by the caller: a token must say when it ends, and may not come from the future.
+A secret verifies only HS256, regardless of the token's header. This rules out the "none" algorithm and the use of a
+public key as a secret. The caller supplies the time. A token must have an expiry time and must not be dated in the
+future.
 """
 
 from __future__ import annotations
@@ -24,28 +25,29 @@ if TYPE_CHECKING:
 
 __all__ = [
     "LEEWAY_S",
-    "MAX_TOKEN",
+    "MAX_TOKEN_LENGTH",
     "TokenKey",
-    "check_begun",
-    "header_of",
-    "open_token",
-    "read_token",
-    "seal_token",
-    "verified",
+    "check_not_in_future",
+    "decode_verified_claims",
+    "read_unverified_header",
+    "read_unverified_payload",
+    "sign_jwt",
+    "verify_jwt",
 ]
 
-MAX_TOKEN = 16 << 10
-"""Longest token that is looked at, unless the caller expects longer ones."""
+MAX_TOKEN_LENGTH = 16 << 10
+"""Default limit on the length of a token."""
 LEEWAY_S = 300
-"""How far the clocks of two hosts may be apart before a token counts as made in the future."""
+"""Clock skew allowed before a token counts as dated in the future."""
 
 _ALGORITHM = "HS256"
 
 
 class TokenKey:
-    """The secret that a cluster's tokens are signed with, any bytes at all. `repr` shows none of it.
+    """The secret that signs a cluster's tokens. It may be any bytes, and `repr` hides it.
 
-    Its `name`, if it has one, stands in the tokens. What holds several keys says which one is meant, in the methods.
+    `name`, if set, is the key id (`kid`) in tokens. A subclass with several keys overrides `get_signing_key` and
+    `get_verification_key`.
     """
 
     __slots__ = ("name", "secret")
@@ -55,38 +57,44 @@ class TokenKey:
             raise ValueError("the token signing key is empty")
         self.secret, self.name = secret, name
 
-    def signing(self) -> TokenKey:
-        """What new tokens are made with."""
+    def get_signing_key(self) -> TokenKey:
+        """Return the key that signs new tokens."""
         return self
 
-    def that_signed(self, token: str, now_s: float) -> TokenKey:
-        """What a token is checked with. Raises CredentialError where that is none."""
+    def get_verification_key(self, token: str, now_s: float) -> TokenKey:
+        """Return the key that verifies `token`. Raises CredentialError if there is none."""
         return self
 
     def __repr__(self) -> str:
         return "TokenKey(...)"
 
 
-def seal_token(key: TokenKey, claims: dict[str, Any]) -> str:
-    """A token with these claims, in alphabetical order as Slurm writes them."""
+def sign_jwt(key: TokenKey, claims: dict[str, Any]) -> str:
+    """Return an HS256 token with these claims, sorted alphabetically as Slurm does."""
     text = json.dumps(dict(sorted(claims.items())), separators=(",", ":"))
-    key = key.signing()
-    return _signatures().encode(text.encode(), key.secret, _ALGORITHM, None if key.name is None else {"kid": key.name})
+    key = key.get_signing_key()
+    return _get_jws().encode(text.encode(), key.secret, _ALGORITHM, None if key.name is None else {"kid": key.name})
 
 
-def open_token(key: TokenKey, text: str | None, now_s: float, *, limit: int = MAX_TOKEN) -> dict[str, Any]:
-    """The claims of a genuine token that is valid now; the subclass of CredentialError says what is wrong."""
-    token = _within(text, limit)
-    secret = key.that_signed(token, now_s).secret
-    return verified(lambda: _signatures().decode(token, secret, [_ALGORITHM]), now_s)
+def verify_jwt(key: TokenKey, text: str | None, now_s: float, *, limit: int = MAX_TOKEN_LENGTH) -> dict[str, Any]:
+    """Verify an HS256 token's signature and validity period, and return its claims.
+
+    Raises a CredentialError subclass.
+    """
+    token = _check_token_length(text, limit)
+    secret = key.get_verification_key(token, now_s).secret
+    return decode_verified_claims(lambda: _get_jws().decode(token, secret, [_ALGORITHM]), now_s)
 
 
-def verified(payload: Callable[[], bytes], now_s: float) -> dict[str, Any]:
-    """The same, where `payload` has PyJWT check the signature."""
+def decode_verified_claims(verify_signature: Callable[[], bytes], now_s: float) -> dict[str, Any]:
+    """Parse the claims that `verify_signature` returns, and check their validity period.
+
+    `verify_signature` calls PyJWT, whose errors are converted to CredentialError subclasses.
+    """
     import jwt
 
     try:
-        claims = json.loads(payload())
+        claims = json.loads(verify_signature())
     except jwt.InvalidAlgorithmError as error:
         raise MalformedCredential(f"the token's signing algorithm is not {_ALGORITHM}") from error
     except jwt.InvalidSignatureError as error:
@@ -95,28 +103,28 @@ def verified(payload: Callable[[], bytes], now_s: float) -> dict[str, Any]:
         raise MalformedCredential(f"malformed token: {error}") from error
     if not isinstance(claims, dict):
         raise MalformedCredential("the token has no claims")
-    _check_times(claims, now_s)
+    _check_validity_period(claims, now_s)
     return claims
 
 
-def header_of(text: str | None, limit: int = MAX_TOKEN) -> dict[str, Any]:
-    """What a token says of how it was signed, unchecked; `kid`, if there, is a text. Raises MalformedCredential."""
+def read_unverified_header(text: str | None, limit: int = MAX_TOKEN_LENGTH) -> dict[str, Any]:
+    """Return a JWT's header without verifying it. Any `kid` is a string. Raises MalformedCredential."""
     import jwt
 
     try:
-        return _signatures().get_unverified_header(_within(text, limit))
+        return _get_jws().get_unverified_header(_check_token_length(text, limit))
     except (jwt.PyJWTError, ValueError, RecursionError) as error:
         raise MalformedCredential(f"malformed token: {error}") from error
 
 
-def check_begun(claims: dict[str, Any], name: str, now_s: float) -> None:
-    """Raises CredentialError where the time of this claim is yet to come."""
-    if (_time(claims, name) or 0) > now_s + LEEWAY_S:
+def check_not_in_future(claims: dict[str, Any], name: str, now_s: float) -> None:
+    """Raise CredentialError if the time in claim `name` is more than LEEWAY_S in the future."""
+    if (_get_time_claim(claims, name) or 0) > now_s + LEEWAY_S:
         raise RewoundCredential("the token is dated in the future; check that the clocks are in sync")
 
 
-def read_token(text: str) -> object:
-    """The claims of a token that somebody else has checked. Raises MalformedCredential."""
+def read_unverified_payload(text: str) -> object:
+    """Decode the JSON claims of a JWT that was verified elsewhere. Raises MalformedCredential."""
     try:
         return json.loads(base64.urlsafe_b64decode(text.split(".")[1] + "=="))
     except (IndexError, ValueError) as error:
@@ -124,23 +132,31 @@ def read_token(text: str) -> object:
 
 
 @functools.cache
-def _signatures() -> PyJWS:
-    """What signs and checks. PyJWT by itself refuses secrets that look like another kind of key, such as a PEM file."""
-    import jwt  # where it is used: client commands start faster without it
+def _get_jws() -> PyJWS:
+    """Return a PyJWS instance that supports only HS256 and accepts any bytes as the secret.
 
-    class AnyBytes(jwt.algorithms.HMACAlgorithm):
+    By default, PyJWT rejects secrets that look like another kind of key, such as a PEM file.
+    """
+    import jwt  # Imported lazily so that client commands start faster.
+
+    class RawKeyHmac(jwt.algorithms.HMACAlgorithm):
+        """PyJWT's HMAC algorithm without the checks on key format and length."""
+
         def prepare_key(self, key: str | bytes) -> bytes:
+            """Return the key as bytes, without checking its format."""
             return key.encode() if isinstance(key, str) else key
 
         def check_key_length(self, key: bytes) -> None:
+            """Accept a key of any length."""
             return None
 
-    made = jwt.PyJWS(algorithms=[])
-    made.register_algorithm(_ALGORITHM, AnyBytes(AnyBytes.SHA256))
-    return made
+    jws = jwt.PyJWS(algorithms=[])
+    jws.register_algorithm(_ALGORITHM, RawKeyHmac(RawKeyHmac.SHA256))
+    return jws
 
 
-def _within(text: str | None, limit: int) -> str:
+def _check_token_length(text: str | None, limit: int) -> str:
+    """Return the token, or raise MalformedCredential if it is missing or longer than `limit`."""
     if not text:
         raise MalformedCredential("no token was provided")
     if len(text) > limit:
@@ -148,16 +164,17 @@ def _within(text: str | None, limit: int) -> str:
     return text
 
 
-def _check_times(claims: dict[str, Any], now_s: float) -> None:
-    if (ends_s := _time(claims, "exp")) is None:
+def _check_validity_period(claims: dict[str, Any], now_s: float) -> None:
+    """Raise CredentialError if the token has no expiry time, has expired or was issued in the future."""
+    if (expires_s := _get_time_claim(claims, "exp")) is None:
         raise MalformedCredential("the token has no expiry time")
-    if now_s >= ends_s:
-        raise ExpiredCredential(f"token expired {int(now_s - ends_s)} s ago")
-    check_begun(claims, "iat", now_s)
+    if now_s >= expires_s:
+        raise ExpiredCredential(f"token expired {int(now_s - expires_s)} s ago")
+    check_not_in_future(claims, "iat", now_s)
 
 
-def _time(claims: dict[str, Any], name: str) -> float | None:
-    """A point in time; None where the token names none. Raises MalformedCredential for anything else."""
+def _get_time_claim(claims: dict[str, Any], name: str) -> float | None:
+    """Return the timestamp in claim `name`, or None if absent. Raises MalformedCredential if invalid."""
     value = claims.get(name)
     if value is None:
         return None

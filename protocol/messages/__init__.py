@@ -1,8 +1,8 @@
 # ruff: noqa: F403
-"""All bodies, one file per area; importing this package registers them.
+"""Record classes for the bodies of all Slurm messages, with one module per area.
 
-The records can be imported from here: `from protocol.messages import JobInfo`. Each area says in its `__all__` what it
-offers.
+Importing this package registers every body. It re-exports each module's `__all__`, so `from protocol.messages import
+JobInfo` works. See `protocol.schema` for the layout language and `replies` for short examples.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ from protocol.messages.stepmgr import *
 from protocol.messages.stepmgr_state import *
 from protocol.messages.steps import *
 from protocol.messages.topology import *
-from protocol.schema import empty
+from protocol.schema import declare_empty
 
-empty(
+declare_empty(
     (
         MessageType.REQUEST_NODE_REGISTRATION_STATUS,
         MessageType.REQUEST_RECONFIGURE,

@@ -32,7 +32,7 @@ __all__ = [
 
 
 class DbTresNoalloc(Record):
-    """A trackable resource: its number, type and name, and how much of it."""
+    """A trackable resource (TRES) with its id, type, name and count."""
 
     alloc_secs: int = 0
     count: int = 0
@@ -74,7 +74,7 @@ class DbClusterAccounting(Record):
 
 
 class DbAccounting(Record):
-    """Usage of an association or key in one period, by TRES."""
+    """Usage of one TRES by an association or wckey in one period."""
 
     alloc_secs: int = 0
     tres_rec: DbTresNoalloc = msgspec.field(default_factory=DbTresNoalloc)
@@ -92,9 +92,9 @@ class DbAccounting(Record):
 
 
 class DbAssocMembers(Record):
-    """An association: account, user, cluster and partition, and the limits that hold for them.
+    """An association (account, user, cluster and partition) and its limits.
 
-    A number that is NO_VAL says nothing, INFINITE that there is no limit; texts are `id=value` lists by TRES.
+    NO_VAL means unset and INFINITE means unlimited. TRES limits are strings of `id=value` pairs.
     """
 
     accounting_list: list[DbAccounting] | None = None
@@ -174,9 +174,9 @@ class DbAssocMembers(Record):
 
 
 class DbCluster(Record):
-    """A cluster: where its controller listens, which version it speaks, its place in a federation.
+    """A cluster's accounting record: controller address, protocol version and federation membership.
 
-    From 24.11 on a cluster that is not there travels as one byte: `has_accounting_list` is False then.
+    Since 24.11, a null record is sent as a single byte, with `has_accounting_list` False.
     """
 
     accounting_list: list[DbClusterAccounting] | None = None
@@ -290,7 +290,10 @@ class DbWckey(Record):
 
 
 class DbUser(Record):
-    """A user. From 25.11 on one that is not there travels as one byte: `has_admin_level` is False then."""
+    """A user's accounting record.
+
+    Since 25.11, a null record is sent as a single byte, with `has_admin_level` False.
+    """
 
     admin_level: int = 0
     assoc_list: list[DbAssocMembers] | None = None
@@ -339,7 +342,7 @@ class DbUser(Record):
 
 @message(MessageType.RESPONSE_FED_INFO)
 class DbFederation(Record):
-    """A federation and its clusters; as RESPONSE_FED_INFO without `has_name`: there is none."""
+    """A federation and its clusters. In RESPONSE_FED_INFO, `has_name` is 0 if there is no federation."""
 
     has_name: int = 0
     name: str | None = None

@@ -17,9 +17,9 @@ __all__ = [
 
 
 class DbQos(Record):
-    """A quality of service: limits, priority, what it preempts.
+    """A quality of service (QOS) with its limits, priority and preemption settings.
 
-    A number that is NO_VAL says nothing, INFINITE that there is no limit; texts are `id=value` lists by TRES.
+    NO_VAL means unset and INFINITE means unlimited. TRES limits are strings of `id=value` pairs.
     """
 
     description: str | None = None
@@ -100,7 +100,7 @@ class DbQos(Record):
 
 
 class DbClusRes(Record):
-    """What one cluster may use of a shared resource."""
+    """One cluster's allowed share of a shared resource."""
 
     cluster: str | None = None
     percent_allowed: int = 0
@@ -114,8 +114,10 @@ class DbClusRes(Record):
 
 
 class DbRes(Record):
-    """A shared resource, licenses above all. `clus_res_rec` is one cluster's part of it, there unless `has_clus_res` is
-    NO_VAL."""
+    """A resource shared between clusters, usually a license.
+
+    `clus_res_rec` is one cluster's share, and is absent if `has_clus_res` is NO_VAL.
+    """
 
     clus_res_list: list[DbClusRes] | None = None
     has_clus_res: int = NO_VAL

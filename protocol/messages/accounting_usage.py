@@ -1,4 +1,4 @@
-"""Usage and statistics of accounting records, and the updates of a controller that carry them."""
+"""Accounting usage and statistics records, and the update objects sent to controllers."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ __all__ = [
 
 
 class DbRollup(Record):
-    """How often usage was rolled up by the hour, day or month, and how long it took."""
+    """Count and duration of the hourly, daily or monthly usage rollups."""
 
     count: int = 0
     timestamp: int = 0
@@ -60,7 +60,7 @@ class DbRollup(Record):
 
 
 class DbRollupStats(Record):
-    """Roll-ups of a cluster, in the order of `RollupInterval`."""
+    """A cluster's rollup statistics, indexed by `RollupInterval`."""
 
     cluster_name: str | None = None
     rollup: list[DbRollup] = []
@@ -72,7 +72,7 @@ class DbRollupStats(Record):
 
 
 class DbRpcObj(Record):
-    """How many requests of one kind, or of one user, and how long they took together."""
+    """Count and total duration of the RPCs of one type or from one user."""
 
     cnt: int = 0
     id: int = 0
@@ -105,7 +105,7 @@ class DbStats(Record):
 
 
 class DbUsedLimits(Record):
-    """What a user or account uses of the limits of a QOS."""
+    """The usage of one user or account that counts against a QOS's limits."""
 
     accrue_cnt: int = 0
     acct: str | None = None
@@ -127,7 +127,7 @@ class DbUsedLimits(Record):
 
 
 class DbQosUsage(Record):
-    """What is used of the limits of a QOS."""
+    """The usage that counts against a QOS's limits."""
 
     accrue_cnt: int = 0
     grp_used_jobs: int = 0
@@ -157,7 +157,7 @@ class DbQosUsage(Record):
 
 
 class DbQosWithUsage(Record):
-    """A QOS as the controller has it: limits as arrays in the order of its TRES, and their use."""
+    """A QOS as cached by the controller, with its usage and its limits as arrays in TRES order."""
 
     qos: DbQos = msgspec.field(default_factory=DbQos)
     grp_tres_mins_ctld: list[int] = []
@@ -191,7 +191,7 @@ class DbQosWithUsage(Record):
 
 
 class DbAssocUsage(Record):
-    """What an association uses, and its share."""
+    """An association's current usage and fair-share values."""
 
     accrue_cnt: int = 0
     grp_used_tres: list[int] = []
@@ -229,7 +229,7 @@ class DbAssocUsage(Record):
 
 
 class DbAssocWithUsage(Record):
-    """An association as the controller has it: limits as arrays in the order of its TRES, and their use."""
+    """An association as cached by the controller, with its usage and its limits as arrays in TRES order."""
 
     assoc: DbAssocMembers = msgspec.field(default_factory=DbAssocMembers)
     usage: DbAssocUsage = msgspec.field(default_factory=DbAssocUsage)
@@ -255,7 +255,7 @@ class DbAssocWithUsage(Record):
 
 
 class DbUpdateObject(Record):
-    """Objects of one kind that were added, changed or removed; `type` says what happened and what they are."""
+    """A list of added, modified or removed accounting records. `type` gives the operation and record type."""
 
     type: int = UpdateType.NOTSET
     objects: (

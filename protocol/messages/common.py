@@ -1,4 +1,4 @@
-"""Parts that many messages share: step ids, selections, identities, allocated resources, layouts."""
+"""Records shared by many messages, such as step ids, user identities, job resources and step layouts."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ __all__ = [
 
 @message(MessageType.REQUEST_BUILD_INFO)
 class LastUpdate(Record):
-    """Body of REQUEST_BUILD_INFO."""
+    """A request for the controller's configuration (REQUEST_BUILD_INFO), with the cached copy's time."""
 
     last_update: int = 0
 
@@ -65,7 +65,7 @@ class LastUpdate(Record):
 
 
 class ConfigKeyPair(Record):
-    """Part of ConfigPluginParams, BuildInfoResponse, ContainerState."""
+    """A name and value pair, used for configuration settings and container annotations."""
 
     name: str | None = None
     value: str | None = None
@@ -77,7 +77,7 @@ class ConfigKeyPair(Record):
 
 
 class JobDefaults(Record):
-    """Part of BuildInfoResponse, PartitionInfo."""
+    """A cluster or partition default for jobs: CPUs or memory per GPU."""
 
     type: int = 0
     value: int = 0
@@ -89,7 +89,7 @@ class JobDefaults(Record):
 
 
 class ConfigPluginParams(Record):
-    """Part of BuildInfoResponse."""
+    """A plugin's name and settings in `BuildInfoResponse`."""
 
     name: str | None = None
     key_pairs: list[ConfigKeyPair] | None = None
@@ -108,8 +108,7 @@ class ConfigPluginParams(Record):
     MessageType.SRUN_JOB_COMPLETE,
 )
 class StepId(Record):
-    """Body of SRUN_JOB_COMPLETE, REQUEST_STEP_LAYOUT, REQUEST_JOB_STEP_STAT, REQUEST_JOB_STEP_PIDS,
-    REQUEST_JOB_MEM_USAGE."""
+    """The id of a job step. It is also the whole body of messages that only name a step."""
 
     sluid: int = 0
     job_id: int = 0
@@ -125,7 +124,7 @@ class StepId(Record):
 
 
 class JobResources(Record):
-    """Part of JobInfo, JobRecord."""
+    """The CPUs, cores and memory allocated to a job on each node. `nhosts` is NO_VAL if there are none."""
 
     nhosts: int = NO_VAL
     ncpus: int = 0
@@ -180,7 +179,7 @@ class JobResources(Record):
 
 
 class MultiCoreData(Record):
-    """Part of JobInfo, LoadJobDetails."""
+    """A job's requested socket, core and thread counts and task placement. Present if `flag` is 0xff."""
 
     flag: int = 0
     boards_per_node: int = 0
@@ -218,7 +217,7 @@ class MultiCoreData(Record):
 
 
 class AcctGatherEnergy(Record):
-    """Part of NodeInfo, NodeRegistration, AcctGatherNodeResponse."""
+    """A node's energy and power readings."""
 
     base_consumed_energy: int = 0
     ave_watts: int = 0
@@ -240,7 +239,7 @@ class AcctGatherEnergy(Record):
 
 
 class CronEntry(Record):
-    """Part of JobDescription, LoadJobDetails."""
+    """The schedule of a scrontab job. Present if `set` is non-zero."""
 
     set: int = 0
     flags: int = 0
@@ -273,7 +272,7 @@ class CronEntry(Record):
 
 
 class Dependency(Record):
-    """One element of `dependencies` in DependencyList."""
+    """One dependency of a job, with its type and state."""
 
     array_task_id: int = 0
     depend_type: int = 0
@@ -297,7 +296,7 @@ class Dependency(Record):
 
 
 class DependencyList(Record):
-    """Part of DependencyUpdate, LoadJobDetails."""
+    """The list of a job's dependencies."""
 
     cnt: int = 0
     dependencies: list[Dependency] = []
@@ -313,7 +312,7 @@ class DependencyList(Record):
 
 @message(MessageType.REQUEST_JOB_SBCAST_CRED)
 class SelectedStep(Record):
-    """Body of REQUEST_JOB_SBCAST_CRED."""
+    """A selector for a job, array task, heterogeneous component or step (also REQUEST_JOB_SBCAST_CRED)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     array_task_id: int = 0
@@ -329,7 +328,7 @@ class SelectedStep(Record):
 
 
 class UserIdentity(Record):
-    """Part of CredentialBody, JobRecord, SbcastCredential."""
+    """A user's uid, passwd entry and groups, as carried in credentials and job records."""
 
     uid: int = 0
     gid: int = 0
@@ -353,7 +352,7 @@ class UserIdentity(Record):
 
 
 class SwitchStepinfo(Record):
-    """Part of CredentialBody, LoadStepState, JobRecord, LaunchTasks and others."""
+    """Opaque switch (interconnect) plugin data of a job or step."""
 
     blob: bytes = b""
     plugin_id: int = 0
@@ -366,7 +365,7 @@ class SwitchStepinfo(Record):
 
 @message(MessageType.RESPONSE_STEP_LAYOUT)
 class StepLayout(Record):
-    """Body of RESPONSE_STEP_LAYOUT."""
+    """The assignment of a step's tasks to its nodes (RESPONSE_STEP_LAYOUT)."""
 
     has_layout: int = 0
     unused_str: str | None = None

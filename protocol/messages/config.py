@@ -48,7 +48,7 @@ __all__ = [
 
 @message(MessageType.RESPONSE_BUILD_INFO)
 class BuildInfoResponse(Record):
-    """Body of RESPONSE_BUILD_INFO."""
+    """The controller's configuration, as shown by `scontrol show config` (RESPONSE_BUILD_INFO)."""
 
     last_update: int = 0
     accounting_storage_enforce: int = 0
@@ -537,7 +537,7 @@ class BuildInfoResponse(Record):
 
 @message(MessageType.REQUEST_SHUTDOWN)
 class ShutdownRequest(Record):
-    """Body of REQUEST_SHUTDOWN."""
+    """A request to shut down daemons (REQUEST_SHUTDOWN)."""
 
     options: int = 0
 
@@ -546,7 +546,7 @@ class ShutdownRequest(Record):
 
 @message(MessageType.REQUEST_CONFIG)
 class ConfigRequest(Record):
-    """Body of REQUEST_CONFIG."""
+    """A request for the configuration files in configless mode (REQUEST_CONFIG)."""
 
     flags: int = 0
     port: int = 0
@@ -558,7 +558,7 @@ class ConfigRequest(Record):
 
 
 class ConfigFile(Record):
-    """Part of ConfigResponse."""
+    """The name and content of one file in `ConfigResponse`."""
 
     exists: bool = False
     execute: bool = False
@@ -577,7 +577,7 @@ class ConfigFile(Record):
     MessageType.REQUEST_RECONFIGURE_WITH_CONFIG, MessageType.REQUEST_RECONFIGURE_SACKD, MessageType.RESPONSE_CONFIG
 )
 class ConfigResponse(Record):
-    """Body of REQUEST_RECONFIGURE_WITH_CONFIG, RESPONSE_CONFIG, REQUEST_RECONFIGURE_SACKD."""
+    """The configuration files for configless mode, in RESPONSE_CONFIG or a reconfigure request."""
 
     config_files: list[ConfigFile] | None = None
     slurmd_spooldir: str | None = None
@@ -590,7 +590,7 @@ class ConfigResponse(Record):
 
 @message(MessageType.REQUEST_AUTH_TOKEN)
 class TokenRequest(Record):
-    """Body of REQUEST_AUTH_TOKEN."""
+    """A request for a user's JWT, sent by `scontrol token` (REQUEST_AUTH_TOKEN)."""
 
     lifespan: int = 0
     username: str | None = None
@@ -603,7 +603,7 @@ class TokenRequest(Record):
 
 @message(MessageType.RESPONSE_AUTH_TOKEN)
 class TokenResponse(Record):
-    """Body of RESPONSE_AUTH_TOKEN."""
+    """A newly issued JWT (RESPONSE_AUTH_TOKEN)."""
 
     token: str | None = None
 
@@ -612,7 +612,7 @@ class TokenResponse(Record):
 
 @message(MessageType.REQUEST_SET_DEBUG_FLAGS)
 class SetDebugFlags(Record):
-    """Body of REQUEST_SET_DEBUG_FLAGS."""
+    """A request to add and remove DebugFlags (REQUEST_SET_DEBUG_FLAGS)."""
 
     debug_flags_minus: int = 0
     debug_flags_plus: int = 0
@@ -625,7 +625,7 @@ class SetDebugFlags(Record):
 
 @message(MessageType.REQUEST_SET_DEBUG_LEVEL, MessageType.REQUEST_SET_SCHEDLOG_LEVEL)
 class SetDebugLevel(Record):
-    """Body of REQUEST_SET_DEBUG_LEVEL, REQUEST_SET_SCHEDLOG_LEVEL."""
+    """A request to change a log level (REQUEST_SET_DEBUG_LEVEL, REQUEST_SET_SCHEDLOG_LEVEL)."""
 
     debug_level: int = 0
 
@@ -634,7 +634,7 @@ class SetDebugLevel(Record):
 
 @message(MessageType.REQUEST_SET_FS_DAMPENING_FACTOR)
 class SetFsDampeningFactor(Record):
-    """Body of REQUEST_SET_FS_DAMPENING_FACTOR."""
+    """A request to change FairShareDampeningFactor (REQUEST_SET_FS_DAMPENING_FACTOR)."""
 
     dampening_factor: int = 0
 
@@ -643,7 +643,7 @@ class SetFsDampeningFactor(Record):
 
 @message(MessageType.RESPONSE_CONTROL_STATUS)
 class ControlStatus(Record):
-    """Body of RESPONSE_CONTROL_STATUS."""
+    """A controller's backup index and the time at which it took control (RESPONSE_CONTROL_STATUS)."""
 
     backup_inx: int = 0
     control_time: int = 0
@@ -660,7 +660,7 @@ class ControlStatus(Record):
     MessageType.REQUEST_SET_SUSPEND_EXC_STATES,
 )
 class SuspendExcUpdate(Record):
-    """Body of REQUEST_SET_SUSPEND_EXC_NODES, REQUEST_SET_SUSPEND_EXC_PARTS, REQUEST_SET_SUSPEND_EXC_STATES."""
+    """A change to SuspendExcNodes, SuspendExcParts or SuspendExcStates (REQUEST_SET_SUSPEND_EXC_*)."""
 
     update_str: str | None = None
     mode: int = 0
@@ -673,7 +673,7 @@ class SuspendExcUpdate(Record):
 
 @message(MessageType.REQUEST_TLS_CERT)
 class TlsCertRequest(Record):
-    """Body of REQUEST_TLS_CERT."""
+    """A node's certificate signing request (REQUEST_TLS_CERT)."""
 
     csr: str | None = None
     node_name: str | None = None
@@ -688,7 +688,7 @@ class TlsCertRequest(Record):
 
 @message(MessageType.RESPONSE_TLS_CERT)
 class TlsCertResponse(Record):
-    """Body of RESPONSE_TLS_CERT."""
+    """A node's signed TLS certificate (RESPONSE_TLS_CERT)."""
 
     signed_cert: str | None = None
 

@@ -1,4 +1,4 @@
-"""Launch and sbcast credentials as they travel; making and checking them is in `protocol.credential`."""
+"""Wire records of launch and sbcast credentials. `protocol.credential` signs and verifies them."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ __all__ = [
 
 
 class CredentialBody(Record):
-    """Part of LaunchCredential."""
+    """The signed part of a launch credential: the user and the resources allocated to the job and step."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     uid: int = 0
@@ -177,7 +177,7 @@ class CredentialBody(Record):
 
 
 class LaunchCredential(Record):
-    """Part of LaunchTasks, ReattachTasks, KillJob, BatchLaunch and others; a token alone where auth/slurm is used."""
+    """A job or step credential: a body and its signature, or only a token with auth/slurm."""
 
     token: str | None = None
     credential: CredentialBody = msgspec.field(default_factory=CredentialBody)
@@ -200,7 +200,7 @@ class LaunchCredential(Record):
 
 @message(MessageType.RESPONSE_JOB_STEP_CREATE)
 class StepCreateResponse(Record):
-    """Body of RESPONSE_JOB_STEP_CREATE."""
+    """The id, task layout and launch credential of a new step (RESPONSE_JOB_STEP_CREATE)."""
 
     def_cpu_bind_type: int = 0
     resv_ports: str | None = None
@@ -239,7 +239,7 @@ class StepCreateResponse(Record):
 
 
 class SbcastCredential(Record):
-    """Part of FileBcast, JobSbcastCred; a token alone where auth/slurm is used."""
+    """A credential that authorizes an sbcast file transfer. With auth/slurm, only `token` is sent."""
 
     token: str | None = None
     step: StepId = msgspec.field(default_factory=StepId)
@@ -289,7 +289,7 @@ class SbcastCredential(Record):
 
 @message(MessageType.RESPONSE_JOB_SBCAST_CRED)
 class JobSbcastCred(Record):
-    """Body of RESPONSE_JOB_SBCAST_CRED."""
+    """An sbcast credential and the target nodes (RESPONSE_JOB_SBCAST_CRED)."""
 
     job_id: int = 0
     node_list: str | None = None
@@ -306,7 +306,7 @@ class JobSbcastCred(Record):
 
 @message(MessageType.REQUEST_SBCAST_CRED_NO_JOB)
 class SbcastCredNoJob(Record):
-    """Body of REQUEST_SBCAST_CRED_NO_JOB."""
+    """A request for an sbcast credential for nodes outside a job (REQUEST_SBCAST_CRED_NO_JOB)."""
 
     node_list: str | None = None
 

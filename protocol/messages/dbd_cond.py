@@ -1,6 +1,6 @@
-"""Filters: which accounts, jobs, events the accounting daemon is asked for, or shall change.
+"""Filters that select the accounting records to query, modify or remove.
 
-A list that is not there (None) or empty does not restrict anything. Elements of id lists are decimal texts.
+A list that is None or empty matches everything. The elements of id lists are decimal strings.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ __all__ = [
 
 @message(DbdMessageType.DBD_GET_ASSOCS, DbdMessageType.DBD_GET_PROBS, DbdMessageType.DBD_REMOVE_ASSOCS)
 class DbAssocCond(Record):
-    """Which associations."""
+    """A filter for associations in the accounting database."""
 
     acct_list: list[str | None] | None = None
     cluster_list: list[str | None] | None = None
@@ -102,8 +102,11 @@ class DbAssocCond(Record):
 
 @message(DbdMessageType.DBD_GET_ACCOUNTS, DbdMessageType.DBD_REMOVE_ACCOUNTS)
 class DbAccountCond(Record):
-    """Which accounts. Programs of 24.05 and later leave the three words at the end out where they are 0 when they
-    talk to an older peer, so that a body may end before them."""
+    """A filter for accounts in the accounting database.
+
+    The three trailing `with_*` fields may be missing, because Slurm 24.05 and later omit zero values when sending to an
+    older peer.
+    """
 
     assoc_cond: DbAssocCond = msgspec.field(default_factory=DbAssocCond)
     description_list: list[str | None] | None = None
@@ -126,7 +129,7 @@ class DbAccountCond(Record):
 
 @message(DbdMessageType.DBD_GET_USERS, DbdMessageType.DBD_REMOVE_USERS)
 class DbUserCond(Record):
-    """Which users."""
+    """A filter for users in the accounting database."""
 
     admin_level: int = 0
     assoc_cond: DbAssocCond = msgspec.field(default_factory=DbAssocCond)
@@ -150,7 +153,7 @@ class DbUserCond(Record):
 
 
 class DbAddAssocCond(Record):
-    """Associations to make while accounts or users are added: every combination of the lists."""
+    """The associations to create when adding accounts or users: every combination of the lists."""
 
     acct_list: list[str | None] | None = None
     assoc: DbAssocMembers = msgspec.field(default_factory=DbAssocMembers)
@@ -171,7 +174,7 @@ class DbAddAssocCond(Record):
 
 @message(DbdMessageType.DBD_GET_WCKEYS, DbdMessageType.DBD_REMOVE_WCKEYS)
 class DbWckeyCond(Record):
-    """Which keys."""
+    """A filter for wckeys in the accounting database."""
 
     cluster_list: list[str | None] | None = None
     format_list: list[str | None] | None = None
@@ -200,7 +203,7 @@ class DbWckeyCond(Record):
 
 @message(DbdMessageType.DBD_GET_QOS, DbdMessageType.DBD_REMOVE_QOS)
 class DbQosCond(Record):
-    """Which QOS."""
+    """A filter for QOS records in the accounting database."""
 
     description_list: list[str | None] | None = None
     format_list: list[str | None] | None = None
@@ -236,7 +239,7 @@ class DbQosCond(Record):
 
 @message(DbdMessageType.DBD_GET_RES, DbdMessageType.DBD_REMOVE_RES)
 class DbResCond(Record):
-    """Which shared resources."""
+    """A filter for shared resources, such as licenses, in the accounting database."""
 
     cluster_list: list[str | None] | None = None
     description_list: list[str | None] | None = None
@@ -269,7 +272,7 @@ class DbResCond(Record):
 
 @message(DbdMessageType.DBD_GET_TRES)
 class DbTresCond(Record):
-    """Which trackable resources."""
+    """A filter for trackable resources (TRES) in the accounting database."""
 
     count: int = 0
     format_list: list[str | None] | None = None
@@ -290,7 +293,7 @@ class DbTresCond(Record):
 
 @message(DbdMessageType.DBD_GET_CLUSTERS, DbdMessageType.DBD_REMOVE_CLUSTERS)
 class DbClusterCond(Record):
-    """Which clusters."""
+    """A filter for clusters in the accounting database."""
 
     classification: int = 0
     cluster_list: list[str | None] | None = None
@@ -321,7 +324,7 @@ class DbClusterCond(Record):
 
 @message(DbdMessageType.DBD_GET_FEDERATIONS, DbdMessageType.DBD_REMOVE_FEDERATIONS)
 class DbFederationCond(Record):
-    """Which federations."""
+    """A filter for federations in the accounting database."""
 
     cluster_list: list[str | None] | None = None
     federation_list: list[str | None] | None = None

@@ -1,6 +1,6 @@
-"""Filters for what happened: jobs, events, instances, reservations, changes, and what of it to archive.
+"""Filters for accounting history: jobs, events, instances, reservations, transactions and archiving.
 
-Times bound the period that is asked about, 0 where a side is open.
+A start or end time of 0 leaves that side of the period unbounded.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ __all__ = [
 
 @message(DbdMessageType.DBD_GET_EVENTS)
 class DbEventCond(Record):
-    """Which events."""
+    """A filter for node and cluster events in the accounting database."""
 
     cluster_list: list[str | None] | None = None
     cond_flags: int = 0
@@ -57,7 +57,7 @@ class DbEventCond(Record):
 
 @message(DbdMessageType.DBD_GET_INSTANCES)
 class DbInstanceCond(Record):
-    """Which instances."""
+    """A filter for cloud node instances in the accounting database."""
 
     cluster_list: list[str | None] | None = None
     extra_list: list[str | None] | None = None
@@ -82,7 +82,7 @@ class DbInstanceCond(Record):
 
 @message(DbdMessageType.DBD_GET_RESVS)
 class DbReservationCond(Record):
-    """Which reservations."""
+    """A filter for reservations in the accounting database."""
 
     cluster_list: list[str | None] | None = None
     flags: int = 0
@@ -109,7 +109,7 @@ class DbReservationCond(Record):
 
 @message(DbdMessageType.DBD_GET_TXN)
 class DbTxnCond(Record):
-    """Which changes."""
+    """A filter for the transaction (audit) log of the accounting database."""
 
     acct_list: list[str | None] | None = None
     action_list: list[str | None] | None = None
@@ -142,7 +142,7 @@ class DbTxnCond(Record):
 
 @message(DbdMessageType.DBD_GET_JOBS_COND)
 class DbJobCond(Record):
-    """Which jobs."""
+    """A filter for jobs in the accounting database, as sent by `sacct`."""
 
     acct_list: list[str | None] | None = None
     associd_list: list[str | None] | None = None
@@ -207,7 +207,10 @@ class DbJobCond(Record):
 
 @message(DbdMessageType.DBD_ARCHIVE_DUMP)
 class DbArchiveCond(Record):
-    """What to archive and purge. An age is a number with `PurgeFlag` in its upper half, NO_VAL where it is not set."""
+    """A request to archive and purge old accounting records.
+
+    Each purge age is a count with `PurgeFlag` in its upper 16 bits, or NO_VAL if unset.
+    """
 
     archive_dir: str | None = None
     archive_script: str | None = None

@@ -1,4 +1,4 @@
-"""What a controller reports to the accounting daemon: jobs, steps, nodes, itself."""
+"""Messages from a controller to the accounting daemon about jobs, steps, nodes and the cluster."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ __all__ = [
 
 @message(DbdMessageType.DBD_JOB_START)
 class DbdJobStart(Record):
-    """A job that was submitted, became eligible, started or changed."""
+    """An accounting message for a job that was submitted, became eligible, started or changed."""
 
     account: str | None = None
     alloc_nodes: int = 0
@@ -139,7 +139,7 @@ class DbdJobStart(Record):
 
 @message(DbdMessageType.DBD_JOB_COMPLETE)
 class DbdJobComplete(Record):
-    """A job that ended."""
+    """An accounting message for a job that has ended."""
 
     admin_comment: str | None = None
     assoc_id: int = 0
@@ -182,7 +182,7 @@ class DbdJobComplete(Record):
 
 @message(DbdMessageType.DBD_JOB_HEAVY)
 class DbdJobHeavy(Record):
-    """Script and environment of a job, which travel once for all jobs that share them."""
+    """A job's script and environment, sent to accounting once for all jobs that share them."""
 
     env: str | None = None
     env_hash: str | None = None
@@ -199,7 +199,7 @@ class DbdJobHeavy(Record):
 
 @message(DbdMessageType.DBD_JOB_SUSPEND)
 class DbdJobSuspend(Record):
-    """A job that was suspended or resumed."""
+    """An accounting message for a job that was suspended or resumed."""
 
     assoc_id: int = 0
     db_index: int = 0
@@ -220,7 +220,7 @@ class DbdJobSuspend(Record):
 
 @message(DbdMessageType.DBD_ID_RC)
 class DbdIdRc(Record):
-    """Index in the database of a job that was reported, and what of it is still wanted."""
+    """The reply to DBD_JOB_START: the job's database index, and flags for the data still to be sent."""
 
     job_id: int = 0
     db_index: int = 0
@@ -237,7 +237,7 @@ class DbdIdRc(Record):
 
 @message(DbdMessageType.DBD_STEP_START)
 class DbdStepStart(Record):
-    """A step that started."""
+    """An accounting message for a step that has started."""
 
     assoc_id: int = 0
     db_index: int = 0
@@ -292,7 +292,7 @@ class DbdStepStart(Record):
 
 @message(DbdMessageType.DBD_STEP_COMPLETE)
 class DbdStepComplete(Record):
-    """A step that ended, and what it used."""
+    """An accounting message for a step that has ended, with its resource usage."""
 
     assoc_id: int = 0
     db_index: int = 0
@@ -325,7 +325,7 @@ class DbdStepComplete(Record):
 
 @message(DbdMessageType.DBD_NODE_STATE)
 class DbdNodeState(Record):
-    """A node that became available or not, or changed its resources."""
+    """An accounting message for a node that went up or down, or whose resources changed."""
 
     hostlist: str | None = None
     extra: str | None = None
@@ -354,7 +354,7 @@ class DbdNodeState(Record):
 
 @message(DbdMessageType.DBD_CLUSTER_TRES, DbdMessageType.DBD_FLUSH_JOBS)
 class DbdClusterTres(Record):
-    """Nodes and resources that a cluster has from now on; as DBD_FLUSH_JOBS: all its jobs are gone."""
+    """A cluster's nodes and TRES as of `event_time`. As DBD_FLUSH_JOBS, it marks all its jobs as ended."""
 
     cluster_nodes: str | None = None
     event_time: int = 0
@@ -369,7 +369,7 @@ class DbdClusterTres(Record):
 
 @message(DbdMessageType.DBD_REGISTER_CTLD)
 class DbdRegisterCtld(Record):
-    """A controller that wants to be told of changes on this port of its host."""
+    """A controller's registration with the accounting daemon, to receive updates on `port`."""
 
     dimensions: int = 0
     flags: int = 0

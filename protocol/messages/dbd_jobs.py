@@ -1,4 +1,4 @@
-"""Jobs and steps as they come out of the accounting database."""
+"""Job and step records returned by the accounting database."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = [
 
 
 class DbStepStats(Record):
-    """What a step used; texts are `id=value` lists by TRES."""
+    """A step's resource usage statistics. TRES values are strings of `id=value` pairs."""
 
     act_cpufreq: float = 0.0
     consumed_energy: int = 0
@@ -61,7 +61,7 @@ class DbStepStats(Record):
 
 
 class DbStep(Record):
-    """A step as `sacct` prints it."""
+    """A step's accounting record, as shown by `sacct`."""
 
     container: str | None = None
     elapsed: int = 0
@@ -131,7 +131,7 @@ class DbStep(Record):
 
 
 class DbJob(Record):
-    """A job as `sacct` prints it."""
+    """A job's accounting record with its steps, as shown by `sacct`."""
 
     account: str | None = None
     admin_comment: str | None = None

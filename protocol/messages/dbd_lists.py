@@ -1,4 +1,4 @@
-"""Accounting messages that are a list of records and a return code: additions, and answers to questions."""
+"""Accounting messages that consist of a list and a return code: add requests and query responses."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ __all__ = [
 
 @message(DbdMessageType.DBD_ADD_ACCOUNTS, DbdMessageType.DBD_GOT_ACCOUNTS)
 class DbdAccounts(Record):
-    """Accounts."""
+    """A list of accounts to add, or returned by an accounting query."""
 
     items: list[DbAccount] | None = None
     return_code: int = 0
@@ -50,7 +50,7 @@ class DbdAccounts(Record):
 
 @message(DbdMessageType.DBD_ADD_TRES, DbdMessageType.DBD_GOT_TRES)
 class DbdTres(Record):
-    """Trackable resources."""
+    """A list of trackable resources (TRES) to add, or returned by an accounting query."""
 
     items: list[DbTresNoalloc] | None = None
     return_code: int = 0
@@ -63,7 +63,7 @@ class DbdTres(Record):
 
 @message(DbdMessageType.DBD_ADD_ASSOCS, DbdMessageType.DBD_GOT_ASSOCS, DbdMessageType.DBD_GOT_PROBS)
 class DbdAssocs(Record):
-    """Associations; as DBD_GOT_PROBS: those that something is wrong with."""
+    """A list of associations to add, or returned by a query. DBD_GOT_PROBS lists those with problems."""
 
     items: list[DbAssocMembers] | None = None
     return_code: int = 0
@@ -76,7 +76,7 @@ class DbdAssocs(Record):
 
 @message(DbdMessageType.DBD_ADD_CLUSTERS, DbdMessageType.DBD_GOT_CLUSTERS)
 class DbdClusters(Record):
-    """Clusters."""
+    """A list of clusters to add, or returned by an accounting query."""
 
     items: list[DbCluster] | None = None
     return_code: int = 0
@@ -89,7 +89,7 @@ class DbdClusters(Record):
 
 @message(DbdMessageType.DBD_ADD_FEDERATIONS, DbdMessageType.DBD_GOT_FEDERATIONS)
 class DbdFederations(Record):
-    """Federations."""
+    """A list of federations to add, or returned by an accounting query."""
 
     items: list[DbFederation] | None = None
     return_code: int = 0
@@ -102,7 +102,7 @@ class DbdFederations(Record):
 
 @message(DbdMessageType.DBD_ADD_RES, DbdMessageType.DBD_GOT_RES)
 class DbdResources(Record):
-    """Shared resources."""
+    """A list of shared resources to add, or returned by an accounting query."""
 
     items: list[DbRes] | None = None
     return_code: int = 0
@@ -115,7 +115,7 @@ class DbdResources(Record):
 
 @message(DbdMessageType.DBD_ADD_USERS, DbdMessageType.DBD_GOT_USERS)
 class DbdUsers(Record):
-    """Users."""
+    """A list of users to add, or returned by an accounting query."""
 
     items: list[DbUser] | None = None
     return_code: int = 0
@@ -128,7 +128,7 @@ class DbdUsers(Record):
 
 @message(DbdMessageType.DBD_GOT_EVENTS)
 class DbdEvents(Record):
-    """Events."""
+    """A list of node and cluster events returned by an accounting query."""
 
     items: list[DbEvent] | None = None
     return_code: int = 0
@@ -141,7 +141,7 @@ class DbdEvents(Record):
 
 @message(DbdMessageType.DBD_GOT_JOBS, DbdMessageType.DBD_FIX_RUNAWAY_JOB)
 class DbdJobs(Record):
-    """Jobs."""
+    """A list of jobs returned by an accounting query, or of runaway jobs to fix."""
 
     items: list[DbJob] | None = None
     return_code: int = 0
@@ -154,7 +154,7 @@ class DbdJobs(Record):
 
 @message(DbdMessageType.DBD_GOT_LIST)
 class DbdLines(Record):
-    """Lines for the client to print: what was changed."""
+    """Lines of text that describe the changed accounting records, for the client to print."""
 
     items: list[str | None] | None = None
     return_code: int = 0
@@ -167,7 +167,7 @@ class DbdLines(Record):
 
 @message(DbdMessageType.DBD_ADD_QOS, DbdMessageType.DBD_GOT_QOS)
 class DbdQosList(Record):
-    """QOS."""
+    """A list of QOS records to add, or returned by an accounting query."""
 
     items: list[DbQos] | None = None
     return_code: int = 0
@@ -180,7 +180,7 @@ class DbdQosList(Record):
 
 @message(DbdMessageType.DBD_GOT_RESVS)
 class DbdReservations(Record):
-    """Reservations."""
+    """A list of reservations returned by an accounting query."""
 
     items: list[DbReservation] | None = None
     return_code: int = 0
@@ -193,7 +193,7 @@ class DbdReservations(Record):
 
 @message(DbdMessageType.DBD_ADD_WCKEYS, DbdMessageType.DBD_GOT_WCKEYS)
 class DbdWckeys(Record):
-    """Workload characterization keys."""
+    """A list of wckeys to add, or returned by an accounting query."""
 
     items: list[DbWckey] | None = None
     return_code: int = 0
@@ -206,7 +206,7 @@ class DbdWckeys(Record):
 
 @message(DbdMessageType.DBD_GOT_TXN)
 class DbdTxns(Record):
-    """Changes."""
+    """A list of transaction (audit) log entries returned by an accounting query."""
 
     items: list[DbTxn] | None = None
     return_code: int = 0
@@ -232,7 +232,7 @@ class DbdConfigPairs(Record):
 
 @message(DbdMessageType.DBD_SEND_MULT_JOB_START)
 class DbdJobStarts(Record):
-    """Many jobs that started, in one message."""
+    """A batch of DBD_JOB_START records in one message."""
 
     items: list[DbdJobStart] | None = None
     return_code: int = 0
@@ -245,7 +245,7 @@ class DbdJobStarts(Record):
 
 @message(DbdMessageType.DBD_GOT_MULT_JOB_START)
 class DbdIdRcs(Record):
-    """The answers for many jobs that started."""
+    """The replies to a batch of DBD_JOB_START records."""
 
     items: list[DbdIdRc] | None = None
     return_code: int = 0
@@ -258,7 +258,10 @@ class DbdIdRcs(Record):
 
 @message(DbdMessageType.DBD_SEND_MULT_MSG, DbdMessageType.DBD_GOT_MULT_MSG)
 class DbdMessages(Record):
-    """Messages in a message: each element is a number and a body (`protocol.persist.unpack_messages`)."""
+    """A batch of encoded accounting messages or replies. Each item is a message type and a body.
+
+    Decode them with `protocol.dbd_nested.unpack_messages`.
+    """
 
     items: list[bytes] | None = None
     return_code: int = 0
@@ -271,7 +274,7 @@ class DbdMessages(Record):
 
 @message(DbdMessageType.DBD_GOT_INSTANCES)
 class DbdInstances(Record):
-    """Instances."""
+    """A list of cloud node instances returned by an accounting query."""
 
     items: list[DbInstance] | None = None
     return_code: int = 0

@@ -1,6 +1,6 @@
-"""Accounting messages about records of other files: usage, modifications, and the few words of a connection itself.
+"""Accounting messages for usage queries, modifications and connection control.
 
-A modification is a filter and a record in which only what is to change is set (NO_VAL and None: leave it as it is).
+A modify request has a filter and a record with the new values. Fields that are NO_VAL or None stay unchanged.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ __all__ = [
 
 @message(DbdMessageType.DBD_FINI)
 class DbdFini(Record):
-    """End of a piece of work: commit it, roll it back, or close the connection (see `protocol.persist`)."""
+    """A request to commit, roll back or close an accounting connection (see `protocol.persist`)."""
 
     close_conn: int = 0
     commit: int = 0
@@ -61,7 +61,7 @@ class DbdFini(Record):
 
 @message(DbdMessageType.DBD_ROLL_USAGE)
 class DbdRollUsage(Record):
-    """Make usage records for a time."""
+    """A request to roll up usage for a time period."""
 
     archive_data: int = 0
     end: int = 0
@@ -76,7 +76,7 @@ class DbdRollUsage(Record):
 
 @message(DbdMessageType.DBD_GET_CONFIG)
 class DbdGetConfig(Record):
-    """Which configuration file is asked for."""
+    """A request for the accounting daemon's configuration, by file name up to 25.11."""
 
     config_name: str | None = None
 
@@ -85,7 +85,7 @@ class DbdGetConfig(Record):
 
 @message(DbdMessageType.DBD_ADD_ACCOUNT_COORDS, DbdMessageType.DBD_REMOVE_ACCOUNT_COORDS)
 class DbdAccountCoords(Record):
-    """Make users coordinators of accounts, or no longer."""
+    """A request to add or remove users as coordinators of accounts."""
 
     acct_list: list[str | None] = []
     cond: DbUserCond = msgspec.field(default_factory=DbUserCond)
@@ -98,7 +98,7 @@ class DbdAccountCoords(Record):
 
 @message(DbdMessageType.DBD_GET_ASSOC_USAGE, DbdMessageType.DBD_GOT_ASSOC_USAGE)
 class DbdAssocUsage(Record):
-    """Usage of an association in a time; the answer has it in the record."""
+    """A query for an association's usage in a period, or its response with the usage in `rec`."""
 
     rec: DbAssocMembers = msgspec.field(default_factory=DbAssocMembers)
     start: int = 0
@@ -113,7 +113,7 @@ class DbdAssocUsage(Record):
 
 @message(DbdMessageType.DBD_GET_CLUSTER_USAGE, DbdMessageType.DBD_GOT_CLUSTER_USAGE)
 class DbdClusterUsage(Record):
-    """Usage of a cluster in a time; the answer has it in the record."""
+    """A query for a cluster's usage in a period, or its response with the usage in `rec`."""
 
     rec: DbCluster = msgspec.field(default_factory=DbCluster)
     start: int = 0
@@ -128,7 +128,7 @@ class DbdClusterUsage(Record):
 
 @message(DbdMessageType.DBD_GET_WCKEY_USAGE, DbdMessageType.DBD_GOT_WCKEY_USAGE)
 class DbdWckeyUsage(Record):
-    """Usage of a workload characterization key in a time; the answer has it in the record."""
+    """A query for a wckey's usage in a period, or its response with the usage in `rec`."""
 
     rec: DbWckey = msgspec.field(default_factory=DbWckey)
     start: int = 0
@@ -143,7 +143,7 @@ class DbdWckeyUsage(Record):
 
 @message(DbdMessageType.DBD_MODIFY_ACCOUNTS)
 class DbdModifyAccounts(Record):
-    """Change accounts."""
+    """A request to apply the values in `rec` to the accounts that match `cond`."""
 
     cond: DbAccountCond = msgspec.field(default_factory=DbAccountCond)
     rec: DbAccount = msgspec.field(default_factory=DbAccount)
@@ -156,7 +156,7 @@ class DbdModifyAccounts(Record):
 
 @message(DbdMessageType.DBD_MODIFY_ASSOCS)
 class DbdModifyAssocs(Record):
-    """Change associations."""
+    """A request to apply the values in `rec` to the associations that match `cond`."""
 
     cond: DbAssocCond = msgspec.field(default_factory=DbAssocCond)
     rec: DbAssocMembers = msgspec.field(default_factory=DbAssocMembers)
@@ -169,7 +169,7 @@ class DbdModifyAssocs(Record):
 
 @message(DbdMessageType.DBD_MODIFY_CLUSTERS)
 class DbdModifyClusters(Record):
-    """Change clusters."""
+    """A request to apply the values in `rec` to the clusters that match `cond`."""
 
     cond: DbClusterCond = msgspec.field(default_factory=DbClusterCond)
     rec: DbCluster = msgspec.field(default_factory=DbCluster)
@@ -182,7 +182,7 @@ class DbdModifyClusters(Record):
 
 @message(DbdMessageType.DBD_MODIFY_FEDERATIONS)
 class DbdModifyFederations(Record):
-    """Change federations."""
+    """A request to apply the values in `rec` to the federations that match `cond`."""
 
     cond: DbFederationCond = msgspec.field(default_factory=DbFederationCond)
     rec: DbFederation = msgspec.field(default_factory=DbFederation)
@@ -195,7 +195,7 @@ class DbdModifyFederations(Record):
 
 @message(DbdMessageType.DBD_MODIFY_JOB)
 class DbdModifyJob(Record):
-    """Change jobs that ended."""
+    """A request to apply the values in `rec` to the finished jobs that match `cond`."""
 
     cond: DbJobCond = msgspec.field(default_factory=DbJobCond)
     rec: DbJob = msgspec.field(default_factory=DbJob)
@@ -208,7 +208,7 @@ class DbdModifyJob(Record):
 
 @message(DbdMessageType.DBD_MODIFY_QOS)
 class DbdModifyQos(Record):
-    """Change QOS."""
+    """A request to apply the values in `rec` to the QOS records that match `cond`."""
 
     cond: DbQosCond = msgspec.field(default_factory=DbQosCond)
     rec: DbQos = msgspec.field(default_factory=DbQos)
@@ -221,7 +221,7 @@ class DbdModifyQos(Record):
 
 @message(DbdMessageType.DBD_MODIFY_RES)
 class DbdModifyResources(Record):
-    """Change shared resources."""
+    """A request to apply the values in `rec` to the shared resources that match `cond`."""
 
     cond: DbResCond = msgspec.field(default_factory=DbResCond)
     rec: DbRes = msgspec.field(default_factory=DbRes)
@@ -234,7 +234,7 @@ class DbdModifyResources(Record):
 
 @message(DbdMessageType.DBD_MODIFY_USERS)
 class DbdModifyUsers(Record):
-    """Change users."""
+    """A request to apply the values in `rec` to the users that match `cond`."""
 
     cond: DbUserCond = msgspec.field(default_factory=DbUserCond)
     rec: DbUser = msgspec.field(default_factory=DbUser)
@@ -247,7 +247,7 @@ class DbdModifyUsers(Record):
 
 @message(DbdMessageType.DBD_ADD_ACCOUNTS_COND)
 class DbdAddAccounts(Record):
-    """Add accounts with associations."""
+    """A request to add accounts together with their associations."""
 
     cond: DbAddAssocCond = msgspec.field(default_factory=DbAddAssocCond)
     rec: DbAccount = msgspec.field(default_factory=DbAccount)
@@ -260,7 +260,7 @@ class DbdAddAccounts(Record):
 
 @message(DbdMessageType.DBD_ADD_USERS_COND)
 class DbdAddUsers(Record):
-    """Add users with associations."""
+    """A request to add users together with their associations."""
 
     cond: DbAddAssocCond = msgspec.field(default_factory=DbAddAssocCond)
     rec: DbUser = msgspec.field(default_factory=DbUser)

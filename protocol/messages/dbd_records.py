@@ -1,4 +1,4 @@
-"""Records that the accounting daemon alone keeps: accounts, events, instances, reservations, changes."""
+"""Records stored only by the accounting daemon: accounts, events, instances, reservations, transactions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = [
 
 
 class DbAccount(Record):
-    """An account, with its associations and coordinators where the question asked for them."""
+    """An account, with its associations and coordinators if the query requested them."""
 
     assoc_list: list[DbAssocMembers] | None = None
     coordinators: list[DbCoord] | None = None
@@ -39,7 +39,7 @@ class DbAccount(Record):
 
 
 class DbEvent(Record):
-    """A time in which a cluster or a node was not available, or had other resources."""
+    """A period in which a node or cluster was unavailable or had a different set of resources."""
 
     cluster: str | None = None
     cluster_nodes: str | None = None
@@ -67,7 +67,7 @@ class DbEvent(Record):
 
 
 class DbInstance(Record):
-    """What a node in the cloud was, and from when until when."""
+    """The cloud instance that backed a node during a period."""
 
     cluster: str | None = None
     extra: str | None = None
@@ -90,7 +90,7 @@ class DbInstance(Record):
 
 @message(DbdMessageType.DBD_ADD_RESV, DbdMessageType.DBD_REMOVE_RESV, DbdMessageType.DBD_MODIFY_RESV)
 class DbReservation(Record):
-    """A reservation as the accounting daemon keeps it; also what the controller reports about one."""
+    """A reservation's accounting record. The controller also sends it to report changes."""
 
     assocs: str | None = None
     cluster: str | None = None
@@ -128,7 +128,7 @@ class DbReservation(Record):
 
 
 class DbTxn(Record):
-    """One change of the database: who did what, when, to whom."""
+    """One entry in the accounting database's transaction log: the actor, action, time and affected records."""
 
     accts: str | None = None
     action: int = 0
@@ -155,7 +155,7 @@ class DbTxn(Record):
 
 @message(DbdMessageType.DBD_ARCHIVE_LOAD)
 class DbArchive(Record):
-    """An archive file to load, or the statement itself."""
+    """A request to load archived records from a file or from an SQL insert statement."""
 
     archive_file: str | None = None
     insert: str | None = None

@@ -1,4 +1,4 @@
-"""Controllers among themselves: sibling jobs, dependencies across clusters, relayed messages."""
+"""Messages to a controller from its peers: sibling jobs, remote dependencies and accounting traffic."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ __all__ = [
 
 @message(MessageType.REQUEST_SIB_MSG, MessageType.REQUEST_SIB_JOB_LOCK, MessageType.REQUEST_SIB_JOB_UNLOCK)
 class SiblingMessage(Record):
-    """Body of REQUEST_SIB_JOB_LOCK, REQUEST_SIB_JOB_UNLOCK, REQUEST_SIB_MSG."""
+    """A message between federation siblings about a job: REQUEST_SIB_MSG or a lock or unlock request."""
 
     cluster_id: int = 0
     data_type: int = 0
@@ -72,7 +72,7 @@ class SiblingMessage(Record):
 
 @message(MessageType.REQUEST_SEND_DEP)
 class DependencyMessage(Record):
-    """Body of REQUEST_SEND_DEP."""
+    """A request that a sibling evaluate a job's remote dependencies (REQUEST_SEND_DEP)."""
 
     array_job_id: int = 0
     array_task_id: int = 0
@@ -97,7 +97,7 @@ class DependencyMessage(Record):
 
 @message(MessageType.REQUEST_UPDATE_ORIGIN_DEP)
 class DependencyUpdate(Record):
-    """Body of REQUEST_UPDATE_ORIGIN_DEP."""
+    """The state of a job's remote dependencies, sent to its origin cluster (REQUEST_UPDATE_ORIGIN_DEP)."""
 
     depend_list: DependencyList = msgspec.field(default_factory=DependencyList)
     job_id: int = 0
@@ -112,7 +112,7 @@ class DependencyUpdate(Record):
 
 @message(MessageType.ACCOUNTING_UPDATE_MSG)
 class AccountingUpdate(Record):
-    """Body of ACCOUNTING_UPDATE_MSG."""
+    """Changes pushed from the accounting daemon to a controller (ACCOUNTING_UPDATE_MSG)."""
 
     update_list: list[DbUpdateObject] = []
 
@@ -120,7 +120,7 @@ class AccountingUpdate(Record):
 
 
 class BufferItem(Record):
-    """One element of `list` in BufList."""
+    """One encoded message in a `BufList`."""
 
     buf_size: int = 0
     data: bytes = b""
@@ -133,7 +133,7 @@ class BufferItem(Record):
 
 @message(MessageType.REQUEST_CTLD_MULT_MSG, MessageType.RESPONSE_CTLD_MULT_MSG)
 class BufList(Record):
-    """Body of REQUEST_CTLD_MULT_MSG, RESPONSE_CTLD_MULT_MSG."""
+    """A batch of encoded messages between siblings (REQUEST_CTLD_MULT_MSG, RESPONSE_CTLD_MULT_MSG)."""
 
     list: list[BufferItem] = []
 
@@ -142,7 +142,7 @@ class BufList(Record):
 
 @message(MessageType.REQUEST_DBD_RELAY)
 class DbdRelay(Record):
-    """Body of REQUEST_DBD_RELAY."""
+    """An encoded message for the controller to relay to the accounting daemon (REQUEST_DBD_RELAY)."""
 
     msg_type: int = 0
     data: bytes = b""

@@ -1,4 +1,4 @@
-"""Generic resources (GPUs and the like) of jobs, steps and nodes, as they stand in credentials and launches."""
+"""Generic resource (GRES) records of jobs, steps and nodes, used in credentials and launch requests."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ GRES_MAGIC = 0x438A34D4
 
 
 def plugin_id(name: str) -> int:
-    """The number of a name: its letters added up, each group of four as one number."""
-    return sum(ord(letter) << 8 * (place % 4) for place, letter in enumerate(name)) & 0xFFFFFFFF
+    """Return Slurm's numeric id for a GRES name: the sum of its characters as little-endian 32-bit words."""
+    return sum(ord(char) << 8 * (index % 4) for index, char in enumerate(name)) & 0xFFFFFFFF
 
 
 class GresFound(Record):
-    """One element of `rec` in GresFoundList. As real slurmd 22.05 and 24.11 were seen to send it."""
+    """One GRES that a node reports at registration. The layout was observed from slurmd 22.05 and 24.11."""
 
     magic: int = GRES_MAGIC
     count: int = 0
@@ -56,7 +56,7 @@ class GresFound(Record):
 
 
 class GresFoundList(Record):
-    """What a node daemon has found of generic resources: the content of `gres_info` in its registration."""
+    """The GRES detected by a node daemon: the content of `gres_info` in its registration."""
 
     version: int = 0
     rec: list[GresFound] = []
@@ -68,7 +68,7 @@ class GresFoundList(Record):
 
 
 class GresNodeBits(Record):
-    """One element of `node` in GresJobState."""
+    """The amount of a GRES allocated from each device of one node, for a job or step."""
 
     has_gres_per_bit_alloc: int = 0
     gres_per_bit_alloc: list[int] = []
@@ -83,7 +83,7 @@ class GresNodeBits(Record):
 
 
 class GresNodeStepBits(Record):
-    """One element of `node__2` in GresJobState."""
+    """The amount of a job's GRES that its steps use from each device of one node."""
 
     has_gres_per_bit_step_alloc: int = 0
     gres_per_bit_step_alloc: list[int] = []
@@ -98,7 +98,7 @@ class GresNodeStepBits(Record):
 
 
 class GresJobState(Record):
-    """One element of `rec` in GresJobState."""
+    """A job's request for one GRES and its per-node allocation."""
 
     magic: int = 0
     plugin_id: int = 0
@@ -164,7 +164,7 @@ class GresJobState(Record):
 
 
 class GresStepState(Record):
-    """One element of `rec` in GresStepState."""
+    """A step's request for one GRES and its per-node allocation."""
 
     magic: int = 0
     plugin_id: int = 0
@@ -214,7 +214,7 @@ class GresStepState(Record):
 
 
 class GresNodeStateTopo(Record):
-    """One element of `topo` in GresNodeState."""
+    """One topology entry of a node's GRES: a set of devices and the cores associated with them."""
 
     topo_core_bitmap: Bits | None = None
     topo_gres_bitmap: Bits | None = None
@@ -228,7 +228,7 @@ class GresNodeStateTopo(Record):
 
 
 class GresNodeState(Record):
-    """One element of `rec` in GresNodeState."""
+    """A node's count and topology of one GRES."""
 
     magic: int = 0
     plugin_id: int = 0
@@ -256,7 +256,7 @@ class GresNodeState(Record):
 
 
 class GresAllocation(Record):
-    """Part of KillJob, PrologLaunch."""
+    """A job's per-node allocation of one GRES, as sent in prolog and terminate requests."""
 
     magic: int = 0
     plugin_id: int = 0

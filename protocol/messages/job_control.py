@@ -1,4 +1,4 @@
-"""Requests that change jobs: kill, signal, suspend, requeue, reorder, notify, and their answers."""
+"""Requests to cancel, signal, suspend, requeue, reorder or notify jobs, and their responses."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ __all__ = [
 
 @message(MessageType.REQUEST_CANCEL_JOB_STEP, MessageType.REQUEST_KILL_JOB, MessageType.SRUN_STEP_SIGNAL)
 class KillStep(Record):
-    """Body of REQUEST_CANCEL_JOB_STEP, REQUEST_KILL_JOB, SRUN_STEP_SIGNAL."""
+    """A request to signal or cancel a job or step (REQUEST_KILL_JOB and related messages)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     sjob_id: str | None = None
@@ -52,7 +52,7 @@ class KillStep(Record):
 
 @message(MessageType.REQUEST_SUSPEND, MessageType.SRUN_REQUEST_SUSPEND)
 class SuspendJob(Record):
-    """Body of REQUEST_SUSPEND, SRUN_REQUEST_SUSPEND."""
+    """A request to suspend or resume a job (REQUEST_SUSPEND, SRUN_REQUEST_SUSPEND)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     op: int = 0
@@ -69,7 +69,7 @@ class SuspendJob(Record):
 
 @message(MessageType.REQUEST_TOP_JOB)
 class TopJob(Record):
-    """Body of REQUEST_TOP_JOB."""
+    """A request from `scontrol top` to move jobs to the front of their user's queue (REQUEST_TOP_JOB)."""
 
     op: int = 0
     job_id: int = 0
@@ -84,7 +84,7 @@ class TopJob(Record):
 
 @message(MessageType.REQUEST_JOB_REQUEUE)
 class RequeueJob(Record):
-    """Body of REQUEST_JOB_REQUEUE."""
+    """A request to requeue a job (REQUEST_JOB_REQUEUE)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -101,7 +101,7 @@ class RequeueJob(Record):
 
 @message(MessageType.REQUEST_JOB_NOTIFY)
 class JobNotify(Record):
-    """Body of REQUEST_JOB_NOTIFY."""
+    """A text message for a job, sent by `scontrol notify` (REQUEST_JOB_NOTIFY)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     message: str | None = None
@@ -113,7 +113,7 @@ class JobNotify(Record):
 
 
 class JobArrayError(Record):
-    """One element of `job_array` in JobArrayErrors."""
+    """The error code for some tasks of a job array."""
 
     error_code: int = 0
     job_array_id: str | None = None
@@ -128,7 +128,7 @@ class JobArrayError(Record):
 
 @message(MessageType.RESPONSE_JOB_ARRAY_ERRORS)
 class JobArrayErrors(Record):
-    """Body of RESPONSE_JOB_ARRAY_ERRORS."""
+    """The per-task results of a request on a job array (RESPONSE_JOB_ARRAY_ERRORS)."""
 
     job_array: list[JobArrayError] = []
 
@@ -137,7 +137,7 @@ class JobArrayErrors(Record):
 
 @message(MessageType.REQUEST_CRONTAB)
 class CrontabRequest(Record):
-    """Body of REQUEST_CRONTAB."""
+    """A request for a user's scrontab (REQUEST_CRONTAB)."""
 
     uid: int = 0
 
@@ -146,7 +146,7 @@ class CrontabRequest(Record):
 
 @message(MessageType.RESPONSE_CRONTAB)
 class CrontabResponse(Record):
-    """Body of RESPONSE_CRONTAB."""
+    """A user's scrontab and its disabled lines (RESPONSE_CRONTAB)."""
 
     crontab: str | None = None
     disabled_lines: str | None = None
@@ -159,7 +159,7 @@ class CrontabResponse(Record):
 
 @message(MessageType.REQUEST_UPDATE_CRONTAB)
 class CrontabUpdateRequest(Record):
-    """Body of REQUEST_UPDATE_CRONTAB."""
+    """A user's new scrontab and the jobs that it defines (REQUEST_UPDATE_CRONTAB)."""
 
     crontab: str | None = None
     jobs: JobDescriptionList = msgspec.field(default_factory=JobDescriptionList)
@@ -176,7 +176,7 @@ class CrontabUpdateRequest(Record):
 
 @message(MessageType.RESPONSE_UPDATE_CRONTAB)
 class CrontabUpdateResponse(Record):
-    """Body of RESPONSE_UPDATE_CRONTAB."""
+    """The job ids or errors that result from a scrontab update (RESPONSE_UPDATE_CRONTAB)."""
 
     err_msg: str | None = None
     job_submit_user_msg: str | None = None
@@ -195,7 +195,7 @@ class CrontabUpdateResponse(Record):
 
 @message(MessageType.REQUEST_KILL_JOBS)
 class KillJobs(Record):
-    """Body of REQUEST_KILL_JOBS."""
+    """A request to signal or cancel all jobs that match a list of ids or filters (REQUEST_KILL_JOBS)."""
 
     account: str | None = None
     admin_comment: str | None = None
@@ -231,7 +231,7 @@ class KillJobs(Record):
 
 
 class KillJobResult(Record):
-    """One element of `jobs` in KillJobsResponse."""
+    """The result for one job in `KillJobsResponse`."""
 
     error_code: int = 0
     error_msg: str | None = None
@@ -250,7 +250,7 @@ class KillJobResult(Record):
 
 @message(MessageType.RESPONSE_KILL_JOBS)
 class KillJobsResponse(Record):
-    """Body of RESPONSE_KILL_JOBS."""
+    """The per-job results of REQUEST_KILL_JOBS (RESPONSE_KILL_JOBS)."""
 
     jobs: list[KillJobResult] = []
 
@@ -259,7 +259,7 @@ class KillJobsResponse(Record):
 
 @message(MessageType.REQUEST_UPDATE_JOB_MEM)
 class UpdateJobMem(Record):
-    """Body of REQUEST_UPDATE_JOB_MEM."""
+    """A request to change a job's memory per node (REQUEST_UPDATE_JOB_MEM)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     job_mem_per_node: int = 0
@@ -274,7 +274,7 @@ class UpdateJobMem(Record):
 
 @message(MessageType.RESPONSE_UPDATE_JOB_MEM)
 class ResponseUpdateJobMem(Record):
-    """Body of RESPONSE_UPDATE_JOB_MEM."""
+    """A node's result of changing a job's memory (RESPONSE_UPDATE_JOB_MEM)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     node_name: str | None = None
@@ -293,7 +293,7 @@ class ResponseUpdateJobMem(Record):
 
 @message(MessageType.REQUEST_STEPMGR_RESIZE_KILL_STEPS)
 class JobResize(Record):
-    """Body of REQUEST_STEPMGR_RESIZE_KILL_STEPS."""
+    """A request that stepmgr kill steps because their job is resized (REQUEST_STEPMGR_RESIZE_KILL_STEPS)."""
 
     nodelist: str | None = None
     step_id: StepId = msgspec.field(default_factory=StepId)

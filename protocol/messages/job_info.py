@@ -1,4 +1,4 @@
-"""What is known about jobs: the records behind squeue and scontrol show job."""
+"""Job queries and their responses, as used by `squeue` and `scontrol show job`."""
 
 from __future__ import annotations
 
@@ -500,7 +500,7 @@ class JobInfo(Record):
 
 @message(MessageType.RESPONSE_JOB_INFO)
 class JobInfoResponse(Record):
-    """Body of RESPONSE_JOB_INFO."""
+    """The list of jobs returned by a job query (RESPONSE_JOB_INFO)."""
 
     record_count: int = 0
     last_update: int = 0
@@ -517,7 +517,7 @@ class JobInfoResponse(Record):
 
 @message(MessageType.RESPONSE_BATCH_SCRIPT)
 class BatchScript(Record):
-    """Body of RESPONSE_BATCH_SCRIPT."""
+    """The text of a job's batch script (RESPONSE_BATCH_SCRIPT)."""
 
     data: str | None = None
 
@@ -528,7 +528,7 @@ class BatchScript(Record):
     MessageType.REQUEST_JOB_ALLOCATION_INFO, MessageType.REQUEST_JOB_END_TIME, MessageType.REQUEST_HET_JOB_ALLOC_INFO
 )
 class AllocationInfoRequest(Record):
-    """Body of REQUEST_JOB_ALLOCATION_INFO, REQUEST_JOB_END_TIME, REQUEST_HET_JOB_ALLOC_INFO."""
+    """A query for a job's allocation or end time (REQUEST_JOB_ALLOCATION_INFO and related messages)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -543,7 +543,7 @@ class AllocationInfoRequest(Record):
 
 @message(MessageType.REQUEST_JOB_INFO)
 class JobInfoRequest(Record):
-    """Body of REQUEST_JOB_INFO."""
+    """A query for all jobs, or for those in `job_ids` (REQUEST_JOB_INFO)."""
 
     last_update: int = 0
     show_flags: int = 0
@@ -558,7 +558,7 @@ class JobInfoRequest(Record):
 
 @message(MessageType.REQUEST_JOB_ID)
 class JobOfPidRequest(Record):
-    """Body of REQUEST_JOB_ID."""
+    """A query to a node for the job that owns a process (REQUEST_JOB_ID)."""
 
     job_pid: int = 0
 
@@ -567,7 +567,7 @@ class JobOfPidRequest(Record):
 
 @message(MessageType.RESPONSE_JOB_ID)
 class JobOfPidResponse(Record):
-    """Body of RESPONSE_JOB_ID."""
+    """The id of the job that owns a process (RESPONSE_JOB_ID)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -602,7 +602,7 @@ class JobIdRequest(Record):
 
 @message(MessageType.REQUEST_JOB_USER_INFO)
 class UserJobsRequest(Record):
-    """Body of REQUEST_JOB_USER_INFO."""
+    """A query for one user's jobs (REQUEST_JOB_USER_INFO)."""
 
     user_id: int = 0
     show_flags: int = 0
@@ -614,7 +614,7 @@ class UserJobsRequest(Record):
 
 
 class JobStateItem(Record):
-    """One element of `items` in JobStateRequest."""
+    """One job, array task or heterogeneous component selected by `JobStateRequest`."""
 
     job_ids_step_id_job_id: int = 0
     job_ids_array_task_id: int = 0
@@ -629,7 +629,7 @@ class JobStateItem(Record):
 
 @message(MessageType.REQUEST_JOB_STATE)
 class JobStateRequest(Record):
-    """Body of REQUEST_JOB_STATE."""
+    """A query for only the states of jobs (REQUEST_JOB_STATE)."""
 
     items: list[JobStateItem] = []
 
@@ -637,7 +637,7 @@ class JobStateRequest(Record):
 
 
 class JobStateInfo(Record):
-    """One element of `jobs` in JobStateResponse."""
+    """The id and state of one job in `JobStateResponse`."""
 
     job_id: int = 0
     array_job_id: int = 0
@@ -663,7 +663,7 @@ class JobStateInfo(Record):
 
 @message(MessageType.RESPONSE_JOB_STATE)
 class JobStateResponse(Record):
-    """Body of RESPONSE_JOB_STATE."""
+    """The states of the requested jobs (RESPONSE_JOB_STATE)."""
 
     jobs: list[JobStateInfo] = []
 
@@ -671,7 +671,7 @@ class JobStateResponse(Record):
 
 
 class NodeGresLayout(Record):
-    """Part of NodeLayout."""
+    """The count and device indexes of one GRES allocated to a job on a node."""
 
     name: str | None = None
     type: str | None = None
@@ -692,7 +692,7 @@ class NodeGresLayout(Record):
 
 
 class NodeLayout(Record):
-    """Part of ResourceLayout."""
+    """The cores, memory and GRES allocated to a job on one node."""
 
     node: str | None = None
     mem_alloc: int = 0
@@ -715,7 +715,7 @@ class NodeLayout(Record):
 
 @message(MessageType.RESPONSE_RESOURCE_LAYOUT)
 class ResourceLayout(Record):
-    """Body of RESPONSE_RESOURCE_LAYOUT."""
+    """A job's allocated resources by node (RESPONSE_RESOURCE_LAYOUT)."""
 
     nodes: list[NodeLayout] | None = None
 

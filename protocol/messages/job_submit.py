@@ -1,4 +1,4 @@
-"""Job descriptions: what a submission, allocation, will-run test or update asks for, and the answers."""
+"""Job descriptions for submission, allocation, will-run and update requests, and their responses."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ __all__ = [
     MessageType.REQUEST_JOB_WILL_RUN,
 )
 class JobDescription(Record):
-    """A job as it is asked for; every default is what sbatch sends when the option is not given."""
+    """A job request or update. Each default is the value that sbatch sends when the option is omitted."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     site_factor: int = NO_VAL
@@ -332,7 +332,7 @@ class JobDescription(Record):
 
 @message(MessageType.REQUEST_HET_JOB_ALLOCATION, MessageType.REQUEST_SUBMIT_BATCH_HET_JOB)
 class JobDescriptionList(Record):
-    """Body of REQUEST_HET_JOB_ALLOCATION, REQUEST_SUBMIT_BATCH_HET_JOB."""
+    """The job descriptions of a heterogeneous job's components, or of a scrontab's jobs."""
 
     job_req_list: list[JobDescription] = []
 
@@ -341,7 +341,7 @@ class JobDescriptionList(Record):
 
 @message(MessageType.RESPONSE_RESOURCE_ALLOCATION, MessageType.RESPONSE_JOB_ALLOCATION_INFO)
 class Allocation(Record):
-    """Body of RESPONSE_JOB_ALLOCATION_INFO, RESPONSE_RESOURCE_ALLOCATION."""
+    """A job's allocated resources (RESPONSE_RESOURCE_ALLOCATION, RESPONSE_JOB_ALLOCATION_INFO)."""
 
     account: str | None = None
     alias_list: str | None = None
@@ -430,7 +430,7 @@ class Allocation(Record):
 
 @message(MessageType.RESPONSE_HET_JOB_ALLOCATION)
 class AllocationList(Record):
-    """Body of RESPONSE_HET_JOB_ALLOCATION."""
+    """The allocations of a heterogeneous job's components (RESPONSE_HET_JOB_ALLOCATION)."""
 
     msg: list[Allocation] = []
 
@@ -439,7 +439,7 @@ class AllocationList(Record):
 
 @message(MessageType.RESPONSE_SUBMIT_BATCH_JOB)
 class SubmitResponse(Record):
-    """Body of RESPONSE_SUBMIT_BATCH_JOB."""
+    """The id of a submitted batch job and any message for the user (RESPONSE_SUBMIT_BATCH_JOB)."""
 
     job_id: int = 0
     step_id: int = BATCH_STEP
@@ -458,7 +458,7 @@ class SubmitResponse(Record):
 
 @message(MessageType.RESPONSE_JOB_WILL_RUN)
 class WillRunResponse(Record):
-    """Body of RESPONSE_JOB_WILL_RUN."""
+    """The expected start time and nodes of a job, as for `--test-only` (RESPONSE_JOB_WILL_RUN)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)

@@ -1,4 +1,4 @@
-"""Controller and srun to node daemon: prolog, batch jobs, tasks, termination, and the reports that come back."""
+"""Requests to node daemons to launch and terminate prologs, batch jobs and tasks, and their results."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ __all__ = [
 
 
 class NodeTasks(Record):
-    """One element of `node_tasks` in LaunchTasks."""
+    """The task count and global task ids of one node in `LaunchTasks`."""
 
     tasks_to_launch: int = 0
     global_task_ids: list[int] = []
@@ -90,7 +90,7 @@ class NodeTasks(Record):
 
 @message(MessageType.REQUEST_LAUNCH_TASKS)
 class LaunchTasks(Record):
-    """Body of REQUEST_LAUNCH_TASKS."""
+    """srun's request to node daemons to launch a step's tasks (REQUEST_LAUNCH_TASKS)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     uid: int = 0
@@ -269,7 +269,7 @@ class LaunchTasks(Record):
 
 @message(MessageType.RESPONSE_LAUNCH_TASKS)
 class LaunchTasksResponse(Record):
-    """Body of RESPONSE_LAUNCH_TASKS."""
+    """A node's result of launching tasks, with their PIDs (RESPONSE_LAUNCH_TASKS)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     return_code: int = 0
@@ -290,7 +290,7 @@ class LaunchTasksResponse(Record):
 
 @message(MessageType.REQUEST_REATTACH_TASKS)
 class ReattachTasks(Record):
-    """Body of REQUEST_REATTACH_TASKS."""
+    """sattach's request to connect to the I/O of a running step (REQUEST_REATTACH_TASKS)."""
 
     tls_cert: str | None = None
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -311,7 +311,7 @@ class ReattachTasks(Record):
 
 @message(MessageType.RESPONSE_REATTACH_TASKS)
 class ReattachTasksResponse(Record):
-    """Body of RESPONSE_REATTACH_TASKS."""
+    """The tasks on one node of a step that sattach connects to (RESPONSE_REATTACH_TASKS)."""
 
     node_name: str | None = None
     return_code: int = 0
@@ -332,7 +332,7 @@ class ReattachTasksResponse(Record):
 
 @message(MessageType.REQUEST_SIGNAL_TASKS, MessageType.REQUEST_TERMINATE_TASKS)
 class SignalTasks(Record):
-    """Body of REQUEST_SIGNAL_TASKS, REQUEST_TERMINATE_TASKS."""
+    """A request to signal or terminate a step's tasks (REQUEST_SIGNAL_TASKS, REQUEST_TERMINATE_TASKS)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     flags: int = 0
@@ -347,7 +347,7 @@ class SignalTasks(Record):
 
 @message(MessageType.REQUEST_COMPLETE_JOB_ALLOCATION)
 class AllocationComplete(Record):
-    """Body of REQUEST_COMPLETE_JOB_ALLOCATION."""
+    """A request to release a job's allocation, with its exit code (REQUEST_COMPLETE_JOB_ALLOCATION)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -362,7 +362,7 @@ class AllocationComplete(Record):
 
 @message(MessageType.REQUEST_COMPLETE_PROLOG)
 class PrologComplete(Record):
-    """Body of REQUEST_COMPLETE_PROLOG."""
+    """A node's report that a job's prolog has finished (REQUEST_COMPLETE_PROLOG)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -379,7 +379,7 @@ class PrologComplete(Record):
 
 @message(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT)
 class BatchComplete(Record):
-    """Body of REQUEST_COMPLETE_BATCH_SCRIPT."""
+    """A node's report of a batch script's exit code and usage (REQUEST_COMPLETE_BATCH_SCRIPT)."""
 
     jobacct: JobAccounting = msgspec.field(default_factory=JobAccounting)
     job_id: int = 0
@@ -407,7 +407,7 @@ class BatchComplete(Record):
     MessageType.REQUEST_KILL_PREEMPTED,
 )
 class KillJob(Record):
-    """Body of REQUEST_ABORT_JOB, REQUEST_KILL_PREEMPTED, REQUEST_KILL_TIMELIMIT, REQUEST_TERMINATE_JOB."""
+    """The controller's request to a node to end a job: terminate, abort, time limit or preemption."""
 
     has_slurm_cred: int = 0
     slurm_cred: LaunchCredential = msgspec.field(default_factory=LaunchCredential)
@@ -454,7 +454,7 @@ class KillJob(Record):
 
 @message(MessageType.MESSAGE_EPILOG_COMPLETE)
 class EpilogComplete(Record):
-    """Body of MESSAGE_EPILOG_COMPLETE."""
+    """A node's report that a job's epilog has finished (MESSAGE_EPILOG_COMPLETE)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -471,7 +471,7 @@ class EpilogComplete(Record):
 
 @message(MessageType.MESSAGE_TASK_EXIT)
 class TaskExit(Record):
-    """Body of MESSAGE_TASK_EXIT."""
+    """A node's report to srun that tasks have exited (MESSAGE_TASK_EXIT)."""
 
     return_code: int = 0
     num_tasks: int = 0
@@ -488,7 +488,7 @@ class TaskExit(Record):
 
 @message(MessageType.REQUEST_BATCH_JOB_LAUNCH)
 class BatchLaunch(Record):
-    """Body of REQUEST_BATCH_JOB_LAUNCH."""
+    """The controller's request to a node to run a batch script (REQUEST_BATCH_JOB_LAUNCH)."""
 
     job_id: int = 0
     het_job_id: int = 0
@@ -602,7 +602,7 @@ class BatchLaunch(Record):
 
 @message(MessageType.REQUEST_LAUNCH_PROLOG)
 class PrologLaunch(Record):
-    """Body of REQUEST_LAUNCH_PROLOG."""
+    """The controller's request to a node to run a job's prolog (REQUEST_LAUNCH_PROLOG)."""
 
     job_gres_prep: list[GresAllocation] | None = None
     alloc_tls_cert: str | None = None
@@ -665,14 +665,14 @@ class PrologLaunch(Record):
 
 
 class SwitchSuspendInfo(Record):
-    """Part of SuspendStep."""
+    """An empty placeholder for the switch plugin's data in `SuspendStep`."""
 
     WIRE = ()
 
 
 @message(MessageType.REQUEST_SUSPEND_INT)
 class SuspendStep(Record):
-    """Body of REQUEST_SUSPEND_INT."""
+    """The controller's request to a node to suspend or resume a job's steps (REQUEST_SUSPEND_INT)."""
 
     indf_susp: int = 0
     job_core_spec: int = 0
@@ -693,7 +693,7 @@ class SuspendStep(Record):
 
 @message(MessageType.REQUEST_FILE_BCAST)
 class FileBcast(Record):
-    """Body of REQUEST_FILE_BCAST."""
+    """One block of a file that sbcast sends to nodes (REQUEST_FILE_BCAST)."""
 
     block_no: int = 0
     compress: int = 0
@@ -736,7 +736,7 @@ class FileBcast(Record):
 
 @message(MessageType.REQUEST_FORWARD_DATA)
 class ForwardData(Record):
-    """Body of REQUEST_FORWARD_DATA."""
+    """Data for a node daemon to pass to the Unix socket at `address` (REQUEST_FORWARD_DATA)."""
 
     address: str | None = None
     len: int = 0

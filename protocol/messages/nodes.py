@@ -70,7 +70,7 @@ __all__ = [
 
 @message(MessageType.REQUEST_NODE_INFO)
 class NodeInfoRequest(Record):
-    """Body of REQUEST_NODE_INFO."""
+    """A query for all nodes (REQUEST_NODE_INFO)."""
 
     last_update: int = 0
     show_flags: int = 0
@@ -83,7 +83,7 @@ class NodeInfoRequest(Record):
 
 @message(MessageType.REQUEST_NODE_INFO_SINGLE)
 class NodeInfoSingleRequest(Record):
-    """Body of REQUEST_NODE_INFO_SINGLE."""
+    """A query for one node by name (REQUEST_NODE_INFO_SINGLE)."""
 
     node_name: str | None = None
     show_flags: int = 0
@@ -95,7 +95,7 @@ class NodeInfoSingleRequest(Record):
 
 
 class SelectNodeInfo(Record):
-    """Part of NodeInfo."""
+    """The select plugin's data in `NodeInfo`: allocated CPUs, memory and TRES (up to 24.11)."""
 
     plugin_id: int = 0
     alloc_cpus: int = 0
@@ -113,7 +113,7 @@ class SelectNodeInfo(Record):
 
 
 class ExtSensorsData(Record):
-    """Part of NodeInfo."""
+    """A node's energy and temperature readings from external sensors (up to 23.11)."""
 
     consumed_energy: int = 0
     temperature: int = 0
@@ -256,7 +256,7 @@ class NodeInfo(Record):
 
 @message(MessageType.RESPONSE_NODE_INFO)
 class NodeInfoResponse(Record):
-    """Body of RESPONSE_NODE_INFO."""
+    """The list of nodes returned by a node query (RESPONSE_NODE_INFO). Hidden nodes are None since 24.11."""
 
     record_count: int = 0
     last_update: int = 0
@@ -278,7 +278,7 @@ class NodeInfoResponse(Record):
 
 @message(MessageType.MESSAGE_NODE_REGISTRATION_STATUS)
 class NodeRegistration(Record):
-    """Body of MESSAGE_NODE_REGISTRATION_STATUS."""
+    """A node daemon's report of its hardware and running steps (MESSAGE_NODE_REGISTRATION_STATUS)."""
 
     timestamp: int = 0
     slurmd_start_time: int = 0
@@ -360,7 +360,7 @@ class NodeRegistration(Record):
 
 @message(MessageType.RESPONSE_ACCT_GATHER_UPDATE, MessageType.RESPONSE_ACCT_GATHER_ENERGY)
 class AcctGatherNodeResponse(Record):
-    """Body of RESPONSE_ACCT_GATHER_UPDATE, RESPONSE_ACCT_GATHER_ENERGY."""
+    """A node's energy readings (RESPONSE_ACCT_GATHER_UPDATE, RESPONSE_ACCT_GATHER_ENERGY)."""
 
     node_name: str | None = None
     e: list[AcctGatherEnergy] = []
@@ -373,7 +373,7 @@ class AcctGatherNodeResponse(Record):
 
 @message(MessageType.RESPONSE_NODE_REGISTRATION)
 class NodeRegistrationResponse(Record):
-    """Body of RESPONSE_NODE_REGISTRATION."""
+    """The cluster's TRES and the node's name, sent after registration (RESPONSE_NODE_REGISTRATION)."""
 
     tres_list: list[DbTresNoalloc] | None = None
     node_name: str | None = None
@@ -386,7 +386,7 @@ class NodeRegistrationResponse(Record):
 
 @message(MessageType.REQUEST_ACCT_GATHER_ENERGY)
 class AcctGatherEnergyRequest(Record):
-    """Body of REQUEST_ACCT_GATHER_ENERGY."""
+    """A request for a node's energy readings (REQUEST_ACCT_GATHER_ENERGY)."""
 
     context_id: int = 0
     delta: int = 0
@@ -399,7 +399,7 @@ class AcctGatherEnergyRequest(Record):
 
 @message(MessageType.REQUEST_REBOOT_NODES)
 class RebootRequest(Record):
-    """Body of REQUEST_REBOOT_NODES."""
+    """A request to reboot nodes (REQUEST_REBOOT_NODES)."""
 
     features: str | None = None
     flags: int = 0
@@ -420,7 +420,7 @@ class RebootRequest(Record):
 
 @message(MessageType.REQUEST_UPDATE_FRONT_END)
 class FrontEndUpdate(Record):
-    """Body of REQUEST_UPDATE_FRONT_END."""
+    """A request to change the state of a front end node (REQUEST_UPDATE_FRONT_END)."""
 
     name: str | None = None
     node_state: int = 0
@@ -437,7 +437,7 @@ class FrontEndUpdate(Record):
 
 @message(MessageType.REQUEST_UPDATE_NODE, MessageType.REQUEST_DELETE_NODE, MessageType.REQUEST_CREATE_NODE)
 class NodeUpdate(Record):
-    """A change to nodes, or new ones; the defaults mean no change."""
+    """A request to create, update or delete nodes. Default values mean no change."""
 
     cert_token: str | None = None
     comment: str | None = None
@@ -484,7 +484,7 @@ class NodeUpdate(Record):
 
 @message(MessageType.RESPONSE_SLURMD_STATUS)
 class SlurmdStatus(Record):
-    """Body of RESPONSE_SLURMD_STATUS."""
+    """A node daemon's status, as shown by `scontrol show slurmd` (RESPONSE_SLURMD_STATUS)."""
 
     booted: int = 0
     last_slurmctld_msg: int = 0
@@ -523,7 +523,7 @@ class SlurmdStatus(Record):
 
 @message(MessageType.REQUEST_FRONT_END_INFO)
 class FrontEndInfoRequest(Record):
-    """Body of REQUEST_FRONT_END_INFO."""
+    """A query for the front end nodes (REQUEST_FRONT_END_INFO)."""
 
     last_update: int = 0
 
@@ -531,7 +531,7 @@ class FrontEndInfoRequest(Record):
 
 
 class FrontEndInfo(Record):
-    """Part of FrontEndInfoResponse."""
+    """One front end node in RESPONSE_FRONT_END_INFO."""
 
     allow_groups: str | None = None
     allow_users: str | None = None
@@ -564,7 +564,7 @@ class FrontEndInfo(Record):
 
 @message(MessageType.RESPONSE_FRONT_END_INFO)
 class FrontEndInfoResponse(Record):
-    """Body of RESPONSE_FRONT_END_INFO."""
+    """The list of front end nodes (RESPONSE_FRONT_END_INFO)."""
 
     record_count: int = 0
     last_update: int = 0
@@ -579,7 +579,7 @@ class FrontEndInfoResponse(Record):
 
 @message(MessageType.RESPONSE_PING_SLURMD)
 class PingResponse(Record):
-    """Body of RESPONSE_PING_SLURMD."""
+    """A node's reply to a ping, with its CPU load and free memory (RESPONSE_PING_SLURMD)."""
 
     cpu_load: int = 0
     free_mem: int = 0
@@ -594,7 +594,7 @@ class PingResponse(Record):
 
 @message(MessageType.REQUEST_NODE_ALIAS_ADDRS)
 class NodeAliasAddrs(Record):
-    """Body of REQUEST_NODE_ALIAS_ADDRS."""
+    """Node names and addresses: the body of REQUEST_NODE_ALIAS_ADDRS and the payload of a net credential."""
 
     node_addrs: list[Address] = []
     node_cnt: int = 0
@@ -609,7 +609,7 @@ class NodeAliasAddrs(Record):
 
 @message(MessageType.RESPONSE_NODE_ALIAS_ADDRS)
 class NodeAliasAddrsResponse(Record):
-    """Body of RESPONSE_NODE_ALIAS_ADDRS."""
+    """The requested node addresses as a signed net credential (RESPONSE_NODE_ALIAS_ADDRS)."""
 
     net_cred: str | None = None
 
@@ -618,7 +618,7 @@ class NodeAliasAddrsResponse(Record):
 
 @message(MessageType.REQUEST_RUN_POWER_ACTION)
 class RunPowerAction(Record):
-    """Body of REQUEST_RUN_POWER_ACTION."""
+    """A request to run a named power action (REQUEST_RUN_POWER_ACTION)."""
 
     action_name: str | None = None
     file_content: str | None = None
@@ -633,7 +633,7 @@ class RunPowerAction(Record):
 
 @message(MessageType.REQUEST_NODE_HEALTH_CHECK)
 class NodeHealthCheck(Record):
-    """Body of REQUEST_NODE_HEALTH_CHECK."""
+    """The result of a node's health check (REQUEST_NODE_HEALTH_CHECK)."""
 
     healthy: bool = False
 

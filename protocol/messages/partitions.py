@@ -1,4 +1,4 @@
-"""Partitions: information, updates, deletion."""
+"""Messages that query, create, update and delete partitions."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ __all__ = [
 
 @message(MessageType.REQUEST_PARTITION_INFO)
 class PartitionInfoRequest(Record):
-    """Body of REQUEST_PARTITION_INFO."""
+    """A query for all partitions (REQUEST_PARTITION_INFO)."""
 
     last_update: int = 0
     show_flags: int = 0
@@ -129,7 +129,7 @@ class PartitionInfo(Record):
 
 @message(MessageType.RESPONSE_PARTITION_INFO)
 class PartitionInfoResponse(Record):
-    """Body of RESPONSE_PARTITION_INFO."""
+    """The list of partitions (RESPONSE_PARTITION_INFO)."""
 
     record_count: int = 0
     last_update: int = 0
@@ -144,7 +144,7 @@ class PartitionInfoResponse(Record):
 
 @message(MessageType.REQUEST_CREATE_PARTITION, MessageType.REQUEST_UPDATE_PARTITION)
 class PartitionUpdate(Record):
-    """A change to a partition, or a new one; the defaults mean no change or the default."""
+    """A request to create or update a partition. Unset fields stay unchanged or get Slurm's default."""
 
     allow_accounts: str | None = None
     allow_alloc_nodes: str | None = None
@@ -214,7 +214,7 @@ class PartitionUpdate(Record):
 
 @message(MessageType.REQUEST_DELETE_PARTITION)
 class PartitionDelete(Record):
-    """Body of REQUEST_DELETE_PARTITION."""
+    """A request to delete a partition (REQUEST_DELETE_PARTITION)."""
 
     name: str | None = None
 

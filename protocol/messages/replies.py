@@ -1,4 +1,4 @@
-"""Answers that any request may get: return codes, with or without text, and reroutes."""
+"""Generic responses (return codes and reroutes) and the handshake of persistent connections."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ __all__ = [
 
 @message(MessageType.REQUEST_PERSIST_INIT, MessageType.REQUEST_PERSIST_INIT_TLS)
 class PersistInit(Record):
-    """Opening of a persistent connection; `version` is the newest that the client speaks, whatever the header says."""
+    """The message that opens a persistent connection.
+
+    `version` is the client's newest protocol version, regardless of the version in the header.
+    """
 
     version: int = 0
     cluster_name: str | None = None
@@ -39,9 +42,9 @@ class PersistInit(Record):
 
 @message(MessageType.PERSIST_RC)
 class PersistReply(Record):
-    """Answer to the opening of a persistent connection, and to any message on it that has no answer of its own.
+    """The reply to a persistent connection's init message, or to a request without its own reply type.
 
-    `ret_info` is the version in which both go on, or the number of the message that is answered.
+    `ret_info` is the negotiated protocol version for an init message, and otherwise the request's message type.
     """
 
     comment: str | None = None
@@ -67,8 +70,7 @@ class PersistReply(Record):
     MessageType.RESPONSE_CONTAINER_DELETE,
 )
 class ReturnCode(Record):
-    """Body of RESPONSE_PROLOG_EXECUTING, RESPONSE_JOB_READY, RESPONSE_SLURM_RC, RESPONSE_CONTAINER_PTY,
-    RESPONSE_CONTAINER_KILL, RESPONSE_CONTAINER_DELETE, RESPONSE_CONTAINER_EXEC."""
+    """A response that holds only a return code, such as RESPONSE_SLURM_RC or RESPONSE_JOB_READY."""
 
     return_code: int = 0
 
@@ -77,7 +79,7 @@ class ReturnCode(Record):
 
 @message(MessageType.RESPONSE_SLURM_RC_MSG)
 class ReturnCodeText(Record):
-    """Body of RESPONSE_SLURM_RC_MSG."""
+    """A return code with an error message (RESPONSE_SLURM_RC_MSG)."""
 
     return_code: int = 0
     err_msg: str | None = None
@@ -90,7 +92,7 @@ class ReturnCodeText(Record):
 
 @message(MessageType.RESPONSE_SLURM_REROUTE_MSG)
 class Reroute(Record):
-    """Body of RESPONSE_SLURM_REROUTE_MSG."""
+    """A response that redirects the client to another cluster or a stepmgr (RESPONSE_SLURM_REROUTE_MSG)."""
 
     has_working_cluster_rec: int = 0
     working_cluster_rec: DbCluster = msgspec.field(default_factory=DbCluster)

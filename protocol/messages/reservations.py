@@ -1,4 +1,4 @@
-"""Reservations: information, creation, updates, deletion."""
+"""Messages that query, create, update and delete reservations."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = [
 
 @message(MessageType.REQUEST_RESERVATION_INFO)
 class ReservationInfoRequest(Record):
-    """Body of REQUEST_RESERVATION_INFO."""
+    """A query for all reservations (REQUEST_RESERVATION_INFO)."""
 
     last_update: int = 0
 
@@ -27,7 +27,7 @@ class ReservationInfoRequest(Record):
 
 @message(MessageType.REQUEST_CREATE_RESERVATION, MessageType.REQUEST_UPDATE_RESERVATION)
 class ReservationUpdate(Record):
-    """A change to a reservation, or a new one; the defaults mean no change or not given."""
+    """A request to create or update a reservation. Default values mean unset or unchanged."""
 
     name: str | None = None
     start_time: int = NO_VAL
@@ -84,7 +84,7 @@ class ReservationUpdate(Record):
 
 @message(MessageType.RESPONSE_CREATE_RESERVATION, MessageType.REQUEST_DELETE_RESERVATION)
 class ReservationName(Record):
-    """Body of REQUEST_DELETE_RESERVATION, RESPONSE_CREATE_RESERVATION."""
+    """A reservation's name (REQUEST_DELETE_RESERVATION, RESPONSE_CREATE_RESERVATION)."""
 
     name: str | None = None
 
@@ -92,7 +92,7 @@ class ReservationName(Record):
 
 
 class CoreSpec(Record):
-    """One element of `core_spec` in ReservationInfo."""
+    """The cores that a reservation holds on one node."""
 
     core_spec_node_name: str | None = None
     core_spec_core_id: str | None = None
@@ -159,7 +159,7 @@ class ReservationInfo(Record):
 
 @message(MessageType.RESPONSE_RESERVATION_INFO)
 class ReservationInfoResponse(Record):
-    """Body of RESPONSE_RESERVATION_INFO."""
+    """The list of reservations (RESPONSE_RESERVATION_INFO)."""
 
     record_count: int = 0
     last_update: int = 0

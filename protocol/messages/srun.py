@@ -1,4 +1,4 @@
-"""Controller to srun and salloc, triggers, containers, and the key-value exchange of PMI-1."""
+"""Notifications to srun and salloc, and messages for triggers, containers and PMI-1."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ __all__ = [
 
 @message(MessageType.SRUN_NET_FORWARD)
 class NetForward(Record):
-    """Body of SRUN_NET_FORWARD."""
+    """A request that srun forward a connection to `target`, as for X11 (SRUN_NET_FORWARD)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -52,7 +52,7 @@ class NetForward(Record):
 
 @message(MessageType.SRUN_NODE_FAIL)
 class SrunNodeFail(Record):
-    """Body of SRUN_NODE_FAIL."""
+    """A notification to srun that nodes have failed (SRUN_NODE_FAIL)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     nodelist: str | None = None
@@ -65,7 +65,7 @@ class SrunNodeFail(Record):
 
 @message(MessageType.SRUN_STEP_MISSING)
 class SrunStepMissing(Record):
-    """Body of SRUN_STEP_MISSING."""
+    """A notification to srun that its step is missing on some nodes (SRUN_STEP_MISSING)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     nodelist: str | None = None
@@ -78,7 +78,7 @@ class SrunStepMissing(Record):
 
 @message(MessageType.SRUN_TIMEOUT)
 class SrunTimeout(Record):
-    """Body of SRUN_TIMEOUT."""
+    """The time at which a job or step reaches its time limit (SRUN_TIMEOUT)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     timeout: int = 0
@@ -91,7 +91,7 @@ class SrunTimeout(Record):
 
 @message(MessageType.SRUN_USER_MSG)
 class SrunUserMessage(Record):
-    """Body of SRUN_USER_MSG."""
+    """A message for srun or salloc to show to the user (SRUN_USER_MSG)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -105,7 +105,7 @@ class SrunUserMessage(Record):
 
 
 class KvsHostRec(Record):
-    """Part of KvsData."""
+    """The host and port of one task in a PMI-1 key-value exchange."""
 
     task_id: int = 0
     port: int = 0
@@ -121,7 +121,7 @@ class KvsHostRec(Record):
 
 
 class KvsPair(Record):
-    """One element of `kvs` in KvsRecord."""
+    """One key and value in a PMI-1 key-value space."""
 
     kvs_keys: str | None = None
     kvs_values: str | None = None
@@ -133,7 +133,7 @@ class KvsPair(Record):
 
 
 class KvsRecord(Record):
-    """Part of KvsData."""
+    """A named PMI-1 key-value space."""
 
     kvs_name: str | None = None
     kvs: list[KvsPair] = []
@@ -146,7 +146,7 @@ class KvsRecord(Record):
 
 @message(MessageType.PMI_KVS_PUT_REQ, MessageType.PMI_KVS_GET_RESP)
 class KvsData(Record):
-    """Body of PMI_KVS_PUT_REQ, PMI_KVS_GET_RESP."""
+    """The key-value spaces and task addresses of a PMI-1 exchange (PMI_KVS_PUT_REQ, PMI_KVS_GET_RESP)."""
 
     kvs_host: list[KvsHostRec] = []
     kvs_comm: list[KvsRecord] = []
@@ -159,7 +159,7 @@ class KvsData(Record):
 
 @message(MessageType.PMI_KVS_GET_REQ)
 class KvsGet(Record):
-    """Body of PMI_KVS_GET_REQ."""
+    """A task's request for the PMI-1 key-value data, with its reply address (PMI_KVS_GET_REQ)."""
 
     task_id: int = 0
     size: int = 0
@@ -177,7 +177,7 @@ class KvsGet(Record):
 
 
 class Trigger(Record):
-    """One element of `triggers` in TriggerMessage."""
+    """One strigger trigger: a resource, an event and the program to run."""
 
     trigger_array_flags: int = 0
     trigger_array_trig_id: int = 0
@@ -210,8 +210,7 @@ class Trigger(Record):
     MessageType.REQUEST_TRIGGER_PULL,
 )
 class TriggerMessage(Record):
-    """Body of REQUEST_TRIGGER_GET, RESPONSE_TRIGGER_GET, REQUEST_TRIGGER_SET, REQUEST_TRIGGER_CLEAR,
-    REQUEST_TRIGGER_PULL."""
+    """A list of triggers, used to set, get, clear or pull them and as the response to a get."""
 
     triggers: list[Trigger] = []
 
@@ -220,7 +219,7 @@ class TriggerMessage(Record):
 
 @message(MessageType.REQUEST_STEP_BY_CONTAINER_ID)
 class ContainerIdRequest(Record):
-    """Body of REQUEST_STEP_BY_CONTAINER_ID."""
+    """A query for the steps that have a container id (REQUEST_STEP_BY_CONTAINER_ID)."""
 
     show_flags: int = 0
     container_id: str | None = None
@@ -235,7 +234,7 @@ class ContainerIdRequest(Record):
 
 @message(MessageType.RESPONSE_STEP_BY_CONTAINER_ID)
 class ContainerIdResponse(Record):
-    """Body of RESPONSE_STEP_BY_CONTAINER_ID."""
+    """The steps that have the requested container id (RESPONSE_STEP_BY_CONTAINER_ID)."""
 
     steps: list[StepId] | None = None
 
@@ -244,7 +243,7 @@ class ContainerIdResponse(Record):
 
 @message(MessageType.RESPONSE_CONTAINER_STATE)
 class ContainerState(Record):
-    """Body of RESPONSE_CONTAINER_STATE."""
+    """The state of an OCI container (RESPONSE_CONTAINER_STATE)."""
 
     oci_version: str | None = None
     id: str | None = None
@@ -265,7 +264,7 @@ class ContainerState(Record):
 
 @message(MessageType.REQUEST_CONTAINER_KILL)
 class ContainerSignal(Record):
-    """Body of REQUEST_CONTAINER_KILL."""
+    """A request to signal a container (REQUEST_CONTAINER_KILL)."""
 
     signal: int = 0
 
@@ -274,7 +273,7 @@ class ContainerSignal(Record):
 
 @message(MessageType.REQUEST_CONTAINER_DELETE)
 class ContainerDelete(Record):
-    """Body of REQUEST_CONTAINER_DELETE."""
+    """A request to delete a container (REQUEST_CONTAINER_DELETE)."""
 
     force: bool = False
 
@@ -283,7 +282,7 @@ class ContainerDelete(Record):
 
 @message(MessageType.RESPONSE_CONTAINER_START)
 class ContainerStarted(Record):
-    """Body of RESPONSE_CONTAINER_START."""
+    """The result of starting a container, with its step id (RESPONSE_CONTAINER_START)."""
 
     rc: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -296,7 +295,7 @@ class ContainerStarted(Record):
 
 @message(MessageType.REQUEST_CONTAINER_EXEC)
 class ContainerExec(Record):
-    """Body of REQUEST_CONTAINER_EXEC."""
+    """A request to run a command in a container (REQUEST_CONTAINER_EXEC)."""
 
     args: str | None = None
     env: str | None = None

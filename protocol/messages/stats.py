@@ -1,4 +1,4 @@
-"""Statistics, priorities, shares, licences, burst buffers, associations: what the reporting commands ask for."""
+"""Queries and responses for statistics, priorities, shares, licenses, burst buffers and associations."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ __all__ = [
 
 @message(MessageType.REQUEST_SHARE_INFO)
 class SharesRequest(Record):
-    """Body of REQUEST_SHARE_INFO."""
+    """sshare's query for fair-share data, filtered by account and user (REQUEST_SHARE_INFO)."""
 
     acct_list: list[str | None] | None = None
     user_list: list[str | None] | None = None
@@ -67,7 +67,7 @@ class SharesRequest(Record):
 
 
 class AssocSharesObject(Record):
-    """Part of SharesResponse."""
+    """The shares, usage and fair-share factor of one association, as shown by `sshare`."""
 
     assoc_id: int = 0
     cluster: str | None = None
@@ -108,7 +108,7 @@ class AssocSharesObject(Record):
 
 @message(MessageType.RESPONSE_SHARE_INFO)
 class SharesResponse(Record):
-    """Body of RESPONSE_SHARE_INFO."""
+    """The fair-share data of the requested associations (RESPONSE_SHARE_INFO)."""
 
     tres_names: list[str | None] = []
     assoc_shares_list: list[AssocSharesObject] | None = None
@@ -122,7 +122,7 @@ class SharesResponse(Record):
 
 
 class PriorityFactors(Record):
-    """Part of PriorityFactorsObject."""
+    """The components of a job's multifactor priority."""
 
     priority_age: float = 0.0
     priority_assoc: float = 0.0
@@ -152,7 +152,7 @@ class PriorityFactors(Record):
 
 
 class PriorityFactorsObject(Record):
-    """Part of PriorityFactorsResponse."""
+    """One job and its priority factors in a partition, as shown by `sprio`."""
 
     account: str | None = None
     job_id: int = 0
@@ -207,7 +207,7 @@ class PriorityFactorsObject(Record):
 
 @message(MessageType.RESPONSE_PRIORITY_FACTORS)
 class PriorityFactorsResponse(Record):
-    """Body of RESPONSE_PRIORITY_FACTORS."""
+    """The list of jobs with their priority factors (RESPONSE_PRIORITY_FACTORS)."""
 
     priority_factors_list: list[PriorityFactorsObject] | None = None
 
@@ -215,7 +215,7 @@ class PriorityFactorsResponse(Record):
 
 
 class BurstBufferInfoResponsePool(Record):
-    """One element of `pool` in BurstBufferInfoResponse."""
+    """The capacity and usage of one burst buffer pool."""
 
     name: str | None = None
     total_space: int = 0
@@ -233,7 +233,7 @@ class BurstBufferInfoResponsePool(Record):
 
 
 class BurstBufferInfoResponseBuffers(Record):
-    """One element of `buffers` in BurstBufferInfoResponse."""
+    """One allocated burst buffer, with its owner, size and state."""
 
     account: str | None = None
     array_job_id: int = 0
@@ -265,7 +265,7 @@ class BurstBufferInfoResponseBuffers(Record):
 
 
 class BurstBufferInfoResponseUse(Record):
-    """One element of `use` in BurstBufferInfoResponse."""
+    """The burst buffer space used by one user."""
 
     used: int = 0
     user_id__2: int = 0
@@ -277,7 +277,7 @@ class BurstBufferInfoResponseUse(Record):
 
 
 class BurstBufferInfo(Record):
-    """One element of `bb_array` in BurstBufferInfoResponse."""
+    """The configuration, pools, buffers and usage of one burst buffer plugin."""
 
     name: str | None = None
     allow_users: str | None = None
@@ -336,7 +336,7 @@ class BurstBufferInfo(Record):
 
 @message(MessageType.RESPONSE_BURST_BUFFER_INFO)
 class BurstBufferInfoResponse(Record):
-    """Body of RESPONSE_BURST_BUFFER_INFO."""
+    """The state of all burst buffer plugins (RESPONSE_BURST_BUFFER_INFO)."""
 
     bb_array: list[BurstBufferInfo] = []
 
@@ -345,7 +345,7 @@ class BurstBufferInfoResponse(Record):
 
 @message(MessageType.REQUEST_STATS_INFO)
 class StatsRequest(Record):
-    """Body of REQUEST_STATS_INFO."""
+    """sdiag's request to get or reset the controller's statistics (REQUEST_STATS_INFO)."""
 
     command_id: int = 0
 
@@ -354,7 +354,7 @@ class StatsRequest(Record):
 
 @message(MessageType.RESPONSE_STATS_INFO)
 class StatsResponse(Record):
-    """Body of RESPONSE_STATS_INFO."""
+    """The controller's scheduler and RPC statistics, as shown by `sdiag` (RESPONSE_STATS_INFO)."""
 
     parts_packed: int = 0
     req_time: int = 0
@@ -533,7 +533,7 @@ class StatsResponse(Record):
 
 
 class LicenseInfo(Record):
-    """One element of `lic` in LicenseInfoResponse."""
+    """The total, used and reserved counts of one license."""
 
     lic_array_name: str | None = None
     lic_array_total: int = 0
@@ -562,7 +562,7 @@ class LicenseInfo(Record):
 
 @message(MessageType.RESPONSE_LICENSE_INFO)
 class LicenseInfoResponse(Record):
-    """Body of RESPONSE_LICENSE_INFO."""
+    """The list of licenses (RESPONSE_LICENSE_INFO)."""
 
     num_lic: int = 0
     last_update: int = 0
@@ -577,7 +577,7 @@ class LicenseInfoResponse(Record):
 
 @message(MessageType.REQUEST_LICENSE_INFO)
 class LicenseInfoRequest(Record):
-    """Body of REQUEST_LICENSE_INFO."""
+    """A query for all licenses (REQUEST_LICENSE_INFO)."""
 
     last_update: int = 0
     show_flags: int = 0
@@ -590,7 +590,7 @@ class LicenseInfoRequest(Record):
 
 @message(MessageType.REQUEST_ASSOC_MGR_INFO)
 class AssocMgrInfoRequest(Record):
-    """Body of REQUEST_ASSOC_MGR_INFO."""
+    """The query of `scontrol show assoc_mgr` (REQUEST_ASSOC_MGR_INFO)."""
 
     acct_list: list[str | None] | None = None
     flags: int = 0
@@ -607,7 +607,7 @@ class AssocMgrInfoRequest(Record):
 
 @message(MessageType.RESPONSE_ASSOC_MGR_INFO)
 class AssocMgrInfoResponse(Record):
-    """Body of RESPONSE_ASSOC_MGR_INFO."""
+    """The controller's cached associations, QOS and users, with usage (RESPONSE_ASSOC_MGR_INFO)."""
 
     tres_names: list[str | None] = []
     assoc_list: list[DbAssocWithUsage] = []
@@ -624,7 +624,7 @@ class AssocMgrInfoResponse(Record):
 
 @message(MessageType.REQUEST_BURST_BUFFER_STATUS)
 class BurstBufferStatusRequest(Record):
-    """Body of REQUEST_BURST_BUFFER_STATUS."""
+    """The arguments for the burst buffer status command (REQUEST_BURST_BUFFER_STATUS)."""
 
     argv: list[str | None] = []
 
@@ -633,7 +633,7 @@ class BurstBufferStatusRequest(Record):
 
 @message(MessageType.RESPONSE_BURST_BUFFER_STATUS)
 class BurstBufferStatusResponse(Record):
-    """Body of RESPONSE_BURST_BUFFER_STATUS."""
+    """The output of the burst buffer status command (RESPONSE_BURST_BUFFER_STATUS)."""
 
     status_resp: str | None = None
 
@@ -641,7 +641,7 @@ class BurstBufferStatusResponse(Record):
 
 
 class PriorityFactorsFilter(Record):
-    """Part of PriorityFactorsRequest."""
+    """The job, user and partition filter of an sprio query (22.05 only)."""
 
     job_id_list: list[int] | None = None
     uid_list: list[int] | None = None
@@ -656,7 +656,7 @@ class PriorityFactorsFilter(Record):
 
 @message(MessageType.REQUEST_PRIORITY_FACTORS)
 class PriorityFactorsRequest(Record):
-    """Body of REQUEST_PRIORITY_FACTORS."""
+    """sprio's query for the priority factors of jobs (REQUEST_PRIORITY_FACTORS)."""
 
     request: PriorityFactorsFilter = msgspec.field(default_factory=PriorityFactorsFilter)
 

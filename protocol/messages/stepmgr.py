@@ -1,4 +1,4 @@
-"""Job, node and partition records that a step manager on a node is given (24.05 and later)."""
+"""The job, node and partition records sent to Slurm's stepmgr on a node (since 24.05)."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ __all__ = [
 
 
 class JobOptionInfo(Record):
-    """Part of JobOptions."""
+    """One plugin option and its argument in `JobOptions`."""
 
     type: int = 0
     option: str | None = None
@@ -73,7 +73,7 @@ class JobOptionInfo(Record):
 
 
 class JobOptions(Record):
-    """Part of LaunchTasks."""
+    """The SPANK plugin options in a task launch request."""
 
     tag: str | None = None
     items: list[JobOptionInfo] = []
@@ -85,7 +85,7 @@ class JobOptions(Record):
 
 
 class JobRecordCommon(Record):
-    """Part of JobRecord."""
+    """The fields of a `JobRecord` that are also in job info responses (since 24.11)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     account: str | None = None
@@ -239,7 +239,7 @@ class JobRecordCommon(Record):
 
 
 class AcctPolicyLimit(Record):
-    """Part of JobRecord."""
+    """Markers for the limits of a job (QOS, time, TRES) that were set by policy or an administrator."""
 
     qos: int = 0
     time: int = 0
@@ -253,7 +253,7 @@ class AcctPolicyLimit(Record):
 
 
 class JobRecordChainedSteps(Record):
-    """One step and what announces the next."""
+    """One step in a 24.05 `JobRecord`, followed by a flag that says whether another step follows."""
 
     step: LoadStepState = msgspec.field(default_factory=LoadStepState)
     next_flag: int = 0
@@ -265,7 +265,7 @@ class JobRecordChainedSteps(Record):
 
 
 class JobRecord(Record):
-    """Part of LaunchTasks, PrologLaunch."""
+    """The controller's full record of a job, sent to stepmgr in task and prolog launch requests."""
 
     array_job_id: int = 0
     array_task_id: int = 0
@@ -587,7 +587,7 @@ class JobRecord(Record):
 
 
 class NodeRecord(Record):
-    """Part of LaunchTasks, PrologLaunch."""
+    """The controller's record of a node, sent to stepmgr in task and prolog launch requests."""
 
     cert_last_renewal: int = 0
     cert_token: str | None = None
@@ -689,7 +689,7 @@ class NodeRecord(Record):
 
 
 class PartitionRecord(Record):
-    """Part of LaunchTasks, PrologLaunch."""
+    """The controller's record of a partition, sent to stepmgr in task and prolog launch requests."""
 
     cpu_bind: int = 0
     name: str | None = None

@@ -1,4 +1,4 @@
-"""What a step manager is given about the details and steps of a job (24.05 and later)."""
+"""The job details and step state inside the job record sent to Slurm's stepmgr (since 24.05)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ __all__ = [
 
 
 class LoadJobFedDetails(Record):
-    """Part of JobRecordCommon, JobRecord."""
+    """A job's federation state in a `JobRecord`: its origin, lock and siblings."""
 
     has_cluster_lock: int | bool = 0
     cluster_lock: int = 0
@@ -61,7 +61,7 @@ class LoadJobFedDetails(Record):
 
 
 class LoadJobDetails(Record):
-    """Part of JobRecord."""
+    """A job's resource request and submission options in a `JobRecord`."""
 
     details_accrue_time: int = 0
     details_begin_time: int = 0
@@ -223,7 +223,7 @@ class LoadJobDetails(Record):
 
 
 class LoadStepState(Record):
-    """Part of JobRecordChainedSteps, JobRecord."""
+    """The saved state of one step in a `JobRecord`."""
 
     step_id: int = 0
     step_het_comp: int = 0

@@ -63,7 +63,7 @@ __all__ = [
 
 @message(MessageType.REQUEST_UPDATE_JOB_STEP)
 class StepUpdate(Record):
-    """Body of REQUEST_UPDATE_JOB_STEP."""
+    """A request to change a step's time limit (REQUEST_UPDATE_JOB_STEP)."""
 
     job_id: int = 0
     step_id: int = 0
@@ -79,7 +79,7 @@ class StepUpdate(Record):
 
 
 class JobAccounting(Record):
-    """Part of LoadStepState, BatchComplete, StepComplete, StepStat."""
+    """The measured CPU time, energy and TRES usage of a step. Present if `has_user_cpu_sec` is non-zero."""
 
     has_user_cpu_sec: int = 0
     user_cpu_sec: int = 0
@@ -138,7 +138,7 @@ class JobAccounting(Record):
 
 
 class LaunchParams(Record):
-    """Part of StepCreateRequest."""
+    """The optional task launch parameters in a step creation request (since 26.05)."""
 
     has_argv: bool = False
     argv: list[str | None] = []
@@ -264,7 +264,7 @@ class LaunchParams(Record):
 
 @message(MessageType.REQUEST_JOB_STEP_CREATE)
 class StepCreateRequest(Record):
-    """Body of REQUEST_JOB_STEP_CREATE."""
+    """srun's request to create a step in a job's allocation (REQUEST_JOB_STEP_CREATE)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     array_task_id: int = 0
@@ -369,7 +369,7 @@ class StepCreateRequest(Record):
 
 @message(MessageType.REQUEST_JOB_STEP_INFO)
 class StepInfoRequest(Record):
-    """Body of REQUEST_JOB_STEP_INFO."""
+    """A query for job steps (REQUEST_JOB_STEP_INFO)."""
 
     last_update: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -384,7 +384,7 @@ class StepInfoRequest(Record):
 
 @message(MessageType.REQUEST_STEP_COMPLETE)
 class StepComplete(Record):
-    """Body of REQUEST_STEP_COMPLETE."""
+    """A report that a step has ended on a range of its nodes, with usage (REQUEST_STEP_COMPLETE)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     range_first: int = 0
@@ -405,7 +405,7 @@ class StepComplete(Record):
 
 @message(MessageType.RESPONSE_JOB_STEP_PIDS)
 class StepPids(Record):
-    """Body of RESPONSE_JOB_STEP_PIDS."""
+    """The PIDs of a step on one node (RESPONSE_JOB_STEP_PIDS)."""
 
     node_name: str | None = None
     pid: list[int] = []
@@ -418,7 +418,7 @@ class StepPids(Record):
 
 @message(MessageType.RESPONSE_JOB_STEP_STAT)
 class StepStat(Record):
-    """Body of RESPONSE_JOB_STEP_STAT."""
+    """A running step's resource usage on one node, for `sstat` (RESPONSE_JOB_STEP_STAT)."""
 
     return_code: int = 0
     num_tasks: int = 0
@@ -434,7 +434,7 @@ class StepStat(Record):
 
 
 class StepInfo(Record):
-    """Part of StepInfoResponse."""
+    """One step in RESPONSE_JOB_STEP_INFO."""
 
     array_job_id: int = 0
     array_task_id: int = 0
@@ -528,7 +528,7 @@ class StepInfo(Record):
 
 
 class StepmgrJobInfo(Record):
-    """Part of StepInfoResponse."""
+    """A job and the stepmgr node that manages its steps, in RESPONSE_JOB_STEP_INFO."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -543,7 +543,7 @@ class StepmgrJobInfo(Record):
 
 @message(MessageType.RESPONSE_JOB_STEP_INFO)
 class StepInfoResponse(Record):
-    """Body of RESPONSE_JOB_STEP_INFO."""
+    """The list of steps returned by a step query (RESPONSE_JOB_STEP_INFO)."""
 
     job_step_count: int = 0
     last_update: int = 0
@@ -560,7 +560,7 @@ class StepInfoResponse(Record):
 
 @message(MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE)
 class StepsDrainedSub(Record):
-    """Body of REQUEST_STEPS_DRAINED_SUBSCRIBE."""
+    """A request to be notified when a job has no steps left (REQUEST_STEPS_DRAINED_SUBSCRIBE)."""
 
     host: str | None = None
     port: int = 0
@@ -577,7 +577,7 @@ class StepsDrainedSub(Record):
 
 @message(MessageType.RESPONSE_JOB_MEM_USAGE)
 class JobMemUsageResponse(Record):
-    """Body of RESPONSE_JOB_MEM_USAGE."""
+    """A job's memory usage (RESPONSE_JOB_MEM_USAGE)."""
 
     step_id: StepId = msgspec.field(default_factory=StepId)
     mem_usage: int = 0

@@ -1,4 +1,4 @@
-"""Network topology, host list expansion, network call ids."""
+"""Messages for network topology, hostlist expansion and network caller id lookups."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ __all__ = [
 
 @message(MessageType.REQUEST_NETWORK_CALLERID)
 class NetworkCallerid(Record):
-    """Body of REQUEST_NETWORK_CALLERID."""
+    """A query for the job that owns a TCP connection (REQUEST_NETWORK_CALLERID)."""
 
     ip_src: bytes = b""
     ip_dst: bytes = b""
@@ -48,7 +48,7 @@ class NetworkCallerid(Record):
 
 @message(MessageType.RESPONSE_NETWORK_CALLERID)
 class NetworkCalleridResponse(Record):
-    """Body of RESPONSE_NETWORK_CALLERID."""
+    """The job and node that own a TCP connection (RESPONSE_NETWORK_CALLERID)."""
 
     job_id: int = 0
     step_id: StepId = msgspec.field(default_factory=StepId)
@@ -66,7 +66,7 @@ class NetworkCalleridResponse(Record):
 
 @message(MessageType.REQUEST_HOSTLIST_EXPANSION)
 class HostlistExpansionRequest(Record):
-    """Body of REQUEST_HOSTLIST_EXPANSION."""
+    """A request to expand a hostlist expression (REQUEST_HOSTLIST_EXPANSION)."""
 
     data: str | None = None
 
@@ -75,7 +75,7 @@ class HostlistExpansionRequest(Record):
 
 @message(MessageType.RESPONSE_HOSTLIST_EXPANSION)
 class HostlistExpansionResponse(Record):
-    """Body of RESPONSE_HOSTLIST_EXPANSION."""
+    """An expanded hostlist (RESPONSE_HOSTLIST_EXPANSION)."""
 
     data: str | None = None
 
@@ -84,7 +84,7 @@ class HostlistExpansionResponse(Record):
 
 @message(MessageType.RESPONSE_TOPO_CONFIG)
 class TopoConfig(Record):
-    """Body of RESPONSE_TOPO_CONFIG."""
+    """The topology configuration as text (RESPONSE_TOPO_CONFIG)."""
 
     config: str | None = None
 
@@ -93,7 +93,7 @@ class TopoConfig(Record):
 
 @message(MessageType.REQUEST_TOPO_INFO)
 class TopologyInfoRequest(Record):
-    """Body of REQUEST_TOPO_INFO."""
+    """A query for the network topology (REQUEST_TOPO_INFO)."""
 
     request: str | None = None
 
@@ -101,7 +101,7 @@ class TopologyInfoRequest(Record):
 
 
 class TopologyOldSwitch(Record):
-    """One element of `switches` in TopologyTree."""
+    """One switch of topology/tree in the format used up to 23.02."""
 
     topo_array_level: int = 0
     topo_array_link_speed: int = 0
@@ -119,7 +119,7 @@ class TopologyOldSwitch(Record):
 
 
 class TopologySwitch(Record):
-    """One element of `switches` in Topology."""
+    """One switch of topology/tree, with its nodes and child switches."""
 
     level: int = 0
     link_speed: int = 0
@@ -137,7 +137,7 @@ class TopologySwitch(Record):
 
 
 class TopologyBlock(Record):
-    """One element of `blocks` in Topology."""
+    """One block of nodes in a block topology."""
 
     aggregated: bool = False
     block_index: int = 0
@@ -155,7 +155,7 @@ class TopologyBlock(Record):
 
 
 class TopologyRing(Record):
-    """One element of `rings` in Topology."""
+    """One ring of nodes in a ring topology."""
 
     topo_array_name: str | None = None
     topo_array_nodes: str | None = None
@@ -171,7 +171,7 @@ class TopologyRing(Record):
 
 
 class TopologyPlacement(Record):
-    """One element of `placement` in Topology."""
+    """The dimensions and anchor count of one placement in a 3D torus."""
 
     placements_x_size: int = 0
     placements_y_size: int = 0
@@ -187,7 +187,7 @@ class TopologyPlacement(Record):
 
 
 class TopologyTorus(Record):
-    """One element of `toruses` in Topology."""
+    """One 3D torus, with its nodes, dimensions and placements."""
 
     name: str | None = None
     nodes: str | None = None
@@ -207,7 +207,7 @@ class TopologyTorus(Record):
 
 
 class Topology(Record):
-    """Part of TopologyTree, TopologyInfoResponse."""
+    """A network topology: switches, blocks, rings or toruses, depending on `plugin_id`."""
 
     plugin_id: int = 0
     switches: list[TopologySwitch] = []
@@ -230,7 +230,7 @@ class Topology(Record):
 
 
 class TopologyTree(Record):
-    """Part of TopologyInfoResponse."""
+    """The list of switches in a topology response up to 23.02."""
 
     switches: list[TopologyOldSwitch] = []
     topo_info: Topology = msgspec.field(default_factory=Topology)
@@ -243,7 +243,7 @@ class TopologyTree(Record):
 
 @message(MessageType.RESPONSE_TOPO_INFO)
 class TopologyInfoResponse(Record):
-    """Body of RESPONSE_TOPO_INFO."""
+    """The network topology, as shown by `scontrol show topology` (RESPONSE_TOPO_INFO)."""
 
     data: TopologyTree = msgspec.field(default_factory=TopologyTree)
     topo_info: Topology = msgspec.field(default_factory=Topology)

@@ -1,11 +1,12 @@
-"""The native core: C that reads and writes messages, opens and seals MUNGE credentials, and hashes bodies.
+"""The optional C extension for message encoding, MUNGE credentials and body hashes.
 
-It is optional. `core` is the extension or None, and whoever uses it has Python for the same work: that runs where there
-is no core and wherever the core declines, which it does with all that is wrong or unusual. So errors have one source.
+`core` is the extension module, or None if it is unavailable. Every caller has a Python fallback, which also runs when
+the extension declines invalid or unusual input. All errors therefore come from the Python code. Start reading at
+`_core.pyi`.
 
-The last line names the C sources that this Python is written for, by their digest; `make native` keeps it true. A build
-of other sources is not used. A release with other C thereby has another last line, and a controller that takes it while
-it runs goes on in Python until its next start. See docs/decisions/017-optional-c-extension.md.
+The last line of this file holds the digest of the matching C sources, which `make native` updates. A build from other
+sources is ignored. After a hot upgrade to a release with different C code, a controller uses the Python implementation
+until it restarts. See docs/decisions/017-optional-c-extension.md.
 """
 
 from __future__ import annotations
@@ -14,15 +15,16 @@ import os
 import sys
 from typing import Any
 
-__all__ = ["core", "state"]
+__all__ = ["core", "native_status"]
 
 
-def state() -> str:
-    """Whether the core is in use, and why not, for `flurm status`."""
-    return _state
+def native_status() -> str:
+    """Return a line for `flurm status` that says whether the C extension is in use, and if not, why."""
+    return _status
 
 
 def _load(sources: str) -> tuple[Any, str]:
+    """Import the C extension if it matches the digest `sources`. Return (module or None, status text)."""
     if os.environ.get("FLURM_NATIVE") == "0":
         return None, "off (FLURM_NATIVE=0): using the pure Python implementation"
     try:
@@ -39,21 +41,21 @@ def _load(sources: str) -> tuple[Any, str]:
             None,
             "built for another release (reinstall or rebuild it, then restart): using the pure Python implementation",
         )
-    if not any(_core.use_libcrypto(os.fsencode(library)) for library in _libraries()):
+    if not any(_core.use_libcrypto(os.fsencode(library)) for library in _libcrypto_candidates()):
         return _core, "in use, but credentials are processed in Python because libcrypto was not found"
     return _core, "in use"
 
 
-def _libraries() -> list[str]:
-    """Where libcrypto may be: behind Python's own hashlib, or with the system. A Mac would look for a bare name in the
-    working directory."""
+def _libcrypto_candidates() -> list[str]:
+    """Return the libraries that may provide libcrypto: Python's `_hashlib`, then the system's."""
     try:
         import _hashlib
 
-        found = [_hashlib.__file__]
+        paths = [_hashlib.__file__]
     except (ImportError, AttributeError):
-        found = []
-    return found + (["libcrypto.so.3", "libcrypto.so.1.1"] if sys.platform == "linux" else [])
+        paths = []
+    # Use bare library names only on Linux, because macOS would search the working directory.
+    return paths + (["libcrypto.so.3", "libcrypto.so.1.1"] if sys.platform == "linux" else [])
 
 
-core, _state = _load(sources="7b8b9716869717d4")
+core, _status = _load(sources="7b8b9716869717d4")

@@ -1,8 +1,10 @@
-"""Builds the native core for the Python that runs this, with one call of the C compiler (`CC`, `CFLAGS`, `ARCHFLAGS`),
-and with another the starter (`flurm/node/starter.py`), and the interface of SPANK plugins (`flurm/node/spank`).
+"""Build script for FLURM's C code.
 
-Run as a script, by `make native`, it builds in place and writes the digest of the sources into the Python that uses
-them. Standard library only: the wheel is built by this.
+It builds the protocol extension for the running Python, the batch script starter and the SPANK interface library, with
+one compiler call each. It honours `CC`, `CFLAGS` and `ARCHFLAGS`.
+
+When `make native` runs it as a script, it builds in place and writes the source digests into the Python modules that
+check them. It uses only the standard library, because the wheel build runs it too.
 """
 
 from __future__ import annotations
@@ -21,76 +23,84 @@ from pathlib import Path
 __all__ = ["BuildError", "build", "build_spank", "build_starter", "digest"]
 
 HERE = Path(__file__).parent
-NODE = HERE.parents[1] / "flurm" / "node"
-_FLAGS = ("-std=gnu11", "-O3", "-DNDEBUG", "-fPIC", "-fvisibility=hidden", "-fstack-protector-strong", "-Wall")
-_LINKING = ("-bundle", "-undefined", "dynamic_lookup") if sys.platform == "darwin" else ("-shared", "-ldl", "-lm")
+NODE_DIR = HERE.parents[1] / "flurm" / "node"
+_COMPILE_FLAGS = ("-std=gnu11", "-O3", "-DNDEBUG", "-fPIC", "-fvisibility=hidden", "-fstack-protector-strong", "-Wall")
+_LINK_FLAGS = ("-bundle", "-undefined", "dynamic_lookup") if sys.platform == "darwin" else ("-shared", "-ldl", "-lm")
 
 
 class BuildError(Exception):
-    """This machine cannot build the core; the text says why."""
+    """The C code cannot be built on this host. The message gives the reason."""
 
 
 def digest(directory: Path = HERE) -> str:
-    """What names the C sources in a directory."""
+    """Return a short SHA-256 digest of the C sources and headers in `directory`."""
     return hashlib.sha256(b"".join(path.read_bytes() for path in sorted(directory.glob("*.[ch]")))).hexdigest()[:16]
 
 
 def build(directory: Path = HERE, flags: Iterable[str] = ()) -> Path:
-    """Make the extension of the sources in a directory, beside them. Raises BuildError."""
+    """Compile the C extension in `directory` and return its path. Raises BuildError."""
     headers = sysconfig.get_path("include")
     if not Path(headers, "Python.h").exists():
         raise BuildError(f"Python's headers are not in {headers} (on Debian, install python3-dev)")
     target = directory / f"_core{sysconfig.get_config_var('EXT_SUFFIX')}"
     sources = map(str, sorted(directory.glob("*.c")))
-    return _compile(target, [f"-I{headers}", f'-DSOURCES="{digest(directory)}"', *flags, *sources, *_LINKING])
+    return _compile(target, [f"-I{headers}", f'-DSOURCES="{digest(directory)}"', *flags, *sources, *_LINK_FLAGS])
 
 
-def build_starter(directory: Path = NODE, flags: Iterable[str] = ()) -> Path | None:
-    """Make the program that starts plain batch scripts, beside its source; it is for Linux. Raises BuildError."""
+def build_starter(directory: Path = NODE_DIR, flags: Iterable[str] = ()) -> Path | None:
+    """Compile the helper program that starts simple batch scripts, and return its path.
+
+    Returns None on systems other than Linux. Raises BuildError.
+    """
     if sys.platform != "linux":
         return None
-    defined = ["-D_FILE_OFFSET_BITS=64", f'-DSOURCES="{digest(directory)}"']
-    return _compile(directory / "_starter", [*defined, *flags, str(directory / "starter.c")])
+    defines = ["-D_FILE_OFFSET_BITS=64", f'-DSOURCES="{digest(directory)}"']
+    return _compile(directory / "_starter", [*defines, *flags, str(directory / "starter.c")])
 
 
-def build_spank(directory: Path = NODE / "spank") -> Path | None:
-    """Make the library that SPANK plugins call, beside its source; it is for Linux. Raises BuildError."""
+def build_spank(directory: Path = NODE_DIR / "spank") -> Path | None:
+    """Compile the library that SPANK plugins call, and return its path.
+
+    Returns None on systems other than Linux. Raises BuildError.
+    """
     if sys.platform != "linux":
         return None
     return _compile(directory / "libspank.so", [str(directory / "interface.c"), "-shared"])
 
 
 def _compile(target: Path, arguments: list[str]) -> Path:
-    draft = target.with_name(f"draft-{os.getpid()}.so")  # whoever runs the old file keeps it
-    own = shlex.split(f"{os.environ.get('CFLAGS', '')} {os.environ.get('ARCHFLAGS', '')}")
-    command = [*_compiler(), *_FLAGS, *own, *arguments, "-o", str(draft)]
+    """Run the C compiler and atomically replace `target` with its output. Raises BuildError."""
+    temp_path = target.with_name(f"draft-{os.getpid()}.so")  # Running processes keep using the old file.
+    env_flags = shlex.split(f"{os.environ.get('CFLAGS', '')} {os.environ.get('ARCHFLAGS', '')}")
+    command = [*_find_compiler(), *_COMPILE_FLAGS, *env_flags, *arguments, "-o", str(temp_path)]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
-        if done.returncode:
-            raise BuildError(f"{command[0]} has failed\n{done.stderr}".strip())
-        return draft.replace(target)
+        result = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+        if result.returncode:
+            raise BuildError(f"{command[0]} has failed\n{result.stderr}".strip())
+        return temp_path.replace(target)
     except OSError as error:
         raise BuildError(f"{error.filename}: {error.strerror}") from error
 
 
-def _compiler() -> list[str]:
-    """The one that is asked for, the one that Python was built with, or the system's."""
-    if asked := os.environ.get("CC"):
-        return shlex.split(asked)
-    pythons = shlex.split(sysconfig.get_config_var("CC") or "cc")
-    return pythons if shutil.which(pythons[0]) else ["cc"]
+def _find_compiler() -> list[str]:
+    """Return the C compiler command: `CC`, else the compiler that built Python, else `cc`."""
+    if env_cc := os.environ.get("CC"):
+        return shlex.split(env_cc)
+    python_cc = shlex.split(sysconfig.get_config_var("CC") or "cc")
+    return python_cc if shutil.which(python_cc[0]) else ["cc"]
 
 
 def _main() -> None:
-    for user, lead in ((HERE / "__init__.py", '_load(sources="'), (NODE / "starter.py", 'SOURCES = "')):
-        before = user.read_text()
-        if (after := re.sub(rf"(?<={re.escape(lead)})\w+", digest(user.parent), before)) != before:
-            user.write_text(after)
-    for what, make in (("native core", build), ("starter", build_starter)):
+    """Update the source digests and build all components in place, printing any build errors."""
+    for module_path, prefix in ((HERE / "__init__.py", '_load(sources="'), (NODE_DIR / "starter.py", 'SOURCES = "')):
+        before = module_path.read_text()
+        if (after := re.sub(rf"(?<={re.escape(prefix)})\w+", digest(module_path.parent), before)) != before:
+            module_path.write_text(after)
+    for component, builder in (("native core", build), ("starter", build_starter)):
         try:
-            make()
+            builder()
         except BuildError as error:
-            print(f"cannot build the {what}; FLURM will use the Python implementation: {error}", file=sys.stderr)
+            print(f"cannot build the {component}; FLURM will use the Python implementation: {error}", file=sys.stderr)
     try:
         build_spank()
     except BuildError as error:

@@ -1,0 +1,1 @@
+"""Tests of accounting: the job history, the registry, flurmdbd and embedded accounting."""

@@ -1,17 +1,19 @@
 import pytest
 
-from tests.accounting.ledger import Ledger
-from tests.accounting.office import why_not
+from tests.accounting.ledger import AccountingHarness
+from tests.accounting.office import accounting_skip_reason
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _real_programs(request):
-    if request.node.get_closest_marker("slurm") and (reason := why_not("22.05")):
+def _require_slurm(request):
+    """Skip modules marked `slurm` if Slurm or the database servers are unavailable."""
+    if request.node.get_closest_marker("slurm") and (reason := accounting_skip_reason("22.05")):
         pytest.skip(reason)
 
 
 @pytest.fixture
-def ledger(tmp_path):
-    made = Ledger(tmp_path)
-    yield made
-    made.close()
+def harness(tmp_path):
+    """Yield an in-process cluster with an accounting store."""
+    instance = AccountingHarness(tmp_path)
+    yield instance
+    instance.close()

@@ -1,20 +1,20 @@
-"""A cluster of pure rules with its books, and clients at its desks; no process and no socket."""
+"""A harness that connects the pure core to an accounting store, without processes or sockets."""
 
 import pytest
 
 from flurm.accounting import reports
-from flurm.accounting.books import Books
-from flurm.accounting.chronicle import reports_of
-from flurm.accounting.desk import Desk
-from flurm.accounting.keeper import Keeper
-from flurm.accounting.requests import answer
+from flurm.accounting.books import AccountingStore
+from flurm.accounting.chronicle import events_for_change
+from flurm.accounting.desk import ClientSession
+from flurm.accounting.keeper import AccountingBackend
+from flurm.accounting.requests import handle_request
 from flurm.config import Config
-from flurm.config.accounting import accounting_of
+from flurm.config.accounting import build_accounting_settings
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Cluster
-from flurm.core.watching import watched
-from flurm.net.persistent import TurnedDown
+from flurm.core.watching import apply_tracked
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as w
 from protocol.codec import decode_body, encode_body
 from protocol.constants import DbdMessageType as Dbd
@@ -26,69 +26,89 @@ UIDS = {"root": 0, "ann": 71001, "ben": 71002}
 ANN, BEN = UIDS["ann"], UIDS["ben"]
 
 
-class Ledger(World, Keeper):
+class AccountingHarness(World, AccountingBackend):
+    """An in-process cluster that records the accounting events of each command and serves slurmdbd requests."""
+
     config = None
 
     def __init__(self, directory, **slurm):
         self.config = Config(slurm=slurm)
-        Keeper.__init__(self, Books(directory, cluster="cluster"))
+        AccountingBackend.__init__(self, AccountingStore(directory, cluster="cluster"))
         World.__init__(self, begin=Cluster(machine_version=2))
 
     def do(self, command):
+        """Apply a command, queue its accounting events and return its reply."""
         if isinstance(command, c.Configure):
-            command = command.with_(accounting=accounting_of(self.config))
+            command = command.with_(accounting=build_accounting_settings(self.config))
         self.log.append(command)
-        change = watched(self.cluster, c.decode(c.encode(command)))
-        self.note(len(self.log), command.now_s, list(reports_of(change, str.encode)))
+        change = apply_tracked(self.cluster, c.decode(c.encode(command)))
+        self.queue_events(len(self.log), command.now_s, list(events_for_change(change, str.encode)))
         self.cluster, reply, self.effects = change.outcome
         return reply
 
     def registry(self):
         return self.cluster.registry
 
-    def commit(self, based_on, rows, told):
-        return self.do(c.ChangeRegistry(based_on, rows, reports.encode(told), now_s=self.now_s)) == Done()
+    def commit(self, base_version, rows, events):
+        return self.do(c.ChangeRegistry(base_version, rows, reports.encode_events(events), now_s=self.now_s)) == Done()
 
-    def client(self, uid=0, whole=False, version=NEWEST, cluster=""):
-        """What asks in his name; `commit` is asked for with no words. Of a list he gets the items, unless `whole`."""
-        desk = Desk(self, uid, version, cluster)
+    def client(self, uid=0, full_reply=False, version=NEWEST, cluster=""):
+        """Open a session as `uid` and return a function that sends slurmdbd requests on it.
 
-        def ask(number=Dbd.DBD_FINI, record=None):
-            with pytest.MonkeyPatch.context() as host:
-                host.setattr("flurm.bridge.users.uid_of", UIDS.get)
-                kind, body = answer(number, w.DbdFini(commit=1) if number == Dbd.DBD_FINI else record, desk)
+        Calling the function without arguments commits. It returns the items of a list reply, unless `full_reply` is
+        set.
+        """
+        session = ClientSession(self, uid, version, cluster)
+
+        def request(msg_type=Dbd.DBD_FINI, record=None):
+            """Send one request (by default a commit) and return the reply. Raise an exception on an error reply."""
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr("flurm.bridge.users.uid_of", UIDS.get)
+                reply_type, body = handle_request(
+                    msg_type, w.DbdFini(commit=1) if msg_type == Dbd.DBD_FINI else record, session
+                )
             body = decode_body(
-                kind, bytes(body) if isinstance(body, bytearray) else encode_body(kind, body, NEWEST), NEWEST
+                reply_type,
+                bytes(body) if isinstance(body, bytearray) else encode_body(reply_type, body, NEWEST),
+                NEWEST,
             )
             if isinstance(body, w.PersistReply) and body.rc:
-                raise TurnedDown(body.rc, body.comment)
-            return body if whole else getattr(body, "items", body)
+                raise PersistentRpcError(body.rc, body.comment)
+            return body if full_reply else getattr(body, "items", body)
 
-        return ask
+        return request
 
-    def add(self, account, *users, parent=None, level=0, by=0):
-        ask, where = self.client(by), w.DbAddAssocCond([account], w.DbAssocMembers(parent_acct=parent), user_list=users)
+    def add(self, account, *users, parent=None, admin_level=0, as_uid=0):
+        """Create `account` if it is missing, add `users` to it and commit."""
+        request, cond = (
+            self.client(as_uid),
+            w.DbAddAssocCond([account], w.DbAssocMembers(parent_acct=parent), user_list=users),
+        )
         if self.registry().association("cluster", account) is None:
-            ask(Dbd.DBD_ADD_ACCOUNTS_COND, w.DbdAddAccounts(where))
+            request(Dbd.DBD_ADD_ACCOUNTS_COND, w.DbdAddAccounts(cond))
         if users:
-            ask(Dbd.DBD_ADD_USERS_COND, w.DbdAddUsers(where, w.DbUser(level)))
-        ask()
+            request(Dbd.DBD_ADD_USERS_COND, w.DbdAddUsers(cond, w.DbUser(admin_level)))
+        request()
 
-    def coordinate(self, account, user):
-        ask = self.client()
-        ask(Dbd.DBD_ADD_ACCOUNT_COORDS, w.DbdAccountCoords([account], named(user)))
-        ask()
+    def add_coordinator(self, account, user):
+        """Make `user` a coordinator of `account`."""
+        request = self.client()
+        request(Dbd.DBD_ADD_ACCOUNT_COORDS, w.DbdAccountCoords([account], user_filter(user)))
+        request()
 
     def sacct(self, uid=0, **cond):
+        """Return the job records that match `cond` and are visible to `uid`, including earlier runs."""
         flags = JobCondFlag.DUP | JobCondFlag.NO_TRUNC
         return self.client(uid)(Dbd.DBD_GET_JOBS_COND, w.DbJobCond(**{"flags": flags, "usage_start": 1} | cond))
 
-    def run(self, seconds=10, **asked):
-        job = self.start(**{"digest": "script"} | asked)
+    def run(self, seconds=10, **spec):
+        """Run a batch job for `seconds` of virtual time and return its ID."""
+        job = self.start(**{"digest": "script"} | spec)
         self.now_s += seconds
         self.end(job)
         return job
 
 
-def named(user):
+def user_filter(user):
+    """Return a slurmdbd filter that matches one user."""
     return w.DbUserCond(assoc_cond=w.DbAssocCond(user_list=[user]))

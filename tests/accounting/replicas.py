@@ -15,14 +15,14 @@ from click.testing import CliRunner
 
 from actors.names import STATE_MANAGER
 from actors.net import proposals
-from actors.net.members import Members
-from flurm.accounting.errors import Away
+from actors.net.members import Membership
+from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history.database import Database
 from flurm.cli.main import group
 from flurm.core import commands
 from flurm.core.jobs.targets import Target
-from flurm.net.persistent import TurnedDown, connect
-from flurm.net.rpc import Unreachable
+from flurm.net.persistent import PersistentRpcError, connect_to_accounting
+from flurm.net.rpc import UnreachableError
 from flurm.raft.effects import TakeSnapshot
 from protocol import messages as w
 from protocol.auth import MungeKey, Signer
@@ -30,8 +30,8 @@ from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from tests.accounting.office import POSTGRES
-from tests.application.controllers import until
-from tests.application.three import KEY, Three
+from tests.application.controllers import wait_until
+from tests.application.three import KEY, ThreeControllers
 from tests.ports import free_ports
 from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.sandbox import PATH
@@ -39,23 +39,27 @@ from tests.slurm.sandbox import PATH
 TIMEOUT_S = 40
 
 
-def daemon(place, port):
+def start_flurmdbd(directory, port):
+    """Start flurmdbd on a loopback port with a SQLite database in `directory`, and return the process."""
     conf = f"DbdHost=localhost DbdAddr=127.0.0.1 DbdPort={port} CommunicationParameters=NoInAddrAny"
-    conf += f" SlurmUser={os.getuid()} PidFile={place}/pid StorageLoc=sqlite:///{place}/db"
-    (place / "slurmdbd.conf").write_text(conf.replace(" ", "\n"))
-    (place / "slurmdbd.conf").chmod(0o600)
-    (place / "dbd.toml").write_text(f'[flurm]\nmunge_key = "{place}/munge.key"\nstate_dir = "{place}/own"\n')
-    env = {"SLURM_CONF": f"{place}/slurm.conf", "FLURM_CONF": f"{place}/dbd.toml"}
+    conf += f" SlurmUser={os.getuid()} PidFile={directory}/pid StorageLoc=sqlite:///{directory}/db"
+    (directory / "slurmdbd.conf").write_text(conf.replace(" ", "\n"))
+    (directory / "slurmdbd.conf").chmod(0o600)
+    (directory / "dbd.toml").write_text(
+        f'[flurm]\nmunge_key = "{directory}/munge.key"\nstate_dir = "{directory}/own"\n'
+    )
+    env = {"SLURM_CONF": f"{directory}/slurm.conf", "FLURM_CONF": f"{directory}/dbd.toml"}
     return subprocess.Popen([PROGRAMS / "flurmdbd", "-D"], env=os.environ | env)
 
 
-def jobs_at(port):
+def unfinished_job_ids(port):
+    """Return the IDs of unfinished jobs in the daemon on `port`, or an empty list if it is unreachable."""
     try:
-        with connect([("127.0.0.1", port)], "three", Signer(MungeKey(KEY), 0, 0)) as connection:
-            unended = w.DbJobCond(db_flags=DbJobFlag.NOTSET, flags=JobCondFlag.RUNAWAY)
-            found = connection.ask(Dbd.DBD_GET_JOBS_COND, unended)
-            return [job.jobid for job in found.items or ()]
-    except Unreachable:
+        with connect_to_accounting([("127.0.0.1", port)], "three", Signer(MungeKey(KEY), 0, 0)) as connection:
+            cond = w.DbJobCond(db_flags=DbJobFlag.NOTSET, flags=JobCondFlag.RUNAWAY)
+            reply = connection.ask(Dbd.DBD_GET_JOBS_COND, cond)
+            return [job.jobid for job in reply.items or ()]
+    except UnreachableError:
         return []
 
 
@@ -80,7 +84,7 @@ def database_server(kind):
         subprocess.run(create.split(), user=user, cwd=data, env={"PATH": PATH}, check=True)
         with subprocess.Popen(serve.split(), user=user, cwd=data, env={"PATH": PATH}) as server:
             try:
-                until(lambda: _accepts_connections(url), TIMEOUT_S)
+                wait_until(lambda: _accepts_connections(url), TIMEOUT_S)
                 yield url
             finally:
                 server.send_signal(signal.SIGQUIT)
@@ -89,14 +93,14 @@ def database_server(kind):
 def _accepts_connections(url):
     try:
         Database(url).close()
-    except Away:
+    except AccountingUnavailableError:
         return False
     return True
 
 
 def job_filter(ids):
     """Return a filter for these jobs. It also matches held jobs, which a time window does not."""
-    steps = [w.SelectedStep(w.StepId(0, each, NO_VAL, NO_VAL), NO_VAL, NO_VAL) for each in ids]
+    steps = [w.SelectedStep(w.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL) for job_id in ids]
     return w.DbJobCond(db_flags=DbJobFlag.NOTSET, flags=JobCondFlag.NO_TRUNC, step_list=steps)
 
 
@@ -110,22 +114,23 @@ def corrupt_table(file, table):
         opened.write(b"\xff" * size)
 
 
-class Replicas(Three):
+class Replicas(ThreeControllers):
     """Three controllers that compact their logs and purge ended jobs quickly. `ids` lists all submitted jobs."""
 
-    def __init__(self, place, *, daemon_port=None, **settings):
+    def __init__(self, directory, *, daemon_port=None, **settings):
         if daemon_port:
-            where = {"Type": "accounting_storage/slurmdbd", "Host": "127.0.0.1", "Port": str(daemon_port)}
-            settings |= {f"slurm.AccountingStorage{key}": text for key, text in where.items()}
+            storage = {"Type": "accounting_storage/slurmdbd", "Host": "127.0.0.1", "Port": str(daemon_port)}
+            settings |= {f"slurm.AccountingStorage{key}": text for key, text in storage.items()}
         timing = {"raft_election_timeout": [700, 1400], "raft_heartbeat_interval": 100}
-        super().__init__(place, raft_snapshot_interval=10, min_job_age=1, **timing, **settings)
+        super().__init__(directory, raft_snapshot_interval=10, min_job_age=1, **timing, **settings)
         self.ids, self.daemon_port, self.stopped = [], daemon_port, set()
 
     def env(self, name):
         return self.controllers[name].system.env
 
     def store(self, name):
-        return self.place / name / "state/accounting/history.db"
+        """Return the path of a controller's history database."""
+        return self.directory / name / "state/accounting/history.db"
 
     def run_jobs(self, count):
         """Submit and cancel jobs, and purge them, so that only their accounting records remain."""
@@ -134,25 +139,28 @@ class Replicas(Three):
             self.controllers[name].system,
             [self.client(name).submit("true", priority=0) for _ in range(count)],
         )
-        for each in ids:
-            proposals.propose(system, commands.KillJob(0, Target(each), now_s=int(time.time())), lambda: False)
+        for job_id in ids:
+            proposals.propose(system, commands.KillJob(0, Target(job_id), now_s=int(time.time())), lambda: False)
         self.ids += ids
         self.await_applied()
-        until(lambda: not self.env(name).published.cluster.jobs, TIMEOUT_S)
+        wait_until(lambda: not self.env(name).published.cluster.jobs, TIMEOUT_S)
         self.await_applied()
 
     def await_applied(self):
+        """Wait until all running controllers have applied the same log index."""
         running = self.controllers.keys() - self.stopped
-        until(lambda: len({self.applied(name) for name in running}) == 1, TIMEOUT_S)
+        wait_until(lambda: len({self.applied_index(name) for name in running}) == 1, TIMEOUT_S)
 
     def snapshot(self, name):
-        index, system = self.applied(name), self.controllers[name].system
+        """Make a controller take a Raft snapshot and wait for it."""
+        index, system = self.applied_index(name), self.controllers[name].system
 
         def is_taken():
+            """Return whether the snapshot exists, and request it if it does not."""
             newest = system.env.store.snapshots.newest().snapshot
             return (newest and newest.index >= index) or system.cast(STATE_MANAGER, TakeSnapshot(index))
 
-        until(is_taken, TIMEOUT_S)
+        wait_until(is_taken, TIMEOUT_S)
 
     def stop(self, name):
         """Stop a controller after a snapshot, so that it replays nothing at its next start."""
@@ -161,9 +169,10 @@ class Replicas(Three):
         self.stopped.add(name)
 
     def start(self, name):
+        """Restart a stopped controller and wait until it has caught up."""
         self.start_again(name)
         self.stopped.remove(name)
-        until(lambda: self.controllers[name].listener.is_open, TIMEOUT_S)
+        wait_until(lambda: self.controllers[name].listener.is_open, TIMEOUT_S)
         self.await_applied()
 
     def miss_jobs(self, name):
@@ -174,44 +183,49 @@ class Replicas(Three):
             self.snapshot(other)
         self.start(name)
 
-    def lead(self, name):
-        if not self.env(name).published.in_charge:
-            Members(self.controllers[name].system).take_over()
-        until(lambda: self.env(name).published.in_charge, TIMEOUT_S)
+    def make_leader(self, name):
+        """Transfer leadership to a controller and wait until it is the active leader."""
+        if not self.env(name).published.is_active_leader:
+            Membership(self.controllers[name].system).take_over()
+        wait_until(lambda: self.env(name).published.is_active_leader, TIMEOUT_S)
 
     def connect(self, name, uid=None):
+        """Open a slurmdbd connection to flurmdbd if there is one, otherwise to the named controller."""
         address = ("127.0.0.1", self.daemon_port) if self.daemon_port else (self.hosts[name], self.port)
-        return connect([address], "three", Signer(MungeKey(KEY), os.getuid() if uid is None else uid, 0))
+        return connect_to_accounting([address], "three", Signer(MungeKey(KEY), os.getuid() if uid is None else uid, 0))
 
     def sacct(self, name, uid=None):
         """Return the ids of the ended jobs that a client of this controller sees."""
         with self.connect(name, uid) as connection:
-            found = connection.ask(Dbd.DBD_GET_JOBS_COND, job_filter(self.ids))
-        return [job.jobid for job in found.items or () if job.end]
+            reply = connection.ask(Dbd.DBD_GET_JOBS_COND, job_filter(self.ids))
+        return [job.jobid for job in reply.items or () if job.end]
 
     def stored(self, name):
         """Return the ids of the jobs in this controller's own store."""
-        with self.env(name).accounts.books.current().reading() as connection:
+        with self.env(name).accounts.store.flushed_database().reading() as connection:
             return sorted(connection.exec_driver_sql("SELECT jobid FROM flurm_jobs").scalars())
 
     def await_all_jobs(self, read, name):
         """Wait until `read`, which is `sacct` or `stored`, returns every job."""
 
         def is_complete():
-            with contextlib.suppress(Away, TurnedDown, Unreachable):
+            with contextlib.suppress(AccountingUnavailableError, PersistentRpcError, UnreachableError):
                 return read(name) == self.ids
 
         with contextlib.suppress(AssertionError):
-            until(is_complete, TIMEOUT_S)
+            wait_until(is_complete, TIMEOUT_S)
         assert read(name) == self.ids
 
     def failure(self, name):
-        return self.env(name).failures.lasting().get("accounting", "")
+        """Return a controller's persistent accounting failure message, or an empty string."""
+        return self.env(name).failures.current_problems().get("accounting", "")
 
     def http(self, name, path):
+        """Return the body of a GET request to a controller's HTTP port."""
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with opener.open(f"http://{self.hosts[name]}:{self.http_port}{path}") as reply:
             return reply.read().decode()
 
-    def flurm(self, name, words):
-        return CliRunner().invoke(group, [*words.split(), "--config", str(self.controllers[name].config_path)])
+    def flurm(self, name, args):
+        """Run the `flurm` command in-process with a controller's configuration."""
+        return CliRunner().invoke(group, [*args.split(), "--config", str(self.controllers[name].config_path)])

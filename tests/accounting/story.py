@@ -1,13 +1,13 @@
-"""What is typed at Slurm's accounting commands, and what real slurmdbd and slurmctld make them print.
+"""Scripted scenarios for Slurm's accounting commands, with output recorded from slurmdbd and slurmctld.
 
-A file in `stories` has a command of root on each line, of another user behind `alice: `; besides:
+Each line of a scenario file is a command. It runs as root unless it has a prefix such as `alice: `. Other lines:
 
-    conf KEY=VALUE     a line of slurm.conf; `conf FILE`: all lines of a file beside `stories`
-    @24.11 ...         only with that release; `@24.11+`: from it on
-    until COMMAND      wait for it to succeed
-    past               a controller reports what `past.py` has
+    conf KEY=VALUE     a slurm.conf line; `conf FILE` includes a file next to the scenario directory
+    @24.11 ...         run only with that release; `24.11+` means that release or later
+    until COMMAND      wait for the command to succeed
+    past               report the sample history
 
-`python -m tests.accounting.story NAME...` records `golden/NAME.RELEASE` from real Slurm.
+`python -m tests.support.accounting.scenarios NAME...` records `golden/NAME.RELEASE` from real Slurm.
 """
 
 from __future__ import annotations
@@ -17,71 +17,73 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.accounting.office import Cast, Office
+from tests.accounting.office import AccountingSandbox, Deployment
 from tests.slurm.cluster import ALL_RELEASES
-from tests.slurm.sandbox import Outcome
+from tests.slurm.sandbox import CommandResult
 
 HERE = Path(__file__).parent
-WITH_JOBS = ("jobs", "enforced")
-"""These need a controller and nodes."""
-_HUNG_UP = "response to message type: DBD_FINI"
-"""slurmdbd 26.05 hangs up on whom it has refused something."""
+SCENARIOS_WITH_JOBS = ("jobs", "enforced")
+"""Scenarios that need a controller and nodes."""
+_DISCONNECT_MESSAGE = "response to message type: DBD_FINI"
+"""slurmdbd 26.05 disconnects a client after rejecting one of its requests."""
 _LINE = re.compile(r"(?:@(\S+) )?(?:(alice|bob): )?(.*)")
 
 
-def conf_in(story: Path) -> tuple[str, ...]:
-    """Its lines of slurm.conf."""
-    named = (line[5:] for line in story.read_text().splitlines() if line.startswith("conf "))
-    texts = (each if "=" in each else (story.parents[1] / each).read_text() for each in named)
+def read_scenario_conf(scenario: Path) -> tuple[str, ...]:
+    """Return the slurm.conf lines of a scenario."""
+    entries = (line[5:] for line in scenario.read_text().splitlines() if line.startswith("conf "))
+    texts = (entry if "=" in entry else (scenario.parents[1] / entry).read_text() for entry in entries)
     return tuple(line for text in texts for line in text.splitlines())
 
 
-def commands_in(story: Path, release: str) -> Iterator[tuple[str, str]]:
-    """Who types what; root has no name."""
-    for line in story.read_text().splitlines():
-        only, user, command = _LINE.fullmatch(line).groups()
-        is_meant = only in (None, release) or (only.endswith("+") and release >= only[:-1])
-        if is_meant and command and not command.startswith(("conf ", "#")):
+def read_scenario_commands(scenario: Path, release: str) -> Iterator[tuple[str, str]]:
+    """Yield (user, command) for each line that applies to `release`. The user is empty for root."""
+    for line in scenario.read_text().splitlines():
+        selector, user, command = _LINE.fullmatch(line).groups()
+        applies = selector in (None, release) or (selector.endswith("+") and release >= selector[:-1])
+        if applies and command and not command.startswith(("conf ", "#")):
             yield user or "", command
 
 
-def on_a_terminal(user: str, command: str, done: Outcome) -> str:
-    """A command and what came of it."""
-    errors = (f"! {each}" for each in done.stderr.splitlines() if not each.endswith(_HUNG_UP))
-    shown = [f"{user}$ {command}", *done.stdout.splitlines(), *errors, *([f"[{done.exit}]"] if done.exit else [])]
-    return "".join(f"{line.rstrip()}\n" for line in shown)
+def format_transcript(user: str, command: str, result: CommandResult) -> str:
+    """Format a command with its stdout, stderr and exit code as a transcript entry."""
+    errors = (f"! {error}" for error in result.stderr.splitlines() if not error.endswith(_DISCONNECT_MESSAGE))
+    lines = [f"{user}$ {command}", *result.stdout.splitlines(), *errors, *([f"[{result.exit}]"] if result.exit else [])]
+    return "".join(f"{line.rstrip()}\n" for line in lines)
 
 
-def office_for(name: str, cast: Cast, release: str) -> Office:
-    """One that is configured as the story wants it."""
-    return Office(cast, release, conf_in(HERE / "stories" / name))
+def sandbox_for(name: str, deployment: Deployment, release: str) -> AccountingSandbox:
+    """Start a sandbox with the configuration of the named scenario."""
+    return AccountingSandbox(deployment, release, read_scenario_conf(HERE / "stories" / name))
 
 
-def play(name: str, office: Office) -> str:
-    """What a terminal would show."""
-    shown = ""
-    for user, command in commands_in(HERE / "stories" / name, office.release):
+def run_scenario(name: str, sandbox: AccountingSandbox) -> str:
+    """Run a scenario and return its transcript."""
+    transcript = ""
+    for user, command in read_scenario_commands(HERE / "stories" / name, sandbox.release):
         if command == "past":
-            office.does(f"python -m tests.accounting.past {office.release}", host=True)
+            sandbox.check_output(f"python -m tests.accounting.past {sandbox.release}", host=True)
         elif command.startswith("until "):
-            office.until(command.removeprefix("until "))
+            sandbox.wait_until(command.removeprefix("until "))
         else:
-            shown += on_a_terminal(user, command, office.tries(command, user or "root"))
-    return shown
+            transcript += format_transcript(user, command, sandbox.try_run(command, user or "root"))
+    return transcript
 
 
-def golden(name: str, release: str) -> Path:
-    """Where real Slurm's answers are kept."""
+def golden_path(name: str, release: str) -> Path:
+    """Return the path of the transcript recorded from real Slurm."""
     return HERE / "golden" / f"{name}.{release}"
 
 
-def real(name: str, release: str) -> str:
-    """What real Slurm answers today."""
-    with office_for(name, Cast("slurmdbd", "mariadb", "slurmctld" * (name in WITH_JOBS), "slurmd"), release) as office:
-        return play(name, office)
+def run_on_slurm(name: str, release: str) -> str:
+    """Run a scenario against real Slurm and return its transcript."""
+    with sandbox_for(
+        name, Deployment("slurmdbd", "mariadb", "slurmctld" * (name in SCENARIOS_WITH_JOBS), "slurmd"), release
+    ) as sandbox:
+        return run_scenario(name, sandbox)
 
 
 if __name__ == "__main__":
-    for story in sys.argv[1:]:
-        for each in ALL_RELEASES:
-            golden(story, each).write_text(real(story, each))
+    for scenario_name in sys.argv[1:]:
+        for release_name in ALL_RELEASES:
+            golden_path(scenario_name, release_name).write_text(run_on_slurm(scenario_name, release_name))

@@ -1,39 +1,46 @@
-"""What sdiag says of reports that wait: sites watch that number, and wait for 0 before they take a controller away."""
+"""Tests of the DBD agent queue size in sdiag.
+
+Sites monitor this number and wait for it to reach 0 before they remove a controller.
+"""
 
 import pytest
 
-from flurm.accounting.outbox import LOT, Outbox
-from flurm.accounting.reports import Own
-from tests.accounting.office import Cast, Office, why_not
+from flurm.accounting.outbox import BATCH_SIZE, Outbox
+from flurm.accounting.reports import FlurmEventType
+from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.thorough import thorough_only
 
 
 @thorough_only
 @pytest.mark.slurm
-@pytest.mark.skipif(why_not("22.05") is not None, reason=str(why_not("22.05")))
-def test_sdiag_counts_the_reports_that_wait_for_the_daemon():
-    with Office(Cast("flurmdbd", controller="flurm"), nodes=("n1",)) as office:
-        office.does("sacctmgr -i shutdown; while [ -e /mnt/cluster/dbd.pid ]; do sleep 0.1; done")
-        office.does("for _ in 1 2 3; do srun true; done; sdiag --reset; scontrol update partition=debug maxtime=30")
-        assert int(office.does("sdiag | sed -n 's/DBD Agent queue size: //p'")) >= 6
-        office.start_keeper("flurmdbd")
-        office.until("sdiag | grep -q 'DBD Agent queue size: 0'", timeout_s=20)  # the audit trail is not for it
-        assert office.does("sacct -nXP -o jobname").split() == ["true"] * 3
+@pytest.mark.skipif(accounting_skip_reason("22.05") is not None, reason=str(accounting_skip_reason("22.05")))
+def test_sdiag_counts_events_queued_for_dbd():
+    with AccountingSandbox(Deployment("flurmdbd", controller="flurm"), nodes=("n1",)) as sandbox:
+        sandbox.check_output("sacctmgr -i shutdown; while [ -e /mnt/cluster/dbd.pid ]; do sleep 0.1; done")
+        sandbox.check_output(
+            "for _ in 1 2 3; do srun true; done; sdiag --reset; scontrol update partition=debug maxtime=30"
+        )
+        assert int(sandbox.check_output("sdiag | sed -n 's/DBD Agent queue size: //p'")) >= 6
+        sandbox.start_dbd("flurmdbd")
+        sandbox.wait_until("sdiag | grep -q 'DBD Agent queue size: 0'", timeout_s=20)  # Audit records do not count.
+        assert sandbox.check_output("sacct -nXP -o jobname").split() == ["true"] * 3
 
 
-def test_reports_count_in_memory_and_in_files_until_they_are_taken(tmp_path, monkeypatch):
-    monkeypatch.setattr("flurm.accounting.reports.encode", lambda told: bytes(len(told)))
-    monkeypatch.setattr("flurm.accounting.reports.decode", lambda data: [(Own.DEED, None)] * len(data))
+def test_backlog_counts_events_in_memory_and_on_disk_until_delivered(tmp_path, monkeypatch):
+    monkeypatch.setattr("flurm.accounting.reports.encode_events", lambda events: bytes(len(events)))
+    monkeypatch.setattr(
+        "flurm.accounting.reports.decode_events", lambda data: [(FlurmEventType.AUDIT, None)] * len(data)
+    )
     outbox = Outbox(tmp_path)
-    for index, count in enumerate((LOT, 3), 1):
-        outbox.add(index, 0, [(Own.DEED, None)] * count)
-    assert outbox.backlog == LOT + 3
+    for index, count in enumerate((BATCH_SIZE, 3), 1):
+        outbox.add(index, 0, [(FlurmEventType.AUDIT, None)] * count)
+    assert outbox.backlog == BATCH_SIZE + 3
     outbox.save()
-    assert outbox.backlog == LOT + 3
+    assert outbox.backlog == BATCH_SIZE + 3
 
-    after_a_restart = Outbox(tmp_path)
-    assert after_a_restart.backlog == 2
-    (number,) = after_a_restart.oldest()
-    assert after_a_restart.backlog == LOT + 1
-    after_a_restart.taken(number)
-    assert after_a_restart.backlog == 1
+    restarted = Outbox(tmp_path)
+    assert restarted.backlog == 2
+    (number,) = restarted.oldest_batches()
+    assert restarted.backlog == BATCH_SIZE + 1
+    restarted.mark_delivered(number)
+    assert restarted.backlog == 1

@@ -1,13 +1,13 @@
-"""Names with capitals beyond A to Z, which Slurm's programs leave as they are."""
+"""Tests of names with non-ASCII capital letters, which Slurm's programs do not convert to lower case."""
 
 import pytest
 
-from tests.accounting.office import Cast, Office, why_not
+from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
 CONF = "AccountingStorageEnforce=associations,qos", "PartitionName=Øst Nodes=n1 AllowAccounts=Økonomi AllowQos=Über"
-SET_UP = (
+SETUP_COMMANDS = (
     "add account ØKONOMI", "add account Århus parent=Økonomi", "add qos Über", "add user alice account=Århus",
     "modify user alice set qos+=Über",
     "add resource Ørsted server=s type=license count=1 cluster=testc percentallowed=100",
@@ -15,31 +15,31 @@ SET_UP = (
 
 
 @pytest.mark.parametrize(
-    ("keeper", "database", "whose"),
+    ("backend", "database", "prefix"),
     [("embedded", "sqlite", ""), ("embedded", "postgresql", "flurm "), ("slurmdbd", "mariadb", "")],
 )
-def test_such_an_account_is_made_charged_listed_and_rid_of_its_jobs(keeper, database, whose):
-    if reason := why_not("22.05"):
+def test_non_ascii_account_works_in_all_commands(backend, database, prefix):
+    if reason := accounting_skip_reason("22.05"):
         pytest.skip(reason)
-    with Office(Cast(keeper, database, "flurm"), conf=CONF, nodes=("n1",)) as office:
-        for each in SET_UP:
-            office.does(f"{whose}sacctmgr -i {each}")
-        office.until("scontrol show licenses | grep -q Ørsted@s")
-        office.does(f"{whose}sbatch -p Øst -A ÅRHUS -q Über -L Ørsted@s --wrap 'sleep 60'", "alice")
-        office.until(f"{whose}sacct -anPX -A Århus -q Über -o account,qos,state | grep -qx 'Århus|Über|RUNNING'")
-        assert office.does(f"{whose}squeue -h -A Århus -q Über -o '%a %q'") == "Århus Über\n"
-        assert "Århus|alice" in office.does(f"{whose}sshare -anP -A Århus -o account,user")
-        assert office.does(f"{whose}scancel -A Århus; squeue -h -t running") == ""
+    with AccountingSandbox(Deployment(backend, database, "flurm"), conf=CONF, nodes=("n1",)) as sandbox:
+        for args in SETUP_COMMANDS:
+            sandbox.check_output(f"{prefix}sacctmgr -i {args}")
+        sandbox.wait_until("scontrol show licenses | grep -q Ørsted@s")
+        sandbox.check_output(f"{prefix}sbatch -p Øst -A ÅRHUS -q Über -L Ørsted@s --wrap 'sleep 60'", "alice")
+        sandbox.wait_until(f"{prefix}sacct -anPX -A Århus -q Über -o account,qos,state | grep -qx 'Århus|Über|RUNNING'")
+        assert sandbox.check_output(f"{prefix}squeue -h -A Århus -q Über -o '%a %q'") == "Århus Über\n"
+        assert "Århus|alice" in sandbox.check_output(f"{prefix}sshare -anP -A Århus -o account,user")
+        assert sandbox.check_output(f"{prefix}scancel -A Århus; squeue -h -t running") == ""
 
 
-@pytest.mark.parametrize("whose", ["", "flurm "])
-def test_such_a_cluster_has_accounts_and_a_history(whose):
-    if reason := why_not("22.05"):
+@pytest.mark.parametrize("prefix", ["", "flurm "])
+def test_non_ascii_cluster_name_has_accounts_and_history(prefix):
+    if reason := accounting_skip_reason("22.05"):
         pytest.skip(reason)
     conf = "AccountingStorageEnforce=associations", "ClusterName=TROMSØ"
-    with Office(Cast("embedded", "sqlite", "flurm"), conf=conf, nodes=("n1",)) as office:
-        for each in ("account fisk", "user alice account=fisk"):
-            office.does(f"{whose}sacctmgr -i add {each} cluster=TROMSØ")
-        office.until(f"{whose}sbatch -M TROMSØ --wrap true", user="alice")
-        office.until(f"{whose}sacct -anPX -o cluster,account,state | grep -qx 'tromsØ|fisk|COMPLETED'")
-        assert "fisk|alice" in office.does(f"{whose}sshare -anP -o account,user")
+    with AccountingSandbox(Deployment("embedded", "sqlite", "flurm"), conf=conf, nodes=("n1",)) as sandbox:
+        for args in ("account fisk", "user alice account=fisk"):
+            sandbox.check_output(f"{prefix}sacctmgr -i add {args} cluster=TROMSØ")
+        sandbox.wait_until(f"{prefix}sbatch -M TROMSØ --wrap true", user="alice")
+        sandbox.wait_until(f"{prefix}sacct -anPX -o cluster,account,state | grep -qx 'tromsØ|fisk|COMPLETED'")
+        assert "fisk|alice" in sandbox.check_output(f"{prefix}sshare -anP -o account,user")

@@ -1,8 +1,8 @@
-"""A coordinator cannot give an association more than the accounts above it have."""
+"""Tests that a coordinator cannot give an association higher limits than its ancestor accounts have."""
 
 import pytest
 
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as w
 from protocol.constants import INFINITE
 from protocol.constants import DbdMessageType as Dbd
@@ -19,16 +19,17 @@ def add_user(client, account, **limits):
 
 
 @pytest.fixture
-def coordinator(ledger):
-    ledger.add("physics", "ann")
-    ledger.add("optics", parent="physics")
-    ledger.add("lasers", parent="optics")
-    ledger.coordinate("physics", "ann")
+def coordinator(harness):
+    """Return a client for ann, who coordinates an account with limits and two levels of subaccounts."""
+    harness.add("physics", "ann")
+    harness.add("optics", parent="physics")
+    harness.add("lasers", parent="optics")
+    harness.add_coordinator("physics", "ann")
     modify(
-        root := ledger.client(), "physics", priority=10, min_prio_thresh=10, grp_jobs=10, grp_tres="1=10", max_jobs=10
+        root := harness.client(), "physics", priority=10, min_prio_thresh=10, grp_jobs=10, grp_tres="1=10", max_jobs=10
     )
     root()
-    return ledger.client(ANN)
+    return harness.client(ANN)
 
 
 @pytest.mark.parametrize("change", [modify, add_user])
@@ -37,17 +38,17 @@ def coordinator(ledger):
     [{"priority": 11}, {"min_prio_thresh": 9}, {"grp_jobs": 11}, {"grp_tres": "1=11"}, {"max_jobs": 11}],
     ids=str,
 )
-def test_more_than_an_ancestor_has_is_refused(ledger, coordinator, change, limits):
-    before = ledger.registry().associations
-    with pytest.raises(TurnedDown) as refusal:
+def test_limit_beyond_that_of_an_ancestor_is_rejected(harness, coordinator, change, limits):
+    before = harness.registry().associations
+    with pytest.raises(PersistentRpcError) as error:
         change(coordinator, "lasers", **limits)
     coordinator()
-    assert refusal.value.number == Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT
-    assert ledger.registry().associations == before
+    assert error.value.code == Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT
+    assert harness.registry().associations == before
 
 
-def test_values_within_the_bounds_are_accepted(ledger, coordinator):
+def test_values_within_the_bounds_are_accepted(harness, coordinator):
     limits = {"priority": 10, "min_prio_thresh": 11, "grp_jobs": 9, "shares_raw": 99}
     modify(coordinator, "lasers", max_jobs=INFINITE, **limits)
     coordinator()
-    assert ledger.registry().association("cluster", "lasers").limits == limits
+    assert harness.registry().association("cluster", "lasers").limits == limits

@@ -1,4 +1,4 @@
-"""Who may do and see what, and clients that change the registry at the same time."""
+"""Tests of permissions in accounting client sessions, and of concurrent changes to the registry."""
 
 import re
 
@@ -6,13 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.accounting import uids
-from flurm.accounting.requests import REQUESTS, Who
+from flurm.accounting.requests import REQUESTS, Role
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.owner import owner_of
+from flurm.bridge.jobs.owner import authorize_owner
 from flurm.bridge.shares import share_info
 from flurm.core import commands as c
 from flurm.core.effects import Done, Rejected
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as w
 from protocol.codec import body_class
 from protocol.constants import INFINITE
@@ -20,224 +20,242 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PurgeFlag
 from protocol.errno import Errno
 from protocol.versions import NEWEST, Version
-from tests.accounting.ledger import ANN, BEN, Ledger, named
-from tests.application.controllers import until
+from tests.accounting.ledger import ANN, BEN, AccountingHarness, user_filter
+from tests.application.controllers import wait_until
 
 
-def code(ask, *request):
+def error_code(client, *request):
+    """Send a request and return its Slurm error number, or 0 on success."""
     try:
-        ask(*request)
-    except TurnedDown as refusal:
-        return refusal.number
+        client(*request)
+    except PersistentRpcError as error:
+        return error.code
     return 0
 
 
-@pytest.mark.parametrize("he", [Who.ANYBODY, Who.COORDINATORS, Who.OPERATORS, Who.ADMINISTRATORS])
-def test_every_request_is_refused_to_whom_it_is_not_for(ledger, he):
-    ledger.add("physics", "ann", level={Who.OPERATORS: 2, Who.ADMINISTRATORS: 3}.get(he, 0))
-    if he is Who.COORDINATORS:
-        ledger.coordinate("physics", "ann")
-    above = [number for number, request in REQUESTS.items() if [*Who].index(request.who) > [*Who].index(he)]
-    assert {code(ledger.client(ANN), number) for number in above} == {Errno.ESLURM_ACCESS_DENIED}
+@pytest.mark.parametrize("role", [Role.ANYBODY, Role.COORDINATORS, Role.OPERATORS, Role.ADMINISTRATORS])
+def test_requests_above_callers_privilege_are_denied(harness, role):
+    harness.add("physics", "ann", admin_level={Role.OPERATORS: 2, Role.ADMINISTRATORS: 3}.get(role, 0))
+    if role is Role.COORDINATORS:
+        harness.add_coordinator("physics", "ann")
+    forbidden = [
+        msg_type for msg_type, request in REQUESTS.items() if [*Role].index(request.role) > [*Role].index(role)
+    ]
+    assert {error_code(harness.client(ANN), msg_type) for msg_type in forbidden} == {Errno.ESLURM_ACCESS_DENIED}
 
 
 @pytest.mark.parametrize("uid", [0, BEN])
-def test_a_request_that_says_nothing_is_answered_and_changes_nothing_without_a_commit(ledger, uid):
-    ledger.add("physics", "ann")
-    ledger.run(user=ANN)
-    before = ledger.registry()
-    for number in set(Dbd) - {Dbd.DBD_ROLL_USAGE}:
-        code(ledger.client(uid), number, number in REQUESTS and body_class(number) and body_class(number)())
-    assert ledger.registry() == before and len(ledger.sacct()) == 1
+def test_empty_requests_get_replies_and_change_nothing_without_commit(harness, uid):
+    harness.add("physics", "ann")
+    harness.run(user=ANN)
+    before = harness.registry()
+    for msg_type in set(Dbd) - {Dbd.DBD_ROLL_USAGE}:
+        error_code(
+            harness.client(uid), msg_type, msg_type in REQUESTS and body_class(msg_type) and body_class(msg_type)()
+        )
+    assert harness.registry() == before and len(harness.sacct()) == 1
 
 
 @pytest.mark.parametrize("clusters", [None, ["test"]])
-def test_users_that_are_not_named_do_not_all_become_administrators(ledger, clusters):
-    ledger.add("physics", "ann")
-    everybody = w.DbUserCond(0, w.DbAssocCond(cluster_list=clusters, user_list=[]))
-    request = w.DbdModifyUsers(everybody, w.DbUser(admin_level=3))
-    assert code(ledger.client(), Dbd.DBD_MODIFY_USERS, request) == Errno.SLURM_NO_CHANGE_IN_DATA
+def test_empty_user_filter_does_not_promote_all_users(harness, clusters):
+    harness.add("physics", "ann")
+    empty_filter = w.DbUserCond(0, w.DbAssocCond(cluster_list=clusters, user_list=[]))
+    request = w.DbdModifyUsers(empty_filter, w.DbUser(admin_level=3))
+    assert error_code(harness.client(), Dbd.DBD_MODIFY_USERS, request) == Errno.SLURM_NO_CHANGE_IN_DATA
 
 
-def test_a_coordinator_keeps_below_his_account(ledger):
-    ledger.add("physics", "ann")
-    ledger.add("optics", parent="physics")
-    ledger.add("biology", "ben")
-    ledger.coordinate("physics", "ann")
-    more, under = w.DbAssocMembers(shares_raw=99), w.DbAssocMembers(parent_acct="physics")
+def test_coordinator_is_confined_to_own_subtree(harness):
+    harness.add("physics", "ann")
+    harness.add("optics", parent="physics")
+    harness.add("biology", "ben")
+    harness.add_coordinator("physics", "ann")
+    more_shares, reparent = w.DbAssocMembers(shares_raw=99), w.DbAssocMembers(parent_acct="physics")
     for request in (
-        (Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(w.DbAssocCond(["physics"]), more)),
-        (Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(w.DbAssocCond(["biology"]), under)),
-        (Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(w.DbAssocCond(["optics"]), replace(under, parent_acct="root"))),
-        (Dbd.DBD_ADD_ACCOUNT_COORDS, w.DbdAccountCoords(["biology"], named("ann"))),
+        (Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(w.DbAssocCond(["physics"]), more_shares)),
+        (Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(w.DbAssocCond(["biology"]), reparent)),
+        (Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(w.DbAssocCond(["optics"]), replace(reparent, parent_acct="root"))),
+        (Dbd.DBD_ADD_ACCOUNT_COORDS, w.DbdAccountCoords(["biology"], user_filter("ann"))),
         (Dbd.DBD_ADD_ASSOCS, w.DbdAssocs([w.DbAssocMembers(acct="biology", cluster="cluster", user="ann")])),
         (Dbd.DBD_ADD_USERS, w.DbdUsers([w.DbUser(3, name="friend")])),
-        (Dbd.DBD_MODIFY_USERS, w.DbdModifyUsers(named("ben"), w.DbUser(default_acct="biology"))),
-        (Dbd.DBD_REMOVE_USERS, named("ben")),
+        (Dbd.DBD_MODIFY_USERS, w.DbdModifyUsers(user_filter("ben"), w.DbUser(default_acct="biology"))),
+        (Dbd.DBD_REMOVE_USERS, user_filter("ben")),
     ):
-        assert code(ledger.client(ANN), *request) == Errno.ESLURM_ACCESS_DENIED, request
+        assert error_code(harness.client(ANN), *request) == Errno.ESLURM_ACCESS_DENIED, request
 
 
 @pytest.mark.parametrize(
-    ("version", "no_default", "too_much"),
+    ("version", "default_qos_error", "limit_error"),
     [
         (Version.V22_05, Errno.ESLURM_INVALID_QOS, Errno.ESLURM_ACCESS_DENIED),
         (Version.V24_11, Errno.ESLURM_NO_REMOVE_DEFAULT_QOS, Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT),
     ],
 )
-def test_a_refusal_has_the_closest_number_for_which_the_client_has_words(ledger, version, no_default, too_much):
-    def new(**values):
+def test_error_number_is_closest_one_known_to_client_release(harness, version, default_qos_error, limit_error):
+    def add_assoc_request(**values):
         return Dbd.DBD_ADD_ASSOCS, w.DbdAssocs([w.DbAssocMembers(acct="physics", cluster="cluster", **values)])
 
-    ledger.add("physics", "ann")
-    ledger.add("biology", "ben")
-    ledger.coordinate("physics", "ann")
-    root = ledger.client()
+    harness.add("physics", "ann")
+    harness.add("biology", "ben")
+    harness.add_coordinator("physics", "ann")
+    root = harness.client()
     root(Dbd.DBD_ADD_QOS, w.DbdQosList([w.DbQos(name="long")]))
     root()
-    assert code(ledger.client(version=version), *new(user="ben", def_qos_id=2)) == no_default
-    assert code(ledger.client(ANN, version=version), *new(user="ben", qos_list=["2"])) == too_much
+    assert (
+        error_code(harness.client(version=version), *add_assoc_request(user="ben", def_qos_id=2)) == default_qos_error
+    )
+    assert (
+        error_code(harness.client(ANN, version=version), *add_assoc_request(user="ben", qos_list=["2"])) == limit_error
+    )
 
 
-def test_a_user_chooses_his_own_default_qos_among_those_he_has_and_nothing_else(ledger):
-    def of(*users, **values):
+def test_user_may_only_set_own_default_qos_to_an_allowed_one(harness):
+    def modify_request(*users, **values):
         return Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(w.DbAssocCond(user_list=[*users]), w.DbAssocMembers(**values))
 
-    ledger.add("physics", "ann", "ben")
-    root, ann = ledger.client(), ledger.client(ANN)
+    harness.add("physics", "ann", "ben")
+    root, ann = harness.client(), harness.client(ANN)
     root(Dbd.DBD_ADD_QOS, w.DbdQosList([w.DbQos(name="long"), w.DbQos(name="urgent")]))
-    root(*of("ann", "ben", qos_list=["+2"], max_jobs=1))
+    root(*modify_request("ann", "ben", qos_list=["+2"], max_jobs=1))
     root()
-    assert code(ann, *of("ann", def_qos_id=3)) == Errno.ESLURM_NO_REMOVE_DEFAULT_QOS
-    for more in ({"max_jobs": INFINITE}, {"max_tres_pj": "1=-1"}, {"qos_list": [""]}, {"comment": ""}):
-        assert code(ann, *of("ann", def_qos_id=2, **more)) == Errno.ESLURM_ACCESS_DENIED, more
-    for whose in (["ben"], ["ann", "ben"], ["nobody"], []):
-        assert code(ann, *of(*whose, def_qos_id=2)) == Errno.ESLURM_ACCESS_DENIED, whose
-    ann(*of("ann", def_qos_id=2))
+    assert error_code(ann, *modify_request("ann", def_qos_id=3)) == Errno.ESLURM_NO_REMOVE_DEFAULT_QOS
+    for extra in ({"max_jobs": INFINITE}, {"max_tres_pj": "1=-1"}, {"qos_list": [""]}, {"comment": ""}):
+        assert error_code(ann, *modify_request("ann", def_qos_id=2, **extra)) == Errno.ESLURM_ACCESS_DENIED, extra
+    for names in (["ben"], ["ann", "ben"], ["nobody"], []):
+        assert error_code(ann, *modify_request(*names, def_qos_id=2)) == Errno.ESLURM_ACCESS_DENIED, names
+    ann(*modify_request("ann", def_qos_id=2))
     ann()
-    assert [ledger.job(ledger.submit(user=each)).spec.qos for each in (ANN, BEN)] == ["long", "normal"]
+    assert [harness.job(harness.submit(user=uid)).spec.qos for uid in (ANN, BEN)] == ["long", "normal"]
 
 
-def test_a_coordinator_does_not_draw_a_strangers_jobs_into_his_account(ledger):
-    ledger.add("physics", "ann")
-    ledger.add("biology", "ben")
-    ledger.coordinate("physics", "ann")
-    his_default = w.DbdAssocs([w.DbAssocMembers(acct="physics", cluster="cluster", user="ben", is_def=1)])
-    assert code(ledger.client(ANN), Dbd.DBD_ADD_ASSOCS, his_default) == Errno.ESLURM_ACCESS_DENIED
+def test_coordinator_cannot_change_default_account_of_outside_user(harness):
+    harness.add("physics", "ann")
+    harness.add("biology", "ben")
+    harness.add_coordinator("physics", "ann")
+    default_assoc = w.DbdAssocs([w.DbAssocMembers(acct="physics", cluster="cluster", user="ben", is_def=1)])
+    assert error_code(harness.client(ANN), Dbd.DBD_ADD_ASSOCS, default_assoc) == Errno.ESLURM_ACCESS_DENIED
 
 
-def test_a_coordinator_does_not_gain_an_account_by_way_of_another_cluster(ledger):
-    ledger.add("biology", "ben")
-    (root := ledger.client())(Dbd.DBD_ADD_CLUSTERS, w.DbdClusters([w.DbCluster(name="other")]))
+def test_coordinator_cannot_gain_account_through_another_cluster(harness):
+    harness.add("biology", "ben")
+    (root := harness.client())(Dbd.DBD_ADD_CLUSTERS, w.DbdClusters([w.DbCluster(name="other")]))
     root()
-    ledger.add("physics", "ann")
-    ledger.coordinate("physics", "ann")
-    below_his = w.DbdAssocs([w.DbAssocMembers(acct="biology", cluster="other", parent_acct="physics")])
-    assert code(ledger.client(ANN), Dbd.DBD_ADD_ASSOCS, below_his) == Errno.ESLURM_ACCESS_DENIED
-    root(Dbd.DBD_ADD_ASSOCS, below_his)
+    harness.add("physics", "ann")
+    harness.add_coordinator("physics", "ann")
+    subaccount = w.DbdAssocs([w.DbAssocMembers(acct="biology", cluster="other", parent_acct="physics")])
+    assert error_code(harness.client(ANN), Dbd.DBD_ADD_ASSOCS, subaccount) == Errno.ESLURM_ACCESS_DENIED
+    root(Dbd.DBD_ADD_ASSOCS, subaccount)
     root()
-    himself = w.DbdAccountCoords(["biology"], named("ann"))
-    assert code(ledger.client(ANN), Dbd.DBD_ADD_ACCOUNT_COORDS, himself) == Errno.ESLURM_ACCESS_DENIED
+    self_grant = w.DbdAccountCoords(["biology"], user_filter("ann"))
+    assert error_code(harness.client(ANN), Dbd.DBD_ADD_ACCOUNT_COORDS, self_grant) == Errno.ESLURM_ACCESS_DENIED
 
 
-def test_an_operator_does_not_take_the_place_of_an_administrator(ledger):
-    ledger.add("physics", "ann", level=2)
-    ledger.add("physics", "boss", level=3)
-    renamed = w.DbdModifyUsers(named("boss"), w.DbUser(name="ben"))
-    assert code(ledger.client(ANN), Dbd.DBD_MODIFY_USERS, renamed) == Errno.ESLURM_ACCESS_DENIED
+def test_operator_cannot_rename_administrator(harness):
+    harness.add("physics", "ann", admin_level=2)
+    harness.add("physics", "boss", admin_level=3)
+    renamed = w.DbdModifyUsers(user_filter("boss"), w.DbUser(name="ben"))
+    assert error_code(harness.client(ANN), Dbd.DBD_MODIFY_USERS, renamed) == Errno.ESLURM_ACCESS_DENIED
 
 
-def test_an_administrator_changes_anybodys_job_but_never_acts_in_his_name(ledger):
-    ledger.add("physics", "ann", level=3)
-    job = ledger.submit(user=0)
-    assert ledger.update(job, ANN, priority=0) == ledger.do(c.UpdateNode(ANN, "n1", "drain", "x", now_s=1000)) == Done()
+def test_administrator_can_update_any_job_but_not_impersonate_owner(harness):
+    harness.add("physics", "ann", admin_level=3)
+    job = harness.submit(user=0)
+    assert (
+        harness.update(job, ANN, priority=0) == harness.do(c.UpdateNode(ANN, "n1", "drain", "x", now_s=1000)) == Done()
+    )
     for reply in (
-        ledger.update(job, ANN, std_out="/etc/passwd"),
-        ledger.update(job, ANN, name="../../etc/passwd"),
-        ledger.do(c.CreateJoinToken(ANN, "id", 2000, 1, now_s=1000)),
-        owner_of(w.JobDescription(user_id=0, group_id=0), Context(ledger.cluster, NEWEST, ANN, ANN, 1000)),
+        harness.update(job, ANN, std_out="/etc/passwd"),
+        harness.update(job, ANN, name="../../etc/passwd"),
+        harness.do(c.CreateJoinToken(ANN, "id", 2000, 1, now_s=1000)),
+        authorize_owner(w.JobDescription(user_id=0, group_id=0), Context(harness.cluster, NEWEST, ANN, ANN, 1000)),
     ):
         assert isinstance(reply, Rejected)
 
 
 @pytest.mark.keys("PrivateData.usage")
-def test_private_jobs_and_usage_are_for_their_owners_and_coordinators(tmp_path):
-    ledger = Ledger(tmp_path, PrivateData="jobs,usage")
-    ledger.add("physics", "ann", "ben")
-    ledger.run(user=ANN)
-    ledger.run(user=BEN)
-    ledger.client()(Dbd.DBD_ROLL_USAGE, w.DbdRollUsage(start=1, end=7200))
+def test_private_jobs_and_usage_are_visible_to_owners_and_coordinators(tmp_path):
+    harness = AccountingHarness(tmp_path, PrivateData="jobs,usage")
+    harness.add("physics", "ann", "ben")
+    harness.run(user=ANN)
+    harness.run(user=BEN)
+    harness.client()(Dbd.DBD_ROLL_USAGE, w.DbdRollUsage(start=1, end=7200))
 
-    def seen():
-        places = ledger.client(ANN)(Dbd.DBD_GET_ASSOCS, w.DbAssocCond(with_usage=1, usage_start=-3600, usage_end=7200))
-        _, shares = share_info(w.SharesRequest(), Context(ledger.cluster, NEWEST, ANN, ANN, 2000, ledger.config))
-        with_usage = [each.user for each in places if each.accounting_list]
-        return [each.user for each in ledger.sacct(ANN)], with_usage, [each.name for each in shares.assoc_shares_list]
+    def visible_to_ann():
+        """Return the names that ann sees in sacct, in association usage and in sshare."""
+        assocs = harness.client(ANN)(Dbd.DBD_GET_ASSOCS, w.DbAssocCond(with_usage=1, usage_start=-3600, usage_end=7200))
+        _, shares = share_info(w.SharesRequest(), Context(harness.cluster, NEWEST, ANN, ANN, 2000, harness.config))
+        with_usage = [record.user for record in assocs if record.accounting_list]
+        return (
+            [record.user for record in harness.sacct(ANN)],
+            with_usage,
+            [record.name for record in shares.assoc_shares_list],
+        )
 
-    assert seen() == (["ann"], ["ann"], ["ann"])
-    ledger.coordinate("physics", "ann")
-    assert seen() == (["ann", "ben"], [None, "ann", "ben"], ["physics", "ann", "ben"])
+    assert visible_to_ann() == (["ann"], ["ann"], ["ann"])
+    harness.add_coordinator("physics", "ann")
+    assert visible_to_ann() == (["ann", "ben"], [None, "ann", "ben"], ["physics", "ann", "ben"])
 
 
-def test_drafts_that_are_committed_one_after_the_other_both_count(ledger):
-    first = ledger.client()
+def test_interleaved_transactions_both_commit(harness):
+    first = harness.client()
     first(Dbd.DBD_ADD_ACCOUNTS_COND, w.DbdAddAccounts(w.DbAddAssocCond(["arts"])))
-    ledger.add("physics")
+    harness.add("physics")
     first()
-    assert [(each.acct, each.id) for each in first(Dbd.DBD_GET_ASSOCS, w.DbAssocCond())[2:]] == [
+    assert [(record.acct, record.id) for record in first(Dbd.DBD_GET_ASSOCS, w.DbAssocCond())[2:]] == [
         ("arts", 4),
         ("physics", 3),
     ]
 
 
-def test_a_removal_takes_no_more_than_was_shown(ledger):
-    ledger.add("physics", "ann")
-    first = ledger.client()
+def test_removal_fails_if_it_matches_more_records_than_were_shown(harness):
+    harness.add("physics", "ann")
+    first = harness.client()
     first(Dbd.DBD_REMOVE_ASSOCS, w.DbAssocCond(["physics"]))
-    ledger.add("physics", "ben")
-    with pytest.raises(TurnedDown, match="more records than were shown"):
+    harness.add("physics", "ben")
+    with pytest.raises(PersistentRpcError, match="more records than were shown"):
         first()
-    assert ledger.registry().association("cluster", "physics", "ann")
+    assert harness.registry().association("cluster", "physics", "ann")
 
 
-def test_a_qos_stays_for_as_long_as_a_job_has_it(ledger):
-    ask, high = ledger.client(), w.DbQosCond(name_list=["high"])
-    ask(Dbd.DBD_ADD_QOS, w.DbdQosList([w.DbQos(name="high")]))
-    ask()
-    job = ledger.start(digest="script", qos="high")
-    assert code(ledger.client(), Dbd.DBD_REMOVE_QOS, high) == Errno.ESLURM_JOBS_RUNNING_ON_ASSOC
-    ledger.end(job)
-    assert ledger.client()(Dbd.DBD_REMOVE_QOS, high) == ["high"]
+def test_qos_cannot_be_removed_while_a_job_uses_it(harness):
+    client, high = harness.client(), w.DbQosCond(name_list=["high"])
+    client(Dbd.DBD_ADD_QOS, w.DbdQosList([w.DbQos(name="high")]))
+    client()
+    job = harness.start(digest="script", qos="high")
+    assert error_code(harness.client(), Dbd.DBD_REMOVE_QOS, high) == Errno.ESLURM_JOBS_RUNNING_ON_ASSOC
+    harness.end(job)
+    assert harness.client()(Dbd.DBD_REMOVE_QOS, high) == ["high"]
 
 
-def test_no_account_moves_below_itself(ledger):
-    ledger.add("physics")
-    ledger.add("optics", parent="physics")
+def test_account_cannot_move_below_its_descendant(harness):
+    harness.add("physics")
+    harness.add("optics", parent="physics")
     move = w.DbdModifyAssocs(w.DbAssocCond(["physics"]), w.DbAssocMembers(parent_acct="optics"))
-    assert code(ledger.client(), Dbd.DBD_MODIFY_ASSOCS, move) == Errno.ESLURM_INVALID_ACCOUNT
+    assert error_code(harness.client(), Dbd.DBD_MODIFY_ASSOCS, move) == Errno.ESLURM_INVALID_ACCOUNT
 
 
-def test_a_user_whom_the_host_learns_of_later_gets_his_number(ledger, monkeypatch):
-    ledger.add("physics", "carl", level=2)
+def test_uid_is_resolved_when_user_later_appears_on_host(harness, monkeypatch):
+    harness.add("physics", "carl", admin_level=2)
     monkeypatch.setattr("flurm.bridge.users.uid_of", {"root": 0, "carl": 71003}.get)
-    ledger._uids._due_s[uids.ALL_S] = 0
-    until(lambda: (ledger.go_on(), ledger.registry().user_with(71003))[1])
-    assert ledger.registry().user_with(71003).admin_level == 2
+    harness._uid_resolver._due_s[uids.FULL_SCAN_INTERVAL_S] = 0
+    wait_until(lambda: (harness.run_maintenance(), harness.registry().user_by_uid(71003))[1])
+    assert harness.registry().user_by_uid(71003).admin_level == 2
 
 
-def test_what_is_said_of_an_account_that_is_added_twice_ends_its_line(ledger):
-    ledger.add("twice")
-    with pytest.raises(TurnedDown) as told:
-        ledger.client()(Dbd.DBD_ADD_ACCOUNTS_COND, w.DbdAddAccounts(w.DbAddAssocCond(["twice"])))
-    assert re.fullmatch(r"Already existing account twice on cluster \w+\n", told.value.text)
+def test_duplicate_account_message_ends_with_newline(harness):
+    harness.add("twice")
+    with pytest.raises(PersistentRpcError) as error:
+        harness.client()(Dbd.DBD_ADD_ACCOUNTS_COND, w.DbdAddAccounts(w.DbAddAssocCond(["twice"])))
+    assert re.fullmatch(r"Already existing account twice on cluster \w+\n", error.value.text)
 
 
-def test_an_archive_goes_to_and_comes_from_a_folder_whose_name_is_not_utf8(ledger, tmp_path):
-    ledger.run()
-    ledger.now_s += 100_000
-    kept, age = f"{tmp_path}/gr\U0010fefcn", 1 | PurgeFlag.HOURS | PurgeFlag.ARCHIVE
-    ledger.client()(Dbd.DBD_ARCHIVE_DUMP, w.DbArchiveCond(archive_dir=kept, job_cond=w.DbJobCond(), purge_job=age))
-    assert not ledger.sacct()
+def test_archive_round_trips_through_non_utf8_directory(harness, tmp_path):
+    harness.run()
+    harness.now_s += 100_000
+    archive_dir, age = f"{tmp_path}/gr\U0010fefcn", 1 | PurgeFlag.HOURS | PurgeFlag.ARCHIVE
+    harness.client()(
+        Dbd.DBD_ARCHIVE_DUMP, w.DbArchiveCond(archive_dir=archive_dir, job_cond=w.DbJobCond(), purge_job=age)
+    )
+    assert not harness.sacct()
     for file in (tmp_path / "gr\udcfcn").iterdir():
-        ledger.client()(Dbd.DBD_ARCHIVE_LOAD, w.DbArchive(archive_file=f"{kept}/{file.name}"))
-    assert len(ledger.sacct()) == 1
+        harness.client()(Dbd.DBD_ARCHIVE_LOAD, w.DbArchive(archive_file=f"{archive_dir}/{file.name}"))
+    assert len(harness.sacct()) == 1

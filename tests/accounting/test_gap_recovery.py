@@ -7,11 +7,11 @@ import pytest
 
 from actors.accounting import embedded
 from actors.names import STATE_MANAGER
-from flurm.accounting.books import Books
-from flurm.accounting.errors import Away
+from flurm.accounting.books import AccountingStore
+from flurm.accounting.errors import AccountingUnavailableError
 from flurm.otp.debug import replace_state
-from tests.accounting.replicas import TIMEOUT_S, Replicas, daemon, database_server
-from tests.application.controllers import until
+from tests.accounting.replicas import TIMEOUT_S, Replicas, database_server, start_flurmdbd
+from tests.application.controllers import wait_until
 from tests.application.three import NAMES
 from tests.ports import free_ports
 from tests.thorough import thorough_only
@@ -22,27 +22,28 @@ pytestmark = pytest.mark.timeout(180)
 @pytest.fixture
 def outage(monkeypatch):
     """The names of the controllers that cannot write to their database, also after a restart."""
-    names, write = set(), Books.write
+    names, write = set(), AccountingStore.write
 
-    def write_unless_down(books, batches):
-        if books.directory.parents[1].name in names:
-            raise Away("injected outage")
-        write(books, batches)
+    def write_unless_down(store, batches):
+        if store.directory.parents[1].name in names:
+            raise AccountingUnavailableError("injected outage")
+        write(store, batches)
 
-    monkeypatch.setattr(Books, "write", write_unless_down)
+    monkeypatch.setattr(AccountingStore, "write", write_unless_down)
     return names
 
 
 @pytest.fixture
-def reporting(tmp_path):
-    """Controllers that report to a flurmdbd, which is not running yet."""
+def dbd_cluster(tmp_path):
+    """Yield controllers that report to a flurmdbd, which is not running yet."""
     with Replicas(tmp_path, daemon_port=free_ports(1)[0]) as cluster:
         yield cluster
 
 
 @contextlib.contextmanager
 def flurmdbd(cluster):
-    with daemon(cluster.place, cluster.daemon_port) as process:
+    """Run the cluster's flurmdbd for the duration of the block."""
+    with start_flurmdbd(cluster.directory, cluster.daemon_port) as process:
         try:
             yield
         finally:
@@ -50,17 +51,18 @@ def flurmdbd(cluster):
 
 
 def lose_queue(cluster, name):
+    """Restart a controller without its accounting directory."""
     cluster.stop(name)
     shutil.rmtree(cluster.store(name).parent)
     cluster.start(name)
 
 
 @pytest.mark.parametrize("server", ["postgresql", pytest.param("mariadb", marks=thorough_only)])
-def test_leader_with_a_gap_writes_the_records_of_its_peers_to_a_shared_database(tmp_path, outage, server):
+def test_leader_with_gap_writes_peer_records_to_shared_database(tmp_path, outage, server):
     with database_server(server) as url, Replicas(tmp_path, accounting_url=url) as cluster:
         outage.update(NAMES)
         cluster.miss_jobs("c3")
-        cluster.lead("c3")
+        cluster.make_leader("c3")
         outage.remove("c3")
         cluster.await_all_jobs(cluster.stored, "c3")
 
@@ -71,10 +73,10 @@ def test_shared_database_waits_for_the_only_controller_that_has_the_records(tmp_
         outage.update(NAMES)
         cluster.miss_jobs("c3")
         lose_queue(cluster, "c2")
-        cluster.lead("c3")
+        cluster.make_leader("c3")
         cluster.stop("c1")
         outage.clear()
-        until(lambda: "only on c1" in cluster.failure("c3"), TIMEOUT_S)
+        wait_until(lambda: "only on c1" in cluster.failure("c3"), TIMEOUT_S)
         cluster.start("c1")
         cluster.await_all_jobs(cluster.stored, "c3")
 
@@ -120,54 +122,54 @@ def test_history_derived_from_a_divergent_state_is_replaced(tmp_path):
         cluster.run_jobs(2)
         replace_state(cluster.controllers["c3"].system, STATE_MANAGER, shift_job_ids)
         cluster.run_jobs(2)
-        until(lambda: cluster.env("c3").verifier.repairs, TIMEOUT_S)
+        wait_until(lambda: cluster.env("c3").verifier.repairs, TIMEOUT_S)
         cluster.run_jobs(1)
         cluster.await_all_jobs(cluster.stored, "c3")
 
 
 @thorough_only
 @pytest.mark.parametrize("peers", ["current", "older release"])
-def test_leader_with_a_gap_sends_the_records_of_its_peers_to_the_daemon(reporting, peers, monkeypatch):
+def test_leader_with_a_gap_sends_the_records_of_its_peers_to_the_daemon(dbd_cluster, peers, monkeypatch):
     if peers == "older release":
         monkeypatch.setattr(embedded, "CALLS", ("history", "opening", "unsent"))
-    reporting.miss_jobs("c3")
-    reporting.lead("c3")
-    with flurmdbd(reporting):
-        reporting.await_all_jobs(reporting.sacct, "c3")
+    dbd_cluster.miss_jobs("c3")
+    dbd_cluster.make_leader("c3")
+    with flurmdbd(dbd_cluster):
+        dbd_cluster.await_all_jobs(dbd_cluster.sacct, "c3")
 
 
 @thorough_only
-def test_daemon_waits_for_the_only_controller_that_has_the_records(reporting):
-    reporting.miss_jobs("c3")
-    lose_queue(reporting, "c2")
-    reporting.lead("c3")
-    reporting.stop("c1")
-    reporting.run_jobs(1)
-    with flurmdbd(reporting):
-        until(
-            lambda: "only on c1" in reporting.failure("c3") or reporting.env("c3").published.cluster.reported_index,
+def test_daemon_waits_for_the_only_controller_that_has_the_records(dbd_cluster):
+    dbd_cluster.miss_jobs("c3")
+    lose_queue(dbd_cluster, "c2")
+    dbd_cluster.make_leader("c3")
+    dbd_cluster.stop("c1")
+    dbd_cluster.run_jobs(1)
+    with flurmdbd(dbd_cluster):
+        wait_until(
+            lambda: "only on c1" in dbd_cluster.failure("c3") or dbd_cluster.env("c3").published.cluster.reported_index,
             TIMEOUT_S,
         )
-        reporting.start("c1")
-        reporting.await_all_jobs(reporting.sacct, "c3")
+        dbd_cluster.start("c1")
+        dbd_cluster.await_all_jobs(dbd_cluster.sacct, "c3")
 
 
 @thorough_only
-def test_restart_from_snapshots_does_not_wait_for_a_controller_that_stays_down(reporting):
-    with flurmdbd(reporting):
-        reporting.run_jobs(1)
-        reporting.await_all_jobs(reporting.sacct, "c1")
-        reporting.stop("c3")
+def test_restart_from_snapshots_does_not_wait_for_a_controller_that_stays_down(dbd_cluster):
+    with flurmdbd(dbd_cluster):
+        dbd_cluster.run_jobs(1)
+        dbd_cluster.await_all_jobs(dbd_cluster.sacct, "c1")
+        dbd_cluster.stop("c3")
         for name in ("c2", "c1"):
-            reporting.snapshot(name)
-            until(lambda name=name: not reporting.env(name).accounts.outboxes[1].waiting, TIMEOUT_S)
-            reporting.stop(name)
-            reporting.start(name)
-        reporting.run_jobs(1)
-        reporting.await_all_jobs(reporting.sacct, "c1")
+            dbd_cluster.snapshot(name)
+            wait_until(lambda name=name: not dbd_cluster.env(name).accounts.outboxes[1].pending_batches, TIMEOUT_S)
+            dbd_cluster.stop(name)
+            dbd_cluster.start(name)
+        dbd_cluster.run_jobs(1)
+        dbd_cluster.await_all_jobs(dbd_cluster.sacct, "c1")
 
 
 @thorough_only
-def test_audit_trail_is_complete_after_a_snapshot_under_a_daemon(reporting):
-    reporting.miss_jobs("c3")
-    assert reporting.flurm("c3", "audit").output.count("cancel") == len(reporting.ids)
+def test_audit_trail_is_complete_after_a_snapshot_under_a_daemon(dbd_cluster):
+    dbd_cluster.miss_jobs("c3")
+    assert dbd_cluster.flurm("c3", "audit").output.count("cancel") == len(dbd_cluster.ids)

@@ -1,24 +1,24 @@
-"""flurmdbd tells a controller of changes, also one that is slow to answer."""
+"""Tests that flurmdbd delivers registry updates to a controller that responds slowly."""
 
 from types import SimpleNamespace
 
 from actors.accounting import herald
-from flurm.core.records.registry import FIRST, with_site
+from flurm.core.records.registry import INITIAL_REGISTRY, with_cluster
 from flurm.net import rpc
 from protocol.messages import ReturnCode
 
 
-def test_a_controller_that_takes_eight_seconds_to_answer_is_told_in_the_end(monkeypatch):
+def test_update_eventually_reaches_slow_controller(monkeypatch):
     def call(*_, timeout_s, **__):
         if timeout_s < 8:
-            raise rpc.Unreachable("timed out")
-        return rpc.Answer(None, 0, ReturnCode())
+            raise rpc.UnreachableError("timed out")
+        return rpc.RpcResponse(None, 0, ReturnCode())
 
     monkeypatch.setattr(rpc, "call", call)
-    monkeypatch.setattr(herald, "updates", lambda *_: ["news"])
-    monkeypatch.setattr(herald, "helper", lambda *_: SimpleNamespace(start=lambda: None))
-    told, newest = herald.Herald("test", FIRST, None), with_site(FIRST, "test")
-    told.tell(newest)
+    monkeypatch.setattr(herald, "build_registry_updates", lambda *_: ["news"])
+    monkeypatch.setattr(herald, "background_thread", lambda *_: SimpleNamespace(start=lambda: None))
+    sender, newest = herald.UpdateSender("test", INITIAL_REGISTRY, None), with_cluster(INITIAL_REGISTRY, "test")
+    sender.push(newest)
     for _ in range(5):
-        told._go()
-    assert told._known is newest
+        sender._run_attempt()
+    assert sender._known is newest

@@ -5,34 +5,34 @@ import os
 import pytest
 from click.testing import CliRunner
 
-from flurm.accounting.books import Books
+from flurm.accounting.books import AccountingStore
 from flurm.cli.main import group
 from flurm.storage.layout import Store
 from tests.accounting.replicas import corrupt_table
 
 
 @pytest.fixture
-def accounting(ledger, tmp_path):
+def accounting(harness, tmp_path):
     """The accounting directory of a state directory, with one job in the store and one in the queue."""
     Store(tmp_path).close()
-    ledger.run()
-    ledger.sacct()
-    ledger.run()
-    ledger.close()
-    return ledger.books.directory
+    harness.run()
+    harness.sacct()
+    harness.run()
+    harness.close()
+    return harness.store.directory
 
 
-def check(accounting):
+def run_storage_check(accounting):
     return CliRunner().invoke(group, ["storage", "check", str(accounting.parent)])
 
 
 def test_healthy_history_passes_and_is_not_changed(accounting):
-    def files():
-        return {each: each.read_bytes() for each in accounting.rglob("*") if each.is_file()}
+    def read_files():
+        return {path: path.read_bytes() for path in accounting.rglob("*") if path.is_file()}
 
-    before = files()
-    assert check(accounting).exit_code == 0
-    assert files() == before
+    before = read_files()
+    assert run_storage_check(accounting).exit_code == 0
+    assert read_files() == before
 
 
 @pytest.mark.parametrize(
@@ -47,23 +47,23 @@ def test_healthy_history_passes_and_is_not_changed(accounting):
 )
 def test_damaged_file_is_named(accounting, name, damage):
     damage(accounting / name)
-    result = check(accounting)
+    result = run_storage_check(accounting)
     assert result.exit_code == 1 and f"damage: {accounting / name}:" in result.output
 
 
 def test_full_file_system_is_reported(accounting, monkeypatch):
     monkeypatch.setattr("flurm.accounting.check.MIN_FREE_BYTES", 1 << 62)
-    result = check(accounting)
+    result = run_storage_check(accounting)
     assert result.exit_code == 1 and "is full" in result.output
 
 
 def test_repeated_rebuilds_keep_only_the_first_and_the_latest_store(tmp_path):
-    books, seen = Books(tmp_path), set()
+    store, seen = AccountingStore(tmp_path), set()
     for _ in range(4):
-        books.database()
-        books.request_rebuild()
-        books.take()
-        kept = set(books.directory.glob("history.db.replaced-*[0-9]"))
-        seen |= kept
-    books.close()
-    assert (len(seen), kept) == (4, {min(seen), max(seen)})
+        store.database()
+        store.request_rebuild()
+        store.flush_oldest()
+        retained = set(store.directory.glob("history.db.replaced-*[0-9]"))
+        seen |= retained
+    store.close()
+    assert (len(seen), retained) == (4, {min(seen), max(seen)})

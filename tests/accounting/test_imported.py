@@ -1,82 +1,90 @@
-"""What the history hears of otherwise than when it was made: scripts, environments, reservations."""
+"""Tests of scripts, environments and reservations that reach the history late, such as after an import."""
 
 from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 
-from flurm.accounting.chronicle import reports_of
-from flurm.accounting.importing.registry import registry_of
-from flurm.accounting.reports import Own
+from flurm.accounting.chronicle import events_for_change
+from flurm.accounting.importing.registry import read_registry
+from flurm.accounting.reports import FlurmEventType
 from flurm.bridge.importing.reservations import FIRST_ID
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
-from flurm.core.watching import watched
+from flurm.core.watching import apply_tracked
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocFlag
 from protocol.messages import DbdJobStart, DbReservation, ReservationInfo
-from tests.bridge.importing import ENVIRONMENT, NOW_S, SCRIPT, configured, taken, waiting
+from tests.bridge.importing import ENVIRONMENT, NOW_S, SCRIPT, make_configure_command, pending_job_info, run_import
 
-BOTH = [SCRIPT, b"\n".join([*ENVIRONMENT, b""])]
-FOUND = taken([waiting(70000), waiting(70001)])
+SCRIPT_AND_ENV = [SCRIPT, b"\n".join([*ENVIRONMENT, b""])]
+IMPORTED = run_import([pending_job_info(70000), pending_job_info(70001)])
 
 
-def storing(keeper: str) -> Cluster:
-    return FOUND.cluster.with_(
-        accounting=FOUND.cluster.accounting.with_(keeper=keeper, stored=("job_script", "job_env"))
+def cluster_storing_scripts(backend: str) -> Cluster:
+    """Return the imported cluster, configured to store job scripts and environments in `backend`."""
+    return IMPORTED.cluster.with_(
+        accounting=IMPORTED.cluster.accounting.with_(backend=backend, stored=("job_script", "job_env"))
     )
 
 
-def texts_after_the_starts(cluster: Cluster, command: c.AnyCommand) -> list[bytes]:
-    """slurmdbd takes a text only where a job's record has named it before."""
-    told = list(reports_of(watched(cluster, command), FOUND.blobs.__getitem__))
-    last = max(place for place, (kind, _) in enumerate(told) if kind == Dbd.DBD_JOB_START)
-    return [each.content for kind, each in told[last:] if kind == Own.TEXT]
+def texts_after_job_starts(cluster: Cluster, command: c.AnyCommand) -> list[bytes]:
+    """Return the scripts and environments that a command reports after its last job start event.
+
+    slurmdbd accepts such a text only if a job record already refers to it.
+    """
+    events = list(events_for_change(apply_tracked(cluster, command), IMPORTED.blobs.__getitem__))
+    last = max(index for index, (kind, _) in enumerate(events) if kind == Dbd.DBD_JOB_START)
+    return [record.content for kind, record in events[last:] if kind == FlurmEventType.TEXT]
 
 
-def test_an_imported_job_tells_them_with_its_record():
+def test_imported_job_sends_script_and_environment_with_its_record():
     hold = c.UpdateJob(0, Target(70000), priority=0, now_s=NOW_S + 5)
-    assert texts_after_the_starts(storing("daemon"), hold) == BOTH
+    assert texts_after_job_starts(cluster_storing_scripts("daemon"), hold) == SCRIPT_AND_ENV
 
 
-def test_a_cluster_that_begins_to_keep_accounts_tells_each_of_them_once():
-    command = configured(FOUND.cluster).with_(accounting=storing("controllers").accounting)
-    assert texts_after_the_starts(storing("nobody"), command) == BOTH
+def test_enabling_accounting_sends_each_script_and_environment_once():
+    command = make_configure_command(IMPORTED.cluster).with_(
+        accounting=cluster_storing_scripts("controllers").accounting
+    )
+    assert texts_after_job_starts(cluster_storing_scripts("nobody"), command) == SCRIPT_AND_ENV
 
 
-def test_a_reservation_goes_on_in_its_last_row_of_the_history():
+def test_imported_reservation_continues_its_last_history_row():
     times = {"start_time": NOW_S - 100, "end_time": NOW_S + 100}
     rows = [
         DbReservation(id=number, name=name, time_start=start_s, time_end=NOW_S + 100)
         for number, name, start_s in ((4, "r", NOW_S - 100), (7, "r", NOW_S - 50), (8, "other", NOW_S - 10))
     ]
-    cluster = taken(reservations=[ReservationInfo(name="r", node_list="n1", **times)], reserved=rows).cluster
-    known = cluster.reservations["r"]
-    assert (known.id, known.changed_s, cluster.next_reservation) == (7, NOW_S - 50, FIRST_ID + 1)
+    cluster = run_import(
+        reservations=[ReservationInfo(name="r", node_list="n1", **times)], db_reservations=rows
+    ).cluster
+    reservation = cluster.reservations["r"]
+    assert (reservation.id, reservation.changed_s, cluster.next_reservation) == (7, NOW_S - 50, FIRST_ID + 1)
 
 
-def test_records_that_slurmctld_has_not_delivered_are_told_as_lost():
-    (note,) = taken(unreported=16).left
+def test_import_warns_about_records_that_slurmctld_has_not_sent():
+    (note,) = run_import(dbd_queue_size=16).skipped
     assert "16 records that it has not sent to slurmdbd" in note.text
 
 
-def test_a_command_line_that_the_import_was_not_told_stays_in_the_history(ledger):
+def test_submit_line_unknown_to_import_stays_in_history(harness):
     for serial, line in enumerate(("sbatch job.sh", None), 1):
-        told = DbdJobStart(job_id=9, submit_time=5, eligible_time=5, submit_line=line)
-        ledger.books.outbox.keep("cluster", serial, [(Dbd.DBD_JOB_START, told)])
-    assert [each.submit_line for each in ledger.sacct()] == ["sbatch job.sh"]
+        job_start = DbdJobStart(job_id=9, submit_time=5, eligible_time=5, submit_line=line)
+        harness.store.outbox.add_durably("cluster", serial, [(Dbd.DBD_JOB_START, job_start)])
+    assert [job.submit_line for job in harness.sacct()] == ["sbatch job.sh"]
 
 
 @pytest.mark.parametrize("flagged", [{"acct"}, {"c_assoc"}, {"acct", "c_assoc"}])
-def test_an_account_whose_users_coordinate_it_no_more_is_named(flagged):
-    site = dict.fromkeys(("control_host", "federation", "features"), "")
-    site |= dict.fromkeys(("control_port", "rpc_version", "classification", "fed_id", "fed_state"), 0)
-    place = dict.fromkeys(("user", "partition", "parent_acct", "qos", "delta_qos"), "")
+def test_import_reports_dropped_users_are_coords_flag(flagged):
+    cluster_row = dict.fromkeys(("control_host", "federation", "features"), "")
+    cluster_row |= dict.fromkeys(("control_port", "rpc_version", "classification", "fed_id", "fed_state"), 0)
+    assoc_row = dict.fromkeys(("user", "partition", "parent_acct", "qos", "delta_qos"), "")
     tables = {
-        "cluster": site | {"name": "c"},
+        "cluster": cluster_row | {"name": "c"},
         "acct": {"name": "lab", "description": "", "organization": ""},
-        "c_assoc": place | {"acct": "lab", "id_assoc": 2, "is_def": 0},
+        "c_assoc": assoc_row | {"acct": "lab", "id_assoc": 2, "is_def": 0},
     }
 
     def rows(name):
@@ -84,6 +92,6 @@ def test_an_account_whose_users_coordinate_it_no_more_is_named(flagged):
             [tables[name] | {"deleted": 0, "flags": AssocFlag.USER_COORD * (name in flagged)}] if name in tables else []
         )
 
-    source = SimpleNamespace(rows=rows, has=tables.__contains__, left=Counter())
-    registry_of(source, lambda name: None)
-    assert +source.left == {"flag UsersAreCoords of account lab": 1}
+    source = SimpleNamespace(rows=rows, has_table=tables.__contains__, skipped=Counter())
+    read_registry(source, lambda name: None)
+    assert +source.skipped == {"flag UsersAreCoords of account lab": 1}

@@ -1,4 +1,4 @@
-"""Keys that a database cannot tell apart."""
+"""Tests of wckeys that a database cannot distinguish."""
 
 import sqlalchemy as sa
 
@@ -6,11 +6,11 @@ from flurm.accounting.history import rollup
 from flurm.accounting.history import schema as t
 
 
-def test_a_key_with_a_space_behind_it_is_that_without_as_it_is_to_mariadb(ledger):
+def test_trailing_space_in_wckey_is_ignored_as_in_mariadb(harness):
     for key in ("red", "red "):
-        ledger.run(wckey=key)
-    ledger.sacct()
-    while ledger.books.add_up(ledger.now_s + 7200):
+        harness.run(wckey=key)
+    harness.sacct()
+    while harness.store.roll_up(harness.now_s + 7200):
         pass
-    with ledger.books.current().reading() as connection:
+    with harness.store.flushed_database().reading() as connection:
         assert set(connection.scalars(sa.select(t.usage.c.part).where(t.usage.c.whose == rollup.WCKEY))) == {"red"}

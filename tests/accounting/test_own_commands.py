@@ -1,47 +1,47 @@
-"""FLURM's own sacct, sacctmgr, sreport, sshare, sstat and sdiag beside Debian's."""
+"""Tests that compare FLURM's sacct, sacctmgr, sreport, sshare, sstat and sdiag with Debian's builds of Slurm's."""
 
 import json
 
 import pytest
 
 from flurm.client.sacct.fields import COLUMNS
-from tests.accounting.office import Cast, Office
+from tests.accounting.office import AccountingSandbox, Deployment
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
-THEN, SPAN = "-S 2024-01-30 -E 2024-02-03", "start=2024-01-30 end=2024-02-03"
-WAITS = ("Reserved", "ResvCPU", "ResvCPURAW")
-"""They grow while a job waits, and Slurm's are INVALID for one that has ended without a start."""
-DAILY = (
-    f"sacct -j 1,2,3,4,6,7,13 -o {','.join(each.title for each in COLUMNS if each.title not in WAITS)}",
+SACCT_SPAN, SPAN = "-S 2024-01-30 -E 2024-02-03", "start=2024-01-30 end=2024-02-03"
+WAIT_TIME_FIELDS = ("Reserved", "ResvCPU", "ResvCPURAW")
+"""These fields grow while a job is pending. Slurm prints INVALID for a job that ended without starting."""
+DEFAULT_COMMANDS = (
+    f"sacct -j 1,2,3,4,6,7,13 -o {','.join(each.title for each in COLUMNS if each.title not in WAIT_TIME_FIELDS)}",
     "sacctmgr -n list assoc",
     f"sreport -nP -t seconds cluster AccountUtilizationByUser {SPAN}",
 )
-OTHERS = (
-    f"sacct -a {THEN}",
-    f"sacct -XpD {THEN} -u alice -s CD,RQ -A physics -r debug -q normal -N n3 -M all -b",
-    f"sacct -TP --delimiter=, {THEN} --name job10,job2 -L -W '*' -C fast -o jobid -o elapsed",
+THOROUGH_COMMANDS = (
+    f"sacct -a {SACCT_SPAN}",
+    f"sacct -XpD {SACCT_SPAN} -u alice -s CD,RQ -A physics -r debug -q normal -N n3 -M all -b",
+    f"sacct -TP --delimiter=, {SACCT_SPAN} --name job10,job2 -L -W '*' -C fast -o jobid -o elapsed",
     "sacct -j 7_1,2.batch -o jobid%20,state%-5",
     "sacct -j 1 -B",
     "sacct -j 1,2 -l",
-    f"sacct -j 1,2,3 -o {','.join(WAITS)}",
+    f"sacct -j 1,2,3 -o {','.join(WAIT_TIME_FIELDS)}",
     "sacct -j 1 -b -o user",
     *(
         f"sacct -j 1,2 -P {how} -o reqmem,maxrss,avepages,reqtres,tresusageintot"
         for how in ("--noconvert", "--units=g")
     ),
     *(
-        f"sacct -aX {THEN} {which}"
+        f"sacct -aX {SACCT_SPAN} {which}"
         for which in ("-g bob", "-i 2", "-I 2-3", "-k 599 -K 700", "-k 10:00:00", "--reason Priority")
     ),
     "sacct -j 1 --env-vars",
     "sacct -j 99 -o all",
     "sacct -j 99 -o all%30",
-    f"sacct -aX {THEN} -C ''",
+    f"sacct -aX {SACCT_SPAN} -C ''",
     "sacct -e",
     "sshare -e",
-    f"sacct -aX {THEN} -F schedmain,SchedSubmit --whole-hetjob=no --use-local-uid -o jobid,uid",
-    f"sacct -Xv -j 1 {THEN} 2>&1 | grep -v 'plugin loaded'",
+    f"sacct -aX {SACCT_SPAN} -F schedmain,SchedSubmit --whole-hetjob=no --use-local-uid -o jobid,uid",
+    f"sacct -Xv -j 1 {SACCT_SPAN} 2>&1 | grep -v 'plugin loaded'",
     "sacctmgr list user",
     "sacctmgr list user withassoc format=user,maxsubmitjobsperuser,maxjobspu,maxtrespu,maxjobs,maxsubmit",
     "sacctmgr list qos",
@@ -96,8 +96,8 @@ OTHERS = (
     f"sreport -t hourper job sizes {SPAN} grouping=3 accounts=biology users=bob format=account%20",
     f"sreport job sizesbywckey {SPAN}",
     f"sreport job sizesbyaccountandwckey {SPAN}",
-    f"sacct -X {THEN} -u alice -a -i 0-1k -P -p",
-    f"sacct -X {THEN} -a -u alice",
+    f"sacct -X {SACCT_SPAN} -u alice -a -i 0-1k -P -p",
+    f"sacct -X {SACCT_SPAN} -a -u alice",
     "sacctmgr list qos id=1 format=name,maxcpusperuser,maxnodesperuser,maxnodes,mincpus",
     "sacctmgr list assoc qos=high format=acct,user",
     "sacctmgr list assoc user= parent=root format=account,user",
@@ -116,32 +116,35 @@ OTHERS = (
 
 
 @pytest.fixture(scope="module")
-def office():
-    with Office(Cast("flurmdbd")) as made:
-        for words in (
+def sandbox():
+    """Yield a flurmdbd sandbox with accounts, a QOS and the sample history."""
+    with AccountingSandbox(Deployment("flurmdbd")) as instance:
+        for args in (
             "add qos high priority=5 usagefactor=2 maxtresperuser=cpu=4 maxjobs=6 maxsubmitjobs=7 maxsubmitjobspa=8",
             "add account physics,biology fairshare=3 maxwall=1:00:00 grptres=mem=2G description=Fun",
             "add user alice,bob account=physics qos+=high",
         ):
-            made.does(f"flurm sacctmgr -i {words}")
-        made.does("python -m tests.accounting.past 24.11; sacctmgr -i rollup 2024-01-30 2024-02-03")
-        yield made
+            instance.check_output(f"flurm sacctmgr -i {args}")
+        instance.check_output("python -m tests.accounting.past 24.11; sacctmgr -i rollup 2024-01-30 2024-02-03")
+        yield instance
 
 
 @pytest.mark.parametrize(
-    "command", [*DAILY, *(pytest.param(each, marks=thorough_only) for each in OTHERS)], ids=lambda text: text[:50]
+    "command",
+    [*DEFAULT_COMMANDS, *(pytest.param(each, marks=thorough_only) for each in THOROUGH_COMMANDS)],
+    ids=lambda text: text[:50],
 )
-def test_ours_print_what_slurms_print(office, command):
-    assert office.does(f"flurm {command}") == office.does(command) != ""
+def test_output_matches_slurm(sandbox, command):
+    assert sandbox.check_output(f"flurm {command}") == sandbox.check_output(command) != ""
 
 
 @thorough_only
-def test_a_transaction_names_the_limits_that_it_has_changed_and_no_others(office):
-    office.does("sacctmgr -i add account grant maxjobs=3 maxwall=60 grptresmins=cpu=100 description='A grant'")
-    office.does("sacctmgr -i modify account grant set maxjobs=-1 grptresmins=cpu=500,mem=7 qos=normal,high")
-    told = office.does("sacctmgr -nP list transactions accounts=grant format=info").splitlines()
-    office.does("sacctmgr -i delete account grant")
-    assert told == [
+def test_transaction_lists_only_changed_limits(sandbox):
+    sandbox.check_output("sacctmgr -i add account grant maxjobs=3 maxwall=60 grptresmins=cpu=100 description='A grant'")
+    sandbox.check_output("sacctmgr -i modify account grant set maxjobs=-1 grptresmins=cpu=500,mem=7 qos=normal,high")
+    details = sandbox.check_output("sacctmgr -nP list transactions accounts=grant format=info").splitlines()
+    sandbox.check_output("sacctmgr -i delete account grant")
+    assert details == [
         "description='a grant'",
         "grp_tres_mins='1=100', max_jobs=3, max_wall_pj=60",
         "grp_tres_mins='1=500,2=7', max_jobs=NULL, qos='1,2'",
@@ -149,20 +152,24 @@ def test_a_transaction_names_the_limits_that_it_has_changed_and_no_others(office
 
 
 @thorough_only
-def test_without_a_header_the_script_is_printed_as_it_was_submitted(office):
-    assert office.does("flurm sacct -nB -j 1") == "#!/bin/sh\necho 'it'\n"
+def test_noheader_prints_batch_script_verbatim(sandbox):
+    assert sandbox.check_output("flurm sacct -nB -j 1") == "#!/bin/sh\necho 'it'\n"
 
 
 @thorough_only
-def test_a_job_that_was_cancelled_before_it_began_has_waited_until_then(office):
-    assert office.does("flurm sacct -nP -j 4 -o reserved") == "01:00:00\n"
+def test_job_cancelled_while_pending_waited_until_cancellation(sandbox):
+    assert sandbox.check_output("flurm sacct -nP -j 4 -o reserved") == "01:00:00\n"
 
 
 @thorough_only
-def test_our_sshare_prints_what_slurms_prints():
-    with Office(Cast("embedded"), conf=("PriorityType=priority/multifactor", "TrackWCKey=yes")) as office:
-        office.does("sacctmgr -i add account physics fairshare=3; sacctmgr -i add user alice,bob account=physics")
-        office.does("sacctmgr -i modify user bob set fairshare=parent")
+def test_sshare_output_matches_slurm():
+    with AccountingSandbox(
+        Deployment("embedded"), conf=("PriorityType=priority/multifactor", "TrackWCKey=yes")
+    ) as sandbox:
+        sandbox.check_output(
+            "sacctmgr -i add account physics fairshare=3; sacctmgr -i add user alice,bob account=physics"
+        )
+        sandbox.check_output("sacctmgr -i modify user bob set fairshare=parent")
         for command in (
             "sshare",
             "sshare -alPm",
@@ -176,82 +183,84 @@ def test_our_sshare_prints_what_slurms_prints():
             "sacctmgr list user",
             "sacctmgr list user withassoc",
         ):
-            assert office.does(f"flurm {command}", "alice") == office.does(command, "alice")
+            assert sandbox.check_output(f"flurm {command}", "alice") == sandbox.check_output(command, "alice")
 
 
 @thorough_only
-def test_our_sstat_and_sdiag_tell_of_a_running_job_what_slurms_tell():
-    with Office(Cast("embedded", "sqlite", "flurm")) as office:
+def test_sstat_and_sdiag_match_slurm_for_running_job():
+    with AccountingSandbox(Deployment("embedded", "sqlite", "flurm")) as sandbox:
         task = "sh -c 'seq 1$SLURM_PROCID > $SLURM_PROCID; exec sleep 999'"
-        office.write("/mnt/alice/job", f"#!/bin/sh\nsrun {task}\n", "alice")
-        office.does("sbatch -a 1-2%1 -w n[1-2] -n3 job", "alice")
-        office.until("[ $(pgrep -cxf 'sleep 999') = 3 ] && ! ps -C sleep -o stat= | grep -qv S")
-        job = office.does("squeue -ht R -o %A").strip()
-        for words in (
+        sandbox.write("/mnt/alice/job", f"#!/bin/sh\nsrun {task}\n", "alice")
+        sandbox.check_output("sbatch -a 1-2%1 -w n[1-2] -n3 job", "alice")
+        sandbox.wait_until("[ $(pgrep -cxf 'sleep 999') = 3 ] && ! ps -C sleep -o stat= | grep -qv S")
+        job = sandbox.check_output("squeue -ht R -o %A").strip()
+        for args in (
             f"-o ntasks,nodelist,maxdiskwrite,maxdiskwritenode,maxdiskwritetask,avediskwrite {job}",
             "-aij 99",
         ):
-            assert office.tries(f"flurm sstat {words}", "alice") == office.tries(f"sstat {words}", "alice")
-        assert office.does("flurm sstat -nPi -j 70000_1.0", "alice") == office.does(f"sstat -nPi {job}", "alice")
-        strangers = office.tries(f"flurm sstat -n {job}", "bob")
-        assert not strangers.stdout and "from node n1:" in strangers.stderr
-        assert office.tries("flurm sdiag -r", "alice") == office.tries("sdiag -r", "alice")
-        assert office.does("flurm sdiag | grep ^Jobs") == office.does("sdiag | grep ^Jobs")
-        assert '"jobs_running": 1' in office.does("flurm sdiag --json")
-        assert "Jobs started:   0" in office.does("flurm sdiag -r && sdiag")
-        office.does("flurm sbcast -f -j 70000_1 job copy && cmp job copy", "alice")
+            assert sandbox.try_run(f"flurm sstat {args}", "alice") == sandbox.try_run(f"sstat {args}", "alice")
+        assert sandbox.check_output("flurm sstat -nPi -j 70000_1.0", "alice") == sandbox.check_output(
+            f"sstat -nPi {job}", "alice"
+        )
+        as_other_user = sandbox.try_run(f"flurm sstat -n {job}", "bob")
+        assert not as_other_user.stdout and "from node n1:" in as_other_user.stderr
+        assert sandbox.try_run("flurm sdiag -r", "alice") == sandbox.try_run("sdiag -r", "alice")
+        assert sandbox.check_output("flurm sdiag | grep ^Jobs") == sandbox.check_output("sdiag | grep ^Jobs")
+        assert '"jobs_running": 1' in sandbox.check_output("flurm sdiag --json")
+        assert "Jobs started:   0" in sandbox.check_output("flurm sdiag -r && sdiag")
+        sandbox.check_output("flurm sbcast -f -j 70000_1 job copy && cmp job copy", "alice")
 
 
 @thorough_only
-def test_our_sacct_has_the_newer_fields_and_takes_a_sluid():
-    with Office(Cast("embedded", "sqlite", "flurm")) as office:
-        office.does("sbatch -W -q normal --exclusive=user --wrap true; sbatch -W -s --wrap true", "alice")
-        office.until("[ $(sacct -anX -s CD -S now-1hour -E now | wc -l) = 2 ]")
-        shown = office.does("flurm sacct -anXP -o qosreq,exclusive,oversubscribe,segmentsize,failednode")
-        assert shown.split() == ["normal|USER|NO||", "|NO|YES||"]
-        sluid, original = office.does("flurm sacct -nX -j 70001 -o sluid,originalsluid").split()
+def test_sacct_has_newer_fields_and_accepts_sluid():
+    with AccountingSandbox(Deployment("embedded", "sqlite", "flurm")) as sandbox:
+        sandbox.check_output("sbatch -W -q normal --exclusive=user --wrap true; sbatch -W -s --wrap true", "alice")
+        sandbox.wait_until("[ $(sacct -anX -s CD -S now-1hour -E now | wc -l) = 2 ]")
+        output = sandbox.check_output("flurm sacct -anXP -o qosreq,exclusive,oversubscribe,segmentsize,failednode")
+        assert output.split() == ["normal|USER|NO||", "|NO|YES||"]
+        sluid, original = sandbox.check_output("flurm sacct -nX -j 70001 -o sluid,originalsluid").split()
         assert sluid == original and len(sluid) == 14
-        assert office.does(f"flurm sacct -nP -j {sluid} -o jobid").split() == ["70001", "70001.batch"]
+        assert sandbox.check_output(f"flurm sacct -nP -j {sluid} -o jobid").split() == ["70001", "70001.batch"]
 
 
 @thorough_only
-def test_our_sacctmgr_comments_an_association(office):
-    shown = "flurm sacctmgr -nP list assoc user=bob account=physics format=lineage,comment"
-    office.does("flurm sacctmgr -i modify user bob set comment='Leaves in May'")
-    assert office.does(shown) == "/physics/0-bob/|leaves in may\n"
-    office.does("flurm sacctmgr -i modify user bob set comment=")
-    assert office.does(shown) == "/physics/0-bob/|\n"
+def test_sacctmgr_sets_and_clears_association_comment(sandbox):
+    query = "flurm sacctmgr -nP list assoc user=bob account=physics format=lineage,comment"
+    sandbox.check_output("flurm sacctmgr -i modify user bob set comment='Leaves in May'")
+    assert sandbox.check_output(query) == "/physics/0-bob/|leaves in may\n"
+    sandbox.check_output("flurm sacctmgr -i modify user bob set comment=")
+    assert sandbox.check_output(query) == "/physics/0-bob/|\n"
 
 
 @thorough_only
-def test_a_compact_document_is_one_line(office):
-    compact = office.does("SLURM_JSON=compact flurm sacctmgr --json list tres")
+def test_compact_json_is_one_line(sandbox):
+    compact = sandbox.check_output("SLURM_JSON=compact flurm sacctmgr --json list tres")
     assert compact.count("\n") == 1 and json.loads(compact)["TRES"]
 
 
 @thorough_only
-def test_tasks_that_wait_as_one_get_a_line_each(office):
-    assert office.does("flurm sacct -nX -j 7 --array -o jobid").split() == ["7_0", "7_1", "7_2", "7_3", "7_4"]
+def test_array_option_expands_pending_tasks(sandbox):
+    assert sandbox.check_output("flurm sacct -nX -j 7 --array -o jobid").split() == ["7_0", "7_1", "7_2", "7_3", "7_4"]
 
 
 @thorough_only
-def test_what_our_sacctmgr_changes_slurms_sees(office):
-    look = "sacctmgr -nP list assoc user=alice format=account,maxwall,maxjobs,qos"
-    office.does("echo n | flurm sacctmgr modify user alice set maxjobs=9")
-    assert office.does(look) == "physics|01:00:00||high,normal\n"
-    office.does("echo y | flurm sacctmgr modify user alice where account=physics set maxjobs=2 qos-=normal")
-    assert office.does(look) == "physics|01:00:00|2|high\n"
-    assert "JobID = 7" in office.tries("flurm sacctmgr -i delete user alice").stderr
+def test_changes_are_visible_to_slurm_sacctmgr(sandbox):
+    query = "sacctmgr -nP list assoc user=alice format=account,maxwall,maxjobs,qos"
+    sandbox.check_output("echo n | flurm sacctmgr modify user alice set maxjobs=9")
+    assert sandbox.check_output(query) == "physics|01:00:00||high,normal\n"
+    sandbox.check_output("echo y | flurm sacctmgr modify user alice where account=physics set maxjobs=2 qos-=normal")
+    assert sandbox.check_output(query) == "physics|01:00:00|2|high\n"
+    assert "JobID = 7" in sandbox.try_run("flurm sacctmgr -i delete user alice").stderr
 
 
 @thorough_only
-def test_our_sacctmgr_makes_a_qos_as_slurms_does(office):
-    look = (
+def test_sacctmgr_modifies_qos_like_slurm(sandbox):
+    fields = (
         "format=flags%200,preempt,preemptmode,preemptexempttime,gracetime,usagethres,limitfactor,mintres,maxtrespa,"
         "maxjobspa,maxsubmitpa,grptresrunmins,grpjobsaccrue,maxjobsaccruepu,maxjobsaccruepa,minpriothres"
     )
-    office.does("sacctmgr -i add qos ours,theirs")
-    for words in (
+    sandbox.check_output("sacctmgr -i add qos ours,theirs")
+    for args in (
         "flags=denyonlimit,nodecay preempt=normal preemptmode=requeue preemptexempttime=5:07 gracetime=90",
         "flags+=overpartqos,usagefactorsafe,noreserve preempt+=high usagethreshold=0.5 limitfactor=2 mintres=cpu=2",
         "flags+=partitionmaxnodes,partitionminnodes,partitiontimelimit,requiresreservation,enforceusagethreshold",
@@ -260,20 +269,24 @@ def test_our_sacctmgr_makes_a_qos_as_slurms_does(office):
         "mintres=cpu=2k,mem=1G grpcpurunmins=9",
         "mincpus=3",
     ):
-        office.does(f"flurm sacctmgr -i modify qos ours set {words} && sacctmgr -i modify qos theirs set {words}")
-        theirs = office.does(f"sacctmgr -n list qos theirs {look}")
-        assert office.does(f"sacctmgr -n list qos ours {look}") == theirs, words
-        assert office.does(f"flurm sacctmgr -n list qos theirs {look}") == theirs, words
-    office.does("sacctmgr -i delete qos ours,theirs")
+        sandbox.check_output(
+            f"flurm sacctmgr -i modify qos ours set {args} && sacctmgr -i modify qos theirs set {args}"
+        )
+        expected = sandbox.check_output(f"sacctmgr -n list qos theirs {fields}")
+        assert sandbox.check_output(f"sacctmgr -n list qos ours {fields}") == expected, args
+        assert sandbox.check_output(f"flurm sacctmgr -n list qos theirs {fields}") == expected, args
+    sandbox.check_output("sacctmgr -i delete qos ours,theirs")
 
 
 @thorough_only
-def test_federations_and_resources_are_listed_as_by_slurms(office):
-    office.does("sacctmgr -i add cluster east west; sacctmgr -i add federation both clusters=east,west")
-    office.does("sacctmgr -i add federation none; sacctmgr -i add resource ansys count=2 type=license")
-    office.does("sacctmgr -i add resource matlab count=5 type=license description=math cluster=east percentallowed=40")
+def test_federation_and_resource_listings_match_slurm(sandbox):
+    sandbox.check_output("sacctmgr -i add cluster east west; sacctmgr -i add federation both clusters=east,west")
+    sandbox.check_output("sacctmgr -i add federation none; sacctmgr -i add resource ansys count=2 type=license")
+    sandbox.check_output(
+        "sacctmgr -i add resource matlab count=5 type=license description=math cluster=east percentallowed=40"
+    )
     try:
-        for words in (
+        for args in (
             "federation",
             "federation tree",
             "federation format=federation",
@@ -282,38 +295,44 @@ def test_federations_and_resources_are_listed_as_by_slurms(office):
             "resource descriptions=math",
             "resource withclusters percentallowed=40",
         ):
-            assert office.does(f"flurm sacctmgr list {words}") == office.does(f"sacctmgr list {words}"), words
+            assert sandbox.check_output(f"flurm sacctmgr list {args}") == sandbox.check_output(
+                f"sacctmgr list {args}"
+            ), args
     finally:
-        office.does("for each in 'resource ansys,matlab' 'federation both,none' 'cluster east,west'; do "
+        sandbox.check_output("for each in 'resource ansys,matlab' 'federation both,none' 'cluster east,west'; do "
                     "sacctmgr -i delete $each; done")  # fmt: skip
 
 
 @thorough_only
-def test_a_default_account_is_account_enough_for_a_new_user(office):
-    office.does("flurm sacctmgr -i add user carol defaultaccount=biology maxcpus=2k maxnodes=2")
-    assert office.does("sacctmgr -nP list assoc user=carol format=account,maxtres") == "biology|cpu=2048,node=2\n"
-    assert office.does("flurm sacctmgr -nP list user account=biology format=user") == "carol\n"
-    office.does("sacctmgr -i delete user carol")
+def test_user_can_be_added_with_only_default_account(sandbox):
+    sandbox.check_output("flurm sacctmgr -i add user carol defaultaccount=biology maxcpus=2k maxnodes=2")
+    assert (
+        sandbox.check_output("sacctmgr -nP list assoc user=carol format=account,maxtres") == "biology|cpu=2048,node=2\n"
+    )
+    assert sandbox.check_output("flurm sacctmgr -nP list user account=biology format=user") == "carol\n"
+    sandbox.check_output("sacctmgr -i delete user carol")
 
 
 @thorough_only
-def test_what_our_sacctmgr_adds_it_can_delete(office):
-    look = "for each in cluster qos assoc 'user withcoord'; do sacctmgr list $each; done"
-    before = office.does(look)
-    for what in ("cluster x", "qos x", "account x", "user bob account=biology", "coordinator bob account=biology"):
-        assert office.does(f"flurm sacctmgr -iQ add {what} && {look}") != before
-        assert office.does(f"flurm sacctmgr -iQ delete {what} && {look}") == before
-    for what in ("qos", "account"):
+def test_sacctmgr_can_delete_each_entity_that_it_adds(sandbox):
+    query = "for each in cluster qos assoc 'user withcoord'; do sacctmgr list $each; done"
+    before = sandbox.check_output(query)
+    for entity in ("cluster x", "qos x", "account x", "user bob account=biology", "coordinator bob account=biology"):
+        assert sandbox.check_output(f"flurm sacctmgr -iQ add {entity} && {query}") != before
+        assert sandbox.check_output(f"flurm sacctmgr -iQ delete {entity} && {query}") == before
+    for entity in ("qos", "account"):
         assert (
-            office.does(f"flurm sacctmgr -nP list {what} x withdeleted format={'name' if what == 'qos' else what}")
+            sandbox.check_output(
+                f"flurm sacctmgr -nP list {entity} x withdeleted format={'name' if entity == 'qos' else entity}"
+            )
             == "x\n"
         )
-    assert "UP" in office.does("flurm sacctmgr ping")
+    assert "UP" in sandbox.check_output("flurm sacctmgr ping")
 
 
 @thorough_only
 @pytest.mark.parametrize(
-    ("command", "said"),
+    ("command", "message"),
     [
         ("sacct -o nothing", "Invalid field"),
         ("sacct -j x", "Bad job/step"),
@@ -344,53 +363,59 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
         ("sshare bob", "-u to select users"),
     ],
 )
-def test_what_they_do_not_know_is_refused(office, command, said):
-    done = office.tries(f"flurm {command}")
-    assert done.exit == 1 and said in done.stderr, done
+def test_invalid_arguments_are_rejected(sandbox, command, message):
+    result = sandbox.try_run(f"flurm {command}")
+    assert result.exit == 1 and message in result.stderr, result
 
 
 @thorough_only
 @pytest.mark.parametrize(
-    ("other", "usual"),
+    ("alias", "canonical"),
     [
         ("sacctmgr -r show lostjobs", "sacctmgr -r show runawayjobs"),
         ("sacctmgr -r show orphan", "sacctmgr -r show runawayjobs"),
         ("sreport -n resv util", "sreport -n reservation util"),
     ],
 )
-def test_other_names_mean_the_same(office, other, usual):
-    assert office.tries(f"flurm {other} 2>&1").stdout == office.tries(f"flurm {usual} 2>&1").stdout
+def test_aliases_give_same_output(sandbox, alias, canonical):
+    assert sandbox.try_run(f"flurm {alias} 2>&1").stdout == sandbox.try_run(f"flurm {canonical} 2>&1").stdout
 
 
 @thorough_only
 def test_each_cluster_has_its_own_top_users():
-    with Office(Cast("flurmdbd")) as office:
-        for words in ("cluster other", "account physics,biology", "user alice,bob account=physics,biology"):
-            office.does(f"sacctmgr -i add {words}")
-        office.does("sacctmgr -i add account optics; sacctmgr -i add user alice account=optics")
-        office.does("for each in testc other; do python -m tests.accounting.past 24.11 $each; done")
-        office.does("sacctmgr -i rollup 2024-01-30 2024-02-03")
-        for words in (
+    with AccountingSandbox(Deployment("flurmdbd")) as sandbox:
+        for args in ("cluster other", "account physics,biology", "user alice,bob account=physics,biology"):
+            sandbox.check_output(f"sacctmgr -i add {args}")
+        sandbox.check_output("sacctmgr -i add account optics; sacctmgr -i add user alice account=optics")
+        sandbox.check_output("for each in testc other; do python -m tests.accounting.past 24.11 $each; done")
+        sandbox.check_output("sacctmgr -i rollup 2024-01-30 2024-02-03")
+        for args in (
             "-a user top topcount=2",
             "-M other,testc -T cpu,mem user top topcount=1 group",
             "-a cluster UserUtilizationByAccount",
             "-a cluster UserUtilizationByWckey",
             "-M other cluster utilization clusters=testc",
         ):
-            assert office.does(f"flurm sreport {words} {SPAN}") == office.does(f"sreport {words} {SPAN}"), words
-        by_key = office.does(f"flurm sreport -nP cluster UserUtilizationByWckey {SPAN} wckeys=blue format=login,wckey")
-        assert by_key == "bob|*blue\n"  # as from a slurmdbd 26.05: what ran under it by default belongs to a key
+            assert sandbox.check_output(f"flurm sreport {args} {SPAN}") == sandbox.check_output(
+                f"sreport {args} {SPAN}"
+            ), args
+        by_wckey = sandbox.check_output(
+            f"flurm sreport -nP cluster UserUtilizationByWckey {SPAN} wckeys=blue format=login,wckey"
+        )
+        assert by_wckey == "bob|*blue\n"  # As in slurmdbd 26.05, a wckey includes jobs that used it by default.
 
 
 @thorough_only
-def test_a_resource_without_a_cluster_is_not_listed_with_clusters_and_can_be_given_one(office):
-    look = "list resource withclusters format=name,cluster"
-    office.does("sacctmgr -i add resource lone count=2 type=license")
+def test_unassigned_resource_is_hidden_by_withclusters_until_assigned(sandbox):
+    query = "list resource withclusters format=name,cluster"
+    sandbox.check_output("sacctmgr -i add resource lone count=2 type=license")
     try:
-        assert office.does(f"sacctmgr -nP {look}") == office.does(f"flurm sacctmgr -nP {look}") == ""
+        assert (
+            sandbox.check_output(f"sacctmgr -nP {query}") == sandbox.check_output(f"flurm sacctmgr -nP {query}") == ""
+        )
         for sacctmgr in ("sacctmgr", "flurm sacctmgr"):
-            office.does(f"{sacctmgr} -i add resource lone cluster=testc percentallowed=50")
-            assert office.does(f"sacctmgr -nP {look}") == "lone|testc\n"
-            office.does("sacctmgr -i delete resource lone cluster=testc")
+            sandbox.check_output(f"{sacctmgr} -i add resource lone cluster=testc percentallowed=50")
+            assert sandbox.check_output(f"sacctmgr -nP {query}") == "lone|testc\n"
+            sandbox.check_output("sacctmgr -i delete resource lone cluster=testc")
     finally:
-        office.does("sacctmgr -i delete resource lone")
+        sandbox.check_output("sacctmgr -i delete resource lone")

@@ -1,4 +1,4 @@
-"""What a script that sets accounts up reads of our sacctmgr, on its first run and on later ones."""
+"""Tests of the sacctmgr output and exit codes that provisioning scripts see on first and repeated runs."""
 
 import shlex
 from contextlib import nullcontext
@@ -7,13 +7,13 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.accounting import tres
-from flurm.accounting.periods import day_of
-from flurm.client.accounting.asking import Accounts
+from flurm.accounting.periods import day_start
+from flurm.client.accounting.asking import AccountingClient
 from flurm.client.sacctmgr import command, values
-from flurm.client.sacctmgr.changes import change
-from flurm.client.sreport.question import Question
+from flurm.client.sacctmgr.changes import request_change
+from flurm.client.sreport.question import ReportQuery
 from flurm.config.records import Config
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import INFINITE64
 from protocol.constants import DbdMessageType as Dbd
@@ -22,20 +22,23 @@ from tests.accounting.ledger import UIDS
 
 
 @pytest.fixture
-def sacctmgr(ledger, monkeypatch, capsys):
-    def typed(line, by=0):
-        asked = Accounts(SimpleNamespace(ask=ledger.client(by, whole=True), version=NEWEST), "cluster")
-        monkeypatch.setattr(command, "accounts", lambda *_: nullcontext(asked))
+def sacctmgr(harness, monkeypatch, capsys):
+    """Return a function that runs FLURM's sacctmgr in-process, with ann in `lab` and ben in `shop`."""
+
+    def run_sacctmgr(line, by=0):
+        """Run a command line as the UID `by`, and return (exit code, output lines)."""
+        client = AccountingClient(SimpleNamespace(ask=harness.client(by, full_reply=True), version=NEWEST), "cluster")
+        monkeypatch.setattr(command, "open_accounting", lambda *_: nullcontext(client))
         status = command.run(["-inP", *shlex.split(line)], lambda: SimpleNamespace(config=Config()))
         return status, capsys.readouterr().out.splitlines()
 
-    ledger.add("lab", "ann")
-    ledger.add("shop", "ben")
-    return typed
+    harness.add("lab", "ann")
+    harness.add("shop", "ben")
+    return run_sacctmgr
 
 
 @pytest.mark.parametrize(
-    ("line", "first", "again"),
+    ("line", "first", "second"),
     [
         ("add account arts", " Adding Account(s)", " Nothing new added."),
         ("add user eve account=lab", " Adding User(s)", " Nothing new added."),
@@ -48,10 +51,10 @@ def sacctmgr(ledger, monkeypatch, capsys):
         ("delete account shop", " Deleting accounts...", " Nothing deleted"),
     ],
 )
-def test_a_second_run_says_that_nothing_was_to_do(sacctmgr, line, first, again):
-    status, said = sacctmgr(line)
-    assert (status, said[0]) == (0, first)
-    assert sacctmgr(line) == sacctmgr(f"-Q {line}") == (1, [again])
+def test_repeated_command_reports_nothing_to_do(sacctmgr, line, first, second):
+    status, output = sacctmgr(line)
+    assert (status, output[0]) == (0, first)
+    assert sacctmgr(line) == sacctmgr(f"-Q {line}") == (1, [second])
 
 
 @pytest.mark.parametrize(
@@ -63,30 +66,30 @@ def test_a_second_run_says_that_nothing_was_to_do(sacctmgr, line, first, again):
         ("add coordinator account=lab names=ann", " Adding Coordinator User(s)"),
     ],
 )
-def test_a_change_has_slurms_heading(sacctmgr, line, heading):
+def test_change_prints_slurm_heading(sacctmgr, line, heading):
     assert sacctmgr(line)[1][0] == heading
 
 
 @pytest.mark.parametrize("line", ["user eve set maxjobs=1", "qos fast set priority=1", "job 99 set comment=x"])
-def test_what_is_not_there_is_not_modified(sacctmgr, line):
+def test_modifying_missing_entity_reports_nothing_modified(sacctmgr, line):
     assert sacctmgr(f"modify {line}") == (1, [" Nothing modified"])
 
 
-def test_a_mistake_is_not_taken_for_a_second_run(sacctmgr):
-    with pytest.raises(TurnedDown, match="No account nope"):
+def test_error_is_not_reported_as_nothing_to_do(sacctmgr):
+    with pytest.raises(PersistentRpcError, match="No account nope"):
         sacctmgr("add user ann account=lab,nope")
     with pytest.raises(ValueError, match="specify what to change"):
         sacctmgr("modify account lab")
 
 
 @pytest.mark.parametrize("kind", ["qos", "cluster"])
-def test_a_list_that_has_grown_gets_its_new_names(sacctmgr, kind):
+def test_add_with_existing_and_new_names_adds_new_ones(sacctmgr, kind):
     sacctmgr(f"add {kind} one")
     assert sacctmgr(f"add {kind} one,two")[0] == 0
     assert sacctmgr(f"list {kind} two format={'name' if kind == 'qos' else kind}") == (0, ["two"])
 
 
-def test_a_parent_that_stays_does_not_hold_back_a_new_description(sacctmgr):
+def test_unchanged_parent_does_not_block_description_change(sacctmgr):
     assert sacctmgr("modify account lab set parent=root description=new") == (0, [" Modified accounts...", "  lab"])
     assert sacctmgr("list account lab format=descr") == (0, ["new"])
 
@@ -114,18 +117,18 @@ def test_add_shows_the_limits_that_it_sets(sacctmgr):
     ]
 
 
-def test_a_user_is_added_to_his_default_account_too(sacctmgr):
+def test_user_is_also_added_to_default_account(sacctmgr):
     assert sacctmgr("add user eve account=lab DefaultAccount=shop")[0] == 0
     assert sacctmgr("list user eve withassoc format=defaultaccount,account") == (0, ["shop|lab", "shop|shop"])
 
 
-def test_an_account_alone_chooses_the_associations_of_its_users(sacctmgr):
+def test_account_filter_alone_selects_its_user_associations(sacctmgr):
     sacctmgr("add user ben account=lab")
     assert sacctmgr("modify user where account=lab set maxjobs=3")[0] == 0
-    listed = "list assoc account=lab,shop format=account,user,maxjobs"
-    assert sacctmgr(listed)[1] == ["lab||", "lab|ann|3", "lab|ben|3", "shop||", "shop|ben|"]
+    query = "list assoc account=lab,shop format=account,user,maxjobs"
+    assert sacctmgr(query)[1] == ["lab||", "lab|ann|3", "lab|ben|3", "shop||", "shop|ben|"]
     sacctmgr("remove user where account=lab")
-    assert sacctmgr(listed)[1] == ["lab||", "shop||", "shop|ben|"]
+    assert sacctmgr(query)[1] == ["lab||", "shop||", "shop|ben|"]
 
 
 @pytest.mark.parametrize(
@@ -139,33 +142,33 @@ def test_an_account_alone_chooses_the_associations_of_its_users(sacctmgr):
         "modify user account=lab set maxjobs=1",
     ],
 )
-def test_no_change_reaches_users_whom_it_does_not_choose(sacctmgr, line):
+def test_change_without_explicit_user_selection_is_rejected(sacctmgr, line):
     with pytest.raises(ValueError, match="specify the"):
         sacctmgr(line)
 
 
-@pytest.mark.parametrize("whom", ["where name= account=lab", "'' where account=lab", "where account="])
-def test_an_empty_name_empties_no_account(sacctmgr, whom):
+@pytest.mark.parametrize("selector", ["where name= account=lab", "'' where account=lab", "where account="])
+def test_empty_name_does_not_delete_all_users_of_account(sacctmgr, selector):
     with pytest.raises(ValueError, match=r"requires a value|specify the"):
-        sacctmgr(f"delete user {whom}")
+        sacctmgr(f"delete user {selector}")
 
 
-@pytest.mark.parametrize("whom", ["ann,ben account=lab", "where account=lab"])
-def test_a_user_goes_with_his_last_account(sacctmgr, whom):
+@pytest.mark.parametrize("selector", ["ann,ben account=lab", "where account=lab"])
+def test_user_is_deleted_with_last_association(sacctmgr, selector):
     sacctmgr("add user ben account=lab")
-    assert sacctmgr(f"delete user {whom}")[1][-2:] == [" Deleting users (No Associations)...", "  ann"]
+    assert sacctmgr(f"delete user {selector}")[1][-2:] == [" Deleting users (No Associations)...", "  ann"]
     assert sacctmgr("list user ann,ben format=user") == (0, ["ben"])
 
 
-def test_a_coordinator_takes_an_operator_out_of_his_account_and_no_further(sacctmgr, ledger):
+def test_coordinator_removes_operator_association_but_not_the_user(sacctmgr, harness):
     sacctmgr("modify user ann set adminlevel=operator")
-    ledger.coordinate("lab", "ben")
+    harness.add_coordinator("lab", "ben")
     assert sacctmgr("delete user ann account=lab", by=UIDS["ben"])[0] == 0
     assert sacctmgr("list user ann withassoc format=user,account") == (0, ["ann|"])
 
 
 @pytest.mark.parametrize(
-    ("line", "listed", "then"),
+    ("line", "query", "expected"),
     [
         ("modify user ann set qos+=a qos+=b qos-=normal", "assoc user=ann format=qos", ["a,b"]),
         ("modify user ann set qos=a qos=b", "assoc user=ann format=qos", ["a,b"]),
@@ -176,14 +179,14 @@ def test_a_coordinator_takes_an_operator_out_of_his_account_and_no_further(sacct
         ("list qos", "tres type=cpu type=mem format=type", ["cpu", "mem"]),
     ],
 )
-def test_a_key_that_comes_again_names_more(sacctmgr, line, listed, then):
+def test_repeated_key_accumulates_values(sacctmgr, line, query, expected):
     sacctmgr("add qos a,b")
     assert sacctmgr(line)[0] == 0
-    assert sacctmgr(f"list {listed}") == (0, then)
+    assert sacctmgr(f"list {query}") == (0, expected)
 
 
 @pytest.mark.parametrize(
-    ("line", "why"),
+    ("line", "message"),
     [
         ("modify user ann set qos=normal qos-=normal", "conflicting assignments"),
         ("modify qos normal set flags+=nodecay flags-=noreserve", "conflicting assignments"),
@@ -198,54 +201,56 @@ def test_a_key_that_comes_again_names_more(sacctmgr, line, listed, then):
         ("add coordinator account=lab names=nobody", "unknown user 'nobody'"),
     ],
 )
-def test_what_would_not_be_done_as_typed_is_refused(sacctmgr, line, why):
-    with pytest.raises(ValueError, match=why):
+def test_conflicting_or_invalid_values_are_rejected(sacctmgr, line, message):
+    with pytest.raises(ValueError, match=message):
         sacctmgr(line)
 
 
-def test_a_limit_is_taken_away_without_a_sign_which_slurmdbd_would_subtract():
-    asked = SimpleNamespace(id_of=lambda *_: 1, tres={1: "cpu"})
-    assert values.TRES.read("cpu=-1", asked) == tres.text({1: -1}) == f"1={INFINITE64}"
+def test_cleared_tres_limit_is_sent_unsigned():
+    """slurmdbd would subtract a signed value from the limit."""
+    client = SimpleNamespace(resolve_id=lambda *_: 1, tres={1: "cpu"})
+    assert values.TRES.parse("cpu=-1", client) == tres.format_amounts({1: -1}) == f"1={INFINITE64}"
 
 
-def test_a_default_account_that_is_none_of_the_users_is_refused_though_slurmdbd_takes_it():
-    slurmdbd = SimpleNamespace(ask=lambda *_: wire.DbdLines(["ann"]), items=lambda *_: [])
+def test_client_rejects_default_account_that_user_is_not_in():
+    """slurmdbd itself accepts such a change."""
+    slurmdbd = SimpleNamespace(call=lambda *_: wire.DbdLines(["ann"]), fetch_items=lambda *_: [])
     with pytest.raises(ValueError, match="ann is not in account 'shop'"):
-        change("modify", ["user", "ann", "set", "defaultaccount=shop"], slurmdbd)
+        request_change("modify", ["user", "ann", "set", "defaultaccount=shop"], slurmdbd)
 
 
 @pytest.mark.parametrize(
-    ("sent", "then"),
+    ("sent", "expected"),
     [("1=+2", "cpu=6"), ("1=-1", "cpu=3"), ("1=-9", "cpu=0"), ("4=+2", "cpu=4,node=2"), (f"1={INFINITE64}", "")],
 )
-def test_slurms_sacctmgr_adds_to_a_limit_and_takes_from_it(sacctmgr, ledger, sent, then):
+def test_relative_tres_changes_from_slurm_sacctmgr_are_applied(sacctmgr, harness, sent, expected):
     sacctmgr("modify user ann set grptres=cpu=4")
     sacctmgr("modify qos normal set grptres=cpu=4")
-    ask, ann = ledger.client(), wire.DbAssocCond(user_list=["ann"])
-    ask(Dbd.DBD_MODIFY_ASSOCS, wire.DbdModifyAssocs(ann, wire.DbAssocMembers(grp_tres=sent)))
-    ask(Dbd.DBD_MODIFY_QOS, wire.DbdModifyQos(wire.DbQosCond(name_list=["normal"]), wire.DbQos(grp_tres=sent)))
-    ask()
-    assert sacctmgr("list assoc user=ann format=grptres") == sacctmgr("list qos format=grptres") == (0, [then])
+    client, ann = harness.client(), wire.DbAssocCond(user_list=["ann"])
+    client(Dbd.DBD_MODIFY_ASSOCS, wire.DbdModifyAssocs(ann, wire.DbAssocMembers(grp_tres=sent)))
+    client(Dbd.DBD_MODIFY_QOS, wire.DbdModifyQos(wire.DbQosCond(name_list=["normal"]), wire.DbQos(grp_tres=sent)))
+    client()
+    assert sacctmgr("list assoc user=ann format=grptres") == sacctmgr("list qos format=grptres") == (0, [expected])
 
 
-def test_a_coordinator_does_not_pass_the_limit_above_in_small_steps(sacctmgr, ledger):
+def test_coordinator_cannot_exceed_parent_limit_by_relative_change(sacctmgr, harness):
     sacctmgr("modify account lab set maxtres=cpu=5")
     sacctmgr("modify user ann set maxtres=cpu=4")
-    ledger.coordinate("lab", "ann")
-    more = wire.DbdModifyAssocs(wire.DbAssocCond(user_list=["ann"]), wire.DbAssocMembers(max_tres_pj="1=+2"))
-    with pytest.raises(TurnedDown, match="cannot grant limits"):
-        ledger.client(UIDS["ann"])(Dbd.DBD_MODIFY_ASSOCS, more)
+    harness.add_coordinator("lab", "ann")
+    increase = wire.DbdModifyAssocs(wire.DbAssocCond(user_list=["ann"]), wire.DbAssocMembers(max_tres_pj="1=+2"))
+    with pytest.raises(PersistentRpcError, match="cannot grant limits"):
+        harness.client(UIDS["ann"])(Dbd.DBD_MODIFY_ASSOCS, increase)
 
 
-def test_a_report_ends_with_the_current_hour(monkeypatch):
-    midnight_s = day_of(1_800_000_000)
+def test_sreport_period_ends_with_current_hour(monkeypatch):
+    midnight_s = day_start(1_800_000_000)
     monkeypatch.setattr("time.time", lambda: midnight_s + 10 * 3600 + 600)
-    asked = SimpleNamespace(id_of=lambda *_: 1, cluster="cluster")
-    assert Question(asked, {}, ["start=today", "end=tomorrow"], [], None).end_s == midnight_s + 11 * 3600
+    client = SimpleNamespace(resolve_id=lambda *_: 1, cluster="cluster")
+    assert ReportQuery(client, {}, ["start=today", "end=tomorrow"], [], None).end_s == midnight_s + 11 * 3600
 
 
 @pytest.mark.parametrize("name", ["Über", "über"])
-def test_qos_that_differ_in_a_capital_beyond_a_to_z_are_told_apart(sacctmgr, name):
+def test_qos_names_differing_in_non_ascii_case_are_distinct(sacctmgr, name):
     for line in ("add qos Über,über", f"modify user ann set qos={name}"):
         sacctmgr(line)
     assert sacctmgr("show assoc user=ann format=qos") == (0, [name])

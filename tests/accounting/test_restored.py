@@ -1,12 +1,12 @@
-"""Yesterday's backup comes onto a controller whose history has survived: what has happened since stays so."""
+"""Tests that restoring an older backup keeps the newer records of a surviving history database."""
 
 import pytest
 
-from flurm.accounting.books import Books
-from flurm.accounting.chronicle import census
+from flurm.accounting.books import AccountingStore
+from flurm.accounting.chronicle import full_state_events
 from flurm.accounting.history import schema
-from flurm.accounting.history.taking import take_census
-from flurm.config.ages import ages
+from flurm.accounting.history.taking import resync_history
+from flurm.config.ages import parse_purge_ages
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState
 from flurm.storage.placing import RESTORED_HISTORY
@@ -16,165 +16,180 @@ from protocol.constants import DbdMessageType as Dbd
 HOUR_S = 3600
 
 
-def backup(ledger):
-    taken = ledger.cluster, list(ledger.log), list(ledger.books.pages())
-    ledger.now_s += HOUR_S
-    return taken
+def backup(harness):
+    """Return (cluster, log, history pages) as a backup, and advance the clock by an hour."""
+    saved = harness.cluster, list(harness.log), list(harness.store.backup_pages())
+    harness.now_s += HOUR_S
+    return saved
 
 
-def restore(ledger, taken):
-    ledger.books.current()
-    ledger.books.close()
-    ledger.now_s += HOUR_S
-    ledger.cluster, ledger.log[:], pages = taken
-    state_dir = ledger.books.directory.parent
+def restore(harness, saved):
+    """Restore a backup over the existing history, an hour later, and resynchronise the history."""
+    harness.store.flushed_database()
+    harness.store.close()
+    harness.now_s += HOUR_S
+    harness.cluster, harness.log[:], pages = saved
+    state_dir = harness.store.directory.parent
     (state_dir / RESTORED_HISTORY).mkdir(parents=True)
     for number, page in enumerate(pages):
         (state_dir / RESTORED_HISTORY / f"{number:08}").write_bytes(page)
-    ledger.books = Books(state_dir, cluster="cluster")
-    told, ids = list(census(ledger.cluster, ledger.now_s)), list(ledger.cluster.jobs)
-    ledger.books.settle_restore(lambda database: take_census(database, "cluster", told, ids, ledger.now_s))
+    harness.store = AccountingStore(state_dir, cluster="cluster")
+    events, ids = list(full_state_events(harness.cluster, harness.now_s)), list(harness.cluster.jobs)
+    harness.store.reconcile_after_restore(
+        lambda database: resync_history(database, "cluster", events, ids, harness.now_s)
+    )
 
 
-def rows(ledger, table, names, where=True):
-    with ledger.books.current().reading() as connection:
-        found = connection.execute(table.select().where(where).order_by(*table.primary_key))
-        return [tuple(getattr(row, name) for name in names.split()) for row in found]
+def select_rows(harness, table, names, where=True):
+    """Return the space-separated columns `names` of the matching rows, in primary key order."""
+    with harness.store.flushed_database().reading() as connection:
+        result = connection.execute(table.select().where(where).order_by(*table.primary_key))
+        return [tuple(getattr(row, name) for name in names.split()) for row in result]
 
 
-def runs(ledger):
-    return [(job.state, job.start, job.end, [step.start for step in job.steps]) for job in ledger.sacct()]
+def job_runs(harness):
+    """Return (state, start, end, step start times) for each job record."""
+    return [(job.state, job.start, job.end, [step.start for step in job.steps]) for job in harness.sacct()]
 
 
-def reserved(ledger):
-    return rows(ledger, schema.reservations, "start end", schema.reservations.c.start < schema.reservations.c.end)
+def reserved_periods(harness):
+    """Return (start, end) for each non-empty reservation period in the history."""
+    return select_rows(
+        harness, schema.reservations, "start end", schema.reservations.c.start < schema.reservations.c.end
+    )
 
 
-def reserve(ledger, kind, start_s, end_s):
-    told = w.DbReservation(id=1, name="class", time_start=start_s, time_end=end_s, time_start_prev=ledger.now_s)
-    ledger.log.append(None)
-    ledger.note(len(ledger.log), ledger.now_s, [(kind, told)])
-    return kind, told
+def report_reservation(harness, kind, start_s, end_s):
+    """Queue a reservation event of type `kind` and return it."""
+    record = w.DbReservation(id=1, name="class", time_start=start_s, time_end=end_s, time_start_prev=harness.now_s)
+    harness.log.append(None)
+    harness.queue_events(len(harness.log), harness.now_s, [(kind, record)])
+    return kind, record
 
 
-def test_a_node_that_was_resumed_since_was_not_away_in_between(ledger):
-    drained_s = ledger.now_s
-    ledger.do(c.UpdateNode(0, "n1", "drain", "fan", now_s=ledger.now_s))
-    taken = backup(ledger)
-    ledger.do(c.UpdateNode(0, "n1", "resume", None, now_s=ledger.now_s))
-    restore(ledger, taken)
-    away = rows(ledger, schema.events, "start end", schema.events.c.node_name == "n1")
-    assert away == [(drained_s, drained_s + HOUR_S), (ledger.now_s, schema.NEVER)]
+def test_node_resumed_after_backup_has_no_outage_until_restore(harness):
+    drained_s = harness.now_s
+    harness.do(c.UpdateNode(0, "n1", "drain", "fan", now_s=harness.now_s))
+    saved = backup(harness)
+    harness.do(c.UpdateNode(0, "n1", "resume", None, now_s=harness.now_s))
+    restore(harness, saved)
+    outages = select_rows(harness, schema.events, "start end", schema.events.c.node_name == "n1")
+    assert outages == [(drained_s, drained_s + HOUR_S), (harness.now_s, schema.NEVER)]
 
 
 @pytest.mark.parametrize("has_ended", [True, False])
 @pytest.mark.parametrize("is_cancelled", [True, False])
-def test_a_job_that_waited_and_has_run_since_keeps_that_run(ledger, has_ended, is_cancelled):
-    job = ledger.submit(digest="script")
-    taken = backup(ledger)
-    start_s = ledger.now_s
-    ledger.schedule()
-    ledger.now_s += 60
+def test_job_pending_in_backup_keeps_its_later_run(harness, has_ended, is_cancelled):
+    job = harness.submit(digest="script")
+    saved = backup(harness)
+    start_s = harness.now_s
+    harness.schedule()
+    harness.now_s += 60
     if has_ended:
-        ledger.end(job)
-    restore(ledger, taken)
-    state, end_s = (JobState.COMPLETED, start_s + 60) if has_ended else (JobState.CANCELLED, ledger.now_s)
-    assert runs(ledger) == [first := (state, start_s, end_s, [start_s])]
-    ledger.now_s += 60
+        harness.end(job)
+    restore(harness, saved)
+    state, end_s = (JobState.COMPLETED, start_s + 60) if has_ended else (JobState.CANCELLED, harness.now_s)
+    assert job_runs(harness) == [first := (state, start_s, end_s, [start_s])]
+    harness.now_s += 60
     if is_cancelled:
-        ledger.kill(job)
-        assert runs(ledger)[0] == first and runs(ledger)[1][0] == JobState.CANCELLED
+        harness.kill(job)
+        assert job_runs(harness)[0] == first and job_runs(harness)[1][0] == JobState.CANCELLED
     else:
-        ledger.schedule()
-        assert runs(ledger) == [first, (JobState.RUNNING, ledger.now_s, 0, [ledger.now_s])]
+        harness.schedule()
+        assert job_runs(harness) == [first, (JobState.RUNNING, harness.now_s, 0, [harness.now_s])]
 
 
-def test_reports_that_come_twice_are_of_one_run(ledger):
-    told, note = [], ledger.note
-    ledger.note = lambda index, time_s, some: (told.extend(some), note(index, time_s, some))
-    job = ledger.submit(digest="script")
-    ledger.now_s += 60
-    ledger.schedule()
-    ledger.now_s += 60
-    ledger.end(job)
-    once = runs(ledger)
-    note(len(ledger.log) + 1, ledger.now_s + 60, told)
-    assert runs(ledger) == once
+def test_duplicate_events_create_no_second_run(harness):
+    events, note = [], harness.queue_events
+    harness.queue_events = lambda index, time_s, batch: (events.extend(batch), note(index, time_s, batch))
+    job = harness.submit(digest="script")
+    harness.now_s += 60
+    harness.schedule()
+    harness.now_s += 60
+    harness.end(job)
+    before = job_runs(harness)
+    note(len(harness.log) + 1, harness.now_s + 60, events)
+    assert job_runs(harness) == before
 
 
-def test_a_begin_time_that_was_brought_forward_and_is_told_again_makes_no_second_run(ledger):
-    told, note = [], ledger.note
-    ledger.note = lambda index, time_s, some: (told.extend(some), note(index, time_s, some))
-    job = ledger.submit(digest="script", begin_s=ledger.now_s + 100)
-    ledger.update(job, begin_s=ledger.now_s)
-    ledger.schedule()
-    ledger.now_s += 10
-    ledger.end(job)
-    once = runs(ledger)
-    for index, each in enumerate(told, len(ledger.log) + 1):
-        note(index, ledger.now_s + 600, [each])
-        assert runs(ledger) == once
+def test_replayed_begin_time_change_creates_no_second_run(harness):
+    events, note = [], harness.queue_events
+    harness.queue_events = lambda index, time_s, batch: (events.extend(batch), note(index, time_s, batch))
+    job = harness.submit(digest="script", begin_s=harness.now_s + 100)
+    harness.update(job, begin_s=harness.now_s)
+    harness.schedule()
+    harness.now_s += 10
+    harness.end(job)
+    before = job_runs(harness)
+    for index, event in enumerate(events, len(harness.log) + 1):
+        note(index, harness.now_s + 600, [event])
+        assert job_runs(harness) == before
 
 
-def test_a_job_that_is_put_off_after_a_restore_leaves_its_first_run_as_it_was(ledger):
-    job, submitted_s = ledger.submit(digest="script"), ledger.now_s
-    taken = backup(ledger)
-    ledger.schedule()
-    ledger.now_s += 60
-    ledger.end(job)
-    restore(ledger, taken)
-    ledger.update(job, begin_s=ledger.now_s + 60)
-    ledger.sacct()
-    ledger.now_s += 60
-    ledger.schedule()
-    assert [each.eligible for each in ledger.sacct()] == [submitted_s, ledger.now_s]
+def test_deferring_job_after_restore_leaves_first_run_unchanged(harness):
+    job, submitted_s = harness.submit(digest="script"), harness.now_s
+    saved = backup(harness)
+    harness.schedule()
+    harness.now_s += 60
+    harness.end(job)
+    restore(harness, saved)
+    harness.update(job, begin_s=harness.now_s + 60)
+    harness.sacct()
+    harness.now_s += 60
+    harness.schedule()
+    assert [record.eligible for record in harness.sacct()] == [submitted_s, harness.now_s]
 
 
-def test_usage_stays_whose_jobs_were_purged_since(ledger):
-    ledger.run()
-    ledger.books.add_up(ledger.now_s)
-    taken = backup(ledger)
-    ledger.run(100)
-    ledger.now_s += 3 * HOUR_S
-    while ledger.books.add_up(ledger.now_s) or ledger.books.purge(ages({"job": "1 hour"}), None, ledger.now_s):
+def test_usage_of_jobs_purged_after_backup_is_kept(harness):
+    harness.run()
+    harness.store.roll_up(harness.now_s)
+    saved = backup(harness)
+    harness.run(100)
+    harness.now_s += 3 * HOUR_S
+    while harness.store.roll_up(harness.now_s) or harness.store.purge(
+        parse_purge_ages({"job": "1 hour"}), None, harness.now_s
+    ):
         pass
-    before, then_s = rows(ledger, schema.usage, names := "period whose start tres alloc_secs"), ledger.now_s
-    restore(ledger, taken)
-    while ledger.books.add_up(then_s):
+    before, rolled_up_s = (
+        select_rows(harness, schema.usage, names := "period whose start tres alloc_secs"),
+        harness.now_s,
+    )
+    restore(harness, saved)
+    while harness.store.roll_up(rolled_up_s):
         pass
-    assert rows(ledger, schema.usage, names) == before
+    assert select_rows(harness, schema.usage, names) == before
 
 
-def test_a_newer_backup_brings_what_the_history_of_an_older_one_lacks(ledger, tmp_path):
-    job = ledger.start(digest="script")
-    older = backup(ledger)
-    ledger.end(job)
-    newer, true = backup(ledger), runs(ledger)
-    ledger.books.close()
-    ledger.books = Books(tmp_path / "other", cluster="cluster")
-    restore(ledger, older)
-    restore(ledger, newer)
-    assert runs(ledger) == true
+def test_newer_backup_completes_history_of_older_backup(harness, tmp_path):
+    job = harness.start(digest="script")
+    older = backup(harness)
+    harness.end(job)
+    newer, expected = backup(harness), job_runs(harness)
+    harness.store.close()
+    harness.store = AccountingStore(tmp_path / "other", cluster="cluster")
+    restore(harness, older)
+    restore(harness, newer)
+    assert job_runs(harness) == expected
 
 
-def test_a_reservation_that_was_deleted_since_held_nothing_in_between(ledger):
-    start_s, end_s = ledger.now_s, ledger.now_s + 9 * HOUR_S
-    made = reserve(ledger, Dbd.DBD_ADD_RESV, start_s, end_s)
-    ledger.now_s += HOUR_S
-    reserve(ledger, Dbd.DBD_REMOVE_RESV, start_s, end_s)
+def test_reservation_deleted_after_backup_is_inactive_until_restore(harness):
+    start_s, end_s = harness.now_s, harness.now_s + 9 * HOUR_S
+    created = report_reservation(harness, Dbd.DBD_ADD_RESV, start_s, end_s)
+    harness.now_s += HOUR_S
+    report_reservation(harness, Dbd.DBD_REMOVE_RESV, start_s, end_s)
     for _ in range(2):
-        take_census(ledger.books.current(), "cluster", [made], [], start_s + 2 * HOUR_S)
-        assert reserved(ledger) == [(start_s, start_s + HOUR_S), (start_s + 2 * HOUR_S, end_s)]
+        resync_history(harness.store.flushed_database(), "cluster", [created], [], start_s + 2 * HOUR_S)
+        assert reserved_periods(harness) == [(start_s, start_s + HOUR_S), (start_s + 2 * HOUR_S, end_s)]
 
 
-def test_a_reservation_that_was_made_since_ends_with_the_restore(ledger):
-    taken = backup(ledger)
-    reserve(ledger, Dbd.DBD_ADD_RESV, start_s := ledger.now_s, ledger.now_s + 9 * HOUR_S)
-    restore(ledger, taken)
-    assert reserved(ledger) == [(start_s, ledger.now_s)]
+def test_reservation_created_after_backup_ends_at_restore(harness):
+    saved = backup(harness)
+    report_reservation(harness, Dbd.DBD_ADD_RESV, start_s := harness.now_s, harness.now_s + 9 * HOUR_S)
+    restore(harness, saved)
+    assert reserved_periods(harness) == [(start_s, harness.now_s)]
 
 
-def test_a_reservation_that_was_brought_forward_and_deleted_holds_nothing(ledger):
+def test_future_reservation_moved_earlier_and_deleted_has_no_period(harness):
     for kind, hours in (Dbd.DBD_ADD_RESV, 9), (Dbd.DBD_MODIFY_RESV, 5), (Dbd.DBD_REMOVE_RESV, 5):
-        reserve(ledger, kind, ledger.now_s + hours * HOUR_S, ledger.now_s + (hours + 1) * HOUR_S)
-    assert reserved(ledger) == []
+        report_reservation(harness, kind, harness.now_s + hours * HOUR_S, harness.now_s + (hours + 1) * HOUR_S)
+    assert reserved_periods(harness) == []

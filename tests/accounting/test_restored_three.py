@@ -1,80 +1,90 @@
-"""One of three controllers comes out of a backup, while all three have reports that their daemon has not taken."""
+"""Tests of restoring one of three controllers while all three have events queued for flurmdbd."""
 
 import contextlib
 import shutil
 
 import pytest
 
-from actors.net.members import Members
-from tests.accounting.replicas import daemon, jobs_at
-from tests.application.controllers import until
+from actors.net.members import Membership
+from tests.accounting.replicas import start_flurmdbd, unfinished_job_ids
+from tests.application.controllers import wait_until
 from tests.application.test_newcomer import flurm
-from tests.application.three import Three
+from tests.application.three import ThreeControllers
 from tests.ports import free_ports
 from tests.thorough import thorough_only
 
 
-class Story:
-    """`kept` is in the backup; the jobs since are not. The daemon has heard of none of them."""
+class RestoredCluster:
+    """A three-controller cluster that was stopped, after which c1 was restored from a backup.
 
-    def __init__(self, three, port):
-        self.three, self.port, path = three, port, three.controllers["c1"].config_path
-        self.kept = self.submit("c1")
-        assert flurm(f"backup create {three.place}/backup", path).exit_code == 0
-        self.undone = [self.submit("c1") for _ in range(30)]
-        until(lambda: len({three.applied(name) for name in three.controllers}) == 1)
-        for each in three.controllers.values():
-            each.stop()
-        assert flurm(f"backup restore --force {three.place}/backup", path).exit_code == 0
+    Only `backed_up_job` is in the backup. flurmdbd has not received any of the jobs.
+    """
+
+    def __init__(self, cluster, port):
+        self.cluster, self.port, path = cluster, port, cluster.controllers["c1"].config_path
+        self.backed_up_job = self.submit("c1")
+        assert flurm(f"backup create {cluster.directory}/backup", path).exit_code == 0
+        self.lost_jobs = [self.submit("c1") for _ in range(30)]
+        wait_until(lambda: len({cluster.applied_index(name) for name in cluster.controllers}) == 1)
+        for controller in cluster.controllers.values():
+            controller.stop()
+        assert flurm(f"backup restore --force {cluster.directory}/backup", path).exit_code == 0
         self.start()
 
     def start(self):
-        self.three.start_again("c1")
-        until(lambda: self.three.controllers["c1"].system.env.published.in_charge)
+        """Start c1 and wait until it is the active leader."""
+        self.cluster.start_again("c1")
+        wait_until(lambda: self.cluster.controllers["c1"].system.env.published.is_active_leader)
 
     def submit(self, name):
-        return self.three.client(name).submit("true", priority=0)
+        """Submit a held job through the named controller and return its ID."""
+        return self.cluster.client(name).submit("true", priority=0)
 
     def add(self, name):
-        for part in ("raft", "snapshots", "blobs", "tls"):
-            shutil.rmtree(self.three.place / name / "state" / part, ignore_errors=True)
-        self.three.newcomer(name, self.three.hosts[name], known=["c1"]).start()
-        Members(self.three.controllers["c1"].system).add(name, self.three.raft_address(name))
-        until(lambda: self.three.controllers[name].listener.is_open)
+        """Wipe a controller's state, except for accounting, and add it to the cluster again."""
+        for subdir in ("raft", "snapshots", "blobs", "tls"):
+            shutil.rmtree(self.cluster.directory / name / "state" / subdir, ignore_errors=True)
+        self.cluster.make_new_member(name, self.cluster.hosts[name], members=["c1"]).start()
+        Membership(self.cluster.controllers["c1"].system).add(name, self.cluster.raft_address(name))
+        wait_until(lambda: self.cluster.controllers[name].listener.is_open)
 
     @contextlib.contextmanager
     def daemon(self):
-        with daemon(self.three.place, self.port) as process:
+        """Run flurmdbd for the duration of the block."""
+        with start_flurmdbd(self.cluster.directory, self.port) as process:
             try:
                 yield
             finally:
                 process.kill()
 
-    def unended_are(self, *ids):
+    def assert_unfinished_jobs(self, *ids):
+        """Wait until flurmdbd lists exactly these jobs as unfinished."""
         with contextlib.suppress(AssertionError):
-            until(lambda: jobs_at(self.port) == [*ids], 30)
-        assert jobs_at(self.port) == [*ids]
+            wait_until(lambda: unfinished_job_ids(self.port) == [*ids], 30)
+        assert unfinished_job_ids(self.port) == [*ids]
 
 
 @pytest.fixture
-def story(tmp_path):
+def restored(tmp_path):
     (port,) = free_ports(1)
-    where = {"Type": "accounting_storage/slurmdbd", "Host": "127.0.0.1", "Port": str(port)}
-    settings = {f"slurm.AccountingStorage{key}": text for key, text in where.items()}
-    with Three(tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100, **settings) as three:
-        yield Story(three, port)
+    storage = {"Type": "accounting_storage/slurmdbd", "Host": "127.0.0.1", "Port": str(port)}
+    settings = {f"slurm.AccountingStorage{key}": text for key, text in storage.items()}
+    with ThreeControllers(
+        tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100, **settings
+    ) as cluster:
+        yield RestoredCluster(cluster, port)
 
 
 @thorough_only
-def test_a_controller_that_is_added_again_reports_nothing_of_the_log_that_it_had(story):
-    new = story.submit("c1")
-    with story.daemon():
-        story.unended_are(story.kept, new)
-        story.add("c2")
-        story.add("c3")
-        Members(story.three.controllers["c2"].system).take_over()
-        until(lambda: story.three.controllers["c2"].system.env.published.in_charge)
-        story.unended_are(story.kept, new, story.submit("c2"))
+def test_readded_controller_sends_no_events_from_its_old_log(restored):
+    new = restored.submit("c1")
+    with restored.daemon():
+        restored.assert_unfinished_jobs(restored.backed_up_job, new)
+        restored.add("c2")
+        restored.add("c3")
+        Membership(restored.cluster.controllers["c2"].system).take_over()
+        wait_until(lambda: restored.cluster.controllers["c2"].system.env.published.is_active_leader)
+        restored.assert_unfinished_jobs(restored.backed_up_job, new, restored.submit("c2"))
 
 
 @thorough_only
@@ -86,12 +96,12 @@ def test_a_controller_that_is_added_again_reports_nothing_of_the_log_that_it_had
     ],
     ids=["cut", "zeros"],
 )
-def test_the_daemon_hears_of_a_restore_whose_file_is_damaged(story, damage):
-    file = story.three.place / "c1/state/accounting/restore"
-    until(file.exists)
-    new = story.submit("c1")
-    story.three.controllers["c1"].stop()
+def test_dbd_learns_of_restore_despite_corrupt_restore_file(restored, damage):
+    file = restored.cluster.directory / "c1/state/accounting/restore"
+    wait_until(file.exists)
+    new = restored.submit("c1")
+    restored.cluster.controllers["c1"].stop()
     file.write_bytes(damage(file.read_bytes()))
-    story.start()
-    with story.daemon():
-        story.unended_are(story.kept, new, story.submit("c1"))
+    restored.start()
+    with restored.daemon():
+        restored.assert_unfinished_jobs(restored.backed_up_job, new, restored.submit("c1"))

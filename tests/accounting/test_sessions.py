@@ -1,4 +1,4 @@
-"""Who is let in at a controller's port, and what his connection can cost others."""
+"""Tests of authentication and isolation of accounting sessions on a controller's port."""
 
 import contextlib
 import re
@@ -8,87 +8,90 @@ import time
 import pytest
 
 from actors.accounting import session
-from actors.accounting.embedded import Embedded
-from flurm.net.persistent import TurnedDown, connect
-from flurm.net.rpc import Unreachable
+from actors.accounting.embedded import EmbeddedBackend
+from flurm.net.persistent import PersistentRpcError, connect_to_accounting
+from flurm.net.rpc import UnreachableError
 from protocol import messages as w
 from protocol.auth import MungeKey, Signer
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PersistType
-from protocol.persist import Form, PersistClient
+from protocol.persist import PersistClient, PersistTarget
 from protocol.versions import NEWEST
-from tests.application.controllers import running, until
-from tests.application.three import KEY, Three
+from tests.application.controllers import running_controller, wait_until
+from tests.application.three import KEY, ThreeControllers
 
 
 @pytest.fixture(scope="module")
 def controller(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("controller")) as application:
+    with running_controller(tmp_path_factory.mktemp("controller")) as application:
         yield application
 
 
-def opened(controller, uid=71001, key=None):
+def open_session(controller, uid=71001, key=None):
     signer = Signer(key or controller.system.env.authority.signer.key, uid, uid)
-    return connect([controller.listener.address], "test", signer)
+    return connect_to_accounting([controller.listener.address], "test", signer)
 
 
 def is_served(connection):
+    """Return whether a simple query on the connection gets the expected reply."""
     return connection.ask(Dbd.DBD_GET_TRES, w.DbTresCond()).items[0].type == "cpu"
 
 
-def test_nobody_is_let_in_with_another_key_or_with_nonsense(controller):
-    with pytest.raises(TurnedDown, match="authentication"):
-        opened(controller, 0, MungeKey(b"another" * 9))
+def test_wrong_key_or_malformed_handshake_is_rejected(controller):
+    with pytest.raises(PersistentRpcError, match="authentication"):
+        open_session(controller, 0, MungeKey(b"another" * 9))
     with socket.create_connection(controller.listener.address, 10) as raw:
         raw.sendall((5).to_bytes(4) + (6500).to_bytes(2) + b"???")
         assert b"Invalid request to open" in raw.recv(1000)
 
 
-def test_who_holds_many_connections_keeps_only_himself_out(controller, monkeypatch):
-    monkeypatch.setattr(session, "MOST_OF_ONE", 2)
-    with contextlib.ExitStack() as held:
-        assert all(is_served(held.enter_context(opened(controller))) for _ in range(2))
-        with pytest.raises(TurnedDown, match="Too many connections"):
-            opened(controller)
-        assert is_served(held.enter_context(opened(controller, 71002)))
-    until(lambda: not controller.system.env.accounts.clients)
+def test_connection_limit_is_per_user(controller, monkeypatch):
+    monkeypatch.setattr(session, "MAX_SESSIONS_PER_USER", 2)
+    with contextlib.ExitStack() as stack:
+        assert all(is_served(stack.enter_context(open_session(controller))) for _ in range(2))
+        with pytest.raises(PersistentRpcError, match="Too many connections"):
+            open_session(controller)
+        assert is_served(stack.enter_context(open_session(controller, 71002)))
+    wait_until(lambda: not controller.system.env.accounts.clients)
 
 
-def test_a_time_that_no_calendar_has_and_a_report_of_another_controller_are_refused(controller):
-    with opened(controller, 0) as root:
-        with pytest.raises(TurnedDown, match="cannot be processed"):
+def test_out_of_range_time_and_foreign_controller_event_are_rejected(controller):
+    with open_session(controller, 0) as root:
+        with pytest.raises(PersistentRpcError, match="cannot be processed"):
             root.ask(Dbd.DBD_GET_CLUSTERS, w.DbClusterCond(with_usage=1, usage_start=1 << 60))
-        with pytest.raises(TurnedDown, match="requires flurmdbd"):
+        with pytest.raises(PersistentRpcError, match="requires flurmdbd"):
             root.ask(Dbd.DBD_JOB_START, w.DbdJobStart())
         assert is_served(root)
 
 
-def test_a_session_that_is_killed_takes_its_own_connection_along(controller):
-    until(lambda: not controller.system.env.accounts.clients)
-    with opened(controller) as first:
+def test_killed_session_closes_only_its_own_connection(controller):
+    wait_until(lambda: not controller.system.env.accounts.clients)
+    with open_session(controller) as first:
         assert is_served(first)
-        for each in controller.system.processes():
-            if re.search(r"session\b", each.label, re.IGNORECASE):
-                controller.system.kill(each.pid)
-        until(lambda: not controller.system.env.accounts.clients)
-        with pytest.raises(Unreachable):
+        for process in controller.system.processes():
+            if re.search(r"session\b", process.label, re.IGNORECASE):
+                controller.system.kill(process.pid)
+        wait_until(lambda: not controller.system.env.accounts.clients)
+        with pytest.raises(UnreachableError):
             is_served(first)
-    with opened(controller) as second:
+    with open_session(controller) as second:
         assert is_served(second)
 
 
-def test_an_opening_that_was_overheard_is_spent_on_every_controller(tmp_path, monkeypatch):
-    spend, spent = Embedded._spend, []
-    monkeypatch.setattr(Embedded, "_spend", lambda *given: spent.append(spend(*given)) or b"")
-    with Three(tmp_path) as three:
+def test_replayed_handshake_is_rejected_by_every_controller(tmp_path, monkeypatch):
+    spend, spent = EmbeddedBackend._mark_credential_used, []
+    monkeypatch.setattr(EmbeddedBackend, "_mark_credential_used", lambda *args: spent.append(spend(*args)) or b"")
+    with ThreeControllers(tmp_path) as cluster:
         init = w.PersistInit(cluster_name="three", persist_type=PersistType.DBD)
-        opening = PersistClient(Form.ACCOUNTING, NEWEST).initiate(init, Signer(MungeKey(KEY), 0, 0), time.time())
+        handshake = PersistClient(PersistTarget.ACCOUNTING, NEWEST).initiate(
+            init, Signer(MungeKey(KEY), 0, 0), time.time()
+        )
 
         def is_refused(name):
-            with socket.create_connection((three.hosts[name], three.port), 10) as raw:
-                raw.sendall(opening)
+            with socket.create_connection((cluster.hosts[name], cluster.port), 10) as raw:
+                raw.sendall(handshake)
                 return b"authentication" in raw.recv(1000)
 
         assert not is_refused("c2")
-        until(lambda: len(spent) == 2)
-        assert all(map(is_refused, three.hosts))
+        wait_until(lambda: len(spent) == 2)
+        assert all(map(is_refused, cluster.hosts))

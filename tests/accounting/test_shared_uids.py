@@ -1,4 +1,7 @@
-"""Two users of the registry with one uid, as a login and its alias: it stands for the one whom the host names."""
+"""Tests of two registry users with one UID, such as a login and its alias.
+
+The UID maps to the user whose name the host returns for it.
+"""
 
 import pytest
 
@@ -9,16 +12,16 @@ from flurm.core.records.registry import Registry, User
 JOE, ALIAS = User("joe", 2003, admin_level=2), User("joe@dom", 2003)
 
 
-@pytest.mark.parametrize("later", [[ALIAS], [ALIAS, ALIAS.with_(deleted=True)], [User("JOE", 2003)]])
-def test_an_alias_does_not_take_the_rights_of_a_login(monkeypatch, later):
+@pytest.mark.parametrize("later_rows", [[ALIAS], [ALIAS, ALIAS.with_(deleted=True)], [User("JOE", 2003)]])
+def test_alias_does_not_displace_login_with_same_uid(monkeypatch, later_rows):
     monkeypatch.setattr(users, "user_name", lambda uid: "joe")
-    monkeypatch.setattr(users, "is_login", lambda name: True)
-    monkeypatch.setattr(users, "uid_in_any_case", lambda name: 2003)
-    registry, watch, written = Registry().with_rows([JOE, *later]), uids.Uids(), []
+    monkeypatch.setattr(users, "user_exists", lambda name: True)
+    monkeypatch.setattr(users, "uid_ignoring_case", lambda name: 2003)
+    registry, resolver, written = Registry().with_rows([JOE, *later_rows]), uids.UidResolver(), []
     for _ in range(5):
-        watch._due_s[uids.URGENT_S] = 0
-        written += (rows := watch.changes(registry, list))
+        resolver._due_s[uids.URGENT_SCAN_INTERVAL_S] = 0
+        written += (rows := resolver.poll_changes(registry, list))
         registry = registry.with_rows(rows)
-        for each in watch._rounds.values():
-            each.result()
-    assert registry.user_with(2003) == JOE and set(map(repr, written)) == {repr(JOE)} and len(written) <= 2
+        for lookup in resolver._scans.values():
+            lookup.result()
+    assert registry.user_by_uid(2003) == JOE and set(map(repr, written)) == {repr(JOE)} and len(written) <= 2

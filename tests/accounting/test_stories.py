@@ -1,4 +1,4 @@
-"""Slurm's commands print under FLURM what they print under slurmdbd and slurmctld."""
+"""Tests that Slurm's commands print the same output with FLURM as with slurmdbd and slurmctld."""
 
 import shlex
 from itertools import combinations
@@ -6,41 +6,48 @@ from itertools import combinations
 import pytest
 
 from tests.accounting import story
-from tests.accounting.office import Cast, Office, why_not
+from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.slurm.cluster import ALL_RELEASES
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
-NAMES = sorted(each.name for each in (story.HERE / "stories").iterdir())
+SCENARIO_NAMES = sorted(each.name for each in (story.HERE / "stories").iterdir())
 DATABASES = ("sqlite", "postgresql", "mariadb")
-DAILY = {
+DEFAULT_CASES = {
     "rights-24.11-embedded-sqlite",
     "history-24.11-flurmdbd-postgresql",
     "jobs-22.05-embedded-sqlite-flurm-flurmd",
 }
 
 
-def casts_of(name):
-    if name not in story.WITH_JOBS:
-        needs_a_daemon = name in ("history", "federations")
-        return [Cast("flurmdbd", each) for each in DATABASES] + [Cast("embedded")] * (not needs_a_daemon)
+def deployments_for(name):
+    """Return the deployments on which the named scenario can run."""
+    if name not in story.SCENARIOS_WITH_JOBS:
+        needs_dbd = name in ("history", "federations")
+        return [Deployment("flurmdbd", database) for database in DATABASES] + [Deployment("embedded")] * (not needs_dbd)
     return [
-        *(Cast("embedded", each, "flurm", "flurmd" if each == "sqlite" else "slurmd") for each in DATABASES),
-        Cast("flurmdbd", "sqlite", "slurmctld", "slurmd"),
-        Cast("flurmdbd", "sqlite", "flurm"),
-        Cast("slurmdbd", "mariadb", "flurm", "slurmd"),
+        *(
+            Deployment("embedded", database, "flurm", "flurmd" if database == "sqlite" else "slurmd")
+            for database in DATABASES
+        ),
+        Deployment("flurmdbd", "sqlite", "slurmctld", "slurmd"),
+        Deployment("flurmdbd", "sqlite", "flurm"),
+        Deployment("slurmdbd", "mariadb", "flurm", "slurmd"),
     ]
 
 
-def cases():
-    """The daily ones, and as many more as it takes for any two of story, release and cast to meet."""
-    left = {f"{n}-{r}-{c}": (n, r, c) for n in NAMES for r in ALL_RELEASES for c in casts_of(n)}
-    unmet = {pair for case in left.values() for pair in combinations(case, 2)}
-    while unmet:
-        title = max(left, key=lambda each: (each in DAILY, len(unmet.intersection(combinations(left[each], 2)))))
-        case = left.pop(title)
-        unmet -= {*combinations(case, 2)}
-        yield pytest.param(*case, id=title, marks=[] if title in DAILY else [thorough_only])
+def pairwise_cases():
+    """Yield the default cases, and enough others to cover all pairs of scenario, release and deployment."""
+    remaining = {f"{n}-{r}-{c}": (n, r, c) for n in SCENARIO_NAMES for r in ALL_RELEASES for c in deployments_for(n)}
+    uncovered = {pair for case in remaining.values() for pair in combinations(case, 2)}
+    while uncovered:
+        case_id = max(
+            remaining,
+            key=lambda key: (key in DEFAULT_CASES, len(uncovered.intersection(combinations(remaining[key], 2)))),
+        )
+        case = remaining.pop(case_id)
+        uncovered -= {*combinations(case, 2)}
+        yield pytest.param(*case, id=case_id, marks=[] if case_id in DEFAULT_CASES else [thorough_only])
 
 
 @pytest.mark.keys(
@@ -49,46 +56,46 @@ def cases():
     "AccountingStoreFlags.job_env", "PartitionName.AllowAccounts", "PartitionName.DenyAccounts", "PrivateData.accounts",
     "PrivateData.events", "PrivateData.reservations", "PrivateData.users",
 )  # fmt: skip
-@pytest.mark.parametrize(("name", "release", "cast"), list(cases()))
-def test_clients_get_what_real_slurm_gives(name, release, cast):
-    if reason := why_not(release):
+@pytest.mark.parametrize(("name", "release", "deployment"), list(pairwise_cases()))
+def test_output_matches_recorded_slurm_output(name, release, deployment):
+    if reason := accounting_skip_reason(release):
         pytest.skip(reason)
-    with story.office_for(name, cast, release) as office:
-        assert story.play(name, office) == story.golden(name, release).read_text()
+    with story.sandbox_for(name, deployment, release) as sandbox:
+        assert story.run_scenario(name, sandbox) == story.golden_path(name, release).read_text()
 
 
 @thorough_only
 @pytest.mark.parametrize("release", ALL_RELEASES)
-def test_slurmdbd_has_the_code_of_a_step_that_ends_after_the_script(release):
-    if reason := why_not(release):
+def test_slurmdbd_gets_exit_code_of_step_that_outlives_script(release):
+    if reason := accounting_skip_reason(release):
         pytest.skip(reason)
     task = 'trap "sleep 1; exit 2" TERM; touch up; sleep 20 & wait'
     script = f"srun sh -c {shlex.quote(task)} & until [ -e up ]; do sleep 0.1; done; exit 3"
-    with Office(Cast("slurmdbd", "mariadb", "flurm", "slurmd"), release, ()) as office:
-        job = office.tries(f"sbatch --parsable --wrap {shlex.quote(script)}", "alice").stdout.strip()
-        office.until(f"sacct -nP -j {job}.0 -o exitcode | grep -qx 2:0")
-        assert office.does(f"sacct -nPX -j {job} -o exitcode,derivedexitcode").split() == ["3:0|2:0"]
+    with AccountingSandbox(Deployment("slurmdbd", "mariadb", "flurm", "slurmd"), release, ()) as sandbox:
+        job = sandbox.try_run(f"sbatch --parsable --wrap {shlex.quote(script)}", "alice").stdout.strip()
+        sandbox.wait_until(f"sacct -nP -j {job}.0 -o exitcode | grep -qx 2:0")
+        assert sandbox.check_output(f"sacct -nPX -j {job} -o exitcode,derivedexitcode").split() == ["3:0|2:0"]
 
 
 @thorough_only
 @pytest.mark.parametrize("release", ALL_RELEASES)
-def test_sacctmgr_fails_where_a_move_is_refused(release):
-    if reason := why_not(release):
+def test_sacctmgr_fails_on_invalid_parent_change(release):
+    if reason := accounting_skip_reason(release):
         pytest.skip(reason)
-    with Office(Cast("embedded"), release) as office:
-        for each in ("account physics", "account optics parent=physics", "cluster far", "account arts cluster=far"):
-            office.does(f"sacctmgr -i add {each}")
+    with AccountingSandbox(Deployment("embedded"), release) as sandbox:
+        for entity in ("account physics", "account optics parent=physics", "cluster far", "account arts cluster=far"):
+            sandbox.check_output(f"sacctmgr -i add {entity}")
         for parent in ("physics", "optics", "arts", "nowhere"):
-            done = office.tries(f"sacctmgr -i modify account physics set parent={parent}")
-            assert (done.exit, parent in done.stderr) == (1, True), done
+            result = sandbox.try_run(f"sacctmgr -i modify account physics set parent={parent}")
+            assert (result.exit, parent in result.stderr) == (1, True), result
 
 
 @thorough_only
 @pytest.mark.goldens
 class TestRealSlurm:
     @pytest.mark.parametrize("release", ALL_RELEASES)
-    @pytest.mark.parametrize("name", NAMES)
-    def test_it_still_gives_what_was_recorded(self, name, release):
-        if reason := why_not(release):
+    @pytest.mark.parametrize("name", SCENARIO_NAMES)
+    def test_slurm_still_matches_recording(self, name, release):
+        if reason := accounting_skip_reason(release):
             pytest.skip(reason)
-        assert story.real(name, release) == story.golden(name, release).read_text()
+        assert story.run_on_slurm(name, release) == story.golden_path(name, release).read_text()

@@ -1,4 +1,4 @@
-"""The registry's users get their uids from a name service that may be slow, or away, and spells them in its own way."""
+"""Tests of resolving registry users to UIDs when the name service is slow, down or uses different case."""
 
 import pwd
 import threading
@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.accounting.courier import Courier
+from actors.accounting.courier import DbdAgent
 from flurm.accounting import keeper, uids
-from flurm.accounting.chronicle.reservations import _told
-from flurm.accounting.keeper import Keeper
+from flurm.accounting.chronicle.reservations import _reservation_record
+from flurm.accounting.keeper import AccountingBackend
 from flurm.bridge import users
 from flurm.bridge.context import Context
 from flurm.bridge.shares import share_info
@@ -21,178 +21,187 @@ from flurm.core.records.reservations import Reservation
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from protocol.versions import NEWEST
-from tests.accounting.ledger import Ledger
-from tests.application.controllers import until
+from tests.accounting.ledger import AccountingHarness
+from tests.application.controllers import wait_until
 from tests.thorough import thorough_only
 
 OPERATOR = 2
 
 
-class Site(Courier):
-    """A leader with a copy of what a daemon has `listed`, on a host that knows these `logins`."""
+class FakeAgent(DbdAgent):
+    """A leader's slurmdbd agent with a fake daemon, name service and clock.
 
-    leads, config, own_cluster, has_copies, ahead_s = True, Config(), "site", False, 0
+    `dbd_users` maps the daemon's users to admin levels. `logins` maps the host's user names to UIDs.
+    """
+
+    is_leader, config, local_cluster, has_replicas, ahead_s = True, Config(), "site", False, 0
 
     def _maintain_store(self):
         return False
 
     def __init__(self):
-        idle = SimpleNamespace(waiting=0, close=lambda: None)
-        books = SimpleNamespace(outbox=idle, is_open=False, url=None, add_up=lambda _: False, purge=lambda *_: False)
-        Keeper.__init__(self, books)
+        idle = SimpleNamespace(pending_batches=0, seal_batch=lambda: None)
+        store = SimpleNamespace(outbox=idle, is_open=False, url=None, add_up=lambda _: False, purge=lambda *_: False)
+        AccountingBackend.__init__(self, store)
         cluster = SimpleNamespace(accounting=SimpleNamespace(tracked=()))
-        self._env, self._copied = SimpleNamespace(published=SimpleNamespace(cluster=cluster)), threading.Event()
+        self._env, self._synced = SimpleNamespace(published=SimpleNamespace(cluster=cluster)), threading.Event()
         self._env.counters = Counters()
-        self.kept, self.listed, self.logins, self.answers = Registry(), {}, {}, threading.Event()
-        self.answers.set()
+        self.local_registry, self.dbd_users, self.logins, self.responsive = Registry(), {}, {}, threading.Event()
+        self.responsive.set()
 
     def registry(self):
-        return self.kept
+        return self.local_registry
 
-    def commit(self, based_on, rows, told):
-        self.kept = self.kept.with_rows(rows)
+    def commit(self, base_version, rows, events):
+        self.local_registry = self.local_registry.with_rows(rows)
         return True
 
-    def copies(self, **levels):
-        self.listed |= levels
-        told = [w.DbUser(level, name=name) for name, level in self.listed.items()]
-        daemon = SimpleNamespace(ask=lambda kind, _: w.DbdUsers(told if kind == Dbd.DBD_GET_USERS else []))
-        self._copy_registry(daemon)
+    def sync_users(self, **levels):
+        """Add users with the given admin levels to the daemon, and copy its registry."""
+        self.dbd_users |= levels
+        records = [w.DbUser(level, name=name) for name, level in self.dbd_users.items()]
+        daemon = SimpleNamespace(ask=lambda kind, _: w.DbdUsers(records if kind == Dbd.DBD_GET_USERS else []))
+        self._sync_registry(daemon)
 
-    def entry(self, key):
-        assert self.answers.wait(3), "the name service is waited for"
+    def lookup_passwd(self, key):
+        """Replace `getpwnam` and `getpwuid`. Blocks while the name service is unresponsive."""
+        assert self.responsive.wait(3), "the name service is waited for"
         for name, uid in self.logins.items():
             if key in (name, uid):
                 return pwd.struct_passwd((name, "x", uid, uid, "", "/", "/bin/sh"))
         raise KeyError(key)
 
-    def after(self, seconds):
-        """Who has which uid when that time has passed, and all has been looked up that is due by then."""
-        Site.ahead_s += seconds
+    def uids_after(self, seconds):
+        """Advance the clock, finish the lookups that are due, and return each user's UID."""
+        FakeAgent.ahead_s += seconds
         for _ in range(2):
-            Keeper.go_on(self)
-            until(lambda: not any("uids" in each.name for each in threading.enumerate()))
-        return {name: user.uid for name, user in self.kept.users.items()}
+            AccountingBackend.run_maintenance(self)
+            wait_until(lambda: not any("uids" in thread.name for thread in threading.enumerate()))
+        return {name: user.uid for name, user in self.local_registry.users.items()}
 
 
 @pytest.fixture
-def site(monkeypatch, tmp_path):
-    clock = SimpleNamespace(monotonic=lambda: Site.ahead_s, time=time.time)
-    monkeypatch.setattr(Site, "ahead_s", 0)
+def agent(monkeypatch, tmp_path):
+    clock = SimpleNamespace(monotonic=lambda: FakeAgent.ahead_s, time=time.time)
+    monkeypatch.setattr(FakeAgent, "ahead_s", 0)
     for module in (keeper, uids, users):
         monkeypatch.setattr(module, "time", clock)
-    made = Site()
-    monkeypatch.setattr(users, "_kept", {})
-    monkeypatch.setattr(users, "_spellings", {})
+    instance = FakeAgent()
+    monkeypatch.setattr(users, "_cache", {})
+    monkeypatch.setattr(users, "_case_variants", {})
     monkeypatch.setattr(users, "PASSWD", tmp_path / "passwd")
-    monkeypatch.setattr(pwd, "getpwnam", made.entry)
-    monkeypatch.setattr(pwd, "getpwuid", made.entry)
-    made.logins = {"ann": 5001, "op": 5002}
-    made.copies(ann=1, op=OPERATOR)
-    yield made
-    made.answers.set()
-    made.after(0)
+    monkeypatch.setattr(pwd, "getpwnam", instance.lookup_passwd)
+    monkeypatch.setattr(pwd, "getpwuid", instance.lookup_passwd)
+    instance.logins = {"ann": 5001, "op": 5002}
+    instance.sync_users(ann=1, op=OPERATOR)
+    yield instance
+    instance.responsive.set()
+    instance.uids_after(0)
 
 
-def test_users_keep_their_uids_while_the_name_service_is_away(site):
-    site.logins = {}
-    users.forget()
-    site.copies()
-    assert site.after(0) == site.after(61) == {"ann": 5001, "op": 5002}
+def test_users_keep_uids_while_name_service_is_down(agent):
+    agent.logins = {}
+    users.clear_cache()
+    agent.sync_users()
+    assert agent.uids_after(0) == agent.uids_after(61) == {"ann": 5001, "op": 5002}
 
 
-def test_an_operator_loses_his_uid_within_seconds_when_it_is_given_to_somebody_else(site):
-    site.logins = {}
-    users.forget()
-    site.after(61)
-    site.logins = {"eve": 5002, "bob": 5001}
-    assert site.after(6)["op"] is None
-    site.copies()
-    assert site.after(61) == {"ann": None, "op": None}
+def test_operator_loses_reassigned_uid_within_seconds(agent):
+    agent.logins = {}
+    users.clear_cache()
+    agent.uids_after(61)
+    agent.logins = {"eve": 5002, "bob": 5001}
+    assert agent.uids_after(6)["op"] is None
+    agent.sync_users()
+    assert agent.uids_after(61) == {"ann": None, "op": None}
 
 
-def test_what_is_remembered_of_an_operator_does_not_give_his_rights_to_the_next_owner_of_his_uid(site):
-    site.logins = {"eve": 5002}
-    assert site.after(61)["op"] is None
+def test_cached_lookup_does_not_give_operator_rights_to_new_uid_owner(agent):
+    agent.logins = {"eve": 5002}
+    assert agent.uids_after(61)["op"] is None
 
 
-def test_an_operator_keeps_a_uid_that_has_two_logins(site):
-    site.logins = {"alias": 5002, "op": 5002}
-    assert site.after(61)["op"] == 5002
+def test_operator_keeps_uid_shared_by_two_logins(agent):
+    agent.logins = {"alias": 5002, "op": 5002}
+    assert agent.uids_after(61)["op"] == 5002
 
 
-def test_rights_do_not_wait_for_whoever_gets_the_uid_of_one_who_is_long_gone(site):
-    site.logins = {}
-    assert site.after(601) == {"ann": 5001, "op": 5002}
-    assert site.after(601) == {"ann": 5001, "op": None}
-    site.logins = {"op": 5002}
-    assert site.after(6)["op"] == 5002
+def test_operator_unresolvable_for_long_loses_uid(agent):
+    agent.logins = {}
+    assert agent.uids_after(601) == {"ann": 5001, "op": 5002}
+    assert agent.uids_after(601) == {"ann": 5001, "op": None}
+    agent.logins = {"op": 5002}
+    assert agent.uids_after(6)["op"] == 5002
 
 
-def test_who_is_added_again_does_not_get_the_uid_that_he_had(site):
-    site.listed, site.logins = {}, {}
-    site.copies()
-    users.forget()
-    site.copies(op=OPERATOR)
-    assert site.after(0)["op"] is None
+def test_readded_user_does_not_get_old_uid(agent):
+    agent.dbd_users, agent.logins = {}, {}
+    agent.sync_users()
+    users.clear_cache()
+    agent.sync_users(op=OPERATOR)
+    assert agent.uids_after(0)["op"] is None
 
 
-def test_neither_copies_nor_reports_wait_for_a_silent_name_service(site, monkeypatch):
-    monkeypatch.setattr("actors.accounting.courier.NEW_USERS_S", 0)
-    users.forget()
-    site.answers.clear()
-    Site.ahead_s, site.logins["bob"] = 61, 5003
-    Keeper.go_on(site)
-    site.copies(ann=OPERATOR, bob=1)
-    assert (site.kept.users["ann"].admin_level, site.kept.users["bob"].uid) == (OPERATOR, None)
-    site.answers.set()
-    assert site.after(0) == {"ann": 5001, "op": 5002, "bob": 5003}
-    assert site.kept.users["ann"].admin_level == OPERATOR
+def test_agent_does_not_block_on_unresponsive_name_service(agent, monkeypatch):
+    monkeypatch.setattr("actors.accounting.courier.NEW_USER_LOOKUP_TIMEOUT_S", 0)
+    users.clear_cache()
+    agent.responsive.clear()
+    FakeAgent.ahead_s, agent.logins["bob"] = 61, 5003
+    AccountingBackend.run_maintenance(agent)
+    agent.sync_users(ann=OPERATOR, bob=1)
+    assert (agent.local_registry.users["ann"].admin_level, agent.local_registry.users["bob"].uid) == (OPERATOR, None)
+    agent.responsive.set()
+    assert agent.uids_after(0) == {"ann": 5001, "op": 5002, "bob": 5003}
+    assert agent.local_registry.users["ann"].admin_level == OPERATOR
 
 
-def test_a_new_user_comes_with_his_uid(site):
-    site.logins["bob"] = 5003
-    site.copies(bob=1)
-    assert site.kept.users["bob"].uid == 5003
+def test_new_user_gets_uid_immediately(agent):
+    agent.logins["bob"] = 5003
+    agent.sync_users(bob=1)
+    assert agent.local_registry.users["bob"].uid == 5003
 
 
-def test_a_login_with_capitals_in_the_hosts_own_file_is_the_user_of_that_name(site):
-    site.logins |= {"Upper": 5003, "Ann": 5004, "Joe": 5005, "JOE": 5006}
-    users.PASSWD.write_text("".join(f"{name}:x:{uid}:1::/:/bin/sh\n" for name, uid in site.logins.items()))
-    site.copies(upper=1, joe=1)
-    assert site.after(0) == site.after(61) == {"ann": 5001, "op": 5002, "upper": 5003, "joe": None}
+def test_mixed_case_login_in_passwd_file_matches_registry_user(agent):
+    agent.logins |= {"Upper": 5003, "Ann": 5004, "Joe": 5005, "JOE": 5006}
+    users.PASSWD.write_text("".join(f"{name}:x:{uid}:1::/:/bin/sh\n" for name, uid in agent.logins.items()))
+    agent.sync_users(upper=1, joe=1)
+    assert agent.uids_after(0) == agent.uids_after(61) == {"ann": 5001, "op": 5002, "upper": 5003, "joe": None}
 
 
-def test_one_that_only_a_directory_has_is_that_soon_after_his_first_request(site):
-    site.logins["DOM\\Joe"] = 5003
-    site.copies(**{"dom\\joe": 1})
-    assert site.after(61)["dom\\joe"] is None
-    site._env.counters.count_request(1, 5003, 0)
-    assert site.after(6)["dom\\joe"] == 5003
+def test_mixed_case_directory_login_is_matched_after_first_request(agent):
+    agent.logins["DOM\\Joe"] = 5003
+    agent.sync_users(**{"dom\\joe": 1})
+    assert agent.uids_after(61)["dom\\joe"] is None
+    agent._env.counters.count_request(1, 5003, 0)
+    assert agent.uids_after(6)["dom\\joe"] == 5003
 
 
-@pytest.mark.parametrize("kept", ["upper", "Upper"], ids=["as a rule", "with PreserveCaseUser"])
-def test_capitals_keep_nobody_from_his_shares_and_his_reservations(tmp_path, kept):
-    ledger = Ledger(tmp_path)
-    ledger.commit(ledger.registry().version, [User(kept, 5003), Association("cluster", "root", kept, id=7)], ())
-    _, told = share_info(w.SharesRequest(user_list=["Upper"]), Context(ledger.cluster, NEWEST, 0, 0, 0))
-    assert [each.name for each in told.assoc_shares_list if each.user] == [kept]
-    reserved = Reservation("r", 1, start_s=0, end_s=60, users=("Upper",), uids={"Upper": 5003})
-    assert _told(ledger.cluster, reserved, 0).assocs == "7"
+@pytest.mark.parametrize("stored_name", ["upper", "Upper"], ids=["as a rule", "with PreserveCaseUser"])
+def test_mixed_case_user_gets_shares_and_reservations(tmp_path, stored_name):
+    harness = AccountingHarness(tmp_path)
+    harness.commit(
+        harness.registry().version, [User(stored_name, 5003), Association("cluster", "root", stored_name, id=7)], ()
+    )
+    _, response = share_info(w.SharesRequest(user_list=["Upper"]), Context(harness.cluster, NEWEST, 0, 0, 0))
+    assert [share.name for share in response.assoc_shares_list if share.user] == [stored_name]
+    reservation = Reservation("r", 1, start_s=0, end_s=60, users=("Upper",), uids={"Upper": 5003})
+    assert _reservation_record(harness.cluster, reservation, 0).assocs == "7"
 
 
 @thorough_only
-def test_a_large_registry_is_not_looked_up_anew_in_each_round_and_displaces_nobody(site, monkeypatch):
-    asked, numbers = [], {f"u{n}": 10_000 + n for n in range(12_000)} | site.logins
+def test_large_registry_lookups_are_cached_without_evicting_others(agent, monkeypatch):
+    lookups, uid_by_name = [], {f"u{n}": 10_000 + n for n in range(12_000)} | agent.logins
 
     def getpwnam(name):
-        asked.append(name)
-        return pwd.struct_passwd((name, "x", numbers[name], 100, "", "/", "/bin/sh"))
+        lookups.append(name)
+        return pwd.struct_passwd((name, "x", uid_by_name[name], 100, "", "/", "/bin/sh"))
 
     monkeypatch.setattr(pwd, "getpwnam", getpwnam)
-    site.kept = site.kept.with_rows([User(name, uid=uid) for name, uid in numbers.items() if name not in site.logins])
+    agent.local_registry = agent.local_registry.with_rows(
+        [User(name, uid=uid) for name, uid in uid_by_name.items() if name not in agent.logins]
+    )
     users.identity_of(5001, 5001)
-    site.after(61)
-    asked.clear()
-    site.after(61)
-    assert (len(asked), users.is_at_hand(5001)) == (0, True)
+    agent.uids_after(61)
+    lookups.clear()
+    agent.uids_after(61)
+    assert (len(lookups), users.is_identity_cached(5001)) == (0, True)

@@ -1,13 +1,13 @@
-"""sacct --state=pending over a span of time."""
+"""Tests of `sacct --state=pending` over a time range."""
 
 from flurm.core.records.enums import JobState
 
 
-def test_a_job_that_has_waited_then_is_listed_without_the_steps_that_it_had_later(ledger):
-    ledger.run()
+def test_formerly_pending_job_is_listed_without_its_later_steps(harness):
+    harness.run()
 
-    def steps(*states):
-        (job,) = ledger.sacct(state_list=[str(each.value) for each in states], usage_end=ledger.now_s + 1)
+    def count_steps(*states):
+        (job,) = harness.sacct(state_list=[str(state.value) for state in states], usage_end=harness.now_s + 1)
         return len(job.steps or ())
 
-    assert (steps(JobState.PENDING), steps(JobState.PENDING, JobState.COMPLETED)) == (0, 1)
+    assert (count_steps(JobState.PENDING), count_steps(JobState.PENDING, JobState.COMPLETED)) == (0, 1)

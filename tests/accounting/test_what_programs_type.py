@@ -1,4 +1,4 @@
-"""What portals and site scripts ask of sacctmgr and sacct, at the desk of a ledger."""
+"""In-process tests of the sacctmgr and sacct commands that portals and site scripts use."""
 
 import shlex
 from contextlib import nullcontext
@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.accounting.asking import Accounts
+from flurm.client.accounting.asking import AccountingClient
 from flurm.client.sacctmgr import command
 from flurm.config.records import Config
 from flurm.core import commands as c
@@ -18,48 +18,55 @@ from protocol.versions import NEWEST
 
 
 @pytest.fixture
-def sacctmgr(ledger, monkeypatch, capsys):
-    def connected(*_):
+def sacctmgr(harness, monkeypatch, capsys):
+    """Return a function that runs FLURM's sacctmgr in-process and returns its output lines."""
+
+    def fake_connect(*_):
         return nullcontext(
-            Accounts(SimpleNamespace(ask=ledger.client(whole=True, cluster="cluster"), version=NEWEST), "cluster")
+            AccountingClient(
+                SimpleNamespace(ask=harness.client(full_reply=True, cluster="cluster"), version=NEWEST), "cluster"
+            )
         )
 
-    def typed(line):
+    def run_sacctmgr(line):
         command.run(["-inPQ", *shlex.split(line)], lambda: SimpleNamespace(config=Config()))
         return capsys.readouterr().out.splitlines()
 
-    monkeypatch.setattr(command, "accounts", connected)
-    ledger.add("lab", "ann")
-    ledger.add("shop", "ben")
-    typed("add user ann account=lab partition=long")
-    return typed
+    monkeypatch.setattr(command, "open_accounting", fake_connect)
+    harness.add("lab", "ann")
+    harness.add("shop", "ben")
+    run_sacctmgr("add user ann account=lab partition=long")
+    return run_sacctmgr
 
 
-def test_a_user_who_is_in_his_default_account_twice_has_one_line(ledger, sacctmgr):
-    def places(**how):
-        cond = w.DbUserCond(assoc_cond=w.DbAssocCond(user_list=["ann"], only_defs=1), **how)
-        return [each.partition for each in ledger.client()(Dbd.DBD_GET_USERS, cond)[0].assoc_list or ()]
+def test_user_with_two_default_associations_is_listed_once(harness, sacctmgr):
+    def assoc_partitions(**options):
+        cond = w.DbUserCond(assoc_cond=w.DbAssocCond(user_list=["ann"], only_defs=1), **options)
+        return [assoc.partition for assoc in harness.client()(Dbd.DBD_GET_USERS, cond)[0].assoc_list or ()]
 
-    assert places() == []
-    assert places(with_assocs=1) == [None, "long"]
+    assert assoc_partitions() == []
+    assert assoc_partitions(with_assocs=1) == [None, "long"]
 
 
-def test_a_user_of_several_clusters_has_one_line_with_his_default_where_he_is_asked_for(ledger, sacctmgr):
-    def defaults(of, clusters=None, accounts=None):
+def test_multi_cluster_user_is_listed_once_with_default_of_queried_cluster(harness, sacctmgr):
+    def default_accounts(client_cluster, clusters=None, accounts=None):
         cond = w.DbUserCond(0, w.DbAssocCond(cluster_list=clusters, user_list=["ann", "ben"], only_defs=1), accounts)
-        found = ledger.client(cluster=of)(Dbd.DBD_GET_USERS, cond) or ()
-        assert not any(each.assoc_list for each in found)  # sacctmgr would print a line for each
-        return {each.name: each.default_acct for each in found}
+        users = harness.client(cluster=client_cluster)(Dbd.DBD_GET_USERS, cond) or ()
+        assert not any(user.assoc_list for user in users)  # sacctmgr would print one line per association.
+        return {user.name: user.default_acct for user in users}
 
     for line in ("add cluster away", "add account far cluster=away", "add user ann account=far cluster=away"):
         sacctmgr(line)
-    assert defaults("cluster") == {"ann": "lab", "ben": "shop"}
-    assert defaults("away") == defaults("cluster", ["away"]) == {"ann": "far", "ben": None}
-    assert (defaults("cluster", accounts=["far"]), defaults("away", accounts=["far"])) == ({}, {"ann": "far"})
+    assert default_accounts("cluster") == {"ann": "lab", "ben": "shop"}
+    assert default_accounts("away") == default_accounts("cluster", ["away"]) == {"ann": "far", "ben": None}
+    assert (default_accounts("cluster", accounts=["far"]), default_accounts("away", accounts=["far"])) == (
+        {},
+        {"ann": "far"},
+    )
     assert (sacctmgr("list user ann"), sacctmgr("list user ann cluster=away")) == (["ann|lab|None"], ["ann|far|None"])
 
 
-def test_a_default_account_is_that_of_the_cluster_that_is_meant(sacctmgr):
+def test_default_account_comes_from_selected_cluster(sacctmgr):
     for name in ("a", "z"):
         sacctmgr(f"add cluster {name}")
         sacctmgr(f"add account of{name} cluster={name}")
@@ -70,46 +77,46 @@ def test_a_default_account_is_that_of_the_cluster_that_is_meant(sacctmgr):
     assert sacctmgr("list user cat withassoc format=cluster,defaultaccount") == ["a|ofa", "z|ofz"]
 
 
-def test_quotes_that_no_shell_has_taken_off_are_no_part_of_a_value(sacctmgr):
+def test_literal_quotes_are_stripped_from_values(sacctmgr):
     sacctmgr("""add qos '"fast"'""")
     sacctmgr("""add account 'name="arts"' 'description="Fine arts"' "organization='uni'" 'qos="fast,normal"'""")
     assert sacctmgr("list account arts withassoc format=account,descr,org,qos") == ["arts|fine arts|uni|fast,normal"]
     assert sacctmgr("""list tres 'type="cpu"' 'format="type,id"'""") == ["cpu|1"]
 
 
-def test_an_empty_partition_in_quotes_is_the_association_without_one(sacctmgr):
+def test_quoted_empty_partition_selects_association_without_partition(sacctmgr):
     sacctmgr("""modify user ann 'partition=""' set maxjobs=4""")
     assert sacctmgr("list assoc user=ann format=partition,maxjobs") == ["|4", "long|"]
 
 
-@pytest.mark.parametrize("slip", ["partition=", """'account=""'""", """'""'"""])
-def test_what_is_left_empty_still_chooses_nobody(sacctmgr, slip):
+@pytest.mark.parametrize("empty_arg", ["partition=", """'account=""'""", """'""'"""])
+def test_empty_filter_value_is_rejected(sacctmgr, empty_arg):
     with pytest.raises(ValueError, match="requires a value"):
-        sacctmgr(f"delete user ann {slip}")
+        sacctmgr(f"delete user ann {empty_arg}")
 
 
-def test_accounts_are_listed_by_who_is_in_them(sacctmgr):
-    found = sacctmgr("list account format=account,partition,user withassoc where user=ann")
-    assert found == ["lab||ann", "lab|long|ann"]
+def test_accounts_can_be_filtered_by_user(sacctmgr):
+    lines = sacctmgr("list account format=account,partition,user withassoc where user=ann")
+    assert lines == ["lab||ann", "lab|long|ann"]
 
 
-def test_a_note_is_added_to_a_job_that_has_ended(ledger, sacctmgr):
-    noted, _ = ledger.run(), ledger.run()
-    sacctmgr(f"update job where jobid={noted} set AdminComment=JS1:Ab+/== DerivedExitCode=256")
-    assert [(job.admin_comment, job.derived_ec) for job in ledger.sacct()] == [("JS1:Ab+/==", 256), (None, 0)]
+def test_comment_can_be_added_to_finished_job(harness, sacctmgr):
+    job_id, _ = harness.run(), harness.run()
+    sacctmgr(f"update job where jobid={job_id} set AdminComment=JS1:Ab+/== DerivedExitCode=256")
+    assert [(job.admin_comment, job.derived_ec) for job in harness.sacct()] == [("JS1:Ab+/==", 256), (None, 0)]
     with pytest.raises(ValueError, match="specify the jobs"):
         sacctmgr("modify job where jobid= set comment=all")
 
 
-def test_the_steps_of_a_suspended_job_are_suspended(ledger):
-    job = ledger.start(digest="script")
+def test_the_steps_of_a_suspended_job_are_suspended(harness):
+    job = harness.start(digest="script")
     for resumes, state in ((False, JobState.SUSPENDED), (True, JobState.RUNNING)):
-        ledger.do(c.SuspendJob(0, Target(job), resumes=resumes, now_s=ledger.now_s))
-        assert [step.state for step in ledger.sacct()[0].steps] == [state]
+        harness.do(c.SuspendJob(0, Target(job), resumes=resumes, now_s=harness.now_s))
+        assert [step.state for step in harness.sacct()[0].steps] == [state]
 
 
-def test_a_suspended_job_is_not_among_those_that_run(ledger):
-    job = ledger.start(digest="script")
+def test_suspended_job_does_not_match_running_filter(harness):
+    job = harness.start(digest="script")
     for resumes in (False, True):
-        ledger.do(c.SuspendJob(0, Target(job), resumes=resumes, now_s=ledger.now_s))
-        assert len(ledger.sacct(state_list=[f"{JobState.RUNNING:d}"], usage_end=ledger.now_s + 1)) == resumes
+        harness.do(c.SuspendJob(0, Target(job), resumes=resumes, now_s=harness.now_s))
+        assert len(harness.sacct(state_list=[f"{JobState.RUNNING:d}"], usage_end=harness.now_s + 1)) == resumes

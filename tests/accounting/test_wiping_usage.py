@@ -1,4 +1,4 @@
-"""`flurm sacctmgr modify ... set RawUsage=0`, up to the command that the controller makes of it."""
+"""Tests of `flurm sacctmgr modify ... set RawUsage=0`, from the command line to the state machine command."""
 
 import io
 from contextlib import nullcontext
@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.bridge.administration import accounts_changed
-from flurm.client.accounting.asking import Accounts
+from flurm.bridge.administration import handle_accounting_update
+from flurm.client.accounting.asking import AccountingClient
 from flurm.client.sacctmgr import command
 from protocol import messages as wire
 from protocol.codec import decode_body, encode_body
@@ -16,30 +16,38 @@ from protocol.versions import NEWEST, OLDEST
 
 
 @pytest.fixture(params=[OLDEST, NEWEST])
-def wiped_by(request, ledger, monkeypatch):
-    ledger.add("lab", "ann", "ben")
-    ledger.add("shop", "ann")
-    ask, wiped = ledger.client(whole=True), []
+def reset_usage(request, harness, monkeypatch):
+    """Return a function that runs sacctmgr and returns the associations and QOS whose usage it reset."""
+    harness.add("lab", "ann", "ben")
+    harness.add("shop", "ann")
+    client, reset = harness.client(full_reply=True), []
     clusters = wire.DbdClusters([wire.DbCluster(name="cluster", control_port=1, rpc_version=request.param)])
-    keeper = SimpleNamespace(ask=lambda number, cond: clusters if number == Dbd.DBD_GET_CLUSTERS else ask(number, cond))
-    monkeypatch.setattr(command, "accounts", lambda *_: nullcontext(Accounts(keeper, "cluster")))
+    connection = SimpleNamespace(
+        ask=lambda msg_type, cond: clusters if msg_type == Dbd.DBD_GET_CLUSTERS else client(msg_type, cond)
+    )
+    monkeypatch.setattr(command, "open_accounting", lambda *_: nullcontext(AccountingClient(connection, "cluster")))
     monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
 
-    def hear(kind, record, version):
-        heard = decode_body(kind, encode_body(kind, record, version), version)
-        made, known = accounts_changed(heard, SimpleNamespace(uid=0, now_s=0)).command, ledger.registry()
-        wiped.extend(f"{e.account}/{e.user}" for e in known.associations.values() if e.id in made.associations)
-        wiped.extend(each.name for each in known.qos.values() if made.qos.get(each.id) == 0)
+    def receive_update(kind, record, version):
+        decoded = decode_body(kind, encode_body(kind, record, version), version)
+        set_usage, registry = (
+            handle_accounting_update(decoded, SimpleNamespace(uid=0, now_s=0)).command,
+            harness.registry(),
+        )
+        reset.extend(f"{e.account}/{e.user}" for e in registry.associations.values() if e.id in set_usage.associations)
+        reset.extend(qos.name for qos in registry.qos.values() if set_usage.qos.get(qos.id) == 0)
 
-    def typed(line):
-        command.run(line.split(), lambda: SimpleNamespace(of_cluster=lambda _: SimpleNamespace(ask=hear)))
-        return sorted(wiped)
+    def run_sacctmgr(line):
+        command.run(
+            line.split(), lambda: SimpleNamespace(for_cluster=lambda _: SimpleNamespace(request=receive_update))
+        )
+        return sorted(reset)
 
-    return typed
+    return run_sacctmgr
 
 
 @pytest.mark.parametrize(
-    ("line", "wiped"),
+    ("line", "expected"),
     [
         ("-i modify account lab", ["lab/"]),
         ("-i modify user ann", ["lab/ann", "shop/ann"]),
@@ -49,12 +57,12 @@ def wiped_by(request, ledger, monkeypatch):
         ("modify account lab", []),
     ],
 )
-def test_the_usage_of_those_named_is_wiped_once_that_is_confirmed(wiped_by, line, wiped):
-    assert wiped_by(f"{line} set RawUsage=0") == wiped
+def test_selected_usage_is_reset_after_confirmation(reset_usage, line, expected):
+    assert reset_usage(f"{line} set RawUsage=0") == expected
 
 
 @pytest.mark.parametrize(
-    ("line", "words"),
+    ("line", "message"),
     [
         ("account set rawusage=0", "specify the"),
         ("account lab set rawusage=", "only be set to 0"),
@@ -62,6 +70,6 @@ def test_the_usage_of_those_named_is_wiped_once_that_is_confirmed(wiped_by, line
         ("account lab cluster=far set rawusage=0", "'far'"),
     ],
 )
-def test_a_slip_wipes_nothing(wiped_by, line, words):
-    with pytest.raises(ValueError, match=words):
-        wiped_by(f"-i modify {line}")
+def test_invalid_reset_is_rejected(reset_usage, line, message):
+    with pytest.raises(ValueError, match=message):
+        reset_usage(f"-i modify {line}")

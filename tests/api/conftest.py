@@ -8,6 +8,6 @@ def flurm_cluster_options():
 
 @pytest.fixture
 def cluster(flurm_cluster, tmp_path, monkeypatch):
-    """The one that users' tests get; jobs are submitted from an empty folder."""
+    """Return the public `flurm_cluster` fixture, with an empty working directory for job submission."""
     monkeypatch.chdir(tmp_path)
     return flurm_cluster

@@ -7,5 +7,5 @@ DOCS = Path(__file__).parents[2] / "docs"
 REFERENCE = (DOCS / "reference/python-api.md").read_text()
 TEXT = (DOCS / "user-guide/python.md").read_text()
 PROGRAM = "\n".join(re.findall(r"(?s)```python\n(.*?)```", TEXT))
-"""Those that run on any cluster, as one program."""
-OF_TESTS = re.findall(r"(?s)```py\n(.*?)```", TEXT)
+"""The examples that run on any cluster, joined into one program."""
+PYTEST_EXAMPLES = re.findall(r"(?s)```py\n(.*?)```", TEXT)

@@ -1,4 +1,4 @@
-"""What asyncio's cancelling does to a request that is under way."""
+"""Tests of asyncio cancellation while a request is in flight."""
 
 import asyncio
 import threading
@@ -10,31 +10,31 @@ from flurm import aio
 from flurm.api import cluster
 
 
-@pytest.mark.parametrize("how", ["once", "twice", "by the end of the loop"])
-def test_a_submission_that_is_cancelled_leaves_no_job_of_which_nobody_knows(monkeypatch, how):
-    sent, answered, cancelled = threading.Event(), threading.Event(), threading.Event()
+@pytest.mark.parametrize("mode", ["once", "twice", "by the end of the loop"])
+def test_cancelled_submission_leaves_no_orphan_job(monkeypatch, mode):
+    sent, replied, cancelled = threading.Event(), threading.Event(), threading.Event()
 
-    def slowly(*_):
+    def slow_submit(*_):
         sent.set()
-        answered.wait()
+        replied.wait()
         return SimpleNamespace(cancel=cancelled.set)
 
-    async def give_up():
+    async def submit_and_cancel():
         task = asyncio.create_task(aio.submit("true"))
         await asyncio.to_thread(sent.wait)
-        if how == "by the end of the loop":
-            threading.Timer(0.05, answered.set).start()
+        if mode == "by the end of the loop":
+            threading.Timer(0.05, replied.set).start()
             raise asyncio.CancelledError
         task.cancel()
-        if how == "twice":
+        if mode == "twice":
             await asyncio.sleep(0.01)
             task.cancel()
-        answered.set()
+        replied.set()
         await task
 
     monkeypatch.setattr(cluster, "connected", lambda _: SimpleNamespace(variables={}))
-    monkeypatch.setattr(cluster, "described", lambda *_: None)
-    monkeypatch.setattr(cluster, "submitted", slowly)
+    monkeypatch.setattr(cluster, "build_job_description", lambda *_: None)
+    monkeypatch.setattr(cluster, "submit_description", slow_submit)
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(give_up())
+        asyncio.run(submit_and_cancel())
     assert cancelled.is_set()

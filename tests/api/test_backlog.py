@@ -1,4 +1,4 @@
-"""The futures of calls."""
+"""Tests of the futures that an executor returns."""
 
 import signal
 import sys
@@ -10,21 +10,21 @@ from flurm.api import backlog
 
 
 @pytest.mark.parametrize("timeout", [None, 100])
-def test_ctrl_c_that_the_kernel_gives_to_another_thread_ends_the_wait_for_a_result(monkeypatch, timeout):
-    monkeypatch.setattr(backlog, "AWAKE_S", 0.005)
-    future = backlog.Call(b"", b"").future
-    too_late = threading.Timer(5, future.cancel)
-    other = threading.Timer(0.03, lambda: signal.pthread_kill(threading.get_ident(), signal.SIGINT))
+def test_sigint_delivered_to_other_thread_interrupts_result(monkeypatch, timeout):
+    monkeypatch.setattr(backlog, "WAKE_INTERVAL_S", 0.005)
+    future = backlog.RemoteCall(b"", b"").future
+    watchdog = threading.Timer(5, future.cancel)
+    interrupter = threading.Timer(0.03, lambda: signal.pthread_kill(threading.get_ident(), signal.SIGINT))
     try:
         with pytest.raises(KeyboardInterrupt):
-            too_late.start(), other.start(), future.result(timeout)
+            watchdog.start(), interrupter.start(), future.result(timeout)
     finally:
-        too_late.cancel()
+        watchdog.cancel()
     assert not future.done()
 
 
-def test_a_wait_for_a_result_ends_with_its_time_and_with_what_the_call_has_raised():
-    future = backlog.Call(b"", b"").future
+def test_result_distinguishes_its_timeout_from_one_raised_by_call():
+    future = backlog.RemoteCall(b"", b"").future
     with pytest.raises(TimeoutError):
         future.result(0.001)
     future.set_exception(TimeoutError("the call's own"))
@@ -32,19 +32,19 @@ def test_a_wait_for_a_result_ends_with_its_time_and_with_what_the_call_has_raise
         future.result()
 
 
-def test_an_exception_that_counts_as_false_is_raised_too():
-    class NoFindings(Exception):
+def test_falsy_exception_is_raised():
+    class FalsyError(Exception):
         def __len__(self):
             return 0
 
-    future = backlog.Call(b"", b"").future
-    future.set_exception(NoFindings())
-    with pytest.raises(NoFindings):
+    future = backlog.RemoteCall(b"", b"").future
+    future.set_exception(FalsyError())
+    with pytest.raises(FalsyError):
         future.result()
 
 
-@pytest.mark.parametrize("lock", [backlog.Backlog()._changed, backlog.Call(b"", b"").future._condition])
-def test_no_python_runs_where_ctrl_c_would_leave_a_lock_taken(lock):
+@pytest.mark.parametrize("lock", [backlog.CallQueue()._changed, backlog.RemoteCall(b"", b"").future._condition])
+def test_lock_runs_no_python_code_that_sigint_could_interrupt(lock):
     events = []
     sys.setprofile(lambda _, event, __: events.append(event))
     with lock:

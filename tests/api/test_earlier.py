@@ -1,21 +1,21 @@
-"""`after=` with jobs that the controller has forgotten."""
+"""Tests of `after=` with jobs that the controller has purged."""
 
 import pytest
 
 import flurm
-from tests.api.waiting import until
+from tests.api.waiting import wait_until
 from tests.thorough import thorough_only
 
 
 @thorough_only
-def test_nothing_starts_after_a_job_that_has_failed_however_long_ago(tmp_path, monkeypatch):
+def test_job_cannot_run_after_purged_failed_job(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with flurm.testing.cluster(toml="min_job_age = 2"):
         failed, array = flurm.submit("exit 4"), flurm.submit("exit $SLURM_ARRAY_TASK_ID", array="0-1")
-        with flurm.Executor(after=iter([failed])) as early:
-            until(lambda: not flurm.jobs(state="all"))
+        with flurm.Executor(after=iter([failed])) as executor:
+            wait_until(lambda: not flurm.jobs(state="all"))
             with pytest.raises(flurm.JobFailed):
-                early.submit(abs, -1).result()
+                executor.submit(abs, -1).result()
         for after in (failed, failed.id, [array.task(0), array]):
             with pytest.raises(flurm.JobFailed, match="is FAILED, so the new job cannot run"):
                 flurm.submit("true", after=after)

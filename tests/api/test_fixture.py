@@ -1,4 +1,4 @@
-"""Which cluster a test gets, with no daemon started."""
+"""Tests of which cluster the `flurm_cluster` fixture provides, without starting daemons."""
 
 import subprocess
 import sys
@@ -16,7 +16,7 @@ def started(cpus=4):
     yield pathlib.Path(f"{cpus}.toml")
     print(f"{cpus}>")
 
-flurm.testing.started, flurm.testing.keeper.emptied = started, lambda _: True
+flurm.testing.run_cluster, flurm.testing.keeper.cancel_all_and_wait = started, lambda _: True
 """
 MODULE = """
 import pytest
@@ -31,26 +31,26 @@ def test_it(flurm_cluster, flurm_cluster_options):
 
 
 @thorough_only
-def test_each_test_gets_the_cluster_of_its_own_options_and_none_is_started_twice(tmp_path):
+def test_one_cluster_is_started_per_distinct_options(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_a.py").write_text("def test_usual(flurm_cluster): pass")
     (tmp_path / "test_b.py").write_text(MODULE.format(scope="session", cpus=[1, 4]))
     (tmp_path / "test_c.py").write_text(MODULE.format(scope="function", cpus=[0, 0, 1]))
     argv = [sys.executable, "-m", "pytest", "-s", "--tb=no"]
-    said = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True).stdout
-    assert " 4 passed, 2 errors in" in said, said
-    assert [said.count(word) for word in ("<4", "<1", "<0", "4>", "1>")] == [1] * 5
+    output = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True).stdout
+    assert " 4 passed, 2 errors in" in output, output
+    assert [output.count(marker) for marker in ("<4", "<1", "<0", "4>", "1>")] == [1] * 5
 
 
 @thorough_only
-def test_a_fixture_of_options_that_lacks_its_return_is_named(tmp_path):
+def test_options_fixture_returning_none_gives_clear_error(tmp_path):
     (tmp_path / "conftest.py").write_text(f"{CONFTEST}\n@pytest.fixture\ndef flurm_cluster_options(): pass")
     (tmp_path / "test_a.py").write_text("def test_usual(flurm_cluster): pass")
-    said = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, capture_output=True, text=True).stdout
-    assert "flurm_cluster_options is None, expected a dict" in said, said
+    output = subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, capture_output=True, text=True).stdout
+    assert "flurm_cluster_options is None, expected a dict" in output, output
 
 
-PATCHING = """
+MONKEYPATCH_MODULE = """
 import os, pytest
 
 def ours():
@@ -94,9 +94,9 @@ def test_what_that_has_set_stays(lasting):
 
 
 @thorough_only
-def test_a_variable_that_a_test_has_patched_is_afterwards_as_before_its_cluster(tmp_path):
+def test_monkeypatched_variables_are_restored_to_pre_cluster_values(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
-    (tmp_path / "test_a.py").write_text(PATCHING)
+    (tmp_path / "test_a.py").write_text(MONKEYPATCH_MODULE)
     argv, variables = [sys.executable, "-m", "pytest"], {"SLURM_CONF": "of the site", "SLURM_JOB_ID": "77"}
-    said = subprocess.run(argv, cwd=tmp_path, env=variables, capture_output=True, text=True).stdout
-    assert " 15 passed in" in said, said
+    output = subprocess.run(argv, cwd=tmp_path, env=variables, capture_output=True, text=True).stdout
+    assert " 15 passed in" in output, output

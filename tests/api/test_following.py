@@ -1,4 +1,4 @@
-"""What `flurm run`, `logs` and `wait` make of a controller's answers, one after another."""
+"""Tests of how `flurm run`, `logs` and `wait` react to a sequence of controller responses."""
 
 import errno
 import os
@@ -8,117 +8,133 @@ from msgspec.structs import replace
 
 from flurm.api.records import job_infos
 from flurm.client import following, written
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag
 from protocol.errno import Errno
 
-AWAY = Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
-OVER = wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.COMPLETE)
-RUNS = wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.RUNNING, batch_host="n1", array_task_id=NO_VAL)
+UNREACHABLE = RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+COMPLETED = wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.COMPLETE)
+RUNNING = wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.RUNNING, batch_host="n1", array_task_id=NO_VAL)
 
 
-def waits(reason):
+def pending_job(reason):
     return wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.PENDING, state_reason=reason, array_task_id=NO_VAL)
 
 
 @pytest.fixture
-def answering(monkeypatch):
-    def controller(*answers):
-        def known_of(*_):
-            if isinstance(answer := next(left), Refused):
-                raise answer
-            return [answer]
+def scripted_controller(monkeypatch):
+    """Return a factory for a controller client whose job queries return or raise the given values in order."""
 
-        left = iter(answers)
-        monkeypatch.setattr(following, "known_of", known_of)
-        return Controller([], NoneSigner(0, 0, "here"))
+    def make_controller(*responses):
+        def next_response(*_):
+            if isinstance(response := next(remaining), RpcError):
+                raise response
+            return [response]
 
-    monkeypatch.setattr(following, "WAITS_S", -1)
-    monkeypatch.setattr(following, "FIRST_PAUSE_S", 0)
-    return controller
+        remaining = iter(responses)
+        monkeypatch.setattr(following, "fetch_with_history", next_response)
+        return ControllerClient([], NoneSigner(0, 0, "here"))
 
-
-def test_a_wait_that_begins_while_the_controllers_are_away_says_so_once_and_goes_on(answering):
-    said = []
-    assert (list(following.end_of(["7"], answering(AWAY, AWAY, OVER), said.append)), len(said)) == ([OVER], 1)
+    monkeypatch.setattr(following, "PENDING_NOTICE_DELAY_S", -1)
+    monkeypatch.setattr(following, "INITIAL_POLL_DELAY_S", 0)
+    return make_controller
 
 
-def test_output_is_waited_for_only_where_it_is_followed(answering):
-    assert following.show_output("7", answering(AWAY, OVER), print, follows=True) == OVER
-    with pytest.raises(Refused):
-        following.show_output("7", answering(AWAY, OVER), print, follows=False)
+def test_wait_reports_unreachable_controller_once_and_continues(scripted_controller):
+    messages = []
+    assert (
+        list(following.wait_for_jobs(["7"], scripted_controller(UNREACHABLE, UNREACHABLE, COMPLETED), messages.append)),
+        len(messages),
+    ) == ([COMPLETED], 1)
 
 
-def test_none_is_no_reason_to_wait(answering):
-    said = []
-    following.show_output("7", answering(waits(0), waits(JobReason(1)), OVER), said.append, follows=True)
-    following.show_output("7", answering(waits(0)), said.append, follows=False)
-    assert said == ["job 7 is pending: Priority", "job 7 is pending"]
+def test_logs_retries_unreachable_controller_only_when_following(scripted_controller):
+    assert following.show_output("7", scripted_controller(UNREACHABLE, COMPLETED), print, follow=True) == COMPLETED
+    with pytest.raises(RpcError):
+        following.show_output("7", scripted_controller(UNREACHABLE, COMPLETED), print, follow=False)
 
 
-def test_a_wait_that_would_never_end_by_itself_says_so_once(answering):
-    said, in_vain = [], waits(JobReason.DEP_INVALID)
-    list(following.end_of(["7"], answering(waits(JobReason(1)), in_vain, in_vain, OVER), said.append))
-    assert said == ["job 7 will not start without intervention: DependencyNeverSatisfied"]
+def test_pending_reason_none_is_not_printed(scripted_controller):
+    messages = []
+    following.show_output(
+        "7", scripted_controller(pending_job(0), pending_job(JobReason(1)), COMPLETED), messages.append, follow=True
+    )
+    following.show_output("7", scripted_controller(pending_job(0)), messages.append, follow=False)
+    assert messages == ["job 7 is pending: Priority", "job 7 is pending"]
 
 
-def test_so_does_a_run_that_would_never_begin(answering):
-    said, too_large = [], waits(JobReason.PART_CONFIG)
-    following.show_output("7", answering(waits(JobReason(1)), too_large, too_large, OVER), said.append, follows=True)
-    assert said == ["job 7 is pending: Priority", "job 7 will not start without intervention: PartitionConfig"]
+def test_wait_warns_once_about_job_that_will_never_start(scripted_controller):
+    messages, stuck = [], pending_job(JobReason.DEP_INVALID)
+    list(
+        following.wait_for_jobs(
+            ["7"], scripted_controller(pending_job(JobReason(1)), stuck, stuck, COMPLETED), messages.append
+        )
+    )
+    assert messages == ["job 7 will not start without intervention: DependencyNeverSatisfied"]
 
 
-def test_a_hold_is_called_as_squeue_calls_it(answering):
-    said, held = [], replace(waits(JobReason.HELD_USER), state_desc="launch failed requeued held")
-    list(following.end_of(["7"], answering(held, OVER), said.append))
-    assert said == ["job 7 will not start without intervention: launch failed requeued held"]
+def test_run_warns_once_about_job_that_will_never_start(scripted_controller):
+    messages, too_large = [], pending_job(JobReason.PART_CONFIG)
+    following.show_output(
+        "7",
+        scripted_controller(pending_job(JobReason(1)), too_large, too_large, COMPLETED),
+        messages.append,
+        follow=True,
+    )
+    assert messages == ["job 7 is pending: Priority", "job 7 will not start without intervention: PartitionConfig"]
 
 
-def test_a_job_whose_nodes_are_not_ready_has_no_output_yet(answering):
-    said, booting = [], replace(RUNS, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
-    following.show_output("7", answering(booting), said.append, follows=False)
-    assert said == ["job 7 is pending: its nodes are being prepared"]
+def test_hold_reason_matches_squeue(scripted_controller):
+    messages, held = [], replace(pending_job(JobReason.HELD_USER), state_desc="launch failed requeued held")
+    list(following.wait_for_jobs(["7"], scripted_controller(held, COMPLETED), messages.append))
+    assert messages == ["job 7 will not start without intervention: launch failed requeued held"]
 
 
-def test_a_slurmd_is_said_to_give_no_output(answering, monkeypatch, tmp_path):
-    monkeypatch.setattr(written.Nodes, "ask", lambda *_: Refused(errno.ENOTDIR))
+def test_configuring_job_has_no_output_yet(scripted_controller):
+    messages, booting = [], replace(RUNNING, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
+    following.show_output("7", scripted_controller(booting), messages.append, follow=False)
+    assert messages == ["job 7 is pending: its nodes are being prepared"]
+
+
+def test_error_explains_that_slurmd_cannot_serve_output(scripted_controller, monkeypatch, tmp_path):
+    monkeypatch.setattr(written.NodeClient, "request", lambda *_: RpcError(errno.ENOTDIR))
     with pytest.raises(
         CommandError, match=r"from node n1 \(Slurm's slurmd cannot serve job output\) or locally \(No such file"
     ):
-        following.show_output("7", answering(replace(RUNS, work_dir=str(tmp_path))), print, follows=False)
+        following.show_output("7", scripted_controller(replace(RUNNING, work_dir=str(tmp_path))), print, follow=False)
 
 
 @pytest.mark.parametrize(
-    ("number", "said"),
+    ("code", "message"),
     [(Errno.ESLURM_USER_ID_MISSING, "the job belongs to another user"), (errno.ENOTDIR, "cannot serve job output")],
 )
-def test_output_that_is_another_users_secret_is_not_taken_for_none_yet(answering, monkeypatch, number, said):
-    def denied(*_):
+def test_unreadable_output_of_other_user_is_an_error(scripted_controller, monkeypatch, code, message):
+    def raise_permission_error(*_):
         raise PermissionError(errno.EACCES, "Permission denied")
 
-    output, theirs = written.Output(answering()), replace(RUNS, user_id=os.getuid() + 1)
-    with monkeypatch.context() as patched, pytest.raises(CommandError, match=f"{said}.*Permission denied"):
-        patched.setattr(written.Nodes, "ask", lambda *_: Refused(number))
-        patched.setattr(written, "_read_locally", denied)
-        list(output.news(theirs, "stdout", must=False))
+    output, foreign_job = written.OutputReader(scripted_controller()), replace(RUNNING, user_id=os.getuid() + 1)
+    with monkeypatch.context() as patched, pytest.raises(CommandError, match=f"{message}.*Permission denied"):
+        patched.setattr(written.NodeClient, "request", lambda *_: RpcError(code))
+        patched.setattr(written, "_read_locally", raise_permission_error)
+        list(output.read_new(foreign_job, "stdout", must_exist=False))
 
 
-def test_a_job_that_waits_again_tells_where_its_last_output_is(answering, tmp_path):
-    said, again = [], replace(waits(JobReason(1)), restart_cnt=1, work_dir=str(tmp_path), std_out="out")
-    following.show_output("7", answering(again), said.append, follows=False)
+def test_requeued_job_reports_path_of_previous_output(scripted_controller, tmp_path):
+    messages, requeued = [], replace(pending_job(JobReason(1)), restart_cnt=1, work_dir=str(tmp_path), std_out="out")
+    following.show_output("7", scripted_controller(requeued), messages.append, follow=False)
     (tmp_path / "out").touch()
-    following.show_output("7", answering(again), said.append, follows=False)
-    assert said == [
+    following.show_output("7", scripted_controller(requeued), messages.append, follow=False)
+    assert messages == [
         *["job 7 is pending: Priority"] * 2,
         f"the job was requeued; the output of its previous run is in {tmp_path}/out",
     ]
 
 
 @pytest.mark.parametrize(
-    "word",
+    "reason",
     [
         "ReservationDeleted",
         "BurstBufferOperation",
@@ -131,40 +147,44 @@ def test_a_job_that_waits_again_tells_where_its_last_output_is(answering, tmp_pa
         "QOSMaxWallDurationPerJobLimit",
     ],
 )
-def test_wait_tells_of_other_reasons_that_last(answering, word):
-    said, (number,) = [], (each for each in JobReason if each.text == word)
-    list(following.end_of(["7"], answering(waits(number), OVER), said.append))
-    assert said == [f"job 7 will not start without intervention: {word}"]
+def test_wait_warns_about_other_permanent_reasons(scripted_controller, reason):
+    messages, (code,) = [], (member for member in JobReason if member.text == reason)
+    list(following.wait_for_jobs(["7"], scripted_controller(pending_job(code), COMPLETED), messages.append))
+    assert messages == [f"job 7 will not start without intervention: {reason}"]
 
 
-def test_wait_tells_that_the_data_are_not_staged_out(answering):
-    said, state = [], JobState.COMPLETE | JobStateFlag.STAGE_OUT
-    list(following.end_of(["7"], answering(replace(RUNS, job_state=state, state_desc="full")), said.append))
-    assert said == ["job 7 has ended, but its burst buffer data has not been staged out: full"]
+def test_wait_reports_incomplete_stage_out(scripted_controller):
+    messages, state = [], JobState.COMPLETE | JobStateFlag.STAGE_OUT
+    list(
+        following.wait_for_jobs(
+            ["7"], scripted_controller(replace(RUNNING, job_state=state, state_desc="full")), messages.append
+        )
+    )
+    assert messages == ["job 7 has ended, but its burst buffer data has not been staged out: full"]
 
 
-def test_who_follows_a_job_is_told_once_that_its_nodes_are_not_ready(answering):
-    said, booting = [], replace(RUNS, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
-    following.show_output("7", answering(booting, booting, OVER), said.append, follows=True)
-    assert said == ["job 7 is pending: its nodes are being prepared"]
+def test_follow_reports_configuring_nodes_once(scripted_controller):
+    messages, booting = [], replace(RUNNING, job_state=JobState.RUNNING | JobStateFlag.CONFIGURING)
+    following.show_output("7", scripted_controller(booting, booting, COMPLETED), messages.append, follow=True)
+    assert messages == ["job 7 is pending: its nodes are being prepared"]
 
 
-def test_a_job_in_its_prolog_may_have_no_output_yet(answering, monkeypatch, tmp_path):
-    monkeypatch.setattr(written.Nodes, "ask", lambda *_: Refused(Errno.ESLURM_INVALID_JOB_ID))
-    said, early = [], replace(RUNS, state_reason=JobReason.PROLOG, work_dir=str(tmp_path))
-    following.show_output("7", answering(early), said.append, follows=False)
-    assert said == ["job 7 is pending: its nodes are being prepared"]
+def test_job_in_prolog_may_have_no_output_yet(scripted_controller, monkeypatch, tmp_path):
+    monkeypatch.setattr(written.NodeClient, "request", lambda *_: RpcError(Errno.ESLURM_INVALID_JOB_ID))
+    messages, in_prolog = [], replace(RUNNING, state_reason=JobReason.PROLOG, work_dir=str(tmp_path))
+    following.show_output("7", scripted_controller(in_prolog), messages.append, follow=False)
+    assert messages == ["job 7 is pending: its nodes are being prepared"]
 
 
 @pytest.mark.parametrize(
-    ("state", "how"), [(JobState.CANCELLED, "was cancelled"), (JobState.DEADLINE, "missed its deadline")]
+    ("state", "outcome"), [(JobState.CANCELLED, "was cancelled"), (JobState.DEADLINE, "missed its deadline")]
 )
-def test_a_job_that_has_ended_in_the_queue_tells_so_and_where_its_last_output_is(answering, tmp_path, state, how):
-    said, ended = [], replace(waits(0), job_state=state, restart_cnt=1, work_dir=str(tmp_path), std_out="out")
+def test_job_ended_while_pending_reports_outcome_and_previous_output(scripted_controller, tmp_path, state, outcome):
+    messages, ended = [], replace(pending_job(0), job_state=state, restart_cnt=1, work_dir=str(tmp_path), std_out="out")
     (tmp_path / "out").touch()
-    following.show_outputs("7", answering(ended), said.append, follows=False)
-    assert said == [
-        f"job 7 {how} while pending",
+    following.show_outputs("7", scripted_controller(ended), messages.append, follow=False)
+    assert messages == [
+        f"job 7 {outcome} while pending",
         f"the job was requeued; the output of its previous run is in {tmp_path}/out",
     ]
 
@@ -172,30 +192,34 @@ def test_a_job_that_has_ended_in_the_queue_tells_so_and_where_its_last_output_is
 @pytest.mark.parametrize(
     ("status", "reason"), [(9, "RaisedSignal:9(Killed)"), (Errno.ESLURMD_IO_ERROR, "JobLaunchFailure")]
 )
-def test_python_does_not_call_a_death_by_signal_a_failed_launch(status, reason):
-    ended = replace(RUNS, job_state=JobState.FAILED, state_reason=JobReason.FAIL_LAUNCH, exit_code=status)
+def test_death_by_signal_is_not_reported_as_launch_failure(status, reason):
+    ended = replace(RUNNING, job_state=JobState.FAILED, state_reason=JobReason.FAIL_LAUNCH, exit_code=status)
     assert next(job_infos(ended)).reason == reason
 
 
-@pytest.mark.parametrize("number", [errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID, errno.ENOTDIR])
-def test_a_job_that_was_cancelled_in_its_prolog_tells_why_it_may_have_no_file(answering, monkeypatch, tmp_path, number):
-    monkeypatch.setattr(written.Nodes, "ask", lambda *_: Refused(number))
-    ended = replace(RUNS, job_state=JobState.CANCELLED, work_dir=str(tmp_path))
-    with pytest.raises(written.Removed, match=r"^job 7 was cancelled, possibly before its script started: .*slurm-7"):
-        following.show_outputs("7", answering(ended), print, follows=False)
+@pytest.mark.parametrize("code", [errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID, errno.ENOTDIR])
+def test_missing_output_of_job_cancelled_in_prolog_is_explained(scripted_controller, monkeypatch, tmp_path, code):
+    monkeypatch.setattr(written.NodeClient, "request", lambda *_: RpcError(code))
+    ended = replace(RUNNING, job_state=JobState.CANCELLED, work_dir=str(tmp_path))
+    with pytest.raises(
+        written.OutputMissingError, match=r"^job 7 was cancelled, possibly before its script started: .*slurm-7"
+    ):
+        following.show_outputs("7", scripted_controller(ended), print, follow=False)
 
 
-def test_of_a_file_that_is_appended_to_each_line_of_the_job_is_given_once(answering, monkeypatch, tmp_path):
-    def news(on_the_node, run):
-        def ask(nodes, node, kind, asked):
-            return wire.ForwardData(data=on_the_node[written.OutputPiece.at(asked.address).offset :])
+def test_appended_output_is_returned_exactly_once(scripted_controller, monkeypatch, tmp_path):
+    def poll_output(contents, run):
+        """Return the new output, given the file's contents on the node and the job's restart count."""
 
-        monkeypatch.setattr(written.Nodes, "ask", ask)
-        return b"".join(output.news(replace(RUNS, restart_cnt=run, **files), "stdout", must=False))
+        def fake_request(nodes, node, kind, request):
+            return wire.ForwardData(data=contents[written.JobOutputRequest.from_address(request.address).offset :])
 
-    controller, files = answering(), {"work_dir": str(tmp_path), "std_out": "out"}
+        monkeypatch.setattr(written.NodeClient, "request", fake_request)
+        return b"".join(output.read_new(replace(RUNNING, restart_cnt=run, **files), "stdout", must_exist=False))
+
+    controller, files = scripted_controller(), {"work_dir": str(tmp_path), "std_out": "out"}
     controller.config = replace(controller.config, job_file_append=True)
     (tmp_path / "out").write_bytes(old := b"old\n" * 100)
-    output = written.Output(controller, wire.JobDescription(**files))
-    looks = (b"", 0), (old + b"a", 0), (b"", 1), (old + b"ab", 1), (b"another disk", 2)
-    assert [news(*each) for each in looks] == [b"", b"a", b"", b"b", b"another disk"]
+    output = written.OutputReader(controller, wire.JobDescription(**files))
+    polls = (b"", 0), (old + b"a", 0), (b"", 1), (old + b"ab", 1), (b"another disk", 2)
+    assert [poll_output(*poll) for poll in polls] == [b"", b"a", b"", b"b", b"another disk"]

@@ -1,4 +1,7 @@
-"""FLURM as pip installs it into an environment of its own, used from an empty folder. Needs a package index."""
+"""Tests of FLURM installed with pip in its own environment and used from an empty directory.
+
+They need a package index.
+"""
 
 import os
 import shutil
@@ -12,58 +15,60 @@ import pytest
 
 from flurm import nesting
 from tests.faults import test_upgrade
-from tests.faults.daemons import RELEASE_S, Daemons
+from tests.faults.daemons import RELEASE_TIMEOUT_S, Daemons
 from tests.ports import free_ports
 from tests.thorough import thorough_only
-from tests.upgrade.released import FIRST, TODAY
+from tests.upgrade.released import CURRENT_SOURCE, FIRST_RELEASE
 
 pytestmark = thorough_only
 
-STARTED = "flurm start > /dev/null; trap 'flurm stop > /dev/null' EXIT"
-MAIN_JOB = f"""
-{STARTED}
+START_CLUSTER = "flurm start > /dev/null; trap 'flurm stop > /dev/null' EXIT"
+HELLO_SCRIPT = f"""
+{START_CLUSTER}
 flurm run echo Hello FLURM
 python -c 'import flurm; print(flurm.map(lambda word: word.upper(), ["hello"]))'
 """
-DOCUMENTED = """
+DOCUMENTED_IMPORTS = """
 from protocol.codec import decode_body, encode_body
 from protocol.messages.job_info import JobIdRequest
 import actors.net.peers.wire as wire, supervisors.flurm_sup
 import flurm.protocol.messages, flurm.actors.net.peers.wire, flurm.actors.tracer, flurm.otp.specs
 assert JobIdRequest is flurm.protocol.messages.JobIdRequest and wire is flurm.actors.net.peers.wire
-assert flurm.otp.specs.resolve("actors.tracer:Tracer") is flurm.actors.tracer.Tracer
+assert flurm.otp.specs.resolve_start("actors.tracer:Tracer") is flurm.actors.tracer.Tracer
 assert wire.__spec__.name == "flurm.actors.net.peers.wire" and supervisors.flurm_sup.SPEC
 """
 
 
-def done(*words, **how):
-    ran = subprocess.run([str(each) for each in words], capture_output=True, text=True, check=False, **how)
-    assert ran.returncode == 0, f"{ran.stdout[-3000:]}\n{ran.stderr[-3000:]}"
-    return ran.stdout
+def check_output(*args, **options):
+    """Run a command, assert that it succeeds and return its stdout."""
+    result = subprocess.run([str(arg) for arg in args], capture_output=True, text=True, check=False, **options)
+    assert result.returncode == 0, f"{result.stdout[-3000:]}\n{result.stderr[-3000:]}"
+    return result.stdout
 
 
-class Environment:
-    """A virtual one, and a user who has nothing else."""
+class VirtualEnv:
+    """A virtual environment for a user who has nothing else installed."""
 
-    def __init__(self, place):
-        self.place, self.has = place, None
-        done(sys.executable, "-m", "venv", "--without-pip", place / "venv")
-        (self.packages,) = place.glob("venv/lib/*/site-packages")
+    def __init__(self, directory):
+        self.directory, self.installed_source = directory, None
+        check_output(sys.executable, "-m", "venv", "--without-pip", directory / "venv")
+        (self.packages,) = directory.glob("venv/lib/*/site-packages")
 
-    def pip(self, *words):
-        done(sys.executable, "-m", "pip", "--python", self.place / "venv/bin/python", *words)
+    def pip(self, *args):
+        check_output(sys.executable, "-m", "pip", "--python", self.directory / "venv/bin/python", *args)
 
-    def install(self, what):
-        if self.has != what:
-            if self.has:
+    def install(self, source):
+        """Install FLURM from `source`, replacing any installation from another source."""
+        if self.installed_source != source:
+            if self.installed_source:
                 self.pip("uninstall", "-y", "flurm")
-            self.pip("install", "--no-compile", what)
-            self.has = what
+            self.pip("install", "--no-compile", source)
+            self.installed_source = source
 
-    def runs(self, script, folder, **variables):
-        """What a shell script prints. A cluster that it starts lies beside the folder."""
-        folder.mkdir(exist_ok=True)
-        config = folder.with_name("flurm.toml")
+    def run_script(self, script, work_dir, **variables):
+        """Run a shell script and return its stdout. A cluster that it starts keeps its files next to `work_dir`."""
+        work_dir.mkdir(exist_ok=True)
+        config = work_dir.with_name("flurm.toml")
         ports = zip(("slurmctld", "slurmd", "raft", "http"), free_ports(4), strict=True)
         if not config.exists():
             lines = [
@@ -73,96 +78,117 @@ class Environment:
                 *(f"{a}_port = {b}" for a, b in ports),
             ]
             config.write_text("\n".join(lines))
-        own = {"PATH": f"{self.place}/venv/bin:{os.defpath}", "HOME": str(folder), "FLURM_CONF": str(config)}
-        return done("sh", "-ec", script, cwd=folder, env=own | variables)
+        base_env = {"PATH": f"{self.directory}/venv/bin:{os.defpath}", "HOME": str(work_dir), "FLURM_CONF": str(config)}
+        return check_output("sh", "-ec", script, cwd=work_dir, env=base_env | variables)
 
 
 @pytest.fixture(scope="module")
-def built(tmp_path_factory):
-    """The wheel is built of the sdist."""
-    place = tmp_path_factory.mktemp("dist")
-    done(sys.executable, "-m", "build", "--outdir", place, TODAY)
-    return {"wheel": next(place.glob("*.whl")), "sdist": next(place.glob("*.tar.gz")), "git": repository(place, "HEAD")}
+def distributions(tmp_path_factory):
+    """Build the sdist, and the wheel from it, and return the pip sources by kind."""
+    directory = tmp_path_factory.mktemp("dist")
+    check_output(sys.executable, "-m", "build", "--outdir", directory, CURRENT_SOURCE)
+    return {
+        "wheel": next(directory.glob("*.whl")),
+        "sdist": next(directory.glob("*.tar.gz")),
+        "git": export_repository(directory, "HEAD"),
+    }
 
 
-def repository(place, commit):
-    """One with a commit's files. Asked by pip for a part of a shallow checkout, git 2.39 forks without end."""
-    copy = place / "repository"
-    done("git", "init", "-q", copy)
-    done("sh", "-ec", 'git archive "$1" | tar -x -C "$0"', copy, commit, cwd=TODAY)
-    done("git", "add", "-A", cwd=copy)
-    done("git", "-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-qm", "Copy", cwd=copy)
+def export_repository(directory, commit):
+    """Create a git repository with the files of `commit` and return its pip URL.
+
+    A copy is needed because git 2.39 forks endlessly when pip makes a partial clone of a shallow checkout.
+    """
+    copy = directory / "repository"
+    check_output("git", "init", "-q", copy)
+    check_output("sh", "-ec", 'git archive "$1" | tar -x -C "$0"', copy, commit, cwd=CURRENT_SOURCE)
+    check_output("git", "add", "-A", cwd=copy)
+    check_output("git", "-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-qm", "Copy", cwd=copy)
     return f"git+{copy.as_uri()}"
 
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory):
-    return Environment(tmp_path_factory.mktemp("user"))
+    return VirtualEnv(tmp_path_factory.mktemp("user"))
 
 
 @pytest.fixture
-def installed(environment, built):
-    environment.install(built["wheel"])
+def installed(environment, distributions):
+    environment.install(distributions["wheel"])
     return environment
 
 
 @pytest.fixture
-def history():
-    if not (TODAY / ".git").exists():
+def git_checkout():
+    """Skip the test unless the source tree is a git checkout."""
+    if not (CURRENT_SOURCE / ".git").exists():
         pytest.skip("this is no git checkout")
 
 
-def test_the_sdist_has_all_that_git_has(built, history):
-    with tarfile.open(built["sdist"]) as sdist:
-        has = {name.partition("/")[2] for name in sdist.getnames()}
+def test_sdist_contains_all_tracked_files(distributions, git_checkout):
+    with tarfile.open(distributions["sdist"]) as sdist:
+        packaged = {name.partition("/")[2] for name in sdist.getnames()}
     assert {
-        name for name in done("git", "-C", TODAY, "ls-files").splitlines() if (TODAY / name).exists()
-    } - has == set()
+        name
+        for name in check_output("git", "-C", CURRENT_SOURCE, "ls-files").splitlines()
+        if (CURRENT_SOURCE / name).exists()
+    } - packaged == set()
 
 
-def test_the_wheel_has_every_file_of_the_packages_under_flurms_name(built, history):
-    names = set(zipfile.ZipFile(built["wheel"]).namelist())
+def test_wheel_nests_all_package_files_under_flurm(distributions, git_checkout):
+    names = set(zipfile.ZipFile(distributions["wheel"]).namelist())
     assert [name for name in names if not name.startswith(("flurm/", "flurm-", "_flurm_"))] == ["pytest_flurm.py"]
-    ours = done("git", "-C", TODAY, "ls-files", *nesting.packages(False)).splitlines()
-    assert {nesting.name_in(name, True).replace("flurm.", "flurm/", 1) for name in ours if name[0] != "f"} <= names
-    assert {name for name in ours if name[0] == "f"} | {"flurm/py.typed"} <= names
+    tracked = check_output("git", "-C", CURRENT_SOURCE, "ls-files", *nesting.packages(False)).splitlines()
+    assert {
+        nesting.convert_module_name(name, True).replace("flurm.", "flurm/", 1) for name in tracked if name[0] != "f"
+    } <= names
+    assert {name for name in tracked if name[0] == "f"} | {"flurm/py.typed"} <= names
 
 
 @pytest.mark.parametrize("source", ["sdist", "git", "wheel"])
-def test_the_main_job_runs_from_an_empty_folder(environment, built, source, tmp_path, request):
+def test_hello_job_runs_from_empty_directory(environment, distributions, source, tmp_path, request):
     if source == "git":
-        request.getfixturevalue("history")
-    environment.install(built[source])
-    assert environment.runs(MAIN_JOB, tmp_path / "empty") == "Hello FLURM\n['HELLO']\n"
+        request.getfixturevalue("git_checkout")
+    environment.install(distributions[source])
+    assert environment.run_script(HELLO_SCRIPT, tmp_path / "empty") == "Hello FLURM\n['HELLO']\n"
 
 
-def test_the_wheel_has_a_native_core_of_its_own_and_the_controller_uses_it(built, installed, tmp_path):
-    names = zipfile.ZipFile(built["wheel"]).namelist()
+def test_wheel_includes_native_core_and_controller_uses_it(distributions, installed, tmp_path):
+    names = zipfile.ZipFile(distributions["wheel"]).namelist()
     assert len([name for name in names if "/_core." in name and name.endswith(".so")]) == 1
-    assert "none-any" not in built["wheel"].name
+    assert "none-any" not in distributions["wheel"].name
     assert os.access(installed.packages / "flurm/node/_starter", os.X_OK)
     assert (installed.packages / "flurm/node/spank/libspank.so").exists()
-    assert "\nnative core in use\n" in installed.runs(f"{STARTED}; flurm status", tmp_path / "work")
+    assert "\nnative core in use\n" in installed.run_script(f"{START_CLUSTER}; flurm status", tmp_path / "work")
 
 
-def test_without_a_compiler_all_runs_in_python_and_status_says_so(environment, tmp_path):
-    done(sys.executable, "-m", "build", "--wheel", "--outdir", tmp_path, TODAY, env=os.environ | {"CC": "no-such-cc"})
+def test_build_without_compiler_falls_back_to_python(environment, tmp_path):
+    check_output(
+        sys.executable,
+        "-m",
+        "build",
+        "--wheel",
+        "--outdir",
+        tmp_path,
+        CURRENT_SOURCE,
+        env=os.environ | {"CC": "no-such-cc"},
+    )
     environment.install(next(tmp_path.glob("*-py3-none-any.whl")))
-    printed = environment.runs(f"{MAIN_JOB}\nflurm status", tmp_path / "work")
-    assert printed.startswith("Hello FLURM\n") and "\nnative core not built" in printed
+    output = environment.run_script(f"{HELLO_SCRIPT}\nflurm status", tmp_path / "work")
+    assert output.startswith("Hello FLURM\n") and "\nnative core not built" in output
 
 
-def test_documented_imports_give_the_very_same_modules_and_cost_others_nothing(installed, tmp_path):
-    installed.runs('python -c "$SOURCE"', tmp_path / "work", SOURCE=DOCUMENTED)
-    loaded = installed.runs("python -c 'import sys; print(*sys.modules)'", tmp_path / "work").split()
+def test_documented_imports_alias_same_modules_and_load_lazily(installed, tmp_path):
+    installed.run_script('python -c "$SOURCE"', tmp_path / "work", SOURCE=DOCUMENTED_IMPORTS)
+    loaded = installed.run_script("python -c 'import sys; print(*sys.modules)'", tmp_path / "work").split()
     assert [name for name in loaded if "flurm" in name] == ["_flurm_aliases"]
 
 
-def test_packages_of_others_with_the_same_names_and_flurm_work_side_by_side(installed, tmp_path):
-    folder, actors = tmp_path / "work", installed.packages / "actors"
+def test_flurm_coexists_with_third_party_packages_of_same_names(installed, tmp_path):
+    work_dir, actors = tmp_path / "work", installed.packages / "actors"
     for path in (
-        folder / "protocol.py",
-        folder / "supervisors/flurm_sup.py",
+        work_dir / "protocol.py",
+        work_dir / "supervisors/flurm_sup.py",
         actors / "__init__.py",
         actors / "tracer.py",
     ):
@@ -180,16 +206,18 @@ for each in pkgutil.walk_packages(flurm.__path__, "flurm.", lambda name: None):
 print([flurm.map(it.whose, [1])[0] for it in (protocol, actors.tracer, supervisors.flurm_sup)])
 """
     try:
-        printed = installed.runs(f'{MAIN_JOB}\npython -c "$SOURCE"', folder, SOURCE=program, PYTHONPATH=str(folder))
+        output = installed.run_script(
+            f'{HELLO_SCRIPT}\npython -c "$SOURCE"', work_dir, SOURCE=program, PYTHONPATH=str(work_dir)
+        )
     finally:
         shutil.rmtree(actors)
-    assert printed == "Hello FLURM\n['HELLO']\n['theirs', 'theirs', 'theirs']\n"
+    assert output == "Hello FLURM\n['HELLO']\n['theirs', 'theirs', 'theirs']\n"
 
 
-def test_an_installed_controller_goes_to_a_checkout_and_back_and_takes_short_names(installed, tmp_path):
-    test_upgrade.copied(tmp_path / "next", test_upgrade.CHANGES)
+def test_installed_controller_upgrades_to_checkout_and_rolls_back(installed, tmp_path):
+    test_upgrade.copy_source(tmp_path / "next", test_upgrade.UPGRADE_EDITS)
     script = f"""
-        {STARTED}
+        {START_CLUSTER}
         flurm release make --version 9 {tmp_path}/next > /dev/null
         flurm upgrade {tmp_path}/next > /dev/null
         flurm eval 'scheduler.debug_job(77)'; flurm run echo upgraded
@@ -198,27 +226,39 @@ def test_an_installed_controller_goes_to_a_checkout_and_back_and_takes_short_nam
         flurm reload actors.tracer
         flurm eval 'log.set_module_level("actors.net", "debug")'
     """
-    printed = installed.runs(script, tmp_path / "work")
+    output = installed.run_script(script, tmp_path / "work")
     expected = ["No job has the number 77", "upgraded", "There is no job 77", "back", "tracer has not changed"]
-    assert [word in line for word, line in zip(expected, printed.splitlines(), strict=False)] == [True] * 5, printed
-    assert "\nflurm.actors.net " in printed
+    assert [fragment in line for fragment, line in zip(expected, output.splitlines(), strict=False)] == [True] * 5, (
+        output
+    )
+    assert "\nflurm.actors.net " in output
 
 
-def test_a_controller_of_a_checkout_goes_to_a_wheel(built, tmp_path):
-    done(sys.executable, "-m", "pip", "install", "--no-deps", "--no-compile", "--target", tmp_path, built["wheel"])
+def test_checkout_controller_upgrades_to_wheel(distributions, tmp_path):
+    check_output(
+        sys.executable,
+        "-m",
+        "pip",
+        "install",
+        "--no-deps",
+        "--no-compile",
+        "--target",
+        tmp_path,
+        distributions["wheel"],
+    )
     explain = Path(tmp_path, "flurm/sched/explain.py")
     explain.write_text(explain.read_text().replace("There is no job", "Nobody has"))
     with Daemons() as cluster:
         assert cluster.run("release", "make", "--version", "9", str(tmp_path)).returncode == 0
-        steps = cluster.evaluate(f"releases.plan({str(tmp_path)!r})", RELEASE_S)
+        steps = cluster.evaluate(f"releases.plan({str(tmp_path)!r})", RELEASE_TIMEOUT_S)
         assert [step["module"] for step in steps if step["do"] != "add"] == ["flurm.sched.explain"]
-        cluster.evaluate(f"releases.upgrade({str(tmp_path)!r})", RELEASE_S)
-        assert test_upgrade.explained(cluster).startswith("Nobody has")
+        cluster.evaluate(f"releases.upgrade({str(tmp_path)!r})", RELEASE_TIMEOUT_S)
+        assert test_upgrade.explain_missing_job(cluster).startswith("Nobody has")
 
 
-def test_the_first_release_is_replaced_whole_and_its_jobs_are_kept(environment, built, history, tmp_path):
-    environment.install(repository(tmp_path, FIRST))
-    environment.runs(f"{STARTED}; flurm sbatch --hold -J kept --wrap true", tmp_path / "work")
-    environment.install(built["wheel"])
-    assert [name for name in nesting.BESIDE if (environment.packages / name).exists()] == []
-    assert environment.runs(f"{STARTED}; flurm squeue -h -o %j", tmp_path / "work") == "kept\n"
+def test_install_fully_replaces_first_release_and_keeps_jobs(environment, distributions, git_checkout, tmp_path):
+    environment.install(export_repository(tmp_path, FIRST_RELEASE))
+    environment.run_script(f"{START_CLUSTER}; flurm sbatch --hold -J kept --wrap true", tmp_path / "work")
+    environment.install(distributions["wheel"])
+    assert [name for name in nesting.SIBLING_PACKAGES if (environment.packages / name).exists()] == []
+    assert environment.run_script(f"{START_CLUSTER}; flurm squeue -h -o %j", tmp_path / "work") == "kept\n"

@@ -1,4 +1,4 @@
-"""Counts and times as argparse and the environment give them: None, or a text."""
+"""Tests of counts and timeouts passed as None or as strings, as argparse and the environment supply them."""
 
 import concurrent.futures
 
@@ -6,41 +6,41 @@ import pytest
 
 import flurm
 from flurm.api import executor
-from flurm.client.connection import Controller
+from flurm.client.connection import ControllerClient
 from protocol.auth import NoneSigner
 
-JOB = flurm.Job(Controller([], NoneSigner(0, 0, "here")), 7)
-IDLE = flurm.Executor.__new__(flurm.Executor)
+JOB = flurm.Job(ControllerClient([], NoneSigner(0, 0, "here")), 7)
+BARE_EXECUTOR = flurm.Executor.__new__(flurm.Executor)
 
 
 @pytest.fixture(autouse=True)
 def no_cluster(monkeypatch):
-    def connected(_):
+    def fail_to_connect(_):
         raise flurm.Unreachable
 
-    monkeypatch.setattr(executor, "connected", connected)
+    monkeypatch.setattr(executor, "connected", fail_to_connect)
     monkeypatch.setattr(concurrent.futures.Executor, "map", lambda _, fn, values, timeout: list(values))
 
 
 def test_none_means_the_default():
     with pytest.raises(flurm.Unreachable):
         flurm.Executor(retries=None)
-    assert IDLE.map(abs, [1, 2], chunksize=None) == [1, 2]
+    assert BARE_EXECUTOR.map(abs, [1, 2], chunksize=None) == [1, 2]
 
 
 @pytest.mark.parametrize(
-    ("name", "use"),
+    ("name", "call"),
     [
         ("retries", lambda text: flurm.Executor(retries=text)),
         ("max_workers", flurm.Executor),
         ("cluster", lambda text: flurm.Executor(cluster=text)),
-        ("chunksize", lambda text: IDLE.map(abs, [1], chunksize=text)),
-        ("timeout", lambda text: IDLE.map(abs, [1], timeout=text)),
+        ("chunksize", lambda text: BARE_EXECUTOR.map(abs, [1], chunksize=text)),
+        ("timeout", lambda text: BARE_EXECUTOR.map(abs, [1], timeout=text)),
         ("timeout", JOB.wait),
         ("task_id", JOB.task),
         ("nodes", lambda text: flurm.testing.cluster(nodes=text).__enter__()),
     ],
 )
-def test_a_text_for_a_number_is_refused_by_its_name(name, use):
+def test_wrongly_typed_string_error_names_parameter(name, call):
     with pytest.raises(TypeError, match=f"{name}='2': expected"):
-        use("2")
+        call("2")

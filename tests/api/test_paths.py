@@ -1,20 +1,20 @@
-"""Keywords that name a file."""
+"""Tests of keyword options that take a path."""
 
 from pathlib import Path
 
 import pytest
 
-from flurm.api.options import given
+from flurm.api.options import to_sbatch_options
 
 
 @pytest.mark.parametrize("kind", [str, Path])
 @pytest.mark.parametrize("keyword", ["chdir", "nodefile", "bbf", "container", "nodelist", "exclude"])
-def test_a_tilde_is_the_home(keyword, kind, monkeypatch):
+def test_tilde_expands_to_home(keyword, kind, monkeypatch):
     monkeypatch.setenv("HOME", "/home/ada")
-    assert given({keyword: kind("~/file")}) == [(keyword, "/home/ada/file")]
+    assert to_sbatch_options({keyword: kind("~/file")}) == [(keyword, "/home/ada/file")]
 
 
 @pytest.mark.parametrize("keyword", ["nodelist", "exclude"])
-def test_a_path_is_a_file_of_nodes_and_a_text_is_a_node(keyword):
-    assert given({keyword: Path("./hosts")}) == [(keyword, "./hosts")]
-    assert given({keyword: "hosts"}) == [(keyword, "hosts")]
+def test_path_is_a_host_file_and_string_is_a_node_name(keyword):
+    assert to_sbatch_options({keyword: Path("./hosts")}) == [(keyword, "./hosts")]
+    assert to_sbatch_options({keyword: "hosts"}) == [(keyword, "hosts")]

@@ -1,4 +1,4 @@
-"""Functions of a main program, as a worker gets them."""
+"""Tests of pickling the functions and classes of `__main__` for workers."""
 
 import pickle
 import subprocess
@@ -36,19 +36,19 @@ class Model:
 
 
 @pytest.mark.parametrize("call", ["fibonacci(10)", "total([50, [2, 3]])", "Model().times(11)"])
-def test_what_functools_has_decorated_travels_whole(call):
-    names = {"__name__": "__main__"}
-    exec(f"{PROGRAM}\ncall = lambda: {call}", names)
-    assert pickle.loads(dumps(names["call"]))() == 55
+def test_functools_decorated_functions_are_pickled_by_value(call):
+    namespace = {"__name__": "__main__"}
+    exec(f"{PROGRAM}\ncall = lambda: {call}", namespace)
+    assert pickle.loads(dumps(namespace["call"]))() == 55
 
 
-def test_a_cached_function_of_a_module_is_imported():
+def test_cached_module_function_is_pickled_by_reference():
     assert pickle.loads(dumps(urllib.parse.urlsplit)) is urllib.parse.urlsplit
 
 
-def test_a_result_leaves_the_programs_class_as_it_is():
-    names = {"__name__": "__main__"}
-    exec("RATE = 1\nclass Model:\n    made = 0\n    def rate(self): return RATE", names)
+def test_unpickling_result_does_not_modify_callers_class():
+    namespace = {"__name__": "__main__"}
+    exec("RATE = 1\nclass Model:\n    made = 0\n    def rate(self): return RATE", namespace)
     worker = """if True:
         import pickle, sys
         from flurm.calls.pickling import dumps
@@ -56,6 +56,6 @@ def test_a_result_leaves_the_programs_class_as_it_is():
         Model.made += Model().rate()
         sys.stdout.buffer.write(dumps(Model()))
     """
-    result = pickle.loads(subprocess.check_output([sys.executable, "-c", worker], input=dumps(names["Model"])))
-    names["RATE"] = 2
-    assert (type(result), result.rate(), result.made) == (names["Model"], 2, 0)
+    result = pickle.loads(subprocess.check_output([sys.executable, "-c", worker], input=dumps(namespace["Model"])))
+    namespace["RATE"] = 2
+    assert (type(result), result.rate(), result.made) == (namespace["Model"], 2, 0)

@@ -1,4 +1,4 @@
-"""The same program of an ordinary user on Slurm of each release, and on FLURM whose nodes are machines of their own."""
+"""Tests of the API as an ordinary user on each Slurm release, and on FLURM with nodes on separate hosts."""
 
 import os
 import sys
@@ -10,14 +10,14 @@ import flurm
 from tests.api import manual
 from tests.slurm.cluster import ALL_RELEASES, RealCluster
 from tests.slurm.flurm_cluster import PROGRAMS
-from tests.slurm.sandbox import Outcome, Sandbox
-from tests.slurm.test_clients import why_not
-from tests.steps.site import LOCAL, Site
+from tests.slurm.sandbox import CommandResult, Sandbox
+from tests.slurm.test_clients import skip_reason
+from tests.steps.site import LOCAL_DIR, TwoNodeCluster
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
 
-PYTHON = (PROGRAMS / "flurm", Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
+PYTHON_PATHS = (PROGRAMS / "flurm", Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
 ON_TWO_NODES = """
 import os, flurm
 def where(_):
@@ -57,17 +57,19 @@ for attempt, error in [
 
 
 class SlurmWithGpus(RealCluster):
+    """A real Slurm cluster with one fake GPU per node, whose jobs can run this Python interpreter."""
+
     def start(self):
         self.sandbox.run("mknod /mnt/cluster/gpu0 c 1 3")
         self.sandbox.write("/etc/slurm/gres.conf", "Name=gpu File=/mnt/cluster/gpu0\n")
         conf = self.sandbox.read("/etc/slurm/slurm.conf").replace("State=UNKNOWN", "Gres=gpu:1 State=UNKNOWN")
         self.sandbox.write("/etc/slurm/slurm.conf", f"GresTypes=gpu\n{conf}")
         if self.foreign:
-            self.show_python_in_the_root()
+            self.mount_python_in_root()
         super().start()
 
-    def lay_the_systems_python_over(self, usr):
-        """Its program, its library, and what it is linked with where that root lacks it."""
+    def overlay_system_python(self, usr):
+        """Overlay the system Python's executable, standard library and missing shared libraries on `usr`."""
         program, layer = Path(sys.executable).resolve(), "/mnt/cluster/python"
         script = f"""set -e; mkdir {layer}
         cp -rP --parents {program} /usr/bin/python3 {Path(os.__file__).parent} {layer}
@@ -75,50 +77,55 @@ class SlurmWithGpus(RealCluster):
             [ -e {usr}$each ] || cp --parents /usr$each {layer}
         done
         mount -t overlay overlay -o lowerdir={layer}/usr:{usr} {usr}"""
-        assert self.sandbox.run(script) == Outcome("", "", 0)
+        assert self.sandbox.run(script) == CommandResult("", "", 0)
 
-    def show_python_in_the_root(self):
-        """Jobs run in the root of their release. The ways there are made in memory, and gone with the sandbox."""
+    def mount_python_in_root(self):
+        """Make Python and FLURM visible in the release's root file system, where jobs run.
+
+        The mount points are created on tmpfs and disappear with the sandbox.
+        """
         root = self.sandbox.foreign_root
-        places = sorted({Path(sys.prefix), Path(sys.base_prefix), Path(flurm.__file__).parents[1]})
-        if Path("/usr") in places:
-            places.remove(Path("/usr"))
-            self.lay_the_systems_python_over(f"{root}/usr")
-        ways = [(it, *it.parents[:-1]) for it in places]
-        nearest = {next((it for it in way if Path(f"{root}{it}").exists()), way[-1]) for way in ways}
-        lines = [f"mkdir -p {root}{way}; mount -t tmpfs -o mode=755 tmpfs {root}{way}" for way in sorted(nearest)]
-        lines += [f"mkdir -p {root}{it}; mount --bind {it} {root}{it}" for it in places]
-        assert self.sandbox.run("; ".join(["set -e", *lines])) == Outcome("", "", 0)
+        directories = sorted({Path(sys.prefix), Path(sys.base_prefix), Path(flurm.__file__).parents[1]})
+        if Path("/usr") in directories:
+            directories.remove(Path("/usr"))
+            self.overlay_system_python(f"{root}/usr")
+        ancestries = [(path, *path.parents[:-1]) for path in directories]
+        nearest = {next((path for path in entry if Path(f"{root}{path}").exists()), entry[-1]) for entry in ancestries}
+        lines = [f"mkdir -p {root}{entry}; mount -t tmpfs -o mode=755 tmpfs {root}{entry}" for entry in sorted(nearest)]
+        lines += [f"mkdir -p {root}{path}; mount --bind {path} {root}{path}" for path in directories]
+        assert self.sandbox.run("; ".join(["set -e", *lines])) == CommandResult("", "", 0)
 
 
 @pytest.mark.parametrize("release", ALL_RELEASES)
-def test_on_slurm(release):
-    if reason := why_not(release):
+def test_api_works_on_real_slurm(release):
+    if reason := skip_reason(release):
         pytest.skip(reason)
     with SlurmWithGpus(release) as slurm:
-        box = slurm.sandbox
-        box.open_to_others(*PYTHON)
+        sandbox = slurm.sandbox
+        sandbox.expose_paths(*PYTHON_PATHS)
         assert slurm.client("sbatch --parsable --hold --wrap true", "bob").stdout == "70000\n"
         program = "\n".join([ON_SLURM, manual.PROGRAM, "OPTIONS = {}", ON_TWO_NODES])
-        assert box.run([sys.executable, "-c", program], "alice", timeout_s=300) == Outcome("", "", 0)
-        assert box.run(f"{PROGRAMS}/flurm run echo typed", "alice") == Outcome("typed\n", "", 0)
+        assert sandbox.run([sys.executable, "-c", program], "alice", timeout_s=300) == CommandResult("", "", 0)
+        assert sandbox.run(f"{PROGRAMS}/flurm run echo typed", "alice") == CommandResult("typed\n", "", 0)
 
 
-def test_on_nodes_that_share_no_files_with_the_program():
-    if reason := why_not("22.05"):
+def test_api_works_without_shared_file_system():
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
     program = (
-        f"OPTIONS = {{'chdir': {LOCAL!r}}}\n{ON_TWO_NODES}\n"
+        f"OPTIONS = {{'chdir': {LOCAL_DIR!r}}}\n{ON_TWO_NODES}\n"
         "job = flurm.submit('hostname', nodelist='n2', **OPTIONS)\n"
         "hosts = flurm.map(lambda _: os.uname().nodename, [1], nodelist='n1', address='ctl', **OPTIONS)\n"
         "print(job.wait(), job.output(), hosts)"
     )
-    with Site() as site:
-        assert site.run([sys.executable, "-c", program], "alice", timeout_s=300) == Outcome("0 n2\n ['n1']\n", "", 0)
+    with TwoNodeCluster() as site:
+        assert site.run([sys.executable, "-c", program], "alice", timeout_s=300) == CommandResult(
+            "0 n2\n ['n1']\n", "", 0
+        )
 
 
-def test_a_cluster_for_tests_needs_no_name_no_home_and_no_short_path():
-    if reason := why_not("22.05"):
+def test_testing_cluster_works_without_user_name_home_or_short_tmpdir():
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
     line = 'id -u; echo echo shell | "$0" -m flurm.cli.main salloc -Q; "$0" -m flurm.cli.main drain'
     program = (
@@ -127,16 +134,16 @@ def test_a_cluster_for_tests_needs_no_name_no_home_and_no_short_path():
         "os.environ['TMPDIR'] = long.name; os.chdir(long.name)\n"
         f"with flurm.testing.cluster(): print(*flurm.submit(['sh', '-c', {line!r}, sys.executable]).follow(), sep='')"
     )
-    with Sandbox(munged=False) as box:
-        box.open_to_others(*PYTHON)
-        done = box.run([sys.executable, "-c", program], "root", timeout_s=300)
-    assert done == Outcome("54321\nshell\nthe cluster now rejects new jobs: drained (by uid 54321)\n\n", "", 0)
+    with Sandbox(munged=False) as sandbox:
+        sandbox.expose_paths(*PYTHON_PATHS)
+        result = sandbox.run([sys.executable, "-c", program], "root", timeout_s=300)
+    assert result == CommandResult("54321\nshell\nthe cluster now rejects new jobs: drained (by uid 54321)\n\n", "", 0)
 
 
-def test_a_cluster_for_tests_needs_neither_root_nor_munge():
-    if reason := why_not("22.05"):
+def test_testing_cluster_needs_neither_root_nor_munge():
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
     program = "import flurm\nwith flurm.testing.cluster(): print(*flurm.submit('id -un').follow(), end='')"
-    with Sandbox(munged=False) as box:
-        box.open_to_others(*PYTHON)
-        assert box.run([sys.executable, "-c", program], "alice", timeout_s=300) == Outcome("alice\n", "", 0)
+    with Sandbox(munged=False) as sandbox:
+        sandbox.expose_paths(*PYTHON_PATHS)
+        assert sandbox.run([sys.executable, "-c", program], "alice", timeout_s=300) == CommandResult("alice\n", "", 0)

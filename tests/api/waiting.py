@@ -1,12 +1,14 @@
+"""Polling with a deadline for the API tests."""
+
 import time
 
-PATIENCE_S = 100
+TIMEOUT_S = 100
 
 
-def until(holds):
-    """What it gives once that is true."""
-    give_up_s = time.monotonic() + PATIENCE_S
-    while not (found := holds()):
-        assert time.monotonic() < give_up_s, "it has not come to be"
+def wait_until(condition):
+    """Poll `condition` and return its first truthy result. Fail after TIMEOUT_S seconds."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not (result := condition()):
+        assert time.monotonic() < deadline_s, "it has not come to be"
         time.sleep(0.03)
-    return found
+    return result

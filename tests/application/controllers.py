@@ -1,4 +1,4 @@
-"""Controllers for tests: a configuration with free loopback ports in a directory of its own, run in this process."""
+"""Helpers that run a controller in the test process, with its own directory and free loopback ports."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from flurm.config import load
 from tests.ports import free_ports
 
 
-def write_config(directory: Path, **keys: Any) -> Path:
-    """A flurm.toml for a cluster of one machine; further keys of [flurm] by name."""
+def write_config(directory: Path, **settings: Any) -> Path:
+    """Write a flurm.toml for a single-host cluster and return its path. `settings` are keys of [flurm]."""
     slurmctld, slurmd, http, raft = free_ports(4)
     values = {
         "cluster_name": "test",
@@ -30,26 +30,26 @@ def write_config(directory: Path, **keys: Any) -> Path:
         "spool_dir": str(directory / "spool"),
         "embedded_node": False,
         **({"owner_only": False} if os.geteuid() else {}),  # Tests sign requests as several users.
-        **keys,
+        **settings,
     }
-    lines = [f"{name} = {_toml(value)}" for name, value in values.items()]
+    lines = [f"{name} = {_format_toml(value)}" for name, value in values.items()]
     path = directory / "flurm.toml"
     path.write_text("[flurm]\n" + "\n".join(lines) + "\n")
     return path
 
 
-def _toml(value: Any) -> str:
+def _format_toml(value: Any) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, list):
-        return f"[{', '.join(map(_toml, value))}]"
+        return f"[{', '.join(map(_format_toml, value))}]"
     return str(value) if isinstance(value, int) else f'"{value}"'
 
 
 @contextlib.contextmanager
-def running(directory: Path, **keys: Any) -> Iterator[Application]:
-    """A controller that serves, and is stopped at the end."""
-    path = write_config(directory, **keys)
+def running_controller(directory: Path, **settings: Any) -> Iterator[Application]:
+    """Start a controller in this process, yield it, and stop it on exit."""
+    path = write_config(directory, **settings)
     application = Application(load(path), path)
     application.start()
     try:
@@ -58,8 +58,8 @@ def running(directory: Path, **keys: Any) -> Iterator[Application]:
         application.stop()
 
 
-def is_refused(address: tuple[str, int]) -> bool:
-    """Whether the kernel refuses a connection; not yet where the port closes on the one that asks."""
+def is_connection_refused(address: tuple[str, int]) -> bool:
+    """Return whether connecting is refused. A reset from a port that is still closing does not count."""
     try:
         socket.create_connection(address, timeout=5).close()
     except (ConnectionRefusedError, ConnectionResetError) as error:
@@ -67,10 +67,10 @@ def is_refused(address: tuple[str, int]) -> bool:
     return False
 
 
-def until(condition: Callable[[], Any], timeout_s: float = 10.0) -> Any:
-    """Wait for a condition to hold; returns what it gave."""
+def wait_until(condition: Callable[[], Any], timeout_s: float = 10.0) -> Any:
+    """Poll `condition` until it returns a truthy value, and return that value."""
     deadline_s = time.monotonic() + timeout_s
-    while not (found := condition()):
+    while not (result := condition()):
         assert time.monotonic() < deadline_s, "did not happen in time"
         time.sleep(0.01)
-    return found
+    return result

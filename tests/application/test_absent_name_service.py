@@ -1,4 +1,4 @@
-"""Hosts are where they were while the name service is away."""
+"""Host names resolve to their last known addresses during a DNS outage."""
 
 import socket
 
@@ -8,29 +8,29 @@ from flurm.net import hosts
 
 
 @pytest.fixture
-def answers(monkeypatch):
-    """What the name service will say: addresses, or numbers of errors."""
-    coming = []
+def dns_replies(monkeypatch):
+    """Mock getaddrinfo and return its queue of replies: addresses or error numbers."""
+    replies = []
 
     def getaddrinfo(*_, **__):
-        if isinstance(answer := coming.pop(0), int):
-            raise socket.gaierror(answer, "no")
-        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (answer, 0))]
+        if isinstance(reply := replies.pop(0), int):
+            raise socket.gaierror(reply, "no")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (reply, 0))]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    monkeypatch.setattr(hosts, "_last", {})
-    return coming
+    monkeypatch.setattr(hosts, "_address_cache", {})
+    return replies
 
 
-def test_the_last_address_counts_and_the_service_is_not_waited_for_each_time(answers):
-    answers += ["192.0.2.1", "192.0.2.2", socket.EAI_AGAIN]
-    assert [hosts.addresses_of("n1.test") for _ in range(4)] == [["192.0.2.1"]] + [["192.0.2.2"]] * 3
+def test_last_address_is_used_without_querying_dns_again(dns_replies):
+    dns_replies += ["192.0.2.1", "192.0.2.2", socket.EAI_AGAIN]
+    assert [hosts.resolve_host("n1.test") for _ in range(4)] == [["192.0.2.1"]] + [["192.0.2.2"]] * 3
 
 
-def test_a_service_that_is_back_is_believed_also_where_the_name_is_gone(answers, monkeypatch):
-    monkeypatch.setattr(hosts, "AWAY_S", 0.0)
-    answers += ["192.0.2.1", socket.EAI_AGAIN, socket.EAI_NONAME, socket.EAI_AGAIN]
-    assert hosts.addresses_of("n1.test") == hosts.addresses_of("n1.test")
+def test_recovered_dns_is_trusted_even_if_name_is_gone(dns_replies, monkeypatch):
+    monkeypatch.setattr(hosts, "DNS_RETRY_DELAY_S", 0.0)
+    dns_replies += ["192.0.2.1", socket.EAI_AGAIN, socket.EAI_NONAME, socket.EAI_AGAIN]
+    assert hosts.resolve_host("n1.test") == hosts.resolve_host("n1.test")
     for _ in range(2):
         with pytest.raises(socket.gaierror):
-            hosts.addresses_of("n1.test")
+            hosts.resolve_host("n1.test")

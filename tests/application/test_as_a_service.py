@@ -1,4 +1,4 @@
-"""An administrator's commands beside a controller that is another user, and sees other files than he does."""
+"""Administrator commands against a controller that runs as another user and sees a different file system."""
 
 import os
 import pwd
@@ -13,49 +13,51 @@ from flurm.cli.daemons import serving
 from flurm.cli.main import group
 from flurm.console.backups import Backups
 from flurm.storage import backup
-from tests.application.controllers import running, write_config
+from tests.application.controllers import running_controller, write_config
 
 
-def flurm(*words):
-    return CliRunner().invoke(group, list(map(str, words)), env={"FLURM_CONF": None})
+def flurm(*args):
+    return CliRunner().invoke(group, list(map(str, args)), env={"FLURM_CONF": None})
 
 
-def test_a_backup_gets_to_a_folder_where_the_controller_finds_another_one(tmp_path, monkeypatch):
-    ours, its = tmp_path / "ours", tmp_path / "its"
-    ours.mkdir()
-    its.mkdir()
+def test_backup_reaches_directory_that_controller_cannot_see(tmp_path, monkeypatch):
+    admin_dir, controller_dir = tmp_path / "ours", tmp_path / "its"
+    admin_dir.mkdir()
+    controller_dir.mkdir()
     for name in ("create", "writes_to"):
         real = getattr(Backups, name)
         monkeypatch.setattr(
-            Backups, name, lambda self, path, *more, real=real: real(self, path.replace(str(ours), str(its)), *more)
+            Backups,
+            name,
+            lambda self, path, *args, real=real: real(self, path.replace(str(admin_dir), str(controller_dir)), *args),
         )
-    with running(tmp_path) as controller:
-        done = flurm("backup", "create", "--config", controller.config_path, ours / "b.tar.gz")
-    assert f"{ours}/b.tar.gz: written\n" in done.output
-    assert backup.check(ours / "b.tar.gz").cluster == "test"
-    assert (ours / "b.tar.gz").stat().st_mode & 0o777 == 0o600
-    assert [*its.iterdir(), *(tmp_path / "state").glob("*.gz")] == []
+    with running_controller(tmp_path) as controller:
+        result = flurm("backup", "create", "--config", controller.config_path, admin_dir / "b.tar.gz")
+    assert f"{admin_dir}/b.tar.gz: written\n" in result.output
+    assert backup.check(admin_dir / "b.tar.gz").cluster == "test"
+    assert (admin_dir / "b.tar.gz").stat().st_mode & 0o777 == 0o600
+    assert [*controller_dir.iterdir(), *(tmp_path / "state").glob("*.gz")] == []
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 @pytest.mark.parametrize("command", ["start", "foreground"])
-def test_root_starts_no_controller_on_the_state_of_slurm_user(command, tmp_path):
+def test_root_cannot_start_controller_on_slurm_user_state(command, tmp_path):
     (tmp_path / "state/raft").mkdir(parents=True)
     os.chown(tmp_path / "state/raft", pwd.getpwnam("nobody").pw_uid, -1)
-    done = flurm(command, "--config", write_config(tmp_path, slurm_user="nobody"))
-    assert (done.exit_code, "start the controller as nobody" in done.output) == (1, True)
-    assert [each.name for each in (tmp_path / "state").rglob("*")] == ["raft"] and not (tmp_path / "log").exists()
+    result = flurm(command, "--config", write_config(tmp_path, slurm_user="nobody"))
+    assert (result.exit_code, "start the controller as nobody" in result.output) == (1, True)
+    assert [path.name for path in (tmp_path / "state").rglob("*")] == ["raft"] and not (tmp_path / "log").exists()
 
 
-def test_a_sighup_during_the_start_is_obeyed_after_it(monkeypatch):
-    actions, done, sighups = {}, [], []
-    monkeypatch.setattr(serving, "on_signals", actions.update)
+def test_sighup_during_startup_is_handled_afterwards(monkeypatch):
+    actions, events, sighups = {}, [], []
+    monkeypatch.setattr(serving, "install_signal_handlers", actions.update)
 
     def start():
         sighups.append(thread.submit(actions[signal.SIGHUP]))
-        done.append("started")
+        events.append("started")
 
     with ThreadPoolExecutor(1) as thread:
-        application = SimpleNamespace(start=start, reconfigure=lambda: done.append("reconfigured"), is_ending=False)
+        application = SimpleNamespace(start=start, reconfigure=lambda: events.append("reconfigured"), is_stopping=False)
         serving.start_controller(application, None)
-    assert (done, sighups[0].exception()) == (["started", "reconfigured"], None)
+    assert (events, sighups[0].exception()) == (["started", "reconfigured"], None)

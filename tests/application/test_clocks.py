@@ -1,48 +1,50 @@
-"""Controllers compare their clocks."""
+"""Detection and handling of clock skew between controllers."""
 
 import time
 
 import msgspec
 import pytest
 
-from actors.net.members import Members
-from actors.published import Clocks
+from actors.net.members import Membership
+from actors.published import ClockSkew
 from flurm import application
 from flurm.cli.doctor import clocks as doctor
-from flurm.cli.doctor.place import Place
-from flurm.cli.status import troubles
+from flurm.cli.doctor.place import DoctorContext
+from flurm.cli.status import list_problems
 from flurm.config import load
-from flurm.console.clocks import ClockWatch, compared
-from flurm.console.fleet import About
-from flurm.console.names import namespace
+from flurm.console.clocks import ClockSkewMonitor, assess_clock_skew
+from flurm.console.fleet import ControllerInfo
+from flurm.console.names import build_namespace
 from flurm.core.records.enums import JobState
-from flurm.environment import furnish
-from tests.application.controllers import until
-from tests.application.three import KEY, Three
+from flurm.environment import attach_environment
+from tests.application.controllers import wait_until
+from tests.application.three import KEY, ThreeControllers
 from tests.thorough import thorough_only
 
 
-class Clock:
-    """One that is `off_s` ahead."""
+class SkewedClock:
+    """A replacement for the `time` module whose wall clock is `offset_s` ahead."""
 
     monotonic, sleep = time.monotonic, time.sleep
 
-    def __init__(self, off_s=0):
-        self.off_s = off_s
+    def __init__(self, offset_s=0):
+        self.offset_s = offset_s
 
     def time(self):
-        return time.time() + self.off_s
+        return time.time() + self.offset_s
 
 
-def give(monkeypatch, name, clock):
-    def furnished(system, config, *more, **named):
-        return furnish(system, config, *more, **named, clock=clock if config.member_name == name else time)
+def install_clock(monkeypatch, name, clock):
+    """Make the controller `name` use `clock`."""
 
-    monkeypatch.setattr(application, "furnish", furnished)
+    def build_with_clock(system, config, *args, **kwargs):
+        return attach_environment(system, config, *args, **kwargs, clock=clock if config.member_name == name else time)
+
+    monkeypatch.setattr(application, "attach_environment", build_with_clock)
 
 
 @pytest.mark.parametrize(
-    ("ahead_s", "said", "own_s"),
+    ("ahead_s", "warning", "local_ahead_s"),
     [
         ({"c1": 0, "c2": 3, "c3": -1}, "", 0),
         ({"c1": 0, "c2": 200, "c3": 1}, "the clock of c2 is 200 s ahead of that of c1, c3", 0),
@@ -52,82 +54,89 @@ def give(monkeypatch, name, clock):
         ({"c1": 0}, "", 0),
     ],
 )
-def test_who_differs_from_most_is_named(ahead_s, said, own_s):
-    found = compared(ahead_s, "c1")
-    assert (found.warning.partition(":")[0], found.ahead_s) == (said, own_s)
+def test_warning_names_controller_that_differs_from_majority(ahead_s, warning, local_ahead_s):
+    result = assess_clock_skew(ahead_s, "c1")
+    assert (result.warning.partition(":")[0], result.ahead_s) == (warning, local_ahead_s)
 
 
-def test_a_member_that_is_away_is_a_witness_and_is_not_blamed():
-    assert compared({"c1": 0, "c2": -200, "c3": -200}, "c1", away={"c3"}).ahead_s == 200
-    assert compared({"c1": 0, "c2": 0, "c3": -200}, "c1", away={"c3"}).warning == ""
+def test_unreachable_member_counts_for_majority_but_is_not_reported():
+    assert assess_clock_skew({"c1": 0, "c2": -200, "c3": -200}, "c1", unreachable={"c3"}).ahead_s == 200
+    assert assess_clock_skew({"c1": 0, "c2": 0, "c3": -200}, "c1", unreachable={"c3"}).warning == ""
 
 
-def test_controllers_with_and_without_a_time_understand_each_other():
-    earlier = msgspec.defstruct("About", ["release", "oldest", "newest", "in_force", "applied_index"])
-    old, new = earlier("1", 1, 1, 1, 9), About("1", 1, 1, 1, 9, time_s=5.0)
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(new), type=earlier) == old
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=About).time_s is None
-
-
-@thorough_only
-def test_a_follower_that_is_ahead_is_named_everywhere(tmp_path, monkeypatch):
-    give(monkeypatch, "c2", Clock(200))
-    with Three(tmp_path) as cluster:
-        systems = {name: each.system for name, each in cluster.controllers.items()}
-        place = Place(cluster.controllers["c1"].config_path)
-        (found,) = (each for each in doctor.check(place) if "NTP" not in each.text and "keeps" not in each.text)
-        assert f"the clock of {cluster.hosts['c2']}:" in found.text
-        for system in systems.values():
-            until(lambda: "clocks" in dict(troubles(system.call("flurm_health_checker", "health", 9))))  # noqa: B023
-            assert "the clock of c2 is 200 s ahead" in namespace(system)["consensus"].cluster_status()["warning"]
-        assert [each.env.published.clocks.ahead_s for each in systems.values()] == [0, 200, 0]
-
-
-@pytest.mark.parametrize(("set_by_s", "ahead_s"), [(0, 30), (0.9, 30), (200, 230), (-200, 30)])
-def test_a_clock_that_was_set_forward_since_the_comparison_is_that_much_ahead(set_by_s, ahead_s):
-    assert Clocks(ahead_s=30, origin_s=1000.0).ahead_by_now_s(1000.0 + set_by_s) == ahead_s
-
-
-def test_a_clock_that_was_never_compared_is_not_ahead():
-    assert Clocks().ahead_by_now_s(1000.0) == 0
+def test_member_info_is_compatible_with_and_without_time_field():
+    old_type = msgspec.defstruct("About", ["release", "oldest", "newest", "in_force", "applied_index"])
+    old, new = old_type("1", 1, 1, 1, 9), ControllerInfo("1", 1, 1, 1, 9, time_s=5.0)
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(new), type=old_type) == old
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=ControllerInfo).time_s is None
 
 
 @thorough_only
-@pytest.mark.parametrize("off_s", [-200, 200])
-def test_a_leader_whose_clock_is_off_hands_over(tmp_path, monkeypatch, off_s):
-    give(monkeypatch, "c2", Clock(off_s))
-    with Three(tmp_path) as cluster:
-        systems = {name: each.system for name, each in cluster.controllers.items()}
-        until(
-            lambda: cluster.leader("c2") == "c2" or any(Members(each).hand_over(5, "c2") for each in systems.values())
+def test_follower_clock_skew_appears_in_doctor_health_and_status(tmp_path, monkeypatch):
+    install_clock(monkeypatch, "c2", SkewedClock(200))
+    with ThreeControllers(tmp_path) as cluster:
+        systems = {name: item.system for name, item in cluster.controllers.items()}
+        installation = DoctorContext(cluster.controllers["c1"].config_path)
+        (finding,) = (
+            item for item in doctor.check(installation) if "NTP" not in item.text and "keeps" not in item.text
         )
-        until(lambda: {cluster.leader(name) for name in systems} in ({"c1"}, {"c3"}))
+        assert f"the clock of {cluster.hosts['c2']}:" in finding.text
+        for system in systems.values():
+            wait_until(lambda: "clocks" in dict(list_problems(system.call("flurm_health_checker", "health", 9))))  # noqa: B023
+            assert "the clock of c2 is 200 s ahead" in build_namespace(system)["consensus"].cluster_status()["warning"]
+        assert [item.env.published.clocks.ahead_s for item in systems.values()] == [0, 200, 0]
+
+
+@pytest.mark.parametrize(("step_s", "ahead_s"), [(0, 30), (0.9, 30), (200, 230), (-200, 30)])
+def test_forward_clock_step_since_comparison_adds_to_skew(step_s, ahead_s):
+    assert ClockSkew(ahead_s=30, origin_s=1000.0).current_ahead_s(1000.0 + step_s) == ahead_s
+
+
+def test_skew_is_zero_before_first_comparison():
+    assert ClockSkew().current_ahead_s(1000.0) == 0
 
 
 @thorough_only
-def test_leadership_comes_to_rest_where_one_has_another_time_and_one_another_key(tmp_path, monkeypatch):
-    ahead = Clock()
-    give(monkeypatch, "c1", ahead)
-    cluster, key = Three(tmp_path, raft_election_timeout=[1000, 2000]), tmp_path / "other.key"
+@pytest.mark.parametrize("offset_s", [-200, 200])
+def test_leader_with_skewed_clock_transfers_leadership(tmp_path, monkeypatch, offset_s):
+    install_clock(monkeypatch, "c2", SkewedClock(offset_s))
+    with ThreeControllers(tmp_path) as cluster:
+        systems = {name: member.system for name, member in cluster.controllers.items()}
+        wait_until(
+            lambda: (
+                cluster.leader("c2") == "c2"
+                or any(Membership(member).step_down(5, "c2") for member in systems.values())
+            )
+        )
+        wait_until(lambda: {cluster.leader(name) for name in systems} in ({"c1"}, {"c3"}))
+
+
+@thorough_only
+def test_leadership_settles_on_member_with_correct_clock_and_key(tmp_path, monkeypatch):
+    ahead = SkewedClock()
+    install_clock(monkeypatch, "c1", ahead)
+    cluster, key = ThreeControllers(tmp_path, raft_election_timeout=[1000, 2000]), tmp_path / "other.key"
     key.touch(0o600)
     key.write_bytes(KEY[::-1])
     path = cluster.controllers["c2"].config_path
     path.write_text(path.read_text().replace("/munge.key", "/other.key"))
     cluster.controllers["c2"] = application.Application(load(path), path)
     with cluster:
-        ahead.off_s = 200
-        until(lambda: cluster.leader("c3") == "c3", 30)
+        ahead.offset_s = 200
+        wait_until(lambda: cluster.leader("c3") == "c3", 30)
 
 
 @thorough_only
-def test_a_job_keeps_its_time_when_the_clock_is_set_forward_between_two_comparisons(tmp_path, monkeypatch):
-    with Three(tmp_path) as cluster:
+def test_clock_step_between_comparisons_does_not_expire_job_early(tmp_path, monkeypatch):
+    with ThreeControllers(tmp_path) as cluster:
         system = cluster.controllers["c1"].system
         published = system.env.published
-        until(lambda: published.clocks.origin_s)
-        monkeypatch.setattr(ClockWatch, "look", lambda _: None)
+        wait_until(lambda: published.clocks.origin_s)
+        monkeypatch.setattr(ClockSkewMonitor, "tick", lambda _: None)
         client, now_s = cluster.client("c1"), int(time.time())
-        job, over = (client.submit("true", priority=0, time_limit=1, deadline=now_s + each) for each in (160, 66))
-        monkeypatch.setattr(system, "now_s", Clock(200).time)
-        until(lambda: published.cluster.jobs[over].state is JobState.DEADLINE, 30)
+        job, expiring = (
+            client.submit("true", priority=0, time_limit=1, deadline=now_s + delay_s) for delay_s in (160, 66)
+        )
+        monkeypatch.setattr(system, "now_s", SkewedClock(200).time)
+        wait_until(lambda: published.cluster.jobs[expiring].state is JobState.DEADLINE, 30)
         assert published.cluster.jobs[job].state is JobState.PENDING

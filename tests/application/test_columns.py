@@ -1,14 +1,14 @@
-"""What `flurm`'s commands print in columns."""
+"""Tabular output of `flurm` commands."""
 
-from flurm.cli.common import columns
+from flurm.cli.common import format_table
 
 
-def test_rows_stand_below_their_headings_and_what_is_missing_is_a_dash():
+def test_columns_are_aligned_and_missing_values_are_dashes():
     rows = [{"node": "n1", "used_cpus": 0}, {"node": "another", "reason": None}, {"node": "n3", "reason": "bad disk"}]
-    assert columns(rows).splitlines() == [
+    assert format_table(rows).splitlines() == [
         "NODE     USED CPUS  REASON",
         "n1       0          -",
         "another  -          -",
         "n3       -          bad disk",
     ]
-    assert columns([]) == ""
+    assert format_table([]) == ""

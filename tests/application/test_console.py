@@ -1,4 +1,4 @@
-"""The console of a running controller: every documented call, the commands built on them, and what must not hurt it."""
+"""The console of a running controller: documented calls, the commands built on them, and robustness."""
 
 from __future__ import annotations
 
@@ -14,31 +14,31 @@ from pathlib import Path
 import pytest
 
 from actors.net import agent
-from flurm.accounting.errors import Away
+from flurm.accounting.errors import AccountingUnavailableError
 from flurm.console import names
 from flurm.console.backups import Backups
-from tests.application.controllers import running, until, write_config
+from tests.application.controllers import running_controller, wait_until, write_config
 from tests.application.test_commands import flurm
 from tests.core.world import World
-from tests.descriptors import readable
-from tests.power.site import Cloud
+from tests.descriptors import wait_readable
+from tests.power.site import CloudSite
 from tests.thorough import thorough_only
 
 
 @pytest.fixture(scope="module")
 def config(tmp_path_factory):
     path = write_config(tmp_path_factory.mktemp("console"), embedded_node=True)
-    done = flurm("start", config=path)
-    assert done.returncode == 0, done.stderr
-    until(lambda: "IDLE" in flurm("nodes", "list", config=path).stdout, 30)
+    result = flurm("start", config=path)
+    assert result.returncode == 0, result.stderr
+    wait_until(lambda: "IDLE" in flurm("nodes", "list", config=path).stdout, 30)
     yield path
     flurm("stop", config=path)
 
 
-def evaluated(config: Path, expression: str) -> str:
-    done = flurm("eval", expression, config=config)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+def evaluate(config: Path, expression: str) -> str:
+    result = flurm("eval", expression, config=config)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 @thorough_only
@@ -64,54 +64,54 @@ def evaluated(config: Path, expression: str) -> str:
     ],
 )
 def test_documented_calls_work_as_documented(config, documented, expected):
-    assert expected in evaluated(config, documented)
+    assert expected in evaluate(config, documented)
 
 
-def test_leadership_is_not_handed_to_a_stranger(config):
-    done = flurm("eval", "flurm_consensus:transfer_leadership(controller2).", config=config)
-    assert (done.returncode, "controller2 does not belong to the cluster" in done.stderr) == (1, True), done
+def test_leadership_transfer_to_non_member_is_rejected(config):
+    result = flurm("eval", "flurm_consensus:transfer_leadership(controller2).", config=config)
+    assert (result.returncode, "controller2 does not belong to the cluster" in result.stderr) == (1, True), result
 
 
-def test_a_node_is_asked_to_register_and_an_unknown_one_has_the_nearest_name(config):
+def test_register_test_succeeds_and_suggests_name_for_unknown_node(config):
     name = json.loads(flurm("nodes", "list", "--json", config=config).stdout)[0]["node"]
-    said = flurm("nodes", "register-test", name, config=config).stdout
-    assert "daemon answered" in said and "The node has registered" in said
-    wrong = flurm("nodes", "register-test", name + "x", config=config)
-    assert (wrong.returncode, f"did you mean {name}?" in wrong.stderr) == (1, True)
+    output = flurm("nodes", "register-test", name, config=config).stdout
+    assert "daemon answered" in output and "The node has registered" in output
+    invalid = flurm("nodes", "register-test", name + "x", config=config)
+    assert (invalid.returncode, f"did you mean {name}?" in invalid.stderr) == (1, True)
     assert "one node at a time" in flurm("nodes", "register-test", "n[1-2]", config=config).stderr
 
 
 @thorough_only
-def test_a_node_that_answers_and_does_not_register_is_not_called_well(tmp_path, monkeypatch):
-    def answered(task, attempt, cluster, env, tell):
-        tell(agent.Sent(task, attempt, reached=True, done=True))
+def test_register_test_reports_node_that_responds_without_registering(tmp_path, monkeypatch):
+    def fake_successful_rpc(task, attempt, cluster, env, on_result):
+        on_result(agent.TaskResult(task, attempt, reached=True, done=True))
 
-    monkeypatch.setattr(agent, "carry_out", answered)
-    monkeypatch.setattr("flurm.console.nodes.REGISTERS_S", 0.05)
-    with running(tmp_path) as controller:
+    monkeypatch.setattr(agent, "run_task", fake_successful_rpc)
+    monkeypatch.setattr("flurm.console.nodes.REGISTRATION_TIMEOUT_S", 0.05)
+    with running_controller(tmp_path) as controller:
         monkeypatch.setattr(names.NodeManagerCalls, "_cluster", World(nodes=1).cluster)
         assert "No registration arrived" in names.NodeManagerCalls(controller.system).register_test("n1")
 
 
-def test_a_node_that_is_powered_down_is_not_taken_for_broken(monkeypatch):
-    monkeypatch.setattr(names.NodeManagerCalls, "_cluster", Cloud().cluster)
+def test_register_test_reports_powered_down_node(monkeypatch):
+    monkeypatch.setattr(names.NodeManagerCalls, "_cluster", CloudSite().cluster)
     assert "powered down" in names.NodeManagerCalls(None).register_test("c1")
 
 
 @thorough_only
-def test_a_backup_says_that_it_is_the_history_that_is_busy(tmp_path, monkeypatch):
-    def busy(books):
-        raise Away("it is busy")
+def test_backup_error_names_busy_accounting_database(tmp_path, monkeypatch):
+    def raise_busy(store):
+        raise AccountingUnavailableError("it is busy")
 
     with (
-        running(tmp_path) as controller,
+        running_controller(tmp_path) as controller,
         pytest.raises(Exception, match=r"no backup .* accounting database .* it is busy"),
     ):
-        monkeypatch.setattr("flurm.accounting.books.Books.current", busy)
+        monkeypatch.setattr("flurm.accounting.books.AccountingStore.flushed_database", raise_busy)
         Backups(controller.system).create(str(tmp_path / "backup"))
 
 
-def test_a_job_that_waits_is_explained(config):
+def test_pending_job_is_explained(config):
     job_id = flurm("sbatch", "--parsable", "--hold", "--wrap", "true", config=config).stdout.strip()
     assert "scontrol release" in flurm("scheduler", "debug-job", job_id, config=config).stdout
     row = json.loads(flurm("eval", "--json", "job_manager.list_jobs('pending')", config=config).stdout)[0]
@@ -124,7 +124,7 @@ def test_a_drained_controller_refuses_jobs_until_it_is_resumed(config):
     assert "now rejects new jobs: backup" in flurm("drain", "--reason", "backup", config=config).stdout
     refused = flurm("sbatch", "-o", "/dev/null", "--wrap", "true", config=config)
     assert (refused.returncode, "System submissions disabled" in refused.stderr) == (1, True)
-    assert "no: backup" in evaluated(config, "status()")
+    assert "no: backup" in evaluate(config, "status()")
     assert (
         "drained     new jobs are rejected until you run `flurm resume`; reason: backup"
         in flurm("status", config=config).stdout
@@ -135,31 +135,31 @@ def test_a_drained_controller_refuses_jobs_until_it_is_resumed(config):
 
 
 @thorough_only
-def test_log_levels_change_for_a_module_and_back(config):
+def test_log_level_can_be_set_and_reset_per_module(config):
     assert "actors.consensus" in flurm("log-level", "--module", "flurm_consensus", "debug", config=config).stdout
     assert "actors.consensus" not in flurm("log-level", "--module", "flurm_consensus", config=config).stdout
-    assert "debug" in evaluated(config, "logger:set_primary_config(level, debug).")
+    assert "debug" in evaluate(config, "logger:set_primary_config(level, debug).")
     assert "info" in flurm("log-level", "info", config=config).stdout
-    wrong = flurm("log-level", "loud", config=config)
-    assert (wrong.returncode, "expected one of debug, info" in wrong.stderr) == (1, True)
+    invalid = flurm("log-level", "loud", config=config)
+    assert (invalid.returncode, "expected one of debug, info" in invalid.stderr) == (1, True)
 
 
-def test_an_expression_that_never_ends_costs_the_cluster_nothing(config):
-    began_s = time.monotonic()
-    done = flurm("eval", "--timeout", "0.5", "while True: pass", config=config)
-    assert (done.returncode, "it was stopped" in done.stderr) == (1, True)
-    assert time.monotonic() - began_s < 30
+def test_endless_expression_is_stopped_without_harming_cluster(config):
+    start_s = time.monotonic()
+    result = flurm("eval", "--timeout", "0.5", "while True: pass", config=config)
+    assert (result.returncode, "it was stopped" in result.stderr) == (1, True)
+    assert time.monotonic() - start_s < 30
     assert flurm("eval", "9**9**9", config=config).returncode == 1
-    assert "healthy" in evaluated(config, "status()")
+    assert "healthy" in evaluate(config, "status()")
 
 
-def test_the_console_is_its_own_users_alone(config):
+def test_control_socket_is_owner_only(config):
     directory = Path(json.loads(flurm("status", "--json", config=config).stdout)["state_dir"])
     mode = (directory / "flurm.sock").stat().st_mode
     assert stat.S_ISSOCK(mode) and stat.S_IMODE(mode) == 0o600
 
 
-def test_the_remote_console_talks_completes_and_remembers(config, tmp_path):
+def test_remote_console_supports_evaluation_completion_and_history(config, tmp_path):
     primary, secondary = pty.openpty()
     process = subprocess.Popen(
         [sys.executable, "-m", "flurm.cli.main", "remote_console"],
@@ -174,32 +174,32 @@ def test_the_remote_console_talks_completes_and_remembers(config, tmp_path):
         deadline_s = time.monotonic() + 20
         while text not in seen:
             assert time.monotonic() < deadline_s, seen
-            if readable([primary], 0.1):
+            if wait_readable([primary], 0.1):
                 seen += os.read(primary, 4096).decode(errors="replace")
         seen = seen[seen.index(text) + len(text) :]
 
-    def type_(text: str) -> None:
+    def send_keys(text: str) -> None:
         os.write(primary, text.encode())
 
     expect("flurm> ")
-    type_("x = 20 + 1\n")
+    send_keys("x = 20 + 1\n")
     expect("flurm> ")
-    type_("x * 2\n")
+    send_keys("x * 2\n")
     expect("42")
     expect("flurm> ")
-    type_("for i in range(2):\n")
+    send_keys("for i in range(2):\n")
     expect("  ...> ")
-    type_("    print('line', i)\n\n")
+    send_keys("    print('line', i)\n\n")
     expect("line 1")
     expect("flurm> ")
-    type_("job_manager.list_j\t")
+    send_keys("job_manager.list_j\t")
     expect("list_jobs")
-    type_("(limit=0)\n")
+    send_keys("(limit=0)\n")
     expect("flurm> ")
-    type_("1/0\n")
+    send_keys("1/0\n")
     expect("division by zero")
     expect("flurm> ")
-    type_("exit\n")
+    send_keys("exit\n")
     assert process.wait(10) == 0
     os.close(primary)
     assert "x = 20 + 1" in (tmp_path / "flurm" / "console_history").read_text()

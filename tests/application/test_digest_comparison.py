@@ -34,18 +34,18 @@ def test_joint_consensus_needs_a_majority_of_both_voter_sets():
     assert compare("a", digests | {"d": {1: Y}, "e": {1: Y}}, joint).agreement is Agreement.DIVERGED
 
 
-def selected(timestamps, job_count=0):
+def select_samples(timestamps, job_count=0):
     sampler = Sampler()
-    return [each for each in timestamps if sampler.selects(each, job_count)]
+    return [timestamp for timestamp in timestamps if sampler.selects(timestamp, job_count)]
 
 
 def test_sampler_selects_one_entry_per_period_despite_clock_skew():
-    assert selected([1008, 1009, 1011, 1009, 1012, 1007, 1020]) == [1008, 1011, 1020]
+    assert select_samples([1008, 1009, 1011, 1009, 1012, 1007, 1020]) == [1008, 1011, 1020]
 
 
 def test_sampler_continues_after_a_clock_correction():
-    assert selected([9000, 1001, 1002, 1010]) == [9000, 1001, 1010]
+    assert select_samples([9000, 1001, 1002, 1010]) == [9000, 1001, 1010]
 
 
 def test_sampler_selects_fewer_entries_of_a_large_state():
-    assert selected(range(800, 1000), job_count=100_000) == [800, 880, 960]
+    assert select_samples(range(800, 1000), job_count=100_000) == [800, 880, 960]

@@ -6,15 +6,15 @@ import json
 
 import pytest
 
-from actors.net.peers import PeerRefused
+from actors.net.peers import PeerRemoteError
 from actors.replicas import checker, comparison, repair, verifier
 from actors.replicas.comparison import Agreement
 from flurm.storage import backup, diverged
 from flurm.storage.layout import Store
-from flurm.storage.state import read_back
-from tests.application.controllers import is_refused, until
-from tests.application.three import NAMES, Submitters, Three
-from tests.faults.controllers import CALM
+from flurm.storage.state import load_latest_state
+from tests.application.controllers import is_connection_refused, wait_until
+from tests.application.three import NAMES, Submitters, ThreeControllers
+from tests.faults.controllers import RELAXED_TIMINGS
 
 TIMEOUT_S = 60
 
@@ -25,7 +25,7 @@ def three(tmp_path, monkeypatch):
     monkeypatch.setattr(comparison, "SAMPLE_PERIOD_S", 1)
     monkeypatch.setattr(verifier, "MIN_REPAIR_DELAY_S", 0.1)
     monkeypatch.setattr(repair, "CHUNK_BYTES", 300)
-    with Three(tmp_path, raft_snapshot_interval=10, **CALM) as cluster:
+    with ThreeControllers(tmp_path, raft_snapshot_interval=10, **RELAXED_TIMINGS) as cluster:
         yield cluster
 
 
@@ -43,7 +43,7 @@ def corrupt(three, name, **changes):
     three.controllers[name].system.sys_request("flurm_state_manager", "replace_state", change, TIMEOUT_S)
 
 
-def get(three, name, path):
+def http_get(three, name, path):
     with contextlib.closing(http.client.HTTPConnection(three.hosts[name], three.http_port, timeout=30)) as connection:
         connection.request("GET", path)
         response = connection.getresponse()
@@ -55,23 +55,23 @@ def submit(three, count=1):
 
 
 def wait_for_repair(three, name):
-    until(lambda: env(three, name).verifier.repairs and env(three, name).listener.is_open, TIMEOUT_S)
-    until(lambda: get(three, name, "/health")[0] == 200, TIMEOUT_S)
+    wait_until(lambda: env(three, name).verifier.repairs and env(three, name).listener.is_open, TIMEOUT_S)
+    wait_until(lambda: http_get(three, name, "/health")[0] == 200, TIMEOUT_S)
 
 
 def test_diverged_follower_is_repaired_durably_and_its_files_are_kept(three, tmp_path):
     jobs, store = submit(three, 15), env(three, "c3").store
-    until(store.snapshots.paths)
+    wait_until(store.snapshots.paths)
     corrupt(three, "c3", closed="differs")
     jobs |= submit(three, 10)
     wait_for_repair(three, "c3")
 
     assert [env(three, name).verifier.repairs for name in NAMES] == [0, 0, 1]
-    kept = store.directory / diverged.DIRECTORY / "1"
-    assert list(kept.glob("*.snap"))
-    backup.restore(kept / diverged.BACKUP, tmp_path / "restored")
+    saved_dir = store.directory / diverged.DIRECTORY / "1"
+    assert list(saved_dir.glob("*.snap"))
+    backup.restore(saved_dir / diverged.BACKUP, tmp_path / "restored")
     with contextlib.closing(Store(tmp_path / "restored")) as restored:
-        assert read_back(restored).cluster.closed == "differs"
+        assert load_latest_state(restored).cluster.closed == "differs"
     three.restart("c3")
     assert set(env(three, "c3").published.cluster.jobs) == jobs
 
@@ -81,20 +81,20 @@ def test_diverged_controller_is_out_of_service_until_a_repair_succeeds(three):
     obstacle.touch()
     corrupt(three, "c3", closed="differs")
     submit(three)
-    until(lambda: "state repair" in env(three, "c3").failures.lasting(), TIMEOUT_S)
+    wait_until(lambda: "state repair" in env(three, "c3").failures.current_problems(), TIMEOUT_S)
 
-    until(lambda: is_refused((three.hosts["c3"], three.port)))
-    status, health = get(three, "c3", "/health")
+    wait_until(lambda: is_connection_refused((three.hosts["c3"], three.port)))
+    status, health = http_get(three, "c3", "/health")
     assert status == 503
     assert "differs from that of c1, c2" in json.loads(health)["state_divergence"]
-    assert "flurm_state_diverged 1.0" in get(three, "c3", "/metrics")[1]
-    assert get(three, "c3", "/")[0] == 503
-    with pytest.raises(PeerRefused, match="diverged too"):
+    assert "flurm_state_diverged 1.0" in http_get(three, "c3", "/metrics")[1]
+    assert http_get(three, "c3", "/")[0] == 503
+    with pytest.raises(PeerRemoteError, match="diverged too"):
         repair.replace_state(env(three, "c2"), env(three, "c2").peers, "c3")
 
     obstacle.unlink()
     wait_for_repair(three, "c3")
-    assert "flurm_state_repairs_total 1.0" in get(three, "c3", "/metrics")[1]
+    assert "flurm_state_repairs_total 1.0" in http_get(three, "c3", "/metrics")[1]
 
 
 def test_diverged_leader_of_a_busy_cluster_steps_down_and_is_repaired(three):
@@ -102,7 +102,7 @@ def test_diverged_leader_of_a_busy_cluster_steps_down_and_is_repaired(three):
         corrupt(three, "c1", next_trigger=99)
         wait_for_repair(three, "c1")
     assert three.leader("c2") != "c1"
-    until(lambda: env(three, "c1").published.cluster == env(three, "c2").published.cluster)
+    wait_until(lambda: env(three, "c1").published.cluster == env(three, "c2").published.cluster)
     assert {job_id for _, job_id in clients.acknowledged} <= set(env(three, "c1").published.cluster.jobs)
 
 
@@ -114,9 +114,9 @@ def test_controllers_alert_and_keep_serving_without_an_agreeing_majority(three):
     jobs = submit(three)
     for name in NAMES:
         three.controllers[name].system.sys_request("flurm_replica_checker", "resume", None, TIMEOUT_S)
-    until(lambda: {env(three, name).published.comparison.agreement for name in NAMES} == {Agreement.DISPUTED}, 60)
+    wait_until(lambda: {env(three, name).published.comparison.agreement for name in NAMES} == {Agreement.DISPUTED}, 60)
     for name in NAMES:
-        status, health = get(three, name, "/health")
+        status, health = http_get(three, name, "/health")
         assert (status, "no majority agrees" in health) == (200, True)
-        assert "flurm_state_disputed 1.0" in get(three, name, "/metrics")[1]
+        assert "flurm_state_disputed 1.0" in http_get(three, name, "/metrics")[1]
         assert three.client(name).jobs().keys() == jobs

@@ -1,4 +1,7 @@
-"""The process that serves HTTP, which no simulation has, raises once at each message: it alone restarts, and serves."""
+"""Exception injection for the HTTP exporter actor, which the simulator does not cover.
+
+After an exception on any kind of message, only the exporter restarts, and it serves again.
+"""
 
 from __future__ import annotations
 
@@ -6,22 +9,22 @@ import threading
 
 import pytest
 
-from actors.prometheus_exporter import PrometheusExporter, Renew
+from actors.prometheus_exporter import PrometheusExporter, RestartServers
 from flurm import application
-from flurm.cli.common import NotRunning, ask
+from flurm.cli.common import NotRunningError, control_request
 from flurm.otp import ProcessDown
-from tests.application.controllers import running, until
+from tests.application.controllers import running_controller, wait_until
 from tests.faults import tree
-from tests.raising import When, handlers, taken
+from tests.raising import InjectionPoint, find_handled_messages, inject_exceptions
 
 EXPORTER = "flurm_prometheus_exporter"
 
 
-def answers(controller):
-    """Whether the page of the tree is served."""
+def is_serving(controller):
+    """Return whether /api/tree responds."""
     try:
-        return bool(ask(controller.config, "/api/tree"))
-    except NotRunning:
+        return bool(control_request(controller.config, "/api/tree"))
+    except NotRunningError:
         return False
 
 
@@ -29,37 +32,37 @@ def pids(controller):
     return {name: controller.system.whereis(name) for name in (tree.ROOT, *tree.PARENT)}
 
 
-def test_a_controller_whose_pages_are_slow_to_load_goes_on_and_serves_them_later(tmp_path, monkeypatch):
-    loaded, serve = threading.Event(), PrometheusExporter._serve
+def test_slow_web_ui_load_does_not_block_controller_startup(tmp_path, monkeypatch):
+    loaded, serve = threading.Event(), PrometheusExporter._start_servers
     monkeypatch.setattr(application, "HTTP_TIMEOUT_S", 0.01)
-    monkeypatch.setattr(PrometheusExporter, "_serve", lambda *given: loaded.wait(100) and serve(*given))
-    with running(tmp_path) as controller:
+    monkeypatch.setattr(PrometheusExporter, "_start_servers", lambda *args: loaded.wait(100) and serve(*args))
+    with running_controller(tmp_path) as controller:
         loaded.set()
         assert controller.listener.is_open
-        until(lambda: answers(controller), 60)
+        wait_until(lambda: is_serving(controller), 60)
 
 
-@pytest.mark.parametrize("when", When)
-def test_an_exporter_that_raises_serves_again(when, tmp_path):
-    orders = set()
+@pytest.mark.parametrize("when", InjectionPoint)
+def test_exporter_serves_again_after_exception(when, tmp_path):
+    pending_faults = set()
 
     def choose(process, kind):
-        return when if kind[:2] in orders and not orders.discard(kind[:2]) else None
+        return when if kind[:2] in pending_faults and not pending_faults.discard(kind[:2]) else None
 
-    with handlers(choose), running(tmp_path) as controller:
+    with inject_exceptions(choose), running_controller(tmp_path) as controller:
         system = controller.system
-        until(lambda: all(pids(controller).values()) and answers(controller))
-        ways = {way for way, _ in taken(PrometheusExporter)} - {"cast", "continue"}
-        assert ways == {"call", "info"}
-        for way in ways:
+        wait_until(lambda: all(pids(controller).values()) and is_serving(controller))
+        channels = {channel for channel, _ in find_handled_messages(PrometheusExporter)} - {"cast", "continue"}
+        assert channels == {"call", "info"}
+        for channel in channels:
             before = pids(controller)
-            orders.add((EXPORTER, way))
-            if way == "call":
+            pending_faults.add((EXPORTER, channel))
+            if channel == "call":
                 with pytest.raises(ProcessDown):
                     system.call(EXPORTER, "status")
             else:
-                system.info(EXPORTER, Renew())
-            until(lambda before=before: system.whereis(EXPORTER) not in (None, before[EXPORTER]))
+                system.info(EXPORTER, RestartServers())
+            wait_until(lambda before=before: system.whereis(EXPORTER) not in (None, before[EXPORTER]))
             after = pids(controller)
-            assert {name for name in before if after[name] != before[name]} == tree.restarted(EXPORTER)
-            until(lambda: answers(controller))
+            assert {name for name in before if after[name] != before[name]} == tree.expected_restarts(EXPORTER)
+            wait_until(lambda: is_serving(controller))

@@ -3,17 +3,17 @@
 from pathlib import Path
 
 import actors
-from flurm.cli.status import troubles
+from flurm.cli.status import list_problems
 from flurm.health_keys import KEY_BY_TASK
-from tests.application.controllers import running
+from tests.application.controllers import running_controller
 
 
 def test_json_has_the_released_key_and_status_shows_the_task(tmp_path):
-    with running(tmp_path) as controller:
-        controller.system.env.failures.tell("checking node heartbeats", "broken")
+    with running_controller(tmp_path) as controller:
+        controller.system.env.failures.report("checking node heartbeats", "broken")
         health = controller.system.call("flurm_health_checker", "health", 30)
     assert health["failing"] == {"heartbeats of nodes": "broken"}
-    assert ("failing", "checking node heartbeats: broken") in troubles(health)
+    assert ("failing", "checking node heartbeats: broken") in list_problems(health)
 
 
 def test_every_listed_task_exists():

@@ -7,11 +7,11 @@ import pytest
 from actors import messages as m
 from flurm.console.releases import Releases
 from flurm.core.commands import CloseQueue
-from flurm.otp.upgrade import UpgradeFailed
-from flurm.storage.errors import StorageFull
+from flurm.otp.upgrade import UpgradeError
+from flurm.storage.errors import StorageFullError
 from flurm.storage.layout import Store
-from flurm.storage.state import read_back
-from tests.application.controllers import running
+from flurm.storage.state import load_latest_state
+from tests.application.controllers import running_controller
 
 
 def change_state(controller):
@@ -20,28 +20,28 @@ def change_state(controller):
 
 
 def test_clean_stop_leaves_nothing_to_replay(tmp_path):
-    with running(tmp_path) as controller:
+    with running_controller(tmp_path) as controller:
         change_state(controller)
     with contextlib.closing(Store(tmp_path / "state")) as store:
         assert store.snapshot.index == controller.system.env.published.cluster_index
-        assert read_back(store).cluster.closed == "changed"
+        assert load_latest_state(store).cluster.closed == "changed"
 
 
 def test_failed_snapshot_neither_prevents_the_stop_nor_loses_state(tmp_path, monkeypatch):
     def fail(*_):
-        raise StorageFull("the disk is full")
+        raise StorageFullError("the disk is full")
 
-    with running(tmp_path) as controller:
+    with running_controller(tmp_path) as controller:
         change_state(controller)
         monkeypatch.setattr(controller.store.snapshots, "write", fail)
     with contextlib.closing(Store(tmp_path / "state")) as store:
-        assert (store.snapshot, read_back(store).cluster.closed) == (None, "changed")
+        assert (store.snapshot, load_latest_state(store).cluster.closed) == (None, "changed")
 
 
 @pytest.mark.parametrize("change", [lambda releases: releases.upgrade("missing"), Releases.rollback])
 def test_snapshot_precedes_any_attempt_to_change_release(tmp_path, change):
-    with running(tmp_path) as controller:
+    with running_controller(tmp_path) as controller:
         index = change_state(controller)
-        with pytest.raises(UpgradeFailed):
+        with pytest.raises(UpgradeError):
             change(Releases(controller.system))
         assert controller.store.snapshots.newest_index() >= index

@@ -1,4 +1,4 @@
-"""A controller that is told to end hands over first: nobody has to notice that it is gone, and clients do not."""
+"""Graceful shutdown transfers leadership first, so no election timeout passes and clients see no errors."""
 
 import errno
 import socket
@@ -8,13 +8,13 @@ import pytest
 
 from actors.net.listener import Listener
 from flurm.raft import election
-from tests.application.controllers import is_refused, until
-from tests.application.three import NAMES, Submitters, Three
-from tests.descriptors import writable
+from tests.application.controllers import is_connection_refused, wait_until
+from tests.application.three import NAMES, Submitters, ThreeControllers
+from tests.descriptors import wait_writable
 from tests.thorough import thorough_only
 
 ELECTION_MS = [2500, 5000]
-"""So long that whatever waits for an election timeout is seen to."""
+"""Long enough that any wait for an election timeout is noticeable."""
 
 
 REQUEST = b"\0\0\0\4abcd"
@@ -22,7 +22,7 @@ REQUEST = b"\0\0\0\4abcd"
 
 @pytest.fixture
 def cluster(tmp_path):
-    with Three(tmp_path, raft_election_timeout=ELECTION_MS) as three:
+    with ThreeControllers(tmp_path, raft_election_timeout=ELECTION_MS) as three:
         yield three
 
 
@@ -35,75 +35,77 @@ def listener():
 
 
 @thorough_only
-def test_a_rolling_restart_costs_clients_no_error_and_no_election_timeout(cluster, monkeypatch):
-    waited, handed_over = [], 0
-    ask = election.ask_beforehand
-    monkeypatch.setattr(election, "ask_beforehand", lambda me: (waited.append(me.member), ask(me)))
+def test_rolling_restart_causes_no_client_error_or_election_timeout(cluster, monkeypatch):
+    pre_voters, transfers = [], 0
+    real_pre_vote = election.start_pre_vote
+    monkeypatch.setattr(
+        election, "start_pre_vote", lambda server: (pre_voters.append(server.member), real_pre_vote(server))
+    )
     term = cluster.term("c1")
     with Submitters(cluster, NAMES) as clients:
         for name in NAMES:
-            handed_over += cluster.leader(name) == name
+            transfers += cluster.leader(name) == name
             cluster.restart(name)
-            taken = len(clients.acknowledged)
-            until(lambda taken=taken: len(clients.acknowledged) > taken + 50)
+            acknowledged = len(clients.acknowledged)
+            wait_until(lambda acknowledged=acknowledged: len(clients.acknowledged) > acknowledged + 50)
     print(f"{len(clients.acknowledged)} jobs, longest gap {clients.longest_gap_ms():.0f} ms")
     assert clients.failed == []
-    assert {cluster.term(name) for name in NAMES} == {term + handed_over}, "each term began with a transfer"
-    assert waited == []
+    assert {cluster.term(name) for name in NAMES} == {term + transfers}, "each term began with a transfer"
+    assert pre_voters == []
     assert clients.longest_gap_ms() < ELECTION_MS[0]
     ids = [job_id for _, job_id in clients.acknowledged]
     assert len(ids) == len(set(ids))
-    until(lambda: set(ids) == cluster.client("c2").jobs().keys())  # a controller that follows may be a moment behind
+    wait_until(lambda: set(ids) == cluster.client("c2").jobs().keys())  # a follower may lag briefly
 
 
-def test_who_calls_between_the_last_accept_and_the_close_is_refused_and_not_reset(listener, monkeypatch):
-    late, take_in = [], listener._take_in
+def test_connection_after_last_accept_is_refused_not_reset(listener, monkeypatch):
+    clients, real_accept = [], listener._accept_backlog
 
-    def take_in_and_be_called(listening):
-        take_in(listening)
-        late.append(socket.socket())
-        late[-1].setblocking(False)
-        late[-1].connect_ex(listener.address)
-        writable(late[-1:], 10 if len(late) == 1 else 0)
+    def accept_then_connect(listening):
+        real_accept(listening)
+        clients.append(socket.socket())
+        clients[-1].setblocking(False)
+        clients[-1].connect_ex(listener.address)
+        wait_writable(clients[-1:], 10 if len(clients) == 1 else 0)
 
-    monkeypatch.setattr(listener, "_take_in", take_in_and_be_called)
-    listener.leave(0.0)
-    with late[0] as taken_in, late[1] as too_late:
-        writable([too_late], 20)
-        errors = [each.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) for each in (taken_in, too_late)]
-        assert (errors, listener.waiting()) == ([0, errno.ECONNREFUSED], 1)
+    monkeypatch.setattr(listener, "_accept_backlog", accept_then_connect)
+    listener.drain(0.0)
+    with clients[0] as accepted, clients[1] as too_late:
+        wait_writable([too_late], 20)
+        errors = [client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) for client in (accepted, too_late)]
+        assert (errors, listener.partial_count()) == ([0, errno.ECONNREFUSED], 1)
 
 
-def test_who_is_connected_is_answered_and_who_comes_later_is_refused(listener):
+def test_shutdown_serves_open_connections_and_refuses_new_ones(listener):
     client = socket.create_connection(listener.address, timeout=5)
     client.sendall(REQUEST[:5])
-    until(lambda: listener.waiting() or listener.next(0.0))
-    left = []
-    leaving = threading.Thread(target=lambda: left.append(listener.leave(20.0)))
-    leaving.start()
-    until(lambda: is_refused(listener.address))
+    wait_until(lambda: listener.partial_count() or listener.next(0.0))
+    results = []
+    shutdown = threading.Thread(target=lambda: results.append(listener.drain(20.0)))
+    shutdown.start()
+    wait_until(lambda: is_connection_refused(listener.address))
     client.sendall(REQUEST[5:])
-    arrival = until(lambda: listener.next(0.1))
-    assert (arrival.data, left) == (REQUEST[4:], []), "it is waited for until it has been answered"
-    listener.served(arrival)
-    leaving.join(20)
-    assert left == [True]
+    arrival = wait_until(lambda: listener.next(0.1))
+    assert (arrival.data, results) == (REQUEST[4:], []), "it is waited for until it has been answered"
+    listener.release(arrival)
+    shutdown.join(20)
+    assert results == [True]
 
 
-def test_a_client_that_says_nothing_is_not_waited_for_and_one_that_never_ends_not_for_ever(listener):
+def test_shutdown_ignores_idle_client_and_times_out_on_partial_request(listener):
     silent, endless = (socket.create_connection(listener.address, timeout=5) for _ in range(2))
     with silent, endless:
-        until(lambda: listener.waiting() == 2 or listener.next(0.0))
+        wait_until(lambda: listener.partial_count() == 2 or listener.next(0.0))
         endless.sendall(REQUEST[:5])
-        until(lambda: listener.memory.held)
-        assert not listener.leave(0.3)
+        wait_until(lambda: listener.memory.used_bytes)
+        assert not listener.drain(0.3)
         endless.close()
-        assert listener.leave(20.0)
-        assert listener.waiting() == 1
+        assert listener.drain(20.0)
+        assert listener.partial_count() == 1
 
 
-def neighbours(count):
-    """The first of so many free ports in a row."""
+def free_port_range(count):
+    """Return the first of `count` consecutive free ports."""
     while True:
         with socket.create_server(("127.0.0.1", 0)) as probe:
             first = probe.getsockname()[1]
@@ -114,33 +116,33 @@ def neighbours(count):
         return first
 
 
-def test_every_port_of_a_range_is_served_refused_and_left_alike():
-    first = neighbours(3)
+def test_all_ports_of_range_open_and_close_together():
+    first = free_port_range(3)
     listener = Listener("127.0.0.1", first, ports=3, max_message=1000, waits=False)
-    every = [("127.0.0.1", first + n) for n in range(3)]
+    addresses = [("127.0.0.1", first + n) for n in range(3)]
     try:
-        assert [is_refused(each) for each in every] == [True] * 3
+        assert [is_connection_refused(address) for address in addresses] == [True] * 3
         listener.open()
-        for each in every:
-            with socket.create_connection(each, timeout=5) as client:
+        for address in addresses:
+            with socket.create_connection(address, timeout=5) as client:
                 client.sendall(REQUEST)
-                arrival = until(lambda: listener.next(0.1))
+                arrival = wait_until(lambda: listener.next(0.1))
                 assert arrival.data == REQUEST[4:]
-                listener.served(arrival)
+                listener.release(arrival)
         listener.refuse()
-        assert [is_refused(each) for each in every] == [True] * 3
+        assert [is_connection_refused(address) for address in addresses] == [True] * 3
         listener.open()
-        assert listener.leave(5.0)
-        assert [is_refused(each) for each in every] == [True] * 3
+        assert listener.drain(5.0)
+        assert [is_connection_refused(address) for address in addresses] == [True] * 3
     finally:
         listener.close()
 
 
-def test_a_controller_of_several_that_is_starting_sends_clients_elsewhere():
+def test_starting_ha_controller_refuses_connections():
     listener = Listener("127.0.0.1", 0, max_message=1000, waits=False)
     try:
-        assert is_refused(listener.address)
+        assert is_connection_refused(listener.address)
         listener.open()
-        assert not is_refused(listener.address)
+        assert not is_connection_refused(listener.address)
     finally:
         listener.close()

@@ -1,22 +1,22 @@
-"""What strangers have a daemon log does not fill its disk."""
+"""Log rate limiting keeps untrusted clients from filling a daemon's disk."""
 
 import pytest
 import structlog
 
-from flurm.cli.daemons.log_limit import MOST, SPAN_S, Repetitions
+from flurm.cli.daemons.log_limit import MAX_REPEATS, WINDOW_S, LogRateLimiter
 
 
-def test_a_thousand_warnings_of_a_kind_a_minute_are_enough_and_the_rest_is_counted():
+def test_repeated_warnings_are_rate_limited_and_counted():
     now_s = 0.0
-    limit = Repetitions(lambda: now_s)
-    refused = {"event": "request refused", "level": "warning"}
-    for _ in range(MOST):
-        assert limit(None, "warning", refused) == refused
+    limit = LogRateLimiter(lambda: now_s)
+    event = {"event": "request refused", "level": "warning"}
+    for _ in range(MAX_REPEATS):
+        assert limit(None, "warning", event) == event
     for _ in range(3):
         with pytest.raises(structlog.DropEvent):
-            limit(None, "warning", refused)
+            limit(None, "warning", event)
     for other in ({"event": "job launched", "level": "info"}, {"event": "accept failed", "level": "warning"}):
         assert limit(None, "", other) == other
-    now_s = SPAN_S
-    assert limit(None, "warning", refused) == {**refused, "left_out": 3}
-    assert limit(None, "warning", refused) == refused
+    now_s = WINDOW_S
+    assert limit(None, "warning", event) == {**event, "left_out": 3}
+    assert limit(None, "warning", event) == event

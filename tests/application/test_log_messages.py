@@ -9,7 +9,7 @@ from flurm.simulation.tree.invariants import BUG_EVENTS
 
 ROOT = Path(__file__).parents[2]
 SOURCES = ("actors/**/*.py", "flurm/*.py", "flurm/node/**/*.py", "flurm/storage/*.py")
-# `Complaints.tell` and `Gate._shut` log their first argument.
+# `RateLimitedLog.warn` and `ReadinessGate._refuse_clients` log their first argument.
 LOG_METHODS = {"warning", "error", "exception", "tell", "_shut"}
 
 

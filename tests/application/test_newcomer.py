@@ -1,4 +1,4 @@
-"""A controller that is to be added: whom it serves before, who may take it in, and what people are told."""
+"""Adding a controller: when it starts serving, which members can add it, and what the commands report."""
 
 from __future__ import annotations
 
@@ -9,122 +9,124 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from actors.net.members import Members, Refused
+from actors.net.members import Membership, MembershipChangeError
 from flurm import tls
 from flurm.cli import start
 from flurm.cli.main import group
 from flurm.console import backups
 from flurm.raft.events import ChangeMembership
-from tests.application.controllers import is_refused, until
-from tests.application.three import Three
+from tests.application.controllers import is_connection_refused, wait_until
+from tests.application.three import ThreeControllers
 from tests.thorough import thorough_only
 
 
 @pytest.fixture
 def cluster(tmp_path):
-    with Three(tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100) as three:
+    with ThreeControllers(tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100) as three:
         yield three
 
 
-def refuses(cluster, name):
-    return is_refused((cluster.hosts[name], cluster.port))
+def refuses_clients(cluster, name):
+    return is_connection_refused((cluster.hosts[name], cluster.port))
 
 
 @thorough_only
-def test_a_newcomer_refuses_clients_until_it_is_a_member_and_has_what_the_others_have(cluster):
+def test_new_member_refuses_clients_until_added_and_caught_up(cluster):
     jobs = {cluster.client("c1").submit("true", priority=0) for _ in range(50)}
-    cluster.newcomer("c4", "127.0.0.4").start()
-    assert refuses(cluster, "c4")
-    Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
-    until(lambda: not refuses(cluster, "c4"))
+    cluster.make_new_member("c4", "127.0.0.4").start()
+    assert refuses_clients(cluster, "c4")
+    Membership(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
+    wait_until(lambda: not refuses_clients(cluster, "c4"))
     assert cluster.client("c4").jobs().keys() == jobs
 
 
 @thorough_only
-def test_one_whose_addition_has_ended_with_its_leader_is_added_at_the_next_try(cluster):
-    cluster.newcomer("c4", "127.0.0.4").start()
+def test_interrupted_addition_completes_on_retry(cluster):
+    cluster.make_new_member("c4", "127.0.0.4").start()
     system, address = cluster.controllers["c1"].system, cluster.raft_address("c4")
     system.call("flurm_consensus", ChangeMembership(("c1", "c2", "c3"), ("c4",), {"c4": address}), 10)
-    until(lambda: system.env.published.members.learners == ("c4",))
-    Members(system).add("c4", address)
-    until(lambda: "c4" in system.env.published.members.voters and not system.env.published.members.learners)
+    wait_until(lambda: system.env.published.members.learners == ("c4",))
+    Membership(system).add("c4", address)
+    wait_until(lambda: "c4" in system.env.published.members.voters and not system.env.published.members.learners)
 
 
 @thorough_only
-def test_a_controller_that_was_removed_refuses_clients_at_once(cluster):
-    Members(cluster.controllers["c1"].system).remove("c2")
-    until(lambda: refuses(cluster, "c2"), 3)
+def test_removed_controller_refuses_clients_immediately(cluster):
+    Membership(cluster.controllers["c1"].system).remove("c2")
+    wait_until(lambda: refuses_clients(cluster, "c2"), 3)
     assert cluster.client("c1").submit("true", priority=0)
 
 
 @thorough_only
-def test_a_newcomer_is_added_whichever_member_it_knows(cluster):
-    cluster.newcomer("c4", "127.0.0.4", known=["c3"]).start()
-    Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
-    cluster.newcomer("c5", "127.0.0.5", known=["c4"]).start()
-    Members(cluster.controllers["c4"].system).add("c5", cluster.raft_address("c5"))
-    until(lambda: not refuses(cluster, "c5"))
-    until(lambda: cluster.leader("c5") == cluster.leader("c1") is not None)
+def test_new_member_can_be_added_through_any_known_member(cluster):
+    cluster.make_new_member("c4", "127.0.0.4", members=["c3"]).start()
+    Membership(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
+    cluster.make_new_member("c5", "127.0.0.5", members=["c4"]).start()
+    Membership(cluster.controllers["c4"].system).add("c5", cluster.raft_address("c5"))
+    wait_until(lambda: not refuses_clients(cluster, "c5"))
+    wait_until(lambda: cluster.leader("c5") == cluster.leader("c1") is not None)
     assert cluster.client("c5").submit("true", priority=0)
 
 
 @thorough_only
-def test_why_a_newcomer_that_knows_no_member_is_not_added_is_said_on_every_controller(cluster, monkeypatch):
-    monkeypatch.setattr("actors.net.foreign_log.START_S", 0.5)
+def test_follower_explains_failed_add_when_new_member_knows_no_member(cluster, monkeypatch):
+    monkeypatch.setattr("actors.net.foreign_log.STARTUP_TIMEOUT_S", 0.5)
     cluster.hosts["c9"] = "127.0.0.9"
-    cluster.newcomer("c4", "127.0.0.4", known=["c9"]).start()
-    with pytest.raises(Refused, match=r"its `controllers` setting lists a running member \(c1, c2, c3\)"):
-        Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
-    until(lambda: "c4" not in cluster.controllers["c2"].system.env.published.members.members)
+    cluster.make_new_member("c4", "127.0.0.4", members=["c9"]).start()
+    with pytest.raises(MembershipChangeError, match=r"its `controllers` setting lists a running member \(c1, c2, c3\)"):
+        Membership(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
+    wait_until(lambda: "c4" not in cluster.controllers["c2"].system.env.published.members.members)
 
 
 @thorough_only
-def test_a_newcomer_may_be_started_a_little_after_it_is_asked_for(cluster):
-    starting = threading.Timer(1, cluster.newcomer("c4", "127.0.0.4").start)
-    starting.start()
+def test_new_member_may_start_shortly_after_add_request(cluster):
+    delayed_start = threading.Timer(1, cluster.make_new_member("c4", "127.0.0.4").start)
+    delayed_start.start()
     try:
-        assert Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4")) == "c4"
+        assert Membership(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4")) == "c4"
     finally:
-        starting.join()
+        delayed_start.join()
 
 
 @thorough_only
-def test_a_member_that_comes_back_finds_a_leader_that_was_added_while_it_was_away(cluster):
+def test_returning_member_finds_leader_added_during_its_absence(cluster):
     cluster.controllers["c2"].stop()
-    cluster.newcomer("c4", "127.0.0.4").start()
-    members = Members(cluster.controllers["c1"].system)
+    cluster.make_new_member("c4", "127.0.0.4").start()
+    members = Membership(cluster.controllers["c1"].system)
     members.add("c4", cluster.raft_address("c4"))
     members.transfer("c4")
     cluster.start_again("c2")
-    until(lambda: cluster.leader("c2") == "c4")
-    until(lambda: not refuses(cluster, "c2"))
+    wait_until(lambda: cluster.leader("c2") == "c4")
+    wait_until(lambda: not refuses_clients(cluster, "c2"))
 
 
-def flurm(words, path):
-    return CliRunner().invoke(group, [*words.split(), "--config", str(path)])
+def flurm(args, path):
+    return CliRunner().invoke(group, [*args.split(), "--config", str(path)])
 
 
 @thorough_only
-def test_start_says_what_a_controller_waits_for_and_leaves_it_waiting(cluster):
-    path = cluster.newcomer("c4", "127.0.0.4").config_path
-    addition = f"flurm cluster add c4 {cluster.raft_address('c4')}"
+def test_start_reports_that_controller_is_waiting_to_be_added(cluster):
+    path = cluster.make_new_member("c4", "127.0.0.4").config_path
+    add_command = f"flurm cluster add c4 {cluster.raft_address('c4')}"
     started = flurm("start", path)
     try:
         assert started.exit_code == 0, started.output
         assert (
-            "c4 is up" in started.output and "is waiting to be added" in started.output and addition in started.output
+            "c4 is up" in started.output
+            and "is waiting to be added" in started.output
+            and add_command in started.output
         )
-        assert addition in flurm("status", path).output
-        assert flurm(addition.removeprefix("flurm "), cluster.controllers["c3"].config_path).exit_code == 0
-        until(lambda: flurm("status", path).exit_code == 0)
+        assert add_command in flurm("status", path).output
+        assert flurm(add_command.removeprefix("flurm "), cluster.controllers["c3"].config_path).exit_code == 0
+        wait_until(lambda: flurm("status", path).exit_code == 0)
         assert "waiting" not in flurm("status", path).output
     finally:
         flurm("stop", path)
 
 
-def test_start_of_the_first_of_several_says_that_the_others_are_missing(tmp_path, monkeypatch):
-    monkeypatch.setattr(start, "ELECTION_S", 0.5)
-    path = Three(tmp_path).controllers["c1"].config_path
+def test_start_of_first_controller_names_missing_members(tmp_path, monkeypatch):
+    monkeypatch.setattr(start, "ELECTION_WAIT_S", 0.5)
+    path = ThreeControllers(tmp_path).controllers["c1"].config_path
     started = flurm("start", path)
     try:
         assert started.exit_code == 0, started.output
@@ -133,49 +135,49 @@ def test_start_of_the_first_of_several_says_that_the_others_are_missing(tmp_path
         flurm("stop", path)
 
 
-def test_start_waits_for_a_controller_whose_disk_is_slow_and_says_so(tmp_path, monkeypatch, capsys):
+def test_start_waits_for_slow_controller_and_reports_progress(tmp_path, monkeypatch, capsys):
     clock = SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
     clock.sleep = lambda _: setattr(clock, "now_s", clock.now_s + 5)
     child = SimpleNamespace(process=SimpleNamespace(pid=7, poll=lambda: None))
     status = {"pid": 7, "status": "healthy", "waits_for": ""}
     monkeypatch.setattr(start, "time", clock)
-    monkeypatch.setattr(start, "ask", lambda *_, **__: status | {"serves": clock.now_s > 150})
-    assert start._up(None, child, tmp_path)["serves"]
+    monkeypatch.setattr(start, "control_request", lambda *_, **__: status | {"serves": clock.now_s > 150})
+    assert start._wait_until_ready(None, child, tmp_path)["serves"]
     assert capsys.readouterr().err.count("still starting (pid 7)") == 1
 
 
 @thorough_only
-def test_a_controller_moves_to_another_address_with_its_disk(cluster):
+def test_controller_moves_to_new_address_with_its_state(cluster):
     job = cluster.client("c1").submit("true", priority=0)
     cluster.controllers["c2"].stop()
-    members = Members(cluster.controllers["c1"].system)
+    members = Membership(cluster.controllers["c1"].system)
     members.remove("c2")
     cluster.hosts["c2"] = "127.0.0.12"
     path = cluster.controllers["c2"].config_path
     path.write_text(path.read_text().replace('"127.0.0.2"', '"127.0.0.12"'))
     cluster.start_again("c2")
     members.add("c2", cluster.raft_address("c2"))
-    until(lambda: not refuses(cluster, "c2"))
+    wait_until(lambda: not refuses_clients(cluster, "c2"))
     assert cluster.client("c2").jobs().keys() == {job}
 
 
 @thorough_only
-def test_whoever_starts_a_controller_hears_whether_it_serves(cluster):
+def test_startup_reports_whether_controller_is_serving(cluster):
     assert cluster.controllers["c1"].await_service() == ""
     cluster.controllers["c2"].stop()
     cluster.start_again("c2")
     assert cluster.controllers["c2"].await_service() == ""
-    assert not refuses(cluster, "c2")
-    newcomer = cluster.newcomer("c4", "127.0.0.4")
-    newcomer.start()
-    assert newcomer.await_service() == "to be added"
+    assert not refuses_clients(cluster, "c2")
+    new_member = cluster.make_new_member("c4", "127.0.0.4")
+    new_member.start()
+    assert new_member.await_service() == "to be added"
 
 
 @thorough_only
-def test_one_that_is_no_member_says_so_and_takes_no_backup(cluster, tmp_path):
-    cluster.newcomer("c4", "127.0.0.4").start()
-    Members(cluster.controllers["c1"].system).remove("c2")
-    until(lambda: refuses(cluster, "c2"))
+def test_non_member_reports_unhealthy_and_rejects_backup(cluster, tmp_path):
+    cluster.make_new_member("c4", "127.0.0.4").start()
+    Membership(cluster.controllers["c1"].system).remove("c2")
+    wait_until(lambda: refuses_clients(cluster, "c2"))
     for name in ("c2", "c4"):
         path = cluster.controllers[name].config_path
         assert "(unhealthy)" in flurm("status", path).output
@@ -185,22 +187,22 @@ def test_one_that_is_no_member_says_so_and_takes_no_backup(cluster, tmp_path):
 
 
 @thorough_only
-def test_the_last_one_left_takes_no_backup_without_the_jobs_of_its_log(cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr(backups, "CATCH_UP_S", 0.1)
+def test_lone_survivor_rejects_backup_that_would_miss_logged_jobs(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(backups, "CATCH_UP_TIMEOUT_S", 0.1)
     monkeypatch.setattr("flurm.application.snapshot_now", lambda *_, **__: None)  # They stop as if they had crashed.
     cluster.client("c1").submit("true", priority=0)
-    for each in cluster.controllers.values():
-        each.stop()
+    for controller in cluster.controllers.values():
+        controller.stop()
     cluster.start_again("c1")
-    words, path = f"backup create {tmp_path}/b.tar.gz", cluster.controllers["c1"].config_path
-    refused = flurm(words, path)
+    args, path = f"backup create {tmp_path}/b.tar.gz", cluster.controllers["c1"].config_path
+    refused = flurm(args, path)
     assert refused.exit_code == 1 and "stop this one" in refused.output
     cluster.controllers["c1"].stop()
-    assert "contains  1 jobs" in flurm(words, path).output
+    assert "contains  1 jobs" in flurm(args, path).output
 
 
 @thorough_only
-def test_a_restore_names_the_controllers_that_were_not_stopped(cluster, tmp_path):
+def test_restore_warns_about_controllers_still_running(cluster, tmp_path):
     path = cluster.controllers["c1"].config_path
     flurm(f"backup create {tmp_path}/b.tar.gz", path)
     for stopped, warning in (("c1", "still running: c2, c3."), ("c2", "still running: c3."), ("c3", "")):
@@ -212,11 +214,13 @@ def test_a_restore_names_the_controllers_that_were_not_stopped(cluster, tmp_path
 
 
 @thorough_only
-def test_a_certificate_that_ends_is_told_of_and_is_what_a_controller_waits_for(cluster):
-    authority, path = tls.read_authority(cluster.place / "ca"), cluster.controllers["c2"].config_path
+def test_status_reports_expiring_and_expired_certificate(cluster):
+    authority, path = tls.read_authority(cluster.directory / "ca"), cluster.controllers["c2"].config_path
     assert "certificate expires in 8 days" in flurm("status", path).output
     expired = tls.issue(authority, "c2", now_s=time.time() - 2 * 86400, days=1)
-    tls.write(cluster.place / "c2/state/tls", tls.Bundle.of_controller(authority, expired), force=True)
+    tls.write_bundle(
+        cluster.directory / "c2/state/tls", tls.CertificateBundle.for_controller(authority, expired), force=True
+    )
     assert "certificate has expired" in flurm("status", path).output
     cluster.controllers["c2"].stop()
     cluster.start_again("c2")

@@ -1,12 +1,12 @@
-"""The bounds of the call with which controllers ping nodes for their leader."""
+"""Limits on the peer call that makes followers ping nodes on behalf of the leader."""
 
 import msgspec
 import pytest
 
 from actors.net import node_probes
-from actors.net.peers import PeerError, PeerRefused
-from flurm.core.nodes.reachability import MAX_TRANSFERS, SAMPLE_SIZE, Survey, TransferBudget
-from tests.application.three import Three
+from actors.net.peers import PeerError, PeerRemoteError
+from flurm.core.nodes.reachability import MAX_TRANSFERS, SAMPLE_SIZE, ReachabilitySurvey, TransferBudget
+from tests.application.three import ThreeControllers
 
 NODES = tuple(f"n{number}" for number in range(1_000))
 
@@ -14,26 +14,26 @@ NODES = tuple(f"n{number}" for number in range(1_000))
 def test_call_is_bounded_and_served_to_members_only(tmp_path):
     def call(caller, names):
         peers, payload = three.controllers[caller].peering.peers, msgspec.msgpack.encode(names)
-        return msgspec.msgpack.decode(peers.call_at("c2", three.raft_address("c2"), node_probes.CALL, payload, 5))
+        return msgspec.msgpack.decode(peers.call_at("c2", three.raft_address("c2"), node_probes.PROBE_CALL, payload, 5))
 
-    with Three(tmp_path, raft_election_timeout=[500, 1000]) as three:
+    with ThreeControllers(tmp_path, raft_election_timeout=[500, 1000]) as three:
         assert call("c1", ["unknown"]) == []
-        with pytest.raises(PeerRefused):
+        with pytest.raises(PeerRemoteError):
             call("c1", NODES)
-        three.newcomer("c4", "127.0.0.4").start()
+        three.make_new_member("c4", "127.0.0.4").start()
         with pytest.raises(PeerError):
             call("c4", ["unknown"])
 
 
 def test_samples_are_weighted_by_the_number_of_nodes_that_they_represent():
-    survey = Survey(silent=NODES[:40], responsive=NODES[40:])
+    survey = ReachabilitySurvey(silent=NODES[:40], responsive=NODES[40:])
     assert len(survey.sample) == 2 * SAMPLE_SIZE
     assert survey.better_leader({"c2": survey.sample[:-1]}, survey.silent) == "c2"
     assert survey.better_leader({"c2": survey.sample[:-2]}, survey.silent) is None
 
 
 def test_node_that_has_answered_meanwhile_causes_no_transfer():
-    assert Survey(("n1",), ()).better_leader({"c2": ["n1"], "c3": None}, still_silent=()) is None
+    assert ReachabilitySurvey(("n1",), ()).better_leader({"c2": ["n1"], "c3": None}, still_silent=()) is None
 
 
 def test_transfer_budget_is_refilled_only_by_a_long_term():

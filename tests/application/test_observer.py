@@ -1,4 +1,4 @@
-"""The observer, driven in a terminal of tmux; `flurm top` and `flurm trace` beside it."""
+"""`flurm observer` driven through tmux, and `flurm top` and `flurm trace`."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ from pathlib import Path
 
 import pytest
 
-from tests.application.controllers import until, write_config
+from tests.application.controllers import wait_until, write_config
 from tests.application.test_commands import flurm
 from tests.thorough import thorough_only
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
 @pytest.fixture(scope="module")
 def config(tmp_path_factory):
     path = write_config(tmp_path_factory.mktemp("observed"), embedded_node=True)
-    done = flurm("start", config=path)
-    assert done.returncode == 0, done.stderr
-    until(lambda: "IDLE" in flurm("nodes", "list", config=path).stdout, 30)
+    result = flurm("start", config=path)
+    assert result.returncode == 0, result.stderr
+    wait_until(lambda: "IDLE" in flurm("nodes", "list", config=path).stdout, 30)
     yield path
     flurm("stop", config=path)
 
 
 class Terminal:
-    """A program in a tmux of its own, of 80x24: keys in, screen out."""
+    """A program running in a private 80x24 tmux session, with access to its keyboard and screen."""
 
     def __init__(self, socket: Path, command: list[str], environment: dict[str, str]) -> None:
         self._tmux = ["tmux", "-f", "/dev/null", "-S", str(socket)]
@@ -42,30 +42,30 @@ class Terminal:
         )  # fmt: skip
 
     def press(self, *keys: str) -> None:
-        """Send keys by tmux's names."""
+        """Send keys, given by their tmux names."""
         subprocess.run([*self._tmux, "send-keys", "-t", "it", *keys], check=True)
 
     def screen(self) -> str:
-        """What is shown; nothing once the program has ended."""
-        shown = subprocess.run(
+        """Return the screen contents, or an empty string once the program has exited."""
+        result = subprocess.run(
             [*self._tmux, "capture-pane", "-p", "-t", "it"], capture_output=True, text=True, check=False
         )
-        return shown.stdout
+        return result.stdout
 
     def expect(self, *texts: str) -> str:
-        """Wait until all of this is on the screen."""
-        deadline_s = time.monotonic() + PATIENCE_S
-        while not all(text in (shown := self.screen()) for text in texts):
-            assert time.monotonic() < deadline_s, f"{texts} not on the screen:\n{shown}"
+        """Wait until all `texts` are on the screen, and return its contents."""
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while not all(text in (output := self.screen()) for text in texts):
+            assert time.monotonic() < deadline_s, f"{texts} not on the screen:\n{output}"
             time.sleep(0.05)
-        return shown
+        return output
 
-    def ended(self) -> bool:
-        """Whether the program has ended, and tmux with it."""
+    def has_exited(self) -> bool:
+        """Return whether the program, and therefore tmux, has exited."""
         return subprocess.run([*self._tmux, "has-session"], capture_output=True, check=False).returncode != 0
 
     def close(self) -> None:
-        """End tmux."""
+        """Stop the tmux server."""
         subprocess.run([*self._tmux, "kill-server"], capture_output=True, check=False)
 
 
@@ -90,7 +90,7 @@ def test_the_observer_shows_tree_process_jobs_nodes_and_load(config, tmp_path):
         terminal.press("5")
         terminal.expect("messages/s:", "jobs pending: 1", "mailboxes:", "flurm_sched_backfill")
         terminal.press("q")
-        until(terminal.ended, 10)
+        wait_until(terminal.has_exited, 10)
     finally:
         terminal.close()
         flurm("scancel", job_id, config=config)
@@ -101,25 +101,27 @@ def test_top_sorts_processes(config):
     rows = json.loads(flurm("top", "--json", "--sort", "memory", "-n", "50", "--interval", "0.2", config=config).stdout)
     assert [row["memory"] for row in rows] == sorted((row["memory"] for row in rows), reverse=True)
     assert {"flurm_state_manager", "flurm_consensus"} <= {row["process"] for row in rows}
-    shown = flurm("top", "--once", "-n", "3", "--interval", "0.2", config=config).stdout.splitlines()
-    assert (len(shown), shown[0].split()) == (4, ["PROCESS", "PID", "STATUS", "MAILBOX", "MSG/S", "CPU%", "MEMORY"])
+    output = flurm("top", "--once", "-n", "3", "--interval", "0.2", config=config).stdout.splitlines()
+    assert (len(output), output[0].split()) == (4, ["PROCESS", "PID", "STATUS", "MAILBOX", "MSG/S", "CPU%", "MEMORY"])
 
 
-def test_trace_shows_the_messages_of_a_process_and_leaves_no_trace(config):
+def test_trace_prints_messages_and_detaches_afterwards(config):
     lines = flurm("trace", "-n", "2", "flurm_scheduler_engine", config=config).stdout.splitlines()
     assert len(lines) == 2
     assert all(" ms  " in line and ("<- " in line or "-> " in line) for line in lines), lines
     status = json.loads(flurm("eval", "--json", "recon.info('flurm_scheduler_engine')['debug']", config=config).stdout)
     assert status == []
-    wrong = flurm("trace", "flurm_scheduler_engin", config=config)
-    assert (wrong.returncode, "did you mean flurm_scheduler_engine?" in wrong.stderr) == (1, True)
+    misspelled = flurm("trace", "flurm_scheduler_engin", config=config)
+    assert (misspelled.returncode, "did you mean flurm_scheduler_engine?" in misspelled.stderr) == (1, True)
 
 
 @thorough_only
-def test_the_last_messages_of_a_process_are_kept_on_request(config):
+def test_sys_log_keeps_recent_messages_on_request(config):
     flurm("eval", "sys.log('flurm_job_manager', 5)", config=config)
-    kept = until(lambda: json.loads(flurm("eval", "--json", "sys.log('flurm_job_manager', 5)", config=config).stdout))
-    assert any("clock" in line for line in kept)
+    logged = wait_until(
+        lambda: json.loads(flurm("eval", "--json", "sys.log('flurm_job_manager', 5)", config=config).stdout)
+    )
+    assert any("clock" in line for line in logged)
     flurm("eval", "sys.log('flurm_job_manager', 0)", config=config)
     assert json.loads(flurm("eval", "--json", "sys.log('flurm_job_manager', 0)", config=config).stdout) == []
 

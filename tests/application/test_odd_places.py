@@ -1,4 +1,4 @@
-"""A cluster of one machine in containers and CI, and with its files taken from under it."""
+"""A single-host cluster in containers and CI, or whose files are removed while it runs."""
 
 from __future__ import annotations
 
@@ -10,88 +10,88 @@ from pathlib import Path
 
 import pytest
 
-from flurm.cli.common import NotRunning, ask
-from flurm.cli.mistakes import fault_in_words
+from flurm.cli.common import NotRunningError, control_request
+from flurm.cli.mistakes import format_internal_error
 from flurm.config import Config, load, render_slurm_conf
-from flurm.node.identity import take_groups
+from flurm.node.identity import set_supplementary_groups
 from flurm.storage.layout import Store
-from tests.application.controllers import running, write_config
+from tests.application.controllers import running_controller, write_config
 from tests.thorough import thorough_only
 
 TIMEOUT_S = 120
-AS_ROOT_OF_ITS_OWN = ("unshare", "--user", "--map-root-user")
+AS_NAMESPACE_ROOT = ("unshare", "--user", "--map-root-user")
 
 
-def shell(place: Path, words: str, *around: str) -> subprocess.CompletedProcess[str]:
-    """Runs `words`, in which `flurm` means a cluster in `place`, and stops that."""
-    config = write_config(place, embedded_node=True)
-    script = f'flurm() {{ $BEFORE "$0" -m flurm.cli.main "$@"; }}; {words}; flurm stop >&2'
+def run_shell(directory: Path, commands: str, *prefix: str) -> subprocess.CompletedProcess[str]:
+    """Run shell commands in which `flurm` targets a cluster in `directory`, then stop the cluster."""
+    config = write_config(directory, embedded_node=True)
+    script = f'flurm() {{ $BEFORE "$0" -m flurm.cli.main "$@"; }}; {commands}; flurm stop >&2'
     return subprocess.run(
-        [*around, "sh", "-c", script, sys.executable], cwd=place, env=os.environ | {"FLURM_CONF": str(config)},
+        [*prefix, "sh", "-c", script, sys.executable], cwd=directory, env=os.environ | {"FLURM_CONF": str(config)},
         capture_output=True, text=True, timeout=TIMEOUT_S, check=False,
     )  # fmt: skip
 
 
 @thorough_only
-def test_a_root_who_may_not_set_groups_runs_his_own_jobs(tmp_path):
-    done = shell(tmp_path, "flurm start >&2; flurm run echo batch; flurm srun echo step", *AS_ROOT_OF_ITS_OWN)
-    assert done.stdout == "batch\nstep\n", done.stderr
+def test_root_without_setgroups_can_run_own_jobs(tmp_path):
+    result = run_shell(tmp_path, "flurm start >&2; flurm run echo batch; flurm srun echo step", *AS_NAMESPACE_ROOT)
+    assert result.stdout == "batch\nstep\n", result.stderr
 
 
-def test_nobody_but_root_keeps_the_groups_of_the_daemon(monkeypatch):
+def test_setgroups_failure_is_tolerated_only_for_root(monkeypatch):
     def refuse(gids):
         raise PermissionError
 
     monkeypatch.setattr(os, "setgroups", refuse)
-    take_groups([0], 0)
+    set_supplementary_groups([0], 0)
     with pytest.raises(PermissionError):
-        take_groups([1000], 1000)
+        set_supplementary_groups([1000], 1000)
 
 
 @thorough_only
-def test_the_node_is_there_when_the_start_returns(tmp_path):
-    done = shell(tmp_path, "flurm start >&2; flurm sinfo -h -o %t")
-    assert done.stdout == "idle\n", done.stderr
+def test_node_is_idle_when_start_returns(tmp_path):
+    result = run_shell(tmp_path, "flurm start >&2; flurm sinfo -h -o %t")
+    assert result.stdout == "idle\n", result.stderr
 
 
 @thorough_only
-def test_too_little_address_space_is_refused_with_what_is_enough(tmp_path):
-    words = "ulimit -s 8192; (ulimit -v 400000; flurm start); ulimit -v 524288; flurm start >&2; flurm run echo ran"
-    done = shell(tmp_path, words)
-    assert "raise `ulimit -v` to 524288 or more" in done.stderr
-    assert done.stdout == "ran\n", done.stderr
+def test_low_address_space_limit_error_gives_required_value(tmp_path):
+    commands = "ulimit -s 8192; (ulimit -v 400000; flurm start); ulimit -v 524288; flurm start >&2; flurm run echo ran"
+    result = run_shell(tmp_path, commands)
+    assert "raise `ulimit -v` to 524288 or more" in result.stderr
+    assert result.stdout == "ran\n", result.stderr
 
 
-def test_a_thread_that_the_system_refuses_is_no_fault_of_flurm():
-    assert fault_in_words("can't start new thread", "Please report it").startswith("cannot start a new thread")
-
-
-@thorough_only
-def test_signals_that_the_caller_blocks_or_ignores_change_nothing(tmp_path):
-    words = "BEFORE='env --block-signal --ignore-signal=CHLD'; flurm start >&2; flurm salloc false; echo $?"
-    done = shell(tmp_path, f"{words}; grep SigBlk /proc/$(cat spool/slurmd/flurmd.pid)/status")
-    assert done.stdout.split() == ["1", "SigBlk:", "0" * 16], done.stderr
+def test_thread_creation_failure_is_not_reported_as_bug():
+    assert format_internal_error("can't start new thread", "Please report it").startswith("cannot start a new thread")
 
 
 @thorough_only
-def test_a_controller_in_a_container_is_stopped_from_outside(tmp_path):
+def test_inherited_signal_mask_and_dispositions_have_no_effect(tmp_path):
+    commands = "BEFORE='env --block-signal --ignore-signal=CHLD'; flurm start >&2; flurm salloc false; echo $?"
+    result = run_shell(tmp_path, f"{commands}; grep SigBlk /proc/$(cat spool/slurmd/flurmd.pid)/status")
+    assert result.stdout.split() == ["1", "SigBlk:", "0" * 16], result.stderr
+
+
+@thorough_only
+def test_controller_in_pid_namespace_can_be_stopped_from_outside(tmp_path):
     inside = 'unshare --pid --fork --mount-proc --kill-child "$0" -m flurm.cli.main foreground'
-    words = f"({inside} >&2 &); until flurm status >&2; do sleep 0.2; done; flurm stop"
-    done = shell(tmp_path, words, *AS_ROOT_OF_ITS_OWN)
-    assert done.stdout == "stopped\n", done.stderr
+    commands = f"({inside} >&2 &); until flurm status >&2; do sleep 0.2; done; flurm stop"
+    result = run_shell(tmp_path, commands, *AS_NAMESPACE_ROOT)
+    assert result.stdout == "stopped\n", result.stderr
 
 
-def test_a_controller_whose_socket_was_removed_is_named(tmp_path):
+def test_error_gives_pid_of_controller_whose_socket_is_missing(tmp_path):
     config = load(write_config(tmp_path))
     store = Store(Path(config.state_dir))
-    with pytest.raises(NotRunning, match=f"`kill {os.getpid()}`"):
-        ask(config, "/api/status")
+    with pytest.raises(NotRunningError, match=f"`kill {os.getpid()}`"):
+        control_request(config, "/api/status")
     store.close()
-    with pytest.raises(NotRunning, match="no controller is running"):
-        ask(config, "/api/status")
+    with pytest.raises(NotRunningError, match="no controller is running"):
+        control_request(config, "/api/status")
 
 
-def test_a_state_directory_is_deleted_neither_by_moving_it_nor_with_its_lock(tmp_path):
+def test_moving_state_directory_or_removing_lock_is_not_deletion(tmp_path):
     moved, cleaned = Store(tmp_path / "moved"), Store(tmp_path / "cleaned")
     moved.directory.rename(tmp_path / "elsewhere")
     (cleaned.directory / "lock").unlink()
@@ -101,29 +101,29 @@ def test_a_state_directory_is_deleted_neither_by_moving_it_nor_with_its_lock(tmp
 
 
 @thorough_only
-def test_a_controller_ends_whose_state_directory_is_deleted(tmp_path):
-    with running(tmp_path) as controller:
+def test_controller_exits_when_state_directory_is_deleted(tmp_path):
+    with running_controller(tmp_path) as controller:
         shutil.rmtree(controller.config.state_dir, ignore_errors=True)
         assert "was deleted" in controller.wait()
         assert controller.has_failed
 
 
 @thorough_only
-def test_a_spool_in_which_nothing_may_be_executed_is_refused(tmp_path):
-    words = 'mkdir spool; mount -t tmpfs -o noexec none spool; flurm start; "$0" -m flurm.cli.flurmd --foreground'
-    done = shell(tmp_path, f"{words}; flurm doctor", *AS_ROOT_OF_ITS_OWN, "--mount")
-    assert "mounted noexec" in done.stdout
-    assert done.stderr.count("mounted noexec") == 2, done.stderr
+def test_noexec_spool_is_rejected(tmp_path):
+    commands = 'mkdir spool; mount -t tmpfs -o noexec none spool; flurm start; "$0" -m flurm.cli.flurmd --foreground'
+    result = run_shell(tmp_path, f"{commands}; flurm doctor", *AS_NAMESPACE_ROOT, "--mount")
+    assert "mounted noexec" in result.stdout
+    assert result.stderr.count("mounted noexec") == 2, result.stderr
 
 
 @thorough_only
-def test_run_ends_as_its_job_has_though_that_has_removed_its_output(tmp_path):
-    done = shell(tmp_path, 'flurm start >&2; for n in 0 3; do flurm run "rm slurm-*; exit $n"; echo $?; done')
-    assert done.stdout == "0\n3\n", done.stderr
-    assert "cannot read" in done.stderr and "or locally" in done.stderr
+def test_run_returns_job_status_even_if_output_was_removed(tmp_path):
+    result = run_shell(tmp_path, 'flurm start >&2; for n in 0 3; do flurm run "rm slurm-*; exit $n"; echo $?; done')
+    assert result.stdout == "0\n3\n", result.stderr
+    assert "cannot read" in result.stderr and "or locally" in result.stderr
 
 
-def test_the_backslash_of_a_domain_user_reaches_slurms_commands():
+def test_backslash_in_slurm_user_is_escaped_in_slurm_conf():
     assert r"SlurmUser=CORP\\ada" in render_slurm_conf(Config(slurm_user=r"CORP\ada")).splitlines()
 
 
@@ -132,15 +132,15 @@ def test_the_backslash_of_a_domain_user_reaches_slurms_commands():
 def test_localhost_need_not_be_in_etc_hosts(tmp_path, hosts):
     (tmp_path / "hosts").write_text(hosts)
     (tmp_path / "nsswitch.conf").write_text("hosts: files\n")
-    words = (
+    commands = (
         "ip link set lo up; for each in hosts nsswitch.conf; do mount --bind $each /etc/$each; done; "
         "sed -i /slurmctld_host/d flurm.toml; flurm start >&2 && flurm run echo ran"
     )
-    done = shell(tmp_path, words, *AS_ROOT_OF_ITS_OWN, "--mount", "--net")
-    assert done.stdout == "ran\n", done.stderr
+    result = run_shell(tmp_path, commands, *AS_NAMESPACE_ROOT, "--mount", "--net")
+    assert result.stdout == "ran\n", result.stderr
 
 
 @thorough_only
-def test_a_start_says_so_where_the_state_directory_takes_no_socket(tmp_path):
-    done = shell(tmp_path, "mkdir -p state/flurm.sock; flurm start")
-    assert "cannot create its control socket" in done.stderr
+def test_start_reports_control_socket_creation_failure(tmp_path):
+    result = run_shell(tmp_path, "mkdir -p state/flurm.sock; flurm start")
+    assert "cannot create its control socket" in result.stderr

@@ -1,23 +1,23 @@
-"""Files that were changed on one controller alone, which does not lead."""
+"""Configuration files that were changed on only one follower."""
 
 import pytest
 
-from actors.net.configurations import Configurations
+from actors.net.configurations import ConfigSync
 from flurm.core.effects import Done
-from tests.application.controllers import until
-from tests.application.three import NAMES, Three
+from tests.application.controllers import wait_until
+from tests.application.three import NAMES, ThreeControllers
 from tests.thorough import thorough_only
 
 
 @thorough_only
 @pytest.mark.parametrize("line", ["kill_wait = 7", 'kill_wait = "soon"'], ids=["another value", "a mistake"])
-def test_they_are_shown_to_differ_after_a_reconfigure_that_has_changed_nothing(tmp_path, line):
-    with Three(tmp_path, raft_election_timeout=[1000, 2000], raft_heartbeat_interval=100) as three:
+def test_follower_drift_is_reported_after_no_op_reconfigure(tmp_path, line):
+    with ThreeControllers(tmp_path, raft_election_timeout=[1000, 2000], raft_heartbeat_interval=100) as three:
         path, env = three.controllers["c2"].config_path, three.controllers["c2"].system.env
-        shown, before = Configurations(three.controllers["c1"].system.env), path.read_text()
-        path.write_text(f"{before}{line}\n")
+        configurations, original = ConfigSync(three.controllers["c1"].system.env), path.read_text()
+        path.write_text(f"{original}{line}\n")
         assert isinstance(env.control.reconfigure(), Done)
-        until(lambda: shown.of(NAMES) == {"c1": "same", "c2": "DIFFERS", "c3": "same"})
-        path.write_text(before)
+        wait_until(lambda: configurations.compare_members(NAMES) == {"c1": "same", "c2": "DIFFERS", "c3": "same"})
+        path.write_text(original)
         assert isinstance(env.control.reconfigure(), Done)
-        until(lambda: shown.of(NAMES) == dict.fromkeys(NAMES, "same"))
+        wait_until(lambda: configurations.compare_members(NAMES) == dict.fromkeys(NAMES, "same"))

@@ -1,4 +1,4 @@
-"""The controller's listener: frames go to idle handlers, and clients wait in the kernel when none takes them."""
+"""The controller's listener passes frames to idle handlers and leaves excess clients in the backlog."""
 
 import contextlib
 import socket
@@ -7,29 +7,29 @@ import time
 import pytest
 
 from actors.net import reception
-from actors.net.reception import SERVE, Reception
-from flurm.otp.runtime.turns import Turns
+from actors.net.reception import SERVE, Acceptor
+from flurm.otp.runtime.turns import RunQueue
 
 FRAME = b"\0\0\0\4ping"
 
 
-class Handler:
+class FakeHandler:
     def __init__(self, status="running"):
-        self.status, self.told = status, []
-        self.put_info = self.told.append
+        self.status, self.messages = status, []
+        self.put_info = self.messages.append
 
 
 @pytest.fixture
 def listener():
-    turns = Turns()
-    listener = Reception(turns, "127.0.0.1", 0, max_message=1000)
+    turns = RunQueue()
+    listener = Acceptor(turns, "127.0.0.1", 0, max_message=1000)
     listener.open()
     yield listener
     listener.close()
     turns.close()
 
 
-def until(condition):
+def wait_until(condition):
     deadline_s = time.monotonic() + 30
     while not (value := condition()):
         assert time.monotonic() < deadline_s
@@ -37,28 +37,28 @@ def until(condition):
     return value
 
 
-def test_one_handler_is_woken_for_a_frame_that_comes_in_pieces_and_the_next_where_that_one_goes(listener):
-    first, second, suspended = Handler(), Handler(), Handler("suspended")
-    assert [listener.take(each) for each in (first, second, suspended)] == [None] * 3
+def test_complete_frame_wakes_one_handler_then_next_if_it_exits(listener):
+    first, second, suspended = FakeHandler(), FakeHandler(), FakeHandler("suspended")
+    assert [listener.take(handler) for handler in (first, second, suspended)] == [None] * 3
     with socket.create_connection(listener.address) as client:
         client.sendall(FRAME[:5])
-        until(lambda: listener.memory.held)
+        wait_until(lambda: listener.memory.used_bytes)
         client.sendall(FRAME[5:])
-        until(lambda: second.told)
-        assert (first.told, second.told, suspended.told) == ([], [SERVE], [SERVE])
-        listener.goes(second)
-        assert first.told == [SERVE]
+        wait_until(lambda: second.messages)
+        assert (first.messages, second.messages, suspended.messages) == ([], [SERVE], [SERVE])
+        listener.remove_handler(second)
+        assert first.messages == [SERVE]
         with (arrival := listener.take(first)).connection:
             assert arrival.data == b"ping"
 
 
-def test_clients_beyond_those_who_may_wait_are_accepted_when_there_is_room(listener, monkeypatch):
-    monkeypatch.setattr(reception, "MOST_WAITING", 2)
+def test_accepting_pauses_at_queue_limit_and_resumes(listener, monkeypatch):
+    monkeypatch.setattr(reception, "MAX_READY_REQUESTS", 2)
     with contextlib.ExitStack() as stack:
         for count in range(1, 6):
             stack.enter_context(socket.create_connection(listener.address)).sendall(FRAME)
-            until(lambda count=count: listener.counters.frames >= min(count, 2))
-            until(lambda count=count: count < 2 or not listener._accepts)
+            wait_until(lambda count=count: listener.counters.frames >= min(count, 2))
+            wait_until(lambda count=count: count < 2 or not listener._is_accepting)
         assert listener.counters.accepted < 5
         for _ in range(5):
-            until(lambda: listener.take(Handler())).connection.close()
+            wait_until(lambda: listener.take(FakeHandler())).connection.close()

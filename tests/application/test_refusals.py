@@ -1,4 +1,4 @@
-"""What commands say about arguments, files and places that are no good: a clear line, and no traceback."""
+"""Invalid arguments, files and directories produce a clear one-line error and no traceback."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from tests.application.controllers import write_config
 from tests.application.test_commands import flurm
 from tests.thorough import thorough_only
 
-FAILED, WRONG_USAGE = 1, 2
-REFUSED = [
+FAILED, USAGE_ERROR = 1, 2
+INVALID_COMMANDS = [
     ("start --config none", FAILED, "none: cannot read the file"),
     ("start --config noise", FAILED, "noise: not TOML"),
     ("foreground --config none", FAILED, "none: cannot read the file"),
     ("status --config none", FAILED, "none: cannot read the file"),
     ("simulate --plan noise", FAILED, "noise is not a valid fault plan"),
     ("simulate --plan empty", FAILED, "empty is not a valid fault plan"),
-    ("simulate --plan directory", WRONG_USAGE, "directory"),
-    ("simulate --minutes nan", WRONG_USAGE, "--minutes"),
-    ("simulate --minutes -1", WRONG_USAGE, "--minutes"),
-    ("simulate --seeds 0", WRONG_USAGE, "--seeds"),
-    ("simulate --jobs 0", WRONG_USAGE, "--jobs"),
+    ("simulate --plan directory", USAGE_ERROR, "directory"),
+    ("simulate --minutes nan", USAGE_ERROR, "--minutes"),
+    ("simulate --minutes -1", USAGE_ERROR, "--minutes"),
+    ("simulate --seeds 0", USAGE_ERROR, "--seeds"),
+    ("simulate --jobs 0", USAGE_ERROR, "--jobs"),
     ("simulate --minutes 0 --trace noise", FAILED, "noise: File exists"),
     ("storage check none", FAILED, "none contains no cluster state"),
     ("backup check noise", FAILED, "noise is damaged"),
@@ -43,10 +43,10 @@ REFUSED = [
 
 
 @pytest.fixture
-def place(tmp_path, monkeypatch):
-    """Where a command is typed: a file of noise, an empty one, a directory and an environment of Python."""
+def workdir(tmp_path, monkeypatch):
+    """Change into a directory with a binary file, an empty file, a subdirectory and a fake virtualenv."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("PYTHONHASHSEED", "0")  # else a simulation begins anew in this process's place
+    monkeypatch.setenv("PYTHONHASHSEED", "0")  # otherwise `flurm simulate` re-executes this process
     monkeypatch.setenv("FLURM_CONF", str(write_config(tmp_path)))
     Path("noise").write_bytes(bytes(range(256)))
     Path("empty").touch()
@@ -56,17 +56,17 @@ def place(tmp_path, monkeypatch):
     return tmp_path
 
 
-@pytest.mark.parametrize(("command", "status", "words"), REFUSED)
-def test_what_is_no_good_is_refused_in_a_clear_line(place, capsys, command, status, words):
+@pytest.mark.parametrize(("command", "status", "message"), INVALID_COMMANDS)
+def test_invalid_input_gives_one_line_error(workdir, capsys, command, status, message):
     assert main(command.split()) == status
-    said = capsys.readouterr().err
-    assert words in said.splitlines()[-1]
-    assert said.splitlines()[-1].startswith("Error: ")
-    assert len(said.splitlines()) == (1 if status == FAILED else 4)
+    stderr = capsys.readouterr().err
+    assert message in stderr.splitlines()[-1]
+    assert stderr.splitlines()[-1].startswith("Error: ")
+    assert len(stderr.splitlines()) == (1 if status == FAILED else 4)
 
 
 @pytest.mark.parametrize(
-    ("edited", "words"),
+    ("edited", "message"),
     [
         (
             '"faults": [{"at_s": 1, "kind": "powre", "target": "c1"}]',
@@ -77,15 +77,15 @@ def test_what_is_no_good_is_refused_in_a_clear_line(place, capsys, command, stat
         ('"controllers": 0', "0 controllers: expected 1 or more"),
     ],
 )
-def test_a_plan_that_was_edited_wrongly_is_refused_before_it_is_run(place, capsys, edited, words):
+def test_invalid_fault_plan_is_rejected_before_running(workdir, capsys, edited, message):
     Path("plan").write_text(f'{{"seed": 1, {edited}}}')
     assert main(["simulate", "--plan", "plan"]) == FAILED
-    assert words in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 @thorough_only
 @pytest.mark.parametrize(
-    ("keys", "words"),
+    ("settings", "message"),
     [
         ({"state_dir": "noise"}, "noise is a file, not a directory"),
         ({"state_dir": "s" * 120}, "too long for the control socket; use at most 96 bytes"),
@@ -94,47 +94,47 @@ def test_a_plan_that_was_edited_wrongly_is_refused_before_it_is_run(place, capsy
         ({"munge_key": "none"}, "munge_key"),
     ],
 )
-def test_a_start_that_cannot_be_says_which_key_to_change(place, keys, words):
-    config = write_config(place, **{"log_dir": str(place / "log"), **keys})
-    done = flurm("start", config=config)
-    assert done.returncode == FAILED
-    assert words in done.stderr
-    assert len(done.stderr.splitlines()) == 1
+def test_start_failure_names_setting_to_change(workdir, settings, message):
+    config = write_config(workdir, **{"log_dir": str(workdir / "log"), **settings})
+    result = flurm("start", config=config)
+    assert result.returncode == FAILED
+    assert message in result.stderr
+    assert len(result.stderr.splitlines()) == 1
 
 
 @thorough_only
-def test_a_start_without_a_place_for_the_nodes_jobs_fails(place):
-    config = write_config(place, embedded_node=True)
+def test_start_fails_with_unusable_spool_directory(workdir):
+    config = write_config(workdir, embedded_node=True)
     config.write_text(config.read_text() + '[flurm.slurmd]\nspool_dir = "noise"\n')
-    done = flurm("start", config=config)
-    assert done.returncode == FAILED
-    assert f"slurmd.spool_dir = '{place}/noise': the node daemon cannot use this spool directory" in done.stderr
+    result = flurm("start", config=config)
+    assert result.returncode == FAILED
+    assert f"slurmd.spool_dir = '{workdir}/noise': the node daemon cannot use this spool directory" in result.stderr
 
 
 @pytest.mark.parametrize("command", ["client-config", "squeue --help", "squeue -V", "--help", "slurmctld -V"])
-def test_a_full_disk_behind_standard_output_is_told(place, command, monkeypatch):
+def test_full_stdout_is_reported(workdir, command, monkeypatch):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     with Path("/dev/full").open("w") as full:
         program = [sys.executable, "-m", "flurm.cli.main", *command.split()]
-        done = subprocess.run(program, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False)
-    assert done.returncode == FAILED
-    assert done.stderr.endswith(": standard output: No space left on device\n") and done.stderr.count("\n") == 1
+        result = subprocess.run(program, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False)
+    assert result.returncode == FAILED
+    assert result.stderr.endswith(": standard output: No space left on device\n") and result.stderr.count("\n") == 1
 
 
-def test_a_full_disk_behind_both_streams_is_a_failure_like_any_other(monkeypatch):
+def test_full_stdout_and_stderr_exit_with_status_1(monkeypatch):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     with Path("/dev/full").open("w") as full:
-        done = subprocess.run([sys.executable, "-m", "flurm.cli.main", "-h"], stdout=full, stderr=full, check=False)
-    assert done.returncode == FAILED
+        result = subprocess.run([sys.executable, "-m", "flurm.cli.main", "-h"], stdout=full, stderr=full, check=False)
+    assert result.returncode == FAILED
 
 
-def test_a_daemon_names_the_whole_path_that_it_may_not_use(place):
+def test_daemon_error_names_full_unusable_path(workdir):
     program = [sys.executable, "-m", "flurm.cli.flurmd", "-D", "--log-file", "noise/x/flurmd.log"]
-    done = subprocess.run(program, capture_output=True, text=True, timeout=60, check=False)
-    assert (done.returncode, done.stderr) == (FAILED, "flurmd: noise/x: Not a directory\n")
+    result = subprocess.run(program, capture_output=True, text=True, timeout=60, check=False)
+    assert (result.returncode, result.stderr) == (FAILED, "flurmd: noise/x: Not a directory\n")
 
 
-def test_the_demonstration_says_what_is_in_its_way(place):
+def test_demo_reports_conflicting_file(workdir):
     Path(".demo").write_text("somebody's")
     with pytest.raises(SystemExit, match=r"cannot recreate .*/\.demo \(.*Not a directory.*\); remove it"):
         demo.main([])
@@ -142,16 +142,16 @@ def test_the_demonstration_says_what_is_in_its_way(place):
 
 
 @thorough_only
-def test_the_demonstration_stops_its_cluster_where_nobody_reads_on(place):
-    typed = f"{sys.executable} -m flurm.cli.demo | head -n 1"
-    done = subprocess.run(["sh", "-c", typed], capture_output=True, text=True, timeout=100, check=False)
-    assert (done.stdout, done.stderr) == ("$ flurm start\n", "")
-    assert flurm("status", config=place / ".demo" / "flurm.toml").returncode == FAILED
+def test_demo_stops_its_cluster_on_broken_pipe(workdir):
+    script = f"{sys.executable} -m flurm.cli.demo | head -n 1"
+    result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, timeout=100, check=False)
+    assert (result.stdout, result.stderr) == ("$ flurm start\n", "")
+    assert flurm("status", config=workdir / ".demo" / "flurm.toml").returncode == FAILED
 
 
-@pytest.mark.parametrize(("words", "is_told"), [(["audit"], True), (["eval", "accounting"], False)])
-def test_a_controller_that_is_too_old_for_a_command_is_said_to_be(monkeypatch, capsys, words, is_told):
-    answer = {"error": "NameError: name 'accounting' is not defined"}
-    monkeypatch.setattr("flurm.cli.common.evaluate", lambda *_, **__: answer)
-    assert main(words) == FAILED
-    assert ("older release" in capsys.readouterr().err) == is_told
+@pytest.mark.parametrize(("args", "expects_hint"), [(["audit"], True), (["eval", "accounting"], False)])
+def test_command_unknown_to_older_controller_is_explained(monkeypatch, capsys, args, expects_hint):
+    response = {"error": "NameError: name 'accounting' is not defined"}
+    monkeypatch.setattr("flurm.cli.common.evaluate", lambda *_, **__: response)
+    assert main(args) == FAILED
+    assert ("older release" in capsys.readouterr().err) == expects_hint

@@ -1,4 +1,4 @@
-"""In which order the controllers of a cluster change over to another release, and what happens when one fails."""
+"""The order in which a rolling upgrade switches controllers, and its handling of failures."""
 
 from __future__ import annotations
 
@@ -8,47 +8,47 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.cli import upgrade
-from flurm.cli.common import NoAnswer
-from flurm.cli.rolling import MemberFailed, Rolling, RollingFailed
+from flurm.cli.common import NoResponseError
+from flurm.cli.rolling import MemberError, RollingUpgrade, RollingUpgradeError
 
 
-class Fake:
-    """Three controllers; `broken` fails to do what it is asked, `slow` takes some looks to catch up."""
+class FakeCluster:
+    """Three fake controllers. `broken` fails to upgrade; `slow` needs several polls to catch up."""
 
     def __init__(self, leader="c1", broken=None, slow=None, digests=None, newest=1):
         self.leader, self.broken, self.slow = leader, broken, slow
         self.releases = dict.fromkeys(("c1", "c2", "c3"), "1.0")
-        self.before = dict.fromkeys(self.releases, "")
+        self.previous_releases = dict.fromkeys(self.releases, "")
         self.digests = digests or {}
         self.newest = newest
         self.silent = set()
-        self.behind = 3
-        self.did = []
+        self.lagging_polls = 3
+        self.actions = []
 
     def status(self):
         rows = []
         for name, release in self.releases.items():
             newest = self.newest if release == "2.0" else 1
             row = {"member": name, "release": release, "machine": f"1-{newest}", "applied": 100}
-            if name == self.slow and release == "2.0" and self.behind:
-                self.behind -= 1
+            if name == self.slow and release == "2.0" and self.lagging_polls:
+                self.lagging_polls -= 1
                 row["applied"] = 50
             rows.append({"member": name, "release": "?", "machine": "?"} if name in self.silent else row)
-        in_force = self.newest if set(self.releases.values()) == {"2.0"} else 1
-        return {"leader": self.leader, "machine_version": in_force, "members": rows}
+        active_version = self.newest if set(self.releases.values()) == {"2.0"} else 1
+        return {"leader": self.leader, "machine_version": active_version, "members": rows}
 
-    def run(self, member, what, where=""):
-        if what == "check":
+    def run(self, member, action, location=""):
+        if action == "check":
             return f"2.0 ({self.digests.get(member, 'aa')})"
-        if what == "before":
-            return self.before[member]
-        self.did.append((what, member, self.leader))
-        if member == self.broken and what == "upgrade":
-            raise MemberFailed(f"{member}: code_change failed")
-        if what == "rollback" and not self.before[member]:
-            raise MemberFailed(f"{member}: there is no release before")
-        self.before[member] = self.releases[member] if what == "upgrade" else ""
-        self.releases[member] = "2.0" if what == "upgrade" else "1.0"
+        if action == "before":
+            return self.previous_releases[member]
+        self.actions.append((action, member, self.leader))
+        if member == self.broken and action == "upgrade":
+            raise MemberError(f"{member}: code_change failed")
+        if action == "rollback" and not self.previous_releases[member]:
+            raise MemberError(f"{member}: there is no release before")
+        self.previous_releases[member] = self.releases[member] if action == "upgrade" else ""
+        self.releases[member] = "2.0" if action == "upgrade" else "1.0"
         return f"release {self.releases[member]} runs"
 
     def transfer(self, to):
@@ -56,130 +56,136 @@ class Fake:
         return f"{to} leads"
 
 
-def rolling(cluster):
-    said = []
+def make_upgrader(cluster):
+    """Return an upgrader with a virtual clock, and the list that collects its messages."""
+    messages = []
     clock = iter(range(10_000))
-    return Rolling(cluster, said.append, sleep=lambda _: None, now_s=lambda: next(clock)), said
+    return RollingUpgrade(cluster, messages.append, sleep=lambda _: None, now_s=lambda: next(clock)), messages
 
 
-def test_followers_go_first_and_the_leader_last_when_it_leads_no_more():
-    cluster = Fake(leader="c2", newest=2)
-    run, said = rolling(cluster)
-    run.upgrade("2.0")
-    assert cluster.did == [("upgrade", "c1", "c2"), ("upgrade", "c3", "c2"), ("upgrade", "c2", "c1")]
-    assert said[-1] == "state machine: version 2 is active"
-    assert "c1 leads" in said
+def test_followers_upgrade_first_and_leader_last_after_stepping_down():
+    cluster = FakeCluster(leader="c2", newest=2)
+    upgrader, messages = make_upgrader(cluster)
+    upgrader.upgrade("2.0")
+    assert cluster.actions == [("upgrade", "c1", "c2"), ("upgrade", "c3", "c2"), ("upgrade", "c2", "c1")]
+    assert messages[-1] == "state machine: version 2 is active"
+    assert "c1 leads" in messages
 
 
-def test_the_next_one_waits_until_the_one_before_has_caught_up():
-    cluster = Fake(slow="c2")
-    run, said = rolling(cluster)
-    run.upgrade("2.0")
-    assert cluster.behind == 0
-    assert said.index("c2: has caught up with the Raft log (entry 100)") < said.index("c3: release 2.0 runs")
+def test_next_member_waits_until_previous_has_caught_up():
+    cluster = FakeCluster(slow="c2")
+    upgrader, messages = make_upgrader(cluster)
+    upgrader.upgrade("2.0")
+    assert cluster.lagging_polls == 0
+    assert messages.index("c2: has caught up with the Raft log (entry 100)") < messages.index("c3: release 2.0 runs")
 
 
-@pytest.mark.parametrize(("broken", "undone"), [("c2", []), ("c3", ["c2"]), ("c1", ["c3", "c2"])])
-def test_when_one_fails_those_that_changed_over_go_back(broken, undone):
-    cluster = Fake(broken=broken)
-    run, _ = rolling(cluster)
-    with pytest.raises(RollingFailed, match=f"{broken}: code_change failed; all reachable controllers run the prev"):
-        run.upgrade("2.0")
-    assert [member for what, member, _ in cluster.did if what == "rollback"] == undone
-    assert set(cluster.releases.values()) == {"1.0"}
-
-
-def test_one_that_never_catches_up_takes_all_back():
-    cluster = Fake(slow="c3")
-    cluster.behind = 10_000
-    run, _ = rolling(cluster)
+@pytest.mark.parametrize(("broken", "rolled_back"), [("c2", []), ("c3", ["c2"]), ("c1", ["c3", "c2"])])
+def test_failure_rolls_back_upgraded_members(broken, rolled_back):
+    cluster = FakeCluster(broken=broken)
+    upgrader, _ = make_upgrader(cluster)
     with pytest.raises(
-        RollingFailed, match="c3 did not catch up with the Raft log: it has applied entry 50 after 30 s, expected 100"
+        RollingUpgradeError, match=f"{broken}: code_change failed; all reachable controllers run the prev"
     ):
-        run.upgrade("2.0")
+        upgrader.upgrade("2.0")
+    assert [member for action, member, _ in cluster.actions if action == "rollback"] == rolled_back
     assert set(cluster.releases.values()) == {"1.0"}
 
 
-def test_nothing_is_begun_where_the_release_is_not_the_same_everywhere_or_one_is_silent():
-    for cluster in (Fake(digests={"c3": "bb"}), Fake()):
+def test_member_that_never_catches_up_causes_full_rollback():
+    cluster = FakeCluster(slow="c3")
+    cluster.lagging_polls = 10_000
+    upgrader, _ = make_upgrader(cluster)
+    with pytest.raises(
+        RollingUpgradeError,
+        match="c3 did not catch up with the Raft log: it has applied entry 50 after 30 s, expected 100",
+    ):
+        upgrader.upgrade("2.0")
+    assert set(cluster.releases.values()) == {"1.0"}
+
+
+def test_upgrade_does_not_start_with_differing_release_or_silent_member():
+    for cluster in (FakeCluster(digests={"c3": "bb"}), FakeCluster()):
         cluster.silent = set() if cluster.digests else {"c3"}
-        run, _ = rolling(cluster)
-        with pytest.raises(RollingFailed, match=r"release files differ|c3 does not answer"):
-            run.upgrade("2.0")
-        assert cluster.did == []
+        upgrader, _ = make_upgrader(cluster)
+        with pytest.raises(RollingUpgradeError, match=r"release files differ|c3 does not answer"):
+            upgrader.upgrade("2.0")
+        assert cluster.actions == []
 
 
-def test_back_goes_the_same_way():
-    cluster = Fake()
-    rolling(cluster)[0].upgrade("2.0")
-    cluster.did.clear()
-    rolling(cluster)[0].rollback()
-    assert [(what, member) for what, member, _ in cluster.did] == [
+def test_rollback_also_switches_leader_last():
+    cluster = FakeCluster()
+    make_upgrader(cluster)[0].upgrade("2.0")
+    cluster.actions.clear()
+    make_upgrader(cluster)[0].rollback()
+    assert [(action, member) for action, member, _ in cluster.actions] == [
         ("rollback", "c1"), ("rollback", "c3"), ("rollback", "c2"),
     ]  # fmt: skip
     assert set(cluster.releases.values()) == {"1.0"}
 
 
 def upgraded_and_restarted(member, installed):
-    cluster = Fake()
-    rolling(cluster)[0].upgrade("2.0")
-    cluster.releases[member], cluster.before[member] = installed, ""
-    cluster.did.clear()
+    cluster = FakeCluster()
+    make_upgrader(cluster)[0].upgrade("2.0")
+    cluster.releases[member], cluster.previous_releases[member] = installed, ""
+    cluster.actions.clear()
     return cluster
 
 
 @pytest.mark.parametrize("member", ["c1", "c2", "c3"])
-def test_one_that_was_restarted_on_the_release_before_is_left_out_on_the_way_back(member):
+def test_rollback_skips_member_restarted_on_old_release(member):
     cluster = upgraded_and_restarted(member, "1.0")
-    rolling(cluster)[0].rollback()
+    make_upgrader(cluster)[0].rollback()
     assert set(cluster.releases.values()) == {"1.0"}
-    assert all(who not in (member, leader) for _, who, leader in cluster.did)
+    assert all(target not in (member, leader) for _, target, leader in cluster.actions)
 
 
 @pytest.mark.parametrize("member", ["c1", "c2"])
-def test_one_that_was_restarted_on_the_release_before_is_brought_up_to_the_others(member):
+def test_upgrade_switches_only_member_restarted_on_old_release(member):
     cluster = upgraded_and_restarted(member, "1.0")
-    rolling(cluster)[0].upgrade("2.0")
-    assert [(who, who == leader) for _, who, leader in cluster.did] == [(member, False)]
-    with pytest.raises(RollingFailed, match=r"release 2\.0 is already running"):
-        rolling(cluster)[0].upgrade("2.0")
+    make_upgrader(cluster)[0].upgrade("2.0")
+    assert [(target, target == leader) for _, target, leader in cluster.actions] == [(member, False)]
+    with pytest.raises(RollingUpgradeError, match=r"release 2\.0 is already running"):
+        make_upgrader(cluster)[0].upgrade("2.0")
 
 
-def test_none_goes_back_where_one_was_restarted_on_the_new_release():
+def test_rollback_is_rejected_if_member_was_restarted_on_new_release():
     cluster = upgraded_and_restarted("c3", "2.0")
-    with pytest.raises(RollingFailed, match=r"c3 \(runs 2.0\) cannot roll back .* Install 1.0 on that controller"):
-        rolling(cluster)[0].rollback()
-    assert cluster.did == []
+    with pytest.raises(
+        RollingUpgradeError, match=r"c3 \(runs 2.0\) cannot roll back .* Install 1.0 on that controller"
+    ):
+        make_upgrader(cluster)[0].rollback()
+    assert cluster.actions == []
 
 
-def test_ctrl_c_says_how_to_go_on_and_a_second_try_heeds_the_step_that_ended_meanwhile():
-    class Interrupted(Fake):
-        def run(self, member, what, where=""):
-            if (member, what) == ("c3", "upgrade"):
+def test_interrupted_upgrade_prints_advice_and_can_be_repeated():
+    class InterruptedCluster(FakeCluster):
+        def run(self, member, action, location=""):
+            if (member, action) == ("c3", "upgrade"):
                 raise KeyboardInterrupt
-            if what == "check" and self.did:
+            if action == "check" and self.actions:
                 self.releases["c3"] = "2.0"
-            return super().run(member, what, where)
+            return super().run(member, action, location)
 
-    cluster = Interrupted()
-    run, said = rolling(cluster)
+    cluster = InterruptedCluster()
+    upgrader, messages = make_upgrader(cluster)
     with pytest.raises(KeyboardInterrupt):
-        run.upgrade("2.0")
-    assert "Repeat the command, or roll back" in said[-1]
-    run, said = rolling(cluster)
+        upgrader.upgrade("2.0")
+    assert "Repeat the command, or roll back" in messages[-1]
+    upgrader, messages = make_upgrader(cluster)
     with contextlib.suppress(KeyboardInterrupt):
-        run.upgrade("2.0")
+        upgrader.upgrade("2.0")
     assert set(cluster.releases.values()) == {"2.0"}
 
 
-@pytest.mark.parametrize("said", ["c3: nobody there", "nobody there"])
-def test_a_member_that_fails_is_named_once(monkeypatch, said):
-    monkeypatch.setattr(upgrade, "evaluate", lambda *_, **__: {"error": said})
-    with pytest.raises(MemberFailed, match=r"^c3: nobody there$"):
-        upgrade._Running(None).run("c3", "check")
+@pytest.mark.parametrize("error", ["c3: nobody there", "nobody there"])
+def test_error_names_failing_member_once(monkeypatch, error):
+    monkeypatch.setattr(upgrade, "evaluate", lambda *_, **__: {"error": error})
+    with pytest.raises(MemberError, match=r"^c3: nobody there$"):
+        upgrade._ControlSocketClient(None).run("c3", "check")
 
 
-def through_console(monkeypatch, cluster):
+def make_console_client(monkeypatch, cluster):
     """Return the command's own cluster client, with its console expressions evaluated against `cluster`."""
     names = {
         "fleet": cluster,
@@ -193,21 +199,21 @@ def through_console(monkeypatch, cluster):
             return {"error": str(error)}
 
     monkeypatch.setattr(upgrade, "evaluate", evaluate)
-    return upgrade._Running(None)
+    return upgrade._ControlSocketClient(None)
 
 
-class TimingOut(Fake):
+class TimingOutCluster(FakeCluster):
     """A cluster in which the upgrade of c3 times out, and completes after `polls` status requests."""
 
     def __init__(self, polls, error):
         super().__init__()
         self.polls, self.error, self.is_pending = polls, error, False
 
-    def run(self, member, what, where=""):
-        if (member, what) == ("c3", "upgrade"):
+    def run(self, member, action, location=""):
+        if (member, action) == ("c3", "upgrade"):
             self.is_pending = True
             raise self.error
-        return super().run(member, what, where)
+        return super().run(member, action, location)
 
     def status(self):
         self.polls -= self.is_pending
@@ -217,33 +223,33 @@ class TimingOut(Fake):
         return super().status()
 
 
-TIMEOUTS = [TimeoutError("no result in 60 s"), NoAnswer("the controller has not answered in time")]
+TIMEOUTS = [TimeoutError("no result in 60 s"), NoResponseError("the controller has not answered in time")]
 
 
 @pytest.mark.parametrize("error", TIMEOUTS)
 def test_upgrade_continues_when_a_controller_finishes_after_the_timeout(monkeypatch, error):
-    cluster = TimingOut(5, error)
-    rolling(through_console(monkeypatch, cluster))[0].upgrade("2.0")
+    cluster = TimingOutCluster(5, error)
+    make_upgrader(make_console_client(monkeypatch, cluster))[0].upgrade("2.0")
     assert set(cluster.releases.values()) == {"2.0"}
 
 
 @pytest.mark.parametrize("error", TIMEOUTS)
 def test_full_rollback_is_not_reported_while_an_upgrade_may_still_finish(monkeypatch, error):
-    cluster = TimingOut(10_000, error)
-    with pytest.raises(RollingFailed, match=r"rollback is incomplete: c3 may still switch to release 2\.0"):
-        rolling(through_console(monkeypatch, cluster))[0].upgrade("2.0")
+    cluster = TimingOutCluster(10_000, error)
+    with pytest.raises(RollingUpgradeError, match=r"rollback is incomplete: c3 may still switch to release 2\.0"):
+        make_upgrader(make_console_client(monkeypatch, cluster))[0].upgrade("2.0")
     assert set(cluster.releases.values()) == {"1.0"}
 
 
 def test_controller_that_fails_after_switching_is_rolled_back_too():
-    class FailingLate(Fake):
-        def run(self, member, what, where=""):
-            reply = super().run(member, what, where)
-            if (member, what) == ("c3", "upgrade"):
-                raise MemberFailed("c3: failed after the switch")
+    class FailingLate(FakeCluster):
+        def run(self, member, action, location=""):
+            reply = super().run(member, action, location)
+            if (member, action) == ("c3", "upgrade"):
+                raise MemberError("c3: failed after the switch")
             return reply
 
     cluster = FailingLate()
-    with pytest.raises(RollingFailed):
-        rolling(cluster)[0].upgrade("2.0")
+    with pytest.raises(RollingUpgradeError):
+        make_upgrader(cluster)[0].upgrade("2.0")
     assert set(cluster.releases.values()) == {"1.0"}

@@ -1,35 +1,35 @@
-"""What counts against a node that does not answer."""
+"""Counting of missed heartbeats and unanswered requests for each node."""
 
-from actors.net.silences import Silence, Silences
-
-
-def test_a_heartbeat_counts_once_however_many_questions_go_unanswered():
-    silences = Silences()
-    assert silences.unanswered("n1") == Silence(questions=1, heartbeats=0)
-    silences.beat(["n1"])
-    silences.unanswered("n1")
-    assert silences.unanswered("n1") == Silence(questions=3, heartbeats=1)
+from actors.net.silences import HeartbeatTracker, MissedResponses
 
 
-def test_an_answer_ends_a_silence_and_settles_the_heartbeat():
-    silences = Silences()
-    silences.beat(["n1"])
-    silences.unanswered("n1").marked = True
-    silences.beat(["n1"])
-    assert [silences.heard("n1"), silences.heard("n1")] == [True, False]
-    assert silences.unanswered("n1") == Silence(questions=1, heartbeats=0)
+def test_heartbeat_counts_once_regardless_of_unanswered_requests():
+    tracker = HeartbeatTracker()
+    assert tracker.record_miss("n1") == MissedResponses(requests=1, heartbeats=0)
+    tracker.start_round(["n1"])
+    tracker.record_miss("n1")
+    assert tracker.record_miss("n1") == MissedResponses(requests=3, heartbeats=1)
 
 
-def test_nothing_counts_against_a_node_that_powers_up():
-    silences = Silences()
-    silences.unanswered("n1")
-    silences.excuse("n1")
-    assert not silences.heard("n1")
+def test_response_resets_counts_and_satisfies_heartbeat():
+    tracker = HeartbeatTracker()
+    tracker.start_round(["n1"])
+    tracker.record_miss("n1").marked = True
+    tracker.start_round(["n1"])
+    assert [tracker.record_response("n1"), tracker.record_response("n1")] == [True, False]
+    assert tracker.record_miss("n1") == MissedResponses(requests=1, heartbeats=0)
 
 
-def test_a_heartbeat_forgets_nodes_that_are_gone():
-    silences = Silences()
+def test_counts_are_cleared_for_node_that_is_powering_up():
+    tracker = HeartbeatTracker()
+    tracker.record_miss("n1")
+    tracker.reset("n1")
+    assert not tracker.record_response("n1")
+
+
+def test_heartbeat_drops_deleted_nodes():
+    tracker = HeartbeatTracker()
     for name in ("n1", "gone"):
-        silences.unanswered(name)
-    silences.beat(["n1"])
-    assert list(silences.by_node) == ["n1"]
+        tracker.record_miss(name)
+    tracker.start_round(["n1"])
+    assert list(tracker.by_node) == ["n1"]

@@ -1,23 +1,25 @@
-"""What is slow to arrive, and arrives, is not given up."""
+"""A slow transfer between controllers is not abandoned while it makes progress."""
 
 import hashlib
 from types import SimpleNamespace
 
 from actors.net import blob_exchange
-from flurm.storage.copying import serve
+from flurm.storage.copying import read_blob_chunks
 
 
-def test_scripts_are_brought_for_as_long_as_they_keep_coming(monkeypatch):
-    theirs = {hashlib.sha256(content).hexdigest(): content for content in (b"%d" % n for n in range(100, 200))}
-    own, clock = {}, SimpleNamespace(now_s=0)
+def test_script_fetch_continues_while_making_progress(monkeypatch):
+    remote = {hashlib.sha256(content).hexdigest(): content for content in (b"%d" % n for n in range(100, 200))}
+    local, clock = {}, SimpleNamespace(now_s=0)
     clock.monotonic = lambda: clock.now_s
 
-    def call(_whom, _kind, payload, _timeout_s):
+    def call(_peer, _kind, payload, _timeout_s):
         clock.now_s += 5
-        return blob_exchange._encoder.encode(serve(theirs, blob_exchange._wanted.decode(payload), most_bytes=3))
+        return blob_exchange._encoder.encode(
+            read_blob_chunks(remote, blob_exchange._request_decoder.decode(payload), max_bytes=3)
+        )
 
-    monkeypatch.setattr(blob_exchange, "blobs_of", lambda _: set(theirs))
-    blobs = SimpleNamespace(missing=set, keep=own.update, sync=lambda: None)
+    monkeypatch.setattr(blob_exchange, "referenced_blobs", lambda _: set(remote))
+    blobs = SimpleNamespace(missing=set, stage=local.update, sync=lambda: None)
     published = SimpleNamespace(cluster=None, leader="b", members=SimpleNamespace(members={"a", "b"}))
-    blob_exchange.BlobExchange("a", SimpleNamespace(call=call), blobs, published, clock).bring()
-    assert own == theirs
+    blob_exchange.BlobSync("a", SimpleNamespace(call=call), blobs, published, clock).fetch_missing()
+    assert local == remote

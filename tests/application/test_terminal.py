@@ -1,4 +1,4 @@
-"""What users write orders nobody's terminal about; files and programs get it byte for byte."""
+"""Control characters in user input are masked on terminals, and passed unchanged to files and pipes."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ import pytest
 import structlog
 
 from flurm.cli.daemons import logs
-from flurm.console.show import text
-from flurm.console.visible import visible
-from flurm.observer.application import _cell
+from flurm.console.show import format_value
+from flurm.console.visible import sanitize_text
+from flurm.observer.application import _text_cell
 from tests.faults.daemons import Daemons
 
 NAME = "a\x1b[2J\nb\u202ec"
-SHOWN = "a?[2J?b?c"
+ESCAPED_NAME = "a?[2J?b?c"
 
 
 @pytest.fixture(scope="module")
@@ -28,40 +28,40 @@ def cluster():
         yield cluster
 
 
-def on_a_terminal(cluster, *words):
-    """What a command prints where its output is a terminal."""
-    ours, theirs = pty.openpty()
-    command = [sys.executable, "-m", "flurm.client.main", *words]
-    subprocess.run(command, env={**os.environ, "FLURM_CONF": str(cluster.config)}, stdout=theirs, check=True)
-    os.close(theirs)
-    found = b""
+def run_on_terminal(cluster, *args):
+    """Run a client command with stdout on a pseudo-terminal and return its output."""
+    primary, secondary = pty.openpty()
+    command = [sys.executable, "-m", "flurm.client.main", *args]
+    subprocess.run(command, env={**os.environ, "FLURM_CONF": str(cluster.config)}, stdout=secondary, check=True)
+    os.close(secondary)
+    output = b""
     try:
-        while data := os.read(ours, 65536):
-            found += data
-    except OSError:  # all is read, and nobody is at the other end
+        while data := os.read(primary, 65536):
+            output += data
+    except OSError:  # end of output: the other side is closed
         pass
-    os.close(ours)
-    return found.decode().replace("\r\n", "\n")
+    os.close(primary)
+    return output.decode().replace("\r\n", "\n")
 
 
-def test_a_terminal_is_shown_names_without_orders_and_others_get_the_name(cluster):
-    assert on_a_terminal(cluster, "squeue", "-h", "-o", "%j|") == f"{SHOWN}|\n"
-    assert f"JobName={SHOWN}\n" in on_a_terminal(cluster, "scontrol", "show", "job", "1")
+def test_job_name_is_escaped_on_terminal_but_not_in_pipe(cluster):
+    assert run_on_terminal(cluster, "squeue", "-h", "-o", "%j|") == f"{ESCAPED_NAME}|\n"
+    assert f"JobName={ESCAPED_NAME}\n" in run_on_terminal(cluster, "scontrol", "show", "job", "1")
     assert cluster.run("squeue", "-h", "-o", "%j|").stdout == f"{NAME}|\n"
 
 
-def test_a_script_is_written_as_it_is(cluster):
-    assert on_a_terminal(cluster, "scontrol", "write", "batch_script", "1", "-") == "#!/bin/sh\necho '\x1b'\n"
+def test_batch_script_is_written_unescaped(cluster):
+    assert run_on_terminal(cluster, "scontrol", "write", "batch_script", "1", "-") == "#!/bin/sh\necho '\x1b'\n"
 
 
-def test_the_console_and_the_observer_show_the_same():
-    assert text([{"name": NAME}]) == f"name\n{SHOWN}"
-    assert text("two\nlines\x1b") == "two\nlines?"
-    assert _cell("[/b]" + NAME).plain == "[/b]" + SHOWN
-    assert visible("größe") == "größe"
+def test_console_and_observer_escape_control_characters():
+    assert format_value([{"name": NAME}]) == f"name\n{ESCAPED_NAME}"
+    assert format_value("two\nlines\x1b") == "two\nlines?"
+    assert _text_cell("[/b]" + NAME).plain == "[/b]" + ESCAPED_NAME
+    assert sanitize_text("größe") == "größe"
 
 
-def test_nothing_that_is_logged_on_a_terminal_begins_a_line_of_its_own():
+def test_logged_value_cannot_forge_line_on_terminal():
     terminal = io.StringIO()
     logs.configure("info", terminal, terminal=True)
     structlog.get_logger("x").warning("request refused", reason="x\n2026 [error] forged\x1b[1m")

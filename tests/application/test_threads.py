@@ -1,57 +1,57 @@
-"""Every thread of a controller is in its tree: a process's, or below whoever owns it."""
+"""Every controller thread appears in the supervision tree, as a process or under its owner."""
 
 import ast
 import threading
 from pathlib import Path
 
 import flurm
-from flurm.threads import ProcessThread, by_owner
-from tests.application.three import Three
+from flurm.threads import ProcessThread, count_threads_by_owner
+from tests.application.three import ThreeControllers
 from tests.faults.daemons import Daemons
 from tests.thorough import thorough_only
 
 SOURCE = Path(flurm.__file__).parents[1]
-BEGIN_THREADS = {"threading.Thread", "threading.Timer", "ThreadPoolExecutor"}
+THREAD_CONSTRUCTORS = {"threading.Thread", "threading.Timer", "ThreadPoolExecutor"}
 
 
-def counted(row):
-    """Threads that a row of the tree and all below it account for."""
+def count_threads(row):
+    """Return the number of threads that a tree row and its descendants account for."""
     return (
         (row["pid"] is not None and not row["dispatched"])
         + sum(row["threads"].values())
-        + sum(map(counted, row["children"]))
+        + sum(map(count_threads, row["children"]))
     )
 
 
 @thorough_only
-def test_the_tree_accounts_for_every_thread_that_the_kernel_knows_of():
+def test_tree_accounts_for_every_kernel_thread():
     with Daemons() as cluster:
-        cluster.await_node()
-        cluster.await_end({cluster.client.submit("true")})
+        cluster.wait_for_node()
+        cluster.wait_for_jobs({cluster.client.submit("true")})
         cluster.evaluate("versions()")
 
-        def same():
-            known = sum(counted(root) for root in cluster.ask_http("/api/tree"))
-            return known == len(list(Path(f"/proc/{cluster.controller.pid}/task").iterdir()))
+        def counts_match():
+            in_tree = sum(count_threads(root) for root in cluster.fetch_json("/api/tree"))
+            return in_tree == len(list(Path(f"/proc/{cluster.controller.pid}/task").iterdir()))
 
         names = "[each.name for each in __import__('threading').enumerate()]"
-        assert cluster.await_that("the tree has all threads", same, 10), cluster.evaluate(names)
-        (root,) = cluster.ask_http("/api/tree")
+        assert cluster.wait_until("the tree has all threads", counts_match, 10), cluster.evaluate(names)
+        (root,) = cluster.fetch_json("/api/tree")
         core = next(child for child in root["children"] if child["id"] == "flurm_core_sup")
         threads = {child["id"]: child["threads"] for child in core["children"]}
         assert threads["flurm_consensus"] == {"writes the Raft log": 1}
         assert "sends requests to nodes" in threads["flurm_node_manager"]
         assert root["threads"]["waits for a shutdown request"] == 1
-        shown = cluster.run("tree").stdout
-        assert "writes the Raft log" in shown and "reads partially received requests" in shown
+        output = cluster.run("tree").stdout
+        assert "writes the Raft log" in output and "reads partially received requests" in output
 
 
-def test_threads_between_controllers_say_what_they_are_for(tmp_path):
+def test_peer_threads_are_named_after_their_purpose(tmp_path):
     before = set(threading.enumerate())
-    with Three(tmp_path):
-        others = {each for each in threading.enumerate() if not isinstance(each, ProcessThread)} - before
-        assert not [each.name for each in others if ": " not in each.name]
-        purposes = {purpose for owned in by_owner().values() for purpose in owned}
+    with ThreeControllers(tmp_path):
+        new_threads = {thread for thread in threading.enumerate() if not isinstance(thread, ProcessThread)} - before
+        assert not [thread.name for thread in new_threads if ": " not in thread.name]
+        purposes = {purpose for owned in count_threads_by_owner().values() for purpose in owned}
         assert {
             "maintains the raft connection to controller c2",
             "maintains the call connection to controller c3",
@@ -60,13 +60,16 @@ def test_threads_between_controllers_say_what_they_are_for(tmp_path):
 
 
 @thorough_only
-def test_no_daemon_begins_a_thread_without_a_name():
-    """Also where no test comes by. One that must, as a library wants its own kind, gives it a name."""
-    named = {"flurm/threads.py", "flurm/api/crew.py", "actors/net/job_submit/chain.py"}
-    found = set()
+def test_daemons_start_no_unnamed_threads():
+    """Check the source, to cover untested paths too.
+
+    The allowed files create threads directly, for example because a library requires it, and name them explicitly.
+    """
+    allowed = {"flurm/threads.py", "flurm/api/crew.py", "actors/net/job_submit/chain.py"}
+    paths = set()
     for package in ("actors", "flurm", "supervisors"):
         for path in (SOURCE / package).rglob("*.py"):
             calls = [node.func for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Call)]
-            if any(ast.unparse(each) in BEGIN_THREADS for each in calls):
-                found.add(str(path.relative_to(SOURCE)))
-    assert found <= named
+            if any(ast.unparse(callee) in THREAD_CONSTRUCTORS for callee in calls):
+                paths.add(str(path.relative_to(SOURCE)))
+    assert paths <= allowed

@@ -1,42 +1,46 @@
-"""Allocations that nobody waits for at a port: Slurm's `salloc -I` and `srun -I` open none, nor does a REST client."""
+"""Allocations without a response port, as requested by Slurm's `salloc -I`, `srun -I` and REST clients."""
 
 import pytest
 
 from actors.net import agent
 from flurm.config.records import Config
 from flurm.core import commands as c
-from flurm.core.effects import CallSruns
+from flurm.core.effects import NotifySruns
 from flurm.core.records.enums import JobState
 from protocol.constants import MessageType
-from tests.bridge.sent import ask, context, description
+from tests.bridge.sent import dispatch_request, make_job_description, make_request_context
 from tests.core.world import World
-from tests.surroundings import surroundings
+from tests.surroundings import make_controller_env
 
 
-def allocated(world, waited_s=0, **fields):
-    record = description(script=None, environment=[], alloc_resp_port=0, **fields)
-    job = world.do(ask(MessageType.REQUEST_RESOURCE_ALLOCATION, record, context()).command).job_id
+def allocate(world, waited_s=0, **fields):
+    record = make_job_description(script=None, environment=[], alloc_resp_port=0, **fields)
+    job = world.do(
+        dispatch_request(MessageType.REQUEST_RESOURCE_ALLOCATION, record, make_request_context()).command
+    ).job_id
     world.now_s = world.job(job).submit_s + waited_s
     assert world.schedule() == [job]
     return job
 
 
 @pytest.mark.parametrize(("fields", "waited_s"), [({"immediate": 1, "other_port": 4002}, 0), ({}, 60)])
-def test_nothing_is_launched_and_nobody_is_called_and_the_job_stays(fields, waited_s):
+def test_allocation_is_kept_without_launch_or_callback(fields, waited_s):
     world, sent = World(), []
-    job = allocated(world, waited_s, **fields)
-    env = surroundings(config=Config(), call_node=pytest.fail)
-    agent.carry_out(agent.Task(agent.Kind.LAUNCH, "n1", job), 0, world.cluster, env, sent.append)
-    assert (sent[0].done, [type(each) for each in sent[0].commands]) == (True, [c.LaunchDone])
+    job = allocate(world, waited_s, **fields)
+    env = make_controller_env(config=Config(), call_node=pytest.fail)
+    agent.run_task(agent.AgentTask(agent.TaskKind.LAUNCH, "n1", job), 0, world.cluster, env, sent.append)
+    assert (sent[0].done, [type(command) for command in sent[0].commands]) == (True, [c.LaunchDone])
 
 
-def test_who_has_not_waited_hears_of_the_end_all_the_same():
+def test_immediate_client_is_still_notified_of_job_end():
     world = World()
-    world.kill(allocated(world, immediate=1, other_port=4002))
-    assert [srun.port for each in world.effects if isinstance(each, CallSruns) for srun, _ in each.sruns] == [4002]
+    world.kill(allocate(world, immediate=1, other_port=4002))
+    assert [srun.port for effect in world.effects if isinstance(effect, NotifySruns) for srun, _ in effect.sruns] == [
+        4002
+    ]
 
 
-def test_it_is_no_batch_job_and_never_goes_back_to_the_queue():
+def test_allocation_is_not_batch_and_cannot_be_requeued():
     world = World()
-    job = world.job(allocated(world, immediate=1))
-    assert (job.state, job.is_batch, job.may_begin_anew) == (JobState.RUNNING, False, False)
+    job = world.job(allocate(world, immediate=1))
+    assert (job.state, job.is_batch, job.can_requeue) == (JobState.RUNNING, False, False)

@@ -1,30 +1,30 @@
-"""Which release `flurm upgrade RELEASE` means."""
+"""Resolution of the RELEASE argument of `flurm upgrade`."""
 
 import os
 
 import pytest
 
-from flurm.cli.upgrade import place_of
+from flurm.cli.upgrade import resolve_release
 
 
 @pytest.fixture
-def here(tmp_path, monkeypatch):
-    """The current directory, with something called 0.2.0 in it."""
+def cwd(tmp_path, monkeypatch):
+    """Change into a directory that contains a subdirectory named 0.2.0."""
     (tmp_path / "0.2.0").mkdir()
     monkeypatch.chdir(tmp_path)
     return tmp_path
 
 
-def test_a_directory_is_meant_wherever_it_lies(here):
-    assert place_of("0.2.0", here / "none") == place_of("./0.2.0", here) == str(here / "0.2.0")
+def test_directory_argument_resolves_to_absolute_path(cwd):
+    assert resolve_release("0.2.0", cwd / "none") == resolve_release("./0.2.0", cwd) == str(cwd / "0.2.0")
 
 
-def test_a_version_that_lies_ready_is_not_taken_from_the_current_directory(here):
-    assert place_of("0.2.0", here) == "0.2.0"
+def test_staged_version_takes_precedence_over_current_directory(cwd):
+    assert resolve_release("0.2.0", cwd) == "0.2.0"
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to give a directory away")
-def test_a_version_is_not_taken_from_where_another_user_has_put_it(here):
-    os.chown(here / "0.2.0", 4711, 4711)
-    assert place_of("0.2.0", here / "none") == "0.2.0"
-    assert place_of("./0.2.0", here / "none") == str(here / "0.2.0")
+def test_bare_version_ignores_directory_owned_by_another_user(cwd):
+    os.chown(cwd / "0.2.0", 4711, 4711)
+    assert resolve_release("0.2.0", cwd / "none") == "0.2.0"
+    assert resolve_release("./0.2.0", cwd / "none") == str(cwd / "0.2.0")

@@ -13,9 +13,9 @@ from flurm.otp import debug
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import JobInfoRequest
-from tests.application.controllers import until
+from tests.application.controllers import wait_until
 from tests.application.users import ALICE, BOB, client_of, shared_controller, submit
-from tests.faults.daemons import Refused
+from tests.faults.daemons import RpcRejectedError
 
 HANDLERS, QUEUED, MEMORY = 64, 96, 1 << 20
 
@@ -37,15 +37,15 @@ def unread_listings(application, count):
     alice, service = client_of(application, ALICE), application.system.env.service
     with contextlib.ExitStack() as stack:
         for _ in range(count):
-            until(lambda: application.listener.waiting() < 8)  # A crowd of silent connections would be displaced.
+            wait_until(lambda: application.listener.partial_count() < 8)  # Too many idle connections would be evicted.
             reader = stack.enter_context(socket.socket())
             reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             reader.connect(alice.address)
             request = MessageType.REQUEST_JOB_INFO, JobInfoRequest(), alice.version, alice.signer, time.time()
             reader.sendall(rpc.make_request(*request))
-        until(lambda: service.pool.blocked >= HANDLERS, 30)
+        wait_until(lambda: service.pool.blocked >= HANDLERS, 30)
         yield service
-    until(lambda: service.shares.handlers.total == service.shares.queued.total == 0, 30)
+    wait_until(lambda: service.shares.handlers.total == service.shares.queued.total == 0, 30)
 
 
 @contextlib.contextmanager
@@ -61,8 +61,8 @@ def stalled_commits(application):
 def test_user_who_fills_handlers_and_queue_is_the_only_one_rejected(application):
     with unread_listings(application, HANDLERS + QUEUED) as service:
         assert submit(application, BOB, priority=0, timeout_s=10)
-        until(lambda: service.shares.queued.total == QUEUED)
-        with pytest.raises(Refused) as refusal:
+        wait_until(lambda: service.shares.queued.total == QUEUED)
+        with pytest.raises(RpcRejectedError) as refusal:
             client_of(application, ALICE).ping()
         assert refusal.value.code == Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF
 
@@ -70,38 +70,40 @@ def test_user_who_fills_handlers_and_queue_is_the_only_one_rejected(application)
 def test_request_beyond_the_share_of_handlers_is_served_later(application):
     with ThreadPoolExecutor(1) as thread, unread_listings(application, HANDLERS) as service:
         queued = thread.submit(submit, application, ALICE, priority=0)
-        until(lambda: service.shares.queued.total == 1)
+        wait_until(lambda: service.shares.queued.total == 1)
     assert queued.result() in client_of(application, ALICE).jobs()
 
 
-def test_second_user_may_wait_for_a_commit_when_the_first_has_all_places(application):
-    door = application.system.env.service.door
+def test_second_user_is_admitted_when_first_holds_all_slots(application):
+    admission = application.system.env.service.admission
     with stalled_commits(application) as threads:
-        jobs = [threads.submit(submit, application, ALICE, priority=0) for _ in range(door.most)]
-        until(lambda: len(door) == door.most)
+        jobs = [threads.submit(submit, application, ALICE, priority=0) for _ in range(admission.limit)]
+        wait_until(lambda: len(admission) == admission.limit)
         jobs.append(threads.submit(submit, application, BOB, priority=0))
-        until(lambda: len(door) > door.most or jobs[-1].done())
-    assert len({job.result() for job in jobs}) == door.most + 1
+        wait_until(lambda: len(admission) > admission.limit or jobs[-1].done())
+    assert len({job.result() for job in jobs}) == admission.limit + 1
 
 
 def test_waiting_requests_of_one_user_leave_memory_for_others(application):
-    door = application.system.env.service.door
+    admission = application.system.env.service.admission
     with stalled_commits(application) as threads:
         threads.submit(submit, application, ALICE, "#" * 770_000, priority=0)
-        until(lambda: len(door) == 1)
-        too_much = threads.submit(submit, application, ALICE, "#" * 260_000, priority=0)
-        until(lambda: len(door) == 2 or (too_much.done() and application.listener.memory.held < 800_000))
-        of_bob = threads.submit(submit, application, BOB, "#" * 40_000, priority=0)
-        until(lambda: of_bob.done() or (too_much.done() and len(door) == 2))
-    assert of_bob.result()
-    assert too_much.exception().code == Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF
+        wait_until(lambda: len(admission) == 1)
+        excess_job = threads.submit(submit, application, ALICE, "#" * 260_000, priority=0)
+        wait_until(
+            lambda: len(admission) == 2 or (excess_job.done() and application.listener.memory.used_bytes < 800_000)
+        )
+        bob_job = threads.submit(submit, application, BOB, "#" * 40_000, priority=0)
+        wait_until(lambda: bob_job.done() or (excess_job.done() and len(admission) == 2))
+    assert bob_job.result()
+    assert excess_job.exception().code == Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF
 
 
 def test_queued_requests_count_against_max_connections(application):
     listener = application.listener
     with unread_listings(application, HANDLERS + QUEUED) as service, contextlib.ExitStack() as idle:
-        until(lambda: service.shares.queued.total == QUEUED)
+        wait_until(lambda: service.shares.queued.total == QUEUED)
         displaced = listener.counters.dropped["displaced"]
         for _ in range(QUEUED):
             idle.enter_context(socket.create_connection(listener.address))
-        until(lambda: listener.counters.dropped["displaced"] > displaced)
+        wait_until(lambda: listener.counters.dropped["displaced"] > displaced)

@@ -1,11 +1,11 @@
-"""The power that a node draws, which slurmd tells only when it is asked."""
+"""Node power consumption, which slurmd reports only on request."""
 
 import time
 from types import SimpleNamespace
 
 import pytest
 
-from actors.net.agent import Course, Kind, Task
+from actors.net.agent import AgentTask, TaskKind, TaskRun
 from flurm.bridge.shown.nodes import node_info
 from flurm.config import load
 from flurm.core.records.enums import NodeState
@@ -14,28 +14,29 @@ from flurm.net import rpc
 from protocol.constants import MessageType
 from protocol.messages import AcctGatherEnergy, AcctGatherNodeResponse, PingResponse
 from protocol.versions import NEWEST
-from tests.bridge.test_steps import a_job_of_two_nodes
+from tests.bridge.test_steps import make_two_node_job
 
 SENSORS = AcctGatherNodeResponse("n1", [AcctGatherEnergy(current_watts=200, ave_watts=150)])
-DRAWN = rpc.Answer(None, MessageType.RESPONSE_ACCT_GATHER_UPDATE, SENSORS)
+ENERGY_RESPONSE = rpc.RpcResponse(None, MessageType.RESPONSE_ACCT_GATHER_UPDATE, SENSORS)
 
 
 @pytest.mark.keys("AcctGatherNodeFreq")
 @pytest.mark.parametrize(
-    ("every_s", "came", "watts"), [(30, DRAWN, (200, 150)), (30, rpc.NoAnswer("hangs"), (0, 0)), (0, DRAWN, (0, 0))]
+    ("interval_s", "outcome", "watts"),
+    [(30, ENERGY_RESPONSE, (200, 150)), (30, rpc.NoResponseError("hangs"), (0, 0)), (0, ENERGY_RESPONSE, (0, 0))],
 )
-def test_a_heartbeat_brings_it_where_the_site_wants_that_and_counts_without_it(tmp_path, every_s, came, watts):
+def test_heartbeat_fetches_power_if_configured_and_succeeds_without_it(tmp_path, interval_s, outcome, watts):
     conf = tmp_path / "slurm.conf"
-    conf.write_text(f"ClusterName=c\nSlurmctldHost=localhost\nNodeName=n1\nAcctGatherNodeFreq={every_s}\n")
+    conf.write_text(f"ClusterName=c\nSlurmctldHost=localhost\nNodeName=n1\nAcctGatherNodeFreq={interval_s}\n")
     env = SimpleNamespace(clock=time, config=load(None, overrides={"slurm_conf": str(conf)}), node_uids={})
-    cluster, _ = a_job_of_two_nodes()
+    cluster, _ = make_two_node_job()
     node = cluster.nodes["n1"].with_(state=NodeState.IDLE, facts=NodeFacts(protocol_version=NEWEST))
     cluster = cluster.with_(nodes=cluster.nodes.set("n1", node))
-    course = Course(Task(Kind.PING, "n1"), 0, cluster, env, (told := []).append)
+    exchange = TaskRun(AgentTask(TaskKind.PING, "n1"), 0, cluster, env, (results := []).append)
 
-    course.go_on()
-    if course.go_on(rpc.Answer(None, MessageType.RESPONSE_PING_SLURMD, PingResponse(cpu_load=7))) is not None:
-        course.go_on(came)
+    exchange.advance()
+    if exchange.advance(rpc.RpcResponse(None, MessageType.RESPONSE_PING_SLURMD, PingResponse(cpu_load=7))) is not None:
+        exchange.advance(outcome)
 
-    shown = node_info(node, told[0].load)
-    assert (told[0].reached, shown.cpu_load, shown.energy.current_watts, shown.energy.ave_watts) == (True, 7, *watts)
+    info = node_info(node, results[0].load)
+    assert (results[0].reached, info.cpu_load, info.energy.current_watts, info.energy.ave_watts) == (True, 7, *watts)

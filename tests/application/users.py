@@ -9,28 +9,30 @@ from flurm.application import Application
 from flurm.core import machine
 from protocol.auth import MungeKey, Signer
 from protocol.versions import Version
-from tests.application.controllers import until
-from tests.faults.daemons import Client
-from tests.rest.served import Served
+from tests.application.controllers import wait_until
+from tests.faults.daemons import RpcClient
+from tests.rest.served import RestServer
 
 KEY = b"a key shared by several test users" * 2
 ALICE, BOB = 5001, 5002
 
 
 @contextlib.contextmanager
-def shared_controller(directory: Path, more: str = "", **keys: Any) -> Iterator[Application]:
+def shared_controller(directory: Path, extra_config: str = "", **settings: Any) -> Iterator[Application]:
     """Run a controller whose nodes never answer, with the newest machine version active."""
     key = directory / "munge.key"
     key.write_bytes(KEY)
     key.chmod(0o600)
-    with Served.running(directory, more, munge_key=key, **keys) as served:
-        until(lambda: served.application.system.env.published.cluster.machine_version == machine.supported()[1])
+    with RestServer.running(directory, extra_config, munge_key=key, **settings) as served:
+        wait_until(
+            lambda: served.application.system.env.published.cluster.machine_version == machine.supported_range()[1]
+        )
         yield served.application
 
 
-def client_of(application: Application, uid: int, version: int = Version.V24_11) -> Client:
+def client_of(application: Application, uid: int, version: int = Version.V24_11) -> RpcClient:
     """Return a client that signs as a user and never retries."""
-    return Client(application.listener.address, Signer(MungeKey(KEY), uid, uid), version)
+    return RpcClient(application.listener.address, Signer(MungeKey(KEY), uid, uid), version)
 
 
 def submit(application: Application, uid: int, script: str = "true", **fields: Any) -> int:

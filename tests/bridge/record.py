@@ -1,11 +1,13 @@
-"""Records what real slurmctld answers to every query, as the tests' measure of equality.
+"""Record a real slurmctld's response to every query, as reference data for the tests.
 
-    FLURM_ROOTS=... python -m tests.bridge.record [22.05] [24.11]
+    FLURM_ROOTS=... python -m tests.support.bridge.record_queries [22.05] [24.11]
 
-A real cluster (tests.slurm) gets the same jobs each time and is asked at five moments: idle, running (four jobs run),
-pending (many kinds of jobs wait), bob (what another user may see), mixed (jobs over, a node down, one drained). The
-frames go to tests/data/bridge/<release>.json.gz: moment -> time and {"version:query": frame in hex}. Needs what
-tests.slurm needs.
+The script submits a fixed set of jobs to a real Slurm cluster and queries it at five moments: idle, running (four jobs
+run), pending (many kinds of jobs are queued), bob (another user's view) and mixed (finished jobs, one node down, one
+drained).
+
+The frames are written to tests/data/bridge/<release>.json.gz, which maps each moment to its time and {"version:query":
+frame in hex}. The requirements are those of `tests.slurm.cluster`.
 """
 
 from __future__ import annotations
@@ -21,18 +23,18 @@ from protocol import messages as wire
 from protocol.codec import encode_body
 from protocol.constants import BATCH_STEP, MESSAGE_BOUNDS, NO_VAL
 from protocol.constants import MessageType as M
-from tests.bridge.recorded import DATA
+from tests.bridge.recorded import DATA_DIR
 from tests.slurm.cluster import RealCluster
 
 VERSIONS = {"22.05": (0x2600,), "24.11": (0x2A00, 0x2900, 0x2800, 0x2700)}
 
-RUNNING = (
+RUNNING_JOBS = (
     ("plain", "--wrap 'sleep 300'"),
     ("mem", "-n1 --mem=200 -t 5 --comment hello -o out.%j.%N -e err --wrap 'sleep 300'"),
     ("two", "-N2 -n2 --ntasks-per-node=1 --wrap 'sleep 300' --mem-per-cpu=150"),
     ("excl", "--exclusive -w n4 -D /tmp --wrap 'sleep 300' -t 1:00:00"),
 )
-WAITING = (
+PENDING_JOBS = (
     ("short", "--wrap true"),
     ("whole", "-N4 -c2 --exclusive --wrap true -t 3 --nice=5"),
     ("array", "-a 0-9%2 --wrap true"),
@@ -57,10 +59,10 @@ WAITING = (
     ("range", "-N1-3 -n3 --wrap true --hold"),
     ("twoc", "-n2 -c2 --wrap true --hold"),
 )  # fmt: skip
-NOWHERE = wire.StepId(job_id=9, step_id=BATCH_STEP, step_het_comp=NO_VAL)
+UNKNOWN_STEP = wire.StepId(job_id=9, step_id=BATCH_STEP, step_het_comp=NO_VAL)
 
 
-def _step(job_id: int) -> wire.StepId:
+def _all_steps_id(job_id: int) -> wire.StepId:
     return wire.StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL)
 
 
@@ -68,15 +70,15 @@ def _state_item(job_id: int) -> wire.JobStateItem:
     return wire.JobStateItem(job_id, NO_VAL, NO_VAL)
 
 
-ALWAYS = {
+LISTING_QUERIES = {
     "jobs0": (M.REQUEST_JOB_INFO, wire.JobInfoRequest()),
     "jobs2": (M.REQUEST_JOB_INFO, wire.JobInfoRequest(show_flags=2)),
     "nodes": (M.REQUEST_NODE_INFO, wire.NodeInfoRequest()),
     "nodes_mixed": (M.REQUEST_NODE_INFO, wire.NodeInfoRequest(show_flags=8)),
     "partitions": (M.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest()),
-    "steps": (M.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=_step(NO_VAL))),
+    "steps": (M.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=_all_steps_id(NO_VAL))),
 }
-ONCE = {
+EXTRA_QUERIES = {
     "single": (M.REQUEST_JOB_INFO_SINGLE, wire.JobIdRequest(job_id=70000, show_flags=2)),
     "single_array": (M.REQUEST_JOB_INFO_SINGLE, wire.JobIdRequest(job_id=70006, show_flags=2)),
     "single_nowhere": (M.REQUEST_JOB_INFO_SINGLE, wire.JobIdRequest(job_id=9, show_flags=2)),
@@ -123,10 +125,10 @@ ONCE = {
     "triggers": (M.REQUEST_TRIGGER_GET, wire.TriggerMessage()),
     "crontab": (M.REQUEST_CRONTAB, wire.CrontabRequest(uid=0)),
     "layout": (M.REQUEST_STEP_LAYOUT, wire.StepId(job_id=70002, step_id=BATCH_STEP, step_het_comp=NO_VAL)),
-    "layout_nowhere": (M.REQUEST_STEP_LAYOUT, NOWHERE),
-    "steps_one": (M.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=_step(70002))),
-    "steps_held": (M.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=_step(70007))),
-    "steps_nowhere": (M.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=_step(9))),
+    "layout_nowhere": (M.REQUEST_STEP_LAYOUT, UNKNOWN_STEP),
+    "steps_one": (M.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=_all_steps_id(70002))),
+    "steps_held": (M.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=_all_steps_id(70007))),
+    "steps_nowhere": (M.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=_all_steps_id(9))),
     "steps_no_such": (M.REQUEST_JOB_STEP_INFO,
                       wire.StepInfoRequest(step_id=wire.StepId(job_id=70002, step_id=7, step_het_comp=NO_VAL))),
     "states": (M.REQUEST_JOB_STATE, wire.JobStateRequest()),
@@ -134,9 +136,9 @@ ONCE = {
                     wire.JobStateRequest(items=[_state_item(70000), _state_item(70017), _state_item(9)])),
     "config": (M.REQUEST_CONFIG, wire.ConfigRequest()),
 }  # fmt: skip
-AS_BOB = ("script", "allocation", "end", "crontab", "stats")
+BOB_QUERIES = ("script", "allocation", "end", "crontab", "stats")
 
-_ASK = r"""
+_QUERY_SCRIPT = r"""
 import json, socket, struct, subprocess, sys
 def text(data): return struct.pack('>I', len(data) + 1) + data + b'\0'
 def ask(number, version, body):
@@ -156,36 +158,37 @@ print(json.dumps({name: ask(number, version, bytes.fromhex(body)) for name, numb
 """
 
 
-def record(release: str) -> dict[str, dict[str, object]]:
-    """Play everything at a real controller and return its answers by moment."""
+def record_release(release: str) -> dict[str, dict[str, object]]:
+    """Run the scenario against a real slurmctld and return its responses by moment."""
     moments: dict[str, dict[str, object]] = {}
     with RealCluster(release) as cluster:
         alice = "alice"
 
-        def ask(moment: str, queries: dict[str, tuple[M, object]], user: str = "root") -> None:
-            asked = []
+        def record_moment(moment: str, queries: dict[str, tuple[M, object]], user: str = "root") -> None:
+            """Send the queries in every supported protocol version and store the responses under `moment`."""
+            requests = []
             for version in VERSIONS[release]:
-                for name, (number, request) in queries.items():
-                    first, last = MESSAGE_BOUNDS.get(number, (0, 0xFFFF))
-                    if first <= version <= last:
-                        body = encode_body(number, request, version)  # type: ignore[arg-type]
-                        asked.append((f"{version:x}:{name}", int(number), version, body.hex()))
-            argv = cluster.sandbox.argv(["python3", "-c", _ASK], user)
-            done = subprocess.run(argv, input=json.dumps(asked), capture_output=True, text=True, check=True)
-            moments[moment] = {"now": int(time.time()), "frames": json.loads(done.stdout)}
+                for name, (msg_type, request) in queries.items():
+                    min_version, max_version = MESSAGE_BOUNDS.get(msg_type, (0, 0xFFFF))
+                    if min_version <= version <= max_version:
+                        body = encode_body(msg_type, request, version)  # type: ignore[arg-type]
+                        requests.append((f"{version:x}:{name}", int(msg_type), version, body.hex()))
+            argv = cluster.sandbox.argv(["python3", "-c", _QUERY_SCRIPT], user)
+            result = subprocess.run(argv, input=json.dumps(requests), capture_output=True, text=True, check=True)
+            moments[moment] = {"now": int(time.time()), "frames": json.loads(result.stdout)}
 
-        ask("idle", ALWAYS)
-        for name, options in RUNNING:
+        record_moment("idle", LISTING_QUERIES)
+        for name, options in RUNNING_JOBS:
             cluster.client(f"sbatch -J {name} {options}", alice)
         time.sleep(3)
-        ask("running", ALWAYS)
+        record_moment("running", LISTING_QUERIES)
         cluster.sandbox.write("/mnt/alice/s.sh", "#!/bin/sh\n#SBATCH -o s.out\ntrue\n", alice, 0o755)
-        for name, options in WAITING:
+        for name, options in PENDING_JOBS:
             cluster.client(f"sbatch -J {name} {options}", alice)
         cluster.client("scontrol hold jobname=admin")
         time.sleep(5)
-        ask("pending", ALWAYS | ONCE)
-        ask("bob", {name: ONCE[name] for name in AS_BOB}, "bob")
+        record_moment("pending", LISTING_QUERIES | EXTRA_QUERIES)
+        record_moment("bob", {name: EXTRA_QUERIES[name] for name in BOB_QUERIES}, "bob")
         cluster.client("scancel 70000 70001 70002 70003 -n wide2; sleep 1")
         time.sleep(5)
         for name, options in (
@@ -198,16 +201,16 @@ def record(release: str) -> dict[str, dict[str, object]]:
         cluster.client("scontrol update nodename=n4 state=drain reason='bad disk'")
         cluster.client("scontrol update nodename=n3 state=down reason=broken")
         time.sleep(2)
-        ask("mixed", ALWAYS)
+        record_moment("mixed", LISTING_QUERIES)
     return moments
 
 
 def main(releases: list[str]) -> None:
-    """Record the releases named, or all."""
-    DATA.mkdir(parents=True, exist_ok=True)
+    """Record the given releases, or all releases if none is given."""
+    DATA_DIR.mkdir(parents=True, exist_ok=True)
     for release in releases or list(VERSIONS):
-        text = json.dumps(record(release), sort_keys=True).encode()
-        Path(DATA / f"{release}.json.gz").write_bytes(gzip.compress(text, mtime=0))
+        text = json.dumps(record_release(release), sort_keys=True).encode()
+        Path(DATA_DIR / f"{release}.json.gz").write_bytes(gzip.compress(text, mtime=0))
 
 
 if __name__ == "__main__":

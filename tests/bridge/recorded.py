@@ -1,4 +1,7 @@
-"""What real slurmctld answered (see record.py): frames by release, moment, version and query, decoded on demand."""
+"""Recorded responses of a real slurmctld (see record_queries.py).
+
+Frames are indexed by release, moment, protocol version and query, and are decoded on demand.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +16,13 @@ import msgspec
 from protocol.codec import decode_body, pack, unpack
 from protocol.frame import decode_frame
 
-DATA = Path(__file__).parent.parent / "data" / "bridge"
+DATA_DIR = Path(__file__).parent.parent / "data" / "bridge"
 RELEASES = ("22.05", "24.11")
 VERSIONS = {"22.05": (0x2600,), "24.11": (0x2700, 0x2800, 0x2900, 0x2A00)}
 
 
-class Reply(NamedTuple):
-    """One recorded answer."""
+class RecordedReply(NamedTuple):
+    """A recorded slurmctld response, decoded and raw, with the time of recording."""
 
     msg_type: int
     record: Any
@@ -28,32 +31,34 @@ class Reply(NamedTuple):
 
 
 @functools.cache
-def _moments(release: str) -> dict[str, Any]:
-    return json.loads(gzip.decompress((DATA / f"{release}.json.gz").read_bytes()))
+def _load_moments(release: str) -> dict[str, Any]:
+    return json.loads(gzip.decompress((DATA_DIR / f"{release}.json.gz").read_bytes()))
 
 
-def reply(release: str, moment: str, query: str, version: int) -> Reply:
-    """What the controller of `release` said at that moment to a client of `version`."""
-    taken = _moments(release)[moment]
-    frame = decode_frame(bytes.fromhex(taken["frames"][f"{version:x}:{query}"])[4:])
-    return Reply(frame.msg_type, decode_body(frame.msg_type, frame.body, frame.version), frame.body, taken["now"])
+def load_reply(release: str, moment: str, query: str, version: int) -> RecordedReply:
+    """Return the response that slurmctld `release` sent at `moment` to a client of protocol `version`."""
+    recording = _load_moments(release)[moment]
+    frame = decode_frame(bytes.fromhex(recording["frames"][f"{version:x}:{query}"])[4:])
+    return RecordedReply(
+        frame.msg_type, decode_body(frame.msg_type, frame.body, frame.version), frame.body, recording["now"]
+    )
 
 
-def queries(release: str, moment: str, version: int) -> list[str]:
-    """The names of what was asked then."""
+def list_queries(release: str, moment: str, version: int) -> list[str]:
+    """Return the names of the queries recorded at `moment` for a protocol version."""
     prefix = f"{version:x}:"
-    return [name.removeprefix(prefix) for name in _moments(release)[moment]["frames"] if name.startswith(prefix)]
+    return [name.removeprefix(prefix) for name in _load_moments(release)[moment]["frames"] if name.startswith(prefix)]
 
 
-def differences(ours: msgspec.Struct, theirs: msgspec.Struct, *but: str) -> dict[str, tuple[object, object]]:
-    """Fields in which two records differ: ours, theirs; `but` names those that may."""
+def diff_fields(actual: msgspec.Struct, expected: msgspec.Struct, *ignored: str) -> dict[str, tuple[object, object]]:
+    """Return {field: (actual, expected)} for the fields that differ, except the `ignored` ones."""
     return {
-        name: (getattr(ours, name), getattr(theirs, name))
-        for name in ours.__struct_fields__
-        if name not in but and getattr(ours, name) != getattr(theirs, name)
+        name: (getattr(actual, name), getattr(expected, name))
+        for name in actual.__struct_fields__
+        if name not in ignored and getattr(actual, name) != getattr(expected, name)
     }
 
 
-def as_sent(record: Any, version: int) -> Any:
-    """The record as a client of `version` reads it: packed and unpacked again."""
+def round_trip_record(record: Any, version: int) -> Any:
+    """Pack and unpack a record, returning it as a client of protocol `version` would read it."""
     return unpack(type(record), pack(record, version), version)

@@ -1,7 +1,10 @@
-"""Requests that unmodified programs of 22.05, 24.11 and 26.05 sent, and what real controllers sent to nodes; builders.
+"""Recorded Slurm requests, and helpers that build and dispatch requests.
 
-The recorded cluster: nodes n1 to n4 with 4 CPUs each, partitions debug (default) and long, DefMemPerCPU 50, user alice
-(1001, her account proj1). `data/bridge/requests.json.gz` holds release -> step -> [message, server, frame in hex].
+The recordings hold requests of unmodified 22.05, 24.11 and 26.05 clients, and RPCs that real controllers sent to nodes.
+`data/bridge/requests.json.gz` maps release -> scenario step -> [message, server, frame in hex].
+
+The recorded cluster has nodes n1 to n4 with 4 CPUs each, partitions debug (default) and long, DefMemPerCPU=50, and user
+alice (uid 1001, account proj1).
 """
 
 from __future__ import annotations
@@ -13,17 +16,17 @@ import json
 from typing import Any
 
 from flurm.bridge import configure, requests
-from flurm.bridge.calls import Call
+from flurm.bridge.calls import ManagerCall
 from flurm.bridge.context import Context
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.core.apply import apply
 from flurm.core.effects import Submitted
 from flurm.core.records.cluster import Cluster
-from protocol.auth import Authority
+from protocol.auth import Authenticator
 from protocol.codec import decode_body
 from protocol.frame import decode_frame
 from protocol.messages import JobDescription
-from tests.bridge.recorded import DATA
+from tests.bridge.recorded import DATA_DIR
 
 RELEASES = ("22.05", "24.11", "26.05")
 VERSIONS = {"22.05": 0x2600, "24.11": 0x2A00, "26.05": 0x2D00}
@@ -50,8 +53,8 @@ CONFIG = Config(
 )
 
 
-class Blobs:
-    """Scripts and environments in memory."""
+class FakeBlobStore:
+    """In-memory store for job scripts and environments."""
 
     def __init__(self) -> None:
         self.contents: dict[str, bytes] = {}
@@ -69,68 +72,77 @@ class Blobs:
 
 
 @functools.cache
-def _steps() -> dict[str, dict[str, list[list[str]]]]:
-    return json.loads(gzip.decompress((DATA / "requests.json.gz").read_bytes()))
+def _load_recordings() -> dict[str, dict[str, list[list[str]]]]:
+    return json.loads(gzip.decompress((DATA_DIR / "requests.json.gz").read_bytes()))
 
 
-def sent(release: str, step: str, message: str) -> Any:
-    """The first message of that name in a recorded step, decoded."""
-    return all_sent(release, step, message)[0][1]
+def recorded_message(release: str, step: str, message: str) -> Any:
+    """Return the first message of the given type in a recorded scenario step, decoded."""
+    return recorded_messages(release, step, message)[0][1]
 
 
-def all_sent(release: str, step: str, message: str) -> list[tuple[str, Any]]:
-    """Every message of that name in a recorded step: to whom, and the record."""
-    found = []
-    for name, server, text in _steps()[release][step]:
+def recorded_messages(release: str, step: str, message: str) -> list[tuple[str, Any]]:
+    """Return (recipient, record) for every message of the given type in a recorded scenario step."""
+    messages = []
+    for name, server, text in _load_recordings()[release][step]:
         if name == message:
             frame = decode_frame(bytes.fromhex(text))
-            found.append((server, decode_body(frame.msg_type, frame.body, frame.version)))
-    return found
+            messages.append((server, decode_body(frame.msg_type, frame.body, frame.version)))
+    return messages
 
 
-def releases_of(step: str, message: str) -> list[str]:
-    """The releases in which the step was recorded with that message."""
-    return [release for release in RELEASES if any(row[0] == message for row in _steps()[release].get(step, []))]
+def releases_with_message(step: str, message: str) -> list[str]:
+    """Return the releases whose recording of a scenario step contains the given message type."""
+    return [
+        release for release in RELEASES if any(row[0] == message for row in _load_recordings()[release].get(step, []))
+    ]
 
 
-def cluster() -> Cluster:
-    """The recorded cluster before any job."""
-    return apply(Cluster(), configure.command(CONFIG, now_s=NOW_S, keep_changes=False)).cluster
+def make_recorded_cluster() -> Cluster:
+    """Return the state of the recorded cluster before any job is submitted."""
+    return apply(Cluster(), configure.build_configure_command(CONFIG, now_s=NOW_S, keep_changes=False)).cluster
 
 
-def context(
+def make_request_context(
     uid: int = ALICE,
     *,
     release: str = "22.05",
     state: Cluster | None = None,
-    blobs: Blobs | None = None,
+    blobs: FakeBlobStore | None = None,
     config: Config = CONFIG,
-    authority: Authority | None = None,
+    authority: Authenticator | None = None,
 ) -> Context:
-    """A request of a user to the recorded cluster."""
-    blobs = blobs or Blobs()
+    """Return the context of a request from user `uid`, by default to the recorded cluster."""
+    blobs = blobs or FakeBlobStore()
     return Context(
-        cluster=state if state is not None else cluster(), version=VERSIONS[release], uid=uid, gid=uid, now_s=NOW_S,
-        config=config, introduce_blobs=blobs.introduce, read_blob=blobs.get, peer=("127.0.0.1", 40000),
+        cluster=state if state is not None else make_recorded_cluster(),
+        version=VERSIONS[release],
+        uid=uid,
+        gid=uid,
+        now_s=NOW_S,
+        config=config,
+        prepare_blobs=blobs.introduce,
+        read_blob=blobs.get,
+        peer=("127.0.0.1", 40000),
         authority=authority,
-    )  # fmt: skip
+    )
 
 
-def description(**fields: Any) -> JobDescription:
-    """What sbatch sends when no option is given."""
-    plain = {"user_id": ALICE, "group_id": ALICE, "name": "j", "script": "#!/bin/sh\n", "environment": ["A=b"]}
-    return JobDescription(**{**plain, "work_dir": "/tmp", "min_cpus": 1, **fields})
+def make_job_description(**fields: Any) -> JobDescription:
+    """Return the job description that sbatch sends without options, with `fields` overridden."""
+    defaults = {"user_id": ALICE, "group_id": ALICE, "name": "j", "script": "#!/bin/sh\n", "environment": ["A=b"]}
+    return JobDescription(**{**defaults, "work_dir": "/tmp", "min_cpus": 1, **fields})
 
 
-def ask(msg_type: int, record: Any, context: Context) -> Any:
-    """What a request comes to: what everybody without the right to it is told, or what its function gives."""
-    return requests.refusal(msg_type, context) or requests.find(msg_type).function(record, context)
+def dispatch_request(msg_type: int, record: Any, context: Context) -> Any:
+    """Return the permission error for a request if there is one, otherwise the result of its handler."""
+    return requests.authorize_rpc(msg_type, context) or requests.lookup_rpc(msg_type).handler(record, context)
 
 
-def with_job(state: Cluster, **fields: Any) -> tuple[Cluster, int]:
-    """The cluster with one more job of alice's waiting, and its id."""
-    call = ask(4003, description(**fields), context(state=state))
-    assert isinstance(call, Call), call
+def add_pending_job(state: Cluster, **fields: Any) -> tuple[Cluster, int]:
+    """Submit a job as alice and return the new cluster state and the job ID."""
+    call = dispatch_request(4003, make_job_description(**fields), make_request_context(state=state))
+    assert isinstance(call, ManagerCall), call
     outcome = apply(state, call.command)
     assert isinstance(outcome.reply, Submitted), outcome.reply
     return outcome.cluster, outcome.reply.job_id

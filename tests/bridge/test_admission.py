@@ -1,4 +1,4 @@
-"""What a submission may not have, an update may not have either."""
+"""Job updates must pass the same admission checks as submissions."""
 
 import pytest
 
@@ -6,9 +6,18 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import PartitionState, Refusal
 from protocol import messages as wire
 from protocol.constants import MessageType
-from tests.bridge.sent import ALICE, NOW_S, ROOT, ask, cluster, context, description, with_job
+from tests.bridge.sent import (
+    ALICE,
+    NOW_S,
+    ROOT,
+    add_pending_job,
+    dispatch_request,
+    make_job_description,
+    make_recorded_cluster,
+    make_request_context,
+)
 
-CLOSED = [
+PARTITION_RESTRICTIONS = [
     ({"root_only": True}, Refusal.ACCESS_DENIED),
     ({"allow_groups": "no-such-group"}, Refusal.PARTITION_GROUP),
     ({"allow_alloc_nodes": "login[1-9]"}, Refusal.ACCESS_DENIED),
@@ -18,40 +27,41 @@ CLOSED = [
 ]
 
 
-def with_closed(how):
-    state, job_id = with_job(cluster())
-    partition = state.partitions["long"].with_(**how)
+def make_restricted_cluster(restriction):
+    """Return a cluster whose partition `long` has the given restriction, and the ID of a pending job."""
+    state, job_id = add_pending_job(make_recorded_cluster())
+    partition = state.partitions["long"].with_(**restriction)
     return state.with_(partitions=state.partitions.set("long", partition)), job_id
 
 
-def submitted(state, partition, uid=ALICE):
-    record = description(partition=partition, user_id=uid, group_id=uid)
-    return ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, context(uid, state=state))
+def submit(state, partition, uid=ALICE):
+    record = make_job_description(partition=partition, user_id=uid, group_id=uid)
+    return dispatch_request(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, make_request_context(uid, state=state))
 
 
-def updated(state, job_id, uid=ALICE, **fields):
+def update_job(state, job_id, uid=ALICE, **fields):
     record = wire.JobDescription(job_id_str=str(job_id), **fields)
-    return ask(MessageType.REQUEST_UPDATE_JOB, record, context(uid, state=state))
+    return dispatch_request(MessageType.REQUEST_UPDATE_JOB, record, make_request_context(uid, state=state))
 
 
 @pytest.mark.keys("PartitionName.AllocNodes", "PartitionName.State")
-@pytest.mark.parametrize(("how", "code"), CLOSED)
-def test_a_closed_partition_takes_no_job_by_any_way(how, code):
-    state, job_id = with_closed(how)
-    assert submitted(state, "long") == updated(state, job_id, partition="long") == Rejected(code)
+@pytest.mark.parametrize(("restriction", "code"), PARTITION_RESTRICTIONS)
+def test_restricted_partition_rejects_submission_and_update(restriction, code):
+    state, job_id = make_restricted_cluster(restriction)
+    assert submit(state, "long") == update_job(state, job_id, partition="long") == Rejected(code)
 
 
-@pytest.mark.parametrize(("how", "code"), CLOSED)
-def test_of_several_partitions_those_stay_that_are_open(how, code):
-    state, job_id = with_closed(how)
-    assert submitted(state, "long,debug").command.spec.partitions == ("debug",)
-    assert updated(state, job_id, partition="long,debug").command.spec_changes["partitions"] == ("debug",)
+@pytest.mark.parametrize(("restriction", "code"), PARTITION_RESTRICTIONS)
+def test_restricted_partitions_are_dropped_from_partition_list(restriction, code):
+    state, job_id = make_restricted_cluster(restriction)
+    assert submit(state, "long,debug").command.spec.partitions == ("debug",)
+    assert update_job(state, job_id, partition="long,debug").command.spec_changes["partitions"] == ("debug",)
 
 
-def test_an_operator_moves_a_job_only_where_its_user_may_be():
-    state, job_id = with_closed({"root_only": True})
-    assert updated(state, job_id, ROOT, partition="long") == Rejected(Refusal.ACCESS_DENIED)
-    assert submitted(state, "long", ROOT).command.spec.partitions == ("long",)
+def test_operator_cannot_move_job_to_partition_denied_to_its_owner():
+    state, job_id = make_restricted_cluster({"root_only": True})
+    assert update_job(state, job_id, ROOT, partition="long") == Rejected(Refusal.ACCESS_DENIED)
+    assert submit(state, "long", ROOT).command.spec.partitions == ("long",)
 
 
 @pytest.mark.parametrize(
@@ -65,16 +75,16 @@ def test_an_operator_moves_a_job_only_where_its_user_may_be():
         ({"core_spec": 1}, Refusal.ACCESS_DENIED),
     ],
 )
-def test_other_things_that_an_update_may_not_ask_for(fields, code):
-    state, job_id = with_job(cluster())
-    assert updated(state, job_id, **fields) == Rejected(code)
+def test_invalid_or_privileged_updates_are_rejected(fields, code):
+    state, job_id = add_pending_job(make_recorded_cluster())
+    assert update_job(state, job_id, **fields) == Rejected(code)
 
 
-def test_a_user_may_give_up_contiguous_nodes():
-    state, job_id = with_job(cluster(), contiguous=1)
-    assert updated(state, job_id, contiguous=0).command.spec_changes == {"contiguous": False}
+def test_user_can_clear_contiguous():
+    state, job_id = add_pending_job(make_recorded_cluster(), contiguous=1)
+    assert update_job(state, job_id, contiguous=0).command.spec_changes == {"contiguous": False}
 
 
-def test_a_text_may_be_as_long_as_slurmctld_takes_it():
-    state, job_id = with_job(cluster())
-    assert updated(state, job_id, comment="x" * 1024).command.spec_changes == {"comment": "x" * 1024}
+def test_comment_of_slurms_maximum_length_is_accepted():
+    state, job_id = add_pending_job(make_recorded_cluster())
+    assert update_job(state, job_id, comment="x" * 1024).command.spec_changes == {"comment": "x" * 1024}

@@ -1,8 +1,8 @@
-"""What salloc, and srun outside of a job, ask for and are told."""
+"""Tests of allocation requests from salloc and standalone srun, and their responses."""
 
 import pytest
 
-from flurm.bridge.calls import Call
+from flurm.bridge.calls import ManagerCall
 from flurm.bridge.jobs import allocations
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
@@ -11,27 +11,27 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import AllocationComplete
 from protocol.versions import Version
-from tests.bridge.sent import ALICE, BOB, ask, context, description
+from tests.bridge.sent import ALICE, BOB, dispatch_request, make_job_description, make_request_context
 from tests.core.world import World
 
 
-def asked(**fields):
-    record = description(script=None, environment=[], alloc_resp_port=4001, other_port=4002, **fields)
-    return ask(MessageType.REQUEST_RESOURCE_ALLOCATION, record, context())
+def request_allocation(**fields):
+    record = make_job_description(script=None, environment=[], alloc_resp_port=4001, other_port=4002, **fields)
+    return dispatch_request(MessageType.REQUEST_RESOURCE_ALLOCATION, record, make_request_context())
 
 
-def test_an_allocation_is_a_job_without_a_script_that_somebody_waits_for():
-    call = asked()
-    assert isinstance(call, Call) and isinstance(call.command, c.SubmitJob)
+def test_allocation_is_a_job_with_response_ports_and_no_script():
+    call = request_allocation()
+    assert isinstance(call, ManagerCall) and isinstance(call.command, c.SubmitJob)
     spec = call.command.spec
     assert (call.command.script.digest, spec.response_host, spec.response_port, spec.notice_port) == (
         None, "127.0.0.1", 4001, 4002,
     )  # fmt: skip
-    assert asked(array_inx="0-3") == Rejected(Refusal.INVALID_ARRAY)
+    assert request_allocation(array_inx="0-3") == Rejected(Refusal.INVALID_ARRAY)
 
 
 @pytest.mark.parametrize(
-    ("release", "fields", "least"),
+    ("release", "fields", "min_cpus_per_node"),
     [
         ("22.05", {"num_tasks": 5}, 4),
         ("22.05", {"num_tasks": 5, "cpus_per_task": 2}, 8),
@@ -39,38 +39,39 @@ def test_an_allocation_is_a_job_without_a_script_that_somebody_waits_for():
         ("24.11", {"num_tasks": 5}, 1),
     ],
 )
-def test_an_old_salloc_gets_the_cpus_of_all_the_tasks_that_it_will_count(release, fields, least):
-    record = description(script=None, environment=[], min_nodes=2, ntasks_per_node=4, **fields)
-    call = ask(MessageType.REQUEST_RESOURCE_ALLOCATION, record, context(release=release))
-    assert (call.command.spec.min_cpus_per_node or 1) == least
+def test_old_salloc_gets_cpus_for_full_ntasks_per_node(release, fields, min_cpus_per_node):
+    record = make_job_description(script=None, environment=[], min_nodes=2, ntasks_per_node=4, **fields)
+    call = dispatch_request(MessageType.REQUEST_RESOURCE_ALLOCATION, record, make_request_context(release=release))
+    assert (call.command.spec.min_cpus_per_node or 1) == min_cpus_per_node
 
 
-def told(world, job):
-    state = context(state=world.cluster)
-    assert allocations.is_decided(world.job(job))
-    return allocations.answer(job, state, "hello")
+def get_response(world, job):
+    """Return the (message type, record) response to the allocation request of a job."""
+    state = make_request_context(state=world.cluster)
+    assert allocations.is_evaluated(world.job(job))
+    return allocations.initial_response(job, state, "hello")
 
 
-def test_whoever_asks_is_told_what_he_has_got_or_that_he_waits():
+def test_response_reports_granted_nodes_or_pending_job():
     world = World()
     first = world.submit(num_tasks=4, min_cpus=4)
-    assert not allocations.is_decided(world.job(first))
+    assert not allocations.is_evaluated(world.job(first))
     second = world.submit()
     world.schedule()
-    msg_type, granted = told(world, first)
+    msg_type, granted = get_response(world, first)
     assert (msg_type, granted.node_list, granted.job_submit_user_msg) == (
         MessageType.RESPONSE_RESOURCE_ALLOCATION, "n[1-2]", "hello",
     )  # fmt: skip
-    assert (told(world, second)[1].node_cnt, told(world, second)[1].error_code) == (0, 0)
+    assert (get_response(world, second)[1].node_cnt, get_response(world, second)[1].error_code) == (0, 0)
 
 
 @pytest.mark.parametrize(
     ("version", "environment"), [(Version.V24_11, []), (Version.V26_05, ["SLURM_TASKS_PER_NODE=2,1"])]
 )
-def test_a_newer_salloc_is_told_the_tasks_of_each_node_which_mpirun_needs(version, environment):
+def test_newer_salloc_receives_tasks_per_node_for_mpirun(version, environment):
     world = World()
     job = world.start(num_tasks=3, min_cpus=3, protocol_version=version)
-    assert told(world, job)[1].environment == environment
+    assert get_response(world, job)[1].environment == environment
 
 
 @pytest.mark.parametrize(
@@ -84,20 +85,23 @@ def test_a_newer_salloc_is_told_the_tasks_of_each_node_which_mpirun_needs(versio
         (Reason.PRIORITY, 0),
     ],
 )
-def test_whoever_waits_is_told_why_where_that_may_take_long(reason, code):
+def test_pending_response_has_error_code_for_long_lasting_reasons(reason, code):
     world = World()
     job = world.submit()
     world.cluster = world.cluster.with_(jobs=world.cluster.jobs.set(job, world.job(job).with_(reason=reason)))
-    assert told(world, job)[1].error_code == code
+    assert get_response(world, job)[1].error_code == code
 
 
-def test_who_would_not_wait_leaves_no_job_behind():
+def test_immediate_allocation_that_cannot_start_is_cancelled():
     world = World()
-    patient, hasty = world.submit(hold=True), world.submit(hold=True, immediate=True)
-    state = context(state=world.cluster)
-    assert allocations.withdrawal(patient, state) is None
-    world.do(allocations.withdrawal(hasty, state))
-    assert (world.state(hasty), world.job(hasty).reason) == (JobState.CANCELLED, world.job(patient).reason)
+    normal_job, immediate_job = world.submit(hold=True), world.submit(hold=True, immediate=True)
+    state = make_request_context(state=world.cluster)
+    assert allocations.cancel_if_immediate(normal_job, state) is None
+    world.do(allocations.cancel_if_immediate(immediate_job, state))
+    assert (world.state(immediate_job), world.job(immediate_job).reason) == (
+        JobState.CANCELLED,
+        world.job(normal_job).reason,
+    )
 
 
 @pytest.mark.parametrize(
@@ -111,31 +115,33 @@ def test_who_would_not_wait_leaves_no_job_behind():
         (Reason.LICENSES, Errno.ESLURM_CAN_NOT_START_IMMEDIATELY),
     ],
 )
-def test_who_would_not_wait_is_told_of_busy_nodes_only_where_they_are_the_reason(reason, code):
+def test_immediate_allocation_error_matches_pending_reason(reason, code):
     world = World()
     job = world.submit(immediate=True)
-    assert allocations.why_not_at_once(world.job(job).with_(reason=reason)) is code
+    assert allocations.immediate_error(world.job(job).with_(reason=reason)) is code
 
 
-def test_an_allocation_is_given_up_by_its_owner_alone_before_it_has_begun_as_well():
+def test_only_owner_can_release_pending_allocation():
     world = World()
     record = AllocationComplete(job_id=world.submit())
 
-    def given_up(uid):
-        return ask(MessageType.REQUEST_COMPLETE_JOB_ALLOCATION, record, context(uid, state=world.cluster))
+    def release_as(uid):
+        return dispatch_request(
+            MessageType.REQUEST_COMPLETE_JOB_ALLOCATION, record, make_request_context(uid, state=world.cluster)
+        )
 
-    assert given_up(BOB) == Rejected(Refusal.USER_ID_MISSING)
-    assert isinstance(given_up(ALICE).command, c.KillJob)
+    assert release_as(BOB) == Rejected(Refusal.USER_ID_MISSING)
+    assert isinstance(release_as(ALICE).command, c.KillJob)
 
 
 @pytest.mark.parametrize(("fields", "memory"), [({}, 0), ({"pn_min_memory": 300}, 300)])
-def test_an_allocation_is_told_the_memory_that_was_asked_for(fields, memory):
+def test_response_reports_requested_memory(fields, memory):
     world = World()
-    job = world.do(asked(**fields).command).job_id
+    job = world.do(request_allocation(**fields).command).job_id
     world.schedule()
-    assert told(world, job)[1].pn_min_memory == memory
+    assert get_response(world, job)[1].pn_min_memory == memory
 
 
-def test_an_allocation_is_no_batch_job_that_could_be_requeued():
+def test_allocation_cannot_be_requeued():
     world = World()
     assert world.requeue(world.start(response_port=4001)) == Rejected(Refusal.BATCH_ONLY)

@@ -1,23 +1,29 @@
-"""Jobs whose list of nodes names that of each task (--distribution=arbitrary, SLURM_HOSTFILE)."""
+"""Tests of jobs that list one node per task (--distribution=arbitrary, SLURM_HOSTFILE)."""
 
 import pytest
 
-from flurm.bridge.nodes.credentials import tasks_on_nodes
+from flurm.bridge.nodes.credentials import format_tasks_per_node
 from flurm.core.records.enums import Refusal
 from protocol.constants import MessageType, TaskDistribution
-from tests.bridge.sent import description
-from tests.scheduling.site import ALICE, Site
+from tests.bridge.sent import make_job_description
+from tests.scheduling.site import ALICE, SchedulingSite
 
 
-def submit(site, nodes="n3,n1,n3,n3", **more):
-    asked = {"req_nodes": nodes, "num_tasks": len(nodes.split(",")), "task_dist": TaskDistribution.ARBITRARY} | more
-    reply = site.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, description(user_id=ALICE, group_id=ALICE, **asked))
+def submit(site, nodes="n3,n1,n3,n3", **overrides):
+    fields = {
+        "req_nodes": nodes,
+        "num_tasks": len(nodes.split(",")),
+        "task_dist": TaskDistribution.ARBITRARY,
+    } | overrides
+    reply = site.send_rpc(
+        MessageType.REQUEST_SUBMIT_BATCH_JOB, make_job_description(user_id=ALICE, group_id=ALICE, **fields)
+    )
     site.wait()
     return reply
 
 
 @pytest.mark.parametrize(
-    ("more", "cpus", "tasks"),
+    ("overrides", "cpus", "tasks"),
     [
         ({}, [1, 3], "1,3"),
         ({"cpus_per_task": 2}, [2, 6], "1,3"),
@@ -26,15 +32,15 @@ def submit(site, nodes="n3,n1,n3,n3", **more):
         ({"task_dist": TaskDistribution.BLOCK}, [3, 1], "3,1"),
     ],
 )
-def test_each_node_gives_the_cpus_of_the_tasks_that_are_listed_for_it(more, cpus, tasks):
-    site = Site(nodes=3, cpus=6)
-    job = site.job(submit(site, **more).job_id)
+def test_each_node_allocates_cpus_for_its_listed_tasks(overrides, cpus, tasks):
+    site = SchedulingSite(nodes=3, cpus=6)
+    job = site.job(submit(site, **overrides).job_id)
     assert [share.held.cpus for share in job.allocation.shares] == cpus
-    assert tasks_on_nodes(job, site.cluster) == tasks
+    assert format_tasks_per_node(job, site.cluster) == tasks
 
 
-def test_it_waits_for_room_on_the_node_that_has_most_of_its_tasks():
-    site = Site(nodes=3, cpus=4)
+def test_job_waits_for_cpus_on_node_with_most_tasks():
+    site = SchedulingSite(nodes=3, cpus=4)
     other = site.run(2, required_nodes="n3")
     job_id = submit(site).job_id
     assert site.states(job_id) == "PENDING"
@@ -42,5 +48,8 @@ def test_it_waits_for_room_on_the_node_that_has_most_of_its_tasks():
     assert site.states(job_id) == "RUNNING"
 
 
-def test_more_tasks_than_a_node_has_cpus_for_are_refused():
-    assert Site(nodes=3, cpus=2).submit(4, required_nodes="n3,n1,n3,n3") is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+def test_more_tasks_than_node_cpus_are_rejected():
+    assert (
+        SchedulingSite(nodes=3, cpus=2).submit(4, required_nodes="n3,n1,n3,n3")
+        is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+    )

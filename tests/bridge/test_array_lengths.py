@@ -12,7 +12,18 @@ from tests.core.world import World
 def test_job_resources_have_one_entry_per_node(memory_is_consumed):
     world = World(nodes=3, settings=Settings(memory_is_consumed=memory_is_consumed))
     job_id = world.start(min_nodes=3, num_tasks=4)
-    held = job_resources(world.cluster, world.job(job_id), 4)
-    per_node = (held.cpus, held.cpus_used, held.memory_allocated, held.memory_used, held.node_ranks)
-    totals = (held.nhosts, count(held.nodes), sum(held.cpu_array_reps), sum(held.sock_core_rep_count))
+    resources = job_resources(world.cluster, world.job(job_id), 4)
+    per_node = (
+        resources.cpus,
+        resources.cpus_used,
+        resources.memory_allocated,
+        resources.memory_used,
+        resources.node_ranks,
+    )
+    totals = (
+        resources.nhosts,
+        count(resources.nodes),
+        sum(resources.cpu_array_reps),
+        sum(resources.sock_core_rep_count),
+    )
     assert {*map(len, per_node), *totals} == {3}

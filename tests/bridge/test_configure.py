@@ -1,4 +1,4 @@
-"""The configuration arrives in the core whole, and its fingerprint changes when it does."""
+"""Tests of converting the configuration to a Configure command, and of its fingerprint."""
 
 import msgspec
 
@@ -12,13 +12,13 @@ from flurm.core.records.record import UNLIMITED
 from tests.bridge.sent import CONFIG, SLURM
 
 
-def configured(config: Config) -> Cluster:
-    made = configure.command(config, now_s=5, keep_changes=False)
-    return apply(Cluster(), decode(encode(made))).cluster
+def apply_config(config: Config) -> Cluster:
+    command = configure.build_configure_command(config, now_s=5, keep_changes=False)
+    return apply(Cluster(), decode(encode(command))).cluster
 
 
 def test_nodes_and_partitions_are_as_configured():
-    state = configured(CONFIG)
+    state = apply_config(CONFIG)
     node, debug, long = state.nodes["n3"], state.partitions["debug"], state.partitions["long"]
     assert (node.cpus, node.cores_per_socket, node.real_memory_mib, node.features) == (4, 4, 4000, ("f1", "f2"))
     assert (node.hostname, node.address, node.state, node.index) == ("n3", "n3", NodeState.UNKNOWN, 2)
@@ -27,20 +27,20 @@ def test_nodes_and_partitions_are_as_configured():
 
 
 def test_settings_follow_the_configuration():
-    settings = configured(CONFIG).settings
+    settings = apply_config(CONFIG).settings
     assert (settings.cluster_name, settings.slurm_user_id) == ("cluster1", SLURM)
     assert (settings.default_memory_per_cpu_mib, settings.memory_is_consumed) == (50, True)
     other = msgspec.structs.replace(
         CONFIG, select_type_parameters="CR_CPU", scheduler_parameters="enable_user_top", priority_type="priority/basic",
         over_time_limit=None,
     )  # fmt: skip
-    settings = configured(other).settings
+    settings = apply_config(other).settings
     assert (settings.memory_is_consumed, settings.user_may_top, settings.priority_type) == (False, True, "basic")
     assert settings.over_time_limit_min == UNLIMITED
 
 
-def test_states_of_nodes_and_sharing_of_partitions_have_their_words():
-    state = configured(
+def test_node_states_and_oversubscribe_values_are_parsed():
+    state = apply_config(
         Config(
             nodes=(
                 NodeConfig(name="a", state="DOWN", reason="gone"),
@@ -61,9 +61,9 @@ def test_states_of_nodes_and_sharing_of_partitions_have_their_words():
     assert state.partitions["q"].over_subscribe == "EXCLUSIVE"
 
 
-def test_the_fingerprint_tells_what_matters_from_what_does_not():
+def test_fingerprint_changes_only_with_relevant_settings():
     def fingerprint(config: Config, now_s: int = 5) -> str:
-        return configure.command(config, now_s=now_s, keep_changes=True).fingerprint
+        return configure.build_configure_command(config, now_s=now_s, keep_changes=True).fingerprint
 
     assert fingerprint(CONFIG) == fingerprint(CONFIG, 6)
     assert fingerprint(CONFIG) == fingerprint(msgspec.structs.replace(CONFIG, http_port=1))

@@ -1,11 +1,11 @@
-"""What a daemon says of a node that nobody configured, and what administrators write to create and delete nodes."""
+"""Tests of dynamic node registration and of `scontrol create` and `delete` for nodes."""
 
 import dataclasses
 
 import pytest
 from msgspec.structs import replace
 
-from flurm.bridge.nodes.reports import OF_FLURM, UNHEARD
+from flurm.bridge.nodes.reports import FLURMD_FLAG, NO_CONTACT_FLAG
 from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.apply import apply
@@ -13,12 +13,14 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from protocol import messages as wire
 from protocol.constants import DynamicNode, MessageType
-from tests.bridge.sent import ALICE, CONFIG, ROOT, ask, cluster, context
+from tests.bridge.sent import ALICE, CONFIG, ROOT, dispatch_request, make_recorded_cluster, make_request_context
 
-LINE = "NodeName=d1 CPUs=2 Boards=1 SocketsPerBoard=1 CoresPerSocket=2 RealMemory=500 Feature=x,y Weight=7 Gres=gpu:2"
+NODE_DEFINITION = (
+    "NodeName=d1 CPUs=2 Boards=1 SocketsPerBoard=1 CoresPerSocket=2 RealMemory=500 Feature=x,y Weight=7 Gres=gpu:2"
+)
 
 
-SITE = """SlurmctldHost=ctl
+SLURM_CONF = """SlurmctldHost=ctl
 NodeName=DEFAULT CPUs=8 Sockets=2 CoresPerSocket=4 RealMemory=1000 Feature=usual Weight=7
 NodeName=n1
 NodeName=DEFAULT Weight=9 Gres=nic:2 Port=17001 State=CLOUD
@@ -27,61 +29,63 @@ PartitionName=p Nodes=ALL
 
 
 @pytest.fixture
-def site(tmp_path):
-    (tmp_path / "slurm.conf").write_text(SITE)
+def site_config(tmp_path):
+    (tmp_path / "slurm.conf").write_text(SLURM_CONF)
     (tmp_path / "flurm.toml").write_text('[flurm]\nslurm_conf = "slurm.conf"\n')
     return load(str(tmp_path / "flurm.toml"))
 
 
-def mapped(message, record, uid=ROOT, **where):
-    return ask(MessageType[message], record, context(uid, **where))
+def dispatch(message, record, uid=ROOT, **context_args):
+    return dispatch_request(MessageType[message], record, make_request_context(uid, **context_args))
 
 
-def joins(*what, **how):
-    return registers(*what, **how).joins
+def joining_node(*args, **kwargs):
+    """Return the node that a registration would add to the cluster, or None if it is not dynamic."""
+    return registration_command(*args, **kwargs).dynamic_node
 
 
-def registers(line=LINE, kind=DynamicNode.NORM, feature=None, **where):
+def registration_command(line=NODE_DEFINITION, kind=DynamicNode.NORM, feature=None, **context_args):
+    """Return the core command for a registration of d1 with the node definition `line`."""
     record = wire.NodeRegistration(
         node_name="d1", hostname="host", cpus=4, boards=1, sockets=1, cores=4, threads=1, real_memory=9000,
         dynamic_type=kind, dynamic_conf=line, dynamic_feature=feature,
     )  # fmt: skip
-    return mapped("MESSAGE_NODE_REGISTRATION_STATUS", record, **where).command
+    return dispatch("MESSAGE_NODE_REGISTRATION_STATUS", record, **context_args).command
 
 
-def created(line, uid=ROOT, **where):
-    return mapped("REQUEST_CREATE_NODE", wire.NodeUpdate(extra=line), uid, **where)
+def create_node(line, uid=ROOT, **context_args):
+    return dispatch("REQUEST_CREATE_NODE", wire.NodeUpdate(extra=line), uid, **context_args)
 
 
-def test_a_dynamic_node_is_its_line_on_the_hardware_that_it_registers():
-    node = joins()
+def test_dynamic_node_combines_definition_with_registered_hardware():
+    node = joining_node()
     assert (node.name, node.hostname, node.cpus, node.cores_per_socket) == ("d1", "host", 4, 4)
     assert (node.real_memory_mib, node.features, node.weight, node.gres) == (500, ("x", "y"), 7, "gpu:2")
-    assert (node.state, node.flags, node.declared) == (NodeState.UNKNOWN, NodeFlag.DYNAMIC_NORM, LINE)
-    assert joins("NodeName=d1 Port=17009").real_memory_mib == 9000
-    assert joins("NodeName=d1 Port=17009").port == 17009
+    assert (node.state, node.flags, node.declared) == (NodeState.UNKNOWN, NodeFlag.DYNAMIC_NORM, NODE_DEFINITION)
+    assert joining_node("NodeName=d1 Port=17009").real_memory_mib == 9000
+    assert joining_node("NodeName=d1 Port=17009").port == 17009
 
 
-def test_a_line_that_is_refused_is_told_what_is_wrong_with_it():
-    told = created("NodeName=d1 State=CLOUD CPUs=2 Sockets=2 CoresPerSocket=2 ThreadsPerCore=2").text
-    assert told.endswith("the CPU count must equal the node's number of cores (4) or threads (8)")
-    assert created("NodeName=d1 State=CLOUD Socketz=2").text.endswith("did you mean Sockets?")
+def test_rejected_node_definition_explains_error():
+    message = create_node("NodeName=d1 State=CLOUD CPUs=2 Sockets=2 CoresPerSocket=2 ThreadsPerCore=2").text
+    assert message.endswith("the CPU count must equal the node's number of cores (4) or threads (8)")
+    assert create_node("NodeName=d1 State=CLOUD Socketz=2").text.endswith("did you mean Sockets?")
 
 
 def test_a_node_may_join_as_down_or_drained():
-    assert joins("NodeName=d1 State=DOWN").state is NodeState.DOWN
-    drained = joins("NodeName=d1 State=DRAIN Reason=new")
+    assert joining_node("NodeName=d1 State=DOWN").state is NodeState.DOWN
+    drained = joining_node("NodeName=d1 State=DRAIN Reason=new")
     assert (drained.state, drained.flags) == (NodeState.UNKNOWN, NodeFlag.DYNAMIC_NORM | NodeFlag.DRAIN)
     assert drained.reason == "new"
 
 
-def test_a_node_names_the_partitions_that_it_belongs_to():
-    assert joins(feature="Partitions=a,b").partitions == ("a", "b")
-    assert joins().partitions == joins(feature="a,b").partitions == ()
+def test_dynamic_node_can_name_its_partitions():
+    assert joining_node(feature="Partitions=a,b").partitions == ("a", "b")
+    assert joining_node().partitions == joining_node(feature="a,b").partitions == ()
 
 
-def test_a_node_that_does_not_say_so_is_not_dynamic():
-    assert joins(kind=DynamicNode.NONE) is None
+def test_registration_without_dynamic_type_adds_no_node():
+    assert joining_node(kind=DynamicNode.NONE) is None
 
 
 @pytest.mark.parametrize(
@@ -95,24 +99,24 @@ def test_a_node_that_does_not_say_so_is_not_dynamic():
         "NodeName=d1\nSlurmUser=bob",
     ],
 )
-def test_of_a_line_that_makes_no_sense_nothing_is_taken(line):
-    node = joins(line)
+def test_invalid_definition_in_registration_is_ignored(line):
+    node = joining_node(line)
     assert (node.name, node.cpus, node.real_memory_mib, node.features, node.weight) == ("d1", 4, 9000, (), 1)
 
 
-def test_the_name_in_the_line_does_not_count():
-    assert joins("NodeName=n1 Feature=x").name == "d1"
+def test_node_name_in_definition_is_ignored():
+    assert joining_node("NodeName=n1 Feature=x").name == "d1"
 
 
-def test_nodes_are_created_as_a_line_of_slurm_conf_has_them():
-    call = created("nodename=c[1-2] cpus=4 realmemory=800 feature=x state=cloud")
+def test_create_node_accepts_slurm_conf_syntax():
+    call = create_node("nodename=c[1-2] cpus=4 realmemory=800 feature=x state=cloud")
     assert isinstance(call.command, c.CreateNodes)
     assert [(node.name, node.cpus, node.real_memory_mib) for node in call.command.nodes] == [
         ("c1", 4, 800),
         ("c2", 4, 800),
     ]
     assert call.command.nodes[0].flags == NodeFlag.CLOUD | NodeFlag.POWERED_DOWN
-    assert created("nodename=f1 state=future").command.nodes[0].state is NodeState.FUTURE
+    assert create_node("nodename=f1 state=future").command.nodes[0].state is NodeState.FUTURE
     assert c.decode(c.encode(call.command)) == call.command
 
 
@@ -130,68 +134,71 @@ def test_nodes_are_created_as_a_line_of_slurm_conf_has_them():
         ("", Refusal.UNSPECIFIED),
     ],
 )
-def test_a_line_that_creates_no_node_is_refused(line, code):
-    refused = created(line)
-    assert isinstance(refused, Rejected) and refused.code is code
+def test_create_node_rejects_invalid_definition(line, code):
+    reply = create_node(line)
+    assert isinstance(reply, Rejected) and reply.code is code
 
 
-def test_users_create_and_delete_no_nodes():
-    assert created("nodename=f1 state=future", ALICE) == Rejected(Refusal.USER_ID_MISSING)
+def test_users_cannot_create_or_delete_nodes():
+    assert create_node("nodename=f1 state=future", ALICE) == Rejected(Refusal.USER_ID_MISSING)
     record = wire.NodeUpdate(node_names="n1")
-    assert mapped("REQUEST_DELETE_NODE", record, ALICE) == Rejected(Refusal.USER_ID_MISSING)
-    assert mapped("REQUEST_DELETE_NODE", record).command.names == "n1"
+    assert dispatch("REQUEST_DELETE_NODE", record, ALICE) == Rejected(Refusal.USER_ID_MISSING)
+    assert dispatch("REQUEST_DELETE_NODE", record).command.names == "n1"
 
 
 @pytest.mark.parametrize("hardware", ["Sockets=300 CoresPerSocket=300", "RealMemory=UNLIMITED"])
-def test_no_node_is_created_that_is_larger_than_clients_can_be_told(hardware):
-    assert isinstance(created(f"NodeName=d1 State=CLOUD {hardware}"), Rejected)
+def test_create_node_rejects_hardware_that_overflows_wire_fields(hardware):
+    assert isinstance(create_node(f"NodeName=d1 State=CLOUD {hardware}"), Rejected)
 
 
 @pytest.mark.parametrize("hardware", [{"cpus": 0}, {"cores": 0}, {"real_memory": 1 << 63}])
-def test_no_node_joins_with_hardware_that_there_cannot_be(hardware):
-    usual = {"cpus": 4, "boards": 1, "sockets": 1, "cores": 4, "threads": 1, "real_memory": 9000}
-    record = wire.NodeRegistration(node_name="d1", dynamic_type=DynamicNode.NORM, **usual | hardware)
-    assert mapped("MESSAGE_NODE_REGISTRATION_STATUS", record) == Rejected(Refusal.INVALID_ARGUMENT)
+def test_registration_with_impossible_hardware_is_rejected(hardware):
+    defaults = {"cpus": 4, "boards": 1, "sockets": 1, "cores": 4, "threads": 1, "real_memory": 9000}
+    record = wire.NodeRegistration(node_name="d1", dynamic_type=DynamicNode.NORM, **defaults | hardware)
+    assert dispatch("MESSAGE_NODE_REGISTRATION_STATUS", record) == Rejected(Refusal.INVALID_ARGUMENT)
 
 
-def test_a_created_node_has_the_sites_last_defaults_where_its_line_says_nothing(site):
-    (node,) = created("nodename=d1 feature=own", config=site).command.nodes
+def test_created_node_inherits_last_configured_defaults(site_config):
+    (node,) = create_node("nodename=d1 feature=own", config=site_config).command.nodes
     assert (node.cpus, node.sockets, node.real_memory_mib, node.port) == (8, 2, 1000, 17001)
     assert (node.features, node.weight, node.gres) == (("own",), 9, "nic:2")
     assert node.flags & NodeFlag.CLOUD
 
 
-def test_a_node_that_joins_has_the_sites_defaults_but_for_its_hardware_and_place(site):
-    node = joins("NodeName=d1 CPUs=2", config=site)
+def test_joining_node_inherits_defaults_except_hardware_port_and_state(site_config):
+    node = joining_node("NodeName=d1 CPUs=2", config=site_config)
     assert (node.features, node.weight, node.gres) == (("usual",), 9, "nic:2")
     assert (node.cpus, node.real_memory_mib, node.port, node.flags) == (4, 9000, 6818, NodeFlag.DYNAMIC_NORM)
 
 
-@pytest.mark.parametrize("word", ["future", "cloud"])
-def test_a_created_node_has_its_reason_until_it_comes(word):
+@pytest.mark.parametrize("node_state", ["future", "cloud"])
+def test_created_node_keeps_reason_until_it_registers(node_state):
     state = apply(
-        cluster().with_(machine_version=2), created(f"nodename=d1 state={word} reason=ordered").command
+        make_recorded_cluster().with_(machine_version=2),
+        create_node(f"nodename=d1 state={node_state} reason=ordered").command,
     ).cluster
     assert state.nodes["d1"].reason == "ordered"
-    assert apply(state, registers("NodeName=d1", state=state)).cluster.nodes["d1"].reason is None
+    assert apply(state, registration_command("NodeName=d1", state=state)).cluster.nodes["d1"].reason is None
 
 
-def test_a_created_node_keeps_what_its_daemons_line_does_not_name(site):
-    state = apply(cluster(), created("nodename=d1 state=future feature=big weight=50 gres=fpga:1").command).cluster
+def test_created_node_keeps_settings_that_registration_omits(site_config):
+    state = apply(
+        make_recorded_cluster(), create_node("nodename=d1 state=future feature=big weight=50 gres=fpga:1").command
+    ).cluster
     for line, weight in (("RealMemory=900", 50), ("RealMemory=901", 50), ("Weight=3", 3)):
-        state = apply(state, registers(f"NodeName=d1 {line}", state=state, config=site)).cluster
+        state = apply(state, registration_command(f"NodeName=d1 {line}", state=state, config=site_config)).cluster
         node = state.nodes["d1"]
         assert (node.features, node.weight, node.gres) == (("big",), weight, "fpga:1")
 
 
-def said_from(state, address, started_s=50):
-    """The registration of a flurmd that has joined, and hears of no controller."""
+def reregistration_command(state, address, started_s=50):
+    """Return the command for a registration from `address` by a flurmd that no controller has contacted lately."""
     record = wire.NodeRegistration(
         node_name="d1", hostname="host", cpus=4, boards=1, sockets=1, cores=4, threads=1, real_memory=9000,
-        flags=OF_FLURM | UNHEARD, slurmd_start_time=started_s,
+        flags=FLURMD_FLAG | NO_CONTACT_FLAG, slurmd_start_time=started_s,
     )  # fmt: skip
-    asked = dataclasses.replace(context(ROOT, state=state), peer=(address, 40000))
-    return ask(MessageType.MESSAGE_NODE_REGISTRATION_STATUS, record, asked).command
+    request_context = dataclasses.replace(make_request_context(ROOT, state=state), peer=(address, 40000))
+    return dispatch_request(MessageType.MESSAGE_NODE_REGISTRATION_STATUS, record, request_context).command
 
 
 @pytest.mark.parametrize(
@@ -200,22 +207,24 @@ def said_from(state, address, started_s=50):
     ids=["its own daemon", "not while it answers", "not to another daemon"],
 )
 def test_a_dynamic_node_follows_its_daemon_to_another_address(is_silent, started_s, address):
-    state = cluster().with_(machine_version=2)
-    state = apply(state, said_from(state, "10.0.0.5").with_(joins=joins().with_(address="10.0.0.5"))).cluster
+    state = make_recorded_cluster().with_(machine_version=2)
+    state = apply(
+        state, reregistration_command(state, "10.0.0.5").with_(dynamic_node=joining_node().with_(address="10.0.0.5"))
+    ).cluster
     if is_silent:
         state = apply(state, c.NodesMissing(("d1",), now_s=0)).cluster
-    assert apply(state, said_from(state, "10.0.0.6", started_s)).cluster.nodes["d1"].address == address
+    assert apply(state, reregistration_command(state, "10.0.0.6", started_s)).cluster.nodes["d1"].address == address
 
 
-@pytest.mark.parametrize("flags", [0, OF_FLURM])
-@pytest.mark.parametrize("less", [{"cpus": 1}, {"real_memory": 1}, {"tmp_disk": 1}])
+@pytest.mark.parametrize("flags", [0, FLURMD_FLAG])
+@pytest.mark.parametrize("shortfall", [{"cpus": 1}, {"real_memory": 1}, {"tmp_disk": 1}])
 @pytest.mark.parametrize(("overrides", "is_drained"), [(True, False), (False, True)])
-def test_with_config_overrides_a_daemon_may_have_less_than_its_node(overrides, is_drained, less, flags):
-    before = cluster()
+def test_config_overrides_accepts_less_hardware_than_configured(overrides, is_drained, shortfall, flags):
+    before = make_recorded_cluster()
     node = before.nodes["n1"].with_(tmp_disk_mib=100)
     before = before.with_(nodes=before.nodes.set("n1", node))
-    has = {"cpus": node.cpus, "real_memory": node.real_memory_mib, "tmp_disk": node.tmp_disk_mib} | less
-    record = wire.NodeRegistration(node_name="n1", flags=flags, **has)
+    hardware = {"cpus": node.cpus, "real_memory": node.real_memory_mib, "tmp_disk": node.tmp_disk_mib} | shortfall
+    record = wire.NodeRegistration(node_name="n1", flags=flags, **hardware)
     config = replace(CONFIG, config_overrides=overrides)
-    command = mapped("MESSAGE_NODE_REGISTRATION_STATUS", record, state=before, config=config).command
+    command = dispatch("MESSAGE_NODE_REGISTRATION_STATUS", record, state=before, config=config).command
     assert bool(apply(before, command).cluster.nodes["n1"].flags & NodeFlag.INVALID_REG) is is_drained

@@ -1,27 +1,27 @@
-"""A value at the edge of what is taken from one user breaks nothing for the others."""
+"""An extreme value accepted from one user must not break anything for other users."""
 
 import pytest
 
 from flurm.accounting import completion
-from flurm.accounting.chronicle import census
+from flurm.accounting.chronicle import full_state_events
 from flurm.api.records import job_infos
-from flurm.bridge.shown.resources import memory_text
+from flurm.bridge.shown.resources import format_tres_memory
 from flurm.client import texts
 from flurm.core.effects import Done, Submitted
 from flurm.core.records.enums import Refusal
-from flurm.core.records.tables import put
-from flurm.net.persistent import TurnedDown
+from flurm.core.records.tables import put_job
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.codec import encode_body
 from protocol.constants import NO_VAL, DbdMessageType
 from protocol.constants import MessageType as M
 from protocol.versions import NEWEST, OLDEST
-from tests.accounting.ledger import Ledger
-from tests.bridge.sent import ask, description
+from tests.accounting.ledger import AccountingHarness
+from tests.bridge.sent import dispatch_request, make_job_description
 from tests.core.world import ALICE, BOB
-from tests.scheduling.site import Site
+from tests.scheduling.site import SchedulingSite
 
-MOST_16, MOST_32, MOST_64 = (1 << 16) - 3, (1 << 32) - 3, (1 << 63) - 1
+MAX_16, MAX_32, MAX_64 = (1 << 16) - 3, (1 << 32) - 3, (1 << 63) - 1
 LISTINGS = {
     M.REQUEST_JOB_INFO: wire.JobInfoRequest(show_flags=3),
     M.REQUEST_PRIORITY_FACTORS: wire.PriorityFactorsRequest(),
@@ -31,21 +31,23 @@ LISTINGS = {
 WEIGHTS = "PriorityType=priority/multifactor", "PriorityWeightJobSize=1000"
 
 
-def tell_everybody(site):
-    """Clients, the accounting daemon, and JobCompType once the jobs are cancelled. Raises where that fails."""
+def assert_jobs_reportable(site):
+    """Check that all jobs can be encoded for clients, for accounting and, once cancelled, for JobCompType."""
     for version in (OLDEST, NEWEST):
         context = site.context(BOB)
         context.version = version
-        answers = [ask(kind, request, context) for kind, request in LISTINGS.items()]
-        for kind, body in (*answers, *census(site.cluster, site.now_s)):
-            assert b"cannot be shown" not in (body if isinstance(body, bytes) else encode_body(kind, body, version))
+        responses = [dispatch_request(msg_type, request, context) for msg_type, request in LISTINGS.items()]
+        for msg_type, body in (*responses, *full_state_events(site.cluster, site.now_s)):
+            assert b"cannot be shown" not in (body if isinstance(body, bytes) else encode_body(msg_type, body, version))
     for job_id in site.cluster.jobs:
         site.cancel(job_id)
-        completion.line(completion.with_names(completion.facts_of(site.cluster, site.job(job_id))))
+        completion.format_filetxt_line(
+            completion.with_owner_names(completion.collect_jobcomp_fields(site.cluster, site.job(job_id)))
+        )
 
 
 def update(site, job_id, **fields):
-    return site.ask(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(job_id), **fields), ALICE)
+    return site.send_rpc(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(job_id), **fields), ALICE)
 
 
 @pytest.mark.parametrize(
@@ -53,85 +55,87 @@ def update(site, job_id, **fields):
     [
         {"array_inx": "0-3%4294967296"},
         {"array_inx": "0-3%9999999999"},
-        {"begin_time": MOST_64},
+        {"begin_time": MAX_64},
         {"begin_time": 253_402_300_800 + 86_400},
-        {"begin_time": -MOST_64},
-        {"time_limit": MOST_32, "deadline": MOST_64},
-        {"nice": MOST_32},
+        {"begin_time": -MAX_64},
+        {"time_limit": MAX_32, "deadline": MAX_64},
+        {"nice": MAX_32},
     ],
     ids=str,
 )
-def test_a_job_at_an_edge_can_be_told_of(fields):
-    site = Site(*WEIGHTS)
-    assert isinstance(site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(**fields)), Submitted)
+def test_job_submitted_with_extreme_value_is_reportable(fields):
+    site = SchedulingSite(*WEIGHTS)
+    assert isinstance(site.send_rpc(M.REQUEST_SUBMIT_BATCH_JOB, make_job_description(**fields)), Submitted)
     site.wait()
-    tell_everybody(site)
+    assert_jobs_reportable(site)
 
 
 @pytest.mark.parametrize(
     "fields",
     [
-        {"begin_time": MOST_64},
-        {"num_tasks": MOST_32, "cpus_per_task": MOST_16},
-        {"pn_min_memory": MOST_64},
+        {"begin_time": MAX_64},
+        {"num_tasks": MAX_32, "cpus_per_task": MAX_16},
+        {"pn_min_memory": MAX_64},
     ],
     ids=str,
 )
-def test_a_job_that_is_moved_to_an_edge_can_be_told_of(fields):
-    site = Site(*WEIGHTS)
+def test_job_updated_to_extreme_value_is_reportable(fields):
+    site = SchedulingSite(*WEIGHTS)
     assert update(site, site.submit(), **fields) == Done()
     site.wait()
-    tell_everybody(site)
+    assert_jobs_reportable(site)
 
 
-def test_a_time_beyond_the_calendar_is_unknown_to_commands():
-    assert texts.moment(MOST_64) == texts.moment(-MOST_64) == "Unknown"
+def test_out_of_range_timestamp_is_shown_as_unknown():
+    assert texts.format_time(MAX_64) == texts.format_time(-MAX_64) == "Unknown"
 
 
-def test_the_dearest_jobs_can_be_told_of():
-    site = Site("PartitionName=dear Nodes=ALL TRESBillingWeights=Mem=999999999999K")
+def test_jobs_with_huge_billing_are_reportable():
+    site = SchedulingSite("PartitionName=dear Nodes=ALL TRESBillingWeights=Mem=999999999999K")
     for _ in range(4):
-        site.run(partition="dear", minutes=MOST_32, memory_per_node_mib=500)
-    tell_everybody(site)
+        site.run(partition="dear", minutes=MAX_32, memory_per_node_mib=500)
+    assert_jobs_reportable(site)
 
 
-def test_a_change_of_what_the_batch_host_needs_has_to_be_an_expression():
-    site = Site()
+def test_update_rejects_invalid_batch_features_expression():
+    site = SchedulingSite()
     assert update(site, site.submit(), batch_features="a b").code is Refusal.BATCH_CONSTRAINT
 
 
 @pytest.mark.parametrize("field", ["prefer", "batch_features"])
-def test_a_wish_that_the_first_release_took_unread_keeps_no_job_from_starting(field):
-    site = Site()
-    odd, other = site.submit(), site.submit(user=BOB)
-    site.cluster = put(site.cluster, site.job(odd).with_(spec=site.job(odd).spec.with_(**{field: "a b"})))
+def test_invalid_expression_stored_by_first_release_blocks_no_job(field):
+    site = SchedulingSite()
+    invalid_job, other_job = site.submit(), site.submit(user=BOB)
+    site.cluster = put_job(
+        site.cluster, site.job(invalid_job).with_(spec=site.job(invalid_job).spec.with_(**{field: "a b"}))
+    )
     site.wait()
-    assert site.states(odd, other) == "RUNNING RUNNING"
+    assert site.states(invalid_job, other_job) == "RUNNING RUNNING"
 
 
-def test_counts_that_follow_from_a_change_stay_what_clients_and_siblings_can_be_told():
-    site = Site()
+def test_derived_counts_are_capped_to_wire_range():
+    site = SchedulingSite()
     job_id = site.submit(min_nodes=100_000, max_nodes=100_000, num_tasks=None)
-    assert update(site, job_id, ntasks_per_node=MOST_16, cpus_per_task=2) == Done()
-    assert site.job(job_id).spec.num_tasks == site.job(job_id).spec.min_cpus == MOST_32
-    tell_everybody(site)
+    assert update(site, job_id, ntasks_per_node=MAX_16, cpus_per_task=2) == Done()
+    assert site.job(job_id).spec.num_tasks == site.job(job_id).spec.min_cpus == MAX_32
+    assert_jobs_reportable(site)
 
 
 @pytest.mark.parametrize("mib", [500, 1536, 1 << 30, 1 << 40, 1 << 62])
-def test_python_programs_can_read_any_memory_that_a_job_asks_for(mib):
-    (info,) = job_infos(wire.JobInfo(tres_req_str=f"cpu=1,mem={memory_text(mib)}"))
+def test_python_api_parses_any_requested_memory(mib):
+    (info,) = job_infos(wire.JobInfo(tres_req_str=f"cpu=1,mem={format_tres_memory(mib)}"))
     assert info.mem_mib == mib
 
 
-def test_a_comment_in_the_history_is_no_longer_than_one_of_a_job(tmp_path):
-    ledger = Ledger(tmp_path)
+def test_accounting_comment_has_same_length_limit_as_job_comment(tmp_path):
+    ledger = AccountingHarness(tmp_path)
     ledger.run()
 
-    def comment(text):
+    def set_comment(text):
         change = wire.DbdModifyJob(wire.DbJobCond(usage_start=1), wire.DbJob(derived_ec=NO_VAL, derived_es=text))
         return ledger.client(ALICE)(DbdMessageType.DBD_MODIFY_JOB, change)
 
-    assert comment("x" * 1024)
-    with pytest.raises(TurnedDown, match="1024 characters"):
-        comment("x" * 1025)
+    assert set_comment("x" * 1024)
+    with pytest.raises(PersistentRpcError, match="1024 characters"):
+        set_comment("x" * 1025)
     ledger.close()

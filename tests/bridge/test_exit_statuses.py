@@ -1,4 +1,4 @@
-"""Clients and nodes send error numbers where a wait status belongs."""
+"""Clients and nodes sometimes send an error number in place of a wait status."""
 
 import pytest
 
@@ -9,16 +9,19 @@ from flurm.core.records.enums import JobState
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.versions import Version
-from tests.bridge.sent import ask
+from tests.bridge.sent import dispatch_request
 from tests.core.world import ROOT, World
 
 
 @pytest.mark.parametrize("status", [32, 65, 126, 127, 1012, 0xFFFF, 0xFFFFFFFF])
-def test_a_job_ends_and_is_listed_whatever_its_status_is(status):
+def test_job_with_invalid_wait_status_fails_and_can_be_listed(status):
     world = World()
     job_id = world.start()
     world.do(c.BatchEnded(job_id, "n1", status, now_s=world.now_s))
     assert world.state(job_id) is JobState.FAILED
     for version in Version:
         context = Context(world.cluster, version, ROOT, ROOT, world.now_s, Config())
-        assert ask(MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest(), context)[0] == MessageType.RESPONSE_JOB_INFO
+        assert (
+            dispatch_request(MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest(), context)[0]
+            == MessageType.RESPONSE_JOB_INFO
+        )

@@ -1,4 +1,4 @@
-"""Each run of a job numbers its steps from 0, so the late end of an old step has the name of a new one."""
+"""Step IDs restart at 0 after a requeue, so a late completion may carry the ID of a new step."""
 
 import pytest
 
@@ -7,37 +7,40 @@ from actors.node_daemon import reports
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.records.steps import StepSpec
-from flurm.node.spec import StepEnded, StepKey, Usage
+from flurm.node.spec import MeasuredUsage, StepEnded, StepKey
 from protocol.codec import pack, unpack
 from protocol.constants import MessageType
 from protocol.messages import StepComplete
 from protocol.versions import Version
-from tests.bridge.sent import ask
-from tests.bridge.test_steps import context
+from tests.bridge.sent import dispatch_request
+from tests.bridge.test_steps import make_step_context
 from tests.core.world import ALICE, ROOT, World
 
 
-def begin_a_step(world, job):
+def create_step(world, job):
     world.do(c.CreateStep(now_s=world.now_s, user_id=ALICE, job_id=job, spec=StepSpec()))
 
 
-def heard(world, job, run, version=Version.V24_11):
-    ended = m.Ended(StepEnded(StepKey(job, run, 0), wait_status=7 << 8, usage=Usage(user_s=1.0)))
+def send_step_complete(world, job, run, version=Version.V24_11):
+    """Dispatch the completion of step 0 of the given run and return the handler's result."""
+    ended = m.StepResult(StepEnded(StepKey(job, run, 0), wait_status=7 << 8, usage=MeasuredUsage(user_s=1.0)))
     record = unpack(StepComplete, pack(reports.step_complete(ended, 0).record, version), version)
-    return ask(MessageType.REQUEST_STEP_COMPLETE, record, context(world.cluster, version, uid=ROOT))
+    return dispatch_request(
+        MessageType.REQUEST_STEP_COMPLETE, record, make_step_context(world.cluster, version, uid=ROOT)
+    )
 
 
 @pytest.mark.parametrize("version", [Version.V22_05, Version.V26_05])
-def test_the_end_of_an_old_step_counts_while_its_run_ends_and_not_for_the_next(version):
+def test_step_completion_of_previous_run_does_not_affect_next_run(version):
     world = World(nodes=1)
     job = world.start()
-    begin_a_step(world, job)
+    create_step(world, job)
     world.requeue(job)
-    assert heard(world, job, 0, version) != Done()
+    assert send_step_complete(world, job, 0, version) != Done()
 
-    world.clean(job)
+    world.finish_epilogs(job)
     world.now_s += 200
     assert world.schedule() == [job]
-    begin_a_step(world, job)
-    assert heard(world, job, 0, version) == Done()
-    assert heard(world, job, 1, version).command.exit_status == 7 << 8
+    create_step(world, job)
+    assert send_step_complete(world, job, 0, version) == Done()
+    assert send_step_complete(world, job, 1, version).command.exit_status == 7 << 8

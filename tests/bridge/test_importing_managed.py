@@ -1,51 +1,60 @@
-"""Jobs whose steps slurmctld had left to their first node."""
+"""Tests of imported jobs whose steps are managed by Slurm's stepmgr on their first node."""
 
-from flurm.bridge.jobs.managed import passed_to, sent_on
+from flurm.bridge.jobs.managed import reroute_to_stepmgr, stepmgr_to_forward_to
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.jobs.targets import Target
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobFlag, JobStateFlag, MessageType
-from tests.bridge.importing import NOW_S, running, taken
-from tests.bridge.sent import ALICE, ask, context
+from tests.bridge.importing import NOW_S, run_import, running_job_info
+from tests.bridge.sent import ALICE, dispatch_request, make_request_context
 
-MANAGED = {"bitflags": int(JobFlag.STEPMGR_ENABLED)}
-FOUND = taken([running(70000, "n2", **MANAGED), running(70001)])
+STEPMGR_FIELDS = {"bitflags": int(JobFlag.STEPMGR_ENABLED)}
+IMPORTED = run_import([running_job_info(70000, "n2", **STEPMGR_FIELDS), running_job_info(70001)])
 STEP = wire.StepId(0, 70000, 0, NO_VAL)
 
 
-def of(uid=ALICE, release="24.11", state=FOUND.cluster):
-    return context(uid, release=release, state=state)
+def context_for(uid=ALICE, release="24.11", state=IMPORTED.cluster):
+    return make_request_context(uid, release=release, state=state)
 
 
-def layout(step, asked):
-    return sent_on(MessageType.REQUEST_STEP_LAYOUT, step, asked)
+def reroute_layout_request(step, request_context):
+    return reroute_to_stepmgr(MessageType.REQUEST_STEP_LAYOUT, step, request_context)
 
 
-def test_the_import_names_them_but_not_one_that_is_launched_anew():
-    assert [note.about for note in FOUND.differs] == ["job 70000"]
-    assert not taken([running(70000, job_state=1 | JobStateFlag.CONFIGURING, **MANAGED)]).cluster.steps
+def test_stepmgr_job_is_noted_unless_not_yet_launched():
+    assert [note.about for note in IMPORTED.differences] == ["job 70000"]
+    assert not run_import(
+        [running_job_info(70000, job_state=1 | JobStateFlag.CONFIGURING, **STEPMGR_FIELDS)]
+    ).cluster.steps
 
 
-def test_its_owner_is_sent_there_where_his_client_can_go():
-    assert layout(STEP, of())[1].stepmgr == "n2"
-    others = (STEP, of(release="22.05")), (STEP, of(ALICE + 1)), (wire.StepId(0, 70001, 0, NO_VAL), of())
-    assert [layout(*each) for each in others] == [None] * 3
+def test_owner_is_rerouted_to_stepmgr_if_client_supports_it():
+    assert reroute_layout_request(STEP, context_for())[1].stepmgr == "n2"
+    others = (
+        (STEP, context_for(release="22.05")),
+        (STEP, context_for(ALICE + 1)),
+        (wire.StepId(0, 70001, 0, NO_VAL), context_for()),
+    )
+    assert [reroute_layout_request(*args) for args in others] == [None] * 3
 
 
-def test_the_owners_signal_for_a_step_is_passed_on_and_that_for_the_job_is_not():
-    def to(step, asked):
-        return passed_to(MessageType.REQUEST_CANCEL_JOB_STEP, wire.KillStep(step), asked)
+def test_only_owners_step_signals_are_forwarded_to_stepmgr():
+    def forwarding_target(step, request_context):
+        return stepmgr_to_forward_to(MessageType.REQUEST_CANCEL_JOB_STEP, wire.KillStep(step), request_context)
 
-    assert to(STEP, of(release="22.05")).name == "n2"
-    assert (to(STEP, of(ALICE + 1)), to(wire.StepId(0, 70000, NO_VAL, NO_VAL), of())) == (None, None)
-
-
-def test_who_lists_steps_is_told_whom_else_to_ask():
-    _, told = ask(MessageType.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=STEP), of())
-    assert [(each.job_id, each.stepmgr) for each in told.stepmgr_jobs] == [(70000, "n2")]
+    assert forwarding_target(STEP, context_for(release="22.05")).name == "n2"
+    assert (
+        forwarding_target(STEP, context_for(ALICE + 1)),
+        forwarding_target(wire.StepId(0, 70000, NO_VAL, NO_VAL), context_for()),
+    ) == (None, None)
 
 
-def test_the_steps_of_its_next_run_are_the_controllers():
-    state = apply(FOUND.cluster, c.RequeueJob(0, Target(70000), now_s=NOW_S)).cluster
-    assert layout(STEP, of(state=state)) is None
+def test_step_listing_names_stepmgr_nodes():
+    _, response = dispatch_request(MessageType.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=STEP), context_for())
+    assert [(job.job_id, job.stepmgr) for job in response.stepmgr_jobs] == [(70000, "n2")]
+
+
+def test_controller_manages_steps_after_requeue():
+    state = apply(IMPORTED.cluster, c.RequeueJob(0, Target(70000), now_s=NOW_S)).cluster
+    assert reroute_layout_request(STEP, context_for(state=state)) is None

@@ -1,42 +1,50 @@
-"""What a slurmctld's file `job_state` adds: one that 24.11 wrote of a plain, an array and a dependent job."""
+"""Tests of the extra job details that an import reads from slurmctld's `job_state` file.
+
+Slurm 24.11 wrote the sample file, which holds a plain job, an array and a dependent job.
+"""
 
 from __future__ import annotations
 
 import pytest
 
 from flurm.bridge.importing import saved
-from tests.bridge.importing import running, taken, waiting
-from tests.bridge.recorded import DATA
+from tests.bridge.importing import pending_job_info, run_import, running_job_info
+from tests.bridge.recorded import DATA_DIR
 
-FILE = (DATA / "job_state-24.11").read_bytes()
-JOBS = saved.read(FILE)
-SUBMITTED_S = JOBS[70000].job_details.details_submit_time
+JOB_STATE = (DATA_DIR / "job_state-24.11").read_bytes()
+SAVED_JOBS = saved.parse_job_state_file(JOB_STATE)
+SUBMITTED_S = SAVED_JOBS[70000].job_details.details_submit_time
 SCRIPT = b"#!/bin/sh\n./run $1\n"
 
 
-def told(job_id, **fields):
-    usual = {"command": "/mnt/alice/w.sh", "submit_time": SUBMITTED_S, "eligible_time": 0}
-    return waiting(job_id, **(usual | fields))
+def make_job_info(job_id, **fields):
+    defaults = {"command": "/mnt/alice/w.sh", "submit_time": SUBMITTED_S, "eligible_time": 0}
+    return pending_job_info(job_id, **(defaults | fields))
 
 
-def test_arguments_are_known_where_the_file_is_of_the_same_jobs():
-    jobs = [told(70000), told(70002), told(70003), told(70004, submit_time=SUBMITTED_S + 1)]
-    known = {**JOBS, 70004: JOBS[70000]}
-    imported = taken(jobs, version=0x2A00, saved=known, scripts=dict.fromkeys(range(70000, 70005), SCRIPT))
-    found = {job.id: (job.script.argv, job.hold) for job in imported.cluster.jobs.values()}
-    assert found == {
+def test_script_arguments_are_read_only_from_matching_records():
+    jobs = [
+        make_job_info(70000),
+        make_job_info(70002),
+        make_job_info(70003),
+        make_job_info(70004, submit_time=SUBMITTED_S + 1),
+    ]
+    saved_jobs = {**SAVED_JOBS, 70004: SAVED_JOBS[70000]}
+    imported = run_import(jobs, version=0x2A00, saved=saved_jobs, scripts=dict.fromkeys(range(70000, 70005), SCRIPT))
+    argv_and_hold = {job.id: (job.script.argv, job.hold) for job in imported.cluster.jobs.values()}
+    assert argv_and_hold == {
         70000: (("/mnt/alice/w.sh", "a", "b c"), None),
         70002: (("/mnt/alice/w.sh", "", "z"), None),
         70003: (("/mnt/alice/w.sh",), "admin"),
         70004: (("/mnt/alice/w.sh",), "admin"),
     }
-    assert imported.told_in_part == 2
+    assert imported.partial_job_count == 2
 
 
-def test_what_clients_are_not_told_is_known():
+def test_fields_missing_from_job_info_are_read_from_job_state():
     array = {"array_job_id": 70001, "array_max_tasks": 1}
-    jobs = [told(70001, array_task_str="0x20", **array), running(70009, array_task_id=3, **array)]
-    imported = taken(jobs, version=0x2A00, saved=JOBS, scripts={70001: SCRIPT}, environments={70001: ()})
+    jobs = [make_job_info(70001, array_task_str="0x20", **array), running_job_info(70009, array_task_id=3, **array)]
+    imported = run_import(jobs, version=0x2A00, saved=SAVED_JOBS, scripts={70001: SCRIPT}, environments={70001: ()})
     job = imported.cluster.jobs[70001]
     spec = job.spec
     assert (spec.open_mode, spec.overcommit, spec.warn_signal, spec.warn_time_s, spec.warn_flags) == (
@@ -49,6 +57,8 @@ def test_what_clients_are_not_told_is_known():
     assert (job.array.count, job.array.lowest, job.array.highest, job.array.step) == (3, 1, 5, 2)
 
 
-@pytest.mark.parametrize("data", [b"", FILE[:40], FILE[:-1], FILE.replace(b"\x2a\x00", b"\x26\x00", 1), b"x" + FILE])
-def test_a_file_that_is_cut_short_or_of_another_kind_tells_nothing(data):
-    assert saved.read(data) == {}
+@pytest.mark.parametrize(
+    "data", [b"", JOB_STATE[:40], JOB_STATE[:-1], JOB_STATE.replace(b"\x2a\x00", b"\x26\x00", 1), b"x" + JOB_STATE]
+)
+def test_truncated_or_unsupported_file_yields_no_jobs(data):
+    assert saved.parse_job_state_file(data) == {}

@@ -1,16 +1,16 @@
-"""Jobs that a slurmctld has given cores in common."""
+"""Tests of importing jobs from partitions that oversubscribe cores."""
 
 import pytest
 from msgspec.structs import replace
 
 from protocol.constants import JobShared
-from tests.bridge.importing import running
-from tests.bridge.test_importing_power import Imported
+from tests.bridge.importing import running_job_info
+from tests.bridge.test_importing_power import ImportedCloudCluster
 
 
-@pytest.mark.parametrize(("sharing", "is_closed"), [("FORCE:2", False), ("FORCE:1", True)])
-def test_an_exclusive_job_keeps_its_node_closed_unless_sharing_is_forced(sharing, is_closed):
-    job = running(7, partition="two", shared=JobShared.OK)
+@pytest.mark.parametrize(("oversubscribe", "whole_nodes"), [("FORCE:2", False), ("FORCE:1", True)])
+def test_exclusive_job_keeps_whole_node_unless_oversubscribe_is_forced(oversubscribe, whole_nodes):
+    job = running_job_info(7, partition="two", shared=JobShared.OK)
     job = replace(job, job_resrcs=replace(job.job_resrcs, whole_node=1))
-    site = Imported(job, lines=(f"PartitionName=two Nodes=n1 OverSubscribe={sharing}",))
-    assert site.job(7).allocation.whole_nodes == is_closed
+    site = ImportedCloudCluster(job, lines=(f"PartitionName=two Nodes=n1 OverSubscribe={oversubscribe}",))
+    assert site.job(7).allocation.whole_nodes == whole_nodes

@@ -1,4 +1,4 @@
-"""Jobs that leave the number of their nodes open, as Slurm's commands send them, and what slurmctld 24.11 gave them."""
+"""Tests of jobs with a range or list of node counts, based on observed behaviour of slurmctld 24.11."""
 
 import pytest
 
@@ -9,24 +9,24 @@ from protocol import messages as wire
 from protocol.constants import JobFlag
 from protocol.constants import MessageType as M
 from protocol.versions import NEWEST
-from tests.bridge.sent import description
-from tests.scheduling.site import Site
+from tests.bridge.sent import make_job_description
+from tests.scheduling.site import SchedulingSite
 
 
-def submitted(site, **fields):
-    job_id = site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(**fields)).job_id
+def submit(site, **fields):
+    job_id = site.send_rpc(M.REQUEST_SUBMIT_BATCH_JOB, make_job_description(**fields)).job_id
     site.wait()
     return site.job(job_id)
 
 
-def updated(site, job, **fields):
-    site.ask(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=job.id, **fields), 0)
+def update_job(site, job, **fields):
+    site.send_rpc(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=job.id, **fields), 0)
     site.wait()
     return site.job(job.id)
 
 
 @pytest.mark.parametrize(
-    ("asked", "nodes", "tasks"),
+    ("fields", "nodes", "tasks"),
     [
         ({"max_nodes": 4, "ntasks_per_node": 1}, 4, 4),
         ({"max_nodes": 3, "ntasks_per_node": 2}, 3, 6),
@@ -35,19 +35,19 @@ def updated(site, job, **fields):
     ],
     ids=["one each", "two each", "from srun", "with -n2"],
 )
-def test_tasks_per_node_count_for_all_nodes_of_a_range(asked, nodes, tasks):
-    job = submitted(Site(nodes=4), min_nodes=1, **asked)
+def test_tasks_per_node_count_for_all_nodes_of_a_range(fields, nodes, tasks):
+    job = submit(SchedulingSite(nodes=4), min_nodes=1, **fields)
     assert (len(job.node_names), task_count(job), job.allocation.held.cpus >= tasks) == (nodes, tasks, True)
 
 
-def test_the_tasks_of_a_job_follow_an_update_of_those_per_node():
-    site = Site(nodes=4)
-    job = updated(site, submitted(site, min_nodes=2, max_nodes=2, priority=0), ntasks_per_node=2)
+def test_updating_ntasks_per_node_updates_task_count():
+    site = SchedulingSite(nodes=4)
+    job = update_job(site, submit(site, min_nodes=2, max_nodes=2, priority=0), ntasks_per_node=2)
     assert (job.spec.num_tasks, job.spec.cpus) == (4, 4)
 
 
 @pytest.mark.parametrize(
-    ("text", "most", "more", "nodes"),
+    ("text", "max_nodes", "fields", "nodes"),
     [
         ("1,3-4", 4, {}, 4),
         ("1,3,5", 5, {}, 3),
@@ -57,43 +57,48 @@ def test_the_tasks_of_a_job_follow_an_update_of_those_per_node():
         ("1,4", 3, {"num_tasks": 3}, 3),
     ],
 )
-def test_a_job_runs_on_one_of_the_numbers_of_nodes_that_it_lists(text, most, more, nodes):
-    assert len(submitted(Site(nodes=4), min_nodes=1, max_nodes=most, job_size_str=text, **more).node_names) == nodes
+def test_job_runs_on_a_listed_node_count(text, max_nodes, fields, nodes):
+    assert (
+        len(submit(SchedulingSite(nodes=4), min_nodes=1, max_nodes=max_nodes, job_size_str=text, **fields).node_names)
+        == nodes
+    )
 
 
 @pytest.mark.parametrize("text", ["x", "1,4000000000", "1,3-9999"])
-def test_a_list_that_is_none_or_endless_is_refused(text):
-    reply = Site().ask(M.REQUEST_SUBMIT_BATCH_JOB, description(min_nodes=1, max_nodes=9999, job_size_str=text))
+def test_invalid_or_huge_node_count_list_is_rejected(text):
+    reply = SchedulingSite().send_rpc(
+        M.REQUEST_SUBMIT_BATCH_JOB, make_job_description(min_nodes=1, max_nodes=9999, job_size_str=text)
+    )
     assert reply.code is Refusal.INVALID_NODE_COUNT
 
 
-def test_the_list_is_shown_and_goes_with_an_update_of_the_number():
-    site = Site(nodes=4)
-    job = submitted(site, min_nodes=1, max_nodes=3, job_size_str="1,3", priority=0)
+def test_node_count_list_is_reported_and_replaced_by_update():
+    site = SchedulingSite(nodes=4)
+    job = submit(site, min_nodes=1, max_nodes=3, job_size_str="1,3", priority=0)
     assert job_info(site.cluster, job, NEWEST, 0, str).job_size_str.mask == 0b1010
-    assert updated(site, job, min_nodes=2, max_nodes=4, job_size_str="2,4").spec.node_counts == (2, 4)
-    assert updated(site, job, min_nodes=3, max_nodes=3).spec.node_counts == ()
+    assert update_job(site, job, min_nodes=2, max_nodes=4, job_size_str="2,4").spec.node_counts == (2, 4)
+    assert update_job(site, job, min_nodes=3, max_nodes=3).spec.node_counts == ()
 
 
-@pytest.mark.parametrize(("least", "most", "wanted"), [(2, 2, 3), (1, 2, 3), (4, 4, 1)])
-def test_a_job_runs_on_the_nodes_of_an_update_that_names_only_the_least(least, most, wanted):
-    site = Site(nodes=4)
-    job = submitted(site, min_nodes=least, max_nodes=most, min_cpus=least, priority=0)
-    job = updated(site, updated(site, job, min_nodes=wanted), priority=0xFFFFFFFF)
-    assert (len(job.node_names), job.allocation.held.cpus) == (wanted, wanted)
+@pytest.mark.parametrize(("min_nodes", "max_nodes", "new_min_nodes"), [(2, 2, 3), (1, 2, 3), (4, 4, 1)])
+def test_updating_only_min_nodes_sets_node_count(min_nodes, max_nodes, new_min_nodes):
+    site = SchedulingSite(nodes=4)
+    job = submit(site, min_nodes=min_nodes, max_nodes=max_nodes, min_cpus=min_nodes, priority=0)
+    job = update_job(site, update_job(site, job, min_nodes=new_min_nodes), priority=0xFFFFFFFF)
+    assert (len(job.node_names), job.allocation.held.cpus) == (new_min_nodes, new_min_nodes)
 
 
 def test_a_range_of_nodes_may_begin_at_0():
-    assert len(submitted(Site(nodes=4), min_nodes=0, max_nodes=2).node_names) == 2
+    assert len(submit(SchedulingSite(nodes=4), min_nodes=0, max_nodes=2).node_names) == 2
 
 
-def test_tasks_decide_the_nodes_where_an_empty_list_has_counted_none():
-    """`sbatch -w "" -n3`, as 26.05 takes it."""
-    job = submitted(Site(nodes=4), min_nodes=0, max_nodes=0, req_nodes="", num_tasks=3, min_cpus=3)
+def test_task_count_decides_nodes_with_empty_nodelist():
+    """Slurm 26.05 accepts `sbatch -w "" -n3` in this way."""
+    job = submit(SchedulingSite(nodes=4), min_nodes=0, max_nodes=0, req_nodes="", num_tasks=3, min_cpus=3)
     assert job.allocation.held.cpus == 3
 
 
-@pytest.mark.parametrize("more", [{}, {"ntasks_per_node": 2}, {"ntasks_per_node": 2, "num_tasks": 0}])
-def test_no_node_at_all_is_refused(more):
-    answer = Site(nodes=4).ask(M.REQUEST_SUBMIT_BATCH_JOB, description(min_nodes=0, **more))
-    assert answer.code is Refusal.INVALID_NODE_COUNT
+@pytest.mark.parametrize("fields", [{}, {"ntasks_per_node": 2}, {"ntasks_per_node": 2, "num_tasks": 0}])
+def test_zero_nodes_are_rejected(fields):
+    reply = SchedulingSite(nodes=4).send_rpc(M.REQUEST_SUBMIT_BATCH_JOB, make_job_description(min_nodes=0, **fields))
+    assert reply.code is Refusal.INVALID_NODE_COUNT

@@ -1,21 +1,21 @@
-"""A node whose daemon has found fewer generic resources than configured is drained, in Slurm's words.
+"""A node that reports less GRES than configured is drained with the same reason as in Slurm.
 
-The accounts are those of real slurmd 22.05 and 24.11 with `NodeName=n1 Gres=gpu:a100:2,craynic:3` and a gres.conf.
+The GRES reports were recorded from slurmd 22.05 and 24.11 with `NodeName=n1 Gres=gpu:a100:2,craynic:3` and a gres.conf.
 """
 
 import pytest
 
 from actors.node_daemon import registration
-from actors.node_daemon.settings import settings_of
+from actors.node_daemon.settings import build_flurmd_settings
 from flurm.bridge.nodes import gres as node_gres
 from flurm.config import Config, SlurmdConfig
 from flurm.core.nodes import equipment
-from flurm.core.records.gres import declared
+from flurm.core.records.gres import parse_node_gres
 from flurm.core.records.nodes import Node
 from flurm.node import inventory
-from flurm.node.cards.card import account_of
-from flurm.node.cards.conf import cards_of
-from flurm.node.cards.detect import Machine
+from flurm.node.cards.card import build_gres_report
+from flurm.node.cards.conf import load_gres_devices
+from flurm.node.cards.detect import GpuHost
 from protocol.codec import pack
 from protocol.versions import Version
 
@@ -24,11 +24,12 @@ NIC = "438a34d400000000000000030000000200000000" + "79c4dbd100000000000000000000
 GRES = "gpu:a100:2,craynic:3"
 
 
-def shortage(gres, told, version):
-    return equipment.fault(Node("n1", 0, gres=gres), node_gres.found_in(told, version))
+def drain_reason(gres, report, version):
+    """Return the drain reason for a node configured with `gres` that sends `report`, or None if valid."""
+    return equipment.validate(Node("n1", 0, gres=gres), node_gres.parse_registered_devices(report, version))
 
 
-def account(version: int, *records: str) -> bytes:
+def encode_gres_report(version: int, *records: str) -> bytes:
     return version.to_bytes(2, "big") + len(records).to_bytes(2, "big") + bytes.fromhex("".join(records))
 
 
@@ -43,17 +44,17 @@ def account(version: int, *records: str) -> bytes:
         ((), "gres/gpu count reported lower than configured (0 < 2)"),
     ],
 )
-def test_what_is_missing_is_named_with_both_counts(version, records, reason):
-    assert shortage(GRES, account(version, *records), version) == reason
+def test_drain_reason_names_reported_and_configured_counts(version, records, reason):
+    assert drain_reason(GRES, encode_gres_report(version, *records), version) == reason
 
 
 @pytest.mark.parametrize("text", [None, ""])
-def test_a_node_that_needs_none_lacks_none(text):
-    assert shortage(text, b"", Version.V24_11) is None
+def test_node_without_configured_gres_is_valid(text):
+    assert drain_reason(text, b"", Version.V24_11) is None
 
 
-def test_an_account_that_cannot_be_read_is_one_of_nothing():
-    assert "(0 < 2)" in shortage(GRES, b"\x26\x00\x00\x09rubbish", Version.V22_05)
+def test_unreadable_report_counts_as_empty():
+    assert "(0 < 2)" in drain_reason(GRES, b"\x26\x00\x00\x09rubbish", Version.V22_05)
 
 
 @pytest.mark.parametrize(
@@ -67,32 +68,35 @@ def test_an_account_that_cannot_be_read_is_one_of_nothing():
     ],
 )
 def test_a_nodes_gres_is_counted_as_slurm_counts_it(text, counts):
-    assert {(each.name, each.type or None): each.count for each in declared(text)} == counts
+    assert {(entry.name, entry.type or None): entry.count for entry in parse_node_gres(text)} == counts
 
 
-def test_flurmd_takes_what_its_node_is_configured_to_have_for_granted(tmp_path):
-    told = pack(account_of(cards_of("n1", GRES, tmp_path, Machine(root=tmp_path)), 2, Version.V24_11), Version.V24_11)
-    assert shortage(GRES, told, Version.V24_11) is None
-    assert bytes.fromhex(NIC) in told, "as slurmd without a gres.conf tells it"
+def test_flurmd_without_gres_conf_reports_configured_gres(tmp_path):
+    report = pack(
+        build_gres_report(load_gres_devices("n1", GRES, tmp_path, GpuHost(root=tmp_path)), 2, Version.V24_11),
+        Version.V24_11,
+    )
+    assert drain_reason(GRES, report, Version.V24_11) is None
+    assert bytes.fromhex(NIC) in report, "as slurmd without a gres.conf tells it"
 
 
 @pytest.mark.parametrize(
-    ("given", "wanted"),
+    ("definition", "expected"),
     [(None, "craynic:3"), ("Feature=x Gres=fpga:2", "fpga:2")],
 )
-def test_what_flurmd_registers_is_what_its_node_is_said_to_have(given, wanted):
-    settings = settings_of(Config(slurmd=SlurmdConfig(gres="craynic:3")), own_uid=0, joins_with=given)
-    told = registration.registration(
-        settings, inventory.hardware(), (), Version.V24_11, started_s=1, now_s=1, first=True
+def test_flurmd_registers_gres_of_its_node_definition(definition, expected):
+    settings = build_flurmd_settings(Config(slurmd=SlurmdConfig(gres="craynic:3")), own_uid=0, joins_with=definition)
+    report = registration.build_registration(
+        settings, inventory.detect_hardware(), (), Version.V24_11, started_s=1, now_s=1, first=True
     )
-    assert shortage(wanted, told.gres_info, Version.V24_11) is None
-    assert shortage("nic:1", told.gres_info, Version.V24_11) is not None
+    assert drain_reason(expected, report.gres_info, Version.V24_11) is None
+    assert drain_reason("nic:1", report.gres_info, Version.V24_11) is not None
 
 
-@pytest.mark.parametrize(("given", "has_it"), [("", True), ("Gres=fpga:2", False), (None, False)])
-def test_a_flurmd_that_joins_has_the_gres_of_the_sites_default_line(given, has_it):
-    settings = settings_of(Config(node_defaults={"Gres": "nic:2"}), own_uid=0, joins_with=given)
-    told = registration.registration(
-        settings, inventory.hardware(), (), Version.V24_11, started_s=1, now_s=1, first=True
+@pytest.mark.parametrize(("definition", "has_default_gres"), [("", True), ("Gres=fpga:2", False), (None, False)])
+def test_dynamic_flurmd_inherits_gres_from_node_defaults(definition, has_default_gres):
+    settings = build_flurmd_settings(Config(node_defaults={"Gres": "nic:2"}), own_uid=0, joins_with=definition)
+    report = registration.build_registration(
+        settings, inventory.detect_hardware(), (), Version.V24_11, started_s=1, now_s=1, first=True
     )
-    assert (shortage("nic:2", told.gres_info, Version.V24_11) is None) is has_it
+    assert (drain_reason("nic:2", report.gres_info, Version.V24_11) is None) is has_default_gres

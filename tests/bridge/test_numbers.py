@@ -1,4 +1,4 @@
-"""The core and the managers of steps do without `protocol`, and repeat some of its numbers: both say the same."""
+"""The core and stepd do not import `protocol`, so their copies of its constants must match it."""
 
 import pytest
 
@@ -14,7 +14,7 @@ from protocol.errno import Errno
 
 
 @pytest.mark.parametrize(
-    ("ours", "on_the_wire"),
+    ("core_enum", "wire_enum"),
     [
         (enums.JobFlag, constants.JobStateFlag),
         (enums.NodeState, constants.NodeState),
@@ -24,12 +24,12 @@ from protocol.errno import Errno
         (triggers.TriggerResource, field_constants.TriggerResource),
     ],
 )
-def test_states_flags_and_events_have_the_numbers_of_the_wire(ours, on_the_wire):
-    numbers = {name: each.value for name, each in ours.__members__.items() if name != "NONE"}
-    assert numbers == {name: on_the_wire[name].value for name in numbers}
+def test_core_enums_match_wire_enums(core_enum, wire_enum):
+    values = {name: member.value for name, member in core_enum.__members__.items() if name != "NONE"}
+    assert values == {name: wire_enum[name].value for name in values}
 
 
-def test_states_of_jobs_have_the_numbers_of_the_wire():
+def test_job_states_match_wire_values():
     other_names = {"COMPLETED": "COMPLETE", "OUT_OF_MEMORY": "OOM"}
     for state in enums.JobState:
         assert constants.JobState(state).name in (state.name, other_names.get(state.name))
@@ -47,13 +47,13 @@ def test_states_of_jobs_have_the_numbers_of_the_wire():
         (stepd, lifecycle, ["OUT_OF_MEMORY"]),
     ],
 )
-def test_one_name_is_one_number(module, source, names):
+def test_constants_with_same_name_have_same_value(module, source, names):
     assert {name: getattr(module, name) for name in names} == {name: getattr(source, name) for name in names}
 
 
-def test_numbers_that_the_core_has_names_of_its_own_for():
+def test_differently_named_core_constants_match_wire_values():
     assert record.UNLIMITED == constants.INFINITE
     assert steps.INTERACTIVE == constants.INTERACTIVE_STEP
     assert wanted.ENFORCE_BINDING == constants.JobFlag.GRES_ENFORCE_BIND
     assert wanted.DISABLE_BINDING == constants.JobFlag.GRES_DISABLE_BIND
-    assert lifecycle._OF_PLUGINS == (Errno.SLURM_PLUGIN_NAME_INVALID, Errno.ESLURMD_EXECVE_FAILED)
+    assert lifecycle._SPANK_ERRORS == (Errno.SLURM_PLUGIN_NAME_INVALID, Errno.ESLURMD_EXECVE_FAILED)

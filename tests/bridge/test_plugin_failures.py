@@ -7,7 +7,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, Reason
 from protocol.errno import Errno
 from protocol.messages import BatchComplete
-from tests.bridge.sent import context
+from tests.bridge.sent import make_request_context
 from tests.core.world import World
 
 INIT_FAILED, LATER_HOOK_FAILED = int(Errno.SLURM_PLUGIN_NAME_INVALID), int(Errno.ESLURMD_EXECVE_FAILED)
@@ -18,10 +18,10 @@ def reject(world, job_id, slurm_rc, *, is_flurmd=True):
     node = world.node(world.job(job_id).batch_host)
     nodes = world.cluster.nodes.set(node.name, node.with_(facts=node.facts.with_(is_flurm=is_flurmd)))
     report = BatchComplete(job_id=job_id, slurm_rc=slurm_rc, node_name=node.name)
-    command = reports.batch_complete(report, context(0, state=world.cluster.with_(nodes=nodes))).command
+    command = reports.batch_complete(report, make_request_context(0, state=world.cluster.with_(nodes=nodes))).command
     world.now_s = command.now_s
     world.do(command)
-    world.clean(job_id)
+    world.finish_epilogs(job_id)
 
 
 @pytest.mark.parametrize("slurm_rc", [INIT_FAILED, LATER_HOOK_FAILED])

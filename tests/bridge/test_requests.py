@@ -1,4 +1,4 @@
-"""Recorded requests become the commands that they are meant to be; what may not be done is refused."""
+"""Tests that recorded requests map to the right core commands and that forbidden ones are rejected."""
 
 import errno
 from functools import cache
@@ -7,14 +7,14 @@ import msgspec
 import pytest
 
 from flurm.bridge import requests
-from flurm.bridge.calls import Call
+from flurm.bridge.calls import ManagerCall
 from flurm.bridge.jobs.control import jobs_to_change
 from flurm.bridge.orders import Reconfigure, SetLogLevel, Shutdown
-from flurm.bridge.replies import Form, errno_of_unavailable, number
+from flurm.bridge.replies import ResponseForm, errno_of_unavailable, rc_response
 from flurm.core import commands as c
 from flurm.core.apply import apply
-from flurm.core.effects import Done, Rejected, Result, Results
-from flurm.core.jobs.arrays import label, records_of
+from flurm.core.effects import Done, Rejected, Results, TargetResult
+from flurm.core.jobs.arrays import format_job_id, sorted_records
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Refusal
 from flurm.core.records.jobs import Dependency
@@ -22,60 +22,80 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NICE_OFFSET, NO_VAL, JobStateFlag, KillFlag, MessageType
-from protocol.nothing_left import ScriptEnd
-from tests.bridge.sent import ALICE, BOB, CONFIG, NOW_S, ROOT, SLURM, ask, cluster, context, releases_of, sent, with_job
+from protocol.nothing_left import BatchCompletionInfo
+from tests.bridge.sent import (
+    ALICE,
+    BOB,
+    CONFIG,
+    NOW_S,
+    ROOT,
+    SLURM,
+    add_pending_job,
+    dispatch_request,
+    make_recorded_cluster,
+    make_request_context,
+    recorded_message,
+    releases_with_message,
+)
 from tests.core.world import World
 
 
 @cache
-def queue():
-    """A cluster that has the jobs which recorded updates name; each is an array."""
-    state = cluster()
+def cluster_with_arrays():
+    """Return a cluster in which every job ID used by the recorded updates is an array."""
+    state = make_recorded_cluster()
     for _ in range(12):
-        state, _ = with_job(state, array_inx="0-1")
+        state, _ = add_pending_job(state, array_inx="0-1")
     return state
 
 
-def mapped(message, record, uid=ALICE, **kwargs):
+def dispatch(message, record, uid=ALICE, **kwargs):
     if message == "REQUEST_UPDATE_JOB":
-        kwargs.setdefault("state", queue())
-    return ask(MessageType[message], record, context(uid, **kwargs))
+        kwargs.setdefault("state", cluster_with_arrays())
+    return dispatch_request(MessageType[message], record, make_request_context(uid, **kwargs))
 
 
-def command(message, record, uid=ALICE, **kwargs):
-    call = mapped(message, record, uid, **kwargs)
-    assert isinstance(call, Call), call
-    again = c.decode(c.encode(call.command))
-    assert type(again) is type(call.command)
+def to_command(message, record, uid=ALICE, **kwargs):
+    """Dispatch a request and return its core command, after checking that the command is serializable."""
+    call = dispatch(message, record, uid, **kwargs)
+    assert isinstance(call, ManagerCall), call
+    decoded = c.decode(c.encode(call.command))
+    assert type(decoded) is type(call.command)
     return call.command
 
 
-def recorded(step, message, release="22.05", uid=ALICE):
-    return command(message, sent(release, step, message), uid, release=release)
+def recorded_command(step, message, release="22.05", uid=ALICE):
+    """Return the core command for a recorded request."""
+    return to_command(message, recorded_message(release, step, message), uid, release=release)
 
 
-def every(step, message):
-    return pytest.mark.parametrize("release", releases_of(step, message))
+def for_recorded_releases(step, message):
+    """Parametrize a test over the releases whose recording of `step` contains `message`."""
+    return pytest.mark.parametrize("release", releases_with_message(step, message))
 
 
-def test_what_no_controller_serves_is_nothing_of_ours():
-    assert ask(MessageType.RESPONSE_SLURM_RC, None, context()) == ask(12345, None, context()) == number(errno.EINVAL)
+def test_unknown_request_type_returns_einval():
+    assert (
+        dispatch_request(MessageType.RESPONSE_SLURM_RC, None, make_request_context())
+        == dispatch_request(12345, None, make_request_context())
+        == rc_response(errno.EINVAL)
+    )
 
 
-@every("scontrol-update-job", "REQUEST_UPDATE_JOB")
-def test_update_changes_what_was_named_and_nothing_else(release):
-    update = recorded("scontrol-update-job", "REQUEST_UPDATE_JOB", release)
+@for_recorded_releases("scontrol-update-job", "REQUEST_UPDATE_JOB")
+def test_update_changes_only_specified_fields(release):
+    update = recorded_command("scontrol-update-job", "REQUEST_UPDATE_JOB", release)
     assert update.spec_changes == {"time_limit_min": 3, "name": "later2", "nice": 5, "comment": "hey"}
     assert (update.user_id, update.priority, update.array_limit) == (ALICE, None, None)
 
 
-@pytest.mark.parametrize("release", releases_of("scontrol-hold", "REQUEST_UPDATE_JOB"))
+@pytest.mark.parametrize("release", releases_with_message("scontrol-hold", "REQUEST_UPDATE_JOB"))
 @pytest.mark.parametrize(
     ("step", "priority", "kind"),
     [("scontrol-hold", 0, None), ("scontrol-uhold", 0, "user"), ("scontrol-release", UNLIMITED, None)],
 )
-def test_hold_and_release_are_priorities(release, step, priority, kind):
-    update = recorded(step, "REQUEST_UPDATE_JOB", release)
+def test_hold_and_release_map_to_priority_updates(release, step, priority, kind):
+    update = recorded_command(step, "REQUEST_UPDATE_JOB", release)
     assert (update.priority, update.hold_kind, update.spec_changes) == (priority, kind, {})
 
 
@@ -95,49 +115,49 @@ def test_hold_and_release_are_priorities(release, step, priority, kind):
         ({"mail_user": "a@b"}, {"mail_user": "a@b"}),
     ],
 )
-def test_an_update_names_fields_as_a_submission_does(fields, changes):
+def test_update_converts_fields_like_submission(fields, changes):
     record = wire.JobDescription(job_id_str="5", **fields)
-    assert command("REQUEST_UPDATE_JOB", record).spec_changes == changes
+    assert to_command("REQUEST_UPDATE_JOB", record).spec_changes == changes
 
 
-def test_an_update_may_name_other_jobs_to_wait_for():
-    def conditions(text):
-        return command("REQUEST_UPDATE_JOB", wire.JobDescription(job_id_str="5", dependency=text)).dependencies
+def test_update_parses_dependencies():
+    def parse_dependencies(text):
+        return to_command("REQUEST_UPDATE_JOB", wire.JobDescription(job_id_str="5", dependency=text)).dependencies
 
-    assert conditions("afterok:1:1") == (Dependency(kind="afterok", job_id=1),)
-    assert (conditions(""), conditions(None)) == ((), None)
-    nonsense = wire.JobDescription(job_id_str="5", dependency="afterwards:1")
-    assert mapped("REQUEST_UPDATE_JOB", nonsense) == Rejected(Refusal.DEPENDENCY)
+    assert parse_dependencies("afterok:1:1") == (Dependency(kind="afterok", job_id=1),)
+    assert (parse_dependencies(""), parse_dependencies(None)) == ((), None)
+    invalid = wire.JobDescription(job_id_str="5", dependency="afterwards:1")
+    assert dispatch("REQUEST_UPDATE_JOB", invalid) == Rejected(Refusal.DEPENDENCY)
 
 
 def test_an_updated_job_is_changed():
-    state, job_id = with_job(cluster())
+    state, job_id = add_pending_job(make_recorded_cluster())
     record = wire.JobDescription(job_id_str=str(job_id), partition="long", time_limit=9, num_tasks=2, features="f1")
-    outcome = apply(state, c.decode(c.encode(command("REQUEST_UPDATE_JOB", record, state=state))))
+    outcome = apply(state, c.decode(c.encode(to_command("REQUEST_UPDATE_JOB", record, state=state))))
     assert outcome.reply == Done()
     spec = outcome.cluster.jobs[job_id].spec
     assert (spec.partitions, spec.time_limit_min, spec.num_tasks, spec.features) == (("long",), 9, 2, "f1")
 
 
-def test_the_throttle_of_an_array_travels_as_an_array_without_tasks():
-    assert command("REQUEST_UPDATE_JOB", wire.JobDescription(job_id_str="5", array_inx="%3")).array_limit == 3
+def test_array_throttle_is_sent_as_array_spec_without_tasks():
+    assert to_command("REQUEST_UPDATE_JOB", wire.JobDescription(job_id_str="5", array_inx="%3")).array_limit == 3
 
 
 @pytest.mark.parametrize(
     "name", ["{}", "000000000000{}", "+{}", " {}", "{}_*", "{}_1", "{}_[0-1]", "{}_0-1", "{}_0001"]
 )
-def test_hooks_are_shown_the_job_that_is_changed_whatever_it_is_called(name):
-    state, job_id = with_job(cluster(), array_inx="0-3")
+def test_hooks_see_updated_job_for_any_job_id_spelling(name):
+    state, job_id = add_pending_job(make_recorded_cluster(), array_inx="0-3")
     record = wire.JobDescription(job_id_str=name.format(job_id), comment="x")
-    assert [job.id for job in jobs_to_change(record, context(state=state))] == [job_id]
-    after = apply(state, command("REQUEST_UPDATE_JOB", record, state=state)).cluster
+    assert [job.id for job in jobs_to_change(record, make_request_context(state=state))] == [job_id]
+    after = apply(state, to_command("REQUEST_UPDATE_JOB", record, state=state)).cluster
     assert any(job.script.comment == "x" for job in after.jobs.values())
 
 
 def test_only_operators_write_the_administrators_comment():
     record = wire.JobDescription(job_id_str="5", admin_comment="x")
-    assert mapped("REQUEST_UPDATE_JOB", record) == Rejected(Refusal.ACCESS_DENIED)
-    assert command("REQUEST_UPDATE_JOB", record, ROOT).spec_changes == {"admin_comment": "x"}
+    assert dispatch("REQUEST_UPDATE_JOB", record) == Rejected(Refusal.ACCESS_DENIED)
+    assert to_command("REQUEST_UPDATE_JOB", record, ROOT).spec_changes == {"admin_comment": "x"}
 
 
 def test_a_request_without_a_job_is_refused():
@@ -147,46 +167,50 @@ def test_a_request_without_a_job_is_refused():
         ("REQUEST_JOB_REQUEUE", wire.RequeueJob(job_id=NO_VAL)),
         ("REQUEST_TOP_JOB", wire.TopJob()),
     ):
-        assert mapped(message, record) == Rejected(Refusal.INVALID_JOB_ID)
+        assert dispatch(message, record) == Rejected(Refusal.INVALID_JOB_ID)
 
 
-@every("scancel-array-task", "REQUEST_KILL_JOB")
+@for_recorded_releases("scancel-array-task", "REQUEST_KILL_JOB")
 def test_scancel_kills_the_task_that_it_names(release):
-    kill = recorded("scancel-array-task", "REQUEST_KILL_JOB", release)
+    kill = recorded_command("scancel-array-task", "REQUEST_KILL_JOB", release)
     assert str(kill.target).endswith("_1")
     assert (kill.signal, kill.batch_only, kill.whole_job, kill.steps_only) == (9, False, False, False)
 
 
 def test_scancel_sends_signals_to_steps_to_the_script_or_to_all():
-    plain = recorded("scancel-signal", "REQUEST_KILL_JOB")
-    batch = recorded("scancel-batch-signal", "REQUEST_KILL_JOB")
-    full = command("REQUEST_KILL_JOB", wire.KillStep(sjob_id="3", signal=10, flags=8))
+    plain = recorded_command("scancel-signal", "REQUEST_KILL_JOB")
+    batch = recorded_command("scancel-batch-signal", "REQUEST_KILL_JOB")
+    full = to_command("REQUEST_KILL_JOB", wire.KillStep(sjob_id="3", signal=10, flags=8))
     assert (plain.signal, plain.batch_only, plain.whole_job) == (18, False, False)
     assert (batch.signal, batch.batch_only, batch.whole_job) == (18, True, False)
     assert (full.signal, full.batch_only, full.whole_job) == (10, False, True)
 
 
-def running(uid=ALICE):
-    state, job_id = with_job(cluster())
+def cluster_with_running_job(uid=ALICE):
+    state, job_id = add_pending_job(make_recorded_cluster())
     job = state.jobs[job_id]
     started = job.with_(state=job.state.RUNNING, spec=job.spec.with_(user_id=uid))
     return state.with_(jobs=state.jobs.set(job_id, started)), job_id
 
 
-def step(job_id, step_id, signal=9):
+def make_kill_step(job_id, step_id, signal=9):
     return wire.KillStep(step_id=wire.StepId(job_id=job_id, step_id=step_id, step_het_comp=NO_VAL), signal=signal)
 
 
-def test_the_batch_step_can_be_signalled_and_another_is_not_there():
-    state, job_id = running()
-    kill = command("REQUEST_CANCEL_JOB_STEP", step(job_id, BATCH_STEP, 10), state=state)
+def test_batch_step_can_be_signalled_and_unknown_step_is_rejected():
+    state, job_id = cluster_with_running_job()
+    kill = to_command("REQUEST_CANCEL_JOB_STEP", make_kill_step(job_id, BATCH_STEP, 10), state=state)
     assert (kill.target, kill.signal, kill.batch_only) == (Target(job_id), 10, True)
-    assert mapped("REQUEST_CANCEL_JOB_STEP", step(job_id, 0), state=state) == Rejected(Refusal.INVALID_JOB_ID)
-    assert mapped("REQUEST_CANCEL_JOB_STEP", step(job_id, 0), BOB, state=state) == Rejected(Refusal.ACCESS_DENIED)
-    assert mapped("REQUEST_CANCEL_JOB_STEP", step(99, 0), state=state) == Rejected(Refusal.INVALID_JOB_ID)
+    assert dispatch("REQUEST_CANCEL_JOB_STEP", make_kill_step(job_id, 0), state=state) == Rejected(
+        Refusal.INVALID_JOB_ID
+    )
+    assert dispatch("REQUEST_CANCEL_JOB_STEP", make_kill_step(job_id, 0), BOB, state=state) == Rejected(
+        Refusal.ACCESS_DENIED
+    )
+    assert dispatch("REQUEST_CANCEL_JOB_STEP", make_kill_step(99, 0), state=state) == Rejected(Refusal.INVALID_JOB_ID)
 
 
-def names_of(kill, state):
+def target_job_names(kill, state):
     return [state.jobs[target.job_id].script.name for target in kill.targets]
 
 
@@ -207,16 +231,16 @@ def names_of(kill, state):
         ),
     ],
 )
-def test_the_controller_picks_the_jobs_that_scancel_means(fields, names):
-    state = cluster()
+def test_kill_jobs_selects_jobs_by_filter(fields, names):
+    state = make_recorded_cluster()
     for name, partition in (("a", None), ("b", "long"), ("c", "debug")):
-        state, _ = with_job(state, name=name, partition=partition)
+        state, _ = add_pending_job(state, name=name, partition=partition)
     record = wire.KillJobs(**{"state": 12, "signal": 9, **fields})
-    assert names_of(command("REQUEST_KILL_JOBS", record, state=state), state) == names
+    assert target_job_names(to_command("REQUEST_KILL_JOBS", record, state=state), state) == names
 
 
 @pytest.mark.parametrize(
-    ("fields", "left"),
+    ("fields", "remaining"),
     [
         ({"state": 0}, ["1_0", "1_1"]),
         ({"state": 1}, ["1_[2-9]"]),
@@ -226,114 +250,118 @@ def test_the_controller_picks_the_jobs_that_scancel_means(fields, names):
         ({"state": 0, "jobs_array": ["1_[1-3]"]}, ["1_0", "1_1", "1_[4-9]"]),
     ],
 )
-def test_the_controller_picks_the_records_of_an_array_each_by_itself(fields, left):
+def test_kill_jobs_filters_each_array_record_separately(fields, remaining):
     world = World(cpus=1)
     world.submit(array="0-9")
     world.schedule()
-    world.do(command("REQUEST_KILL_JOBS", wire.KillJobs(**{"state": 12, "signal": 9, **fields}), state=world.cluster))
-    assert [label(job) for job in records_of(world.cluster, 1) if not job.state.is_finished] == left
+    world.do(
+        to_command("REQUEST_KILL_JOBS", wire.KillJobs(**{"state": 12, "signal": 9, **fields}), state=world.cluster)
+    )
+    assert [format_job_id(job) for job in sorted_records(world.cluster, 1) if not job.state.is_finished] == remaining
 
 
-def test_a_verbose_scancel_hears_of_each_record_of_an_array_and_of_a_job_that_is_none():
+def test_verbose_kill_jobs_targets_each_array_record_and_unknown_job():
     world = World(cpus=1)
     world.submit(array="0-9")
     world.schedule()
     record = wire.KillJobs(state=12, signal=9, jobs_array=["1", "99"], flags=int(KillFlag.JOBS_VERBOSE))
-    targets = command("REQUEST_KILL_JOBS", record, state=world.cluster).targets
-    assert {(each.job_id, each.tasks) for each in targets} == {(1, 0b1), (1, 0b10), (1, 0x3FC), (99, None)}
+    targets = to_command("REQUEST_KILL_JOBS", record, state=world.cluster).targets
+    assert {(target.job_id, target.tasks) for target in targets} == {(1, 0b1), (1, 0b10), (1, 0x3FC), (99, None)}
 
 
-def test_a_user_id_alone_names_no_job_and_a_request_without_a_condition_is_refused_as_by_slurmctld():
+def test_kill_jobs_with_only_user_id_is_rejected():
     record = wire.KillJobs(state=12, signal=9, user_id=BOB)
-    assert mapped("REQUEST_KILL_JOBS", record, ROOT) == Rejected(Refusal.NOTHING_TO_SIGNAL)
+    assert dispatch("REQUEST_KILL_JOBS", record, ROOT) == Rejected(Refusal.NOTHING_TO_SIGNAL)
 
 
 def test_an_empty_user_or_sibling_does_not_mean_all():
-    state, job_id = with_job(cluster())
+    state, job_id = add_pending_job(make_recorded_cluster())
     assert isinstance(
-        mapped("REQUEST_KILL_JOBS", wire.KillJobs(state=0, signal=9, user_name=""), state=state), Rejected
+        dispatch("REQUEST_KILL_JOBS", wire.KillJobs(state=0, signal=9, user_name=""), state=state), Rejected
     )
     record = wire.KillStep(sjob_id=str(job_id), signal=9, sibling="")
-    assert mapped("REQUEST_KILL_JOB", record, state=state) == Rejected(Refusal.JOB_NOT_FEDERATED)
+    assert dispatch("REQUEST_KILL_JOB", record, state=state) == Rejected(Refusal.JOB_NOT_FEDERATED)
 
 
-def test_root_updates_a_job_as_the_user_that_he_names():
-    state, job_id = with_job(cluster())
+def test_root_can_update_job_as_another_user():
+    state, job_id = add_pending_job(make_recorded_cluster())
     record = wire.JobDescription(job_id_str=str(job_id), user_id=BOB, comment="x")
-    assert command("REQUEST_UPDATE_JOB", record, ROOT, state=state).user_id == BOB
+    assert to_command("REQUEST_UPDATE_JOB", record, ROOT, state=state).user_id == BOB
 
 
-def test_nobody_else_updates_a_job_in_anothers_name():
-    state, job_id = with_job(cluster())
+def test_user_cannot_update_job_as_another_user():
+    state, job_id = add_pending_job(make_recorded_cluster())
     record = wire.JobDescription(job_id_str=str(job_id), user_id=ROOT, comment="x")
-    assert mapped("REQUEST_UPDATE_JOB", record, BOB, state=state) == Rejected(Refusal.USER_ID_MISSING)
+    assert dispatch("REQUEST_UPDATE_JOB", record, BOB, state=state) == Rejected(Refusal.USER_ID_MISSING)
 
 
-def test_scancel_by_the_controller_spares_the_jobs_of_others_unless_named():
-    state, job_id = with_job(cluster())
+def test_kill_jobs_skips_other_users_jobs_and_rejects_explicit_ids():
+    state, job_id = add_pending_job(make_recorded_cluster())
     everything = wire.KillJobs(state=0, signal=9)
-    assert command("REQUEST_KILL_JOBS", everything, BOB, state=state).targets == ()
-    named = command("REQUEST_KILL_JOBS", wire.KillJobs(state=12, signal=9, jobs_array=[str(job_id)]), BOB, state=state)
+    assert to_command("REQUEST_KILL_JOBS", everything, BOB, state=state).targets == ()
+    named = to_command(
+        "REQUEST_KILL_JOBS", wire.KillJobs(state=12, signal=9, jobs_array=[str(job_id)]), BOB, state=state
+    )
     outcome = apply(state, c.decode(c.encode(named)))
-    assert outcome.reply == Results((Result(str(job_id), Refusal.ACCESS_DENIED),))
+    assert outcome.reply == Results((TargetResult(str(job_id), Refusal.ACCESS_DENIED),))
 
 
 def test_several_jobs_are_cancelled_at_once():
-    state, first = with_job(cluster())
-    state, second = with_job(state)
-    kill = command("REQUEST_KILL_JOBS", wire.KillJobs(state=0, signal=9), state=state)
+    state, first = add_pending_job(make_recorded_cluster())
+    state, second = add_pending_job(state)
+    kill = to_command("REQUEST_KILL_JOBS", wire.KillJobs(state=0, signal=9), state=state)
     outcome = apply(state, kill)
-    assert outcome.reply == Results((Result(str(first)), Result(str(second))))
+    assert outcome.reply == Results((TargetResult(str(first)), TargetResult(str(second))))
     assert not outcome.cluster.pending
 
 
-@every("scontrol-requeue", "REQUEST_JOB_REQUEUE")
+@for_recorded_releases("scontrol-requeue", "REQUEST_JOB_REQUEUE")
 def test_requeue_may_hold(release):
-    plain = recorded("scontrol-requeue", "REQUEST_JOB_REQUEUE", release)
-    held = recorded("scontrol-requeuehold", "REQUEST_JOB_REQUEUE", release, ROOT)
+    plain = recorded_command("scontrol-requeue", "REQUEST_JOB_REQUEUE", release)
+    held = recorded_command("scontrol-requeuehold", "REQUEST_JOB_REQUEUE", release, ROOT)
     assert (plain.hold, plain.special_exit, plain.user_id) == (False, False, ALICE)
     assert (held.hold, held.special_exit, held.user_id) == (True, False, ROOT)
 
 
-@every("scontrol-top", "REQUEST_TOP_JOB")
-def test_top_names_jobs(release):
-    assert len(recorded("scontrol-top", "REQUEST_TOP_JOB", release).targets) == 1
-    assert command("REQUEST_TOP_JOB", wire.TopJob(job_id_str="3,4,5")).targets == (Target(3), Target(4), Target(5))
+@for_recorded_releases("scontrol-top", "REQUEST_TOP_JOB")
+def test_top_parses_job_list(release):
+    assert len(recorded_command("scontrol-top", "REQUEST_TOP_JOB", release).targets) == 1
+    assert to_command("REQUEST_TOP_JOB", wire.TopJob(job_id_str="3,4,5")).targets == (Target(3), Target(4), Target(5))
 
 
-def test_a_user_suspends_nothing():
-    assert mapped("REQUEST_SUSPEND", wire.SuspendJob(job_id_str="5")) == Rejected(Refusal.ACCESS_DENIED)
+def test_user_cannot_suspend_job():
+    assert dispatch("REQUEST_SUSPEND", wire.SuspendJob(job_id_str="5")) == Rejected(Refusal.ACCESS_DENIED)
 
 
-@every("scontrol-update-node", "REQUEST_UPDATE_NODE")
+@for_recorded_releases("scontrol-update-node", "REQUEST_UPDATE_NODE")
 def test_a_node_is_drained_with_its_reason(release):
-    update = recorded("scontrol-update-node", "REQUEST_UPDATE_NODE", release, ROOT)
+    update = recorded_command("scontrol-update-node", "REQUEST_UPDATE_NODE", release, ROOT)
     assert (update.names, update.state, update.reason, update.changes) == ("n4", "drain", "bad fan", {})
-    node = apply(cluster(), update).cluster.nodes["n4"]
+    node = apply(make_recorded_cluster(), update).cluster.nodes["n4"]
     assert (bool(node.flags & NodeFlag.DRAIN), node.reason, node.reason_uid) == (True, "bad fan", ROOT)
 
 
-def test_a_node_comes_back_with_other_fields():
-    update = recorded("scontrol-update-node-resume", "REQUEST_UPDATE_NODE", uid=ROOT)
+def test_node_resume_can_change_other_fields():
+    update = recorded_command("scontrol-update-node-resume", "REQUEST_UPDATE_NODE", uid=ROOT)
     assert (update.state, update.changes) == ("resume", {"comment": "c1", "weight": 5})
 
 
 @pytest.mark.parametrize(
-    ("number", "order"),
+    ("wire_state", "state_name"),
     [(1, "down"), (2, "idle"), (0x200, "drain"), (0x100, "resume"), (64, "undrain"), (0x2000, "fail")],
 )
-def test_every_order_to_a_node_has_its_word(number, order):
-    record = wire.NodeUpdate(node_names="n1", node_state=number, reason="x")
-    assert command("REQUEST_UPDATE_NODE", record, ROOT).state == order
+def test_wire_node_states_map_to_state_names(wire_state, state_name):
+    record = wire.NodeUpdate(node_names="n1", node_state=wire_state, reason="x")
+    assert to_command("REQUEST_UPDATE_NODE", record, ROOT).state == state_name
 
 
-def test_an_unknown_order_to_a_node_is_refused():
+def test_unknown_node_state_is_rejected():
     record = wire.NodeUpdate(node_names="n1", node_state=0x40000)
-    assert mapped("REQUEST_UPDATE_NODE", record, ROOT) == Rejected(Refusal.INVALID_NODE_STATE)
+    assert dispatch("REQUEST_UPDATE_NODE", record, ROOT) == Rejected(Refusal.INVALID_NODE_STATE)
 
 
-def test_a_partition_is_changed_where_it_is_said():
-    update = recorded("scontrol-update-partition", "REQUEST_UPDATE_PARTITION", uid=ROOT)
+def test_partition_update_changes_only_specified_fields():
+    update = recorded_command("scontrol-update-partition", "REQUEST_UPDATE_PARTITION", uid=ROOT)
     assert (update.name, update.state) == ("long", PartitionState.DRAIN)
     assert update.changes == {"allow_groups": "alice", "max_time_min": 30, "priority_job_factor": 10}
 
@@ -354,16 +382,16 @@ def test_a_partition_is_changed_where_it_is_said():
         ({"max_time": 0xFFFFFFFF}, {"max_time_min": UNLIMITED}),
     ],
 )
-def test_a_partition_field_means_what_it_means_to_slurm(fields, changes):
+def test_partition_fields_are_interpreted_as_in_slurm(fields, changes):
     record = wire.PartitionUpdate(name="long", **fields)
-    assert command("REQUEST_UPDATE_PARTITION", record, ROOT).changes == changes
+    assert to_command("REQUEST_UPDATE_PARTITION", record, ROOT).changes == changes
 
 
-def test_partitions_come_and_go():
+def test_create_and_delete_partition():
     record = wire.PartitionUpdate(name="new", nodes="n[1-2]", max_time=5)
-    create = command("REQUEST_CREATE_PARTITION", record, ROOT)
+    create = to_command("REQUEST_CREATE_PARTITION", record, ROOT)
     assert create.partition == Partition(name="new", nodes="n[1-2]", max_time_min=5, min_nodes=1)
-    delete = recorded("scontrol-delete-partition", "REQUEST_DELETE_PARTITION", uid=ROOT)
+    delete = recorded_command("scontrol-delete-partition", "REQUEST_DELETE_PARTITION", uid=ROOT)
     assert delete.name == "newpart"
 
 
@@ -389,79 +417,83 @@ ADMINISTRATORS_ONLY = [
 @pytest.mark.parametrize(
     ("message", "record", "code"), ADMINISTRATORS_ONLY, ids=[row[0] for row in ADMINISTRATORS_ONLY]
 )
-def test_a_user_is_no_administrator_and_no_node(message, record, code):
-    assert mapped(message, record, ALICE) == Rejected(code)
+def test_users_cannot_send_admin_or_node_requests(message, record, code):
+    assert dispatch(message, record, ALICE) == Rejected(code)
     for uid in (ROOT, SLURM):
-        assert mapped(message, record, uid) != Rejected(code)
+        assert dispatch(message, record, uid) != Rejected(code)
 
 
-def test_the_controller_itself_is_steered_by_its_application():
-    level = mapped("REQUEST_SET_DEBUG_LEVEL", sent("22.05", "scontrol-setdebug", "REQUEST_SET_DEBUG_LEVEL"), ROOT)
+def test_controller_requests_map_to_application_actions():
+    level = dispatch(
+        "REQUEST_SET_DEBUG_LEVEL", recorded_message("22.05", "scontrol-setdebug", "REQUEST_SET_DEBUG_LEVEL"), ROOT
+    )
     assert level == SetLogLevel("debug", 5)
-    assert mapped("REQUEST_RECONFIGURE", None, ROOT) == Reconfigure()
-    stop = mapped("REQUEST_SHUTDOWN", sent("22.05", "scontrol-shutdown", "REQUEST_SHUTDOWN"), ROOT)
+    assert dispatch("REQUEST_RECONFIGURE", None, ROOT) == Reconfigure()
+    stop = dispatch("REQUEST_SHUTDOWN", recorded_message("22.05", "scontrol-shutdown", "REQUEST_SHUTDOWN"), ROOT)
     assert stop == Shutdown(ROOT, nodes=True)
 
 
-@every("startup-slurmd", "MESSAGE_NODE_REGISTRATION_STATUS")
-def test_a_node_says_what_it_is(release):
-    record = sent(release, "startup-slurmd", "MESSAGE_NODE_REGISTRATION_STATUS")
-    register = command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT, release=release)
+@for_recorded_releases("startup-slurmd", "MESSAGE_NODE_REGISTRATION_STATUS")
+def test_registration_reports_hardware_and_version(release):
+    record = recorded_message(release, "startup-slurmd", "MESSAGE_NODE_REGISTRATION_STATUS")
+    register = to_command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT, release=release)
     facts = register.facts
     assert register.name == record.node_name
     assert (facts.cpus, facts.sockets, facts.cores_per_socket, facts.threads_per_core) == (4, 1, 4, 1)
     assert (facts.arch, facts.real_memory_mib) == ("x86_64", record.real_memory)
     assert facts.version.startswith(release)
-    assert facts.protocol_version == context(release=release).version
+    assert facts.protocol_version == make_request_context(release=release).version
     assert register.startup
     assert register.jobs == ()
 
 
 def test_a_node_that_registers_is_idle():
-    record = sent("22.05", "startup-slurmd", "MESSAGE_NODE_REGISTRATION_STATUS")
-    node = apply(cluster(), command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT)).cluster.nodes[record.node_name]
+    record = recorded_message("22.05", "startup-slurmd", "MESSAGE_NODE_REGISTRATION_STATUS")
+    node = apply(make_recorded_cluster(), to_command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT)).cluster.nodes[
+        record.node_name
+    ]
     assert (node.state, node.facts.version) == (NodeState.IDLE, "22.05.8")
 
 
-def test_a_boot_time_that_wavers_is_no_change():
-    record = sent("22.05", "startup-slurmd", "MESSAGE_NODE_REGISTRATION_STATUS")
+def test_boot_time_jitter_is_ignored():
+    record = recorded_message("22.05", "startup-slurmd", "MESSAGE_NODE_REGISTRATION_STATUS")
     record.flags = 0
-    state = apply(cluster(), command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT)).cluster
+    state = apply(make_recorded_cluster(), to_command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT)).cluster
     record.up_time += 2
-    again = command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT, state=state)
-    assert again.facts == state.nodes[record.node_name].facts
+    second = to_command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT, state=state)
+    assert second.facts == state.nodes[record.node_name].facts
 
 
-def test_a_node_lists_its_jobs_once_and_leaves_launches_time_to_arrive():
+def test_registration_deduplicates_jobs_and_allows_for_launches_in_flight():
     steps = [wire.StepId(job_id=job_id, step_id=BATCH_STEP) for job_id in (7, 5, 7)]
     record = wire.NodeRegistration(node_name="n1", timestamp=NOW_S - 3, step_id=steps)
-    register = command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT)
+    register = to_command("MESSAGE_NODE_REGISTRATION_STATUS", record, ROOT)
     assert register.jobs == (5, 7)
     assert register.since_s == NOW_S - 3 - 10
 
 
-@every("sbatch-plain", "REQUEST_COMPLETE_BATCH_SCRIPT")
-def test_a_batch_script_ends(release):
-    ended = recorded("sbatch-plain", "REQUEST_COMPLETE_BATCH_SCRIPT", release, ROOT)
+@for_recorded_releases("sbatch-plain", "REQUEST_COMPLETE_BATCH_SCRIPT")
+def test_batch_completion_maps_to_command(release):
+    ended = recorded_command("sbatch-plain", "REQUEST_COMPLETE_BATCH_SCRIPT", release, ROOT)
     assert (ended.job_id, ended.node, ended.exit_status, ended.slurm_rc) == (1, "n1", 0, 0)
 
 
 @pytest.mark.parametrize(
-    ("job_rc", "slurm_rc", "status", "kept"),
+    ("job_rc", "slurm_rc", "status", "expected_rc"),
     [(768, 0, 768, 0), (9, 0, 9, 0), (0, 4010, 256, 4010), (53, 4021, 53, 0), (0, 4020, 256, 4020), (0, 4021, 256, 0)],
 )
-def test_only_the_nodes_own_faults_put_a_job_back(job_rc, slurm_rc, status, kept):
+def test_only_node_errors_are_passed_on_for_requeue(job_rc, slurm_rc, status, expected_rc):
     record = wire.BatchComplete(job_id=4, job_rc=job_rc, slurm_rc=slurm_rc, node_name="n1")
-    ended = command("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT)
-    assert (ended.exit_status, ended.slurm_rc) == (status, kept)
+    ended = to_command("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT)
+    assert (ended.exit_status, ended.slurm_rc) == (status, expected_rc)
 
 
 @pytest.mark.parametrize(
     ("slurm_rc", "reason"), [(0, None), (4022, "Prolog error"), (4019, "batch job complete failure"), (4008, None)]
 )
-def test_a_node_that_could_not_run_a_job_is_drained_where_the_next_would_fare_no_better(slurm_rc, reason):
+def test_node_is_drained_for_errors_that_would_affect_next_job(slurm_rc, reason):
     record = wire.BatchComplete(job_id=4, job_rc=0, slurm_rc=slurm_rc, node_name="n1")
-    assert command("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT).drain_reason == reason
+    assert to_command("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT).drain_reason == reason
 
 
 @pytest.mark.parametrize(
@@ -470,74 +502,76 @@ def test_a_node_that_could_not_run_a_job_is_drained_where_the_next_would_fare_no
         (JobStateFlag.LAUNCH_FAILED | JobStateFlag.REQUEUE_HOLD, None, True),  # slurmd 22.05
         (JobStateFlag.LAUNCH_FAILED, None, True),  # slurmd 24.11
         (JobStateFlag.LAUNCH_FAILED, "bf_interval=1,nohold_on_prolog_fail", False),
-        (JobStateFlag.LAUNCH_FAILED | 0x200, "nohold_on_prolog_fail", True),  # slurmd 26.05, for want of a login
+        (JobStateFlag.LAUNCH_FAILED | 0x200, "nohold_on_prolog_fail", True),  # slurmd 26.05: no login environment
         (0, None, False),
     ],
 )
-@pytest.mark.parametrize("named", [{"job_id": 4}, {"step_id": wire.StepId(job_id=4)}], ids=["25.05", "25.11"])
-def test_a_job_that_a_daemon_could_not_launch_is_held_unless_the_site_says_otherwise(flags, parameters, held, named):
+@pytest.mark.parametrize("id_fields", [{"job_id": 4}, {"step_id": wire.StepId(job_id=4)}], ids=["25.05", "25.11"])
+def test_launch_failure_holds_job_unless_nohold_is_configured(flags, parameters, held, id_fields):
     config = msgspec.structs.replace(CONFIG, scheduler_parameters=parameters)
-    record = wire.RequeueJob(**named, flags=int(flags))
-    again = command("REQUEST_JOB_REQUEUE", record, ROOT, config=config)
-    assert (again.target.job_id, again.hold, again.launch_failed) == (4, held, bool(flags))
+    record = wire.RequeueJob(**id_fields, flags=int(flags))
+    requeue = to_command("REQUEST_JOB_REQUEUE", record, ROOT, config=config)
+    assert (requeue.target.job_id, requeue.hold, requeue.launch_failed) == (4, held, bool(flags))
 
 
-def test_a_daemon_may_kill_a_job_that_is_no_arrays_in_the_words_for_an_array():
+def test_array_task_flag_is_ignored_for_non_array_job():
     record = wire.KillStep(sjob_id="4", signal=9, flags=int(KillFlag.ARRAY_TASK))
-    assert command("REQUEST_KILL_JOB", record, ROOT) == command(
+    assert to_command("REQUEST_KILL_JOB", record, ROOT) == to_command(
         "REQUEST_KILL_JOB", wire.KillStep(sjob_id="4", signal=9), ROOT
     )
 
 
 @pytest.mark.parametrize(("prolog_rc", "drained"), [(0, False), (1, True)])
 def test_a_node_whose_prolog_failed_is_drained(prolog_rc, drained):
-    answer = mapped("REQUEST_COMPLETE_PROLOG", wire.PrologComplete(job_id=4, node_name="n1", prolog_rc=prolog_rc), ROOT)
-    assert (answer != Done()) == drained
+    result = dispatch(
+        "REQUEST_COMPLETE_PROLOG", wire.PrologComplete(job_id=4, node_name="n1", prolog_rc=prolog_rc), ROOT
+    )
+    assert (result != Done()) == drained
     if drained:
-        assert (answer.command.names, answer.command.state, answer.command.reason) == ("n1", "drain", "Prolog error")
+        assert (result.command.names, result.command.state, result.command.reason) == ("n1", "drain", "Prolog error")
 
 
 @pytest.mark.parametrize(("is_flurm", "run"), [(True, 2), (False, None)])
-def test_only_a_flurmd_says_which_run_has_ended(is_flurm, run):
+def test_only_flurmd_reports_which_run_ended(is_flurm, run):
     world = World(nodes=1)
     world.do(c.RegisterNode("n1", world.node("n1").facts.with_(is_flurm=is_flurm), now_s=world.now_s))
-    record = wire.BatchComplete(job_id=4, user_id=ScriptEnd(2).number, node_name="n1")
-    assert command("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT, state=world.cluster).run == run
+    record = wire.BatchComplete(job_id=4, user_id=BatchCompletionInfo(2).wire_value, node_name="n1")
+    assert to_command("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT, state=world.cluster).run == run
 
 
-def test_a_second_launch_that_was_refused_does_not_end_the_first():
+def test_rejected_duplicate_launch_does_not_end_job():
     record = wire.BatchComplete(job_id=4, job_rc=1, slurm_rc=2011, node_name="n1")
-    assert mapped("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT) == Rejected(Refusal.ALREADY_DONE)
+    assert dispatch("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT) == Rejected(Refusal.ALREADY_DONE)
 
 
-@every("sbatch-plain", "MESSAGE_EPILOG_COMPLETE")
-def test_an_epilog_is_noted_and_not_answered(release):
-    record = sent(release, "sbatch-plain", "MESSAGE_EPILOG_COMPLETE")
-    call = mapped("MESSAGE_EPILOG_COMPLETE", record, ROOT, release=release)
-    assert requests.find(MessageType.MESSAGE_EPILOG_COMPLETE).form is Form.NONE
+@for_recorded_releases("sbatch-plain", "MESSAGE_EPILOG_COMPLETE")
+def test_epilog_completion_gets_no_response(release):
+    record = recorded_message(release, "sbatch-plain", "MESSAGE_EPILOG_COMPLETE")
+    call = dispatch("MESSAGE_EPILOG_COMPLETE", record, ROOT, release=release)
+    assert requests.lookup_rpc(MessageType.MESSAGE_EPILOG_COMPLETE).form is ResponseForm.NONE
     assert (call.command.job_id, call.command.node) == (1, "n1")
 
 
-def test_a_prolog_that_is_over_changes_nothing():
-    assert mapped("REQUEST_COMPLETE_PROLOG", wire.PrologComplete(job_id=1), ROOT) == Done()
+def test_successful_prolog_completion_is_a_no_op():
+    assert dispatch("REQUEST_COMPLETE_PROLOG", wire.PrologComplete(job_id=1), ROOT) == Done()
 
 
 @pytest.mark.parametrize("target", ["1" * 5000, "\u00b2", "x", "5_", "5_[", "5_[1-" + "9" * 5000 + "]", "-1"])
 @pytest.mark.parametrize("message", ["REQUEST_KILL_JOB", "REQUEST_CANCEL_JOB_STEP"])
-def test_a_target_that_is_none_is_refused(message, target):
-    state, _ = running()
+def test_invalid_job_id_string_is_rejected(message, target):
+    state, _ = cluster_with_running_job()
     record = wire.KillStep(sjob_id=target, signal=9, step_id=wire.StepId(step_id=BATCH_STEP))
-    answer = mapped(message, record, state=state)
-    reply = answer if isinstance(answer, Rejected) else apply(state, answer.command).reply
+    result = dispatch(message, record, state=state)
+    reply = result if isinstance(result, Rejected) else apply(state, result.command).reply
     assert isinstance(reply, Rejected)
 
 
 @pytest.mark.parametrize(("reason", "code"), [("STORAGE_FULL", 28), ("BUSY", 11), ("NOT_LEADER", 2131)])
-def test_a_command_that_cannot_be_written_has_a_number(reason, code):
+def test_log_write_failures_map_to_error_codes(reason, code):
     assert errno_of_unavailable(reason) == code
 
 
-def test_every_reason_not_to_write_has_a_number():
+def test_every_raft_reject_reason_has_an_error_code():
     from flurm.raft.effects import RejectReason
 
     assert all(errno_of_unavailable(reason.name) > 0 for reason in RejectReason)

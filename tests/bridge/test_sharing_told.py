@@ -1,17 +1,17 @@
-"""What prologs, epilogs and mail programs are told of how a job shares its nodes, and how that is changed."""
+"""Tests of how a job's exclusive and oversubscribe modes are reported to scripts, and updated."""
 
 import pytest
 
-from flurm.bridge.jobs.programs import _of_job
-from flurm.bridge.nodes.credentials import credential_of
+from flurm.bridge.jobs.programs import _job_variables
+from flurm.bridge.nodes.credentials import job_credential
 from protocol.constants import JobShared, MessageType
 from protocol.messages import JobDescription
 from protocol.versions import Version
-from tests.scheduling.site import Site
+from tests.scheduling.site import SchedulingSite
 
 
 @pytest.mark.parametrize(
-    ("asked", "of_partition", "old", "new", "words"),
+    ("exclusive", "partition_options", "old", "new", "expected_env"),
     [
         (None, "", 0xFFFE, (0, 0), ("NO", "OK")),
         (0, "", 0, (1, 0), ("NODE", "NO")),
@@ -21,21 +21,21 @@ from tests.scheduling.site import Site
         (None, "OverSubscribe=FORCE:2", 1, (0, 1), ("NO", "YES")),
     ],
 )
-def test_programs_know_that_a_job_has_its_nodes_alone_by_its_wish_or_its_partitions(
-    asked, of_partition, old, new, words
-):
-    site = Site(f"PartitionName=p Nodes=ALL {of_partition}")
-    job = site.job(site.run(partition="p", exclusive=asked))
-    older, newer = (credential_of(job, site.cluster, 0, version=each) for each in (Version.V24_11, Version.V26_05))
+def test_scripts_see_exclusivity_from_job_or_partition(exclusive, partition_options, old, new, expected_env):
+    site = SchedulingSite(f"PartitionName=p Nodes=ALL {partition_options}")
+    job = site.job(site.run(partition="p", exclusive=exclusive))
+    older, newer = (
+        job_credential(job, site.cluster, 0, version=version) for version in (Version.V24_11, Version.V26_05)
+    )
     assert (older.job_oversubscribe, (newer.job_exclusive, newer.job_oversubscribe)) == (old, new)
-    told, _ = _of_job(job, site.cluster)
-    assert (told["SLURM_JOB_EXCLUSIVE"], told["SLURM_JOB_OVERSUBSCRIBE"]) == words
+    env, _ = _job_variables(job, site.cluster)
+    assert (env["SLURM_JOB_EXCLUSIVE"], env["SLURM_JOB_OVERSUBSCRIBE"]) == expected_env
 
 
-@pytest.mark.parametrize(("asked", "then"), [(None, None), (1, None), (0, 0), (2, 2)])
-def test_a_job_that_is_told_not_to_oversubscribe_gets_no_whole_nodes_for_that(asked, then):
-    site = Site()
-    job = site.submit(exclusive=asked)
-    site.ask(MessageType.REQUEST_UPDATE_JOB, JobDescription(job_id_str=str(job), shared=JobShared.NONE), 0)
+@pytest.mark.parametrize(("exclusive", "expected"), [(None, None), (1, None), (0, 0), (2, 2)])
+def test_disabling_oversubscribe_does_not_make_job_exclusive(exclusive, expected):
+    site = SchedulingSite()
+    job = site.submit(exclusive=exclusive)
+    site.send_rpc(MessageType.REQUEST_UPDATE_JOB, JobDescription(job_id_str=str(job), shared=JobShared.NONE), 0)
     site.wait()
-    assert (site.job(job).spec.exclusive, site.job(job).allocation.held.cpus) == (then, 2 if then == 0 else 1)
+    assert (site.job(job).spec.exclusive, site.job(job).allocation.held.cpus) == (expected, 2 if expected == 0 else 1)

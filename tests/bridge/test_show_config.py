@@ -1,4 +1,4 @@
-"""The configuration: what slurmctld of each release says of the same slurm.conf."""
+"""The reported configuration must match that of each slurmctld release for the same slurm.conf."""
 
 from __future__ import annotations
 
@@ -9,19 +9,21 @@ from flurm.config import load
 from tests.bridge import recorded
 from tests.slurm.slurm_conf import slurm_conf
 
-NO_RULE = ("last_update", "hash_val", "version", "slurm_conf")
-PLUGIN_FILES = ("mpi_conf",)
-"""24.11 lists what the PMIx plugin's own file says."""
-TOLD_ELSEWHERE = ("tree_width",)
+VARIABLE_FIELDS = ("last_update", "hash_val", "version", "slurm_conf")
+PLUGIN_CONFIG_FIELDS = ("mpi_conf",)
+"""Slurm 24.11 includes the settings from the PMIx plugin's own configuration file."""
+REPORTED_ELSEWHERE = ("tree_width",)
 
 
 @pytest.mark.parametrize(("release", "version"), [("22.05", 0x2600), ("24.11", 0x2A00)])
-def test_every_field_of_the_configuration_is_what_slurmctld_says(tmp_path, release, version):
+def test_every_config_field_matches_slurmctld(tmp_path, release, version):
     (tmp_path / "slurm.conf").write_text(slurm_conf())
-    munged = "/run/munge/munge.socket.2"
-    (tmp_path / "flurm.toml").write_text(f'[flurm]\nslurm_conf = "{tmp_path}/slurm.conf"\nmunge_socket = "{munged}"\n')
-    seen = recorded.reply(release, "pending", "build", version).record
+    munge_socket = "/run/munge/munge.socket.2"
+    (tmp_path / "flurm.toml").write_text(
+        f'[flurm]\nslurm_conf = "{tmp_path}/slurm.conf"\nmunge_socket = "{munge_socket}"\n'
+    )
+    expected = recorded.load_reply(release, "pending", "build", version).record
     config = load(tmp_path / "flurm.toml")
-    shown = build_info(config, version, 0, started_s=seen.boot_time, next_job_id=seen.next_job_id)
-    but = NO_RULE + PLUGIN_FILES + TOLD_ELSEWHERE
-    assert recorded.differences(recorded.as_sent(shown, version), seen, *but) == {}
+    actual = build_info(config, version, 0, started_s=expected.boot_time, next_job_id=expected.next_job_id)
+    ignored = VARIABLE_FIELDS + PLUGIN_CONFIG_FIELDS + REPORTED_ELSEWHERE
+    assert recorded.diff_fields(recorded.round_trip_record(actual, version), expected, *ignored) == {}

@@ -1,44 +1,48 @@
-"""Words of SchedulerParameters and SlurmctldParameters by which a site takes more than others, or less."""
+"""Tests of SchedulerParameters and SlurmctldParameters options that relax or tighten request checks."""
 
 import pytest
 
-from flurm.config.slurmconf.parameters import verdict, words_of
+from flurm.config.slurmconf.parameters import option_support, split_options
 from flurm.core.effects import Done, Rejected, Submitted
 from flurm.core.records.enums import Refusal
 from flurm.core.records.triggers import TriggerKind, TriggerResource
 from protocol import messages as wire
 from protocol.constants import MessageType
-from tests.bridge.sent import description
-from tests.scheduling.site import ALICE, BOB, Site
+from tests.bridge.sent import make_job_description
+from tests.scheduling.site import ALICE, BOB, SchedulingSite
 
 
-def submit(site, **asked):
-    """The job's id, or the refusal."""
-    found = site.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, description(user_id=ALICE, group_id=ALICE, **asked))
+def submit(site, **fields):
+    """Submit a job as alice and return its ID, or the rejection code."""
+    reply = site.send_rpc(
+        MessageType.REQUEST_SUBMIT_BATCH_JOB, make_job_description(user_id=ALICE, group_id=ALICE, **fields)
+    )
     site.wait()
-    return found.job_id if isinstance(found, Submitted) else found.code
+    return reply.job_id if isinstance(reply, Submitted) else reply.code
 
 
-def update(site, job, uid=ALICE, **asked):
-    """The refusal, if any."""
-    found = site.ask(MessageType.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(job), **asked), uid)
-    return found.code if isinstance(found, Rejected) else None
+def update(site, job, uid=ALICE, **fields):
+    """Update a job and return the rejection code, or None on success."""
+    reply = site.send_rpc(MessageType.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(job), **fields), uid)
+    return reply.code if isinstance(reply, Rejected) else None
 
 
 @pytest.mark.keys("SchedulerParameters.allow_zero_lic")
-def test_a_job_may_wait_for_more_licenses_than_there_are_and_holds_up_nobody():
-    site = Site("SchedulerParameters=allow_zero_lic", "Licenses=mat:2")
+def test_allow_zero_lic_queues_oversized_license_request_without_blocking():
+    site = SchedulingSite("SchedulerParameters=allow_zero_lic", "Licenses=mat:2")
     jobs = submit(site, licenses="mat:3"), submit(site)
     assert site.states(*jobs) == "PENDING RUNNING"
     assert submit(site, licenses="other") is Refusal.INVALID_LICENSES
     assert update(site, jobs[0], licenses="mat:4") is None
-    trial = site.ask(MessageType.REQUEST_JOB_WILL_RUN, description(user_id=ALICE, group_id=ALICE, licenses="mat:3"))
+    trial = site.send_rpc(
+        MessageType.REQUEST_JOB_WILL_RUN, make_job_description(user_id=ALICE, group_id=ALICE, licenses="mat:3")
+    )
     assert trial == Rejected(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
 
 
 @pytest.mark.keys("SchedulerParameters.ignore_prefer_validation")
 def test_a_job_may_prefer_a_feature_that_no_node_has():
-    site = Site("SchedulerParameters=ignore_prefer_validation")
+    site = SchedulingSite("SchedulerParameters=ignore_prefer_validation")
     assert site.states(site.run(prefer="soon")) == "RUNNING"
     assert update(site, site.submit(), prefer="soon") is None
     assert (site.submit(prefer="a&("), site.submit(features="soon")) == (
@@ -49,7 +53,7 @@ def test_a_job_may_prefer_a_feature_that_no_node_has():
 
 @pytest.mark.keys("SchedulerParameters.ignore_constraint_validation")
 def test_a_job_may_wait_for_a_feature_that_no_node_has():
-    site = Site("SchedulerParameters=ignore_constraint_validation", "EnforcePartLimits=ALL")
+    site = SchedulingSite("SchedulerParameters=ignore_constraint_validation", "EnforcePartLimits=ALL")
     job = site.run(features="soon")
     assert site.states(job, site.run()) == "PENDING RUNNING"
     assert update(site, job, features="later") is None
@@ -59,8 +63,8 @@ def test_a_job_may_wait_for_a_feature_that_no_node_has():
 
 @pytest.mark.keys("SchedulerParameters.disable_job_shrink")
 @pytest.mark.parametrize("uid", [ALICE, 0])
-def test_a_site_may_keep_running_jobs_at_their_size(uid):
-    site = Site("SchedulerParameters=disable_job_shrink")
+def test_disable_job_shrink_rejects_resizing(uid):
+    site = SchedulingSite("SchedulerParameters=disable_job_shrink")
     job = site.run(2, min_nodes=2)
     assert update(site, job, uid, min_nodes=1) is update(site, job, uid, req_nodes="n1") is Refusal.NOT_SUPPORTED
     assert update(site, job, uid, min_nodes=2) is None
@@ -68,33 +72,33 @@ def test_a_site_may_keep_running_jobs_at_their_size(uid):
 
 
 @pytest.mark.keys("SchedulerParameters.max_submit_line_size")
-def test_a_command_line_has_so_many_bytes():
-    site = Site("SchedulerParameters=max_submit_line_size=100")
+def test_max_submit_line_size_is_enforced():
+    site = SchedulingSite("SchedulerParameters=max_submit_line_size=100")
     assert site.states(submit(site, submit_line="x" * 100)) == "RUNNING"
     assert submit(site, submit_line="x" * 101) is Refusal.PATHNAME_TOO_LONG
 
 
 @pytest.mark.keys("SlurmctldParameters.user_resv_delete")
-def test_a_site_may_let_the_users_of_any_reservation_delete_it():
-    site = Site("SlurmctldParameters=user_resv_delete")
+def test_user_resv_delete_lets_reservation_users_delete_it():
+    site = SchedulingSite("SlurmctldParameters=user_resv_delete")
     site.reserve(nodes="n1")
     delete = MessageType.REQUEST_DELETE_RESERVATION, wire.ReservationName("r")
-    assert (site.ask(*delete, BOB).code, site.ask(*delete, ALICE)) == (Refusal.USER_ID_MISSING, Done())
+    assert (site.send_rpc(*delete, BOB).code, site.send_rpc(*delete, ALICE)) == (Refusal.USER_ID_MISSING, Done())
 
 
 @pytest.mark.keys("SlurmctldParameters.disable_triggers")
-def test_a_site_may_take_no_triggers():
-    site = Site("SlurmctldParameters=disable_triggers")
+def test_disable_triggers_rejects_new_triggers():
+    site = SchedulingSite("SlurmctldParameters=disable_triggers")
     trigger = wire.Trigger(
         trigger_array_res_type=TriggerResource.NODE,
         trigger_array_trig_type=TriggerKind.DOWN,
         trigger_array_program="/bin/true",
     )
-    found = site.ask(MessageType.REQUEST_TRIGGER_SET, wire.TriggerMessage([trigger]), 0)
-    assert found == Rejected(Refusal.DISABLED)
+    reply = site.send_rpc(MessageType.REQUEST_TRIGGER_SET, wire.TriggerMessage([trigger]), 0)
+    assert reply == Rejected(Refusal.DISABLED)
 
 
-def test_a_word_of_slurm_that_does_not_act_is_not_taken_for_a_slip_of_the_pen():
-    words = words_of("SchedulerParameters", "bf_max_job_start=100,sbatch_wait_nodes,bf_windw=60")
-    told = [verdict("SchedulerParameters", word, row)[1] for word, row, _ in words]
-    assert ["did you mean" in each for each in told] == [False, False, True]
+def test_ignored_slurm_option_is_not_reported_as_typo():
+    options = split_options("SchedulerParameters", "bf_max_job_start=100,sbatch_wait_nodes,bf_windw=60")
+    messages = [option_support("SchedulerParameters", option, row)[1] for option, row, _ in options]
+    assert ["did you mean" in message for message in messages] == [False, False, True]

@@ -1,17 +1,17 @@
-"""SchedulerParameters that bound what one submission may be."""
+"""Tests of SchedulerParameters that limit the size of a submission."""
 
 import pytest
 
 from flurm.core.effects import Submitted
 from flurm.core.records.enums import Refusal
 from protocol.constants import MessageType
-from tests.bridge.sent import description
-from tests.scheduling.site import ALICE, Site
+from tests.bridge.sent import make_job_description
+from tests.scheduling.site import ALICE, SchedulingSite
 
 
 @pytest.mark.keys("SchedulerParameters.max_array_tasks", "SchedulerParameters.max_script_size")
 @pytest.mark.parametrize(
-    ("asked", "refusal"),
+    ("fields", "refusal"),
     [
         ({"array_inx": "7,500,1000"}, None),
         ({"array_inx": "1-4"}, Refusal.INVALID_ARRAY),
@@ -19,7 +19,9 @@ from tests.scheduling.site import ALICE, Site
         ({"script": "#!/bin/sh\n".ljust(101, "#")}, Refusal.PATHNAME_TOO_LONG),
     ],
 )
-def test_an_array_has_so_many_tasks_and_a_script_so_many_bytes(asked, refusal):
-    site = Site("SchedulerParameters=max_array_tasks=3,max_script_size=100")
-    found = site.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, description(user_id=ALICE, group_id=ALICE, **asked))
-    assert (None if isinstance(found, Submitted) else found.code) is refusal
+def test_max_array_tasks_and_max_script_size_are_enforced(fields, refusal):
+    site = SchedulingSite("SchedulerParameters=max_array_tasks=3,max_script_size=100")
+    reply = site.send_rpc(
+        MessageType.REQUEST_SUBMIT_BATCH_JOB, make_job_description(user_id=ALICE, group_id=ALICE, **fields)
+    )
+    assert (None if isinstance(reply, Submitted) else reply.code) is refusal

@@ -1,4 +1,4 @@
-"""A submission becomes the job that was asked for, or is refused with Slurm's number."""
+"""A submission must become the requested job or be rejected with Slurm's error code."""
 
 import socket
 from types import SimpleNamespace
@@ -6,47 +6,59 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from flurm.bridge.calls import Call
-from flurm.bridge.jobs.fields import given
-from flurm.bridge.readable import make_readable
-from flurm.bridge.users import host_of
+from flurm.bridge.calls import ManagerCall
+from flurm.bridge.jobs.fields import fields_from_desc
+from flurm.bridge.readable import sanitize_record
+from flurm.bridge.users import resolve_host_name
 from flurm.core.apply import apply
 from flurm.core.commands import SubmitJob, decode, encode
 from flurm.core.effects import Rejected, Submitted
 from flurm.core.jobs.targets import ArrayRequest
-from flurm.core.places.asks import TEXTS, Ask, asks_of
+from flurm.core.places.asks import TRES_FIELDS, GresRequest, gres_requests_of
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL64, MessageType
-from tests.bridge.sent import ALICE, BOB, NOW_S, RELEASES, ROOT, SLURM, Blobs, ask, context, description, sent
+from tests.bridge.sent import (
+    ALICE,
+    BOB,
+    NOW_S,
+    RELEASES,
+    ROOT,
+    SLURM,
+    FakeBlobStore,
+    dispatch_request,
+    make_job_description,
+    make_request_context,
+    recorded_message,
+)
 
 SUBMIT = MessageType.REQUEST_SUBMIT_BATCH_JOB
 
 
-def submitted(record, **kwargs) -> SubmitJob:
-    call = ask(SUBMIT, record, context(**kwargs))
-    assert isinstance(call, Call), call
+def submit_command(record, **kwargs) -> SubmitJob:
+    call = dispatch_request(SUBMIT, record, make_request_context(**kwargs))
+    assert isinstance(call, ManagerCall), call
     assert call.manager == "flurm_job_manager"
     assert isinstance(call.command, SubmitJob)
     return call.command
 
 
-def asked(record, **kwargs) -> SimpleNamespace:
-    """All fields of what a submission asks for."""
-    command = submitted(record, **kwargs)
+def submitted_fields(record, **kwargs) -> SimpleNamespace:
+    """Return the JobSpec and Script fields of a submission in one namespace."""
+    command = submit_command(record, **kwargs)
     return SimpleNamespace(**msgspec.structs.asdict(command.spec), **msgspec.structs.asdict(command.script))
 
 
-def refusal(record, **kwargs) -> Refusal:
-    answer = ask(SUBMIT, record, context(**kwargs))
-    assert isinstance(answer, Rejected), answer
-    return answer.code
+def rejection_code(record, **kwargs) -> Refusal:
+    reply = dispatch_request(SUBMIT, record, make_request_context(**kwargs))
+    assert isinstance(reply, Rejected), reply
+    return reply.code
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_a_plain_submission_leaves_open_what_was_not_asked_for(release):
-    spec = asked(sent(release, "sbatch-plain", "REQUEST_SUBMIT_BATCH_JOB"), release=release)
+def test_unspecified_options_stay_unset(release):
+    spec = submitted_fields(recorded_message(release, "sbatch-plain", "REQUEST_SUBMIT_BATCH_JOB"), release=release)
     assert (spec.name, spec.user_id, spec.group_id, spec.time_limit_min) == ("hello", ALICE, ALICE, 5)
     assert (spec.min_nodes, spec.max_nodes, spec.min_cpus, spec.num_tasks) == (1, None, 1, None)
     assert (spec.memory_per_cpu_mib, spec.memory_per_node_mib, spec.cpus_per_task) == (None, None, None)
@@ -59,8 +71,10 @@ def test_a_plain_submission_leaves_open_what_was_not_asked_for(release):
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_every_option_of_a_submission_arrives(release):
-    spec = asked(sent(release, "sbatch-many-options", "REQUEST_SUBMIT_BATCH_JOB"), release=release)
+def test_every_sbatch_option_is_converted(release):
+    spec = submitted_fields(
+        recorded_message(release, "sbatch-many-options", "REQUEST_SUBMIT_BATCH_JOB"), release=release
+    )
     assert (spec.name, spec.account, spec.qos, spec.wckey) == ("manyopts", "proj1", "normal", "wk1")
     assert (spec.partitions, spec.comment, spec.licenses) == (("debug",), "a comment", "matlab:2")
     assert (spec.num_tasks, spec.min_nodes, spec.max_nodes, spec.min_cpus) == (4, 1, 2, 4)
@@ -77,63 +91,65 @@ def test_every_option_of_a_submission_arrives(release):
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_an_accepted_submission_survives_the_log_and_gets_an_id(release):
-    command = submitted(sent(release, "sbatch-wrap", "REQUEST_SUBMIT_BATCH_JOB"), release=release)
-    outcome = apply(context().cluster, decode(encode(command)))
+    command = submit_command(recorded_message(release, "sbatch-wrap", "REQUEST_SUBMIT_BATCH_JOB"), release=release)
+    outcome = apply(make_request_context().cluster, decode(encode(command)))
     assert outcome.reply == Submitted(1)
     assert outcome.cluster.jobs[1].spec.num_tasks == 2
 
 
 def test_script_and_environment_are_stored_before_the_command_is_made():
-    blobs = Blobs()
-    record = description(script="#!/bin/sh\necho \udcff\n", environment=["A=1", "B=x\ny", "C=\udce4"])
-    script = submitted(record, blobs=blobs).script
+    blobs = FakeBlobStore()
+    record = make_job_description(script="#!/bin/sh\necho \udcff\n", environment=["A=1", "B=x\ny", "C=\udce4"])
+    script = submit_command(record, blobs=blobs).script
     assert blobs.get(script.digest) == b"#!/bin/sh\necho \xff\n"
     assert blobs.get(script.environment_digest) == b"A=1\0B=x\ny\0C=\xe4"
     assert script.size == len(b"#!/bin/sh\necho \xff\n")
 
 
-def test_a_name_that_is_no_text_does_not_keep_the_command_out_of_the_log():
-    record = description(name="b\udce4d", argv=["a", "\udcff"], comment="gr\u00fcn", work_dir="/\udcff")
-    make_readable(record)
-    script = decode(encode(submitted(record))).script
+def test_command_with_non_utf8_name_can_be_written_to_log():
+    record = make_job_description(name="b\udce4d", argv=["a", "\udcff"], comment="gr\u00fcn", work_dir="/\udcff")
+    sanitize_record(record)
+    script = decode(encode(submit_command(record))).script
     assert (script.name, script.argv, script.comment) == ("b\U0010fee4d", ("a", "\U0010feff"), "gr\u00fcn")
 
 
-def test_an_array_and_its_throttle_are_read_before_there_is_a_command():
-    command = submitted(sent("22.05", "sbatch-array", "REQUEST_SUBMIT_BATCH_JOB"))
+def test_array_spec_and_throttle_are_parsed_into_command():
+    command = submit_command(recorded_message("22.05", "sbatch-array", "REQUEST_SUBMIT_BATCH_JOB"))
     assert command.array == ArrayRequest(0b1111, 2, 1)
     assert command.spec.partitions == ("long",)
 
 
-def test_tasks_that_a_newer_client_has_not_counted_are_counted():
-    assert submitted(description(ntasks_per_node=2, min_nodes=3)).spec.num_tasks == 6
-    assert submitted(description(ntasks_per_node=2, min_nodes=3, num_tasks=5)).spec.num_tasks == 5
+def test_task_count_is_derived_if_client_omits_it():
+    assert submit_command(make_job_description(ntasks_per_node=2, min_nodes=3)).spec.num_tasks == 6
+    assert submit_command(make_job_description(ntasks_per_node=2, min_nodes=3, num_tasks=5)).spec.num_tasks == 5
 
 
-def test_what_can_never_run_is_refused_to_clients_whose_own_controllers_do_so():
-    assert not submitted(description(), release="22.05").strict
-    assert submitted(description(), release="24.11").strict
-    assert [submitted(description(), release=each).waits_for_growth for each in ("24.11", "26.05")] == [False, True]
+def test_rejection_of_unsatisfiable_jobs_depends_on_client_release():
+    assert not submit_command(make_job_description(), release="22.05").strict
+    assert submit_command(make_job_description(), release="24.11").strict
+    assert [
+        submit_command(make_job_description(), release=release).allow_oversized for release in ("24.11", "26.05")
+    ] == [False, True]
 
 
 def test_priority_zero_holds():
-    command = submitted(sent("22.05", "sbatch-hold", "REQUEST_SUBMIT_BATCH_JOB"))
+    command = submit_command(recorded_message("22.05", "sbatch-hold", "REQUEST_SUBMIT_BATCH_JOB"))
     assert command.hold
     assert command.spec.requested_priority is None
 
 
-def test_the_submitting_host_is_the_one_that_the_request_came_from():
-    spec = submitted(description(alloc_node="liar")).spec
+def test_submit_host_comes_from_peer_address():
+    spec = submit_command(make_job_description(alloc_node="liar")).spec
     assert spec.submit_host not in (None, "liar", "127.0.0.1")
 
 
-def test_a_host_without_a_name_for_its_loopback_address_submits_under_its_own(monkeypatch):
-    def no_name(address):
+def test_unresolvable_loopback_address_uses_local_hostname(monkeypatch):
+    def fail_lookup(address):
         raise OSError(address)
 
-    monkeypatch.setattr(socket, "gethostbyaddr", no_name)
-    assert host_of("127.77.0.1") == socket.gethostname().partition(".")[0]
-    assert host_of("192.0.2.77") == "192.0.2.77"
+    monkeypatch.setattr(socket, "gethostbyaddr", fail_lookup)
+    assert resolve_host_name("127.77.0.1") == socket.gethostname().partition(".")[0]
+    assert resolve_host_name("192.0.2.77") == "192.0.2.77"
 
 
 @pytest.mark.parametrize(
@@ -163,15 +179,15 @@ def test_a_host_without_a_name_for_its_loopback_address_submits_under_its_own(mo
         ({"argv": ["a", None, "b c"]}, {"argv": ("a", "b c")}),
     ],
 )
-def test_a_field_means_what_it_means_to_slurm(fields, expected):
-    spec = asked(description(**fields))
+def test_fields_are_interpreted_as_in_slurm(fields, expected):
+    spec = submitted_fields(make_job_description(**fields))
     assert {name: getattr(spec, name) for name in expected} == expected
 
 
-def test_a_user_submits_as_himself_only():
-    assert refusal(description(user_id=BOB)) is Refusal.USER_ID_MISSING
-    assert submitted(description(user_id=BOB), uid=ROOT).spec.user_id == BOB
-    assert submitted(description(user_id=BOB), uid=SLURM).spec.user_id == BOB
+def test_only_root_and_slurm_user_submit_as_another_user():
+    assert rejection_code(make_job_description(user_id=BOB)) is Refusal.USER_ID_MISSING
+    assert submit_command(make_job_description(user_id=BOB), uid=ROOT).spec.user_id == BOB
+    assert submit_command(make_job_description(user_id=BOB), uid=SLURM).spec.user_id == BOB
 
 
 @pytest.mark.parametrize(
@@ -194,43 +210,43 @@ def test_a_user_submits_as_himself_only():
         ({"licenses": "matlab:1,ansys"}, Refusal.INVALID_LICENSES),
     ],
 )
-def test_what_a_description_cannot_have_is_refused(fields, code):
-    blobs = Blobs()
-    assert refusal(description(**fields), blobs=blobs) is code
+def test_invalid_submission_is_rejected_without_storing_blobs(fields, code):
+    blobs = FakeBlobStore()
+    assert rejection_code(make_job_description(**fields), blobs=blobs) is code
     assert blobs.contents == {}
 
 
-def test_a_script_just_below_the_limit_is_taken():
+def test_script_just_below_size_limit_is_accepted():
     script = "#!/bin/sh\n" + "x" * 4_160_031
-    assert submitted(description(script=script)).script.size == 4_160_041
+    assert submit_command(make_job_description(script=script)).script.size == 4_160_041
 
 
-def test_root_may_be_less_than_nice():
-    assert submitted(description(nice=NICE_OFFSET - 50), uid=ROOT).spec.nice == -50
+def test_root_can_set_negative_nice():
+    assert submit_command(make_job_description(nice=NICE_OFFSET - 50), uid=ROOT).spec.nice == -50
 
 
-def test_heterogeneous_jobs_are_not_to_be_had():
-    record = sent("22.05", "sbatch-het", "REQUEST_SUBMIT_BATCH_HET_JOB")
-    answer = ask(MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, record, context())
-    assert answer == Rejected(Refusal.NOT_SUPPORTED)
+def test_hetjob_is_unsupported_at_initial_machine_version():
+    record = recorded_message("22.05", "sbatch-het", "REQUEST_SUBMIT_BATCH_HET_JOB")
+    reply = dispatch_request(MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, record, make_request_context())
+    assert reply == Rejected(Refusal.NOT_SUPPORTED)
 
 
-@pytest.mark.parametrize("field", TEXTS)
+@pytest.mark.parametrize("field", TRES_FIELDS)
 @pytest.mark.parametrize("kind", ["gres:fpga:", "gres/fpga=", "gres/fpga:u250:"])
-def test_none_of_what_the_site_lacks_may_be_asked_for(field, kind):
-    assert asks_of(submitted(description(**{field: f"{kind}0"})).spec) == ()
-    assert refusal(description(**{field: f"gres/nic:0,{kind}1"})) == Refusal.INVALID_GRES
+def test_unconfigured_gres_is_accepted_only_with_count_0(field, kind):
+    assert gres_requests_of(submit_command(make_job_description(**{field: f"{kind}0"})).spec) == ()
+    assert rejection_code(make_job_description(**{field: f"gres/nic:0,{kind}1"})) == Refusal.INVALID_GRES
 
 
-def test_an_empty_gres_of_a_newer_client_asks_for_none():
-    assert submitted(description(tres_per_node="gres/")).spec.tres_per_node is None
+def test_empty_gres_from_newer_client_is_ignored():
+    assert submit_command(make_job_description(tres_per_node="gres/")).spec.tres_per_node is None
 
 
 @pytest.mark.parametrize("text", ["gres/gpu:1,gres/", "gres/,gres/gpu:1", "gres:gpu:1,gres:"])
-def test_an_empty_item_in_a_list_of_generic_resources_asks_for_nothing(text):
-    assert asks_of(JobSpec(user_id=ALICE, tres_per_node=text)) == (Ask("gpu", per_node=1),)
+def test_empty_item_in_gres_list_is_ignored(text):
+    assert gres_requests_of(JobSpec(user_id=ALICE, tres_per_node=text)) == (GresRequest("gpu", per_node=1),)
 
 
-@pytest.mark.parametrize(("text", "meant"), [("r,", "r"), (",r", "r"), ("r,,s", "r,s"), (",", ",")])
-def test_an_empty_item_beside_reservations_names_none(text, meant):
-    assert given(description(reservation=text))["reservation"] == meant
+@pytest.mark.parametrize(("text", "expected"), [("r,", "r"), (",r", "r"), ("r,,s", "r,s"), (",", ",")])
+def test_empty_item_in_reservation_list_is_ignored(text, expected):
+    assert fields_from_desc(make_job_description(reservation=text))["reservation"] == expected

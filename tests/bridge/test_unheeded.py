@@ -1,4 +1,4 @@
-"""Nothing that a request can say is passed over unawares: it is read, refused, or named here with the reason."""
+"""No request field may be ignored silently: each is read, rejected, or listed here with a reason."""
 
 import re
 from functools import cache
@@ -17,10 +17,10 @@ from protocol import messages as wire
 from protocol.constants import JobFlag, JobShared, PartitionFlag, PreemptMode, ReservationFlag, StepFlag
 from protocol.constants import MessageType as M
 from protocol.versions import NEWEST
-from tests.bridge.sent import description
-from tests.scheduling.site import Site
+from tests.bridge.sent import make_job_description
+from tests.scheduling.site import SchedulingSite
 
-FLURM = Path(unbuilt.__file__).parents[1]
+PACKAGE_DIR = Path(unbuilt.__file__).parents[1]
 READERS = {
     wire.JobDescription: "jobs/fields jobs/asked jobs/submission jobs/allocations jobs/control jobs/owner",
     wire.StepCreateRequest: "jobs/steps nodes/step_launch",
@@ -29,7 +29,7 @@ READERS = {
     wire.PartitionUpdate: "administration",
     wire.ReservationUpdate: "reservations",
 }
-UNREAD = {
+UNREAD_FIELDS = {
     wire.JobDescription: {
         "read with a crontab": "crontab_entry",
         "between siblings": "fed_siblings_active fed_siblings_viable restart_cnt",
@@ -70,7 +70,7 @@ UNREAD_FLAGS = {
             NO_MAGNETIC NO_MAINT NO_PART_NODES NO_PURGE_COMP NO_STATIC NO_USER_DEL NO_WEEKDAY NO_WEEKEND NO_WEEKLY""",
     },
 }
-ONLY_KEPT = {
+STORED_ONLY_FIELDS = {
     "says what a job is, and asks for nothing": "extra submit_line submit_host submit_sid",
     "of plugins that FLURM has not": "delay_boot_s network",
     "no command has an option for it": "boards_per_node ntasks_per_board sockets_per_board",
@@ -82,32 +82,33 @@ ONLY_KEPT = {
 
 
 @cache
-def source(modules):
-    return "".join((FLURM / "bridge" / f"{name}.py").read_text() for name in modules.split())
+def read_sources(modules):
+    """Return the concatenated source of the space-separated modules under flurm/bridge."""
+    return "".join((PACKAGE_DIR / "bridge" / f"{name}.py").read_text() for name in modules.split())
 
 
-def named(reasons):
+def exempt_names(reasons):
     return {name for names in reasons.values() for name in names.split()}
 
 
 @pytest.mark.parametrize("kind", READERS, ids=lambda kind: kind.__name__)
-def test_every_field_of_a_request_is_read_or_refused_or_known_not_to_matter(kind):
-    read = {*re.findall(r'(?:\b(?:record|request)\.|")(\w+)', source(READERS[kind]))}
-    refused = {row.field for row in unbuilt.UNBUILT.get(kind, ())}
-    assert {*kind.__struct_fields__} - read - refused == named(UNREAD.get(kind, {})) - read
+def test_every_request_field_is_read_rejected_or_exempt(kind):
+    read = {*re.findall(r'(?:\b(?:record|request)\.|")(\w+)', read_sources(READERS[kind]))}
+    rejected = {row.field for row in unbuilt.UNSUPPORTED_OPTIONS.get(kind, ())}
+    assert {*kind.__struct_fields__} - read - rejected == exempt_names(UNREAD_FIELDS.get(kind, {})) - read
 
 
 @pytest.mark.parametrize("kind", FLAG_READERS, ids=lambda kind: kind.__name__)
-def test_every_flag_of_a_request_is_read_or_refused_or_known_not_to_matter(kind):
-    read = {*re.findall(r"\w+", source(f"{FLAG_READERS[kind]} unbuilt"))}
-    assert kind.__members__.keys() - read == named(UNREAD_FLAGS[kind])
+def test_every_request_flag_is_read_rejected_or_exempt(kind):
+    read = {*re.findall(r"\w+", read_sources(f"{FLAG_READERS[kind]} unbuilt"))}
+    assert kind.__members__.keys() - read == exempt_names(UNREAD_FLAGS[kind])
 
 
-def test_every_field_that_a_job_keeps_is_acted_on_or_known_not_to_be():
-    folders = ("core", "sched", "bridge/nodes", "bridge/jobs")
-    text = "".join(path.read_text() for folder in folders for path in (FLURM / folder).rglob("*.py"))
-    used = {*re.findall(r"\b(?:spec|script|wanted)\.(\w+)", text), *asks.TEXTS}
-    assert {field.name for field in FIELDS} - used <= named(ONLY_KEPT)
+def test_every_stored_job_field_is_used_or_exempt():
+    directories = ("core", "sched", "bridge/nodes", "bridge/jobs")
+    text = "".join(path.read_text() for directory in directories for path in (PACKAGE_DIR / directory).rglob("*.py"))
+    used = {*re.findall(r"\b(?:spec|script|wanted)\.(\w+)", text), *asks.TRES_FIELDS}
+    assert {field.name for field in FIELDS} - used <= exempt_names(STORED_ONLY_FIELDS)
 
 
 JOB, NODE, PARTITION = M.REQUEST_SUBMIT_BATCH_JOB, M.REQUEST_UPDATE_NODE, M.REQUEST_UPDATE_PARTITION
@@ -116,41 +117,41 @@ JOB, NODE, PARTITION = M.REQUEST_SUBMIT_BATCH_JOB, M.REQUEST_UPDATE_NODE, M.REQU
 @pytest.mark.parametrize(
     ("message", "record", "option"),
     [
-        (JOB, description(mem_update_margin=10), "--mem-update"),
-        (JOB, description(bitflags=JobFlag.EXPEDITED_REQUEUE), "--requeue=expedite"),
-        (JOB, description(bitflags=JobFlag.EXTERNAL_JOB, script=None), "--external"),
-        (JOB, description(resv_port_cnt=2), "--resv-ports"),
+        (JOB, make_job_description(mem_update_margin=10), "--mem-update"),
+        (JOB, make_job_description(bitflags=JobFlag.EXPEDITED_REQUEUE), "--requeue=expedite"),
+        (JOB, make_job_description(bitflags=JobFlag.EXTERNAL_JOB, script=None), "--external"),
+        (JOB, make_job_description(resv_port_cnt=2), "--resv-ports"),
         (M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=1, reboot=1), "--reboot"),
         (NODE, wire.NodeUpdate(node_names="n1", topology_str="a:b"), "Topology"),
         (M.REQUEST_REBOOT_NODES, wire.RebootRequest(node_list="n1", flags=2), "force"),
         (PARTITION, wire.PartitionUpdate(name="debug", flags=PartitionFlag.EXCLUSIVE_TOPO, max_share=0), "Topo"),
     ],
 )
-def test_what_is_not_built_is_refused_by_its_name(message, record, option):
-    reply = Site().ask(message, record, 0)
+def test_unsupported_option_is_named_in_rejection(message, record, option):
+    reply = SchedulingSite().send_rpc(message, record, 0)
     assert reply.code is Refusal.NOT_SUPPORTED and option in reply.text
 
 
-@pytest.mark.parametrize("asked", [{"segment_size": 2}, {"shared": JobShared.TOPO}])
-def test_wishes_about_blocks_are_refused_only_where_there_are_some(asked):
-    flat = Site().cluster.settings
-    assert unbuilt.refusal(description(**asked), flat) is None
-    assert unbuilt.refusal(description(**asked), flat.with_(switches=(Switch("b", block_size=2),)))
+@pytest.mark.parametrize("fields", [{"segment_size": 2}, {"shared": JobShared.TOPO}])
+def test_block_options_are_rejected_only_with_block_topology(fields):
+    flat = SchedulingSite().cluster.settings
+    assert unbuilt.check_supported(make_job_description(**fields), flat) is None
+    assert unbuilt.check_supported(make_job_description(**fields), flat.with_(switches=(Switch("b", block_size=2),)))
 
 
 @pytest.mark.parametrize("text", ["license/matlab=1", "cpu=2,bogus=1"])
-def test_a_task_gets_nothing_but_cpus_and_generic_resources(text):
-    assert Site().ask(JOB, description(tres_per_task=text)).code is Refusal.INVALID_TRES
+def test_tres_per_task_accepts_only_cpus_and_gres(text):
+    assert SchedulingSite().send_rpc(JOB, make_job_description(tres_per_task=text)).code is Refusal.INVALID_TRES
 
 
-def changed(site, **fields):
-    return site.ask(PARTITION, wire.PartitionUpdate(name="debug", **fields), 0)
+def update_partition(site, **fields):
+    return site.send_rpc(PARTITION, wire.PartitionUpdate(name="debug", **fields), 0)
 
 
-def test_a_slip_in_job_defaults_does_not_take_those_away_that_there_are():
-    site = Site()
-    assert changed(site, job_defaults_str="DefCpuPerGPU=2") == Done()
-    assert changed(site, job_defaults_str="DefCpusPerGPU=4").code is Refusal.INVALID_JOB_DEFAULTS
+def test_invalid_job_defaults_leave_existing_ones_unchanged():
+    site = SchedulingSite()
+    assert update_partition(site, job_defaults_str="DefCpuPerGPU=2") == Done()
+    assert update_partition(site, job_defaults_str="DefCpusPerGPU=4").code is Refusal.INVALID_JOB_DEFAULTS
     assert site.cluster.partitions["debug"].cpus_per_gpu == 2
 
 
@@ -159,21 +160,21 @@ def test_a_slip_in_job_defaults_does_not_take_those_away_that_there_are():
     [(0x24000, 0, "NO"), (0x20040, 0, "NO"), (0x4000, 0, "EXCLUSIVE"), (0x24000, 0x8002, "FORCE")],
     ids=["Exclusive=NO", "Exclusive=USER", "ExclusiveUser=NO", "shared"],
 )
-def test_exclusive_no_and_user_take_the_place_of_exclusive_node(flags, before, after):
-    site = Site()
-    changed(site, max_share=before)
-    changed(site, flags=flags)
+def test_exclusive_no_and_user_replace_exclusive_node(flags, before, after):
+    site = SchedulingSite()
+    update_partition(site, max_share=before)
+    update_partition(site, flags=flags)
     assert site.cluster.partitions["debug"].over_subscribe == after
 
 
-def test_a_partition_is_not_given_gang():
-    site = Site()
-    changed(site, preempt_mode=PreemptMode.GANG | PreemptMode.SUSPEND)
+def test_gang_is_stripped_from_partition_preempt_mode():
+    site = SchedulingSite()
+    update_partition(site, preempt_mode=PreemptMode.GANG | PreemptMode.SUSPEND)
     assert site.cluster.partitions["debug"].preempt_mode == "SUSPEND"
 
 
 def update(site, job_id, **fields):
-    return site.ask(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=job_id, **fields), 0)
+    return site.send_rpc(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=job_id, **fields), 0)
 
 
 @pytest.mark.parametrize(
@@ -183,20 +184,20 @@ def update(site, job_id, **fields):
         {"bitflags": JobFlag.RESET_ACCRUE_TIME},
     ],
 )  # fmt: skip
-def test_what_is_decided_at_its_start_is_not_changed_in_a_job_that_runs(fields):
-    site = Site("NodeName=b1 Feature=big")
+def test_scheduling_fields_of_running_job_cannot_change(fields):
+    site = SchedulingSite("NodeName=b1 Feature=big")
     assert update(site, site.run(), **fields).code is Refusal.JOB_NOT_PENDING
 
 
-def test_an_update_names_no_features_that_nothing_has():
-    site = Site()
+def test_update_rejects_unknown_features():
+    site = SchedulingSite()
     job_id = site.submit()
     assert update(site, job_id, prefer="nope").code is Refusal.INVALID_PREFER
     assert update(site, job_id, cluster_features="x").code is Refusal.JOB_NOT_FEDERATED
 
 
-def test_reset_accrue_time_takes_away_what_a_job_has_gained_by_waiting():
-    site = Site("PriorityType=priority/multifactor", "PriorityWeightAge=1000", "PriorityMaxAge=60")
+def test_reset_accrue_time_clears_age_priority():
+    site = SchedulingSite("PriorityType=priority/multifactor", "PriorityWeightAge=1000", "PriorityMaxAge=60")
     site.run(4, 60)
     job_id = site.run()
     site.wait(1800)

@@ -1,7 +1,7 @@
-"""The recorded cluster (record.py) as a core cluster, built by hand.
+"""The cluster recorded by record_queries.py, rebuilt as core state.
 
-What a user asked for and what the scheduler decided is written here; only points in time, priorities and the machine's
-own facts are taken from the recording, because they are different each time.
+Job requests and scheduling decisions are written out here. Only timestamps, priorities and host details are taken from
+the recording, because they differ from run to run.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from typing import Any
 
 from immutables import Map
 
-from flurm.bridge.jobs.fields import split
+from flurm.bridge.jobs.fields import split_fields
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, PartitionState, Reason
 from flurm.core.records.jobs import Allocation, ArrayTask, Dependency, Job, JobSpec, NodeShare, Script
-from flurm.core.records.members import NO_MEMBERS
+from flurm.core.records.members import EMPTY_ARRAY_INDEX
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.resources import Resources
 from protocol.constants import JobFlag, MailFlag
@@ -29,7 +29,7 @@ SPEC = JobSpec(
 )  # fmt: skip
 
 SCRIPT = Script(digest="d", work_dir="/mnt/alice")
-ASKED: dict[str, dict[str, Any]] = {
+JOB_OPTIONS: dict[str, dict[str, Any]] = {
     "plain": {},
     "mem": {"num_tasks": 1, "memory_per_cpu_mib": None, "memory_per_node_mib": 200, "time_limit_min": 5,
             "comment": "hello", "std_out": "out.%j.%N", "std_err": "err", "bit_flags": DEFAULT_PART | MEM_SET},
@@ -67,7 +67,7 @@ REASONS = {
     "long": Reason.JOB_ARRAY_TASK_LIMIT, "array": Reason.JOB_ARRAY_TASK_LIMIT, "wide2": Reason.PARTITION_CONFIG,
     "two": Reason.BEGIN_TIME,
 }  # fmt: skip
-HELD = ("held", "multi", "share", "mincpu", "dist", "single", "holes", "noreq", "mem0", "script", "admin", "wide",
+HELD_JOBS = ("held", "multi", "share", "mincpu", "dist", "single", "holes", "noreq", "mem0", "script", "admin", "wide",
         "range", "twoc")  # fmt: skip
 ARRAYS = {
     "array": ArrayTask(70006, waiting=0x3FF, max_running=2, count=10, lowest=0, highest=9),
@@ -80,28 +80,30 @@ DEPENDENCIES = {
 }
 
 
-def cluster(release: str, moment: str, version: int) -> Cluster:
-    """The whole cluster at a moment."""
-    jobs = recorded.reply(release, moment, "jobs2", version).record.jobs
-    made = nodes_and_partitions(release, moment, version)
+def build_cluster(release: str, moment: str, version: int) -> Cluster:
+    """Return the complete cluster state at a recorded moment."""
+    jobs = recorded.load_reply(release, moment, "jobs2", version).record.jobs
+    cluster = build_cluster_without_jobs(release, moment, version)
     arrays: dict[int, tuple[int, ...]] = {}
-    table = {}
-    for seen in jobs:
-        table[seen.job_id] = job(seen, made, release)
-        if seen.array_job_id:
-            arrays[seen.array_job_id] = (*arrays.get(seen.array_job_id, ()), seen.job_id)
-    members = {array: NO_MEMBERS.after((), [table[each] for each in ids], 0) for array, ids in arrays.items()}
-    return made.with_(jobs=Map(table), arrays=Map(members))
+    jobs_by_id = {}
+    for info in jobs:
+        jobs_by_id[info.job_id] = build_job(info, cluster, release)
+        if info.array_job_id:
+            arrays[info.array_job_id] = (*arrays.get(info.array_job_id, ()), info.job_id)
+    members = {
+        array: EMPTY_ARRAY_INDEX.updated((), [jobs_by_id[job_id] for job_id in ids], 0) for array, ids in arrays.items()
+    }
+    return cluster.with_(jobs=Map(jobs_by_id), arrays=Map(members))
 
 
-def nodes_and_partitions(release: str, moment: str, version: int) -> Cluster:
-    """The cluster without jobs."""
-    seen = {node.name: node for node in recorded.reply(release, moment, "nodes", version).record.node_array}
+def build_cluster_without_jobs(release: str, moment: str, version: int) -> Cluster:
+    """Return the nodes, partitions and settings at a recorded moment, without job records."""
+    node_infos = {node.name: node for node in recorded.load_reply(release, moment, "nodes", version).record.node_array}
     order = ("n1", "n2", "n3", "n4")
-    nodes = {name: _node(name, index, seen[name], moment) for index, name in enumerate(order)}
-    for one in recorded.reply(release, moment, "jobs2", version).record.jobs:
-        if one.job_state & 0xFF == JobState.RUNNING:
-            _occupy(nodes, one)
+    nodes = {name: _build_node(name, index, node_infos[name], moment) for index, name in enumerate(order)}
+    for job_info in recorded.load_reply(release, moment, "jobs2", version).record.jobs:
+        if job_info.job_state & 0xFF == JobState.RUNNING:
+            _add_node_usage(nodes, job_info)
     partitions = (
         Partition("debug", "n[1-4]", 0b1111, is_default=True, max_time_min=60, default_time_min=10),
         Partition("long", "n[3-4]", 0b1100),
@@ -114,100 +116,103 @@ def nodes_and_partitions(release: str, moment: str, version: int) -> Cluster:
     )
 
 
-def _node(name: str, index: int, seen: Any, moment: str) -> Node:
+def _build_node(name: str, index: int, info: Any, moment: str) -> Node:
     facts = NodeFacts(
-        version=seen.version, arch="x86_64", os=seen.os, boot_s=seen.boot_time, daemon_start_s=seen.slurmd_start_time
+        version=info.version, arch="x86_64", os=info.os, boot_s=info.boot_time, daemon_start_s=info.slurmd_start_time
     )
     node = Node(
         name, index, hostname="ctl", address="127.0.0.1", port=17001 + index, cpus=2, sockets=1, cores_per_socket=2,
         real_memory_mib=1000, features=("fast",) if index < 2 else ("big",), facts=facts, state=NodeState.IDLE,
-        last_busy_s=seen.last_busy,
+        last_busy_s=info.last_busy,
     )  # fmt: skip
-    if seen.node_state & NodeFlag.PLANNED:
+    if info.node_state & NodeFlag.PLANNED:
         node = node.with_(flags=NodeFlag.PLANNED)
     if moment == "mixed":
         if name == "n3":
-            node = node.with_(state=NodeState.DOWN, reason="broken", reason_uid=0, reason_s=seen.reason_time)
+            node = node.with_(state=NodeState.DOWN, reason="broken", reason_uid=0, reason_s=info.reason_time)
         if name == "n4":
-            node = node.with_(flags=NodeFlag.DRAIN, reason="bad disk", reason_uid=0, reason_s=seen.reason_time)
+            node = node.with_(flags=NodeFlag.DRAIN, reason="bad disk", reason_uid=0, reason_s=info.reason_time)
     return node
 
 
-def _occupy(nodes: dict[str, Node], seen: Any) -> None:
-    """Give a running job what it holds of its nodes."""
-    per_cpu, per_node = ASKED[seen.name].get("memory_per_cpu_mib", 100), ASKED[seen.name].get("memory_per_node_mib", 0)
-    for index, name in enumerate(sorted(expand(seen.nodes))):
-        cpus = (seen.job_resrcs.core_bitmap.mask >> 2 * index & 3).bit_count()
+def _add_node_usage(nodes: dict[str, Node], info: Any) -> None:
+    """Add a running job's CPUs and memory to the used resources of its nodes."""
+    per_cpu, per_node = (
+        JOB_OPTIONS[info.name].get("memory_per_cpu_mib", 100),
+        JOB_OPTIONS[info.name].get("memory_per_node_mib", 0),
+    )
+    for index, name in enumerate(sorted(expand(info.nodes))):
+        cpus = (info.job_resrcs.core_bitmap.mask >> 2 * index & 3).bit_count()
         node, memory = nodes[name], per_node or per_cpu * cpus
         nodes[name] = node.with_(used=node.used + Resources(cpus, memory))
 
 
-def job(seen: Any, made: Cluster, release: str) -> Job:
-    """The job that `seen` should be the record of."""
-    name = seen.name
-    asked, own = split(ASKED[name])
-    spec = SPEC.with_(protocol_version={"22.05": 0x2600, "24.11": 0x2A00}[release], **asked)
-    if seen.tres_per_task:
+def build_job(info: Any, cluster: Cluster, release: str) -> Job:
+    """Return the core job that should be reported as the recorded JobInfo `info`."""
+    name = info.name
+    spec_fields, script_fields = split_fields(JOB_OPTIONS[name])
+    spec = SPEC.with_(protocol_version={"22.05": 0x2600, "24.11": 0x2A00}[release], **spec_fields)
+    if info.tres_per_task:
         spec = spec.with_(tres_per_task=f"cpu={spec.cpus_per_task}")
     if name == "opts":
-        spec = spec.with_(deadline_s=seen.deadline)
-    state = JobState(seen.job_state & 0xFF)
-    twin = Job(
-        seen.job_id, spec, SCRIPT.with_(name=name, **own), state=state,
-        priority=0 if name in HELD else seen.priority, partition=spec.partitions[0],
-        submit_s=seen.submit_time, eligible_s=seen.eligible_time, start_s=seen.start_time,
-        last_evaluated_s=seen.last_sched_eval, array=_array(seen),
-        scheduled_by="Backfill" if seen.bitflags & JobFlag.BACKFILL_SCHED else "Main",
-        restarts=seen.restart_cnt,
+        spec = spec.with_(deadline_s=info.deadline)
+    state = JobState(info.job_state & 0xFF)
+    job = Job(
+        info.job_id, spec, SCRIPT.with_(name=name, **script_fields), state=state,
+        priority=0 if name in HELD_JOBS else info.priority, partition=spec.partitions[0],
+        submit_s=info.submit_time, eligible_s=info.eligible_time, start_s=info.start_time,
+        last_evaluated_s=info.last_sched_eval, array=_build_array_task(info),
+        scheduled_by="Backfill" if info.bitflags & JobFlag.BACKFILL_SCHED else "Main",
+        restarts=info.restart_cnt,
     )  # fmt: skip
     if state is JobState.PENDING:
-        return _waiting(twin, seen, made)
-    twin = twin.with_(end_s=seen.end_time, exit_status={"fail": 3 << 8, "sig": 9}.get(name, 0))
+        return _with_pending_reason(job, info, cluster)
+    job = job.with_(end_s=info.end_time, exit_status={"fail": 3 << 8, "sig": 9}.get(name, 0))
     if name in ("fail", "sig"):
-        twin = twin.with_(reason=Reason.NON_ZERO_EXIT_CODE)
-    if state is JobState.CANCELLED and seen.nodes:
-        twin = twin.with_(exit_status=15)
-    if seen.nodes:
-        return _placed(twin, seen, made)
-    reason = Reason.HELD_USER if name in HELD else Reason.PRIORITY
-    return twin.with_(reason=reason, planned_nodes=_mask(made, seen.sched_nodes))
+        job = job.with_(reason=Reason.NON_ZERO_EXIT_CODE)
+    if state is JobState.CANCELLED and info.nodes:
+        job = job.with_(exit_status=15)
+    if info.nodes:
+        return _with_allocation(job, info, cluster)
+    reason = Reason.HELD_USER if name in HELD_JOBS else Reason.PRIORITY
+    return job.with_(reason=reason, planned_nodes=_node_mask(cluster, info.sched_nodes))
 
 
-def _waiting(twin: Job, seen: Any, made: Cluster) -> Job:
-    name = twin.script.name
+def _with_pending_reason(job: Job, info: Any, cluster: Cluster) -> Job:
+    name = job.script.name
     dependencies = DEPENDENCIES.get(name, ())
-    reason = REASONS.get(name, Reason.HELD_USER if name in HELD else Reason.PRIORITY)
-    if name == "dep" and "failed" in seen.dependency:
-        dependencies = tuple(one.with_(state="failed") for one in dependencies)
+    reason = REASONS.get(name, Reason.HELD_USER if name in HELD_JOBS else Reason.PRIORITY)
+    if name == "dep" and "failed" in info.dependency:
+        dependencies = tuple(dependency.with_(state="failed") for dependency in dependencies)
         reason = Reason.DEPENDENCY_NEVER_SATISFIED
-    text = seen.state_desc if name in ("opts", "wide2") else None
-    planned = _mask(made, seen.sched_nodes)
-    return twin.with_(reason=reason, dependencies=dependencies, reason_text=text, planned_nodes=planned)
+    text = info.state_desc if name in ("opts", "wide2") else None
+    planned = _node_mask(cluster, info.sched_nodes)
+    return job.with_(reason=reason, dependencies=dependencies, reason_text=text, planned_nodes=planned)
 
 
-def _placed(twin: Job, seen: Any, made: Cluster) -> Job:
-    """Where the scheduler put it: by node, the first or both cores."""
-    cores, shares = seen.job_resrcs.core_bitmap.mask, []
-    whole = twin.script.name in ("excl", "whole")
-    for index, node in enumerate(sorted(expand(seen.nodes))):
-        own = cores >> 2 * index & 3
-        cpus = own.bit_count()
-        memory = twin.spec.memory_per_node_mib or (twin.spec.memory_per_cpu_mib or 0) * cpus
-        shares.append(NodeShare(made.nodes[node].index, own, Resources(cpus, memory)))
-    allocation = Allocation(tuple(shares), whole_nodes=whole)
-    names = tuple(made.names_in(allocation.node_mask))
-    return twin.with_(allocation=allocation, node_names=names, time_limit_min=seen.time_limit)
+def _with_allocation(job: Job, info: Any, cluster: Cluster) -> Job:
+    """Return the job with its recorded allocation: the first core or both cores of each node."""
+    cores, shares = info.job_resrcs.core_bitmap.mask, []
+    whole_nodes = job.script.name in ("excl", "whole")
+    for index, node in enumerate(sorted(expand(info.nodes))):
+        core_mask = cores >> 2 * index & 3
+        cpus = core_mask.bit_count()
+        memory = job.spec.memory_per_node_mib or (job.spec.memory_per_cpu_mib or 0) * cpus
+        shares.append(NodeShare(cluster.nodes[node].index, core_mask, Resources(cpus, memory)))
+    allocation = Allocation(tuple(shares), whole_nodes=whole_nodes)
+    names = tuple(cluster.names_in(allocation.node_mask))
+    return job.with_(allocation=allocation, node_names=names, time_limit_min=info.time_limit)
 
 
-def _mask(made: Cluster, text: str | None) -> int:
-    return made.mask_of(expand(text)) if text else 0
+def _node_mask(cluster: Cluster, hostlist: str | None) -> int:
+    return cluster.mask_of(expand(hostlist)) if hostlist else 0
 
 
-def _array(seen: Any) -> ArrayTask | None:
-    array = ARRAYS.get(seen.name)
+def _build_array_task(info: Any) -> ArrayTask | None:
+    array = ARRAYS.get(info.name)
     if array is None:
         return None
-    array = array.with_(job_id=seen.array_job_id)
-    if seen.array_task_id != 0xFFFFFFFE:
-        return array.with_(task_id=seen.array_task_id, waiting=0)
-    return array.with_(waiting=int(seen.array_task_str, 16)) if seen.array_task_str else array
+    array = array.with_(job_id=info.array_job_id)
+    if info.array_task_id != 0xFFFFFFFE:
+        return array.with_(task_id=info.array_task_id, waiting=0)
+    return array.with_(waiting=int(info.array_task_str, 16)) if info.array_task_str else array

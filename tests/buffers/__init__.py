@@ -1,1 +1,1 @@
-"""Burst buffers: rules, the script, and stories beside slurmctld."""
+"""Tests of burst buffers: the state machine, the Lua script and comparisons with slurmctld."""

@@ -1,78 +1,83 @@
-"""A cluster with burst buffers on the tests' own clock; the script's functions end when a test says so."""
+"""A virtual-time cluster with burst buffers, in which the test decides when each Lua function returns."""
 
 from __future__ import annotations
 
 from flurm.bridge.shown.jobs import job_info
 from flurm.core import commands as c
 from flurm.core.effects import Done
-from flurm.core.jobs.deadlines import due
-from flurm.core.records.buffers import Function, Pool
+from flurm.core.jobs.deadlines import find_due_work
+from flurm.core.records.buffers import BufferFunction, BufferPool
 from protocol.versions import NEWEST
-from tests.core.site import Site
+from tests.core.site import ConfiguredSite
 
 MIB = 1 << 20
-FAST = Pool("fast", 10 * MIB, MIB)
+FAST_POOL = BufferPool("fast", 10 * MIB, MIB)
 
 
-class Depot(Site):
-    """Two nodes, and the pool fast of 10 MiB. `terms` are fields of `BufferTerms`."""
+class BurstBufferSite(ConfiguredSite):
+    """A two-node cluster with a 10 MiB pool named "fast". `buffer_settings` are fields of `BurstBufferSettings`."""
 
-    def __init__(self, *lines: str, pools: tuple[Pool, ...] | None = (FAST,), **terms: object) -> None:
+    def __init__(
+        self, *lines: str, pools: tuple[BufferPool, ...] | None = (FAST_POOL,), **buffer_settings: object
+    ) -> None:
         super().__init__("BurstBufferType=burst_buffer/lua", "DefMemPerCPU=100", *lines)
         settings = self.cluster.settings
         assert settings.buffers is not None
         self.cluster = self.cluster.with_(
-            settings=settings.with_(buffers=settings.buffers.with_(**terms), requeue_delay_s=0)
+            settings=settings.with_(buffers=settings.buffers.with_(**buffer_settings), requeue_delay_s=0)
         )
-        self.after()
+        self.advance_time()
         if pools is not None:
-            self.answer(None, pools=pools)
+            self.finish_call(None, pools=pools)
 
-    def ask(self, mib: int = 1, **asked: object) -> int:
-        """Submit a job with a buffer, and have the scheduler look at it."""
-        job = self.submit(burst_buffer="#BB_LUA", buffer_pool="fast" if mib else None, buffer_bytes=mib * MIB, **asked)
+    def submit_with_buffer(self, mib: int = 1, **spec: object) -> int:
+        """Submit a job with a buffer of `mib` MiB, run the scheduler and return the job ID."""
+        job = self.submit(burst_buffer="#BB_LUA", buffer_pool="fast" if mib else None, buffer_bytes=mib * MIB, **spec)
         self.schedule()
         return job
 
-    def after(self, seconds: int = 0) -> None:
-        """Let time pass, and do what is due."""
+    def advance_time(self, seconds: int = 0) -> None:
+        """Advance the clock and apply the commands that are due."""
         self.now_s += seconds
-        for command in due(self.cluster, self.now_s).commands(self.now_s):
+        for command in find_due_work(self.cluster, self.now_s).commands(self.now_s):
             self.do(command)
 
-    def calling(self, job: int | None) -> str | None:
-        """The function that runs for a job, or for none."""
-        run = self._run(job)
+    def running_function(self, job: int | None) -> str | None:
+        """Return the name of the Lua function running for `job`, or None if there is none.
+
+        Pass None as `job` for functions that belong to no job.
+        """
+        run = self._find_run(job)
         return run and run.kind.removeprefix("slurm_bb_")
 
-    def _run(self, job: int | None):
-        runs = [run for run in self.cluster.programs.values() if run.kind in set(Function)]
+    def _find_run(self, job: int | None):
+        runs = [run for run in self.cluster.programs.values() if run.kind in set(BufferFunction)]
         (run,) = [run for run in runs if (run.job and run.job.id) == job] or [None]
         return run
 
-    def answer(self, job: int | None, **said: object) -> None:
-        """That function ends."""
-        assert self.do(c.BufferCallDone(self._run(job).id, now_s=self.now_s).with_(**said)) == Done()
+    def finish_call(self, job: int | None, **result: object) -> None:
+        """Complete the job's running Lua function with the given result fields."""
+        assert self.do(c.BufferCallDone(self._find_run(job).id, now_s=self.now_s).with_(**result)) == Done()
 
-    def until(self, job: int, function: str | None = None) -> list[str]:
-        """Functions end well until this one runs, or none does; those that have."""
-        ended = []
-        while (name := self.calling(job)) != function:
-            assert name is not None, ended
-            self.answer(job)
-            ended.append(name)
-        return ended
+    def finish_calls_until(self, job: int, function: str | None = None) -> list[str]:
+        """Complete the job's calls successfully until `function` (or nothing) runs; return their names."""
+        completed = []
+        while (name := self.running_function(job)) != function:
+            assert name is not None, completed
+            self.finish_call(job)
+            completed.append(name)
+        return completed
 
-    def run(self, mib: int = 1, **asked: object) -> int:
-        """A job that runs with its buffer."""
-        job = self.ask(mib, **asked)
-        self.until(job)
+    def run_with_buffer(self, mib: int = 1, **spec: object) -> int:
+        """Submit a job with a buffer, stage it in, start it and return its ID."""
+        job = self.submit_with_buffer(mib, **spec)
+        self.finish_calls_until(job)
         assert self.schedule() == [job]
-        self.until(job)
+        self.finish_calls_until(job)
         return job
 
-    def shown(self, job: int) -> str:
-        """The state of its buffer, and its reason."""
+    def buffer_status(self, job: int) -> str:
+        """Return the job's burst buffer state and its reason, separated by a space."""
         info = job_info(self.cluster, self.job(job), NEWEST, 0, str)
         return f"{info.burst_buffer_state} {info.state_desc or self.job(job).reason}"
 

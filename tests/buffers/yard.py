@@ -1,4 +1,4 @@
-"""A controller, FLURM or slurmctld, with one node and the burst_buffer.lua beside this file."""
+"""A sandboxed FLURM or slurmctld controller with one node and the test burst_buffer.lua."""
 
 from __future__ import annotations
 
@@ -15,14 +15,17 @@ SCRIPT = Path(__file__).with_name("burst_buffer.lua").read_text()
 _CONF = ("BurstBufferType=burst_buffer/lua", "SlurmdTimeout=300", f"MailProg={CLUSTER_DIR}/mail")
 
 
-class Yard:
-    """Up when its node is; a context manager. The node is the release's slurmd under either controller."""
+class BurstBufferCluster:
+    """A context manager for a burst buffer cluster, which is ready when the constructor returns.
+
+    The node runs the release's slurmd under either controller.
+    """
 
     def __init__(self, release: str, buffer_conf: str, *, flurm: bool) -> None:
         self.is_new = release != "22.05"
         self.sandbox = sandbox = Sandbox(roots.BY_RELEASE[release].ensure() if self.is_new else None)
         try:
-            text = slurm_conf(more=_CONF)
+            text = slurm_conf(extra_lines=_CONF)
             sandbox.write("/etc/slurm/slurm.conf", text)
             sandbox.write("/etc/slurm/burst_buffer.conf", buffer_conf)
             sandbox.write("/etc/slurm/burst_buffer.lua", SCRIPT if self.is_new else SCRIPT.partition("-- since")[0])
@@ -32,57 +35,61 @@ class Yard:
             else:
                 sandbox.run(f"mkdir {CLUSTER_DIR}/state")
                 sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/ctld.out.log", foreign=self.is_new)
-            self.until("scontrol ping | grep -o UP", "UP")
+            self.wait_for_output("scontrol ping | grep -o UP", "UP")
             start_real_slurmd(sandbox, "n1", text, self.is_new)
-            self.until("sinfo -h -p debug -n n1 -o %T", "idle")
-            self.until("scontrol show burst | grep -c PoolName", "2")
+            self.wait_for_output("sinfo -h -p debug -n n1 -o %T", "idle")
+            self.wait_for_output("scontrol show burst | grep -c PoolName", "2")
         except BaseException:
             sandbox.close()
             raise
 
-    def __enter__(self) -> Yard:
+    def __enter__(self) -> BurstBufferCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.sandbox.close()
 
-    def say(self, command: str, user: str = "root") -> str:
-        """All that a command prints, run with the clients of the release."""
-        done = self.sandbox.run(command, user=user, foreign=self.is_new, timeout_s=120)
-        return (done.stdout + done.stderr).strip()
+    def get_output(self, command: str, user: str = "root") -> str:
+        """Run a command with the release's clients and return its stdout and stderr."""
+        result = self.sandbox.run(command, user=user, foreign=self.is_new, timeout_s=120)
+        return (result.stdout + result.stderr).strip()
 
-    def say_own(self, command: str) -> str:
-        """The same with FLURM's commands."""
-        key = f"mount -t tmpfs tmpfs /etc/munge; cp {MUNGE_KEY} /etc/munge/"
-        done = self.sandbox.run(f"{key}; {PROGRAMS}/flurm {command}", env={"SLURM_CONF": "/etc/slurm/slurm.conf"})
-        return (done.stdout + done.stderr).strip()
+    def get_flurm_output(self, command: str) -> str:
+        """Run a `flurm` subcommand and return its stdout and stderr."""
+        install_key = f"mount -t tmpfs tmpfs /etc/munge; cp {MUNGE_KEY} /etc/munge/"
+        result = self.sandbox.run(
+            f"{install_key}; {PROGRAMS}/flurm {command}", env={"SLURM_CONF": "/etc/slurm/slurm.conf"}
+        )
+        return (result.stdout + result.stderr).strip()
 
-    def until(self, command: str, wanted: str, deadline_s: float = 120) -> None:
-        """Wait until a command prints this; raises AssertionError with the controller's log."""
-        give_up_s = time.monotonic() + deadline_s
-        while (seen := self.say(command)) != wanted:
-            if time.monotonic() > give_up_s:
-                logs = self.say(f"squeue -t all; cd {CLUSTER_DIR}; cat calls; tail -n 30 ctld.out.log flurm.out.log")
-                raise AssertionError(f"`{command}` prints {seen!r}, not {wanted!r}\n{logs}")
+    def wait_for_output(self, command: str, expected: str, timeout_s: float = 120) -> None:
+        """Repeat a command until it prints `expected`. On timeout, fail with the controller's log."""
+        deadline_s = time.monotonic() + timeout_s
+        while (output := self.get_output(command)) != expected:
+            if time.monotonic() > deadline_s:
+                logs = self.get_output(
+                    f"squeue -t all; cd {CLUSTER_DIR}; cat calls; tail -n 30 ctld.out.log flurm.out.log"
+                )
+                raise AssertionError(f"`{command}` prints {output!r}, not {expected!r}\n{logs}")
             time.sleep(0.2)
 
     def submit(self, directive: str, options: str = "", command: str = "true") -> str:
-        """The id of a new job of alice."""
+        """Submit a job with a #BB_LUA directive as alice and return sbatch's output, normally the job ID."""
         script = f"#!/bin/sh\\n#BB_LUA {directive}\\n{command}\\n"
-        return self.say(f"printf '{script}' | sbatch --parsable -w n1 {options}", "alice")
+        return self.get_output(f"printf '{script}' | sbatch --parsable -w n1 {options}", "alice")
 
-    def looks(self, job: str) -> str:
-        """The command that prints a job's state, that of its buffer, and its reason."""
+    def status_command(self, job: str) -> str:
+        """Return the shell command that prints a job's state, burst buffer state and reason."""
         return f"squeue -h -t all -j {job} -O state:20,burstbufferstate:20,reason:200 | xargs"
 
     def calls(self, job: str) -> str:
-        """The functions that were called for a job."""
-        return self.say(f"sed -n 's/^{job} //p' {CLUSTER_DIR}/calls | paste -s -d ,")
+        """Return the Lua functions called for a job, separated by commas."""
+        return self.get_output(f"sed -n 's/^{job} //p' {CLUSTER_DIR}/calls | paste -s -d ,")
 
-    def await_call(self, job: str, function: str) -> None:
-        """Wait until a function has begun."""
-        self.until(f"grep -c -m 1 '^{job} {function}' {CLUSTER_DIR}/calls", "1")
+    def wait_for_call(self, job: str, function: str) -> None:
+        """Wait until a Lua function has started for the job."""
+        self.wait_for_output(f"grep -c -m 1 '^{job} {function}' {CLUSTER_DIR}/calls", "1")
 
-    def go(self, job: str) -> None:
-        """Let the function end that waits."""
+    def unblock(self, job: str) -> None:
+        """Let the job's blocked Lua function return."""
         self.sandbox.write(f"{CLUSTER_DIR}/go.{job}", "")

@@ -1,0 +1,1 @@
+"""Tests of FLURM's implementations of Slurm's commands, such as sbatch, squeue and scontrol."""

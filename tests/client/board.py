@@ -1,7 +1,7 @@
-"""A cluster in which much is going on at once, as FLURM's controller tells of it: what the clients are asked about.
+"""A static cluster with many different job and node states, for client commands to query.
 
-It is the recorded one (tests/bridge/twin.py) with more nodes and users. States that its story does not bring about are
-written over the controller's answers, and all its times end now.
+It extends the recorded cluster in `tests.bridge.twin` with more nodes and users. States that the recording does not
+reach are patched into the controller's responses, and all timestamps are shifted to end at the present.
 """
 
 from __future__ import annotations
@@ -40,17 +40,17 @@ from protocol.messages import (
 )
 from protocol.versions import Version
 from tests.bridge import recorded, twin
-from tests.bridge.sent import ask
-from tests.node_daemon.controller import Heard
+from tests.bridge.sent import dispatch_request
+from tests.node_daemon.controller import ReceivedRequest
 
-__all__ = ["QUERIES", "Board"]
+__all__ = ["QUERIES", "BusyCluster"]
 
 VERSION = Version.V22_05
 ROOT, DAEMON, BIN, NOBODY, UNKNOWN = 0, 1, 2, 65534, 4242
-"""Users of every Debian, and one who is gone."""
+"""Users that exist on every Debian system, and one uid without an account."""
 _N, _NF, _J, _JF = NodeState, NodeStateFlag, JobState, JobStateFlag
 _USERS = {"single": DAEMON, "dist": DAEMON, "excl": BIN, "fail": BIN, "share": NOBODY, "gone": UNKNOWN}
-_NODES: dict[str, dict[str, Any]] = {
+_NODE_OVERRIDES: dict[str, dict[str, Any]] = {
     "n5": {"node_state": _N.IDLE | _NF.NO_RESPOND, "real_memory": 2048, "cpu_load": 150, "free_mem": 512},
     "n6": {"node_state": _N.DOWN | _NF.NO_RESPOND, "reason": "Not responding", "reason_time": -3600,
            "reason_uid": ROOT},
@@ -70,8 +70,8 @@ _NODES: dict[str, dict[str, Any]] = {
              "sockets": 2, "cores": 32, "threads": 2, "real_memory": 1031000, "tmp_disk": 960000,
              "features": "avx512,ib", "features_act": "avx512"},
 }  # fmt: skip
-"""What is written over the answer for each node beyond the four of the recording."""
-_JOBS: dict[str | int, dict[str, Any]] = {
+"""Response fields to overwrite for each node beyond the four recorded ones."""
+_JOB_OVERRIDES: dict[str | int, dict[str, Any]] = {
     "single": {"job_state": _J.SUSPENDED, "nodes": "n1", "pre_sus_time": 90, "suspend_time": -60, "start_time": -150},
     "noreq": {"job_state": _J.COMPLETE | _JF.COMPLETING, "nodes": "n[1-2,14]", "num_nodes": 3, "start_time": -99,
               "end_time": -9, "state_reason": 0},
@@ -91,8 +91,8 @@ _JOBS: dict[str | int, dict[str, Any]] = {
     70029: {"job_state": _J.PENDING, "nodes": "", "start_time": -1},
     "feat": {"state_desc": "Nodes required for job are DOWN", "state_reason": 2, "priority": 0xFFFFFFF0},
 }  # fmt: skip
-"""And for jobs by name or id; times are seconds before now."""
-_TIMES = {"start_time", "end_time", "suspend_time", "reason_time"}
+"""Response fields to overwrite for jobs, by name or ID. Times are in seconds relative to now."""
+_TIME_FIELDS = {"start_time", "end_time", "suspend_time", "reason_time"}
 _CONFIG = Config(
     cluster_name="typed", partitions=tuple(PartitionConfig(name=name) for name in ("debug", "long", "down", "drained"))
 )
@@ -118,99 +118,101 @@ QUERIES = frozenset(
 )
 
 
-class Board:
-    """Answers what clients ask; what is to change the cluster is taken and forgotten."""
+class BusyCluster:
+    """A read-only cluster that responds to queries, and acknowledges but ignores all other requests."""
 
     def __init__(self) -> None:
         self.now_s = int(time.time())
-        self._cluster = _cluster(self.now_s - recorded.reply("22.05", "mixed", "jobs2", VERSION).now_s)
-        self._extra_steps = _steps(self.now_s)
+        self._cluster = _build_cluster(self.now_s - recorded.load_reply("22.05", "mixed", "jobs2", VERSION).now_s)
+        self._extra_steps = _build_steps(self.now_s)
 
-    def answer(self, heard: Heard) -> tuple[int, Any]:
-        """What FLURM's controller says, with more going on."""
-        if heard.msg_type not in QUERIES:
+    def respond(self, request: ReceivedRequest) -> tuple[int, Any]:
+        """Return the message type and record of the controller's response, with the overrides applied."""
+        if request.msg_type not in QUERIES:
             return MessageType.RESPONSE_SLURM_RC, ReturnCode()
         context = Context(self._cluster, VERSION, ROOT, ROOT, self.now_s, _CONFIG, read_blob=lambda digest: SCRIPT)
-        msg_type, body = ask(heard.msg_type, heard.record, context)
+        msg_type, body = dispatch_request(request.msg_type, request.record, context)
         record = decode_body(msg_type, body, VERSION) if isinstance(body, bytes) else body
         match record:
             case JobInfoResponse():
                 for job in record.jobs:
-                    self._write(job, _JOBS.get(job.name or "", {}) | _JOBS.get(job.job_id, {}))
+                    self._apply_overrides(
+                        job, _JOB_OVERRIDES.get(job.name or "", {}) | _JOB_OVERRIDES.get(job.job_id, {})
+                    )
             case NodeInfoResponse():
                 for node in record.node_array:
-                    self._write(node, _NODES.get(node.name or "", {}))
+                    self._apply_overrides(node, _NODE_OVERRIDES.get(node.name or "", {}))
             case StepInfoResponse():
-                record.job_steps += [one for one in self._extra_steps if _is_meant(heard.record.step_id, one)]
+                record.job_steps += [step for step in self._extra_steps if _matches_step(request.record.step_id, step)]
                 record.job_step_count = len(record.job_steps)
         return msg_type, record
 
-    def _write(self, record: JobInfo | NodeInfo, more: dict[str, Any]) -> None:
-        for name, value in more.items():
-            setattr(record, name, value + self.now_s if name in _TIMES else value)
-        if isinstance(record, NodeInfo) and "alloc_cpus" in more:
+    def _apply_overrides(self, record: JobInfo | NodeInfo, overrides: dict[str, Any]) -> None:
+        for name, value in overrides.items():
+            setattr(record, name, value + self.now_s if name in _TIME_FIELDS else value)
+        if isinstance(record, NodeInfo) and "alloc_cpus" in overrides:
             record.select_nodeinfo.alloc_cpus = record.alloc_cpus
 
 
 SCRIPT = b"#!/bin/sh\ntrue\n"
 
 
-def _later(record: Any, by_s: int) -> Any:
-    """The record with all its times moved, but for those that are not set."""
+def _shift_times(record: Any, offset_s: int) -> Any:
+    """Return a copy of the record with every timestamp that is set moved by `offset_s`."""
     times = {name: getattr(record, name) for name in record.__struct_fields__ if name.endswith("_s")}
-    return record.with_(**{name: time_s + by_s for name, time_s in times.items() if time_s > 1_000_000_000})
+    return record.with_(**{name: time_s + offset_s for name, time_s in times.items() if time_s > 1_000_000_000})
 
 
-def _cluster(by_s: int) -> Cluster:
-    """The recorded cluster, moved in time, with the other nodes, partitions over them, and jobs of several users."""
-    made = twin.cluster("22.05", "mixed", VERSION)
-    order = (*made.node_order, *_NODES)
-    nodes = {name: _later(node, by_s) for name, node in made.nodes.items()} | {
+def _build_cluster(offset_s: int) -> Cluster:
+    """Return the recorded cluster, shifted in time, with extra nodes, partitions and job owners."""
+    base = twin.build_cluster("22.05", "mixed", VERSION)
+    order = (*base.node_order, *_NODE_OVERRIDES)
+    nodes = {name: _shift_times(node, offset_s) for name, node in base.nodes.items()} | {
         name: Node(name, index, cpus=4, sockets=1, cores_per_socket=4, real_memory_mib=4000, state=NodeState.IDLE)
         for index, name in enumerate(order[4:], 4)
     }
-    everything = (1 << len(order)) - 1
+    all_nodes_mask = (1 << len(order)) - 1
     partitions = {
-        "debug": made.partitions["debug"].with_(node_mask=0xFF),
-        "long": made.partitions["long"].with_(node_mask=0xFFF0, max_nodes=4, min_nodes=2, over_subscribe="FORCE"),
-        "big": Partition("big", "ALL", everything, root_only=True, allow_groups="staff", priority_tier=10),
+        "debug": base.partitions["debug"].with_(node_mask=0xFF),
+        "long": base.partitions["long"].with_(node_mask=0xFFF0, max_nodes=4, min_nodes=2, over_subscribe="FORCE"),
+        "big": Partition("big", "ALL", all_nodes_mask, root_only=True, allow_groups="staff", priority_tier=10),
         "empty": Partition("empty"),
         "secret": Partition("secret", "n1", 1, hidden=True),
     }
     jobs = {}
-    for job in made.jobs.values():
+    for job in base.jobs.values():
         user = _USERS.get(job.script.name, ROOT)
-        spec = _later(job.spec, by_s).with_(user_id=user, user_name=None, group_id=user)
-        jobs[job.id] = _later(job, by_s).with_(spec=spec)
-    return made.with_(
+        spec = _shift_times(job.spec, offset_s).with_(user_id=user, user_name=None, group_id=user)
+        jobs[job.id] = _shift_times(job, offset_s).with_(spec=spec)
+    return base.with_(
         node_order=order,
         nodes=Map(nodes),
-        partitions=made.partitions.update(partitions),
+        partitions=base.partitions.update(partitions),
         jobs=Map(jobs),
     )
 
 
-def _is_meant(asked: StepId, step: StepInfo) -> bool:
-    is_job = asked.job_id in (NO_VAL, step.step_id.job_id, step.array_job_id)
-    return is_job and asked.step_id in (NO_VAL, step.step_id.step_id)
+def _matches_step(requested: StepId, step: StepInfo) -> bool:
+    is_job = requested.job_id in (NO_VAL, step.step_id.job_id, step.array_job_id)
+    return is_job and requested.step_id in (NO_VAL, step.step_id.step_id)
 
 
-def _step(job_id: int, step_id: int) -> StepId:
+def _make_step_id(job_id: int, step_id: int) -> StepId:
     return StepId(job_id=job_id, step_id=step_id, step_het_comp=NO_VAL)
 
 
-def _steps(now_s: int) -> list[StepInfo]:
-    """What srun has started: in a job, in a task of an array, and the shell of an allocation."""
-    plain = StepInfo(
+def _build_steps(now_s: int) -> list[StepInfo]:
+    """Return sample steps: ordinary ones, one in an array task, an extern step and an interactive step."""
+    base = StepInfo(
         array_task_id=NO_VAL, num_cpus=2, num_tasks=2, time_limit=0xFFFFFFFF, state=JobState.RUNNING, run_time=75,
         start_time=now_s - 75, partition="debug", nodes="n[1-2]", name="a.out", select_jobinfo=SELECT_CONS_TRES,
     )  # fmt: skip
     change = msgspec.structs.replace
     return [
-        change(plain, step_id=_step(70000, 0)),
+        change(base, step_id=_make_step_id(70000, 0)),
         change(
-            plain,
-            step_id=_step(70000, 1),
+            base,
+            step_id=_make_step_id(70000, 1),
             name="second",
             time_limit=90,
             tres_per_step="cpu:1",
@@ -231,7 +233,7 @@ def _steps(now_s: int) -> list[StepInfo]:
             run_time=90061,
             start_time=now_s - 90061,
         ),
-        change(plain, step_id=_step(70042, 0), array_job_id=70038, array_task_id=2, user_id=DAEMON),
-        change(plain, step_id=_step(70001, EXTERN_STEP), name="extern", partition="long"),
-        change(plain, step_id=_step(70003, INTERACTIVE_STEP), name="interactive", user_id=BIN),
+        change(base, step_id=_make_step_id(70042, 0), array_job_id=70038, array_task_id=2, user_id=DAEMON),
+        change(base, step_id=_make_step_id(70001, EXTERN_STEP), name="extern", partition="long"),
+        change(base, step_id=_make_step_id(70003, INTERACTIVE_STEP), name="interactive", user_id=BIN),
     ]

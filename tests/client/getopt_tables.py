@@ -1,5 +1,7 @@
-"""The options of Slurm's programs, from the programs themselves: a library takes getopt's place and prints the tables
-that it is called with. So those that no help names are found too."""
+"""Extracts the option tables of Slurm's programs, including options that their help omits.
+
+A preloaded library replaces getopt and prints the tables that it is called with.
+"""
 
 from __future__ import annotations
 
@@ -23,25 +25,27 @@ int getopt(int argc, char *const *argv, const char *letters) { return getopt_lon
 """
 
 
-class Spelling(NamedTuple):
-    """`-p` or `--partition`; those of one option have the same number."""
+class OptionSpelling(NamedTuple):
+    """One spelling of an option, such as `-p` or `--partition`. Aliases share an `option_id`."""
 
-    word: str
+    flag: str
     argument: Argument
-    number: int
+    option_id: int
 
 
-def spellings(sandbox: Sandbox, program: str) -> list[Spelling]:
-    """All that the program takes, in the sandbox's release."""
-    if not sandbox.outside(_LIBRARY).exists():
+def read_option_spellings(sandbox: Sandbox, program: str) -> list[OptionSpelling]:
+    """Return every option spelling that `program` accepts in the sandbox's Slurm release."""
+    if not sandbox.host_path(_LIBRARY).exists():
         sandbox.write(f"{_LIBRARY}.c", _SOURCE)
         built = sandbox.run(f"gcc -shared -fPIC -o {_LIBRARY} {_LIBRARY}.c")
         assert not built.exit, built.stderr
-    told = sandbox.run(f"LD_PRELOAD={_LIBRARY} {program} -v", foreign=sandbox.foreign_root is not None)
-    assert not told.exit, told
-    letters, *longs = told.stdout.splitlines()
+    result = sandbox.run(f"LD_PRELOAD={_LIBRARY} {program} -v", foreign=sandbox.foreign_root is not None)
+    assert not result.exit, result
+    letters, *longs = result.stdout.splitlines()
     rows = [(f"-{letter}", len(colons), ord(letter)) for letter, colons in re.findall(r"(\w)(:*)", letters)]
     rows += [
-        (f"--{name}", int(kind), int(number)) for name, kind, number in (each.split(" ") for each in longs) if name
+        (f"--{name}", int(has_arg), int(option_id))
+        for name, has_arg, option_id in (line.split(" ") for line in longs)
+        if name
     ]
-    return [Spelling(word, Argument(kind), number) for word, kind, number in rows]
+    return [OptionSpelling(flag, Argument(has_arg), option_id) for flag, has_arg, option_id in rows]

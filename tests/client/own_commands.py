@@ -1,4 +1,4 @@
-"""A real Slurm cluster whose users type FLURM's own commands: the stories of tests/slurm are played with them."""
+"""A real Slurm cluster with FLURM's client commands, for running the Slurm scenarios with those commands."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from flurm.client.main import COMMANDS
 from tests.slurm.cluster import RealCluster
-from tests.slurm.sandbox import CLUSTER_DIR, Outcome
+from tests.slurm.sandbox import CLUSTER_DIR, CommandResult
 
 BIN = f"{CLUSTER_DIR}/bin"
 CONFIG = f"{CLUSTER_DIR}/client.toml"
@@ -22,26 +22,26 @@ state_dir = "{CLUSTER_DIR}/client-state"
 """
 
 
-def python_for_everybody() -> str | None:
-    """A python of this version that ordinary users may run; None where there is none."""
+def find_system_python() -> str | None:
+    """Return the path of a system Python of this version that any user can run, or None."""
     candidate = Path(f"/usr/bin/{Path(sysconfig.get_config_var('EXENAME') or 'python3.11').name}")
     return str(candidate) if os.access(candidate, os.X_OK) else None
 
 
-class OwnCommands(RealCluster):
-    """slurmctld and slurmd are Debian's; sbatch, squeue and their like are FLURM's for users of `client`."""
+class FlurmClientCluster(RealCluster):
+    """A cluster of Debian's slurmctld and slurmd in which `client` runs FLURM's sbatch, squeue and so on."""
 
     def start(self) -> None:
         """Start the cluster, then put the commands on the users' path."""
         super().start()
-        self.sandbox.open_to_others(SOURCE / "flurm", Path(sysconfig.get_paths()["purelib"]))
+        self.sandbox.expose_paths(SOURCE / "flurm", Path(sysconfig.get_paths()["purelib"]))
         self.sandbox.write(CONFIG, _TOML)
         paths = f"{SOURCE}:{sysconfig.get_paths()['purelib']}"
         for name in COMMANDS:
             script = f"#!/bin/sh\nexport FLURM_CONF={CONFIG} PYTHONPATH={paths}\n"
-            script += f'exec {python_for_everybody()} -m flurm.client.main {name} "$@"\n'
+            script += f'exec {find_system_python()} -m flurm.client.main {name} "$@"\n'
             self.sandbox.write(f"{BIN}/{name}", script, mode=0o755)
 
-    def client(self, command: str, user: str = "root", timeout_s: int = 60) -> Outcome:
-        """Run a shell command of `user` with FLURM's commands first on the path."""
+    def client(self, command: str, user: str = "root", timeout_s: int = 60) -> CommandResult:
+        """Run a shell command as `user` with FLURM's commands first on the PATH."""
         return self.sandbox.run(f"export PATH={BIN}:$PATH\n{command}", user=user, timeout_s=timeout_s)

@@ -1,4 +1,4 @@
-"""Recorded answers of a real controller, played back: what went over the wire when Slurm's own commands were typed."""
+"""Replay of the responses that a real slurmctld sent to Slurm's own commands."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.client.connection import VERSION, Controller
-from flurm.client.errors import Refused
+from flurm.client.connection import VERSION, ControllerClient
+from flurm.client.errors import RpcError
 from protocol.auth import MungeKey, Signer
 from protocol.codec import decode_body
 from protocol.constants import MessageType
@@ -21,7 +21,7 @@ from protocol.schema import Record
 
 DATA = Path(__file__).parent.parent / "data" / "client" / "recorded.json"
 USERS = {0: "root", 1001: "alice", 1002: "bob", 64030: "slurm"}
-_ANSWER = {
+_RESPONSE_TYPES = {
     MessageType.REQUEST_JOB_INFO: MessageType.RESPONSE_JOB_INFO,
     MessageType.REQUEST_JOB_INFO_SINGLE: MessageType.RESPONSE_JOB_INFO,
     MessageType.REQUEST_JOB_USER_INFO: MessageType.RESPONSE_JOB_INFO,
@@ -37,7 +37,7 @@ _ANSWER = {
 
 
 class Recording(msgspec.Struct):
-    """One command: its words, when it was typed, what the controller answered (by number) and what it printed."""
+    """A recorded command: its arguments, its time, its stdout and the controller's replies by message type."""
 
     argv: list[str]
     now_s: int
@@ -45,25 +45,25 @@ class Recording(msgspec.Struct):
     replies: dict[str, str]
 
     def bodies(self) -> dict[int, bytes]:
-        """The answers' bodies by message number."""
-        return {int(number): zlib.decompress(base64.b64decode(text)) for number, text in self.replies.items()}
+        """Return the decompressed response bodies by message type."""
+        return {int(msg_type): zlib.decompress(base64.b64decode(text)) for msg_type, text in self.replies.items()}
 
 
-def recordings() -> list[Recording]:
-    """All of them."""
+def load_recordings() -> list[Recording]:
+    """Load all recorded commands."""
     return msgspec.convert(json.loads(DATA.read_text()), list[Recording])
 
 
-class PlayedBack(Controller):
-    """A controller that answers from a recording; what was changed is kept in `asked`."""
+class ReplayController(ControllerClient):
+    """A fake controller that replies from a recording and stores the requests in `requests`."""
 
     def __init__(self, bodies: Mapping[int, bytes], names: list[str]) -> None:
         signer = Signer(MungeKey(bytes(32)), 1001, 1001)
         super().__init__([(name, 6817) for name in names], signer, names=names)
         self.bodies = dict(bodies)
-        self.asked: list[tuple[int, Record | None]] = []
+        self.requests: list[tuple[int, Record | None]] = []
 
-    def ask(
+    def request(
         self,
         msg_type: MessageType,
         record: Record | None = None,
@@ -71,13 +71,13 @@ class PlayedBack(Controller):
         address: tuple[str, int] | None = None,
         version=None,
     ) -> Record:
-        """The recorded answer; a ping is answered by the first controller alone."""
-        self.asked.append((msg_type, record))
+        """Return the recorded response. Only the first controller responds to pings."""
+        self.requests.append((msg_type, record))
         if msg_type == MessageType.REQUEST_PING:
             if address is not None and address != self.addresses[0]:
-                raise Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+                raise RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
             return ReturnCode()
-        number = _ANSWER[msg_type]
-        body = decode_body(number, self.bodies[number], VERSION)
+        response_type = _RESPONSE_TYPES[msg_type]
+        body = decode_body(response_type, self.bodies[response_type], VERSION)
         assert body is not None
         return body

@@ -1,4 +1,4 @@
-"""`scontrol update` of what a job asks of cards."""
+"""`scontrol update` of a job's GPU and other TRES requests."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.client.test_newer_options import sent_by_scontrol
 
 
 @pytest.mark.parametrize(
-    ("word", "fields"),
+    ("arg", "fields"),
     [
         ("TresPerTask=gres/gpu=1", {"tres_per_task": "gres:gpu:1"}),
         ("TresPerTask=cpu=2,gres:gpu:a:1", {"tres_per_task": "gres:gpu:a:1", "cpus_per_task": 2}),
@@ -20,12 +20,12 @@ from tests.client.test_newer_options import sent_by_scontrol
         ("cpus=2", {"cpus_per_task": 2}),
     ],
 )
-def test_it_is_sent(word, fields):
-    sent = sent_by_scontrol(f"update job=7 {word}")
+def test_tres_update_is_sent(arg, fields):
+    sent = sent_by_scontrol(f"update job=7 {arg}")
     assert {name: getattr(sent, name) for name in fields} == fields
 
 
-@pytest.mark.parametrize("word", ["TresPerTask=cpu=x", "TresBind=gpu:x", "TresFreq=low", "MemPerTres=gpu:x", "mem=4G"])
-def test_a_slip_is_refused(word):
+@pytest.mark.parametrize("arg", ["TresPerTask=cpu=x", "TresBind=gpu:x", "TresFreq=low", "MemPerTres=gpu:x", "mem=4G"])
+def test_invalid_tres_update_is_rejected(arg):
     with pytest.raises(CommandError, match=r"^scontrol: error: Invalid"):
-        sent_by_scontrol(f"update job=7 {word}")
+        sent_by_scontrol(f"update job=7 {arg}")

@@ -1,4 +1,4 @@
-"""`--hint=help` and its like tell what an option takes, and nothing else is done."""
+"""Options such as `--hint=help` list their valid values and do nothing else."""
 
 from types import SimpleNamespace
 
@@ -6,24 +6,26 @@ import pytest
 
 from flurm.client import main
 from protocol.messages import BuildInfoResponse, NodeInfo, NodeInfoResponse
-from tests.client.getopt_tables import spellings
+from tests.client.getopt_tables import read_option_spellings
 from tests.slurm.cluster import ALL_RELEASES, RealCluster
-from tests.slurm.test_clients import why_not
+from tests.slurm.test_clients import skip_reason
 from tests.thorough import thorough_only
 
-REFUSED = {"sbatch": "-p none --wrap true", "srun": "-p none true", "salloc": "-p none true"}
-"""With these no job comes about."""
+REJECTED_ARGS = {"sbatch": "-p none --wrap true", "srun": "-p none true", "salloc": "-p none true"}
+"""Arguments that make sure that no job is created."""
 
 
 @pytest.fixture(autouse=True)
 def controller(monkeypatch):
-    answers = (BuildInfoResponse(gres_plugins="nic"), NodeInfoResponse(node_array=[NodeInfo(gres="gpu:a:2(S:0,1)")]))
-    asked = SimpleNamespace(fetch=lambda kind, *_: next(each for each in answers if isinstance(each, kind)))
-    monkeypatch.setattr(main._Once, "__call__", lambda self: asked)
+    responses = (BuildInfoResponse(gres_plugins="nic"), NodeInfoResponse(node_array=[NodeInfo(gres="gpu:a:2(S:0,1)")]))
+    fake = SimpleNamespace(
+        fetch=lambda kind, *_: next(response for response in responses if isinstance(response, kind))
+    )
+    monkeypatch.setattr(main._LazyController, "__call__", lambda self: fake)
 
 
 @pytest.mark.parametrize(
-    ("line", "status", "word"),
+    ("line", "status", "expected"),
     [
         ("srun --cpu-bind=help", 1, "map_cpu:LIST"),
         ("srun -n2 --cpu_bind v,help true", 1, "cores"),
@@ -38,14 +40,14 @@ def controller(monkeypatch):
         ("scancel --autocomplete=-", 0, "-u"),
     ],
 )
-def test_they_are_told(capsys, line, status, word):
+def test_help_value_lists_valid_choices(capsys, line, status, expected):
     name, *argv = line.split()
     assert main.run(name, argv) == status
-    assert word in capsys.readouterr().out.split()
+    assert expected in capsys.readouterr().out.split()
 
 
 @pytest.mark.parametrize("line", ["-J help", "-J --hint=help", "prog --hint=help", "prog --autocomplete=-"])
-def test_a_name_and_the_words_of_a_program_ask_nothing(monkeypatch, line):
+def test_help_in_job_name_or_program_arguments_is_ignored(monkeypatch, line):
     monkeypatch.setattr("flurm.client.srun.command.run", lambda *_: 42)
     assert main.run("srun", line.split()) == 42
 
@@ -53,16 +55,20 @@ def test_a_name_and_the_words_of_a_program_ask_nothing(monkeypatch, line):
 @thorough_only
 @pytest.mark.slurm
 @pytest.mark.parametrize("release", ALL_RELEASES)
-def test_where_slurms_commands_print_something_for_help_or_list_so_do_these(capsys, release):
-    if reason := why_not(release):
+def test_help_and_list_values_work_wherever_slurm_supports_them(capsys, release):
+    if reason := skip_reason(release):
         pytest.skip(reason)
-    answered = []
+    supported = []
     with RealCluster(release) as cluster:
-        for name, rest in REFUSED.items():
-            longs = [each.word for each in spellings(cluster.sandbox, name) if each.argument.value and each.word[2:]]
-            ask = f'told=$(timeout 2 {name} $word {rest}); status=$?; [ -z "$told" ] || echo {name} $word $status'
-            script = f"for word in {{{','.join(longs)}}}={{help,list}}; do {ask}; done"
-            answered += cluster.client(script, timeout_s=300).stdout.splitlines()
-    assert len(answered) >= 15
-    for name, word, status in map(str.split, answered):
-        assert (main.run(name, [word]), bool(capsys.readouterr().out)) == (int(status), True), (name, word)
+        for name, rest in REJECTED_ARGS.items():
+            longs = [
+                option.flag
+                for option in read_option_spellings(cluster.sandbox, name)
+                if option.argument.value and option.flag[2:]
+            ]
+            probe = f'told=$(timeout 2 {name} $word {rest}); status=$?; [ -z "$told" ] || echo {name} $word $status'
+            script = f"for word in {{{','.join(longs)}}}={{help,list}}; do {probe}; done"
+            supported += cluster.client(script, timeout_s=300).stdout.splitlines()
+    assert len(supported) >= 15
+    for name, arg, status in map(str.split, supported):
+        assert (main.run(name, [arg]), bool(capsys.readouterr().out)) == (int(status), True), (name, arg)

@@ -1,4 +1,4 @@
-"""Which of several controllers FLURM's own commands ask."""
+"""Controller selection, failover and retries in FLURM's commands."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client import busy, connection, submitting
-from flurm.client.any_release import AnyRelease
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.any_release import NegotiatingClient
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.sbatch import command as sbatch
 from flurm.client.srun import step
 from flurm.client.steps import allocation
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.voice import CommandLog
 from flurm.net import persistent, rpc
 from protocol.auth import MungeKey, Signer
 from protocol.auth.authority import NoneSigner
@@ -40,49 +40,51 @@ from tests.node_daemon.controller import FakeController
 SIGNER = Signer(MungeKey(bytes(64)), os.getuid(), os.getgid())
 
 
-def saying(code: int) -> FakeController:
-    """A controller that answers everything with a number."""
-    made = FakeController(SIGNER)
-    made.answers = lambda heard: (MessageType.RESPONSE_SLURM_RC, ReturnCode(code))
-    return made
+def controller_returning(code: int) -> FakeController:
+    """Start a fake controller that replies to every request with the return code `code`."""
+    fake = FakeController(SIGNER)
+    fake.responder = lambda request: (MessageType.RESPONSE_SLURM_RC, ReturnCode(code))
+    return fake
 
 
 @pytest.mark.parametrize("code", [Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP])
-def test_one_that_stands_by_is_passed_over_and_the_last_is_believed(code):
-    standing_by, in_charge = saying(code), saying(0)
-    first, second = standing_by.address, in_charge.address
-    assert Controller([first, second], SIGNER).ask(MessageType.REQUEST_PING) == ReturnCode(0)
-    for addresses, named in (([second, first], first), ([first], None)):
-        with pytest.raises(Refused) as refused:
-            Controller(addresses, SIGNER).ask(MessageType.REQUEST_PING, address=named)
+def test_standby_is_skipped_unless_no_other_controller_remains(code):
+    standby, leader = controller_returning(code), controller_returning(0)
+    first, second = standby.address, leader.address
+    assert ControllerClient([first, second], SIGNER).request(MessageType.REQUEST_PING) == ReturnCode(0)
+    for addresses, target in (([second, first], first), ([first], None)):
+        with pytest.raises(RpcError) as refused:
+            ControllerClient(addresses, SIGNER).request(MessageType.REQUEST_PING, address=target)
         assert refused.value.number == code
-    for each in (standing_by, in_charge):
-        each.close()
+    for fake in (standby, leader):
+        fake.close()
 
 
-def test_one_that_does_not_answer_is_not_waited_for_again_in_other_versions():
-    with socket.create_server(("127.0.0.1", 0)) as mute:
-        with pytest.raises(Refused):
-            AnyRelease(Controller([mute.getsockname()], SIGNER, timeout_s=0.05)).ask(MessageType.REQUEST_PING)
-        mute.setblocking(False)
-        with contextlib.suppress(BlockingIOError):  # a slow machine has not come as far
-            mute.accept()[0].close()
+def test_silent_controller_is_not_retried_with_other_protocol_versions():
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        with pytest.raises(RpcError):
+            NegotiatingClient(ControllerClient([silent.getsockname()], SIGNER, timeout_s=0.05)).request(
+                MessageType.REQUEST_PING
+            )
+        silent.setblocking(False)
+        with contextlib.suppress(BlockingIOError):  # On a slow machine the client may time out before it connects.
+            silent.accept()[0].close()
         with pytest.raises(BlockingIOError):
-            mute.accept()
+            silent.accept()
 
 
 @pytest.mark.parametrize(
-    ("signer", "failure", "requests", "different"),
+    ("signer", "failure", "requests", "distinct"),
     [
-        (SIGNER, rpc.NoAnswer, 3, 1),
-        (SIGNER, rpc.Unreachable, 3, 1),
-        (SIGNER, rpc.NotConnected, 3, 3),
-        (NoneSigner(0, 0, "here"), rpc.NoAnswer, 1, 1),
-        (NoneSigner(0, 0, "here"), rpc.NotConnected, 3, 1),
+        (SIGNER, rpc.NoResponseError, 3, 1),
+        (SIGNER, rpc.UnreachableError, 3, 1),
+        (SIGNER, rpc.NotConnectedError, 3, 3),
+        (NoneSigner(0, 0, "here"), rpc.NoResponseError, 1, 1),
+        (NoneSigner(0, 0, "here"), rpc.NotConnectedError, 3, 1),
     ],
 )
-def test_a_submission_that_may_have_been_seen_goes_on_only_under_its_name(
-    monkeypatch, signer, failure, requests, different
+def test_possibly_delivered_submission_is_resent_only_with_same_credential(
+    monkeypatch, signer, failure, requests, distinct
 ):
     sent = []
 
@@ -91,160 +93,165 @@ def test_a_submission_that_may_have_been_seen_goes_on_only_under_its_name(
         raise failure
 
     monkeypatch.setattr(connection, "send", send)
-    with pytest.raises(Refused):
-        Controller([("c1", 1), ("c2", 1), ("c3", 1)], signer).ask(
+    with pytest.raises(RpcError):
+        ControllerClient([("c1", 1), ("c2", 1), ("c3", 1)], signer).request(
             MessageType.REQUEST_SUBMIT_BATCH_JOB, JobDescription()
         )
-    assert (len(sent), len(set(sent))) == (requests, different)
+    assert (len(sent), len(set(sent))) == (requests, distinct)
 
 
-def answering(monkeypatch, **how):
-    """Hosts fail as `how` says, or answer with that number; whom it was sent to."""
-    asked = []
+def stub_hosts(monkeypatch, **outcome_by_host):
+    """Make each host raise an exception or return a code; return the client and the hosts it contacts."""
+    contacted = []
 
     def send(address, request, timeout_s, check):
-        asked.append(address[0])
-        if not isinstance(number := how[address[0]], int):
-            raise number
-        return rpc.Answer(None, MessageType.RESPONSE_SLURM_RC, ReturnCode(number))
+        contacted.append(address[0])
+        if not isinstance(code := outcome_by_host[address[0]], int):
+            raise code
+        return rpc.RpcResponse(None, MessageType.RESPONSE_SLURM_RC, ReturnCode(code))
 
     monkeypatch.setattr(connection, "send", send)
-    return Controller([(name, 1) for name in how], SIGNER), asked
+    return ControllerClient([(name, 1) for name in outcome_by_host], SIGNER), contacted
 
 
-def test_a_controller_that_hangs_is_waited_for_once(monkeypatch):
-    controller, asked = answering(monkeypatch, c1=rpc.Unreachable, c2=0)
+def test_unreachable_controller_is_tried_only_once(monkeypatch):
+    controller, contacted = stub_hosts(monkeypatch, c1=rpc.UnreachableError, c2=0)
     for _ in range(3):
-        controller.ask(MessageType.REQUEST_PING)
-    assert asked == ["c1", "c2", "c2", "c2"]
+        controller.request(MessageType.REQUEST_PING)
+    assert contacted == ["c1", "c2", "c2", "c2"]
 
 
-@pytest.mark.parametrize("second", [rpc.NotConnected, Errno.ESLURM_IN_STANDBY_USE_BACKUP])
-@pytest.mark.parametrize(("first", "may_be_there"), [(rpc.NoAnswer, True), (rpc.NotConnected, False)])
-def test_who_submits_is_told_where_his_job_may_be_there(monkeypatch, first, second, may_be_there):
-    controller, _ = answering(monkeypatch, c1=first, c2=second)
-    with pytest.raises(Refused) as refused:
-        controller.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, JobDescription())
-    assert ("check squeue" in (refused.value.message or "")) == may_be_there
+@pytest.mark.parametrize("second", [rpc.NotConnectedError, Errno.ESLURM_IN_STANDBY_USE_BACKUP])
+@pytest.mark.parametrize(("first", "may_exist"), [(rpc.NoResponseError, True), (rpc.NotConnectedError, False)])
+def test_submit_error_warns_if_job_may_have_been_created(monkeypatch, first, second, may_exist):
+    controller, _ = stub_hosts(monkeypatch, c1=first, c2=second)
+    with pytest.raises(RpcError) as refused:
+        controller.request(MessageType.REQUEST_SUBMIT_BATCH_JOB, JobDescription())
+    assert ("check squeue" in (refused.value.message or "")) == may_exist
 
 
-def test_a_job_whose_nodes_boot_is_not_given_up_while_the_controllers_are_away(monkeypatch):
-    controller, _ = answering(monkeypatch, c1=rpc.NotConnected)
+def test_wait_for_booting_nodes_survives_controller_outage(monkeypatch):
+    controller, _ = stub_hosts(monkeypatch, c1=rpc.NotConnectedError)
     assert not allocation._is_ready(7, controller)
-    controller, _ = answering(monkeypatch, c1=Errno.ESLURM_ALREADY_DONE)
-    with pytest.raises(Refused):
+    controller, _ = stub_hosts(monkeypatch, c1=Errno.ESLURM_ALREADY_DONE)
+    with pytest.raises(RpcError):
         allocation._is_ready(7, controller)
 
 
-def test_a_job_finds_its_allocation_and_gets_its_step_when_controllers_are_back(monkeypatch):
+def test_allocation_lookup_and_step_creation_retry_after_outage(monkeypatch):
     script = []
 
     def send(address, request, timeout_s, check):
-        if isinstance(came := script.pop(0), type):
-            raise came
-        return rpc.Answer(None, 0, came)
+        if isinstance(outcome := script.pop(0), type):
+            raise outcome
+        return rpc.RpcResponse(None, 0, outcome)
 
     def create():
-        inbox = SimpleNamespace(port=1, next=lambda until_s: None)
-        return step.create(StepCreateRequest(), connection.VERSION, controller, inbox, voice, None)
+        inbox = SimpleNamespace(port=1, next_event=lambda until_s: None)
+        return step.create(StepCreateRequest(), connection.VERSION, controller, inbox, reporter, None)
 
     monkeypatch.setattr(connection, "send", send)
     monkeypatch.setattr(allocation.time, "sleep", lambda seconds: None)
-    controller, voice = Controller([("c1", 1)], SIGNER), Voice("srun", is_quiet=True)
-    script[:] = rpc.NotConnected, rpc.NoAnswer, Allocation(job_id=7)
-    assert allocation.confirm(7, controller, voice).job_id == 7
-    script[:] = rpc.NotConnected, rpc.NotConnected, StepCreateResponse()
+    controller, reporter = ControllerClient([("c1", 1)], SIGNER), CommandLog("srun", is_quiet=True)
+    script[:] = rpc.NotConnectedError, rpc.NoResponseError, Allocation(job_id=7)
+    assert allocation.confirm_allocation(7, controller, reporter).job_id == 7
+    script[:] = rpc.NotConnectedError, rpc.NotConnectedError, StepCreateResponse()
     assert create() == StepCreateResponse()
-    script[:] = rpc.NoAnswer, StepCreateResponse()
-    with pytest.raises(CommandError, match="Unable to create step"):  # the first may be there, and hold the CPUs
+    script[:] = rpc.NoResponseError, StepCreateResponse()
+    # The first request may have created a step that holds the CPUs.
+    with pytest.raises(CommandError, match="Unable to create step"):
         create()
 
 
-def test_where_no_keeper_of_accounts_answers_all_are_named():
-    with socket.socket() as one, socket.socket() as two:
-        for each in (one, two):
-            each.bind(("127.0.0.1", 0))
-        with pytest.raises(rpc.Unreachable, match=f":{one.getsockname()[1]}: .*:{two.getsockname()[1]}: "):
-            persistent.connect([one.getsockname(), two.getsockname()], "test", SIGNER)
+def test_error_names_all_unreachable_accounting_daemons():
+    with socket.socket() as first, socket.socket() as second:
+        for sock in (first, second):
+            sock.bind(("127.0.0.1", 0))
+        with pytest.raises(rpc.UnreachableError, match=f":{first.getsockname()[1]}: .*:{second.getsockname()[1]}: "):
+            persistent.connect_to_accounting([first.getsockname(), second.getsockname()], "test", SIGNER)
 
 
-def scripted(monkeypatch, *script):
-    """Two controllers from whom these come, one after the other; what is left of them, and the pauses between."""
-    left, pauses = list(script), []
+def script_replies(monkeypatch, *script):
+    """Script the replies of two controllers; return the client, the unused replies and the retry pauses."""
+    remaining, pauses = list(script), []
 
     def send(address, request, timeout_s, check):
-        if isinstance(came := left.pop(0), type):
-            raise came
-        return rpc.Answer(None, MessageType.RESPONSE_SLURM_RC, came)
+        if isinstance(outcome := remaining.pop(0), type):
+            raise outcome
+        return rpc.RpcResponse(None, MessageType.RESPONSE_SLURM_RC, outcome)
 
     monkeypatch.setattr(connection, "send", send)
     monkeypatch.setattr(busy, "time", SimpleNamespace(sleep=pauses.append))
-    return Controller([("c1", 1), ("c2", 1)], SIGNER), left, pauses
+    return ControllerClient([("c1", 1), ("c2", 1)], SIGNER), remaining, pauses
 
 
-def allocated(controller, patience_s=None, heard=None):
-    inbox = SimpleNamespace(port=1, catch=lambda *signals: None, next=lambda until_s: heard)
-    return allocation.obtain([JobDescription()], controller, inbox, Voice("srun"), patience_s, print)[0]
+def allocate(controller, timeout_s=None, event=None):
+    inbox = SimpleNamespace(port=1, catch_signals=lambda *signals: None, next_event=lambda until_s: event)
+    return allocation.allocate([JobDescription()], controller, inbox, CommandLog("srun"), timeout_s, print)[0]
 
 
-@pytest.mark.parametrize("number", [errno.EAGAIN, Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF])
-def test_who_submits_comes_again_when_he_is_told_to(monkeypatch, capfd, number):
-    again, taken = [ReturnCode(number)] * 2, SubmitResponse(job_id=7)
-    got = Allocation(job_id=7, node_list="n1")
-    controller, left, _ = scripted(monkeypatch, *again, taken, *again, taken, *again, got)
+@pytest.mark.parametrize("code", [errno.EAGAIN, Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF])
+def test_submission_is_retried_while_controller_is_busy(monkeypatch, capfd, code):
+    busy_replies, accepted = [ReturnCode(code)] * 2, SubmitResponse(job_id=7)
+    granted = Allocation(job_id=7, node_list="n1")
+    controller, remaining, _ = script_replies(
+        monkeypatch, *busy_replies, accepted, *busy_replies, accepted, *busy_replies, granted
+    )
     monkeypatch.setattr(allocation, "_is_ready", lambda *_: True)
     assert sbatch._submit([JobDescription()], {}, controller, None) == 0
     assert submitting.submit(JobDescription(), controller, print)[0] == 7
-    assert allocated(controller).job_id == 7
-    assert not left and "".join(capfd.readouterr()).count("sleeping and retrying") == 3
+    assert allocate(controller).job_id == 7
+    assert not remaining and "".join(capfd.readouterr()).count("sleeping and retrying") == 3
 
 
-def test_a_controller_that_stays_busy_is_given_up(monkeypatch):
-    controller, _, pauses = scripted(monkeypatch, *[ReturnCode(errno.EAGAIN)] * 100)
-    with pytest.raises(Refused):
+def test_retries_stop_if_controller_stays_busy(monkeypatch):
+    controller, _, pauses = script_replies(monkeypatch, *[ReturnCode(errno.EAGAIN)] * 100)
+    with pytest.raises(RpcError):
         submitting.submit(JobDescription(), controller, print)
-    assert sum(pauses) == pytest.approx(busy.PATIENCE_S)
+    assert sum(pauses) == pytest.approx(busy.TIMEOUT_S)
 
 
 @pytest.mark.parametrize(
-    ("script", "said"),
+    ("script", "message"),
     [
-        ((rpc.Unreachable, ReturnCode(errno.EAGAIN)), "check squeue"),
+        ((rpc.UnreachableError, ReturnCode(errno.EAGAIN)), "check squeue"),
         ((ReturnCodeText(return_code=errno.EAGAIN, err_msg="takes 2 jobs per user"),), "2 jobs"),
     ],
 )
-def test_nobody_comes_again_whose_job_may_be_there_or_is_beyond_a_limit(monkeypatch, script, said):
-    controller, _, pauses = scripted(monkeypatch, *script)
-    with pytest.raises(Refused) as refused:
+def test_no_retry_if_job_may_exist_or_exceeds_a_limit(monkeypatch, script, message):
+    controller, _, pauses = script_replies(monkeypatch, *script)
+    with pytest.raises(RpcError) as refused:
         submitting.submit(JobDescription(), controller, print)
-    assert said in refused.value.message and not pauses
+    assert message in refused.value.message and not pauses
 
 
-def test_srun_does_not_come_again_with_immediate_or_after_a_signal(monkeypatch):
-    controller, _, _ = scripted(monkeypatch, *[ReturnCode(errno.EAGAIN)] * 2)
-    with pytest.raises(Refused):
-        allocated(controller, patience_s=1)
-    with pytest.raises(CommandError) as ended:
-        allocated(controller, heard=signal.SIGINT)
-    assert ended.value.status == 130
+def test_srun_does_not_retry_with_immediate_or_after_signal(monkeypatch):
+    controller, _, _ = script_replies(monkeypatch, *[ReturnCode(errno.EAGAIN)] * 2)
+    with pytest.raises(RpcError):
+        allocate(controller, timeout_s=1)
+    with pytest.raises(CommandError) as raised:
+        allocate(controller, event=signal.SIGINT)
+    assert raised.value.status == 130
 
 
-def test_an_answer_that_is_late_is_not_told_as_a_failure_to_connect():
-    with socket.create_server(("127.0.0.1", 0)) as late:
-        asking = Controller([late.getsockname()], SIGNER, timeout_s=0.1)
-        with pytest.raises(Refused, match="Socket timed out") as refusal:
-            asking.ask(MessageType.REQUEST_PING)
+def test_response_timeout_is_not_reported_as_connect_failure():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        controller = ControllerClient([server.getsockname()], SIGNER, timeout_s=0.1)
+        with pytest.raises(RpcError, match="Socket timed out") as refusal:
+            controller.request(MessageType.REQUEST_PING)
     assert refusal.value.unreachable
-    with pytest.raises(Refused, match="connect failure"):
-        asking.ask(MessageType.REQUEST_PING)
+    with pytest.raises(RpcError, match="connect failure"):
+        controller.request(MessageType.REQUEST_PING)
 
 
-@pytest.mark.parametrize(("newest", "named"), [(Version.V22_05, "n[1,3]"), (Version.V24_11, "n[3,1,3]")])
-def test_slurmctld_22_05_is_asked_for_each_node_once(monkeypatch, newest, named):
-    monkeypatch.setattr(AnyRelease, "_understood", lambda _, versions: next(v for v in versions if v <= newest))
-    monkeypatch.setattr(Controller, "ask", lambda _, kind, record, **__: record)
-    controller = AnyRelease(Controller([], SIGNER))
+@pytest.mark.parametrize(("newest", "expected"), [(Version.V22_05, "n[1,3]"), (Version.V24_11, "n[3,1,3]")])
+def test_required_nodes_are_deduplicated_for_slurmctld_22_05(monkeypatch, newest, expected):
+    monkeypatch.setattr(
+        NegotiatingClient, "_probe_version", lambda _, versions: next(v for v in versions if v <= newest)
+    )
+    monkeypatch.setattr(ControllerClient, "request", lambda _, kind, record, **__: record)
+    controller = NegotiatingClient(ControllerClient([], SIGNER))
     job = JobDescription(req_nodes="n[3,1,3]")
-    alone = controller.ask(MessageType.REQUEST_RESOURCE_ALLOCATION, job)
-    (part,) = controller.ask(MessageType.REQUEST_HET_JOB_ALLOCATION, JobDescriptionList([job])).job_req_list
-    assert (alone.req_nodes, part.req_nodes, job.req_nodes) == (named, named, "n[3,1,3]")
+    single = controller.request(MessageType.REQUEST_RESOURCE_ALLOCATION, job)
+    (component,) = controller.request(MessageType.REQUEST_HET_JOB_ALLOCATION, JobDescriptionList([job])).job_req_list
+    assert (single.req_nodes, component.req_nodes, job.req_nodes) == (expected, expected, "n[3,1,3]")

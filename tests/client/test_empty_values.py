@@ -1,29 +1,29 @@
-"""An unset variable leaves an option empty: where Slurm refuses that, no job runs without what was meant."""
+"""Empty option values, typically from an unset shell variable, are rejected wherever Slurm rejects them."""
 
 import pytest
 
 from flurm.client.errors import CommandError
-from flurm.client.srun.options import in_force
-from tests.client.test_habits import submitted
+from flurm.client.srun.options import effective_options
+from tests.client.test_habits import run_sbatch
 
-OF_JOBS = (
+JOB_OPTIONS = (
     "batch", "cpu-freq", "distribution", "kill-on-invalid-dep", "mem-bind", "mem-per-gpu", "nodefile",
     "ntasks-per-gpu", "open-mode", "profile", "switches", "tmp",
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("option", OF_JOBS)
-def test_sbatch_refuses_it(option):
+@pytest.mark.parametrize("option", JOB_OPTIONS)
+def test_sbatch_rejects_empty_value(option):
     with pytest.raises(CommandError, match=f"--{option}"):
-        submitted(f"--{option}=", "--wrap=true")
+        run_sbatch(f"--{option}=", "--wrap=true")
 
 
 @pytest.mark.parametrize("name", ["cpu_bind", "mpi", "tmp"])
-def test_srun_refuses_it(name):
+def test_srun_rejects_empty_value(name):
     with pytest.raises(CommandError, match=r"^srun: "):
-        in_force([(name, "")], {})
+        effective_options([(name, "")], {})
 
 
-def test_an_empty_variable_and_an_argument_that_may_be_left_out_do_no_harm(monkeypatch):
+def test_empty_env_variable_and_omitted_optional_argument_are_accepted(monkeypatch):
     monkeypatch.setenv("SBATCH_DISTRIBUTION", "")
-    assert submitted("--kill-on-invalid-dep", "--wrap=true")
+    assert run_sbatch("--kill-on-invalid-dep", "--wrap=true")

@@ -1,6 +1,6 @@
-"""FLURM's commands print for a real slurmctld what Slurm's print: the stories of tests/slurm, typed with ours.
+"""The Slurm scenarios, run with FLURM's commands against a real slurmctld and compared with the golden files.
 
-The default run plays a few of them; `make thorough` plays all (ten minutes).
+The default run includes a few scenarios; `make thorough` runs all of them, which takes ten minutes.
 """
 
 from __future__ import annotations
@@ -13,110 +13,118 @@ from dataclasses import replace
 
 import pytest
 
-from tests.client.own_commands import OwnCommands, python_for_everybody
+from tests.client.own_commands import FlurmClientCluster, find_system_python
 from tests.slurm import golden
-from tests.slurm.record import difference
-from tests.slurm.story import Step, Story, run, stories
+from tests.slurm.record import diff_transcripts
+from tests.slurm.story import Scenario, ScenarioStep, load_scenarios, run_scenario
 from tests.thorough import THOROUGH, thorough_only
 
-OURS_DIFFERS = {
+EXCLUDED_SCENARIOS = {
     "sbatch-an_empty_partition_is_refused": "ours takes the default one, as 26.05 does",
     "sbatch-version": "our version is our own",
     "scontrol-errors_of_the_command_line": "so is scontrol's",
     "scontrol-reservations_licenses_and_more_that_are_empty": "and again",
     "squeue-steps_of_a_job": "22.05 finds no step named .batch, we do",
 }
-UNSAID = re.compile(
+SLURM_ONLY_OUTPUT = re.compile(
     r"_fork_command: |.*Job step aborted.*\n"
     r"|srun: (.*Terminat(ed|ing) StepId|Warning: can't run 1 processes on 2).*\n|HASH_VAL .*\n"
 )
-"""Names of Slurm's functions; that a step was ended, beside how; a warning about nodes that nobody asked for;
-whether the hashes of two slurm.conf agree, which ours does not reckon."""
-SAID_LATER = re.compile(r"salloc: Nodes \S+ are ready for job\n")
-"""22.05 says it only after a wait; ours always, as later releases do (tests/steps/test_awaited_lines.py)."""
-LATER = ",ExcNodes:"
-"""A column that 22.05 complains of and ours shows, as later releases do (test_newer_options.py)."""
-LATER_AMONG_OTHERS = " %S %i "
-"""The same of sinfo's, which is empty here; the columns beside it are compared."""
-ANY_OF_THEM = "sbatch -N 1 -w n1,n2 "
-"""22.05 refuses it; ours takes one of the two, as later releases do."""
-IN_THE_DEFAULT_RUN = {
+"""Output that FLURM omits: names of Slurm's functions, redundant step termination notices, a warning about nodes that
+were not requested, and the slurm.conf hash check, which FLURM does not compute.
+"""
+NODES_READY_LINE = re.compile(r"salloc: Nodes \S+ are ready for job\n")
+"""22.05 prints this only after waiting.
+
+FLURM always does, like later releases (see `tests.steps.test_awaited_lines`).
+"""
+NEWER_COLUMN = ",ExcNodes:"
+"""A column that 22.05 rejects and FLURM shows, like later releases (see test_newer_options.py)."""
+NEWER_SINFO_COLUMN = " %S %i "
+"""An sinfo column that 22.05 rejects. It is empty here; the other columns are still compared."""
+EXCESS_NODELIST = "sbatch -N 1 -w n1,n2 "
+"""22.05 rejects this. FLURM picks one of the two nodes, like later releases."""
+DEFAULT_SCENARIOS = {
     "alloc-salloc",
     "refusal-bad_partition",
     "sbatch-wrap_runs_and_writes_its_output",
     "squeue-default_and_long",
 }
 CASES = [
-    story
-    for story in stories()
-    if story.belongs_to("22.05")
-    and "fresh" not in story.options
-    and story.name not in OURS_DIFFERS
-    and (THOROUGH or story.name in IN_THE_DEFAULT_RUN)
+    scenario
+    for scenario in load_scenarios()
+    if scenario.applies_to("22.05")
+    and "fresh" not in scenario.options
+    and scenario.name not in EXCLUDED_SCENARIOS
+    and (THOROUGH or scenario.name in DEFAULT_SCENARIOS)
 ]
 
 
-def compared(step: Step) -> Step:
-    """An answer without what our srun and salloc say otherwise, or not at all."""
-    if LATER in step.command:
+def mask_known_differences(step: ScenarioStep) -> ScenarioStep:
+    """Return the step without the output in which FLURM's commands are known to differ from 22.05."""
+    if NEWER_COLUMN in step.command:
         return replace(step, stdout="", stderr="")
-    if ANY_OF_THEM in step.command:
+    if EXCESS_NODELIST in step.command:
         return replace(step, stdout="", stderr="", exit=0)
-    if LATER_AMONG_OTHERS in step.command:
+    if NEWER_SINFO_COLUMN in step.command:
         return replace(step, stdout=re.sub("%i|RESERVATION", "", step.stdout), stderr="")
-    stdout, stderr = (UNSAID.sub("", SAID_LATER.sub("", each)) for each in (step.stdout, step.stderr))
+    stdout, stderr = (SLURM_ONLY_OUTPUT.sub("", NODES_READY_LINE.sub("", text)) for text in (step.stdout, step.stderr))
     return replace(step, stdout=stdout, stderr=stderr)
 
 
-def why_not() -> str | None:
-    """Why this cannot run here; None where it can."""
+def skip_reason() -> str | None:
+    """Return why these tests cannot run on this host, or None if they can."""
     if os.geteuid() != 0:
         return "namespaces and users of their own need root"
     for program in ("slurmctld", "slurmd", "munged", "unshare", "nsenter", "ip"):
         if shutil.which(program) is None:
             return f"{program} is not installed"
-    return None if python_for_everybody() else "no python that ordinary users may run"
+    return None if find_system_python() else "no python that ordinary users may run"
 
 
 @pytest.fixture(scope="module")
-def cluster_with() -> Iterator[Callable[[tuple[str, ...]], OwnCommands]]:
-    """The cluster that has these lines in its slurm.conf; one is up at a time."""
-    if reason := why_not():
+def cluster_with() -> Iterator[Callable[[tuple[str, ...]], FlurmClientCluster]]:
+    """Provide a function that returns a cluster with given slurm.conf lines. One cluster runs at a time."""
+    if reason := skip_reason():
         pytest.skip(reason)
-    up: dict[tuple[str, ...], OwnCommands] = {}
+    running: dict[tuple[str, ...], FlurmClientCluster] = {}
 
     def close() -> None:
-        while up:
-            up.popitem()[1].close()
+        while running:
+            running.popitem()[1].close()
 
-    def found(conf: tuple[str, ...]) -> OwnCommands:
-        if conf not in up:
+    def get_cluster(conf: tuple[str, ...]) -> FlurmClientCluster:
+        if conf not in running:
             close()
-            up[conf] = OwnCommands("22.05", conf)
-        return up[conf]
+            running[conf] = FlurmClientCluster("22.05", conf)
+        return running[conf]
 
-    yield found
+    yield get_cluster
     close()
 
 
-def play(story: Story, cluster: OwnCommands) -> None:
-    """Fail where our commands say anything else than was recorded."""
-    expected, seen = golden.load("22.05", story), run(story, cluster)
-    if diff := difference([*map(compared, expected)], [*map(compared, seen)]):
-        pytest.fail(f"{story.name}:\n{diff}", pytrace=False)
+def assert_matches_golden(scenario: Scenario, cluster: FlurmClientCluster) -> None:
+    """Run a scenario with FLURM's commands and fail if the output differs from the golden file."""
+    expected, actual = golden.load("22.05", scenario), run_scenario(scenario, cluster)
+    if diff := diff_transcripts([*map(mask_known_differences, expected)], [*map(mask_known_differences, actual)]):
+        pytest.fail(f"{scenario.name}:\n{diff}", pytrace=False)
 
 
 @pytest.mark.slurm
-@pytest.mark.parametrize("story", [story for story in CASES if len(story.nodes) == 1], ids=lambda story: story.name)
-def test_our_commands_say_what_slurms_say(story, cluster_with):
-    play(story, cluster_with(story.conf))
+@pytest.mark.parametrize(
+    "scenario", [scenario for scenario in CASES if len(scenario.nodes) == 1], ids=lambda scenario: scenario.name
+)
+def test_flurm_commands_match_slurm_output(scenario, cluster_with):
+    assert_matches_golden(scenario, cluster_with(scenario.conf))
 
 
 @pytest.mark.slurm
 class TestSteps:
-    """Apart from the others, for another worker to take them."""
+    """The step scenarios, in a separate class so that another worker can run them."""
 
-    @pytest.mark.parametrize("story", [story for story in CASES if len(story.nodes) > 1], ids=lambda story: story.name)
+    @pytest.mark.parametrize(
+        "scenario", [scenario for scenario in CASES if len(scenario.nodes) > 1], ids=lambda scenario: scenario.name
+    )
     @thorough_only
-    def test_our_commands_say_what_slurms_say(self, story, cluster_with):
-        play(story, cluster_with(story.conf))
+    def test_flurm_commands_match_slurm_output(self, scenario, cluster_with):
+        assert_matches_golden(scenario, cluster_with(scenario.conf))

@@ -1,4 +1,4 @@
-"""A program may have SIGPIPE end it, for the sake of `| head`: a daemon that has hung up must not."""
+"""A disconnected daemon must not raise SIGPIPE, which a command may leave fatal to support `| head`."""
 
 import signal
 import socket
@@ -10,25 +10,26 @@ from protocol.auth import NoneSigner
 from protocol.auth.munged import DecodeRequest
 from protocol.messages import PersistInit
 
-ASKING = {
+SENDERS = {
     "controller": lambda: rpc.send(("127.0.0.1", 1), b"request"),
-    "accounts": lambda: persistent.Connection(("127.0.0.1", 1), PersistInit(), NoneSigner(0, 0, "here")),
-    "munged": lambda: munge_client.ask("/nowhere", DecodeRequest(b"credential")),
+    "accounts": lambda: persistent.PersistentConnection(("127.0.0.1", 1), PersistInit(), NoneSigner(0, 0, "here")),
+    "munged": lambda: munge_client.call_munged("/nowhere", DecodeRequest(b"credential")),
 }
 
 
-@pytest.mark.parametrize("whom", ASKING)
-def test_whoever_has_hung_up_sends_no_sigpipe(whom, monkeypatch):
-    monkeypatch.setattr(socket.socket, "connect", lambda *_: None)  # to send without a peer is to send to one that left
+@pytest.mark.parametrize("peer", SENDERS)
+def test_send_to_disconnected_peer_raises_no_sigpipe(peer, monkeypatch):
+    # Sending on an unconnected socket fails like sending to a closed peer.
+    monkeypatch.setattr(socket.socket, "connect", lambda *_: None)
     unix_socket, other = socket.socketpair()
     other.close()
-    if whom == "munged":
+    if peer == "munged":
         monkeypatch.setattr(socket, "socket", lambda _: unix_socket)
-    got, before = [], signal.getsignal(signal.SIGPIPE)
-    signal.signal(signal.SIGPIPE, lambda *_: got.append(True))
+    signals, old_handler = [], signal.getsignal(signal.SIGPIPE)
+    signal.signal(signal.SIGPIPE, lambda *_: signals.append(True))
     try:
-        with unix_socket, pytest.raises((OSError, rpc.Unreachable), match="Broken pipe"):
-            ASKING[whom]()
+        with unix_socket, pytest.raises((OSError, rpc.UnreachableError), match="Broken pipe"):
+            SENDERS[peer]()
     finally:
-        signal.signal(signal.SIGPIPE, before)
-    assert not got
+        signal.signal(signal.SIGPIPE, old_handler)
+    assert not signals

@@ -1,4 +1,4 @@
-"""The table of job fields is whole: what the wire knows is shown or listed here, what can be typed has an effect."""
+"""Completeness of the job field table: each wire field is shown or exempt, and each option has an effect."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ import pytest
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.sbatch.options import OPTIONS
-from flurm.client.sbatch.request import Script, describe
+from flurm.client.sbatch.request import Script, build_job_description
 from flurm.client.scontrol.pairs import Pair
-from flurm.client.scontrol.show_job import job_text
-from flurm.client.scontrol.update import empty_job_change, job_change, understand
-from flurm.client.shortened import words
+from flurm.client.scontrol.show_job import format_job
+from flurm.client.scontrol.update import empty_job_update, parse_job_update, parse_update
+from flurm.client.shortened import parse_keywords
 from flurm.rest.tables import v38
 from protocol.messages import JobDescription, JobInfo
 
 NOT_SHOWN = {
-    # parts of others, or the same in other words
+    # These are contained in other fields or duplicate them.
     "array_task_str",
     "billable_tres",
     "container__2",
@@ -34,7 +34,7 @@ NOT_SHOWN = {
     "req_node_inx",
     "show_flags",
     "user_name",
-    # 22.05's clients, whose texts ours print, show none of these
+    # FLURM imitates the output of the 22.05 clients, which show none of these.
     "container_type",
     "exclusive",
     "extra",
@@ -54,83 +54,85 @@ NOT_SHOWN = {
     "step_id",
     "submit_line",
 }
-TYPED = (
+SAMPLE_VALUES = (
     "3", "a", "user", "BEGIN", "now+1hour", "nomultithread", "cyclic", "rank", "closest", "enforce-binding", "task",
     "level", "yes", "1", "",
 )  # fmt: skip
-"""Of these at least one makes sense to every option and key; the first is also a file."""
-BESIDE = {"gpus": "4", "ntasks": "4", "sockets_per_node": "2"}
-"""What some options make no sense without."""
-OF_JOBS = [field.option for field in JOB_FIELDS if field.option]
+"""Every option and update key accepts at least one of these. The first is also used as a file name."""
+BASE_OPTIONS = {"gpus": "4", "ntasks": "4", "sockets_per_node": "2"}
+"""Options that some other options require."""
+JOB_OPTIONS = [field.option for field in JOB_FIELDS if field.option]
 UPDATES = {
     key: field.update
     for field in JOB_FIELDS
     if field.update
-    for key in [word.full for word in words(field.update.keys)]
+    for key in [word.full for word in parse_keywords(field.update.keys)]
 }
 
 
-def has_effect(ask: Callable[[str], JobDescription], unasked: JobDescription) -> bool:
-    """Whether something that can be typed makes for another request."""
-    for text in TYPED:
+def has_effect(build_request: Callable[[str], JobDescription], baseline: JobDescription) -> bool:
+    """Return whether any sample value produces a request that differs from `baseline`."""
+    for text in SAMPLE_VALUES:
         try:
-            if ask(text) != unasked:
+            if build_request(text) != baseline:
                 return True
         except CommandError:
             continue
     return False
 
 
-def sent(**options: str) -> JobDescription:
-    """What sbatch sends, but for the job's environment."""
-    job = describe(options, Script("#!/bin/sh\n", "job.sh", []), "sbatch", 0)
+def sbatch_request(**options: str) -> JobDescription:
+    """Return the job description that sbatch sends, without its environment."""
+    job = build_job_description(options, Script("#!/bin/sh\n", "job.sh", []), "sbatch", 0)
     job.environment = []
     return job
 
 
-def changed(key: str, text: str) -> JobDescription:
-    """What scontrol sends."""
-    return job_change(Pair("JobId", "7"), [Pair(key, text)], 0).record
+def update_request(key: str, text: str) -> JobDescription:
+    """Return the job description that `scontrol update` sends for `key=text`."""
+    return parse_job_update(Pair("JobId", "7"), [Pair(key, text)], 0).record
 
 
-def test_every_field_of_a_job_is_shown_or_known_not_to_be():
-    shown = {field.info.partition(".")[0] for field in JOB_FIELDS if field.squeue or field.show}
+def test_every_job_field_is_shown_or_exempt():
+    shown = {field.info_field.partition(".")[0] for field in JOB_FIELDS if field.squeue or field.show}
     shown |= {row.source for row in v38.JOB.rows}
     assert set(JobInfo.__struct_fields__) - shown == NOT_SHOWN
 
 
-def test_an_option_reaches_the_controller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_every_option_changes_the_request(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.chdir(tmp_path)
-    Path(TYPED[0]).write_text("n1\n")
-    silent = {
+    Path(SAMPLE_VALUES[0]).write_text("n1\n")
+    ineffective = {
         option.dest
-        for option in OF_JOBS
-        if not has_effect(lambda text, name=option.dest: sent(**BESIDE | {name: text}), sent(**BESIDE))
+        for option in JOB_OPTIONS
+        if not has_effect(
+            lambda text, name=option.dest: sbatch_request(**BASE_OPTIONS | {name: text}), sbatch_request(**BASE_OPTIONS)
+        )
     }
-    assert silent == set()
+    assert ineffective == set()
 
 
-def test_a_key_of_an_update_changes_the_job():
-    unchanged = empty_job_change("7")
-    silent = {key for key in UPDATES if not has_effect(lambda text, key=key: changed(key, text), unchanged)}
-    assert silent == {"UserId"}, "says whose jobs are meant"
+def test_every_update_key_changes_the_request():
+    unchanged = empty_job_update("7")
+    ineffective = {key for key in UPDATES if not has_effect(lambda text, key=key: update_request(key, text), unchanged)}
+    assert ineffective == {"UserId"}, "says whose jobs are meant"
 
 
-def test_no_name_stands_for_two_things():
+def test_field_option_and_key_names_are_unique():
     columns = [field.squeue for field in JOB_FIELDS if field.squeue]
-    kinds = (
+    namespaces = (
         [column.letter for column in columns],
-        chain.from_iterable(column.all_words() for column in columns),
+        chain.from_iterable(column.long_names() for column in columns),
         [key.lower() for key in UPDATES],
         [option.short for option in OPTIONS],
         chain.from_iterable(option.longs for option in OPTIONS),
-        [option.variable for option in OPTIONS],
+        [option.env_var for option in OPTIONS],
     )
-    assert [name for names in kinds for name, times in Counter(names).items() if name and times > 1] == []
+    assert [name for names in namespaces for name, count in Counter(names).items() if name and count > 1] == []
 
 
 @pytest.mark.parametrize(
-    ("typed", "as_if"),
+    ("line", "canonical"),
     [
         ("timelimit=4 jobid=7", "jobid=7 timelimit=4"),
         ("partition=long job=7", "jobid=7 partition=long"),
@@ -139,10 +141,10 @@ def test_no_name_stands_for_two_things():
         ("state=up partition=debug", "partitionname=debug state=up"),
     ],
 )
-def test_the_word_that_names_what_an_update_changes_may_stand_anywhere(typed: str, as_if: str):
-    assert understand(typed.split(), 0).record == understand(as_if.split(), 0).record
+def test_update_target_may_appear_in_any_position(line: str, canonical: str):
+    assert parse_update(line.split(), 0).record == parse_update(canonical.split(), 0).record
 
 
-def test_a_job_in_a_container_shows_it_last():
+def test_show_job_prints_container_last():
     job = JobInfo(job_id=7, job_state=0, container="/bundle")
-    assert job_text(job, 0, one_line=True, details=False, threads={}).split()[-1] == "Container=/bundle"
+    assert format_job(job, 0, one_line=True, details=False, threads={}).split()[-1] == "Container=/bundle"

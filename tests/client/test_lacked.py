@@ -1,25 +1,25 @@
-"""Each option of Slurm's commands is one of FLURM's too, or is refused as one that it lacks."""
+"""Every option of Slurm's commands is either implemented or explicitly rejected as unsupported."""
 
 import pytest
 
-from flurm.client.help import options_of
-from flurm.client.lacked import LACKED, LACKED_LETTERS
+from flurm.client.help import command_options
+from flurm.client.lacked import UNSUPPORTED_OPTIONS, UNSUPPORTED_SHORT_OPTIONS
 from flurm.client.options import UsageError, parse
 
 
-@pytest.mark.parametrize(("name", "word"), [("srun", "--threads=4"), ("sbatch", "--segment"), ("sbcast", "--exclude")])
-def test_one_that_is_lacked_is_no_slip_and_no_beginning_of_another(name, word):
-    with pytest.raises(UsageError, match=f"'{word.partition('=')[0]}' is not supported by FLURM's {name}"):
-        parse(name, options_of(name), [word])
+@pytest.mark.parametrize(("name", "arg"), [("srun", "--threads=4"), ("sbatch", "--segment"), ("sbcast", "--exclude")])
+def test_unsupported_long_option_is_not_treated_as_typo_or_abbreviation(name, arg):
+    with pytest.raises(UsageError, match=f"'{arg.partition('=')[0]}' is not supported by FLURM's {name}"):
+        parse(name, command_options(name), [arg])
 
 
-@pytest.mark.parametrize(("name", "word"), [("srun", "-lT4"), ("srun", "-Z"), ("sbcast", "-w")])
-def test_nor_is_its_letter(name, word):
+@pytest.mark.parametrize(("name", "arg"), [("srun", "-lT4"), ("srun", "-Z"), ("sbcast", "-w")])
+def test_unsupported_short_option_is_reported(name, arg):
     with pytest.raises(UsageError, match=f"option '-[TZw]' is not supported by FLURM's {name}"):
-        parse(name, options_of(name), [word])
+        parse(name, command_options(name), [arg])
 
 
-@pytest.mark.parametrize("name", LACKED)
-def test_none_is_called_lacked_that_is_there(name):
-    assert {long for each in options_of(name) for long in each.longs}.isdisjoint(LACKED[name])
-    assert {each.short for each in options_of(name)}.isdisjoint(LACKED_LETTERS.get(name, ""))
+@pytest.mark.parametrize("name", UNSUPPORTED_OPTIONS)
+def test_no_implemented_option_is_listed_as_unsupported(name):
+    assert {long for option in command_options(name) for long in option.longs}.isdisjoint(UNSUPPORTED_OPTIONS[name])
+    assert {option.short for option in command_options(name)}.isdisjoint(UNSUPPORTED_SHORT_OPTIONS.get(name, ""))

@@ -1,10 +1,10 @@
-"""A node daemon that is being started again refuses connections for a moment."""
+"""Retries while a restarting node daemon briefly refuses connections."""
 
 from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.errors import Refused
+from flurm.client.errors import RpcError
 from flurm.client.steps import nodes
 from flurm.net import rpc
 from protocol import messages as wire
@@ -12,17 +12,17 @@ from protocol.constants import MessageType
 
 
 @pytest.mark.parametrize(
-    ("msg_type", "failure", "timeout_s", "gets_through"),
+    ("msg_type", "failure", "timeout_s", "succeeds"),
     [
-        (MessageType.REQUEST_LAUNCH_TASKS, rpc.NobodyListens, 60, True),
-        (MessageType.REQUEST_FILE_BCAST, rpc.NobodyListens, 60, True),
-        (MessageType.REQUEST_LAUNCH_TASKS, rpc.NobodyListens, -1, False),
-        (MessageType.REQUEST_LAUNCH_TASKS, rpc.NoAnswer, 60, False),
-        (MessageType.REQUEST_SIGNAL_TASKS, rpc.NobodyListens, 60, False),
+        (MessageType.REQUEST_LAUNCH_TASKS, rpc.PortClosedError, 60, True),
+        (MessageType.REQUEST_FILE_BCAST, rpc.PortClosedError, 60, True),
+        (MessageType.REQUEST_LAUNCH_TASKS, rpc.PortClosedError, -1, False),
+        (MessageType.REQUEST_LAUNCH_TASKS, rpc.NoResponseError, 60, False),
+        (MessageType.REQUEST_SIGNAL_TASKS, rpc.PortClosedError, 60, False),
     ],
     ids=["a launch", "a file", "not for ever", "not what may have arrived", "no signal"],
 )
-def test_what_a_job_needs_is_sent_again(monkeypatch, msg_type, failure, timeout_s, gets_through):
+def test_launch_and_bcast_are_retried_after_connection_refused(monkeypatch, msg_type, failure, timeout_s, succeeds):
     failures = [failure()]
 
     def call(*_, **__):
@@ -31,7 +31,7 @@ def test_what_a_job_needs_is_sent_again(monkeypatch, msg_type, failure, timeout_
         return SimpleNamespace(body=wire.ReturnCode(0))
 
     monkeypatch.setattr(rpc, "call", call)
-    monkeypatch.setattr(nodes, "address_of", lambda *_, **__: ("n1", 1))
-    monkeypatch.setattr(nodes.Nodes, "version", nodes.NEWEST)
-    asked = nodes.Nodes(SimpleNamespace(timeout_s=timeout_s, signer=None, check_server=None), ["n1"])
-    assert isinstance(asked.ask("n1", msg_type, wire.ReturnCode(0), 3600), Refused) is not gets_through
+    monkeypatch.setattr(nodes, "resolve_node_address", lambda *_, **__: ("n1", 1))
+    monkeypatch.setattr(nodes.NodeClient, "version", nodes.MAX_VERSION)
+    client = nodes.NodeClient(SimpleNamespace(timeout_s=timeout_s, signer=None, check_server=None), ["n1"])
+    assert isinstance(client.request("n1", msg_type, wire.ReturnCode(0), 3600), RpcError) is not succeeds

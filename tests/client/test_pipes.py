@@ -1,4 +1,4 @@
-"""Pipes that somebody who shares them sets not to block, before a command starts or while it runs."""
+"""Standard streams that another process makes non-blocking, before or while a command runs."""
 
 import os
 import subprocess
@@ -16,32 +16,33 @@ WRITERS = {
 }
 
 
-def program_that(does: str) -> str:
+def make_program(expression: str) -> str:
+    """Return Python source that evaluates `expression` with a FLURM command's stream handling."""
     imports = "import os, sys; from flurm.streams import to_the_end; "
-    imports += "from flurm.client.steps.voice import Voice; " * ("Voice" in does)
-    imports += "from flurm.cli.daemons.logs import StandardError; " * ("StandardError" in does)
-    return f"{imports}sys.exit(to_the_end(lambda: {does}))"
+    imports += "from flurm.client.steps.voice import Voice; " * ("Voice" in expression)
+    imports += "from flurm.cli.daemons.logs import StandardError; " * ("StandardError" in expression)
+    return f"{imports}sys.exit(to_the_end(lambda: {expression}))"
 
 
 @pytest.mark.parametrize(("writer", "flag"), [*((each, "-E") for each in WRITERS), ("print", "-u"), ("bytes", "-u")])
 def test_no_output_is_lost(writer, flag):
-    program = program_that(f"os.set_blocking(1, False) or {WRITERS[writer]}")
-    done = subprocess.run(
+    program = make_program(f"os.set_blocking(1, False) or {WRITERS[writer]}")
+    result = subprocess.run(
         [sys.executable, flag, "-c", program], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
     )
-    assert (len(done.stdout), done.returncode) == (10_000_000, 0)
+    assert (len(result.stdout), result.returncode) == (10_000_000, 0)
 
 
-def test_a_pause_in_the_input_is_not_its_end():
-    reading, writing = os.pipe()
-    os.set_blocking(reading, False)
-    os.write(writing, b"#!/bin/sh\r\n")
-    program = program_that("print(repr(sys.stdin.read(5) + str(print(flush=True) or sys.stdin.read())))")
-    with subprocess.Popen([sys.executable, "-c", program], stdin=reading, stdout=subprocess.PIPE, text=True) as reader:
+def test_pause_in_input_is_not_treated_as_eof():
+    read_fd, write_fd = os.pipe()
+    os.set_blocking(read_fd, False)
+    os.write(write_fd, b"#!/bin/sh\r\n")
+    program = make_program("print(repr(sys.stdin.read(5) + str(print(flush=True) or sys.stdin.read())))")
+    with subprocess.Popen([sys.executable, "-c", program], stdin=read_fd, stdout=subprocess.PIPE, text=True) as reader:
         reader.stdout.readline()
         while Path(f"/proc/{reader.pid}/stat").read_text().rpartition(") ")[2][0] not in "SZ":
             time.sleep(0.01)
-        os.write(writing, b"true\n")
-        os.close(writing)
-        os.close(reading)
+        os.write(write_fd, b"true\n")
+        os.close(write_fd)
+        os.close(read_fd)
         assert reader.stdout.read() == repr("#!/bin/sh\r\ntrue\n") + "\n"

@@ -1,4 +1,4 @@
-"""What programs that call FLURM's own commands count on."""
+"""Behaviour that third-party tools calling FLURM's commands rely on."""
 
 from __future__ import annotations
 
@@ -11,34 +11,36 @@ import pytest
 from flurm.cli import main as cli
 from flurm.client.accounting import table
 from flurm.client.sacct import command as sacct
-from flurm.client.sacct.fields import COLUMNS, NEWER, job_name
+from flurm.client.sacct.fields import COLUMNS, NEWER_COLUMNS, format_job_id
 from flurm.rest import versions
-from flurm.rest.scene import Scene
-from flurm.rest.tables.history import PAST_JOB
+from flurm.rest.scene import RequestContext
+from flurm.rest.tables.history import ACCOUNTING_JOB
 from protocol.constants import NO_VAL
 from protocol.messages import DbJob, DbStep, StepId
 
 
 @pytest.mark.parametrize(
-    ("command", "status", "with_plugins", "at_once"),
+    ("command", "status", "with_plugins", "exits_immediately"),
     [("sbatch", 0, False, True), ("sbatch", 1, False, False), ("sbatch", 0, True, False), ("srun", 0, False, False)],
 )
-def test_sbatch_has_ended_before_its_job_begins(monkeypatch, command, status, with_plugins, at_once):
-    ends: list[int] = []
-    monkeypatch.setattr(os, "_exit", ends.append)
+def test_successful_sbatch_without_plugins_exits_immediately(
+    monkeypatch, command, status, with_plugins, exits_immediately
+):
+    exit_codes: list[int] = []
+    monkeypatch.setattr(os, "_exit", exit_codes.append)
     monkeypatch.setattr(sys, "argv", ["flurm", command])
     monkeypatch.setattr(cli, "_dispatch", lambda _: status)
-    for of_the_process in ("speak_utf8", "spare_the_collector"):
-        monkeypatch.setattr(cli, of_the_process, lambda: None)
+    for setup_function in ("ensure_utf8_mode", "tune_gc"):
+        monkeypatch.setattr(cli, setup_function, lambda: None)
     monkeypatch.setitem(sys.modules, "flurm.client.spank", SimpleNamespace())
     if not with_plugins:
         del sys.modules["flurm.client.spank"]
-    assert cli.main([command]) == status and not ends
+    assert cli.main([command]) == status and not exit_codes
     assert cli.main() == status
-    assert ends == ([0] if at_once else [])
+    assert exit_codes == ([0] if exits_immediately else [])
 
 
-def test_of_the_jobs_of_one_second_sacct_lists_arrays_last():
+def test_sacct_lists_arrays_last_among_jobs_submitted_in_same_second():
     jobs = [
         DbJob(jobid=number, submit=submit, array_job_id=array, array_task_id=task)
         for number, submit, array, task in (
@@ -49,30 +51,30 @@ def test_of_the_jobs_of_one_second_sacct_lists_arrays_last():
             (3, 8, 2, 0),
         )
     ]
-    assert [job_name(job) for job in sorted(jobs, key=sacct.place_in_list)] == ["4", "5", "2_0", "2_1", "6"]
+    assert [format_job_id(job) for job in sorted(jobs, key=sacct.job_sort_key)] == ["4", "5", "2_0", "2_1", "6"]
 
 
-def test_sacct_has_newer_columns_by_name_and_keeps_all_and_short_names_as_they_were():
+def test_newer_sacct_columns_do_not_change_all_or_abbreviations():
     job = DbJob(jobid=7, eligible=10, start=70, req_cpus=2, restart_cnt=1, std_out="o.%j", licenses="solver:1")
-    columns = table.chosen("planned,PlannedCPURAW,restarts,stdout,licenses,st,p", COLUMNS, NEWER)
+    columns = table.select_columns("planned,PlannedCPURAW,restarts,stdout,licenses,st,p", COLUMNS, NEWER_COLUMNS)
     line = SimpleNamespace(job=job, it=job, step=None)
-    assert [str(each.value(line)) for each in columns[:5]] == ["00:01:00", "120", "1", "o.%j", "solver:1"]
-    assert [each.title for each in columns[5:]] == ["Start", "Partition"]
-    assert table.chosen("all", COLUMNS, NEWER) == COLUMNS
+    assert [str(column.value(line)) for column in columns[:5]] == ["00:01:00", "120", "1", "o.%j", "solver:1"]
+    assert [column.title for column in columns[5:]] == ["Start", "Partition"]
+    assert table.select_columns("all", COLUMNS, NEWER_COLUMNS) == COLUMNS
 
 
-def test_sacct_gives_a_job_the_cpu_time_of_its_steps_in_documents_too():
-    used = {"user_cpu_sec": 1, "user_cpu_usec": 600_000, "sys_cpu_usec": 7, "tot_cpu_sec": 1, "tot_cpu_usec": 600_007}
-    steps = [DbStep(step_id=StepId(0, 7, number, NO_VAL), nodes="n1", **used) for number in range(2)]
-    keeper = SimpleNamespace(cluster="c", items=lambda *_: [DbJob(jobid=7, steps=steps)])
-    (job,) = sacct._jobs({"jobs": "7"}, keeper)
-    times = PAST_JOB.write(job, Scene(versions.NEWEST, lambda *_: []))["time"]
-    found = [tuple(times[kind].values()) for kind in ("user", "system", "total")]
-    assert found == [(3, 200_000), (0, 14), (3, 200_014)]
+def test_sacct_json_sums_step_cpu_time_into_job():
+    usage = {"user_cpu_sec": 1, "user_cpu_usec": 600_000, "sys_cpu_usec": 7, "tot_cpu_sec": 1, "tot_cpu_usec": 600_007}
+    steps = [DbStep(step_id=StepId(0, 7, number, NO_VAL), nodes="n1", **usage) for number in range(2)]
+    accounting = SimpleNamespace(cluster="c", fetch_items=lambda *_: [DbJob(jobid=7, steps=steps)])
+    (job,) = sacct._fetch_jobs({"jobs": "7"}, accounting)
+    times = ACCOUNTING_JOB.write(job, RequestContext(versions.NEWEST, lambda *_: []))["time"]
+    cpu_times = [tuple(times[kind].values()) for kind in ("user", "system", "total")]
+    assert cpu_times == [(3, 200_000), (0, 14), (3, 200_014)]
 
 
-@pytest.mark.parametrize(("given", "line"), [({}, "a|b"), ({"delimiter": "^|^"}, "a^|^b"), ({"delimiter": ""}, "ab")])
-def test_columns_are_joined_by_the_delimiter_even_by_an_empty_one(capsys, given, line):
-    columns = [each._replace(title=title) for each, title in zip(COLUMNS, "ab", strict=False)]
-    table.show(columns, [], {"parsable2": None, **given})
+@pytest.mark.parametrize(("options", "line"), [({}, "a|b"), ({"delimiter": "^|^"}, "a^|^b"), ({"delimiter": ""}, "ab")])
+def test_columns_are_joined_by_delimiter_even_if_empty(capsys, options, line):
+    columns = [column._replace(title=title) for column, title in zip(COLUMNS, "ab", strict=False)]
+    table.print_table(columns, [], {"parsable2": None, **options})
     assert capsys.readouterr().out == f"{line}\n"

@@ -19,19 +19,19 @@ from flurm.client.sreport import command as sreport
         ("oneliner\nshow\nexit\nshutdown\n", [["--oneliner", "--", "show"]]),
     ],
 )
-def test_each_line_stands_behind_the_options(monkeypatch, text, commands):
+def test_each_line_is_appended_to_command_line_options(monkeypatch, text, commands):
     monkeypatch.setattr("sys.stdin", io.StringIO(text))
-    seen = []
-    assert prompt.serve("scontrol", command.OPTIONS, ["-a"], lambda words: seen.append(words) or 0) == 0
-    assert seen == [["-a", *each] for each in commands]
+    calls = []
+    assert prompt.run_interactive("scontrol", command.OPTIONS, ["-a"], lambda args: calls.append(args) or 0) == 0
+    assert calls == [["-a", *expected] for expected in commands]
 
 
-@pytest.mark.parametrize(("line", "told"), [("nope", "invalid keyword"), ("u reason=it's", "unterminated quote")])
-def test_a_line_that_fails_decides_the_status_and_holds_up_no_other(monkeypatch, capsys, line, told):
+@pytest.mark.parametrize(("line", "message"), [("nope", "invalid keyword"), ("u reason=it's", "unterminated quote")])
+def test_failed_line_sets_exit_status_and_later_lines_still_run(monkeypatch, capsys, line, message):
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{line}\nshow hostnames n[1-2]\n"))
     assert command.run([], lambda: None) == 1
     out, err = capsys.readouterr()
-    assert out == f"scontrol: {line}\nscontrol: show hostnames n[1-2]\nn1\nn2\nscontrol: \n" and told in err
+    assert out == f"scontrol: {line}\nscontrol: show hostnames n[1-2]\nn1\nn2\nscontrol: \n" and message in err
 
 
 @pytest.mark.parametrize(
@@ -46,39 +46,41 @@ def test_a_line_that_fails_decides_the_status_and_holds_up_no_other(monkeypatch,
         ("shutdown --help\nshutdown -x\nhelp shutdown\nversion\n", []),
     ],
 )
-def test_no_comment_or_option_is_taken_for_a_name(monkeypatch, text, commands):
+def test_comments_and_options_are_not_treated_as_operands(monkeypatch, text, commands):
     monkeypatch.setattr("sys.stdin", io.StringIO(text))
-    seen = []
-    prompt.serve("scontrol", command.OPTIONS, [], lambda words: seen.append(words) or 0)
-    assert seen == commands
+    calls = []
+    prompt.run_interactive("scontrol", command.OPTIONS, [], lambda args: calls.append(args) or 0)
+    assert calls == commands
 
 
-def test_all_takes_a_hide_back(monkeypatch):
+def test_all_overrides_earlier_hide(monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("hide\nall\nshow job\nhide\nshow job\n"))
-    seen = []
-    monkeypatch.setattr(command, "_dispatch", lambda name, words, settings, _: seen.append(settings.all) or 0)
+    calls = []
+    monkeypatch.setattr(command, "_dispatch", lambda name, args, settings, _: calls.append(settings.all) or 0)
     command.run([], lambda: None)
-    assert seen == [True, False]
+    assert calls == [True, False]
 
 
-@pytest.mark.parametrize("asked", ["help", "--help"])
+@pytest.mark.parametrize("arg", ["help", "--help"])
 @pytest.mark.parametrize(
-    ("program", "word"), [("scontrol", "requeue"), ("sacctmgr", "runaway"), ("sreport", "TopUsage")]
+    ("program", "expected"), [("scontrol", "requeue"), ("sacctmgr", "runaway"), ("sreport", "TopUsage")]
 )
-def test_help_names_the_commands(capsys, program, word, asked):
-    assert main.run(program, [asked]) == 0 and word in capsys.readouterr().out
+def test_help_lists_subcommands(capsys, program, expected, arg):
+    assert main.run(program, [arg]) == 0 and expected in capsys.readouterr().out
 
 
-def test_lines_behind_cluster_go_to_that_cluster_and_never_home(monkeypatch):
+def test_cluster_command_redirects_following_lines(monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("cluster far\nshow hostnames a\nCluster near\nshow hostnames a\n"))
-    asked = []
-    monkeypatch.setattr(command.clusters, "one", lambda _, named, home: asked.append(named.get("clusters")))
+    targets = []
+    monkeypatch.setattr(
+        command.clusters, "single_cluster", lambda _, options, local: targets.append(options.get("clusters"))
+    )
     assert command.run([], lambda: None) == 0
-    assert asked == [None, "far", "near"]
+    assert targets == [None, "far", "near"]
 
 
 @pytest.mark.parametrize("line", ["cluster", "cluster far near"])
-def test_nothing_is_done_behind_a_cluster_that_is_not_understood(monkeypatch, capsys, line):
+def test_malformed_cluster_command_aborts_session(monkeypatch, capsys, line):
     monkeypatch.setattr("sys.stdin", io.StringIO(f"{line}\nshow hostnames n[1-2]\n"))
     with pytest.raises(CommandError, match="`cluster` requires exactly one value"):
         command.run([], lambda: None)
@@ -87,10 +89,10 @@ def test_nothing_is_done_behind_a_cluster_that_is_not_understood(monkeypatch, ca
 
 def test_time_sets_the_unit_of_the_reports_that_follow(monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("time percent\ncluster utilization\n"))
-    seen, run = [], sreport.run
-    monkeypatch.setattr(sreport, "run", lambda line, _: seen.append(line) or 0)
+    calls, run = [], sreport.run
+    monkeypatch.setattr(sreport, "run", lambda line, _: calls.append(line) or 0)
     assert run([], lambda: None) == 0
-    assert seen == [["-t", "percent", "--", "cluster", "utilization"]]
+    assert calls == [["-t", "percent", "--", "cluster", "utilization"]]
 
 
 @pytest.mark.parametrize(
@@ -102,14 +104,14 @@ def test_time_sets_the_unit_of_the_reports_that_follow(monkeypatch):
         ("sreport", "loc\njob\ne\nuser", [["--local", "--", "job"]]),
     ],
 )
-def test_a_word_that_stands_alone_may_be_shortened(monkeypatch, program, text, commands):
+def test_standalone_keywords_can_be_abbreviated(monkeypatch, program, text, commands):
     monkeypatch.setattr("sys.stdin", io.StringIO(text))
-    seen = []
-    assert prompt.serve(program, main.options_of(program), [], lambda line: seen.append(line) or 0) == 0
-    assert seen == commands
+    calls = []
+    assert prompt.run_interactive(program, main.command_options(program), [], lambda line: calls.append(line) or 0) == 0
+    assert calls == commands
 
 
 @pytest.mark.parametrize("program", ["scontrol", "sacctmgr", "sreport"])
-@pytest.mark.parametrize(("word", "said"), [("he", "Usage: "), ("vers", main.VERSION_TEXT)])
-def test_so_may_help_and_version(capsys, program, word, said):
-    assert main.run(program, [word]) == 0 and capsys.readouterr().out.startswith(said)
+@pytest.mark.parametrize(("arg", "prefix"), [("he", "Usage: "), ("vers", main.VERSION_TEXT)])
+def test_help_and_version_can_be_abbreviated(capsys, program, arg, prefix):
+    assert main.run(program, [arg]) == 0 and capsys.readouterr().out.startswith(prefix)

@@ -1,4 +1,4 @@
-"""What Slurm's commands printed for a controller's answers, FLURM's print for the same answers, to the character."""
+"""Given the same recorded controller responses, FLURM's commands print exactly what Slurm's printed."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ import pytest
 
 from flurm.bridge import users
 from flurm.client import texts
-from flurm.client.steps.nodes import Nodes
-from tests.client.recorded import USERS, PlayedBack, Recording, recordings
+from flurm.client.steps.nodes import NodeClient
+from tests.client.recorded import USERS, Recording, ReplayController, load_recordings
 
 
 @pytest.fixture(autouse=True)
-def the_recorded_machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its users, its time zone, and none of our caller's settings."""
+def recording_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reproduce the users and time zone of the recording host, and clear the caller's format variables."""
     for name in ("SLURM_TIME_FORMAT", "SQUEUE_FORMAT", "SQUEUE_SORT", "SINFO_FORMAT", "SLURM_BITSTR_LEN"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("TZ", "UTC")
@@ -36,7 +36,7 @@ def the_recorded_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pwd, "getpwuid", by_uid)
     monkeypatch.setattr(pwd, "getpwnam", lambda name: by_uid(uids[name]))
     monkeypatch.setattr(grp, "getgrgid", by_gid)
-    monkeypatch.setattr(users, "_kept", {})
+    monkeypatch.setattr(users, "_cache", {})
     texts.user_name.cache_clear()
     texts.group_name.cache_clear()
     yield
@@ -44,29 +44,36 @@ def the_recorded_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     texts.group_name.cache_clear()
 
 
-def comparable(text: str) -> str:
-    """Slurm's sdiag has equal counts in no order; its sstat writes a task's number as a time, and a byte as 1.00M; its
-    scontrol compares the hashes of configurations."""
+def normalise_output(text: str) -> str:
+    """Remove the known quirks of Slurm's output.
+
+    sdiag lists equal counts in arbitrary order. sstat formats a task ID as a time and one byte as 1.00M. scontrol
+    compares configuration hashes.
+    """
     text = re.sub(r"HASH_VAL .*\n", "", text)
-    equals = itertools.groupby(text.splitlines(keepends=True), lambda line: re.findall(r" count:\d+", line) or line)
-    text = "".join(line for _, lines in equals for line in sorted(lines))
+    groups = itertools.groupby(text.splitlines(keepends=True), lambda line: re.findall(r" count:\d+", line) or line)
+    text = "".join(line for _, lines in groups for line in sorted(lines))
     return re.sub(r" *cpu=(00:00:00|0),fs/d\S*", "", text).replace(" 1.00M ", "     1 ")
 
 
 @functools.cache
-def configuration():
-    """The answer that FLURM's commands ask for where Slurm's read their slurm.conf."""
-    return next(each for each in recordings() if list(each.argv) == ["scontrol", "show", "config"]).bodies()
+def config_responses():
+    """Return the recorded configuration, which FLURM's commands request where Slurm's read slurm.conf."""
+    return next(
+        recording for recording in load_recordings() if list(recording.argv) == ["scontrol", "show", "config"]
+    ).bodies()
 
 
-@pytest.mark.parametrize("recording", recordings(), ids=lambda recording: "_".join(recording.argv))
-def test_the_same_answers_give_the_same_text(
+@pytest.mark.parametrize("recording", load_recordings(), ids=lambda recording: "_".join(recording.argv))
+def test_output_matches_recording(
     recording: Recording, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(time, "time", lambda: float(recording.now_s))
-    controller = PlayedBack(configuration() | recording.bodies(), ["ctl1", "ctl2"])
-    monkeypatch.setattr(Nodes, "ask", lambda self, node, msg_type, record, timeout_s: controller.ask(msg_type, record))
-    name, *words = recording.argv
-    status = import_module(f"flurm.client.{name}.command").run(words, lambda: controller)
-    assert comparable(capsys.readouterr().out) == comparable(recording.stdout)
+    controller = ReplayController(config_responses() | recording.bodies(), ["ctl1", "ctl2"])
+    monkeypatch.setattr(
+        NodeClient, "request", lambda self, node, msg_type, record, timeout_s: controller.request(msg_type, record)
+    )
+    name, *args = recording.argv
+    status = import_module(f"flurm.client.{name}.command").run(args, lambda: controller)
+    assert normalise_output(capsys.readouterr().out) == normalise_output(recording.stdout)
     assert status == 0

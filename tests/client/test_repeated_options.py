@@ -1,4 +1,4 @@
-"""Of an option that is given twice the last counts, but for those that add up in Slurm."""
+"""The last occurrence of a repeated option wins, except for options that accumulate in Slurm."""
 
 import pwd
 from types import SimpleNamespace
@@ -9,46 +9,52 @@ from starlette.datastructures import ImmutableMultiDict
 from flurm.client import submitting
 from flurm.client.salloc import command as salloc
 from flurm.client.sbatch.request import Script
-from flurm.client.scrontab.table import jobs_of
-from flurm.client.srun.options import in_force
-from flurm.client.steps.voice import Voice
+from flurm.client.scrontab.table import parse_crontab
+from flurm.client.srun.options import effective_options
+from flurm.client.steps.voice import CommandLog
 from flurm.web.pages import submit
 from protocol.constants import MailFlag, MemBind
-from tests.client.test_habits import submitted
+from tests.client.test_habits import run_sbatch
 
 BEGIN, END, FAIL = MailFlag.JOB_BEGIN, MailFlag.JOB_END, MailFlag.JOB_FAIL
 SCRIPT = "#!/bin/sh\n#SBATCH --mail-type=begin\n#SBATCH --mail-type=end\ntrue\n"
-TYPED = [("mail_type", "fail"), ("mail_type", "requeue")]
-FOUR = BEGIN | END | FAIL | MailFlag.JOB_REQUEUE
+MAIL_OPTIONS = [("mail_type", "fail"), ("mail_type", "requeue")]
+COMBINED_FLAGS = BEGIN | END | FAIL | MailFlag.JOB_REQUEUE
 
 
 @pytest.mark.parametrize(
-    ("typed", "kinds"),
-    [("", BEGIN | END), ("fail requeue", FOUR), ("None", 0), ("fail none", 0), ("none fail", BEGIN | END | FAIL)],
+    ("args", "expected"),
+    [
+        ("", BEGIN | END),
+        ("fail requeue", COMBINED_FLAGS),
+        ("None", 0),
+        ("fail none", 0),
+        ("none fail", BEGIN | END | FAIL),
+    ],
 )
-def test_kinds_of_mail_add_up_unless_none_comes_last(tmp_path, typed, kinds):
+def test_mail_types_accumulate_unless_none_is_last(tmp_path, args, expected):
     (tmp_path / "job").write_text(SCRIPT)
-    assert submitted(*(f"--mail-type={each}" for each in typed.split()), f"{tmp_path}/job").mail_type == kinds
+    assert run_sbatch(*(f"--mail-type={item}" for item in args.split()), f"{tmp_path}/job").mail_type == expected
 
 
-def test_they_add_up_for_srun_and_salloc():
-    assert in_force(TYPED, {})["mail_type"] == "fail,requeue"
-    assert salloc._options_by_part([TYPED], Voice("salloc"))[0]["mail_type"] == "fail,requeue"
+def test_mail_types_accumulate_in_srun_and_salloc():
+    assert effective_options(MAIL_OPTIONS, {})["mail_type"] == "fail,requeue"
+    assert salloc._resolve_component_options([MAIL_OPTIONS], CommandLog("salloc"))[0]["mail_type"] == "fail,requeue"
 
 
-def test_they_add_up_in_a_crontab():
-    (job,) = jobs_of("#SCRON --mail-type=begin\n#SCRON --mail-type=fail\n@daily true\n", "/")
+def test_mail_types_accumulate_in_scrontab():
+    (job,) = parse_crontab("#SCRON --mail-type=begin\n#SCRON --mail-type=fail\n@daily true\n", "/")
     assert job.mail_type == BEGIN | FAIL
 
 
-def test_they_add_up_for_python_and_on_the_page():
-    assert submitting.described(Script(SCRIPT, "job", []), TYPED, "", None).mail_type == FOUR
-    asker = SimpleNamespace(uid=pwd.getpwall()[0].pw_uid, gid=1)
-    assert submit.described(ImmutableMultiDict(script=SCRIPT), asker, 0).mail_type == BEGIN | END
+def test_mail_types_accumulate_in_python_api_and_web_ui():
+    assert submitting.build_submission(Script(SCRIPT, "job", []), MAIL_OPTIONS, "", None).mail_type == COMBINED_FLAGS
+    user = SimpleNamespace(uid=pwd.getpwall()[0].pw_uid, gid=1)
+    assert submit.job_from_form(ImmutableMultiDict(script=SCRIPT), user, 0).mail_type == BEGIN | END
 
 
 @pytest.mark.parametrize(
-    ("typed", "kind"),
+    ("args", "expected"),
     [
         ("local verbose", MemBind.LOCAL | MemBind.VERBOSE),
         ("verbose local", MemBind.LOCAL | MemBind.VERBOSE),
@@ -56,12 +62,12 @@ def test_they_add_up_for_python_and_on_the_page():
         ("local none", MemBind.NONE),
     ],
 )
-def test_asking_to_be_told_of_a_binding_of_memory_does_not_undo_it(typed, kind):
-    assert submitted(*(f"--mem-bind={each}" for each in typed.split()), "--wrap=true").mem_bind_type == kind
+def test_mem_bind_verbose_does_not_reset_binding(args, expected):
+    assert run_sbatch(*(f"--mem-bind={item}" for item in args.split()), "--wrap=true").mem_bind_type == expected
 
 
 @pytest.mark.parametrize(
-    ("written", "variable", "field", "value"),
+    ("directives", "variable", "field", "value"),
     [
         ("--requeue --no-requeue", "", "requeue", 0),
         ("--exclusive -s", "", "shared", 1),
@@ -72,15 +78,17 @@ def test_asking_to_be_told_of_a_binding_of_memory_does_not_undo_it(typed, kind):
         ("--mem=50", "SBATCH_MEM_PER_NODE", "pn_min_memory", 1),
     ],
 )
-def test_of_rivals_in_script_and_variables_slurms_choice_counts(tmp_path, monkeypatch, written, variable, field, value):
-    (tmp_path / "job").write_text(f"#!/bin/sh\n#SBATCH {written}\ntrue\n")
+def test_conflicts_between_directives_and_environment_resolve_as_in_slurm(
+    tmp_path, monkeypatch, directives, variable, field, value
+):
+    (tmp_path / "job").write_text(f"#!/bin/sh\n#SBATCH {directives}\ntrue\n")
     if variable:
         monkeypatch.setenv(variable, "1")
-    assert getattr(submitted(f"{tmp_path}/job"), field) == value
+    assert getattr(run_sbatch(f"{tmp_path}/job"), field) == value
 
 
 @pytest.mark.parametrize(
-    ("written", "typed", "sent"),
+    ("directives", "args", "sent"),
     [
         ("-F nodes", "-wn1", {"req_nodes": "n1"}),
         ("-w n1", "-Fnodes", {"req_nodes": "n3"}),
@@ -90,9 +98,9 @@ def test_of_rivals_in_script_and_variables_slurms_choice_counts(tmp_path, monkey
         ("--gpus-per-node=2", "--gres=gpu:1", {"tres_per_node": "gres:gpu:2,gres:gpu:1"}),
     ],
 )
-def test_what_is_typed_counts_before_what_a_script_says_in_other_words(tmp_path, monkeypatch, written, typed, sent):
+def test_command_line_overrides_equivalent_directive(tmp_path, monkeypatch, directives, args, sent):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "nodes").write_text("n3\n")
-    (tmp_path / "job").write_text(f"#!/bin/sh\n#SBATCH {written}\ntrue\n")
-    job = submitted(typed, "job")
+    (tmp_path / "job").write_text(f"#!/bin/sh\n#SBATCH {directives}\ntrue\n")
+    job = run_sbatch(args, "job")
     assert {field: getattr(job, field) for field in sent} == sent

@@ -1,37 +1,44 @@
-"""What sacctmgr asks of the keeper of accounts himself."""
+"""sacctmgr commands that address the accounting daemon itself: statistics and shutdown."""
 
 import json
 import re
 
 import pytest
 
-from tests.accounting.office import Cast, Office, why_not
+from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.thorough import thorough_only
 
 
-def forms(text):
+def line_templates(text):
+    """Return the set of output lines without numbers, dates and the lines about STATS RPCs."""
     return {re.sub(r"\w{3} \w{3} .*|\d+ *", "", line) for line in text.splitlines() if "STATS" not in line}
 
 
 @thorough_only
 @pytest.mark.slurm
 @pytest.mark.parametrize(
-    ("cast", "release"),
-    [(Cast("flurmdbd"), "22.05"), (Cast("slurmdbd", "mariadb"), "22.05"), (Cast("slurmdbd", "mariadb"), "26.05")],
+    ("daemons", "release"),
+    [
+        (Deployment("flurmdbd"), "22.05"),
+        (Deployment("slurmdbd", "mariadb"), "22.05"),
+        (Deployment("slurmdbd", "mariadb"), "26.05"),
+    ],
     ids=str,
 )
-def test_statistics_are_shown_as_by_slurms_and_cleared_and_the_daemon_is_ended(cast, release):
-    if reason := why_not(release):
+def test_show_stats_matches_slurm_and_clear_and_shutdown_work(daemons, release):
+    if reason := accounting_skip_reason(release):
         pytest.skip(reason)
-    with Office(cast, release) as office:
+    with AccountingSandbox(daemons, release) as cluster:
 
-        def own(words):
-            return office.does(f"flurm sacctmgr {words}", host=True)
+        def flurm_sacctmgr(args):
+            return cluster.check_output(f"flurm sacctmgr {args}", host=True)
 
-        office.does("sacctmgr -i rollup 2024-01-31 2024-02-02")
-        assert forms(own("show stats ave_time")) == forms(office.does("sacctmgr show stats"))
-        assert json.loads(own("--json show stats"))["statistics"]["RPCs"]
-        assert "DBD_ADD_CLUSTERS" not in own("clear stats") + own("sh stats")
-        assert office.tries("flurm sacctmgr -i shut", host=True).exit
-        own("-i shutdown")
-        office.until("! sacctmgr list tres")
+        cluster.check_output("sacctmgr -i rollup 2024-01-31 2024-02-02")
+        assert line_templates(flurm_sacctmgr("show stats ave_time")) == line_templates(
+            cluster.check_output("sacctmgr show stats")
+        )
+        assert json.loads(flurm_sacctmgr("--json show stats"))["statistics"]["RPCs"]
+        assert "DBD_ADD_CLUSTERS" not in flurm_sacctmgr("clear stats") + flurm_sacctmgr("sh stats")
+        assert cluster.try_run("flurm sacctmgr -i shut", host=True).exit
+        flurm_sacctmgr("-i shutdown")
+        cluster.wait_until("! sacctmgr list tres")

@@ -1,31 +1,35 @@
-"""Shortened and bare words of sacctmgr and sreport: they mean what they do to Slurm, or are refused."""
+"""Abbreviated and bare keywords of sacctmgr and sreport have Slurm's meaning or are rejected."""
 
 from unittest.mock import Mock
 
 import pytest
 
 from flurm.client.sacctmgr import books, jobs, listing, resources, usage
-from flurm.client.sacctmgr.sentence import Sentence
+from flurm.client.sacctmgr.sentence import ParsedCommand
 from flurm.client.sreport.command import REPORTS
-from flurm.client.sreport.question import Question
+from flurm.client.sreport.question import ReportQuery
 from protocol.versions import NEWEST
 
 
 @pytest.fixture
-def asked():
+def accounting():
     return Mock(cluster="tux", version=NEWEST, tres={1: "cpu"}, **{"items.return_value": [], "id_of.return_value": 1})
 
 
-def said(line, asked):
-    verb, *words = line.split()
-    return Sentence(verb, words, asked)
+def parse_sacctmgr(line, accounting):
+    verb, *args = line.split()
+    return ParsedCommand(verb, args, accounting)
 
 
 @pytest.mark.parametrize("verb", ["add", "modify", "delete"])
-def test_c_is_no_cluster_to_change(asked, verb):
+def test_entity_c_is_ambiguous_in_modifying_commands(accounting, verb):
     with pytest.raises(ValueError, match="may be cluster or coordinator"):
-        said(f"{verb} C alice", asked)
-    assert [said(f"{verb} {word} x", asked).kind for word in ("cl", "co", "a")] == ["cluster", "coordinator", "account"]
+        parse_sacctmgr(f"{verb} C alice", accounting)
+    assert [parse_sacctmgr(f"{verb} {arg} x", accounting).kind for arg in ("cl", "co", "a")] == [
+        "cluster",
+        "coordinator",
+        "account",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -40,9 +44,9 @@ def test_c_is_no_cluster_to_change(asked, verb):
         ("cluster", "fe"),
     ],
 )
-def test_nothing_is_set_by_what_several_keys_begin_with(asked, kind, key):
+def test_ambiguous_key_prefix_is_rejected(accounting, kind, key):
     with pytest.raises(ValueError, match="is ambiguous"):
-        said(f"modify {kind} x set {key}=1", asked)
+        parse_sacctmgr(f"modify {kind} x set {key}=1", accounting)
 
 
 @pytest.mark.parametrize(
@@ -56,43 +60,43 @@ def test_nothing_is_set_by_what_several_keys_begin_with(asked, kind, key):
         ("qos", "maxtresrunminsperacct=cpu=1", "maxtresrunminspa=cpu=1"),
     ],
 )
-def test_short_keys_of_slurm_set_the_same(asked, kind, short, full):
-    one, other = (said(f"modify {kind} x set {keys}", asked) for keys in (short, full))
-    assert (one.record, one.limits) == (other.record, other.limits)
+def test_abbreviated_keys_equal_full_keys(accounting, kind, short, full):
+    from_short, from_full = (parse_sacctmgr(f"modify {kind} x set {keys}", accounting) for keys in (short, full))
+    assert (from_short.record, from_short.limits) == (from_full.record, from_full.limits)
 
 
 @pytest.mark.parametrize("key", ["c", "serv"])
-def test_a_shortened_filter_of_resources_sets_nothing(asked, key):
+def test_abbreviated_resource_filter_after_set_is_rejected(accounting, key):
     with pytest.raises(ValueError, match="must come before `set`"):
-        resources.modify(["matlab", "set", f"{key}=1"], asked)
+        resources.modify(["matlab", "set", f"{key}=1"], accounting)
 
 
 @pytest.mark.parametrize("line", ["user alice rawusage=0", "user set rawusage=0 where alice RawUsage=0"])
-def test_usage_is_not_wiped_by_a_condition(asked, line):
+def test_rawusage_as_condition_is_rejected(accounting, line):
     with pytest.raises(ValueError, match="after `set`"):
-        usage.wipes(line.split(), asked)
+        usage.plan_resets(line.split(), accounting)
 
 
 @pytest.mark.parametrize(
     ("key", "field"), [("DerivedExitString", "derived_es"), ("DerivedES", "derived_es"), ("DerivedEC", "derived_ec")]
 )
-def test_the_older_keys_of_a_job_are_taken(asked, key, field):
-    jobs.modify(["7", "set", f"{key}=3"], asked)
-    assert str(getattr(asked.ask.call_args.args[1].rec, field)) == "3"
+def test_modify_job_accepts_legacy_keys(accounting, key, field):
+    jobs.modify(["7", "set", f"{key}=3"], accounting)
+    assert str(getattr(accounting.ask.call_args.args[1].rec, field)) == "3"
 
 
-def test_a_bare_number_is_an_associations_id(asked):
-    cond = said("list assoc 7,8", asked).cond()
+def test_bare_number_is_association_id(accounting):
+    cond = parse_sacctmgr("list assoc 7,8", accounting).cond()
     assert (cond.id_list, cond.acct_list) == (["7", "8"], None)
-    assert said("list assoc lab account=9", asked).cond().acct_list == ["lab", "9"]
+    assert parse_sacctmgr("list assoc lab account=9", accounting).cond().acct_list == ["lab", "9"]
 
 
-def test_tree_is_no_federation(asked):
-    assert not said("list federation tree", asked).which
+def test_tree_is_not_parsed_as_federation_name(accounting):
+    assert not parse_sacctmgr("list federation tree", accounting).filters
 
 
 @pytest.mark.parametrize(
-    ("book", "word", "field", "value"),
+    ("entity", "arg", "field", "value"),
     [
         ("tres", "WithDeleted", "with_deleted", 1),
         ("wckey", "withd", "with_deleted", 1),
@@ -101,39 +105,46 @@ def test_tree_is_no_federation(asked):
         ("event", "all_t", "period_start", 0),
     ],
 )
-def test_a_switch_is_no_name(asked, book, word, field, value):
-    wanted = books.BOOKS[book].begin(asked)
-    setattr(wanted, field, value)
-    assert books.read(books.BOOKS[book], [word], asked)[0] == wanted
+def test_flag_is_not_parsed_as_name(accounting, entity, arg, field, value):
+    expected = books.LIST_SPECS[entity].default_cond(accounting)
+    setattr(expected, field, value)
+    assert books.parse_list_args(books.LIST_SPECS[entity], [arg], accounting)[0] == expected
 
 
-@pytest.mark.parametrize("words", [["start=2024-01-30", "all_time"], ["all_time", "start=2024-01-30"]])
-def test_all_time_takes_no_start_away(asked, words):
-    assert books.read(books.BOOKS["event"], words, asked)[0].period_start
+@pytest.mark.parametrize("args", [["start=2024-01-30", "all_time"], ["all_time", "start=2024-01-30"]])
+def test_all_time_keeps_explicit_start(accounting, args):
+    assert books.parse_list_args(books.LIST_SPECS["event"], args, accounting)[0].period_start
 
 
-def test_reservations_are_of_all_clusters_and_only_the_bare_list_begins_yesterday(asked):
-    bare, named = (books.read(books.BOOKS["reservation"], words, asked)[0] for words in ([], ["name=old"]))
+def test_reservations_span_all_clusters_with_default_start_only_if_unfiltered(accounting):
+    bare, named = (
+        books.parse_list_args(books.LIST_SPECS["reservation"], args, accounting)[0] for args in ([], ["name=old"])
+    )
     assert (bool(bare.time_start), named.time_start, bare.cluster_list, named.cluster_list) == (True, 0, None, None)
 
 
-def test_nor_is_it_that_of_a_resource(asked):
-    resources.show(["withdeleted"], asked, {})
-    cond = asked.items.call_args.args[1]
+def test_flag_is_not_parsed_as_resource_name(accounting):
+    resources.show(["withdeleted"], accounting, {})
+    cond = accounting.items.call_args.args[1]
     assert (cond.with_deleted, cond.name_list, cond.with_clusters) == (1, None, 0)
 
 
-def test_the_long_name_of_a_column_may_be_shortened(asked, capsys):
-    listing.show(said("list user format=defaulta,fair,maxtrespj,coordinator,maxsubmitj", asked), {"parsable2": None})
+def test_column_names_can_be_abbreviated(accounting, capsys):
+    listing.show(
+        parse_sacctmgr("list user format=defaulta,fair,maxtrespj,coordinator,maxsubmitj", accounting),
+        {"parsable2": None},
+    )
     assert capsys.readouterr().out == "Def Acct|Share|MaxTRES|Coord Accounts|MaxSubmit\n"
 
 
 @pytest.mark.parametrize("report", ["UserUtilizationByWCKey", "WCKeyUtilizationByUser"])
-def test_a_bare_word_of_a_report_on_wckeys_is_a_wckey(asked, report):
-    question = Question(asked, {}, ["red", "withdeleted", "u=alice"], REPORTS["cluster"][report].words.split(), None)
-    assert (question.listed("wckeys"), question.listed("users")) == (["red"], ["alice"])
+def test_bare_argument_of_wckey_report_is_a_wckey(accounting, report):
+    query = ReportQuery(
+        accounting, {}, ["red", "withdeleted", "u=alice"], REPORTS["cluster"][report].keywords.split(), None
+    )
+    assert (query.get_list("wckeys"), query.get_list("users")) == (["red"], ["alice"])
 
 
-def test_all_is_no_user_of_a_report(asked):
-    question = Question(asked, {}, ["all"], REPORTS["user"]["TopUsage"].words.split(), None)
-    assert (question.clusters, question.listed("users")) == (None, None)
+def test_all_is_not_parsed_as_user_in_report(accounting):
+    query = ReportQuery(accounting, {}, ["all"], REPORTS["user"]["TopUsage"].keywords.split(), None)
+    assert (query.clusters, query.get_list("users")) == (None, None)

@@ -1,22 +1,22 @@
-"""What the controller says about a refusal reaches who has typed the command."""
+"""scontrol prints the controller's explanation when a request is rejected."""
 
 import pytest
 
-from flurm.client.errors import CommandError, Refused
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.scontrol import entities
 from protocol.errno import Errno
 
 
-class Refusing:
+class RejectingController:
     def __init__(self, text):
         self.text = text
 
-    def ask(self, *request):
-        raise Refused(Errno.ESLURM_ACCESS_DENIED, self.text)
+    def request(self, *request):
+        raise RpcError(Errno.ESLURM_ACCESS_DENIED, self.text)
 
 
 @pytest.mark.parametrize(
-    ("verb", "words"),
+    ("verb", "args"),
     [
         (entities.update, "nodename=n1 state=resume"),
         (entities.update, "partition=p maxtime=1"),
@@ -26,10 +26,10 @@ class Refusing:
         (entities.delete, "reservation=r"),
     ],
 )
-def test_the_controllers_own_words_come_before_the_usual_ones(verb, words):
-    def said(text):
+def test_controller_message_precedes_standard_error(verb, args):
+    def error_message(text):
         with pytest.raises(CommandError) as refusal:
-            verb(words.split(), lambda: Refusing(text))
+            verb(args.split(), lambda: RejectingController(text))
         return str(refusal.value)
 
-    assert said("this is why") == f"scontrol: error: this is why\n{said(None)}"
+    assert error_message("this is why") == f"scontrol: error: this is why\n{error_message(None)}"

@@ -1,18 +1,18 @@
-"""Keys that may be shortened, and columns that are no wider than they need be."""
+"""Abbreviated keys, and the upper limit on column widths."""
 
 from __future__ import annotations
 
 import pytest
 
-from flurm.client.layout import Field, long_format, render, short_format
-from flurm.client.shortened import find
+from flurm.client.layout import FormatField, parse_long_format, parse_short_format, render
+from flurm.client.shortened import lookup_keyword
 
 KEYS = {"TimeL[imit]": "limit", "TimeM[in]": "least", "Na[me] JobName": "name", "Nodes": "nodes"}
-FIELDS = {"i": Field("JOBID", lambda item, view: item), "jobid": Field("JOBID", lambda item, view: item)}
+FIELDS = {"i": FormatField("JOBID", lambda item, view: item), "jobid": FormatField("JOBID", lambda item, view: item)}
 
 
 @pytest.mark.parametrize(
-    ("typed", "meant"),
+    ("text", "expected"),
     [
         ("timelimit", "limit"),
         ("TIMEL", "limit"),
@@ -25,11 +25,13 @@ FIELDS = {"i": Field("JOBID", lambda item, view: item), "jobid": Field("JOBID", 
         ("", None),
     ],
 )
-def test_a_key_is_meant_by_what_it_may_be_shortened_to_or_by_three_letters_of_its_own(typed, meant):
-    found = find(typed, KEYS)
-    assert (found and found[1]) == meant
+def test_key_matches_declared_prefix_or_unique_three_letters(text, expected):
+    match = lookup_keyword(text, KEYS)
+    assert (match and match[1]) == expected
 
 
-@pytest.mark.parametrize("columns", [short_format("%9999999999i", FIELDS, ""), long_format("jobid:99999", FIELDS, "")])
-def test_no_column_is_as_wide_as_the_memory(columns):
+@pytest.mark.parametrize(
+    "columns", [parse_short_format("%9999999999i", FIELDS, ""), parse_long_format("jobid:99999", FIELDS, "")]
+)
+def test_column_width_is_capped(columns):
     assert max(map(len, render(columns, ["7"], None))) < 5000

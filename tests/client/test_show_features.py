@@ -1,4 +1,4 @@
-"""Our scontrol prints licenses and switches as Slurm's does."""
+"""FLURM's scontrol prints licenses and topology like Slurm's."""
 
 import pytest
 
@@ -15,58 +15,58 @@ S1 = "SwitchName=s1 Level=0 LinkSpeed=100 Nodes=n[1-2]\n"
 TOP = "SwitchName=top Level=1 LinkSpeed=1 Nodes=n[1-4] Switches=s[1-2]\n"
 
 
-class Answering:
-    """A controller that gives one answer, over the wire of a release up to its own."""
+class FixedResponseController:
+    """A fake controller that returns one response, encoded in a protocol version no newer than `release`."""
 
-    def __init__(self, answer: object, release: int = Version.V26_05) -> None:
-        self.answer, self.release, self.version = answer, release, Version.V22_05
+    def __init__(self, response: object, release: int = Version.V26_05) -> None:
+        self.response, self.release, self.version = response, release, Version.V22_05
 
-    def prefer(self, version: int) -> None:
+    def prefer_version(self, version: int) -> None:
         self.version = version if version <= self.release else self.version
 
-    def fetch(self, kind: type, msg_type: int, asked: object) -> object:
-        assert isinstance(self.answer, kind)
-        return unpack(kind, pack(self.answer, self.version), self.version)
+    def fetch(self, kind: type, msg_type: int, request: object) -> object:
+        assert isinstance(self.response, kind)
+        return unpack(kind, pack(self.response, self.version), self.version)
 
 
-def switches(which: str | None, known: tuple[Switch, ...] = TREE, release: int = Version.V26_05) -> int:
-    shown = show_topology.response(Cluster(settings=Settings(switches=known)))
-    return show_features.topology(which, Answering(shown, release))
+def print_topology(name: str | None, topology: tuple[Switch, ...] = TREE, release: int = Version.V26_05) -> int:
+    response = show_topology.topology_response(Cluster(settings=Settings(switches=topology)))
+    return show_features.show_topology(name, FixedResponseController(response, release))
 
 
-def licenses(which: str | None, text: str | None, *, one_line: bool = False) -> int:
-    shown = show_licenses.response(Cluster(settings=Settings(licenses=text)), 0)
-    return show_features.licenses(which, Answering(shown), one_line=one_line)
+def print_licenses(name: str | None, text: str | None, *, one_line: bool = False) -> int:
+    response = show_licenses.licenses_response(Cluster(settings=Settings(licenses=text)), 0)
+    return show_features.show_licenses(name, FixedResponseController(response), one_line=one_line)
 
 
 @pytest.mark.parametrize("release", [Version.V22_05, Version.V24_11])
-def test_all_switches_the_one_named_or_those_above_a_node(capsys, release):
-    assert switches("s1", release=release) == switches("n2", release=release) == 0
+def test_show_topology_selects_named_switch_or_switches_above_node(capsys, release):
+    assert print_topology("s1", release=release) == print_topology("n2", release=release) == 0
     assert capsys.readouterr().out == S1 + S1 + TOP
 
 
-def test_blocks_are_told_as_such(capsys):
-    one, other = Switch("b1", 0, "n[1-2]", block_size=2), Switch("b2", 0, "n[3-4]", block_size=2)
-    switches("n3", (one, other, Switch("b[1-2]", 1, "n[1-4]", block_size=4)))
+def test_show_topology_prints_blocks(capsys):
+    first, second = Switch("b1", 0, "n[1-2]", block_size=2), Switch("b2", 0, "n[3-4]", block_size=2)
+    print_topology("n3", (first, second, Switch("b[1-2]", 1, "n[1-4]", block_size=4)))
     assert capsys.readouterr().out == (
         "BlockName=b2 BlockIndex=1 Nodes=n[3-4] BlockSize=2\n"
         "AggregatedBlock=b[1-2] BlockIndex=2 Nodes=n[1-4] BlockSize=4\n"
     )
 
 
-def test_a_name_that_is_no_switch_and_no_node(capsys):
-    switches("n9")
-    switches(None, ())
+def test_show_topology_reports_unknown_name_and_missing_topology(capsys):
+    print_topology("n9")
+    print_topology(None, ())
     assert capsys.readouterr().err == (
         "scontrol: error: Topology information contains no switch or node named n9\n"
         "scontrol: error: No topology information available\n"
     )
 
 
-def test_licenses_over_two_lines_or_one(capsys):
-    licenses(None, "matlab:4")
-    licenses("ansys", "matlab:4,ansys:2", one_line=True)
-    licenses(None, None)
+def test_show_licenses_supports_multiline_and_oneliner(capsys):
+    print_licenses(None, "matlab:4")
+    print_licenses("ansys", "matlab:4,ansys:2", one_line=True)
+    print_licenses(None, None)
     assert capsys.readouterr().out == (
         "LicenseName=matlab\n    Total=4 Used=0 Free=4 Reserved=0 Remote=no\n"
         "LicenseName=ansys Total=2 Used=0 Free=2 Reserved=0 Remote=no\n"

@@ -1,39 +1,42 @@
-"""A word too many, or one that an unset variable has left empty, makes no command hit more than was meant."""
+"""An extra or accidentally empty argument never makes a command affect more than was intended."""
 
 import shlex
 from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.errors import CommandError, Refused
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import UsageError
 from flurm.client.sacct import command as sacct
-from flurm.client.sacctmgr.changes import change
-from flurm.client.sacctmgr.sentence import Sentence
+from flurm.client.sacctmgr.changes import request_change
+from flurm.client.sacctmgr.sentence import ParsedCommand
 from flurm.client.scontrol import command as scontrol
 from flurm.client.scrontab import command as scrontab
 from flurm.client.sinfo import command as sinfo
-from flurm.client.squeue.chosen import Filter
+from flurm.client.squeue.chosen import JobFilter
 from flurm.client.sshare import command as sshare
-from flurm.client.steps.nodes import Nodes
+from flurm.client.steps.nodes import NodeClient
 from flurm.client.strigger import command as strigger
 from protocol.constants import ShowFlag
 from protocol.messages import DbJob, JobDescription, JobInfo, JobInfoResponse, PartitionDelete, PartitionUpdate
-from tests.client.test_sbatch import Submissions
+from tests.client.test_sbatch import RecordingController
 
 COMMANDS = {"scontrol": scontrol, "scrontab": scrontab, "sshare": sshare, "strigger": strigger}
 
 
-class Namesakes(Submissions):
+class SameNameJobsController(RecordingController):
+    """A fake controller with two jobs that have the same name but different users."""
+
     def fetch(self, expected, msg_type, record=None, version=0):
         assert expected is JobInfoResponse
         return JobInfoResponse(jobs=[JobInfo(job_id=7 + uid, user_id=uid, name="a", job_state=0) for uid in (0, 1)])
 
 
-def sent(line):
-    (name, *words), controller = shlex.split(line), Namesakes()
-    COMMANDS[name].run(words, lambda: controller)
-    return controller.kept
+def requests_sent_by(line):
+    """Run a command line against a fake controller and return its requests."""
+    (name, *args), controller = shlex.split(line), SameNameJobsController()
+    COMMANDS[name].run(args, lambda: controller)
+    return controller.requests
 
 
 @pytest.mark.parametrize(
@@ -66,13 +69,13 @@ def sent(line):
         "strigger --clear --user=root --jobid=0",
     ],
 )
-def test_a_slip_is_refused(line):
+def test_malformed_command_is_rejected(line):
     with pytest.raises((CommandError, UsageError)):
-        sent(line)
+        requests_sent_by(line)
 
 
-def test_a_users_jobs_of_a_name_are_not_everybodys():
-    (update,) = sent("scontrol update jobname=a userid=daemon comment=x")
+def test_update_by_job_name_respects_userid():
+    (update,) = requests_sent_by("scontrol update jobname=a userid=daemon comment=x")
     assert (update.job_id_str, update.user_id) == ("8", JobDescription().user_id)
 
 
@@ -84,33 +87,39 @@ def test_a_users_jobs_of_a_name_are_not_everybodys():
         ("reservation", "start=2037-05-08 duration=5 users=root"),
     ],
 )
-def test_what_is_to_be_created_need_not_be_named_first(name: str, rest: str):
-    assert sent(f"scontrol create {rest} {name}") == sent(f"scontrol create {name} {rest}") != []
+def test_create_accepts_name_in_any_position(name: str, rest: str):
+    assert (
+        requests_sent_by(f"scontrol create {rest} {name}") == requests_sent_by(f"scontrol create {name} {rest}") != []
+    )
 
 
-def test_a_reservation_in_a_partition_is_no_partition():
-    [wish] = sent("scontrol create start=2037-05-08 ReservationName=r PartitionName=long duration=5 users=root")
-    assert (wish.name, wish.partition) == ("r", "long")
+def test_create_reservation_with_partition_key_creates_reservation():
+    [request] = requests_sent_by(
+        "scontrol create start=2037-05-08 ReservationName=r PartitionName=long duration=5 users=root"
+    )
+    assert (request.name, request.partition) == ("r", "long")
 
 
 def test_a_partition_is_created_and_deleted():
-    assert sent("scontrol create partition=new nodes=n1") == [PartitionUpdate(name="new", nodes="n1")]
+    assert requests_sent_by("scontrol create partition=new nodes=n1") == [PartitionUpdate(name="new", nodes="n1")]
     assert (
-        sent("scontrol delete PartitionName=new") == sent("scontrol delete partition new") == [PartitionDelete("new")]
+        requests_sent_by("scontrol delete PartitionName=new")
+        == requests_sent_by("scontrol delete partition new")
+        == [PartitionDelete("new")]
     )
 
 
 def test_a_name_is_enough_to_create_a_partition():
-    assert sent("scontrol create PartitionName=new") == [PartitionUpdate(name="new")]
+    assert requests_sent_by("scontrol create PartitionName=new") == [PartitionUpdate(name="new")]
 
 
 def test_a_name_is_not_enough_to_change_a_partition():
     with pytest.raises(CommandError, match="No changes specified"):
-        sent("scontrol update PartitionName=new")
+        requests_sent_by("scontrol update PartitionName=new")
 
 
-def test_an_update_is_asked_for_as_the_user_of_uid():
-    assert sent("scontrol -u daemon update jobid=7 comment=x")[0].user_id == 1
+def test_uid_option_sets_user_of_update():
+    assert requests_sent_by("scontrol -u daemon update jobid=7 comment=x")[0].user_id == 1
 
 
 @pytest.mark.parametrize(
@@ -126,40 +135,42 @@ def test_an_update_is_asked_for_as_the_user_of_uid():
         "delete user ann set",
     ],
 )
-def test_sacctmgr_reads_no_change_into_a_slip(line):
-    verb, *words = line.split()
+def test_sacctmgr_rejects_empty_values_and_stray_arguments(line):
+    verb, *args = line.split()
     with pytest.raises(ValueError, match=r"requires a value|Invalid option|cannot be used"):
-        Sentence(verb, words, None)
+        ParsedCommand(verb, args, None)
 
 
 @pytest.mark.parametrize(
-    ("empty", "found"), [("name", 0), ("user", 0), ("accounts", 0), ("nodelist", 0), ("jobs", 1), ("wckeys", 1)]
+    ("empty", "count"), [("name", 0), ("user", 0), ("accounts", 0), ("nodelist", 0), ("jobs", 1), ("wckeys", 1)]
 )
-def test_an_empty_filter_of_sacct_finds_what_slurms_finds(empty, found):
-    history = SimpleNamespace(cluster="c", items=lambda *_: [DbJob(jobid=7, steps=[])])
-    assert len(sacct._jobs({empty: ""}, history)) == found
+def test_empty_sacct_filter_behaves_as_in_slurm(empty, count):
+    history = SimpleNamespace(cluster="c", fetch_items=lambda *_: [DbJob(jobid=7, steps=[])])
+    assert len(sacct._fetch_jobs({empty: ""}, history)) == count
 
 
-def test_an_empty_license_is_not_one_that_jobs_without_any_have():
-    assert Filter(licenses={""}).chosen([JobInfo(job_id=7, job_state=0)]) == []
+def test_empty_license_filter_does_not_match_jobs_without_licenses():
+    assert JobFilter(licenses={""}).select([JobInfo(job_id=7, job_state=0)]) == []
 
 
-def test_the_account_root_is_not_emptied():
+def test_root_account_cannot_be_deleted():
     with pytest.raises(ValueError, match="by deleting its cluster"):
-        change("delete", ["account", "root", "cluster=a"], None)
+        request_change("delete", ["account", "root", "cluster=a"], None)
 
 
-def test_who_reconfigures_is_told_what_is_wrong_in_the_file():
-    refusing = Submissions(Refused(1, "slurm.conf:5: KillWiat: unknown key"))
+def test_reconfigure_prints_config_error():
+    controller = RecordingController(RpcError(1, "slurm.conf:5: KillWiat: unknown key"))
     with pytest.raises(CommandError, match="KillWiat"):
-        scontrol.run(["reconfigure"], lambda: refusing)
+        scontrol.run(["reconfigure"], lambda: controller)
 
 
-def test_the_log_level_of_nodes_is_not_the_controllers(monkeypatch):
-    told = []
-    monkeypatch.setattr(Nodes, "ask", lambda self, name, kind, record, _: told.append((name, record.debug_level)))
-    assert sent("scontrol setdebug debug nodes=n[1-2]") == []
-    assert sorted(told) == [("n1", 5), ("n2", 5)]
+def test_setdebug_with_nodes_does_not_affect_controller(monkeypatch):
+    sent_levels = []
+    monkeypatch.setattr(
+        NodeClient, "request", lambda self, name, kind, record, _: sent_levels.append((name, record.debug_level))
+    )
+    assert requests_sent_by("scontrol setdebug debug nodes=n[1-2]") == []
+    assert sorted(sent_levels) == [("n1", 5), ("n2", 5)]
 
 
 @pytest.mark.parametrize(
@@ -171,22 +182,22 @@ def test_the_log_level_of_nodes_is_not_the_controllers(monkeypatch):
         ("details show job", "X", ShowFlag.DETAIL),
     ],
 )
-def test_scontrol_asks_for_what_is_otherwise_not_shown(monkeypatch, line, variable, flag):
+def test_scontrol_options_and_variables_set_show_flags(monkeypatch, line, variable, flag):
     monkeypatch.setenv(variable, "1")
-    controller, asked = Submissions(), []
-    controller.fetch = lambda expected, kind, record: asked.append(record) or expected()
+    controller, requests = RecordingController(), []
+    controller.fetch = lambda expected, kind, record: requests.append(record) or expected()
     monkeypatch.setattr("flurm.client.clusters.wants_federation", lambda *_: False)
     scontrol.run(line.split(), lambda: controller)
-    assert asked[0].show_flags & flag
+    assert requests[0].show_flags & flag
 
 
 @pytest.mark.parametrize(
-    ("line", "variable", "asks"), [("-F", "X", True), ("", "SINFO_FUTURE", True), ("", "X", False)]
+    ("line", "variable", "expected_flag"), [("-F", "X", True), ("", "SINFO_FUTURE", True), ("", "X", False)]
 )
-def test_sinfo_asks_for_future_nodes_when_told_to(monkeypatch, line, variable, asks):
+def test_sinfo_requests_future_nodes_only_with_option_or_variable(monkeypatch, line, variable, expected_flag):
     monkeypatch.setenv(variable, "1")
-    controller, asked = Submissions(), []
-    controller.fetch = lambda expected, kind, record: asked.append(record) or expected()
+    controller, requests = RecordingController(), []
+    controller.fetch = lambda expected, kind, record: requests.append(record) or expected()
     monkeypatch.setattr("flurm.client.clusters.wants_federation", lambda *_: False)
     sinfo.run(line.split(), lambda: controller)
-    assert bool(asked[-1].show_flags & ShowFlag.FUTURE) is asks
+    assert bool(requests[-1].show_flags & ShowFlag.FUTURE) is expected_flag

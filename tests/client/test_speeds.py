@@ -1,14 +1,14 @@
-"""--cpu-freq as Slurm's newer commands read it."""
+"""Parsing of --cpu-freq, following newer Slurm releases."""
 
 import pytest
 
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.layout import speeds_asked
-from tests.client.test_habits import submitted
+from flurm.client.job_fields.layout import format_cpu_freq_request
+from tests.client.test_habits import run_sbatch
 
 
 @pytest.mark.parametrize(
-    ("typed", "shown", "told"),
+    ("value", "display", "env_value"),
     [
         ("high", "CPU_max_freq=High Governor=UserSpace", "High"),
         ("2400000", "CPU_max_freq=2400000 Governor=UserSpace", "2400000"),
@@ -17,12 +17,12 @@ from tests.client.test_habits import submitted
         ("lo-hi:perf", "CPU_min_freq=Low CPU_max_freq=High Governor=Performance", "Low-High:Performance"),
     ],
 )
-def test_one_speed_has_its_governor_and_words_may_be_short(typed, shown, told):
-    job = submitted(f"--cpu-freq={typed}", "--wrap=true")
-    assert speeds_asked(job) == shown and f"SLURM_CPU_FREQ_REQ={told}" in job.environment
+def test_single_frequency_implies_governor_and_names_can_be_abbreviated(value, display, env_value):
+    job = run_sbatch(f"--cpu-freq={value}", "--wrap=true")
+    assert format_cpu_freq_request(job) == display and f"SLURM_CPU_FREQ_REQ={env_value}" in job.environment
 
 
-@pytest.mark.parametrize("typed", ["low-", "-high", "-", "0"])
-def test_half_a_range_is_refused(typed):
+@pytest.mark.parametrize("value", ["low-", "-high", "-", "0"])
+def test_incomplete_range_is_rejected(value):
     with pytest.raises(CommandError, match="--cpu-freq"):
-        submitted(f"--cpu-freq={typed}", "--wrap=true")
+        run_sbatch(f"--cpu-freq={value}", "--wrap=true")

@@ -1,4 +1,4 @@
-"""Files that commands write: through nobody else's links, and for nobody else's eyes where they hold secrets."""
+"""Commands write files safely: not through other users' links, privately for secrets, and never partially."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from flurm.config.munge_key import create_key
 USER = 65534
 
 
-def test_a_script_is_written_over_the_old_one_and_through_ones_own_links(tmp_path):
+def test_script_overwrites_old_file_and_follows_own_symlink(tmp_path):
     file = tmp_path / "script"
     file.write_text("longer than the new one")
     (tmp_path / "own").symlink_to(file)
@@ -27,82 +27,82 @@ def test_a_script_is_written_over_the_old_one_and_through_ones_own_links(tmp_pat
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root works in a directory of somebody else")
-def test_root_writes_no_script_through_a_link_of_somebody_else(tmp_path):
+def test_root_does_not_write_script_through_other_users_link(tmp_path):
     (tmp_path / "users").mkdir()
-    precious, planted = tmp_path / "precious", tmp_path / "users" / "slurm-5.sh"
-    precious.write_text("precious")
+    target, planted = tmp_path / "precious", tmp_path / "users" / "slurm-5.sh"
+    target.write_text("precious")
     os.chown(planted.parent, USER, USER)
-    planted.symlink_to(precious)
+    planted.symlink_to(target)
     os.lchown(planted, USER, USER)
     with pytest.raises(PermissionError):
         _write_file(planted, b"new")
     planted.unlink()
-    planted.hardlink_to(precious)
+    planted.hardlink_to(target)
     with pytest.raises(PermissionError):
         _write_file(planted, b"new")
-    assert precious.read_text() == "precious"
+    assert target.read_text() == "precious"
 
 
-def test_recorded_traffic_is_for_its_owner_alone(tmp_path):
+def test_recorded_traffic_is_readable_only_by_owner(tmp_path):
     Recorder(tmp_path / "out", "flurm wire proxy").close()
-    assert {stat.S_IMODE(each.stat().st_mode) for each in (tmp_path / "out").iterdir()} == {0o600}
+    assert {stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "out").iterdir()} == {0o600}
 
 
 @contextlib.contextmanager
-def room_for(size):
-    """No file grows beyond that many bytes."""
-    before = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (size, before[1]))
+def limit_file_size(max_bytes):
+    """Limit files to `max_bytes` within the context, to simulate a full disk."""
+    old_limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (max_bytes, old_limits[1]))
     try:
         yield
     finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, before)
+        resource.setrlimit(resource.RLIMIT_FSIZE, old_limits)
 
 
-def files_in(directory):
-    return {each.name: each.read_text() for each in directory.rglob("*") if each.is_file()}
+def read_files(directory):
+    return {path.name: path.read_text() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_a_script_that_finds_no_room_leaves_the_old_one(tmp_path):
+def test_failed_script_write_keeps_old_file(tmp_path):
     (file := tmp_path / "script").write_text("old")
-    with pytest.raises(OSError, match="File too large"), room_for(10):
+    with pytest.raises(OSError, match="File too large"), limit_file_size(10):
         _write_file(file, b"new" * 100)
     assert file.read_text() == "old"
 
 
-def test_completion_that_finds_no_room_names_its_file_and_leaves_none(tmp_path, monkeypatch, capsys):
+def test_failed_completion_install_names_file_and_leaves_none(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-    with room_for(10):
+    with limit_file_size(10):
         assert main(["completion", "bash", "--install"]) == 1
     assert "completions/flurm: File too large" in capsys.readouterr().err
-    assert files_in(tmp_path) == {}
+    assert read_files(tmp_path) == {}
 
 
-def test_a_manifest_that_finds_no_room_leaves_the_old_one(tmp_path, capsys):
+def test_failed_manifest_write_keeps_old_file(tmp_path, capsys):
     (tmp_path / "p").mkdir()
     (tmp_path / "p/__init__.py").touch()
     (tmp_path / "release.toml").write_text("old")
-    with room_for(10):
+    with limit_file_size(10):
         assert main(["release", "make", str(tmp_path), "--version", "2", "--package", "p"]) == 1
     assert "File too large" in capsys.readouterr().err
-    assert files_in(tmp_path) == {"__init__.py": "", "release.toml": "old"}
+    assert read_files(tmp_path) == {"__init__.py": "", "release.toml": "old"}
 
 
-def test_commands_that_find_no_room_leave_no_draft(tmp_path, capsys):
-    with room_for(10):
+def test_failed_install_links_leaves_no_temporary_file(tmp_path, capsys):
+    with limit_file_size(10):
         assert main(["install-links", str(tmp_path / "bin")]) == 1
     assert "File too large" in capsys.readouterr().err
-    assert files_in(tmp_path) == {}
+    assert read_files(tmp_path) == {}
 
 
-def test_a_key_that_found_no_room_is_made_at_the_next_start_with_the_same_process_id(tmp_path):
-    with pytest.raises(ConfigError, match="File too large"), room_for(10):
+def test_key_creation_can_be_retried_with_same_pid_after_failure(tmp_path):
+    with pytest.raises(ConfigError, match="File too large"), limit_file_size(10):
         create_key(str(tmp_path / "key"), "munge_key")
     create_key(str(tmp_path / "key"), "munge_key")
-    assert [each.name for each in tmp_path.iterdir()] == ["key"]
+    assert [path.name for path in tmp_path.iterdir()] == ["key"]
 
 
-def test_the_draft_of_a_killed_process_with_the_same_id_is_not_in_the_way(tmp_path):
+def test_stale_temporary_file_with_same_pid_does_not_block_key_creation(tmp_path):
     (tmp_path / f".key.{os.getpid()}").write_text("half")
     create_key(str(tmp_path / "key"), "munge_key")
-    assert [each.name for each in tmp_path.iterdir()] == ["key"]
+    assert [path.name for path in tmp_path.iterdir()] == ["key"]

@@ -1,6 +1,6 @@
-"""What is typed at FLURM's commands and at Debian's, and what comes of it: what is printed, and what is sent.
+"""Runs a command line with both FLURM's and Debian's clients, and captures their output and requests.
 
-Debian's programs talk to a controller of the test's own, which keeps the requests. FLURM's run in this process.
+Debian's programs connect to a fake controller that records the requests. FLURM's commands run in this process.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import pytest
 
 from actors.net.munge_socket import MungeSocket
 from flurm.client import texts
-from flurm.client.connection import Controller
+from flurm.client.connection import ControllerClient
 from flurm.client.main import COMMANDS
 from flurm.client.main import run as run_command
 from protocol.auth import MungeKey, Signer
@@ -27,15 +27,24 @@ from protocol.codec import decode_body, encode_body
 from protocol.constants import MessageType
 from protocol.messages import JobDescription, SubmitResponse
 from protocol.versions import Version
-from tests.client.board import QUERIES, Board
-from tests.client.test_sbatch import Submissions
-from tests.node_daemon.controller import Answering, FakeController, Heard
+from tests.client.board import QUERIES, BusyCluster
+from tests.client.test_sbatch import RecordingController
+from tests.node_daemon.controller import FakeController, ReceivedRequest, Responder
 
-__all__ = ["LINES", "Printed", "Reader", "Submitted", "Submitter", "Typed", "lines_of", "read"]
+__all__ = [
+    "COMMAND_LINES_DIR",
+    "CommandLine",
+    "QueryHarness",
+    "QueryResult",
+    "SbatchHarness",
+    "SubmitResult",
+    "load_command_lines",
+    "parse_command_line",
+]
 
-LINES = Path(__file__).parents[1] / "data" / "typed"
+COMMAND_LINES_DIR = Path(__file__).parents[1] / "data" / "typed"
 SCRIPT = "job.sh"
-BASE = {"HOME": "/", "PATH": "/usr/bin:/bin", "TZ": "UTC", "LANG": "C.UTF-8"}
+BASE_ENV = {"HOME": "/", "PATH": "/usr/bin:/bin", "TZ": "UTC", "LANG": "C.UTF-8"}
 _CONF = """\
 ClusterName=typed
 SlurmctldHost=localhost({host})
@@ -49,49 +58,51 @@ GresTypes=gpu,nic
 """
 
 
-class Typed(NamedTuple):
-    """A line: variables before the program, the program, its words, a directive in the script."""
+class CommandLine(NamedTuple):
+    """A test case: environment variables, a program, its arguments and an optional script directive."""
 
     variables: dict[str, str]
     program: str
-    words: list[str]
+    args: list[str]
     directive: str = ""
 
 
-def lines_of(program: str) -> list[str]:
-    """The lines in the program's file, but for empty ones and comments."""
-    lines = (LINES / f"{program}.txt").read_text().splitlines()
+def load_command_lines(program: str) -> list[str]:
+    """Return the test lines in a program's data file, without blank lines and comments."""
+    lines = (COMMAND_LINES_DIR / f"{program}.txt").read_text().splitlines()
     return [line for line in lines if line and not line.startswith("% ")]
 
 
-def read(line: str) -> Typed:
-    """`NAME=value PROGRAM WORDS`, or `#SBATCH WORDS` (as well `#PBS` and `#BSUB`)."""
+def parse_command_line(line: str) -> CommandLine:
+    """Parse `NAME=value PROGRAM ARGS`, or a `#SBATCH`, `#PBS` or `#BSUB` directive."""
     if line.startswith("#"):
-        return Typed({}, "sbatch", [], line)
-    words = shlex.split(line)
-    at = next(place for place, word in enumerate(words) if word in COMMANDS)
-    return Typed(dict(word.split("=", 1) for word in words[:at]), words[at], words[at + 1 :])
+        return CommandLine({}, "sbatch", [], line)
+    args = shlex.split(line)
+    program_index = next(index for index, arg in enumerate(args) if arg in COMMANDS)
+    return CommandLine(
+        dict(arg.split("=", 1) for arg in args[:program_index]), args[program_index], args[program_index + 1 :]
+    )
 
 
-class Said(NamedTuple):
-    """What a program printed, and its exit status."""
+class CommandOutput(NamedTuple):
+    """The stdout, stderr and exit status of a program."""
 
     out: str
     error: str
     status: int
 
 
-class Desk:
-    """A folder with a controller and its slurm.conf, at which both programs are typed; a context manager."""
+class ClientHarness:
+    """A context manager with a fake controller and a slurm.conf, for running Slurm's and FLURM's clients."""
 
-    def __init__(self, place: Path, answer: Answering) -> None:
-        self.place = place
+    def __init__(self, directory: Path, respond: Responder) -> None:
+        self.directory = directory
         self.signer = Signer(MungeKey(b"what is typed is sent somewhere " * 2), 0, 0)
-        self._munge = MungeSocket(str(place / "munge"), self.signer.key)
-        self.controller = FakeController(self.signer, newest=Version.V22_05)
-        self.controller.answers = answer
+        self._munge = MungeSocket(str(directory / "munge"), self.signer.key)
+        self.controller = FakeController(self.signer, max_version=Version.V22_05)
+        self.controller.responder = respond
         host, port = self.controller.address
-        (place / "slurm.conf").write_text(_CONF.format(host=host, port=port, socket=place / "munge"))
+        (directory / "slurm.conf").write_text(_CONF.format(host=host, port=port, socket=directory / "munge"))
 
     def __enter__(self) -> Any:
         return self
@@ -100,34 +111,34 @@ class Desk:
         self.controller.close()
         self._munge.close()
 
-    def _environment(self, typed: Typed) -> dict[str, str]:
-        return {**BASE, "SLURM_CONF": str(self.place / "slurm.conf"), **typed.variables}
+    def _environment(self, command: CommandLine) -> dict[str, str]:
+        return {**BASE_ENV, "SLURM_CONF": str(self.directory / "slurm.conf"), **command.variables}
 
-    def run_theirs(self, typed: Typed, *operands: str) -> Said:
-        """Debian's program."""
-        done = subprocess.run(
-            [typed.program, *typed.words, *operands], cwd=self.place, env=self._environment(typed), text=True,
+    def exec_slurm(self, command: CommandLine, *operands: str) -> CommandOutput:
+        """Run Debian's program in a subprocess."""
+        process = subprocess.run(
+            [command.program, *command.args, *operands], cwd=self.directory, env=self._environment(command), text=True,
             capture_output=True, timeout=20, stdin=subprocess.DEVNULL,
         )  # fmt: skip
-        return Said(done.stdout, done.stderr, done.returncode)
+        return CommandOutput(process.stdout, process.stderr, process.returncode)
 
-    def run_ours(self, controller: Controller, typed: Typed, *operands: str) -> Said:
-        """FLURM's, which asks this controller."""
-        with self._surroundings(typed) as (out, error):
+    def exec_flurm(self, controller: ControllerClient, command: CommandLine, *operands: str) -> CommandOutput:
+        """Run FLURM's command in this process against `controller`."""
+        with self._isolate_process_state(command) as (out, error):
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("flurm.client.main._Once.__call__", lambda _: controller)
-                status = run_command(typed.program, [*typed.words, *operands])
-            return Said(*(stream.buffer.getvalue().decode() for stream in (out, error)), status)  # type: ignore[attr-defined]
+                patch.setattr("flurm.client.main._LazyController.__call__", lambda _: controller)
+                status = run_command(command.program, [*command.args, *operands])
+            return CommandOutput(*(stream.buffer.getvalue().decode() for stream in (out, error)), status)  # type: ignore[attr-defined]
 
     @contextlib.contextmanager
-    def _surroundings(self, typed: Typed) -> Iterator[tuple[io.TextIOWrapper, io.TextIOWrapper]]:
-        """The folder, the environment and the streams that a program of its own would have."""
+    def _isolate_process_state(self, command: CommandLine) -> Iterator[tuple[io.TextIOWrapper, io.TextIOWrapper]]:
+        """Set the working directory, environment and streams as for a subprocess; yield stdout and stderr."""
         out, error = (io.TextIOWrapper(io.BytesIO(), "utf-8", write_through=True) for _ in range(2))
         with pytest.MonkeyPatch.context() as patch:
-            patch.chdir(self.place)
+            patch.chdir(self.directory)
             for name in os.environ:
                 patch.delenv(name)
-            for name, value in self._environment(typed).items():
+            for name, value in self._environment(command).items():
                 patch.setenv(name, value)
             patch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO()))
             time.tzset()
@@ -137,86 +148,94 @@ class Desk:
         time.tzset()
 
 
-class Submitted(NamedTuple):
-    """What came of sbatch: the record that was sent, or what was said and the exit status."""
+class SubmitResult(NamedTuple):
+    """The job fields that sbatch sent (empty if it sent none), its stderr and its exit status."""
 
     sent: dict[str, Any]
-    said: str
+    stderr: str
     status: int
 
 
-class Submitter(Desk):
-    """Types at sbatch."""
+class SbatchHarness(ClientHarness):
+    """A harness that runs sbatch and captures the submitted job."""
 
-    def __init__(self, place: Path) -> None:
-        super().__init__(place, self._answer)
-        (place / "variables").write_bytes(b"ONE=1\0TWO=two\nlines\0")
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, self._respond)
+        (directory / "variables").write_bytes(b"ONE=1\0TWO=two\nlines\0")
 
-    def _answer(self, heard: Heard) -> tuple[int, Any] | None:
+    def _respond(self, request: ReceivedRequest) -> tuple[int, Any] | None:
         return MessageType.RESPONSE_SUBMIT_BATCH_JOB, SubmitResponse(job_id=7)
 
-    def _operands(self, typed: Typed) -> list[str]:
-        (self.place / SCRIPT).write_text(f"#!/bin/sh\n{typed.directive}\ntrue\n")
-        return [] if any(word.startswith("--wrap") for word in typed.words) else [SCRIPT]
+    def _write_script(self, command: CommandLine) -> list[str]:
+        """Write the batch script and return sbatch's operands, which are empty with --wrap."""
+        (self.directory / SCRIPT).write_text(f"#!/bin/sh\n{command.directive}\ntrue\n")
+        return [] if any(arg.startswith("--wrap") for arg in command.args) else [SCRIPT]
 
-    def theirs(self, typed: Typed) -> Submitted:
-        """Debian's sbatch."""
-        said = self.run_theirs(typed, *self._operands(typed))
-        if said.status:
-            return Submitted({}, said.error, said.status)
-        heard = self.controller.wait_for(MessageType.REQUEST_SUBMIT_BATCH_JOB, patience_s=10)
-        return Submitted(_record(heard.record), said.error, 0)
+    def run_slurm(self, command: CommandLine) -> SubmitResult:
+        """Submit with Debian's sbatch."""
+        result = self.exec_slurm(command, *self._write_script(command))
+        if result.status:
+            return SubmitResult({}, result.error, result.status)
+        request = self.controller.wait_for(MessageType.REQUEST_SUBMIT_BATCH_JOB, timeout_s=10)
+        return SubmitResult(_comparable_fields(request.record), result.error, 0)
 
-    def ours(self, typed: Typed) -> Submitted:
-        """FLURM's."""
-        controller = Submissions()
+    def run_flurm(self, command: CommandLine) -> SubmitResult:
+        """Submit with FLURM's sbatch."""
+        controller = RecordingController()
         controller.cluster = "typed"
-        said = self.run_ours(controller, typed, *self._operands(typed))
-        return Submitted(_record(_sent(controller.kept[-1])) if controller.kept else {}, said.error, said.status)
+        result = self.exec_flurm(controller, command, *self._write_script(command))
+        return SubmitResult(
+            _comparable_fields(_round_trip(controller.requests[-1])) if controller.requests else {},
+            result.error,
+            result.status,
+        )
 
 
-def _sent(job: Any) -> Any:
-    """As it arrives."""
-    number = MessageType.REQUEST_SUBMIT_BATCH_JOB
-    return decode_body(number, encode_body(number, job, Version.V22_05), Version.V22_05)
+def _round_trip(job: Any) -> Any:
+    """Encode and decode a job description, to get it as the controller would receive it."""
+    msg_type = MessageType.REQUEST_SUBMIT_BATCH_JOB
+    return decode_body(msg_type, encode_body(msg_type, job, Version.V22_05), Version.V22_05)
 
 
-def _record(job: JobDescription) -> dict[str, Any]:
-    """What of a description is to be the same."""
-    found = {name: getattr(job, name) for name in job.__struct_fields__}
-    found["environment"] = dict(each.partition("=")[::2] for each in found["environment"] or ())
-    return found
+def _comparable_fields(job: JobDescription) -> dict[str, Any]:
+    """Return a job description's fields as a dict, with the environment as a mapping."""
+    fields = {name: getattr(job, name) for name in job.__struct_fields__}
+    fields["environment"] = dict(entry.partition("=")[::2] for entry in fields["environment"] or ())
+    return fields
 
 
-class Printed(NamedTuple):
-    """What came of squeue, sinfo or scontrol: what was printed, and the requests that would change something."""
+class QueryResult(NamedTuple):
+    """The output of squeue, sinfo or scontrol, and the state-changing requests that it sent."""
 
-    said: Said
+    output: CommandOutput
     sent: list[tuple[int, Any]]
 
 
-class Reader(Desk):
-    """Types at squeue, sinfo and scontrol, which ask a cluster that does not change (tests/client/board.py)."""
+class QueryHarness(ClientHarness):
+    """A harness that runs squeue, sinfo and scontrol against a read-only `BusyCluster`."""
 
-    def __init__(self, place: Path) -> None:
-        super().__init__(place, self._answer)
-        self._board = Board()
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, self._respond)
+        self._cluster = BusyCluster()
         self._changes: list[tuple[int, Any]] = []
 
-    def _answer(self, heard: Heard) -> tuple[int, Any] | None:
-        if heard.msg_type not in QUERIES:
-            self._changes.append((heard.msg_type, heard.record))
-        return self._board.answer(heard)
+    def _respond(self, request: ReceivedRequest) -> tuple[int, Any] | None:
+        if request.msg_type not in QUERIES:
+            self._changes.append((request.msg_type, request.record))
+        return self._cluster.respond(request)
 
-    def theirs(self, typed: Typed) -> Printed:
-        """Debian's program."""
-        return self._with_changes(self.run_theirs(typed))
+    def run_slurm(self, command: CommandLine) -> QueryResult:
+        """Run the command with Debian's program."""
+        return self._with_changes(self.exec_slurm(command))
 
-    def ours(self, typed: Typed) -> Printed:
-        """FLURM's."""
-        controller = Controller([self.controller.address], self.signer, names=[os.uname().nodename], cluster="typed")
-        return self._with_changes(self.run_ours(controller, typed))
+    def run_flurm(self, command: CommandLine) -> QueryResult:
+        """Run the command with FLURM's implementation."""
+        controller = ControllerClient(
+            [self.controller.address], self.signer, names=[os.uname().nodename], cluster="typed"
+        )
+        return self._with_changes(self.exec_flurm(controller, command))
 
-    def _with_changes(self, said: Said) -> Printed:
+    def _with_changes(self, result: CommandOutput) -> QueryResult:
+        """Pair the output with the state-changing requests received since the last call."""
         sent, self._changes = self._changes, []
-        return Printed(said, sent)
+        return QueryResult(result, sent)

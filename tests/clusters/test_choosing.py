@@ -1,101 +1,123 @@
-"""Where FLURM's commands send a job, and which of its copies they show."""
+"""Tests of the cluster to which FLURM's clients submit a job, and of the sibling copies that they display."""
 
 import pytest
 
-from flurm.api.names import number_of
+from flurm.api.names import parse_job_ref
 from flurm.client import clusters, federation, submitting
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.following import records_of
-from flurm.client.sbatch.command import foretell
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.following import fetch_job_records
+from flurm.client.sbatch.command import run_test_only
 from flurm.client.sbatch.request import Script
-from flurm.client.steps.asking import number
-from flurm.client.steps.names import selected, step_named
-from flurm.client.steps.voice import Voice
-from flurm.rest.tables.common import job_named
+from flurm.client.steps.asking import int_option
+from flurm.client.steps.names import parse_selected_step, parse_step_id
+from flurm.client.steps.voice import CommandLog
+from flurm.rest.tables.common import parse_job_selector
 from protocol import messages as w
 from protocol.constants import JobState, JobStateFlag
 from protocol.errno import Errno
 
-FEDERATED = 1 << 26 | 7
+FEDERATED_JOB_ID = 1 << 26 | 7
 
 
-class Answering(Controller):
-    def __init__(self, name, answer, *, is_remote=True, federation=""):
+class FakeController(ControllerClient):
+    """A controller client that returns or raises a fixed response and counts requests."""
+
+    def __init__(self, name, response, *, is_remote=True, federation=""):
         super().__init__([], None, cluster=name)
-        self.answer, self.is_remote, self.federation, self.asked = answer, is_remote, federation, 0
+        self.response, self.is_remote, self.federation, self.request_count = response, is_remote, federation, 0
 
-    def ask(self, *request, **how):
-        self.asked += 1
-        if isinstance(self.answer, Refused):
-            raise self.answer
-        return self.answer
-
-
-def starting(name, at_s, preempts=None, **more):
-    return Answering(name, w.WillRunResponse(start_time=at_s, preemptee_job_id=preempts), **more)
+    def request(self, *request, **options):
+        self.request_count += 1
+        if isinstance(self.response, RpcError):
+            raise self.response
+        return self.response
 
 
-def chosen(*found):
-    return clusters.choose("sbatch", found, [w.JobDescription()], None).cluster
+def controller_starting_at(name, at_s, preempts=None, **options):
+    """Return a fake controller whose will-run response predicts a start at `at_s`."""
+    return FakeController(name, w.WillRunResponse(start_time=at_s, preemptee_job_id=preempts), **options)
 
 
-def test_a_job_goes_where_it_starts_first_then_where_it_preempts_least_then_home():
-    assert chosen(starting("home", 20, is_remote=False), starting("far", 10, [1, 2])) == "far"
-    assert chosen(starting("home", 10, [1], is_remote=False), starting("far", 10)) == "far"
-    assert chosen(starting("far", 10), starting("home", 10, is_remote=False)) == "home"
+def choose_cluster(*controllers):
+    return clusters.choose_cluster("sbatch", controllers, [w.JobDescription()], None).cluster
 
 
-def test_the_first_of_a_federation_that_answers_speaks_for_it():
-    away = Answering("a", Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR), federation="f")
-    last = starting("c", 5, federation="f")
-    assert (chosen(away, starting("b", 10, federation="f"), last), last.asked) == ("b", 0)
+def test_selection_prefers_earliest_start_then_fewest_preemptions_then_local():
+    assert (
+        choose_cluster(controller_starting_at("home", 20, is_remote=False), controller_starting_at("far", 10, [1, 2]))
+        == "far"
+    )
+    assert (
+        choose_cluster(controller_starting_at("home", 10, [1], is_remote=False), controller_starting_at("far", 10))
+        == "far"
+    )
+    assert (
+        choose_cluster(controller_starting_at("far", 10), controller_starting_at("home", 10, is_remote=False)) == "home"
+    )
+
+
+def test_first_responding_member_represents_its_federation():
+    unreachable = FakeController("a", RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR), federation="f")
+    last = controller_starting_at("c", 5, federation="f")
+    assert (choose_cluster(unreachable, controller_starting_at("b", 10, federation="f"), last), last.request_count) == (
+        "b",
+        0,
+    )
     with pytest.raises(CommandError, match="Can't run on any"):
-        chosen(away, away)
+        choose_cluster(unreachable, unreachable)
 
 
 @pytest.mark.parametrize(
-    ("asked", "cluster"), [({}, "far"), ({"clusters": "home,near"}, "near"), ({"array_inx": "1-3"}, "home")]
+    ("fields", "cluster"), [({}, "far"), ({"clusters": "home,near"}, "near"), ({"array_inx": "1-3"}, "home")]
 )
-def test_a_test_of_a_job_is_answered_by_the_sibling_that_would_start_it_first(monkeypatch, capsys, asked, cluster):
-    members = [starting("home", 30), starting("near", 20), starting("far", 10)]
-    for each in members:
-        each.answer.node_list = each.cluster
-    away = Answering("away", Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR))
-    monkeypatch.setattr(clusters, "with_siblings", lambda _: [*members, away])
-    foretell(w.JobDescription(**asked), members[0])
+def test_will_run_reports_sibling_with_earliest_start(monkeypatch, capsys, fields, cluster):
+    members = [
+        controller_starting_at("home", 30),
+        controller_starting_at("near", 20),
+        controller_starting_at("far", 10),
+    ]
+    for member in members:
+        member.response.node_list = member.cluster
+    unreachable = FakeController("away", RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR))
+    monkeypatch.setattr(clusters, "federation_members", lambda _: [*members, unreachable])
+    run_test_only(w.JobDescription(**fields), members[0])
     assert f" on nodes {cluster} " in capsys.readouterr().err
 
 
-def test_of_a_job_the_copy_that_runs_is_shown_and_nothing_of_a_siblings_own_past():
-    revoked = w.JobInfo(job_id=FEDERATED, job_state=JobState.PENDING | JobStateFlag.REVOKED)
-    running, here, there = (
-        w.JobInfo(job_id=FEDERATED, job_state=JobState.RUNNING),
+def test_listing_shows_running_copy_and_hides_sibling_local_jobs():
+    revoked = w.JobInfo(job_id=FEDERATED_JOB_ID, job_state=JobState.PENDING | JobStateFlag.REVOKED)
+    running, local, remote = (
+        w.JobInfo(job_id=FEDERATED_JOB_ID, job_state=JobState.RUNNING),
         *(w.JobInfo(job_id=n) for n in (1, 2)),
     )
-    members = [Answering("a", [revoked, here]), Answering("b", [there, running])]
-    assert federation.jobs_of(members, Answering.ask) == [running, here]
-    assert federation.jobs_of(members, Answering.ask, every_copy=True) == [revoked, here, running]
+    members = [FakeController("a", [revoked, local]), FakeController("b", [remote, running])]
+    assert federation.load_federated_jobs(members, FakeController.request) == [running, local]
+    assert federation.load_federated_jobs(members, FakeController.request, all_copies=True) == [revoked, local, running]
 
 
-def test_who_cannot_follow_a_job_elsewhere_refuses_a_script_that_names_another_cluster():
+def test_single_cluster_client_rejects_script_for_another_cluster():
     with pytest.raises(CommandError, match="'far' is another cluster"):
-        submitting.described(Script("#!/bin/sh\n#SBATCH -M home,far\n", "job", []), [], "", Answering("home", None))
+        submitting.build_submission(
+            Script("#!/bin/sh\n#SBATCH -M home,far\n", "job", []), [], "", FakeController("home", None)
+        )
 
 
 @pytest.mark.parametrize("job_id", [15 << 26 | 1, 60 << 26 | 1, 63 << 26 | 0x03FF0000, 1 << 32])
-def test_the_jobs_of_every_member_of_a_large_federation_can_be_named(job_id):
+def test_job_ids_of_high_federation_members_are_parsed(job_id):
     readers = (
-        lambda text: number_of(text)[0],
-        lambda text: (step_named(f"{text}.0") or selected(text).step_id).job_id,
-        lambda text: selected(f"{text}_3.batch").step_id.job_id,
-        lambda text: job_named(text).step_id.job_id,
-        lambda text: number({"jobid": text}, "jobid", Voice("srun", False)),
-        lambda text: records_of(text, Answering("a", w.JobInfoResponse(jobs=[w.JobInfo(job_id=job_id)])))[0].job_id,
+        lambda text: parse_job_ref(text)[0],
+        lambda text: (parse_step_id(f"{text}.0") or parse_selected_step(text).step_id).job_id,
+        lambda text: parse_selected_step(f"{text}_3.batch").step_id.job_id,
+        lambda text: parse_job_selector(text).step_id.job_id,
+        lambda text: int_option({"jobid": text}, "jobid", CommandLog("srun", False)),
+        lambda text: (
+            fetch_job_records(text, FakeController("a", w.JobInfoResponse(jobs=[w.JobInfo(job_id=job_id)])))[0].job_id
+        ),
     )
     for read in readers:
         if job_id < 1 << 32:
             assert read(str(job_id)) == job_id
         else:
-            with pytest.raises((ValueError, CommandError, Refused)):
+            with pytest.raises((ValueError, CommandError, RpcError)):
                 read(str(job_id))

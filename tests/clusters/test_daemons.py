@@ -1,11 +1,11 @@
-"""Clusters whose controllers change, of releases that do not know each other, and as the manual has them."""
+"""Multi-cluster tests with real daemons: leader changes, incompatible releases and the documented example."""
 
 import re
 
 import pytest
 
-from tests.accounting.office import REPO, Cast, Office
-from tests.clusters.campus import FLURM, NEWER, OLDER, Campus, Member
+from tests.accounting.office import REPO, AccountingSandbox, Deployment
+from tests.clusters.campus import FLURM, NEWER, OLDER, ClusterSpec, MultiClusterSandbox
 from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.sandbox import MUNGE_KEY, PATH, Sandbox
 from tests.thorough import thorough_only
@@ -13,79 +13,87 @@ from tests.thorough import thorough_only
 pytestmark = [pytest.mark.slurm, thorough_only]
 
 
-@pytest.mark.parametrize("keeper", ["flurmdbd", OLDER])
-def test_three_controllers_are_reached_whoever_leads_and_our_srun_goes_on_with_the_next(keeper):
-    with Campus([Member("alpha", OLDER, nodes=0), Member("beta", controllers=3)], keeper) as campus:
+@pytest.mark.parametrize("backend", ["flurmdbd", OLDER])
+def test_remote_cluster_stays_reachable_and_srun_survives_failover(backend):
+    with MultiClusterSandbox(
+        [ClusterSpec("alpha", OLDER, nodes=0), ClusterSpec("beta", controllers=3)], backend
+    ) as sandbox:
 
-        def await_another_than(leader):
-            ask = "sacctmgr -nP list cluster beta format=controlhost"
-            campus.until(f"{ask} | grep 127 | grep -qv '\\.{leader[-1]}$'")
+        def await_leader_change(leader):
+            query = "sacctmgr -nP list cluster beta format=controlhost"
+            sandbox.wait_until(f"{query} | grep 127 | grep -qv '\\.{leader[-1]}$'")
 
-        waits = "touch begun; until [ -e over ]; do sleep 0.1; done"
-        campus.does(f"(srun -M beta -J long sh -c '{waits}'; echo $? > status) > out 2>&1 &", "alice", clients=FLURM)
-        campus.until("[ -e /mnt/alice/begun ]")
-        first = campus.leader_of("beta")
-        campus.kill(first)
-        await_another_than(first)
-        campus.until("squeue -M beta -h -t running | grep -q long")
-        campus.does("touch /mnt/alice/over")
-        campus.until("[ -s /mnt/alice/status ]")
-        assert (campus.read("/mnt/alice/status"), campus.read("/mnt/alice/out")) == ("0\n", "")
-        campus.until("sacct -S now-1day -M beta -anX --name long -o state | grep -q COMPLETED")
-        second = campus.leader_of("beta")
-        campus.start(first)
-        campus.until(f"flurm cluster transfer-leadership {first} --config /mnt/cluster/{second}.toml")
-        await_another_than(second)
-        assert campus.does("srun -Q -M beta printenv SLURMD_NODENAME", "alice") == "beta1\n"
-
-
-def test_our_commands_reach_releases_that_do_not_reach_each_other():
-    with Campus([Member("alpha", OLDER), Member("beta", NEWER)], clients=FLURM) as campus:
-        assert campus.does("sinfo -M all -h -o %V:%N") == "alpha:alpha1\nbeta:beta1\n"
-        assert campus.does("srun -Q -M beta printenv SLURMD_NODENAME", "alice") == "beta1\n"
-        for words in ("add federation both clusters=alpha", "modify federation both set clusters+=beta"):
-            campus.does(f"sacctmgr -i {words}")
-        campus.does("sacctmgr -i modify cluster beta set features+=big fedstate=inactive")
-        assert campus.does("sacctmgr -nP list federation") == "both|alpha|1||ACTIVE\nboth|beta|2|big|INACTIVE\n"
-        campus.until("scontrol show federation | grep -q 'beta.*INACTIVE'")
-        campus.kill("beta")
-        shown = campus.tries("sinfo --federation -h -o %N")
-        assert (shown.stdout, shown.exit) == ("alpha1\n", 0) and "omitting cluster beta" in shown.stderr
-        campus.does("sacctmgr -i modify cluster beta set federation=; sacctmgr -i delete federation both")
-        campus.until('[ -z "$(sacctmgr -n list federation; scontrol show federation)" ]')
+        wait_script = "touch begun; until [ -e over ]; do sleep 0.1; done"
+        sandbox.check_output(
+            f"(srun -M beta -J long sh -c '{wait_script}'; echo $? > status) > out 2>&1 &", "alice", clients=FLURM
+        )
+        sandbox.wait_until("[ -e /mnt/alice/begun ]")
+        first = sandbox.leader_of("beta")
+        sandbox.kill(first)
+        await_leader_change(first)
+        sandbox.wait_until("squeue -M beta -h -t running | grep -q long")
+        sandbox.check_output("touch /mnt/alice/over")
+        sandbox.wait_until("[ -s /mnt/alice/status ]")
+        assert (sandbox.read("/mnt/alice/status"), sandbox.read("/mnt/alice/out")) == ("0\n", "")
+        sandbox.wait_until("sacct -S now-1day -M beta -anX --name long -o state | grep -q COMPLETED")
+        second = sandbox.leader_of("beta")
+        sandbox.start(first)
+        sandbox.wait_until(f"flurm cluster transfer-leadership {first} --config /mnt/cluster/{second}.toml")
+        await_leader_change(second)
+        assert sandbox.check_output("srun -Q -M beta printenv SLURMD_NODENAME", "alice") == "beta1\n"
 
 
-def test_the_manuals_two_clusters_run_as_they_stand():
+def test_flurm_clients_reach_mutually_incompatible_releases():
+    with MultiClusterSandbox([ClusterSpec("alpha", OLDER), ClusterSpec("beta", NEWER)], clients=FLURM) as sandbox:
+        assert sandbox.check_output("sinfo -M all -h -o %V:%N") == "alpha:alpha1\nbeta:beta1\n"
+        assert sandbox.check_output("srun -Q -M beta printenv SLURMD_NODENAME", "alice") == "beta1\n"
+        for args in ("add federation both clusters=alpha", "modify federation both set clusters+=beta"):
+            sandbox.check_output(f"sacctmgr -i {args}")
+        sandbox.check_output("sacctmgr -i modify cluster beta set features+=big fedstate=inactive")
+        assert (
+            sandbox.check_output("sacctmgr -nP list federation") == "both|alpha|1||ACTIVE\nboth|beta|2|big|INACTIVE\n"
+        )
+        sandbox.wait_until("scontrol show federation | grep -q 'beta.*INACTIVE'")
+        sandbox.kill("beta")
+        result = sandbox.try_run("sinfo --federation -h -o %N")
+        assert (result.stdout, result.exit) == ("alpha1\n", 0) and "omitting cluster beta" in result.stderr
+        sandbox.check_output("sacctmgr -i modify cluster beta set federation=; sacctmgr -i delete federation both")
+        sandbox.wait_until('[ -z "$(sacctmgr -n list federation; scontrol show federation)" ]')
+
+
+def test_documented_two_cluster_example_works():
     page = (REPO / "docs/administration/multi-cluster.md").read_text()
-    starts, jobs = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    startup, jobs = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
     with Sandbox() as sandbox:
 
-        def typed(command):
-            done = sandbox.run(f"set -e\n{command}", env={"PATH": f"{PROGRAMS}:{PATH}"}, timeout_s=120)
-            assert done.exit == 0, f"{command}\n{done.stdout}{done.stderr}"
-            return done.stdout
+        def run_shell(command):
+            result = sandbox.run(f"set -e\n{command}", env={"PATH": f"{PROGRAMS}:{PATH}"}, timeout_s=120)
+            assert result.exit == 0, f"{command}\n{result.stdout}{result.stderr}"
+            return result.stdout
 
-        typed("for each in /etc/munge /var/spool /var/lib /var/log; do mount -t tmpfs -o mode=755 tmpfs $each; done")
-        typed(f"cp {MUNGE_KEY} /etc/munge/munge.key")
+        run_shell(
+            "for each in /etc/munge /var/spool /var/lib /var/log; do mount -t tmpfs -o mode=755 tmpfs $each; done"
+        )
+        run_shell(f"cp {MUNGE_KEY} /etc/munge/munge.key")
         for path, text in re.findall(r"```ini\n# (\S+)\n(.*?)```", page, re.DOTALL):
             sandbox.write(path, text)
-        typed(starts)
-        typed('until [ "$(sinfo -M all -h -o %T | xargs)" = "idle idle" ]; do sleep 0.1; done')
+        run_shell(startup)
+        run_shell('until [ "$(sinfo -M all -h -o %T | xargs)" = "idle idle" ]; do sleep 0.1; done')
         first, second = jobs.splitlines()
-        assert typed(first).endswith("on cluster north\n")
-        typed("until squeue -h -t running | grep -q wrap; do sleep 0.1; done")
-        assert typed(second) == "south\n"
+        assert run_shell(first).endswith("on cluster north\n")
+        run_shell("until squeue -h -t running | grep -q wrap; do sleep 0.1; done")
+        assert run_shell(second) == "south\n"
 
 
-def test_our_sreport_reports_a_federation_as_slurms_does():
-    with Office(Cast("flurmdbd", "sqlite", "slurmctld"), nodes=()) as office:
-        office.does("sacctmgr -i add cluster other")
-        office.does("sacctmgr -i add account physics,biology; sacctmgr -i add user alice,bob account=physics")
-        office.does("python -m tests.accounting.past 24.11; python -m tests.accounting.past 24.11 other")
-        office.does("sacctmgr -i rollup 2024-01-30 2024-02-03")
-        office.does("sacctmgr -i add federation far clusters=testc,other")
-        office.until("scontrol show federation | grep -q far")
+def test_sreport_federation_output_matches_slurm():
+    with AccountingSandbox(Deployment("flurmdbd", "sqlite", "slurmctld"), nodes=()) as sandbox:
+        sandbox.check_output("sacctmgr -i add cluster other")
+        sandbox.check_output("sacctmgr -i add account physics,biology; sacctmgr -i add user alice,bob account=physics")
+        sandbox.check_output("python -m tests.accounting.past 24.11; python -m tests.accounting.past 24.11 other")
+        sandbox.check_output("sacctmgr -i rollup 2024-01-30 2024-02-03")
+        sandbox.check_output("sacctmgr -i add federation far clusters=testc,other")
+        sandbox.wait_until("scontrol show federation | grep -q far")
         for report in ("utilization", "AccountUtilizationByUser"):
             command = f"sreport -nP --federation cluster {report} start=2024-01-30 end=2024-02-03"
-            ours = office.does(f"flurm {command}")
-            assert ours == office.does(command) and ours.startswith("FED:far|")
+            output = sandbox.check_output(f"flurm {command}")
+            assert output == sandbox.check_output(command) and output.startswith("FED:far|")

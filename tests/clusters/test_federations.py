@@ -1,84 +1,90 @@
-"""Federations in the registry: their bounds, who is told of them, and what a member keeps."""
+"""Tests of federations in the registry: size limits, updates to members and each member's copy."""
 
 import pytest
 
-from flurm.accounting.controllers import updates
-from flurm.accounting.registry.copying import differences, rows_of
-from flurm.core.records.registry import MOST_MEMBERS, Registry
-from flurm.net.persistent import TurnedDown
+from flurm.accounting.controllers import build_registry_updates
+from flurm.accounting.registry.copying import diff_rows, fetch_registry_rows
+from flurm.core.records.registry import MAX_FEDERATION_MEMBERS, Registry
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import UpdateType
 from protocol.errno import Errno
-from tests.accounting.ledger import Ledger
+from tests.accounting.ledger import AccountingHarness
 
 
 @pytest.fixture
-def ledger(tmp_path):
-    made = Ledger(tmp_path)
-    yield made
-    made.close()
+def harness(tmp_path):
+    instance = AccountingHarness(tmp_path)
+    yield instance
+    instance.close()
 
 
-def federate(ledger, name, *clusters):
-    ask, records = ledger.client(), [w.DbCluster(name=each) for each in clusters]
-    ask(Dbd.DBD_ADD_CLUSTERS, w.DbdClusters(records))
-    ask(Dbd.DBD_ADD_FEDERATIONS, w.DbdFederations([w.DbFederation(1, name, cluster_list=records)]))
-    ask()
+def federate(harness, name, *clusters):
+    """Register the clusters and create a federation of them."""
+    client, records = harness.client(), [w.DbCluster(name=member) for member in clusters]
+    client(Dbd.DBD_ADD_CLUSTERS, w.DbdClusters(records))
+    client(Dbd.DBD_ADD_FEDERATIONS, w.DbdFederations([w.DbFederation(1, name, cluster_list=records)]))
+    client()
 
 
-def change(ledger, name, **values):
-    ledger.commit(ledger.registry().version, (ledger.registry().sites[name].with_(**values),), ())
+def update_cluster(harness, name, **values):
+    harness.commit(harness.registry().version, (harness.registry().sites[name].with_(**values),), ())
 
 
-def copied(ledger, cluster, known):
-    ask = ledger.client()
-    rows = rows_of(lambda *request: w.DbdLines(ask(*request)), cluster, dict.fromkeys, known)
-    return known.with_rows(differences(known, list(rows)))
+def sync_registry(harness, cluster, registry):
+    """Return `registry` after the named cluster's controller has refreshed it from the daemon."""
+    client = harness.client()
+    rows = fetch_registry_rows(lambda *request: w.DbdLines(client(*request)), cluster, dict.fromkeys, registry)
+    return registry.with_rows(diff_rows(registry, list(rows)))
 
 
-def test_a_cluster_too_many_is_refused_and_nothing_is_changed(ledger):
-    before = ledger.registry()
-    with pytest.raises(TurnedDown) as refusal:
-        federate(ledger, "large", *(f"c{number}" for number in range(MOST_MEMBERS + 1)))
-    assert refusal.value.number == Errno.ESLURM_FED_CLUSTER_MAX_CNT
-    assert ledger.registry() == before
+def test_too_many_members_is_rejected_and_changes_nothing(harness):
+    before = harness.registry()
+    with pytest.raises(PersistentRpcError) as error:
+        federate(harness, "large", *(f"c{number}" for number in range(MAX_FEDERATION_MEMBERS + 1)))
+    assert error.value.code == Errno.ESLURM_FED_CLUSTER_MAX_CNT
+    assert harness.registry() == before
 
 
-def test_a_controller_that_keeps_its_own_accounts_refuses_federations(ledger):
-    ledger.own_cluster = "cluster"
-    with pytest.raises(TurnedDown, match="requires flurmdbd"):
-        federate(ledger, "both", "a")
+def test_embedded_accounting_rejects_federations(harness):
+    harness.local_cluster = "cluster"
+    with pytest.raises(PersistentRpcError, match="requires flurmdbd"):
+        federate(harness, "both", "a")
 
 
-def test_members_are_told_of_their_federation_but_not_that_a_sibling_is_away(ledger):
-    def told(before, cluster):
-        return [each for each in updates(before, ledger.registry(), cluster) if each.type == UpdateType.UPDATE_FEDS]
+def test_members_get_federation_updates_except_for_sibling_disconnects(harness):
+    def federation_updates(before, cluster):
+        return [
+            update
+            for update in build_registry_updates(before, harness.registry(), cluster)
+            if update.type == UpdateType.UPDATE_FEDS
+        ]
 
-    federate(ledger, "both", "a", "b")
-    before = ledger.registry()
-    change(ledger, "b", host="10.0.0.2", port=6817)
-    ((federation,),) = [each.objects for each in told(before, "a")]
-    assert [(each.name, each.fed_id, each.control_port) for each in federation.cluster_list] == [
+    federate(harness, "both", "a", "b")
+    before = harness.registry()
+    update_cluster(harness, "b", host="10.0.0.2", port=6817)
+    ((federation,),) = [item.objects for item in federation_updates(before, "a")]
+    assert [(item.name, item.fed_id, item.control_port) for item in federation.cluster_list] == [
         ("a", 1, 0), ("b", 2, 6817),
     ]  # fmt: skip
-    assert not told(before, "cluster")
-    before = ledger.registry()
-    change(ledger, "b", is_away=True)
-    assert not told(before, "a")
+    assert not federation_updates(before, "cluster")
+    before = harness.registry()
+    update_cluster(harness, "b", is_disconnected=True)
+    assert not federation_updates(before, "a")
 
 
-def test_a_member_keeps_the_address_of_a_sibling_that_is_away_and_forgets_one_that_has_left(ledger):
-    federate(ledger, "both", "a", "b")
-    federate(ledger, "other", "c")
-    change(ledger, "b", host="10.0.0.2", port=6817, features=("big",))
-    known = copied(ledger, "a", Registry())
-    change(ledger, "b", is_away=True)
-    known = copied(ledger, "a", known)
-    assert [(each.name, each.host, each.features) for each in known.federation_of("A")] == [
+def test_member_keeps_address_of_offline_sibling_and_drops_departed_one(harness):
+    federate(harness, "both", "a", "b")
+    federate(harness, "other", "c")
+    update_cluster(harness, "b", host="10.0.0.2", port=6817, features=("big",))
+    registry = sync_registry(harness, "a", Registry())
+    update_cluster(harness, "b", is_disconnected=True)
+    registry = sync_registry(harness, "a", registry)
+    assert [(member.name, member.host, member.features) for member in registry.federation_of("A")] == [
         ("a", "", ()), ("b", "10.0.0.2", ("big",)),
     ]  # fmt: skip
-    change(ledger, "b", federation="other")
-    assert [each.name for each in copied(ledger, "a", known).federation_of("a")] == ["a"]
-    change(ledger, "a", federation="")
-    assert copied(ledger, "a", known).federation_of("a") == ()
+    update_cluster(harness, "b", federation="other")
+    assert [member.name for member in sync_registry(harness, "a", registry).federation_of("a")] == ["a"]
+    update_cluster(harness, "a", federation="")
+    assert sync_registry(harness, "a", registry).federation_of("a") == ()

@@ -1,9 +1,9 @@
-"""Commands print at several clusters what they print where all is Slurm: Debian's, and FLURM's own."""
+"""Tests that Slurm's and FLURM's clients print the same multi-cluster output as in an all-Slurm setup."""
 
 import pytest
 
 from tests.clusters import story
-from tests.clusters.campus import FLURM, NEWER, OLDER, Campus
+from tests.clusters.campus import FLURM, NEWER, OLDER, MultiClusterSandbox
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.slurm, thorough_only]
 
 @pytest.mark.keys("FederationParameters")
 @pytest.mark.parametrize(
-    ("name", "alpha", "beta", "keeper", "clients"),
+    ("name", "alpha", "beta", "backend", "clients"),
     [
         ("several", FLURM, FLURM, "flurmdbd", OLDER),
         ("several", NEWER, FLURM, NEWER, NEWER),
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.slurm, thorough_only]
         ("federated", FLURM, FLURM, "flurmdbd", FLURM),
     ],
 )
-def test_commands_print_what_they_print_under_slurm(name, alpha, beta, keeper, clients):
+def test_output_matches_recorded_slurm_output(name, alpha, beta, backend, clients):
     release = OLDER if clients == FLURM else clients
-    with Campus(story.members(alpha, beta), keeper, clients) as campus:
-        assert story.play(name, campus, release) == story.golden(name, release).read_text()
+    with MultiClusterSandbox(story.cluster_specs(alpha, beta), backend, clients) as sandbox:
+        assert story.run_scenario(name, sandbox, release) == story.golden_path(name, release).read_text()

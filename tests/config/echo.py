@@ -1,10 +1,12 @@
-"""What slurmctld and FLURM make of a slurm.conf, in a form that can be compared and read in a diff.
+"""Comparable, diff-friendly summaries of how slurmctld and FLURM interpret a slurm.conf.
 
-The files lie in tests/data/slurmconf, one shape of site each; `NAME.topology` and `NAME.gres` are companions, `NAME.d`
-a folder that is included. `NAME` -> {"config", "nodes", "partitions"} is an echo: fields of the configuration record
-that differ from those for the smallest file; node records with the fields that are not the record's defaults, nodes
-that differ in nothing but their places folded into one; partition records likewise. record_echo.py took the echoes of
-real slurmctld 22.05 and 24.11; `of_flurm` makes FLURM's, without a process.
+The sample files in tests/data/slurmconf each represent one kind of site. `NAME.topology` and `NAME.gres` are companion
+files, and `NAME.d` is an included directory.
+
+A summary has the keys "config", "nodes" and "partitions". A recorded "config" holds the fields that differ from those
+of the minimal file. Node and partition records hold their non-default fields, and nodes that differ only in name and
+address are merged. record_conf_summary.py records summaries from slurmctld 22.05 and 24.11. `summarize_flurm` builds
+FLURM's without starting a process.
 """
 
 from __future__ import annotations
@@ -34,135 +36,139 @@ from protocol.messages import NodeInfo, PartitionInfo
 
 DATA = Path(__file__).parent.parent / "data" / "slurmconf"
 RELEASES = {"22.05": 0x2600, "24.11": 0x2A00}
-SMALLEST = "minimal"
+BASELINE = "minimal"
 SHOW_ALL = int(ShowFlag.ALL)
 
-TIMES = ("last_update", "boot_time", "hash_val", "version", "slurm_conf")
-"""Fields of the configuration that are not configured."""
-NODE_TIMES = ("boot_time", "last_busy", "slurmd_start_time", "reason_time")
-PLACES = ("name", "node_hostname", "node_addr", "port")
+RUNTIME_FIELDS = ("last_update", "boot_time", "hash_val", "version", "slurm_conf")
+"""Fields of the configuration response that do not come from the file."""
+NODE_RUNTIME_FIELDS = ("boot_time", "last_busy", "slurmd_start_time", "reason_time")
+NODE_ADDRESS_FIELDS = ("name", "node_hostname", "node_addr", "port")
 
-Echo = dict[str, Any]
+ConfSummary = dict[str, Any]
 
 
-def names() -> list[str]:
-    """The files that there are."""
+def sample_names() -> list[str]:
+    """Return the names of the sample slurm.conf files."""
     return sorted(path.stem for path in DATA.glob("*.conf"))
 
 
-def path_of(name: str) -> Path:
-    """Where a file lies."""
+def sample_path(name: str) -> Path:
+    """Return the path of a sample slurm.conf."""
     return DATA / f"{name}.conf"
 
 
-def host_of(name: str) -> str:
-    """The host that a file says its first controller is."""
-    last = read_slurm_conf(str(path_of(name))).last()
-    found = read_slurm_conf(str(path_of(name))).all_of("SlurmctldHost")
-    setting = found[0] if found else last["ControlMachine"]
+def controller_host(name: str) -> str:
+    """Return the host name of a sample's first controller."""
+    last = read_slurm_conf(str(sample_path(name))).effective_settings()
+    hosts = read_slurm_conf(str(sample_path(name))).occurrences("SlurmctldHost")
+    setting = hosts[0] if hosts else last["ControlMachine"]
     return setting.value.partition("(")[0]
 
 
 @functools.cache
-def recorded(release: str) -> dict[str, Echo]:
-    """What slurmctld of a release made of each file; a file that it refused has {"refused": its words}."""
+def load_recorded(release: str) -> dict[str, ConfSummary]:
+    """Return the summaries recorded from slurmctld, by sample. A rejected file has {"refused": log lines}."""
     return json.loads((DATA / f"{release}.json").read_text())
 
 
-def of_flurm(name: str, release: str, folder: Path) -> Echo:
-    """What FLURM makes of a file for clients of a release; folder is one for files of the test."""
-    toml = folder / "flurm.toml"
-    toml.write_text(f'[flurm]\nslurm_conf = "{path_of(name)}"\nmunge_socket = "/run/munge/munge.socket.2"\n')
-    config = load(toml, machine=Machine(hostname=host_of(name)))
-    if release != "22.05":  # which needed it to be recorded
+def summarize_flurm(name: str, release: str, directory: Path) -> ConfSummary:
+    """Return FLURM's summary of a sample for clients of `release`. `directory` is for temporary files."""
+    toml = directory / "flurm.toml"
+    toml.write_text(f'[flurm]\nslurm_conf = "{sample_path(name)}"\nmunge_socket = "/run/munge/munge.socket.2"\n')
+    config = load(toml, machine=Machine(hostname=controller_host(name)))
+    if release != "22.05":  # Recording the newer release required this cgroup.conf setting.
         config = msgspec.structs.replace(config, cgroup={"CgroupPlugin": "disabled"})
-    cluster = apply(Cluster(), configure.command(config, now_s=1, keep_changes=True))[0]
+    cluster = apply(Cluster(), configure.build_configure_command(config, now_s=1, keep_changes=True))[0]
     version = RELEASES[release]
-    built = show_config.build_info(config, version, 1, started_s=1, next_job_id=config.first_job_id)
-    order = [each.name for each in config.partitions]
+    build_info = show_config.build_info(config, version, 1, started_s=1, next_job_id=config.first_job_id)
+    order = [item.name for item in config.partitions]
     nodes = show_nodes.nodes_response(cluster, version, SHOW_ALL, 1, lambda name: None)
     partitions = show_partitions.partitions_response(cluster, order, SHOW_ALL, 1, version=version)
-    return echo(*(unpack(type(each), pack(each, version), version) for each in (built, nodes, partitions)))
+    return summarize(*(unpack(type(item), pack(item, version), version) for item in (build_info, nodes, partitions)))
 
 
-def of_frames(frames: Iterable[bytes]) -> Echo:
-    """The echo in the three answers of a controller, frames with their length."""
+def summarize_frames(frames: Iterable[bytes]) -> ConfSummary:
+    """Return the summary of a controller's three responses, given as length-prefixed frames."""
     bodies = []
-    for each in frames:
-        frame = decode_frame(each[4:])
+    for raw in frames:
+        frame = decode_frame(raw[4:])
         bodies.append(decode_body(MessageType(frame.msg_type), frame.body, frame.version))
-    return echo(*bodies)
+    return summarize(*bodies)
 
 
-def echo(config: Any, nodes: Any, partitions: Any) -> Echo:
-    """The echo of three answers, with every field of the configuration."""
+def summarize(config: Any, nodes: Any, partitions: Any) -> ConfSummary:
+    """Return the summary of the three responses, with all configuration fields."""
     return {
-        "config": {key: value for key, value in plain(config).items() if key not in TIMES},
-        "nodes": folded(nodes.node_array),
-        "partitions": [shortened(each, PartitionInfo()) for each in partitions.partition_array],
+        "config": {key: value for key, value in to_json_dict(config).items() if key not in RUNTIME_FIELDS},
+        "nodes": merge_nodes(nodes.node_array),
+        "partitions": [non_default_fields(partition, PartitionInfo()) for partition in partitions.partition_array],
     }
 
 
-def plain(record: Any) -> dict[str, Any]:
-    """A record as JSON would have it."""
+def to_json_dict(record: Any) -> dict[str, Any]:
+    """Convert a record to plain JSON values."""
     return json.loads(msgspec.json.encode(record, enc_hook=str))
 
 
-def shortened(record: Any, usual: Any) -> dict[str, Any]:
-    """The fields of a record that are not the usual ones."""
-    normal = plain(usual)
-    return {key: value for key, value in plain(record).items() if value != normal[key]}
+def non_default_fields(record: Any, default: Any) -> dict[str, Any]:
+    """Return the fields of `record` that differ from those of `default`."""
+    defaults = to_json_dict(default)
+    return {key: value for key, value in to_json_dict(record).items() if value != defaults[key]}
 
 
-def folded(records: Iterable[Any]) -> list[dict[str, Any]]:
-    """Node records, those one behind the other that differ only in their places made one."""
+def merge_nodes(records: Iterable[Any]) -> list[dict[str, Any]]:
+    """Merge consecutive node records that differ only in name and address."""
 
-    def rest(record: Any) -> dict[str, Any]:
-        short = shortened(record, NodeInfo())
-        return {key: value for key, value in short.items() if key not in (*PLACES, *NODE_TIMES)}
+    def shared_fields(record: Any) -> dict[str, Any]:
+        fields = non_default_fields(record, NodeInfo())
+        return {key: value for key, value in fields.items() if key not in (*NODE_ADDRESS_FIELDS, *NODE_RUNTIME_FIELDS)}
 
-    found = []
-    for common, group in groupby((each for each in records if each is not None and each.name), rest):
+    merged = []
+    for common, group in groupby((node for node in records if node is not None and node.name), shared_fields):
         members = list(group)
-        places = {key: fold([str(getattr(each, key)) for each in members]) for key in PLACES}
-        found.append(places | common)
-    return found
+        addresses = {key: fold([str(getattr(node, key)) for node in members]) for key in NODE_ADDRESS_FIELDS}
+        merged.append(addresses | common)
+    return merged
 
 
-def against(one: Echo, smallest: Echo) -> Echo:
-    """An echo with only those fields of the configuration that differ from the smallest file's."""
-    usual = smallest["config"]
-    return one | {"config": {key: value for key, value in one["config"].items() if value != usual[key]}}
+def relative_to_baseline(summary: ConfSummary, baseline: ConfSummary) -> ConfSummary:
+    """Return `summary` with only the configuration fields that differ from the baseline."""
+    defaults = baseline["config"]
+    return summary | {"config": {key: value for key, value in summary["config"].items() if value != defaults[key]}}
 
 
-def differences(name: str, release: str, ours: Echo) -> dict[str, tuple[object, object]]:
-    """Where FLURM's echo differs from the recorded one: place -> ours, theirs."""
-    theirs, smallest = recorded(release)[name], recorded(release)[SMALLEST]
-    rows = [("config", "", ours["config"], smallest["config"] | theirs["config"])]
+def differences(name: str, release: str, actual: ConfSummary) -> dict[str, tuple[object, object]]:
+    """Return the unexpected differences from the recording, as field path -> (FLURM's value, Slurm's value)."""
+    expected, baseline = load_recorded(release)[name], load_recorded(release)[BASELINE]
+    rows = [("config", "", actual["config"], baseline["config"] | expected["config"])]
     for kind in ("nodes", "partitions"):
-        mine, other = ({each["name"]: each for each in one[kind]} for one in (ours, theirs))
-        rows += [(kind, each, mine.get(each, {}), other.get(each, {})) for each in dict.fromkeys([*mine, *other])]
+        actual_by_name, second = ({item["name"]: item for item in first[kind]} for first in (actual, expected))
+        rows += [
+            (kind, item, actual_by_name.get(item, {}), second.get(item, {}))
+            for item in dict.fromkeys([*actual_by_name, *second])
+        ]
     return {
-        ".".join(filter(None, (kind, which, field))): (one.get(field), other.get(field))
-        for kind, which, one, other in rows
-        for field in dict.fromkeys([*one, *other])
-        if one.get(field) != other.get(field)
-        and (kind, field) not in KNOWN[release]
-        and (name, kind, field) not in KNOWN_OF_FILES[release]
+        ".".join(filter(None, (kind, label, field))): (first.get(field), second.get(field))
+        for kind, label, first, second in rows
+        for field in dict.fromkeys([*first, *second])
+        if first.get(field) != second.get(field)
+        and (kind, field) not in KNOWN_DIFFERENCES[release]
+        and (name, kind, field) not in KNOWN_FILE_DIFFERENCES[release]
     }
 
 
-_NEVER = {("nodes", "reason_uid"), ("nodes", "core_spec_cnt"),
+_COMMON_DIFFERENCES = {("nodes", "reason_uid"), ("nodes", "core_spec_cnt"),
           ("nodes", "cpu_spec_list"), ("nodes", "mem_spec_limit"),
           ("partitions", "job_defaults_list")}  # fmt: skip
-KNOWN = {
-    "22.05": _NEVER | {("config", "priority_type"), ("config", "select_type"), ("config", "select_type_param"),
+KNOWN_DIFFERENCES = {
+    "22.05": _COMMON_DIFFERENCES | {("config", "priority_type"), ("config", "select_type"),
+                                    ("config", "select_type_param"),
                        ("nodes", "select_nodeinfo")},
-    "24.11": _NEVER | {("config", "mpi_conf")},
+    "24.11": _COMMON_DIFFERENCES | {("config", "mpi_conf")},
 }  # fmt: skip
-"""Fields that differ in any file, release -> (kind, field); docs/reference/slurm-conf.md says why."""
+"""Fields that may differ in any file: release -> (section, field). docs/reference/slurm-conf.md gives the reasons."""
 
-_FILES = {
+_COMMON_FILE_DIFFERENCES = {
     ("flags", "config", "cpu_freq_def"), ("flags", "config", "cpu_freq_govs"),
     ("hardware", "nodes", "cpus_efctv"), ("hardware", "nodes", "tres_fmt_str"),
     ("hardware", "partitions", "tres_fmt_str"),
@@ -170,14 +176,16 @@ _FILES = {
     ("control-machine", "nodes", "node_state"),
     ("memory-limits", "partitions", "max_mem_per_cpu"),
 }  # fmt: skip
-KNOWN_OF_FILES = {
-    "22.05": _FILES | {("cloud", "config", "reconfig_flags"), ("resources", "nodes", "gres")},
-    "24.11": _FILES | {("scheduler", "config", "conf_flags"), ("cloud", "config", "private_data"),
+KNOWN_FILE_DIFFERENCES = {
+    "22.05": _COMMON_FILE_DIFFERENCES | {("cloud", "config", "reconfig_flags"), ("resources", "nodes", "gres")},
+    "24.11": _COMMON_FILE_DIFFERENCES | {("scheduler", "config", "conf_flags"), ("cloud", "config", "private_data"),
                        ("odd-style", "config", "unkillable_timeout"), ("whole-nodes", "nodes", "select_nodeinfo")},
 }  # fmt: skip
-"""Those of certain files, release -> (file, kind, field)."""
+"""Fields that differ in specific files: release -> (file, section, field)."""
 
-NOT_ALIKE = {"22.05": {"states": ("nodes",)}, "24.11": {"states": ("nodes",)}}
-"""Whole parts that are not compared: nodes that have not registered are UNKNOWN whatever the file says."""
-REFUSED = {"24.11": {"multifactor": "24.11.5 ends on it with a fault of its own", "large": "24.11.5 did not answer"}}
-"""Files of which there is no echo of a release, and why."""
+SKIPPED_SECTIONS = {"22.05": {"states": ("nodes",)}, "24.11": {"states": ("nodes",)}}
+"""Sections that are not compared, because unregistered nodes are UNKNOWN regardless of the file."""
+UNRECORDED_FILES = {
+    "24.11": {"multifactor": "24.11.5 ends on it with a fault of its own", "large": "24.11.5 did not answer"}
+}
+"""Files that have no recording for a release, with the reason."""

@@ -1,9 +1,9 @@
-"""Which settings product code reads, found in its syntax trees: NAME in `config.NAME`, where `config` is a record of
-flurm.config by its annotation or by its name.
+"""Static analysis that finds the settings which product code reads.
 
-Modules of flurm.config that only hand settings on (show, render, the loader ...) do not count; those that act by them
-(keys, certificates, files that are served ...) do. A property of a record counts where somebody reads it; what the core
-is handed, where a rule there looks at it (core_rules.py).
+A read is `config.NAME`, where the annotation or name of `config` identifies a flurm.config record. Modules of
+flurm.config that only pass settings on, such as the loader and renderer, do not count. Those that act on settings
+(keys, certificates, served files) do. A record's property counts if other code reads the property. A setting that is
+copied into the core counts if the core uses it (see unused_core_settings.py).
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ import functools
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.config.core_rules import ROOT, unruled
+from tests.config.core_rules import ROOT, unused_core_settings
 
 CONFIG = ROOT / "flurm/config"
-ACTING = (
+CONSUMER_MODULES = (
     "accounting",
     "addresses",
     "auth",
@@ -31,89 +31,101 @@ ACTING = (
     "power",
     "scheduling",
 )
-"""Modules of flurm.config that do something by a setting."""
-PARTS = ("NodeConfig", "PartitionConfig")
-RECORDS = ("Config", "SlurmdConfig", *PARTS)
+"""The modules of flurm.config that act on settings."""
+NESTED_RECORDS = ("NodeConfig", "PartitionConfig")
+RECORDS = ("Config", "SlurmdConfig", *NESTED_RECORDS)
 _BY_NAME = {"config": "Config", "_config": "Config", "slurmd": "SlurmdConfig"}
 
-Read = tuple[str, str]
+SettingRead = tuple[str, str]
 """(record, attribute)"""
 
 
-def outside() -> list[Path]:
-    """The product's modules but for flurm.config."""
-    found = [each for folder in ("flurm", "actors", "supervisors") for each in (ROOT / folder).rglob("*.py")]
-    return [each for each in found if CONFIG not in each.parents]
+def product_modules() -> list[Path]:
+    """Return the paths of all product modules outside flurm.config."""
+    paths = [path for package in ("flurm", "actors", "supervisors") for path in (ROOT / package).rglob("*.py")]
+    return [path for path in paths if CONFIG not in path.parents]
 
 
 @functools.cache
-def reads() -> frozenset[Read]:
-    """Every attribute of a record that product code reads to act by it."""
-    found = {each for path in (*outside(), *(CONFIG / f"{name}.py" for name in ACTING)) for each in reads_of(path)}
-    inside = dict(_properties())
-    while more := {each for name, own in inside.items() if name in found for each in own} - found:
-        found |= more
-    return frozenset(found - unruled())
+def all_setting_reads() -> frozenset[SettingRead]:
+    """Return every (record, attribute) that product code acts on."""
+    result = {
+        read
+        for path in (*product_modules(), *(CONFIG / f"{name}.py" for name in CONSUMER_MODULES))
+        for read in setting_reads_in(path)
+    }
+    by_property = dict(_property_reads())
+    while (
+        new_reads := {read for name, property_reads in by_property.items() if name in result for read in property_reads}
+        - result
+    ):
+        result |= new_reads
+    return frozenset(result - unused_core_settings())
 
 
 @functools.cache
-def reads_of(path: Path) -> frozenset[Read]:
-    """Every attribute of a record that a module reads."""
+def setting_reads_in(path: Path) -> frozenset[SettingRead]:
+    """Return every (record, attribute) that one module reads."""
     text = path.read_text()
     if not any(name in text for name in (*RECORDS, *_BY_NAME)):
         return frozenset()
     tree = ast.parse(text)
-    functions = [each for each in ast.walk(tree) if isinstance(each, ast.FunctionDef)]
-    makers = {each.name: found for each in functions if (found := _record_in(each.returns))}
-    return frozenset(_inside(tree, {}, makers))
+    functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)]
+    factories = {node.name: record for node in functions if (record := _record_of_annotation(node.returns))}
+    return frozenset(_find_reads(tree, {}, factories))
 
 
-def _properties() -> Iterator[tuple[Read, set[Read]]]:
-    """What the methods of the records read of their own record."""
+def _property_reads() -> Iterator[tuple[SettingRead, set[SettingRead]]]:
+    """Yield each record method together with the attributes of its own record that it reads."""
     for name in ("records", "site_settings"):
-        for each in ast.parse((CONFIG / f"{name}.py").read_text()).body:
-            if isinstance(each, ast.ClassDef):
-                record = "Config" if each.name == "SiteSettings" else each.name
-                for method in (one for one in each.body if isinstance(one, ast.FunctionDef)):
-                    yield (record, method.name), set(_inside(method, {"self": record}, {}))
+        for node in ast.parse((CONFIG / f"{name}.py").read_text()).body:
+            if isinstance(node, ast.ClassDef):
+                record = "Config" if node.name == "SiteSettings" else node.name
+                for method in (member for member in node.body if isinstance(member, ast.FunctionDef)):
+                    yield (record, method.name), set(_find_reads(method, {"self": record}, {}))
 
 
-def _inside(node: ast.AST, known: dict[str, str], makers: dict[str, str]) -> Iterator[Read]:
-    """known: name -> record that it is; makers: function -> record that it returns."""
+def _find_reads(node: ast.AST, variables: dict[str, str], factories: dict[str, str]) -> Iterator[SettingRead]:
+    """Yield the reads under an AST node.
+
+    `variables` maps variable names to record types, and `factories` maps function names to the record type they return.
+    """
     if isinstance(node, ast.FunctionDef):
         arguments = (*node.args.args, *node.args.kwonlyargs)
-        known = known | {each.arg: found for each in arguments if (found := _record_in(each.annotation))}
-        for each in ast.walk(node):
-            match each:
-                case ast.Assign(targets=[ast.Name(id=name)], value=ast.Call(func=ast.Name(id=maker))) if (
-                    maker in makers
+        variables = variables | {
+            item.arg: annotated for item in arguments if (annotated := _record_of_annotation(item.annotation))
+        }
+        for item in ast.walk(node):
+            match item:
+                case ast.Assign(targets=[ast.Name(id=name)], value=ast.Call(func=ast.Name(id=factory))) if (
+                    factory in factories
                 ):
-                    known[name] = makers[maker]
-        yield from _named_in_texts(node, known)
-    if isinstance(node, ast.Attribute) and (record := _record_of(node.value, known)):
+                    variables[name] = factories[factory]
+        yield from _getattr_reads(node, variables)
+    if isinstance(node, ast.Attribute) and (record := _record_of(node.value, variables)):
         yield record, node.attr
     for child in ast.iter_child_nodes(node):
-        yield from _inside(child, known, makers)
+        yield from _find_reads(child, variables, factories)
 
 
-def _named_in_texts(function: ast.FunctionDef, known: dict[str, str]) -> Iterator[Read]:
-    """getattr(partition, name) for name in ("..."): names that are given as texts."""
-    every = list(ast.walk(function))
-    if any(isinstance(each, ast.Call) and ast.unparse(each.func) == "getattr" for each in every):
-        texts = {each.value for each in every if isinstance(each, ast.Constant) and isinstance(each.value, str)}
-        yield from ((record, text) for record in known.values() if record in PARTS for text in texts)
+def _getattr_reads(function: ast.FunctionDef, variables: dict[str, str]) -> Iterator[SettingRead]:
+    """Yield the possible reads of a function that uses `getattr` with string literals."""
+    nodes = list(ast.walk(function))
+    if any(isinstance(node, ast.Call) and ast.unparse(node.func) == "getattr" for node in nodes):
+        strings = {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
+        yield from ((record, text) for record in variables.values() if record in NESTED_RECORDS for text in strings)
 
 
-def _record_in(annotation: ast.AST | None) -> str | None:
+def _record_of_annotation(annotation: ast.AST | None) -> str | None:
     text = "" if annotation is None else ast.unparse(annotation).strip("'\"").removesuffix(" | None")
     return text.rpartition(".")[2] if text.rpartition(".")[2] in RECORDS else None
 
 
-def _record_of(node: ast.AST, known: dict[str, str]) -> str | None:
-    """What an expression is a record of, as far as names tell."""
+def _record_of(node: ast.AST, variables: dict[str, str]) -> str | None:
+    """Return the record type of an expression as inferred from names, or None."""
     match node:
         case ast.Name(id=name):
-            return known.get(name) or _BY_NAME.get(name)
+            return variables.get(name) or _BY_NAME.get(name)
         case ast.Attribute(attr=name):
             return _BY_NAME.get(name)
         case ast.Subscript(slice=ast.Constant(value="config")):

@@ -1,10 +1,10 @@
-"""Records what real slurmctld makes of each slurm.conf in tests/data/slurmconf.
+"""A script that records how real slurmctld interprets each slurm.conf in tests/data/slurmconf.
 
-    FLURM_ROOTS=... python -m tests.config.record_echo [22.05] [24.11]
+    FLURM_ROOTS=... python -m tests.support.config.record_conf_summary [22.05] [24.11]
 
-The file is put where Slurm looks for it, in a sandbox whose host is called as the file says, with the directories that
-it names; slurmctld is started on it and asked for configuration, nodes and partitions. The echoes (echo.py) go to
-tests/data/slurmconf/<release>.json. Needs what tests.slurm needs.
+Each file is installed in a sandbox with the host name and directories that it specifies. slurmctld is started and
+queried for its configuration, nodes and partitions. The summaries (see conf_summary.py) are written to
+tests/data/slurmconf/<release>.json. The requirements are those of the Slurm sandbox tests.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ for program in $3; do mkdir -p $(dirname $program); echo '#!/bin/sh' >$program; 
 """
 _START = ["bash", "-c", "echo $$ >/mnt/cluster/ctld.pid; exec slurmctld -D -f /etc/slurm/slurm.conf"]
 _STOP = "kill -9 $(cat /mnt/cluster/ctld.pid)"
-_ASK = r"""
+_QUERY_SCRIPT = r"""
 import json, os, socket, struct, subprocess, sys, time
 port, asked = int(sys.argv[1]), json.loads(sys.argv[2])
 def text(data): return struct.pack('>I', len(data) + 1) + data + b'\0'
@@ -70,14 +70,14 @@ print(json.dumps([ask(number, version, bytes.fromhex(body)) for number, version,
 
 
 class Slurmctld:
-    """Real slurmctld of one release in a sandbox, started anew on each file."""
+    """A real slurmctld of one release in a sandbox, restarted for each file."""
 
     def __init__(self, release: str) -> None:
         self.version, self.foreign = echo.RELEASES[release], release != "22.05"
         root = roots.ensure() if self.foreign else None
         self.sandbox = Sandbox(root)
         self.sandbox.write("/mnt/etc/nsswitch.conf", _NAME_SERVICE)
-        var = f"{root or ''}/var"  # whatever a file names there is made, in a layer that goes with the sandbox
+        var = f"{root or ''}/var"  # Paths created here go to an overlay that disappears with the sandbox.
         layers = f"lowerdir={var},upperdir=/mnt/over/upper,workdir=/mnt/over/work"
         self.sandbox.run(f"mkdir -p /mnt/over/upper /mnt/over/work; mount -t overlay -o {layers} overlay {var}")
         self.sandbox.run(f"mount -t tmpfs tmpfs {var}/spool; mount -t tmpfs tmpfs {var}/log")
@@ -90,49 +90,51 @@ class Slurmctld:
     def __exit__(self, *_: object) -> None:
         self.sandbox.close()
 
-    def echo_of(self, path: Path, host: str) -> echo.Echo:
-        """What it makes of a file; {"refused": the end of its log} where it does not start."""
-        self.place(path, host)
-        last = {key: setting.value for key, setting in read_slurm_conf(str(path)).last().items()}
-        return self._answers(int(last.get("SlurmctldPort", "6817").partition("-")[0]))
+    def summarize_conf(self, path: Path, host: str) -> echo.ConfSummary:
+        """Return slurmctld's summary of a file, or {"refused": log lines} if it does not start."""
+        self.install_conf(path, host)
+        settings = {key: setting.value for key, setting in read_slurm_conf(str(path)).effective_settings().items()}
+        return self._start_and_query(int(settings.get("SlurmctldPort", "6817").partition("-")[0]))
 
-    def place(self, path: Path, host: str) -> None:
-        """Put a file where Slurm looks for it, with the directories, programs and names that it speaks of."""
-        text = self._place(path)
+    def install_conf(self, path: Path, host: str) -> None:
+        """Install a slurm.conf and create the directories, programs and host names that it refers to."""
+        text = self._copy_files(path)
         conf = read_slurm_conf(str(path))
-        last = {key: setting.value for key, setting in conf.last().items()}
-        self._name_hosts(host, conf)
-        folders = {str(Path(each).parent) if "." in Path(each).name else each for each in _PATHS.findall(text)}
-        folders |= {"/var/spool", "/var/log"}
+        settings = {key: setting.value for key, setting in conf.effective_settings().items()}
+        self._set_host_names(host, conf)
+        directories = {str(Path(entry).parent) if "." in Path(entry).name else entry for entry in _PATHS.findall(text)}
+        directories |= {"/var/spool", "/var/log"}
         programs = " ".join(dict.fromkeys(_PROGRAMS.findall(text)))
-        owner = last.get("SlurmUser", "root")
+        owner = settings.get("SlurmUser", "root")
         self.sandbox.run(
-            ["bash", "-c", _PREPARE, "-", " ".join(sorted(folders)), owner, programs], foreign=self.foreign
+            ["bash", "-c", _PREPARE, "-", " ".join(sorted(directories)), owner, programs], foreign=self.foreign
         )
 
-    def _answers(self, port: int) -> echo.Echo:
-        asked = [
-            (int(number), self.version, encode_body(number, body, self.version).hex()) for number, body in _QUERIES
+    def _start_and_query(self, port: int) -> echo.ConfSummary:
+        requests = [
+            (int(msg_type), self.version, encode_body(msg_type, body, self.version).hex())
+            for msg_type, body in _QUERIES
         ]
         self.sandbox.run("rm -f /mnt/cluster/ctld.pid /mnt/cluster/ctld.log")
         daemon = self.sandbox.spawn(_START, "/mnt/cluster/ctld.log", foreign=self.foreign)
-        done = self.sandbox.run(["python3", "-c", _ASK, str(port), json.dumps(asked)], timeout_s=60)
+        result = self.sandbox.run(["python3", "-c", _QUERY_SCRIPT, str(port), json.dumps(requests)], timeout_s=60)
         self.sandbox.run(_STOP)
         daemon.wait()
-        if done.exit != 0:
+        if result.exit != 0:
             log = self.sandbox.read("/mnt/cluster/ctld.log").splitlines()
-            told = [each for each in log if "fatal" in each or "Parse error" in each or "Parsing error" in each]
-            return {"refused": told or log[-2:] + done.stderr.splitlines()[-2:]}
-        return echo.of_frames(bytes.fromhex(each) for each in json.loads(done.stdout))
+            errors = [line for line in log if "fatal" in line or "Parse error" in line or "Parsing error" in line]
+            return {"refused": errors or log[-2:] + result.stderr.splitlines()[-2:]}
+        return echo.summarize_frames(bytes.fromhex(line) for line in json.loads(result.stdout))
 
-    def _place(self, path: Path) -> str:
+    def _copy_files(self, path: Path) -> str:
+        """Copy a slurm.conf and its companions to /etc/slurm, and return its text with that of its includes."""
         text = path.read_bytes().decode()
         self.sandbox.run("rm -rf /etc/slurm/*")
         if self.foreign:
             self.sandbox.write("/etc/slurm/cgroup.conf", "CgroupPlugin=disabled\n")
         self.sandbox.write("/etc/slurm/slurm.conf", text)
-        for ending, name in _COMPANIONS.items():
-            if (companion := path.with_suffix(f".{ending}")).exists():
+        for suffix, name in _COMPANIONS.items():
+            if (companion := path.with_suffix(f".{suffix}")).exists():
                 self.sandbox.write(f"/etc/slurm/{name}", companion.read_text())
         for included in path.with_suffix(".d").glob("*"):
             self.sandbox.write(f"/etc/slurm/{path.stem}.d/{included.name}", included.read_text())
@@ -140,33 +142,39 @@ class Slurmctld:
         self.sandbox.write("/etc/slurm/jwt.key", "0" * 64, mode=0o600)
         return text
 
-    def _name_hosts(self, host: str, conf: object) -> None:
+    def _set_host_names(self, host: str, conf: object) -> None:
         names = {host, "localhost"}
         for record in conf.records["NodeName"]:  # type: ignore[attr-defined]
             for text in (record.name.value, record.text("NodeAddr"), record.text("NodeHostname")):
                 with contextlib.suppress(HostlistError):
                     names |= set(expand(text))
-        for setting in conf.all_of("SlurmctldHost"):  # type: ignore[attr-defined]
+        for setting in conf.occurrences("SlurmctldHost"):  # type: ignore[attr-defined]
             names.add(setting.value.partition("(")[0])
         rows = [f"127.0.0.1 {' '.join(sorted(names)[i : i + 20])}" for i in range(0, len(names), 20)]
         self.sandbox.write("/mnt/etc/hosts", "\n".join(rows) + "\n")
         self.sandbox.run(["hostname", host])
 
 
-def record(release: str) -> dict[str, echo.Echo]:
-    """The echo of every file."""
+def record_summaries(release: str) -> dict[str, echo.ConfSummary]:
+    """Return slurmctld's summary of every sample file."""
     with Slurmctld(release) as slurmctld:
-        found = {name: slurmctld.echo_of(echo.path_of(name), echo.host_of(name)) for name in echo.names()}
-    smallest = found[echo.SMALLEST]
-    short = {name: each if "refused" in each else echo.against(each, smallest) for name, each in found.items()}
-    return short | {echo.SMALLEST: smallest}
+        summaries = {
+            name: slurmctld.summarize_conf(echo.sample_path(name), echo.controller_host(name))
+            for name in echo.sample_names()
+        }
+    baseline = summaries[echo.BASELINE]
+    relative = {
+        name: summary if "refused" in summary else echo.relative_to_baseline(summary, baseline)
+        for name, summary in summaries.items()
+    }
+    return relative | {echo.BASELINE: baseline}
 
 
 def main(releases: list[str]) -> None:
-    """Record the releases named, or all."""
+    """Record the given releases, or all if none is given."""
     for release in releases or list(echo.RELEASES):
         target = echo.DATA / f"{release}.json"
-        target.write_text(json.dumps(record(release), indent=1, sort_keys=True) + "\n")
+        target.write_text(json.dumps(record_summaries(release), indent=1, sort_keys=True) + "\n")
         subprocess.run(["ls", "-l", str(target)], check=True)
 
 

@@ -1,9 +1,9 @@
-"""Records what Slurm's clients print of each slurm.conf in tests/data/slurmconf under real slurmctld.
+"""A script that records scontrol's output for each slurm.conf in tests/data/slurmconf under real slurmctld.
 
-    FLURM_ROOTS=... python -m tests.config.record_texts [22.05] [24.11]
+    FLURM_ROOTS=... python -m tests.support.config.record_scontrol_output [22.05] [24.11]
 
-Needs what record_echo needs. `Clients` is a sandbox in which either slurmctld or FLURM runs on a file, at its port, on
-a host that is called as the file says.
+The requirements are those of record_conf_summary.py. `ScontrolSandbox` runs either slurmctld or FLURM on a file, with
+the port and host name that the file specifies.
 """
 
 from __future__ import annotations
@@ -24,87 +24,91 @@ from tests.config.record_echo import Slurmctld
 from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.sandbox import MUNGE_KEY
 
-_KEY = f"mkdir -p /etc/munge && mount -t tmpfs tmpfs /etc/munge && cp {MUNGE_KEY} /etc/munge/munge.key"
+_INSTALL_MUNGE_KEY = f"mkdir -p /etc/munge && mount -t tmpfs tmpfs /etc/munge && cp {MUNGE_KEY} /etc/munge/munge.key"
 _ADDRESS = re.compile(r"(?im)^\s*(?:SlurmctldHost=\S+?\((\d[\d.]+)\)|ControlAddr=(\d[\d.]+))")
 _STATE = "/mnt/cluster/flurm"
-_OWN = {"FLURM_CONF": "/mnt/cluster/flurm.toml"}
-"""Where FLURM's state is, in the sandbox and not in the machine's /var/lib."""
-_UP_S = 10
+_FLURM_ENV = {"FLURM_CONF": "/mnt/cluster/flurm.toml"}
+"""Keeps FLURM's state in the sandbox instead of the host's /var/lib."""
+_STARTUP_TIMEOUT_S = 10
 
 
-class NotUp(Exception):
-    """The controller did not answer in time; the text is its log's end."""
+class ControllerStartError(Exception):
+    """The controller did not respond in time. The message is the end of its log."""
 
 
-class Clients(Slurmctld):
-    """The clients of a release beside a controller that is started anew on each file."""
+class ScontrolSandbox(Slurmctld):
+    """The clients of one Slurm release, with a controller that is restarted for each file."""
 
     def __init__(self, release: str) -> None:
         super().__init__(release)
         self.release = release
-        ways = (PROGRAMS / "flurm", Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
-        self.sandbox.open_to_others(*ways)
-        self.sandbox.run(_KEY)
+        paths = (PROGRAMS / "flurm", Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
+        self.sandbox.expose_paths(*paths)
+        self.sandbox.run(_INSTALL_MUNGE_KEY)
         self.sandbox.write("/mnt/cluster/flurm.toml", f'[flurm]\nstate_dir = "{_STATE}"\n')
 
     def user_of(self, name: str) -> str:
-        """The SlurmUser of a file."""
-        setting = read_slurm_conf(str(echo.path_of(name))).last().get("SlurmUser")
+        """Return the SlurmUser of a sample file."""
+        setting = read_slurm_conf(str(echo.sample_path(name))).effective_settings().get("SlurmUser")
         return "root" if setting is None else setting.value
 
-    def place(self, path: Path, host: str) -> None:
-        """As before, and with the address of the first controller."""
-        super().place(path, host)
-        if found := _ADDRESS.search(path.read_bytes().decode()):
-            self.sandbox.run(f"ip address add {found[1] or found[2]}/32 dev lo")
+    def install_conf(self, path: Path, host: str) -> None:
+        """Install a slurm.conf, and add its first controller's address to the loopback interface."""
+        super().install_conf(path, host)
+        if match := _ADDRESS.search(path.read_bytes().decode()):
+            self.sandbox.run(f"ip address add {match[1] or match[2]}/32 dev lo")
 
-    def under_slurmctld(self, name: str) -> texts.Texts:
-        """What they print of a file under slurmctld."""
-        self.place(echo.path_of(name), echo.host_of(name))
-        return self._texts(["slurmctld", "-D", "-f", "/etc/slurm/slurm.conf"], foreign=self.foreign)
+    def under_slurmctld(self, name: str) -> texts.OutputByCommand:
+        """Return the clients' output for a sample file under slurmctld."""
+        self.install_conf(echo.sample_path(name), echo.controller_host(name))
+        return self._collect_output(["slurmctld", "-D", "-f", "/etc/slurm/slurm.conf"], foreign=self.foreign)
 
-    def under_flurm(self, name: str, commands: tuple[str, ...] = texts.COMMANDS) -> texts.Texts:
-        """The same under FLURM."""
-        self.place(echo.path_of(name), echo.host_of(name))
+    def under_flurm(self, name: str, commands: tuple[str, ...] = texts.COMMANDS) -> texts.OutputByCommand:
+        """Return the clients' output for a sample file under FLURM."""
+        self.install_conf(echo.sample_path(name), echo.controller_host(name))
         self.sandbox.run(f"rm -rf {_STATE}")
         controller = [str(PROGRAMS / "flurm"), "slurmctld", "-D", "-f", "/etc/slurm/slurm.conf"]
-        return self._texts(controller, commands, foreign=False)
+        return self._collect_output(controller, commands, foreign=False)
 
-    def _texts(self, command: list[str], commands: tuple[str, ...] = texts.COMMANDS, *, foreign: bool) -> texts.Texts:
+    def _collect_output(
+        self, command: list[str], commands: tuple[str, ...] = texts.COMMANDS, *, foreign: bool
+    ) -> texts.OutputByCommand:
+        """Start a controller with `command`, run `commands` against it and return the output of each."""
         log = "/mnt/cluster/controller.log"
         self.sandbox.run(["rm", "-f", log])
         shell = f"echo $$ >/mnt/cluster/controller.pid; exec {' '.join(command)}"
-        daemon = self.sandbox.spawn(["bash", "-c", shell], log, env=_OWN, foreign=foreign)
-        give_up = time.monotonic() + _UP_S
+        daemon = self.sandbox.spawn(["bash", "-c", shell], log, env=_FLURM_ENV, foreign=foreign)
+        deadline = time.monotonic() + _STARTUP_TIMEOUT_S
         try:
-            while self._print("scontrol show config") == "":
-                if daemon.poll() is not None or time.monotonic() > give_up:
-                    raise NotUp(self.sandbox.read(log)[-2000:])
-            return {each: self._print(each) for each in commands}
+            while self._stdout_of("scontrol show config") == "":
+                if daemon.poll() is not None or time.monotonic() > deadline:
+                    raise ControllerStartError(self.sandbox.read(log)[-2000:])
+            return {query: self._stdout_of(query) for query in commands}
         finally:
             self.sandbox.run("kill -9 $(cat /mnt/cluster/controller.pid)")
             daemon.wait()
 
-    def _print(self, command: str) -> str:
-        done = self.sandbox.run(command, foreign=self.foreign)
-        return done.stdout if done.exit == 0 else ""
+    def _stdout_of(self, command: str) -> str:
+        """Return a command's stdout, or an empty string if it fails."""
+        result = self.sandbox.run(command, foreign=self.foreign)
+        return result.stdout if result.exit == 0 else ""
 
 
-def record(release: str) -> dict[str, texts.Texts]:
-    """The texts of every file that slurmctld takes."""
-    with Clients(release) as clients:
-        found = {}
-        for name in echo.names():
-            with contextlib.suppress(NotUp):
-                found[name] = clients.under_slurmctld(name)
-        return found
+def record_outputs(release: str) -> dict[str, texts.OutputByCommand]:
+    """Return the clients' output for every sample file that slurmctld accepts."""
+    with ScontrolSandbox(release) as clients:
+        outputs = {}
+        for name in echo.sample_names():
+            with contextlib.suppress(ControllerStartError):
+                outputs[name] = clients.under_slurmctld(name)
+        return outputs
 
 
 def main(releases: list[str]) -> None:
-    """Record the releases named, or all."""
+    """Record the given releases, or all if none is given."""
     for release in releases or list(echo.RELEASES):
-        data = json.dumps(record(release), indent=1, sort_keys=True).encode()
-        target: Path = texts.path_of(release)
+        data = json.dumps(record_outputs(release), indent=1, sort_keys=True).encode()
+        target: Path = texts.recording_path(release)
         target.write_bytes(gzip.compress(data, mtime=0))
 
 

@@ -1,17 +1,26 @@
-"""Which plugins and keys a configuration asks for, and what is said about bad ones."""
+"""Tests of the authentication plugins and keys that a configuration selects, and of the errors for invalid ones."""
 
 from pathlib import Path
 
 import pytest
 
-from flurm.config import ConfigError, Machine, authority_of, jwt_key_of, load, render_slurm_conf, signer_of
+from flurm.config import (
+    ConfigError,
+    Machine,
+    create_authenticator,
+    create_signer,
+    load,
+    load_jwt_key,
+    render_slurm_conf,
+)
 from protocol.auth import MungeKey, NoneSigner, Signer, TokenKey, TokenSigner
 
 HOST = Machine(hostname="ctl1", is_root=False)
 SITE = "ClusterName=site\nSlurmctldHost=ctl1(127.0.0.1)\nNodeName=n1\nPartitionName=p Nodes=n1\n"
 
 
-def config(tmp_path: Path, text: str = "", slurm_conf: str | None = None):
+def load_config(tmp_path: Path, text: str = "", slurm_conf: str | None = None):
+    """Load a flurm.toml with `text`, and optionally a slurm.conf with the extra lines `slurm_conf`."""
     if slurm_conf is not None:
         (tmp_path / "slurm.conf").write_text(SITE + slurm_conf)
         text += '\nslurm_conf = "slurm.conf"'
@@ -19,150 +28,155 @@ def config(tmp_path: Path, text: str = "", slurm_conf: str | None = None):
     return load(tmp_path / "flurm.toml", machine=HOST)
 
 
-def key_file(path: Path, secret: bytes, mode: int = 0o600) -> None:
+def write_key(path: Path, secret: bytes, mode: int = 0o600) -> None:
     path.write_bytes(secret)
     path.chmod(mode)
 
 
-def refusal(tmp_path: Path, text: str = "", slurm_conf: str | None = None) -> str:
-    with pytest.raises(ConfigError) as refused:
-        authority_of(config(tmp_path, text, slurm_conf), user_ids=lambda name: None)
-    return str(refused.value)
+def auth_error(tmp_path: Path, text: str = "", slurm_conf: str | None = None) -> str:
+    """Return the message of the error that setting up authentication must raise."""
+    with pytest.raises(ConfigError) as error:
+        create_authenticator(load_config(tmp_path, text, slurm_conf), user_ids=lambda name: None)
+    return str(error.value)
 
 
-def test_without_a_word_munge_is_used_and_no_tokens_are_taken(tmp_path):
-    key_file(tmp_path / "munge.key", b"m" * 64)
-    authority = authority_of(config(tmp_path, 'munge_key = "munge.key"\nmunge_ttl = 60'), user_ids=lambda name: None)
+def test_default_is_munge_without_jwt(tmp_path):
+    write_key(tmp_path / "munge.key", b"m" * 64)
+    authority = create_authenticator(
+        load_config(tmp_path, 'munge_key = "munge.key"\nmunge_ttl = 60'), user_ids=lambda name: None
+    )
     assert isinstance(authority.signer, Signer) and authority.signer.ttl_s == 60
     assert authority.jwt_key is None and isinstance(authority.launch_key, MungeKey)
 
 
-@pytest.mark.parametrize("named", ["", 'jwt_key = "jwt_hs256.key"'])
-def test_a_node_takes_tokens_where_it_has_their_key_and_neither_needs_nor_makes_one(tmp_path, named):
-    key_file(tmp_path / "munge.key", b"m" * 64)
-    ours = config(tmp_path, f'munge_key = "munge.key"\nauth_alt_types = ["jwt"]\n{named}')
-    assert authority_of(ours, user_ids=lambda name: None, is_a_node=True).jwt_key is None
+@pytest.mark.parametrize("key_setting", ["", 'jwt_key = "jwt_hs256.key"'])
+def test_node_uses_jwt_key_if_present_but_never_creates_it(tmp_path, key_setting):
+    write_key(tmp_path / "munge.key", b"m" * 64)
+    config = load_config(tmp_path, f'munge_key = "munge.key"\nauth_alt_types = ["jwt"]\n{key_setting}')
+    assert create_authenticator(config, user_ids=lambda name: None, is_node=True).jwt_key is None
     (tmp_path / "state").mkdir()
-    key_file(tmp_path / ("" if named else "state") / "jwt_hs256.key", b"j" * 32)
-    assert authority_of(ours, user_ids=lambda name: None, is_a_node=True).jwt_key.secret == b"j" * 32
+    write_key(tmp_path / ("" if key_setting else "state") / "jwt_hs256.key", b"j" * 32)
+    assert create_authenticator(config, user_ids=lambda name: None, is_node=True).jwt_key.secret == b"j" * 32
 
 
-def test_auth_slurm_wants_the_key_that_is_named_and_launches_with_tokens(tmp_path):
-    ours = config(tmp_path, 'auth_type = "slurm"\nslurm_key = "state/slurm.key"')
+def test_auth_slurm_requires_configured_key_and_signs_launches_with_it(tmp_path):
+    config = load_config(tmp_path, 'auth_type = "slurm"\nslurm_key = "state/slurm.key"')
     with pytest.raises(ConfigError, match="slurm_key"):
-        signer_of(ours)
+        create_signer(config)
     (tmp_path / "state").mkdir()
-    key_file(tmp_path / "state/slurm.key", b"s" * 32)
-    authority = authority_of(ours, user_ids=lambda name: None)
+    write_key(tmp_path / "state/slurm.key", b"s" * 32)
+    authority = create_authenticator(config, user_ids=lambda name: None)
     assert isinstance(authority.signer, TokenSigner) and isinstance(authority.launch_key, TokenKey)
-    assert "CredType=auth/slurm\n" in render_slurm_conf(ours)
+    assert "CredType=auth/slurm\n" in render_slurm_conf(config)
 
 
-def test_the_key_of_a_site_lies_beside_its_slurm_conf_and_credtype_decides_about_launches(tmp_path, monkeypatch):
+def test_slurm_key_is_found_next_to_slurm_conf_and_credtype_selects_launch_key(tmp_path, monkeypatch):
     monkeypatch.setattr("flurm.config.munge_key.SYSTEM_KEY", str(tmp_path / "none"))
-    key_file(tmp_path / "slurm.key", b"s" * 64)
-    plain = authority_of(config(tmp_path, slurm_conf="AuthType=auth/slurm\n"), user_ids=lambda name: None)
+    write_key(tmp_path / "slurm.key", b"s" * 64)
+    plain = create_authenticator(load_config(tmp_path, slurm_conf="AuthType=auth/slurm\n"), user_ids=lambda name: None)
     assert isinstance(plain.signer, TokenSigner) and plain.launch_key is None
-    tokens = config(tmp_path, slurm_conf="AuthType=auth/slurm\nCredType=cred/slurm\n")
-    assert isinstance(authority_of(tokens, user_ids=lambda name: None).launch_key, TokenKey)
+    tokens = load_config(tmp_path, slurm_conf="AuthType=auth/slurm\nCredType=cred/slurm\n")
+    assert isinstance(create_authenticator(tokens, user_ids=lambda name: None).launch_key, TokenKey)
 
 
 @pytest.mark.parametrize(
-    ("auth", "cred", "is_believed"),
+    ("auth", "cred", "is_unsigned"),
     [("none", "none", True), ("none", "munge", False), ("slurm", "munge", False), ("slurm", "none", False),
      ("munge", "none", False)],
 )  # fmt: skip
-def test_launches_are_signed_with_munge_unless_nothing_at_all_is(tmp_path, auth, cred, is_believed):
-    key_file(tmp_path / "key", b"k" * 64)
+def test_launches_are_signed_with_munge_unless_auth_and_cred_are_none(tmp_path, auth, cred, is_unsigned):
+    write_key(tmp_path / "key", b"k" * 64)
     text = f'auth_type = "{auth}"\ncred_type = "{cred}"\nmunge_key = "key"\nslurm_key = "key"'
-    ours = config(tmp_path, f'{text}\nslurmctld_host = "127.0.0.1"')
-    authority = authority_of(ours, user_ids=lambda name: None)
-    assert isinstance(authority.launch_signer, NoneSigner if is_believed else Signer)
-    assert authority.believes_launches == is_believed == ("CredType=cred/none" in render_slurm_conf(ours))
+    config = load_config(tmp_path, f'{text}\nslurmctld_host = "127.0.0.1"')
+    authority = create_authenticator(config, user_ids=lambda name: None)
+    assert isinstance(authority.launch_signer, NoneSigner if is_unsigned else Signer)
+    assert authority.trusts_unsigned_launches == is_unsigned == ("CredType=cred/none" in render_slurm_conf(config))
 
 
-def test_tokens_of_users_are_taken_with_the_key_that_slurm_conf_names(tmp_path):
+def test_jwt_key_path_is_read_from_slurm_conf(tmp_path):
     (tmp_path / "jwt.key").write_bytes(b"j" * 32)
     text = f"AuthAltTypes=auth/jwt\nAuthAltParameters=jwt_key={tmp_path}/jwt.key\n"
-    key = jwt_key_of(config(tmp_path, slurm_conf=text))
+    key = load_jwt_key(load_config(tmp_path, slurm_conf=text))
     assert key is not None and key.secret == b"j" * 32
 
 
-def test_who_may_have_tokens_made_and_for_how_long_is_read_from_either_file(tmp_path):
-    site = config(tmp_path, slurm_conf="AuthAltParameters=disable_token_creation,max_token_lifespan=600\n")
-    own = config(tmp_path, "disable_token_creation = true\nmax_token_lifespan = 600")
-    for each in (site, own):
-        assert (each.disable_token_creation, each.max_token_lifespan) == (True, 600)
-    for odd in ("soon", "0", "-5"):
-        lax = config(tmp_path, slurm_conf=f"AuthAltParameters=max_token_lifespan={odd}\n")
-        assert lax.max_token_lifespan == 0
+def test_token_creation_limits_are_read_from_either_file(tmp_path):
+    from_slurm_conf = load_config(
+        tmp_path, slurm_conf="AuthAltParameters=disable_token_creation,max_token_lifespan=600\n"
+    )
+    from_toml = load_config(tmp_path, "disable_token_creation = true\nmax_token_lifespan = 600")
+    for config in (from_slurm_conf, from_toml):
+        assert (config.disable_token_creation, config.max_token_lifespan) == (True, 600)
+    for invalid in ("soon", "0", "-5"):
+        unlimited = load_config(tmp_path, slurm_conf=f"AuthAltParameters=max_token_lifespan={invalid}\n")
+        assert unlimited.max_token_lifespan == 0
         assert (
-            f"slurm.conf:5: max_token_lifespan={odd}: expected a number of seconds; token lifetime is not limited"
-            in lax.warnings[0]
+            f"slurm.conf:5: max_token_lifespan={invalid}: expected a number of seconds; token lifetime is not limited"
+            in unlimited.warnings[0]
         )
 
 
-def test_the_key_of_users_tokens_is_found_where_slurmctld_keeps_it_whatever_it_is(tmp_path):
-    ours = config(tmp_path, slurm_conf=f"AuthAltTypes=auth/jwt\nStateSaveLocation={tmp_path}/ctld\n")
+def test_jwt_key_in_state_save_location_is_used_as_is(tmp_path):
+    config = load_config(tmp_path, slurm_conf=f"AuthAltTypes=auth/jwt\nStateSaveLocation={tmp_path}/ctld\n")
     (tmp_path / "ctld").mkdir()
-    key_file(tmp_path / "ctld/jwt_hs256.key", b"k\n", 0o644)
-    key = jwt_key_of(ours)
+    write_key(tmp_path / "ctld/jwt_hs256.key", b"k\n", 0o644)
+    key = load_jwt_key(config)
     assert key is not None and key.secret == b"k\n"
     (tmp_path / "ctld/jwt_hs256.key").unlink()
-    made = jwt_key_of(ours)
-    assert made is not None and len(made.secret) == 128
-    key_file(tmp_path / "ctld/jwt_hs256.key", b"k\n")
-    again = jwt_key_of(ours)
-    assert again is not None and again.secret == made.secret, "tokens made with it go on holding"
+    generated = load_jwt_key(config)
+    assert generated is not None and len(generated.secret) == 128
+    write_key(tmp_path / "ctld/jwt_hs256.key", b"k\n")
+    reloaded = load_jwt_key(config)
+    assert reloaded is not None and reloaded.secret == generated.secret, "tokens made with it go on holding"
 
 
-def test_a_key_that_is_not_named_is_made_and_stays(tmp_path):
-    ours = config(tmp_path, 'auth_alt_types = ["jwt"]')
-    first, second = jwt_key_of(ours), jwt_key_of(ours)
+def test_default_jwt_key_is_generated_once(tmp_path):
+    config = load_config(tmp_path, 'auth_alt_types = ["jwt"]')
+    first, second = load_jwt_key(config), load_jwt_key(config)
     assert first is not None and second is not None and first.secret == second.secret
     assert (tmp_path / "state/jwt_hs256.key").stat().st_mode & 0o777 == 0o600
 
 
-def test_auth_slurm_makes_a_key_of_its_own_where_none_is_named(tmp_path):
-    first, second = (signer_of(config(tmp_path, 'auth_type = "slurm"')) for _ in range(2))
+def test_auth_slurm_generates_key_if_none_is_configured(tmp_path):
+    first, second = (create_signer(load_config(tmp_path, 'auth_type = "slurm"')) for _ in range(2))
     assert isinstance(first, TokenSigner) and isinstance(second, TokenSigner)
     assert first.key.secret == second.key.secret
 
 
-def test_auth_none_has_no_key_and_is_for_ordinary_users(tmp_path, monkeypatch):
+def test_auth_none_needs_no_key_and_is_allowed_for_non_root(tmp_path, monkeypatch):
     monkeypatch.setattr("os.getuid", lambda: 1001)
     for host in ("127.0.0.1", "0.0.0.0"):
-        ours = config(tmp_path, f'auth_type = "none"\nslurmctld_host = "{host}"')
-        authority = authority_of(ours, user_ids=lambda name: None)
+        config = load_config(tmp_path, f'auth_type = "none"\nslurmctld_host = "{host}"')
+        authority = create_authenticator(config, user_ids=lambda name: None)
         assert isinstance(authority.signer, NoneSigner) and authority.launch_key is None
 
 
 @pytest.mark.parametrize(
-    ("settings", "told"),
+    ("settings", "message"),
     [
         ('slurmctld_host = "0.0.0.0"', "anyone who can connect could run jobs as root"),
         ('slurmctld_host = "0.0.0.0"', "the configuration uses 0.0.0.0"),
         ('nodes = [{ name = "n1", address = "10.0.0.1" }]', "the configuration uses 10.0.0.1"),
     ],
 )
-def test_root_does_not_take_the_network_for_whom_it_says_it_is(tmp_path, monkeypatch, settings, told):
+def test_auth_none_is_rejected_for_root_on_network_address(tmp_path, monkeypatch, settings, message):
     monkeypatch.setattr("os.getuid", lambda: 0)
-    assert told in refusal(tmp_path, f'auth_type = "none"\n{settings}')
+    assert message in auth_error(tmp_path, f'auth_type = "none"\n{settings}')
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.5", "::1"])
-def test_root_does_where_nobody_else_can_reach_him(tmp_path, monkeypatch, host):
+def test_auth_none_is_allowed_for_root_on_loopback(tmp_path, monkeypatch, host):
     monkeypatch.setattr("os.getuid", lambda: 0)
-    ours = config(tmp_path, f'auth_type = "none"\nslurmctld_host = "{host}"')
-    assert isinstance(authority_of(ours, user_ids=lambda name: None).signer, NoneSigner)
+    config = load_config(tmp_path, f'auth_type = "none"\nslurmctld_host = "{host}"')
+    assert isinstance(create_authenticator(config, user_ids=lambda name: None).signer, NoneSigner)
 
 
-def test_bad_settings_are_refused_with_what_is_right(tmp_path):
-    key_file(tmp_path / "empty.key", b"")
-    key_file(tmp_path / "open.key", b"s" * 32, 0o644)
-    assert "expected jwt, the only supported" in refusal(tmp_path, 'auth_alt_types = ["kerberos"]')
-    assert "found 0" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "empty.key"')
-    assert "only its owner and group may" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "open.key"')
-    assert "cannot read the key" in refusal(tmp_path, 'auth_alt_types = ["jwt"]\njwt_key = "nowhere.key"')
-    assert "copy the key from another host" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "nowhere.key"')
-    assert "auth_type = slurm" in refusal(tmp_path, 'auth_type = "none"\ncred_type = "slurm"')
+def test_invalid_auth_settings_errors_say_how_to_fix(tmp_path):
+    write_key(tmp_path / "empty.key", b"")
+    write_key(tmp_path / "open.key", b"s" * 32, 0o644)
+    assert "expected jwt, the only supported" in auth_error(tmp_path, 'auth_alt_types = ["kerberos"]')
+    assert "found 0" in auth_error(tmp_path, 'auth_type = "slurm"\nslurm_key = "empty.key"')
+    assert "only its owner and group may" in auth_error(tmp_path, 'auth_type = "slurm"\nslurm_key = "open.key"')
+    assert "cannot read the key" in auth_error(tmp_path, 'auth_alt_types = ["jwt"]\njwt_key = "nowhere.key"')
+    assert "copy the key from another host" in auth_error(tmp_path, 'auth_type = "slurm"\nslurm_key = "nowhere.key"')
+    assert "auth_type = slurm" in auth_error(tmp_path, 'auth_type = "none"\ncred_type = "slurm"')

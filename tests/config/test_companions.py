@@ -1,19 +1,19 @@
-"""What a reconfiguration finds in the files that are for the nodes."""
+"""Tests of how a reconfiguration validates the files that nodes read, such as gres.conf and cgroup.conf."""
 
 import pytest
 
 from flurm.config import load
 from flurm.config.errors import ConfigError
-from flurm.node.companions import check_companions
+from flurm.node.companions import check_node_config_files
 
 CONF = "ClusterName=here\nSlurmctldHost=localhost\nNodeName=n[1-2]\nPartitionName=p Nodes=ALL\n"
 
 
-def check(folder, file, text, line=""):
-    """n1 has flurmd, n2 slurmd."""
-    (folder / "slurm.conf").write_text(CONF + line)
-    (folder / file).write_text(text)
-    check_companions(load(None, overrides={"slurm_conf": str(folder / "slurm.conf")}), {"n1"})
+def check(directory, file, text, line=""):
+    """Write `text` to `file` and validate it for a cluster in which n1 runs flurmd and n2 runs slurmd."""
+    (directory / "slurm.conf").write_text(CONF + line)
+    (directory / file).write_text(text)
+    check_node_config_files(load(None, overrides={"slurm_conf": str(directory / "slurm.conf")}), {"n1"})
 
 
 @pytest.mark.parametrize(
@@ -28,12 +28,12 @@ def check(folder, file, text, line=""):
         ("topology.conf", "SwitchName=s Nods=n[1-2]", "TopologyPlugin=topology/tree"),
     ],
 )
-def test_a_slip_is_told_with_its_place(tmp_path, file, text, line):
+def test_error_includes_file_and_line(tmp_path, file, text, line):
     with pytest.raises(ConfigError, match=f"{file}:1: "):
         check(tmp_path, file, text, line)
 
 
-def test_a_file_that_the_controller_may_not_read_is_left_to_the_nodes(tmp_path, monkeypatch):
+def test_file_unreadable_by_controller_is_skipped(tmp_path, monkeypatch):
     with pytest.raises(ConfigError):
         check(tmp_path, "gres.conf", "Name=gpu Fiel=/dev/null")
     monkeypatch.setattr("os.access", lambda path, mode: not str(path).endswith("gres.conf"))
@@ -44,5 +44,5 @@ def test_a_file_that_the_controller_may_not_read_is_left_to_the_nodes(tmp_path, 
     ("file", "text"),
     [("gres.conf", "NodeName=n2 Name=shard Count=4 Flags=one_sharing"), ("job_container.conf", "BsePath=/x")],
 )
-def test_what_stops_no_daemon_is_no_reason_to_refuse(tmp_path, file, text):
+def test_error_that_affects_no_daemon_is_ignored(tmp_path, file, text):
     check(tmp_path, file, text)

@@ -1,9 +1,9 @@
-"""What `--conf` says of a dynamic node, as Debian's slurmd 22.05 was seen to take it."""
+"""Tests of parsing a dynamic node's `--conf` option, as observed with Debian's slurmd 22.05."""
 
 import pytest
 
 from flurm.config import ConfigError
-from flurm.config.dynamic_node import dynamic_node
+from flurm.config.dynamic_node import parse_dynamic_node
 
 
 @pytest.mark.parametrize(
@@ -17,22 +17,22 @@ from flurm.config.dynamic_node import dynamic_node
         ("CPUs=8 Sockets=1 CoresPerSocket=4", 4, 1, 1, 4, 1),
     ],
 )
-def test_a_line_that_names_processors_says_all_of_them(line, cpus, boards, sockets, cores, threads):
-    found = dynamic_node(line)
-    node = found.node
-    assert found.has_processors
+def test_any_cpu_key_determines_whole_cpu_topology(line, cpus, boards, sockets, cores, threads):
+    parsed = parse_dynamic_node(line)
+    node = parsed.node
+    assert parsed.has_cpu_topology
     assert (node.cpus, node.boards, node.sockets, node.cores_per_socket, node.threads_per_core) == (
         cpus, boards, sockets, cores, threads,
     )  # fmt: skip
 
 
-def test_a_line_about_other_things_leaves_the_processors_to_the_machine():
-    assert not dynamic_node("Feature=nodename Weight=7 RealMemory=300").has_processors
-    assert not dynamic_node("").has_processors
+def test_line_without_cpu_keys_keeps_detected_topology():
+    assert not parse_dynamic_node("Feature=nodename Weight=7 RealMemory=300").has_cpu_topology
+    assert not parse_dynamic_node("").has_cpu_topology
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("Feature=x nodename=other", "NodeName: not allowed here: use -N"),
         ("Port=7", "Port: not allowed here: .* listens on"),
@@ -43,6 +43,6 @@ def test_a_line_about_other_things_leaves_the_processors_to_the_machine():
         ("CPUs=1\nSlurmUser=bob", "on a single line"),
     ],
 )
-def test_what_cannot_be_honoured_is_refused(line, said):
-    with pytest.raises(ConfigError, match=said):
-        dynamic_node(line)
+def test_invalid_or_disallowed_key_is_rejected(line, message):
+    with pytest.raises(ConfigError, match=message):
+        parse_dynamic_node(line)

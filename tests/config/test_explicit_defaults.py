@@ -31,18 +31,18 @@ TABLES = {
 
 @pytest.fixture(autouse=True)
 def private_system_directories(tmp_path, monkeypatch):
-    monkeypatch.setattr(sys.modules[load.__module__], "MACHINE_STATE", str(tmp_path / "state"))
+    monkeypatch.setattr(sys.modules[load.__module__], "SYSTEM_STATE_DIR", str(tmp_path / "state"))
     monkeypatch.setitem(SYSTEM_DIRECTORIES, "spool_dir", str(tmp_path / "spool"))
     monkeypatch.setitem(SYSTEM_DIRECTORIES, "log_dir", str(tmp_path / "log"))
 
 
-def load_text(folder: Path, text: str, machine: Machine = ROOT):
-    (folder / "flurm.toml").write_text(f"[flurm]\n{text}\n")
-    return load(folder / "flurm.toml", machine=machine)
+def load_text(directory: Path, text: str, machine: Machine = ROOT):
+    (directory / "flurm.toml").write_text(f"[flurm]\n{text}\n")
+    return load(directory / "flurm.toml", machine=machine)
 
 
-def differences(one, other) -> set[str]:
-    return {name for name in one.__struct_fields__ if getattr(one, name) != getattr(other, name)}
+def differing_fields(first, second) -> set[str]:
+    return {name for name in first.__struct_fields__ if getattr(first, name) != getattr(second, name)}
 
 
 @pytest.mark.parametrize("machine", [ROOT, USER], ids=["root", "user"])
@@ -56,7 +56,7 @@ def test_stating_the_default_of_any_key_changes_nothing(tmp_path, table, machine
         default = getattr(record_of(implicit), key.target, None)
         if default not in (None, ""):  # TOML has no way to write "unset".
             explicit = load_text(tmp_path, f"{header}\n{key.name} = {json.dumps(default)}", machine)
-            changed[key.name] = differences(implicit, explicit)
+            changed[key.name] = differing_fields(implicit, explicit)
     assert changed == {name: set() for name in changed} != {}
 
 
@@ -67,7 +67,7 @@ def test_stating_the_default_of_any_slurm_conf_key_changes_only_the_stored_text(
 
     implicit = load_site("")
     changed = {
-        key.name: differences(implicit, load_site(f'{key.name}="{default}"')) - {"slurm"}
+        key.name: differing_fields(implicit, load_site(f'{key.name}="{default}"')) - {"slurm"}
         for key in SLURM_CONF.keys
         if (default := key.default_in(RELEASES[-1]))
     }
@@ -90,9 +90,9 @@ def test_existing_spool_is_kept(tmp_path, line, spool):
 
 
 @pytest.mark.parametrize(("line", "spool"), [("", "spool"), ('state_dir = "state"', "state/spool")])
-def test_host_with_both_spools_keeps_the_one_of_earlier_releases_and_gets_a_warning(tmp_path, line, spool):
-    for each in ("spool", "state/spool"):
-        (tmp_path / each).mkdir(parents=True)
+def test_host_with_both_spools_keeps_legacy_one_and_warns(tmp_path, line, spool):
+    for subdir in ("spool", "state/spool"):
+        (tmp_path / subdir).mkdir(parents=True)
     config = load_text(tmp_path, line)
     assert config.spool_dir == str(tmp_path / spool)
     assert f'set spool_dir = "{config.spool_dir}"' in config.warnings[0]
@@ -100,7 +100,7 @@ def test_host_with_both_spools_keeps_the_one_of_earlier_releases_and_gets_a_warn
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing a directory's owner needs root")
 def test_empty_spool_of_a_service_account_does_not_move_the_spool_of_the_node(tmp_path):
-    for each in ("spool", "state/spool"):
-        (tmp_path / each).mkdir(parents=True)
+    for subdir in ("spool", "state/spool"):
+        (tmp_path / subdir).mkdir(parents=True)
     os.chown(tmp_path / "state/spool", 6817, 6817)
     assert load_text(tmp_path, 'state_dir = "state"').spool_dir == str(tmp_path / "spool")

@@ -1,4 +1,4 @@
-"""The grammar of slurm.conf, as slurmctld 22.05 and 24.11 read it; mutated files."""
+"""Tests of the slurm.conf grammar as slurmctld 22.05 and 24.11 parse it, including mutated files."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from hypothesis import strategies as st
 
 from flurm.cli.check_config import command
 from flurm.config import ConfigError, Machine
-from flurm.config.from_slurm import interpret
-from flurm.config.slurmconf import Files, parse_slurm_conf, read_slurm_conf
+from flurm.config.from_slurm import build_site_config
+from flurm.config.slurmconf import FileReader, parse_slurm_conf, read_slurm_conf
 from flurm.config.slurmconf.companions import CGROUP_CONF, GRES_CONF, JOB_CONTAINER_CONF, TOPOLOGY_CONF
-from flurm.config.slurmconf.parser import parse
+from flurm.config.slurmconf.parser import parse_text
 from tests.config import echo
 
 HOST = Machine(hostname="ctl1")
 
 
-class Folder(Files):
-    """Files that are in memory alone."""
+class InMemoryFiles(FileReader):
+    """In-memory files under /etc. In keyword names, `__` stands for `/` and `_` for `.`."""
 
     def __init__(self, **files: str) -> None:
         self.files = {name.replace("__", "/").replace("_", "."): text for name, text in files.items()}
@@ -34,18 +34,19 @@ class Folder(Files):
     def exists(self, path: str) -> bool:
         return path.removeprefix("/etc/") in self.files
 
-    def matching(self, pattern: str) -> list[str]:
+    def glob(self, pattern: str) -> list[str]:
         return sorted(f"/etc/{name}" for name in self.files if Path(f"/etc/{name}").match(pattern))
 
 
-def values(text: str, **files: str) -> dict[str, str]:
-    found = parse_slurm_conf(text, "/etc/slurm.conf", Folder(**files))
-    assert found.faults == []
-    return {each.key: each.value for each in found.settings}
+def parse_values(text: str, **files: str) -> dict[str, str]:
+    """Parse a valid slurm.conf, which may include `files`, and return its values by key."""
+    parsed = parse_slurm_conf(text, "/etc/slurm.conf", InMemoryFiles(**files))
+    assert parsed.errors == []
+    return {setting.key: setting.value for setting in parsed.settings}
 
 
-def faults(text: str) -> list[str]:
-    return [str(each) for each in parse_slurm_conf(text).faults]
+def parse_errors(text: str) -> list[str]:
+    return [str(error) for error in parse_slurm_conf(text).errors]
 
 
 @pytest.mark.parametrize(
@@ -61,8 +62,8 @@ def faults(text: str) -> list[str]:
         ("# it goes on not \\\nKillWait=3\n", "3"),
     ],
 )
-def test_a_number_is_read_whatever_stands_around_it(text, value):
-    assert values(text) == {"KillWait": value}
+def test_number_is_parsed_despite_spacing_comments_and_continuations(text, value):
+    assert parse_values(text) == {"KillWait": value}
 
 
 @pytest.mark.parametrize(
@@ -79,8 +80,8 @@ def test_a_number_is_read_whatever_stands_around_it(text, value):
         ("a\\\\", "a\\"),
     ],
 )
-def test_text_is_read_as_slurmctld_reads_it(text, value):
-    assert values(f"SchedulerParameters={text}\n") == {"SchedulerParameters": value}
+def test_quotes_and_escapes_are_parsed_like_slurmctld(text, value):
+    assert parse_values(f"SchedulerParameters={text}\n") == {"SchedulerParameters": value}
 
 
 @pytest.mark.parametrize(
@@ -104,44 +105,44 @@ def test_text_is_read_as_slurmctld_reads_it(text, value):
         ("Include x.conf\n", "slurm.conf:1: Include: cannot read x.conf: No such file or directory"),
     ],
 )
-def test_what_slurmctld_refuses_is_refused_with_its_place(text, message):
-    assert faults(text)[0].startswith(message)
+def test_syntax_error_is_reported_with_file_and_line(text, message):
+    assert parse_errors(text)[0].startswith(message)
 
 
-def test_every_mistake_of_a_file_is_told_at_once(tmp_path):
+def test_all_errors_are_reported_together(tmp_path):
     (tmp_path / "slurm.conf").write_text("KilWait=3\nMinJobAge=x\nNodeName=a CPU=2\nPartitionName=p Nodes=zz\n")
-    with pytest.raises(ConfigError) as refused:
-        interpret(read_slurm_conf(str(tmp_path / "slurm.conf")), HOST, [])
-    assert [(each.line, each.key) for each in refused.value.all] == [
+    with pytest.raises(ConfigError) as failure:
+        build_site_config(read_slurm_conf(str(tmp_path / "slurm.conf")), HOST, [])
+    assert [(error.line, error.key) for error in failure.value.all] == [
         (1, "KilWait"), (2, "MinJobAge"), (3, "CPU"), (4, "Nodes"),
     ]  # fmt: skip
-    assert str(refused.value).count("\n") == 3
+    assert str(failure.value).count("\n") == 3
 
 
-def test_included_files_are_found_beside_the_main_file_then_beside_the_one_that_says_so():
+def test_include_is_resolved_against_main_file_then_including_file():
     inner = {"d__x_conf": "Include y.conf\n", "d__y_conf": "KillWait=5\n"}
-    assert values("Include d/x.conf\n", **inner) == {"KillWait": "5"}
-    assert values("Include d/x.conf\n", **inner, y_conf="KillWait=6\n") == {"KillWait": "6"}
-    assert values("ClusterName=C\nInclude %c.conf\n", c_conf="KillWait=8\n")["KillWait"] == "8"
+    assert parse_values("Include d/x.conf\n", **inner) == {"KillWait": "5"}
+    assert parse_values("Include d/x.conf\n", **inner, y_conf="KillWait=6\n") == {"KillWait": "6"}
+    assert parse_values("ClusterName=C\nInclude %c.conf\n", c_conf="KillWait=8\n")["KillWait"] == "8"
 
 
-def test_a_pattern_includes_every_file_that_matches():
-    found = values("Include d/*.conf\n", d__a_conf="KillWait=1\n", d__b_conf="MinJobAge=2\n")
-    assert found == {"KillWait": "1", "MinJobAge": "2"}
+def test_include_glob_reads_all_matches():
+    parsed = parse_values("Include d/*.conf\n", d__a_conf="KillWait=1\n", d__b_conf="MinJobAge=2\n")
+    assert parsed == {"KillWait": "1", "MinJobAge": "2"}
 
 
 def test_numbers_are_octal_hexadecimal_or_in_powers_of_1024():
     conf = parse_slurm_conf("TCPTimeout=010\nMessageTimeout=0x14\nMaxJobCount=5k\nNodeName=a\n")
-    found = interpret(conf, HOST, []).settings
-    assert (found["tcp_timeout"], found["message_timeout"], found["max_job_count"]) == (8, 20, 5120)
+    parsed = build_site_config(conf, HOST, []).settings
+    assert (parsed["tcp_timeout"], parsed["message_timeout"], parsed["max_job_count"]) == (8, 20, 5120)
 
 
-def test_nodes_that_are_down_by_the_file_have_its_state_and_reason():
+def test_downnodes_sets_state_and_reason():
     warnings: list[str] = []
     conf = parse_slurm_conf('NodeName=a[1-3]\nDownNodes=a1 State=DRAIN Reason="a fan"\nDownNodes=a2,a9\n')
-    one, two, three = interpret(conf, HOST, warnings).nodes
-    assert (one.state, one.reason, two.state, two.reason) == ("DRAIN", "a fan", "DOWN", "Set in slurm.conf")
-    assert (three.state, warnings) == (
+    a1, a2, a3 = build_site_config(conf, HOST, warnings).nodes
+    assert (a1.state, a1.reason, a2.state, a2.reason) == ("DRAIN", "a fan", "DOWN", "Set in slurm.conf")
+    assert (a3.state, warnings) == (
         "UNKNOWN",
         ["slurm.conf:3: DownNodes lists the unknown node a9, which is ignored"],
     )
@@ -157,72 +158,78 @@ def test_nodes_that_are_down_by_the_file_have_its_state_and_reason():
         (JOB_CONTAINER_CONF, "AutoBasePath=true\nNodeName=n1 BasePath=/scratch Dirs=/tmp\n", "BasePth=/x\n"),
     ],
 )  # fmt: skip
-def test_the_files_beside_it_are_read_by_the_same_grammar(grammar, text, unknown):
-    assert parse(text, grammar, grammar.file).faults == []
-    (fault,) = parse(unknown, grammar, grammar.file).faults
-    assert (fault.file, fault.line, fault.suggestion is not None) == (grammar.file, 1, True)
+def test_companion_files_use_same_grammar(grammar, text, unknown):
+    assert parse_text(text, grammar, grammar.file).errors == []
+    (error,) = parse_text(unknown, grammar, grammar.file).errors
+    assert (error.file, error.line, error.suggestion is not None) == (grammar.file, 1, True)
 
 
-TEXTS = [echo.path_of(name).read_bytes().decode() for name in echo.names() if name not in ("included", "large")]
-PIECES = st.sampled_from(
+SAMPLE_TEXTS = [
+    echo.sample_path(name).read_bytes().decode() for name in echo.sample_names() if name not in ("included", "large")
+]
+REPLACEMENTS = st.sampled_from(
     ["", "=", "#", "\\", '"', " ", "\n", "[", "]", "-", ",", "0", "x", "ALL", "DEFAULT", "\t", "é", "%c"]
 )
 
 
 @st.composite
-def mutated(draw: st.DrawFn) -> str:
-    text = draw(st.sampled_from(TEXTS))
+def mutated_conf(draw: st.DrawFn) -> str:
+    """Draw a sample slurm.conf with one to three random edits."""
+    text = draw(st.sampled_from(SAMPLE_TEXTS))
     for _ in range(draw(st.integers(1, 3))):
         start = draw(st.integers(0, len(text)))
         length = draw(st.integers(0, 6))
-        text = text[:start] + draw(PIECES) + text[start + length :]
+        text = text[:start] + draw(REPLACEMENTS) + text[start + length :]
     return text
 
 
 @settings(max_examples=100, deadline=None)
-@given(mutated())
-def test_a_mutated_file_is_taken_or_refused_with_file_and_line(text):
+@given(mutated_conf())
+def test_mutated_file_is_accepted_or_rejected_with_file_and_line(text):
     conf = parse_slurm_conf(text, "/nowhere/slurm.conf")
     try:
-        interpret(conf, HOST, [])
-    except ConfigError as refused:
-        assert refused.all
-        for each in refused.all:
+        build_site_config(conf, HOST, [])
+    except ConfigError as failure:
+        assert failure.all
+        for error in failure.all:
             assert (
-                each.file == "/nowhere/slurm.conf" and each.line and re.match(r"/nowhere/slurm.conf:\d+: ", str(each))
+                error.file == "/nowhere/slurm.conf"
+                and error.line
+                and re.match(r"/nowhere/slurm.conf:\d+: ", str(error))
             )
 
 
-def test_check_config_tells_what_is_wrong_and_what_will_differ():
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder) / "slurm.conf"
+def test_check_config_reports_errors_and_differences():
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory) / "slurm.conf"
         path.write_text(
             "KilWait=3\nPrEpPlugins=/x.sh\nPrivateData=none\nSlurmdDebug=info\nPartitionName=a Topology=t\n"
         )
         (path.parent / "cgroup.conf").write_text("ConstrainCore=yes\n")
-        done = CliRunner().invoke(command, [str(path)])
-    told = done.output.replace(f"{folder}/", "")
-    assert done.exit_code == 1
-    assert "Errors (2):\n  slurm.conf:1: KilWait = '3': unknown key; did you mean KillWait?\n  cgroup.conf:1:" in told
-    assert "slurm.conf:2: PrEpPlugins = '/x.sh': FLURM runs prolog and epilog scripts" in told
-    assert "slurm.conf:5: PartitionName Topology = 't'" in told and "PrivateData" not in told
+        result = CliRunner().invoke(command, [str(path)])
+    output = result.output.replace(f"{directory}/", "")
+    assert result.exit_code == 1
+    assert "Errors (2):\n  slurm.conf:1: KilWait = '3': unknown key; did you mean KillWait?\n  cgroup.conf:1:" in output
+    assert "slurm.conf:2: PrEpPlugins = '/x.sh': FLURM runs prolog and epilog scripts" in output
+    assert "slurm.conf:5: PartitionName Topology = 't'" in output and "PrivateData" not in output
 
 
-def test_check_config_tells_what_flurmd_would_refuse_in_gres_conf(tmp_path):
+def test_check_config_warns_about_gres_conf_that_flurmd_rejects(tmp_path):
     (tmp_path / "slurm.conf").write_text("")
     (tmp_path / "gres.conf").write_text("Name=nic Count=2\nNodeName=n[1-2] Name=shard Count=8 Flags=one_sharing\n")
-    told = CliRunner().invoke(command, [str(tmp_path / "slurm.conf")]).output
+    output = CliRunner().invoke(command, [str(tmp_path / "slurm.conf")]).output
     assert (
-        f"Warnings (1):\n  {tmp_path}/gres.conf:2: Flags = 'one_sharing': expected" in told and "flurmd cannot" in told
+        f"Warnings (1):\n  {tmp_path}/gres.conf:2: Flags = 'one_sharing': expected" in output
+        and "flurmd cannot" in output
     )
 
 
-def test_check_config_is_content_with_a_good_file():
-    done = CliRunner().invoke(command, [str(echo.path_of("minimal"))])
-    assert (done.exit_code, done.output) == (0, f"{echo.path_of('minimal')}: FLURM can start with this file.\n")
+def test_check_config_accepts_valid_file():
+    result = CliRunner().invoke(command, [str(echo.sample_path("minimal"))])
+    assert (result.exit_code, result.output) == (0, f"{echo.sample_path('minimal')}: FLURM can start with this file.\n")
 
 
-def test_check_config_does_not_call_the_other_names_of_feature_and_cpus_meaningless(tmp_path):
+def test_check_config_accepts_procs_and_features_aliases(tmp_path):
     path = tmp_path / "slurm.conf"
     path.write_text("ClusterName=c\nSlurmctldHost=h\nNodeName=n1 Procs=4 Features=fast\n")
     assert CliRunner().invoke(command, [str(path)]).output == f"{path}: FLURM can start with this file.\n"

@@ -1,4 +1,4 @@
-"""Hosts with names that no node can have."""
+"""Tests of host names that are not valid node names."""
 
 import platform
 
@@ -17,8 +17,8 @@ from flurm.config import load, render_slurm_conf
         ("größe_1", "größe_1"),
     ],
 )
-def test_clients_can_read_what_a_controller_writes_for_them(tmp_path, monkeypatch, host, node):
+def test_generated_slurm_conf_has_sanitized_node_name(tmp_path, monkeypatch, host, node):
     monkeypatch.setattr(platform, "node", lambda: host)
     conf = tmp_path / "slurm.conf"
     conf.write_text(render_slurm_conf(load(None, overrides={"state_dir": str(tmp_path)})))
-    assert [each.name for each in load(None, overrides={"slurm_conf": str(conf)}).nodes] == [node]
+    assert [entry.name for entry in load(None, overrides={"slurm_conf": str(conf)}).nodes] == [node]

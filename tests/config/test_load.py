@@ -1,4 +1,4 @@
-"""flurm.toml: the documented defaults, what may be written, and what is refused with which words."""
+"""Tests of flurm.toml: documented defaults, accepted values and error messages."""
 
 from pathlib import Path
 
@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flurm.config import Config, ConfigError, ControllerAddress, Machine, load, validate_for_reconfigure
+from flurm.config import Config, ConfigError, ControllerAddress, Machine, diff_configs, load
 from flurm.config import settings as tables
-from flurm.config.toml_lines import locate
+from flurm.config.toml_lines import locate_keys
 
 HOST = Machine(
     hostname="box", cpus=8, sockets=1, cores_per_socket=4, threads_per_core=2, memory_mib=16000, tmp_disk_mib=500
@@ -18,21 +18,22 @@ USER = Machine(
 )
 
 
-def written(tmp_path: Path, text: str) -> Path:
+def write_toml(tmp_path: Path, text: str) -> Path:
     path = tmp_path / "flurm.toml"
     path.write_text(text)
     return path
 
 
-def loaded(tmp_path: Path, text: str, machine: Machine = HOST) -> Config:
-    return load(written(tmp_path, text), machine=machine)
+def load_toml(tmp_path: Path, text: str, machine: Machine = HOST) -> Config:
+    return load(write_toml(tmp_path, text), machine=machine)
 
 
-def refusal(tmp_path: Path, text: str) -> str:
-    path = written(tmp_path, text)
-    with pytest.raises(ConfigError) as refused:
+def load_error(tmp_path: Path, text: str) -> str:
+    """Return the error message for an invalid flurm.toml, without the leading path."""
+    path = write_toml(tmp_path, text)
+    with pytest.raises(ConfigError) as error:
         load(path, machine=HOST)
-    return str(refused.value).removeprefix(f"{path}:")
+    return str(error.value).removeprefix(f"{path}:")
 
 
 @pytest.mark.parametrize(
@@ -72,26 +73,24 @@ def refusal(tmp_path: Path, text: str) -> str:
         ("first_job_id", 1),
     ],
 )
-def test_a_documented_default_holds_where_nothing_is_configured(key, value):
+def test_documented_default_applies_without_configuration(key, value):
     assert getattr(load(None, machine=HOST), key) == value
 
 
-@pytest.mark.parametrize(("given", "beats", "timeout"), [
+@pytest.mark.parametrize(("toml", "beats", "timeout"), [
     ("", 3, 90_000),
     ("heartbeat_interval = 1000", 3, 3000),
     ("heartbeat_interval = 1000\nnode_down_threshold = 5", 5, 5000),
     ("heartbeat_timeout = 300000", 10, 300_000),
     ("heartbeat_timeout = 40000", 3, 40_000),
 ])  # fmt: skip
-def test_a_node_is_down_when_it_has_been_silent_for_so_long_and_has_missed_so_many_heartbeats(
-    tmp_path, given, beats, timeout
-):
-    (tmp_path / "flurm.toml").write_text(f"[flurm]\n{given}\n")
+def test_node_down_threshold_and_heartbeat_timeout_are_derived_from_each_other(tmp_path, toml, beats, timeout):
+    (tmp_path / "flurm.toml").write_text(f"[flurm]\n{toml}\n")
     config = load(tmp_path / "flurm.toml", machine=HOST)
-    assert (config.beats_until_down, config.heartbeat_timeout) == (beats, timeout)
+    assert (config.max_missed_heartbeats, config.heartbeat_timeout) == (beats, timeout)
 
 
-def test_every_key_of_the_tables_is_an_attribute_of_its_record():
+def test_every_key_maps_to_record_attribute():
     from flurm.config import NodeConfig, PartitionConfig, SlurmdConfig
 
     rows = {
@@ -100,11 +99,13 @@ def test_every_key_of_the_tables_is_an_attribute_of_its_record():
         PartitionConfig: tables.PARTITION,
         SlurmdConfig: tables.SLURMD,
     }
-    strays = {key.target for record, keys in rows.items() for key in keys if key.target not in record.__struct_fields__}
-    assert strays == {"sockets_per_board"}
+    unmapped = {
+        key.target for record, keys in rows.items() for key in keys if key.target not in record.__struct_fields__
+    }
+    assert unmapped == {"sockets_per_board"}
 
 
-def test_without_a_file_this_host_is_a_cluster_of_one_node_and_one_partition():
+def test_default_cluster_is_this_host_with_one_partition():
     config = load(None, machine=HOST)
     (node,), (partition,) = config.nodes, config.partitions
     assert (node.name, node.cpus, node.sockets, node.cores_per_socket, node.threads_per_core) == ("box", 8, 1, 4, 2)
@@ -113,20 +114,20 @@ def test_without_a_file_this_host_is_a_cluster_of_one_node_and_one_partition():
     assert (partition.default_time, partition.max_time) == (60, 43200)
 
 
-def test_an_ordinary_user_keeps_everything_below_the_own_state_directory():
+def test_non_root_user_keeps_all_files_under_own_state_directory():
     config = load(None, machine=USER)
     home = "/home/ann/.local/state/flurm"
     assert (config.state_dir, config.log_dir, config.spool_dir) == (home, f"{home}/log", f"{home}/spool")
     assert config.slurm_user == "ann"
 
 
-def test_directories_follow_a_state_directory_that_is_given(tmp_path):
-    config = loaded(tmp_path, '[flurm]\nstate_dir = "here"\n')
+def test_directories_follow_configured_state_dir(tmp_path):
+    config = load_toml(tmp_path, '[flurm]\nstate_dir = "here"\n')
     assert (config.state_dir, config.checkpoint_dir) == (f"{tmp_path}/here", f"{tmp_path}/here/checkpoint")
 
 
-def test_the_node_daemon_section_lies_over_the_hardware(tmp_path):
-    config = loaded(
+def test_slurmd_section_overrides_detected_hardware(tmp_path):
+    config = load_toml(
         tmp_path,
         '[flurm.slurmd]\nnode_name = "node001"\ncpus = 64\nmemory = 256000\nfeatures = ["gpu", "nvme"]\n'
         'gres = { gpu = { type = "a100", count = 4 } }\n',
@@ -137,7 +138,7 @@ def test_the_node_daemon_section_lies_over_the_hardware(tmp_path):
 
 
 def test_partitions_take_the_documented_keys(tmp_path):
-    config = loaded(
+    config = load_toml(
         tmp_path,
         '[[flurm.partitions]]\nname = "batch"\nnodes = ["node[001-100]"]\nmax_time = 1440\ndefault = true\n'
         'state = "up"\npriority_tier = 1\nmax_nodes_per_job = 50\npreempt_mode = "requeue"\n'
@@ -151,14 +152,14 @@ def test_partitions_take_the_documented_keys(tmp_path):
     assert (config.embedded_node, config.default_partition) == (False, "batch")
 
 
-def test_the_host_belongs_to_the_partitions_that_it_names_besides_their_own_nodes(tmp_path):
+def test_host_is_added_to_partitions_in_slurmd_section(tmp_path):
     partitions = "".join(f'[[flurm.partitions]]\nname = "{name}"\nnodes = "n1"\n' for name in ("a", "b"))
-    config = loaded(tmp_path, partitions + '[flurm.slurmd]\npartitions = "b"\n')
-    assert [each.nodes for each in config.partitions] == [("n1",), ("n1", "box")]
+    config = load_toml(tmp_path, partitions + '[flurm.slurmd]\npartitions = "b"\n')
+    assert [partition.nodes for partition in config.partitions] == [("n1",), ("n1", "box")]
 
 
-def test_declared_nodes_share_out_addresses_and_are_all_there_is(tmp_path):
-    config = loaded(
+def test_declared_nodes_expand_addresses_and_disable_embedded_node(tmp_path):
+    config = load_toml(
         tmp_path, '[[flurm.nodes]]\nname = "n[1-3]"\naddress = "10.0.0.[1-3]"\ncpus = 4\nmemory = "8G"\nport = 7000\n'
     )
     assert [(n.name, n.address, n.port, n.real_memory_mib) for n in config.nodes] == [
@@ -170,7 +171,7 @@ def test_declared_nodes_share_out_addresses_and_are_all_there_is(tmp_path):
 
 
 def test_controllers_may_be_written_in_three_ways(tmp_path):
-    config = loaded(
+    config = load_toml(
         tmp_path, '[flurm]\ncontrollers = [["10.0.0.1", 6817], "10.0.0.2:7000", { host = "c", name = "c3" }]\n'
     )
     assert config.controllers == (
@@ -180,12 +181,12 @@ def test_controllers_may_be_written_in_three_ways(tmp_path):
     )
 
 
-def test_overrides_beat_the_file_and_are_checked_alike(tmp_path):
-    path = written(tmp_path, "[flurm]\nslurmctld_port = 7000\n")
+def test_overrides_take_precedence_and_are_validated(tmp_path):
+    path = write_toml(tmp_path, "[flurm]\nslurmctld_port = 7000\n")
     assert load(path, overrides={"slurmctld_port": 7001, "slurmd.cpus": 3}, machine=HOST).slurmctld_port == 7001
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as error:
         load(path, overrides={"slurmctld_prt": 1}, machine=HOST)
-    assert str(refused.value) == "overrides: slurmctld_prt = 1: unknown key; did you mean slurmctld_port?"
+    assert str(error.value) == "overrides: slurmctld_prt = 1: unknown key; did you mean slurmctld_port?"
 
 
 @pytest.mark.parametrize(
@@ -261,36 +262,36 @@ def test_overrides_beat_the_file_and_are_checked_alike(tmp_path):
         ('[flurm]\nslurm_conf = "no"\n', "2: slurm_conf = 'no': file not found; expected the path of a slurm.conf"),
     ],
 )
-def test_a_wrong_value_is_refused_with_place_and_remedy(tmp_path, text, message):
-    assert refusal(tmp_path, text) == message
+def test_invalid_value_error_has_location_and_remedy(tmp_path, text, message):
+    assert load_error(tmp_path, text) == message
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path):
+def test_missing_file_error_names_file(tmp_path):
     with pytest.raises(ConfigError, match=r"nope.toml: cannot read the file: No such file or directory"):
         load(tmp_path / "nope.toml", machine=HOST)
 
 
-def test_lines_are_found_past_strings_and_arrays_of_several_lines():
+def test_line_numbers_account_for_multiline_strings_and_arrays():
     text = '[a]\nx = [\n  "]",\n  1,\n]\ny = """\nz = 1\n"""\nz = 2\n[[a.b]]\n[[a.b]]\nq.r = 3\n'
-    found = locate(text)
-    assert (found[("a", "y")], found[("a", "z")], found[("a", "b", 1, "q", "r")]) == (6, 9, 12)
+    lines = locate_keys(text)
+    assert (lines[("a", "y")], lines[("a", "z")], lines[("a", "b", 1, "q", "r")]) == (6, 9, 12)
 
 
 @given(st.lists(st.from_regex(r"[a-z]{1,8}", fullmatch=True), unique=True, min_size=1, max_size=20))
 def test_every_key_of_a_flat_table_is_found_on_its_own_line(names):
     text = "[t]\n" + "".join(f"{name} = 1 # = [\n" for name in names)
-    assert [locate(text)[("t", name)] for name in names] == list(range(2, len(names) + 2))
+    assert [locate_keys(text)[("t", name)] for name in names] == list(range(2, len(names) + 2))
 
 
-def test_reconfiguring_tells_what_is_live_and_what_needs_a_restart():
+def test_reconfigure_distinguishes_live_changes_from_restarts():
     old = load(None, machine=HOST)
     new = load(None, machine=HOST, overrides={"kill_wait": 5, "slurmctld_port": 7000, "partitions": [{"name": "p"}]})
-    changes = {each.key: each.needs_restart for each in validate_for_reconfigure(old, new)}
+    changes = {change.key: change.needs_restart for change in diff_configs(old, new)}
     assert changes == {"slurmctld_port": True, "kill_wait": False, "partitions.debug": False, "partitions.p": False}
-    assert validate_for_reconfigure(old, old) == []
+    assert diff_configs(old, old) == []
 
 
-def test_a_configured_node_that_names_a_partition_which_does_not_have_it_is_told(tmp_path):
+def test_slurmd_partitions_is_ignored_with_warning_for_declared_node(tmp_path):
     path = tmp_path / "flurm.toml"
     partition = '[[flurm.partitions]]\nname = "a"\nnodes = "n1"\n'
     path.write_text(f'[[flurm.nodes]]\nname = "box"\n{partition}[flurm.slurmd]\npartitions = "a"\n')
@@ -305,13 +306,13 @@ def test_a_file_that_begins_with_a_byte_order_mark_is_read(tmp_path):
 
 
 def test_the_defaults_need_no_working_directory(tmp_path, monkeypatch):
-    """squeue works in one that was removed."""
-    (gone := tmp_path / "gone").mkdir()
-    monkeypatch.chdir(gone)
-    gone.rmdir()
+    """squeue must work in a directory that was deleted."""
+    (deleted := tmp_path / "gone").mkdir()
+    monkeypatch.chdir(deleted)
+    deleted.rmdir()
     assert Path(load(None).state_dir).is_absolute()
 
 
 @pytest.mark.parametrize(("host", "address"), [("::1", "::1"), ("::", "127.0.0.1"), ("localhost", "127.0.0.1")])
-def test_the_node_of_a_controller_on_ipv6_alone_needs_no_ipv4(tmp_path, host, address):
-    assert loaded(tmp_path, f'[flurm]\nslurmctld_host = "{host}"\n').node("box").address == address
+def test_node_of_ipv6_only_controller_uses_ipv6(tmp_path, host, address):
+    assert load_toml(tmp_path, f'[flurm]\nslurmctld_host = "{host}"\n').node("box").address == address

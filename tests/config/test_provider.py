@@ -1,4 +1,4 @@
-"""Tokens of an identity provider (AuthAltParameters=jwks): which count, for whom, and what is said of a faulty file."""
+"""Tests of identity provider tokens (AuthAltParameters=jwks): validation, user mapping and key file errors."""
 
 import base64
 import contextlib
@@ -11,13 +11,13 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from flurm.config import ConfigError, authority_of
-from flurm.config.auth import read_keys_again
+from flurm.config import ConfigError, create_authenticator
+from flurm.config.auth import reload_keys
 from flurm.core.effects import Done
 from protocol.auth import CredentialError, TokenKey, make_user_token
-from tests.application.controllers import until
-from tests.application.three import Three
-from tests.config.test_auth import config, key_file
+from tests.application.controllers import wait_until
+from tests.application.three import ThreeControllers
+from tests.config.test_auth import load_config, write_key
 from tests.thorough import thorough_only
 
 NOW_S = 10_000
@@ -29,100 +29,117 @@ def private_key(name):
     return rsa.generate_private_key(65537, 2048)
 
 
-def published(*names, others=()):
+def public_jwks(*names, extra_keys=()):
+    """Return a JWKS document with the public keys of the given names."""
+
     def entry(name):
         public = jwt.algorithms.RSAAlgorithm.to_jwk(private_key(name).public_key(), as_dict=True)
         return public | {"kid": name, "alg": "RS256", "use": "sig"}
 
-    return json.dumps({"keys": [*others, *map(entry, names)]})
+    return json.dumps({"keys": [*extra_keys, *map(entry, names)]})
 
 
-def token(signer="a", kid=None, algorithm="RS256", now_s=NOW_S, **claims):
+def provider_token(signer="a", kid=None, algorithm="RS256", now_s=NOW_S, **claims):
+    """Return a token signed with the named private key. A claim set to None is omitted."""
     claims = {name: value for name, value in ({"iat": now_s, "exp": now_s + 600} | claims).items() if value is not None}
     return jwt.encode(claims, private_key(signer), algorithm, {"kid": kid or signer})
 
 
-def authority(tmp_path, more="", text=None, mode=0o644, **how):
-    key_file(tmp_path / "provider.json", (published("a", "b") if text is None else text).encode(), mode)
-    key_file(tmp_path / "munge.key", b"m" * 64)
-    lines = f"AuthAltTypes=auth/jwt\nAuthAltParameters=jwks={tmp_path}/provider.json{more}\n"
-    return authority_of(config(tmp_path, 'munge_key = "munge.key"', lines), user_ids=USERS.get, **how)
+def make_authority(tmp_path, extra_params="", text=None, mode=0o644, **options):
+    """Write a provider key file (by default with the keys a and b) and return the authority that uses it."""
+    write_key(tmp_path / "provider.json", (public_jwks("a", "b") if text is None else text).encode(), mode)
+    write_key(tmp_path / "munge.key", b"m" * 64)
+    lines = f"AuthAltTypes=auth/jwt\nAuthAltParameters=jwks={tmp_path}/provider.json{extra_params}\n"
+    return create_authenticator(load_config(tmp_path, 'munge_key = "munge.key"', lines), user_ids=USERS.get, **options)
 
 
 @pytest.mark.parametrize(
     ("claims", "uid"),
     [({"login": "ann"}, 1), ({"username": "ben", "login": "ann"}, 2), ({"sun": "ann", "username": "ben"}, 1)],
 )
-def test_the_user_is_named_in_sun_or_username_or_the_sites_claim(tmp_path, claims, uid):
-    assert authority(tmp_path, ",userclaimfield=login").holder_of(token("b", **claims), NOW_S).uid == uid
+def test_user_comes_from_sun_then_username_then_configured_claim(tmp_path, claims, uid):
+    assert (
+        make_authority(tmp_path, ",userclaimfield=login").authenticate_token(provider_token("b", **claims), NOW_S).uid
+        == uid
+    )
 
 
-def with_header(header, signed):
-    """A token of ann's whose signature `signed` makes of the rest."""
+def token_with_header(header, sign):
+    """Return a token for ann with a custom header, signed by the function `sign`."""
 
-    def written(data):
+    def b64url(data):
         return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
-    rest = f"{written(json.dumps(header).encode())}.{token(sun='ann').split('.')[1]}"
-    return f"{rest}.{written(signed(rest.encode()))}"
+    signing_input = f"{b64url(json.dumps(header).encode())}.{provider_token(sun='ann').split('.')[1]}"
+    return f"{signing_input}.{b64url(sign(signing_input.encode()))}"
 
 
 @pytest.mark.parametrize("has_secret", [False, True])
-def test_nothing_counts_but_what_the_key_that_is_named_has_signed_for_now(tmp_path, has_secret):
-    key_file(tmp_path / "jwt.key", b"j" * 32)
-    believer = authority(tmp_path, f",jwt_key={tmp_path}/jwt.key" * has_secret)
+def test_only_current_token_signed_by_its_named_key_is_accepted(tmp_path, has_secret):
+    write_key(tmp_path / "jwt.key", b"j" * 32)
+    verifier = make_authority(tmp_path, f",jwt_key={tmp_path}/jwt.key" * has_secret)
     public = private_key("a").public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
-    for each in (
-        token("c", sun="ann"),
-        token("c", kid="a", sun="ann"),
-        token("b", kid="a", sun="ann"),
-        token(algorithm="RS512", sun="ann"),
-        token(sun="ann", exp=NOW_S),
-        token(sun="ann", exp=None),
-        token(sun="ann", nbf=NOW_S + 400),
-        token(login="ann"),
-        token(sun="nobody"),
-        with_header({"alg": "none", "kid": "a"}, lambda rest: b""),
-        with_header({"alg": "RS256"}, lambda rest: b"x"),
-        with_header({"alg": ["RS256"], "kid": "a"}, lambda rest: b"x"),
-        with_header({"alg": "HS256", "kid": "a"}, lambda rest: hmac.digest(public, rest, "sha256")),
-        token(sun="ann", padding="x" * 20_000),
+    for invalid in (
+        provider_token("c", sun="ann"),
+        provider_token("c", kid="a", sun="ann"),
+        provider_token("b", kid="a", sun="ann"),
+        provider_token(algorithm="RS512", sun="ann"),
+        provider_token(sun="ann", exp=NOW_S),
+        provider_token(sun="ann", exp=None),
+        provider_token(sun="ann", nbf=NOW_S + 400),
+        provider_token(login="ann"),
+        provider_token(sun="nobody"),
+        token_with_header({"alg": "none", "kid": "a"}, lambda data: b""),
+        token_with_header({"alg": "RS256"}, lambda data: b"x"),
+        token_with_header({"alg": ["RS256"], "kid": "a"}, lambda data: b"x"),
+        token_with_header({"alg": "HS256", "kid": "a"}, lambda data: hmac.digest(public, data, "sha256")),
+        provider_token(sun="ann", padding="x" * 20_000),
         "",
     ):
         with pytest.raises(CredentialError):
-            believer.holder_of(each, NOW_S)
-    assert believer.holder_of(token(sun="ann"), NOW_S).uid == 1
+            verifier.authenticate_token(invalid, NOW_S)
+    assert verifier.authenticate_token(provider_token(sun="ann"), NOW_S).uid == 1
 
 
-def test_the_clusters_own_tokens_count_only_where_their_key_is_named_too(tmp_path):
+def test_cluster_tokens_are_accepted_only_with_explicit_jwt_key(tmp_path):
     (tmp_path / "state").mkdir()
-    key_file(tmp_path / "state/jwt_hs256.key", b"j" * 32)
-    own = make_user_token(TokenKey(b"j" * 32), "ann", NOW_S)
+    write_key(tmp_path / "state/jwt_hs256.key", b"j" * 32)
+    cluster_token = make_user_token(TokenKey(b"j" * 32), "ann", NOW_S)
     with pytest.raises(CredentialError, match="only tokens from its identity provider"):
-        authority(tmp_path, serves_users=True).holder_of(own, NOW_S)
-    assert authority(tmp_path, f",jwt_key={tmp_path}/state/jwt_hs256.key").holder_of(own, NOW_S).uid == 1
+        make_authority(tmp_path, serves_users=True).authenticate_token(cluster_token, NOW_S)
+    assert (
+        make_authority(tmp_path, f",jwt_key={tmp_path}/state/jwt_hs256.key")
+        .authenticate_token(cluster_token, NOW_S)
+        .uid
+        == 1
+    )
 
 
-def test_keys_for_other_ends_are_passed_over_and_a_node_reads_none(tmp_path):
-    others = [{"kty": "EC", "kid": "e"}, {"kty": "RSA", "alg": "RSA-OAEP", "use": "enc", "kid": "a"}]
-    assert authority(tmp_path, text=published("a", others=others)).holder_of(token(sun="ann"), NOW_S).uid == 1
-    assert authority(tmp_path, text="", is_a_node=True).provider is None
+def test_unsuitable_keys_are_skipped_and_nodes_load_none(tmp_path):
+    extra_keys = [{"kty": "EC", "kid": "e"}, {"kty": "RSA", "alg": "RSA-OAEP", "use": "enc", "kid": "a"}]
+    assert (
+        make_authority(tmp_path, text=public_jwks("a", extra_keys=extra_keys))
+        .authenticate_token(provider_token(sun="ann"), NOW_S)
+        .uid
+        == 1
+    )
+    assert make_authority(tmp_path, text="", is_node=True).provider is None
 
 
-def test_the_file_is_read_again_and_a_faulty_one_changes_nothing(tmp_path):
-    believer = authority(tmp_path)
-    (tmp_path / "provider.json").write_text(published("c"))
-    read_keys_again(believer)
+def test_keys_are_reloaded_and_missing_file_keeps_old_keys(tmp_path):
+    verifier = make_authority(tmp_path)
+    (tmp_path / "provider.json").write_text(public_jwks("c"))
+    reload_keys(verifier)
     (tmp_path / "provider.json").unlink()
     with pytest.raises(ConfigError, match="No such file"):
-        read_keys_again(believer)
-    assert believer.holder_of(token("c", sun="ann"), NOW_S).uid == 1
+        reload_keys(verifier)
+    assert verifier.authenticate_token(provider_token("c", sun="ann"), NOW_S).uid == 1
     with pytest.raises(CredentialError):
-        believer.holder_of(token("a", sun="ann"), NOW_S)
+        verifier.authenticate_token(provider_token("a", sun="ann"), NOW_S)
 
 
 @pytest.mark.parametrize(
-    ("text", "mode", "said"),
+    ("text", "mode", "message"),
     [
         ("<html>", 0o644, "malformed"),
         ('{"keys": []}', 0o644, "no key for RS256"),
@@ -131,22 +148,22 @@ def test_the_file_is_read_again_and_a_faulty_one_changes_nothing(tmp_path):
         (None, 0o646, "chmod o-w"),
     ],
 )
-def test_a_faulty_file_is_refused_with_what_is_wrong(tmp_path, text, mode, said):
-    with pytest.raises(ConfigError, match=f"jwks.*{said}"):
-        authority(tmp_path, text=text, mode=mode)
+def test_invalid_key_file_error_names_problem(tmp_path, text, mode, message):
+    with pytest.raises(ConfigError, match=f"jwks.*{message}"):
+        make_authority(tmp_path, text=text, mode=mode)
 
 
 @thorough_only
 def test_every_controller_has_the_new_keys_after_a_reconfiguration(tmp_path):
-    key_file(tmp_path / "provider.json", published("a").encode())
+    write_key(tmp_path / "provider.json", public_jwks("a").encode())
 
-    def believes(controller):
+    def accepts_new_key(controller):
         with contextlib.suppress(CredentialError):
-            return controller.system.env.authority.holder_of(token("b", sun="root"), NOW_S).uid == 0
+            return controller.system.env.authority.authenticate_token(provider_token("b", sun="root"), NOW_S).uid == 0
         return False
 
-    with Three(tmp_path, auth_alt_types=["jwt"], jwks=str(tmp_path / "provider.json")) as three:
-        assert not any(map(believes, three.controllers.values()))
-        key_file(tmp_path / "provider.json", published("b").encode())
-        assert three.controllers["c2"].reconfigure() == Done()
-        until(lambda: all(map(believes, three.controllers.values())))
+    with ThreeControllers(tmp_path, auth_alt_types=["jwt"], jwks=str(tmp_path / "provider.json")) as cluster:
+        assert not any(map(accepts_new_key, cluster.controllers.values()))
+        write_key(tmp_path / "provider.json", public_jwks("b").encode())
+        assert cluster.controllers["c2"].reconfigure() == Done()
+        wait_until(lambda: all(map(accepts_new_key, cluster.controllers.values())))

@@ -1,10 +1,10 @@
-"""How long a job that is put back in the queue waits."""
+"""Tests of how long a requeued job waits before it becomes eligible."""
 
 import pytest
 
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
-from tests.scheduling.site import Site
+from tests.scheduling.site import SchedulingSite
 
 
 @pytest.mark.keys("SchedulerParameters.requeue_delay")
@@ -16,8 +16,8 @@ from tests.scheduling.site import Site
         (("AuthInfo=cred_expire=5", "SchedulerParameters=requeue_delay=0"), 1),
     ],
 )
-def test_it_waits_as_long_as_the_site_says(lines, wait_s):
-    site = Site(*lines)
+def test_requeue_delay_follows_configuration(lines, wait_s):
+    site = SchedulingSite(*lines)
     job = site.run()
-    site.do(c.RequeueJob(now_s=site.now_s, user_id=0, target=Target(job)))
+    site.execute(c.RequeueJob(now_s=site.now_s, user_id=0, target=Target(job)))
     assert site.job(job).spec.begin_s == site.now_s + wait_s

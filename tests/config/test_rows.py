@@ -1,18 +1,18 @@
-"""Each key has one row, and what the row says is so: the setting that it sets is there, and somebody goes by it."""
+"""Consistency tests of the configuration key tables: each key's setting exists, and some code uses it."""
 
 from __future__ import annotations
 
 import pytest
 
 from flurm.config import Config, ConfigError, Machine, NodeConfig, PartitionConfig, SlurmdConfig, load, settings, show
-from flurm.config.reading import site_settings, value_of
+from flurm.config.reading import parse_key_value, parse_site_settings
 from flurm.config.render import render_slurm_conf
 from flurm.config.site_settings import SiteSettings
-from flurm.config.slurmconf import SLURM_CONF, State
+from flurm.config.slurmconf import SLURM_CONF, Support
 from flurm.config.slurmconf.keys import RELEASES
-from flurm.config.slurmconf.parameters import KEYS, PARAMETERS
-from flurm.config.texts import text_in_force, with_text
-from tests.config.readers import outside, reads, reads_of
+from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS
+from flurm.config.texts import effective_text, with_slurm_setting
+from tests.config.readers import all_setting_reads, product_modules, setting_reads_in
 
 HOST = Machine(hostname="box")
 TOML = {
@@ -21,50 +21,63 @@ TOML = {
     NodeConfig: settings.NODE,
     PartitionConfig: settings.PARTITION,
 }
-SETS = {"NodeName": NodeConfig, "DownNodes": NodeConfig, "PartitionName": PartitionConfig, "NodeSet": PartitionConfig}
-WHILE_LOADING = {"sockets_per_board"}
-"""Settings that are none of their own: others are made of them."""
+RECORD_BY_LINE_KEY = {
+    "NodeName": NodeConfig,
+    "DownNodes": NodeConfig,
+    "PartitionName": PartitionConfig,
+    "NodeSet": PartitionConfig,
+}
+LOAD_TIME_ONLY = {"sockets_per_board"}
+"""Settings that are not stored, because the loader derives others from them."""
 
-ROWS = [(key, Config) for key in SLURM_CONF.keys if key.name not in KEYS]
-ROWS += [(key, SETS[name]) for name, record in SLURM_CONF.records.items() for key in record.keys]
-
-
-def test_somebody_goes_by_every_setting_of_a_key_that_is_documented_as_acted_on():
-    acted_on = {(record.__name__, key.sets) for key, record in ROWS if key.state is State.ACTS}
-    acted_on |= {("Config", each.sets) for each in PARAMETERS if each.sets and each.state is State.ACTS}
-    assert {each for each in acted_on - reads() if each[1] not in WHILE_LOADING} == set()
-
-
-def test_every_setting_of_a_key_is_an_attribute_of_its_record():
-    strays = {key.sets for key, record in ROWS if key.sets and key.sets not in record.__struct_fields__}
-    assert strays - WHILE_LOADING == set()
+ROWS = [(key, Config) for key in SLURM_CONF.keys if key.name not in OPTION_LIST_KEYS]
+ROWS += [(key, RECORD_BY_LINE_KEY[name]) for name, record in SLURM_CONF.records.items() for key in record.keys]
 
 
-def test_somebody_goes_by_every_key_of_flurm_toml_or_slurm_conf_md_says_that_nobody_does():
-    keys = {(record.__name__, key.target) for record, every in TOML.items() for key in every}
-    said = {(record.__name__, key.sets) for key, record in ROWS if key.state is not State.ACTS}
-    words = {("Config", key.sets) for key in SLURM_CONF.keys if key.name in KEYS}
-    assert {each for each in keys - reads() - said - words if each[1] not in WHILE_LOADING} == set()
-
-
-def test_nobody_outside_reads_the_texts_of_slurm_conf():
-    assert [str(path) for path in outside() if ("Config", "slurm") in reads_of(path)] == []
-
-
-def test_what_slurm_conf_leaves_out_has_the_default_of_its_row():
-    texts = {
-        key.name: key.default_in(RELEASES[-1]) for key in SLURM_CONF.keys if key.sets in SiteSettings.__struct_fields__
+def test_every_implemented_key_is_read_by_code():
+    implemented = {(record.__name__, key.setting) for key, record in ROWS if key.state is Support.SUPPORTED}
+    implemented |= {
+        ("Config", entry.setting) for entry in PARAMETERS if entry.setting and entry.state is Support.SUPPORTED
     }
-    usual = SiteSettings()
-    for name, value in site_settings(texts, SiteSettings.__struct_fields__).items():
-        assert getattr(usual, name) in (value, None), name
+    assert {entry for entry in implemented - all_setting_reads() if entry[1] not in LOAD_TIME_ONLY} == set()
 
 
-def test_a_setting_written_as_text_is_read_as_the_same_setting():
+def test_every_key_maps_to_record_attribute():
+    unmapped = {key.setting for key, record in ROWS if key.setting and key.setting not in record.__struct_fields__}
+    assert unmapped - LOAD_TIME_ONLY == set()
+
+
+def test_every_toml_key_is_read_or_documented_as_unused():
+    keys = {(record.__name__, key.target) for record, table in TOML.items() for key in table}
+    documented_unused = {(record.__name__, key.setting) for key, record in ROWS if key.state is not Support.SUPPORTED}
+    parameter_lists = {("Config", key.setting) for key in SLURM_CONF.keys if key.name in OPTION_LIST_KEYS}
+    assert {
+        entry
+        for entry in keys - all_setting_reads() - documented_unused - parameter_lists
+        if entry[1] not in LOAD_TIME_ONLY
+    } == set()
+
+
+def test_raw_slurm_conf_values_are_read_only_in_config_package():
+    assert [str(path) for path in product_modules() if ("Config", "slurm") in setting_reads_in(path)] == []
+
+
+def test_omitted_key_has_default_from_its_table_row():
+    texts = {
+        key.name: key.default_in(RELEASES[-1])
+        for key in SLURM_CONF.keys
+        if key.setting in SiteSettings.__struct_fields__
+    }
+    defaults = SiteSettings()
+    for name, value in parse_site_settings(texts, SiteSettings.__struct_fields__).items():
+        assert getattr(defaults, name) in (value, None), name
+
+
+def test_setting_round_trips_through_text():
     config = load(None, machine=HOST, overrides={"over_time_limit": "unlimited", "job_submit_plugins": ["lua"]})
     for key in SLURM_CONF.keys:
-        if key.sets in Config.__struct_fields__ and (text := text_in_force(config, key)) is not None:
-            assert value_of(key, text) == getattr(config, key.sets), key.name
+        if key.setting in Config.__struct_fields__ and (text := effective_text(config, key)) is not None:
+            assert parse_key_value(key, text) == getattr(config, key.setting), key.name
 
 
 @pytest.mark.parametrize(
@@ -84,56 +97,56 @@ def test_a_setting_written_as_text_is_read_as_the_same_setting():
         ),
     ],
 )
-def test_a_bad_text_in_flurm_toml_is_refused_with_its_place(tmp_path, text, message):
+def test_invalid_slurm_table_value_error_has_location(tmp_path, text, message):
     path = tmp_path / "flurm.toml"
     path.write_text(f"[flurm]\n[flurm.slurm]\n{text}\n")
-    with pytest.raises(ConfigError) as refused:
+    with pytest.raises(ConfigError) as error:
         load(path, machine=HOST)
-    assert str(refused.value).startswith(f"{path}:3: {message}")
+    assert str(error.value).startswith(f"{path}:3: {message}")
 
 
-def test_flurm_toml_overrides_words_of_a_sites_key(tmp_path):
-    site = "SchedulerParameters=enable_user_top\nSlurmctldParameters=allow_user_triggers\nNodeName=a\n"
-    (tmp_path / "slurm.conf").write_text(site)
-    own = 'scheduler_parameters = "max_switch_wait=7"\n[flurm.slurm]\nSlurmctldParameters = "reboot_from_controller"\n'
-    (tmp_path / "flurm.toml").write_text(f'[flurm]\nslurm_conf = "slurm.conf"\n{own}')
+def test_flurm_toml_replaces_parameter_lists_of_slurm_conf(tmp_path):
+    conf = "SchedulerParameters=enable_user_top\nSlurmctldParameters=allow_user_triggers\nNodeName=a\n"
+    (tmp_path / "slurm.conf").write_text(conf)
+    toml = 'scheduler_parameters = "max_switch_wait=7"\n[flurm.slurm]\nSlurmctldParameters = "reboot_from_controller"\n'
+    (tmp_path / "flurm.toml").write_text(f'[flurm]\nslurm_conf = "slurm.conf"\n{toml}')
     config = load(tmp_path / "flurm.toml", machine=HOST)
     assert (config.enable_user_top, config.max_switch_wait) == (False, 7)
     assert (config.allow_user_triggers, config.reboot_from_controller) == (False, True)
 
 
-def test_a_word_with_a_bad_value_is_told_and_what_holds_instead(tmp_path):
+def test_invalid_parameter_value_warns_and_uses_default(tmp_path):
     (tmp_path / "slurm.conf").write_text("NodeName=a\nSchedulerParameters=max_switch_wait=soon,enable_user_top\n")
     config = load(None, machine=HOST, overrides={"slurm_conf": str(tmp_path / "slurm.conf")})
     assert (config.max_switch_wait, config.enable_user_top) == (300, True)
     assert config.warnings[0].startswith(f"{tmp_path}/slurm.conf:2: max_switch_wait=soon: expected a whole number")
 
 
-def test_a_word_of_flurm_toml_with_a_bad_value_is_told_with_its_line(tmp_path):
+def test_invalid_toml_parameter_warning_has_line_number(tmp_path):
     (tmp_path / "flurm.toml").write_text('[flurm]\n\nscheduler_parameters = "max_switch_wait=soon"\n')
     (warning,) = load(tmp_path / "flurm.toml", machine=HOST).warnings
     assert warning.startswith(f"{tmp_path}/flurm.toml:3: scheduler_parameters: max_switch_wait=soon: expected a whole")
 
 
-def test_a_text_changed_while_it_runs_changes_what_is_shown_and_the_setting():
-    config = with_text(Config(slurm={"SuspendExcNodes": "n1"}), "PrivateData", "jobs")
-    assert (config.private_data, show.values(config)["private_data"]) == ({"jobs"}, 1)
-    config = with_text(config, "PrivateData", "")
+def test_runtime_change_updates_setting_and_show_config():
+    config = with_slurm_setting(Config(slurm={"SuspendExcNodes": "n1"}), "PrivateData", "jobs")
+    assert (config.private_data, show.config_fields(config)["private_data"]) == ({"jobs"}, 1)
+    config = with_slurm_setting(config, "PrivateData", "")
     assert (config.private_data, config.suspend_exc_nodes) == (frozenset(), ("n1",))
 
 
-def test_a_number_of_32_bits_without_a_limit_is_shown_as_the_largest():
-    shown = show.values(Config(slurm={"PriorityWeightAge": "unlimited", "UnkillableStepTimeout": "unlimited"}))
-    assert (shown["priority_weight_age"], shown["unkillable_timeout"]) == (0xFFFFFFFF, 0xFFFF)
+def test_unlimited_is_shown_as_maximum_integer():
+    values = show.config_fields(Config(slurm={"PriorityWeightAge": "unlimited", "UnkillableStepTimeout": "unlimited"}))
+    assert (values["priority_weight_age"], values["unkillable_timeout"]) == (0xFFFFFFFF, 0xFFFF)
 
 
-def _with_table(tmp_path, text: str, own: str = "") -> Config:
-    (tmp_path / "flurm.toml").write_text(f"[flurm]\n{own}\n[flurm.slurm]\n{text}\n")
+def _load_with_slurm_table(tmp_path, text: str, flurm_lines: str = "") -> Config:
+    (tmp_path / "flurm.toml").write_text(f"[flurm]\n{flurm_lines}\n[flurm.slurm]\n{text}\n")
     return load(tmp_path / "flurm.toml", machine=HOST)
 
 
 @pytest.mark.parametrize(
-    ("name", "own", "value"),
+    ("name", "attribute", "value"),
     [
         ("PropagatePrioProcess", "propagate_prio_process", 2),
         ("PropagateResourceLimits", "propagate_resource_limits", "CORE"),
@@ -141,19 +154,19 @@ def _with_table(tmp_path, text: str, own: str = "") -> Config:
         ("VSizeFactor", "vsize_factor", 110),
     ],
 )
-def test_what_the_first_release_took_under_slurms_name_counts_though_it_has_a_key_now(tmp_path, name, own, value):
-    config = _with_table(tmp_path, f"{name} = {value!r}")
-    assert getattr(config, own) == value
+def test_slurm_names_accepted_by_first_release_still_work(tmp_path, name, attribute, value):
+    config = _load_with_slurm_table(tmp_path, f"{name} = {value!r}")
+    assert getattr(config, attribute) == value
     assert f"\n{name}={value}\n" in render_slurm_conf(config, for_client=False)
 
 
-def test_the_key_of_flurm_toml_wins_over_slurms_name_for_it(tmp_path):
-    config = _with_table(tmp_path, "VSizeFactor = 110", own="vsize_factor = 120")
+def test_native_key_overrides_its_slurm_name(tmp_path):
+    config = _load_with_slurm_table(tmp_path, "VSizeFactor = 110", flurm_lines="vsize_factor = 120")
     assert (config.vsize_factor, config.slurm) == (120, {})
 
 
 @pytest.mark.parametrize("name", ["ControlMachine", "ControlAddr", "BackupController", "BackupAddr"])
-def test_older_names_of_controllers_are_passed_over_as_by_the_first_release(tmp_path, name):
-    config = _with_table(tmp_path, f"{name} = 'head'")
+def test_legacy_controller_keys_are_ignored_as_in_first_release(tmp_path, name):
+    config = _load_with_slurm_table(tmp_path, f"{name} = 'head'")
     assert (config.controllers, config.slurm) == ((), {})
-    assert any(name in each and "this key is ignored" in each for each in config.warnings)
+    assert any(name in warning and "this key is ignored" in warning for warning in config.warnings)

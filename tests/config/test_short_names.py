@@ -1,12 +1,12 @@
-"""Plugins that are named without their kind, as far as slurmctld 24.11 was seen to start with them."""
+"""Tests of plugin names without their type prefix, where slurmctld 24.11 was observed to accept them."""
 
 import pytest
 
 from flurm.config import ConfigError, render_slurm_conf
 from flurm.config.slurmconf import SLURM_CONF
-from flurm.config.slurmconf.parser import parse
+from flurm.config.slurmconf.parser import parse_text
 from flurm.config.slurmdbd import SLURMDBD_CONF
-from tests.config.test_auth import config
+from tests.config.test_auth import load_config
 
 SHORT = [
     ("AuthType", "munge", "auth/munge"),
@@ -29,22 +29,25 @@ SHORT = [
 
 
 @pytest.mark.parametrize(("key", "short", "full"), SHORT)
-def test_a_short_name_means_the_full_one(key, short, full):
-    assert parse(f"{key}={short}", SLURM_CONF).checked().last()[key].value == full
+def test_short_name_expands_to_full_name(key, short, full):
+    assert parse_text(f"{key}={short}", SLURM_CONF).require_valid().effective_settings()[key].value == full
 
 
-def test_clients_are_told_full_names_which_alone_22_05_takes(tmp_path):
-    site = config(tmp_path, slurm_conf="AuthType=munge\nCredType=munge\n")
+def test_generated_conf_uses_full_names_required_by_22_05(tmp_path):
+    site = load_config(tmp_path, slurm_conf="AuthType=munge\nCredType=munge\n")
     assert {"AuthType=auth/munge", "CredType=cred/munge"} <= set(render_slurm_conf(site).splitlines())
 
 
-def test_the_other_files_take_them_too(tmp_path):
-    assert config(tmp_path, '[flurm.slurm]\nTaskPlugin = "none"').task_plugin == "task/none"
-    assert parse("AuthType=munge", SLURMDBD_CONF).checked().last()["AuthType"].value == "auth/munge"
+def test_flurm_toml_and_slurmdbd_conf_accept_short_names(tmp_path):
+    assert load_config(tmp_path, '[flurm.slurm]\nTaskPlugin = "none"').task_plugin == "task/none"
+    assert (
+        parse_text("AuthType=munge", SLURMDBD_CONF).require_valid().effective_settings()["AuthType"].value
+        == "auth/munge"
+    )
 
 
 @pytest.mark.parametrize("line", ["AuthType=kerberos", "AccountingStorageType=slurmdbd", "SchedulerType=builtin"])
-def test_what_slurmctld_does_not_start_with_is_refused_as_it_was_written(line):
-    with pytest.raises(ConfigError, match=line.partition("=")[2]) as refused:
-        parse(line, SLURM_CONF).checked()
-    assert "auth/kerberos" not in str(refused.value)
+def test_name_rejected_by_slurmctld_is_reported_as_written(line):
+    with pytest.raises(ConfigError, match=line.partition("=")[2]) as error:
+        parse_text(line, SLURM_CONF).require_valid()
+    assert "auth/kerberos" not in str(error.value)

@@ -1,9 +1,9 @@
-"""`scontrol show config` names the resources that are accounted for."""
+"""Tests of AccountingStorageTRES in `scontrol show config`."""
 
 from flurm.config import load
-from flurm.config.show import values
+from flurm.config.show import config_fields
 
 
-def test_gpus_are_among_them_without_a_slurm_conf(tmp_path):
+def test_gpus_are_tracked_by_default_without_slurm_conf(tmp_path):
     (tmp_path / "flurm.toml").write_text('[flurm]\ncluster_name = "here"\n')
-    assert values(load(tmp_path / "flurm.toml"))["accounting_storage_tres"].endswith(",pages,gres/gpu")
+    assert config_fields(load(tmp_path / "flurm.toml"))["accounting_storage_tres"].endswith(",pages,gres/gpu")

@@ -1,27 +1,27 @@
-"""Slips in a flurm.toml: none is taken without a word, and the word leads to what was meant."""
+"""Tests that each common mistake in flurm.toml gives an error or warning that points to the fix."""
 
 import pytest
 
-from tests.config.test_check_config import told
-from tests.config.test_load import loaded, refusal
+from tests.config.test_check_config import run_check
+from tests.config.test_load import load_error, load_toml
 
 NODE, PARTITION = '[[flurm.nodes]]\nname = "n"\n', '[[flurm.partitions]]\nname = "p"\n'
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ('preempt_type = "preempt/qso"', "preempt/qos"),
         ('select_type_parameters = "CR_Core_Mem"', "2: select_type_parameters"),
         (PARTITION + 'tres_billing_weights = "cpu:1"', "4: partitions[0].tres_billing_weights"),
     ],
 )
-def test_a_value_that_cannot_be_honoured_is_refused(tmp_path, text, said):
-    assert said in refusal(tmp_path, f"[flurm]\n{text}\n")
+def test_invalid_value_is_rejected(tmp_path, text, message):
+    assert message in load_error(tmp_path, f"[flurm]\n{text}\n")
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         (NODE + 'gres = "gpu:2:a100"', "node n: gres"),
         (NODE + 'gres = "gpu=2"', "node n: gres"),
@@ -37,15 +37,15 @@ def test_a_value_that_cannot_be_honoured_is_refused(tmp_path, text, said):
         ('preempt_mode = "requeue"', "preemption is disabled"),
     ],
 )
-def test_a_value_that_does_not_do_what_it_seems_to_is_warned_of(tmp_path, text, said):
-    (warning,) = loaded(tmp_path, f"[flurm]\n{text}\n").warnings
-    assert said in warning
+def test_misleading_value_gives_warning(tmp_path, text, message):
+    (warning,) = load_toml(tmp_path, f"[flurm]\n{text}\n").warnings
+    assert message in warning
 
 
-def test_so_it_is_in_a_slurm_conf(tmp_path):
+def test_misleading_slurm_conf_value_gives_warning(tmp_path):
     assert (
         "nodes n[1-2]: the invalid CPU binding 'cors'"
-        in told(tmp_path, "slurm.conf", "NodeName=n[1-2] CpuBind=cors")["warnings"][0]
+        in run_check(tmp_path, "slurm.conf", "NodeName=n[1-2] CpuBind=cors")["warnings"][0]
     )
 
 
@@ -59,17 +59,17 @@ def test_so_it_is_in_a_slurm_conf(tmp_path):
         '[[flurm.nodes]]\nname = "n[1-3]"\naddress = "10.0.0.1"\nstate = "FUTURE"',
     ],
 )
-def test_what_is_right_is_taken_without_a_word(tmp_path, text):
-    assert not loaded(tmp_path, f"[flurm]\n{text}\n").warnings
+def test_valid_value_gives_no_warning(tmp_path, text):
+    assert not load_toml(tmp_path, f"[flurm]\n{text}\n").warnings
 
 
-def test_a_default_time_beyond_the_limit_does_not_keep_jobs_waiting_for_ever(tmp_path):
-    config = loaded(tmp_path, PARTITION + "max_time = 120\ndefault_time = 240\n")
+def test_default_time_above_max_time_is_dropped_with_warning(tmp_path):
+    config = load_toml(tmp_path, PARTITION + "max_time = 120\ndefault_time = 240\n")
     assert (config.partitions[0].default_time, len(config.warnings)) == (None, 1)
 
 
 @pytest.mark.parametrize(
-    ("text", "end"),
+    ("text", "suffix"),
     [
         (PARTITION + "max_array_size = 5", "did you mean max_array_size under [flurm]?"),
         ("max_jobs_per_user = 5", "did you mean max_jobs_per_user under [[flurm.partitions]]?"),
@@ -91,9 +91,11 @@ def test_a_default_time_beyond_the_limit_does_not_keep_jobs_waiting_for_ever(tmp
         ("kill_wait = 1\nkill_wait = 2", "3: not TOML: Cannot overwrite a value"),
     ],
 )
-def test_a_refusal_names_the_line_and_what_was_meant(tmp_path, text, end):
-    assert refusal(tmp_path, f"[flurm]\n{text}\n").endswith(end)
+def test_error_names_line_and_suggests_fix(tmp_path, text, suffix):
+    assert load_error(tmp_path, f"[flurm]\n{text}\n").endswith(suffix)
 
 
-def test_archives_lie_relative_to_the_file_as_all_else_does(tmp_path):
-    assert loaded(tmp_path, '[flurm]\naccounting_archive_dir = "old"').accounting_archive_dir == str(tmp_path / "old")
+def test_archive_dir_is_relative_to_config_file(tmp_path):
+    assert load_toml(tmp_path, '[flurm]\naccounting_archive_dir = "old"').accounting_archive_dir == str(
+        tmp_path / "old"
+    )

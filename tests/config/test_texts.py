@@ -1,4 +1,4 @@
-"""`scontrol show config|nodes|partitions` of Slurm's own clients prints under FLURM what it prints under slurmctld."""
+"""Tests that Slurm's `scontrol show config|nodes|partitions` prints the same under FLURM as under slurmctld."""
 
 from __future__ import annotations
 
@@ -8,51 +8,54 @@ import pytest
 
 from tests.config import echo, texts
 from tests.slurm.flurm_cluster import PROGRAMS
-from tests.slurm.test_clients import why_not
+from tests.slurm.test_clients import skip_reason
 from tests.thorough import THOROUGH, thorough_only
 
 pytestmark = [pytest.mark.slurm, pytest.mark.timeout(900 if THOROUGH else 120)]
-LOOKED_AT = [name for name in echo.names() if name not in texts.ELSEWHERE] if THOROUGH else texts.SAMPLE
+SAMPLES = (
+    [name for name in echo.sample_names() if name not in texts.SKIPPED_SAMPLES] if THOROUGH else texts.DEFAULT_SAMPLES
+)
 
 
 @pytest.fixture(scope="module", params=echo.RELEASES if THOROUGH else ["22.05"])
 def clients(request: pytest.FixtureRequest) -> Iterator[object]:
-    if reason := why_not(request.param):
+    if reason := skip_reason(request.param):
         pytest.skip(reason)
-    from tests.config.record_texts import Clients
+    from tests.config.record_texts import ScontrolSandbox
 
-    with Clients(request.param) as made:
-        yield made
+    with ScontrolSandbox(request.param) as instance:
+        yield instance
 
 
-@pytest.mark.parametrize("name", LOOKED_AT)
-def test_clients_print_what_they_print_under_slurmctld(clients, name):
-    if name not in texts.recorded(clients.release):
+@pytest.mark.parametrize("name", SAMPLES)
+def test_output_under_flurm_matches_slurmctld(clients, name):
+    if name not in texts.load_recorded(clients.release):
         pytest.skip(f"slurmctld {clients.release} did not answer on it")
     assert texts.differences(clients.release, name, clients.under_flurm(name)) == []
 
 
 @thorough_only
 @pytest.mark.parametrize("clients", ["22.05"], indirect=True)
-@pytest.mark.parametrize("name", LOOKED_AT)
-def test_our_commands_print_what_debians_print(clients, name):
+@pytest.mark.parametrize("name", SAMPLES)
+def test_flurm_clients_match_slurm_clients(clients, name):
     commands = (*texts.COMMANDS, "sinfo -a -o '%R %M'")
-    printed = clients.under_flurm(name, (*commands, *(f"{PROGRAMS}/flurm {each}" for each in commands)))
-    for each in commands:
-        ours = printed[f"{PROGRAMS}/flurm {each}"].replace("= KeepPowerSaveSettings", "= (null)")  # newer than 22.05
-        assert texts.settled(ours) == texts.settled(printed[each])
+    outputs = clients.under_flurm(name, (*commands, *(f"{PROGRAMS}/flurm {command}" for command in commands)))
+    for command in commands:
+        # Unknown to 22.05.
+        actual = outputs[f"{PROGRAMS}/flurm {command}"].replace("= KeepPowerSaveSettings", "= (null)")
+        assert texts.normalize(actual) == texts.normalize(outputs[command])
 
 
 @thorough_only
 @pytest.mark.goldens
-def test_the_recorded_texts_are_what_clients_still_print(clients):
-    for name, recorded in texts.recorded(clients.release).items():
-        again = clients.under_slurmctld(name)
-        assert {each: on_any_machine(text) for each, text in again.items()} == {
-            each: on_any_machine(text) for each, text in recorded.items()
+def test_slurm_still_matches_recording(clients):
+    for name, recorded in texts.load_recorded(clients.release).items():
+        current = clients.under_slurmctld(name)
+        assert {command: host_independent_lines(text) for command, text in current.items()} == {
+            command: host_independent_lines(text) for command, text in recorded.items()
         }, name
 
 
-def on_any_machine(text):
-    """The lines of a text, but for those that it has only where libpmix is installed."""
-    return [line for line in texts.settled(text) if line and not line.startswith(("PMIx", "MPI Plugins"))]
+def host_independent_lines(text):
+    """Return the normalized lines of output, without those that appear only if libpmix is installed."""
+    return [line for line in texts.normalize(text) if line and not line.startswith(("PMIx", "MPI Plugins"))]

@@ -1,9 +1,9 @@
-"""topology.conf beside slurm.conf: what it means, what is odd, what is refused (as slurmctld refuses it)."""
+"""Tests of topology.conf: its interpretation, its warnings, and the errors that slurmctld also reports."""
 
 import pytest
 
 from flurm.config import ConfigError, Machine, load
-from flurm.config.topology import address_variables
+from flurm.config.topology import topology_address_env
 from flurm.core.records.nodes import Switch
 
 CONF = """\
@@ -16,7 +16,9 @@ PartitionName=p Nodes=ALL
 
 
 @pytest.fixture
-def loaded(tmp_path):
+def load_topology(tmp_path):
+    """Return a function that loads a four-node cluster with the given topology.conf and plugin."""
+
     def read(topology=None, plugin="topology/tree"):
         (tmp_path / "slurm.conf").write_text(CONF.format(plugin=plugin))
         (tmp_path / "flurm.toml").write_text('[flurm]\nslurm_conf = "slurm.conf"\nmunge_socket = "m"\n')
@@ -30,8 +32,8 @@ def loaded(tmp_path):
 TREE = "SwitchName=top Switches=s2,s1\nSwitchName=s2 Nodes=n4,n3 LinkSpeed=7\nSwitchName=s1 Nodes=n[1-2]\n"
 
 
-def test_switches_have_levels_and_what_is_below_them(loaded):
-    assert loaded(TREE).switches == (
+def test_switches_have_levels_nodes_and_children(load_topology):
+    assert load_topology(TREE).switches == (
         Switch("top", 1, "n[1-4]", "s2,s1"),
         Switch("s2", 0, "n4,n3", link_speed=7),
         Switch("s1", 0, "n[1-2]"),
@@ -39,12 +41,12 @@ def test_switches_have_levels_and_what_is_below_them(loaded):
 
 
 @pytest.mark.parametrize("plugin", ["topology/none", "topology/default", "topology/flat"])
-def test_the_file_counts_under_the_trees_plugin_alone(loaded, plugin):
-    assert loaded("SwitchName=s1\n", plugin).switches == ()
+def test_file_is_ignored_without_tree_plugin(load_topology, plugin):
+    assert load_topology("SwitchName=s1\n", plugin).switches == ()
 
 
-def test_what_is_odd_is_told(loaded):
-    config = loaded("SwitchName=s1 Nodes=n[1-2],zz\nSwitchName=s2 Nodes=n2\nSwitchName=s3 Switches=s[1-2]\n")
+def test_unknown_duplicate_and_unconnected_nodes_give_warnings(load_topology):
+    config = load_topology("SwitchName=s1 Nodes=n[1-2],zz\nSwitchName=s2 Nodes=n2\nSwitchName=s3 Switches=s[1-2]\n")
     assert config.switches[2] == Switch("s3", 1, "n[1-2]", "s[1-2]")
     assert config.warnings[-3:] == (
         "topology.conf: nodes not defined in slurm.conf: zz",
@@ -53,14 +55,14 @@ def test_what_is_odd_is_told(loaded):
     )
 
 
-def test_without_the_file_there_are_no_switches_and_a_warning(loaded):
-    config = loaded()
+def test_without_the_file_there_are_no_switches_and_a_warning(load_topology):
+    config = load_topology()
     assert config.switches == ()
     assert "topology.conf: file not found" in config.warnings[-1]
 
 
 @pytest.mark.parametrize(
-    ("topology", "line", "why"),
+    ("topology", "line", "message"),
     [
         ("SwitchName=top Switches=s2,s1\nSwitchName=s1 Nodes=n1\n", 1, "switch s2 is not defined"),
         ("SwitchName=s2 Nodes=n1\nSwitchName=s1 Nodes=n2 Switches=s2\n", 2, "Nodes or Switches, found both"),
@@ -71,15 +73,15 @@ def test_without_the_file_there_are_no_switches_and_a_warning(loaded):
         ("SwitchName=s1 Knots=n1\n", 1, "unknown key"),
     ],
 )
-def test_what_is_no_tree_is_refused_with_its_line(loaded, topology, line, why):
-    with pytest.raises(ConfigError) as refused:
-        loaded(topology)
-    assert refused.value.file.endswith("topology.conf")
-    assert refused.value.line == line
-    assert why in str(refused.value)
+def test_invalid_tree_is_rejected_with_line_number(load_topology, topology, line, message):
+    with pytest.raises(ConfigError) as error:
+        load_topology(topology)
+    assert error.value.file.endswith("topology.conf")
+    assert error.value.line == line
+    assert message in str(error.value)
 
 
-def test_tasks_are_told_the_way_to_their_node_as_by_slurmd():
+def test_topology_address_variables_match_slurmd():
     tree = Switch("l1", 0, "n[1,3]"), Switch("l2", 0, "n2"), Switch("top", 1, "n[1-3]")
-    assert [*address_variables(tree, "n3").values()] == ["top.l1.n3", "switch.switch.node"]
-    assert address_variables(tree, "n4") == address_variables((), "n1") == {}
+    assert [*topology_address_env(tree, "n3").values()] == ["top.l1.n3", "switch.switch.node"]
+    assert topology_address_env(tree, "n4") == topology_address_env((), "n1") == {}

@@ -1,8 +1,8 @@
-"""What Slurm's own clients print of a slurm.conf under slurmctld and under FLURM, so that it can be compared.
+"""Comparison of scontrol's output for a slurm.conf under slurmctld and under FLURM.
 
-The files are those of echo.py. `NAME` -> {command: text}, the commands being COMMANDS; record_texts.py took the texts
-of real slurmctld 22.05 and 24.11 with the clients of the same release, and takes FLURM's with the same ones. `settled`
-takes out what differs from one run to the next; KNOWN is what differs beyond that, and why.
+The sample files are those of conf_summary.py. record_scontrol_output.py records the output of COMMANDS under slurmctld
+22.05 and 24.11 with the clients of the same release, and runs those clients against FLURM. `normalize` removes what
+varies between runs. KNOWN_DIFFERENCES lists the remaining differences and their reasons.
 """
 
 from __future__ import annotations
@@ -17,37 +17,37 @@ from pathlib import Path
 from tests.config import echo
 
 COMMANDS = ("scontrol show config", "scontrol show nodes", "scontrol show partitions")
-SAMPLE = ("resources", "tree")
-"""The files that the default run looks at."""
-ELSEWHERE = {
+DEFAULT_SAMPLES = ("resources", "tree")
+"""The files that the default test run checks."""
+SKIPPED_SAMPLES = {
     "control-machine": "several controllers need certificates",
     "large": "several controllers need certificates",
     "two-controllers": "several controllers need certificates",
 }
-"""Files that no controller is started on here, and why."""
+"""Files on which no controller is started here, with the reason."""
 
-Texts = dict[str, str]
+OutputByCommand = dict[str, str]
 
 
-def path_of(release: str) -> Path:
-    """Where the texts of a release lie."""
+def recording_path(release: str) -> Path:
+    """Return the path of a release's recorded output."""
     return echo.DATA / f"texts-{release}.json.gz"
 
 
 @functools.cache
-def recorded(release: str) -> dict[str, Texts]:
-    """What the clients of a release print under slurmctld, by file."""
-    return json.loads(gzip.decompress(path_of(release).read_bytes()))
+def load_recorded(release: str) -> dict[str, OutputByCommand]:
+    """Return the output recorded under slurmctld, by sample file."""
+    return json.loads(gzip.decompress(recording_path(release).read_bytes()))
 
 
-def settled(text: str) -> list[str]:
-    """The lines of a text, without times and what else belongs to one run."""
-    for pattern, instead in _OF_ONE_RUN:
-        text = re.sub(pattern, instead, text)
+def normalize(text: str) -> list[str]:
+    """Split output into lines, masking timestamps and other values that vary between runs."""
+    for pattern, replacement in _VOLATILE_PATTERNS:
+        text = re.sub(pattern, replacement, text)
     return [line.rstrip() for line in text.splitlines()]
 
 
-_OF_ONE_RUN = (
+_VOLATILE_PATTERNS = (
     (r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", "TIME"),
     (r"(?m)^(HASH_VAL|SLURM_CONF|SLURM_VERSION) .*$", r"\1 = SET"),
     (r"(?m)^(Slurmctld\(\w+\) at \S+ is) \w+$", r"\1 UP"),
@@ -55,30 +55,32 @@ _OF_ONE_RUN = (
 )
 
 
-def differences(release: str, name: str, ours: Texts) -> list[str]:
-    """Lines that differ between slurmctld (-) and FLURM (+), but for the known ones."""
-    found = []
+def differences(release: str, name: str, outputs: OutputByCommand) -> list[str]:
+    """Return the lines that differ between slurmctld (-) and FLURM (+), except for known differences."""
+    diff = []
     for command in COMMANDS:
-        theirs, mine = settled(recorded(release)[name][command]), settled(ours[command])
-        found += [row for row in difflib.ndiff(theirs, mine) if row[0] in "+-"]
+        expected, actual = normalize(load_recorded(release)[name][command]), normalize(outputs[command])
+        diff += [row for row in difflib.ndiff(expected, actual) if row[0] in "+-"]
     known = [
-        pattern for patterns in (*KNOWN.values(), *(KNOWN_OF_FILES.get(name, {}).values())) for pattern in patterns
+        pattern
+        for patterns in (*KNOWN_DIFFERENCES.values(), *(KNOWN_FILE_DIFFERENCES.get(name, {}).values()))
+        for pattern in patterns
     ]
-    return [row.rstrip() for row in found if row[1:].strip() and not any(re.search(each, row) for each in known)]
+    return [row.rstrip() for row in diff if row[1:].strip() and not any(re.search(regex, row) for regex in known)]
 
 
 _PRIORITY = (
     "FairShareDampeningFactor|Priority(DecayHalfLife|CalcPeriod|FavorSmall|Flags|MaxAge|UsageResetPeriod|Weight)"
 )
-KNOWN = {
+KNOWN_DIFFERENCES = {
     "FLURM does not hash its files": (r"^- HASH_VAL",),
     "slurmctld 22.05 has other defaults than newer releases; FLURM has those of the newer ones": (
         r"^[-+] SelectType(Parameters)? ", r"^[-+] PriorityType ", rf"^\+ ({_PRIORITY})",
     ),
     "parameters of mpi/pmix are slurmd's and srun's": (r"^- (PMIx|MPI Plugins Configuration)",),
 }  # fmt: skip
-"""Why lines differ in any file, with patterns of them; docs/reference/slurm-conf.md says the same."""
-KNOWN_OF_FILES: dict[str, dict[str, tuple[str, ...]]] = {
+"""Differences allowed in any file: reason -> line patterns. docs/reference/slurm-conf.md lists the same ones."""
+KNOWN_FILE_DIFFERENCES: dict[str, dict[str, tuple[str, ...]]] = {
     "cloud": {"every release is shown the flags of all": ("ReconfigFlags",)},
     "flags": {"jobs cannot ask for frequencies": ("CpuFreq",)},
     "hardware": {"the system's cores are always listed, in ranges": ("CoreSpecCount",)},
@@ -90,4 +92,4 @@ KNOWN_OF_FILES: dict[str, dict[str, tuple[str, ...]]] = {
     "resources": {"22.05 drops no_consume": ("Gres=",)},
     "states": {"nodes that have not registered are UNKNOWN whatever the file says": (".",)},
 }  # fmt: skip
-"""The same for certain files."""
+"""Differences allowed in specific files: file -> reason -> line patterns."""

@@ -1,7 +1,7 @@
-"""Tables of `flurm nodes list` and its kin."""
+"""Tables printed by `flurm nodes list` and similar commands."""
 
-from flurm.cli.common import columns
+from flurm.cli.common import format_table
 
 
-def test_a_reason_of_several_lines_stays_in_its_row():
-    assert columns([{"reason": "disk\nfull"}]) == "REASON\ndisk?full"
+def test_multiline_reason_stays_in_one_row():
+    assert format_table([{"reason": "disk\nfull"}]) == "REASON\ndisk?full"

@@ -1,4 +1,4 @@
-"""Values as a person reads them and as JSON holds them."""
+"""Formatting of console values as text and as JSON."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import Enum
 
 import msgspec
 
-from flurm.console.show import plain, text
+from flurm.console.show import format_value, to_jsonable
 
 
 class Colour(Enum):
@@ -18,29 +18,29 @@ class Point(msgspec.Struct):
     y: object
 
 
-def test_equal_records_are_a_table():
+def test_records_with_same_keys_are_shown_as_table():
     rows = [{"node": "n1", "cpus": 4}, {"node": "longer", "cpus": None}]
-    assert text(rows) == "node    cpus\nn1      4\nlonger"
+    assert format_value(rows) == "node    cpus\nn1      4\nlonger"
 
 
-def test_texts_are_shown_as_they_are_and_none_is_silent():
-    assert text("two\nlines") == "two\nlines"
-    assert text(None) == ""
-    assert text({"a": 1, "long": "x"}) == "a     1\nlong  x"
-    assert text([1, 2]) == "[1, 2]"
+def test_strings_are_shown_verbatim_and_none_as_nothing():
+    assert format_value("two\nlines") == "two\nlines"
+    assert format_value(None) == ""
+    assert format_value({"a": 1, "long": "x"}) == "a     1\nlong  x"
+    assert format_value([1, 2]) == "[1, 2]"
 
 
-def test_what_is_too_long_is_cut_and_says_so():
-    shown = text("x" * 1_000_000)
-    assert shown.endswith("more characters") and len(shown) < 300_000
+def test_long_output_is_truncated_with_notice():
+    output = format_value("x" * 1_000_000)
+    assert output.endswith("more characters") and len(output) < 300_000
 
 
-def test_json_holds_records_enums_and_mappings():
-    assert plain(Point(1, {"c": Colour.RED, 2: (1, {3})})) == {"x": 1, "y": {"c": "RED", "2": [1, [3]]}}
-    assert plain(object).startswith("<class")
+def test_records_enums_and_mappings_convert_to_json():
+    assert to_jsonable(Point(1, {"c": Colour.RED, 2: (1, {3})})) == {"x": 1, "y": {"c": "RED", "2": [1, [3]]}}
+    assert to_jsonable(object).startswith("<class")
 
 
-def test_what_refers_to_itself_ends():
+def test_self_referential_value_terminates():
     loop: list[object] = []
     loop.append(loop)
-    assert "[" in str(plain(loop))
+    assert "[" in str(to_jsonable(loop))

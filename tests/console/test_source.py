@@ -1,14 +1,14 @@
-"""What is typed on the console becomes code, or is refused with its place."""
+"""Console input is compiled to Python, or rejected with the position of the error."""
 
 from __future__ import annotations
 
 import pytest
 
-from flurm.console.source import GUARDS, BadExpression, parse, to_python
+from flurm.console.source import GUARDS, ConsoleSyntaxError, compile_input, to_python
 
 
-def value_of(typed: str) -> object:
-    statements, value = parse(typed)
+def evaluate(source: str) -> object:
+    statements, value = compile_input(source)
     names: dict[str, object] = dict(GUARDS)
     if statements is not None:
         exec(statements, names)
@@ -28,19 +28,19 @@ def value_of(typed: str) -> object:
         ("{1: 2}[1]", "{1: 2}[1]"),
     ],
 )
-def test_the_documented_spelling_is_read_as_python(documented, python):
+def test_documented_erlang_syntax_is_translated_to_python(documented, python):
     assert to_python(documented) == python
 
 
 def test_statements_run_and_the_last_expression_is_the_value():
-    assert value_of("x = 20\nx += 1\nx *= 2\nx") == 42
+    assert evaluate("x = 20\nx += 1\nx *= 2\nx") == 42
 
 
-@pytest.mark.parametrize("typed", ["9**9**9", "x = 1 << 10**9", "'x' * 10**12", "[0] * 10**9", "sum(range(10**12))",
+@pytest.mark.parametrize("source", ["9**9**9", "x = 1 << 10**9", "'x' * 10**12", "[0] * 10**9", "sum(range(10**12))",
                                    "pow(9, 10**9)"])  # fmt: skip
-def test_an_operation_that_would_hold_the_interpreter_is_refused(typed):
+def test_operation_that_would_stall_interpreter_is_rejected(source):
     with pytest.raises(OverflowError, match="would have more than"):
-        value_of(typed)
+        evaluate(source)
 
 
 ORDINARY = {
@@ -54,17 +54,17 @@ ORDINARY = {
 }
 
 
-@pytest.mark.parametrize(("typed", "value"), ORDINARY.items())
-def test_ordinary_arithmetic_is_what_python_makes_of_it(typed, value):
-    assert value_of(typed) == value
+@pytest.mark.parametrize(("source", "value"), ORDINARY.items())
+def test_ordinary_arithmetic_matches_python(source, value):
+    assert evaluate(source) == value
 
 
-def test_a_syntax_error_names_its_place():
-    with pytest.raises(BadExpression, match=r"line 1, column"):
-        parse("status(")
+def test_syntax_error_includes_position():
+    with pytest.raises(ConsoleSyntaxError, match=r"line 1, column"):
+        compile_input("status(")
 
 
-def test_what_is_nested_too_deeply_or_too_long_is_refused():
-    for typed in ("(" * 500 + ")" * 500, "x" * 200_000, "a\0b"):
-        with pytest.raises(BadExpression):
-            parse(typed)
+def test_deeply_nested_or_overlong_input_is_rejected():
+    for source in ("(" * 500 + ")" * 500, "x" * 200_000, "a\0b"):
+        with pytest.raises(ConsoleSyntaxError):
+            compile_input(source)

@@ -1,28 +1,28 @@
-"""Jobs without a script: somebody waits for their allocation, works in it, and hears of its end."""
+"""Tests for interactive allocations (jobs without a script) and notifications to their clients."""
 
 from flurm.core import commands as c
-from flurm.core.effects import CallSruns, News
+from flurm.core.effects import NotifySruns, SrunEvent
 from flurm.core.jobs import allocators
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.steps import StepSpec
 from tests.core.world import World
 
-WAITING, WORKING = 4001, 4002
+RESPONSE_PORT, NOTICE_PORT = 4001, 4002
 
 
-def allocated(world, **asked):
-    return world.submit(response_host="10.0.0.9", response_port=WAITING, notice_port=WORKING, **asked)
+def submit_allocation(world, **options):
+    return world.submit(response_host="10.0.0.9", response_port=RESPONSE_PORT, notice_port=NOTICE_PORT, **options)
 
 
-def called(world):
-    """The ports at which somebody hears of something."""
-    calls = [effect for effect in world.effects if isinstance(effect, CallSruns)]
+def notified_ports(world):
+    """Return the client ports that the last command sent notifications to."""
+    calls = [effect for effect in world.effects if isinstance(effect, NotifySruns)]
     return [srun.port for call in calls for srun, _ in call.sruns]
 
 
-def test_a_node_need_not_know_of_an_allocation_in_which_nothing_runs():
+def test_idle_allocation_survives_registration_that_omits_it():
     world = World()
-    job = allocated(world)
+    job = submit_allocation(world)
     assert world.schedule() == [job]
     world.do(c.LaunchDone(now_s=world.now_s, job_id=job, restarts=0))
     world.now_s += 1000
@@ -30,53 +30,56 @@ def test_a_node_need_not_know_of_an_allocation_in_which_nothing_runs():
     assert world.state(job) is JobState.RUNNING
 
 
-def test_whoever_works_in_an_allocation_hears_of_its_end_unless_he_has_ended_it():
-    for own in (True, False):
+def test_client_is_notified_of_end_unless_it_released_the_allocation():
+    for ended_by_client in (True, False):
         world = World()
-        job = allocated(world)
+        job = submit_allocation(world)
         world.schedule()
-        if own:
+        if ended_by_client:
             world.do(c.BatchEnded(now_s=world.now_s, job_id=job, node="n1", exit_status=0))
         else:
             world.kill(job)
         assert world.job(job).is_completing
-        assert called(world) == ([] if own else [WORKING])
+        assert notified_ports(world) == ([] if ended_by_client else [NOTICE_PORT])
 
 
-def test_whoever_waits_for_an_allocation_hears_that_there_will_be_none():
+def test_cancelling_pending_allocation_notifies_client():
     world = World()
-    job = allocated(world)
+    job = submit_allocation(world)
     world.kill(job)
-    assert (world.state(job), called(world)) == (JobState.CANCELLED, [WAITING, WORKING])
+    assert (world.state(job), notified_ports(world)) == (JobState.CANCELLED, [RESPONSE_PORT, NOTICE_PORT])
 
 
-def test_nobody_is_called_for_a_batch_job():
+def test_cancelling_batch_job_notifies_no_client():
     world = World()
     job = world.start()
     world.kill(job)
-    assert called(world) == []
+    assert notified_ports(world) == []
 
 
-def test_an_allocation_whose_node_fails_is_over():
+def test_node_failure_ends_allocation():
     world = World()
-    job = allocated(world)
+    job = submit_allocation(world)
     world.schedule()
     world.do(c.NodesMissing(now_s=world.now_s, names=("n1",), down=True))
-    assert (world.state(job), called(world)) == (JobState.NODE_FAIL, [WORKING, WORKING])
-    assert [each.news for each in world.effects if isinstance(each, CallSruns)] == [News.NODE_LOST, News.OVER]
+    assert (world.state(job), notified_ports(world)) == (JobState.NODE_FAIL, [NOTICE_PORT, NOTICE_PORT])
+    assert [effect.event for effect in world.effects if isinstance(effect, NotifySruns)] == [
+        SrunEvent.NODE_LOST,
+        SrunEvent.OVER,
+    ]
 
 
-def test_an_allocation_that_cannot_be_launched_does_not_wait_again():
+def test_allocation_is_not_requeued_after_launch_failure():
     world = World()
-    job = allocated(world)
+    job = submit_allocation(world)
     world.schedule()
     world.do(c.LaunchDone(now_s=world.now_s, job_id=job, restarts=0, error="no"))
-    assert (world.state(job), called(world)) == (JobState.CANCELLED, [WORKING])
+    assert (world.state(job), notified_ports(world)) == (JobState.CANCELLED, [NOTICE_PORT])
 
 
-def test_an_allocation_whose_submitter_is_gone_ends_once_no_step_runs_in_it():
+def test_abandoned_allocation_ends_only_without_running_steps():
     world = World()
-    job = allocated(world)
+    job = submit_allocation(world)
     world.schedule()
     world.do(c.CreateStep(now_s=world.now_s, user_id=world.job(job).spec.user_id, job_id=job, spec=StepSpec()))
     world.do(c.SubmitterGone(now_s=world.now_s, job_id=job))
@@ -86,7 +89,7 @@ def test_an_allocation_whose_submitter_is_gone_ends_once_no_step_runs_in_it():
     assert (world.state(job), world.job(job).reason) == (JobState.TIMEOUT, Reason.INACTIVE_LIMIT)
 
 
-def test_a_text_for_one_who_waits_goes_to_the_port_that_takes_texts():
+def test_message_for_pending_allocation_goes_to_notice_port():
     world = World()
-    (call,) = allocators.told(world.job(allocated(world)), News.MESSAGE, "hello")
-    assert [srun.port for srun, _ in call.sruns] == [WORKING]
+    (call,) = allocators.notify_client(world.job(submit_allocation(world)), SrunEvent.MESSAGE, "hello")
+    assert [srun.port for srun, _ in call.sruns] == [NOTICE_PORT]

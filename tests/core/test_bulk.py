@@ -1,30 +1,34 @@
-"""Long texts have room in memory, but not without end."""
+"""Tests for the limit on memory used by jobs with very long strings."""
 
 from flurm.core.records import bulk
 from flurm.core.records.enums import Refusal
 from flurm.core.snapshot import dump, load
-from tests.core.world import World, code
+from tests.core.world import World, rejection_code
 
-LONG = "x" * 100_000
-
-
-def test_large_jobs_are_counted_until_they_are_forgotten():
-    w = World()
-    w.submit()
-    large = w.submit(argv=("a", LONG), comment="y")
-    assert w.cluster.bulky[large] == bulk.size_of(w.job(large).spec, w.job(large).script) > len(LONG)
-    assert list(w.cluster.bulky) == [large]
-    assert load(dump(w.cluster)) == w.cluster
-    w.update(large, argv=())
-    assert not w.cluster.bulky
+LONG_STRING = "x" * 100_000
 
 
-def test_where_they_fill_the_memory_only_small_ones_are_taken(monkeypatch):
-    monkeypatch.setattr(bulk, "MOST", 250_000)
-    w = World()
-    small = w.submit()
-    assert w.submit(submit_line=LONG)
-    assert w.submit(submit_line=LONG)
-    assert w.refused(submit_line=LONG) is Refusal.MAX_JOBS
-    assert code(w.update(small, comment=LONG)) is Refusal.MAX_JOBS
-    assert w.submit(comment="short")
+def test_only_large_job_records_are_tracked():
+    world = World()
+    world.submit()
+    large = world.submit(argv=("a", LONG_STRING), comment="y")
+    assert (
+        world.cluster.text_sizes[large]
+        == bulk.job_text_size(world.job(large).spec, world.job(large).script)
+        > len(LONG_STRING)
+    )
+    assert list(world.cluster.text_sizes) == [large]
+    assert load(dump(world.cluster)) == world.cluster
+    world.update(large, argv=())
+    assert not world.cluster.text_sizes
+
+
+def test_only_small_jobs_are_accepted_at_memory_limit(monkeypatch):
+    monkeypatch.setattr(bulk, "MAX_TOTAL_CHARS", 250_000)
+    world = World()
+    small = world.submit()
+    assert world.submit(submit_line=LONG_STRING)
+    assert world.submit(submit_line=LONG_STRING)
+    assert world.submit_rejected(submit_line=LONG_STRING) is Refusal.MAX_JOBS
+    assert rejection_code(world.update(small, comment=LONG_STRING)) is Refusal.MAX_JOBS
+    assert world.submit(comment="short")

@@ -20,17 +20,17 @@ def test_incremental_digest_equals_that_of_a_reloaded_snapshot():
         lambda: world.do(c.PurgeJobs((1,), now_s=99_999)),
     ):
         step()
-        seen.add(found := digester.digest(world.cluster))
-        assert found == digest_of(snapshot.load(snapshot.dump(world.cluster)))
+        seen.add(incremental := digester.digest(world.cluster))
+        assert incremental == digest_of(snapshot.load(snapshot.dump(world.cluster)))
     assert len(seen) == 4
     assert 1 not in world.cluster.jobs
 
 
 def test_equal_states_with_different_snapshot_bytes_have_one_digest():
-    one = Cluster(usage=Map({1: {1: 2.0, 2: 0.5}}))
-    other = Cluster(usage=Map({1: {2: 0.5, 1: 2}}), settings=Settings(min_job_age_s=int("300")))
-    assert snapshot.dump(one) != snapshot.dump(other)
-    assert digest_of(one) == digest_of(other)
+    first = Cluster(usage=Map({1: {1: 2.0, 2: 0.5}}))
+    second = Cluster(usage=Map({1: {2: 0.5, 1: 2}}), settings=Settings(min_job_age_s=int("300")))
+    assert snapshot.dump(first) != snapshot.dump(second)
+    assert digest_of(first) == digest_of(second)
 
 
 def test_one_changed_field_of_one_job_changes_the_digest():

@@ -1,39 +1,40 @@
-"""The end of a script with which its node says that nothing of the job is left."""
+"""Tests for batch completions in which the node also reports that nothing is left to clean up."""
 
 import pytest
 
 from flurm.core import commands as c
 from flurm.core.effects import ScheduleSoon, TerminateJob
 from flurm.core.records.cluster import Settings
-from tests.core.test_steps import Job
+from tests.core.test_steps import RunningJob
 from tests.core.world import World
 
 
-def ended_at_once(world, job_id, status=0):
-    return world.do(c.BatchEnded(job_id, "n1", status, nothing_left=True, now_s=world.now_s))
+def complete_fast(world, job_id, status=0):
+    """End a batch script and report that its node needs no cleanup."""
+    return world.do(c.BatchEnded(job_id, "n1", status, is_cleaned_up=True, now_s=world.now_s))
 
 
 @pytest.mark.parametrize("status", [0, 1 << 8, 9, 7 << 8], ids=["completed", "failed", "killed", "requeued"])
-def test_it_is_the_end_and_the_epilog_in_one_and_no_node_is_told(status):
-    at_once, in_turn = (World(nodes=1, settings=Settings(requeue_exit=(7,))) for _ in range(2))
-    for world in (at_once, in_turn):
+def test_fast_completion_equals_end_plus_epilog_without_terminate(status):
+    fast, normal = (World(nodes=1, settings=Settings(requeue_exit=(7,))) for _ in range(2))
+    for world in (fast, normal):
         job_id = world.start(digest="script")
         world.submit(dependency=f"afterany:{job_id}")
-    assert ended_at_once(at_once, job_id, status) == in_turn.end(job_id, status)
-    assert (at_once.cluster.jobs, at_once.cluster.nodes) == (in_turn.cluster.jobs, in_turn.cluster.nodes)
-    assert ScheduleSoon() in at_once.effects
-    assert not any(isinstance(each, TerminateJob) for each in at_once.effects)
+    assert complete_fast(fast, job_id, status) == normal.end(job_id, status)
+    assert (fast.cluster.jobs, fast.cluster.nodes) == (normal.cluster.jobs, normal.cluster.nodes)
+    assert ScheduleSoon() in fast.effects
+    assert not any(isinstance(effect, TerminateJob) for effect in fast.effects)
 
 
-def test_the_node_of_a_job_that_has_had_a_step_is_told_all_the_same():
-    job = Job(nodes=1)
-    job.over(job.step())
-    ended_at_once(job, job.id)
+def test_job_that_ran_a_step_is_still_terminated():
+    job = RunningJob(nodes=1)
+    job.end_step(job.step())
+    complete_fast(job, job.id)
     assert job.job(job.id).is_completing and TerminateJob(job.id, ("n1",)) in job.effects
 
 
-def test_a_job_that_was_cancelled_meanwhile_waits_for_the_answer_of_its_node():
+def test_cancelled_job_stays_completing_until_node_responds():
     world = World(nodes=1)
     world.kill(job_id := world.start())
-    ended_at_once(world, job_id)
+    complete_fast(world, job_id)
     assert world.job(job_id).is_completing

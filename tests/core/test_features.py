@@ -3,9 +3,9 @@
 import pytest
 
 from flurm.core.places.features import (
-    All,
-    BadExpression,
+    AllOf,
     Feature,
+    FeatureExpressionError,
     Variant,
     check,
     names_in,
@@ -49,12 +49,12 @@ def test_a_node_matches_by_its_features(expression, node, expected):
     assert matches(expression, node) is expected
 
 
-def test_brackets_give_one_way_per_alternative():
+def test_brackets_produce_one_variant_per_alternative():
     a, b, c = Feature("a"), Feature("b"), Feature("c")
-    assert variants("[a|b]&c") == (Variant(All((a, c))), Variant(All((b, c))))
+    assert variants("[a|b]&c") == (Variant(AllOf((a, c))), Variant(AllOf((b, c))))
 
 
-def test_counts_leave_the_other_nodes_free():
+def test_counted_features_do_not_constrain_other_nodes():
     assert variants("[a*1&b*2]") == (Variant(None, (("a", 1), ("b", 2))),)
     assert variants("a*2&b") == (Variant(Feature("b"), (("a", 2),)),)
 
@@ -66,43 +66,43 @@ def test_counts_leave_the_other_nodes_free():
         *("[a", "a]", "(a", "a)", "*2", "a**2", "a*x", "a b", "[]", "(" * 50 + "a"),
     ],
 )
-def test_what_is_no_expression_is_refused(text):
-    with pytest.raises(BadExpression):
+def test_malformed_expression_is_rejected(text):
+    with pytest.raises(FeatureExpressionError):
         parse(text)
     assert check(text, {"a", "b"}) is Refusal.INVALID_FEATURE
 
 
 @pytest.mark.parametrize("operator", "&,|")
 @pytest.mark.parametrize("text", ["a", "a|b", "a&b", "(a|b)", "[a|b]", "a*1"])
-def test_an_operator_at_the_very_end_says_nothing(text, operator):
+def test_trailing_operator_is_ignored(text, operator):
     assert parse(text + operator) == parse(text)
 
 
-def test_every_feature_must_be_one_that_some_node_has():
+def test_unknown_feature_is_rejected():
     assert check("a|nope", {"a"}) is Refusal.INVALID_FEATURE
     assert check("a*2&(b|c)", {"a", "b", "c"}) is None
     assert check(None, set()) is None
     assert names_in(parse("a*2&(b|[c|d])")) == {"a", "b", "c", "d"}
 
 
-def test_what_stands_there_twice_costs_nothing_more():
+def test_repeated_terms_are_merged():
     assert variants("&".join(["a*1", "b", "a*3", "b"] * 500)) == (Variant(Feature("b"), (("a", 3),)),)
     assert parse("|".join(["a"] * 1000)) == Feature("a")
 
 
-def test_nothing_is_kept_of_what_is_refused():
-    known = parse.cache_info().currsize
+def test_rejected_expression_is_not_cached():
+    cache_size = parse.cache_info().currsize
     assert check("&".join(f"x{number}" for number in range(100)), {"a"}) is Refusal.INVALID_FEATURE
-    assert parse.cache_info().currsize == known
+    assert parse.cache_info().currsize == cache_size
 
 
 def test_a_group_may_be_counted():
-    both = All((Feature("a"), Feature("c")))
+    both = AllOf((Feature("a"), Feature("c")))
     assert variants("[(a&c)*2&b*1]") == (Variant(None, ((both, 2), ("b", 1))),)
     assert check("(a|c)*2", {"a", "c"}) is None
     assert matches("(a&c)*2", {"a", "c"}) and not matches("(a&c)*2", {"a"})
 
 
-def test_operators_may_take_turns_for_as_long_as_a_text_may_be():
+def test_long_chain_of_alternating_operators_is_evaluated():
     assert matches("a&b|" * 1000 + "c", {"c"})
     assert not matches("a&b|" * 1000 + "c", {"a"})

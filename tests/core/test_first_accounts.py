@@ -1,11 +1,11 @@
-"""Jobs that come before an accounting daemon has ever answered."""
+"""Tests for jobs submitted before the accounting daemon has first responded."""
 
-from flurm.core.records.cluster import Accounting
+from flurm.core.records.cluster import AccountingSettings
 from tests.core.world import World
 
 
-def test_they_are_taken_and_show_no_default_account_or_qos():
+def test_job_is_accepted_without_default_account_or_qos():
     world = World()
-    world.cluster = world.cluster.with_(accounting=Accounting("daemon", True, ("associations",)))
+    world.cluster = world.cluster.with_(accounting=AccountingSettings("daemon", True, ("associations",)))
     job = world.job(world.submit())
     assert job.is_pending and (job.spec.account, job.spec.qos) == (None, None)

@@ -1,4 +1,4 @@
-"""What a user's text meant in a log of the first release, it means when that log is read today."""
+"""Commands that the first release logged with unparsed user strings keep their meaning on replay."""
 
 import msgspec
 import pytest
@@ -8,41 +8,44 @@ from flurm.core.apply import apply
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records.jobs import Dependency
-from tests.core.world import ALICE, World, asked
+from tests.core.world import ALICE, World, spec_and_script
 
 
-def written(kind, **fields):
-    """A command's bytes as that release wrote them."""
+def encode_legacy(kind, **fields):
+    """Encode a command as the first release did."""
     return msgspec.msgpack.encode({"type": kind, "now_s": 1000, **fields})
 
 
-def read(kind, **fields):
-    return c.decode(written(kind, **fields))
+def decode_legacy(kind, **fields):
+    """Encode a command as the first release did and decode it with the current code."""
+    return c.decode(encode_legacy(kind, **fields))
 
 
 @pytest.mark.parametrize("kind", ["KillJob", "RequeueJob", "UpdateJob"])
-def test_a_job_is_named_by_a_text(kind):
-    command = read(kind, user_id=ALICE, target="12_[1-2]")
+def test_target_string_is_parsed(kind):
+    command = decode_legacy(kind, user_id=ALICE, target="12_[1-2]")
     assert command == getattr(c, kind)(now_s=1000, user_id=ALICE, target=Target(12, 0b110))
 
 
 @pytest.mark.parametrize("kind", ["KillJobs", "TopJobs"])
-def test_so_are_several(kind):
-    assert read(kind, user_id=ALICE, targets=["7", "8_1"]).targets == (Target(7), Target(8, 0b10))
+def test_list_of_target_strings_is_parsed(kind):
+    assert decode_legacy(kind, user_id=ALICE, targets=["7", "8_1"]).targets == (Target(7), Target(8, 0b10))
 
 
-def test_a_submission_has_its_array_and_its_dependencies_as_texts():
-    command = read("SubmitJob", spec={"name": "a", "dependency": "afterok:3,singleton"}, array="0-3%2")
+def test_submission_array_and_dependency_strings_are_parsed():
+    command = decode_legacy("SubmitJob", spec={"name": "a", "dependency": "afterok:3,singleton"}, array="0-3%2")
     conditions = (Dependency(kind="afterok", job_id=3), Dependency(kind="singleton"))
-    assert command == c.SubmitJob(now_s=1000, **asked(name="a"), array=ArrayRequest(0b1111, 2), dependencies=conditions)
+    assert command == c.SubmitJob(
+        now_s=1000, **spec_and_script(name="a"), array=ArrayRequest(0b1111, 2), dependencies=conditions
+    )
 
 
-def test_an_update_may_have_other_dependencies():
-    assert read("UpdateJob", user_id=0, target="1", spec_changes={"dependency": "after:2+5"}).dependencies == (
+def test_update_dependency_string_is_parsed():
+    assert decode_legacy("UpdateJob", user_id=0, target="1", spec_changes={"dependency": "after:2+5"}).dependencies == (
         Dependency(kind="after", job_id=2, delay_min=5),
     )
-    assert read("UpdateJob", user_id=0, target="1", spec_changes={"dependency": None}).dependencies == ()
-    assert read("UpdateJob", user_id=0, target="1", spec_changes={"name": "dependency"}).dependencies is None
+    assert decode_legacy("UpdateJob", user_id=0, target="1", spec_changes={"dependency": None}).dependencies == ()
+    assert decode_legacy("UpdateJob", user_id=0, target="1", spec_changes={"name": "dependency"}).dependencies is None
 
 
 @pytest.mark.parametrize(
@@ -61,10 +64,10 @@ def test_an_update_may_have_other_dependencies():
         ("SubmitJob", {"spec": {"name": "a"}, "array": "1,,3"}),
     ],
 )
-def test_what_was_refused_for_its_text_changes_nothing(kind, fields):
+def test_strings_that_first_release_rejected_stay_rejected(kind, fields):
     world = World()
     world.submit()
     user = {} if kind == "SubmitJob" else {"user_id": ALICE}
-    outcome = apply(world.cluster, read(kind, **user, **fields))
+    outcome = apply(world.cluster, decode_legacy(kind, **user, **fields))
     assert isinstance(outcome.reply, Rejected)
     assert outcome.cluster.jobs == world.cluster.jobs

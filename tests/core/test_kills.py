@@ -1,4 +1,4 @@
-"""Signals for jobs that have their nodes and do not run."""
+"""Tests for signals sent to jobs that are configuring or suspended."""
 
 import signal
 
@@ -9,13 +9,13 @@ from flurm.core.effects import Done, SignalJob
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.tables import put_node
-from tests.core.test_programs import PROLOG, configuring, done, world
-from tests.core.world import ROOT, World, code
+from tests.core.test_programs import PROLOG, finish_script, start_configuring_job, world_with_scripts
+from tests.core.world import ROOT, World, rejection_code
 
 
 def test_killing_the_batch_shell_cancels_a_job_that_is_configuring():
-    w = world(prolog=PROLOG)
-    job_id = configuring(w)
+    w = world_with_scripts(prolog=PROLOG)
+    job_id = start_configuring_job(w)
     w.kill(job_id, batch_only=True)
     assert w.state(job_id) is JobState.CANCELLED
 
@@ -28,16 +28,16 @@ def test_killing_the_batch_shell_cancels_a_suspended_job():
     assert w.state(job_id) is JobState.CANCELLED
 
 
-def test_a_stop_that_nothing_heard_does_not_show_the_job_as_stopped():
-    w = world(prolog=PROLOG)
-    job_id = configuring(w)
+def test_sigstop_while_configuring_does_not_mark_job_stopped():
+    w = world_with_scripts(prolog=PROLOG)
+    job_id = start_configuring_job(w)
     w.kill(job_id, signal=int(signal.SIGSTOP))
-    done(w)
-    assert not w.job(job_id).pause.by_signal
+    finish_script(w)
+    assert not w.job(job_id).suspension.by_signal
 
 
 @pytest.mark.parametrize("is_flurm", [True, False])
-def test_a_signal_for_a_suspended_job_is_to_be_sent_again_where_its_daemon_would_drop_it(is_flurm):
+def test_signal_to_suspended_job_needs_retry_only_on_slurmd(is_flurm):
     w = World()
     job_id = w.start()
     w.cluster = put_node(w.cluster, w.node("n1").with_(facts=w.node("n1").facts.with_(is_flurm=is_flurm)))
@@ -46,4 +46,4 @@ def test_a_signal_for_a_suspended_job_is_to_be_sent_again_where_its_daemon_would
     if is_flurm:
         assert (reply, w.effects) == (Done(), (SignalJob(job_id, ("n1",), int(signal.SIGUSR1)),))
     else:
-        assert (code(reply), w.effects) == (Refusal.TRANSITION_STATE_NO_UPDATE, ())
+        assert (rejection_code(reply), w.effects) == (Refusal.TRANSITION_STATE_NO_UPDATE, ())

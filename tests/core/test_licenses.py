@@ -1,4 +1,4 @@
-"""Licenses: what a text means, which requests are taken, who holds what."""
+"""Tests for parsing, validating and counting licenses."""
 
 import pytest
 
@@ -11,11 +11,11 @@ from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Switch
 from flurm.core.records.resources import Resources
-from flurm.core.records.tables import put
+from flurm.core.records.tables import put_job
 
 
 @pytest.mark.parametrize(
-    ("text", "meant"),
+    ("text", "expected"),
     [
         (None, {}),
         ("", {}),
@@ -27,17 +27,17 @@ from flurm.core.records.tables import put
         ("matlab@flex:4", {"matlab@flex": 4}),
     ],
 )
-def test_a_text_is_names_with_counts(text, meant):
-    assert licenses.parse(text) == meant
+def test_license_string_parses_to_counts(text, expected):
+    assert licenses.parse(text) == expected
 
 
 @pytest.mark.parametrize("text", ["matlab:x", "matlab*2", "matlab:-1", "a|b", ":3", "a b"])
-def test_anything_else_is_refused(text):
+def test_malformed_license_string_is_rejected(text):
     with pytest.raises(ValueError, match="NAME:COUNT"):
         licenses.parse(text)
 
 
-def test_a_request_is_for_what_there_is():
+def test_request_must_fit_configured_licenses():
     assert licenses.are_valid("matlab:4", "matlab:4,ansys:2")
     assert licenses.are_valid("matlab:0", "matlab:4")
     assert not licenses.are_valid("matlab:5", "matlab:4")
@@ -46,23 +46,23 @@ def test_a_request_is_for_what_there_is():
     assert not licenses.are_valid("matlab", None)
 
 
-def test_running_and_suspended_jobs_hold_them_completing_and_waiting_ones_do_not():
+def test_only_running_and_suspended_jobs_hold_licenses():
     cluster = Cluster(settings=Settings(licenses="matlab:9"))
     states = (JobState.RUNNING, JobState.SUSPENDED, JobState.PENDING, JobState.COMPLETED)
     for job_id, state in enumerate(states, 1):
         flags = JobFlag.COMPLETING if state is JobState.COMPLETED else JobFlag.NONE
-        cluster = put(cluster, Job(job_id, JobSpec(licenses="matlab:2"), state=state, flags=flags))
-    assert licenses.used(cluster) == Resources.counted({"matlab": 4})
-    assert licenses.free(cluster) == Resources.counted({"matlab": 5})
+        cluster = put_job(cluster, Job(job_id, JobSpec(licenses="matlab:2"), state=state, flags=flags))
+    assert licenses.used(cluster) == Resources.from_counts({"matlab": 4})
+    assert licenses.free(cluster) == Resources.from_counts({"matlab": 5})
 
 
-def test_a_job_that_is_left_with_a_text_nobody_can_read_waits_for_a_license_that_nobody_has():
-    assert licenses.wanted("matlab:x") == Resources.counted({"matlab:x": 1})
+def test_unparsable_request_counts_as_unavailable_license():
+    assert licenses.requested("matlab:x") == Resources.from_counts({"matlab:x": 1})
 
 
 def test_licenses_and_switches_survive_the_log_and_a_snapshot():
     settings = Settings(licenses="matlab:4", switches=(Switch("s1", 0, "n1"), Switch("top", 1, "n1", "s1", 9)))
-    written = commands.decode(commands.encode(Configure(now_s=1, settings=settings, nodes=(), partitions=())))
-    cluster = apply(Cluster(), written).cluster
+    decoded = commands.decode(commands.encode(Configure(now_s=1, settings=settings, nodes=(), partitions=())))
+    cluster = apply(Cluster(), decoded).cluster
     assert snapshot.load(snapshot.dump(cluster)) == cluster
     assert cluster.settings == settings

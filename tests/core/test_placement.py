@@ -1,19 +1,19 @@
-"""Placement: what Slurm 22.05 with select/cons_tres was seen to do on the same small cluster."""
+"""Tests for node selection. Expected results were observed from Slurm 22.05 with select/cons_tres."""
 
 from typing import Any
 
 import pytest
 
 from flurm.core.places.placement import (
-    Free,
-    Misfit,
-    check_still_free,
-    could_ever_run,
+    FreeResources,
+    Infeasibility,
+    check_submission,
     demand_of,
     eligible_nodes,
-    misfit,
-    place,
-    wanted_of,
+    find_infeasibility,
+    is_still_free,
+    resource_request_of,
+    select_nodes,
 )
 from flurm.core.places.wanted import SPREAD_JOB
 from flurm.core.records.enums import Reason, Refusal
@@ -21,15 +21,15 @@ from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Partition
 from flurm.core.records.resources import Resources
 from tests.core.world import World
-from tests.sched.builders import TestCluster, cluster_of, node_of, nodes_of, shown, spec_of
+from tests.sched.builders import ClusterBuilder, cluster_of, format_allocation, format_node_mask, make_node, make_spec
 
 
-def mixed_cluster() -> TestCluster:
-    """Four small nodes, two fat ones, two with hyperthreads; one CPU of n1 is taken."""
-    small = [node_of(f"n{i}", cpus=2, memory_mib=1000, features=("fast", "rack1")) for i in (1, 2)]
-    small += [node_of(f"n{i}", cpus=2, memory_mib=1000, features=("big", "rack2")) for i in (3, 4)]
-    fat = [node_of(f"n{i}", cpus=8, memory_mib=8000, sockets=2, weight=5, features=("fat",)) for i in (5, 6)]
-    threaded = [node_of(f"n{i}", cpus=8, memory_mib=8000, sockets=2, threads_per_core=2, weight=10) for i in (7, 8)]
+def mixed_cluster() -> ClusterBuilder:
+    """Build a cluster with four small, two large and two hyperthreaded nodes. One CPU of n1 is busy."""
+    small = [make_node(f"n{i}", cpus=2, memory_mib=1000, features=("fast", "rack1")) for i in (1, 2)]
+    small += [make_node(f"n{i}", cpus=2, memory_mib=1000, features=("big", "rack2")) for i in (3, 4)]
+    fat = [make_node(f"n{i}", cpus=8, memory_mib=8000, sockets=2, weight=5, features=("fat",)) for i in (5, 6)]
+    threaded = [make_node(f"n{i}", cpus=8, memory_mib=8000, sockets=2, threads_per_core=2, weight=10) for i in (7, 8)]
     partitions = (
         Partition("debug", nodes="n[1-4]", max_time_min=60),
         Partition("all", nodes="n[1-8]"),
@@ -45,15 +45,18 @@ def mixed_cluster() -> TestCluster:
     return cluster
 
 
-def allocation_of(cluster: TestCluster, partition: str = "debug", **spec: Any) -> Allocation | None:
-    request = wanted_of(spec_of(partition=partition, **spec))
+def select_allocation(cluster: ClusterBuilder, partition: str = "debug", **spec: Any) -> Allocation | None:
+    request = resource_request_of(make_spec(partition=partition, **spec))
     record = cluster.state.partitions[partition]
     demand = demand_of(cluster.state, request, record)
-    return place(demand, Free.of(cluster.state), eligible_nodes(cluster.state, request, record))
+    return select_nodes(
+        demand, FreeResources.from_cluster(cluster.state), eligible_nodes(cluster.state, request, record)
+    )
 
 
-def placed(cluster: TestCluster, partition: str = "debug", **spec: Any) -> str | None:
-    return shown(cluster, allocation_of(cluster, partition, **spec))
+def select_and_format(cluster: ClusterBuilder, partition: str = "debug", **spec: Any) -> str | None:
+    """Select nodes for a job and return the CPUs per node, such as `n1:1 n2:2`, or None if it does not fit."""
+    return format_allocation(cluster, select_allocation(cluster, partition, **spec))
 
 
 @pytest.mark.parametrize(
@@ -107,24 +110,24 @@ def placed(cluster: TestCluster, partition: str = "debug", **spec: Any) -> str |
         ({"partition": "ht", "tasks": 5, "threads_per_core": 1}, "n7:8 n8:2"),
     ],
 )
-def test_nodes_and_cpus_are_those_that_slurm_gives(request_, expected):
-    assert placed(mixed_cluster(), **request_) == expected
+def test_selected_nodes_and_cpus_match_slurm(request_, expected):
+    assert select_and_format(mixed_cluster(), **request_) == expected
 
 
 @pytest.mark.parametrize(
     ("tasks", "expected"),
     [(6, "n1:2 n2:2 n3:2"), (7, "n1:4 n2:2 n3:2"), (10, "n1:6 n2:2 n3:2"), (13, "n1:8 n2:4 n3:2")],
 )
-def test_no_core_is_taken_for_tasks_that_the_second_threads_of_later_nodes_have_room_for(tasks, expected):
-    nodes = tuple(node_of(f"n{i}", cpus=8, memory_mib=8000, threads_per_core=2) for i in (1, 2, 3))
+def test_spare_threads_on_later_nodes_are_used_before_another_core(tasks, expected):
+    nodes = tuple(make_node(f"n{i}", cpus=8, memory_mib=8000, threads_per_core=2) for i in (1, 2, 3))
     cluster = cluster_of(0, extra_nodes=nodes, partitions=(Partition("debug", nodes="n[1-3]"),))
-    assert placed(cluster, nodes=3, tasks=tasks) == expected
+    assert select_and_format(cluster, nodes=3, tasks=tasks) == expected
 
 
-def test_a_first_node_without_hyperthreads_is_filled_though_the_next_has_a_thread_to_spare():
-    nodes = node_of("n1", cpus=8, memory_mib=8000), node_of("n2", cpus=8, memory_mib=8000, threads_per_core=2)
+def test_node_without_smt_is_filled_despite_spare_thread_on_next():
+    nodes = make_node("n1", cpus=8, memory_mib=8000), make_node("n2", cpus=8, memory_mib=8000, threads_per_core=2)
     cluster = cluster_of(0, extra_nodes=nodes, partitions=(Partition("debug", nodes="n[1-2]"),))
-    assert placed(cluster, nodes=2, tasks=4) == "n1:3 n2:2"
+    assert select_and_format(cluster, nodes=2, tasks=4) == "n1:3 n2:2"
 
 
 @pytest.mark.parametrize(
@@ -137,8 +140,8 @@ def test_a_first_node_without_hyperthreads_is_filled_though_the_next_has_a_threa
         ({"partition": "ht", "tasks": 8}, "n7:4 n8:4"),
     ],
 )
-def test_a_job_that_is_spread_has_as_many_tasks_on_each_node_as_on_the_others(request_, expected):
-    assert placed(mixed_cluster(), bit_flags=SPREAD_JOB, **request_) == expected
+def test_spread_job_distributes_tasks_evenly(request_, expected):
+    assert select_and_format(mixed_cluster(), bit_flags=SPREAD_JOB, **request_) == expected
 
 
 @pytest.mark.parametrize(
@@ -151,9 +154,9 @@ def test_a_job_that_is_spread_has_as_many_tasks_on_each_node_as_on_the_others(re
         ({"partition": "fat", "tasks": 8, "ntasks_per_node": 4}, "n5:4 n6:4"),
     ],
 )
-def test_tasks_that_do_not_fill_their_nodes_get_no_more_cpus_than_they_need(request_, expected):
-    """So many as Slurm 24.11 gives; 22.05 gave each node those of --ntasks-per-node."""
-    assert placed(mixed_cluster(), **request_) == expected
+def test_partly_filled_nodes_get_only_the_cpus_needed(request_, expected):
+    """This matches Slurm 24.11. Slurm 22.05 allocated CPUs for --ntasks-per-node on every node."""
+    assert select_and_format(mixed_cluster(), **request_) == expected
 
 
 @pytest.mark.parametrize(
@@ -185,8 +188,8 @@ def test_tasks_that_do_not_fill_their_nodes_get_no_more_cpus_than_they_need(requ
         ({"features": "[fast"}, Refusal.INVALID_FEATURE),
     ],
 )
-def test_what_no_nodes_of_the_partition_can_give_is_refused_at_submission(request_, refusal):
-    assert fate(**request_).refusal is refusal
+def test_request_no_node_can_satisfy_is_rejected(request_, refusal):
+    assert expect_unsatisfiable(**request_).refusal is refusal
 
 
 @pytest.mark.parametrize(
@@ -201,8 +204,8 @@ def test_what_no_nodes_of_the_partition_can_give_is_refused_at_submission(reques
         ({"minutes": 61}, Reason.PARTITION_TIME_LIMIT),
     ],
 )
-def test_what_exceeds_a_partition_as_a_whole_is_taken_and_waits(request_, reason):
-    assert fate(**request_) == Misfit(reason=reason)
+def test_request_exceeding_partition_is_accepted_and_pends(request_, reason):
+    assert expect_unsatisfiable(**request_) == Infeasibility(reason=reason)
 
 
 @pytest.mark.parametrize(
@@ -215,106 +218,117 @@ def test_what_exceeds_a_partition_as_a_whole_is_taken_and_waits(request_, reason
         ({"tasks": 3, "nodes": 1}, None),
     ],
 )
-def test_a_refusal_says_which_property_no_node_has(request_, text):
-    assert fate(**request_).text == text
+def test_rejection_names_unsatisfiable_resource(request_, text):
+    assert expect_unsatisfiable(**request_).text == text
 
 
-def fate(**spec: Any) -> Misfit:
+def expect_unsatisfiable(**spec: Any) -> Infeasibility:
+    """Assert that a request cannot run on the mixed cluster, and return the rejection or pending reason."""
     cluster = mixed_cluster()
-    request = spec_of(**spec)
-    found = misfit(cluster.state, wanted_of(request), cluster.state.partitions[request.partitions[0]])
-    assert found is not None
-    return found
+    request = make_spec(**spec)
+    problem = find_infeasibility(
+        cluster.state, resource_request_of(request), cluster.state.partitions[request.partitions[0]]
+    )
+    assert problem is not None
+    return problem
 
 
-def test_a_request_that_could_run_on_the_idle_cluster_is_not_refused():
+def test_request_that_fits_idle_cluster_is_accepted():
     cluster = mixed_cluster()
-    assert could_ever_run(cluster.state, wanted_of(spec_of(tasks=8)), cluster.state.partitions["debug"]) is None
+    assert (
+        check_submission(cluster.state, resource_request_of(make_spec(tasks=8)), cluster.state.partitions["debug"])
+        is None
+    )
 
 
-def test_the_smallest_stretch_of_free_nodes_is_used_first():
+def test_smallest_run_of_consecutive_free_nodes_is_preferred():
     cluster = cluster_of(nodes=4, cpus=2)
     cluster.run("n3", cores=2)
-    assert placed(cluster, tasks=1) == "n4:1"
-    assert placed(cluster, nodes=2) == "n1:1 n2:1"
+    assert select_and_format(cluster, tasks=1) == "n4:1"
+    assert select_and_format(cluster, nodes=2) == "n1:1 n2:1"
 
 
-def test_a_node_that_takes_all_is_preferred_to_two_that_share():
+def test_single_node_is_preferred_to_splitting_job():
     cluster = cluster_of(nodes=4, cpus=2)
     for name in ("n1", "n2", "n3"):
         cluster.run(name)
-    assert placed(cluster, tasks=2) == "n4:2"
+    assert select_and_format(cluster, tasks=2) == "n4:2"
 
 
 def test_a_contiguous_request_gets_neighbours_or_waits():
     cluster = cluster_of(nodes=5, cpus=1)
     cluster.run("n2")
-    assert placed(cluster, nodes=3, contiguous=True) == "n3:1 n4:1 n5:1"
+    assert select_and_format(cluster, nodes=3, contiguous=True) == "n3:1 n4:1 n5:1"
     cluster.run("n4")
-    assert placed(cluster, nodes=3) == "n1:1 n3:1 n5:1"
-    assert placed(cluster, nodes=2, contiguous=True) is None
+    assert select_and_format(cluster, nodes=3) == "n1:1 n3:1 n5:1"
+    assert select_and_format(cluster, nodes=2, contiguous=True) is None
 
 
-def test_tasks_are_spread_over_sockets_where_each_may_carry_only_so_many():
-    allocation = allocation_of(mixed_cluster(), "fat", tasks=2, ntasks_per_socket=1)
+def test_ntasks_per_socket_spreads_tasks_over_sockets():
+    allocation = select_allocation(mixed_cluster(), "fat", tasks=2, ntasks_per_socket=1)
     assert allocation is not None
     assert [share.cores for share in allocation.shares] == [0b10001]
 
 
-def test_memory_is_the_nodes_own_where_all_of_it_is_asked_for():
-    allocation = allocation_of(mixed_cluster(), tasks=3, memory_per_node_mib=0)
+def test_zero_memory_allocates_all_node_memory():
+    allocation = select_allocation(mixed_cluster(), tasks=3, memory_per_node_mib=0)
     assert allocation is not None
     assert [share.held.memory_mib for share in allocation.shares] == [1000, 1000]
 
 
-def test_memory_is_not_counted_where_it_is_no_resource():
+def test_memory_is_not_allocated_unless_consumable():
     cluster = cluster_of(memory_is_consumed=False)
-    allocation = allocation_of(cluster, tasks=2, memory_per_node_mib=99_999)
+    allocation = select_allocation(cluster, tasks=2, memory_per_node_mib=99_999)
     assert allocation is not None
     assert allocation.held.memory_mib == 0
 
 
-def test_a_plan_no_longer_fits_when_its_cores_or_memory_are_taken_or_its_node_is_drained():
+def test_planned_allocation_is_invalidated_by_usage_or_drain():
     cluster = cluster_of(nodes=1, cpus=4, memory_mib=1000)
-    allocation = allocation_of(cluster, tasks=2, memory_per_node_mib=600)
-    assert allocation is not None and check_still_free(cluster.state, allocation, 0)
+    allocation = select_allocation(cluster, tasks=2, memory_per_node_mib=600)
+    assert allocation is not None and is_still_free(cluster.state, allocation, 0)
     cluster.change_node("n1", used=Resources(0, 500))
-    assert not check_still_free(cluster.state, allocation, 0)
+    assert not is_still_free(cluster.state, allocation, 0)
     cluster.change_node("n1", used=Resources(0, 0), used_cores=0b10)
-    assert not check_still_free(cluster.state, allocation, 0)
+    assert not is_still_free(cluster.state, allocation, 0)
     cluster.change_node("n1", used_cores=0)
     cluster.drain("n1")
-    assert not check_still_free(cluster.state, allocation, 0)
+    assert not is_still_free(cluster.state, allocation, 0)
 
 
-def test_eligible_nodes_do_not_depend_on_what_runs():
+def test_eligible_nodes_ignore_running_jobs():
     cluster = mixed_cluster()
-    request = wanted_of(spec_of(cpus_per_task=2, excluded_nodes="n4"))
+    request = resource_request_of(make_spec(cpus_per_task=2, excluded_nodes="n4"))
     eligible = eligible_nodes(cluster.state, request, cluster.state.partitions["debug"])
-    assert nodes_of(cluster, eligible) == "n[1-3]"
+    assert format_node_mask(cluster, eligible) == "n[1-3]"
 
 
-def test_a_partition_that_requires_features_uses_the_nodes_that_have_them_all():
+def test_partition_required_features_restrict_nodes():
     cluster = mixed_cluster()
-    every = cluster.state.partitions["all"]
+    base_partition = cluster.state.partitions["all"]
     for required, nodes in ((("fast",), "n[1-2]"), (("big", "rack2"), "n[3-4]"), (("fast", "rack2"), "")):
-        partition = every.with_(features_required=required)
-        assert nodes_of(cluster, eligible_nodes(cluster.state, wanted_of(spec_of()), partition)) == nodes
-        found = misfit(cluster.state, wanted_of(spec_of(features="big")), partition)
-        assert (found is None) == (nodes == "n[3-4]")
+        partition = base_partition.with_(features_required=required)
+        assert (
+            format_node_mask(cluster, eligible_nodes(cluster.state, resource_request_of(make_spec()), partition))
+            == nodes
+        )
+        problem = find_infeasibility(cluster.state, resource_request_of(make_spec(features="big")), partition)
+        assert (problem is None) == (nodes == "n[3-4]")
 
 
 @pytest.mark.parametrize(("version", "masks"), [(1, (0b0110, 0)), (2, (0, 0b0001))])
-def test_of_more_required_nodes_than_the_job_may_have_any_will_do_and_once_the_first(version, masks):
+def test_nodelist_longer_than_max_nodes_depends_on_machine_version(version, masks):
     state = cluster_of(nodes=4, cpus=2).state.with_(machine_version=version)
-    demand = demand_of(state, wanted_of(spec_of(required_nodes="n[2-4]", max_nodes=2)), state.partitions["debug"])
+    demand = demand_of(
+        state, resource_request_of(make_spec(required_nodes="n[2-4]", max_nodes=2)), state.partitions["debug"]
+    )
     assert (demand.required, demand.excluded) == masks
 
 
-def test_no_memory_for_each_cpu_means_all_of_the_node():
+def test_zero_memory_per_cpu_allocates_all_node_memory():
     world = World()
     submitted, updated = world.submit(memory_per_cpu_mib=0), world.submit()
     world.update(updated, memory_per_cpu_mib=0, memory_per_node_mib=None)
     world.schedule()
-    assert [world.job(each).allocation.held.memory_mib for each in (submitted, updated)] == [1000, 1000]
+    assert [world.job(job_id).allocation.held.memory_mib for job_id in (submitted, updated)] == [1000, 1000]
     assert world.job(submitted).spec.memory_per_cpu_mib is None

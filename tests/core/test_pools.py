@@ -17,10 +17,10 @@ TEXT = "x" * 100_000
 
 @pytest.fixture(autouse=True)
 def _small_pools(monkeypatch):
-    monkeypatch.setattr(bulk, "MOST", CAPACITY * (len(TEXT) + 100))
-    monkeypatch.setattr(dependencies, "MOST_AT_ONCE", CAPACITY)
-    monkeypatch.setattr(triggers, "MOST_TRIGGERS", CAPACITY)
-    monkeypatch.setattr(programs, "MOST_WAITING", CAPACITY)
+    monkeypatch.setattr(bulk, "MAX_TOTAL_CHARS", CAPACITY * (len(TEXT) + 100))
+    monkeypatch.setattr(dependencies, "MAX_TOTAL_DEPENDENCIES", CAPACITY)
+    monkeypatch.setattr(triggers, "MAX_TRIGGERS", CAPACITY)
+    monkeypatch.setattr(programs, "MAX_QUEUED_PROGRAMS", CAPACITY)
 
 
 def take_text(world, uid):
@@ -38,7 +38,7 @@ def take_trigger(world, uid):
 
 def take_program(world, uid):
     before = len(world.cluster.programs)
-    world.cluster = programs.decide(world.cluster, programs.TRIGGER, ("/bin/true",), world.now_s, user_id=uid)
+    world.cluster = programs.queue_program(world.cluster, programs.TRIGGER, ("/bin/true",), world.now_s, user_id=uid)
     return len(world.cluster.programs) > before
 
 
@@ -54,5 +54,5 @@ def test_splitting_an_array_does_not_use_up_the_reserve():
     world = World()
     array = world.submit(array="0-99", submit_line=TEXT)
     world.update(f"{array}_[1-99]", priority=0)
-    assert sum(world.cluster.bulky.values()) > 2 * bulk.MOST
+    assert sum(world.cluster.text_sizes.values()) > 2 * bulk.MAX_TOTAL_CHARS
     assert take_text(world, BOB)

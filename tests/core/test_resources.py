@@ -1,13 +1,13 @@
-"""Amounts of resources: added up, taken away, compared."""
+"""Tests for the arithmetic and comparison of resource amounts."""
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flurm.core.records.resources import NOTHING, Resources
+from flurm.core.records.resources import NO_RESOURCES, Resources
 
 numbers = st.integers(0, 9)
 amounts = st.builds(
-    lambda cpus, memory, counts: Resources(cpus, memory) + Resources.counted(counts),
+    lambda cpus, memory, counts: Resources(cpus, memory) + Resources.from_counts(counts),
     numbers,
     numbers,
     st.dictionaries(st.sampled_from(["ansys", "gpu", "matlab"]), numbers),
@@ -15,23 +15,25 @@ amounts = st.builds(
 
 
 @given(amounts, amounts)
-def test_what_is_added_can_be_taken_away(one, other):
-    assert one + other == other + one
-    assert one + other - other == one
-    assert one - one == NOTHING
+def test_subtraction_inverts_addition(amount, other):
+    assert amount + other == other + amount
+    assert amount + other - other == amount
+    assert amount - amount == NO_RESOURCES
 
 
 @given(amounts, numbers)
-def test_many_times_an_amount_is_adding_it_as_often(one, times):
-    assert one * times == sum([one] * times, NOTHING)
+def test_multiplication_equals_repeated_addition(amount, times):
+    assert amount * times == sum([amount] * times, NO_RESOURCES)
 
 
 @given(amounts, amounts)
-def test_an_amount_fits_where_nothing_is_short_without_it(one, room):
-    left = room - one
-    assert one.fits(room) == (left.cpus >= 0 and left.memory_mib >= 0 and all(count >= 0 for _, count in left.counts))
+def test_amount_fits_if_remainder_is_not_negative(amount, available):
+    remainder = available - amount
+    assert amount.fits(available) == (
+        remainder.cpus >= 0 and remainder.memory_mib >= 0 and all(count >= 0 for _, count in remainder.counts)
+    )
 
 
-def test_what_nobody_has_fits_nowhere():
-    assert not Resources.counted({"matlab": 1}).fits(Resources(8, 1000))
-    assert Resources.counted({"matlab": 0}) == NOTHING
+def test_missing_resource_counts_as_zero():
+    assert not Resources.from_counts({"matlab": 1}).fits(Resources(8, 1000))
+    assert Resources.from_counts({"matlab": 0}) == NO_RESOURCES

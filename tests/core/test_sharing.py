@@ -1,4 +1,4 @@
-"""Jobs that ask for the same share one record of it, whether they were submitted, changed or read from disk."""
+"""Jobs with equal specifications share one record after submission, update or loading from disk."""
 
 from __future__ import annotations
 
@@ -7,97 +7,97 @@ from flurm.core.apply import apply
 from flurm.core.places import known
 from flurm.core.records import bulk, sharing, stored_jobs
 from flurm.core.records.jobs import Job
-from flurm.core.records.tables import put
+from flurm.core.records.tables import put_job
 from flurm.core.snapshot import dump, load
-from tests.core.world import EMPTY, World
+from tests.core.world import EMPTY_CLUSTER, World
 
 
-def in_a_loop(world, count, **same):
-    """As decoded from the log: no two of them have anything in common by birth."""
+def submit_many(world, count, **options):
+    """Submit and return jobs whose specs are equal but separately built, as if decoded from the log."""
     before = len(world.cluster.jobs)
     for number in range(count):
-        world.submit(name=f"job{number}", argv=("/a/job.sh", str(number)), work_dir="/home/alice", **same)
+        world.submit(name=f"job{number}", argv=("/a/job.sh", str(number)), work_dir="/home/alice", **options)
     ids = sorted(world.cluster.jobs)[before:]
     return [world.job(job_id) for job_id in ids]
 
 
-def distinct(records):
+def count_distinct_objects(records):
     return len({id(record) for record in records})
 
 
-def test_jobs_of_a_loop_share_what_they_ask_for_and_have_scripts_of_their_own():
-    jobs = in_a_loop(World(), 20, time_limit_min=5)
-    assert distinct(job.spec for job in jobs) == 1
-    assert distinct(job.script.work_dir for job in jobs) == 1
+def test_equal_specs_are_interned_but_scripts_stay_separate():
+    jobs = submit_many(World(), 20, time_limit_min=5)
+    assert count_distinct_objects(job.spec for job in jobs) == 1
+    assert count_distinct_objects(job.script.work_dir for job in jobs) == 1
     assert [job.script.name for job in jobs] == [f"job{number}" for number in range(20)]
 
 
-def test_jobs_read_from_disk_do_too():
+def test_specs_are_interned_when_loading_snapshot():
     world = World()
-    in_a_loop(world, 9, time_limit_min=5)
-    in_a_loop(world, 9, time_limit_min=6)
-    again = load(dump(world.cluster))
-    assert distinct(job.spec for job in again.jobs.values()) == 2
+    submit_many(world, 9, time_limit_min=5)
+    submit_many(world, 9, time_limit_min=6)
+    restored = load(dump(world.cluster))
+    assert count_distinct_objects(job.spec for job in restored.jobs.values()) == 2
 
 
 def test_a_change_to_one_job_changes_no_other():
     world = World()
-    first, second = in_a_loop(world, 2, time_limit_min=5)
+    first, second = submit_many(world, 2, time_limit_min=5)
     world.update(first.id, time_limit_min=3, comment="shorter")
     assert (world.job(first.id).spec.time_limit_min, world.job(first.id).script.comment) == (3, "shorter")
     assert world.job(second.id) == second
 
 
-def test_who_asks_for_something_new_each_time_is_not_remembered_for_ever(monkeypatch):
-    monkeypatch.setattr(sharing, "MOST", 10)
+def test_intern_table_is_bounded(monkeypatch):
+    monkeypatch.setattr(sharing, "MAX_CACHED_SPECS", 10)
     world = World()
     for minutes in range(1, 50):
         world.submit(time_limit_min=minutes)
-    assert len(sharing._newer) + len(sharing._older) <= 20
+    assert len(sharing._new_specs) + len(sharing._old_specs) <= 20
 
 
-def test_long_texts_do_not_outlive_their_jobs():
+def test_specs_with_long_strings_are_not_interned():
     world = World()
-    before = set(sharing._newer) | set(sharing._older)
-    job_id = world.submit(spank_environment=("LONG=" + "x" * bulk.SMALL,), comment="long")
+    before = set(sharing._new_specs) | set(sharing._old_specs)
+    job_id = world.submit(spank_environment=("LONG=" + "x" * bulk.MAX_UNCOUNTED_CHARS,), comment="long")
     assert world.job(job_id).spec.spank_environment
     world.submit(time_limit_min=4321)
-    added = (set(sharing._newer) | set(sharing._older)) - before
+    added = (set(sharing._new_specs) | set(sharing._old_specs)) - before
     assert [spec.time_limit_min for spec in added] == [4321]
 
 
-def test_long_lists_of_nodes_do_not_either():
+def test_long_node_lists_are_not_cached():
     world = World()
     nodes = world.cluster.node_order[0]
     world.submit(required_nodes=nodes)
-    remembered = len(known._newest[0].found)
-    assert remembered
-    assert world.submit(required_nodes=",".join([nodes] * bulk.SMALL), num_tasks=1)
-    assert len(known._newest[0].found) == remembered
+    cache_size = len(known._current[0].results)
+    assert cache_size
+    assert world.submit(required_nodes=",".join([nodes] * bulk.MAX_UNCOUNTED_CHARS), num_tasks=1)
+    assert len(known._current[0].results) == cache_size
 
 
-def test_what_is_shared_is_written_as_if_it_were_not():
+def test_interning_does_not_affect_snapshot_bytes():
     world = World()
-    in_a_loop(world, 3)
-    again = EMPTY
+    submit_many(world, 3)
+    restored = EMPTY_CLUSTER
     for command in world.log:
-        again = apply(again, commands.decode(commands.encode(command))).cluster
-    assert dump(again) == dump(world.cluster)
+        restored = apply(restored, commands.decode(commands.encode(command))).cluster
+    assert dump(restored) == dump(world.cluster)
 
 
-def test_the_same_script_again_is_kept_once_also_when_it_is_read():
+def test_identical_scripts_are_interned_on_submit_and_load():
     world = World()
     jobs = [world.job(world.submit(digest="d", argv=("/a/job.sh",))) for _ in range(3)]
-    assert distinct(job.script for job in jobs) == 1
-    assert distinct(job.script for job in load(dump(world.cluster)).jobs.values()) == 1
+    assert count_distinct_objects(job.script for job in jobs) == 1
+    assert count_distinct_objects(job.script for job in load(dump(world.cluster)).jobs.values()) == 1
 
 
-def test_jobs_are_read_whole_where_more_differ_than_are_remembered(monkeypatch):
-    monkeypatch.setattr(stored_jobs, "_MOST", 2)
-    monkeypatch.setattr(snapshot, "ROWS_IN_A_PART", 3)
+def test_snapshot_round_trips_when_specs_exceed_cache_size(monkeypatch):
+    monkeypatch.setattr(stored_jobs, "_MAX_CACHE_SIZE", 2)
+    monkeypatch.setattr(snapshot, "ROWS_PER_SECTION", 3)
     world = World()
     for minutes in range(1, 8):
-        in_a_loop(world, 2, time_limit_min=minutes)
-    cluster = put(world.cluster, Job(99, world.job(1).spec))
+        submit_many(world, 2, time_limit_min=minutes)
+    cluster = put_job(world.cluster, Job(99, world.job(1).spec))
     assert load(dump(cluster)) == cluster
     assert dump(load(dump(cluster))) == dump(cluster)

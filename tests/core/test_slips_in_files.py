@@ -1,35 +1,35 @@
-"""A slip in the configuration's files that would cost a running cluster all its jobs, or its accounts, is refused."""
+"""A configuration mistake that would lose all jobs or accounts of a running cluster is rejected."""
 
 import msgspec
 import pytest
 
 from flurm.bridge import configure
 from flurm.core.effects import Done
-from tests.scheduling.site import Site
+from tests.scheduling.site import SchedulingSite
 
 
 def reconfigure(site, *, at_start=False, **changes):
     config = msgspec.structs.replace(site.config, **changes)
-    return site.do(configure.command(config, now_s=site.now_s, keep_changes=at_start))
+    return site.execute(configure.build_configure_command(config, now_s=site.now_s, keep_changes=at_start))
 
 
 @pytest.mark.parametrize("at_start", [False, True])
-@pytest.mark.parametrize("left", [{"partitions": ()}, {"nodes": ()}, {"nodes": (), "partitions": ()}], ids=str)
-def test_a_file_that_was_cut_short_ends_no_job(left, at_start):
-    site = Site()
+@pytest.mark.parametrize("changes", [{"partitions": ()}, {"nodes": ()}, {"nodes": (), "partitions": ()}], ids=str)
+def test_truncated_config_is_rejected_and_jobs_survive(changes, at_start):
+    site = SchedulingSite()
     jobs = site.run(4), site.run(4)
-    assert "would end" in reconfigure(site, at_start=at_start, **left).text
+    assert "would end" in reconfigure(site, at_start=at_start, **changes).text
     assert site.states(*jobs) == "RUNNING PENDING"
 
 
-def test_a_file_without_partitions_is_taken_where_no_job_is_lost():
-    site = Site("ReconfigFlags=KeepPartInfo")
+def test_config_without_partitions_is_accepted_if_no_job_is_lost():
+    site = SchedulingSite("ReconfigFlags=KeepPartInfo")
     site.run()
-    assert reconfigure(site, partitions=()) == Done() == reconfigure(Site(), partitions=(), nodes=())
+    assert reconfigure(site, partitions=()) == Done() == reconfigure(SchedulingSite(), partitions=(), nodes=())
 
 
-def test_a_cluster_gets_another_name_by_a_restart_alone():
-    site = Site()
+def test_changing_cluster_name_requires_restart():
+    site = SchedulingSite()
     assert "requires a restart" in reconfigure(site, cluster_name="hree").text
     assert site.cluster.settings.cluster_name == "here"
     assert reconfigure(site, at_start=True, cluster_name="there") == Done()

@@ -1,83 +1,85 @@
-"""Steps that no srun attends: queued, launched by whoever leads, and waited for."""
+"""Tests for steps without an attached srun, which the leader queues and launches."""
 
 from flurm.core import commands as c
 from flurm.core import snapshot
-from flurm.core.effects import CallSruns, LaunchStep, News, SignalJob, StepCreated
+from flurm.core.effects import LaunchStep, NotifySruns, SignalJob, SrunEvent, StepCreated
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import Refusal
 from flurm.core.records.steps import Srun
-from flurm.core.recovery import outstanding
-from flurm.storage.state import blobs_of
-from tests.core.test_steps import Job
-from tests.core.world import ALICE, ROOT, code
+from flurm.core.recovery import outstanding_effects
+from flurm.storage.state import referenced_blobs
+from tests.core.test_steps import RunningJob
+from tests.core.world import ALICE, ROOT, rejection_code
 
-ALL = {"nodes": 2, "tasks": 4, "orders": ("what", "environment")}
-BOTH = ("n1", "n2")
+FULL_SIZE_STEP = {"nodes": 2, "tasks": 4, "launch_digests": ("what", "environment")}
+BOTH_NODES = ("n1", "n2")
 
 
-def taken(job, node, **how):
-    job.do(c.StepLaunched(job.id, 0, 0, node, now_s=job.now_s, **how))
+def acknowledge_launch(job, node, **options):
+    job.do(c.StepLaunched(job.id, 0, 0, node, now_s=job.now_s, **options))
 
 
 def cancel(job, step_id):
     job.do(c.KillStep(now_s=job.now_s, user_id=ALICE, job_id=job.id, step_id=step_id))
 
 
-def test_they_have_their_numbers_at_once_and_start_in_their_order_unless_cancelled():
-    job = Job()
-    first = job.step(**ALL)
-    assert LaunchStep(job.id, 0, BOTH) in job.effects
-    assert [job.ask(**ALL) for _ in range(3)] == [StepCreated(job.id, number) for number in (1, 2, 3)]
+def test_queued_steps_get_ids_immediately_and_start_in_order():
+    job = RunningJob()
+    first = job.step(**FULL_SIZE_STEP)
+    assert LaunchStep(job.id, 0, BOTH_NODES) in job.effects
+    assert [job.request_step(**FULL_SIZE_STEP) for _ in range(3)] == [
+        StepCreated(job.id, number) for number in (1, 2, 3)
+    ]
     cancel(job, 1)
-    job.over(first)
-    assert LaunchStep(job.id, 2, BOTH) in job.effects
+    job.end_step(first)
+    assert LaunchStep(job.id, 2, BOTH_NODES) in job.effects
     assert [step.id for step in job.steps.queued] == [3]
 
 
-def test_none_starts_while_its_job_is_suspended():
-    job = Job()
-    first = job.step(**ALL)
-    job.ask(**ALL)
+def test_queued_step_does_not_start_while_job_is_suspended():
+    job = RunningJob()
+    first = job.step(**FULL_SIZE_STEP)
+    job.request_step(**FULL_SIZE_STEP)
     job.do(c.SuspendJob(now_s=job.now_s, user_id=ROOT, target=Target(job.id)))
-    job.over(first)
+    job.end_step(first)
     assert not job.steps.running
     job.do(c.SuspendJob(now_s=job.now_s, user_id=ROOT, target=Target(job.id), resumes=True))
-    assert LaunchStep(job.id, 1, BOTH) in job.effects and not job.steps.queued
+    assert LaunchStep(job.id, 1, BOTH_NODES) in job.effects and not job.steps.queued
 
 
-def test_one_that_never_fits_is_refused():
-    assert code(Job().ask(**ALL | {"tasks": 5})) is Refusal.TOO_MANY_REQUESTED_CPUS
+def test_step_that_can_never_fit_is_rejected():
+    assert rejection_code(RunningJob().request_step(**FULL_SIZE_STEP | {"tasks": 5})) is Refusal.TOO_MANY_REQUESTED_CPUS
 
 
-def test_a_new_leader_launches_on_the_other_nodes_and_has_what_that_takes():
-    job = Job()
-    job.step(**ALL)
-    job.ask(**ALL | {"orders": ("later", "environment")})
-    taken(job, "n1")
+def test_new_leader_can_finish_partial_launch():
+    job = RunningJob()
+    job.step(**FULL_SIZE_STEP)
+    job.request_step(**FULL_SIZE_STEP | {"launch_digests": ("later", "environment")})
+    acknowledge_launch(job, "n1")
     cluster = snapshot.load(snapshot.dump(job.cluster))
-    assert outstanding(cluster) == (LaunchStep(job.id, 0, ("n2",)),)
-    assert blobs_of(cluster) >= {"what", "later", "environment"}
+    assert outstanding_effects(cluster) == (LaunchStep(job.id, 0, ("n2",)),)
+    assert referenced_blobs(cluster) >= {"what", "later", "environment"}
 
 
-def test_one_that_a_node_refuses_or_that_is_cancelled_on_its_way_is_killed_once_all_have_it():
+def test_rejected_or_cancelled_launch_is_killed_after_all_nodes_respond():
     for is_refused in (True, False):
-        job = Job()
-        job.step(**ALL)
-        taken(job, "n1", is_refused=is_refused)
+        job = RunningJob()
+        job.step(**FULL_SIZE_STEP)
+        acknowledge_launch(job, "n1", is_refused=is_refused)
         if not is_refused:
             cancel(job, 0)
-        taken(job, "n2")
-        assert SignalJob(job.id, BOTH, 9, step_id=0) in job.effects
+        acknowledge_launch(job, "n2")
+        assert SignalJob(job.id, BOTH_NODES, 9, step_id=0) in job.effects
 
 
-def test_who_watches_is_called_after_the_last_step_and_again_by_a_new_leader():
-    job = Job()
+def test_watcher_is_notified_after_last_step_and_after_failover():
+    job = RunningJob()
     watch = c.WatchSteps(now_s=job.now_s, job_id=job.id, watcher=Srun(port=7))
-    assert code(job.do(watch)) is Refusal.STEPS_DRAINED
-    first, _ = job.step(**ALL), job.ask(**ALL)
+    assert rejection_code(job.do(watch)) is Refusal.STEPS_DRAINED
+    first, _ = job.step(**FULL_SIZE_STEP), job.request_step(**FULL_SIZE_STEP)
     job.do(watch)
-    call = CallSruns(job.id, ((watch.watcher, None),), News.DRAINED)
-    job.over(first)
+    call = NotifySruns(job.id, ((watch.watcher, None),), SrunEvent.DRAINED)
+    job.end_step(first)
     assert call not in job.effects
-    job.over(job.steps.find(1))
-    assert call in job.effects and call in outstanding(job.cluster)
+    job.end_step(job.steps.find(1))
+    assert call in job.effects and call in outstanding_effects(job.cluster)

@@ -1,4 +1,4 @@
-"""The dashboards of deploy/grafana, and their queries as Grafana sends them."""
+"""The dashboards in deploy/grafana, and their queries as Grafana sends them."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from tests.deploy.images import DEPLOY
 DASHBOARDS = {path.stem: json.loads(path.read_text()) for path in sorted(DEPLOY.glob("grafana/dashboards/*.json"))}
 
 
-def queries(*names: str) -> dict[str, str]:
-    """By dashboard, panel and legend."""
+def dashboard_queries(*names: str) -> dict[str, str]:
+    """Return the PromQL queries of the named dashboards, keyed by dashboard, panel and legend."""
     return {
         f"{name}: {panel['title']}: {target['legendFormat']}": target["expr"].replace("$__rate_interval", "5m")
         for name in names

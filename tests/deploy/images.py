@@ -1,8 +1,8 @@
-"""Container images without a container engine: a Dockerfile's steps are carried out on layers of an overlay.
+"""Container images built without a container engine, by running Dockerfile steps on overlay layers.
 
-`debian:trixie-slim` is a root that debootstrap makes. Layers are kept beside the roots of `tests.slurm.roots`, by a
-hash of what went into them, so only the first run takes minutes; `python -m tests.deploy.images` makes them ahead.
-Needs root, debootstrap, and the registries of Debian and Python.
+`debian:trixie-slim` is a root file system built by debootstrap. Layers are cached beside those of `tests.slurm.roots`,
+keyed by a hash of their inputs, so only the first run takes minutes. `python -m tests.support.deploy.images` builds
+them in advance. Building needs root, debootstrap, and the Debian and Python package registries.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ PROJECT = Path(__file__).parents[2]
 DEPLOY = PROJECT / "deploy"
 STORE = TRIXIE.directory().parent.with_name("images")
 BASE = "debian:trixie-slim"
-KEPT_LAYERS = 24
+MAX_CACHED_LAYERS = 24
 
-_INSIDE = r"""
+_CHROOT_SCRIPT = r"""
 set -e
 root=$0; mount -t overlay overlay -o "$1" "$root"; shift
 mount -t proc proc "$root/proc"; mount --rbind /dev "$root/dev"; mount -t tmpfs tmpfs "$root/run"
@@ -43,7 +43,7 @@ exec chroot "$root" "$@"
 
 @dataclass(frozen=True)
 class Image:
-    """Its layers, the lowest first, and what a container of it begins with."""
+    """A container image: its layers, lowest first, and the default settings of its containers."""
 
     layers: tuple[str, ...]
     environment: dict[str, str] = field(default_factory=lambda: {"PATH": f"/usr/local/bin:{PATH}"})
@@ -51,95 +51,102 @@ class Image:
     entrypoint: tuple[str, ...] = ()
     cmd: tuple[str, ...] = ()
 
-    def run(self, *words: str, seeing: Path | None = None, keep: Path | None = None) -> str:
-        """What a command prints in it, as root. `seeing`: a folder of this machine to be read there; `keep`: where
-        what it writes stays."""
+    def run(self, *args: str, bind_dir: Path | None = None, upper_dir: Path | None = None) -> str:
+        """Run a command in the image as root and return its stdout.
+
+        `bind_dir` is a host directory to mount read-only. Files that the command writes are kept in `upper_dir`, if
+        given.
+        """
         with tempfile.TemporaryDirectory(dir=STORE, prefix=".run") as scratch:
             root, work, upper = (Path(scratch, name) for name in ("root", "work", "upper"))
-            for each in (root, work, upper):
-                each.mkdir()
-            overlay = f"lowerdir={':'.join(reversed(self.layers))},upperdir={keep or upper},workdir={work}"
-            pips = {name: os.environ[name] for name in ("PIP_INDEX_URL",) if name in os.environ}
-            done = subprocess.run(
-                ["unshare", "--mount", "sh", "-c", _INSIDE, root, overlay, _authorities(), seeing or "", *words],
-                env=self.environment | pips | {"PIP_CERT": "/run/authorities.pem", "HOME": "/root"},
+            for path in (root, work, upper):
+                path.mkdir()
+            overlay = f"lowerdir={':'.join(reversed(self.layers))},upperdir={upper_dir or upper},workdir={work}"
+            pip_env = {name: os.environ[name] for name in ("PIP_INDEX_URL",) if name in os.environ}
+            result = subprocess.run(
+                ["unshare", "--mount", "sh", "-c", _CHROOT_SCRIPT, root, overlay, _ca_bundle(), bind_dir or "", *args],
+                env=self.environment | pip_env | {"PIP_CERT": "/run/authorities.pem", "HOME": "/root"},
                 capture_output=True,
                 text=True,
                 umask=0o022,
                 check=False,
             )
-        assert done.returncode == 0, f"{shlex.join(words)}\n{done.stdout[-3000:]}{done.stderr[-3000:]}"
-        return done.stdout
+        assert result.returncode == 0, f"{shlex.join(args)}\n{result.stdout[-3000:]}{result.stderr[-3000:]}"
+        return result.stdout
 
 
-def missing() -> str | None:
-    """Why no image can be made here; None where they can."""
+def skip_reason() -> str | None:
+    """Return why images cannot be built on this host, or None if they can."""
     return None if os.geteuid() == 0 and shutil.which("debootstrap") else "images need root and debootstrap"
 
 
-def flurm() -> Image:
-    """The image of deploy/container, of the files as they are now."""
+def build_flurm_image() -> Image:
+    """Build the image of deploy/container from the current source."""
     return build(DEPLOY / "container" / "Dockerfile")["last"]
 
 
-def stand_ins() -> dict[str, Image]:
-    """Those of stand_ins.Dockerfile, by the names of its stages."""
+def build_stand_in_images() -> dict[str, Image]:
+    """Build the images of stand_ins.Dockerfile and return them by stage name."""
     return build(Path(__file__).with_name("stand_ins.Dockerfile"))
 
 
 def build(dockerfile: Path) -> dict[str, Image]:
-    """The stages of a Dockerfile, whose context is the project; one without a name is "last"."""
-    with _alone():
-        stages = {BASE: Image((_kept("trixie", _bootstrap),))}
+    """Build a Dockerfile with the project as context and return its stages. An unnamed stage is "last"."""
+    with _store_lock():
+        stages = {BASE: Image((_cached_layer("trixie", _bootstrap),))}
         name = BASE
-        for instruction, rest in _instructions(dockerfile):
+        for instruction, argument in _parse_instructions(dockerfile):
             if instruction == "FROM":
-                below, _, name = rest.partition(" AS ")
-                stages[name := name or "last"] = stages[below]
-            elif rest.startswith("--from="):
-                other, source, target = rest.removeprefix("--from=").split()
-                stages[name] = _with_files(stages[name], rest, _made_last(stages[other], source), target)
+                parent, _, name = argument.partition(" AS ")
+                stages[name := name or "last"] = stages[parent]
+            elif argument.startswith("--from="):
+                source_stage, source, target = argument.removeprefix("--from=").split()
+                stages[name] = _with_files(
+                    stages[name], argument, _last_layer_files(stages[source_stage], source), target
+                )
             else:
-                stages[name] = _after(stages[name], instruction, rest, dockerfile)
-        _forget_old_layers()
+                stages[name] = _apply_instruction(stages[name], instruction, argument, dockerfile)
+        _evict_old_layers()
     return stages
 
 
-def _instructions(dockerfile: Path) -> Iterator[list[str]]:
+def _parse_instructions(dockerfile: Path) -> Iterator[list[str]]:
     lines = [line for line in dockerfile.read_text().splitlines() if line.strip() and not line.startswith("#")]
     return (line.split(None, 1) for line in "\n".join(lines).replace("\\\n", "").splitlines())
 
 
-def _after(image: Image, instruction: str, rest: str, dockerfile: Path) -> Image:
+def _apply_instruction(image: Image, instruction: str, argument: str, dockerfile: Path) -> Image:
     match instruction:
         case "RUN":
-            return _with_layer(image, rest.encode(), lambda layer: image.run("sh", "-c", rest, keep=layer))
+            return _with_layer(image, argument.encode(), lambda layer: image.run("sh", "-c", argument, upper_dir=layer))
         case "COPY":
-            source, target = rest.split()
-            return _with_files(image, rest, _context(dockerfile, source), target)
+            source, target = argument.split()
+            return _with_files(image, argument, _context_files(dockerfile, source), target)
         case "ENV":
-            return replace(image, environment=image.environment | dict(each.split("=") for each in rest.split()))
+            return replace(image, environment=image.environment | dict(pair.split("=") for pair in argument.split()))
         case "USER":
-            return replace(image, user=rest)
+            return replace(image, user=argument)
         case "ENTRYPOINT" | "CMD":
-            return replace(image, **{instruction.lower(): tuple(json.loads(rest))})
-    raise NotImplementedError(f"{instruction} {rest}")
+            return replace(image, **{instruction.lower(): tuple(json.loads(argument))})
+    raise NotImplementedError(f"{instruction} {argument}")
 
 
-def _context(dockerfile: Path, source: str) -> dict[str, Path]:
-    """The files that COPY takes, by their names at the target. The Dockerfile's ignore file shuts all out, and lets
-    some in again."""
+def _context_files(dockerfile: Path, source: str) -> dict[str, Path]:
+    """Return the files that COPY selects, keyed by their names at the target.
+
+    The Dockerfile's ignore file excludes everything and then includes some paths again.
+    """
     if source != ".":
         return {Path(source).name: PROJECT / source}
     rules = dockerfile.with_name(f"{dockerfile.name}.dockerignore").read_text().splitlines()
-    let_in = [each for rule in rules if rule.startswith("!") for each in PROJECT.glob(rule[1:])]
-    files = sorted(each for top in let_in for each in (top, *top.rglob("*")) if each.is_file())
-    return {str(each.relative_to(PROJECT)): each for each in files if "__pycache__" not in each.parts}
+    included = [path for rule in rules if rule.startswith("!") for path in PROJECT.glob(rule[1:])]
+    files = sorted(path for top in included for path in (top, *top.rglob("*")) if path.is_file())
+    return {str(path.relative_to(PROJECT)): path for path in files if "__pycache__" not in path.parts}
 
 
-def _made_last(stage: Image, folder: str) -> dict[str, Path]:
-    """The files of a folder that a stage's last step has made."""
-    return {each.name: each for each in sorted(Path(stage.layers[-1], folder.strip("/")).iterdir())}
+def _last_layer_files(stage: Image, directory: str) -> dict[str, Path]:
+    """Return the files that a stage's last step created in a directory."""
+    return {path.name: path for path in sorted(Path(stage.layers[-1], directory.strip("/")).iterdir())}
 
 
 def _with_files(image: Image, step: str, files: dict[str, Path], target: str) -> Image:
@@ -155,40 +162,41 @@ def _copy(files: dict[str, Path], target: Path) -> None:
 
 def _with_layer(image: Image, content: bytes, fill: Callable[[Path], object]) -> Image:
     name = "layer-" + hashlib.sha256(image.layers[-1].encode() + content).hexdigest()[:16]
-    return replace(image, layers=(*image.layers, _kept(name, fill)))
+    return replace(image, layers=(*image.layers, _cached_layer(name, fill)))
 
 
-def _kept(name: str, fill: Callable[[Path], object]) -> str:
-    place, unfinished = STORE / name, STORE / f".{name}.unfinished"
-    if not place.exists():
+def _cached_layer(name: str, fill: Callable[[Path], object]) -> str:
+    """Return the path of a layer, creating it with `fill` if it is not cached."""
+    directory, unfinished = STORE / name, STORE / f".{name}.unfinished"
+    if not directory.exists():
         shutil.rmtree(unfinished, ignore_errors=True)
         unfinished.mkdir()
         unfinished.chmod(0o755)
         fill(unfinished)
-        unfinished.rename(place)
-    place.touch()
-    return str(place)
+        unfinished.rename(directory)
+    directory.touch()
+    return str(directory)
 
 
 def _bootstrap(root: Path) -> None:
     subprocess.run(["debootstrap", "--variant=minbase", "--include=ca-certificates", "trixie", root], check=True)
-    policy = root / "usr/sbin/policy-rc.d"  # as in Debian's own image: packages start no daemons
+    policy = root / "usr/sbin/policy-rc.d"  # as in Debian's image, so that packages start no daemons
     policy.write_text("#!/bin/sh\nexit 101\n")
     policy.chmod(0o755)
 
 
-def _forget_old_layers() -> None:
-    for layer in sorted(STORE.glob("layer-*"), key=lambda each: each.stat().st_mtime)[:-KEPT_LAYERS]:
+def _evict_old_layers() -> None:
+    for layer in sorted(STORE.glob("layer-*"), key=lambda path: path.stat().st_mtime)[:-MAX_CACHED_LAYERS]:
         shutil.rmtree(layer)
 
 
-def _authorities() -> str:
-    """Whom this machine's pip believes."""
+def _ca_bundle() -> str:
+    """Return the path of the CA certificates that the host's pip trusts."""
     return os.environ.get("PIP_CERT") or ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
 
 
 @contextlib.contextmanager
-def _alone() -> Iterator[None]:
+def _store_lock() -> Iterator[None]:
     STORE.mkdir(parents=True, exist_ok=True)
     with (STORE / ".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -196,7 +204,7 @@ def _alone() -> Iterator[None]:
 
 
 if __name__ == "__main__":
-    if reason := missing():
+    if reason := skip_reason():
         raise SystemExit(reason)
-    flurm()
-    stand_ins()
+    build_flurm_image()
+    build_stand_in_images()

@@ -1,4 +1,4 @@
-"""The stand-in for `docker compose`, on which only thorough tests depend."""
+"""A smoke test for the fake `docker compose`, which otherwise only the thorough tests use."""
 
 import subprocess
 import sys
@@ -6,7 +6,7 @@ import sys
 from tests.deploy import docker
 
 
-def test_it_loads_with_the_standard_library_alone():
+def test_fake_docker_needs_only_standard_library():
     command = [sys.executable, "-IS", "-c", f"import runpy; runpy.run_path({docker.__file__!r})"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (0, "")

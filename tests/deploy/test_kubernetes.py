@@ -1,4 +1,4 @@
-"""The manifests: what kubectl makes of them fits Kubernetes' schemas, and their containers run a job as processes."""
+"""The Kubernetes manifests match the schemas, and their containers, run as processes, can run a job."""
 
 from __future__ import annotations
 
@@ -9,40 +9,42 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from tests.application.controllers import until
+from tests.application.controllers import wait_until
 from tests.deploy import images
 from tests.deploy.dashboards import DASHBOARDS
 from tests.deploy.docker import HOME
-from tests.deploy.machine import Machine, compose_config
+from tests.deploy.machine import DockerHost, compose_config
 from tests.thorough import thorough_only
 
 pytestmark = [
     thorough_only,
-    pytest.mark.skipif(images.missing() is not None, reason=images.missing() or ""),
+    pytest.mark.skipif(images.skip_reason() is not None, reason=images.skip_reason() or ""),
     pytest.mark.timeout(1800),
 ]
 
-OLDEST = "1.31"
+OLDEST_KUBERNETES = "1.31"
 SECRETS = {"cluster-key": "cluster", "controller-keys": "controllers", "database-key": "database"}
-"""And the folder of flurm-keys that each is made of."""
+"""The flurm-keys directory from which each secret is created."""
 
 
 @functools.cache
 def manifests() -> list[dict]:
-    made = images.stand_ins()["tools"].run("kubectl", "kustomize", str(images.DEPLOY), seeing=images.PROJECT)
-    return list(yaml.safe_load_all(made))
+    rendered = images.build_stand_in_images()["tools"].run(
+        "kubectl", "kustomize", str(images.DEPLOY), bind_dir=images.PROJECT
+    )
+    return list(yaml.safe_load_all(rendered))
 
 
-def named(kind: str) -> dict[str, dict]:
-    return {each["metadata"]["name"]: each for each in manifests() if each["kind"] == kind}
+def manifests_by_name(kind: str) -> dict[str, dict]:
+    return {manifest["metadata"]["name"]: manifest for manifest in manifests() if manifest["kind"] == kind}
 
 
 def pods() -> Iterator[tuple[str, dict, dict]]:
-    """Host name, labels and spec of each."""
-    for each in manifests():
-        if template := each.get("spec", {}).get("template"):
-            name, first = each["metadata"]["name"], each["spec"].get("ordinals", {}).get("start")
-            for host in [f"{name}-{first + n}" for n in range(each["spec"]["replicas"])] if first else [name]:
+    """Yield (host name, labels, spec) for each pod."""
+    for manifest in manifests():
+        if template := manifest.get("spec", {}).get("template"):
+            name, first = manifest["metadata"]["name"], manifest["spec"].get("ordinals", {}).get("start")
+            for host in [f"{name}-{first + n}" for n in range(manifest["spec"]["replicas"])] if first else [name]:
                 yield (
                     host,
                     template["metadata"]["labels"] | {"statefulset.kubernetes.io/pod-name": host},
@@ -50,20 +52,22 @@ def pods() -> Iterator[tuple[str, dict, dict]]:
                 )
 
 
-def test_everything_fits_the_schemas_of_the_oldest_kubernetes_that_is_named():
-    for each in manifests():
-        kubernetes_validate.validate(each, OLDEST, strict=True)
-    (dashboards,) = (each["data"] for name, each in named("ConfigMap").items() if name.startswith("dashboards"))
+def test_manifests_match_schemas_of_oldest_supported_kubernetes():
+    for manifest in manifests():
+        kubernetes_validate.validate(manifest, OLDEST_KUBERNETES, strict=True)
+    (dashboards,) = (
+        manifest["data"] for name, manifest in manifests_by_name("ConfigMap").items() if name.startswith("dashboards")
+    )
     assert dashboards.keys() == {f"{name}.json" for name in DASHBOARDS}
 
 
-def test_it_is_the_cluster_of_the_compose_file_under_the_same_names():
-    def of_compose(service: dict) -> tuple:
+def test_manifests_define_same_cluster_as_compose_file():
+    def summarize_service(service: dict) -> tuple:
         return service["image"], service["command"], int(service["mem_limit"]), service.get("environment", {})
 
-    def of_pod(container: dict) -> tuple:
+    def summarize_container(container: dict) -> tuple:
         memory = container["resources"]["limits"]["memory"]
-        variables = {each["name"]: each["value"] for each in container.get("env", ())}
+        variables = {item["name"]: item["value"] for item in container.get("env", ())}
         return (
             container["image"],
             container.get("args"),
@@ -71,81 +75,86 @@ def test_it_is_the_cluster_of_the_compose_file_under_the_same_names():
             variables,
         )
 
-    ours = {
+    containers = {
         host if number == 0 else container["name"]: (labels, container)
         for host, labels, spec in pods()
         for number, container in enumerate(spec["containers"])
     }
-    theirs = {name: of_compose(each) for name, each in compose_config()["services"].items() if name != "keys"}
-    assert {name: of_pod(container) for name, (_, container) in ours.items()} == theirs
-    for name in ours.keys() - {"login"}:
-        selector = named("Service")[name]["spec"]["selector"].items()
-        assert {other for other, (labels, _) in ours.items() if selector <= labels.items()} - {"login"} == {name}
+    compose_services = {
+        name: summarize_service(item) for name, item in compose_config()["services"].items() if name != "keys"
+    }
+    assert {name: summarize_container(container) for name, (_, container) in containers.items()} == compose_services
+    for name in containers.keys() - {"login"}:
+        selector = manifests_by_name("Service")[name]["spec"]["selector"].items()
+        assert {other for other, (labels, _) in containers.items() if selector <= labels.items()} - {"login"} == {name}
 
 
-def as_service(host: str, spec: dict) -> dict:
-    """The first container of a pod, as `tests.deploy.docker` takes it."""
-    container, own = spec["containers"][0], spec.get("securityContext", {})
-    rights = own | container["securityContext"]
+def to_compose_service(host: str, spec: dict) -> dict:
+    """Convert a pod's first container into a service for `tests.deploy.docker`."""
+    container, pod_security = spec["containers"][0], spec.get("securityContext", {})
+    security = pod_security | container["securityContext"]
     return {
         "image": container["image"],
         "command": container.get("args"),
-        "environment": {each["name"]: each["value"] for each in container.get("env", ())},
-        "user": f"{rights['runAsUser']}:{rights['runAsGroup']}" if "runAsUser" in rights else None,
+        "environment": {item["name"]: item["value"] for item in container.get("env", ())},
+        "user": f"{security['runAsUser']}:{security['runAsGroup']}" if "runAsUser" in security else None,
         "init": spec.get("shareProcessNamespace"),
-        "read_only": rights.get("readOnlyRootFilesystem"),
-        "cap_drop": rights.get("capabilities", {}).get("drop", ()),
-        "security_opt": [] if rights["allowPrivilegeEscalation"] else ["no-new-privileges:true"],
+        "read_only": security.get("readOnlyRootFilesystem"),
+        "cap_drop": security.get("capabilities", {}).get("drop", ()),
+        "security_opt": [] if security["allowPrivilegeEscalation"] else ["no-new-privileges:true"],
         "networks": {"pods": None},
         "healthcheck": {"test": ["CMD", *container["readinessProbe"]["exec"]["command"]]},
         "volumes": [
             {
                 "type": "bind",
-                "source": f"/mnt/{'home' if each['name'] == 'home' else host + '/' + each['name']}",
-                "target": each["mountPath"],
-                "read_only": each.get("readOnly"),
+                "source": f"/mnt/{'home' if item['name'] == 'home' else host + '/' + item['name']}",
+                "target": item["mountPath"],
+                "read_only": item.get("readOnly"),
             }
-            for each in container["volumeMounts"]
+            for item in container["volumeMounts"]
         ],
     }
 
 
-def lay_out(machine: Machine, host: str, spec: dict) -> None:
-    """A pod's volumes, with the owners and modes that a kubelet gives them."""
-    group, declared = spec.get("securityContext", {}).get("fsGroup"), {each["name"]: each for each in spec["volumes"]}
-    for name in (each["name"] for each in spec["containers"][0]["volumeMounts"] if each["name"] != "home"):
-        volume, place = declared.get(name, {}), f"/mnt/{host}/{name}"
-        machine.do(f"install -d -m {777 if 'emptyDir' in volume else 755} {place}")
+def create_volumes(machine: DockerHost, host: str, spec: dict) -> None:
+    """Create a pod's volumes with the owners and modes that a kubelet would set."""
+    group, declared = spec.get("securityContext", {}).get("fsGroup"), {item["name"]: item for item in spec["volumes"]}
+    for name in (item["name"] for item in spec["containers"][0]["volumeMounts"] if item["name"] != "home"):
+        volume, directory = declared.get(name, {}), f"/mnt/{host}/{name}"
+        machine.check_shell(f"install -d -m {777 if 'emptyDir' in volume else 755} {directory}")
         for file, text in (
-            named("ConfigMap")[volume["configMap"]["name"]]["data"].items() if "configMap" in volume else ()
+            manifests_by_name("ConfigMap")[volume["configMap"]["name"]]["data"].items() if "configMap" in volume else ()
         ):
-            machine.write(f"{place}/{file}", text)
+            machine.write(f"{directory}/{file}", text)
         if secret := volume.get("secret"):
-            machine.do(
-                f"install -m {secret['defaultMode']:o} {HOME}/volumes/keys/{SECRETS[secret['secretName']]}/* {place}"
+            machine.check_shell(
+                f"install -m {secret['defaultMode']:o} "
+                f"{HOME}/volumes/keys/{SECRETS[secret['secretName']]}/* {directory}"
             )
         if group is not None:
-            machine.do(f"chgrp -R {group} {place} && chmod -R g+r {place} && chmod g+ws {place}")
+            machine.check_shell(f"chgrp -R {group} {directory} && chmod -R g+r {directory} && chmod g+ws {directory}")
 
 
-def test_its_containers_come_up_in_any_order_run_a_job_and_a_node_is_replaced_by_its_hooks():
+def test_containers_start_in_any_order_and_run_job_after_node_replacement():
     specs = {host: spec for host, _, spec in pods() if "exec" in spec["containers"][0]["readinessProbe"]}
-    services = {host: as_service(host, spec) for host, spec in specs.items()}
+    services = {host: to_compose_service(host, spec) for host, spec in specs.items()}
     shared = {"type": "bind", "source": str(images.DEPLOY / "shared"), "target": "/etc/slurm", "read_only": True}
     keys = {"type": "volume", "source": "keys", "target": "/keys"}
     services["keys"] = {"image": "flurm:local", "user": "root", "command": ["keys"], "volumes": [shared, keys]}
-    with Machine({"services": services, "networks": {"pods": {}}}) as machine:
-        machine.do("docker compose run keys && mkdir /mnt/home")
+    with DockerHost({"services": services, "networks": {"pods": {}}}) as machine:
+        machine.check_shell("docker compose run keys && mkdir /mnt/home")
         for host, spec in specs.items():
-            lay_out(machine, host, spec)
-        machine.do(f"docker compose up {' '.join(specs.keys() - {'dbd-2'})} && docker compose up dbd-2")
+            create_volumes(machine, host, spec)
+        machine.check_shell(f"docker compose up {' '.join(specs.keys() - {'dbd-2'})} && docker compose up dbd-2")
         hooks = {
-            name: " ".join(each["exec"]["command"])
-            for name, each in specs["node-1"]["containers"][0]["lifecycle"].items()
+            name: " ".join(item["exec"]["command"])
+            for name, item in specs["node-1"]["containers"][0]["lifecycle"].items()
         }
-        machine.within("node-1", hooks["preStop"])
-        machine.do("docker compose up --force-recreate node-1")
-        machine.within("node-1", hooks["postStart"])
-        assert sorted(machine.within("login", "timeout 250 srun -N2 hostname", "user").split()) == ["node-1", "node-2"]
-        until(lambda: machine.within("login", "sacct -S now-1day -nXPo state || true", "user") == "COMPLETED\n", 300)
-        assert machine.within("login", "find /keys /run/flurm -type f -readable", "user") == ""
+        machine.exec_in("node-1", hooks["preStop"])
+        machine.check_shell("docker compose up --force-recreate node-1")
+        machine.exec_in("node-1", hooks["postStart"])
+        assert sorted(machine.exec_in("login", "timeout 250 srun -N2 hostname", "user").split()) == ["node-1", "node-2"]
+        wait_until(
+            lambda: machine.exec_in("login", "sacct -S now-1day -nXPo state || true", "user") == "COMPLETED\n", 300
+        )
+        assert machine.exec_in("login", "find /keys /run/flurm -type f -readable", "user") == ""

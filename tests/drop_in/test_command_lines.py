@@ -1,4 +1,4 @@
-"""What the daemons make of Slurm's command lines before they start anything."""
+"""Command line handling of FLURM's slurmctld and slurmd before they start."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ PartitionName=p Nodes=n1
 
 
 @pytest.fixture
-def site(tmp_path, monkeypatch):
-    """A slurm.conf that SLURM_CONF names; call it with the text."""
+def write_conf(tmp_path, monkeypatch):
+    """Point SLURM_CONF at a temporary file and provide a function that writes it."""
     path = tmp_path / "slurm.conf"
     monkeypatch.setenv("SLURM_CONF", str(path))
     monkeypatch.delenv("FLURM_CONF", raising=False)
@@ -36,23 +36,23 @@ def site(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("daemon", ["slurmctld", "slurmd"])
-def test_the_version_line_has_a_release_that_scripts_can_read(capsys, daemon):
+def test_version_line_has_slurm_format(capsys, daemon):
     assert flurm([daemon, "-V"]) == 0
     assert re.fullmatch(r"slurm \d+\.\d+\.\d+\S*\n", capsys.readouterr().out)
 
 
 @pytest.mark.parametrize("module", [slurmctld, slurmd])
-def test_usage_goes_to_standard_error_as_slurms_does(capsys, module):
+def test_usage_is_printed_to_stderr_as_in_slurm(capsys, module):
     assert module.main(["-h"]) == 0
-    printed = capsys.readouterr()
-    assert printed.out == ""
+    captured = capsys.readouterr()
+    assert captured.out == ""
     program = module.__name__.rpartition(".")[2]
-    assert printed.err.startswith(f"Usage: {program} ")
+    assert captured.err.startswith(f"Usage: {program} ")
 
 
 @pytest.mark.parametrize("module", [slurmctld, slurmd])
 @pytest.mark.parametrize("argv", [["-x"], ["-n", "high"], ["-f"], ["surplus"]])
-def test_what_is_not_understood_is_said_with_the_usage_and_exit_status_1(capsys, module, argv):
+def test_invalid_arguments_print_usage_and_exit_1(capsys, module, argv):
     assert module.main(argv) == 1
     assert "Usage:" in capsys.readouterr().err
 
@@ -60,50 +60,50 @@ def test_what_is_not_understood_is_said_with_the_usage_and_exit_status_1(capsys,
 @pytest.mark.parametrize("module", [slurmctld, slurmd])
 def test_the_usage_lists_every_option_and_no_other(module):
     listed = re.findall(r"^  (-\w(?:, -\w)*)(?:, --help)?( [A-Z]+)?  ", module.USAGE, re.M)
-    letters = {f"{word[1]}{':' if value else ''}" for words, value in listed for word in words.split(", ")}
-    assert letters == set(re.findall(r"\w:?", module.LETTERS))
+    letters = {f"{flag[1]}{':' if value else ''}" for flags, value in listed for flag in flags.split(", ")}
+    assert letters == set(re.findall(r"\w:?", module.SHORT_OPTIONS))
 
 
-def test_a_dynamic_nodes_line_needs_a_dynamic_node(capsys):
+def test_slurmd_conf_option_requires_dynamic_node(capsys):
     assert slurmd.main(["--conf", "Weight=2"]) == 1
     assert "needs -Z" in capsys.readouterr().err
 
 
 def test_slurmd_prints_this_machine_as_a_line_of_slurm_conf(capsys):
     assert slurmd.main(["-C"]) == 0
-    line, up = capsys.readouterr().out.splitlines()
+    line, uptime = capsys.readouterr().out.splitlines()
     assert re.fullmatch(
         r"NodeName=\S+ CPUs=\d+ Boards=1 SocketsPerBoard=\d+ CoresPerSocket=\d+ ThreadsPerCore=\d+ RealMemory=\d+", line
     )
-    assert re.fullmatch(r"UpTime=\d+-\d\d:\d\d:\d\d", up)
+    assert re.fullmatch(r"UpTime=\d+-\d\d:\d\d:\d\d", uptime)
 
 
-def test_every_mistake_of_a_bad_file_is_told_with_its_line(capsys, site):
-    path = site("ClusterName=c\nNope=1\nSlurmctldPort=much\n")
+def test_every_config_error_is_reported_with_line_number(capsys, write_conf):
+    path = write_conf("ClusterName=c\nNope=1\nSlurmctldPort=much\n")
     assert slurmctld.main(["-D"]) == 1
-    said = capsys.readouterr().err
-    assert f"slurmctld: error: {path}:2" in said
-    assert f"slurmctld: fatal: {path}:3" in said
+    stderr = capsys.readouterr().err
+    assert f"slurmctld: error: {path}:2" in stderr
+    assert f"slurmctld: fatal: {path}:3" in stderr
 
 
-def test_a_host_that_no_slurmctldhost_names_is_no_controller_and_touches_nothing(capsys, site, tmp_path):
-    site(GOOD_CONF)
+def test_slurmctld_on_unlisted_host_exits_without_creating_files(capsys, write_conf, tmp_path):
+    write_conf(GOOD_CONF)
     assert slurmctld.main(["-D"]) == 1
     assert "SlurmctldHost names elsewhere" in capsys.readouterr().err
-    assert [each.name for each in tmp_path.iterdir()] == ["slurm.conf"]
+    assert [entry.name for entry in tmp_path.iterdir()] == ["slurm.conf"]
 
 
-def test_slurmd_says_which_nodes_it_could_be(capsys, site):
-    site(GOOD_CONF)
+def test_slurmd_reports_undetermined_or_unknown_node_name(capsys, write_conf):
+    write_conf(GOOD_CONF)
     assert slurmd.main(["-D"]) == 1
     assert "with -N" in capsys.readouterr().err
     assert slurmd.main(["-D", "-N", "n9"]) == 1
     assert "no such node" in capsys.readouterr().err
 
 
-def test_a_file_that_is_missing_is_waited_for_and_then_named(capsys, site, monkeypatch, tmp_path):
-    monkeypatch.setattr(slurm_options, "PATIENCE_S", 0.0)
+def test_missing_config_file_is_awaited_then_reported(capsys, write_conf, monkeypatch, tmp_path):
+    monkeypatch.setattr(slurm_options, "CONFIG_TIMEOUT_S", 0.0)
     assert slurmctld.main(["-D", "-f", str(tmp_path / "nowhere")]) == 1
-    said = capsys.readouterr().err
-    assert "waiting for it" in said
-    assert f"fatal: {tmp_path}/nowhere: there is no such file" in said
+    stderr = capsys.readouterr().err
+    assert "waiting for it" in stderr
+    assert f"fatal: {tmp_path}/nowhere: there is no such file" in stderr

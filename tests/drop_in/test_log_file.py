@@ -1,4 +1,4 @@
-"""Log files: who may read them, and where they are."""
+"""Permissions, symbolic links and rotation of daemon log files."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.application.controllers import write_config
 
 
 @pytest.mark.parametrize(("before", "after"), [(None, 0o600), (0o644, 0o600), (0o666, 0o600), (0o640, 0o640)])
-def test_a_log_is_read_by_nobody_but_its_owner_and_the_group_that_a_site_has_let(tmp_path, before, after):
+def test_log_is_private_except_for_configured_group_read(tmp_path, before, after):
     path = tmp_path / "daemon.log"
     if before is not None:
         path.write_text("before\n")
@@ -29,7 +29,7 @@ def test_a_log_is_read_by_nobody_but_its_owner_and_the_group_that_a_site_has_let
     assert path.read_text() == ("" if before is None else "before\n") + "now\n"
 
 
-def test_a_site_may_have_its_log_elsewhere_by_a_link_and_on_standard_output(tmp_path, capfd):
+def test_log_can_be_symlinked_to_other_file_or_stdout(tmp_path, capfd):
     (tmp_path / "log").mkdir()
     (tmp_path / "here").symlink_to("log")
     (tmp_path / "log" / "a.log").symlink_to(tmp_path / "b.log")
@@ -41,7 +41,7 @@ def test_a_site_may_have_its_log_elsewhere_by_a_link_and_on_standard_output(tmp_
 
 
 @pytest.mark.parametrize("remove", [Path.unlink, lambda path: shutil.rmtree(path.parent)], ids=["file", "directory"])
-def test_a_log_that_was_removed_is_made_anew(tmp_path, remove):
+def test_deleted_log_is_recreated(tmp_path, remove):
     log = LogFile(tmp_path / "log" / "daemon.log")
     log.write("before\n")
     remove(log.path)
@@ -49,7 +49,7 @@ def test_a_log_that_was_removed_is_made_anew(tmp_path, remove):
     assert log.path.read_text() == "after\n"
 
 
-def test_a_log_that_was_moved_away_is_written_to_until_it_is_opened_anew(tmp_path):
+def test_rotated_log_is_written_until_reopened(tmp_path):
     log = LogFile(tmp_path / "daemon.log")
     log.path.rename(tmp_path / "old.log")
     log.write("still the old one\n")
@@ -60,26 +60,26 @@ def test_a_log_that_was_moved_away_is_written_to_until_it_is_opened_anew(tmp_pat
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root works in a directory of somebody else")
-@pytest.mark.parametrize("plant", [os.symlink, os.link])
-def test_a_link_that_the_user_of_the_log_directory_put_there_is_refused(tmp_path, plant):
-    elsewhere, logs = tmp_path / "elsewhere", tmp_path / "logs"
-    elsewhere.write_text("of root")
+@pytest.mark.parametrize("make_link", [os.symlink, os.link])
+def test_link_created_by_log_directory_owner_is_rejected(tmp_path, make_link):
+    target, logs = tmp_path / "elsewhere", tmp_path / "logs"
+    target.write_text("of root")
     logs.mkdir()
-    plant(elsewhere, logs / "daemon.log")
+    make_link(target, logs / "daemon.log")
     os.chown(logs, 65534, 65534)
-    if plant is os.symlink:
+    if make_link is os.symlink:
         os.chown(logs / "daemon.log", 65534, 65534, follow_symlinks=False)
     with pytest.raises(PermissionError):
         LogFile(logs / "daemon.log")
-    assert elsewhere.read_text() == "of root"
+    assert target.read_text() == "of root"
 
 
 @pytest.mark.parametrize("name", ["SIGHUP", "SIGUSR2"])
 @pytest.mark.parametrize("daemon", ["slurmctld", "slurmd"])
-def test_a_log_that_was_moved_is_left_at_either_signal_that_sites_send(tmp_path, monkeypatch, daemon, name):
+def test_sighup_and_sigusr2_reopen_log(tmp_path, monkeypatch, daemon, name):
     log, actions = LogFile(tmp_path / "log"), {}
-    monkeypatch.setattr(serving, "on_signals", actions.update)
-    monkeypatch.setattr(serving, "spare_address_space", lambda: None)
+    monkeypatch.setattr(serving, "install_signal_handlers", actions.update)
+    monkeypatch.setattr(serving, "limit_malloc_arenas", lambda: None)
     if daemon == "slurmd":
         serving.serve_node(mock.Mock(), log, lambda: None)
     else:
@@ -87,32 +87,32 @@ def test_a_log_that_was_moved_is_left_at_either_signal_that_sites_send(tmp_path,
     log.path.rename(tmp_path / "log.1")
     actions[signal.Signals[name]]()
     log.write("later\n")
-    os.close(log.handle)
+    os.close(log.fd)
     assert log.path.read_text() == "later\n"
 
 
-def test_a_controller_leaves_a_log_that_was_moved_when_it_is_reconfigured(tmp_path, monkeypatch):
+def test_controller_reopens_log_on_reconfigure(tmp_path, monkeypatch):
     log, path = LogFile(tmp_path / "daemon.log"), write_config(tmp_path)
-    monkeypatch.setattr(serving, "on_signals", lambda _: None)
-    monkeypatch.setattr(serving, "spare_address_space", lambda: None)
+    monkeypatch.setattr(serving, "install_signal_handlers", lambda _: None)
+    monkeypatch.setattr(serving, "limit_malloc_arenas", lambda: None)
     application = Application(load(path), path)
     serving.start_controller(application, log)
     try:
-        for number, told in enumerate((application.reconfigure, application.follow)):
+        for number, reload_config in enumerate((application.reconfigure, application.reload_as_follower)):
             log.path.rename(tmp_path / f"daemon.log.{number}")
-            told()
+            reload_config()
             assert log.path.exists()
     finally:
         application.stop()
-        os.close(log.handle)
+        os.close(log.fd)
 
 
-def test_a_node_daemon_leaves_a_log_that_was_moved_even_where_its_new_files_are_refused(tmp_path, monkeypatch):
+def test_node_daemon_reopens_log_even_if_reconfigure_fails(tmp_path, monkeypatch):
     log, daemon = LogFile(tmp_path / "daemon.log"), NodeDaemon(mock.Mock(side_effect=OSError))
-    monkeypatch.setattr(serving, "on_signals", lambda _: None)
-    monkeypatch.setattr(serving, "spare_address_space", lambda: None)
+    monkeypatch.setattr(serving, "install_signal_handlers", lambda _: None)
+    monkeypatch.setattr(serving, "limit_malloc_arenas", lambda: None)
     log.path.rename(tmp_path / "daemon.log.1")
     with mock.patch.multiple(daemon, **dict.fromkeys(("system", "start", "wait", "stop"), mock.DEFAULT)):
         serving.serve_node(daemon, log, daemon.reconfigure)
-    os.close(log.handle)
+    os.close(log.fd)
     assert log.path.exists()

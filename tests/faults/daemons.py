@@ -1,7 +1,7 @@
-"""A controller and its node daemon as real processes, and a client that speaks the wire without libslurm.
+"""A controller and its node daemon as real processes, and an RPC client that needs no libslurm.
 
-`Daemons` owns a directory, a configuration with free loopback ports, and whatever was started from it. Everything that
-waits has a deadline, and says what it waited for when that has passed.
+`Daemons` owns a directory, a configuration with free loopback ports and all processes started from it. Every wait has a
+timeout and reports the unmet condition when it expires.
 """
 
 from __future__ import annotations
@@ -30,55 +30,60 @@ from protocol.schema import Record
 from protocol.versions import Version
 from tests.ports import free_ports
 
-PATIENCE_S = 30.0
-RELEASE_S = 4 * PATIENCE_S
-"""What reads whole releases takes long beside other tests."""
-ENDED = frozenset(range(JobState.COMPLETE, JobState.OOM + 1))
-BASE_STATE = 0xFF
+TIMEOUT_S = 30.0
+RELEASE_TIMEOUT_S = 4 * TIMEOUT_S
+"""Timeout for commands that read a whole release, which is slow while other tests run."""
+TERMINAL_STATES = frozenset(range(JobState.COMPLETE, JobState.OOM + 1))
+BASE_STATE_MASK = 0xFF
 
 
-class Refused(Exception):
-    """The controller answered with an error number instead."""
+class RpcRejectedError(Exception):
+    """The controller responded with a Slurm error number."""
 
     def __init__(self, code: int) -> None:
         super().__init__(f"error {code}")
         self.code = code
 
 
-class Client:
-    """Asks a controller on behalf of a user."""
+class RpcClient:
+    """A client that sends Slurm RPCs to a controller as one user."""
 
     def __init__(self, address: tuple[str, int], signer: Signer, version: int = Version.V24_11) -> None:
         self.address = address
         self.signer = signer
         self.version = version
 
-    def ask(self, msg_type: int, record: Record | None = None, timeout_s: float = PATIENCE_S) -> Any:
-        """The body of the answer. Raises rpc.Unreachable, Refused for an error number."""
-        answer = rpc.call(self.address, msg_type, record, version=self.version, signer=self.signer, timeout_s=timeout_s)
-        if isinstance(answer.body, ReturnCode) and answer.body.return_code:
-            raise Refused(answer.body.return_code)
-        return answer.body
+    def request(self, msg_type: int, record: Record | None = None, timeout_s: float = TIMEOUT_S) -> Any:
+        """Send an RPC and return the response body.
 
-    def ping(self, timeout_s: float = PATIENCE_S) -> None:
-        """Have the controller answer."""
-        self.ask(MessageType.REQUEST_PING, timeout_s=timeout_s)
+        Raises `Unreachable` if there is no response, and `RpcRejectedError` if the response is an error number.
+        """
+        response = rpc.call(
+            self.address, msg_type, record, version=self.version, signer=self.signer, timeout_s=timeout_s
+        )
+        if isinstance(response.body, ReturnCode) and response.body.return_code:
+            raise RpcRejectedError(response.body.return_code)
+        return response.body
 
-    def submit(self, script: str, timeout_s: float = PATIENCE_S, **fields: Any) -> int:
-        """Submit a shell script; returns the id once the job is acknowledged."""
-        body = self.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, description(script, **fields), timeout_s)
+    def ping(self, timeout_s: float = TIMEOUT_S) -> None:
+        """Send REQUEST_PING and wait for the response."""
+        self.request(MessageType.REQUEST_PING, timeout_s=timeout_s)
+
+    def submit(self, script: str, timeout_s: float = TIMEOUT_S, **fields: Any) -> int:
+        """Submit a shell script and return the acknowledged job ID."""
+        body = self.request(MessageType.REQUEST_SUBMIT_BATCH_JOB, make_job_description(script, **fields), timeout_s)
         assert isinstance(body, SubmitResponse), body
         return body.job_id
 
     def jobs(self) -> dict[int, JobInfo]:
-        """All jobs that the controller knows, by id."""
-        body = self.ask(MessageType.REQUEST_JOB_INFO, JobInfoRequest())
+        """Return all jobs known to the controller, by ID."""
+        body = self.request(MessageType.REQUEST_JOB_INFO, JobInfoRequest())
         return {job.job_id: job for job in body.jobs}
 
 
-def description(script: str, **fields: Any) -> JobDescription:
-    """A job of one task that runs `script` in the shell and keeps no output."""
-    given: dict[str, Any] = {
+def make_job_description(script: str, **fields: Any) -> JobDescription:
+    """Build a single-task job that runs `script` in the shell and discards its output."""
+    defaults: dict[str, Any] = {
         "name": "fault",
         "script": "#!/bin/sh\n" + script + "\n",
         "environment": ["PATH=/usr/local/bin:/usr/bin:/bin"],
@@ -93,22 +98,22 @@ def description(script: str, **fields: Any) -> JobDescription:
         "min_nodes": 1,
         "time_limit": 10,
     }
-    return JobDescription(**(given | fields))
+    return JobDescription(**(defaults | fields))
 
 
 class Daemons:
-    """One cluster of one machine; `with Daemons() as cluster` starts and, whatever happened, ends it."""
+    """A single-host cluster of real processes. As a context manager, it starts and always cleans up."""
 
-    def __init__(self, place: Path | None = None, wrap: tuple[str, ...] = (), **settings: Any) -> None:
-        self.place = place or Path(tempfile.mkdtemp(prefix="flurm-faults-"))
-        self.state_dir = self.place / "state"
-        self.spool = self.place / "spool"
-        self.config = self.place / "flurm.toml"
-        self.log = self.place / "controller.log"
+    def __init__(self, directory: Path | None = None, command_prefix: tuple[str, ...] = (), **settings: Any) -> None:
+        self.directory = directory or Path(tempfile.mkdtemp(prefix="flurm-faults-"))
+        self.state_dir = self.directory / "state"
+        self.spool = self.directory / "spool"
+        self.config = self.directory / "flurm.toml"
+        self.log = self.directory / "controller.log"
         self.controller: subprocess.Popen[bytes] | None = None
-        self.wrap = wrap
+        self.command_prefix = command_prefix
         secret = secrets.token_bytes(64)
-        key = self.place / "munge.key"
+        key = self.directory / "munge.key"
         key.write_bytes(secret)
         key.chmod(0o600)
         ports = free_ports(4)
@@ -116,8 +121,8 @@ class Daemons:
         self.node_port = ports[1]
         self.http_port = ports[2]
         self.signer = Signer(MungeKey(secret), os.getuid(), os.getgid())
-        self.client = Client(self.address, self.signer)
-        lines = {
+        self.client = RpcClient(self.address, self.signer)
+        options = {
             "cluster_name": "faults",
             "slurmctld_host": "127.0.0.1",
             "slurmctld_port": ports[0],
@@ -125,12 +130,12 @@ class Daemons:
             "http_port": ports[2],
             "raft_port": ports[3],
             "state_dir": str(self.state_dir),
-            "log_dir": str(self.place / "log"),
+            "log_dir": str(self.directory / "log"),
             "spool_dir": str(self.spool),
             "munge_key": str(key),
             **settings,
         }
-        text = "".join(f"{key} = {json.dumps(value)}\n" for key, value in lines.items())
+        text = "".join(f"{key} = {json.dumps(value)}\n" for key, value in options.items())
         self.config.write_text(f"[flurm]\n{text}\n[flurm.slurmd]\ncpus = 20\nmemory = 2000\n")
 
     def __enter__(self) -> Daemons:
@@ -144,38 +149,38 @@ class Daemons:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def run(self, *words: str, timeout_s: float | None = None) -> subprocess.CompletedProcess[str]:
-        """Run a `flurm` command to its end."""
-        timeout_s = timeout_s or (RELEASE_S if words[:1] in (("upgrade",), ("release",)) else PATIENCE_S)
-        command = [sys.executable, "-m", "flurm.cli.main", *words]
+    def run(self, *args: str, timeout_s: float | None = None) -> subprocess.CompletedProcess[str]:
+        """Run a `flurm` command to completion."""
+        timeout_s = timeout_s or (RELEASE_TIMEOUT_S if args[:1] in (("upgrade",), ("release",)) else TIMEOUT_S)
+        command = [sys.executable, "-m", "flurm.cli.main", *args]
         environment = {**os.environ, "FLURM_CONF": str(self.config)}
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=timeout_s, check=False)
 
     def start(self) -> None:
-        """Start the controller (and with it the node daemon) and wait until it answers."""
+        """Start the controller, which starts the node daemon, and wait until it responds."""
         with self.log.open("ab") as log:
             program = [sys.executable, "-m", "flurm.cli.main", "foreground", "--config", str(self.config)]
-            command = [*self.wrap, *program]
+            command = [*self.command_prefix, *program]
             self.controller = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.await_that("the controller answers", self._answers)
+        self.wait_until("the controller answers", self._is_responding)
 
-    def _answers(self) -> bool:
+    def _is_responding(self) -> bool:
         assert self.controller is not None
         assert self.controller.poll() is None, f"the controller ended:\n{self.log.read_text()[-4000:]}"
         try:
             self.client.ping(2.0)
-        except (rpc.Unreachable, Refused):
+        except (rpc.UnreachableError, RpcRejectedError):
             return False
         return True
 
     def kill_controller(self) -> None:
-        """kill -9."""
+        """Kill the controller with SIGKILL and wait for it to exit."""
         assert self.controller is not None
         self.controller.kill()
         self.controller.wait()
 
     def node_pid(self) -> int | None:
-        """The process number of the node daemon, None while there is none."""
+        """Return the node daemon's PID, or None if it is not running."""
         try:
             pid = int((self.spool / "slurmd" / "flurmd.pid").read_text())
             return pid if is_running(pid) else None
@@ -183,56 +188,56 @@ class Daemons:
             return None
 
     def kill_node(self) -> int:
-        """kill -9 of the node daemon; returns its process number."""
+        """Kill the node daemon with SIGKILL and return its PID."""
         pid = self.node_pid()
         assert pid is not None, f"there is no node daemon\n{self.tail()}"
         os.kill(pid, signal.SIGKILL)
-        self.await_that("the node daemon is gone", lambda: not is_running(pid))
+        self.wait_until("the node daemon is gone", lambda: not is_running(pid))
         return pid
 
-    def await_node(self) -> None:
+    def wait_for_node(self) -> None:
         """Wait until the node daemon has registered."""
-        self.await_that("a node is up", lambda: self.ask_http("/health").get("nodes", {}).get("up") == 1)
+        self.wait_until("a node is up", lambda: self.fetch_json("/health").get("nodes", {}).get("up") == 1)
 
-    def await_that(self, what: str, holds: Callable[[], Any], patience_s: float = PATIENCE_S) -> Any:
-        """Wait until `holds` gives something true, and return it."""
-        deadline_s = time.monotonic() + patience_s
-        while not (result := holds()):
+    def wait_until(self, label: str, condition: Callable[[], Any], timeout_s: float = TIMEOUT_S) -> Any:
+        """Poll `condition` until it returns a truthy value, and return that value."""
+        deadline_s = time.monotonic() + timeout_s
+        while not (result := condition()):
             if time.monotonic() > deadline_s:
-                raise AssertionError(f"waited {patience_s:g} s for: {what}\n{self.tail()}")
+                raise AssertionError(f"waited {timeout_s:g} s for: {label}\n{self.tail()}")
             time.sleep(0.02)
         return result
 
-    def await_end(self, job_ids: set[int], patience_s: float = PATIENCE_S) -> dict[int, JobInfo]:
-        """Wait until all these jobs have ended; returns the jobs by id."""
+    def wait_for_jobs(self, job_ids: set[int], timeout_s: float = TIMEOUT_S) -> dict[int, JobInfo]:
+        """Wait until the given jobs have ended, and return all jobs by ID."""
 
-        def all_ended() -> dict[int, JobInfo] | None:
-            with contextlib.suppress(rpc.Unreachable, Refused):
+        def jobs_if_all_ended() -> dict[int, JobInfo] | None:
+            with contextlib.suppress(rpc.UnreachableError, RpcRejectedError):
                 jobs = self.client.jobs()
                 missing = job_ids - jobs.keys()
                 assert not missing, f"lost: {sorted(missing)}"
-                if all((jobs[job_id].job_state & BASE_STATE) in ENDED for job_id in job_ids):
+                if all((jobs[job_id].job_state & BASE_STATE_MASK) in TERMINAL_STATES for job_id in job_ids):
                     return jobs
             return None
 
-        return self.await_that("all jobs have ended", all_ended, patience_s)
+        return self.wait_until("all jobs have ended", jobs_if_all_ended, timeout_s)
 
-    def ask_http(self, path: str, method: str = "GET") -> Any:
-        """JSON from the HTTP application; on the control socket where it is `/control/...`."""
+    def fetch_json(self, path: str, method: str = "GET") -> Any:
+        """Send an HTTP request with `fetch` and decode the response as JSON."""
         return json.loads(self.fetch(path, method))
 
     def evaluate(self, expression: str, timeout_s: float = 10.0) -> Any:
-        """What an expression gives in the running controller, which stops it after `timeout_s`."""
-        asked = json.dumps({"source": expression, "json": True, "timeout_s": timeout_s})
-        answer = json.loads(self.fetch("/control/eval", "POST", asked, timeout_s + PATIENCE_S))
-        assert answer["error"] is None, answer["error"]
-        return answer["value"]
+        """Evaluate an expression in the running controller, which aborts it after `timeout_s`."""
+        request = json.dumps({"source": expression, "json": True, "timeout_s": timeout_s})
+        response = json.loads(self.fetch("/control/eval", "POST", request, timeout_s + TIMEOUT_S))
+        assert response["error"] is None, response["error"]
+        return response["value"]
 
-    def fetch(self, path: str, method: str = "GET", body: str | None = None, timeout_s: float = PATIENCE_S) -> str:
-        """The text that the HTTP application answers with."""
+    def fetch(self, path: str, method: str = "GET", body: str | None = None, timeout_s: float = TIMEOUT_S) -> str:
+        """Send an HTTP request and return the body. Paths under `/control/` use the control socket."""
         connection: http.client.HTTPConnection
         if path.startswith("/control/"):
-            connection = Control(self.state_dir / "flurm.sock", timeout_s)
+            connection = ControlConnection(self.state_dir / "flurm.sock", timeout_s)
         else:
             connection = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=5)
         with contextlib.closing(connection):
@@ -240,19 +245,19 @@ class Daemons:
             return connection.getresponse().read().decode()
 
     def metric(self, name: str, **labels: str) -> float:
-        """A figure of /metrics; 0 where it has not been counted yet."""
-        shown = ",".join(f'{key}="{value}"' for key, value in labels.items())
-        prefix = f"{name}{{{shown}}} " if shown else f"{name} "
+        """Return a value from /metrics, or 0 if the series does not exist yet."""
+        label_text = ",".join(f'{key}="{value}"' for key, value in labels.items())
+        prefix = f"{name}{{{label_text}}} " if label_text else f"{name} "
         lines = self.fetch("/metrics").splitlines()
         return next((float(line.removeprefix(prefix)) for line in lines if line.startswith(prefix)), 0.0)
 
     def tail(self, size: int = 6000) -> str:
-        """The end of the logs, for the message of a failure."""
-        logs = [self.log, self.place / "log" / "flurmd.log"]
+        """Return the end of the daemons' logs, for use in failure messages."""
+        logs = [self.log, self.directory / "log" / "flurmd.log"]
         return "\n".join(f"--- {path.name}\n{path.read_text()[-size:]}" for path in logs if path.exists())
 
     def close(self) -> None:
-        """End both daemons and the jobs that are left, and remove the directory."""
+        """Stop both daemons and any remaining jobs, and remove the directory."""
         if self.controller is not None and self.controller.poll() is None:
             self.controller.terminate()
             with contextlib.suppress(subprocess.TimeoutExpired):
@@ -263,26 +268,26 @@ class Daemons:
         if node is not None:
             os.kill(node, signal.SIGTERM)
             with contextlib.suppress(AssertionError):
-                self.await_that("the node daemon ends", lambda: not is_running(node), 10)
-        for pid in self._left():
+                self.wait_until("the node daemon ends", lambda: not is_running(node), 10)
+        for pid in self._find_leftover_pids():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        shutil.rmtree(self.place, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
-    def _left(self) -> list[int]:
-        """Processes of jobs of this cluster: their command lines name its directory."""
-        found = []
+    def _find_leftover_pids(self) -> list[int]:
+        """Return the PIDs of job processes, recognised by the cluster's directory in their command lines."""
+        pids = []
         for entry in Path("/proc").iterdir():
             with contextlib.suppress(OSError):
-                if entry.name.isdigit() and str(self.place).encode() in (entry / "cmdline").read_bytes():
-                    found.append(int(entry.name))
-        return found
+                if entry.name.isdigit() and str(self.directory).encode() in (entry / "cmdline").read_bytes():
+                    pids.append(int(entry.name))
+        return pids
 
 
-class Control(http.client.HTTPConnection):
-    """HTTP over the control socket."""
+class ControlConnection(http.client.HTTPConnection):
+    """An HTTP connection over the controller's Unix control socket."""
 
-    def __init__(self, path: Path, timeout_s: float = PATIENCE_S) -> None:
+    def __init__(self, path: Path, timeout_s: float = TIMEOUT_S) -> None:
         super().__init__("localhost", timeout=timeout_s)
         self._path = path
 
@@ -293,7 +298,7 @@ class Control(http.client.HTTPConnection):
 
 
 def is_running(pid: int) -> bool:
-    """Whether there is such a process that is not a zombie."""
+    """Return whether the process exists and is not a zombie."""
     try:
         return b") Z " not in Path(f"/proc/{pid}/stat").read_bytes()
     except OSError:

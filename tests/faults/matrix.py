@@ -1,9 +1,10 @@
-"""Which actors may send messages to each other. See docs/decisions/005-actor-communication.md.
+"""The messages allowed between actors. See docs/decisions/005-actor-communication.md.
 
-The matrix has five components. Two of them stand for several processes:
-Protocol for the acceptor pool with its connection handlers, decoder and encoder; State for the state manager and the
-consensus under it, by which state is written. "sync" is a request that is answered; nobody waits for the answer in a
-mailbox, so on the wire between actors it is a call, or a cast that carries whom to answer. "async" is never a call.
+The matrix has five components, two of which cover several processes. Protocol is the acceptor pool with its connection
+handlers, decoder and encoder. State is the state manager and the consensus process through which it writes.
+
+"sync" means a request with a reply. No actor blocks its mailbox to wait for the reply, so the message is either a call
+or a cast that carries a reply address. "async" is never a call.
 """
 
 from __future__ import annotations
@@ -40,15 +41,15 @@ MATRIX = {
     (STATE, NODES): SYNC,
     (STATE, SCHEDULER): SYNC,
 }
-"""The matrix itself, sender first. Pairs that may not communicate are absent."""
+"""The allowed message kinds by (sender, receiver). Pairs that may not communicate are absent."""
 
-BESIDE = {
-    # The engine asks for the order of the queue;
-    # requests about partitions go to their manager, which writes state as the other managers do.
+EXTRA_ACTOR_PAIRS = {
+    # Partition requests go to the partition manager, which writes state like the other managers. The engine requests
+    # the queue order from the queue manager.
     (PROTOCOL, "flurm_partition_manager"): SYNC,
     ("flurm_partition_manager", STATE): SYNC,
     (SCHEDULER, "flurm_queue_manager"): SYNC,
-    # The engine asks a scheduler plugin for a plan, and starts those that are not there.
+    # The engine requests a plan from a scheduler plugin, and starts plugins that are not running.
     (SCHEDULER, "flurm_sched_fifo"): SYNC,
     (SCHEDULER, "flurm_sched_backfill"): SYNC,
     (SCHEDULER, "flurm_sched_fairshare"): SYNC,
@@ -58,10 +59,10 @@ BESIDE = {
     (SCHEDULER, "flurm_tracer"): ASYNC,
     (NODES, "flurm_tracer"): ASYNC,
 }
-"""What the tree documents and the matrix has no row for."""
+"""Pairs of actors that are in the documented supervision tree but have no row in the matrix."""
 
-OUTSIDE = {
-    # Threads that are no processes: timers, the log writer, the node agents, the HTTP server, the application.
+NON_ACTOR_PAIRS = {
+    # Threads that are not actors: timers, the log writer, the node agents, the HTTP server and the application.
     ("timer or thread", STATE): ASYNC,
     ("timer or thread", JOBS): SYNC,
     ("timer or thread", NODES): ASYNC,
@@ -73,16 +74,16 @@ OUTSIDE = {
 }
 
 
-def component(process: str) -> str:
-    """The component that a process, by the name that `System.tap` gives it, belongs to."""
+def component_of(process: str) -> str:
+    """Return the matrix component of a process, given its name as reported by `System.tap`."""
     if not process:
         return "timer or thread"
     if process.startswith("<"):
-        process = "connection handler"  # the only processes without names
+        process = "connection handler"  # the only unnamed processes
     return COMPONENT.get(process, process)
 
 
 def is_allowed(sender: str, receiver: str, kind: str) -> bool:
-    """Whether a message of this kind may go from one process to another."""
-    pair = component(sender), component(receiver)
-    return pair[0] == pair[1] or kind in {**MATRIX, **BESIDE, **OUTSIDE}.get(pair, ())
+    """Return whether the sender may send this kind of message to the receiver."""
+    pair = component_of(sender), component_of(receiver)
+    return pair[0] == pair[1] or kind in {**MATRIX, **EXTRA_ACTOR_PAIRS, **NON_ACTOR_PAIRS}.get(pair, ())

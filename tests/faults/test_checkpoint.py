@@ -1,33 +1,33 @@
-"""A controller whose log is damaged, and whose administrator never took a backup, with real processes."""
+"""Recovery from a corrupt log using only the automatic checkpoint, with real processes."""
 
 from __future__ import annotations
 
 from flurm.storage import backup
 from tests.faults.daemons import Daemons
-from tests.faults.test_storage import last_segment, written
+from tests.faults.test_storage import last_segment, used_bytes
 from tests.thorough import thorough_only
 
 
 @thorough_only
-def test_a_cluster_without_a_backup_goes_on_from_its_checkpoint_when_its_log_is_damaged():
+def test_checkpoint_restores_cluster_with_corrupt_log():
     with Daemons(checkpoint_interval=100, controller_name="ctl1") as cluster:
         file = cluster.state_dir / "checkpoint" / "ctl1.tar.gz"
         jobs = {cluster.client.submit("true", priority=0) for _ in range(3)}
-        cluster.await_that("it holds the jobs", lambda: file.exists() and backup.check(file).jobs == 3)
+        cluster.wait_until("it holds the jobs", lambda: file.exists() and backup.check(file).jobs == 3)
         cluster.kill_controller()
         segment = last_segment(cluster)
         with segment.open("r+b") as log:
-            log.seek(written(segment) // 2)
+            log.seek(used_bytes(segment) // 2)
             log.write(b"damage")
         restored = cluster.run("backup", "restore", "--force", str(file))
         assert restored.returncode == 0, restored.stderr
         file.unlink()
-        file.mkdir()  # so that no other can take its place
+        file.mkdir()  # makes later checkpoints fail
         cluster.start()
         assert cluster.client.jobs().keys() == jobs
 
-        told = cluster.await_that("it is told", lambda: cluster.ask_http("/health").get("checkpoint_failure"))
-        assert str(cluster.state_dir) not in told, "strangers are not told where"
+        failure = cluster.wait_until("it is told", lambda: cluster.fetch_json("/health").get("checkpoint_failure"))
+        assert str(cluster.state_dir) not in failure, "strangers are not told where"
         assert "checkpoints fail" in cluster.run("status").stdout
         assert cluster.metric("flurm_storage_checkpoint_failing") == 1
         jobs.add(cluster.client.submit("true", priority=0))

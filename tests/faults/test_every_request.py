@@ -1,6 +1,7 @@
-"""Every request that a controller knows, sent by a stranger and by an ordinary user: nothing of others changes.
+"""No RPC lets an unauthenticated client or an ordinary user change state that belongs to others.
 
-The list is the code's own (`flurm.bridge.requests.TABLE`), so a new request is among them as soon as it is served.
+The RPCs come from the controller's dispatch table (`flurm.bridge.requests.TABLE`), so new ones are covered
+automatically.
 """
 
 import secrets
@@ -15,11 +16,11 @@ from protocol.constants import MESSAGE_BOUNDS
 from protocol.errno import Errno
 from protocol.schema import Record, string
 from protocol.versions import Version
-from tests.faults.daemons import Client, Daemons, Refused
+from tests.faults.daemons import Daemons, RpcClient, RpcRejectedError
 
 USER = 65534
 REQUESTS = tuple(sorted(TABLE))
-OTHERS = """[
+PROTECTED_STATE_EXPR = """[
     [repr((job.id, job.spec, job.state, job.priority, job.hold, job.allocation, job.dependencies, job.restarts))
         for job in cluster().jobs.values() if job.spec.user_id == 0],
     sorted(repr(node) for node in cluster().nodes.values()),
@@ -31,57 +32,59 @@ OTHERS = """[
 @pytest.fixture(scope="module")
 def cluster():
     with Daemons() as cluster:
-        cluster.await_node()
+        cluster.wait_for_node()
         yield cluster
 
 
-def filled(kind, names):
-    """A record that means somebody else's job, a node or a partition wherever it can."""
-    record = kind()
-    texts = {field.name for field in kind.WIRE if getattr(field, "type", None) is string}
+def make_targeted_record(record_type, names):
+    """Build a record that refers to the job, node or partition in `names` in every field that can."""
+    record = record_type()
+    string_fields = {field.name for field in record_type.WIRE if getattr(field, "type", None) is string}
     for name in record.__struct_fields__:
         value = getattr(record, name)
         if isinstance(value, Record):
-            setattr(record, name, filled(type(value), names))
-        elif name.endswith("job_id") and name not in texts:
+            setattr(record, name, make_targeted_record(type(value), names))
+        elif name.endswith("job_id") and name not in string_fields:
             setattr(record, name, int(names["job"]))
-        elif name in texts:
+        elif name in string_fields:
             setattr(
-                record, name, next((names[word] for word in ("job", "node", "part") if word in name), names["else"])
+                record,
+                name,
+                next((names[keyword] for keyword in ("job", "node", "part") if keyword in name), names["else"]),
             )
     return record
 
 
-def ask(cluster, key, msg_type, names):
-    """The answer's code, or its body; None where the connection was closed without one."""
+def send_request(cluster, key, msg_type, names):
+    """Send an RPC and return its error number or response body, or None if the connection is closed."""
     oldest, newest = MESSAGE_BOUNDS.get(msg_type, (Version.V24_11, Version.V24_11))
-    version, kind = min(max(Version.V24_11, oldest), newest), body_class(msg_type)
-    record = None if kind is None else filled(kind, names)
+    version, record_type = min(max(Version.V24_11, oldest), newest), body_class(msg_type)
+    record = None if record_type is None else make_targeted_record(record_type, names)
     try:
-        return Client(cluster.address, Signer(key, USER, USER), version).ask(msg_type, record)
-    except Refused as refused:
-        return refused.code
-    except rpc.Unreachable:
+        return RpcClient(cluster.address, Signer(key, USER, USER), version).request(msg_type, record)
+    except RpcRejectedError as error:
+        return error.code
+    except rpc.UnreachableError:
         return None
 
 
-def test_a_stranger_gets_nothing_and_changes_nothing(cluster):
+def test_unauthenticated_client_can_read_and_change_nothing(cluster):
     names = {"job": str(cluster.client.submit("true", priority=0)), "node": "n1", "part": "debug", "else": "name"}
-    before, key = cluster.evaluate(OTHERS), MungeKey(secrets.token_bytes(64))
-    answers = {ask(cluster, key, each, names) for each in REQUESTS}
-    assert answers <= {Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, None}
-    assert cluster.evaluate(OTHERS) == before
+    before, key = cluster.evaluate(PROTECTED_STATE_EXPR), MungeKey(secrets.token_bytes(64))
+    responses = {send_request(cluster, key, msg_type, names) for msg_type in REQUESTS}
+    assert responses <= {Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, None}
+    assert cluster.evaluate(PROTECTED_STATE_EXPR) == before
 
 
-@pytest.mark.parametrize("other", ["name", "1", "ALL", "debug"])
-def test_a_user_changes_nothing_of_others(cluster, other):
+@pytest.mark.parametrize("filler", ["name", "1", "ALL", "debug"])
+def test_user_cannot_change_state_owned_by_others(cluster, filler):
     waiting, running = cluster.client.submit("true", priority=0), cluster.client.submit("sleep 60")
-    cluster.await_that("it runs", lambda: cluster.client.jobs()[running].job_state == 1)
+    cluster.wait_until("it runs", lambda: cluster.client.jobs()[running].job_state == 1)
     node = next(iter(cluster.evaluate("list(cluster().nodes)")))
-    before = cluster.evaluate(OTHERS)
+    before = cluster.evaluate(PROTECTED_STATE_EXPR)
     for job in (waiting, running):
-        names = {"job": str(job), "node": node, "part": "debug", "else": other}
-        for each in REQUESTS:
-            ask(cluster, cluster.signer.key, each, names)
-    assert cluster.evaluate(OTHERS) == before
+        names = {"job": str(job), "node": node, "part": "debug", "else": filler}
+        for msg_type in REQUESTS:
+            send_request(cluster, cluster.signer.key, msg_type, names)
+    assert cluster.evaluate(PROTECTED_STATE_EXPR) == before
     cluster.client.ping()

@@ -1,4 +1,4 @@
-"""Every process of the tree dies in turn, one per second, while clients submit."""
+"""Kill each process of the supervision tree in turn, one per second, while clients submit."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ import pytest
 
 from tests.faults import tree
 from tests.faults.daemons import Daemons
-from tests.faults.load import Load
+from tests.faults.load import SubmitLoad
 from tests.thorough import THOROUGH, thorough_only
 
 HANDLERS = 8
-EVERY_S = 1.0
-RECOVERY_S = 10.0
+KILL_INTERVAL_S = 1.0
+RECOVERY_TIMEOUT_S = 10.0
 
-# Within the documented intensity of 10 restarts in 60 s: six in flurm_core_sup, four in the root are the most.
+# This stays within the documented intensity of 10 restarts in 60 s: at most six in flurm_core_sup and four in the root.
 VICTIMS = (*tree.WORKERS, *(name for name in reversed(tree.SUPERVISORS) if name != tree.ROOT))
 
 
-class Tree:
-    """The tree of a running controller, as `flurm tree` shows it."""
+class TreeSnapshot:
+    """The supervision tree of a running controller, as shown by `flurm tree`."""
 
     def __init__(self, roots: list[dict[str, Any]]) -> None:
         self.rows: dict[str, dict[str, Any]] = {}
@@ -42,95 +42,99 @@ class Tree:
 
     @property
     def pids(self) -> dict[str, str]:
-        """Which process has which name now."""
+        """The PID of each named process."""
         return {name: row["pid"] for name, row in self.rows.items()}
 
-    def is_whole(self) -> bool:
-        """Whether every documented process runs and the pool is filled."""
-        wanted = {tree.ROOT, *tree.PARENT}
+    def is_complete(self) -> bool:
+        """Return whether every documented process is running and the handler pool is full."""
+        expected = {tree.ROOT, *tree.PARENT}
         running = {name for name, row in self.rows.items() if row["status"] == "running"}
-        return wanted <= running and len(self.handlers) >= HANDLERS and all(row["pid"] for row in self.handlers)
+        return expected <= running and len(self.handlers) >= HANDLERS and all(row["pid"] for row in self.handlers)
 
 
-class Killer:
-    """Kills processes of a controller and waits for the supervisors."""
+class ActorKiller:
+    """A helper that kills a controller's actors and waits for their supervisors to restart them."""
 
-    def __init__(self, cluster: Daemons, how: str) -> None:
+    def __init__(self, cluster: Daemons, mode: str) -> None:
         self.cluster = cluster
-        self.how = how
+        self.mode = mode
         self._next_s = time.monotonic()
 
     def kill(self, name: str) -> set[str]:
-        """End a process when its second has come; returns the names that belong to other processes afterwards."""
-        self._next_s += EVERY_S
-        before = self.await_whole()
-        time.sleep(max(self._next_s - time.monotonic(), 0))  # one per second: the pace is the test
-        assert self.cluster.ask_http(f"/control/kill/{name}?how={self.how}", "POST")["killed"] == name
-        self.cluster.await_that(f"{name} is restarted", lambda: self._is_new(name, before), RECOVERY_S)
-        after = self.await_whole()
+        """Kill a process at the next one-second tick and return the names of all replaced processes."""
+        self._next_s += KILL_INTERVAL_S
+        before = self.wait_for_complete_tree()
+        time.sleep(max(self._next_s - time.monotonic(), 0))  # the kill rate is part of the test
+        assert self.cluster.fetch_json(f"/control/kill/{name}?how={self.mode}", "POST")["killed"] == name
+        self.cluster.wait_until(f"{name} is restarted", lambda: self._is_replaced(name, before), RECOVERY_TIMEOUT_S)
+        after = self.wait_for_complete_tree()
         return {name for name, pid in after.pids.items() if before.pids.get(name) != pid}
 
-    def kill_a_handler(self) -> set[str]:
-        """End a connection handler, which has no name; returns as `kill`."""
-        before = self.await_whole()
+    def kill_handler(self) -> set[str]:
+        """Kill an unnamed connection handler and return the names of all replaced processes."""
+        before = self.wait_for_complete_tree()
         victim = before.handlers[0]["pid"]
-        self.cluster.ask_http(f"/control/kill/{victim}?how={self.how}", "POST")
-        self.cluster.await_that("the handler is replaced", lambda: victim not in _pids(self.await_whole()), RECOVERY_S)
-        after = self.await_whole()
+        self.cluster.fetch_json(f"/control/kill/{victim}?how={self.mode}", "POST")
+        self.cluster.wait_until(
+            "the handler is replaced",
+            lambda: victim not in _handler_pids(self.wait_for_complete_tree()),
+            RECOVERY_TIMEOUT_S,
+        )
+        after = self.wait_for_complete_tree()
         return {name for name, pid in after.pids.items() if before.pids.get(name) != pid}
 
-    def await_whole(self) -> Tree:
-        """The tree, once everything in it runs."""
-        return self.cluster.await_that("the tree is whole", self._whole, RECOVERY_S)
+    def wait_for_complete_tree(self) -> TreeSnapshot:
+        """Wait until every process is running, and return the tree."""
+        return self.cluster.wait_until("the tree is whole", self._fetch_if_complete, RECOVERY_TIMEOUT_S)
 
-    def _whole(self) -> Tree | None:
-        seen = self._look()
-        return seen if seen is not None and seen.is_whole() else None
+    def _fetch_if_complete(self) -> TreeSnapshot | None:
+        snapshot = self._fetch_tree()
+        return snapshot if snapshot is not None and snapshot.is_complete() else None
 
-    def _is_new(self, name: str, before: Tree) -> bool:
-        seen = self._look()
-        return seen is not None and seen.pids.get(name) not in (None, before.pids[name])
+    def _is_replaced(self, name: str, before: TreeSnapshot) -> bool:
+        snapshot = self._fetch_tree()
+        return snapshot is not None and snapshot.pids.get(name) not in (None, before.pids[name])
 
-    def _look(self) -> Tree | None:
+    def _fetch_tree(self) -> TreeSnapshot | None:
         try:
-            return Tree(self.cluster.ask_http("/api/tree"))
+            return TreeSnapshot(self.cluster.fetch_json("/api/tree"))
         except (OSError, http.client.HTTPException):  # the exporter itself is being restarted
             return None
 
 
-EVERY = 1 if THOROUGH else 4
-"""The everyday run kills every fourth."""
+VICTIM_STRIDE = 1 if THOROUGH else 4
+"""The default test run kills only every fourth process."""
 
 
-@pytest.mark.parametrize("how", ["kill", pytest.param("crash", marks=thorough_only)])
-def test_every_actor_dies_in_turn_and_no_acknowledged_job_is_lost_or_run_twice(how):
+@pytest.mark.parametrize("mode", ["kill", pytest.param("crash", marks=thorough_only)])
+def test_killing_each_actor_loses_and_repeats_no_job(mode):
     with Daemons() as cluster:
-        cluster.await_node()
-        load, killer, restarts = Load(cluster), Killer(cluster, how), tree.Restarts()
+        cluster.wait_for_node()
+        load, killer, restarts = SubmitLoad(cluster), ActorKiller(cluster, mode), tree.RestartCounts()
         load.start()
         try:
-            assert killer.kill_a_handler() == set()
-            for victim in [*VICTIMS][::EVERY]:
-                assert killer.kill(victim) == tree.restarted(victim), f"after the death of {victim}"
-                restarts.killed(victim)
-            shown = Tree(json.loads(cluster.run("tree", "--json").stdout))
+            assert killer.kill_handler() == set()
+            for victim in [*VICTIMS][::VICTIM_STRIDE]:
+                assert killer.kill(victim) == tree.expected_restarts(victim), f"after the death of {victim}"
+                restarts.record_kill(victim)
+            snapshot = TreeSnapshot(json.loads(cluster.run("tree", "--json").stdout))
             text = cluster.run("tree").stdout
         finally:
             load.stop()
-        assert {name: row["restarts"] for name, row in shown.rows.items()} == restarts.count
-        assert shown_restarts(text) == restarts.count
-        assert len(load.acknowledged) > 100 // EVERY
+        assert {name: row["restarts"] for name, row in snapshot.rows.items()} == restarts.count
+        assert parse_restart_counts(text) == restarts.count
+        assert len(load.acknowledged) > 100 // VICTIM_STRIDE
         load.check()
-        assert cluster.ask_http("/health")["status"] == "healthy"
+        assert cluster.fetch_json("/health")["status"] == "healthy"
 
 
 @thorough_only
-@pytest.mark.parametrize("how", ["kill", "crash"])
-def test_a_handler_that_dies_takes_nothing_along(how):
+@pytest.mark.parametrize("mode", ["kill", "crash"])
+def test_connection_handler_crash_restarts_nothing_else(mode):
     with Daemons() as cluster:
-        killer = Killer(cluster, how)
-        assert killer.kill_a_handler() == set()
-        assert sorted(row["restarts"] for row in killer.await_whole().handlers) == [0] * (HANDLERS - 1) + [1]
+        killer = ActorKiller(cluster, mode)
+        assert killer.kill_handler() == set()
+        assert sorted(row["restarts"] for row in killer.wait_for_complete_tree().handlers) == [0] * (HANDLERS - 1) + [1]
         cluster.client.ping()
 
 
@@ -138,44 +142,48 @@ def test_a_handler_that_dies_takes_nothing_along(how):
 @pytest.mark.parametrize(
     "victim", ["flurm_protocol_decoder", "flurm_queue_manager", "flurm_scheduler_engine", "flurm_tracer"]
 )
-def test_a_process_that_dies_too_often_takes_its_supervisor_along_and_the_root_starts_it_anew(victim):
-    """Ten restarts in 60 s are allowed, the eleventh death is one too many."""
+def test_exceeding_restart_intensity_restarts_supervisor(victim):
+    """Ten restarts in 60 s are allowed; the eleventh exceeds the intensity."""
     with Daemons() as cluster:
-        killer = Killer(cluster, "kill")
-        before = killer.await_whole()
+        killer = ActorKiller(cluster, "kill")
+        before = killer.wait_for_complete_tree()
         for _ in range(11):
-            pid = killer.await_whole().pids[victim]
-            cluster.ask_http(f"/control/kill/{victim}", "POST")
-            cluster.await_that(
-                f"{victim} is replaced", lambda pid=pid: killer.await_whole().pids[victim] != pid, RECOVERY_S
+            pid = killer.wait_for_complete_tree().pids[victim]
+            cluster.fetch_json(f"/control/kill/{victim}", "POST")
+            cluster.wait_until(
+                f"{victim} is replaced",
+                lambda pid=pid: killer.wait_for_complete_tree().pids[victim] != pid,
+                RECOVERY_TIMEOUT_S,
             )
-        after = killer.await_whole()
+        after = killer.wait_for_complete_tree()
         supervisor = tree.PARENT[victim]
-        assert {name for name, pid in after.pids.items() if before.pids[name] != pid} == set(tree.below(supervisor))
+        assert {name for name, pid in after.pids.items() if before.pids[name] != pid} == set(
+            tree.walk_subtree(supervisor)
+        )
         assert after.rows[supervisor]["restarts"] == 1
         assert after.rows[victim]["restarts"] == 0
         assert cluster.client.submit("true", priority=0)
 
 
 @thorough_only
-def test_a_controller_whose_root_dies_ends_and_can_be_started_again():
+def test_controller_exits_when_root_supervisor_dies_and_can_restart():
     with Daemons() as cluster:
-        cluster.await_node()
-        gate = cluster.place / "gate"
+        cluster.wait_for_node()
+        gate = cluster.directory / "gate"
         job_id = cluster.client.submit(f"until test -e {gate}; do sleep 0.05; done; exit 8")
-        cluster.ask_http("/control/kill/flurm_sup", "POST")
+        cluster.fetch_json("/control/kill/flurm_sup", "POST")
         assert cluster.controller.wait(30) == 1
         assert "the root supervisor exited after too many process crashes" in cluster.log.read_text()
         cluster.start()
         gate.touch()
-        assert cluster.await_end({job_id})[job_id].exit_code == 8 << 8
+        assert cluster.wait_for_jobs({job_id})[job_id].exit_code == 8 << 8
 
 
-def shown_restarts(text: str) -> dict[str, int]:
-    """The restarts of every documented process that the text of `flurm tree` shows."""
-    found = re.findall(r"(flurm_\w+)  <.*restarts (\d+)", text)
-    return {name: int(count) for name, count in found if name != "flurm_connection_handler"}
+def parse_restart_counts(text: str) -> dict[str, int]:
+    """Parse the restart count of each named process from the output of `flurm tree`."""
+    matches = re.findall(r"(flurm_\w+)  <.*restarts (\d+)", text)
+    return {name: int(count) for name, count in matches if name != "flurm_connection_handler"}
 
 
-def _pids(seen: Tree) -> list[str]:
-    return [row["pid"] for row in seen.handlers]
+def _handler_pids(snapshot: TreeSnapshot) -> list[str]:
+    return [row["pid"] for row in snapshot.handlers]

@@ -1,9 +1,9 @@
-"""Snapshot, backup, restore and restart of a cluster with waiting arrays and more nodes than a number has bits."""
+"""Snapshot, backup, restore and restart with array and node bitmaps wider than 64 bits."""
 
 import pytest
 
 from protocol.auth import Signer
-from tests.faults.daemons import Client, Daemons
+from tests.faults.daemons import Daemons, RpcClient
 from tests.thorough import thorough_only
 
 SIZES = (1, 64, 65, 1001)
@@ -20,51 +20,51 @@ def cluster():
 
 
 @thorough_only
-def test_an_ordinary_users_arrays_stop_neither_snapshots_nor_backups_and_come_back(cluster):
-    user = Client(cluster.address, Signer(cluster.signer.key, USER, USER))
+def test_large_arrays_survive_snapshot_backup_and_restart(cluster):
+    user = RpcClient(cluster.address, Signer(cluster.signer.key, USER, USER))
     arrays = {
         user.submit("true", priority=0, user_id=USER, group_id=USER, array_inx=f"0-{size - 1}"): size for size in SIZES
     }
     before = cluster.metric("flurm_storage_snapshots_total")
     for _ in range(10):
         user.submit("true", priority=0, user_id=USER, group_id=USER)
-    cluster.await_that("a snapshot holds all", lambda: cluster.metric("flurm_storage_snapshots_total") > before + 1)
+    cluster.wait_until("a snapshot holds all", lambda: cluster.metric("flurm_storage_snapshots_total") > before + 1)
     assert cluster.metric("flurm_storage_snapshot_failures_total") == 0
-    assert "snapshot_failure" not in cluster.ask_http("/health")
-    file = cluster.place / "backup.tar.gz"
-    for words in (("backup", "create", str(file)), ("backup", "check", str(file)), ("storage", "check", "--running")):
-        done = cluster.run(*words)
-        assert done.returncode == 0, done.stdout + done.stderr
+    assert "snapshot_failure" not in cluster.fetch_json("/health")
+    file = cluster.directory / "backup.tar.gz"
+    for args in (("backup", "create", str(file)), ("backup", "check", str(file)), ("storage", "check", "--running")):
+        result = cluster.run(*args)
+        assert result.returncode == 0, result.stdout + result.stderr
 
     cluster.kill_controller()
     cluster.start()
-    assert waiting(cluster, arrays) == arrays
+    assert count_pending_tasks(cluster, arrays) == arrays
 
     cluster.run("stop")
     cluster.controller.wait(30)
-    done = cluster.run("backup", "restore", "--force", str(file))
-    assert done.returncode == 0, done.stdout + done.stderr
+    result = cluster.run("backup", "restore", "--force", str(file))
+    assert result.returncode == 0, result.stdout + result.stderr
     cluster.start()
-    assert waiting(cluster, arrays) == arrays
-    assert cluster.ask_http("/health")["nodes"]["total"] == 100
+    assert count_pending_tasks(cluster, arrays) == arrays
+    assert cluster.fetch_json("/health")["nodes"]["total"] == 100
 
 
-def waiting(cluster, arrays):
-    """How many tasks of each array wait: clients are told them as a bitmap."""
+def count_pending_tasks(cluster, arrays):
+    """Return the number of pending tasks of each array, from the bitmap that clients receive."""
     jobs = cluster.client.jobs()
     return {array: int(jobs[array].array_task_str, 16).bit_count() for array in arrays}
 
 
 @thorough_only
-def test_status_says_that_snapshots_fail():
+def test_status_reports_snapshot_failures():
     with Daemons(raft_snapshot_interval=5) as cluster:
         snapshots = cluster.state_dir / "snapshots"
-        snapshots.rename(cluster.place / "aside")
+        snapshots.rename(cluster.directory / "aside")
         snapshots.touch()
         for _ in range(10):
             cluster.client.submit("true", priority=0)
-        cluster.await_that("it is told", lambda: "snapshot_failure" in cluster.ask_http("/health"))
+        cluster.wait_until("it is told", lambda: "snapshot_failure" in cluster.fetch_json("/health"))
         assert cluster.metric("flurm_storage_snapshot_failing") == 1
-        done = cluster.run("status")
-        assert done.returncode == 0, "it works all the same"
-        assert "snapshots   snapshot writes are failing" in done.stdout
+        result = cluster.run("status")
+        assert result.returncode == 0, "it works all the same"
+        assert "snapshots   snapshot writes are failing" in result.stdout

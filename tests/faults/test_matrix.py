@@ -1,4 +1,4 @@
-"""The messages of a busy run, compared with the documented interaction matrix."""
+"""Compare the actor messages of a busy controller with the documented communication matrix."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from flurm.application import Application
 from flurm.config import load
 from protocol.constants import JobState
 from tests.faults import matrix
-from tests.faults.daemons import BASE_STATE, Daemons
+from tests.faults.daemons import BASE_STATE_MASK, Daemons
 from tests.thorough import thorough_only
 
 
@@ -22,8 +22,8 @@ class Message(NamedTuple):
     type: str
 
 
-class Tapped(Daemons):
-    """A controller in this very process, whose messages are recorded from its start on."""
+class RecordingCluster(Daemons):
+    """An in-process controller that records all actor messages after startup."""
 
     def start(self) -> None:
         config = load(self.config)
@@ -44,20 +44,20 @@ class Tapped(Daemons):
 
 @pytest.fixture(scope="module")
 def messages() -> Iterator[set[Message]]:
-    with Tapped(heartbeat_interval=500) as cluster:
-        cluster.await_node()
-        busy(cluster)
+    with RecordingCluster(heartbeat_interval=500) as cluster:
+        cluster.wait_for_node()
+        run_workload(cluster)
         yield set(cluster.messages)
 
 
-def busy(cluster: Tapped) -> None:
-    """Everything that the components have to do with each other."""
+def run_workload(cluster: RecordingCluster) -> None:
+    """Run jobs and administrative commands that exercise every interaction between components."""
     client = cluster.client
     short = {client.submit(f"exit {code}") for code in range(5)}
     long, held = client.submit("sleep 100"), client.submit("true", priority=0)
-    cluster.await_end(short)
-    cluster.await_that("the long job runs", lambda: client.jobs()[long].job_state & BASE_STATE == JobState.RUNNING)
-    orders = (
+    cluster.wait_for_jobs(short)
+    cluster.wait_until("the long job runs", lambda: client.jobs()[long].job_state & BASE_STATE_MASK == JobState.RUNNING)
+    commands = (
         ("scontrol", "requeue", str(long)),
         ("scontrol", "update", f"jobid={held}", "timelimit=5"),
         ("scontrol", "release", str(held)),
@@ -70,23 +70,25 @@ def busy(cluster: Tapped) -> None:
         ("sinfo",),
         ("scancel", str(long)),
     )
-    for words in orders:
-        done = cluster.run(*words)
-        assert done.returncode == 0, (words, done.stderr)
-    cluster.await_end({long, held})
-    cluster.ask_http("/health")
+    for args in commands:
+        result = cluster.run(*args)
+        assert result.returncode == 0, (args, result.stderr)
+    cluster.wait_for_jobs({long, held})
+    cluster.fetch_json("/health")
 
 
 @thorough_only
-def test_nobody_talks_to_whom_the_matrix_keeps_apart(messages):
-    strays = {message for message in messages if not matrix.is_allowed(message.sender, message.receiver, message.kind)}
-    assert strays == set()
+def test_all_messages_are_allowed_by_matrix(messages):
+    violations = {
+        message for message in messages if not matrix.is_allowed(message.sender, message.receiver, message.kind)
+    }
+    assert violations == set()
 
 
-def test_the_run_was_busy_enough_to_tell(messages):
-    """What must have been said for jobs to run and orders to be carried out."""
-    said = {(matrix.component(message.sender), matrix.component(message.receiver)) for message in messages}
-    assert said >= {
+def test_workload_covers_expected_component_pairs(messages):
+    """These pairs must communicate for jobs and administrative commands to run."""
+    pairs = {(matrix.component_of(message.sender), matrix.component_of(message.receiver)) for message in messages}
+    assert pairs >= {
         (matrix.PROTOCOL, matrix.JOBS),
         (matrix.PROTOCOL, "flurm_partition_manager"),
         (matrix.JOBS, matrix.NODES),
@@ -100,8 +102,8 @@ def test_the_run_was_busy_enough_to_tell(messages):
     }
 
 
-def test_managers_wait_for_nobody_in_their_mailbox(messages):
-    """Only the scheduler engine waits, for the order of the queue and for a plan."""
-    waits = {(message.sender, message.receiver) for message in messages if message.kind == "call"}
+def test_managers_make_no_blocking_calls(messages):
+    """Only the scheduler engine makes calls, for the queue order and for a plan."""
+    calls = {(message.sender, message.receiver) for message in messages if message.kind == "call"}
     managers = {name for name, component in matrix.COMPONENT.items() if component != matrix.PROTOCOL}
-    assert {sender for sender, _ in waits} & managers <= {"flurm_scheduler_engine"}
+    assert {sender for sender, _ in calls} & managers <= {"flurm_scheduler_engine"}

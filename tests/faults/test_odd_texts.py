@@ -1,4 +1,4 @@
-"""Texts that no client of Slurm's sends, in every request that there is: whoever sends them ends nothing."""
+"""Strings that no Slurm client would send must not crash the controller, in any RPC from any user."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import typing
 import msgspec
 import pytest
 
-from flurm.bridge.readable import as_given
+from flurm.bridge.readable import restore_text
 from flurm.bridge.requests import TABLE
 from flurm.net import rpc
 from protocol.auth import Signer
@@ -16,14 +16,14 @@ from protocol.codec import body_class
 from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.schema import Record
 from protocol.versions import Version
-from tests.faults.daemons import Client, Daemons, Refused
+from tests.faults.daemons import Daemons, RpcClient, RpcRejectedError
 
 USER = 65534
-NO_UNICODE, WITH_A_ZERO = "/b\udcff", "/b\0b"
-BODIES = {
+INVALID_UTF8, EMBEDDED_NUL = "/b\udcff", "/b\0b"
+BODY_TYPES = {
     number: kind
     for number in sorted(TABLE)
-    if (kind := body_class(number)) is not None and number != MessageType.REQUEST_CTLD_MULT_MSG  # of bytes alone
+    if (kind := body_class(number)) is not None and number != MessageType.REQUEST_CTLD_MULT_MSG  # only bytes
 }
 
 
@@ -33,14 +33,20 @@ def cluster():
         yield cluster
 
 
-def filled(kind, text, depth=3):
-    """A record with this text wherever there is room for one; in lists nothing comes before it."""
-    record = kind()
-    for field in msgspec.structs.fields(kind) if depth else ():
-        parts = (field.type, *typing.get_args(field.type))
-        records = [each for each in parts if isinstance(each, type) and issubclass(each, Record)]
+def fill_string_fields(record_type, text, depth=3):
+    """Build a record with `text` in every string field. String lists become `[None, text]`."""
+    record = record_type()
+    for field in msgspec.structs.fields(record_type) if depth else ():
+        field_types = (field.type, *typing.get_args(field.type))
+        nested_types = [
+            field_type for field_type in field_types if isinstance(field_type, type) and issubclass(field_type, Record)
+        ]
         value = (
-            text if str in parts or "str" in repr(parts) else filled(records[0], text, depth - 1) if records else None
+            text
+            if str in field_types or "str" in repr(field_types)
+            else fill_string_fields(nested_types[0], text, depth - 1)
+            if nested_types
+            else None
         )
         if value is not None:
             is_list = isinstance(getattr(record, field.name), list)
@@ -48,32 +54,34 @@ def filled(kind, text, depth=3):
     return record
 
 
-def restarts(children):
-    """How often each supervisor has started a child anew."""
-    found = {}
-    for each in children:
-        found |= {each["id"]: each["restarts"], **restarts(each["children"])}
-    return found
+def restart_counts(children):
+    """Return the restart count of every process in a supervision tree, by child ID."""
+    counts = {}
+    for child in children:
+        counts |= {child["id"]: child["restarts"], **restart_counts(child["children"])}
+    return counts
 
 
 @pytest.mark.parametrize("uid", [0, USER])
-@pytest.mark.parametrize("text", [NO_UNICODE, WITH_A_ZERO])
-def test_no_process_of_the_controller_ends_over_a_text(cluster, uid, text):
-    before = restarts(cluster.ask_http("/api/tree"))
-    for msg_type, kind in BODIES.items():
-        record = filled(kind, text)
-        if record == kind():
+@pytest.mark.parametrize("text", [INVALID_UTF8, EMBEDDED_NUL])
+def test_invalid_strings_crash_no_actor(cluster, uid, text):
+    before = restart_counts(cluster.fetch_json("/api/tree"))
+    for msg_type, record_type in BODY_TYPES.items():
+        record = fill_string_fields(record_type, text)
+        if record == record_type():
             continue
         oldest, newest = MESSAGE_BOUNDS.get(msg_type, (Version.V24_11, Version.V24_11))
-        client = Client(cluster.address, Signer(cluster.signer.key, uid, uid), min(max(Version.V24_11, oldest), newest))
-        with contextlib.suppress(Refused, rpc.Unreachable):
-            client.ask(msg_type, record)
-    assert restarts(cluster.ask_http("/api/tree")) == before
+        client = RpcClient(
+            cluster.address, Signer(cluster.signer.key, uid, uid), min(max(Version.V24_11, oldest), newest)
+        )
+        with contextlib.suppress(RpcRejectedError, rpc.UnreachableError):
+            client.request(msg_type, record)
+    assert restart_counts(cluster.fetch_json("/api/tree")) == before
 
 
-def test_a_submission_with_odd_words_is_taken_and_its_texts_are_what_a_program_in_c_reads(cluster):
-    client = Client(cluster.address, Signer(cluster.signer.key, USER, USER))
-    about = {"user_id": USER, "group_id": USER, "priority": 0}
-    job = client.submit("true", argv=[None, NO_UNICODE], name="a\0b", comment="gr\u00fcn", **about)
-    assert [as_given(each) for each in cluster.evaluate(f"cluster().jobs[{job}].script.argv")] == [NO_UNICODE]
+def test_submission_strings_are_read_as_c_strings(cluster):
+    client = RpcClient(cluster.address, Signer(cluster.signer.key, USER, USER))
+    job_fields = {"user_id": USER, "group_id": USER, "priority": 0}
+    job = client.submit("true", argv=[None, INVALID_UTF8], name="a\0b", comment="gr\u00fcn", **job_fields)
+    assert [restore_text(arg) for arg in cluster.evaluate(f"cluster().jobs[{job}].script.argv")] == [INVALID_UTF8]
     assert (client.jobs()[job].name, client.jobs()[job].comment) == ("a", "gr\u00fcn")

@@ -1,4 +1,4 @@
-"""Nodes that say in their own flurm.toml which partitions they belong to: the controller's own, and one that joins."""
+"""Nodes that declare their partitions in their own flurm.toml: the embedded node and a dynamic node."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ def cluster():
 
 
 @contextlib.contextmanager
-def guest(cluster: Daemons, partitions: list[str]) -> Iterator[Path]:
-    """A node daemon that no configuration names, with a flurm.toml of its own; gives its log."""
-    place = cluster.place / "guest"
-    place.mkdir()
-    own, log = place / "flurm.toml", place / "log"
-    own.write_text(
-        f'[flurm]\nstate_dir = "{place}/state"\nmunge_key = "{cluster.place}/munge.key"\n[flurm.slurmd]\n'
-        f'node_name = "guest"\nslurmd_port = {free_ports(1)[0]}\nspool_dir = "{place}/spool"\n'
+def run_dynamic_node(cluster: Daemons, partitions: list[str]) -> Iterator[Path]:
+    """Run a dynamic node daemon with its own flurm.toml, and yield the path of its log."""
+    directory = cluster.directory / "guest"
+    directory.mkdir()
+    config, log = directory / "flurm.toml", directory / "log"
+    config.write_text(
+        f'[flurm]\nstate_dir = "{directory}/state"\nmunge_key = "{cluster.directory}/munge.key"\n[flurm.slurmd]\n'
+        f'node_name = "guest"\nslurmd_port = {free_ports(1)[0]}\nspool_dir = "{directory}/spool"\n'
         f'controllers = ["127.0.0.1:{cluster.address[1]}"]\npartitions = {partitions}\n'
     )
-    words = ["--foreground", "--bind", "127.0.0.1", "--config", str(own), "--log-file", str(log), "-Z"]
-    daemon = subprocess.Popen([sys.executable, "-m", "flurm.cli.flurmd", *words], stdin=subprocess.DEVNULL)
+    args = ["--foreground", "--bind", "127.0.0.1", "--config", str(config), "--log-file", str(log), "-Z"]
+    daemon = subprocess.Popen([sys.executable, "-m", "flurm.cli.flurmd", *args], stdin=subprocess.DEVNULL)
     try:
         yield log
     finally:
@@ -47,22 +47,22 @@ def guest(cluster: Daemons, partitions: list[str]) -> Iterator[Path]:
         daemon.wait(20)
 
 
-def nodes_of(cluster: Daemons) -> dict[str, list[str]]:
-    """Partition -> its nodes, as clients see them."""
-    found = cluster.client.ask(MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest()).partition_array
-    return {each.name: expand(each.nodes) for each in found}
+def nodes_by_partition(cluster: Daemons) -> dict[str, list[str]]:
+    """Return the nodes of each partition as clients see them."""
+    partitions = cluster.client.request(MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest()).partition_array
+    return {partition.name: expand(partition.nodes) for partition in partitions}
 
 
 @thorough_only
-def test_nodes_are_in_the_partitions_that_they_name_and_both_sides_say_which_one_is_unknown(cluster):
-    assert nodes_of(cluster) == {"near": ["own"], "far": [], "other": []}
-    with guest(cluster, ["far", "fra"]) as log:
-        cluster.await_that("the guest has joined", lambda: nodes_of(cluster)["far"] == ["guest"])
-        assert nodes_of(cluster) == {"near": ["own"], "far": ["guest"], "other": []}
-        cluster.await_end({cluster.client.submit("true", partition="far")})
-        cluster.await_that("its log names the other one", lambda: "partition does not exist" in log.read_text())
-    (told,) = [line for line in log.read_text().splitlines() if "not added to a partition" in line]
-    assert "fra" in told
-    (told,) = [line for line in cluster.log.read_text().splitlines() if "not added to a partition" in line]
-    assert "fra" in told
-    assert "guest" in told
+def test_nodes_join_declared_partitions_and_unknown_ones_are_logged(cluster):
+    assert nodes_by_partition(cluster) == {"near": ["own"], "far": [], "other": []}
+    with run_dynamic_node(cluster, ["far", "fra"]) as log:
+        cluster.wait_until("the guest has joined", lambda: nodes_by_partition(cluster)["far"] == ["guest"])
+        assert nodes_by_partition(cluster) == {"near": ["own"], "far": ["guest"], "other": []}
+        cluster.wait_for_jobs({cluster.client.submit("true", partition="far")})
+        cluster.wait_until("its log names the other one", lambda: "partition does not exist" in log.read_text())
+    (warning,) = [line for line in log.read_text().splitlines() if "not added to a partition" in line]
+    assert "fra" in warning
+    (warning,) = [line for line in cluster.log.read_text().splitlines() if "not added to a partition" in line]
+    assert "fra" in warning
+    assert "guest" in warning

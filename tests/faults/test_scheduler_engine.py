@@ -1,4 +1,4 @@
-"""The scheduler engine when what it decided does not come to pass."""
+"""The scheduler engine's handling of rejected plans and failing plugins, and its pacing of cycles."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import pytest
 from immutables import Map
 
 from actors import messages as m
-from actors.scheduler_engine import SchedulerEngine, resumes_s
+from actors.scheduler_engine import SchedulerEngine, next_cycle_time_s
 from flurm.bridge.shown.stats import Counters
 from flurm.config import Config
-from flurm.core.commands import Outlook, Rank, Reckon
+from flurm.core.commands import DecayUsage, PendingUpdate, RecalculatePriorities
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
@@ -19,14 +19,14 @@ from flurm.core.records.nodes import Node
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, NoReply, Ok, Reply, Supervisor, System
 from flurm.raft.effects import RejectReason
 from flurm.sched.plan import Plan
-from tests.application.controllers import until
-from tests.scheduling.site import Site
-from tests.surroundings import surroundings
+from tests.application.controllers import wait_until
+from tests.scheduling.site import SchedulingSite
+from tests.surroundings import make_controller_env
 
-FULL = m.Unavailable(RejectReason.STORAGE_FULL, "no room")
+STORAGE_FULL = m.Unavailable(RejectReason.STORAGE_FULL, "no room")
 
 
-class Queue(GenServer):
+class FakeQueueManager(GenServer):
     def init(self, args):
         return Ok(None)
 
@@ -34,32 +34,32 @@ class Queue(GenServer):
         return Reply((1,), state)
 
 
-class Plugin(GenServer):
+class FakePlugin(GenServer):
     def init(self, args):
         return Ok(None)
 
     def handle_call(self, request, sender, state):
-        return Reply(Plan(outlooks=(Outlook(job_id=1, reason=Reason.RESOURCES),)), state)
+        return Reply(Plan(outlooks=(PendingUpdate(job_id=1, reason=Reason.RESOURCES),)), state)
 
 
-class StateManager(GenServer):
-    """Answers plans as it is told; tells of every one that comes."""
+class ScriptedStateManager(GenServer):
+    """A fake state manager that gives a scripted reply to each plan and records it."""
 
     def init(self, args):
         return Ok(None)
 
     def handle_call(self, request, sender, state):
-        answer = self.system.env.answers.pop(0)
-        self.system.env.seen.put(answer)
-        if answer == "die":
-            raise RuntimeError(answer)
-        self.reply(sender, answer)
+        reply = self.system.env.answers.pop(0)
+        self.system.env.seen.put(reply)
+        if reply == "die":
+            raise RuntimeError(reply)
+        self.reply(sender, reply)
         return NoReply(state)
 
 
-@pytest.mark.parametrize("failure", [FULL, "die"])
-def test_a_plan_that_was_not_taken_is_made_again(failure):
-    env = surroundings(
+@pytest.mark.parametrize("failure", [STORAGE_FULL, "die"])
+def test_rejected_plan_is_retried(failure):
+    env = make_controller_env(
         {"cluster": Cluster()},
         config=Config(scheduler_plugin="flurm_sched_fifo", schedule_interval=20),
         counters=Counters(),
@@ -68,24 +68,24 @@ def test_a_plan_that_was_not_taken_is_made_again(failure):
         seen=queue.Queue(),
     )
     system = System(env)
-    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", Plugin),))
+    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", FakePlugin),))
     children = (
-        Child("flurm_state_manager", StateManager),
-        Child("flurm_queue_manager", Queue),
+        Child("flurm_state_manager", ScriptedStateManager),
+        Child("flurm_queue_manager", FakeQueueManager),
         Child("flurm_sched_plugin_sup", plugins),
     )
     try:
         system.start(Supervisor(children=children, intensity=10))
         system.start(Supervisor(children=(Child("flurm_scheduler_engine", SchedulerEngine),)), "scheduler")
         assert [env.seen.get(timeout=10) for _ in range(3)] == [failure, failure, Done()]
-        with pytest.raises(queue.Empty):  # what was taken is not planned again while nothing changes
+        with pytest.raises(queue.Empty):  # an accepted plan is not repeated while nothing changes
             env.seen.get(timeout=0.2)
     finally:
         system.stop()
 
 
-class Broken(GenServer):
-    """A policy that always fails, beside one that works: which is which says its argument."""
+class FailablePlugin(GenServer):
+    """A scheduler plugin that always fails if its policy is "broken", and works otherwise."""
 
     def init(self, args):
         return Ok(args["policy"])
@@ -97,8 +97,8 @@ class Broken(GenServer):
         return Reply(Plan(), state)
 
 
-class ClockedSystem(System):
-    """A system whose clock stands still but for what moves it."""
+class ManualClockSystem(System):
+    """An actor system whose monotonic clock advances only when a test changes `clock_s`."""
 
     clock_s = 100.0
 
@@ -107,21 +107,21 @@ class ClockedSystem(System):
 
 
 @pytest.fixture
-def fallen_back(monkeypatch):
-    """A system whose scheduler was to use a plugin that always fails, and has just gone over to fifo."""
+def fallback_system(monkeypatch):
+    """Yield a system whose scheduler has just fallen back to FIFO from a plugin that always fails."""
     monkeypatch.setattr(
-        "actors.scheduler_engine.BUILT_IN", {"flurm_sched_fifo": "works", "flurm_sched_backfill": "broken"}
+        "actors.scheduler_engine.BUILTIN_PLUGINS", {"flurm_sched_fifo": "works", "flurm_sched_backfill": "broken"}
     )
-    env = surroundings(
+    env = make_controller_env(
         {"cluster": Cluster()},
         config=Config(scheduler_plugin="flurm_sched_backfill", schedule_interval=10),
         counters=Counters(),
         scheduler_plugins={},
         asked=queue.Queue(),
     )
-    system = ClockedSystem(env)
-    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", Broken),), intensity=10)
-    children = (Child("flurm_queue_manager", Queue), Child("flurm_sched_plugin_sup", plugins))
+    system = ManualClockSystem(env)
+    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", FailablePlugin),), intensity=10)
+    children = (Child("flurm_queue_manager", FakeQueueManager), Child("flurm_sched_plugin_sup", plugins))
     try:
         system.start(Supervisor(children=children))
         system.start(Supervisor(children=(Child("flurm_scheduler_engine", SchedulerEngine),)), "scheduler")
@@ -131,8 +131,8 @@ def fallen_back(monkeypatch):
         system.stop()
 
 
-def test_a_plugin_that_always_fails_gives_way_to_fifo_and_has_its_next_chance_though_nothing_changes(fallen_back):
-    system, env = fallen_back, fallen_back.env
+def test_failing_plugin_falls_back_to_fifo_and_is_retried_later(fallback_system):
+    system, env = fallback_system, fallback_system.env
     with pytest.raises(queue.Empty):
         env.asked.get(timeout=0.2)
     assert "is failing" in env.published.cycles.trouble
@@ -140,30 +140,30 @@ def test_a_plugin_that_always_fails_gives_way_to_fifo_and_has_its_next_chance_th
     assert env.asked.get(timeout=10) == "broken"
 
 
-def test_a_plugin_that_nobody_has_installed_here_costs_cycles_and_no_process():
-    env = surroundings(
+def test_missing_plugin_is_reported_without_restarting_engine():
+    env = make_controller_env(
         {"cluster": Cluster()},
         config=Config(scheduler_plugin="site", schedule_interval=10),
         counters=Counters(),
         scheduler_plugins={},
     )
     system = System(env)
-    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", Plugin),))
-    children = (Child("flurm_queue_manager", Queue), Child("flurm_sched_plugin_sup", plugins))
+    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", FakePlugin),))
+    children = (Child("flurm_queue_manager", FakeQueueManager), Child("flurm_sched_plugin_sup", plugins))
     try:
         system.start(Supervisor(children=children))
         engine = system.start(Supervisor(children=(Child("flurm_scheduler_engine", SchedulerEngine),)), "scheduler")
         assert engine
         before = system.whereis("flurm_scheduler_engine")
-        until(lambda: env.published.cycles is not None and env.published.cycles.trouble)
+        wait_until(lambda: env.published.cycles is not None and env.published.cycles.trouble)
         assert system.whereis("flurm_scheduler_engine") == before
         assert "scheduler plugin site is not installed" in env.published.cycles.trouble
     finally:
         system.stop()
 
 
-class Slow(Plugin):
-    """A policy that takes its time, while the cluster goes on changing."""
+class SlowPlugin(FakePlugin):
+    """A plugin that takes 10 ms per plan, during which the cluster state changes."""
 
     def handle_call(self, request, sender, state):
         self.system.clock_s += 0.01
@@ -172,49 +172,51 @@ class Slow(Plugin):
         return Reply(Plan(), state)
 
 
-def planned(env, system):
-    """Wait for a plan, and until the engine is done with it: what moves the clock before would seem to be its time."""
+def wait_for_cycle(env, system):
+    """Wait for a plan and the end of its cycle, so that a later clock change does not count as cycle time."""
     plan = env.asked.get(timeout=10)
     return system.call("flurm_scheduler_engine", "status", 10)["cycles"] and plan
 
 
-def test_the_timer_does_not_look_through_a_long_queue_all_the_time():
-    env = surroundings(
+def test_timer_driven_cycles_are_throttled_when_planning_is_slow():
+    env = make_controller_env(
         {"cluster": Cluster()},
         config=Config(scheduler_plugin="flurm_sched_fifo", schedule_interval=10),
         counters=Counters(),
         scheduler_plugins={},
         asked=queue.Queue(),
     )
-    system = ClockedSystem(env)
-    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", Slow),))
-    children = (Child("flurm_queue_manager", Queue), Child("flurm_sched_plugin_sup", plugins))
+    system = ManualClockSystem(env)
+    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", SlowPlugin),))
+    children = (Child("flurm_queue_manager", FakeQueueManager), Child("flurm_sched_plugin_sup", plugins))
     try:
         system.start(Supervisor(children=children))
         system.start(Supervisor(children=(Child("flurm_scheduler_engine", SchedulerEngine),)), "scheduler")
-        assert planned(env, system)
+        assert wait_for_cycle(env, system)
         system.clock_s += 0.4
         with pytest.raises(queue.Empty):
             env.asked.get(timeout=0.2)
-        system.cast("flurm_scheduler_engine", m.Changed())
-        assert planned(env, system), "who has a reason does not wait"
+        system.cast("flurm_scheduler_engine", m.StateChanged())
+        assert wait_for_cycle(env, system), "who has a reason does not wait"
         system.clock_s += 0.6
-        assert planned(env, system)
+        assert wait_for_cycle(env, system)
     finally:
         system.stop()
 
 
-class Telling(Plugin):
+class RecordingPlugin(FakePlugin):
+    """A plugin that records each call and takes 100 s of virtual time."""
+
     def handle_call(self, request, sender, state):
         self.system.clock_s += 100
         self.system.env.asked.put("plan")
         return super().handle_call(request, sender, state)
 
 
-def test_jobs_that_come_to_a_full_cluster_are_gathered_until_a_node_changes(monkeypatch):
-    monkeypatch.setattr("actors.scheduler_engine.MAX_GATHERING_S", 3600)
-    monkeypatch.setattr("actors.scheduler_engine.MAX_REST_S", 3600)
-    env = surroundings(
+def test_submissions_to_full_cluster_are_batched_until_node_changes(monkeypatch):
+    monkeypatch.setattr("actors.scheduler_engine.MAX_BATCH_DELAY_S", 3600)
+    monkeypatch.setattr("actors.scheduler_engine.MAX_COOLDOWN_S", 3600)
+    env = make_controller_env(
         {"cluster": Cluster()},
         config=Config(scheduler_plugin="flurm_sched_fifo", schedule_interval=3_600_000),
         counters=Counters(),
@@ -223,74 +225,76 @@ def test_jobs_that_come_to_a_full_cluster_are_gathered_until_a_node_changes(monk
         asked=queue.Queue(),
         seen=queue.Queue(),
     )
-    system = ClockedSystem(env)
-    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", Telling),))
+    system = ManualClockSystem(env)
+    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", RecordingPlugin),))
     children = (
-        Child("flurm_state_manager", StateManager),
-        Child("flurm_queue_manager", Queue),
+        Child("flurm_state_manager", ScriptedStateManager),
+        Child("flurm_queue_manager", FakeQueueManager),
         Child("flurm_sched_plugin_sup", plugins),
     )
 
-    def change(**what):
-        env.published.cluster = env.published.cluster.with_(**what)
-        system.cast("flurm_scheduler_engine", m.Changed())
+    def change(**changes):
+        env.published.cluster = env.published.cluster.with_(**changes)
+        system.cast("flurm_scheduler_engine", m.StateChanged())
 
     try:
         system.start(Supervisor(children=children))
         system.start(Supervisor(children=(Child("flurm_scheduler_engine", SchedulerEngine),)), "scheduler")
-        assert planned(env, system)
+        assert wait_for_cycle(env, system)
         system.clock_s += 500
         change(next_job_id=2)
         with pytest.raises(queue.Empty):
             env.asked.get(timeout=0.2)
         change(nodes=Map(n1=Node("n1", 0)))
-        assert planned(env, system)
+        assert wait_for_cycle(env, system)
     finally:
         system.stop()
 
 
-def rests_ms(cycles_ms, *, has_started=True):
-    """After each of some cycles, which are asked for 10 ms after the one before has ended."""
-    allowed_s, ended_s, rests = 0.0, 1.0, []
-    for took_ms in cycles_ms:
-        began_s = max(allowed_s, ended_s + 0.01)
-        ended_s = began_s + took_ms / 1000
-        allowed_s = resumes_s(allowed_s, began_s, ended_s, has_started=has_started)
-        rests.append(round(max(0, allowed_s - ended_s) * 1000))
-    return rests
+def pauses_after_cycles_ms(cycles_ms, *, has_started=True):
+    """Return the enforced pause after each cycle, when each is requested 10 ms after the previous one."""
+    allowed_s, ended_s, pauses = 0.0, 1.0, []
+    for duration_ms in cycles_ms:
+        start_s = max(allowed_s, ended_s + 0.01)
+        ended_s = start_s + duration_ms / 1000
+        allowed_s = next_cycle_time_s(allowed_s, start_s, ended_s, has_started=has_started)
+        pauses.append(round(max(0, allowed_s - ended_s) * 1000))
+    return pauses
 
 
-def test_a_cycle_that_was_held_up_now_and_then_leaves_no_cpus_idle():
-    assert set(rests_ms([2, 2, 2, 2, 12] * 10)) == {0}
+def test_occasional_slow_cycle_causes_no_pause():
+    assert set(pauses_after_cycles_ms([2, 2, 2, 2, 12] * 10)) == {0}
 
 
-def test_cycles_that_all_take_long_or_start_nothing_leave_the_others_most_of_the_time():
-    assert rests_ms([50] * 4) == [100, 200, 200, 200]
-    assert rests_ms([2, 50], has_started=False) == [8, 200]
+def test_consistently_slow_or_unproductive_cycles_are_throttled():
+    assert pauses_after_cycles_ms([50] * 4) == [100, 200, 200, 200]
+    assert pauses_after_cycles_ms([2, 50], has_started=False) == [8, 200]
 
 
-class Keeper(GenServer):
-    """Applies commands, and tells their kinds."""
+class ApplyingStateManager(GenServer):
+    """A fake state manager that applies commands and records their types."""
 
     def init(self, args):
         return Ok(args["site"])
 
     def handle_call(self, request, sender, site):
-        site.do(request.command)
+        site.execute(request.command)
         self.system.env.published.cluster = site.cluster
         self.system.env.seen.put(type(request.command))
         return Reply(Done(), site)
 
 
-def test_jobs_get_their_priorities_as_soon_as_the_reckoning_is_done_which_sprio_shows():
-    site = Site("PriorityWeightAge=1000")
+def test_priorities_are_recalculated_right_after_usage_decay():
+    site = SchedulingSite("PriorityWeightAge=1000")
     site.submit()
     config = Config(schedule_interval=3_600_000)
-    system = System(surroundings({"cluster": site.cluster}, config=config, counters=Counters(), seen=queue.Queue()))
-    children = Child("flurm_state_manager", Keeper, args={"site": site}), Child("engine", SchedulerEngine)
+    system = System(
+        make_controller_env({"cluster": site.cluster}, config=config, counters=Counters(), seen=queue.Queue())
+    )
+    children = Child("flurm_state_manager", ApplyingStateManager, args={"site": site}), Child("engine", SchedulerEngine)
     try:
         system.start(Supervisor(children=children))
         system.info("engine", "timer")
-        assert [system.env.seen.get(timeout=10) for _ in range(2)] == [Reckon, Rank]
+        assert [system.env.seen.get(timeout=10) for _ in range(2)] == [DecayUsage, RecalculatePriorities]
     finally:
         system.stop()

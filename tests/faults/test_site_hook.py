@@ -1,4 +1,4 @@
-"""A site's job submit hook: what it refuses stays refused, and where it raises that costs the request alone."""
+"""A site's job_submit plugin: a rejection cannot be bypassed, and an exception fails only that request."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ import pytest
 from protocol.auth import Signer
 from protocol.constants import MessageType
 from protocol.messages import JobDescription
-from tests.faults.daemons import Client, Daemons, description
+from tests.faults.daemons import Daemons, RpcClient, make_job_description
 from tests.thorough import thorough_only
 
-HOOK = """
+RAISING_HOOK = """
 def job_submit(job, partitions, uid):
     if job.name == "odd":
         raise ValueError("what a name")
@@ -22,25 +22,26 @@ def job_modify(job, record, partitions, uid):
 
 
 @thorough_only
-def test_a_hook_that_raises_costs_the_request_and_is_told(tmp_path):
-    (tmp_path / "job_submit.py").write_text(HOOK)
+def test_hook_exception_fails_only_the_request_and_is_reported(tmp_path):
+    (tmp_path / "job_submit.py").write_text(RAISING_HOOK)
     with Daemons(tmp_path, job_submit_plugins=["python"]) as cluster:
-        cluster.await_node()
-        pids = cluster.ask_http("/api/tree")
-        for asked in (MessageType.REQUEST_SUBMIT_BATCH_JOB, MessageType.REQUEST_JOB_WILL_RUN):
+        cluster.wait_for_node()
+        tree_before = cluster.fetch_json("/api/tree")
+        for msg_type in (MessageType.REQUEST_SUBMIT_BATCH_JOB, MessageType.REQUEST_JOB_WILL_RUN):
             assert (
-                "site's job_submit plugin failed" in cluster.client.ask(asked, description("true", name="odd")).err_msg
+                "site's job_submit plugin failed"
+                in cluster.client.request(msg_type, make_job_description("true", name="odd")).err_msg
             )
         held = cluster.client.submit("true", priority=0)
-        changed = cluster.client.ask(MessageType.REQUEST_UPDATE_JOB, JobDescription(job_id=held, comment="odd"))
-        assert changed.return_code
-        cluster.await_end({cluster.client.submit("true")})
-        told = "failing     job submit plugins: 'comment' was not found"
-        cluster.await_that("it is told", lambda: told in cluster.run("status").stdout)
-        assert restarted(cluster.ask_http("/api/tree")) == restarted(pids)
+        response = cluster.client.request(MessageType.REQUEST_UPDATE_JOB, JobDescription(job_id=held, comment="odd"))
+        assert response.return_code
+        cluster.wait_for_jobs({cluster.client.submit("true")})
+        expected = "failing     job submit plugins: 'comment' was not found"
+        cluster.wait_until("it is told", lambda: expected in cluster.run("status").stdout)
+        assert total_restarts(cluster.fetch_json("/api/tree")) == total_restarts(tree_before)
 
 
-KEEPER = """
+PROTECTING_HOOK = """
 def job_submit(job, partitions, uid):
     pass
 
@@ -52,23 +53,23 @@ USER = 65534
 
 
 @pytest.fixture(scope="module")
-def keeper(tmp_path_factory):
-    """A cluster whose site has its users leave jobs of a name alone."""
-    place = tmp_path_factory.mktemp("keeper")
-    (place / "job_submit.py").write_text(KEEPER)
-    with Daemons(place, job_submit_plugins=["python"]) as cluster:
+def protected_cluster(tmp_path_factory):
+    """Yield a cluster whose job_submit plugin rejects updates to jobs named "kept"."""
+    directory = tmp_path_factory.mktemp("keeper")
+    (directory / "job_submit.py").write_text(PROTECTING_HOOK)
+    with Daemons(directory, job_submit_plugins=["python"]) as cluster:
         yield cluster
 
 
 @pytest.mark.parametrize("name", ["{}", "0000000000{}", "{}_4294967294", "+{}"])
-def test_a_user_changes_no_job_that_the_hook_keeps_whatever_he_calls_it(keeper, name):
-    user = Client(keeper.address, Signer(keeper.signer.key, USER, USER))
+def test_job_id_spelling_cannot_bypass_job_modify_hook(protected_cluster, name):
+    user = RpcClient(protected_cluster.address, Signer(protected_cluster.signer.key, USER, USER))
     job = user.submit("true", priority=0, name="kept", user_id=USER, group_id=USER)
     change = JobDescription(job_id_str=name.format(job), comment="changed")
-    assert user.ask(MessageType.REQUEST_UPDATE_JOB, change).return_code
-    assert keeper.client.jobs()[job].comment is None
+    assert user.request(MessageType.REQUEST_UPDATE_JOB, change).return_code
+    assert protected_cluster.client.jobs()[job].comment is None
 
 
-def restarted(rows: list[dict]) -> int:
-    """How often processes of a tree were started anew."""
-    return sum(row["restarts"] + restarted(row["children"]) for row in rows)
+def total_restarts(rows: list[dict]) -> int:
+    """Return the total number of restarts in a supervision tree."""
+    return sum(row["restarts"] + total_restarts(row["children"]) for row in rows)

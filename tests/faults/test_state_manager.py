@@ -1,4 +1,4 @@
-"""State manager and consensus, each restarted while commands are committed."""
+"""Restarts of the state manager and the consensus actor while commands are being committed."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 
 from actors import messages as m
 from flurm.config import Config
-from flurm.core.commands import Wake
+from flurm.core.commands import WakeJobs
 from flurm.otp import REST_FOR_ONE, Child, Supervisor, System
 from flurm.otp.errors import Crash
 from flurm.storage.layout import Store
-from tests.surroundings import surroundings
+from tests.surroundings import make_controller_env
 
 SPEC = Supervisor(
     strategy=REST_FOR_ONE,
@@ -25,13 +25,13 @@ SPEC = Supervisor(
 )
 
 
-class Core:
-    """The two on a real directory, and a thread that proposes all the time."""
+class CoreActors:
+    """The consensus and state manager actors on real storage, with a thread that keeps proposing commands."""
 
     def __init__(self, directory) -> None:
         self.store = Store(directory)
         config = Config(controller_name="a", raft_snapshot_interval=50)
-        self.system = System(surroundings(config=config, store=self.store, peers=None))
+        self.system = System(make_controller_env(config=config, store=self.store, peers=None))
         self.crashes: list[str] = []
         self.published: list[int] = []
         self.system.observers.append(self._observe)
@@ -41,24 +41,24 @@ class Core:
         self._proposer.start()
 
     def _observe(self, event) -> None:
-        """What dies by itself; whose consensus was killed while it started is no news."""
-        told = ("NoProcess", "ProcessDown")
-        if event.kind == "exited" and isinstance(event.reason, Crash) and event.reason.kind not in told:
+        """Record crashes, except those of an actor that lost the consensus process while starting."""
+        expected_kinds = ("NoProcess", "ProcessDown")
+        if event.kind == "exited" and isinstance(event.reason, Crash) and event.reason.kind not in expected_kinds:
             self.crashes.append(str(event.reason))
 
     def _propose(self) -> None:
         while not self._stop.wait(0.0005):
-            self.system.cast("flurm_consensus", m.propose(Wake(now_s=1)))
+            self.system.cast("flurm_consensus", m.propose(WakeJobs(now_s=1)))
             self.published.append(self.system.env.published.cluster_index)
 
-    def await_progress(self) -> None:
-        """Wait until something more has been applied."""
+    def wait_for_progress(self) -> None:
+        """Wait until another log entry has been applied."""
         before = self.system.env.published.cluster_index
-        self.await_that(lambda: self.system.env.published.cluster_index > before)
+        self.wait_until(lambda: self.system.env.published.cluster_index > before)
 
-    def await_that(self, holds) -> None:
+    def wait_until(self, condition) -> None:
         deadline_s = time.monotonic() + 20
-        while not holds():
+        while not condition():
             assert time.monotonic() < deadline_s, self.crashes
             time.sleep(0.001)
 
@@ -70,16 +70,16 @@ class Core:
 
 
 @pytest.mark.parametrize("victim", ["flurm_state_manager", "flurm_consensus"])
-def test_nothing_is_left_out_applied_twice_or_published_backwards(tmp_path, victim):
-    core = Core(tmp_path)
+def test_restarts_never_skip_repeat_or_rewind_entries(tmp_path, victim):
+    core = CoreActors(tmp_path)
     try:
         for _ in range(20):
-            core.await_progress()
+            core.wait_for_progress()
             core.system.kill(victim)
-        core.await_progress()
+        core.wait_for_progress()
         core._stop.set()
         core._proposer.join()
-        core.await_that(
+        core.wait_until(
             lambda: core.system.env.published.cluster_index == core.system.env.published.consensus.last_index
         )
     finally:

@@ -1,4 +1,4 @@
-"""srun's steps under three controllers, on real slurmd: who leads may change between a step's beginning and its end."""
+"""Leader failover during srun steps, with three controllers and real slurmd."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.faults.controllers import Controllers, why_not
+from tests.faults.controllers import HaCluster, ha_skip_reason
 from tests.slurm.real_slurmd import start_real_slurmd
 from tests.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only
@@ -31,8 +31,8 @@ until [ -e enough ]; do sleep 0.05; done
 """
 
 
-class OnSlurmd(Controllers):
-    """Controllers whose nodes are slurmd."""
+class SlurmdCluster(HaCluster):
+    """A three-controller cluster whose nodes run Slurm's slurmd."""
 
     def start_node(self, name: str) -> None:
         conf = self.sandbox.read("/etc/slurm/slurm.conf")
@@ -41,33 +41,35 @@ class OnSlurmd(Controllers):
 
 
 @thorough_only
-def test_a_step_ends_under_another_leader_and_those_who_wait_for_a_step_or_a_job_are_called():
-    if reason := why_not() or (None if shutil.which("slurmd") else "slurmd is not installed"):
+def test_running_and_waiting_sruns_survive_failover():
+    if reason := ha_skip_reason() or (None if shutil.which("slurmd") else "slurmd is not installed"):
         pytest.skip(reason)
-    with OnSlurmd() as cluster:
+    with SlurmdCluster() as cluster:
         cluster.sandbox.write("/mnt/alice/steps.sh", SCRIPT, "alice", 0o755)
         job = cluster.sandbox.run("sbatch --parsable -N2 -n2 -o out steps.sh", "alice").stdout.strip()
-        waiting = f"srun --jobid={job} -N2 -n2 -l echo waited"
-        cluster.await_that("the step runs", lambda: cluster.command("ls /mnt/alice/begun[01] | wc -l") == "2")
-        later = cluster.sandbox.spawn(["bash", "-c", f"cd; exec {waiting} >later 2>&1"], "/dev/null", "alice")
-        cluster.await_that("another waits", lambda: "PENDING" in cluster.command(f"scontrol show step {job}"))
-        outside = ["bash", "-c", "cd; exec srun -Q -N2 --exclusive echo granted >outside 2>&1"]
-        queued = cluster.sandbox.spawn(outside, "/dev/null", "alice")
-        cluster.await_that("an allocation waits", lambda: cluster.command("squeue -h -t pending"))
+        step_command = f"srun --jobid={job} -N2 -n2 -l echo waited"
+        cluster.wait_until("the step runs", lambda: cluster.command("ls /mnt/alice/begun[01] | wc -l") == "2")
+        pending_step = cluster.sandbox.spawn(
+            ["bash", "-c", f"cd; exec {step_command} >later 2>&1"], "/dev/null", "alice"
+        )
+        cluster.wait_until("another waits", lambda: "PENDING" in cluster.command(f"scontrol show step {job}"))
+        allocation_args = ["bash", "-c", "cd; exec srun -Q -N2 --exclusive echo granted >outside 2>&1"]
+        queued = cluster.sandbox.spawn(allocation_args, "/dev/null", "alice")
+        cluster.wait_until("an allocation waits", lambda: cluster.command("squeue -h -t pending"))
 
-        leader = cluster.await_leader()
+        leader = cluster.wait_for_leader()
         cluster.kill(leader)
-        rest = tuple(name for name in cluster.members if name != leader)
-        cluster.await_leader(rest, but=leader)
-        listed = f"squeue -h -s -j {job} -o %i/%N"
-        cluster.await_that("the step is known", lambda: f"{job}.0/n[1-2]" in cluster.command(listed))
+        survivors = tuple(name for name in cluster.members if name != leader)
+        cluster.wait_for_leader(survivors, other_than=leader)
+        list_steps = f"squeue -h -s -j {job} -o %i/%N"
+        cluster.wait_until("the step is known", lambda: f"{job}.0/n[1-2]" in cluster.command(list_steps))
         assert "PENDING" in cluster.command(f"scontrol show step {job}")
 
         cluster.sandbox.write("/mnt/alice/go", "")
-        assert later.wait(30) == 0, cluster.sandbox.read("/mnt/alice/later")
+        assert pending_step.wait(30) == 0, cluster.sandbox.read("/mnt/alice/later")
         assert sorted(cluster.sandbox.read("/mnt/alice/later").splitlines())[:2] == ["0: waited", "1: waited"]
         cluster.sandbox.write("/mnt/alice/enough", "")
-        cluster.await_that("the job has ended", lambda: not cluster.command(f"squeue -h -j {job}"))
-        said = cluster.sandbox.read("/mnt/alice/out").splitlines()
-        assert "exit 3" in said and "after" in said, said
+        cluster.wait_until("the job has ended", lambda: not cluster.command(f"squeue -h -j {job}"))
+        output = cluster.sandbox.read("/mnt/alice/out").splitlines()
+        assert "exit 3" in output and "after" in output, output
         assert (queued.wait(30), cluster.sandbox.read("/mnt/alice/outside")) == (0, "granted\ngranted\n")

@@ -1,4 +1,4 @@
-"""The state directory under bad conditions: no room, a torn log, two owners."""
+"""Faults in the state directory: a full disk, a torn log and two competing controllers."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ import pytest
 
 from flurm.net import rpc
 from protocol.constants import JobState
-from tests.faults.daemons import BASE_STATE, Client, Daemons, Refused, is_running
+from tests.faults.daemons import BASE_STATE_MASK, Daemons, RpcClient, RpcRejectedError, is_running
 from tests.thorough import thorough_only
 
-TMPFS = "4m"
+TMPFS_SIZE = "4m"
 
 
 @thorough_only
-def test_a_second_controller_on_the_same_state_directory_says_who_holds_it():
+def test_second_controller_on_state_directory_names_lock_holder():
     with Daemons() as cluster:
         holder = str(cluster.controller.pid)
         for command in ("foreground", "start"):
@@ -36,21 +36,21 @@ def test_a_second_controller_on_the_same_state_directory_says_who_holds_it():
 
 
 @thorough_only
-def test_a_full_log_disk_costs_log_lines_only(tmp_path):
+def test_full_log_disk_loses_only_log_lines(tmp_path):
     """Every write to /dev/full fails with ENOSPC."""
     with Daemons() as cluster:
         cluster.kill_controller()
         cluster.log.unlink()
         cluster.log.symlink_to("/dev/full")
         cluster.start()
-        cluster.await_node()
+        cluster.wait_for_node()
         job_id = cluster.client.submit("exit 7")
-        assert cluster.await_end({job_id})[job_id].exit_code == 7 << 8
+        assert cluster.wait_for_jobs({job_id})[job_id].exit_code == 7 << 8
         cluster.log.unlink()
 
 
-class Room:
-    """A state directory of limited size: `fill` takes all of it, `free` gives it back."""
+class FillableDisk:
+    """A state directory whose free space `fill` exhausts and `free` restores."""
 
     def __init__(self, cluster: Daemons) -> None:
         self.cluster = cluster
@@ -62,12 +62,12 @@ class Room:
         raise NotImplementedError
 
 
-class TmpfsRoom(Room):
-    """A small tmpfs that is mounted in a mount namespace of the controller's own."""
+class TmpfsDisk(FillableDisk):
+    """A small tmpfs in the controller's private mount namespace."""
 
-    def __init__(self, cluster: Daemons, holder: int) -> None:
+    def __init__(self, cluster: Daemons, namespace_pid: int) -> None:
         super().__init__(cluster)
-        self._filler = Path(f"/proc/{holder}/root{cluster.state_dir}/filler")
+        self._filler = Path(f"/proc/{namespace_pid}/root{cluster.state_dir}/filler")
 
     def fill(self) -> None:
         with self._filler.open("wb", buffering=0) as filler, contextlib.suppress(OSError):
@@ -78,34 +78,34 @@ class TmpfsRoom(Room):
         self._filler.unlink()
 
 
-class LimitedRoom(Room):
-    """No file of the controller may grow (RLIMIT_FSIZE), which needs no privilege."""
+class RlimitDisk(FillableDisk):
+    """A full disk simulated with RLIMIT_FSIZE, which needs no privileges."""
 
     def fill(self) -> None:
-        self._limit(1)
+        self._set_limit(1)
 
     def free(self) -> None:
-        self._limit(resource.RLIM_INFINITY)
+        self._set_limit(resource.RLIM_INFINITY)
 
-    def _limit(self, size: int) -> None:
+    def _set_limit(self, size: int) -> None:
         resource.prlimit(self.cluster.controller.pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
 
 
 @contextlib.contextmanager
-def tmpfs_room() -> Iterator[Room]:
+def tmpfs_disk() -> Iterator[FillableDisk]:
     if os.geteuid() != 0:
         pytest.skip("mounting needs root")
     cluster = Daemons()
     cluster.state_dir.mkdir()
-    script = f"mount -t tmpfs -o size={TMPFS},mode=700 tmpfs {cluster.state_dir} && echo mounted && exec sleep 300"
+    script = f"mount -t tmpfs -o size={TMPFS_SIZE},mode=700 tmpfs {cluster.state_dir} && echo mounted && exec sleep 300"
     holder = subprocess.Popen(["unshare", "-m", "sh", "-c", script], stdout=subprocess.PIPE)
     try:
         assert holder.stdout is not None
         if holder.stdout.readline() != b"mounted\n":
             pytest.skip("no mount namespace here")
-        cluster.wrap = ("nsenter", "-t", str(holder.pid), "-m", "--")
+        cluster.command_prefix = ("nsenter", "-t", str(holder.pid), "-m", "--")
         with cluster:
-            yield TmpfsRoom(cluster, holder.pid)
+            yield TmpfsDisk(cluster, holder.pid)
     finally:
         cluster.close()
         holder.kill()
@@ -113,43 +113,43 @@ def tmpfs_room() -> Iterator[Room]:
 
 
 @contextlib.contextmanager
-def limited_room() -> Iterator[Room]:
+def rlimit_disk() -> Iterator[FillableDisk]:
     with Daemons() as cluster:
-        yield LimitedRoom(cluster)
+        yield RlimitDisk(cluster)
 
 
 @thorough_only
-@pytest.mark.parametrize("make_room", [tmpfs_room, pytest.param(limited_room, marks=thorough_only)])
-def test_a_full_disk_refuses_submissions_loses_nothing_and_is_over_when_there_is_room(make_room):
-    with make_room() as room:
-        cluster: Daemons = room.cluster
-        cluster.await_node()
-        gate = cluster.place / "gate"
+@pytest.mark.parametrize("make_disk", [tmpfs_disk, pytest.param(rlimit_disk, marks=thorough_only)])
+def test_full_disk_rejects_submissions_and_recovers_without_loss(make_disk):
+    with make_disk() as disk:
+        cluster: Daemons = disk.cluster
+        cluster.wait_for_node()
+        gate = cluster.directory / "gate"
         running = cluster.client.submit(f"until test -e {gate}; do sleep 0.05; done; exit 9")
         held = {cluster.client.submit("exit 3", priority=0) for _ in range(10)}
-        cluster.await_that("the job runs", lambda: state(cluster.client, running) == JobState.RUNNING)
+        cluster.wait_until("the job runs", lambda: job_state(cluster.client, running) == JobState.RUNNING)
 
-        room.fill()
-        with pytest.raises(Refused) as refused:
-            for _ in range(100):  # what still fits into the log's last page is taken
+        disk.fill()
+        with pytest.raises(RpcRejectedError) as excinfo:
+            for _ in range(100):  # submissions succeed until the log's last page is full
                 held.add(cluster.client.submit("true", priority=0))
-        assert refused.value.code == errno.ENOSPC
-        with pytest.raises(Refused) as refused:
+        assert excinfo.value.code == errno.ENOSPC
+        with pytest.raises(RpcRejectedError) as excinfo:
             cluster.client.submit("true # " + "x" * 200_000)
-        assert refused.value.code == errno.ENOSPC
-        told = cluster.run("sbatch", "--wrap", "true")
-        assert told.returncode == 1
-        assert told.stderr == "sbatch: error: Batch job submission failed: No space left on device\n"
-        assert "log_failure" in cluster.ask_http("/health")
+        assert excinfo.value.code == errno.ENOSPC
+        sbatch = cluster.run("sbatch", "--wrap", "true")
+        assert sbatch.returncode == 1
+        assert sbatch.stderr == "sbatch: error: Batch job submission failed: No space left on device\n"
+        assert "log_failure" in cluster.fetch_json("/health")
         gate.touch()
         assert cluster.client.jobs().keys() == held | {running}
 
-        room.free()
+        disk.free()
         later = cluster.client.submit("exit 4")
-        jobs = cluster.await_end({running, later})
+        jobs = cluster.wait_for_jobs({running, later})
         assert jobs[running].exit_code == 9 << 8, "it ended while its end could not be written down"
         assert jobs[later].exit_code == 4 << 8
-        assert "log_failure" not in cluster.ask_http("/health")
+        assert "log_failure" not in cluster.fetch_json("/health")
 
         cluster.kill_controller()
         cluster.start()
@@ -157,63 +157,63 @@ def test_a_full_disk_refuses_submissions_loses_nothing_and_is_over_when_there_is
 
 
 @thorough_only
-def test_a_start_that_could_not_be_written_down_is_tried_again_when_there_is_room():
-    with tmpfs_room() as room:
-        cluster: Daemons = room.cluster
-        cluster.await_node()
+def test_job_start_that_failed_to_commit_is_retried_when_disk_has_space():
+    with tmpfs_disk() as disk:
+        cluster: Daemons = disk.cluster
+        cluster.wait_for_node()
         due_s = int(time.time()) + 3
         delayed = cluster.client.submit("exit 6", begin_time=due_s)
-        room.fill()
-        with pytest.raises(Refused):
+        disk.fill()
+        with pytest.raises(RpcRejectedError):
             while True:
                 cluster.client.submit("true", priority=0)
         assert time.time() < due_s, "this machine is too slow for this test"
-        refused = cluster.log.read_text().count("cannot commit a change to the Raft log")
-        cluster.await_that(
+        failures_before = cluster.log.read_text().count("cannot commit a change to the Raft log")
+        cluster.wait_until(
             "the start is refused",
-            lambda: cluster.log.read_text().count("cannot commit a change to the Raft log") > refused,
+            lambda: cluster.log.read_text().count("cannot commit a change to the Raft log") > failures_before,
         )
-        room.free()
-        assert cluster.await_end({delayed}, patience_s=10)[delayed].exit_code == 6 << 8
+        disk.free()
+        assert cluster.wait_for_jobs({delayed}, timeout_s=10)[delayed].exit_code == 6 << 8
 
 
 @thorough_only
-def test_a_controller_that_cannot_begin_on_a_full_disk_says_so():
-    with tmpfs_room() as room:
-        cluster: Daemons = room.cluster
+def test_startup_on_full_disk_reports_enospc():
+    with tmpfs_disk() as disk:
+        cluster: Daemons = disk.cluster
         cluster.kill_controller()
-        room.fill()
+        disk.fill()
         with pytest.raises(AssertionError, match=r"could not be stored: .*No space left on device"):
             cluster.start()
 
 
-def state(client: Client, job_id: int) -> int:
-    return client.jobs()[job_id].job_state & BASE_STATE
+def job_state(client: RpcClient, job_id: int) -> int:
+    return client.jobs()[job_id].job_state & BASE_STATE_MASK
 
 
 def last_segment(cluster: Daemons) -> Path:
     return max((cluster.state_dir / "raft").glob("log-*.seg"))
 
 
-def written(segment: Path) -> int:
-    """Where the entries of a segment end; behind them is room that was taken in advance."""
+def used_bytes(segment: Path) -> int:
+    """Return the offset at which a segment's entries end and its preallocated space begins."""
     with segment.open("rb") as file:
-        pieces = takewhile(lambda piece: piece.count(0) < len(piece), iter(lambda: file.read(1 << 16), b""))
-        return len(b"".join(pieces).rstrip(b"\0"))
+        chunks = takewhile(lambda chunk: chunk.count(0) < len(chunk), iter(lambda: file.read(1 << 16), b""))
+        return len(b"".join(chunks).rstrip(b"\0"))
 
 
 @thorough_only
-@pytest.mark.parametrize("cut", [30, *(pytest.param(each, marks=thorough_only) for each in (1, 1000))])
-def test_a_torn_log_loses_nothing_that_was_acknowledged_before_the_tear(cut):
+@pytest.mark.parametrize("cut_bytes", [30, *(pytest.param(each, marks=thorough_only) for each in (1, 1000))])
+def test_torn_log_keeps_jobs_acknowledged_before_the_tear(cut_bytes):
     with Daemons() as cluster:
         acknowledged: list[tuple[int, int]] = []
         enough, stop = threading.Event(), threading.Event()
 
         def submit() -> None:
-            with contextlib.suppress(rpc.Unreachable, Refused):
+            with contextlib.suppress(rpc.UnreachableError, RpcRejectedError):
                 while not stop.is_set():
                     job_id = cluster.client.submit("true", priority=0)
-                    acknowledged.append((job_id, written(last_segment(cluster))))
+                    acknowledged.append((job_id, used_bytes(last_segment(cluster))))
                     if len(acknowledged) >= 100:
                         enough.set()
 
@@ -227,11 +227,11 @@ def test_a_torn_log_loses_nothing_that_was_acknowledged_before_the_tear(cut):
             client.join(30)
 
         segment = last_segment(cluster)
-        left = written(segment) - cut
-        os.truncate(segment, left)
+        truncated_size = used_bytes(segment) - cut_bytes
+        os.truncate(segment, truncated_size)
         cluster.start()
 
-        before_the_tear = {job_id for job_id, size in acknowledged if size <= left}
+        before_the_tear = {job_id for job_id, size in acknowledged if size <= truncated_size}
         assert len(before_the_tear) > 50
         assert before_the_tear <= cluster.client.jobs().keys()
         assert "discarded an incomplete write at the end of the Raft log" in cluster.log.read_text()
@@ -239,15 +239,15 @@ def test_a_torn_log_loses_nothing_that_was_acknowledged_before_the_tear(cut):
 
 
 @thorough_only
-def test_what_is_not_the_tail_is_never_skipped():
-    """A log that is damaged in the middle is reported, and nothing is served from it."""
+def test_mid_log_corruption_prevents_startup():
+    """Corruption in the middle of the log is reported, and the log is not used."""
     with Daemons() as cluster:
         for _ in range(20):
             cluster.client.submit("true", priority=0)
         cluster.kill_controller()
         segment = last_segment(cluster)
         with segment.open("r+b") as file:
-            file.seek(written(segment) // 2)
+            file.seek(used_bytes(segment) // 2)
             file.write(b"\xff" * 8)
         before = segment.read_bytes()
         refused = cluster.run("foreground")
@@ -257,21 +257,20 @@ def test_what_is_not_the_tail_is_never_skipped():
 
 
 @thorough_only
-def test_a_node_daemon_goes_with_the_cluster_it_belongs_to():
-    """The embedded node daemon ends with `flurm stop`, and its jobs do not."""
+def test_stop_ends_embedded_node_daemon_but_not_its_jobs():
     with Daemons() as cluster:
-        cluster.await_node()
-        begun, gate, over = (cluster.place / name for name in ("begun", "gate", "over"))
-        cluster.client.submit(f"touch {begun}; until test -e {gate}; do sleep 0.05; done; touch {over}")
-        cluster.await_that("the job runs", begun.exists)
+        cluster.wait_for_node()
+        started, gate, finished = (cluster.directory / name for name in ("begun", "gate", "over"))
+        cluster.client.submit(f"touch {started}; until test -e {gate}; do sleep 0.05; done; touch {finished}")
+        cluster.wait_until("the job runs", started.exists)
         node = cluster.node_pid()
         assert cluster.run("stop").returncode == 0
         assert not is_running(node)
         gate.touch()
-        cluster.await_that("the job goes on", over.exists)
+        cluster.wait_until("the job goes on", finished.exists)
 
 
-def test_a_directory_that_cannot_be_made_is_named():
+def test_error_names_directory_that_cannot_be_created():
     cluster = Daemons(log_dir="/dev/null/log")
     try:
         refused = cluster.run("foreground")

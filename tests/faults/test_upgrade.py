@@ -1,4 +1,4 @@
-"""`flurm upgrade` under load: another release and back, with clients that submit and jobs that run all the while."""
+"""`flurm upgrade` and rollback while clients submit and jobs run."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import pytest
 import flurm
 from flurm.otp.release import PACKAGES
 from tests.faults.daemons import Daemons
-from tests.faults.load import Load
+from tests.faults.load import SubmitLoad
 from tests.thorough import thorough_only
 
-SOURCE = Path(flurm.__file__).parent.parent
-INSTALLED = flurm.__version__
+SOURCE_ROOT = Path(flurm.__file__).parent.parent
+INSTALLED_VERSION = flurm.__version__
 
-# Three processes whose states change shape, a plugin whose policy changes, and a text that was wrong.
-CHANGES: dict[str, tuple[tuple[str, str], ...]] = {
+# These edits change the state layout of three actors, a scheduling policy and one message.
+UPGRADE_EDITS: dict[str, tuple[tuple[str, str], ...]] = {
     "actors/job_manager.py": (
         ("    collected_s: float = 0.0\n", "    collected_s: float = 0.0\n    generation: int = 0\n"),
         ("    vsn = 1\n", "    vsn = 2\n"),
@@ -62,28 +62,30 @@ CHANGES: dict[str, tuple[tuple[str, str], ...]] = {
     ),
     "flurm/sched/explain.py": (("There is no job {job_id}.", "No job has the number {job_id}."),),
 }
-FAILS = {
+FAILING_EDITS = {
     "actors/queue_manager.py": (
         ("return State(state.cluster,", "raise ValueError('not today')\n        return State(state.cluster,"),
     )
 }
 
 
-def release(where: Path, cluster: Daemons, version: str, *edits: dict[str, tuple[tuple[str, str], ...]]) -> Path:
-    """This very code, edited, as a release."""
-    copied(where, *edits)
-    made = cluster.run("release", "make", "--version", version, str(where))
-    assert made.returncode == 0, made.stderr
-    return where
+def build_release(
+    directory: Path, cluster: Daemons, version: str, *edits: dict[str, tuple[tuple[str, str], ...]]
+) -> Path:
+    """Build a release in `directory` from the current source with `edits` applied."""
+    copy_source(directory, *edits)
+    result = cluster.run("release", "make", "--version", version, str(directory))
+    assert result.returncode == 0, result.stderr
+    return directory
 
 
-def copied(where: Path, *edits: dict[str, tuple[tuple[str, str], ...]]) -> None:
-    """This very code, edited."""
+def copy_source(directory: Path, *edits: dict[str, tuple[tuple[str, str], ...]]) -> None:
+    """Copy the current source to `directory` and apply `edits`."""
     for package in PACKAGES:
-        shutil.copytree(SOURCE / package, where / package, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(SOURCE_ROOT / package, directory / package, ignore=shutil.ignore_patterns("__pycache__"))
     for changes in edits:
         for name, pairs in changes.items():
-            path = where / name
+            path = directory / name
             text = path.read_text()
             for old, new in pairs:
                 assert old in text, f"{name}: {old!r}"
@@ -91,125 +93,130 @@ def copied(where: Path, *edits: dict[str, tuple[tuple[str, str], ...]]) -> None:
             path.write_text(text)
 
 
-def runs(cluster: Daemons) -> str:
-    """The version that runs, by what `flurm versions` shows."""
+def running_version(cluster: Daemons) -> str:
+    """Return the release that `flurm versions` shows as running."""
     return next(row["version"] for row in cluster.evaluate("versions()") if row["state"] == "runs")
 
 
-def explained(cluster: Daemons) -> str:
+def explain_missing_job(cluster: Daemons) -> str:
     return cluster.evaluate("scheduler.debug_job(999999)")
 
 
-def state(cluster: Daemons) -> dict:
-    """The job manager's state."""
+def job_manager_state(cluster: Daemons) -> dict:
     return cluster.evaluate('sys.get_state("flurm_job_manager")')
 
 
 @thorough_only
 @pytest.mark.timeout(600)
-def test_a_release_with_new_states_a_new_policy_and_a_fix_goes_in_and_out_under_load(tmp_path):
+def test_hot_upgrade_and_rollback_under_load(tmp_path):
     with Daemons() as cluster:
-        cluster.await_node()
+        cluster.wait_for_node()
         gate = tmp_path / "gate"
         running = {
             cluster.client.submit(f"until test -e {gate}; do sleep 0.1; done; exit {number}", name=f"running-{number}")
             for number in range(10)
         }
-        newer = release(tmp_path / "newer", cluster, "9.0", CHANGES)
-        broken = release(tmp_path / "broken", cluster, "9.1", CHANGES, FAILS)
-        load = Load(cluster, clients=4, pause_s=0.5)  # slow machines run so many as well, and their queue stays short
+        newer = build_release(tmp_path / "newer", cluster, "9.0", UPGRADE_EDITS)
+        broken = build_release(tmp_path / "broken", cluster, "9.1", UPGRADE_EDITS, FAILING_EDITS)
+        load = SubmitLoad(cluster, clients=4, pause_s=0.5)  # a rate that slow hosts sustain without a growing queue
         load.start()
         try:
-            before = {row["name"]: row["pid"] for row in _workers(cluster)}
-            assert runs(cluster) == INSTALLED
-            assert explained(cluster) == "There is no job 999999."
+            before = {row["name"]: row["pid"] for row in _named_processes(cluster)}
+            assert running_version(cluster) == INSTALLED_VERSION
+            assert explain_missing_job(cluster) == "There is no job 999999."
 
             refused = cluster.run("upgrade", "--dry-run", str(broken))
             failed = cluster.run("upgrade", str(broken))
             assert (refused.returncode, refused.stderr) == (1, failed.stderr)
             assert (failed.returncode, "code_change of flurm_queue_manager failed" in failed.stderr) == (1, True)
-            assert (runs(cluster), explained(cluster)) == (INSTALLED, "There is no job 999999.")
-            assert "generation" not in state(cluster)
+            assert (running_version(cluster), explain_missing_job(cluster)) == (
+                INSTALLED_VERSION,
+                "There is no job 999999.",
+            )
+            assert "generation" not in job_manager_state(cluster)
 
-            rehearsed = cluster.run("upgrade", "--dry-run", str(newer))
-            assert rehearsed.returncode == 0 and "actors.queue_manager" in rehearsed.stdout, rehearsed
-            assert runs(cluster) == INSTALLED
+            dry_run = cluster.run("upgrade", "--dry-run", str(newer))
+            assert dry_run.returncode == 0 and "actors.queue_manager" in dry_run.stdout, dry_run
+            assert running_version(cluster) == INSTALLED_VERSION
 
             upgraded = cluster.run("upgrade", str(newer))
             assert upgraded.returncode == 0, upgraded.stderr
-            assert (runs(cluster), explained(cluster)) == ("9.0", "No job has the number 999999.")
-            assert state(cluster)["generation"] == 2
+            assert (running_version(cluster), explain_missing_job(cluster)) == ("9.0", "No job has the number 999999.")
+            assert job_manager_state(cluster)["generation"] == 2
             later = cluster.client.submit("true", name="later")
-            cluster.await_end({cluster.client.submit("true", name="sooner")})
+            cluster.wait_for_jobs({cluster.client.submit("true", name="sooner")})
             assert cluster.client.jobs()[later].job_state == 0
 
-            back = cluster.run("upgrade", "--rollback")
-            assert back.returncode == 0, back.stderr
-            assert (runs(cluster), explained(cluster)) == (INSTALLED, "There is no job 999999.")
-            assert "generation" not in state(cluster)
-            cluster.await_end({later})
-            assert {row["name"]: row["pid"] for row in _workers(cluster)} == before
+            rollback = cluster.run("upgrade", "--rollback")
+            assert rollback.returncode == 0, rollback.stderr
+            assert (running_version(cluster), explain_missing_job(cluster)) == (
+                INSTALLED_VERSION,
+                "There is no job 999999.",
+            )
+            assert "generation" not in job_manager_state(cluster)
+            cluster.wait_for_jobs({later})
+            assert {row["name"]: row["pid"] for row in _named_processes(cluster)} == before
         finally:
             load.stop()
         assert load.failed == []
         assert len(load.acknowledged) > 20
         gate.touch()
-        ended = cluster.await_end(running)
+        ended = cluster.wait_for_jobs(running)
         assert sorted(ended[job_id].exit_code >> 8 for job_id in running) == list(range(10))
         load.check()
-        assert all(row["restarts"] == 0 for row in _workers(cluster))
+        assert all(row["restarts"] == 0 for row in _named_processes(cluster))
 
 
 @thorough_only
-def test_what_is_served_over_http_is_of_the_release_that_runs_and_the_doors_stay_open(tmp_path):
+def test_http_server_follows_upgrade_and_stays_reachable(tmp_path):
     with Daemons(embedded_node=False) as cluster:
         fix = ("return JSONResponse(status())", "return JSONResponse({**status(), 'is': 'newer'})")
-        newer = release(tmp_path / "newer", cluster, "9.0", {"flurm/web/app.py": (fix,)})
+        newer = build_release(tmp_path / "newer", cluster, "9.0", {"flurm/web/app.py": (fix,)})
 
         def is_newer():
             assert cluster.evaluate("x = 2 * 21; x") == 42
-            return cluster.ask_http("/api/status").get("is") == "newer"
+            return cluster.fetch_json("/api/status").get("is") == "newer"
 
         assert not is_newer()
         assert cluster.run("upgrade", str(newer)).returncode == 0
-        cluster.await_that("the page is the newer one", is_newer)
+        cluster.wait_until("the page is the newer one", is_newer)
         assert cluster.run("upgrade", "--rollback").returncode == 0
-        cluster.await_that("the page is the older one again", lambda: not is_newer())
+        cluster.wait_until("the page is the older one again", lambda: not is_newer())
 
 
 @thorough_only
-def test_what_cannot_be_upgraded_is_refused_with_the_reason(tmp_path):
+def test_incompatible_release_is_rejected_with_reason(tmp_path):
     with Daemons() as cluster:
         records = {
             "flurm/core/records/cluster.py": (
                 ("closed: str | None = None", "closed: str | None = None\n    more: int = 0"),
             )
         }
-        newer = release(tmp_path / "newer", cluster, "9.0", records)
+        newer = build_release(tmp_path / "newer", cluster, "9.0", records)
         refused = cluster.run("upgrade", str(newer))
         assert refused.returncode == 1
         assert "flurm.core.records.cluster.Cluster" in refused.stderr and "rolling upgrade" in refused.stderr
         assert cluster.run("upgrade", "nowhere").returncode == 1
         assert cluster.run("upgrade").returncode == 2
         assert "no release before" in cluster.run("upgrade", "--rollback").stderr
-        rehearsed = cluster.run("upgrade", "--dry-run", str(newer))
-        assert (rehearsed.returncode, rehearsed.stderr) == (1, refused.stderr)
-        older = release(tmp_path / "older", cluster, "8.0")
-        shown = cluster.run("release", "diff", str(older), str(newer))
-        assert 'module = "flurm.core.records.cluster"' in shown.stdout
+        dry_run = cluster.run("upgrade", "--dry-run", str(newer))
+        assert (dry_run.returncode, dry_run.stderr) == (1, refused.stderr)
+        older = build_release(tmp_path / "older", cluster, "8.0")
+        diff = cluster.run("release", "diff", str(older), str(newer))
+        assert 'module = "flurm.core.records.cluster"' in diff.stdout
         assert cluster.client.submit("true")
 
 
-def _workers(cluster: Daemons) -> list[dict]:
-    """The rows of all named processes."""
-    found: list[dict] = []
+def _named_processes(cluster: Daemons) -> list[dict]:
+    """Return the supervision tree rows of all named processes."""
+    rows: list[dict] = []
 
     def walk(row: dict) -> None:
         if row["name"]:
-            found.append(row)
+            rows.append(row)
         for child in row["children"]:
             walk(child)
 
-    for root in cluster.ask_http("/api/tree"):
+    for root in cluster.fetch_json("/api/tree"):
         walk(root)
-    return found
+    return rows

@@ -1,6 +1,6 @@
-"""Tells beta, a slurmctld of 22.05, that alpha is where it is not, as it believes after a change of leaders.
+"""A script that gives beta (slurmctld 22.05) a stale address for alpha, as after a leader change.
 
-Run inside a campus: stale_address.py MUNGE_KEY
+Run it inside a multi-cluster sandbox: stale_address.py MUNGE_KEY
 """
 
 import sys
@@ -17,10 +17,10 @@ from protocol.versions import Version
 BETA = ("127.0.0.1", 6827)
 
 if __name__ == "__main__":
-    how = {"version": Version.V22_05, "signer": Signer(MungeKey(Path(sys.argv[1]).read_bytes()), 0, 0)}
-    federation = rpc.call(BETA, MessageType.REQUEST_FED_INFO, None, **how).body
-    for each in federation.cluster_list:
-        each.fed_send_open = each.fed_recv_open = 0
-        each.control_port = 6816 if each.name == "alpha" else each.control_port
+    options = {"version": Version.V22_05, "signer": Signer(MungeKey(Path(sys.argv[1]).read_bytes()), 0, 0)}
+    federation = rpc.call(BETA, MessageType.REQUEST_FED_INFO, None, **options).body
+    for member in federation.cluster_list:
+        member.fed_send_open = member.fed_recv_open = 0
+        member.control_port = 6816 if member.name == "alpha" else member.control_port
     update = wire.AccountingUpdate([wire.DbUpdateObject(type=UpdateType.UPDATE_FEDS, objects=[federation])])
-    assert rpc.call(BETA, MessageType.ACCOUNTING_UPDATE_MSG, update, **how).body == wire.ReturnCode()
+    assert rpc.call(BETA, MessageType.ACCOUNTING_UPDATE_MSG, update, **options).body == wire.ReturnCode()

@@ -1,13 +1,13 @@
-"""What is typed at two clusters of a federation, and what two real ones make their commands print.
+"""Scripted scenarios for a federation of two clusters, with output recorded from real Slurm.
 
-A file in `stories` is as those of tests/accounting/story.py, and is typed at alpha; besides:
+Scenario files use the syntax of the accounting scenarios, and commands run on the cluster alpha. Additional lines:
 
-    beta> COMMAND      typed at beta
-    aside COMMAND      not looked at
-    fall               where alpha has three controllers, the one that leads is killed
-    stop NAME          that cluster's controllers are ended; `start NAME` starts them again
+    beta> COMMAND      run on beta
+    aside COMMAND      run and leave out of the transcript
+    fall               kill alpha's leader if alpha has three controllers
+    stop NAME          stop that cluster's controllers; `start NAME` restarts them
 
-`python -m tests.federation.story NAME [RELEASE]` records `golden/NAME.RELEASE` from real Slurm.
+`python -m tests.support.federation.scenarios NAME [RELEASE]` records `golden/NAME.RELEASE` from real Slurm.
 """
 
 from __future__ import annotations
@@ -16,68 +16,70 @@ import re
 import sys
 from pathlib import Path
 
-from tests.accounting.story import commands_in, on_a_terminal
-from tests.clusters.campus import NEWER, OLDER, Campus, Member
+from tests.accounting.story import format_transcript, read_scenario_commands
+from tests.clusters.campus import NEWER, OLDER, ClusterSpec, MultiClusterSandbox
 
 HERE = Path(__file__).parent
-TOOLS = """
+SHELL_HELPERS = """
 S() { name=$1; shift; sbatch --parsable -J $name -o /dev/null "$@" > $name; }
 Q() { squeue -h -a --sibling -t all -O cluster:7,name:7,state:13,siblingsactive:12,siblingsviable:12 | sort; }
 """
-"""S submits a job and keeps its id; Q lists all records."""
-WAITS = "until [ -e {0}.go ]; do sleep 0.2; done"
-"""What `W NAME` stands for in a job."""
-_ID = re.compile(r"\b\d{8,9}\b")
+"""S submits a job and saves its ID in a file. Q lists all job records."""
+WAIT_LOOP = "until [ -e {0}.go ]; do sleep 0.2; done"
+"""The expansion of `W NAME` in a job script."""
+_JOB_ID = re.compile(r"\b\d{8,9}\b")
 
 
-def members(alpha: str, beta: str, controllers: int = 1) -> list[Member]:
-    """The clusters of all stories, by what they run; `controllers` are alpha's."""
-    return [Member("alpha", alpha, controllers), Member("beta", beta)]
+def cluster_specs(alpha: str, beta: str, controllers: int = 1) -> list[ClusterSpec]:
+    """Return the two clusters that all scenarios use, given their software and alpha's controller count."""
+    return [ClusterSpec("alpha", alpha, controllers), ClusterSpec("beta", beta)]
 
 
-def play(name: str, campus: Campus) -> str:
-    """What a terminal would show."""
-    shown = fallen = ""
-    for user, line in commands_in(HERE / "stories" / name, campus.clients):
+def run_scenario(name: str, sandbox: MultiClusterSandbox) -> str:
+    """Run a scenario and return its transcript, with job IDs masked."""
+    transcript = killed = ""
+    for user, line in read_scenario_commands(HERE / "stories" / name, sandbox.clients):
         at = "beta" if line.startswith("beta> ") else "alpha"
-        command = re.sub(r"\bW (\w+)", lambda found: WAITS.format(found[1]), line.removeprefix("beta> "))
+        command = re.sub(r"\bW (\w+)", lambda matched: WAIT_LOOP.format(matched[1]), line.removeprefix("beta> "))
         match command.partition(" ")[::2]:
             case "until", condition:
-                _wait(campus, condition, shown)
+                _wait(sandbox, condition, transcript)
             case "aside", rest:
-                campus.does(rest)
+                sandbox.check_output(rest)
             case "fall", _:
-                if campus.members["alpha"].controllers > 1:
-                    campus.kill(fallen := campus.leader_of("alpha"))
+                if sandbox.members["alpha"].controllers > 1:
+                    sandbox.kill(killed := sandbox.leader_of("alpha"))
             case "stop", cluster:
-                for each in set(campus.members[cluster].controller_names) - {fallen}:
-                    campus.kill(each, "TERM")
+                for controller in set(sandbox.members[cluster].controller_names) - {killed}:
+                    sandbox.kill(controller, "TERM")
             case "start", cluster:
-                for each in campus.members[cluster].controller_names:
-                    campus.start(each)
+                for controller in sandbox.members[cluster].controller_names:
+                    sandbox.start(controller)
             case _:
-                done = campus.tries(TOOLS + command, user or "root", at=at)
-                shown += on_a_terminal(user, line, done)
-    return _ID.sub(lambda found: f"ID_OF_{('ALPHA', 'BETA')[(int(found[0]) >> 26) - 1]}", shown)
+                result = sandbox.try_run(SHELL_HELPERS + command, user or "root", at=at)
+                transcript += format_transcript(user, line, result)
+    return _JOB_ID.sub(lambda matched: f"ID_OF_{('ALPHA', 'BETA')[(int(matched[0]) >> 26) - 1]}", transcript)
 
 
-def _wait(campus: Campus, condition: str, shown: str) -> None:
-    """A slurmctld looks at what its siblings wait for every 30 s."""
-    if campus.tries(f"{TOOLS}until {{ {condition}; }} 2>/dev/null; do sleep 0.5; done", timeout_s=90).exit:
-        raise AssertionError(f"{shown}\nnever: {condition}\n{campus.tries(TOOLS + 'Q').stdout}\n{campus.logs()}")
+def _wait(sandbox: MultiClusterSandbox, condition: str, transcript: str) -> None:
+    """Wait up to 90 s for a shell condition. slurmctld checks remote dependencies only every 30 s."""
+    if sandbox.try_run(f"{SHELL_HELPERS}until {{ {condition}; }} 2>/dev/null; do sleep 0.5; done", timeout_s=90).exit:
+        raise AssertionError(
+            f"{transcript}\nnever: {condition}\n{sandbox.try_run(SHELL_HELPERS + 'Q').stdout}\n{sandbox.logs()}"
+        )
 
 
-def golden(name: str, release: str) -> Path:
-    """Where real Slurm's answers are kept."""
+def golden_path(name: str, release: str) -> Path:
+    """Return the path of the transcript recorded from real Slurm."""
     return HERE / "golden" / f"{name}.{release}"
 
 
-def real(name: str, release: str) -> str:
-    """What real Slurm answers today."""
-    with Campus(members(release, release), keeper=release, clients=release) as campus:
-        return play(name, campus)
+def run_on_slurm(name: str, release: str) -> str:
+    """Run a scenario against real Slurm and return its transcript."""
+    with MultiClusterSandbox(cluster_specs(release, release), backend=release, clients=release) as sandbox:
+        return run_scenario(name, sandbox)
 
 
 if __name__ == "__main__":
-    for each in sys.argv[2:] or (OLDER, NEWER):
-        golden(sys.argv[1], each).write_text(real(sys.argv[1], each))
+    for release_name in sys.argv[2:] or (OLDER, NEWER):
+        golden_path(sys.argv[1], release_name).write_text(run_on_slurm(sys.argv[1], release_name))

@@ -1,4 +1,4 @@
-"""Who may speak as a sibling."""
+"""Tests of which clients may open a sibling connection."""
 
 import socket
 import time
@@ -6,46 +6,46 @@ from types import SimpleNamespace
 
 import pytest
 
-from actors.federation.door import is_of_a_sibling, welcome
+from actors.federation.door import accept_sibling, is_sibling_handshake
 from actors.published import Published
-from protocol.auth import Authority, Signer
+from protocol.auth import Authenticator, Signer
 from protocol.auth.munge import MungeKey
 from protocol.dbd_constants import PersistType
 from protocol.errno import Errno
 from protocol.messages import PersistInit
-from protocol.persist import Form, PersistClient
+from protocol.persist import PersistClient, PersistTarget
 from tests.core.world import ALICE, ROOT, World
-from tests.federation.league import League
+from tests.federation.league import FederationHarness
 
 KEY, SLURM_USER = MungeKey(bytes(range(64))), 64030
-MEMBER = League(slurm_user_id=SLURM_USER).a.cluster
+MEMBER = FederationHarness(slurm_user_id=SLURM_USER).a.cluster
 
 
-def knocked(uid=ROOT, name="b", key=KEY, cluster=MEMBER, in_charge=True) -> tuple[int, int]:
-    """The number in the answer, and how many visits have begun."""
-    published, visits = Published(), []
-    published.cluster, published.in_charge = cluster, in_charge
-    env = SimpleNamespace(published=published, authority=Authority(Signer(KEY, ROOT, ROOT)), accounts=None)
-    client, init = PersistClient(Form.CONTROLLER), PersistInit(0, name, PersistType.FED, 6817)
+def try_connect(uid=ROOT, name="b", key=KEY, cluster=MEMBER, in_charge=True) -> tuple[int, int]:
+    """Perform a sibling handshake and return (return code, number of sessions started)."""
+    published, sessions = Published(), []
+    published.cluster, published.is_active_leader = cluster, in_charge
+    env = SimpleNamespace(published=published, authority=Authenticator(Signer(KEY, ROOT, ROOT)), accounts=None)
+    client, init = PersistClient(PersistTarget.CONTROLLER), PersistInit(0, name, PersistType.FED, 6817)
     data = client.initiate(init, Signer(key, uid, uid), time.time())[4:]
-    assert is_of_a_sibling(data)
-    theirs, ours = socket.socketpair()
-    with theirs, ours:
-        arrival = SimpleNamespace(connection=ours, data=data, peer=("127.0.0.1", 1))
-        welcome(arrival, SimpleNamespace(env=env, start_child=lambda *how: visits.append(how)))
-        client.receive_data(theirs.recv(4096))
+    assert is_sibling_handshake(data)
+    client_socket, server_socket = socket.socketpair()
+    with client_socket, server_socket:
+        arrival = SimpleNamespace(connection=server_socket, data=data, peer=("127.0.0.1", 1))
+        accept_sibling(arrival, SimpleNamespace(env=env, start_child=lambda *args: sessions.append(args)))
+        client.receive_data(client_socket.recv(4096))
     reply = client.next_event().reply
-    assert reply.ret_info == client.newest
-    return reply.rc, len(visits)
+    assert reply.ret_info == client.max_version
+    return reply.rc, len(sessions)
 
 
 @pytest.mark.parametrize("uid", [ROOT, SLURM_USER])
-def test_root_and_slurm_user_may_in_the_name_of_a_member(uid):
-    assert knocked(uid) == (0, 1)
+def test_root_and_slurm_user_may_connect_as_member(uid):
+    assert try_connect(uid) == (0, 1)
 
 
 @pytest.mark.parametrize(
-    ("how", "refusal"),
+    ("options", "error"),
     [
         ({"uid": ALICE}, Errno.ESLURM_USER_ID_MISSING),
         ({"key": MungeKey(bytes(64))}, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR),
@@ -56,5 +56,5 @@ def test_root_and_slurm_user_may_in_the_name_of_a_member(uid):
         ({"in_charge": False}, Errno.ESLURM_IN_STANDBY_MODE),
     ],
 )
-def test_nobody_else_may(how, refusal):
-    assert knocked(**how) == (refusal, 0)
+def test_other_connections_are_rejected(options, error):
+    assert try_connect(**options) == (error, 0)

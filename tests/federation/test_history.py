@@ -1,49 +1,52 @@
-"""What accounting is told of shared jobs."""
+"""Tests of the accounting events for federated jobs."""
 
-from flurm.accounting.chronicle import reports_of
-from flurm.accounting.reports import Own
-from flurm.core.records.cluster import Accounting
+from flurm.accounting.chronicle import events_for_change
+from flurm.accounting.reports import FlurmEventType
+from flurm.core.records.cluster import AccountingSettings
 from flurm.core.records.enums import JobState
-from flurm.core.watching import watched
+from flurm.core.watching import apply_tracked
 from protocol.constants import INFINITE, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
-from tests.core.world import ALICE, EMPTY
-from tests.federation.league import BLOBS, SCRIPT, League, Member
-from tests.federation.test_jobs import away
+from tests.core.world import ALICE, EMPTY_CLUSTER
+from tests.federation.league import BLOBS, SCRIPT, FederationHarness, MemberCluster
+from tests.federation.test_jobs import start_remote_job
 
 
-def reported(member: Member, kind: int) -> list:
-    """From its log, as if it had kept accounts and scripts."""
-    cluster, told = EMPTY, []
+def replay_events(member: MemberCluster, kind: int) -> list:
+    """Replay a member's log with accounting and script storage enabled, and return the events of one kind."""
+    cluster, events = EMPTY_CLUSTER, []
     for command in member.log:
-        change = watched(cluster.with_(accounting=Accounting("controllers", stored=("job_script",))), command)
+        change = apply_tracked(
+            cluster.with_(accounting=AccountingSettings("controllers", stored=("job_script",))), command
+        )
         cluster = change.outcome.cluster
-        told += [record for number, record in reports_of(change, BLOBS.__getitem__) if number == kind]
-    return told
+        events += [record for msg_type, record in events_for_change(change, BLOBS.__getitem__) if msg_type == kind]
+    return events
 
 
-def ends(member: Member) -> list[tuple[int, int]]:
-    return [(each.job_state, each.req_uid) for each in reported(member, Dbd.DBD_JOB_COMPLETE)]
+def job_ends(member: MemberCluster) -> list[tuple[int, int]]:
+    """Return (state, requesting UID) for each of a member's job completion events."""
+    return [(event.job_state, event.req_uid) for event in replay_events(member, Dbd.DBD_JOB_COMPLETE)]
 
 
-def test_the_cluster_that_runs_a_job_has_its_end_and_its_script_and_the_others_have_it_revoked():
-    league = League("abc")
-    job = away(league)
-    league.a.kill(job)
-    league.talk()
-    league.b.clean(job)
-    league.talk()
-    assert ends(league.b) == [(JobState.CANCELLED, ALICE)]
-    assert ends(league.a) == ends(league.c) == [(JobStateFlag.REVOKED, INFINITE)]
-    assert [each.digest for each in reported(league.b, Own.TEXT)] == [SCRIPT]
+def test_running_cluster_records_end_and_script_and_others_record_revoked():
+    fed = FederationHarness("abc")
+    job = start_remote_job(fed)
+    fed.a.kill(job)
+    fed.deliver_all()
+    fed.b.finish_epilogs(job)
+    fed.deliver_all()
+    assert job_ends(fed.b) == [(JobState.CANCELLED, ALICE)]
+    assert job_ends(fed.a) == job_ends(fed.c) == [(JobStateFlag.REVOKED, INFINITE)]
+    assert [event.digest for event in replay_events(fed.b, FlurmEventType.TEXT)] == [SCRIPT]
 
 
-def test_a_run_that_its_origin_has_requeued_is_told_so_and_the_next_one_is_another_record():
-    league = League()
-    job = away(league)
-    league.a.requeue(job)
-    league.talk()
-    league.b.clean(job)
-    league.start_on(league.b)
-    assert ends(league.b) == [(JobStateFlag.REQUEUE, INFINITE)]
-    assert len({each.db_index for each in reported(league.b, Dbd.DBD_JOB_START)}) == 2
+def test_run_requeued_by_origin_is_recorded_and_next_run_has_new_record():
+    fed = FederationHarness()
+    job = start_remote_job(fed)
+    fed.a.requeue(job)
+    fed.deliver_all()
+    fed.b.finish_epilogs(job)
+    fed.start_on(fed.b)
+    assert job_ends(fed.b) == [(JobStateFlag.REQUEUE, INFINITE)]
+    assert len({event.db_index for event in replay_events(fed.b, Dbd.DBD_JOB_START)}) == 2

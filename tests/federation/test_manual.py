@@ -16,33 +16,35 @@ PAGE = (Path(__file__).parents[2] / "docs/administration/federation.md").read_te
 pytestmark = thorough_only
 
 
-def typed(machine: Sandbox, lines: str) -> str:
-    done = machine.run(f"set -e; {lines}", env={"PATH": f"{PROGRAMS}:{PATH}"}, timeout_s=180)
-    assert done.exit == 0, (done, machine.run("tail -n 20 $(find /var/l* /var/spool -name '*.log')").stdout)
-    return done.stdout
+def run_shell(sandbox: Sandbox, lines: str) -> str:
+    """Run shell lines in the sandbox, assert that they succeed and return stdout."""
+    result = sandbox.run(f"set -e; {lines}", env={"PATH": f"{PROGRAMS}:{PATH}"}, timeout_s=180)
+    assert result.exit == 0, (result, sandbox.run("tail -n 20 $(find /var/l* /var/spool -name '*.log')").stdout)
+    return result.stdout
 
 
 @pytest.fixture(scope="module")
-def tried():
-    if reason := roots.missing():
+def example():
+    """Set up the documented federation and yield (sandbox, output of its commands)."""
+    if reason := roots.unavailable_reason():
         pytest.skip(reason)
-    with Sandbox() as machine:
-        typed(machine, "for each in /var/lib /var/log /var/spool /etc/munge; do mount -t tmpfs tmpfs $each; done")
-        typed(machine, f"cp {MUNGE_KEY} /etc/munge/")
+    with Sandbox() as sandbox:
+        run_shell(sandbox, "for each in /var/lib /var/log /var/spool /etc/munge; do mount -t tmpfs tmpfs $each; done")
+        run_shell(sandbox, f"cp {MUNGE_KEY} /etc/munge/")
         for text in FILES:
-            machine.write(text.split()[1], text)
-        yield machine, typed(machine, COMMANDS)
+            sandbox.write(text.split()[1], text)
+        yield sandbox, run_shell(sandbox, COMMANDS)
 
 
-def test_the_first_configuration_works(tried):
-    machine, printed = tried
-    assert "flurm_line_2" in typed(machine, "flurm tree")
-    assert "west" in printed.splitlines() and re.search(r"67108865 .* R .* east1", printed)
+def test_the_first_configuration_works(example):
+    sandbox, output = example
+    assert "flurm_line_2" in run_shell(sandbox, "flurm tree")
+    assert "west" in output.splitlines() and re.search(r"67108865 .* R .* east1", output)
 
 
-def test_a_job_is_followed_to_the_sibling_that_runs_it(tried):
-    printed = typed(
-        tried[0],
+def test_clients_follow_job_to_sibling_that_runs_it(example):
+    output = run_shell(
+        example[0],
         """
         flurm run 'echo $SLURM_CLUSTER_NAME; exit 3' || echo $?
         job=$(flurm sbatch --parsable -o /dev/null --wrap 'sleep 600')
@@ -53,14 +55,14 @@ def test_a_job_is_followed_to_the_sibling_that_runs_it(tried):
         python -c "import flurm; j = flurm.Cluster().job($job); print(j.state); j.cancel(); j.wait(); print(j.state)"
         """,
     )
-    assert printed.split() == ["west", "3", "west1", "batch", "copied", "RUNNING", "CANCELLED"]
+    assert output.split() == ["west", "3", "west1", "batch", "copied", "RUNNING", "CANCELLED"]
 
 
-def test_a_sibling_that_hangs_costs_only_its_own_work_and_then_goes_on(tried):
-    machine, _ = tried
+def test_frozen_sibling_blocks_only_its_own_jobs_and_recovers(example):
+    sandbox, _ = example
     west = "env SLURM_CONF=/etc/slurm/west.conf"
-    printed = typed(
-        machine,
+    output = run_shell(
+        sandbox,
         f"""
         {west} flurm sbatch -M west -J blocker -o /dev/null --wrap 'sleep 600' > /dev/null
         until {west} flurm squeue -h -t running | grep -q blocker; do sleep 0.5; done
@@ -76,4 +78,4 @@ def test_a_sibling_that_hangs_costs_only_its_own_work_and_then_goes_on(tried):
         while flurm scontrol show federation | grep -q west; do sleep 0.5; done
         """,
     )
-    assert printed.split() == ["west", "FedJobLock", "west"]
+    assert output.split() == ["west", "FedJobLock", "west"]

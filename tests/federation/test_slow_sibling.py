@@ -1,71 +1,76 @@
-"""A sibling whose job_submit script is slow gets all letters, and none is confirmed that was not heard."""
+"""Tests of a sibling with a slow job_submit script: all messages arrive, and none is acknowledged unprocessed."""
 
 import contextlib
 from types import SimpleNamespace
 
 import pytest
 
-from actors.failures import Failures
+from actors.failures import FailureTracker
 from actors.federation import line, visit
-from actors.federation.manager import NotCommitted
-from flurm.bridge.federation.contacts import Contact
+from actors.federation.manager import NotCommittedError
+from flurm.bridge.federation.contacts import SiblingStatus
 from flurm.config import Config
 from flurm.core.federation import post
-from flurm.net.rpc import Unreachable
+from flurm.net.rpc import UnreachableError
 from flurm.otp import Overloaded
 from protocol import messages as wire
-from tests.federation.league import League
+from tests.federation.league import FederationHarness
 
 
-def alone(kind, **env):
-    """A process of this kind without a tree."""
-    system = SimpleNamespace(env=SimpleNamespace(config=Config(), failures=Failures(lambda: 0.0), **env))
-    return type("Alone", (kind,), {"system": system})()
+def make_standalone_actor(cls, **env):
+    """Create an actor of the given class outside any supervision tree."""
+    system = SimpleNamespace(env=SimpleNamespace(config=Config(), failures=FailureTracker(lambda: 0.0), **env))
+    return type("Alone", (cls,), {"system": system})()
 
 
 @pytest.fixture
-def league():
-    made = League()
-    made.talk()
-    return made
+def fed():
+    instance = FederationHarness()
+    instance.deliver_all()
+    return instance
 
 
-def test_letters_get_through_where_all_of_them_take_longer_than_an_answer_may(league, monkeypatch):
-    a, b = league.a, league.b
+def test_messages_are_delivered_although_full_batch_times_out(fed, monkeypatch):
+    a, b = fed.a, fed.b
     for _ in range(30):
         a.submit()
-    clock, contacts = SimpleNamespace(now_s=0.0), {b.number: Contact()}
+    clock, contacts = SimpleNamespace(now_s=0.0), {b.number: SiblingStatus()}
 
-    def ask(_number, letters):
-        clock.now_s += min(len(letters.list), 10)
-        if len(letters.list) > 10:
-            raise Unreachable("timed out")
+    def slow_request(_number, messages):
+        clock.now_s += min(len(messages.list), 10)
+        if len(messages.list) > 10:
+            raise UnreachableError("timed out")
         return wire.BufList([])
 
-    process, state = alone(line.Line, published=SimpleNamespace(contacts=contacts)), line.State(b.number, "b")
+    process, state = (
+        make_standalone_actor(line.OutboundSibling, published=SimpleNamespace(contacts=contacts)),
+        line.State(b.number, "b"),
+    )
     process.monotonic_s = process.now_s = lambda: clock.now_s
-    process._context = lambda _: a.context(league.version)
-    monkeypatch.setattr(line, "confirm", lambda _: None)
+    process._context = lambda _: a.context(fed.version)
+    monkeypatch.setattr(line, "confirm_leadership", lambda _: None)
     monkeypatch.setattr(line, "commit", lambda _, command: a.do(command))
-    assert len(post.waiting(a.cluster, b.number, 100)) == 30
+    assert len(post.peek_messages(a.cluster, b.number, 100)) == 30
     for _ in range(20):
-        with contextlib.suppress(Unreachable):
-            process._deliver(SimpleNamespace(ask=ask, version=league.version), state)
-    assert not post.waiting(a.cluster, b.number)
+        with contextlib.suppress(UnreachableError):
+            process._deliver(SimpleNamespace(ask=slow_request, version=fed.version), state)
+    assert not post.peek_messages(a.cluster, b.number)
 
 
-def test_a_job_for_which_the_script_has_no_time_is_not_confirmed(league):
-    a, b = league.a, league.b
+def test_job_is_not_acknowledged_when_submit_plugin_is_overloaded(fed):
+    a, b = fed.a, fed.b
     a.submit()
-    letters = wire.BufList([packed for _, _, packed in league.write(a, b).items])
+    messages = wire.BufList([packed for _, _, packed in fed.encode_pending(a, b).items])
 
-    def look(*_):
+    def raise_overloaded(*_):
         raise Overloaded("job submit plugins", 24)
 
     b.config = Config(job_submit_plugins=("lua",))
-    service = SimpleNamespace(context=lambda *_: b.context(league.version), hooks=SimpleNamespace(look=look))
-    process = alone(visit.Visit, service=service)
-    visitor = SimpleNamespace(server=SimpleNamespace(version=league.version), identity=None, peer=None)
+    service = SimpleNamespace(
+        make_context=lambda *_: b.context(fed.version), submit_plugins=SimpleNamespace(run=raise_overloaded)
+    )
+    process = make_standalone_actor(visit.InboundSibling, service=service)
+    connection = SimpleNamespace(server=SimpleNamespace(version=fed.version), identity=None, peer=None)
     for _ in range(2):
-        with pytest.raises(NotCommitted):
-            list(process._in_parts(letters, visitor))
+        with pytest.raises(NotCommittedError):
+            list(process._in_parts(messages, connection))

@@ -1,10 +1,10 @@
-"""Slurm's own commands print of FLURM's federations, and of mixed ones, what they print of two real clusters."""
+"""Tests that Slurm's clients print the same output for FLURM and mixed federations as for two Slurm clusters."""
 
 import pytest
 
-from tests.accounting.office import why_not
-from tests.clusters.campus import FLURM, NEWER, OLDER, Campus
-from tests.federation.story import golden, members, play
+from tests.accounting.office import accounting_skip_reason
+from tests.clusters.campus import FLURM, NEWER, OLDER, MultiClusterSandbox
+from tests.federation.story import cluster_specs, golden_path, run_scenario
 from tests.slurm.sandbox import MUNGE_KEY
 from tests.thorough import thorough_only
 
@@ -12,7 +12,7 @@ pytestmark = thorough_only
 
 
 @pytest.mark.parametrize(
-    ("alpha", "controllers", "beta", "keeper", "clients"),
+    ("alpha", "controllers", "beta", "backend", "clients"),
     [
         (FLURM, 3, FLURM, "flurmdbd", OLDER),
         (FLURM, 1, FLURM, NEWER, NEWER),
@@ -22,25 +22,27 @@ pytestmark = thorough_only
         (NEWER, 1, FLURM, NEWER, NEWER),
     ],
 )
-def test_a_federation_does_what_two_real_clusters_do(alpha, controllers, beta, keeper, clients):
-    if reason := why_not(NEWER):
+def test_federation_matches_recorded_slurm_output(alpha, controllers, beta, backend, clients):
+    if reason := accounting_skip_reason(NEWER):
         pytest.skip(reason)
-    with Campus(members(alpha, beta, controllers), keeper, clients) as campus:
-        assert play("shared", campus) == golden("shared", clients).read_text()
+    with MultiClusterSandbox(cluster_specs(alpha, beta, controllers), backend, clients) as sandbox:
+        assert run_scenario("shared", sandbox) == golden_path("shared", clients).read_text()
         if alpha == FLURM:
-            campus.does("grep -q 'cannot deliver messages to a federation sibling' /mnt/cluster/alpha*.out.log")
+            sandbox.check_output(
+                "grep -q 'cannot deliver messages to a federation sibling' /mnt/cluster/alpha*.out.log"
+            )
 
 
-def test_a_slurmctld_that_has_the_address_of_an_earlier_leader_finds_the_one_in_charge():
-    if reason := why_not(NEWER):
+def test_slurmctld_with_stale_address_finds_active_leader():
+    if reason := accounting_skip_reason(NEWER):
         pytest.skip(reason)
     synced = "scontrol show federation | grep -q 'Recv:Yes/Yes Synced:Yes'"
-    with Campus(members(FLURM, OLDER), OLDER) as campus:
-        campus.does("sacctmgr -i modify cluster alpha set features=near")
-        campus.federate("both", "alpha", "beta")
-        campus.until(synced)
-        campus.does(f"python -m tests.federation.stale_address {MUNGE_KEY}", host=True)
-        campus.until("scontrol -M beta show federation | grep -q alpha:127.0.0.1:6816")
-        campus.does("""flurm eval --config /mnt/cluster/alpha.toml 'system.kill("flurm_line_2")'""", host=True)
-        campus.until("scontrol -M beta show federation | grep -q 'alpha:127.0.0.1:6817 .* Features:near '")
-        campus.until(synced)
+    with MultiClusterSandbox(cluster_specs(FLURM, OLDER), OLDER) as sandbox:
+        sandbox.check_output("sacctmgr -i modify cluster alpha set features=near")
+        sandbox.federate("both", "alpha", "beta")
+        sandbox.wait_until(synced)
+        sandbox.check_output(f"python -m tests.federation.stale_address {MUNGE_KEY}", host=True)
+        sandbox.wait_until("scontrol -M beta show federation | grep -q alpha:127.0.0.1:6816")
+        sandbox.check_output("""flurm eval --config /mnt/cluster/alpha.toml 'system.kill("flurm_line_2")'""", host=True)
+        sandbox.wait_until("scontrol -M beta show federation | grep -q 'alpha:127.0.0.1:6817 .* Features:near '")
+        sandbox.wait_until(synced)

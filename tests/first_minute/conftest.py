@@ -1,4 +1,4 @@
-"""A controller for the tests here, and `flurm` typed in this process."""
+"""Fixtures: a shared running controller, and the `flurm` command run in this process."""
 
 from __future__ import annotations
 
@@ -8,34 +8,34 @@ import pytest
 
 from flurm.cli.main import main
 from tests.application.controllers import write_config
-from tests.first_minute.controllers import serving
+from tests.first_minute.controllers import controller_process
 
 NODES = '[[flurm.nodes]]\nname = "n[1-2]"\naddress = "127.0.0.1"\n'
 
 
-class Done(NamedTuple):
+class CommandResult(NamedTuple):
     status: int
     out: str
     err: str
 
 
 @pytest.fixture(scope="package")
-def served(tmp_path_factory):
-    """The flurm.toml of a controller that serves, and whose nodes have no daemon."""
-    with serving(tmp_path_factory.mktemp("served"), NODES) as path:
+def controller_config(tmp_path_factory):
+    """Yield the flurm.toml of a running controller whose nodes have no daemon."""
+    with controller_process(tmp_path_factory.mktemp("served"), NODES) as path:
         yield path
 
 
 @pytest.fixture
 def flurm(tmp_path, monkeypatch, capfd):
-    """Types a command in a folder of its own, with a configuration there for which no controller runs."""
+    """Return a function that runs `flurm` in a temporary directory, configured for a stopped controller."""
     monkeypatch.chdir(tmp_path)
-    own = str(write_config(tmp_path, embedded_node=True))
+    config_path = str(write_config(tmp_path, embedded_node=True))
 
-    def typed(*words: object) -> Done:
-        monkeypatch.setenv("FLURM_CONF", own)  # --config sets it
+    def run(*args: object) -> CommandResult:
+        monkeypatch.setenv("FLURM_CONF", config_path)  # reset every time, because --config overwrites it
         capfd.readouterr()
-        status = main([str(each) for each in words])
-        return Done(status, *capfd.readouterr())
+        status = main([str(arg) for arg in args])
+        return CommandResult(status, *capfd.readouterr())
 
-    return typed
+    return run

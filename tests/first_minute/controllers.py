@@ -1,4 +1,4 @@
-"""A controller without a node daemon, in a process of its own: its log does not get into what a command prints."""
+"""A controller without a node daemon, in a separate process so that its log stays out of command output."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from tests.application.test_commands import flurm
 
 
 @contextlib.contextmanager
-def serving(folder: Path, tables: str = "") -> Iterator[Path]:
-    """Its flurm.toml, which has these tables."""
-    path = write_config(folder)
+def controller_process(directory: Path, tables: str = "") -> Iterator[Path]:
+    """Run a controller with `tables` appended to its flurm.toml, and yield the path of that file."""
+    path = write_config(directory)
     path.write_text(path.read_text() + tables)
     started = flurm("start", config=path)
     assert started.returncode == 0, started.stderr

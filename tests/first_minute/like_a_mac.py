@@ -1,6 +1,6 @@
-"""A Python without what only Linux has, and with the few things that a Mac has in its place, by its manual.
+"""A Python that imitates macOS: Linux-only APIs are removed and a few documented macOS ones emulated.
 
-`python_in(folder)` makes one. Whatever it starts by `sys.executable` is such a Python too.
+`create_macos_python(directory)` creates it. Child processes started through `sys.executable` imitate macOS too.
 """
 
 from __future__ import annotations
@@ -28,25 +28,30 @@ LINUX_ONLY = {
     "fcntl": r"F_SETSIG|F_[GS]ETLEASE|F_[GS]ETPIPE_SZ",
     "time": r"CLOCK_BOOTTIME|pthread_getcpuclockid",
 }
-"""The names in each module."""
+"""A pattern for the Linux-only names of each module."""
 _F_FULLFSYNC, _SO_NWRITE = 51, 0x1024
 
 
-def python_in(folder: Path) -> Path:
-    """The interpreter of a new environment that has the packages of this one."""
+def create_macos_python(directory: Path) -> Path:
+    """Create a virtualenv that imitates macOS and shares this one's packages. Return its interpreter."""
     import sysconfig
     import venv
 
-    venv.create(folder, symlinks=True)
-    packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(folder)}))
-    (packages / "like_a_mac.py").symlink_to(__file__)
-    ours = sysconfig.get_path("purelib")
-    (packages / "mac.pth").write_text(f"import site; site.addsitedir({ours!r}); import like_a_mac; like_a_mac.be()\n")
-    return folder / "bin" / "python"
+    venv.create(directory, symlinks=True)
+    packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(directory)}))
+    (packages / "fake_macos.py").symlink_to(__file__)
+    current_packages = sysconfig.get_path("purelib")
+    (packages / "mac.pth").write_text(
+        f"import site; site.addsitedir({current_packages!r}); import fake_macos as m; m.activate()\n"
+    )
+    return directory / "bin" / "python"
 
 
-def be() -> None:
-    """Make this process one. psutil, which has its own way on a Mac, goes on reading /proc, by another name."""
+def activate() -> None:
+    """Make this process imitate macOS.
+
+    psutil has its own macOS backend, so it may keep reading /proc through a differently spelled path.
+    """
     import psutil
 
     import flurm.portable
@@ -55,39 +60,40 @@ def be() -> None:
         return
     flurm.portable.IS_LINUX = False
     psutil.PROCFS_PATH = "/./proc"
-    _as_a_mac_has_them()
+    _emulate_macos_apis()
     for name, pattern in LINUX_ONLY.items():
         module = importlib.import_module(name)
-        for each in filter(re.compile(pattern).fullmatch, dir(module)):
-            delattr(module, each)
+        for attribute in filter(re.compile(pattern).fullmatch, dir(module)):
+            delattr(module, attribute)
     import selectors
 
     selectors.DefaultSelector = selectors.PollSelector
-    sys.addaudithook(_refuse)
+    sys.addaudithook(_block_linux_only)
     stat, sysconf = os.stat, os.sysconf
-    os.stat = lambda path, **more: _refuse("open", (path,)) or stat(path, **more)
+    os.stat = lambda path, **kwargs: _block_linux_only("open", (path,)) or stat(path, **kwargs)
     os.supports_dir_fd.add(os.stat), os.supports_fd.add(os.stat), os.supports_follow_symlinks.add(os.stat)
     os.sysconf = lambda name: sysconf(name.replace("SC_AVPHYS_PAGES", "none of a Mac's"))
 
 
-def _refuse(event: str, arguments: tuple) -> None:
+def _block_linux_only(event: str, arguments: tuple) -> None:
+    """Audit hook that hides /proc, /sys, /dev/shm, abstract sockets and Linux-only C functions."""
     if event == "ctypes.dlsym" and arguments[1] in ("prctl", "syscall", "unshare"):
         raise AttributeError(arguments[1])
     if event in ("socket.connect", "socket.bind"):
-        place = arguments[1]
+        path = arguments[1]
     elif event in ("open", "os.listdir", "os.scandir", "os.chmod", "os.chown"):
-        place = arguments[0]
+        path = arguments[0]
     else:
         return
-    if isinstance(place, str | bytes | os.PathLike) and re.match(r"/(proc|sys|dev/shm)(/|$)|\0", os.fsdecode(place)):
-        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), place)
+    if isinstance(path, str | bytes | os.PathLike) and re.match(r"/(proc|sys|dev/shm)(/|$)|\0", os.fsdecode(path)):
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 
 
-def _as_a_mac_has_them() -> None:
-    getsockopt, accept, control = socket.socket.getsockopt, socket.socket.accept, fcntl.fcntl
+def _emulate_macos_apis() -> None:
+    getsockopt, accept, real_fcntl = socket.socket.getsockopt, socket.socket.accept, fcntl.fcntl
     peercred = socket.SO_PEERCRED
 
-    def option(self, level, name, *size):
+    def macos_getsockopt(self, level, name, *size):
         if self.family == socket.AF_UNIX and level == 0:
             pid, uid, gid = struct.unpack("iII", getsockopt(self, socket.SOL_SOCKET, peercred, 12))
             return {1: struct.pack("IIh16I", 0, uid, 1, gid, *[0] * 15), 2: struct.pack("i", pid)}[name]
@@ -97,12 +103,14 @@ def _as_a_mac_has_them() -> None:
             raise OSError(errno.ENOPROTOOPT, os.strerror(errno.ENOPROTOOPT))
         return getsockopt(self, level, name, *size)
 
-    def accepted(self):
+    def macos_accept(self):
         connection, peer = accept(self)
-        if self.gettimeout() == 0:  # there it is handed down, and Python does not know
+        if self.gettimeout() == 0:  # macOS inherits O_NONBLOCK, unknown to Python
             os.set_blocking(connection.fileno(), False)
         return connection, peer
 
-    socket.socket.getsockopt, socket.socket.accept = option, accepted
+    socket.socket.getsockopt, socket.socket.accept = macos_getsockopt, macos_accept
     fcntl.F_FULLFSYNC = _F_FULLFSYNC
-    fcntl.fcntl = lambda file, what, *more: os.fsync(file) if what == _F_FULLFSYNC else control(file, what, *more)
+    fcntl.fcntl = lambda file, command, *args: (
+        os.fsync(file) if command == _F_FULLFSYNC else real_fcntl(file, command, *args)
+    )

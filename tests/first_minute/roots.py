@@ -1,6 +1,7 @@
-"""Bare systems, and a throw-away copy of one in which an ordinary user types.
+"""Minimal root file systems, and disposable copies in which an ordinary user runs commands.
 
-Debian's are made by debootstrap once, with nothing but sudo, and kept beside those of `tests.slurm.roots`.
+Debian roots are built once by debootstrap, with only sudo and CA certificates added, and cached beside those of
+`tests.slurm.roots`.
 """
 
 from __future__ import annotations
@@ -17,12 +18,14 @@ from tests import conda
 from tests.slurm.roots import TRIXIE
 
 USER, UID = "newcomer", 1000
-_OF_THIS_NETWORK = ("/etc/resolv.conf", "/etc/hosts")
-_AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
-_APT = 'Acquire::Check-Valid-Until "false"; APT::Install-Recommends "false"; DPkg::Options { "--force-unsafe-io"; };\n'
-"""A mirror may be a snapshot; what is only recommended takes minutes, and nothing may depend on it."""
-_DONE = "-- the lines are typed --"
-_ENTER = f"""
+_NETWORK_FILES = ("/etc/resolv.conf", "/etc/hosts")
+_CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
+_APT_CONFIG = (
+    'Acquire::Check-Valid-Until "false"; APT::Install-Recommends "false"; DPkg::Options { "--force-unsafe-io"; };\n'
+)
+"""The mirror may be a snapshot. Recommended packages take minutes to install, and FLURM must not rely on them."""
+_DONE_MARKER = "-- the lines are typed --"
+_ENTER_SCRIPT = f"""
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
 mount -t proc proc "$2/root/proc"; mount --rbind /dev "$2/root/dev"
 [ -z "$3" ] || ip link set lo up
@@ -31,13 +34,13 @@ exec chroot --userspec={UID}:{UID} --groups= "$2/root" /usr/bin/env -i -C /home/
 """
 
 
-def why_not() -> str | None:
-    """Why there can be no such roots here."""
+def rootfs_skip_reason() -> str | None:
+    """Return why root file systems cannot be built on this host, or None if they can."""
     return None if os.geteuid() == 0 and shutil.which("debootstrap") else "needs root and debootstrap"
 
 
-def debian(suite: str) -> Path:
-    """Made where it is missing."""
+def debian_root(suite: str) -> Path:
+    """Return the minimal root file system of a Debian suite, building it if necessary."""
     root = TRIXIE.directory().parent.with_name("bare") / suite
     root.parent.mkdir(parents=True, exist_ok=True)
     with (root.parent / f".{suite}.lock").open("w") as lock:
@@ -45,16 +48,21 @@ def debian(suite: str) -> Path:
         if not root.exists():
             unfinished = root.with_name(f".{suite}.unfinished")
             shutil.rmtree(unfinished, ignore_errors=True)
-            wanted = ["--variant=minbase", "--include=ca-certificates,sudo"]
-            subprocess.run(["debootstrap", *wanted, suite, unfinished], check=True, capture_output=True)
+            options = ["--variant=minbase", "--include=ca-certificates,sudo"]
+            subprocess.run(["debootstrap", *options, suite, unfinished], check=True, capture_output=True)
             unfinished.rename(root)
     return root
 
 
-def like_almalinux(root: Path) -> Path:
-    """Not a file of Debian's: the C library of AlmaLinux 9, which is Rocky 9's too, under conda-forge's builds of bash,
-    coreutils, Python 3.12 and pipx. There is no dnf, and no compiler."""
-    tools = conda.environment("sysroot_linux-64=2.34", "bash", "coreutils", "python=3.12", "pipx", seen_as="/usr")
+def build_almalinux_like_root(root: Path) -> Path:
+    """Build a root file system that resembles AlmaLinux 9 and contains no Debian files.
+
+    It has the C library of AlmaLinux 9 and Rocky 9, and conda-forge's bash, coreutils, Python 3.12 and pipx. It has
+    neither dnf nor a compiler.
+    """
+    tools = conda.ensure_conda_env(
+        "sysroot_linux-64=2.34", "bash", "coreutils", "python=3.12", "pipx", relocated_prefix="/usr"
+    )
     for name in ("dev", "proc", "tmp", "etc"):
         (root / name).mkdir(parents=True)
     (root / "tmp").chmod(0o1777)
@@ -67,31 +75,34 @@ def like_almalinux(root: Path) -> Path:
     return root
 
 
-class Machine:
-    """A fresh one, whose user may use sudo and has a checkout in ~/flurm. It reaches packages as this machine does."""
+class FreshMachine:
+    """A clean system whose user has sudo and a checkout in ~/flurm. It uses the host's package sources."""
 
-    def __init__(self, bare: Path, folder: Path, checkout: Path) -> None:
-        self._bare, self._folder = bare, folder
-        etc, home = folder / "upper/etc", folder / "upper/home" / USER
-        for each in (folder / "work", folder / "root", etc / "sudoers.d", etc / "apt/apt.conf.d", home):
-            each.mkdir(parents=True)
-        for name in _OF_THIS_NETWORK:
+    def __init__(self, base_root: Path, directory: Path, checkout: Path) -> None:
+        self._base_root, self._directory = base_root, directory
+        etc, home = directory / "upper/etc", directory / "upper/home" / USER
+        for path in (directory / "work", directory / "root", etc / "sudoers.d", etc / "apt/apt.conf.d", home):
+            path.mkdir(parents=True)
+        for name in _NETWORK_FILES:
             shutil.copy(name, etc)
-        shutil.copy(_AUTHORITIES, etc / "authorities.crt")
+        shutil.copy(_CA_BUNDLE, etc / "authorities.crt")
         for name, entry in (("passwd", f"x:{UID}:{UID}::/home/{USER}:/bin/bash"), ("group", f"x:{UID}:")):
-            (etc / name).write_text(f"{(bare / 'etc' / name).read_text()}{USER}:{entry}\n")
+            (etc / name).write_text(f"{(base_root / 'etc' / name).read_text()}{USER}:{entry}\n")
         (etc / "shadow").write_text(f"root:*:::::::\n{USER}:*:::::::\n")
         (etc / "sudoers.d" / USER).write_text(f"{USER} ALL=(ALL) NOPASSWD: ALL\n")
-        (etc / "apt/apt.conf.d/90test").write_text(_APT)
+        (etc / "apt/apt.conf.d/90test").write_text(_APT_CONFIG)
         shutil.copytree(checkout, home / "flurm")
         subprocess.run(["chown", "-R", f"{UID}:{UID}", home], check=True)
 
     @contextlib.contextmanager
     def shell(self, *, offline: bool = False) -> Iterator[Shell]:
-        """The user's. `offline`: with a loopback of its own and no other network. What it has started ends with it."""
-        apart = ["unshare", "--mount", "--pid", "--fork", "--kill-child", *["--net"] * offline]
+        """Open a login shell as the user. Processes that it starts end with it.
+
+        With `offline`, the shell has a private loopback interface and no other network.
+        """
+        unshare = ["unshare", "--mount", "--pid", "--fork", "--kill-child", *["--net"] * offline]
         with subprocess.Popen(
-            [*apart, "sh", "-ec", _ENTER, "sh", self._bare, self._folder, "offline" * offline],
+            [*unshare, "sh", "-ec", _ENTER_SCRIPT, "sh", self._base_root, self._directory, "offline" * offline],
             env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}, text=True,
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
         ) as process:  # fmt: skip
@@ -103,17 +114,17 @@ class Machine:
 
 
 class Shell:
-    """A login shell that stays open."""
+    """A persistent login shell."""
 
     def __init__(self, process: subprocess.Popen) -> None:
         self._process = process
         self.network = f"/proc/{process.pid}/ns/net"
 
-    def types(self, *lines: str) -> str:
-        """What it prints for these lines, each of which has to succeed."""
-        print("{", *lines, f"}} < /dev/null; echo '{_DONE}'", sep="\n", file=self._process.stdin, flush=True)
-        printed = ""
-        while (line := self._process.stdout.readline()) != f"{_DONE}\n":
-            assert line, printed[-6000:]
-            printed += line
-        return printed
+    def run(self, *lines: str) -> str:
+        """Run the command lines, all of which must succeed, and return their output."""
+        print("{", *lines, f"}} < /dev/null; echo '{_DONE_MARKER}'", sep="\n", file=self._process.stdin, flush=True)
+        output = ""
+        while (line := self._process.stdout.readline()) != f"{_DONE_MARKER}\n":
+            assert line, output[-6000:]
+            output += line
+        return output

@@ -1,4 +1,4 @@
-"""Completion, in this process and at the Tab key of three real shells; the manual."""
+"""Shell completion, in this process and in three real shells, and the man pages."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flurm.cli.catalogue import entry_of
+from flurm.cli.catalogue import describe_command
 from flurm.cli.completion import names
 from flurm.cli.main import main
 from tests.application.test_observer import Terminal
@@ -23,22 +23,22 @@ SHELLS = {
 
 
 @pytest.fixture(scope="module")
-def config(served):
-    """Of the cluster with one held job, whose name tries to be more."""
+def config(controller_config):
+    """Yield the configuration of a cluster with one held job whose name attempts shell injection."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("FLURM_CONF", str(served))
-        patch.setattr(names, "PATIENCE_S", 100)
-        if not names.names_of("jobs"):
+        patch.setenv("FLURM_CONF", str(controller_config))
+        patch.setattr(names, "TIMEOUT_S", 100)
+        if not names.fetch_names("jobs"):
             assert main(["sbatch", "-H", "-J", "a\n$(touch x)\x1b", "--wrap", "true"]) == 0
-        yield served
+        yield controller_config
 
 
-def offered(flurm, line: str) -> list[str]:
-    return [each.split("\t")[0] for each in flurm("completion", "fish", f"--line={line}").out.splitlines()]
+def completions(flurm, line: str) -> list[str]:
+    return [row.split("\t")[0] for row in flurm("completion", "fish", f"--line={line}").out.splitlines()]
 
 
 @pytest.mark.parametrize(
-    ("line", "words"),
+    ("line", "expected"),
     [
         ("flurm sq", ["squeue"]),
         ("flurm nodes token re", ["revoke"]),
@@ -54,12 +54,12 @@ def offered(flurm, line: str) -> list[str]:
         ("flurm cancel ", []),
     ],
 )
-def test_commands_and_options_need_no_controller(flurm, line, words):
-    assert offered(flurm, line) == words
+def test_commands_and_options_complete_without_controller(flurm, line, expected):
+    assert completions(flurm, line) == expected
 
 
 @pytest.mark.parametrize(
-    ("line", "words"),
+    ("line", "expected"),
     [
         ("cancel ", ["1"]),
         ("scancel 1 ", []),
@@ -76,17 +76,17 @@ def test_commands_and_options_need_no_controller(flurm, line, words):
         ("nodes register-test ", ["n1", "n2"]),
     ],
 )
-def test_jobs_nodes_and_partitions_are_the_clusters(flurm, config, line, words):
-    assert offered(flurm, f"flurm --config {config} {line}") == words
+def test_jobs_nodes_and_partitions_complete_from_cluster(flurm, config, line, expected):
+    assert completions(flurm, f"flurm --config {config} {line}") == expected
 
 
-def test_a_jobs_name_stays_one_line_of_text(flurm, config):
+def test_job_name_is_sanitized_to_one_line(flurm, config):
     assert flurm("completion", "zsh", f"--line=flurm why --config={config} ").out == "1:pending: a $(touch x)?\n"
 
 
 @thorough_only
 @pytest.mark.parametrize("shell", SHELLS)
-def test_the_tab_key_of_a_shell(shell, config, tmp_path):
+def test_tab_completes_in_real_shell(shell, config, tmp_path):
     if not (shutil.which(shell) and shutil.which("tmux")):
         pytest.skip(f"needs {shell} and tmux (`make slurm` installs them)")
     path = f"{Path(sys.executable).parent}:/usr/bin:/bin"
@@ -97,36 +97,41 @@ def test_the_tab_key_of_a_shell(shell, config, tmp_path):
     try:
         terminal.press(f"cd; {SHELLS[shell][1]}; echo re''ady", "Enter")
         terminal.expect("ready")
-        for begun, whole in (
+        for prefix, completed in (
             ("flurm sque", "flurm squeue"),
             ("flurm cancel ", "flurm cancel 1"),
             ("flurm sbatch --partition=d", "flurm sbatch --partition=debug"),
             ("flurm sbatch my-", "flurm sbatch my-script.sh"),
         ):
-            terminal.press("C-u", begun, "Tab")
-            terminal.expect(whole)
+            terminal.press("C-u", prefix, "Tab")
+            terminal.expect(completed)
     finally:
         terminal.close()
     assert not (tmp_path / "x").exists()
 
 
-def test_every_command_has_a_page_with_its_options(flurm):
+def test_every_command_has_man_page_with_its_options(flurm):
     assert flurm("man-pages", "man").status == 0
-    top = entry_of()
-    assert {each.stem for each in Path("man/man1").iterdir()} == {"flurm", *(f"flurm-{name}" for name in top.commands)}
-    for name in top.commands:
+    top = describe_command()
+    assert {item.stem for item in Path("man/man1").iterdir()} == {
+        "flurm",
+        *(f"flurm-{name}" for name in top.subcommands),
+    }
+    for name in top.subcommands:
         page = Path(f"man/man1/flurm-{name}.1").read_text().replace("\\-", "-")
-        options = entry_of(name).options
-        assert options and all(each.spelled in page for each in options)
+        options = describe_command(name).options
+        assert options and all(item.usage in page for item in options)
     assert ".SS token revoke" in Path("man/man1/flurm-nodes.1").read_text()
 
 
 @pytest.mark.skipif(shutil.which("mandoc") is None, reason="needs mandoc (`make slurm` installs it)")
-def test_mandoc_finds_no_fault_in_the_pages(flurm):
+def test_man_pages_pass_mandoc_lint(flurm):
     flurm("man-pages", "man")
-    said = subprocess.run(
+    lint = subprocess.run(
         ["mandoc", "-Tlint", "-Wwarning", *Path("man/man1").iterdir()], capture_output=True, text=True
     )
-    assert [line for line in said.stdout.splitlines() if "missing date" not in line] == []
-    shown = subprocess.run(["mandoc", "-Tascii", "man/man1/flurm-eval.1"], capture_output=True, text=True, check=True)
-    assert "flurm eval 'scheduler.debug_job(12)'\n" in shown.stdout
+    assert [line for line in lint.stdout.splitlines() if "missing date" not in line] == []
+    rendered = subprocess.run(
+        ["mandoc", "-Tascii", "man/man1/flurm-eval.1"], capture_output=True, text=True, check=True
+    )
+    assert "flurm eval 'scheduler.debug_job(12)'\n" in rendered.stdout

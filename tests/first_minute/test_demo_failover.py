@@ -14,9 +14,9 @@ import pytest
 
 from flurm.cli.demo_failover import DemoError, check_jobs
 from flurm.node.processes import descendants, start_time
-from tests.faults.controllers import why_not
+from tests.faults.controllers import ha_skip_reason
 from tests.slurm.sandbox import Sandbox
-from tests.support.transcripts import ROOT, section
+from tests.support.transcripts import ROOT, read_section
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.timeout(300)
@@ -44,7 +44,7 @@ def run_demo(command: list[str], while_jobs_run: Callable[[int], None] = lambda 
 
 def test_demo_prints_the_excerpt_in_the_readme():
     command, excerpt = re.search(
-        r"```console\n\$ (.*?)\n(.*?)```", section("README.md", "Failover demo"), re.S
+        r"```console\n\$ (.*?)\n(.*?)```", read_section("README.md", "Failover demo"), re.S
     ).groups()
     already_installed = [f"VENV={sys.prefix}", f"--old-file={sys.prefix}/.runs", f"--old-file={sys.prefix}/.native"]
     status, output = run_demo([*command.split(), *already_installed])
@@ -57,30 +57,30 @@ def test_demo_prints_the_excerpt_in_the_readme():
 
 @thorough_only
 @pytest.mark.parametrize(
-    ("send", "number"),
+    ("send", "signum"),
     [
         pytest.param(os.killpg, signal.SIGINT, id="ctrl-c"),
         pytest.param(os.killpg, signal.SIGHUP, id="terminal-closed"),
         pytest.param(os.kill, signal.SIGTERM, id="terminated"),
     ],
 )
-def test_interrupted_demo_cleans_up(send, number):
-    status, output = run_demo(DEMO, lambda pid: send(pid, number))
-    assert status == 128 + number, output
+def test_interrupted_demo_cleans_up(send, signum):
+    status, output = run_demo(DEMO, lambda pid: send(pid, signum))
+    assert status == 128 + signum, output
     assert SUCCESS not in output
 
 
 @thorough_only
 def test_demo_needs_neither_root_nor_munge():
-    if reason := why_not():
+    if reason := ha_skip_reason():
         pytest.skip(reason)
-    with Sandbox(munged=False) as box:
-        box.open_to_others(
+    with Sandbox(munged=False) as sandbox:
+        sandbox.expose_paths(
             ROOT / "flurm/__init__.py", Path(sys.executable), Path(os.__file__), Path(sys.executable).resolve()
         )
-        done = box.run(DEMO, "alice", timeout_s=280)
-    assert (done.exit, done.stderr) == (0, "")
-    assert SUCCESS in done.stdout
+        result = sandbox.run(DEMO, "alice", timeout_s=280)
+    assert (result.exit, result.stderr) == (0, "")
+    assert SUCCESS in result.stdout
 
 
 @pytest.mark.parametrize(

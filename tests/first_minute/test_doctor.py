@@ -1,4 +1,4 @@
-"""`flurm doctor` finds what is put in FLURM's way, and says what to do."""
+"""`flurm doctor` detects setup problems and gives advice for each."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.cli.doctor import clocks, cluster, machine, names, place
-from flurm.cli.status import page_of
+from flurm.cli.status import describe_web_ui
 from flurm.config import Machine, load
 from protocol.constants import NodeState, NodeStateFlag
 from protocol.messages import NodeInfo
 from tests.application.controllers import write_config
-from tests.core.site import configured
+from tests.core.site import load_config
 from tests.ports import free_ports
 from tests.thorough import thorough_only
 
@@ -29,58 +29,58 @@ ADDRESSES = {"n1": "192.0.2.1"}
 
 
 @pytest.fixture(autouse=True)
-def _no_name_server(monkeypatch):
-    real = socket.getaddrinfo
+def _disable_dns(monkeypatch):
+    real_getaddrinfo = socket.getaddrinfo
 
-    def resolved(host, port, *more, **named):
-        return real(ADDRESSES.get(host, host), port, *more, **named | {"flags": socket.AI_NUMERICHOST})
+    def numeric_getaddrinfo(host, port, *args, **kwargs):
+        return real_getaddrinfo(ADDRESSES.get(host, host), port, *args, **kwargs | {"flags": socket.AI_NUMERICHOST})
 
-    monkeypatch.setattr(socket, "getaddrinfo", resolved)
-    monkeypatch.setattr(place, "PATIENCE_S", 100)
-    monkeypatch.setattr(names, "PATIENCE_S", 100)
+    monkeypatch.setattr(socket, "getaddrinfo", numeric_getaddrinfo)
+    monkeypatch.setattr(place, "TIMEOUT_S", 100)
+    monkeypatch.setattr(names, "TIMEOUT_S", 100)
 
 
 @pytest.fixture
 def doctor(flurm):
-    def said(area: str, level: str, *words: object) -> str:
-        """What it finds of one kind, each with its advice."""
-        done = flurm("doctor", "--json", *words)
-        report = json.loads(done.out)
-        failed = any(each["level"] == "failure" for each in report["findings"])
-        assert (done.status, report["ok"]) == (int(failed), not failed)
-        assert all(bool(each["advice"]) == (each["level"] != "ok") for each in report["findings"])
-        found = [each for each in report["findings"] if (each["area"], each["level"]) == (area, level)]
-        return "\n".join(f"{each['text']} -> {each['advice']}" for each in found)
+    def run_doctor(area: str, level: str, *args: object) -> str:
+        """Run `flurm doctor` and return the findings of one area and level, each with its advice."""
+        result = flurm("doctor", "--json", *args)
+        report = json.loads(result.out)
+        failed = any(finding["level"] == "failure" for finding in report["findings"])
+        assert (result.status, report["ok"]) == (int(failed), not failed)
+        assert all(bool(finding["advice"]) == (finding["level"] != "ok") for finding in report["findings"])
+        matching = [finding for finding in report["findings"] if (finding["area"], finding["level"]) == (area, level)]
+        return "\n".join(f"{finding['text']} -> {finding['advice']}" for finding in matching)
 
-    return said
+    return run_doctor
 
 
-def add(text: str) -> None:
+def append_config(text: str) -> None:
     Path("flurm.toml").write_text(Path("flurm.toml").read_text() + text + "\n")
 
 
-def key_at(name: str, mode: int = 0o600) -> None:
+def write_key(name: str, mode: int = 0o600) -> None:
     Path(name).write_bytes(os.urandom(128))
     Path(name).chmod(mode)
 
 
-def test_before_the_first_start_nothing_fails_and_nothing_is_made(flurm, tmp_path):
-    done = flurm("doctor")
-    assert done.status == 0, done.out
-    areas = {line.split()[1] for line in done.out.splitlines() if line.startswith(("ok", "note", "warning"))}
+def test_doctor_passes_and_creates_nothing_before_first_start(flurm, tmp_path):
+    result = flurm("doctor")
+    assert result.status == 0, result.out
+    areas = {line.split()[1] for line in result.out.splitlines() if line.startswith(("ok", "note", "warning"))}
     assert areas == {"config", "machine", "cgroups", "names", "ports", "keys", "clocks", "cluster"}
-    assert "no controller is running\n                 -> start one with `flurm start`\n" in done.out
-    assert [each.name for each in tmp_path.iterdir()] == ["flurm.toml"]
+    assert "no controller is running\n                 -> start one with `flurm start`\n" in result.out
+    assert [path.name for path in tmp_path.iterdir()] == ["flurm.toml"]
 
 
-def test_a_running_controller_holds_its_ports_and_answers(doctor, served):
-    assert "held by the running controller" in doctor("ports", "ok", "--config", served)
-    assert "answers" in doctor("cluster", "ok", "--config", served)
+def test_running_controller_holds_its_ports_and_responds(doctor, controller_config):
+    assert "held by the running controller" in doctor("ports", "ok", "--config", controller_config)
+    assert "answers" in doctor("cluster", "ok", "--config", controller_config)
 
 
 @thorough_only
-def test_right_after_a_start_the_controllers_own_node_is_waited_for(doctor, flurm, monkeypatch):
-    monkeypatch.setattr(cluster, "OWN_NODE_S", 100)
+def test_doctor_waits_for_embedded_node_right_after_start(doctor, flurm, monkeypatch):
+    monkeypatch.setattr(cluster, "LOCAL_NODE_TIMEOUT_S", 100)
     assert flurm("start").status == 0
     try:
         assert "1 node in service" in doctor("cluster", "ok")
@@ -88,88 +88,95 @@ def test_right_after_a_start_the_controllers_own_node_is_waited_for(doctor, flur
         flurm("stop")
 
 
-def test_nodes_that_do_not_answer_are_named(doctor, served):
-    said = doctor("cluster", "warning", "--config", served)
-    assert "2 of 2 nodes cannot run new jobs: n1, n2" in said and "register-test n1" in said
+def test_unresponsive_nodes_are_named(doctor, controller_config):
+    findings = doctor("cluster", "warning", "--config", controller_config)
+    assert "2 of 2 nodes cannot run new jobs: n1, n2" in findings and "register-test n1" in findings
 
 
-def test_a_node_that_powers_up_takes_jobs_and_one_that_fails_takes_none(monkeypatch):
+def test_powering_up_node_is_usable_and_failed_node_is_not(monkeypatch):
     flags = {"c1": NodeStateFlag.POWERING_UP | NodeStateFlag.NO_RESPOND, "n1": NodeStateFlag.FAIL}
-    nodes = [NodeInfo(name=name, node_state=NodeState.IDLE | its) for name, its in flags.items()]
+    nodes = [NodeInfo(name=name, node_state=NodeState.IDLE | node_flags) for name, node_flags in flags.items()]
     monkeypatch.setattr(cluster, "load_nodes", lambda _: nodes)
-    assert "1 of 2 nodes cannot run new jobs: n1" in str(cluster._nodes(None, 0))
+    assert "1 of 2 nodes cannot run new jobs: n1" in str(cluster._check_nodes(None, 0))
 
 
-def test_a_wrong_key_in_the_file_is_all_that_is_told(doctor):
-    add("htp_port = 1")
+def test_misspelled_config_key_is_reported_with_suggestion(doctor):
+    append_config("htp_port = 1")
     assert "did you mean http_port?" in doctor("config", "failure")
 
 
 @pytest.mark.parametrize(("key", "level"), [("slurmd_port", "failure"), ("http_port", "warning")])
-def test_who_has_a_port_is_named(doctor, key, level):
+def test_process_occupying_port_is_named(doctor, key, level):
     port = getattr(load("flurm.toml"), key)
     with socket.create_server(("127.0.0.1", port)):
-        said = doctor("ports", level)
-    assert f"{key} {port} is taken by " in said and f"(pid {os.getpid()})" in said and f"set another {key}" in said
+        findings = doctor("ports", level)
+    assert (
+        f"{key} {port} is taken by " in findings
+        and f"(pid {os.getpid()})" in findings
+        and f"set another {key}" in findings
+    )
 
 
-def test_directories_that_will_not_do(doctor, tmp_path, monkeypatch):
+def test_unusable_directories_are_reported(doctor, tmp_path, monkeypatch):
     write_config(tmp_path, log_dir=f"{tmp_path}/flurm.toml/log", state_dir=f"{tmp_path}/{'x' * 100}")
     monkeypatch.setattr(machine, "LOW_DISK_MIB", 1 << 40)
-    said = doctor("machine", "failure")
-    assert "flurm.toml is a file, not a directory -> set log_dir" in said and "too long for the control socket" in said
+    findings = doctor("machine", "failure")
+    assert (
+        "flurm.toml is a file, not a directory -> set log_dir" in findings
+        and "too long for the control socket" in findings
+    )
     assert "rejected when the disk is full" in doctor("machine", "warning")
 
 
-def test_a_node_that_is_declared_larger_than_it_is(doctor):
-    add("[flurm.slurmd]\nmemory = 900000000")
+def test_node_declared_larger_than_hardware_is_reported(doctor):
+    append_config("[flurm.slurmd]\nmemory = 900000000")
     assert "more than this machine has" in doctor("machine", "warning")
 
 
 @pytest.mark.parametrize(
-    ("line", "least_mib"),
+    ("line", "min_mib"),
     [("", 1000), ("State=CLOUD", 900), ("State=CLOUD\nSlurmctldParameters=node_reg_mem_percent=75", 750)],
 )
-def test_a_node_may_have_as_little_memory_as_it_may_register_with(line, least_mib):
-    config = configured(f"NodeName=far RealMemory=1000 {line}")
+def test_memory_check_uses_registration_threshold(line, min_mib):
+    config = load_config(f"NodeName=far RealMemory=1000 {line}")
     config = replace(config, slurmd=replace(config.slurmd, node_name="far"))
-    assert not list(machine._size(config, Machine(hostname="far", memory_mib=least_mib)))
-    assert list(machine._size(config, Machine(hostname="far", memory_mib=least_mib - 1)))
+    assert not list(machine._check_node_size(config, Machine(hostname="far", memory_mib=min_mib)))
+    assert list(machine._check_node_size(config, Machine(hostname="far", memory_mib=min_mib - 1)))
 
 
-def test_a_key_that_others_read(doctor):
-    key_at("key", 0o644)
-    add('munge_key = "key"')
+def test_world_readable_key_is_reported(doctor):
+    write_key("key", 0o644)
+    append_config('munge_key = "key"')
     assert "chmod 0600" in doctor("keys", "failure")
 
 
 @pytest.mark.parametrize(
-    ("lines", "said"),
+    ("lines", "message"),
     [
         ('auth_type = "slurm"\nslurm_key = "set.jwks"', "contains no keys"),
         ('auth_alt_types = ["jwt"]\njwks = "set.jwks"', "file has no key for RS256"),
     ],
 )
-def test_a_set_of_keys_that_is_empty(doctor, lines, said):
-    key_at("set.jwks")
+def test_empty_jwks_is_reported(doctor, lines, message):
+    write_key("set.jwks")
     Path("set.jwks").write_text('{"keys": []}')
-    add(lines)
-    assert said in doctor("keys", "failure")
+    append_config(lines)
+    assert message in doctor("keys", "failure")
 
 
-def test_a_controller_with_another_key(doctor, served):
-    key_at("key")
-    port = load(served).slurmctld_port
-    add(f'munge_key = "key"\n[flurm.slurmd]\ncontrollers = ["127.0.0.1:{port}"]')
+def test_key_mismatch_with_controller_is_reported(doctor, controller_config):
+    write_key("key")
+    port = load(controller_config).slurmctld_port
+    append_config(f'munge_key = "key"\n[flurm.slurmd]\ncontrollers = ["127.0.0.1:{port}"]')
     assert "refuses this host's credentials -> install the same key" in doctor("cluster", "failure")
 
 
-def test_controllers_that_do_not_answer_and_certificates_that_end_soon(doctor, flurm):
-    key_at("key")
+def test_unreachable_controllers_and_expiring_certificate_are_reported(doctor, flurm):
+    write_key("key")
     ports = [load("flurm.toml").slurmctld_port, *free_ports(4)]
-    others = [f'{{name = "{name}", host = "127.0.0.1", port = {ports[at]}, raft_port = {ports[at + 2]}}}'
-              for at, name in ((1, "b"), (2, "c"))]  # fmt: skip
-    add(
+    others = [f'{{name = "{name}", host = "127.0.0.1", port = {ports[index]}, raft_port = {ports[index + 2]}}}'
+              for index, name in ((1, "b"), (2, "c"))]  # fmt: skip
+    append_config(
         f'munge_key = "key"\ncontrollers = [{{name = "a", host = "127.0.0.1", port = {ports[0]}}}, {", ".join(others)}]'
     )
     assert "flurm cert" in doctor("keys", "failure")
@@ -184,13 +191,16 @@ def test_controllers_that_do_not_answer_and_certificates_that_end_soon(doctor, f
 
 @thorough_only
 @pytest.mark.parametrize("count", [1, 3], ids=["alone", "of three"])
-def test_certificates_that_a_start_would_refuse(doctor, flurm, count):
-    key_at("key")
+def test_certificates_that_would_fail_startup_are_reported(doctor, flurm, count):
+    write_key("key")
     ports = free_ports(4)
-    places = [f"port = {load('flurm.toml').slurmctld_port}"]
-    places += [f"port = {ports[at]}, raft_port = {ports[at + 2]}" for at in (0, 1)]
-    listed = [f'{{name = "{name}", host = "127.0.0.1", {where}}}' for name, where in zip("abc", places, strict=True)]
-    add(f'munge_key = "key"\ncontrollers = [{", ".join(listed[:count])}]')
+    port_settings = [f"port = {load('flurm.toml').slurmctld_port}"]
+    port_settings += [f"port = {ports[index]}, raft_port = {ports[index + 2]}" for index in (0, 1)]
+    controllers = [
+        f'{{name = "{name}", host = "127.0.0.1", {setting}}}'
+        for name, setting in zip("abc", port_settings, strict=True)
+    ]
+    append_config(f'munge_key = "key"\ncontrollers = [{", ".join(controllers[:count])}]')
     assert flurm("cert", "bootstrap", "--cluster", "test", "made", "a", "b").status == 0
     assert flurm("cert", "bootstrap", "--cluster", "test", "other", "a").status == 0
     shutil.copytree("made/b", "state/tls")
@@ -206,63 +216,65 @@ def test_certificates_that_a_start_would_refuse(doctor, flurm, count):
 
 
 @thorough_only
-@pytest.mark.parametrize(("own", "warned"), [("new", False), ("old", True)])
+@pytest.mark.parametrize(("issuer", "warned"), [("new", False), ("old", True)])
 @pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids="-".join)
-def test_of_two_authorities_the_one_counts_that_issued_the_certificate(doctor, flurm, order, own, warned):
-    add(f'controllers = [{{name = "a", host = "127.0.0.1", port = {load("flurm.toml").slurmctld_port}}}]')
+def test_ca_expiry_warning_considers_only_issuing_ca(doctor, flurm, order, issuer, warned):
+    append_config(f'controllers = [{{name = "a", host = "127.0.0.1", port = {load("flurm.toml").slurmctld_port}}}]')
     for name, days in (("old", "3"), ("new", "99")):
         assert flurm("cert", "ca", "--cluster", "test", "--days", days, name).status == 0
         assert flurm("cert", "bootstrap", "--cluster", "test", name, "a").status == 0
-    shutil.copytree(f"{own}/a", "state/tls")
+    shutil.copytree(f"{issuer}/a", "state/tls")
     Path("state/tls/ca.pem").write_text("".join(Path(name, "ca.pem").read_text() for name in order))
     assert ("ca.pem expires in" in doctor("keys", "warning")) == warned
 
 
 @thorough_only
-def test_a_key_that_this_user_may_not_read_is_not_said_to_be_the_wrong_one(doctor, flurm, monkeypatch):
-    def denied(*_, **__):
+def test_unreadable_key_is_reported_as_permission_error(doctor, flurm, monkeypatch):
+    def raise_permission_error(*_, **__):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
-    add(f'controllers = [{{name = "a", host = "127.0.0.1", port = {load("flurm.toml").slurmctld_port}}}]')
+    append_config(f'controllers = [{{name = "a", host = "127.0.0.1", port = {load("flurm.toml").slurmctld_port}}}]')
     assert flurm("cert", "bootstrap", "--cluster", "test", "made", "a").status == 0
     shutil.copytree("made/a", "state/tls")
-    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", denied)
+    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", raise_permission_error)
     assert "state/tls/key.pem: Permission denied -> run as its owner" in doctor("keys", "failure")
 
 
-def test_a_controller_whose_certificate_is_not_accepted_is_not_to_be_started(flurm, monkeypatch):
-    key_at("key")
+def test_untrusted_controller_is_not_reported_as_down(flurm, monkeypatch):
+    write_key("key")
     ports = [load("flurm.toml").slurmctld_port, *free_ports(2)]
-    listed = (f'{{name = "{name}", host = "127.0.0.1", port = {at}}}' for name, at in zip("abc", ports, strict=True))
-    add(f'munge_key = "key"\ncontrollers = [{", ".join(listed)}]')
-    monkeypatch.setattr(place.Place, "status", {"status": "healthy", "distrust": {"c": "unknown authority"}})
-    said = "\n".join(each.text for each in cluster.check(place.Place(Path("flurm.toml"))))
-    assert f"answers at 127.0.0.1:{ports[1]}" in said and f"answers at 127.0.0.1:{ports[2]}" not in said
-    assert "verification with controller c failed: unknown authority" in said
+    controllers = (
+        f'{{name = "{name}", host = "127.0.0.1", port = {port}}}' for name, port in zip("abc", ports, strict=True)
+    )
+    append_config(f'munge_key = "key"\ncontrollers = [{", ".join(controllers)}]')
+    monkeypatch.setattr(place.DoctorContext, "status", {"status": "healthy", "distrust": {"c": "unknown authority"}})
+    findings = "\n".join(finding.text for finding in cluster.check(place.DoctorContext(Path("flurm.toml"))))
+    assert f"answers at 127.0.0.1:{ports[1]}" in findings and f"answers at 127.0.0.1:{ports[2]}" not in findings
+    assert "verification with controller c failed: unknown authority" in findings
 
 
-def test_a_node_that_lists_the_controllers_as_they_do_is_not_taken_for_one(doctor):
-    key_at("key")
-    listed = ", ".join(f'{{name = "c{port}", host = "127.0.0.1", port = {port}}}' for port in free_ports(2))
+def test_node_that_lists_controllers_is_not_treated_as_one(doctor):
+    write_key("key")
+    controllers = ", ".join(f'{{name = "c{port}", host = "127.0.0.1", port = {port}}}' for port in free_ports(2))
     Path("flurm.toml").write_text(
-        f'[flurm]\nstate_dir = "state"\nmunge_key = "key"\ncontrollers = [{listed}]\n'
+        f'[flurm]\nstate_dir = "state"\nmunge_key = "key"\ncontrollers = [{controllers}]\n'
         '[flurm.slurmd]\nnode_name = "here"\n'
         f'[[flurm.nodes]]\nname = "here"\naddress = "127.0.0.1"\ncpus = 1\nport = {free_ports(1)[0]}\n'
     )
     assert not doctor("keys", "failure")
-    assert "slurmd_port" in (said := doctor("ports", "ok")) and "raft_port" not in said
+    assert "slurmd_port" in (findings := doctor("ports", "ok")) and "raft_port" not in findings
 
 
-def test_a_login_host_that_no_controller_serves_is_not_taken_for_one(doctor):
-    key_at("key")
-    listed = ", ".join(f'{{name = "c{port}", host = "127.0.0.1", port = {port}}}' for port in free_ports(2))
-    Path("flurm.toml").write_text(f'[flurm]\nstate_dir = "state"\nmunge_key = "key"\ncontrollers = [{listed}]\n')
+def test_login_host_is_not_treated_as_controller(doctor):
+    write_key("key")
+    controllers = ", ".join(f'{{name = "c{port}", host = "127.0.0.1", port = {port}}}' for port in free_ports(2))
+    Path("flurm.toml").write_text(f'[flurm]\nstate_dir = "state"\nmunge_key = "key"\ncontrollers = [{controllers}]\n')
     assert not doctor("keys", "failure")
     assert "this host is not a controller" in doctor("keys", "note")
 
 
-def test_a_node_at_the_loopback_of_one_of_several_controllers(doctor, monkeypatch):
-    monkeypatch.setattr(place.Place, "answers", [])
+def test_loopback_node_address_fails_with_several_controllers(doctor, monkeypatch):
+    monkeypatch.setattr(place.DoctorContext, "pings", [])
     Path("flurm.toml").write_text(
         '[flurm]\nstate_dir = "state"\ncontroller_name = "a"\n'
         'controllers = [{name = "a", host = "192.0.2.1"}, {name = "b", host = "192.0.2.2"}]\n'
@@ -271,72 +283,72 @@ def test_a_node_at_the_loopback_of_one_of_several_controllers(doctor, monkeypatc
     assert "node1 has a loopback address" in doctor("names", "failure")
 
 
-def test_a_slip_in_cgroup_conf_is_a_failure(doctor):
+def test_invalid_cgroup_conf_is_a_failure(doctor):
     port = load("flurm.toml").slurmctld_port
     Path("slurm.conf").write_text(
         f"ClusterName=test\nSlurmctldHost=localhost\nSlurmctldPort={port}\nNodeName=localhost\n"
     )
     Path("cgroup.conf").write_text("ConstrainRAMSpace=yess\n")
-    add('slurm_conf = "slurm.conf"')
+    append_config('slurm_conf = "slurm.conf"')
     assert "expected YES or NO -> fix this error; until then flurmd cannot start" in doctor("config", "failure")
 
 
-def test_a_clock_that_is_off(doctor, served, monkeypatch):
-    class Slow:
+def test_clock_skew_is_reported(doctor, controller_config, monkeypatch):
+    class SlowClock:
         time = staticmethod(lambda: time.time() - 1000)
 
-    monkeypatch.setattr(place, "time", Slow)
-    assert " s ahead of this host's" in doctor("clocks", "failure", "--config", served)
+    monkeypatch.setattr(place, "time", SlowClock)
+    assert " s ahead of this host's" in doctor("clocks", "failure", "--config", controller_config)
 
 
-def test_names_that_mean_nothing_or_this_host_alone(doctor, monkeypatch):
-    monkeypatch.setattr(clocks, "is_clock_kept", lambda: False)
-    add('[[flurm.nodes]]\nname = "n[1-2]"')
-    said = doctor("names", "failure")
-    assert "cannot resolve the host name of n2 -> " in said
-    assert "loopback address 127.0.0.1, which n1 cannot reach -> set slurmctld_host" in said
+def test_unresolvable_and_loopback_names_are_reported(doctor, monkeypatch):
+    monkeypatch.setattr(clocks, "is_clock_synchronized", lambda: False)
+    append_config('[[flurm.nodes]]\nname = "n[1-2]"')
+    findings = doctor("names", "failure")
+    assert "cannot resolve the host name of n2 -> " in findings
+    assert "loopback address 127.0.0.1, which n1 cannot reach -> set slurmctld_host" in findings
     assert "clock is not synchronized" in doctor("clocks", "warning")
 
 
-def test_a_name_server_that_is_silent_is_not_waited_for(monkeypatch):
-    over = threading.Event()
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: over.wait() and [])
-    monkeypatch.setattr(names, "PATIENCE_S", 0.01)
+def test_unresponsive_dns_times_out(monkeypatch):
+    release = threading.Event()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: release.wait() and [])
+    monkeypatch.setattr(names, "TIMEOUT_S", 0.01)
     try:
-        assert names._resolved([f"n{number}" for number in range(100)]) == {}
+        assert names._resolve_all([f"n{number}" for number in range(100)]) == {}
     finally:
-        over.set()
+        release.set()
 
 
-def test_a_controller_that_was_started_as_slurmctld_is_looked_at_by_its_slurm_conf(tmp_path, monkeypatch):
+def test_controller_started_as_slurmctld_is_found_through_slurm_conf(tmp_path, monkeypatch):
     (tmp_path / "state/flurm/raft").mkdir(parents=True)
     (tmp_path / "state/flurm/flurm.sock").touch()
     conf = tmp_path / "slurm.conf"
     conf.write_text(f"ClusterName=site\nSlurmctldHost=localhost\nStateSaveLocation={tmp_path}/state\n")
     monkeypatch.delenv("FLURM_CONF", raising=False)
     monkeypatch.setenv("SLURM_CONF", str(conf))
-    assert place.Place(None).config.state_dir == f"{tmp_path}/state/flurm"
+    assert place.DoctorContext(None).config.state_dir == f"{tmp_path}/state/flurm"
 
 
-def test_a_page_whose_address_the_host_lacks_needs_no_other_port():
-    said = page_of({"page": "127.0.0.1:9090", "page_failure": os.strerror(errno.EADDRNOTAVAIL)})
-    assert "set http_host" in said and "free the port" not in said
+def test_unavailable_http_address_suggests_http_host_not_port():
+    message = describe_web_ui({"page": "127.0.0.1:9090", "page_failure": os.strerror(errno.EADDRNOTAVAIL)})
+    assert "set http_host" in message and "free the port" not in message
 
 
-def test_what_fails_in_a_running_controller_is_told(doctor, served, monkeypatch):
-    asked = place.Place.status.func
-    troubles = {"failing": {"accounting": "no daemon answers"}, "awaits_restart": ["slurm_user"], "closed": "by root"}
-    monkeypatch.setattr(place.Place, "status", property(lambda self: asked(self) | troubles))
-    said = doctor("cluster", "warning", "--config", served)
-    assert all(each in said for each in ("accounting: no daemon answers", "slurm_user", "`flurm resume`"))
+def test_failures_in_running_controller_are_reported(doctor, controller_config, monkeypatch):
+    real_status = place.DoctorContext.status.func
+    problems = {"failing": {"accounting": "no daemon answers"}, "awaits_restart": ["slurm_user"], "closed": "by root"}
+    monkeypatch.setattr(place.DoctorContext, "status", property(lambda self: real_status(self) | problems))
+    findings = doctor("cluster", "warning", "--config", controller_config)
+    assert all(text in findings for text in ("accounting: no daemon answers", "slurm_user", "`flurm resume`"))
 
 
-def test_root_is_told_of_an_install_that_others_cannot_enter(tmp_path, monkeypatch):
+def test_root_is_warned_about_install_inaccessible_to_users(tmp_path, monkeypatch):
     installed = tmp_path / "pipx" / "flurm"
     installed.mkdir(parents=True)
     modes = {installed.parent: 0o40750}
     monkeypatch.setattr(Path, "stat", lambda path, **_: os.stat_result((modes.get(path, 0o40755), *[0] * 9)))
-    (found,) = machine.closed_to_users(installed / "python")
-    assert (found.level, found.text.split()[-1]) == ("warning", str(installed.parent))
+    (finding,) = machine.check_install_permissions(installed / "python")
+    assert (finding.level, finding.text.split()[-1]) == ("warning", str(installed.parent))
     modes.clear()
-    assert not list(machine.closed_to_users(installed / "python"))
+    assert not list(machine.check_install_permissions(installed / "python"))

@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 from tests.application.controllers import write_config
-from tests.support.transcripts import ROOT, Example, examples, section
+from tests.support.transcripts import ROOT, Example, parse_examples, read_section
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.timeout(300)
 
 
 class Shell:
-    """Runs examples in an empty home directory, with a cluster configuration that uses free ports."""
+    """A shell that runs examples in an empty home directory, with a cluster configured on free ports."""
 
     def __init__(self, home: Path) -> None:
         self.home = home
@@ -30,18 +30,19 @@ class Shell:
         }
 
     def run(self, commands: str) -> str:
-        done = subprocess.run(
+        result = subprocess.run(
             ["bash", "-ec", commands], cwd=self.home, env=self.environment, text=True, check=False,
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
         )  # fmt: skip
-        assert done.returncode == 0, f"{commands}\n{done.stdout}"
-        return done.stdout
+        assert result.returncode == 0, f"{commands}\n{result.stdout}"
+        return result.stdout
 
     def check(self, example: Example) -> None:
-        printed = [line.rstrip() for line in self.run(example.commands).splitlines()]
+        """Run an example and compare its output with the documented output, if there is any."""
+        output = [line.rstrip() for line in self.run(example.commands).splitlines()]
         if example.output is not None:
             user = pwd.getpwuid(os.getuid()).pw_name
-            assert printed == example.output.replace("    demo ", f"{user:>8.8} ").splitlines(), example.commands
+            assert output == example.output.replace("    demo ", f"{user:>8.8} ").splitlines(), example.commands
 
 
 @pytest.fixture
@@ -52,23 +53,23 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 
 def test_readme_quick_start_and_example(shell):
-    (quick_start,) = examples(section("README.md", "Quick start"))
+    (quick_start,) = parse_examples(read_section("README.md", "Quick start"))
     # test_readme.py also runs the installation commands, on bare systems.
     _, after_installation = quick_start.commands.split("pipx install .\n")
     assert shell.run(after_installation).endswith("\nHello FLURM\n")
-    for example in examples(section("README.md", "Example")):
+    for example in parse_examples(read_section("README.md", "Example")):
         shell.check(example)
 
 
 def test_first_jobs_tutorial(shell):
-    for example in examples((ROOT / "docs/getting-started/first-jobs.md").read_text()):
+    for example in parse_examples((ROOT / "docs/getting-started/first-jobs.md").read_text()):
         shell.check(example)
     assert (shell.home / "slurm-2.out").read_text() == "Job 2 is called hello\n"
 
 
 @thorough_only
 def test_array_example_of_the_batch_job_guide(shell):
-    (example,) = examples(section("docs/user-guide/batch-jobs.md", "Job arrays and dependencies"))
+    (example,) = parse_examples(read_section("docs/user-guide/batch-jobs.md", "Job arrays and dependencies"))
     shell.run("flurm start")
-    printed = [line for line in shell.run(example.commands).splitlines() if not line.startswith("flurm: ")]
-    assert printed == ["finished", "input 1", "input 2", "input 3", "input 4"]
+    output = [line for line in shell.run(example.commands).splitlines() if not line.startswith("flurm: ")]
+    assert output == ["finished", "input 1", "input 2", "input 3", "input 4"]

@@ -1,4 +1,4 @@
-"""What is said where an extra is missing."""
+"""Error messages for missing optional dependencies (extras)."""
 
 import shlex
 import sys
@@ -13,18 +13,20 @@ from flurm.cli.simulate import command as simulate
 ROOT = Path(__file__).parents[2]
 
 
-def test_the_advice_names_what_the_extra_would_have_brought():
+def test_advised_requirements_match_pyproject_extras():
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    assert {name: [wanted] for name, wanted in extras.EXTRAS.items()}.items() <= declared.items()
+    assert {name: [requirement] for name, requirement in extras.EXTRAS.items()}.items() <= declared.items()
 
 
-def test_a_simulation_without_greenlet_says_how_this_very_python_gets_it(monkeypatch):
+def test_simulate_without_greenlet_prints_install_command_for_this_python(monkeypatch):
     monkeypatch.setitem(sys.modules, "greenlet", None)
-    done = CliRunner().invoke(simulate, ["--seed", "7"])
-    words = shlex.split(done.output.partition("'sim' dependencies; install them with: ")[2])
-    assert (done.exit_code, sys.executable in words, words[-1]) == (1, True, extras.EXTRAS["sim"])
+    result = CliRunner().invoke(simulate, ["--seed", "7"])
+    args = shlex.split(result.output.partition("'sim' dependencies; install them with: ")[2])
+    assert (result.exit_code, sys.executable in args, args[-1]) == (1, True, extras.EXTRAS["sim"])
 
 
-def test_an_environment_without_pip_is_uvs(monkeypatch):
+def test_environment_without_pip_is_advised_to_use_uv(monkeypatch):
     monkeypatch.setitem(sys.modules, "pip", None)
-    assert f": uv pip install --python {shlex.quote(sys.executable)} 'lupa" in extras.lacking("a script", "lua")
+    assert f": uv pip install --python {shlex.quote(sys.executable)} 'lupa" in extras.missing_extra_message(
+        "a script", "lua"
+    )

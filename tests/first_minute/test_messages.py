@@ -1,4 +1,4 @@
-"""What a newcomer reads who types something wrong."""
+"""The error messages and help that a new user sees after a mistake."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 
 from flurm.cli import main as cli
-from flurm.cli.catalogue import entry_of
-from flurm.client.help import ABOUT
-from flurm.client.main import _without_config
+from flurm.cli.catalogue import describe_command
+from flurm.client.help import COMMAND_INFO
+from flurm.client.main import _extract_config_option
 from protocol import native
 from tests.application.controllers import free_ports
 from tests.thorough import thorough_only
 
-PYTHONS = re.compile(r"Traceback|\w+(Error|Exception|Failed|Refused):|flurm\.\w+\.|Errno")
+PYTHON_INTERNALS = re.compile(r"Traceback|\w+(Error|Exception|Failed|Refused):|flurm\.\w+\.|Errno")
 
 
 @pytest.mark.parametrize(
-    ("typed", "said"),
+    ("command_line", "message"),
     [
         ("docter", "Did you mean 'doctor'"),
         ("sque", "Did you mean 'squeue'"),
@@ -48,13 +48,13 @@ PYTHONS = re.compile(r"Traceback|\w+(Error|Exception|Failed|Refused):|flurm\.\w+
         ("eval --timeout nan 1", "expected seconds"),
     ],
 )
-def test_wrong_usage_is_told_with_what_was_meant(flurm, typed, said):
-    done = flurm(*typed.split())
-    assert (done.status, said in done.err) == (2, True), done.err
+def test_usage_error_suggests_intended_command(flurm, command_line, message):
+    result = flurm(*command_line.split())
+    assert (result.status, message in result.err) == (2, True), result.err
 
 
 @pytest.mark.parametrize(
-    ("typed", "slurms", "hint"),
+    ("command_line", "slurm_message", "hint"),
     [
         ("scontrol shwo", "invalid keyword: shwo", "Did you mean 'show'?"),
         ("scontrol show ndoes", "invalid entity:ndoes", "Did you mean 'nodes'?"),
@@ -63,25 +63,30 @@ def test_wrong_usage_is_told_with_what_was_meant(flurm, typed, said):
         ("sacct", ": Connection refused", "Start one with `flurm start`"),
     ],
 )
-def test_commands_with_slurms_names_add_hints_at_a_terminal_alone(flurm, monkeypatch, typed, slurms, hint):
+def test_slurm_commands_add_hints_only_on_terminal(flurm, monkeypatch, command_line, slurm_message, hint):
     Path("flurm.toml").write_text(Path("flurm.toml").read_text() + 'auth_type = "none"\n')
-    piped = flurm(*typed.split()).err
+    piped = flurm(*command_line.split()).err
     monkeypatch.setattr(type(sys.stderr), "isatty", lambda _: True, raising=False)
-    seen = flurm(*typed.split()).err
-    assert (slurms in piped, hint in piped, slurms in seen, hint in seen) == (True, False, True, True), seen
-    assert not PYTHONS.search(seen)
+    tty_output = flurm(*command_line.split()).err
+    assert (slurm_message in piped, hint in piped, slurm_message in tty_output, hint in tty_output) == (
+        True,
+        False,
+        True,
+        True,
+    ), tty_output
+    assert not PYTHON_INTERNALS.search(tty_output)
 
 
-def test_a_user_whose_site_does_not_answer_is_not_advised_to_start_a_cluster(flurm, monkeypatch):
+def test_user_of_unreachable_site_is_not_advised_to_start_cluster(flurm, monkeypatch):
     (port,) = free_ports(1)
     Path("slurm.conf").write_text(f"ClusterName=c\nSlurmctldHost=localhost\nSlurmctldPort={port}\nAuthType=auth/none\n")
     monkeypatch.setattr(type(sys.stderr), "isatty", lambda _: True, raising=False)
-    seen = flurm("squeue", "--config", "slurm.conf").err
-    assert "`flurm doctor`" in seen and "flurm start" not in seen
+    tty_output = flurm("squeue", "--config", "slurm.conf").err
+    assert "`flurm doctor`" in tty_output and "flurm start" not in tty_output
 
 
 @pytest.mark.parametrize(
-    "words",
+    "args",
     [
         ("cluster", "remove", "nobody"),
         ("nodes", "register-test", "none"),
@@ -91,93 +96,100 @@ def test_a_user_whose_site_does_not_answer_is_not_advised_to_start_a_cluster(flu
         ("trace", ""),
     ],
 )
-def test_what_the_controller_refuses_is_told_without_pythons_names(flurm, served, words):
-    done = flurm("--config", served, *words)
-    line = done.err.splitlines()[-1]
-    assert (done.status, line[:7]) == (1, "Error: ")
-    assert not PYTHONS.search(line), line
+def test_controller_errors_contain_no_python_internals(flurm, controller_config, args):
+    result = flurm("--config", controller_config, *args)
+    line = result.err.splitlines()[-1]
+    assert (result.status, line[:7]) == (1, "Error: ")
+    assert not PYTHON_INTERNALS.search(line), line
 
 
 @pytest.mark.parametrize(
-    "typed", ["squeue --iterate=²", "scancel -s ² 1", "sbatch --signal=² --wrap=true", "scontrol setdebug ²"]
+    "command_line", ["squeue --iterate=²", "scancel -s ² 1", "sbatch --signal=² --wrap=true", "scontrol setdebug ²"]
 )
-def test_a_digit_that_is_no_number_is_refused_as_any_other_word(flurm, served, typed):
-    done, letter = (flurm("--config", served, *each.split()) for each in (typed, typed.replace("²", "ä")))
-    assert done.status and (done.status, done.err.replace("²", "ä")) == (letter.status, letter.err)
+def test_superscript_digit_is_rejected_like_a_letter(flurm, controller_config, command_line):
+    digit, letter = (
+        flurm("--config", controller_config, *line.split()) for line in (command_line, command_line.replace("²", "ä"))
+    )
+    assert digit.status and (digit.status, digit.err.replace("²", "ä")) == (letter.status, letter.err)
 
 
-def test_status_tells_whether_there_is_a_native_core(flurm, served):
-    assert f"\nnative core {native.state()}\n" in flurm("--config", served, "status").out
+def test_status_reports_native_core(flurm, controller_config):
+    assert f"\nnative core {native.native_status()}\n" in flurm("--config", controller_config, "status").out
 
 
-def test_a_fault_of_flurms_own_is_a_line_and_a_private_file(flurm, monkeypatch, tmp_path):
+def test_internal_error_prints_one_line_and_writes_private_report(flurm, monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    monkeypatch.setattr("flurm.cli.status.ask", lambda *_: {})
-    done = flurm("status")
+    monkeypatch.setattr("flurm.cli.status.control_request", lambda *_: {})
+    result = flurm("status")
     (file,) = tmp_path.glob("flurm-fault-*")
-    assert done == (1, "", f"Error: internal error in FLURM ('cluster'). Please report this bug and attach {file}\n")
+    assert result == (1, "", f"Error: internal error in FLURM ('cluster'). Please report this bug and attach {file}\n")
     assert "KeyError: 'cluster'" in file.read_text()
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
-def test_so_is_one_that_ends_the_controller_as_it_starts(flurm, monkeypatch, tmp_path):
+def test_internal_error_during_startup_points_to_log(flurm, monkeypatch, tmp_path):
     (tmp_path / "pykka.py").write_text("raise AttributeError('no such thing')")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     log = tmp_path / "log/flurm.log"
-    said = f"internal error in FLURM (no such thing). Please report this bug and attach {log}"
-    assert flurm("start") == (1, "", f"Error: the controller did not start: {said}\n")
+    message = f"internal error in FLURM (no such thing). Please report this bug and attach {log}"
+    assert flurm("start") == (1, "", f"Error: the controller did not start: {message}\n")
     assert "AttributeError: no such thing" in log.read_text()
 
 
 @thorough_only
-def test_a_controller_that_is_stopped_as_it_starts_is_said_to_be(flurm, monkeypatch, tmp_path):
+def test_controller_stopped_during_startup_is_reported(flurm, monkeypatch, tmp_path):
     (tmp_path / "pykka.py").write_text("import os; print('a line of its log', flush=True); os._exit(0)")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     assert flurm("start") == (1, "", "Error: the controller was stopped during startup\n")
 
 
-def test_no_line_of_help_is_cut_short(flurm, monkeypatch):
+def test_help_summaries_are_not_truncated(flurm, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
-    waiting = [()]
-    while waiting:
-        entry = entry_of(*waiting.pop())
-        below = [name for name in entry.commands if name not in (*cli.CLIENT_COMMANDS, *cli.DAEMON_COMMANDS)]
-        shown = "".join(flurm("help", *entry.path).out.split())
-        assert shown.startswith("Usage:flurm")
-        for name in below:
-            assert entry.commands[name].endswith(".") and not entry.commands[name].endswith("...")
-            assert "".join(entry.commands[name].split()) in shown
-        waiting += [(*entry.path, name) for name in below]
+    pending = [()]
+    while pending:
+        entry = describe_command(*pending.pop())
+        subcommands = [name for name in entry.subcommands if name not in (*cli.CLIENT_COMMANDS, *cli.DAEMON_COMMANDS)]
+        help_text = "".join(flurm("help", *entry.path).out.split())
+        assert help_text.startswith("Usage:flurm")
+        for name in subcommands:
+            assert entry.subcommands[name].endswith(".") and not entry.subcommands[name].endswith("...")
+            assert "".join(entry.subcommands[name].split()) in help_text
+        pending += [(*entry.path, name) for name in subcommands]
 
 
-def test_every_command_with_slurms_name_says_what_it_is_for(flurm):
-    assert set(ABOUT) == set(cli.CLIENT_COMMANDS)
-    for name, about in ABOUT.items():
-        shown = flurm(name, "--help").out
-        assert about.summary in shown and "--config=FILE" in shown
+def test_every_slurm_command_has_help_summary(flurm):
+    assert set(COMMAND_INFO) == set(cli.CLIENT_COMMANDS)
+    for name, help_entry in COMMAND_INFO.items():
+        help_text = flurm(name, "--help").out
+        assert help_entry.summary in help_text and "--config=FILE" in help_text
 
 
 @pytest.mark.parametrize("name", ["flurm.toml", "state/slurm.conf"])
-@pytest.mark.parametrize("typed", ["sinfo -h -o %P --config {}", "sinfo --config={} -ho%P", "--config {} sinfo -ho%P"])
-def test_commands_with_slurms_names_take_a_config_of_either_kind(flurm, served, typed, name):
-    assert flurm(*typed.format(served.parent / name).split())[:2] == (0, "debug*\n")
+@pytest.mark.parametrize(
+    "command_line", ["sinfo -h -o %P --config {}", "sinfo --config={} -ho%P", "--config {} sinfo -ho%P"]
+)
+def test_slurm_commands_accept_flurm_toml_or_slurm_conf(flurm, controller_config, command_line, name):
+    assert flurm(*command_line.format(controller_config.parent / name).split())[:2] == (0, "debug*\n")
 
 
-def test_they_take_slurm_conf(flurm, served, monkeypatch, tmp_path, capfd):
+def test_client_commands_honour_slurm_conf_variable(flurm, controller_config, monkeypatch, tmp_path, capfd):
     monkeypatch.delenv("FLURM_CONF", raising=False)
-    monkeypatch.setattr(sys.modules["flurm.config.load"], "STANDARD_FILES", ())
-    monkeypatch.setattr(sys.modules["flurm.config.load"], "MACHINE_STATE", str(tmp_path / "none"))
+    monkeypatch.setattr(sys.modules["flurm.config.load"], "SYSTEM_CONFIG_FILES", ())
+    monkeypatch.setattr(sys.modules["flurm.config.load"], "SYSTEM_STATE_DIR", str(tmp_path / "none"))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setenv("SLURM_CONF", str(served.parent / "state/slurm.conf"))
+    monkeypatch.setenv("SLURM_CONF", str(controller_config.parent / "state/slurm.conf"))
     assert (cli.main(["sinfo", "-ho%P"]), cli.main(["queue", "-h"])) == (0, 0)
     assert "debug*\n" in capfd.readouterr().out
 
 
 @pytest.mark.parametrize("line", ["sbatch job.sh --config x", "srun -n1 train --config=x", "sbatch -J --config job.sh"])
-def test_a_config_of_the_users_program_stays_its_own(line):
-    name, *words = line.split()
-    assert _without_config(name, words) == words
+def test_config_option_of_user_program_is_left_alone(line):
+    name, *args = line.split()
+    assert _extract_config_option(name, args) == args
 
 
-def test_a_slurm_conf_in_the_place_of_a_flurm_toml_is_called_that(flurm, served):
-    assert "is a slurm.conf; this command takes" in flurm("status", "--config", served.parent / "state/slurm.conf").err
+def test_slurm_conf_given_instead_of_flurm_toml_is_identified(flurm, controller_config):
+    assert (
+        "is a slurm.conf; this command takes"
+        in flurm("status", "--config", controller_config.parent / "state/slurm.conf").err
+    )

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.ports import free_ports
-from tests.support.transcripts import ROOT, examples
+from tests.support.transcripts import ROOT, parse_examples
 from tests.thorough import thorough_only
 
 PORT = re.compile(r"\b7\d{3}\b")
@@ -22,14 +22,14 @@ STOP_DAEMONS_ON_EXIT = """trap 'set +e; kill $(jobs -p); for f in ctl?.toml; do 
 @pytest.mark.timeout(300)
 def test_jobs_run_after_the_leader_is_stopped(tmp_path: Path) -> None:
     page = (ROOT / "docs/getting-started/three-controllers.md").read_text()
-    script = "".join(example.commands for example in examples(page))
+    script = "".join(example.commands for example in parse_examples(page))
     documented = set(PORT.findall(script))
     ports = dict(zip(documented, free_ports(len(documented)), strict=True))
     script = PORT.sub(lambda match: str(ports[match[0]]), script)
     environment = os.environ | {"HOME": str(tmp_path), "PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
-    done = subprocess.run(
+    result = subprocess.run(
         ["timeout", "240", "bash", "-ec", STOP_DAEMONS_ON_EXIT + script], env=environment, text=True, check=False,
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
     )  # fmt: skip
-    assert done.returncode == 0, done.stdout
-    assert {"the cluster still accepts jobs", "survived the failover"} <= set(done.stdout.splitlines()), done.stdout
+    assert result.returncode == 0, result.stdout
+    assert {"the cluster still accepts jobs", "survived the failover"} <= set(result.stdout.splitlines()), result.stdout

@@ -1,4 +1,4 @@
-"""What `flurm nodes token list` shows to people and to programs."""
+"""The text and JSON output of `flurm nodes token list`."""
 
 import pytest
 from click.testing import CliRunner
@@ -6,8 +6,8 @@ from click.testing import CliRunner
 from flurm.cli import common, join_tokens
 
 
-@pytest.mark.parametrize(("more", "shown"), [([], "There are no valid join tokens"), (["--json"], "[]")])
-def test_no_tokens_are_told_in_words(monkeypatch, more, shown):
+@pytest.mark.parametrize(("args", "expected"), [([], "There are no valid join tokens"), (["--json"], "[]")])
+def test_empty_token_list_prints_message_or_empty_json(monkeypatch, args, expected):
     monkeypatch.setattr(join_tokens, "read_config", lambda _: None)
     monkeypatch.setattr(common, "evaluate", lambda *_, **__: {"error": None, "value": [], "text": "[]"})
-    assert CliRunner().invoke(join_tokens.command, ["list", *more]).output.startswith(shown)
+    assert CliRunner().invoke(join_tokens.command, ["list", *args]).output.startswith(expected)

@@ -1,0 +1,1 @@
+"""Fuzzing of the decoders that read network input. Start with `targets.py`."""

@@ -1,11 +1,11 @@
-"""`python -m tests.fuzz`: throw inputs at everything that reads what peers send, until time is up.
+"""Fuzz every decoder of network input for a given time.
 
-With atheris (the extra `fuzz`) inputs are guided by coverage, without it they are mutations alone. An input that breaks
-a promise is saved in the current directory (or --save) and the command that plays it again is printed; then the run
-ends with status 1.
+With atheris (the `fuzz` extra), fuzzing is coverage-guided; otherwise inputs are mutated at random. An input that
+violates an invariant is saved in the current directory (or --save), the command to replay it is printed, and the run
+exits with status 1.
 
-    python -m tests.fuzz --seconds 3600
-    python -m tests.fuzz --replay crash-1234abcd
+    python -m tests.support.fuzz --seconds 3600
+    python -m tests.support.fuzz --replay crash-1234abcd
 """
 
 from __future__ import annotations
@@ -24,102 +24,102 @@ from typing import NamedTuple
 
 from tests.fuzz.mutate import mutations
 
-SLOW_S = 10
+INPUT_TIMEOUT_S = 10
 
 
-class Result(NamedTuple):
-    """How many inputs each target got, and the first that failed with what it raised."""
+class FuzzResult(NamedTuple):
+    """The number of inputs per target, and the first failing input with its exception, if any."""
 
     inputs: Counter[str]
     failing: bytes | None = None
     error: Exception | None = None
 
 
-def fuzz(seconds: float, seed: int, progress_s: float = 60) -> Result:
-    """Mutated inputs for `seconds`, or until one fails."""
-    from tests.fuzz.targets import name_of, run, seeds
+def fuzz(seconds: float, seed: int, progress_s: float = 60) -> FuzzResult:
+    """Run mutated inputs for `seconds` or until one fails."""
+    from tests.fuzz.targets import run_input, seed_inputs, target_name
 
     random = Random(seed)
     inputs: Counter[str] = Counter()
-    begin = list(seeds(random, bodies_each=3))
-    random.shuffle(begin)
-    begin[:0] = {name_of(data): data for data in begin}.values()  # no decoder waits, however slow this machine is
-    started = said = time.monotonic()
-    for data in mutations(begin, random):
-        before = time.monotonic()
-        if before - started > seconds:
+    corpus = list(seed_inputs(random, bodies_per_type=3))
+    random.shuffle(corpus)
+    corpus[:0] = {target_name(data): data for data in corpus}.values()  # Reach every target early, even on a slow host.
+    started_s = reported_s = time.monotonic()
+    for data in mutations(corpus, random):
+        input_start_s = time.monotonic()
+        if input_start_s - started_s > seconds:
             break
-        inputs[name_of(data)] += 1
+        inputs[target_name(data)] += 1
         try:
-            run(data)
-            if (took := time.monotonic() - before) > SLOW_S:
-                raise TimeoutError(f"one input of {len(data)} bytes took {took:.0f} s")
+            run_input(data)
+            if (elapsed_s := time.monotonic() - input_start_s) > INPUT_TIMEOUT_S:
+                raise TimeoutError(f"one input of {len(data)} bytes took {elapsed_s:.0f} s")
         except Exception as error:
-            return Result(inputs, data, error)
-        if before - said > progress_s:
-            said = before
-            print(f"{before - started:.0f} s: {inputs.total()} inputs", flush=True)
-    return Result(inputs)
+            return FuzzResult(inputs, data, error)
+        if input_start_s - reported_s > progress_s:
+            reported_s = input_start_s
+            print(f"{input_start_s - started_s:.0f} s: {inputs.total()} inputs", flush=True)
+    return FuzzResult(inputs)
 
 
-def _watched(save: Path) -> Callable[[bytes], None]:
-    from tests.fuzz.targets import run
+def _make_saving_runner(save_dir: Path) -> Callable[[bytes], None]:
+    from tests.fuzz.targets import run_input
 
-    def watched(data: bytes) -> None:
+    def run_and_save_failure(data: bytes) -> None:
         try:
-            run(data)
+            run_input(data)
         except Exception:
-            print(_how_to_replay(saved(data, save)), flush=True)
+            print(_replay_hint(save_failing_input(data, save_dir)), flush=True)
             raise
 
-    return watched
+    return run_and_save_failure
 
 
-def _how_to_replay(path: Path) -> str:
-    return f"saved; to play it again: python -m tests.fuzz --replay {path}"
+def _replay_hint(path: Path) -> str:
+    return f"saved; to play it again: python -m tests.support.fuzz --replay {path}"
 
 
-def guided(seconds: int, save: Path) -> None:
-    """The same under atheris; never returns, since libFuzzer ends the process.
+def fuzz_with_atheris(seconds: int, save_dir: Path) -> None:
+    """Run coverage-guided fuzzing with atheris. This never returns, because libFuzzer exits the process.
 
-    Everything in `protocol` is watched, generated code included: it is instrumented when it has been compiled.
+    All of `protocol` is instrumented, including generated decoders as they are compiled.
     """
     import atheris
 
     with atheris.instrument_imports(include=["protocol"]):
         from protocol import compiler
-        from tests.fuzz.targets import seeds
+        from tests.fuzz.targets import seed_inputs
 
-    plain = compiler._compile
+    original_compile = compiler._compile
 
-    def instrumented(record: type, version: int) -> compiler.Codec:
-        codec = plain(record, version)
+    def compile_instrumented(record: type, version: int) -> compiler.Codec:
+        codec = original_compile(record, version)
         return codec._replace(unpack=atheris.instrument_func(codec.unpack))
 
-    compiler._compile = instrumented
+    compiler._compile = compile_instrumented
     with tempfile.TemporaryDirectory(prefix="flurm-fuzz-") as corpus:
-        for number, data in enumerate(seeds(Random(1))):
-            (Path(corpus) / f"{number:05}").write_bytes(data)
+        for index, data in enumerate(seed_inputs(Random(1))):
+            (Path(corpus) / f"{index:05}").write_bytes(data)
         options = [
             f"-max_total_time={seconds}",
-            f"-artifact_prefix={save}/",
-            f"-timeout={6 * SLOW_S}",
+            f"-artifact_prefix={save_dir}/",
+            f"-timeout={6 * INPUT_TIMEOUT_S}",
             "-rss_limit_mb=2048",
         ]
         options += ["-max_len=8192", "-len_control=0", "-print_final_stats=1", corpus]
-        atheris.Setup([sys.argv[0], *options], _watched(save))
+        atheris.Setup([sys.argv[0], *options], _make_saving_runner(save_dir))
         atheris.Fuzz()
 
 
-def saved(data: bytes, save: Path) -> Path:
-    """Where a failing input now lies."""
-    path = save / f"crash-{hashlib.sha1(data).hexdigest()[:12]}"
+def save_failing_input(data: bytes, save_dir: Path) -> Path:
+    """Write a failing input to `save_dir` and return its path."""
+    path = save_dir / f"crash-{hashlib.sha1(data).hexdigest()[:12]}"
     path.write_bytes(data)
     return path
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__.split("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m tests.support.fuzz", description=__doc__.split("\n")[0])
     parser.add_argument("--seconds", type=int, default=30, help="how long to go on (30)")
     parser.add_argument("--seed", type=int, default=1, help="which mutations, where atheris is not used (1)")
     parser.add_argument("--save", type=Path, default=Path(), help="directory for inputs that fail (here)")
@@ -127,15 +127,15 @@ def main() -> int:
     parser.add_argument("--plain", action="store_true", help="mutations alone, even where atheris is installed")
     options = parser.parse_args()
     if options.replay:
-        from tests.fuzz.targets import name_of, run
+        from tests.fuzz.targets import run_input, target_name
 
         data = options.replay.read_bytes()
-        print(f"target {name_of(data)}, {len(data)} bytes")
-        run(data)
+        print(f"target {target_name(data)}, {len(data)} bytes")
+        run_input(data)
         return 0
     if not options.plain:
         try:
-            guided(options.seconds, options.save)
+            fuzz_with_atheris(options.seconds, options.save)
         except ImportError:
             print("atheris is not installed: mutations alone", flush=True)
     result = fuzz(options.seconds, options.seed)
@@ -143,7 +143,7 @@ def main() -> int:
     if result.failing is None:
         return 0
     traceback.print_exception(result.error)
-    print(_how_to_replay(saved(result.failing, options.save)))
+    print(_replay_hint(save_failing_input(result.failing, options.save)))
     return 1
 
 

@@ -1,7 +1,7 @@
-"""A small mutation fuzzer for where atheris is not installed: seeds, changed a little, again and again.
+"""A small mutation fuzzer, used when atheris is not installed.
 
-What helps against formats of lengths and counts: single bits and bytes, the values at which such fields break (0, 1,
-2^31, 2^32-1) written anywhere, cuts, repetitions, and pieces of other seeds. The same seed gives the same inputs.
+The mutations target formats with length and count fields: changed bits and bytes, boundary values (0, 1, 2^31, 2^32-1)
+at any offset, deletions, duplications, and splices from other seed inputs. The same random seed gives the same inputs.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from random import Random
 
 __all__ = ["mutations"]
 
-_EDGES = tuple(
+_BOUNDARY_VALUES = tuple(
     value.to_bytes(width, "big")
     for width in (2, 4)
     for value in (0, 1, (1 << 8 * width - 1) - 1, 1 << 8 * width - 1, (1 << 8 * width) - 2, (1 << 8 * width) - 1)
@@ -19,7 +19,7 @@ _EDGES = tuple(
 
 
 def mutations(seeds: list[bytes], random: Random) -> Iterator[bytes]:
-    """Endless inputs, the first of which are the seeds themselves; every target gets as many as the others."""
+    """Yield the seed inputs, then endless mutations of them, spread evenly over the targets."""
     yield from seeds
     targets: dict[int, list[bytes]] = {}
     for seed in seeds:
@@ -28,45 +28,53 @@ def mutations(seeds: list[bytes], random: Random) -> Iterator[bytes]:
     while True:
         data = bytearray(random.choice(random.choice(choices)))
         for _ in range(random.choice((1, 1, 1, 2, 4))):
-            random.choice(_WAYS)(data, random, seeds)
+            random.choice(_MUTATORS)(data, random, seeds)
         yield bytes(data)
 
 
-def _flip(data: bytearray, random: Random, _: list[bytes]) -> None:
+def _flip_bit(data: bytearray, random: Random, _: list[bytes]) -> None:
     if len(data) > 1:
         data[random.randrange(1, len(data))] ^= 1 << random.randrange(8)
 
 
-def _byte(data: bytearray, random: Random, _: list[bytes]) -> None:
+def _replace_byte(data: bytearray, random: Random, _: list[bytes]) -> None:
     if len(data) > 1:
         data[random.randrange(1, len(data))] = random.choice((0, 1, 0x7F, 0x80, 0xFF, random.randrange(256)))
 
 
-def _edge(data: bytearray, random: Random, _: list[bytes]) -> None:
-    value = random.choice(_EDGES)
+def _write_boundary_value(data: bytearray, random: Random, _: list[bytes]) -> None:
+    value = random.choice(_BOUNDARY_VALUES)
     if len(data) > len(value):
         start = random.randrange(1, len(data) - len(value) + 1)
         data[start : start + len(value)] = value
 
 
-def _cut(data: bytearray, random: Random, _: list[bytes]) -> None:
+def _delete_range(data: bytearray, random: Random, _: list[bytes]) -> None:
     if len(data) > 2:
         start = random.randrange(1, len(data))
         del data[start : start + random.choice((1, 2, 4, 8, len(data)))]
 
 
-def _again(data: bytearray, random: Random, _: list[bytes]) -> None:
+def _duplicate_range(data: bytearray, random: Random, _: list[bytes]) -> None:
     if len(data) > 2:
         start = random.randrange(1, len(data))
         data[start:start] = data[start : start + random.randrange(1, 64)]
 
 
-def _piece(data: bytearray, random: Random, seeds: list[bytes]) -> None:
+def _splice_from_seed(data: bytearray, random: Random, seeds: list[bytes]) -> None:
     other = random.choice(seeds)
     if len(data) > 1 and len(other) > 1:
-        start, place = random.randrange(len(other)), random.randrange(1, len(data))
-        piece = other[start : start + random.randrange(1, 64)]
-        data[place : place + random.choice((0, len(piece)))] = piece
+        start, offset = random.randrange(len(other)), random.randrange(1, len(data))
+        chunk = other[start : start + random.randrange(1, 64)]
+        data[offset : offset + random.choice((0, len(chunk)))] = chunk
 
 
-_WAYS: tuple[Callable[[bytearray, Random, list[bytes]], None], ...] = (_flip, _byte, _edge, _edge, _cut, _again, _piece)
+_MUTATORS: tuple[Callable[[bytearray, Random, list[bytes]], None], ...] = (
+    _flip_bit,
+    _replace_byte,
+    _write_boundary_value,
+    _write_boundary_value,
+    _delete_range,
+    _duplicate_range,
+    _splice_from_seed,
+)

@@ -1,20 +1,22 @@
-"""The native core under AddressSanitizer and UndefinedBehaviorSanitizer."""
+"""Tests of the native extension under AddressSanitizer and UndefinedBehaviorSanitizer."""
 
 import pytest
 
 from tests.fuzz import sanitized
 from tests.thorough import THOROUGH, thorough_only
 
-pytestmark = pytest.mark.skipif(not sanitized.IS_POSSIBLE, reason="needs gcc on Linux")
+pytestmark = pytest.mark.skipif(not sanitized.IS_AVAILABLE, reason="needs gcc on Linux")
 
 
 @pytest.mark.timeout(600)
-def test_no_input_has_the_core_touch_what_is_not_its_own(tmp_path):
-    done = sanitized.run(tmp_path, seconds=20 if THOROUGH else 0)
-    assert done.returncode == 0 and done.stdout.endswith("nothing found\n"), done.stdout + done.stderr
+def test_sanitizers_find_no_errors(tmp_path):
+    result = sanitized.build_and_fuzz(tmp_path, seconds=20 if THOROUGH else 0)
+    assert result.returncode == 0 and result.stdout.endswith("nothing found\n"), result.stdout + result.stderr
 
 
 @thorough_only
-def test_a_missing_bound_would_be_found(tmp_path):
-    done = sanitized.run(tmp_path, seconds=0, planted=("if (size > span->size)", "if (size > span->size + 8)"))
-    assert done.returncode != 0 and "AddressSanitizer" in done.stderr, done.stdout + done.stderr
+def test_sanitizers_detect_injected_bounds_bug(tmp_path):
+    result = sanitized.build_and_fuzz(
+        tmp_path, seconds=0, injected_bug=("if (size > span->size)", "if (size > span->size + 8)")
+    )
+    assert result.returncode != 0 and "AddressSanitizer" in result.stderr, result.stdout + result.stderr

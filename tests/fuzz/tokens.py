@@ -1,4 +1,4 @@
-"""Tokens with a good signature around any bytes, and the keys that daemons check them with."""
+"""Validly signed tokens that contain arbitrary bytes, and the keys that verify them."""
 
 from __future__ import annotations
 
@@ -14,49 +14,55 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from jwt.algorithms import RSAAlgorithm
 
 from flurm.config.key_set import KeySet
-from protocol.auth.authority import Authority, NoneSigner
+from protocol.auth.authority import Authenticator, NoneSigner
 from protocol.auth.provider import ProviderKeys
 from tests.protocol.wire_data import TOKEN_KEY
 
-HEADS = _OWN, _PROVIDERS = b'{"alg":"HS256","kid":"a","typ":"JWT"}', b'{"alg":"RS256","kid":"a","typ":"JWT"}'
+JWT_HEADERS = _CLUSTER_HEADER, _PROVIDER_HEADER = (
+    b'{"alg":"HS256","kid":"a","typ":"JWT"}',
+    b'{"alg":"RS256","kid":"a","typ":"JWT"}',
+)
 _CLAIMS = b'{"exp":4000000000,"sun":"alice"}'
 
 
-def tokens_around(data: bytes) -> Iterator[str]:
-    """The bytes as they came; then as the claims, and as the header, of what the cluster and its provider sign."""
+def token_variants(data: bytes) -> Iterator[str]:
+    """Yield `data` as a raw token, then as the claims and as the header of validly signed tokens.
+
+    Tokens are signed with the cluster's key and with the identity provider's key.
+    """
     yield data.decode("utf-8", "surrogateescape")
-    for head, claims in ((_OWN, data), (data, _CLAIMS)):
-        signed = _encoded(head, claims)
-        yield f"{signed}.{_encoded(digest(TOKEN_KEY.secret, signed.encode(), 'sha256'))}"
-    for head, claims in ((_PROVIDERS, data), (data, _CLAIMS)):
-        signed = _encoded(head, claims)
-        yield f"{signed}.{_encoded(RSAAlgorithm(RSAAlgorithm.SHA256).sign(signed.encode(), _providers_key()))}"
+    for header, claims in ((_CLUSTER_HEADER, data), (data, _CLAIMS)):
+        signed = _encode_segments(header, claims)
+        yield f"{signed}.{_encode_segments(digest(TOKEN_KEY.secret, signed.encode(), 'sha256'))}"
+    for header, claims in ((_PROVIDER_HEADER, data), (data, _CLAIMS)):
+        signed = _encode_segments(header, claims)
+        yield f"{signed}.{_encode_segments(RSAAlgorithm(RSAAlgorithm.SHA256).sign(signed.encode(), _provider_key()))}"
 
 
 @cache
-def checkers() -> tuple[Authority, KeySet]:
-    """Who takes tokens of users, the cluster's own and its provider's, and a slurm.jwks with the cluster's key."""
+def token_verifiers() -> tuple[Authenticator, KeySet]:
+    """Return a verifier of cluster- and provider-issued user tokens, and a slurm.jwks with the cluster key."""
     provider = ProviderKeys()
-    provider.take(_set_of(RSAAlgorithm.to_jwk(_providers_key().public_key(), as_dict=True)))
+    provider.load(_make_jwks(RSAAlgorithm.to_jwk(_provider_key().public_key(), as_dict=True)))
     users = {"alice": (1000, 1000)}
-    authority = Authority(
+    authority = Authenticator(
         NoneSigner(0, 0, ""), jwt_key=TOKEN_KEY, provider=provider, user_claim="name", user_ids=users.get
     )
-    with TemporaryDirectory() as folder:
-        file = Path(folder, "slurm.jwks")
+    with TemporaryDirectory() as directory:
+        file = Path(directory, "slurm.jwks")
         file.touch(0o600)
-        file.write_bytes(_set_of({"alg": "HS256", "kty": "oct", "k": b64encode(TOKEN_KEY.secret).decode()}))
+        file.write_bytes(_make_jwks({"alg": "HS256", "kty": "oct", "k": b64encode(TOKEN_KEY.secret).decode()}))
         return authority, KeySet(str(file))
 
 
 @cache
-def _providers_key() -> rsa.RSAPrivateKey:
+def _provider_key() -> rsa.RSAPrivateKey:
     return rsa.generate_private_key(65537, 2048)
 
 
-def _set_of(key: dict[str, object]) -> bytes:
+def _make_jwks(key: dict[str, object]) -> bytes:
     return dumps({"keys": [key | {"kid": "a"}]}).encode()
 
 
-def _encoded(*parts: bytes) -> str:
-    return ".".join(urlsafe_b64encode(part).rstrip(b"=").decode() for part in parts)
+def _encode_segments(*segments: bytes) -> str:
+    return ".".join(urlsafe_b64encode(segment).rstrip(b"=").decode() for segment in segments)

@@ -1,37 +1,37 @@
-"""What a slurmctld tells only when it is asked in a certain way."""
+"""Information that the importer can get from slurmctld only through additional requests."""
 
-from flurm.importing.asking import Asking
+from flurm.importing.asking import SlurmctldClient
 from protocol import messages as wire
 from protocol.constants import MessageType
 
 
-class Hiding(Asking):
-    """As 22.05, which lists no cloud node that is powered down."""
+class CloudHidingSlurmctld(SlurmctldClient):
+    """A client for a fake slurmctld 22.05, which omits powered-down cloud nodes from the node list."""
 
     def __init__(self):
         pass
 
-    def _ask(self, msg_type, record):
+    def _call(self, msg_type, record):
         if msg_type == MessageType.REQUEST_NODE_INFO:
             return wire.NodeInfoResponse(2, 0, [wire.NodeInfo(name="n1"), wire.NodeInfo()])
         return wire.NodeInfoResponse(1, 0, [wire.NodeInfo(name="far")] if record.node_name == "far" else [])
 
 
-def test_cloud_nodes_that_are_left_out_of_the_list_are_asked_for_by_name():
+def test_unlisted_cloud_nodes_are_requested_by_name():
     partitions = [wire.PartitionInfo(nodes="n1,far"), wire.PartitionInfo(nodes="far,gone"), wire.PartitionInfo()]
-    assert [node.name for node in Hiding()._nodes(partitions)] == ["n1", "far"]
+    assert [node.name for node in CloudHidingSlurmctld()._fetch_nodes(partitions)] == ["n1", "far"]
 
 
-class Behind(Asking):
-    """Has so many records for slurmdbd, each time that it is asked."""
+class BackloggedSlurmctld(SlurmctldClient):
+    """A client for a fake slurmctld that reports the next of `counts` as its slurmdbd queue size."""
 
     def __init__(self, *counts):
         self._counts = iter(counts)
 
-    def _ask(self, msg_type, record):
+    def _call(self, msg_type, record):
         return wire.StatsResponse(dbd_agent_queue_size=next(self._counts))
 
 
-def test_records_that_are_on_their_way_to_slurmdbd_are_waited_for():
-    assert Behind(3, 0).unreported(patience_s=1000) == 0
-    assert Behind(3, 0).unreported(patience_s=0) == 3
+def test_import_waits_for_slurmdbd_queue_to_drain():
+    assert BackloggedSlurmctld(3, 0).wait_for_dbd_queue(timeout_s=1000) == 0
+    assert BackloggedSlurmctld(3, 0).wait_for_dbd_queue(timeout_s=0) == 3

@@ -1,0 +1,1 @@
+"""Tests of job_submit plugins."""

@@ -1,1 +1,1 @@
-"""Logins on nodes: pam_slurm_adopt behind a real sshd, and the sockets of steps that it and scontrol ask."""
+"""Tests of SSH logins to nodes: pam_slurm_adopt with a real sshd, and the stepd sockets that it and scontrol use."""

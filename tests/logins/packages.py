@@ -1,7 +1,7 @@
-"""Debian's sshd and Slurm's PAM modules for each release: unpacked beside the roots, and installed nowhere.
+"""Debian's sshd and Slurm's PAM modules for each release, unpacked next to the chroots without installing.
 
-Installed, openssh-server would be a service of this machine from its next start on. Fetching them takes a few seconds,
-once; `python -m tests.logins.packages` does it for all releases.
+Installing openssh-server would enable it as a service on this host at the next boot. The one-time download takes a few
+seconds. Running this module fetches the packages for all releases.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ for each in "$0"/var/cache/apt/archives/*.deb; do dpkg-deb -x "$each" "$1"; done
 """
 
 
-def unpacked(release: str) -> Path:
-    """Where their files are, with those of the packages that they need and the release's root lacks."""
-    place = roots.directory().with_name(f"logins-{release}")
-    place.parent.mkdir(parents=True, exist_ok=True)
-    with place.with_name(f".{place.name}.lock").open("w") as lock:
+def ensure_unpacked(release: str) -> Path:
+    """Unpack the packages, and any dependencies missing from the release's root, and return the directory."""
+    directory = roots.directory().with_name(f"logins-{release}")
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    with directory.with_name(f".{directory.name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not place.exists():
+        if not directory.exists():
             root = roots.BY_RELEASE[release].ensure() if release in roots.BY_RELEASE else "/"
-            unfinished = place.with_name(f".{place.name}.unfinished")
+            unfinished = directory.with_name(f".{directory.name}.unfinished")
             shutil.rmtree(unfinished, ignore_errors=True)
             private = ["unshare", "--mount", "--propagation", "private"]
             subprocess.run([*private, "sh", "-c", _FETCH, str(root), str(unfinished)], check=True)
-            unfinished.rename(place)
-    return place
+            unfinished.rename(directory)
+    return directory
 
 
 if __name__ == "__main__":
-    for each in ALL_RELEASES:
-        print(unpacked(each))
+    for release_name in ALL_RELEASES:
+        print(ensure_unpacked(release_name))

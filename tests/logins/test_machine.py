@@ -1,4 +1,4 @@
-"""A login in a control group, which takes a virtual machine."""
+"""Cgroup confinement of an adopted SSH session, which requires a virtual machine."""
 
 import pytest
 
@@ -16,7 +16,7 @@ left behind:
 
 
 @thorough_only
-@pytest.mark.skipif(bool(machine.why_not()), reason=str(machine.why_not()))
-def test_the_kernel_holds_a_login_to_what_its_job_has():
-    said = machine.run("login").splitlines(keepends=True)
-    assert "".join(line for line in said if not line.startswith("flurm stepd: ")) == EXPECTED
+@pytest.mark.skipif(bool(machine.vm_skip_reason()), reason=str(machine.vm_skip_reason()))
+def test_adopted_session_is_confined_to_job_resources():
+    lines = machine.run("login").splitlines(keepends=True)
+    assert "".join(line for line in lines if not line.startswith("flurm stepd: ")) == EXPECTED

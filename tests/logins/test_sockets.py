@@ -1,4 +1,4 @@
-"""The sockets of steps: what is answered, to whom, and that no caller holds up another."""
+"""The stepd sockets: responses, permissions and isolation between clients."""
 
 from __future__ import annotations
 
@@ -11,31 +11,31 @@ from pathlib import Path
 import pytest
 
 from flurm.net import step_socket
-from flurm.net.ports import socket_between
-from flurm.node.cgroups import StepGroup
+from flurm.net.ports import socket_inode
+from flurm.node.cgroups import Cgroup
 from flurm.node.extern_plan import ExternSpec
-from flurm.node.sessions import Sessions
+from flurm.node.sessions import AdoptedLogins
 from flurm.node.spec import BATCH_STEP, EXTERN_STEP, StepEnded, StepStarted
-from flurm.node.step_socket import MOST_CALLERS
+from flurm.node.step_socket import MAX_CLIENTS
 from flurm.portable import IS_LINUX
 from flurm.portable.processes import has_socket
-from protocol.step_socket import FAILED, Ask, Task, name_of, numbers
-from tests.node.node import PATIENCE_S, USER, Node, batch, make_workplace
+from protocol.step_socket import FAILED, StepSocketRequest, TaskInfo, format_socket_name, pack_uint32s
+from tests.node.node import TIMEOUT_S, USER, LauncherHarness, batch_spec, make_node_directory
 
-VERSION, STRANGER = 0x2600, 65534
+VERSION, OTHER_UID = 0x2600, 65534
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root calls as somebody else")
 
 
 @pytest.fixture(scope="module")
 def node():
-    node = Node(make_workplace())
+    node = LauncherHarness(make_node_directory())
     yield node
     node.close()
 
 
 @pytest.fixture(scope="module")
 def extern(node) -> Path:
-    return begin_extern(node, 1)
+    return start_extern_step(node, 1)
 
 
 @pytest.fixture
@@ -45,127 +45,141 @@ def login():
         process.kill()
 
 
-def begin_extern(node: Node, job_id: int, **more) -> Path:
-    whose = {"uid": USER.pw_uid, "gid": USER.pw_gid}
-    node.launcher.launch(ExternSpec(job_id=job_id, step_id=EXTERN_STEP, script=b"", node_id=3, **whose, **more))
+def start_extern_step(node: LauncherHarness, job_id: int, **fields) -> Path:
+    """Start a job's extern step and return the path of its socket."""
+    owner = {"uid": USER.pw_uid, "gid": USER.pw_gid}
+    node.launcher.launch(ExternSpec(job_id=job_id, step_id=EXTERN_STEP, script=b"", node_id=3, **owner, **fields))
     node.wait_for(StepStarted, job_id)
-    return node.spool / name_of("n1", job_id, EXTERN_STEP)
+    return node.spool / format_socket_name("n1", job_id, EXTERN_STEP)
 
 
-def call(path: Path, uid: int | None = None) -> socket.socket:
-    """A connection that has been greeted."""
-    connection, own = socket.socket(socket.AF_UNIX), os.geteuid()
-    connection.settimeout(PATIENCE_S)
-    os.seteuid(own if uid is None else uid)
+def connect(path: Path, uid: int | None = None) -> socket.socket:
+    """Connect to a stepd socket, optionally as `uid`, and complete the version handshake."""
+    connection, saved_euid = socket.socket(socket.AF_UNIX), os.geteuid()
+    connection.settimeout(TIMEOUT_S)
+    os.seteuid(saved_euid if uid is None else uid)
     try:
         connection.connect(str(path))
     finally:
-        os.seteuid(own)
-    connection.sendall(numbers(VERSION))
-    assert connection.recv(4) == numbers(VERSION)
+        os.seteuid(saved_euid)
+    connection.sendall(pack_uint32s(VERSION))
+    assert connection.recv(4) == pack_uint32s(VERSION)
     return connection
 
 
-def ask(path: Path, *said: int, uid: int | None = None) -> bytes:
-    """The answer; empty where the manager hangs up."""
-    with call(path, uid) as connection:
-        connection.sendall(numbers(*said))
+def query(path: Path, *values: int, uid: int | None = None) -> bytes:
+    """Send integers to a stepd socket and return the response, which is empty if stepd disconnects."""
+    with connect(path, uid) as connection:
+        connection.sendall(pack_uint32s(*values))
         return connection.recv(4096)
 
 
-def test_a_step_tells_its_processes_for_as_long_as_it_runs(node):
-    node.launcher.launch(batch(2, "exec sleep 600", node.work))
-    script, path = node.wait_for(StepStarted, 2).pid, node.spool / name_of("n1", 2, BATCH_STEP)
-    assert (step_socket.tasks_of(path), step_socket.pids_of(path)) == ([Task(0, 0, script)], [script])
-    assert ask(path, Ask.ADOPT, os.getpid()) == numbers(FAILED)
+def test_step_lists_its_processes_while_running(node):
+    node.launcher.launch(batch_spec(2, "exec sleep 600", node.work))
+    script, path = node.wait_for(StepStarted, 2).pid, node.spool / format_socket_name("n1", 2, BATCH_STEP)
+    assert (step_socket.list_step_tasks(path), step_socket.list_step_pids(path)) == ([TaskInfo(0, 0, script)], [script])
+    assert query(path, StepSocketRequest.ADOPT, os.getpid()) == pack_uint32s(FAILED)
     node.launcher.terminate(2, 0)
     node.wait_for(StepEnded, 2)
     assert not path.exists()
 
 
-def test_a_slurmd_in_flurmds_place_ends_a_step_and_waits_for_that(node):
-    up, path = node.fifo("up"), node.spool / name_of("n1", 4, BATCH_STEP)
-    node.launcher.launch(batch(4, "trap '' TERM; echo > up; sleep 600", node.work))
+def test_slurmd_replacing_flurmd_can_terminate_step_and_poll_state(node):
+    up, path = node.fifo("up"), node.spool / format_socket_name("n1", 4, BATCH_STEP)
+    node.launcher.launch(batch_spec(4, "trap '' TERM; echo > up; sleep 600", node.work))
     up.read_text()
-    assert [ask(path, Ask.SIGNAL, signal.SIGCONT, Ask.TERMINATE, 0), ask(path, Ask.STATE)] == [
-        numbers(0, 0),
-        numbers(0),
+    assert [
+        query(path, StepSocketRequest.SIGNAL, signal.SIGCONT, StepSocketRequest.TERMINATE, 0),
+        query(path, StepSocketRequest.STATE),
+    ] == [
+        pack_uint32s(0, 0),
+        pack_uint32s(0),
     ]
-    assert [ask(path, Ask.SIGNAL, signal.SIGTERM, 0, 0), ask(path, Ask.STATE)] == [numbers(0, 0), numbers(2)]
-    assert ask(path, Ask.TERMINATE) == numbers(0, 0)
+    assert [query(path, StepSocketRequest.SIGNAL, signal.SIGTERM, 0, 0), query(path, StepSocketRequest.STATE)] == [
+        pack_uint32s(0, 0),
+        pack_uint32s(2),
+    ]
+    assert query(path, StepSocketRequest.TERMINATE) == pack_uint32s(0, 0)
     assert node.wait_for(StepEnded, 4).wait_status == signal.SIGKILL
 
 
 @as_root
-@pytest.mark.parametrize("uid", [USER.pw_uid, STRANGER])
-def test_nobody_else_ends_a_step_there(extern, uid):
-    assert [ask(extern, Ask.SIGNAL, signal.SIGKILL, uid=uid), ask(extern, Ask.TERMINATE, uid=uid)] == [b"", b""]
-    assert ask(extern, Ask.STATE) == numbers(0)
+@pytest.mark.parametrize("uid", [USER.pw_uid, OTHER_UID])
+def test_unprivileged_users_cannot_signal_or_terminate_step(extern, uid):
+    assert [
+        query(extern, StepSocketRequest.SIGNAL, signal.SIGKILL, uid=uid),
+        query(extern, StepSocketRequest.TERMINATE, uid=uid),
+    ] == [b"", b""]
+    assert query(extern, StepSocketRequest.STATE) == pack_uint32s(0)
 
 
 def test_an_adopted_process_is_bound_listed_and_ended_with_the_job(node, login):
     cpu = max(os.sched_getaffinity(0)) if IS_LINUX else 0
-    path = begin_extern(node, 3, cpu_ids=(cpu,))
-    assert ask(path, Ask.ADOPT, login.pid) == numbers(0)
-    assert (step_socket.tasks_of(path), step_socket.pids_of(path)) == ([Task(0, 3, -1)], [login.pid])
+    path = start_extern_step(node, 3, cpu_ids=(cpu,))
+    assert query(path, StepSocketRequest.ADOPT, login.pid) == pack_uint32s(0)
+    assert (step_socket.list_step_tasks(path), step_socket.list_step_pids(path)) == ([TaskInfo(0, 3, -1)], [login.pid])
     assert not IS_LINUX or os.sched_getaffinity(login.pid) == {cpu}
-    node.launcher.terminate(3, PATIENCE_S)
+    node.launcher.terminate(3, TIMEOUT_S)
     ended = node.wait_for(StepEnded, 3)
-    assert (login.wait(PATIENCE_S), ended.wait_status, path.exists()) == (-signal.SIGTERM, 0, False)
+    assert (login.wait(TIMEOUT_S), ended.wait_status, path.exists()) == (-signal.SIGTERM, 0, False)
     assert [task for task, used in ended.usage.tasks if used.memory] == [3]
 
 
-def test_an_adopted_process_goes_into_the_steps_control_group(tmp_path, login):
-    sessions = Sessions({"cpu_ids": []}, StepGroup(tmp_path))
+def test_adopted_process_joins_step_cgroup(tmp_path, login):
+    sessions = AdoptedLogins({"cpu_ids": []}, Cgroup(tmp_path))
     sessions.adopt(login.pid)
     (tmp_path / "cpu.stat").write_text("usage_usec 7000000\n")
     assert (tmp_path / "cgroup.procs").read_text() == str(login.pid)
-    assert (sessions.find(), sessions.reading().cpu_ms) == ([login.pid], 7000)
+    assert (sessions.scan(), sessions.sample_usage().cpu_ms) == ([login.pid], 7000)
 
 
 @as_root
-@pytest.mark.parametrize("uid", [USER.pw_uid, STRANGER])
-def test_only_root_has_processes_adopted_and_gets_the_namespace(extern, login, uid):
-    assert ask(extern, Ask.ADOPT, login.pid, uid=uid) == numbers(FAILED)
-    assert step_socket.pids_of(extern) == []
-    assert [ask(extern, each, uid=uid) for each in (Ask.NAMESPACE, Ask.NAMESPACES)] == [b"", b""]
-    assert ask(extern, Ask.UID, uid=uid) == numbers(USER.pw_uid)
-    told = [bool(ask(extern, each, uid=uid)) for each in (Ask.DISPLAY, Ask.READING)]
-    assert told == [uid == USER.pw_uid] * 2
+@pytest.mark.parametrize("uid", [USER.pw_uid, OTHER_UID])
+def test_only_root_can_adopt_processes_and_get_namespaces(extern, login, uid):
+    assert query(extern, StepSocketRequest.ADOPT, login.pid, uid=uid) == pack_uint32s(FAILED)
+    assert step_socket.list_step_pids(extern) == []
+    assert [
+        query(extern, request, uid=uid) for request in (StepSocketRequest.NAMESPACE, StepSocketRequest.NAMESPACES)
+    ] == [b"", b""]
+    assert query(extern, StepSocketRequest.UID, uid=uid) == pack_uint32s(USER.pw_uid)
+    responded = [
+        bool(query(extern, request, uid=uid)) for request in (StepSocketRequest.DISPLAY, StepSocketRequest.USAGE)
+    ]
+    assert responded == [uid == USER.pw_uid] * 2
 
 
-def test_what_is_no_question_or_no_process_is_refused(extern):
-    assert [ask(extern, number) for number in (0, 3, 24, FAILED)] == [b""] * 4
-    assert [ask(extern, Ask.ADOPT, pid) for pid in (0, FAILED)] == [numbers(FAILED)] * 2
+def test_unknown_request_or_invalid_pid_is_rejected(extern):
+    assert [query(extern, number) for number in (0, 3, 24, FAILED)] == [b""] * 4
+    assert [query(extern, StepSocketRequest.ADOPT, pid) for pid in (0, FAILED)] == [pack_uint32s(FAILED)] * 2
 
 
-def test_callers_who_are_silent_or_do_not_read_hold_up_nobody(extern):
-    with call(extern) as halting, call(extern) as deaf:
-        halting.sendall(numbers(Ask.UID)[:2])
-        deaf.sendall(numbers(Ask.UID) * 1000)
-        assert ask(extern, Ask.UID) == numbers(USER.pw_uid)
-        halting.sendall(numbers(Ask.UID)[2:])
-        assert halting.recv(4) == numbers(USER.pw_uid)
+def test_stalled_clients_do_not_block_others(extern):
+    with connect(extern) as stalled, connect(extern) as not_reading:
+        stalled.sendall(pack_uint32s(StepSocketRequest.UID)[:2])
+        not_reading.sendall(pack_uint32s(StepSocketRequest.UID) * 1000)
+        assert query(extern, StepSocketRequest.UID) == pack_uint32s(USER.pw_uid)
+        stalled.sendall(pack_uint32s(StepSocketRequest.UID)[2:])
+        assert stalled.recv(4) == pack_uint32s(USER.pw_uid)
 
 
 @as_root
-def test_who_has_too_many_connections_loses_his_own(extern):
-    with call(extern) as roots:
-        many = [call(extern, STRANGER) for _ in range(MOST_CALLERS)]
-        assert many[0].recv(4) == b""
-        roots.sendall(numbers(Ask.UID))
-        assert roots.recv(4) == numbers(USER.pw_uid)
-    for each in many:
-        each.close()
+def test_user_with_too_many_connections_loses_only_own(extern):
+    with connect(extern) as root_connection:
+        connections = [connect(extern, OTHER_UID) for _ in range(MAX_CLIENTS)]
+        assert connections[0].recv(4) == b""
+        root_connection.sendall(pack_uint32s(StepSocketRequest.UID))
+        assert root_connection.recv(4) == pack_uint32s(USER.pw_uid)
+    for connection in connections:
+        connection.close()
 
 
 @pytest.mark.skipif(not IS_LINUX, reason="by /proc")
-def test_a_connection_is_traced_to_the_process_that_has_it(login):
+def test_connection_is_traced_to_owning_process(login):
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
-        here, there = (
+        local, remote = (
             (socket.inet_aton(host) + bytes(12), port) for host, port in (client.getsockname(), client.getpeername())
         )
         inode = os.fstat(client.fileno()).st_ino
-        assert socket_between(socket.AF_INET, here, there) == inode
+        assert socket_inode(socket.AF_INET, local, remote) == inode
         assert (has_socket(os.getpid(), inode), has_socket(login.pid, inode)) == (True, False)
-        assert socket_between(socket.AF_INET, (b"\1", 1), there) == 0
+        assert socket_inode(socket.AF_INET, (b"\1", 1), remote) == 0

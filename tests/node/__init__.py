@@ -1,0 +1,1 @@
+"""Tests of job launch and step daemons on a node, `flurm.node`."""

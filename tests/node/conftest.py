@@ -1,10 +1,12 @@
+"""Fixtures for tests of the launcher."""
+
 import pytest
 
-from tests.node.node import Node, make_workplace
+from tests.node.node import LauncherHarness, make_node_directory
 
 
 @pytest.fixture
 def node():
-    node = Node(make_workplace())
+    node = LauncherHarness(make_node_directory())
     yield node
     node.close()

@@ -1,7 +1,7 @@
-"""A node daemon to be killed.
+"""A minimal node daemon that tests run as a subprocess and kill.
 
-Launches what standard input names, a JSON [job_id, script] a line (without a script it forgets the job), and prints
-each event with the job's number and wait status.
+It reads one JSON `[job_id, script]` per line from standard input and launches the script, or forgets the job if the
+script is null. It prints each event with the job id and wait status.
 """
 
 import json
@@ -9,24 +9,24 @@ import sys
 from pathlib import Path
 
 from flurm.node.launcher import Launcher
-from flurm.node.spec import Event
-from tests.node.node import batch
+from flurm.node.spec import StepEvent
+from tests.node.node import batch_spec
 
 
 def main() -> None:
-    place = Path(sys.argv[1])
-    launcher = Launcher(place / "spool", "n1", say, use_cgroups=False)
+    directory = Path(sys.argv[1])
+    launcher = Launcher(directory / "spool", "n1", print_event, use_cgroups=False)
     launcher.start()
     for line in sys.stdin:
         job_id, script = json.loads(line)
         if script is None:
-            launcher.forget(job_id)
+            launcher.purge(job_id)
             print("forgotten", job_id, flush=True)
         else:
-            launcher.launch(batch(job_id, script, place / "work"))
+            launcher.launch(batch_spec(job_id, script, directory / "work"))
 
 
-def say(event: Event) -> None:
+def print_event(event: StepEvent) -> None:
     status = getattr(event, "wait_status", None)
     print(type(event).__name__, event.key.job_id, "" if status is None else status, flush=True)
 

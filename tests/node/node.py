@@ -1,4 +1,4 @@
-"""A node for tests: a launcher on a spool of its own, a user to run jobs as, and events to wait for."""
+"""A test node: a launcher with a private spool, a user to run jobs as, and a queue of events."""
 
 from __future__ import annotations
 
@@ -14,27 +14,27 @@ from pathlib import Path
 from typing import TypeVar
 
 from flurm.node.launcher import Launcher
-from flurm.node.spec import Event, LaunchSpec, StepEnded
+from flurm.node.spec import LaunchSpec, StepEnded, StepEvent
 
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 USER = pwd.getpwnam("daemon") if os.geteuid() == 0 else pwd.getpwuid(os.geteuid())
 
 _E = TypeVar("_E")
 
 
-def make_workplace() -> Path:
-    """A directory that the test's user may enter, with `work` (the user's own) in it."""
-    place = Path(tempfile.mkdtemp(prefix="flurm-node-"))
-    place.chmod(0o755)
-    work = place / "work"
+def make_node_directory() -> Path:
+    """Create a temporary directory that the job user can enter, with a `work` subdirectory that it owns."""
+    directory = Path(tempfile.mkdtemp(prefix="flurm-node-"))
+    directory.chmod(0o755)
+    work = directory / "work"
     work.mkdir()
     os.chown(work, USER.pw_uid, USER.pw_gid)
-    return place
+    return directory
 
 
-def batch(job_id: int, body: str, work: Path, **changes: object) -> LaunchSpec:
-    """A batch script to run in `work` as the test's user."""
-    given: dict = {
+def batch_spec(job_id: int, body: str, work: Path, **changes: object) -> LaunchSpec:
+    """Return the launch specification of a shell script that runs in `work` as the job user."""
+    defaults: dict = {
         "job_id": job_id,
         "uid": USER.pw_uid,
         "gid": USER.pw_gid,
@@ -44,26 +44,26 @@ def batch(job_id: int, body: str, work: Path, **changes: object) -> LaunchSpec:
         "environment": ("PATH=/usr/local/bin:/usr/bin:/bin",),
         "node_list": "n1",
     }
-    return LaunchSpec(**(given | changes))
+    return LaunchSpec(**(defaults | changes))
 
 
-def wait_until(true: Callable[[], object], patience_s: float = PATIENCE_S) -> None:
-    """Returns as soon as something is so; fails where it never is."""
-    deadline = time.monotonic() + patience_s
-    while not true():
+def wait_until(condition: Callable[[], object], timeout_s: float = TIMEOUT_S) -> None:
+    """Poll until `condition` is true, and fail on timeout."""
+    deadline = time.monotonic() + timeout_s
+    while not condition():
         assert time.monotonic() < deadline
         os.sched_yield()
 
 
-class Node:
-    """A launcher and what it has announced."""
+class LauncherHarness:
+    """A launcher and the events that it has emitted."""
 
-    def __init__(self, place: Path) -> None:
-        self.place = place
-        self.work = place / "work"
-        self.spool = place / "spool"
-        self.events: queue.SimpleQueue[Event] = queue.SimpleQueue()
-        self.seen: list[Event] = []
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.work = directory / "work"
+        self.spool = directory / "spool"
+        self.events: queue.SimpleQueue[StepEvent] = queue.SimpleQueue()
+        self.seen: list[StepEvent] = []
         self._start()
 
     def _start(self) -> None:
@@ -71,40 +71,40 @@ class Node:
         self.launcher.start()
 
     def restart(self) -> None:
-        """Has another launcher take up the spool."""
+        """Replace the launcher with a new one that recovers from the same spool."""
         self.launcher.stop()
         self._start()
         self.launcher.recover()
 
     def run(self, job_id: int, script: str, **changes: object) -> StepEnded:
-        """Runs a script to its end."""
-        self.launcher.launch(batch(job_id, script, self.work, **changes))
+        """Run a script and wait for it to end."""
+        self.launcher.launch(batch_spec(job_id, script, self.work, **changes))
         return self.wait_for(StepEnded, job_id)
 
     def wait_for(self, kind: type[_E], job_id: int) -> _E:
-        """The next event of a kind for a job; events that came before it stay in `seen`."""
+        """Wait for a job's next event of the given type. Other events stay in `seen`."""
         while True:
             for event in self.seen:
                 if isinstance(event, kind) and event.key.job_id == job_id:
                     self.seen.remove(event)
                     return event
-            self.seen.append(self.events.get(timeout=PATIENCE_S))
+            self.seen.append(self.events.get(timeout=TIMEOUT_S))
 
     def output(self, job_id: int) -> str:
-        """What a job printed to its default output file."""
+        """Return the contents of a job's default output file."""
         return (self.work / f"slurm-{job_id}.out").read_text()
 
     def fifo(self, name: str) -> Path:
-        """A named pipe in the job's directory: whoever reads waits for whoever writes."""
+        """Create a named pipe in the work directory, for synchronizing with a job."""
         path = self.work / name
         os.mkfifo(path)
         path.chmod(stat.S_IRWXU | stat.S_IRWXG | stat.S_IRWXO)
         return path
 
     def close(self) -> None:
-        """Ends what still runs and removes everything."""
-        for key in self.launcher.running():
+        """Terminate running jobs, stop the launcher and delete the directory."""
+        for key in self.launcher.running_steps():
             self.launcher.terminate(key.job_id, 0)
             self.wait_for(StepEnded, key.job_id)
         self.launcher.stop()
-        shutil.rmtree(self.place)
+        shutil.rmtree(self.directory)

@@ -1,8 +1,8 @@
-"""Blocks of files that sbcast has packed with LZ4."""
+"""Tests of decompressing the LZ4 blocks that sbcast sends."""
 
 import pytest
 
-from flurm.node.bcast import unpack_lz4
+from flurm.node.bcast import decompress_lz4
 
 
 @pytest.mark.parametrize(
@@ -16,12 +16,12 @@ from flurm.node.bcast import unpack_lz4
         (b"", b""),
     ],
 )
-def test_a_block_is_unpacked(packed, content):
-    assert unpack_lz4(packed, len(content)) == content
+def test_valid_block_is_decompressed(packed, content):
+    assert decompress_lz4(packed, len(content)) == content
 
 
 @pytest.mark.parametrize("packed", [b"\x10", b"\x1fa\x01", b"\x1fa\x02\x00\x00", b"\x1fa\x00\x00\x00", b"\xf0",
                                     b"\x1fa\x01\x00" + b"\xff" * 50 + b"\x00"])  # fmt: skip
-def test_what_is_no_block_or_too_large_is_refused(packed):
+def test_malformed_or_oversized_block_is_rejected(packed):
     with pytest.raises(ValueError, match="LZ4"):
-        unpack_lz4(packed, 100)
+        decompress_lz4(packed, 100)

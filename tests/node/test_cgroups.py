@@ -1,54 +1,57 @@
-"""Control groups, on a tree of plain files that looks like the kernel's."""
+"""Tests of cgroup handling, on a tree of regular files that imitates the kernel's."""
 
 import os
 import shutil
 
 import pytest
 
-from actors.node_daemon.memory import percent_in
+from actors.node_daemon.memory import parse_percent
 from flurm.node import cgroups
 
 
 @pytest.fixture
 def mount(tmp_path):
+    """Return a fake cgroup v2 mount with the delegated group `flurm` and its child `daemon`."""
     for name in ("flurm", "flurm/daemon"):
         (tmp_path / "cg" / name).mkdir(parents=True)
-    knobs(tmp_path / "cg/flurm", "cpuset cpu memory pids")
-    knobs(tmp_path / "cg/flurm/daemon", "")
+    write_control_files(tmp_path / "cg/flurm", "cpuset cpu memory pids")
+    write_control_files(tmp_path / "cg/flurm/daemon", "")
     delegate(tmp_path / "cg/flurm")
     return tmp_path / "cg"
 
 
-def knobs(group, controllers):
+def write_control_files(group, controllers):
     (group / "cgroup.subtree_control").write_text(controllers + "\n")
     (group / "cgroup.procs").touch()
 
 
 def delegate(group):
-    """Mark a group as systemd does."""
+    """Mark a cgroup as delegated, as systemd does."""
     os.setxattr(group, "user.delegate", b"1")
 
 
-def own_group(tmp_path, path):
+def write_proc_cgroup(tmp_path, path):
+    """Write a fake /proc/self/cgroup that puts the process in `path`, and return the file."""
     (tmp_path / "self").write_text(f"12:memory:/elsewhere\n0::{path}\n")
     return tmp_path / "self"
 
 
-def plan(mount, **changes):
-    given = {"name": "job00001.0.batch", "cgroup_root": str(mount / "flurm"), "memory_mib": 100, "cpu_ids": [0, 2]}
-    return given | {"job_id": 1} | changes
+def step_plan(mount, **changes):
+    defaults = {"name": "job00001.0.batch", "cgroup_root": str(mount / "flurm"), "memory_mib": 100, "cpu_ids": [0, 2]}
+    return defaults | {"job_id": 1} | changes
 
 
-def test_a_daemon_in_a_group_beside_its_steps_finds_their_root(mount, tmp_path):
-    assert cgroups.delegated_root(mount, own_group(tmp_path, "/flurm/daemon")) == mount / "flurm"
+def test_daemon_in_leaf_cgroup_finds_delegated_root(mount, tmp_path):
+    assert cgroups.delegated_root(mount, write_proc_cgroup(tmp_path, "/flurm/daemon")) == mount / "flurm"
 
 
-def test_a_daemon_in_its_units_own_group_hands_nothing_down_or_systemd_could_not_start_it_again(mount, tmp_path):
-    knobs(mount / "flurm", "")
+def test_daemon_in_unit_cgroup_enables_no_subtree_controllers(mount, tmp_path):
+    """With controllers enabled there, systemd could not start the unit again."""
+    write_control_files(mount / "flurm", "")
     shutil.rmtree(mount / "flurm/daemon")
-    assert cgroups.delegated_root(mount, own_group(tmp_path, "/flurm")) == mount / "flurm"
+    assert cgroups.delegated_root(mount, write_proc_cgroup(tmp_path, "/flurm")) == mount / "flurm"
     assert (mount / "flurm/cgroup.subtree_control").read_text() == "\n"
-    assert "memory" not in cgroups.confined(mount / "flurm")
+    assert "memory" not in cgroups.enforced_constraints(mount / "flurm")
 
 
 def test_a_machine_without_cgroup_v2_has_no_root(mount, tmp_path):
@@ -57,56 +60,56 @@ def test_a_machine_without_cgroup_v2_has_no_root(mount, tmp_path):
     assert cgroups.delegated_root(mount, tmp_path / "gone") is None
 
 
-def test_a_group_that_was_not_delegated_is_somebody_elses_though_root_may_write_to_it(mount, tmp_path):
+def test_undelegated_cgroup_is_not_used_even_if_writable(mount, tmp_path):
     for name in ("system.slice/flurmd.service", "user.slice/session-1.scope"):
         (mount / name).mkdir(parents=True)
-        knobs(mount / name, "")
-        knobs((mount / name).parent, "memory")
-        assert cgroups.delegated_root(mount, own_group(tmp_path, f"/{name}")) is None
+        write_control_files(mount / name, "")
+        write_control_files((mount / name).parent, "memory")
+        assert cgroups.delegated_root(mount, write_proc_cgroup(tmp_path, f"/{name}")) is None
     os.removexattr(mount / "flurm", "user.delegate")
-    assert cgroups.delegated_root(mount, own_group(tmp_path, "/flurm/daemon")) is None
+    assert cgroups.delegated_root(mount, write_proc_cgroup(tmp_path, "/flurm/daemon")) is None
 
 
-def test_a_subtree_that_others_manage_is_theirs_also_where_it_was_delegated_to_them(mount, tmp_path):
+def test_delegated_cgroup_with_foreign_children_is_not_used(mount, tmp_path):
     (mount / "flurm/flurm-job00001.0.batch").mkdir()
-    assert cgroups.delegated_root(mount, own_group(tmp_path, "/flurm/daemon")) == mount / "flurm"
+    assert cgroups.delegated_root(mount, write_proc_cgroup(tmp_path, "/flurm/daemon")) == mount / "flurm"
     (mount / "flurm/app.slice").mkdir()
-    assert cgroups.delegated_root(mount, own_group(tmp_path, "/flurm/daemon")) is None
+    assert cgroups.delegated_root(mount, write_proc_cgroup(tmp_path, "/flurm/daemon")) is None
 
 
-def test_the_mount_itself_is_never_taken_for_a_delegated_group(mount, tmp_path):
-    knobs(mount, "memory")
+def test_mount_root_is_never_used_as_delegated_root(mount, tmp_path):
+    write_control_files(mount, "memory")
     delegate(mount)
-    assert cgroups.delegated_root(mount, own_group(tmp_path, "/")) is None
+    assert cgroups.delegated_root(mount, write_proc_cgroup(tmp_path, "/")) is None
 
 
 def test_a_step_gets_a_group_with_its_limits(mount):
-    group = cgroups.step_group(plan(mount))
+    group = cgroups.create_step_cgroup(step_plan(mount))
     assert group.limits_memory
     written = {name: (group.path / name).read_text() for name in ("memory.max", "memory.swap.max", "cpuset.cpus")}
     assert written == {"memory.max": str(100 << 20), "memory.swap.max": "0", "cpuset.cpus": "0,2"}
 
 
-@pytest.mark.parametrize("told", ["0", "1"])
-def test_a_step_is_killed_with_one_of_its_processes_only_where_that_is_asked_for(mount, told):
-    group = cgroups.step_group(plan(mount, environment={"SLURM_OOM_KILL_STEP": told}))
-    assert (group.path / "memory.oom.group").exists() == (told == "1")
+@pytest.mark.parametrize("oom_kill_step", ["0", "1"])
+def test_oom_group_is_set_only_with_oom_kill_step(mount, oom_kill_step):
+    group = cgroups.create_step_cgroup(step_plan(mount, environment={"SLURM_OOM_KILL_STEP": oom_kill_step}))
+    assert (group.path / "memory.oom.group").exists() == (oom_kill_step == "1")
 
 
-def test_a_step_without_a_memory_limit_gets_a_group_that_does_not_limit_it(mount):
-    group = cgroups.step_group(plan(mount, memory_mib=0))
+def test_step_without_memory_limit_gets_no_memory_max(mount):
+    group = cgroups.create_step_cgroup(step_plan(mount, memory_mib=0))
     assert not group.limits_memory
     assert not (group.path / "memory.max").exists()
 
 
-def test_a_group_that_cannot_be_made_leaves_the_step_without_one(mount):
-    assert cgroups.step_group(plan(mount, cgroup_root=str(mount / "gone"))) is None
-    assert cgroups.step_group(plan(mount, cgroup_root="")) is None
+def test_step_has_no_cgroup_if_creation_fails(mount):
+    assert cgroups.create_step_cgroup(step_plan(mount, cgroup_root=str(mount / "gone"))) is None
+    assert cgroups.create_step_cgroup(step_plan(mount, cgroup_root="")) is None
 
 
-def test_a_job_is_told_and_charged_what_the_kernel_has_counted_in_its_group(node):
-    node.launcher._cgroup_root = str(node.place)
-    (group := node.place / "flurm-job1/job00001.0.batch").mkdir(parents=True)
+def test_job_usage_and_oom_kills_come_from_cgroup_counters(node):
+    node.launcher._cgroup_root = str(node.directory)
+    (group := node.directory / "flurm-job1/job00001.0.batch").mkdir(parents=True)
     (group / "memory.events").write_text("oom 1\noom_kill 2\n")
     (group / "cpu.stat").write_text("usage_usec 77000000\n")
     (group / "memory.peak").write_text("5000000000\n")
@@ -118,4 +121,4 @@ def test_a_job_is_told_and_charged_what_the_kernel_has_counted_in_its_group(node
 
 
 def test_allowed_swap_space_keeps_its_decimals():
-    assert [percent_in(text) for text in ("12.5", "12.5%", ".5", "50", "", "much")] == [12.5, 12.5, 0.5, 50, 0, 0]
+    assert [parse_percent(text) for text in ("12.5", "12.5%", ".5", "50", "", "much")] == [12.5, 12.5, 0.5, 50, 0, 0]

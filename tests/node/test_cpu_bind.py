@@ -1,13 +1,16 @@
-"""Which CPUs each task of a step has; the first eight rows are what slurmd 22.05 with task/affinity was seen to do."""
+"""Tests of binding a step's tasks to CPUs.
+
+The first eight cases were observed with slurmd 22.05 and task/affinity.
+"""
 
 import pytest
 
-from flurm.node.cpu_bind import CpuBindError, bind
+from flurm.node.cpu_bind import CpuBindError, compute_cpu_binding
 from protocol.constants import CpuBindType as Bind
 
 
 @pytest.mark.parametrize(
-    ("wish", "given", "cpu_ids", "tasks", "each", "bound"),
+    ("bind_type", "bind_list", "cpu_ids", "tasks", "cpus_per_task", "expected"),
     [
         (0, "", [0, 1], 2, 1, [(0,), (1,)]),
         (0, "", [0, 1], 1, 1, [(0, 1)]),
@@ -22,18 +25,18 @@ from protocol.constants import CpuBindType as Bind
         (Bind.MAP, "08,010,0x9", [8, 9, 10], 3, 1, [(8,), (10,), (9,)]),
     ],
 )
-def test_tasks_have_the_cpus_that_srun_wants_for_them(wish, given, cpu_ids, tasks, each, bound):
-    assert bind(wish, given, cpu_ids, tasks, each).cpu_ids == tuple(bound)
+def test_tasks_are_bound_as_srun_requests(bind_type, bind_list, cpu_ids, tasks, cpus_per_task, expected):
+    assert compute_cpu_binding(bind_type, bind_list, cpu_ids, tasks, cpus_per_task).cpu_ids == tuple(expected)
 
 
-@pytest.mark.parametrize(("wish", "given"), [(Bind.MAP, "1"), (Bind.MASK, "0x2"), (Bind.MASK, "0"), (Bind.MAP, "x"),
+@pytest.mark.parametrize(("bind_type", "bind_list"), [(Bind.MAP, "1"), (Bind.MASK, "0x2"), (Bind.MASK, "0"), (Bind.MAP, "x"),
                                              (Bind.MAP, ""), (Bind.MAP, "-1"), (Bind.MASK, "f" * 99)])  # fmt: skip
-def test_no_task_gets_cpus_beyond_those_of_its_step(wish, given):
+def test_binding_outside_step_cpus_is_rejected(bind_type, bind_list):
     with pytest.raises(CpuBindError):
-        bind(wish, given, [0], 1, 1)
+        compute_cpu_binding(bind_type, bind_list, [0], 1, 1)
 
 
-def test_the_environment_and_a_notice_tell_how_tasks_are_bound():
-    binding = bind(Bind.VERBOSE, "", [0, 1], 2, 1)
+def test_binding_is_reported_in_environment_and_verbose_message():
+    binding = compute_cpu_binding(Bind.VERBOSE, "", [0, 1], 2, 1)
     assert binding.variables["SLURM_CPU_BIND"] == "verbose,mask_cpu:0x1,0x2"
-    assert binding.notice("n1", 1, 1).format(pid=91) == "cpu-bind=MASK - n1, task  1  1 [91]: mask 0x2 set"
+    assert binding.verbose_message("n1", 1, 1).format(pid=91) == "cpu-bind=MASK - n1, task  1  1 [91]: mask 0x2 set"

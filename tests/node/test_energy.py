@@ -1,28 +1,29 @@
-"""Energy, from files laid out as the kernel's powercap has them."""
+"""Tests of energy accounting, on files that imitate the kernel's powercap tree."""
 
-from actors.node_daemon.usage import gathered
-from flurm.node.energy import Energy
-from flurm.node.meter import Meter
-from flurm.node.spec import Usage
+from actors.node_daemon.usage import to_jobacct
+from flurm.node.energy import EnergyMeter
+from flurm.node.meter import UsageMeter
+from flurm.node.spec import MeasuredUsage
 
 ZONES = {"0": "package-0", "0:0": "core", "0:1": "dram", "1": "psys"}
 
 
-def counters_at(powercap, joules):
+def write_counters(powercap, joules):
+    """Set the energy counter of every RAPL zone to `joules`."""
     for number, name in ZONES.items():
         (zone := powercap / f"intel-rapl:{number}").mkdir(exist_ok=True)
         for file, content in {"name": name, "energy_uj": joules * 10**6, "max_energy_range_uj": 10**8 - 1}.items():
             (zone / file).write_text(f"{content}\n")
 
 
-def test_a_step_is_charged_processors_and_memory_once_also_where_a_counter_goes_round(tmp_path):
-    counters_at(tmp_path, 90)
-    meter = Meter()
-    meter.energy = Energy(tmp_path)
-    counters_at(tmp_path, 20)
+def test_package_and_dram_energy_count_once_across_counter_wraparound(tmp_path):
+    write_counters(tmp_path, 90)
+    meter = UsageMeter()
+    meter.energy = EnergyMeter(tmp_path)
+    write_counters(tmp_path, 20)
     meter.finish([1, 2], None)
-    assert gathered(Usage(tasks=tuple(meter.most.items()))).energy_consumed_energy == 2 * 30
+    assert to_jobacct(MeasuredUsage(tasks=tuple(meter.peaks.items()))).energy_consumed_energy == 2 * 30
 
 
-def test_a_machine_without_counters_has_drawn_nothing(tmp_path):
-    assert Energy(tmp_path / "none").joules() == 0
+def test_energy_is_zero_without_counters(tmp_path):
+    assert EnergyMeter(tmp_path / "none").read_joules() == 0

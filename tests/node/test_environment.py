@@ -1,4 +1,4 @@
-"""The batch environment, against what slurmd 22.05 gave to scripts of the same launches."""
+"""Compares a batch script's environment with the one that slurmd 22.05 set for the same launch."""
 
 import base64
 import json
@@ -15,52 +15,53 @@ from protocol.constants import MessageType
 from protocol.messages.launch import BatchLaunch
 from protocol.versions import Version
 
-RECORDED = json.loads((Path(__file__).parent.parent / "data/node/batch_launches.json").read_text())["cases"]
+RECORDED_LAUNCHES = json.loads((Path(__file__).parent.parent / "data/node/batch_launches.json").read_text())["cases"]
 WORKING_CLUSTER = "tb:ctl1:6817:9728:109"
 
 
-def launch_of(case: dict) -> BatchLaunch:
+def decode_launch(case: dict) -> BatchLaunch:
+    """Decode the batch launch request of a recorded case."""
     body = base64.b64decode(case["body"])
     message = decode_body(MessageType.REQUEST_BATCH_JOB_LAUNCH, body, Version.V22_05)
     assert isinstance(message, BatchLaunch)
     return message
 
 
-@pytest.mark.parametrize("case", RECORDED, ids=lambda case: f"{case['job_id']} {case['options']}")
-def test_a_script_sees_the_environment_that_slurmd_gives_it(case):
-    spec = launch_spec(launch_of(case), cluster_name="tb")
+@pytest.mark.parametrize("case", RECORDED_LAUNCHES, ids=lambda case: f"{case['job_id']} {case['options']}")
+def test_batch_environment_matches_slurmd(case):
+    spec = launch_spec(decode_launch(case), cluster_name="tb")
     assert environment.batch_environment(spec, case["node"], WORKING_CLUSTER) == case["environment"]
 
 
-def test_a_script_is_on_node_0_wherever_that_is_in_its_allocation():
-    spec = launch_spec(launch_of(RECORDED[0]), node_index=1)
+def test_batch_script_always_has_node_id_0():
+    spec = launch_spec(decode_launch(RECORDED_LAUNCHES[0]), node_index=1)
     assert environment.batch_environment(spec, "n2")["SLURM_NODEID"] == "0"
 
 
-def test_the_daemons_slurm_conf_is_the_scripts_whatever_the_user_had():
-    spec = launch_spec(launch_of(RECORDED[0]), cluster_name="tb")
+def test_daemon_slurm_conf_overrides_submitted_value():
+    spec = launch_spec(decode_launch(RECORDED_LAUNCHES[0]), cluster_name="tb")
     assert environment.batch_environment(spec, "n1", slurm_conf="/site/slurm.conf")["SLURM_CONF"] == "/site/slurm.conf"
 
 
-def test_what_a_user_writes_into_the_carriers_of_limits_is_no_number_for_the_daemon_to_choke_on():
-    odd = [
+def test_malformed_rlimit_and_umask_variables_are_ignored():
+    variables = [
         "SLURM_RLIMIT_CORE=\u00b2",
         "SLURM_RLIMIT_CPU=" + "9" * 5000,
         "SLURM_UMASK=" + "7" * 5000,
         "SLURM_RLIMIT_AS=5",
     ]
-    submitted = environment.read_submitted(odd)
+    submitted = environment.parse_submitted_environment(variables)
     assert (submitted.limits, submitted.umask) == ({"AS": 5}, None)
 
 
-def test_thousands_of_millions_of_tasks_are_spread_without_counting_them_one_by_one():
+def test_billions_of_tasks_are_distributed_without_iteration():
     spec = LaunchSpec(job_id=1, uid=1, gid=1, script=b"", ntasks=4_000_000_001, overcommit=True)
     assert environment.tasks_per_node(spec.ntasks, spec.cpus_per_task, [2, 1]) == [2_000_000_001, 2_000_000_000]
 
 
-def test_aliases_of_nodes_are_told_where_there_are_any_and_their_absence_only_as_22_05_does():
+def test_node_aliases_are_exported_with_null_placeholder_for_22_05():
     def aliases(**changes):
-        spec = launch_spec(msgspec.structs.replace(launch_of(RECORDED[0]), **changes))
+        spec = launch_spec(msgspec.structs.replace(decode_launch(RECORDED_LAUNCHES[0]), **changes))
         return environment.batch_environment(spec, "n1").get("SLURM_NODE_ALIASES")
 
     assert aliases(alias_list="n1:[10.0.0.1]:n1") == "n1:[10.0.0.1]:n1"
@@ -68,10 +69,10 @@ def test_aliases_of_nodes_are_told_where_there_are_any_and_their_absence_only_as
 
 
 @pytest.mark.parametrize(
-    ("listed", "told"), [("n[2,1,2]", "1,2"), ("n[2,3,2]", "2,1"), ("n[2,1]", "2,1"), ("n[", "2,1")]
+    ("node_list", "expected"), [("n[2,1,2]", "1,2"), ("n[2,3,2]", "2,1"), ("n[2,1]", "2,1"), ("n[", "2,1")]
 )
-def test_a_script_is_told_its_tasks_on_each_node_as_its_own_list_of_them_has_it(listed, told):
+def test_tasks_per_node_follows_arbitrary_nodelist(node_list, expected):
     size = {"node_list": "n[1-2]", "ntasks": 3, "cpus_per_task": 1, "cpus_per_node": (2,), "cpu_count_reps": (2,)}
-    given = (f"SLURM_ARBITRARY_NODELIST={listed}",)
-    spec = msgspec.structs.replace(launch_spec(launch_of(RECORDED[0])), environment=given, **size)
-    assert environment.batch_variables(spec, "n1")["SLURM_TASKS_PER_NODE"] == told
+    variables = (f"SLURM_ARBITRARY_NODELIST={node_list}",)
+    spec = msgspec.structs.replace(launch_spec(decode_launch(RECORDED_LAUNCHES[0])), environment=variables, **size)
+    assert environment.batch_variables(spec, "n1")["SLURM_TASKS_PER_NODE"] == expected

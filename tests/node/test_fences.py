@@ -1,4 +1,4 @@
-"""The fences of PMIx between the nodes of a step."""
+"""Tests of PMIx fences between the nodes of a step."""
 
 import os
 import queue
@@ -6,27 +6,27 @@ import socket
 
 import pytest
 
-from flurm.node.pmix.fences import Hub, Line, ports_of
+from flurm.node.pmix.fences import FenceClient, FenceHub, hub_ports
 
 
 @pytest.fixture
 def secret():
-    """Of a step whose hub has had to take its second port."""
+    """Start a fence hub that has to fall back to its second port, and return the step's secret."""
     while True:
-        made = os.urandom(32)
+        candidate = os.urandom(32)
         try:
-            with socket.create_server(("127.0.0.1", ports_of(made)[1])):
-                taken = socket.create_server(("127.0.0.1", ports_of(made)[0]))
+            with socket.create_server(("127.0.0.1", hub_ports(candidate)[1])):
+                blocker = socket.create_server(("127.0.0.1", hub_ports(candidate)[0]))
         except OSError:
             continue
-        with taken:
-            Hub(made, "127.0.0.1")
-        return made
+        with blocker:
+            FenceHub(candidate, "127.0.0.1")
+        return candidate
 
 
-def test_each_fence_gives_its_nodes_what_all_of_them_have_brought_to_it(secret):
-    heard = [queue.SimpleQueue() for _ in range(3)]
-    lines = [Line("127.0.0.1", secret, each.put) for each in heard]
+def test_fence_delivers_all_contributions_to_its_participants(secret):
+    results = [queue.SimpleQueue() for _ in range(3)]
+    clients = [FenceClient("127.0.0.1", secret, result_queue.put) for result_queue in results]
     for node, ranks, data in (
         (0, [0, 1], b"a"),
         (0, [0, 1], b"A"),
@@ -34,12 +34,14 @@ def test_each_fence_gives_its_nodes_what_all_of_them_have_brought_to_it(secret):
         (1, [1, 0], b"b"),
         (1, [0, 1], b"B"),
     ):
-        lines[node].enter(ranks, 2, data, heard[node].put)
-    assert [[bytes(sorted(each.get(timeout=20))) for _ in range(2)] for each in heard[:2]] == [[b"ab", b"AB"]] * 2
-    assert heard[2].empty()
+        clients[node].enter(ranks, 2, data, results[node].put)
+    assert [[bytes(sorted(result_queue.get(timeout=20))) for _ in range(2)] for result_queue in results[:2]] == [
+        [b"ab", b"AB"]
+    ] * 2
+    assert results[2].empty()
 
 
-def test_who_does_not_know_the_secret_is_told_nothing(secret):
-    with socket.create_connection(("127.0.0.1", ports_of(secret)[1]), timeout=20) as stranger:
-        stranger.sendall(stranger.recv(32) * 2)
-        assert stranger.recv(100) == b""
+def test_client_without_secret_is_disconnected(secret):
+    with socket.create_connection(("127.0.0.1", hub_ports(secret)[1]), timeout=20) as client:
+        client.sendall(client.recv(32) * 2)
+        assert client.recv(100) == b""

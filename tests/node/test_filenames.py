@@ -1,13 +1,13 @@
-"""File name patterns, against the files that slurmd 22.05 made for the same patterns."""
+"""Compares expanded file name patterns with the files that slurmd 22.05 created for them."""
 
 import msgspec
 import pytest
 
-from flurm.node.filenames import expand, stdout_pattern
+from flurm.node.filenames import expand_filename, stdout_pattern
 from flurm.node.spec import LaunchSpec
 
-PLAIN = LaunchSpec(job_id=19, uid=1001, gid=1001, script=b"", user_name="alice", job_name="nm")
-TASK = msgspec.structs.replace(PLAIN, job_id=46, array_job_id=20, array_task_id=7, job_name="wrap")
+PLAIN_JOB = LaunchSpec(job_id=19, uid=1001, gid=1001, script=b"", user_name="alice", job_name="nm")
+ARRAY_TASK = msgspec.structs.replace(PLAIN_JOB, job_id=46, array_job_id=20, array_task_id=7, job_name="wrap")
 
 
 @pytest.mark.parametrize(
@@ -28,30 +28,30 @@ TASK = msgspec.structs.replace(PLAIN, job_id=46, array_job_id=20, array_task_id=
         ("plain", "plain"),
     ],
 )
-def test_a_pattern_becomes_the_name_that_slurmd_makes_of_it(pattern, name):
-    assert expand(pattern, PLAIN, "host") == name
+def test_pattern_expands_as_in_slurmd(pattern, name):
+    assert expand_filename(pattern, PLAIN_JOB, "host") == name
 
 
-def test_each_run_of_a_job_can_have_a_file_of_its_own():
-    assert expand("%r.%3r", msgspec.structs.replace(PLAIN, restart_count=1), "host") == "1.001"
+def test_percent_r_expands_to_restart_count():
+    assert expand_filename("%r.%3r", msgspec.structs.replace(PLAIN_JOB, restart_count=1), "host") == "1.001"
 
 
-def test_a_batch_script_is_on_node_0_wherever_that_is_in_its_allocation():
-    assert expand("%n", msgspec.structs.replace(PLAIN, node_id=1), "host") == "0"
+def test_percent_n_is_0_for_batch_script():
+    assert expand_filename("%n", msgspec.structs.replace(PLAIN_JOB, node_id=1), "host") == "0"
 
 
-def test_an_array_task_has_its_own_number_its_arrays_and_its_index():
-    assert expand("b_%j_%J_%x_%A_%a_%4a_%04A", TASK, "host") == "b_46_46_wrap_20_7_0007_0020"
+def test_array_task_expands_job_id_array_id_and_index():
+    assert expand_filename("b_%j_%J_%x_%A_%a_%4a_%04A", ARRAY_TASK, "host") == "b_46_46_wrap_20_7_0007_0020"
 
 
-def test_the_index_modulo_ten_is_known_for_array_tasks():
-    assert expand("%b", msgspec.structs.replace(TASK, array_task_id=123), "host") == "3"
+def test_percent_b_expands_to_array_index_modulo_ten():
+    assert expand_filename("%b", msgspec.structs.replace(ARRAY_TASK, array_task_id=123), "host") == "3"
 
 
-def test_the_default_name_tells_array_tasks_apart():
-    assert expand(stdout_pattern(PLAIN), PLAIN, "host") == "slurm-19.out"
-    assert expand(stdout_pattern(TASK), TASK, "host") == "slurm-20_7.out"
+def test_default_name_includes_array_index():
+    assert expand_filename(stdout_pattern(PLAIN_JOB), PLAIN_JOB, "host") == "slurm-19.out"
+    assert expand_filename(stdout_pattern(ARRAY_TASK), ARRAY_TASK, "host") == "slurm-20_7.out"
 
 
-def test_a_width_of_thousands_of_digits_is_a_width_like_any_other():
-    assert expand(f"%{'9' * 5000}j", PLAIN, "host") == "0000000019"
+def test_huge_field_width_is_capped():
+    assert expand_filename(f"%{'9' * 5000}j", PLAIN_JOB, "host") == "0000000019"

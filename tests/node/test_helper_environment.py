@@ -1,7 +1,7 @@
 """Helper processes start under a Python that needs the daemon's LD_LIBRARY_PATH."""
 
-from flurm.node.spank.around import _Aside
-from tests.node.node import PATIENCE_S
+from flurm.node.spank.around import _HelperProcess
+from tests.node.node import TIMEOUT_S
 from tests.support.module_python import require_library_path
 
 
@@ -14,6 +14,6 @@ def test_job_runs_without_inheriting_the_library_path_of_the_daemon(node, tmp_pa
 
 def test_spank_helper_starts(tmp_path, monkeypatch):
     require_library_path(tmp_path, monkeypatch)
-    helper = _Aside({"plugins": [], "slurm_conf": "", "level": 0, "only_loads": True})
+    helper = _HelperProcess({"plugins": [], "slurm_conf": "", "level": 0, "only_loads": True})
     with helper._process:
-        assert helper.verdict("init", PATIENCE_S)
+        assert helper.wait_for_result("init", TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""--mem-bind: which NUMA nodes a task gets, and that the kernel takes it."""
+"""Tests of `--mem-bind`: each task's NUMA mask, and that the kernel applies it."""
 
 import subprocess
 import sys
@@ -12,26 +12,27 @@ TWO_SOCKETS = {0: 0, 1: 0, 2: 1, 3: 1}
 
 
 @pytest.mark.parametrize(
-    ("kind", "listed", "masks"),
+    ("kind", "bind_list", "masks"),
     [("LOC", "", [2, 2, 2]), ("NONE", "", [3, 3, 3]), ("RANK", "", [1, 2, 1]), ("MAP", "1,0", [2, 1, 2]),
      ("MASK", "0x3,1", [3, 1, 3])],
 )  # fmt: skip
-def test_three_tasks_on_the_second_socket(kind, listed, masks):
-    assert [numa_mask(kind, listed, local, TWO_SOCKETS, {2, 3}) for local in range(3)] == masks
+def test_numa_masks_of_three_tasks_on_second_socket(kind, bind_list, masks):
+    assert [numa_mask(kind, bind_list, local_id, TWO_SOCKETS, {2, 3}) for local_id in range(3)] == masks
 
 
-def bound(listed):
-    wish = {"kind": "MAP", "listed": listed, "prefers": False}
+def run_with_mem_bind(bind_list):
+    """Run a process that binds its memory to the listed NUMA nodes and prints its numa_maps."""
+    binding = {"kind": "MAP", "listed": bind_list, "prefers": False}
     program = (
-        f"from flurm.node.mem_bind import *; bind_memory({wish}, 'n1', 0, 0); print(*open('/proc/self/numa_maps'))"
+        f"from flurm.node.mem_bind import *; bind_memory({binding}, 'n1', 0, 0); print(*open('/proc/self/numa_maps'))"
     )
     return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
 
 
 @pytest.mark.skipif(not Path("/proc/self/numa_maps").exists(), reason="this kernel knows no NUMA")
-def test_the_kernel_binds():
-    assert " bind:0 " in bound("0").stdout
+def test_kernel_applies_memory_binding():
+    assert " bind:0 " in run_with_mem_bind("0").stdout
 
 
-def test_memory_that_the_node_has_not_is_refused():
-    assert "n1 has no memory at NUMA mask" in bound("900").stderr
+def test_binding_to_missing_numa_node_is_rejected():
+    assert "n1 has no memory at NUMA mask" in run_with_mem_bind("900").stderr

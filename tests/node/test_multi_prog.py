@@ -1,10 +1,10 @@
-"""Which program each task of `srun --multi-prog` runs."""
+"""Tests of choosing each task's command from a `srun --multi-prog` file."""
 
 import pytest
 
-from flurm.node.multi_prog import command_of
+from flurm.node.multi_prog import multi_prog_command
 
-TEXT = """\
+MULTI_PROG_CONF = """\
 # the first has a program of its own
 0      ./server --rank %t
 1,4-5  ./two "of them" "%t and %o" \\
@@ -22,16 +22,16 @@ TEXT = """\
         (7, ["./rest", "7"]),
     ],
 )
-def test_a_task_goes_by_the_first_line_that_names_it(task_id, command):
-    assert command_of(TEXT, task_id) == command
-    from_windows = "\ufeff" + TEXT.partition("\n")[2].replace("\n", "\r\n")
-    assert command_of(from_windows, task_id) == command
+def test_task_uses_first_matching_line(task_id, command):
+    assert multi_prog_command(MULTI_PROG_CONF, task_id) == command
+    from_windows = "\ufeff" + MULTI_PROG_CONF.partition("\n")[2].replace("\n", "\r\n")
+    assert multi_prog_command(from_windows, task_id) == command
 
 
-def test_single_quotes_and_a_backslash_keep_a_percent_sign_as_it_is():
-    assert command_of(r"* printf '%o%t' %o'%o' \%t", 3) == ["printf", "%o%t", "3%o", "%t"]
+def test_single_quotes_and_backslash_escape_percent():
+    assert multi_prog_command(r"* printf '%o%t' %o'%o' \%t", 3) == ["printf", "%o%t", "3%o", "%t"]
 
 
 @pytest.mark.parametrize("text", ["", "# 1 ./a", "0 ./a", "x ./a", "1-", "\\", "'"])
-def test_a_task_that_no_line_names_has_no_program(text):
-    assert command_of(text, 1) == []
+def test_task_without_matching_line_has_no_command(text):
+    assert multi_prog_command(text, 1) == []

@@ -1,17 +1,19 @@
 """The environment and cgroup of the commands in oci.conf."""
 
 from flurm.node import launcher
-from flurm.node.plan import StepPrograms, make_plan
+from flurm.node.plan import StepdSettings, make_plan
 from flurm.node.spec import StepEnded, StepFailedToStart
-from tests.node.node import batch
+from tests.node.node import batch_spec
 
 
 def run_container(node, *settings: str, run: str = "true") -> None:
     """Run a job whose PATH starts with a `touch` that does nothing."""
-    (node.place / "oci.conf").write_text("\n".join(("IgnoreFileConfigJson=true", f'RunTimeRun="{run}"', *settings)))
+    (node.directory / "oci.conf").write_text("\n".join(("IgnoreFileConfigJson=true", f'RunTimeRun="{run}"', *settings)))
     (node.work / "touch").symlink_to("/bin/true")
-    spec = batch(1, "true", node.work, container="image", environment=(f"PATH={node.work}:/bin", "HIDDEN=1", "KEPT=2"))
-    node.launcher.launch(spec, StepPrograms(conf_dir=str(node.place)))
+    spec = batch_spec(
+        1, "true", node.work, container="image", environment=(f"PATH={node.work}:/bin", "HIDDEN=1", "KEPT=2")
+    )
+    node.launcher.launch(spec, StepdSettings(conf_dir=str(node.directory)))
     node.wait_for(StepEnded, 1)
 
 
@@ -36,9 +38,9 @@ def test_runtime_delete_honours_runtime_env_exclude(node):
 
 
 def test_runtime_delete_runs_in_the_cgroup_of_the_step(node):
-    node.launcher._cgroup_root = str(node.place)
+    node.launcher._cgroup_root = str(node.directory)
     run_container(node, f'RunTimeDelete="echo $PPID > {node.work}/parent"')
-    last_entered = (node.place / "flurm-job1/job00001.0.batch/cgroup.procs").read_text()
+    last_entered = (node.directory / "flurm-job1/job00001.0.batch/cgroup.procs").read_text()
     assert last_entered == (node.work / "parent").read_text().strip()
 
 
@@ -47,6 +49,6 @@ def test_scratch_directory_is_removed_for_a_job_with_denied_devices(node, monkey
     scratch.mkdir()
     additions = {"scratch": str(scratch), "denied": [["c", 4, 10]]}
     monkeypatch.setattr(launcher, "make_plan", lambda *arguments: make_plan(*arguments) | additions)
-    node.launcher.launch(batch(1, "true", node.work))
+    node.launcher.launch(batch_spec(1, "true", node.work))
     node.wait_for(StepEnded | StepFailedToStart, 1)
     assert not scratch.exists()

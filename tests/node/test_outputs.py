@@ -1,30 +1,35 @@
-"""What is read of a job's output."""
+"""Tests of reading a job's output file through the node."""
 
 import os
 import tempfile
 
 from flurm.node import outputs
 from flurm.node.spec import StepEnded
-from tests.node.node import USER, batch
+from tests.node.node import USER, batch_spec
 
 
-def shown(node, job_id):
-    note = outputs.noted(node.spool, job_id)
-    order = note | {"path": note["stdout"], "offset": 0, "stale_before_ns": outputs.stale_before_ns(node.spool, note)}
+def read_output(node, job_id):
+    """Return the first 100 bytes of a job's stdout as the node would serve them."""
+    location = outputs.load_paths(node.spool, job_id)
+    request = location | {
+        "path": location["stdout"],
+        "offset": 0,
+        "stale_before_ns": outputs.stale_before_ns(node.spool, location),
+    }
     with tempfile.TemporaryFile() as block:
-        outputs.read_piece(order, block.fileno())
+        outputs.read_output_chunk(request, block.fileno())
         return os.pread(block.fileno(), 100, 0)
 
 
-def test_what_an_earlier_job_has_left_in_the_file_is_not_taken_for_this_ones(node, monkeypatch):
+def test_stale_output_of_earlier_job_is_not_returned(node, monkeypatch):
     monkeypatch.chdir(node.work)
     file = node.work / "slurm-1.out"
     file.write_text("of the job before\n")
     os.chown(file, USER.pw_uid, -1)
     os.utime(file, (1, 1))
-    job = batch(1, "echo its own; touch -d @1 slurm-1.out", node.work)  # as where the server's clock is behind
+    job = batch_spec(1, "echo its own; touch -d @1 slurm-1.out", node.work)  # Imitates a file server with a slow clock.
     node.launcher.launch(job, prolog={})
-    assert shown(node, 1) == b""
-    node.launcher.begin(job.key)
+    assert read_output(node, 1) == b""
+    node.launcher.start_waiting_step(job.key)
     node.wait_for(StepEnded, 1)
-    assert shown(node, 1) == b"its own\n"
+    assert read_output(node, 1) == b"its own\n"

@@ -1,4 +1,4 @@
-"""A node daemon does not start beside the steps of Slurm's slurmd."""
+"""Tests that flurmd refuses to start while steps launched by slurmd still run on its node."""
 
 import socket
 import subprocess
@@ -6,11 +6,11 @@ import sys
 
 import pytest
 
-from flurm.node.daemon import SpoolHeldError
-from flurm.node.predecessor import check_is_gone
+from flurm.node.daemon import SpoolLockedError
+from flurm.node.predecessor import check_no_slurmstepd
 from flurm.portable import IS_LINUX
 
-LISTEN = """
+FAKE_SLURMSTEPD = """
 import socket, sys
 with open("/proc/self/comm", "w") as name: name.write("slurmstepd")
 own = socket.socket(socket.AF_UNIX); own.bind("n1_42.4294967291"); own.listen()
@@ -19,20 +19,20 @@ print(flush=True); sys.stdin.read()
 
 
 @pytest.mark.skipif(not IS_LINUX, reason="Slurm runs on Linux")
-def test_a_step_of_slurmd_keeps_its_node_for_as_long_as_it_runs(tmp_path):
+def test_running_slurmstepd_blocks_startup_on_its_node(tmp_path):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([sys.executable, "-S", "-c", LISTEN], cwd=tmp_path, **pipes) as step:
+    with subprocess.Popen([sys.executable, "-S", "-c", FAKE_SLURMSTEPD], cwd=tmp_path, **pipes) as step:
         step.stdout.readline()
-        with pytest.raises(SpoolHeldError, match="still runs job 42 on n1"):
-            check_is_gone(tmp_path, "n1")
-        check_is_gone(tmp_path, "n2")
-    check_is_gone(tmp_path, "n1")
+        with pytest.raises(SpoolLockedError, match="still runs job 42 on n1"):
+            check_no_slurmstepd(tmp_path, "n1")
+        check_no_slurmstepd(tmp_path, "n2")
+    check_no_slurmstepd(tmp_path, "n1")
 
 
-def test_the_sockets_of_other_programs_and_a_missing_spool_keep_nothing(tmp_path, monkeypatch):
+def test_unrelated_socket_or_missing_spool_does_not_block_startup(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    with socket.socket(socket.AF_UNIX) as own:
-        own.bind("n1_42.0")
-        own.listen()
-        assert check_is_gone(tmp_path, "n1") is None
-    assert check_is_gone(tmp_path / "missing", "n1") is None
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind("n1_42.0")
+        listener.listen()
+        assert check_no_slurmstepd(tmp_path, "n1") is None
+    assert check_no_slurmstepd(tmp_path / "missing", "n1") is None

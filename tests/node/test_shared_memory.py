@@ -9,10 +9,10 @@ import pytest
 from flurm.node import course
 from flurm.node.spec import StepEnded
 from flurm.node.stepd import OUT_OF_MEMORY
-from tests.application.controllers import until
-from tests.node.node import PATIENCE_S, USER, batch
+from tests.application.controllers import wait_until
+from tests.node.node import TIMEOUT_S, USER, batch_spec
 
-POOL = """exec python3 -c '
+FORK_POOL_SCRIPT = """exec python3 -c '
 import os, signal
 data = b"x" * (40 << 20)
 for _ in range(4):
@@ -20,30 +20,36 @@ for _ in range(4):
         {worker}
         signal.pause()
 {parent}'"""
-# The step manager records a usage sample about once a second, and checks the limit at the same rate.
+# The stepd records a usage sample about once a second, and checks the limit at the same rate.
 AWAIT_SAMPLES = 3
 
 
 def test_pages_that_forked_workers_share_count_once(node):
     ready, finish = node.fifo("ready"), node.fifo("finish")
-    script = POOL.format(worker="pass", parent='open("ready", "w").close(); open("finish").read(1)')
+    script = FORK_POOL_SCRIPT.format(worker="pass", parent='open("ready", "w").close(); open("finish").read(1)')
     with finish.open("r+b", buffering=0) as gate:
-        node.launcher.launch(batch(1, script, node.work, memory_mib=120))
+        node.launcher.launch(batch_spec(1, script, node.work, memory_mib=120))
         ready.read_text()
-        wanted = course.read(node.spool, 1).count(b"\n") + AWAIT_SAMPLES
-        until(lambda: course.read(node.spool, 1).count(b"\n") >= wanted or not node.launcher.running(), PATIENCE_S)
+        target_samples = course.read_usage_history(node.spool, 1).count(b"\n") + AWAIT_SAMPLES
+        wait_until(
+            lambda: (
+                course.read_usage_history(node.spool, 1).count(b"\n") >= target_samples
+                or not node.launcher.running_steps()
+            ),
+            TIMEOUT_S,
+        )
         gate.write(b"x")
         assert node.wait_for(StepEnded, 1).wait_status == 0
 
 
 def test_private_pages_of_forked_workers_add_up(node):
-    script = POOL.format(worker="copy = data.upper()", parent="signal.pause()")
+    script = FORK_POOL_SCRIPT.format(worker="copy = data.upper()", parent="signal.pause()")
     assert node.run(1, script, memory_mib=120).wait_status == OUT_OF_MEMORY
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_root_without_cap_sys_ptrace_reads_the_pss_of_another_user():
-    script = POOL.format(worker="input(); os._exit(0)", parent="print(flush=True); input()")
+    script = FORK_POOL_SCRIPT.format(worker="input(); os._exit(0)", parent="print(flush=True); input()")
     streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
     with subprocess.Popen(["sh", "-c", script], user=USER.pw_uid, env={"PATH": os.defpath}, **streams) as pool:
         pool.stdout.readline()

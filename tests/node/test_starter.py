@@ -1,4 +1,7 @@
-"""A script that the starter has started cannot tell, and what that declines goes as if there were none."""
+"""Tests that the native (C) starter launches a script exactly as the Python path does.
+
+A launch that the starter declines falls back to the Python path.
+"""
 
 import json
 import os
@@ -12,61 +15,63 @@ from pathlib import Path
 import pytest
 
 from flurm.node import cgroups, spool, starter, task
-from flurm.node.child import Child
-from flurm.node.plan import StepPrograms, make_plan
+from flurm.node.child import TaskProcess
+from flurm.node.plan import StepdSettings, make_plan
 from flurm.node.spec import OpenMode, StepEnded, StepFailedToStart, StepKey
-from flurm.node.stepd import StepManager
+from flurm.node.stepd import Stepd
 from protocol.native import build
-from tests.node.node import PATIENCE_S, USER, Node, batch, make_workplace
+from tests.node.node import TIMEOUT_S, USER, LauncherHarness, batch_spec, make_node_directory
 from tests.thorough import thorough_only
 
-CAN_BE_THERE = sys.platform == "linux" and shutil.which("cc") and os.environ.get("FLURM_NATIVE") != "0"
-pytestmark = pytest.mark.skipif(not CAN_BE_THERE, reason="no Linux, no compiler, or turned off")
+CAN_BUILD_STARTER = sys.platform == "linux" and shutil.which("cc") and os.environ.get("FLURM_NATIVE") != "0"
+pytestmark = pytest.mark.skipif(not CAN_BUILD_STARTER, reason="no Linux, no compiler, or turned off")
 
 PATH = "PATH=/usr/bin:/bin"
-WHAT_IT_HAS = """
+DUMP_PROCESS_STATE = """
 printf '<%s>' "$@"; pwd; read line; echo "$line"; echo error >&2; stat -c '%u %a' "$TMPDIR"
 [ "$SLURM_TASK_PID $$" = "$$ $(cut -d' ' -f5 /proc/$$/stat)" ] && echo leads its own group
 export SLURM_TASK_PID=; env | sort; ls /proc/self/fd; grep flags /proc/self/fdinfo/[012]
 cat /proc/$$/limits /proc/$$/oom_score_adj
 exec grep -E '^(Umask|[UG]id|Groups|Sig[BI]|Cap|NoNew|Cpus_allowed)' /proc/self/status
 """
-WHO_STARTED = "head -c 15 /proc/$$/environ > first\n"
-"""The one difference: where in the environment its own number stands."""
-OF_LIBC = re.compile(r"(?<=SigIgn:\\t0{7})[01][08]")
-"""Two signals that libc keeps for itself: make leaves them ignored, and a fork of Python cannot undo that."""
+RECORD_FIRST_VARIABLE = "head -c 15 /proc/$$/environ > first\n"
+"""Detects the one difference between the two paths: the position of SLURM_TASK_PID in the environment."""
+LIBC_SIGNAL_BITS = re.compile(r"(?<=SigIgn:\\t0{7})[01][08]")
+"""Matches two signals reserved by libc. make leaves them ignored, and a forked Python cannot reset them."""
 
 
 @pytest.fixture(scope="module")
 def nodes():
-    """With the starter, and without."""
-    with_it = Node(make_workplace())
+    """Yield two nodes: one that uses the native starter and one that does not."""
+    native_node = LauncherHarness(make_node_directory())
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FLURM_NATIVE", "0")
-        without = Node(make_workplace())
-    yield with_it, without
-    with_it.close()
-    without.close()
+        python_node = LauncherHarness(make_node_directory())
+    yield native_node, python_node
+    native_node.close()
+    python_node.close()
 
 
-def story(node, script, **changes):
-    """How a job ends and what it has written; and whether the starter has started it."""
-    for each in node.work.iterdir():
-        shutil.rmtree(each) if each.is_dir() else each.unlink()
+def run_and_summarize(node, script, **changes):
+    """Run a job, and return a summary of its result and files and whether the starter launched it."""
+    for path in node.work.iterdir():
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
     for name in ("in", "out"):
         (node.work / name).write_text("from before\n")
         os.chown(node.work / name, USER.pw_uid, USER.pw_gid)
-    node.launcher.launch(batch(1, "", node.work, script=script.encode(), **{"std_out": f"{node.work}/out"} | changes))
+    node.launcher.launch(
+        batch_spec(1, "", node.work, script=script.encode(), **{"std_out": f"{node.work}/out"} | changes)
+    )
     ended = node.wait_for(StepEnded | StepFailedToStart, 1)
-    node.launcher.forget(1)
-    files = {each.name: each.read_bytes() for each in node.work.iterdir() if each.is_file()}
+    node.launcher.purge(1)
+    files = {path.name: path.read_bytes() for path in node.work.iterdir() if path.is_file()}
     by_starter = files.pop("first", b"") == b"SLURM_TASK_PID="
-    told = ended.wait_status, ended.slurm_rc, getattr(ended, "error", None), sorted(files.items())
-    return OF_LIBC.sub("", repr(told).replace(str(node.place), "")), by_starter
+    summary = ended.wait_status, ended.slurm_rc, getattr(ended, "error", None), sorted(files.items())
+    return LIBC_SIGNAL_BITS.sub("", repr(summary).replace(str(node.directory), "")), by_starter
 
 
-def test_it_is_built_and_the_python_is_written_for_its_source():
-    assert starter.is_there() and build.digest(build.NODE) == starter.SOURCES, "run `make native`"
+def test_starter_is_built_and_matches_expected_source_digest():
+    assert starter.is_available() and build.digest(build.NODE_DIR) == starter.SOURCES, "run `make native`"
 
 
 @pytest.mark.parametrize(
@@ -81,16 +86,16 @@ def test_it_is_built_and_the_python_is_written_for_its_source():
     ],
     ids=["plain", "files", "limits", "environment", "resources", "other-cpus"],
 )
-def test_a_script_has_what_it_would_have_from_python(nodes, changes):
-    (ours, by_starter), (theirs, also) = (
-        story(node, f"#!/bin/sh\n{WHO_STARTED}{WHAT_IT_HAS}", **changes) for node in nodes
+def test_script_process_state_matches_python_launch(nodes, changes):
+    (native_result, by_starter), (python_result, python_by_starter) = (
+        run_and_summarize(node, f"#!/bin/sh\n{RECORD_FIRST_VARIABLE}{DUMP_PROCESS_STATE}", **changes) for node in nodes
     )
-    assert (by_starter, also) == (True, False)
-    assert "leads its own group" in ours and ours == theirs
+    assert (by_starter, python_by_starter) == (True, False)
+    assert "leads its own group" in native_result and native_result == python_result
 
 
 @pytest.mark.parametrize(
-    ("interpreter", "changes", "said"),
+    ("interpreter", "changes", "message"),
     [
         ("/no/shell", {}, "bad interpreter"),
         ("/bin/sh", {"work_dir": "/no/folder"}, "couldn't chdir"),
@@ -103,102 +108,107 @@ def test_a_script_has_what_it_would_have_from_python(nodes, changes):
     ],
     ids=["interpreter", "folder", "input", "errors", "device", "tmpdir", "zero", "long"],
 )
-def test_what_goes_wrong_is_said_as_without_it(nodes, interpreter, changes, said):
-    ours, theirs = (story(node, f"#!{interpreter}\necho ran\n", **changes)[0].replace("\\'", "'") for node in nodes)
-    assert said in ours and ours == theirs
+def test_launch_errors_match_python_launch(nodes, interpreter, changes, message):
+    native_result, python_result = (
+        run_and_summarize(node, f"#!{interpreter}\necho ran\n", **changes)[0].replace("\\'", "'") for node in nodes
+    )
+    assert message in native_result and native_result == python_result
 
 
-def test_who_reads_a_jobs_output_from_a_pipe_hears_why_it_did_not_begin(nodes):
+def test_exec_error_reaches_reader_of_output_fifo(nodes):
     node = nodes[0]
     pipe = node.fifo("pipe")
-    node.launcher.launch(batch(2, "", node.work, script=b"#!/no/shell\n", std_out=str(pipe)))
+    node.launcher.launch(batch_spec(2, "", node.work, script=b"#!/no/shell\n", std_out=str(pipe)))
     assert "bad interpreter" in pipe.read_text()
     assert node.wait_for(StepFailedToStart, 2).stage == "exec"
 
 
-def plan_of(work, programs=StepPrograms(), **changes):  # noqa: B008
-    return make_plan(batch(1, "", work, **changes), "n1", "n1", programs=programs)
+def build_plan(work, programs=StepdSettings(), **changes):  # noqa: B008
+    return make_plan(batch_spec(1, "", work, **changes), "n1", "n1", programs=programs)
 
 
-def told_by(pid, channel, *, goes=True):
-    """What a starter tells until it has executed or declined, and how it ends."""
-    child = Child({})
-    child.follow(pid, channel)
-    if goes:
-        child.let_go()
-        channel.settimeout(PATIENCE_S)
-        child.hear()
+def drive_starter(pid, channel, *, release=True):
+    """Follow a starter until it executes or declines, and return its child handle and exit code.
+
+    If `release` is false, close the channel without letting the starter proceed.
+    """
+    child = TaskProcess({})
+    child.attach(pid, channel)
+    if release:
+        child.release()
+        channel.settimeout(TIMEOUT_S)
+        child.read_messages()
     channel.close()
     if child.stderr >= 0:
         os.close(child.stderr)
     return child, os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
-def own_of(plan):
-    return task.tasks_of(plan, Path("/bin/true"))[0]
+def first_task(plan):
+    return task.task_plans(plan, Path("/bin/true"))[0]
 
 
-def test_it_leaves_to_python_whatever_a_plan_has_beyond_what_it_knows(nodes):
+def test_plans_with_unsupported_features_fall_back_to_python(nodes):
     work = nodes[0].work
     plans = [
-        plan_of(work, StepPrograms(task_prolog="/bin/true")),
-        plan_of(work, environment=("SLURM_GET_USER_ENV=1",)),
-        plan_of(work) | {"private": {"/tmp": "/elsewhere"}},
-        plan_of(work) | {"denied": [[195, 0]]},
-        plan_of(work) | {"of_a_later_day": 1},
+        build_plan(work, StepdSettings(task_prolog="/bin/true")),
+        build_plan(work, environment=("SLURM_GET_USER_ENV=1",)),
+        build_plan(work) | {"private": {"/tmp": "/elsewhere"}},
+        build_plan(work) | {"denied": [[195, 0]]},
+        build_plan(work) | {"of_a_later_day": 1},
     ]
-    assert [starter.spawn(plan, own_of(plan), None) for plan in plans] == [None] * len(plans)
+    assert [starter.spawn(plan, first_task(plan), None) for plan in plans] == [None] * len(plans)
 
 
-def test_it_enters_the_steps_control_group_or_declines(nodes, tmp_path):
-    plan, group = plan_of(nodes[0].work, std_out="/dev/null"), cgroups.StepGroup(tmp_path)
-    assert told_by(*starter.spawn(plan, own_of(plan), group))[0].is_declined
+def test_starter_joins_step_cgroup_or_declines(nodes, tmp_path):
+    plan, group = build_plan(nodes[0].work, std_out="/dev/null"), cgroups.Cgroup(tmp_path)
+    assert drive_starter(*starter.spawn(plan, first_task(plan), group))[0].starter_declined
     (tmp_path / "cgroup.procs").touch()
-    child, status = told_by(*starter.spawn(plan, own_of(plan), group))
-    assert (child.has_begun, status, (tmp_path / "cgroup.procs").read_text()) == (True, 0, "0")
+    child, status = drive_starter(*starter.spawn(plan, first_task(plan), group))
+    assert (child.has_started, status, (tmp_path / "cgroup.procs").read_text()) == (True, 0, "0")
 
 
-def test_it_touches_nothing_of_the_users_where_its_manager_is_gone_before_the_spool_knows(nodes):
-    plan = plan_of(nodes[0].work, std_out="untouched")
-    assert told_by(*starter.spawn(plan, own_of(plan), None), goes=False)[1] == 1
+def test_starter_opens_no_user_file_if_stepd_dies_before_recording_start(nodes):
+    plan = build_plan(nodes[0].work, std_out="untouched")
+    assert drive_starter(*starter.spawn(plan, first_task(plan), None), release=False)[1] == 1
     assert not (nodes[0].work / "untouched").exists()
 
 
-def test_a_job_that_is_cancelled_while_the_starter_declines_does_not_begin(nodes, tmp_path):
-    plan = plan_of(nodes[0].work, std_in="none")
-    manager = StepManager(plan, tmp_path, None)
-    child = manager.tasks[0]
-    manager._spawn(child)
-    child.let_go()
-    child.channel.settimeout(PATIENCE_S)
+def test_job_cancelled_while_starter_declines_does_not_start(nodes, tmp_path):
+    plan = build_plan(nodes[0].work, std_in="none")
+    stepd = Stepd(plan, tmp_path, None)
+    child = stepd.tasks[0]
+    stepd._spawn(child)
+    child.release()
+    child.channel.settimeout(TIMEOUT_S)
     assert json.loads(child.channel.recv(99, socket.MSG_PEEK)) == {"declines": True}
-    manager._obey({"do": "signal", "signum": signal.SIGTERM, "target": "script"})
-    manager._hear(child)
-    assert manager.tasks == [child] and os.waitpid(child.pid, 0)[1] == signal.SIGTERM
-    for end in (manager.wakeup, manager.waker):
+    stepd._handle_command({"do": "signal", "signum": signal.SIGTERM, "target": "script"})
+    stepd._read_task_messages(child)
+    assert stepd.tasks == [child] and os.waitpid(child.pid, 0)[1] == signal.SIGTERM
+    for end in (stepd.wakeup, stepd.waker):
         end.close()
-    manager.control.close(None)
+    stepd.control.close(None)
 
 
-def test_the_spool_names_the_script_and_not_the_starter_that_declined(nodes):
+def test_spool_records_script_pid_instead_of_declining_starter(nodes):
     node = nodes[0]
     node.run(3, "echo $$", std_in="/dev/zero")
     assert spool.read_record(node.spool / StepKey(3).name, spool.STARTED)["script_pid"] == int(node.output(3))
 
 
 @thorough_only
-def test_under_sanitizers_it_declines_words_that_are_cut_short_or_of_another_release(nodes, tmp_path, monkeypatch):
-    shutil.copy(build.NODE / "starter.c", tmp_path)
+def test_sanitized_starter_declines_truncated_or_wrong_version_arguments(nodes, tmp_path, monkeypatch):
+    shutil.copy(build.NODE_DIR / "starter.c", tmp_path)
     flags = ["-fsanitize=address,undefined", "-fno-sanitize-recover=all", "-Wextra", "-Werror"]
     monkeypatch.setattr(starter, "PROGRAM", str(build.build_starter(tmp_path, flags)))
-    plan = plan_of(nodes[0].work, std_out="/dev/null", cpu_ids=(0,), memory_mib=100)
-    words = starter._words(plan, own_of(plan), None)
+    plan = build_plan(nodes[0].work, std_out="/dev/null", cpu_ids=(0,), memory_mib=100)
+    args = starter._build_args(plan, first_task(plan), None)
 
-    def is_declined(given):
-        monkeypatch.setattr(starter, "_words", lambda *_: given)
-        child, status = told_by(*starter.spawn(plan, own_of(plan), None))
-        assert status == child.is_declined
-        return child.is_declined
+    def is_declined(candidate_args):
+        monkeypatch.setattr(starter, "_build_args", lambda *_: candidate_args)
+        child, status = drive_starter(*starter.spawn(plan, first_task(plan), None))
+        assert status == child.starter_declined
+        return child.starter_declined
 
-    assert all(is_declined(words[:count]) for count in range(1, len(words)))
-    assert is_declined([0, *words[1:]]) and not is_declined(words)
+    assert all(is_declined(args[:count]) for count in range(1, len(args)))
+    assert is_declined([0, *args[1:]]) and not is_declined(args)

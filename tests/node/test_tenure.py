@@ -1,4 +1,4 @@
-"""A manager takes one step after the other, of one user, and no step notices the one before."""
+"""Tests of reusing a stepd for consecutive steps of one user, with no state leaking between them."""
 
 import os
 import pwd
@@ -10,150 +10,153 @@ import pytest
 
 from actors.node_daemon.usage import step_pids
 from flurm.node import spool, tenure
-from flurm.node.resting import Resting
+from flurm.node.resting import IdleStepdPool
 from flurm.node.spec import StepEnded, StepKey, StepStarted
-from tests.node.node import batch, wait_until
-from tests.node.test_recovery import ended_in_time
+from tests.node.node import batch_spec, wait_until
+from tests.node.test_recovery import wait_for_exit
 from tests.thorough import thorough_only
 
-WHAT_IT_HAS = "ls /proc/self/fd; grep -E '^(Sig[BIC]|Umask)' /proc/self/status; ulimit -a; env | grep -c SECRET"
+DUMP_PROCESS_STATE = "ls /proc/self/fd; grep -E '^(Sig[BIC]|Umask)' /proc/self/status; ulimit -a; env | grep -c SECRET"
 
 
-def manager_of(node, job_id):
+def stepd_pid(node, job_id):
     return spool.read_record(node.spool / StepKey(job_id).name, spool.STARTED)["manager_pid"]
 
 
-def await_rest(node):
-    last = node.launcher._resting._managers[-1]
-    assert last.rests or last.channel.recv(1, socket.MSG_PEEK)
+def wait_until_idle(node):
+    """Wait until the most recently used stepd is available for reuse."""
+    stepd = node.launcher._idle_stepds._stepds[-1]
+    assert stepd.is_idle or stepd.channel.recv(1, socket.MSG_PEEK)
 
 
-def rested(node, job_id, script="true", **changes):
-    """Runs a job; its manager, once that rests."""
+def run_until_idle(node, job_id, script="true", **changes):
+    """Run a job, wait for its stepd to become idle, and return the stepd's pid."""
     node.run(job_id, script, **changes)
-    await_rest(node)
-    return manager_of(node, job_id)
+    wait_until_idle(node)
+    return stepd_pid(node, job_id)
 
 
-def test_the_next_job_has_the_same_manager_and_nothing_of_the_job_before(node):
-    first = rested(node, 1, WHAT_IT_HAS)
+def test_next_job_reuses_stepd_and_inherits_no_state(node):
+    first = run_until_idle(node, 1, DUMP_PROCESS_STATE)
     limited = ("PATH=/usr/bin:/bin", "SECRET=1", "SLURM_RLIMIT_NOFILE=99", "SLURM_UMASK=0777")
-    assert rested(node, 2, "sleep 1000 & exit 3", environment=limited) == first
-    assert rested(node, 3, WHAT_IT_HAS) == first
+    assert run_until_idle(node, 2, "sleep 1000 & exit 3", environment=limited) == first
+    assert run_until_idle(node, 3, DUMP_PROCESS_STATE) == first
     assert node.output(3) == node.output(1)
 
 
-def test_what_a_job_has_used_is_not_counted_for_the_next(node):
+def test_usage_does_not_carry_over_to_next_job(node):
     heavy = node.run(1, "dd if=/dev/zero of=/dev/null bs=64M count=2").usage
-    await_rest(node)
+    wait_until_idle(node)
     light = node.run(2, "true").usage
-    assert manager_of(node, 2) == manager_of(node, 1)
+    assert stepd_pid(node, 2) == stepd_pid(node, 1)
     assert light.max_rss_kib < 64 << 10 < heavy.max_rss_kib
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root runs the jobs of two users")
-def test_the_job_of_another_user_gets_another_manager(node):
+def test_other_user_gets_different_stepd(node):
     other = pwd.getpwnam("nobody")
-    first = rested(node, 1)
-    assert rested(node, 2, uid=other.pw_uid, gid=other.pw_gid, user_name="nobody", std_out="/dev/null") != first
-    assert rested(node, 3) == first
+    first = run_until_idle(node, 1)
+    assert run_until_idle(node, 2, uid=other.pw_uid, gid=other.pw_gid, user_name="nobody", std_out="/dev/null") != first
+    assert run_until_idle(node, 3) == first
 
 
-def stop(manager):
-    os.kill(manager, signal.SIGSTOP)
-    wait_until(lambda: ") T " in Path(f"/proc/{manager}/stat").read_text())
+def stop_process(pid):
+    """Send SIGSTOP to a process and wait until it has stopped."""
+    os.kill(pid, signal.SIGSTOP)
+    wait_until(lambda: ") T " in Path(f"/proc/{pid}/stat").read_text())
 
 
-def test_a_manager_that_somebody_has_stopped_takes_the_next_job_and_ends_it(node):
-    manager = rested(node, 1)
-    stop(manager)
-    node.launcher.launch(batch(2, "exec sleep 1000", node.work))
+def test_stopped_stepd_is_woken_to_launch_and_terminate_job(node):
+    stepd = run_until_idle(node, 1)
+    stop_process(stepd)
+    node.launcher.launch(batch_spec(2, "exec sleep 1000", node.work))
     node.wait_for(StepStarted, 2)
-    assert manager_of(node, 2) == manager
-    stop(manager)
+    assert stepd_pid(node, 2) == stepd
+    stop_process(stepd)
     node.launcher.terminate(2)
     assert node.wait_for(StepEnded, 2).wait_status == signal.SIGTERM
 
 
 @pytest.fixture
-def asleep(monkeypatch):
-    """A resting manager that is stopped stays so."""
-    monkeypatch.setattr("flurm.node.resting.wake", lambda pid: None)
+def no_wakeup(monkeypatch):
+    """Keep the launcher from waking an idle stepd that has been stopped."""
+    monkeypatch.setattr("flurm.node.resting.wake_stepd", lambda pid: None)
 
 
-def test_a_job_that_is_given_to_a_manager_who_dies_before_he_begins_it_runs_once(node, asleep):
-    manager = rested(node, 1)
-    stop(manager)
-    node.launcher.launch(batch(2, "echo ran >> ran", node.work))
-    os.kill(manager, signal.SIGKILL)
+def test_job_runs_once_if_stepd_dies_before_starting_it(node, no_wakeup):
+    stepd = run_until_idle(node, 1)
+    stop_process(stepd)
+    node.launcher.launch(batch_spec(2, "echo ran >> ran", node.work))
+    os.kill(stepd, signal.SIGKILL)
     assert node.wait_for(StepEnded, 2).wait_status == 0
     assert (node.work / "ran").read_text() == "ran\n"
 
 
-def test_an_order_that_came_too_late_for_a_job_does_not_reach_the_next_and_an_early_one_is_not_lost(node, asleep):
-    manager = rested(node, 1)
-    node.launcher._resting._managers[-1].channel.sendall(b'{"do": "terminate", "grace_s": 0, "reason": ""}\n')
-    os.kill(manager, signal.SIGSTOP)
-    node.launcher.launch(batch(2, "exec sleep 1000", node.work))
+def test_reused_stepd_drops_stale_command_and_keeps_early_one(node, no_wakeup):
+    stepd = run_until_idle(node, 1)
+    node.launcher._idle_stepds._stepds[-1].channel.sendall(b'{"do": "terminate", "grace_s": 0, "reason": ""}\n')
+    os.kill(stepd, signal.SIGSTOP)
+    node.launcher.launch(batch_spec(2, "exec sleep 1000", node.work))
     node.launcher.signal(2, signal.SIGUSR1)
-    os.kill(manager, signal.SIGCONT)
+    os.kill(stepd, signal.SIGCONT)
     assert node.wait_for(StepEnded, 2).wait_status == signal.SIGUSR1
-    assert manager_of(node, 2) == manager
+    assert stepd_pid(node, 2) == stepd
 
 
-def test_the_processes_of_the_next_job_are_not_shown_as_those_of_the_one_before(node):
-    rested(node, 1)
-    node.launcher.launch(batch(2, "exec sleep 1000", node.work))
-    script = node.wait_for(StepStarted, 2).pid
-    assert [step_pids(str(node.spool), StepKey(job_id)) for job_id in (1, 2)] == [[], [script]]
+def test_pids_of_next_job_are_not_listed_for_previous_job(node):
+    run_until_idle(node, 1)
+    node.launcher.launch(batch_spec(2, "exec sleep 1000", node.work))
+    script_pid = node.wait_for(StepStarted, 2).pid
+    assert [step_pids(str(node.spool), StepKey(job_id)) for job_id in (1, 2)] == [[], [script_pid]]
 
 
-def synced(node):
-    """The steps whose status is on the disk."""
-    return (node.place / "synced").read_text().split()
+def synced_steps(node):
+    """Return the names of the steps whose status has been synced to disk."""
+    return (node.directory / "synced").read_text().split()
 
 
 def watch_syncs(node, *, reported_s):
-    (node.place / "reported_s").write_text(str(reported_s))
-    (node.place / "synced").touch()
+    """Replace the node's zygote with one whose stepds log their syncs and wait `reported_s` to sync."""
+    (node.directory / "reported_s").write_text(str(reported_s))
+    (node.directory / "synced").touch()
     node.launcher.zygote.stop()
     node.launcher.zygote.module = "tests.node.watched_zygote"
     node.launcher.zygote.start()
 
 
-def test_an_end_is_synced_unless_a_controller_knows_it_before_its_manager_goes_on(node):
+def test_status_is_synced_before_reuse_or_exit_unless_acknowledged(node):
     watch_syncs(node, reported_s=1000)
-    manager = rested(node, 1)
-    node.launcher.forget(1)
-    assert (rested(node, 2), rested(node, 3)) == (manager, manager)
-    assert synced(node) == [StepKey(2).name]
+    stepd = run_until_idle(node, 1)
+    node.launcher.purge(1)
+    assert (run_until_idle(node, 2), run_until_idle(node, 3)) == (stepd, stepd)
+    assert synced_steps(node) == [StepKey(2).name]
     node.launcher.stop()
-    wait_until(lambda: synced(node) == [StepKey(2).name, StepKey(3).name])
+    wait_until(lambda: synced_steps(node) == [StepKey(2).name, StepKey(3).name])
 
 
-def test_an_end_that_no_controller_hears_of_is_synced_while_its_manager_rests(node):
-    watch_syncs(node, reported_s=tenure.REPORTED_S)
-    rested(node, 1)
-    wait_until(lambda: synced(node) == [StepKey(1).name])
+def test_idle_stepd_syncs_unacknowledged_status(node):
+    watch_syncs(node, reported_s=tenure.SYNC_DELAY_S)
+    run_until_idle(node, 1)
+    wait_until(lambda: synced_steps(node) == [StepKey(1).name])
 
 
-def test_the_next_job_goes_to_a_manager_who_has_nothing_to_sync():
-    resting, pairs = Resting(), [socket.socketpair() for _ in range(2)]
-    for (ours, _), last in zip(pairs, ("known", "unknown"), strict=True):
-        resting.add(1, ours, last, rests=True)
-    resting.forget("known")
-    assert [resting.engage(1, "next") for _ in pairs] == [ours for ours, _ in pairs]
+def test_stepd_with_nothing_to_sync_is_reused_first():
+    pool, pairs = IdleStepdPool(), [socket.socketpair() for _ in range(2)]
+    for (channel, _), last_step in zip(pairs, ("known", "unknown"), strict=True):
+        pool.add(1, channel, last_step, is_idle=True)
+    pool.on_step_purged("known")
+    assert [pool.assign(1, "next") for _ in pairs] == [channel for channel, _ in pairs]
     for end in (*pairs[0], *pairs[1]):
         end.close()
 
 
-def test_a_manager_who_rests_ends_with_his_daemon(node):
-    manager = os.pidfd_open(rested(node, 1))
+def test_idle_stepd_exits_with_daemon(node):
+    pidfd = os.pidfd_open(run_until_idle(node, 1))
     node.launcher.stop()
-    assert ended_in_time(manager)
+    assert wait_for_exit(pidfd)
 
 
 @thorough_only
-def test_a_manager_who_gets_no_further_job_ends_and_another_takes_the_next(node):
-    assert ended_in_time(os.pidfd_open(rested(node, 1)))
+def test_idle_stepd_times_out_and_next_job_gets_new_one(node):
+    assert wait_for_exit(os.pidfd_open(run_until_idle(node, 1)))
     assert node.run(2, "exit 1").wait_status == 256

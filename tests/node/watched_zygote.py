@@ -1,4 +1,7 @@
-"""A zygote whose managers note beside the spool which ends they have synced, and read there how long they wait."""
+"""A zygote whose stepds log which step results they have synced to disk.
+
+The log is the file `synced` next to the spool. The file `reported_s` there sets how long a stepd waits before it syncs.
+"""
 
 import sys
 from pathlib import Path
@@ -6,12 +9,12 @@ from pathlib import Path
 from flurm.node import spool, tenure, zygote
 
 if __name__ == "__main__":
-    place, make_durable = Path(sys.argv[1]).parent, spool.make_durable
+    node_dir, make_durable = Path(sys.argv[1]).parent, spool.make_durable
 
-    def noted(directory, name):
+    def sync_and_log(directory, name):
         make_durable(directory, name)
-        with (place / "synced").open("a") as synced:
+        with (node_dir / "synced").open("a") as synced:
             print(Path(directory).name, file=synced)
 
-    spool.make_durable, tenure.REPORTED_S = noted, float((place / "reported_s").read_text())
+    spool.make_durable, tenure.SYNC_DELAY_S = sync_and_log, float((node_dir / "reported_s").read_text())
     sys.exit(zygote.main())

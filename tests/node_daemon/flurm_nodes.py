@@ -1,4 +1,4 @@
-"""A real slurmctld whose nodes are flurmd, in namespaces of its own."""
+"""A real slurmctld whose nodes run flurmd, in private namespaces."""
 
 import os
 import shutil
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.slurm import roots
-from tests.slurm.cluster import Cluster
+from tests.slurm.cluster import SandboxCluster
 from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY
 from tests.slurm.slurm_conf import NODES
 from tests.thorough import thorough_only
@@ -20,16 +20,16 @@ needs_slurmctld = [
 ]
 RELEASES = ["22.05", pytest.param("24.11", marks=[pytest.mark.trixie, thorough_only])]
 ROOT = Path(__file__).resolve().parents[2]
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 
 
-class FlurmNodes(Cluster):
-    """Debian's slurmctld, with flurmd for all of its nodes."""
+class SlurmctldWithFlurmd(SandboxCluster):
+    """A cluster of Debian's slurmctld with flurmd on every node."""
 
     def start(self) -> None:
-        more = "TreeWidth=2\\nProlog=/mnt/cluster/prolog\\nEpilog=/mnt/cluster/epilog\\n"
-        more += "MaxNodeCount=16\\nPartitionName=all Nodes=ALL\\n"
-        self.sandbox.run(f"mkdir -p {CLUSTER_DIR}/state; printf '{more}' >> /etc/slurm/slurm.conf")
+        extra_conf = "TreeWidth=2\\nProlog=/mnt/cluster/prolog\\nEpilog=/mnt/cluster/epilog\\n"
+        extra_conf += "MaxNodeCount=16\\nPartitionName=all Nodes=ALL\\n"
+        self.sandbox.run(f"mkdir -p {CLUSTER_DIR}/state; printf '{extra_conf}' >> /etc/slurm/slurm.conf")
         for program in ("prolog", "epilog"):
             self.sandbox.write(f"{CLUSTER_DIR}/{program}", f"#!/bin/sh\n[ ! -e /mnt/{program}-fails ]\n", mode=0o755)
         self.sandbox.write("/mnt/cluster/flurm.toml", '[flurm]\nslurm_conf = "/etc/slurm/slurm.conf"\n')
@@ -37,37 +37,39 @@ class FlurmNodes(Cluster):
         for node in NODES:
             self.start_node(node)
 
-    def start_node(self, node: str, *more: str) -> None:
-        """Port, size and spool come from the slurm.conf."""
+    def start_node(self, node: str, *extra_args: str) -> None:
+        """Start flurmd for a node. Its port, resources and spool come from slurm.conf."""
         argv = [sys.executable, "-m", "flurm.cli.flurmd", "-D", "--config", "/mnt/cluster/flurm.toml", "-N", node]
-        argv += ["--munge-key", MUNGE_KEY, *more]
+        argv += ["--munge-key", MUNGE_KEY, *extra_args]
         self.sandbox.spawn(argv, f"{CLUSTER_DIR}/{node}.out.log", env={"PYTHONPATH": str(ROOT)})
 
     def kill_node(self, node: str) -> None:
         assert self.client(f"kill -9 $(cat {CLUSTER_DIR}/spool.{node}/flurmd.pid)").exit == 0
 
     def await_text(self, path: str, text: str) -> None:
-        give_up_s = time.monotonic() + PATIENCE_S
-        while text not in (shown := self.client(f"cat {path}").stdout):
-            assert time.monotonic() < give_up_s, shown + self.logs()
+        """Wait until the file at `path` in the sandbox contains `text`."""
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while text not in (output := self.client(f"cat {path}").stdout):
+            assert time.monotonic() < deadline_s, output + self.logs()
             time.sleep(0.05)
 
     def await_state(self, job_id: str, state: str) -> str:
-        """Wait for a job's state; what `scontrol show job` says then."""
-        give_up_s = time.monotonic() + PATIENCE_S
-        while f"JobState={state} " not in (shown := self.client(f"scontrol show job {job_id}").stdout):
-            assert time.monotonic() < give_up_s, shown + self.logs()
+        """Wait for a job to reach `state`, and return the output of `scontrol show job`."""
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while f"JobState={state} " not in (output := self.client(f"scontrol show job {job_id}").stdout):
+            assert time.monotonic() < deadline_s, output + self.logs()
             time.sleep(0.05)
-        return shown
+        return output
 
     def submit(self, options: str) -> str:
-        done = self.client(f"sbatch --parsable {options}", user="alice")
-        assert done.exit == 0, done.stderr
-        return done.stdout.strip()
+        """Submit a job as alice and return its id."""
+        result = self.client(f"sbatch --parsable {options}", user="alice")
+        assert result.exit == 0, result.stderr
+        return result.stdout.strip()
 
 
-def flurm_nodes(release: str) -> FlurmNodes:
-    """Such a cluster of a release, where there is one; it is up."""
-    if release != "22.05" and not (root := roots.BY_RELEASE[release]).ready():
+def start_slurmctld_with_flurmd(release: str) -> SlurmctldWithFlurmd:
+    """Return a running cluster of a Slurm release, or skip the test if the release is not installed."""
+    if release != "22.05" and not (root := roots.BY_RELEASE[release]).is_ready():
         pytest.skip(f"no Slurm {release} in {root.directory()}")
-    return FlurmNodes(release)
+    return SlurmctldWithFlurmd(release)

@@ -1,12 +1,12 @@
-"""A node daemon whose site has programs around jobs."""
+"""A flurmd test cluster with prolog, epilog, health check and reboot scripts."""
 
 import os
 import signal
 
 from protocol.constants import MessageType
 from tests.node.node import wait_until
-from tests.node_daemon.conftest import USER, Cluster
-from tests.node_daemon.controller import KillJob, kill, launch
+from tests.node_daemon.conftest import USER, FlurmdCluster
+from tests.node_daemon.controller import KillJob, kill_request, launch_request
 
 SLURM_CONF = """\
 ClusterName=t
@@ -21,66 +21,68 @@ PartitionName=all Nodes=n1
 """
 
 
-class Site(Cluster):
-    """A cluster whose slurm.conf names programs; each writes what it has to say into a pipe of its name."""
+class SiteScriptsCluster(FlurmdCluster):
+    """A cluster whose slurm.conf names site scripts. Each can report to the test through its own FIFO."""
 
     def __init__(self) -> None:
         super().__init__()
         for name in ("prolog", "epilog", "health", "reboot"):
-            os.mkfifo(self.place / f"{name}.said")
-            self.program(name, "true")
-        conf = self.place / "slurm.conf"
-        conf.write_text(SLURM_CONF.format(place=self.place))
-        self.config.write_text(f'[flurm]\nstate_dir = "{self.place}/state"\nslurm_conf = "{conf}"\n')
+            os.mkfifo(self.directory / f"{name}.said")
+            self.write_script(name, "true")
+        conf = self.directory / "slurm.conf"
+        conf.write_text(SLURM_CONF.format(place=self.directory))
+        self.config.write_text(f'[flurm]\nstate_dir = "{self.directory}/state"\nslurm_conf = "{conf}"\n')
 
-    def sets(self, *lines: str) -> None:
-        """Lines that its slurm.conf has as well."""
-        with (self.place / "slurm.conf").open("a") as conf:
+    def append_conf(self, *lines: str) -> None:
+        """Append lines to slurm.conf."""
+        with (self.directory / "slurm.conf").open("a") as conf:
             conf.write("".join(f"{line}\n" for line in lines))
 
-    def changes(self, old: str, new: str) -> None:
-        """Has its slurm.conf say otherwise, and a daemon that runs go by that."""
-        conf = self.place / "slurm.conf"
+    def replace_in_conf(self, old: str, new: str) -> None:
+        """Replace text in slurm.conf and, if the daemon was started, reconfigure it and wait."""
+        conf = self.directory / "slurm.conf"
         conf.write_text(conf.read_text().replace(old, new))
         if self.process is not None:
-            times = self.log.read_text().count("reconfigured")
+            reconfigure_count = self.log.read_text().count("reconfigured")
             self.process.send_signal(signal.SIGHUP)
-            wait_until(lambda: self.log.read_text().count("reconfigured") > times)
+            wait_until(lambda: self.log.read_text().count("reconfigured") > reconfigure_count)
 
     def close(self) -> None:
-        """Jobs that are left have their epilogs now, and nobody would listen."""
-        self.program("epilog", "true")
+        """Close the cluster, first resetting the epilog so that remaining jobs do not block on its FIFO."""
+        self.write_script("epilog", "true")
         super().close()
 
-    def program(self, name: str, body: str) -> None:
-        """By a new file: one that is being started cannot be written."""
-        path = self.place / f"{name}.new"
+    def write_script(self, name: str, body: str) -> None:
+        """Replace a site script by renaming a new file, since one being executed cannot be written."""
+        path = self.directory / f"{name}.new"
         path.write_text(f"#!/bin/sh\n{body}\n")
         path.chmod(0o755)
-        path.replace(self.place / name)
+        path.replace(self.directory / name)
 
-    def said(self, name: str) -> str:
-        """What a program says next."""
-        return (self.place / f"{name}.said").read_text().strip()
+    def read_echo(self, name: str) -> str:
+        """Wait for the named script to write to its FIFO, and return the text."""
+        return (self.directory / f"{name}.said").read_text().strip()
 
-    def says(self, name: str, text: str, then: str = "") -> None:
-        """Have a program say something, then do something."""
-        self.program(name, f"echo {text} > {self.place}/{name}.said; {then}")
+    def make_script_echo(self, name: str, text: str, next_command: str = "") -> None:
+        """Make the named script write `text` to its FIFO and then run `next_command`."""
+        self.write_script(name, f"echo {text} > {self.directory}/{name}.said; {next_command}")
 
     def terminate(self, job_id: int, **changes: object) -> int:
-        record = self.termination(job_id, **changes)
-        return self.node.code(MessageType.REQUEST_TERMINATE_JOB, record)
+        """Send REQUEST_TERMINATE_JOB and return the daemon's return code."""
+        record = self.terminate_request(job_id, **changes)
+        return self.node.call_rc(MessageType.REQUEST_TERMINATE_JOB, record)
 
-    def termination(self, job_id: int, **changes: object) -> KillJob:
-        record = kill(job_id)
+    def terminate_request(self, job_id: int, **changes: object) -> KillJob:
+        """Build a job termination request that carries the job's credential."""
+        record = kill_request(job_id)
         record.has_slurm_cred, record.slurm_cred = 1, self.credential(job_id)
         for name, value in changes.items():
             setattr(record, name, value)
         return record
 
     def credential(self, job_id: int) -> object:
-        return launch(job_id, "", str(self.work), USER.pw_uid, USER.pw_gid).cred
+        return launch_request(job_id, "", str(self.work), USER.pw_uid, USER.pw_gid).cred
 
-    def epilog(self, job_id: int) -> int:
-        """The number with which a node says that nothing of a job is left."""
+    def wait_for_epilog(self, job_id: int) -> int:
+        """Wait for a job's MESSAGE_EPILOG_COMPLETE and return its return code."""
         return self.controller.wait_for(MessageType.MESSAGE_EPILOG_COMPLETE, job_id).record.return_code

@@ -1,20 +1,26 @@
-"""A clock that is set back changes no interval."""
+"""Tests that setting the wall clock back does not affect measured intervals."""
 
 import time
 from types import SimpleNamespace
 
-from actors.node_daemon.controllers import Controllers
+from actors.node_daemon.controllers import ControllerClient
 from actors.node_daemon.registrar import HEARTBEAT, Registrar
-from actors.node_daemon.settings import Settings
-from actors.surroundings import Surroundings
+from actors.node_daemon.settings import FlurmdSettings
+from actors.surroundings import BaseEnvironment
 
 
-def test_a_node_notices_silence_though_the_clock_was_set_back(monkeypatch):
-    settings = Settings(node_name="n1", hostname="n1", spool_dir="", controllers=(), heartbeat_s=30)
-    state = SimpleNamespace(controllers=Controllers([], None), settings=settings, last_s=0, lacks=False, retry=None)
+def test_node_detects_silent_controller_after_clock_is_set_back(monkeypatch):
+    settings = FlurmdSettings(node_name="n1", hostname="n1", spool_dir="", controllers=(), heartbeat_s=30)
+    state = SimpleNamespace(
+        controllers=ControllerClient([], None),
+        settings=settings,
+        last_registered_s=0,
+        has_missing_device=False,
+        retry=None,
+    )
     registered = []
     registrar = SimpleNamespace(_register=registered.append, send_after=lambda *_: None)
-    state.controllers.heard()
+    state.controllers.record_contact()
     now_s, monotonic_s = time.time(), time.monotonic()
     with monkeypatch.context() as patch:
         clock = SimpleNamespace(time=lambda: now_s - 3600, monotonic=lambda: monotonic_s + 30)
@@ -23,7 +29,7 @@ def test_a_node_notices_silence_though_the_clock_was_set_back(monkeypatch):
     assert registered == [state]
 
 
-def test_a_controllers_uptime_is_not_negative_after_it():
+def test_controller_uptime_is_correct_after_clock_is_set_back():
     env = SimpleNamespace(started_s=7200, started_monotonic_s=5)
     env.clock = SimpleNamespace(time=lambda: 3610, monotonic=lambda: 15)
-    assert Surroundings.uptime_s.fget(env) == 10
+    assert BaseEnvironment.uptime_s.fget(env) == 10

@@ -1,4 +1,4 @@
-"""The flurmd command and what surrounds it."""
+"""Tests of the flurmd command: arguments, the spool lock and daemonizing."""
 
 import fcntl
 import os
@@ -10,136 +10,140 @@ import pytest
 
 from flurm.cli import flurmd
 from flurm.config import load
-from flurm.node.daemon import SpoolHeldError, SpoolLock, command
+from flurm.node.daemon import SpoolLock, SpoolLockedError, flurmd_command
 from protocol.constants import MessageType
-from tests.node_daemon.controller import PATIENCE_S
+from tests.node_daemon.controller import TIMEOUT_S
 from tests.thorough import thorough_only
 
 
-def option(argv, name):
+def option_value(argv, name):
     return argv[argv.index(name) + 1]
 
 
-def test_an_embedded_node_is_started_with_what_the_controller_is_configured_to(tmp_path):
+def test_embedded_node_command_follows_controller_config(tmp_path):
     config = load(None, overrides={"slurmctld_port": 7001, "slurmd.slurmd_port": 7002, "slurmd.cpus": 3})
-    argv = command(config, tmp_path / "flurm.toml")
-    assert option(argv, "--controller").endswith(":7001")
-    assert (option(argv, "--port"), option(argv, "--cpus")) == ("7002", "3")
-    assert option(argv, "--config") == str(tmp_path / "flurm.toml")
+    argv = flurmd_command(config, tmp_path / "flurm.toml")
+    assert option_value(argv, "--controller").endswith(":7001")
+    assert (option_value(argv, "--port"), option_value(argv, "--cpus")) == ("7002", "3")
+    assert option_value(argv, "--config") == str(tmp_path / "flurm.toml")
     assert "--replace" in argv
 
 
-def test_an_embedded_node_reads_from_the_file_which_controllers_there_are(tmp_path):
+def test_embedded_node_reads_controllers_from_config_file(tmp_path):
     path = tmp_path / "flurm.toml"
     path.write_text("[flurm]\nslurmctld_port = 7001\n")
-    assert "--controller" not in command(load(path), path)
+    assert "--controller" not in flurmd_command(load(path), path)
 
 
-def test_an_embedded_node_that_is_known_by_a_loopback_address_listens_there_alone():
-    assert option(command(load(None)), "--bind") == "127.0.0.1"
+def test_embedded_node_with_loopback_address_binds_only_loopback():
+    assert option_value(flurmd_command(load(None)), "--bind") == "127.0.0.1"
 
 
 def test_a_spool_has_one_daemon_at_a_time(tmp_path):
     first, second = SpoolLock(tmp_path), SpoolLock(tmp_path)
-    first.take()
-    with pytest.raises(SpoolHeldError, match=f"process {os.getpid()}"):
-        second.take()
+    first.acquire()
+    with pytest.raises(SpoolLockedError, match=f"process {os.getpid()}"):
+        second.acquire()
     first.release()
-    second.take()
+    second.acquire()
     second.release()
 
 
-def test_who_can_only_read_a_spools_lock_keeps_no_daemon_from_it(tmp_path):
+def test_read_only_holder_of_lock_file_cannot_block_daemon(tmp_path):
     path = tmp_path / "flurmd.pid"
     path.touch(0o644)
     with path.open() as reader:
         fcntl.flock(reader, fcntl.LOCK_EX)
         lock = SpoolLock(tmp_path)
-        lock.take()
+        lock.acquire()
         assert (path.stat().st_mode & 0o777, path.read_text()) == (0o600, f"{os.getpid()}\n")
         lock.release()
 
 
-def test_a_number_that_is_another_processs_by_now_is_not_asked_to_make_way(tmp_path):
+def test_replace_does_not_signal_process_with_reused_pid(tmp_path):
     path = tmp_path / "flurmd.pid"
     with subprocess.Popen(["sleep", "1000"]) as bystander:
         path.write_text(f"{bystander.pid}\n")
         path.chmod(0o600)
-        with path.open("r+") as daemon, pytest.raises(SpoolHeldError):
+        with path.open("r+") as daemon, pytest.raises(SpoolLockedError):
             fcntl.flock(daemon, fcntl.LOCK_EX)
-            SpoolLock(tmp_path).take(replace=True, patience_s=0.1)
+            SpoolLock(tmp_path).acquire(replace=True, timeout_s=0.1)
         assert bystander.poll() is None
         bystander.kill()
 
 
 @thorough_only
-def test_without_foreground_the_daemon_leaves_the_terminal(stopped_cluster):
+def test_daemon_detaches_without_foreground_option(stopped_cluster):
     cluster = stopped_cluster
-    argv = [word for word in cluster.command() if word != "-D"]
-    subprocess.run([*argv, "--log-file", str(cluster.log)], check=True, timeout=PATIENCE_S)
+    argv = [arg for arg in cluster.command() if arg != "-D"]
+    subprocess.run([*argv, "--log-file", str(cluster.log)], check=True, timeout=TIMEOUT_S)
     cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS)
-    pid = int((cluster.place / "spool" / "flurmd.pid").read_text())
+    pid = int((cluster.directory / "spool" / "flurmd.pid").read_text())
     assert os.getsid(pid) != os.getsid(0)
     os.kill(pid, signal.SIGTERM)
-    lock = SpoolLock(cluster.place / "spool")
-    lock.take(replace=True, patience_s=PATIENCE_S)
+    lock = SpoolLock(cluster.directory / "spool")
+    lock.acquire(replace=True, timeout_s=TIMEOUT_S)
     lock.release()
     assert "node daemon stopped" in cluster.log.read_text()
     assert cluster.log.stat().st_mode & 0o777 == 0o600
 
 
 @thorough_only
-def test_a_daemon_that_cannot_start_in_the_background_tells_its_caller_why(stopped_cluster):
-    argv = [*(word for word in stopped_cluster.command() if word != "-D"), "--log-file", str(stopped_cluster.log)]
+def test_background_startup_failure_is_reported_to_caller(stopped_cluster):
+    argv = [*(arg for arg in stopped_cluster.command() if arg != "-D"), "--log-file", str(stopped_cluster.log)]
 
-    def started(*more):
-        return subprocess.run([*argv, *more], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    def run_flurmd(*extra_args):
+        return subprocess.run([*argv, *extra_args], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        done = started("--port", port := str(taken.getsockname()[1]))
-    assert (done.returncode, port in done.stderr) == (flurmd.FAILED, True), done.stderr
+    with socket.create_server(("127.0.0.1", 0)) as blocker:
+        result = run_flurmd("--port", port := str(blocker.getsockname()[1]))
+    assert (result.returncode, port in result.stderr) == (flurmd.EXIT_FAILED, True), result.stderr
     stopped_cluster.start()
-    done = started()
-    assert (done.returncode, "is in use by another flurmd" in done.stderr) == (flurmd.HELD, True), done.stderr
+    result = run_flurmd()
+    assert (result.returncode, "is in use by another flurmd" in result.stderr) == (flurmd.EXIT_SPOOL_LOCKED, True), (
+        result.stderr
+    )
 
 
-def test_an_embedded_node_takes_no_module_from_the_current_directory(tmp_path):
+def test_embedded_node_imports_nothing_from_cwd(tmp_path):
     (tmp_path / "click.py").write_text("raise SystemExit('planted')")
-    argv = [*command(load(None)), "--help"]
-    done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    argv = [*flurmd_command(load(None)), "--help"]
+    result = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_paths_on_the_command_line_begin_where_they_are_typed(tmp_path, monkeypatch):
+def test_relative_path_options_resolve_against_cwd(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    given = dict.fromkeys(("node_name", "port", "spool_dir", "munge_key", "cpus", "memory", "controllers", "log_level"))
-    found = flurmd._overrides(given | {"munge_key": "my.key", "spool_dir": "/spool"})
-    assert (found["munge_key"], found["slurmd.spool_dir"]) == (f"{tmp_path}/my.key", "/spool")
+    options = dict.fromkeys(
+        ("node_name", "port", "spool_dir", "munge_key", "cpus", "memory", "controllers", "log_level")
+    )
+    overrides = flurmd._option_overrides(options | {"munge_key": "my.key", "spool_dir": "/spool"})
+    assert (overrides["munge_key"], overrides["slurmd.spool_dir"]) == (f"{tmp_path}/my.key", "/spool")
 
 
-def test_a_node_that_joins_registers_the_processors_that_its_line_says(stopped_cluster):
+def test_dynamic_node_registers_cpus_from_conf_option(stopped_cluster):
     cluster = stopped_cluster
     cluster.start("-Z", "--conf", "CPUs=8 Weight=3")
-    told = cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS).record
-    assert (told.cpus, told.sockets, told.cores, told.threads) == (8, 8, 1, 1)
-    assert told.dynamic_conf == f"NodeName=n1 RealMemory=512 Port={cluster.port} CPUs=8 Weight=3"
+    registration = cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS).record
+    assert (registration.cpus, registration.sockets, registration.cores, registration.threads) == (8, 8, 1, 1)
+    assert registration.dynamic_conf == f"NodeName=n1 RealMemory=512 Port={cluster.port} CPUs=8 Weight=3"
 
 
 @thorough_only
-def test_a_line_that_cannot_be_honoured_keeps_the_node_from_starting(stopped_cluster):
+def test_invalid_conf_option_prevents_startup(stopped_cluster):
     argv = stopped_cluster.command("-Z", "--conf", "CPUs=8 Port=7")
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
-    assert done.returncode == 2 and "--conf: Port: not allowed here" in done.stderr
+    result = subprocess.run(argv, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert result.returncode == 2 and "--conf: Port: not allowed here" in result.stderr
 
 
 @thorough_only
-def test_a_daemon_takes_more_jobs_than_its_soft_limit_has_files_and_they_keep_that_limit(stopped_cluster):
-    cluster, most = stopped_cluster, 48
-    limited = ["sh", "-c", f'ulimit -Sn {most}; exec "$@"', "sh", *cluster.command()]
+def test_daemon_raises_own_file_limit_but_jobs_keep_original(stopped_cluster):
+    cluster, max_files = stopped_cluster, 48
+    limited = ["sh", "-c", f'ulimit -Sn {max_files}; exec "$@"', "sh", *cluster.command()]
     with cluster.log.open("ab") as log:
         cluster.process = subprocess.Popen(limited, stdout=log, stderr=log)
     cluster.await_ready()
-    assert [cluster.launch(job_id, "sleep 1000") for job_id in range(1, most + 1)] == [0] * most
+    assert [cluster.launch(job_id, "sleep 1000") for job_id in range(1, max_files + 1)] == [0] * max_files
     assert cluster.launch(99, "ulimit -Sn") == 0
-    cluster.ended(99)
-    assert cluster.output(99) == f"{most}\n"
+    cluster.wait_for_completion(99)
+    assert cluster.output(99) == f"{max_files}\n"

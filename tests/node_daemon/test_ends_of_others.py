@@ -1,16 +1,19 @@
-"""A slurmd below this node in a step's tree tells its end here."""
+"""Tests of relaying the step completion of a slurmd that is below this node in the step's tree."""
 
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import JobAccounting, StepComplete
-from tests.node_daemon.controller import whole
+from tests.node_daemon.controller import make_step_id
 
 
-def test_the_end_of_a_slurmd_is_acknowledged_only_once_a_controller_has_it(cluster):
-    told = StepComplete(whole(7, 0), 2, 8, 3 << 8, JobAccounting(1, 5))
-    assert cluster.node.code(MessageType.REQUEST_STEP_COMPLETE, told) == 0
-    heard = cluster.controller.wait_for(MessageType.REQUEST_STEP_COMPLETE).record
-    assert (heard.range_first, heard.range_last, heard.step_rc, heard.jobacct.user_cpu_sec) == (2, 8, 3 << 8, 5)
+def test_relayed_completion_is_acknowledged_only_after_controller_has_it(cluster):
+    completion = StepComplete(make_step_id(7, 0), 2, 8, 3 << 8, JobAccounting(1, 5))
+    assert cluster.node.call_rc(MessageType.REQUEST_STEP_COMPLETE, completion) == 0
+    relayed = cluster.controller.wait_for(MessageType.REQUEST_STEP_COMPLETE).record
+    assert (relayed.range_first, relayed.range_last, relayed.step_rc, relayed.jobacct.user_cpu_sec) == (2, 8, 3 << 8, 5)
 
     cluster.controller.close()
-    assert cluster.node.code(MessageType.REQUEST_STEP_COMPLETE, told) == Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR
+    assert (
+        cluster.node.call_rc(MessageType.REQUEST_STEP_COMPLETE, completion)
+        == Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR
+    )

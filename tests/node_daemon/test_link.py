@@ -1,23 +1,23 @@
-"""The connection between a step's manager and its srun."""
+"""Tests of the I/O connection between a stepd and its srun."""
 
 import contextlib
 import socket
 
-from flurm.node.link import Link
-from flurm.node.loop import Loop
+from flurm.node.link import IoConnection
+from flurm.node.loop import EventLoop
 from protocol.io_packets import HEADER, PacketType
 
 
-def test_an_srun_that_doubts_its_connection_is_answered():
-    """It asks when slurmctld misses the step in a registration, and aborts the step if it hears nothing."""
-    loop, question = Loop(), HEADER.pack(PacketType.CONNECTION_TEST, 0, 0, 0)
-    link = Link(loop, lambda *_: None, lambda: link.watch(reads=True))
-    with socket.create_server(("127.0.0.1", 0)) as door, contextlib.ExitStack() as stack:
-        link.connect(door.getsockname(), b"")
-        stack.callback(link.lose)
-        srun = stack.enter_context(door.accept()[0])
+def test_connection_test_packet_is_echoed():
+    """srun sends one when a registration omits its step, and aborts the step if there is no reply."""
+    loop, packet = EventLoop(), HEADER.pack(PacketType.CONNECTION_TEST, 0, 0, 0)
+    link = IoConnection(loop, lambda *_: None, lambda: link.update_poll_events(reads=True))
+    with socket.create_server(("127.0.0.1", 0)) as listener, contextlib.ExitStack() as stack:
+        link.connect(listener.getsockname(), b"")
+        stack.callback(link.close)
+        srun = stack.enter_context(listener.accept()[0])
         srun.settimeout(0.5)
-        srun.sendall(question)
-        for _ in range(3):  # connected, read, written
-            loop.serve(200)
-        assert srun.recv(100) == question
+        srun.sendall(packet)
+        for _ in range(3):  # One iteration each to connect, read and write.
+            loop.run_once(200)
+        assert srun.recv(100) == packet

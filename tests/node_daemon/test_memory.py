@@ -1,31 +1,31 @@
-"""Where jobs are held to their memory: as slurmd would with a slurm.conf, always without one."""
+"""Tests of when memory limits are enforced: as by slurmd with a slurm.conf, and always without one."""
 
 from __future__ import annotations
 
 import msgspec
 import pytest
 
-from actors.node_daemon.settings import settings_of
+from actors.node_daemon.settings import build_flurmd_settings
 from flurm.config.errors import ConfigError
 from flurm.config.load import load
 from flurm.config.machine import Machine
-from flurm.node.cgroups import allowed_mib
+from flurm.node.cgroups import memory_limit_mib
 
 NODE = "NodeName=n1 RealMemory=1000"
 CGROUP = f"{NODE}\nTaskPlugin=task/affinity,task/cgroup"
 RAM = "ConstrainRAMSpace=yes"
 
 
-def limits(config, asked_mib):
-    """MiB of memory and percent of swap that a job on n1 may use."""
-    settings = settings_of(config, own_uid=0)
-    plan = {"memory_mib": asked_mib, "programs": msgspec.structs.asdict(settings)}
-    return allowed_mib(plan, "memory_mib") and (allowed_mib(plan, "memory_mib"), settings.swap_percent)
+def memory_limits(config, requested_mib):
+    """Return the memory limit in MiB and the swap percentage of a job on n1, or 0 if unlimited."""
+    settings = build_flurmd_settings(config, own_uid=0)
+    plan = {"memory_mib": requested_mib, "programs": msgspec.structs.asdict(settings)}
+    return memory_limit_mib(plan, "memory_mib") and (memory_limit_mib(plan, "memory_mib"), settings.swap_percent)
 
 
 @pytest.mark.keys("JobAcctGatherParams", "JobAcctGatherParams.OverMemoryKill")
 @pytest.mark.parametrize(
-    ("lines", "cgroup_conf", "asked_mib", "expected"),
+    ("lines", "cgroup_conf", "requested_mib", "expected"),
     [
         (NODE, "", 100, 0),
         (NODE, RAM, 100, 0),
@@ -41,23 +41,23 @@ def limits(config, asked_mib):
         ("NodeName=n1\nTaskPlugin=task/cgroup", RAM, 1, 0),
     ],
 )
-def test_a_sites_files_say_whether_memory_is_limited(tmp_path, lines, cgroup_conf, asked_mib, expected):
+def test_memory_limit_follows_slurm_conf_and_cgroup_conf(tmp_path, lines, cgroup_conf, requested_mib, expected):
     (tmp_path / "slurm.conf").write_text(f"ClusterName=c\nSlurmctldHost=n1\n{lines}\n")
     (tmp_path / "cgroup.conf").write_text(cgroup_conf.replace(" ", "\n"))
     config = load(None, machine=Machine(hostname="n1"), overrides={"slurm_conf": str(tmp_path / "slurm.conf")})
-    assert limits(config, asked_mib) == expected
+    assert memory_limits(config, requested_mib) == expected
 
 
-@pytest.mark.parametrize("slip", ["ConstrainRAMSpce=yes", "ConstrainRAMSpace=yse", "AllowedRAMSpace=all"])
-def test_a_slip_in_cgroup_conf_lifts_no_limit_unseen(tmp_path, slip):
+@pytest.mark.parametrize("typo", ["ConstrainRAMSpce=yes", "ConstrainRAMSpace=yse", "AllowedRAMSpace=all"])
+def test_typo_in_cgroup_conf_is_an_error(tmp_path, typo):
     (tmp_path / "slurm.conf").write_text(f"ClusterName=c\nSlurmctldHost=n1\n{CGROUP}\n")
-    (tmp_path / "cgroup.conf").write_text(slip)
+    (tmp_path / "cgroup.conf").write_text(typo)
     config = load(None, machine=Machine(hostname="n1"), overrides={"slurm_conf": str(tmp_path / "slurm.conf")})
     with pytest.raises(ConfigError, match=r"cgroup\.conf:1: "):
-        settings_of(config, own_uid=0)
+        build_flurmd_settings(config, own_uid=0)
 
 
 @pytest.mark.parametrize(("memory", "expected"), [("memory = 1000", (1, 0)), ("", 0)])
-def test_without_a_slurm_conf_memory_is_limited_unless_nobody_has_said_how_much_there_is(tmp_path, memory, expected):
+def test_without_slurm_conf_memory_is_limited_if_node_memory_is_set(tmp_path, memory, expected):
     (tmp_path / "flurm.toml").write_text(f'[[flurm.nodes]]\nname = "n1"\n{memory}\n')
-    assert limits(load(tmp_path / "flurm.toml", machine=Machine(hostname="n1")), 1) == expected
+    assert memory_limits(load(tmp_path / "flurm.toml", machine=Machine(hostname="n1")), 1) == expected

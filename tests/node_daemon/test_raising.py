@@ -1,4 +1,7 @@
-"""Each process of the node daemon raises once at each kind of message: it alone restarts, and no job's end is lost."""
+"""Injects one exception per message kind into each flurmd actor.
+
+Only that actor may restart, and no job completion may be lost.
+"""
 
 from __future__ import annotations
 
@@ -9,78 +12,79 @@ import pytest
 
 from actors.node_daemon.application import HANDLERS
 from flurm.net import rpc
-from tests.application.controllers import until
-from tests.node_daemon.controller import PATIENCE_S
-from tests.node_daemon.test_tree import InProcess
-from tests.raising import Kind, When, handlers
+from tests.application.controllers import wait_until
+from tests.node_daemon.controller import TIMEOUT_S
+from tests.node_daemon.test_tree import InProcessCluster
+from tests.raising import InjectionPoint, MessageKind, inject_exceptions
 from tests.thorough import THOROUGH, thorough_only
 
-SAMPLE = 3
+SAMPLE_SIZE = 3
 HANDLER = "Handler"
 
 
-class Sick:
-    """Says when a process raises, and keeps what there was to raise at."""
+class ExceptionInjector:
+    """Selects one message at which an actor raises, and records the message kinds that occur."""
 
-    def __init__(self, kind: Kind | None, when: When) -> None:
+    def __init__(self, kind: MessageKind | None, when: InjectionPoint) -> None:
         self.kind, self.when = kind, when
-        self.is_on = False
-        self.met: set[Kind] = set()
+        self.enabled = False
+        self.seen_kinds: set[MessageKind] = set()
 
     def choose(self, _process, kind):
-        if not self.is_on:
+        """Return when to raise for the first message of the target kind, and None for any other."""
+        if not self.enabled:
             return None
-        self.met.add(kind)
+        self.seen_kinds.add(kind)
         if kind != self.kind:
             return None
         self.kind = None
         return self.when
 
 
-def is_launched(cluster, job_id):
-    """Whether the daemon takes a job; a controller tries again where it does not."""
-    with suppress(rpc.Unreachable):
+def try_launch(cluster, job_id):
+    """Return whether the daemon accepts a launch. A controller would retry if it does not."""
+    with suppress(rpc.UnreachableError):
         return cluster.launch(job_id, "exit 9") == 0
     return False
 
 
-def run(kind=None, when=When.BEFORE):
-    """Run a job in a daemon where a process raises; gives what was met, and who else was restarted."""
-    sick = Sick(kind, when)
+def run_job_with_exception(kind=None, when=InjectionPoint.BEFORE):
+    """Run a job while one actor raises, and return the message kinds seen and other restarted actors."""
+    injector = ExceptionInjector(kind, when)
     victims = {kind.process} - {HANDLER} if kind is not None else set()
-    with handlers(sick.choose):
-        cluster = InProcess()
+    with inject_exceptions(injector.choose):
+        cluster = InProcessCluster()
         cluster.start()
         try:
-            until(lambda: len(cluster.daemon.system.processes()) == len(pids(cluster)) + HANDLERS)
-            before = pids(cluster)
-            sick.is_on = True
-            until(lambda: is_launched(cluster, 7), PATIENCE_S)
-            assert cluster.ended(7).job_rc == 9 << 8
-            until(lambda: sick.kind is None and victims <= restarted(cluster, before), PATIENCE_S)
+            wait_until(lambda: len(cluster.daemon.system.processes()) == len(pids_by_name(cluster)) + HANDLERS)
+            before = pids_by_name(cluster)
+            injector.enabled = True
+            wait_until(lambda: try_launch(cluster, 7), TIMEOUT_S)
+            assert cluster.wait_for_completion(7).job_rc == 9 << 8
+            wait_until(lambda: injector.kind is None and victims <= restarted_since(cluster, before), TIMEOUT_S)
             cluster.ping()
-            others = restarted(cluster, before) - victims
+            also_restarted = restarted_since(cluster, before) - victims
         finally:
-            sick.is_on = False
+            injector.enabled = False
             cluster.close()
-    return sick.met, others
+    return injector.seen_kinds, also_restarted
 
 
-def restarted(cluster, before):
-    """The processes of which there is another one now."""
-    now = pids(cluster)
-    return {name for name in before if now.get(name, before[name]) != before[name]}
+def restarted_since(cluster, before):
+    """Return the names of the processes whose pid differs from the one in `before`."""
+    current = pids_by_name(cluster)
+    return {name for name in before if current.get(name, before[name]) != before[name]}
 
 
-def pids(cluster):
-    """The processes that have names."""
+def pids_by_name(cluster):
+    """Return the pids of the daemon's named processes."""
     return {process.name: process.pid for process in cluster.daemon.system.processes() if process.name}
 
 
 @pytest.mark.timeout(600)
 @thorough_only
-def test_who_raises_restarts_alone_and_the_job_is_reported():
-    kinds, _ = run()
-    cases = [(kind, when) for kind in sorted(kinds) for when in When]
-    for kind, when in cases if THOROUGH else random.Random(1).sample(cases, SAMPLE):
-        assert run(kind, when)[1] == set(), f"{kind}, {when.value}"
+def test_raising_actor_restarts_alone_and_job_is_still_reported():
+    kinds, _ = run_job_with_exception()
+    cases = [(kind, when) for kind in sorted(kinds) for when in InjectionPoint]
+    for kind, when in cases if THOROUGH else random.Random(1).sample(cases, SAMPLE_SIZE):
+        assert run_job_with_exception(kind, when)[1] == set(), f"{kind}, {when.value}"

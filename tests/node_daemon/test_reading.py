@@ -1,8 +1,8 @@
-"""Requests that are not what they say."""
+"""Tests of decoding launch requests whose credential is labelled with the wrong version."""
 
 import pytest
 
-from actors.node_daemon.reading import record_in
+from actors.node_daemon.reading import decode_request
 from protocol.codec import pack
 from protocol.constants import MessageType
 from protocol.errors import DecodeError
@@ -16,22 +16,27 @@ STEP = StepId(sluid=77, job_id=12)
 CREDENTIAL = LaunchCredential(credential=CredentialBody(step_id=STEP, job_partition="debug"), signature="signed")
 
 
-def launch_of_26_05(made_in: Version, label: Version) -> bytes:
-    body = pack(LaunchTasks(step_id=STEP, cred=CREDENTIAL, cred_version=made_in, argv=["true"]), Version.V26_05)
-    at = body.index(pack(CREDENTIAL, made_in))
-    return body[: at - 2] + label.to_bytes(2, "big") + body[at:]
+def encode_26_05_launch(encoded_version: Version, label: Version) -> bytes:
+    """Encode a launch whose credential has the format of `encoded_version` but claims to be `label`."""
+    body = pack(LaunchTasks(step_id=STEP, cred=CREDENTIAL, cred_version=encoded_version, argv=["true"]), Version.V26_05)
+    offset = body.index(pack(CREDENTIAL, encoded_version))
+    return body[: offset - 2] + label.to_bytes(2, "big") + body[offset:]
 
 
-def read(body: bytes) -> LaunchTasks:
-    return record_in(Frame(version=Version.V26_05, msg_type=MessageType.REQUEST_LAUNCH_TASKS, body=body))
+def decode_launch(body: bytes) -> LaunchTasks:
+    return decode_request(Frame(version=Version.V26_05, msg_type=MessageType.REQUEST_LAUNCH_TASKS, body=body))
 
 
-@pytest.mark.parametrize("made_in", [Version.V24_11, Version.V26_05])
-def test_a_credential_is_read_in_the_release_that_it_was_made_in_whatever_srun_calls_it(made_in):
-    record = read(launch_of_26_05(made_in, label=Version.V26_05))
-    assert (record.cred_version, record.cred.credential.job_partition, record.argv) == (made_in, "debug", ["true"])
+@pytest.mark.parametrize("encoded_version", [Version.V24_11, Version.V26_05])
+def test_credential_is_decoded_in_its_actual_version_despite_label(encoded_version):
+    record = decode_launch(encode_26_05_launch(encoded_version, label=Version.V26_05))
+    assert (record.cred_version, record.cred.credential.job_partition, record.argv) == (
+        encoded_version,
+        "debug",
+        ["true"],
+    )
 
 
-def test_a_launch_that_is_cut_off_stays_unreadable():
+def test_truncated_launch_raises_decode_error():
     with pytest.raises(DecodeError):
-        read(launch_of_26_05(Version.V24_11, label=Version.V26_05)[:-40])
+        decode_launch(encode_26_05_launch(Version.V24_11, label=Version.V26_05)[:-40])

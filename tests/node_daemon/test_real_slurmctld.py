@@ -1,10 +1,10 @@
-"""flurmd as the nodes of a real slurmctld, in namespaces of their own: Slurm's own programs run jobs on it."""
+"""Runs jobs with Slurm's own clients and slurmctld on flurmd nodes, in private namespaces."""
 
 import time
 
 import pytest
 
-from tests.node_daemon.flurm_nodes import PATIENCE_S, RELEASES, flurm_nodes, needs_slurmctld
+from tests.node_daemon.flurm_nodes import RELEASES, TIMEOUT_S, needs_slurmctld, start_slurmctld_with_flurmd
 from tests.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only
 
@@ -13,24 +13,24 @@ pytestmark = needs_slurmctld
 
 @pytest.fixture(scope="module", params=RELEASES)
 def slurm(request):
-    with flurm_nodes(request.param) as cluster:
+    with start_slurmctld_with_flurmd(request.param) as cluster:
         yield cluster
 
 
 def test_a_wrapped_command_runs_and_leaves_nothing_behind(slurm):
     job = slurm.submit("-o out --wrap 'echo hello from $SLURMD_NODENAME; exit 3'")
-    shown = slurm.await_state(job, "FAILED")
-    assert "ExitCode=3:0" in shown
+    output = slurm.await_state(job, "FAILED")
+    assert "ExitCode=3:0" in output
     assert slurm.client("cat /mnt/alice/out").stdout == "hello from n1\n"
-    slurm.await_idle(PATIENCE_S)
+    slurm.wait_until_idle(TIMEOUT_S)
 
 
-def test_a_cancelled_job_says_so_in_its_output(slurm):
+def test_cancelled_job_gets_notice_in_output(slurm):
     job = slurm.submit("-o cancelled --wrap 'echo begun; sleep 600'")
     slurm.await_text("/mnt/alice/cancelled", "begun")
     assert slurm.client(f"scancel {job}", user="alice").exit == 0
     assert "ExitCode=0:15" in slurm.await_state(job, "CANCELLED")
-    slurm.await_idle(PATIENCE_S)
+    slurm.wait_until_idle(TIMEOUT_S)
     assert f"slurmstepd: error: *** JOB {job} ON n1 CANCELLED AT 20" in slurm.client("cat /mnt/alice/cancelled").stdout
 
 
@@ -49,13 +49,13 @@ def test_a_signal_and_a_message_reach_the_script(slurm):
     slurm.client(f"scontrol requeue {job}", user="alice")
     slurm.await_text("/mnt/alice/signalled", "DUE TO JOB REQUEUE")
     slurm.client(f"scancel {job}", user="alice")
-    slurm.await_idle(PATIENCE_S)
+    slurm.wait_until_idle(TIMEOUT_S)
 
 
 def test_a_job_on_all_nodes_is_ended_on_all_nodes(slurm):
     job = slurm.submit("-N 4 -o wide --wrap 'echo $SLURM_JOB_NODELIST'")
     slurm.await_state(job, "COMPLETED")
-    slurm.await_idle(PATIENCE_S)
+    slurm.wait_until_idle(TIMEOUT_S)
     assert slurm.client("cat /mnt/alice/wide").stdout == "n[1-4]\n"
 
 
@@ -66,23 +66,23 @@ def test_a_job_survives_its_killed_node_daemon(slurm):
     slurm.client("touch go", user="alice")
     slurm.start_node("n1")
     assert "ExitCode=6:0" in slurm.await_state(job, "FAILED")
-    slurm.await_idle(PATIENCE_S)
+    slurm.wait_until_idle(TIMEOUT_S)
 
 
-def test_an_array_runs_to_its_end(slurm):
+def test_job_array_completes(slurm):
     job = slurm.submit("-a 1-20 -o array.%a --wrap 'echo $SLURM_ARRAY_TASK_ID'")
-    slurm.await_idle(PATIENCE_S)
-    give_up_s = time.monotonic() + PATIENCE_S
+    slurm.wait_until_idle(TIMEOUT_S)
+    deadline_s = time.monotonic() + TIMEOUT_S
     while slurm.client(f"squeue -h -j {job}").stdout.strip():
-        assert time.monotonic() < give_up_s
+        assert time.monotonic() < deadline_s
         time.sleep(0.1)
     assert slurm.client("cat array.* | sort -n | tail -1", user="alice").stdout == "20\n"
 
 
 def test_the_controller_shows_the_nodes_release_and_size(slurm):
-    shown = slurm.client("scontrol show node n1").stdout
-    assert f"Version={slurm.release}.0" in shown
-    assert "CPUTot=2" in shown
+    output = slurm.client("scontrol show node n1").stdout
+    assert f"Version={slurm.release}.0" in output
+    assert "CPUTot=2" in output
 
 
 def test_a_prolog_that_fails_holds_the_job_and_drains_the_node(slurm):
@@ -92,7 +92,7 @@ def test_a_prolog_that_fails_holds_the_job_and_drains_the_node(slurm):
     slurm.sandbox.run(["rm", "/mnt/prolog-fails"])
     assert "Reason=launch_failed_requeued_held" in slurm.await_state(job, "PENDING")
     assert slurm.client(f"scancel {job}; scontrol update nodename=n2 state=resume").exit == 0
-    slurm.await_idle(PATIENCE_S)
+    slurm.wait_until_idle(TIMEOUT_S)
 
 
 def test_an_epilog_that_fails_drains_the_node(slurm):
@@ -101,42 +101,43 @@ def test_an_epilog_that_fails_drains_the_node(slurm):
     await_drained(slurm, "n2", "Epilog error")
     slurm.sandbox.run(["rm", "/mnt/epilog-fails"])
     assert slurm.client("scontrol update nodename=n2 state=resume").exit == 0
-    slurm.await_idle(PATIENCE_S)
+    slurm.wait_until_idle(TIMEOUT_S)
 
 
 @thorough_only
-def test_srun_runs_in_a_job_under_a_controller_that_is_newer_than_the_node_says_it_is():
-    with flurm_nodes("26.05") as slurm:
-        done = slurm.client("salloc -Q -N2 srun echo hello", user="alice")
-        assert (done.exit, done.stdout) == (0, "hello\nhello\n"), done.stderr
+def test_srun_works_under_controller_newer_than_node_version():
+    with start_slurmctld_with_flurmd("26.05") as slurm:
+        result = slurm.client("salloc -Q -N2 srun echo hello", user="alice")
+        assert (result.exit, result.stdout) == (0, "hello\nhello\n"), result.stderr
 
 
 def await_drained(slurm, node: str, reason: str) -> None:
-    give_up_s = time.monotonic() + PATIENCE_S
-    while (seen := slurm.client(f"sinfo -h -n {node} -p debug -o '%T %E'").stdout) != f"drained {reason}\n":
-        assert time.monotonic() < give_up_s, seen + slurm.logs()
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while (states := slurm.client(f"sinfo -h -n {node} -p debug -o '%T %E'").stdout) != f"drained {reason}\n":
+        assert time.monotonic() < deadline_s, states + slurm.logs()
         time.sleep(0.05)
 
 
 @pytest.mark.parametrize("slurm", [pytest.param("24.11", marks=pytest.mark.trixie)], indirect=True)
-def test_dynamic_nodes_are_reached_through_others(slurm):
+def test_dynamic_nodes_are_reached_by_forwarding(slurm):
     for index in range(3):
-        where = ("--port", str(17011 + index), "--spool-dir", f"{CLUSTER_DIR}/spool.d{index}", "--cpus", "2")
-        slurm.start_node(f"d{index}", "-Z", *where)
+        options = ("--port", str(17011 + index), "--spool-dir", f"{CLUSTER_DIR}/spool.d{index}", "--cpus", "2")
+        slurm.start_node(f"d{index}", "-Z", *options)
     await_all_idle(slurm)
-    before = unreached(slurm)
+    before = forwarding_errors(slurm)
     slurm.submit("-p all -N7 -o dynamic --wrap 'echo $SLURM_JOB_NUM_NODES'")
     slurm.await_text("/mnt/alice/dynamic", "7")
     await_all_idle(slurm)
-    assert unreached(slurm) == before
+    assert forwarding_errors(slurm) == before
 
 
-def unreached(slurm) -> str:
+def forwarding_errors(slurm) -> str:
+    """Return the node log lines that report a failure to forward a request."""
     return slurm.client(f"grep 'cannot forward the request to a node' {CLUSTER_DIR}/[dn][0-9].out.log").stdout
 
 
 def await_all_idle(slurm) -> None:
-    give_up_s = time.monotonic() + PATIENCE_S
-    while (seen := slurm.client("sinfo -h -N -p all -o %T").stdout.split()) != ["idle"] * 7:
-        assert time.monotonic() < give_up_s, f"{seen}\n{slurm.logs()}"
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while (states := slurm.client("sinfo -h -N -p all -o %T").stdout.split()) != ["idle"] * 7:
+        assert time.monotonic() < deadline_s, f"{states}\n{slurm.logs()}"
         time.sleep(0.05)

@@ -1,4 +1,4 @@
-"""A node's user database is asked only for what a launch does not say; it and a slow spool cost no ping."""
+"""Tests that users are looked up only if needed, and that slow lookups or spool writes block no ping."""
 
 import os
 import pwd
@@ -8,44 +8,44 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from flurm.node import spool
-from flurm.node.plan import complete_user
+from flurm.node.plan import resolve_user
 from flurm.node.spec import LaunchSpec
 from protocol.constants import MessageType
-from tests.application.controllers import until
-from tests.node_daemon.controller import kill
-from tests.node_daemon.test_tree import InProcess
+from tests.application.controllers import wait_until
+from tests.node_daemon.controller import kill_request
+from tests.node_daemon.test_tree import InProcessCluster
 from tests.thorough import thorough_only
 
 
-def test_a_launch_that_says_all_of_its_user_waits_for_no_directory(monkeypatch):
+def test_launch_with_complete_identity_needs_no_user_lookup(monkeypatch):
     monkeypatch.setattr(pwd, "getpwuid", lambda uid: pytest.fail("all other launches and ends wait meanwhile"))
     spec = LaunchSpec(
         job_id=7, uid=os.geteuid(), gid=100, script=b"", user_name="alice", home="/h", shell="/bin/sh", gids=(100,)
     )
-    assert complete_user(spec) == spec
+    assert resolve_user(spec) == spec
 
 
 @thorough_only
 @pytest.mark.parametrize(("module", "name"), [(pwd, "getpwuid"), (spool, "create")])
-def test_a_node_answers_while_more_launches_wait_than_it_has_handlers(monkeypatch, module, name):
-    cluster, go_on, waiting, real = InProcess(), threading.Event(), [], getattr(module, name)
+def test_node_responds_while_blocked_launches_outnumber_handlers(monkeypatch, module, name):
+    cluster, released, waiting, original = InProcessCluster(), threading.Event(), [], getattr(module, name)
 
-    def slowly(*what):
-        waiting.append(what)
-        go_on.wait(30)
-        return real(*what)
+    def blocking_call(*args):
+        waiting.append(args)
+        released.wait(30)
+        return original(*args)
 
     cluster.start()
     with ThreadPoolExecutor(10) as threads:
         try:
-            monkeypatch.setattr(module, name, slowly)
+            monkeypatch.setattr(module, name, blocking_call)
             launches = [threads.submit(cluster.launch, job_id, "true") for job_id in range(1, 11)]
-            until(lambda: sum(cluster.daemon.system.env.ordering._under_way.values()) == 7 and waiting, 5)
-            cluster.node.ask(MessageType.REQUEST_PING)
+            wait_until(lambda: sum(cluster.daemon.system.env.job_requests._active.values()) == 7 and waiting, 5)
+            cluster.node.call(MessageType.REQUEST_PING)
             if module is pwd:
-                cluster.node.ask(MessageType.REQUEST_TERMINATE_JOB, kill(77))
-            go_on.set()
-            assert [each.result() for each in launches] == [0] * 10
+                cluster.node.call(MessageType.REQUEST_TERMINATE_JOB, kill_request(77))
+            released.set()
+            assert [future.result() for future in launches] == [0] * 10
         finally:
-            go_on.set()
+            released.set()
             cluster.close()

@@ -1,4 +1,4 @@
-"""The daemon's own processes die, and nobody outside notices."""
+"""Tests that crashes of flurmd's actors are invisible to controllers and jobs."""
 
 import shutil
 import signal
@@ -17,37 +17,37 @@ from flurm.net import rpc
 from flurm.node.spec import StepKey
 from protocol.constants import MessageType
 from protocol.messages.nodes import PingResponse
-from tests.node_daemon.conftest import Cluster
-from tests.node_daemon.controller import PATIENCE_S
+from tests.node_daemon.conftest import FlurmdCluster
+from tests.node_daemon.controller import TIMEOUT_S
 
 
-class InProcess(Cluster):
-    """The daemon as an object of this process instead of a program."""
+class InProcessCluster(FlurmdCluster):
+    """A cluster whose flurmd runs inside the test process instead of as a subprocess."""
 
-    def make(self):
+    def create_daemon(self):
         overrides = {
             "munge_key": str(self.key),
             "slurmd.node_name": "n1",
             "slurmd.slurmd_port": self.port,
-            "slurmd.spool_dir": str(self.place / "spool"),
+            "slurmd.spool_dir": str(self.directory / "spool"),
             "slurmd.controllers": [f"{host}:{port}" for host, port in self.controllers],
         }
         self.daemon = NodeDaemon(lambda: load(self.config, overrides=overrides), bind="127.0.0.1")
         return self.daemon
 
-    def start(self, *more):
-        self.make().start()
+    def start(self, *extra_args):
+        self.create_daemon().start()
 
     def ping(self):
-        """Ask until somebody answers."""
-        give_up_s = time.monotonic() + PATIENCE_S
+        """Ping the daemon until it responds, and return the response body."""
+        deadline_s = time.monotonic() + TIMEOUT_S
         while True:
             try:
                 return rpc.call(
                     self.node.address, MessageType.REQUEST_PING, None, version=0x2A00, signer=self.signer, timeout_s=1
                 ).body
-            except rpc.Unreachable:
-                assert time.monotonic() < give_up_s
+            except rpc.UnreachableError:
+                assert time.monotonic() < deadline_s
 
     def stop(self, signum=0):
         self.daemon.stop()
@@ -58,30 +58,31 @@ class InProcess(Cluster):
         super().close()
 
     def poll(self):
+        """Return None, like `Popen.poll` for a running process, so that `close` starts no new daemon."""
         return None
 
 
 @pytest.fixture
 def cluster():
-    cluster = InProcess()
+    cluster = InProcessCluster()
     cluster.start()
     yield cluster
     cluster.close()
 
 
 @pytest.mark.parametrize("name", ["flurmd_steps", "flurmd_reporter", "flurmd_sruns", "flurmd_registrar"])
-def test_a_running_job_is_reported_whichever_process_crashes_meanwhile(cluster, name):
-    up, go = cluster.fifo("up"), cluster.fifo("go")
+def test_job_is_reported_after_crash_of_any_actor(cluster, name):
+    ready, gate = cluster.fifo("up"), cluster.fifo("go")
     cluster.launch(7, "echo ready > up; cat go; exit 9")
-    up.read_text()
+    ready.read_text()
     before = cluster.daemon.system.whereis(name)
     cluster.daemon.system.crash(name)
-    give_up_s = time.monotonic() + PATIENCE_S
+    deadline_s = time.monotonic() + TIMEOUT_S
     while cluster.daemon.system.whereis(name) in (None, before):
-        assert time.monotonic() < give_up_s
+        assert time.monotonic() < deadline_s
         time.sleep(0.01)
-    go.write_text("on\n")
-    assert cluster.ended(7).job_rc == 9 << 8
+    gate.write_text("on\n")
+    assert cluster.wait_for_completion(7).job_rc == 9 << 8
 
 
 def test_requests_are_served_again_after_the_pool_of_handlers_was_killed(cluster):
@@ -89,76 +90,82 @@ def test_requests_are_served_again_after_the_pool_of_handlers_was_killed(cluster
     assert isinstance(cluster.ping(), PingResponse)
 
 
-def test_a_spool_that_takes_no_mark_of_a_report_ends_no_process(cluster):
-    go, system = cluster.fifo("go"), cluster.daemon.system
+def test_failure_to_write_reported_marker_crashes_no_actor(cluster):
+    gate, system = cluster.fifo("go"), cluster.daemon.system
     cluster.launch(7, "cat go")
-    (cluster.place / "spool" / StepKey(7).name / "reported").symlink_to("nowhere/reported")
+    (cluster.directory / "spool" / StepKey(7).name / "reported").symlink_to("nowhere/reported")
     before = system.whereis(m.STEPS)
-    go.write_text("on\n")
-    cluster.ended(7)
-    system.cast(m.STEPS, m.Acknowledged(StepKey(7)))  # as the reporter does, sooner or later
-    assert system.call(m.STEPS, m.ListSteps(), PATIENCE_S) == ()
+    gate.write_text("on\n")
+    cluster.wait_for_completion(7)
+    system.cast(m.STEPS, m.Acknowledged(StepKey(7)))  # The reporter would send this eventually.
+    assert system.call(m.STEPS, m.ListSteps(), TIMEOUT_S) == ()
     assert system.whereis(m.STEPS) == before
 
 
-def test_controllers_may_stay_away_for_days():
+def test_retry_delay_stays_capped_after_many_failures():
     assert [retry_delay_s(failures, 10.0) for failures in (1, 2, 3, 7, 1025, 100_000)] == [0.2, 0.4, 0.8, 10, 10, 10]
 
 
 @pytest.fixture
-def unstarted(monkeypatch):
-    """A daemon for `serve_node`, and what it has done on signals; this process's own stay as they are."""
-    cluster, actions = InProcess(), {}
-    monkeypatch.setattr(serving, "on_signals", actions.update)
-    yield cluster.make(), actions
+def unstarted_daemon(monkeypatch):
+    """Yield an unstarted daemon and its signal handlers, which are captured instead of installed."""
+    cluster, actions = InProcessCluster(), {}
+    monkeypatch.setattr(serving, "install_signal_handlers", actions.update)
+    yield cluster.create_daemon(), actions
     cluster.controller.close()
-    shutil.rmtree(cluster.place)
+    shutil.rmtree(cluster.directory)
 
 
-def test_a_daemon_whose_tree_gives_up_fails_so_that_it_is_started_anew(unstarted):
-    daemon, _ = unstarted
-    assert serving.serve_node(daemon, None, served=lambda: daemon.system.kill("flurmd_sup")) == 1
+def test_daemon_exits_1_when_root_supervisor_dies(unstarted_daemon):
+    daemon, _ = unstarted_daemon
+    assert serving.serve_node(daemon, None, notify_ready=lambda: daemon.system.kill("flurmd_sup")) == 1
 
 
-def test_a_daemon_that_is_told_to_end_has_not_failed(unstarted):
-    daemon, actions = unstarted
-    assert serving.serve_node(daemon, None, served=lambda: actions[signal.SIGTERM]()) == 0
+def test_daemon_exits_0_on_sigterm(unstarted_daemon):
+    daemon, actions = unstarted_daemon
+    assert serving.serve_node(daemon, None, notify_ready=lambda: actions[signal.SIGTERM]()) == 0
 
 
-def test_a_daemon_that_runs_keeps_its_name_port_and_spool_and_takes_the_rest():
-    cluster = InProcess()
-    said = {"munge_key": str(cluster.key), "slurmd.node_name": "n1", "slurmd.slurmd_port": cluster.port}
-    said |= {"slurmd.spool_dir": str(cluster.place / "spool")}
-    said |= {"slurmd.controllers": [f"{host}:{port}" for host, port in cluster.controllers]}
-    cluster.daemon = NodeDaemon(lambda: load(cluster.config, overrides=said), bind="127.0.0.1")
+def test_reconfigure_keeps_name_port_and_spool_and_applies_other_settings():
+    cluster = InProcessCluster()
+    overrides = {"munge_key": str(cluster.key), "slurmd.node_name": "n1", "slurmd.slurmd_port": cluster.port}
+    overrides |= {"slurmd.spool_dir": str(cluster.directory / "spool")}
+    overrides |= {"slurmd.controllers": [f"{host}:{port}" for host, port in cluster.controllers]}
+    cluster.daemon = NodeDaemon(lambda: load(cluster.config, overrides=overrides), bind="127.0.0.1")
     cluster.daemon.start()
     try:
-        said |= {"slurmd.node_name": "n2", "slurmd.slurmd_port": 1, "kill_wait": 7}
-        said |= {"slurmd.spool_dir": str(cluster.place / "elsewhere")}
+        overrides |= {"slurmd.node_name": "n2", "slurmd.slurmd_port": 1, "kill_wait": 7}
+        overrides |= {"slurmd.spool_dir": str(cluster.directory / "elsewhere")}
         with capture_logs() as logged:
             cluster.daemon.reconfigure()
-        now = cluster.daemon.system.env.settings
+        settings = cluster.daemon.system.env.settings
     finally:
         cluster.close()
-    assert (now.node_name, now.port, now.spool_dir) == ("n1", cluster.port, str(cluster.place / "spool"))
-    assert now.kill_wait_s == 7
-    told = [each["key"] for each in logged if each["event"] == "restart the node daemon to apply the changed setting"]
-    assert told == ["node_name", "port", "spool_dir"]
+    assert (settings.node_name, settings.port, settings.spool_dir) == (
+        "n1",
+        cluster.port,
+        str(cluster.directory / "spool"),
+    )
+    assert settings.kill_wait_s == 7
+    restart_keys = [
+        entry["key"] for entry in logged if entry["event"] == "restart the node daemon to apply the changed setting"
+    ]
+    assert restart_keys == ["node_name", "port", "spool_dir"]
 
 
-def test_a_sighup_during_the_start_is_obeyed_after_it(unstarted, monkeypatch):
-    (daemon, actions), sighups = unstarted, []
+def test_sighup_during_startup_is_handled_afterwards(unstarted_daemon, monkeypatch):
+    (daemon, actions), sighups = unstarted_daemon, []
     start = daemon.start
 
-    def disturbed_start():
+    def start_with_sighup():
         sighups.append(thread.submit(actions[signal.SIGHUP]))
         start()
 
-    def served():
-        sighups[0].exception(PATIENCE_S)
+    def stop_after_sighup():
+        sighups[0].exception(TIMEOUT_S)
         daemon.request_stop()
 
-    monkeypatch.setattr(daemon, "start", disturbed_start)
+    monkeypatch.setattr(daemon, "start", start_with_sighup)
     with ThreadPoolExecutor(1) as thread, capture_logs() as logged:
-        serving.serve_node(daemon, None, served)
-    assert "node daemon reconfigured" in [each["event"] for each in logged]
+        serving.serve_node(daemon, None, stop_after_sighup)
+    assert "node daemon reconfigured" in [entry["event"] for entry in logged]

@@ -1,4 +1,4 @@
-"""A node that lacks the site's slurm.conf runs none of its programs, and says so."""
+"""Tests that a node without the cluster's slurm.conf logs which site scripts it will not run."""
 
 from protocol.constants import MessageType
 from protocol.messages import BuildInfoResponse
@@ -6,12 +6,12 @@ from protocol.messages.nodes import NodeRegistrationResponse
 from tests.node.node import wait_until
 
 
-def test_a_node_without_a_slurm_conf_names_the_programs_of_the_cluster_that_it_does_not_run(stopped_cluster):
+def test_node_without_slurm_conf_logs_skipped_site_scripts(stopped_cluster):
     cluster = stopped_cluster
-    site = BuildInfoResponse(prolog="/site/prolog", prologs=["/site/prolog"], task_epilog="/site/after")
-    cluster.controller.answers = lambda heard: (
-        (MessageType.RESPONSE_BUILD_INFO, site)
-        if heard.msg_type == MessageType.REQUEST_BUILD_INFO
+    build_info = BuildInfoResponse(prolog="/site/prolog", prologs=["/site/prolog"], task_epilog="/site/after")
+    cluster.controller.responder = lambda request: (
+        (MessageType.RESPONSE_BUILD_INFO, build_info)
+        if request.msg_type == MessageType.REQUEST_BUILD_INFO
         else (MessageType.RESPONSE_NODE_REGISTRATION, NodeRegistrationResponse(tres_list=[]))
     )
     cluster.start()

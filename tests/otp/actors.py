@@ -1,4 +1,4 @@
-"""Small processes for the runtime's tests, and deadlines instead of sleeps."""
+"""Small actors for the runtime's tests, and helpers that wait with a deadline."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ DEADLINE_S = 10.0
 
 
 class Counter(GenServer):
-    """Counts casts; obeys a few calls."""
+    """A server that records casts and info messages, and fails, blocks or stops on request."""
 
     def init(self, args: dict[str, Any]) -> Any:
         if args.get("trap"):
@@ -60,19 +60,19 @@ class Counter(GenServer):
         return NoReply([*state, message])
 
     def handle_info(self, message: Any, state: list[Any]) -> Any:
-        tell = self.system.env.get("info")
-        if tell is not None:
-            tell(message)
+        notify = self.system.env.get("info")
+        if notify is not None:
+            notify(message)
         return NoReply([*state, message])
 
     def terminate(self, reason: Any, state: list[Any]) -> None:
-        tell = self.system.env.get("terminated")
-        if tell is not None:
-            tell((self.name, reason))
+        notify = self.system.env.get("terminated")
+        if notify is not None:
+            notify((self.name, reason))
 
 
-class Stubborn(GenServer):
-    """Does not end before its gate opens."""
+class SlowToTerminate(GenServer):
+    """A server whose `terminate` blocks until the `gate` event is set."""
 
     def init(self, args: dict[str, Any]) -> Ok:
         return Ok(args["gate"])
@@ -82,8 +82,8 @@ class Stubborn(GenServer):
 
 
 @contextmanager
-def running(*children: Child, **flags: Any) -> Iterator[System]:
-    """A system with one root supervisor, named root, over `children`."""
+def running_system(*children: Child, **flags: Any) -> Iterator[System]:
+    """Run a system with one supervisor, named `root`, over `children`."""
     system = System()
     system.start(Supervisor(children=children, **flags), name="root")
     try:
@@ -92,40 +92,43 @@ def running(*children: Child, **flags: Any) -> Iterator[System]:
         system.stop(timeout_s=DEADLINE_S)
 
 
-class Watch:
-    """Collects what it is told; `wait_for` waits until something matches."""
+class Recorder:
+    """A thread-safe callback that records its arguments in `seen`."""
 
     def __init__(self) -> None:
         self.seen: list[Any] = []
         self._changed = threading.Condition()
 
-    def __call__(self, thing: Any) -> None:
+    def __call__(self, item: Any) -> None:
         with self._changed:
-            self.seen.append(thing)
+            self.seen.append(item)
             self._changed.notify_all()
 
     def wait_for(self, matches: Callable[[Any], bool], times: int = 1) -> Any:
-        def found() -> list[Any]:
-            return [thing for thing in self.seen if matches(thing)]
+        """Wait until `times` recorded items match, and return the last of those."""
+
+        def matching_items() -> list[Any]:
+            return [item for item in self.seen if matches(item)]
 
         with self._changed:
-            assert self._changed.wait_for(lambda: len(found()) >= times, DEADLINE_S), self.seen
-            return found()[times - 1]
+            assert self._changed.wait_for(lambda: len(matching_items()) >= times, DEADLINE_S), self.seen
+            return matching_items()[times - 1]
 
 
-def observed(system: System) -> Watch:
-    """A watch on the system's events."""
-    watch = Watch()
-    system.observers.append(watch)
-    return watch
+def record_events(system: System) -> Recorder:
+    """Return a recorder that receives the system's runtime events."""
+    recorder = Recorder()
+    system.observers.append(recorder)
+    return recorder
 
 
-def event(kind: str, name: str) -> Callable[[RuntimeEvent], bool]:
+def match_event(kind: str, name: str) -> Callable[[RuntimeEvent], bool]:
+    """Return a predicate that matches runtime events by kind and process name."""
     return lambda event: event.kind == kind and event.name == name
 
 
 def eventually(condition: Callable[[], Any]) -> Any:
-    """Poll for what announces itself nowhere."""
+    """Poll `condition` until it returns a true value, and return that value."""
     deadline_s = time.monotonic() + DEADLINE_S
     while not (value := condition()):
         assert time.monotonic() < deadline_s, "did not come true in time"

@@ -1,10 +1,11 @@
-"""Generations of code for the model test: a package of workers and specifications, and releases of it.
+"""A generated package of workers and supervisor specifications, with releases, for the model test.
 
-    w0 w1 w2    a worker class each; the state has another shape in every version, and knows those it went through
-    t0 t1       the specifications of the supervisors with even and with odd numbers
+Modules `w0`, `w1` and `w2` hold one worker class each. A worker's state has a different shape in every version and
+records the versions that it has passed through. Modules `t0` and `t1` hold the specifications of the even- and
+odd-numbered supervisors.
 
-What a worker does apart from its version is in `Actor`, which is never replaced; what shall happen to it is in the
-environment of its system, under the keys of `stage()`.
+Version-independent behaviour is in `Actor`, which is never reloaded. Tests control it through the system's environment;
+see `make_env`.
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ from typing import Any
 
 from flurm.otp import Behaviour, GenServer, Ignore, NoReply, Ok, Reply, Stop, StopInit
 from flurm.otp.code import Loader
-from flurm.otp.release import make
+from flurm.otp.release import build_release
 from flurm.otp.upgrade import Upgrader
-from tests.otp.model import PERIOD_S, Code, Spec, module_of
+from tests.otp.model import PERIOD_S, ChildSpec, CodeGeneration, module_of
 
 PACKAGE = "grown"
-BROKEN = "raise ValueError('this is no code')\n"
-WORKER = """
+BROKEN_SOURCE = "raise ValueError('this is no code')\n"
+WORKER_TEMPLATE = """
 import msgspec
 from flurm.otp import Downgrade
 from tests.otp.grown import Actor
@@ -50,16 +51,18 @@ class Worker(Actor):
 """
 
 
-def stage() -> dict[str, Any]:
-    """The environment: which workers' inits fail (how often), take long or ignore, and what happens in a code_change.
+def make_env() -> dict[str, Any]:
+    """Return a system environment that controls the generated workers, by worker name.
 
-    `inits` and `ends` are written by the workers.
+    `fails` is the number of inits that will fail, `slow` the duration of an init, `ignores` the workers whose init
+    returns `Ignore`, and `interludes` a callback to run during `code_change`. Workers append their names to `inits` and
+    `ends`.
     """
     return {"fails": {}, "slow": {}, "ignores": set(), "interludes": {}, "inits": [], "ends": []}
 
 
 class Actor(GenServer):
-    """Does as the environment says."""
+    """The base class of generated workers, controlled by the system's environment."""
 
     def init(self, args: dict[str, Any]) -> Any:
         env, name = self.system.env, self.name
@@ -72,7 +75,7 @@ class Actor(GenServer):
         return Ignore() if name in env["ignores"] else Ok(self.begin())
 
     def interlude(self) -> None:
-        """What happens in the midst of a code_change, once."""
+        """Run and remove the callback registered for this worker's next `code_change`, if any."""
         self.system.env["interludes"].pop(self.name, lambda: None)()
 
     def handle_call(self, request: Any, sender: Any, state: Any) -> Any:
@@ -88,52 +91,53 @@ class Actor(GenServer):
         self.system.env["ends"].append(self.name)
 
 
-def start_of(spec: Spec) -> str:
-    """What a child specification names as its code."""
+def start_reference(spec: ChildSpec) -> str:
+    """Return the `module:name` string that identifies a child's code."""
     return f"{PACKAGE}.{module_of(spec)}:{'Worker' if spec.code is not None else spec.name.upper()}"
 
 
-def sources_of(code: Code) -> dict[str, str]:
-    """Of each module its text."""
-    sources = {f"w{number}": WORKER.format(vsn=vsn) for number, vsn in enumerate(code.versions)}
+def generate_sources(code: CodeGeneration) -> dict[str, str]:
+    """Return the source text of each module, by module name."""
+    sources = {f"w{number}": WORKER_TEMPLATE.format(vsn=vsn) for number, vsn in enumerate(code.versions)}
     lines = defaultdict(
         list, t0=["from flurm.otp import Child, Supervisor"], t1=["from flurm.otp import Child, Supervisor"]
     )
     for name, flags in code.flags.items():
         children = "".join(
-            f"Child({each.name!r}, {start_of(each)!r}, restart={each.restart!r}, significant={each.significant}), "
-            for each in flags.children
+            f"Child({child.name!r}, {start_reference(child)!r}, restart={child.restart!r}, "
+            f"significant={child.significant}), "
+            for child in flags.children
         )
-        given = f"{flags.strategy!r}, {flags.intensity}, {PERIOD_S}, ({children}), {flags.auto_shutdown!r}"
-        lines[module_of(Spec(name))].append(f"{name.upper()} = Supervisor({given})")
+        arguments = f"{flags.strategy!r}, {flags.intensity}, {PERIOD_S}, ({children}), {flags.auto_shutdown!r}"
+        lines[module_of(ChildSpec(name))].append(f"{name.upper()} = Supervisor({arguments})")
     return {**sources, **{module: "\n".join(text) + "\n" for module, text in lines.items()}}
 
 
-class Grown:
-    """The package as it is installed, and its releases."""
+class GeneratedPackage:
+    """A generated package that is importable from a temporary directory, and its releases."""
 
-    def __init__(self, code: Code) -> None:
+    def __init__(self, code: CodeGeneration) -> None:
         self._directory = Path(tempfile.mkdtemp(prefix="flurm-model-"))
-        installed = self._write("installed", sources_of(code))
+        installed = self._write("installed", generate_sources(code))
         sys.path.insert(0, str(installed))
         importlib.invalidate_caches()
 
     def upgrader(self, system: Any) -> Upgrader:
-        """What upgrades a system that runs the package."""
+        """Return an upgrader for a system that runs this package."""
         loader = Loader((PACKAGE,), lambda cls: issubclass(cls, Behaviour))
         return Upgrader(system, loader, "0", system.now_s)
 
-    def release(self, version: str, code: Code, broken: str | None = None) -> Path:
-        """A release; the text of the `broken` module cannot be executed."""
-        sources = sources_of(code)
+    def release(self, version: str, code: CodeGeneration, broken: str | None = None) -> Path:
+        """Write a release and return its directory. The module named by `broken` raises on import."""
+        sources = generate_sources(code)
         if broken is not None:
-            sources[broken] += BROKEN
-        where = self._write(version, sources)
-        make(where, PACKAGE, version, (PACKAGE,))
-        return where
+            sources[broken] += BROKEN_SOURCE
+        directory = self._write(version, sources)
+        build_release(directory, PACKAGE, version, (PACKAGE,))
+        return directory
 
     def close(self) -> None:
-        """As if there had never been such a package."""
+        """Delete the package and remove it from `sys.path` and `sys.modules`."""
         sys.path.remove(str(self._directory / "installed"))
         shutil.rmtree(self._directory)
         for name in [name for name in sys.modules if name.partition(".")[0] == PACKAGE]:

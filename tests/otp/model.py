@@ -1,16 +1,19 @@
-"""A small model of supervision and upgrades: what a tree looks like, when all is quiet, after one thing has happened.
+"""A reference model that predicts the settled supervision tree after one failure, request or upgrade.
 
-It is written as plain recursion over lists, with no processes, no mailboxes and no signals, and shares no code with
-`flurm.otp.supervision`. `inits` is every `init` that the workers should have run, in order; `ends` every `terminate`,
-in order too unless processes end beside each other (`in_order`). `code` is what a start runs: every worker that runs
-knows the versions of code that it went through (its `path`), every supervisor the specification that it follows.
+The model is plain recursion over lists, without processes, mailboxes or signals, and shares no code with
+`flurm.otp.supervision`.
+
+`inits` lists the expected `init` calls in order. `ends` lists the expected `terminate` calls, also in order unless
+processes stop concurrently (`in_order` is false). `code` is the generation that newly started processes run. Each
+running worker records the code versions that it has passed through (`path`), and each supervisor its current
+specification.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-ORDERLY = ("normal", "shutdown")
+NORMAL_REASONS = ("normal", "shutdown")
 
 
 PERIOD_S = 5.0
@@ -18,7 +21,7 @@ SIMPLE = "simple_one_for_one"
 
 
 @dataclass(frozen=True)
-class Spec:
+class ChildSpec:
     """A child specification. `code` is the number of a worker's module, None for a supervisor."""
 
     name: str
@@ -28,62 +31,66 @@ class Spec:
 
 
 @dataclass(frozen=True)
-class Flags:
-    """The specification of a supervisor. A simple_one_for_one has its template as only child."""
+class SupervisorSpec:
+    """A supervisor specification. For simple_one_for_one, the only child is the template."""
 
     strategy: str
     intensity: int
     auto_shutdown: str
-    children: tuple[Spec, ...]
+    children: tuple[ChildSpec, ...]
 
 
 @dataclass(frozen=True)
-class Code:
+class CodeGeneration:
     """A generation of code: the version of each worker module, and the specification of each supervisor."""
 
     versions: tuple[int, ...]
-    flags: dict[str, Flags]
+    flags: dict[str, SupervisorSpec]
 
-    def differs(self, other: Code) -> set[str]:
-        """The modules that are not the same in both."""
+    def changed_modules(self, other: CodeGeneration) -> set[str]:
+        """Return the names of the modules that differ between the two generations."""
         workers = {f"w{number}" for number, vsn in enumerate(self.versions) if vsn != other.versions[number]}
-        return workers | {module_of(Spec(name)) for name in self.flags if self.flags[name] != other.flags[name]}
+        return workers | {module_of(ChildSpec(name)) for name in self.flags if self.flags[name] != other.flags[name]}
 
 
-def module_of(spec: Spec) -> str:
-    """The module that a child specification names."""
+def module_of(spec: ChildSpec) -> str:
+    """Return the name of the module that defines a child."""
     return f"w{spec.code}" if spec.code is not None else f"t{int(spec.name[1:]) % 2}"
 
 
 @dataclass(eq=False)
-class Node:
-    """A child of a supervisor. A supervisor that runs has `nodes` and `flags`, a worker a `path` of versions of `runs`.
+class TreeNode:
+    """A worker or supervisor in the model's tree.
 
-    `path` is None where it is not known whether a worker was started before an upgrade or after it.
+    A running supervisor has `nodes` and `flags`. For a worker, `runs` is its module number and `path` the versions that
+    it has passed through, or None if it is unknown whether it started before or after an upgrade.
     """
 
-    spec: Spec
-    above: Node | None
+    spec: ChildSpec
+    parent: TreeNode | None
     up: bool = False
     restarting: bool = False
-    nodes: list[Node] = field(default_factory=list)
+    nodes: list[TreeNode] = field(default_factory=list)
     restarts_s: list[float] = field(default_factory=list)
-    flags: Flags | None = None
+    flags: SupervisorSpec | None = None
     runs: int | None = None
     path: tuple[int, ...] | None = ()
 
     @property
     def simple(self) -> bool:
+        """Whether this is a simple_one_for_one supervisor."""
         return self.flags is not None and self.flags.strategy == SIMPLE
 
 
-class Model:
-    """The tree below `root`. `fails[name]` is how many of the next inits fail; `ignores` are the names that ignore.
+class SupervisionModel:
+    """The expected state of the supervision tree under `root`.
 
-    `slow[name]` is how many seconds an init takes. While `upgrading`, it is not known which code a start runs.
+    `fails[name]` is the number of upcoming inits that fail, `slow[name]` is the duration of an init in seconds, and
+    `ignores` holds the workers whose init returns `Ignore`. While `upgrading` is set, the code version of a starting
+    worker is unknown.
     """
 
-    def __init__(self, root: str, code: Code) -> None:
+    def __init__(self, root: str, code: CodeGeneration) -> None:
         self.code = code
         self.upgrading = False
         self.slow: dict[str, float] = {}
@@ -93,31 +100,32 @@ class Model:
         self.ends: list[str] = []
         self.in_order = True
         self.now_s = 0.0
-        self.retries: list[Node] = []
-        self.root = Node(Spec(root), None)
+        self.retries: list[TreeNode] = []
+        self.root = TreeNode(ChildSpec(root), None)
         assert self.start(self.root)
 
-    def find(self, name: str) -> Node | None:
-        """The running node of this name."""
+    def find(self, name: str) -> TreeNode | None:
+        """Return the running node with this name, or None."""
         return next((node for node in self.walk(self.root) if node.up and node.spec.name == name), None)
 
-    def walk(self, node: Node) -> list[Node]:
-        return [node, *(below for child in node.nodes for below in self.walk(child))]
+    def walk(self, node: TreeNode) -> list[TreeNode]:
+        """Return `node` and all its descendants, parents first."""
+        return [node, *(descendant for child in node.nodes for descendant in self.walk(child))]
 
     def shape(self) -> dict[str, list[tuple[str, bool]]]:
-        """Of each running supervisor its children and whether they run."""
+        """Return the (name, is running) pairs of the children of each running supervisor."""
         return {
             node.spec.name: [(child.spec.name, child.up) for child in node.nodes]
             for node in self.walk(self.root)
             if node.up and node.flags is not None
         }
 
-    def workers(self) -> list[Node]:
-        """Those that run."""
+    def workers(self) -> list[TreeNode]:
+        """Return the running workers."""
         return [node for node in self.walk(self.root) if node.up and node.flags is None]
 
-    def start(self, node: Node) -> bool:
-        """False where it failed; an ignored one did not fail, and is not up."""
+    def start(self, node: TreeNode) -> bool:
+        """Start a node and return whether that succeeded. An ignored start succeeds but leaves it down."""
         name = node.spec.name
         node.restarting = False
         if node.spec.code is not None:
@@ -132,7 +140,7 @@ class Model:
             self.drop_if_done(node)
             return True
         node.flags = self.code.flags[name]
-        node.nodes = [] if node.simple else [Node(spec, node) for spec in node.flags.children]
+        node.nodes = [] if node.simple else [TreeNode(spec, node) for spec in node.flags.children]
         node.restarts_s = []
         if not self.start_all(node.nodes):
             self.stop_all(node.nodes)
@@ -141,21 +149,22 @@ class Model:
         node.up = True
         return True
 
-    def start_all(self, nodes: list[Node]) -> bool:
+    def start_all(self, nodes: list[TreeNode]) -> bool:
+        """Start nodes in order. At the first failure, mark that node as restarting and return False."""
         for node in list(nodes):
             if not self.start(node):
                 node.restarting = True
                 return False
         return True
 
-    def drop_if_done(self, node: Node) -> None:
-        """A temporary or dynamic child without a process is forgotten."""
-        if node.above is not None and not node.up and not node.restarting:
-            forgotten = node.spec.restart == "temporary" or node.above.simple
-            if forgotten and node in node.above.nodes:
-                node.above.nodes.remove(node)
+    def drop_if_done(self, node: TreeNode) -> None:
+        """Remove a temporary or dynamic child that has no process from its supervisor."""
+        if node.parent is not None and not node.up and not node.restarting:
+            removable = node.spec.restart == "temporary" or node.parent.simple
+            if removable and node in node.parent.nodes:
+                node.parent.nodes.remove(node)
 
-    def stop(self, node: Node) -> None:
+    def stop(self, node: TreeNode) -> None:
         if node.simple:
             self.in_order = False
         if node.up and node.flags is None:
@@ -164,12 +173,12 @@ class Model:
         node.nodes, node.up, node.restarting = [], False, False
         self.drop_if_done(node)
 
-    def stop_all(self, nodes: list[Node]) -> None:
+    def stop_all(self, nodes: list[TreeNode]) -> None:
         for node in reversed(list(nodes)):
             self.stop(node)
 
     def exit(self, name: str, reason: str) -> None:
-        """A process exits; everything that follows from it."""
+        """Apply the exit of a process and all resulting restarts and shutdowns."""
         node = self.find(name)
         assert node is not None
         if reason == "killed" or node.simple:
@@ -178,128 +187,135 @@ class Model:
             self.ends.append(name)
         self.stop_all(node.nodes)
         node.nodes, node.up = [], False
-        self.exited(node, reason)
+        self.handle_exit(node, reason)
         self.settle()
 
     def settle(self) -> None:
+        """Retry failed restarts until none is pending."""
         while self.retries:
             node = self.retries.pop(0)
-            if node.restarting and node.above is not None and node.above.up and node in node.above.nodes:
+            if node.restarting and node.parent is not None and node.parent.up and node in node.parent.nodes:
                 self.restart(node)
 
-    def exited(self, node: Node, reason: str) -> None:
-        if node.above is None:
+    def handle_exit(self, node: TreeNode, reason: str) -> None:
+        """Apply the parent's restart and auto-shutdown rules to a child that exited."""
+        if node.parent is None:
             return
         restart = node.spec.restart
-        if restart == "permanent" or (restart == "transient" and reason not in ORDERLY):
+        if restart == "permanent" or (restart == "transient" and reason not in NORMAL_REASONS):
             self.restart(node)
             return
-        above = node.above
+        parent = node.parent
         self.drop_if_done(node)
-        if node.spec.significant and self.ends_with(above):
-            self.give_up(above)
+        if node.spec.significant and self.should_auto_shutdown(parent):
+            self.shut_down(parent)
 
-    def ends_with(self, sup: Node) -> bool:
-        """Whether a supervisor, one of whose significant children has ended, ends too."""
+    def should_auto_shutdown(self, sup: TreeNode) -> bool:
+        """Return whether a supervisor stops now that one of its significant children has exited."""
         assert sup.flags is not None
         if sup.flags.auto_shutdown == "any_significant":
             return True
-        left = [node for node in sup.nodes if node.spec.significant and (node.up or node.restarting)]
-        return sup.flags.auto_shutdown == "all_significant" and not left
+        remaining = [node for node in sup.nodes if node.spec.significant and (node.up or node.restarting)]
+        return sup.flags.auto_shutdown == "all_significant" and not remaining
 
-    def give_up(self, sup: Node) -> None:
+    def shut_down(self, sup: TreeNode) -> None:
+        """Stop a supervisor and its children, and report the exit to its parent."""
         if sup.simple:
             self.in_order = False
         self.stop_all(sup.nodes)
         sup.nodes, sup.up = [], False
-        self.exited(sup, "shutdown")
+        self.handle_exit(sup, "shutdown")
 
-    def restart(self, node: Node) -> None:
-        sup = node.above
+    def restart(self, node: TreeNode) -> None:
+        """Restart a child by its supervisor's strategy, or stop the supervisor if intensity is exceeded."""
+        sup = node.parent
         assert sup is not None and sup.flags is not None
-        sup.restarts_s = [when for when in sup.restarts_s if when >= self.now_s - PERIOD_S] + [self.now_s]
+        sup.restarts_s = [restart_s for restart_s in sup.restarts_s if restart_s >= self.now_s - PERIOD_S] + [
+            self.now_s
+        ]
         if len(sup.restarts_s) > sup.flags.intensity:
             node.restarting = False
-            self.give_up(sup)
+            self.shut_down(sup)
             return
         position = sup.nodes.index(node)
         group = {"one_for_all": sup.nodes, "rest_for_one": sup.nodes[position:]}.get(sup.flags.strategy, [node])
-        node.restarting = True  # so that stopping the group does not forget it
+        node.restarting = True  # Keeps the node from being removed while its group stops.
         others = [other for other in group if other is not node]
         self.stop_all(others)
         group = [other for other in group if other in sup.nodes]
         if not self.start_all(group):
             self.retries.append(next(other for other in group if other.restarting))
 
-    def start_child(self, sup: str, spec: Spec) -> str:
-        above = self.find(sup)
-        if above is None:
+    def start_child(self, sup: str, spec: ChildSpec) -> str:
+        parent = self.find(sup)
+        if parent is None:
             return "noproc"
-        assert above.flags is not None
-        if not above.simple and spec.significant and above.flags.auto_shutdown == "never":
+        assert parent.flags is not None
+        if not parent.simple and spec.significant and parent.flags.auto_shutdown == "never":
             return "bad_combination"
-        node = Node(spec, above)
-        above.nodes.append(node)
+        node = TreeNode(spec, parent)
+        parent.nodes.append(node)
         if not self.start(node):
-            above.nodes.remove(node)
+            parent.nodes.remove(node)
             return "failed"
         return "ok"
 
-    def child_of(self, sup: str, name: str) -> tuple[Node | None, str]:
-        above = self.find(sup)
-        if above is None:
+    def find_child(self, sup: str, name: str) -> tuple[TreeNode | None, str]:
+        """Return a supervisor's child and "ok", or None and the error reason."""
+        parent = self.find(sup)
+        if parent is None:
             return None, "noproc"
-        node = next((node for node in above.nodes if node.spec.name == name), None)
+        node = next((node for node in parent.nodes if node.spec.name == name), None)
         return node, "ok" if node is not None else "not_found"
 
     def terminate_child(self, sup: str, name: str) -> str:
-        node, verdict = self.child_of(sup, name)
+        node, result = self.find_child(sup, name)
         if node is not None:
             self.stop(node)
-        return verdict
+        return result
 
     def restart_child(self, sup: str, name: str) -> str:
-        node, verdict = self.child_of(sup, name)
+        node, result = self.find_child(sup, name)
         if node is None:
-            return verdict
+            return result
         if node.up:
             return "running"
         return "ok" if self.start(node) else "failed"
 
     def delete_child(self, sup: str, name: str) -> str:
-        node, verdict = self.child_of(sup, name)
+        node, result = self.find_child(sup, name)
         if node is None:
-            return verdict
+            return result
         if node.up:
             return "running"
-        assert node.above is not None
-        node.above.nodes.remove(node)
+        assert node.parent is not None
+        node.parent.nodes.remove(node)
         return "ok"
 
-    def upgrade(self, code: Code) -> None:
-        """Other code, and all who run what differs are turned over to it."""
-        changed = code.differs(self.code)
+    def upgrade(self, code: CodeGeneration) -> None:
+        """Switch to `code` and migrate every running process whose module changed."""
+        changed = code.changed_modules(self.code)
         self.code = code
         for node in self.walk(self.root):
             if not node.up:
                 continue
             if node.flags is not None:
                 if module_of(node.spec) in changed:
-                    self.follow(node, code.flags[node.spec.name])
+                    self.update_spec(node, code.flags[node.spec.name])
             elif node.path is not None and f"w{node.runs}" in changed:
                 assert node.runs is not None
                 node.path = (*node.path, code.versions[node.runs])
 
-    def follow(self, sup: Node, flags: Flags) -> None:
-        """The specification that a running supervisor follows from now on; processes stay as they are."""
+    def update_spec(self, sup: TreeNode, flags: SupervisorSpec) -> None:
+        """Replace a running supervisor's specification without starting or stopping processes."""
         sup.flags = flags
         if sup.simple:
             for node in sup.nodes:
                 restart = "temporary" if node.spec.restart == "temporary" else flags.children[0].restart
                 node.spec = replace(flags.children[0], name=node.spec.name, restart=restart)
             return
-        before = {child.spec.name: child for child in sup.nodes}
-        sup.nodes = [before.pop(spec.name, None) or Node(spec, sup) for spec in flags.children]
+        old_children = {child.spec.name: child for child in sup.nodes}
+        sup.nodes = [old_children.pop(spec.name, None) or TreeNode(spec, sup) for spec in flags.children]
         for child, spec in zip(sup.nodes, flags.children, strict=True):
             child.spec = spec
-        sup.nodes += before.values()
+        sup.nodes += old_children.values()

@@ -1,4 +1,4 @@
-"""bench/otp.py runs; it judges nothing here."""
+"""Smoke test of bench/otp.py. It does not check performance."""
 
 import json
 import subprocess
@@ -8,15 +8,15 @@ from tests.thorough import thorough_only
 
 
 @thorough_only
-def test_the_benchmark_of_the_runtime_gives_all_its_figures():
-    done = subprocess.run(
+def test_runtime_benchmark_reports_all_figures():
+    result = subprocess.run(
         [sys.executable, "-m", "bench.otp", "--quick", "--json"],
         capture_output=True,
         text=True,
         timeout=100,
         check=True,
     )
-    report = json.loads(done.stdout)
+    report = json.loads(result.stdout)
     assert [figure["what"] for figure in report["figures"]] == [
         "casts sent",
         "casts sent and handled",

@@ -1,4 +1,4 @@
-"""What the dispatcher promises beyond OTP's cases: one thread for many, and nobody waits for another's long turn."""
+"""Dispatcher guarantees beyond OTP's: processes share a thread, and a slow one blocks no other."""
 
 import os
 import socket
@@ -9,15 +9,15 @@ import pytest
 
 from flurm.otp import TIMEOUT, Dispatcher, GenServer, NoReply, Ok, Reply
 from flurm.otp.runtime import turns
-from flurm.otp.runtime.dispatcher import MESSAGES_A_TURN
-from flurm.otp.runtime.threads import GHOST
-from flurm.threads import helper, step_aside
+from flurm.otp.runtime.dispatcher import MAX_MESSAGES_PER_TURN
+from flurm.otp.runtime.threads import KILLED_THREAD_PURPOSE
+from flurm.threads import background_thread, hand_off_dispatcher
 
 DEADLINE_S = 30.0
 
 
-class Doer(GenServer):
-    """Does what it is sent."""
+class FunctionRunner(GenServer):
+    """A dispatched server that runs each function that it receives."""
 
     dispatched = True
 
@@ -29,11 +29,11 @@ class Doer(GenServer):
         return NoReply(state)
 
 
-class UrgentDoer(Doer):
+class UrgentRunner(FunctionRunner):
     urgent = True
 
 
-class DoerOnAThread(Doer):
+class ThreadedRunner(FunctionRunner):
     dispatched = False
 
 
@@ -46,80 +46,80 @@ def system():
 
 @pytest.fixture
 def no_watchdog(monkeypatch):
-    monkeypatch.setattr(turns.Turns, "_guard_turns", lambda self: None)
+    monkeypatch.setattr(turns.RunQueue, "_run_watchdog", lambda self: None)
 
 
-def until(condition):
+def wait_until(condition):
     deadline_s = time.monotonic() + DEADLINE_S
     while not condition():
         assert time.monotonic() < deadline_s
         time.sleep(0.001)
 
 
-def at_rest(system, *kinds):
-    """Processes that have left the threads on which they began."""
-    pids = [system.spawn(kind) for kind in kinds]
-    shared = [system.find(pid).actor_inbox for pid, kind in zip(pids, kinds, strict=True) if kind.dispatched]
-    until(lambda: not any(inbox.claim.locked() for inbox in shared))
+def spawn_idle(system, *classes):
+    """Spawn one process per class, and return the pids once dispatched ones leave their startup threads."""
+    pids = [system.spawn(cls) for cls in classes]
+    inboxes = [system.find(pid).actor_inbox for pid, cls in zip(pids, classes, strict=True) if cls.dispatched]
+    wait_until(lambda: not any(inbox.scheduled.locked() for inbox in inboxes))
     return pids
 
 
-def test_dispatched_processes_share_a_thread_and_others_have_their_own(no_watchdog, system):
-    pids = at_rest(system, Doer, Doer, Doer, DoerOnAThread)
-    *shared, own = (system.call(pid, threading.get_ident) for pid in pids)
-    assert len(set(shared)) == 1 and own not in shared
+def test_only_dispatched_processes_share_a_thread(no_watchdog, system):
+    pids = spawn_idle(system, FunctionRunner, FunctionRunner, FunctionRunner, ThreadedRunner)
+    *shared, dedicated = (system.call(pid, threading.get_ident) for pid in pids)
+    assert len(set(shared)) == 1 and dedicated not in shared
 
 
-def test_others_go_on_beside_a_process_that_hangs_without_saying_so(system):
-    stuck, other = at_rest(system, Doer, Doer)
-    freed = threading.Event()
-    system.cast(stuck, freed.wait)
+def test_hung_process_does_not_block_others(system):
+    stuck, other = spawn_idle(system, FunctionRunner, FunctionRunner)
+    released = threading.Event()
+    system.cast(stuck, released.wait)
     assert system.call(other, lambda: "served", DEADLINE_S) == "served"
     assert system.turns.overruns
-    freed.set()
+    released.set()
     assert system.call(stuck, lambda: "back", DEADLINE_S) == "back"
 
 
-def test_who_steps_aside_or_calls_another_needs_no_watchdog(no_watchdog, system):
-    slow, other = at_rest(system, Doer, Doer)
-    freed = threading.Event()
-    system.cast(slow, lambda: (step_aside(), freed.wait()))
-    system.cast(other, freed.set)
+def test_explicit_handoff_and_calls_need_no_watchdog(no_watchdog, system):
+    slow, other = spawn_idle(system, FunctionRunner, FunctionRunner)
+    released = threading.Event()
+    system.cast(slow, lambda: (hand_off_dispatcher(), released.wait()))
+    system.cast(other, released.set)
     assert system.call(slow, lambda: system.call(other, lambda: 7, DEADLINE_S), DEADLINE_S) == 7
 
 
-def test_a_full_mailbox_has_one_turn_like_any_other_and_the_urgent_go_first(no_watchdog, system):
-    sender, flooded, plain, urgent = at_rest(system, Doer, Doer, Doer, UrgentDoer)
+def test_full_mailbox_gets_one_turn_and_urgent_process_runs_first(no_watchdog, system):
+    sender, flooded, plain, urgent = spawn_idle(system, FunctionRunner, FunctionRunner, FunctionRunner, UrgentRunner)
     order = []
 
     def send():
-        for _ in range(3 * MESSAGES_A_TURN):
+        for _ in range(3 * MAX_MESSAGES_PER_TURN):
             system.cast(flooded, lambda: order.append("flooded"))
         system.cast(plain, lambda: order.append("plain"))
         system.cast(urgent, lambda: order.append("urgent"))
 
     system.cast(sender, send)
-    until(lambda: len(order) == 3 * MESSAGES_A_TURN + 2)
-    assert (order.index("urgent"), order.index("plain")) == (0, 1 + MESSAGES_A_TURN)
+    wait_until(lambda: len(order) == 3 * MAX_MESSAGES_PER_TURN + 2)
+    assert (order.index("urgent"), order.index("plain")) == (0, 1 + MAX_MESSAGES_PER_TURN)
 
 
-def test_no_message_is_lost_or_overtaken_while_the_turns_go_from_thread_to_thread(system):
-    pids, count = at_rest(system, Doer, Doer, Doer), 1500
+def test_thread_handoff_does_not_lose_or_reorder_messages(system):
+    pids, count = spawn_idle(system, FunctionRunner, FunctionRunner, FunctionRunner), 1500
     seen = {pid: [] for pid in pids}
 
     def send(pid):
         for number in range(count):
-            system.cast(pid, lambda number=number: (number % 7 or step_aside(), seen[pid].append(number)))
+            system.cast(pid, lambda number=number: (number % 7 or hand_off_dispatcher(), seen[pid].append(number)))
             if number % 50 == 0:
                 system.call(pid, int, DEADLINE_S)
 
     for pid in pids:
-        helper("sends", lambda pid=pid: send(pid)).start()
-    until(lambda: all(len(each) == count for each in seen.values()))
-    assert all(each == list(range(count)) for each in seen.values())
+        background_thread("sends", lambda pid=pid: send(pid)).start()
+    wait_until(lambda: all(len(numbers) == count for numbers in seen.values()))
+    assert all(numbers == list(range(count)) for numbers in seen.values())
 
 
-def test_a_deadline_that_comes_before_the_last_one_is_kept(system):
+def test_earlier_timeout_replaces_later_one(system):
     timed_out = threading.Event()
 
     class Waiter(GenServer):
@@ -133,45 +133,45 @@ def test_a_deadline_that_comes_before_the_last_one_is_kept(system):
                 timed_out.set()
             return NoReply(state, timeout_s=None if message is TIMEOUT else message)
 
-    system.info(*at_rest(system, Waiter), 0.01)
+    system.info(*spawn_idle(system, Waiter), 0.01)
     assert timed_out.wait(DEADLINE_S)
 
 
-def test_input_is_told_once_or_until_it_is_read(system):
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        told = []
-        system.turns.watch_once(ours.fileno(), lambda: told.append("once"))
-        theirs.send(b"abc")
-        until(lambda: told)
-        system.turns.forget(ours.fileno())
-        system.turns.watch(ours.fileno(), lambda: told.append(ours.recv(1, socket.MSG_DONTWAIT)))
-        until(lambda: len(told) == 4)
-        system.turns.forget(ours.fileno())
-    assert told[0] == "once" and sorted(told[1:]) == [b"a", b"b", b"c"]
+def test_readable_socket_is_reported_once_or_until_drained(system):
+    reader, writer = socket.socketpair()
+    with reader, writer:
+        events = []
+        system.turns.watch_once(reader.fileno(), lambda: events.append("once"))
+        writer.send(b"abc")
+        wait_until(lambda: events)
+        system.turns.unwatch(reader.fileno())
+        system.turns.watch(reader.fileno(), lambda: events.append(reader.recv(1, socket.MSG_DONTWAIT)))
+        wait_until(lambda: len(events) == 4)
+        system.turns.unwatch(reader.fileno())
+    assert events[0] == "once" and sorted(events[1:]) == [b"a", b"b", b"c"]
 
 
-def test_what_a_dispatched_process_begins_is_its_own_and_its_ghost_is_shown(system):
-    system.spawn(Doer, name="owner")
-    freed, entered = threading.Event(), threading.Event()
-    system.call("owner", lambda: system.beside(freed.wait, "waits"))
-    system.cast("owner", lambda: (entered.set(), freed.wait()))
+def test_helper_and_ghost_threads_are_attributed_to_dispatched_process(system):
+    system.spawn(FunctionRunner, name="owner")
+    released, entered = threading.Event(), threading.Event()
+    system.call("owner", lambda: system.beside(released.wait, "waits"))
+    system.cast("owner", lambda: (entered.set(), released.wait()))
     entered.wait(DEADLINE_S)
     system.kill("owner")
-    assert system.helpers()["owner"] == {"waits": 1, GHOST: 1}
-    freed.set()
+    assert system.background_threads()["owner"] == {"waits": 1, KILLED_THREAD_PURPOSE: 1}
+    released.set()
 
 
-def test_processor_time_is_counted_by_process(system):
-    busy, idle = at_rest(system, Doer, Doer)
+def test_cpu_time_is_counted_per_process(system):
+    busy, idle = spawn_idle(system, FunctionRunner, FunctionRunner)
     system.call(busy, lambda: sum(len(os.urandom(1 << 20)) for _ in range(5)), DEADLINE_S)
-    until(lambda: system.find(busy).cpu_s > system.find(idle).cpu_s + 0.001)
+    wait_until(lambda: system.find(busy).cpu_s > system.find(idle).cpu_s + 0.001)
 
 
-def test_its_threads_end_with_it():
+def test_stop_ends_all_dispatcher_threads():
     before = set(threading.enumerate())
     system = Dispatcher()
-    system.call(system.spawn(Doer), step_aside)
+    system.call(system.spawn(FunctionRunner), hand_off_dispatcher)
     system.stop()
-    until(lambda: set(threading.enumerate()) <= before)
+    wait_until(lambda: set(threading.enumerate()) <= before)
     assert not system.processes()

@@ -1,14 +1,14 @@
-"""The examples in docs/internals/actor-runtime.md run, one after the other, as a reader would try them."""
+"""Runs the examples in docs/internals/actor-runtime.md in order, in one namespace."""
 
 from pathlib import Path
 
 
-def test_the_examples_of_the_documentation_run(capsys):
+def test_documentation_examples_run(capsys):
     text = (Path(__file__).parents[2] / "docs" / "internals" / "actor-runtime.md").read_text()
     examples = [part.split("```")[0] for part in text.split("```python\n")[1:]]
-    names = {"__name__": "example"}
+    namespace = {"__name__": "example"}
     for example in examples:
-        exec(compile(example, "docs/internals/actor-runtime.md", "exec"), names)
+        exec(compile(example, "docs/internals/actor-runtime.md", "exec"), namespace)
     printed = capsys.readouterr().out
     assert len(examples) == 5
     assert "counter is down: ValueError: unknown request" in printed

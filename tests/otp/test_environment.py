@@ -1,4 +1,4 @@
-"""An environment's fields are those that its class names."""
+"""Tests that an `Environment` accepts exactly the fields that its class declares."""
 
 import time
 
@@ -7,24 +7,26 @@ import pytest
 from flurm.otp import Environment
 
 
-class Clocked(Environment):
+class ClockEnvironment(Environment):
     clock: object = time
 
 
-class Kitchen(Clocked):
+class Kitchen(ClockEnvironment):
+    """An example environment with a required, an optional and an inherited field."""
+
     dish: str
     cook: str | None = None
 
 
-def test_fields_are_given_by_name_and_the_others_have_their_defaults():
+def test_omitted_fields_take_their_defaults():
     kitchen = Kitchen(dish="soup")
     assert (kitchen.dish, kitchen.cook, kitchen.clock) == ("soup", None, time)
 
 
 @pytest.mark.parametrize(
-    ("given", "why"),
+    ("fields", "message"),
     [({}, "is missing required fields: dish"), ({"dish": "soup", "disch": 1}, "got unknown fields: disch")],
 )
-def test_a_wrong_or_missing_name_is_an_error_when_it_is_made(given, why):
-    with pytest.raises(TypeError, match=f"Kitchen {why}"):
-        Kitchen(**given)
+def test_unknown_or_missing_field_raises_type_error(fields, message):
+    with pytest.raises(TypeError, match=f"Kitchen {message}"):
+        Kitchen(**fields)

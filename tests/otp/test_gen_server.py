@@ -1,4 +1,7 @@
-"""GenServer on threads: calls, casts, timers, ends. Case names of gen_server_SUITE where they fit."""
+"""GenServer on threads: calls, casts, timers and exits.
+
+Test names follow OTP's gen_server_SUITE where they apply.
+"""
 
 import threading
 
@@ -24,7 +27,7 @@ from flurm.otp import (
     Timeout,
     debug,
 )
-from tests.otp.actors import Counter, Watch, eventually, running
+from tests.otp.actors import Counter, Recorder, eventually, running_system
 
 
 @pytest.fixture
@@ -34,8 +37,8 @@ def system():
     system.stop(timeout_s=10)
 
 
-def run(system, name, function):
-    """Run `function(actor)` inside a process, return what it returned."""
+def run_in_process(system, name, function):
+    """Run `function(actor)` inside the named process and return its result."""
     return system.call(name, ("run", function))
 
 
@@ -63,7 +66,7 @@ def test_start_refuses_a_name_that_is_taken(system):
     assert error.value.reason == ("already_started", pid)
 
 
-def test_call_answers_by_name_and_by_pid(system):
+def test_call_by_name_and_by_pid(system):
     pid = system.spawn(Counter, name="a")
     assert system.call("a", 1) == system.call(pid, 1) == 1
     assert str(pid).startswith("<0.")
@@ -76,12 +79,12 @@ def test_cast_and_info_arrive_in_order(system):
     assert system.call("a", "seen") == list(range(100))
 
 
-def test_cast_to_nobody_is_swallowed(system):
+def test_cast_to_unknown_name_is_dropped(system):
     system.cast("nobody", 1)
     system.info("nobody", 1)
 
 
-def test_call_to_nobody_fails_at_once(system):
+def test_call_to_unknown_name_fails_immediately(system):
     with pytest.raises(NoProcess):
         system.call("nobody", 1)
 
@@ -95,7 +98,7 @@ def test_call_timeout(system):
 
 
 @pytest.mark.parametrize(("request_", "reason"), [("boom", "ValueError: boom"), ("exit", "SystemExit: 3")])
-def test_crash_in_a_call_kills_the_process_and_tells_the_caller_why(system, request_, reason):
+def test_crash_in_call_kills_process_and_reports_reason_to_caller(system, request_, reason):
     system.spawn(Counter, name="a")
     with pytest.raises(ProcessDown) as error:
         system.call("a", request_)
@@ -110,7 +113,7 @@ def test_bad_return_value_kills_the_process(system):
         system.call("a", "nonsense")
 
 
-def test_a_crash_takes_along_nobody_else(system):
+def test_crash_does_not_affect_other_processes(system):
     system.spawn(Counter, name="a")
     system.spawn(Counter, name="b")
     with pytest.raises(ProcessDown):
@@ -119,7 +122,7 @@ def test_a_crash_takes_along_nobody_else(system):
 
 
 def test_stop_replies_after_terminate(system):
-    ended = Watch()
+    ended = Recorder()
     system.env["terminated"] = ended
     pid = system.spawn(Counter, name="a")
     assert system.call("a", "stop") == "bye"
@@ -127,7 +130,7 @@ def test_stop_replies_after_terminate(system):
     assert system.wait(pid) == "noproc"
 
 
-def test_a_reply_with_stop_always_arrives_before_the_news_of_the_exit(system):
+def test_stop_reply_arrives_before_exit_notification(system):
     for _ in range(300):
         assert system.call(system.spawn(Counter), "stop") == "bye"
 
@@ -135,16 +138,16 @@ def test_a_reply_with_stop_always_arrives_before_the_news_of_the_exit(system):
 def test_reply_from_another_thread(system):
     system.spawn(Counter, name="a")
 
-    def answer():
+    def send_reply():
         system.reply(eventually(lambda: debug.get_state(system, "a"))[0], "late")
 
-    helper = threading.Thread(target=answer)
+    helper = threading.Thread(target=send_reply)
     helper.start()
     assert system.call("a", "later") == "late"
     helper.join()
 
 
-def test_a_reply_after_the_timeout_goes_nowhere(system):
+def test_reply_after_timeout_is_dropped(system):
     system.spawn(Counter, name="a")
     with pytest.raises(CallTimeout):
         system.call("a", "later", timeout_s=0.01)
@@ -153,7 +156,7 @@ def test_a_reply_after_the_timeout_goes_nowhere(system):
     assert system.call("a", 1) == 1
 
 
-def test_callers_of_a_process_that_dies_before_it_replies_learn_why(system):
+def test_pending_callers_receive_exit_reason(system):
     system.spawn(Counter, name="a")
     entered, gate, reasons = threading.Event(), threading.Event(), []
 
@@ -176,55 +179,59 @@ def test_callers_of_a_process_that_dies_before_it_replies_learn_why(system):
     assert reasons == ["CrashRequested: told to"] * 5
 
 
-def test_calling_oneself_is_refused(system):
+def test_call_to_self_is_rejected(system):
     system.spawn(Counter, name="a")
     with pytest.raises(ProcessDown, match="calls itself"):
-        run(system, "a", lambda actor: actor.call("a", 1))
+        run_in_process(system, "a", lambda actor: actor.call("a", 1))
 
 
-def test_send_request_answers_as_a_message(system):
-    watch = system.env["info"] = Watch()
+def test_send_request_delivers_response_as_message(system):
+    recorder = system.env["info"] = Recorder()
     system.spawn(Counter, name="a")
     system.spawn(Counter, name="b")
-    run(system, "a", lambda actor: actor.send_request("b", "hello", tag=7))
-    assert watch.wait_for(lambda m: isinstance(m, Response)) == Response(7, "hello")
-    run(system, "a", lambda actor: actor.send_request("b", "stop", tag=8))
-    assert watch.wait_for(lambda m: m == Response(8, "bye"))
-    run(system, "a", lambda actor: actor.send_request("nobody", "hello", tag=9))
-    assert watch.wait_for(lambda m: isinstance(m, ResponseDown)) == ResponseDown(9, "noproc")
+    run_in_process(system, "a", lambda actor: actor.send_request("b", "hello", tag=7))
+    assert recorder.wait_for(lambda m: isinstance(m, Response)) == Response(7, "hello")
+    run_in_process(system, "a", lambda actor: actor.send_request("b", "stop", tag=8))
+    assert recorder.wait_for(lambda m: m == Response(8, "bye"))
+    run_in_process(system, "a", lambda actor: actor.send_request("nobody", "hello", tag=9))
+    assert recorder.wait_for(lambda m: isinstance(m, ResponseDown)) == ResponseDown(9, "noproc")
 
 
 def test_send_request_to_a_process_that_is_killed(system):
-    watch = system.env["info"] = Watch()
+    recorder = system.env["info"] = Recorder()
     system.spawn(Counter, name="a")
     system.spawn(Counter, name="b")
-    run(system, "a", lambda actor: actor.send_request("b", "never", tag=1))
+    run_in_process(system, "a", lambda actor: actor.send_request("b", "never", tag=1))
     system.kill("b")
-    assert watch.wait_for(lambda m: isinstance(m, ResponseDown)) == ResponseDown(1, "killed")
+    assert recorder.wait_for(lambda m: isinstance(m, ResponseDown)) == ResponseDown(1, "killed")
 
 
 def test_timers_fire_in_order_of_time(system):
-    watch = system.env["info"] = Watch()
+    recorder = system.env["info"] = Recorder()
     system.spawn(Counter, name="a")
-    run(system, "a", lambda actor: [actor.send_after(s, s) for s in (0.3, 0.1, 0.2)])
-    watch.wait_for(lambda m: m == 0.3)
-    assert watch.seen == [0.1, 0.2, 0.3]
+    run_in_process(system, "a", lambda actor: [actor.send_after(s, s) for s in (0.3, 0.1, 0.2)])
+    recorder.wait_for(lambda m: m == 0.3)
+    assert recorder.seen == [0.1, 0.2, 0.3]
 
 
 def test_a_cancelled_timer_does_not_fire(system):
-    watch = system.env["info"] = Watch()
+    recorder = system.env["info"] = Recorder()
     system.spawn(Counter, name="a")
     refs = [system.send_after(0.05, number, "a") for number in range(1000)]
-    lefts = [system.cancel_timer(ref) for ref in reversed(refs)][::-1]
-    came_first = [number for number, left in enumerate(lefts) if left is None]
-    assert len(came_first) < 1000 and all(0 <= left <= 0.05 for left in lefts if left is not None)
+    remaining_times = [system.cancel_timer(ref) for ref in reversed(refs)][::-1]
+    already_fired = [number for number, remaining_s in enumerate(remaining_times) if remaining_s is None]
+    assert len(already_fired) < 1000 and all(
+        0 <= remaining_s <= 0.05 for remaining_s in remaining_times if remaining_s is not None
+    )
     assert system.cancel_timer(refs[-1]) is None
     system.send_after(0.06, "yes", "a")
-    watch.wait_for(lambda m: m == "yes")
-    assert watch.seen == [*came_first, "yes"]
+    recorder.wait_for(lambda m: m == "yes")
+    assert recorder.seen == [*already_fired, "yes"]
 
 
-class Idler(GenServer):
+class IdleTimeoutServer(GenServer):
+    """A server that reports its state and stops after 10 ms without a message."""
+
     def init(self, args):
         return Ok([], timeout_s=0.01, continue_=args.get("continue_"))
 
@@ -241,64 +248,64 @@ class Idler(GenServer):
 
 
 def test_init_timeout_and_continue(system):
-    watch = system.env["idle"] = Watch()
-    system.spawn(Idler)
-    system.spawn(Idler, {"continue_": "first"})
-    watch.wait_for(lambda m: True, times=2)
-    assert sorted(watch.seen) == [("first", "timeout"), ("timeout",)]
+    recorder = system.env["idle"] = Recorder()
+    system.spawn(IdleTimeoutServer)
+    system.spawn(IdleTimeoutServer, {"continue_": "first"})
+    recorder.wait_for(lambda m: True, times=2)
+    assert sorted(recorder.seen) == [("first", "timeout"), ("timeout",)]
 
 
 def test_continue_runs_before_the_first_message(system):
-    system.env["idle"] = Watch()
-    pid = system.spawn(Idler, {"continue_": "first"})
+    system.env["idle"] = Recorder()
+    pid = system.spawn(IdleTimeoutServer, {"continue_": "first"})
     assert system.call(pid, "state") == ["first"]
 
 
 def test_monitor_sends_one_down_last(system):
-    watch = system.env["info"] = Watch()
+    recorder = system.env["info"] = Recorder()
     system.spawn(Counter, name="a")
     pid = system.spawn(Counter, name="b")
-    ref = run(system, "a", lambda actor: actor.monitor("b"))
+    ref = run_in_process(system, "a", lambda actor: actor.monitor("b"))
     with pytest.raises(ProcessDown):
         system.call("b", "boom")
-    down = watch.wait_for(lambda m: isinstance(m, Down))
+    down = recorder.wait_for(lambda m: isinstance(m, Down))
     assert (down.ref, down.target, down.pid, str(down.reason)) == (ref, "b", pid, "ValueError: boom")
     assert system.whereis("b") is None
-    run(system, "a", lambda actor: actor.monitor("b"))
-    assert watch.wait_for(lambda m: isinstance(m, Down), times=2).reason == "noproc"
+    run_in_process(system, "a", lambda actor: actor.monitor("b"))
+    assert recorder.wait_for(lambda m: isinstance(m, Down), times=2).reason == "noproc"
 
 
-def test_demonitor_and_the_end_of_the_watcher_leave_nothing_behind(system):
+def test_demonitor_and_watcher_exit_remove_monitors(system):
     system.spawn(Counter, name="a")
     system.spawn(Counter, name="b")
-    run(system, "a", lambda actor: actor.demonitor(actor.monitor("b")))
-    run(system, "a", lambda actor: actor.monitor("b"))
+    run_in_process(system, "a", lambda actor: actor.demonitor(actor.monitor("b")))
+    run_in_process(system, "a", lambda actor: actor.monitor("b"))
     assert len(system.find("b").monitors) == 1
     system.kill("a")
     assert not system.find("b").monitors and not system.monitored
 
 
 def test_a_link_kills_and_a_trapped_exit_is_a_message(system):
-    watch = system.env["info"] = Watch()
+    recorder = system.env["info"] = Recorder()
     system.spawn(Counter, name="plain")
     system.spawn(Counter, {"trap": True}, "trapping")
     pid = system.spawn(Counter, name="c")
-    run(system, "c", lambda actor: [actor.link("plain"), actor.link("trapping")])
+    run_in_process(system, "c", lambda actor: [actor.link("plain"), actor.link("trapping")])
     plain = system.find("plain")
     system.exit("c", "bad")
-    assert watch.wait_for(lambda m: isinstance(m, Exit)) == Exit(pid, "bad")
+    assert recorder.wait_for(lambda m: isinstance(m, Exit)) == Exit(pid, "bad")
     assert plain.actor_stopped.wait(10) and plain.reason == "bad"
 
 
-def test_a_normal_exit_does_not_kill_what_is_linked(system):
+def test_normal_exit_does_not_kill_linked_process(system):
     system.spawn(Counter, name="a")
     system.spawn(Counter, name="b")
-    run(system, "a", lambda actor: actor.link("b"))
+    run_in_process(system, "a", lambda actor: actor.link("b"))
     system.call("a", "stop")
     assert system.call("b", 1) == 1
 
 
-def test_an_exit_signal_overtakes_the_inbox(system):
+def test_exit_signal_is_handled_before_queued_messages(system):
     system.spawn(Counter, name="a")
     process, entered, gate = system.find("a"), threading.Event(), threading.Event()
     blocker = threading.Thread(target=lambda: system.call("a", ("block", entered, gate)))
@@ -313,8 +320,8 @@ def test_an_exit_signal_overtakes_the_inbox(system):
     assert (process.reason, process.handled) == ("now", 1)
 
 
-def test_an_exit_signal_ends_the_wait_in_a_call(system):
-    ended = system.env["terminated"] = Watch()
+def test_exit_signal_interrupts_pending_call(system):
+    ended = system.env["terminated"] = Recorder()
     system.spawn(Counter, name="a")
     system.spawn(Counter, name="b")
     process = system.find("a")
@@ -325,7 +332,7 @@ def test_an_exit_signal_ends_the_wait_in_a_call(system):
     assert ended.seen == [("a", "shutdown")]
 
 
-def test_a_handler_that_works_for_long_can_see_that_it_shall_exit(system):
+def test_long_running_handler_can_poll_for_exit_request(system):
     system.spawn(Counter, name="a")
     process = system.find("a")
     system.cast("a", ("run", lambda actor: eventually(actor.told_to_exit)))
@@ -334,10 +341,10 @@ def test_a_handler_that_works_for_long_can_see_that_it_shall_exit(system):
 
 
 def test_kill_frees_the_name_at_once_and_fences_the_thread():
-    with running(Child("a", Counter), Child("b", Counter)) as system:
-        entered, gate, outcome = threading.Event(), threading.Event(), Watch()
+    with running_system(Child("a", Counter), Child("b", Counter)) as system:
+        entered, gate, outcome = threading.Event(), threading.Event(), Recorder()
 
-        def zombie(actor):
+        def cast_after_kill(actor):
             entered.set()
             gate.wait(10)
             try:
@@ -347,7 +354,7 @@ def test_kill_frees_the_name_at_once_and_fences_the_thread():
                 raise
 
         old = system.whereis("a")
-        system.cast("a", ("run", zombie))
+        system.cast("a", ("run", cast_after_kill))
         assert entered.wait(10)
         system.kill("a")
         assert system.whereis("a") != old
@@ -386,10 +393,10 @@ def test_sys_replace_state(system):
 
 def test_tap_sees_every_message(system):
     seen = []
-    system.tap = lambda *what: seen.append(what)
+    system.tap = lambda *record: seen.append(record)
     system.spawn(Counter, name="a")
     system.spawn(Counter, name="b")
-    run(system, "a", lambda actor: [actor.call("b", 1), actor.cast("b", "x"), actor.info("b", 1.0)])
+    run_in_process(system, "a", lambda actor: [actor.call("b", 1), actor.cast("b", "x"), actor.info("b", 1.0)])
     assert seen == [
         ("", "a", "call", tuple),
         ("a", "b", "call", int),

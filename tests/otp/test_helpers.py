@@ -1,23 +1,23 @@
-"""Threads that are no processes stand in the tree below whoever began them."""
+"""Tests that the supervision tree lists helper threads under the process that started them."""
 
 import threading
 
 import pytest
 
 from flurm.otp import Child, GenServer, NoReply, Ok, Supervisor, System
-from flurm.otp.runtime.threads import GHOST
-from flurm.threads import helper, pool
+from flurm.otp.runtime.threads import KILLED_THREAD_PURPOSE
+from flurm.threads import background_thread, create_thread_pool
 
 
-class Cook(GenServer):
-    """Has helpers: one that has one itself, and a pool of two."""
+class ThreadOwner(GenServer):
+    """A server that starts a helper thread, a nested helper thread and a pool of two threads."""
 
     def init(self, args):
         gate = args["gate"]
-        self.system.beside(lambda: (helper("peels", gate.wait).start(), gate.wait()), "washes up")
-        chops = pool("chops", 2)
+        self.system.beside(lambda: (background_thread("peels", gate.wait).start(), gate.wait()), "washes up")
+        executor = create_thread_pool("chops", 2)
         for _ in range(2):
-            chops.submit(gate.wait)
+            executor.submit(gate.wait)
         return Ok(gate)
 
     def handle_cast(self, message, gate):
@@ -26,44 +26,46 @@ class Cook(GenServer):
 
 
 @pytest.fixture
-def kitchen():
+def owner_system():
+    """Run a system with one `ThreadOwner`, named `cook`."""
     gate, system, before = threading.Event(), System(), set(threading.enumerate())
-    system.start(Supervisor(children=(Child("cook", Cook, {"gate": gate}),)), "kitchen")
+    system.start(Supervisor(children=(Child("cook", ThreadOwner, {"gate": gate}),)), "kitchen")
     yield system
     gate.set()
     system.stop()
     for thread in set(threading.enumerate()) - before:
-        if "peels" in thread.name:  # the next test would count it as left behind
+        if "peels" in thread.name:  # The next test would otherwise count it as orphaned.
             thread.join()
 
 
 def threads_of(system, name):
-    """What the tree says that helps a child, and what belongs to nobody in it."""
+    """Return the thread counts that the tree lists under the named child and under the root."""
     (root,) = system.tree()
     return next(row["threads"] for row in root["children"] if row["id"] == name), root["threads"]
 
 
-def until(holds):
-    ended = threading.Event()
+def wait_until(condition):
+    """Poll `condition` for about 10 seconds, and return whether it became true."""
+    timer = threading.Event()
     for _ in range(1000):
-        if holds():
+        if condition():
             return True
-        ended.wait(0.01)
+        timer.wait(0.01)
     return False
 
 
-def test_a_process_has_what_it_began_and_what_that_began(kitchen):
-    assert until(lambda: threads_of(kitchen, "cook")[0] == {"washes up": 1, "peels": 1, "chops": 2})
+def test_process_owns_direct_and_nested_helper_threads(owner_system):
+    assert wait_until(lambda: threads_of(owner_system, "cook")[0] == {"washes up": 1, "peels": 1, "chops": 2})
 
 
-def test_what_a_process_left_behind_stands_below_the_root(kitchen):
-    assert until(lambda: "peels" in threads_of(kitchen, "cook")[0])
-    kitchen.terminate_child("kitchen", "cook")
-    assert threads_of(kitchen, "cook")[1]["cook: peels"] == 1
+def test_orphaned_threads_are_listed_under_root(owner_system):
+    assert wait_until(lambda: "peels" in threads_of(owner_system, "cook")[0])
+    owner_system.terminate_child("kitchen", "cook")
+    assert threads_of(owner_system, "cook")[1]["cook: peels"] == 1
 
 
-def test_a_process_that_was_killed_at_work_is_still_seen(kitchen):
-    kitchen.cast("cook", "a dish that takes long")
-    assert until(lambda: kitchen.find("cook").mailbox == 0)
-    kitchen.kill("cook")
-    assert until(lambda: threads_of(kitchen, "cook")[0].get(GHOST) == 1)
+def test_process_killed_in_handler_is_listed_as_ghost(owner_system):
+    owner_system.cast("cook", "a dish that takes long")
+    assert wait_until(lambda: owner_system.find("cook").mailbox == 0)
+    owner_system.kill("cook")
+    assert wait_until(lambda: threads_of(owner_system, "cook")[0].get(KILLED_THREAD_PURPOSE) == 1)

@@ -1,4 +1,4 @@
-"""The simulation itself: what the seed decides and what it does not, time, dead ends, kills."""
+"""Tests of the simulator itself: determinism, virtual time, deadlocks, livelocks and kills."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ from tests.thorough import thorough_only
 
 
 class Runner(GenServer):
-    """Runs what it is sent; keeps what else it is told."""
+    """A server that runs the functions that it receives and records other casts."""
 
     def init(self, args):
         return Ok([])
@@ -28,8 +28,8 @@ class Runner(GenServer):
         return NoReply([*state, message])
 
 
-def told(seed):
-    """What a process is told by two others that talk at once."""
+def receive_from_two_senders(seed):
+    """Return the messages that a process receives from two concurrent senders, in order."""
     system = Simulation(seed=seed)
     for name in "abc":
         system.spawn(Runner, name=name)
@@ -39,76 +39,76 @@ def told(seed):
     return system.call("c", "state")
 
 
-def test_the_seed_decides_between_senders_but_each_sender_is_heard_in_order():
-    orders = {tuple(told(seed)) for seed in range(30)}
+def test_seed_interleaves_senders_but_preserves_per_sender_order():
+    orders = {tuple(receive_from_two_senders(seed)) for seed in range(30)}
     assert len(orders) > 5
     for order in orders:
         for name in "ab":
             assert [number for sender, number in order if sender == name] == [0, 1, 2, 3]
-    assert told(3) == told(3)
+    assert receive_from_two_senders(3) == receive_from_two_senders(3)
 
 
-def test_time_passes_only_when_nobody_can_run():
+def test_time_advances_only_when_no_process_is_runnable():
     system = Simulation()
     system.spawn(Runner, name="a")
-    begun_s = system.now_s()
+    start_s = system.now_s()
     for _ in range(100):
         system.call("a", "state")
-    assert system.now_s() == begun_s
+    assert system.now_s() == start_s
     with pytest.raises(CallTimeout):
         system.call("a", "never", timeout_s=3600.0)
-    assert system.now_s() == begun_s + 3600.0
+    assert system.now_s() == start_s + 3600.0
 
 
-def test_processes_wait_in_virtual_time_and_timers_fire_at_their_time():
-    system, at_s = Simulation(), []
+def test_sleep_uses_virtual_time():
+    system, wake_times_s = Simulation(), []
     system.spawn(Runner, name="a")
-    system.beside(lambda: (system.sleep(5), at_s.append(system.monotonic_s())))
-    system.beside(lambda: (system.sleep(2), at_s.append(system.monotonic_s())))
+    system.beside(lambda: (system.sleep(5), wake_times_s.append(system.monotonic_s())))
+    system.beside(lambda: (system.sleep(2), wake_times_s.append(system.monotonic_s())))
     system.sleep(10)
-    assert at_s == [2.0, 5.0] and system.monotonic_s() == 10.0
+    assert wake_times_s == [2.0, 5.0] and system.monotonic_s() == 10.0
 
 
-def test_a_wait_for_what_cannot_happen_says_so():
+def test_endless_wait_raises_deadlock():
     system = Simulation()
     system.spawn(Runner, name="a")
     with pytest.raises(Deadlock):
         system.call("a", "never", timeout_s=float("inf"))
 
 
-def test_a_loop_in_which_time_stands_still_says_so(monkeypatch):
+def test_loop_without_time_advance_raises_livelock(monkeypatch):
     monkeypatch.setattr(sim, "MAX_STEPS", 1000)
     system = Simulation()
     system.spawn(Runner, name="a")
     system.spawn(Runner, name="b")
 
-    def again(actor):
-        actor.cast("b" if actor.name == "a" else "a", again)
+    def bounce(actor):
+        actor.cast("b" if actor.name == "a" else "a", bounce)
 
-    system.cast("a", again)
+    system.cast("a", bounce)
     with pytest.raises(Livelock):
         system.settle()
 
 
-def test_a_killed_process_runs_no_further_line():
+def test_killed_process_runs_no_more_code():
     for seed in range(20):
         system, lines = Simulation(seed=seed), []
         system.spawn(Runner, name="a")
         system.spawn(Runner, name="b")
 
-        def works(actor, lines=lines):
+        def work(actor, lines=lines):
             for number in range(10):
                 lines.append(number)
                 actor.call("b", "state")
 
-        system.cast("a", works)
+        system.cast("a", work)
         system.until(lambda lines=lines: len(lines) == 3)
         system.kill("a")
         system.settle()
         assert lines == [0, 1, 2]
 
 
-STORM = """
+STORM_SCRIPT = """
 import hashlib, logging, structlog
 structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
 from tests.otp.test_storms import storm
@@ -117,10 +117,10 @@ print(hashlib.sha1(repr([storm(seed)[1] for seed in range(5)]).encode()).hexdige
 
 
 @thorough_only
-def test_another_interpreter_repeats_a_run_to_the_last_event():
+def test_run_is_reproducible_across_interpreters():
     digests = {
         subprocess.run(
-            [sys.executable, "-c", STORM],
+            [sys.executable, "-c", STORM_SCRIPT],
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             capture_output=True,
             text=True,

@@ -1,4 +1,4 @@
-"""Failures on top of failures, on the simulator: whatever the order, what is left when all is quiet is a whole tree."""
+"""Tests that the supervision tree is consistent after overlapping random failures, in any order."""
 
 import random
 
@@ -7,48 +7,55 @@ from structlog.testing import capture_logs
 
 from flurm.otp import OtpError
 from flurm.otp.runtime.sim import Simulation
-from tests.otp.grown import Grown, stage, start_of
-from tests.otp.model import Spec
-from tests.otp.test_model import tree
+from tests.otp.grown import GeneratedPackage, make_env, start_reference
+from tests.otp.model import ChildSpec
+from tests.otp.test_model import random_tree
 from tests.thorough import THOROUGH
 
 SEEDS = range(500 if THOROUGH else 15)
 
 
-def storm(seed, blows=40):
-    """Kill, crash and administer at random, waiting for nothing; returns the system and its history."""
-    grown = Grown(tree(seed))
+def storm(seed, fault_count=40):
+    """Inject random kills, crashes and supervisor requests into a random tree, without waiting.
+
+    Return the settled system and its event history.
+    """
+    package = GeneratedPackage(random_tree(seed))
     try:
-        return blown(seed, blows)
+        return run_with_faults(seed, fault_count)
     finally:
-        grown.close()
+        package.close()
 
 
-def blown(seed, blows):
-    dice, root = random.Random(seed), Spec("s1")
-    system, history = Simulation(stage(), seed), []
+def run_with_faults(seed, fault_count):
+    """Start the generated tree, inject faults, and return the system and its event history."""
+    rng, root = random.Random(seed), ChildSpec("s1")
+    system, history = Simulation(make_env(), seed), []
     system.observers.append(lambda event: history.append((event.kind, event.name, str(event.pid), str(event.reason))))
-    system.start(start_of(root), root.name)
-    for _ in range(blows):
-        for _step in range(dice.randrange(20)):
+    system.start(start_reference(root), root.name)
+    for _ in range(fault_count):
+        for _step in range(rng.randrange(20)):
             system.scheduler.step()
         victims = [process.name for process in system.processes() if process.name != root.name]
         if not victims:
             break
-        strike(system, dice, dice.choice(victims))
+        inject_fault(system, rng, rng.choice(victims))
     system.settle()
     return system, history
 
 
-def strike(system, dice, name):
+def inject_fault(system, rng, name):
+    """Kill or crash the named process, or send its supervisor a random request about it."""
     parent = system.find(name).parent.name
-    ask = dice.choice((system.terminate_child, system.restart_child, system.delete_child))
-    blow = dice.choice((system.kill, system.crash, lambda name: system.beside(lambda: attempt(ask, parent, name))))
-    attempt(blow, name)
+    request = rng.choice((system.terminate_child, system.restart_child, system.delete_child))
+    fault = rng.choice(
+        (system.kill, system.crash, lambda name: system.beside(lambda: call_ignoring_errors(request, parent, name)))
+    )
+    call_ignoring_errors(fault, name)
 
 
-def attempt(function, *args):
-    """What is not there any more cannot be struck."""
+def call_ignoring_errors(function, *args):
+    """Call `function` and ignore OTP errors, since its target may have exited already."""
     try:
         function(*args)
     except OtpError:
@@ -56,7 +63,7 @@ def attempt(function, *args):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_after_a_storm_nobody_is_orphaned_lost_or_half_started(seed):
+def test_storm_leaves_no_orphaned_lost_or_half_started_process(seed):
     with capture_logs():
         system, _history = storm(seed)
         processes = {process.pid: process for process in system.processes()}
@@ -76,7 +83,7 @@ def test_after_a_storm_nobody_is_orphaned_lost_or_half_started(seed):
         assert system.processes() == []
 
 
-def test_the_same_seed_makes_the_same_storm():
+def test_same_seed_gives_same_history():
     with capture_logs():
         assert storm(3)[1] == storm(3)[1]
         assert storm(3)[1] != storm(4)[1]

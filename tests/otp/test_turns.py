@@ -1,26 +1,26 @@
-"""The threads that take turns lose no work when one relieves the other."""
+"""Tests that no work is lost when one dispatcher thread replaces another."""
 
 import threading
 
-from flurm.otp.runtime.turns import Turns
-from flurm.threads import step_aside
-from tests.application.controllers import until
+from flurm.otp.runtime.turns import RunQueue
+from flurm.threads import hand_off_dispatcher
+from tests.application.controllers import wait_until
 
 
-def test_work_is_done_though_a_relieved_runner_has_answered_the_bell_of_its_successor(monkeypatch):
-    turns, done = Turns(), threading.Event()
+def test_work_runs_if_replaced_thread_consumes_successors_wakeup(monkeypatch):
+    turns, done = RunQueue(), threading.Event()
 
-    def answer_late():
-        """As one that the watchdog relieves just before it takes a ring."""
-        step_aside()
-        until(lambda: turns._runner.wants_bell)
-        threading.Event().wait(0.05)  # from its look at the queue to its sleep
+    def consume_wakeup():
+        """Act as a thread that the watchdog replaces just before it consumes a wakeup."""
+        hand_off_dispatcher()
+        wait_until(lambda: turns._runner.needs_wakeup)
+        threading.Event().wait(0.05)  # Let the successor get from checking the queue to sleeping.
         with monkeypatch.context() as patch:
-            patch.setattr(turns._bell, "ring", lambda: None)  # taken before the successor has seen it
+            patch.setattr(turns._waker, "notify", lambda: None)  # The wakeup is consumed before the successor sees it.
             turns.add(done.set)
 
     try:
-        turns.add(answer_late)
+        turns.add(consume_wakeup)
         assert done.wait(5)
     finally:
         turns.close()

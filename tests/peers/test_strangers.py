@@ -1,4 +1,4 @@
-"""Whoever is not a controller of this cluster gets nothing but a closed connection, and holds nobody up."""
+"""A client that is not a controller of this cluster is disconnected without data and delays no member."""
 
 from __future__ import annotations
 
@@ -11,277 +11,279 @@ import pytest
 import structlog
 
 from actors.net.peers import frames, wire
-from actors.net.peers.complaints import Complaints
-from actors.net.peers.door import MOST_STRANGERS
+from actors.net.peers.complaints import RateLimitedLog
+from actors.net.peers.door import MAX_UNAUTHENTICATED
 from actors.net.peers.frames import Hello, Lane
 from flurm import tls
 from flurm.tls import CertificateError, making
-from tests.peers.world import World, greet, heartbeat, says_nothing, until
+from tests.peers.world import PeerNetwork, is_closed_without_data, make_heartbeat, send_hello, wait_until
 from tests.thorough import thorough_only
 
 
 @pytest.fixture
-def world(tmp_path):
-    with World(tmp_path) as made:
-        yield made
+def network(tmp_path):
+    with PeerNetwork(tmp_path) as peer_network:
+        yield peer_network
 
 
 @pytest.fixture
-def told(monkeypatch):
-    """Reasons in the log."""
+def was_logged(monkeypatch):
+    """Return a function that checks whether any logged failure reason contains a given string."""
     reasons = []
-    monkeypatch.setattr(Complaints, "tell", lambda self, event, *key, **fields: reasons.append((event, fields)))
-    return lambda words: any(words in str(fields.get("reason")) for _, fields in reasons)
+    monkeypatch.setattr(RateLimitedLog, "warn", lambda self, event, *key, **fields: reasons.append((event, fields)))
+    return lambda fragment: any(fragment in str(fields.get("reason")) for _, fields in reasons)
 
 
-def hello(**changes):
+def make_hello(**changes):
     values = {"oldest": 2, "newest": 2, "cluster": "test", "sender": "a", "receiver": "b", "lane": Lane.RAFT}
     return Hello(**(values | changes))
 
 
-def lonely(world, name="b"):
-    """A controller that knows a member `a` which is not there."""
-    member = world.member(name)
-    world.acquaint(member, also={"a": "127.0.0.1:1"})
+def start_lone_member(network, name="b"):
+    """Start a controller whose only configured peer, `a`, is not running."""
+    member = network.add_member(name)
+    network.start_members(member, extra_addresses={"a": "127.0.0.1:1"})
     return member
 
 
-def test_a_certificate_of_another_authority_is_refused_on_both_sides(world, told, tmp_path):
-    b = world.member("b")
-    with World(tmp_path / "other") as other:
-        a = other.member("a")
-        addresses = {each.name: "{}:{}".format(*each.address) for each in (a, b)}
-        for each in (a, b):
-            each.peers.set_members(addresses)
-            each.peers.start()
-        until(lambda: told("CERTIFICATE_VERIFY_FAILED") and told("ALERT"), "both have told")
-    assert (a.got, b.got) == ([], [])
+def test_a_certificate_of_another_authority_is_refused_on_both_sides(network, was_logged, tmp_path):
+    b = network.add_member("b")
+    with PeerNetwork(tmp_path / "other") as other:
+        a = other.add_member("a")
+        addresses = {member.name: "{}:{}".format(*member.address) for member in (a, b)}
+        for member in (a, b):
+            member.peers.set_members(addresses)
+            member.peers.start()
+        wait_until(lambda: was_logged("CERTIFICATE_VERIFY_FAILED") and was_logged("ALERT"), "both have told")
+    assert (a.received, b.received) == ([], [])
 
 
 @thorough_only
 @pytest.mark.parametrize(
-    ("fault", "said"),
+    ("fault", "expected_reason"),
     [
         ("its authority", "CERTIFICATE_VERIFY_FAILED"),
         ("our authority", "ALERT_UNKNOWN_CA"),
         ("its name", "certificate is for controller 'c'"),
     ],
 )
-def test_a_certificate_that_is_not_taken_is_told_from_a_controller_that_is_away(world, tmp_path, fault, said):
-    with World(tmp_path / "other") as other:
-        files = (other if fault == "our authority" else world).files("a")
+def test_certificate_error_is_distinguished_from_unreachable_peer(network, tmp_path, fault, expected_reason):
+    with PeerNetwork(tmp_path / "other") as other:
+        files = (other if fault == "our authority" else network).issue_certificate("a")
         if fault == "our authority":
-            Path(files.ca).write_text(Path(files.ca).read_text() + Path(world.files("b").ca).read_text())
-        a = world.member("a", files)
-        b = (other if fault == "its authority" else world).member("c" if fault == "its name" else "b")
-        world.acquaint(b)
-        world.acquaint(a, also={"b": "{}:{}".format(*b.address)})
-        until(lambda: said in a.peers.distrust().get("b", ""), "the certificate is blamed")
+            Path(files.ca).write_text(Path(files.ca).read_text() + Path(network.issue_certificate("b").ca).read_text())
+        a = network.add_member("a", files)
+        b = (other if fault == "its authority" else network).add_member("c" if fault == "its name" else "b")
+        network.start_members(b)
+        network.start_members(a, extra_addresses={"b": "{}:{}".format(*b.address)})
+        wait_until(lambda: expected_reason in a.peers.certificate_errors().get("b", ""), "the certificate is blamed")
         b.peers.close()
-        until(lambda: not a.peers.distrust(), "it is no longer")
+        wait_until(lambda: not a.peers.certificate_errors(), "it is no longer")
 
 
-def test_an_expired_certificate_is_refused(world, told):
-    b = lonely(world)
-    old = world.files("a", now_s=time.time() - 10 * making.DAY_S, days=5)
-    assert says_nothing(world.call_in(b.address, old))
-    until(lambda: told("certificate has expired"), "it was told")
+def test_an_expired_certificate_is_refused(network, was_logged):
+    b = start_lone_member(network)
+    old = network.issue_certificate("a", now_s=time.time() - 10 * making.DAY_S, days=5)
+    assert is_closed_without_data(network.connect_tls(b.address, old))
+    wait_until(lambda: was_logged("certificate has expired"), "it was told")
 
 
-def test_no_certificate_is_refused(world, told):
-    b = lonely(world)
-    assert says_nothing(world.call_in(b.address, None))
-    until(lambda: told("peer did not return a certificate"), "it was told")
+def test_no_certificate_is_refused(network, was_logged):
+    b = start_lone_member(network)
+    assert is_closed_without_data(network.connect_tls(b.address, None))
+    wait_until(lambda: was_logged("peer did not return a certificate"), "it was told")
 
 
-def test_another_clusters_certificate_is_refused_even_of_the_same_authority(world, told, monkeypatch):
-    b = lonely(world)
+def test_other_clusters_certificate_is_rejected_even_from_same_ca(network, was_logged, monkeypatch):
+    b = start_lone_member(network)
     monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://other/controller/{name}")
-    connection = world.call_in(b.address, world.files("a"))
-    assert says_nothing(connection)
-    until(lambda: told("for cluster 'other', expected 'test'"), "it was told")
+    connection = network.connect_tls(b.address, network.issue_certificate("a"))
+    assert is_closed_without_data(connection)
+    wait_until(lambda: was_logged("for cluster 'other', expected 'test'"), "it was told")
 
 
-def test_the_clusters_name_may_have_the_capitals_that_slurm_conf_gives_it(world, monkeypatch):
+def test_cluster_name_in_certificate_is_case_insensitive(network, monkeypatch):
     monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://Test/controller/{name}")
-    b = lonely(world)
-    connection = world.call_in(b.address, world.files("a"))
-    greet(connection, hello())
+    b = start_lone_member(network)
+    connection = network.connect_tls(b.address, network.issue_certificate("a"))
+    send_hello(connection, make_hello())
     assert wire.read_frame(connection, time.monotonic() + 5)
 
 
-def test_a_certificate_that_is_not_a_controllers_is_refused(world, told, monkeypatch):
-    b = lonely(world)
+def test_non_controller_certificate_is_rejected(network, was_logged, monkeypatch):
+    b = start_lone_member(network)
     monkeypatch.setattr(making, "controller_uri", lambda cluster, name: f"flurm://test/node/{name}")
-    assert says_nothing(world.call_in(b.address, world.files("a")))
-    until(lambda: told("not a controller certificate"), "it was told")
+    assert is_closed_without_data(network.connect_tls(b.address, network.issue_certificate("a")))
+    wait_until(lambda: was_logged("not a controller certificate"), "it was told")
 
 
 @pytest.mark.parametrize(
-    ("said", "reason"),
+    ("frame", "reason"),
     [
-        (hello(cluster="other"), "belongs to cluster 'other'"),
-        (hello(sender="c"), "identifies itself as 'c', but its certificate is for 'a'"),
-        (hello(receiver="c"), "tried to reach controller 'c', but this is 'b'"),
-        (hello(oldest=7, newest=9), "versions 7 to 9 and this controller supports 2 to 2"),
+        (make_hello(cluster="other"), "belongs to cluster 'other'"),
+        (make_hello(sender="c"), "identifies itself as 'c', but its certificate is for 'a'"),
+        (make_hello(receiver="c"), "tried to reach controller 'c', but this is 'b'"),
+        (make_hello(oldest=7, newest=9), "versions 7 to 9 and this controller supports 2 to 2"),
         (
-            hello(oldest=1, newest=1),
+            make_hello(oldest=1, newest=1),
             "versions 1 to 1 and this controller supports 2 to 2: the two releases cannot run in one cluster",
         ),
-        (frames.Alive(), "expected Hello"),
-        (frames.Call(1, "x", b"x" * 5000), "the limit is 4096"),
+        (frames.Keepalive(), "expected Hello"),
+        (frames.CallRequest(1, "x", b"x" * 5000), "the limit is 4096"),
     ],
 )
-def test_a_member_that_says_something_wrong_gets_no_answer(world, told, said, reason):
-    b = lonely(world)
-    connection = world.call_in(b.address, world.files("a"))
-    greet(connection, said)
-    assert says_nothing(connection)
-    until(lambda: told(reason), "it was told")
+def test_invalid_hello_gets_no_response(network, was_logged, frame, reason):
+    b = start_lone_member(network)
+    connection = network.connect_tls(b.address, network.issue_certificate("a"))
+    send_hello(connection, frame)
+    assert is_closed_without_data(connection)
+    wait_until(lambda: was_logged(reason), "it was told")
 
 
-def test_a_controller_that_is_no_member_is_refused(world, told):
-    b = lonely(world)
-    connection = world.call_in(b.address, world.files("c"))
-    greet(connection, hello(sender="c"))
-    assert says_nothing(connection)
-    until(lambda: told("'c' is not a member"), "it was told")
+def test_non_member_controller_is_rejected(network, was_logged):
+    b = start_lone_member(network)
+    connection = network.connect_tls(b.address, network.issue_certificate("c"))
+    send_hello(connection, make_hello(sender="c"))
+    assert is_closed_without_data(connection)
+    wait_until(lambda: was_logged("'c' is not a member"), "it was told")
 
 
-def test_a_controller_that_still_reads_its_log_calls_nobody_a_stranger(world, told):
-    a, b = world.member("a"), world.member("b")
+def test_controller_still_loading_log_does_not_report_non_members(network, was_logged):
+    a, b = network.add_member("a"), network.add_member("b")
     b.peers.knows_members = lambda: False
-    world.acquaint(b)
-    world.acquaint(a, also={"b": "{}:{}".format(*b.address)})
-    until(lambda: told(""), "the caller has said that nobody is there")
-    assert not told("is not a member") and not a.is_connected_to("b")
+    network.start_members(b)
+    network.start_members(a, extra_addresses={"b": "{}:{}".format(*b.address)})
+    wait_until(lambda: was_logged(""), "the caller has said that nobody is there")
+    assert not was_logged("is not a member") and not a.is_connected_to("b")
     b.peers.set_members({"a": "{}:{}".format(*a.address)})
     b.peers.knows_members = lambda: True
-    until(lambda: a.is_connected_to("b"), "it is let in")
+    wait_until(lambda: a.is_connected_to("b"), "it is let in")
 
 
-def test_a_member_is_not_called_by_another_name(world, told):
-    a, c = world.member("a"), world.member("c")
-    world.acquaint(a, c, also={"b": "{}:{}".format(*c.address)})
-    until(lambda: told("certificate is for controller 'c', expected 'b'"), "it was told")
+def test_peer_with_unexpected_name_is_rejected(network, was_logged):
+    a, c = network.add_member("a"), network.add_member("c")
+    network.start_members(a, c, extra_addresses={"b": "{}:{}".format(*c.address)})
+    wait_until(lambda: was_logged("certificate is for controller 'c', expected 'b'"), "it was told")
     assert not a.is_connected_to("b")
 
 
-def test_a_message_in_anothers_name_ends_the_connection(world, told):
-    a, b = world.pair()
-    a.peers.send("b", heartbeat("c", 1))
-    until(lambda: told("'a' sent a message that claims to be from 'c'"), "it was told")
+def test_message_with_forged_sender_closes_connection(network, was_logged):
+    a, b = network.connected_pair()
+    a.peers.send("b", make_heartbeat("c", 1))
+    wait_until(lambda: was_logged("'a' sent a message that claims to be from 'c'"), "it was told")
 
-    def arrives():
-        a.peers.send("b", heartbeat("a", 2))
-        return b.got
+    def try_send_heartbeat():
+        a.peers.send("b", make_heartbeat("a", 2))
+        return b.received
 
-    until(arrives, "it is heard again")
-    assert set(b.numbers()) == {2}
+    wait_until(try_send_heartbeat, "it is heard again")
+    assert set(b.heartbeat_rounds()) == {2}
 
 
 @pytest.mark.parametrize("data", [b"GET / HTTP/1.0\r\n\r\n", os.urandom(5000), b"\x16\x03\x01\xff\xff" + bytes(70000)])
-def test_garbage_is_closed(world, data):
-    b = lonely(world)
-    connection = world.open.enter_context(socket.create_connection(b.address))
+def test_garbage_closes_connection(network, data):
+    b = start_lone_member(network)
+    connection = network.exit_stack.enter_context(socket.create_connection(b.address))
     try:
         connection.sendall(data)
     except OSError:
-        pass  # it did not wait for all of it
+        pass  # The server closed the connection before reading everything.
     connection.settimeout(20)
-    answer = b""
+    response = b""
     try:
-        while part := connection.recv(100):
-            answer += part
+        while chunk := connection.recv(100):
+            response += chunk
     except ConnectionError:
         pass
-    assert len(answer) < 10  # no more than a TLS alert
+    assert len(response) < 10  # At most a TLS alert.
 
 
-def test_garbage_after_the_handshake_ends_the_connection(world, told):
-    b = lonely(world)
-    connection = world.call_in(b.address, world.files("a"))
-    greet(connection, hello())
+def test_garbage_after_the_handshake_ends_the_connection(network, was_logged):
+    b = start_lone_member(network)
+    connection = network.connect_tls(b.address, network.issue_certificate("a"))
+    send_hello(connection, make_hello())
     assert wire.read_frame(connection, time.monotonic() + 20) == frames.Welcome(2, "b")
     connection.sendall(b"\xff" * 100)
-    until(lambda: told("a frame of 4294967295 bytes"), "it was told")
-    assert b.got == []
+    wait_until(lambda: was_logged("a frame of 4294967295 bytes"), "it was told")
+    assert b.received == []
 
 
-def test_silent_strangers_keep_no_member_out(world):
-    b = world.member("b")
-    a = world.member("a")
+def test_idle_unauthenticated_connections_do_not_block_members(network):
+    b = network.add_member("b")
+    a = network.add_member("a")
     b.peers.set_members({"a": "{}:{}".format(*a.address)})
     b.peers.start()
-    for _ in range(3 * MOST_STRANGERS):
-        world.open.enter_context(socket.create_connection(b.address))
+    for _ in range(3 * MAX_UNAUTHENTICATED):
+        network.exit_stack.enter_context(socket.create_connection(b.address))
     a.peers.set_members({"b": "{}:{}".format(*b.address)})
     a.peers.start()
-    until(lambda: a.is_connected_to("b"), "it was let in")
+    wait_until(lambda: a.is_connected_to("b"), "it was let in")
 
 
-def test_a_stranger_who_says_nothing_is_hung_up_on_in_time(world, told, monkeypatch):
-    monkeypatch.setattr(wire, "HANDSHAKE_S", 0.2)
-    b = lonely(world)
-    connection = world.open.enter_context(socket.create_connection(b.address))
-    assert says_nothing(connection)
-    until(lambda: told("timed out"), "it was told")
+def test_idle_unauthenticated_connection_times_out(network, was_logged, monkeypatch):
+    monkeypatch.setattr(wire, "HANDSHAKE_TIMEOUT_S", 0.2)
+    b = start_lone_member(network)
+    connection = network.exit_stack.enter_context(socket.create_connection(b.address))
+    assert is_closed_without_data(connection)
+    wait_until(lambda: was_logged("timed out"), "it was told")
 
 
-def test_a_renewed_certificate_holds_for_the_next_connection(world):
-    a, b = world.pair()
+def test_renewed_certificate_is_used_for_next_connection(network):
+    a, b = network.connected_pair()
     before_s = a.peers.status()["b"].certificate_until_s
-    world.files("b", days=95)
+    network.issue_certificate("b", days=95)
     b.peers.set_members({})
     b.peers.set_members({"a": "{}:{}".format(*a.address)})
-    until(lambda: a.peers.status()["b"].certificate_until_s > before_s, "the new one was shown")
+    wait_until(lambda: a.peers.status()["b"].certificate_until_s > before_s, "the new one was shown")
 
 
-def test_half_a_renewal_is_not_taken(world):
-    a, b = world.pair()
-    old = (world.place / "b" / "key.pem").read_bytes()
-    world.files("b")
-    (world.place / "b" / "key.pem").write_bytes(old)
+def test_renewal_with_mismatched_key_is_ignored(network):
+    a, b = network.connected_pair()
+    old = (network.directory / "b" / "key.pem").read_bytes()
+    network.issue_certificate("b")
+    (network.directory / "b" / "key.pem").write_bytes(old)
     b.peers.set_members({})
     b.peers.set_members({"a": "{}:{}".format(*a.address)})
-    until(lambda: a.is_connected_to("b"), "it is let in with the one from before")
+    wait_until(lambda: a.is_connected_to("b"), "it is let in with the one from before")
 
 
-def test_an_authority_is_changed_without_a_gap(world, tmp_path):
-    a, b = world.member("a"), world.member("b")
-    world.acquaint(a, b)
-    with World(tmp_path / "new") as new:
-        both = tls.Bundle({"ca.pem": new.authority.pem + world.authority.pem})
+def test_ca_can_be_rotated_without_downtime(network, tmp_path):
+    a, b = network.add_member("a"), network.add_member("b")
+    network.start_members(a, b)
+    with PeerNetwork(tmp_path / "new") as new:
+        both = tls.CertificateBundle({"ca.pem": new.authority.pem + network.authority.pem})
         for name in ("a", "b"):
-            tls.write(world.place / name, both, force=True)
-        world.files("a", authority=new.authority)
-        tls.write(world.place / "a", both, force=True)
-    for each in (a, b):
-        each.peers.set_members({})
-    addresses = {each.name: "{}:{}".format(*each.address) for each in (a, b)}
-    for each in (a, b):
-        each.peers.set_members(addresses)
-    until(lambda: a.is_connected_to("b") and b.is_connected_to("a"), "both are let in, each with its own authority")
+            tls.write_bundle(network.directory / name, both, force=True)
+        network.issue_certificate("a", authority=new.authority)
+        tls.write_bundle(network.directory / "a", both, force=True)
+    for member in (a, b):
+        member.peers.set_members({})
+    addresses = {member.name: "{}:{}".format(*member.address) for member in (a, b)}
+    for member in (a, b):
+        member.peers.set_members(addresses)
+    wait_until(
+        lambda: a.is_connected_to("b") and b.is_connected_to("a"), "both are let in, each with its own authority"
+    )
 
 
-def test_a_certificate_of_somebody_else_is_refused_at_the_start(world, tmp_path):
+def test_wrong_own_certificate_is_rejected_at_startup(network, tmp_path):
     with pytest.raises(CertificateError, match="is the certificate of controller a of cluster test, expected controll"):
-        world.member("b", world.files("a"))
-    with World(tmp_path / "other") as other:
-        (world.place / "b").mkdir()
-        files = world.files("b")
-        tls.write(world.place / "b", tls.Bundle({"ca.pem": other.authority.pem}), force=True)
+        network.add_member("b", network.issue_certificate("a"))
+    with PeerNetwork(tmp_path / "other") as other:
+        (network.directory / "b").mkdir()
+        files = network.issue_certificate("b")
+        tls.write_bundle(network.directory / "b", tls.CertificateBundle({"ca.pem": other.authority.pem}), force=True)
         with pytest.raises(CertificateError, match=r"was not issued by .*ca\.pem"):
-            world.member("b", files)
+            network.add_member("b", files)
 
 
-def test_what_keeps_happening_is_told_once_a_minute():
+def test_repeated_failure_is_logged_once_per_minute():
     now_s = [0.0]
-    complaints = Complaints(lambda: now_s[0])
+    limiter = RateLimitedLog(lambda: now_s[0])
     with structlog.testing.capture_logs() as lines:
         for _ in range(5):
-            complaints.tell("peer refused", "10.0.0.9", reason="no certificate")
-        complaints.tell("peer refused", "10.0.0.8", reason="no certificate")
+            limiter.warn("peer refused", "10.0.0.9", reason="no certificate")
+        limiter.warn("peer refused", "10.0.0.8", reason="no certificate")
         now_s[0] = 61.0
-        complaints.tell("peer refused", "10.0.0.9", reason="no certificate")
+        limiter.warn("peer refused", "10.0.0.9", reason="no certificate")
     assert [line.get("repeated", 0) for line in lines] == [0, 0, 4]

@@ -1,4 +1,4 @@
-"""Controllers' networks in this process: certificates of their own, loopback addresses, and what has come to each."""
+"""In-process controller transports on loopback addresses, with their own certificates."""
 
 from __future__ import annotations
 
@@ -11,43 +11,46 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from actors.net.peers import Answer, Peers, wire
+from actors.net.peers import Peers, Responder, wire
 from actors.net.peers.frames import Frame, Hello, Lane, Welcome
 from flurm import tls
 from flurm.config import TlsFiles
 from flurm.raft.messages import AppendEntries, InstallSnapshot, Message
 from flurm.raft.records import Configuration
 
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 HOSTS = {"a": "127.0.0.1", "b": "127.0.0.2", "c": "127.0.0.3"}
 
 
-def until(holds: Callable[[], Any], what: str = "it happened") -> Any:
-    """Wait until `holds` gives something true, and return it."""
-    deadline_s = time.monotonic() + PATIENCE_S
-    while not (found := holds()):
-        assert time.monotonic() < deadline_s, f"waited {PATIENCE_S:g} s until {what}"
+def wait_until(condition: Callable[[], Any], description: str = "it happened") -> Any:
+    """Poll `condition` until it returns a true value, and return that value."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not (result := condition()):
+        assert time.monotonic() < deadline_s, f"waited {TIMEOUT_S:g} s until {description}"
         time.sleep(0.005)
-    return found
+    return result
 
 
-def heartbeat(sender: str, number: int = 0) -> AppendEntries:
+def make_heartbeat(sender: str, number: int = 0) -> AppendEntries:
     return AppendEntries(sender, 1, 0, 0, round=number)
 
 
-def piece(sender: str, number: int = 0, size: int = 1 << 20) -> InstallSnapshot:
+def make_snapshot_chunk(sender: str, number: int = 0, size: int = 1 << 20) -> InstallSnapshot:
     return InstallSnapshot(sender, 1, 1, 1, Configuration(), number, b"x" * size, False)
 
 
-class Member:
-    """One controller's network; requests are answered backwards unless `serve` says otherwise."""
+class PeerEndpoint:
+    """One controller's peer transport, which records received messages.
+
+    It responds to a call with the reversed payload unless `serve` is replaced.
+    """
 
     def __init__(self, name: str, cluster: str, files: TlsFiles, host: str, port: int = 0) -> None:
         self.name = name
-        self.got: list[Message] = []
+        self.received: list[Message] = []
         self.senders: list[str] = []
-        self.deliver: Callable[[str, Message], None] = self._keep
-        self.serve: Callable[[str, str, bytes, Answer], None] = lambda sender, kind, payload, answer: answer(
+        self.deliver: Callable[[str, Message], None] = self._record_message
+        self.serve: Callable[[str, str, bytes, Responder], None] = lambda sender, kind, payload, respond: respond(
             payload[::-1]
         )
         self.peers = Peers(
@@ -57,112 +60,118 @@ class Member:
         )  # fmt: skip
         self.address = self.peers.address
 
-    def _keep(self, sender: str, message: Message) -> None:
+    def _record_message(self, sender: str, message: Message) -> None:
         self.senders.append(sender)
-        self.got.append(message)
+        self.received.append(message)
 
-    def numbers(self) -> list[int]:
-        """The numbers of the heartbeats that came."""
-        return [each.round for each in self.got if isinstance(each, AppendEntries)]
+    def heartbeat_rounds(self) -> list[int]:
+        """Return the round numbers of the received heartbeats."""
+        return [message.round for message in self.received if isinstance(message, AppendEntries)]
 
     def is_connected_to(self, name: str) -> bool:
-        """Whether all lanes to the other one are open."""
+        """Return whether all channels to the named peer are connected."""
         return all(lane.connected for lane in self.peers.status()[name].lanes.values())
 
 
-class World:
-    """`with World(tmp_path) as world`: whatever was made in it is closed at its end."""
+class PeerNetwork:
+    """A test certificate authority and factory of peer endpoints, which it closes on context exit."""
 
-    def __init__(self, place: Path, cluster: str = "test") -> None:
-        self.place, self.cluster = place, cluster
-        self.authority = self._new_authority(place / "ca", cluster)
-        self.open: contextlib.ExitStack = contextlib.ExitStack()
+    def __init__(self, directory: Path, cluster: str = "test") -> None:
+        self.directory, self.cluster = directory, cluster
+        self.authority = self._new_authority(directory / "ca", cluster)
+        self.exit_stack: contextlib.ExitStack = contextlib.ExitStack()
 
-    def __enter__(self) -> World:
+    def __enter__(self) -> PeerNetwork:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.open.close()
+        self.exit_stack.close()
 
-    def _new_authority(self, place: Path, cluster: str) -> tls.Authority:
-        tls.write(place, tls.Bundle.of_authority(tls.new_authority(cluster, now_s=time.time(), days=100)))
-        return tls.read_authority(place)
+    def _new_authority(self, directory: Path, cluster: str) -> tls.CertificateAuthority:
+        tls.write_bundle(
+            directory, tls.CertificateBundle.for_authority(tls.new_authority(cluster, now_s=time.time(), days=100))
+        )
+        return tls.read_authority(directory)
 
-    def files(self, name: str, *, authority: tls.Authority | None = None, now_s: float = 0, days: int = 90) -> TlsFiles:
-        """The certificate of a controller; an existing one is made anew."""
+    def issue_certificate(
+        self, name: str, *, authority: tls.CertificateAuthority | None = None, now_s: float = 0, days: int = 90
+    ) -> TlsFiles:
+        """Issue a controller certificate, replacing any existing one, and return its files."""
         authority = authority or self.authority
         issued = tls.issue(authority, name, now_s=now_s or time.time(), days=days)
-        place = self.place / name
-        tls.write(place, tls.Bundle.of_controller(authority, issued), force=True)
-        return TlsFiles(*(str(place / each) for each in ("ca.pem", "cert.pem", "key.pem")))
+        directory = self.directory / name
+        tls.write_bundle(directory, tls.CertificateBundle.for_controller(authority, issued), force=True)
+        return TlsFiles(*(str(directory / filename) for filename in ("ca.pem", "cert.pem", "key.pem")))
 
-    def member(self, name: str, files: TlsFiles | None = None, port: int = 0, cluster: str | None = None) -> Member:
-        """A controller that listens, and knows nobody yet."""
-        member = Member(name, cluster or self.cluster, files or self.files(name), HOSTS[name], port)
-        self.open.callback(member.peers.close)
+    def add_member(
+        self, name: str, files: TlsFiles | None = None, port: int = 0, cluster: str | None = None
+    ) -> PeerEndpoint:
+        """Create a listening endpoint that has no peers yet."""
+        member = PeerEndpoint(name, cluster or self.cluster, files or self.issue_certificate(name), HOSTS[name], port)
+        self.exit_stack.callback(member.peers.close)
         return member
 
-    def acquaint(self, *members: Member, also: dict[str, str] | None = None) -> None:
-        """Tell each where the others are, and start them."""
-        addresses = {each.name: "{}:{}".format(*each.address) for each in members} | (also or {})
-        for each in members:
-            each.peers.set_members(addresses)
-            each.peers.start()
+    def start_members(self, *members: PeerEndpoint, extra_addresses: dict[str, str] | None = None) -> None:
+        """Give each member the addresses of the others and start it."""
+        addresses = {member.name: "{}:{}".format(*member.address) for member in members} | (extra_addresses or {})
+        for member in members:
+            member.peers.set_members(addresses)
+            member.peers.start()
 
-    def pair(self) -> tuple[Member, Member]:
-        """Two that are connected."""
-        a, b = self.member("a"), self.member("b")
-        self.acquaint(a, b)
-        until(lambda: a.is_connected_to("b") and b.is_connected_to("a"), "they are connected")
+    def connected_pair(self) -> tuple[PeerEndpoint, PeerEndpoint]:
+        """Return two endpoints, a and b, once they are connected to each other."""
+        a, b = self.add_member("a"), self.add_member("b")
+        self.start_members(a, b)
+        wait_until(lambda: a.is_connected_to("b") and b.is_connected_to("a"), "they are connected")
         return a, b
 
-    def call_in(self, to: tuple[str, int], files: TlsFiles | None) -> ssl.SSLSocket:
-        """A TLS connection made by hand, with that certificate or none."""
+    def connect_tls(self, address: tuple[str, int], files: TlsFiles | None) -> ssl.SSLSocket:
+        """Open a raw TLS connection with the given client certificate, or without one if `files` is None."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         if files is not None:
             context.load_cert_chain(files.certificate, files.key)
-        plain = self.open.enter_context(socket.create_connection(to, timeout=PATIENCE_S))
-        return self.open.enter_context(context.wrap_socket(plain))
+        plain = self.exit_stack.enter_context(socket.create_connection(address, timeout=TIMEOUT_S))
+        return self.exit_stack.enter_context(context.wrap_socket(plain))
 
 
-def says_nothing(connection: socket.socket) -> bool:
-    """Whether the other side closes without a byte."""
-    connection.settimeout(PATIENCE_S)
+def is_closed_without_data(connection: socket.socket) -> bool:
+    """Return whether the peer closes the connection without sending a byte."""
+    connection.settimeout(TIMEOUT_S)
     try:
         return connection.recv(1) == b""
     except OSError as error:
         return not isinstance(error, TimeoutError)
 
 
-def greet(connection: ssl.SSLSocket, hello: Frame) -> None:
-    wire.write_frame(connection, hello, time.monotonic() + PATIENCE_S)
+def send_hello(connection: ssl.SSLSocket, hello: Frame) -> None:
+    wire.write_frame(connection, hello, time.monotonic() + TIMEOUT_S)
 
 
-class Deaf:
-    """A controller that lets others in and then reads nothing."""
+class UnresponsivePeer:
+    """A fake controller that completes the handshake and then never reads."""
 
-    def __init__(self, world: World, name: str) -> None:
-        files = world.files(name)
+    def __init__(self, network: PeerNetwork, name: str) -> None:
+        files = network.issue_certificate(name)
         self._name = name
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._context.load_cert_chain(files.certificate, files.key)
         self._context.load_verify_locations(files.ca)
         self._context.verify_mode = ssl.CERT_REQUIRED
-        self._door = world.open.enter_context(socket.create_server((HOSTS[name], 0)))
-        self.address = "{}:{}".format(*self._door.getsockname())
-        self.let_in: list[Lane] = []
-        self._held: list[ssl.SSLSocket] = []
+        self._listener = network.exit_stack.enter_context(socket.create_server((HOSTS[name], 0)))
+        self.address = "{}:{}".format(*self._listener.getsockname())
+        self.accepted_channels: list[Lane] = []
+        self._connections: list[ssl.SSLSocket] = []
         threading.Thread(target=self._run, daemon=True).start()
 
     def _run(self) -> None:
         with contextlib.suppress(OSError):
             while True:
-                plain, _ = self._door.accept()
-                deadline_s = time.monotonic() + PATIENCE_S
+                plain, _ = self._listener.accept()
+                deadline_s = time.monotonic() + TIMEOUT_S
                 connection = self._context.wrap_socket(plain, server_side=True)
                 hello = wire.read_frame(connection, deadline_s)
                 assert isinstance(hello, Hello)
                 wire.write_frame(connection, Welcome(2, self._name), deadline_s)
-                self._held.append(connection)
-                self.let_in.append(hello.lane)
+                self._connections.append(connection)
+                self.accepted_channels.append(hello.lane)

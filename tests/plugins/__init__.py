@@ -1,0 +1,1 @@
+"""Tests of SPANK plugin support. Most use the test plugin probe.c."""

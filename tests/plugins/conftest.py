@@ -3,15 +3,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.node.node import make_workplace
-from tests.plugins.site import PROBE, build
+from tests.node.node import make_node_directory
+from tests.plugins.site import PROBE_SOURCE, build_plugin
 
 
 @pytest.fixture(scope="package")
 def probe():
-    """The tests' own plugin, where every user can load it."""
+    """Build the test plugin in a directory from which every user can load it."""
     if not (shutil.which("cc") and Path("/usr/include/slurm/spank.h").exists()):
         pytest.skip("plugins are built with gcc and libslurm-dev")
-    place = make_workplace()
-    yield build(PROBE, place / "probe.so")
-    shutil.rmtree(place)
+    directory = make_node_directory()
+    yield build_plugin(PROBE_SOURCE, directory / "probe.so")
+    shutil.rmtree(directory)

@@ -1,13 +1,13 @@
-"""The manager of a step with plugins, where no real process can be made to hit the moment."""
+"""Races in a stepd with plugins that cannot be reproduced with real processes."""
 
 from types import SimpleNamespace
 
-from flurm.node.child import Child
-from flurm.node.spank.steps import StepWithPlugins
+from flurm.node.child import TaskProcess
+from flurm.node.spank.steps import SpankStepd
 
 
-def test_a_script_is_killed_though_the_search_has_missed_it_as_its_host_ended():
-    script = Child({})
+def test_script_missed_by_process_scan_is_still_killed():
+    script = TaskProcess({})
     script.pid = 4711
-    manager = SimpleNamespace(tasks=[script], _host=Child({}), ending=SimpleNamespace(everyone=list))
-    assert StepWithPlugins._of_tasks(manager) == [4711]
+    stepd = SimpleNamespace(tasks=[script], _host=TaskProcess({}), ending=SimpleNamespace(all_pids=list))
+    assert SpankStepd._task_pids(stepd) == [4711]

@@ -1,4 +1,4 @@
-"""Batch scripts with the tests' own plugin, on a launcher: what reaches them, and plugins that misbehave."""
+"""Batch scripts launched directly with the probe plugin: hook effects and misbehaving plugins."""
 
 import os
 import shutil
@@ -10,14 +10,14 @@ import pytest
 from flurm.config import ConfigError
 from flurm.node import spool
 from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED
-from flurm.node.loop import with_input
-from flurm.node.plan import StepPrograms
+from flurm.node.loop import wait_readable
+from flurm.node.plan import StepdSettings
 from flurm.node.spank import library
-from flurm.node.spank.around import Broken, Resident, run_hook
-from flurm.node.spank.stack import Stack, Voice
+from flurm.node.spank.around import PluginCrashError, SlurmdPlugins, run_hook
+from flurm.node.spank.stack import LogTarget, PluginStack
 from flurm.node.spec import StepEnded, StepFailedToStart, StepKey
-from tests.node.node import USER, Node, batch, make_workplace, wait_until
-from tests.plugins.site import build
+from tests.node.node import USER, LauncherHarness, batch_spec, make_node_directory, wait_until
+from tests.plugins.site import build_plugin
 from tests.thorough import thorough_only
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="changing the root folder needs root")
@@ -25,86 +25,86 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="changing the root folder
 
 @pytest.fixture(scope="module")
 def node():
-    made = Node(make_workplace())
-    yield made
-    made.close()
+    instance = LauncherHarness(make_node_directory())
+    yield instance
+    instance.close()
 
 
 @pytest.fixture
-def notes(node):
-    (path := node.place / "notes").write_text("")
+def probe_log(node):
+    (path := node.directory / "notes").write_text("")
     path.chmod(0o666)
     return path
 
 
 @pytest.fixture
-def stack_of(probe, notes):
-    def made(*arguments, path=probe, required=True):
-        line = {"path": str(path), "required": required, "arguments": [str(notes), *arguments], "place": "f:1"}
+def make_stack(probe, probe_log):
+    def build_stack(*arguments, path=probe, required=True):
+        line = {"path": str(path), "required": required, "arguments": [str(probe_log), *arguments], "place": "f:1"}
         return {"plugins": [line], "slurm_conf": "", "level": library.ERROR, "items": {}, "options": {}}
 
-    return made
+    return build_stack
 
 
 def launch(node, stack, script, *variables, unkillable_s=60.0, jobs=iter(range(1, 1000))):  # noqa: B008
     job_id = next(jobs)
-    spec = batch(job_id, script, node.work, spank=stack, environment=("PATH=/usr/bin:/bin", *variables))
-    node.launcher.launch(spec, StepPrograms(unkillable_s=unkillable_s))
+    spec = batch_spec(job_id, script, node.work, spank=stack, environment=("PATH=/usr/bin:/bin", *variables))
+    node.launcher.launch(spec, StepdSettings(unkillable_s=unkillable_s))
     return job_id
 
 
-def hooks(notes):
-    return [line.split()[0].partition(".")[2] for line in notes.read_text().splitlines()]
+def called_hooks(probe_log):
+    return [line.split()[0].partition(".")[2] for line in probe_log.read_text().splitlines()]
 
 
-def manager_of(node, job_id):
+def stepd_pid(node, job_id):
     return spool.read_record(node.spool / StepKey(job_id).name, spool.STARTED)["manager_pid"]
 
 
-def test_what_hooks_do_reaches_the_script_and_its_end_reaches_them(node, stack_of, notes):
+def test_hooks_affect_script_and_receive_its_exit_status(node, make_stack, probe_log):
     script = "echo $PROBE_USER $PROBE_PRIVILEGED ${PROBE_GONE-gone} $(ulimit -n) $(env | grep -c SPANK); exit 3"
-    job = launch(node, stack_of(), script, "PROBE_GONE=1", "_SLURM_SPANK_OPTION_probe_colour=red")
+    job = launch(node, make_stack(), script, "PROBE_GONE=1", "_SLURM_SPANK_OPTION_probe_colour=red")
     assert node.wait_for(StepEnded, job).wait_status == 3 << 8
     assert node.output(job) == "set set gone 77 0\n"
-    assert hooks(notes) == [
+    assert called_hooks(probe_log) == [
         "init", "option", "init_post_opt", "user_init", "task_post_fork", "task_init_privileged", "task_init",
         "task_exit", "exit",
     ]  # fmt: skip
-    assert f"task_init call=5 uid={USER.pw_uid} euid={USER.pw_uid} colour=red" in notes.read_text()
-    assert "TASK_EXIT_STATUS=768" in notes.read_text()
+    assert f"task_init call=5 uid={USER.pw_uid} euid={USER.pw_uid} colour=red" in probe_log.read_text()
+    assert "TASK_EXIT_STATUS=768" in probe_log.read_text()
 
 
-def test_a_script_has_its_arguments_however_many(node, stack_of):
+def test_script_receives_very_long_argument_list(node, make_stack):
     files = tuple(f"/data/sample-{number:06}.fastq" for number in range(12_000))
-    node.launcher.launch(batch(3000, "echo $#", node.work, spank=stack_of(), argv=("script", *files)))
+    node.launcher.launch(batch_spec(3000, "echo $#", node.work, spank=make_stack(), argv=("script", *files)))
     node.wait_for(StepEnded, 3000)
     assert node.output(3000) == "12000\n"
 
 
-def test_a_crash_costs_its_own_job_and_not_the_next_of_that_manager(node, stack_of, notes):
-    job = launch(node, stack_of(), "echo ran", "PROBE=crash:remote.user_init")
+def test_plugin_crash_does_not_affect_next_job_of_stepd(node, make_stack, probe_log):
+    job = launch(node, make_stack(), "echo ran", "PROBE=crash:remote.user_init")
     failed = node.wait_for(StepFailedToStart, job)
     assert (failed.wait_status, failed.slurm_rc) == (256, 0)
     assert "spank: plugin probe.so was killed by signal 11 in or after user_init()\n" in node.output(job)
-    after = launch(node, stack_of(), "echo $PROBE_USER")
-    node.wait_for(StepEnded, after)
-    assert node.output(after) == "set\n"
-    assert notes.read_text().count("remote.init call=1 ") == 2
+    next_job = launch(node, make_stack(), "echo $PROBE_USER")
+    node.wait_for(StepEnded, next_job)
+    assert node.output(next_job) == "set\n"
+    assert probe_log.read_text().count("remote.init call=1 ") == 2
 
 
-def test_without_the_interface_it_is_said_what_is_missing(stack_of, monkeypatch):
+def test_missing_spank_library_is_explained(make_stack, monkeypatch):
     monkeypatch.setattr(library, "PATH", "/nowhere/libspank.so")
-    stack = Stack(library.Context.LOCAL, Voice(), Voice())
-    assert not stack.load(stack_of()["plugins"])
-    assert "without SPANK support" in stack.complaints[0] and "C compiler" in stack.complaints[0]
-    assert stack.load(stack_of(required=False)["plugins"])
+    stack = PluginStack(library.SpankContext.LOCAL, LogTarget(), LogTarget())
+    assert not stack.load(make_stack()["plugins"])
+    assert "without SPANK support" in stack.errors[0] and "C compiler" in stack.errors[0]
+    assert stack.load(make_stack(required=False)["plugins"])
 
 
 @thorough_only
-@pytest.mark.parametrize("how", ["crash", "leave"])
+@pytest.mark.parametrize("action", ["crash", "leave"])
 @pytest.mark.parametrize("hook", ["init", "init_post_opt", "task_post_fork"])
-def test_a_script_does_not_run_whose_plugins_are_gone_and_its_node_is_not_blamed(node, stack_of, how, hook):
-    job = launch(node, stack_of(), "echo ran", f"PROBE={how}:remote.{hook}")
+def test_plugin_death_before_launch_fails_job_but_not_node(node, make_stack, action, hook):
+    job = launch(node, make_stack(), "echo ran", f"PROBE={action}:remote.{hook}")
     assert node.wait_for(StepFailedToStart, job).slurm_rc == 0
     assert node.output(job).endswith(f" in or after {hook}()\n") and "ran\n" not in node.output(job)
 
@@ -114,67 +114,67 @@ def test_a_script_does_not_run_whose_plugins_are_gone_and_its_node_is_not_blamed
     ("hook", "status"),
     [("task_init_privileged", signal.SIGSEGV), ("task_init", signal.SIGSEGV), ("task_exit", 768), ("exit", 768)],
 )
-def test_a_later_crash_leaves_the_status_of_the_task(node, stack_of, hook, status):
-    job = launch(node, stack_of(), "exit 3", f"PROBE=crash:remote.{hook}")
+def test_late_plugin_crash_reports_task_status(node, make_stack, hook, status):
+    job = launch(node, make_stack(), "exit 3", f"PROBE=crash:remote.{hook}")
     ended = node.wait_for(StepEnded if hook != "task_init_privileged" else StepEnded | StepFailedToStart, job)
     assert ended.wait_status & ~0x80 == status
 
 
 @thorough_only
 @pytest.mark.parametrize("hook", ["init", "user_init", "task_post_fork", "task_init", "task_exit", "exit"])
-def test_a_job_whose_plugin_hangs_can_be_cancelled_and_holds_up_no_other(node, stack_of, notes, hook):
-    job = launch(node, stack_of(), "true", f"PROBE=hang:remote.{hook}", unkillable_s=4.0)
-    wait_until(lambda: hook in hooks(notes))
-    assert node.wait_for(StepEnded, launch(node, stack_of(), "exit 1")).wait_status == 256
+def test_job_with_hung_plugin_can_be_cancelled_and_blocks_no_other(node, make_stack, probe_log, hook):
+    job = launch(node, make_stack(), "true", f"PROBE=hang:remote.{hook}", unkillable_s=4.0)
+    wait_until(lambda: hook in called_hooks(probe_log))
+    assert node.wait_for(StepEnded, launch(node, make_stack(), "exit 1")).wait_status == 256
     node.launcher.terminate(job, 0)
     ended = node.wait_for(StepEnded | StepFailedToStart, job)
     assert ended.slurm_rc == 0 and not getattr(ended, "unkillable", False)
 
 
 @thorough_only
-def test_plugins_clean_up_after_a_job_that_is_killed(node, stack_of, notes):
-    job = launch(node, stack_of(), "echo > began; sleep 600")
+def test_plugins_clean_up_after_a_job_that_is_killed(node, make_stack, probe_log):
+    job = launch(node, make_stack(), "echo > began; sleep 600")
     wait_until((node.work / "began").exists)
     node.launcher.signal(job, signal.SIGKILL)
     assert node.wait_for(StepEnded, job).wait_status == signal.SIGKILL
-    assert hooks(notes)[-2:] == ["task_exit", "exit"]
+    assert called_hooks(probe_log)[-2:] == ["task_exit", "exit"]
 
 
 @thorough_only
-def test_plugins_that_hang_do_not_outlive_their_manager(node, stack_of, notes):
-    job = launch(node, stack_of(), "true", "PROBE=hang:remote.init")
-    wait_until(lambda: hooks(notes))
-    manager = manager_of(node, job)
-    with open(f"/proc/{manager}/task/{manager}/children") as children:
+def test_hung_plugin_does_not_outlive_stepd(node, make_stack, probe_log):
+    job = launch(node, make_stack(), "true", "PROBE=hang:remote.init")
+    wait_until(lambda: called_hooks(probe_log))
+    stepd = stepd_pid(node, job)
+    with open(f"/proc/{stepd}/task/{stepd}/children") as children:
         host = os.pidfd_open(int(children.read()))
-    os.kill(manager, signal.SIGKILL)
+    os.kill(stepd, signal.SIGKILL)
     assert node.wait_for(StepEnded, job).lost
-    assert with_input([host], 20)
+    assert wait_readable([host], 20)
 
 
 @thorough_only
-def test_an_optional_plugin_may_fail_or_be_missing(node, stack_of):
-    stack = stack_of(required=False)
-    stack["plugins"] += stack_of(path="/nowhere.so", required=False)["plugins"]
+def test_an_optional_plugin_may_fail_or_be_missing(node, make_stack):
+    stack = make_stack(required=False)
+    stack["plugins"] += make_stack(path="/nowhere.so", required=False)["plugins"]
     job = launch(node, stack, "echo ran", "PROBE=fail:remote.task_init")
     assert (node.wait_for(StepEnded, job).wait_status, node.output(job)) == (0, "ran\n")
 
 
 @thorough_only
-@pytest.mark.parametrize(("more", "slurm_rc"), [("", 1011), ("int slurm_spank_init_failure_mode = 3012;", 0)])
-def test_a_plugin_says_whose_fault_it_is_that_its_init_fails(node, stack_of, more, slurm_rc):
-    source = node.place / f"blames{slurm_rc}.c"
+@pytest.mark.parametrize(("declaration", "slurm_rc"), [("", 1011), ("int slurm_spank_init_failure_mode = 3012;", 0)])
+def test_init_failure_mode_selects_node_or_job_failure(node, make_stack, declaration, slurm_rc):
+    source = node.directory / f"blames{slurm_rc}.c"
     hook = "int slurm_spank_init(spank_t s, int c, char **v) { return -1; }"
-    source.write_text(f"#include <slurm/spank.h>\nSPANK_PLUGIN(blames, 1)\n{more}\n{hook}\n")
-    job = launch(node, stack_of(path=build(source, source.with_suffix(".so"))), "true")
+    source.write_text(f"#include <slurm/spank.h>\nSPANK_PLUGIN(blames, 1)\n{declaration}\n{hook}\n")
+    job = launch(node, make_stack(path=build_plugin(source, source.with_suffix(".so"))), "true")
     assert node.wait_for(StepFailedToStart, job).slurm_rc == slurm_rc
 
 
 @thorough_only
 @as_root
-def test_a_task_has_the_root_and_the_namespaces_that_a_plugin_gives_it(node, stack_of):
-    root = node.place / "root"
-    libraries = [word for word in subprocess.check_output(["ldd", "/bin/sh"], text=True).split() if word[0] == "/"]
+def test_task_inherits_root_and_namespaces_set_by_plugin(node, make_stack):
+    root = node.directory / "root"
+    libraries = [token for token in subprocess.check_output(["ldd", "/bin/sh"], text=True).split() if token[0] == "/"]
     for file in ("/bin/sh", *libraries):
         (root / file[1:]).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(file, root / file[1:])
@@ -182,55 +182,55 @@ def test_a_task_has_the_root_and_the_namespaces_that_a_plugin_gives_it(node, sta
     (script := root / str(node.spool)[1:] / StepKey(2000).name / spool.SCRIPT).parent.mkdir(parents=True)
     script.write_text("#!/bin/sh\ncd /; echo b* t*\n")
     script.chmod(0o755)
-    launch(node, stack_of(), "echo outside", f"_SLURM_SPANK_OPTION_probe_new_root={root}", jobs=iter([2000]))
+    launch(node, make_stack(), "echo outside", f"_SLURM_SPANK_OPTION_probe_new_root={root}", jobs=iter([2000]))
     assert node.wait_for(StepEnded, 2000).wait_status == 0
     assert node.output(2000).endswith("going to /tmp instead\nbin tmp\n")
 
 
 @thorough_only
-def test_a_hook_around_a_job_that_crashes_or_hangs_is_told_from_one_that_fails(stack_of):
-    def run(how):
-        told = {"SLURM_JOB_ID": "1", "SLURM_JOB_UID": "1", "SLURM_JOB_GID": "1"}
-        return run_hook(stack_of(), "job_prolog", told | {"SPANK_PROBE": f"{how}:job_script.job_prolog"}, patience_s)
+def test_prolog_hook_crash_or_hang_is_distinguished_from_failure(make_stack):
+    def run(action):
+        env = {"SLURM_JOB_ID": "1", "SLURM_JOB_UID": "1", "SLURM_JOB_GID": "1"}
+        return run_hook(make_stack(), "job_prolog", env | {"SPANK_PROBE": f"{action}:job_script.job_prolog"}, timeout_s)
 
-    patience_s = 60
+    timeout_s = 60
     assert (run("say"), run("fail"), run("one")) == (True, False, False)
-    with pytest.raises(Broken, match="crashed"):
+    with pytest.raises(PluginCrashError, match="crashed"):
         run("crash")
-    patience_s = 1
-    with pytest.raises(Broken, match="not returned"):
+    timeout_s = 1
+    with pytest.raises(PluginCrashError, match="not returned"):
         run("hang")
 
 
 @thorough_only
-def test_the_daemon_takes_up_a_new_version_of_a_plugin_under_the_same_name(node, stack_of, probe):
-    source, path = node.place / "grows.c", node.place / "grows.so"
+def test_daemon_reloads_plugin_replaced_at_same_path(node, make_stack, probe):
+    source, path = node.directory / "grows.c", node.directory / "grows.so"
     hook = "int slurm_spank_init(spank_t s, int c, char **v) { return 0; }"
     source.write_text(f"#include <slurm/spank.h>\nSPANK_PLUGIN(grows, 1)\n{hook}\n")
-    resident = Resident()
-    resident.change(stack_of(path=build(source, path)))
+    resident = SlurmdPlugins()
+    resident.reload(make_stack(path=build_plugin(source, path)))
     before = resident.hooks
-    shutil.copy(probe, node.place / "new.so")
-    (node.place / "new.so").replace(path)
-    resident.change(stack_of(path=path))
+    shutil.copy(probe, node.directory / "new.so")
+    (node.directory / "new.so").replace(path)
+    resident.reload(make_stack(path=path))
     after = resident.hooks
     resident.stop()
     assert before == ["init"] and "job_prolog" in after
 
 
 @thorough_only
-def test_the_daemon_keeps_its_plugins_where_new_ones_fail_and_outlives_those_that_crash(stack_of, notes):
-    resident = Resident()
-    resident.change(stack_of())
+def test_daemon_keeps_old_plugins_if_new_ones_fail_and_survives_crash(make_stack, probe_log):
+    resident = SlurmdPlugins()
+    resident.reload(make_stack())
     with pytest.raises(ConfigError, match=r"required plugin probe\.so: init\(\) failed with rc=-1"):
-        resident.change(stack_of("fail:slurmd.init"))
-    assert hooks(notes) == ["init", "slurmd_exit", "init", "init"]
-    resident.change(stack_of("crash:slurmd.init"))
+        resident.reload(make_stack("fail:slurmd.init"))
+    assert called_hooks(probe_log) == ["init", "slurmd_exit", "init", "init"]
+    resident.reload(make_stack("crash:slurmd.init"))
     assert "job_prolog" in resident.hooks
     resident.stop()
 
 
 @pytest.mark.parametrize("hook", ["init_post_opt", "user_init", "task_post_fork"])
-def test_hooks_that_handle_user_input_report_a_job_fault(node, stack_of, hook):
-    job = launch(node, stack_of(), "true", f"PROBE=fail:remote.{hook}")
+def test_hooks_that_handle_user_input_report_a_job_fault(node, make_stack, hook):
+    job = launch(node, make_stack(), "true", f"PROBE=fail:remote.{hook}")
     assert node.wait_for(StepFailedToStart, job).slurm_rc == ESLURMD_EXECVE_FAILED

@@ -1,58 +1,62 @@
-"""plugstack.conf, and what travels with a job for its prologs."""
+"""Parsing of plugstack.conf, and the SPANK job control variables that are passed to prologs."""
 
 import pytest
 
 from flurm.config import Config, ConfigError
 from flurm.config.plugstack import read_plugstack
-from protocol.spank import control_variables
+from protocol.spank import sanitize_control_env
 
 
-def read(tmp_path, text, name="plugstack.conf", **settings):
+def parse_plugstack(tmp_path, text, name="plugstack.conf", **settings):
     (tmp_path / name).write_bytes(text.encode())
     return read_plugstack(Config(slurm_conf=str(tmp_path / "slurm.conf"), **settings))
 
 
-def test_plugins_come_in_the_order_of_their_lines_and_of_included_files(tmp_path):
+def test_plugins_are_ordered_by_line_and_included_file(tmp_path):
     (tmp_path / "d").mkdir()
     for name in "ba":
         (tmp_path / "d" / f"{name}.conf").write_text(f"optional /{name}.so\n")
-    found = read(tmp_path, "\ufeffrequired /x.so k=v  w # no\r\n\n# none\ninclude d/*.conf\ninclude /nowhere/*\n")
-    assert [(each["path"], each["required"], each["arguments"]) for each in found.plugins] == [
+    stack = parse_plugstack(
+        tmp_path, "\ufeffrequired /x.so k=v  w # no\r\n\n# none\ninclude d/*.conf\ninclude /nowhere/*\n"
+    )
+    assert [(plugin["path"], plugin["required"], plugin["arguments"]) for plugin in stack.plugins] == [
         ("/x.so", True, ["k=v", "w"]), ("/a.so", False, []), ("/b.so", False, []),
     ]  # fmt: skip
-    assert not found.complaints
+    assert not stack.warnings
 
 
 @pytest.mark.keys("PlugStackConfig", "PluginDir")
-def test_the_file_and_its_plugins_are_where_slurm_conf_says(tmp_path):
+def test_plugstackconfig_and_plugindir_set_locations(tmp_path):
     (tmp_path / "x.so").touch()
     text = "required x.so\nrequired nowhere/y.so\n"
-    found = read(tmp_path, text, "other.conf", plug_stack_config="other.conf", plugin_dir=f"/none:{tmp_path}")
-    assert [each["path"] for each in found.plugins] == [f"{tmp_path}/x.so", "/none/nowhere/y.so"]
+    stack = parse_plugstack(
+        tmp_path, text, "other.conf", plug_stack_config="other.conf", plugin_dir=f"/none:{tmp_path}"
+    )
+    assert [plugin["path"] for plugin in stack.plugins] == [f"{tmp_path}/x.so", "/none/nowhere/y.so"]
 
 
-def test_a_line_that_means_nothing_is_named_and_costs_no_other(tmp_path):
-    found = read(tmp_path, "requires /a.so\nrequired\nrequired /b.so\n")
-    assert [each["path"] for each in found.plugins] == ["/b.so"]
-    assert found.complaints == [
+def test_invalid_line_is_reported_and_skipped(tmp_path):
+    stack = parse_plugstack(tmp_path, "requires /a.so\nrequired\nrequired /b.so\n")
+    assert [plugin["path"] for plugin in stack.plugins] == ["/b.so"]
+    assert stack.warnings == [
         'spank: Invalid option "requires". Must be required, optional or include',
         *(f"spank: {tmp_path}/plugstack.conf:{line}: Invalid line. Ignoring." for line in (1, 2)),
     ]
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "message"),
     [("include plugstack.conf\n", "includes itself"), ("r\0e\0", "UTF-8"), ("include .\n", "cannot read")],
 )
-def test_what_cannot_be_read_is_refused(tmp_path, text, words):
-    with pytest.raises(ConfigError, match=words):
-        read(tmp_path, text)
+def test_unreadable_or_recursive_file_is_rejected(tmp_path, text, message):
+    with pytest.raises(ConfigError, match=message):
+        parse_plugstack(tmp_path, text)
 
 
-def test_a_cluster_without_a_file_of_its_own_has_no_plugins():
+def test_cluster_without_config_file_has_no_plugins():
     assert read_plugstack(Config()) == ([], [])
 
 
-def test_a_user_sets_no_variable_of_roots_programs_but_those_with_the_prefix():
+def test_user_can_set_only_spank_prefixed_prolog_variables():
     sent = ["PATH=/tmp", "SPANK_A=1", None, "no sign", "B\0=2", "C D=3", "LONG=" + "x" * 200_000, "E=5\0rest"]
-    assert control_variables(sent) == {"SPANK_PATH": "/tmp", "SPANK_A": "1", "SPANK_E": "5"}
+    assert sanitize_control_env(sent) == {"SPANK_PATH": "/tmp", "SPANK_A": "1", "SPANK_E": "5"}

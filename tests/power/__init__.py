@@ -1,1 +1,1 @@
-"""Nodes that come and go with demand."""
+"""Tests for power saving and cloud nodes, which are started and stopped on demand."""

@@ -1,7 +1,7 @@
-"""A controller, FLURM or slurmctld, and 100 nodes whose slurmd exist only while its programs want them to.
+"""A real controller, FLURM or slurmctld, with 100 cloud nodes whose slurmd are started on demand.
 
-The programs write what they are asked into `calls`. The resume program hangs for as long as there is a file `hang`; it
-never starts the two further nodes x1 and x2, and says that all is well.
+The power saving programs log their arguments to the file `calls`. The resume program blocks while a file `hang` exists.
+For the two extra nodes x1 and x2 it reports success but starts nothing.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from tests.slurm.flurm_cluster import start_flurm
 from tests.slurm.sandbox import CLUSTER_DIR, PATH, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 
-NODES = 100
+NODE_COUNT = 100
 _CONF = (
     "NodeName=DEFAULT CPUs=1 RealMemory=100",
-    f"NodeName=c[1-{NODES}] NodeHostname=ctl NodeAddr=127.0.0.1 Port=[18001-{18000 + NODES}] State=CLOUD",
+    f"NodeName=c[1-{NODE_COUNT}] NodeHostname=ctl NodeAddr=127.0.0.1 Port=[18001-{18000 + NODE_COUNT}] State=CLOUD",
     "NodeName=x[1-2] NodeHostname=ctl NodeAddr=127.0.0.1 Port=[17001-17002] State=CLOUD",
-    f"PartitionName=cloud Nodes=c[1-{NODES}] Default=YES MaxTime=10 ResumeTimeout=300",
+    f"PartitionName=cloud Nodes=c[1-{NODE_COUNT}] Default=YES MaxTime=10 ResumeTimeout=300",
     "PartitionName=unsure Nodes=c1,x[1-2] MaxTime=10 ResumeTimeout=3",
     f"ResumeProgram={CLUSTER_DIR}/resume",
     f"SuspendProgram={CLUSTER_DIR}/suspend",
@@ -26,7 +26,7 @@ _CONF = (
     "SlurmdTimeout=300",
     "TreeWidth=1000",
 )
-_BEGIN = """#!/bin/sh
+_SCRIPT_HEADER = """#!/bin/sh
 export PATH={path}; cd {directory}
 echo "${{0##*/}} $1" >> calls
 """
@@ -47,19 +47,22 @@ done
 }
 
 
-class Cloud:
-    """Up when the controller answers; a context manager. `conf`: further lines of slurm.conf."""
+class CloudCluster:
+    """A context manager for a sandboxed cluster with cloud nodes.
+
+    The constructor returns once the controller responds. `conf` holds extra slurm.conf lines.
+    """
 
     def __init__(self, release: str, *conf: str, flurm: bool) -> None:
-        self._foreign = release != "22.05"
-        root = roots.BY_RELEASE[release].ensure() if self._foreign else None
+        self._uses_chroot = release != "22.05"
+        root = roots.BY_RELEASE[release].ensure() if self._uses_chroot else None
         self.sandbox = sandbox = Sandbox(root)
         try:
-            enter = f"chroot {root}" if root and flurm else ""
+            chroot_prefix = f"chroot {root}" if root and flurm else ""
             for name, text in _PROGRAMS.items():
-                text = (_BEGIN + text).format(path=PATH, directory=CLUSTER_DIR, enter=enter)
+                text = (_SCRIPT_HEADER + text).format(path=PATH, directory=CLUSTER_DIR, enter=chroot_prefix)
                 sandbox.write(f"{CLUSTER_DIR}/{name}", text, mode=0o755)
-            lines = slurm_conf(more=(*_CONF, *conf)).splitlines(keepends=True)
+            lines = slurm_conf(extra_lines=(*_CONF, *conf)).splitlines(keepends=True)
             text = "".join(line for line in lines if not (line.startswith("PartitionName") and "Nodes=n[" in line))
             sandbox.write("/etc/slurm/slurm.conf", text)
             sandbox.write("/etc/slurm/cgroup.conf", f"CgroupPlugin={'disabled' if root else 'cgroup/v1'}\n")
@@ -67,28 +70,28 @@ class Cloud:
                 self.flurm = start_flurm(sandbox, text, nodes=())
             else:
                 sandbox.run(f"mkdir {CLUSTER_DIR}/state")
-                sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/ctld.out.log", foreign=self._foreign)
-            self.until("scontrol ping | grep -o UP", "UP")
+                sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/ctld.out.log", foreign=self._uses_chroot)
+            self.wait_for_output("scontrol ping | grep -o UP", "UP")
         except BaseException:
             sandbox.close()
             raise
 
-    def __enter__(self) -> Cloud:
+    def __enter__(self) -> CloudCluster:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.sandbox.close()
 
-    def say(self, command: str, user: str = "root") -> str:
-        """All that a command prints, run with the clients of the release."""
-        done = self.sandbox.run(command, user=user, foreign=self._foreign, timeout_s=120)
-        return (done.stdout + done.stderr).strip()
+    def run_command(self, command: str, user: str = "root") -> str:
+        """Run a shell command with the release's clients and return its stdout and stderr."""
+        result = self.sandbox.run(command, user=user, foreign=self._uses_chroot, timeout_s=120)
+        return (result.stdout + result.stderr).strip()
 
-    def until(self, command: str, wanted: str, deadline_s: float = 120) -> None:
-        """Wait until a command prints this; raises AssertionError with the controller's log."""
-        give_up_s = time.monotonic() + deadline_s
-        while (seen := self.say(command)) != wanted:
-            if time.monotonic() > give_up_s:
-                logs = self.say(f"sinfo; squeue; cd {CLUSTER_DIR}; cat calls; tail -n 30 *.out.log")
-                raise AssertionError(f"`{command}` prints {seen!r}, not {wanted!r}\n{logs}")
+    def wait_for_output(self, command: str, expected: str, timeout_s: float = 120) -> None:
+        """Wait until a command prints `expected`. On timeout, raise AssertionError with the controller's log."""
+        expires_s = time.monotonic() + timeout_s
+        while (output := self.run_command(command)) != expected:
+            if time.monotonic() > expires_s:
+                logs = self.run_command(f"sinfo; squeue; cd {CLUSTER_DIR}; cat calls; tail -n 30 *.out.log")
+                raise AssertionError(f"`{command}` prints {output!r}, not {expected!r}\n{logs}")
             time.sleep(0.2)

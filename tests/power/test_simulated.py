@@ -1,4 +1,4 @@
-"""Nodes on demand in the simulated tree: whatever goes wrong, every job ends, and then no node is left on."""
+"""Simulate on-demand nodes under faults: every job must end, and then every node must power down."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.thorough import thorough_only
 
 @pytest.mark.parametrize("seed", range(6))
 @thorough_only
-def test_nothing_waits_for_ever_for_a_node_that_does_not_come(seed):
-    report = world.run(msgspec.structs.replace(plan.make(seed, seconds=60), on_demand=True))
+def test_no_job_waits_forever_for_node_that_fails_to_boot(seed):
+    report = world.run(msgspec.structs.replace(plan.generate_plan(seed, seconds=60), on_demand=True))
     assert not report.failed, report.violations
     assert report.jobs > 5 and any("/suspend" in line for line in report.trail)

@@ -1,4 +1,4 @@
-"""Which backups are away, and what it is to triggers when one goes or comes."""
+"""Detection of unreachable backup controllers, and the trigger events for their failure and return."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from immutables import Map
 
-from actors.programs.backups import away, kinds_of
+from actors.programs.backups import triggers_for_change, unreachable_backups
 from flurm.config.records import Config, ControllerAddress
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.triggers import Trigger, TriggerKind
@@ -17,29 +17,31 @@ CONFIG = Config(
 )
 
 
-def waiting_for(kind):
+def cluster_with_trigger(kind):
     return Cluster(triggers=Map({1: Trigger(id=1, resource=3, kind=int(kind), program="/bin/tell", user_id=0)}))
 
 
-def peers(**heard):
-    return SimpleNamespace(status=lambda: {name: SimpleNamespace(heard_s_ago=ago_s) for name, ago_s in heard.items()})
+def fake_peers(**silence_s):
+    return SimpleNamespace(
+        status=lambda: {name: SimpleNamespace(heard_s_ago=ago_s) for name, ago_s in silence_s.items()}
+    )
 
 
-def test_a_backup_that_is_silent_or_never_came_is_away_and_the_primary_is_no_backup():
-    cluster = waiting_for(TriggerKind.BU_CTLD_FAIL)
-    assert away(cluster, CONFIG, peers(c1=60.0, c3=0.5)) == frozenset()
-    assert away(cluster, CONFIG, peers(c1=0.5, c3=60.0)) == {"c3"}
-    assert away(cluster, CONFIG, peers(c1=0.5, c3=None)) == {"c3"}
+def test_silent_or_never_seen_backup_is_down_and_primary_is_ignored():
+    cluster = cluster_with_trigger(TriggerKind.BU_CTLD_FAIL)
+    assert unreachable_backups(cluster, CONFIG, fake_peers(c1=60.0, c3=0.5)) == frozenset()
+    assert unreachable_backups(cluster, CONFIG, fake_peers(c1=0.5, c3=60.0)) == {"c3"}
+    assert unreachable_backups(cluster, CONFIG, fake_peers(c1=0.5, c3=None)) == {"c3"}
 
 
-def test_nobody_is_looked_at_while_nobody_waits_for_it():
-    assert away(waiting_for(TriggerKind.DOWN), CONFIG, peers(c3=60.0)) is None
-    assert away(waiting_for(TriggerKind.BU_CTLD_FAIL), CONFIG, None) is None
+def test_backups_are_not_checked_without_trigger_or_peers():
+    assert unreachable_backups(cluster_with_trigger(TriggerKind.DOWN), CONFIG, fake_peers(c3=60.0)) is None
+    assert unreachable_backups(cluster_with_trigger(TriggerKind.BU_CTLD_FAIL), CONFIG, None) is None
 
 
-def test_going_and_coming_are_events_and_what_was_so_before_is_none():
-    gone, there = frozenset({"c3"}), frozenset()
-    assert kinds_of(there, gone) == TriggerKind.BU_CTLD_FAIL
-    assert kinds_of(gone, there) == TriggerKind.BU_CTLD_RES_OP
-    assert kinds_of(gone, frozenset({"c2"})) == TriggerKind.BU_CTLD_FAIL | TriggerKind.BU_CTLD_RES_OP
-    assert kinds_of(None, gone) == kinds_of(gone, gone) == TriggerKind(0)
+def test_only_changes_in_backup_state_fire_events():
+    c3_down, none_down = frozenset({"c3"}), frozenset()
+    assert triggers_for_change(none_down, c3_down) == TriggerKind.BU_CTLD_FAIL
+    assert triggers_for_change(c3_down, none_down) == TriggerKind.BU_CTLD_RES_OP
+    assert triggers_for_change(c3_down, frozenset({"c2"})) == TriggerKind.BU_CTLD_FAIL | TriggerKind.BU_CTLD_RES_OP
+    assert triggers_for_change(None, c3_down) == triggers_for_change(c3_down, c3_down) == TriggerKind(0)

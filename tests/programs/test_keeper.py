@@ -1,4 +1,4 @@
-"""The process that runs programs for the controller: real programs, real ends."""
+"""The helper process that runs scripts for the controller, tested with real programs."""
 
 from __future__ import annotations
 
@@ -11,45 +11,45 @@ from pathlib import Path
 
 import pytest
 
-from actors.programs.runner import Ended, Keeper, KeeperGone
+from actors.programs.runner import ProgramResult, ScriptdClient, ScriptdExited
 from tests.hanging import hanging_program
 
-PATIENCE_S = 20
+TIMEOUT_S = 20
 
 
 @pytest.fixture
-def told():
+def events():
     return queue.Queue()
 
 
 @pytest.fixture
-def keeper(told):
-    made = Keeper(1, told.put)
-    yield made
-    made.close()
-    while told.get(timeout=PATIENCE_S) != KeeperGone(1):
+def runner(events):
+    process = ScriptdClient(1, events.put)
+    yield process
+    process.close()
+    while events.get(timeout=TIMEOUT_S) != ScriptdExited(1):
         pass
 
 
-def order(run, *argv, limit_s=0, env=None, names=None, login=False):
+def make_request(run_id, *argv, limit_s=0, env=None, names=None, login=False):
     return {
-        "run": run, "argv": list(argv), "env": env or {}, "names": names or {}, "uid": None, "login": login,
+        "run": run_id, "argv": list(argv), "env": env or {}, "names": names or {}, "uid": None, "login": login,
         "limit_s": limit_s,
     }  # fmt: skip
 
 
-def shell(run, text, **about):
-    return order(run, "/bin/sh", "-c", text, **about)
+def shell_request(run_id, text, **options):
+    return make_request(run_id, "/bin/sh", "-c", text, **options)
 
 
-def await_that(what):
-    give_up = time.monotonic() + PATIENCE_S
-    while not what():
-        assert time.monotonic() < give_up
+def wait_until(condition):
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline_s
         time.sleep(0.01)
 
 
-def is_gone(pid):
+def has_exited(pid):
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -57,112 +57,118 @@ def is_gone(pid):
     return "Z" in Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[:1]
 
 
-def pid_in(path):
-    await_that(lambda: path.exists() and path.read_text().endswith("\n"))
+def read_pid_file(path):
+    wait_until(lambda: path.exists() and path.read_text().endswith("\n"))
     return int(path.read_text())
 
 
-def test_an_exit_code_a_signal_and_what_was_printed_are_told(keeper, told):
-    keeper.begin(shell(1, "echo out; echo err >&2; exit 3"))
-    assert told.get(timeout=PATIENCE_S) == Ended(1, 3 << 8, None, "out\nerr\n")
-    keeper.begin(shell(2, "kill -TERM $$"))
-    assert told.get(timeout=PATIENCE_S) == Ended(2, int(signal.SIGTERM))
+def test_exit_code_signal_and_output_are_reported(runner, events):
+    runner.begin(shell_request(1, "echo out; echo err >&2; exit 3"))
+    assert events.get(timeout=TIMEOUT_S) == ProgramResult(1, 3 << 8, None, "out\nerr\n")
+    runner.begin(shell_request(2, "kill -TERM $$"))
+    assert events.get(timeout=TIMEOUT_S) == ProgramResult(2, int(signal.SIGTERM))
 
 
-def test_a_file_is_the_programs_own_for_as_long_as_it_runs(keeper, told):
+def test_temporary_file_is_private_and_removed_after_run(runner, events):
     uid = 65534 if os.geteuid() == 0 else os.geteuid()
-    keeper.begin(shell(1, 'cat "$F"; stat -c " %a %u %n" "$F"') | {"files": {"F": "text"}, "uid": uid})
-    *seen, path = told.get(timeout=PATIENCE_S).output.split()
-    assert seen == ["text", "600", str(uid)] and not Path(path).exists()
+    runner.begin(shell_request(1, 'cat "$F"; stat -c " %a %u %n" "$F"') | {"files": {"F": "text"}, "uid": uid})
+    *fields, path = events.get(timeout=TIMEOUT_S).output.split()
+    assert fields == ["text", "600", str(uid)] and not Path(path).exists()
 
 
-def test_a_program_that_is_not_there_is_told_of_and_the_next_one_runs(keeper, told):
-    keeper.begin(order(1, "/nonexistent/program"))
-    first = told.get(timeout=PATIENCE_S)
+def test_missing_program_is_reported_and_next_one_runs(runner, events):
+    runner.begin(make_request(1, "/nonexistent/program"))
+    first = events.get(timeout=TIMEOUT_S)
     assert first.run == 1
-    assert first.never_began and first.error.startswith("cannot run /nonexistent/program")
-    keeper.begin(order(2, "/bin/true", env={"NAME": "with a \0 in it"}))
-    assert told.get(timeout=PATIENCE_S).error.startswith("cannot run /bin/true")
-    keeper.begin(shell(3, "exit 0"))
-    assert told.get(timeout=PATIENCE_S) == Ended(3)
+    assert first.failed_to_start and first.error.startswith("cannot run /nonexistent/program")
+    runner.begin(make_request(2, "/bin/true", env={"NAME": "with a \0 in it"}))
+    assert events.get(timeout=TIMEOUT_S).error.startswith("cannot run /bin/true")
+    runner.begin(shell_request(3, "exit 0"))
+    assert events.get(timeout=TIMEOUT_S) == ProgramResult(3)
 
 
-def test_the_environment_is_what_was_given_and_nothing_else(keeper, told):
-    keeper.begin(order(1, "/usr/bin/env", env={"A": "b c"}, names={"WHO": ["user", 0], "WHOSE": ["group", 987654]}))
-    assert sorted(told.get(timeout=PATIENCE_S).output.split("\n")) == ["", "A=b c", "WHO=root", "WHOSE=987654"]
+def test_environment_contains_only_requested_variables(runner, events):
+    runner.begin(
+        make_request(1, "/usr/bin/env", env={"A": "b c"}, names={"WHO": ["user", 0], "WHOSE": ["group", 987654]})
+    )
+    assert sorted(events.get(timeout=TIMEOUT_S).output.split("\n")) == ["", "A=b c", "WHO=root", "WHOSE=987654"]
 
 
-def test_a_program_of_a_user_finds_itself_at_home(keeper, told):
-    keeper.begin(order(1, "/usr/bin/env", login=True))
-    names = {line.partition("=")[0] for line in told.get(timeout=PATIENCE_S).output.split()}
+def test_login_program_gets_user_environment(runner, events):
+    runner.begin(make_request(1, "/usr/bin/env", login=True))
+    names = {line.partition("=")[0] for line in events.get(timeout=TIMEOUT_S).output.split()}
     assert names == {"HOME", "USER", "LOGNAME", "SHELL", "PATH"}
 
 
-def test_a_program_has_nothing_open_of_the_controllers(keeper, told):
+def test_program_inherits_no_file_descriptors(runner, events):
     text = (
         "import os; link = '/proc/self/fd/{}'.format; "
         "print([n for n in range(99) if os.path.lexists(link(n))], os.readlink(link(0)))"
     )
-    keeper.begin(order(1, sys.executable, "-I", "-c", text))
-    assert told.get(timeout=PATIENCE_S).output == "[0, 1, 2] /dev/null\n"
+    runner.begin(make_request(1, sys.executable, "-I", "-c", text))
+    assert events.get(timeout=TIMEOUT_S).output == "[0, 1, 2] /dev/null\n"
 
 
-def test_a_program_whose_time_is_up_is_killed_with_what_it_began(keeper, told, tmp_path):
+def test_timed_out_program_is_killed_with_its_children(runner, events, tmp_path):
     child = tmp_path / "child"
-    keeper.begin(shell(1, f"sleep 1000 & echo $! > {child}; wait", limit_s=1))
-    assert told.get(timeout=PATIENCE_S) == Ended(1, int(signal.SIGKILL), "the program timed out and was killed")
-    await_that(lambda: is_gone(pid_in(child)))
+    runner.begin(shell_request(1, f"sleep 1000 & echo $! > {child}; wait", limit_s=1))
+    assert events.get(timeout=TIMEOUT_S) == ProgramResult(
+        1, int(signal.SIGKILL), "the program timed out and was killed"
+    )
+    wait_until(lambda: has_exited(read_pid_file(child)))
 
 
-def test_a_program_that_is_ended_says_nothing_any_more(keeper, told, tmp_path):
-    keeper.begin(shell(1, f"echo $$ > {tmp_path / 'pid'}; exec sleep 1000"))
-    pid = pid_in(tmp_path / "pid")
-    keeper.end(1)
-    keeper.begin(shell(2, "exit 0"))
-    assert told.get(timeout=PATIENCE_S) == Ended(2)
-    await_that(lambda: is_gone(pid))
+def test_cancelled_program_reports_no_result(runner, events, tmp_path):
+    runner.begin(shell_request(1, f"echo $$ > {tmp_path / 'pid'}; exec sleep 1000"))
+    pid = read_pid_file(tmp_path / "pid")
+    runner.end(1)
+    runner.begin(shell_request(2, "exit 0"))
+    assert events.get(timeout=TIMEOUT_S) == ProgramResult(2)
+    wait_until(lambda: has_exited(pid))
 
 
-def test_a_program_that_hangs_as_it_is_loaded_holds_up_no_other_and_has_its_time(keeper, told, tmp_path):
+def test_program_hanging_in_exec_blocks_no_other_and_times_out(runner, events, tmp_path):
     with hanging_program(tmp_path / "mail") as mail:
-        keeper.begin(order(1, mail))
-        keeper.begin(shell(2, "exit 0"))
-        assert told.get(timeout=PATIENCE_S) == Ended(2)
-        keeper.begin(order(3, mail, limit_s=0.1))
-        assert told.get(timeout=PATIENCE_S) == Ended(3, int(signal.SIGKILL), "the program timed out and was killed")
-        keeper.end(1)
+        runner.begin(make_request(1, mail))
+        runner.begin(shell_request(2, "exit 0"))
+        assert events.get(timeout=TIMEOUT_S) == ProgramResult(2)
+        runner.begin(make_request(3, mail, limit_s=0.1))
+        assert events.get(timeout=TIMEOUT_S) == ProgramResult(
+            3, int(signal.SIGKILL), "the program timed out and was killed"
+        )
+        runner.end(1)
 
 
-def test_much_output_holds_nothing_up_and_little_of_it_is_kept(keeper, told):
-    keeper.begin(shell(1, "head -c 3000000 /dev/zero | tr '\\0' x"))
-    ended = told.get(timeout=PATIENCE_S)
+def test_large_output_does_not_block_and_is_truncated(runner, events):
+    runner.begin(shell_request(1, "head -c 3000000 /dev/zero | tr '\\0' x"))
+    ended = events.get(timeout=TIMEOUT_S)
     assert (ended.status, len(ended.output)) == (0, 2000)
 
 
-def test_many_programs_run_beside_each_other(keeper, told, tmp_path):
+def test_many_programs_run_concurrently(runner, events, tmp_path):
     os.mkfifo(tmp_path / "gate")
     for run in range(1, 41):
-        keeper.begin(shell(run, f"read line < {tmp_path / 'gate'}; exit 0", limit_s=PATIENCE_S))
-    with os.fdopen(os.open(tmp_path / "gate", os.O_RDWR), "wb", buffering=0) as gate:  # never without a reader
+        runner.begin(shell_request(run, f"read line < {tmp_path / 'gate'}; exit 0", limit_s=TIMEOUT_S))
+    with os.fdopen(os.open(tmp_path / "gate", os.O_RDWR), "wb", buffering=0) as gate:  # O_RDWR keeps a reader open
         gate.write(b"go\n" * 40)
-        seen = {told.get(timeout=PATIENCE_S).run for _ in range(40)}
-    assert seen == set(range(1, 41))
+        finished = {events.get(timeout=TIMEOUT_S).run for _ in range(40)}
+    assert finished == set(range(1, 41))
 
 
-def test_programs_end_with_their_controller(told, tmp_path):
-    made = Keeper(1, told.put)
-    made.begin(shell(1, f"echo $$ > {tmp_path / 'pid'}; sleep 1000"))
-    pid = pid_in(tmp_path / "pid")
-    made.close()
-    assert told.get(timeout=PATIENCE_S) == KeeperGone(1)
-    await_that(lambda: is_gone(pid))
+def test_programs_are_killed_when_controller_closes_runner(events, tmp_path):
+    process = ScriptdClient(1, events.put)
+    process.begin(shell_request(1, f"echo $$ > {tmp_path / 'pid'}; sleep 1000"))
+    pid = read_pid_file(tmp_path / "pid")
+    process.close()
+    assert events.get(timeout=TIMEOUT_S) == ScriptdExited(1)
+    wait_until(lambda: has_exited(pid))
 
 
-def test_programs_end_with_their_keeper_even_where_it_is_killed(told, tmp_path):
-    made = Keeper(1, told.put)
-    made.begin(shell(1, f"echo $$ $PPID > {tmp_path / 'pid'}; exec sleep 1000"))
-    await_that(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text().endswith("\n"))
+def test_programs_die_when_runner_is_killed(events, tmp_path):
+    process = ScriptdClient(1, events.put)
+    process.begin(shell_request(1, f"echo $$ $PPID > {tmp_path / 'pid'}; exec sleep 1000"))
+    wait_until(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text().endswith("\n"))
     pid, keeper_pid = map(int, (tmp_path / "pid").read_text().split())
     os.kill(keeper_pid, signal.SIGKILL)
-    assert told.get(timeout=PATIENCE_S) == KeeperGone(1)
-    await_that(lambda: is_gone(pid))
+    assert events.get(timeout=TIMEOUT_S) == ScriptdExited(1)
+    wait_until(lambda: has_exited(pid))

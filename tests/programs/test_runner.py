@@ -1,133 +1,133 @@
-"""What is run of the table of programs, in which order, and what is done when the keeper or the leadership is lost."""
+"""Which queued programs run and in what order, including after loss of the helper process or leadership."""
 
 from __future__ import annotations
 
-from actors.programs.runner import AGAIN_S, AT_ONCE, Ended, KeeperGone, Programs
+from actors.programs.runner import MAX_RUNNING_PER_KIND, RETRY_DELAY_S, ProgramResult, ProgramRunner, ScriptdExited
 from flurm.config import Config
-from flurm.core.around.programs import EPILOG, MAIL, TRIGGER, decide, forget
+from flurm.core.around.programs import EPILOG, MAIL, TRIGGER, queue_program, remove_program
 from flurm.core.commands import ProgramDone
 from flurm.core.records.cluster import Cluster
 
 
-class FakeKeeper:
-    """Notes what it is told to do."""
+class FakeScriptProcess:
+    """A fake helper process that records the requests it receives."""
 
-    made: list[FakeKeeper] = []
+    instances: list[FakeScriptProcess] = []
 
-    def __init__(self, number, tell):
-        self.begun, self.ended, self.closed = [], [], False
-        FakeKeeper.made.append(self)
+    def __init__(self, number, on_event):
+        self.started, self.ended, self.closed = [], [], False
+        FakeScriptProcess.instances.append(self)
 
-    def begin(self, order):
-        self.begun.append((order["run"], order["argv"][0]))
+    def begin(self, request):
+        self.started.append((request["run"], request["argv"][0]))
 
-    def end(self, run):
-        self.ended.append(run)
+    def end(self, run_id):
+        self.ended.append(run_id)
 
     def close(self):
         self.closed = True
 
 
-def programs():
-    FakeKeeper.made = []
-    return Programs(Config, lambda told: None, FakeKeeper, {}.__getitem__)
+def make_runner():
+    FakeScriptProcess.instances = []
+    return ProgramRunner(Config, lambda event: None, FakeScriptProcess, {}.__getitem__)
 
 
-def with_runs(count, kind=MAIL, cluster=None, paths=("/bin/tell",)):
+def cluster_with_runs(count, kind=MAIL, cluster=None, paths=("/bin/tell",)):
     cluster = cluster or Cluster()
     for _ in range(count):
-        cluster = decide(cluster, kind, paths, 1000)
+        cluster = queue_program(cluster, kind, paths, 1000)
     return cluster
 
 
-def begun():
-    return [run for run, _ in FakeKeeper.made[-1].begun]
+def started_run_ids():
+    return [run for run, _ in FakeScriptProcess.instances[-1].started]
 
 
-def test_no_process_is_started_while_nothing_is_to_run():
-    programs().follow(Cluster())
-    assert FakeKeeper.made == []
+def test_no_helper_process_starts_without_programs():
+    make_runner().reconcile(Cluster())
+    assert FakeScriptProcess.instances == []
 
 
-def test_each_program_is_begun_once_and_told_again_until_its_end_is_written_down():
-    mine, cluster = programs(), with_runs(2)
-    mine.follow(cluster)
-    mine.follow(cluster)
-    assert begun() == [1, 2]
+def test_program_starts_once_and_result_is_resent_until_committed():
+    runner, cluster = make_runner(), cluster_with_runs(2)
+    runner.reconcile(cluster)
+    runner.reconcile(cluster)
+    assert started_run_ids() == [1, 2]
     done = ProgramDone(now_s=50, id=1, status=256)
-    assert mine.ended(Ended(1, 256), cluster, 50.0) == done
-    assert mine.untaken(50.0 + AGAIN_S) == [done]
-    mine.follow(forget(cluster, 1))
-    assert mine.untaken(50.0 + 9 * AGAIN_S) == []
-    assert begun() == [1, 2]
+    assert runner.on_result(ProgramResult(1, 256), cluster, 50.0) == done
+    assert runner.due_retries(50.0 + RETRY_DELAY_S) == [done]
+    runner.reconcile(remove_program(cluster, 1))
+    assert runner.due_retries(50.0 + 9 * RETRY_DELAY_S) == []
+    assert started_run_ids() == [1, 2]
 
 
-def test_what_is_gone_from_the_table_is_killed():
-    mine, cluster = programs(), with_runs(2)
-    mine.follow(cluster)
-    mine.follow(forget(cluster, 1))
-    assert FakeKeeper.made[0].ended == [1]
-    assert mine.ended(Ended(1), forget(cluster, 1), 50.0) is None
+def test_program_removed_from_table_is_killed():
+    runner, cluster = make_runner(), cluster_with_runs(2)
+    runner.reconcile(cluster)
+    runner.reconcile(remove_program(cluster, 1))
+    assert FakeScriptProcess.instances[0].ended == [1]
+    assert runner.on_result(ProgramResult(1), remove_program(cluster, 1), 50.0) is None
 
 
-def test_many_of_one_kind_wait_for_each_other_and_for_nobody_else():
-    mine, cluster = programs(), with_runs(AT_ONCE + 2)
-    cluster = with_runs(1, EPILOG, cluster)
-    mine.follow(cluster)
-    assert begun() == [*range(1, AT_ONCE + 1), AT_ONCE + 3]
-    mine.ended(Ended(7), cluster, 50.0)
-    assert begun()[-1] == AT_ONCE + 1
+def test_concurrency_limit_applies_per_program_kind():
+    runner, cluster = make_runner(), cluster_with_runs(MAX_RUNNING_PER_KIND + 2)
+    cluster = cluster_with_runs(1, EPILOG, cluster)
+    runner.reconcile(cluster)
+    assert started_run_ids() == [*range(1, MAX_RUNNING_PER_KIND + 1), MAX_RUNNING_PER_KIND + 3]
+    runner.on_result(ProgramResult(7), cluster, 50.0)
+    assert started_run_ids()[-1] == MAX_RUNNING_PER_KIND + 1
 
 
-def test_programs_of_one_run_follow_each_other_until_one_fails():
-    mine, cluster = programs(), with_runs(1, EPILOG, paths=("/a", "/b", "/c"))
-    mine.follow(cluster)
-    assert mine.ended(Ended(1), cluster, 50.0) is None
-    assert mine.ended(Ended(1, 256), cluster, 51.0) == ProgramDone(now_s=51, id=1, status=256)
-    assert FakeKeeper.made[0].begun == [(1, "/a"), (1, "/b")]
+def test_programs_of_one_run_execute_in_order_until_one_fails():
+    runner, cluster = make_runner(), cluster_with_runs(1, EPILOG, paths=("/a", "/b", "/c"))
+    runner.reconcile(cluster)
+    assert runner.on_result(ProgramResult(1), cluster, 50.0) is None
+    assert runner.on_result(ProgramResult(1, 256), cluster, 51.0) == ProgramDone(now_s=51, id=1, status=256)
+    assert FakeScriptProcess.instances[0].started == [(1, "/a"), (1, "/b")]
 
 
-def test_what_ran_in_a_keeper_that_died_begins_again_in_a_new_one():
-    mine, cluster = programs(), with_runs(2)
-    mine.follow(cluster)
-    mine.ended(Ended(1), cluster, 50.0)
-    mine.keeper_gone(KeeperGone(1))
-    mine.follow(cluster)
-    assert (len(FakeKeeper.made), begun()) == (2, [2])
+def test_unfinished_programs_restart_when_helper_process_dies():
+    runner, cluster = make_runner(), cluster_with_runs(2)
+    runner.reconcile(cluster)
+    runner.on_result(ProgramResult(1), cluster, 50.0)
+    runner.on_scriptd_exit(ScriptdExited(1))
+    runner.reconcile(cluster)
+    assert (len(FakeScriptProcess.instances), started_run_ids()) == (2, [2])
 
 
-def test_programs_wait_while_no_keeper_can_be_started():
-    mine, cluster = programs(), with_runs(1)
-    mine._make_keeper = refuse
-    mine.follow(cluster)
-    mine._make_keeper = FakeKeeper
-    mine.follow(cluster)
-    assert begun() == [1]
+def test_programs_wait_while_helper_process_cannot_start():
+    runner, cluster = make_runner(), cluster_with_runs(1)
+    runner._make_scriptd = fail_to_start
+    runner.reconcile(cluster)
+    runner._make_scriptd = FakeScriptProcess
+    runner.reconcile(cluster)
+    assert started_run_ids() == [1]
 
 
-def refuse(number, tell):
+def fail_to_start(number, on_event):
     raise BlockingIOError(11, "no more processes")
 
 
-def test_a_controller_that_leads_no_more_kills_all_and_begins_all_when_it_leads_again():
-    mine, cluster = programs(), with_runs(2)
-    mine.follow(cluster)
-    mine.stop()
-    assert FakeKeeper.made[0].closed
-    mine.keeper_gone(KeeperGone(1))
-    mine.follow(forget(cluster, 1))
-    assert (len(FakeKeeper.made), begun()) == (2, [2])
+def test_programs_are_killed_on_losing_leadership_and_restarted_on_regaining_it():
+    runner, cluster = make_runner(), cluster_with_runs(2)
+    runner.reconcile(cluster)
+    runner.stop()
+    assert FakeScriptProcess.instances[0].closed
+    runner.on_scriptd_exit(ScriptdExited(1))
+    runner.reconcile(remove_program(cluster, 1))
+    assert (len(FakeScriptProcess.instances), started_run_ids()) == (2, [2])
 
 
-def test_a_sites_program_that_does_not_start_is_known_from_one_that_fails_and_from_a_users():
-    mine, error = programs(), "cannot run /bin/tell: Permission denied"
-    mine.follow(with_runs(1, TRIGGER, with_runs(1, EPILOG)))
-    assert mine.is_unrunnable(Ended(1, error=error))
-    assert not mine.is_unrunnable(Ended(1, 256))
-    assert not mine.is_unrunnable(Ended(2, error=error))
+def test_only_site_program_that_cannot_start_counts_as_unrunnable():
+    runner, error = make_runner(), "cannot run /bin/tell: Permission denied"
+    runner.reconcile(cluster_with_runs(1, TRIGGER, cluster_with_runs(1, EPILOG)))
+    assert runner.is_unrunnable(ProgramResult(1, error=error))
+    assert not runner.is_unrunnable(ProgramResult(1, 256))
+    assert not runner.is_unrunnable(ProgramResult(2, error=error))
 
 
 def test_one_users_trigger_programs_do_not_delay_those_of_another():
-    mine, cluster = programs(), with_runs(AT_ONCE + 1, TRIGGER)
-    mine.follow(decide(cluster, TRIGGER, ("/bin/tell",), 1000, user_id=1))
-    assert begun() == [*range(1, AT_ONCE + 1), AT_ONCE + 2]
+    runner, cluster = make_runner(), cluster_with_runs(MAX_RUNNING_PER_KIND + 1, TRIGGER)
+    runner.reconcile(queue_program(cluster, TRIGGER, ("/bin/tell",), 1000, user_id=1))
+    assert started_run_ids() == [*range(1, MAX_RUNNING_PER_KIND + 1), MAX_RUNNING_PER_KIND + 2]

@@ -1,4 +1,4 @@
-"""The same work with the native core and in Python, in one process."""
+"""Helpers that run a call with both the native extension and pure Python, and compare the results."""
 
 from __future__ import annotations
 
@@ -13,52 +13,55 @@ from protocol.auth import k12, munge
 from protocol.errors import ProtocolError
 from protocol.native import core
 
-USERS = (programs, k12, munge)
-"""The modules of `protocol` that ask the core."""
+NATIVE_MODULES = (programs, k12, munge)
+"""The modules of `protocol` that use the native extension."""
 
 
-class Disagreement(AssertionError):
-    """The native core does not do what Python does."""
+class NativeMismatchError(AssertionError):
+    """The native extension and the Python implementation gave different results."""
 
 
 @contextmanager
-def in_python() -> Iterator[None]:
-    """Inside there is no native core."""
-    before = programs.core
-    for module in USERS:
+def without_native() -> Iterator[None]:
+    """Disable the native extension within the `with` block."""
+    original = programs.core
+    for module in NATIVE_MODULES:
         module.core = None
     try:
         yield
     finally:
-        for module in USERS:
-            module.core = before
+        for module in NATIVE_MODULES:
+            module.core = original
 
 
-def agreed(function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-    """What the function gives or raises, once that is seen to be the same both ways: types and bits too."""
+def call_both_implementations(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    """Call `function` with and without the native extension and return or raise the common result.
+
+    Raise NativeMismatchError unless the results are identical, including types and bit patterns.
+    """
     if core is None:
-        return function(*arguments, **named)
-    native = _outcome(function, arguments, named)
-    with in_python():
-        python = _outcome(function, arguments, named)
-    if _exactly(native) != _exactly(python):
-        raise Disagreement(f"{function.__name__}: {native!r} with the native core, {python!r} in Python")
+        return function(*args, **kwargs)
+    native = _result_or_error(function, args, kwargs)
+    with without_native():
+        python = _result_or_error(function, args, kwargs)
+    if _comparison_key(native) != _comparison_key(python):
+        raise NativeMismatchError(f"{function.__name__}: {native!r} with the native core, {python!r} in Python")
     if isinstance(native, ProtocolError):
         raise native
     return native
 
 
-def _outcome(function: Callable[..., Any], arguments: tuple, named: dict) -> Any:
+def _result_or_error(function: Callable[..., Any], args: tuple, kwargs: dict) -> Any:
     try:
-        return function(*arguments, **named)
+        return function(*args, **kwargs)
     except ProtocolError as error:
         return error
 
 
-def _exactly(outcome: Any) -> Any:
+def _comparison_key(outcome: Any) -> Any:
     if isinstance(outcome, ProtocolError):
         return type(outcome), str(outcome), vars(outcome)
     pickler = pickle.Pickler(out := io.BytesIO())
-    pickler.fast = True  # equal values, whether they are one object or two
+    pickler.fast = True  # Disable memoization so that object identity does not affect the bytes.
     pickler.dump(outcome)
     return out.getvalue()

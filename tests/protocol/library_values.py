@@ -1,26 +1,26 @@
-"""Random records whose values Slurm's own decoders believe.
+"""Random records that pass the validation in Slurm's own decoders.
 
-The tables say which bytes a message has; the library looks at some values too while it reads: a count must be that of
-the array it belongs to, a plugin number must be that of a plugin, a magic number is what it is. What is known of that
-stands here, one line per record, and nothing else is held back from chance.
+The WIRE tables define only the byte layout. libslurm also checks some values while decoding: counts must match their
+arrays, and plugin IDs and magic numbers must be valid. The known constraints are listed here by record; all other
+values stay random.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from protocol.layout import fields, resolve
+from protocol.layout import iter_fields, resolve_layout
 from protocol.schema import Record, list_of, string
 from protocol.versions import Version
-from tests.protocol.wire_data import Builder
+from tests.protocol.wire_data import RandomRecordBuilder
 
-__all__ = ["BelievableBuilder"]
+__all__ = ["ValidRecordBuilder"]
 
 _CONS_TRES, _NO_SWITCH, _GPU = 109, 100, 7696487
 _VERSION = object()
-_FIXED = {"select_jobinfo": _CONS_TRES, "magic": 0x438A34D4}
-"""Fields that have one value wherever they stand."""
-_FIXED_IN: dict[str, dict[str, Any]] = {
+_FIXED_VALUES = {"select_jobinfo": _CONS_TRES, "magic": 0x438A34D4}
+"""Fields that have a fixed value in every record."""
+_FIXED_VALUES_BY_RECORD: dict[str, dict[str, Any]] = {
     "SelectNodeInfo": {"plugin_id": _CONS_TRES},
     "SwitchStepinfo": {"plugin_id": _NO_SWITCH},
     "ForwardData": {"address": "socket"},
@@ -33,8 +33,8 @@ _FIXED_IN: dict[str, dict[str, Any]] = {
     "GresNodeState": {"plugin_id": _GPU},
     "NodeRegistration": {"gres_info_size": 0, "gres_info": b""},
 }
-"""Record -> fields that have one value in it."""
-_ALIKE: dict[str, tuple[tuple[str | None, tuple[str, ...]], ...]] = {
+"""Fields that have a fixed value in one record, by record name."""
+_PARALLEL_ARRAYS: dict[str, tuple[tuple[str | None, tuple[str, ...]], ...]] = {
     "JobResources": (
         (None, ("sockets_per_node", "cores_per_socket", "sock_core_rep_count")),
         (None, ("cpu_array_value", "cpu_array_reps")),
@@ -69,47 +69,47 @@ _ALIKE: dict[str, tuple[tuple[str | None, tuple[str, ...]], ...]] = {
         (None, ("rpc_dump_types", "rpc_dump_hostlist")),
     ),
 }
-"""Record -> groups of arrays of one length, and the field that tells it."""
+"""Groups of equally long arrays by record name, each as (count field or None, array fields)."""
 
 
-class BelievableBuilder(Builder):
-    """Makes records that a version can carry and that Slurm's decoder accepts."""
+class ValidRecordBuilder(RandomRecordBuilder):
+    """A builder of random records that fit a protocol version and that Slurm's decoder accepts."""
 
-    def _value(self, record: Record, name: str, of: Any, deciding: set[str], version: int) -> Any:
-        """Lists of texts are mostly lists of ids."""
-        if of == list_of(string):
+    def _random_value(self, record: Record, name: str, field_type: Any, control_fields: set[str], version: int) -> Any:
+        """Return a random field value. String lists get numbers, since they usually hold IDs."""
+        if field_type == list_of(string):
             return [str(self.random.randrange(1, 1000)) for _ in range(self.random.randrange(3))]
-        return super()._value(record, name, of, deciding, version)
+        return super()._random_value(record, name, field_type, control_fields, version)
 
     def record(self, record: type[Record], version: int) -> Record:
         value = super().record(record, version)
-        self.settle(value, version)
+        self.apply_constraints(value, version)
         return value
 
-    def nothing(self, record: type[Record], version: int) -> Record:
-        """The record that says as little as is believed."""
+    def minimal_record(self, record: type[Record], version: int) -> Record:
+        """Return a record with default values, adjusted only as far as Slurm's decoder requires."""
         value = record()
         for name in record.__struct_fields__:
             inner = getattr(value, name)
             if isinstance(inner, Record):
-                setattr(value, name, self.nothing(type(inner), version))
-        self.settle(value, version)
+                setattr(value, name, self.minimal_record(type(inner), version))
+        self.apply_constraints(value, version)
         return value
 
-    def settle(self, value: Record, version: int) -> None:
-        """Give the fields of a record the values that are believed."""
+    def apply_constraints(self, value: Record, version: int) -> None:
+        """Adjust a record in place so that Slurm's decoder accepts it."""
         record = type(value)
-        own = {field.name for field in fields(resolve(record, version))}
-        for name in own & _FIXED.keys():
-            setattr(value, name, _FIXED[name])
+        field_names = {field.name for field in iter_fields(resolve_layout(record, version))}
+        for name in field_names & _FIXED_VALUES.keys():
+            setattr(value, name, _FIXED_VALUES[name])
         if hasattr(value, "cred_version"):
             value.cred_version = version
         if record.__name__ == "SbcastCredential":
             value.signature = b"s\0" if version <= Version.V23_02 else "s"  # type: ignore[attr-defined]
-        for name, fixed in _FIXED_IN.get(record.__name__, {}).items():
+        for name, fixed in _FIXED_VALUES_BY_RECORD.get(record.__name__, {}).items():
             setattr(value, name, version if fixed is _VERSION else fixed)
-        for count, arrays in _ALIKE.get(record.__name__, ()):
-            present = [array for array in arrays if array in own]
+        for count, arrays in _PARALLEL_ARRAYS.get(record.__name__, ()):
+            present = [array for array in arrays if array in field_names]
             size = min((len(getattr(value, array)) for array in present), default=0)
             for array in present:
                 setattr(value, array, getattr(value, array)[:size])

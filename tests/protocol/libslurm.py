@@ -1,8 +1,8 @@
-"""Slurm's own library as the other side: it decodes what this package has encoded.
+"""Decode messages encoded by `protocol` with Slurm's own library.
 
-`Library(release)` is a process of `libslurm.c` around the library of 22.05 (the machine's own), 24.11 or 26.05 (Debian
-roots, see `tests.slurm.roots`). A library newer than the machine's C library runs under its root's own loader; nothing
-needs root. A message that kills the process, or holds it up, is that message's outcome; the next one gets a new one.
+`SlurmLibrary(release)` runs `libslurm.c` in a subprocess with the library of 22.05 (from the host), or of 24.11 or
+26.05 (from the Debian root file systems of `tests.slurm.roots`). No root privileges are needed. A crash or hang is
+reported as the result of the message that caused it, and the next message gets a new process.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from struct import Struct
 from tempfile import mkdtemp
 from typing import NamedTuple
 
-from flurm.node.loop import with_input
+from flurm.node.loop import wait_readable
 from protocol import versions
 from protocol.constants import DbdMessageType
 from tests.slurm.roots import SID, TRIXIE
 
-__all__ = ["LIBRARY_OF", "Library", "Outcome", "missing"]
+__all__ = ["LIBRARY_BY_VERSION", "DecodeResult", "SlurmLibrary", "unavailable_reason"]
 
-LIBRARY_OF = {
+LIBRARY_BY_VERSION = {
     "22.05": "22.05",
     "23.02": "24.11",
     "23.11": "24.11",
@@ -33,12 +33,12 @@ LIBRARY_OF = {
     "25.11": "26.05",
     "26.05": "26.05",
 }
-"""Version of a message -> release of the library that decodes it, as the table of what is accepted was made."""
+"""The library release that decodes each protocol version, as used to build the table of accepted messages."""
 
 _ROOTS = {"22.05": Path("/"), "24.11": TRIXIE.directory(), "26.05": SID.directory()}
-_RECORD = Struct(">BHHI")
-_ANSWER = Struct(">iII")
-_PATIENCE_S = 20
+_REQUEST_HEADER = Struct(">BHHI")
+_RESPONSE_HEADER = Struct(">iII")
+_TIMEOUT_S = 20
 _CONF = """\
 ClusterName=test
 SlurmctldHost=localhost
@@ -52,65 +52,69 @@ PluginDir={plugins}
 """
 
 
-class Outcome(NamedTuple):
-    """What became of one message: the library's return code, the bytes it took, or how its process ended; and the same
-    message as the library itself writes it, where that was asked for."""
+class DecodeResult(NamedTuple):
+    """The result of decoding one message with libslurm.
+
+    It holds the return code, the number of bytes consumed, a description of any crash or hang, and the library's own
+    encoding of the message if that was requested.
+    """
 
     code: int
     consumed: int
-    death: str = ""
-    again: bytes = b""
+    crash: str = ""
+    repacked: bytes = b""
 
 
-def missing(release: str) -> str | None:
-    """Why the library of a release cannot be asked here; None where it can."""
+def unavailable_reason(release: str) -> str | None:
+    """Return why the library of a release cannot be used on this host, or None if it can."""
     if shutil.which("gcc") is None:
         return "no gcc"
-    if not _library(release):
+    if not _find_libraries(release):
         return f"no libslurmfull of Slurm {release} below {_ROOTS[release]}"
     return None
 
 
-class Library:
-    """The library of one release in a process of its own."""
+class SlurmLibrary:
+    """The libslurm of one release, loaded in a subprocess."""
 
     def __init__(self, release: str) -> None:
         self.release = release
         self._process: subprocess.Popen[bytes] | None = None
 
-    def __enter__(self) -> Library:
+    def __enter__(self) -> SlurmLibrary:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._end()
+        self._stop()
 
-    def unpack(self, number: int, body: bytes, version: int, *, again: bool = False) -> Outcome:
-        """Let the library decode one body, and write it again (not for accounting messages)."""
+    def unpack(self, msg_type: int, body: bytes, version: int, *, repack: bool = False) -> DecodeResult:
+        """Decode one body with the library and, with `repack`, encode it again (except accounting messages)."""
         process = self._process or self._start()
-        accounting = number in _ACCOUNTING
-        data = number.to_bytes(2, "big") + body if accounting else body
+        is_dbd = msg_type in _DBD_MESSAGE_TYPES
+        data = msg_type.to_bytes(2, "big") + body if is_dbd else body
         assert process.stdin is not None and process.stdout is not None
         try:
-            process.stdin.write(_RECORD.pack(2 if again else accounting, number, version, len(data)) + data)
+            process.stdin.write(_REQUEST_HEADER.pack(2 if repack else is_dbd, msg_type, version, len(data)) + data)
             process.stdin.flush()
         except BrokenPipeError:
-            return self._died()
-        if not with_input([process.stdout.fileno()], _PATIENCE_S):
-            self._end()
-            return Outcome(-1, 0, f"no answer within {_PATIENCE_S} s")
-        answer = process.stdout.read(_ANSWER.size)
-        if len(answer) < _ANSWER.size:
-            return self._died()
-        code, consumed, length = _ANSWER.unpack(answer)
-        return Outcome(code, consumed - 2 * accounting, "", process.stdout.read(length))
+            return self._handle_crash()
+        if not wait_readable([process.stdout.fileno()], _TIMEOUT_S):
+            self._stop()
+            return DecodeResult(-1, 0, f"no answer within {_TIMEOUT_S} s")
+        response = process.stdout.read(_RESPONSE_HEADER.size)
+        if len(response) < _RESPONSE_HEADER.size:
+            return self._handle_crash()
+        code, consumed, length = _RESPONSE_HEADER.unpack(response)
+        return DecodeResult(code, consumed - 2 * is_dbd, "", process.stdout.read(length))
 
     def _start(self) -> subprocess.Popen[bytes]:
-        root, library = _ROOTS[self.release], _library(self.release)[0]
-        program = _program()
+        root, library = _ROOTS[self.release], _find_libraries(self.release)[0]
+        program = _compile_driver()
         conf = program.parent / f"slurm-{self.release}.conf"
         cred = "cred/none" if self.release == "22.05" else "auth/none"
         conf.write_text(_CONF.format(plugins=library.parent, cred=cred))
         command = [str(program), str(library), str(conf)]
+        # A library newer than the host's C library needs the loader of its own root file system.
         if root != Path("/"):
             loader = next(iter(sorted(root.glob("usr/lib*/ld-linux-*"))))
             command[:0] = [str(loader), "--library-path", str(library.parent.parent)]
@@ -119,36 +123,36 @@ class Library:
         )
         return self._process
 
-    def _died(self) -> Outcome:
+    def _handle_crash(self) -> DecodeResult:
         assert self._process is not None
-        status = self._process.wait(_PATIENCE_S)
-        self._end()
-        return Outcome(-1, 0, f"the library's process ended with {status}")
+        status = self._process.wait(_TIMEOUT_S)
+        self._stop()
+        return DecodeResult(-1, 0, f"the library's process ended with {status}")
 
-    def _end(self) -> None:
+    def _stop(self) -> None:
         if self._process is not None:
             self._process.kill()
             self._process.communicate()
             self._process = None
 
 
-_ACCOUNTING = frozenset(map(int, DbdMessageType))
+_DBD_MESSAGE_TYPES = frozenset(map(int, DbdMessageType))
 
 
-def _library(release: str) -> list[Path]:
+def _find_libraries(release: str) -> list[Path]:
     return sorted(_ROOTS[release].glob("usr/lib/*/slurm-wlm/libslurmfull.so"))
 
 
 @cache
-def _program() -> Path:
-    place = Path(mkdtemp(prefix="flurm-libslurm-"))
-    atexit.register(shutil.rmtree, place)
-    program = place / "libslurm"
+def _compile_driver() -> Path:
+    directory = Path(mkdtemp(prefix="flurm-libslurm-"))
+    atexit.register(shutil.rmtree, directory)
+    program = directory / "libslurm"
     source = Path(__file__).with_suffix(".c")
     subprocess.run(["gcc", "-O1", "-rdynamic", "-o", str(program), str(source)], check=True)
     return program
 
 
-def library_of(version: int) -> str:
-    """Release of the library that decodes messages of `version`."""
-    return LIBRARY_OF[versions.name(version)]
+def library_release_for(version: int) -> str:
+    """Return the release of the library that decodes messages of `version`."""
+    return LIBRARY_BY_VERSION[versions.name(version)]

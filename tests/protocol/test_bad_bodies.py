@@ -1,7 +1,7 @@
-"""Bodies that lie: every decoder, cut short anywhere, every length and count replaced, bytes behind the end.
+"""Tests of every decoder with truncated bodies, wrong lengths and counts, and trailing bytes.
 
-Whatever is wrong, the answer is a DecodeError that names message, field and offset, or a record that is written again
-as it was read; it comes in time linear in the bytes and takes memory in proportion to them.
+The result must be a DecodeError that names the message, field and offset, or a record that encodes to the size that was
+read. Time and memory must be linear in the size of the input.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from protocol.codec import decode_body, decode_body_at, encode_body, message_nam
 from protocol.constants import AUTH_PLUGIN_JWT, MESSAGE_BOUNDS, DbdMessageType, MessageType
 from protocol.errors import DecodeError
 from protocol.frame import AuthSection, Forward, Frame, RetItem, decode_frame, encode_frame
-from protocol.layout import fields
+from protocol.layout import iter_fields
 from protocol.messages import (
     DbdMessages,
     JobInfo,
@@ -34,131 +34,136 @@ from protocol.nested import unpack_messages
 from protocol.schema import BODIES, Tail, rest
 from protocol.versions import Version
 from protocol.wire import Address, Bits
-from tests.protocol.counts import count_places
-from tests.protocol.wire_data import Builder, bodies
+from tests.protocol.counts import find_length_fields
+from tests.protocol.wire_data import RandomRecordBuilder, message_types_with_body
 from tests.thorough import THOROUGH
 
-ALL = tuple(Version)
-VERSIONS = ALL if THOROUGH else (ALL[0], ALL[-1])
-LIES = (0, 1, 1 << 31, 0xFFFFFFFD, 0xFFFFFFFF)
-RECORDS_EACH = 4 if THOROUGH else 1
+ALL_VERSIONS = tuple(Version)
+VERSIONS = ALL_VERSIONS if THOROUGH else (ALL_VERSIONS[0], ALL_VERSIONS[-1])
+BAD_COUNTS = (0, 1, 1 << 31, 0xFFFFFFFD, 0xFFFFFFFF)
+SAMPLES_PER_TYPE = 4 if THOROUGH else 1
 
 
 @cache
-def samples(version: int) -> list[tuple[int, bytes]]:
-    """A few small bodies of every message with a layout, made at random."""
-    made = []
-    for number in bodies():
-        first, last = MESSAGE_BOUNDS.get(number, (ALL[0], ALL[-1]))
+def sample_bodies(version: int) -> list[tuple[int, bytes]]:
+    """Return (type, body) for a few small random bodies of every message that has a layout."""
+    samples = []
+    for msg_type in message_types_with_body():
+        first, last = MESSAGE_BOUNDS.get(msg_type, (ALL_VERSIONS[0], ALL_VERSIONS[-1]))
         if first <= version <= last:
-            some = (encode_body(number, Builder(seed, version).body(number), version) for seed in range(12))
-            made += [(number, body) for body in sorted(some, key=len)[4 : 4 + RECORDS_EACH]]
-    return made
+            candidates = (
+                encode_body(msg_type, RandomRecordBuilder(seed, version).body(msg_type), version) for seed in range(12)
+            )
+            samples += [(msg_type, body) for body in sorted(candidates, key=len)[4 : 4 + SAMPLES_PER_TYPE]]
+    return samples
 
 
-def outcome(number: int, body: bytes, version: int) -> DecodeError | None:
-    """The error, which names its place; or None, and the record is written again in as many bytes as were read."""
+def try_decode(msg_type: int, body: bytes, version: int) -> DecodeError | None:
+    """Decode a body and return the DecodeError, or None on success.
+
+    Assert that an error has a location, and that a record encodes to as many bytes as were read.
+    """
     try:
-        record, end = decode_body_at(number, body, 0, version)
+        record, end = decode_body_at(msg_type, body, 0, version)
     except DecodeError as error:
-        assert error.message == message_name(number)
+        assert error.message == message_name(msg_type)
         assert error.field and error.offset is not None and 0 <= error.offset <= len(body), error
         return error
-    again = encode_body(number, record, version)
-    assert len(again) == end, message_name(number)
+    reencoded = encode_body(msg_type, record, version)
+    assert len(reencoded) == end, message_name(msg_type)
     return None
 
 
-def lies(number: int, body: bytes, version: int) -> Iterator[bytes]:
-    """The body with one of its lengths and counts at a time replaced by another."""
-    record = BODIES[number]
+def corrupt_counts(msg_type: int, body: bytes, version: int) -> Iterator[bytes]:
+    """Yield copies of the body, each with one length or count field replaced by a wrong value."""
+    record = BODIES[msg_type]
     assert record is not None
-    for offset, width in count_places(record, body, version):
-        for lie in LIES:
-            yield body[:offset] + (lie & (1 << 8 * width) - 1).to_bytes(width, "big") + body[offset + width :]
+    for offset, width in find_length_fields(record, body, version):
+        for bad_count in BAD_COUNTS:
+            yield body[:offset] + (bad_count & (1 << 8 * width) - 1).to_bytes(width, "big") + body[offset + width :]
 
 
 @pytest.mark.parametrize("version", VERSIONS, ids=versions.name)
-def test_a_body_cut_short_anywhere_is_refused(version):
-    for number, body in samples(version):
+def test_truncated_body_is_rejected(version):
+    for msg_type, body in sample_bodies(version):
         for end in range(0, len(body), 1 if THOROUGH else 1 + len(body) // 40):
-            if outcome(number, body[:end], version) is None:
-                assert ends_open(number), message_name(number)
+            if try_decode(msg_type, body[:end], version) is None:
+                assert has_variable_tail(msg_type), message_name(msg_type)
 
 
-def ends_open(number: int) -> bool:
-    """Whether the message's last fields are whatever is left."""
-    record = BODIES[number]
+def has_variable_tail(msg_type: int) -> bool:
+    """Return whether the message ends in fields that consume any remaining bytes."""
+    record = BODIES[msg_type]
     return record is not None and any(
-        field.type == rest or isinstance(field.type, Tail) for field in fields(record.WIRE)
+        field.type == rest or isinstance(field.type, Tail) for field in iter_fields(record.WIRE)
     )
 
 
 @pytest.mark.parametrize("version", VERSIONS, ids=versions.name)
-def test_a_length_or_count_that_lies_gives_a_record_or_an_error_with_its_place(version):
-    tried = refused = 0
-    for number, body in samples(version):
-        for lie in lies(number, body, version):
+def test_wrong_count_yields_record_or_error_with_location(version):
+    tried = rejected = 0
+    for msg_type, body in sample_bodies(version):
+        for corrupted in corrupt_counts(msg_type, body, version):
             tried += 1
-            refused += outcome(number, lie, version) is not None
-    assert tried > 5000 and refused > tried // 3
+            rejected += try_decode(msg_type, corrupted, version) is not None
+    assert tried > 5000 and rejected > tried // 3
 
 
 @pytest.mark.parametrize("version", VERSIONS, ids=versions.name)
-def test_bytes_behind_a_body_are_refused_and_named(version):
-    for number, body in samples(version):
-        if not ends_open(number):
+def test_trailing_bytes_are_rejected_with_offset(version):
+    for msg_type, body in sample_bodies(version):
+        if not has_variable_tail(msg_type):
             with pytest.raises(DecodeError) as caught:
-                decode_body(number, body + b"\0", version)
+                decode_body(msg_type, body + b"\0", version)
             assert caught.value.offset == len(body)
 
 
 @pytest.mark.parametrize("version", VERSIONS[-1:], ids=versions.name)
-def test_a_lie_costs_no_more_memory_than_the_bytes_are_worth(version):
-    for number, body in samples(version):
-        told = [*itertools.islice(lies(number, body, version), 2, None, 7 if THOROUGH else 40)]
+def test_wrong_count_uses_memory_proportional_to_input(version):
+    for msg_type, body in sample_bodies(version):
+        variants = [*itertools.islice(corrupt_counts(msg_type, body, version), 2, None, 7 if THOROUGH else 40)]
         body += bytes(2000)
-        for lie in told:  # codecs are made when they are first needed
-            outcome(number, lie + bytes(2000), version)
+        for corrupted in variants:  # Warm up: codecs are compiled on first use.
+            try_decode(msg_type, corrupted + bytes(2000), version)
         tracemalloc.start()
-        for lie in told:
-            outcome(number, lie + bytes(2000), version)
+        for corrupted in variants:
+            try_decode(msg_type, corrupted + bytes(2000), version)
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
-        assert peak < 200_000 + 100 * len(body), f"{message_name(number)}: {peak} bytes for {len(body)}"
+        assert peak < 200_000 + 100 * len(body), f"{message_name(msg_type)}: {peak} bytes for {len(body)}"
 
 
 @pytest.mark.parametrize("count", (3, 1 << 20, 0xFFFFFFFF))
-def test_hidden_nodes_do_not_make_a_short_answer_long(count):
-    """Absent records have no bytes that would bound them: only the bitmap does."""
-    answer = NodeInfoResponse(record_count=2, hidden_nodes=Bits(2, 0b11), node_array=[None, None])
-    body = encode_body(MessageType.RESPONSE_NODE_INFO, answer, Version.V24_11)
-    lie = count.to_bytes(4, "big") + body[4:]
+def test_hidden_nodes_cannot_inflate_short_response(count):
+    """Absent records occupy no bytes, so only the bitmap limits their number."""
+    response = NodeInfoResponse(record_count=2, hidden_nodes=Bits(2, 0b11), node_array=[None, None])
+    body = encode_body(MessageType.RESPONSE_NODE_INFO, response, Version.V24_11)
+    corrupted = count.to_bytes(4, "big") + body[4:]
     started = time.process_time()
     with pytest.raises(DecodeError):
-        decode_body(MessageType.RESPONSE_NODE_INFO, lie, Version.V24_11)
+        decode_body(MessageType.RESPONSE_NODE_INFO, corrupted, Version.V24_11)
     assert time.process_time() - started < 1
 
 
-def test_many_hidden_nodes_take_time_in_proportion():
-    def seconds(nodes: int) -> float:
+def test_decoding_hidden_nodes_takes_linear_time():
+    def decode_time_s(nodes: int) -> float:
         hidden = Bits(nodes, (1 << nodes) - 1)
-        answer = NodeInfoResponse(record_count=nodes, hidden_nodes=hidden, node_array=[None] * nodes)
-        body = encode_body(MessageType.RESPONSE_NODE_INFO, answer, Version.V24_11)
+        response = NodeInfoResponse(record_count=nodes, hidden_nodes=hidden, node_array=[None] * nodes)
+        body = encode_body(MessageType.RESPONSE_NODE_INFO, response, Version.V24_11)
         started = time.process_time()
         decode_body(MessageType.RESPONSE_NODE_INFO, body, Version.V24_11)
         return time.process_time() - started
 
-    few, many = min(seconds(20_000) for _ in range(3)), seconds(200_000)
-    assert many < 25 * few + 0.05
+    small_s, large_s = min(decode_time_s(20_000) for _ in range(3)), decode_time_s(200_000)
+    assert large_s < 25 * small_s + 0.05
 
 
 def test_accounting_messages_inside_messages_do_not_nest():
-    number, version = DbdMessageType.DBD_SEND_MULT_MSG, Version.V24_11
-    body = encode_body(number, DbdMessages(items=[]), version)
+    msg_type, version = DbdMessageType.DBD_SEND_MULT_MSG, Version.V24_11
+    body = encode_body(msg_type, DbdMessages(items=[]), version)
     for _ in range(500):
-        body = encode_body(number, DbdMessages(items=[number.to_bytes(2, "big") + body]), version)
-    record = decode_body(number, body, version)
+        body = encode_body(msg_type, DbdMessages(items=[msg_type.to_bytes(2, "big") + body]), version)
+    record = decode_body(msg_type, body, version)
     assert isinstance(record, DbdMessages)
     with pytest.raises(DecodeError, match=r"DBD_SEND_MULT_MSG.items\[0\].*cannot be inside"):
         unpack_messages(record, version)
@@ -166,38 +171,38 @@ def test_accounting_messages_inside_messages_do_not_nest():
 
 @pytest.mark.parametrize("depth", (2, 20_000))
 def test_a_sibling_message_inside_a_sibling_message_is_refused(depth):
-    number, version = MessageType.REQUEST_SIB_MSG, Version.V24_11
-    one = SiblingMessage(data_type=number, data_version=version, has_data=1, data=ReturnCode())
-    one.data_type = MessageType.RESPONSE_SLURM_RC
-    head = encode_body(number, one, version)[:-4]
-    at = head.index(int(MessageType.RESPONSE_SLURM_RC).to_bytes(2, "big") + int(version).to_bytes(2, "big"))
-    nested = head[:at] + int(number).to_bytes(2, "big") + head[at + 2 :]
-    error = outcome(number, nested * depth, version)
+    msg_type, version = MessageType.REQUEST_SIB_MSG, Version.V24_11
+    message = SiblingMessage(data_type=msg_type, data_version=version, has_data=1, data=ReturnCode())
+    message.data_type = MessageType.RESPONSE_SLURM_RC
+    head = encode_body(msg_type, message, version)[:-4]
+    offset = head.index(int(MessageType.RESPONSE_SLURM_RC).to_bytes(2, "big") + int(version).to_bytes(2, "big"))
+    nested = head[:offset] + int(msg_type).to_bytes(2, "big") + head[offset + 2 :]
+    error = try_decode(msg_type, nested * depth, version)
     assert error is not None and error.field == "data" and len(str(error)) < 300
 
 
-def test_a_text_with_a_zero_inside_survives_byte_for_byte():
+def test_string_with_embedded_nul_round_trips():
     job = JobInfo(name="be\0fore", comment="\0")
-    for version in ALL:
+    for version in ALL_VERSIONS:
         data = pack(job, version)
-        again = unpack(JobInfo, data, version)
-        assert again.name == "be\0fore" and again.comment == "\0"
-        assert pack(again, version) == data
+        decoded = unpack(JobInfo, data, version)
+        assert decoded.name == "be\0fore" and decoded.comment == "\0"
+        assert pack(decoded, version) == data
 
 
 def test_a_bitmap_with_bits_beyond_its_size_is_refused():
-    body = encode_body(*_hidden(Bits(2, 0b11)))
+    body = encode_body(*_hidden_nodes_message(Bits(2, 0b11)))
     with pytest.raises(DecodeError, match=r"hidden_nodes at byte \d+: bitmap of 2 bits has bits beyond its size"):
         decode_body(MessageType.RESPONSE_NODE_INFO, body.replace(b"0x3\0", b"0x7\0"), Version.V24_11)
 
 
-def _hidden(bitmap: Bits) -> tuple[int, NodeInfoResponse, Version]:
+def _hidden_nodes_message(bitmap: Bits) -> tuple[int, NodeInfoResponse, Version]:
     nodes = [None if bitmap.mask >> i & 1 else NodeInfo() for i in range(bitmap.size)]
-    answer = NodeInfoResponse(record_count=bitmap.size, hidden_nodes=bitmap, node_array=nodes)
-    return MessageType.RESPONSE_NODE_INFO, answer, Version.V24_11
+    response = NodeInfoResponse(record_count=bitmap.size, hidden_nodes=bitmap, node_array=nodes)
+    return MessageType.RESPONSE_NODE_INFO, response, Version.V24_11
 
 
-def test_a_frame_cut_short_or_with_any_byte_changed_names_field_and_offset():
+def test_truncated_or_corrupted_frame_error_has_offset():
     item = RetItem("n1", MessageType.RESPONSE_SLURM_RC, 0, ReturnCode(return_code=5))
     forward = Forward("n[1-3]", 1000, 50, count=3)
     auth = AuthSection(AUTH_PLUGIN_JWT, "token", "alice")
@@ -206,21 +211,25 @@ def test_a_frame_cut_short_or_with_any_byte_changed_names_field_and_offset():
     )
     data = encode_frame(frame)[4:]
     broken = [data[:end] for end in range(len(data))]
-    broken += [data[:at] + bytes((value,)) + data[at + 1 :] for at in range(len(data)) for value in (0, 1, 0x80, 0xFF)]
-    refused = 0
-    for each in broken:
+    broken += [
+        data[:offset] + bytes((value,)) + data[offset + 1 :]
+        for offset in range(len(data))
+        for value in (0, 1, 0x80, 0xFF)
+    ]
+    rejected = 0
+    for variant in broken:
         try:
-            decode_frame(each)
+            decode_frame(variant)
         except DecodeError as error:
-            refused += 1
+            rejected += 1
             assert error.offset is not None or error.reason.startswith("does not exist") or "layout" in error.reason
-    assert refused > len(data)
+    assert rejected > len(data)
 
 
-def test_a_credential_that_looks_like_a_token_without_a_length_is_a_credential():
-    """`eyJ` behind four zeros is no token: numbers of a plain credential may be just that."""
+def test_credential_that_resembles_empty_token_is_not_parsed_as_token():
+    """Four zero bytes followed by `eyJ` are not a token: a plain credential's integers can have these bytes."""
     plain = SbcastCredential(step=StepId(sluid=int.from_bytes(b"\0\0\0\0eyJ0", "big")), signature="s")
     data = pack(plain, Version.V25_11)
-    again = unpack(SbcastCredential, data, Version.V25_11)
-    assert again.token is None and again.step.sluid == plain.step.sluid
-    assert pack(again, Version.V25_11) == data
+    decoded = unpack(SbcastCredential, data, Version.V25_11)
+    assert decoded.token is None and decoded.step.sluid == plain.step.sluid
+    assert pack(decoded, Version.V25_11) == data

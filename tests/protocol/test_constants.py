@@ -1,4 +1,4 @@
-"""Numbers and names that clients print."""
+"""Tests of the protocol constants and the strings that clients print for them."""
 
 import pytest
 
@@ -25,8 +25,8 @@ def test_an_error_number_has_the_text_that_clients_print(number, text):
     assert errno_text(number) == text
 
 
-def test_no_refusal_of_ours_is_an_unknown_error_to_our_commands():
-    assert [each for each in Refusal if each in Errno.__members__ and not Errno[each].text] == []
+def test_every_rejection_code_has_an_error_message():
+    assert [code for code in Refusal if code in Errno.__members__ and not Errno[code].text] == []
 
 
 def test_reasons_have_the_names_that_clients_print():

@@ -1,4 +1,4 @@
-"""The examples of docs/internals/wire-protocol.md are real: bytes, annotations, output of commands, code."""
+"""Check the bytes, annotations, command output and code in docs/internals/wire-protocol.md."""
 
 from __future__ import annotations
 
@@ -10,83 +10,87 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.cli.main import group
-from protocol.conversation import Conversation
-from protocol.kinds import check, read
+from protocol.conversation import TrafficParser
+from protocol.kinds import check_round_trip, decode_recorded
 from protocol.versions import Version
-from tests.protocol.wire_data import DATA
+from tests.protocol.wire_data import WIRE_DATA_DIR
 
 PAGE = Path(__file__).parents[2] / "docs" / "internals" / "wire-protocol.md"
 HEX = re.compile(r"((?:[0-9a-f]{2}(?: |$))+) *(.*)")
 
 
-def blocks(kind: str) -> list[tuple[str, str]]:
+def fenced_blocks(language: str) -> list[tuple[str, str]]:
     """Return the name (from a leading comment, if any) and text of every fenced block in that language."""
-    return re.findall(rf"```{kind}\n(?:# (\w+)\n)?(.*?)```", PAGE.read_text(), re.DOTALL)
+    return re.findall(rf"```{language}\n(?:# (\w+)\n)?(.*?)```", PAGE.read_text(), re.DOTALL)
 
 
-def lines(name: str) -> list[tuple[bytes, str, int | None]]:
-    """Of an annotated hex block: bytes, name and number of each line."""
-    found = []
-    for line in dict(blocks("text"))[name].splitlines():
+def annotated_lines(name: str) -> list[tuple[bytes, str, int | None]]:
+    """Return (bytes, field name, value) for each line of an annotated hex block."""
+    rows = []
+    for line in dict(fenced_blocks("text"))[name].splitlines():
         match = HEX.fullmatch(line)
         assert match, line
-        words = match[2].split()
-        found.append((bytes.fromhex(match[1]), words[0] if words else "", int(words[1], 0) if words else None))
-    return found
+        tokens = match[2].split()
+        rows.append((bytes.fromhex(match[1]), tokens[0] if tokens else "", int(tokens[1], 0) if tokens else None))
+    return rows
 
 
-def data_of(name: str) -> bytes:
-    return b"".join(part for part, _, _ in lines(name))
+def block_bytes(name: str) -> bytes:
+    return b"".join(chunk for chunk, _, _ in annotated_lines(name))
 
 
 @pytest.mark.parametrize("name", ["request", "reply", "persist", "io"])
-def test_the_number_beside_the_bytes_is_what_they_say(name):
-    annotated = [(part, number) for part, _, number in lines(name) if number is not None]
+def test_annotated_values_match_bytes(name):
+    annotated = [(chunk, number) for chunk, _, number in annotated_lines(name) if number is not None]
     assert len(annotated) >= 6
-    for part, number in annotated:
-        assert int.from_bytes(part, "big") == number
+    for chunk, number in annotated:
+        assert int.from_bytes(chunk, "big") == number
 
 
 @pytest.mark.parametrize("name", ["request", "reply"])
-def test_the_frames_are_exact_and_have_the_fields_that_they_are_said_to_have(name):
-    data = data_of(name)
-    assert check("rpc", data).verdict == "exact"
-    message = read("rpc", data)
-    said = {field: number for _, field, number in lines(name)}
-    assert (said["version"], said["msg_type"], said["flags"]) == (message.version, message.number, message.frame.flags)
-    body = [field for _, field, _ in lines(name) if field in message.record.__struct_fields__]
-    assert body and all(said[field] == getattr(message.record, field) for field in body)
+def test_example_frames_round_trip_and_match_annotations(name):
+    data = block_bytes(name)
+    assert check_round_trip("rpc", data).verdict == "exact"
+    message = decode_recorded("rpc", data)
+    documented = {field: number for _, field, number in annotated_lines(name)}
+    assert (documented["version"], documented["msg_type"], documented["flags"]) == (
+        message.version,
+        message.number,
+        message.frame.flags,
+    )
+    body = [field for _, field, _ in annotated_lines(name) if field in message.record.__struct_fields__]
+    assert body and all(documented[field] == getattr(message.record, field) for field in body)
 
 
-def test_the_persistent_message_is_exact():
-    data = data_of("persist")
-    assert check("persist", data, Version.V24_11).verdict == "exact"
-    record = read("persist", data, Version.V24_11).record
-    said = {field: number for _, field, number in lines("persist")}
-    assert (record.rc, record.ret_info, record.flags) == (said["rc"], said["ret_info"], said["flags"])
+def test_persistent_example_round_trips():
+    data = block_bytes("persist")
+    assert check_round_trip("persist", data, Version.V24_11).verdict == "exact"
+    record = decode_recorded("persist", data, Version.V24_11).record
+    documented = {field: number for _, field, number in annotated_lines("persist")}
+    assert (record.rc, record.ret_info, record.flags) == (documented["rc"], documented["ret_info"], documented["flags"])
 
 
-def test_the_stream_is_an_introduction_and_a_packet():
-    pieces = Conversation().feed("c2s", data_of("io"))
+def test_io_example_is_init_message_and_packet():
+    pieces = TrafficParser().feed("c2s", block_bytes("io"))
     assert [(piece.kind, piece.name) for piece in pieces] == [("io_init", "IO_INIT"), ("io", "IO_STDOUT")]
-    assert [check(piece.kind, piece.data).verdict for piece in pieces] == ["exact", "exact"]
+    assert [check_round_trip(piece.kind, piece.data).verdict for piece in pieces] == ["exact", "exact"]
 
 
-def test_the_commands_print_what_the_page_shows(tmp_path, monkeypatch):
-    (tmp_path / "request.hex").write_text(data_of("request").hex(" "))
-    (tmp_path / "munge.key").write_bytes((DATA / "munge.key").read_bytes())
+def test_command_output_matches_documentation(tmp_path, monkeypatch):
+    (tmp_path / "request.hex").write_text(block_bytes("request").hex(" "))
+    (tmp_path / "munge.key").write_bytes((WIRE_DATA_DIR / "munge.key").read_bytes())
     monkeypatch.chdir(tmp_path)
-    shown = [text for _, text in blocks("console")]
-    assert len(shown) >= 3
-    for text in shown:
+    examples = [text for _, text in fenced_blocks("console")]
+    assert len(examples) >= 3
+    for text in examples:
         command, _, expected = text.partition("\n")
         assert command.startswith("$ flurm ")
-        done = CliRunner().invoke(group, shlex.split(command)[2:])
-        assert (done.exit_code, done.stdout.rstrip()) == (0, expected.rstrip()), command
+        result = CliRunner().invoke(group, shlex.split(command)[2:])
+        assert (result.exit_code, result.stdout.rstrip()) == (0, expected.rstrip()), command
 
 
 def test_the_python_example_runs(capsys):
-    (example,) = (text for _, text in blocks("python") if "print(" in text)
+    (example,) = (text for _, text in fenced_blocks("python") if "print(" in text)
     exec(compile(example, "docs/internals/wire-protocol.md", "exec"), {"__name__": "example"})
     assert capsys.readouterr().out.splitlines() == [
         "00 00 00 22 00 00",

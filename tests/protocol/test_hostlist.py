@@ -1,4 +1,7 @@
-"""Host lists, compared with what real `scontrol show` printed and with ClusterShell where the two grammars agree."""
+"""Tests of hostlist expressions against recorded `scontrol show` output and against ClusterShell.
+
+ClusterShell is used only where its grammar agrees with Slurm's.
+"""
 
 import json
 import time
@@ -22,27 +25,29 @@ from protocol.hostlist import (
 )
 
 RECORDED = json.loads((Path(__file__).parents[1] / "data" / "hostlists" / "scontrol.json").read_text())
-"""What `scontrol show hostnames|hostlist|hostlistsorted TEXT` of 24.11 printed (null: refused), and of 22.05 where it
-printed something else."""
+"""The output of `scontrol show hostnames|hostlist|hostlistsorted TEXT` in 24.11, or null if rejected.
 
-REFUSED_HERE = {
+The output of 22.05 is included where it differs.
+"""
+
+REJECTED_ONLY_BY_FLURM = {
     "n]1": "brackets that do not pair are a slip of the pen",
     "]": "the same",
     "n[1,2]],n3": "the same; 22.05 refuses it too",
     "n[[1]]": "the same; 22.05 refuses it too",
     "n[+1]": "a sign is no digit",
 }
-TAKEN_HERE = {
+ACCEPTED_ONLY_BY_FLURM = {
     "n[1-100000]": "a range may be longer than 65536",
     "n[1-65537]": "the same",
     "n[0-65536]": "the same",
     "n[18446744073709551614-18446744073709551615]": "the largest numbers count like all others",
 }
-NOT_CUT_HERE = ("n999999999999999999999", "n[99999999999999999999]", "n18446744073709551616")
-"""Numbers above 64 bits, for which Slurm puts the largest one of 64 bits."""
+OVERSIZED_NUMBERS = ("n999999999999999999999", "n[99999999999999999999]", "n18446744073709551616")
+"""Numbers wider than 64 bits, which Slurm clamps to the largest 64-bit value."""
 FOLDED_BY_NAME = ("n[1-2][3-4]", "a[1-2][1-2][1-2]", "a1b2c3[4-5]", "n[1-2]m3,n1m4")
-"""Slurm remembers where the bracket stood when the text was read; names alone do not tell."""
-DIFFERENT = {*REFUSED_HERE, *TAKEN_HERE, *NOT_CUT_HERE, *FOLDED_BY_NAME}
+"""Expressions that Slurm folds at their original bracket position, which the names alone do not reveal."""
+KNOWN_DIFFERENCES = {*REJECTED_ONLY_BY_FLURM, *ACCEPTED_ONLY_BY_FLURM, *OVERSIZED_NUMBERS, *FOLDED_BY_NAME}
 
 NAMES = st.lists(
     st.builds(
@@ -55,8 +60,10 @@ NAMES = st.lists(
 ANY_TEXT = st.text(alphabet="n0129[],- ", max_size=30)
 
 
-@pytest.mark.parametrize("row", [row for row in RECORDED if row["text"] not in DIFFERENT], ids=lambda row: row["text"])
-def test_a_host_list_means_and_folds_to_what_scontrol_says(row):
+@pytest.mark.parametrize(
+    "row", [row for row in RECORDED if row["text"] not in KNOWN_DIFFERENCES], ids=lambda row: row["text"]
+)
+def test_expand_and_fold_match_scontrol(row):
     if row["hostnames"] is None:
         with pytest.raises(HostlistError):
             expand(row["text"])
@@ -68,71 +75,71 @@ def test_a_host_list_means_and_folds_to_what_scontrol_says(row):
     assert fold_sorted(names) == row["hostlistsorted"]
 
 
-@pytest.mark.parametrize("text", REFUSED_HERE)
-def test_text_that_scontrol_takes_by_accident_is_refused(text):
-    assert recorded(text)["hostnames"] is not None
+@pytest.mark.parametrize("text", REJECTED_ONLY_BY_FLURM)
+def test_malformed_input_that_scontrol_accepts_is_rejected(text):
+    assert recorded_row(text)["hostnames"] is not None
     with pytest.raises(HostlistError):
         expand(text)
 
 
-@pytest.mark.parametrize("text", TAKEN_HERE)
-def test_ranges_that_scontrol_can_not_print_are_taken(text):
-    assert recorded(text)["hostnames"] is None
+@pytest.mark.parametrize("text", ACCEPTED_ONLY_BY_FLURM)
+def test_ranges_too_large_for_scontrol_are_accepted(text):
+    assert recorded_row(text)["hostnames"] is None
     assert fold(expand(text)) == text
 
 
-@pytest.mark.parametrize("text", NOT_CUT_HERE)
-def test_a_number_above_64_bits_stays_as_it_is_written(text):
+@pytest.mark.parametrize("text", OVERSIZED_NUMBERS)
+def test_number_wider_than_64_bits_is_preserved(text):
     assert expand(text) == [text.replace("[", "").replace("]", "")] == [fold(expand(text))]
 
 
 @pytest.mark.parametrize("text", FOLDED_BY_NAME)
-def test_names_fold_at_their_last_number_wherever_brackets_once_stood(text):
-    row = recorded(text)
+def test_names_fold_at_last_number_regardless_of_original_brackets(text):
+    row = recorded_row(text)
     assert expand(text) == row["hostnames"]
     assert expand(fold(expand(text))) == row["hostnames"]
 
 
-def recorded(text):
+def recorded_row(text):
     return next(row for row in RECORDED if row["text"] == text)
 
 
-def test_nothing_is_an_empty_list():
+def test_empty_input_is_empty_list():
     assert expand(None) == expand("") == []
     assert count(None) == 0
     assert fold([]) == fold_sorted([]) == ""
 
 
-def test_who_wants_each_name_once_passes_a_set():
+def test_fold_sorted_accepts_a_set():
     assert fold_sorted({"n3", "n1", "n2"}) == "n[1-3]"
 
 
 @given(NAMES)
-def test_folding_keeps_every_name_in_its_place(names):
+def test_fold_preserves_order_and_duplicates(names):
     assert expand(fold(names)) == names
     assert count(fold(names)) == len(names)
 
 
 @given(NAMES)
-def test_sorting_loses_no_name_and_needs_no_order(names):
+def test_fold_sorted_keeps_all_names_and_ignores_input_order(names):
     assert sorted(expand(fold_sorted(names))) == sorted(names)
     assert fold_sorted(names) == fold_sorted(reversed(names))
 
 
 @given(NAMES)
-def test_clustershell_reads_our_text_and_we_read_its(names):
+def test_expressions_interoperate_with_clustershell(names):
     assert set(NodeSet(fold(names))) == set(NodeSet(fold_sorted(names))) == set(names)
     assert set(expand(str(NodeSet(",".join(names))))) == set(names)
 
 
 @given(NAMES, NAMES)
-def test_what_two_lists_share_is_what_clustershell_finds(names, others):
-    ours, theirs = fold(names), fold(others)
-    assert set(intersect(ours, theirs)) == set(NodeSet(ours) & NodeSet(theirs))
-    assert set(difference(ours, theirs)) == set(NodeSet(ours) - NodeSet(theirs))
+def test_intersection_and_difference_match_clustershell(names, others):
+    first, second = fold(names), fold(others)
+    assert set(intersect(first, second)) == set(NodeSet(first) & NodeSet(second))
+    assert set(difference(first, second)) == set(NodeSet(first) - NodeSet(second))
 
 
-def test_what_two_lists_share_keeps_order_and_duplicates_of_the_first():
+def test_set_operations_keep_order_and_duplicates_of_first_list():
     assert intersect("n[3,1-2,1]", "n[1,3]") == ["n3", "n1", "n1"]
     assert difference("n[3,1-2,1],login", "n[1,3]") == ["n2", "login"]
 
@@ -148,7 +155,7 @@ def test_a_list_contains_the_names_that_it_expands_to(text, other):
 
 
 @pytest.mark.parametrize(
-    ("text", "there", "not_there"),
+    ("text", "present", "absent"),
     (
         ("n[1-10000],login", ("n1", "n10000", "login"), ("n0", "n01", "n10001", "n", "n1x", "m1", "")),
         ("n[01-3]-ib", ("n01-ib", "n03-ib"), ("n1-ib", "n01", "n-ib", "n01-i")),
@@ -156,9 +163,9 @@ def test_a_list_contains_the_names_that_it_expands_to(text, other):
         ("[08-100]", ("08", "99", "100"), ("8", "008", "101")),
     ),
 )
-def test_a_name_is_found_without_a_look_at_all_others(text, there, not_there):
-    assert all(contains(text, name) for name in there)
-    assert not any(contains(text, name) for name in not_there)
+def test_contains_matches_names_without_expanding(text, present, absent):
+    assert all(contains(text, name) for name in present)
+    assert not any(contains(text, name) for name in absent)
 
 
 @pytest.mark.parametrize(
@@ -171,7 +178,7 @@ def test_a_name_is_found_without_a_look_at_all_others(text, there, not_there):
         ("n[0-99999999]", "more than 1048576 hosts in 'n[0-99999999]'"),
     ),
 )
-def test_an_error_says_what_is_wrong_and_where(text, message):
+def test_error_message_has_cause_and_position(text, message):
     with pytest.raises(HostlistError) as caught:
         expand(text)
     assert str(caught.value) == message
@@ -191,14 +198,14 @@ def test_an_error_says_what_is_wrong_and_where(text, message):
     ),
     ids=lambda text: text[:20],
 )
-def test_a_host_list_of_absurd_size_is_refused_at_once(text):
-    for read in (expand, count, lambda text: contains(text, "n1")):
+def test_oversized_hostlist_is_rejected(text):
+    for parse in (expand, count, lambda text: contains(text, "n1")):
         with pytest.raises(HostlistError):
-            read(text)
+            parse(text)
 
 
 @given(ANY_TEXT)
-def test_any_text_gives_names_or_an_error(text):
+def test_arbitrary_input_expands_or_raises_hostlist_error(text):
     try:
         names = expand(text)
     except HostlistError:
@@ -212,7 +219,7 @@ def test_any_text_gives_names_or_an_error(text):
     ("n[1]," * 20_000, "n[" + "1," * 50_000 + "1]", "n," * 100_000, "[" * 100_000, "n[1" * 50_000, "n]" * 50_000),
     ids=lambda text: text[:6],
 )
-def test_a_long_text_takes_time_linear_in_its_length(text):
+def test_parse_time_is_linear_in_input_length(text):
     started_s = time.thread_time()
     try:
         expand(text)
@@ -221,7 +228,7 @@ def test_a_long_text_takes_time_linear_in_its_length(text):
     assert time.thread_time() - started_s < 2
 
 
-def test_time_is_linear_in_the_names():
+def test_fold_and_expand_time_is_linear_in_name_count():
     names = [f"node{number:06d}" for number in range(100_000)]
     started_s = time.thread_time()
     assert fold(names) == fold_sorted(reversed(names)) == "node[000000-099999]"
@@ -229,12 +236,14 @@ def test_time_is_linear_in_the_names():
     assert time.thread_time() - started_s < 5
 
 
-def test_the_limits_are_those_that_the_module_names():
+def test_input_at_size_limits_is_accepted():
     assert count(f"n[1-{hostlist.MAX_HOSTS}]") == hostlist.MAX_HOSTS
-    assert len(expand("x" * (hostlist.LONGEST_NAME - 1) + "[1]")[0]) == hostlist.LONGEST_NAME
+    assert len(expand("x" * (hostlist.MAX_NAME_LENGTH - 1) + "[1]")[0]) == hostlist.MAX_NAME_LENGTH
 
 
-@pytest.mark.parametrize("length", [hostlist.LONGEST_NAME - 1, hostlist.LONGEST_NAME, hostlist.LONGEST_NAME + 40])
+@pytest.mark.parametrize(
+    "length", [hostlist.MAX_NAME_LENGTH - 1, hostlist.MAX_NAME_LENGTH, hostlist.MAX_NAME_LENGTH + 40]
+)
 def test_names_too_long_for_an_expression_are_not_folded_into_one(length):
     names = ["x" * (length - 1) + "8", "x" * (length - 1) + "9", "x" * (length - 1) + "10"]
     assert expand(fold(names)) == names

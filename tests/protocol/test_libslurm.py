@@ -1,8 +1,8 @@
-"""Slurm's own library takes every body that this package writes, to the last byte, in all eight versions.
+"""libslurm must decode every body that `protocol` encodes, to the last byte, in all eight versions.
 
-Which messages its decoder takes is in `data/wire/library.json`: "library" with random records, "library-minimal" with
-the record that says nothing. The library refuses values that make no sense to it, so records are drawn until enough
-were taken; one that is taken but not to its end, or that no draw is taken of, is a disagreement about the layout.
+`data/wire/library.json` lists the messages that its decoder accepts: "library" with random records, "library-minimal"
+with default values. The library rejects implausible values, so records are drawn until enough are accepted. The layouts
+disagree if an accepted body is not fully consumed, or if no record of a type is accepted.
 """
 
 from __future__ import annotations
@@ -18,101 +18,102 @@ from protocol.constants import MESSAGE_BOUNDS, DbdMessageType, MessageType
 from protocol.errors import DecodeError
 from protocol.schema import BODIES
 from protocol.versions import Version
-from tests.protocol.library_values import BelievableBuilder
-from tests.protocol.libslurm import Library, library_of, missing
+from tests.protocol.library_values import ValidRecordBuilder
+from tests.protocol.libslurm import SlurmLibrary, library_release_for, unavailable_reason
 from tests.thorough import THOROUGH
 
-TAKEN = json.loads((Path(__file__).parent.parent / "data/wire/library.json").read_text())
-NUMBERS = {number.name: int(number) for enum in (DbdMessageType, MessageType) for number in enum}
-WANTED = 15 if THOROUGH else 1
-DRAWS = 20 + 2 * WANTED
+ACCEPTED_MESSAGES = json.loads((Path(__file__).parent.parent / "data/wire/library.json").read_text())
+MESSAGE_TYPES = {msg_type.name: int(msg_type) for enum in (DbdMessageType, MessageType) for msg_type in enum}
+SAMPLES_PER_TYPE = 15 if THOROUGH else 1
+MAX_ATTEMPTS = 20 + 2 * SAMPLES_PER_TYPE
 
 
-def messages(kind: str, version: Version) -> list[tuple[str, int]]:
-    """Name and number of the messages that the library takes in a version, and that have a body."""
-    found = []
-    for name, releases in TAKEN[kind].items():
-        number = NUMBERS[name]
-        first, last = MESSAGE_BOUNDS.get(number, (Version.V22_05, Version.V26_05))
-        if versions.name(version) in releases.split() and first <= version <= last and BODIES.get(number):
-            found.append((name, number))
-    return found
+def accepted_messages(kind: str, version: Version) -> list[tuple[str, int]]:
+    """Return (name, type) of the messages with a body that the library accepts in `version`."""
+    entries = []
+    for name, releases in ACCEPTED_MESSAGES[kind].items():
+        msg_type = MESSAGE_TYPES[name]
+        first, last = MESSAGE_BOUNDS.get(msg_type, (Version.V22_05, Version.V26_05))
+        if versions.name(version) in releases.split() and first <= version <= last and BODIES.get(msg_type):
+            entries.append((name, msg_type))
+    return entries
 
 
 @pytest.fixture(params=Version, ids=versions.name)
 def version(request):
-    if reason := missing(library_of(request.param)):
+    if reason := unavailable_reason(library_release_for(request.param)):
         pytest.skip(reason)
     return request.param
 
 
-def test_the_library_takes_random_records_to_the_last_byte(version):
-    shortened, refused, taken = [], set(), 0
-    with Library(library_of(version)) as library:
-        for name, number in messages("library", version):
+def test_libslurm_fully_decodes_random_records(version):
+    partly_consumed, rejected, total_accepted = [], set(), 0
+    with SlurmLibrary(library_release_for(version)) as library:
+        for name, msg_type in accepted_messages("library", version):
             accepted = 0
-            for seed in range(DRAWS):
-                body = encode_body(number, BelievableBuilder(seed, version).body(number), version)
-                outcome = library.unpack(number, body, version)
-                if outcome.code == 0 and not outcome.death:
+            for seed in range(MAX_ATTEMPTS):
+                body = encode_body(msg_type, ValidRecordBuilder(seed, version).body(msg_type), version)
+                outcome = library.unpack(msg_type, body, version)
+                if outcome.code == 0 and not outcome.crash:
                     accepted += 1
                     if outcome.consumed != len(body):
-                        shortened.append((name, seed, outcome.consumed, len(body)))
-                if accepted == WANTED:
+                        partly_consumed.append((name, seed, outcome.consumed, len(body)))
+                if accepted == SAMPLES_PER_TYPE:
                     break
-            taken += accepted
+            total_accepted += accepted
             if not accepted:
-                refused.add(name)
-    assert not shortened
-    assert not refused
-    assert taken > 220 * WANTED
+                rejected.add(name)
+    assert not partly_consumed
+    assert not rejected
+    assert total_accepted > 220 * SAMPLES_PER_TYPE
 
 
-def test_what_the_library_writes_is_read_here(version):
-    """Its own form of a message may differ from ours (it fills in what it derives), its layout may not.
+def test_bodies_encoded_by_libslurm_can_be_decoded(version):
+    """The library may fill in derived values when it encodes a message, but the layout must be the same.
 
-    A dozen answers it writes from the controller's tables, not from what it has read: there its process ends.
+    It encodes about a dozen responses from the controller's tables instead of the decoded message; for those, its
+    process exits.
     """
-    unread, same = {}, 0
-    with Library(library_of(version)) as library:
-        for name, number in messages("library", version):
-            if number in set(DbdMessageType):
+    failures, identical = {}, 0
+    with SlurmLibrary(library_release_for(version)) as library:
+        for name, msg_type in accepted_messages("library", version):
+            if msg_type in set(DbdMessageType):
                 continue
-            body = encode_body(number, BelievableBuilder(1, version).body(number), version)
-            outcome = library.unpack(number, body, version, again=True)
-            if outcome.again:
+            body = encode_body(msg_type, ValidRecordBuilder(1, version).body(msg_type), version)
+            outcome = library.unpack(msg_type, body, version, repack=True)
+            if outcome.repacked:
                 try:
-                    decode_body(number, outcome.again, version)
+                    decode_body(msg_type, outcome.repacked, version)
                 except DecodeError as error:
-                    unread[name] = str(error)
-                same += outcome.again == body
-    assert not unread
-    assert same > 100
+                    failures[name] = str(error)
+                identical += outcome.repacked == body
+    assert not failures
+    assert identical > 100
 
 
-def test_the_library_takes_the_record_that_says_nothing(version):
-    refused = {}
-    with Library(library_of(version)) as library:
-        for name, number in messages("library-minimal", version):
-            record = BelievableBuilder(0, version).nothing(BODIES[number], version)
-            body = encode_body(number, record, version)
-            outcome = library.unpack(number, body, version)
+def test_libslurm_decodes_minimal_records(version):
+    rejected = {}
+    with SlurmLibrary(library_release_for(version)) as library:
+        for name, msg_type in accepted_messages("library-minimal", version):
+            record = ValidRecordBuilder(0, version).minimal_record(BODIES[msg_type], version)
+            body = encode_body(msg_type, record, version)
+            outcome = library.unpack(msg_type, body, version)
             if (outcome.code, outcome.consumed) != (0, len(body)):
-                refused[name] = (outcome, len(body))
-    assert not refused
+                rejected[name] = (outcome, len(body))
+    assert not rejected
 
 
-def test_the_library_says_where_it_stops():
-    """The helper is not fooled: a body that is cut short is not taken, one that goes on is not taken whole."""
-    if reason := missing("22.05"):
+def test_harness_detects_truncated_and_overlong_bodies():
+    """A truncated body must be rejected, and trailing bytes must not count as consumed."""
+    if reason := unavailable_reason("22.05"):
         pytest.skip(reason)
-    number, version = MessageType.RESPONSE_SUBMIT_BATCH_JOB, Version.V22_05
-    body = encode_body(number, BODIES[number](), version)
-    with Library("22.05") as library:
-        assert library.unpack(number, body, version) == (0, len(body), "", b"")
-        assert library.unpack(number, body[:-1], version).code != 0
-        assert library.unpack(number, body + b"\0", version).consumed == len(body)
+    msg_type, version = MessageType.RESPONSE_SUBMIT_BATCH_JOB, Version.V22_05
+    body = encode_body(msg_type, BODIES[msg_type](), version)
+    with SlurmLibrary("22.05") as library:
+        assert library.unpack(msg_type, body, version) == (0, len(body), "", b"")
+        assert library.unpack(msg_type, body[:-1], version).code != 0
+        assert library.unpack(msg_type, body + b"\0", version).consumed == len(body)
 
 
-def test_every_message_in_the_list_is_known_here():
-    assert set(TAKEN["library"]) | set(TAKEN["library-minimal"]) <= NUMBERS.keys()
+def test_every_listed_message_type_is_defined():
+    assert set(ACCEPTED_MESSAGES["library"]) | set(ACCEPTED_MESSAGES["library-minimal"]) <= MESSAGE_TYPES.keys()

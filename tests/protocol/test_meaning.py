@@ -1,4 +1,4 @@
-"""Enums, flags and units of fields: they fit the fields, and they know what was recorded."""
+"""The enums, flags and units of wire fields must fit those fields and cover all recorded values."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import pytest
 
 from protocol import constants, field_constants, versions
 from protocol.codec import decode_body
-from protocol.compiler import resolve
+from protocol.compiler import resolve_layout
 from protocol.constants import COMPOSED, HealthCheckState, JobState, KillFlag, LogFormat, MailFlag, SpecialStep, Tres
 from protocol.errno import Errno
 from protocol.frame import decode_frame
-from protocol.meaning import full_name, is_known, names_of, scalar_text
+from protocol.meaning import decode_enum_names, format_enum_value, format_scalar, is_known_value
 from protocol.schema import (
     BODIES,
     EXPRESSION_NAMES,
@@ -27,46 +27,49 @@ from protocol.schema import (
     u64,
 )
 from protocol.versions import Version
-from tests.protocol.wire_data import DATA, RECORDED_VERSIONS, recorded_frames, recorded_messages
+from tests.protocol.wire_data import RECORDED_VERSIONS, WIRE_DATA_DIR, recorded_dbd_messages, recorded_frames
 
-OPEN = {SpecialStep, Errno, Tres}
-"""Enums that name special values among ordinary ones: numbers of steps, errno of the system, resources of a site."""
+OPEN_ENUMS = {SpecialStep, Errno, Tres}
+"""Enums that name only some valid values: step IDs, system errno values and site-defined TRES."""
 ZERO_IS_UNSET = {
     "open_mode", "details_open_mode", "cpu_freq_min", "cpu_freq_max", "task_dist", "trigger_array_res_type",
     "start_protocol_ver",
 }  # fmt: skip
-UNNAMED = {
-    ("KillJobs", "state"): 12,  # one more than the last state: jobs in any
-    ("JobInfo", "bitflags"): 0x80,  # no release names this bit
-    ("DbArchiveCond", "purge_event"): 0xFFFF,  # a number stands below the flags
+UNNAMED_VALUES = {
+    ("KillJobs", "state"): 12,  # One past the last state: matches any state.
+    ("JobInfo", "bitflags"): 0x80,  # No release names this bit.
+    ("DbArchiveCond", "purge_event"): 0xFFFF,  # The bits below the flags hold a count.
 }
-"""Values and bits that were recorded and have no name."""
+"""Recorded values and bits that have no name."""
 
 
-def every_field() -> list[tuple[type[Record], Field]]:
-    found: dict[tuple[type[Record], int], tuple[type[Record], Field]] = {}
+def all_wire_fields() -> list[tuple[type[Record], Field]]:
+    fields: dict[tuple[type[Record], int], tuple[type[Record], Field]] = {}
     seen: set[type[Record]] = set()
 
     def walk(record: type[Record], entries: tuple) -> None:
         for entry in entries:
             match entry:
-                case Field(type=of):
-                    found[record, id(entry)] = (record, entry)
-                    for inner in (getattr(of, "record", None), getattr(getattr(of, "of", None), "record", None)):
+                case Field(type=field_type):
+                    fields[record, id(entry)] = (record, entry)
+                    for inner in (
+                        getattr(field_type, "record", None),
+                        getattr(getattr(field_type, "of", None), "record", None),
+                    ):
                         if inner is not None and inner not in seen:
                             seen.add(inner)
                             walk(inner, inner.WIRE)
-                case If(_, then, otherwise):
-                    walk(record, then + otherwise)
+                case If(_, branch, otherwise):
+                    walk(record, branch + otherwise)
                 case Switch(_, cases):
-                    for _, then in cases:
-                        walk(record, then)
+                    for _, branch in cases:
+                        walk(record, branch)
 
     for body in BODIES.values():
         if body is not None and body not in seen:
             seen.add(body)
             walk(body, body.WIRE)
-    return list(found.values())
+    return list(fields.values())
 
 
 def scalar_of(field: Field) -> Scalar | None:
@@ -74,55 +77,57 @@ def scalar_of(field: Field) -> Scalar | None:
     return field.type if isinstance(field.type, Scalar) else inner if isinstance(inner, Scalar) else None
 
 
-def test_the_members_of_an_enum_fit_the_field_that_takes_them():
-    fields = [(record, field) for record, field in every_field() if field.means is not None]
+def test_enum_members_fit_field_width():
+    fields = [(record, field) for record, field in all_wire_fields() if field.means is not None]
     assert len(fields) > 200
     widest: dict[tuple[type[Record], str], int] = {}
     for record, field in fields:
-        of = scalar_of(field)
-        assert of is not None and of not in (double, epoch), f"{record.__name__}.{field.name} takes no number"
-        widest[record, field.name] = max(widest.get((record, field.name), 0), of.width)
+        field_type = scalar_of(field)
+        assert field_type is not None and field_type not in (double, epoch), (
+            f"{record.__name__}.{field.name} takes no number"
+        )
+        widest[record, field.name] = max(widest.get((record, field.name), 0), field_type.width)
     for record, field in fields:
         biggest = max(member.value for member in field.means)
         assert biggest < 1 << 8 * widest[record, field.name], f"{record.__name__}.{field.name}: {field.means.__name__}"
 
 
 def test_only_numbers_have_units():
-    for record, field in every_field():
+    for record, field in all_wire_fields():
         assert not field.unit or scalar_of(field) not in (None, epoch), f"{record.__name__}.{field.name}"
 
 
 def recorded_values(version: str):
-    """(record, field, value) of every number with a meaning in the recorded frames."""
+    """Yield (record, field, value) for every enum-annotated value in the recorded frames."""
 
-    def walk(record: Record, number: int):
+    def walk(record: Record, protocol_version: int):
         values = {name: getattr(record, name) for name in record.__struct_fields__}
-        yield from block(record, resolve(type(record), number), values, number)
+        yield from walk_entries(record, resolve_layout(type(record), protocol_version), values, protocol_version)
 
-    def block(record, entries, values, number):
+    def walk_entries(record, entries, values, protocol_version):
         for entry in entries:
             match entry:
                 case Field(name):
-                    several = values[name] if isinstance(values[name], list) else [values[name]]
-                    for one in several:
-                        if isinstance(one, Record):
-                            yield from walk(one, number)
+                    items = values[name] if isinstance(values[name], list) else [values[name]]
+                    for item in items:
+                        if isinstance(item, Record):
+                            yield from walk(item, protocol_version)
                         elif entry.means is not None:
-                            yield record, entry, one
-                case If(condition, then, otherwise):
-                    holds = eval(condition, dict(EXPRESSION_NAMES), values)
-                    yield from block(record, then if holds else otherwise, values, number)
+                            yield record, entry, item
+                case If(condition, branch, otherwise):
+                    is_true = eval(condition, dict(EXPRESSION_NAMES), values)
+                    yield from walk_entries(record, branch if is_true else otherwise, values, protocol_version)
                 case Switch(field, cases):
-                    for numbers, then in cases:
-                        if values[field] in numbers:
-                            yield from block(record, then, values, number)
+                    for case_values, branch in cases:
+                        if values[field] in case_values:
+                            yield from walk_entries(record, branch, values, protocol_version)
 
     release = versions.by_name(version)
     frames = [decode_frame(data) for data in recorded_frames(version)]
     bodies = [(frame.msg_type, frame.body) for frame in frames]
-    bodies += recorded_messages(version) if (DATA / f"dbd-{version}.bin").exists() else []
-    for number, data in bodies:
-        body = decode_body(number, data, release, trailing=True)
+    bodies += recorded_dbd_messages(version) if (WIRE_DATA_DIR / f"dbd-{version}.bin").exists() else []
+    for msg_type, data in bodies:
+        body = decode_body(msg_type, data, release, trailing=True)
         if body is not None:
             yield from walk(body, release)
 
@@ -133,31 +138,34 @@ def test_recorded_values_have_names(version):
     count = 0
     for record, field, value in recorded_values(version):
         count += 1
-        if field.means in OPEN or (value == 0 and field.name in ZERO_IS_UNSET):
+        if field.means in OPEN_ENUMS or (value == 0 and field.name in ZERO_IS_UNSET):
             continue
-        place = (type(record).__name__, field.name)
-        allowed = UNNAMED.get(place, 0)
-        if not is_known(field.means, value, scalar_of(field).width) and names_of(field.means, value)[1] & ~allowed:
-            unknown.add((*place, value))
+        key = (type(record).__name__, field.name)
+        allowed = UNNAMED_VALUES.get(key, 0)
+        if (
+            not is_known_value(field.means, value, scalar_of(field).width)
+            and decode_enum_names(field.means, value)[1] & ~allowed
+        ):
+            unknown.add((*key, value))
     assert count > 500 and not unknown
 
 
-def test_a_composed_number_has_the_names_of_both_its_parts():
-    assert names_of(JobState, 0x8001) == (["RUNNING", "COMPLETING"], 0)
-    assert names_of(JobState, 0x80000001) == (["RUNNING"], 0x80000000)
-    assert names_of(LogFormat, 0x8000) == (["ISO8601_MS", "FORMAT_STDERR"], 0)
+def test_composite_value_names_base_state_and_flags():
+    assert decode_enum_names(JobState, 0x8001) == (["RUNNING", "COMPLETING"], 0)
+    assert decode_enum_names(JobState, 0x80000001) == (["RUNNING"], 0x80000000)
+    assert decode_enum_names(LogFormat, 0x8000) == (["ISO8601_MS", "FORMAT_STDERR"], 0)
     for enum, (flags, base) in COMPOSED.items():
         assert max(enum) <= base and not any(flag.value & base for flag in flags)
 
 
-def test_bits_without_a_name_are_kept_beside_those_that_have_one():
-    assert full_name(MailFlag, 0x8001) == "JOB_BEGIN|0x8000"
-    assert full_name(HealthCheckState, 0xFF) == "ANY" and full_name(HealthCheckState, 3) == "IDLE|ALLOC"
-    assert full_name(KillFlag, 0) == "" and full_name(JobState, 0) == "PENDING"
+def test_unnamed_bits_are_shown_next_to_named_ones():
+    assert format_enum_value(MailFlag, 0x8001) == "JOB_BEGIN|0x8000"
+    assert format_enum_value(HealthCheckState, 0xFF) == "ANY" and format_enum_value(HealthCheckState, 3) == "IDLE|ALLOC"
+    assert format_enum_value(KillFlag, 0) == "" and format_enum_value(JobState, 0) == "PENDING"
 
 
 @pytest.mark.parametrize(
-    ("value", "of", "unit", "text"),
+    ("value", "field_type", "unit", "text"),
     [
         (60, u32, "min", "60 min"),
         (0xFFFFFFFF, u32, "min", "INFINITE (0xffffffff)"),
@@ -172,13 +180,13 @@ def test_bits_without_a_name_are_kept_beside_those_that_have_one():
         (0.25, double, "", "0.25"),
     ],
 )
-def test_a_number_reads_as_what_it_counts(value, of, unit, text):
-    assert scalar_text(value, of, None, unit) == text
+def test_scalar_is_formatted_with_unit_or_sentinel_name(value, field_type, unit, text):
+    assert format_scalar(value, field_type, None, unit) == text
 
 
-def test_a_version_reads_as_its_release():
-    assert scalar_text(0x2A00, u16, Version) == "V24_11 (10752)"
+def test_version_is_formatted_as_release():
+    assert format_scalar(0x2A00, u16, Version) == "V24_11 (10752)"
 
 
-def test_every_enum_of_fields_can_be_had_from_one_place():
+def test_constants_reexports_all_field_enums():
     assert all(getattr(constants, name) is getattr(field_constants, name) for name in field_constants.__all__)

@@ -1,4 +1,4 @@
-"""What is said on the MUNGE socket, and what the daemon behind it answers."""
+"""Tests of the MUNGE socket protocol and of the built-in munged's responses."""
 
 import pytest
 from hypothesis import given
@@ -8,16 +8,16 @@ from protocol.auth.munge import ANY, Credential, MungeKey, seal
 from protocol.auth.munged import (
     MAX_BODY,
     DecodeRequest,
+    DecodeResponse,
     EncodeRequest,
+    EncodeResponse,
     Munged,
-    MungeError,
-    Opened,
-    Reader,
-    Sealed,
-    decode_answer,
+    MungeErrno,
+    MungeReader,
     decode_request,
-    encode_answer,
+    decode_response,
     encode_request,
+    encode_response,
 )
 from protocol.errors import DecodeError
 
@@ -29,57 +29,59 @@ DECODED_HELLO = bytes.fromhex(
     "00606d4b040500000000300000040500000000012c047f0000016b070cea6b070cea0000000000000000ffffffffffffffff00000005"
     "68656c6c6f"
 )
-"""What munged 0.5.15 answers to `unmunge` of it."""
+"""The response of munged 0.5.15 to `unmunge` of that credential."""
 
 
-class Process:
-    """Somebody at the other end."""
+class FakePeer:
+    """The identity of a process connected to the MUNGE socket."""
 
-    def __init__(self, uid: int = 1001, gid: int = 100, more: tuple[int, ...] = ()) -> None:
-        self.uid, self.gid, self._groups = uid, gid, {gid, *more}
+    def __init__(self, uid: int = 1001, gid: int = 100, extra_groups: tuple[int, ...] = ()) -> None:
+        self.uid, self.gid, self._groups = uid, gid, {gid, *extra_groups}
 
     def groups(self) -> set[int]:
         return self._groups
 
 
-def made(munged: Munged, now_s: int = 1000, who: Process | None = None, **request) -> bytes:
-    answer = munged.answer(EncodeRequest(**request), who or Process(), now_s)
-    assert isinstance(answer, Sealed) and not answer.error, answer.text
-    return answer.credential
+def encode_credential(munged: Munged, now_s: int = 1000, peer: FakePeer | None = None, **request) -> bytes:
+    response = munged.handle(EncodeRequest(**request), peer or FakePeer(), now_s)
+    assert isinstance(response, EncodeResponse) and not response.error, response.text
+    return response.credential
 
 
-def opened(munged: Munged, credential: bytes, now_s: int = 1000, who: Process | None = None, retry: int = 0) -> Opened:
-    answer = munged.answer(DecodeRequest(credential, retry), who or Process(), now_s)
-    assert isinstance(answer, Opened)
-    return answer
+def decode_credential(
+    munged: Munged, credential: bytes, now_s: int = 1000, peer: FakePeer | None = None, retry: int = 0
+) -> DecodeResponse:
+    response = munged.handle(DecodeRequest(credential, retry), peer or FakePeer(), now_s)
+    assert isinstance(response, DecodeResponse)
+    return response
 
 
-def test_a_request_is_what_libmunge_sends():
+def test_request_encoding_matches_libmunge():
     assert encode_request(EncodeRequest(b"hello")) == ENCODE_HELLO
     assert decode_request(ENCODE_HELLO) == EncodeRequest(b"hello")
 
 
-def test_an_answer_is_what_munged_sends():
-    answer = decode_answer(DECODED_HELLO)
-    assert isinstance(answer, Opened) and answer.credential is not None
-    assert (answer.credential.payload, answer.credential.ttl_s, answer.credential.addr) == (
+def test_response_encoding_matches_munged():
+    response = decode_response(DECODED_HELLO)
+    assert isinstance(response, DecodeResponse) and response.credential is not None
+    assert (response.credential.payload, response.credential.ttl_s, response.credential.addr) == (
         b"hello",
         300,
         b"\x7f\0\0\1",
     )
-    assert encode_answer(answer) == DECODED_HELLO
+    assert encode_response(response) == DECODED_HELLO
 
 
 @given(st.binary(max_size=300), U8, U8, U8, st.binary(max_size=255), U32, U32, U32, U8)
-def test_what_is_asked_arrives(payload, cipher, mac, compression, realm, ttl_s, uid, gid, retry):
+def test_requests_round_trip(payload, cipher, mac, compression, realm, ttl_s, uid, gid, retry):
     request = EncodeRequest(payload, cipher, mac, compression, realm, ttl_s, uid, gid, retry)
     assert decode_request(encode_request(request)) == request
     assert decode_request(encode_request(DecodeRequest(payload, retry))) == DecodeRequest(payload, retry)
 
 
 @given(st.integers(1, 3), st.data())
-def test_a_message_arrives_in_any_pieces(pieces, data):
-    reader, rest = Reader(), ENCODE_HELLO
+def test_message_is_reassembled_from_arbitrary_chunks(pieces, data):
+    reader, rest = MungeReader(), ENCODE_HELLO
     for _ in range(pieces):
         cut = data.draw(st.integers(0, len(rest) - 1))
         assert reader.feed(rest[:cut]) is None
@@ -88,7 +90,7 @@ def test_a_message_arrives_in_any_pieces(pieces, data):
 
 
 @pytest.mark.parametrize("end", range(len(ENCODE_HELLO)))
-def test_a_request_that_is_cut_short_is_none(end):
+def test_truncated_request_is_rejected(end):
     with pytest.raises(DecodeError):
         decode_request(ENCODE_HELLO[:end])
     body = ENCODE_HELLO[11:end]
@@ -97,7 +99,7 @@ def test_a_request_that_is_cut_short_is_none(end):
 
 
 @pytest.mark.parametrize(
-    ("place", "value"),
+    ("offset", "value"),
     [
         (0, b"\1"),
         (4, b"\3"),
@@ -109,153 +111,158 @@ def test_a_request_that_is_cut_short_is_none(end):
     ],
     ids=["magic", "version", "no type", "an answer", "another authentication", "too long", "absurd"],
 )
-def test_what_is_no_request_is_refused(place, value):
-    message = ENCODE_HELLO[:place] + value + ENCODE_HELLO[place + len(value) :]
+def test_invalid_request_header_is_rejected(offset, value):
+    message = ENCODE_HELLO[:offset] + value + ENCODE_HELLO[offset + len(value) :]
     with pytest.raises(DecodeError):
         decode_request(message)
 
 
 @given(st.binary(max_size=200))
-def test_garbage_is_refused_and_nothing_else_happens(data):
+def test_garbage_raises_only_decode_error(data):
     for start in (b"", ENCODE_HELLO[:11], b"\x00\x60\x6d\x4b\x04\x04\x00"):
         try:
             decode_request(start + data)
         except DecodeError:
             pass
         try:
-            decode_answer(start + data)
+            decode_response(start + data)
         except DecodeError:
             pass
 
 
-def test_a_length_that_is_announced_costs_nothing_until_it_arrives():
-    reader = Reader()
+def test_announced_length_is_not_preallocated():
+    reader = MungeReader()
     assert reader.feed(ENCODE_HELLO[:7] + MAX_BODY.to_bytes(4, "big")) is None
-    assert reader.pending == 11
+    assert reader.buffered_bytes == 11
 
 
-def test_the_peer_is_who_asked():
+def test_credential_has_identity_of_peer():
     munged = Munged(KEY)
-    answer = opened(munged, made(munged, payload=b"x", who=Process(5, 6)))
-    assert answer.error == MungeError.SUCCESS and answer.credential is not None
-    assert (answer.credential.uid, answer.credential.gid, answer.credential.payload) == (5, 6, b"x")
+    response = decode_credential(munged, encode_credential(munged, payload=b"x", peer=FakePeer(5, 6)))
+    assert response.error == MungeErrno.SUCCESS and response.credential is not None
+    assert (response.credential.uid, response.credential.gid, response.credential.payload) == (5, 6, b"x")
 
 
-@pytest.mark.parametrize(("asked_s", "given_s"), [(0, 300), (7, 7), (100_000, 3600), (0xFFFFFFFF, 3600)])
-def test_a_lifetime_is_the_one_asked_for_up_to_an_hour(asked_s, given_s):
+@pytest.mark.parametrize(("requested_s", "expected_s"), [(0, 300), (7, 7), (100_000, 3600), (0xFFFFFFFF, 3600)])
+def test_requested_ttl_is_capped_at_one_hour(requested_s, expected_s):
     munged = Munged(KEY)
-    answer = opened(munged, made(munged, ttl_s=asked_s))
-    assert answer.credential is not None and answer.credential.ttl_s == given_s
+    response = decode_credential(munged, encode_credential(munged, ttl_s=requested_s))
+    assert response.credential is not None and response.credential.ttl_s == expected_s
 
 
 @pytest.mark.parametrize(
-    ("means", "error"),
+    ("algorithms", "error"),
     [
-        ({"cipher": 9}, MungeError.BAD_CIPHER),
-        ({"mac": 0}, MungeError.BAD_MAC),
-        ({"cipher": 5, "mac": 2}, MungeError.BAD_MAC),
-        ({"compression": 9}, MungeError.BAD_ZIP),
+        ({"cipher": 9}, MungeErrno.BAD_CIPHER),
+        ({"mac": 0}, MungeErrno.BAD_MAC),
+        ({"cipher": 5, "mac": 2}, MungeErrno.BAD_MAC),
+        ({"compression": 9}, MungeErrno.BAD_ZIP),
     ],
 )
-def test_means_that_do_not_exist_are_refused_by_name(means, error):
-    assert Munged(KEY).answer(EncodeRequest(**means), Process(), 1000).error == error
+def test_invalid_algorithms_get_specific_errors(algorithms, error):
+    assert Munged(KEY).handle(EncodeRequest(**algorithms), FakePeer(), 1000).error == error
 
 
-def test_a_credential_opens_once_and_is_still_told_when_replayed():
+def test_replayed_credential_returns_error_with_payload():
     munged = Munged(KEY)
-    credential = made(munged, payload=b"x")
-    assert opened(munged, credential).error == MungeError.SUCCESS
-    again = opened(munged, credential)
-    assert (again.error, again.credential.payload) == (MungeError.CRED_REPLAYED, b"x")
+    credential = encode_credential(munged, payload=b"x")
+    assert decode_credential(munged, credential).error == MungeErrno.SUCCESS
+    replayed = decode_credential(munged, credential)
+    assert (replayed.error, replayed.credential.payload) == (MungeErrno.CRED_REPLAYED, b"x")
 
 
-def test_a_client_whose_connection_broke_may_ask_again():
+def test_retry_is_not_treated_as_replay():
     munged = Munged(KEY)
-    credential = made(munged)
-    assert opened(munged, credential).error == MungeError.SUCCESS
-    assert opened(munged, credential, retry=1).error == MungeError.SUCCESS
-    assert opened(munged, credential).error == MungeError.CRED_REPLAYED
+    credential = encode_credential(munged)
+    assert decode_credential(munged, credential).error == MungeErrno.SUCCESS
+    assert decode_credential(munged, credential, retry=1).error == MungeErrno.SUCCESS
+    assert decode_credential(munged, credential).error == MungeErrno.CRED_REPLAYED
 
 
-def test_a_first_attempt_that_is_called_a_second_one_is_remembered():
+def test_first_decode_marked_as_retry_is_still_recorded():
     munged = Munged(KEY)
-    credential = made(munged)
-    assert opened(munged, credential, retry=1).error == MungeError.SUCCESS
-    assert opened(munged, credential).error == MungeError.CRED_REPLAYED
+    credential = encode_credential(munged)
+    assert decode_credential(munged, credential, retry=1).error == MungeErrno.SUCCESS
+    assert decode_credential(munged, credential).error == MungeErrno.CRED_REPLAYED
 
 
-@pytest.mark.parametrize(("now_s", "error"), [(1301, MungeError.CRED_EXPIRED), (699, MungeError.CRED_REWOUND)])
-def test_a_credential_of_another_time_is_refused_and_told(now_s, error):
+@pytest.mark.parametrize(("now_s", "error"), [(1301, MungeErrno.CRED_EXPIRED), (699, MungeErrno.CRED_REWOUND)])
+def test_expired_or_rewound_credential_returns_error_with_payload(now_s, error):
     munged = Munged(KEY)
-    answer = opened(munged, made(munged, payload=b"x"), now_s)
-    assert (answer.error, answer.credential.payload, answer.decode_time_s) == (error, b"x", now_s)
+    response = decode_credential(munged, encode_credential(munged, payload=b"x"), now_s)
+    assert (response.error, response.credential.payload, response.decode_time_s) == (error, b"x", now_s)
 
 
-def test_a_credential_for_another_user_tells_nothing_not_even_to_root():
+def test_uid_restricted_credential_is_hidden_even_from_root():
     munged = Munged(KEY)
-    credential = made(munged, payload=b"x", uid_restriction=1002)
-    for who in (Process(1001), Process(0)):
-        answer = opened(munged, credential, now_s=5000, who=who)
-        assert (answer.error, answer.credential) == (MungeError.CRED_UNAUTHORIZED, None)
-    assert opened(munged, credential, who=Process(1002)).error == MungeError.SUCCESS
+    credential = encode_credential(munged, payload=b"x", uid_restriction=1002)
+    for peer in (FakePeer(1001), FakePeer(0)):
+        response = decode_credential(munged, credential, now_s=5000, peer=peer)
+        assert (response.error, response.credential) == (MungeErrno.CRED_UNAUTHORIZED, None)
+    assert decode_credential(munged, credential, peer=FakePeer(1002)).error == MungeErrno.SUCCESS
 
 
 def test_a_credential_for_a_group_opens_for_its_members():
     munged = Munged(KEY)
-    credential = made(munged, gid_restriction=27)
-    assert opened(munged, credential, who=Process(gid=100)).error == MungeError.CRED_UNAUTHORIZED
-    assert opened(munged, credential, who=Process(gid=100, more=(4, 27))).error == MungeError.SUCCESS
+    credential = encode_credential(munged, gid_restriction=27)
+    assert decode_credential(munged, credential, peer=FakePeer(gid=100)).error == MungeErrno.CRED_UNAUTHORIZED
+    assert (
+        decode_credential(munged, credential, peer=FakePeer(gid=100, extra_groups=(4, 27))).error == MungeErrno.SUCCESS
+    )
 
 
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        (b"", MungeError.SNAFU),
-        (b"hello", MungeError.BAD_CRED),
-        (b"MUNGE:AwQFAAA=", MungeError.BAD_CRED),
-        (b"MUNGE:!!!!:", MungeError.BAD_CRED),
-        (b"MUNGE:BAQFAAAA:", MungeError.BAD_VERSION),
-        (b"MUNGE:AwkFAAAA:", MungeError.BAD_CIPHER),
-        (b"MUNGE:AwQJAAAA:", MungeError.BAD_MAC),
-        (b"MUNGE:AwQFCQAA:", MungeError.BAD_ZIP),
+        (b"", MungeErrno.SNAFU),
+        (b"hello", MungeErrno.BAD_CRED),
+        (b"MUNGE:AwQFAAA=", MungeErrno.BAD_CRED),
+        (b"MUNGE:!!!!:", MungeErrno.BAD_CRED),
+        (b"MUNGE:BAQFAAAA:", MungeErrno.BAD_VERSION),
+        (b"MUNGE:AwkFAAAA:", MungeErrno.BAD_CIPHER),
+        (b"MUNGE:AwQJAAAA:", MungeErrno.BAD_MAC),
+        (b"MUNGE:AwQFCQAA:", MungeErrno.BAD_ZIP),
     ],
 )
-def test_what_is_no_credential_gets_mungeds_number(text, error):
-    assert opened(Munged(KEY), text).error == error
+def test_malformed_credential_gets_mungeds_error_code(text, error):
+    assert decode_credential(Munged(KEY), text).error == error
 
 
 def test_a_credential_of_another_key_is_invalid():
-    answer = opened(Munged(MungeKey(bytes(128))), made(Munged(KEY)))
-    assert (answer.error, answer.credential) == (MungeError.CRED_INVALID, None)
+    response = decode_credential(Munged(MungeKey(bytes(128))), encode_credential(Munged(KEY)))
+    assert (response.error, response.credential) == (MungeErrno.CRED_INVALID, None)
 
 
-def test_blanks_around_a_credential_do_not_matter():
+def test_whitespace_around_credential_is_ignored():
     munged = Munged(KEY)
-    assert opened(munged, b"  \n" + made(munged) + b"\n\0").error == MungeError.SUCCESS
+    assert decode_credential(munged, b"  \n" + encode_credential(munged) + b"\n\0").error == MungeErrno.SUCCESS
 
 
 @given(st.binary(max_size=400), st.sampled_from(range(6)), st.sampled_from(range(1, 7)), st.sampled_from(range(4)))
-def test_what_is_sealed_by_any_means_opens(payload, cipher, mac, compression):
+def test_credential_round_trips_with_any_algorithms(payload, cipher, mac, compression):
     munged = Munged(KEY)
-    answer = munged.answer(EncodeRequest(payload, cipher, mac, compression), Process(), 1000)
+    response = munged.handle(EncodeRequest(payload, cipher, mac, compression), FakePeer(), 1000)
     if cipher == 5 and mac in (2, 3, 4):
-        assert answer.error == MungeError.BAD_MAC
+        assert response.error == MungeErrno.BAD_MAC
         return
-    assert opened(munged, answer.credential).credential.payload == payload
+    assert decode_credential(munged, response.credential).credential.payload == payload
 
 
-def test_an_unauthentic_answer_carries_no_identity():
-    answer = decode_answer(encode_answer(Opened(MungeError.CRED_INVALID, "no")))
-    assert (answer.error, answer.text, answer.credential) == (MungeError.CRED_INVALID, "no", None)
+def test_invalid_credential_response_has_no_identity():
+    response = decode_response(encode_response(DecodeResponse(MungeErrno.CRED_INVALID, "no")))
+    assert (response.error, response.text, response.credential) == (MungeErrno.CRED_INVALID, "no", None)
 
 
-def test_restrictions_of_both_kinds_must_hold():
+def test_uid_and_gid_restrictions_must_both_match():
     text = seal(KEY, b"", uid=1, gid=1, now_s=1000, uid_restriction=1001, gid_restriction=27).encode()
-    assert opened(Munged(KEY), text, who=Process(1001, 100)).error == MungeError.CRED_UNAUTHORIZED
-    assert opened(Munged(KEY), text, who=Process(1001, 27)).error == MungeError.SUCCESS
+    assert decode_credential(Munged(KEY), text, peer=FakePeer(1001, 100)).error == MungeErrno.CRED_UNAUTHORIZED
+    assert decode_credential(Munged(KEY), text, peer=FakePeer(1001, 27)).error == MungeErrno.SUCCESS
 
 
-def test_a_credential_says_whom_it_is_for():
+def test_decoded_credential_reports_its_restrictions():
     munged = Munged(KEY)
-    told = opened(munged, made(munged, uid_restriction=1001)).credential
-    assert isinstance(told, Credential) and (told.uid_restriction, told.gid_restriction) == (1001, ANY)
+    credential = decode_credential(munged, encode_credential(munged, uid_restriction=1001)).credential
+    assert isinstance(credential, Credential) and (credential.uid_restriction, credential.gid_restriction) == (
+        1001,
+        ANY,
+    )

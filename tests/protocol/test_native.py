@@ -1,4 +1,7 @@
-"""The native core against Python: the same bytes, values and errors; and it does take what is in order."""
+"""The native extension must produce the same bytes, values and errors as the Python implementation.
+
+It must also handle valid input itself instead of falling back to Python.
+"""
 
 import copy
 import gc
@@ -8,141 +11,158 @@ from random import Random
 
 import pytest
 
-from flurm.bridge.readable import make_readable
+from flurm.bridge.readable import sanitize_record
 from protocol.auth import CredentialError, MungeKey, k12, munge
 from protocol.codec import decode_body, decode_body_at, encode_body, pack, unpack
 from protocol.constants import MessageType
 from protocol.errors import DecodeError, EncodeError
 from protocol.frame import decode_frame
-from protocol.layout import names, resolve
+from protocol.layout import iter_field_names, resolve_layout
 from protocol.messages import JobDescription, JobInfo, JobInfoResponse, NodeInfo, NodeInfoResponse, ReturnCode, StepId
 from protocol.native import core
-from protocol.programs import program_of
+from protocol.programs import get_native_program
 from protocol.schema import BODIES, Record
 from protocol.versions import Version, is_supported
 from protocol.wire import Bits
-from tests.protocol.both import agreed
+from tests.protocol.both import call_both_implementations
 from tests.protocol.wire_data import (
     DBD_VERSIONS,
     KEY,
     RECORDED_VERSIONS,
-    Builder,
-    bodies,
+    RandomRecordBuilder,
+    message_types_with_body,
+    recorded_dbd_messages,
     recorded_frames,
-    recorded_messages,
 )
 from tests.thorough import THOROUGH
 
 pytestmark = pytest.mark.skipif(core is None, reason="there is no native core: see test_native_build.py")
 
-ALL = tuple(Version)
+ALL_VERSIONS = tuple(Version)
 SUBMIT = MessageType.REQUEST_SUBMIT_BATCH_JOB
-ODD = (
+UNUSUAL_VALUES = (
     *(None, True, -1, 255, 256, 1 << 16, 1 << 32, 1 << 63, 1 << 64, -(1 << 63), 10**400, SUBMIT, 0.5, float("nan")),
     *("", "a\0b", "é", "\ud800", b"", b"ab", bytearray(b"ab"), [], (), [None], [1, -1], ("a",), [b"kept"], [[]]),
     *(Bits(3, 8), Bits(0, 0), StepId(), ReturnCode(), object()),
 )
 
 
-def share(things, count):
-    """All in the thorough run; else so many, always the same."""
-    return list(things) if THOROUGH else Random(1).sample(list(things), count)
+def sample_unless_thorough(items, count):
+    """Return all items in a thorough run, otherwise a fixed sample of `count` items."""
+    return list(items) if THOROUGH else Random(1).sample(list(items), count)
 
 
 def recorded_bodies():
     frames = [decode_frame(data) for name in RECORDED_VERSIONS for data in recorded_frames(name)]
-    found = [(each.msg_type, each.body, each.version) for each in frames if is_supported(each.version)]
+    messages = [(item.msg_type, item.body, item.version) for item in frames if is_supported(item.version)]
     for name in DBD_VERSIONS:
-        found += [(number, body, Version[f"V{name.replace('.', '_')}"]) for number, body in recorded_messages(name)]
-    return [each for each in found if BODIES.get(each[0]) is not None]
+        messages += [
+            (msg_type, body, Version[f"V{name.replace('.', '_')}"]) for msg_type, body in recorded_dbd_messages(name)
+        ]
+    return [item for item in messages if BODIES.get(item[0]) is not None]
 
 
-def made_at_random(count):
-    """Records of messages in a version."""
-    for seed, (number, version) in enumerate(share([(each, version) for each in bodies() for version in ALL], count)):
-        yield Builder(seed, version).body(number), version
+def random_records(count):
+    """Yield (random record, version) for a sample of message types and protocol versions."""
+    for seed, (msg_type, version) in enumerate(
+        sample_unless_thorough(
+            [(item, version) for item in message_types_with_body() for version in ALL_VERSIONS], count
+        )
+    ):
+        yield RandomRecordBuilder(seed, version).body(msg_type), version
 
 
-def test_recorded_bodies_are_read_and_written_by_the_core_as_by_python():
-    taken = 0
-    for number, body, version in (some := share(recorded_bodies(), 15)):
+def test_recorded_bodies_decode_and_encode_as_in_python():
+    handled_natively = 0
+    for msg_type, body, version in (sample := sample_unless_thorough(recorded_bodies(), 15)):
         with suppress(DecodeError):
-            record, end = agreed(decode_body_at, number, body, 0, version)
-            again = agreed(encode_body, number, record, version)
-            program = program_of(type(record), version)
-            taken += program is not None and program.unpack(body, 0) == (record, end) and program.pack(record) == again
-    assert taken > 0.9 * len(some)
+            record, end = call_both_implementations(decode_body_at, msg_type, body, 0, version)
+            reencoded = call_both_implementations(encode_body, msg_type, record, version)
+            program = get_native_program(type(record), version)
+            handled_natively += (
+                program is not None and program.unpack(body, 0) == (record, end) and program.pack(record) == reencoded
+            )
+    assert handled_natively > 0.9 * len(sample)
 
 
-def test_records_of_any_message_and_release_come_out_the_same():
-    for record, version in made_at_random(25):
-        packed = agreed(pack, record, version)
-        assert pack(agreed(unpack, type(record), packed, version), version) == packed
+def test_random_records_encode_and_decode_as_in_python():
+    for record, version in random_records(25):
+        packed = call_both_implementations(pack, record, version)
+        assert pack(call_both_implementations(unpack, type(record), packed, version), version) == packed
 
 
-@pytest.mark.parametrize("version", ALL if THOROUGH else (ALL[0], ALL[-1]))
-@pytest.mark.parametrize("kind", [JobDescription, JobInfo, NodeInfo, ReturnCode])
-def test_the_core_itself_takes_what_is_most_frequent_and_none_of_it_cut_short(kind, version):
-    program, record = program_of(kind, version), Builder(1, version).record(kind, version)
+@pytest.mark.parametrize("version", ALL_VERSIONS if THOROUGH else (ALL_VERSIONS[0], ALL_VERSIONS[-1]))
+@pytest.mark.parametrize("record_class", [JobDescription, JobInfo, NodeInfo, ReturnCode])
+def test_common_records_are_handled_natively_unless_truncated(record_class, version):
+    program, record = (
+        get_native_program(record_class, version),
+        RandomRecordBuilder(1, version).record(record_class, version),
+    )
     packed = program.pack(record)
     assert program.unpack(b"xy" + packed + b"z", 2) == (record, 2 + len(packed))
     assert [end for end in range(len(packed)) if program.unpack(packed[:end], 0)] == []
     assert [program.unpack(packed, offset) for offset in (-1, len(packed) + 1, 1 << 64, None)] == [None] * 4
 
 
-def test_a_field_with_any_value_is_written_or_refused_as_by_python():
-    random, written, refused = Random(2), 0, 0
-    for record, version in made_at_random(25):
-        for name in names(resolve(type(record), version)):
-            for value in random.sample(ODD, 3):
-                setattr(odd := copy.copy(record), name, value)
+def test_unusual_field_values_are_encoded_or_rejected_as_in_python():
+    random, written, rejected = Random(2), 0, 0
+    for record, version in random_records(25):
+        for name in iter_field_names(resolve_layout(type(record), version)):
+            for value in random.sample(UNUSUAL_VALUES, 3):
+                setattr(variant := copy.copy(record), name, value)
                 try:
-                    agreed(pack, odd, version)
+                    call_both_implementations(pack, variant, version)
                     written += 1
                 except EncodeError:
-                    refused += 1
-    assert written and refused
+                    rejected += 1
+    assert written and rejected
 
 
-def test_kept_forms_are_joined_with_records_however_long_it_gets():
-    version, job = ALL[0], JobInfo(job_id=7, name="x" * 5000)
+def test_preencoded_and_plain_records_mix_in_long_message():
+    version, job = ALL_VERSIONS[0], JobInfo(job_id=7, name="x" * 5000)
     listing = JobInfoResponse(record_count=60, jobs=[job, pack(job, version)] * 30)
-    packed = program_of(JobInfoResponse, version).pack(listing)
-    assert packed == agreed(pack, listing, version)
+    packed = get_native_program(JobInfoResponse, version).pack(listing)
+    assert packed == call_both_implementations(pack, listing, version)
     assert unpack(JobInfoResponse, packed, version).jobs[59].name == job.name
 
 
 @pytest.mark.parametrize("hidden", [None, Bits(2, 0), Bits(2, 1)])
-def test_nodes_that_are_hidden_have_no_bytes(hidden):
+def test_hidden_nodes_occupy_no_bytes(hidden):
     nodes = [None if hidden and hidden.mask else NodeInfo(name="a"), NodeInfo(name="b")]
     listing = NodeInfoResponse(record_count=2, node_array=nodes, hidden_nodes=hidden)
-    program, packed = program_of(NodeInfoResponse, ALL[-1]), agreed(pack, listing, ALL[-1])
+    program, packed = (
+        get_native_program(NodeInfoResponse, ALL_VERSIONS[-1]),
+        call_both_implementations(pack, listing, ALL_VERSIONS[-1]),
+    )
     assert program.pack(listing) == packed
-    assert program.unpack(packed, 0) == (agreed(unpack, NodeInfoResponse, packed, ALL[-1]), len(packed))
+    assert program.unpack(packed, 0) == (
+        call_both_implementations(unpack, NodeInfoResponse, packed, ALL_VERSIONS[-1]),
+        len(packed),
+    )
 
 
-class Numbers(Record):
+class IntListRecord(Record):
     values: list[int] = []
 
 
-FIELDS = ((Numbers.values, list, True),)
+FIELDS = ((IntListRecord.values, list, True),)
 LIST, U8 = ("array32", 0, 1, None, ()), ("u8", 0, 0, None, ())
 
 
-def test_other_threads_get_their_turn_within_a_long_message():
+def test_long_message_yields_to_other_threads():
     pauses = []
-    program = core.Program(Numbers, FIELDS, (LIST, U8), lambda: pauses.append(1))
-    packed = program.pack(Numbers([1] * 100_000))
+    program = core.Program(IntListRecord, FIELDS, (LIST, U8), lambda: pauses.append(1))
+    packed = program.pack(IntListRecord([1] * 100_000))
     assert len(pauses) >= 10
     pauses.clear()
     assert program.unpack(packed, 0) and len(pauses) >= 10
 
 
-def test_a_list_that_changes_meanwhile_is_declined_and_an_interrupt_gets_through():
-    record = Numbers([1] * 10_000)
-    assert core.Program(Numbers, FIELDS, (LIST, U8), record.values.clear).pack(record) is None
+def test_concurrent_list_change_falls_back_and_interrupt_propagates():
+    record = IntListRecord([1] * 10_000)
+    assert core.Program(IntListRecord, FIELDS, (LIST, U8), record.values.clear).pack(record) is None
     with pytest.raises(SystemExit):
-        core.Program(Numbers, FIELDS, (LIST, U8), sys.exit).pack(Numbers([1] * 10_000))
+        core.Program(IntListRecord, FIELDS, (LIST, U8), sys.exit).pack(IntListRecord([1] * 10_000))
 
 
 @pytest.mark.parametrize(
@@ -163,92 +183,120 @@ def test_a_list_that_changes_meanwhile_is_declined_and_an_interrupt_gets_through
         (((JobInfo.name, None, False),), ()),
     ],
 )
-def test_a_program_that_could_leave_its_bounds_is_refused(fields, steps):
+def test_out_of_bounds_program_is_rejected(fields, steps):
     with pytest.raises(ValueError, match="a program with"):
-        core.Program(Numbers, fields, steps, int)
+        core.Program(IntListRecord, fields, steps, int)
 
 
-def test_digests_are_those_of_the_library_at_every_edge_of_blocks_and_chunks():
+def test_k12_matches_library_at_block_and_chunk_boundaries():
     edges = [0, 168, 336, *(8192 * chunks for chunks in (1, 2, 4, 5, 6, 9))]
-    sizes = [edge + beside for edge in edges for beside in range(-6, 2) if edge + beside >= 0] + [8192 * 257 + 9]
-    noise = Random(3).randbytes(sizes[-1])
+    sizes = [edge + delta for edge in edges for delta in range(-6, 2) if edge + delta >= 0] + [8192 * 257 + 9]
+    data = Random(3).randbytes(sizes[-1])
     for size in sizes:
-        assert core.k12(size % 65536, noise[:size]) == agreed(k12._digest, size % 65536, noise[:size])
+        assert core.k12(size % 65536, data[:size]) == call_both_implementations(
+            k12._compute_digest, size % 65536, data[:size]
+        )
 
 
-def sealed(payload, **how):
-    given = {"uid": 1001, "gid": 2002, "now_s": 1e9, "ttl_s": 7, "uid_restriction": 3, "gid_restriction": 4, **how}
-    return agreed(munge.seal, KEY, payload, random=lambda count: bytes(range(count)), **given)
+def seal_both_ways(payload, **overrides):
+    kwargs = {
+        "uid": 1001,
+        "gid": 2002,
+        "now_s": 1e9,
+        "ttl_s": 7,
+        "uid_restriction": 3,
+        "gid_restriction": 4,
+        **overrides,
+    }
+    return call_both_implementations(munge.seal, KEY, payload, random=lambda count: bytes(range(count)), **kwargs)
 
 
-def test_credentials_are_sealed_and_opened_as_in_python_whatever_their_length():
+def test_credentials_of_any_length_match_python():
     for size in (*range(50), *range(6020, 6060)):
-        text = sealed(payload := Random(size).randbytes(size), addr=bytes(4 * (size % 2)))
-        assert agreed(munge.inspect, KEY, text).payload == payload and agreed(munge.serial_of, text)
+        text = seal_both_ways(payload := Random(size).randbytes(size), addr=bytes(4 * (size % 2)))
+        assert call_both_implementations(
+            munge.inspect_credential, KEY, text
+        ).payload == payload and call_both_implementations(munge.get_credential_serial, text)
         assert size > 6020 or core.munge_open(KEY.cipher_key, KEY.mac_key, text)
 
 
-def test_recorded_credentials_are_opened_by_the_core():
+def test_recorded_credentials_are_decoded_natively():
     frames = [decode_frame(data) for name in RECORDED_VERSIONS for data in recorded_frames(name)]
-    for text in share([frame.auth.token for frame in frames if frame.auth and frame.auth.plugin_id == 101], 30):
-        assert munge.Credential(*core.munge_open(KEY.cipher_key, KEY.mac_key, text)) == agreed(munge.inspect, KEY, text)
+    for text in sample_unless_thorough(
+        [frame.auth.token for frame in frames if frame.auth and frame.auth.plugin_id == 101], 30
+    ):
+        assert munge.Credential(*core.munge_open(KEY.cipher_key, KEY.mac_key, text)) == call_both_implementations(
+            munge.inspect_credential, KEY, text
+        )
 
 
-def test_no_credential_with_a_changed_character_or_of_another_key_is_opened():
-    text = sealed(b"x" * 33)
-    for place in range(len(text)):
-        for other in {"A", "/", "=", ":", "é"} - {text[place]}:
-            changed = text[:place] + other + text[place + 1 :]
+def test_tampered_credential_or_wrong_key_is_rejected():
+    text = seal_both_ways(b"x" * 33)
+    for index in range(len(text)):
+        for replacement in {"A", "/", "=", ":", "é"} - {text[index]}:
+            changed = text[:index] + replacement + text[index + 1 :]
             assert core.munge_open(KEY.cipher_key, KEY.mac_key, changed) is None
     with pytest.raises(CredentialError):
-        agreed(munge.inspect, MungeKey(bytes(32)), text)
+        call_both_implementations(munge.inspect_credential, MungeKey(bytes(32)), text)
 
 
-def test_no_two_credentials_are_alike():
-    assert len({munge.serial_of(munge.seal(KEY, b"", uid=0, gid=0, now_s=0)) for _ in range(100)}) == 100
+def test_credential_serials_are_unique():
+    assert len({munge.get_credential_serial(munge.seal(KEY, b"", uid=0, gid=0, now_s=0)) for _ in range(100)}) == 100
 
 
 @pytest.mark.parametrize(("text", "readable"), [("a\0b", "a"), ("\udcff", "\U0010feff"), ("é", "é")])
-def test_an_odd_text_is_noticed_at_any_depth(text, readable):
+def test_string_that_needs_escaping_is_found_at_any_depth(text, readable):
     assert core.is_plain(JobInfoResponse(jobs=[JobInfo(name="plain", gres_detail_str=["text"])]), Record)
-    make_readable(listing := JobInfoResponse(jobs=[JobInfo(gres_detail_str=["plain", text])]))
+    sanitize_record(listing := JobInfoResponse(jobs=[JobInfo(gres_detail_str=["plain", text])]))
     assert listing.jobs[0].gres_detail_str == ["plain", readable]
 
 
-def test_nothing_leaks_whether_it_is_taken_or_declined():
-    cases = [(Builder(5, each).record(kind, each), each) for kind in (JobDescription, JobInfo) for each in ALL[::7]]
-    cases = [(program_of(type(it), each), it, pack(it, each)) for it, each in [*cases, *made_at_random(25)][:200]]
-    text, name = sealed(b"x"), "é" * 5000
+def test_no_leaks_on_success_or_fallback():
+    cases = [
+        (RandomRecordBuilder(5, version).record(record_class, version), version)
+        for record_class in (JobDescription, JobInfo)
+        for version in ALL_VERSIONS[::7]
+    ]
+    cases = [
+        (get_native_program(type(sample), version), sample, pack(sample, version))
+        for sample, version in [*cases, *random_records(25)][:200]
+    ]
+    text, name = seal_both_ways(b"x"), "é" * 5000
     hidden = NodeInfoResponse(record_count=2, node_array=[None, NodeInfo()], hidden_nodes=Bits(2, 1))
-    cases.append((program_of(NodeInfoResponse, ALL[-1]), hidden, pack(hidden, ALL[-1])))
+    cases.append((get_native_program(NodeInfoResponse, ALL_VERSIONS[-1]), hidden, pack(hidden, ALL_VERSIONS[-1])))
     half_written = JobInfoResponse(record_count=2, jobs=[JobInfo(name=name), JobInfo(job_id=-1)])
 
-    def work():
+    def exercise_extension():
         for program, record, packed in cases:
             if program is not None:
                 program.pack(record), core.is_plain(record, Record)
                 for end in range(len(packed), -1, -29):
                     program.unpack(packed[:end], 0)
-        program_of(JobInfoResponse, ALL[0]).pack(half_written), core.k12(1, b"abc"), core.munge_serial(text)
+        (
+            get_native_program(JobInfoResponse, ALL_VERSIONS[0]).pack(half_written),
+            core.k12(1, b"abc"),
+            core.munge_serial(text),
+        )
         core.munge_open(KEY.cipher_key, KEY.mac_key, text), core.munge_open(KEY.mac_key, KEY.mac_key, text)
-        munge.seal(KEY, b"", uid=0, gid=0, now_s=0), core.Program(Numbers, FIELDS, (LIST, U8), int)
+        munge.seal(KEY, b"", uid=0, gid=0, now_s=0), core.Program(IntListRecord, FIELDS, (LIST, U8), int)
         with suppress(ValueError):
-            core.Program(Numbers, FIELDS, (LIST,), int)
+            core.Program(IntListRecord, FIELDS, (LIST,), int)
 
-    def held():
-        not_given = decode_body(MessageType.RESPONSE_SLURM_RC, b"\xff\xff\xff\xfe", ALL[0]).return_code
-        watched = (None, True, False, 0, not_given, name, text, FIELDS, *(each for case in cases for each in case))
+    def allocation_counts():
+        """Return the number of allocated blocks, followed by the reference counts of the watched objects."""
+        no_val = decode_body(MessageType.RESPONSE_SLURM_RC, b"\xff\xff\xff\xfe", ALL_VERSIONS[0]).return_code
+        watched = (None, True, False, 0, no_val, name, text, FIELDS, *(item for case in cases for item in case))
         return [sys.getallocatedblocks(), *map(sys.getrefcount, watched)]
 
-    def drift(rounds):
-        before = held()
+    def max_count_change(rounds):
+        before = allocation_counts()
         for _ in range(rounds):
-            work()
-        return max(abs(now - then) for now, then in zip(held(), before, strict=True))
+            exercise_extension()
+        return max(abs(current - previous) for current, previous in zip(allocation_counts(), before, strict=True))
 
     gc.disable()
     try:
-        # A leak shows in every try; what other tests' threads allocate, and lists of free objects that fill, do not.
-        assert any(drift(40) < 40 for _ in range(20))
+        # A leak shows in every attempt; noise from other tests' threads and growing free lists does not.
+        assert any(max_count_change(40) < 40 for _ in range(20))
     finally:
         gc.enable()

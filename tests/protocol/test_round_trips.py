@@ -1,4 +1,4 @@
-"""Every message in every version: any record that it can carry is read back equal and written again the same."""
+"""Any record of any message must round-trip, as values and as bytes, in every protocol version."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -10,41 +10,46 @@ from protocol.constants import MESSAGE_BOUNDS
 from protocol.schema import BODIES
 from protocol.versions import Version
 from tests.protocol.strategies import records
-from tests.protocol.wire_data import bodies
+from tests.protocol.wire_data import message_types_with_body
 from tests.thorough import THOROUGH
 
-ALL = tuple(Version)
+ALL_VERSIONS = tuple(Version)
 EXAMPLES = 15 if THOROUGH else 3
-"""In each version; most layouts are those of several, and outside CI each run draws others."""
+"""Examples per version. Most layouts are shared by several versions, and outside CI each run draws new examples."""
 
 
-def cases() -> list[tuple[int, Version]]:
-    """Every message in every version that has it; where time is short, every sixth in one version, all in turn."""
-    found = []
-    for index, number in enumerate(bodies() if THOROUGH else bodies()[::6]):
-        first, last = MESSAGE_BOUNDS.get(number, (ALL[0], ALL[-1]))
-        carried = [version for version in ALL if first <= version <= last]
-        found += [(number, version) for version in (carried if THOROUGH else [carried[index % len(carried)]])]
-    return found
+def select_cases() -> list[tuple[int, Version]]:
+    """Return (message type, version) pairs to test.
+
+    A thorough run tests all pairs. Other runs test every sixth message, rotating through the versions.
+    """
+    cases = []
+    for index, msg_type in enumerate(message_types_with_body() if THOROUGH else message_types_with_body()[::6]):
+        first, last = MESSAGE_BOUNDS.get(msg_type, (ALL_VERSIONS[0], ALL_VERSIONS[-1]))
+        supported = [version for version in ALL_VERSIONS if first <= version <= last]
+        cases += [(msg_type, version) for version in (supported if THOROUGH else [supported[index % len(supported)]])]
+    return cases
 
 
-CASES = cases()
+CASES = select_cases()
 
 
 @pytest.mark.parametrize(
-    "number, version", CASES, ids=[f"{message_name(number)}-{versions.name(version)}" for number, version in CASES]
+    "msg_type, version",
+    CASES,
+    ids=[f"{message_name(msg_type)}-{versions.name(version)}" for msg_type, version in CASES],
 )
-def test_a_record_comes_back_equal(number, version):
-    record = BODIES[number]
+def test_record_round_trips(msg_type, version):
+    record = BODIES[msg_type]
     assert record is not None
 
     @settings(max_examples=EXAMPLES, deadline=None, database=None, suppress_health_check=list(HealthCheck))
     @given(st.data())
     def check(data):
         value = data.draw(records(record, version))
-        body = encode_body(number, value, version)
-        again = decode_body(number, body, version)
-        assert encode_body(number, again, version) == body
-        assert again == value
+        body = encode_body(msg_type, value, version)
+        decoded = decode_body(msg_type, body, version)
+        assert encode_body(msg_type, decoded, version) == body
+        assert decoded == value
 
     check()

@@ -1,4 +1,4 @@
-"""The tables themselves, the compiler, and records of every kind in every version."""
+"""Tests of the WIRE tables, their compiler, and encoding of every record type in every version."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from protocol import versions
 from protocol.codec import decode_body, encode_body, message_name, pack, unpack
-from protocol.compiler import SchemaError, compiled
+from protocol.compiler import SchemaError, get_codec
 from protocol.constants import BATCH_STEP, MESSAGE_BOUNDS, MessageType
 from protocol.errors import DecodeError, EncodeError
 from protocol.messages import (
@@ -25,20 +25,20 @@ from protocol.messages import (
 from protocol.schema import BODIES, Field, If, Record, array, list_of, repeat, string, u8, u16, u32
 from protocol.versions import Version
 from protocol.wire import Bits
-from tests.protocol.wire_data import Builder, bodies
+from tests.protocol.wire_data import RandomRecordBuilder, message_types_with_body
 
-ALL = tuple(Version)
+ALL_VERSIONS = tuple(Version)
 
 
-def carried(msg_type: int, version: int) -> bool:
-    first, last = MESSAGE_BOUNDS.get(msg_type, ALL[:1] * 2)
+def exists_in_version(msg_type: int, version: int) -> bool:
+    first, last = MESSAGE_BOUNDS.get(msg_type, ALL_VERSIONS[:1] * 2)
     return msg_type not in MESSAGE_BOUNDS or first <= version <= last
 
 
-@pytest.mark.parametrize("version", ALL, ids=versions.name)
-def test_every_table_compiles_and_its_defaults_travel(version):
-    for msg_type in bodies():
-        if carried(msg_type, version):
+@pytest.mark.parametrize("version", ALL_VERSIONS, ids=versions.name)
+def test_every_table_compiles_and_defaults_round_trip(version):
+    for msg_type in message_types_with_body():
+        if exists_in_version(msg_type, version):
             record = BODIES[msg_type]()
             if hasattr(record, "cred_version"):
                 record.cred_version = version
@@ -46,19 +46,23 @@ def test_every_table_compiles_and_its_defaults_travel(version):
             assert encode_body(msg_type, decode_body(msg_type, data, version), version) == data
 
 
-@pytest.mark.parametrize("version", ALL, ids=versions.name)
+@pytest.mark.parametrize("version", ALL_VERSIONS, ids=versions.name)
 @settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
-@given(seed=st.integers(0, 1 << 64), msg_type=st.sampled_from(bodies()))
-def test_any_record_that_a_version_can_carry_comes_back(version, seed, msg_type):
-    if not carried(msg_type, version):
+@given(seed=st.integers(0, 1 << 64), msg_type=st.sampled_from(message_types_with_body()))
+def test_random_record_round_trips(version, seed, msg_type):
+    if not exists_in_version(msg_type, version):
         return
-    data = encode_body(msg_type, Builder(seed, version).body(msg_type), version)
-    again = decode_body(msg_type, data, version)
-    assert encode_body(msg_type, again, version) == data, message_name(msg_type)
+    data = encode_body(msg_type, RandomRecordBuilder(seed, version).body(msg_type), version)
+    decoded = decode_body(msg_type, data, version)
+    assert encode_body(msg_type, decoded, version) == data, message_name(msg_type)
 
 
 @settings(max_examples=300, deadline=None)
-@given(data=st.binary(max_size=200), msg_type=st.sampled_from(bodies()), version=st.sampled_from(ALL))
+@given(
+    data=st.binary(max_size=200),
+    msg_type=st.sampled_from(message_types_with_body()),
+    version=st.sampled_from(ALL_VERSIONS),
+)
 def test_garbage_gives_a_decode_error_or_a_record(data, msg_type, version):
     try:
         decode_body(msg_type, data, version, trailing=True)
@@ -66,29 +70,29 @@ def test_garbage_gives_a_decode_error_or_a_record(data, msg_type, version):
         assert error.message == message_name(msg_type)
 
 
-def test_a_field_travels_only_in_its_versions():
-    answer = SubmitResponse(job_id=7, job_submit_user_msg="hello")
-    old, new = encode_body(4004, answer, Version.V22_05), encode_body(4004, answer, Version.V25_11)
+def test_field_is_encoded_only_in_its_versions():
+    response = SubmitResponse(job_id=7, job_submit_user_msg="hello")
+    old, new = encode_body(4004, response, Version.V22_05), encode_body(4004, response, Version.V25_11)
     assert old != new
     assert decode_body(4004, old, Version.V22_05).job_id == 7
     assert decode_body(4004, old, Version.V22_05).step_id == BATCH_STEP
 
 
-def test_an_element_may_be_given_as_bytes_that_were_packed_before():
+def test_list_element_may_be_preencoded_bytes():
     jobs = [JobInfo(job_id=number, name=f"job{number}") for number in (1, 2, 3)]
-    for version in ALL:
-        kept = [pack(job, version) for job in jobs]
-        joined = JobInfoResponse(record_count=3, last_update=5, jobs=kept)
+    for version in ALL_VERSIONS:
+        preencoded = [pack(job, version) for job in jobs]
+        joined = JobInfoResponse(record_count=3, last_update=5, jobs=preencoded)
         fresh = JobInfoResponse(record_count=3, last_update=5, jobs=jobs)
         number = MessageType.RESPONSE_JOB_INFO
         assert encode_body(number, joined, version) == encode_body(number, fresh, version)
 
 
 def test_hidden_nodes_leave_no_bytes():
-    answer = NodeInfoResponse(record_count=2, hidden_nodes=Bits(2, 0b01), node_array=[None, NodeInfo(name="n2")])
-    data = encode_body(MessageType.RESPONSE_NODE_INFO, answer, Version.V24_11)
-    again = decode_body(MessageType.RESPONSE_NODE_INFO, data, Version.V24_11)
-    assert again.node_array[0] is None and again.node_array[1].name == "n2"
+    response = NodeInfoResponse(record_count=2, hidden_nodes=Bits(2, 0b01), node_array=[None, NodeInfo(name="n2")])
+    data = encode_body(MessageType.RESPONSE_NODE_INFO, response, Version.V24_11)
+    decoded = decode_body(MessageType.RESPONSE_NODE_INFO, data, Version.V24_11)
+    assert decoded.node_array[0] is None and decoded.node_array[1].name == "n2"
 
 
 def test_a_name_that_is_not_utf8_survives():
@@ -99,7 +103,7 @@ def test_a_name_that_is_not_utf8_survives():
     )
 
 
-def test_null_and_empty_text_are_different():
+def test_null_and_empty_string_are_distinct():
     for text in (None, ""):
         assert unpack(JobInfo, pack(JobInfo(comment=text), Version.V22_05), Version.V22_05).comment == text
 
@@ -117,7 +121,7 @@ def test_an_error_inside_a_list_names_the_element():
         decode_body(2004, data[:-3], Version.V22_05)
 
 
-def test_a_value_that_does_not_fit_is_our_error():
+def test_invalid_value_raises_encode_error_naming_field():
     with pytest.raises(EncodeError, match="return_code"):
         encode_body(MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=1 << 32), Version.V24_11)
     with pytest.raises(EncodeError, match=r"JobInfo\.name"):
@@ -141,7 +145,7 @@ def test_a_value_that_does_not_fit_is_our_error():
 
 
 @pytest.mark.parametrize("msg_type", (1, 4006, 65535))
-def test_a_number_without_a_layout_is_refused(msg_type):
+def test_message_type_without_layout_is_rejected(msg_type):
     with pytest.raises(DecodeError, match="no layout"):
         decode_body(msg_type, b"", Version.V24_11)
 
@@ -162,7 +166,7 @@ def test_an_unknown_version_is_refused():
 
 
 @pytest.mark.parametrize("count", (0x7FFFFFFF, 0xFFFFFFFD, 1 << 20))
-def test_an_absurd_count_allocates_nothing(count):
+def test_huge_count_causes_no_large_allocation(count):
     import tracemalloc
 
     body = count.to_bytes(4, "big") + bytes(60)
@@ -175,68 +179,72 @@ def test_an_absurd_count_allocates_nothing(count):
     assert peak < 4 << 20
 
 
-def test_a_submission_that_says_nothing_asks_for_nothing():
+def test_default_job_description_has_unset_fields():
     job = JobDescription()
     assert job.min_nodes == job.time_limit == job.user_id == 0xFFFFFFFE
     assert job.script is None and job.environment == []
 
 
-class Twice(Record):
+class OverlappingFieldRecord(Record):
     value: int = 0
 
     WIRE = (Field("value", u32, until="23.11"), Field("value", u16, since="23.11"))
 
 
-class Unknown(Record):
+class UnknownFieldRecord(Record):
     WIRE = (Field("nothing", u32),)
 
 
-class TooEarly(Record):
+class CountAfterArrayRecord(Record):
     count: int = 0
     values: list[str | None] = []
 
     WIRE = (Field("values", repeat(string, "count")), Field("count", u8))
 
 
-class Nested2(Record):
+class NestedListRecord(Record):
     values: list[list[int]] = []
 
     WIRE = (Field("values", array(list_of(u32))),)
 
 
-@pytest.mark.parametrize("record", (Twice, Unknown, TooEarly, Nested2))
-def test_a_table_that_contradicts_itself_is_refused(record):
+@pytest.mark.parametrize(
+    "record", (OverlappingFieldRecord, UnknownFieldRecord, CountAfterArrayRecord, NestedListRecord)
+)
+def test_inconsistent_table_is_rejected(record):
     with pytest.raises(SchemaError, match=record.__name__):
-        compiled(record, Version.V23_11)
+        get_codec(record, Version.V23_11)
 
 
 def test_fields_with_separate_bounds_may_share_a_name():
-    assert compiled(Twice, Version.V22_05).unpack(b"\0\0\0\7", 0)[0] == Twice(value=7)
-    assert compiled(Twice, Version.V24_11).unpack(b"\0\7", 0)[0] == Twice(value=7)
+    assert get_codec(OverlappingFieldRecord, Version.V22_05).unpack(b"\0\0\0\7", 0)[0] == OverlappingFieldRecord(
+        value=7
+    )
+    assert get_codec(OverlappingFieldRecord, Version.V24_11).unpack(b"\0\7", 0)[0] == OverlappingFieldRecord(value=7)
 
 
-class Optional(Record):
+class ConditionalFieldRecord(Record):
     flag: int = 0
     extra: int = 9
 
     WIRE = (Field("flag", u8), If("flag", (Field("extra", u32),)))
 
 
-def test_a_field_behind_a_condition_keeps_its_default_when_absent():
-    assert unpack(Optional, b"\0", Version.V24_11) == Optional(flag=0, extra=9)
-    assert unpack(Optional, b"\1\0\0\0\2", Version.V24_11) == Optional(flag=1, extra=2)
-    assert pack(Optional(flag=0, extra=2), Version.V24_11) == b"\0"
+def test_absent_conditional_field_keeps_default():
+    assert unpack(ConditionalFieldRecord, b"\0", Version.V24_11) == ConditionalFieldRecord(flag=0, extra=9)
+    assert unpack(ConditionalFieldRecord, b"\1\0\0\0\2", Version.V24_11) == ConditionalFieldRecord(flag=1, extra=2)
+    assert pack(ConditionalFieldRecord(flag=0, extra=2), Version.V24_11) == b"\0"
 
 
-def test_every_field_of_every_record_travels_in_some_version():
-    from protocol.layout import names
+def test_every_record_field_is_in_its_wire_table():
+    from protocol.layout import iter_field_names
     from protocol.schema import Record as Base
 
-    def below(record):
+    def all_subclasses(record):
         for child in record.__subclasses__():
             yield child
-            yield from below(child)
+            yield from all_subclasses(child)
 
-    for record in below(Base):
+    for record in all_subclasses(Base):
         if record.__module__.startswith("protocol."):
-            assert set(record.__struct_fields__) == set(names(record.WIRE)), record.__name__
+            assert set(record.__struct_fields__) == set(iter_field_names(record.WIRE)), record.__name__

@@ -1,4 +1,4 @@
-"""The streams of steps: recorded conversations from both ends, and peers that talk nonsense."""
+"""Tests of both ends of a step's I/O connection, with recorded traffic and with malformed input."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from protocol.errors import DecodeError, EncodeError
 from protocol.stdio import (
     ALL_TASKS,
     MAX_PAYLOAD,
+    ConnectionTestReceived,
     EndOfStream,
-    Input,
+    InputReceived,
     IoInit,
-    Output,
+    OutputReceived,
     Packet,
     PacketType,
     SrunStreams,
     StepStreams,
     StreamError,
-    Tested,
     decode_init,
     decode_packet,
     encode_init,
@@ -32,8 +32,8 @@ STDOUT, STDERR, STDIN = PacketType.STDOUT, PacketType.STDERR, PacketType.STDIN
 KEY = "the signature of the credential"
 
 
-def pair(tasks: tuple[int, ...] = (4, 7), version: int = Version.V24_11) -> tuple[SrunStreams, StepStreams]:
-    """Both ends of the connection of a node with these tasks, opened."""
+def connect_pair(tasks: tuple[int, ...] = (4, 7), version: int = Version.V24_11) -> tuple[SrunStreams, StepStreams]:
+    """Return the srun and node ends of an open I/O connection for the given tasks."""
     key = KEY.encode() if version <= Version.V23_02 else KEY
     step = StepStreams(IoInit(version, 2, len(tasks), len(tasks), key), tasks)
     srun = SrunStreams(KEY, {2: tasks})
@@ -42,17 +42,17 @@ def pair(tasks: tuple[int, ...] = (4, 7), version: int = Version.V24_11) -> tupl
     return srun, step
 
 
-def said(end: SrunStreams | StepStreams, data: bytes) -> list:
-    """The events that bytes give."""
-    end.receive_data(data)
+def feed(endpoint: SrunStreams | StepStreams, data: bytes) -> list:
+    """Feed bytes to one end of a connection and return the resulting events."""
+    endpoint.receive_data(data)
     events = []
-    while (event := end.next_event()) is not None:
+    while (event := endpoint.next_event()) is not None:
         events.append(event)
     return events
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_recorded_packets_and_openings_are_written_again_byte_for_byte(release):
+def test_recorded_packets_and_init_messages_round_trip_exactly(release):
     seen = set()
     for conversation in recorded_streams(release):
         for mark, data in conversation:
@@ -66,33 +66,33 @@ def test_recorded_packets_and_openings_are_written_again_byte_for_byte(release):
 
 
 @pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.parametrize("piece", [1, 7, 100_000])
-def test_both_ends_go_through_recorded_conversations_and_say_what_the_real_ones_said(release, piece):
-    for (_, opening), *packets in recorded_streams(release):
-        init = decode_init(opening)
+@pytest.mark.parametrize("chunk_size", [1, 7, 100_000])
+def test_both_ends_reproduce_recorded_traffic(release, chunk_size):
+    for (_, init_bytes), *packets in recorded_streams(release):
+        init = decode_init(init_bytes)
         decoded = [(mark, decode_packet(data), data) for mark, data in packets]
-        tasks = _tasks_of(init, [packet for mark, packet, _ in decoded if mark == ">"])
+        tasks = _infer_task_ids(init, [packet for mark, packet, _ in decoded if mark == ">"])
         srun = SrunStreams(init.io_key or b"", {init.nodeid: tasks})
         step = StepStreams(init, tasks)
-        assert step.open() == opening
-        events = [event for part in _pieces(opening, piece) for event in said(srun, part)]
+        assert step.open() == init_bytes
+        events = [event for chunk in _split_chunks(init_bytes, chunk_size) for event in feed(srun, chunk)]
         assert events == [init]
         for mark, packet, data in decoded:
             receiver = srun if mark == ">" else step
-            events = [event for part in _pieces(data, piece) for event in said(receiver, part)]
+            events = [event for chunk in _split_chunks(data, chunk_size) for event in feed(receiver, chunk)]
             assert len(events) == 1
-            assert _say(srun, step, mark, packet) == data
-        assert srun.pending == step.pending == 0
+            assert _send_packet(srun, step, mark, packet) == data
+        assert srun.buffered_bytes == step.buffered_bytes == 0
 
 
-def _tasks_of(init: IoInit, packets: list[Packet]) -> tuple[int, ...]:
-    """The node's tasks, as its packets name them; others are given numbers that nobody uses."""
-    known = {packet.ltaskid: packet.gtaskid for packet in packets}
-    count = max(init.stdout_objs, init.stderr_objs, *(place + 1 for place in known), 2)
-    return tuple(known.get(place, place if not known else 1000 + place) for place in range(count))
+def _infer_task_ids(init: IoInit, packets: list[Packet]) -> tuple[int, ...]:
+    """Return the node's global task IDs from its packets, with unused IDs for tasks that sent none."""
+    global_ids = {packet.ltaskid: packet.gtaskid for packet in packets}
+    count = max(init.stdout_objs, init.stderr_objs, *(local_id + 1 for local_id in global_ids), 2)
+    return tuple(global_ids.get(local_id, local_id if not global_ids else 1000 + local_id) for local_id in range(count))
 
 
-def _say(srun: SrunStreams, step: StepStreams, mark: str, packet: Packet) -> bytes:
+def _send_packet(srun: SrunStreams, step: StepStreams, mark: str, packet: Packet) -> bytes:
     if mark == ">":
         stream = PacketType(packet.type)
         if packet.data:
@@ -101,35 +101,37 @@ def _say(srun: SrunStreams, step: StepStreams, mark: str, packet: Packet) -> byt
     return srun.send_input(packet.data, packet.gtaskid) if packet.data else srun.end_input(packet.gtaskid)
 
 
-def _pieces(data: bytes, size: int) -> list[bytes]:
+def _split_chunks(data: bytes, size: int) -> list[bytes]:
     return [data[start : start + size] for start in range(0, len(data), size)]
 
 
 @pytest.mark.parametrize("version", list(Version))
 def test_streams_flow_in_every_version_until_all_have_ended(version):
-    srun, step = pair(version=version)
-    assert srun.streams_left == 4
-    assert said(srun, step.send_output(STDOUT, 7, b"hello")) == [Output(STDOUT, 7, b"hello")]
-    assert said(step, srun.send_input(b"to all")) == [Input(ALL_TASKS, b"to all")]
-    assert said(step, srun.send_input(b"to one", 4)) == [Input(4, b"to one")]
-    assert said(step, srun.end_input(4)) == [EndOfStream(STDIN, 4)]
-    assert said(srun, step.test()) == said(step, srun.test()) == [Tested()]
+    srun, step = connect_pair(version=version)
+    assert srun.open_stream_count == 4
+    assert feed(srun, step.send_output(STDOUT, 7, b"hello")) == [OutputReceived(STDOUT, 7, b"hello")]
+    assert feed(step, srun.send_input(b"to all")) == [InputReceived(ALL_TASKS, b"to all")]
+    assert feed(step, srun.send_input(b"to one", 4)) == [InputReceived(4, b"to one")]
+    assert feed(step, srun.end_input(4)) == [EndOfStream(STDIN, 4)]
+    assert (
+        feed(srun, step.send_connection_test()) == feed(step, srun.send_connection_test()) == [ConnectionTestReceived()]
+    )
     for stream in (STDOUT, STDERR):
         for task in (4, 7):
-            assert said(srun, step.end_output(stream, task)) == [EndOfStream(stream, task)]
-    assert srun.streams_left == 0
+            assert feed(srun, step.end_output(stream, task)) == [EndOfStream(stream, task)]
+    assert srun.open_stream_count == 0
 
 
-def test_what_is_long_travels_in_packets_of_1024_bytes():
-    srun, step = pair()
+def test_long_output_is_split_into_1024_byte_packets():
+    srun, step = connect_pair()
     sent = step.send_output(STDERR, 4, b"x" * 2500)
     assert len(sent) == 3 * 10 + 2500
-    assert b"".join(event.data for event in said(srun, sent)) == b"x" * 2500
-    assert len(said(step, srun.send_input(b"y" * (2 * MAX_PAYLOAD)))) == 2
+    assert b"".join(event.data for event in feed(srun, sent)) == b"x" * 2500
+    assert len(feed(step, srun.send_input(b"y" * (2 * MAX_PAYLOAD)))) == 2
 
 
 @pytest.mark.parametrize(
-    ("data", "told"),
+    ("data", "error_pattern"),
     [
         (encode_packet(Packet(0, 4, 0, b"x")), "STDIN packet from a node"),
         (encode_packet(Packet(1, 5, 0, b"x")), "no task 5 with local task id 0"),
@@ -141,93 +143,93 @@ def test_what_is_long_travels_in_packets_of_1024_bytes():
         (b"\0\4\0\0\0\0\0\0\0\1x", "connection test packet must be empty, found 1 bytes"),
     ],
 )
-def test_a_node_that_talks_nonsense_is_told_from_one_that_does_not(data, told):
-    srun, _ = pair()
-    with pytest.raises(DecodeError, match=told):
-        said(srun, data)
+def test_invalid_packet_from_node_fails_connection(data, error_pattern):
+    srun, _ = connect_pair()
+    with pytest.raises(DecodeError, match=error_pattern):
+        feed(srun, data)
     with pytest.raises(StreamError):
         srun.receive_data(b"more")
 
 
-def test_nothing_comes_behind_the_end_of_a_stream():
-    srun, step = pair()
+def test_data_after_end_of_stream_is_rejected():
+    srun, step = connect_pair()
     end = step.end_output(STDOUT, 4)
-    said(srun, end)
+    feed(srun, end)
     with pytest.raises(StreamError, match="has ended"):
         step.send_output(STDOUT, 4, b"late")
     with pytest.raises(DecodeError, match="has ended already"):
-        said(srun, end)
-    srun, step = pair()
-    said(srun, step.end_output(STDOUT, 4))
+        feed(srun, end)
+    srun, step = connect_pair()
+    feed(srun, step.end_output(STDOUT, 4))
     with pytest.raises(DecodeError, match="after the end of STDOUT of task 4"):
-        said(srun, encode_packet(Packet(1, 4, 0, b"late")))
+        feed(srun, encode_packet(Packet(1, 4, 0, b"late")))
 
 
-def test_input_that_makes_no_sense_is_refused():
-    for packet, told in (
+def test_invalid_input_packet_is_rejected():
+    for packet, error_pattern in (
         (Packet(1, 4, ALL_TASKS, b"x"), "STDOUT packet from srun"),
         (Packet(0, 5, ALL_TASKS, b"x"), "task 5 does not run on this node"),
     ):
-        _, step = pair()
-        with pytest.raises(DecodeError, match=told):
-            said(step, encode_packet(packet))
+        _, step = connect_pair()
+        with pytest.raises(DecodeError, match=error_pattern):
+            feed(step, encode_packet(packet))
 
 
-def test_a_node_must_know_the_key_of_the_step_and_be_one_of_its_nodes():
-    for init, told in (
+def test_init_must_match_steps_key_nodes_and_streams():
+    for init, error_pattern in (
         (IoInit(Version.V24_11, 2, 1, 1, "another key"), "does not match this step"),
         (IoInit(Version.V24_11, 2, 1, 1, None), "does not match this step"),
         (IoInit(Version.V24_11, 3, 1, 1, KEY), "no node 3"),
         (IoInit(Version.V24_11, 2, 9, 1, KEY), "more streams"),
     ):
         srun = SrunStreams(KEY, {2: (0, 1)})
-        with pytest.raises(DecodeError, match=told):
-            said(srun, encode_init(init))
+        with pytest.raises(DecodeError, match=error_pattern):
+            feed(srun, encode_init(init))
 
 
-def test_an_opening_that_is_cut_short_altered_or_too_long_is_refused():
-    opening = encode_init(IoInit(Version.V24_11, 2, 1, 1, KEY))
-    for end in range(len(opening)):
+def test_truncated_altered_or_oversized_init_is_rejected():
+    init_bytes = encode_init(IoInit(Version.V24_11, 2, 1, 1, KEY))
+    for end in range(len(init_bytes)):
         with pytest.raises(DecodeError):
-            decode_init(opening[:end])
+            decode_init(init_bytes[:end])
     with pytest.raises(DecodeError, match="declared length"):
-        decode_init(opening + b"x")
+        decode_init(init_bytes + b"x")
     with pytest.raises(DecodeError, match="unknown protocol version"):
-        decode_init(opening[:4] + b"\x12\x34" + opening[6:])
+        decode_init(init_bytes[:4] + b"\x12\x34" + init_bytes[6:])
     srun = SrunStreams(KEY, {2: (0,)})
     with pytest.raises(DecodeError, match="exceeds the limit of"):
-        said(srun, b"\x7f\xff\xff\xff")
+        feed(srun, b"\x7f\xff\xff\xff")
 
 
-def test_the_key_may_be_the_token_of_a_user_with_a_thousand_groups():
+def test_io_key_may_be_a_very_large_token():
     init = IoInit(Version.V24_11, 2, 1, 1, "k" * 100_000)
-    assert said(SrunStreams(init.io_key, {2: (0,)}), encode_init(init)) == [init]
+    assert feed(SrunStreams(init.io_key, {2: (0,)}), encode_init(init)) == [init]
 
 
-def test_a_packet_that_is_cut_short_is_no_packet():
+def test_truncated_packet_is_rejected():
     data = encode_packet(Packet(1, 0, 0, b"12345"))
     for end in range(len(data)):
         with pytest.raises(DecodeError):
             decode_packet(data[:end])
-    srun, step = pair()
+    srun, step = connect_pair()
     srun.receive_data(step.send_output(STDOUT, 4, b"12345")[:-1])
     assert srun.next_event() is None
     with pytest.raises(DecodeError, match="ends inside a packet"):
         srun.receive_eof()
 
 
-def test_what_we_do_wrong_is_our_own_error():
+def test_api_misuse_raises_stream_or_encode_error():
     srun = SrunStreams(KEY, {2: (4,)})
     step = StepStreams(IoInit(Version.V24_11, 2, 1, 1, KEY), (4,))
-    for wrong in (
+    for misuse in (
         lambda: srun.send_input(b"x"),
-        lambda: srun.streams_left,
+        lambda: srun.open_stream_count,
         lambda: step.send_output(STDOUT, 4, b"x"),
     ):
         with pytest.raises(StreamError):
-            wrong()
-    srun, step = pair()
-    for wrong in (
+            misuse()
+    srun, step = connect_pair()
+    for misuse in (
         step.open,
         lambda: step.send_output(STDIN, 4, b"x"),
         lambda: step.send_output(STDOUT, 5, b"x"),
@@ -236,7 +238,7 @@ def test_what_we_do_wrong_is_our_own_error():
         lambda: srun.send_input(b""),
     ):
         with pytest.raises(StreamError):
-            wrong()
+            misuse()
     with pytest.raises(EncodeError):
         encode_packet(Packet(1, 70_000, 0))
     with pytest.raises(EncodeError):
@@ -245,7 +247,7 @@ def test_what_we_do_wrong_is_our_own_error():
         encode_init(IoInit(version=0x1234))
 
 
-def test_openings_of_every_version_come_back():
+def test_init_round_trips_in_every_version():
     for version in Version:
         key = b"k\0" if version <= Version.V23_02 else "k"
         init = IoInit(version, 1, 2, 3, key)

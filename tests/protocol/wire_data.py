@@ -1,4 +1,4 @@
-"""Recorded frames of unmodified Slurm programs, and records made at random from the tables."""
+"""Frames recorded from unmodified Slurm programs, and a builder of random wire records."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from protocol.auth import MungeKey, TokenKey
-from protocol.compiler import resolve
+from protocol.compiler import resolve_layout
 from protocol.frame import FrameReader
 from protocol.schema import (
     BODIES,
@@ -33,19 +33,19 @@ from protocol.schema import (
 )
 from protocol.wire import Address, Bits
 
-DATA = Path(__file__).parent.parent / "data" / "wire"
+WIRE_DATA_DIR = Path(__file__).parent.parent / "data" / "wire"
 RECORDED_VERSIONS = ("22.05", "23.02", "23.11", "24.11", "25.05", "26.05")
 TOKEN_RECORDINGS = ("tokens-24.11", "tokens-26.05")
-"""Frames of clusters with auth/slurm, whose slurm.key was the same bytes as munge.key."""
-KEY = MungeKey((DATA / "munge.key").read_bytes())
-TOKEN_KEY = TokenKey((DATA / "munge.key").read_bytes())
+"""Recordings of clusters with auth/slurm, whose slurm.key had the same bytes as munge.key."""
+KEY = MungeKey((WIRE_DATA_DIR / "munge.key").read_bytes())
+TOKEN_KEY = TokenKey((WIRE_DATA_DIR / "munge.key").read_bytes())
 
 
 @cache
 def recorded_frames(version: str) -> list[bytes]:
-    """Frames without their length prefix: small, middling and large ones of every message type and header shape."""
+    """Return recorded frames without length prefix, in several sizes per message type and header layout."""
     reader = FrameReader()
-    reader.feed((DATA / f"frames-{version}.bin").read_bytes())
+    reader.feed((WIRE_DATA_DIR / f"frames-{version}.bin").read_bytes())
     return list(reader)
 
 
@@ -53,22 +53,22 @@ DBD_VERSIONS = ("22.05", "24.11", "26.05")
 
 
 @cache
-def recorded_openings(version: str) -> list[bytes]:
-    """Frames of REQUEST_PERSIST_INIT as the accounting daemon got them, without length and leading number."""
-    return [data[2:] for data in _persistent(version) if data[:2] == b"\x19\x64"]
+def recorded_persist_inits(version: str) -> list[bytes]:
+    """Return the REQUEST_PERSIST_INIT frames that slurmdbd received, without length and type prefix."""
+    return [data[2:] for data in _load_dbd_frames(version) if data[:2] == b"\x19\x64"]
 
 
 @cache
-def recorded_messages(version: str) -> list[tuple[int, bytes]]:
-    """Number and body of messages on persistent connections: every type, small, middling and large."""
-    messages = ((int.from_bytes(data[:2], "big"), data[2:]) for data in _persistent(version))
-    return [(number, body) for number, body in messages if number != 6500]
+def recorded_dbd_messages(version: str) -> list[tuple[int, bytes]]:
+    """Return (type, body) of messages recorded on persistent connections, in several sizes per type."""
+    messages = ((int.from_bytes(data[:2], "big"), data[2:]) for data in _load_dbd_frames(version))
+    return [(msg_type, body) for msg_type, body in messages if msg_type != 6500]
 
 
 @cache
 def recorded_conversations(version: str) -> list[list[tuple[bool, bytes]]]:
-    """Whole persistent connections from their opening on: whether the client sent it, and the bytes of a message."""
-    data, conversations, offset = (DATA / f"conversations-{version}.bin").read_bytes(), [], 0
+    """Return complete recorded persistent connections, each a list of (sent by client, message bytes)."""
+    data, conversations, offset = (WIRE_DATA_DIR / f"conversations-{version}.bin").read_bytes(), [], 0
     while offset < len(data):
         if data[offset : offset + 1] == b"=":
             conversations.append([])
@@ -81,8 +81,11 @@ def recorded_conversations(version: str) -> list[list[tuple[bool, bytes]]]:
 
 @cache
 def recorded_streams(version: str) -> list[list[tuple[str, bytes]]]:
-    """Whole I/O connections of steps: "^" and the opening, then ">" and what the node sent, "<" and what srun did."""
-    data, conversations, offset = (DATA / f"streams-{version}.bin").read_bytes(), [], 0
+    """Return complete recorded step I/O connections, each a list of (marker, bytes).
+
+    The marker is "^" for the initial message, ">" for data from the node and "<" for data from srun.
+    """
+    data, conversations, offset = (WIRE_DATA_DIR / f"streams-{version}.bin").read_bytes(), [], 0
     while offset < len(data):
         mark = chr(data[offset])
         end = offset + 5 + int.from_bytes(data[offset + 1 : offset + 5], "big")
@@ -93,14 +96,14 @@ def recorded_streams(version: str) -> list[list[tuple[str, bytes]]]:
     return conversations
 
 
-def _persistent(version: str) -> list[bytes]:
+def _load_dbd_frames(version: str) -> list[bytes]:
     reader = FrameReader()
-    reader.feed((DATA / f"dbd-{version}.bin").read_bytes())
+    reader.feed((WIRE_DATA_DIR / f"dbd-{version}.bin").read_bytes())
     return list(reader)
 
 
-class Builder:
-    """Makes records that a version can carry, from a seeded source of randomness."""
+class RandomRecordBuilder:
+    """A seeded builder of random records that a protocol version can encode."""
 
     def __init__(self, seed: int, version: int) -> None:
         self.random, self.version = Random(seed), version
@@ -110,32 +113,32 @@ class Builder:
         return None if record is None else self.record(record, self.version)
 
     def record(self, record: type[Record], version: int) -> Record:
-        entries = resolve(record, version)
+        entries = resolve_layout(record, version)
         value = record()
-        self._fill(value, entries, deciding_names(entries), version)
+        self._fill(value, entries, control_field_names(entries), version)
         return value
 
-    def _fill(self, record: Record, entries: tuple, deciding: set[str], version: int) -> None:
+    def _fill(self, record: Record, entries: tuple, control_fields: set[str], version: int) -> None:
         for entry in entries:
             match entry:
-                case Field(name, of):
-                    setattr(record, name, self._value(record, name, of, deciding, version))
-                case If(condition, then, otherwise):
-                    self._fill(record, then if _evaluate(condition, record) else otherwise, deciding, version)
+                case Field(name, field_type):
+                    setattr(record, name, self._random_value(record, name, field_type, control_fields, version))
+                case If(condition, branch, otherwise):
+                    self._fill(record, branch if _evaluate(condition, record) else otherwise, control_fields, version)
                 case Switch(field, cases):
-                    for values, then in cases:
+                    for values, branch in cases:
                         if getattr(record, field) in values:
-                            self._fill(record, then, deciding, version)
+                            self._fill(record, branch, control_fields, version)
 
-    def _value(self, record: Record, name: str, of: Any, deciding: set[str], version: int) -> Any:
+    def _random_value(self, record: Record, name: str, field_type: Any, control_fields: set[str], version: int) -> Any:
         random = self.random
-        match of:
+        match field_type:
             case Scalar():
-                return self._scalar(of, name in deciding)
+                return self._random_scalar(field_type, name in control_fields)
             case Simple():
-                return self._simple(of.name)
+                return self._random_simple(field_type.name)
             case Vector(of=inner):
-                return [self._value(record, "", inner, set(), version) for _ in range(random.randrange(3))]
+                return [self._random_value(record, "", inner, set(), version) for _ in range(random.randrange(3))]
             case Nested(record=inner):
                 return self.record(inner, version)
             case Versioned(record=inner, version_field=field):
@@ -144,18 +147,18 @@ class Builder:
             case ListOf(of=inner):
                 if random.random() < 0.2:
                     return None
-                return [self._value(record, "", inner, set(), version) for _ in range(random.randrange(3))]
+                return [self._random_value(record, "", inner, set(), version) for _ in range(random.randrange(3))]
             case Array(of=inner):
-                return [self._value(record, "", inner, set(), version) for _ in range(random.randrange(3))]
+                return [self._random_value(record, "", inner, set(), version) for _ in range(random.randrange(3))]
             case Repeat(of=inner, count=count, absent=absent):
                 return [
                     None
-                    if absent and is_set(getattr(record, absent), index)
-                    else self._value(record, "", inner, set(), version)
+                    if absent and is_bit_set(getattr(record, absent), index)
+                    else self._random_value(record, "", inner, set(), version)
                     for index in range(_evaluate(count, record))
                 ]
             case Tail(of=inner):
-                return self._scalar(inner, deciding=False)
+                return self._random_scalar(inner, is_control_field=False)
             case Chain(flag=flag):
                 setattr(record, flag, 0)
                 return []
@@ -164,21 +167,29 @@ class Builder:
                 if version_field:
                     setattr(record, version_field, version)
                 return self.record(BODIES[8001], version)
-        raise AssertionError(of)
+        raise AssertionError(field_type)
 
-    def _scalar(self, of: Scalar, deciding: bool) -> Any:
+    def _random_scalar(self, field_type: Scalar, is_control_field: bool) -> Any:
         random = self.random
-        if of.name == "boolean":
+        if field_type.name == "boolean":
             return random.random() < 0.5
-        if of.name == "double":
+        if field_type.name == "double":
             return random.choice((0.0, 1.0, 0.1, 1e-6, 123456.789, random.random()))
-        if of.name == "epoch":
+        if field_type.name == "epoch":
             return random.choice((0, -1, random.getrandbits(31), -random.getrandbits(40)))
-        if deciding:
-            return random.choice((0, 1, 2, 2, 0xFF if of.width == 1 else 3))
-        return random.choice((0, 1, (1 << 8 * of.width) - 1, (1 << 8 * of.width) - 2, random.getrandbits(8 * of.width)))
+        if is_control_field:
+            return random.choice((0, 1, 2, 2, 0xFF if field_type.width == 1 else 3))
+        return random.choice(
+            (
+                0,
+                1,
+                (1 << 8 * field_type.width) - 1,
+                (1 << 8 * field_type.width) - 2,
+                random.getrandbits(8 * field_type.width),
+            )
+        )
 
-    def _simple(self, name: str) -> Any:
+    def _random_simple(self, name: str) -> Any:
         random = self.random
         match name:
             case "string":
@@ -197,30 +208,34 @@ class Builder:
         raise AssertionError(name)
 
 
-def deciding_names(entries: tuple) -> set[str]:
-    """Names of fields that conditions and counts look at."""
+def control_field_names(entries: tuple) -> set[str]:
+    """Return the names of the fields that conditions and repeat counts refer to."""
     text: list[str] = []
 
     def walk(entries: tuple) -> None:
         for entry in entries:
             match entry:
-                case Field(_, of):
-                    if isinstance(of, Repeat):
-                        text.append(of.count)
-                case If(condition, then, otherwise):
+                case Field(_, field_type):
+                    if isinstance(field_type, Repeat):
+                        text.append(field_type.count)
+                case If(condition, branch, otherwise):
                     text.append(condition)
-                    walk(then)
+                    walk(branch)
                     walk(otherwise)
                 case Switch(_, cases):
-                    for _, then in cases:
-                        walk(then)
+                    for _, branch in cases:
+                        walk(branch)
 
     walk(entries)
-    return {word for part in text for word in part.replace("(", " ").replace(")", " ").replace(",", " ").split()}
+    return {
+        token
+        for expression in text
+        for token in expression.replace("(", " ").replace(")", " ").replace(",", " ").split()
+    }
 
 
-def is_set(bitmap: Bits | None, index: int) -> bool:
-    """Whether a bit of a bitmap, which may be absent, is set."""
+def is_bit_set(bitmap: Bits | None, index: int) -> bool:
+    """Return whether a bit is set in a bitmap. A missing bitmap has no bits set."""
     return bitmap is not None and bool(bitmap.mask >> index & 1)
 
 
@@ -229,11 +244,11 @@ def _evaluate(expression: str, record: Record) -> Any:
     return eval(expression, dict(EXPRESSION_NAMES), values)
 
 
-def bodies() -> list[int]:
-    """Numbers of all messages whose body has a layout."""
-    return sorted(number for number, record in BODIES.items() if record is not None)
+def message_types_with_body() -> list[int]:
+    """Return the sorted types of all messages whose body has a layout."""
+    return sorted(msg_type for msg_type, record in BODIES.items() if record is not None)
 
 
 def defaults_of(record: type[Record]) -> dict[str, Any]:
-    """What a record made without arguments holds."""
+    """Return the default field values of a record class."""
     return msgspec.structs.asdict(record())

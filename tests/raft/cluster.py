@@ -1,8 +1,7 @@
-"""A few members in one thread for tests that read as conversations: messages and appends wait until the test lets them
-happen, in whatever order it likes.
+"""A single-threaded Raft cluster in which the test controls message delivery, storage and time.
 
-``storage`` answers at once unless it is told to ``hold``; the network delivers when ``deliver`` is called and forgets
-what is to or from a member that is ``cut_off``.
+Storage responds immediately until `stall_storage` is called. Messages wait for `deliver`, and are dropped if their
+sender or recipient is in `isolated`.
 """
 
 from __future__ import annotations
@@ -17,45 +16,47 @@ from flurm.raft.server import RaftServer
 TICK_MS = 10
 
 
-class Host:
-    """One member with its disk: what it was told to do, and what came of it."""
+class RaftHost:
+    """One Raft member with in-memory storage and a record of its effects and applied entries."""
 
     def __init__(self, name: str, configuration: Configuration, limits: Limits, timing: Timing) -> None:
         self.name = name
         self.timing = timing
-        self.origin = configuration
+        self.initial_configuration = configuration
         self.limits = limits
         self.hard_state = HardState()
         self.disk: list[Entry] = []
         self.snapshot: tuple[int, int, Configuration] | None = None
         self.data = b""
         self.received = b""
-        self.held: list[v.Event] | None = None
+        self.stalled_replies: list[v.Event] | None = None
         self.applied: list[Entry] = []
-        self.done: list[e.Effect] = []
+        self.effects: list[e.Effect] = []
         self.restart()
 
     def restart(self) -> None:
-        """Come up with what is on disk."""
-        self.server = RaftServer(self.name, self.origin, self.timing, self.limits, seed=7)
+        """Replace the server and prepare its recovery event from the stored state."""
+        self.server = RaftServer(self.name, self.initial_configuration, self.timing, self.limits, seed=7)
         self.applied = []
         index, term, configuration = self.snapshot or (0, 0, None)
         self.recovery = v.Recovered(self.hard_state, index, term, tuple(self.disk), configuration)
 
-    def hold(self) -> None:
-        """The disk becomes slow: answers wait for ``release``."""
-        self.held = []
+    def stall_storage(self) -> None:
+        """Delay storage replies until `resume_storage` is called on the cluster."""
+        self.stalled_replies = []
 
-    def take_answers(self) -> list[v.Event]:
-        answers, self.held = self.held or [], None
-        return answers
+    def take_stalled_replies(self) -> list[v.Event]:
+        """End the stall and return the delayed storage replies without delivering them."""
+        replies, self.stalled_replies = self.stalled_replies or [], None
+        return replies
 
     @property
     def commands(self) -> list[bytes]:
-        """What has been applied."""
+        """The payloads of the applied commands."""
         return [entry.payload for entry in self.applied if entry.payload and entry.kind == 1]
 
     def store(self, append: e.Append) -> v.Event:
+        """Persist an append and return its acknowledgement."""
         if append.hard_state is not None:
             self.hard_state = append.hard_state
         if append.entries:
@@ -66,8 +67,11 @@ class Host:
         return v.Appended(*last, append.hard_state, append.epoch)
 
 
-class Cluster:
-    """Members that talk to each other, and a clock that the test moves."""
+class RaftCluster:
+    """Raft members with single-letter names, a fake network and a manual clock.
+
+    `others` are members that start outside the configuration.
+    """
 
     def __init__(
         self,
@@ -78,11 +82,11 @@ class Cluster:
         timing: Timing = Timing(),  # noqa: B008
     ) -> None:
         configuration = Configuration(tuple(voters), tuple(learners))
-        self.hosts = {name: Host(name, configuration, limits, timing) for name in voters + learners}
-        self.hosts |= {name: Host(name, Configuration(), limits, timing) for name in others}
+        self.hosts = {name: RaftHost(name, configuration, limits, timing) for name in voters + learners}
+        self.hosts |= {name: RaftHost(name, Configuration(), limits, timing) for name in others}
         self.now_ms = 0
-        self.mail: list[e.Send] = []
-        self.cut_off: set[str] = set()
+        self.in_flight: list[e.Send] = []
+        self.isolated: set[str] = set()
         for name in self.hosts:
             self.start(name)
 
@@ -90,48 +94,49 @@ class Cluster:
         return self.hosts[name].server
 
     def start(self, name: str) -> None:
-        self.tell(name, self.hosts[name].recovery)
-        self.tell(name, v.Tick(self.now_ms))
+        self.dispatch(name, self.hosts[name].recovery)
+        self.dispatch(name, v.Tick(self.now_ms))
 
     def restart(self, name: str) -> None:
         self.hosts[name].restart()
         self.start(name)
 
-    def tell(self, name: str, event: v.Event) -> list[e.Effect]:
-        """Have an event happen to a member and carry out what it does, except sending; what it did in all."""
-        host, did = self.hosts[name], []
+    def dispatch(self, name: str, event: v.Event) -> list[e.Effect]:
+        """Feed an event to a member, execute the resulting effects and return them. Messages are only queued."""
+        host, effects = self.hosts[name], []
         events = [event]
         while events:
             for effect in host.server.handle(events.pop(0)):
-                did.append(effect)
-                events += self._carry_out(host, effect)
-        host.done += did
-        return did
+                effects.append(effect)
+                events += self._execute_effect(host, effect)
+        host.effects += effects
+        return effects
 
-    def _carry_out(self, host: Host, effect: e.Effect) -> list[v.Event]:
-        answer: v.Event | None = None
+    def _execute_effect(self, host: RaftHost, effect: e.Effect) -> list[v.Event]:
+        """Execute an effect and return the events to feed back to the member."""
+        reply: v.Event | None = None
         match effect:
             case e.Send():
-                self.mail.append(effect)
+                self.in_flight.append(effect)
             case e.Append():
-                answer = host.store(effect)
+                reply = host.store(effect)
             case e.Commit(entries):
                 host.applied += entries
             case e.SendChunk():
                 self._send_chunk(host, effect)
             case e.TakeSnapshot():
-                answer = self.snapshot(host.name)
+                reply = self.snapshot(host.name)
             case e.StoreChunk():
-                answer = self._store_chunk(host, effect)
-        if answer is None:
+                reply = self._store_chunk(host, effect)
+        if reply is None:
             return []
-        if host.held is not None:
-            host.held.append(answer)
+        if host.stalled_replies is not None:
+            host.stalled_replies.append(reply)
             return []
-        return [answer]
+        return [reply]
 
     def snapshot(self, name: str) -> v.SnapshotTaken:
-        """Take a snapshot of what is applied."""
+        """Snapshot a member's applied entries, compact its storage and return the event that reports this."""
         host = self.hosts[name]
         last = host.applied[-1]
         host.snapshot = (last.index, last.term, host.server.configuration_at(last.index))
@@ -139,15 +144,15 @@ class Cluster:
         host.disk = [entry for entry in host.disk if entry.index > last.index]
         return v.SnapshotTaken(last.index, last.term)
 
-    def _send_chunk(self, host: Host, effect: e.SendChunk, size: int = 4) -> None:
+    def _send_chunk(self, host: RaftHost, effect: e.SendChunk, size: int = 4) -> None:
         index, term, configuration = host.snapshot
         offset = effect.offset if effect.index == index else 0
         data = host.data[offset : offset + size]
         done = offset + size >= len(host.data)
         message = InstallSnapshot(host.name, effect.term, index, term, configuration, offset, data, done, effect.round)
-        self.mail.append(e.Send(effect.to, message))
+        self.in_flight.append(e.Send(effect.to, message))
 
-    def _store_chunk(self, host: Host, effect: e.StoreChunk) -> v.Event:
+    def _store_chunk(self, host: RaftHost, effect: e.StoreChunk) -> v.Event:
         host.received = host.received[: effect.offset] + effect.data
         if not effect.done:
             return v.ChunkStored(effect.index, len(host.received))
@@ -156,39 +161,39 @@ class Cluster:
         host.applied = [Entry(effect.index, effect.term, 1, data) for data in host.data.split(b"/")]
         return v.SnapshotStored(effect.index, effect.term, effect.configuration)
 
-    def release(self, name: str) -> None:
-        """A slow disk has caught up."""
-        for answer in self.hosts[name].take_answers():
-            self.tell(name, answer)
+    def resume_storage(self, name: str) -> None:
+        """End a member's storage stall and deliver the delayed replies."""
+        for reply in self.hosts[name].take_stalled_replies():
+            self.dispatch(name, reply)
 
     def deliver(self, rounds: int = 50) -> None:
-        """Deliver messages until there are no more, or for ``rounds`` of them going to and fro."""
+        """Deliver messages until none remain, or for at most `rounds` hops."""
         for _ in range(rounds):
-            mail, self.mail = self.mail, []
-            if not mail:
+            batch, self.in_flight = self.in_flight, []
+            if not batch:
                 return
-            for sent in mail:
-                self.deliver_one(sent)
+            for send in batch:
+                self.deliver_one(send)
 
-    def deliver_one(self, sent: e.Send) -> None:
-        if not self.cut_off & {sent.to, sent.message.sender} and sent.to in self.hosts:
-            self.tell(sent.to, v.Received(sent.message))
+    def deliver_one(self, send: e.Send) -> None:
+        if not self.isolated & {send.to, send.message.sender} and send.to in self.hosts:
+            self.dispatch(send.to, v.Received(send.message))
 
     def tick(self, name: str, ms: int) -> None:
-        """Let time pass for one member alone."""
-        self.tell(name, v.Tick(self[name].now_ms + ms))
+        """Advance the clock of one member only."""
+        self.dispatch(name, v.Tick(self[name].now_ms + ms))
 
     def run(self, ms: int) -> None:
-        """Let time pass for all, with messages delivered as they come."""
+        """Advance all clocks, delivering messages after each tick."""
         for _ in range(ms // TICK_MS):
             self.now_ms += TICK_MS
             for name in self.hosts:
-                self.tell(name, v.Tick(self.now_ms))
+                self.dispatch(name, v.Tick(self.now_ms))
             self.deliver()
 
     def propose(self, name: str, *payloads: bytes) -> None:
         for payload in payloads:
-            self.tell(name, v.Propose(payload, payload))
+            self.dispatch(name, v.Propose(payload, payload))
 
     @property
     def leaders(self) -> list[str]:
@@ -196,11 +201,11 @@ class Cluster:
 
     def elect(self, name: str) -> None:
         """Make ``name`` the leader."""
-        self.tell(name, v.Campaign())
+        self.dispatch(name, v.Campaign())
         self.deliver()
         assert self.leaders == [name]
         self.run(60)
 
-    def did(self, name: str, kind: type) -> list:
-        """What a member did of one kind, oldest first."""
-        return [effect for effect in self.hosts[name].done if isinstance(effect, kind)]
+    def effects_of(self, name: str, kind: type) -> list:
+        """Return a member's effects of one type, oldest first."""
+        return [effect for effect in self.hosts[name].effects if isinstance(effect, kind)]

@@ -10,12 +10,12 @@ from flurm.raft import events as v
 from flurm.raft.limits import Limits, Timing
 from flurm.raft.messages import ProbeReply, RequestVote, VoteReply
 from flurm.raft.records import Configuration, StorageState
-from tests.raft.cluster import Cluster, Host
+from tests.raft.cluster import RaftCluster, RaftHost
 
 PAST_TIMEOUT_MS = Timing().probe_timeout_ms + 1_000
 
 
-class WipeableCluster(Cluster):
+class WipeableCluster(RaftCluster):
     """Members with storage identities, except those in `legacy`, which behave as an earlier release does."""
 
     def __init__(self, voters, legacy="", **options):
@@ -27,14 +27,14 @@ class WipeableCluster(Cluster):
             self.hosts[name].recovery = replace(self.hosts[name].recovery, new_storage_id=str(next(self._ids)))
         super().start(name)
 
-    def deliver_one(self, sent):
-        if sent.to in self.legacy and isinstance(sent.message, RequestVote):
-            sent = replace(sent, message=replace(sent.message, probe=""))
-        super().deliver_one(sent)
+    def deliver_one(self, send):
+        if send.to in self.legacy and isinstance(send.message, RequestVote):
+            send = replace(send, message=replace(send.message, probe=""))
+        super().deliver_one(send)
 
     def wipe(self, name):
         old = self.hosts[name]
-        self.hosts[name] = Host(name, old.origin, old.limits, old.timing)
+        self.hosts[name] = RaftHost(name, old.initial_configuration, old.limits, old.timing)
         self.start(name)
 
     def commit(self, *payloads):
@@ -45,26 +45,26 @@ class WipeableCluster(Cluster):
         return "".join(name for name in self.hosts if self[name].status().not_voting)
 
 
-def led_by_a(voters="abc", **options):
+def cluster_led_by_a(voters="abc", **options):
     cluster = WipeableCluster(voters, **options)
     cluster.run(PAST_TIMEOUT_MS)
     cluster.elect("a")
     return cluster
 
 
-def with_an_entry_that_c_lacks(**options):
-    cluster = led_by_a(**options)
-    cluster.cut_off = {"c"}
+def cluster_with_entry_missing_on_c(**options):
+    cluster = cluster_led_by_a(**options)
+    cluster.isolated = {"c"}
     cluster.commit(b"job")
     assert cluster.hosts["a"].commands == [b"job"]
     return cluster
 
 
-def assert_entry_survives_while_a_is_away(cluster):
-    cluster.cut_off = {"a"}
+def assert_entry_survives_outage_of_a(cluster):
+    cluster.isolated = {"a"}
     cluster.run(PAST_TIMEOUT_MS)
     assert (cluster.leaders, cluster.not_voting()) == ([], "b")
-    cluster.cut_off = set()
+    cluster.isolated = set()
     cluster.run(PAST_TIMEOUT_MS)
     assert cluster.not_voting() == ""
     assert [host.commands for host in cluster.hosts.values()] == [[b"job"]] * 3
@@ -72,60 +72,60 @@ def assert_entry_survives_while_a_is_away(cluster):
 
 @pytest.mark.parametrize("legacy", ["", "a", "c", "ac"])
 def test_wiped_member_does_not_elect_a_stale_peer(legacy):
-    cluster = with_an_entry_that_c_lacks(legacy=legacy)
+    cluster = cluster_with_entry_missing_on_c(legacy=legacy)
     cluster.wipe("b")
-    assert_entry_survives_while_a_is_away(cluster)
+    assert_entry_survives_outage_of_a(cluster)
 
 
 def test_member_whose_log_was_deleted_does_not_vote():
-    cluster = with_an_entry_that_c_lacks()
+    cluster = cluster_with_entry_missing_on_c()
     cluster.hosts["b"].disk = []
     cluster.restart("b")
-    assert_entry_survives_while_a_is_away(cluster)
+    assert_entry_survives_outage_of_a(cluster)
 
 
 def test_member_with_a_copy_of_a_peers_storage_does_not_vote():
-    cluster = with_an_entry_that_c_lacks()
+    cluster = cluster_with_entry_missing_on_c()
     cluster.hosts["b"].disk, cluster.hosts["b"].hard_state = cluster.hosts["c"].disk, cluster.hosts["c"].hard_state
     cluster.restart("b")
-    assert_entry_survives_while_a_is_away(cluster)
+    assert_entry_survives_outage_of_a(cluster)
 
 
 def test_restart_while_catching_up_does_not_restore_the_vote():
-    cluster = with_an_entry_that_c_lacks()
+    cluster = cluster_with_entry_missing_on_c()
     cluster.wipe("b")
-    cluster.cut_off = set()
+    cluster.isolated = set()
     cluster.deliver()
-    cluster.cut_off = {"c"}
+    cluster.isolated = {"c"}
     cluster.tick("a", 50)
     for _ in range(20):
         if not cluster.hosts["b"].disk:
             cluster.deliver(rounds=1)
     assert 0 < len(cluster.hosts["b"].disk) < len(cluster.hosts["a"].disk)
     cluster.restart("b")
-    assert_entry_survives_while_a_is_away(cluster)
+    assert_entry_survives_outage_of_a(cluster)
 
 
 def test_wiped_member_catches_up_from_a_snapshot_and_votes_after_a_restart():
-    cluster = with_an_entry_that_c_lacks()
-    cluster.tell("a", cluster.snapshot("a"))
-    cluster.cut_off = set()
+    cluster = cluster_with_entry_missing_on_c()
+    cluster.dispatch("a", cluster.snapshot("a"))
+    cluster.isolated = set()
     cluster.wipe("b")
     cluster.run(1_000)
-    assert cluster.did("b", e.Restore)
-    cluster.cut_off = {"a"}
+    assert cluster.effects_of("b", e.Restore)
+    cluster.isolated = {"a"}
     cluster.restart("b")
     cluster.run(2_000)
     assert cluster.leaders in (["b"], ["c"])
 
 
 def test_wiped_member_does_not_help_a_deposed_leader_to_commit():
-    cluster = led_by_a()
-    cluster.cut_off = {"a"}
-    cluster.tell("c", v.Campaign())
+    cluster = cluster_led_by_a()
+    cluster.isolated = {"a"}
+    cluster.dispatch("c", v.Campaign())
     cluster.deliver()
     assert cluster.leaders == ["a", "c"]
-    cluster.cut_off = {"c"}
+    cluster.isolated = {"c"}
     cluster.wipe("b")
     cluster.propose("a", b"stale")
     cluster.run(PAST_TIMEOUT_MS)
@@ -133,40 +133,40 @@ def test_wiped_member_does_not_help_a_deposed_leader_to_commit():
 
 
 def test_member_casts_no_second_vote_in_the_term_in_which_it_rejoined():
-    cluster = led_by_a()
+    cluster = cluster_led_by_a()
     cluster.wipe("b")
     cluster.run(200)
     term = cluster["a"].term
-    effects = cluster.tell("b", v.Received(RequestVote("c", term, 99, term, transfer=True)))
+    effects = cluster.dispatch("b", v.Received(RequestVote("c", term, 99, term, transfer=True)))
     assert effects == [e.Send("c", VoteReply("b", term, granted=False))]
 
 
 def test_replies_to_the_probes_of_a_lost_disk_are_ignored():
-    cluster = led_by_a()
+    cluster = cluster_led_by_a()
     cluster.wipe("b")
     for name in "ac":
-        cluster.tell("b", v.Received(ProbeReply(name, 0, "1/0", StorageState.JOINING, 0, Configuration())))
+        cluster.dispatch("b", v.Received(ProbeReply(name, 0, "1/0", StorageState.JOINING, 0, Configuration())))
     assert cluster.not_voting() == "b"
 
 
 def test_wiped_majority_that_has_seen_a_survivor_never_starts_a_new_cluster():
-    cluster = led_by_a()
+    cluster = cluster_led_by_a()
     cluster.restart("a")
     cluster.wipe("b")
     cluster.wipe("c")
     cluster.run(PAST_TIMEOUT_MS)
-    cluster.cut_off = {"a"}
+    cluster.isolated = {"a"}
     for name in "bc":
         cluster.restart(name)
-        cluster.tell(name, v.Campaign())
+        cluster.dispatch(name, v.Campaign())
     cluster.run(PAST_TIMEOUT_MS)
     assert (cluster.leaders, cluster.not_voting()) == ([], "bc")
     assert "restore a backup" in cluster["b"].status().not_voting
 
 
 def test_one_of_five_rejoins_while_another_is_down_but_only_after_the_timeout():
-    cluster = led_by_a("abcde")
-    cluster.cut_off = {"e"}
+    cluster = cluster_led_by_a("abcde")
+    cluster.isolated = {"e"}
     cluster.wipe("b")
     cluster.run(1_000)
     assert "no reply from e" in cluster["b"].status().not_voting
@@ -175,7 +175,7 @@ def test_one_of_five_rejoins_while_another_is_down_but_only_after_the_timeout():
 
 
 def test_cluster_of_two_recovers_from_one_wiped_disk():
-    cluster = led_by_a("ab")
+    cluster = cluster_led_by_a("ab")
     cluster.commit(b"job")
     cluster.restart("a")
     cluster.wipe("b")
@@ -191,30 +191,30 @@ def test_bootstrap_does_not_wait_when_all_initial_members_are_up():
 
 def test_majority_bootstraps_and_the_late_member_votes_once_it_has_caught_up():
     cluster = WipeableCluster("abc")
-    cluster.cut_off = {"c"}
+    cluster.isolated = {"c"}
     cluster.run(PAST_TIMEOUT_MS)
     cluster.commit(b"job")
     assert cluster.not_voting() == "c"
-    cluster.cut_off = set()
+    cluster.isolated = set()
     cluster.run(200)
-    cluster.cut_off = set(cluster.leaders)
+    cluster.isolated = set(cluster.leaders)
     cluster.run(2_000)
     cluster.commit(b"next")
     assert cluster.hosts["c"].commands == [b"job", b"next"]
 
 
 def test_member_is_added_while_another_is_down():
-    cluster = led_by_a(others="d")
-    cluster.cut_off = {"c"}
+    cluster = cluster_led_by_a(others="d")
+    cluster.isolated = {"c"}
     cluster.restart("d")
-    cluster.tell("a", v.ChangeMembership(tuple("abcd")))
+    cluster.dispatch("a", v.ChangeMembership(tuple("abcd")))
     cluster.run(500)
     assert (cluster["a"].configuration, cluster.not_voting()) == (Configuration(tuple("abcd")), "")
 
 
 def test_storage_of_an_earlier_release_votes_at_once_and_gets_an_identity():
-    cluster = led_by_a(legacy="abc")
-    cluster.legacy, cluster.cut_off = "", {"a"}
+    cluster = cluster_led_by_a(legacy="abc")
+    cluster.legacy, cluster.isolated = "", {"a"}
     cluster.restart("b")
     cluster.restart("c")
     cluster.run(1_000)

@@ -37,5 +37,5 @@ def test_an_index_is_committed_once_a_majority_of_the_voters_holds_it(voters, ma
         ("abc", {"a": True, "stranger": True}, Vote.PENDING),
     ],
 )
-def test_an_election_is_won_or_lost_as_soon_as_the_other_voters_cannot_change_it(voters, votes, outcome):
+def test_election_is_decided_once_remaining_votes_cannot_change_it(voters, votes, outcome):
     assert tally(set(voters), votes) is outcome

@@ -1,4 +1,4 @@
-"""One member of a Raft cluster, told as conversations: an event, and everything that comes of it."""
+"""Tests that feed events to a single Raft server and compare all resulting effects."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def command(index, term, payload):
 
 
 def sole_leader(limits=Limits()):  # noqa: B008
-    """A cluster of one that leads in term 1, its no-op committed at index 1."""
+    """Build a single-member leader in term 1, with its no-op committed at index 1."""
     server = RaftServer("a", Configuration(("a",)), limits=limits)
     server.handle(Recovered())
     server.handle(Appended(0, 0, HardState(1, "a")))
@@ -27,7 +27,7 @@ def sole_leader(limits=Limits()):  # noqa: B008
     return server
 
 
-def test_a_cluster_of_one_elects_itself_without_a_timeout_and_commits_when_its_append_is_durable():
+def test_single_member_elects_itself_and_commits_when_durable():
     server = RaftServer("a", Configuration(("a",)))
     vote = HardState(1, "a")
     assert server.handle(Recovered()) == (Append(hard_state=vote),)
@@ -48,7 +48,7 @@ def test_one_durable_append_commits_everything_before_it_in_order():
     assert server.handle(Appended(4, 1)) == ()
 
 
-def test_a_vote_that_is_not_durable_elects_nobody():
+def test_self_vote_counts_only_when_durable():
     server = RaftServer("a", Configuration(("a",)))
     server.handle(Recovered())
     assert server.handle(Appended(0, 0)) == ()
@@ -56,20 +56,20 @@ def test_a_vote_that_is_not_durable_elects_nobody():
     assert server.role is Role.CANDIDATE
 
 
-def test_what_earlier_terms_left_is_committed_with_the_first_entry_of_the_own_term_and_not_before():
+def test_earlier_entries_commit_with_first_entry_of_current_term():
     server = RaftServer("a", Configuration(("a",)))
-    left = (command(5, 2, b"x"), command(6, 3, b"y"))
-    server.handle(Recovered(HardState(3, "a"), snapshot_index=4, snapshot_term=2, entries=left))
+    old_entries = (command(5, 2, b"x"), command(6, 3, b"y"))
+    server.handle(Recovered(HardState(3, "a"), snapshot_index=4, snapshot_term=2, entries=old_entries))
     assert server.commit_index == 4
     effects = server.handle(Appended(6, 3, HardState(4, "a")))
     assert effects == (BecameLeader(4), Append((noop(7, 4),)))
-    server.durable_index = 4  # as if the sync of those entries were still to come
+    server.durable_index = 4  # Pretend that those entries have not been synced yet.
     assert server.handle(Appended(6, 3)) == ()
     assert server.durable_index == 6
-    assert server.handle(Appended(7, 4)) == (Commit((*left, noop(7, 4)), (None, None, None)),)
+    assert server.handle(Appended(7, 4)) == (Commit((*old_entries, noop(7, 4)), (None, None, None)),)
 
 
-def test_a_proposal_to_a_member_that_does_not_lead_is_refused_with_its_token():
+def test_non_leader_rejects_proposal_with_its_token():
     server = RaftServer("a", Configuration(("a",)))
     (reject,) = server.handle(Propose(b"x", "early"))
     assert (reject.token, reject.reason) == ("early", RejectReason.NOT_LEADER)
@@ -86,14 +86,14 @@ def test_a_proposal_to_a_member_that_does_not_lead_is_refused_with_its_token():
         (Limits(command_bytes=2), [b"123"], RejectReason.TOO_LARGE),
     ],
 )
-def test_what_exceeds_a_limit_is_refused_and_what_waited_before_is_kept(limits, commands, reason):
+def test_only_proposal_over_limit_is_rejected(limits, commands, reason):
     server = sole_leader(limits)
-    *taken, refused = [server.handle(Propose(payload, payload)) for payload in commands]
-    assert all(isinstance(effects[0], Append) for effects in taken)
-    assert refused == (Reject(commands[-1], reason, reason.value, "a"),)
+    *accepted, rejected = [server.handle(Propose(payload, payload)) for payload in commands]
+    assert all(isinstance(effects[0], Append) for effects in accepted)
+    assert rejected == (Reject(commands[-1], reason, reason.value, "a"),)
 
 
-def test_room_comes_back_with_the_commit():
+def test_commit_frees_proposal_capacity():
     server = sole_leader(Limits(waiting_entries=1, waiting_bytes=1))
     server.handle(Propose(b"x", 1))
     assert isinstance(server.handle(Propose(b"y", 2))[0], Reject)
@@ -101,20 +101,20 @@ def test_room_comes_back_with_the_commit():
     assert isinstance(server.handle(Propose(b"y", 3))[0], Append)
 
 
-def test_on_a_full_disk_the_proposals_that_were_not_stored_are_refused_and_the_next_ones_take_their_place():
+def test_full_disk_rejects_unstored_proposals_and_reuses_indexes():
     server = sole_leader()
     for payload in (b"x", b"y", b"z"):
         server.handle(Propose(payload, payload))
     server.handle(Appended(2, 1))
     effects = server.handle(AppendFailed(2, FailureKind.FULL, "no space"))
-    refused = [Reject(token, RejectReason.STORAGE_FULL, "no space", "a") for token in (b"y", b"z")]
-    assert effects == tuple(refused)
+    rejections = [Reject(token, RejectReason.STORAGE_FULL, "no space", "a") for token in (b"y", b"z")]
+    assert effects == tuple(rejections)
     assert server.role is Role.LEADER
     assert server.handle(Propose(b"again", "t")) == (Append((command(3, 1, b"again"),), epoch=1),)
     assert server.handle(Appended(3, 1, epoch=1)) == (Commit((command(3, 1, b"again"),), ("t",)),)
 
 
-def test_a_late_answer_from_before_a_refusal_says_nothing_about_the_entries_after_it():
+def test_storage_reply_from_earlier_epoch_is_ignored():
     server = sole_leader()
     server.handle(Propose(b"x", "x"))
     server.handle(AppendFailed(1, FailureKind.FULL, "no space"))
@@ -132,7 +132,7 @@ def test_an_append_of_another_term_at_the_same_index_does_not_count():
     assert server.commit_index == 1
 
 
-def test_a_vote_that_found_no_room_is_saved_again_with_the_next_tick():
+def test_failed_vote_write_is_retried_on_next_tick():
     server = RaftServer("a", Configuration(("a",)))
     server.handle(Recovered())
     assert server.handle(AppendFailed(0, FailureKind.FULL, "no space")) == ()
@@ -141,7 +141,7 @@ def test_a_vote_that_found_no_room_is_saved_again_with_the_next_tick():
     assert server.handle(Appended(0, 0, HardState(1, "a"), epoch=1))[0] == BecameLeader(1)
 
 
-def test_a_noop_that_found_no_room_is_appended_again_before_anything_else_of_its_term():
+def test_failed_noop_is_appended_again_before_other_entries():
     def leader_without_noop():
         server = RaftServer("a", Configuration(("a",)))
         server.handle(Recovered())
@@ -161,13 +161,13 @@ def test_a_member_of_three_waits_for_the_others_and_does_not_elect_itself():
     assert server.role is Role.FOLLOWER
 
 
-def test_a_newer_term_is_taken_on_and_made_durable_and_an_older_one_is_told_so():
+def test_newer_term_is_persisted_and_older_term_is_rejected():
     server = RaftServer("a", Configuration(("a", "b", "c")))
     server.handle(Recovered(HardState(3, "a")))
     assert server.handle(Received(VoteReply("b", 5, granted=False))) == (Append(hard_state=HardState(5, None)),)
     assert server.handle(Received(VoteReply("b", 4, granted=True))) == ()
-    late = AppendEntries("c", 4, previous_index=0, previous_term=0)
-    assert server.handle(Received(late)) == (Send("c", AppendReply("a", 5, accepted=False, index=0)),)
+    stale = AppendEntries("c", 4, previous_index=0, previous_term=0)
+    assert server.handle(Received(stale)) == (Send("c", AppendReply("a", 5, accepted=False, index=0)),)
 
 
 def test_the_same_events_give_the_same_effects():
@@ -180,6 +180,6 @@ def test_the_same_events_give_the_same_effects():
         Tick(5),
         Propose(b"z", 2),
     ]
-    one, other = RaftServer("a", Configuration(("a",))), RaftServer("a", Configuration(("a",)))
-    assert [one.handle(event) for event in events] == [other.handle(event) for event in events]
-    assert one.status() == other.status()
+    first, second = RaftServer("a", Configuration(("a",))), RaftServer("a", Configuration(("a",)))
+    assert [first.handle(event) for event in events] == [second.handle(event) for event in events]
+    assert first.status() == second.status()

@@ -1,4 +1,4 @@
-"""The controller's rules for generic resources, beyond what the stories compare."""
+"""The controller's GRES rules that the recorded scenarios do not cover."""
 
 import pytest
 
@@ -13,14 +13,14 @@ from flurm.node import cpu_bind
 from flurm.sched.plan import plan
 from protocol.constants import NO_VAL, JobFlag, MessageType, ReservationFlag, SelectFlag, TaskDistribution
 from protocol.messages import ReservationUpdate
-from tests.bridge.importing import running, taken
-from tests.resources.gpu_site import CARDS, FOUND, GpuSite
+from tests.bridge.importing import run_import, running_job_info
+from tests.resources.gpu_site import DETECTED, GPUS, GpuSite
 from tests.scheduling.site import ALICE, BOB
-from tests.scheduling.test_reservations import listed
+from tests.scheduling.test_reservations import list_reservations
 
 
 @pytest.mark.parametrize(
-    ("asked", "refusal"),
+    ("requested", "refusal"),
     [
         ({"tres_per_node": "gres/gpu:a:b:1"}, Refusal.INVALID_GRES),
         ({"tres_per_node": "gres/gpu,gres/shard"}, Refusal.INVALID_GRES),
@@ -32,12 +32,12 @@ from tests.scheduling.test_reservations import listed
         ({"tres_per_job": "gres/gpu:1", "min_nodes": 2}, Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE),
     ],
 )
-def test_what_nobody_can_have_is_refused(asked, refusal):
-    assert GpuSite().submit(**asked) is refusal
+def test_invalid_or_unsatisfiable_gres_request_is_rejected(requested, refusal):
+    assert GpuSite().submit(**requested) is refusal
 
 
 @pytest.mark.parametrize(
-    ("asked", "changes", "cpus"),
+    ("requested", "changes", "cpus"),
     [
         ({"tres_per_node": "gres/gpu:2", "min_cpus": 4}, {"tres_per_node": "gres/gpu:1"}, 2),
         ({"tres_per_node": "gres/gpu:2", "min_cpus": 4}, {"tres_per_node": "gres/gpu:3"}, 6),
@@ -50,17 +50,17 @@ def test_what_nobody_can_have_is_refused(asked, refusal):
     ],
     ids=str,
 )
-def test_the_cpus_that_came_with_cards_go_with_them(asked, changes, cpus):
-    """Newer clients add them up."""
+def test_cpus_derived_from_gpus_are_recomputed_on_update(requested, changes, cpus):
+    """Newer clients add the CPUs of all GPUs into min_cpus."""
     site = GpuSite()
-    job = site.submit(**{"num_tasks": None, "cpus_per_tres": "gres/gpu:2"} | asked)
-    site.do(c.UpdateJob(0, Target(job), spec_changes=changes, now_s=site.now_s))
+    job = site.submit(**{"num_tasks": None, "cpus_per_tres": "gres/gpu:2"} | requested)
+    site.execute(c.UpdateJob(0, Target(job), spec_changes=changes, now_s=site.now_s))
     site.wait()
     assert site.job(job).allocation.held.cpus == cpus
 
 
 @pytest.mark.parametrize(
-    ("in_all", "on_a_node", "nodes", "then"),
+    ("per_job", "per_node", "nodes", "expected"),
     [
         ("gres/gpu:1", None, (2, 2), "gres/gpu:2"),
         ("gres:gpu:a:1", None, (2, 2), "gres:gpu:a:2"),
@@ -71,237 +71,245 @@ def test_the_cpus_that_came_with_cards_go_with_them(asked, changes, cpus):
         ("gres/gpu:4", "gres/gpu:2", (2, 3), "gres/gpu:4"),
     ],
 )
-def test_the_cards_in_all_follow_a_number_of_nodes_that_they_do_not_suit(in_all, on_a_node, nodes, then):
+def test_total_gpus_adjust_to_incompatible_node_count_update(per_job, per_node, nodes, expected):
     site = GpuSite()
-    job = site.submit(num_tasks=None, tres_per_job=in_all, tres_per_node=on_a_node)
-    site.do(c.UpdateJob(0, Target(job), {"min_nodes": nodes[0], "max_nodes": nodes[1]}, now_s=site.now_s))
+    job = site.submit(num_tasks=None, tres_per_job=per_job, tres_per_node=per_node)
+    site.execute(c.UpdateJob(0, Target(job), {"min_nodes": nodes[0], "max_nodes": nodes[1]}, now_s=site.now_s))
     site.wait()
-    assert (len(site.job(job).node_names), site.job(job).spec.tres_per_job) == (nodes[0], then)
+    assert (len(site.job(job).node_names), site.job(job).spec.tres_per_job) == (nodes[0], expected)
 
 
-def test_no_card_is_given_out_before_its_node_has_told_of_it():
-    site = GpuSite(found=None)
-    job = site.gres("gpu")
+def test_gpu_is_not_allocated_before_node_reports_it():
+    site = GpuSite(detected=None)
+    job = site.run_gres("gpu")
     assert site.states(job) == "PENDING"
-    site.register("g1", FOUND)
-    assert site.cards(job) == [0]
+    site.register("g1", DETECTED)
+    assert site.gres_indexes(job) == [0]
 
 
-def test_a_node_with_a_card_less_takes_no_job_until_it_has_all_again():
+def test_node_with_missing_gpu_takes_no_jobs_until_it_returns():
     site = GpuSite()
-    first = site.gres("gpu")
-    assert site.register("g1", FOUND[1:]).reason == "gres/gpu count reported lower than configured (3 < 4)"
-    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="g1", state="resume"))
-    second = site.gres("gpu:a")
+    first = site.run_gres("gpu")
+    assert site.register("g1", DETECTED[1:]).reason == "gres/gpu count reported lower than configured (3 < 4)"
+    site.execute(c.UpdateNode(now_s=site.now_s, user_id=0, names="g1", state="resume"))
+    second = site.run_gres("gpu:a")
     assert site.states(first, second) == "RUNNING PENDING"
-    assert site.register("g1", FOUND).reason is None and site.cards(second) == [1]
+    assert site.register("g1", DETECTED).reason is None and site.gres_indexes(second) == [1]
 
 
-def test_cards_are_not_numbered_anew_under_a_job_and_their_loss_waits_for_an_administrator():
-    site = GpuSite(gres="", found=CARDS)
-    job = site.gres("gpu:4")
-    node = site.register("g1", CARDS[:3])
-    assert (node.found, node.reason) == (CARDS, "gres/gpu count changed and jobs are using them (4 != 3)")
+def test_lost_gpu_is_not_renumbered_under_job_and_needs_resume():
+    site = GpuSite(gres="", detected=GPUS)
+    job = site.run_gres("gpu:4")
+    node = site.register("g1", GPUS[:3])
+    assert (node.reported_gres, node.reason) == (GPUS, "gres/gpu count changed and jobs are using them (4 != 3)")
     site.cancel(job)
     for _ in range(2):
-        assert site.register("g1", CARDS[:3]).reason == "gres/gpu count reported lower than before (3 < 4)"
-    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="g1", state="resume"))
-    assert site.cards(site.gres("gpu:3")) == [0, 1, 2]
+        assert site.register("g1", GPUS[:3]).reason == "gres/gpu count reported lower than before (3 < 4)"
+    site.execute(c.UpdateNode(now_s=site.now_s, user_id=0, names="g1", state="resume"))
+    assert site.gres_indexes(site.run_gres("gpu:3")) == [0, 1, 2]
 
 
-def test_an_amount_that_is_taken_out_of_the_files_is_no_lost_card():
-    site = GpuSite(gres="", found=(*CARDS, Device("disk", count=8)))
-    assert site.register("g1", CARDS).reason is None
+def test_removed_count_only_gres_is_not_treated_as_lost_device():
+    site = GpuSite(gres="", detected=(*GPUS, Device("disk", count=8)))
+    assert site.register("g1", GPUS).reason is None
 
 
-def test_a_node_that_declares_fewer_cards_than_it_has_gives_so_many():
+def test_only_declared_gpus_are_allocated():
     site = GpuSite(gres="Gres=gpu:b:1")
-    assert site.cards(site.gres("gpu")) == [2]
-    assert site.states(site.gres("gpu")) == "PENDING"
+    assert site.gres_indexes(site.run_gres("gpu")) == [2]
+    assert site.states(site.run_gres("gpu")) == "PENDING"
 
 
-def test_linked_cards_go_together():
+def test_linked_gpus_are_allocated_together():
     links = (0, 0, 0, 4), (0, 0, 4, 0), (0, 4, 0, 0), (4, 0, 0, 0)
-    site = GpuSite(gres="", found=tuple(Device("gpu", n, links=each) for n, each in enumerate(links)))
-    site.gres("gpu")
-    assert site.cards(site.gres("gpu:2")) == [1, 2]
+    site = GpuSite(gres="", detected=tuple(Device("gpu", n, links=row) for n, row in enumerate(links)))
+    site.run_gres("gpu")
+    assert site.gres_indexes(site.run_gres("gpu:2")) == [1, 2]
 
 
-def test_a_job_that_insists_waits_for_cores_near_its_card():
+def test_enforce_binding_waits_for_cores_near_gpu():
     site = GpuSite()
-    site.gres("gpu:a", 4)
-    assert site.states(site.gres("gpu:a", bit_flags=ENFORCE_BINDING), site.gres("gpu:a", 1, 5)) == "PENDING RUNNING"
-    assert site.cards(site.gres("gpu:2", 8, on="g2", bit_flags=ENFORCE_BINDING)) == [0, 2]
+    site.run_gres("gpu:a", 4)
+    assert (
+        site.states(site.run_gres("gpu:a", bit_flags=ENFORCE_BINDING), site.run_gres("gpu:a", 1, 5))
+        == "PENDING RUNNING"
+    )
+    assert site.gres_indexes(site.run_gres("gpu:2", 8, on="g2", bit_flags=ENFORCE_BINDING)) == [0, 2]
 
 
-def test_an_explicit_resource_does_not_come_with_a_whole_node():
-    site = GpuSite(gres="", found=(CARDS[0], Device("key", is_explicit=True)))
-    assert site.cards(site.gres("gpu", exclusive=0)) == [0]
-    assert len(site.cards(site.gres("key", on="g2", exclusive=0))) == 2
+def test_explicit_gres_is_not_included_in_exclusive_allocation():
+    site = GpuSite(gres="", detected=(GPUS[0], Device("key", is_explicit=True)))
+    assert site.gres_indexes(site.run_gres("gpu", exclusive=0)) == [0]
+    assert len(site.gres_indexes(site.run_gres("key", on="g2", exclusive=0))) == 2
 
 
-def test_a_plan_that_was_overtaken_gives_no_card_twice():
+def test_stale_plan_does_not_allocate_gpu_twice():
     site = GpuSite()
     late = site.submit(tres_per_node="gres/gpu:4", required_nodes="g1")
     command = plan(site.cluster, [late], site.now_s).command(site.cluster, site.now_s)
     early = site.submit(tres_per_node="gres/shard:b:1", required_nodes="g1")
-    site.do(plan(site.cluster, [early], site.now_s).command(site.cluster, site.now_s))
-    site.do(command)
+    site.execute(plan(site.cluster, [early], site.now_s).command(site.cluster, site.now_s))
+    site.execute(command)
     assert site.states(early, late) == "RUNNING PENDING"
 
 
-def test_cards_are_kept_for_the_job_that_is_promised_them_and_it_is_told_so():
+def test_backfill_reserves_gpus_for_blocked_job_and_explains_it():
     site = GpuSite()
-    site.gres("gpu")
-    wide = site.gres("gpu:4")
-    assert site.states(site.gres("gpu", 1, 60), site.gres("gpu", 1, 5)) == "PENDING RUNNING"
-    assert "4 gres/gpu" in site.why(wide)
+    site.run_gres("gpu")
+    wide = site.run_gres("gpu:4")
+    assert site.states(site.run_gres("gpu", 1, 60), site.run_gres("gpu", 1, 5)) == "PENDING RUNNING"
+    assert "4 gres/gpu" in site.explain(wide)
 
 
-def test_nobody_is_suspended_for_a_card_that_he_would_keep():
+def test_job_is_not_suspended_for_gpu_that_it_would_keep():
     site = GpuSite(
         "PreemptType=preempt/partition_prio", "PreemptMode=SUSPEND,GANG", "PartitionName=high Nodes=ALL PriorityTier=2"
     )
-    assert site.states(site.gres("gpu:4", 8), site.gres("gpu", partition="high")) == "RUNNING PENDING"
+    assert site.states(site.run_gres("gpu:4", 8), site.run_gres("gpu", partition="high")) == "RUNNING PENDING"
 
 
-def test_a_running_job_cannot_ask_for_others():
+def test_running_job_cannot_change_gres():
     site = GpuSite()
-    update = c.UpdateJob(ALICE, Target(site.gres("gpu")), {"tres_per_node": "gres/gpu:2"}, now_s=site.now_s)
-    assert site.do(update).code is Refusal.JOB_NOT_PENDING
+    update = c.UpdateJob(ALICE, Target(site.run_gres("gpu")), {"tres_per_node": "gres/gpu:2"}, now_s=site.now_s)
+    assert site.execute(update).code is Refusal.JOB_NOT_PENDING
 
 
-def test_cards_count_for_priority_bills_and_the_limit_of_a_node():
+def test_gpus_count_for_priority_billing_and_per_node_limit():
     weights = "PartitionName=paid Nodes=ALL TRESBillingWeights=CPU=1,GRES/gpu=10"
     site = GpuSite(weights, "PriorityWeightTRES=GRES/gpu=800", "AccountingStorageEnforce=limits")
-    job = site.gres("gpu:2", partition="paid")
+    job = site.run_gres("gpu:2", partition="paid")
     assert site.job(job).priority == 200
     site.wait(100)
     site.cancel(job)
     assert (site.cluster.usage[5][site.gpu], site.cluster.usage[5][5]) == (200, 2100)
-    site.limit("physics", max_tres_pn={site.gpu: 3})
+    site.set_limits("physics", max_tres_pn={site.gpu: 3})
     assert site.reason(site.run(2, tres_per_job="gres/gpu:7")) == "AssocMaxGRESPerNode"
 
 
-def test_cards_are_dealt_evenly_where_a_limit_on_each_node_wants_that():
+def test_gpus_are_spread_evenly_to_satisfy_per_node_limit():
     site = GpuSite("AccountingStorageEnforce=limits")
-    site.limit("physics", max_tres_pn={site.gpu: 2})
+    site.set_limits("physics", max_tres_pn={site.gpu: 2})
     job = site.job(site.run(2, min_nodes=2, max_nodes=2, tres_per_job="gres/gpu:4"))
-    assert [len(each.gres) for each in job.allocation.shares] == [2, 2]
+    assert [len(share.gres) for share in job.allocation.shares] == [2, 2]
 
 
-def test_reserved_cards_are_for_the_reservations_jobs_and_these_have_no_others():
+def test_reservation_jobs_get_exactly_the_reserved_gpus():
     site = GpuSite()
     unset = dict.fromkeys(("end_time", "node_cnt", "core_cnt", "max_start_delay", "purge_comp_time"), NO_VAL)
-    asked = ReservationUpdate(
+    requested = ReservationUpdate(
         name="r", users="root", node_list="g1", tres_str="gres/gpu=2,cpu=4", start_time=site.now_s, duration=60, **unset
     )
-    site.ask(MessageType.REQUEST_CREATE_RESERVATION, asked, 0)
-    inside = [site.gres("gpu", user=0, reservation="r") for _ in range(3)]
+    site.send_rpc(MessageType.REQUEST_CREATE_RESERVATION, requested, 0)
+    inside = [site.run_gres("gpu", user=0, reservation="r") for _ in range(3)]
     assert site.states(*inside) == "RUNNING RUNNING PENDING"
     for job in inside[::-1]:
         site.cancel(job)
-    assert site.states(*(site.gres("gpu", user=BOB) for _ in range(3))) == "RUNNING RUNNING PENDING"
+    assert site.states(*(site.run_gres("gpu", user=BOB) for _ in range(3))) == "RUNNING RUNNING PENDING"
     assert site.reserve("second", nodes="g1", plain={"gres": "gres/gpu=1"}).code is Refusal.NODES_BUSY
 
 
-@pytest.mark.parametrize("where", [{"node_list": "g[1-2]"}, {"node_cnt": 2}])
-@pytest.mark.parametrize(("each", "shown"), [("gres/gpu=2", "cpu=4,gres/gpu=4"), ("cpu=3", "cpu=6")])
-def test_a_reservation_may_ask_for_so_much_on_each_of_its_nodes(where, each, shown):
+@pytest.mark.parametrize("placement", [{"node_list": "g[1-2]"}, {"node_cnt": 2}])
+@pytest.mark.parametrize(("per_node", "expected"), [("gres/gpu=2", "cpu=4,gres/gpu=4"), ("cpu=3", "cpu=6")])
+def test_reservation_accepts_tres_per_node(placement, per_node, expected):
     site = GpuSite()
     unset = dict.fromkeys(("end_time", "node_cnt", "core_cnt", "max_start_delay", "purge_comp_time"), NO_VAL)
-    asked = {"tres_str": each, "flags": ReservationFlag.TRES_PER_NODE, "start_time": site.now_s, "duration": 60}
-    site.ask(
-        MessageType.REQUEST_CREATE_RESERVATION, ReservationUpdate(name="r", users="root", **unset | asked | where), 0
+    requested = {"tres_str": per_node, "flags": ReservationFlag.TRES_PER_NODE, "start_time": site.now_s, "duration": 60}
+    site.send_rpc(
+        MessageType.REQUEST_CREATE_RESERVATION,
+        ReservationUpdate(name="r", users="root", **unset | requested | placement),
+        0,
     )
-    one, other = site.cluster.reservations["r"].cores.values()
-    assert (one.bit_count(), listed(site, 0)[0].tres_str) == (other.bit_count(), shown)
+    first, second = site.cluster.reservations["r"].cores.values()
+    assert (first.bit_count(), list_reservations(site, 0)[0].tres_str) == (second.bit_count(), expected)
 
 
-def test_jobs_that_are_taken_over_from_slurmctld_keep_their_cards():
-    job = running(70000, gres_detail_str=["gpu:a:2(IDX:0,3),gpu:b:0(IDX:),shard:3(0/4,3/4),scratch(CNT:5)"])
-    assert taken([job]).cluster.nodes["n1"].used_gres == (
+def test_imported_jobs_keep_their_gpus():
+    job = running_job_info(70000, gres_detail_str=["gpu:a:2(IDX:0,3),gpu:b:0(IDX:),shard:3(0/4,3/4),scratch(CNT:5)"])
+    assert run_import([job]).cluster.nodes["n1"].used_gres == (
         Grant("gpu", 0, "a"), Grant("gpu", 3, "a"), Grant("scratch", count=5), Grant("shard", 1, count=3),
     )  # fmt: skip
 
 
-@pytest.mark.parametrize(("used", "promised"), [(("gpu", 0), ("shard", 0)), (("mps", 0), ("mps", 1))])
-def test_a_promise_opens_no_card_that_is_closed_now(used, promised):
-    part = Device(*promised, count=4)
-    assert devices.left((part,), (Grant(*promised, count=1),)) == (part.with_(count=3),)
-    assert devices.left((part,), (Grant(*used, count=1), Grant(*promised, count=1))) == ()
+@pytest.mark.parametrize(("used", "reserved"), [(("gpu", 0), ("shard", 0)), (("mps", 0), ("mps", 1))])
+def test_backfill_reservation_does_not_free_currently_blocked_device(used, reserved):
+    device = Device(*reserved, count=4)
+    assert devices.available_devices((device,), (Grant(*reserved, count=1),)) == (device.with_(count=3),)
+    assert devices.available_devices((device,), (Grant(*used, count=1), Grant(*reserved, count=1))) == ()
 
 
-def test_the_cores_flags_are_the_wires():
+def test_core_flag_values_match_protocol():
     assert (wanted.ENFORCE_BINDING, wanted.DISABLE_BINDING) == (JobFlag.GRES_ENFORCE_BIND, JobFlag.GRES_DISABLE_BIND)
-    assert (demand.OVER_SOCKETS, demand.IN_BLOCKS) == (cpu_bind._OVER_SOCKETS, TaskDistribution.SOCKBLOCK)
+    assert (demand.SOCKET_DIST_MASK, demand.SOCKET_DIST_BLOCK) == (
+        cpu_bind._SOCKET_DISTRIBUTION_MASK,
+        TaskDistribution.SOCKBLOCK,
+    )
 
 
-def change(site, job_id, **changes):
-    return site.do(c.UpdateJob(0, Target(job_id), changes, now_s=site.now_s))
+def update_job(site, job_id, **changes):
+    return site.execute(c.UpdateJob(0, Target(job_id), changes, now_s=site.now_s))
 
 
 @pytest.mark.parametrize(
     ("text", "refusal"),
     [("gpu:a:1", Refusal.INVALID_GRES_TYPE), ("shard:1", Refusal.INVALID_GRES), ("gpu:2", Refusal.INVALID_GRES)],
 )
-def test_an_update_that_contradicts_the_rest_of_the_request_is_refused(text, refusal):
+def test_update_conflicting_with_existing_gres_is_rejected(text, refusal):
     site = GpuSite()
     job_id = site.submit(tres_per_job="gres/gpu:3")
-    assert change(site, job_id, tres_per_node=f"gres/{text}").code is refusal
+    assert update_job(site, job_id, tres_per_node=f"gres/{text}").code is refusal
 
 
-def test_a_job_that_gives_up_its_cards_has_the_usual_memory_in_place_of_theirs():
+def test_removing_gpus_replaces_mem_per_gpu_with_default_memory():
     site = GpuSite("DefMemPerCPU=70")
     job_id = site.submit(tres_per_node="gres/gpu:1", mem_per_tres="gres/gpu:900")
-    change(site, job_id, tres_per_node="gres/gpu:0")
+    update_job(site, job_id, tres_per_node="gres/gpu:0")
     site.wait()
     assert site.job(job_id).allocation.held.memory_mib == 70
 
 
-def cards_of(step):
-    return [each.index for share in step.shares for each in share.gres]
+def step_gres_indexes(step):
+    return [grant.index for share in step.shares for grant in share.gres]
 
 
-def test_steps_that_say_nothing_of_cards_have_as_many_for_a_task_as_their_job():
+def test_step_without_gpu_options_inherits_gpus_per_task():
     site = GpuSite()
     job = site.run(4, tres_per_task="gres/gpu:1", required_nodes="g1")
-    assert [len(cards_of(site.step(job, num_tasks=n, cpus=n))) for n in (1, 2)] == [1, 2]
-    assert cards_of(site.step(job, num_tasks=5, overcommit=True, overlap=True)) == [0, 1, 2, 3]
+    assert [len(step_gres_indexes(site.create_step(job, num_tasks=n, cpus=n))) for n in (1, 2)] == [1, 2]
+    assert step_gres_indexes(site.create_step(job, num_tasks=5, overcommit=True, overlap=True)) == [0, 1, 2, 3]
 
 
-@pytest.mark.parametrize(("each", "cpus"), [(3, 6), (1, 2), (4, 6)])
-def test_a_step_that_has_its_jobs_cards_has_the_cpus_that_come_with_them(each, cpus):
+@pytest.mark.parametrize(("per_gpu", "cpus"), [(3, 6), (1, 2), (4, 6)])
+def test_step_with_inherited_gpus_applies_cpus_per_gpu(per_gpu, cpus):
     site = GpuSite()
-    job = site.gres("gpu:2", cpus_per_tres="gres/gpu:3")
-    (share,) = site.step(job, whole_nodes=False, cpus_per_tres=f"gres/gpu:{each}").shares
+    job = site.run_gres("gpu:2", cpus_per_tres="gres/gpu:3")
+    (share,) = site.create_step(job, whole_nodes=False, cpus_per_tres=f"gres/gpu:{per_gpu}").shares
     assert (len(share.gres), share.held.cpus, share.cores.bit_count()) == (2, cpus, cpus)
 
 
-@pytest.mark.parametrize(("each", "memory_mib"), [(300, 600), (100, 200), (400, 600)])
-def test_a_step_that_has_its_jobs_cards_has_the_memory_that_comes_with_them(each, memory_mib):
+@pytest.mark.parametrize(("per_gpu_mib", "memory_mib"), [(300, 600), (100, 200), (400, 600)])
+def test_step_with_inherited_gpus_applies_mem_per_gpu(per_gpu_mib, memory_mib):
     site = GpuSite()
-    job = site.gres("gpu:2", mem_per_tres="gres/gpu:300")
-    assert site.step(job, mem_per_tres=f"gres/gpu:{each}").shares[0].held.memory_mib == memory_mib
+    job = site.run_gres("gpu:2", mem_per_tres="gres/gpu:300")
+    assert site.create_step(job, mem_per_tres=f"gres/gpu:{per_gpu_mib}").shares[0].held.memory_mib == memory_mib
 
 
-def test_steps_get_what_is_not_consumed_however_large_it_is():
-    site = GpuSite(gres="Gres=scratch:no_consume:24G", found=(Device("scratch", count=24 << 30),))
+def test_steps_share_no_consume_gres_of_any_size():
+    site = GpuSite(gres="Gres=scratch:no_consume:24G", detected=(Device("scratch", count=24 << 30),))
     job = site.run(2, tres_per_node="gres/scratch:20G", required_nodes="g1")
-    steps = [site.step(job, whole_nodes=False, tres_per_node="gres/scratch:20G") for _ in range(2)]
+    steps = [site.create_step(job, whole_nodes=False, tres_per_node="gres/scratch:20G") for _ in range(2)]
     assert Refusal.INVALID_GRES not in steps
     assert [[grant.count for grant in step.shares[0].gres] for step in steps] == [[0], [0]]
 
 
-def test_cards_for_a_node_go_before_the_jobs_for_a_task_where_both_cannot_hold():
+def test_step_gpus_per_node_overrides_conflicting_inherited_gpus_per_task():
     site = GpuSite()
     job = site.run(2, tres_per_task="gres/gpu=2", required_nodes="g1")
-    assert cards_of(site.step(job, tres_per_node="gres:gpu:1", tres_per_task="gres:gpu:2")) == [0]
-    assert site.step(job, tres_per_node="gres:gpu:1", tres_per_task="gres:gpu:3") is Refusal.INVALID_GRES
+    assert step_gres_indexes(site.create_step(job, tres_per_node="gres:gpu:1", tres_per_task="gres:gpu:2")) == [0]
+    assert site.create_step(job, tres_per_node="gres:gpu:1", tres_per_task="gres:gpu:3") is Refusal.INVALID_GRES
 
 
 @pytest.mark.parametrize(
-    ("words", "told"),
+    ("parameters", "expected"),
     [
         ("CR_Core_Memory", SelectFlag.CORE | SelectFlag.MEMORY),
         ("CR_CPU_Memory", SelectFlag.CPU | SelectFlag.MEMORY),
@@ -309,6 +317,6 @@ def test_cards_for_a_node_go_before_the_jobs_for_a_task_where_both_cannot_hold()
         ("CR_Core,CR_ONE_TASK_PER_CORE", SelectFlag.CORE | SelectFlag.ONE_TASK_PER_CORE),
     ],
 )
-def test_a_job_is_told_to_have_its_nodes_in_the_units_of_the_site(words, told):
-    site = GpuSite(f"SelectTypeParameters={words}")
-    assert job_resources(site.cluster, site.job(site.gres("gpu:1")), 1).cr_type == told
+def test_job_resources_report_configured_cr_type(parameters, expected):
+    site = GpuSite(f"SelectTypeParameters={parameters}")
+    assert job_resources(site.cluster, site.job(site.run_gres("gpu:1")), 1).cr_type == expected

@@ -1,14 +1,14 @@
-"""The count of nodes that is shown for a job that waits."""
+"""The estimated node count that is shown for a pending job."""
 
 import pytest
 
-from flurm.bridge.shown.requested import show_request
+from flurm.bridge.shown.requested import fill_requested_resources
 from protocol.messages import JobInfo
 from tests.resources.gpu_site import GpuSite
 
 
 @pytest.mark.parametrize(
-    ("tasks", "asked", "nodes"),
+    ("tasks", "requested", "nodes"),
     [
         (4, {"tres_per_task": "gres/gpu:1"}, 1),
         (6, {"tres_per_task": "gres/gpu:1"}, 2),
@@ -17,15 +17,15 @@ from tests.resources.gpu_site import GpuSite
         (4, {"memory_per_cpu_mib": 400}, 2),
     ],
 )
-def test_cards_and_memory_that_no_one_node_has_take_several(tasks, asked, nodes):
+def test_gpus_or_memory_beyond_one_node_increase_node_count(tasks, requested, nodes):
     site = GpuSite("SelectTypeParameters=CR_Core_Memory", "PartitionName=shut Nodes=g[1-2] State=DOWN")
-    job, info = site.job(site.run(tasks, partition="shut", **asked)), JobInfo()
-    show_request(info, site.cluster, job, site.cluster.partitions["shut"], {})
+    job, info = site.job(site.run(tasks, partition="shut", **requested)), JobInfo()
+    fill_requested_resources(info, site.cluster, job, site.cluster.partitions["shut"], {})
     assert info.num_nodes == nodes
 
 
 @pytest.mark.parametrize(
-    ("tasks", "asked", "nodes"),
+    ("tasks", "requested", "nodes"),
     [
         (4, {"cpus_per_task": 24}, 4),
         (7, {"cpus_per_task": 11}, 3),
@@ -36,9 +36,9 @@ def test_cards_and_memory_that_no_one_node_has_take_several(tasks, asked, nodes)
         (41, {}, 2),
     ],
 )
-def test_a_task_is_not_divided_among_nodes(tasks, asked, nodes):
+def test_a_task_is_not_divided_among_nodes(tasks, requested, nodes):
     site = GpuSite("NodeName=w[1-4] CPUs=40 RealMemory=128000", "PartitionName=shut Nodes=w[1-4] State=DOWN")
     job, info = site.job(site.run(1, partition="shut")), JobInfo()
-    job = job.with_(spec=job.spec.with_(num_tasks=tasks, **asked))
-    show_request(info, site.cluster, job, site.cluster.partitions["shut"], {})
+    job = job.with_(spec=job.spec.with_(num_tasks=tasks, **requested))
+    fill_requested_resources(info, site.cluster, job, site.cluster.partitions["shut"], {})
     assert info.num_nodes == nodes

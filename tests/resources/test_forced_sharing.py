@@ -1,4 +1,4 @@
-"""Jobs that ask for whole nodes with cards, in a partition with OverSubscribe=FORCE."""
+"""Exclusive jobs on GPU nodes in a partition with OverSubscribe=FORCE."""
 
 from tests.resources.gpu_site import GpuSite
 
@@ -6,13 +6,13 @@ SHARED = "PartitionName=shared Nodes=g1 OverSubscribe=FORCE:3"
 SMALL = {"partition": "shared", "memory_per_node_mib": 10}
 
 
-def test_the_node_comes_with_all_its_cards_or_not_at_all():
+def test_exclusive_job_gets_all_gpus_or_waits():
     site = GpuSite(SHARED)
-    whole, beside, second = site.run(exclusive=0, **SMALL), site.run(**SMALL), site.run(exclusive=0, **SMALL)
-    assert site.states(whole, beside, second) == "RUNNING RUNNING PENDING"
-    assert site.cards(whole)[:4] == [0, 1, 2, 3]
+    whole, sharing, second = site.run(exclusive=0, **SMALL), site.run(**SMALL), site.run(exclusive=0, **SMALL)
+    assert site.states(whole, sharing, second) == "RUNNING RUNNING PENDING"
+    assert site.gres_indexes(whole)[:4] == [0, 1, 2, 3]
 
 
-def test_a_step_gets_no_card_that_nobody_has_asked_for():
+def test_step_gets_no_unrequested_gpu():
     site = GpuSite(SHARED)
-    assert not site.step(site.run(exclusive=0, **SMALL)).shares[0].gres
+    assert not site.create_step(site.run(exclusive=0, **SMALL)).shares[0].gres

@@ -1,4 +1,4 @@
-"""What only a kernel can show, in a virtual machine."""
+"""Cgroup confinement, systemd scopes and CPU binding, tested against a real kernel in a virtual machine."""
 
 import compileall
 
@@ -13,8 +13,8 @@ from tests.upgrade import released
 
 pytestmark = [
     thorough_only,
-    pytest.mark.skipif(bool(machine.why_not()), reason=str(machine.why_not())),
-    pytest.mark.timeout(machine.PATIENCE_S + 120),
+    pytest.mark.skipif(bool(machine.vm_skip_reason()), reason=str(machine.vm_skip_reason())),
+    pytest.mark.timeout(machine.TIMEOUT_S + 120),
 ]
 CONFINED = """\
 the first job opens: card0 alias [0]
@@ -50,18 +50,21 @@ def test_jobs_get_a_scope_under_the_unit_of_slurmd():
 @pytest.mark.parametrize("systemd", ["installed", "newest"])
 def test_jobs_of_an_earlier_release_are_adopted_and_new_jobs_get_a_scope(tmp_path, systemd):
     usr = SID.ensure() / "usr" if systemd == "newest" else "-"
-    release = released.unpack(tmp_path, released.SECOND)
+    release = released.unpack_release(tmp_path, released.SECOND_RELEASE)
     compileall.compile_dir(release, quiet=1)
     output = machine.run("systemd", f"{UNIT} {usr} {release}", cpus=1)
     assert output == "adopted: COMPLETED in flurmd.service\n" + IN_SCOPE
 
 
-def test_jobs_cannot_have_each_others_cards_cores_memory_or_folders():
+def test_jobs_are_isolated_in_gpus_cores_memory_and_directories():
     assert machine.run("confined") == CONFINED
 
 
 def test_tasks_are_bound_as_slurmd_binds_them():
-    """`python -m tests.resources.machine binding slurm` prints what is expected. Tasks of an exact step may share a
-    core here, so that no two steps do (docs/reference/slurm-differences.md)."""
-    slurms = (HERE / "golden" / "binding.22.05").read_text()
-    assert machine.run("binding", "flurm_in_a_unit") == slurms.replace("threads => 0-2 4-6", "threads => 0-2 3-5")
+    """The expected output comes from running `tests.resources.machine` with `binding slurm`.
+
+    Under FLURM the tasks of an exact step may share a core, so that two steps never do
+    (docs/reference/slurm-differences.md).
+    """
+    slurm_output = (HERE / "golden" / "binding.22.05").read_text()
+    assert machine.run("binding", "flurm_in_a_unit") == slurm_output.replace("threads => 0-2 4-6", "threads => 0-2 3-5")

@@ -1,10 +1,10 @@
-"""Heterogeneous jobs where something goes wrong, or others want the same nodes."""
+"""Heterogeneous jobs under failures and under competition for nodes."""
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flurm.bridge.jobs.hooked import to_look_at
+from flurm.bridge.jobs.hooked import plugin_targets
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected, SignalJob
@@ -17,156 +17,170 @@ from flurm.core.records.steps import StepSpec
 from flurm.sched.plan import plan
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import JobDescription, JobDescriptionList, KillStep, StepId
-from tests.bridge.sent import ask
-from tests.bridge.test_steps import context
-from tests.scheduling.site import ALICE, BOB, Site, spec_of
-from tests.scheduling.test_properties import arrivals, check_nodes, seeded
+from tests.bridge.sent import dispatch_request
+from tests.bridge.test_steps import make_step_context
+from tests.scheduling.site import ALICE, BOB, SchedulingSite, make_spec
+from tests.scheduling.test_properties import arrivals, assert_node_usage, deterministic_settings
 
 
-def submit(site, *specs):
-    first, *others = (c.SubmitJob(each, now_s=site.now_s) for each in specs)
-    return site.job(site.do(c.decode(c.encode(first.with_(followers=tuple(others))))).job_id).parts
+def submit_hetjob(site, *specs):
+    """Submit a heterogeneous job and return the job IDs of its components."""
+    first, *others = (c.SubmitJob(spec, now_s=site.now_s) for spec in specs)
+    return site.job(site.execute(c.decode(c.encode(first.with_(other_components=tuple(others))))).job_id).het_components
 
 
-def run(site, *specs):
-    parts = submit(site, *specs)
+def run_hetjob(site, *specs):
+    """Submit a heterogeneous job, run the scheduler and return the job IDs of its components."""
+    components = submit_hetjob(site, *specs)
     site.wait()
-    return parts
+    return components
 
 
-def test_no_part_takes_the_node_that_another_needs():
-    site = Site()
-    assert [site.job(e).node_names for e in run(site, spec_of(), spec_of(2, required_nodes="n1"))] == [("n2",), ("n1",)]
+def test_component_does_not_take_node_required_by_another():
+    site = SchedulingSite()
+    assert [site.job(e).node_names for e in run_hetjob(site, make_spec(), make_spec(2, required_nodes="n1"))] == [
+        ("n2",),
+        ("n1",),
+    ]
 
 
-def test_all_parts_are_promised_one_moment_and_only_who_ends_before_overtakes():
-    site = Site()
+def test_components_share_one_backfill_start_time():
+    site = SchedulingSite()
     first = site.run(2, 30)
-    parts = run(site, spec_of(2), spec_of(2))
+    components = run_hetjob(site, make_spec(2), make_spec(2))
     assert site.states(site.run(1, 60), site.run(1, 20)) == "PENDING RUNNING"
     site.wait(1900)
-    assert {site.job(each).start_s for each in parts} == {site.job(first).end_s}
+    assert {site.job(job_id).start_s for job_id in components} == {site.job(first).end_s}
 
 
-def test_parts_that_never_fit_together_hold_nobody_up():
-    site = Site()
-    parts = run(site, spec_of(4), spec_of(1))
-    assert site.states(*parts, site.run(4, 60)) == "PENDING PENDING RUNNING"
-    assert "cannot run all components" in site.reason(parts[0])
+def test_components_that_never_fit_together_block_no_jobs():
+    site = SchedulingSite()
+    components = run_hetjob(site, make_spec(4), make_spec(1))
+    assert site.states(*components, site.run(4, 60)) == "PENDING PENDING RUNNING"
+    assert "cannot run all components" in site.reason(components[0])
 
 
-def test_limits_and_licenses_count_all_parts_together():
-    site = Site("AccountingStorageEnforce=limits", "Licenses=cad:3")
-    site.limit("physics", grp_tres={CPU: 3})
-    assert site.reason(run(site, spec_of(2), spec_of(2))[0]) == "AssocGrpCpuLimit"
-    assert site.reason(run(site, *[spec_of(licenses="cad:2")] * 2)[1]) == "Licenses"
+def test_limits_and_licenses_count_all_components():
+    site = SchedulingSite("AccountingStorageEnforce=limits", "Licenses=cad:3")
+    site.set_limits("physics", grp_tres={CPU: 3})
+    assert site.reason(run_hetjob(site, make_spec(2), make_spec(2))[0]) == "AssocGrpCpuLimit"
+    assert site.reason(run_hetjob(site, *[make_spec(licenses="cad:2")] * 2)[1]) == "Licenses"
 
 
-def test_a_plan_that_holds_for_one_part_alone_starts_none_nor_does_one_from_which_a_part_is_kept():
-    site = Site()
-    parts = submit(site, spec_of(), spec_of())
-    assert not plan(site.cluster, parts[:1], site.now_s).starts
-    command = plan(site.cluster, parts, site.now_s).command(site.cluster, site.now_s)
-    site.do(c.UpdateJob(ALICE, Target(parts[0], part=1), priority=0, now_s=site.now_s))
-    site.do(command)
-    assert site.states(*parts) == "PENDING PENDING"
+def test_no_component_starts_unless_all_can():
+    site = SchedulingSite()
+    components = submit_hetjob(site, make_spec(), make_spec())
+    assert not plan(site.cluster, components[:1], site.now_s).starts
+    command = plan(site.cluster, components, site.now_s).command(site.cluster, site.now_s)
+    site.execute(c.UpdateJob(ALICE, Target(components[0], component=1), priority=0, now_s=site.now_s))
+    site.execute(command)
+    assert site.states(*components) == "PENDING PENDING"
 
 
-def test_all_begin_anew_or_fail_when_one_loses_its_node():
-    site = Site()
-    again, once = run(site, spec_of(), spec_of()), run(site, *[spec_of(requeue=False)] * 2)
-    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="n2", state="down", reason="gone"))
-    assert site.states(*again, *once) == "PENDING PENDING NODE_FAIL NODE_FAIL"
+def test_node_failure_requeues_or_fails_all_components():
+    site = SchedulingSite()
+    requeued, no_requeue = run_hetjob(site, make_spec(), make_spec()), run_hetjob(site, *[make_spec(requeue=False)] * 2)
+    site.execute(c.UpdateNode(now_s=site.now_s, user_id=0, names="n2", state="down", reason="gone"))
+    assert site.states(*requeued, *no_requeue) == "PENDING PENDING NODE_FAIL NODE_FAIL"
     site.wait()
-    assert site.states(*again) == "RUNNING RUNNING"
+    assert site.states(*requeued) == "RUNNING RUNNING"
 
 
-def test_the_parts_of_a_singleton_wait_for_other_jobs_and_not_for_each_other():
-    site = Site()
-    part = c.SubmitJob(spec_of(), dependencies=(Dependency("singleton"),), now_s=site.now_s)
-    first, second = (site.job(site.do(part.with_(followers=(part,))).job_id).parts for _ in range(2))
+def test_singleton_components_wait_only_for_other_jobs():
+    site = SchedulingSite()
+    component = c.SubmitJob(make_spec(), dependencies=(Dependency("singleton"),), now_s=site.now_s)
+    first, second = (
+        site.job(site.execute(component.with_(other_components=(component,))).job_id).het_components for _ in range(2)
+    )
     site.wait()
     assert site.states(*first, *second) == "RUNNING RUNNING PENDING PENDING"
     site.cancel(first[0])
     assert site.states(*second) == "RUNNING RUNNING"
 
 
-def test_all_parts_count_as_preempted_when_one_is_requeued_for_that():
-    site = Site("PreemptType=preempt/partition_prio", "PreemptMode=REQUEUE", "PartitionName=up Nodes=n2 PriorityTier=2")
-    parts = run(site, spec_of(2), spec_of(2))
+def test_preempting_one_component_marks_all_preempted():
+    site = SchedulingSite(
+        "PreemptType=preempt/partition_prio", "PreemptMode=REQUEUE", "PartitionName=up Nodes=n2 PriorityTier=2"
+    )
+    components = run_hetjob(site, make_spec(2), make_spec(2))
     site.run(2, partition="up")
-    assert [site.job(each).preempted_s for each in parts] == [site.now_s] * 2
+    assert [site.job(job_id).preempted_s for job_id in components] == [site.now_s] * 2
 
 
-def test_all_parts_have_the_grace_time_of_one_and_begin_anew_though_their_script_ends_in_it():
-    site = Site(
+def test_components_share_grace_time_and_requeue_if_script_exits_in_it():
+    site = SchedulingSite(
         "PreemptType=preempt/partition_prio", "PreemptMode=REQUEUE", "PartitionName=up Nodes=n2 PriorityTier=2",
         "PartitionName=safe Nodes=n1 PreemptMode=OFF", "PartitionName=low Nodes=n2 GraceTime=30",
     )  # fmt: skip
-    parts = run(site, spec_of(2, partition="safe"), spec_of(2, partition="low"))
+    components = run_hetjob(site, make_spec(2, partition="safe"), make_spec(2, partition="low"))
     site.run(2, partition="up")
-    assert {each.job_id for each in site.effects if isinstance(each, SignalJob)} == set(parts)
-    site.do(c.BatchEnded(parts[0], "n1", 143 << 8, now_s=site.now_s))
-    assert site.states(*parts) == "PENDING PENDING"
+    assert {effect.job_id for effect in site.effects if isinstance(effect, SignalJob)} == set(components)
+    site.execute(c.BatchEnded(components[0], "n1", 143 << 8, now_s=site.now_s))
+    assert site.states(*components) == "PENDING PENDING"
 
 
-def test_nobody_preempts_a_job_of_which_he_does_not_outrank_every_part():
-    site = Site(
+def test_preemptor_must_outrank_every_component():
+    site = SchedulingSite(
         "PreemptType=preempt/partition_prio", "PreemptMode=CANCEL", "PartitionName=up Nodes=n1 PriorityTier=2",
         "PartitionName=top Nodes=n2 PriorityTier=3",
     )  # fmt: skip
-    parts = run(site, spec_of(2), spec_of(2, partition="top"))
-    assert site.states(*parts, site.run(2, partition="up")) == "RUNNING RUNNING PENDING"
+    components = run_hetjob(site, make_spec(2), make_spec(2, partition="top"))
+    assert site.states(*components, site.run(2, partition="up")) == "RUNNING RUNNING PENDING"
 
 
-def test_no_part_is_stopped_to_take_turns():
-    site = Site("PreemptMode=GANG", "PartitionName=shared Nodes=n1 OverSubscribe=FORCE:2")
-    parts = run(site, spec_of(2, partition="shared"), spec_of(2))
+def test_components_are_not_gang_scheduled():
+    site = SchedulingSite("PreemptMode=GANG", "PartitionName=shared Nodes=n1 OverSubscribe=FORCE:2")
+    components = run_hetjob(site, make_spec(2, partition="shared"), make_spec(2))
     site.run(2, partition="shared")
     site.wait(100)
-    assert [site.job(each).pause.turn for each in parts] == [0, 0]
+    assert [site.job(job_id).suspension.sequence for job_id in components] == [0, 0]
 
 
-def test_suspended_parts_go_on_together_when_all_have_their_cores():
-    site = Site()
-    parts = run(site, spec_of(2), spec_of(2))
-    site.do(c.SuspendJob(0, Target(parts[0]), now_s=site.now_s))
+def test_suspended_components_resume_together_when_cores_are_free():
+    site = SchedulingSite()
+    components = run_hetjob(site, make_spec(2), make_spec(2))
+    site.execute(c.SuspendJob(0, Target(components[0]), now_s=site.now_s))
     site.run(2, 5)
-    site.do(c.SuspendJob(0, Target(parts[0]), resumes=True, now_s=site.now_s))
+    site.execute(c.SuspendJob(0, Target(components[0]), resumes=True, now_s=site.now_s))
     later = site.run(2, 60)
-    assert site.states(*parts) == "SUSPENDED SUSPENDED"
+    assert site.states(*components) == "SUSPENDED SUSPENDED"
     site.wait(300)
-    assert site.states(*parts, later) == "RUNNING RUNNING PENDING"
+    assert site.states(*components, later) == "RUNNING RUNNING PENDING"
 
 
-def test_parts_start_that_fit_only_if_the_later_one_is_placed_first():
-    site = Site("NodeName=big CPUs=4 RealMemory=1000 Weight=1", "NodeName=small CPUs=2 RealMemory=1000 Weight=9",
-                "PartitionName=two Nodes=big,small")  # fmt: skip
-    parts = run(site, spec_of(2, partition="two"), spec_of(4, partition="two", max_nodes=1))
-    assert site.states(*parts) == "RUNNING RUNNING"
+def test_hetjob_starts_if_it_fits_only_in_reverse_order():
+    site = SchedulingSite(
+        "NodeName=big CPUs=4 RealMemory=1000 Weight=1",
+        "NodeName=small CPUs=2 RealMemory=1000 Weight=9",
+        "PartitionName=two Nodes=big,small",
+    )
+    components = run_hetjob(site, make_spec(2, partition="two"), make_spec(4, partition="two", max_nodes=1))
+    assert site.states(*components) == "RUNNING RUNNING"
 
 
-def test_every_part_is_shown_to_plugins_and_none_is_taken_in_anothers_name():
-    site, kind = Site("JobSubmitPlugins=require_timelimit"), MessageType.REQUEST_HET_JOB_ALLOCATION
-    hers, his = (JobDescription(user_id=each, group_id=each) for each in (ALICE, BOB))
-    assert len(to_look_at(kind, JobDescriptionList([hers, hers]), site.context(ALICE))) == 2
-    assert site.ask(kind, JobDescriptionList([hers, his])).code is Refusal.USER_ID_MISSING
+def test_every_component_goes_through_job_submit_and_uid_check():
+    site, msg_type = SchedulingSite("JobSubmitPlugins=require_timelimit"), MessageType.REQUEST_HET_JOB_ALLOCATION
+    alice_job, bob_job = (JobDescription(user_id=uid, group_id=uid) for uid in (ALICE, BOB))
+    assert len(plugin_targets(msg_type, JobDescriptionList([alice_job, alice_job]), site.context(ALICE))) == 2
+    assert site.send_rpc(msg_type, JobDescriptionList([alice_job, bob_job])).code is Refusal.USER_ID_MISSING
     assert not site.cluster.jobs
 
 
-@settings(seeded, max_examples=seeded.max_examples // 2)
+@settings(deterministic_settings, max_examples=deterministic_settings.max_examples // 2)
 @given(st.lists(arrivals(("debug", "high")), min_size=5, max_size=15), st.randoms(use_true_random=True))
-def test_no_part_ever_waits_while_another_runs(jobs, chance):
-    site = Site(
-        "PreemptType=preempt/partition_prio", f"PreemptMode={chance.choice(['CANCEL', 'REQUEUE'])}",
+def test_no_component_is_pending_while_another_runs(jobs, rng):
+    site = SchedulingSite(
+        "PreemptType=preempt/partition_prio", f"PreemptMode={rng.choice(['CANCEL', 'REQUEUE'])}",
         "PartitionName=high Nodes=ALL PriorityTier=2", nodes=3, cpus=4,
     )  # fmt: skip
-    every = [submit(site, *(spec_of(chance.randint(1, 4), chance.randint(5, 20)) for _ in "abc")) for _ in range(4)]
-    for _ in site.moments(jobs):
-        check_nodes(site)
-        for states in ([site.job(each).state for each in parts] for parts in every):
+    hetjobs = [
+        submit_hetjob(site, *(make_spec(rng.randint(1, 4), rng.randint(5, 20)) for _ in "abc")) for _ in range(4)
+    ]
+    for _ in site.iter_event_times(jobs):
+        assert_node_usage(site)
+        for states in ([site.job(item).state for item in components] for components in hetjobs):
             assert states.count(JobState.PENDING) in (0, 3)
-            assert not states[0].is_finished or all(each.is_finished for each in states)
+            assert not states[0].is_finished or all(item.is_finished for item in states)
     assert not (site.cluster.pending or site.cluster.active)
 
 
@@ -177,23 +191,30 @@ def test_no_part_ever_waits_while_another_runs(jobs, chance):
         ((0, 1), 0, 10, [0]), ((1,), 0, 10, []),
     ],
 )  # fmt: skip
-def test_a_step_that_is_cancelled_by_the_number_of_the_whole_job_ends_in_every_part(running, named, signal, reached):
-    site = Site()
-    parts = run(site, spec_of(), spec_of())
-    for place, part in enumerate(running):
-        number = 0 if place else None
-        site.do(c.CreateStep(now_s=site.now_s, user_id=ALICE, job_id=parts[part], spec=StepSpec(), step_id=number))
-    cancel = KillStep(step_id=StepId(0, parts[named], 0, NO_VAL), signal=signal)
-    answer = ask(MessageType.REQUEST_CANCEL_JOB_STEP, cancel, context(site.cluster, uid=ALICE))
+def test_cancelling_step_by_hetjob_id_ends_it_in_all_components(running, named, signal, reached):
+    site = SchedulingSite()
+    components = run_hetjob(site, make_spec(), make_spec())
+    for index, component in enumerate(running):
+        step_id = 0 if index else None
+        site.execute(
+            c.CreateStep(
+                now_s=site.now_s, user_id=ALICE, job_id=components[component], spec=StepSpec(), step_id=step_id
+            )
+        )
+    cancel = KillStep(step_id=StepId(0, components[named], 0, NO_VAL), signal=signal)
+    response = dispatch_request(MessageType.REQUEST_CANCEL_JOB_STEP, cancel, make_step_context(site.cluster, uid=ALICE))
     if reached:
-        effects = apply(site.cluster, answer.command).effects
-        assert [(each.job_id, each.signal) for each in effects] == [(parts[each], signal) for each in reached]
+        effects = apply(site.cluster, response.command).effects
+        assert [(item.job_id, item.signal) for item in effects] == [(components[item], signal) for item in reached]
     else:
-        assert answer == Rejected(Refusal.INVALID_JOB_ID)
+        assert response == Rejected(Refusal.INVALID_JOB_ID)
 
 
-def test_parts_that_together_want_more_licenses_than_there_are_are_refused():
-    site = Site("Licenses=cad:3")
-    first, second = (c.SubmitJob(spec_of(licenses="cad:2"), now_s=site.now_s) for _ in range(2))
-    assert acceptance.check(site.cluster, first.with_(followers=(second,))).code is Refusal.INVALID_LICENSES
-    assert site.states(*run(site, spec_of(licenses="cad:2"), spec_of(licenses="cad"))) == "RUNNING RUNNING"
+def test_components_exceeding_total_licenses_are_rejected():
+    site = SchedulingSite("Licenses=cad:3")
+    first, second = (c.SubmitJob(make_spec(licenses="cad:2"), now_s=site.now_s) for _ in range(2))
+    assert (
+        acceptance.validate_submission(site.cluster, first.with_(other_components=(second,))).code
+        is Refusal.INVALID_LICENSES
+    )
+    assert site.states(*run_hetjob(site, make_spec(licenses="cad:2"), make_spec(licenses="cad"))) == "RUNNING RUNNING"

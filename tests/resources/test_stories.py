@@ -1,16 +1,18 @@
-"""FLURM gives jobs and steps what slurmctld and slurmd give them, and shows it alike."""
+"""FLURM allocates and displays the resources of jobs and steps like slurmctld and slurmd."""
 
 import pytest
 
-from tests.accounting.office import Cast
+from tests.accounting.office import Deployment
 from tests.resources.table import HERE
-from tests.scheduling.story import REAL
-from tests.scheduling.test_stories import check
+from tests.scheduling.story import REAL_SLURM
+from tests.scheduling.test_stories import assert_matches_golden
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
-ALL = sorted((e.name, path.name[-5:]) for e in (HERE / "stories").iterdir() for path in HERE.glob(f"golden/{e.name}.*"))
-DAILY = {("cards", "24.11")}
+ALL_CASES = sorted(
+    (e.name, path.name[-5:]) for e in (HERE / "stories").iterdir() for path in HERE.glob(f"golden/{e.name}.*")
+)
+DEFAULT_CASES = {("cards", "24.11")}
 
 
 @pytest.mark.keys(
@@ -19,23 +21,23 @@ DAILY = {("cards", "24.11")}
     "PartitionName.DefCpuPerGPU", "PartitionName.DefMemPerGPU",
 )  # fmt: skip
 @pytest.mark.parametrize(
-    ("name", "release"), [pytest.param(*e, marks=[] if e in DAILY else thorough_only) for e in ALL]
+    ("name", "release"), [pytest.param(*e, marks=[] if e in DEFAULT_CASES else thorough_only) for e in ALL_CASES]
 )
-def test_on_flurms_own_nodes(name, release):
-    check(name, release, Cast("embedded", controller="flurm"))
+def test_scenario_matches_golden_on_flurmd(name, release):
+    assert_matches_golden(name, release, Deployment("embedded", controller="flurm"))
 
 
 @thorough_only
-class TestOtherCasts:
+class TestMixedDaemons:
     @pytest.mark.parametrize("release", ["22.05", "24.11"])
     @pytest.mark.parametrize("name", ["cards", "counted", "hetjobs", "visible"])
-    def test_with_real_slurmd_and_slurmdbd(self, name, release):
-        check(name, release, REAL._replace(controller="flurm"))
+    def test_scenario_matches_golden_with_real_slurmd_and_slurmdbd(self, name, release):
+        assert_matches_golden(name, release, REAL_SLURM._replace(controller="flurm"))
 
 
 @thorough_only
 @pytest.mark.goldens
 class TestRealSlurm:
-    @pytest.mark.parametrize(("name", "release"), ALL)
-    def test_it_still_gives_what_was_recorded(self, name, release):
-        check(name, release, REAL)
+    @pytest.mark.parametrize(("name", "release"), ALL_CASES)
+    def test_real_slurm_still_matches_golden(self, name, release):
+        assert_matches_golden(name, release, REAL_SLURM)

@@ -1,18 +1,21 @@
-"""Each request of the table gets what Slurm 22.05 or 24.11 gives it (they differ too), or a reason stands here."""
+"""Each generated request gets the allocation of Slurm 22.05 or 24.11, unless it is listed here with a reason.
+
+The two releases also differ from each other.
+"""
 
 import re
 
 import pytest
 
-from tests.accounting.office import Cast, why_not
+from tests.accounting.office import Deployment, accounting_skip_reason
 from tests.resources import table
-from tests.scheduling.story import REAL
+from tests.scheduling.story import REAL_SLURM
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
-OTHER_CORES = (25, 32, 57, 132, 177, 184, 199, 220)
-"""By line of the table, from 0: as many cores of the same nodes, and the same cards. FLURM prefers lower sockets."""
-OTHERWISE = {
+DIFFERENT_CORE_IDS = (25, 32, 57, 132, 177, 184, 199, 220)
+"""Zero-based table rows with the same nodes, core counts and GPUs but other cores. FLURM prefers lower sockets."""
+KNOWN_DIFFERENCES = {
     "Slurm gives fewer or more cards than --gpus-per-socket on --sockets-per-node come to": (2, 11, 34, 100),
     "of nodes that fit as well, FLURM takes the first": (30, 79, 80, 112, 133),
     "of cards that fit as well, FLURM takes the lowest, at the fewest sockets": (10, 67, 97, 140, 212),
@@ -21,25 +24,35 @@ OTHERWISE = {
 }
 
 
-def played(cast, release):
-    if reason := why_not(release):
+def run_or_skip(daemons, release):
+    if reason := accounting_skip_reason(release):
         pytest.skip(reason)
-    return table.play(cast, release)
+    return table.run_requests(daemons, release)
 
 
 @pytest.mark.parametrize("nodes", ["flurmd", "slurmd"])
-def test_nodes_cores_memory_and_cards_are_slurms(nodes):
-    got, requests = played(Cast("embedded", controller="flurm", nodes=nodes), "24.11"), table.requests()
-    releases = [table.recorded(each) for each in ("22.05", "24.11")]
+def test_nodes_cores_memory_and_gpus_match_slurm(nodes):
+    actual, requests = (
+        run_or_skip(Deployment("embedded", controller="flurm", nodes=nodes), "24.11"),
+        table.generate_requests(),
+    )
+    goldens = [table.load_recorded(release) for release in ("22.05", "24.11")]
 
-    def differing(seen=str):
-        return {key for key, text in got.items() if all(seen(text) != seen(each[key]) for each in releases)}
+    def find_mismatches(normalise=str):
+        return {
+            key for key, text in actual.items() if all(normalise(text) != normalise(golden[key]) for golden in goldens)
+        }
 
-    assert differing() == {requests[n] for some in (OTHER_CORES, *OTHERWISE.values()) for n in some} & got.keys()
-    assert differing(lambda text: re.sub(r"CPU_IDs=\S+", "", text)).isdisjoint(requests[n] for n in OTHER_CORES)
+    assert (
+        find_mismatches()
+        == {requests[n] for rows in (DIFFERENT_CORE_IDS, *KNOWN_DIFFERENCES.values()) for n in rows} & actual.keys()
+    )
+    assert find_mismatches(lambda text: re.sub(r"CPU_IDs=\S+", "", text)).isdisjoint(
+        requests[n] for n in DIFFERENT_CORE_IDS
+    )
 
 
 @pytest.mark.goldens
 @pytest.mark.parametrize("release", ["22.05", "24.11"])
-def test_real_slurm_still_gives_what_was_recorded(release):
-    assert played(REAL, release) == table.recorded(release)
+def test_real_slurm_still_matches_golden(release):
+    assert run_or_skip(REAL_SLURM, release) == table.load_recorded(release)

@@ -1,11 +1,11 @@
-"""What tasks are bound to whose step does not say. The choices are those that slurmctld 22.05 and 26.05 make."""
+"""The default CPU binding of steps that request none. The expected values match slurmctld 22.05 and 26.05."""
 
 import pytest
 
 from flurm.bridge import administration, configure
-from flurm.bridge.jobs.binding import usual_binding
+from flurm.bridge.jobs.binding import default_cpu_bind
 from flurm.config import load
-from flurm.config.cpu_binds import binding_in_words, bits_of_binding, with_usual_binding
+from flurm.config.cpu_binds import format_cpu_bind_flags, parse_cpu_bind, with_default_binding
 from flurm.core import machine
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
@@ -13,10 +13,10 @@ from flurm.core.records.jobs import Job, JobSpec
 from protocol import messages as wire
 from protocol.constants import CpuBind
 from tests.slurm.flurm_cluster import PROGRAMS, FlurmCluster
-from tests.slurm.test_clients import why_not
+from tests.slurm.test_clients import skip_reason
 from tests.thorough import thorough_only
 
-SITE = """\
+SITE_CONF = """\
 ClusterName=site
 SlurmctldHost=localhost
 NodeName=plain
@@ -33,7 +33,7 @@ PartitionName=threads Nodes=ALL CpuBind=thread
     "TaskPluginParam.Sockets", "TaskPluginParam.Threads", "TaskPluginParam.Verbose",
 )  # fmt: skip
 @pytest.mark.parametrize(
-    ("of_site", "partition", "nodes", "usual"),
+    ("plugin_param", "partition", "nodes", "expected"),
     [
         ("SlurmdOffSpec", "all", "plain", ""),
         ("None", "all", "plain", "none"),
@@ -47,18 +47,18 @@ PartitionName=threads Nodes=ALL CpuBind=thread
         ("Cores", "all", "sockets free", "cores"),
     ],
 )
-def test_nodes_come_before_the_partition_and_that_before_the_site(tmp_path, of_site, partition, nodes, usual):
-    (tmp_path / "slurm.conf").write_text(f"{SITE}TaskPluginParam={of_site}\n")
+def test_node_default_overrides_partition_which_overrides_cluster(tmp_path, plugin_param, partition, nodes, expected):
+    (tmp_path / "slurm.conf").write_text(f"{SITE_CONF}TaskPluginParam={plugin_param}\n")
     config = load(None, overrides={"slurm_conf": str(tmp_path / "slurm.conf")})
-    command = configure.command(config, now_s=0, keep_changes=True)
-    cluster = apply(machine.switch(Cluster(), max(machine.VERSIONS)), command).cluster
+    command = configure.build_configure_command(config, now_s=0, keep_changes=True)
+    cluster = apply(machine.switch_version(Cluster(), max(machine.VERSIONS)), command).cluster
     job = Job(id=1, spec=JobSpec(user_id=0, group_id=0), partition=partition, node_names=tuple(nodes.split()))
-    assert binding_in_words(usual_binding(job, cluster, config)) == usual
+    assert format_cpu_bind_flags(default_cpu_bind(job, cluster, config)) == expected
 
 
-@pytest.mark.parametrize(("wish", "bound"), [("", "none"), ("v", "verbose,none"), ("core", "cores")])
-def test_a_step_that_names_a_way_has_it(wish, bound):
-    assert binding_in_words(with_usual_binding(bits_of_binding(wish), bits_of_binding("none"))) == bound
+@pytest.mark.parametrize(("requested", "expected"), [("", "none"), ("v", "verbose,none"), ("core", "cores")])
+def test_explicit_step_binding_overrides_default(requested, expected):
+    assert format_cpu_bind_flags(with_default_binding(parse_cpu_bind(requested), parse_cpu_bind("none"))) == expected
 
 
 @pytest.mark.parametrize(
@@ -69,26 +69,27 @@ def test_a_step_that_names_a_way_has_it(wish, bound):
         (administration.create_partition, wire.PartitionUpdate),
     ],
 )
-def test_a_change_to_two_ways_is_refused(change, record):
+def test_update_with_two_binding_types_is_rejected(change, record):
     assert "one of" in change(record(cpu_bind=int(CpuBind.TO_CORES | CpuBind.TO_SOCKETS)), None).text
 
 
 @thorough_only
 @pytest.mark.slurm
-@pytest.mark.parametrize("commands", ["", f"{PROGRAMS}/flurm"], ids=["22.05", "own"])
-def test_srun_hears_of_it_and_scontrol_changes_it(commands):
-    if reason := why_not("22.05"):
+@pytest.mark.parametrize("prefix", ["", f"{PROGRAMS}/flurm"], ids=["22.05", "own"])
+def test_srun_applies_default_binding_updated_by_scontrol(prefix):
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
     with FlurmCluster("22.05", ("TaskPlugin=task/affinity", "TaskPluginParam=None"), slurmd=True) as site:
-        site.client("mount -t tmpfs tmpfs /etc/munge")  # root's own commands would take this machine's key
+        # Otherwise FLURM's commands, run as root, would use the host's MUNGE key.
+        site.client("mount -t tmpfs tmpfs /etc/munge")
 
-        def after(change):
-            line = f"{commands} {change} >&2 && {commands} srun -w n1 -c2 printenv SLURM_CPU_BIND_TYPE"
+        def bind_type_after(change):
+            line = f"{prefix} {change} >&2 && {prefix} srun -w n1 -c2 printenv SLURM_CPU_BIND_TYPE"
             return site.client(line).stdout.strip()
 
-        assert after("scontrol ping") == "none"
-        assert after("scontrol update partitionname=debug cpubind=core") == "mask_cpu:"
-        assert after("scontrol update nodename=n1 cpubind=none") == "none"
-        shown = site.client(f"for each in node partition config; do {commands} scontrol show $each; done").stdout
-        assert all(each in shown for each in (" CpuBind=none ", " CpuBind=cores ", "TaskPluginParam         = none\n"))
-        assert after("scontrol update nodename=n1 cpubind=off") == "mask_cpu:"
+        assert bind_type_after("scontrol ping") == "none"
+        assert bind_type_after("scontrol update partitionname=debug cpubind=core") == "mask_cpu:"
+        assert bind_type_after("scontrol update nodename=n1 cpubind=none") == "none"
+        output = site.client(f"for each in node partition config; do {prefix} scontrol show $each; done").stdout
+        assert all(text in output for text in (" CpuBind=none ", " CpuBind=cores ", "TaskPluginParam         = none\n"))
+        assert bind_type_after("scontrol update nodename=n1 cpubind=off") == "mask_cpu:"

@@ -1,4 +1,4 @@
-"""Where two documents differ."""
+"""Field-by-field comparison of two JSON documents."""
 
 from __future__ import annotations
 
@@ -8,13 +8,16 @@ from typing import Any
 ABSENT = "(absent)"
 
 
-def differences(theirs: Any, ours: Any, place: str = "") -> Iterator[tuple[str, Any, Any]]:
-    """Each place, without the indexes of lists, with both values. 1 is not true, nor 1.0."""
-    if isinstance(theirs, dict) and isinstance(ours, dict):
-        for key in theirs | ours:
-            yield from differences(theirs.get(key, ABSENT), ours.get(key, ABSENT), f"{place}.{key}".lstrip("."))
-    elif isinstance(theirs, list) and isinstance(ours, list) and len(theirs) == len(ours):
-        for pair in zip(theirs, ours, strict=True):
-            yield from differences(*pair, place)
-    elif theirs != ours or type(theirs) is not type(ours):
-        yield place, theirs, ours
+def diff_json(expected: Any, actual: Any, path: str = "") -> Iterator[tuple[str, Any, Any]]:
+    """Yield (dotted path, expected value, actual value) for each difference.
+
+    Paths omit list indexes. Types must match too, so 1 differs from true and from 1.0.
+    """
+    if isinstance(expected, dict) and isinstance(actual, dict):
+        for key in expected | actual:
+            yield from diff_json(expected.get(key, ABSENT), actual.get(key, ABSENT), f"{path}.{key}".lstrip("."))
+    elif isinstance(expected, list) and isinstance(actual, list) and len(expected) == len(actual):
+        for pair in zip(expected, actual, strict=True):
+            yield from diff_json(*pair, path)
+    elif expected != actual or type(expected) is not type(actual):
+        yield path, expected, actual

@@ -1,19 +1,21 @@
 import pytest
 
-from tests.accounting.office import why_not
-from tests.rest.served import Served
-from tests.rest.site import VERSIONS, Site
+from tests.accounting.office import accounting_skip_reason
+from tests.rest.served import RestServer
+from tests.rest.site import VERSIONS, SlurmrestdSandbox
 
 
 @pytest.fixture(scope="package", params=VERSIONS)
 def site(request):
-    if reason := why_not(request.param):
+    """Yield a populated FLURM cluster with a real slurmrestd, once per Slurm release."""
+    if reason := accounting_skip_reason(request.param):
         pytest.skip(reason)
-    with Site(request.param) as made:
-        yield made
+    with SlurmrestdSandbox(request.param) as instance:
+        yield instance
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory):
-    with Served.running(tmp_path_factory.mktemp("rest")) as made:
-        yield made
+def server(tmp_path_factory):
+    """Yield an in-process controller that serves the REST API."""
+    with RestServer.running(tmp_path_factory.mktemp("rest")) as instance:
+        yield instance

@@ -1,4 +1,4 @@
-"""A controller in this process, asked over HTTP as a user who has no right, as another such, and as its owner."""
+"""An in-process controller that tests call over HTTP as its owner or as one of two unprivileged users."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from flurm.application import Application
 from flurm.client import connection
 from flurm.config import load
 from protocol.auth import make_user_token
-from tests.application.controllers import until, write_config
-from tests.rest.doors import Door
+from tests.application.controllers import wait_until, write_config
+from tests.rest.doors import RestClient
 
 USER, OTHER, OWNER = "nobody", "daemon", pwd.getpwuid(os.getuid()).pw_name
 SLURM, SLURMDB = "/slurm/v0.0.45", "/slurmdb/v0.0.45"
@@ -40,53 +40,56 @@ hidden = true
 """
 
 
-class Served:
-    """Two nodes that never answer, so that jobs wait."""
+class RestServer:
+    """An in-process controller whose two nodes never register, so that jobs stay pending."""
 
     def __init__(self, application: Application) -> None:
         self.application, self.config = application, application.config
 
     @classmethod
     @contextlib.contextmanager
-    def running(cls, directory: Path, more: str = "", **keys) -> Iterator[Served]:
-        path = write_config(directory, heartbeat_interval=3_600_000, **keys)
-        path.write_text(path.read_text() + more + _CLUSTER)
+    def running(cls, directory: Path, extra_toml: str = "", **settings) -> Iterator[RestServer]:
+        """Start a controller in `directory` and yield it once it serves REST requests."""
+        path = write_config(directory, heartbeat_interval=3_600_000, **settings)
+        path.write_text(path.read_text() + extra_toml + _CLUSTER)
         application = Application(load(path), path)
         application.start()
         try:
-            made = cls(application)
-            until(lambda: made.door().ask("GET", f"{SLURM}/nodes").status == 200, 120)
-            yield made
+            server = cls(application)
+            wait_until(lambda: server.client().request("GET", f"{SLURM}/nodes").status == 200, 120)
+            yield server
         finally:
             application.stop()
 
-    def token(self, user: str, made_s: float | None = None) -> str:
-        return make_user_token(self.application.system.env.authority.jwt_key, user, made_s or time.time())
+    def token(self, user: str, issued_s: float | None = None) -> str:
+        return make_user_token(self.application.system.env.authority.jwt_key, user, issued_s or time.time())
 
-    def door(self, user: str = OWNER) -> Door:
-        return Door(self.config.http_port, self.token(user))
+    def client(self, user: str = OWNER) -> RestClient:
+        """Return a REST client authenticated as `user`."""
+        return RestClient(self.config.http_port, self.token(user))
 
     def submit(self, user: str = USER, **job) -> int:
-        """The id of a new job."""
-        answer = self.door(user).ask("POST", f"{SLURM}/job/submit", submission(**job))
-        assert answer.status == 200, answer.text
-        return answer.json["job_id"]
+        """Submit a job over REST and return its ID."""
+        response = self.client(user).request("POST", f"{SLURM}/job/submit", submit_body(**job))
+        assert response.status == 200, response.text
+        return response.json["job_id"]
 
     def job(self, job_id: int | str) -> dict:
-        return self.door().ask("GET", f"{SLURM}/job/{job_id}").json["jobs"][0]
+        """Return a job's REST representation."""
+        return self.client().request("GET", f"{SLURM}/job/{job_id}").json["jobs"][0]
 
-    def printed(self, command, words: str) -> str:
-        """What a command of FLURM's prints that succeeds."""
-        with contextlib.redirect_stdout(_OfThisThread()) as out:
-            assert command.run(words.split(), lambda: connection.configured(self.config)) == 0
+    def run_command(self, command, args: str) -> str:
+        """Run one of FLURM's client commands, assert that it succeeds and return its stdout."""
+        with contextlib.redirect_stdout(_SingleThreadBuffer()) as out:
+            assert command.run(args.split(), lambda: connection.client_from_config(self.config)) == 0
         return out.getvalue()
 
     def job_count(self) -> int:
         return len(self.application.system.env.published.cluster.jobs)
 
 
-class _OfThisThread(io.StringIO):
-    """The controller's threads log to the same place."""
+class _SingleThreadBuffer(io.StringIO):
+    """A stdout replacement that drops writes from other threads, because the controller also logs there."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -96,5 +99,6 @@ class _OfThisThread(io.StringIO):
         return super().write(text) if threading.current_thread() is self._thread else len(text)
 
 
-def submission(**job) -> dict:
+def submit_body(**job) -> dict:
+    """Return the body of a job submission request with the given job fields."""
     return {"script": SCRIPT, "job": {"environment": ["PATH=/bin"], "current_working_directory": "/tmp"} | job}

@@ -1,16 +1,16 @@
-"""A FLURM cluster with a real slurmrestd in front of it, so that one state can be read through two doors."""
+"""A FLURM cluster behind a real slurmrestd, so that the same state can be read through both REST servers."""
 
 from __future__ import annotations
 
 import functools
 
-from flurm.config.nearby import USERS_SOCKET
-from tests.accounting.office import Cast, Office
-from tests.rest.doors import Door
+from flurm.config.nearby import REST_SOCKET
+from tests.accounting.office import AccountingSandbox, Deployment
+from tests.rest.doors import RestClient
 from tests.slurm.sandbox import CLUSTER_DIR
 
 VERSIONS = {"24.11": (40, 41, 42), "26.05": (42, 43, 44, 45)}
-"""What the slurmrestd of each release serves."""
+"""The API versions that each release's slurmrestd serves."""
 RESTD_SOCKET = "/mnt/bob/restd.sock"
 CONF = (
     "AuthAltTypes=auth/jwt",
@@ -33,7 +33,7 @@ CONF = (
     "PartitionName=secret Nodes=n2 Hidden=YES AllowGroups=root OverSubscribe=EXCLUSIVE MaxMemPerNode=999",
     "gres.conf: NodeName=n[1-2] Name=gpu Type=a100 File=/mnt/dev/card[0-1]",
 )
-_STORY = """\
+_SETUP_COMMANDS = """\
 root sacctmgr -i add qos high priority=7 MaxWall=90 MaxTRESPerUser=cpu=16 GrpTRES=gres/gpu=3 Flags=DenyOnLimit,NoDecay
 root sacctmgr -i modify qos high set MaxJobsPerUser=9 GraceTime=30 Preempt=normal PreemptMode=requeue UsageFactor=1.5
 root sacctmgr -i add account lab description=first organization=uni fairshare=20 GrpTRES=cpu=64,mem=9G qos=normal,high
@@ -58,33 +58,35 @@ bob scancel $(sbatch --parsable --wrap true -H -J cancelled)
 """
 
 
-class Site(Office):
-    """Users alice and bob, accounts, reservations, and jobs in many states that stay as they are."""
+class SlurmrestdSandbox(AccountingSandbox):
+    """A cluster with the users alice and bob, accounts, reservations, and jobs in many stable states."""
 
     def __init__(self, release: str) -> None:
-        super().__init__(Cast("embedded", controller="flurm"), release, CONF)
+        super().__init__(Deployment("embedded", controller="flurm"), release, CONF)
         try:
             self.start_slurmrestd()
-            for line in _STORY.splitlines():
+            for line in _SETUP_COMMANDS.splitlines():
                 user, command = line.split(" ", 1)
-                self.does(command, user)
-            self.until("[ $(squeue -h -t R | wc -l) = 2 ]")
+                self.check_output(command, user)
+            self.wait_until("[ $(squeue -h -t R | wc -l) = 2 ]")
         except BaseException:
             self.close()
             raise
 
     def start_slurmrestd(self) -> None:
-        """As bob, for it does not run as root."""
+        """Start slurmrestd as bob, because it refuses to run as root."""
         env = {"SLURM_JWT": "daemon", "SLURMRESTD_SECURITY": "disable_unshare_sysv,disable_unshare_files"}
         self.spawn(["slurmrestd", "-a", "rest_auth/jwt", f"unix:{RESTD_SOCKET}"], "/mnt/bob/log", "bob", env, True)
-        self.until(f"[ -S {RESTD_SOCKET} ]")
+        self.wait_until(f"[ -S {RESTD_SOCKET} ]")
 
-    @functools.cache  # noqa: B019 a site lives as long as its tests
+    @functools.cache  # noqa: B019  # The sandbox lives as long as its tests.
     def token(self, user: str) -> str:
-        return self.does(f"scontrol token username={user} lifespan=36000").strip().partition("=")[2]
+        return self.check_output(f"scontrol token username={user} lifespan=36000").strip().partition("=")[2]
 
-    def theirs(self, user: str = "root") -> Door:
-        return Door(self.outside(RESTD_SOCKET), self.token(user))
+    def via_slurmrestd(self, user: str = "root") -> RestClient:
+        """Return a client of the real slurmrestd, authenticated as `user`."""
+        return RestClient(self.host_path(RESTD_SOCKET), self.token(user))
 
-    def ours(self, user: str = "root") -> Door:
-        return Door(self.outside(f"{CLUSTER_DIR}/flurm/{USERS_SOCKET}"), self.token(user))
+    def via_flurm(self, user: str = "root") -> RestClient:
+        """Return a client of FLURM's built-in REST API, authenticated as `user`."""
+        return RestClient(self.host_path(f"{CLUSTER_DIR}/flurm/{REST_SOCKET}"), self.token(user))

@@ -1,4 +1,4 @@
-"""FLURM's answers beside those of a real slurmrestd that asks the same controller, field by field."""
+"""Field-by-field comparison of FLURM's REST responses with those of a real slurmrestd on the same controller."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import re
 import pytest
 import yaml
 
-from tests.rest.comparing import differences
+from tests.rest.comparing import diff_json
 from tests.rest.site import VERSIONS
 from tests.thorough import thorough_only
 
 pytestmark = thorough_only
 
-READS = """
+READ_PATHS = """
     slurm/ping slurm/jobs slurm/job/70003 slurm/job/70008 slurm/job/70011 slurm/jobs/state/
     slurm/nodes slurm/node/n1 slurm/partitions slurm/partition/odd slurm/diag slurm/reservations
     slurm/reservation/cores slurm/licenses slurm/shares
@@ -27,15 +27,15 @@ READS = """
     slurmdb/diag slurmdb/ping slurmdb/config slurmdb/conf slurmdb/instances slurmdb/instance slurm/conf
     slurm/resources/70002 slurm/resources/70003 slurm/resources/70005 slurm/resources/9
 """.split()  # noqa: SIM905
-MOVING = re.compile(
+VOLATILE_FIELDS = re.compile(
     r"""last_update | slurm_conf_meta\.LastUpdate | last_backfill | .*latency
     | nodes\.(cpu_load|free_mem) | jobs\.last_sched_evaluation
     | jobs(\.steps)?\.time\.(elapsed|planned) | shares\.shares\.(usage|tres\.(usage|run_seconds)\.value)
     | statistics\.(req_time|job_states_ts|rpcs_by|RPCs|users|schedule_cycle|schedule_exit|bf_(?!table_size_mean))""",
     re.VERBOSE,
 )
-"""Numbers that change from one request to the next. Their keys and types are compared all the same."""
-ON_PURPOSE = {
+"""Values that change between requests. Their keys and types are still compared."""
+KNOWN_DIFFERENCES = {
     "meta.plugin.name": "FLURM says who it is",
     "meta.client": "the client of FLURM is the user, not a socket of slurmrestd",
     "warnings": "they are in our words, and there are none about numbers that come as text",
@@ -44,7 +44,7 @@ ON_PURPOSE = {
     "slurm_conf.CpuFreqGovernors": "slurmrestd leaves it empty",
     "clusters.rpc_version": "it is that of whoever asks",
 }
-ON_PURPOSE_IN = {
+KNOWN_DIFFERENCES_BY_REQUEST = {
     ("jobs.job_id", "jobs/state/"): "a task is called by its array's id, as v0.0.40 does",
     ("associations.id", "v0.0.4[12]"): "slurmrestd says 0",
     ("jobs.association", "v0.0.4[345]"): "slurmrestd leaves account and user empty",
@@ -59,7 +59,7 @@ ON_PURPOSE_IN = {
     ("jobs.steps.time.", "slurmdb/.*/jobs($|.*true)"): "the same",
 }
 JOB = {"name": "r", "current_working_directory": "/mnt/alice", "environment": ["A=1"], "hold": True}
-WISHES = (
+JOB_VARIANTS = (
     {},
     {
         "tasks": 3, "nodes": "1-2", "cpus_per_task": 2, "time_limit": {"set": True, "number": 7}, "time_minimum": 2,
@@ -83,45 +83,47 @@ WISHES = (
     {"tres_per_task": "cpu=2", "cpus_per_task": 2, "tasks": 2, "distribution": "plane=2", "environment": {"B": "2"}},
     {"ntasks_per_tres": 1, "tres_per_job": "gres/gpu:2", "memory_per_tres": "gres/gpu:50", "reservation": "later"},
 )  # fmt: skip
-OWN_TO_A_JOB = re.compile(r".*(_time|job_id|evaluation|het_job_id_set|_expanded)\b")
+PER_JOB_FIELDS = re.compile(r".*(_time|job_id|evaluation|het_job_id_set|_expanded)\b")
 
 
-def is_explained(place: str, theirs, ours, request: str) -> bool:
-    if MOVING.match(place):
-        return type(theirs) is type(ours)
-    if place.startswith(tuple(ON_PURPOSE)):
+def is_known_difference(field: str, expected, actual, request: str) -> bool:
+    if VOLATILE_FIELDS.match(field):
+        return type(expected) is type(actual)
+    if field.startswith(tuple(KNOWN_DIFFERENCES)):
         return True
-    return any(place.startswith(its) and re.search(where, request) for its, where in ON_PURPOSE_IN)
+    return any(
+        field.startswith(prefix) and re.search(pattern, request) for prefix, pattern in KNOWN_DIFFERENCES_BY_REQUEST
+    )
 
 
-def test_reads_are_the_same(site):
-    found = {}
+def test_read_responses_match(site):
+    unexpected = {}
     for version in VERSIONS[site.release]:
-        for path in (each.replace("/", f"/v0.0.{version}/", 1) for each in READS):
+        for path in (template.replace("/", f"/v0.0.{version}/", 1) for template in READ_PATHS):
             for user in ("root", "bob"):
-                hidden_too = "?flags=ALL" * bool(re.fullmatch(r"slurm/.*/(jobs|nodes|node/n1)", path))
-                theirs = site.theirs(user).ask("GET", f"/{path}")
-                ours = site.ours(user).ask("GET", f"/{path}{hidden_too}")
-                assert (theirs.status == 200) == (ours.status == 200), (path, user, theirs.text, ours.text)
-                for place, *both in differences(theirs.json, ours.json) if ours.status == 200 else ():
-                    if not is_explained(place, *both, f"{site.release} {path}"):
-                        found.setdefault(place, (path, user, str(both)[:300]))
-    assert found == {}
+                query = "?flags=ALL" * bool(re.fullmatch(r"slurm/.*/(jobs|nodes|node/n1)", path))
+                expected = site.via_slurmrestd(user).request("GET", f"/{path}")
+                actual = site.via_flurm(user).request("GET", f"/{path}{query}")
+                assert (expected.status == 200) == (actual.status == 200), (path, user, expected.text, actual.text)
+                for field, *values in diff_json(expected.json, actual.json) if actual.status == 200 else ():
+                    if not is_known_difference(field, *values, f"{site.release} {path}"):
+                        unexpected.setdefault(field, (path, user, str(values)[:300]))
+    assert unexpected == {}
 
 
-def test_the_same_submission_and_change_give_the_same_job(site):
+def test_submit_and_update_give_same_job(site):
     base = f"/slurm/v0.0.{VERSIONS[site.release][-1 if site.release == '26.05' else 0]}"
-    for body in (*({"job": JOB | wish} for wish in WISHES), {"jobs": [JOB, JOB | {"tasks": 2}]}):
+    for body in (*({"job": JOB | variant} for variant in JOB_VARIANTS), {"jobs": [JOB, JOB | {"tasks": 2}]}):
         jobs, environments = [], []
-        for door in (site.theirs("alice"), site.ours("alice")):
-            job_id = door.ask("POST", f"{base}/job/submit", body | {"script": "#!/bin/sh\ntrue"}).json["job_id"]
-            assert door.ask("POST", f"{base}/job/{job_id}", {"comment": "new", "nice": 9}).status == 200
-            jobs.append(site.ours().ask("GET", f"/slurm/v0.0.45/job/{job_id}").json["jobs"])
-            assert door.ask("DELETE", f"{base}/job/{job_id}").status == 200
-            site.until(f"sacct -nj {job_id} | grep -q CANCELLED")
-            environments.append(set(re.findall(r"\w+=.*", site.does(f"sacct -j {job_id} --env-vars"))))
+        for client in (site.via_slurmrestd("alice"), site.via_flurm("alice")):
+            job_id = client.request("POST", f"{base}/job/submit", body | {"script": "#!/bin/sh\ntrue"}).json["job_id"]
+            assert client.request("POST", f"{base}/job/{job_id}", {"comment": "new", "nice": 9}).status == 200
+            jobs.append(site.via_flurm().request("GET", f"/slurm/v0.0.45/job/{job_id}").json["jobs"])
+            assert client.request("DELETE", f"{base}/job/{job_id}").status == 200
+            site.wait_until(f"sacct -nj {job_id} | grep -q CANCELLED")
+            environments.append(set(re.findall(r"\w+=.*", site.check_output(f"sacct -j {job_id} --env-vars"))))
         assert jobs[1][0]["comment"] == "new"
-        assert [each for each in differences(*jobs) if not OWN_TO_A_JOB.match(each[0])] == []
+        assert [diff for diff in diff_json(*jobs) if not PER_JOB_FIELDS.match(diff[0])] == []
         assert set() < environments[0] <= environments[1]
 
 
@@ -129,15 +131,15 @@ def test_a_signal_without_flags_reaches_the_script(site):
     base = f"/slurm/v0.0.{VERSIONS[site.release][-1]}"
     script = "#!/bin/sh\ntrap 'exit 5' USR1; touch up.$SLURM_JOB_ID; for i in $(seq 150); do sleep 0.1; done"
     job = JOB | {"hold": False, "environment": ["PATH=/bin:/usr/bin"], "time_limit": 1, "memory_per_node": 10}
-    for door in (site.theirs("alice"), site.ours("alice")):
-        job_id = door.ask("POST", f"{base}/job/submit", {"script": script, "job": job}).json["job_id"]
-        site.until(f"[ -e /mnt/alice/up.{job_id} ]")
-        assert door.ask("DELETE", f"{base}/job/{job_id}?signal=USR1").status == 200
-        site.until(f"sacct -Xnj {job_id} | grep -qE 'FAILED|COMPLETED'")
-        assert site.does(f"sacct -XnPj {job_id} -o exitcode") == "5:0\n", door.where
+    for client in (site.via_slurmrestd("alice"), site.via_flurm("alice")):
+        job_id = client.request("POST", f"{base}/job/submit", {"script": script, "job": job}).json["job_id"]
+        site.wait_until(f"[ -e /mnt/alice/up.{job_id} ]")
+        assert client.request("DELETE", f"{base}/job/{job_id}?signal=USR1").status == 200
+        site.wait_until(f"sacct -Xnj {job_id} | grep -qE 'FAILED|COMPLETED'")
+        assert site.check_output(f"sacct -XnPj {job_id} -o exitcode") == "5:0\n", client.address
 
 
-def test_the_same_changes_of_accounts_give_the_same_registry(site):
+def test_accounting_changes_give_same_registry(site):
     base = f"/slurmdb/v0.0.{VERSIONS[site.release][-1 if site.release == '26.05' else 0]}"
     cpus, nine = [{"type": "cpu", "count": 5}], {"set": True, "number": 9}
     limits = {"grpjobs": nine, "grptres": cpus, "maxwalldurationperjob": nine, "fairshare": 4, "comment": "c"}
@@ -152,73 +154,74 @@ def test_the_same_changes_of_accounts_give_the_same_registry(site):
         ("wckeys", {"wckeys": [{"name": "kX", "cluster": "testc", "user": "uX"}]}),
     )
     reads = ("qos/qX", "account/bX", "account/aX", "associations?account=aX", "user/uX?with_wckeys=true")
-    seen = []
-    for mark, door in (("7x7", site.theirs()), ("8x8", site.ours())):
+    results = []
+    for marker, client in (("7x7", site.via_slurmrestd()), ("8x8", site.via_flurm())):
         for path, body in changes:
-            answer = door.ask("POST", f"{base}/{path}", json.dumps(body).replace("X", mark).encode())
-            assert answer.status == 200, answer.text
-        read = [site.ours().ask("GET", f"{base}/{path.replace('X', mark)}").json for path in reads]
+            response = client.request("POST", f"{base}/{path}", json.dumps(body).replace("X", marker).encode())
+            assert response.status == 200, response.text
+        documents = [site.via_flurm().request("GET", f"{base}/{path.replace('X', marker)}").json for path in reads]
         for path in ("user/uX", "account/aX", "account/bX", "qos/qX"):
-            assert door.ask("DELETE", f"{base}/{path.replace('X', mark)}").status == 200
-            assert site.ours().ask("GET", f"{base}/{path.replace('X', mark)}").json["warnings"]
-        assert not any(each["warnings"] for each in read)
-        seen.append(json.loads(json.dumps(read).replace(mark, "X")))
-    assert [each for each in differences(*seen) if not each[0].endswith(".id")] == []
+            assert client.request("DELETE", f"{base}/{path.replace('X', marker)}").status == 200
+            assert site.via_flurm().request("GET", f"{base}/{path.replace('X', marker)}").json["warnings"]
+        assert not any(item["warnings"] for item in documents)
+        results.append(json.loads(json.dumps(documents).replace(marker, "X")))
+    assert [item for item in diff_json(*results) if not item[0].endswith(".id")] == []
 
 
-def test_the_same_in_yaml_gives_the_same_job(site):
+def test_yaml_submission_gives_same_job(site):
     base, jobs = f"/slurm/v0.0.{VERSIONS[site.release][-1]}", []
-    body = yaml.safe_dump({"script": "#!/bin/sh\ntrue\n", "job": JOB | WISHES[1]}).encode()
-    for door in (site.theirs("alice"), site.ours("alice")):
-        job_id = door.ask("POST", f"{base}/job/submit", body, {"Content-Type": "application/yaml"}).json["job_id"]
-        jobs.append(site.ours().ask("GET", f"/slurm/v0.0.45/job/{job_id}").json["jobs"])
-        assert door.ask("DELETE", f"{base}/job/{job_id}").status == 200
-    assert [each for each in differences(*jobs) if not OWN_TO_A_JOB.match(each[0])] == []
+    body = yaml.safe_dump({"script": "#!/bin/sh\ntrue\n", "job": JOB | JOB_VARIANTS[1]}).encode()
+    for client in (site.via_slurmrestd("alice"), site.via_flurm("alice")):
+        job_id = client.request("POST", f"{base}/job/submit", body, {"Content-Type": "application/yaml"}).json["job_id"]
+        jobs.append(site.via_flurm().request("GET", f"/slurm/v0.0.45/job/{job_id}").json["jobs"])
+        assert client.request("DELETE", f"{base}/job/{job_id}").status == 200
+    assert [diff for diff in diff_json(*jobs) if not PER_JOB_FIELDS.match(diff[0])] == []
 
 
 @pytest.mark.parametrize("site", ["26.05"], indirect=True)
-def test_the_same_changes_of_partitions_and_of_past_jobs_come_to_the_same(site):
-    made = {
+def test_partition_and_job_record_changes_give_same_results(site):
+    created = {
         "name": "made", "nodes": {"configured": "n[1-2]"}, "flags": ["HIDDEN", "LLN"], "alternate": "debug",
         "partition": {"oversubscribe": "FORCE:3", "state": ["DOWN"]}, "grace_time": 4, "priority": {"tier": 5},
         "maximums": {"time": 9, "partition_memory_per_cpu": 20, "nodes": 2}, "accounts": {"allowed": "lab"},
         "defaults": {"job": "DefCpuPerGPU=2", "partition_memory_per_node": 10, "time": 3}, "preempt_mode": ["CANCEL"],
     }  # fmt: skip
     changed = {"name": "made", "flags": ["HIDDEN_CLEAR"], "partition": {"exclusive": "USER"}}
-    seen = []
-    for mark, door in (("7x7", site.theirs()), ("8x8", site.ours())):
-        answers = []
-        for each in (made, changed):
-            answers.append(door.ask("POST", "/slurm/v0.0.45/partitions", {"partitions": [each]}).status)
-            answers.append(site.ours().ask("GET", "/slurm/v0.0.45/partition/made").json["partitions"])
-        assert door.ask("DELETE", "/slurm/v0.0.45/partition/made").status == 200
+    results = []
+    for marker, client in (("7x7", site.via_slurmrestd()), ("8x8", site.via_flurm())):
+        responses = []
+        for partition in (created, changed):
+            responses.append(client.request("POST", "/slurm/v0.0.45/partitions", {"partitions": [partition]}).status)
+            responses.append(site.via_flurm().request("GET", "/slurm/v0.0.45/partition/made").json["partitions"])
+        assert client.request("DELETE", "/slurm/v0.0.45/partition/made").status == 200
         for path, body in (
-            ("job/70000", {"comment": {"job": mark}, "wckey": mark}),
-            ("jobs", {"job_id_list": ["70000", "70001"], "job_rec": {"extra": mark}}),
+            ("job/70000", {"comment": {"job": marker}, "wckey": marker}),
+            ("jobs", {"job_id_list": ["70000", "70001"], "job_rec": {"extra": marker}}),
         ):
-            answers.append(door.ask("POST", f"/slurmdb/v0.0.45/{path}", body).json["results"])
-        site.until(f"[ $(sacct -Xnj 70000 -o comment,wckey,extra | grep -o {mark} | wc -l) = 3 ]")
-        seen.append([*answers, door.ask("POST", "/slurmdb/v0.0.45/job/9", {"extra": mark}).status])
-    assert list(differences(*seen)) == []
+            responses.append(client.request("POST", f"/slurmdb/v0.0.45/{path}", body).json["results"])
+        site.wait_until(f"[ $(sacct -Xnj 70000 -o comment,wckey,extra | grep -o {marker} | wc -l) = 3 ]")
+        results.append([*responses, client.request("POST", "/slurmdb/v0.0.45/job/9", {"extra": marker}).status])
+    assert list(diff_json(*results)) == []
 
 
-def places(schema, described, place=""):
-    """Each key of a schema with its type, and each word that it may be."""
+def flatten_schema(schema, spec, field=""):
+    """Yield (field path, type) for each field of a schema, and one entry for each enum value."""
     while "$ref" in schema:
-        schema = described["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
-    yield place, schema.get("type")
-    yield from ((place, f"the word {word}") for word in schema.get("enum", ()))
-    for key, each in schema.get("properties", {}).items():
-        yield from places(each, described, f"{place}.{key}")
+        schema = spec["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
+    yield field, schema.get("type")
+    yield from ((field, f"the word {value}") for value in schema.get("enum", ()))
+    for key, child in schema.get("properties", {}).items():
+        yield from flatten_schema(child, spec, f"{field}.{key}")
     if "items" in schema:
-        yield from places(schema["items"], described, f"{place}[]")
+        yield from flatten_schema(schema["items"], spec, f"{field}[]")
 
 
-def content_of(part, described):
-    return set(places(part["content"]["application/json"]["schema"], described)) if part else set()
+def body_fields(section, spec):
+    """Return the flattened JSON schema of a request body or response, or an empty set if there is none."""
+    return set(flatten_schema(section["content"]["application/json"]["schema"], spec)) if section else set()
 
 
-EXPLAINED = {
+KNOWN_SPEC_GAPS = {
     r".* query (format|update_time)$|post .* query": "they mean nothing to slurmrestd either",
     r".*/cluster/.* query|.* query (No)?UsersAreCoords": "FLURM has no such things to choose by, and warns",
     r".* body \.(meta|errors|warnings)\b": "keys of answers",
@@ -231,23 +234,33 @@ EXPLAINED = {
 }
 
 
-def gaps(its, theirs, own, ours):
-    """What slurmrestd takes and FLURM does not, and what FLURM tells and slurmrestd does not."""
-    asked = {each["name"] for each in its.get("parameters", ())} - {each["name"] for each in own["parameters"]}
-    taken = content_of(its.get("requestBody"), theirs) - content_of(own.get("requestBody"), ours)
-    told = content_of(own["responses"]["200"], ours) - content_of(its["responses"]["200"], theirs)
-    yield from (f"query {name}" for name in asked)
-    yield from (f"body {place} {what}" for place, what in taken)
-    yield from (f"answer {place} {what}" for place, what in told)
+def spec_gaps(slurm_op, slurm_spec, flurm_op, flurm_spec):
+    """Yield the inputs that only slurmrestd accepts and the outputs that only FLURM returns, for one operation."""
+    missing_params = {param["name"] for param in slurm_op.get("parameters", ())} - {
+        param["name"] for param in flurm_op["parameters"]
+    }
+    missing_inputs = body_fields(slurm_op.get("requestBody"), slurm_spec) - body_fields(
+        flurm_op.get("requestBody"), flurm_spec
+    )
+    extra_outputs = body_fields(flurm_op["responses"]["200"], flurm_spec) - body_fields(
+        slurm_op["responses"]["200"], slurm_spec
+    )
+    yield from (f"query {name}" for name in missing_params)
+    yield from (f"body {field} {kind}" for field, kind in missing_inputs)
+    yield from (f"answer {field} {kind}" for field, kind in extra_outputs)
 
 
-def test_the_descriptions_have_the_same_operations_keys_and_words(site):
-    theirs, ours = (door.ask("GET", "/openapi/v3").json for door in (site.theirs(), site.ours()))
-    found = set()
-    for path, methods in ((path, each) for path, each in theirs["paths"].items() if "openapi" not in path):
+def test_openapi_specs_have_same_operations_fields_and_enums(site):
+    slurm_spec, flurm_spec = (
+        client.request("GET", "/openapi/v3").json for client in (site.via_slurmrestd(), site.via_flurm())
+    )
+    all_gaps = set()
+    for path, methods in ((path, item) for path, item in slurm_spec["paths"].items() if "openapi" not in path):
         _, area, _, rest = path.split("/", 3)
-        for method, its in methods.items():
-            own = ours["paths"][path][method]
-            assert own["operationId"] == its["operationId"]
-            found |= {f"{method} /{area}/{rest} {gap}" for gap in gaps(its, theirs, own, ours)}
-    assert sorted(each for each in found if not any(re.match(why, each) for why in EXPLAINED)) == []
+        for method, slurm_op in methods.items():
+            flurm_op = flurm_spec["paths"][path][method]
+            assert flurm_op["operationId"] == slurm_op["operationId"]
+            all_gaps |= {
+                f"{method} /{area}/{rest} {gap}" for gap in spec_gaps(slurm_op, slurm_spec, flurm_op, flurm_spec)
+            }
+    assert sorted(item for item in all_gaps if not any(re.match(pattern, item) for pattern in KNOWN_SPEC_GAPS)) == []

@@ -1,50 +1,55 @@
-"""Users whose requests wait for the directory or for the controller keep nobody else from reading."""
+"""Tests that requests blocked on the name service or the controller do not block other users' reads."""
 
 import pwd
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from flurm.bridge import users
-from flurm.web.asking import AT_ONCE, Asker
+from flurm.web.asking import MAX_CONCURRENT_PER_USER, HttpUser
 from flurm.web.rest import THREADS
 from protocol.constants import MessageType
-from tests.application.controllers import until
+from tests.application.controllers import wait_until
 from tests.rest.served import OTHER, SLURM, USER
 
 
-def others_read_beside(served, waiting, go_on, *requests):
+def assert_reads_not_blocked(served, blocked, release, *requests):
+    """Start `requests`, wait until all are blocked, and assert that another read still succeeds."""
     with ThreadPoolExecutor(len(requests) + 1) as threads:
         try:
-            begun = [threads.submit(each) for each in requests]
-            until(lambda: len(waiting) == len(requests))
-            assert threads.submit(served.door().ask, "GET", f"{SLURM}/nodes").result(5).status == 200
+            futures = [threads.submit(item) for item in requests]
+            wait_until(lambda: len(blocked) == len(requests))
+            assert threads.submit(served.client().request, "GET", f"{SLURM}/nodes").result(5).status == 200
         finally:
-            go_on.set()
-    assert all(each.result() for each in begun)
+            release.set()
+    assert all(item.result() for item in futures)
 
 
-def test_a_name_that_is_slow_to_look_up_holds_up_no_other(served, monkeypatch):
-    waiting, go_on, look_up = [], threading.Event(), pwd.getpwnam
+def test_slow_name_lookup_does_not_block_other_users(server, monkeypatch):
+    blocked, release, look_up = [], threading.Event(), pwd.getpwnam
 
-    def slowly(name):
+    def slow_getpwnam(name):
         if name == USER:
-            waiting.append(name)
-            go_on.wait(30)
+            blocked.append(name)
+            release.wait(30)
         return look_up(name)
 
-    monkeypatch.setattr(pwd, "getpwnam", slowly)
-    users.forget()
-    others_read_beside(served, waiting, go_on, *[lambda: served.door(USER).ask("GET", f"{SLURM}/nodes")] * THREADS)
+    monkeypatch.setattr(pwd, "getpwnam", slow_getpwnam)
+    users.clear_cache()
+    assert_reads_not_blocked(
+        server, blocked, release, *[lambda: server.client(USER).request("GET", f"{SLURM}/nodes")] * THREADS
+    )
 
 
-def test_submissions_that_wait_hold_up_no_listing(served, monkeypatch):
-    waiting, go_on, ask = [], threading.Event(), Asker.ask
+def test_blocked_submissions_do_not_block_listings(server, monkeypatch):
+    blocked, release, real_request = [], threading.Event(), HttpUser.ask
 
-    def slowly(asker, msg_type, *rest, **how):
+    def slow_request(caller, msg_type, *rest, **options):
         if msg_type == MessageType.REQUEST_SUBMIT_BATCH_JOB:
-            waiting.append(asker)
-            go_on.wait(30)
-        return ask(asker, msg_type, *rest, **how)
+            blocked.append(caller)
+            release.wait(30)
+        return real_request(caller, msg_type, *rest, **options)
 
-    monkeypatch.setattr(Asker, "ask", slowly)
-    others_read_beside(served, waiting, go_on, *[lambda: served.submit(USER), lambda: served.submit(OTHER)] * AT_ONCE)
+    monkeypatch.setattr(HttpUser, "ask", slow_request)
+    assert_reads_not_blocked(
+        server, blocked, release, *[lambda: server.submit(USER), lambda: server.submit(OTHER)] * MAX_CONCURRENT_PER_USER
+    )

@@ -1,4 +1,4 @@
-"""The requests that Slurm-web's agent was recorded to make, sent again as it sends them: on one connection."""
+"""Tests that replay the recorded requests of Slurm-web's agent on one connection, as the agent sends them."""
 
 from __future__ import annotations
 
@@ -7,45 +7,52 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.rest.comparing import differences
-from tests.rest.doors import Answer, Door
+from tests.rest.comparing import diff_json
+from tests.rest.doors import HttpResponse, RestClient
 from tests.rest.served import OWNER
 from tests.rest.site import VERSIONS
-from tests.rest.test_beside_slurmrestd import is_explained
+from tests.rest.test_beside_slurmrestd import is_known_difference
 from tests.thorough import thorough_only
 
 RECORDED = json.loads((Path(__file__).parents[1] / "data/rest/slurm-web-agent.json").read_text())
-ITS_VERSIONS = {41, 42, 43, 44}
+AGENT_VERSIONS = {41, 42, 43, 44}
 
 
-def replayed(door: Door, user: str, version: int = 44) -> Iterator[tuple[str, Answer]]:
-    headers = RECORDED["headers"] | {"X-SLURM-USER-NAME": user, "X-SLURM-USER-TOKEN": door.token}
-    with contextlib.closing(door.connection()) as connection:
+def replay_requests(client: RestClient, user: str, version: int = 44) -> Iterator[tuple[str, HttpResponse]]:
+    """Send each distinct recorded request and yield (path, response)."""
+    headers = RECORDED["headers"] | {"X-SLURM-USER-NAME": user, "X-SLURM-USER-TOKEN": client.token}
+    with contextlib.closing(client.connection()) as connection:
         for request in dict.fromkeys(RECORDED["requests"]):
             method, path = request.replace("v0.0.44", f"v0.0.{version}").split()
             connection.request(method, path, headers=headers)
-            found = connection.getresponse()
-            yield path, Answer(found.status, found.read().decode(), found.headers)
+            reply = connection.getresponse()
+            yield path, HttpResponse(reply.status, reply.read().decode(), reply.headers)
 
 
-def test_each_is_answered_in_the_form_that_the_agent_insists_on(served):
-    for path, answer in replayed(served.door(), OWNER):
+def test_responses_have_the_format_that_agent_requires(server):
+    for path, response in replay_requests(server.client(), OWNER):
         is_missing = path.startswith("/slurm/") and ("/job/" in path or path.endswith(("/n4", "/none")))
-        assert (answer.status, answer.headers["Content-Type"]) == (404 if is_missing else 200, "application/json"), path
-        assert (len(answer.json["errors"]), "warnings" in answer.json) == (is_missing, True)
+        assert (response.status, response.headers["Content-Type"]) == (
+            404 if is_missing else 200,
+            "application/json",
+        ), path
+        assert (len(response.json["errors"]), "warnings" in response.json) == (is_missing, True)
 
 
 @thorough_only
-def test_each_is_answered_as_by_slurmrestd(site):
-    found = {}
-    for version in ITS_VERSIONS & set(VERSIONS[site.release]):
-        both = (replayed(door, "root", version) for door in (site.theirs(), site.ours()))
-        for (path, theirs), (_, ours) in zip(*both, strict=True):
-            if path.endswith("/node/none"):  # the agent makes a 404 of slurmrestd's error
-                assert (bool(theirs.json["errors"]), ours.status) == (True, 404)
+def test_responses_match_slurmrestd(site):
+    unexpected = {}
+    for version in AGENT_VERSIONS & set(VERSIONS[site.release]):
+        replays = (replay_requests(client, "root", version) for client in (site.via_slurmrestd(), site.via_flurm()))
+        for (path, expected), (_, actual) in zip(*replays, strict=True):
+            if path.endswith("/node/none"):  # The agent converts slurmrestd's error into a 404.
+                assert (bool(expected.json["errors"]), actual.status) == (True, 404)
                 continue
-            assert (ours.status, ours.headers["Content-Type"]) == (theirs.status, theirs.headers["Content-Type"]), path
-            for place, *values in differences(theirs.json, ours.json):
-                if not is_explained(place, *values, f"{site.release} {path}"):
-                    found.setdefault(place, (path, str(values)[:300]))
-    assert found == {}
+            assert (actual.status, actual.headers["Content-Type"]) == (
+                expected.status,
+                expected.headers["Content-Type"],
+            ), path
+            for field, *values in diff_json(expected.json, actual.json):
+                if not is_known_difference(field, *values, f"{site.release} {path}"):
+                    unexpected.setdefault(field, (path, str(values)[:300]))
+    assert unexpected == {}

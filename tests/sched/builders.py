@@ -1,22 +1,22 @@
-"""Small clusters for the tests of placement and planning: built in a line, asked in a line."""
+"""Builders of small cluster states for tests of node selection and scheduling."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from flurm.core.commands import Outlook, Start
+from flurm.core.commands import PendingUpdate, StartDecision
 from flurm.core.places.names import compress, node_mask
-from flurm.core.records.bits import bits_of
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Allocation, ArrayTask, Job, JobSpec, NodeShare
-from flurm.core.records.members import NO_MEMBERS
+from flurm.core.records.members import EMPTY_ARRAY_INDEX
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.resources import Resources
 
 
-class TestCluster:
-    """A cluster value that grows: jobs are put in, plans are carried out on it."""
+class ClusterBuilder:
+    """A builder that edits a cluster state directly, bypassing the state machine."""
 
     __test__ = False
 
@@ -25,17 +25,17 @@ class TestCluster:
         tables = self.state.nodes.update({node.name: node for node in nodes})
         self.state = self.state.with_(nodes=tables, node_order=tuple(node.name for node in nodes))
         for partition in partitions:
-            self.partition(partition)
+            self.put_partition(partition)
         self.next_id = 1
 
-    def partition(self, partition: Partition) -> None:
-        """Put a partition in, or in place of the one of its name."""
+    def put_partition(self, partition: Partition) -> None:
+        """Add or replace a partition."""
         partition = partition.with_(node_mask=node_mask(self.state, partition.nodes))
         self.state = self.state.with_(partitions=self.state.partitions.set(partition.name, partition))
 
     def change_partition(self, name: str, **changes: object) -> None:
         """Change fields of a partition."""
-        self.partition(self.state.partitions[name].with_(**changes))
+        self.put_partition(self.state.partitions[name].with_(**changes))
 
     def change_node(self, name: str, **changes: object) -> None:
         """Change fields of a node."""
@@ -47,27 +47,29 @@ class TestCluster:
             self.change_node(name, flags=NodeFlag.DRAIN)
 
     def put(self, job: Job) -> None:
-        """Store a job and keep the indexes of pending, planned and active ones, and of arrays."""
+        """Store a job and update the pending, planned, active and array indexes."""
         jobs = self.state.jobs.set(job.id, job)
         pending, active = self.state.pending, self.state.active
         pending = pending.set(job.id, job.submit_s) if job.is_pending else _without(pending, job.id)
         active = active.set(job.id, job.start_s) if job.allocation is not None else _without(active, job.id)
         arrays, before = self.state.arrays, self.state.jobs.get(job.id)
         if job.array is not None:
-            gone, more = [before] if before and before.array else [], len(active) - len(self.state.active)
-            arrays = arrays.set(job.array.job_id, arrays.get(job.array.job_id, NO_MEMBERS).after(gone, [job], more))
+            removed, active_delta = [before] if before and before.array else [], len(active) - len(self.state.active)
+            arrays = arrays.set(
+                job.array.job_id, arrays.get(job.array.job_id, EMPTY_ARRAY_INDEX).updated(removed, [job], active_delta)
+            )
         planned = self.state.planned
         planned = planned.set(job.id, 0) if job.is_pending and job.planned_nodes else _without(planned, job.id)
         self.state = self.state.with_(jobs=jobs, pending=pending, active=active, arrays=arrays, planned=planned)
 
     def submit(self, partition: str = "debug", priority: int | None = None, **spec: Any) -> int:
-        """A pending job; `nodes=2` and `tasks=3` are short for the fields that -N and -n set."""
+        """Add a pending job and return its ID. `nodes` is -N and `tasks` is -n."""
         job_id = self.next_id
         self.next_id += 1
         self.put(
             Job(
                 id=job_id,
-                spec=spec_of(partition=partition, **spec),
+                spec=make_spec(partition=partition, **spec),
                 priority=HIGHEST_PRIORITY - job_id if priority is None else priority,
                 partition=partition.split(",", maxsplit=1)[0],
                 submit_s=job_id,
@@ -76,33 +78,33 @@ class TestCluster:
         return job_id
 
     def submit_array(self, tasks: int, max_running: int = 0, **spec: Any) -> int:
-        """A job array whose tasks 0..tasks-1 all wait."""
+        """Add an array with pending tasks 0 to `tasks` - 1 and return its ID."""
         job_id = self.submit(**spec)
         array = ArrayTask(job_id, waiting=(1 << tasks) - 1, max_running=max_running, count=tasks, highest=tasks - 1)
         self.put(self.job(job_id).with_(array=array))
         return job_id
 
-    def change(self, job_id: int, **changes: object) -> None:
+    def change_job(self, job_id: int, **changes: object) -> None:
         """Change fields of a job."""
         self.put(self.job(job_id).with_(**changes))
 
     def job(self, job_id: int) -> Job:
-        """The job's record."""
+        """Return the job's record."""
         return self.state.jobs[job_id]
 
     def run(self, node: str, cores: int = 1, minutes: int = 60, memory_mib: int = 0, **spec: Any) -> int:
-        """A job that runs on the first free cores of a node since time 0."""
+        """Start a job at time 0 on the first free cores of a node and return its ID."""
         record = self.state.nodes[node]
         free = [core for core in range(record.cores) if not record.used_cores >> core & 1][:cores]
         share = NodeShare(
             record.index, sum(1 << core for core in free), Resources(cores * record.threads_per_core, memory_mib)
         )
         job_id = self.submit(**spec)
-        self.start(Start(job_id, Allocation((share,)), "debug"), now_s=0, minutes=minutes)
+        self.start(StartDecision(job_id, Allocation((share,)), "debug"), now_s=0, minutes=minutes)
         return job_id
 
-    def start(self, start: Start, now_s: int, minutes: int | None = None) -> int:
-        """Carry a start out, as the state's own code would; returns the id of the job that runs."""
+    def start(self, start: StartDecision, now_s: int, minutes: int | None = None) -> int:
+        """Apply a planned start as the state machine would, and return the ID of the running job."""
         job = self.job(start.job_id)
         if start.task_id is not None and job.array is not None:
             job = self._split_task(job, start.task_id)
@@ -142,14 +144,14 @@ class TestCluster:
             )
         self.put(job.with_(state=JobState.COMPLETED, allocation=None))
 
-    def tell(self, outlook: Outlook) -> None:
-        """Carry an outlook out, as the state's own code would."""
-        self.change(
-            outlook.job_id,
-            reason=outlook.reason,
-            reason_text=outlook.text,
-            start_s=outlook.start_s,
-            planned_nodes=outlook.nodes,
+    def apply_pending_update(self, update: PendingUpdate) -> None:
+        """Set a pending job's reason and expected start as the state machine would."""
+        self.change_job(
+            update.job_id,
+            reason=update.reason,
+            reason_text=update.text,
+            start_s=update.start_s,
+            planned_nodes=update.nodes,
         )
 
     def _split_task(self, job: Job, task_id: int) -> Job:
@@ -170,30 +172,30 @@ def cluster_of(
     extra_nodes: tuple[Node, ...] = (),
     partitions: tuple[Partition, ...] = (),
     **settings: Any,
-) -> TestCluster:
-    """A cluster of equal idle nodes n1, n2 ... in the partition `debug`, with more of either as given."""
-    equal = [node_of(f"n{number + 1}", cpus=cpus, memory_mib=memory_mib) for number in range(nodes)]
-    every = [node.with_(index=index) for index, node in enumerate([*equal, *extra_nodes])]
+) -> ClusterBuilder:
+    """Build a cluster of identical idle nodes n1, n2, ... in partition `debug`, plus any extras."""
+    uniform_nodes = [make_node(f"n{number + 1}", cpus=cpus, memory_mib=memory_mib) for number in range(nodes)]
+    all_nodes = [node.with_(index=index) for index, node in enumerate([*uniform_nodes, *extra_nodes])]
     if not any(partition.name == "debug" for partition in partitions):
         partitions = (Partition("debug", nodes="ALL", is_default=True), *partitions)
-    return TestCluster(every, list(partitions), Settings(**settings))
+    return ClusterBuilder(all_nodes, list(partitions), Settings(**settings))
 
 
-def node_of(name: str, cpus: int = 4, memory_mib: int = 4000, **fields: Any) -> Node:
-    """An idle node with one socket, unless the fields say otherwise."""
+def make_node(name: str, cpus: int = 4, memory_mib: int = 4000, **fields: Any) -> Node:
+    """Build an idle node, by default with one socket."""
     threads, sockets = int(fields.get("threads_per_core", 1)), int(fields.get("sockets", 1))
     fields.setdefault("cores_per_socket", cpus // threads // sockets)
     return Node(name, 0, cpus=cpus, real_memory_mib=memory_mib, state=NodeState.IDLE, **fields)
 
 
-def spec_of(
+def make_spec(
     partition: str = "debug",
     nodes: int | None = None,
     tasks: int | None = None,
     minutes: int | None = None,
     **spec: Any,
 ) -> JobSpec:
-    """A request as a client would send it: `nodes` is -N, `tasks` is -n, `minutes` is -t."""
+    """Build a job spec as a client would send it. `nodes` is -N, `tasks` is -n and `minutes` is -t."""
     per_task = int(spec.get("cpus_per_task") or 1)
     if nodes is not None:
         spec |= {"min_nodes": nodes, "max_nodes": nodes}
@@ -203,16 +205,16 @@ def spec_of(
     return JobSpec(partitions=tuple(partition.split(",")), num_tasks=tasks, **spec)
 
 
-def shown(cluster: TestCluster, allocation: Allocation | None) -> str | None:
-    """An allocation in short: nodes with their CPUs, as in "n1:1 n2:2"."""
+def format_allocation(cluster: ClusterBuilder, allocation: Allocation | None) -> str | None:
+    """Format an allocation as CPUs per node, such as `n1:1 n2:2`. Return None for None."""
     if allocation is None:
         return None
     return " ".join(f"{cluster.state.node_order[share.node]}:{share.held.cpus}" for share in allocation.shares)
 
 
-def nodes_of(cluster: TestCluster, mask: int) -> str:
-    """A node mask in bracket form."""
-    return compress([cluster.state.node_order[index] for index in bits_of(mask)])
+def format_node_mask(cluster: ClusterBuilder, mask: int) -> str:
+    """Format a node mask as a hostlist."""
+    return compress([cluster.state.node_order[index] for index in bit_indexes(mask)])
 
 
 def _without(table, key: int):  # type: ignore[no-untyped-def]

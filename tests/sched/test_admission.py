@@ -1,9 +1,9 @@
-"""A job starts in no partition that is closed to its user, whenever that was closed and however the job came there."""
+"""A job never starts in a partition that denies its user access, even if access changed after submission."""
 
 import pytest
 
 from flurm.core.records.enums import Reason, Refusal
-from flurm.sched.admission import admitted, closed_to
+from flurm.sched.admission import admit_queue, check_partition_access
 from flurm.sched.plan import plan
 from tests.core.world import ALICE, ROOT, World
 
@@ -14,18 +14,19 @@ def groups_of(uid):
     return GROUPS.get(uid, frozenset())
 
 
-def closed(world, name="debug", **how):
-    partition = world.cluster.partitions[name].with_(**how)
+def change_partition(world, name="debug", **changes):
+    partition = world.cluster.partitions[name].with_(**changes)
     world.cluster = world.cluster.with_(partitions=world.cluster.partitions.set(name, partition))
 
 
-def may_start(world):
-    found = admitted(world.cluster, tuple(sorted(world.cluster.pending)), groups_of)
-    return found, [start.job_id for start in plan(found.cluster, found.order, world.now_s).starts]
+def admit_and_plan(world):
+    """Return (result of the access check, IDs of the jobs that a scheduling cycle would start)."""
+    admission = admit_queue(world.cluster, tuple(sorted(world.cluster.pending)), groups_of)
+    return admission, [start.job_id for start in plan(admission.cluster, admission.order, world.now_s).starts]
 
 
 @pytest.mark.parametrize(
-    ("how", "refusals"),
+    ("changes", "errors"),
     [
         ({}, (None, None)),
         ({"root_only": True}, (Refusal.ACCESS_DENIED, None)),
@@ -34,34 +35,37 @@ def may_start(world):
         ({"allow_groups": "wheel"}, (Refusal.PARTITION_GROUP, None)),
     ],
 )
-def test_a_partition_is_closed_to_some(how, refusals):
+def test_partition_access_rules(changes, errors):
     world = World()
-    closed(world, **how)
+    change_partition(world, **changes)
     partition = world.cluster.partitions["debug"]
-    assert tuple(closed_to(world.cluster, partition, uid, groups_of) for uid in (ALICE, ROOT)) == refusals
+    assert tuple(check_partition_access(world.cluster, partition, uid, groups_of) for uid in (ALICE, ROOT)) == errors
 
 
-def test_a_job_in_a_closed_partition_waits_and_starts_when_it_is_open_again():
+def test_denied_job_pends_until_access_is_restored():
     world = World()
     job = world.submit()
-    closed(world, root_only=True)
-    found, starts = may_start(world)
-    assert (starts, [(each.job_id, each.reason) for each in found.outlooks]) == ([], [(job, Reason.PARTITION_CONFIG)])
-    closed(world, root_only=False)
-    assert may_start(world)[1] == [job]
+    change_partition(world, root_only=True)
+    admission, starts = admit_and_plan(world)
+    assert (starts, [(update.job_id, update.reason) for update in admission.updates]) == (
+        [],
+        [(job, Reason.PARTITION_CONFIG)],
+    )
+    change_partition(world, root_only=False)
+    assert admit_and_plan(world)[1] == [job]
 
 
-def test_a_job_of_several_partitions_starts_in_one_that_is_open():
+def test_multi_partition_job_starts_in_accessible_partition():
     world = World()
     job = world.submit(partition="debug,long")
-    closed(world, allow_groups="wheel")
-    found, starts = may_start(world)
-    assert (starts, found.cluster.jobs[job].spec.partitions) == ([job], ("long",))
+    change_partition(world, allow_groups="wheel")
+    admission, starts = admit_and_plan(world)
+    assert (starts, admission.cluster.jobs[job].spec.partitions) == ([job], ("long",))
     assert world.job(job).spec.partitions == ("debug", "long")
 
 
-def test_where_nothing_is_restricted_nothing_is_looked_at():
+def test_state_is_not_copied_without_restrictions():
     world = World()
     job = world.submit()
-    assert may_start(world)[0].cluster is world.cluster
-    assert may_start(world)[1] == [job]
+    assert admit_and_plan(world)[0].cluster is world.cluster
+    assert admit_and_plan(world)[1] == [job]

@@ -1,18 +1,25 @@
-"""What must hold of every pass over every cluster."""
+"""Property tests for invariants of every scheduling cycle."""
 
 from typing import Any
 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from flurm.core.places.placement import Free, check_still_free, demand_of, eligible_nodes, place, wanted_of
+from flurm.core.places.placement import (
+    FreeResources,
+    demand_of,
+    eligible_nodes,
+    is_still_free,
+    resource_request_of,
+    select_nodes,
+)
 from flurm.sched.plan import Plan, plan
 from flurm.sched.queue import queue_order
-from tests.sched.builders import TestCluster, cluster_of
+from tests.sched.builders import ClusterBuilder, cluster_of
 
 NODES, CPUS, MEMORY_MIB = 4, 4, 1000
 
-running = st.lists(
+running_jobs = st.lists(
     st.tuples(st.integers(1, NODES), st.integers(1, CPUS), st.integers(1, 60), st.integers(0, 300)), max_size=6
 )
 requests = st.lists(
@@ -34,7 +41,7 @@ requests = st.lists(
 )
 
 
-def cluster_with(busy: list[tuple[int, int, int, int]], queue: list[dict[str, Any]]) -> TestCluster:
+def cluster_with(busy: list[tuple[int, int, int, int]], queue: list[dict[str, Any]]) -> ClusterBuilder:
     cluster = cluster_of(NODES, CPUS, MEMORY_MIB, default_memory_per_cpu_mib=50)
     for node, cores, minutes, memory_mib in busy:
         record = cluster.state.nodes[f"n{node}"]
@@ -45,31 +52,31 @@ def cluster_with(busy: list[tuple[int, int, int, int]], queue: list[dict[str, An
     return cluster
 
 
-def carried_out(cluster: TestCluster, decided: Plan, now_s: int) -> None:
-    for start in decided.starts:
-        assert check_still_free(cluster.state, start.allocation, 0)
+def apply_starts(cluster: ClusterBuilder, result: Plan, now_s: int) -> None:
+    for start in result.starts:
+        assert is_still_free(cluster.state, start.allocation, 0)
         cluster.start(start, now_s)
 
 
-def end_what_is_over(cluster: TestCluster, now_s: int) -> None:
+def finish_expired_jobs(cluster: ClusterBuilder, now_s: int) -> None:
     for job_id in list(cluster.state.active):
         if cluster.job(job_id).end_s <= now_s:
             cluster.finish(job_id)
 
 
-@given(running, requests, st.sampled_from([0, 1, 3, 20]))
+@given(running_jobs, requests, st.sampled_from([0, 1, 3, 20]))
 @settings(max_examples=150, deadline=None)
-def test_nothing_is_given_out_twice(busy, queue, depth):
+def test_resources_are_never_allocated_twice(busy, queue, depth):
     cluster = cluster_with(busy, queue)
-    carried_out(cluster, plan(cluster.state, queue_order(cluster.state, 0), 0, depth=depth), 0)
+    apply_starts(cluster, plan(cluster.state, queue_order(cluster.state, 0), 0, depth=depth), 0)
     for node in cluster.state.nodes.values():
         assert node.used.cpus == node.used_cores.bit_count() <= CPUS
         assert node.used.memory_mib <= MEMORY_MIB
 
 
-@given(running, requests)
+@given(running_jobs, requests)
 @settings(max_examples=150, deadline=None)
-def test_an_allocation_is_what_was_asked_for(busy, queue):
+def test_allocation_satisfies_request(busy, queue):
     cluster = cluster_with(busy, queue)
     for start in plan(cluster.state, queue_order(cluster.state, 0), 0).starts:
         spec, shares = cluster.job(start.job_id).spec, start.allocation.shares
@@ -82,48 +89,48 @@ def test_an_allocation_is_what_was_asked_for(busy, queue):
             assert shares[-1].node - shares[0].node == len(shares) - 1
 
 
-@given(running, requests)
+@given(running_jobs, requests)
 @settings(max_examples=150, deadline=None)
 def test_easy_backfill_never_delays_the_first_blocked_job(busy, queue):
     cluster = cluster_with(busy, queue)
-    decided = plan(cluster.state, queue_order(cluster.state, 0), 0, depth=1)
-    promised = next((outlook for outlook in decided.outlooks if outlook.start_s), None)
-    carried_out(cluster, decided, 0)
-    if promised is None:
+    result = plan(cluster.state, queue_order(cluster.state, 0), 0, depth=1)
+    reserved = next((update for update in result.outlooks if update.start_s), None)
+    apply_starts(cluster, result, 0)
+    if reserved is None:
         return
-    end_what_is_over(cluster, promised.start_s)
-    request, partition = wanted_of(cluster.job(promised.job_id).spec), cluster.state.partitions["debug"]
-    free, eligible = Free.of(cluster.state), eligible_nodes(cluster.state, request, partition)
-    assert place(demand_of(cluster.state, request, partition), free, eligible) is not None
+    finish_expired_jobs(cluster, reserved.start_s)
+    request, partition = resource_request_of(cluster.job(reserved.job_id).spec), cluster.state.partitions["debug"]
+    free, eligible = FreeResources.from_cluster(cluster.state), eligible_nodes(cluster.state, request, partition)
+    assert select_nodes(demand_of(cluster.state, request, partition), free, eligible) is not None
 
 
-@given(running, requests)
+@given(running_jobs, requests)
 @settings(max_examples=150, deadline=None)
 def test_fifo_never_starts_a_job_ahead_of_one_that_could_have_started(busy, queue):
     cluster = cluster_with(busy, queue)
-    decided = plan(cluster.state, queue_order(cluster.state, 0), 0, depth=0)
-    blocked = [outlook.job_id for outlook in decided.outlooks if outlook.reason in ("Resources", "Priority")]
-    assert not blocked or all(start.job_id < min(blocked) for start in decided.starts)
-    carried_out(cluster, decided, 0)
+    result = plan(cluster.state, queue_order(cluster.state, 0), 0, depth=0)
+    blocked = [update.job_id for update in result.outlooks if update.reason in ("Resources", "Priority")]
+    assert not blocked or all(start.job_id < min(blocked) for start in result.starts)
+    apply_starts(cluster, result, 0)
     if blocked:
-        request, partition = wanted_of(cluster.job(min(blocked)).spec), cluster.state.partitions["debug"]
-        free, eligible = Free.of(cluster.state), eligible_nodes(cluster.state, request, partition)
-        assert place(demand_of(cluster.state, request, partition), free, eligible) is None
+        request, partition = resource_request_of(cluster.job(min(blocked)).spec), cluster.state.partitions["debug"]
+        free, eligible = FreeResources.from_cluster(cluster.state), eligible_nodes(cluster.state, request, partition)
+        assert select_nodes(demand_of(cluster.state, request, partition), free, eligible) is None
 
 
-@given(running, requests, st.sampled_from([0, 1, 20]))
+@given(running_jobs, requests, st.sampled_from([0, 1, 20]))
 @settings(max_examples=60, deadline=None)
 @example([], [{"minutes": 1, "tasks": 5, "exclusive": 0, "ntasks_per_node": 1}], 0)
-def test_every_job_that_can_run_at_all_runs_in_the_end(busy, queue, depth):
+def test_every_satisfiable_job_eventually_runs(busy, queue, depth):
     cluster = cluster_with(busy, queue)
     now_s = 0
     for _ in range(3 * len(queue) + len(busy) + 3):
-        decided = plan(cluster.state, queue_order(cluster.state, now_s), now_s, depth=depth)
-        carried_out(cluster, decided, now_s)
+        result = plan(cluster.state, queue_order(cluster.state, now_s), now_s, depth=depth)
+        apply_starts(cluster, result, now_s)
         if not cluster.state.active:
             break
         now_s = min(cluster.job(job_id).end_s for job_id in cluster.state.active)
-        end_what_is_over(cluster, now_s)
-    decided = plan(cluster.state, queue_order(cluster.state, now_s), now_s, depth=depth)
-    left = {outlook.reason for outlook in decided.outlooks}
-    assert left <= {"PartitionConfig", "PartitionNodeLimit", "BadConstraints"}
+        finish_expired_jobs(cluster, now_s)
+    result = plan(cluster.state, queue_order(cluster.state, now_s), now_s, depth=depth)
+    remaining_reasons = {update.reason for update in result.outlooks}
+    assert remaining_reasons <= {"PartitionConfig", "PartitionNodeLimit", "BadConstraints"}

@@ -1,16 +1,18 @@
+"""Fixtures for the scheduling tests."""
+
 import time
 
 import pytest
 
 
 @pytest.fixture
-def zone(monkeypatch):
-    """Sets the time zone, by a rule that needs no database."""
+def set_timezone(monkeypatch):
+    """Yield a function that sets the time zone from a POSIX TZ rule, which needs no zone database."""
 
-    def choose(rule):
+    def apply_rule(rule):
         monkeypatch.setenv("TZ", rule)
         time.tzset()
 
-    yield choose
+    yield apply_rule
     monkeypatch.undo()
     time.tzset()

@@ -1,10 +1,13 @@
-"""A cluster as a slurm.conf makes it, on virtual time: alice is in physics, bob in arts, and both may use every QOS."""
+"""An in-memory cluster with a scheduler and accounts, configured from slurm.conf lines.
+
+It runs in virtual time. Alice is in account physics and Bob in account arts. Both may use every QOS.
+"""
 
 import tempfile
 from pathlib import Path
 
 from flurm.bridge import configure, requests
-from flurm.bridge.calls import Call
+from flurm.bridge.calls import ManagerCall
 from flurm.bridge.context import Context
 from flurm.config import load
 from flurm.core import commands as c
@@ -15,16 +18,16 @@ from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import NodeState
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.registry import Account, Association, Qos, User
-from flurm.core.records.reservations import Wish
+from flurm.core.records.reservations import ReservationRequest
 from flurm.sched.calendars import utc_offset_s
-from flurm.sched.replay import Replay
-from flurm.sched.why import why
+from flurm.sched.replay import WhatIfSimulation
+from flurm.sched.why import explain_pending
 from protocol.versions import NEWEST
-from tests.bridge.sent import Blobs
-from tests.core.world import ALICE, BOB, EMPTY
+from tests.bridge.sent import FakeBlobStore
+from tests.core.world import ALICE, BOB, EMPTY_CLUSTER
 
 BEGIN_S = 1_900_000_020
-NAMES = {ALICE: "alice", BOB: "bob", 0: "root"}
+USER_NAMES = {ALICE: "alice", BOB: "bob", 0: "root"}
 CONF = """\
 ClusterName=here
 SlurmctldHost=localhost
@@ -35,7 +38,7 @@ DefMemPerCPU=100
 NodeName=n[1-{nodes}] CPUs={cpus} RealMemory=1000
 PartitionName=debug Nodes=ALL Default=YES
 """
-ROWS = (
+REGISTRY_ROWS = (
     User("alice", ALICE, default_accounts={"here": "physics"}),
     User("bob", BOB, default_accounts={"here": "arts"}),
     Account("physics"),
@@ -48,92 +51,109 @@ ROWS = (
 )
 
 
-def config_of(*lines, nodes=2, cpus=2, topology=""):
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "slurm.conf")
+def load_config(*lines, nodes=2, cpus=2, topology=""):
+    """Load the base slurm.conf with extra lines and an optional topology.conf."""
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, "slurm.conf")
         path.write_text(CONF.format(nodes=nodes, cpus=cpus) + "\n".join([*lines, ""]))
         if topology:
-            Path(folder, "topology.conf").write_text(topology)
+            Path(directory, "topology.conf").write_text(topology)
         return load(None, overrides={"slurm_conf": str(path)})
 
 
-def spec_of(cpus=1, minutes=10, user=ALICE, partition="debug", **more):
-    asked = {"num_tasks": cpus, "min_cpus": cpus, "time_limit_min": minutes, "partitions": (partition,)}
-    return JobSpec(user, user_name=NAMES[user], **asked | more)
+def make_spec(cpus=1, minutes=10, user=ALICE, partition="debug", **options):
+    """Build a job spec with one task per CPU."""
+    defaults = {"num_tasks": cpus, "min_cpus": cpus, "time_limit_min": minutes, "partitions": (partition,)}
+    return JobSpec(user, user_name=USER_NAMES[user], **defaults | options)
 
 
-class Site(Replay):
+class SchedulingSite(WhatIfSimulation):
+    """A test cluster that schedules jobs in virtual time and records all effects in `effects`."""
+
     def __init__(self, *lines, policies=(), **size):
-        self.config, self.effects = config_of(*lines, **size), []
-        command = configure.command(self.config, now_s=BEGIN_S, keep_changes=False)
+        self.config, self.effects = load_config(*lines, **size), []
+        command = configure.build_configure_command(self.config, now_s=BEGIN_S, keep_changes=False)
         command = command.with_(nodes=tuple(node.with_(state=NodeState.IDLE) for node in command.nodes))
-        super().__init__(apply(EMPTY, command).cluster, BEGIN_S, policies)
+        super().__init__(apply(EMPTY_CLUSTER, command).cluster, BEGIN_S, policies)
         self.cluster = self.cluster.with_(settings=self.cluster.settings.with_(min_job_age_s=0))
-        self.rows(*ROWS)
+        self.put_rows(*REGISTRY_ROWS)
 
-    def _obey(self, effects):
+    def _simulate_effects(self, effects):
         self.effects += effects
-        super()._obey(effects)
+        super()._simulate_effects(effects)
 
     def wait(self, seconds=0):
+        """Advance virtual time, running the scheduler and all events that become due."""
         until_s = self.now_s + seconds
-        list(self.moments(until_s=until_s))
+        list(self.iter_event_times(until_s=until_s))
         self.now_s = until_s
-        list(self.moments(until_s=until_s))
+        list(self.iter_event_times(until_s=until_s))
 
-    def rows(self, *rows):
-        self.do(c.ChangeRegistry(self.cluster.registry.version, rows, now_s=self.now_s))
+    def put_rows(self, *rows):
+        """Add or replace registry rows and run the scheduler."""
+        self.execute(c.ChangeRegistry(self.cluster.registry.version, rows, now_s=self.now_s))
         self.wait()
 
-    def limit(self, account, user="", **limits):
-        self.rows(self.cluster.registry.association("here", account, user).with_(limits=limits))
+    def set_limits(self, account, user="", **limits):
+        """Replace the limits of an account's or user's association."""
+        self.put_rows(self.cluster.registry.association("here", account, user).with_(limits=limits))
 
-    def qos(self, name, flags=0, preempts=(), mode=0, **limits):
-        number = len(self.cluster.registry.qos) + 1
-        self.rows(Qos(name, number, "", flags, preempts, mode, limits))
-        return number
+    def add_qos(self, name, flags=0, preempts=(), mode=0, **limits):
+        """Create a QOS and return its ID."""
+        qos_id = len(self.cluster.registry.qos) + 1
+        self.put_rows(Qos(name, qos_id, "", flags, preempts, mode, limits))
+        return qos_id
 
-    def submit(self, *size, array=None, **more):
-        """The job's id, or the refusal."""
-        command = c.SubmitJob(spec_of(*size, **more), array=array, now_s=self.now_s)
-        reply = acceptance.check(self.cluster, command) or self.do(command)
+    def submit(self, *size, array=None, **options):
+        """Submit a job without scheduling it. Return its ID, or the error code if it is rejected."""
+        command = c.SubmitJob(make_spec(*size, **options), array=array, now_s=self.now_s)
+        reply = acceptance.validate_submission(self.cluster, command) or self.execute(command)
         return reply.job_id if isinstance(reply, Submitted) else reply.code
 
-    def run(self, *size, **more):
-        """The same, and a pass."""
-        job_id = self.submit(*size, **more)
+    def run(self, *size, **options):
+        """Submit a job and run the scheduler. Return its ID, or the error code if it is rejected."""
+        job_id = self.submit(*size, **options)
         self.wait()
         return job_id
 
     def cancel(self, job_id):
-        self.do(c.KillJob(0, Target(job_id), now_s=self.now_s))
+        self.execute(c.KillJob(0, Target(job_id), now_s=self.now_s))
         self.wait()
 
-    def reserve(self, name="r", in_s=0, minutes=60, flags="", **wish):
+    def reserve(self, name="r", in_s=0, minutes=60, flags="", **fields):
+        """Create a reservation that starts in `in_s` seconds, by default for Alice, and return the reply."""
         start_s = self.now_s + in_s
-        wish = {"lists": {"users": ("alice",)}, "uids": {"alice": ALICE}, "utc_offset_s": utc_offset_s(start_s)} | wish
-        asked = Wish(start_s, duration_s=60 * minutes, flags=tuple(flags.split()), **wish)
-        return self.do(c.Reserve(0, name, asked, True, now_s=self.now_s))
+        fields = {
+            "lists": {"users": ("alice",)},
+            "uids": {"alice": ALICE},
+            "utc_offset_s": utc_offset_s(start_s),
+        } | fields
+        request = ReservationRequest(start_s, duration_s=60 * minutes, flags=tuple(flags.split()), **fields)
+        return self.execute(c.SetReservation(0, name, request, True, now_s=self.now_s))
 
     def context(self, uid):
-        more = {"introduce_blobs": Blobs().introduce, "verdicts": self.plan.verdicts}
-        return Context(self.cluster, NEWEST, uid, uid, self.now_s, self.config, **more)
+        """Build the RPC context for a request from `uid`."""
+        options = {"prepare_blobs": FakeBlobStore().introduce, "pending_reasons": self.plan.verdicts}
+        return Context(self.cluster, NEWEST, uid, uid, self.now_s, self.config, **options)
 
-    def ask(self, msg_type, record, uid=ALICE):
-        """What a request comes to, by way of the log."""
+    def send_rpc(self, msg_type, record, uid=ALICE):
+        """Handle a Slurm RPC and return its reply. A resulting command goes through the log's encoding."""
         context = self.context(uid)
-        found = requests.refusal(msg_type, context) or requests.find(msg_type).function(record, context)
-        return self.do(c.decode(c.encode(found.command))) if isinstance(found, Call) else found
+        result = requests.authorize_rpc(msg_type, context) or requests.lookup_rpc(msg_type).handler(record, context)
+        return self.execute(c.decode(c.encode(result.command))) if isinstance(result, ManagerCall) else result
 
     def job(self, job_id):
         return self.cluster.jobs[job_id]
 
     def states(self, *ids):
-        return " ".join(self.job(each).state.name for each in ids)
+        """Return the state names of the jobs, separated by spaces."""
+        return " ".join(self.job(job_id).state.name for job_id in ids)
 
     def reason(self, job_id):
-        verdict = self.plan.verdicts[job_id]
-        return verdict.text or verdict.reason
+        """Return the pending reason that the last scheduling cycle gave a job."""
+        pending = self.plan.verdicts[job_id]
+        return pending.text or pending.reason
 
-    def why(self, job_id):
-        return why(self.cluster, self.job(job_id), self.plan.verdicts, self.now_s)
+    def explain(self, job_id):
+        """Return the sentence that explains why a job is pending."""
+        return explain_pending(self.cluster, self.job(job_id), self.plan.verdicts, self.now_s)

@@ -1,10 +1,9 @@
-"""Who starts, who waits and why, as real slurmctld decides it.
+"""Run scripted scenarios that compare scheduling decisions with those of real slurmctld.
 
-Stories are written as those of `tests.accounting.story`, with the shell functions of `SHELL`; besides:
+Scenarios use the format of `tests.accounting.story` and may call the functions in `SHELL_FUNCTIONS`. In addition, `see
+COMMAND` records a command's output after the scheduler has settled.
 
-    see COMMAND        what it prints once the scheduler has done its work
-
-`python -m tests.scheduling.story RELEASE NAME...` records `golden/NAME.RELEASE` from real Slurm.
+`python -m tests.support.scheduling.scenario RELEASE NAME...` records `golden/NAME.RELEASE` from real Slurm.
 """
 
 from __future__ import annotations
@@ -13,15 +12,15 @@ import sys
 import time
 from pathlib import Path
 
-from tests.accounting.office import Cast, Office
-from tests.accounting.story import commands_in, conf_in, on_a_terminal
+from tests.accounting.office import AccountingSandbox, Deployment
+from tests.accounting.story import format_transcript, read_scenario_commands, read_scenario_conf
 from tests.slurm.slurm_conf import NODES
 
 HERE = Path(__file__).parent
-REAL = Cast("slurmdbd", "mariadb", "slurmctld", "slurmd")
-OWN = ("scancel", "scontrol", "sinfo", "sprio", "scrontab", "sshare")
-CALM_S, PATIENCE_S = 4, 20
-SHELL = """\
+REAL_SLURM = Deployment("slurmdbd", "mariadb", "slurmctld", "slurmd")
+FLURM_COMMANDS = ("scancel", "scontrol", "sinfo", "sprio", "scrontab", "sshare")
+SETTLE_S, TIMEOUT_S = 4, 20
+SHELL_FUNCTIONS = """\
 job() { sbatch -Q -o /dev/null --wrap 'sleep 600' -J "$@"; }
 id_of() { squeue -h -t all -n "$1" -o %A | sort | tail -n 1; }
 queue() { squeue -h -S j -o "%j %T ${1:-%r}"; }
@@ -37,55 +36,70 @@ unreserve() { for name; do scontrol delete reservation=$name; done; }
 timeless() { sed -E 's/20[0-8][0-9]-[0-9-]+T[0-9:]+/TIME/g; s/\\b7[0-9]{4}\\b/ID/g'; }
 reserved() { scontrol -o show res "$@" | timeless | sed -E 's# \\w+=(.null.|n/a)| +NodeName=.. CoreIDs=\\S+##g'; }
 """
-_AT_ONCE = "SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,sched_interval=1,bf_interval=1"
+_FAST_SCHEDULING = "SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,sched_interval=1,bf_interval=1"
 
 
-def source(name: str) -> Path:
-    """The file of a story, here or among those about resources."""
-    return next(path for home in (HERE, HERE.with_name("resources")) if (path := home / "stories" / name).exists())
+def scenario_path(name: str) -> Path:
+    """Return the file of a scheduling or resource scenario."""
+    return next(
+        path for directory in (HERE, HERE.with_name("resources")) if (path := directory / "stories" / name).exists()
+    )
 
 
-def office_for(name: str, cast: Cast, release: str) -> Office:
-    """A cluster of four nodes as the story wants it."""
-    conf = conf_in(source(name))
-    words = [line.partition("=")[2] for line in conf if line.startswith("SchedulerParameters")]
+def cluster_for_scenario(name: str, daemons: Deployment, release: str) -> AccountingSandbox:
+    """Build a four-node cluster with the scenario's configuration."""
+    conf = read_scenario_conf(scenario_path(name))
+    scheduler_params = [line.partition("=")[2] for line in conf if line.startswith("SchedulerParameters")]
     others = [line for line in conf if not line.startswith("SchedulerParameters")]
-    return Office(cast, release, (",".join([_AT_ONCE, *words]), *others), NODES)
+    return AccountingSandbox(daemons, release, (",".join([_FAST_SCHEDULING, *scheduler_params]), *others), NODES)
 
 
-def play(name: str, office: Office, expected: str | None = None, *, own_commands: bool = False) -> str:
-    """What a terminal would show, a paragraph for each command. `see` waits for what is expected, else for calm."""
-    shell = f"LAG={0 if office.cast.keeper == 'embedded' else 1} AT_ONCE={_AT_ONCE} CONF=/etc/slurm/slurm.conf\n{SHELL}"
-    shell += "".join(f'{each}() {{ flurm {each} "$@"; }}\n' for each in OWN) * own_commands
-    shown: list[str] = []
+def run_scenario(
+    name: str, cluster: AccountingSandbox, expected: str | None = None, *, own_commands: bool = False
+) -> str:
+    """Run a scenario and return its terminal transcript, with one paragraph per command.
+
+    `see` repeats its command until the output matches `expected` or, without that, stops changing. `own_commands`
+    selects FLURM's client commands instead of Slurm's.
+    """
+    shell = (
+        f"LAG={0 if cluster.deployment.backend == 'embedded' else 1} AT_ONCE={_FAST_SCHEDULING} "
+        f"CONF=/etc/slurm/slurm.conf\n{SHELL_FUNCTIONS}"
+    )
+    shell += "".join(f'{program}() {{ flurm {program} "$@"; }}\n' for program in FLURM_COMMANDS) * own_commands
+    transcript: list[str] = []
 
     def run(user: str, command: str) -> str:
         return (
-            on_a_terminal(user, command, office.tries(shell + command, user or "root", host=own_commands))
+            format_transcript(user, command, cluster.try_run(shell + command, user or "root", host=own_commands))
             .replace("\n\n", "\n")
             .strip()
         )
 
-    for user, line in commands_in(source(name), office.release):
+    for user, line in read_scenario_commands(scenario_path(name), cluster.release):
         if line.startswith("until "):
-            office.does(f"{shell}{line}; do sleep 0.2; done", timeout_s=200)
+            cluster.check_output(f"{shell}{line}; do sleep 0.2; done", timeout_s=200)
             continue
         command, since_s = line.removeprefix("see "), time.monotonic()
-        seen, wanted = run(user, command), expected and expected.strip().split("\n\n")[len(shown)]
-        while command != line and seen != wanted and time.monotonic() - since_s < (PATIENCE_S if wanted else CALM_S):
+        output, expected_output = run(user, command), expected and expected.strip().split("\n\n")[len(transcript)]
+        while (
+            command != line
+            and output != expected_output
+            and time.monotonic() - since_s < (TIMEOUT_S if expected_output else SETTLE_S)
+        ):
             time.sleep(0.2)
-            before, seen = seen, run(user, command)
-            since_s = since_s if wanted or seen == before else time.monotonic()
-        shown.append(seen)
-    return "\n\n".join(shown) + "\n"
+            previous, output = output, run(user, command)
+            since_s = since_s if expected_output or output == previous else time.monotonic()
+        transcript.append(output)
+    return "\n\n".join(transcript) + "\n"
 
 
-def golden(name: str, release: str) -> Path:
-    """Where real Slurm's answers are kept."""
-    return source(name).parents[1] / "golden" / f"{name}.{release}"
+def golden_path(name: str, release: str) -> Path:
+    """Return the path of real Slurm's recorded output for a scenario."""
+    return scenario_path(name).parents[1] / "golden" / f"{name}.{release}"
 
 
 if __name__ == "__main__":
-    for story in sys.argv[2:]:
-        with office_for(story, REAL, sys.argv[1]) as real:
-            golden(story, real.release).write_text(play(story, real))
+    for scenario_name in sys.argv[2:]:
+        with cluster_for_scenario(scenario_name, REAL_SLURM, sys.argv[1]) as real:
+            golden_path(scenario_name, real.release).write_text(run_scenario(scenario_name, real))

@@ -9,35 +9,35 @@ from flurm.core.effects import Done, Rejected, Submitted
 from flurm.core.jobs.targets import Target
 from flurm.core.places import features, names
 from flurm.core.records.enums import Refusal
-from flurm.sched.queue import Queue
+from flurm.sched.queue import PendingQueue
 from protocol import messages as wire
 from protocol.constants import MessageType as M
 from protocol.errno import Errno
-from tests.bridge.sent import description
+from tests.bridge.sent import make_job_description
 from tests.core.world import ALICE, BOB
-from tests.scheduling.site import Site
+from tests.scheduling.site import SchedulingSite
 
 REASON = "request exceeds the scheduling budget"
 
 
-def nested(depth):
+def nested_constraint(depth):
     return "[a|b|c]&[b|c|d]&[a|" * depth + "a" + "]" * depth
 
 
-def brackets(count):
+def bracket_constraint(count):
     """Return a constraint with 2**count alternatives. The budget suffices for one job with 12 brackets."""
     return "&".join(f"[a|x{number}]" for number in range(count))
 
 
-def featured(*lines):
-    listed = ",".join(f"x{number}" for number in range(20))
-    return Site(f"NodeName=f[1-2] CPUs=2 RealMemory=1000 Features=a,b,c,d,{listed}", *lines)
+def site_with_features(*lines):
+    feature_list = ",".join(f"x{number}" for number in range(20))
+    return SchedulingSite(f"NodeName=f[1-2] CPUs=2 RealMemory=1000 Features=a,b,c,d,{feature_list}", *lines)
 
 
-def stored_with(site, constraint):
+def submit_unchecked(site, constraint):
     """Return a job whose constraint was set without the leader's checks, as earlier releases did."""
     job_id = site.submit()
-    assert site.do(c.UpdateJob(ALICE, Target(job_id), {"features": constraint}, now_s=site.now_s)) == Done()
+    assert site.execute(c.UpdateJob(ALICE, Target(job_id), {"features": constraint}, now_s=site.now_s)) == Done()
     return job_id
 
 
@@ -46,90 +46,92 @@ def is_over_budget(reply):
 
 
 def test_nested_brackets_are_expanded_once(monkeypatch):
-    calls, choices = [], features._choices
-    monkeypatch.setattr(features, "_choices", lambda tree: calls.append(tree) or choices(tree))
-    assert len(features.variants.__wrapped__(nested(4))) == 64
-    assert len(calls) < len(nested(4))
+    calls, choices = [], features._expand_brackets
+    monkeypatch.setattr(features, "_expand_brackets", lambda tree: calls.append(tree) or choices(tree))
+    assert len(features.variants.__wrapped__(nested_constraint(4))) == 64
+    assert len(calls) < len(nested_constraint(4))
 
 
 @pytest.mark.parametrize("msg_type", [M.REQUEST_SUBMIT_BATCH_JOB, M.REQUEST_JOB_WILL_RUN])
 @pytest.mark.parametrize(
     "fields",
     [
-        {"features": brackets(13)},
-        {"prefer": brackets(13)},
-        {"features": brackets(6), "min_nodes": 1, "max_nodes": 999, "job_size_str": "1-999:2"},
-        {"features": brackets(6), "reservation": ",".join("r" * 500)},
-        {"features": brackets(8), "licenses": "|".join(f"lic:{number + 1}" for number in range(60))},
+        {"features": bracket_constraint(13)},
+        {"prefer": bracket_constraint(13)},
+        {"features": bracket_constraint(6), "min_nodes": 1, "max_nodes": 999, "job_size_str": "1-999:2"},
+        {"features": bracket_constraint(6), "reservation": ",".join("r" * 500)},
+        {"features": bracket_constraint(8), "licenses": "|".join(f"lic:{number + 1}" for number in range(60))},
     ],
     ids=["constraint", "prefer", "node counts", "reservations", "licenses"],
 )
 def test_request_over_budget_is_rejected(msg_type, fields):
-    site = featured("Licenses=lic:100")
+    site = site_with_features("Licenses=lic:100")
     site.reserve(nodes="f1")
-    assert is_over_budget(site.ask(msg_type, description(**fields)))
+    assert is_over_budget(site.send_rpc(msg_type, make_job_description(**fields)))
 
 
 def test_components_of_a_heterogeneous_job_share_one_budget():
-    site, parts = featured(), [description(features=brackets(12)) for _ in range(2)]
-    assert isinstance(site.ask(M.REQUEST_SUBMIT_BATCH_JOB, parts[0]), Submitted)
-    assert is_over_budget(site.ask(M.REQUEST_SUBMIT_BATCH_HET_JOB, wire.JobDescriptionList(parts)))
+    site, components = site_with_features(), [make_job_description(features=bracket_constraint(12)) for _ in range(2)]
+    assert isinstance(site.send_rpc(M.REQUEST_SUBMIT_BATCH_JOB, components[0]), Submitted)
+    assert is_over_budget(site.send_rpc(M.REQUEST_SUBMIT_BATCH_HET_JOB, wire.JobDescriptionList(components)))
 
 
 def test_update_over_budget_is_rejected():
-    site = featured()
-    update = wire.JobDescription(job_id=site.submit(), features=nested(9))
-    assert is_over_budget(site.ask(M.REQUEST_UPDATE_JOB, update))
+    site = site_with_features()
+    update = wire.JobDescription(job_id=site.submit(), features=nested_constraint(9))
+    assert is_over_budget(site.send_rpc(M.REQUEST_UPDATE_JOB, update))
 
 
 def test_one_alternative_per_rack_is_free():
-    site = Site(*(f"NodeName=r{rack}n[1-16] CPUs=2 RealMemory=1000 Features=rack{rack}" for rack in range(100)))
+    site = SchedulingSite(
+        *(f"NodeName=r{rack}n[1-16] CPUs=2 RealMemory=1000 Features=rack{rack}" for rack in range(100))
+    )
     any_rack = "[" + "|".join(f"rack{rack}" for rack in range(100)) + "]"
     jobs = tuple(site.submit(features=any_rack) for _ in range(100))
-    assert Queue(site.cluster, site.now_s).order == jobs
+    assert PendingQueue(site.cluster, site.now_s).order == jobs
 
 
 def test_stored_job_over_budget_is_held_with_advice():
-    site = featured()
-    job_id = stored_with(site, nested(9))
-    queue = Queue(site.cluster, site.now_s)
+    site = site_with_features()
+    job_id = submit_unchecked(site, nested_constraint(9))
+    queue = PendingQueue(site.cluster, site.now_s)
     assert queue.order == ()
-    site.do(c.ApplyPlan(outlooks=tuple(queue.over_budget.outlooks(site.cluster)), now_s=site.now_s))
-    assert f"is held ({REASON}): simplify" in site.why(job_id)
+    site.execute(c.ApplyPlan(pending_updates=tuple(queue.over_budget.pending_updates(site.cluster)), now_s=site.now_s))
+    assert f"is held ({REASON}): simplify" in site.explain(job_id)
 
 
 def test_hold_is_dropped_if_the_job_was_updated_meanwhile():
-    site = featured()
-    job_id = stored_with(site, nested(9))
-    outlooks = tuple(Queue(site.cluster, site.now_s).over_budget.outlooks(site.cluster))
-    site.ask(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=job_id, features="a"))
-    site.do(c.ApplyPlan(outlooks=outlooks, now_s=site.now_s))
+    site = site_with_features()
+    job_id = submit_unchecked(site, nested_constraint(9))
+    updates = tuple(PendingQueue(site.cluster, site.now_s).over_budget.pending_updates(site.cluster))
+    site.send_rpc(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=job_id, features="a"))
+    site.execute(c.ApplyPlan(pending_updates=updates, now_s=site.now_s))
     site.wait()
     assert site.states(job_id) == "RUNNING"
 
 
 def test_machine_version_2_gets_the_reason_without_the_new_field():
-    site = featured()
-    stored_with(site, nested(9))
+    site = site_with_features()
+    submit_unchecked(site, nested_constraint(9))
     cluster = site.cluster.with_(machine_version=2)
-    (outlook,) = Queue(cluster, site.now_s).over_budget.outlooks(cluster)
-    assert (outlook.text, outlook.hold_revision) == (REASON, None)
+    (update,) = PendingQueue(cluster, site.now_s).over_budget.pending_updates(cluster)
+    assert (update.text, update.hold_revision) == (REASON, None)
 
 
 def test_expensive_jobs_of_one_user_share_one_budget():
-    site = featured()
-    first, second, of_bob = (site.submit(features=brackets(12), user=user) for user in (ALICE, ALICE, BOB))
+    site = site_with_features()
+    first, second, bobs_job = (site.submit(features=bracket_constraint(12), user=user) for user in (ALICE, ALICE, BOB))
     plain = site.submit()
-    queue = Queue(site.cluster, site.now_s)
-    assert queue.order == (first, of_bob, plain)
-    site.do(c.KillJob(ALICE, Target(first), now_s=site.now_s))
-    assert queue.following(site.cluster, site.now_s).order == (second, of_bob, plain)
+    queue = PendingQueue(site.cluster, site.now_s)
+    assert queue.order == (first, bobs_job, plain)
+    site.execute(c.KillJob(ALICE, Target(first), now_s=site.now_s))
+    assert queue.advance(site.cluster, site.now_s).order == (second, bobs_job, plain)
 
 
 def test_oversized_node_list_is_rejected_before_it_is_expanded():
     tracemalloc.start()
     try:
-        with pytest.raises(names.BadNodeList):
+        with pytest.raises(names.NodeListError):
             names.expand("n" + "[1-65536]" * 10)
         assert tracemalloc.get_traced_memory()[1] < 10 << 20
     finally:
@@ -139,29 +141,31 @@ def test_oversized_node_list_is_rejected_before_it_is_expanded():
 @pytest.mark.parametrize(
     ("msg_type", "record"),
     [
-        (M.REQUEST_SUBMIT_BATCH_JOB, description(exc_nodes="n[1-70000]")),
+        (M.REQUEST_SUBMIT_BATCH_JOB, make_job_description(exc_nodes="n[1-70000]")),
         (M.REQUEST_KILL_JOBS, wire.KillJobs(nodelist="n[1-70000]")),
         (M.REQUEST_TRIGGER_SET, wire.TriggerMessage([wire.Trigger(trigger_array_res_id="n[1-60000]")])),
     ],
     ids=["sbatch", "scancel", "strigger"],
 )
 def test_huge_host_list_is_rejected(msg_type, record):
-    assert Site("SlurmctldParameters=allow_user_triggers").ask(msg_type, record) == Rejected(Refusal.INVALID_NODE_NAME)
+    assert SchedulingSite("SlurmctldParameters=allow_user_triggers").send_rpc(msg_type, record) == Rejected(
+        Refusal.INVALID_NODE_NAME
+    )
 
 
 def test_huge_host_list_is_not_expanded_for_a_client():
-    _, reply = Site().ask(M.REQUEST_HOSTLIST_EXPANSION, wire.HostlistExpansionRequest("n[1-70000]"))
+    _, reply = SchedulingSite().send_rpc(M.REQUEST_HOSTLIST_EXPANSION, wire.HostlistExpansionRequest("n[1-70000]"))
     assert reply == wire.ReturnCode(Errno.ESLURM_INVALID_NODE_NAME)
 
 
 @pytest.mark.parametrize("fields", [{"exc_nodes": "n" * 300 + "[1-65536]"}, {"features": "a|" * 3000}])
 def test_step_with_expensive_expressions_is_rejected(fields):
-    site = featured()
+    site = site_with_features()
     request = wire.StepCreateRequest(step_id=wire.StepId(job_id=site.run()), **fields)
-    assert site.ask(M.REQUEST_JOB_STEP_CREATE, request) == Rejected(Refusal.PATHNAME_TOO_LONG)
+    assert site.send_rpc(M.REQUEST_JOB_STEP_CREATE, request) == Rejected(Refusal.PATHNAME_TOO_LONG)
 
 
 def test_job_ids_of_one_request_have_bounded_bitmaps(monkeypatch):
     monkeypatch.setattr("flurm.bridge.jobs.control._MAX_TARGET_BITS", 2500, raising=False)
     request = wire.KillJobs(jobs_array=["1_1000", "2_1000", "3_1000"])
-    assert Site().ask(M.REQUEST_KILL_JOBS, request) == Rejected(Refusal.INVALID_JOB_ID)
+    assert SchedulingSite().send_rpc(M.REQUEST_KILL_JOBS, request) == Rejected(Refusal.INVALID_JOB_ID)

@@ -1,4 +1,4 @@
-"""What follows from a job's partition and from the rest of its request, when either is another than at first."""
+"""Defaults and derived fields are recomputed when a job's partition or request changes."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.resources import Resources
 from tests.resources.gpu_site import GpuSite
-from tests.scheduling.site import ALICE, Site
+from tests.scheduling.site import ALICE, SchedulingSite
 
 PARTITIONS = (
     "PartitionName=lean Nodes=ALL DefMemPerCPU=10 MaxMemPerCPU=20 MinNodes=2 State=DOWN",
@@ -16,17 +16,18 @@ PARTITIONS = (
 )
 
 
-def held(site, job_id):
+def allocated_resources(site, job_id):
     return site.job(job_id).allocation.held
 
 
-def change(site, job_id, **changes):
-    site.do(c.UpdateJob(now_s=site.now_s, user_id=ALICE, target=Target(job_id), spec_changes=changes))
+def update_job(site, job_id, **changes):
+    """Update a job as Alice and return its new spec."""
+    site.execute(c.UpdateJob(now_s=site.now_s, user_id=ALICE, target=Target(job_id), spec_changes=changes))
     return site.job(job_id).spec
 
 
 @pytest.mark.parametrize(
-    ("partitions", "asked", "given", "told"),
+    ("partitions", "options", "allocated", "memory_fields"),
     [
         ("lean fat", {}, Resources(1, 900), (None, 900)),
         ("huge debug", {}, Resources(1, 100), (100, None)),
@@ -34,24 +35,27 @@ def change(site, job_id, **changes):
         ("lean dear", {"memory_per_cpu_mib": 200}, Resources(2, 200), (100, None)),
     ],
 )
-def test_a_job_for_several_partitions_has_the_terms_of_the_one_that_runs_it(partitions, asked, given, told):
-    site = Site(*PARTITIONS, cpus=4)
-    job = site.run(partitions=tuple(partitions.split()), **asked)
+def test_multi_partition_job_uses_defaults_of_selected_partition(partitions, options, allocated, memory_fields):
+    site = SchedulingSite(*PARTITIONS, cpus=4)
+    job = site.run(partitions=tuple(partitions.split()), **options)
     spec = site.job(job).spec
-    assert (held(site, job), (spec.memory_per_cpu_mib, spec.memory_per_node_mib)) == (given, told)
+    assert (allocated_resources(site, job), (spec.memory_per_cpu_mib, spec.memory_per_node_mib)) == (
+        allocated,
+        memory_fields,
+    )
 
 
-@pytest.mark.parametrize(("asked", "memory_mib"), [({}, 900), ({"memory_per_cpu_mib": 100}, 100)])
-def test_a_job_that_is_moved_gets_the_memory_of_its_new_partition_unless_it_named_some(asked, memory_mib):
-    site = Site(*PARTITIONS)
-    job = site.submit(**asked)
-    change(site, job, partitions=("fat",))
+@pytest.mark.parametrize(("options", "memory_mib"), [({}, 900), ({"memory_per_cpu_mib": 100}, 100)])
+def test_moved_job_gets_new_default_memory_unless_explicit(options, memory_mib):
+    site = SchedulingSite(*PARTITIONS)
+    job = site.submit(**options)
+    update_job(site, job, partitions=("fat",))
     site.wait()
-    assert held(site, job).memory_mib == memory_mib
+    assert allocated_resources(site, job).memory_mib == memory_mib
 
 
 @pytest.mark.parametrize(
-    ("asked", "changes", "memory_mib"),
+    ("options", "changes", "memory_mib"),
     [
         ({}, {"tres_per_node": "gres/gpu:2"}, 600),
         ({"tres_per_node": "gres/gpu:1"}, {"tres_per_node": None}, 100),
@@ -60,19 +64,19 @@ def test_a_job_that_is_moved_gets_the_memory_of_its_new_partition_unless_it_name
         ({"tres_per_node": "gres/gpu:1"}, {"mem_per_tres": "gres/gpu:50"}, 50),
     ],
 )
-def test_memory_goes_by_cards_for_as_long_as_a_job_has_some_and_names_no_other(asked, changes, memory_mib):
+def test_memory_per_gpu_applies_only_with_gpus_and_no_explicit_memory(options, changes, memory_mib):
     site = GpuSite("DefMemPerGPU=300")
-    job = site.submit(**asked)
-    change(site, job, **changes)
+    job = site.submit(**options)
+    update_job(site, job, **changes)
     site.wait()
-    assert held(site, job).memory_mib == memory_mib
+    assert allocated_resources(site, job).memory_mib == memory_mib
 
 
 WIDE = {"cpus_per_task": 4, "min_cpus": 4, "min_cpus_per_node": 4, "num_tasks": None, "tres_per_task": "cpu=4"}
 
 
 @pytest.mark.parametrize(
-    ("asked", "changes", "follows"),
+    ("options", "changes", "expected"),
     [
         ({"num_tasks": 4, "min_cpus": 4}, {"num_tasks": 2}, {"cpus": 2}),
         ({"num_tasks": 4, "min_cpus": 4}, {"num_tasks": 2, "min_cpus": 3}, {"cpus": 3}),
@@ -85,14 +89,14 @@ WIDE = {"cpus_per_task": 4, "min_cpus": 4, "min_cpus_per_node": 4, "num_tasks": 
         ),
     ],
 )
-def test_a_job_that_is_made_smaller_waits_for_less(asked, changes, follows):
-    site = Site(cpus=4)
-    spec = change(site, site.submit(**asked), **changes)
-    assert {name: getattr(spec, name) for name in follows} == follows
+def test_reducing_request_updates_derived_counts(options, changes, expected):
+    site = SchedulingSite(cpus=4)
+    spec = update_job(site, site.submit(**options), **changes)
+    assert {name: getattr(spec, name) for name in expected} == expected
 
 
 @pytest.mark.parametrize(
-    ("partitions", "asked", "runs", "nodes"),
+    ("partitions", "options", "runs_in", "nodes"),
     [
         ("two debug", {}, "debug", 1),
         ("two debug", {"num_tasks": 1}, "debug", 1),
@@ -101,7 +105,7 @@ def test_a_job_that_is_made_smaller_waits_for_less(asked, changes, follows):
         ("three two", {}, "two", 2),
     ],
 )
-def test_a_job_is_not_made_wider_for_one_of_its_partitions(partitions, asked, runs, nodes):
-    site = Site("PartitionName=two Nodes=ALL MinNodes=2", "PartitionName=three Nodes=ALL MinNodes=3", nodes=3)
-    job = site.job(site.run(partitions=tuple(partitions.split()), **{"num_tasks": None} | asked))
-    assert (job.partition, len(job.node_names)) == (runs, nodes)
+def test_min_nodes_of_one_partition_does_not_widen_job(partitions, options, runs_in, nodes):
+    site = SchedulingSite("PartitionName=two Nodes=ALL MinNodes=2", "PartitionName=three Nodes=ALL MinNodes=3", nodes=3)
+    job = site.job(site.run(partitions=tuple(partitions.split()), **{"num_tasks": None} | options))
+    assert (job.partition, len(job.node_names)) == (runs_in, nodes)

@@ -1,65 +1,71 @@
-"""Jobs that were taken while no accounts were known get their defaults once they are."""
+"""Jobs accepted before any accounts were known get their default account and QOS later."""
 
 from flurm.bridge import configure
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
-from flurm.core.records.registry import NORMAL, Qos
-from flurm.core.records.registry import Site as ClusterRow
-from tests.scheduling.site import ROWS, Site, config_of, spec_of
+from flurm.core.records.registry import NORMAL_QOS_ID, Qos
+from flurm.core.records.registry import ClusterRecord as ClusterRow
+from tests.scheduling.site import REGISTRY_ROWS, SchedulingSite, load_config, make_spec
 
 ENFORCED = "AccountingStorageEnforce=qos"
 
 
-def test_jobs_go_on_when_a_site_begins_to_enforce_its_qos():
-    site = unnamed()
+def test_existing_jobs_get_defaults_when_qos_becomes_enforced():
+    site = site_without_accounting()
     running, waiting = site.run(2), site.run(2)
-    enforce(site)
-    assert {(site.job(each).spec.account, site.job(each).spec.qos) for each in (running, waiting)} == {
+    enforce_qos(site)
+    assert {(site.job(job_id).spec.account, site.job(job_id).spec.qos) for job_id in (running, waiting)} == {
         ("physics", "normal")
     }
     site.cancel(running)
     assert site.states(waiting) == "RUNNING"
 
 
-def test_a_job_that_has_come_before_the_daemons_first_answer_runs_after_it():
-    site = Site()
-    site.do(configure.command(config_of(ENFORCED, "AccountingStoragePort=6819"), now_s=site.now_s, keep_changes=False))
+def test_job_submitted_before_first_registry_sync_runs_after_it():
+    site = SchedulingSite()
+    site.execute(
+        configure.build_configure_command(
+            load_config(ENFORCED, "AccountingStoragePort=6819"), now_s=site.now_s, keep_changes=False
+        )
+    )
     job = site.submit()
-    site.rows(ClusterRow("here"), Qos("normal", NORMAL))  # a large copy comes in pieces
-    site.rows(*ROWS)
+    site.put_rows(ClusterRow("here"), Qos("normal", NORMAL_QOS_ID))  # A large registry arrives in batches.
+    site.put_rows(*REGISTRY_ROWS)
     assert (site.states(job), site.job(job).spec.account, site.job(job).spec.qos) == ("RUNNING", "physics", "normal")
 
 
-def unnamed() -> Site:
-    site = Site(nodes=1)
-    site.cluster = site.cluster.with_(accounting=site.cluster.accounting.with_(is_named=False))
+def site_without_accounting() -> SchedulingSite:
+    site = SchedulingSite(nodes=1)
+    site.cluster = site.cluster.with_(accounting=site.cluster.accounting.with_(is_configured=False))
     return site
 
 
-def enforce(site: Site) -> None:
-    site.do(configure.command(config_of(ENFORCED, nodes=1), now_s=site.now_s, keep_changes=False))
+def enforce_qos(site: SchedulingSite) -> None:
+    site.execute(
+        configure.build_configure_command(load_config(ENFORCED, nodes=1), now_s=site.now_s, keep_changes=False)
+    )
 
 
-def test_a_job_that_has_named_its_qos_gets_its_account():
-    site = unnamed()
+def test_job_with_explicit_qos_gets_default_account():
+    site = site_without_accounting()
     job = site.run(2, qos="normal")
-    enforce(site)
+    enforce_qos(site)
     assert site.job(job).spec.account == "physics"
 
 
-def test_a_job_that_had_ended_gets_them_when_it_is_requeued():
-    site = unnamed()
+def test_finished_job_gets_defaults_on_requeue():
+    site = site_without_accounting()
     job = site.run(2)
     site.cancel(job)
-    enforce(site)
-    site.do(c.RequeueJob(0, Target(job), now_s=site.now_s))
+    enforce_qos(site)
+    site.execute(c.RequeueJob(0, Target(job), now_s=site.now_s))
     assert (site.job(job).spec.account, site.job(job).spec.qos) == ("physics", "normal")
 
 
-def test_the_job_of_a_user_without_any_account_says_so():
-    site = unnamed()
+def test_explanation_mentions_missing_default_account():
+    site = site_without_accounting()
     site.run(2)
-    job = site.do(c.SubmitJob(spec_of(2).with_(user_id=4711, user_name="nemo"), now_s=site.now_s)).job_id
-    enforce(site)
+    job = site.execute(c.SubmitJob(make_spec(2).with_(user_id=4711, user_name="nemo"), now_s=site.now_s)).job_id
+    enforce_qos(site)
     site.wait()
-    assert "its user has no default account" in site.why(job)
+    assert "its user has no default account" in site.explain(job)

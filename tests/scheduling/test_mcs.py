@@ -16,15 +16,15 @@ from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.registry import Association
 from flurm.core.records.resources import Resources
 from flurm.sched.forecast import will_run
-from flurm.web.pages.kinds import Kinds
+from flurm.web.pages.kinds import JobGroupCache
 from protocol import messages as wire
 from protocol.codec import decode_body
 from protocol.constants import JobShared
 from protocol.constants import MessageType as M
 from protocol.versions import NEWEST
-from tests.bridge.sent import description
+from tests.bridge.sent import make_job_description
 from tests.core.world import ALICE, BOB
-from tests.scheduling.site import Site, config_of, spec_of
+from tests.scheduling.site import SchedulingSite, load_config, make_spec
 
 MCS = {"exclusive": int(JobShared.MCS)}
 RED, BLUE = {"mcs_label": "red"}, {"mcs_label": "blue"}
@@ -35,26 +35,26 @@ PREEMPTION = "PreemptType=preempt/partition_prio", "PartitionName=urgent Nodes=A
 
 
 def site_with(plugin, parameters, *lines, nodes=1, cpus=4):
-    return Site(f"MCSPlugin=mcs/{plugin}", f"MCSParameters={parameters}", *lines, nodes=nodes, cpus=cpus)
+    return SchedulingSite(f"MCSPlugin=mcs/{plugin}", f"MCSParameters={parameters}", *lines, nodes=nodes, cpus=cpus)
 
 
 def update(site, job_id, **changes):
-    return site.do(c.UpdateJob(now_s=site.now_s, user_id=ALICE, target=Target(job_id), spec_changes=changes))
+    return site.execute(c.UpdateJob(now_s=site.now_s, user_id=ALICE, target=Target(job_id), spec_changes=changes))
 
 
 def sbatch(site, uid, **fields):
-    return site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(user_id=uid, group_id=uid, **fields), uid)
+    return site.send_rpc(M.REQUEST_SUBMIT_BATCH_JOB, make_job_description(user_id=uid, group_id=uid, **fields), uid)
 
 
 def squeue(site, uid):
     return sorted(
         job.step_id.job_id
-        for job in decode_body(*site.ask(M.REQUEST_JOB_INFO, wire.JobInfoRequest(), uid), NEWEST).jobs
+        for job in decode_body(*site.send_rpc(M.REQUEST_JOB_INFO, wire.JobInfoRequest(), uid), NEWEST).jobs
     )
 
 
 @pytest.mark.parametrize(
-    ("plugin", "parameters", "asked", "expected"),
+    ("plugin", "parameters", "options", "expected"),
     [
         ("user", "enforced", {}, "alice"),
         ("user", "ondemand", {}, None),
@@ -67,9 +67,9 @@ def squeue(site, uid):
         ("label", "ondemand", RED, "red"),
     ],
 )
-def test_a_job_gets_only_a_label_that_its_plugin_allows(plugin, parameters, asked, expected):
+def test_a_job_gets_only_a_label_that_its_plugin_allows(plugin, parameters, options, expected):
     site = site_with(plugin, parameters)
-    result = site.submit(**asked)
+    result = site.submit(**options)
     assert (result.value if isinstance(result, Refusal) else site.job(result).spec.mcs_label) == expected
 
 
@@ -93,13 +93,15 @@ def test_a_group_label_is_a_listed_group_of_the_user(groups, label, expected):
 def test_an_update_cannot_take_a_foreign_group_label_or_drop_an_enforced_one(label):
     site = site_with("group", f"enforced:{ROOT_GROUP}|{GROUP}")
     job_id = sbatch(site, DAEMON.pw_uid).job_id
-    reply = site.ask(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(job_id), mcs_label=label), DAEMON.pw_uid)
+    reply = site.send_rpc(
+        M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(job_id), mcs_label=label), DAEMON.pw_uid
+    )
     assert (reply.code.value, site.job(job_id).spec.mcs_label) == (INVALID, GROUP)
 
 
 def test_an_account_label_changes_only_with_the_account():
     site = site_with("account", "enforced")
-    site.rows(Association("here", "arts", "alice", id=7))
+    site.put_rows(Association("here", "arts", "alice", id=7))
     job_id = site.submit()
     assert update(site, job_id, mcs_label="arts").code.value == INVALID
     update(site, job_id, account="arts")
@@ -134,7 +136,7 @@ def test_a_node_has_a_label_until_its_last_job_ends():
     labels = []
     for job_id in site.run(), site.run(), site.run(user=BOB):
         site.cancel(job_id)
-        labels.append(site.ask(M.REQUEST_NODE_INFO, wire.NodeInfoRequest())[1].node_array[0].mcs_label)
+        labels.append(site.send_rpc(M.REQUEST_NODE_INFO, wire.NodeInfoRequest())[1].node_array[0].mcs_label)
     assert labels == ["alice", "bob", None]
 
 
@@ -145,13 +147,13 @@ def test_backfill_does_not_delay_a_job_that_waits_for_another_label_to_leave(run
     long, short = site.run(1, 60, **running), site.run(1, 5, **running)
     assert site.states(blocked, long, short) == "PENDING PENDING RUNNING"
     assert site.plan.verdicts[blocked].start_s == site.job(first).end_s
-    assert "MCS label" in site.why(blocked)
+    assert "MCS label" in site.explain(blocked)
 
 
 def test_a_will_run_test_waits_for_another_label_to_leave():
     site = site_with("label", "select")
     first = site.run(**RED)
-    assert will_run(site.cluster, spec_of(**BLUE), site.now_s).start_s == site.job(first).end_s
+    assert will_run(site.cluster, make_spec(**BLUE), site.now_s).start_s == site.job(first).end_s
 
 
 @pytest.mark.parametrize("mode", ["CANCEL", "SUSPEND,GANG"])
@@ -167,7 +169,11 @@ def test_a_job_preempts_only_within_its_label(mode, label, state):
 
 def test_components_of_a_heterogeneous_job_with_different_labels_do_not_share_a_node():
     site = site_with("label", "select")
-    site.do(c.SubmitJob(spec_of(**RED), followers=(c.SubmitJob(spec_of(**BLUE), now_s=site.now_s),), now_s=site.now_s))
+    site.execute(
+        c.SubmitJob(
+            make_spec(**RED), other_components=(c.SubmitJob(make_spec(**BLUE), now_s=site.now_s),), now_s=site.now_s
+        )
+    )
     site.wait()
     assert site.states(1, 2) == "PENDING PENDING"
 
@@ -176,45 +182,45 @@ def test_components_of_a_heterogeneous_job_with_different_labels_do_not_share_a_
 def test_an_outdated_plan_cannot_mix_labels(label, state):
     site = site_with("label", "select")
     site.run(**RED)
-    start = c.Start(site.submit(**label), Allocation((NodeShare(0, 0b1000, Resources(1, 100)),)), "debug")
-    site.do(c.ApplyPlan(starts=(start,), now_s=site.now_s))
+    start = c.StartDecision(site.submit(**label), Allocation((NodeShare(0, 0b1000, Resources(1, 100)),)), "debug")
+    site.execute(c.ApplyPlan(starts=(start,), now_s=site.now_s))
     assert site.states(start.job_id) == state
 
 
 @pytest.mark.parametrize("mode", ["CANCEL", "SUSPEND,GANG"])
 def test_a_random_workload_finishes_without_mixing_labels(mode):
-    site, chance = site_with("label", "select", *PREEMPTION, f"PreemptMode={mode}", nodes=3), random.Random(1)
+    site, rng = site_with("label", "select", *PREEMPTION, f"PreemptMode={mode}", nodes=3), random.Random(1)
     for _ in range(60):
-        partition, label = chance.choice(["debug", "debug", "urgent"]), chance.choice([RED, BLUE, {}])
-        site.submit(chance.randint(1, 5), chance.randint(1, 6), partition=partition, **label)
-        site.wait(chance.choice([0, 90]))
+        partition, label = rng.choice(["debug", "debug", "urgent"]), rng.choice([RED, BLUE, {}])
+        site.submit(rng.randint(1, 5), rng.randint(1, 6), partition=partition, **label)
+        site.wait(rng.choice([0, 90]))
         for node in site.cluster.nodes.values():
-            assert len({site.job(each).spec.mcs_label for each in node.jobs}) <= 1
+            assert len({site.job(job_id).spec.mcs_label for job_id in node.jobs}) <= 1
     site.wait(6 * 3600)
     assert not site.cluster.pending
 
 
 def test_existing_jobs_are_isolated_when_mcs_is_switched_on():
-    site = Site(nodes=1)
+    site = SchedulingSite(nodes=1)
     running, forged = site.run(), site.submit(user=BOB, mcs_label="alice")
-    config = config_of("MCSPlugin=mcs/user", "MCSParameters=enforced,select", nodes=1)
-    site.do(configure.command(config, now_s=site.now_s, keep_changes=False))
+    config = load_config("MCSPlugin=mcs/user", "MCSParameters=enforced,select", nodes=1)
+    site.execute(configure.build_configure_command(config, now_s=site.now_s, keep_changes=False))
     site.wait()
-    assert [site.job(each).spec.mcs_label for each in (running, forged)] == ["alice", "bob"]
+    assert [site.job(job_id).spec.mcs_label for job_id in (running, forged)] == ["alice", "bob"]
     assert site.states(running, forged) == "RUNNING PENDING"
 
 
 @pytest.mark.parametrize(
-    ("parameters", "uid", "seen"),
+    ("parameters", "uid", "visible"),
     [("privatedata", BOB, [2, 3]), ("privatedata", 4711, [3]), ("privatedata", 0xFFFFFFFF, []), ("select", BOB, [])],
 )
-def test_privatedata_shows_jobs_with_the_users_labels_or_without_a_label(parameters, uid, seen):
+def test_privatedata_shows_jobs_with_the_users_labels_or_without_a_label(parameters, uid, visible):
     site = site_with("account", parameters, "PrivateData=jobs")
-    site.rows(Association("here", "arts", "alice", id=7))
+    site.put_rows(Association("here", "arts", "alice", id=7))
     jobs = site.submit(mcs_label="physics"), site.submit(account="arts", mcs_label="arts"), site.submit()
-    assert squeue(site, uid) == seen
-    assert [each for each in jobs if rights.may_see_job(site.context(uid), site.job(each))] == seen
-    assert sorted(job.id for kind in Kinds().seen(site.context(uid)) for job in kind.jobs) == seen
+    assert squeue(site, uid) == visible
+    assert [job_id for job_id in jobs if rights.may_see_job(site.context(uid), site.job(job_id))] == visible
+    assert sorted(job.id for kind in JobGroupCache().visible_groups(site.context(uid)) for job in kind.jobs) == visible
 
 
 def test_privatedata_hides_the_jobs_of_another_group():
@@ -225,7 +231,7 @@ def test_privatedata_hides_the_jobs_of_another_group():
 
 def test_an_unknown_plugin_is_refused():
     with pytest.raises(ConfigError, match="expected mcs/account"):
-        config_of("MCSPlugin=mcs/acount")
+        load_config("MCSPlugin=mcs/acount")
 
 
 @pytest.mark.parametrize(
@@ -238,4 +244,4 @@ def test_an_unknown_plugin_is_refused():
     ],
 )
 def test_settings_that_do_not_isolate_cause_a_warning(plugin, parameters, warning):
-    assert warning in " ".join(config_of(f"MCSPlugin=mcs/{plugin}", f"MCSParameters={parameters}").warnings)
+    assert warning in " ".join(load_config(f"MCSPlugin=mcs/{plugin}", f"MCSParameters={parameters}").warnings)

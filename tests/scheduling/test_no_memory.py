@@ -1,4 +1,4 @@
-"""Jobs that count for no memory (DefMemPerCPU=0), and those that ask for none in so many words."""
+"""Tests for jobs that are allocated no memory (DefMemPerCPU=0) or that explicitly request zero."""
 
 import pytest
 
@@ -7,50 +7,52 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.policy.terms import DENY_LIMIT
 from flurm.core.records.registry import MEMORY
-from flurm.sched.why_no_room import no_room
+from flurm.sched.why_no_room import describe_resource_shortage
 from tests.core.world import ALICE
-from tests.scheduling.site import Site
+from tests.scheduling.site import SchedulingSite
 
 
 @pytest.mark.parametrize("mib", [0, 1000])
-@pytest.mark.parametrize("asked", [{}, {"required_nodes": "n1"}, {"cpus": 2}])
-def test_none_starts_on_a_node_whose_memory_is_all_given_away(mib, asked):
-    site = Site("DefMemPerCPU=0", nodes=1, cpus=4)
-    first, second = site.run(memory_per_node_mib=mib), site.run(**asked)
+@pytest.mark.parametrize("options", [{}, {"required_nodes": "n1"}, {"cpus": 2}])
+def test_zero_memory_job_does_not_start_on_node_without_free_memory(mib, options):
+    site = SchedulingSite("DefMemPerCPU=0", nodes=1, cpus=4)
+    first, second = site.run(memory_per_node_mib=mib), site.run(**options)
     assert site.states(first, second) == "RUNNING PENDING"
-    said = no_room(site.cluster, site.job(second), site.cluster.partitions["debug"], site.now_s)
-    assert "on nodes with free memory" in said
+    explanation = describe_resource_shortage(
+        site.cluster, site.job(second), site.cluster.partitions["debug"], site.now_s
+    )
+    assert "on nodes with free memory" in explanation
     site.cancel(first)
     assert site.states(second) == "RUNNING"
 
 
-def test_it_takes_another_node_then():
-    site = Site("DefMemPerCPU=0")
+def test_zero_memory_job_selects_node_with_free_memory():
+    site = SchedulingSite("DefMemPerCPU=0")
     site.run(memory_per_node_mib=0)
     assert site.job(site.run()).node_names == ("n2",)
 
 
-def test_one_mebibyte_that_is_left_will_do_and_all_memory_may_come_later():
-    site = Site("DefMemPerCPU=0")
+def test_zero_memory_job_needs_one_free_mib_and_reserves_none():
+    site = SchedulingSite("DefMemPerCPU=0")
     assert site.states(site.run(memory_per_node_mib=999, required_nodes="n1"), site.run(required_nodes="n1")) == (
         "RUNNING RUNNING"
     )
     assert site.states(site.run(), site.run(memory_per_node_mib=0)) == "RUNNING RUNNING"
 
 
-@pytest.mark.parametrize("counted", ["CR_Core", "CR_Core_Memory"])
-def test_a_node_that_has_no_memory_to_give_still_runs_them(counted):
-    site = Site("DefMemPerCPU=0", f"SelectTypeParameters={counted}", nodes=1)
+@pytest.mark.parametrize("select_params", ["CR_Core", "CR_Core_Memory"])
+def test_zero_memory_job_runs_on_node_without_allocatable_memory(select_params):
+    site = SchedulingSite("DefMemPerCPU=0", f"SelectTypeParameters={select_params}", nodes=1)
     node = site.cluster.nodes["n1"].with_(system_memory_mib=1000)
     site.cluster = site.cluster.with_(nodes=site.cluster.nodes.set("n1", node), shape_version=99)
     assert site.states(site.run()) == "RUNNING"
 
 
-def test_no_memory_for_each_cpu_is_all_of_a_nodes_in_an_update_too():
-    site = Site("AccountingStorageEnforce=limits,qos", "PartitionName=shut Nodes=ALL State=DOWN")
-    site.qos("small", DENY_LIMIT, max_tres_pj={MEMORY: 500})
-    free, bound = site.run(partition="shut"), site.run(partition="shut", qos="small")
-    none = {"memory_per_cpu_mib": 0, "memory_per_node_mib": None}
-    replies = [site.do(UpdateJob(ALICE, Target(job), none, now_s=site.now_s)) for job in (free, bound)]
-    assert [isinstance(each, Rejected) for each in replies] == [False, True]
-    assert (site.job(free).spec.memory_per_cpu_mib, site.job(free).spec.memory_per_node_mib) == (None, 0)
+def test_update_to_zero_mem_per_cpu_requests_all_node_memory():
+    site = SchedulingSite("AccountingStorageEnforce=limits,qos", "PartitionName=shut Nodes=ALL State=DOWN")
+    site.add_qos("small", DENY_LIMIT, max_tres_pj={MEMORY: 500})
+    unlimited, limited = site.run(partition="shut"), site.run(partition="shut", qos="small")
+    changes = {"memory_per_cpu_mib": 0, "memory_per_node_mib": None}
+    replies = [site.execute(UpdateJob(ALICE, Target(job), changes, now_s=site.now_s)) for job in (unlimited, limited)]
+    assert [isinstance(reply, Rejected) for reply in replies] == [False, True]
+    assert (site.job(unlimited).spec.memory_per_cpu_mib, site.job(unlimited).spec.memory_per_node_mib) == (None, 0)

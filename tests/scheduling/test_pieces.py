@@ -1,4 +1,4 @@
-"""The engine has a large plan carried out piece by piece, so that other commands come in between."""
+"""The scheduler engine applies a large plan in batches, so that other commands can run in between."""
 
 import pytest
 
@@ -13,13 +13,13 @@ from flurm.core.records.enums import Reason
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, Ok, Reply, Supervisor, System
 from flurm.otp.debug import get_state
 from flurm.sched import pieces
-from tests.application.controllers import until
-from tests.scheduling.site import Site, spec_of
-from tests.surroundings import surroundings
+from tests.application.controllers import wait_until
+from tests.scheduling.site import SchedulingSite, make_spec
+from tests.surroundings import make_controller_env
 
 
-class Keeper(GenServer):
-    """Applies plans, tells how many jobs run then, and lets something happen `between` them."""
+class FakeStateManager(GenServer):
+    """A state manager that applies each batch, calls `env.between` and records the running job count."""
 
     def init(self, args):
         return Ok(None)
@@ -34,43 +34,52 @@ class Keeper(GenServer):
 
 @pytest.fixture
 def site(monkeypatch):
-    monkeypatch.setattr(pieces, "STARTS", 2)
-    return Site("AccountingStorageEnforce=limits", nodes=1, cpus=5)
+    monkeypatch.setattr(pieces, "STARTS_PER_BATCH", 2)
+    return SchedulingSite("AccountingStorageEnforce=limits", nodes=1, cpus=5)
 
 
-def one_cycle(site, between=lambda cluster: cluster):
+def run_one_cycle(site, between=lambda cluster: cluster):
+    """Run the engine for one cycle and return (running job count after each batch, final state)."""
     config = Config(schedule_interval=3_600_000)
-    more = {"counters": Counters(), "scheduler_plugins": {}, "between": between, "running": []}
-    system = System(surroundings({"cluster": site.cluster}, config=config, **more))
+    env_fields = {"counters": Counters(), "scheduler_plugins": {}, "between": between, "running": []}
+    system = System(make_controller_env({"cluster": site.cluster}, config=config, **env_fields))
     plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", SchedulerPlugin),))
-    named = {"flurm_state_manager": Keeper, "flurm_queue_manager": QueueManager, "flurm_sched_plugin_sup": plugins}
+    actors_by_name = {
+        "flurm_state_manager": FakeStateManager,
+        "flurm_queue_manager": QueueManager,
+        "flurm_sched_plugin_sup": plugins,
+    }
     try:
-        system.start(Supervisor(children=(*map(Child, named, named.values()), Child("engine", SchedulerEngine))))
-        until(lambda: system.env.running and not get_state(system, "engine").proposing)
+        system.start(
+            Supervisor(
+                children=(*map(Child, actors_by_name, actors_by_name.values()), Child("engine", SchedulerEngine))
+            )
+        )
+        wait_until(lambda: system.env.running and not get_state(system, "engine").proposing)
     finally:
         system.stop()
     return system.env.running, system.env.published.cluster
 
 
-def test_all_pieces_are_carried_out_though_each_changes_what_limits_count(site):
+def test_earlier_batches_do_not_invalidate_later_ones(site):
     jobs = [site.submit() for _ in range(6)]
-    running, cluster = one_cycle(site)
+    running, cluster = run_one_cycle(site)
     assert running == [2, 4, 5]
     assert cluster.jobs[jobs[-1]].reason is Reason.RESOURCES
 
 
-def test_the_parts_of_a_job_are_in_one_piece(site):
-    part = c.SubmitJob(spec_of(), now_s=site.now_s)
-    for command in (part, part.with_(followers=(part, part)), part):
-        site.do(command)
-    assert one_cycle(site)[0] == [4, 5]
+def test_hetjob_components_stay_in_one_batch(site):
+    component = c.SubmitJob(make_spec(), now_s=site.now_s)
+    for command in (component, component.with_(other_components=(component, component)), component):
+        site.execute(command)
+    assert run_one_cycle(site)[0] == [4, 5]
 
 
-def test_a_limit_that_is_set_meanwhile_stops_the_rest(site):
-    def limited(cluster):
+def test_limit_set_between_batches_stops_remaining_starts(site):
+    def add_job_limit(cluster):
         row = cluster.registry.association("here", "physics", "alice").with_(limits={"max_jobs": 2})
         return apply(cluster, c.ChangeRegistry(cluster.registry.version, (row,), now_s=site.now_s)).cluster
 
     for _ in range(5):
         site.submit()
-    assert one_cycle(site, limited)[0] == [2, 2]
+    assert run_one_cycle(site, add_job_limit)[0] == [2, 2]

@@ -1,4 +1,4 @@
-"""What recurs at a time of day that the clocks skip, or show twice."""
+"""Tests for reservations that recur at a local time which a daylight saving change skips or repeats."""
 
 import time
 
@@ -6,7 +6,7 @@ import pytest
 
 from flurm.core.apply import apply
 from flurm.sched import calendars
-from tests.scheduling.site import Site
+from tests.scheduling.site import SchedulingSite
 
 BERLIN, SANTIAGO = "CET-1CEST,M3.5.0,M10.5.0/3", "<-04>4<-03>,M9.1.6/24,M4.1.6/24"
 
@@ -22,16 +22,16 @@ BERLIN, SANTIAGO = "CET-1CEST,M3.5.0,M10.5.0/3", "<-04>4<-03>,M9.1.6/24,M4.1.6/2
         (SANTIAGO, (2030, 9, 7, 0, 0), "Sun 01:00, Mon 00:00"),
     ],
 )
-def test_a_daily_reservation_comes_to_rest_at_one_time(zone, rule, first, starts):
-    zone(rule)
-    site = Site()
+def test_daily_reservation_settles_on_one_start_time(set_timezone, rule, first, starts):
+    set_timezone(rule)
+    site = SchedulingSite()
     site.reserve(in_s=int(time.mktime((*first, 0, 0, 0, -1))) - site.now_s, minutes=10, flags="DAILY", nodes="n1")
-    cluster, seen = site.cluster, []
+    cluster, start_times = site.cluster, []
     for _ in range(2):
         now_s = cluster.reservations["r"].end_s
-        for _ in range(2):  # it goes on to the next day, and then by that day's clocks
-            for command in list(calendars.due(cluster, now_s)):
+        for _ in range(2):  # The first round moves to the next day; the second applies its UTC offset.
+            for command in list(calendars.due_calendar_commands(cluster, now_s)):
                 cluster = apply(cluster, command)[0]
-        assert list(calendars.due(cluster, now_s)) == []
-        seen.append(time.strftime("%a %H:%M", time.localtime(cluster.reservations["r"].start_s)))
-    assert ", ".join(seen) == starts
+        assert list(calendars.due_calendar_commands(cluster, now_s)) == []
+        start_times.append(time.strftime("%a %H:%M", time.localtime(cluster.reservations["r"].start_s)))
+    assert ", ".join(start_times) == starts

@@ -1,34 +1,36 @@
-"""Three controllers: the next leader goes on with what the last one has decided."""
+"""With three controllers, a new leader continues from the previous leader's scheduling state."""
 
 import pytest
 
-from tests.faults.controllers import PROGRAMS, Controllers, why_not
-from tests.scheduling.story import SHELL
+from tests.faults.controllers import BIN_DIR, HaCluster, ha_skip_reason
+from tests.scheduling.story import SHELL_FUNCTIONS
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
-KEYS = {"slurm.PriorityWeightFairShare": 1000, "slurm.PriorityWeightJobSize": 100, "slurm.ScronParameters": "enable"}
+CONFIG = {"slurm.PriorityWeightFairShare": 1000, "slurm.PriorityWeightJobSize": 100, "slurm.ScronParameters": "enable"}
 
 
-def test_usage_priorities_a_reservation_a_suspended_job_and_a_crontab_outlive_the_leader():
-    if reason := why_not():
+def test_scheduling_state_survives_failover():
+    if reason := ha_skip_reason():
         pytest.skip(reason)
-    with Controllers(**KEYS) as cluster:
+    with HaCluster(**CONFIG) as cluster:
 
-        def says(text):
-            return cluster.command(f"export FLURM_CONF={cluster.config_of('c1')}\n{SHELL}{text}")
+        def run_shell(text):
+            return cluster.command(f"export FLURM_CONF={cluster.config_path('c1')}\n{SHELL_FUNCTIONS}{text}")
 
-        says("reserve r users=root nodes=n1; job stopped --reservation r; job waits -N 2; sleep 3")
-        says("scontrol suspend $(id_of stopped)")
-        look = f"{PROGRAMS}/flurm sshare -a; squeue -n stopped,waits -o '%j %T %Q %r'; scontrol show res"
-        before = says(look)
-        assert all(each in before for each in ("RawUsage", "SUSPENDED", "PENDING 1075", "ACTIVE")), before
-        cluster.kill(first := cluster.await_leader())
-        cluster.await_that("all is as it was", lambda: says(look) == before)
+        run_shell("reserve r users=root nodes=n1; job stopped --reservation r; job waits -N 2; sleep 3")
+        run_shell("scontrol suspend $(id_of stopped)")
+        status_command = f"{BIN_DIR}/flurm sshare -a; squeue -n stopped,waits -o '%j %T %Q %r'; scontrol show res"
+        before = run_shell(status_command)
+        assert all(fragment in before for fragment in ("RawUsage", "SUSPENDED", "PENDING 1075", "ACTIVE")), before
+        cluster.kill(first := cluster.wait_for_leader())
+        cluster.wait_until("all is as it was", lambda: run_shell(status_command) == before)
         cluster.start(first)
-        says(f"printf '%s\\n' '#SCRON -o /dev/null' '* * * * * echo ran >> /mnt/runs' | {PROGRAMS}/flurm scrontab -")
-        cluster.await_that("it has run", lambda: says("cat /mnt/runs") == "ran", 90)
-        cluster.kill(cluster.await_leader())
-        cluster.await_that("it has run again", lambda: says("cat /mnt/runs") == "ran\nran", 90)
-        says("scontrol resume $(id_of stopped)")
-        cluster.await_that("it goes on", lambda: "S sleep 600" in says("ps -C sleep -o s=,args="))
+        run_shell(
+            f"printf '%s\\n' '#SCRON -o /dev/null' '* * * * * echo ran >> /mnt/runs' | {BIN_DIR}/flurm scrontab -"
+        )
+        cluster.wait_until("it has run", lambda: run_shell("cat /mnt/runs") == "ran", 90)
+        cluster.kill(cluster.wait_for_leader())
+        cluster.wait_until("it has run again", lambda: run_shell("cat /mnt/runs") == "ran\nran", 90)
+        run_shell("scontrol resume $(id_of stopped)")
+        cluster.wait_until("it goes on", lambda: "S sleep 600" in run_shell("ps -C sleep -o s=,args="))

@@ -7,25 +7,27 @@ from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target
 from flurm.core.records.registry import Association
 from tests.core.world import ALICE, BOB
-from tests.scheduling.site import Site
+from tests.scheduling.site import SchedulingSite
 
 
 @pytest.fixture
 def site():
     weights = "PriorityWeightQOS=1000", "PriorityWeightAssoc=1000", "PriorityWeightPartition=1000"
-    site = Site("SchedulerParameters=enable_user_top", "PartitionName=fast Nodes=ALL PriorityJobFactor=2", *weights)
-    site.qos("high", priority=10)
-    site.rows(Association("here", "arts", "alice", id=7, limits={"priority": 10}))
+    site = SchedulingSite(
+        "SchedulerParameters=enable_user_top", "PartitionName=fast Nodes=ALL PriorityJobFactor=2", *weights
+    )
+    site.add_qos("high", priority=10)
+    site.put_rows(Association("here", "arts", "alice", id=7, limits={"priority": 10}))
     site.wait(600)
     return site
 
 
 def top(site, *ids, user=ALICE):
-    assert site.do(c.TopJobs(now_s=site.now_s, user_id=user, targets=tuple(map(Target, ids)))) == Done()
+    assert site.execute(c.TopJobs(now_s=site.now_s, user_id=user, targets=tuple(map(Target, ids)))) == Done()
 
 
 def priorities(site, *ids):
-    return [site.job(each).priority for each in ids]
+    return [site.job(job_id).priority for job_id in ids]
 
 
 @pytest.mark.parametrize("names_both", [False, True])
@@ -47,7 +49,7 @@ def test_jobs_of_two_users_each_pass_their_own_users_jobs(site):
 
 def test_a_user_cannot_copy_a_priority_that_an_operator_has_set(site):
     boosted, other = site.submit(), site.submit()
-    site.do(c.UpdateJob(now_s=site.now_s, user_id=0, target=Target(boosted), priority=99999))
+    site.execute(c.UpdateJob(now_s=site.now_s, user_id=0, target=Target(boosted), priority=99999))
     before = priorities(site, boosted, other)
     top(site, other)
     assert priorities(site, boosted, other) == before

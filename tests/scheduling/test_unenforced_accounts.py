@@ -1,4 +1,4 @@
-"""Where associations are not enforced, a job in an account that is not its user's is charged to his default one."""
+"""Without enforced associations, a job that names a foreign account is charged to its user's default one."""
 
 import pytest
 
@@ -7,72 +7,78 @@ from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import Association
-from flurm.core.records.registry import Site as ClusterRow
+from flurm.core.records.registry import ClusterRecord as ClusterRow
 from tests.core.world import ALICE
-from tests.scheduling.site import Site, spec_of
+from tests.scheduling.site import SchedulingSite, make_spec
 
 
-def charged(site: Site, job_id: int) -> tuple[str | None, int | None]:
+def charged_account(site: SchedulingSite, job_id: int) -> tuple[str | None, int | None]:
+    """Return a job's (account name, association ID or None)."""
     job = site.job(job_id)
     association = association_of(site.cluster, job.spec, job.partition)
     return job.spec.account, association and association.id
 
 
-def update(site: Site, job_id: int, by: int = ALICE, **changes: object) -> None:
-    site.do(c.UpdateJob(by, Target(job_id), spec_changes=changes, now_s=site.now_s))
+def update(site: SchedulingSite, job_id: int, uid: int = ALICE, **changes: object) -> None:
+    site.execute(c.UpdateJob(uid, Target(job_id), spec_changes=changes, now_s=site.now_s))
 
 
 @pytest.mark.parametrize("account", ["nowhere", "arts"])
-def test_a_job_in_a_strange_account_is_charged_to_the_default_one(account):
-    site = Site()
-    assert charged(site, site.run(account=account)) == ("physics", 5)
+def test_foreign_account_falls_back_to_default(account):
+    site = SchedulingSite()
+    assert charged_account(site, site.run(account=account)) == ("physics", 5)
 
 
-def test_so_is_one_that_is_moved_there():
-    site = Site()
+def test_update_to_foreign_account_falls_back_to_default():
+    site = SchedulingSite()
     job = site.submit()
     update(site, job, account="nowhere")
-    assert charged(site, job) == ("physics", 5)
+    assert charged_account(site, job) == ("physics", 5)
 
 
-def test_an_account_that_is_his_in_one_of_the_partitions_stays():
-    site = Site("PartitionName=long Nodes=ALL")
-    site.rows(Association("here", "arts", "alice", partition="long", id=7))
+def test_account_valid_in_one_partition_is_preserved():
+    site = SchedulingSite("PartitionName=long Nodes=ALL")
+    site.put_rows(Association("here", "arts", "alice", partition="long", id=7))
     assert site.job(site.submit(account="arts", partitions=("debug", "long"))).spec.account == "arts"
 
 
-def test_a_user_without_a_default_account_keeps_the_one_that_he_names():
-    site = Site()
-    spec = spec_of(account="arts").with_(user_id=4711, user_name="nemo")
-    assert charged(site, site.do(c.SubmitJob(spec, now_s=site.now_s)).job_id) == ("arts", None)
+def test_user_without_default_account_keeps_requested_one():
+    site = SchedulingSite()
+    spec = make_spec(account="arts").with_(user_id=4711, user_name="nemo")
+    assert charged_account(site, site.execute(c.SubmitJob(spec, now_s=site.now_s)).job_id) == ("arts", None)
 
 
-def test_a_running_job_keeps_an_account_that_its_user_has_left():
-    site = Site()
-    site.rows(his := Association("here", "arts", "alice", id=7))
+def test_running_job_keeps_account_after_association_is_deleted():
+    site = SchedulingSite()
+    site.put_rows(association := Association("here", "arts", "alice", id=7))
     job = site.run(account="arts")
-    site.rows(his.with_(deleted=True))
-    site.qos("high")
-    update(site, job, by=0, qos="high")
+    site.put_rows(association.with_(deleted=True))
+    site.add_qos("high")
+    update(site, job, uid=0, qos="high")
     assert (site.job(job).spec.account, site.job(job).spec.qos) == ("arts", "high")
 
 
-def test_where_associations_are_enforced_it_is_refused():
-    site = Site("AccountingStorageEnforce=associations")
-    site.rows(ClusterRow("here"))
+def test_foreign_account_is_rejected_when_enforced():
+    site = SchedulingSite("AccountingStorageEnforce=associations")
+    site.put_rows(ClusterRow("here"))
     assert site.submit(account="arts") is Refusal.INVALID_ACCOUNT
 
 
-def test_before_any_account_is_made_the_name_stays():
-    site = Site()
-    others = [each for each in site.cluster.registry.associations.values() if each.account != "root"]
-    site.rows(*(each.with_(deleted=True) for each in others), Association("here", "root", "root", id=2))
-    assert charged(site, site.submit(user=0)) == ("root", 2)
-    assert charged(site, site.submit(user=0, account="project")) == ("project", None)
+def test_requested_account_is_preserved_if_only_root_exists():
+    site = SchedulingSite()
+    others = [
+        association for association in site.cluster.registry.associations.values() if association.account != "root"
+    ]
+    site.put_rows(
+        *(association.with_(deleted=True) for association in others), Association("here", "root", "root", id=2)
+    )
+    assert charged_account(site, site.submit(user=0)) == ("root", 2)
+    assert charged_account(site, site.submit(user=0, account="project")) == ("project", None)
 
 
-def test_under_a_daemon_it_is_the_same_though_the_copy_of_its_registry_has_only_associations():
-    site = Site()
+def test_fallback_works_when_registry_has_only_associations():
+    """An accounting daemon's copy of the registry has no account rows."""
+    site = SchedulingSite()
     registry = site.cluster.registry
     site.cluster = site.cluster.with_(own_registry=registry.with_(accounts=type(registry.accounts)()))
-    assert charged(site, site.run(account="nowhere")) == ("physics", 5)
+    assert charged_account(site, site.run(account="nowhere")) == ("physics", 5)

@@ -1,29 +1,29 @@
-"""What a 0 in a partition's line means."""
+"""Tests for partition options that are set to 0."""
 
 import pytest
 
 from flurm.core.records.enums import Refusal
-from tests.scheduling.site import Site
+from tests.scheduling.site import SchedulingSite
 
 
-@pytest.mark.parametrize("asked", [{}, {"time_min_min": 3}, {"partitions": ("zero", "debug")}])
-def test_without_a_default_time_a_job_has_to_name_its_own(asked):
-    site = Site("PartitionName=zero Nodes=ALL DefaultTime=0")
-    assert site.submit(minutes=None, partition="zero", **asked) is Refusal.INVALID_TIME_LIMIT
-    assert site.states(site.run(minutes=5, partition="zero", **asked)) == "RUNNING"
+@pytest.mark.parametrize("options", [{}, {"time_min_min": 3}, {"partitions": ("zero", "debug")}])
+def test_zero_default_time_requires_explicit_time_limit(options):
+    site = SchedulingSite("PartitionName=zero Nodes=ALL DefaultTime=0")
+    assert site.submit(minutes=None, partition="zero", **options) is Refusal.INVALID_TIME_LIMIT
+    assert site.states(site.run(minutes=5, partition="zero", **options)) == "RUNNING"
     assert site.states(site.run(minutes=None, partitions=("debug", "zero"))) == "RUNNING"
 
 
 @pytest.mark.parametrize("limit", ["MaxTime", "MaxCPUsPerNode"])
-def test_a_partition_with_a_limit_of_nothing_starts_no_job(limit):
-    site = Site(f"PartitionName=zero Nodes=ALL {limit}=0")
+def test_partition_with_zero_limit_starts_no_jobs(limit):
+    site = SchedulingSite(f"PartitionName=zero Nodes=ALL {limit}=0")
     site.run(minutes=None, partition="zero")
     assert not site.cluster.active and not site.cluster.ended
     assert site.job(site.run(minutes=None, partitions=("zero", "debug"))).partition == "debug"
 
 
-def test_no_default_of_cpus_for_a_gpu_is_taken():
+def test_zero_def_cpu_per_gpu_means_unset():
     assert (
-        Site("PartitionName=zero Nodes=ALL DefCpuPerGPU=0").cluster.partitions
-        == Site("PartitionName=zero Nodes=ALL").cluster.partitions
+        SchedulingSite("PartitionName=zero Nodes=ALL DefCpuPerGPU=0").cluster.partitions
+        == SchedulingSite("PartitionName=zero Nodes=ALL").cluster.partitions
     )

@@ -1,0 +1,1 @@
+"""Tests that run controllers and their actors on the deterministic simulator."""

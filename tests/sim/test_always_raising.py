@@ -1,4 +1,7 @@
-"""A process of the leader raises each time at some message: that may cost its controller, and not the next leader."""
+"""Tests a leader with an actor that raises at every message of one kind.
+
+This may take down that controller, but not the next leader.
+"""
 
 from __future__ import annotations
 
@@ -10,74 +13,79 @@ import pytest
 
 from flurm.otp.runtime.process import Process
 from flurm.simulation.tree import programs
-from flurm.simulation.tree.controller import Controller
+from flurm.simulation.tree.controller import SimController
 from flurm.simulation.tree.plan import Plan
-from flurm.simulation.tree.world import World, _quiet
-from tests.raising import Kind, When, handlers
-from tests.sim.raised import Forgiving
+from flurm.simulation.tree.world import ClusterWorld, _capture_logs
+from tests.raising import InjectionPoint, MessageKind, inject_exceptions
+from tests.sim.raised import InjectionTolerantChecker
 from tests.thorough import thorough_only
 
-BEGINS_S, ENDS_S = 5.0, 40.0
-LOOK_S = 10.0
-"""So long before the end the cluster works again, whoever leads."""
+FAULT_START_S, FAULT_END_S = 5.0, 40.0
+PROGRESS_WINDOW_S = 10.0
+"""Jobs must start again during this last part of the fault, under any leader."""
 
 
-class OneSick(Forgiving):
-    """Lets one controller fall as often as it likes."""
+class FaultyControllerChecker(InjectionTolerantChecker):
+    """An invariant checker that lets the one faulty controller crash any number of times."""
 
-    def process_event(self, controller: Any, event: Any) -> None:
+    def on_process_event(self, controller: Any, event: Any) -> None:
         if controller is not self._world.sick:
-            super().process_event(controller, event)
+            super().on_process_event(controller, event)
 
-    def gave_up(self, controller: Any, why: Any) -> None:
+    def on_tree_exit(self, controller: Any, reason: Any) -> None:
         if controller is self._world.sick:
-            controller.damaged = "it falls whenever it is started"
+            controller.start_error = "it falls whenever it is started"
         else:
-            super().gave_up(controller, why)
+            super().on_tree_exit(controller, reason)
 
 
-class SickLeader(World):
-    """Whoever leads after a while has a process that raises at each message of a kind; None: at no message."""
+class FaultyLeaderSimulation(ClusterWorld):
+    """A simulation whose leader at `FAULT_START_S` raises at every message of `kind`, unless that is None.
 
-    def __init__(self, directory: Path, kind: Kind | None) -> None:
-        super().__init__(Plan(3, seconds=ENDS_S + 5, programs=True), directory)
-        self.watch = OneSick(self)
+    `sick` is that controller.
+    """
+
+    def __init__(self, directory: Path, kind: MessageKind | None) -> None:
+        super().__init__(Plan(3, seconds=FAULT_END_S + 5, programs=True), directory)
+        self.checker = FaultyControllerChecker(self)
         self.kind = kind
-        self.sick: Controller | None = None
-        self.met: set[Kind] = set()
+        self.sick: SimController | None = None
+        self.seen_kinds: set[MessageKind] = set()
         self.started_before = self.started_late = 0
-        self.scheduler.alarm(BEGINS_S, self._begin_raising)
-        self.scheduler.alarm(ENDS_S - LOOK_S, self._look)
-        self.scheduler.alarm(ENDS_S, self._end_raising)
+        self.scheduler.call_at(FAULT_START_S, self._begin_raising)
+        self.scheduler.call_at(FAULT_END_S - PROGRESS_WINDOW_S, self._record_start_count)
+        self.scheduler.call_at(FAULT_END_S, self._end_raising)
 
     def _begin_raising(self) -> None:
-        self.sick = next(each for each in self.controllers.values() if each.published.in_charge)
+        self.sick = next(
+            controller for controller in self.controllers.values() if controller.published.is_active_leader
+        )
 
-    def _look(self) -> None:
-        self.started_before = len(self.watch.starts)
+    def _record_start_count(self) -> None:
+        self.started_before = len(self.checker.job_starts)
 
     def _end_raising(self) -> None:
-        self.started_late = len(self.watch.starts) - self.started_before
+        self.started_late = len(self.checker.job_starts) - self.started_before
         self.kind = None
-        for each in self.controllers.values():
-            each.damaged = None
+        for controller in self.controllers.values():
+            controller.start_error = None
 
-    def choose(self, process: Process, kind: Kind) -> When | None:
-        """Whether a process raises now."""
+    def choose(self, process: Process, kind: MessageKind) -> InjectionPoint | None:
+        """Return when the handler of this message must raise, or None if it must not."""
         if self.sick is None or process.system is not self.sick.system:
             return None
-        self.met.add(kind)
-        return When.BEFORE if kind == self.kind else None
+        self.seen_kinds.add(kind)
+        return InjectionPoint.BEFORE if kind == self.kind else None
 
 
-def run(directory: Path, kind: Kind | None) -> SickLeader:
-    """The run from its beginning to its end."""
+def run_with_faulty_leader(directory: Path, kind: MessageKind | None) -> FaultyLeaderSimulation:
+    """Run the whole simulation and return it."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(programs, "FAILS", 0)
-        world = SickLeader(directory, kind)
+        patch.setattr(programs, "FAILURE_RATE", 0)
+        world = FaultyLeaderSimulation(directory, kind)
         random.seed(world.plan.seed)
         try:
-            with handlers(world.choose), _quiet(world):
+            with inject_exceptions(world.choose), _capture_logs(world):
                 world.run()
         finally:
             world.close()
@@ -86,24 +94,24 @@ def run(directory: Path, kind: Kind | None) -> SickLeader:
 
 @thorough_only
 @pytest.mark.parametrize("kind", [
-    Kind("flurm_state_manager", "cast", "Committed"),
-    Kind("flurm_node_manager", "info", "Sent(Task)"),
-    Kind("ConnectionHandler", "info", "Response"),
-    Kind("flurm_sched_fifo", "call", "MakePlan(Cluster)"),
+    MessageKind("flurm_state_manager", "cast", "Committed"),
+    MessageKind("flurm_node_manager", "info", "Sent(Task)"),
+    MessageKind("ConnectionHandler", "info", "Response"),
+    MessageKind("flurm_sched_fifo", "call", "MakePlan(Cluster)"),
 ], ids=str)  # fmt: skip
-def test_a_leader_with_a_process_that_raises_each_time_keeps_no_job_from_running(kind, tmp_path):
-    world = run(tmp_path, kind)
-    assert kind in world.met
-    assert world.watch.violations == []
+def test_jobs_start_although_leader_actor_always_raises(kind, tmp_path):
+    world = run_with_faulty_leader(tmp_path, kind)
+    assert kind in world.seen_kinds
+    assert world.checker.violations == []
     assert world.started_late > 0
 
 
 @thorough_only
 @pytest.mark.timeout(1800)
-def test_no_message_at_which_the_leader_raises_each_time_stops_the_cluster(tmp_path):
+def test_no_message_kind_stops_cluster_by_always_raising(tmp_path):
     failed = {}
-    for number, kind in enumerate(sorted(run(tmp_path / "well", None).met)):
-        world = run(tmp_path / str(number), kind)
-        if world.watch.violations or not world.started_late:
-            failed[str(kind)] = world.watch.violations or "no job starts"
+    for number, kind in enumerate(sorted(run_with_faulty_leader(tmp_path / "well", None).seen_kinds)):
+        world = run_with_faulty_leader(tmp_path / str(number), kind)
+        if world.checker.violations or not world.started_late:
+            failed[str(kind)] = world.checker.violations or "no job starts"
     assert failed == {}

@@ -1,11 +1,11 @@
-"""Nodes that answer and do not register, or register and do not answer."""
+"""Tests of nodes that answer heartbeats but do not register, or register but do not answer."""
 
 import re
 
 import pytest
 from msgspec.structs import replace
 
-from actors.messages import Carry, NodeRequest
+from actors.messages import ExecuteEffects, NodeRequest
 from actors.net import agent
 from flurm.core import commands as c
 from flurm.core.effects import Done, LaunchBatch, Rejected
@@ -15,13 +15,13 @@ from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.tables import put_node
 from flurm.otp import GenServer, NoReply, Ok
 from tests.core.world import ROOT, World
-from tests.sim.test_found import Answering, watching
+from tests.sim.test_found import ResponsiveAgents, start_node_manager
 
-BEAT_S = 7.001
+HEARTBEAT_S = 7.001
 
 
-class Passing(GenServer):
-    """As the job manager, which leaves the answer to the node manager."""
+class RelayingJobManager(GenServer):
+    """A stand-in for the job manager that forwards a call to the node manager, which replies."""
 
     def init(self, args):
         return Ok(None)
@@ -31,33 +31,42 @@ class Passing(GenServer):
         return NoReply(state)
 
 
-class Site(Answering):
-    """A node manager, and agents that play the flurmd of n1."""
+class NodeManagerHarness(ResponsiveAgents):
+    """A real node manager with fake agents that act as the daemon of node n1."""
 
     def __init__(self, *, is_flurm=True):
         self.core, self.is_flurm = World(nodes=1), is_flurm
-        self.answers = self.registers = self.takes_launches = True
-        self.own_word, self.is_too_large, self.more = {}, False, {}
+        self.responds = self.registers = self.accepts_launches = True
+        self.registration_fields, self.is_too_large, self.extra_result_fields = {}, False, {}
         self.core.do(self.registration())
         self.job_id = self.core.start()
-        self.system, self.committed = watching(self.core.cluster, self, heartbeat_timeout=21_000), 0
+        self.system, self.committed = start_node_manager(self.core.cluster, self, heartbeat_timeout=21_000), 0
 
-    def registration(self, start_s=1, boot_s=0, **said):
+    def registration(self, start_s=1, boot_s=0, **fields):
         facts = NodeFacts(cpus=2, real_memory_mib=1000, is_flurm=self.is_flurm, daemon_start_s=start_s, boot_s=boot_s)
-        return c.RegisterNode("n1", facts, now_s=self.core.now_s, since_s=2**31, **{"jobs": self.node.jobs} | said)
+        return c.RegisterNode("n1", facts, now_s=self.core.now_s, since_s=2**31, **{"jobs": self.node.jobs} | fields)
 
-    def says(self, **said):
-        self.system.cast("flurm_node_manager", NodeRequest(self.registration(**said), None))
+    def send_registration(self, **fields):
+        self.system.cast("flurm_node_manager", NodeRequest(self.registration(**fields), None))
 
-    def start(self, task, attempt, cluster, tell):
-        reached = self.answers and (self.takes_launches or task.kind is not agent.Kind.LAUNCH)
-        asks = task.kind is agent.Kind.REGISTER or (task.kind is agent.Kind.PING and self.node.state is NodeState.DOWN)
-        if reached and asks and self.registers:
-            self.says(**{"startup": not self.is_flurm} | self.own_word)
+    def start(self, task, attempt, cluster, on_done):
+        """Complete an agent task as the configured daemon would, registering if the task calls for it."""
+        reached = self.responds and (self.accepts_launches or task.kind is not agent.TaskKind.LAUNCH)
+        requests_registration = task.kind is agent.TaskKind.REGISTER or (
+            task.kind is agent.TaskKind.PING and self.node.state is NodeState.DOWN
+        )
+        if reached and requests_registration and self.registers:
+            self.send_registration(**{"startup": not self.is_flurm} | self.registration_fields)
         error, is_too_large = "" if reached else "timed out", self.is_too_large and not reached
-        tell(
-            agent.Sent(
-                task, attempt, reached=reached, done=reached, error=error, is_too_large=is_too_large, **self.more
+        on_done(
+            agent.TaskResult(
+                task,
+                attempt,
+                reached=reached,
+                done=reached,
+                error=error,
+                is_too_large=is_too_large,
+                **self.extra_result_fields,
             )
         )
 
@@ -66,213 +75,229 @@ class Site(Answering):
         return self.core.cluster.nodes["n1"]
 
     @property
-    def failing(self):
-        return self.system.env.failures.lasting().get("nodes", "")
+    def health_problem(self):
+        """The controller's current health warning about nodes, or an empty string."""
+        return self.system.env.failures.current_problems().get("nodes", "")
 
     def launch(self):
+        """Submit and schedule a job, make the node manager launch it, and return its id."""
         job_id = self.core.submit()
         self.core.schedule()
         self.system.env.published.cluster = self.core.cluster
-        self.system.cast("flurm_node_manager", Carry((LaunchBatch(job_id),)))
+        self.system.cast("flurm_node_manager", ExecuteEffects((LaunchBatch(job_id),)))
         return job_id
 
-    def beats(self, count, **said):
-        """Whether the node was up after each; at each a daemon registers with what is `said`."""
-        seen = []
+    def run_heartbeats(self, count, **fields):
+        """Run `count` heartbeat intervals, and return whether the node was up after each.
+
+        If `fields` are given, a daemon registers with them in every interval.
+        """
+        was_up = []
         for _ in range(count):
-            if said:
-                self.says(**said)
-            self.system.sleep(BEAT_S)
-            told = self.system.call("flurm_consensus", "told")
-            for command in (each.token.command for each in told[self.committed :]):
+            if fields:
+                self.send_registration(**fields)
+            self.system.sleep(HEARTBEAT_S)
+            proposals = self.system.call("flurm_consensus", "told")
+            for command in (proposal.token.command for proposal in proposals[self.committed :]):
                 assert not re.search(b"unheard|sender", c.encode(command)), "older controllers could not read it"
                 self.core.do(command)
-            self.committed, self.system.env.published.cluster = len(told), self.core.cluster
-            seen.append(self.node.is_up)
-        return seen
+            self.committed, self.system.env.published.cluster = len(proposals), self.core.cluster
+            was_up.append(self.node.is_up)
+        return was_up
 
 
-def test_a_node_that_cannot_be_reached_is_set_down_though_it_registers():
-    site = Site()
-    site.answers = False
-    assert site.beats(8, unheard=True) == [False] * 8
-    assert (site.node.state, site.failing) == (
+def test_unreachable_node_is_marked_down_although_it_registers():
+    harness = NodeManagerHarness()
+    harness.responds = False
+    assert harness.run_heartbeats(8, no_controller_contact=True) == [False] * 8
+    assert (harness.node.state, harness.health_problem) == (
         NodeState.DOWN,
         "n1: the node daemon is running, but the controller cannot reach it (timed out)",
     )
-    site.answers = True
-    site.beats(3, unheard=True)
-    assert not site.node.flags & NodeFlag.NO_RESPOND
+    harness.responds = True
+    harness.run_heartbeats(3, no_controller_contact=True)
+    assert not harness.node.flags & NodeFlag.NO_RESPOND
 
 
-@pytest.mark.parametrize("why", [{"unheard": True}, {"startup": True}, {}])
-def test_a_namesake_takes_no_jobs_from_a_node(why):
-    site = Site()
-    assert all(site.beats(6, **why, start_s=2, jobs=()))
-    job = site.core.cluster.jobs[site.job_id]
+@pytest.mark.parametrize("flags", [{"no_controller_contact": True}, {"startup": True}, {}])
+def test_duplicate_daemon_does_not_requeue_jobs_of_node(flags):
+    harness = NodeManagerHarness()
+    assert all(harness.run_heartbeats(6, **flags, start_s=2, jobs=()))
+    job = harness.core.cluster.jobs[harness.job_id]
     assert (job.state, job.restarts) == (JobState.RUNNING, 0)
-    assert "a second daemon" in site.failing
+    assert "a second daemon" in harness.health_problem
 
 
 @pytest.mark.parametrize(
-    ("own_start_s", "answers", "answer"),
+    ("responder_start_s", "responds", "expected"),
     [(1, True, Rejected(Refusal.DUPLICATE_JOB_ID)), (2, True, Done()), (1, False, Done())],
     ids=["another is at the address", "it is there itself", "nobody is"],
 )
-def test_a_daemon_with_jobs_is_told_to_end_them_only_where_another_answers_for_its_node(own_start_s, answers, answer):
-    site = Site()
-    site.own_word, site.answers = {"start_s": own_start_s}, answers
-    site.system.spawn(Passing, name="passing")
-    assert site.system.call("passing", site.registration(start_s=2, unheard=True), 5) == answer
+def test_daemon_is_ordered_to_kill_jobs_only_if_another_answers_for_node(responder_start_s, responds, expected):
+    harness = NodeManagerHarness()
+    harness.registration_fields, harness.responds = {"start_s": responder_start_s}, responds
+    harness.system.spawn(RelayingJobManager, name="passing")
+    assert harness.system.call("passing", harness.registration(start_s=2, no_controller_contact=True), 5) == expected
 
 
-def test_the_administrator_is_told_where_the_namesake_is():
-    site = Site()
-    site.beats(2, unheard=True, sender="10.0.0.9", start_s=2, jobs=())
-    assert "a second daemon at 10.0.0.9 is registering" in site.failing
+def test_duplicate_daemon_address_is_reported():
+    harness = NodeManagerHarness()
+    harness.run_heartbeats(2, no_controller_contact=True, sender="10.0.0.9", start_s=2, jobs=())
+    assert "a second daemon at 10.0.0.9 is registering" in harness.health_problem
 
 
 @pytest.mark.parametrize("boot_s", [0, 500])
-def test_and_of_the_jobs_that_flurmd_has_left_to_a_slurmd_unless_the_machine_has_booted(boot_s):
-    site = Site()
-    site.is_flurm = False
-    site.says(startup=True, start_s=600, boot_s=boot_s, jobs=())
-    site.beats(1)
-    assert (f"cannot take over jobs started by flurmd (job {site.job_id})" in site.failing) is not bool(boot_s)
+def test_flurmd_jobs_left_to_slurmd_are_reported_unless_node_rebooted(boot_s):
+    harness = NodeManagerHarness()
+    harness.is_flurm = False
+    harness.send_registration(startup=True, start_s=600, boot_s=boot_s, jobs=())
+    harness.run_heartbeats(1)
+    assert (f"cannot take over jobs started by flurmd (job {harness.job_id})" in harness.health_problem) is not bool(
+        boot_s
+    )
 
 
-def test_a_daemon_that_has_begun_anew_without_its_jobs_loses_them_when_it_has_been_asked():
-    site = Site()
-    site.own_word = {"start_s": 2, "jobs": ()}
-    assert site.beats(1, startup=True, **site.own_word) == [True]
-    assert (site.core.cluster.jobs[site.job_id].restarts, site.failing) == (1, "")
+def test_jobs_missing_after_daemon_restart_are_requeued_once_confirmed():
+    harness = NodeManagerHarness()
+    harness.registration_fields = {"start_s": 2, "jobs": ()}
+    assert harness.run_heartbeats(1, startup=True, **harness.registration_fields) == [True]
+    assert (harness.core.cluster.jobs[harness.job_id].restarts, harness.health_problem) == (1, "")
 
 
-def test_a_node_that_only_has_a_shorter_heartbeat_is_in_no_doubt():
-    site = Site()
-    assert all(site.beats(45, unheard=True)) and not site.failing
+def test_node_with_shorter_heartbeat_interval_is_not_suspect():
+    harness = NodeManagerHarness()
+    assert all(harness.run_heartbeats(45, no_controller_contact=True)) and not harness.health_problem
 
 
-@pytest.mark.parametrize(("said", "within"), [({"unheard": True}, 3), ({}, 22)])
-def test_a_node_for_which_another_daemon_answers_gets_no_jobs_until_it_registers(said, within):
-    site = Site()
-    site.registers = False
-    assert site.beats(within + 30, **said) == [True] * within + [False] * 30
-    assert "the node does not register" in site.failing
-    assert site.core.cluster.jobs[site.job_id].state is JobState.RUNNING
-    site.registers = True
-    assert all(site.beats(3))
+@pytest.mark.parametrize(("fields", "grace_heartbeats"), [({"no_controller_contact": True}, 3), ({}, 22)])
+def test_node_that_responds_but_never_registers_gets_no_jobs(fields, grace_heartbeats):
+    harness = NodeManagerHarness()
+    harness.registers = False
+    assert harness.run_heartbeats(grace_heartbeats + 30, **fields) == [True] * grace_heartbeats + [False] * 30
+    assert "the node does not register" in harness.health_problem
+    assert harness.core.cluster.jobs[harness.job_id].state is JobState.RUNNING
+    harness.registers = True
+    assert all(harness.run_heartbeats(3))
 
 
-def test_slurmd_is_believed_as_slurmctld_believes_it():
-    site = Site(is_flurm=False)
-    site.registers = False
-    assert all(site.beats(30))
+def test_slurmd_is_trusted_without_registration_as_by_slurmctld():
+    harness = NodeManagerHarness(is_flurm=False)
+    harness.registers = False
+    assert all(harness.run_heartbeats(30))
 
 
-@pytest.mark.parametrize("answers", [True, False])
-def test_a_launch_that_never_arrives_is_told_of_where_heartbeats_do(answers):
-    site = Site()
-    site.answers, site.takes_launches = answers, False
-    job_id = site.launch()
-    site.beats(3)
-    assert (f"not the launch of job {job_id}" in site.failing) is answers
-
-
-@pytest.mark.parametrize("is_flurm", [True, False])
-def test_a_job_whose_launch_never_arrives_waits_again_and_its_node_gets_no_other_for_a_while(is_flurm):
-    site = Site(is_flurm=is_flurm)
-    site.takes_launches, site.own_word = False, {"jobs": (site.job_id,)}
-    job_id = site.launch()
-    assert site.beats(70) == [True] * 3 + [False] * 60 + [True] * 7
-    jobs = site.core.cluster.jobs
-    assert (jobs[job_id].state, jobs[site.job_id].state) == (JobState.PENDING, JobState.RUNNING)
+@pytest.mark.parametrize("responds", [True, False])
+def test_undelivered_launch_is_reported_if_heartbeats_succeed(responds):
+    harness = NodeManagerHarness()
+    harness.responds, harness.accepts_launches = responds, False
+    job_id = harness.launch()
+    harness.run_heartbeats(3)
+    assert (f"not the launch of job {job_id}" in harness.health_problem) is responds
 
 
 @pytest.mark.parametrize("is_flurm", [True, False])
-def test_a_script_that_is_too_large_for_the_line_costs_other_jobs_no_node(is_flurm):
-    site = Site(is_flurm=is_flurm)
-    site.takes_launches, site.is_too_large, site.own_word = False, True, {"jobs": (site.job_id,)}
-    job_id = site.launch()
-    assert all(site.beats(6))
-    assert site.core.cluster.jobs[job_id].state is JobState.PENDING
-    assert f"too slow to send the node the script and environment of job {job_id}" in site.failing
+def test_undelivered_launch_requeues_job_and_quarantines_node(is_flurm):
+    harness = NodeManagerHarness(is_flurm=is_flurm)
+    harness.accepts_launches, harness.registration_fields = False, {"jobs": (harness.job_id,)}
+    job_id = harness.launch()
+    assert harness.run_heartbeats(70) == [True] * 3 + [False] * 60 + [True] * 7
+    jobs = harness.core.cluster.jobs
+    assert (jobs[job_id].state, jobs[harness.job_id].state) == (JobState.PENDING, JobState.RUNNING)
 
 
-def shunned():
-    site = Site()
-    site.takes_launches, site.own_word = False, {"jobs": (site.job_id,)}
-    site.launch()
-    assert not site.beats(5)[-1]
-    return site
+@pytest.mark.parametrize("is_flurm", [True, False])
+def test_launch_too_large_for_slow_link_does_not_quarantine_node(is_flurm):
+    harness = NodeManagerHarness(is_flurm=is_flurm)
+    harness.accepts_launches, harness.is_too_large, harness.registration_fields = (
+        False,
+        True,
+        {"jobs": (harness.job_id,)},
+    )
+    job_id = harness.launch()
+    assert all(harness.run_heartbeats(6))
+    assert harness.core.cluster.jobs[job_id].state is JobState.PENDING
+    assert f"too slow to send the node the script and environment of job {job_id}" in harness.health_problem
+
+
+def harness_with_quarantined_node():
+    harness = NodeManagerHarness()
+    harness.accepts_launches, harness.registration_fields = False, {"jobs": (harness.job_id,)}
+    harness.launch()
+    assert not harness.run_heartbeats(5)[-1]
+    return harness
 
 
 @pytest.mark.parametrize(
     ("states", "user_id", "is_back"),
     [(["idle"], ROOT, True), (["drain", "resume"], ROOT, True), (["resume"], ROOT, False), (["idle"], 1001, False)],
 )
-def test_a_node_that_is_set_aside_is_tried_anew_when_the_administrator_puts_it_into_service(states, user_id, is_back):
-    site = shunned()
-    assert "scontrol update nodename=n1 state=idle" in site.failing
+def test_admin_can_return_quarantined_node_to_service(states, user_id, is_back):
+    harness = harness_with_quarantined_node()
+    assert "scontrol update nodename=n1 state=idle" in harness.health_problem
     for state in states:
-        order = c.UpdateNode(user_id, "n1", state, reason="cable" if state == "drain" else None, now_s=site.core.now_s)
-        site.system.cast("flurm_node_manager", NodeRequest(order, None))
-        site.beats(1)
-    assert site.beats(3) == [is_back] * 3
+        update = c.UpdateNode(
+            user_id, "n1", state, reason="cable" if state == "drain" else None, now_s=harness.core.now_s
+        )
+        harness.system.cast("flurm_node_manager", NodeRequest(update, None))
+        harness.run_heartbeats(1)
+    assert harness.run_heartbeats(3) == [is_back] * 3
 
 
-def test_or_when_its_daemon_is_restarted_though_that_has_to_be_asked():
-    site = shunned()
-    site.own_word = {"start_s": 2, "jobs": ()}
-    site.says(startup=True, **site.own_word)
-    assert site.beats(3) == [True] * 3
+def test_confirmed_daemon_restart_lifts_quarantine():
+    harness = harness_with_quarantined_node()
+    harness.registration_fields = {"start_s": 2, "jobs": ()}
+    harness.send_registration(startup=True, **harness.registration_fields)
+    assert harness.run_heartbeats(3) == [True] * 3
 
 
-def test_a_job_of_whose_launch_only_the_answer_is_lost_runs_on():
-    site = Site()
-    site.takes_launches = False
-    job_id = site.launch()
-    assert all(site.beats(10)) and site.core.cluster.jobs[job_id].restarts == 0
+def test_job_keeps_running_if_only_launch_reply_is_lost():
+    harness = NodeManagerHarness()
+    harness.accepts_launches = False
+    job_id = harness.launch()
+    assert all(harness.run_heartbeats(10)) and harness.core.cluster.jobs[job_id].restarts == 0
 
 
-def test_a_hidden_node_comes_back_when_its_daemon_starts_and_not_because_that_hears_nothing():
-    site = Site()
-    site.core.cluster = put_node(site.core.cluster, site.node.with_(state=NodeState.FUTURE))
-    site.system.env.published.cluster = site.core.cluster
-    site.beats(5, unheard=True)
-    assert (site.node.state, site.failing) == (NodeState.FUTURE, "")
-    assert site.beats(1, unheard=True, startup=True) == [True]
+def test_future_node_returns_on_daemon_startup_but_not_on_silence():
+    harness = NodeManagerHarness()
+    harness.core.cluster = put_node(harness.core.cluster, harness.node.with_(state=NodeState.FUTURE))
+    harness.system.env.published.cluster = harness.core.cluster
+    harness.run_heartbeats(5, no_controller_contact=True)
+    assert (harness.node.state, harness.health_problem) == (NodeState.FUTURE, "")
+    assert harness.run_heartbeats(1, no_controller_contact=True, startup=True) == [True]
 
 
-def test_a_node_whose_cards_have_changed_under_a_job_is_asked_again_as_soon_as_they_are_free():
-    site = Site()
-    cards = tuple(Device("gpu", index) for index in range(3))
-    site.core.do(site.registration(found=cards[:2]))
-    site.core.cluster = put_node(site.core.cluster, site.node.with_(used_gres=(Grant("gpu", 0, "", 1),)))
-    site.core.do(site.registration(found=cards))
-    assert site.node.flags & NodeFlag.INVALID_REG
-    site.core.cluster = put_node(site.core.cluster, site.node.with_(used_gres=()))
-    site.own_word = {"found": cards}
-    site.beats(2)
-    assert (site.node.found, site.node.reason) == (cards, None)
+def test_node_with_changed_gpus_reregisters_once_they_are_free():
+    harness = NodeManagerHarness()
+    gpus = tuple(Device("gpu", index) for index in range(3))
+    harness.core.do(harness.registration(reported_gres=gpus[:2]))
+    harness.core.cluster = put_node(harness.core.cluster, harness.node.with_(used_gres=(Grant("gpu", 0, "", 1),)))
+    harness.core.do(harness.registration(reported_gres=gpus))
+    assert harness.node.flags & NodeFlag.INVALID_REG
+    harness.core.cluster = put_node(harness.core.cluster, harness.node.with_(used_gres=()))
+    harness.registration_fields = {"reported_gres": gpus}
+    harness.run_heartbeats(2)
+    assert (harness.node.reported_gres, harness.node.reason) == (gpus, None)
 
 
-def late_launch(site):
-    """Of a job that has had its nodes for a minute, as after PrologSlurmctld or an outage; and a word without it."""
-    job_id = site.launch()
-    site.system.settle()
-    site.core.do(c.LaunchDone(job_id, 0, now_s=site.core.now_s))
-    site.system.env.published.cluster = site.core.cluster
-    word = replace(site.registration(jobs=(site.job_id,)), since_s=site.core.job(job_id).start_s + 60)
-    return job_id, word
+def late_launch(harness):
+    """Launch a job a minute after its allocation, as after PrologSlurmctld or an outage.
+
+    Return the job id and a node registration that does not list the job.
+    """
+    job_id = harness.launch()
+    harness.system.settle()
+    harness.core.do(c.LaunchDone(job_id, 0, now_s=harness.core.now_s))
+    harness.system.env.published.cluster = harness.core.cluster
+    registration = replace(harness.registration(jobs=(harness.job_id,)), since_s=harness.core.job(job_id).start_s + 60)
+    return job_id, registration
 
 
 @pytest.mark.parametrize(("after_s", "state"), [(0, JobState.RUNNING), (6, JobState.PENDING)])
-def test_a_registration_that_has_crossed_a_late_launch_does_not_cost_the_job(after_s, state):
-    site = Site(is_flurm=False)
-    site.registers = False
-    job_id, word = late_launch(site)
-    site.system.sleep(after_s)
-    site.system.cast("flurm_node_manager", NodeRequest(word, None))
-    site.beats(1)
-    assert site.core.job(job_id).state is state
+def test_registration_racing_with_late_launch_does_not_requeue_job(after_s, state):
+    harness = NodeManagerHarness(is_flurm=False)
+    harness.registers = False
+    job_id, registration = late_launch(harness)
+    harness.system.sleep(after_s)
+    harness.system.cast("flurm_node_manager", NodeRequest(registration, None))
+    harness.run_heartbeats(1)
+    assert harness.core.job(job_id).state is state

@@ -1,4 +1,7 @@
-"""A snapshot that fails is told and tried again, on virtual time; without snapshots the log would grow for ever."""
+"""Tests, in virtual time, that a failed snapshot is reported and retried.
+
+Without snapshots the log would grow without bound.
+"""
 
 from types import SimpleNamespace
 
@@ -11,67 +14,71 @@ from flurm.otp.runtime.sim import Simulation
 from flurm.raft.effects import TakeSnapshot
 from flurm.raft.events import SnapshotTaken
 from flurm.raft.records import Configuration
-from flurm.storage.errors import StorageFull
-from flurm.web.metrics import _storage
-from tests.sim.test_found import Beginning
-from tests.surroundings import surroundings
+from flurm.storage.errors import StorageFullError
+from flurm.web.metrics import _storage_metrics
+from tests.sim.test_found import RecoveredConsensus
+from tests.surroundings import make_controller_env
 
 
-class Consensus(Beginning):
-    """Also says what it was told."""
+class RecordingConsensus(RecoveredConsensus):
+    """A consensus stub that also returns its recorded casts for the call "told"."""
 
-    def handle_call(self, request, sender, told):
-        return Reply(told, told) if request == "told" else super().handle_call(request, sender, told)
+    def handle_call(self, request, sender, messages):
+        return Reply(messages, messages) if request == "told" else super().handle_call(request, sender, messages)
 
 
-class Store:
-    """Takes no snapshot while something is wrong."""
+class FailingStore:
+    """A store whose snapshots fail while `error` is set."""
 
-    def __init__(self, wrong):
-        self.wrong, self.tries = wrong, 0
+    def __init__(self, error):
+        self.error, self.attempts = error, 0
 
     def take_snapshot(self, *_):
-        self.tries += 1
-        if self.wrong is not None:
-            raise self.wrong
+        self.attempts += 1
+        if self.error is not None:
+            raise self.error
 
 
 @pytest.mark.parametrize(
-    ("wrong", "told"),
-    [(StorageFull("no space left in /state"), "no space left"), (OverflowError("a bug"), "a bug")],
+    ("error", "message"),
+    [(StorageFullError("no space left in /state"), "no space left"), (OverflowError("a bug"), "a bug")],
 )
-def test_a_snapshot_that_fails_is_told_and_tried_again_until_it_succeeds(wrong, told):
-    store = Store(wrong)
+def test_failed_snapshot_is_reported_and_retried_until_it_succeeds(error, message):
+    store = FailingStore(error)
     writer = SimpleNamespace(counters=SimpleNamespace(syncs=0, entries=0))
     published = {"members": Configuration(voters=("c1",)), "log_writer": writer}
-    system = Simulation(surroundings(published, config=SimpleNamespace(member_name="c1"), store=store))
-    system.spawn(Consensus, name="flurm_consensus")
+    system = Simulation(make_controller_env(published, config=SimpleNamespace(member_name="c1"), store=store))
+    system.spawn(RecordingConsensus, name="flurm_consensus")
     system.spawn(StateManager, name="flurm_state_manager")
     system.spawn(HealthChecker, name="flurm_health_checker")
 
     system.cast("flurm_state_manager", TakeSnapshot(3))
     system.sleep(6)
-    assert told in system.env.published.health["snapshot_failure"]
-    assert shown(system) == {"taken": 0, "failures": 1, "failing": 1}
+    assert message in system.env.published.health["snapshot_failure"]
+    assert snapshot_metrics(system) == {"taken": 0, "failures": 1, "failing": 1}
 
     system.cast("flurm_state_manager", TakeSnapshot(3))
     system.sleep(20)
-    assert store.tries == 1, "who asks for one meanwhile does not keep the disk busy"
+    assert store.attempts == 1, "who asks for one meanwhile does not keep the disk busy"
     system.sleep(30)
-    assert store.tries == 2
+    assert store.attempts == 2
 
-    store.wrong = None
+    store.error = None
     system.sleep(36)
     assert "snapshot_failure" not in system.env.published.health
-    assert shown(system) == {"taken": 1, "failures": 2, "failing": 0}
+    assert snapshot_metrics(system) == {"taken": 1, "failures": 2, "failing": 0}
     assert SnapshotTaken(3, 0) in system.call("flurm_consensus", "told")
 
 
-def shown(system):
-    """What /metrics says of snapshots."""
+def snapshot_metrics(system):
+    """Return the snapshot values of /metrics, by short name."""
     names = {
         "flurm_storage_snapshots": "taken",
         "flurm_storage_snapshot_failures": "failures",
         "flurm_storage_snapshot_failing": "failing",
     }
-    return {names[each.name]: each.samples[0].value for each in _storage(system.env.published) if each.name in names}
+    return {
+        names[metric.name]: metric.samples[0].value
+        for metric in _storage_metrics(system.env.published)
+        if metric.name in names
+    }

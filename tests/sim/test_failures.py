@@ -1,62 +1,62 @@
-"""What counts as work that fails time and again."""
+"""Tests of tracking tasks that fail repeatedly or hang."""
 
 import pytest
 
-from actors.failures import Failures
+from actors.failures import FailureTracker
 
 
-def failing(failures, work="sweeping"):
-    with failures.of(work):
+def run_failing_task(failures, task="sweeping"):
+    with failures.guard(task):
         raise ValueError("dust")
 
 
-def test_the_first_failure_is_passed_on_and_the_next_is_told():
-    failures = Failures(lambda: 0.0)
+def test_first_failure_is_raised_and_repeat_is_recorded():
+    failures = FailureTracker(lambda: 0.0)
     with pytest.raises(ValueError, match="dust"):
-        failing(failures)
-    assert failures.lasting() == {}
-    failing(failures)
-    assert failures.lasting() == {"sweeping": "dust"}
+        run_failing_task(failures)
+    assert failures.current_problems() == {}
+    run_failing_task(failures)
+    assert failures.current_problems() == {"sweeping": "dust"}
 
 
-def test_other_work_is_not_blamed_for_it():
-    failures = Failures(lambda: 0.0)
-    for work in ("sweeping", "cooking"):
+def test_failures_are_tracked_per_task():
+    failures = FailureTracker(lambda: 0.0)
+    for task in ("sweeping", "cooking"):
         with pytest.raises(ValueError, match="dust"):
-            failing(failures, work)
+            run_failing_task(failures, task)
 
 
-def test_what_has_not_failed_for_a_minute_is_forgotten():
+def test_failure_expires_after_a_minute():
     now_s = [0.0]
-    failures = Failures(lambda: now_s[0])
+    failures = FailureTracker(lambda: now_s[0])
     with pytest.raises(ValueError, match="dust"):
-        failing(failures)
-    failing(failures)
+        run_failing_task(failures)
+    run_failing_task(failures)
     now_s[0] = 61
-    assert failures.lasting() == {}
+    assert failures.current_problems() == {}
     with pytest.raises(ValueError, match="dust"):
-        failing(failures)
+        run_failing_task(failures)
 
 
-def test_what_costs_no_process_is_told_at_once():
-    failures = Failures(lambda: 0.0)
-    failures.tell("sweeping", "no broom")
-    assert failures.lasting() == {"sweeping": "no broom"}
+def test_explicitly_reported_failure_is_listed_immediately():
+    failures = FailureTracker(lambda: 0.0)
+    failures.report("sweeping", "no broom")
+    assert failures.current_problems() == {"sweeping": "no broom"}
 
 
-def test_work_that_hangs_is_told_for_as_long_as_it_does():
+def test_hanging_task_is_listed_until_it_ends():
     now_s = [0.0]
-    failures = Failures(lambda: now_s[0])
-    with failures.watching("checkpoints", "/nfs"):
-        assert failures.lasting() == {}
+    failures = FailureTracker(lambda: now_s[0])
+    with failures.watch_for_stall("checkpoints", "/nfs"):
+        assert failures.current_problems() == {}
         now_s[0] = 75.0
-        assert failures.lasting() == {"checkpoints": "no response from /nfs for 75 s"}
-    assert failures.lasting() == {}
+        assert failures.current_problems() == {"checkpoints": "no response from /nfs for 75 s"}
+    assert failures.current_problems() == {}
 
 
-def test_work_that_is_known_to_take_long_says_why():
+def test_slow_task_can_supply_its_own_status():
     now_s = [0.0]
-    failures = Failures(lambda: now_s[0])
-    with failures.watching("accounting", "its database", lambda: "half of it is read"):
+    failures = FailureTracker(lambda: now_s[0])
+    with failures.watch_for_stall("accounting", "its database", lambda: "half of it is read"):
         now_s[0] = 75.0
-        assert failures.lasting() == {"accounting": "half of it is read"}
+        assert failures.current_problems() == {"accounting": "half of it is read"}

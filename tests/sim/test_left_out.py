@@ -1,4 +1,7 @@
-"""What fails at every controller, because its cause is in the state that all have, costs itself and no controller."""
+"""Tests that a task that fails on every controller is skipped without taking a controller down.
+
+Such failures have their cause in the replicated state.
+"""
 
 from __future__ import annotations
 
@@ -8,74 +11,76 @@ import pytest
 
 from actors import health_checker, job_manager, node_manager, queue_manager, scheduler_engine
 from actors.net import agent, serving
-from actors.programs.runner import Programs
-from flurm.bridge.shown.kept import KeptForms
+from actors.programs.runner import ProgramRunner
+from flurm.bridge.shown.kept import ResponseCache
 from flurm.sched.policies import Fifo
 from flurm.simulation.tree.plan import Plan
-from flurm.simulation.tree.world import World, _quiet
-from tests.raising import Planted
-from tests.sim.raised import Forgiving
+from flurm.simulation.tree.world import ClusterWorld, _capture_logs
+from tests.raising import InjectedError
+from tests.sim.raised import InjectionTolerantChecker
 from tests.thorough import THOROUGH
 
-ENDS_S = 65.0 if THOROUGH else 20.0
-"""What is done every 30 seconds has to fail twice."""
-CAUSES = {
-    "checking job time limits and deadlines": (job_manager, "due"),
+FAULT_END_S = 65.0 if THOROUGH else 20.0
+"""Long enough, in a thorough run, for a task that runs every 30 seconds to fail twice."""
+FAILURE_POINTS = {
+    "checking job time limits and deadlines": (job_manager, "find_due_work"),
     "applying the cluster configuration": (job_manager.JobManager, "_configure"),
-    "running controller hook programs": (Programs, "follow"),
+    "running controller hook programs": (ProgramRunner, "follow"),
     "resuming node requests after a leader change": (node_manager, "outstanding"),
     "sending requests to nodes": (agent, "tasks_of"),
     "checking node heartbeats": (node_manager, "_is_watched"),
     "processing node replies": (node_manager.NodeManager, "_heard"),
     "processing node registrations": (node_manager.NodeManager, "_registered"),
     "scheduling node health checks": (node_manager, "health_checks"),
-    "sorting the pending job queue": (queue_manager.Queue, "_places_of"),
+    "sorting the pending job queue": (queue_manager.PendingQueue, "_places_of"),
     "scheduling cycles": (scheduler_engine, "admitted"),
     "counting nodes and jobs": (health_checker, "census"),
-    "pruning the cache of encoded job records": (KeptForms, "sweep"),
-    "handling client requests": (serving.Service, "open"),
+    "pruning the cache of encoded job records": (ResponseCache, "sweep"),
+    "handling client requests": (serving.RpcService, "open"),
     "the policy": (Fifo, "plan"),
 }
-NO_PLAN = ("scheduling cycles", "the policy")
-"""Each controller tries for a while, and has another one try, which fares no better."""
+SCHEDULING_TASKS = ("scheduling cycles", "the policy")
+"""If these fail, each leader tries for a while and then hands over to another, which also fails."""
 
 
-class Failing(World):
-    """A world in which some work fails for a while, at every controller alike."""
+class FailingTaskSimulation(ClusterWorld):
+    """A simulation in which one function raises on every controller until `FAULT_END_S`."""
 
-    def __init__(self, directory: Any, patch: pytest.MonkeyPatch, cause: tuple[Any, str]) -> None:
-        super().__init__(Plan(3, seconds=ENDS_S + 5, programs=True), directory)
-        self.watch = Forgiving(self)
-        self.told: set[str] = set()
-        works = getattr(*cause)
+    def __init__(self, directory: Any, patch: pytest.MonkeyPatch, failure_point: tuple[Any, str]) -> None:
+        super().__init__(Plan(3, seconds=FAULT_END_S + 5, programs=True), directory)
+        self.checker = InjectionTolerantChecker(self)
+        self.reported_tasks: set[str] = set()
+        original = getattr(*failure_point)
 
-        def fails(*what: Any, **how: Any) -> Any:
-            if self.scheduler.now_s < ENDS_S:
-                raise Planted("of what all controllers have")
-            return works(*what, **how)
+        def fail_until_end(*args: Any, **kwargs: Any) -> Any:
+            if self.scheduler.now_s < FAULT_END_S:
+                raise InjectedError("of what all controllers have")
+            return original(*args, **kwargs)
 
-        patch.setattr(*cause, fails)
-        for at_s in range(4, int(ENDS_S), 5):
-            self.scheduler.alarm(at_s, self._look)
+        patch.setattr(*failure_point, fail_until_end)
+        for at_s in range(4, int(FAULT_END_S), 5):
+            self.scheduler.call_at(at_s, self._collect_reported_tasks)
 
-    def _look(self) -> None:
-        for each in self.controllers.values():
-            assert each.system is not None
-            self.told |= each.system.env.failures.lasting().keys()
-            self.told |= {"the policy"} if each.published.cycles and each.published.cycles.trouble else set()
+    def _collect_reported_tasks(self) -> None:
+        for controller in self.controllers.values():
+            assert controller.system is not None
+            self.reported_tasks |= controller.system.env.failures.current_problems().keys()
+            self.reported_tasks |= (
+                {"the policy"} if controller.published.cycles and controller.published.cycles.trouble else set()
+            )
 
 
-@pytest.mark.parametrize("work", CAUSES if THOROUGH else ["checking job time limits and deadlines"])
-def test_what_fails_everywhere_costs_itself_and_neither_a_leader_nor_the_next(work, tmp_path):
+@pytest.mark.parametrize("task", FAILURE_POINTS if THOROUGH else ["checking job time limits and deadlines"])
+def test_task_failing_everywhere_is_reported_and_takes_down_no_leader(task, tmp_path):
     with pytest.MonkeyPatch.context() as patch:
-        world = Failing(tmp_path, patch, CAUSES[work])
+        world = FailingTaskSimulation(tmp_path, patch, FAILURE_POINTS[task])
         try:
-            with _quiet(world):
+            with _capture_logs(world):
                 world.run()
         finally:
             world.close()
-    assert world.watch.violations == []
-    tries = 4 if work in NO_PLAN else 1
-    assert len(world.watch.leaders) <= tries, "who led goes on to lead"
-    assert world.told == {work}
-    assert set(world.watch.died.values()) <= {1}, "a process ends once, and its successor knows"
+    assert world.checker.violations == []
+    max_leaders = 4 if task in SCHEDULING_TASKS else 1
+    assert len(world.checker.leaders) <= max_leaders, "who led goes on to lead"
+    assert world.reported_tasks == {task}
+    assert set(world.checker.injected_deaths.values()) <= {1}, "a process ends once, and its successor knows"

@@ -1,4 +1,4 @@
-"""What actors do less often, or wait longer for, where there are very many jobs."""
+"""Tests of how actors reduce or delay periodic work when there are very many jobs."""
 
 from __future__ import annotations
 
@@ -7,70 +7,71 @@ from types import SimpleNamespace
 import pytest
 
 from actors import state_manager
-from actors.health_checker import census
-from actors.messages import Committed, Recovered, SnapshotTaken
-from flurm.core.commands import Wake, encode
+from actors.health_checker import count_nodes_and_jobs
+from actors.messages import Committed, Recovered, SnapshotFinished
+from flurm.core.commands import WakeJobs, encode
 from flurm.core.snapshot import dump
 from flurm.otp import Reply
 from flurm.otp.runtime.sim import Simulation
 from flurm.raft.records import Configuration, Entry, EntryKind
 from tests.core.world import World
-from tests.sim.test_found import Silent
-from tests.surroundings import surroundings
+from tests.sim.test_found import RecordingActor
+from tests.surroundings import make_controller_env
 
 
-class Snapshotting:
-    """A state manager with so many jobs, whose snapshots are ten entries apart and take a second."""
+class SnapshotHarness:
+    """A state manager with `jobs` jobs, a snapshot interval of ten entries and one-second snapshots."""
 
     def __init__(self, jobs, monkeypatch):
-        world, self.taken_at, self._index = World(), [], 0
+        world, self.snapshot_indexes, self._index = World(), [], 0
         for _ in range(jobs):
             world.submit()
 
-        class Consensus(Silent):
-            def handle_call(self, request, sender, told):
-                return Reply(Recovered(dump(world.cluster), 0), told)
+        class Consensus(RecordingActor):
+            def handle_call(self, request, sender, messages):
+                return Reply(Recovered(dump(world.cluster), 0), messages)
 
-        def take(manager, state):
-            self.taken_at.append(state.index)
-            manager.info(manager.pid, SnapshotTaken(state.index, state.term, None, 1.0))
+        def fake_snapshot(manager, state):
+            self.snapshot_indexes.append(state.index)
+            manager.info(manager.pid, SnapshotFinished(state.index, state.term, None, 1.0))
 
-        monkeypatch.setattr(state_manager.StateManager, "_snapshot", take)
+        monkeypatch.setattr(state_manager.StateManager, "_start_snapshot", fake_snapshot)
         config = SimpleNamespace(raft_snapshot_interval=10, member_name="c1")
-        self.system = Simulation(surroundings({"members": Configuration(voters=("c1",))}, config=config))
+        self.system = Simulation(make_controller_env({"members": Configuration(voters=("c1",))}, config=config))
         self.system.spawn(Consensus, name="flurm_consensus")
         self._manager = self.system.spawn(state_manager.StateManager, name="flurm_state_manager")
 
-    def commit(self, entries):
-        for _ in range(entries):
+    def commit(self, count):
+        """Commit `count` entries, and return the log indexes of all snapshots so far."""
+        for _ in range(count):
             self._index += 1
-            entry = Entry(self._index, 1, EntryKind.COMMAND, encode(Wake(now_s=2000)))
+            entry = Entry(self._index, 1, EntryKind.COMMAND, encode(WakeJobs(now_s=2000)))
             self.system.cast(self._manager, Committed([entry], [None]))
             self.system.settle()
-        return self.taken_at
+        return self.snapshot_indexes
 
 
-@pytest.mark.parametrize(("jobs", "taken_at"), [(0, 10), (3, 10), (4, 20), (6, 30)])
-def test_with_n_times_as_many_jobs_snapshots_are_n_intervals_apart(jobs, taken_at, monkeypatch):
-    monkeypatch.setattr(state_manager, "JOBS_AN_INTERVAL", 2)
-    assert Snapshotting(jobs, monkeypatch).commit(30)[0] == taken_at
+@pytest.mark.parametrize(("jobs", "first_index"), [(0, 10), (3, 10), (4, 20), (6, 30)])
+def test_snapshot_interval_scales_with_job_count(jobs, first_index, monkeypatch):
+    monkeypatch.setattr(state_manager, "JOBS_PER_INTERVAL", 2)
+    assert SnapshotHarness(jobs, monkeypatch).commit(30)[0] == first_index
 
 
-def test_in_a_rush_snapshots_are_further_apart_and_one_is_made_up_for_when_it_is_over(monkeypatch):
-    monkeypatch.setattr(state_manager, "JOBS_AN_INTERVAL_IN_A_RUSH", 2)
-    manager = Snapshotting(8, monkeypatch)
+def test_snapshots_are_deferred_during_burst_and_caught_up_afterwards(monkeypatch):
+    monkeypatch.setattr(state_manager, "JOBS_PER_INTERVAL_IN_COOLDOWN", 2)
+    manager = SnapshotHarness(8, monkeypatch)
     assert manager.commit(95) == [10, 40, 80]
-    manager.system.sleep(state_manager.SNAPSHOT_REST - 1)
-    assert manager.taken_at == [10, 40, 80]
+    manager.system.sleep(state_manager.SNAPSHOT_COOLDOWN_FACTOR - 1)
+    assert manager.snapshot_indexes == [10, 40, 80]
     manager.system.sleep(2)
-    assert manager.taken_at == [10, 40, 80, 95]
+    assert manager.snapshot_indexes == [10, 40, 80, 95]
 
 
-def test_health_counts_the_tasks_that_wait_without_a_look_at_other_jobs():
+def test_health_counts_running_jobs_and_pending_array_tasks():
     world = World(nodes=1, cpus=2)
     world.submit(array="0-9")
     world.submit(array="3")
     world.submit()
     world.kill(world.submit(array="0-4"))
     world.schedule()
-    assert census(world.cluster)["jobs"] == {"running": 2, "pending": 10}
+    assert count_nodes_and_jobs(world.cluster)["jobs"] == {"running": 2, "pending": 10}

@@ -1,6 +1,6 @@
-"""Bugs to plant in the Raft core, each a mistake that somebody could make. The simulation has to find them.
+"""Plausible bugs to inject into the Raft core, each of which the simulation must detect.
 
-``MUTANTS`` maps what the bug does to a function that plants it with pytest's ``monkeypatch``.
+`MUTANTS` maps a bug's name to a function that installs it with pytest's `monkeypatch`.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from flurm.raft.server import RaftServer
 
 
 def forget_the_vote_in_a_restart(patch: Any) -> None:
-    recovered = RaftServer._recovered
+    recovered = RaftServer._on_recovered
 
-    def forgetful(server, event):
+    def recover_without_vote(server, event):
         recovered(
             server,
             msgspec.structs.replace(
@@ -30,51 +30,51 @@ def forget_the_vote_in_a_restart(patch: Any) -> None:
             ),
         )
 
-    patch.setattr(RaftServer, "_recovered", forgetful)
+    patch.setattr(RaftServer, "_on_recovered", recover_without_vote)
 
 
 def forget_the_term_in_a_restart(patch: Any) -> None:
-    recovered = RaftServer._recovered
+    recovered = RaftServer._on_recovered
 
-    def forgetful(server, event):
+    def recover_with_log_term(server, event):
         term = event.entries[-1].term if event.entries else event.snapshot_term
         recovered(server, msgspec.structs.replace(event, hard_state=HardState(term, None, event.hard_state.identity)))
 
-    patch.setattr(RaftServer, "_recovered", forgetful)
+    patch.setattr(RaftServer, "_on_recovered", recover_with_log_term)
 
 
 def commit_an_entry_of_an_old_term_by_count(patch: Any) -> None:
-    patch.setattr(replication, "may_commit", lambda me, index: True)
+    patch.setattr(replication, "may_commit", lambda member, index: True)
 
 
 def acknowledge_before_the_sync(patch: Any) -> None:
     append = Member.append
 
-    def hasty(me, entries):
-        append(me, entries)
-        me.durable_index = me.log.last_index
+    def append_and_mark_durable(member, entries):
+        append(member, entries)
+        member.durable_index = member.log.last_index
 
-    patch.setattr(Member, "append", hasty)
+    patch.setattr(Member, "append", append_and_mark_durable)
 
 
 def vote_before_the_sync(patch: Any) -> None:
     save = Member.save_hard_state
 
-    def hasty(me):
-        save(me)
-        voted_for = me.hard_state.voted_for
-        if voted_for not in (None, me.member):
-            me.send(voted_for, VoteReply(me.member, me.term, granted=True))
+    def save_and_reply_early(member):
+        save(member)
+        voted_for = member.hard_state.voted_for
+        if voted_for not in (None, member.member):
+            member.send(voted_for, VoteReply(member.member, member.term, granted=True))
 
-    patch.setattr(Member, "save_hard_state", hasty)
+    patch.setattr(Member, "save_hard_state", save_and_reply_early)
 
 
 def vote_for_any_log(patch: Any) -> None:
-    patch.setattr(election, "log_is_current", lambda me, request: True)
+    patch.setattr(election, "log_is_current", lambda member, request: True)
 
 
 def vote_for_a_longer_log_of_an_older_term(patch: Any) -> None:
-    patch.setattr(election, "log_is_current", lambda me, request: request.last_index >= me.log.last_index)
+    patch.setattr(election, "log_is_current", lambda member, request: request.last_index >= member.log.last_index)
 
 
 def forget_the_outgoing_voters(patch: Any) -> None:
@@ -83,97 +83,97 @@ def forget_the_outgoing_voters(patch: Any) -> None:
 
 
 def skip_the_joint_configuration(patch: Any) -> None:
-    patch.setattr(membership, "_decide_together", membership._conclude)
+    patch.setattr(membership, "_enter_joint", membership._append_final)
 
 
 def apply_more_than_is_committed(patch: Any) -> None:
-    def eager(me):
-        index = min(me.following.verified_index, me.durable_index)
-        if index > me.commit_index:
-            me.commit(index)
+    def commit_without_leader(member):
+        index = min(member.following.verified_index, member.durable_index)
+        if index > member.commit_index:
+            member.commit(index)
 
-    patch.setattr(following, "advance", eager)
-
-
-def apply_what_was_not_compared_with_the_leaders_log(patch: Any) -> None:
-    def trusting(me):
-        index = min(me.following.leader_commit, me.durable_index)
-        if index > me.commit_index:
-            me.commit(index)
-
-    patch.setattr(following, "advance", trusting)
+    patch.setattr(following, "advance_commit", commit_without_leader)
 
 
-def take_entries_without_looking_at_what_comes_before(patch: Any) -> None:
-    patch.setattr(following, "_matches", lambda me, index, term: index <= me.log.last_index)
+def apply_unverified_entries(patch: Any) -> None:
+    def commit_unverified(member):
+        index = min(member.following.leader_commit, member.durable_index)
+        if index > member.commit_index:
+            member.commit(index)
+
+    patch.setattr(following, "advance_commit", commit_unverified)
+
+
+def skip_previous_term_check(patch: Any) -> None:
+    patch.setattr(following, "_log_matches", lambda member, index, term: index <= member.log.last_index)
 
 
 def keep_entries_that_the_leader_contradicts(patch: Any) -> None:
-    def by_index(me, entries):
-        return [entry for entry in entries if entry.index > me.log.last_index]
+    def missing_by_index_only(member, entries):
+        return [entry for entry in entries if entry.index > member.log.last_index]
 
-    patch.setattr(following, "_missing", by_index)
+    patch.setattr(following, "_new_entries", missing_by_index_only)
 
 
-def answer_for_what_was_not_compared(patch: Any) -> None:
+def acknowledge_unverified_entries(patch: Any) -> None:
     acknowledge = following.acknowledge
 
-    def boastful(me):
-        me.following.verified_index = me.log.last_index
-        acknowledge(me)
+    def acknowledge_whole_log(member):
+        member.following.verified_index = member.log.last_index
+        acknowledge(member)
 
-    patch.setattr(following, "acknowledge", boastful)
-
-
-def answer_reads_without_asking_anybody(patch: Any) -> None:
-    patch.setattr(reads, "confirmed_round", lambda me: me.round + 1)
+    patch.setattr(following, "acknowledge", acknowledge_whole_log)
 
 
-def trust_a_lease_for_an_election_timeout_whatever_clocks_do(patch: Any) -> None:
-    def whole(timing):
+def serve_reads_without_quorum(patch: Any) -> None:
+    patch.setattr(reads, "confirmed_round", lambda member: member.round + 1)
+
+
+def ignore_clock_drift_in_lease(patch: Any) -> None:
+    def full_timeout_lease_ms(timing):
         return 0 if timing.clock_drift_bound is None else timing.election_ms[0]
 
-    patch.setattr(Timing, "lease_ms", property(whole))
+    patch.setattr(Timing, "lease_ms", property(full_timeout_lease_ms))
 
 
 def trust_a_lease_for_two_election_timeouts(patch: Any) -> None:
-    def doubled(timing):
+    def doubled_lease_ms(timing):
         return 0 if timing.clock_drift_bound is None else 2 * timing.election_ms[0]
 
-    patch.setattr(Timing, "lease_ms", property(doubled))
+    patch.setattr(Timing, "lease_ms", property(doubled_lease_ms))
 
 
-def keep_the_lease_when_handing_over(patch: Any) -> None:
+def keep_lease_during_leadership_transfer(patch: Any) -> None:
     has_lease = reads.has_lease
 
-    def forgetful(me):
-        me.handed_over_in = 0
-        return has_lease(me)
+    def has_lease_ignoring_transfer(member):
+        member.last_transfer_term = 0
+        return has_lease(member)
 
-    patch.setattr(reads, "has_lease", forgetful)
-
-
-def stand_within_a_lease_when_an_administrator_says_so(patch: Any) -> None:
-    patch.setattr(election, "force", lambda me: election.campaign(me, transfer=True))
+    patch.setattr(reads, "has_lease", has_lease_ignoring_transfer)
 
 
-def answer_reads_before_knowing_what_is_committed(patch: Any) -> None:
-    patch.setattr(replication, "has_committed", lambda me: True)
+def ignore_lease_in_forced_election(patch: Any) -> None:
+    patch.setattr(election, "force_campaign", lambda member: election.campaign(member, transfer=True))
 
 
-def keep_the_log_beside_an_installed_snapshot(patch: Any) -> None:
-    patch.setattr(snapshotting.following, "replace_log", lambda me, index, term: None)
+def serve_reads_before_first_commit(patch: Any) -> None:
+    patch.setattr(replication, "has_committed_in_term", lambda member: True)
+
+
+def keep_log_after_snapshot_install(patch: Any) -> None:
+    patch.setattr(snapshotting.following, "replace_log", lambda member, index, term: None)
 
 
 def lose_the_token_of_a_commit(patch: Any) -> None:
     commit = Member.commit
 
-    def silent(me, index):
-        commit(me, index)
-        last = me.effects[-1]
-        me.effects[-1] = e.Commit(last.entries[:-1], last.tokens[:-1]) if len(last.entries) > 1 else last
+    def commit_dropping_last_entry(member, index):
+        commit(member, index)
+        last = member.effects[-1]
+        member.effects[-1] = e.Commit(last.entries[:-1], last.tokens[:-1]) if len(last.entries) > 1 else last
 
-    patch.setattr(Member, "commit", silent)
+    patch.setattr(Member, "commit", commit_dropping_last_entry)
 
 
 MUTANTS: dict[str, Callable[[Any], None]] = {
@@ -189,17 +189,17 @@ MUTANTS: dict[str, Callable[[Any], None]] = {
         forget_the_outgoing_voters,
         skip_the_joint_configuration,
         apply_more_than_is_committed,
-        apply_what_was_not_compared_with_the_leaders_log,
-        take_entries_without_looking_at_what_comes_before,
+        apply_unverified_entries,
+        skip_previous_term_check,
         keep_entries_that_the_leader_contradicts,
-        answer_for_what_was_not_compared,
-        answer_reads_without_asking_anybody,
-        answer_reads_before_knowing_what_is_committed,
-        trust_a_lease_for_an_election_timeout_whatever_clocks_do,
+        acknowledge_unverified_entries,
+        serve_reads_without_quorum,
+        serve_reads_before_first_commit,
+        ignore_clock_drift_in_lease,
         trust_a_lease_for_two_election_timeouts,
-        keep_the_lease_when_handing_over,
-        stand_within_a_lease_when_an_administrator_says_so,
-        keep_the_log_beside_an_installed_snapshot,
+        keep_lease_during_leadership_transfer,
+        ignore_lease_in_forced_election,
+        keep_log_after_snapshot_install,
         lose_the_token_of_a_commit,
     )
 }
@@ -209,7 +209,7 @@ WIPE_MUTANTS: dict[str, Callable[[Any], None]] = {
     "vote_before_catching_up": lambda patch: patch.setattr(joining, "has_caught_up", lambda *_: True),
     "follow_an_unconfirmed_leader": lambda patch: patch.setattr(joining, "knows_current_term", lambda *_: True),
 }
-"""Bugs that only show when disks are wiped."""
+"""Bugs that appear only when disks are wiped."""
 
-ENOUGH = 600
-"""Within so many seeds every planted bug shows."""
+MAX_SEEDS = 600
+"""Every mutant is detected within this many seeds."""

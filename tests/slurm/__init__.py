@@ -1,5 +1,6 @@
-"""Unmodified Slurm programs against FLURM, compared with what real Slurm answers.
+"""Compatibility tests that run unmodified Slurm programs against FLURM and compare the output with real Slurm's.
 
-`scenarios/*.story` tell what is typed, `golden/<release>/` holds what real Slurm of that release printed (written by
-`python -m tests.slurm.record`), and `test_clients.py` types the same at FLURM and compares.
+`scenarios/*.story` list the commands to run. `golden/<release>/` holds the output of real Slurm of that release, as
+recorded by `tests.slurm.record`. Start with `tests.slurm.test_clients`, which runs the same commands against FLURM and
+compares the results.
 """

@@ -1,7 +1,7 @@
-"""Where FLURM answers otherwise than slurmctld and shall go on to do so: a short table, each line with its reason.
+"""Intentional differences between the output of FLURM and of slurmctld, each with its reason.
 
-A golden is changed by it before it is compared, so that what FLURM says instead is tested as exactly as the rest. An
-entry that no longer applies to its golden fails the story.
+The differences are applied to the golden output before the comparison, so FLURM's variant is tested as exactly as the
+rest. An entry that no longer matches its golden file fails the scenario.
 """
 
 from __future__ import annotations
@@ -9,32 +9,35 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from tests.slurm.cluster import ALL_RELEASES
-from tests.slurm.story import Step
+from tests.slurm.story import ScenarioStep
 
 
 @dataclass(frozen=True)
-class Difference:
-    """In the output of a command of a story, `ours` stands where `theirs` stood; `exit` likewise, where given."""
+class AcceptedDifference:
+    """A scenario command for which FLURM prints `flurm_text` where Slurm prints `slurm_text`.
 
-    story: str
+    If `exit` is set, it replaces the recorded exit status.
+    """
+
+    scenario: str
     command: str
-    theirs: str
-    ours: str
-    why: str
+    slurm_text: str
+    flurm_text: str
+    reason: str
     releases: tuple[str, ...] = ALL_RELEASES
     exit: int | None = None
 
 
 _NEWEST = ("26.05",)
-ACCEPTED = (
-    Difference(
+ACCEPTED_DIFFERENCES = (
+    AcceptedDifference(
         "sbatch-test_only_starts_nothing",
         "sbatch --test-only -N 3 -t 5 -p debug --wrap true",
         "Job <J+1> to start",
         "Job <J+0> to start",
         "a forecast only reads: it uses up no job id and writes nothing to the log",
     ),
-    Difference(
+    AcceptedDifference(
         "refusal-more_nodes_than_there_are",
         "scontrol -o show job | grep JobName=toomany | grep -oE '(JobState|Reason|NumNodes|TRES)=[^ ]*'",
         "JobState=FAILED\nReason=BadConstraints\nNumNodes=9\nTRES=cpu=9,mem=900M,node=9,billing=9\nTRES=(null)\n"
@@ -44,21 +47,21 @@ ACCEPTED = (
         releases=("24.11",),
         exit=1,
     ),
-    Difference(
+    AcceptedDifference(
         "scontrol-show_config",
         "scontrol show config",
         "HASH_VAL                = <...>\n",
         "",
         "clients compare their slurm.conf with the controller's by it; FLURM's configuration need not be that file",
     ),
-    Difference(
+    AcceptedDifference(
         "scontrol-show_config",
         "scontrol show config",
         "AuthInfo                = (null)",
         "AuthInfo                = socket=/mnt/cluster/flurm/munge.socket.2",
         "FLURM serves a MUNGE socket of its own and says where",
     ),
-    Difference(
+    AcceptedDifference(
         "scontrol-show_config",
         "scontrol show config",
         "MPI Plugins Configuration:\n"
@@ -79,8 +82,10 @@ ACCEPTED = (
         releases=("24.11",),
     ),
     *(
-        Difference(story, command, "state transition", "state specified", "one refusal for all releases", _NEWEST)
-        for story, command in (
+        AcceptedDifference(
+            scenario, command, "state transition", "state specified", "one refusal for all releases", _NEWEST
+        )
+        for scenario, command in (
             ("scontrol-node_states", "scontrol update nodename=n1 state=resume"),
             (
                 "scontrol-nodes_are_resumed_though_some_of_them_need_not_be",
@@ -88,7 +93,7 @@ ACCEPTED = (
             ),
         )
     ),
-    Difference(
+    AcceptedDifference(
         "sbatch-nodes_tasks_and_cpus",
         "scontrol show job $C",
         "NumNodes=3-3",
@@ -96,7 +101,7 @@ ACCEPTED = (
         "FLURM makes up no greatest number of nodes for a job that names none",
         _NEWEST,
     ),
-    Difference(
+    AcceptedDifference(
         "partition-oversubscribe_force",
         "squeue -h -S i -o '%i|%P|%T|%r|%C|%m|%N|%h'",
         "10M||OK",
@@ -107,24 +112,29 @@ ACCEPTED = (
 )
 
 
-def as_flurm_answers(release: str, story: str, steps: list[Step]) -> list[Step]:
-    """What real Slurm answered, with the accepted differences put in; raises ValueError for one that is out of date."""
-    for difference in ACCEPTED:
-        if difference.story == story and release in difference.releases:
-            steps = _with(difference, steps)
+def apply_accepted_differences(release: str, scenario: str, steps: list[ScenarioStep]) -> list[ScenarioStep]:
+    """Return Slurm's recorded steps with the accepted differences applied.
+
+    Raises ValueError if a difference no longer matches the recording.
+    """
+    for difference in ACCEPTED_DIFFERENCES:
+        if difference.scenario == scenario and release in difference.releases:
+            steps = _apply_difference(difference, steps)
     return steps
 
 
-def _with(difference: Difference, steps: list[Step]) -> list[Step]:
+def _apply_difference(difference: AcceptedDifference, steps: list[ScenarioStep]) -> list[ScenarioStep]:
     changed = list(steps)
     for index, step in enumerate(steps):
-        if step.command != difference.command or difference.theirs not in step.stdout + "\0" + step.stderr:
+        if step.command != difference.command or difference.slurm_text not in step.stdout + "\0" + step.stderr:
             continue
         changed[index] = replace(
             step,
-            stdout=step.stdout.replace(difference.theirs, difference.ours),
-            stderr=step.stderr.replace(difference.theirs, difference.ours),
+            stdout=step.stdout.replace(difference.slurm_text, difference.flurm_text),
+            stderr=step.stderr.replace(difference.slurm_text, difference.flurm_text),
             exit=step.exit if difference.exit is None else difference.exit,
         )
         return changed
-    raise ValueError(f"{difference.story}: real Slurm did not say {difference.theirs!r}; take the difference out")
+    raise ValueError(
+        f"{difference.scenario}: real Slurm did not say {difference.slurm_text!r}; take the difference out"
+    )

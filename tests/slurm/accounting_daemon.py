@@ -1,8 +1,8 @@
-"""An accounting daemon of one cluster, one account, two users and one job, for real clients to ask.
+"""A fake slurmdbd for real clients to query, with one cluster, one account, two users and one job.
 
-`python -m tests.slurm.accounting_daemon KEYFILE PORT` serves until it is killed. It has no database: questions
-get what `ANSWERS` says, whatever their filter; changes get the answer that a change gets. Every opening and request is
-printed, one line each, so that a test can see what the client meant.
+Run this module with the arguments `KEYFILE PORT`; it serves until it is killed. There is no database: queries get the
+entry in `RESPONSES` regardless of their filter, and modifications get a canned reply. It prints one line per connection
+and request, so that a test can check what the client sent.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ from protocol.messages import (
     PersistReply,
     StepId,
 )
-from protocol.nested import Message, pack_messages, unpack_messages
-from protocol.persist import Opening, PersistServer, Request
+from protocol.nested import NestedMessage, pack_messages, unpack_messages
+from protocol.persist import InitReceived, PersistServer, RequestReceived
 
 START_S = 1_700_000_000
 UNLIMITED = dict.fromkeys(
@@ -68,18 +68,20 @@ UNLIMITED = dict.fromkeys(
 )
 
 
-def assoc(number: int, acct: str, **more: object) -> DbAssocMembers:
-    """An association of cluster testc without limits but those that are given."""
-    about = {"id": number, "acct": acct, "cluster": "testc", "shares_raw": 1, "is_def": 1, "qos_list": ["1"]}
-    lineage = f"/{acct}/" + (f"0-{more['user']}/" if "user" in more else "")
-    return DbAssocMembers(**{**UNLIMITED, **about, "lineage": lineage, "lft": number, "rgt": number, **more})
+def make_assoc(assoc_id: int, acct: str, **overrides: object) -> DbAssocMembers:
+    """Build an association in cluster testc that has no limits except those given."""
+    defaults = {"id": assoc_id, "acct": acct, "cluster": "testc", "shares_raw": 1, "is_def": 1, "qos_list": ["1"]}
+    lineage = f"/{acct}/" + (f"0-{overrides['user']}/" if "user" in overrides else "")
+    return DbAssocMembers(
+        **{**UNLIMITED, **defaults, "lineage": lineage, "lft": assoc_id, "rgt": assoc_id, **overrides}
+    )
 
 
 ASSOCS = [
-    assoc(1, "root"),
-    assoc(2, "root", user="root", uid=0),
-    assoc(3, "proj1", parent_acct="root", grp_tres="1=8,4=2"),
-    assoc(4, "proj1", user="alice", uid=1001, shares_raw=20, max_jobs=50, max_wall_pj=90),
+    make_assoc(1, "root"),
+    make_assoc(2, "root", user="root", uid=0),
+    make_assoc(3, "proj1", parent_acct="root", grp_tres="1=8,4=2"),
+    make_assoc(4, "proj1", user="alice", uid=1001, shares_raw=20, max_jobs=50, max_wall_pj=90),
 ]
 STEP = DbStep(
     step_id=StepId(job_id=70001, step_id=0, step_het_comp=0xFFFFFFFE),
@@ -143,7 +145,7 @@ CLUSTER = DbCluster(name="testc", control_host="127.0.0.1", control_port=6817, d
 TRES = [DbTresNoalloc(id=tres, type=tres.name.lower()) for tres in Tres if tres is not Tres.FS_DISK]
 TRES.append(DbTresNoalloc(id=Tres.FS_DISK, type="fs", name="disk"))
 
-ANSWERS = {
+RESPONSES = {
     Dbd.DBD_GET_CLUSTERS: (Dbd.DBD_GOT_CLUSTERS, DbdClusters([CLUSTER])),
     Dbd.DBD_GET_TRES: (Dbd.DBD_GOT_TRES, DbdTres(TRES)),
     Dbd.DBD_GET_USERS: (Dbd.DBD_GOT_USERS, DbdUsers(USERS)),
@@ -160,46 +162,48 @@ ANSWERS = {
 }
 
 
-def answered(request: Message) -> Message:
-    """What this daemon says to one request."""
+def build_response(request: NestedMessage) -> NestedMessage:
+    """Return the canned response to a single request."""
     match request.record:
         case DbdJobStart(job_id=job_id):
-            return Message(Dbd.DBD_ID_RC, DbdIdRc(job_id=job_id, db_index=job_id))
+            return NestedMessage(Dbd.DBD_ID_RC, DbdIdRc(job_id=job_id, db_index=job_id))
         case DbdJobStarts(items=jobs):
-            return Message(Dbd.DBD_GOT_MULT_JOB_START, DbdIdRcs([answered(Message(0, job)).record for job in jobs]))
-    if request.number in ANSWERS:
-        return Message(*ANSWERS[Dbd(request.number)])
+            return NestedMessage(
+                Dbd.DBD_GOT_MULT_JOB_START, DbdIdRcs([build_response(NestedMessage(0, job)).record for job in jobs])
+            )
+    if request.number in RESPONSES:
+        return NestedMessage(*RESPONSES[Dbd(request.number)])
     if "_MODIFY_" in message_name(request.number) or "_REMOVE_" in message_name(request.number):
-        return Message(Dbd.DBD_GOT_LIST, DbdLines(["  what was to be changed"]))
-    return Message(MessageType.PERSIST_RC, PersistReply(ret_info=request.number))
+        return NestedMessage(Dbd.DBD_GOT_LIST, DbdLines(["  what was to be changed"]))
+    return NestedMessage(MessageType.PERSIST_RC, PersistReply(ret_info=request.number))
 
 
-def answer(server: PersistServer, request: Message) -> bytes:
-    """What this daemon says to a request, which may be many in one."""
+def handle_request(server: PersistServer, request: NestedMessage) -> bytes:
+    """Print a request, which may be a DBD_SEND_MULT_MSG batch, and return the encoded response."""
     print(f"{message_name(request.number)} {request.record!r}", flush=True)
     if request.number != Dbd.DBD_SEND_MULT_MSG:
-        told = answered(request)
-        return server.answer(told.number, told.record)
-    many = unpack_messages(request.record, server.version)
-    for one in many:
-        print(f"{message_name(one.number)} {one.record!r}", flush=True)
-    return server.answer(Dbd.DBD_GOT_MULT_MSG, pack_messages(map(answered, many), server.version))
+        response = build_response(request)
+        return server.respond(response.number, response.record)
+    messages = unpack_messages(request.record, server.version)
+    for message in messages:
+        print(f"{message_name(message.number)} {message.record!r}", flush=True)
+    return server.respond(Dbd.DBD_GOT_MULT_MSG, pack_messages(map(build_response, messages), server.version))
 
 
-def serve(peer: socket.socket, key: MungeKey) -> None:
-    """One connection from its opening to its end."""
+def serve_connection(peer: socket.socket, key: MungeKey) -> None:
+    """Serve one persistent connection until the client closes it."""
     server = PersistServer(limit=1 << 20)
     with peer:
         while data := peer.recv(1 << 16):
             server.receive_data(data)
             while (event := server.next_event()) is not None:
                 match event:
-                    case Opening(frame=frame, version=version) if version is not None:
-                        who = authenticate(frame, key, time.time())
-                        print(f"opened by {who.uid} in {versions.name(version)}", flush=True)
+                    case InitReceived(frame=frame, version=version) if version is not None:
+                        identity = authenticate(frame, key, time.time())
+                        print(f"opened by {identity.uid} in {versions.name(version)}", flush=True)
                         peer.sendall(server.accept(version))
-                    case Request(number=number, record=record):
-                        peer.sendall(answer(server, Message(number, record)))
+                    case RequestReceived(number=number, record=record):
+                        peer.sendall(handle_request(server, NestedMessage(number, record)))
 
 
 def main(key_file: str, port: str) -> None:
@@ -209,7 +213,7 @@ def main(key_file: str, port: str) -> None:
         print("listening", flush=True)
         while True:
             peer, _ = listener.accept()
-            threading.Thread(target=serve, args=(peer, key), daemon=True).start()
+            threading.Thread(target=serve_connection, args=(peer, key), daemon=True).start()
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
-"""Sends a controller each of the named requests, empty, in the name of a user; prints what came back, as JSON.
+"""Script that sends empty requests of the named types to a controller as a given user.
 
-The numbers in tests/bridge/test_rights.py are what slurmctld 22.05 said to it. Of REQUEST_KILL_JOB without a job that
-slurmctld dies: leave it out.
+Run it inside a sandbox: `send_empty_requests.py MUNGE_KEY UID NAME...`. It prints a JSON object that maps each name to
+the return code, to the response type if there is no return code, or to "closed".
 
-Run inside a sandbox: ask_as.py MUNGE_KEY UID NAME... The answer of each: the number that it carries, else the type of
-the answer, else "closed".
+The codes in `tests.bridge.test_rights` were recorded from slurmctld 22.05 with this script. Leave out REQUEST_KILL_JOB:
+without a job it crashes that slurmctld.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ PORT = 6817
 
 
 def main(key: str, uid: str, *names: str) -> None:
-    """Ask one after the other, in the version of 22.05."""
+    """Send the requests in order, using the 22.05 protocol, and print the results."""
     signer = Signer(MungeKey(Path(key).read_bytes()), int(uid), int(uid))
-    print(json.dumps({name: ask(signer, MessageType[name]) for name in names}))
+    print(json.dumps({name: send_empty_request(signer, MessageType[name]) for name in names}))
 
 
-def ask(signer: Signer, number: MessageType) -> int | str:
-    """What the controller says to the request's emptiest form."""
-    kind = body_class(number)
+def send_empty_request(signer: Signer, msg_type: MessageType) -> int | str:
+    """Send a request with a default body and return the return code, the response type or "closed"."""
+    record_class = body_class(msg_type)
     try:
-        request = make_request(number, kind() if kind else None, Version.V22_05, signer, time.time())
-        answer = rpc.send(("127.0.0.1", PORT), request, timeout_s=4)
-    except (rpc.Unreachable, ProtocolError):  # or there is no such message in 22.05
+        request = make_request(msg_type, record_class() if record_class else None, Version.V22_05, signer, time.time())
+        response = rpc.send(("127.0.0.1", PORT), request, timeout_s=4)
+    except (rpc.UnreachableError, ProtocolError):  # Also if 22.05 has no such message.
         return "closed"
-    code = getattr(answer.body, "return_code", None)
+    code = getattr(response.body, "return_code", None)
     if code is None:
-        return message_name(answer.msg_type)
+        return message_name(response.msg_type)
     return code - (1 << 32) if code >= 1 << 31 else code
 
 

@@ -1,9 +1,9 @@
-"""Asks a controller for jobs as whoever runs this, and says in the request that it is for somebody else.
+"""Script that authenticates as the current user but requests jobs with another uid and gid.
 
-sbatch takes --uid and --gid from root alone; a client of one's own writes what it likes.
+sbatch accepts --uid and --gid only from root, but a custom client can send any values.
 
-Run inside a sandbox, with the checkout on PYTHONPATH: claim_ids.py REQUEST:UID:GID... prints the answers as JSON, of
-each the number that it carries, else its type.
+Run it inside a sandbox with the checkout on PYTHONPATH: `claim_ids.py REQUEST:UID:GID...`. It prints a JSON list with
+the return code of each response, or its type if it has none.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import os
 import sys
 import time
 
-from flurm.client.munge_socket import SocketSigner
+from flurm.client.munge_socket import MungeSocketSigner
 from flurm.net import rpc
 from protocol.codec import message_name
 from protocol.constants import SELECT_CONS_TRES, MessageType
@@ -27,24 +27,24 @@ ENVIRONMENT = ["PATH=/usr/bin:/bin", "SLURM_GET_USER_ENV=1"]
 
 
 def main(*claims: str) -> None:
-    """Make one request after the other, in the version of 22.05."""
-    print(json.dumps([claim(*each.split(":")) for each in claims]))
+    """Send the requests in order, using the 22.05 protocol, and print the results."""
+    print(json.dumps([request_job_as(*spec.split(":")) for spec in claims]))
 
 
-def claim(request: str, uid: str, gid: str) -> int | str:
-    """What the controller says to a held job of this user and group."""
-    signer = SocketSigner.at(SOCKET, os.getuid(), os.getgid())
+def request_job_as(request: str, uid: str, gid: str) -> int | str:
+    """Request a held job with this uid and gid; return the error code, the response type or "closed"."""
+    signer = MungeSocketSigner.from_socket(SOCKET, os.getuid(), os.getgid())
     record = JobDescription(
         user_id=int(uid), group_id=int(gid), name="claimed", script="#!/bin/sh\nid\n", environment=ENVIRONMENT,
         work_dir="/tmp", min_cpus=1, min_nodes=1, num_tasks=1, priority=0, select_jobinfo=SELECT_CONS_TRES,
     )  # fmt: skip
-    number = MessageType[request]
-    frame = make_request(number, record, Version.V22_05, signer, time.time())
+    msg_type = MessageType[request]
+    frame = make_request(msg_type, record, Version.V22_05, signer, time.time())
     try:
-        answer = rpc.send(("127.0.0.1", PORT), frame, timeout_s=5)
-    except rpc.Unreachable:
+        response = rpc.send(("127.0.0.1", PORT), frame, timeout_s=5)
+    except rpc.UnreachableError:
         return "closed"
-    return getattr(answer.body, "return_code", None) or message_name(answer.msg_type)
+    return getattr(response.body, "return_code", None) or message_name(response.msg_type)
 
 
 if __name__ == "__main__":

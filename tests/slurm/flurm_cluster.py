@@ -1,15 +1,12 @@
-"""FLURM in a sandbox, in the place of slurmctld and slurmd.
+"""FLURM in a sandbox, replacing slurmctld and slurmd.
 
-Everything that knows how FLURM is started is `start_flurm`. Its contract:
+`start_flurm` is the only code that knows how to start FLURM. It takes a sandbox, the text of a slurm.conf (controller
+`ctl` at 127.0.0.1:6817, nodes n1-n4 on ports 17001-17004 of 127.0.0.1) and the path of a MUNGE key in the sandbox.
 
-    given     a sandbox, the text of a slurm.conf (controller `ctl` at 127.0.0.1:6817, nodes n1-n4 at ports 17001-17004
-              of 127.0.0.1), the path of a munge key in the sandbox
-    does      starts `flurm foreground --config FILE` with a flurm.toml of `slurm_conf`, `munge_key`, `state_dir` and
-              `log_dir`, and one `flurmd --config FILE` per node with the same keys and `[flurm.slurmd] node_name` and
-              `spool_dir`; all as root, with the programs beside this interpreter
-    returns   a `Flurm`: the daemons, `stop()`, which ends the controller and the nodes in order
-
-The nodes are up some time later: who calls waits for that.
+It runs `flurm foreground --config FILE` with a flurm.toml that sets `slurm_conf`, `munge_key`, `state_dir` and
+`log_dir`. For each node it runs `flurmd --config FILE` with the same keys plus `node_name` and `spool_dir` under
+`[flurm.slurmd]`. All daemons run as root from the directory of the current interpreter. The caller must wait for the
+nodes to come up.
 """
 
 from __future__ import annotations
@@ -19,7 +16,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.slurm.cluster import Cluster
+from tests.slurm.cluster import SandboxCluster
 from tests.slurm.real_slurmd import start_real_slurmd
 from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, Sandbox
 from tests.slurm.slurm_conf import NODES, slurm_conf
@@ -41,26 +38,26 @@ spool_dir = "{directory}/spool.{node}"
 
 
 @dataclass
-class Flurm:
-    """A started controller and its node daemons, by node name."""
+class FlurmDaemons:
+    """The processes of a running controller and of its node daemons, keyed by node name."""
 
     controller: subprocess.Popen[bytes]
     nodes: dict[str, subprocess.Popen[bytes]]
 
-    def stop(self, deadline_s: float = 10) -> None:
-        """Ask the controller, then the nodes, to end; kill what does not."""
+    def stop(self, timeout_s: float = 10) -> None:
+        """Send SIGTERM to the controller and then the nodes, and kill any that do not exit in time."""
         for daemon in (self.controller, *self.nodes.values()):
             daemon.terminate()
         for daemon in (self.controller, *self.nodes.values()):
             try:
-                daemon.wait(deadline_s)
+                daemon.wait(timeout_s)
             except subprocess.TimeoutExpired:
                 daemon.kill()
                 daemon.wait()
 
 
-def installed() -> bool:
-    """Whether this environment has FLURM's programs."""
+def is_flurm_installed() -> bool:
+    """Return whether `flurm` and `flurmd` are installed in this Python environment."""
     return all((PROGRAMS / name).exists() for name in ("flurm", "flurmd"))
 
 
@@ -71,29 +68,35 @@ def start_flurm(
     nodes: tuple[str, ...] = NODES,
     settings: str = "",
     slurm_conf_path: str = "/etc/slurm/slurm.conf",
-) -> Flurm:
-    """Start a controller and the named nodes; see the contract above. `settings` are further lines of [flurm]; with
-    another `slurm_conf_path` and no text the file is the caller's."""
+) -> FlurmDaemons:
+    """Start a controller and the given nodes without waiting for them to come up.
+
+    `settings` holds extra lines for the [flurm] table. If `slurm_conf_text` is empty, the caller provides the file at
+    `slurm_conf_path`.
+    """
     if slurm_conf_text:
         sandbox.write("/etc/slurm/slurm.conf", slurm_conf_text)
     common = _FLURM_TOML.format(directory=CLUSTER_DIR, munge_key=munge_key, slurm_conf=slurm_conf_path) + settings
     sandbox.write(f"{CLUSTER_DIR}/flurm.toml", common)
-    controller = spawn(sandbox, "flurm")
+    controller = spawn_daemon(sandbox, "flurm")
     daemons = {}
     for node in nodes:
         sandbox.write(f"{CLUSTER_DIR}/{node}.toml", common + _NODE_TOML.format(directory=CLUSTER_DIR, node=node))
-        daemons[node] = spawn(sandbox, node)
-    return Flurm(controller, daemons)
+        daemons[node] = spawn_daemon(sandbox, node)
+    return FlurmDaemons(controller, daemons)
 
 
-def spawn(sandbox: Sandbox, name: str) -> subprocess.Popen[bytes]:
-    """Start the controller (`flurm`) or a node daemon, by node name, with the configuration that it had before."""
-    words = [str(PROGRAMS / "flurm"), "foreground"] if name == "flurm" else [str(PROGRAMS / "flurmd"), "--foreground"]
-    return sandbox.spawn([*words, "--config", f"{CLUSTER_DIR}/{name}.toml"], f"{CLUSTER_DIR}/{name}.out.log")
+def spawn_daemon(sandbox: Sandbox, name: str) -> subprocess.Popen[bytes]:
+    """Start the controller (`name` is "flurm") or the named node's daemon with its existing config file."""
+    argv = [str(PROGRAMS / "flurm"), "foreground"] if name == "flurm" else [str(PROGRAMS / "flurmd"), "--foreground"]
+    return sandbox.spawn([*argv, "--config", f"{CLUSTER_DIR}/{name}.toml"], f"{CLUSTER_DIR}/{name}.out.log")
 
 
-class FlurmCluster(Cluster):
-    """FLURM with clients of a release; everything else as in a real cluster. `slurmd`: the nodes are those of one."""
+class FlurmCluster(SandboxCluster):
+    """A FLURM cluster with the clients of a Slurm release, set up like `RealCluster`.
+
+    If `slurmd` is true, the nodes run Slurm's slurmd instead of flurmd.
+    """
 
     def __init__(self, release: str, conf: tuple[str, ...] = (), slurmd: bool = False) -> None:
         self.slurmd = slurmd
@@ -101,9 +104,9 @@ class FlurmCluster(Cluster):
 
     def start(self) -> None:
         """Start the controller and all nodes."""
-        text = slurm_conf(more=self.conf)
+        text = slurm_conf(extra_lines=self.conf)
         if self.foreign and not self.slurmd:
-            self.sandbox.borrow_clients()
+            self.sandbox.use_foreign_clients()
         self.flurm = start_flurm(self.sandbox, text, nodes=() if self.slurmd else NODES)
         for node in NODES if self.slurmd else ():
             start_real_slurmd(self.sandbox, node, text, self.foreign)

@@ -1,38 +1,41 @@
-"""The goldens: what real Slurm of a release answered to each story, one JSON file per story."""
+"""Golden files: the output of each Slurm release for each scenario, one JSON file per scenario."""
 
 from __future__ import annotations
 
 import json
 from pathlib import Path
 
-from tests.slurm.story import Step, Story
+from tests.slurm.story import Scenario, ScenarioStep
 
 DIRECTORY = Path(__file__).parent / "golden"
 
 
-def path(release: str, story: Story) -> Path:
-    """Where the golden of a story lies."""
-    return DIRECTORY / release / f"{story.name}.json"
+def path(release: str, scenario: Scenario) -> Path:
+    """Return the path of a scenario's golden file."""
+    return DIRECTORY / release / f"{scenario.name}.json"
 
 
-def save(release: str, story: Story, steps: list[Step]) -> None:
-    """Write a golden; outputs are lists of lines, so that a change can be read in a diff."""
+def save(release: str, scenario: Scenario, steps: list[ScenarioStep]) -> None:
+    """Write a golden file. Output is stored as lists of lines to keep diffs readable."""
     records = [
         {
-            "user": s.user,
-            "command": s.command,
-            "stdout": s.stdout.split("\n"),
-            "stderr": s.stderr.split("\n"),
-            "exit": s.exit,
+            "user": step.user,
+            "command": step.command,
+            "stdout": step.stdout.split("\n"),
+            "stderr": step.stderr.split("\n"),
+            "exit": step.exit,
         }
-        for s in steps
+        for step in steps
     ]
-    target = path(release, story)
+    target = path(release, scenario)
     target.parent.mkdir(parents=True, exist_ok=True)
-    target.write_text(json.dumps({"story": story.name, "release": release, "steps": records}, indent=1) + "\n")
+    target.write_text(json.dumps({"story": scenario.name, "release": release, "steps": records}, indent=1) + "\n")
 
 
-def load(release: str, story: Story) -> list[Step]:
-    """The steps of a golden; raises FileNotFoundError where it was never recorded."""
-    records = json.loads(path(release, story).read_text())["steps"]
-    return [Step(r["user"], r["command"], "\n".join(r["stdout"]), "\n".join(r["stderr"]), r["exit"]) for r in records]
+def load(release: str, scenario: Scenario) -> list[ScenarioStep]:
+    """Return the steps in a golden file. Raises FileNotFoundError if it was never recorded."""
+    records = json.loads(path(release, scenario).read_text())["steps"]
+    return [
+        ScenarioStep(r["user"], r["command"], "\n".join(r["stdout"]), "\n".join(r["stderr"]), r["exit"])
+        for r in records
+    ]

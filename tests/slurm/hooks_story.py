@@ -1,6 +1,6 @@
-"""One job_submit.lua, given to real slurmctld and to FLURM: what sbatch and scontrol print of it.
+"""A job_submit.lua scenario that compares sbatch and scontrol output under slurmctld and FLURM.
 
-`python -m tests.slurm.hooks_story` writes down in tests/data/hooks what Debian's slurmctld 22.05 made of it.
+Running this module records the results from Debian's slurmctld 22.05 in tests/data/hooks.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import json
 import re
 from pathlib import Path
 
-from tests.slurm.rights_story import await_up
+from tests.slurm.rights_story import wait_for_controller
 from tests.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 
@@ -56,24 +56,24 @@ _SUBMITS = tuple(
         "refuse --test-only",
     )
 )  # fmt: skip
-_CHANGES = tuple(f"scontrol update job 70004 comment={word}" for word in ("no", "err", "old"))
-_SEEN = "squeue -h -j 70004 -o '%j %P %l %k'"
-STEPS = (*_SUBMITS, _SEEN, *_CHANGES, _SEEN, "scontrol release 70004")
+_UPDATES = tuple(f"scontrol update job 70004 comment={word}" for word in ("no", "err", "old"))
+_SHOW_JOB = "squeue -h -j 70004 -o '%j %P %l %k'"
+STEPS = (*_SUBMITS, _SHOW_JOB, *_UPDATES, _SHOW_JOB, "scontrol release 70004")
 
 
-def tell(sandbox: Sandbox) -> list[list[str]]:
-    """Each command of alice, and what came of it; last of all with scripts in the place that cannot be used."""
-    said = []
+def run_job_submit_scenario(sandbox: Sandbox) -> list[list[str]]:
+    """Run the commands as alice, then submit with broken Lua scripts; return [input, result] pairs."""
+    transcript = []
     for command in STEPS:
-        seen = sandbox.run(command, "alice", env={"MARK": "7"})
-        text = re.sub(r"start at \S+ using", "start at TIME using", f"{seen.stdout}|{seen.stderr}")
-        said.append([command, f"{seen.exit}: {text}"])
+        result = sandbox.run(command, "alice", env={"MARK": "7"})
+        text = re.sub(r"start at \S+ using", "start at TIME using", f"{result.stdout}|{result.stderr}")
+        transcript.append([command, f"{result.exit}: {text}"])
     for broken in ("function slurm_job_submit(\n", "function slurm_job_submit(a, b, c) return 7 end\n"):
         sandbox.write(SCRIPT, broken)
-        sandbox.run(f"touch -d 'now + {len(said)} seconds' {SCRIPT}")
-        seen = sandbox.run("sbatch -J refuse --wrap true", "alice")
-        said.append([broken, f"{seen.exit}: {seen.stderr.splitlines()[-1]}"])
-    return said
+        sandbox.run(f"touch -d 'now + {len(transcript)} seconds' {SCRIPT}")
+        result = sandbox.run("sbatch -J refuse --wrap true", "alice")
+        transcript.append([broken, f"{result.exit}: {result.stderr.splitlines()[-1]}"])
+    return transcript
 
 
 def _record() -> None:
@@ -82,10 +82,10 @@ def _record() -> None:
         sandbox.write(SCRIPT, LUA)
         sandbox.run(f"mkdir -p {CLUSTER_DIR}/state")
         sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/ctld.out.log")
-        await_up(sandbox)
-        said = tell(sandbox)
+        wait_for_controller(sandbox)
+        transcript = run_job_submit_scenario(sandbox)
     RECORDED.parent.mkdir(exist_ok=True)
-    RECORDED.write_text(json.dumps(said, indent=0) + "\n")
+    RECORDED.write_text(json.dumps(transcript, indent=0) + "\n")
 
 
 if __name__ == "__main__":

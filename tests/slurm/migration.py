@@ -1,7 +1,7 @@
-"""A site that migrates: eight real slurmd under real slurmctld, and the programs of FLURM that take slurmctld's place.
+"""A site for migration tests: eight real slurmd under a real slurmctld, which FLURM then replaces.
 
-Jobs of the site wait for a word: a job submitted with `waiting(..., exit=3)` runs until `let_go` is called with its id,
-and ends with that exit status.
+A job submitted with `submit_blocking(..., exit_status=3)` runs until `unblock` is called with its ID, and then exits
+with that status.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 
 from tests.slurm.flurm_cluster import PROGRAMS
-from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, Outcome, Sandbox
+from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, CommandResult, Sandbox
 
 NODES = tuple(f"n{number}" for number in range(1, 9))
 SBIN = f"{CLUSTER_DIR}/sbin"
@@ -42,7 +42,7 @@ NodeName=n[1-8] NodeHostname=ctl NodeAddr=127.0.0.1 Port=[17001-17008] Feature=o
 PartitionName=debug Nodes=n[1-8] Default=YES MaxTime=1:00:00 DefaultTime=10
 PartitionName=long Nodes=n[3-4] MaxTime=INFINITE
 """
-WAITING = """\
+BLOCKING_SCRIPT = """\
 #!/bin/bash
 way=/mnt/alice/go.${{SLURM_ARRAY_JOB_ID:-$SLURM_JOB_ID}}${{SLURM_ARRAY_TASK_ID:+_$SLURM_ARRAY_TASK_ID}}
 mkfifo -m 666 $way
@@ -52,8 +52,8 @@ exit {exit}
 """
 
 
-class Site:
-    """The machine with everything on it."""
+class MigrationSite:
+    """A sandbox with both Slurm and FLURM installed."""
 
     def __init__(self, sandbox: Sandbox, *, links: bool = True) -> None:
         self.sandbox = sandbox
@@ -65,63 +65,63 @@ class Site:
             self.run(f"{PROGRAMS}/flurm install-links {SBIN}", timeout_s=100)
 
     def start_slurm(self) -> None:
-        """Slurm's own controller and node daemons; all nodes are idle when it returns."""
+        """Start slurmctld and every slurmd, and wait until all nodes are idle."""
         self.sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/ctld.out.log")
-        self.until("scontrol ping", "UP")
+        self.wait_for_output("scontrol ping", "UP")
         for node in NODES:
             self.start_node(node)
-        self.until("sinfo -h -p debug -o %D%T", "8idle\n")
+        self.wait_for_output("sinfo -h -p debug -o %D%T", "8idle\n")
 
     def start_node(self, node: str) -> None:
-        """A real slurmd."""
+        """Start a real slurmd for `node`."""
         self.run(f"mkdir -p {CLUSTER_DIR}/spool.{node}")
         self.sandbox.spawn(["slurmd", "-D", "-N", node], f"{CLUSTER_DIR}/{node}.out.log")
 
     def start_flurm(self) -> None:
-        """FLURM's slurmctld, by its name."""
+        """Start FLURM through its `slurmctld` launcher."""
         self.run(f"{SBIN}/slurmctld", timeout_s=100)
 
-    def flurm(self, words: str) -> Outcome:
-        """The `flurm` command, as root."""
-        return self.sandbox.run(f"{PROGRAMS}/flurm {words}", timeout_s=100)
+    def flurm(self, args: str) -> CommandResult:
+        """Run the `flurm` command as root."""
+        return self.sandbox.run(f"{PROGRAMS}/flurm {args}", timeout_s=100)
 
     def run(self, command: str, user: str = "root", timeout_s: int = 30) -> str:
-        """A command that succeeds; what it printed."""
+        """Run a command, assert that it succeeds and return its stdout."""
         env = {"GREETING": "hello"}
         outcome = self.sandbox.run(command, user, env=env, timeout_s=timeout_s)
         assert outcome.exit == 0, f"{command}: {outcome}"
         return outcome.stdout
 
-    def waiting(self, options: str = "", exit_status: int = 0, arguments: str = "") -> int:
-        """Submit a job of alice's that waits for `let_go`; returns its id."""
-        self.sandbox.write(f"/mnt/alice/exit{exit_status}.sh", WAITING.format(exit=exit_status), "alice", 0o755)
-        said = self.run(f"sbatch --parsable {options} exit{exit_status}.sh {arguments}", "alice")
-        return int(said)
+    def submit_blocking(self, options: str = "", exit_status: int = 0, arguments: str = "") -> int:
+        """Submit a job as alice that runs until `unblock` is called, and return its ID."""
+        self.sandbox.write(f"/mnt/alice/exit{exit_status}.sh", BLOCKING_SCRIPT.format(exit=exit_status), "alice", 0o755)
+        output = self.run(f"sbatch --parsable {options} exit{exit_status}.sh {arguments}", "alice")
+        return int(output)
 
-    def let_go(self, *job_ids: int | str) -> None:
-        """Tell jobs that run, or begin to, to end; an array's task is named as squeue does."""
+    def unblock(self, *job_ids: int | str) -> None:
+        """Let blocking jobs exit, waiting for them to start if necessary. Name array tasks as squeue does."""
         paths = " ".join(f"/mnt/alice/go.{job_id}" for job_id in job_ids)
         self.run(f"for path in {paths}; do until [ -p $path ]; do sleep 0.02; done; echo go > $path; done")
 
-    def until(self, command: str, expected: str, deadline_s: float = 30) -> str:
-        """Repeat a command until it prints something; what it printed."""
-        give_up = time.monotonic() + deadline_s
-        while expected not in (seen := self.sandbox.run(command).stdout):
-            if time.monotonic() > give_up:
+    def wait_for_output(self, command: str, expected: str, timeout_s: float = 30) -> str:
+        """Repeat a command until its stdout contains `expected`, and return that stdout."""
+        deadline = time.monotonic() + timeout_s
+        while expected not in (output := self.sandbox.run(command).stdout):
+            if time.monotonic() > deadline:
                 logs = self.sandbox.run(f"tail -n 20 {CLUSTER_DIR}/slurmctld.log").stdout
-                raise AssertionError(f"{command} printed {seen!r}, not {expected!r}\n{logs}")
+                raise AssertionError(f"{command} printed {output!r}, not {expected!r}\n{logs}")
             time.sleep(0.05)
-        return seen
+        return output
 
-    def ended(self, job_id: int | str, deadline_s: float = 30) -> tuple[str, str]:
-        """State and exit code of a job, once it has ended and its nodes are clean."""
-        give_up = time.monotonic() + deadline_s
+    def wait_for_end(self, job_id: int | str, timeout_s: float = 30) -> tuple[str, str]:
+        """Wait until a job has ended and left COMPLETING, and return its state and exit code."""
+        deadline = time.monotonic() + timeout_s
         while True:
             record = self.run(f"scontrol -o show job {job_id}")
-            fields = dict(word.split("=", 1) for word in record.split() if "=" in word)
+            fields = dict(token.split("=", 1) for token in record.split() if "=" in token)
             if fields["JobState"] not in ("PENDING", "RUNNING", "COMPLETING", "SUSPENDED"):
                 return fields["JobState"], fields["ExitCode"]
-            if time.monotonic() > give_up:
+            if time.monotonic() > deadline:
                 logs = self.sandbox.run(f"tail -n 20 {CLUSTER_DIR}/slurmctld.log").stdout
                 raise AssertionError(f"{record}\n{logs}")
             time.sleep(0.05)

@@ -1,7 +1,8 @@
-"""Takes out of an output what must differ from one run to the next, and nothing else.
+"""Masks the parts of a command's output that necessarily vary between runs.
 
-Job ids become `<J+0>`, `<J+1>` ..., counted from the lowest id that the story saw; times near now become `<time>` (a
-date that the story itself chose stays), elapsed seconds become zero. What only one story needs is a `hide` line there.
+Job IDs become `<J+0>`, `<J+1>` and so on, counted from the lowest ID in the scenario. Times near the present become
+`<time>`, while dates chosen by the scenario are kept. Elapsed seconds become zero. A mask that only one scenario needs
+belongs in a `hide` line of that scenario.
 """
 
 from __future__ import annotations
@@ -35,36 +36,36 @@ _RULES: tuple[tuple[re.Pattern[str], str], ...] = tuple(
 )
 
 
-def base_of(texts: Iterable[str]) -> int:
-    """The lowest job id in the texts; 0 where there is none."""
-    return min((int(found) for text in texts for found in JOB_ID.findall(text)), default=0)
+def lowest_job_id(texts: Iterable[str]) -> int:
+    """Return the lowest job ID in the texts, or 0 if there is none."""
+    return min((int(job_id) for text in texts for job_id in JOB_ID.findall(text)), default=0)
 
 
 def normalise(text: str, base: int, hidden: Sequence[str] = ()) -> str:
-    """`text` without what differs between runs; every group of a `hidden` pattern becomes `<...>`."""
+    """Mask the run-dependent parts of `text`. Each group of a `hidden` pattern becomes `<...>`."""
     for pattern in hidden:
         text = re.sub(pattern, _hide_groups, text, flags=re.MULTILINE)
-    text = JOB_ID.sub(lambda found: f"<J+{int(found[0]) - base}>", text)
+    text = JOB_ID.sub(lambda match: f"<J+{int(match[0]) - base}>", text)
     text = _DATE_TIME.sub(_hide_near_date, text)
-    text = _EPOCH.sub(lambda found: "<epoch>" if _is_near(int(found[0])) else found[0], text)
+    text = _EPOCH.sub(lambda match: "<epoch>" if _is_near_now(int(match[0])) else match[0], text)
     for rule, replacement in _RULES:
         text = rule.sub(replacement, text)
     return text
 
 
-def _is_near(epoch_s: float) -> bool:
+def _is_near_now(epoch_s: float) -> bool:
     return abs(epoch_s - time.time()) < _NEAR_S
 
 
-def _hide_near_date(found: re.Match[str]) -> str:
-    noon = time.mktime((int(found[1]), int(found[2]), int(found[3]), 12, 0, 0, 0, 0, -1))
-    return "<time>" if _is_near(noon) else found[0]
+def _hide_near_date(match: re.Match[str]) -> str:
+    noon = time.mktime((int(match[1]), int(match[2]), int(match[3]), 12, 0, 0, 0, 0, -1))
+    return "<time>" if _is_near_now(noon) else match[0]
 
 
-def _hide_groups(found: re.Match[str]) -> str:
-    text, end = "", found.start()
-    for group in range(1, (found.re.groups or 0) + 1):
-        if found.start(group) >= 0:
-            text += found.string[end : found.start(group)] + "<...>"
-            end = found.end(group)
-    return text + found.string[end : found.end()]
+def _hide_groups(match: re.Match[str]) -> str:
+    text, end = "", match.start()
+    for group in range(1, (match.re.groups or 0) + 1):
+        if match.start(group) >= 0:
+            text += match.string[end : match.start(group)] + "<...>"
+            end = match.end(group)
+    return text + match.string[end : match.end()]

@@ -1,6 +1,6 @@
-"""Writes the state of a controller that believed what clients said of groups: a job that alice holds has root's group.
+"""Script that writes the state of an older controller, which trusted the group ID sent by clients.
 
-Run inside a sandbox, as root: older_state.py FLURM_TOML
+The state contains a held job of alice with root's group. Run it as root inside a sandbox: `older_state.py FLURM_TOML`.
 """
 
 from __future__ import annotations
@@ -16,25 +16,25 @@ from flurm.core.apply import apply
 from flurm.core.commands import SubmitJob
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec, Script
-from flurm.storage.founding import found
+from flurm.storage.founding import bootstrap_state_dir
 
 SCRIPT = b"#!/bin/sh\nid\n"
 ENVIRONMENT = b"PATH=/usr/bin:/bin"
 
 
 def main(path: str) -> None:
-    """Found the cluster that the configuration describes, with the job in it."""
+    """Bootstrap the configured cluster with the held job in its state."""
     config = load(Path(path))
     now_s = int(time.time())
-    script, environment = (hashlib.sha256(each).hexdigest() for each in (SCRIPT, ENVIRONMENT))
+    script, environment = (hashlib.sha256(blob).hexdigest() for blob in (SCRIPT, ENVIRONMENT))
     spec = JobSpec(user_id=1001, group_id=0, user_name="alice")
     job = Script(
         name="claimed", digest=script, size=len(SCRIPT), environment_digest=environment, work_dir="/mnt/alice",
         std_out="/mnt/alice/older",
     )  # fmt: skip
-    cluster = apply(Cluster(), configure.command(config, now_s=now_s, keep_changes=False)).cluster
+    cluster = apply(Cluster(), configure.build_configure_command(config, now_s=now_s, keep_changes=False)).cluster
     cluster = apply(cluster, SubmitJob(now_s=now_s, spec=spec, script=job, hold=True)).cluster
-    found(Path(config.state_dir), cluster, {script: SCRIPT, environment: ENVIRONMENT})
+    bootstrap_state_dir(Path(config.state_dir), cluster, {script: SCRIPT, environment: ENVIRONMENT})
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""Pings a node daemon and, through it, further nodes: prints who answered with which message, as JSON.
+"""Script that pings nodes through one node daemon's forwarding tree and prints the response types as JSON.
 
-Run inside a sandbox: ping_tree.py MUNGE_KEY PORT NODES WIDTH
+Run it inside a sandbox: `ping_tree.py MUNGE_KEY PORT NODES WIDTH`.
 """
 
 from __future__ import annotations
@@ -22,12 +22,14 @@ from protocol.versions import Version
 
 
 def main(key: str, port: str, nodes: str, width: str) -> None:
-    """Send one request in the version of 22.05 and print its answers by node; the one asked has no name."""
+    """Send one 22.05 ping and print the response type by node. The first node has the empty name."""
     signer = Signer(MungeKey(Path(key).read_bytes()), os.getuid(), os.getgid())
     forward = Forward(nodes, timeout_ms=10_000, tree_width=int(width), count=count(nodes))
     request = make_request(MessageType.REQUEST_PING, None, Version.V22_05, signer, time.time(), forward=forward)
-    answer = rpc.send(("127.0.0.1", int(port)), request, timeout_s=15)
-    print(json.dumps({"": answer.msg_type} | {str(item.node_name): item.msg_type for item in answer.frame.ret_list}))
+    response = rpc.send(("127.0.0.1", int(port)), request, timeout_s=15)
+    print(
+        json.dumps({"": response.msg_type} | {str(item.node_name): item.msg_type for item in response.frame.ret_list})
+    )
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""What users may do and see: one list of commands, given to real Slurm and to FLURM.
+"""Commands that probe what each user may do and see, run against both real Slurm and FLURM.
 
-`python -m tests.slurm.rights_story` writes down in tests/data/rights what Debian's slurmctld 22.05 said to them.
+Running this module records the results from Debian's slurmctld 22.05 in tests/data/rights.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ PartitionName=hid Nodes=n[1-4] Hidden=YES
 PartitionName=rtp Nodes=n[1-4] RootOnly=YES
 PartitionName=nrt Nodes=n[1-4] DisableRootJobs=YES
 """
-OPEN = slurm_conf().replace("SlurmUser=root", "SlurmUser=slurm") + PARTITIONS
-PRIVATE = OPEN + "PrivateData=jobs,nodes,partitions,reservations,usage,users,accounts,events\n"
+OPEN_CONF = slurm_conf().replace("SlurmUser=root", "SlurmUser=slurm") + PARTITIONS
+PRIVATE_CONF = OPEN_CONF + "PrivateData=jobs,nodes,partitions,reservations,usage,users,accounts,events\n"
 
 SUBMITS = tuple(
     (user, f"sbatch -H --parsable {options} --wrap true")
@@ -34,9 +34,11 @@ SUBMITS = tuple(
         ("alice", "--uid=bob"), ("alice", "--nice=-5"), ("alice", "-p grp --test-only"),
     )
 )  # fmt: skip
-"""The first two jobs are 70000 of alice and 70001 of bob; 70002 is bob's in a partition that is closed to alice, 70009
-alice's in the hidden one."""
-LISTS = tuple(
+"""Job 70000 belongs to alice and 70001 to bob.
+
+Job 70002 is bob's, in a partition that alice may not use, and 70009 is alice's, in the hidden partition.
+"""
+QUERIES = tuple(
     (user, command)
     for user in ("alice", "bob", "root")
     for command in (
@@ -49,7 +51,7 @@ LISTS = tuple(
         "scontrol show reservation",
     )
 )  # fmt: skip
-ORDERS = (
+ADMIN_COMMANDS = (
     *(
     ("alice", f"scontrol {words}")
     for words in (
@@ -67,34 +69,41 @@ ORDERS = (
 )  # fmt: skip
 
 
-def tell(sandbox: Sandbox, steps: tuple[tuple[str, str], ...]) -> list[list[str]]:
-    """User, command, and what came of it, in one text each."""
-    said = []
+def run_permissions_scenario(sandbox: Sandbox, steps: tuple[tuple[str, str], ...]) -> list[list[str]]:
+    """Run (user, command) pairs and return [user, command, result] for each."""
+    transcript = []
     for user, command in steps:
-        seen = sandbox.run(command, user)
-        lines = sorted((seen.stdout + seen.stderr).splitlines()) if "squeue" in command else [seen.stdout + seen.stderr]
+        result = sandbox.run(command, user)
+        lines = (
+            sorted((result.stdout + result.stderr).splitlines())
+            if "squeue" in command
+            else [result.stdout + result.stderr]
+        )
         text = re.sub(r"start at \S+ using", "start at TIME using", "\n".join(lines).strip())
-        said.append([user, command, f"{seen.exit}: {text}"])
-    return said
+        transcript.append([user, command, f"{result.exit}: {text}"])
+    return transcript
 
 
-def await_up(sandbox: Sandbox) -> None:
-    """Wait until the controller answers."""
-    give_up = time.monotonic() + 30
+def wait_for_controller(sandbox: Sandbox) -> None:
+    """Wait until the controller responds to `scontrol ping`."""
+    deadline = time.monotonic() + 30
     while "UP" not in sandbox.run("scontrol ping").stdout:
-        assert time.monotonic() < give_up, sandbox.run(f"tail -n 20 {CLUSTER_DIR}/*.out.log").stdout
+        assert time.monotonic() < deadline, sandbox.run(f"tail -n 20 {CLUSTER_DIR}/*.out.log").stdout
         time.sleep(0.1)
 
 
 def _record() -> None:
-    for name, conf, steps in (("open", OPEN, SUBMITS + LISTS + ORDERS), ("private", PRIVATE, SUBMITS + LISTS)):
+    for name, conf, steps in (
+        ("open", OPEN_CONF, SUBMITS + QUERIES + ADMIN_COMMANDS),
+        ("private", PRIVATE_CONF, SUBMITS + QUERIES),
+    ):
         with Sandbox() as sandbox:
             sandbox.write("/etc/slurm/slurm.conf", conf)
             sandbox.run(f"mkdir -p {CLUSTER_DIR}/state; chown slurm {CLUSTER_DIR} {CLUSTER_DIR}/state")
             sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/ctld.out.log")
-            await_up(sandbox)
-            said = json.dumps(tell(sandbox, steps), indent=0)
-        (RECORDED / f"{name}.json").write_text(said + "\n")
+            wait_for_controller(sandbox)
+            transcript = json.dumps(run_permissions_scenario(sandbox, steps), indent=0)
+        (RECORDED / f"{name}.json").write_text(transcript + "\n")
 
 
 if __name__ == "__main__":

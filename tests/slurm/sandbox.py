@@ -1,15 +1,16 @@
-"""A private little machine for one cluster, made of namespaces.
+"""An isolated host for one test cluster, built from Linux namespaces.
 
-A `Sandbox` is a tree of processes with its own mounts, host name, network and process ids (the network is loopback and
-one address on a veth pair: Slurm's daemons do not start on loopback alone). Inside it the host is always called `ctl`,
-the users alice (1001) and bob (1002) exist, their homes are `/mnt/alice` and `/mnt/bob`, the files of the cluster lie
-in `/mnt/cluster`, `/etc/slurm`, `/run` and `/dev/shm` are private, and a munged serves `/run/munge`. So several
-clusters can live side by side on one host, always at the same paths and ports, and what programs print hardly needs any
-normalisation. Everything in it dies with `close()`, or with the process that made it. `/tmp` and `/var/tmp` are the
-host's: the checkout may lie there. A FLURM that root has on the host is hidden.
+A `Sandbox` is a process tree with its own mounts, host name, network and PIDs. The network has loopback and one address
+on a veth pair, because Slurm's daemons do not start with loopback alone.
 
-A Debian root of another release can be attached as `foreign_root`: programs then run in it by chroot, on the same
-files. Needs root, util-linux, iproute2 and munge.
+Inside, the host is always `ctl`. The users alice (1001) and bob (1002) have the homes `/mnt/alice` and `/mnt/bob`, and
+the cluster's files are in `/mnt/cluster`. `/etc/slurm`, `/run` and `/dev/shm` are private, and a munged serves
+`/run/munge`. Several clusters can therefore run on one host with the same paths and ports, and their output needs
+little normalisation. `/tmp` and `/var/tmp` are shared with the host because the checkout may be there. A system-wide
+FLURM installation on the host is hidden. All processes die on `close()` or when the creating process exits.
+
+A Debian chroot with another Slurm release can be attached as `foreign_root`. Programs run in it see the same cluster
+files. Requires root, util-linux, iproute2 and munge.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ fi
 echo ready
 while :; do sleep infinity & wait $!; done
 """
-_BORROW = r"""
+_BIND_FOREIGN_CLIENTS = r"""
 set -e
 mkdir -p /run/foreign/usr; mount --bind "$0/usr" /run/foreign/usr
 libraries=$(dirname /run/foreign/usr/lib/*/slurm-wlm)
@@ -81,8 +82,8 @@ done
 
 
 @dataclass(frozen=True)
-class Outcome:
-    """What a command printed and how it ended; `exit` is 124 where its time was up."""
+class CommandResult:
+    """The output and exit status of a command. `exit` is 124 after a timeout."""
 
     stdout: str
     stderr: str
@@ -90,7 +91,7 @@ class Outcome:
 
 
 class Sandbox:
-    """The namespaces and the munged in them; a context manager. Without `munged` there is no trace of MUNGE."""
+    """A context manager for a set of namespaces with a munged. If `munged` is false, MUNGE is absent."""
 
     def __init__(self, foreign_root: Path | None = None, *, munged: bool = True) -> None:
         self.foreign_root = foreign_root
@@ -103,7 +104,7 @@ class Sandbox:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
-        self._await_ready()
+        self._wait_until_ready()
 
     def __enter__(self) -> Sandbox:
         return self
@@ -112,11 +113,11 @@ class Sandbox:
         self.close()
 
     def close(self) -> None:
-        """Kill everything in the sandbox; its mounts and files go with it."""
+        """Kill all processes in the sandbox, which also discards its mounts and files."""
         self._holder.kill()
         self._holder.wait()
         for daemon in self._daemons:
-            daemon.send_signal(signal.SIGCONT)  # nsenter stops with a child that was stopped
+            daemon.send_signal(signal.SIGCONT)  # nsenter stops itself when its child is stopped.
             daemon.wait()
 
     def argv(
@@ -127,7 +128,10 @@ class Sandbox:
         cwd: str | None = None,
         foreign: bool = False,
     ) -> list[str]:
-        """The host command line that runs `command` inside, as `user`, from the foreign root where `foreign`."""
+        """Return the host command line that runs `command` in the sandbox as `user`.
+
+        If `foreign` is true, the command runs in the attached chroot.
+        """
         uid, root = USERS[user], str(self.foreign_root) if foreign else "/"
         variables = {
             "PATH": PATH,
@@ -140,10 +144,10 @@ class Sandbox:
         variables |= env or {}
         inner = ["bash", "-c", command] if isinstance(command, str) else list(command)
         enter = ["nsenter", "--target", str(self._init_pid), "--mount", "--uts", "--net", "--pid"]
-        become = ["chroot", f"--userspec={uid}:{uid}", "--groups=", root]
-        clean = ["env", "-i", "--default-signal"]  # tests that a script has started with & ignore SIGINT
+        switch_user = ["chroot", f"--userspec={uid}:{uid}", "--groups=", root]
+        clean = ["env", "-i", "--default-signal"]  # Tests that a script started with & inherit an ignored SIGINT.
         clean += ["-C", cwd or f"/mnt/{user}", *(f"{k}={v}" for k, v in variables.items())]
-        return [*enter, "--", *become, *clean, *inner]
+        return [*enter, "--", *switch_user, *clean, *inner]
 
     def run(
         self,
@@ -153,14 +157,16 @@ class Sandbox:
         cwd: str | None = None,
         foreign: bool = False,
         timeout_s: int = 30,
-    ) -> Outcome:
-        """Run a command (a string goes through bash) to its end and return what came of it."""
+    ) -> CommandResult:
+        """Run a command to completion and return its result. A string is run by bash."""
         inner = ["bash", "-c", command] if isinstance(command, str) else list(command)
         bounded = ["timeout", "--kill-after=2", str(timeout_s), *inner]
-        done = subprocess.run(
+        process = subprocess.run(
             self.argv(bounded, user, env, cwd, foreign), stdin=subprocess.DEVNULL, capture_output=True, check=False
         )
-        return Outcome(done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"), done.returncode)
+        return CommandResult(
+            process.stdout.decode(errors="replace"), process.stderr.decode(errors="replace"), process.returncode
+        )
 
     def spawn(
         self,
@@ -170,7 +176,7 @@ class Sandbox:
         env: Mapping[str, str] | None = None,
         foreign: bool = False,
     ) -> subprocess.Popen[bytes]:
-        """Start a daemon in the foreground of a process of its own; what it prints goes to `log`, a path inside."""
+        """Start a foreground daemon as a child process, appending its output to the sandbox path `log`."""
         shell = f"exec {shlex.join(command)} >>{shlex.quote(log)} 2>&1"
         daemon = subprocess.Popen(
             self.argv(shell, user, env, CLUSTER_DIR, foreign), stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL
@@ -178,51 +184,53 @@ class Sandbox:
         self._daemons.append(daemon)
         return daemon
 
-    def open_to_others(self, *ways: Path) -> None:
-        """Have every user reach these files inside, also where they lie in somebody's home; all else there is hid, but
-        for the foreign root."""
-        ways = (*ways, self.foreign_root) if self.foreign_root else ways
-        closed = {each for way in ways for each in way.parents if not each.stat().st_mode & 0o001}
-        for directory in sorted(closed):
-            names = {way.relative_to(directory).parts[0] for way in ways if way.is_relative_to(directory)}
-            aside = f"mkdir -p /mnt/under; mount --rbind {directory} /mnt/under"
+    def expose_paths(self, *paths: Path) -> None:
+        """Make paths reachable for all sandbox users, even if they are in a private home directory.
+
+        Everything else in such a directory is hidden, except for the attached chroot.
+        """
+        paths = (*paths, self.foreign_root) if self.foreign_root else paths
+        private_dirs = {parent for path in paths for parent in path.parents if not parent.stat().st_mode & 0o001}
+        for directory in sorted(private_dirs):
+            names = {path.relative_to(directory).parts[0] for path in paths if path.is_relative_to(directory)}
+            stash = f"mkdir -p /mnt/under; mount --rbind {directory} /mnt/under"
             hide = f"mount -t tmpfs -o mode=755 tmpfs {directory}"
             show = "".join(
                 f"mkdir {directory}/{name}; mount --rbind /mnt/under/{name} {directory}/{name}; " for name in names
             )
-            outcome = self.run(f"set -e; {aside}; {hide}; {show} umount -l /mnt/under")
+            outcome = self.run(f"set -e; {stash}; {hide}; {show} umount -l /mnt/under")
             if outcome.exit:
                 raise RuntimeError(f"{directory} cannot be opened: {outcome.stderr}")
 
-    def borrow_clients(self) -> None:
-        """Have Slurm's commands be those of the foreign root outside of it too: in the jobs of flurmd, for instance."""
-        outcome = self.run(["bash", "-c", _BORROW, str(self.foreign_root)])
+    def use_foreign_clients(self) -> None:
+        """Replace Slurm's commands with the chroot's throughout the sandbox, for example in flurmd's jobs."""
+        outcome = self.run(["bash", "-c", _BIND_FOREIGN_CLIENTS, str(self.foreign_root)])
         if outcome.exit:
             raise RuntimeError(f"the clients of {self.foreign_root} cannot be borrowed: {outcome.stderr}")
 
-    def outside(self, path: str) -> Path:
-        """The way from here to a path inside."""
+    def host_path(self, path: str) -> Path:
+        """Return the path through which the host reaches a file in the sandbox."""
         return Path(f"/proc/{self._init_pid}/root{path}")
 
     def write(self, path: str, text: str, user: str = "root", mode: int = 0o644) -> None:
-        """Write a file inside, owned by `user`."""
+        """Write a file in the sandbox, owned by `user`."""
         uid = USERS[user]
-        target = self.outside(path)
+        target = self.host_path(path)
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_text(text)
         target.chmod(mode)
         os.chown(target, uid, uid)
 
     def read(self, path: str) -> str:
-        """A file inside; empty where there is none."""
-        target = self.outside(path)
+        """Return the content of a file in the sandbox, or "" if it does not exist."""
+        target = self.host_path(path)
         return target.read_text(errors="replace") if target.exists() else ""
 
-    def _await_ready(self) -> None:
+    def _wait_until_ready(self) -> None:
         assert self._holder.stdout is not None and self._holder.stderr is not None
-        watch = select.poll()  # late in a long run descriptors are too high for select
-        watch.register(self._holder.stdout, select.POLLIN)
-        readable = watch.poll(30_000)
+        poller = select.poll()  # Late in a long run, descriptor numbers exceed select's limit.
+        poller.register(self._holder.stdout, select.POLLIN)
+        readable = poller.poll(30_000)
         line = self._holder.stdout.readline() if readable else b""
         if line.strip() != b"ready":
             self._holder.kill()

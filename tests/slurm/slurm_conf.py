@@ -1,8 +1,8 @@
-"""The one slurm.conf of these tests: real Slurm and FLURM are given the same text.
+"""The slurm.conf that the compatibility tests give to both real Slurm and FLURM.
 
-Cluster `testc`, nodes n1-n4 (2 CPUs, 1000 MiB; n1,n2 `fast`, n3,n4 `big`), four partitions. Job ids begin at 70000,
-above every port and every process id of a sandbox, so that they can be told from any other number in an output.
-Scheduling is tuned to react at once: stock Slurm waits for seconds.
+Cluster `testc` has four partitions and the nodes n1-n4, with 2 CPUs and 1000 MiB each. n1 and n2 have the feature
+`fast`, n3 and n4 `big`. Job IDs start at 70000, above every port and PID in a sandbox, so they can be recognised in any
+output. The scheduler is tuned to react immediately; by default Slurm waits for seconds.
 """
 
 from __future__ import annotations
@@ -53,16 +53,19 @@ def slurm_conf(
     port: int = 6817,
     first_node_port: int = 17001,
     directory: str = "/mnt/cluster",
-    more: tuple[str, ...] = (),
+    extra_lines: tuple[str, ...] = (),
 ) -> str:
-    """The text for a controller at `address:port`, whose nodes listen on four ports from `first_node_port`, and `more`
-    lines, which take the place of those that set the same key; with a NodeName=DEFAULT, of all nodes."""
+    """Return a slurm.conf for a controller at `address:port` and four nodes from `first_node_port` up.
+
+    `extra_lines` replace template lines with the same key. Node and partition lines are appended instead, except that a
+    NodeName=DEFAULT line removes all of the template's nodes.
+    """
     p = first_node_port
-    replaced = {line.partition("=")[0] for line in more} - {"NodeName", "PartitionName"}
-    if any(line.startswith("NodeName=DEFAULT") for line in more):
+    replaced = {line.partition("=")[0] for line in extra_lines} - {"NodeName", "PartitionName"}
+    if any(line.startswith("NodeName=DEFAULT") for line in extra_lines):
         replaced.add("NodeName")
-    kept = [line for line in TEMPLATE.splitlines() if line.partition("=")[0] not in replaced]
-    return "\n".join([*kept, *more, ""]).format(
+    base_lines = [line for line in TEMPLATE.splitlines() if line.partition("=")[0] not in replaced]
+    return "\n".join([*base_lines, *extra_lines, ""]).format(
         host=host,
         address=address,
         port=port,

@@ -1,6 +1,6 @@
-"""A controller that stands by: it answers each request with one number, and shows what Slurm's clients make of that.
+"""A fake standby controller that replies with a fixed return code, to test how Slurm's clients react.
 
-Run inside a sandbox: standby.py MUNGE_KEY ADDRESS CODE.
+Run it inside a sandbox: `standby.py MUNGE_KEY ADDRESS CODE`.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ PORT = 6817
 
 
 def main(key: str, address: str, code: str) -> None:
-    """Answer for ever, one after the other."""
+    """Serve connections one at a time until killed."""
     signer = Signer(MungeKey(Path(key).read_bytes()), 0, 0)
-    with socket.create_server((address, PORT)) as listening:
+    with socket.create_server((address, PORT)) as listener:
         print("ready", flush=True)
         while True:
-            connection, _ = listening.accept()
+            connection, _ = listener.accept()
             with connection:
-                answer(connection, signer, int(code))
+                reply_with_code(connection, signer, int(code))
 
 
-def answer(connection: socket.socket, signer: Signer, code: int) -> None:
-    """Read a request, and say the number."""
+def reply_with_code(connection: socket.socket, signer: Signer, code: int) -> None:
+    """Read one request and reply with the return code `code`."""
     reader = FrameReader()
     while (data := reader.next_frame()) is None:
         received = connection.recv(65536)

@@ -1,8 +1,8 @@
-"""Slurm's own clients get from FLURM what they get from real slurmctld: stdout, stderr and exit status of every story.
+"""Slurm's clients give the same stdout, stderr and exit status under FLURM as under slurmctld.
 
-One cluster per release serves all stories; a story that ends it, or that got stuck, gets or leaves a new one. What real
-Slurm answered lies in `golden/` (see record.py); the few answers in which FLURM differs by intent in accepted.py.
-Native clients are 22.05; newer ones come from other Debian roots.
+The scenarios of a release share one cluster. A `fresh` scenario gets its own, and the cluster is replaced after a
+scenario gets stuck. Real Slurm's output is in `golden/` (see record_goldens.py), and the few intentional differences
+are in accepted_differences.py. The host's clients are 22.05; newer ones come from Debian chroots.
 """
 
 from __future__ import annotations
@@ -15,131 +15,137 @@ from collections.abc import Iterator
 import pytest
 
 from tests.slurm import flurm_cluster, golden, roots
-from tests.slurm.accepted import as_flurm_answers
-from tests.slurm.cluster import ALL_RELEASES, Cluster
-from tests.slurm.record import difference
-from tests.slurm.story import Story, StoryStuck, run, stories
+from tests.slurm.accepted import apply_accepted_differences
+from tests.slurm.cluster import ALL_RELEASES, SandboxCluster
+from tests.slurm.record import diff_transcripts
+from tests.slurm.story import Scenario, ScenarioStuckError, load_scenarios, run_scenario
 from tests.thorough import THOROUGH, thorough_only
 
 
-def why_not(release: str) -> str | None:
-    """Why stories cannot be played with clients of a release here; None where they can."""
+def skip_reason(release: str) -> str | None:
+    """Return why this host cannot run scenarios with the clients of `release`, or None if it can."""
     if os.geteuid() != 0:
         return "namespaces and users of their own need root"
     for program in ("sbatch", "munged", "unshare", "nsenter", "ip"):
         if shutil.which(program) is None:
             return f"{program} is not installed (slurm-client, munge, util-linux, iproute2)"
-    if not flurm_cluster.installed():
+    if not flurm_cluster.is_flurm_installed():
         return "flurm and flurmd are not installed beside this python"
-    if release != "22.05" and not (root := roots.BY_RELEASE[release]).ready():
+    if release != "22.05" and not (root := roots.BY_RELEASE[release]).is_ready():
         return f"no Slurm {release} in {root.directory()}: python -m tests.slurm.roots makes it"
     return None
 
 
-class Clusters:
-    """At most one FLURM cluster per release, brought up when it is first asked for."""
+class ClusterCache:
+    """At most one FLURM cluster per release, started on first use."""
 
     def __init__(self) -> None:
-        self._up: dict[str, flurm_cluster.FlurmCluster] = {}
+        self._running: dict[str, flurm_cluster.FlurmCluster] = {}
         self._failed: dict[tuple[str, tuple[str, ...], bool], Exception] = {}
 
-    def of(self, release: str, story: Story) -> Cluster:
-        """The cluster of a release that a story wants; what kept it from coming up is raised again for every story."""
-        wanted = release, story.conf, story.slurmd
-        if wanted in self._failed:
-            raise self._failed[wanted]
-        if release in self._up and (self._up[release].conf, self._up[release].slurmd) != wanted[1:]:
+    def get(self, release: str, scenario: Scenario) -> SandboxCluster:
+        """Return a cluster configured for the scenario. A startup failure is cached and raised again."""
+        key = release, scenario.conf, scenario.uses_slurmd
+        if key in self._failed:
+            raise self._failed[key]
+        if release in self._running and (self._running[release].conf, self._running[release].slurmd) != key[1:]:
             self.discard(release)
-        if release not in self._up:
+        if release not in self._running:
             try:
-                self._up[release] = flurm_cluster.FlurmCluster(*wanted)
+                self._running[release] = flurm_cluster.FlurmCluster(*key)
             except Exception as failure:
-                self._failed[wanted] = failure
+                self._failed[key] = failure
                 raise
-        return self._up[release]
+        return self._running[release]
 
     def discard(self, release: str) -> None:
-        """Give a cluster up: the next story gets a new one."""
-        if cluster := self._up.pop(release, None):
+        """Close a release's cluster, so that the next scenario gets a new one."""
+        if cluster := self._running.pop(release, None):
             cluster.close()
 
 
 @pytest.fixture(scope="session")
-def clusters() -> Iterator[Clusters]:
-    kept = Clusters()
-    yield kept
+def clusters() -> Iterator[ClusterCache]:
+    cache = ClusterCache()
+    yield cache
     for release in ALL_RELEASES:
-        kept.discard(release)
+        cache.discard(release)
 
 
-def played_with(release: str) -> pytest.MarkDecorator:
-    """Every story that clients of a release play every day."""
+def parametrize_scenarios(release: str) -> pytest.MarkDecorator:
+    """Return a parametrize mark with the scenarios selected for the clients of `release`."""
     marks = [pytest.mark.trixie] * (release != "22.05")
-    chosen = [story for story in stories() if story.belongs_to(release) and _is_daily(story, release)]
+    selected = [
+        scenario for scenario in load_scenarios() if scenario.applies_to(release) and _is_selected(scenario, release)
+    ]
     return pytest.mark.parametrize(
-        "story", [pytest.param(story, id=f"{release}-{story.name}", marks=marks) for story in chosen]
+        "scenario", [pytest.param(scenario, id=f"{release}-{scenario.name}", marks=marks) for scenario in selected]
     )
 
 
-def _is_daily(story: Story, release: str) -> bool:
-    """Stories of steps take long, and tests/steps plays them with all releases: here one release does for each daemon.
-    Unless tests are thorough, a third of the others is played, each with one release, and none that takes a cluster
-    of its own."""
-    if not THOROUGH and (story.conf or "fresh" in story.options):
+def _is_selected(scenario: Scenario, release: str) -> bool:
+    """Return whether this test run includes the scenario with the clients of `release`.
+
+    Step scenarios are slow and the step tests run them with every release, so one release per node daemon is enough
+    here. Unless the run is thorough, only a third of the other scenarios run, each with one release, and none that
+    needs its own cluster.
+    """
+    if not THOROUGH and (scenario.conf or "fresh" in scenario.options):
         return False
-    if len(story.nodes) == 1:
-        if THOROUGH or not (story.belongs_to("22.05") and story.belongs_to("24.11")):
+    if len(scenario.nodes) == 1:
+        if THOROUGH or not (scenario.applies_to("22.05") and scenario.applies_to("24.11")):
             return True
-        return release == {0: "22.05", 1: "24.11"}.get(zlib.crc32(story.name.encode()) % 6)
-    return "thorough" not in story.options and release == ("24.11" if story.slurmd else "22.05")
+        return release == {0: "22.05", 1: "24.11"}.get(zlib.crc32(scenario.name.encode()) % 6)
+    return "thorough" not in scenario.options and release == ("24.11" if scenario.uses_slurmd else "22.05")
 
 
 @pytest.mark.slurm
 class TestNativeClients:
-    """Those of 22.05; each class may have a worker of its own."""
+    """The 22.05 clients. Each release has a class so that it can run on its own worker."""
 
-    @played_with("22.05")
-    def test_clients_get_what_real_slurm_gives(self, story: Story, clusters: Clusters) -> None:
-        play("22.05", story, clusters)
+    @parametrize_scenarios("22.05")
+    def test_output_matches_real_slurm(self, scenario: Scenario, clusters: ClusterCache) -> None:
+        assert_scenario_matches_golden("22.05", scenario, clusters)
 
 
 @pytest.mark.slurm
 class TestNewerClients:
-    """Those of 24.11."""
+    """The 24.11 clients."""
 
-    @played_with("24.11")
-    def test_clients_get_what_real_slurm_gives(self, story: Story, clusters: Clusters) -> None:
-        play("24.11", story, clusters)
+    @parametrize_scenarios("24.11")
+    def test_output_matches_real_slurm(self, scenario: Scenario, clusters: ClusterCache) -> None:
+        assert_scenario_matches_golden("24.11", scenario, clusters)
 
 
 @pytest.mark.slurm
 @thorough_only
 class TestNewestClients:
-    """Those of 26.05; the stories of steps are left to tests/steps."""
+    """The 26.05 clients. Step scenarios are covered by the step tests."""
 
     @pytest.mark.parametrize(
-        "story", [pytest.param(s, id=f"26.05-{s.name}") for s in stories() if s.belongs_to("26.05") and not s.nodes[1:]]
+        "scenario",
+        [pytest.param(s, id=f"26.05-{s.name}") for s in load_scenarios() if s.applies_to("26.05") and not s.nodes[1:]],
     )
-    def test_clients_get_what_real_slurm_gives(self, story: Story, clusters: Clusters) -> None:
-        play("26.05", story, clusters)
+    def test_output_matches_real_slurm(self, scenario: Scenario, clusters: ClusterCache) -> None:
+        assert_scenario_matches_golden("26.05", scenario, clusters)
 
 
-def play(release: str, story: Story, clusters: Clusters) -> None:
-    """Play a story on FLURM and compare."""
-    no_slurmd = story.slurmd and release == "22.05" and shutil.which("slurmd") is None
-    if reason := why_not(release) or ("slurmd is not installed" if no_slurmd else None):
+def assert_scenario_matches_golden(release: str, scenario: Scenario, clusters: ClusterCache) -> None:
+    """Run a scenario on FLURM and compare the result with its golden file."""
+    no_slurmd = scenario.uses_slurmd and release == "22.05" and shutil.which("slurmd") is None
+    if reason := skip_reason(release) or ("slurmd is not installed" if no_slurmd else None):
         pytest.skip(reason)
-    expected = as_flurm_answers(release, story.name, golden.load(release, story))
-    if "fresh" in story.options:
+    expected = apply_accepted_differences(release, scenario.name, golden.load(release, scenario))
+    if "fresh" in scenario.options:
         clusters.discard(release)
-    cluster = clusters.of(release, story)
+    cluster = clusters.get(release, scenario)
     try:
-        actual = run(story, cluster)
-    except StoryStuck as stuck:
+        actual = run_scenario(scenario, cluster)
+    except ScenarioStuckError as error:
         logs = cluster.logs()
         clusters.discard(release)
-        pytest.fail(f"{story.name}: {stuck}\n{logs}", pytrace=False)
-    if "fresh" in story.options:
+        pytest.fail(f"{scenario.name}: {error}\n{logs}", pytrace=False)
+    if "fresh" in scenario.options:
         clusters.discard(release)
-    if diff := difference(expected, actual):
-        pytest.fail(f"{story.name} with {release} clients:\n{diff}", pytrace=False)
+    if diff := diff_transcripts(expected, actual):
+        pytest.fail(f"{scenario.name} with {release} clients:\n{diff}", pytrace=False)

@@ -1,4 +1,4 @@
-"""Steps and sbcast under each pair of AuthType and CredType that sites have, beside the usual one."""
+"""Steps and sbcast under the non-default combinations of AuthType and CredType that sites use."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ import pytest
 
 from tests.slurm import roots
 from tests.slurm.flurm_cluster import start_flurm
-from tests.slurm.real_slurmd import await_node, start_real_slurmd
+from tests.slurm.real_slurmd import start_real_slurmd, wait_for_node_state
 from tests.slurm.sandbox import Sandbox
 from tests.slurm.slurm_conf import slurm_conf
-from tests.slurm.test_clients import why_not
+from tests.slurm.test_clients import skip_reason
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
 
 def sandbox_for(release: str) -> Sandbox:
-    if reason := why_not(release) or (None if shutil.which("slurmd") else "slurmd is not installed"):
+    """Create a sandbox with a slurm.key for `release`, or skip the test if a prerequisite is missing."""
+    if reason := skip_reason(release) or (None if shutil.which("slurmd") else "slurmd is not installed"):
         pytest.skip(reason)
     box = Sandbox(None if release == "22.05" else roots.BY_RELEASE[release].ensure())
     box.write("/etc/slurm/slurm.key", "k" * 64, mode=0o600)
@@ -34,13 +35,13 @@ def sandbox_for(release: str) -> Sandbox:
         ("24.11", "AuthType=auth/slurm"),
     ],
 )
-def test_steps_run_and_files_are_sent_on_slurmd_and_on_flurmd(release: str, lines: str) -> None:
-    text, foreign = slurm_conf(more=tuple(lines.split())), release != "22.05"
+def test_steps_and_bcast_work_on_slurmd_and_flurmd(release: str, lines: str) -> None:
+    text, foreign = slurm_conf(extra_lines=tuple(lines.split())), release != "22.05"
     with sandbox_for(release) as box:
         start_flurm(box, text, nodes=("n2",))
         start_real_slurmd(box, "n1", text, foreign)
         box.write("/mnt/alice/script", "#!/bin/sh\necho sent\n", "alice", 0o755)
         for node in ("n1", "n2"):
-            await_node(box, node, foreign=foreign)
-            done = box.run(f"srun -w {node} --bcast=/mnt/alice/on.{node} ./script", "alice", foreign=foreign)
-            assert done.stdout == "sent\n", (node, done)
+            wait_for_node_state(box, node, foreign=foreign)
+            result = box.run(f"srun -w {node} --bcast=/mnt/alice/on.{node} ./script", "alice", foreign=foreign)
+            assert result.stdout == "sent\n", (node, result)

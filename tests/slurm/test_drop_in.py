@@ -1,7 +1,8 @@
-"""slurmctld and slurmd under FLURM among scripts that know only Slurm's ways, and Slurm's own commands.
+"""FLURM's slurmctld and slurmd, driven by Slurm's commands and by scripts written for Slurm.
 
-The scripts see programs named slurmctld and slurmd in PATH, /etc/slurm/slurm.conf, pid files, signals, exit statuses,
-pidof and scontrol, and nothing of FLURM. `make thorough` starts and stops the controller 50 times instead of 3.
+The scripts know nothing about FLURM. They use only the programs slurmctld and slurmd on the PATH,
+/etc/slurm/slurm.conf, PID files, signals, exit statuses, pidof and scontrol. `make thorough` starts and stops the
+controller 50 times instead of 3.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ import pytest
 
 import flurm
 from tests.slurm.flurm_cluster import PROGRAMS
-from tests.slurm.real_slurmd import await_text
-from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, Outcome, Sandbox
-from tests.slurm.test_clients import why_not
+from tests.slurm.real_slurmd import wait_for_file_text
+from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, CommandResult, Sandbox
+from tests.slurm.test_clients import skip_reason
 from tests.thorough import THOROUGH, thorough_only
 
 ROUNDS = 50 if THOROUGH else 3
@@ -54,7 +55,7 @@ for round in $(seq {rounds}); do
     test ! -e /mnt/cluster/slurmctld.pid
 done
 """
-SYSTEMD = """
+FAKE_SYSTEMD_SCRIPT = """
 import os, socket, subprocess, sys
 with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as told:
     told.bind("/mnt/cluster/notify." + os.path.basename(sys.argv[1]))
@@ -64,7 +65,7 @@ with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as told:
     subprocess.Popen(sys.argv[1:], env=environment, stdin=null, stdout=null, stderr=null, start_new_session=True)
     print(told.recv(100).decode())
 """
-LOCKS = """
+LOCK_FILES_SCRIPT = """
 import fcntl, os, sys, time
 top, held = sys.argv[1], []
 for path in (top, *(os.path.join(place, name) for place, _, names in os.walk(top) for name in names)):
@@ -77,13 +78,13 @@ for path in (top, *(os.path.join(place, name) for place, _, names in os.walk(top
 print("locked", flush=True)
 time.sleep(600)
 """
-GONE = "for i in $(seq 300); do pidof {name} >/dev/null || exit 0; sleep 0.1; done; exit 1"
+WAIT_FOR_EXIT = "for i in $(seq 300); do pidof {name} >/dev/null || exit 0; sleep 0.1; done; exit 1"
 pytestmark = [pytest.mark.slurm, pytest.mark.timeout(2400 if THOROUGH else 180)]
 
 
 @pytest.fixture(scope="module")
 def machine() -> Iterator[Sandbox]:
-    if reason := why_not("22.05"):
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
     with Sandbox() as machine:
         machine.run(f"mkdir -p /etc/munge && mount -t tmpfs tmpfs /etc/munge && cp {MUNGE_KEY} /etc/munge/munge.key")
@@ -93,106 +94,116 @@ def machine() -> Iterator[Sandbox]:
 
 @pytest.fixture
 def site(machine: Sandbox) -> Iterator[Sandbox]:
-    """The machine with the slurm.conf of a site; whatever daemons a test leaves behind end with it."""
+    """Provide the sandbox with a site's slurm.conf, and stop any daemons that the test leaves running."""
     machine.write("/etc/slurm/slurm.conf", CONF.format(user="root"))
     yield machine
-    machine.run("kill $(pidof slurmctld slurmd) 2>/dev/null; " + GONE.format(name="slurmctld"), timeout_s=60)
+    machine.run("kill $(pidof slurmctld slurmd) 2>/dev/null; " + WAIT_FOR_EXIT.format(name="slurmctld"), timeout_s=60)
 
 
-def sh(machine: Sandbox, script: str, timeout_s: int = 100) -> Outcome:
+def sh(machine: Sandbox, script: str, timeout_s: int = 100) -> CommandResult:
     return machine.run(f"{PATH}{script}", timeout_s=timeout_s)
 
 
-def succeeded(outcome: Outcome) -> str:
-    assert outcome.exit == 0, outcome.stdout + outcome.stderr
-    return outcome.stdout
+def checked_stdout(result: CommandResult) -> str:
+    assert result.exit == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 @thorough_only
-def test_a_script_that_knows_only_slurms_ways_starts_and_stops_the_controller(site):
-    said = succeeded(sh(site, START_AND_STOP.format(rounds=ROUNDS), timeout_s=40 * ROUNDS))
-    ids = [int(line.split()[-1]) for line in said.splitlines() if line.startswith("Submitted")]
+def test_slurm_script_starts_and_stops_controller(site):
+    output = checked_stdout(sh(site, START_AND_STOP.format(rounds=ROUNDS), timeout_s=40 * ROUNDS))
+    ids = [int(line.split()[-1]) for line in output.splitlines() if line.startswith("Submitted")]
     assert ids == list(range(ids[0], ids[0] + ROUNDS))
 
 
 @thorough_only
-def test_a_daemon_serves_when_its_command_returns_and_is_what_its_name_says(site):
-    succeeded(sh(site, "slurmctld && slurmd && scontrol ping"))
+def test_daemons_are_ready_on_return_and_have_slurm_process_names(site):
+    checked_stdout(sh(site, "slurmctld && slurmd && scontrol ping"))
     for name, pid_file in (("slurmctld", "slurmctld.pid"), ("slurmd", "slurmd.n1.pid")):
-        pid = succeeded(sh(site, f"pidof {name}")).strip()
+        pid = checked_stdout(sh(site, f"pidof {name}")).strip()
         assert site.read(f"{CLUSTER_DIR}/{pid_file}") == f"{pid}\n"
-        assert Path(succeeded(sh(site, f"readlink /proc/{pid}/exe")).strip()).name == name
+        assert Path(checked_stdout(sh(site, f"readlink /proc/{pid}/exe")).strip()).name == name
         assert site.read(f"/proc/{pid}/comm") == f"{name}\n"
-        assert succeeded(sh(site, f"readlink /proc/{pid}/fd/{{0,1,2}}")).split() == ["/dev/null"] * 3
-        assert succeeded(sh(site, f"ps -o ppid=,sid= -p {pid}")).split()[0] == "1"
-    assert succeeded(sh(site, "stat -c %a /mnt/cluster/slurmctld.log /mnt/cluster/slurmctld.pid")) == "600\n644\n"
-    await_idle = "for i in $(seq 100); do sinfo -h -o %T | grep -q idle && exit 0; sleep 0.1; done; exit 1"
-    succeeded(sh(site, f"({await_idle}) && sbatch -W -o /dev/null --wrap true"))
-    succeeded(sh(site, "scontrol shutdown slurmctld && " + GONE.format(name="slurmctld")))
-    succeeded(sh(site, "pidof slurmd"))
-    succeeded(sh(site, f"slurmctld && ({await_idle}) && scontrol shutdown"))
-    succeeded(sh(site, f"({GONE.format(name='slurmctld')}) && ({GONE.format(name='slurmd')})"))
+        assert checked_stdout(sh(site, f"readlink /proc/{pid}/fd/{{0,1,2}}")).split() == ["/dev/null"] * 3
+        assert checked_stdout(sh(site, f"ps -o ppid=,sid= -p {pid}")).split()[0] == "1"
+    assert checked_stdout(sh(site, "stat -c %a /mnt/cluster/slurmctld.log /mnt/cluster/slurmctld.pid")) == "600\n644\n"
+    wait_for_idle = "for i in $(seq 100); do sinfo -h -o %T | grep -q idle && exit 0; sleep 0.1; done; exit 1"
+    checked_stdout(sh(site, f"({wait_for_idle}) && sbatch -W -o /dev/null --wrap true"))
+    checked_stdout(sh(site, "scontrol shutdown slurmctld && " + WAIT_FOR_EXIT.format(name="slurmctld")))
+    checked_stdout(sh(site, "pidof slurmd"))
+    checked_stdout(sh(site, f"slurmctld && ({wait_for_idle}) && scontrol shutdown"))
+    checked_stdout(sh(site, f"({WAIT_FOR_EXIT.format(name='slurmctld')}) && ({WAIT_FOR_EXIT.format(name='slurmd')})"))
 
 
 @thorough_only
-def test_systemd_is_told_when_a_service_of_type_notify_serves(site):
-    site.write("/mnt/cluster/systemd.py", SYSTEMD)
+def test_daemons_notify_systemd_when_ready(site):
+    site.write("/mnt/cluster/systemd.py", FAKE_SYSTEMD_SCRIPT)
     for name in ("slurmctld", "slurmd"):
-        assert succeeded(sh(site, f"{sys.executable} /mnt/cluster/systemd.py {SBIN}/{name} --systemd")) == "READY=1\n"
-        succeeded(sh(site, f"pidof {name}"))
-    succeeded(sh(site, "scontrol ping; ! ls /mnt/cluster/*.pid 2>/dev/null"))
-    outcome = sh(site, "slurmctld --systemd")
-    assert outcome.exit == 1
-    assert "slurmctld: fatal: --systemd: NOTIFY_SOCKET is not set" in outcome.stderr
+        assert (
+            checked_stdout(sh(site, f"{sys.executable} /mnt/cluster/systemd.py {SBIN}/{name} --systemd")) == "READY=1\n"
+        )
+        checked_stdout(sh(site, f"pidof {name}"))
+    checked_stdout(sh(site, "scontrol ping; ! ls /mnt/cluster/*.pid 2>/dev/null"))
+    result = sh(site, "slurmctld --systemd")
+    assert result.exit == 1
+    assert "slurmctld: fatal: --systemd: NOTIFY_SOCKET is not set" in result.stderr
 
 
 @thorough_only
-def test_another_slurmctld_takes_the_place_of_the_one_that_runs_slurms_own_too(site):
-    succeeded(site.run("mkdir -p /mnt/cluster/a/new/state && /usr/sbin/slurmctld"))
-    await_pid = "until [ -s /mnt/cluster/slurmctld.pid ]; do sleep 0.05; done; cat /mnt/cluster/slurmctld.pid"
-    theirs = succeeded(sh(site, await_pid)).strip()
-    outcome = sh(site, "slurmctld")
-    assert outcome.exit == 0, outcome.stderr
-    assert f"killing old daemon [{theirs}]" in outcome.stderr
-    assert succeeded(sh(site, "pidof slurmctld")).strip() == site.read(f"{CLUSTER_DIR}/slurmctld.pid").strip() != theirs
+def test_slurmctld_replaces_running_real_slurmctld(site):
+    checked_stdout(site.run("mkdir -p /mnt/cluster/a/new/state && /usr/sbin/slurmctld"))
+    wait_for_pid = "until [ -s /mnt/cluster/slurmctld.pid ]; do sleep 0.05; done; cat /mnt/cluster/slurmctld.pid"
+    old_pid = checked_stdout(sh(site, wait_for_pid)).strip()
+    result = sh(site, "slurmctld")
+    assert result.exit == 0, result.stderr
+    assert f"killing old daemon [{old_pid}]" in result.stderr
+    assert (
+        checked_stdout(sh(site, "pidof slurmctld")).strip()
+        == site.read(f"{CLUSTER_DIR}/slurmctld.pid").strip()
+        != old_pid
+    )
 
 
-def test_signals_do_what_they_do_to_slurmctld(site):
-    succeeded(sh(site, "slurmctld"))
-    more = CONF.format(user="root").replace("CPUs=1", "CPUs=1\nNodeName=n2 NodeAddr=127.0.0.1 Port=17002")
-    site.write("/etc/slurm/slurm.conf", more)
-    n2 = "for i in $(seq 100); do scontrol show node n2 | grep -q Port=17002 && exit 0; sleep 0.1; done; exit 1"
-    succeeded(sh(site, f"kill -HUP $(pidof slurmctld); {n2}"))
-    site.write("/etc/slurm/slurm.conf", more.replace("NodeName=n2", "Typo=1\nNodeName=n3"))
-    refused = (
+def test_signals_behave_as_in_slurmctld(site):
+    checked_stdout(sh(site, "slurmctld"))
+    new_conf = CONF.format(user="root").replace("CPUs=1", "CPUs=1\nNodeName=n2 NodeAddr=127.0.0.1 Port=17002")
+    site.write("/etc/slurm/slurm.conf", new_conf)
+    wait_for_n2 = (
+        "for i in $(seq 100); do scontrol show node n2 | grep -q Port=17002 && exit 0; sleep 0.1; done; exit 1"
+    )
+    checked_stdout(sh(site, f"kill -HUP $(pidof slurmctld); {wait_for_n2}"))
+    site.write("/etc/slurm/slurm.conf", new_conf.replace("NodeName=n2", "Typo=1\nNodeName=n3"))
+    wait_for_failure = (
         "for i in $(seq 100); do grep -q 'reconfigure failed' /mnt/cluster/slurmctld.log && exit 0; sleep 0.1; done"
     )
-    succeeded(sh(site, f"kill -HUP $(pidof slurmctld); ({refused}; exit 1)"))
-    site.write("/etc/slurm/slurm.conf", more)
-    assert succeeded(sh(site, "scontrol show -o nodes | cut -d' ' -f1")) == "NodeName=n1\nNodeName=n2\n"
-    moved = "mv slurmctld.log old.log; kill -USR2 $(pidof slurmctld); until [ -s slurmctld.log ]; do sleep 0.05; done"
-    succeeded(sh(site, f"cd {CLUSTER_DIR}; {moved}"))
-    succeeded(sh(site, f"kill -INT $(pidof slurmctld); {GONE.format(name='slurmctld')}"))
+    checked_stdout(sh(site, f"kill -HUP $(pidof slurmctld); ({wait_for_failure}; exit 1)"))
+    site.write("/etc/slurm/slurm.conf", new_conf)
+    assert checked_stdout(sh(site, "scontrol show -o nodes | cut -d' ' -f1")) == "NodeName=n1\nNodeName=n2\n"
+    rotate_log = (
+        "mv slurmctld.log old.log; kill -USR2 $(pidof slurmctld); until [ -s slurmctld.log ]; do sleep 0.05; done"
+    )
+    checked_stdout(sh(site, f"cd {CLUSTER_DIR}; {rotate_log}"))
+    checked_stdout(sh(site, f"kill -INT $(pidof slurmctld); {WAIT_FOR_EXIT.format(name='slurmctld')}"))
     assert not site.read(f"{CLUSTER_DIR}/slurmctld.pid")
 
 
-def test_a_controller_that_cannot_start_says_why_and_leaves_nothing_behind(site):
+def test_failed_start_reports_reason_and_leaves_no_process_or_pid_file(site):
     site.write("/mnt/cluster/hold.py", "import socket, time\ns = socket.create_server(('127.0.0.1', 6817))\n"
                "open('/mnt/cluster/held', 'w').close()\ntime.sleep(60)\n")  # fmt: skip
     hold = f"{sys.executable} /mnt/cluster/hold.py & until [ -e /mnt/cluster/held ]; do sleep 0.05; done; "
-    outcome = sh(site, f"{hold} slurmctld; status=$?; kill %1; exit $status")
-    assert outcome.exit == 1
-    assert "slurmctld: fatal: cannot listen on 127.0.0.1:6817: Address already in use" in outcome.stderr
+    result = sh(site, f"{hold} slurmctld; status=$?; kill %1; exit $status")
+    assert result.exit == 1
+    assert "slurmctld: fatal: cannot listen on 127.0.0.1:6817: Address already in use" in result.stderr
     assert sh(site, "pidof slurmctld").exit == 1
     assert not site.read(f"{CLUSTER_DIR}/slurmctld.pid")
 
 
 @thorough_only
-def test_debug_levels_and_flags_are_shown_once_they_are_set(site):
-    succeeded(sh(site, "slurmctld && scontrol setdebug debug2 && scontrol setdebugflags +backfill,gres"))
-    succeeded(sh(site, "scontrol setdebugflags -gres"))
-    shown = succeeded(sh(site, "scontrol show config | grep -E '^(DebugFlags|SlurmctldDebug) '"))
-    assert [line.split()[-1] for line in shown.splitlines()] == ["Backfill", "debug2"]
+def test_show_config_reflects_setdebug_and_setdebugflags(site):
+    checked_stdout(sh(site, "slurmctld && scontrol setdebug debug2 && scontrol setdebugflags +backfill,gres"))
+    checked_stdout(sh(site, "scontrol setdebugflags -gres"))
+    output = checked_stdout(sh(site, "scontrol show config | grep -E '^(DebugFlags|SlurmctldDebug) '"))
+    assert [line.split()[-1] for line in output.splitlines()] == ["Backfill", "debug2"]
     refused = sh(site, "scontrol schedloglevel 1")
     assert (refused.exit, refused.stderr) == (
         1, "slurm_set_schedlog_level error: Requested operation is presently disabled\n",
@@ -200,14 +211,14 @@ def test_debug_levels_and_flags_are_shown_once_they_are_set(site):
 
 
 @pytest.mark.keys("SlurmUser", "StateSaveLocation")
-def test_it_becomes_slurm_user_once_it_has_the_key(site):
-    site.open_to_others(Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
+def test_controller_switches_to_slurm_user_after_reading_key(site):
+    site.expose_paths(Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
     site.write("/etc/slurm/slurm.conf", CONF.format(user="alice"))
-    succeeded(sh(site, "slurmctld && scontrol ping && sbatch -H --wrap true"))
-    pid = succeeded(sh(site, "pidof slurmctld")).strip()
+    checked_stdout(sh(site, "slurmctld && scontrol ping && sbatch -H --wrap true"))
+    pid = checked_stdout(sh(site, "pidof slurmctld")).strip()
     status = dict(line.split(":\t", 1) for line in site.read(f"/proc/{pid}/status").splitlines())
     assert status["Uid"].split() == status["Gid"].split() == ["1001"] * 4
-    assert succeeded(sh(site, "stat -c %U /mnt/cluster/slurmctld.log /mnt/cluster/a/new/state/flurm/raft")) == (
+    assert checked_stdout(sh(site, "stat -c %U /mnt/cluster/slurmctld.log /mnt/cluster/a/new/state/flurm/raft")) == (
         "alice\nalice\n"
     )
     assert "may not read" not in site.read(f"{CLUSTER_DIR}/slurmctld.log")
@@ -223,44 +234,50 @@ def test_it_becomes_slurm_user_once_it_has_the_key(site):
         ),
     ],
 )
-def test_a_user_who_locks_what_he_can_open_keeps_no_daemon_from_starting_nor_has_it_signal_anybody(site, path):
-    """The daemons were killed, and their numbers are by now those of other processes."""
-    numbers = succeeded(sh(site, "slurmctld && slurmd -N n1 && pidof slurmctld slurmd")).split()
-    succeeded(sh(site, f"kill -KILL {' '.join(numbers)}; {GONE.format(name='slurmctld slurmd')}"))
-    locker = site.spawn(["/usr/bin/python3", "-c", LOCKS, f"{CLUSTER_DIR}/{path}"], "/mnt/bob/locks", user="bob")
-    await_text(site, "/mnt/bob/locks", "locked", deadline_s=5)
-    for number in numbers:
-        succeeded(site.run(f"echo {int(number) - 1} > /proc/sys/kernel/ns_last_pid; sleep 600 > /dev/null 2>&1 &"))
-    succeeded(sh(site, "slurmctld && slurmd -N n1 && scontrol ping", timeout_s=15))
-    assert [site.read(f"/proc/{number}/comm") for number in numbers] == ["sleep\n"] * 2
-    succeeded(site.run(f"kill {' '.join(numbers)}; rm /mnt/bob/locks"))
+def test_user_file_locks_neither_block_start_nor_cause_stray_signals(site, path):
+    """The daemons were killed, and other processes have reused their PIDs."""
+    pids = checked_stdout(sh(site, "slurmctld && slurmd -N n1 && pidof slurmctld slurmd")).split()
+    checked_stdout(sh(site, f"kill -KILL {' '.join(pids)}; {WAIT_FOR_EXIT.format(name='slurmctld slurmd')}"))
+    locker = site.spawn(
+        ["/usr/bin/python3", "-c", LOCK_FILES_SCRIPT, f"{CLUSTER_DIR}/{path}"], "/mnt/bob/locks", user="bob"
+    )
+    wait_for_file_text(site, "/mnt/bob/locks", "locked", timeout_s=5)
+    for pid in pids:
+        checked_stdout(site.run(f"echo {int(pid) - 1} > /proc/sys/kernel/ns_last_pid; sleep 600 > /dev/null 2>&1 &"))
+    checked_stdout(sh(site, "slurmctld && slurmd -N n1 && scontrol ping", timeout_s=15))
+    assert [site.read(f"/proc/{pid}/comm") for pid in pids] == ["sleep\n"] * 2
+    checked_stdout(site.run(f"kill {' '.join(pids)}; rm /mnt/bob/locks"))
     locker.kill()
 
 
-def test_a_link_that_slurm_user_puts_in_place_of_the_state_gives_him_nothing_of_roots(site):
-    site.open_to_others(Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
+def test_symlinked_state_dir_does_not_give_root_files_to_slurm_user(site):
+    site.expose_paths(Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
     site.write("/mnt/root/kept/flurm/file", "of root\n", mode=0o600)
-    succeeded(site.run("ln -s /mnt/root/kept /mnt/bob/state", "bob"))
+    checked_stdout(site.run("ln -s /mnt/root/kept /mnt/bob/state", "bob"))
     conf = CONF.format(user="bob").replace("/mnt/cluster/a/new/state", "/mnt/bob/state")
     site.write("/etc/slurm/slurm.conf", conf)
     refused = sh(site, "timeout 10 slurmctld")
-    assert succeeded(site.run("stat -c %U /mnt/root/kept/flurm /mnt/root/kept/flurm/file")) == "root\nroot\n"
+    assert checked_stdout(site.run("stat -c %U /mnt/root/kept/flurm /mnt/root/kept/flurm/file")) == "root\nroot\n"
     assert refused.exit == 1 and "refusing to follow the symbolic link state" in refused.stderr
 
 
 @thorough_only
-def test_slurmd_gets_its_files_from_a_controller_that_serves_them(site):
+def test_configless_slurmd_fetches_config_from_real_slurmctld(site):
     site.write("/etc/slurm/slurm.conf", CONF.format(user="root") + "SlurmctldParameters=enable_configless\n")
-    succeeded(site.run("mkdir -p /mnt/cluster/a/new/state && /usr/sbin/slurmctld -c"))
-    succeeded(sh(site, "until scontrol ping; do sleep 0.1; done; mv /etc/slurm/slurm.conf /mnt/cluster/hidden.conf"))
-    succeeded(sh(site, "slurmd --conf-server 127.0.0.1 -N n1"))
+    checked_stdout(site.run("mkdir -p /mnt/cluster/a/new/state && /usr/sbin/slurmctld -c"))
+    checked_stdout(
+        sh(site, "until scontrol ping; do sleep 0.1; done; mv /etc/slurm/slurm.conf /mnt/cluster/hidden.conf")
+    )
+    checked_stdout(sh(site, "slurmd --conf-server 127.0.0.1 -N n1"))
     assert "enable_configless" in site.read("/run/slurm/conf/slurm.conf")
-    up = "for i in $(seq 100); do sinfo -h -o %T | grep -q idle && exit 0; sleep 0.1; done; exit 1"
-    succeeded(sh(site, f"export SLURM_CONF=/mnt/cluster/hidden.conf; {up}"))
-    succeeded(site.run("mkdir /mnt/cluster/moved"))
+    wait_for_idle = "for i in $(seq 100); do sinfo -h -o %T | grep -q idle && exit 0; sleep 0.1; done; exit 1"
+    checked_stdout(sh(site, f"export SLURM_CONF=/mnt/cluster/hidden.conf; {wait_for_idle}"))
+    checked_stdout(site.run("mkdir /mnt/cluster/moved"))
     site.write("/mnt/cluster/moved/slurm.conf", site.read("/mnt/cluster/hidden.conf") + "SlurmctldPort=6917\n")
-    succeeded(sh(site, f"kill $(cat /mnt/cluster/slurmctld.pid); {GONE.format(name='slurmctld')}"))
+    checked_stdout(sh(site, f"kill $(cat /mnt/cluster/slurmctld.pid); {WAIT_FOR_EXIT.format(name='slurmctld')}"))
     export = "export SLURM_CONF=/mnt/cluster/moved/slurm.conf"
-    succeeded(sh(site, f"{export}; /usr/sbin/slurmctld -f $SLURM_CONF; until scontrol ping; do sleep 0.1; done"))
-    succeeded(sh(site, f"{export}; scontrol reconfigure; sbatch -o /mnt/cluster/moved.out --wait --wrap 'echo ran'"))
+    checked_stdout(sh(site, f"{export}; /usr/sbin/slurmctld -f $SLURM_CONF; until scontrol ping; do sleep 0.1; done"))
+    checked_stdout(
+        sh(site, f"{export}; scontrol reconfigure; sbatch -o /mnt/cluster/moved.out --wait --wrap 'echo ran'")
+    )
     assert site.read("/mnt/cluster/moved.out") == "ran\n"

@@ -1,15 +1,15 @@
-"""The JSON output of Slurm's clients reads every array of our replies, so a short array crashes it."""
+"""`--json` in Slurm's clients, which reads every array in FLURM's replies and crashes on a short one."""
 
 import json
 
 import pytest
 
-from tests.accounting.office import Cast, Office, why_not
+from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
 from tests.slurm.cluster import ALL_RELEASES
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
-SITE = (
+SITE_CONF = (
     "SelectTypeParameters=CR_Core", "Licenses=solver:2", "AccountingStorageTRES=license/solver",
     "PriorityType=priority/multifactor", "PriorityWeightTRES=cpu=10,license/solver=5",
 )  # fmt: skip
@@ -32,12 +32,12 @@ SINCE_24_11 = (
 
 @pytest.mark.parametrize("release", ALL_RELEASES)
 def test_clients_print_a_busy_cluster_without_consumable_memory(release):
-    if reason := why_not(release):
+    if reason := accounting_skip_reason(release):
         pytest.skip(reason)
-    with Office(Cast("embedded", controller="flurm"), release, SITE) as cluster:
-        cluster.does(SETUP)
-        cluster.until("squeue -h -s -o %j | grep -q sleep")
+    with AccountingSandbox(Deployment("embedded", controller="flurm"), release, SITE_CONF) as cluster:
+        cluster.check_output(SETUP)
+        cluster.wait_until("squeue -h -s -o %j | grep -q sleep")
         for command in IN_ALL_RELEASES + (SINCE_24_11 if cluster.foreign else ()):
-            assert json.loads(cluster.does(f"{command} --json"))["errors"] == [], command
+            assert json.loads(cluster.check_output(f"{command} --json"))["errors"] == [], command
         for command in ("scontrol -d show job", "scontrol show assoc_mgr", "sprio -l", "sshare -al", "sstat -a 70001"):
-            assert cluster.does(command), command
+            assert cluster.check_output(command), command

@@ -1,43 +1,46 @@
-"""A site with slurm.jwks goes to another key while a job runs: Slurm's commands and slurmd beside FLURM's daemons."""
+"""Rotation of slurm.jwks keys while a job runs, with Slurm's commands and slurmd next to FLURM's daemons."""
 
 import pytest
 
-from tests.accounting.office import Cast, Office, why_not
-from tests.config.test_key_set import entry, key_set
-from tests.slurm.real_slurmd import await_node, start_real_slurmd
+from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
+from tests.config.test_key_set import make_jwk, make_jwks
+from tests.slurm.real_slurmd import start_real_slurmd, wait_for_node_state
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
-KEYS = "/etc/slurm/slurm.jwks"
-OLD, NEW = entry("old"), entry("new~~~")  # of which base64 has a sign that the two alphabets write differently
+JWKS_PATH = "/etc/slurm/slurm.jwks"
+# The new key's base64 form differs between the standard and URL-safe alphabets.
+OLD, NEW = make_jwk("old"), make_jwk("new~~~")
 
 
-class Site(Office):
-    def start_keeper(self, name):
-        self.write(KEYS, key_set(OLD), mode=0o600)
+class JwksCluster(AccountingSandbox):
+    def start_dbd(self, name):
+        self.write(JWKS_PATH, make_jwks(OLD), mode=0o600)
         self.run("echo AuthType=auth/slurm >> /etc/slurm/slurmdbd.conf")
-        start_real_slurmd(self, "n2", self.read("/etc/slurm/slurm.conf"), foreign=True)  # it makes the commands' tokens
-        super().start_keeper(name)
+        # slurmd issues the tokens for the commands.
+        start_real_slurmd(self, "n2", self.read("/etc/slurm/slurm.conf"), foreign=True)
+        super().start_dbd(name)
 
 
 @thorough_only
 @pytest.mark.parametrize("release", ["24.11", "26.05"])
-def test_a_cluster_goes_to_another_key_without_a_restart(release):
-    if reason := why_not(release):
+def test_key_is_rotated_without_restart(release):
+    if reason := accounting_skip_reason(release):
         pytest.skip(reason)
-    cast = Cast("flurmdbd", "sqlite", "flurm", "flurmd")
-    with Site(cast, release, ("AuthType=auth/slurm", "CredType=cred/slurm"), nodes=("n1",)) as site:
-        await_node(site, "n2", foreign=True)
-        site.does("sbatch -Q -J long -w n1 --wrap 'until [ -e over ]; do sleep 0.1; done'", "alice")
+    daemons = Deployment("flurmdbd", "sqlite", "flurm", "flurmd")
+    with JwksCluster(daemons, release, ("AuthType=auth/slurm", "CredType=cred/slurm"), nodes=("n1",)) as site:
+        wait_for_node_state(site, "n2", foreign=True)
+        site.check_output("sbatch -Q -J long -w n1 --wrap 'until [ -e over ]; do sleep 0.1; done'", "alice")
         for keys in ((OLD, NEW), (OLD, NEW | {"use": "default"}), (NEW,)):
-            site.write(KEYS, key_set(*keys), mode=0o600)
-            site.does("sacctmgr -i reconfigure; scontrol reconfigure")
-            site.until("timeout 10 srun -w n[1-2] true")
-            assert site.does("srun -w n[1-2] id -un", "alice") == "alice\n" * 2
-        site.does("touch over", "alice")
-        site.until("sacct -anX --name long -o state | grep -q COMPLETED")
-        for keys, is_believed in ((NEW, True), (OLD, False)):  # as root, our commands sign with what the file has now
-            site.write(KEYS, key_set(keys), mode=0o600)
+            site.write(JWKS_PATH, make_jwks(*keys), mode=0o600)
+            site.check_output("sacctmgr -i reconfigure; scontrol reconfigure")
+            site.wait_until("timeout 10 srun -w n[1-2] true")
+            assert site.check_output("srun -w n[1-2] id -un", "alice") == "alice\n" * 2
+        site.check_output("touch over", "alice")
+        site.wait_until("sacct -anX --name long -o state | grep -q COMPLETED")
+        # Run as root, FLURM's commands sign with the key that is currently in the file.
+        for keys, is_authenticated in ((NEW, True), (OLD, False)):
+            site.write(JWKS_PATH, make_jwks(keys), mode=0o600)
             for command in ("squeue", "sacctmgr list tres"):
-                assert (site.tries(f"flurm {command}", host=True).exit == 0) is is_believed, command
+                assert (site.try_run(f"flurm {command}", host=True).exit == 0) is is_authenticated, command

@@ -1,6 +1,6 @@
-"""Licenses, switches and notices, with Slurm's own clients: what jobs get, and what scontrol prints of it.
+"""Licenses, tree topology and `scontrol notify` with Slurm's clients.
 
-The texts are those of slurmctld 22.05 and 24.11 on the same files, which print the same.
+The expected output comes from slurmctld 22.05 and 24.11, which agree for this configuration.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.slurm.flurm_cluster import FlurmCluster, start_flurm
-from tests.slurm.real_slurmd import await_text
+from tests.slurm.real_slurmd import wait_for_file_text
 from tests.slurm.slurm_conf import slurm_conf
-from tests.slurm.test_clients import why_not
+from tests.slurm.test_clients import skip_reason
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
@@ -37,80 +37,80 @@ LicenseName=matlab
 """
 
 
-class Site(FlurmCluster):
-    """The usual cluster with licenses and switches."""
+class LicenseTopologyCluster(FlurmCluster):
+    """The standard test cluster with licenses and a switch tree."""
 
     def start(self) -> None:
         self.sandbox.write("/etc/slurm/topology.conf", TOPOLOGY)
         self.flurm = start_flurm(self.sandbox, CONF)
 
     def submit(self, options: str, command: str = "sleep 60") -> str:
-        done = self.client(f"sbatch --parsable {options} --wrap '{command}'", user="alice")
-        assert done.exit == 0, done
-        return done.stdout.strip()
+        result = self.client(f"sbatch --parsable {options} --wrap '{command}'", user="alice")
+        assert result.exit == 0, result
+        return result.stdout.strip()
 
-    def await_line(self, job: str, line: str, fields: str = "%T %r") -> None:
-        give_up = time.monotonic() + 20
-        while (seen := self.client(f"squeue -h -t all -j {job} -o '{fields}'").stdout.strip()) != line:
-            assert time.monotonic() < give_up, (job, seen, line)
+    def wait_for_squeue(self, job: str, line: str, fields: str = "%T %r") -> None:
+        deadline = time.monotonic() + 20
+        while (actual := self.client(f"squeue -h -t all -j {job} -o '{fields}'").stdout.strip()) != line:
+            assert time.monotonic() < deadline, (job, actual, line)
             time.sleep(0.05)
 
 
 @pytest.fixture(scope="module", params=["22.05", "24.11"])
-def site(request: pytest.FixtureRequest) -> Iterator[Site]:
-    if reason := why_not(request.param):
+def site(request: pytest.FixtureRequest) -> Iterator[LicenseTopologyCluster]:
+    if reason := skip_reason(request.param):
         pytest.skip(reason)
-    with Site(request.param) as made:
-        yield made
-        assert made.flurm.controller.poll() is None
+    with LicenseTopologyCluster(request.param) as cluster:
+        yield cluster
+        assert cluster.flurm.controller.poll() is None
 
 
-def test_jobs_wait_for_licenses_and_scontrol_counts_them(site: Site) -> None:
+def test_jobs_wait_for_licenses_and_scontrol_counts_them(site: LicenseTopologyCluster) -> None:
     first, second = (site.submit("-o /dev/null -L matlab:3") for _ in range(2))
-    site.await_line(first, "RUNNING None")
-    site.await_line(second, "PENDING Licenses")
+    site.wait_for_squeue(first, "RUNNING None")
+    site.wait_for_squeue(second, "PENDING Licenses")
     assert site.client("scontrol show licenses").stdout == LICENSES.format(used=3, free=1)
     site.client(f"scancel {first}")
-    site.await_line(second, "RUNNING None")
+    site.wait_for_squeue(second, "RUNNING None")
     site.client(f"scancel {second}")
-    site.await_line(second, "CANCELLED None")
+    site.wait_for_squeue(second, "CANCELLED None")
     assert site.client("scontrol show licenses").stdout == LICENSES.format(used=0, free=4)
 
 
-@pytest.mark.parametrize("asked", ["matlab:5", "nope", "matlab:x"])
-def test_more_than_there_is_is_refused(site: Site, asked: str) -> None:
-    refused = site.client(f"sbatch -L {asked} --wrap true", user="alice")
+@pytest.mark.parametrize("licenses", ["matlab:5", "nope", "matlab:x"])
+def test_invalid_license_request_is_rejected(site: LicenseTopologyCluster, licenses: str) -> None:
+    refused = site.client(f"sbatch -L {licenses} --wrap true", user="alice")
     assert (refused.exit, refused.stdout) == (1, "")
     assert refused.stderr == "sbatch: error: Batch job submission failed: Invalid license specification\n"
 
 
-def test_jobs_go_below_one_switch_and_scontrol_shows_the_tree(site: Site) -> None:
+def test_job_is_placed_under_one_switch_and_scontrol_shows_topology(site: LicenseTopologyCluster) -> None:
     assert site.client("scontrol show topology").stdout == SWITCHES
     assert site.client("scontrol show topology n1").stdout == "".join(SWITCHES.splitlines(keepends=True)[::2])
     wide = site.submit("-o /dev/null -N 3 --switches=1@10:00")
     pair = site.submit("-o /dev/null -N 2 --switches=1@10:00")
-    site.await_line(pair, "RUNNING n[3-4]", "%T %N")
-    site.await_line(wide, "PENDING Resources")
+    site.wait_for_squeue(pair, "RUNNING n[3-4]", "%T %N")
+    site.wait_for_squeue(wide, "PENDING Resources")
     assert "Switches=1@00:05:00" in site.client(f"scontrol show job {wide}").stdout, "max_switch_wait is 300 s"
     site.client(f"scancel {wide} {pair}")
-    site.await_line(pair, "CANCELLED None")
+    site.wait_for_squeue(pair, "CANCELLED None")
     assert site.client("srun -w n3 printenv SLURM_TOPOLOGY_ADDR_PATTERN").stdout == "switch.switch.node\n"
 
 
-def test_a_running_job_hears_what_its_user_has_to_say(site: Site) -> None:
+def test_scontrol_notify_reaches_running_job_of_same_user(site: LicenseTopologyCluster) -> None:
     job = site.submit("-o /mnt/alice/heard")
-    site.await_line(job, "RUNNING None")
+    site.wait_for_squeue(job, "RUNNING None")
     assert site.client(f"scontrol notify {job} hello big world", user="alice").exit == 0
-    await_text(site.sandbox, "/mnt/alice/heard", "hello big world")
+    wait_for_file_text(site.sandbox, "/mnt/alice/heard", "hello big world")
     refused = site.client(f"scontrol notify {job} hello", user="bob")
     assert (refused.exit, refused.stderr) == (1, "job notify failure: Invalid user id\n")
     site.client(f"scancel {job}")
-    site.await_line(job, "CANCELLED None")
-    over = site.client(f"scontrol notify {job} hello", user="alice")
-    assert over.stderr == "job notify failure: Job/step already completing or completed\n"
+    site.wait_for_squeue(job, "CANCELLED None")
+    after_end = site.client(f"scontrol notify {job} hello", user="alice")
+    assert after_end.stderr == "job notify failure: Job/step already completing or completed\n"
 
 
-def test_a_reconfigure_changes_both_and_a_bad_tree_nothing(site: Site) -> None:
+def test_reconfigure_updates_licenses_and_topology_unless_invalid(site: LicenseTopologyCluster) -> None:
     site.sandbox.write("/etc/slurm/slurm.conf", CONF.replace("matlab:4", "matlab:6"))
     site.sandbox.write("/etc/slurm/topology.conf", "SwitchName=all Nodes=n[1-4]\n")
     assert site.client("scontrol reconfigure").exit == 0

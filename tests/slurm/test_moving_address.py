@@ -1,10 +1,10 @@
-"""A site whose clients and slurmd know the controller by an address that its own programs set up (SlurmctldAddr)."""
+"""SlurmctldAddr: clients and slurmd reach the controller at a virtual IP that site scripts manage."""
 
 import pytest
 
 from tests.slurm.flurm_cluster import FlurmCluster
 from tests.slurm.sandbox import CLUSTER_DIR
-from tests.slurm.test_clients import why_not
+from tests.slurm.test_clients import skip_reason
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slurm
 ADDRESS = "10.77.0.50"
 
 
-class Site(FlurmCluster):
+class VirtualIpCluster(FlurmCluster):
     def start(self):
         for name, verb in (("on", "add"), ("off", "delete")):
             program = f"#!/bin/sh\nip address {verb} {ADDRESS}/24 dev v0\n"
@@ -22,14 +22,14 @@ class Site(FlurmCluster):
 
 @thorough_only
 @pytest.mark.keys("SlurmctldAddr", "SlurmctldPrimaryOnProg", "SlurmctldPrimaryOffProg")
-def test_the_address_is_there_for_as_long_as_the_controller_leads():
-    if reason := why_not("22.05"):
+def test_virtual_ip_exists_only_while_controller_is_leader():
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
     lines = (
         "SlurmctldHost=ctl(10.77.0.1)", f"SlurmctldAddr={ADDRESS}",
         f"SlurmctldPrimaryOnProg={CLUSTER_DIR}/on", f"SlurmctldPrimaryOffProg={CLUSTER_DIR}/off",
     )  # fmt: skip
-    with Site("22.05", lines, slurmd=True) as site:
+    with VirtualIpCluster("22.05", lines, slurmd=True) as site:
         assert site.client("srun -N2 echo here", "alice").stdout.split() == ["here"] * 2
         assert ADDRESS in site.client("ip address").stdout
         site.client("scontrol shutdown slurmctld")

@@ -1,46 +1,50 @@
-"""Tokens of an identity provider in SLURM_JWT: FLURM believes those that slurmctld does, and for the same user."""
+"""Identity provider tokens in SLURM_JWT: FLURM accepts the same tokens as slurmctld, as the same user."""
 
 import time
 
 import pytest
 
-from tests.accounting.office import Cast, Office, why_not
-from tests.config.test_provider import published, token
+from tests.accounting.office import AccountingSandbox, Deployment, accounting_skip_reason
+from tests.config.test_provider import provider_token, public_jwks
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
-KEYS = "/etc/slurm/provider.json"
-LINES = ("AuthAltTypes=auth/jwt", f"AuthAltParameters=jwks={KEYS},userclaimfield=login")
+JWKS_PATH = "/etc/slurm/provider.json"
+JWT_CONF = ("AuthAltTypes=auth/jwt", f"AuthAltParameters=jwks={JWKS_PATH},userclaimfield=login")
 
 
-class Site(Office):
-    def start_keeper(self, name):
-        self.write(KEYS, published("a"))
-        self.write("/etc/slurm/slurmdbd.conf", "\n".join([self.read("/etc/slurm/slurmdbd.conf"), *LINES]), mode=0o600)
-        super().start_keeper(name)
+class JwtProviderCluster(AccountingSandbox):
+    def start_dbd(self, name):
+        self.write(JWKS_PATH, public_jwks("a"))
+        self.write(
+            "/etc/slurm/slurmdbd.conf", "\n".join([self.read("/etc/slurm/slurmdbd.conf"), *JWT_CONF]), mode=0o600
+        )
+        super().start_dbd(name)
 
-    def believed(self, signer="a", own=False, **claims):
-        """Whose the job is that is submitted with such a token, and whether the accounting daemon answers to it."""
-        holder = f"SLURM_JWT={token(signer, now_s=int(time.time()), **claims)}"
-        job = self.tries(f"{holder} {'flurm ' * own}sbatch --parsable -H --wrap true", "bob", host=own).stdout.strip()
-        owner = self.does(f"squeue -h -j {job} -o %u").strip() if job else None
-        return owner, "cpu" in self.tries(f"{holder} sacctmgr -n list tres", "bob").stdout
+    def try_token(self, signer="a", use_flurm=False, **claims):
+        """Submit a job with a token; return its owner (None if rejected) and whether flurmdbd accepts the token."""
+        token_env = f"SLURM_JWT={provider_token(signer, now_s=int(time.time()), **claims)}"
+        job = self.try_run(
+            f"{token_env} {'flurm ' * use_flurm}sbatch --parsable -H --wrap true", "bob", host=use_flurm
+        ).stdout.strip()
+        owner = self.check_output(f"squeue -h -j {job} -o %u").strip() if job else None
+        return owner, "cpu" in self.try_run(f"{token_env} sacctmgr -n list tres", "bob").stdout
 
 
 @thorough_only
 @pytest.mark.keys("AuthAltParameters.jwks", "AuthAltParameters.userclaimfield")
 @pytest.mark.parametrize("controller", ["flurm", "slurmctld"])
-def test_a_providers_token_speaks_for_its_user_until_its_key_is_taken_out(controller):
-    if reason := why_not("24.11"):
+def test_provider_token_authenticates_user_until_key_is_removed(controller):
+    if reason := accounting_skip_reason("24.11"):
         pytest.skip(reason)
-    with Site(Cast("flurmdbd", "sqlite", controller), "24.11", LINES, nodes=()) as site:
-        assert site.believed(login="alice") == site.believed(own=True, login="alice") == ("alice", True)
-        assert site.believed(login="alice", username="bob") == ("bob", True)
-        assert site.believed(sun="alice", username="bob") == ("alice", True)
-        assert site.believed("b", login="alice") == site.believed(sub="alice") == (None, False)
-        assert "SLURM_JWT" not in site.tries("scontrol token").stdout
-        site.write(KEYS, published("b"))
-        assert site.tries("flurm sacctmgr reconfigure", "bob", host=True).exit == 1
-        site.does("flurm sacctmgr reconfigure && flurm scontrol reconfigure", host=True)
-        assert (site.believed("b", login="alice"), site.believed(login="alice")) == (("alice", True), (None, False))
+    with JwtProviderCluster(Deployment("flurmdbd", "sqlite", controller), "24.11", JWT_CONF, nodes=()) as site:
+        assert site.try_token(login="alice") == site.try_token(use_flurm=True, login="alice") == ("alice", True)
+        assert site.try_token(login="alice", username="bob") == ("bob", True)
+        assert site.try_token(sun="alice", username="bob") == ("alice", True)
+        assert site.try_token("b", login="alice") == site.try_token(sub="alice") == (None, False)
+        assert "SLURM_JWT" not in site.try_run("scontrol token").stdout
+        site.write(JWKS_PATH, public_jwks("b"))
+        assert site.try_run("flurm sacctmgr reconfigure", "bob", host=True).exit == 1
+        site.check_output("flurm sacctmgr reconfigure && flurm scontrol reconfigure", host=True)
+        assert (site.try_token("b", login="alice"), site.try_token(login="alice")) == (("alice", True), (None, False))

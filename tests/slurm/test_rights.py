@@ -1,4 +1,4 @@
-"""What FLURM lets users do and see is what slurmctld 22.05 was recorded to (tests/slurm/rights_story.py)."""
+"""User permissions and visibility match those recorded from slurmctld 22.05 (see permissions_scenario.py)."""
 
 from __future__ import annotations
 
@@ -8,38 +8,52 @@ from pathlib import Path
 
 import pytest
 
-from tests.bridge.test_rights import OBSERVED
+from tests.bridge.test_rights import USER_RETURN_CODES
 from tests.slurm.flurm_cluster import start_flurm
-from tests.slurm.rights_story import LISTS, OPEN, ORDERS, PRIVATE, RECORDED, SUBMITS, await_up, tell
+from tests.slurm.rights_story import (
+    ADMIN_COMMANDS,
+    OPEN_CONF,
+    PRIVATE_CONF,
+    QUERIES,
+    RECORDED,
+    SUBMITS,
+    run_permissions_scenario,
+    wait_for_controller,
+)
 from tests.slurm.sandbox import MUNGE_KEY, USERS, Sandbox
-from tests.slurm.test_clients import why_not
+from tests.slurm.test_clients import skip_reason
 
 pytestmark = pytest.mark.slurm
 
-OPEN_STEPS = (*SUBMITS, *LISTS, *ORDERS)
-PRIVATE_STEPS = (*SUBMITS, *LISTS)
+OPEN_STEPS = (*SUBMITS, *QUERIES, *ADMIN_COMMANDS)
+PRIVATE_STEPS = (*SUBMITS, *QUERIES)
 
 
-@pytest.mark.parametrize("name,conf,steps", [("open", OPEN, OPEN_STEPS), ("private", PRIVATE, PRIVATE_STEPS)])
-def test_users_may_do_and_see_what_slurm_lets_them(name, conf, steps):
-    if reason := why_not("22.05"):
+@pytest.mark.parametrize("name,conf,steps", [("open", OPEN_CONF, OPEN_STEPS), ("private", PRIVATE_CONF, PRIVATE_STEPS)])
+def test_user_permissions_match_slurmctld(name, conf, steps):
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
     with Sandbox() as sandbox:
         start_flurm(sandbox, conf, nodes=())
-        await_up(sandbox)
-        found = tell(sandbox, steps)
+        wait_for_controller(sandbox)
+        actual = run_permissions_scenario(sandbox, steps)
         if name == "open":
-            assert asked_as_alice(sandbox) == OBSERVED
-    assert found == [[*who, ours(said)] for *who, said in json.loads((RECORDED / f"{name}.json").read_text())]
+            assert send_requests_as_alice(sandbox) == USER_RETURN_CODES
+    assert actual == [
+        [*step, adjust_for_flurm(output)] for *step, output in json.loads((RECORDED / f"{name}.json").read_text())
+    ]
 
 
-def asked_as_alice(sandbox: Sandbox) -> dict[str, int | str]:
-    """What the controller says to each request that slurmctld was seen to answer an ordinary user."""
-    command = [sys.executable, "-m", "tests.slurm.ask_as", MUNGE_KEY, str(USERS["alice"]), *OBSERVED]
-    asked = sandbox.run(command, env={"PYTHONPATH": str(Path(__file__).parents[2])})
-    return json.loads(asked.stdout)
+def send_requests_as_alice(sandbox: Sandbox) -> dict[str, int | str]:
+    """Send each request type recorded from slurmctld as an ordinary user, and return the results."""
+    command = [sys.executable, "-m", "tests.slurm.ask_as", MUNGE_KEY, str(USERS["alice"]), *USER_RETURN_CODES]
+    result = sandbox.run(command, env={"PYTHONPATH": str(Path(__file__).parents[2])})
+    return json.loads(result.stdout)
 
 
-def ours(said: str) -> str:
-    """A partition that is closed to a job's user is taken from its list, where Slurm keeps it and passes it over."""
-    return said.replace("alice grp,debug", "alice debug")
+def adjust_for_flurm(output: str) -> str:
+    """Adjust Slurm's output: FLURM drops a partition that the user may not use from the job's list.
+
+    Slurm keeps it in the list and skips it when scheduling.
+    """
+    return output.replace("alice grp,debug", "alice debug")

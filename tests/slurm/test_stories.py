@@ -1,4 +1,4 @@
-"""The stories themselves: how they are read, what is taken out of an output, and that there is a golden for each."""
+"""Tests of the scenario framework: parsing, output normalisation and completeness of the golden files."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ import time
 import pytest
 
 from tests.slurm import golden
-from tests.slurm.accepted import ACCEPTED, Difference, as_flurm_answers
+from tests.slurm.accepted import ACCEPTED_DIFFERENCES, AcceptedDifference, apply_accepted_differences
 from tests.slurm.cluster import ALL_RELEASES
 from tests.slurm.normalise import normalise
-from tests.slurm.sandbox import Outcome
-from tests.slurm.story import Step, Story, StoryStuck, parse, run, stories
+from tests.slurm.sandbox import CommandResult
+from tests.slurm.story import Scenario, ScenarioStep, ScenarioStuckError, load_scenarios, parse_scenarios, run_scenario
 
 
 class FakeSandbox:
-    """Keeps what was written."""
+    """A sandbox that stores written files in memory."""
 
     def __init__(self) -> None:
         self.files: dict[str, str] = {}
@@ -25,41 +25,41 @@ class FakeSandbox:
 
 
 class FakeCluster:
-    """Answers commands from a table; whatever is not in it gives nothing."""
+    """A cluster that looks up command output in a table. Other commands print nothing."""
 
     release = "22.05"
 
-    def __init__(self, answers: dict[str, str]) -> None:
-        self.answers = answers
-        self.typed: list[str] = []
+    def __init__(self, outputs: dict[str, str]) -> None:
+        self.outputs = outputs
+        self.commands: list[str] = []
         self.sandbox = FakeSandbox()
 
-    def client(self, command: str, user: str = "root", timeout_s: int = 30) -> Outcome:
-        self.typed.append(f"{user}: {command}")
-        return Outcome(self.answers.get(command, ""), "", 0)
+    def client(self, command: str, user: str = "root", timeout_s: int = 30) -> CommandResult:
+        self.commands.append(f"{user}: {command}")
+        return CommandResult(self.outputs.get(command, ""), "", 0)
 
-    aside = client
-
-
-def only(text: str) -> Story:
-    (story,) = parse(text, "area")
-    return story
+    run_admin = client
 
 
-@pytest.mark.parametrize("release", ALL_RELEASES)
-def test_every_story_has_a_golden_and_every_golden_a_story(release: str) -> None:
-    told = {f"{story.name}.json" for story in stories() if story.belongs_to(release)}
-    assert {path.name for path in (golden.DIRECTORY / release).iterdir()} == told
+def parse_single_scenario(text: str) -> Scenario:
+    (scenario,) = parse_scenarios(text, "area")
+    return scenario
 
 
 @pytest.mark.parametrize("release", ALL_RELEASES)
-def test_a_golden_holds_the_commands_of_its_story(release: str) -> None:
-    for story in stories():
-        if not story.belongs_to(release):
+def test_scenarios_and_golden_files_correspond(release: str) -> None:
+    expected = {f"{scenario.name}.json" for scenario in load_scenarios() if scenario.applies_to(release)}
+    assert {path.name for path in (golden.DIRECTORY / release).iterdir()} == expected
+
+
+@pytest.mark.parametrize("release", ALL_RELEASES)
+def test_golden_file_contains_commands_of_its_scenario(release: str) -> None:
+    for scenario in load_scenarios():
+        if not scenario.applies_to(release):
             continue
-        lines = [line for line in story.lines if not line.startswith("@") or line.startswith(f"@{release} ")]
-        for step in golden.load(release, story):
-            assert any(line.endswith(f"{step.user}: {step.command}") for line in lines), (story.name, step.command)
+        lines = [line for line in scenario.lines if not line.startswith("@") or line.startswith(f"@{release} ")]
+        for step in golden.load(release, scenario):
+            assert any(line.endswith(f"{step.user}: {step.command}") for line in lines), (scenario.name, step.command)
 
 
 def test_job_ids_are_counted_from_the_lowest() -> None:
@@ -68,7 +68,7 @@ def test_job_ids_are_counted_from_the_lowest() -> None:
     )
 
 
-def test_times_near_now_go_and_chosen_dates_stay() -> None:
+def test_current_times_are_masked_and_fixed_dates_are_kept() -> None:
     now = time.strftime("%Y-%m-%dT%H:%M:%S")
     assert normalise(f"{now} 2035-01-02T03:04:05 {int(time.time())}", 0) == "<time> 2035-01-02T03:04:05 <epoch>"
 
@@ -78,45 +78,47 @@ def test_elapsed_seconds_become_zero_and_exit_codes_and_limits_stay() -> None:
     assert normalise(text, 0) == "RunTime=00:00:00 TimeLimit=00:10:00 ExitCode=0:15 0:00 10:00 1:00:00 0:9"
 
 
-def test_a_hide_line_takes_its_groups_out() -> None:
+def test_hide_pattern_masks_its_groups() -> None:
     assert normalise("pid 17 of 18\npid 19", 0, [r"^pid (\d+)(?: of (\d+))?"]) == "pid <...> of <...>\npid <...>"
 
 
-def test_a_story_types_its_lines_and_keeps_what_was_answered() -> None:
-    story = only("## name\n# why\nfile bob a.sh\n    #!/bin/sh\n    true\nA = bob: sbatch a.sh\nroot: scancel ${A}_1\n")
+def test_scenario_runs_its_lines_and_records_output() -> None:
+    scenario = parse_single_scenario(
+        "## name\n# why\nfile bob a.sh\n    #!/bin/sh\n    true\nA = bob: sbatch a.sh\nroot: scancel ${A}_1\n"
+    )
     cluster = FakeCluster({"sbatch a.sh": "Submitted batch job 70007\n"})
-    steps = run(story, cluster)  # type: ignore[arg-type]
+    steps = run_scenario(scenario, cluster)  # type: ignore[arg-type]
     assert cluster.sandbox.files == {"/mnt/bob/a.sh": "#!/bin/sh\ntrue\n"}
-    assert cluster.typed[:2] == ["bob: sbatch a.sh", "root: scancel 70007_1"]
+    assert cluster.commands[:2] == ["bob: sbatch a.sh", "root: scancel 70007_1"]
     assert [step.stdout for step in steps] == ["Submitted batch job <J+0>\n", ""]
 
 
-def test_a_line_of_another_release_is_left_out() -> None:
-    story = only("## name\n@24.11 bob: newer\n@22.05 bob: older\n")
-    assert [step.command for step in run(story, FakeCluster({}))] == ["older"]  # type: ignore[arg-type]
+def test_line_for_other_release_is_skipped() -> None:
+    scenario = parse_single_scenario("## name\n@24.11 bob: newer\n@22.05 bob: older\n")
+    assert [step.command for step in run_scenario(scenario, FakeCluster({}))] == ["older"]  # type: ignore[arg-type]
 
 
 def test_a_wait_ends_when_every_record_has_the_state() -> None:
-    asked = "squeue -h -r -t all -j 5 -o '%T %r' || true"
-    cluster = FakeCluster({asked: "PENDING ReqNodeNotAvail, UnavailableNodes:n1\nPENDING Priority\n"})
-    run(only("## name\nwait 5 PENDING\n"), cluster)  # type: ignore[arg-type]
-    assert cluster.typed[0] == f"root: {asked}"
+    command = "squeue -h -r -t all -j 5 -o '%T %r' || true"
+    cluster = FakeCluster({command: "PENDING ReqNodeNotAvail, UnavailableNodes:n1\nPENDING Priority\n"})
+    run_scenario(parse_single_scenario("## name\nwait 5 PENDING\n"), cluster)  # type: ignore[arg-type]
+    assert cluster.commands[0] == f"root: {command}"
 
 
-def test_a_submission_without_an_id_is_told() -> None:
-    with pytest.raises(StoryStuck, match="no job id was printed for A"):
-        run(only("## name\nA = bob: sbatch a.sh\n"), FakeCluster({}))  # type: ignore[arg-type]
+def test_submission_without_job_id_raises() -> None:
+    with pytest.raises(ScenarioStuckError, match="no job id was printed for A"):
+        run_scenario(parse_single_scenario("## name\nA = bob: sbatch a.sh\n"), FakeCluster({}))  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("difference", ACCEPTED, ids=lambda difference: difference.story)
-def test_an_accepted_difference_is_one_from_what_real_slurm_said(difference: Difference) -> None:
-    (story,) = (story for story in stories() if story.name == difference.story)
+@pytest.mark.parametrize("difference", ACCEPTED_DIFFERENCES, ids=lambda difference: difference.scenario)
+def test_accepted_difference_changes_golden_output(difference: AcceptedDifference) -> None:
+    (scenario,) = (scenario for scenario in load_scenarios() if scenario.name == difference.scenario)
     for release in difference.releases:
-        recorded = golden.load(release, story)
-        assert as_flurm_answers(release, story.name, recorded) != recorded
+        recorded = golden.load(release, scenario)
+        assert apply_accepted_differences(release, scenario.name, recorded) != recorded
 
 
-def test_an_accepted_difference_that_real_slurm_no_longer_shows_is_told() -> None:
-    step = Step("alice", "scontrol show config", "nothing of the kind\n", "", 0)
+def test_outdated_accepted_difference_raises() -> None:
+    step = ScenarioStep("alice", "scontrol show config", "nothing of the kind\n", "", 0)
     with pytest.raises(ValueError, match="take the difference out"):
-        as_flurm_answers("22.05", "scontrol-show_config", [step])
+        apply_accepted_differences("22.05", "scontrol-show_config", [step])

@@ -1,6 +1,6 @@
-"""Keys of slurm.conf whose effect takes minutes, on real slurmctld 22.05 and on FLURM.
+"""slurm.conf settings that take minutes to have an effect, on both slurmctld 22.05 and FLURM.
 
-tests/core/test_site_keys.py has FLURM's half for every day, on a clock of its own.
+`tests.core.test_site_keys` checks FLURM's side in the default test run, using virtual time.
 """
 
 from __future__ import annotations
@@ -9,36 +9,36 @@ import time
 
 import pytest
 
-from tests.slurm.cluster import Cluster, RealCluster
+from tests.slurm.cluster import RealCluster, SandboxCluster
 from tests.slurm.flurm_cluster import FlurmCluster
-from tests.slurm.test_clients import why_not
+from tests.slurm.test_clients import skip_reason
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
 CONF = ("OverTimeLimit=1", "MinJobAge=5", "ReturnToService=2")
 
 
-def awaited(cluster: Cluster, command: str, text: str, patience_s: float) -> float:
-    """The seconds until a command's output is `text`."""
-    began_s = time.monotonic()
-    while (seen := cluster.client(command).stdout.strip()) != text:
-        assert time.monotonic() - began_s < patience_s, f"{command}: {seen!r}, not {text!r}"
+def wait_for_output(cluster: SandboxCluster, command: str, text: str, timeout_s: float) -> float:
+    """Wait until a command prints exactly `text`, and return the elapsed seconds."""
+    start_s = time.monotonic()
+    while (output := cluster.client(command).stdout.strip()) != text:
+        assert time.monotonic() - start_s < timeout_s, f"{command}: {output!r}, not {text!r}"
         time.sleep(0.5)
-    return time.monotonic() - began_s
+    return time.monotonic() - start_s
 
 
-@pytest.mark.parametrize("kind", [pytest.param(RealCluster, marks=pytest.mark.goldens), FlurmCluster])
-def test_time_limits_memory_of_jobs_and_nodes_that_come_back(kind: type[Cluster]) -> None:
-    if reason := why_not("22.05"):
+@pytest.mark.parametrize("cluster_class", [pytest.param(RealCluster, marks=pytest.mark.goldens), FlurmCluster])
+def test_over_time_limit_min_job_age_and_return_to_service(cluster_class: type[SandboxCluster]) -> None:
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
-    with kind("22.05", CONF) as cluster:
-        began_s = time.monotonic()
+    with cluster_class("22.05", CONF) as cluster:
+        start_s = time.monotonic()
         limited = cluster.client("sbatch --parsable -t 1 -w n1 --wrap 'sleep 600'", "alice").stdout.strip()
         short = cluster.client("sbatch --parsable -w n2 --wrap true", "alice").stdout.strip()
         cluster.client("scontrol update nodename=n4 state=down reason=fan")
         assert cluster.client("sinfo -h -n n4 -o %T").stdout.split()[0] == "down"
-        cluster.client("scontrol reconfigure")  # which has nodes register
-        awaited(cluster, "sinfo -h -p long -n n4 -o %T", "idle", 60)
-        awaited(cluster, f"squeue -h -t all -j {short} -o %T 2>/dev/null", "", 120)
-        awaited(cluster, f"squeue -h -t all -j {limited} -o %T 2>/dev/null || echo gone", "gone", 200)
-        assert time.monotonic() - began_s >= 120
+        cluster.client("scontrol reconfigure")  # Makes the nodes register.
+        wait_for_output(cluster, "sinfo -h -p long -n n4 -o %T", "idle", 60)
+        wait_for_output(cluster, f"squeue -h -t all -j {short} -o %T 2>/dev/null", "", 120)
+        wait_for_output(cluster, f"squeue -h -t all -j {limited} -o %T 2>/dev/null || echo gone", "gone", 200)
+        assert time.monotonic() - start_s >= 120

@@ -1,4 +1,4 @@
-"""What the tests of the specs need."""
+"""Fixtures for the tests of the TLA+ specifications."""
 
 import pytest
 
@@ -6,9 +6,9 @@ from specs import tlc
 
 
 @pytest.fixture(scope="session")
-def tlc_is_here() -> None:
-    """Skips where TLC or Java is not installed."""
+def require_tlc() -> None:
+    """Skip the test if TLC or Java is not installed."""
     try:
         tlc.find()
-    except tlc.NoTlc as error:
+    except tlc.TlcNotFoundError as error:
         pytest.skip(str(error))

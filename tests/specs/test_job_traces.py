@@ -1,4 +1,4 @@
-"""Lives of jobs held against TraceJob: what the simulated tree does is accepted, what may not be is refused."""
+"""Checks job life cycles against TraceJob: simulated runs are accepted and tampered ones rejected."""
 
 import os
 from collections.abc import Callable
@@ -9,15 +9,15 @@ import pytest
 
 from flurm.simulation.tree import world
 from flurm.simulation.tree.plan import Fault, Plan
-from flurm.simulation.tree.recording import Recorder
+from flurm.simulation.tree.recording import JobTraceRecorder
 from specs import job_traces, recorded
 from specs.job_traces import JobState, Recording, Step
 from tests.thorough import THOROUGH, thorough_only
 
-pytestmark = [pytest.mark.tla, pytest.mark.timeout(600), pytest.mark.usefixtures("tlc_is_here")]
+pytestmark = [pytest.mark.tla, pytest.mark.timeout(600), pytest.mark.usefixtures("require_tlc")]
 
-more = pytest.mark.skipif(not (THOROUGH or os.environ.get("FLURM_TLA")), reason="runs in `make tla`")
-TROUBLE = (
+tla_only = pytest.mark.skipif(not (THOROUGH or os.environ.get("FLURM_TLA")), reason="runs in `make tla`")
+FAULTS = (
     Fault(at_s=10, kind="node_cut", target="n1", for_s=40),
     Fault(at_s=15, kind="node_power", target="n2", for_s=3),
     Fault(at_s=20, kind="power", target="c1", for_s=5),
@@ -27,76 +27,87 @@ TROUBLE = (
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> Recording:
-    """A minute with a node that is given up, one that loses power, and a controller that does.
+    """Return a recorded minute in which a node is cut off, and another node and a controller lose power.
 
-    Of the first seed whose run has a job on the node that is given up.
+    It uses the first seed for which a job is requeued from the lost node.
     """
     path = tmp_path_factory.mktemp("jobs") / "run.jsonl"
-    return next(run for run in (recorded_run(path, seed) for seed in range(1, 20)) if has_put_back(run))
+    return next(run for run in (record_run(path, seed) for seed in range(1, 20)) if has_node_failure_requeue(run))
 
 
-def recorded_run(path: Path, seed: int) -> Recording:
+def record_run(path: Path, seed: int) -> Recording:
     with path.open("wb") as file:
-        plan = Plan(seed, seconds=60, faults=TROUBLE)
-        world.run(plan, Recorder(lambda record: file.write(msgspec.json.encode(record) + b"\n")))
+        plan = Plan(seed, seconds=60, faults=FAULTS)
+        world.run(plan, JobTraceRecorder(lambda record: file.write(msgspec.json.encode(record) + b"\n")))
     return job_traces.load(path)
 
 
-def has_put_back(run: Recording) -> bool:
+def has_node_failure_requeue(run: Recording) -> bool:
     return any(step.action == "NodesMissing" and any(j.restarts for j in step.jobs.values()) for step in run.steps)
 
 
-def place_of(run: Recording, action: str, fits: Callable[[JobState], bool] = lambda _: True) -> tuple[int, int]:
-    """A step of that kind, and a job that it changed, of which that is true."""
+def find_step(run: Recording, action: str, predicate: Callable[[JobState], bool] = lambda _: True) -> tuple[int, int]:
+    """Return (step index, job id) of the first `action` step that changed a job to a matching state."""
     return next(
-        (at, job) for at, s in enumerate(run.steps) if s.action == action for job, j in s.jobs.items() if fits(j)
+        (index, job)
+        for index, s in enumerate(run.steps)
+        if s.action == action
+        for job, j in s.jobs.items()
+        if predicate(j)
     )
 
 
-def with_step(run: Recording, place: int, *steps: Step) -> Recording:
-    return msgspec.structs.replace(run, steps=(*run.steps[:place], *steps, *run.steps[place + 1 :]))
+def with_step(run: Recording, step_index: int, *steps: Step) -> Recording:
+    """Return a copy of `run` with one step replaced by `steps`."""
+    return msgspec.structs.replace(run, steps=(*run.steps[:step_index], *steps, *run.steps[step_index + 1 :]))
 
 
-def with_job(run: Recording, place: int, job: int, **changes: object) -> Recording:
-    step = run.steps[place]
+def with_job(run: Recording, step_index: int, job: int, **changes: object) -> Recording:
+    """Return a copy of `run` with one job's state changed in one step."""
+    step = run.steps[step_index]
     state = msgspec.structs.replace(step.jobs[job], **changes)
-    return with_step(run, place, msgspec.structs.replace(step, jobs={**step.jobs, job: state}))
+    return with_step(run, step_index, msgspec.structs.replace(step, jobs={**step.jobs, job: state}))
 
 
-def rule(run: Recording) -> str | None:
-    refused, _ = job_traces.check([run])
-    return refused.rule if refused is not None else None
+def violated_rule(run: Recording) -> str | None:
+    """Return the name of the rule that `run` violates, or None if TLC accepts it."""
+    violation, _ = job_traces.check([run])
+    return violation.rule if violation is not None else None
 
 
 @thorough_only
-def test_what_the_tree_does_is_accepted_and_a_job_that_ends_before_it_starts_is_not(run: Recording):
+def test_simulated_run_is_accepted_and_completion_before_start_is_rejected(run: Recording):
     states = [job for step in run.steps for job in step.jobs.values()]
     assert {"RUNNING", "COMPLETED", "CANCELLED"} <= {job.state for job in states}
-    place, job = place_of(run, "SubmitJob")
-    early = with_job(run, place, job, state="COMPLETED", exit="zero")
-    refused, _ = job_traces.check([run, msgspec.structs.replace(early, name="tampered")])
-    assert refused == job_traces.Refused("tampered", "CommandsDoTheirOwn", run.steps[place].step, "SubmitJob")
+    step_index, job = find_step(run, "SubmitJob")
+    early = with_job(run, step_index, job, state="COMPLETED", exit="zero")
+    violation, _ = job_traces.check([run, msgspec.structs.replace(early, name="tampered")])
+    assert violation == job_traces.TraceViolation(
+        "tampered", "CommandsDoTheirOwn", run.steps[step_index].step, "SubmitJob"
+    )
 
 
-@more
+@tla_only
 def test_a_job_that_is_started_twice_is_refused(run: Recording):
-    place = next(at for at, step in enumerate(run.steps) if step.action == "launch")
-    step = run.steps[place]
-    gone = msgspec.structs.replace(step, jobs={}, nodes={}, running=())
-    assert rule(with_step(run, place, step, gone, step)) == "LaunchedOnce"
+    step_index = next(index for index, step in enumerate(run.steps) if step.action == "launch")
+    step = run.steps[step_index]
+    stopped = msgspec.structs.replace(step, jobs={}, nodes={}, running=())
+    assert violated_rule(with_step(run, step_index, step, stopped, step)) == "LaunchedOnce"
 
 
-@more
-def test_a_job_that_runs_on_a_node_that_is_not_its_own_is_refused(run: Recording):
-    place = next(at for at, step in enumerate(run.steps) if step.action == "launch")
-    step = run.steps[place]
-    job, restarts, node = next(p for p in step.running if p not in run.steps[place - 1].running)
+@tla_only
+def test_job_running_on_unallocated_node_is_rejected(run: Recording):
+    step_index = next(index for index, step in enumerate(run.steps) if step.action == "launch")
+    step = run.steps[step_index]
+    job, restarts, node = next(p for p in step.running if p not in run.steps[step_index - 1].running)
     other = next(name for name in run.nodes if name != node)
     moved = (*(p for p in step.running if p[0] != job), (job, restarts, other))
-    assert rule(with_step(run, place, msgspec.structs.replace(step, running=moved))) == "NothingRunsUnknown"
+    assert (
+        violated_rule(with_step(run, step_index, msgspec.structs.replace(step, running=moved))) == "NothingRunsUnknown"
+    )
 
 
-@more
+@tla_only
 @pytest.mark.parametrize(
     ("action", "state", "changes"),
     [
@@ -109,22 +120,22 @@ def test_a_job_that_runs_on_a_node_that_is_not_its_own_is_refused(run: Recording
         ("LaunchDone", "RUNNING", {"launch": "none"}),
     ],
 )
-def test_a_record_that_its_command_cannot_have_made_is_refused(run: Recording, action: str, state: str, changes: dict):
-    place, job = place_of(run, action, lambda job: job.state == state)
-    assert rule(with_job(run, place, job, **changes)) == "CommandsDoTheirOwn"
+def test_job_state_impossible_for_command_is_rejected(run: Recording, action: str, state: str, changes: dict):
+    step_index, job = find_step(run, action, lambda job: job.state == state)
+    assert violated_rule(with_job(run, step_index, job, **changes)) == "CommandsDoTheirOwn"
 
 
-@more
-def test_a_node_that_is_given_back_though_its_job_is_there_still_is_refused(run: Recording):
-    place, job = place_of(run, "BatchEnded", lambda job: job.state == "COMPLETED")
-    step = run.steps[place]
+@tla_only
+def test_node_released_before_job_cleanup_is_rejected(run: Recording):
+    step_index, job = find_step(run, "BatchEnded", lambda job: job.state == "COMPLETED")
+    step = run.steps[step_index]
     node = step.jobs[job].alloc[0]
     free = msgspec.structs.replace(step, nodes={node: job_traces.NodeState(up=True, used=())})
-    assert rule(with_step(run, place, free)) == "HeldExactly"
+    assert violated_rule(with_step(run, step_index, free)) == "HeldExactly"
 
 
-@thorough_only  # `make tla` does this beside the tests
-def test_runs_of_the_whole_tree_are_accepted(tmp_path: Path):
-    count, refused, result = recorded.tree(tmp_path)
-    assert count == 20 and refused is None
+@thorough_only  # `make tla` also does this, outside pytest.
+def test_cluster_simulation_runs_are_accepted(tmp_path: Path):
+    count, violation, result = recorded.check_cluster(tmp_path)
+    assert count == 20 and violation is None
     assert result.distinct > 4_000

@@ -1,27 +1,27 @@
 import pytest
 
-from tests.slurm.test_clients import why_not
-from tests.steps.site import Site
+from tests.slurm.test_clients import skip_reason
+from tests.steps.site import TwoNodeCluster
 
 
 @pytest.fixture(scope="package")
 def _site():
-    if reason := why_not("22.05"):
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
-    with Site() as made:
-        yield made
+    with TwoNodeCluster() as cluster:
+        yield cluster
 
 
 @pytest.fixture
 def site(_site):
-    """Without jobs, and with an empty home of alice's."""
+    """Provide the shared cluster with no jobs and an empty home directory for alice."""
     yield _site
-    _site.does("scancel -u alice")
-    _site.until('[ -z "$(squeue -h)" ]')
-    _site.does("rm -rf /mnt/alice/*")
+    _site.check_output("scancel -u alice")
+    _site.wait_until('[ -z "$(squeue -h)" ]')
+    _site.check_output("rm -rf /mnt/alice/*")
 
 
 @pytest.fixture(params=["srun", "flurm srun"])
 def srun(request):
-    """Debian's, and FLURM's own."""
+    """Run the test with both Debian's srun and FLURM's."""
     return request.param

@@ -1,4 +1,4 @@
-"""A small site: FLURM's controller where the users are, and flurmd on two machines of their own, n1 and n2."""
+"""A small cluster with FLURM's controller on the login host and flurmd on two separate hosts, n1 and n2."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from pathlib import Path
 import flurm
 from tests.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.slurm.hosts import add_bridge, add_host
-from tests.slurm.real_slurmd import await_node
-from tests.slurm.sandbox import CLUSTER_DIR, PATH, Outcome, Sandbox
+from tests.slurm.real_slurmd import wait_for_node_state
+from tests.slurm.sandbox import CLUSTER_DIR, PATH, CommandResult, Sandbox
 
-LOCAL = "/mnt/local"
-"""Each machine has its own."""
+LOCAL_DIR = "/mnt/local"
+"""A directory that is private to each host."""
 ADDRESSES = {"ctl": "10.78.0.254", "n1": "10.78.0.1", "n2": "10.78.0.2"}
 CONF = f"""\
 ClusterName=site
@@ -30,10 +30,10 @@ PartitionName=debug Nodes=n[1-2] Default=YES MaxTime=1:00:00
 """
 
 
-class Site(Sandbox):
-    """Users have Slurm's commands and `flurm`."""
+class TwoNodeCluster(Sandbox):
+    """A sandbox that starts the cluster on entry. Users have Slurm's commands and `flurm` on their PATH."""
 
-    def __enter__(self) -> Site:
+    def __enter__(self) -> TwoNodeCluster:
         try:
             self._start()
         except BaseException:
@@ -42,28 +42,28 @@ class Site(Sandbox):
         return self
 
     def _start(self) -> None:
-        self.open_to_others(PROGRAMS / "flurm", Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
+        self.expose_paths(PROGRAMS / "flurm", Path(os.__file__), Path(flurm.__file__), Path(sys.executable).resolve())
         self.write("/mnt/etc/hosts", "127.0.0.1 localhost\n" + "".join(f"{a} {n}\n" for n, a in ADDRESSES.items()))
         add_bridge(self, ADDRESSES["ctl"])
         self.run("ip link delete v0; mount -t tmpfs tmpfs /etc/munge")
         start_flurm(self, CONF, nodes=())
         for node in ("n1", "n2"):
-            enter = add_host(self, node, ADDRESSES[node], LOCAL, "/dev/shm")
+            enter = add_host(self, node, ADDRESSES[node], LOCAL_DIR, "/dev/shm")
             daemon = f"exec {enter} {PROGRAMS}/flurmd --foreground --config {CLUSTER_DIR}/flurm.toml"
             self.spawn(["bash", "-c", daemon], f"{CLUSTER_DIR}/{node}.out.log")
         for node in ("n1", "n2"):
-            await_node(self, node, deadline_s=60)
+            wait_for_node_state(self, node, timeout_s=60)
 
-    def tries(self, command: str, user: str = "alice", timeout_s: int = 50) -> Outcome:
-        """What comes of a user's command."""
+    def try_run(self, command: str, user: str = "alice", timeout_s: int = 50) -> CommandResult:
+        """Run a shell command as `user` and return its result without checking it."""
         return self.run(command, user, {"PATH": f"{PROGRAMS}:{PATH}"}, timeout_s=timeout_s)
 
-    def does(self, command: str, user: str = "alice", timeout_s: int = 50) -> str:
-        """What a command prints that succeeds."""
-        done = self.tries(f"set -o pipefail\n{command}", user, timeout_s)
-        assert done.exit == 0, f"{command}: {done.exit}\n{done.stdout[-3000:]}\n{done.stderr[-3000:]}"
-        return done.stdout
+    def check_output(self, command: str, user: str = "alice", timeout_s: int = 50) -> str:
+        """Run a shell command with pipefail, assert that it succeeds and return its stdout."""
+        result = self.try_run(f"set -o pipefail\n{command}", user, timeout_s)
+        assert result.exit == 0, f"{command}: {result.exit}\n{result.stdout[-3000:]}\n{result.stderr[-3000:]}"
+        return result.stdout
 
-    def until(self, condition: str, user: str = "alice") -> None:
-        """Wait for a command to succeed."""
-        self.does(f"until {condition}; do sleep 0.05; done", user, timeout_s=30)
+    def wait_until(self, condition: str, user: str = "alice") -> None:
+        """Repeat a shell command until it succeeds."""
+        self.check_output(f"until {condition}; do sleep 0.05; done", user, timeout_s=30)

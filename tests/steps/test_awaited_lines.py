@@ -1,9 +1,9 @@
-"""What programs wait to hear from FLURM's own salloc and srun, to learn their node: the lines of Slurm 24.11."""
+"""Progress messages of FLURM's salloc and srun, which tools parse to find their nodes. They match 24.11."""
 
 import pytest
 
 from tests.slurm.flurm_cluster import PROGRAMS, FlurmCluster
-from tests.slurm.test_clients import why_not
+from tests.slurm.test_clients import skip_reason
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
@@ -13,19 +13,20 @@ pytestmark = [pytest.mark.slurm, thorough_only]
     ("options", "nodes"), [("-N2 true", ["n[1-2]"]), ("-w n2 --no-shell", ["n2"]), ("-w n2 : -w n1 true", ["n2", "n1"])]
 )
 def test_salloc_names_the_nodes_that_are_ready(site, options, nodes):
-    said = site.does(f"flurm salloc {options} 2>&1 | sed -n '/Granted/,$p' | grep ready")
-    assert said.splitlines() == [f"salloc: Nodes {each} are ready for job" for each in nodes]
+    output = site.check_output(f"flurm salloc {options} 2>&1 | sed -n '/Granted/,$p' | grep ready")
+    assert output.splitlines() == [f"salloc: Nodes {node_list} are ready for job" for node_list in nodes]
 
 
-def test_nothing_is_said_to_who_has_not_asked(site):
-    assert site.does("flurm salloc -Q flurm srun true 2>&1; flurm srun true 2>&1") == ""
+def test_quiet_salloc_and_plain_srun_print_nothing(site):
+    assert site.check_output("flurm salloc -Q flurm srun true 2>&1; flurm srun true 2>&1") == ""
 
 
-def test_srun_tells_who_asks_where_its_tasks_start_and_end(site):
-    said = site.does(
+def test_verbose_srun_reports_task_start_and_end(site):
+    output = site.check_output(
         "flurm srun -v -N2 -n3 -m cyclic sleep 0.5 2>&1 | sed -E '1,/end of/d; s/(jobid |Id=)[0-9]+/\\1J/'"
     )
-    assert sorted(line for line in said.splitlines() if not line.startswith("srun: n1:")) == [  # its two may end apart
+    # The two tasks on n1 may be reported separately.
+    assert sorted(line for line in output.splitlines() if not line.startswith("srun: n1:")) == [
         "srun: Node n1, 2 tasks started",
         "srun: Node n2, 1 tasks started",
         "srun: Nodes n[1-2] are ready for job",
@@ -36,8 +37,8 @@ def test_srun_tells_who_asks_where_its_tasks_start_and_end(site):
     ]
 
 
-def test_salloc_tells_its_job_while_the_prolog_still_runs():
-    if reason := why_not("22.05"):
+def test_salloc_reports_allocation_while_prolog_runs():
+    if reason := skip_reason("22.05"):
         pytest.skip(reason)
     with FlurmCluster("22.05", ("PrologFlags=Alloc", "Prolog=/mnt/prolog")) as cluster:
         prolog = "#!/bin/sh\nuntil grep -q Waiting /mnt/root/said; do sleep 0.05; done\n"

@@ -1,22 +1,22 @@
-"""Programs that people run on top of Slurm, unmodified: each starts its work through `srun`."""
+"""Unmodified workflow tools that run on top of Slurm and launch their work through `srun`."""
 
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.slurm.test_clients import why_not
-from tests.steps.site import Site
+from tests.slurm.test_clients import skip_reason
+from tests.steps.site import TwoNodeCluster
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, thorough_only]
-LARGER = Path(sys.prefix, "programs", "bin")
-"""Where `make thorough` installs those that bring many packages along."""
+TOOLS_BIN = Path(sys.prefix, "programs", "bin")
+"""The directory where `make thorough` installs the tools that have many dependencies."""
 
 
-def python(site, text, folder=Path(sys.executable).parent):
+def run_python(site, text, bin_dir=Path(sys.executable).parent):
     site.write("/mnt/alice/program.py", text, "alice")
-    return site.does(f"PATH={folder}:$PATH; {folder}/python program.py", timeout_s=200)
+    return site.check_output(f"PATH={bin_dir}:$PATH; {bin_dir}/python program.py", timeout_s=200)
 
 
 def test_submitit(site):
@@ -26,12 +26,12 @@ executor = submitit.AutoExecutor(folder="logs/%j")
 job = executor.submit(lambda: os.environ["SLURM_STEP_ID"])
 print(executor.cluster, job.result(), [each.result() for each in executor.map_array(pow, [2, 3], [5, 2])])
 """
-    assert python(site, program).splitlines()[-1] == "slurm 0 [32, 9]"  # this site names no accounting
+    assert run_python(site, program).splitlines()[-1] == "slurm 0 [32, 9]"  # This cluster has no accounting configured.
 
 
-@pytest.mark.skipif(bool(why_not("22.05")), reason=why_not("22.05") or "")
+@pytest.mark.skipif(bool(skip_reason("22.05")), reason=skip_reason("22.05") or "")
 def test_psij():
-    """On a site of its own: it stumbles over any job of its user whose reason has a blank, ended ones too."""
+    """Use a fresh cluster: PSI/J fails if any job of the user, even an ended one, has a space in its reason."""
     program = """
 from pathlib import Path
 from psij import Job, JobExecutor, JobSpec, ResourceSpecV1
@@ -41,8 +41,8 @@ job = Job(JobSpec("/bin/hostname", launcher="srun", stdout_path=out, resources=R
 JobExecutor.get_instance("slurm", config=SlurmExecutorConfig(queue_polling_interval=1)).submit(job)
 print(job.wait().state, sorted(out.read_text().split()))
 """
-    with Site() as site:
-        assert python(site, program) == "COMPLETED ['n1', 'n2']\n"
+    with TwoNodeCluster() as site:
+        assert run_python(site, program) == "COMPLETED ['n1', 'n2']\n"
 
 
 def test_snakemake(site):
@@ -58,8 +58,8 @@ rule second:
     shell: "tr a-z A-Z < {input} > {output}"
 """
     site.write("/mnt/alice/Snakefile", rules, "alice")
-    how = "--executor slurm --slurm-status-command squeue --slurm-init-seconds-before-status-checks 2 -j 2"
-    assert site.does(f"{LARGER}/snakemake {how} >&2 && cat second", timeout_s=300) == "STEP 0\n"
+    options = "--executor slurm --slurm-status-command squeue --slurm-init-seconds-before-status-checks 2 -j 2"
+    assert site.check_output(f"{TOOLS_BIN}/snakemake {options} >&2 && cat second", timeout_s=300) == "STEP 0\n"
 
 
 def test_parsl(site):
@@ -79,7 +79,7 @@ if __name__ == "__main__":
     with parsl.load(parsl.Config(executors=[executor])):
         print([each.result() for each in map(where, range(2))])
 """
-    assert python(site, program, LARGER) == "[(0, 'n[1-2]'), (1, 'n[1-2]')]\n"
+    assert run_python(site, program, TOOLS_BIN) == "[(0, 'n[1-2]'), (1, 'n[1-2]')]\n"
 
 
 def test_executorlib(site):
@@ -90,5 +90,7 @@ with SlurmJobExecutor() as executor:
     print(sorted(each.result() for each in [executor.submit(os.getenv, "SLURM_STEP_ID") for _ in range(2)]))
 """
     site.write("/mnt/alice/program.py", program, "alice")
-    said = site.does(f"sbatch -Q -W -n2 -o out --wrap '{LARGER}/python program.py'; cat out", timeout_s=200)
-    assert said.splitlines()[-1] == "['0', '1']"
+    output = site.check_output(
+        f"sbatch -Q -W -n2 -o out --wrap '{TOOLS_BIN}/python program.py'; cat out", timeout_s=200
+    )
+    assert output.splitlines()[-1] == "['0', '1']"

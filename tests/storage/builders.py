@@ -1,4 +1,4 @@
-"""What the storage tests are made of: entries, logs, and disks that fail."""
+"""Builders of log entries and logs, and fault-injecting disks, for the storage tests."""
 
 import errno
 import os
@@ -14,11 +14,12 @@ def entry(index, payload=b"payload", term=1, kind=EntryKind.COMMAND):
 
 
 def entries(first, last, size=20, term=1):
+    """Return the entries `first` to `last` inclusive, with payloads of `size` bytes."""
     return [entry(index, f"{index}".encode().ljust(size, b"."), term) for index in range(first, last + 1)]
 
 
-def log_with(directory, *batches, **options):
-    """The path of a closed log's only segment, written in the given batches."""
+def write_log(directory, *batches, **options):
+    """Write a log in the given batches, close it and return the path of its last segment."""
     log = SegmentLog(directory, **options)
     for batch in batches:
         log.append(batch)
@@ -26,29 +27,29 @@ def log_with(directory, *batches, **options):
     return sorted(directory.glob("log-*.seg"))[-1]
 
 
-def content(log):
+def read_all_entries(log):
     return list(log.read(log.first_index, log.last_index))
 
 
 class FailingDevice(Device):
-    """A disk that refuses on demand: after ``room`` more bytes, at the next sync, at the next truncation."""
+    """A disk that fails on demand: after `free_bytes` more bytes, on sync or on truncation."""
 
     def __init__(self):
-        self.room = None
+        self.free_bytes = None
         self.error = errno.ENOSPC
         self.sync_fails = False
         self.truncate_fails = False
 
     def write(self, fd, data, offset):
-        if self.room is not None and len(data) > self.room:
-            os.pwrite(fd, data[: self.room], offset)
+        if self.free_bytes is not None and len(data) > self.free_bytes:
+            os.pwrite(fd, data[: self.free_bytes], offset)
             raise OSError(self.error, os.strerror(self.error))
         super().write(fd, data, offset)
-        if self.room is not None:
-            self.room -= len(data)
+        if self.free_bytes is not None:
+            self.free_bytes -= len(data)
 
     def allocate(self, fd, size):
-        if self.room is not None:
+        if self.free_bytes is not None:
             raise OSError(self.error, os.strerror(self.error))
         super().allocate(fd, size)
 
@@ -63,73 +64,73 @@ class FailingDevice(Device):
         super().truncate(fd, size)
 
 
-class PowerLost(Exception):
-    """The power went while the disk was asked for something."""
+class PowerLossError(Exception):
+    """The simulated power failed during a disk operation."""
 
 
 class LossyDevice(Device):
-    """A disk whose power is cut: of what was not synced some sectors arrived and some did not.
+    """A disk that loses some or all unsynced sectors in a simulated power failure.
 
-    It goes by itself before operation number ``lives`` (from 0) where that is set. ``syncs`` off makes a disk that only
-    says it syncs.
+    If `ops_until_failure` is set, the power fails after that many operations. If `syncs` is false, the disk only
+    pretends to sync.
     """
 
     SECTOR = 512
 
-    def __init__(self, lives=None):
-        self.lives, self.syncs = lives, True
+    def __init__(self, ops_until_failure=None):
+        self.ops_until_failure, self.syncs = ops_until_failure, True
         self._unsynced = []
 
     def write(self, fd, data, offset):
-        dies = self.lives == 0
+        fails = self.ops_until_failure == 0
         before = os.pread(fd, len(data), offset).ljust(len(data), b"\0")
-        self._unsynced.append((_file_of(fd), offset, before, os.fstat(fd).st_size))
+        self._unsynced.append((_path_of_fd(fd), offset, before, os.fstat(fd).st_size))
         super().write(fd, data, offset)
-        self.live(dies)
+        self.count_operation(fails)
 
     def sync(self, fd):
-        self.live()
+        self.count_operation()
         if self.syncs:
-            self._settle(fd)
+            self._mark_synced(fd)
             super().sync(fd)
 
     def truncate(self, fd, size):
-        self.live()
-        self._settle(fd)
+        self.count_operation()
+        self._mark_synced(fd)
         super().truncate(fd, size)
 
-    def live(self, dies=None):
-        """Go dark where it is time; a write reaches the cache first."""
-        if self.lives == 0 or dies:
-            raise PowerLost
-        if self.lives is not None:
-            self.lives -= 1
+    def count_operation(self, fails=None):
+        """Count one operation, and raise `PowerLossError` if it is due. A write reaches the cache first."""
+        if self.ops_until_failure == 0 or fails:
+            raise PowerLossError
+        if self.ops_until_failure is not None:
+            self.ops_until_failure -= 1
 
-    def _settle(self, fd):
-        self._unsynced = [each for each in self._unsynced if each[0] != _file_of(fd)]
+    def _mark_synced(self, fd):
+        self._unsynced = [write for write in self._unsynced if write[0] != _path_of_fd(fd)]
 
-    def power_cut(self, chance=None):
-        """Take back what was never synced: all of it, or by ``chance`` each sector and the file's new length or not."""
-        chance = chance or _Always()
-        self.lives = None
+    def power_cut(self, rng=None):
+        """Undo the unsynced writes: all of them or, with `rng`, random sectors and length changes."""
+        rng = rng or _WorstCaseRandom()
+        self.ops_until_failure = None
         for path, offset, before, size in reversed(self._unsynced):
             if path.exists():
                 with path.open("r+b") as file:
-                    self._take_back(file.fileno(), offset, before, size, chance)
+                    self._undo_write(file.fileno(), offset, before, size, rng)
         self._unsynced = []
 
-    def _take_back(self, fd, offset, before, size, chance):
-        now, stop = os.fstat(fd).st_size, offset + len(before)
+    def _undo_write(self, fd, offset, before, size, rng):
+        current_size, stop = os.fstat(fd).st_size, offset + len(before)
         for start in range(offset - offset % self.SECTOR, stop, self.SECTOR):
-            if chance.random() < 0.5:
+            if rng.random() < 0.5:
                 begin, end = max(start, offset), min(start + self.SECTOR, stop)
                 os.pwrite(fd, before[begin - offset : end - offset], begin)
-        if chance.random() < 0.5:
-            os.ftruncate(fd, chance.randint(min(size, now), now))
+        if rng.random() < 0.5:
+            os.ftruncate(fd, rng.randint(min(size, current_size), current_size))
 
 
-class _Always:
-    """The chance of somebody who is never lucky."""
+class _WorstCaseRandom:
+    """A stand-in for `random.Random` that makes every unsynced write get lost."""
 
     def random(self):
         return 0.0
@@ -138,5 +139,5 @@ class _Always:
         return low
 
 
-def _file_of(fd):
+def _path_of_fd(fd):
     return Path(f"/proc/self/fd/{fd}").readlink()

@@ -1,4 +1,4 @@
-"""`flurm storage check` and `dump`: what they say of whole, half-written and damaged directories."""
+"""Tests of `flurm storage check` and `dump` on intact, partly written and damaged state directories."""
 
 import hashlib
 import json
@@ -14,7 +14,7 @@ from flurm.storage.check import Severity, check
 from flurm.storage.errors import StorageError
 from flurm.storage.layout import Store
 from flurm.storage.lock import StateDirLock
-from tests.core.world import World, asked
+from tests.core.world import World, spec_and_script
 
 SCRIPT, IN_LOG = b"#!/bin/sh\ntrue\n", b"#!/bin/sh\nfalse\n"
 MEMBERS = Configuration(voters=("a", "b"))
@@ -26,13 +26,16 @@ def digest(content):
 
 @pytest.fixture
 def directory(tmp_path):
-    """Nine entries in several segments, a snapshot after the fifth, one script in a pack and one in the log."""
+    """Return a state directory with nine entries in several segments and a snapshot after the fifth.
+
+    One script is in a pack and one only in the log.
+    """
     world = World()
     world.submit(hold=True, digest=digest(SCRIPT))
-    only = asked(user_id=1001, digest=digest(IN_LOG))
-    world.do(c.SubmitJob(now_s=1, **only, hold=True, blobs={digest(IN_LOG): IN_LOG}))
-    early = World()
-    assert early.log == world.log[: len(early.log)]
+    job_fields = spec_and_script(user_id=1001, digest=digest(IN_LOG))
+    world.do(c.SubmitJob(now_s=1, **job_fields, hold=True, blobs={digest(IN_LOG): IN_LOG}))
+    initial = World()
+    assert initial.log == world.log[: len(initial.log)]
     store = Store(tmp_path / "state", segment_bytes=400)
     store.blobs.put(SCRIPT)
     log = [Entry(index, 3, EntryKind.COMMAND, c.encode(command)) for index, command in enumerate(world.log, 1)]
@@ -40,31 +43,32 @@ def directory(tmp_path):
     log.append(Entry(len(log) + 1, 3, EntryKind.NOOP))
     for entry in log:
         store.segments.append([entry])
-    store.snapshots.write(len(early.log), 3, [snapshot.dump(early.cluster)], MEMBERS)
+    store.snapshots.write(len(initial.log), 3, [snapshot.dump(initial.cluster)], MEMBERS)
     store.hard_state.save(HardState(4, "a"))
     store.close()
     return tmp_path / "state"
 
 
-def everything(directory):
+def file_contents(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.name != "lock"}
 
 
-def segments(directory):
+def segment_paths(directory):
     return sorted((directory / "raft").glob("log-*.seg"))
 
 
-def damage(directory, **how):
-    return [finding for finding in check(directory, **how).findings if finding.severity is Severity.DAMAGE]
+def damage_findings(directory, **options):
+    return [finding for finding in check(directory, **options).findings if finding.severity is Severity.DAMAGE]
 
 
-def storage(*words):
-    done = CliRunner().invoke(group, ["storage", *map(str, words)])
-    return done.exit_code, done.output
+def run_storage_command(*args):
+    """Run `flurm storage` and return its exit code and output."""
+    result = CliRunner().invoke(group, ["storage", *map(str, args)])
+    return result.exit_code, result.output
 
 
-def test_a_sound_directory_is_summed_up_and_not_changed(directory):
-    before = everything(directory)
+def test_intact_directory_is_summarized_and_unchanged(directory):
+    before = file_contents(directory)
     report = check(directory)
     assert report.findings == []
     assert (report.facts["state"]["jobs"], report.facts["blobs"]["count"]) == (2, 1)
@@ -72,100 +76,102 @@ def test_a_sound_directory_is_summed_up_and_not_changed(directory):
         report.facts["state"]["index"],
         4,
     )
-    status, told = storage("check", directory)
-    assert (status, told.splitlines()[-1]) == (0, f"{directory}: nothing is damaged")
-    assert everything(directory) == before
+    status, output = run_storage_command("check", directory)
+    assert (status, output.splitlines()[-1]) == (0, f"{directory}: nothing is damaged")
+    assert file_contents(directory) == before
 
 
-def test_a_torn_tail_is_told_and_is_no_damage(directory):
-    last = segments(directory)[-1]
+def test_torn_tail_is_a_note_and_not_damage(directory):
+    last = segment_paths(directory)[-1]
     size = last.stat().st_size
     last.write_bytes(last.read_bytes() + b"\x07" * 20)
-    before = everything(directory)
+    before = file_contents(directory)
     (finding,) = check(directory).findings
     assert (finding.severity, finding.file, finding.offset) == (Severity.NOTE, str(last), size)
-    assert storage("check", directory)[0] == 0
-    assert everything(directory) == before
+    assert run_storage_command("check", directory)[0] == 0
+    assert file_contents(directory) == before
 
 
-def test_every_damaged_file_is_told_with_its_place_and_what_to_do(directory):
-    first, second = segments(directory)[:2]
+def test_each_damaged_file_is_reported_with_offset_and_advice(directory):
+    first, second = segment_paths(directory)[:2]
     pack = next((directory / "blobs" / "packs").glob("pack-*"))
     snap = next((directory / "snapshots").glob("*.snap"))
     for path in (first, second, pack, snap, directory / "raft" / "hard_state"):
         data = path.read_bytes()
         path.write_bytes(data[:-1] + bytes([data[-1] ^ 1]))
-    found = damage(directory)
-    assert {finding.file for finding in found} >= {
+    findings = damage_findings(directory)
+    assert {finding.file for finding in findings} >= {
         str(first),
         str(second),
         str(snap),
         str(directory / "raft/hard_state"),
     }
-    assert all(finding.advice for finding in found)
-    status, told = storage("check", directory)
-    assert (status, told.splitlines()[-1]) == (1, f"{directory}: damaged items: {len(found)}")
-    assert "offset" in told and "Restore" in told
+    assert all(finding.advice for finding in findings)
+    status, output = run_storage_command("check", directory)
+    assert (status, output.splitlines()[-1]) == (1, f"{directory}: damaged items: {len(findings)}")
+    assert "offset" in output and "Restore" in output
 
 
-def test_a_segment_that_is_missing_is_named(directory):
-    segments(directory)[1].unlink()
-    assert any("expected the segment that begins with entry" in finding.problem for finding in damage(directory))
+def test_missing_segment_is_reported(directory):
+    segment_paths(directory)[1].unlink()
+    assert any(
+        "expected the segment that begins with entry" in finding.problem for finding in damage_findings(directory)
+    )
 
 
-def test_a_log_that_begins_after_the_snapshot_is_damage(directory):
+def test_gap_between_snapshot_and_log_is_damage(directory):
     for path in (directory / "snapshots").iterdir():
         path.unlink()
-    segments(directory)[0].unlink()
-    assert ["the Raft log starts at entry" in finding.problem for finding in damage(directory)] == [True]
+    segment_paths(directory)[0].unlink()
+    assert ["the Raft log starts at entry" in finding.problem for finding in damage_findings(directory)] == [True]
 
 
-def test_a_hard_state_that_was_lost_is_missed(directory):
+def test_missing_hard_state_is_reported(directory):
     (directory / "raft" / "hard_state").unlink()
-    (finding,) = damage(directory)
+    (finding,) = damage_findings(directory)
     assert "expected term 3 or later, the file is missing" in finding.problem
 
 
-def test_a_blob_that_a_job_needs_is_missed_and_one_in_the_log_is_not(directory):
+def test_missing_blob_is_reported_unless_it_is_in_log(directory):
     next((directory / "blobs" / "packs").glob("pack-*")).unlink()
-    (finding,) = damage(directory)
+    (finding,) = damage_findings(directory)
     assert digest(SCRIPT) in finding.problem and finding.problem.endswith("needed by job 1")
 
 
-def test_what_the_next_start_removes_is_told(directory):
+def test_leftover_temp_file_is_a_note(directory):
     (directory / "raft" / "hard_state.1-2.tmp").write_bytes(b"")
     assert [finding.severity for finding in check(directory).findings] == [Severity.NOTE]
 
 
-def test_a_directory_that_a_controller_holds_is_refused_unless_asked_for(directory):
+def test_locked_directory_requires_running_option(directory):
     with StateDirLock(directory):
-        status, told = storage("check", directory)
-        assert status == 1 and "is in use by process" in told and "--running" in told
-        status, told = storage("check", "--running", directory)
-        assert status == 0 and "read without locking" in told
-        assert storage("dump", directory)[0] == 1
-        assert storage("dump", "--running", directory)[0] == 0
+        status, output = run_storage_command("check", directory)
+        assert status == 1 and "is in use by process" in output and "--running" in output
+        status, output = run_storage_command("check", "--running", directory)
+        assert status == 0 and "read without locking" in output
+        assert run_storage_command("dump", directory)[0] == 1
+        assert run_storage_command("dump", "--running", directory)[0] == 0
 
 
-def test_a_directory_without_state_is_an_error_and_stays_as_it_is(tmp_path):
+def test_directory_without_state_is_an_error_and_unchanged(tmp_path):
     with pytest.raises(StorageError, match="contains no cluster state"):
         check(tmp_path)
-    for nothing in (tmp_path, tmp_path / "nowhere"):
-        status, told = storage("check", nothing)
-        assert (status, "contains no cluster state" in told) == (1, True)
+    for path in (tmp_path, tmp_path / "nowhere"):
+        status, output = run_storage_command("check", path)
+        assert (status, "contains no cluster state" in output) == (1, True)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_check_has_all_of_it_as_json(directory):
-    status, told = storage("check", "--json", directory)
-    report = json.loads(told)
+def test_check_json_output(directory):
+    status, output = run_storage_command("check", "--json", directory)
+    report = json.loads(output)
     assert (status, report["sound"], report["findings"]) == (0, True, [])
     assert report["facts"]["snapshots"][0]["configuration"]["voters"] == ["a", "b"]
 
 
 def test_entries_are_dumped_with_their_commands_and_without_the_scripts(directory):
-    status, told = storage("dump", "--json", directory)
-    head, *rows = map(json.loads, told.splitlines())
+    status, output = run_storage_command("dump", "--json", directory)
+    head, *rows = map(json.loads, output.splitlines())
     assert (status, head["snapshot"]["nodes"], head["snapshot"]["configuration"]["voters"]) == (0, 2, ["a", "b"])
     assert [row["index"] for row in rows] == list(range(1, len(rows) + 1))
     submitted = next(row for row in rows if "blobs" in row.get("command", {}))
@@ -175,18 +181,18 @@ def test_entries_are_dumped_with_their_commands_and_without_the_scripts(director
     assert rows[-2]["configuration"]["voters"] == ["a", "b"]
 
 
-def test_a_range_of_entries_or_the_newest_ones_can_be_asked_for(directory):
-    def indexes(*words):
-        return [int(line.split()[0]) for line in storage("dump", *words, directory)[1].splitlines()[1:]]
+def test_dump_selects_range_or_last_entries(directory):
+    def indexes(*args):
+        return [int(line.split()[0]) for line in run_storage_command("dump", *args, directory)[1].splitlines()[1:]]
 
-    every = indexes()
+    all_indexes = indexes()
     assert indexes("--from", 3, "--to", 4) == [3, 4]
-    assert indexes("--last", 2) == every[-2:]
+    assert indexes("--last", 2) == all_indexes[-2:]
 
 
-def test_a_dump_of_a_damaged_log_prints_what_is_before_the_damage(directory):
-    second = segments(directory)[1]
+def test_dump_of_damaged_log_prints_entries_before_damage(directory):
+    second = segment_paths(directory)[1]
     second.write_bytes(second.read_bytes()[:-1])
-    status, told = storage("dump", directory)
-    assert status == 1 and f"{second} is damaged" in told
-    assert told.splitlines()[1].split()[0] == "1"
+    status, output = run_storage_command("dump", directory)
+    assert status == 1 and f"{second} is damaged" in output
+    assert output.splitlines()[1].split()[0] == "1"

@@ -1,4 +1,4 @@
-"""Durable file operations: what happens in which order."""
+"""Tests of the order of operations in an atomic, durable file write."""
 
 import os
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 from flurm.storage.files import write_atomically
 
 
-def test_a_file_is_synced_before_it_gets_its_name_and_the_directory_after(tmp_path, monkeypatch):
+def test_file_is_synced_before_rename_and_directory_after(tmp_path, monkeypatch):
     steps = []
     fsync, replace = os.fsync, Path.replace
 
@@ -27,13 +27,13 @@ def test_a_file_is_synced_before_it_gets_its_name_and_the_directory_after(tmp_pa
     assert (tmp_path / "state").read_bytes() == b"something"
 
 
-def test_a_write_that_breaks_off_leaves_the_old_file_and_no_other(tmp_path):
-    def breaks_off():
+def test_interrupted_write_leaves_only_old_file(tmp_path):
+    def failing_chunks():
         yield b"new"
         raise RuntimeError
 
     write_atomically(tmp_path / "state", [b"old"])
     with pytest.raises(RuntimeError):
-        write_atomically(tmp_path / "state", breaks_off())
+        write_atomically(tmp_path / "state", failing_chunks())
     assert [path.name for path in tmp_path.iterdir()] == ["state"]
     assert (tmp_path / "state").read_bytes() == b"old"

@@ -1,4 +1,4 @@
-"""Disks that are full and disks that fail."""
+"""Tests of the segment log on full and failing disks."""
 
 import errno
 import os
@@ -9,81 +9,81 @@ import sys
 
 import pytest
 
-from flurm.storage.errors import LogPoisoned, StorageError, StorageFull
+from flurm.storage.errors import LogPoisonedError, StorageError, StorageFullError
 from flurm.storage.segments import SegmentLog
-from tests.storage.builders import FailingDevice, content, entries
+from tests.storage.builders import FailingDevice, entries, read_all_entries
 
 
-def test_an_append_that_finds_no_room_leaves_nothing_behind_and_the_next_one_works(tmp_path):
+def test_append_on_full_disk_is_rolled_back_and_next_append_works(tmp_path):
     device = FailingDevice()
     log = SegmentLog(tmp_path, device=device)
     log.append(entries(1, 3))
-    for room in (0, 1, 30, 100):
+    for free_bytes in (0, 1, 30, 100):
         size = log.size
-        device.room = room
-        with pytest.raises(StorageFull, match="No space left"):
+        device.free_bytes = free_bytes
+        with pytest.raises(StorageFullError, match="No space left"):
             log.append(entries(4, 6))
-        device.room = None
+        device.free_bytes = None
         assert (log.last_index, log.size) == (3, size)
         assert next(tmp_path.glob("*.seg")).stat().st_size == size
     log.append(entries(4, 4))
     log.close()
     log = SegmentLog(tmp_path)
-    assert (content(log), log.torn) == (entries(1, 4), None)
+    assert (read_all_entries(log), log.torn) == (entries(1, 4), None)
 
 
-def test_no_room_for_the_next_segment_is_a_full_disk_and_not_the_end(tmp_path):
+def test_full_disk_at_segment_rollover_is_recoverable(tmp_path):
     device = FailingDevice()
     log = SegmentLog(tmp_path, segment_bytes=200, device=device)
     log.append(entries(1, 4))
-    device.room = 10
-    with pytest.raises(StorageFull):
+    device.free_bytes = 10
+    with pytest.raises(StorageFullError):
         log.append(entries(5, 5, size=100))
     assert len(list(tmp_path.glob("*.seg"))) == 1
-    device.room = None
+    device.free_bytes = None
     log.append(entries(5, 5, size=100))
-    assert content(log) == entries(1, 4) + entries(5, 5, size=100)
+    assert read_all_entries(log) == entries(1, 4) + entries(5, 5, size=100)
 
 
-def test_a_device_that_fails_to_write_is_told_from_one_that_is_full(tmp_path):
+def test_io_error_is_distinguished_from_full_disk(tmp_path):
     device = FailingDevice()
     device.error = errno.EIO
     log = SegmentLog(tmp_path, device=device)
-    device.room = 0
+    device.free_bytes = 0
     with pytest.raises(StorageError) as caught:
         log.append(entries(1, 1))
-    assert not isinstance(caught.value, StorageFull)
-    device.room = None
+    assert not isinstance(caught.value, StorageFullError)
+    device.free_bytes = None
     log.append(entries(1, 1))
 
 
-@pytest.mark.parametrize("what", ["sync", "truncate"])
-def test_after_a_failed_sync_or_cut_nothing_is_written_until_the_log_is_opened_anew(tmp_path, what):
+@pytest.mark.parametrize("operation", ["sync", "truncate"])
+def test_failed_sync_or_truncate_blocks_writes_until_reopen(tmp_path, operation):
     device = FailingDevice()
     log = SegmentLog(tmp_path, device=device)
     log.append(entries(1, 3))
-    if what == "sync":
+    if operation == "sync":
         device.sync_fails = True
     else:
-        device.room, device.truncate_fails = 40, True
-    with pytest.raises(LogPoisoned):
+        device.free_bytes, device.truncate_fails = 40, True
+    with pytest.raises(LogPoisonedError):
         log.append(entries(4, 5))
-    device.sync_fails, device.truncate_fails, device.room = False, False, None
+    device.sync_fails, device.truncate_fails, device.free_bytes = False, False, None
     assert log.last_index == 3
-    with pytest.raises(LogPoisoned, match="it must be reopened"):
+    with pytest.raises(LogPoisonedError, match="it must be reopened"):
         log.append(entries(4, 5))
     log.close()
     log = SegmentLog(tmp_path)
-    assert content(log)[:3] == entries(1, 3)
+    assert read_all_entries(log)[:3] == entries(1, 3)
     log.append(entries(log.last_index + 1, 6))
-    assert [one.index for one in content(log)] == [1, 2, 3, 4, 5, 6]
+    assert [log_entry.index for log_entry in read_all_entries(log)] == [1, 2, 3, 4, 5, 6]
 
 
-FILL = """
+FILL_SCRIPT = """
 import sys
 from pathlib import Path
 from flurm.raft.records import Entry, EntryKind
-from flurm.storage.errors import StorageFull
+from flurm.storage.errors import StorageFullError
 from flurm.storage.segments import SegmentLog
 
 def entry(index):
@@ -95,7 +95,7 @@ log = SegmentLog(directory)
 try:
     while True:
         log.append([entry(log.last_index + 1)])
-except StorageFull as error:
+except StorageFullError as error:
     print("full at", log.last_index)
 held = log.last_index
 {room}
@@ -108,28 +108,29 @@ print("went on at", log.last_index)
 """
 
 
-def run_fill(before, room, directory, prefix=()):
-    script = FILL.format(before=before, room=room)
-    run = [*prefix, sys.executable, "-c", script, str(directory)]
-    return subprocess.run(run, capture_output=True, text=True, timeout=60)
+def run_fill(setup_code, free_space_code, directory, prefix=()):
+    """Run a subprocess that appends until the disk is full, frees space and appends again."""
+    script = FILL_SCRIPT.format(before=setup_code, room=free_space_code)
+    command = [*prefix, sys.executable, "-c", script, str(directory)]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60)
 
 
-def test_a_file_size_limit_is_met_like_a_full_disk(tmp_path):
+def test_file_size_limit_is_handled_like_full_disk(tmp_path):
     limit = "import resource, signal; signal.signal(signal.SIGXFSZ, signal.SIG_IGN); hard = {}; " + (
         "resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, hard))"
     )
     hard = resource.getrlimit(resource.RLIMIT_FSIZE)[1]
-    room = f"resource.setrlimit(resource.RLIMIT_FSIZE, ({hard}, {hard}))"
-    done = run_fill(limit.format(hard), room, tmp_path)
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.splitlines() == ["full at 33", "went on at 34"]
+    lift_limit = f"resource.setrlimit(resource.RLIMIT_FSIZE, ({hard}, {hard}))"
+    result = run_fill(limit.format(hard), lift_limit, tmp_path)
+    assert result.returncode == 0, result.stderr
+    assert result.stdout.splitlines() == ["full at 33", "went on at 34"]
 
 
-def test_a_file_system_without_room_refuses_and_serves_again_when_there_is_some(tmp_path):
+def test_log_recovers_after_real_file_system_fills_up(tmp_path):
     if os.geteuid() != 0 or shutil.which("unshare") is None:
         pytest.skip("needs root and unshare to mount a small file system of its own")
     mount = f"mount -t tmpfs -o size=400k none {tmp_path} && dd if=/dev/zero of={tmp_path}/ballast bs=1k count=200"
     prefix = ("unshare", "-m", "sh", "-c", f'{mount} 2>/dev/null && exec "$@"', "sh")
-    done = run_fill("", "(directory.parent / 'ballast').unlink()", tmp_path / "log", prefix)
-    assert done.returncode == 0, done.stderr
-    assert "full at" in done.stdout and "went on at" in done.stdout
+    result = run_fill("", "(directory.parent / 'ballast').unlink()", tmp_path / "log", prefix)
+    assert result.returncode == 0, result.stderr
+    assert "full at" in result.stdout and "went on at" in result.stdout

@@ -1,10 +1,10 @@
-"""The storage identity on disk."""
+"""Tests of how a Raft member's storage identity is persisted."""
 
 import pytest
 
 from flurm.raft.records import HardState, StorageIdentity, StorageState
 from flurm.storage import hard_state
-from flurm.storage.errors import CorruptLog, StorageFull
+from flurm.storage.errors import CorruptLogError, StorageFullError
 from flurm.storage.hard_state import HardStateFile
 
 JOINING = HardState(3, None, StorageIdentity("id", "c2", StorageState.JOINING))
@@ -22,13 +22,13 @@ def test_identity_is_stored_without_changing_the_file_that_earlier_releases_read
 @pytest.mark.parametrize(("before", "after"), [(HardState(), JOINING), (JOINING, MEMBER)])
 def test_interrupted_save_leaves_the_member_without_a_vote(tmp_path, monkeypatch, before, after):
     def fail(*_):
-        raise StorageFull("no space left on device")
+        raise StorageFullError("no space left on device")
 
     file = HardStateFile(tmp_path / "hard_state")
     file.save(before)
     writes = iter([hard_state.write_atomically, fail])
     monkeypatch.setattr(hard_state, "write_atomically", lambda *arguments: next(writes)(*arguments))
-    with pytest.raises(StorageFull):
+    with pytest.raises(StorageFullError):
         file.save(after)
     assert file.load().storage_state is StorageState.JOINING
 
@@ -37,5 +37,5 @@ def test_corrupt_identity_is_an_error(tmp_path):
     file = HardStateFile(tmp_path / "hard_state")
     file.save(JOINING)
     (tmp_path / "identity").write_bytes(b"nonsense")
-    with pytest.raises(CorruptLog, match="identity"):
+    with pytest.raises(CorruptLogError, match="identity"):
         file.load()

@@ -1,4 +1,4 @@
-"""The segment log: appending, cutting, rolling over, reading back."""
+"""Tests of the segment log: appending, truncation, rollover and reading."""
 
 import tempfile
 from pathlib import Path
@@ -11,26 +11,26 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from flurm.raft.records import Entry, EntryKind
 from flurm.storage.errors import StorageError
 from flurm.storage.segments import SegmentLog
-from tests.storage.builders import content, entries, entry, log_with
+from tests.storage.builders import entries, entry, read_all_entries, write_log
 
 
-def test_what_was_appended_is_read_back_after_opening_anew(tmp_path):
+def test_appended_entries_survive_reopening(tmp_path):
     batches = [entries(1, 3), [entry(4, b"", kind=EntryKind.NOOP, term=2)], entries(5, 6, size=5000, term=2)]
-    log_with(tmp_path, *batches)
+    write_log(tmp_path, *batches)
     log = SegmentLog(tmp_path)
-    assert content(log) == [one for batch in batches for one in batch]
+    assert read_all_entries(log) == [log_entry for batch in batches for log_entry in batch]
     assert (log.last_index, log.last_term, log.torn) == (6, 2, None)
 
 
-def test_a_full_segment_is_followed_by_the_next_one(tmp_path):
-    log_with(tmp_path, *[[one] for one in entries(1, 10, size=100)], segment_bytes=300)
+def test_full_segment_rolls_over(tmp_path):
+    write_log(tmp_path, *[[log_entry] for log_entry in entries(1, 10, size=100)], segment_bytes=300)
     assert len(list(tmp_path.glob("log-*.seg"))) == 5
     log = SegmentLog(tmp_path, segment_bytes=300)
-    assert content(log) == entries(1, 10, size=100)
+    assert read_all_entries(log) == entries(1, 10, size=100)
     assert list(log.read(4, 7)) == entries(4, 7, size=100)
 
 
-def test_an_entry_that_leaves_a_gap_or_goes_back_in_term_is_not_taken(tmp_path):
+def test_entry_with_wrong_index_or_older_term_is_rejected(tmp_path):
     log = SegmentLog(tmp_path)
     log.append(entries(1, 2, term=3))
     for wrong in (entry(4, term=3), entry(2, term=3), entry(3, term=2)):
@@ -39,46 +39,46 @@ def test_an_entry_that_leaves_a_gap_or_goes_back_in_term_is_not_taken(tmp_path):
     assert log.last_index == 2
 
 
-def test_a_suffix_that_another_leader_replaces_is_gone_across_segments(tmp_path):
+def test_suffix_truncation_spans_segments(tmp_path):
     log = SegmentLog(tmp_path, segment_bytes=300)
-    for one in entries(1, 10, size=100):
-        log.append([one])
+    for log_entry in entries(1, 10, size=100):
+        log.append([log_entry])
     log.truncate_suffix(4)
     log.append(entries(4, 5, size=100, term=2))
     expected = entries(1, 3, size=100) + entries(4, 5, size=100, term=2)
-    assert content(log) == expected
+    assert read_all_entries(log) == expected
     log.close()
-    assert content(SegmentLog(tmp_path, segment_bytes=300)) == expected
+    assert read_all_entries(SegmentLog(tmp_path, segment_bytes=300)) == expected
 
 
-def test_compaction_drops_whole_segments_and_keeps_what_is_after_the_snapshot(tmp_path):
+def test_compaction_drops_whole_segments_and_keeps_later_entries(tmp_path):
     log = SegmentLog(tmp_path, segment_bytes=300)
-    for one in entries(1, 10, size=100, term=4):
-        log.append([one])
+    for log_entry in entries(1, 10, size=100, term=4):
+        log.append([log_entry])
     log.truncate_prefix(5)
     assert (log.first_index, log.base) == (5, (4, 4))
     log.close()
     log = SegmentLog(tmp_path, segment_bytes=300)
-    assert content(log) == entries(5, 10, size=100, term=4)
+    assert read_all_entries(log) == entries(5, 10, size=100, term=4)
     with pytest.raises(StorageError, match="entries 4 to 6 are not all in the log, which has 5 to 10"):
         list(log.read(4, 6))
 
 
-def test_a_log_that_was_reset_goes_on_after_the_snapshot(tmp_path):
+def test_reset_log_continues_after_snapshot_index(tmp_path):
     log = SegmentLog(tmp_path)
     log.append(entries(1, 5))
     log.reset(100, 7)
     log.append(entries(101, 102, term=7))
     log.close()
     log = SegmentLog(tmp_path)
-    assert (log.base, content(log)) == ((100, 7), entries(101, 102, term=7))
+    assert (log.base, read_all_entries(log)) == ((100, 7), entries(101, 102, term=7))
 
 
 class LogAgainstList(RuleBasedStateMachine):
-    """Whatever is done to a log, it holds what a list would hold; opening it anew changes nothing."""
+    """A state machine that compares the log with a list under random operations and reopening."""
 
     @initialize()
-    def begin(self):
+    def create_log(self):
         self.scratch = tempfile.TemporaryDirectory()
         self.directory = Path(self.scratch.name)
         self.model: list[Entry] = []
@@ -100,7 +100,7 @@ class LogAgainstList(RuleBasedStateMachine):
     def truncate_suffix(self, data):
         first = data.draw(st.integers(self.log.first_index, self.log.last_index + 2))
         self.log.truncate_suffix(first)
-        self.model = [one for one in self.model if one.index < first]
+        self.model = [log_entry for log_entry in self.model if log_entry.index < first]
 
     @rule(data=st.data())
     def truncate_prefix(self, data):
@@ -108,17 +108,17 @@ class LogAgainstList(RuleBasedStateMachine):
         self.log.truncate_prefix(upto)
         assert self.log.first_index <= upto + 1 or self.log.first_index <= self.dropped + 1
         self.dropped = max(self.dropped, self.log.first_index - 1)
-        self.model = [one for one in self.model if one.index > self.dropped]
+        self.model = [log_entry for log_entry in self.model if log_entry.index > self.dropped]
 
     @rule()
-    def open_anew(self):
+    def reopen(self):
         self.log.close()
         self.log = SegmentLog(self.directory, segment_bytes=400)
         assert self.log.torn is None
 
     @invariant()
-    def holds_what_the_list_holds(self):
-        assert content(self.log) == self.model
+    def log_matches_model(self):
+        assert read_all_entries(self.log) == self.model
         if self.model:
             assert self.log.last_term == self.model[-1].term
 

@@ -1,4 +1,4 @@
-"""The log writer: group commits, refusals, compaction, and a Raft server on top of it."""
+"""Tests of the log writer: group commit, write failures, compaction, and use by a Raft server."""
 
 import queue
 import threading
@@ -9,18 +9,18 @@ from flurm.raft.effects import Append, Commit, Reject, RejectReason
 from flurm.raft.events import Appended, AppendFailed, FailureKind, Propose, Tick
 from flurm.raft.records import Configuration, HardState, Role
 from flurm.raft.server import RaftServer
-from flurm.storage.errors import LogPoisoned
+from flurm.storage.errors import LogPoisonedError
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.layout import Store
 from flurm.storage.segments import SegmentLog
 from flurm.storage.writer import LogWriter
-from tests.storage.builders import FailingDevice, content, entries
+from tests.storage.builders import FailingDevice, entries, read_all_entries
 
 DEADLINE_S = 10
 
 
 class GatedDevice(FailingDevice):
-    """A disk that can be held at a sync, so that a group gathers behind it."""
+    """A disk whose sync can be blocked, so that appends queue up into one group."""
 
     def __init__(self):
         super().__init__()
@@ -34,21 +34,22 @@ class GatedDevice(FailingDevice):
         super().sync(fd)
 
 
-class Rig:
-    """A writer over a log in ``directory``, and what it said."""
+class WriterHarness:
+    """A log writer on a log in `directory`, and the events that it emits."""
 
     def __init__(self, directory, **options):
         self.device = GatedDevice()
         self.log = SegmentLog(directory, device=self.device, **options)
-        self.said = queue.Queue()
+        self.events = queue.Queue()
         self.hard_state = HardStateFile(directory / "hard_state")
-        self.writer = LogWriter(self.log, self.hard_state, self.said.put)
+        self.writer = LogWriter(self.log, self.hard_state, self.events.put)
         self.writer.start()
 
-    def hear(self):
-        return self.said.get(timeout=DEADLINE_S)
+    def next_event(self):
+        return self.events.get(timeout=DEADLINE_S)
 
-    def hold(self):
+    def block_syncs(self):
+        """Make syncs block until `device.open` is set."""
         self.device.open.clear()
         self.device.reached.clear()
 
@@ -58,108 +59,110 @@ class Rig:
 
 
 @pytest.fixture
-def rig(tmp_path):
-    rig = Rig(tmp_path)
-    yield rig
-    rig.stop()
+def harness(tmp_path):
+    harness = WriterHarness(tmp_path)
+    yield harness
+    harness.stop()
 
 
-def test_what_waits_while_a_group_is_synced_is_written_with_one_sync(rig):
-    rig.hold()
-    rig.writer.submit(Append(tuple(entries(1, 1))))
-    assert rig.device.reached.wait(DEADLINE_S)
+def test_appends_queued_during_sync_share_next_sync(harness):
+    harness.block_syncs()
+    harness.writer.submit(Append(tuple(entries(1, 1))))
+    assert harness.device.reached.wait(DEADLINE_S)
     for index in range(2, 102):
-        rig.writer.submit(Append(tuple(entries(index, index))))
-    rig.device.open.set()
-    assert [rig.hear(), rig.hear()] == [Appended(1, 1), Appended(101, 1)]
-    assert (rig.writer.counters.syncs, rig.writer.counters.largest_group) == (2, 100)
+        harness.writer.submit(Append(tuple(entries(index, index))))
+    harness.device.open.set()
+    assert [harness.next_event(), harness.next_event()] == [Appended(1, 1), Appended(101, 1)]
+    assert (harness.writer.counters.syncs, harness.writer.counters.largest_group) == (2, 100)
 
 
-def test_a_hard_state_is_durable_before_it_is_reported(rig):
-    rig.writer.submit(Append(hard_state=HardState(7, "b")))
-    assert rig.hear() == Appended(0, 0, HardState(7, "b"))
-    assert HardStateFile(rig.log.directory / "hard_state").load() == HardState(7, "b")
+def test_a_hard_state_is_durable_before_it_is_reported(harness):
+    harness.writer.submit(Append(hard_state=HardState(7, "b")))
+    assert harness.next_event() == Appended(0, 0, HardState(7, "b"))
+    assert HardStateFile(harness.log.directory / "hard_state").load() == HardState(7, "b")
 
 
-def test_entries_that_replace_a_suffix_do_so(rig):
-    rig.writer.submit(Append(tuple(entries(1, 5))))
-    rig.writer.submit(Append(tuple(entries(3, 4, term=2))))
-    assert [rig.hear(), rig.hear()] == [Appended(5, 1), Appended(4, 2)]
-    assert content(rig.log) == entries(1, 2) + entries(3, 4, term=2)
+def test_conflicting_entries_replace_log_suffix(harness):
+    harness.writer.submit(Append(tuple(entries(1, 5))))
+    harness.writer.submit(Append(tuple(entries(3, 4, term=2))))
+    assert [harness.next_event(), harness.next_event()] == [Appended(5, 1), Appended(4, 2)]
+    assert read_all_entries(harness.log) == entries(1, 2) + entries(3, 4, term=2)
 
 
-def test_after_a_refusal_the_rest_of_its_epoch_is_dropped_and_the_next_epoch_is_written(rig):
-    rig.writer.submit(Append(tuple(entries(1, 1))))
-    assert rig.hear() == Appended(1, 1)
-    rig.device.room = 0
-    rig.writer.submit(Append(tuple(entries(2, 2))))
-    refusal = rig.hear()
-    assert (refusal.last_index, refusal.kind, refusal.epoch) == (1, FailureKind.FULL, 0)
-    rig.device.room = None
-    rig.writer.submit(Append(tuple(entries(3, 3))))
-    rig.writer.submit(Append(tuple(entries(2, 2)), epoch=1))
-    assert rig.hear() == Appended(2, 1, None, 1)
-    assert content(rig.log) == entries(1, 2)
+def test_failed_append_drops_rest_of_epoch_but_not_next_epoch(harness):
+    harness.writer.submit(Append(tuple(entries(1, 1))))
+    assert harness.next_event() == Appended(1, 1)
+    harness.device.free_bytes = 0
+    harness.writer.submit(Append(tuple(entries(2, 2))))
+    failure = harness.next_event()
+    assert (failure.last_index, failure.kind, failure.epoch) == (1, FailureKind.FULL, 0)
+    harness.device.free_bytes = None
+    harness.writer.submit(Append(tuple(entries(3, 3))))
+    harness.writer.submit(Append(tuple(entries(2, 2)), epoch=1))
+    assert harness.next_event() == Appended(2, 1, None, 1)
+    assert read_all_entries(harness.log) == entries(1, 2)
 
 
-def test_a_writer_knows_what_the_one_before_it_has_refused(rig):
-    rig.device.room = 0
-    rig.writer.submit(Append(hard_state=HardState(1), entries=tuple(entries(1, 1))))
-    assert rig.hear().kind is FailureKind.FULL
-    rig.writer.stop()
-    rig.device.room = None
-    rig.writer = LogWriter(rig.log, rig.hard_state, rig.said.put, refused_epoch=rig.writer.refused_epoch)
-    rig.writer.start()
-    rig.writer.submit(Append(tuple(entries(2, 2))))
-    rig.writer.submit(Append(tuple(entries(1, 1)), epoch=1))
-    assert rig.hear() == Appended(1, 1, None, 1)
+def test_new_writer_inherits_failed_epoch(harness):
+    harness.device.free_bytes = 0
+    harness.writer.submit(Append(hard_state=HardState(1), entries=tuple(entries(1, 1))))
+    assert harness.next_event().kind is FailureKind.FULL
+    harness.writer.stop()
+    harness.device.free_bytes = None
+    harness.writer = LogWriter(
+        harness.log, harness.hard_state, harness.events.put, refused_epoch=harness.writer.refused_epoch
+    )
+    harness.writer.start()
+    harness.writer.submit(Append(tuple(entries(2, 2))))
+    harness.writer.submit(Append(tuple(entries(1, 1)), epoch=1))
+    assert harness.next_event() == Appended(1, 1, None, 1)
 
 
-def test_a_failed_sync_is_reported_as_poison(rig):
-    rig.device.sync = lambda fd: FailingDevice.sync(rig.device, fd)
-    rig.device.sync_fails = True
-    rig.writer.submit(Append(tuple(entries(1, 1))))
-    assert rig.hear().kind is FailureKind.POISONED
-    rig.writer.submit(Append(tuple(entries(1, 1)), epoch=1))
-    assert rig.hear().kind is FailureKind.POISONED
+def test_a_failed_sync_is_reported_as_poison(harness):
+    harness.device.sync = lambda fd: FailingDevice.sync(harness.device, fd)
+    harness.device.sync_fails = True
+    harness.writer.submit(Append(tuple(entries(1, 1))))
+    assert harness.next_event().kind is FailureKind.POISONED
+    harness.writer.submit(Append(tuple(entries(1, 1)), epoch=1))
+    assert harness.next_event().kind is FailureKind.POISONED
 
 
-def test_a_writer_that_crashes_says_so_instead_of_leaving_everybody_waiting(rig):
-    rig.writer.submit(Append(tuple(entries(5, 5))))
-    said = rig.hear()
-    assert isinstance(said, AppendFailed) and said.kind is FailureKind.POISONED
-    assert "does not follow" in said.detail
-    with pytest.raises(LogPoisoned):
-        rig.writer.submit(Append(tuple(entries(1, 1))))
+def test_writer_crash_is_reported_as_failed_append(harness):
+    harness.writer.submit(Append(tuple(entries(5, 5))))
+    event = harness.next_event()
+    assert isinstance(event, AppendFailed) and event.kind is FailureKind.POISONED
+    assert "does not follow" in event.detail
+    with pytest.raises(LogPoisonedError):
+        harness.writer.submit(Append(tuple(entries(1, 1))))
 
 
-def test_stopping_writes_and_reports_what_was_queued(tmp_path):
-    rig = Rig(tmp_path)
-    rig.hold()
+def test_stop_flushes_and_reports_queued_appends(tmp_path):
+    harness = WriterHarness(tmp_path)
+    harness.block_syncs()
     for index in range(1, 51):
-        rig.writer.submit(Append(tuple(entries(index, index))))
-    rig.device.open.set()
-    rig.writer.stop()
-    assert list(rig.said.queue)[-1] == Appended(50, 1)
-    assert rig.log.last_index == 50
+        harness.writer.submit(Append(tuple(entries(index, index))))
+    harness.device.open.set()
+    harness.writer.stop()
+    assert list(harness.events.queue)[-1] == Appended(50, 1)
+    assert harness.log.last_index == 50
 
 
-def test_compaction_happens_behind_the_appends_before_it(tmp_path):
-    rig = Rig(tmp_path, segment_bytes=300)
-    for one in entries(1, 10, size=100):
-        rig.writer.submit(Append((one,)))
-        rig.hear()
-    rig.hold()
-    rig.writer.submit(Append(tuple(entries(11, 11, size=100))))
-    assert rig.device.reached.wait(DEADLINE_S)
-    rig.writer.compact(6)
-    assert rig.log.first_index == 1
-    rig.device.open.set()
-    rig.stop()
-    assert (rig.log.first_index, rig.log.last_index) == (7, 11)
+def test_compaction_waits_for_earlier_appends(tmp_path):
+    harness = WriterHarness(tmp_path, segment_bytes=300)
+    for log_entry in entries(1, 10, size=100):
+        harness.writer.submit(Append((log_entry,)))
+        harness.next_event()
+    harness.block_syncs()
+    harness.writer.submit(Append(tuple(entries(11, 11, size=100))))
+    assert harness.device.reached.wait(DEADLINE_S)
+    harness.writer.compact(6)
+    assert harness.log.first_index == 1
+    harness.device.open.set()
+    harness.stop()
+    assert (harness.log.first_index, harness.log.last_index) == (7, 11)
 
 
-class Member:
+class RaftMember:
     """A Raft server on a real store, driven the way its actor drives it."""
 
     def __init__(self, directory, device=None):
@@ -168,10 +171,10 @@ class Member:
         self.writer = self.store.writer(self.events.put)
         self.writer.start()
         self.server = RaftServer("a", Configuration(("a",)))
-        self.applied, self.refused = [], []
-        self.carry_out(self.server.handle(self.store.recovered()))
+        self.applied, self.rejected = [], []
+        self.execute_effects(self.server.handle(self.store.recovery_event()))
 
-    def carry_out(self, effects):
+    def execute_effects(self, effects):
         for effect in effects:
             match effect:
                 case Append():
@@ -179,17 +182,21 @@ class Member:
                 case Commit():
                     self.applied += [entry.payload for entry in effect.entries if entry.payload]
                 case Reject():
-                    self.refused.append((effect.token, effect.reason))
+                    self.rejected.append((effect.token, effect.reason))
 
     def handle(self, event):
-        self.carry_out(self.server.handle(event))
+        self.execute_effects(self.server.handle(event))
 
-    def until(self, done):
-        while not done():
+    def run_until(self, condition):
+        """Feed the writer's events to the server until `condition` is true."""
+        while not condition():
             self.handle(self.events.get(timeout=DEADLINE_S))
 
-    def lead(self):
-        self.until(lambda: self.server.role is Role.LEADER and self.server.log.last_index == self.server.commit_index)
+    def await_leadership(self):
+        """Run until the server is leader and has committed its whole log, and return self."""
+        self.run_until(
+            lambda: self.server.role is Role.LEADER and self.server.log.last_index == self.server.commit_index
+        )
         return self
 
     def close(self):
@@ -197,33 +204,33 @@ class Member:
         self.store.close()
 
 
-def test_a_cluster_of_one_commits_and_finds_its_commands_again_after_a_restart(tmp_path):
-    member = Member(tmp_path).lead()
+def test_single_member_commits_and_replays_commands_after_restart(tmp_path):
+    member = RaftMember(tmp_path).await_leadership()
     commands = [b"%d" % number for number in range(200)]
     for command in commands:
         member.handle(Propose(command))
-    member.until(lambda: member.applied == commands)
+    member.run_until(lambda: member.applied == commands)
     member.close()
-    again = Member(tmp_path).lead()
-    assert again.applied == commands
-    assert again.server.term == 2
-    again.close()
+    restarted = RaftMember(tmp_path).await_leadership()
+    assert restarted.applied == commands
+    assert restarted.server.term == 2
+    restarted.close()
 
 
-def test_on_a_full_disk_proposals_are_refused_and_service_resumes_when_there_is_room(tmp_path):
+def test_proposals_are_rejected_on_full_disk_until_space_is_freed(tmp_path):
     device = FailingDevice()
-    member = Member(tmp_path, device).lead()
-    device.room = 100
+    member = RaftMember(tmp_path, device).await_leadership()
+    device.free_bytes = 100
     for number in range(20):
         member.handle(Propose(b"%d" % number, number))
-    member.until(lambda: len(member.applied) + len(member.refused) == 20)
-    assert member.refused and all(reason is RejectReason.STORAGE_FULL for _, reason in member.refused)
-    kept = list(member.applied)
-    device.room = None
+    member.run_until(lambda: len(member.applied) + len(member.rejected) == 20)
+    assert member.rejected and all(reason is RejectReason.STORAGE_FULL for _, reason in member.rejected)
+    committed = list(member.applied)
+    device.free_bytes = None
     member.handle(Tick(1))
     member.handle(Propose(b"again", "t"))
-    member.until(lambda: member.applied[-1:] == [b"again"])
+    member.run_until(lambda: member.applied[-1:] == [b"again"])
     member.close()
-    again = Member(tmp_path).lead()
-    assert again.applied == [*kept, b"again"]
-    again.close()
+    restarted = RaftMember(tmp_path).await_leadership()
+    assert restarted.applied == [*committed, b"again"]
+    restarted.close()

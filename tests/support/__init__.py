@@ -1,0 +1,1 @@
+"""Helpers, builders and fakes shared by the tests, with one subpackage per subject."""

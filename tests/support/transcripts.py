@@ -16,18 +16,18 @@ class Example(NamedTuple):
     output: str | None
 
 
-def section(page: str, heading: str) -> str:
+def read_section(page: str, heading: str) -> str:
     """Return the text under a second-level heading of a page."""
     return (ROOT / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
 
 
-def examples(markdown: str) -> list[Example]:
+def parse_examples(markdown: str) -> list[Example]:
     """Return one example for each `sh` block, and one for each `$` prompt of a `console` block."""
-    found = []
+    parsed = []
     for language, block in re.findall(r"^```(sh|console)\n(.*?)^```", markdown, re.S | re.M):
         if language == "sh":
-            found.append(Example(block, None))
+            parsed.append(Example(block, None))
         else:
-            found += [Example(*part.split("\n", 1)) for part in re.split(r"^\$ ", block, flags=re.M)[1:]]
-    assert found, "the text has no examples"
-    return found
+            parsed += [Example(*part.split("\n", 1)) for part in re.split(r"^\$ ", block, flags=re.M)[1:]]
+    assert parsed, "the text has no examples"
+    return parsed

@@ -1,4 +1,4 @@
-"""What the first release's documentation had people type, import and ask for goes on working; the data file has it."""
+"""The commands, imports and endpoints documented by the first release still work. A data file lists them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ DOCUMENTED = tomllib.loads((Path(__file__).parents[1] / "data/released/13b9d49.t
 @pytest.fixture(scope="module")
 def cluster():
     with Daemons() as cluster:
-        cluster.await_node()
+        cluster.wait_for_node()
         cluster.client.submit("true", priority=0)
         yield cluster
 
@@ -33,35 +33,35 @@ def test_documented_imports_work(line):
 
 
 @pytest.mark.parametrize("line", DOCUMENTED["commands"].split("\n")[:-1])
-def test_documented_command_lines_are_understood(line):
-    program, *words = shlex.split(line)
+def test_documented_command_lines_parse(line):
+    program, *args = shlex.split(line)
     command = {"flurm": group, "flurmd": flurmd.main}[program]
     context = click.Context(command, info_name=program)
     while isinstance(command, click.Group):
-        _, command, words = command.resolve_command(context, words)
+        _, command, args = command.resolve_command(context, args)
         context = click.Context(command, parent=context)
-    _, left_over, _ = command.make_parser(context).parse_args(words)
-    assert left_over == []
+    _, unparsed, _ = command.make_parser(context).parse_args(args)
+    assert unparsed == []
 
 
 @pytest.mark.parametrize("expression", DOCUMENTED["console"])
-def test_documented_console_calls_answer(cluster, expression):
+def test_documented_console_calls_succeed(cluster, expression):
     (node,) = cluster.evaluate("list(cluster().nodes)")
-    cluster.evaluate(expression.replace("{place}", str(cluster.place)).replace("{node}", node))
+    cluster.evaluate(expression.replace("{place}", str(cluster.directory)).replace("{node}", node))
 
 
 @pytest.mark.parametrize(("expression", "reason"), DOCUMENTED["refused"])
-def test_documented_console_calls_that_make_no_sense_here_say_why(cluster, expression, reason):
+def test_inapplicable_documented_console_calls_fail_with_reason(cluster, expression, reason):
     with pytest.raises(AssertionError, match=reason):
         cluster.evaluate(expression)
 
 
 @pytest.mark.parametrize("page", DOCUMENTED["pages"])
 def test_documented_pages_are_served(cluster, page):
-    with urllib.request.urlopen(f"http://127.0.0.1:{cluster.http_port}{page}") as answer:
-        assert answer.status == 200 and answer.read()
+    with urllib.request.urlopen(f"http://127.0.0.1:{cluster.http_port}{page}") as response:
+        assert response.status == 200 and response.read()
 
 
-def test_documented_metrics_have_their_names(cluster):
-    shown = cluster.fetch("/metrics")
-    assert [name for name in DOCUMENTED["metrics"] if f"\n# TYPE {name}" not in shown] == []
+def test_documented_metrics_keep_their_names(cluster):
+    metrics = cluster.fetch("/metrics")
+    assert [name for name in DOCUMENTED["metrics"] if f"\n# TYPE {name}" not in metrics] == []

@@ -1,22 +1,22 @@
-"""What the first release has left on disk opens whole; `record` made it."""
+"""The first release's files on disk, recorded by `record_state`, open without loss."""
 
 import tarfile
 from pathlib import Path
 
 import pytest
 
-from flurm.bridge.jobs.owner import doubt
+from flurm.bridge.jobs.owner import check_job_group
 from flurm.core import snapshot
 from flurm.core.records.enums import JobState, NodeFlag
 from flurm.storage import backup
 from flurm.storage.layout import Store
-from flurm.storage.state import read_back
-from tests.faults.controllers import why_not
+from flurm.storage.state import load_latest_state
+from tests.faults.controllers import ha_skip_reason
 from tests.faults.daemons import Daemons
 from tests.thorough import thorough_only
-from tests.upgrade.three import GoneOn
+from tests.upgrade.three import ResumedHaCluster
 
-LEFT = Path(__file__).parents[1] / "data/state/13b9d49.tar.xz"
+ARCHIVE = Path(__file__).parents[1] / "data/state/13b9d49.tar.xz"
 STATES = {
     "done": JobState.COMPLETED,
     "failed": JobState.FAILED,
@@ -30,28 +30,28 @@ STATES = {
 ARRAYS = {"array of 64": 64, "array of 65": 65, "array of 1001": 1001}
 
 
-def unpack(place):
-    with tarfile.open(LEFT) as archive:
+def extract_archive(directory):
+    with tarfile.open(ARCHIVE) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 and later
-        archive.extractall(place)
+        archive.extractall(directory)
 
 
 @pytest.fixture
-def left(tmp_path):
-    unpack(tmp_path)
+def release_files(tmp_path):
+    extract_archive(tmp_path)
     return tmp_path
 
 
-def state_in(directory):
+def load_state(directory):
     store = Store(directory)
     try:
-        return read_back(store).cluster
+        return load_latest_state(store).cluster
     finally:
         store.close()
 
 
-def check(cluster, arrays):
-    """That everything is there which was acknowledged."""
+def assert_state_is_complete(cluster, arrays):
+    """Assert that everything the first release acknowledged is present."""
     jobs = {job.script.name: job for job in cluster.jobs.values()}
     assert {name: jobs[name].state for name in STATES} == STATES
     assert {name: jobs[name].array.waiting.bit_count() for name in arrays} == arrays
@@ -64,52 +64,50 @@ def check(cluster, arrays):
     assert snapshot.load(snapshot.dump(cluster)) == cluster
 
 
-def test_its_state_directory_is_read_snapshot_and_log(left):
-    check(state_in(left / "state"), ARRAYS)
+def test_snapshot_and_log_are_readable(release_files):
+    assert_state_is_complete(load_state(release_files / "state"), ARRAYS)
 
 
-def test_its_backup_is_restored(left):
-    told = backup.restore(left / "backup.tar.gz", left / "restored")
-    assert told.missing == ()
-    check(state_in(left / "restored"), {"array of 64": 64})
+def test_backup_is_restorable(release_files):
+    summary = backup.restore(release_files / "backup.tar.gz", release_files / "restored")
+    assert summary.missing == ()
+    assert_state_is_complete(load_state(release_files / "restored"), {"array of 64": 64})
 
 
-def test_a_controller_goes_on_with_it_and_takes_the_snapshots_that_it_could_not():
+def test_controller_resumes_old_state_and_snapshots_large_arrays():
     cluster = Daemons(raft_snapshot_interval=5)
-    unpack(cluster.place)
+    extract_archive(cluster.directory)
     with cluster:
-        known = cluster.client.jobs()
-        still_there = {name for name, state in STATES.items() if state is JobState.PENDING} | ARRAYS.keys()
-        assert {job.name for job in known.values()} >= still_there
-        assert cluster.client.submit("true", priority=0) == max(known) + 1
-        cluster.await_that("a snapshot", lambda: cluster.metric("flurm_storage_snapshots_total") >= 1)
+        jobs = cluster.client.jobs()
+        expected_names = {name for name, state in STATES.items() if state is JobState.PENDING} | ARRAYS.keys()
+        assert {job.name for job in jobs.values()} >= expected_names
+        assert cluster.client.submit("true", priority=0) == max(jobs) + 1
+        cluster.wait_until("a snapshot", lambda: cluster.metric("flurm_storage_snapshots_total") >= 1)
         assert cluster.metric("flurm_storage_snapshot_failures_total") == 0
-        listed = cluster.run("sacct", "-nPX", "-o", "jobname", "-j", ",".join(map(str, range(1, max(known) + 2))))
-        assert {*listed.stdout.splitlines()} >= {*STATES, *ARRAYS, "fault"}, (
-            "and it keeps accounts, of its old jobs too"
-        )
+        sacct = cluster.run("sacct", "-nPX", "-o", "jobname", "-j", ",".join(map(str, range(1, max(jobs) + 2))))
+        assert {*sacct.stdout.splitlines()} >= {*STATES, *ARRAYS, "fault"}, "and it keeps accounts, of its old jobs too"
 
 
-def test_a_group_that_a_user_only_claimed_then_is_doubted_now(left):
-    cluster = state_in(left / "state")
-    doubted = {job.script.name for job in cluster.jobs.values() if doubt(job.spec, cluster)}
-    assert doubted == {"with the group of root"}
+def test_unverified_group_from_first_release_is_flagged(release_files):
+    cluster = load_state(release_files / "state")
+    flagged = {job.script.name for job in cluster.jobs.values() if check_job_group(job.spec, cluster)}
+    assert flagged == {"with the group of root"}
 
 
-@pytest.mark.skipif(why_not() is not None, reason=str(why_not()))
+@pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))
 @thorough_only
-def test_three_controllers_go_on_with_theirs():
-    with GoneOn(LEFT.with_name("13b9d49-three.tar.xz")) as three:
+def test_three_controllers_resume_old_state():
+    with ResumedHaCluster(ARCHIVE.with_name("13b9d49-three.tar.xz")) as three:
         names = three.command("squeue -h -t PD -o %j").splitlines()
         assert {name: names.count(name) for name in names if name != "running"} == {
             "dependent": 1, "held": 1, "array of 64": 1, "array of 65": 1, "many": 20,
         }  # fmt: skip
-        assert three.command("squeue -h -t all -n running -o %j") == "running"  # lost by its node: it may wait
+        assert three.command("squeue -h -t all -n running -o %j") == "running"  # lost by its node, so it may be pending
         assert three.command("sinfo -h -n n2 -o %E") == "broken fan"
         assert "MaxTime=01:17:00" in three.command("scontrol show partition debug")
-        three.await_that(
+        three.wait_until(
             "their configuration is the cluster's",
-            lambda: {each["configuration"] for each in three.status("c1").get("members", ())} == {"same"},
+            lambda: {member["configuration"] for member in three.status("c1").get("members", ())} == {"same"},
         )
-        three.kill(three.await_leader())
+        three.kill(three.wait_for_leader())
         assert three.command("cd /tmp; sbatch --parsable -H --wrap true") == "26"

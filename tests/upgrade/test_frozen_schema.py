@@ -18,7 +18,7 @@ def test_commands_and_state_gain_nothing_without_a_new_machine_version():
     assert schema.incompatibilities(schema.describe(), newest, schema.MACHINE_ROOTS) == []
 
 
-def described(name="Old", tag=True, field="size", kind=int, default=1, red=1, more=()):
+def make_schema(name="Old", tag=True, field="size", kind=int, default=1, red=1, more=()):
     fields = [*more, (field, kind, default), ("colour", enum.Enum("Colour", {"RED": red}) | None, None)]
     return schema.describe({"root": msgspec.defstruct(name, fields, tag=tag)})
 
@@ -35,10 +35,10 @@ def described(name="Old", tag=True, field="size", kind=int, default=1, red=1, mo
     ],
 )
 def test_incompatible_change_is_named(change, problem):
-    (found,) = schema.incompatibilities(described(), described(**change))
-    assert found.endswith(problem)
+    (message,) = schema.incompatibilities(make_schema(), make_schema(**change))
+    assert message.endswith(problem)
 
 
 def test_rename_that_pins_the_stored_names_is_compatible():
-    renamed = described("New", tag="Old", field="length", default=msgspec.field(name="size", default=1))
-    assert schema.incompatibilities(described(), renamed) == schema.incompatibilities(renamed, described()) == []
+    renamed = make_schema("New", tag="Old", field="length", default=msgspec.field(name="size", default=1))
+    assert schema.incompatibilities(make_schema(), renamed) == schema.incompatibilities(renamed, make_schema()) == []

@@ -9,12 +9,12 @@ import pytest
 
 from flurm import nesting
 from flurm.cli import upgrade
-from flurm.cli.rolling import MemberFailed, OutcomeUnknown
+from flurm.cli.rolling import MemberError, OutcomeUnknownError
 from flurm.config import load
-from flurm.otp.release import PACKAGES, make
+from flurm.otp.release import PACKAGES, build_release
 from protocol.constants import JobState
-from tests.faults.daemons import BASE_STATE, Daemons
-from tests.upgrade.released import SECOND, TODAY, running, unpack
+from tests.faults.daemons import BASE_STATE_MASK, Daemons
+from tests.upgrade.released import CURRENT_SOURCE, SECOND_RELEASE, pythonpath_prefix, unpack_release
 
 LOADED_ENUM_MODULES = "sorted({each.__module__ for each in __import__('enum').Enum.__subclasses__()})"
 
@@ -39,15 +39,15 @@ def rename_module(tree: Path, module: str) -> None:
 
 def assert_job_completes(cluster: Daemons) -> None:
     job_id = cluster.client.submit("true")
-    assert cluster.await_end({job_id})[job_id].job_state & BASE_STATE == JobState.COMPLETE
+    assert cluster.wait_for_jobs({job_id})[job_id].job_state & BASE_STATE_MASK == JobState.COMPLETE
 
 
 def test_release_with_a_renamed_module_is_refused(cluster, tmp_path):
     # A second copy of an enum is what breaks the controller, so rename any loaded actor module that defines one.
     module = next(name for name in cluster.evaluate(LOADED_ENUM_MODULES) if name.startswith("actors."))
-    nesting.copy(TODAY, tmp_path, nested=False)
+    nesting.copy(CURRENT_SOURCE, tmp_path, nested=False)
     rename_module(tmp_path, module)
-    make(tmp_path, "flurm", "9.0", PACKAGES)
+    build_release(tmp_path, "flurm", "9.0", PACKAGES)
     result = cluster.run("upgrade", str(tmp_path))
     assert result.returncode == 1
     assert f"the loaded module {module}: this change needs a rolling upgrade" in result.stderr
@@ -56,9 +56,9 @@ def test_release_with_a_renamed_module_is_refused(cluster, tmp_path):
 
 def test_rejected_upgrade_is_not_treated_as_a_timeout(cluster, tmp_path):
     config = load(cluster.config)
-    with pytest.raises(MemberFailed, match="there is no release") as failure:
-        upgrade._Running(config).run(config.member_name, "upgrade", str(tmp_path))
-    assert not isinstance(failure.value, OutcomeUnknown)
+    with pytest.raises(MemberError, match="there is no release") as failure:
+        upgrade._ControlSocketClient(config).run(config.member_name, "upgrade", str(tmp_path))
+    assert not isinstance(failure.value, OutcomeUnknownError)
 
 
 def test_second_release_refuses_to_load_the_current_code(tmp_path_factory):
@@ -66,10 +66,10 @@ def test_second_release_refuses_to_load_the_current_code(tmp_path_factory):
 
     A changed record in a module that keeps its name is enough.
     """
-    old, new = unpack(tmp_path_factory.mktemp("old"), SECOND), tmp_path_factory.mktemp("new")
-    nesting.copy(TODAY, new, nested=False)
-    make(new, "flurm", "9.0", PACKAGES)
-    with Daemons(wrap=running(old)) as cluster:
+    old, new = unpack_release(tmp_path_factory.mktemp("old"), SECOND_RELEASE), tmp_path_factory.mktemp("new")
+    nesting.copy(CURRENT_SOURCE, new, nested=False)
+    build_release(new, "flurm", "9.0", PACKAGES)
+    with Daemons(command_prefix=pythonpath_prefix(old)) as cluster:
         assert cluster.evaluate("__import__('flurm').__file__").startswith(str(old))
         result = cluster.run("upgrade", str(new))
         assert result.returncode == 1

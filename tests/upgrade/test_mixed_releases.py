@@ -1,4 +1,4 @@
-"""Daemons of the first release beside today's: a site upgrades its controllers and its nodes one after the other."""
+"""Daemons of the first release with current ones, as when controllers and nodes are upgraded in turn."""
 
 from __future__ import annotations
 
@@ -7,59 +7,59 @@ from pathlib import Path
 import pytest
 
 from protocol.constants import JobState
-from tests.faults.daemons import BASE_STATE
+from tests.faults.daemons import BASE_STATE_MASK
 from tests.thorough import thorough_only
-from tests.upgrade.released import TODAY, Mixed, unpack
+from tests.upgrade.released import CURRENT_SOURCE, MixedCluster, unpack_release
 
 
 @pytest.fixture(scope="module")
-def first(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return unpack(tmp_path_factory.mktemp("first-release"))
+def first_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return unpack_release(tmp_path_factory.mktemp("first-release"))
 
 
-def waiting(cluster: Mixed, name: str) -> int:
-    """A job that runs until a file is there, and ends with 3 then."""
-    job_id = cluster.client.submit(f"while [ ! -e {cluster.place}/{name} ]; do sleep 0.1; done; exit 3", name=name)
-    cluster.await_that(f"{name} runs", lambda: state(cluster, job_id) == JobState.RUNNING)
+def start_gated_job(cluster: MixedCluster, name: str) -> int:
+    """Start a job that runs until the file `name` exists and then exits with status 3. Return its ID."""
+    job_id = cluster.client.submit(f"while [ ! -e {cluster.directory}/{name} ]; do sleep 0.1; done; exit 3", name=name)
+    cluster.wait_until(f"{name} runs", lambda: job_state(cluster, job_id) == JobState.RUNNING)
     return job_id
 
 
-def state(cluster: Mixed, job_id: int) -> int:
-    return cluster.client.jobs()[job_id].job_state & BASE_STATE
+def job_state(cluster: MixedCluster, job_id: int) -> int:
+    return cluster.client.jobs()[job_id].job_state & BASE_STATE_MASK
 
 
-def end(cluster: Mixed, job_id: int, name: str) -> tuple[int, int]:
-    """Let it end; its state and exit status."""
-    (cluster.place / name).touch()
-    job = cluster.await_end({job_id})[job_id]
-    return job.job_state & BASE_STATE, job.exit_code >> 8
+def finish_gated_job(cluster: MixedCluster, job_id: int, name: str) -> tuple[int, int]:
+    """Let a gated job end, and return (state, exit status)."""
+    (cluster.directory / name).touch()
+    job = cluster.wait_for_jobs({job_id})[job_id]
+    return job.job_state & BASE_STATE_MASK, job.exit_code >> 8
 
 
 @thorough_only
 @pytest.mark.parametrize("older", ["node", pytest.param("controller", marks=thorough_only)])
-def test_the_first_releases_daemon_works_with_todays(first, older):
-    controller, node = (TODAY, first) if older == "node" else (first, TODAY)
-    with Mixed(controller, node) as cluster:
-        done, failed = cluster.client.submit("true"), cluster.client.submit("exit 5")
-        jobs = cluster.await_end({done, failed})
-        assert (jobs[done].exit_code, jobs[failed].exit_code >> 8) == (0, 5)
-        cancelled, over_a_restart = waiting(cluster, "cancelled"), waiting(cluster, "over-a-restart")
+def test_first_release_daemon_works_with_current_one(first_release, older):
+    controller, node = (CURRENT_SOURCE, first_release) if older == "node" else (first_release, CURRENT_SOURCE)
+    with MixedCluster(controller, node) as cluster:
+        succeeded, failed = cluster.client.submit("true"), cluster.client.submit("exit 5")
+        jobs = cluster.wait_for_jobs({succeeded, failed})
+        assert (jobs[succeeded].exit_code, jobs[failed].exit_code >> 8) == (0, 5)
+        cancelled, survivor = start_gated_job(cluster, "cancelled"), start_gated_job(cluster, "over-a-restart")
         assert cluster.run("scancel", str(cancelled)).returncode == 0
-        assert cluster.await_end({cancelled})[cancelled].job_state & BASE_STATE == JobState.CANCELLED
+        assert cluster.wait_for_jobs({cancelled})[cancelled].job_state & BASE_STATE_MASK == JobState.CANCELLED
         cluster.restart_controller()
-        assert state(cluster, over_a_restart) == JobState.RUNNING
-        assert end(cluster, over_a_restart, "over-a-restart") == (JobState.FAILED, 3)
+        assert job_state(cluster, survivor) == JobState.RUNNING
+        assert finish_gated_job(cluster, survivor, "over-a-restart") == (JobState.FAILED, 3)
 
 
 @thorough_only
 @pytest.mark.parametrize("order", ["controller first", pytest.param("node first", marks=thorough_only)])
-def test_jobs_of_the_first_release_run_on_through_the_upgrade_of_its_daemons(first, order):
-    with Mixed(first, first) as cluster:
-        one, other = waiting(cluster, "one"), waiting(cluster, "other")
-        steps = [lambda: cluster.restart_controller(TODAY), lambda: cluster.restart_node(TODAY)]
-        upgrade, upgrade_the_other = steps if order == "controller first" else steps[::-1]
-        upgrade()
-        assert end(cluster, one, "one") == (JobState.FAILED, 3)
-        upgrade_the_other()
-        assert end(cluster, other, "other") == (JobState.FAILED, 3)
-        assert cluster.await_end({new := cluster.client.submit("true")})[new].exit_code == 0
+def test_jobs_keep_running_through_upgrade_from_first_release(first_release, order):
+    with MixedCluster(first_release, first_release) as cluster:
+        job_a, job_b = start_gated_job(cluster, "one"), start_gated_job(cluster, "other")
+        steps = [lambda: cluster.restart_controller(CURRENT_SOURCE), lambda: cluster.restart_node(CURRENT_SOURCE)]
+        upgrade_first, upgrade_second = steps if order == "controller first" else steps[::-1]
+        upgrade_first()
+        assert finish_gated_job(cluster, job_a, "one") == (JobState.FAILED, 3)
+        upgrade_second()
+        assert finish_gated_job(cluster, job_b, "other") == (JobState.FAILED, 3)
+        assert cluster.wait_for_jobs({new := cluster.client.submit("true")})[new].exit_code == 0

@@ -1,4 +1,4 @@
-"""Whatever the first release has written to its log and its snapshots gives today the state that it gave then."""
+"""Logs and snapshots written by the first release produce the same state in the current code."""
 
 import subprocess
 import sys
@@ -11,29 +11,35 @@ from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
 from tests.thorough import thorough_only
 from tests.upgrade.facts import facts
-from tests.upgrade.released import running, unpack
+from tests.upgrade.released import pythonpath_prefix, unpack_release
 
 HERE = Path(__file__).parent
-LIVES = 1000
+WALK_COUNT = 1000
 
 
-def lives_under(first: Path):
-    """As `walks` describes them."""
-    walk = [*running(f"{first}:{HERE}"), sys.executable, str(HERE / "walks.py"), "0", str(LIVES)]
-    return msgspec.msgpack.decode(subprocess.run(walk, stdout=subprocess.PIPE, check=True).stdout)
+def generate_walks(release_dir: Path):
+    """Run the `random_walks` script under the release in `release_dir` and return its decoded output."""
+    command = [
+        *pythonpath_prefix(f"{release_dir}:{HERE}"),
+        sys.executable,
+        str(HERE / "random_walks.py"),
+        "0",
+        str(WALK_COUNT),
+    ]
+    return msgspec.msgpack.decode(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
 
 @thorough_only
-def test_seeded_lives_of_a_cluster_under_the_first_release_are_the_same_when_read_today(tmp_path):
-    lives = lives_under(unpack(tmp_path))
-    assert len(lives) == LIVES
-    for seed, moments in lives:
-        cluster, then = Cluster(), {}
-        for log, changed, taken in moments:
-            then = {name: value for name, value in (then | changed).items() if value is not None}
+def test_first_release_random_walks_replay_to_same_state(tmp_path):
+    walks = generate_walks(unpack_release(tmp_path))
+    assert len(walks) == WALK_COUNT
+    for seed, steps in walks:
+        cluster, expected = Cluster(), {}
+        for log, changed, snapshot_data in steps:
+            expected = {name: value for name, value in (expected | changed).items() if value is not None}
             for data in log:
                 cluster = apply(cluster, commands.decode(data)).cluster
-            assert facts(cluster) == then, (seed, [*map(msgspec.msgpack.decode, log)])
-            if taken is not None:
-                cluster = snapshot.load(taken)
-                assert facts(cluster) == then, (seed, "its snapshot")
+            assert facts(cluster) == expected, (seed, [*map(msgspec.msgpack.decode, log)])
+            if snapshot_data is not None:
+                cluster = snapshot.load(snapshot_data)
+                assert facts(cluster) == expected, (seed, "its snapshot")

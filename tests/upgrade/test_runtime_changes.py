@@ -16,10 +16,17 @@ from flurm.core import commands as c
 from flurm.core import machine, snapshot
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
-from tests.faults.controllers import Controllers, why_not
+from tests.faults.controllers import HaCluster, ha_skip_reason
 from tests.faults.daemons import Daemons
 from tests.thorough import thorough_only
-from tests.upgrade.released import FIRST, PACKAGES, SECOND, TODAY, running, unpack
+from tests.upgrade.released import (
+    CURRENT_SOURCE,
+    FIRST_RELEASE,
+    PACKAGES,
+    SECOND_RELEASE,
+    pythonpath_prefix,
+    unpack_release,
+)
 
 SITE = """\
 ClusterName=site
@@ -64,62 +71,70 @@ print(json.dumps(found))
 
 @pytest.fixture(scope="module")
 def releases(tmp_path_factory):
-    return {commit: unpack(tmp_path_factory.mktemp(commit), commit) for commit in (FIRST, SECOND)}
+    return {
+        commit: unpack_release(tmp_path_factory.mktemp(commit), commit) for commit in (FIRST_RELEASE, SECOND_RELEASE)
+    }
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    return write(tmp_path_factory.mktemp("site"), SITE)
+    return write_slurm_conf(tmp_path_factory.mktemp("site"), SITE)
 
 
 @pytest.fixture(scope="module")
 def states(releases, site):
-    """The states that each release writes for many configurations, after setting MaxTime=77 on all partitions."""
+    """Return the state that each release writes for many configurations, after setting MaxTime=77 everywhere."""
     site.with_name("flurm.toml").write_text(TOML)
-    paths = [site, site.with_name("flurm.toml"), *sorted((TODAY / "tests/data/slurmconf").glob("*.conf"))]
-    return {commit: written_by(code, paths) for commit, code in releases.items()}
+    paths = [site, site.with_name("flurm.toml"), *sorted((CURRENT_SOURCE / "tests/data/slurmconf").glob("*.conf"))]
+    return {commit: states_written_by(release_dir, paths) for commit, release_dir in releases.items()}
 
 
-def written_by(code, paths):
-    output = subprocess.check_output([*running(code), sys.executable, "-c", WRITE_SNAPSHOTS, *paths])
+def states_written_by(release_dir, paths):
+    output = subprocess.check_output([*pythonpath_prefix(release_dir), sys.executable, "-c", WRITE_SNAPSHOTS, *paths])
     return {Path(path): snapshot.load(bytes.fromhex(data)) for path, data in json.loads(output).items()}
 
 
-def write(directory, text):
+def write_slurm_conf(directory, text):
     (directory / "slurm.conf").write_text(text)
     return directory / "slurm.conf"
 
 
-def read(path):
+def load_config(path):
     return load(path) if path.suffix == ".toml" else load(None, overrides={"slurm_conf": str(path)})
 
 
 def restart(cluster, path):
-    config = read(path)
-    command = runtime_changes.preserve(configure.command(config, now_s=3, keep_changes=True), config, cluster)
+    """Return the state after a controller of the current release starts with the configuration at `path`."""
+    config = load_config(path)
+    command = runtime_changes.preserve(
+        configure.build_configure_command(config, now_s=3, keep_changes=True), config, cluster
+    )
     return apply(cluster, c.decode(c.encode(for_machine_version(command, cluster.machine_version)))).cluster
 
 
-def changed_today(path):
-    cluster = restart(machine.switch(Cluster(), max(machine.VERSIONS)), path)
+def state_with_runtime_change(path):
+    """Return a state built by the current code, with MaxTime=77 set at run time on partition debug."""
+    cluster = restart(machine.switch_version(Cluster(), max(machine.VERSIONS)), path)
     return apply(cluster, c.UpdatePartition(now_s=2, user_id=0, name="debug", changes={"max_time_min": 77})).cluster
 
 
-@pytest.mark.parametrize("commit", [FIRST, SECOND])
+@pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE])
 def test_partition_changes_survive_the_upgrade_and_later_restarts(states, commit):
     assert len(states[commit]) > 20
     for path, stored in states[commit].items():
-        cluster = restart(restart(machine.switch(restart(stored, path), 3), path), path)
-        limits = {name: each.max_time_min for name, each in cluster.partitions.items()}
+        cluster = restart(restart(machine.switch_version(restart(stored, path), 3), path), path)
+        limits = {name: partition.max_time_min for name, partition in cluster.partitions.items()}
         assert limits == dict.fromkeys(stored.partitions, 77), path
 
 
 def test_a_leader_of_the_second_release_computes_the_same_generation(states):
-    for path, stored in states[SECOND].items():
-        assert configure.read_from(read(path)).fingerprint.split("/")[0] == stored.fingerprint.split("/")[0], path
+    for path, stored in states[SECOND_RELEASE].items():
+        assert (
+            configure.prepare_config(load_config(path)).fingerprint.split("/")[0] == stored.fingerprint.split("/")[0]
+        ), path
 
 
-@pytest.mark.parametrize("commit", [FIRST, SECOND])
+@pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE])
 def test_a_deleted_partition_stays_deleted(states, site, commit):
     cluster = apply(states[commit][site], c.DeletePartition(now_s=2, user_id=0, name="spare")).cluster
     assert list(restart(restart(cluster, site), site).partitions) == ["debug"]
@@ -129,27 +144,27 @@ def test_a_deleted_partition_stays_deleted(states, site, commit):
 def test_changes_survive_if_an_untouched_file_is_parsed_differently(releases, tmp_path, keys):
     path = tmp_path / "flurm.toml"
     path.write_text(f'[flurm]\nnodes = [{{ name = "n1" }}]\npartitions = [{{ name = "debug", {keys} }}]\n')
-    stored = written_by(releases[FIRST], [path])[path].with_(configured_s=int(path.stat().st_mtime) + 1)
+    stored = states_written_by(releases[FIRST_RELEASE], [path])[path].with_(configured_s=int(path.stat().st_mtime) + 1)
     assert restart(stored, path).partitions["debug"].max_time_min == 77
 
 
 def test_keys_that_the_first_release_ignored_take_effect(states, site):
-    cluster = restart(states[FIRST][site], site)
+    cluster = restart(states[FIRST_RELEASE][site], site)
     assert cluster.partitions["debug"].max_cpus_per_socket == 2
     assert cluster.nodes["n1"].job_cpus == 3
     assert cluster.settings.requeue_exit == (7,)
 
 
-@pytest.mark.parametrize("commit", [FIRST, SECOND])
+@pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE])
 def test_a_partition_edited_during_the_upgrade_follows_the_file(states, site, commit, tmp_path):
-    edited = write(tmp_path, SITE.replace("MaxTime=10", "MaxTime=20"))
+    edited = write_slurm_conf(tmp_path, SITE.replace("MaxTime=10", "MaxTime=20"))
     assert restart(states[commit][site], edited).partitions["debug"].max_time_min == 20
 
 
 @pytest.mark.parametrize(("old", "new"), [("RequeueExit=7", "RequeueExit=8"), ("CPUs=4", "CPUs=8"), ("=n2", "=n1")])
 def test_an_edit_discards_changes_at_a_restart(tmp_path, old, new):
-    cluster = changed_today(write(tmp_path, SITE))
-    assert restart(cluster, write(tmp_path, SITE.replace(old, new))).partitions["debug"].max_time_min == 10
+    cluster = state_with_runtime_change(write_slurm_conf(tmp_path, SITE))
+    assert restart(cluster, write_slurm_conf(tmp_path, SITE.replace(old, new))).partitions["debug"].max_time_min == 10
 
 
 @pytest.mark.parametrize(
@@ -162,21 +177,23 @@ def test_an_edit_discards_changes_at_a_restart(tmp_path, old, new):
     ],
 )
 def test_stating_defaults_is_not_an_edit(tmp_path, line):
-    cluster = changed_today(write(tmp_path, SITE))
-    assert restart(cluster, write(tmp_path, f"{line}\n{SITE}")).partitions["debug"].max_time_min == 77
+    cluster = state_with_runtime_change(write_slurm_conf(tmp_path, SITE))
+    assert restart(cluster, write_slurm_conf(tmp_path, f"{line}\n{SITE}")).partitions["debug"].max_time_min == 77
 
 
 def test_the_second_release_decodes_the_command_until_version_3_is_active(releases, tmp_path):
-    command = configure.command(read(write(tmp_path, f"MCSPlugin=mcs/user\n{SITE}")), now_s=1, keep_changes=True)
+    command = configure.build_configure_command(
+        load_config(write_slurm_conf(tmp_path, f"MCSPlugin=mcs/user\n{SITE}")), now_s=1, keep_changes=True
+    )
     script = "import sys; from flurm.core.commands import decode; decode(sys.stdin.buffer.read())"
-    decode = [*running(releases[SECOND]), sys.executable, "-c", script]
+    decode = [*pythonpath_prefix(releases[SECOND_RELEASE]), sys.executable, "-c", script]
     encoded = [c.encode(for_machine_version(command, version)) for version in (2, 3)]
-    assert [subprocess.run(decode, input=each, check=False).returncode for each in encoded] == [0, 1]
+    assert [subprocess.run(decode, input=data, check=False).returncode for data in encoded] == [0, 1]
 
 
 def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path):
     for package in PACKAGES:
-        shutil.copytree(TODAY / package, tmp_path / package)
+        shutil.copytree(CURRENT_SOURCE / package, tmp_path / package)
     for file, old, new in (
         ("config/records.py", "    hidden: bool = False\n", "    hidden: bool = False\n    color: int = 1\n"),
         ("core/records/nodes.py", "    hidden: bool = False\n", "    hidden: bool = False\n    color: int = 1\n"),
@@ -185,73 +202,77 @@ def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path)
         source = tmp_path / "flurm" / file
         assert old in source.read_text()
         source.write_text(source.read_text().replace(old, new))
-    cluster = restart(restart(written_by(tmp_path, [site])[site], site), site)
+    cluster = restart(restart(states_written_by(tmp_path, [site])[site], site), site)
     assert (cluster.partitions["debug"].max_time_min, cluster.settings.kill_wait_s) == (77, 30)
 
 
-@pytest.mark.parametrize("commit", [FIRST, pytest.param(SECOND, marks=thorough_only)])
+@pytest.mark.parametrize("commit", [FIRST_RELEASE, pytest.param(SECOND_RELEASE, marks=thorough_only)])
 @pytest.mark.parametrize("source", ["state", pytest.param("backup", marks=thorough_only)])
 def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(releases, commit, source):
-    cluster = Daemons(wrap=running(releases[commit]), embedded_node=False, select_type_parameters="CR_Core,CR_LLN")
+    cluster = Daemons(
+        command_prefix=pythonpath_prefix(releases[commit]), embedded_node=False, select_type_parameters="CR_Core,CR_LLN"
+    )
     cluster.config.write_text(cluster.config.read_text() + '[[flurm.nodes]]\nname = "n1"\naddress = "127.0.0.1"\n')
 
-    def run(words):
-        command = [*cluster.wrap, f"FLURM_CONF={cluster.config}", sys.executable, "-m", "flurm.cli.main"]
-        return subprocess.check_output([*command, *words.split()], text=True)
+    def run(args):
+        command = [*cluster.command_prefix, f"FLURM_CONF={cluster.config}", sys.executable, "-m", "flurm.cli.main"]
+        return subprocess.check_output([*command, *args.split()], text=True)
 
     with cluster:
         run("scontrol update partitionname=debug maxtime=77 state=drain")
         cluster.run("scontrol", "create", "partitionname=extra", "nodes=n1", "maxtime=5").check_returncode()
         run("scontrol update nodename=n1 weight=9")
         if source == "backup":
-            run(f"backup create {cluster.place}/backup.tar.gz")
+            run(f"backup create {cluster.directory}/backup.tar.gz")
         cluster.kill_controller()
-        cluster.wrap = running(TODAY)
+        cluster.command_prefix = pythonpath_prefix(CURRENT_SOURCE)
         if source == "backup":
             shutil.rmtree(cluster.state_dir)
-            run(f"backup restore {cluster.place}/backup.tar.gz")
+            run(f"backup restore {cluster.directory}/backup.tar.gz")
         cluster.start()
         assert sorted(run("sinfo -h -o %R/%a/%l/%w").split()) == ["debug/drain/1:17:00/9", "extra/up/5:00/9"]
 
 
-@pytest.mark.skipif(why_not() is not None, reason=str(why_not()))
+@pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))
 @thorough_only
 def test_changes_survive_while_leadership_alternates_between_releases(releases):
-    class Upgrading(Controllers):
-        def start(self, name, code=releases[SECOND]):
-            super().start(name, code)
+    class UpgradingCluster(HaCluster):
+        def start(self, name, release_dir=releases[SECOND_RELEASE]):
+            super().start(name, release_dir)
 
-        def _config(self, name):
-            return super()._config(name) + '\n[flurm.slurm]\nMCSPlugin = "mcs/user"\nMCSParameters = "enforced"\n'
+        def _render_config(self, name):
+            return (
+                super()._render_config(name) + '\n[flurm.slurm]\nMCSPlugin = "mcs/user"\nMCSParameters = "enforced"\n'
+            )
 
     def upgrade(name):
         three.kill(name, signal.SIGTERM)
-        three.start(name, TODAY)
-        three.await_leader()
+        three.start(name, CURRENT_SOURCE)
+        three.wait_for_leader()
 
-    def lead(name):
-        three.await_that(f"{name} serves clients", lambda: three.serves(name))
-        if (leader := three.await_leader()) != name:
-            three.flurm(f"cluster transfer-leadership --config {three.config_of(leader)} {name}")
+    def make_leader(name):
+        three.wait_until(f"{name} serves clients", lambda: three.is_serving(name))
+        if (leader := three.wait_for_leader()) != name:
+            three.flurm(f"cluster transfer-leadership --config {three.config_path(leader)} {name}")
         assert three.command("cd /tmp; sbatch --parsable -H -t 1 --wrap true")
 
-    with Upgrading() as three:
+    with UpgradingCluster() as three:
         three.command("scontrol update partitionname=debug maxtime=77")
         upgrade("c1")
         for name in ("c1", "c2", "c1"):
-            lead(name)
+            make_leader(name)
             assert three.command("sinfo -h -p debug -o %l") == "1:17:00"
         three.command("scontrol reconfigure && scontrol update partitionname=debug maxtime=78")
         for name in ("c2", "c1"):
-            lead(name)
+            make_leader(name)
             assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
         assert "root" not in three.command("squeue -h -O mcslabel")
         upgrade("c2")
         upgrade("c3")
-        three.await_that("version 3 is active", lambda: three.status("c1").get("machine_version", 0) >= 3)
-        three.await_that(
+        three.wait_until("version 3 is active", lambda: three.status("c1").get("machine_version", 0) >= 3)
+        three.wait_until(
             "the leader has stored its fingerprint",
-            lambda: {each["configuration"] for each in three.status("c1").get("members", ())} == {"same"},
+            lambda: {member["configuration"] for member in three.status("c1").get("members", ())} == {"same"},
         )
         assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
-        three.await_that("MCS is in effect", lambda: {*three.command("squeue -h -O mcslabel").split()} == {"root"})
+        three.wait_until("MCS is in effect", lambda: {*three.command("squeue -h -O mcslabel").split()} == {"root"})

@@ -1,7 +1,7 @@
-"""Seeded lives of a small cluster, for the first release to run: `walks.py FIRST LAST` prints them as msgpack.
+"""Seeded random histories of a small cluster. This script runs under the first release, not the current code.
 
-A life is a list of moments. Each has the commands that were written to the log, the `facts` that changed by them
-(None: gone), and now and then a snapshot.
+`random_walks.py FIRST LAST` prints the walks for a range of seeds as msgpack. A walk is a list of steps. Each step
+holds the commands written to the log, the `facts` that they changed (None if removed), and sometimes a snapshot.
 """
 
 import random
@@ -25,7 +25,7 @@ from flurm.sched.queue import queue_order
 ROOT, ALICE, BOB = 0, 1001, 1002
 PROLOG_FAILED = 4022
 NODES = ("n1", "n2", "n3")
-STATES = ("drain", "undrain", "fail", "resume", "resume", "idle", "down", "no_respond", "cancel_reboot")
+NODE_STATES = ("drain", "undrain", "fail", "resume", "resume", "idle", "down", "no_respond", "cancel_reboot")
 SETTINGS = {
     "default_memory_per_cpu_mib": [100, 100, None], "max_memory_per_cpu_mib": [None, None, 300],
     "requeue_delay_s": [0, 121], "kill_invalid_dependency": [False, False, True], "return_to_service": [0, 1, 2],
@@ -34,13 +34,13 @@ SETTINGS = {
     "prolog_slurmctld": [(), (), ("/prolog",)], "epilog_slurmctld": [(), (), ("/epilog",)],
     "memory_is_consumed": [True, True, False], "over_time_limit_min": [0, 0, 1], "reboot_program": ["/reboot"],
 }  # fmt: skip
-PARTITION = {
+PARTITION_OPTIONS = {
     "default_time_min": [5, 100], "max_time_min": [2, 60], "min_nodes": [2], "max_nodes": [1, 2], "nodes": ["n[1-2]"],
     "over_subscribe": ["EXCLUSIVE", "FORCE"], "max_jobs_per_user": [3], "alternate": ["long"], "root_only": [True],
     "default_memory_per_node_mib": [300], "max_memory_per_node_mib": [400], "max_cpus_per_node": [2],
     "exclusive_user": [True], "allow_accounts": ["other"], "requires_reservation": [True],
 }  # fmt: skip
-ASKED = {
+JOB_OPTIONS = {
     "min_nodes": [1, 2, 3, 4], "max_nodes": [1, 2, 3], "num_tasks": [1, 2, 5], "min_cpus": [1, 2, 5],
     "cpus_per_task": [1, 2, 3], "ntasks_per_node": [1, 2], "time_limit_min": [1, 5, 90, UNLIMITED],
     "time_min_min": [1, 10, 70], "nice": [-5, 5, 100], "required_nodes": ["n1", "n[1-2]", "n3", "n9"],
@@ -60,164 +60,196 @@ DEPENDENCIES = [
 ]  # fmt: skip
 
 
-class Life:
+class RandomWalk:
+    """A three-node cluster driven by random commands from one seed."""
+
     def __init__(self, seed):
-        self.chance = random.Random(seed)
-        self.any = self.chance.choice
+        self.rng = random.Random(seed)
+        self.choose = self.rng.choice
         self.cluster, self.now_s, self.log = Cluster(), 1000, []
-        threads = self.any([1, 1, 2])
+        threads = self.choose([1, 1, 2])
         self.shape = {"cpus": 4, "cores_per_socket": 4 // threads, "threads_per_core": threads}
-        nodes = [Node(name=name, index=at, real_memory_mib=1000, **self.shape) for at, name in enumerate(NODES)]
-        gres = self.any([None, "gpu:2"])
-        usual = {"name": "debug", "nodes": "ALL", "is_default": True, "max_time_min": 60}
+        nodes = [Node(name=name, index=index, real_memory_mib=1000, **self.shape) for index, name in enumerate(NODES)]
+        gres = self.choose([None, "gpu:2"])
+        defaults = {"name": "debug", "nodes": "ALL", "is_default": True, "max_time_min": 60}
         self.configuration = {
-            "settings": Settings(**self.some(SETTINGS, len(SETTINGS))),
+            "settings": Settings(**self.sample_options(SETTINGS, len(SETTINGS))),
             "nodes": tuple(node.with_(features=("a", "b")[: 2 - node.index], gres=gres) for node in nodes),
             "partitions": (
-                Partition(**usual | self.some(PARTITION, self.any([0, 1]))),
+                Partition(**defaults | self.sample_options(PARTITION_OPTIONS, self.choose([0, 1]))),
                 Partition(name="long", nodes="n3"),
             ),
         }
-        self.do(c.Configure, fingerprint="1", **self.configuration)
+        self.execute(c.Configure, fingerprint="1", **self.configuration)
         for name in NODES:
-            self.do(c.RegisterNode, name=name, facts=NodeFacts(real_memory_mib=1000, **self.shape))
+            self.execute(c.RegisterNode, name=name, facts=NodeFacts(real_memory_mib=1000, **self.shape))
 
-    def moments(self):
-        events = [self.submit] * 6 + [self.schedule, self.end, self.clean, self.update] * 3
-        events += [self.kill, self.hold, self.requeue, self.of_a_node, self.of_a_node, self.of_the_cluster]
+    def steps(self):
+        """Yield (encoded commands, changed facts, snapshot or None) for each random event."""
+        events = [self.submit] * 6 + [self.schedule, self.end_job, self.finish_prologs_and_epilogs, self.update] * 3
+        events += [self.kill, self.hold, self.requeue, self.node_event, self.node_event, self.cluster_event]
         before = {}
-        for _ in range(self.chance.randint(10, 70)):
-            self.now_s += self.any([0, 1, 1, 10, 70])
-            self.any(events)()
-            self.what_is_due()
-            now, log, self.log = facts(self.cluster), self.log, []
-            changed = {name: now.get(name) for name in now | before if now.get(name) != before.get(name)}
-            yield log, changed, snapshot.dump(self.cluster) if self.chance.random() < 0.05 else None
-            before = now
+        for _ in range(self.rng.randint(10, 70)):
+            self.now_s += self.choose([0, 1, 1, 10, 70])
+            self.choose(events)()
+            self.run_due_commands()
+            current, log, self.log = facts(self.cluster), self.log, []
+            changed = {name: current.get(name) for name in current | before if current.get(name) != before.get(name)}
+            yield log, changed, snapshot.dump(self.cluster) if self.rng.random() < 0.05 else None
+            before = current
 
-    def do(self, kind, **fields):
+    def execute(self, kind, **fields):
+        """Log and apply a command, unless it is a submission that the leader would reject."""
         command = kind(now_s=self.now_s, **fields)
         if kind is not c.SubmitJob or submission.check(self.cluster, command) is None:
             self.log.append(c.encode(command))
             self.cluster = apply(self.cluster, c.decode(self.log[-1])).cluster
 
-    def some(self, table, count):
-        return {name: self.any(table[name]) for name in self.chance.sample(sorted(table), count)}
+    def sample_options(self, table, count):
+        """Pick `count` keys of `table`, each with one of its values."""
+        return {name: self.choose(table[name]) for name in self.rng.sample(sorted(table), count)}
 
-    def who(self):
-        return self.any([ALICE, ALICE, ROOT, ROOT, BOB])
+    def random_user(self):
+        return self.choose([ALICE, ALICE, ROOT, ROOT, BOB])
 
-    def target(self, tasks=("0", "1", "2", "[0-1]", "[1-9]", "*")):
-        job = self.any([*self.cluster.jobs.values(), None])
-        if job is not None and job.array is not None and self.chance.random() < 0.6:
-            return f"{job.array.job_id}_{self.any(tasks)}"
+    def random_target(self, tasks=("0", "1", "2", "[0-1]", "[1-9]", "*")):
+        """Return a random job ID or array task expression, sometimes of a job that does not exist."""
+        job = self.choose([*self.cluster.jobs.values(), None])
+        if job is not None and job.array is not None and self.rng.random() < 0.6:
+            return f"{job.array.job_id}_{self.choose(tasks)}"
         return "77" if job is None else str(job.id)
 
-    def asked(self, count):
-        dependency = self.any(DEPENDENCIES).format(self.target("01*"), self.target("01*"))
+    def random_job_options(self, count):
+        dependency = self.choose(DEPENDENCIES).format(self.random_target("01*"), self.random_target("01*"))
         times = [self.now_s + 30, self.now_s + 200, self.now_s + 5000]
-        found = self.some(ASKED | {"begin_s": times, "deadline_s": times}, count)
-        return found | ({"dependency": dependency} if self.chance.random() < 0.2 else {})
+        options = self.sample_options(JOB_OPTIONS | {"begin_s": times, "deadline_s": times}, count)
+        return options | ({"dependency": dependency} if self.rng.random() < 0.2 else {})
 
     def submit(self):
-        spec = JobSpec(user_id=self.any([ALICE, ALICE, BOB]), **self.asked(self.any([0, 1, 1, 2, 3])))
-        how = self.some({"array": ["0-2", "0-3%1"], "hold": [False, True], "strict": [True]}, self.any([0, 1, 2]))
-        self.do(c.SubmitJob, spec=spec, **how)
+        spec = JobSpec(
+            user_id=self.choose([ALICE, ALICE, BOB]), **self.random_job_options(self.choose([0, 1, 1, 2, 3]))
+        )
+        options = self.sample_options(
+            {"array": ["0-2", "0-3%1"], "hold": [False, True], "strict": [True]}, self.choose([0, 1, 2])
+        )
+        self.execute(c.SubmitJob, spec=spec, **options)
 
     def schedule(self):
-        decided = plan(self.cluster, queue_order(self.cluster, self.now_s), self.now_s)
-        if self.chance.random() < 0.2:
-            self.any([self.update, self.hold, self.kill, self.of_a_node])()  # the plan comes late
-        self.do(c.ApplyPlan, starts=decided.starts, outlooks=decided.outlooks)
+        planned = plan(self.cluster, queue_order(self.cluster, self.now_s), self.now_s)
+        if self.rng.random() < 0.2:
+            self.choose([self.update, self.hold, self.kill, self.node_event])()  # makes the plan stale
+        self.execute(c.ApplyPlan, starts=planned.starts, pending_updates=planned.outlooks)
         for job in self.jobs():
-            if job.launch == "wanted" and self.chance.random() < 0.9:
-                self.do(c.LaunchDone, job_id=job.id, restarts=job.restarts, error=self.any([None] * 9 + ["refused"]))
+            if job.launch == "wanted" and self.rng.random() < 0.9:
+                self.execute(
+                    c.LaunchDone, job_id=job.id, restarts=job.restarts, error=self.choose([None] * 9 + ["refused"])
+                )
 
     def jobs(self):
         return sorted(self.cluster.jobs.values(), key=lambda job: job.id)
 
-    def end(self):
-        begun = [job for job in self.jobs() if job.node_names and (job.completing or job.id in self.cluster.active)]
-        if begun:
-            job, how = self.any(begun), self.some({"exit_status": [0, 256, 9], "slurm_rc": [0, 0, PROLOG_FAILED]}, 1)
-            self.do(c.BatchEnded, job_id=job.id, node=job.batch_host, **{"exit_status": 0} | how)
+    def end_job(self):
+        started = [job for job in self.jobs() if job.node_names and (job.completing or job.id in self.cluster.active)]
+        if started:
+            job, options = (
+                self.choose(started),
+                self.sample_options({"exit_status": [0, 256, 9], "slurm_rc": [0, 0, PROLOG_FAILED]}, 1),
+            )
+            self.execute(c.BatchEnded, job_id=job.id, node=job.batch_host, **{"exit_status": 0} | options)
 
-    def clean(self):
+    def finish_prologs_and_epilogs(self):
         for number in sorted(self.cluster.programs):
-            self.do(c.ProgramDone, id=number, status=self.any([0] * 9 + [256]))
+            self.execute(c.ProgramDone, id=number, status=self.choose([0] * 9 + [256]))
         for job in self.jobs():
             for name in self.cluster.names_in(job.completing):
-                self.do(c.EpilogDone, job_id=job.id, node=name, return_code=self.any([0] * 14 + [1]))
+                self.execute(c.EpilogDone, job_id=job.id, node=name, return_code=self.choose([0] * 14 + [1]))
 
     def update(self):
-        self.do(c.UpdateJob, user_id=self.who(), target=self.target(), spec_changes=self.asked(self.any([0, 1, 1, 2])))
+        self.execute(
+            c.UpdateJob,
+            user_id=self.random_user(),
+            target=self.random_target(),
+            spec_changes=self.random_job_options(self.choose([0, 1, 1, 2])),
+        )
 
     def kill(self):
-        ways = {"signal": [9, 9, 15, 19], "batch_only": [True], "whole_job": [True], "steps_only": [True]}
-        kind, whom = self.any([(c.KillJob, {"target": self.target()}), (c.KillJobs, {"targets": self.two()})])
-        self.do(kind, user_id=self.who(), **whom, **self.some(ways, self.any([0, 0, 1, 2])))
+        variants = {"signal": [9, 9, 15, 19], "batch_only": [True], "whole_job": [True], "steps_only": [True]}
+        kind, targets = self.choose(
+            [(c.KillJob, {"target": self.random_target()}), (c.KillJobs, {"targets": self.two_targets()})]
+        )
+        self.execute(
+            kind, user_id=self.random_user(), **targets, **self.sample_options(variants, self.choose([0, 0, 1, 2]))
+        )
 
-    def two(self):
-        return self.target(), self.target()
+    def two_targets(self):
+        return self.random_target(), self.random_target()
 
     def hold(self):
-        ways = [{"priority": each} for each in (0, 500, UNLIMITED, UNLIMITED)]
-        ways += [{"priority": 0, "hold_kind": "user"}, {"array_limit": 2}]
-        self.do(c.UpdateJob, user_id=self.who(), target=self.target(), **self.any(ways))
+        variants = [{"priority": priority} for priority in (0, 500, UNLIMITED, UNLIMITED)]
+        variants += [{"priority": 0, "hold_kind": "user"}, {"array_limit": 2}]
+        self.execute(c.UpdateJob, user_id=self.random_user(), target=self.random_target(), **self.choose(variants))
 
     def requeue(self):
-        if self.chance.random() < 0.25:
-            return self.do(c.TopJobs, user_id=self.who(), targets=self.two()[: self.any([1, 2])])
-        ways = [{}, {}, {"hold": True}, {"hold": True, "special_exit": True}, {"launch_failed": True}]
-        return self.do(c.RequeueJob, user_id=self.who(), target=self.target(), **self.any(ways))
+        if self.rng.random() < 0.25:
+            return self.execute(
+                c.TopJobs, user_id=self.random_user(), targets=self.two_targets()[: self.choose([1, 2])]
+            )
+        variants = [{}, {}, {"hold": True}, {"hold": True, "special_exit": True}, {"launch_failed": True}]
+        return self.execute(
+            c.RequeueJob, user_id=self.random_user(), target=self.random_target(), **self.choose(variants)
+        )
 
-    def of_a_node(self):
-        name = self.any(sorted(self.cluster.nodes))
-        state = self.any(STATES)
-        reason = "why" if state in ("drain", "fail", "down") else self.any([None, None, "why"])
-        told = NodeFacts(real_memory_mib=self.any([1000, 1000, 950]), boot_s=self.any([0, self.now_s]), **self.shape)
-        known = {"jobs": self.any([self.cluster.nodes[name].jobs, ()]), "startup": self.any([False, True])}
-        order = {"user_id": ROOT, "names": self.any([name, name, "n[1-2]"])}
-        kind, fields = self.any([
-            *[(c.UpdateNode, order | {"state": state, "reason": reason})] * 4,
-            *[(c.RegisterNode, {"name": name, "facts": told, "since_s": self.now_s} | known)] * 3,
-            (c.UpdateNode, order | {"changes": self.any([{"features": ["b"]}, {"weight": 5}, {"comment": "c"}])}),
-            (c.NodesMissing, {"names": (name,), "down": self.any([False, True])}),
+    def node_event(self):
+        name = self.choose(sorted(self.cluster.nodes))
+        state = self.choose(NODE_STATES)
+        reason = "why" if state in ("drain", "fail", "down") else self.choose([None, None, "why"])
+        reported = NodeFacts(
+            real_memory_mib=self.choose([1000, 1000, 950]), boot_s=self.choose([0, self.now_s]), **self.shape
+        )
+        registration = {"jobs": self.choose([self.cluster.nodes[name].jobs, ()]), "startup": self.choose([False, True])}
+        request = {"user_id": ROOT, "names": self.choose([name, name, "n[1-2]"])}
+        kind, fields = self.choose([
+            *[(c.UpdateNode, request | {"state": state, "reason": reason})] * 4,
+            *[(c.RegisterNode, {"name": name, "facts": reported, "since_s": self.now_s} | registration)] * 3,
+            (c.UpdateNode, request | {"changes": self.choose([{"features": ["b"]}, {"weight": 5}, {"comment": "c"}])}),
+            (c.NodesMissing, {"names": (name,), "down": self.choose([False, True])}),
             (c.NodesResponded, {"names": (name,)}),
-            (c.RebootNodes, order | self.some({"asap": [True], "next_state": ["resume", "down"]}, self.any([0, 1, 2]))),
+            (c.RebootNodes, request | self.sample_options({"asap": [True], "next_state": ["resume", "down"]},
+                                                          self.choose([0, 1, 2]))),
         ])  # fmt: skip
-        self.do(kind, **fields)
+        self.execute(kind, **fields)
 
-    def of_the_cluster(self):
-        partition = {"user_id": ROOT, "name": self.any(["debug", "debug", "long"])}
+    def cluster_event(self):
+        partition = {"user_id": ROOT, "name": self.choose(["debug", "debug", "long"])}
         created = Node(name="d1", index=0, declared="NodeName=d1", real_memory_mib=1000, **self.shape)
         trigger = Trigger(id=0, resource=2, kind=int(TriggerKind.DRAINED), program="/t", user_id=ROOT)
-        kind, fields = self.any([
-            (c.UpdatePartition, partition | {"state": self.any(list(PartitionState.__members__.values()))}),
-            *[(c.UpdatePartition, partition | {"changes": self.some(PARTITION, 1)})] * 2,
+        kind, fields = self.choose([
+            (c.UpdatePartition, partition | {"state": self.choose(list(PartitionState.__members__.values()))}),
+            *[(c.UpdatePartition, partition | {"changes": self.sample_options(PARTITION_OPTIONS, 1)})] * 2,
             (c.DeletePartition, partition),
             (c.CreatePartition, {"user_id": ROOT, "partition": Partition(name="long", nodes="n[2-3]")}),
-            (c.Configure, self.configuration | self.some({"fingerprint": "12", "keep_changes": [False, True]}, 2)),
+            (c.Configure, self.configuration | self.sample_options({"fingerprint": "12", "keep_changes": [False, True]},
+                2)),
             (c.CreateNodes, {"user_id": ROOT, "nodes": (created,)}),
-            (c.DeleteNodes, {"user_id": ROOT, "names": self.any(["d1", "d1", "n3"])}),
+            (c.DeleteNodes, {"user_id": ROOT, "names": self.choose(["d1", "d1", "n3"])}),
             (c.SetTrigger, {"user_id": ROOT, "trigger": trigger}),
         ])  # fmt: skip
-        self.do(kind, **fields)
+        self.execute(kind, **fields)
 
-    def what_is_due(self):
+    def run_due_commands(self):
         due = deadlines.due(self.cluster, self.now_s)
         for kind, fields, is_due in [
             (c.ExpireJobs, {"ids": due.timed_out}, due.timed_out),
             (c.ExpireJobs, {"ids": due.past_deadline, "state": JobState.DEADLINE}, due.past_deadline),
             (c.PurgeJobs, {"ids": due.purgeable}, due.purgeable),
-            (c.Wake, {}, due.wake),
+            (c.WakeJobs, {}, due.wake),
             (c.RunTriggers, {}, due.triggers),
-            (c.LookAtReboots, {}, due.reboots),
+            (c.RebootTick, {}, due.reboots),
         ]:
             if is_due:
-                self.do(kind, **fields)
+                self.execute(kind, **fields)
 
 
 if __name__ == "__main__":
     seeds = range(int(sys.argv[1]), int(sys.argv[2]))
-    sys.stdout.buffer.write(msgspec.msgpack.encode([(seed, list(Life(seed).moments())) for seed in seeds]))
+    sys.stdout.buffer.write(msgspec.msgpack.encode([(seed, list(RandomWalk(seed).steps())) for seed in seeds]))

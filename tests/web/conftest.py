@@ -3,34 +3,35 @@ from __future__ import annotations
 import pytest
 
 from flurm.web.pages import foresight, live
-from tests.application.controllers import running
-from tests.web.stage import Stage
+from tests.application.controllers import running_controller
+from tests.web.stage import WebHarness
 
 
 @pytest.fixture(autouse=True)
-def _however_slow_the_machine(monkeypatch):
-    """What a page costs decides neither when it is sent again nor how far the timetable reaches."""
-    monkeypatch.setattr(live, "SHARE", 100)
-    monkeypatch.setattr(foresight, "MOST_WORK_S", 100)
+def _disable_cpu_budgets(monkeypatch):
+    """Keep rendering cost from delaying live updates or shortening the schedule forecast."""
+    monkeypatch.setattr(live, "MAX_CPU_SHARE", 100)
+    monkeypatch.setattr(foresight, "MAX_COMPUTE_S", 100)
 
 
 @pytest.fixture(scope="module")
 def controller(tmp_path_factory):
-    """In this process, without nodes."""
-    with running(tmp_path_factory.mktemp("web")) as application:
+    """Yield an in-process controller without nodes."""
+    with running_controller(tmp_path_factory.mktemp("web")) as application:
         yield application
 
 
 @pytest.fixture(scope="module")
-def stage(controller):
-    made = Stage(controller)
-    yield made
-    made.servers.stop()
+def web_ui(controller):
+    """Yield a web UI server that the tests of a module share."""
+    instance = WebHarness(controller)
+    yield instance
+    instance.servers.stop()
 
 
 @pytest.fixture
-def own_stage(controller):
-    """One that remembers nothing of other tests: no timetable, no stream."""
-    made = Stage(controller)
-    yield made
-    made.servers.stop()
+def fresh_web_ui(controller):
+    """Yield a web UI server with no cached forecast or open stream from other tests."""
+    instance = WebHarness(controller)
+    yield instance
+    instance.servers.stop()

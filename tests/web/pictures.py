@@ -1,4 +1,7 @@
-"""Regenerate the screenshots in docs/images: `python -m tests.web.pictures`. Needs Chromium and pngquant."""
+"""Regenerate the screenshots in docs/images: `python -m tests.support.web.screenshots`.
+
+Needs Chromium and pngquant.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +9,10 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from tests.application.controllers import running
+from tests.application.controllers import running_controller
 from tests.faults.daemons import Daemons
-from tests.web.browser import chromium, tab
-from tests.web.stage import Stage, campus, token_of
+from tests.web.browser import chromium, open_tab
+from tests.web.stage import WebHarness, make_busy_site, token_of
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
 SCRIPT = """\
@@ -27,8 +30,8 @@ for epoch in range(1, 600):
 """
 
 
-def take(browser, port: int, token: str, size: str, scheme: str, path: str) -> None:
-    with tab(browser, port, size, color_scheme=scheme) as page:
+def take_screenshot(browser, port: int, token: str, size: str, scheme: str, path: str) -> None:
+    with open_tab(browser, port, size, color_scheme=scheme) as page:
         page.goto(f"/login?back={path}#{token}", wait_until="commit")
         page.wait_for_selector("#live.good")
         (IMAGES / f"web-{size}-{scheme}.png").write_bytes(
@@ -39,20 +42,20 @@ def take(browser, port: int, token: str, size: str, scheme: str, path: str) -> N
 
 
 def main() -> None:
-    with chromium() as browser, tempfile.TemporaryDirectory(prefix="run-") as folder:
-        with running(Path(folder)) as controller:
-            stage = Stage(controller)
-            stage.show(campus())
-            take(browser, stage.port, token_of(stage.env, "root"), "desk", "light", "/?sort=-submitted")
-            stage.servers.stop()
-        with Daemons(cluster_name="aurora") as cluster, tab(browser, cluster.http_port) as page:
+    with chromium() as browser, tempfile.TemporaryDirectory(prefix="run-") as directory:
+        with running_controller(Path(directory)) as controller:
+            web_ui = WebHarness(controller)
+            web_ui.show(make_busy_site())
+            take_screenshot(browser, web_ui.port, token_of(web_ui.env, "root"), "desk", "light", "/?sort=-submitted")
+            web_ui.servers.stop()
+        with Daemons(cluster_name="aurora") as cluster, open_tab(browser, cluster.http_port) as page:
             token = cluster.run("login").stdout.strip().partition("#")[2]
             page.goto(f"/login?back=/submit#{token}", wait_until="commit")
             page.get_by_label("Script", exact=True).fill(SCRIPT)
-            page.get_by_label("Directory").fill(folder)
+            page.get_by_label("Directory").fill(directory)
             page.get_by_role("button", name="Submit").click()
             page.locator("#tail", has_text="epoch  40").wait_for(timeout=120_000)
-            take(browser, cluster.http_port, token, "desk", "dark", "/jobs/1")
+            take_screenshot(browser, cluster.http_port, token, "desk", "dark", "/jobs/1")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Which `Host` headers the HTTP port answers."""
+"""Tests of which `Host` headers the HTTP port accepts."""
 
 from __future__ import annotations
 
@@ -8,18 +8,20 @@ import msgspec
 import pytest
 
 from flurm.config import ConfigError, load
-from tests.web.stage import Visitor, token_of
+from tests.web.stage import WebClient, token_of
 
 FOREIGN = "rebound.example.org:9090"
 
 
 @pytest.fixture
-def visitor(controller):
-    return Visitor(controller.config.http_port)
+def client(controller):
+    return WebClient(controller.config.http_port)
 
 
 @pytest.fixture
 def configure(controller, monkeypatch):
+    """Return a function that overrides settings of the running controller."""
+
     def change(**keys):
         env, parsed = controller.system.env, load(None, overrides=keys)
         monkeypatch.setattr(env, "config", msgspec.structs.replace(env.config, **{k: getattr(parsed, k) for k in keys}))
@@ -28,38 +30,38 @@ def configure(controller, monkeypatch):
 
 
 @pytest.mark.parametrize("path", ["/", "/nodes", "/login", "/api/status", "/api/tree", "/api/trace", "/openapi"])
-def test_unknown_host_is_refused(visitor, path):
-    answer = visitor.get(path, Host=FOREIGN, Authorization="Bearer junk", **{"X-Forwarded-Host": "localhost"})
-    assert (answer.status, "http_allowed_hosts" in answer.html) == (403, True)
+def test_unknown_host_is_refused(client, path):
+    response = client.get(path, Host=FOREIGN, Authorization="Bearer junk", **{"X-Forwarded-Host": "localhost"})
+    assert (response.status, "http_allowed_hosts" in response.html) == (403, True)
 
 
 @pytest.mark.parametrize("host", ["localhost.example.org", "127.0.0.1.example.org", "a@localhost", "[", "a/health?"])
-def test_lookalike_or_malformed_host_is_refused(visitor, host):
-    assert visitor.get("/", Host=host).status == 403
+def test_lookalike_or_malformed_host_is_refused(client, host):
+    assert client.get("/", Host=host).status == 403
 
 
-def test_addresses_and_own_names_are_allowed(visitor):
+def test_addresses_and_own_names_are_allowed(client):
     hosts = "LocalHost.:8000", "127.0.0.1", "[::1]:9090", "192.0.2.7:80", socket.gethostname()
-    assert {visitor.get("/", Host=host).status for host in hosts} == {200}
+    assert {client.get("/", Host=host).status for host in hosts} == {200}
 
 
-def test_monitoring_and_token_holders_may_use_any_host(controller, visitor):
-    assert '"status"' in visitor.get("/health", Host=FOREIGN).html
-    assert visitor.get("/metrics", Host=FOREIGN).status == 200
+def test_monitoring_and_token_holders_may_use_any_host(controller, client):
+    assert '"status"' in client.get("/health", Host=FOREIGN).html
+    assert client.get("/metrics", Host=FOREIGN).status == 200
     bearer = f"Bearer {token_of(controller.system.env, 'nobody')}"
-    assert visitor.get("/slurm/v0.0.45/ping", Host=FOREIGN, Authorization=bearer).status == 200
+    assert client.get("/slurm/v0.0.45/ping", Host=FOREIGN, Authorization=bearer).status == 200
 
 
-def test_proxy_to_a_network_address_works_without_the_setting(visitor, configure):
+def test_proxy_to_a_network_address_works_without_the_setting(client, configure):
     configure(http_host="192.0.2.7")
-    assert visitor.get("/", Host="hpc.example.org").status == 200
+    assert client.get("/", Host="hpc.example.org").status == 200
 
 
 @pytest.mark.parametrize("http_host", ["127.0.0.1", "192.0.2.7"])
-def test_setting_allows_only_the_listed_names(visitor, configure, http_host):
+def test_setting_allows_only_the_listed_names(client, configure, http_host):
     configure(http_host=http_host, http_allowed_hosts=["HPC.example.org", "*.lab.example"])
     expected = {"hpc.example.org:443": 200, "a.lab.example": 200, "localhost": 200, "xlab.example": 403, FOREIGN: 403}
-    assert {host: visitor.get("/", Host=host).status for host in expected} == expected
+    assert {host: client.get("/", Host=host).status for host in expected} == expected
 
 
 @pytest.mark.parametrize("entry", ["https://hpc.example.org", "hpc.example.org:443", "hpc*"])

@@ -1,4 +1,4 @@
-"""The pages in Chromium, on a real controller and node: what a user does in a day."""
+"""Tests of everyday web UI tasks in Chromium, with a real controller and node."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ import threading
 import pytest
 from playwright.sync_api import expect
 
-from flurm.core.records.tables import put
+from flurm.core.records.tables import put_job
 from protocol.constants import JobState
-from tests.faults.daemons import BASE_STATE, Daemons
+from tests.faults.daemons import BASE_STATE_MASK, Daemons
 from tests.thorough import thorough_only
-from tests.web.browser import chromium, tab
-from tests.web.stage import campus, site_of, token_of
+from tests.web.browser import chromium, open_tab
+from tests.web.stage import make_busy_site, make_site, token_of
 from tests.web.test_pages import MARKUP
 
 
@@ -28,31 +28,32 @@ def browser():
 @pytest.fixture(scope="module")
 def cluster():
     with Daemons() as cluster:
-        cluster.await_node()
+        cluster.wait_for_node()
         yield cluster
 
 
 @pytest.fixture(scope="module")
-def link(cluster):
+def login_link(cluster):
     return cluster.run("login").stdout.strip().replace("localhost", "127.0.0.1")
 
 
 @pytest.fixture
-def page(browser, cluster, link):
-    with tab(browser, cluster.http_port) as page:
-        page.goto(link, wait_until="commit")
+def page(browser, cluster, login_link):
+    """Yield a logged-in page whose live updates are connected."""
+    with open_tab(browser, cluster.http_port) as page:
+        page.goto(login_link, wait_until="commit")
         expect(page.locator("#live")).to_have_text("live")
         yield page
 
 
-def names(page):
+def job_name_cells(page):
     return page.locator("td.name")
 
 
 pytestmark = thorough_only
 
 
-def test_a_user_submits_follows_and_cancels_without_a_reload(page, cluster, tmp_path):
+def test_submit_follow_and_cancel_without_reload(page, cluster, tmp_path):
     assert "#" not in page.url
     os.mkfifo(tmp_path / "go")
     (script := tmp_path / "train.sh").write_text("#!/bin/sh\nseq 300\ncat go\nexec sleep 600\n", "utf-16")
@@ -80,30 +81,30 @@ def test_a_user_submits_follows_and_cancels_without_a_reload(page, cluster, tmp_
 
     page.get_by_role("button", name="Cancel").click()
     expect(page.locator("#state")).to_have_text("cancelled")
-    assert cluster.client.jobs()[job_id].job_state & BASE_STATE == JobState.CANCELLED
+    assert cluster.client.jobs()[job_id].job_state & BASE_STATE_MASK == JobState.CANCELLED
 
 
-def test_by_keyboard_one_filters_chooses_and_releases_while_the_list_changes(page, cluster):
+def test_keyboard_filter_select_and_release_while_list_updates(page, cluster):
     ids = {name: cluster.client.submit("true", name=name, priority=0) for name in ("pear-1", "plum", "pear-2")}
-    expect(names(page).filter(has_text="plum")).to_be_visible()
+    expect(job_name_cells(page).filter(has_text="plum")).to_be_visible()
     page.keyboard.press("/")
     page.keyboard.type("pear")
-    expect(names(page)).to_have_text(["pear-1", "pear-2"])
+    expect(job_name_cells(page)).to_have_text(["pear-1", "pear-2"])
     assert page.url.endswith("/?q=pear")
     for key in ("Escape", "j", "j", "x"):
         page.keyboard.press(key)
 
     cluster.client.submit("true", name="pear-0", begin_time=1 << 31)
-    expect(names(page)).to_have_text(["pear-0", "pear-1", "pear-2"])
+    expect(job_name_cells(page)).to_have_text(["pear-0", "pear-1", "pear-2"])
     expect(page.get_by_role("link", name=str(ids["pear-2"]), exact=True)).to_be_focused()
     assert page.locator("[name=job]:checked").get_attribute("value") == str(ids["pear-2"])
     page.get_by_role("button", name="Release").press("Enter")
-    expect(names(page)).to_have_text(["pear-0", "pear-1"])
+    expect(job_name_cells(page)).to_have_text(["pear-0", "pear-1"])
     expect(page.get_by_role("searchbox")).to_have_value("pear")
 
     page.get_by_role("link", name="Name", exact=True).click()
     page.locator("[aria-sort=ascending] a").click()
-    expect(names(page)).to_have_text(["pear-1", "pear-0"])
+    expect(job_name_cells(page)).to_have_text(["pear-1", "pear-0"])
     page.wait_for_load_state()
     page.keyboard.press("?")
     expect(page.get_by_role("dialog")).to_be_visible()
@@ -112,38 +113,38 @@ def test_by_keyboard_one_filters_chooses_and_releases_while_the_list_changes(pag
     expect(page).to_have_title(re.compile("^Nodes"))
 
 
-def test_a_page_says_when_the_controller_is_away_and_goes_on_when_it_is_back(page, cluster):
+def test_page_shows_connection_loss_and_reconnects(page, cluster):
     cluster.kill_controller()
     expect(page.locator("#live")).to_have_text("connection lost")
     cluster.start()
     cluster.client.submit("true", name="afterwards", priority=0)
-    expect(names(page).filter(has_text="afterwards")).to_be_visible()
+    expect(job_name_cells(page).filter(has_text="afterwards")).to_be_visible()
     expect(page.get_by_role("button", name="Log out")).to_be_visible()
 
 
-def test_a_page_of_another_port_can_cancel_nothing(page, cluster):
+def test_form_from_another_port_cannot_cancel_job(page, cluster):
     job_id = cluster.client.submit("true", priority=0)
     form = f"""<form method=post action="http://127.0.0.1:{cluster.http_port}/jobs">
         <input name=job value={job_id}><button name=action value=cancel>Win</button></form>"""
 
-    class Other(http.server.BaseHTTPRequestHandler):
+    class CrossOriginHandler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n" + form.encode())
 
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Other) as other:
-        threading.Thread(target=other.serve_forever, daemon=True).start()
-        page.goto(f"http://127.0.0.1:{other.server_port}/")
-        other.shutdown()
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), CrossOriginHandler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        page.goto(f"http://127.0.0.1:{server.server_port}/")
+        server.shutdown()
     page.get_by_role("button").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Form rejected because it was sent from another site")
     assert cluster.client.jobs()[job_id].job_state == JobState.PENDING
 
 
-def test_all_of_it_works_without_a_script_on_a_phone(browser, cluster, link):
-    with tab(browser, cluster.http_port, "phone", java_script_enabled=False) as page:
+def test_ui_works_on_phone_without_javascript(browser, cluster, login_link):
+    with open_tab(browser, cluster.http_port, "phone", java_script_enabled=False) as page:
         page.goto("/submit")
         page.get_by_role("main").get_by_role("link", name="Log in").click()
-        page.get_by_label("Or paste the link").fill(link)
+        page.get_by_label("Or paste the link").fill(login_link)
         page.get_by_role("button", name="Log in").click()
         page.get_by_label("Script", exact=True).fill("#SBATCH --hold -J plain\ntrue")
         page.get_by_role("button", name="Submit").click()
@@ -151,26 +152,26 @@ def test_all_of_it_works_without_a_script_on_a_phone(browser, cluster, link):
         page.goto("/")
         page.get_by_role("searchbox").fill("plain")
         page.get_by_role("button", name="Filter").click()
-        expect(names(page)).to_have_text(["plain"])
+        expect(job_name_cells(page)).to_have_text(["plain"])
         page.get_by_role("checkbox", name="Job").check()
         page.get_by_role("button", name="Cancel").click()
         expect(page.get_by_text("No jobs match")).to_be_visible()
 
 
-def test_a_list_that_was_kept_current_is_the_one_that_a_reload_gives(browser, own_stage):
-    own_stage.show(site := site_of())
-    with tab(browser, own_stage.port) as page:
+def test_live_updated_list_equals_reloaded_list(browser, fresh_web_ui):
+    fresh_web_ui.show(site := make_site())
+    with open_tab(browser, fresh_web_ui.port) as page:
         page.goto("/?state=all&sort=-priority")
         changes = [
             lambda: [site.submit(name=f"{MARKUP}{number}", time_limit_min=5) for number in range(6)],
             site.schedule,
             lambda: [site.end(job_id) for job_id in list(site.cluster.active)],
-            lambda: setattr(site, "cluster", put(site.cluster, site.job(5).with_(priority=1 << 32))),
-            lambda: setattr(site, "cluster", site_of().cluster),
+            lambda: setattr(site, "cluster", put_job(site.cluster, site.job(5).with_(priority=1 << 32))),
+            lambda: setattr(site, "cluster", make_site().cluster),
         ]
         for change in changes:
             change()
-            own_stage.show(site)
+            fresh_web_ui.show(site)
             page.wait_for_function(_IS_CURRENT, polling=200)
         assert page.locator("main img").count() == 0
 
@@ -185,13 +186,13 @@ _IS_CURRENT = """() => {
 
 
 @pytest.mark.parametrize("size", ["phone", "tablet"])
-def test_no_page_is_wider_than_the_screen_whatever_users_call_their_jobs(browser, own_stage, size):
-    site = campus()
+def test_long_job_names_cause_no_horizontal_overflow(browser, fresh_web_ui, size):
+    site = make_busy_site()
     job_id = site.submit(partition="batch", name="w" * 1000, account="w" * 200, comment="w" * 1000)
-    own_stage.show(site)
+    fresh_web_ui.show(site)
     paths = "/ /nodes /nodes/gpu1 /partitions /reservations /timetable /usage /tree /submit /history /login"
-    with tab(browser, own_stage.port, size) as page:
-        page.goto(f"/login#{token_of(own_stage.env, 'root')}", wait_until="commit")
+    with open_tab(browser, fresh_web_ui.port, size) as page:
+        page.goto(f"/login#{token_of(fresh_web_ui.env, 'root')}", wait_until="commit")
         expect(page.locator("#live")).to_have_text("live")
         for path in (*paths.split(), f"/jobs/{job_id}"):
             page.goto(path)

@@ -19,7 +19,7 @@ from flurm.config import load
 from flurm.net.listeners import server_uids
 from tests.ports import free_ports
 from tests.thorough import thorough_only
-from tests.web.accounts import LocalBrowser, UserCluster, listener_of, needs_root, started_by, uid
+from tests.web.accounts import LocalBrowser, UserCluster, cluster_started_by, listener_of, needs_root, uid
 
 pytestmark = needs_root
 OWNER, OTHER = "nobody", "daemon"
@@ -28,7 +28,7 @@ PRIVATE_PATHS = ("/", "/nodes", "/tree", "/metrics", "/api/status", "/api/tree",
 
 @pytest.fixture(scope="module")
 def cluster():
-    with started_by(OWNER, slurmctld_host="localhost") as cluster:
+    with cluster_started_by(OWNER, slurmctld_host="localhost") as cluster:
         yield cluster
 
 
@@ -42,7 +42,7 @@ def received(listener: socket.socket) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("number", "shell", "keys", "expected"),
+    ("euid", "shell", "settings", "expected"),
     [
         (1000, "/bin/bash", {}, True),
         (60100, "/bin/bash", {}, True),
@@ -56,21 +56,21 @@ def received(listener: socket.socket) -> bytes:
         (0, "/bin/bash", {"owner_only": True}, True),
     ],
 )
-def test_default_depends_on_the_account(monkeypatch, number, shell, keys, expected):
-    monkeypatch.setattr(os, "geteuid", lambda: number)
-    monkeypatch.setattr(pwd, "getpwuid", lambda _: pwd.struct_passwd(("ada", "x", number, number, "", "/", shell)))
-    assert load(None, overrides=keys).owner_only is expected
+def test_default_depends_on_the_account(monkeypatch, euid, shell, settings, expected):
+    monkeypatch.setattr(os, "geteuid", lambda: euid)
+    monkeypatch.setattr(pwd, "getpwuid", lambda _: pwd.struct_passwd(("ada", "x", euid, euid, "", "/", shell)))
+    assert load(None, overrides=settings).owner_only is expected
 
 
-def test_owner_runs_steps_and_root_may_look(cluster):
+def test_owner_can_run_steps_and_root_can_query(cluster):
     assert cluster.output(OWNER, "srun", "echo", "hello") == "hello"
     assert cluster.output("root", "sinfo", "-h", "-o", "%D", FLURM_CONF=f"{cluster.config.state_dir}/slurm.conf") == "1"
 
 
 @pytest.mark.parametrize("command", [["sbatch", "-H", "--wrap", "true"], ["sacct", "-a"]])
 def test_another_users_commands_are_refused(cluster, command):
-    done = cluster.run(OTHER, *command)
-    assert (done.returncode, "Access/permission denied" in done.stderr) == (1, True), done.stderr
+    result = cluster.run(OTHER, *command)
+    assert (result.returncode, "Access/permission denied" in result.stderr) == (1, True), result.stderr
 
 
 def test_owners_browser_needs_no_login(cluster):
@@ -123,9 +123,9 @@ def test_clients_send_nothing_to_another_users_listener(command, by_slurm_conf):
             (state / "slurm.conf").write_text(stopped.output(OWNER, "client-config"))
             stopped.path = state / "slurm.conf"
         with listener_of(OTHER, "127.0.0.1", stopped.config.slurmctld_port) as listener:
-            done = stopped.run(OWNER, *command, SLURM_JWT="secret")
+            result = stopped.run(OWNER, *command, SLURM_JWT="secret")
             assert received(listener) == b""
-    assert '"responding": false' in done.stdout if "ping" in command else f"uid {uid(OTHER)}" in done.stderr, done
+    assert '"responding": false' in result.stdout if "ping" in command else f"uid {uid(OTHER)}" in result.stderr, result
 
 
 @pytest.mark.parametrize("has_netlink", [True, False])
@@ -147,16 +147,19 @@ def test_server_is_identified_before_and_after_it_accepts(monkeypatch, has_netli
 
 def test_login_prints_no_link_to_another_users_listener():
     (port,) = free_ports(1)
-    with listener_of(OTHER, "127.0.0.1", port), started_by(OWNER, http_port=port, embedded_node=False) as cluster:
-        done = cluster.run(OWNER, "login")
-    assert (done.returncode, done.stdout) == (1, "")
+    with (
+        listener_of(OTHER, "127.0.0.1", port),
+        cluster_started_by(OWNER, http_port=port, embedded_node=False) as cluster,
+    ):
+        result = cluster.run(OWNER, "login")
+    assert (result.returncode, result.stdout) == (1, "")
 
 
 @thorough_only
 @pytest.mark.parametrize(
-    ("user", "keys"), [("bin", {}), (OWNER, {"slurm_user": OWNER}), (OWNER, {"owner_only": False})]
+    ("user", "settings"), [("bin", {}), (OWNER, {"slurm_user": OWNER}), (OWNER, {"owner_only": False})]
 )
-def test_shared_cluster_serves_other_users(user, keys):
-    with started_by(user, **keys) as cluster:
-        assert [cluster.run(each, "squeue").returncode for each in (OWNER, OTHER)] == [0, 0]
+def test_shared_cluster_serves_other_users(user, settings):
+    with cluster_started_by(user, **settings) as cluster:
+        assert [cluster.run(caller, "squeue").returncode for caller in (OWNER, OTHER)] == [0, 0]
         assert LocalBrowser(OTHER, cluster.config.http_port).get("/").status == 200

@@ -1,4 +1,4 @@
-"""Recordings made of the frames that the tests have: in the layouts of meta.json, or bare."""
+"""Helpers that build recordings from test frames, with or without meta.json, and run `flurm wire`."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from flurm.cli.wire import command
 from flurm.client.wire.recordings import COLUMNS
 
 
-def wire(*arguments: object, stdin: bytes | None = None) -> Result:
-    """`flurm wire ...` in this process."""
-    return CliRunner().invoke(command, [str(one) for one in arguments], input=stdin)
+def run_wire(*args: object, stdin: bytes | None = None) -> Result:
+    """Run `flurm wire` with the given arguments in this process."""
+    return CliRunner().invoke(command, [str(arg) for arg in args], input=stdin)
 
 
-def prefixed(data: bytes) -> bytes:
+def with_length_prefix(data: bytes) -> bytes:
     return len(data).to_bytes(4, "big") + data
 
 
-def rows(*messages: tuple[str, bytes, str | None], start: int = 0) -> list[list[Any]]:
-    """Rows for (kind, bytes with their prefix, version), one behind the other from `start`."""
-    made, offset = [], start
+def make_meta_rows(*messages: tuple[str, bytes, str | None], start: int = 0) -> list[list[Any]]:
+    """Return meta.json rows for (kind, prefixed bytes, version) messages laid out from offset `start`."""
+    rows, offset = [], start
     for kind, data, version in messages:
-        about = {"off": offset, "len": len(data), "conn": 1, "dir": "c2s", "kind": kind, "version": version}
-        made.append([about.get(column) for column in COLUMNS])
+        fields = {"off": offset, "len": len(data), "conn": 1, "dir": "c2s", "kind": kind, "version": version}
+        rows.append([fields.get(column) for column in COLUMNS])
         offset += len(data)
-    return made
+    return rows
 
 
-def write(directory: Path, data: bytes, meta: dict[str, Any] | None) -> Path:
-    """frames.bin and meta.json in `directory`."""
+def write_recording(directory: Path, data: bytes, meta: dict[str, Any] | None) -> Path:
+    """Write frames.bin and, unless `meta` is None, meta.json to `directory`, and return the directory."""
     directory.mkdir(parents=True, exist_ok=True)
     (directory / "frames.bin").write_bytes(data)
     if meta is not None:

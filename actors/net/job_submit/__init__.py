@@ -1,5 +1,8 @@
-"""Job submit plugins: what a site lets look at every submission and every change of a job before it is carried out."""
+"""Job submit plugins (JobSubmitPlugins): site code that checks each job submission and update.
 
-from actors.net.job_submit.chain import Chain, check
+Start with `chain`, which runs them. `plugins` has the interface and the built-in plugins.
+"""
 
-__all__ = ["Chain", "check"]
+from actors.net.job_submit.chain import SubmitPluginChain, check_submit_plugins
+
+__all__ = ["SubmitPluginChain", "check_submit_plugins"]

@@ -1,14 +1,14 @@
-"""The plugins of JobSubmitPlugins, one after the other, in a thread of their own and within a time.
+"""Runs the JobSubmitPlugins in order, on a worker thread and with a time limit.
 
-They run at the controller in charge, in front of the managers: before there is a command, so that nothing of them is
-ever replicated or carried out again. A connection handler waits for its turn, no manager does. One thread carries them
-out, as Slurm does it under a lock. What takes longer than `LIMIT_S` is refused; a Lua script is stopped then, a Python
-hook has an exception raised in it. A thread that does not even end by that (it waits for something outside) is left
-behind, and the next request has a fresh one with fresh scripts; after `MOST_LEFT_BEHIND` of these all is refused until
-one of them ends.
+Plugins run on the active leader before a command is built, so they are never replicated or replayed, and only the
+connection handler waits for them. One thread runs them, much as Slurm runs them under a lock.
 
-The line is bounded, so that a slow script leaves handlers for other requests: who finds no place in it, or has waited
-`IN_LINE_S` for his turn, is told to come again, and nothing comes of his request.
+A request that exceeds `PLUGIN_TIMEOUT_S` is rejected: a Lua script is stopped, and an exception is raised in a Python
+hook. A thread that stays blocked is abandoned, and the next request gets a new one with freshly loaded scripts. With
+`MAX_ABANDONED_WORKERS` such threads, all requests are rejected until one exits.
+
+The queue is bounded so that a slow script cannot occupy all handlers. If it is full, or a request has waited for
+`QUEUE_TIMEOUT_S`, the request has no effect and the client is asked to retry.
 """
 
 from __future__ import annotations
@@ -24,56 +24,56 @@ from typing import Any
 
 import structlog
 
-from actors.net.door import Door
+from actors.net.door import AdmissionControl
 from actors.net.job_submit.lua_script import LuaScript
-from actors.net.job_submit.plugins import AllPartitions, Case, Logging, Plugin, RequireTimeLimit
+from actors.net.job_submit.plugins import AllPartitions, Logging, RequireTimeLimit, SubmitPlugin, SubmitRequest
 from actors.net.job_submit.python_hook import PythonHook
-from actors.net.job_submit.script import Script
+from actors.net.job_submit.script import ScriptPlugin
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.hooks import ERROR, JobView, Verdict
-from flurm.bridge.jobs.privileges import before_plugins
-from flurm.bridge.readable import make_readable
+from flurm.bridge.jobs.hooks import ERROR, JobView, PluginResult
+from flurm.bridge.jobs.privileges import check_before_plugins
+from flurm.bridge.readable import sanitize_record
 from flurm.config import Config, ConfigError
 from flurm.core.records.jobs import Job
-from flurm.os_errors import in_words
+from flurm.os_errors import describe_error
 from flurm.otp import Overloaded
-from flurm.threads import APPLICATION, helper, name_of
+from flurm.threads import APPLICATION, background_thread, format_thread_name
 from protocol.errno import Errno
 from protocol.messages import JobDescription
 from protocol.versions import Version
 
-__all__ = ["LIMIT_S", "Chain", "check"]
+__all__ = ["PLUGIN_TIMEOUT_S", "SubmitPluginChain", "check_submit_plugins"]
 
-LIMIT_S = 5.0
+PLUGIN_TIMEOUT_S = 5.0
 GRACE_S = 1.0
-IN_LINE_S = 3.0
-"""With `LIMIT_S` and `GRACE_S` less than the ten seconds that clients wait."""
-MOST_IN_LINE = 24
-MOST_LEFT_BEHIND = 4
+QUEUE_TIMEOUT_S = 3.0
+"""Together with `PLUGIN_TIMEOUT_S` and `GRACE_S`, this stays below the clients' 10-second timeout."""
+MAX_QUEUED = 24
+MAX_ABANDONED_WORKERS = 4
 _NAME = "job submit plugins"
-_FAILED = "the site's job_submit plugin failed; contact an administrator"
-_TOO_LONG = "the site's job_submit script took too long; contact an administrator"
+_FAILED_MESSAGE = "the site's job_submit plugin failed; contact an administrator"
+_TIMEOUT_MESSAGE = "the site's job_submit script took too long; contact an administrator"
 
 log = structlog.get_logger(__name__)
 
 
-def check(config: Config) -> None:
-    """Refuse plugins whose scripts cannot be loaded. Raises ConfigError."""
-    _plugins(config)
+def check_submit_plugins(config: Config) -> None:
+    """Raise ConfigError if the script of a configured job submit plugin cannot be loaded."""
+    _load_plugins(config)
 
 
-def _plugins(config: Config) -> tuple[Plugin, ...]:
-    return tuple(_plugin(name, config) for name in config.job_submit_plugins)
+def _load_plugins(config: Config) -> tuple[SubmitPlugin, ...]:
+    return tuple(_load_plugin(name, config) for name in config.job_submit_plugins)
 
 
-def _plugin(name: str, config: Config) -> Plugin:
-    folder = Path(config.slurm_conf or config.source or "/etc/slurm/slurm.conf").parent
+def _load_plugin(name: str, config: Config) -> SubmitPlugin:
+    directory = Path(config.slurm_conf or config.source or "/etc/slurm/slurm.conf").parent
     try:
         match name:
             case "lua":
-                return Script(folder / "job_submit.lua", partial(LuaScript, config=config))
+                return ScriptPlugin(directory / "job_submit.lua", partial(LuaScript, config=config))
             case "python":
-                return Script(folder / "job_submit.py", PythonHook)
+                return ScriptPlugin(directory / "job_submit.py", PythonHook)
             case "all_partitions":
                 return AllPartitions()
             case "require_timelimit":
@@ -88,50 +88,68 @@ def _plugin(name: str, config: Config) -> Plugin:
     raise AssertionError(name)
 
 
-class Chain:
-    """Has the configured plugins look at requests; `limit_s` bounds each, `in_line_s` the wait for its turn."""
+class SubmitPluginChain:
+    """A runner of the configured job submit plugins.
 
-    def __init__(self, limit_s: float = LIMIT_S, in_line_s: float = IN_LINE_S, places: int = MOST_IN_LINE) -> None:
-        self._limit_s, self._in_line_s = limit_s, in_line_s
-        self._line = Door(places)
+    `limit_s` bounds the run time per request, and `queue_timeout_s` its wait in the queue.
+    """
+
+    def __init__(
+        self, limit_s: float = PLUGIN_TIMEOUT_S, queue_timeout_s: float = QUEUE_TIMEOUT_S, max_queued: int = MAX_QUEUED
+    ) -> None:
+        self._limit_s, self._queue_timeout_s = limit_s, queue_timeout_s
+        self._admission = AdmissionControl(max_queued)
         self._lock = threading.Lock()
         self._worker: _Worker | None = None
-        self._left_behind: list[_Worker] = []
+        self._abandoned: list[_Worker] = []
 
-    def look(self, record: JobDescription, job: Job | None, context: Context, part: int | None = None) -> Verdict:
-        """Have all plugins look at a submission, which may be a `part` of a heterogeneous job, or at a change of `job`;
-        they may change the record. Raises Overloaded."""
-        if refusal := before_plugins(record, context, is_change=job is not None):
-            return Verdict(Errno[refusal.code.value], refusal.text)
+    def run(
+        self, record: JobDescription, job: Job | None, context: Context, component: int | None = None
+    ) -> PluginResult:
+        """Run all plugins on a submission, or on an update of `job`. They may modify `record`.
+
+        `component` is the index within a heterogeneous job. Raises `Overloaded`.
+        """
+        if refusal := check_before_plugins(record, context, is_update=job is not None):
+            return PluginResult(Errno[refusal.code.value], refusal.text)
         try:
-            worker = self._current(context.config)
+            worker = self._get_worker(context.config)
         except ConfigError as error:
             log.error(
                 "job_submit: cannot load the script; rejecting all job submissions and updates", reason=str(error)
             )
-            return Verdict(ERROR, _FAILED, failure=str(error))
+            return PluginResult(ERROR, _FAILED_MESSAGE, failure=str(error))
         if worker is None:
-            return Verdict(ERROR, _TOO_LONG, failure="too many timed-out job_submit scripts are still running")
-        case = Case(JobView(record, context, part), context, job)
-        with self._line.admitted(_NAME, context.uid):
-            turn = worker.begin(case)
-            if not turn.done.wait(self._in_line_s) and turn.take():
-                raise Overloaded(_NAME, len(self._line))
-            is_done = turn.done.wait(turn.taken_s + self._limit_s + GRACE_S - time.monotonic())
+            return PluginResult(
+                ERROR, _TIMEOUT_MESSAGE, failure="too many timed-out job_submit scripts are still running"
+            )
+        request = SubmitRequest(JobView(record, context, component), context, job)
+        with self._admission.admit(_NAME, context.uid):
+            item = worker.submit(request)
+            if not item.done.wait(self._queue_timeout_s) and item.claim():
+                raise Overloaded(_NAME, len(self._admission))
+            is_done = item.done.wait(item.claimed_s + self._limit_s + GRACE_S - time.monotonic())
         if not is_done:
             log.error(
                 "job_submit: the script timed out and cannot be interrupted; abandoning its thread", uid=context.uid
             )
-            self._leave_behind(worker)
-            return Verdict(ERROR, _TOO_LONG, failure="a job_submit script timed out and cannot be interrupted")
-        make_readable(record)  # scripts write bytes, too
-        is_heard = case.job is None or context.version >= Version.V23_02
-        return Verdict(turn.code, "\n".join(case.messages) if is_heard and case.messages else None, case.failure)
+            self._abandon(worker)
+            return PluginResult(
+                ERROR, _TIMEOUT_MESSAGE, failure="a job_submit script timed out and cannot be interrupted"
+            )
+        sanitize_record(record)  # Scripts can also write arbitrary bytes.
+        client_shows_messages = request.job is None or context.version >= Version.V23_02
+        return PluginResult(
+            item.code,
+            "\n".join(request.messages) if client_shows_messages and request.messages else None,
+            request.failure,
+        )
 
-    def _current(self, config: Config) -> _Worker | None:
+    def _get_worker(self, config: Config) -> _Worker | None:
+        """Return a live worker for this configuration, or None if too many abandoned ones are still running."""
         with self._lock:
-            self._left_behind = [each for each in self._left_behind if each.is_alive]
-            if len(self._left_behind) >= MOST_LEFT_BEHIND:
+            self._abandoned = [abandoned for abandoned in self._abandoned if abandoned.is_alive]
+            if len(self._abandoned) >= MAX_ABANDONED_WORKERS:
                 return None
             worker = self._worker
             if (
@@ -141,96 +159,100 @@ class Chain:
                 or worker.source != config.slurm_conf
             ):
                 if worker is not None:
-                    worker.end()
+                    worker.stop()
                 worker = self._worker = _Worker(config, self._limit_s)
             return worker
 
-    def _leave_behind(self, worker: _Worker) -> None:
+    def _abandon(self, worker: _Worker) -> None:
         with self._lock:
             if self._worker is worker:
                 self._worker = None
-                worker.end()
-                self._left_behind.append(worker)
+                worker.stop()
+                self._abandoned.append(worker)
 
 
-class _Turn:
-    def __init__(self, case: Case) -> None:
-        self.case, self.code, self.done = case, ERROR, threading.Event()
-        self.taken_s = 0.0
-        self._guard = threading.Lock()
+class _WorkItem:
+    """A request queued for the plugin worker, and its return code."""
 
-    def take(self) -> bool:
-        """Take it out of the line, to carry it out or to give it up; false for who comes second."""
-        with self._guard:
-            is_first = not self.taken_s
-            self.taken_s = self.taken_s or time.monotonic()
+    def __init__(self, request: SubmitRequest) -> None:
+        self.request, self.code, self.done = request, ERROR, threading.Event()
+        self.claimed_s = 0.0
+        self._lock = threading.Lock()
+
+    def claim(self) -> bool:
+        """Claim the item in order to run or cancel it. Return False if it was already claimed."""
+        with self._lock:
+            is_first = not self.claimed_s
+            self.claimed_s = self.claimed_s or time.monotonic()
             return is_first
 
 
 class _Worker:
-    """One thread with its own plugins; a watch beside it interrupts what takes too long."""
+    """A thread with its own plugin instances. A timer interrupts Python hooks that run too long."""
 
     def __init__(self, config: Config, limit_s: float) -> None:
         self.names, self.source = config.job_submit_plugins, config.slurm_conf
-        self._plugins = _plugins(config)
+        self._plugins = _load_plugins(config)
         self._limit_s = limit_s
-        self._turns: SimpleQueue[_Turn | None] = SimpleQueue()
-        self._thread = helper("runs job submit plugins", self._run, owner=APPLICATION)
+        self._queue: SimpleQueue[_WorkItem | None] = SimpleQueue()
+        self._thread = background_thread("runs job submit plugins", self._run, owner=APPLICATION)
         self._thread.start()
 
     @property
     def is_alive(self) -> bool:
-        """Whether its thread has not ended."""
+        """Whether the worker's thread is still running."""
         return self._thread.is_alive()
 
-    def begin(self, case: Case) -> _Turn:
-        """Put a request in line."""
-        turn = _Turn(case)
-        self._turns.put(turn)
-        return turn
+    def submit(self, request: SubmitRequest) -> _WorkItem:
+        """Queue a request and return its work item."""
+        item = _WorkItem(request)
+        self._queue.put(item)
+        return item
 
-    def end(self) -> None:
-        """Have the thread end when it has nothing to do."""
-        self._turns.put(None)
+    def stop(self) -> None:
+        """Make the thread exit after the queued requests."""
+        self._queue.put(None)
 
     def _run(self) -> None:
-        while (turn := self._turns.get()) is not None:
-            if not turn.take():
+        while (item := self._queue.get()) is not None:
+            if not item.claim():
                 continue
-            watch = threading.Timer(self._limit_s, _interrupt, (self._thread,)) if self._has_python() else None
-            if watch is not None:
-                watch.name = name_of("interrupts a job submit plugin that times out")
-                watch.start()
+            timer = threading.Timer(self._limit_s, _interrupt, (self._thread,)) if self._has_python() else None
+            if timer is not None:
+                timer.name = format_thread_name("interrupts a job submit plugin that times out")
+                timer.start()
             try:
-                turn.code = self._look(turn.case)
+                item.code = self._run_plugins(item.request)
             except BaseException as error:
                 log.error("job_submit failed", reason=repr(error))
-                turn.case.failure = in_words(error)
-                turn.case.messages.append(_TOO_LONG if isinstance(error, TimeoutError) else _FAILED)
+                item.request.failure = describe_error(error)
+                item.request.messages.append(_TIMEOUT_MESSAGE if isinstance(error, TimeoutError) else _FAILED_MESSAGE)
             finally:
-                if watch is not None:
-                    watch.cancel()
-                turn.done.set()
+                if timer is not None:
+                    timer.cancel()
+                item.done.set()
 
     def _has_python(self) -> bool:
         return "python" in self.names
 
-    def _look(self, case: Case) -> int:
-        until_s = time.monotonic() + self._limit_s
+    def _run_plugins(self, request: SubmitRequest) -> int:
+        """Run the plugins in order, and return the first nonzero error code or 0."""
+        deadline_s = time.monotonic() + self._limit_s
         for plugin in self._plugins:
-            if isinstance(plugin, Script):
-                plugin.expired = _after(until_s)
-            code = plugin.look(case)
+            if isinstance(plugin, ScriptPlugin):
+                plugin.expired = _deadline_check(deadline_s)
+            code = plugin.run(request)
             if code:
                 return code
         return 0
 
 
-def _after(until_s: float) -> Callable[[], bool]:
-    return lambda: time.monotonic() > until_s
+def _deadline_check(deadline_s: float) -> Callable[[], bool]:
+    """Return a function that reports whether the deadline has passed."""
+    return lambda: time.monotonic() > deadline_s
 
 
 def _interrupt(thread: threading.Thread) -> None:
     """Raise TimeoutError in a thread at its next Python instruction."""
-    number: Any = ctypes.c_ulong(thread.ident or 0)
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(number, ctypes.py_object(TimeoutError))
+    thread_id: Any = ctypes.c_ulong(thread.ident or 0)
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(thread_id, ctypes.py_object(TimeoutError))

@@ -1,8 +1,8 @@
-"""An existing job_submit.lua, as slurmctld runs it: the table `slurm`, slurm_job_submit and slurm_job_modify.
+"""Runs an existing job_submit.lua as slurmctld does, with the `slurm` table.
 
-As seen of slurmctld 22.05: an error at run time, and a result that is no number, let the request pass and are logged;
-a script without one of the two functions is refused. Lua is 5.1, as Debian's Slurm has it; a script that 5.1 cannot
-read is given to 5.4. Needs lupa (the extra `lua`).
+As observed with slurmctld 22.05, a runtime error or a non-numeric result is logged and the request is accepted. A
+script that lacks slurm_job_submit or slurm_job_modify is rejected. Scripts run on Lua 5.1, like Debian's Slurm, or on
+5.4 if 5.1 cannot load them. Requires lupa (the `lua` extra).
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from typing import Any
 
 import structlog
 
-from actors.net.job_submit.plugins import Case
+from actors.net.job_submit.plugins import SubmitRequest
 from actors.programs.lua_runtime import VERSIONS, runtime, source
 from flurm.bridge.jobs import lua_records
 from flurm.bridge.jobs.hooks import CONSTANTS
 from flurm.bridge.lua import SLURM_TABLE
-from flurm.bridge.readable import as_given
+from flurm.bridge.readable import restore_text
 from flurm.config import Config
-from flurm.extras import lacking
+from flurm.extras import missing_extra_message
 
 __all__ = ["LuaScript"]
 
-STEPS_BETWEEN_LOOKS = 100_000
-_EXACT = 1 << 53
+INSTRUCTIONS_PER_TIMEOUT_CHECK = 100_000
+_MAX_EXACT_INT = 1 << 53
 
 log = structlog.get_logger(__name__)
 
@@ -85,38 +85,39 @@ function os.execute(command) return execute(command and export .. command) end
 function os.getenv(name) return name == "SLURM_CONF" and slurm_conf or getenv(name) end
 function io.popen(command, mode) return popen(export .. command, mode) end
 """
-"""As if the variable were the controller's, as it is slurmctld's: commands of Slurm find the cluster by it."""
+"""Emulates SLURM_CONF in the environment, as under slurmctld, so that Slurm commands find the cluster."""
 
 
 class LuaScript:
-    """One script, read. Raises ValueError for what Slurm would not take, ImportError where lupa is not installed."""
+    """A loaded job_submit.lua. Raises ValueError if Slurm would reject it, or ImportError without lupa."""
 
     def __init__(self, path: Path, config: Config) -> None:
         self._path, self._slurm_conf = path, config.slurm_conf
         self._constants = {**CONSTANTS, "CLUSTER_NAME": config.cluster_name}
-        self._case: Case | None = None
+        self._request: SubmitRequest | None = None
         self._expired: Callable[[], bool] = lambda: False
         text = source(path)
         failure: Exception | None = None
         for version in VERSIONS:
             try:
-                self._open(version, text)
+                self._load(version, text)
                 break
             except ValueError as error:
                 failure = failure or error
         else:
             raise ValueError(str(failure))
 
-    def _open(self, version: str, text: bytes) -> None:
+    def _load(self, version: str, text: bytes) -> None:
+        """Load the script into a new runtime of the given Lua version, and check its required functions."""
         try:
             lupa, lua = runtime(version)
         except ImportError as error:
-            raise ImportError(lacking("JobSubmitPlugins=lua", "lua")) from error
+            raise ImportError(missing_extra_message("JobSubmitPlugins=lua", "lua")) from error
         self._lua, self._error, self._table_type = lua, lupa.LuaError, lupa.lua_type
         load = lua.eval(b"loadstring or load")
-        load(SLURM_TABLE.encode(), b"=slurm")(self._table(self._constants), self._write, self._tell)
-        lent = self._job, self._job_ids, self._script, self._reservations, self._qos_priority, self._has_expired
-        self._run = load(_PRELUDE, b"=slurm")(*lent, STEPS_BETWEEN_LOOKS)
+        load(SLURM_TABLE.encode(), b"=slurm")(self._table(self._constants), self._log, self._log_user)
+        callbacks = self._job, self._job_ids, self._script, self._reservations, self._qos_priority, self._has_expired
+        self._invoke = load(_PRELUDE, b"=slurm")(*callbacks, INSTRUCTIONS_PER_TIMEOUT_CHECK)
         if self._slurm_conf:
             export = f"export SLURM_CONF={shlex.quote(self._slurm_conf)}; "
             load(_WITH_SLURM_CONF, b"=slurm")(os.fsencode(self._slurm_conf), os.fsencode(export))
@@ -133,32 +134,32 @@ class LuaScript:
             if lupa.lua_type(lua.globals()[name]) != "function":
                 raise ValueError(f"{self._path}: missing required function {name.decode()}")
 
-    def look(self, case: Case, expired: Callable[[], bool]) -> int:
-        """Call the one or the other function. Raises TimeoutError where the script has had its time."""
-        self._case, self._expired = case, expired
-        partitions = self._table(lua_records.part_list(case.context, case.user_id))
-        record = None if case.job is None else self._table(lua_records.job_rec(case.context, case.job))
-        name = b"slurm_job_submit" if case.job is None else b"slurm_job_modify"
-        view = case.view
+    def run(self, request: SubmitRequest, expired: Callable[[], bool]) -> int:
+        """Call slurm_job_submit or slurm_job_modify and return its code. Raises TimeoutError at the time limit."""
+        self._request, self._expired = request, expired
+        partitions = self._table(lua_records.part_list(request.context, request.user_id))
+        record = None if request.job is None else self._table(lua_records.job_rec(request.context, request.job))
+        name = b"slurm_job_submit" if request.job is None else b"slurm_job_modify"
+        view = request.view
 
-        def get(name: Any) -> Any:
+        def get_field(name: Any) -> Any:
             value = view.get(_text(name))
             return None if value in ([], {}) else self._to_lua(value)
 
-        def put(name: Any, value: Any) -> None:
+        def set_field(name: Any, value: Any) -> None:
             try:
                 view.set(_text(name), None if value == b"" else _from_lua(value))
             except (KeyError, TypeError, ValueError) as error:
                 log.error("job_submit/lua: unrecognized field or value", field=_text(name), reason=str(error))
 
-        def variable(name: Any) -> Any:
+        def get_env(name: Any) -> Any:
             return self._to_lua(view.get("environment").get(_text(name)))
 
-        def put_variable(name: Any, value: Any) -> None:
+        def set_env(name: Any, value: Any) -> None:
             view.set_environment(_text(name), _from_lua(value))
 
-        accessors = self._lua.table(get, put, variable, put_variable)
-        ok, result = self._run(name, accessors, record, partitions, float(case.context.uid))
+        accessors = self._lua.table(get_field, set_field, get_env, set_env)
+        ok, result = self._invoke(name, accessors, record, partitions, float(request.context.uid))
         if expired():
             raise TimeoutError(str(self._path))
         if not ok or isinstance(result, bool) or not isinstance(result, int | float):
@@ -166,64 +167,64 @@ class LuaScript:
             log.error(
                 "job_submit/lua: the script failed; accepting the request anyway", file=str(self._path), reason=reason
             )
-            case.failure = reason
+            request.failure = reason
             return 0
         return int(result)
 
     def _has_expired(self) -> bool:
         return self._expired()
 
-    def _write(self, level: bytes, text: bytes) -> None:
-        """slurm.log_info and its kin."""
+    def _log(self, level: bytes, text: bytes) -> None:
+        """Implement slurm.log_info and the other log functions."""
         method = {"error": log.error, "info": log.info}.get(_text(level), log.debug)
         method("job_submit/lua", said=_text(text))
 
-    def _tell(self, text: bytes) -> None:
-        """slurm.log_user: a line for the user."""
-        if self._case is None:
+    def _log_user(self, text: bytes) -> None:
+        """Implement slurm.log_user, which adds a message for the user."""
+        if self._request is None:
             log.error(
                 "job_submit/lua: slurm.log_user was called outside a request; no user sees the message",
                 said=_text(text),
             )
         else:
-            self._case.messages.append(_text(text))
+            self._request.messages.append(_text(text))
 
-    def _job(self, number: int | None) -> Any:
-        """slurm.jobs[id]."""
-        if self._case is None or (job := self._case.context.cluster.jobs.get(number or 0)) is None:
+    def _job(self, job_id: int | None) -> Any:
+        """Implement slurm.jobs[id]."""
+        if self._request is None or (job := self._request.context.cluster.jobs.get(job_id or 0)) is None:
             return None
-        return self._table(lua_records.job_rec(self._case.context, job))
+        return self._table(lua_records.job_rec(self._request.context, job))
 
     def _job_ids(self) -> Any:
-        return self._lua.table_from(sorted(self._case.context.cluster.jobs) if self._case else [])
+        return self._lua.table_from(sorted(self._request.context.cluster.jobs) if self._request else [])
 
-    def _script(self, number: int) -> bytes | None:
-        if self._case is None or (job := self._case.context.cluster.jobs.get(number)) is None:
+    def _script(self, job_id: int) -> bytes | None:
+        if self._request is None or (job := self._request.context.cluster.jobs.get(job_id)) is None:
             return None
-        return lua_records.script_of(self._case.context, job)
+        return lua_records.read_job_script(self._request.context, job)
 
     def _reservations(self) -> Any:
-        return self._table(lua_records.reservations(self._case.context) if self._case else {})
+        return self._table(lua_records.reservations(self._request.context) if self._request else {})
 
     def _qos_priority(self, name: Any) -> int | None:
-        return lua_records.qos_priority(self._case.context, _text(name)) if self._case else None
+        return lua_records.qos_priority(self._request.context, _text(name)) if self._request else None
 
     def _table(self, fields: Mapping[Any, Any]) -> Any:
         return self._lua.table_from({self._to_lua(name): self._to_lua(value) for name, value in fields.items()})
 
     def _to_lua(self, value: Any) -> Any:
-        """As in Slurm's Lua: lists count from 0, and large numbers become the nearest that a double holds."""
+        """Convert a value as Slurm's Lua plugin does: lists are 0-based, and large integers become doubles."""
         if isinstance(value, str):
-            return as_given(value).encode("utf-8", "surrogateescape")
+            return restore_text(value).encode("utf-8", "surrogateescape")
         if isinstance(value, dict):
             return self._table(value)
         if isinstance(value, list):
             return self._lua.table_from(dict(enumerate(map(self._to_lua, value))))
-        return float(value) if isinstance(value, int) and abs(value) > _EXACT else value
+        return float(value) if isinstance(value, int) and abs(value) > _MAX_EXACT_INT else value
 
 
 def _from_lua(value: Any) -> Any:
-    """Raises TypeError for what no field can hold, such as a table."""
+    """Convert a Lua scalar to Python. Raises TypeError for values that no job field can hold, such as tables."""
     if not isinstance(value, bytes | int | float | None):
         raise TypeError("expected a string or a number")
     return _text(value) if isinstance(value, bytes) else value

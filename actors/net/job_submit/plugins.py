@@ -1,7 +1,7 @@
-"""What a plugin is, and those that need no script.
+"""The job submit plugin interface and the built-in plugins that need no script.
 
-A plugin looks at a `Case` and returns a `Verdict`, whose number refuses the request where it is not 0; it may change
-the job on its way. `messages` collects what the user is to be told.
+A plugin receives a `SubmitRequest`, may modify the job or add messages for the user, and returns 0 to accept it or an
+error code to reject it.
 """
 
 from __future__ import annotations
@@ -15,59 +15,61 @@ from flurm.bridge.context import Context
 from flurm.bridge.jobs.hooks import CONSTANTS, JobView
 from flurm.core.records.jobs import Job
 
-__all__ = ["AllPartitions", "Case", "Logging", "Plugin", "RequireTimeLimit"]
+__all__ = ["AllPartitions", "Logging", "RequireTimeLimit", "SubmitPlugin", "SubmitRequest"]
 
 log = structlog.get_logger(__name__)
 
 
-class Case(msgspec.Struct):
-    """One request: the job as asked for, and the job that it changes, None where it is a new one."""
+class SubmitRequest(msgspec.Struct):
+    """A submission or update as a plugin sees it. `job` is the job being updated, or None for a new one."""
 
     view: JobView
     context: Context
     job: Job | None
     messages: list[str] = msgspec.field(default_factory=list)
     failure: str | None = None
-    """What went wrong in the site's code."""
+    """The error that occurred in the site's script, if any."""
 
     @property
     def user_id(self) -> int:
-        """Whose job it is."""
+        """The UID of the job's owner."""
         return self.job.spec.user_id if self.job is not None else int(self.view.get("user_id"))
 
 
-class Plugin(Protocol):
-    """One of JobSubmitPlugins."""
+class SubmitPlugin(Protocol):
+    """The interface of one entry in JobSubmitPlugins."""
 
-    def look(self, case: Case) -> int:
-        """0, or the number that refuses the request."""
+    def run(self, request: SubmitRequest) -> int:
+        """Return 0 to accept the request, or an error code to reject it."""
         ...
 
 
 class AllPartitions:
-    """all_partitions: a job that names no partition is for all of them."""
+    """The all_partitions plugin, which submits a job without a partition to all partitions."""
 
-    def look(self, case: Case) -> int:
-        """Name all partitions."""
-        if case.job is None and not case.view.get("partition"):
-            case.view.set("partition", ",".join(case.context.cluster.partitions) or None)
+    def run(self, request: SubmitRequest) -> int:
+        """Set the partition list of a new job that has none to all partitions."""
+        if request.job is None and not request.view.get("partition"):
+            request.view.set("partition", ",".join(request.context.cluster.partitions) or None)
         return 0
 
 
 class RequireTimeLimit:
-    """require_timelimit: a job has to say how long it may run."""
+    """The require_timelimit plugin, which requires every job to have a time limit."""
 
-    def look(self, case: Case) -> int:
-        """Refuse a job without a limit, and a change to none."""
-        none = CONSTANTS["NO_VAL"] if case.job is None else CONSTANTS["INFINITE"]
-        return CONSTANTS["ESLURM_MISSING_TIME_LIMIT"] if case.view.get("time_limit") == none else 0
+    def run(self, request: SubmitRequest) -> int:
+        """Reject a new job without a time limit, or an update to an unlimited one."""
+        no_limit = CONSTANTS["NO_VAL"] if request.job is None else CONSTANTS["INFINITE"]
+        return CONSTANTS["ESLURM_MISSING_TIME_LIMIT"] if request.view.get("time_limit") == no_limit else 0
 
 
 class Logging:
-    """logging: every request leaves a line in the log."""
+    """The logging plugin, which logs every submission and update."""
 
-    def look(self, case: Case) -> int:
-        """Log who asks for what."""
-        said: dict[str, Any] = {name: case.view.get(name) for name in ("name", "partition", "account", "time_limit")}
-        log.info("job submitted" if case.job is None else "job changed", uid=case.context.uid, **said)
+    def run(self, request: SubmitRequest) -> int:
+        """Log the request's user, job name, partition, account and time limit."""
+        fields: dict[str, Any] = {
+            name: request.view.get(name) for name in ("name", "partition", "account", "time_limit")
+        }
+        log.info("job submitted" if request.job is None else "job changed", uid=request.context.uid, **fields)
         return 0

@@ -1,11 +1,11 @@
-"""FLURM's own hook: job_submit.py beside slurm.conf.
+"""FLURM's Python job submit plugin, loaded from job_submit.py next to slurm.conf.
 
     def job_submit(job, partitions, uid): ...
     def job_modify(job, record, partitions, uid): ...
 
-`job` has Slurm's field names as attributes to read and write, `record` and `partitions[name]` are dicts. Returning
-None lets the request pass; `raise Refused(code, message)` turns it down. `slurm` (constants, `log_user`) and `Refused`
-are there without an import. Any other exception refuses the request and is logged.
+`job` has readable and writable attributes with Slurm's field names. `record` and `partitions[name]` are dicts. Return
+None to accept the request, or `raise Refused(code, message)` to reject it. `slurm` (constants and `log_user`) and
+`Refused` are available without an import. Any other exception is logged and rejects the request.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any
 
 import structlog
 
-from actors.net.job_submit.plugins import Case
+from actors.net.job_submit.plugins import SubmitRequest
 from flurm.bridge.jobs.hooks import CONSTANTS, Refused, job_fields, partitions_for
 
 __all__ = ["PythonHook"]
@@ -26,38 +26,41 @@ log = structlog.get_logger(__name__)
 
 
 class PythonHook:
-    """The functions of one file. Raises what reading and running it raises, ValueError where neither is there."""
+    """A loaded job_submit.py.
+
+    The constructor propagates errors from executing the file, and raises ValueError if it defines neither function.
+    """
 
     def __init__(self, path: Path) -> None:
-        self._case: Case | None = None
-        slurm = SimpleNamespace(**CONSTANTS, log_user=self._tell, log_info=log.info, log_error=log.error)
-        self._names: dict[str, Any] = {
+        self._request: SubmitRequest | None = None
+        slurm = SimpleNamespace(**CONSTANTS, log_user=self._log_user, log_info=log.info, log_error=log.error)
+        self._namespace: dict[str, Any] = {
             "__name__": "job_submit",
             "__file__": str(path),
             "slurm": slurm,
             "Refused": Refused,
         }
-        exec(compile(path.read_bytes(), str(path), "exec"), self._names)  # noqa: S102 the site's own program
-        if not {"job_submit", "job_modify"} & self._names.keys():
+        exec(compile(path.read_bytes(), str(path), "exec"), self._namespace)  # noqa: S102  # The site's own code.
+        if not {"job_submit", "job_modify"} & self._namespace.keys():
             raise ValueError(f"{path}: neither job_submit nor job_modify is defined")
 
-    def look(self, case: Case, expired: Callable[[], bool]) -> int:
-        """Call the one or the other function."""
-        function = self._names.get("job_submit" if case.job is None else "job_modify")
+    def run(self, request: SubmitRequest, expired: Callable[[], bool]) -> int:
+        """Call job_submit or job_modify, and return 0 or the error code that rejects the request."""
+        function = self._namespace.get("job_submit" if request.job is None else "job_modify")
         if function is None:
             return 0
-        self._case = case
-        partitions = partitions_for(case.context, case.user_id)
-        record = () if case.job is None else (job_fields(case.context, case.job),)
+        self._request = request
+        partitions = partitions_for(request.context, request.user_id)
+        record = () if request.job is None else (job_fields(request.context, request.job),)
         try:
-            function(case.view, *record, partitions, case.context.uid)
-        except Refused as refused:
-            if refused.message:
-                case.messages.append(refused.message)
-            return refused.code or -1
+            function(request.view, *record, partitions, request.context.uid)
+        except Refused as rejection:
+            if rejection.message:
+                request.messages.append(rejection.message)
+            return rejection.code or -1
         return 0
 
-    def _tell(self, text: str) -> None:
-        """slurm.log_user: a line for the user."""
-        if self._case is not None:
-            self._case.messages.append(str(text))
+    def _log_user(self, text: str) -> None:
+        """Implement slurm.log_user, which adds a message for the user."""
+        if self._request is not None:
+            self._request.messages.append(str(text))

@@ -1,4 +1,4 @@
-"""A plugin in a file: read again when the file changes, and kept as it was when the new one cannot be used."""
+"""Script-based job submit plugins, reloaded on change. A version that fails to load is ignored."""
 
 from __future__ import annotations
 
@@ -8,44 +8,44 @@ from typing import Protocol
 
 import structlog
 
-from actors.net.job_submit.plugins import Case
-from actors.programs.trusted import check_writers
+from actors.net.job_submit.plugins import SubmitRequest
+from actors.programs.trusted import check_script_permissions
 
-__all__ = ["Loaded", "Script"]
+__all__ = ["LoadedScript", "ScriptPlugin"]
 
 log = structlog.get_logger(__name__)
 
 
-class Loaded(Protocol):
-    """A script that has been read."""
+class LoadedScript(Protocol):
+    """The interface of a loaded Lua or Python job submit script."""
 
-    def look(self, case: Case, expired: Callable[[], bool]) -> int:
-        """0, or the number that refuses the request; `expired` tells that it has had its time."""
+    def run(self, request: SubmitRequest, expired: Callable[[], bool]) -> int:
+        """Return 0 to accept the request, or an error code. `expired` reports whether the time limit has passed."""
         ...
 
 
-class Script:
-    """The script at `path`. Raises what `load` raises where it cannot be read at first."""
+class ScriptPlugin:
+    """A job submit plugin that reloads the script at `path` on change. Errors of the first load propagate."""
 
-    def __init__(self, path: Path, load: Callable[[Path], Loaded]) -> None:
+    def __init__(self, path: Path, load: Callable[[Path], LoadedScript]) -> None:
         self._path, self._load = path, load
-        self._stamp = self._stamp_now()
-        check_writers(path)
+        self._stamp = self._file_stamp()
+        check_script_permissions(path)
         self._loaded = load(path)
         self.expired: Callable[[], bool] = lambda: False
 
-    def look(self, case: Case) -> int:
-        """Have the newest good version look."""
-        self._refresh()
-        return self._loaded.look(case, self.expired)
+    def run(self, request: SubmitRequest) -> int:
+        """Run the latest version of the script that loaded successfully."""
+        self._reload_if_changed()
+        return self._loaded.run(request, self.expired)
 
-    def _refresh(self) -> None:
-        stamp = self._stamp_now()
+    def _reload_if_changed(self) -> None:
+        stamp = self._file_stamp()
         if stamp == self._stamp:
             return
         self._stamp = stamp
         try:
-            check_writers(self._path)
+            check_script_permissions(self._path)
             self._loaded = self._load(self._path)
             log.info("job_submit: reloaded the changed script", file=str(self._path))
         except Exception as error:
@@ -55,9 +55,10 @@ class Script:
                 reason=str(error),
             )
 
-    def _stamp_now(self) -> tuple[int, ...] | None:
+    def _file_stamp(self) -> tuple[int, ...] | None:
+        """Return the script's mtime, ctime and inode, or None if stat fails."""
         try:
-            found = self._path.stat()
+            info = self._path.stat()
         except OSError:
             return None
-        return found.st_mtime_ns, found.st_ctime_ns, found.st_ino
+        return info.st_mtime_ns, info.st_ctime_ns, info.st_ino

@@ -1,5 +1,5 @@
-"""How a node gets the cluster's key with a token, and nothing else than the token.
+"""Lets a new node obtain the cluster's MUNGE key using only a join token.
 
-``tokens``  what a token says and how it is proved     ``door``  where a controller hands the key out, over TLS
-``asking``  the node's side
+Start with `tokens`, which defines and verifies tokens. `server` hands out the key over TLS on a controller, and
+`client` runs on the node.
 """

@@ -1,4 +1,4 @@
-"""A node's side: show the token to the controllers that it names, one after the other, until one gives the key."""
+"""The node's side of a join: presents the token to each controller in it until one returns the key."""
 
 from __future__ import annotations
 
@@ -12,88 +12,95 @@ from typing import Any
 import msgspec
 
 from actors.net.joining import messages
-from actors.net.joining.messages import Answer, Join, TooLong
-from actors.net.joining.tokens import Claims
+from actors.net.joining.messages import JoinRequest, JoinResponse, MessageTooLongError
+from actors.net.joining.tokens import JoinClaims
 from flurm.tls.names import is_same_cluster, parse_uri
 
-PATIENCE_S = 60.0
-"""How long a controller may take to be there: at boot all machines of a site come up together."""
-CALL_S = 15.0
-POLL_S = 1.0
+TIMEOUT_S = 60.0
+"""How long to wait for a controller, since all hosts of a site may boot at the same time."""
+CALL_TIMEOUT_S = 15.0
+RETRY_DELAY_S = 1.0
 
 
-class JoinFailed(Exception):
-    """No controller gave the key; the text says what each one said."""
+class JoinError(Exception):
+    """No controller returned the key. The message includes each controller's error."""
 
 
-class CalledOff(Exception):
-    """The key was not wanted any more."""
+class JoinCancelledError(Exception):
+    """The caller cancelled the join before the key was obtained."""
 
 
-class _Refused(Exception):
-    """For good: no other controller will say otherwise."""
+class _JoinRejectedError(Exception):
+    """A permanent rejection that every other controller would repeat."""
 
 
 def fetch_key(
-    claims: Claims, token: str, node: str, *, patience_s: float = PATIENCE_S, tell: Callable[[str], None] | None = None,
+    claims: JoinClaims, token: str, node: str, *, timeout_s: float = TIMEOUT_S,
+    on_wait: Callable[[str], None] | None = None,
     is_wanted: Callable[[], bool] = lambda: True,
 ) -> bytes:  # fmt: skip
-    """The cluster's MUNGE key; `tell` hears once why that is waited for.
+    """Fetch the cluster's MUNGE key from a controller, retrying for up to `timeout_s`.
 
-    Raises JoinFailed, and CalledOff where `is_wanted` says no, which is asked before each controller is.
+    `on_wait` is called once with the reason for a delay. `is_wanted` is checked before each attempt. Raises JoinError,
+    or JoinCancelledError if `is_wanted` returns False.
     """
-    wish = Join(token.strip(), node, secrets.token_urlsafe(24))
-    deadline_s = time.monotonic() + patience_s
+    request = JoinRequest(token.strip(), node, secrets.token_urlsafe(24))
+    deadline_s = time.monotonic() + timeout_s
     while True:
-        said = []
-        for door in claims.doors:
+        errors = []
+        for address in claims.join_addresses:
             if not is_wanted():
-                raise CalledOff
+                raise JoinCancelledError
             try:
-                return _ask(door, claims, wish)
-            except _Refused as refusal:
-                raise JoinFailed(f"{door}: {refusal}") from refusal
-            except (OSError, TooLong, msgspec.DecodeError) as error:
-                said.append(f"{door}: {error}")
+                return _request_key(address, claims, request)
+            except _JoinRejectedError as refusal:
+                raise JoinError(f"{address}: {refusal}") from refusal
+            except (OSError, MessageTooLongError, msgspec.DecodeError) as error:
+                errors.append(f"{address}: {error}")
         if time.monotonic() > deadline_s:
-            raise JoinFailed("; ".join(said) or "the join token contains no controller address")
-        if tell is not None:
-            tell(
-                f"cannot get the MUNGE key from any controller yet; retrying for up to {patience_s:.0f} s: "
-                f"{'; '.join(said)}"
+            raise JoinError("; ".join(errors) or "the join token contains no controller address")
+        if on_wait is not None:
+            on_wait(
+                f"cannot get the MUNGE key from any controller yet; retrying for up to {timeout_s:.0f} s: "
+                f"{'; '.join(errors)}"
             )
-            tell = None
-        time.sleep(POLL_S)
+            on_wait = None
+        time.sleep(RETRY_DELAY_S)
 
 
-def _ask(door: str, claims: Claims, wish: Join) -> bytes:
-    host, _, port = door.rpartition(":")
-    deadline_s = time.monotonic() + CALL_S
-    plain = socket.create_connection((host.strip("[]"), int(port)), timeout=CALL_S)
-    with plain, _context(claims).wrap_socket(plain) as connection:
-        _check(connection, claims.cluster)
-        messages.send(connection, wish)
-        answer = msgspec.json.decode(messages.receive(connection, deadline_s, messages.LONGEST_ANSWER), type=Answer)
-    if answer.again:
-        raise OSError(answer.error)
-    if not answer.munge_key:
-        raise _Refused(answer.error)
-    return answer.munge_key
+def _request_key(address: str, claims: JoinClaims, request: JoinRequest) -> bytes:
+    host, _, port = address.rpartition(":")
+    deadline_s = time.monotonic() + CALL_TIMEOUT_S
+    sock = socket.create_connection((host.strip("[]"), int(port)), timeout=CALL_TIMEOUT_S)
+    with sock, _tls_context(claims).wrap_socket(sock) as connection:
+        _verify_controller(connection, claims.cluster)
+        messages.send(connection, request)
+        response = msgspec.json.decode(
+            messages.receive(connection, deadline_s, messages.MAX_RESPONSE_BYTES), type=JoinResponse
+        )
+    if response.retry:
+        raise OSError(response.error)
+    if not response.munge_key:
+        raise _JoinRejectedError(response.error)
+    return response.munge_key
 
 
-def _context(claims: Claims) -> ssl.SSLContext:
-    """Believes the authority in the token, and no other."""
+def _tls_context(claims: JoinClaims) -> ssl.SSLContext:
+    """Create a TLS client context that trusts only the certificate authorities in the token."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # names are the cluster's, not the domain name system's: see `_check`
+    context.check_hostname = False  # Certificates hold member names, not DNS names. See `_verify_controller`.
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     context.load_verify_locations(cadata=b"".join(claims.authorities))
     return context
 
 
-def _check(connection: ssl.SSLSocket, cluster: str) -> None:
-    """Only a controller of the cluster gets to see the token. Raises OSError."""
+def _verify_controller(connection: ssl.SSLSocket, cluster: str) -> None:
+    """Raise OSError unless the server's certificate is that of a controller of `cluster`."""
     names: Any = (connection.getpeercert() or {}).get("subjectAltName", ())
-    found = [parse_uri(value) for kind, value in names if kind == "URI"]
-    if not any(each is not None and each[1] == "controller" and is_same_cluster(each[0], cluster) for each in found):
+    identities = [parse_uri(value) for kind, value in names if kind == "URI"]
+    if not any(
+        identity is not None and identity[1] == "controller" and is_same_cluster(identity[0], cluster)
+        for identity in identities
+    ):
         raise OSError(f"the server's certificate does not belong to a controller of cluster {cluster}")

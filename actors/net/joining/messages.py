@@ -1,4 +1,4 @@
-"""What node and controller say to each other over TLS: one line of JSON each, the node first."""
+"""The join protocol: one JSON line from the node, then one from the controller, over TLS."""
 
 from __future__ import annotations
 
@@ -7,50 +7,50 @@ import time
 
 import msgspec
 
-LONGEST_REQUEST, LONGEST_ANSWER = 64 << 10, 32 << 20
-"""Bytes of a line: strangers say little, the answer has the whole key."""
+MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES = 64 << 10, 32 << 20
+"""Line length limits. Requests are unauthenticated, whereas a response carries the whole key."""
 
 
-class Join(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Give me the key. `attempt` is the node's own number of this wish: asked again with it, it is counted once."""
+class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A node's request for the MUNGE key. Retries with the same `attempt` ID count as one use of the token."""
 
     token: str
     node: str
     attempt: str
 
 
-class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The MUNGE key, or why not; with `again` another controller may know better, or the same one soon."""
+class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The MUNGE key or an error. With `retry`, another controller or a later attempt may succeed."""
 
     munge_key: bytes = b""
     error: str = ""
-    again: bool = False
+    retry: bool = msgspec.field(default=False, name="again")
 
 
-class TooLong(Exception):
-    """The other side sends more than a line of what may be."""
+class MessageTooLongError(Exception):
+    """The peer sent a line that exceeds the length limit."""
 
 
-def send(connection: ssl.SSLSocket, message: Join | Answer) -> None:
-    """Send a line. Raises OSError."""
+def send(connection: ssl.SSLSocket, message: JoinRequest | JoinResponse) -> None:
+    """Send a message as one JSON line. Raises OSError."""
     connection.sendall(msgspec.json.encode(message) + b"\n")
 
 
-def receive(connection: ssl.SSLSocket, deadline_s: float, longest: int = LONGEST_REQUEST) -> bytes:
-    """A line without its end; empty where the other side closes first. Raises OSError, TooLong.
+def receive(connection: ssl.SSLSocket, deadline_s: float, max_bytes: int = MAX_REQUEST_BYTES) -> bytes:
+    """Receive one line without its newline, or empty bytes if the peer closes first.
 
-    deadline_s: by when the whole of it has to be there, on the monotonic clock.
+    `deadline_s` is on the monotonic clock and covers the whole line. Raises OSError or MessageTooLongError.
     """
     data = bytearray()
     while not data.endswith(b"\n"):
-        if len(data) > longest:
-            raise TooLong(f"the node join message is longer than {longest} bytes")
-        left_s = deadline_s - time.monotonic()
-        if left_s <= 0:
+        if len(data) > max_bytes:
+            raise MessageTooLongError(f"the node join message is longer than {max_bytes} bytes")
+        remaining_s = deadline_s - time.monotonic()
+        if remaining_s <= 0:
             raise TimeoutError("timed out waiting for the node join message")
-        connection.settimeout(left_s)
-        more = connection.recv(16_384)
-        if not more:
+        connection.settimeout(remaining_s)
+        chunk = connection.recv(16_384)
+        if not chunk:
             return b""
-        data += more
+        data += chunk
     return bytes(data[:-1])

@@ -1,9 +1,8 @@
-"""The places at the door: who has one, and who has to give his up for the next one.
+"""Connection slots of the join server, with eviction of unauthenticated connections.
 
-Whoever has not shown a good token is a stranger. Where all places are taken, the stranger who has stood there longest,
-of the address that most of them come from, has to go, once he has had a moment to say what he wants. So silent or slow
-ones keep nobody out, and an address that sends many of them takes its own places alone. Who has shown a good token
-stays until it is served.
+When all slots are taken, the oldest unauthenticated connection from the address with the most of them is evicted, after
+a short grace period. Idle or slow clients therefore cannot block others, and a flooding address displaces only itself.
+A connection that has presented a valid token is never evicted.
 """
 
 from __future__ import annotations
@@ -14,49 +13,53 @@ import threading
 import time
 from collections import Counter
 
-MOMENT_S = 0.5
-"""A node that says at once what it wants is never sent away: handshake and token take some milliseconds."""
+GRACE_S = 0.5
+"""A prompt node is never evicted, because the handshake and token take only milliseconds."""
 
 
-class Places:
-    """At most `most` connections at a time; for many threads."""
+class ConnectionSlots:
+    """A thread-safe limit on concurrent connections that favors authenticated ones."""
 
-    def __init__(self, most: int, moment_s: float = MOMENT_S) -> None:
-        self._most = most
-        self._moment_s = moment_s
-        self._strangers: dict[socket.socket, tuple[str, float]] = {}
-        self._known: set[socket.socket] = set()
+    def __init__(self, max_connections: int, grace_s: float = GRACE_S) -> None:
+        self._max_connections = max_connections
+        self._grace_s = grace_s
+        self._unauthenticated: dict[socket.socket, tuple[str, float]] = {}
+        self._authenticated: set[socket.socket] = set()
         self._changed = threading.Condition()
 
-    def take(self, plain: socket.socket, address: str) -> None:
-        """Wait for a place, for no longer than the nodes that are being served take where all places are theirs."""
+    def acquire(self, sock: socket.socket, address: str) -> None:
+        """Take a slot, blocking until one is released or an unauthenticated connection can be evicted."""
         with self._changed:
-            while len(self._strangers) + len(self._known) >= self._most and not self._send_away():
-                self._changed.wait(self._moment_s)
-            self._strangers[plain] = (address, time.monotonic())
+            while (
+                len(self._unauthenticated) + len(self._authenticated) >= self._max_connections and not self._evict_one()
+            ):
+                self._changed.wait(self._grace_s)
+            self._unauthenticated[sock] = (address, time.monotonic())
 
-    def know(self, plain: socket.socket) -> None:
-        """This one has shown a good token."""
+    def mark_authenticated(self, sock: socket.socket) -> None:
+        """Protect a connection from eviction after it has presented a valid token."""
         with self._changed:
-            if self._strangers.pop(plain, None) is not None:
-                self._known.add(plain)
+            if self._unauthenticated.pop(sock, None) is not None:
+                self._authenticated.add(sock)
 
-    def leave(self, plain: socket.socket) -> None:
-        """Give a place back; whoever was sent away has none any more."""
+    def release(self, sock: socket.socket) -> None:
+        """Release a connection's slot, unless it was already evicted."""
         with self._changed:
-            self._strangers.pop(plain, None)
-            self._known.discard(plain)
+            self._unauthenticated.pop(sock, None)
+            self._authenticated.discard(sock)
             self._changed.notify()
 
-    def _send_away(self) -> bool:
-        """Whether a stranger had to go."""
-        if not self._strangers:
+    def _evict_one(self) -> bool:
+        """Evict the busiest address's oldest unauthenticated connection if its grace is over. Return whether it was."""
+        if not self._unauthenticated:
             return False
-        ((crowd, _),) = Counter(address for address, _ in self._strangers.values()).most_common(1)
-        oldest, since_s = next((each, at) for each, (address, at) in self._strangers.items() if address == crowd)
-        if time.monotonic() - since_s < self._moment_s:
+        ((busiest, _),) = Counter(address for address, _ in self._unauthenticated.values()).most_common(1)
+        oldest, since_s = next(
+            (sock, start_s) for sock, (address, start_s) in self._unauthenticated.items() if address == busiest
+        )
+        if time.monotonic() - since_s < self._grace_s:
             return False
-        del self._strangers[oldest]
+        del self._unauthenticated[oldest]
         with contextlib.suppress(OSError):
             oldest.shutdown(socket.SHUT_RDWR)
         return True

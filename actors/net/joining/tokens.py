@@ -1,9 +1,8 @@
-"""Join tokens: what a node needs to know to get the cluster's key, in one line of text.
+"""Join tokens: one line of text with everything that a node needs to fetch the cluster's key.
 
-A token is a JWT (RFC 7519, HS256), signed with a key that is derived from the MUNGE key, so that every controller can
-prove it and nobody else can make one. The node cannot prove it and need not: it trusts whoever gave it the token, and
-finds in it the authority that the controllers' certificates are of. So a token must come to the node by a way that
-nobody else can read or change.
+A token is a JWT (RFC 7519, HS256) signed with a key derived from the MUNGE key, so every controller can verify it and
+no outsider can forge it. The node cannot verify it. It trusts the token's source and takes the controllers' CA from it,
+so the token must reach the node over a confidential, tamper-proof channel.
 """
 
 from __future__ import annotations
@@ -17,33 +16,33 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from protocol.auth import CredentialError
-from protocol.auth.tokens import MAX_TOKEN, TokenKey, open_token, seal_token
+from protocol.auth.tokens import MAX_TOKEN_LENGTH, TokenKey, sign_jwt, verify_jwt
 
 PURPOSE = "flurm join token"
 
 
-class BadToken(Exception):
-    """This is no join token, or not one of this cluster that counts; the text says what is wrong."""
+class InvalidJoinTokenError(Exception):
+    """The token is malformed or not valid for this cluster. The message gives the reason."""
 
 
-class Claims(msgspec.Struct, frozen=True):
-    """What a token says."""
+class JoinClaims(msgspec.Struct, frozen=True):
+    """The contents of a join token."""
 
     cluster: str
     id: str
     expires_s: int
     authorities: tuple[bytes, ...]
-    """The certificates (DER) of which the controllers' are."""
-    doors: tuple[str, ...]
-    """host:port where controllers hand the key out."""
+    """The DER certificates of the CAs that issued the controllers' certificates."""
+    join_addresses: tuple[str, ...]
+    """The host:port of each controller's join server."""
     controllers: tuple[str, ...]
-    """host:port where they speak Slurm."""
+    """The host:port of each controller's Slurm RPC listener."""
     controller_uid: int = 0
-    """As whom they give orders."""
+    """The UID with which controllers send RPCs to nodes."""
 
 
-class _Wire(msgspec.Struct):
-    """The same as the JWT has it."""
+class _JwtClaims(msgspec.Struct):
+    """The claims of a join token under their JWT names."""
 
     aud: str
     iss: str
@@ -55,14 +54,14 @@ class _Wire(msgspec.Struct):
     uid: int = 0
 
 
-def key_of(munge_key: bytes) -> TokenKey:
-    """What tokens are signed with: tells nothing of the key that it is derived from, and is good for nothing else."""
+def derive_signing_key(munge_key: bytes) -> TokenKey:
+    """Derive the single-purpose signing key for join tokens, which reveals nothing about the MUNGE key."""
     return TokenKey(HKDF(hashes.SHA256(), 32, None, PURPOSE.encode()).derive(munge_key))
 
 
-def seal(key: TokenKey, claims: Claims, now_s: float) -> str:
-    """The token that says this."""
-    return seal_token(
+def sign_token(key: TokenKey, claims: JoinClaims, now_s: float) -> str:
+    """Encode claims as a signed join token."""
+    return sign_jwt(
         key,
         {
             "aud": PURPOSE,
@@ -70,48 +69,53 @@ def seal(key: TokenKey, claims: Claims, now_s: float) -> str:
             "jti": claims.id,
             "iat": int(now_s),
             "exp": claims.expires_s,
-            "ca": [base64.b64encode(each).decode() for each in claims.authorities],
-            "doors": list(claims.doors),
+            "ca": [base64.b64encode(certificate).decode() for certificate in claims.authorities],
+            "doors": list(claims.join_addresses),
             "ctl": list(claims.controllers),
             "uid": claims.controller_uid,
         },
     )
 
 
-def prove(key: TokenKey, text: str, cluster: str, now_s: float) -> Claims:
-    """What a genuine token of this cluster says that has not expired. Raises BadToken."""
+def verify_token(key: TokenKey, text: str, cluster: str, now_s: float) -> JoinClaims:
+    """Check a join token's signature, expiry and cluster, and return its claims. Raises InvalidJoinTokenError."""
     try:
-        claims = _claims(open_token(key, text, now_s))
+        claims = _parse_claims(verify_jwt(key, text, now_s))
     except CredentialError as error:
-        raise BadToken(str(error)) from error
+        raise InvalidJoinTokenError(str(error)) from error
     if claims.cluster != cluster:
-        raise BadToken(f"the join token is for cluster {claims.cluster}, but this is cluster {cluster}")
+        raise InvalidJoinTokenError(f"the join token is for cluster {claims.cluster}, but this is cluster {cluster}")
     return claims
 
 
-def read(text: str) -> Claims:
-    """What a token says, whoever made it and whenever it ends: for the node. Raises BadToken."""
+def decode_unverified(text: str) -> JoinClaims:
+    """Return a join token's claims without checking its signature or expiry, as a node must.
+
+    Raises InvalidJoinTokenError.
+    """
     text = text.strip()
     try:
-        payload = text.split(".")[1] if len(text) <= MAX_TOKEN and text.count(".") == 2 else ""
-        return _claims(msgspec.json.decode(base64.urlsafe_b64decode(payload + "=" * (-len(payload) % 4))))
+        payload = text.split(".")[1] if len(text) <= MAX_TOKEN_LENGTH and text.count(".") == 2 else ""
+        return _parse_claims(msgspec.json.decode(base64.urlsafe_b64decode(payload + "=" * (-len(payload) % 4))))
     except (ValueError, msgspec.DecodeError) as error:
-        raise BadToken("invalid join token: expected a token printed by `flurm nodes token create`") from error
+        raise InvalidJoinTokenError(
+            "invalid join token: expected a token printed by `flurm nodes token create`"
+        ) from error
 
 
-def _claims(found: Any) -> Claims:
+def _parse_claims(payload: Any) -> JoinClaims:
     try:
-        wire = msgspec.convert(found, _Wire)
-        authorities = tuple(base64.b64decode(each, validate=True) for each in wire.ca)
+        wire = msgspec.convert(payload, _JwtClaims)
+        authorities = tuple(base64.b64decode(certificate, validate=True) for certificate in wire.ca)
     except (msgspec.ValidationError, ValueError) as error:
-        raise BadToken(f"invalid join token: {error}") from error
+        raise InvalidJoinTokenError(f"invalid join token: {error}") from error
     if wire.aud != PURPOSE:
-        raise BadToken(f"this is not a join token; it was issued for another purpose: {wire.aud}")
-    return Claims(wire.iss, wire.jti, wire.exp, authorities, tuple(wire.doors), tuple(wire.ctl), wire.uid)
+        raise InvalidJoinTokenError(f"this is not a join token; it was issued for another purpose: {wire.aud}")
+    return JoinClaims(wire.iss, wire.jti, wire.exp, authorities, tuple(wire.doors), tuple(wire.ctl), wire.uid)
 
 
-def authorities_of(path: str) -> tuple[bytes, ...]:
-    """The certificates of a file in PEM, in DER. Raises OSError, ssl.SSLError."""
+def load_ca_certificates(path: str) -> tuple[bytes, ...]:
+    """Return the CA certificates of a PEM file in DER form. Raises OSError or ssl.SSLError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(path)
     return tuple(context.get_ca_certs(binary_form=True))

@@ -1,26 +1,36 @@
-"""How controllers of one cluster talk: msgpack frames over mutual TLS 1.3, in three lanes that do not delay each other.
+"""The transport between a cluster's controllers: msgpack frames over mutual TLS 1.3.
 
-``frames``      what travels                               ``outbox``      what waits to be sent, within bounds
-``identity``    certificates: who is who                   ``connection``  one connection and its thread
-``link``        the way to another, kept open              ``door``        the way in for members, and only for them
-``calls``       requests and answers                       ``wire``        limits and settings of the lanes
-``complaints``  what is told once a minute                 ``peers``       all of it together
+Traffic is split into three lanes (Raft, snapshots and calls) that do not delay each other. Start with `peers`.
+
+- `frames`, `wire`: the frame format, lane limits and socket options.
+- `link`, `listener`: outbound and inbound connections.
+- `connection`, `outbox`: one connection's I/O thread and bounded send queue.
+- `calls`: requests and responses.
+- `identity`: certificates and peer authentication.
+- `rate_limited_log`: warnings that are logged at most once a minute.
 """
 
-from actors.net.peers.calls import Answer, Longer, PeerError, PeerGone, PeerRefused, PeerTimeout
+from actors.net.peers.calls import (
+    PeerError,
+    PeerRemoteError,
+    PeerTimeoutError,
+    PeerUnreachableError,
+    Responder,
+    TimeoutExtender,
+)
 from actors.net.peers.frames import FrameError, Lane
 from actors.net.peers.peers import LaneStatus, Peers, PeerStatus
 
 __all__ = [
-    "Answer",
     "FrameError",
     "Lane",
     "LaneStatus",
-    "Longer",
     "PeerError",
-    "PeerGone",
-    "PeerRefused",
+    "PeerRemoteError",
     "PeerStatus",
-    "PeerTimeout",
+    "PeerTimeoutError",
+    "PeerUnreachableError",
     "Peers",
+    "Responder",
+    "TimeoutExtender",
 ]

@@ -1,10 +1,9 @@
-"""The door: who connects to this controller is asked for a certificate before anything that it sends is looked at.
+"""Accepts and authenticates connections from other controllers.
 
-Everybody who connects has a thread of its own until it is known, for no longer than the handshake may take, so that
-nobody waits for a stranger who says nothing. There are few of those threads: when more come, whoever has been waiting
-longest from the address that most of them come from has to go. A stranger costs no memory: not a byte of a frame is
-read before its certificate has been checked, and then one small frame. What does not fit is closed without a word, and
-told in the log once a minute.
+Each handshake has its own thread and a time limit, so an idle client delays no other. If too many are in progress, the
+oldest from the busiest address is dropped. An unauthenticated client costs no buffer memory: no frame is read before
+its certificate is verified, and then only one small frame. A rejected connection is closed without a reply and logged
+at most once a minute.
 """
 
 from __future__ import annotations
@@ -20,165 +19,175 @@ from functools import partial
 
 import actors.net.peers.wire as wire
 from actors.net.peers.frames import OLDEST, VERSION, FrameError, Hello, Lane, Welcome
-from actors.net.peers.identity import Stranger
-from actors.net.peers.link import Own
-from flurm.net.ports import listening_at_all_of
-from flurm.threads import helper
+from actors.net.peers.identity import UntrustedPeerError
+from actors.net.peers.link import PeerContext
+from flurm.net.ports import listen_on_families
+from flurm.threads import background_thread
 
-MOST_STRANGERS = 32
+MAX_UNAUTHENTICATED = 32
 BACKLOG = 128
-ACCEPT_AGAIN_S = 0.1
+ACCEPT_RETRY_DELAY_S = 0.1
 
-Admit = Callable[[ssl.SSLSocket, str, Lane], None]
+ConnectionHandler = Callable[[ssl.SSLSocket, str, Lane], None]
 
 
-class Door:
-    """Listening sockets and those who have not shown yet who they are."""
+class PeerListener:
+    """The listener on `raft_port`, which admits only authenticated members of the cluster."""
 
     def __init__(
         self,
-        own: Own,
+        context: PeerContext,
         host: str,
         port: int,
         members: Callable[[], frozenset[str] | None],
-        admit: Admit,
+        admit: ConnectionHandler,
         *,
         in_each_family: bool = False,
     ) -> None:
-        """`admit` is called for everybody who is let in, in a thread that is its own. While `members` are not known,
-        callers are hung up on without a word. Raises OSError."""
-        self._own = own
+        """Bind the sockets. Raises OSError.
+
+        `admit` is called for each authenticated connection on that connection's thread. While `members` returns None,
+        connections are closed without a reply.
+        """
+        self._context = context
         self._members = members
         self._admit = admit
-        self._strangers: dict[socket.socket, str] = {}
-        self._guard = threading.Lock()
+        self._unauthenticated: dict[socket.socket, str] = {}
+        self._lock = threading.Lock()
         self._closed = False
-        self._sockets = listening_at_all_of(host, port, in_each_family=in_each_family, backlog=BACKLOG)
+        self._sockets = listen_on_families(host, port, in_each_family=in_each_family, backlog=BACKLOG)
         self.address: tuple[str, int] = self._sockets[0].getsockname()[:2]
         self._threads = [
-            helper("accepts connections from other controllers", partial(self._run, each)) for each in self._sockets
+            background_thread("accepts connections from other controllers", partial(self._run, sock))
+            for sock in self._sockets
         ]
 
     def start(self) -> None:
-        """Begin to let members in."""
+        """Start accepting connections."""
         for thread in self._threads:
             thread.start()
 
     def close(self) -> None:
-        """Let nobody in any more."""
+        """Stop accepting connections and abort the handshakes in progress."""
         self._closed = True
         for listening, thread in zip(self._sockets, self._threads, strict=True):
             with contextlib.suppress(OSError):
                 listening.shutdown(socket.SHUT_RDWR)
             if thread.is_alive():
-                thread.join(2 * wire.HANDSHAKE_S)
+                thread.join(2 * wire.HANDSHAKE_TIMEOUT_S)
             listening.close()
-        with self._guard:
-            for stranger in self._strangers:
-                _hang_up(stranger)
+        with self._lock:
+            for sock in self._unauthenticated:
+                _shutdown_socket(sock)
 
     def _run(self, listening: socket.socket) -> None:
         while not self._closed:
             try:
-                plain, (host, *_) = listening.accept()
+                sock, (host, *_) = listening.accept()
             except OSError as error:
                 if not self._closed:
-                    self._own.complaints.tell("cannot accept a connection on raft_port", str(error), reason=str(error))
-                    time.sleep(ACCEPT_AGAIN_S)  # no descriptor is free: nothing to wait for
+                    self._context.log.warn("cannot accept a connection on raft_port", str(error), reason=str(error))
+                    time.sleep(ACCEPT_RETRY_DELAY_S)  # Out of descriptors, and there is no event to wait for.
                 continue
             if self._members() is None:
-                plain.close()
+                sock.close()
                 continue
-            with self._guard:
-                self._make_room()
-                self._strangers[plain] = host
-            self._receive(plain, host)
+            with self._lock:
+                self._evict_if_full()
+                self._unauthenticated[sock] = host
+            self._start_connection_thread(sock, host)
 
-    def _receive(self, plain: socket.socket, host: str) -> None:
+    def _start_connection_thread(self, sock: socket.socket, host: str) -> None:
         try:
-            helper("receives messages from another controller", lambda: self._meet(plain, host)).start()
-        except RuntimeError as error:  # the system has no thread left
-            self._forget(plain)
-            plain.close()
-            self._own.complaints.tell("cannot accept a connection on raft_port", str(error), reason=str(error))
+            background_thread(
+                "receives messages from another controller", lambda: self._handle_connection(sock, host)
+            ).start()
+        except RuntimeError as error:  # The system cannot start another thread.
+            self._untrack(sock)
+            sock.close()
+            self._context.log.warn("cannot accept a connection on raft_port", str(error), reason=str(error))
 
-    def _make_room(self) -> None:
-        if len(self._strangers) < MOST_STRANGERS:
+    def _evict_if_full(self) -> None:
+        """At the limit, drop the oldest unauthenticated connection of the address that has the most."""
+        if len(self._unauthenticated) < MAX_UNAUTHENTICATED:
             return
-        ((crowd, _),) = Counter(self._strangers.values()).most_common(1)
-        oldest = next(plain for plain, host in self._strangers.items() if host == crowd)
-        del self._strangers[oldest]
-        _hang_up(oldest)
+        ((busiest, _),) = Counter(self._unauthenticated.values()).most_common(1)
+        oldest = next(sock for sock, host in self._unauthenticated.items() if host == busiest)
+        del self._unauthenticated[oldest]
+        _shutdown_socket(oldest)
 
-    def _meet(self, plain: socket.socket, host: str) -> None:
-        """From the first byte to the last of one connection."""
-        deadline_s = time.monotonic() + wire.HANDSHAKE_S
+    def _handle_connection(self, sock: socket.socket, host: str) -> None:
+        """Authenticate one connection and serve it until it closes."""
+        deadline_s = time.monotonic() + wire.HANDSHAKE_TIMEOUT_S
         try:
-            with plain:
-                tls, name, lane = self._shake(plain, deadline_s)
-            self._forget(plain)
+            with sock:
+                tls, name, lane = self._handshake(sock, deadline_s)
+            self._untrack(sock)
             self._admit(tls, name, lane)
-        except (OSError, FrameError, Stranger, ValueError) as error:
+        except (OSError, FrameError, UntrustedPeerError, ValueError) as error:
             if not self._closed:
                 reason = f"{type(error).__name__}: {error}"
-                self._own.complaints.tell(
-                    "rejected a connection on raft_port", host, reason, address=host, reason=reason
-                )
+                self._context.log.warn("rejected a connection on raft_port", host, reason, address=host, reason=reason)
         finally:
-            self._forget(plain)
+            self._untrack(sock)
 
-    def _forget(self, plain: socket.socket) -> None:
-        with self._guard:
-            self._strangers.pop(plain, None)
+    def _untrack(self, sock: socket.socket) -> None:
+        with self._lock:
+            self._unauthenticated.pop(sock, None)
 
-    def _shake(self, plain: socket.socket, deadline_s: float) -> tuple[ssl.SSLSocket, str, Lane]:
-        """The connection, and who it is from and for what. Raises OSError, FrameError, Stranger."""
-        plain.settimeout(wire.left_s(deadline_s))
-        # A duplicate, so that `plain` can be shut down from another thread without touching the TLS library's state.
-        tls = self._own.tls.contexts().server.wrap_socket(
-            plain.dup(), server_side=True, do_handshake_on_connect=False
+    def _handshake(self, sock: socket.socket, deadline_s: float) -> tuple[ssl.SSLSocket, str, Lane]:
+        """Perform the TLS and Hello handshakes, and return (connection, peer name, lane).
+
+        Raises OSError, FrameError or UntrustedPeerError.
+        """
+        sock.settimeout(wire.remaining_s(deadline_s))
+        # Wrap a duplicate, so that another thread can shut down `sock` without touching the TLS state.
+        tls = self._context.tls.contexts().server.wrap_socket(
+            sock.dup(), server_side=True, do_handshake_on_connect=False
         )  # fmt: skip
         try:
-            tls.settimeout(wire.left_s(deadline_s))
+            tls.settimeout(wire.remaining_s(deadline_s))
             tls.do_handshake()
-            name, _ = self._own.tls.other_side(tls)
+            name, _ = self._context.tls.identify_peer(tls)
             hello = wire.read_frame(tls, deadline_s)
-            version = self._checked(hello, name)
+            version = self._validate_hello(hello, name)
             assert isinstance(hello, Hello)
-            wire.tune(tls, hello.lane)
-            wire.write_frame(tls, Welcome(version, self._own.tls.member), deadline_s)
+            wire.configure_socket(tls, hello.lane)
+            wire.write_frame(tls, Welcome(version, self._context.tls.member), deadline_s)
         except BaseException:
             tls.close()
             raise
         return tls, name, hello.lane
 
-    def _checked(self, hello: object, name: str) -> int:
-        """The version to speak. Raises Stranger, FrameError."""
+    def _validate_hello(self, hello: object, name: str) -> int:
+        """Validate a peer's Hello and return the protocol version to use. Raises UntrustedPeerError or FrameError."""
         if not isinstance(hello, Hello):
             raise FrameError(f"controller handshake: expected Hello, received {type(hello).__name__}")
-        if hello.cluster != self._own.tls.cluster:
-            raise Stranger(
-                f"the peer belongs to cluster {hello.cluster!r}, but this is cluster {self._own.tls.cluster!r}"
+        if hello.cluster != self._context.tls.cluster:
+            raise UntrustedPeerError(
+                f"the peer belongs to cluster {hello.cluster!r}, but this is cluster {self._context.tls.cluster!r}"
             )
         if hello.sender != name:
-            raise Stranger(f"the peer identifies itself as {hello.sender!r}, but its certificate is for {name!r}")
-        if hello.receiver != self._own.tls.member:
-            raise Stranger(
-                f"the peer tried to reach controller {hello.receiver!r}, but this is {self._own.tls.member!r}"
+            raise UntrustedPeerError(
+                f"the peer identifies itself as {hello.sender!r}, but its certificate is for {name!r}"
+            )
+        if hello.receiver != self._context.tls.member:
+            raise UntrustedPeerError(
+                f"the peer tried to reach controller {hello.receiver!r}, but this is {self._context.tls.member!r}"
             )
         if name not in (self._members() or ()):
-            raise Stranger(f"{name!r} is not a member of this cluster")
+            raise UntrustedPeerError(f"{name!r} is not a member of this cluster")
         if hello.oldest > VERSION or hello.newest < OLDEST:
-            spoken = (
+            versions = (
                 f"the peer supports protocol versions {hello.oldest} to {hello.newest} and this controller supports "
                 f"{OLDEST} to {VERSION}"
             )
-            raise Stranger(
-                f"{spoken}: the two releases cannot run in one cluster; see docs/administration/upgrading.md"
+            raise UntrustedPeerError(
+                f"{versions}: the two releases cannot run in one cluster; see docs/administration/upgrading.md"
             )
         return min(hello.newest, VERSION)
 
 
-def _hang_up(plain: socket.socket) -> None:
+def _shutdown_socket(sock: socket.socket) -> None:
     with contextlib.suppress(OSError):
-        plain.shutdown(socket.SHUT_RDWR)
+        sock.shutdown(socket.SHUT_RDWR)

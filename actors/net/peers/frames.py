@@ -1,9 +1,10 @@
-"""What travels between controllers, and how a stream of bytes becomes that.
+"""The frame format of connections between controllers.
 
-A frame is a length of four bytes, big-endian, and so many bytes of msgpack: an array that begins with the number of its
-kind. `Hello` and `Welcome` open a connection; then it carries what its lane is for, and `Alive` where there is nothing
-else to say. Numbers and order of fields are the wire: a new field goes to the end with a default, a new kind takes a
-new `VERSION`, and a controller speaks every version that the release before it speaks.
+A frame is a four-byte big-endian length followed by a msgpack array that starts with a type tag. `Hello` and `Welcome`
+open a connection, which then carries its lane's frames, or `Keepalive` when idle.
+
+Tags and field order are part of the wire format. A new field goes at the end with a default, and a new frame type needs
+a new `VERSION`. A controller supports every version that the previous release supports.
 """
 
 from __future__ import annotations
@@ -16,17 +17,19 @@ import msgspec
 from flurm.raft.messages import AnyMessage
 
 OLDEST = VERSION = 2
-"""Version 1 is the first release's, which cannot read sets of nodes that are bytes (`flurm.core.records.encoding`):
-with it not spoken, no controller of that release gets what it would fail at."""
-HEADER = 4
-MOST_BYTES = 20 << 20
-"""No frame is longer; a snapshot comes in pieces far below this."""
-HELLO_BYTES = 4096
-"""No frame is longer before both sides know who the other is."""
+"""Version 1 belongs to the first release, which cannot read node sets encoded as bytes (`flurm.core.records.encoding`).
+
+Not offering it keeps such controllers from receiving data that they would fail on.
+"""
+HEADER_BYTES = 4
+MAX_FRAME_BYTES = 20 << 20
+"""The frame size limit. Snapshot chunks are far smaller."""
+MAX_HANDSHAKE_BYTES = 4096
+"""The frame size limit until both sides are authenticated."""
 
 
 class Lane(enum.Enum):
-    """Each has a connection of its own, so that what is large never stands before what is urgent."""
+    """A class of peer traffic. Each has its own connection, so that bulk data never delays urgent messages."""
 
     RAFT = "raft"
     BULK = "bulk"
@@ -34,7 +37,7 @@ class Lane(enum.Enum):
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """First frame of who connects: which versions it speaks, who it is, whom it wants, what the connection is for."""
+    """The connecting side's first frame: its protocol versions, its identity, the intended peer and the lane."""
 
     oldest: int
     newest: int
@@ -45,49 +48,49 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The answer: the version that both speak, and who answers."""
+    """The reply to `Hello`, with the negotiated protocol version and the responder's name."""
 
     version: int
     member: str
 
 
-class Alive(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Nothing to say, but there."""
+class Keepalive(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """An empty frame that shows that an idle peer is still alive."""
 
 
-class Carried(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """A message of the Raft servers."""
+class RaftFrame(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """A frame that carries a Raft message."""
 
     message: AnyMessage
 
 
-class Call(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """A request; its number is unique on this connection."""
+class CallRequest(msgspec.Struct, frozen=True, array_like=True, tag=5):
+    """A request to a peer. Its `id` is unique on the connection."""
 
     id: int
     kind: str
     payload: bytes
 
 
-class Answered(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The answer to request `id`."""
+class CallResponse(msgspec.Struct, frozen=True, array_like=True, tag=6):
+    """The response to request `id`."""
 
     id: int
     payload: bytes
 
 
-class Refused(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Request `id` failed; why, for people."""
+class CallFailure(msgspec.Struct, frozen=True, array_like=True, tag=7):
+    """The error response to request `id`, with a human-readable reason."""
 
     id: int
     reason: str
 
 
-Frame: TypeAlias = Hello | Welcome | Alive | Carried | Call | Answered | Refused
+Frame: TypeAlias = Hello | Welcome | Keepalive | RaftFrame | CallRequest | CallResponse | CallFailure
 
 
 class FrameError(Exception):
-    """The other side sends what is no frame, or none that may come now."""
+    """A frame is malformed, too large or unexpected."""
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -95,45 +98,47 @@ _DECODER = msgspec.msgpack.Decoder(Frame)
 
 
 def encode(frame: Frame) -> bytes:
-    """The bytes of a frame. Raises FrameError where it is too long."""
+    """Encode a frame with its length prefix. Raises FrameError if it is too long."""
     body = _ENCODER.encode(frame)
-    if len(body) > MOST_BYTES:
-        raise FrameError(f"cannot send a frame of {len(body)} bytes to another controller; the limit is {MOST_BYTES}")
-    return len(body).to_bytes(HEADER, "big") + body
+    if len(body) > MAX_FRAME_BYTES:
+        raise FrameError(
+            f"cannot send a frame of {len(body)} bytes to another controller; the limit is {MAX_FRAME_BYTES}"
+        )
+    return len(body).to_bytes(HEADER_BYTES, "big") + body
 
 
-class Reader:
-    """Collects bytes and gives out frames; holds no more than one frame and what came with it."""
+class FrameDecoder:
+    """An incremental decoder that buffers at most one frame and the bytes that arrived with it."""
 
-    def __init__(self, most_bytes: int = MOST_BYTES) -> None:
-        self.most_bytes = most_bytes
-        self._bytes = bytearray()
+    def __init__(self, max_bytes: int = MAX_FRAME_BYTES) -> None:
+        self.max_bytes = max_bytes
+        self._buffer = bytearray()
 
     @property
-    def is_inside(self) -> bool:
-        """Whether a frame has begun to come."""
-        return bool(self._bytes)
+    def has_partial_frame(self) -> bool:
+        """Whether an incomplete frame is buffered."""
+        return bool(self._buffer)
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that `data` completes. Raises FrameError."""
-        self._bytes += data
-        found: list[Frame] = []
-        at = 0
-        while len(self._bytes) - at >= HEADER:
-            length = int.from_bytes(self._bytes[at : at + HEADER], "big")
-            if length > self.most_bytes:
-                raise FrameError(f"the peer sent a frame of {length} bytes; the limit is {self.most_bytes}")
-            if len(self._bytes) - at < HEADER + length:
+        """Buffer `data` and return the frames that it completes. Raises FrameError."""
+        self._buffer += data
+        frames: list[Frame] = []
+        offset = 0
+        while len(self._buffer) - offset >= HEADER_BYTES:
+            length = int.from_bytes(self._buffer[offset : offset + HEADER_BYTES], "big")
+            if length > self.max_bytes:
+                raise FrameError(f"the peer sent a frame of {length} bytes; the limit is {self.max_bytes}")
+            if len(self._buffer) - offset < HEADER_BYTES + length:
                 break
-            found.append(self._decoded(at + HEADER, length))
-            at += HEADER + length
-        if at:
-            del self._bytes[:at]
-        return found
+            frames.append(self._decode(offset + HEADER_BYTES, length))
+            offset += HEADER_BYTES + length
+        if offset:
+            del self._buffer[:offset]
+        return frames
 
-    def _decoded(self, at: int, length: int) -> Frame:
+    def _decode(self, offset: int, length: int) -> Frame:
         try:
-            with memoryview(self._bytes) as view, view[at : at + length] as body:
+            with memoryview(self._buffer) as view, view[offset : offset + length] as body:
                 return _DECODER.decode(body)
         except (msgspec.DecodeError, ValueError) as error:
             raise FrameError(f"cannot decode a frame from another controller: {error}") from error

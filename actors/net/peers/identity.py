@@ -1,7 +1,7 @@
-"""TLS between controllers: version 1.3 alone, both sides show a certificate of the cluster's own authority.
+"""Mutual TLS 1.3 between controllers, with certificates from the cluster's own CA.
 
-Files are read again when they have changed, so that a renewed certificate holds for the next connection. A pair that
-cannot be used (half of it is new, say) is told of and the one before is kept.
+The files are reloaded when they change, so a renewed certificate applies to the next connection. If they are unusable,
+for example half updated, an error is logged and the previous ones stay in use.
 """
 
 from __future__ import annotations
@@ -16,78 +16,80 @@ import structlog
 
 from flurm.config import TlsFiles
 from flurm.tls import CertificateError, is_same_cluster, parse_uri
-from flurm.tls.files import issuers_of, read_certificate
-from flurm.tls.making import Description
+from flurm.tls.files import find_issuers, read_certificate
+from flurm.tls.making import CertificateInfo
 
 log = structlog.get_logger(__name__)
 
 
-class Stranger(Exception):
-    """The other side is not who it should be; why, for the log."""
+class UntrustedPeerError(Exception):
+    """The peer is not the expected controller, or is otherwise unacceptable."""
 
 
-class Contexts(msgspec.Struct, frozen=True):
-    """What connections are made with, and until when this controller's certificate is valid."""
+class TlsContexts(msgspec.Struct, frozen=True):
+    """The server and client TLS contexts, and the expiry time of this controller's certificate."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
-    until_s: int
+    expires_s: int
 
 
-class Tls:
-    """The certificates of one controller, as they are now; for many threads."""
+class TlsIdentity:
+    """A controller's TLS credentials, reloaded when their files change. Thread-safe."""
 
     def __init__(self, files: TlsFiles, cluster: str, member: str) -> None:
         self.files, self.cluster, self.member = files, cluster, member
-        self._guard = threading.Lock()
-        self._read_at = self._stamp()
+        self._lock = threading.Lock()
+        self._loaded_stamp = self._stamp()
         self._contexts = self._load()
 
-    def contexts(self) -> Contexts:
-        """What the next connection is made with."""
-        with self._guard:
+    def contexts(self) -> TlsContexts:
+        """Return the TLS contexts for a new connection, reloading the files if they have changed."""
+        with self._lock:
             stamp = self._stamp()
-            if stamp != self._read_at:
-                self._read_at = stamp
+            if stamp != self._loaded_stamp:
+                self._loaded_stamp = stamp
                 try:
                     self._contexts = self._load()
-                    log.info("TLS certificate reloaded", until_s=self._contexts.until_s)
+                    log.info("TLS certificate reloaded", until_s=self._contexts.expires_s)
                 except CertificateError as error:
                     log.error("cannot load the new TLS certificate; keeping the previous one", reason=str(error))
             return self._contexts
 
     def _stamp(self) -> tuple[object, ...]:
-        return tuple(_stamp_of(path) for path in (self.files.ca, self.files.certificate, self.files.key))
+        """Return a value that changes whenever the CA, certificate or key file changes."""
+        return tuple(_file_stamp(path) for path in (self.files.ca, self.files.certificate, self.files.key))
 
-    def _load(self) -> Contexts:
-        """Read the files and check that they go together. Raises CertificateError."""
-        said = self._checked()
+    def _load(self) -> TlsContexts:
+        """Load the CA, certificate and key, and check that they match. Raises CertificateError."""
+        info = self._validate_certificate()
         try:
-            server, client = (self._context(side) for side in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT))
-        except PermissionError as error:  # the other two have just been read
+            server, client = (self._make_context(side) for side in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT))
+        except PermissionError as error:  # It must be the key, since the other two files were just read.
             raise CertificateError(f"cannot read {self.files.key}: {error.strerror}; run as its owner") from error
         except OSError as error:
             files = f"{self.files.ca}, {self.files.certificate}, {self.files.key}"
             raise CertificateError(
                 f"the TLS CA, certificate and key do not match or cannot be read: {files}: {error}"
             ) from error
-        return Contexts(server, client, said.until_s)
+        return TlsContexts(server, client, info.until_s)
 
-    def _checked(self) -> Description:
+    def _validate_certificate(self) -> CertificateInfo:
+        """Check that the certificate names this controller and was issued by the CA, and return its details."""
         certificate = read_certificate(Path(self.files.certificate))
-        said = Description.of(certificate)
-        if (said.kind, said.name) != ("controller", self.member) or not is_same_cluster(said.cluster, self.cluster):
-            whose = f"{said.kind or 'something else'} {said.name} of cluster {said.cluster}".replace("  ", " ")
+        info = CertificateInfo.from_certificate(certificate)
+        if (info.kind, info.name) != ("controller", self.member) or not is_same_cluster(info.cluster, self.cluster):
+            actual = f"{info.kind or 'something else'} {info.name} of cluster {info.cluster}".replace("  ", " ")
             expected = f"controller {self.member} of cluster {self.cluster}"
-            raise CertificateError(f"{self.files.certificate} is the certificate of {whose}, expected {expected}")
-        if not issuers_of(certificate, Path(self.files.ca)):
+            raise CertificateError(f"{self.files.certificate} is the certificate of {actual}, expected {expected}")
+        if not find_issuers(certificate, Path(self.files.ca)):
             raise CertificateError(f"{self.files.certificate} was not issued by {self.files.ca}")
-        return said
+        return info
 
-    def _context(self, side: int) -> ssl.SSLContext:
+    def _make_context(self, side: int) -> ssl.SSLContext:
         context = ssl.SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.check_hostname = False  # names are the cluster's, not the domain name system's: see `other_side`
+        context.check_hostname = False  # Certificates hold member names, not DNS names. See `identify_peer`.
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_STRICT
         context.load_verify_locations(self.files.ca)
@@ -96,23 +98,26 @@ class Tls:
             context.num_tickets = 0
         return context
 
-    def other_side(self, connection: ssl.SSLSocket) -> tuple[str, int]:
-        """Which controller of this cluster is at the other end of a connection, and until when its certificate is
-        valid. Raises Stranger."""
+    def identify_peer(self, connection: ssl.SSLSocket) -> tuple[str, int]:
+        """Return the peer controller's name and certificate expiry time.
+
+        Raises UntrustedPeerError if the peer is not a controller of this cluster.
+        """
         certificate = connection.getpeercert() or {}
         names: Any = certificate.get("subjectAltName", ())
         uris = [value for kind, value in names if kind == "URI"]
-        cluster, kind, name = next((found for uri in uris if (found := parse_uri(uri))), ("", "", ""))
+        cluster, kind, name = next((parsed for uri in uris if (parsed := parse_uri(uri))), ("", "", ""))
         if not is_same_cluster(cluster, self.cluster):
-            raise Stranger(f"the peer's certificate is for cluster {cluster!r}, expected {self.cluster!r}")
+            raise UntrustedPeerError(f"the peer's certificate is for cluster {cluster!r}, expected {self.cluster!r}")
         if kind != "controller" or not name:
-            raise Stranger(f"the peer's certificate is not a controller certificate: {', '.join(uris)}")
+            raise UntrustedPeerError(f"the peer's certificate is not a controller certificate: {', '.join(uris)}")
         return name, int(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
 
 
-def _stamp_of(path: str) -> tuple[int, ...]:
+def _file_stamp(path: str) -> tuple[int, ...]:
+    """Return a file's inode, mtime and size, or an empty tuple if stat fails."""
     try:
-        found = Path(path).stat()
+        info = Path(path).stat()
     except OSError:
         return ()
-    return found.st_ino, found.st_mtime_ns, found.st_size
+    return info.st_ino, info.st_mtime_ns, info.st_size

@@ -1,7 +1,7 @@
-"""The way to one other controller on one lane: connects, connects again, and holds what waits meanwhile.
+"""The outbound connection to one controller on one lane, with reconnection and a send queue.
 
-Messages go out on the connection that this side makes; what the other side says comes on the one that it makes. Only
-answers to calls come back the same way. So each side needs to care for nothing but its own.
+Each controller sends messages only on connections that it opened, so it needs to maintain only those. Responses to
+calls return on the same connection.
 """
 
 from __future__ import annotations
@@ -16,158 +16,158 @@ import time
 import msgspec
 
 import actors.net.peers.wire as wire
-from actors.net.peers.calls import Calls, Longer, PeerGone
-from actors.net.peers.complaints import Complaints
-from actors.net.peers.connection import Connection, Counters
+from actors.net.peers.calls import CallTracker, PeerUnreachableError, TimeoutExtender
+from actors.net.peers.complaints import RateLimitedLog
+from actors.net.peers.connection import LaneCounters, PeerConnection
 from actors.net.peers.frames import (
     OLDEST,
     VERSION,
-    Answered,
+    CallFailure,
+    CallResponse,
     Frame,
+    FrameDecoder,
     FrameError,
     Hello,
     Lane,
-    Reader,
-    Refused,
     Welcome,
 )
-from actors.net.peers.identity import Stranger, Tls
-from actors.net.peers.outbox import Outbox, Parcel
-from flurm.threads import helper
+from actors.net.peers.identity import TlsIdentity, UntrustedPeerError
+from actors.net.peers.outbox import Outbox, QueuedFrame
+from flurm.threads import background_thread
 
-SHORTEST_S, LONGEST_S = 0.05, 1.0
-"""How long after a failure it is tried again; twice as long each time, less up to half by chance."""
-SOON_S = 0.2
-"""Who has something to send has it tried again so long after the last failure."""
-STEADY_S = 1.0
-"""A connection that held so long was none of the failures."""
-KEPT_AWAY = 16
-"""So many messages wait for a controller that is away: older ones say nothing that it still needs."""
+MIN_BACKOFF_S, MAX_BACKOFF_S = 0.05, 1.0
+"""Bounds of the reconnect delay. It doubles after each failure, and jitter reduces it by up to half."""
+EAGER_RETRY_S = 0.2
+"""With data to send, a reconnect is attempted this soon after the last failure."""
+STABLE_AFTER_S = 1.0
+"""A connection that lasts this long resets the backoff."""
+MAX_QUEUED_OFFLINE = 16
+"""The queue limit while the peer is disconnected. Older Raft messages are obsolete."""
 
 
-class Own(msgspec.Struct, frozen=True):
-    """What every connection of one controller needs to know."""
+class PeerContext(msgspec.Struct, frozen=True):
+    """The TLS identity and rate-limited log shared by all of a controller's peer connections."""
 
-    tls: Tls
-    complaints: Complaints
+    tls: TlsIdentity
+    log: RateLimitedLog
 
 
 class Link:
-    """A thread that keeps one connection to `name`; `send` and `call` from any thread."""
+    """A thread that maintains one outbound connection to a controller. `send` and `call` are thread-safe."""
 
-    def __init__(self, own: Own, name: str, address: str, lane: Lane, counters: Counters) -> None:
+    def __init__(self, context: PeerContext, name: str, address: str, lane: Lane, counters: LaneCounters) -> None:
         self.name, self.address, self.lane, self.counters = name, address, lane, counters
         self.last_error = ""
-        self.until_s = 0
-        self._own = own
+        self.certificate_expires_s = 0
+        self._context = context
         self._limits = wire.LIMITS[lane]
-        self.outbox = Outbox(self._away_most, self._limits.most_bytes, drops=lane is not Lane.CALL)
-        self.calls = Calls(name, self.outbox, self.flush)
-        self._connection: Connection | None = None
+        self.outbox = Outbox(self._offline_queue_limit, self._limits.max_bytes, drop_oldest=lane is not Lane.CALL)
+        self.calls = CallTracker(name, self.outbox, self.flush)
+        self._connection: PeerConnection | None = None
         self._closed = False
-        self._is_waiting = False
-        self._distrust = ""
+        self._in_backoff = False
+        self._certificate_error = ""
         self._failures = 0
         self._failed_s = 0.0
-        self._kicked = threading.Event()
-        self._thread = helper(f"maintains the {lane.value} connection to controller {name}", self._run)
+        self._retry_now = threading.Event()
+        self._thread = background_thread(f"maintains the {lane.value} connection to controller {name}", self._run)
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start the thread that connects to the peer."""
         self._thread.start()
 
     def close(self) -> None:
-        """End it; `join` waits until it has."""
+        """Close the link without waiting for its thread. Use `join` to wait."""
         self._closed = True
-        self._kicked.set()
+        self._retry_now.set()
         if (connection := self._connection) is not None:
             connection.close("this controller closed the connection")
 
     def join(self, timeout_s: float) -> None:
-        """Wait for the thread; one that is just connecting may take a little longer."""
+        """Wait up to `timeout_s` for the thread to exit. A connection attempt may delay it."""
         if self._thread.is_alive():
             self._thread.join(timeout_s)
 
     @property
     def is_connected(self) -> bool:
-        """Whether the other side has let us in."""
+        """Whether a connection to the peer is established."""
         return self._connection is not None
 
     @property
-    def distrust(self) -> str:
-        """Why the last try failed, where somebody is there and a certificate, its or ours, was not taken."""
-        return "" if self.is_connected else self._distrust
+    def certificate_error(self) -> str:
+        """The last connection error if either side rejected the other's certificate, otherwise an empty string."""
+        return "" if self.is_connected else self._certificate_error
 
     def send(self, data: bytes) -> None:
-        """Send a frame that may get lost; never blocks."""
-        self.outbox.put(Parcel(data))
+        """Send a frame on a best-effort basis, without blocking."""
+        self.outbox.put(QueuedFrame(data))
         self.flush()
 
-    def call(self, kind: str, payload: bytes, timeout_s: float, longer: Longer | None = None) -> bytes:
-        """Ask and wait for the answer. Raises PeerError, FrameError."""
-        if self._is_waiting and time.monotonic() - self._failed_s < SOON_S:
-            raise PeerGone(f"{self.name}: {self.last_error}", sent=False)
-        return self.calls.call(kind, payload, timeout_s, longer)
+    def call(self, kind: str, payload: bytes, timeout_s: float, extend_timeout: TimeoutExtender | None = None) -> bytes:
+        """Send a request and wait for its response. Raises PeerError or FrameError."""
+        if self._in_backoff and time.monotonic() - self._failed_s < EAGER_RETRY_S:
+            raise PeerUnreachableError(f"{self.name}: {self.last_error}", sent=False)
+        return self.calls.call(kind, payload, timeout_s, extend_timeout)
 
     def flush(self) -> None:
-        """Have what waits sent: at once where there is a connection, else soon."""
+        """Send the queued frames if connected, otherwise trigger an early reconnect."""
         connection = self._connection
         if connection is None:
-            if self._is_waiting and time.monotonic() - self._failed_s >= SOON_S:
-                self._kicked.set()
+            if self._in_backoff and time.monotonic() - self._failed_s >= EAGER_RETRY_S:
+                self._retry_now.set()
         elif self._limits.is_urgent:
             connection.flush()
         else:
             connection.wake()
 
-    def kick(self) -> None:
-        """The other side was heard of: try at once."""
-        if self._is_waiting:
-            self._kicked.set()
+    def reconnect_now(self) -> None:
+        """Skip the current backoff because the peer is known to be up."""
+        if self._in_backoff:
+            self._retry_now.set()
 
     @property
-    def _away_most(self) -> int:
-        return self._limits.most if self.lane is Lane.CALL else KEPT_AWAY
+    def _offline_queue_limit(self) -> int:
+        return self._limits.max_frames if self.lane is Lane.CALL else MAX_QUEUED_OFFLINE
 
     def _run(self) -> None:
         while not self._closed:
             try:
                 tls = self._connect()
-            except (OSError, FrameError, Stranger, ValueError) as error:
-                self._failed(f"{type(error).__name__}: {error}", is_distrust=_is_distrust(error))
+            except (OSError, FrameError, UntrustedPeerError, ValueError) as error:
+                self._on_failure(f"{type(error).__name__}: {error}", is_certificate_error=_is_certificate_error(error))
             else:
                 self._serve(tls)
             if not self._closed:
-                self._wait()
+                self._back_off()
         self.outbox.clear()
         self.calls.close("the other controller is no longer a member of the cluster")
 
     def _serve(self, tls: ssl.SSLSocket) -> None:
-        began_s = time.monotonic()
+        start_s = time.monotonic()
         self.counters.connects += 1
-        connection = Connection(tls, self.outbox, self.counters, self._limits.pace, Reader())
-        self.outbox.most = self._limits.most
+        connection = PeerConnection(tls, self.outbox, self.counters, self._limits.keepalive, FrameDecoder())
+        self.outbox.max_frames = self._limits.max_frames
         self._connection = connection
         if self._closed:
             connection.close("this controller closed the connection")
         reason = connection.run(self._receive)
         self._connection = None
-        self.outbox.most = self._away_most
-        if time.monotonic() - began_s >= STEADY_S:
+        self.outbox.max_frames = self._offline_queue_limit
+        if time.monotonic() - start_s >= STABLE_AFTER_S:
             self._failures = 0
-        self._failed(reason)
+        self._on_failure(reason)
 
-    def _failed(self, reason: str, *, is_distrust: bool = False) -> None:
-        """Whoever calls now is told at once rather than left to wait."""
+    def _on_failure(self, reason: str, *, is_certificate_error: bool = False) -> None:
+        """Record a connection failure, drop queued frames, and fail pending calls immediately."""
         self.last_error = reason
-        self._distrust = reason if is_distrust else ""
+        self._certificate_error = reason if is_certificate_error else ""
         self._failed_s = time.monotonic()
         self._failures += 1
-        self._is_waiting = True
+        self._in_backoff = True
         self.outbox.clear()
         self.calls.fail(reason)
         if not self._closed:
-            self._own.complaints.tell(
+            self._context.log.warn(
                 "cannot reach another controller",
                 self.name,
                 reason,
@@ -177,40 +177,44 @@ class Link:
                 reason=reason,
             )
 
-    def _wait(self) -> None:
-        delay_s = min(SHORTEST_S * 2 ** min(self._failures - 1, 10), LONGEST_S)
-        self._kicked.wait(delay_s * random.uniform(0.5, 1.0))  # noqa: S311 spreads what is tried again
-        self._kicked.clear()
-        self._is_waiting = False
+    def _back_off(self) -> None:
+        delay_s = min(MIN_BACKOFF_S * 2 ** min(self._failures - 1, 10), MAX_BACKOFF_S)
+        self._retry_now.wait(delay_s * random.uniform(0.5, 1.0))  # noqa: S311  # Jitter spreads the retries.
+        self._retry_now.clear()
+        self._in_backoff = False
 
     def _connect(self) -> ssl.SSLSocket:
-        """Connect and be let in. Raises OSError, FrameError, Stranger."""
+        """Connect and complete the handshake. Raises OSError, FrameError or UntrustedPeerError."""
         host, _, port = self.address.rpartition(":")
-        plain = socket.create_connection((host.strip("[]"), int(port)), timeout=wire.CONNECT_S)
-        deadline_s = time.monotonic() + wire.HANDSHAKE_S  # the name service may have taken longer than that
+        sock = socket.create_connection((host.strip("[]"), int(port)), timeout=wire.CONNECT_TIMEOUT_S)
+        deadline_s = time.monotonic() + wire.HANDSHAKE_TIMEOUT_S  # Starts now, because DNS alone may have taken longer.
         try:
-            wire.tune(plain, self.lane)
-            contexts = self._own.tls.contexts()
-            plain.settimeout(wire.left_s(deadline_s))
-            tls = contexts.client.wrap_socket(plain)
+            wire.configure_socket(sock, self.lane)
+            contexts = self._context.tls.contexts()
+            sock.settimeout(wire.remaining_s(deadline_s))
+            tls = contexts.client.wrap_socket(sock)
         except BaseException:
-            plain.close()
+            sock.close()
             raise
         try:
-            self._greet(tls, deadline_s)
+            self._handshake(tls, deadline_s)
         except BaseException:
             tls.close()
             raise
         return tls
 
-    def _greet(self, tls: ssl.SSLSocket, deadline_s: float) -> None:
-        name, self.until_s = self._own.tls.other_side(tls)
+    def _handshake(self, tls: ssl.SSLSocket, deadline_s: float) -> None:
+        """Verify the peer's certificate, then exchange Hello and Welcome."""
+        name, self.certificate_expires_s = self._context.tls.identify_peer(tls)
         if name != self.name:
-            raise Stranger(f"the peer's certificate is for controller {name!r}, expected {self.name!r}")
-        self._own.complaints.warn_of_end(name, self.until_s, time.time())
-        own = self._own.tls
-        with contextlib.suppress(ssl.SSLEOFError, ConnectionError):  # who refuses our certificate has said so: read it
-            wire.write_frame(tls, Hello(OLDEST, VERSION, own.cluster, own.member, self.name, self.lane), deadline_s)
+            raise UntrustedPeerError(f"the peer's certificate is for controller {name!r}, expected {self.name!r}")
+        self._context.log.warn_if_expiring(name, self.certificate_expires_s, time.time())
+        identity = self._context.tls
+        # If the peer rejected our certificate, go on to read its alert.
+        with contextlib.suppress(ssl.SSLEOFError, ConnectionError):
+            wire.write_frame(
+                tls, Hello(OLDEST, VERSION, identity.cluster, identity.member, self.name, self.lane), deadline_s
+            )
         welcome = wire.read_frame(tls, deadline_s)
         if not isinstance(welcome, Welcome) or welcome.member != self.name:
             raise FrameError(f"controller handshake: expected Welcome, received {type(welcome).__name__}")
@@ -218,13 +222,13 @@ class Link:
             raise FrameError(f"the peer chose protocol version {welcome.version}, which was not offered")
 
     def _receive(self, frame: Frame) -> None:
-        if self.lane is not Lane.CALL or not isinstance(frame, Answered | Refused):
+        if self.lane is not Lane.CALL or not isinstance(frame, CallResponse | CallFailure):
             raise FrameError(f"unexpected {type(frame).__name__} frame on this controller connection")
-        self.calls.take(frame)
+        self.calls.on_response(frame)
 
 
-def _is_distrust(error: Exception) -> bool:
-    """Whether a certificate was not taken: the other side's here, or ours there, which TLS tells by an alert."""
-    if isinstance(error, Stranger | ssl.SSLCertVerificationError):
+def _is_certificate_error(error: Exception) -> bool:
+    """Return whether we rejected the peer's certificate, or the peer rejected ours with a TLS alert."""
+    if isinstance(error, UntrustedPeerError | ssl.SSLCertVerificationError):
         return True
     return isinstance(error, ssl.SSLError) and "_ALERT_" in (getattr(error, "reason", None) or "")

@@ -1,7 +1,7 @@
-"""What waits to be sent on one connection: bounded in number and bytes, written many at a time.
+"""A connection's send queue, bounded in frames and bytes and written in batches.
 
-Raft says everything again, so its lanes let the oldest go to make room for the newest. A call is never dropped behind
-its caller's back: where there is no room it is refused.
+Raft retransmits, so its lanes drop the oldest frames when full. A call is never dropped silently; it is rejected
+instead.
 """
 
 from __future__ import annotations
@@ -13,73 +13,73 @@ from collections.abc import Callable
 import msgspec
 
 
-class Parcel(msgspec.Struct):
-    """A frame that waits. `leave` is asked when it is about to go, and says whether it still should."""
+class QueuedFrame(msgspec.Struct):
+    """An encoded frame in an outbox. It is skipped if `before_send` returns False."""
 
     data: bytes
-    leave: Callable[[], bool] | None = None
+    before_send: Callable[[], bool] | None = None
 
 
 class Outbox:
-    """For many threads; `most` may be changed at any time."""
+    """A thread-safe, bounded queue of outgoing frames. `max_frames` may be changed at any time."""
 
-    def __init__(self, most: int, most_bytes: int, *, drops: bool) -> None:
-        self.most = most
+    def __init__(self, max_frames: int, max_bytes: int, *, drop_oldest: bool) -> None:
+        self.max_frames = max_frames
         self.dropped = 0
-        self._most_bytes = most_bytes
-        self._drops = drops
+        self._max_bytes = max_bytes
+        self._drop_oldest = drop_oldest
         self._bytes = 0
-        self._parcels: deque[Parcel] = deque()
-        self._guard = threading.Lock()
+        self._frames: deque[QueuedFrame] = deque()
+        self._lock = threading.Lock()
 
     def __len__(self) -> int:
-        return len(self._parcels)
+        return len(self._frames)
 
     @property
-    def held_bytes(self) -> int:
-        """Bytes that wait."""
+    def queued_bytes(self) -> int:
+        """The total size of the queued frames."""
         return self._bytes
 
-    def put(self, parcel: Parcel) -> bool:
-        """Queue a parcel; the oldest go where there are too many. False where it is refused instead."""
-        with self._guard:
-            if not self._drops and self._is_over(1, len(parcel.data)):
+    def put(self, frame: QueuedFrame) -> bool:
+        """Queue a frame. If full, drop the oldest frames with `drop_oldest`, and otherwise return False."""
+        with self._lock:
+            if not self._drop_oldest and self._exceeds_limits(1, len(frame.data)):
                 return False
-            self._parcels.append(parcel)
-            self._bytes += len(parcel.data)
-            while self._drops and len(self._parcels) > 1 and self._is_over(0, 0):
+            self._frames.append(frame)
+            self._bytes += len(frame.data)
+            while self._drop_oldest and len(self._frames) > 1 and self._exceeds_limits(0, 0):
                 self._pop()
                 self.dropped += 1
             return True
 
-    def put_first(self, parcel: Parcel) -> None:
-        """Queue something small before everything else, whatever the bounds say."""
-        with self._guard:
-            self._parcels.appendleft(parcel)
-            self._bytes += len(parcel.data)
+    def put_first(self, frame: QueuedFrame) -> None:
+        """Put a small frame at the front of the queue, ignoring the limits."""
+        with self._lock:
+            self._frames.appendleft(frame)
+            self._bytes += len(frame.data)
 
     def take(self, size: int) -> tuple[bytes, int]:
-        """The next frames, as many as fit into `size` bytes but at least one, and their number; empty where none."""
-        with self._guard:
-            found: list[bytes] = []
-            while self._parcels and (not found or size >= len(self._parcels[0].data)):
-                parcel = self._pop()
-                if parcel.leave is None or parcel.leave():
-                    found.append(parcel.data)
-                    size -= len(parcel.data)
-        return found[0] if len(found) == 1 else b"".join(found), len(found)
+        """Dequeue as many frames as fit in `size` bytes, at least one if any, and return (data, frame count)."""
+        with self._lock:
+            batch: list[bytes] = []
+            while self._frames and (not batch or size >= len(self._frames[0].data)):
+                frame = self._pop()
+                if frame.before_send is None or frame.before_send():
+                    batch.append(frame.data)
+                    size -= len(frame.data)
+        return batch[0] if len(batch) == 1 else b"".join(batch), len(batch)
 
     def clear(self) -> None:
-        """Drop everything."""
-        with self._guard:
-            self.dropped += len(self._parcels)
-            self._parcels.clear()
+        """Drop all queued frames."""
+        with self._lock:
+            self.dropped += len(self._frames)
+            self._frames.clear()
             self._bytes = 0
 
-    def _is_over(self, more: int, more_bytes: int) -> bool:
-        return len(self._parcels) + more > self.most or self._bytes + more_bytes > self._most_bytes
+    def _exceeds_limits(self, extra_frames: int, extra_bytes: int) -> bool:
+        return len(self._frames) + extra_frames > self.max_frames or self._bytes + extra_bytes > self._max_bytes
 
-    def _pop(self) -> Parcel:
-        parcel = self._parcels.popleft()
-        self._bytes -= len(parcel.data)
-        return parcel
+    def _pop(self) -> QueuedFrame:
+        frame = self._frames.popleft()
+        self._bytes -= len(frame.data)
+        return frame

@@ -1,4 +1,4 @@
-"""What both ends of a connection do alike: limits of each lane, settings of the socket, frames of the handshake."""
+"""Lane limits, socket options and handshake I/O shared by both ends of a peer connection."""
 
 from __future__ import annotations
 
@@ -9,78 +9,78 @@ import time
 
 import msgspec
 
-from actors.net.peers.connection import Pace
-from actors.net.peers.frames import HEADER, HELLO_BYTES, Frame, FrameError, Lane, Reader, encode
+from actors.net.peers.connection import KeepaliveSettings
+from actors.net.peers.frames import HEADER_BYTES, MAX_HANDSHAKE_BYTES, Frame, FrameDecoder, FrameError, Lane, encode
 
-CONNECT_S = 0.5
-HANDSHAKE_S = 2.0
-BULK_BYTES_S = 64 << 20
-"""Snapshots leave room on the network for everything else."""
+CONNECT_TIMEOUT_S = 0.5
+HANDSHAKE_TIMEOUT_S = 2.0
+BULK_BYTES_PER_S = 64 << 20
+"""The rate limit for snapshots, which leaves bandwidth for other traffic."""
 
 _SO_MAX_PACING_RATE = 47
 _IPTOS_LOWDELAY, _IPTOS_THROUGHPUT = 0x10, 0x08
 
 
-class Limits(msgspec.Struct, frozen=True):
-    """Of one lane: what may wait, how soon the other side is taken for gone, whether senders write themselves."""
+class LaneLimits(msgspec.Struct, frozen=True):
+    """A lane's queue limits and keepalive settings. With `is_urgent`, senders write to the socket directly."""
 
-    most: int
-    most_bytes: int
-    pace: Pace
+    max_frames: int
+    max_bytes: int
+    keepalive: KeepaliveSettings
     is_urgent: bool
 
 
 LIMITS = {
-    Lane.RAFT: Limits(4096, 32 << 20, Pace(0.4, 1.5), is_urgent=True),
-    Lane.BULK: Limits(64, 32 << 20, Pace(1.0, 5.0), is_urgent=False),
-    Lane.CALL: Limits(8192, 64 << 20, Pace(1.0, 5.0), is_urgent=True),
+    Lane.RAFT: LaneLimits(4096, 32 << 20, KeepaliveSettings(0.4, 1.5), is_urgent=True),
+    Lane.BULK: LaneLimits(64, 32 << 20, KeepaliveSettings(1.0, 5.0), is_urgent=False),
+    Lane.CALL: LaneLimits(8192, 64 << 20, KeepaliveSettings(1.0, 5.0), is_urgent=True),
 }
 
 
-def tune(plain: socket.socket, lane: Lane) -> None:
-    """Send at once, give up on a link that acknowledges nothing, and keep snapshots from crowding out the rest."""
-    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    silence_ms = int(LIMITS[lane].pace.silence_s * 1000)
-    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silence_ms)
-    if plain.family == socket.AF_INET:
+def configure_socket(sock: socket.socket, lane: Lane) -> None:
+    """Set a lane's socket options: no delay, a TCP user timeout, type of service, and pacing for snapshots."""
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    timeout_ms = int(LIMITS[lane].keepalive.timeout_s * 1000)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+    if sock.family == socket.AF_INET:
         tos = _IPTOS_THROUGHPUT if lane is Lane.BULK else _IPTOS_LOWDELAY
-        plain.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, tos)
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, tos)
     if lane is Lane.BULK:
-        with contextlib.suppress(OSError):  # a kernel that cannot pace sends as fast as the network takes it
-            plain.setsockopt(socket.SOL_SOCKET, _SO_MAX_PACING_RATE, BULK_BYTES_S)
+        with contextlib.suppress(OSError):  # Without kernel support, snapshots are sent at full speed.
+            sock.setsockopt(socket.SOL_SOCKET, _SO_MAX_PACING_RATE, BULK_BYTES_PER_S)
 
 
-def left_s(deadline_s: float) -> float:
-    """Seconds until a deadline. Raises TimeoutError when there are none."""
-    left = deadline_s - time.monotonic()
-    if left <= 0:
+def remaining_s(deadline_s: float) -> float:
+    """Return the seconds until a handshake deadline. Raises TimeoutError if it has passed."""
+    remaining = deadline_s - time.monotonic()
+    if remaining <= 0:
         raise TimeoutError("the handshake with the other controller timed out")
-    return left
+    return remaining
 
 
 def write_frame(tls: ssl.SSLSocket, frame: Frame, deadline_s: float) -> None:
     """Send one frame. Raises OSError."""
-    tls.settimeout(left_s(deadline_s))
+    tls.settimeout(remaining_s(deadline_s))
     tls.sendall(encode(frame))
 
 
 def read_frame(tls: ssl.SSLSocket, deadline_s: float) -> Frame:
-    """Receive one small frame, and not a byte of what follows. Raises OSError, FrameError."""
-    reader = Reader(HELLO_BYTES)
-    header = _read(tls, HEADER, deadline_s)
+    """Receive exactly one handshake frame, without reading past it. Raises OSError or FrameError."""
+    reader = FrameDecoder(MAX_HANDSHAKE_BYTES)
+    header = _read_exactly(tls, HEADER_BYTES, deadline_s)
     reader.feed(header)
-    (frame,) = reader.feed(_read(tls, int.from_bytes(header, "big"), deadline_s))
+    (frame,) = reader.feed(_read_exactly(tls, int.from_bytes(header, "big"), deadline_s))
     return frame
 
 
-def _read(tls: ssl.SSLSocket, size: int, deadline_s: float) -> bytes:
+def _read_exactly(tls: ssl.SSLSocket, size: int, deadline_s: float) -> bytes:
     data = b""
     while len(data) < size:
-        tls.settimeout(left_s(deadline_s))
-        part = tls.recv(size - len(data))
-        if not part:
+        tls.settimeout(remaining_s(deadline_s))
+        chunk = tls.recv(size - len(data))
+        if not chunk:
             raise FrameError(
                 "the other controller closed the connection during the handshake; see its log for the reason"
             )
-        data += part
+        data += chunk
     return data

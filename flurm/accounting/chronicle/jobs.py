@@ -1,4 +1,4 @@
-"""Reports of a job: whenever what sacct shows of it changes, and at the end of each run."""
+"""Job accounting events, emitted when a field shown by sacct changes and at the end of each run."""
 
 from __future__ import annotations
 
@@ -6,37 +6,37 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from operator import attrgetter
 
-from flurm.accounting.reports import Report
+from flurm.accounting.reports import AccountingEvent
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.shown import jobs as shown
 from flurm.bridge.shown import requested
-from flurm.bridge.shown.resources import Sizes
+from flurm.bridge.shown.resources import NodeSizesCache
 from flurm.core.commands import (
     AnyCommand,
     BatchEnded,
-    Hear,
     KillJob,
     KillJobs,
-    LookAtPower,
     NodesMissing,
+    PowerSaveTick,
+    ReceiveSiblingMessages,
     RegisterNode,
     UpdateNode,
 )
 from flurm.core.jobs.accounts import association_of
-from flurm.core.jobs.arrays import running_tasks
-from flurm.core.jobs.targets import describe
+from flurm.core.jobs.arrays import count_running_tasks
+from flurm.core.jobs.targets import format_tasks
 from flurm.core.policy import tres
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState, Reason
 from flurm.core.records.jobs import Job, Script
-from flurm.core.records.letters import Signal
+from flurm.core.records.letters import SiblingSignal
 from flurm.core.records.nodes import Partition
-from flurm.core.records.registry import BILLING, ENERGY, MEMORY, NORMAL
-from flurm.core.records.statuses import NO_SUCCESS
-from flurm.core.records.ties import Phase
-from flurm.core.watching import Change
-from flurm.node.filenames import usual_output
+from flurm.core.records.registry import BILLING, ENERGY, MEMORY, NORMAL_QOS_ID
+from flurm.core.records.statuses import FAILURE_STATUS
+from flurm.core.records.ties import FederationPhase
+from flurm.core.watching import ChangeSet
+from flurm.node.filenames import default_output_pattern
 from protocol.constants import INFINITE, NO_VAL, JobFlag, JobReason, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag
@@ -44,131 +44,175 @@ from protocol.hostlist import fold
 from protocol.messages import DbdJobComplete, DbdJobStart, DbdJobSuspend
 from protocol.versions import NEWEST
 
-__all__ = ["index_of", "of", "places", "revoked", "runs", "stored", "written"]
+__all__ = [
+    "format_job_tres",
+    "format_node_indexes",
+    "is_running_or_suspended",
+    "job_events",
+    "make_db_index",
+    "revocation_events",
+    "stored_digests",
+]
 
-_SHOWN = attrgetter("state", "spec", "script", "array", "priority", "eligible_s", "time_limit_min", "queued_s")
-_ELSEWHERE = (Phase.AWAY, Phase.OVER)
+_REPORTED_FIELDS = attrgetter(
+    "state", "spec", "script", "array", "priority", "eligible_s", "time_limit_min", "queued_s"
+)
+_REMOTE_PHASES = (FederationPhase.AWAY, FederationPhase.OVER)
 _SCHEDULED_BY = {"Main": int(DbJobFlag.SCHED), "Backfill": int(DbJobFlag.BACKFILL)}
 
 
-def runs(job: Job | None) -> bool:
-    """Whether it is between its start and its end."""
+def is_running_or_suspended(job: Job | None) -> bool:
+    """Return whether the job exists, has started and has not ended."""
     return job is not None and JobState.PENDING < job.state <= JobState.SUSPENDED
 
 
-def index_of(job_id: int, queued_s: int) -> int:
-    """The number of a job's record, which is the controller's to give from 24.11 on."""
+def make_db_index(job_id: int, queued_s: int) -> int:
+    """Return the `db_index` of a job record, which the controller assigns from Slurm 24.11 on."""
     return queued_s << 32 | job_id
 
 
-def places(cluster: Cluster, names: Iterable[str]) -> str:
-    """The numbers of nodes, by which slurmdbd finds jobs."""
-    return describe(cluster.mask_of([name for name in names if name in cluster.nodes]) or 1)
+def format_node_indexes(cluster: Cluster, names: Iterable[str]) -> str:
+    """Format the nodes' indexes as the `node_inx` range string by which slurmdbd finds jobs."""
+    return format_tasks(cluster.mask_of([name for name in names if name in cluster.nodes]) or 1)
 
 
-def stored(cluster: Cluster, script: Script) -> tuple[str | None, str | None]:
-    """The digests of a job's script and environment, as far as AccountingStoreFlags has them kept."""
+def stored_digests(cluster: Cluster, script: Script) -> tuple[str | None, str | None]:
+    """Return `(script digest, environment digest)`, each None unless AccountingStoreFlags stores it."""
     flags = cluster.accounting.stored
     return script.digest if "job_script" in flags else None, script.environment_digest if "job_env" in flags else None
 
 
-def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
-    """`was` is None for a job that is new."""
+def job_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
+    """Yield the start, suspend and completion events for a job change. `old_job` is None for a new job."""
     cluster, command = change.outcome.cluster, change.command
-    if job.tie is not None:
-        if job.tie.holder and job.tie.phase in _ELSEWHERE:
-            yield from revoked(was, change)
+    if job.federation is not None:
+        if job.federation.holder and job.federation.phase in _REMOTE_PHASES:
+            yield from revocation_events(old_job, change)
             return
-        if was is not None and was.submit_s != job.submit_s:  # another copy has taken its place
-            yield from revoked(was, change)
-            was = None
-    if was is not None:
-        if was.state.is_finished and job.state.is_finished:
-            yield from _end_once_more(was, job, change)
+        if old_job is not None and old_job.submit_s != job.submit_s:  # another federated copy has replaced it
+            yield from revocation_events(old_job, change)
+            old_job = None
+    if old_job is not None:
+        if old_job.state.is_finished and job.state.is_finished:
+            yield from _derived_exit_code_events(old_job, job, change)
             return
-        if runs(was) and was.spec.reservation and not job.spec.reservation and was.state is job.state:
-            return  # it has outlived its reservation, which stays in its record
-        is_as_before = _SHOWN(was) == _SHOWN(job) and _waits_for_others(was) == _waits_for_others(job)
-        if is_as_before and not (was.awaits_nodes and was.start_s != job.start_s):
+        if (
+            is_running_or_suspended(old_job)
+            and old_job.spec.reservation
+            and not job.spec.reservation
+            and old_job.state is job.state
+        ):
+            return  # the job outlived its reservation, which stays in its record
+        is_unchanged = _REPORTED_FIELDS(old_job) == _REPORTED_FIELDS(job) and _blocking_conditions(
+            old_job
+        ) == _blocking_conditions(job)
+        if is_unchanged and not (old_job.awaits_power_up and old_job.start_s != job.start_s):
             return
-        if runs(was) and was.state is not job.state and JobState.SUSPENDED in (was.state, job.state):
-            yield Dbd.DBD_JOB_SUSPEND, _pause(was, command.now_s, cluster)
-            if runs(job):
+        if (
+            is_running_or_suspended(old_job)
+            and old_job.state is not job.state
+            and JobState.SUSPENDED in (old_job.state, job.state)
+        ):
+            yield Dbd.DBD_JOB_SUSPEND, _suspend_record(old_job, command.now_s, cluster)
+            if is_running_or_suspended(job):
                 return
-        if runs(was) and was.queued_s != job.queued_s:
+        if is_running_or_suspended(old_job) and old_job.queued_s != job.queued_s:
             if job.state is JobState.SUSPENDED:
-                yield from _pause_goes_on(was, job, cluster)
-            has_lost_a_node = isinstance(command, LookAtPower | NodesMissing | RegisterNode | UpdateNode)
-            how = (
-                JobStateFlag.RESIZING if runs(job) else JobState.NODE_FAIL if has_lost_a_node else JobStateFlag.REQUEUE
+                yield from _carry_over_suspension(old_job, job, cluster)
+            lost_node = isinstance(command, PowerSaveTick | NodesMissing | RegisterNode | UpdateNode)
+            end_state = (
+                JobStateFlag.RESIZING
+                if is_running_or_suspended(job)
+                else JobState.NODE_FAIL
+                if lost_node
+                else JobStateFlag.REQUEUE
             )
-            end_s = job.queued_s if runs(job) else max(command.now_s, was.start_s)
-            yield _end(
-                was.with_(exit_status=NO_SUCCESS if how is JobState.NODE_FAIL else job.exit_status, end_s=end_s),
-                JobState.PREEMPTED if job.preempted_s and not runs(job) else how,
+            end_s = job.queued_s if is_running_or_suspended(job) else max(command.now_s, old_job.start_s)
+            yield _completion_event(
+                old_job.with_(
+                    exit_status=FAILURE_STATUS if end_state is JobState.NODE_FAIL else job.exit_status, end_s=end_s
+                ),
+                JobState.PREEMPTED if job.preempted_s and not is_running_or_suspended(job) else end_state,
                 change,
             )
-    if not (runs(was) and job.state.is_finished):
-        yield Dbd.DBD_JOB_START, _start(cluster, job, was or job)
+    if not (is_running_or_suspended(old_job) and job.state.is_finished):
+        yield Dbd.DBD_JOB_START, _start_record(cluster, job, old_job or job)
     if job.state.is_finished:
-        ended = job.with_(end_s=job.queued_s) if job.end_s < job.queued_s else job  # it began a second ahead
-        yield _end(ended, JobStateFlag.REQUEUE if job.tie and job.tie.requeue else job.state, change)
+        ended = job.with_(end_s=job.queued_s) if job.end_s < job.queued_s else job  # it was queued a second ahead
+        yield _completion_event(
+            ended, JobStateFlag.REQUEUE if job.federation and job.federation.requeue else job.state, change
+        )
 
 
-def _end_once_more(was: Job, job: Job, change: Change) -> Iterator[Report]:
-    """A node may tell of a step that has failed only after the end of the script. slurmdbd 22.05 derives no code."""
-    has_ended_by_itself = job.state in (JobState.COMPLETED, JobState.FAILED) and not (job.tie and job.tie.requeue)
-    if has_ended_by_itself and job.derived_exit_status != was.derived_exit_status:
-        yield _end(job.with_(end_s=max(job.end_s, job.queued_s)), job.state, change)
+def _derived_exit_code_events(old_job: Job, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
+    """Yield a finished job's completion again if its derived exit code has changed.
+
+    A node may report a failed step after the script has ended, and slurmdbd 22.05 does not derive the code itself.
+    """
+    exited = job.state in (JobState.COMPLETED, JobState.FAILED) and not (job.federation and job.federation.requeue)
+    if exited and job.derived_exit_status != old_job.derived_exit_status:
+        yield _completion_event(job.with_(end_s=max(job.end_s, job.queued_s)), job.state, change)
 
 
-def _waits_for_others(job: Job) -> tuple[bool, bool]:
+def _blocking_conditions(job: Job) -> tuple[bool, bool]:
+    """Return `(has dependencies, is held back by the array task limit)`."""
     return bool(job.dependencies), job.reason is Reason.JOB_ARRAY_TASK_LIMIT
 
 
-def revoked(was: Job | None, change: Change) -> Iterator[Report]:
-    """The end of a federated job's record here, as it is no longer this cluster's to run."""
-    if was is not None and was.tie is not None and was.is_pending and was.tie.phase not in _ELSEWHERE:
-        yield _end(was.with_(end_s=change.command.now_s), JobStateFlag.REVOKED, change)
+def revocation_events(old_job: Job | None, change: ChangeSet) -> Iterator[AccountingEvent]:
+    """Yield a REVOKED completion for a pending federated job that this cluster may no longer run."""
+    if (
+        old_job is not None
+        and old_job.federation is not None
+        and old_job.is_pending
+        and old_job.federation.phase not in _REMOTE_PHASES
+    ):
+        yield _completion_event(old_job.with_(end_s=change.command.now_s), JobStateFlag.REVOKED, change)
 
 
-def _pause(was: Job, now_s: int, cluster: Cluster) -> DbdJobSuspend:
-    association, queued_s = association_of(cluster, was.spec, was.partition), was.entered_s
-    state = JobState.SUSPENDED if was.state is JobState.RUNNING else JobState.RUNNING
+def _suspend_record(old_job: Job, now_s: int, cluster: Cluster) -> DbdJobSuspend:
+    """Return the record that suspends `old_job` if it was running, and resumes it otherwise."""
+    association, queued_s = association_of(cluster, old_job.spec, old_job.partition), old_job.record_start_s
+    state = JobState.SUSPENDED if old_job.state is JobState.RUNNING else JobState.RUNNING
     return DbdJobSuspend(
-        association.id if association else 0, index_of(was.id, queued_s), was.id, state, queued_s, now_s
+        association.id if association else 0, make_db_index(old_job.id, queued_s), old_job.id, state, queued_s, now_s
     )
 
 
-def _pause_goes_on(was: Job, job: Job, cluster: Cluster) -> Iterator[Report]:
-    """A job that loses a node while it is suspended stays so, in its next record."""
-    yield Dbd.DBD_JOB_SUSPEND, _pause(was, job.queued_s, cluster)
-    yield Dbd.DBD_JOB_START, _start(cluster, job, was)
-    yield Dbd.DBD_JOB_SUSPEND, _pause(job.with_(state=JobState.RUNNING), job.queued_s, cluster)
+def _carry_over_suspension(old_job: Job, job: Job, cluster: Cluster) -> Iterator[AccountingEvent]:
+    """Yield events that keep a job suspended in the new record that it gets after losing a node."""
+    yield Dbd.DBD_JOB_SUSPEND, _suspend_record(old_job, job.queued_s, cluster)
+    yield Dbd.DBD_JOB_START, _start_record(cluster, job, old_job)
+    yield Dbd.DBD_JOB_SUSPEND, _suspend_record(job.with_(state=JobState.RUNNING), job.queued_s, cluster)
 
 
-def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
-    spec, script, queued_s = job.spec, job.script, job.entered_s
+def _start_record(cluster: Cluster, job: Job, old_job: Job) -> DbdJobStart:
+    """Build the DBD_JOB_START record that describes a pending or started job."""
+    spec, script, queued_s = job.spec, job.script, job.record_start_s
     association, partition = association_of(cluster, spec, job.partition), cluster.partitions.get(job.partition)
-    cpus, qos = requested.requested_cpus(job), cluster.registry.qos.get(lowered(spec.qos or ""))
-    memory_mib = requested.requested_memory_mib(cluster, job, _sizes(cluster.fingerprint, cluster.shape_version))
-    told = DbdJobStart(
+    cpus, qos = requested.requested_cpus(job), cluster.registry.qos.get(ascii_lower(spec.qos or ""))
+    memory_mib = requested.requested_memory_mib(
+        cluster, job, _node_size_cache(cluster.fingerprint, cluster.shape_version)
+    )
+    record = DbdJobStart(
         account=spec.account or (association.account if association else None),
         assoc_id=association.id if association else 0,
         constraints=spec.features if job.state is JobState.PENDING else job.features,
         container=spec.container,
-        db_index=index_of(job.id, queued_s),
-        eligible_time=0 if shown.is_blocked(was if job.state.is_finished else job) else max(job.startable_s, queued_s),
+        db_index=make_db_index(job.id, queued_s),
+        eligible_time=0
+        if shown.has_unknown_eligible_time(old_job if job.state.is_finished else job)
+        else max(job.startable_s, queued_s),
         gid=spec.group_id,
         job_id=job.id,
         job_state=int(job.state),
-        state_reason_prev=_obstacle(was),
+        state_reason_prev=_blocking_reason(old_job),
         licenses=spec.licenses,
         mcs_label=spec.mcs_label,
         name=script.name,
         partition=",".join(spec.partitions),
         priority=job.priority,
-        qos_id=qos.id if qos else NORMAL,
+        qos_id=qos.id if qos else NORMAL_QOS_ID,
         qos_req=None if spec.bit_flags & JobFlag.USE_DEFAULT_QOS else spec.qos,
         req_cpus=cpus,
         req_mem=requested.requested_memory(spec),
@@ -176,85 +220,89 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         sluid=sluid_of(job, NEWEST),
         std_err=script.std_err,
         std_in=script.std_in,
-        std_out=script.std_out or _usual_output(job),
+        std_out=script.std_out or _default_output_path(job),
         submit_line=script.submit_line,
         submit_time=queued_s,
         timelimit=_time_limit(job, partition),
-        tres_req_str=written(tres.asked_for(cluster, spec, job.partition, (cpus, memory_mib))),
+        tres_req_str=format_job_tres(tres.requested_tres(cluster, spec, job.partition, (cpus, memory_mib))),
         uid=spec.user_id,
         wckey=spec.wckey,
         work_dir=script.work_dir,
     )
-    told.script_hash, told.env_hash = stored(cluster, script)
-    told.exclusive, told.oversubscribe = requested.SHARED_APART.get(requested.sharing_of(job, cluster), (0, 0))
+    record.script_hash, record.env_hash = stored_digests(cluster, script)
+    record.exclusive, record.oversubscribe = requested.SPLIT_SHARING_MODES.get(
+        requested.job_sharing_mode(job, cluster), (0, 0)
+    )
     if spec.reservation and (reservation := cluster.reservations.get(spec.reservation)):
-        told.resv_id, told.resv_req = reservation.id, spec.reservation
-    if job.parts:
-        told.het_job_id, told.het_job_offset = job.parts[0], job.parts.index(job.id)
-    _tell_array(told, cluster, job)
-    _tell_allocation(told, cluster, job)
-    return told
+        record.resv_id, record.resv_req = reservation.id, spec.reservation
+    if job.het_components:
+        record.het_job_id, record.het_job_offset = job.het_components[0], job.het_components.index(job.id)
+    _fill_array_fields(record, cluster, job)
+    _fill_allocation_fields(record, cluster, job)
+    return record
 
 
-def _obstacle(job: Job) -> int:
-    """What keeps it from running, other than its turn. The history keeps the last that it is told of."""
-    reason = shown.reason_number(job, NEWEST)
+def _blocking_reason(job: Job) -> int:
+    """Return the job's pending reason code, or 0 for Priority and Resources. The history keeps the last one."""
+    reason = shown.reason_code(job, NEWEST)
     return 0 if reason in (JobReason.PRIORITY, JobReason.RESOURCES) else reason
 
 
 def _time_limit(job: Job, partition: Partition | None) -> int:
-    """NO_VAL, which sacct shows as Partition_Limit, where nothing but MaxTime will say it when the job starts."""
+    """Return the time limit in minutes, or NO_VAL (sacct's Partition_Limit) if only MaxTime will determine it."""
     limits = job.time_limit_min, job.spec.time_limit_min, partition.default_time_min if partition else None
-    return next((each for each in limits if each is not None), NO_VAL)
+    return next((limit for limit in limits if limit is not None), NO_VAL)
 
 
-def _usual_output(job: Job) -> str | None:
-    name = usual_output(is_of_array=job.array is not None)
+def _default_output_path(job: Job) -> str | None:
+    """Return a batch job's default stdout path pattern, or None if it has none."""
+    name = default_output_pattern(is_array_task=job.array is not None)
     return f"{job.script.work_dir}/{name}" if job.is_batch and job.script.work_dir else None
 
 
 @lru_cache(1)
-def _sizes(fingerprint: str, shape_version: int) -> Sizes:
-    """Where the sizes of partitions' nodes are kept, for as long as these stay what they are."""
+def _node_size_cache(fingerprint: str, shape_version: int) -> NodeSizesCache:
+    """Return the cache of node sizes per partition. A new one starts whenever the arguments change."""
     return {}
 
 
-def written(amounts: tres.Amounts) -> str:
-    """As the history has them."""
+def format_job_tres(amounts: tres.Amounts) -> str:
+    """Format amounts as a TRES string for the history, omitting zero memory and billing."""
     return ",".join(
         [f"{key}={amount}" for key, amount in amounts.items() if key and (amount or key not in (MEMORY, BILLING))]
     )
 
 
-def _tell_array(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
+def _fill_array_fields(record: DbdJobStart, cluster: Cluster, job: Job) -> None:
     if (array := job.array) is not None:
-        told.array_job_id, told.array_max_tasks = array.job_id, shown.throttle(array)
-        told.array_task_id = NO_VAL if array.task_id is None else array.task_id
+        record.array_job_id, record.array_max_tasks = array.job_id, shown.wire_array_throttle(array)
+        record.array_task_id = NO_VAL if array.task_id is None else array.task_id
         if array.task_id is None:
-            told.array_task_str, told.array_task_pending = f"0x{array.waiting:X}", array.waiting.bit_count()
-            if job.is_pending and 0 < array.max_running <= running_tasks(cluster, array.job_id):
-                told.state_reason_prev = int(JobReason.ARRAY_TASK_LIMIT)
+            record.array_task_str, record.array_task_pending = f"0x{array.waiting:X}", array.waiting.bit_count()
+            if job.is_pending and 0 < array.max_running <= count_running_tasks(cluster, array.job_id):
+                record.state_reason_prev = int(JobReason.ARRAY_TASK_LIMIT)
 
 
-def _tell_allocation(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
+def _fill_allocation_fields(record: DbdJobStart, cluster: Cluster, job: Job) -> None:
     if job.allocation is not None and job.state is not JobState.PENDING and job.start_s:
-        held = tres.given(cluster, job.spec, job.partition, job.allocation)
-        told.start_time = job.start_s if job.queued_s == job.run_queued_s else job.queued_s
-        told.eligible_time = min(told.eligible_time, told.start_time)
-        told.partition, told.db_flags = job.partition, _SCHEDULED_BY.get(job.scheduled_by or "", 0)
-        told.nodes, told.node_inx = fold(cluster.names_by_share(job)), places(cluster, job.node_names)
-        told.alloc_nodes = len(job.node_names)
-        told.tres_alloc_str = written(held)
+        allocated = tres.allocated_tres(cluster, job.spec, job.partition, job.allocation)
+        record.start_time = job.start_s if job.queued_s == job.run_queued_s else job.queued_s
+        record.eligible_time = min(record.eligible_time, record.start_time)
+        record.partition, record.db_flags = job.partition, _SCHEDULED_BY.get(job.scheduled_by or "", 0)
+        record.nodes, record.node_inx = fold(cluster.names_by_share(job)), format_node_indexes(cluster, job.node_names)
+        record.alloc_nodes = len(job.node_names)
+        record.tres_alloc_str = format_job_tres(allocated)
 
 
-def _end(job: Job, state: int, change: Change) -> Report:
-    cluster, command, queued_s = change.outcome.cluster, change.command, job.entered_s
+def _completion_event(job: Job, state: int, change: ChangeSet) -> AccountingEvent:
+    """Return the DBD_JOB_COMPLETE event that ends the job's current record in `state`."""
+    cluster, command, queued_s = change.outcome.cluster, change.command, job.record_start_s
     flags, association = cluster.accounting.stored, association_of(cluster, job.spec, job.partition)
     return Dbd.DBD_JOB_COMPLETE, DbdJobComplete(
         admin_comment=job.spec.admin_comment,
         assoc_id=association.id if association else 0,
         comment=job.script.comment if "job_comment" in flags else None,
-        db_index=index_of(job.id, queued_s),
+        db_index=make_db_index(job.id, queued_s),
         derived_ec=job.derived_exit_status,
         end_time=job.end_s,
         exit_code=job.exit_status,
@@ -262,31 +310,39 @@ def _end(job: Job, state: int, change: Change) -> Report:
         failed_node=_failed_node(job, change) if state == JobState.NODE_FAIL else None,
         job_id=job.id,
         job_state=int(state),
-        req_uid=_who_has_asked(job, command),
+        req_uid=_cancelling_uid(job, command),
         submit_time=queued_s,
-        tres_alloc_str=_with_energy(cluster, job, command),
+        tres_alloc_str=_tres_with_energy(cluster, job, command),
     )
 
 
-def _failed_node(job: Job, change: Change) -> str | None:
-    """The one whose daemon has not known the job, else the first of its nodes that is down or gone."""
+def _failed_node(job: Job, change: ChangeSet) -> str | None:
+    """Return the node that registered without the job, else its first node that is down or deleted, else None."""
     if isinstance(change.command, RegisterNode) and change.command.name in job.node_names:
         return change.command.name
     nodes = change.outcome.cluster.nodes
     return next((name for name in job.node_names if name not in nodes or nodes[name].state is NodeState.DOWN), None)
 
 
-def _who_has_asked(job: Job, command: AnyCommand) -> int:
-    words = [word for _, word in command.words] if isinstance(command, Hear) else []
-    afar = (each.user_id for each in words if isinstance(each, Signal) and each.job_id == job.id and not each.requeues)
-    return command.user_id if isinstance(command, KillJob | KillJobs) else next(afar, INFINITE)
+def _cancelling_uid(job: Job, command: AnyCommand) -> int:
+    """Return the uid that cancelled the job, locally or through a federation sibling, or INFINITE."""
+    messages = [message for _, message in command.messages] if isinstance(command, ReceiveSiblingMessages) else []
+    remote_uids = (
+        signal.user_id
+        for signal in messages
+        if isinstance(signal, SiblingSignal) and signal.job_id == job.id and not signal.requeues
+    )
+    return command.user_id if isinstance(command, KillJob | KillJobs) else next(remote_uids, INFINITE)
 
 
-def _with_energy(cluster: Cluster, job: Job, command: AnyCommand) -> str | None:
-    """A script's node has measured all that a job without further nodes has drawn."""
+def _tres_with_energy(cluster: Cluster, job: Job, command: AnyCommand) -> str | None:
+    """Return the allocated TRES string plus consumed energy, or None if the energy is unknown.
+
+    The batch script's measurement covers the whole job only if the job has a single node.
+    """
     if isinstance(command, BatchEnded) and command.job_id == job.id and job.allocation and len(job.node_names) == 1:
-        held = tres.given(cluster, job.spec, job.partition, job.allocation)
+        allocated = tres.allocated_tres(cluster, job.spec, job.partition, job.allocation)
         for gauge in command.used.gauges:
-            if (gauge.tres, gauge.way) == (ENERGY, "in") and gauge.total:
-                return f"{written(held)},{ENERGY}={gauge.total}"
+            if (gauge.tres, gauge.direction) == (ENERGY, "in") and gauge.total:
+                return f"{format_job_tres(allocated)},{ENERGY}={gauge.total}"
     return None

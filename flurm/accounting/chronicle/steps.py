@@ -1,112 +1,123 @@
-"""Reports of a job's steps, and of its script as the step `batch`. One that ends with its job is cancelled, and has
-no exit code; when its nodes have told how it ended and what it used, it is reported once more."""
+"""Accounting events for job steps, including the `batch` and `extern` steps.
+
+A step that ends with its job is first recorded as cancelled, without an exit code. It is recorded again when its nodes
+report its exit status and usage.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from flurm.accounting import measured
-from flurm.accounting.chronicle.jobs import index_of, places, runs, written
-from flurm.accounting.reports import Report
+from flurm.accounting.chronicle.jobs import format_job_tres, format_node_indexes, is_running_or_suspended, make_db_index
+from flurm.accounting.reports import AccountingEvent
 from flurm.bridge import step_ids
 from flurm.core.commands import BatchEnded, StepEnded
 from flurm.core.jobs.step_ends import extern_step
-from flurm.core.jobs.steps import SIGKILL, as_told
+from flurm.core.jobs.steps import SIGKILL, merge_completion
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
-from flurm.core.records.resources import NOTHING
+from flurm.core.records.resources import NO_RESOURCES
 from flurm.core.records.steps import NO_STEPS, Step, StepShare, StepSpec
-from flurm.core.watching import Change
+from flurm.core.watching import ChangeSet
 from protocol.constants import BATCH_STEP, INFINITE, NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold
 from protocol.messages import DbdStepComplete, DbdStepStart
 
-__all__ = ["of"]
+__all__ = ["step_events"]
 
-_BATCH = StepSpec(name="batch")
+_BATCH_SPEC = StepSpec(name="batch")
 
 
-def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
-    """`was` is None for a job that is new."""
+def step_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
+    """Yield start and completion events for a job's steps. `old_job` is None for a new job."""
     command, after = change.command, change.outcome.cluster
     if job.script.digest is not None:
-        yield from _of_script(was, job, change)
-    if after.accounting.has_extern_steps and _is_on(was) != _is_on(job):
-        yield _of_extern(was, job, change)
-    then, now = (
-        {step.id: step for step in each.steps.get(job.id, NO_STEPS).running} for each in (change.before, after)
+        yield from _batch_step_events(old_job, job, change)
+    if after.accounting.has_extern_steps and _is_running_on_ready_nodes(old_job) != _is_running_on_ready_nodes(job):
+        yield _extern_step_event(old_job, job, change)
+    old_steps, new_steps = (
+        {step.id: step for step in state.steps.get(job.id, NO_STEPS).running} for state in (change.before, after)
     )
-    for number in sorted(now.keys() - then.keys()):
-        yield _start(after, job, now[number])
-    for number in sorted(then.keys() - now.keys()):
-        step = as_told(then[number], command) if isinstance(command, StepEnded) else then[number]
-        if was is not None and job.resized_s > was.resized_s:  # it has gone with its last node
+    for step_id in sorted(new_steps.keys() - old_steps.keys()):
+        yield _step_start_event(after, job, new_steps[step_id])
+    for step_id in sorted(old_steps.keys() - new_steps.keys()):
+        step = merge_completion(old_steps[step_id], command) if isinstance(command, StepEnded) else old_steps[step_id]
+        if old_job is not None and job.resized_s > old_job.resized_s:  # the step lost its last node in a resize
             step = step.with_(exit_status=max(step.exit_status, SIGKILL))
-        yield _end(job, step, max(command.now_s, step.start_s), is_told=isinstance(command, StepEnded))
+        yield _step_completion_event(
+            job, step, max(command.now_s, step.start_s), has_result=isinstance(command, StepEnded)
+        )
     if isinstance(command, StepEnded):
         late = (step for step in job.ending_steps if step.id == command.step_id)
-        yield from (_end(job, step, max(command.now_s, step.start_s), is_told=True) for step in late)
+        yield from (
+            _step_completion_event(job, step, max(command.now_s, step.start_s), has_result=True) for step in late
+        )
 
 
-def _is_on(job: Job | None) -> bool:
-    """Whether it runs, on nodes that are there."""
-    return job is not None and runs(job) and not job.awaits_nodes
+def _is_running_on_ready_nodes(job: Job | None) -> bool:
+    """Return whether the job is running or suspended and is not waiting for its nodes to come up."""
+    return job is not None and is_running_or_suspended(job) and not job.awaits_power_up
 
 
 def _is_launched(job: Job | None) -> bool:
-    """Whether it runs, and its script waits for nothing: nodes, PrologSlurmctld or a burst buffer."""
-    return job is not None and runs(job) and job.launch != "prolog"
+    """Return whether the job is active and no longer waits for nodes, PrologSlurmctld or a burst buffer."""
+    return job is not None and is_running_or_suspended(job) and job.launch != "prolog"
 
 
-def _of_script(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
-    command, after, step = change.command, change.outcome.cluster, Step(BATCH_STEP, _BATCH, (), job.start_s)
-    if _is_launched(job) and not _is_launched(was) and job.allocation is not None:
+def _batch_step_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
+    command, after, step = change.command, change.outcome.cluster, Step(BATCH_STEP, _BATCH_SPEC, (), job.start_s)
+    if _is_launched(job) and not _is_launched(old_job) and job.allocation is not None:
         host = after.nodes[job.node_names[0]]
         shares = tuple(
             StepShare(host.name, s.cores, s.held, 1, s.gres) for s in job.allocation.shares if s.node == host.index
         )
-        yield _start(after, job, step.with_(shares=shares))
+        yield _step_start_event(after, job, step.with_(shares=shares))
     elif isinstance(command, BatchEnded) and command.job_id == job.id and not command.slurm_rc:
-        yield _end(
-            job, step.with_(exit_status=command.exit_status, used=command.used), _end_s(was, change), is_told=True
+        yield _step_completion_event(
+            job,
+            step.with_(exit_status=command.exit_status, used=command.used),
+            _end_s(old_job, change),
+            has_result=True,
         )
-    elif _is_launched(was) and not runs(job):
-        yield _end(job, step, _end_s(was, change), is_told=False)
+    elif _is_launched(old_job) and not is_running_or_suspended(job):
+        yield _step_completion_event(job, step, _end_s(old_job, change), has_result=False)
 
 
-def _of_extern(was: Job | None, job: Job, change: Change) -> Report:
+def _extern_step_event(old_job: Job | None, job: Job, change: ChangeSet) -> AccountingEvent:
+    """Return the extern step's start event if the job is running, otherwise its completion event."""
     cluster = change.outcome.cluster
     step = extern_step(cluster, job)
-    if not runs(job) or job.allocation is None:
-        return _end(job, step, _end_s(was, change), is_told=True)
-    return _start(cluster, job, step)
+    if not is_running_or_suspended(job) or job.allocation is None:
+        return _step_completion_event(job, step, _end_s(old_job, change), has_result=True)
+    return _step_start_event(cluster, job, step)
 
 
-def _end_s(was: Job | None, change: Change) -> int:
-    """Now, but not before the start of the run, which may be by the clock of another leader."""
-    return max(change.command.now_s, was.start_s if was is not None and not was.is_pending else 0)
+def _end_s(old_job: Job | None, change: ChangeSet) -> int:
+    """Return the command's time, but no earlier than the job's start, which another leader's clock may have set."""
+    return max(change.command.now_s, old_job.start_s if old_job is not None and not old_job.is_pending else 0)
 
 
-def _record_of(job: Job, step: Step) -> int:
-    """The time that names the record of its job to which it belongs: a job that shrinks goes on in a further one."""
+def _record_submit_time(job: Job, step: Step) -> int:
+    """Return the submit time that identifies the step's job record. A resized job has several records."""
     return step.queued_s or job.run_queued_s or job.submit_s
 
 
-def _start(cluster: Cluster, job: Job, step: Step) -> Report:
-    spec, names, queued_s = step.spec, [share.node for share in step.shares], _record_of(job, step)
-    held = sum((share.held for share in step.shares), NOTHING)
+def _step_start_event(cluster: Cluster, job: Job, step: Step) -> AccountingEvent:
+    spec, names, queued_s = step.spec, [share.node for share in step.shares], _record_submit_time(job, step)
+    allocated = sum((share.held for share in step.shares), NO_RESOURCES)
     shares, mask = job.allocation.shares if job.allocation else (), cluster.mask_of(names)
-    memory_mib = held.memory_mib or sum(share.held.memory_mib for share in shares if mask >> share.node & 1)
-    gres = tres.tracked(cluster, tres.by_name([grant for share in step.shares for grant in share.gres]))
+    memory_mib = allocated.memory_mib or sum(share.held.memory_mib for share in shares if mask >> share.node & 1)
+    gres = tres.tracked_amounts(cluster, tres.by_name([grant for share in step.shares for grant in share.gres]))
     return Dbd.DBD_STEP_START, DbdStepStart(
-        db_index=index_of(job.id, queued_s),
+        db_index=make_db_index(job.id, queued_s),
         container=spec.container,
         name=spec.name,
         nodes=fold(names),
-        node_inx=places(cluster, names),
+        node_inx=format_node_indexes(cluster, names),
         node_cnt=len(names),
         start_time=step.start_s,
         job_submit_time=queued_s,
@@ -119,23 +130,26 @@ def _start(cluster: Cluster, job: Job, step: Step) -> Report:
         task_dist=spec.distribution,
         time_limit=spec.time_limit_min or INFINITE,
         total_tasks=spec.num_tasks,
-        tres_alloc_str=f"1={held.cpus or spec.cpus},2={memory_mib},4={len(names)},{written(gres)}".rstrip(","),
+        tres_alloc_str=f"1={allocated.cpus or spec.cpus},2={memory_mib},4={len(names)},{format_job_tres(gres)}".rstrip(
+            ","
+        ),
     )
 
 
-def _end(job: Job, step: Step, now_s: int, *, is_told: bool) -> Report:
-    """The code "unknown" is not for a step whose nodes are still to tell: slurmdbd 24.11 would keep it for good as the
-    job's derived code, being the highest."""
-    queued_s, is_awaited = _record_of(job, step), any(each.id == step.id for each in job.ending_steps)
+def _step_completion_event(job: Job, step: Step, now_s: int, *, has_result: bool) -> AccountingEvent:
+    """Return a DBD_STEP_COMPLETE event. `has_result` means that the nodes have reported how the step ended."""
+    queued_s, is_awaited = _record_submit_time(job, step), any(ending.id == step.id for ending in job.ending_steps)
     return Dbd.DBD_STEP_COMPLETE, DbdStepComplete(
-        db_index=index_of(job.id, queued_s),
+        db_index=make_db_index(job.id, queued_s),
         end_time=now_s,
-        exit_code=step.exit_status if is_told or is_awaited else step.exit_status or NO_VAL,
+        # Avoid NO_VAL while a result is awaited: slurmdbd 24.11 would keep it forever as the job's derived exit code,
+        # because it is the highest value.
+        exit_code=step.exit_status if has_result or is_awaited else step.exit_status or NO_VAL,
         jobacct=measured.to_wire(step.used),
         job_submit_time=queued_s,
         req_uid=INFINITE if step.cancelled_by is None else step.cancelled_by,
         start_time=step.start_s,
-        state=int(JobState.TIMEOUT if step.expired else JobState.RUNNING if is_told else JobState.CANCELLED),
+        state=int(JobState.TIMEOUT if step.expired else JobState.RUNNING if has_result else JobState.CANCELLED),
         step_id=step_ids.to_wire(job.id, step.id),
         total_tasks=step.spec.num_tasks,
     )

@@ -1,1 +1,5 @@
-"""The history in SQL: SQLite, PostgreSQL or MariaDB alike. `database.Database` is the way in."""
+"""The accounting history in SQLite, PostgreSQL or MariaDB.
+
+Start reading at `schema.py` for the tables and `database.py` for connections. `ingest.py` writes events, and `jobs.py`
+answers sacct's queries.
+"""

@@ -1,4 +1,4 @@
-"""A database by its URL, with today's tables in it."""
+"""Connections to the history database, schema migration and portable SQL helpers."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from typing import Any
 import sqlalchemy as sa
 import structlog
 
-from flurm.accounting.errors import REPAIR_ADVICE, Away
+from flurm.accounting.errors import REPAIR_ADVICE, AccountingUnavailableError
 from flurm.accounting.history import schema
-from flurm.extras import lacking
+from flurm.extras import missing_extra_message
 
-__all__ = ["Database", "check_size", "engine_of", "having", "upsert"]
+__all__ = ["Database", "check_packet_size", "columns_equal", "create_engine", "upsert"]
 
 _DRIVERS = {
     "sqlite": "sqlite",
@@ -28,16 +28,16 @@ _DRIVERS = {
     "mariadb": "mysql+pymysql",
     "mysql": "mysql+pymysql",
 }
-_WAIT_S = 30
-_ARGUMENTS: dict[str, dict[str, int | str]] = {
-    "sqlite": {"timeout": _WAIT_S},
+_LOCK_TIMEOUT_S = 30
+_CONNECT_ARGS: dict[str, dict[str, int | str]] = {
+    "sqlite": {"timeout": _LOCK_TIMEOUT_S},
     "postgresql": {"connect_timeout": 5, "keepalives_idle": 30, "tcp_user_timeout": 60_000, "client_encoding": "utf8"},
     "mysql": {"connect_timeout": 5, "read_timeout": 900, "write_timeout": 60},
 }
-_OF_ITS_SURROUNDINGS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
-_AT_ONCE = 100
-_ALWAYS_FITS, _AROUND_A_VALUE = 1 << 16, 1 << 11
-_LOCKS = {
+_AVAILABILITY_ERRORS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
+_BULK_ROWS = 100
+_SAFE_PACKET_BYTES, _STATEMENT_OVERHEAD_BYTES = 1 << 16, 1 << 11
+_SCHEMA_LOCK_SQL = {
     "postgresql": ("SELECT 1 FROM pg_advisory_lock(6819)", "SELECT pg_advisory_unlock(6819)"),
     "mysql": ("SELECT GET_LOCK('flurm_revision', 600)", "SELECT RELEASE_LOCK('flurm_revision')"),
 }
@@ -48,64 +48,81 @@ _revision = sa.table("flurm_revision", sa.column("version_num"))
 log = structlog.get_logger(__name__)
 
 
-def engine_of(url: str) -> sa.Engine:
-    """Nothing is connected yet. Raises Away."""
+def create_engine(url: str) -> sa.Engine:
+    """Create an SQLAlchemy engine without connecting.
+
+    Raises `AccountingUnavailableError` if the URL is invalid or the driver is missing.
+    """
     try:
-        given = sa.make_url(url)
-        driven = given.set(drivername=_DRIVERS[given.get_backend_name()])
+        parsed = sa.make_url(url)
+        driver_url = parsed.set(drivername=_DRIVERS[parsed.get_backend_name()])
     except (sa.exc.ArgumentError, KeyError, ValueError):
-        raise Away(
+        raise AccountingUnavailableError(
             f"the accounting database URL must begin with one of {', '.join(_DRIVERS)}, followed by ://"
         ) from None
-    kind = driven.get_backend_name()
-    level = {"isolation_level": "READ COMMITTED"} if kind == "mysql" else {}
+    dialect = driver_url.get_backend_name()
+    level = {"isolation_level": "READ COMMITTED"} if dialect == "mysql" else {}
     try:
-        return sa.create_engine(driven, connect_args=_ARGUMENTS[kind], pool_pre_ping=True, max_overflow=32, **level)
+        return sa.create_engine(
+            driver_url, connect_args=_CONNECT_ARGS[dialect], pool_pre_ping=True, max_overflow=32, **level
+        )
     except ImportError:
-        raise Away(lacking("the accounting database", kind.replace("mysql", "mariadb"))) from None
+        raise AccountingUnavailableError(
+            missing_extra_message("the accounting database", dialect.replace("mysql", "mariadb"))
+        ) from None
 
 
 class Database:
-    """For many threads, of which one writes at a time. All of it raises Away."""
+    """A connection pool for the history database, which is migrated to the current schema when opened.
+
+    Thread-safe, with one writer at a time. Methods raise `AccountingUnavailableError` if the database fails.
+    """
 
     def __init__(self, url: str) -> None:
-        self._engine = engine_of(url)
-        self._writer = threading.RLock()
+        self._engine = create_engine(url)
+        self._write_lock = threading.RLock()
         self.corruption: str | None = None
         """The corruption that SQLite has reported. It stays set, because statements that use other pages succeed."""
-        self._opened: tuple[Path, int | None] | None = None
+        self._sqlite_file: tuple[Path, int | None] | None = None
         """SQLite's file and its inode."""
         if self._engine.name == "sqlite":
             sa.event.listen(self._engine, "connect", _tune_sqlite)
-        self.see_to_tables()
-        self._make_what_is_left_out()
+        self.ensure_schema()
+        self._create_missing_tables()
         if self._engine.name == "sqlite":
             file = Path(self._engine.url.database or "").absolute()
-            self._opened = file, _inode(file)
+            self._sqlite_file = file, _inode(file)
 
-    def see_to_tables(self) -> None:
-        """Make them where there are none, and bring old ones up to date."""
+    def ensure_schema(self) -> None:
+        """Create the tables in an empty database, or migrate an older schema."""
         with self.reading() as connection:
             _check_encoding(connection)
-            if not _is_current(connection):
-                with _alone(connection), connection.begin():
+            if not _is_schema_current(connection):
+                with _schema_lock(connection), connection.begin():
                     _migrate(connection)
 
-    def _make_what_is_left_out(self) -> None:
-        """As by a dump without the largest tables. Only at the start: later on, one may be about to be restored."""
+    def _create_missing_tables(self) -> None:
+        """Create history tables that are missing, for example after loading a dump without the largest ones.
+
+        This runs only at startup. Later, a missing table may be in the middle of being restored.
+        """
         with self.reading() as connection:
-            there = sa.inspect(connection).get_table_names()
-            if missing := [table for table in schema.HISTORY if table.name not in there]:
-                with _alone(connection), connection.begin():
+            existing = sa.inspect(connection).get_table_names()
+            if missing := [table for table in schema.HISTORY_TABLES if table.name not in existing]:
+                with _schema_lock(connection), connection.begin():
                     schema.METADATA.create_all(connection, missing)
                 log.warning("accounting tables were missing and have been recreated empty", tables=[*map(str, missing)])
 
     @contextmanager
     def reading(self) -> Iterator[sa.Connection]:
-        """A connection. What the database says of the values that it is given is raised as it is."""
-        if self._opened and _inode(self._opened[0]) != self._opened[1]:  # SQLite would write on, for nobody
-            raise Away(
-                f"accounting database {self._opened[0]} was removed or replaced while in use: put it back, or "
+        """Yield a connection, converting database failures to `AccountingUnavailableError`.
+
+        Data and integrity errors propagate unchanged.
+        """
+        # SQLite would keep writing to the old file
+        if self._sqlite_file and _inode(self._sqlite_file[0]) != self._sqlite_file[1]:
+            raise AccountingUnavailableError(
+                f"accounting database {self._sqlite_file[0]} was removed or replaced while in use: put it back, or "
                 "restart the daemon"
             )
         try:
@@ -113,32 +130,35 @@ class Database:
                 yield connection
         except (sa.exc.DataError, sa.exc.IntegrityError):
             raise
-        except _OF_ITS_SURROUNDINGS as error:
+        except _AVAILABILITY_ERRORS as error:
             cause = getattr(error, "orig", error)
             if self._engine.name != "sqlite" or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_READONLY"):
-                self._engine.dispose()  # what was opened read-only stays so, and a server that was demoted answers on
-            raise Away(self._in_words(cause)) from error
+                self._engine.dispose()  # pooled connections may be read-only or lead to a demoted server
+            raise AccountingUnavailableError(self._describe_error(cause)) from error
 
-    def _in_words(self, error: Exception) -> str:
-        said = " ".join(str(error).split())
+    def _describe_error(self, error: Exception) -> str:
+        """Return a one-line error message, and record it in `corruption` if SQLite reports damage."""
+        message = " ".join(str(error).split())
         if not getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
-            return said
-        self.corruption = f"{self._engine.url.database} is damaged ({said}). {REPAIR_ADVICE}"
+            return message
+        self.corruption = f"{self._engine.url.database} is damaged ({message}). {REPAIR_ADVICE}"
         return self.corruption
 
     @contextmanager
     def writing(self) -> Iterator[sa.Connection]:
-        """A transaction, durable at its end."""
-        if not self._writer.acquire(timeout=_WAIT_S):
-            raise Away(f"an earlier write to the accounting database has not finished within {_WAIT_S} s")
+        """Yield a connection in a write transaction that commits durably on exit."""
+        if not self._write_lock.acquire(timeout=_LOCK_TIMEOUT_S):
+            raise AccountingUnavailableError(
+                f"an earlier write to the accounting database has not finished within {_LOCK_TIMEOUT_S} s"
+            )
         try:
             with self.reading() as connection, connection.begin():
                 yield connection
         finally:
-            self._writer.release()
+            self._write_lock.release()
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the pooled connections."""
         self._engine.dispose()
 
 
@@ -148,7 +168,7 @@ def _inode(file: Path) -> int | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise Away(str(error)) from error
+        raise AccountingUnavailableError(str(error)) from error
 
 
 def _tune_sqlite(connection: Any, record: object) -> None:
@@ -157,34 +177,34 @@ def _tune_sqlite(connection: Any, record: object) -> None:
 
 
 def _check_encoding(connection: sa.Connection) -> None:
-    """PostgreSQL has one for a whole database."""
+    """Raise `AccountingUnavailableError` if a PostgreSQL database does not use UTF-8."""
     if connection.dialect.name == "postgresql":
-        found = connection.scalar(sa.text("SHOW server_encoding"))
-        if found != "UTF8":
-            raise Away(
-                f"the database encoding {found} cannot represent all job names: create the database with ENCODING "
+        encoding = connection.scalar(sa.text("SHOW server_encoding"))
+        if encoding != "UTF8":
+            raise AccountingUnavailableError(
+                f"the database encoding {encoding} cannot represent all job names: create the database with ENCODING "
                 "'UTF8'"
             )
 
 
-def _is_current(connection: sa.Connection) -> bool:
-    has_one = sa.inspect(connection).has_table(_revision.name)
-    is_current = has_one and connection.scalar(_revision.select()) == schema.REVISION
-    connection.rollback()  # or a change of the tables would wait for this look
+def _is_schema_current(connection: sa.Connection) -> bool:
+    has_revision = sa.inspect(connection).has_table(_revision.name)
+    is_current = has_revision and connection.scalar(_revision.select()) == schema.REVISION
+    connection.rollback()  # otherwise a migration would wait for this read transaction
     return is_current
 
 
 @contextmanager
-def _alone(connection: sa.Connection) -> Iterator[None]:
-    """Daemons that start together on one server's database change its tables one after the other."""
-    take, give = _LOCKS.get(connection.dialect.name, ("SELECT 1", "SELECT 1"))
-    if not connection.scalar(sa.text(take)):
-        raise Away("another daemon is migrating the accounting database schema")
+def _schema_lock(connection: sa.Connection) -> Iterator[None]:
+    """Hold a server-side lock so that daemons sharing a database change its schema one at a time."""
+    acquire_sql, release_sql = _SCHEMA_LOCK_SQL.get(connection.dialect.name, ("SELECT 1", "SELECT 1"))
+    if not connection.scalar(sa.text(acquire_sql)):
+        raise AccountingUnavailableError("another daemon is migrating the accounting database schema")
     connection.commit()
     try:
         yield
     finally:
-        connection.execute(sa.text(give))
+        connection.execute(sa.text(release_sql))
 
 
 def _migrate(connection: sa.Connection) -> None:
@@ -196,50 +216,62 @@ def _migrate(connection: sa.Connection) -> None:
         with _alembic_lock:
             command.upgrade(settings, schema.REVISION)
     except util.CommandError as error:
-        raise Away(f"the accounting database was written by a newer release: {error}") from error
+        raise AccountingUnavailableError(f"the accounting database was written by a newer release: {error}") from error
 
 
-def check_size(connection: sa.Connection, content: bytes) -> None:
-    """Raises ValueError for what MariaDB would hang up on, as if it were away."""
-    if connection.dialect.name == "mysql" and len(content) > _ALWAYS_FITS:
-        most = connection.scalar(sa.text("SELECT @@max_allowed_packet"))
+def check_packet_size(connection: sa.Connection, content: bytes) -> None:
+    """Raise ValueError if `content` exceeds MariaDB's `max_allowed_packet`.
+
+    The server would drop the connection, which would look like an outage.
+    """
+    if connection.dialect.name == "mysql" and len(content) > _SAFE_PACKET_BYTES:
+        max_bytes = connection.scalar(sa.text("SELECT @@max_allowed_packet"))
         with closing(connection.connection.cursor()) as cursor:
-            size = len(cursor.mogrify("%s", (content,))) + _AROUND_A_VALUE
-        if size > most:
-            raise ValueError(f"a script or environment takes {size} bytes, and max_allowed_packet is {most}")
+            size = len(cursor.mogrify("%s", (content,))) + _STATEMENT_OVERHEAD_BYTES
+        if size > max_bytes:
+            raise ValueError(f"a script or environment takes {size} bytes, and max_allowed_packet is {max_bytes}")
 
 
-def having(table: sa.Table, **values: object) -> sa.ColumnElement[bool]:
-    """Rows with these values."""
+def columns_equal(table: sa.Table, **values: object) -> sa.ColumnElement[bool]:
+    """Return an SQL condition that matches rows with the given column values."""
     return sa.and_(*(table.c[name] == value for name, value in values.items()))
 
 
 def upsert(connection: sa.Connection, table: sa.Table, rows: Iterable[Mapping[str, Any]]) -> None:
-    """Add rows, of which no two have one key; where one is there, the columns that are given are changed."""
-    alike = defaultdict(list)
+    """Insert rows, updating the given columns of those that already exist. The rows must have distinct keys."""
+    rows_by_columns = defaultdict(list)
     for row in rows:
-        alike[frozenset(row)].append(row)
-    for names, some in alike.items():
-        statement = _upsert(connection.dialect.name, table, names)
-        if connection.dialect.name == "sqlite" and len(some) >= _AT_ONCE:
-            some = _in_bulk(connection, statement, some)
-        if some:
-            connection.execute(statement, some)
+        rows_by_columns[frozenset(row)].append(row)
+    for names, group in rows_by_columns.items():
+        statement = _upsert_statement(connection.dialect.name, table, names)
+        if connection.dialect.name == "sqlite" and len(group) >= _BULK_ROWS:
+            group = _insert_in_bulk(connection, statement, group)
+        if group:
+            connection.execute(statement, group)
 
 
-def _in_bulk(connection: sa.Connection, statement: sa.Insert, rows: list[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Write rows by the hundred; returns the rest. After each statement SQLite waits for the interpreter's lock."""
+def _insert_in_bulk(
+    connection: sa.Connection, statement: sa.Insert, rows: list[Mapping[str, Any]]
+) -> list[Mapping[str, Any]]:
+    """Write rows in multi-row statements of `_BULK_ROWS` each and return the remainder.
+
+    This is faster because SQLite must reacquire the GIL after each statement.
+    """
     compiled = statement.compile(connection, column_keys=list(rows[0]))
     names = compiled.positiontup or []
-    one, values = f"({', '.join('?' * len(names))})", itemgetter(*names)
-    many, end = str(compiled).replace(one, ", ".join([one] * _AT_ONCE)), len(rows) - len(rows) % _AT_ONCE
-    for at in range(0, end, _AT_ONCE):
-        connection.exec_driver_sql(many, tuple(chain.from_iterable(map(values, rows[at : at + _AT_ONCE]))))
+    placeholders, values = f"({', '.join('?' * len(names))})", itemgetter(*names)
+    bulk_sql, end = (
+        str(compiled).replace(placeholders, ", ".join([placeholders] * _BULK_ROWS)),
+        len(rows) - len(rows) % _BULK_ROWS,
+    )
+    for start in range(0, end, _BULK_ROWS):
+        connection.exec_driver_sql(bulk_sql, tuple(chain.from_iterable(map(values, rows[start : start + _BULK_ROWS]))))
     return rows[end:]
 
 
 @cache
-def _upsert(dialect: str, table: sa.Table, names: frozenset[str]) -> sa.Insert:
+def _upsert_statement(dialect: str, table: sa.Table, names: frozenset[str]) -> sa.Insert:
+    """Build the dialect's insert-or-update statement for the named columns."""
     insert = import_module(f"sqlalchemy.dialects.{dialect}").insert(table)
     changed = sorted(names - {*table.primary_key.columns.keys()} or names)
     if dialect == "mysql":

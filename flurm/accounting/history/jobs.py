@@ -1,4 +1,4 @@
-"""Jobs and their steps as sacct reads them, and what sacctmgr may change of them."""
+"""Job and step queries for sacct, and sacctmgr's changes to job records."""
 
 from __future__ import annotations
 
@@ -13,20 +13,27 @@ import sqlalchemy as sa
 from msgspec.structs import replace
 
 from flurm.accounting.history import schema as t
-from flurm.accounting.history.database import having
-from flurm.accounting.history.job_filter import conditions, is_named, numbers, one_of, task_named, with_window
+from flurm.accounting.history.database import columns_equal
+from flurm.accounting.history.job_filter import (
+    in_numbers,
+    is_job_selected,
+    job_conditions,
+    parse_numbers,
+    selected_array_task,
+    with_default_window,
+)
 from flurm.accounting.history.rows import Row
-from flurm.accounting.history.schema import NEVER, UNSIGNED
-from flurm.accounting.registry.draft import Draft, denied, lines, unchanged
-from flurm.accounting.registry.shown import Shown
-from flurm.accounting.registry.wckeys import named_by_a_job
-from flurm.accounting.reports import Amendment, Own
+from flurm.accounting.history.schema import NEVER, UINT64_MASK
+from flurm.accounting.registry.draft import RegistryTransaction, access_denied_error, list_reply, no_change_error
+from flurm.accounting.registry.shown import RegistryView
+from flurm.accounting.registry.wckeys import resolve_job_wckey
+from flurm.accounting.reports import FlurmEventType, JobAmendment
 from flurm.bridge import step_ids
-from flurm.bridge.jobs.asked import NAME
+from flurm.bridge.jobs.asked import MAX_NAME_LEN
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.enums import JobState
-from flurm.core.records.steps import means
-from flurm.net.persistent import TurnedDown
+from flurm.core.records.steps import step_id_matches
+from flurm.net.persistent import PersistentRpcError
 from protocol import hostlist
 from protocol import messages as wire
 from protocol.constants import MAX_NORMAL_STEP, NO_VAL, JobStateFlag
@@ -34,127 +41,158 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import JobCondFlag
 from protocol.errno import Errno
 
-__all__ = ["ActiveJob", "active", "end_runaways", "found", "modify"]
+__all__ = ["ActiveJob", "end_runaway_jobs", "find_active_jobs", "find_jobs", "modify_jobs"]
 
-AT_ONCE = 500
-_JOB = [name for name in t.jobs.c.keys() if name in wire.DbJob.__struct_fields__]  # noqa: SIM118
-_STEP = [name for name in t.steps.c.keys() if name in wire.DbStep.__struct_fields__]  # noqa: SIM118
-_STATS = {name.removeprefix("tres_usage_"): name for name in wire.DbStepStats.__struct_fields__}
-
-
-def found(cond: wire.DbJobCond, draft: Draft, connection: sa.Connection) -> Iterator[wire.DbJob]:
-    """DBD_GET_JOBS_COND, one by one: of all that it finds only the keys are held at once."""
-    search = _Search(_with_whole_jobs(with_window(cond, draft.now_s), draft, connection), draft, connection)
-    keys = search.keys()
-    for first in range(0, len(keys), AT_ONCE):
-        yield from search.jobs(keys[first : first + AT_ONCE])
+FETCH_BATCH_SIZE = 500
+_JOB_COLUMNS = [name for name in t.jobs.c.keys() if name in wire.DbJob.__struct_fields__]  # noqa: SIM118
+_STEP_COLUMNS = [name for name in t.steps.c.keys() if name in wire.DbStep.__struct_fields__]  # noqa: SIM118
+_STATS_FIELDS = {name.removeprefix("tres_usage_"): name for name in wire.DbStepStats.__struct_fields__}
 
 
-def _with_whole_jobs(cond: wire.DbJobCond, draft: Draft, connection: sa.Connection) -> wire.DbJobCond:
-    """Under --whole-hetjob a part's own id names the other parts too."""
+def find_jobs(cond: wire.DbJobCond, txn: RegistryTransaction, connection: sa.Connection) -> Iterator[wire.DbJob]:
+    """Yield the jobs that match a DBD_GET_JOBS_COND filter, holding only the keys of all matches in memory."""
+    search = _JobSearch(_expand_hetjob_ids(with_default_window(cond, txn.now_s), txn, connection), txn, connection)
+    keys = search.find_keys()
+    for first in range(0, len(keys), FETCH_BATCH_SIZE):
+        yield from search.load_jobs(keys[first : first + FETCH_BATCH_SIZE])
+
+
+def _expand_hetjob_ids(cond: wire.DbJobCond, txn: RegistryTransaction, connection: sa.Connection) -> wire.DbJobCond:
+    """Replace component ids in the filter with their hetjob's id if --whole-hetjob is set."""
     if not (cond.step_list and cond.flags & JobCondFlag.WHOLE_HETJOB):
         return cond
     job = t.jobs.c
-    parts = sa.select(job.jobid, job.het_job_id).where(job.het_job_id != 0, *conditions(cond, draft))
-    first = {row.jobid: row.het_job_id for row in connection.execute(parts)}
-    ids = ((each, first.get(each.step_id.job_id)) for each in cond.step_list)
-    named = [replace(each, step_id=replace(each.step_id, job_id=whole)) if whole else each for each, whole in ids]
-    return replace(cond, step_list=named)
+    components = sa.select(job.jobid, job.het_job_id).where(job.het_job_id != 0, *job_conditions(cond, txn))
+    leader_ids = {row.jobid: row.het_job_id for row in connection.execute(components)}
+    ids = ((selector, leader_ids.get(selector.step_id.job_id)) for selector in cond.step_list)
+    selected = [
+        replace(selector, step_id=replace(selector.step_id, job_id=leader_id)) if leader_id else selector
+        for selector, leader_id in ids
+    ]
+    return replace(cond, step_list=selected)
 
 
-class _Search:
-    def __init__(self, cond: wire.DbJobCond, draft: Draft, connection: sa.Connection) -> None:
-        self._cond, self._draft, self._connection = cond, draft, connection
-        self._cuts = not cond.flags & (JobCondFlag.NO_TRUNC | JobCondFlag.RUNAWAY)
-        self._texts = [(flag.name or "").lower() for flag in (JobCondFlag.SCRIPT, JobCondFlag.ENV) if cond.flags & flag]
-        self._shown = Shown(draft.registry, draft.version)
-        self._associations = {(each.cluster, each.id): each for each in draft.registry.associations.values()}
-        self._named: dict[tuple[int, int], list[wire.SelectedStep]] = defaultdict(list)
-        """By job, and by task where just one is meant."""
-        for each in cond.step_list or ():
-            self._named[t.signed(each.step_id.sluid) or each.step_id.job_id, task_named(each)].append(each)
+class _JobSearch:
+    """One sacct query, which first finds the matching job keys and then loads the records in batches."""
+
+    def __init__(self, cond: wire.DbJobCond, txn: RegistryTransaction, connection: sa.Connection) -> None:
+        self._cond, self._txn, self._connection = cond, txn, connection
+        self._truncates_times = not cond.flags & (JobCondFlag.NO_TRUNC | JobCondFlag.RUNAWAY)
+        self._text_kinds = [
+            (flag.name or "").lower() for flag in (JobCondFlag.SCRIPT, JobCondFlag.ENV) if cond.flags & flag
+        ]
+        self._view = RegistryView(txn.registry, txn.version)
+        self._associations = {(item.cluster, item.id): item for item in txn.registry.associations.values()}
+        self._selectors: dict[tuple[int, int], list[wire.SelectedStep]] = defaultdict(list)
+        """The `-j` items by job id and array task. The task is NO_VAL unless exactly one is selected."""
+        for item in cond.step_list or ():
+            self._selectors[t.to_signed(item.step_id.sluid) or item.step_id.job_id, selected_array_task(item)].append(
+                item
+            )
         nodes = self._nodes = set(hostlist.expand_untrusted(cond.used_nodes))
-        self._is_there = cache(lambda text: not nodes or not nodes.isdisjoint(hostlist.expand(text)))
-        self._owner = cache(self._owner_of)
+        self._matches_nodes = cache(lambda text: not nodes or not nodes.isdisjoint(hostlist.expand(text)))
+        self._owner = cache(self._association_fields)
 
-    def keys(self) -> list[tuple[int, int, str]]:
-        """Of a job that was queued several times the last, unless all are wanted; each size that one has had."""
-        job, last = t.jobs.c, dict[object, Any]()
+    def find_keys(self) -> list[tuple[int, int, str]]:
+        """Return `(job id, submit time, cluster)` for the matching job records.
+
+        A requeued job contributes only its latest record unless duplicates are requested. Resize records are always
+        included.
+        """
+        job, latest = t.jobs.c, dict[object, Any]()
         query = sa.select(job.jobid, job.submit, job.cluster, job.end_state, job.nodes if self._nodes else sa.null())
-        query = query.where(*conditions(self._cond, self._draft))
+        query = query.where(*job_conditions(self._cond, self._txn))
         wants_all = bool(self._cond.flags & (JobCondFlag.DUP | JobCondFlag.RUNAWAY))
         for jobid, submit, cluster, state, nodes in sorted(map(tuple, self._connection.execute(query))):
-            if state == JobStateFlag.REVOKED and not wants_all:  # another cluster of the federation has run it
+            if state == JobStateFlag.REVOKED and not wants_all:  # a federation sibling ran it
                 continue
-            key = (jobid, submit, cluster) if self._is_there(nodes) else None
-            last[jobid, cluster, (wants_all or state == JobStateFlag.RESIZING) and submit] = key
-        return [key for key in last.values() if key]
+            key = (jobid, submit, cluster) if self._matches_nodes(nodes) else None
+            latest[jobid, cluster, (wants_all or state == JobStateFlag.RESIZING) and submit] = key
+        return [key for key in latest.values() if key]
 
-    def _rows(self, table: sa.Table, keys: list[tuple[int, int, str]]) -> dict[tuple[Any, ...], list[Row]]:
+    def _load_rows(self, table: sa.Table, keys: list[tuple[int, int, str]]) -> dict[tuple[Any, ...], list[Row]]:
+        """Return a table's rows for the given jobs, grouped by job key."""
         names, by_job = table.c.keys(), defaultdict(list)
-        for row in self._connection.execute(table.select().where(one_of(table.c.jobid, [k[0] for k in keys]))).all():
+        for row in self._connection.execute(
+            table.select().where(in_numbers(table.c.jobid, [k[0] for k in keys]))
+        ).all():
             by_job[row[:3]].append(dict(zip(names, row, strict=True)))
         return by_job
 
-    def jobs(self, keys: list[tuple[int, int, str]]) -> Iterator[wire.DbJob]:
-        """Those with these keys that are meant."""
-        jobs, pauses = self._rows(t.jobs, keys), self._rows(t.suspensions, keys)
-        asks_who_waited = numbers(self._cond.state_list) == [JobState.PENDING]
-        steps = self._rows(t.steps, [] if asks_who_waited or self._cond.flags & JobCondFlag.NO_STEP else keys)
-        for key, row in ((each, one) for each in keys for one in jobs[each]):
-            wanted = self._steps_named(row) if self._named else {NO_VAL}
-            if not (wanted and self._may_read(row)):
+    def load_jobs(self, keys: list[tuple[int, int, str]]) -> Iterator[wire.DbJob]:
+        """Yield the selected and readable jobs among `keys`, with their matching steps."""
+        jobs, suspensions = self._load_rows(t.jobs, keys), self._load_rows(t.suspensions, keys)
+        only_pending = parse_numbers(self._cond.state_list) == [JobState.PENDING]
+        steps = self._load_rows(t.steps, [] if only_pending or self._cond.flags & JobCondFlag.NO_STEP else keys)
+        for key, row in ((job_key, job_row) for job_key in keys for job_row in jobs[job_key]):
+            selected_steps = self._selected_steps(row) if self._selectors else {NO_VAL}
+            if not (selected_steps and self._may_read(row)):
                 continue
-            job = self._job(row, pauses[key])
-            job.show_full = int(NO_VAL in wanted or bool(self._cond.flags & JobCondFlag.NO_STEP))
-            for step in sorted(steps[key], key=_order):
-                is_then = 0 < step["start"] <= self._cond.usage_end and step["end"] >= self._cond.usage_start
-                if is_then and (job.show_full or _is_among(step, wanted)) and self._is_there(step["nodes"]):
-                    job.steps.append(self._step(step, row, pauses[key]))
+            job = self._build_job(row, suspensions[key])
+            job.show_full = int(NO_VAL in selected_steps or bool(self._cond.flags & JobCondFlag.NO_STEP))
+            for step in sorted(steps[key], key=_step_sort_key):
+                is_in_window = 0 < step["start"] <= self._cond.usage_end and step["end"] >= self._cond.usage_start
+                if (
+                    is_in_window
+                    and (job.show_full or _is_step_selected(step, selected_steps))
+                    and self._matches_nodes(step["nodes"])
+                ):
+                    job.steps.append(self._build_step(step, row, suspensions[key]))
             yield job
 
-    def _steps_named(self, row: Row) -> set[int]:
+    def _selected_steps(self, row: Row) -> set[int]:
+        """Return the step ids that `-j` selects for this job. NO_VAL stands for the whole job."""
         ids = "jobid", "array_job_id", "het_job_id", "sluid", "db_index"
-        keys = {(row["array_job_id"], row["array_task_id"]), *((row[by], NO_VAL) for by in ids)}
-        named = (each for key in keys for each in self._named.get(key, ()))
-        return {_step_named(each.step_id) for each in named if is_named(row, each, self._cond.flags)}
-
-    def _may_read(self, row: Row) -> bool:
-        return not self._texts or row["uid"] == self._draft.uid or self._draft.level >= AdminLevel.OPERATOR
-
-    def _owner_of(self, cluster: str, association_id: int, wckey: str) -> Row:
-        place = self._associations.get((cluster, association_id))
-        if place is None:
-            return {"lft": 0}
+        keys = {(row["array_job_id"], row["array_task_id"]), *((row[column], NO_VAL) for column in ids)}
+        selected = (selector for key in keys for selector in self._selectors.get(key, ()))
         return {
-            "user": place.user or None,
-            "lft": self._shown.span(place)[0],
-            "lineage": self._shown.path(place),
-            "wckeyid": named_by_a_job(self._draft.registry, cluster, place.user, wckey).id if wckey else 0,
+            _selected_step_id(selector.step_id)
+            for selector in selected
+            if is_job_selected(row, selector, self._cond.flags)
         }
 
-    def _job(self, row: Row, pauses: list[Row]) -> wire.DbJob:
+    def _may_read(self, row: Row) -> bool:
+        """Return whether the client may read the job. Scripts and environments are for the owner and operators."""
+        return not self._text_kinds or row["uid"] == self._txn.uid or self._txn.admin_level >= AdminLevel.OPERATOR
+
+    def _association_fields(self, cluster: str, association_id: int, wckey: str) -> Row:
+        """Return the job fields that come from the registry: user, position in the tree and wckey id."""
+        assoc = self._associations.get((cluster, association_id))
+        if assoc is None:
+            return {"lft": 0}
+        return {
+            "user": assoc.user or None,
+            "lft": self._view.nested_set_bounds(assoc)[0],
+            "lineage": self._view.lineage_path(assoc),
+            "wckeyid": resolve_job_wckey(self._txn.registry, cluster, assoc.user, wckey).id if wckey else 0,
+        }
+
+    def _build_job(self, row: Row, suspensions: list[Row]) -> wire.DbJob:
         owner = self._owner(row["cluster"], row["associd"], row["wckey"] or "")
-        job = wire.DbJob(**{name: row[name] for name in _JOB}, **owner)
+        job = wire.DbJob(**{name: row[name] for name in _JOB_COLUMNS}, **owner)
         job.state = row["state"] if job.end == NEVER else row["end_state"]
         job.nodes, job.wckey = job.nodes or "None assigned", job.wckey or ""
-        job.req_mem &= UNSIGNED
-        job.db_index &= UNSIGNED
-        job.sluid &= UNSIGNED
-        self._set_times(job, pauses)
+        job.req_mem &= UINT64_MASK
+        job.db_index &= UINT64_MASK
+        job.sluid &= UINT64_MASK
+        self._set_times(job, suspensions)
         if job.resvid:
-            its = having(t.reservations, cluster=job.cluster, id=job.resvid) & (t.reservations.c.end >= job.submit)
-            job.resv_name = self._connection.scalar(sa.select(t.reservations.c.name).where(its))
-        for kind in self._texts:
-            text = having(t.texts, cluster=job.cluster, digest=row[f"{kind}_hash"])
+            where = columns_equal(t.reservations, cluster=job.cluster, id=job.resvid) & (
+                t.reservations.c.end >= job.submit
+            )
+            job.resv_name = self._connection.scalar(sa.select(t.reservations.c.name).where(where))
+        for kind in self._text_kinds:
+            text = columns_equal(t.texts, cluster=job.cluster, digest=row[f"{kind}_hash"])
             content = self._connection.scalar(sa.select(t.texts.c.content).where(text))
             setattr(job, kind, content and content.decode(errors="surrogateescape"))
         return job
 
-    def _step(self, row: Row, job: Row, pauses: list[Row]) -> wire.DbStep:
-        step = wire.DbStep(**{name: row[name] for name in _STEP})
+    def _build_step(self, row: Row, job: Row, suspensions: list[Row]) -> wire.DbStep:
+        step = wire.DbStep(**{name: row[name] for name in _STEP_COLUMNS})
         step.step_id = wire.StepId(0, row["jobid"], row["step"], row["component"])
-        step.stats = wire.DbStepStats(**{_STATS[k]: v for k, v in msgspec.json.decode(row["stats"] or "{}").items()})
+        step.stats = wire.DbStepStats(
+            **{_STATS_FIELDS[k]: v for k, v in msgspec.json.decode(row["stats"] or "{}").items()}
+        )
         step.user_cpu_sec, step.user_cpu_usec = divmod(row["user_us"], 1_000_000)
         step.sys_cpu_sec, step.sys_cpu_usec = divmod(row["system_us"], 1_000_000)
         step.tot_cpu_sec, step.tot_cpu_usec = (
@@ -165,19 +203,22 @@ class _Search:
             step.end, step.state = job["end"], JobState.CANCELLED
         elif step.end == job["end"] == NEVER and job["state"] == JobState.SUSPENDED:
             step.state = JobState.SUSPENDED
-        step.end = max(step.end, step.start)  # a script's end may be told when its job has forgotten that start
-        self._set_times(step, pauses)
+        step.end = max(step.end, step.start)  # a batch step's end may arrive after the job's start was reset
+        self._set_times(step, suspensions)
         return step
 
-    def _set_times(self, shown: wire.DbJob | wire.DbStep, pauses: list[Row]) -> None:
-        start_s, end_s = shown.start, shown.end
-        if self._cuts:
+    def _set_times(self, record: wire.DbJob | wire.DbStep, suspensions: list[Row]) -> None:
+        """Set a record's start, end, suspended and elapsed times, truncated to the query window if requested."""
+        start_s, end_s = record.start, record.end
+        if self._truncates_times:
             end_s = min(end_s, self._cond.usage_end)
             start_s = min(max(start_s or end_s, self._cond.usage_start), end_s)
-        until_s = self._draft.now_s if end_s == NEVER else end_s
-        shown.suspended = sum([max(0, min(each["end"], until_s) - max(each["start"], start_s)) for each in pauses])
-        shown.elapsed = min(max(0, until_s - start_s - shown.suspended), NO_VAL) if start_s else 0
-        shown.start, shown.end = (start_s % NEVER, 0) if end_s == NEVER else (start_s or NO_VAL, end_s)
+        until_s = self._txn.now_s if end_s == NEVER else end_s
+        record.suspended = sum(
+            [max(0, min(suspension["end"], until_s) - max(suspension["start"], start_s)) for suspension in suspensions]
+        )
+        record.elapsed = min(max(0, until_s - start_s - record.suspended), NO_VAL) if start_s else 0
+        record.start, record.end = (start_s % NEVER, 0) if end_s == NEVER else (start_s or NO_VAL, end_s)
 
 
 class ActiveJob(NamedTuple):
@@ -189,60 +230,67 @@ class ActiveJob(NamedTuple):
     qos_id: int
 
 
-def active(connection: sa.Connection) -> list[ActiveJob]:
+def find_active_jobs(connection: sa.Connection) -> list[ActiveJob]:
     """Return the pending and running jobs, ordered by id."""
     job = t.jobs.c
     rows = connection.execute(sa.select(job.jobid, job.cluster, job.associd, job.qosid).where(job.end == NEVER))
     return sorted(map(ActiveJob._make, rows))
 
 
-def _amend(action: int, job: wire.DbJob, values: Row, draft: Draft) -> None:
-    draft.reports.append((Own.AMENDMENT, Amendment(job.cluster or "", job.jobid, job.submit, values)))
-    draft.note(action, str(job.jobid), ", ".join(f"{k}={v}" for k, v in values.items()), clusters=job.cluster)
+def _amend(action: int, job: wire.DbJob, values: Row, txn: RegistryTransaction) -> None:
+    """Add a change of a job record to the transaction and log it."""
+    txn.events.append((FlurmEventType.AMENDMENT, JobAmendment(job.cluster or "", job.jobid, job.submit, values)))
+    txn.log_action(action, str(job.jobid), ", ".join(f"{k}={v}" for k, v in values.items()), clusters=job.cluster)
 
 
-def modify(request: wire.DbdModifyJob, draft: Draft, connection: sa.Connection) -> wire.DbdLines:
-    """DBD_MODIFY_JOB: a job's owner may change its comment, extra and derived exit code."""
-    his, others = ("derived_ec", "derived_es", "extra"), ("admin_comment", "system_comment", "wckey")
-    values = {name: value for name in (*his, *others) if (value := getattr(request.rec, name)) not in (None, NO_VAL)}
+def modify_jobs(request: wire.DbdModifyJob, txn: RegistryTransaction, connection: sa.Connection) -> wire.DbdLines:
+    """Handle DBD_MODIFY_JOB. A job's owner may change its comment, extra and derived exit code."""
+    owner_fields, operator_fields = ("derived_ec", "derived_es", "extra"), ("admin_comment", "system_comment", "wckey")
+    values = {
+        name: value
+        for name in (*owner_fields, *operator_fields)
+        if (value := getattr(request.rec, name)) not in (None, NO_VAL)
+    }
     if request.rec.tres_alloc_str:
-        raise TurnedDown(
+        raise PersistentRpcError(
             Errno.ESLURM_NOT_SUPPORTED, "FLURM does not support changing the allocated TRES in a job record"
         )
-    if any(isinstance(each, str) and len(each) > NAME for each in values.values()):  # everybody's sacct reads them
-        raise TurnedDown(
-            Errno.ESLURM_PATHNAME_TOO_LONG, f"Text fields of a job record are limited to {NAME} characters"
+    # every sacct reads them
+    if any(isinstance(new_value, str) and len(new_value) > MAX_NAME_LEN for new_value in values.values()):
+        raise PersistentRpcError(
+            Errno.ESLURM_PATHNAME_TOO_LONG, f"Text fields of a job record are limited to {MAX_NAME_LEN} characters"
         )
     request.cond.flags |= JobCondFlag.NO_STEP | JobCondFlag.NO_DEFAULT_USAGE
-    said = []
-    for job in found(request.cond, draft, connection) if values else ():
-        if draft.level < AdminLevel.OPERATOR and (job.uid != draft.uid or values.keys() & others):
-            raise denied()
-        _amend(Dbd.DBD_MODIFY_JOB, job, values, draft)
-        said.append(f"{job.jobid} submitted at {datetime.fromtimestamp(job.submit).isoformat()}")
-    if not said:
-        raise unchanged()
-    return lines(said)
+    changed = []
+    for job in find_jobs(request.cond, txn, connection) if values else ():
+        if txn.admin_level < AdminLevel.OPERATOR and (job.uid != txn.uid or values.keys() & operator_fields):
+            raise access_denied_error()
+        _amend(Dbd.DBD_MODIFY_JOB, job, values, txn)
+        changed.append(f"{job.jobid} submitted at {datetime.fromtimestamp(job.submit).isoformat()}")
+    if not changed:
+        raise no_change_error()
+    return list_reply(changed)
 
 
-def end_runaways(request: wire.DbdJobs, draft: Draft, connection: sa.Connection) -> None:
-    """DBD_FIX_RUNAWAY_JOB: jobs that no controller knows end when they began, and so cost nothing."""
+def end_runaway_jobs(request: wire.DbdJobs, txn: RegistryTransaction, connection: sa.Connection) -> None:
+    """Handle DBD_FIX_RUNAWAY_JOB: end the jobs at their start time, so that they are not charged."""
     for job in request.items or ():
-        its = having(t.jobs, cluster=job.cluster, jobid=job.jobid, submit=job.submit, end=NEVER)
-        for row in connection.execute(t.jobs.select().where(its)):
+        where = columns_equal(t.jobs, cluster=job.cluster, jobid=job.jobid, submit=job.submit, end=NEVER)
+        for row in connection.execute(t.jobs.select().where(where)):
             state = JobState.FAILED if job.state == JobState.FAILED else JobState.COMPLETED
-            over = {"end": max(row.start, row.eligible, row.submit), "end_state": int(state)}
-            _amend(Dbd.DBD_FIX_RUNAWAY_JOB, job, over, draft)
+            values = {"end": max(row.start, row.eligible, row.submit), "end_state": int(state)}
+            _amend(Dbd.DBD_FIX_RUNAWAY_JOB, job, values, txn)
 
 
-def _order(step: Row) -> tuple[bool, int, int]:
+def _step_sort_key(step: Row) -> tuple[bool, int, int]:
     return step["step"] < MAX_NORMAL_STEP, step["step"], step["component"]
 
 
-def _step_named(named: wire.StepId) -> int:
-    return NO_VAL if named.step_id == NO_VAL else step_ids.from_wire(named)
+def _selected_step_id(selected: wire.StepId) -> int:
+    """Convert a wire step id to the internal one, keeping NO_VAL for the whole job."""
+    return NO_VAL if selected.step_id == NO_VAL else step_ids.from_wire(selected)
 
 
-def _is_among(step: Row, named: set[int]) -> bool:
+def _is_step_selected(step: Row, selected: set[int]) -> bool:
     step_id = step_ids.from_wire(wire.StepId(step_id=step["step"], step_het_comp=step["component"]))
-    return any(means(each, step_id) for each in named)
+    return any(step_id_matches(selector, step_id) for selector in selected)

@@ -1,4 +1,4 @@
-"""The registry of flurmdbd, which has no log to keep it in."""
+"""Stores flurmdbd's registry in SQL, since flurmdbd has no Raft log."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from collections.abc import Iterable, Sequence
 import msgspec
 import sqlalchemy as sa
 
-from flurm.accounting.errors import Away
+from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, upsert
-from flurm.accounting.history.intake import Intake
-from flurm.accounting.reports import Amendment, Report
-from flurm.core.records.registry import FIRST, Registry, Row
+from flurm.accounting.history.intake import EventWriter
+from flurm.accounting.reports import AccountingEvent, JobAmendment
+from flurm.core.records.registry import INITIAL_REGISTRY, Registry, Row
 
-__all__ = ["WentBack", "change", "check_continues", "newest", "try_writing"]
+__all__ = ["RegistryRolledBackError", "check_continuity", "check_writable", "commit_rows", "load_latest"]
 
-_rows: msgspec.json.Decoder[Row] = msgspec.json.Decoder(Row)
+_row_decoder: msgspec.json.Decoder[Row] = msgspec.json.Decoder(Row)
 
 
-class WentBack(Away):
-    """The database lacks changes that it has had."""
+class RegistryRolledBackError(AccountingUnavailableError):
+    """The database has lost registry changes that it previously held."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -30,21 +30,25 @@ class WentBack(Away):
         )
 
 
-def newest(database: Database, known: Registry) -> Registry:
-    """A registry with all that has been changed since, by this daemon or another. Raises WentBack."""
+def load_latest(database: Database, cached: Registry) -> Registry:
+    """Return `cached` updated with all later changes in the database, made by any daemon.
+
+    Raises `RegistryRolledBackError` if the database is older than `cached`.
+    """
     with database.reading() as connection:
-        version = _version(connection)
-        if version < known.version:
-            raise WentBack
-        if version == known.version:
-            return known
-        later = (
-            sa.select(t.registry.c.record).where(t.registry.c.position > known.version).order_by(t.registry.c.position)
+        version = _stored_version(connection)
+        if version < cached.version:
+            raise RegistryRolledBackError
+        if version == cached.version:
+            return cached
+        query = (
+            sa.select(t.registry.c.record).where(t.registry.c.position > cached.version).order_by(t.registry.c.position)
         )
-        return known.with_rows(map(_rows.decode, connection.scalars(later))).with_(version=version)
+        return cached.with_rows(map(_row_decoder.decode, connection.scalars(query))).with_(version=version)
 
 
-def _version(connection: sa.Connection) -> int:
+def _stored_version(connection: sa.Connection) -> int:
+    """Return the registry version in the database, or 0 if it has no registry or tables."""
     try:
         return connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == "")) or 0
     except sa.exc.ProgrammingError:
@@ -54,36 +58,36 @@ def _version(connection: sa.Connection) -> int:
         return 0
 
 
-def check_continues(database: Database, known: Registry) -> None:
-    """Raises WentBack unless the database, read whole, says what this registry and the changes since then say."""
-    continued, whole = newest(database, known), newest(database, FIRST)
-    if any(continued.rows_since(whole)) or any(whole.rows_since(continued)):
-        raise WentBack
+def check_continuity(database: Database, cached: Registry) -> None:
+    """Raise `RegistryRolledBackError` unless a full reload equals `cached` plus the later changes."""
+    incremental, full = load_latest(database, cached), load_latest(database, INITIAL_REGISTRY)
+    if any(incremental.rows_since(full)) or any(full.rows_since(incremental)):
+        raise RegistryRolledBackError
 
 
-def try_writing(database: Database) -> None:
-    """Raises Away where a change would; changes nothing."""
+def check_writable(database: Database) -> None:
+    """Raise `AccountingUnavailableError` if a registry commit would fail. The registry is unchanged."""
     with database.writing() as connection:
-        Intake(connection, "")
+        EventWriter(connection, "")
 
 
-def change(database: Database, based_on: int, rows: Iterable[Row], reports: Sequence[Report]) -> bool:
-    """Write these as the next version; False where that is somebody else's already."""
+def commit_rows(database: Database, base_version: int, rows: Iterable[Row], events: Sequence[AccountingEvent]) -> bool:
+    """Write rows and events as the next registry version. Return False if `base_version` is outdated."""
     with database.writing() as connection:
-        intakes = {"": Intake(connection, "")}
-        if intakes[""].position != based_on:
+        writers = {"": EventWriter(connection, "")}
+        if writers[""].position != base_version:
             return False
-        intakes[""].take((each for each in reports if not isinstance(each[1], Amendment)), based_on + 1)
-        for kind, told in reports:
-            if isinstance(told, Amendment):
-                intakes[told.cluster] = intakes.get(told.cluster) or Intake(connection, told.cluster)
-                intakes[told.cluster].take([(kind, told)])
-        upsert(connection, t.registry, (_written(row) | {"position": based_on + 1} for row in rows))
-        for intake in intakes.values():
-            intake.finish()
+        writers[""].apply((event for event in events if not isinstance(event[1], JobAmendment)), base_version + 1)
+        for kind, record in events:
+            if isinstance(record, JobAmendment):
+                writers[record.cluster] = writers.get(record.cluster) or EventWriter(connection, record.cluster)
+                writers[record.cluster].apply([(kind, record)])
+        upsert(connection, t.registry, (_encode_row(row) | {"position": base_version + 1} for row in rows))
+        for writer in writers.values():
+            writer.finish()
     return True
 
 
-def _written(row: Row) -> dict[str, object]:
+def _encode_row(row: Row) -> dict[str, object]:
     digest = hashlib.sha256(row.key.encode()).hexdigest()
     return {"kind": row.__struct_config__.tag, "digest": digest, "record": msgspec.json.encode(row).decode()}

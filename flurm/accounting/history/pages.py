@@ -1,4 +1,4 @@
-"""Rows as they are, some hundred at a time: for another controller, a backup, an archive."""
+"""Copies raw history rows in pages, for other controllers, backups and archives."""
 
 from __future__ import annotations
 
@@ -11,112 +11,131 @@ from msgspec.structs import replace
 
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, upsert
-from flurm.accounting.periods import DAY, HOUR, MONTH, day_of, hour_of, month_of
+from flurm.accounting.periods import DAY, HOUR, MONTH, day_start, hour_start, month_start
 
-__all__ = ["Bookmark", "Page", "behind", "every", "following", "load", "page_of", "without_what_is_outdated"]
+__all__ = [
+    "Page",
+    "PageCursor",
+    "drop_outdated_rows",
+    "dump_pages",
+    "initial_cursor",
+    "load_page",
+    "make_page",
+    "read_page",
+]
 
-ROWS = 1000
-MOST_BYTES = 4 << 20
-LOOKED_AT = 100_000
-"""No index has rows by position. A page is chosen from so many, and so comes in time however long the history is."""
-_TABLES = (*t.HISTORY, t.progress)
+PAGE_ROWS = 1000
+MAX_PAGE_BYTES = 4 << 20
+MAX_ROWS_SCANNED = 100_000
+"""`position` has no index. Limiting the rows scanned per page bounds its latency, however long the history is."""
+_TABLES = (*t.HISTORY_TABLES, t.progress)
 
 
 class Page(msgspec.Struct):
-    """Rows of one table."""
+    """A batch of raw rows from one history table."""
 
     table: str
     columns: list[str]
     rows: list[tuple[Any, ...]]
 
 
-class Bookmark(msgspec.Struct):
-    """Where somebody reads on who has all up to a `position` of the log: in which table, behind which key."""
+class PageCursor(msgspec.Struct):
+    """The table and last key at which a reader resumes, given that it has everything up to log index `position`."""
 
     position: int = -1
     table: int = 0
     key: tuple[Any, ...] = ()
     rolled_until: int = 0
-    """He had added up the usage before this time. That goes by the clock, so others may have had more."""
+    """The time up to which the reader has rolled up usage. Rollups follow the clock, so others may be further ahead."""
 
 
-def behind(database: Database, position: int, now_s: int) -> Bookmark:
-    """Where to begin for a database that has all up to a position; 0: it has nothing."""
+def initial_cursor(database: Database, position: int, now_s: int) -> PageCursor:
+    """Return the first cursor for copying into a database that is complete up to `position` (0 if empty)."""
     with database.reading() as connection:
         rolled_until = connection.scalar(sa.select(sa.func.min(t.progress.c.rolled_until))) or 0
-    return Bookmark(position, rolled_until=min(rolled_until, now_s)) if position else Bookmark()
+    return PageCursor(position, rolled_until=min(rolled_until, now_s)) if position else PageCursor()
 
 
-def page_of(table: sa.Table, rows: Sequence[Any]) -> Page:
-    """Whole rows."""
-    return Page(str(table.name), [str(each.name) for each in table.c], [tuple(row) for row in rows])
+def make_page(table: sa.Table, rows: Sequence[Any]) -> Page:
+    """Build a page from complete rows of a table."""
+    return Page(str(table.name), [str(column.name) for column in table.c], [tuple(row) for row in rows])
 
 
-def following(database: Database, mark: Bookmark) -> tuple[Page, Bookmark | None]:
-    """The next page, which may be empty, and where to go on; None at the end."""
-    table, taken, size = _TABLES[mark.table], [], 0
+def read_page(database: Database, cursor: PageCursor) -> tuple[Page, PageCursor | None]:
+    """Return the next page, which may be empty, and the cursor after it, or None as the cursor at the end."""
+    table, page_rows, size = _TABLES[cursor.table], [], 0
     key = sa.tuple_(*table.primary_key)
-    query = table.select().where(key > mark.key if mark.key else sa.true()).order_by(*table.primary_key)
+    query = table.select().where(key > cursor.key if cursor.key else sa.true()).order_by(*table.primary_key)
     with database.reading() as connection:
         last = None
-        if mark.position >= 0 and table is not t.progress:
-            last = connection.execute(query.with_only_columns(*table.primary_key).offset(LOOKED_AT).limit(1)).first()
-            query = query.where(_is_missed(table, mark), key <= tuple(last) if last else sa.true())
-        with connection.execute(query.limit(ROWS)) as rows:
+        if cursor.position >= 0 and table is not t.progress:
+            last = connection.execute(
+                query.with_only_columns(*table.primary_key).offset(MAX_ROWS_SCANNED).limit(1)
+            ).first()
+            query = query.where(_missing_rows_condition(table, cursor), key <= tuple(last) if last else sa.true())
+        with connection.execute(query.limit(PAGE_ROWS)) as rows:
             for row in rows:
-                taken.append(row)
+                page_rows.append(row)
                 size += len(msgspec.msgpack.encode(tuple(row)))
-                if size > MOST_BYTES:
+                if size > MAX_PAGE_BYTES:
                     break
-    if last := taken[-1] if taken else last:
-        return page_of(table, taken), replace(mark, key=last[: len(table.primary_key)])
-    return page_of(table, []), replace(mark, table=mark.table + 1, key=()) if table is not _TABLES[-1] else None
+    if last := page_rows[-1] if page_rows else last:
+        return make_page(table, page_rows), replace(cursor, key=last[: len(table.primary_key)])
+    return make_page(table, []), replace(cursor, table=cursor.table + 1, key=()) if table is not _TABLES[-1] else None
 
 
-def _is_missed(table: sa.Table, mark: Bookmark) -> sa.ColumnElement[bool]:
-    is_newer = table.c.position > mark.position
+def _missing_rows_condition(table: sa.Table, cursor: PageCursor) -> sa.ColumnElement[bool]:
+    """Return an SQL condition for rows that the reader lacks: newer ones, and usage it has not rolled up."""
+    is_newer = table.c.position > cursor.position
     if table is not t.usage:
         return is_newer
-    begins = {HOUR: hour_of, DAY: day_of, MONTH: month_of}
-    unrolled = ((table.c.period == each) & (table.c.start >= of(mark.rolled_until)) for each, of in begins.items())
+    period_starts = {HOUR: hour_start, DAY: day_start, MONTH: month_start}
+    unrolled = (
+        (table.c.period == period) & (table.c.start >= start_of(cursor.rolled_until))
+        for period, start_of in period_starts.items()
+    )
     return sa.or_(is_newer, *unrolled)
 
 
-def every(database: Database) -> Iterator[bytes]:
-    """All pages that hold anything, encoded."""
-    mark: Bookmark | None = Bookmark()
-    while mark is not None:
-        page, mark = following(database, mark)
+def dump_pages(database: Database) -> Iterator[bytes]:
+    """Yield the whole history as encoded, non-empty pages."""
+    cursor: PageCursor | None = PageCursor()
+    while cursor is not None:
+        page, cursor = read_page(database, cursor)
         if page.rows:
             yield msgspec.msgpack.encode(page)
 
 
-def without_what_is_outdated(database: Database, page: Page) -> Page:
-    """A page of a backup, less the rows that the database has as of a later entry of the log, or with their end."""
-    table = {each.name: each for each in _TABLES}[page.table]
+def drop_outdated_rows(database: Database, page: Page) -> Page:
+    """Return a backup page without the rows for which the database has an equally new or a finished version."""
+    table = {item.name: item for item in _TABLES}[page.table]
     key, rows = table.primary_key.columns.keys(), [dict(zip(page.columns, row, strict=True)) for row in page.rows]
     keys = [tuple(row[name] for name in key) for row in rows]
-    looked_at = (each for each in table.c if each.primary_key or each.name in ("position", "end", "sealed_until"))
-    among = sa.tuple_(*table.primary_key) >= keys[0], sa.tuple_(*table.primary_key) <= keys[-1]
+    columns = (item for item in table.c if item.primary_key or item.name in ("position", "end", "sealed_until"))
+    key_range = sa.tuple_(*table.primary_key) >= keys[0], sa.tuple_(*table.primary_key) <= keys[-1]
     with database.reading() as connection:
-        here = {row[: len(key)]: row._asdict() for row in connection.execute(sa.select(*looked_at).where(*among))}
-    kept = []
-    for row, own in zip(rows, map(here.get, keys), strict=True):
-        if own and table is t.progress:  # what was purged since must not be added up again
-            row["sealed_until"] = max(row["sealed_until"], own["sealed_until"])
-        elif own and (own["position"] >= row["position"] or row.get("end") == t.NEVER > own["end"]):
+        stored_rows = {
+            row[: len(key)]: row._asdict() for row in connection.execute(sa.select(*columns).where(*key_range))
+        }
+    fresh_rows = []
+    for row, stored in zip(rows, map(stored_rows.get, keys), strict=True):
+        if stored and table is t.progress:  # periods purged since the backup must not be rolled up again
+            row["sealed_until"] = max(row["sealed_until"], stored["sealed_until"])
+        elif stored and (stored["position"] >= row["position"] or row.get("end") == t.NEVER > stored["end"]):
             continue
-        kept.append(tuple(row.values()))
-    return replace(page, rows=kept)
+        fresh_rows.append(tuple(row.values()))
+    return replace(page, rows=fresh_rows)
 
 
-def load(database: Database, page: Page, *, is_all: bool = False) -> None:
-    """Put its rows in their places. How far this database is in the log stays its own affair, unless the page's
-    source `is_all` that it has. Raises LookupError."""
-    table = {each.name: each for each in _TABLES}[page.table]
-    known = {*table.c.keys()} - ({"position", "time"} if table is t.progress and not is_all else set())
+def load_page(database: Database, page: Page, *, is_full_copy: bool = False) -> None:
+    """Upsert a page's rows. Raises LookupError for an unknown table.
+
+    The database keeps its own log position unless `is_full_copy` says that all its data comes from the page's source.
+    """
+    table = {candidate.name: candidate for candidate in _TABLES}[page.table]
+    columns = {*table.c.keys()} - ({"position", "time"} if table is t.progress and not is_full_copy else set())
     rows = [dict(zip(page.columns, row, strict=True)) for row in page.rows]
-    for name in {*page.columns} - known:
+    for name in {*page.columns} - columns:
         for row in rows:
             del row[name]
     with database.writing() as connection:

@@ -1,11 +1,11 @@
-"""Usage: seconds of each TRES by hour, day and month, for the cluster, for each association and QOS, and for each key.
+"""Usage rollup: TRES seconds per hour, day and month for each cluster, association and QOS, and wckey.
 
-A cluster's time is *allocated* to jobs and reservations, *down* with its nodes, *planned down* for maintenance or to
-save power, *planned* for the CPUs that eligible jobs wait for, and else *idle*; *over* is what they wait for beyond all
-that there is. The time of a reservation in which no job ran is shared by those who could have used it.
-A job that is suspended has all but its CPUs.
+A cluster's time is *allocated* (jobs and reservations), *down* (unavailable nodes), *planned down* (maintenance or
+power saving), *planned* (CPUs that eligible jobs wait for) or otherwise *idle*. *Over* is demand beyond the cluster's
+capacity. Unused reservation time is split among the associations that could have used it. A suspended job is charged
+for everything except its CPUs.
 
-Hours are added up when they are over, and again when something is reported late. Days and months are their sums.
+Each hour is rolled up when it is over, and again if an event arrives late. Days and months are sums of hours.
 """
 
 from __future__ import annotations
@@ -20,178 +20,212 @@ import sqlalchemy as sa
 
 from flurm.accounting import tres
 from flurm.accounting.history import schema as t
-from flurm.accounting.history.database import Database, having
-from flurm.accounting.history.intake import Intake
-from flurm.accounting.history.job_filter import numbers
-from flurm.accounting.periods import DAY, HOUR, HOUR_S, MONTH, day_of, hour_of, month_of
+from flurm.accounting.history.database import Database, columns_equal
+from flurm.accounting.history.intake import EventWriter
+from flurm.accounting.history.job_filter import parse_numbers
+from flurm.accounting.periods import DAY, HOUR, HOUR_S, MONTH, day_start, hour_start, month_start
 from flurm.core.records.enums import NodeFlag, NodeState
-from flurm.core.records.registry import CPU, ENERGY, NORMAL
+from flurm.core.records.registry import CPU, ENERGY, NORMAL_QOS_ID
 from protocol.constants import NODE_STATE_BASE
 
-__all__ = ["ASSOCIATION", "CLUSTER", "SECONDS", "WCKEY", "go_on", "roll"]
+__all__ = ["ASSOCIATION", "CLUSTER", "SECONDS_COLUMNS", "WCKEY", "roll_up_due", "roll_up_range"]
 
 CLUSTER, ASSOCIATION, WCKEY = range(3)
-"""Whose usage a row is. `id` and `part` are an association's id and a QOS's, or a user's uid and the key."""
-SECONDS = ("alloc_secs", "down_secs", "pdown_secs", "idle_secs", "plan_secs", "over_secs")
-_MAINTENANCE = 1
-_MOST = 1 << 52
-"""In an hour, whatever jobs ask for: a month of it still fits a column."""
-_amounts = lru_cache(4096)(tres.amounts)
+"""Values of the `whose` column. `id` and `part` hold the association and QOS ids, or the uid and wckey name."""
+SECONDS_COLUMNS = ("alloc_secs", "down_secs", "pdown_secs", "idle_secs", "plan_secs", "over_secs")
+_MAINT_FLAG = 1
+_MAX_HOURLY_SECONDS = 1 << 52
+"""A cap on one hour's TRES seconds, so that a month's sum fits in a column."""
+_parse_tres = lru_cache(4096)(tres.parse_amounts)
 
 
-def go_on(database: Database, now_s: int) -> bool:
-    """Add up the next day, at most, of each cluster that is behind; False where none is."""
+def roll_up_due(database: Database, now_s: int) -> bool:
+    """Roll up at most one more day for each cluster that is behind. Return False if none is."""
     with database.reading() as connection:
         behind = list(
-            connection.scalars(sa.select(t.progress.c.cluster).where(t.progress.c.rolled_until < hour_of(now_s)))
+            connection.scalars(sa.select(t.progress.c.cluster).where(t.progress.c.rolled_until < hour_start(now_s)))
         )
     for cluster in behind:
         with database.writing() as connection:
-            intake = Intake(connection, cluster)
-            intake.rolled_until = _roll_a_day(connection, cluster, intake.rolled_until, hour_of(now_s))
-            intake.finish()
+            writer = EventWriter(connection, cluster)
+            writer.rolled_until = _roll_up_day(connection, cluster, writer.rolled_until, hour_start(now_s))
+            writer.finish()
     return bool(behind)
 
 
-def roll(database: Database, start_s: int, end_s: int) -> None:
-    """Add up these hours anew."""
+def roll_up_range(database: Database, start_s: int, end_s: int) -> None:
+    """Recompute every cluster's usage for the hours between `start_s` and `end_s`."""
     with database.reading() as connection:
-        firsts = connection.execute(
+        first_events = connection.execute(
             sa.select(t.events.c.cluster, sa.func.min(t.events.c.start)).group_by("cluster")
         ).all()
-    for cluster, first_s in firsts:
+    for cluster, first_s in first_events:
         done_s = max(start_s, first_s)
-        while done_s < hour_of(end_s):
+        while done_s < hour_start(end_s):
             with database.writing() as connection:
-                Intake(connection, cluster)
-                done_s = _roll_a_day(connection, cluster, done_s, hour_of(end_s))
+                EventWriter(connection, cluster)
+                done_s = _roll_up_day(connection, cluster, done_s, hour_start(end_s))
 
 
-def _roll_a_day(connection: sa.Connection, cluster: str, start_s: int, last_s: int) -> int:
+def _roll_up_day(connection: sa.Connection, cluster: str, start_s: int, last_s: int) -> int:
+    """Roll up hours until the end of the day or `last_s`, update the sums, and return the time reached."""
     sealed_s = connection.scalar(sa.select(t.progress.c.sealed_until).where(t.progress.c.cluster == cluster))
-    start_s = hour_of(max(start_s, sealed_s or 0))
-    end_s = min(day_of(start_s, 1), last_s)
+    start_s = hour_start(max(start_s, sealed_s or 0))
+    end_s = min(day_start(start_s, 1), last_s)
     if start_s >= end_s:
         return start_s
-    _replace(connection, cluster, HOUR, start_s, end_s, list(_Hours(connection, cluster, start_s, end_s).rows()))
-    for period, begin in ((DAY, day_of), (MONTH, month_of)):
-        span, u = (begin(start_s), begin(start_s, 1)), t.usage.c
+    _replace_usage_rows(
+        connection, cluster, HOUR, start_s, end_s, list(_HourlyUsage(connection, cluster, start_s, end_s).rows())
+    )
+    for period, start_of in ((DAY, day_start), (MONTH, month_start)):
+        span, u = (start_of(start_s), start_of(start_s, 1)), t.usage.c
         key = u.whose, u.id, u.part, u.tres
-        sums = sa.func.max(u["count"]).label("count"), *(sa.func.sum(u[name]).label(name) for name in SECONDS)
-        parts = connection.execute(sa.select(*key, *sums).where(_within(cluster, period - 1, *span)).group_by(*key))
-        _replace(connection, cluster, period, *span, [row._asdict() | {"start": span[0]} for row in parts])
+        sums = sa.func.max(u["count"]).label("count"), *(sa.func.sum(u[name]).label(name) for name in SECONDS_COLUMNS)
+        totals = connection.execute(
+            sa.select(*key, *sums).where(_usage_condition(cluster, period - 1, *span)).group_by(*key)
+        )
+        _replace_usage_rows(connection, cluster, period, *span, [row._asdict() | {"start": span[0]} for row in totals])
     return end_s
 
 
-def _within(cluster: str, period: int, start_s: int, end_s: int) -> Any:
-    anybodys = t.usage.c.whose.in_((CLUSTER, ASSOCIATION, WCKEY))
-    return having(t.usage, cluster=cluster, period=period) & anybodys & t.usage.c.start.between(start_s, end_s - 1)
+def _usage_condition(cluster: str, period: int, start_s: int, end_s: int) -> Any:
+    """Return an SQL condition for a cluster's usage rows of one period type in `[start_s, end_s)`."""
+    any_owner = t.usage.c.whose.in_((CLUSTER, ASSOCIATION, WCKEY))
+    return (
+        columns_equal(t.usage, cluster=cluster, period=period) & any_owner & t.usage.c.start.between(start_s, end_s - 1)
+    )
 
 
-def _replace(connection: sa.Connection, cluster: str, period: int, start_s: int, end_s: int, rows: list[Any]) -> None:
-    connection.execute(t.usage.delete().where(_within(cluster, period, start_s, end_s)))
+def _replace_usage_rows(
+    connection: sa.Connection, cluster: str, period: int, start_s: int, end_s: int, rows: list[Any]
+) -> None:
+    connection.execute(t.usage.delete().where(_usage_condition(cluster, period, start_s, end_s)))
     if rows:
         position = connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == cluster))
         connection.execute(t.usage.insert().values(cluster=cluster, period=period, position=position), rows)
 
 
-class _Hours:
-    """Some hours of a cluster, added up."""
+class _HourlyUsage:
+    """A cluster's usage over a range of hours, computed from its jobs, node events and reservations."""
 
     def __init__(self, connection: sa.Connection, cluster: str, start_s: int, end_s: int) -> None:
-        def then(table: sa.Table, begin: Any, *columns: Any) -> Any:
+        def select_overlapping(table: sa.Table, begin: Any, *columns: Any) -> Any:
+            """Stream the cluster's rows of a table that overlap the hours being rolled up."""
             query = sa.select(*columns or [table]).where(
                 table.c.cluster == cluster, table.c.end >= start_s, begin < end_s
             )
             return connection.execute(query, execution_options={"yield_per": 2000})
 
         self._start_s, self._end_s = start_s, end_s
-        self._of_cluster: dict[tuple[int, int], Counter[str]] = defaultdict(Counter)
+        self._cluster_usage: dict[tuple[int, int], Counter[str]] = defaultdict(Counter)
         self._charged: Counter[tuple[int, int, int, str, int]] = Counter()
         self._busy_s: Counter[tuple[int, int, int]] = Counter()
         self._reservations = defaultdict(list)
-        for held in then(t.reservations, t.reservations.c.start):  # one that was changed has several rows
-            self._reservations[held.id].append(held)
-        self._pauses = defaultdict(list)
-        for pause in then(t.suspensions, t.suspensions.c.start):
-            self._pauses[pause.jobid, pause.submit].append(pause)
-        for event in sorted(then(t.events, t.events.c.start), key=lambda each: each.start):
+        for resv in select_overlapping(t.reservations, t.reservations.c.start):  # a modified one has several rows
+            self._reservations[resv.id].append(resv)
+        self._suspensions = defaultdict(list)
+        for suspension in select_overlapping(t.suspensions, t.suspensions.c.start):
+            self._suspensions[suspension.jobid, suspension.submit].append(suspension)
+        for event in sorted(select_overlapping(t.events, t.events.c.start), key=lambda row: row.start):
             self._add_event(event)
         names = (
             "jobid submit eligible start end uid associd qosid resvid wckey req_cpus array_task_pending tres_alloc_str"
         )
-        for job in then(t.jobs, t.jobs.c.eligible, *(t.jobs.c[name] for name in names.split())):
+        for job in select_overlapping(t.jobs, t.jobs.c.eligible, *(t.jobs.c[name] for name in names.split())):
             self._add_job(job)
-        for held in chain.from_iterable(self._reservations.values()):
-            self._add_reservation(held)
+        for resv in chain.from_iterable(self._reservations.values()):
+            self._add_reservation(resv)
 
-    def _cut(self, from_s: int, until_s: int) -> Iterator[tuple[int, int]]:
-        """Each hour that a time reaches into, and how many seconds."""
+    def _split_by_hour(self, from_s: int, until_s: int) -> Iterator[tuple[int, int]]:
+        """Yield `(hour start, seconds)` for each hour of the rollup that the interval overlaps."""
         from_s, until_s = max(from_s, self._start_s), min(until_s, self._end_s)
         for hour in range(from_s - (from_s - self._start_s) % HOUR_S, until_s, HOUR_S) if from_s < until_s else ():
             yield hour, min(until_s, hour + HOUR_S) - max(from_s, hour)
 
-    def _count(self, what: str, from_s: int, until_s: int, amounts: dict[int, int], sign: int = 1) -> None:
-        for hour, seconds in self._cut(from_s, until_s):
-            for kind, amount in amounts.items():
-                self._of_cluster[hour, kind][what] += sign * seconds * max(amount, 0)
-                if what == "total":
-                    self._of_cluster[hour, kind]["count"] = max(amount, 0)
+    def _add_cluster_time(
+        self, category: str, from_s: int, until_s: int, amounts: dict[int, int], sign: int = 1
+    ) -> None:
+        """Add an interval's TRES seconds to a category of cluster usage, or subtract them if `sign` is -1."""
+        for hour, seconds in self._split_by_hour(from_s, until_s):
+            for tres_id, amount in amounts.items():
+                self._cluster_usage[hour, tres_id][category] += sign * seconds * max(amount, 0)
+                if category == "total":
+                    self._cluster_usage[hour, tres_id]["count"] = max(amount, 0)
 
     def _add_event(self, event: Any) -> None:
+        """Count a cluster event as total capacity, or a node event as down or planned-down time."""
         is_planned = event.state & NodeFlag.POWERED_DOWN or event.state & NODE_STATE_BASE == NodeState.FUTURE
         if not event.state & NodeFlag.MAINT:
-            what = "total" if not (event.node_name or event.state) else "pdown" if is_planned else "down"
-            self._count(what, event.start, event.end, _amounts(event.tres_str))
+            category = "total" if not (event.node_name or event.state) else "pdown" if is_planned else "down"
+            self._add_cluster_time(category, event.start, event.end, _parse_tres(event.tres_str))
 
     def _add_job(self, job: Any) -> None:
+        """Count a job's wait as planned time and charge its run, less its CPUs while suspended."""
         if job.eligible and not job.resvid:
-            self._count("plan", job.eligible, job.start or job.end, {CPU: job.req_cpus * (job.array_task_pending or 1)})
+            self._add_cluster_time(
+                "plan", job.eligible, job.start or job.end, {CPU: job.req_cpus * (job.array_task_pending or 1)}
+            )
         if not job.start:
             return
-        amounts = {kind: amount for kind, amount in _amounts(job.tres_alloc_str).items() if amount > 0}
-        self._add_run(job, job.end - 1, job.end, {ENERGY: amounts.pop(ENERGY)} if ENERGY in amounts else {})
-        self._add_run(job, job.start, job.end, amounts)
-        self._occupy(job, job.start, job.end)
-        for pause in self._pauses.get((job.jobid, job.submit), ()):
-            self._add_run(job, pause.start, min(pause.end, job.end), {CPU: amounts.get(CPU, 0)}, -1)
-            self._occupy(job, pause.start, min(pause.end, job.end), -1)
+        amounts = {tres_id: amount for tres_id, amount in _parse_tres(job.tres_alloc_str).items() if amount > 0}
+        self._charge(job, job.end - 1, job.end, {ENERGY: amounts.pop(ENERGY)} if ENERGY in amounts else {})
+        self._charge(job, job.start, job.end, amounts)
+        self._add_reservation_busy_time(job, job.start, job.end)
+        for suspension in self._suspensions.get((job.jobid, job.submit), ()):
+            self._charge(job, suspension.start, min(suspension.end, job.end), {CPU: amounts.get(CPU, 0)}, -1)
+            self._add_reservation_busy_time(job, suspension.start, min(suspension.end, job.end), -1)
 
-    def _occupy(self, job: Any, from_s: int, until_s: int, sign: int = 1) -> None:
-        for held in self._reservations.get(job.resvid, ()):
-            for hour, seconds in self._cut(max(from_s, held.start), min(until_s, held.end)):
-                self._busy_s[hour, held.id, held.start] += sign * seconds
+    def _add_reservation_busy_time(self, job: Any, from_s: int, until_s: int, sign: int = 1) -> None:
+        """Count an interval as time in which the job's reservation was in use, or subtract it if `sign` is -1."""
+        for resv in self._reservations.get(job.resvid, ()):
+            for hour, seconds in self._split_by_hour(max(from_s, resv.start), min(until_s, resv.end)):
+                self._busy_s[hour, resv.id, resv.start] += sign * seconds
 
-    def _add_run(self, job: Any, from_s: int, until_s: int, amounts: dict[int, int], sign: int = 1) -> None:
+    def _charge(self, job: Any, from_s: int, until_s: int, amounts: dict[int, int], sign: int = 1) -> None:
+        """Charge an interval's TRES to the job's association and wckey and, outside reservations, to the cluster."""
         owners = [(ASSOCIATION, job.associd, str(job.qosid))]
-        owners += [(WCKEY, job.uid, job.wckey[:255].rstrip(" "))] if job.wckey else []  # as MariaDB compares
-        for hour, seconds in self._cut(from_s, until_s) if amounts else ():
-            for kind, amount in amounts.items():
+        owners += [(WCKEY, job.uid, job.wckey[:255].rstrip(" "))] if job.wckey else []  # as MariaDB compares keys
+        for hour, seconds in self._split_by_hour(from_s, until_s) if amounts else ():
+            for tres_id, amount in amounts.items():
                 for owner in owners:
-                    self._charged[hour, *owner, kind] += sign * seconds * amount
+                    self._charged[hour, *owner, tres_id] += sign * seconds * amount
         if not job.resvid:
-            self._count("alloc", from_s, until_s, amounts, sign)
+            self._add_cluster_time("alloc", from_s, until_s, amounts, sign)
 
-    def _add_reservation(self, held: Any) -> None:
-        amounts, users = _amounts(held.tres_str), numbers((held.assocs or "").split(","))
-        self._count("pdown" if held.flags & _MAINTENANCE else "alloc", held.start, held.end, amounts)
-        for hour, seconds in self._cut(held.start, held.end):
-            unused_s = max(0, seconds - self._busy_s[hour, held.id, held.start])
-            for kind, amount in amounts.items():
-                for each in users:
-                    self._charged[hour, ASSOCIATION, each, str(NORMAL), kind] += unused_s * amount // len(users)
+    def _add_reservation(self, resv: Any) -> None:
+        """Count a reservation as cluster usage and split its unused time among its associations."""
+        amounts, assoc_ids = _parse_tres(resv.tres_str), parse_numbers((resv.assocs or "").split(","))
+        self._add_cluster_time("pdown" if resv.flags & _MAINT_FLAG else "alloc", resv.start, resv.end, amounts)
+        for hour, seconds in self._split_by_hour(resv.start, resv.end):
+            unused_s = max(0, seconds - self._busy_s[hour, resv.id, resv.start])
+            for tres_id, amount in amounts.items():
+                for assoc_id in assoc_ids:
+                    self._charged[hour, ASSOCIATION, assoc_id, str(NORMAL_QOS_ID), tres_id] += (
+                        unused_s * amount // len(assoc_ids)
+                    )
 
     def rows(self) -> Iterator[dict[str, Any]]:
-        """For the table."""
-        names = ("start", "whose", "id", "part", "tres", "count", *SECONDS)
+        """Yield the hourly rows for the usage table."""
+        names = ("start", "whose", "id", "part", "tres", "count", *SECONDS_COLUMNS)
         for key, seconds in self._charged.items():
             if seconds > 0:
-                yield dict(zip(names, (*key, 0, min(seconds, _MOST), 0, 0, 0, 0, 0), strict=True))
-        for (hour, kind), had in self._of_cluster.items():
-            left, parts = min(had["total"] or had["alloc"], _MOST), []
-            for what in ("alloc", "down", "pdown", "plan"):
-                parts.append(min(had[what], left))
-                left -= parts[-1]
+                yield dict(zip(names, (*key, 0, min(seconds, _MAX_HOURLY_SECONDS), 0, 0, 0, 0, 0), strict=True))
+        for (hour, tres_id), totals in self._cluster_usage.items():
+            remaining, parts = min(totals["total"] or totals["alloc"], _MAX_HOURLY_SECONDS), []
+            for category in ("alloc", "down", "pdown", "plan"):
+                parts.append(min(totals[category], remaining))
+                remaining -= parts[-1]
             *used, plan = parts
-            values = hour, CLUSTER, 0, "", kind, had["count"], *used, left, plan, min(had["plan"] - plan, _MOST)
+            values = (
+                hour,
+                CLUSTER,
+                0,
+                "",
+                tres_id,
+                totals["count"],
+                *used,
+                remaining,
+                plan,
+                min(totals["plan"] - plan, _MAX_HOURLY_SECONDS),
+            )
             yield dict(zip(names, values, strict=True))

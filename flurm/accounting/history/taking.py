@@ -1,4 +1,4 @@
-"""Stretches of logs go into the database, each entry once: how far it has come is written in the same transaction."""
+"""Writes event batches to the database exactly once, storing the log position in the same transaction."""
 
 from __future__ import annotations
 
@@ -10,136 +10,162 @@ import sqlalchemy as sa
 
 from flurm.accounting import reports
 from flurm.accounting.history import schema as t
-from flurm.accounting.history.database import Database, having
-from flurm.accounting.history.intake import Intake
-from flurm.accounting.history.job_filter import one_of
-from flurm.accounting.outbox import Stretch
-from flurm.accounting.undone import to_these_reservations
+from flurm.accounting.history.database import Database, columns_equal
+from flurm.accounting.history.intake import EventWriter
+from flurm.accounting.history.job_filter import in_numbers
+from flurm.accounting.outbox import EventBatch
+from flurm.accounting.undone import reconcile_reservations
 from flurm.core.records.enums import JobState
 from protocol.constants import DbdMessageType as Dbd
 from protocol.messages import DbdJobStart, DbdJobSuspend, DbReservation
 
-__all__ = ["end_runs", "position_of", "take", "take_census"]
+__all__ = ["applied_index", "cancel_runs", "ingest_batches", "resync_history"]
 
-_OF_ITS_VALUES = (sa.exc.StatementError, OverflowError, ValueError)
+_BAD_VALUE_ERRORS = (sa.exc.StatementError, OverflowError, ValueError)
 
 
-def position_of(database: Database, cluster: str) -> int:
-    """The entry of its log up to which the database has all."""
+def applied_index(database: Database, cluster: str) -> int:
+    """Return the index up to which the database has all of the cluster's log entries."""
     with database.reading() as connection:
         return connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == cluster)) or 0
 
 
-def take(
+def ingest_batches(
     database: Database,
-    stretches: list[Stretch],
-    bring: Callable[[int, int], None],
-    put_aside: Callable[[str, bytes, str], None],
+    batches: list[EventBatch],
+    fill_gap: Callable[[int, int], None],
+    save_rejected: Callable[[str, bytes, str], None],
 ) -> None:
-    """`bring` is called for what is missing before a stretch, `put_aside` with a name, a report and its fault."""
-    for (cluster, after), group in groupby(stretches, lambda each: (each.cluster, each.after)):
-        if after and (position := position_of(database, cluster)) < after:
-            bring(position, after)
-        some = list(group)
+    """Write event batches to the database, skipping entries that it already has.
+
+    `fill_gap(after, upto)` is called for entries missing before a batch, and `save_rejected(name, content, reason)` for
+    each event that the database cannot store.
+    """
+    for (cluster, after), group in groupby(batches, lambda batch: (batch.cluster, batch.after)):
+        if after and (position := applied_index(database, cluster)) < after:
+            fill_gap(position, after)
+        group_batches = list(group)
         try:
-            _write(database, some)
-        except _OF_ITS_VALUES:
-            for each in some:
-                each.entries = [
-                    (index, time_s, [one for one in told if _fits(database, cluster, one, put_aside)])
-                    for index, time_s, told in each.entries
+            _write(database, group_batches)
+        except _BAD_VALUE_ERRORS:
+            for batch in group_batches:
+                batch.entries = [
+                    (
+                        index,
+                        time_s,
+                        [event for event in events if _check_storable(database, cluster, event, save_rejected)],
+                    )
+                    for index, time_s, events in batch.entries
                 ]
-            _write(database, some)
+            _write(database, group_batches)
 
 
-def _write(database: Database, stretches: list[Stretch]) -> None:
+def _write(database: Database, batches: list[EventBatch]) -> None:
+    """Write one cluster's batches and its new log position in a single transaction."""
     with database.writing() as connection:
-        intake = Intake(connection, stretches[0].cluster)
-        for stretch in stretches:
-            for index, time_s, told in stretch.entries:
-                if not intake.has(index, time_s):
-                    intake.take(told, index, time_s)
-            intake.position = max(intake.position, stretch.upto)
-        intake.finish()
+        writer = EventWriter(connection, batches[0].cluster)
+        for batch in batches:
+            for index, time_s, events in batch.entries:
+                if not writer.has_applied(index, time_s):
+                    writer.apply(events, index, time_s)
+            writer.position = max(writer.position, batch.upto)
+        writer.finish()
 
 
-def _fits(database: Database, cluster: str, one: reports.Report, put_aside: Callable[[str, bytes, str], None]) -> bool:
+def _check_storable(
+    database: Database, cluster: str, event: reports.AccountingEvent, save_rejected: Callable[[str, bytes, str], None]
+) -> bool:
+    """Return whether a trial write of the event succeeds, and pass it to `save_rejected` if not."""
     try:
-        with database.reading() as connection:  # and so never committed
-            intake = Intake(connection, cluster)
-            intake.take([one])
-            intake.finish()
-    except _OF_ITS_VALUES as error:
-        content = reports.encode([one])
-        put_aside(hashlib.sha256(content).hexdigest()[:16], content, str(getattr(error, "orig", error))[:200])
+        with database.reading() as connection:  # never committed
+            writer = EventWriter(connection, cluster)
+            writer.apply([event])
+            writer.finish()
+    except _BAD_VALUE_ERRORS as error:
+        content = reports.encode_events([event])
+        save_rejected(hashlib.sha256(content).hexdigest()[:16], content, str(getattr(error, "orig", error))[:200])
         return False
     return True
 
 
-def end_runs(database: Database, cluster: str, which: set[tuple[int, int]], at_s: int) -> None:
-    """Those of these jobs, each with its time of submission, that had begun by then and not ended."""
+def cancel_runs(database: Database, cluster: str, job_keys: set[tuple[int, int]], at_s: int) -> None:
+    """Cancel the unfinished runs among the `(job id, submit time)` keys that had started by `at_s`."""
     job = t.jobs.c
     with database.writing() as connection:
-        intake = Intake(connection, cluster)
-        going_on = having(t.jobs, cluster=cluster, end=t.NEVER) & job.start.between(1, at_s)
-        for job_id, submit_s in connection.execute(sa.select(job.jobid, job.submit).where(going_on)).all():
-            if (job_id, submit_s) in which:
-                intake.end_jobs(having(t.jobs, jobid=job_id, submit=submit_s), at_s)
-        intake.finish()
+        writer = EventWriter(connection, cluster)
+        running = columns_equal(t.jobs, cluster=cluster, end=t.NEVER) & job.start.between(1, at_s)
+        for job_id, submit_s in connection.execute(sa.select(job.jobid, job.submit).where(running)).all():
+            if (job_id, submit_s) in job_keys:
+                writer.cancel_jobs(columns_equal(t.jobs, jobid=job_id, submit=submit_s), at_s)
+        writer.finish()
 
 
-def take_census(database: Database, cluster: str, told: list[reports.Report], ids: list[int], now_s: int) -> None:
-    """In the place of what nobody has any more: what is known now. Jobs that are not among `ids` are over, and so
-    are other runs of those that are."""
-    with database.writing() as connection:
-        intake = Intake(connection, cluster)
-        intake.end_jobs(~one_of(t.jobs.c.jobid, [0, *ids]), now_s)
-        job = t.jobs.c
-        _end_what_is_unknown(connection, intake, cluster, told, now_s)
-        over = sa.select(job.jobid, job.submit).where(job.cluster == cluster, one_of(job.jobid, ids), job.end < t.NEVER)
-        known = set(map(tuple, connection.execute(over)))
-        intake.take(each for each in told if each[0] != Dbd.DBD_ADD_RESV and _job_of(each[1]) not in known)
-        reservations = [each for _, each in told if isinstance(each, DbReservation)]
-        intake.take(to_these_reservations(_reservations(connection, cluster, reservations, now_s), reservations, now_s))
-        intake.finish()
-
-
-def _end_what_is_unknown(
-    connection: sa.Connection, intake: Intake, cluster: str, told: list[reports.Report], now_s: int
+def resync_history(
+    database: Database, cluster: str, events: list[reports.AccountingEvent], ids: list[int], now_s: int
 ) -> None:
-    """Runs and suspensions of known jobs that go on in the history alone."""
-    current = {each.job_id: each for _, each in told if isinstance(each, DbdJobStart)}
+    """Bring the history in line with `events`, which describe the current state, after events were lost.
 
-    def going_on(table: sa.Table) -> list[tuple[DbdJobStart, int]]:
-        rows = sa.select(table.c.jobid, table.c.submit).where(having(table, cluster=cluster, end=t.NEVER))
+    Unfinished jobs that are not in `ids` are ended, as are outdated runs of those that are.
+    """
+    with database.writing() as connection:
+        writer = EventWriter(connection, cluster)
+        writer.cancel_jobs(~in_numbers(t.jobs.c.jobid, [0, *ids]), now_s)
+        job = t.jobs.c
+        _end_stale_runs(connection, writer, cluster, events, now_s)
+        finished = sa.select(job.jobid, job.submit).where(
+            job.cluster == cluster, in_numbers(job.jobid, ids), job.end < t.NEVER
+        )
+        finished_keys = set(map(tuple, connection.execute(finished)))
+        writer.apply(item for item in events if item[0] != Dbd.DBD_ADD_RESV and _job_key(item[1]) not in finished_keys)
+        reservations = [item for _, item in events if isinstance(item, DbReservation)]
+        writer.apply(
+            reconcile_reservations(_stored_reservations(connection, cluster, reservations, now_s), reservations, now_s)
+        )
+        writer.finish()
+
+
+def _end_stale_runs(
+    connection: sa.Connection, writer: EventWriter, cluster: str, events: list[reports.AccountingEvent], now_s: int
+) -> None:
+    """End the runs and suspensions of current jobs that are still open only in the history."""
+    current = {record.job_id: record for _, record in events if isinstance(record, DbdJobStart)}
+
+    def open_rows(table: sa.Table) -> list[tuple[DbdJobStart, int]]:
+        """Return `(current start record, stored submit time)` for the table's open rows of current jobs."""
+        rows = sa.select(table.c.jobid, table.c.submit).where(columns_equal(table, cluster=cluster, end=t.NEVER))
         return [(current[job_id], submit_s) for job_id, submit_s in connection.execute(rows) if job_id in current]
 
-    for job, submit_s in going_on(t.suspensions):
+    for job, submit_s in open_rows(t.suspensions):
         if job.job_state != JobState.SUSPENDED or submit_s != job.submit_time:
             resumed = DbdJobSuspend(job.assoc_id, job.db_index, job.job_id, JobState.RUNNING, submit_s, now_s)
-            intake.take([(Dbd.DBD_JOB_SUSPEND, resumed)])
-    running = set(connection.scalars(sa.select(t.jobs.c.jobid).where(having(t.jobs, end=t.NEVER), t.jobs.c.start > 0)))
-    for job, submit_s in going_on(t.jobs):
-        its = having(t.jobs, jobid=job.job_id, submit=submit_s)
+            writer.apply([(Dbd.DBD_JOB_SUSPEND, resumed)])
+    running = set(
+        connection.scalars(sa.select(t.jobs.c.jobid).where(columns_equal(t.jobs, end=t.NEVER), t.jobs.c.start > 0))
+    )
+    for job, submit_s in open_rows(t.jobs):
+        where = columns_equal(t.jobs, jobid=job.job_id, submit=submit_s)
         if submit_s != job.submit_time:
-            intake.end_jobs(its, now_s)
+            writer.cancel_jobs(where, now_s)
         elif job.job_state == JobState.PENDING and job.job_id in running:
-            intake.end_jobs(its & (t.jobs.c.start > 0), now_s)
+            writer.cancel_jobs(where & (t.jobs.c.start > 0), now_s)
 
 
-def _reservations(
-    connection: sa.Connection, cluster: str, named: list[DbReservation], now_s: int
+def _stored_reservations(
+    connection: sa.Connection, cluster: str, current: list[DbReservation], now_s: int
 ) -> list[DbReservation]:
-    """Those that have not ended in the history, and all that it has of these."""
-    held = t.reservations.c
-    its = (held.cluster == cluster) & ((held.end > now_s) | one_of(held.id, [0, *(each.id for each in named)]))
+    """Return the history's unfinished reservations, plus all its rows for those in `current`."""
+    columns = t.reservations.c
+    where = (columns.cluster == cluster) & (
+        (columns.end > now_s) | in_numbers(columns.id, [0, *(resv.id for resv in current)])
+    )
     return [
         DbReservation(
             row.assocs, id=row.id, nodes=row.nodes, time_start=row.start, time_end=row.end, tres_str=row.tres_str
         )
-        for row in connection.execute(t.reservations.select().where(its, held.start < held.end))
+        for row in connection.execute(t.reservations.select().where(where, columns.start < columns.end))
     ]
 
 
-def _job_of(told: object) -> tuple[int, int]:
-    return getattr(told, "job_id", 0), getattr(told, "submit_time", 0)
+def _job_key(record: object) -> tuple[int, int]:
+    """Return the record's `(job id, submit time)`, with 0 for missing fields."""
+    return getattr(record, "job_id", 0), getattr(record, "submit_time", 0)

@@ -1,1 +1,1 @@
-"""Taking over the database of a slurmdbd: `flurm import --accounting`."""
+"""Imports a slurmdbd database for `flurm import --accounting`. Start reading at `importer.py`."""

@@ -1,4 +1,4 @@
-"""slurmdbd's users, accounts, associations and so on as rows of a registry. All keep their ids."""
+"""Converts slurmdbd's users, accounts, associations and related tables into a registry, preserving ids."""
 
 from __future__ import annotations
 
@@ -6,105 +6,125 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from flurm.accounting.importing.source import Source
+from flurm.accounting.importing.source import SlurmdbdReader
 from flurm.accounting.registry import limits
 from flurm.core.records import registry as r
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from protocol.dbd_constants import AccountFlag, AssocFlag
 from protocol.messages import DbAssocMembers, DbQos
 
-__all__ = ["registry_of"]
+__all__ = ["read_registry"]
 
-_ON_THE_WIRE = {
+_WIRE_FIELD_BY_COLUMN = {
     "shares": "shares_raw", "max_jobs_per_user": "max_jobs_pu", "max_submit_jobs_per_user": "max_submit_jobs_pu",
     "max_wall_duration_per_job": "max_wall_pj",
 }  # fmt: skip
 Defaults = dict[str, dict[str, str]]
 
 
-def registry_of(source: Source, uid_of: Callable[[str], int | None]) -> r.Registry:
-    """Names are in lower case, also where slurmdbd was told to keep it."""
+def read_registry(source: SlurmdbdReader, uid_of: Callable[[str], int | None]) -> r.Registry:
+    """Build a registry from slurmdbd's tables. Names are lowercased even if slurmdbd preserved their case."""
     accounts: Defaults = defaultdict(dict)
     wckeys: Defaults = defaultdict(dict)
-    rows, coordinated = list(_of_all_clusters(source)), defaultdict(list)
-    for each in list(source.rows("cluster")):
-        if source.has(f"{each['name']}_assoc"):
-            its = list(_of_cluster(source, each["name"], accounts, wckeys))
-            where = each.get("id") or 0, each["control_host"], each["control_port"], each["rpc_version"], each["flags"]
-            last_id = max(one.id for one in its)
-            site = r.Site(each["name"], *where, each["classification"], last_id, deleted=bool(each["deleted"]))
-            place = {
-                "federation": lowered(each["federation"]),
-                "fed_id": each["fed_id"],
-                "fed_state": each["fed_state"],
+    rows, coordinated = list(_read_global_rows(source)), defaultdict(list)
+    for row in list(source.rows("cluster")):
+        if source.has_table(f"{row['name']}_assoc"):
+            cluster_rows = list(_read_cluster_rows(source, row["name"], accounts, wckeys))
+            registration = (
+                row.get("id") or 0,
+                row["control_host"],
+                row["control_port"],
+                row["rpc_version"],
+                row["flags"],
+            )
+            last_id = max(cluster_row.id for cluster_row in cluster_rows)
+            cluster = r.ClusterRecord(
+                row["name"], *registration, row["classification"], last_id, deleted=bool(row["deleted"])
+            )
+            membership = {
+                "federation": ascii_lower(row["federation"]),
+                "fed_id": row["fed_id"],
+                "fed_state": row["fed_state"],
             }
-            rows += [*its, site.with_(features=_words(each["features"]), **place)]
-    for each in source.rows("acct_coord"):
-        if not each["deleted"]:
-            coordinated[lowered(each["user"])].append(lowered(each["acct"]))
-    for each in source.rows("user"):
-        name, level = lowered(each["name"]), min(max(each["admin_level"], 1), 3)
-        his = tuple(sorted(coordinated[name])), accounts[name], wckeys[name]
-        rows.append(r.User(name, uid_of(each["name"]), level, *his, deleted=bool(each["deleted"])))
-    owners = {each.user for each in rows if isinstance(each, r.Association | r.WcKey)} - {"", r.ROOT}
-    return r.FIRST.with_rows([*(r.User(name, deleted=True) for name in owners), *rows])
+            rows += [*cluster_rows, cluster.with_(features=_split_commas(row["features"]), **membership)]
+    for row in source.rows("acct_coord"):
+        if not row["deleted"]:
+            coordinated[ascii_lower(row["user"])].append(ascii_lower(row["acct"]))
+    for row in source.rows("user"):
+        name, level = ascii_lower(row["name"]), min(max(row["admin_level"], 1), 3)
+        user_fields = tuple(sorted(coordinated[name])), accounts[name], wckeys[name]
+        rows.append(r.User(name, uid_of(row["name"]), level, *user_fields, deleted=bool(row["deleted"])))
+    owners = {row.user for row in rows if isinstance(row, r.Association | r.WcKey)} - {"", r.ROOT}
+    return r.INITIAL_REGISTRY.with_rows([*(r.User(name, deleted=True) for name in owners), *rows])
 
 
-def _limits(row: dict[str, Any], kind: Any) -> r.Limits:
-    named = {_ON_THE_WIRE.get(name, name): value for name, value in row.items()}
-    return limits.changed({}, kind(**{name: named[name] for name in kind.__struct_fields__ if name in named}))
+def _read_limits(row: dict[str, Any], record_type: Any) -> r.Limits:
+    """Extract association or QOS limits from a slurmdbd row."""
+    values = {_WIRE_FIELD_BY_COLUMN.get(name, name): value for name, value in row.items()}
+    return limits.apply_record(
+        {}, record_type(**{name: values[name] for name in record_type.__struct_fields__ if name in values})
+    )
 
 
-def _words(text: str | None) -> tuple[str, ...]:
+def _split_commas(text: str | None) -> tuple[str, ...]:
     return tuple(filter(None, (text or "").split(",")))
 
 
-def _note_coordination(source: Source, account: str, row: dict[str, Any], flag: int) -> None:
-    """An account may have the flag itself, or on some of its clusters."""
+def _note_users_are_coords(source: SlurmdbdReader, account: str, row: dict[str, Any], flag: int) -> None:
+    """Record as skipped the UsersAreCoords flag of an account, or of its association on one cluster."""
     if (row.get("flags") or 0) & flag and not row["deleted"]:
-        source.left[f"flag UsersAreCoords of account {account}"] = 1
+        source.skipped[f"flag UsersAreCoords of account {account}"] = 1
 
 
-def _of_all_clusters(source: Source) -> Iterator[r.Row]:
-    for each in source.rows("tres"):
-        if not each["deleted"]:
-            yield r.Tres(f"{each['type']}/{each['name']}".rstrip("/"), each["id"])
-    for each in source.rows("federation"):
-        yield r.Federation(lowered(each["name"]), each["flags"] or 0, deleted=bool(each["deleted"]))
-    for each in source.rows("acct"):
-        _note_coordination(source, lowered(each["name"]), each, AccountFlag.USER_COORD)
-        yield r.Account(lowered(each["name"]), each["description"], each["organization"], deleted=bool(each["deleted"]))
-    for each in source.rows("qos"):
-        preempts = tuple(map(int, _words(each["preempt"]))), each["preempt_mode"] or 0
-        named = lowered(each["name"]), each["id"], each["description"] or "", each["flags"] or 0
-        yield r.Qos(*named, *preempts, _limits(each, DbQos), deleted=bool(each["deleted"]))
-    parts = [each for each in source.rows("clus_res") if not each["deleted"]]
-    for each in source.rows("res"):
+def _read_global_rows(source: SlurmdbdReader) -> Iterator[r.Row]:
+    """Yield the TRES, federations, accounts, QOS and shared resources."""
+    for row in source.rows("tres"):
+        if not row["deleted"]:
+            yield r.Tres(f"{row['type']}/{row['name']}".rstrip("/"), row["id"])
+    for row in source.rows("federation"):
+        yield r.Federation(ascii_lower(row["name"]), row["flags"] or 0, deleted=bool(row["deleted"]))
+    for row in source.rows("acct"):
+        _note_users_are_coords(source, ascii_lower(row["name"]), row, AccountFlag.USER_COORD)
+        yield r.Account(ascii_lower(row["name"]), row["description"], row["organization"], deleted=bool(row["deleted"]))
+    for row in source.rows("qos"):
+        preempts = tuple(map(int, _split_commas(row["preempt"]))), row["preempt_mode"] or 0
+        identity = ascii_lower(row["name"]), row["id"], row["description"] or "", row["flags"] or 0
+        yield r.Qos(*identity, *preempts, _read_limits(row, DbQos), deleted=bool(row["deleted"]))
+    shares = [row for row in source.rows("clus_res") if not row["deleted"]]
+    for row in source.rows("res"):
         yield r.SharedResource(
-            lowered(f"{each['name']}@{each['server']}"), each["id"], each["description"] or "", each["manager"] or "",
-            each["count"], each.get("last_consumed") or 0, each["flags"],
-            {p["cluster"]: p.get("allowed") or p.get("percent_allowed", 0) for p in parts if p["res_id"] == each["id"]},
-            each.get("mod_time") or 0, deleted=bool(each["deleted"]),
+            ascii_lower(f"{row['name']}@{row['server']}"), row["id"], row["description"] or "", row["manager"] or "",
+            row["count"], row.get("last_consumed") or 0, row["flags"],
+            {p["cluster"]: p.get("allowed") or p.get("percent_allowed", 0) for p in shares if p["res_id"] == row["id"]},
+            row.get("mod_time") or 0, deleted=bool(row["deleted"]),
         )  # fmt: skip
 
 
-def _of_cluster(
-    source: Source, cluster: str, accounts: Defaults, wckeys: Defaults
+def _read_cluster_rows(
+    source: SlurmdbdReader, cluster: str, accounts: Defaults, wckeys: Defaults
 ) -> Iterator[r.Association | r.WcKey]:
-    for each in source.rows(f"{cluster}_assoc"):
+    """Yield a cluster's associations and wckeys, collecting users' defaults in `accounts` and `wckeys`."""
+    for row in source.rows(f"{cluster}_assoc"):
         account, user, partition, parent = (
-            lowered(each[name]) for name in ("acct", "user", "partition", "parent_acct")
+            ascii_lower(row[name]) for name in ("acct", "user", "partition", "parent_acct")
         )
-        _note_coordination(source, account, each, AssocFlag.USER_COORD)
-        if each["is_def"] == 1 and not each["deleted"]:
+        _note_users_are_coords(source, account, row, AssocFlag.USER_COORD)
+        if row["is_def"] == 1 and not row["deleted"]:
             accounts[user][cluster] = account
         yield r.Association(
-            cluster, account, user, partition, each["id_assoc"], "" if user else parent,
-            _words(each["qos"]) + _words(each["delta_qos"]), _limits(each, DbAssocMembers), each.get("comment") or "",
-            deleted=bool(each["deleted"]),
-        )  # fmt: skip
-    for each in source.rows(f"{cluster}_wckey"):
-        user, name = lowered(each["user"]), each["wckey_name"]
-        if each["is_def"] == 1 and not each["deleted"]:
+            cluster,
+            account,
+            user,
+            partition,
+            row["id_assoc"],
+            "" if user else parent,
+            _split_commas(row["qos"]) + _split_commas(row["delta_qos"]),
+            _read_limits(row, DbAssocMembers),
+            row.get("comment") or "",
+            deleted=bool(row["deleted"]),
+        )
+    for row in source.rows(f"{cluster}_wckey"):
+        user, name = ascii_lower(row["user"]), row["wckey_name"]
+        if row["is_def"] == 1 and not row["deleted"]:
             wckeys[user][cluster] = name
-        yield r.WcKey(cluster, user, name, each["id_wckey"], deleted=bool(each["deleted"]))
+        yield r.WcKey(cluster, user, name, row["id_wckey"], deleted=bool(row["deleted"]))

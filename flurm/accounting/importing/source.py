@@ -1,4 +1,4 @@
-"""slurmdbd's tables, read as they all were at one moment. Columns are looked for by name, so any release's will do."""
+"""Reads slurmdbd's tables from a consistent snapshot. Columns are found by name, so any release works."""
 
 from __future__ import annotations
 
@@ -11,90 +11,99 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from flurm.accounting.errors import Away
+from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history import schema as t
-from flurm.accounting.history.database import Database, engine_of
+from flurm.accounting.history.database import Database, create_engine
 
-__all__ = ["NOT_IMPORTED", "Source", "is_waiting_at", "is_waiting_for_import", "opened"]
+__all__ = ["NOT_IMPORTED", "SlurmdbdReader", "needs_import", "open_slurmdbd_database", "url_needs_import"]
 
 NOT_IMPORTED = "this database contains slurmdbd's data: import it with `flurm import --accounting`"
-_ALWAYS_THERE = "acct_coord_table"
+_SLURMDBD_MARKER_TABLE = "acct_coord_table"
 
 
-class Source:
-    """`left` counts what is not taken over, by why."""
+class SlurmdbdReader:
+    """A reader of slurmdbd's tables. `skipped` counts the items that are not imported, by reason."""
 
     def __init__(self, connection: sa.Connection) -> None:
         self._connection, self._metadata = connection, sa.MetaData()
-        self.names = set(sa.inspect(connection).get_table_names())
-        self.unread = set(self.names)
-        self.left: Counter[str] = Counter()
+        self.table_names = set(sa.inspect(connection).get_table_names())
+        self.unread = set(self.table_names)
+        self.skipped: Counter[str] = Counter()
 
     def table(self, name: str) -> sa.Table:
-        """By its name without `_table`."""
+        """Reflect the table `<name>_table` and mark it as read."""
         self.unread.discard(f"{name}_table")
         return sa.Table(f"{name}_table", self._metadata, autoload_with=self._connection)
 
-    def has(self, name: str) -> bool:
-        """Whether this release has such a table."""
-        return f"{name}_table" in self.names
+    def has_table(self, name: str) -> bool:
+        """Return whether the database has the table `<name>_table`."""
+        return f"{name}_table" in self.table_names
 
-    def rows(self, what: Any) -> Iterator[dict[str, Any]]:
-        """Of a table or a query, one by one; nothing else can be read meanwhile."""
-        query = self.table(what).select() if isinstance(what, str) else what
-        with self._connection.execute(query, execution_options={"yield_per": 2000}) as found:
-            names = list(found.keys())
-            for row in found:
-                yield dict(zip(names, map(_plain, row), strict=True))
+    def rows(self, table_or_query: Any) -> Iterator[dict[str, Any]]:
+        """Stream the rows of a named table or a query as dicts. Nothing else can be read until they are consumed."""
+        query = self.table(table_or_query).select() if isinstance(table_or_query, str) else table_or_query
+        with self._connection.execute(query, execution_options={"yield_per": 2000}) as result:
+            names = list(result.keys())
+            for row in result:
+                yield dict(zip(names, map(_to_builtin, row), strict=True))
 
 
-def _plain(value: object) -> object:
+def _to_builtin(value: object) -> object:
+    """Convert a Decimal to int or float, and bytes to str."""
     if isinstance(value, Decimal):
         return int(value) if value == int(value) else float(value)
     return value.decode(errors="replace") if isinstance(value, bytes) else value
 
 
 @contextmanager
-def opened(url: str) -> Iterator[Source]:
-    """Raises Away."""
-    engine = engine_of(url)
+def open_slurmdbd_database(url: str) -> Iterator[SlurmdbdReader]:
+    """Yield a reader on a read-only snapshot of slurmdbd's database. Raises `AccountingUnavailableError`."""
+    engine = create_engine(url)
     if engine.name != "mysql":
-        raise Away("specify slurmdbd's database as mariadb://USER:PASSWORD@HOST/slurm_acct_db")
-    with _connected(engine) as connection:
+        raise AccountingUnavailableError("specify slurmdbd's database as mariadb://USER:PASSWORD@HOST/slurm_acct_db")
+    with _connect(engine) as connection:
         connection.execution_options(isolation_level="REPEATABLE READ")
         connection.exec_driver_sql("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
-        source = Source(connection)
-        if _ALWAYS_THERE not in source.names:
-            raise Away(f"{engine.url.database} is not a slurmdbd database: it has no {_ALWAYS_THERE}")
+        source = SlurmdbdReader(connection)
+        if _SLURMDBD_MARKER_TABLE not in source.table_names:
+            raise AccountingUnavailableError(
+                f"{engine.url.database} is not a slurmdbd database: it has no {_SLURMDBD_MARKER_TABLE}"
+            )
         yield source
 
 
 @contextmanager
-def _connected(engine: sa.Engine) -> Iterator[sa.Connection]:
+def _connect(engine: sa.Engine) -> Iterator[sa.Connection]:
+    """Yield a connection and then dispose of the engine. SQL errors become `AccountingUnavailableError`."""
     try:
         with engine.connect() as connection:
             yield connection
     except sa.exc.SQLAlchemyError as error:
-        raise Away(f"{type(error).__name__}: {getattr(error, 'orig', error)}") from error
+        raise AccountingUnavailableError(f"{type(error).__name__}: {getattr(error, 'orig', error)}") from error
     finally:
         engine.dispose()
 
 
-def is_waiting_for_import(database: Database) -> bool:
-    """Whether it has slurmdbd's tables, and no registry of FLURM's."""
+def needs_import(database: Database) -> bool:
+    """Return whether the database has slurmdbd's tables but no FLURM registry."""
     with database.reading() as connection:
-        return _is_waiting(connection)
+        return _has_unimported_data(connection)
 
 
-def is_waiting_at(url: str) -> bool:
-    """The same of a database that is to stay as it is: no table is made or brought up to date. Raises Away."""
-    engine = engine_of(url)
+def url_needs_import(url: str) -> bool:
+    """Return whether the database at `url` holds unimported slurmdbd data, without changing its schema.
+
+    Raises `AccountingUnavailableError`.
+    """
+    engine = create_engine(url)
     if engine.name == "sqlite" and not os.access(engine.url.database or "", os.F_OK):
         return False
-    with _connected(engine) as connection:
-        return _is_waiting(connection)
+    with _connect(engine) as connection:
+        return _has_unimported_data(connection)
 
 
-def _is_waiting(connection: sa.Connection) -> bool:
-    has = sa.inspect(connection).has_table
-    return has(_ALWAYS_THERE) and not (has(t.registry.name) and connection.scalar(t.registry.select().limit(1)))
+def _has_unimported_data(connection: sa.Connection) -> bool:
+    has_table = sa.inspect(connection).has_table
+    return has_table(_SLURMDBD_MARKER_TABLE) and not (
+        has_table(t.registry.name) and connection.scalar(t.registry.select().limit(1))
+    )

@@ -1,4 +1,7 @@
-"""From slurmdbd's database into flurmdbd's. The registry is written last, so what was cut short is just begun again."""
+"""Copies slurmdbd's database into flurmdbd's.
+
+The registry is written last, so an interrupted import can simply be run again.
+"""
 
 from __future__ import annotations
 
@@ -9,46 +12,49 @@ from typing import NamedTuple
 
 import sqlalchemy as sa
 
-from flurm.accounting.errors import Away
+from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history import kept_registry
 from flurm.accounting.history.database import Database, upsert
 from flurm.accounting.importing import history
-from flurm.accounting.importing.registry import registry_of
-from flurm.accounting.importing.source import opened
-from flurm.core.records.registry import FIRST, TABLES, Registry
+from flurm.accounting.importing.registry import read_registry
+from flurm.accounting.importing.source import open_slurmdbd_database
+from flurm.core.records.registry import INITIAL_REGISTRY, TABLES, Registry
 
-__all__ = ["Taken", "take_over"]
+__all__ = ["ImportCounts", "import_slurmdbd"]
 
-AT_ONCE = 2000
-_ABOUT_THE_SCHEMA = {"convert_version_table", "table_defs_table"}
-_IN_USE = "flurmdbd's database already contains accounts; import into an empty database"
+BATCH_SIZE = 2000
+_SCHEMA_TABLES = {"convert_version_table", "table_defs_table"}
+_NOT_EMPTY_MESSAGE = "flurmdbd's database already contains accounts; import into an empty database"
 
 
-class Taken(NamedTuple):
-    """Counts of rows by table, and of what was left by why."""
+class ImportCounts(NamedTuple):
+    """The counts of imported rows by table (`taken`) and of skipped items by reason (`left`)."""
 
     taken: dict[str, int]
     left: dict[str, int]
 
 
-def take_over(url: str, into: Database | None, uid_of: Callable[[str], int | None]) -> Taken:
-    """Without a database to go `into`, all is read and nothing written. Raises Away."""
-    if into is not None and kept_registry.newest(into, FIRST).version:
-        raise Away(_IN_USE)
-    with opened(url) as source:
-        registry = registry_of(source, uid_of)
-        taken = Counter({name: len(getattr(registry, name)) for name in TABLES.values()})
-        for table, theirs, cluster in history.tables_of(source, registry):
-            rows, key = history.fitted(table, theirs, cluster), table.primary_key.columns.keys()
-            while lot := {tuple(row[name] for name in key): row for row in islice(rows, AT_ONCE)}:
-                taken[table.name.removeprefix("flurm_")] += len(lot)
-                if into is not None:
-                    with into.writing() as connection:
-                        upsert(connection, table, lot.values())
-        for name in sorted(each for each in source.unread - _ABOUT_THE_SCHEMA if each.endswith("_table")):
-            counted = sa.select(sa.func.count().label("rows")).select_from(sa.table(name))
-            source.left[f"rows of {name}"] = sum(each["rows"] for each in source.rows(counted))
-    if into is not None and not kept_registry.change(into, 0, registry.rows_since(Registry()), ()):
-        raise Away(_IN_USE)
-    del taken["progress"]
-    return Taken(dict(taken), dict(+source.left))
+def import_slurmdbd(url: str, target: Database | None, uid_of: Callable[[str], int | None]) -> ImportCounts:
+    """Import the slurmdbd database at `url` into `target`, or do a dry run if `target` is None.
+
+    Raises `AccountingUnavailableError`.
+    """
+    if target is not None and kept_registry.load_latest(target, INITIAL_REGISTRY).version:
+        raise AccountingUnavailableError(_NOT_EMPTY_MESSAGE)
+    with open_slurmdbd_database(url) as source:
+        registry = read_registry(source, uid_of)
+        imported = Counter({name: len(getattr(registry, name)) for name in TABLES.values()})
+        for table, source_rows, cluster in history.read_tables(source, registry):
+            rows, key = history.convert_rows(table, source_rows, cluster), table.primary_key.columns.keys()
+            while batch := {tuple(row[name] for name in key): row for row in islice(rows, BATCH_SIZE)}:
+                imported[table.name.removeprefix("flurm_")] += len(batch)
+                if target is not None:
+                    with target.writing() as connection:
+                        upsert(connection, table, batch.values())
+        for name in sorted(item for item in source.unread - _SCHEMA_TABLES if item.endswith("_table")):
+            count_query = sa.select(sa.func.count().label("rows")).select_from(sa.table(name))
+            source.skipped[f"rows of {name}"] = sum(item["rows"] for item in source.rows(count_query))
+    if target is not None and not kept_registry.commit_rows(target, 0, registry.rows_since(Registry()), ()):
+        raise AccountingUnavailableError(_NOT_EMPTY_MESSAGE)
+    del imported["progress"]
+    return ImportCounts(dict(imported), dict(+source.skipped))

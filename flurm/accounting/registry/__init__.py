@@ -1,2 +1,5 @@
-"""What sacctmgr does to the registry (`flurm.core.records.registry`), and reads of it: pure functions of a request and
-a `Draft`, a file for each kind of row. What they answer are the lines that sacctmgr prints."""
+"""sacctmgr's queries and changes of the registry (`flurm.core.records.registry`).
+
+There is one module per kind of row. Each handler is a pure function of a request and a `RegistryTransaction`, and those
+that make changes return the lines that sacctmgr prints. Start reading at `transaction.py`.
+"""

@@ -1,5 +1,8 @@
-"""Associations are added, changed, moved and removed. A coordinator may do that to all below his account, within what
-that is allowed itself; a user may choose the defaults of his own."""
+"""Request handlers that add, modify, move and remove associations.
+
+Coordinators may manage everything below their account, within that account's own limits. Users may choose their own
+defaults.
+"""
 
 from __future__ import annotations
 
@@ -9,216 +12,276 @@ from collections.abc import Sequence
 from typing import Any
 
 from flurm.accounting.registry import limits, unknown_tres
-from flurm.accounting.registry.choosing import below, chosen
-from flurm.accounting.registry.draft import Draft, among, denied, lines, listed, name_of, unchanged, words
+from flurm.accounting.registry.choosing import find_associations, with_descendants
+from flurm.accounting.registry.draft import (
+    RegistryTransaction,
+    access_denied_error,
+    list_reply,
+    list_rows,
+    lowercase_names,
+    matches_filter,
+    no_change_error,
+    validate_name,
+)
 from flurm.core.outcome import AdminLevel
-from flurm.core.records.case import lowered
-from flurm.core.records.registry import ROOT, Account, Association, Site, User, changed_ids
-from flurm.net.persistent import TurnedDown
+from flurm.core.records.case import ascii_lower
+from flurm.core.records.registry import ROOT, Account, Association, ClusterRecord, User, apply_id_changes
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocFlag, ProblemType
 from protocol.errno import Errno
 from protocol.versions import Version
 
-__all__ = ["add", "add_all", "clusters_of", "line", "modify", "problems", "qos_words", "remove", "take_out", "update"]
+__all__ = [
+    "add",
+    "add_all",
+    "format_association",
+    "get_problems",
+    "modify",
+    "remove",
+    "remove_rows",
+    "target_clusters",
+    "update",
+    "validate_qos_ids",
+]
 
 
-def line(row: Association, width: int = 20) -> str:
-    """An association in a list of what was done."""
+def format_association(row: Association, width: int = 20) -> str:
+    """Format an association as a line of sacctmgr's list of changes."""
     if not row.user:
         return f"C = {row.cluster:<10} A = {row.account}"
     partition = f" P = {row.partition}" if row.partition else ""
     return f"C = {row.cluster:<10} A = {row.account:<{width}} U = {row.user:<9}{partition}"
 
 
-def clusters_of(cond: wire.DbAddAssocCond, draft: Draft) -> list[str]:
-    """Those that something is added to: all where none is named. Raises TurnedDown."""
-    names = words(cond.cluster_list) or [each.name for each in listed(draft.registry.sites)]
+def target_clusters(cond: wire.DbAddAssocCond, txn: RegistryTransaction) -> list[str]:
+    """Return the clusters named in an add request, or all if it names none. Rejects unknown clusters."""
+    names = lowercase_names(cond.cluster_list) or [cluster.name for cluster in list_rows(txn.registry.sites)]
     for name in names or [""]:
-        if not draft.registry.has(Site(name)):
+        if not txn.registry.has(ClusterRecord(name)):
             text = f"Cluster '{name}' has not been added yet, please contact your admin before adding accounts to it"
-            raise TurnedDown(Errno.ESLURM_INVALID_CLUSTER_NAME, text)
+            raise PersistentRpcError(Errno.ESLURM_INVALID_CLUSTER_NAME, text)
     return names
 
 
-def add_all(request: wire.DbdAssocs, draft: Draft) -> None:
-    """DBD_ADD_ASSOCS."""
-    for each in request.items or ():
-        add(Association(*words([each.cluster, each.acct, each.user, each.partition])), each, draft)  # type: ignore[arg-type]
+def add_all(request: wire.DbdAssocs, txn: RegistryTransaction) -> None:
+    """Handle DBD_ADD_ASSOCS: add each listed association."""
+    for record in request.items or ():
+        add(Association(*lowercase_names([record.cluster, record.acct, record.user, record.partition])), record, txn)  # type: ignore[arg-type]
 
 
-def add(row: Association, record: wire.DbAssocMembers, draft: Draft) -> bool:
-    """Add one with a record's parent and limits; False where it is there. A user's first account is his default."""
-    registry = draft.registry
+def add(row: Association, record: wire.DbAssocMembers, txn: RegistryTransaction) -> bool:
+    """Add an association with the record's parent and limits. Return False if it already exists.
+
+    A user's first account on a cluster becomes the default.
+    """
+    registry = txn.registry
     if registry.has(row):
         return False
-    parent = row.account if row.user else lowered(record.parent_acct or ROOT)
-    is_anothers = not row.user and draft.clusters_with(row.account) and not draft.looks_after(row.account)
-    if is_anothers or not draft.looks_after(parent, row.cluster):
-        raise denied()
+    parent = row.account if row.user else ascii_lower(record.parent_acct or ROOT)
+    is_foreign_account = not row.user and txn.clusters_with(row.account) and not txn.can_manage(row.account)
+    if is_foreign_account or not txn.can_manage(parent, row.cluster):
+        raise access_denied_error()
     if registry.association(row.cluster, parent) is None:
         text = f"No parent account '{parent}' on cluster '{row.cluster}'"
-        raise TurnedDown(Errno.ESLURM_INVALID_PARENT_ACCOUNT, text)
+        raise PersistentRpcError(Errno.ESLURM_INVALID_PARENT_ACCOUNT, text)
     if not registry.has(User(row.user) if row.user else Account(row.account)):
-        raise TurnedDown(
+        raise PersistentRpcError(
             Errno.ESLURM_INVALID_ACCOUNT, f"User or account '{row.user or row.account}' has not been added"
         )
     row = row.with_(
-        id=registry.associations.get(row.key, row).id or draft.next_id(row.cluster),
+        id=registry.associations.get(row.key, row).id or txn.allocate_id(row.cluster),
         parent="" if row.user else parent,
-        partition=name_of(row.partition) if row.user and row.partition else "",
+        partition=validate_name(row.partition) if row.user and row.partition else "",
     )
-    _check_default_qos([update(Dbd.DBD_ADD_ASSOCS, row, record, draft)], draft)
+    _check_default_qos([update(Dbd.DBD_ADD_ASSOCS, row, record, txn)], txn)
     if row.user and row.cluster not in registry.users[row.user].default_accounts:
-        _make_default(row, draft)
+        _make_default(row, txn)
     return True
 
 
-def update(action: int, row: Association, record: wire.DbAssocMembers, draft: Draft, **more: Any) -> Association:
-    """Give it what a record says. Raises TurnedDown."""
+def update(
+    action: int, row: Association, record: wire.DbAssocMembers, txn: RegistryTransaction, **changes: Any
+) -> Association:
+    """Apply a record's limits, QOS, comment and default flag to an association and return the new row.
+
+    Raises `PersistentRpcError` if the change is invalid or exceeds what a coordinator may grant.
+    """
     if record.flags & AssocFlag.USER_COORD:
-        raise TurnedDown(
+        raise PersistentRpcError(
             Errno.ESLURM_NOT_SUPPORTED, "FLURM does not support UsersAreCoords: add each coordinator explicitly"
         )
-    record = limits.absolute(record, row.limits, draft.version)
-    unknown_tres.refuse(record, draft.registry)
-    qos = _with_qos(row.qos, qos_words(record.qos_list, draft)) if record.qos_list else row.qos
+    record = limits.resolve_relative(record, row.limits, txn.version)
+    unknown_tres.reject(record, txn.registry)
+    qos = _merge_qos(row.qos, validate_qos_ids(record.qos_list, txn)) if record.qos_list else row.qos
     comment = row.comment if record.comment is None else record.comment
-    draft.change(action, row, limits=limits.changed(row.limits, record), qos=qos, comment=comment, **more)
-    after = draft.registry.associations[row.key]
-    if draft.level < AdminLevel.OPERATOR:
-        _, *above = draft.registry.lineage(after)
-        has_more_qos = draft.registry.qos_of(after) - draft.registry.qos_of(above[0]) - draft.registry.qos_of(row)
-        if has_more_qos or limits.exceed(limits.changed({}, record), (each.limits for each in above)):
-            raise TurnedDown(
+    txn.update_row(action, row, limits=limits.apply_record(row.limits, record), qos=qos, comment=comment, **changes)
+    after = txn.registry.associations[row.key]
+    if txn.admin_level < AdminLevel.OPERATOR:
+        _, *ancestors = txn.registry.lineage(after)
+        has_more_qos = (
+            txn.registry.allowed_qos_ids(after)
+            - txn.registry.allowed_qos_ids(ancestors[0])
+            - txn.registry.allowed_qos_ids(row)
+        )
+        if has_more_qos or limits.exceeds_ancestors(
+            limits.apply_record({}, record), (ancestor.limits for ancestor in ancestors)
+        ):
+            raise PersistentRpcError(
                 Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT,
                 "A coordinator cannot grant limits or QOS beyond those of the parent association",
             )
     if row.user and record.is_def == 1:
-        _make_default(row, draft)
+        _make_default(row, txn)
     return after
 
 
-def qos_words(given: Sequence[str | None], draft: Draft) -> tuple[str, ...]:
-    """Ids of QOS, perhaps with a sign. Raises TurnedDown for one that there is not."""
-    known = {str(each.id) for each in listed(draft.registry.qos)}
-    found = tuple(word.removeprefix("=") for word in given if word)
-    if any(re.sub("^[+-]", "", word) not in known for word in found):
-        raise TurnedDown(Errno.ESLURM_INVALID_QOS)
-    return found
+def validate_qos_ids(requested: Sequence[str | None], txn: RegistryTransaction) -> tuple[str, ...]:
+    """Return the requested QOS ids, which may have a `+` or `-` prefix. Rejects unknown ids."""
+    known_ids = {str(qos.id) for qos in list_rows(txn.registry.qos)}
+    tokens = tuple(token.removeprefix("=") for token in requested if token)
+    if any(re.sub("^[+-]", "", token) not in known_ids for token in tokens):
+        raise PersistentRpcError(Errno.ESLURM_INVALID_QOS)
+    return tokens
 
 
-def _with_qos(own: tuple[str, ...], given: tuple[str, ...]) -> tuple[str, ...]:
-    if not given:
+def _merge_qos(current: tuple[str, ...], requested: tuple[str, ...]) -> tuple[str, ...]:
+    """Apply requested QOS changes to an association's list. `()` means inherit, and `("0",)` means no QOS."""
+    if not requested:
         return ()
-    if all(word[0] in "+-" for word in (*own, *given)):
-        return tuple({word[1:]: word for word in (*own, *given)}.values())
-    return tuple(map(str, sorted(changed_ids(changed_ids(set(), own), given)))) or ("0",)
+    if all(token[0] in "+-" for token in (*current, *requested)):
+        return tuple({token[1:]: token for token in (*current, *requested)}.values())
+    return tuple(map(str, sorted(apply_id_changes(apply_id_changes(set(), current), requested)))) or ("0",)
 
 
-def _make_default(row: Association, draft: Draft) -> None:
-    """The user's jobs then come under this account's coordinators, who take nobody from another's."""
-    user = draft.registry.users[row.user]
+def _make_default(row: Association, txn: RegistryTransaction) -> None:
+    """Make this association's account the user's default on its cluster.
+
+    Only the user or a manager of the old default may do so, because it moves the user's jobs to other coordinators.
+    """
+    user = txn.registry.users[row.user]
     before = user.default_accounts.get(row.cluster, row.account)
-    if not (draft.is_he(row.user) or draft.looks_after(before, row.cluster)):
-        raise denied()
-    draft.put(user.with_(default_accounts=user.default_accounts | {row.cluster: row.account}))
+    if not (txn.is_caller(row.user) or txn.can_manage(before, row.cluster)):
+        raise access_denied_error()
+    txn.put(user.with_(default_accounts=user.default_accounts | {row.cluster: row.account}))
 
 
-def _check_default_qos(rows: list[Association], draft: Draft) -> None:
+def _check_default_qos(rows: list[Association], txn: RegistryTransaction) -> None:
+    """Reject the request if any of the associations lacks access to its default QOS."""
     for row in rows:
-        if draft.registry.default_qos_of(row) not in (0, *draft.registry.qos_of(row)):
-            raise TurnedDown(Errno.ESLURM_NO_REMOVE_DEFAULT_QOS, f"{line(row)} would have no access to its default QOS")
+        if txn.registry.default_qos_of(row) not in (0, *txn.registry.allowed_qos_ids(row)):
+            raise PersistentRpcError(
+                Errno.ESLURM_NO_REMOVE_DEFAULT_QOS, f"{format_association(row)} would have no access to its default QOS"
+            )
 
 
-def _may_change(row: Association, draft: Draft) -> bool:
-    return draft.looks_after(row.account if row.user else row.parent, row.cluster)
+def _may_change(row: Association, txn: RegistryTransaction) -> bool:
+    return txn.can_manage(row.account if row.user else row.parent, row.cluster)
 
 
-def _chooses_his_defaults(request: wire.DbdModifyAssocs, draft: Draft) -> bool:
-    names, record = words(request.cond.user_list), request.rec
-    says_more = limits.named(record) - {"def_qos_id"} or record.qos_list or record.comment is not None
-    return bool(names) and all(map(draft.is_he, names)) and not says_more
+def _sets_only_own_defaults(request: wire.DbdModifyAssocs, txn: RegistryTransaction) -> bool:
+    """Return whether the request changes only the client's own default account or QOS."""
+    names, record = lowercase_names(request.cond.user_list), request.rec
+    changes_more = limits.changed_names(record) - {"def_qos_id"} or record.qos_list or record.comment is not None
+    return bool(names) and all(map(txn.is_caller, names)) and not changes_more
 
 
-def modify(request: wire.DbdModifyAssocs, draft: Draft) -> wire.DbdLines:
-    """DBD_MODIFY_ASSOCS: those of accounts, unless users or ids are named."""
-    cond, record, said = request.cond, request.rec, []
-    is_his_choice = _chooses_his_defaults(request, draft)
-    if not (is_his_choice or draft.looks_after_any()):
-        raise denied()
-    rows = [row for row in chosen(draft.registry, cond) if cond.user_list is not None or cond.id_list or not row.user]
+def modify(request: wire.DbdModifyAssocs, txn: RegistryTransaction) -> wire.DbdLines:
+    """Handle DBD_MODIFY_ASSOCS. Only account associations match unless the filter names users or ids."""
+    cond, record, output = request.cond, request.rec, []
+    is_own_default = _sets_only_own_defaults(request, txn)
+    if not (is_own_default or txn.can_manage_any()):
+        raise access_denied_error()
+    rows = [
+        row
+        for row in find_associations(txn.registry, cond)
+        if cond.user_list is not None or cond.id_list or not row.user
+    ]
     for row in rows:
-        if not (is_his_choice or _may_change(row, draft)):
-            raise denied()
-        parent = lowered(record.parent_acct or row.parent) if row.parent else ""
+        if not (is_own_default or _may_change(row, txn)):
+            raise access_denied_error()
+        parent = ascii_lower(record.parent_acct or row.parent) if row.parent else ""
         if parent != row.parent:
-            _check_move(row, parent, draft)
-        if update(Dbd.DBD_MODIFY_ASSOCS, row, record, draft, parent=parent) != row or not record.parent_acct:
-            said.append(line(row) + (f" of {row.parent}" if row.parent else ""))
-    _check_default_qos(below(draft.registry, rows), draft)
-    if not said and draft.version >= Version.V23_02:
-        raise unchanged()
-    return lines(said)
+            _check_move(row, parent, txn)
+        if update(Dbd.DBD_MODIFY_ASSOCS, row, record, txn, parent=parent) != row or not record.parent_acct:
+            output.append(format_association(row) + (f" of {row.parent}" if row.parent else ""))
+    _check_default_qos(with_descendants(txn.registry, rows), txn)
+    if not output and txn.version >= Version.V23_02:
+        raise no_change_error()
+    return list_reply(output)
 
 
-def _check_move(row: Association, parent: str, draft: Draft) -> None:
-    above = [each.account for each in draft.registry.lineage(draft.registry.association(row.cluster, parent))]
-    if not above or row.account in above:
-        why = (
+def _check_move(row: Association, parent: str, txn: RegistryTransaction) -> None:
+    """Reject a move to a parent that is missing, would form a cycle, or is not managed by the client."""
+    ancestors = [ancestor.account for ancestor in txn.registry.lineage(txn.registry.association(row.cluster, parent))]
+    if not ancestors or row.account in ancestors:
+        reason = (
             f"it is '{row.account}' itself or one of its subaccounts"
-            if above
+            if ancestors
             else f"the account does not exist on cluster '{row.cluster}'"
         )
-        # Told of an invalid parent, a sacctmgr newer than 22.05 may look the account up, and exits with 0 if it exists.
-        exits_with_0 = draft.version > Version.V22_05 and draft.registry.has(Account(parent))
-        number = Errno.ESLURM_INVALID_ACCOUNT if exits_with_0 else Errno.ESLURM_INVALID_PARENT_ACCOUNT
-        raise TurnedDown(number, f"'{parent}' cannot be the parent: {why}")
-    if not draft.looks_after(parent, row.cluster):
-        raise denied()
+        # On an invalid parent error, sacctmgr after 22.05 may look the account up and exit with 0 if it exists.
+        exits_with_0 = txn.version > Version.V22_05 and txn.registry.has(Account(parent))
+        code = Errno.ESLURM_INVALID_ACCOUNT if exits_with_0 else Errno.ESLURM_INVALID_PARENT_ACCOUNT
+        raise PersistentRpcError(code, f"'{parent}' cannot be the parent: {reason}")
+    if not txn.can_manage(parent, row.cluster):
+        raise access_denied_error()
 
 
-def remove(cond: wire.DbAssocCond, draft: Draft) -> wire.DbdLines:
-    """DBD_REMOVE_ASSOCS."""
-    rows = below(draft.registry, (row for row in chosen(draft.registry, cond) if row.user or row.parent))
-    return take_out(rows, draft) or lines(line(row, 10) + (f" of {row.parent}" if row.parent else "") for row in rows)
+def remove(cond: wire.DbAssocCond, txn: RegistryTransaction) -> wire.DbdLines:
+    """Handle DBD_REMOVE_ASSOCS: remove the matching associations and their descendants."""
+    rows = with_descendants(
+        txn.registry, (row for row in find_associations(txn.registry, cond) if row.user or row.parent)
+    )
+    return remove_rows(rows, txn) or list_reply(
+        format_association(row, 10) + (f" of {row.parent}" if row.parent else "") for row in rows
+    )
 
 
-def take_out(rows: list[Association], draft: Draft) -> wire.DbdLines | None:
-    """Remove these; or say what is in the way: jobs, or users who would be left with accounts but no default."""
-    if not all(_may_change(row, draft) for row in rows):
-        raise denied()
-    if jobs := draft.jobs_of(rows):
-        return lines((f"JobID = {job:<10} {line(row, 10)}" for job, row in jobs), Errno.ESLURM_JOBS_RUNNING_ON_ASSOC)
+def remove_rows(rows: list[Association], txn: RegistryTransaction) -> wire.DbdLines | None:
+    """Remove associations and return None, or return an error reply that lists the obstacles.
+
+    Obstacles are active jobs, and users who would be left with accounts but no default account.
+    """
+    if not all(_may_change(row, txn) for row in rows):
+        raise access_denied_error()
+    if jobs := txn.jobs_of(rows):
+        return list_reply(
+            (f"JobID = {job:<10} {format_association(row, 10)}" for job, row in jobs),
+            Errno.ESLURM_JOBS_RUNNING_ON_ASSOC,
+        )
     for row in rows:
-        draft.change(Dbd.DBD_REMOVE_ASSOCS, row, deleted=True)
-    left: dict[tuple[str, str], set[str]] = {}
-    for row in listed(draft.registry.associations):
-        left.setdefault((row.cluster, row.user), set()).add(row.account)
-    stranded = []
+        txn.update_row(Dbd.DBD_REMOVE_ASSOCS, row, deleted=True)
+    remaining: dict[tuple[str, str], set[str]] = {}
+    for row in list_rows(txn.registry.associations):
+        remaining.setdefault((row.cluster, row.user), set()).add(row.account)
+    without_default = []
     for row in (row for row in rows if row.user):
-        user, accounts = draft.registry.users[row.user], left.get((row.cluster, row.user))
+        user, accounts = txn.registry.users[row.user], remaining.get((row.cluster, row.user))
         if not accounts:
-            draft.put(user.with_(default_accounts={c: a for c, a in user.default_accounts.items() if c != row.cluster}))
+            txn.put(user.with_(default_accounts={c: a for c, a in user.default_accounts.items() if c != row.cluster}))
         elif user.default_accounts.get(row.cluster) == row.account not in accounts:
-            stranded.append(f"C = {row.cluster:<15} A = {row.account:<10} U = {row.user:<9}")
-    return lines(stranded, Errno.ESLURM_NO_REMOVE_DEFAULT_ACCOUNT) if stranded else None
+            without_default.append(f"C = {row.cluster:<15} A = {row.account:<10} U = {row.user:<9}")
+    return list_reply(without_default, Errno.ESLURM_NO_REMOVE_DEFAULT_ACCOUNT) if without_default else None
 
 
-def problems(cond: wire.DbAssocCond, draft: Draft) -> wire.DbdAssocs:
-    """DBD_GET_PROBS: accounts and users that no job can be charged to."""
-    rows, found = [row for row in listed(draft.registry.associations) if among(row.cluster, cond.cluster_list)], []
-    filled = Counter((row.cluster, row.account if row.user else row.parent) for row in rows)
+def get_problems(cond: wire.DbAssocCond, txn: RegistryTransaction) -> wire.DbdAssocs:
+    """Handle DBD_GET_PROBS: return the accounts and users to which no job can be charged."""
+    rows, records = (
+        [row for row in list_rows(txn.registry.associations) if matches_filter(row.cluster, cond.cluster_list)],
+        [],
+    )
+    child_counts = Counter((row.cluster, row.account if row.user else row.parent) for row in rows)
     accounts, users = {row.account for row in rows}, {row.user for row in rows}
-    for account in listed(draft.registry.accounts):
-        if account.name not in accounts and among(account.name, cond.acct_list):
-            found.append(wire.DbAssocMembers(acct=account.name, id=ProblemType.ACCT_NO_ASSOC))
-    for row in chosen(draft.registry, cond):
-        if not row.user and not filled[row.cluster, row.account]:
-            found.append(wire.DbAssocMembers(acct=row.account, cluster=row.cluster, id=ProblemType.ACCT_NO_USERS))
-    for user in listed(draft.registry.users):
-        if (user.uid is None or user.name not in users) and among(user.name, cond.user_list):
-            what = ProblemType.USER_NO_UID if user.uid is None else ProblemType.USER_NO_ASSOC
-            found.append(wire.DbAssocMembers(user=user.name, id=what))
-    return wire.DbdAssocs(found)
+    for account in list_rows(txn.registry.accounts):
+        if account.name not in accounts and matches_filter(account.name, cond.acct_list):
+            records.append(wire.DbAssocMembers(acct=account.name, id=ProblemType.ACCT_NO_ASSOC))
+    for row in find_associations(txn.registry, cond):
+        if not row.user and not child_counts[row.cluster, row.account]:
+            records.append(wire.DbAssocMembers(acct=row.account, cluster=row.cluster, id=ProblemType.ACCT_NO_USERS))
+    for user in list_rows(txn.registry.users):
+        if (user.uid is None or user.name not in users) and matches_filter(user.name, cond.user_list):
+            problem = ProblemType.USER_NO_UID if user.uid is None else ProblemType.USER_NO_ASSOC
+            records.append(wire.DbAssocMembers(user=user.name, id=problem))
+    return wire.DbdAssocs(records)

@@ -1,4 +1,4 @@
-"""Which associations a filter means, and which of them a client may see."""
+"""Selects the associations that match a filter and that a client may see."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from flurm.accounting.registry.draft import Draft, among, words
-from flurm.accounting.registry.shown import Shown
+from flurm.accounting.registry.draft import RegistryTransaction, lowercase_names, matches_filter
+from flurm.accounting.registry.shown import RegistryView
 from flurm.core.records.registry import Association, Registry
 from protocol.dbd_constants import AssocCondFlag as Flag
 from protocol.messages import DbAssocCond, DbAssocMembers
 
-__all__ = ["below", "chosen", "seen", "wants_usage", "wishes"]
+__all__ = ["condition_flags", "find_associations", "visible_associations", "wants_usage", "with_descendants"]
 
-_BEFORE_FLAGS = {
+_FLAG_BY_LEGACY_FIELD = {
     "with_deleted": Flag.WITH_DELETED,
     "with_usage": Flag.WITH_USAGE,
     "only_defs": Flag.ONLY_DEFS,
@@ -25,23 +25,26 @@ _BEFORE_FLAGS = {
 }
 
 
-def wishes(cond: DbAssocCond) -> Flag:
-    """The flags of a filter of any release."""
-    return Flag(cond.flags | sum(flag for name, flag in _BEFORE_FLAGS.items() if getattr(cond, name)))
+def condition_flags(cond: DbAssocCond) -> Flag:
+    """Return a filter's flags, including those that older releases send as separate fields."""
+    return Flag(cond.flags | sum(flag for name, flag in _FLAG_BY_LEGACY_FIELD.items() if getattr(cond, name)))
 
 
 def wants_usage(cond: DbAssocCond) -> bool:
-    """Whether the associations are to come with what they have used."""
-    return bool(wishes(cond) & (Flag.WITH_USAGE | Flag.WITH_NG_USAGE))
+    """Return whether the filter requests the associations' usage."""
+    return bool(condition_flags(cond) & (Flag.WITH_USAGE | Flag.WITH_NG_USAGE))
 
 
-def chosen(registry: Registry, cond: DbAssocCond) -> list[Association]:
-    """In the order of the tree. A list of users that is there but empty means all users, and no accounts."""
-    flags, rows = wishes(cond), list(registry.associations.values())
-    if users := set(words(cond.user_list)):
+def find_associations(registry: Registry, cond: DbAssocCond) -> list[Association]:
+    """Return the associations that match a filter, in tree order.
+
+    A user list that is present but empty selects all user associations and no account associations.
+    """
+    flags, rows = condition_flags(cond), list(registry.associations.values())
+    if users := set(lowercase_names(cond.user_list)):
         rows = [row for row in rows if row.user in users]
-    if (accounts := set(words(cond.acct_list))) and Flag.SUB_ACCTS in flags:
-        rows = [row for row in rows if any(each.account in accounts for each in registry.lineage(row))]
+    if (accounts := set(lowercase_names(cond.acct_list))) and Flag.SUB_ACCTS in flags:
+        rows = [row for row in rows if any(item.account in accounts for item in registry.lineage(row))]
     elif accounts:
         rows = [row for row in rows if row.account in accounts]
     if Flag.WITH_DELETED not in flags:
@@ -50,37 +53,48 @@ def chosen(registry: Registry, cond: DbAssocCond) -> list[Association]:
         "id": cond.id_list, "cluster": cond.cluster_list, "partition": cond.partition_list,
         "parent": cond.parent_acct_list,
     }  # fmt: skip
-    for field, given in lists.items():
-        if wanted := set(words(given)):
-            rows = [row for row in rows if str(getattr(row, field)) in wanted]
+    for field, values in lists.items():
+        if allowed := set(lowercase_names(values)):
+            rows = [row for row in rows if str(getattr(row, field)) in allowed]
     if cond.user_list == []:
         rows = [row for row in rows if row.user]
     if Flag.ONLY_DEFS in flags:
         rows = [r for r in rows if r.user and registry.users[r.user].default_accounts.get(r.cluster) == r.account]
     if cond.def_qos_id_list:
-        rows = [row for row in rows if among(registry.default_qos_of(row), cond.def_qos_id_list)]
+        rows = [row for row in rows if matches_filter(registry.default_qos_of(row), cond.def_qos_id_list)]
     if cond.qos_list and Flag.QOS_USAGE not in flags:
-        rows = [row for row in rows if any(among(each, cond.qos_list) for each in registry.qos_of(row))]
-    return sorted(rows, key=Shown(registry).place)
+        rows = [
+            row for row in rows if any(matches_filter(item, cond.qos_list) for item in registry.allowed_qos_ids(row))
+        ]
+    return sorted(rows, key=RegistryView(registry).sort_key)
 
 
-def below(registry: Registry, tops: Iterable[Association]) -> list[Association]:
-    """These, and all that lie below them."""
+def with_descendants(registry: Registry, roots: Iterable[Association]) -> list[Association]:
+    """Return these associations and all their descendants in tree order, omitting deleted ones."""
     rows = registry.associations
-    level, found = [rows[each.key] for each in tops], dict[str, Association]()
+    level, subtree = [rows[root.key] for root in roots], dict[str, Association]()
     while level:
-        found |= {row.key: row for row in level if not row.deleted}
-        above = {(row.cluster, row.account) for row in level if not row.user}
-        level = [r for r in rows.values() if (r.cluster, r.account if r.user else r.parent) in above] if above else []
-        level = [row for row in level if not row.deleted and row.key not in found]
-    return sorted(found.values(), key=Shown(registry).place)
+        subtree |= {row.key: row for row in level if not row.deleted}
+        parents = {(row.cluster, row.account) for row in level if not row.user}
+        level = (
+            [r for r in rows.values() if (r.cluster, r.account if r.user else r.parent) in parents] if parents else []
+        )
+        level = [row for row in level if not row.deleted and row.key not in subtree]
+    return sorted(subtree.values(), key=RegistryView(registry).sort_key)
 
 
-def seen(cond: DbAssocCond, draft: Draft) -> list[DbAssocMembers]:
-    """As the client is shown them: under PrivateData=users his own, and those that he looks after."""
-    rows, flags, shown = chosen(draft.registry, cond), wishes(cond), Shown(draft.registry, draft.version)
-    if draft.hides("users"):
-        rows = [row for row in rows if draft.is_he(row.user) or draft.looks_after(row.account, row.cluster)]
+def visible_associations(cond: DbAssocCond, txn: RegistryTransaction) -> list[DbAssocMembers]:
+    """Return the matching associations as wire records.
+
+    With PrivateData=users, the client sees only associations that it owns or coordinates.
+    """
+    rows, flags, view = (
+        find_associations(txn.registry, cond),
+        condition_flags(cond),
+        RegistryView(txn.registry, txn.version),
+    )
+    if txn.is_hidden("users"):
+        rows = [row for row in rows if txn.is_caller(row.user) or txn.can_manage(row.account, row.cluster)]
     inherits = not flags & (Flag.WOPL | Flag.WOPI)
-    found = [shown.association(row, inherits=inherits, raw_qos=Flag.RAW_QOS in flags) for row in rows]
-    return [replace(each, parent_acct=None) for each in found] if Flag.WOPI in flags else found
+    records = [view.association(row, inherits=inherits, raw_qos=Flag.RAW_QOS in flags) for row in rows]
+    return [replace(record, parent_acct=None) for record in records] if Flag.WOPI in flags else records

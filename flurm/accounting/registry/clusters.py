@@ -1,11 +1,11 @@
-"""Clusters, and the resources that are counted on them."""
+"""Request handlers for clusters and trackable resources (TRES)."""
 
 from __future__ import annotations
 
 from flurm.accounting import tres
 from flurm.accounting.registry import associations, federations, shown, wckeys
-from flurm.accounting.registry.draft import Draft, among, lines, listed, name_of
-from flurm.core.records.registry import ROOT, Association, Site, next_tres, with_site
+from flurm.accounting.registry.draft import RegistryTransaction, list_reply, list_rows, matches_filter, validate_name
+from flurm.core.records.registry import ROOT, Association, ClusterRecord, new_tres, with_cluster
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
@@ -13,77 +13,78 @@ from protocol.constants import DbdMessageType as Dbd
 __all__ = ["add", "add_tres", "get", "get_tres", "modify", "remove"]
 
 
-def _chosen(cond: wire.DbClusterCond, draft: Draft) -> list[Site]:
+def _find_matching(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[ClusterRecord]:
     return [
         row
-        for row in listed(draft.registry.sites, cond.with_deleted)
-        if among(row.name, cond.cluster_list)
-        and among(row.version, cond.rpc_version_list)
-        and among(row.federation, cond.federation_list)
+        for row in list_rows(txn.registry.sites, cond.with_deleted)
+        if matches_filter(row.name, cond.cluster_list)
+        and matches_filter(row.version, cond.rpc_version_list)
+        and matches_filter(row.federation, cond.federation_list)
         and cond.classification in (0, row.classification)
         and (cond.flags == NO_VAL or cond.flags & row.flags)
     ]
 
 
-def get(cond: wire.DbClusterCond, draft: Draft) -> list[wire.DbCluster]:
-    """What the registry knows of them."""
-    return [*map(shown.Shown(draft.registry).cluster, _chosen(cond, draft))]
+def get(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[wire.DbCluster]:
+    """Return the matching clusters as wire records, using only the registry."""
+    return [*map(shown.RegistryView(txn.registry).cluster, _find_matching(cond, txn))]
 
 
-def _update(action: int, row: Site, record: wire.DbCluster, draft: Draft) -> None:
-    place = federations.place_asked_for(row, record, draft)
-    draft.change(action, row, classification=record.classification or row.classification, **place)
+def _update(action: int, row: ClusterRecord, record: wire.DbCluster, txn: RegistryTransaction) -> None:
+    """Store a cluster with the classification and federation settings given in `record`."""
+    membership = federations.requested_membership(row, record, txn)
+    txn.update_row(action, row, classification=record.classification or row.classification, **membership)
 
 
-def add(request: wire.DbdClusters, draft: Draft) -> None:
-    """DBD_ADD_CLUSTERS."""
+def add(request: wire.DbdClusters, txn: RegistryTransaction) -> None:
+    """Handle DBD_ADD_CLUSTERS: add each new cluster with its root association."""
     for record in request.items or ():
-        if not draft.registry.has(Site(name := name_of(record.name))):
-            draft.registry = with_site(draft.registry, name)
-            _update(Dbd.DBD_ADD_CLUSTERS, draft.registry.sites[name], record, draft)
-            root = draft.registry.associations[Association(name, ROOT).key]
-            associations.update(Dbd.DBD_ADD_ASSOCS, root, record.root_assoc, draft)
+        if not txn.registry.has(ClusterRecord(name := validate_name(record.name))):
+            txn.registry = with_cluster(txn.registry, name)
+            _update(Dbd.DBD_ADD_CLUSTERS, txn.registry.sites[name], record, txn)
+            root = txn.registry.associations[Association(name, ROOT).key]
+            associations.update(Dbd.DBD_ADD_ASSOCS, root, record.root_assoc, txn)
 
 
-def modify(request: wire.DbdModifyClusters, draft: Draft) -> wire.DbdLines:
-    """DBD_MODIFY_CLUSTERS."""
-    rows = _chosen(request.cond, draft)
+def modify(request: wire.DbdModifyClusters, txn: RegistryTransaction) -> wire.DbdLines:
+    """Handle DBD_MODIFY_CLUSTERS: update the matching clusters and return their names."""
+    rows = _find_matching(request.cond, txn)
     for row in rows:
-        _update(Dbd.DBD_MODIFY_CLUSTERS, row, request.rec, draft)
-    return lines(row.name for row in rows)
+        _update(Dbd.DBD_MODIFY_CLUSTERS, row, request.rec, txn)
+    return list_reply(row.name for row in rows)
 
 
-def remove(cond: wire.DbClusterCond, draft: Draft) -> wire.DbdLines:
-    """DBD_REMOVE_CLUSTERS; their history stays."""
-    rows = {row.name: row for row in _chosen(cond, draft)}
-    places = [each for each in listed(draft.registry.associations) if each.cluster in rows]
-    if in_the_way := associations.take_out(places, draft):
-        return in_the_way
+def remove(cond: wire.DbClusterCond, txn: RegistryTransaction) -> wire.DbdLines:
+    """Handle DBD_REMOVE_CLUSTERS: remove clusters with their associations and wckeys, but keep their history."""
+    rows = {row.name: row for row in _find_matching(cond, txn)}
+    assocs = [item for item in list_rows(txn.registry.associations) if item.cluster in rows]
+    if error_reply := associations.remove_rows(assocs, txn):
+        return error_reply
     for row in rows.values():
-        wckeys.remove(wire.DbWckeyCond([row.name]), draft)
-        draft.change(Dbd.DBD_REMOVE_CLUSTERS, row, deleted=True, host="", port=0, **federations.OUTSIDE)
-    for each in listed(draft.registry.resources):
-        draft.put(each.with_(allowed={name: part for name, part in each.allowed.items() if name not in rows}))
-    return lines(rows)
+        wckeys.remove(wire.DbWckeyCond([row.name]), txn)
+        txn.update_row(Dbd.DBD_REMOVE_CLUSTERS, row, deleted=True, host="", port=0, **federations.NO_MEMBERSHIP)
+    for item in list_rows(txn.registry.resources):
+        txn.put(item.with_(allowed={name: share for name, share in item.allowed.items() if name not in rows}))
+    return list_reply(rows)
 
 
-def get_tres(cond: wire.DbTresCond, draft: Draft) -> wire.DbdTres:
-    """DBD_GET_TRES."""
-    found = [(row.name, shown.tres(row)) for row in sorted(draft.registry.tres.values(), key=lambda row: row.id)]
+def get_tres(cond: wire.DbTresCond, txn: RegistryTransaction) -> wire.DbdTres:
+    """Handle DBD_GET_TRES: return the matching TRES, ordered by id."""
+    records = [(row.name, shown.tres_record(row)) for row in sorted(txn.registry.tres.values(), key=lambda row: row.id)]
     return wire.DbdTres(
         [
-            each
-            for name, each in found
-            if among(each.id, cond.id_list)
-            and among(each.name, cond.name_list)
-            and (among(each.type, cond.type_list) or among(name, cond.type_list))
+            record
+            for name, record in records
+            if matches_filter(record.id, cond.id_list)
+            and matches_filter(record.name, cond.name_list)
+            and (matches_filter(record.type, cond.type_list) or matches_filter(name, cond.type_list))
         ]
     )
 
 
-def add_tres(request: wire.DbdTres, draft: Draft) -> None:
-    """DBD_ADD_TRES."""
+def add_tres(request: wire.DbdTres, txn: RegistryTransaction) -> None:
+    """Handle DBD_ADD_TRES: register the TRES that do not exist yet."""
     for record in request.items or ():
-        name = tres.name(name_of(record.type), record.name)
-        if name_of(name) and (new := next_tres(draft.registry, name)) is not None:
-            draft.change(Dbd.DBD_ADD_TRES, new)
+        name = tres.format_name(validate_name(record.type), record.name)
+        if validate_name(name) and (new := new_tres(txn.registry, name)) is not None:
+            txn.update_row(Dbd.DBD_ADD_TRES, new)

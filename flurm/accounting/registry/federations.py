@@ -1,115 +1,136 @@
-"""Federations, and the place that a cluster has in one: its number, its state and its features."""
+"""Request handlers for federations and for a cluster's membership: its id, state and features."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flurm.accounting.registry.draft import Draft, among, lines, listed, name_of, words
-from flurm.accounting.registry.qos import changed_flags
-from flurm.accounting.registry.shown import Shown
-from flurm.core.records.case import lowered
-from flurm.core.records.registry import MOST_MEMBERS, Federation, Site
-from flurm.net.persistent import TurnedDown
+from flurm.accounting.registry.draft import (
+    RegistryTransaction,
+    list_reply,
+    list_rows,
+    lowercase_names,
+    matches_filter,
+    validate_name,
+)
+from flurm.accounting.registry.qos import apply_flag_changes
+from flurm.accounting.registry.shown import RegistryView
+from flurm.core.records.case import ascii_lower
+from flurm.core.records.registry import MAX_FEDERATION_MEMBERS, ClusterRecord, Federation
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import FederationState
 from protocol.errno import Errno
 
-__all__ = ["OUTSIDE", "add", "get", "modify", "place_asked_for", "remove"]
+__all__ = ["NO_MEMBERSHIP", "add", "get", "modify", "remove", "requested_membership"]
 
-OUTSIDE = {"federation": "", "fed_id": 0, "fed_state": int(FederationState.NA)}
-"""The place of a cluster that is in none."""
+NO_MEMBERSHIP = {"federation": "", "fed_id": 0, "fed_state": int(FederationState.NA)}
+"""The membership fields of a cluster that is in no federation."""
 
 
-def _chosen(cond: wire.DbFederationCond, draft: Draft) -> list[Federation]:
-    having = {each.federation for each in listed(draft.registry.sites) if among(each.name, cond.cluster_list)}
+def _find_matching(cond: wire.DbFederationCond, txn: RegistryTransaction) -> list[Federation]:
+    with_cluster = {
+        cluster.federation
+        for cluster in list_rows(txn.registry.sites)
+        if matches_filter(cluster.name, cond.cluster_list)
+    }
     return [
         row
-        for row in listed(draft.registry.federations)
-        if among(row.name, cond.federation_list) and (row.name in having or not cond.cluster_list)
+        for row in list_rows(txn.registry.federations)
+        if matches_filter(row.name, cond.federation_list) and (row.name in with_cluster or not cond.cluster_list)
     ]
 
 
-def get(cond: wire.DbFederationCond, draft: Draft) -> wire.DbdFederations:
-    """DBD_GET_FEDERATIONS, each with all its clusters."""
-    return wire.DbdFederations([*map(Shown(draft.registry).federation, _chosen(cond, draft))])
+def get(cond: wire.DbFederationCond, txn: RegistryTransaction) -> wire.DbdFederations:
+    """Handle DBD_GET_FEDERATIONS: return the matching federations with all their clusters."""
+    return wire.DbdFederations([*map(RegistryView(txn.registry).federation, _find_matching(cond, txn))])
 
 
-def add(request: wire.DbdFederations, draft: Draft) -> None:
-    """DBD_ADD_FEDERATIONS."""
+def add(request: wire.DbdFederations, txn: RegistryTransaction) -> None:
+    """Handle DBD_ADD_FEDERATIONS: add federations, or update those that exist."""
     for record in request.items or ():
-        row = Federation(name_of(record.name))
-        _update(Dbd.DBD_ADD_FEDERATIONS, draft.registry.federations[row.name] if draft.registry.has(row) else row,
-                record, draft)  # fmt: skip
+        row = Federation(validate_name(record.name))
+        _update(Dbd.DBD_ADD_FEDERATIONS, txn.registry.federations[row.name] if txn.registry.has(row) else row,
+                record, txn)  # fmt: skip
 
 
-def modify(request: wire.DbdModifyFederations, draft: Draft) -> wire.DbdLines:
-    """DBD_MODIFY_FEDERATIONS."""
-    rows = _chosen(request.cond, draft)
+def modify(request: wire.DbdModifyFederations, txn: RegistryTransaction) -> wire.DbdLines:
+    """Handle DBD_MODIFY_FEDERATIONS: update the matching federations and return their names."""
+    rows = _find_matching(request.cond, txn)
     if rows[1:] and request.rec.cluster_list:
-        raise TurnedDown(Errno.ESLURM_FED_CLUSTER_MULTIPLE_ASSIGNMENT)
+        raise PersistentRpcError(Errno.ESLURM_FED_CLUSTER_MULTIPLE_ASSIGNMENT)
     for row in rows:
-        _update(Dbd.DBD_MODIFY_FEDERATIONS, row, request.rec, draft)
-    return lines(row.name for row in rows)
+        _update(Dbd.DBD_MODIFY_FEDERATIONS, row, request.rec, txn)
+    return list_reply(row.name for row in rows)
 
 
-def remove(cond: wire.DbFederationCond, draft: Draft) -> wire.DbdLines:
-    """DBD_REMOVE_FEDERATIONS; their clusters go on alone."""
-    rows = _chosen(cond, draft)
+def remove(cond: wire.DbFederationCond, txn: RegistryTransaction) -> wire.DbdLines:
+    """Handle DBD_REMOVE_FEDERATIONS. The member clusters become standalone."""
+    rows = _find_matching(cond, txn)
     for row in rows:
-        draft.put(*(each.with_(**OUTSIDE) for each in draft.registry.members_of(row.name)))
-        draft.change(Dbd.DBD_REMOVE_FEDERATIONS, row, deleted=True)
-    return lines(row.name for row in rows)
+        txn.put(*(cluster.with_(**NO_MEMBERSHIP) for cluster in txn.registry.members_of(row.name)))
+        txn.update_row(Dbd.DBD_REMOVE_FEDERATIONS, row, deleted=True)
+    return list_reply(row.name for row in rows)
 
 
-def place_asked_for(row: Site, record: wire.DbCluster, draft: Draft) -> dict[str, object]:
-    """The values that a cluster gets of a record which adds or changes it."""
-    values = {} if record.fed_name is None else _place_in(lowered(record.fed_name), row, draft)
+def requested_membership(row: ClusterRecord, record: wire.DbCluster, txn: RegistryTransaction) -> dict[str, object]:
+    """Return the federation fields that an add or modify request sets on a cluster."""
+    values = {} if record.fed_name is None else _membership_changes(ascii_lower(record.fed_name), row, txn)
     if record.fed_state != NO_VAL:
         values["fed_state"] = int(record.fed_state)
     if record.fed_feature_list is not None:
-        values["features"] = tuple(_changed(row.features, (each for each in record.fed_feature_list if each)))
+        values["features"] = tuple(
+            _apply_list_changes(row.features, (feature for feature in record.fed_feature_list if feature))
+        )
     return values
 
 
-def _update(action: int, row: Federation, record: wire.DbFederation, draft: Draft) -> None:
-    draft.change(action, row, flags=changed_flags(row.flags, int(record.flags)))
+def _update(action: int, row: Federation, record: wire.DbFederation, txn: RegistryTransaction) -> None:
+    """Store a federation with the flags and member clusters given in `record`."""
+    txn.update_row(action, row, flags=apply_flag_changes(row.flags, int(record.flags)))
     if record.cluster_list is None:
         return
-    members = draft.registry.members_of(row.name)
-    names = _changed((each.name for each in members), words([each.name for each in record.cluster_list]))
-    for each in members:
-        if each.name not in names:
-            draft.change(Dbd.DBD_MODIFY_CLUSTERS, each, **OUTSIDE)
+    members = txn.registry.members_of(row.name)
+    names = _apply_list_changes(
+        (cluster.name for cluster in members), lowercase_names([cluster.name for cluster in record.cluster_list])
+    )
+    for cluster in members:
+        if cluster.name not in names:
+            txn.update_row(Dbd.DBD_MODIFY_CLUSTERS, cluster, **NO_MEMBERSHIP)
     for name in names:
-        if not draft.registry.has(Site(name)):
-            raise TurnedDown(Errno.ESLURM_INVALID_CLUSTER_NAME, f"There is no cluster {name}")
-        if place := _place_in(row.name, draft.registry.sites[name], draft):
-            draft.change(Dbd.DBD_MODIFY_CLUSTERS, draft.registry.sites[name], **place)
+        if not txn.registry.has(ClusterRecord(name)):
+            raise PersistentRpcError(Errno.ESLURM_INVALID_CLUSTER_NAME, f"There is no cluster {name}")
+        if membership := _membership_changes(row.name, txn.registry.sites[name], txn):
+            txn.update_row(Dbd.DBD_MODIFY_CLUSTERS, txn.registry.sites[name], **membership)
 
 
-def _place_in(federation: str, row: Site, draft: Draft) -> dict[str, object]:
-    """Who joins gets the lowest number that is free; who is there already keeps his."""
+def _membership_changes(federation: str, row: ClusterRecord, txn: RegistryTransaction) -> dict[str, object]:
+    """Return the field changes that move a cluster into `federation`, or out of any if it is empty.
+
+    A new member gets the lowest free id. An existing member keeps its id.
+    """
     if not federation:
-        return dict(OUTSIDE)
+        return dict(NO_MEMBERSHIP)
     if federation == row.federation:
         return {}
-    if not draft.registry.has(Federation(federation)):
-        raise TurnedDown(Errno.ESLURM_BAD_NAME, f"There is no federation {federation}")
-    free = set(range(1, MOST_MEMBERS + 1)) - {each.fed_id for each in draft.registry.members_of(federation)}
+    if not txn.registry.has(Federation(federation)):
+        raise PersistentRpcError(Errno.ESLURM_BAD_NAME, f"There is no federation {federation}")
+    free = set(range(1, MAX_FEDERATION_MEMBERS + 1)) - {
+        cluster.fed_id for cluster in txn.registry.members_of(federation)
+    }
     if not free:
-        raise TurnedDown(Errno.ESLURM_FED_CLUSTER_MAX_CNT)
+        raise PersistentRpcError(Errno.ESLURM_FED_CLUSTER_MAX_CNT)
     return {"federation": federation, "fed_id": min(free), "fed_state": int(FederationState.ACTIVE)}
 
 
-def _changed(before: Iterable[str], given: Iterable[str]) -> list[str]:
-    """Names with `+` or `-` before them change a list; any others, or none at all, take its place."""
-    given = [each for each in given if each]
-    names = dict.fromkeys(before if given and all(each[0] in "+-" for each in given) else ())
-    for each in given:
-        if each[0] == "-":
-            names.pop(each[1:], None)
+def _apply_list_changes(before: Iterable[str], changes: Iterable[str]) -> list[str]:
+    """Apply `+name` and `-name` changes to a list. Unsigned names, or no names at all, replace the list."""
+    changes = [change for change in changes if change]
+    names = dict.fromkeys(before if changes and all(change[0] in "+-" for change in changes) else ())
+    for change in changes:
+        if change[0] == "-":
+            names.pop(change[1:], None)
         else:
-            names[each.removeprefix("+")] = None
+            names[change.removeprefix("+")] = None
     return list(names)

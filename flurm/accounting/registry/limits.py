@@ -1,5 +1,7 @@
-"""Limits of associations and QOS between the wire and the registry. In a request NO_VAL leaves a limit as it is, and
-INFINITE (what -1 becomes) takes it away."""
+"""Converts association and QOS limits between wire records and the registry.
+
+In a request, NO_VAL leaves a limit unchanged and INFINITE (the user's -1) removes it.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbAssocMembers, DbQos
 from protocol.versions import Version
 
-__all__ = ["absolute", "changed", "exceed", "inherited", "named", "shown"]
+__all__ = ["apply_record", "changed_names", "exceeds_ancestors", "resolve_relative", "to_wire_fields", "with_inherited"]
 
 _UNSET: dict[type, dict[str, Any]] = {
     DbAssocMembers: {"shares_raw": 1, "def_qos_id": 0, "priority": INFINITE},
@@ -26,7 +28,7 @@ _UNSET: dict[type, dict[str, Any]] = {
         "usage_thres": float(INFINITE), "limit_factor": float(INFINITE),
     },
 }  # fmt: skip
-"""All limits of a record, and what is shown for each where it is not set."""
+"""The limit fields of each record type, with the wire value that means unset."""
 for _kind in (DbAssocMembers, DbQos):
     _names = (name for name in _kind.__struct_fields__ if name.startswith(("grp_", "max_", "min_")))
     _UNSET[_kind] |= {name: None if "tres" in name else INFINITE for name in _names}
@@ -37,54 +39,61 @@ _RELATIVE = re.compile(r"([0-9]{1,9})=([+-][0-9]{1,18})(?![0-9])")
 _R = TypeVar("_R", DbAssocMembers, DbQos)
 
 
-def absolute(request: _R, limits: Limits, version: int) -> _R:
-    """The request with what `cpu+=2` and `cpu-=2` come to, which 26.05 sends as amounts with a sign. A limit that is
-    not set counts as 0, and none falls below that."""
+def resolve_relative(request: _R, limits: Limits, version: int) -> _R:
+    """Return the request with relative TRES limits such as `cpu+=2` made absolute.
 
-    def of(name: str, given: str) -> str:
+    Slurm 26.05 sends them as signed amounts. An unset limit counts as 0, and no result is negative.
+    """
+
+    def resolve(name: str, requested: str) -> str:
+        """Add the signed amounts in a TRES string to the current values of the limit `name`."""
         before: Any = limits.get(name, {})
-        return _RELATIVE.sub(lambda it: f"{it[1]}={max(0, before.get(int(it[1]), 0) + int(it[2]))}", given)
+        return _RELATIVE.sub(
+            lambda match: f"{match[1]}={max(0, before.get(int(match[1]), 0) + int(match[2]))}", requested
+        )
 
     if version < Version.V26_05:
         return request
     texts = {name: getattr(request, name) for name in _UNSET[type(request)] if "tres" in name}
-    return replace(request, **{name: of(name, given) for name, given in texts.items() if given})
+    return replace(request, **{name: resolve(name, requested) for name, requested in texts.items() if requested})
 
 
-def changed(limits: Limits, record: DbAssocMembers | DbQos) -> Limits:
-    """Limits after what a record says."""
+def apply_record(limits: Limits, record: DbAssocMembers | DbQos) -> Limits:
+    """Return `limits` with the record's changes applied."""
     after: dict[str, Any] = dict(limits)
     for name, unset in _UNSET[type(record)].items():
-        given = getattr(record, name)
-        if isinstance(given, str):
-            both = after.get(name, {}) | tres.amounts(given)
-            after[name] = {key: amount for key, amount in both.items() if amount >= 0} or None
-        elif given not in (None, NO_VAL):
-            after[name] = given if given != unset and 0 <= given < INFINITE else None
+        requested = getattr(record, name)
+        if isinstance(requested, str):
+            merged = after.get(name, {}) | tres.parse_amounts(requested)
+            after[name] = {key: amount for key, amount in merged.items() if amount >= 0} or None
+        elif requested not in (None, NO_VAL):
+            after[name] = requested if requested != unset and 0 <= requested < INFINITE else None
     return {name: value for name, value in after.items() if value is not None}
 
 
-def named(record: DbAssocMembers | DbQos) -> set[str]:
-    """The limits that a record sets or takes away."""
+def changed_names(record: DbAssocMembers | DbQos) -> set[str]:
+    """Return the names of the limits that a record sets or removes."""
     return {name for name in _UNSET[type(record)] if getattr(record, name) not in (None, NO_VAL)}
 
 
-def inherited(lineage: Iterable[Limits]) -> Limits:
-    """What holds for the first of these, each of which lies below the next."""
-    own, *above = lineage
-    found: dict[str, Any] = dict(own)
-    for name, value in (each for limits in above for each in limits.items()):
+def with_inherited(lineage: Iterable[Limits]) -> Limits:
+    """Return an association's effective limits, given its own followed by those of its ancestors."""
+    direct, *ancestors = lineage
+    effective: dict[str, Any] = dict(direct)
+    for name, value in (item for limits in ancestors for item in limits.items()):
         if not name.startswith(_NOT_INHERITED):
-            found[name] = value | found.get(name, {}) if isinstance(value, dict) else found.get(name, value)
-    return found
+            effective[name] = value | effective.get(name, {}) if isinstance(value, dict) else effective.get(name, value)
+    return effective
 
 
-def shown(limits: Limits, kind: type) -> dict[str, Any]:
-    """The fields of a record of that kind."""
-    return _UNSET[kind] | {name: tres.text(each) if isinstance(each, dict) else each for name, each in limits.items()}
+def to_wire_fields(limits: Limits, record_type: type) -> dict[str, Any]:
+    """Return all limit fields for a wire record, with placeholder values for unset limits."""
+    return _UNSET[record_type] | {
+        name: tres.format_amounts(value) if isinstance(value, dict) else value for name, value in limits.items()
+    }
 
 
-def exceed(limits: Limits, ancestors: Iterable[Limits]) -> bool:
+def exceeds_ancestors(limits: Limits, ancestors: Iterable[Limits]) -> bool:
     """Return whether any limit grants more than that of the nearest ancestor that sets it; the parent comes first."""
     bounds = ChainMap(*map(_grants, ancestors))
     return any(value > bounds.get(key, math.inf) for key, value in _grants(limits).items())

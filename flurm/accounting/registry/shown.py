@@ -1,4 +1,4 @@
-"""Rows of the registry as clients and controllers read them."""
+"""Converts registry rows to the wire records that clients and controllers read."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from collections.abc import Iterator
 from functools import cached_property
 
 from flurm.accounting.registry import limits, unknown_tres
-from flurm.core.records.memo import Memo
+from flurm.core.records.memo import StateCache
 from flurm.core.records.registry import (
     ROOT,
     Association,
+    ClusterRecord,
     Federation,
     Qos,
     Registry,
     SharedResource,
-    Site,
     Tres,
     User,
     WcKey,
@@ -26,70 +26,75 @@ from protocol.dbd_constants import ResourceType
 from protocol.versions import OLDEST, Version
 from protocol.wire import Bits
 
-__all__ = ["Shown", "resource", "tres"]
+__all__ = ["RegistryView", "resource_record", "tres_record"]
 
-_SPANS = Memo[None, dict[str, list[int]]]("associations")
+_BOUNDS_CACHE = StateCache[None, dict[str, list[int]]]("associations")
 
 
-class Shown:
-    """One registry, for a client of `version` where that is known; what many rows need is worked out once."""
+class RegistryView:
+    """A converter of one registry's rows to wire records for a protocol version, with cached tree data."""
 
     def __init__(self, registry: Registry, version: int = OLDEST) -> None:
         self._registry, self._version = registry, version
 
-    def path(self, row: Association) -> str:
-        """From the root to an association, `/science/physics/0-alice/`: by it users sort before accounts."""
-        accounts = [each.account for each in self._registry.lineage(row) if each.parent]
+    def lineage_path(self, row: Association) -> str:
+        """Return an association's path, such as `/science/physics/0-alice/`, in which users sort before accounts."""
+        accounts = [ancestor.account for ancestor in self._registry.lineage(row) if ancestor.parent]
         parts = (*reversed(accounts), row.user and f"0-{row.user}", row.partition)
         return "/" + "".join(f"{part}/" for part in parts if part)
 
-    def place(self, row: Association) -> tuple[str, list[str]]:
-        """To sort by: each comes before all that are below it."""
-        return row.cluster, self.path(row).split("/")
+    def sort_key(self, row: Association) -> tuple[str, list[str]]:
+        """Return a key that sorts each association before its descendants."""
+        return row.cluster, self.lineage_path(row).split("/")
 
-    def span(self, row: Association) -> list[int]:
-        """Two numbers between which lie those of all below it: the tree as 22.05 knows it. Each change has all
-        numbered anew, which the releases are spared that are not sent them."""
-        return self._spans[row.key] if self._version <= Version.V23_02 else [NO_VAL, NO_VAL]
+    def nested_set_bounds(self, row: Association) -> list[int]:
+        """Return the association's `[lft, rgt]`, which enclose those of its descendants.
+
+        Every change renumbers the whole tree, so releases after 23.02, which do not use the numbers, get NO_VAL.
+        """
+        return self._bounds[row.key] if self._version <= Version.V23_02 else [NO_VAL, NO_VAL]
 
     @cached_property
-    def _spans(self) -> dict[str, list[int]]:
-        known = _SPANS.of(self._registry)
-        if None not in known:
-            known[None] = self._numbered()
-        return known[None]
+    def _bounds(self) -> dict[str, list[int]]:
+        """The cached `[lft, rgt]` of every association, by key."""
+        cache = _BOUNDS_CACHE.for_state(self._registry)
+        if None not in cache:
+            cache[None] = self._compute_bounds()
+        return cache[None]
 
-    def _numbered(self) -> dict[str, list[int]]:
-        spans: dict[str, list[int]] = {}
-        for number, row in enumerate(sorted(self._registry.associations.values(), key=self.place)):
+    def _compute_bounds(self) -> dict[str, list[int]]:
+        """Compute the nested set numbers `[lft, rgt]` of every association."""
+        bounds: dict[str, list[int]] = {}
+        for number, row in enumerate(sorted(self._registry.associations.values(), key=self.sort_key)):
             lineage = list(self._registry.lineage(row))
             left = 2 * number + 2 - len(lineage)
-            for height, each in enumerate(lineage, 1):
-                spans.setdefault(each.key, [left, 0])[1] = left + height
-        return spans
+            for height, ancestor in enumerate(lineage, 1):
+                bounds.setdefault(ancestor.key, [left, 0])[1] = left + height
+        return bounds
 
     @cached_property
     def _children(self) -> dict[tuple[str, str], list[str]]:
+        """The names of subaccounts by `(cluster, parent account)`."""
         children = defaultdict(list)
         for row in self._registry.associations.values():
             if not (row.user or row.deleted):
                 children[row.cluster, row.parent].append(row.account)
         return children
 
-    def _below(self, account: str) -> Iterator[str]:
-        """Itself and the accounts below it, on any cluster."""
+    def _account_subtree(self, account: str) -> Iterator[str]:
+        """Yield an account and its descendant accounts on all clusters."""
         yield account
         for cluster in self._registry.sites:
             level = [account]
-            while level := [child for each in level for child in self._children.get((cluster, each), ())]:
+            while level := [child for parent in level for child in self._children.get((cluster, parent), ())]:
                 yield from level
 
     def association(self, row: Association, *, inherits: bool = True, raw_qos: bool = False) -> wire.DbAssocMembers:
-        """With what it inherits, unless that is not wanted."""
+        """Return an association's wire record, with inherited limits and QOS unless `inherits` is false."""
         lineage, user = list(self._registry.lineage(row)), self._registry.users.get(row.user, User(""))
-        holding = limits.inherited(each.limits for each in lineage) if inherits else row.limits
-        qos = row.qos if raw_qos or not inherits else map(str, sorted(self._registry.qos_of(row)))
-        left, right = self.span(row)
+        effective = limits.with_inherited(item.limits for item in lineage) if inherits else row.limits
+        qos = row.qos if raw_qos or not inherits else map(str, sorted(self._registry.allowed_qos_ids(row)))
+        left, right = self.nested_set_bounds(row)
         return wire.DbAssocMembers(
             acct=row.account,
             cluster=row.cluster,
@@ -99,23 +104,23 @@ class Shown:
             is_def=int(user.default_accounts.get(row.cluster) == row.account),
             lft=left,
             rgt=right,
-            lineage=self.path(row),
+            lineage=self.lineage_path(row),
             parent_acct=row.parent or None,
             parent_id=lineage[1].id if lineage[1:] else 0,
             partition=row.partition or None,
-            qos_list=[each for each in qos if each != "0"],
+            qos_list=[item for item in qos if item != "0"],
             uid=_uid(user),
             user=row.user or None,
-            **limits.shown(unknown_tres.omit(holding, self._registry), wire.DbAssocMembers),
+            **limits.to_wire_fields(unknown_tres.omit(effective, self._registry), wire.DbAssocMembers),
         )
 
-    def cluster(self, row: Site) -> wire.DbCluster:
-        """One whose controller is away has no address, so that clients pass it over."""
+    def cluster(self, row: ClusterRecord) -> wire.DbCluster:
+        """Return a cluster's wire record. An offline cluster has no address, so that clients skip it."""
         root = self._registry.associations.get(Association(row.name, ROOT).key)
         return wire.DbCluster(
             classification=row.classification,
-            control_host="" if row.is_away else row.host,
-            control_port=0 if row.is_away else row.port,
+            control_host="" if row.is_disconnected else row.host,
+            control_port=0 if row.is_disconnected else row.port,
             dimensions=1,
             fed_feature_list=[*row.features] or None,
             fed_name=row.federation,
@@ -130,19 +135,19 @@ class Shown:
         )
 
     def federation(self, row: Federation) -> wire.DbFederation:
-        """With its clusters."""
+        """Return a federation's wire record with its member clusters."""
         return wire.DbFederation(1, row.name, row.flags, [*map(self.cluster, self._registry.members_of(row.name))])
 
-    def coordinated(self, user: User) -> list[wire.DbCoord]:
-        """The accounts that a user looks after, those below them too."""
-        names = {name for each in user.coordinates for name in self._below(each)}
+    def coordinated_accounts(self, user: User) -> list[wire.DbCoord]:
+        """Return the accounts that a user coordinates, including their subaccounts."""
+        names = {name for account in user.coordinates for name in self._account_subtree(account)}
         return [wire.DbCoord(name, int(name in user.coordinates)) for name in sorted(names)]
 
     def user(self, row: User, cluster: str = "") -> wire.DbUser:
-        """With his defaults on a cluster, if one is named."""
+        """Return a user's wire record, with the defaults for `cluster` if one is given."""
         return wire.DbUser(
             admin_level=row.admin_level,
-            coord_accts=self.coordinated(row),
+            coord_accts=self.coordinated_accounts(row),
             default_acct=row.default_accounts.get(cluster),
             default_wckey=row.default_wckeys.get(cluster),
             flags=int(row.deleted),
@@ -151,7 +156,7 @@ class Shown:
         )
 
     def wckey(self, row: WcKey) -> wire.DbWckey:
-        """A key."""
+        """Return a wckey's wire record."""
         user = self._registry.users.get(row.user, User(""))
         is_default = user.default_wckeys.get(row.cluster) == row.name
         return wire.DbWckey(
@@ -159,31 +164,33 @@ class Shown:
         )
 
     def qos(self, row: Qos) -> wire.DbQos:
-        """A QOS."""
-        size = max(each.id for each in self._registry.qos.values()) + 1
+        """Return the wire record of a QOS."""
+        size = max(other.id for other in self._registry.qos.values()) + 1
         return wire.DbQos(
             description=row.description,
             id=row.id,
             flags=row.flags,
             name=row.name,
-            preempt_bitstr=Bits(size, sum(1 << each for each in row.preempts)) if row.preempts else None,
+            preempt_bitstr=Bits(size, sum(1 << other for other in row.preempts)) if row.preempts else None,
             preempt_mode=row.preempt_mode,
-            **limits.shown(unknown_tres.omit(row.limits, self._registry), wire.DbQos),
+            **limits.to_wire_fields(unknown_tres.omit(row.limits, self._registry), wire.DbQos),
         )
 
 
-def tres(row: Tres, count: int = 0, seconds: int = 0) -> wire.DbTresNoalloc:
-    """So much of it, or so many seconds."""
+def tres_record(row: Tres, count: int = 0, seconds: int = 0) -> wire.DbTresNoalloc:
+    """Return the wire record of a TRES with the given count and allocated seconds."""
     kind, _, name = row.name.partition("/")
     return wire.DbTresNoalloc(seconds, count, row.id, name or None, kind)
 
 
-def resource(row: SharedResource, clusters: list[str] | None) -> wire.DbRes:
-    """With what these clusters are allowed."""
+def resource_record(row: SharedResource, clusters: list[str] | None) -> wire.DbRes:
+    """Return a shared resource's wire record with the shares of the given clusters."""
     name, _, server = row.name.partition("@")
-    parts = [wire.DbClusRes(each, min(row.allowed[each], 100), row.allowed[each]) for each in clusters or ()]
+    shares = [
+        wire.DbClusRes(cluster, min(row.allowed[cluster], 100), row.allowed[cluster]) for cluster in clusters or ()
+    ]
     return wire.DbRes(
-        clus_res_list=parts or None,
+        clus_res_list=shares or None,
         count=row.count,
         description=row.description,
         flags=row.flags,

@@ -8,29 +8,29 @@ from __future__ import annotations
 
 from flurm.accounting.registry import limits
 from flurm.core.records.registry import Limits, Registry
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from protocol.errno import Errno
 from protocol.messages import DbAssocMembers, DbQos
 
-__all__ = ["omit", "refuse"]
+__all__ = ["omit", "reject"]
 
 
-def refuse(request: DbAssocMembers | DbQos, registry: Registry) -> None:
-    """Raise TurnedDown if the request sets a limit on an unknown TRES. Removing such a limit is allowed."""
-    for name, value in limits.changed({}, request).items():
+def reject(request: DbAssocMembers | DbQos, registry: Registry) -> None:
+    """Raise `PersistentRpcError` if the request sets a limit on an unknown TRES. Removing such a limit is allowed."""
+    for name, value in limits.apply_record({}, request).items():
         if isinstance(value, dict) and (unknown := value.keys() - _known_ids(registry)):
             reason = f"{name} names an unknown TRES (id {min(unknown)}); add the TRES to AccountingStorageTRES first"
-            raise TurnedDown(Errno.ESLURM_INVALID_TRES, reason)
+            raise PersistentRpcError(Errno.ESLURM_INVALID_TRES, reason)
 
 
 def omit(stored: Limits, registry: Registry) -> Limits:
     """Return the limits without the amounts of unknown TRES."""
-    kept = dict(stored)
+    filtered = dict(stored)
     for name, value in stored.items():
         if isinstance(value, dict):
-            kept[name] = {tres_id: value[tres_id] for tres_id in value.keys() & _known_ids(registry)}
-    return kept
+            filtered[name] = {tres_id: value[tres_id] for tres_id in value.keys() & _known_ids(registry)}
+    return filtered
 
 
 def _known_ids(registry: Registry) -> set[int]:
-    return {each.id for each in registry.tres.values()}
+    return {row.id for row in registry.tres.values()}

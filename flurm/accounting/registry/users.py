@@ -1,4 +1,7 @@
-"""Users. Everybody may choose his own defaults; only administrators give levels, or touch who has one."""
+"""Request handlers for users.
+
+Users may choose their own defaults. Only administrators may set admin levels, or rename or remove a user who has one.
+"""
 
 from __future__ import annotations
 
@@ -7,192 +10,232 @@ from itertools import product
 from msgspec.structs import replace
 
 from flurm.accounting.registry import associations, choosing, wckeys
-from flurm.accounting.registry.draft import Draft, Words, among, denied, lines, listed, name_of, unchanged, words
-from flurm.accounting.registry.shown import Shown
+from flurm.accounting.registry.draft import (
+    NameList,
+    RegistryTransaction,
+    access_denied_error,
+    list_reply,
+    list_rows,
+    lowercase_names,
+    matches_filter,
+    no_change_error,
+    validate_name,
+)
+from flurm.accounting.registry.shown import RegistryView
 from flurm.core.outcome import AdminLevel
-from flurm.core.records.registry import LEVELS, ROOT, Association, User, WcKey
-from flurm.net.persistent import TurnedDown
+from flurm.core.records.registry import ADMIN_LEVELS, ROOT, Association, User, WcKey
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
 from protocol.errno import Errno
 
-__all__ = ["add", "add_everywhere", "get", "modify", "remove"]
+__all__ = ["add", "add_on_clusters", "get", "modify", "remove"]
 
 
-def _chosen(cond: wire.DbUserCond, draft: Draft, clusters: Words = None) -> list[User]:
-    """Defaults count on these clusters, or on all."""
+def _find_matching(cond: wire.DbUserCond, txn: RegistryTransaction, clusters: NameList = None) -> list[User]:
+    """Return the users that match a filter, comparing defaults on `clusters` or on all clusters."""
 
-    def has(defaults: dict[str, str], wanted: Words) -> bool:
-        return not wanted or any(among(each, wanted) for where, each in defaults.items() if among(where, clusters))
+    def has_matching_default(defaults: dict[str, str], allowed: NameList) -> bool:
+        return not allowed or any(
+            matches_filter(default, allowed)
+            for cluster, default in defaults.items()
+            if matches_filter(cluster, clusters)
+        )
 
     return [
         row
-        for row in listed(draft.registry.users, cond.with_deleted, cond.assoc_cond.user_list)
+        for row in list_rows(txn.registry.users, cond.with_deleted, cond.assoc_cond.user_list)
         if cond.admin_level in (0, row.admin_level)
-        and has(row.default_accounts, cond.def_acct_list)
-        and has(row.default_wckeys, cond.def_wckey_list)
+        and has_matching_default(row.default_accounts, cond.def_acct_list)
+        and has_matching_default(row.default_wckeys, cond.def_wckey_list)
     ]
 
 
-def get(cond: wire.DbUserCond, draft: Draft, here: str = "") -> wire.DbdUsers:
-    """DBD_GET_USERS: under PrivateData=users himself alone. Who asks for defaults alone and names no cluster means
-    his own, `here`; his defaults are those of the first cluster meant on which he has an account."""
-    shown, of = Shown(draft.registry), cond.assoc_cond
-    only_defaults = AssocCondFlag.ONLY_DEFS in choosing.wishes(of)
-    if only_defaults and here and not (cond.with_assocs or of.cluster_list):
-        of = replace(of, cluster_list=[here])
-    rows = [row for row in _chosen(cond, draft, of.cluster_list) if not draft.hides("users") or draft.is_he(row.name)]
-    meant = (words(of.cluster_list) or [here]) if cond.with_assocs or only_defaults else []
-    found = {row.name: shown.user(row, next((c for c in meant if c in row.default_accounts), "")) for row in rows}
+def get(cond: wire.DbUserCond, txn: RegistryTransaction, client_cluster: str = "") -> wire.DbdUsers:
+    """Handle DBD_GET_USERS. With PrivateData=users, return only the client's own user.
+
+    A request for defaults only that names no cluster refers to `client_cluster`. A user's defaults come from the first
+    selected cluster on which the user has an account.
+    """
+    view, assoc_cond = RegistryView(txn.registry), cond.assoc_cond
+    only_defaults = AssocCondFlag.ONLY_DEFS in choosing.condition_flags(assoc_cond)
+    if only_defaults and client_cluster and not (cond.with_assocs or assoc_cond.cluster_list):
+        assoc_cond = replace(assoc_cond, cluster_list=[client_cluster])
+    rows = [
+        row
+        for row in _find_matching(cond, txn, assoc_cond.cluster_list)
+        if not txn.is_hidden("users") or txn.is_caller(row.name)
+    ]
+    clusters = (
+        (lowercase_names(assoc_cond.cluster_list) or [client_cluster]) if cond.with_assocs or only_defaults else []
+    )
+    records = {row.name: view.user(row, next((c for c in clusters if c in row.default_accounts), "")) for row in rows}
     if cond.with_assocs or only_defaults:
-        for place in choosing.seen(replace(of, with_deleted=of.with_deleted or cond.with_deleted), draft):
-            if user := found.get(place.user or ""):
-                user.assoc_list = [*(user.assoc_list or ()), place] if cond.with_assocs else None
-                user.default_acct = user.default_acct or (place.acct if place.is_def else None)
+        for assoc in choosing.visible_associations(
+            replace(assoc_cond, with_deleted=assoc_cond.with_deleted or cond.with_deleted), txn
+        ):
+            if user := records.get(assoc.user or ""):
+                user.assoc_list = [*(user.assoc_list or ()), assoc] if cond.with_assocs else None
+                user.default_acct = user.default_acct or (assoc.acct if assoc.is_def else None)
     if cond.with_wckeys or only_defaults:
-        keys = wckeys.chosen(wire.DbWckeyCond(of.cluster_list, only_defs=only_defaults), draft)
-        for key in map(shown.wckey, keys):
-            if user := found.get(key.user or ""):
+        keys = wckeys.find_wckeys(wire.DbWckeyCond(assoc_cond.cluster_list, only_defs=only_defaults), txn)
+        for key in map(view.wckey, keys):
+            if user := records.get(key.user or ""):
                 user.wckey_list = [*(user.wckey_list or ()), key]
                 user.default_wckey = user.default_wckey or (key.name if key.is_def else None)
-    return wire.DbdUsers(list(found.values()))
+    return wire.DbdUsers(list(records.values()))
 
 
-def _level(row: User, record: wire.DbUser, draft: Draft) -> int:
-    level = record.admin_level if record.admin_level in LEVELS else row.admin_level
-    if level != row.admin_level and draft.level < AdminLevel.ADMINISTRATOR:
-        raise denied("You must be a super user to modify a users admin level")
+def _checked_admin_level(row: User, record: wire.DbUser, txn: RegistryTransaction) -> int:
+    """Return the user's new admin level, rejecting a change unless the client is an administrator."""
+    level = record.admin_level if record.admin_level in ADMIN_LEVELS else row.admin_level
+    if level != row.admin_level and txn.admin_level < AdminLevel.ADMINISTRATOR:
+        raise access_denied_error("You must be a super user to modify a users admin level")
     return level
 
 
-def _add(name: str, record: wire.DbUser, draft: Draft) -> bool:
-    if is_new := not draft.registry.has(User(name)):
-        row = User(name, draft.uid_of(name), coordinates=draft.registry.users.get(name, User(name)).coordinates)
-        draft.change(Dbd.DBD_ADD_USERS, row, admin_level=_level(row, record, draft))
+def _add(name: str, record: wire.DbUser, txn: RegistryTransaction) -> bool:
+    """Add a user. Return False if the user already exists."""
+    if is_new := not txn.registry.has(User(name)):
+        row = User(name, txn.uid_of(name), coordinates=txn.registry.users.get(name, User(name)).coordinates)
+        txn.update_row(Dbd.DBD_ADD_USERS, row, admin_level=_checked_admin_level(row, record, txn))
     return is_new
 
 
-def add(request: wire.DbdUsers, draft: Draft) -> None:
-    """DBD_ADD_USERS."""
+def add(request: wire.DbdUsers, txn: RegistryTransaction) -> None:
+    """Handle DBD_ADD_USERS: add users with their associations and wckeys."""
     for record in request.items or ():
-        name = name_of(record.name)
-        is_new = _add(name, record, draft)
-        associations.add_all(wire.DbdAssocs(record.assoc_list), draft)
-        wckeys.add_all(wire.DbdWckeys(record.wckey_list), draft)
+        name = validate_name(record.name)
+        is_new = _add(name, record, txn)
+        associations.add_all(wire.DbdAssocs(record.assoc_list), txn)
+        wckeys.add_all(wire.DbdWckeys(record.wckey_list), txn)
         if is_new:
-            _choose_defaults(name, record, [], draft)
+            _set_defaults(name, record, [], txn)
 
 
-def add_everywhere(request: wire.DbdAddUsers, draft: Draft) -> str:
-    """DBD_ADD_USERS_COND: each user to each account on each cluster, and with each key."""
+def add_on_clusters(request: wire.DbdAddUsers, txn: RegistryTransaction) -> str:
+    """Handle DBD_ADD_USERS_COND: add each user to each selected account, cluster and wckey, and return a summary."""
     cond, record = request.cond, request.rec
-    names, clusters = [name_of(each) for each in cond.user_list or ()], associations.clusters_of(cond, draft)
-    places = list(product(clusters, words(cond.acct_list)))
-    skipped = [f"No account {a} on cluster {c}, skipping." for c, a in places if not draft.registry.association(c, a)]
-    new = [name for name in names if _add(name, record, draft)]
-    wanted = product(places, names, words(cond.partition_list) or [""])
-    rows = [Association(*place, *rest) for place, *rest in wanted if draft.registry.association(*place)]  # type: ignore[arg-type]
-    rows = [row for row in rows if associations.add(row, cond.assoc, draft)]
-    keys = [WcKey(*each) for each in product(clusters, names, map(name_of, cond.wckey_list or ()))]
-    if record.default_wckey:  # a new user has no key yet that could be meant
-        keys += [WcKey(*each, name_of(record.default_wckey)) for each in product(clusters, new)]
-    keys = [key for key in keys if wckeys.add(key, draft, is_default=False)]
+    names, clusters = [validate_name(item) for item in cond.user_list or ()], associations.target_clusters(cond, txn)
+    parents = list(product(clusters, lowercase_names(cond.acct_list)))
+    skipped = [f"No account {a} on cluster {c}, skipping." for c, a in parents if not txn.registry.association(c, a)]
+    new = [name for name in names if _add(name, record, txn)]
+    requested = product(parents, names, lowercase_names(cond.partition_list) or [""])
+    rows = [Association(*parent, *rest) for parent, *rest in requested if txn.registry.association(*parent)]  # type: ignore[arg-type]
+    rows = [row for row in rows if associations.add(row, cond.assoc, txn)]
+    keys = [WcKey(*item) for item in product(clusters, names, map(validate_name, cond.wckey_list or ()))]
+    if record.default_wckey:  # a new user has no existing wckey to use as the default
+        keys += [WcKey(*item, validate_name(record.default_wckey)) for item in product(clusters, new)]
+    keys = [key for key in keys if wckeys.add(key, txn, is_default=False)]
     if not rows and not keys:
-        raise unchanged("\n".join([*(skipped or [str(unchanged())]), ""]))
-    if not all(_choose_defaults(name, record, clusters, draft) for name in names if name in new or _may(name, draft)):
-        raise _no_such_default()
+        raise no_change_error("\n".join([*(skipped or [str(no_change_error())]), ""]))
+    if not all(
+        _set_defaults(name, record, clusters, txn) for name in names if name in new or _can_modify_user(name, txn)
+    ):
+        raise _invalid_default_error()
     settings = {
         "Default Account": record.default_acct, "Default WCKey": record.default_wckey,
-        "Admin Level": LEVELS.get(record.admin_level),
+        "Admin Level": ADMIN_LEVELS.get(record.admin_level),
     }  # fmt: skip
-    said = [" Adding User(s)", *(f"  {name}" for name in new), " Settings"] if new else []
-    said += [f"  {what:<15} = {value}" for what, value in settings.items() if value and new]
-    said += [" Associations =", *(f"  {associations.line(row)}" for row in rows)] if rows else []
-    said += [" Wckey(s)", *(f"  {wckeys.line(key)}" for key in keys)] if keys else []
-    return "\n".join([*said, *skipped, ""])
+    output = [" Adding User(s)", *(f"  {name}" for name in new), " Settings"] if new else []
+    output += [f"  {label:<15} = {value}" for label, value in settings.items() if value and new]
+    output += [" Associations =", *(f"  {associations.format_association(row)}" for row in rows)] if rows else []
+    output += [" Wckey(s)", *(f"  {wckeys.format_wckey(key)}" for key in keys)] if keys else []
+    return "\n".join([*output, *skipped, ""])
 
 
-def _may(name: str, draft: Draft) -> bool:
-    return draft.level >= AdminLevel.OPERATOR or draft.is_he(name)
+def _can_modify_user(name: str, txn: RegistryTransaction) -> bool:
+    return txn.admin_level >= AdminLevel.OPERATOR or txn.is_caller(name)
 
 
-def _no_such_default() -> TurnedDown:
-    return TurnedDown(
+def _invalid_default_error() -> PersistentRpcError:
+    return PersistentRpcError(
         Errno.ESLURM_INVALID_ACCOUNT, "The default account or wckey must be one that the user already has"
     )
 
 
-def _choose_defaults(name: str, record: wire.DbUser, clusters: list[str], draft: Draft) -> bool:
-    """On these clusters or all, wherever he has what the record names; False where that is nowhere."""
-    user, (account, key) = draft.registry.users[name], words([record.default_acct, record.default_wckey])
-    accounts = {each: account for each in clusters or draft.registry.sites if _is_in(name, account, each, draft)}
-    keys = {each: key for each in clusters or draft.registry.sites if draft.registry.has(WcKey(each, name, key))}
-    draft.put(user.with_(default_accounts=user.default_accounts | accounts, default_wckeys=user.default_wckeys | keys))
+def _set_defaults(name: str, record: wire.DbUser, clusters: list[str], txn: RegistryTransaction) -> bool:
+    """Set a user's default account and wckey on those `clusters` (all if empty) where the user has them.
+
+    Return False if a requested default exists on none of them.
+    """
+    user, (account, key) = txn.registry.users[name], lowercase_names([record.default_acct, record.default_wckey])
+    accounts = {
+        cluster: account for cluster in clusters or txn.registry.sites if _has_association(name, account, cluster, txn)
+    }
+    keys = {cluster: key for cluster in clusters or txn.registry.sites if txn.registry.has(WcKey(cluster, name, key))}
+    txn.put(user.with_(default_accounts=user.default_accounts | accounts, default_wckeys=user.default_wckeys | keys))
     return bool(accounts or not account) and bool(keys or not key)
 
 
-def _is_in(name: str, account: str, cluster: str, draft: Draft) -> bool:
-    """Whether he has an association with it there, if only for a partition."""
-    if draft.registry.association(cluster, account) is None:
+def _has_association(name: str, account: str, cluster: str, txn: RegistryTransaction) -> bool:
+    """Return whether the user has an association with the account on the cluster, even if only for a partition."""
+    if txn.registry.association(cluster, account) is None:
         return False
-    plain = draft.registry.association(cluster, account, name)
-    return bool(plain or choosing.chosen(draft.registry, wire.DbAssocCond([account], [cluster], user_list=[name])))
+    plain = txn.registry.association(cluster, account, name)
+    return bool(
+        plain or choosing.find_associations(txn.registry, wire.DbAssocCond([account], [cluster], user_list=[name]))
+    )
 
 
-def modify(request: wire.DbdModifyUsers, draft: Draft) -> wire.DbdLines:
-    """DBD_MODIFY_USERS."""
-    rows, record, cond = _chosen(request.cond, draft), request.rec, request.cond
+def modify(request: wire.DbdModifyUsers, txn: RegistryTransaction) -> wire.DbdLines:
+    """Handle DBD_MODIFY_USERS: change the matching users' defaults, admin level or name."""
+    rows, record, cond = _find_matching(request.cond, txn), request.rec, request.cond
     if not (cond.assoc_cond.user_list or cond.admin_level or cond.def_acct_list or cond.def_wckey_list):
-        raise unchanged("Specify which users to modify: no condition, or only a cluster, would match all users")
-    if draft.level < AdminLevel.OPERATOR and (record.admin_level or record.name):
-        raise denied("You can only change your own default account, default wckey nothing else")
+        raise no_change_error("Specify which users to modify: no condition, or only a cluster, would match all users")
+    if txn.admin_level < AdminLevel.OPERATOR and (record.admin_level or record.name):
+        raise access_denied_error("You can only change your own default account, default wckey nothing else")
     if record.name and len(rows) > 1:
-        raise TurnedDown(Errno.ESLURM_ONE_CHANGE)
+        raise PersistentRpcError(Errno.ESLURM_ONE_CHANGE)
     for row in rows:
-        if not _may(row.name, draft):
-            raise denied()
-        if not _choose_defaults(row.name, record, words(cond.assoc_cond.cluster_list), draft):
-            raise _no_such_default()
-        now = draft.registry.users[row.name]
-        defaults = {"default_accounts": now.default_accounts, "default_wckeys": now.default_wckeys}
-        draft.change(Dbd.DBD_MODIFY_USERS, row, admin_level=_level(row, record, draft), **defaults)
-        if record.name and name_of(record.name) != row.name:
-            _rename(draft.registry.users[row.name], name_of(record.name), draft)
-    return lines(row.name for row in rows)
+        if not _can_modify_user(row.name, txn):
+            raise access_denied_error()
+        if not _set_defaults(row.name, record, lowercase_names(cond.assoc_cond.cluster_list), txn):
+            raise _invalid_default_error()
+        updated = txn.registry.users[row.name]
+        defaults = {"default_accounts": updated.default_accounts, "default_wckeys": updated.default_wckeys}
+        txn.update_row(Dbd.DBD_MODIFY_USERS, row, admin_level=_checked_admin_level(row, record, txn), **defaults)
+        if record.name and validate_name(record.name) != row.name:
+            _rename(txn.registry.users[row.name], validate_name(record.name), txn)
+    return list_reply(row.name for row in rows)
 
 
-def _check_not_above(row: User, draft: Draft) -> None:
+def _check_removable(row: User, txn: RegistryTransaction) -> None:
+    """Reject removing or renaming root, or a privileged user unless the client is an administrator."""
     if row.name == ROOT:
-        raise denied("The user root cannot be removed or renamed, because sacctmgr requires it")
-    if row.admin_level > AdminLevel.NONE and draft.level < AdminLevel.ADMINISTRATOR:
-        raise denied()
+        raise access_denied_error("The user root cannot be removed or renamed, because sacctmgr requires it")
+    if row.admin_level > AdminLevel.NONE and txn.admin_level < AdminLevel.ADMINISTRATOR:
+        raise access_denied_error()
 
 
-def _rename(row: User, name: str, draft: Draft) -> None:
-    """His associations and keys keep their ids, and so their history."""
-    _check_not_above(row, draft)
-    if draft.registry.has(User(name)):
-        raise TurnedDown(Errno.ESLURM_BAD_NAME, f"User '{name}' already exists")
-    owned: list[Association | WcKey] = [*draft.registry.associations.values(), *draft.registry.wckeys.values()]
-    for each in owned:
-        if each.user == row.name:
-            draft.put(each.with_(user=name), each.with_(id=draft.next_id(each.cluster), deleted=True))
-    draft.put(User(row.name, deleted=True))
-    draft.change(Dbd.DBD_MODIFY_USERS, row, name=name, uid=draft.uid_of(name))
+def _rename(row: User, name: str, txn: RegistryTransaction) -> None:
+    """Rename a user. The user's associations and wckeys keep their ids and therefore their history."""
+    _check_removable(row, txn)
+    if txn.registry.has(User(name)):
+        raise PersistentRpcError(Errno.ESLURM_BAD_NAME, f"User '{name}' already exists")
+    owned: list[Association | WcKey] = [*txn.registry.associations.values(), *txn.registry.wckeys.values()]
+    for owned_row in owned:
+        if owned_row.user == row.name:
+            txn.put(owned_row.with_(user=name), owned_row.with_(id=txn.allocate_id(owned_row.cluster), deleted=True))
+    txn.put(User(row.name, deleted=True))
+    txn.update_row(Dbd.DBD_MODIFY_USERS, row, name=name, uid=txn.uid_of(name))
 
 
-def remove(cond: wire.DbUserCond, draft: Draft) -> wire.DbdLines:
-    """DBD_REMOVE_USERS, with their associations and keys. Who has none left may be removed by any coordinator."""
-    rows = {row.name: row for row in _chosen(cond, draft)}
+def remove(cond: wire.DbUserCond, txn: RegistryTransaction) -> wire.DbdLines:
+    """Handle DBD_REMOVE_USERS: remove users with their associations and wckeys.
+
+    Any coordinator may remove a user who has no associations left.
+    """
+    rows = {row.name: row for row in _find_matching(cond, txn)}
     for row in rows.values():
-        _check_not_above(row, draft)
-        if not all(map(draft.looks_after, row.coordinates)):
-            raise denied()
-    places = [each for each in listed(draft.registry.associations) if each.user in rows]
-    if in_the_way := associations.take_out(places, draft):
-        return in_the_way
-    draft.put(*(each.with_(deleted=True) for each in draft.registry.wckeys.values() if each.user in rows))
+        _check_removable(row, txn)
+        if not all(map(txn.can_manage, row.coordinates)):
+            raise access_denied_error()
+    assocs = [item for item in list_rows(txn.registry.associations) if item.user in rows]
+    if error_reply := associations.remove_rows(assocs, txn):
+        return error_reply
+    txn.put(*(item.with_(deleted=True) for item in txn.registry.wckeys.values() if item.user in rows))
     for row in rows.values():
-        draft.change(Dbd.DBD_REMOVE_USERS, User(row.name, row.uid), deleted=True)
-    return lines(rows)
+        txn.update_row(Dbd.DBD_REMOVE_USERS, User(row.name, row.uid), deleted=True)
+    return list_reply(rows)

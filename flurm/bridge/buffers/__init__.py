@@ -1,2 +1,5 @@
-"""Burst buffers between clients, the core and a site's script: `directives` that jobs ask with, `calls` of the script's
-functions and what they answer, and what is `shown`."""
+"""Burst buffer translation between clients, the core and the site's burst_buffer.lua.
+
+Start with `directives`, which parses a job's request. `script_calls` builds calls to the script and parses their
+results, and `info` serves `scontrol show burst`.
+"""

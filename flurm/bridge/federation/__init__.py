@@ -1,1 +1,4 @@
-"""A federation on the wire: the words of `flurm.core.federation` as messages and back, and what clients are told."""
+"""Translation between the messages of `flurm.core.federation` and Slurm's federation protocol.
+
+Start with `inbound` and `outbound`, which convert sibling messages. `info` and `reroutes` respond to clients.
+"""

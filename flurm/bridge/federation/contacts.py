@@ -1,27 +1,27 @@
-"""How the controller in charge stands with a sibling. None of it is replicated."""
+"""The state of the active leader's connections to a federation sibling. It is not replicated."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["Contact"]
+__all__ = ["SiblingStatus"]
 
 
 @dataclass(slots=True)
-class Contact:
-    """Each side has a connection of its own to the other: ours is the line, the sibling's a visit."""
+class SiblingStatus:
+    """The state of the outbound and the inbound connection between this cluster and one sibling."""
 
     is_open: bool = False
-    """Whether the line is."""
-    has_told: bool = False
-    """Whether the sibling has this cluster's list of jobs, since its visit began."""
-    has_heard: bool = False
-    """Whether it has sent its own."""
-    visit: object | None = None
-    """What stands for its newest one, while that lasts."""
-    visits: int = 0
-    """How many have begun."""
-    came_from: tuple[str, int] | None = None
-    """Where its controller listens, as the last one has said."""
+    """Whether the outbound connection is open."""
+    sync_sent: bool = False
+    """Whether this cluster has sent its job list since the inbound connection opened."""
+    sync_received: bool = False
+    """Whether the sibling has sent its own job list."""
+    inbound: object | None = None
+    """An object that identifies the newest inbound connection while it is open."""
+    inbound_count: int = 0
+    """The number of inbound connections opened so far."""
+    address: tuple[str, int] | None = None
+    """The address of the sibling's controller, as announced on the last inbound connection."""
     version: int = 0
-    """Of that visit."""
+    """The protocol version of the last inbound connection."""

@@ -1,4 +1,4 @@
-"""Dependencies between controllers: asked for as a text, answered as a list."""
+"""Remote job dependencies, which a sibling requests as a string and gets back as a list with states."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from flurm.core.jobs import dependencies
 from flurm.core.jobs.dependencies import FAILED, FULFILLED, UNFULFILLED
 from flurm.core.records.awaiting import SINGLETON
 from flurm.core.records.jobs import Dependency
-from flurm.core.records.ties import bit
+from flurm.core.records.ties import cluster_bit
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, DependencyState, DependencyType
-from protocol.siblings import OF_ANOTHER_CLUSTER, ONE_IS_ENOUGH
+from protocol.siblings import DEPEND_FLAG_OR, DEPEND_FLAG_REMOTE
 
-__all__ = ["asked_in", "listed", "verdicts_in"]
+__all__ = ["dependencies_from_wire", "dependencies_to_wire", "parse_remote_dependencies"]
 
 _KINDS = {
     "after": DependencyType.AFTER,
@@ -27,50 +27,53 @@ _STATES = {
     FULFILLED: DependencyState.FULFILLED,
     FAILED: DependencyState.FAILED,
 }
-_KIND_OF, _STATE_OF = ({int(number): name for name, number in each.items()} for each in (_KINDS, _STATES))
+_KIND_OF, _STATE_OF = ({int(number): name for name, number in dep.items()} for dep in (_KINDS, _STATES))
 
 
-def asked_in(text: str | None) -> tuple[Dependency, ...]:
-    """Those of a text as `dependencies.describe` makes it; none where it is not one."""
+def parse_remote_dependencies(text: str | None) -> tuple[Dependency, ...]:
+    """Parse a dependency string from a sibling. Return an empty tuple if it is missing or invalid."""
     return (text and dependencies.parse(text)) or ()
 
 
-def listed(verdicts: tuple[Dependency, ...], own: int) -> wire.DependencyList:
-    """This cluster's verdicts."""
+def dependencies_to_wire(evaluated: tuple[Dependency, ...], cluster_id: int) -> wire.DependencyList:
+    """Convert the dependencies that this cluster has evaluated to a wire list."""
     records = [
         wire.Dependency(
             array_task_id=task,
             parsed_array_task_id=task,
-            depend_type=_KINDS[each.kind],
-            depend_flags=ONE_IS_ENOUGH * each.any_of,
-            depend_state=_STATES[each.state],
-            depend_time=60 * each.delay_min,
-            job_id=each.job_id,
-            singleton_bits=bit(own) if each.kind == SINGLETON and each.state == FULFILLED else 0,
+            depend_type=_KINDS[dep.kind],
+            depend_flags=DEPEND_FLAG_OR * dep.any_of,
+            depend_state=_STATES[dep.state],
+            depend_time=60 * dep.delay_min,
+            job_id=dep.job_id,
+            singleton_bits=cluster_bit(cluster_id) if dep.kind == SINGLETON and dep.state == FULFILLED else 0,
         )
-        for each in verdicts
-        for task in _tasks(each)
+        for dep in evaluated
+        for task in _wire_task_ids(dep)
     ]
     return wire.DependencyList(len(records), records)
 
 
-def _tasks(dependency: Dependency) -> tuple[int, ...]:
-    """A whole array stands twice, as who asks may not know that it is one."""
+def _wire_task_ids(dependency: Dependency) -> tuple[int, ...]:
+    """Return the `array_task_id` values to send for a dependency.
+
+    A whole array is listed twice, because the requester may not know that the job is an array.
+    """
     if dependency.whole_array:
         return NO_VAL, INFINITE
     return (0 if dependency.kind == SINGLETON else NO_VAL if dependency.task_id is None else dependency.task_id,)
 
 
-def verdicts_in(told: wire.DependencyList) -> tuple[Dependency, ...]:
-    """Those that are its sender's own."""
+def dependencies_from_wire(received: wire.DependencyList) -> tuple[Dependency, ...]:
+    """Convert the entries of a wire dependency list that the sender evaluated itself."""
     return tuple(
         Dependency(
-            kind=_KIND_OF[each.depend_type],
-            job_id=each.job_id,
-            task_id=None if each.array_task_id in (NO_VAL, INFINITE) or not each.job_id else each.array_task_id,
-            delay_min=each.depend_time // 60,
-            state=_STATE_OF.get(each.depend_state, UNFULFILLED),
+            kind=_KIND_OF[dep.depend_type],
+            job_id=dep.job_id,
+            task_id=None if dep.array_task_id in (NO_VAL, INFINITE) or not dep.job_id else dep.array_task_id,
+            delay_min=dep.depend_time // 60,
+            state=_STATE_OF.get(dep.depend_state, UNFULFILLED),
         )
-        for each in told.dependencies
-        if each.depend_type in _KIND_OF and not each.depend_flags & OF_ANOTHER_CLUSTER
+        for dep in received.dependencies
+        if dep.depend_type in _KIND_OF and not dep.depend_flags & DEPEND_FLAG_REMOTE
     )

@@ -1,47 +1,47 @@
-"""The federation as clients read it; by it they find the clusters that `--federation` has them ask."""
+"""Federation info for clients, which also use it to find the clusters to query with `--federation`."""
 
 from __future__ import annotations
 
-from flurm.bridge.calls import Answer
+from flurm.bridge.calls import RpcResponse
 from flurm.bridge.context import Context
-from flurm.bridge.federation.contacts import Contact
+from flurm.bridge.federation.contacts import SiblingStatus
 from flurm.core.federation.post import federation_of
-from flurm.core.records.registry import Site
+from flurm.core.records.registry import ClusterRecord
 from protocol import messages as wire
 from protocol.constants import SELECT_CONS_TRES, MessageType
 
 __all__ = ["cluster_record", "federation_info"]
 
 
-def federation_info(request: None, context: Context) -> Answer:
-    """REQUEST_FED_INFO: scontrol show federation."""
+def federation_info(request: None, context: Context) -> RpcResponse:
+    """Handle REQUEST_FED_INFO (`scontrol show federation`)."""
     federation = context.cluster.federation
     if federation is None:
         return MessageType.RESPONSE_FED_INFO, wire.DbFederation()
-    clusters = [cluster_record(each, context) for each in sorted(federation.members)]
+    clusters = [cluster_record(cluster_id, context) for cluster_id in sorted(federation.members)]
     return MessageType.RESPONSE_FED_INFO, wire.DbFederation(1, federation.name, 0, clusters)
 
 
-def cluster_record(number: int, context: Context) -> wire.DbCluster:
-    """A member, and the newest release in which whoever asks can talk to it."""
+def cluster_record(cluster_id: int, context: Context) -> wire.DbCluster:
+    """Build the record of a federation member, with the newest protocol version it shares with the caller."""
     federation = federation_of(context.cluster)
-    member, contact = federation.members[number], context.contacts.get(number) or Contact()
-    site = context.cluster.registry.sites.get(member.name) or Site(member.name)
-    host, port = (site.host, site.port) if site.host and site.port else contact.came_from or ("", 0)
+    member, status = federation.members[cluster_id], context.sibling_status.get(cluster_id) or SiblingStatus()
+    site = context.cluster.registry.sites.get(member.name) or ClusterRecord(member.name)
+    host, port = (site.host, site.port) if site.host and site.port else status.address or ("", 0)
     return wire.DbCluster(
         name=member.name,
         control_host=host,
         control_port=port,
-        rpc_version=min(site.version or contact.version or context.version, context.version),
+        rpc_version=min(site.version or status.version or context.version, context.version),
         dimensions=1,
         flags=site.flags,
         plugin_id_select=SELECT_CONS_TRES,
         fed_name=federation.name,
-        fed_id=number,
+        fed_id=cluster_id,
         fed_state=member.state,
         fed_feature_list=list(member.features) or None,
-        fed_send_open=contact.is_open,
-        fed_recv_open=contact.visit is not None,
-        fed_sync_sent=contact.has_told,
-        fed_sync_recvd=contact.has_heard,
+        fed_send_open=status.is_open,
+        fed_recv_open=status.inbound is not None,
+        fed_sync_sent=status.sync_sent,
+        fed_sync_recvd=status.sync_received,
     )

@@ -1,19 +1,22 @@
-"""Letters as the messages that a slurmctld would send. `context.version` is that of the connection."""
+"""Conversion of queued sibling messages to the wire messages that slurmctld would send.
+
+`context.version` is the protocol version of the connection.
+"""
 
 from __future__ import annotations
 
 from flurm.bridge.context import Context
-from flurm.bridge.federation.dependencies import listed
-from flurm.bridge.federation.descriptions import changes_of, description_of
-from flurm.bridge.replies import code_of
+from flurm.bridge.federation.dependencies import dependencies_to_wire
+from flurm.bridge.federation.descriptions import build_job_description, build_partial_description
+from flurm.bridge.replies import errno_for
 from flurm.core.federation import post, syncing
 from flurm.core.federation.post import federation_of
-from flurm.core.jobs.dependencies import describe
-from flurm.core.records import letters as said
+from flurm.core.jobs.dependencies import format_dependencies
+from flurm.core.records import letters as messages
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.core.records.letters import Letter
-from flurm.core.records.ties import Phase, bit
+from flurm.core.records.letters import OutboxEntry
+from flurm.core.records.ties import FederationPhase, cluster_bit
 from protocol import messages as wire
 from protocol.codec import encode_body
 from protocol.constants import (
@@ -25,125 +28,155 @@ from protocol.constants import (
     ShowFlag,
 )
 from protocol.schema import Record
-from protocol.siblings import Item, SiblingKind
+from protocol.siblings import SiblingBatchItem, SiblingMessageType
 
-__all__ = ["ALONE", "message_of", "sync_for"]
+__all__ = ["UNBATCHED_TYPES", "build_sibling_item", "build_sync_item"]
 
-ALONE = (MessageType.REQUEST_SIB_JOB_LOCK, MessageType.REQUEST_SIB_JOB_UNLOCK)
-"""These do not travel with others."""
+UNBATCHED_TYPES = (MessageType.REQUEST_SIB_JOB_LOCK, MessageType.REQUEST_SIB_JOB_UNLOCK)
+"""Message types that are never sent in a batch."""
 
 
-def message_of(letter: Letter, sibling: int, context: Context) -> Item | None:
-    """None where there is nothing to say any more. Raises as `context.read_blob` does."""
-    word, own = letter.word, federation_of(context.cluster).own
-    message = wire.SiblingMessage(job_id=word.job_id, step_id=_step(word.job_id), cluster_id=own)
-    match word:
-        case said.Lock() | said.Unlock():
-            message.start_time = letter.number
-            return Item(ALONE[isinstance(word, said.Unlock)], message)
-        case said.Awaits():
-            return Item(MessageType.REQUEST_SEND_DEP, _awaits(word), letter.number)
-        case said.Verdicts():
-            verdicts = wire.DependencyUpdate(listed(word.dependencies, own), word.job_id, _step(word.job_id))
-            return Item(MessageType.REQUEST_UPDATE_ORIGIN_DEP, verdicts, letter.number)
-        case said.Offer() | said.Amend():
-            job = context.cluster.jobs.get(word.job_id)
-            if job is None or not _is_for(sibling, job, word):
+def build_sibling_item(queued: OutboxEntry, sibling: int, context: Context) -> SiblingBatchItem | None:
+    """Convert a queued message to a wire item, or return None if it has become obsolete.
+
+    Errors of `context.read_blob` propagate.
+    """
+    payload, own_id = queued.message, federation_of(context.cluster).own
+    message = wire.SiblingMessage(job_id=payload.job_id, step_id=_whole_job_step_id(payload.job_id), cluster_id=own_id)
+    match payload:
+        case messages.LockJob() | messages.UnlockJob():
+            message.start_time = queued.number
+            return SiblingBatchItem(UNBATCHED_TYPES[isinstance(payload, messages.UnlockJob)], message)
+        case messages.RemoteDependencies():
+            return SiblingBatchItem(MessageType.REQUEST_SEND_DEP, _build_dependency_request(payload), queued.number)
+        case messages.DependencyUpdate():
+            update = wire.DependencyUpdate(
+                dependencies_to_wire(payload.dependencies, own_id), payload.job_id, _whole_job_step_id(payload.job_id)
+            )
+            return SiblingBatchItem(MessageType.REQUEST_UPDATE_ORIGIN_DEP, update, queued.number)
+        case messages.OfferJob() | messages.UpdateCopy():
+            job = context.cluster.jobs.get(payload.job_id)
+            if job is None or not _should_send(sibling, job, payload):
                 return None
-            message.fed_siblings = _viable_for(sibling, job, context.cluster)
-            _offer(message, job, context) if isinstance(word, said.Offer) else _amend(message, job, word, context)
-        case said.Signal():
-            _signal(message, word, context)
-        case said.Started():
-            message.sib_msg_type, message.start_time = SiblingKind.START, word.start_s
-        case said.Ended():
-            message.sib_msg_type, message.start_time = SiblingKind.COMPLETE, word.start_s or context.now_s
-            message.job_state, message.return_code = int(word.state), word.exit_status
-        case said.Declined() | said.Amended():
-            is_declined = isinstance(word, said.Declined)
-            message.sib_msg_type = SiblingKind.SUBMIT_RESPONSE if is_declined else SiblingKind.UPDATE_RESPONSE
-            message.return_code = code_of(word.refusal) if word.refusal else 0
-    return Item(MessageType.REQUEST_SIB_MSG, message, letter.number)
+            message.fed_siblings = _viable_siblings_for(sibling, job, context.cluster)
+            _fill_offer(message, job, context) if isinstance(payload, messages.OfferJob) else _fill_update(
+                message, job, payload, context
+            )
+        case messages.SiblingSignal():
+            _fill_signal(message, payload, context)
+        case messages.SiblingJobStarted():
+            message.sib_msg_type, message.start_time = SiblingMessageType.START, payload.start_s
+        case messages.SiblingJobEnded():
+            message.sib_msg_type, message.start_time = SiblingMessageType.COMPLETE, payload.start_s or context.now_s
+            message.job_state, message.return_code = int(payload.state), payload.exit_status
+        case messages.OfferDeclined() | messages.CopyUpdated():
+            is_declined = isinstance(payload, messages.OfferDeclined)
+            message.sib_msg_type = (
+                SiblingMessageType.SUBMIT_RESPONSE if is_declined else SiblingMessageType.UPDATE_RESPONSE
+            )
+            message.return_code = errno_for(payload.refusal) if payload.refusal else 0
+    return SiblingBatchItem(MessageType.REQUEST_SIB_MSG, message, queued.number)
 
 
-def sync_for(sibling: int, context: Context) -> Item:
-    """The list of all jobs that are shared with a sibling, which is to come behind all letters that there are."""
+def build_sync_item(sibling: int, context: Context) -> SiblingBatchItem:
+    """Build the list of all jobs shared with a sibling. It must be sent after all queued messages."""
     cluster, version = context.cluster, context.version
-    jobs = syncing.shared_with(cluster, sibling)
-    listing = context.kept.some_jobs(cluster, jobs, version, ShowFlag.ALL, context.now_s, 0, context.names.user)
+    jobs = syncing.jobs_shared_with(cluster, sibling)
+    listing = context.response_cache.encode_jobs(
+        cluster, jobs, version, ShowFlag.ALL, context.now_s, 0, context.names.user
+    )
     message = wire.SiblingMessage(
         data_type=MessageType.RESPONSE_JOB_INFO,
         data_version=version,
-        sib_msg_type=SiblingKind.SYNC,
+        sib_msg_type=SiblingMessageType.SYNC,
         start_time=context.now_s,
     )
-    up_to_has_data = encode_body(MessageType.REQUEST_SIB_MSG, message, version)[:-2]
-    return Item(MessageType.REQUEST_SIB_MSG, up_to_has_data + b"\0\1" + listing, cluster.last_letter)
+    prefix = encode_body(MessageType.REQUEST_SIB_MSG, message, version)[:-2]
+    return SiblingBatchItem(MessageType.REQUEST_SIB_MSG, prefix + b"\0\1" + listing, cluster.last_sibling_message)
 
 
-def _is_for(sibling: int, job: Job, word: said.Offer | said.Amend) -> bool:
-    """A slurmctld that is offered a job once more forgets the one that it has, even one that runs."""
-    tie = job.tie
-    if tie is None or job.state.is_finished or not tie.active & bit(sibling):
+def _should_send(sibling: int, job: Job, payload: messages.OfferJob | messages.UpdateCopy) -> bool:
+    """Return whether a job offer or update still applies to a sibling.
+
+    A slurmctld that is offered a job again discards its existing copy, even a running one.
+    """
+    fed = job.federation
+    if fed is None or job.state.is_finished or not fed.active & cluster_bit(sibling):
         return False
-    return isinstance(word, said.Amend) or (tie.phase in (Phase.OFFERED, Phase.LENT) and tie.holder != sibling)
+    return isinstance(payload, messages.UpdateCopy) or (
+        fed.phase in (FederationPhase.OFFERED, FederationPhase.LENT) and fed.holder != sibling
+    )
 
 
-def _viable_for(sibling: int, job: Job, cluster: Cluster) -> int:
-    """A slurmctld is not told of third clusters: without the origin it would agree with them on who starts the job."""
-    viable, both = post.tie_of(job).viable, bit(sibling) | bit(federation_of(cluster).own)
-    return both if viable & ~both and not post.line_to(cluster, sibling).heard else viable
+def _viable_siblings_for(sibling: int, job: Job, cluster: Cluster) -> int:
+    """Return the mask of viable siblings to send with a job.
+
+    Third clusters are hidden from a slurmctld. Without the origin, it would negotiate with them over starting the job.
+    """
+    viable, both = post.fed_state_of(job).viable, cluster_bit(sibling) | cluster_bit(federation_of(cluster).own)
+    return both if viable & ~both and not post.get_channel(cluster, sibling).last_received else viable
 
 
-def _offer(message: wire.SiblingMessage, job: Job, context: Context) -> None:
+def _fill_offer(message: wire.SiblingMessage, job: Job, context: Context) -> None:
+    """Fill in `message` as the submission of a sibling job."""
     spec, version = job.spec, context.version
-    record = description_of(job, context.read_blob, federation_of(context.cluster).here.name, version)
+    record = build_job_description(job, context.read_blob, federation_of(context.cluster).local_member.name, version)
     message.user_id, message.group_id = spec.user_id, spec.group_id
     message.resp_host, message.submit_host = record.resp_host, record.alloc_node
     if job.script.digest is None:
         message.submit_proto_ver = min(spec.protocol_version, version)
-        _enclose(message, SiblingKind.SUBMIT_INTERACTIVE, MessageType.REQUEST_RESOURCE_ALLOCATION, record, version)
+        _embed_request(
+            message, SiblingMessageType.SUBMIT_INTERACTIVE, MessageType.REQUEST_RESOURCE_ALLOCATION, record, version
+        )
     else:
         message.submit_proto_ver = version
-        _enclose(message, SiblingKind.SUBMIT_BATCH, MessageType.REQUEST_SUBMIT_BATCH_JOB, record, version)
+        _embed_request(message, SiblingMessageType.SUBMIT_BATCH, MessageType.REQUEST_SUBMIT_BATCH_JOB, record, version)
 
 
-def _amend(message: wire.SiblingMessage, job: Job, word: said.Amend, context: Context) -> None:
-    record = changes_of(job, word.fields, context.version)
-    record.fed_siblings_viable, message.req_uid = message.fed_siblings, word.user_id
-    if word.priority is not None:
-        record.priority = word.priority
-    if word.priority == 0:
+def _fill_update(message: wire.SiblingMessage, job: Job, payload: messages.UpdateCopy, context: Context) -> None:
+    """Fill in `message` as an update of a sibling job."""
+    record = build_partial_description(job, payload.fields, context.version)
+    record.fed_siblings_viable, message.req_uid = message.fed_siblings, payload.user_id
+    if payload.priority is not None:
+        record.priority = payload.priority
+    if payload.priority == 0:
         record.alloc_sid = ALLOC_SID_ADMIN_HOLD if job.hold == "admin" else ALLOC_SID_USER_HOLD
-    _enclose(message, SiblingKind.UPDATE, MessageType.REQUEST_UPDATE_JOB, record, context.version)
+    _embed_request(message, SiblingMessageType.UPDATE, MessageType.REQUEST_UPDATE_JOB, record, context.version)
 
 
-def _signal(message: wire.SiblingMessage, word: said.Signal, context: Context) -> None:
+def _fill_signal(message: wire.SiblingMessage, payload: messages.SiblingSignal, context: Context) -> None:
+    """Fill in `message` as a request to signal or cancel a job."""
     flags = (
-        KillFlag.JOB_BATCH * word.batch_only
-        | KillFlag.FULL_JOB * word.whole_job
-        | KillFlag.STEPS_ONLY * word.steps_only
-        | KillFlag.FED_REQUEUE * word.requeues
+        KillFlag.JOB_BATCH * payload.batch_only
+        | KillFlag.FULL_JOB * payload.whole_job
+        | KillFlag.STEPS_ONLY * payload.steps_only
+        | KillFlag.FED_REQUEUE * payload.requeues
     )
-    record, message.req_uid = wire.KillStep(_step(word.job_id), signal=word.signal, flags=flags), word.user_id
-    _enclose(message, SiblingKind.CANCEL, MessageType.REQUEST_CANCEL_JOB_STEP, record, context.version)
+    record, message.req_uid = (
+        wire.KillStep(_whole_job_step_id(payload.job_id), signal=payload.signal, flags=flags),
+        payload.user_id,
+    )
+    _embed_request(message, SiblingMessageType.CANCEL, MessageType.REQUEST_CANCEL_JOB_STEP, record, context.version)
 
 
-def _awaits(word: said.Awaits) -> wire.DependencyMessage:
+def _build_dependency_request(payload: messages.RemoteDependencies) -> wire.DependencyMessage:
     return wire.DependencyMessage(
         array_task_id=NO_VAL,
-        dependency=describe(word.dependencies) or "",
-        job_id=word.job_id,
-        job_name=word.name,
-        step_id=_step(word.job_id),
-        user_id=word.user_id,
+        dependency=format_dependencies(payload.dependencies) or "",
+        job_id=payload.job_id,
+        job_name=payload.name,
+        step_id=_whole_job_step_id(payload.job_id),
+        user_id=payload.user_id,
     )
 
 
-def _enclose(message: wire.SiblingMessage, kind: SiblingKind, msg_type: int, record: Record, version: int) -> None:
+def _embed_request(
+    message: wire.SiblingMessage, kind: SiblingMessageType, msg_type: int, record: Record, version: int
+) -> None:
+    """Embed `record` in a sibling message as its data."""
     message.sib_msg_type, message.data_type, message.data_version = kind, msg_type, version
     message.has_data, message.data = 1, record
 
 
-def _step(job_id: int) -> wire.StepId:
+def _whole_job_step_id(job_id: int) -> wire.StepId:
     return wire.StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL)

@@ -1,11 +1,11 @@
-"""What a running slurmctld says of itself, as a cluster of FLURM's: pure translation, for `flurm import`.
+"""Pure conversion of a running slurmctld's state to a FLURM cluster, for `flurm import`.
 
-``answers``     all that was asked for, as it came
-``jobs``        one job: what was asked for, how it stands    ``holdings`` what it holds    ``arrays`` its place in one
-``waiting``     dependencies, and what jobs wait for
-``saved``       what slurmctld keeps of jobs beyond what it tells
-``states``      node states, and partitions as they were changed at run time
-``unsupported`` what FLURM would have refused
-``taking``      one job into the cluster, with its script and its notes    ``building`` that cluster meanwhile
-``cluster``     all of it together, on the nodes and partitions that slurm.conf names; what does not come along is noted
+Start with `cluster`, which builds the result on the nodes and partitions of slurm.conf and notes all omissions.
+
+- `snapshot`: the data fetched from slurmctld.
+- `job_state_file`: job details that slurmctld stores but does not report.
+- `jobs`, `allocations`, `arrays`, `dependencies`: conversion of one job.
+- `job_import`, `builder`: adding a job, with its script and notes, to the cluster under construction.
+- `nodes_partitions`: node states and run-time changes to partitions.
+- `unsupported`: options that FLURM would have rejected.
 """

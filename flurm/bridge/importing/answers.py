@@ -1,4 +1,4 @@
-"""What was asked of a slurmctld, as it came, and what is noted about it."""
+"""The raw data fetched from slurmctld, and the notes of the import report."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.bridge.importing.saved import Saved
-from flurm.core.records.power import Kept
+from flurm.bridge.importing.saved import SavedJobs
+from flurm.core.records.power import SuspendExclusions
 from protocol.messages import (
     AssocMgrInfoResponse,
     CrontabResponse,
@@ -22,42 +22,45 @@ from protocol.messages import (
 )
 from protocol.schema import Record
 
-__all__ = ["Answers", "Note", "backlog"]
+__all__ = ["ImportNote", "SlurmSnapshot", "format_backlog_warning"]
 
 
-class Note(NamedTuple):
-    """Something that does not come along, or not as it was."""
+class ImportNote(NamedTuple):
+    """A report entry about something that was not imported, or was imported with differences.
+
+    The field names are keys in the JSON output of `flurm import`.
+    """
 
     about: str
-    """`job 12`, `node n1`, `partition debug`, `reservation maint` ..."""
+    """For example `job 12`, `node n1`, `partition debug` or `reservation maint`."""
     text: str
 
     def __str__(self) -> str:
         return f"{self.about}: {self.text}"
 
 
-def backlog(unreported: int) -> str:
-    """What becomes of records that slurmctld has for the accounting daemon, and what to do."""
+def format_backlog_warning(queue_size: int) -> str:
+    """Return the warning about accounting records that slurmctld has not sent to slurmdbd."""
     return (
-        f"slurmctld has {unreported} records that it has not sent to slurmdbd, so sacct would miss those jobs; keep "
+        f"slurmctld has {queue_size} records that it has not sent to slurmdbd, so sacct would miss those jobs; keep "
         "slurmdbd running until `sdiag` shows a DBD Agent queue size of 0"
     )
 
 
-class Answers(msgspec.Struct, frozen=True):
-    """Everything that a slurmctld told; `environments` and `saved` are not from itself but from its StateSaveLocation,
-    `tres_ids` and `reserved` from the accounting daemon.
+class SlurmSnapshot(msgspec.Struct, frozen=True):
+    """All data fetched from a running slurmctld for an import.
 
-    Scripts and environments are by the id of the job that has them, an array's by the array's own id.
+    `environments` and `saved` come from its StateSaveLocation; `tres_ids` and `db_reservations` come from slurmdbd.
+    Scripts and environments are keyed by job ID, or by the array job ID for an array.
     """
 
     version: int
-    """Of the protocol that it answered in."""
-    asked_s: int
+    """The protocol version of the responses."""
+    fetched_s: int
     cluster_name: str
     release: str
     next_job_id: int
-    """0: not told."""
+    """0 if it was not reported."""
     jobs: tuple[JobInfo, ...] = ()
     nodes: tuple[NodeInfo, ...] = ()
     partitions: tuple[PartitionInfo, ...] = ()
@@ -65,28 +68,28 @@ class Answers(msgspec.Struct, frozen=True):
     reservations: tuple[ReservationInfo, ...] = ()
     triggers: tuple[Trigger, ...] = ()
     crontabs: Mapping[int, CrontabResponse] = {}
-    """By uid."""
+    """Crontabs by uid."""
     usage: AssocMgrInfoResponse | None = None
-    unreported: int = 0
-    """How many records it still had to send to the accounting daemon."""
+    dbd_queue_size: int = 0
+    """The number of records that slurmctld had yet to send to slurmdbd."""
     tres_ids: Mapping[str, int] = {}
-    """By name, as the accounting daemon has them."""
-    reserved: tuple[DbReservation, ...] = ()
-    """The rows that it has of reservations which are not over."""
+    """slurmdbd's TRES IDs, by name."""
+    db_reservations: tuple[DbReservation, ...] = ()
+    """slurmdbd's rows for reservations that have not ended."""
     scripts: Mapping[int, bytes] = {}
     environments: Mapping[int, tuple[bytes, ...]] = {}
-    """`NAME=value` each."""
-    saved: Saved = {}
-    """What slurmctld keeps of jobs that no request tells."""
-    kept: Kept | None = None
-    """SuspendExcNodes and its kin, of a release in which they can be changed at run time."""
+    """Each entry has the form `NAME=value`."""
+    saved: SavedJobs = {}
+    """Job records from the `job_state` file, with details that no RPC reports."""
+    suspend_exclusions: SuspendExclusions | None = None
+    """The SuspendExc* settings, if this Slurm version can change them at run time."""
     defers_scripts: bool = False
-    """PrologFlags=DeferBatch: it sends a job's script when the Prolog of each node is over."""
+    """PrologFlags=DeferBatch: slurmctld sends a job's script only after the Prolog has ended on all nodes."""
 
     def records(self) -> Iterator[Record]:
-        """All that are in it."""
-        for some in (self.jobs, self.nodes, self.partitions, self.steps, self.reservations, self.triggers):
-            yield from some
+        """Yield all wire records that came from slurmctld."""
+        for table in (self.jobs, self.nodes, self.partitions, self.steps, self.reservations, self.triggers):
+            yield from table
         yield from (*self.crontabs.values(), *self.saved.values())
         if self.usage is not None:
             yield self.usage

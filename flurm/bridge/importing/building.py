@@ -1,28 +1,28 @@
-"""A cluster while it is put together, and what is to be told of it."""
+"""The mutable state of an import in progress."""
 
 from __future__ import annotations
 
 import hashlib
 
-from flurm.bridge.importing.answers import Note
+from flurm.bridge.importing.answers import ImportNote
 from flurm.core.records.cluster import Cluster
 
-__all__ = ["Building"]
+__all__ = ["ImportBuilder"]
 
 
-class Building:
-    """What becomes an `Imported`, which says what each field is."""
+class ImportBuilder:
+    """The cluster under construction and its report. `ImportResult` documents the fields."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.blobs: dict[str, bytes] = {}
-        self.taken: list[str] = []
-        self.differs: list[Note] = []
-        self.left: list[Note] = []
-        self.told_in_part = 0
+        self.runtime_changes: list[str] = []
+        self.differences: list[ImportNote] = []
+        self.skipped: list[ImportNote] = []
+        self.partial_job_count = 0
 
-    def keep(self, content: bytes) -> str:
-        """The digest by which a script or an environment is found from now on."""
+    def add_blob(self, content: bytes) -> str:
+        """Store a script or environment and return its digest."""
         digest = hashlib.sha256(content).hexdigest()
         self.blobs[digest] = content
         return digest

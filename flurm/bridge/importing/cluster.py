@@ -1,7 +1,7 @@
-"""A cluster out of what a slurmctld told, on the nodes and partitions that slurm.conf names.
+"""Assembly of a cluster from a slurmctld snapshot, on the nodes and partitions of slurm.conf.
 
-Whatever is not understood holds nothing up: it is noted, job by job. Here is the order in which things are taken,
-and what spans several jobs; `taking` has what is done for each one.
+Anything that cannot be converted is noted per job and does not stop the import. This module orders the stages and
+handles state that spans several jobs; `job_import` handles a single job.
 """
 
 from __future__ import annotations
@@ -12,86 +12,91 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from flurm.bridge.importing import states
-from flurm.bridge.importing.answers import Answers, Note, backlog
-from flurm.bridge.importing.arrays import array_tasks, asked_tasks, with_forgotten_failures
-from flurm.bridge.importing.building import Building
-from flurm.bridge.importing.holdings import allocation_of, names_of, node_names
-from flurm.bridge.importing.jobs import UserName, job_id_of, parts_of
-from flurm.bridge.importing.reservations import in_its_row, reservation_of
-from flurm.bridge.importing.standing import with_crontabs, with_triggers
-from flurm.bridge.importing.steps import steps_of
-from flurm.bridge.importing.taking import login_environment, take_job, waits_to_start, why_not
-from flurm.bridge.importing.unsupported import unsupported
-from flurm.bridge.importing.usage import with_usage
-from flurm.bridge.importing.waiting import with_reasons, with_requeues_timed
-from flurm.bridge.readable import make_readable
+from flurm.bridge.importing.answers import ImportNote, SlurmSnapshot, format_backlog_warning
+from flurm.bridge.importing.arrays import array_task_mask, submitted_task_mask, with_purged_failures
+from flurm.bridge.importing.building import ImportBuilder
+from flurm.bridge.importing.holdings import convert_allocation, job_node_names, parse_node_list
+from flurm.bridge.importing.jobs import UserNameLookup, het_component_ids, job_id_of
+from flurm.bridge.importing.reservations import convert_reservation, with_accounting_id
+from flurm.bridge.importing.standing import import_crontabs, import_triggers
+from flurm.bridge.importing.steps import convert_steps
+from flurm.bridge.importing.taking import import_job, is_waiting_to_start, login_environment, reason_to_skip
+from flurm.bridge.importing.unsupported import unsupported_option_notes
+from flurm.bridge.importing.usage import import_usage
+from flurm.bridge.importing.waiting import import_dependencies, with_requeue_submit_times
+from flurm.bridge.readable import sanitize_record
 from flurm.core import machine
 from flurm.core.apply import apply
 from flurm.core.around import programs
 from flurm.core.buffers import stages
-from flurm.core.commands import Configure, KeepPowered
+from flurm.core.commands import Configure, SetSuspendExclusions
 from flurm.core.effects import Rejected
-from flurm.core.nodes.numbering import with_members
-from flurm.core.nodes.power.idle import kept_list
+from flurm.core.nodes.numbering import recompute_partitions
+from flurm.core.nodes.power.idle import parse_node_exclusion
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
-from flurm.core.records.buffers import Stage
+from flurm.core.records.buffers import BufferStage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job
-from flurm.core.records.power import KEPT_KEYS
-from flurm.core.records.tables import put, put_node
+from flurm.core.records.power import EXCLUSION_KEYS
+from flurm.core.records.tables import put_job, put_node
 from protocol.constants import JobStateFlag
 from protocol.messages import JobInfo
 
-__all__ = ["Imported", "cluster_of", "login_environment"]
+__all__ = ["ImportResult", "convert_cluster", "login_environment"]
 
 
-class Imported(NamedTuple):
-    """The state to begin with, the scripts and environments that it refers to, by digest, and what is to be told."""
+class ImportResult(NamedTuple):
+    """The imported state, the scripts and environments that it refers to (by digest), and the report."""
 
     cluster: Cluster
     blobs: dict[str, bytes]
-    taken: tuple[str, ...]
-    """What was changed at run time and comes along."""
-    differs: tuple[Note, ...]
-    """What comes along, but not as it was."""
-    left: tuple[Note, ...]
-    """What does not come along."""
-    told_in_part: int = 0
-    """Batch jobs of which only what clients are told is known."""
+    runtime_changes: tuple[str, ...]
+    """Run-time changes that were imported."""
+    differences: tuple[ImportNote, ...]
+    """Items that were imported with differences."""
+    skipped: tuple[ImportNote, ...]
+    """Items that were not imported."""
+    partial_job_count: int = 0
+    """The number of batch jobs for which only the fields visible to clients are known."""
 
 
-def cluster_of(
-    answers: Answers, configure: Configure, user_name: UserName, set_features: Mapping[str, str | None] | None = None
-) -> Imported:
-    """Everything that was told, as a cluster that `configure` has been applied to. `set_features` has the Feature of
-    each NodeSet line, by its name."""
-    for record in answers.records():
-        make_readable(record)
-    build = Building(apply(machine.switch(Cluster(), max(machine.VERSIONS)), configure).cluster)
-    _take_nodes(build, answers)
-    _take_partitions(build, answers, set_features or {})
-    _take_reservations(build, answers)
-    _take_exclusions(build, answers)
-    answers = with_requeues_timed(answers)
-    completing = [info for info in answers.jobs if info.job_state & JobStateFlag.COMPLETING]
-    answers = replace(answers, jobs=tuple(map(_without_epilog, answers.jobs)))
-    _take_jobs(build, answers, user_name)
+def convert_cluster(
+    snapshot: SlurmSnapshot,
+    configure: Configure,
+    user_name: UserNameLookup,
+    set_features: Mapping[str, str | None] | None = None,
+) -> ImportResult:
+    """Build a cluster by applying `configure` and then importing the snapshot.
+
+    `set_features` maps the name of each NodeSet to its Feature.
+    """
+    for record in snapshot.records():
+        sanitize_record(record)
+    builder = ImportBuilder(apply(machine.switch_version(Cluster(), max(machine.VERSIONS)), configure).cluster)
+    _import_nodes(builder, snapshot)
+    _import_partitions(builder, snapshot, set_features or {})
+    _import_reservations(builder, snapshot)
+    _import_suspend_exclusions(builder, snapshot)
+    snapshot = with_requeue_submit_times(snapshot)
+    completing = [info for info in snapshot.jobs if info.job_state & JobStateFlag.COMPLETING]
+    snapshot = replace(snapshot, jobs=tuple(map(_clear_nodeless_completing, snapshot.jobs)))
+    _import_jobs(builder, snapshot, user_name)
     for info in completing:
-        _take_epilog(build, info)
-    for take in (with_crontabs, with_usage):
-        build.cluster, notes = take(build.cluster, answers)
-        build.differs += notes
-    build.cluster = build.cluster.with_(next_priority=_next_priority(build.cluster))
-    build.cluster, notes = with_reasons(build.cluster, answers.jobs, answers.asked_s)
-    build.differs += [*notes, *unsupported(build.cluster, answers)]
-    if answers.unreported:
-        build.left.append(Note("accounting", backlog(answers.unreported)))
-    cluster = with_triggers(build.cluster, answers).with_(
-        next_job_id=answers.next_job_id or max(build.cluster.jobs, default=build.cluster.next_job_id - 1) + 1,
-        imported_s=max([answers.asked_s, *(job.submit_s for job in build.cluster.jobs.values())]),
-        steps=steps_of(build.cluster, answers),
+        _rerun_epilog(builder, info)
+    for convert in (import_crontabs, import_usage):
+        builder.cluster, notes = convert(builder.cluster, snapshot)
+        builder.differences += notes
+    builder.cluster = builder.cluster.with_(next_priority=_next_priority(builder.cluster))
+    builder.cluster, notes = import_dependencies(builder.cluster, snapshot.jobs, snapshot.fetched_s)
+    builder.differences += [*notes, *unsupported_option_notes(builder.cluster, snapshot)]
+    if snapshot.dbd_queue_size:
+        builder.skipped.append(ImportNote("accounting", format_backlog_warning(snapshot.dbd_queue_size)))
+    cluster = import_triggers(builder.cluster, snapshot).with_(
+        next_job_id=snapshot.next_job_id or max(builder.cluster.jobs, default=builder.cluster.next_job_id - 1) + 1,
+        imported_s=max([snapshot.fetched_s, *(job.submit_s for job in builder.cluster.jobs.values())]),
+        steps=convert_steps(builder.cluster, snapshot),
         jobs_changed_s=configure.now_s,
         nodes_changed_s=configure.now_s,
     )
@@ -99,171 +104,209 @@ def cluster_of(
         "its first node continues to manage its steps (stepmgr), so sacct will not show new steps, or the usage "
         "and exit code of any step"
     )
-    build.differs += [Note(f"job {job_id}", text) for job_id, steps in sorted(cluster.steps.items()) if steps.manager]
-    return Imported(
-        cluster, build.blobs, tuple(build.taken), tuple(build.differs), tuple(build.left), build.told_in_part
+    builder.differences += [
+        ImportNote(f"job {job_id}", text) for job_id, steps in sorted(cluster.steps.items()) if steps.manager
+    ]
+    return ImportResult(
+        cluster,
+        builder.blobs,
+        tuple(builder.runtime_changes),
+        tuple(builder.differences),
+        tuple(builder.skipped),
+        builder.partial_job_count,
     )
 
 
-def _take_reservations(build: Building, answers: Answers) -> None:
-    for place, info in enumerate(answers.reservations):
-        known, about = reservation_of(info, place, answers.asked_s), f"reservation {info.name}"
-        recorded = in_its_row(known, answers.reserved)
-        if recorded is None and build.cluster.accounting.keeper == "daemon" and not known.has("TIME_FLOAT"):
-            build.differs.append(
-                Note(about, "not found in the accounting database; sacct may not show the reservation's name")
+def _import_reservations(builder: ImportBuilder, snapshot: SlurmSnapshot) -> None:
+    for index, info in enumerate(snapshot.reservations):
+        resv, subject = convert_reservation(info, index, snapshot.fetched_s), f"reservation {info.name}"
+        recorded = with_accounting_id(resv, snapshot.db_reservations)
+        if recorded is None and builder.cluster.accounting.backend == "daemon" and not resv.has_flag("TIME_FLOAT"):
+            builder.differences.append(
+                ImportNote(subject, "not found in the accounting database; sacct may not show the reservation's name")
             )
-        table = build.cluster.reservations.set(known.name, recorded or known)
-        next_id = max(known.id, *(each.id for each in table.values())) + 1
-        build.cluster = build.cluster.with_(reservations=table, next_reservation=next_id)
-        build.taken.append(f"{about}: {info.node_list or info.licenses}")
+        table = builder.cluster.reservations.set(resv.name, recorded or resv)
+        next_id = max(resv.id, *(other.id for other in table.values())) + 1
+        builder.cluster = builder.cluster.with_(reservations=table, next_reservation=next_id)
+        builder.runtime_changes.append(f"{subject}: {info.node_list or info.licenses}")
         if info.burst_buffer:
-            build.differs.append(Note(about, f"its reserved burst buffer space ({info.burst_buffer}) is not imported"))
+            builder.differences.append(
+                ImportNote(subject, f"its reserved burst buffer space ({info.burst_buffer}) is not imported")
+            )
 
 
 def _next_priority(cluster: Cluster) -> int:
-    """What priority/basic gives the next job: one less than the last; priorities that somebody set are far below."""
-    given = [job.priority + job.spec.nice for job in cluster.jobs.values() if job.priority]
-    lowest = min((each for each in given if each > HIGHEST_PRIORITY // 2), default=HIGHEST_PRIORITY + 1)
+    """Return the next job's priority under priority/basic: one less than the last one assigned."""
+    priorities = [job.priority + job.spec.nice for job in cluster.jobs.values() if job.priority]
+    # Ignore manually set priorities, which are far lower.
+    lowest = min((value for value in priorities if value > HIGHEST_PRIORITY // 2), default=HIGHEST_PRIORITY + 1)
     return max(2, lowest - 1)
 
 
-def _take_nodes(build: Building, answers: Answers) -> None:
-    told = {info.name or "": info for info in answers.nodes}
-    for name, info in told.items():
-        known = build.cluster.nodes.get(name)
-        if known is None and states.is_dynamic(info):
-            known = states.joined(info, len(build.cluster.node_order))
-            build.cluster = build.cluster.with_(node_order=(*build.cluster.node_order, name))
-            build.taken.append(f"node {name}: dynamic node")
-        if known is None:
-            build.left.append(Note(f"node {name}", "not defined in slurm.conf"))
+def _import_nodes(builder: ImportBuilder, snapshot: SlurmSnapshot) -> None:
+    reported = {info.name or "": info for info in snapshot.nodes}
+    for name, info in reported.items():
+        configured = builder.cluster.nodes.get(name)
+        if configured is None and states.is_dynamic(info):
+            configured = states.build_dynamic_node(info, len(builder.cluster.node_order))
+            builder.cluster = builder.cluster.with_(node_order=(*builder.cluster.node_order, name))
+            builder.runtime_changes.append(f"node {name}: dynamic node")
+        if configured is None:
+            builder.skipped.append(ImportNote(f"node {name}", "not defined in slurm.conf"))
             continue
-        node = states.node_of(info, known, build.cluster)
-        build.cluster = put_node(build.cluster, node)
-        if node.is_out:
-            words = [node.state.name.lower()] + [str(f.name).lower() for f in NodeFlag if f and node.flags & f]
-            build.taken.append(f"node {name}: {'+'.join(words)}, reason {node.reason!r}")
-        if flags := states.uncarried_flags(info, build.cluster):
-            build.differs.append(Note(f"node {name}", f"these state flags are not imported: {', '.join(flags)}"))
-    for name in build.cluster.node_order:
-        if name not in told:
-            build.differs.append(Note(f"node {name}", "defined in slurm.conf but not yet known to slurmctld"))
-    build.cluster = with_members(build.cluster, build.cluster.configured_s)
+        node = states.convert_node(info, configured, builder.cluster)
+        builder.cluster = put_node(builder.cluster, node)
+        if node.is_out_of_service:
+            labels = [node.state.name.lower()] + [str(f.name).lower() for f in NodeFlag if f and node.flags & f]
+            builder.runtime_changes.append(f"node {name}: {'+'.join(labels)}, reason {node.reason!r}")
+        if flags := states.skipped_node_flags(info, builder.cluster):
+            builder.differences.append(
+                ImportNote(f"node {name}", f"these state flags are not imported: {', '.join(flags)}")
+            )
+    for name in builder.cluster.node_order:
+        if name not in reported:
+            builder.differences.append(
+                ImportNote(f"node {name}", "defined in slurm.conf but not yet known to slurmctld")
+            )
+    builder.cluster = recompute_partitions(builder.cluster, builder.cluster.configured_s)
 
 
-def _take_partitions(build: Building, answers: Answers, set_features: Mapping[str, str | None]) -> None:
-    told = set()
-    for info in answers.partitions:
-        told.add(info.name)
-        partition, changed = states.changed_partition(info, build.cluster, set_features)
+def _import_partitions(builder: ImportBuilder, snapshot: SlurmSnapshot, set_features: Mapping[str, str | None]) -> None:
+    reported = set()
+    for info in snapshot.partitions:
+        reported.add(info.name)
+        partition, changed = states.convert_partition(info, builder.cluster, set_features)
         if not changed:
             continue
-        build.taken.append(f"partition {partition.name}: {', '.join(changed)} changed at run time")
-        build.cluster = build.cluster.with_(partitions=build.cluster.partitions.set(partition.name, partition))
-    for name in build.cluster.partitions:
-        if name not in told:
-            build.differs.append(
-                Note(f"partition {name}", "missing from slurmctld but defined in slurm.conf, so it is recreated")
+        builder.runtime_changes.append(f"partition {partition.name}: {', '.join(changed)} changed at run time")
+        builder.cluster = builder.cluster.with_(partitions=builder.cluster.partitions.set(partition.name, partition))
+    for name in builder.cluster.partitions:
+        if name not in reported:
+            builder.differences.append(
+                ImportNote(f"partition {name}", "missing from slurmctld but defined in slurm.conf, so it is recreated")
             )
-    build.cluster = with_members(build.cluster, build.cluster.configured_s)
+    builder.cluster = recompute_partitions(builder.cluster, builder.cluster.configured_s)
 
 
-def _take_exclusions(build: Building, answers: Answers) -> None:
-    """Of a node set slurmctld tells the name: then the nodes that slurm.conf has stay excluded as well."""
-    power, told = build.cluster.settings.power, answers.kept
-    if power is None or told is None:
+def _import_suspend_exclusions(builder: ImportBuilder, snapshot: SlurmSnapshot) -> None:
+    """Import the SuspendExc* settings that were changed at run time."""
+    power, reported = builder.cluster.settings.power, snapshot.suspend_exclusions
+    if power is None or reported is None:
         return
-    nodes = tuple(word for word in told.nodes if _names_a_node(word, build.cluster))
-    told = told.with_(nodes=nodes if nodes == told.nodes else tuple(dict.fromkeys((*power.kept.nodes, *nodes))))
-    for what, key in KEPT_KEYS.items():
-        words = getattr(told, what)
-        if {word.lower() for word in words} == {word.lower() for word in getattr(power.kept, what)}:
+    # slurmctld reports a NodeSet by its name. In that case, also keep the exclusions from slurm.conf.
+    nodes = tuple(entry for entry in reported.nodes if _matches_any_node(entry, builder.cluster))
+    reported = reported.with_(
+        nodes=nodes if nodes == reported.nodes else tuple(dict.fromkeys((*power.exclusions.nodes, *nodes)))
+    )
+    for field, key in EXCLUSION_KEYS.items():
+        entries = getattr(reported, field)
+        if {entry.lower() for entry in entries} == {entry.lower() for entry in getattr(power.exclusions, field)}:
             continue
-        command = KeepPowered(now_s=build.cluster.configured_s, user_id=0, what=what, words=words)
-        build.cluster, reply, _ = apply(build.cluster, command)
+        command = SetSuspendExclusions(now_s=builder.cluster.configured_s, user_id=0, kind=field, values=entries)
+        builder.cluster, reply, _ = apply(builder.cluster, command)
         if isinstance(reply, Rejected):
-            build.left.append(
-                Note(f"{key}={','.join(words)}", "the value from slurmctld is invalid; using the value in slurm.conf")
+            builder.skipped.append(
+                ImportNote(
+                    f"{key}={','.join(entries)}", "the value from slurmctld is invalid; using the value in slurm.conf"
+                )
             )
         else:
-            build.taken.append(f"{key}={','.join(words)}")
+            builder.runtime_changes.append(f"{key}={','.join(entries)}")
 
 
-def _names_a_node(word: str, cluster: Cluster) -> bool:
-    names, _ = kept_list(word) or ([], None)
+def _matches_any_node(entry: str, cluster: Cluster) -> bool:
+    names, _ = parse_node_exclusion(entry) or ([], None)
     return any(name in cluster.nodes for name in names)
 
 
-def _take_epilog(build: Building, info: JobInfo) -> None:
-    """Whether the EpilogSlurmctld of a COMPLETING job has ended is not told, and it runs at least once."""
-    job = build.cluster.jobs.get(job_id_of(info))
-    if job is None or not build.cluster.settings.epilog_slurmctld:
+def _rerun_epilog(builder: ImportBuilder, info: JobInfo) -> None:
+    """Run EpilogSlurmctld again for a COMPLETING job, since slurmctld does not report whether it ended."""
+    job = builder.cluster.jobs.get(job_id_of(info))
+    if job is None or not builder.cluster.settings.epilog_slurmctld:
         return
-    ran = replace(info, nodes=info.job_resrcs.nodes)
-    had = allocation_of(ran, build.cluster)
-    if had is None:
-        build.differs.append(Note(f"job {job.id}", "was COMPLETING; EpilogSlurmctld will not run again"))
+    with_all_nodes = replace(info, nodes=info.job_resrcs.nodes)
+    allocation = convert_allocation(with_all_nodes, builder.cluster)
+    if allocation is None:
+        builder.differences.append(ImportNote(f"job {job.id}", "was COMPLETING; EpilogSlurmctld will not run again"))
         return
-    job = job.with_(allocation=job.allocation or had, node_names=node_names(ran, had, build.cluster))
-    build.cluster = put(*programs.after_end(build.cluster, job, build.cluster.configured_s))
-    build.differs.append(
-        Note(f"job {job.id}", "was COMPLETING; EpilogSlurmctld will run again because it may not have finished")
+    job = job.with_(
+        allocation=job.allocation or allocation, node_names=job_node_names(with_all_nodes, allocation, builder.cluster)
+    )
+    builder.cluster = put_job(*programs.start_epilog(builder.cluster, job, builder.cluster.configured_s))
+    builder.differences.append(
+        ImportNote(f"job {job.id}", "was COMPLETING; EpilogSlurmctld will run again because it may not have finished")
     )
 
 
-def _without_epilog(info: JobInfo) -> JobInfo:
-    """A job that is COMPLETING on no node waits for its buffer, or for EpilogSlurmctld, which ends with slurmctld."""
-    if not info.job_state & JobStateFlag.COMPLETING or names_of(info.nodes):
+def _clear_nodeless_completing(info: JobInfo) -> JobInfo:
+    """Return the job without its COMPLETING flag if it has no nodes left.
+
+    Such a job waits only for its burst buffer, or for EpilogSlurmctld, which ends when slurmctld does.
+    """
+    if not info.job_state & JobStateFlag.COMPLETING or parse_node_list(info.nodes):
         return info
     info = replace(info, job_state=info.job_state & ~int(JobStateFlag.COMPLETING))
-    return replace(info, batch_host=None) if waits_to_start(info) else replace(info, nodes=info.job_resrcs.nodes)
+    return replace(info, batch_host=None) if is_waiting_to_start(info) else replace(info, nodes=info.job_resrcs.nodes)
 
 
-def _take_jobs(build: Building, answers: Answers, user_name: UserName) -> None:
+def _import_jobs(builder: ImportBuilder, snapshot: SlurmSnapshot, user_name: UserNameLookup) -> None:
     arrays: dict[int, int] = {}
-    for info in answers.jobs:
+    for info in snapshot.jobs:
         if info.array_job_id:
-            arrays[info.array_job_id] = arrays.get(info.array_job_id, 0) | array_tasks(info)
-    for array_id, known in arrays.items():
-        first = next(info for info in answers.jobs if info.array_job_id == array_id)
-        asked = asked_tasks(first, answers.scripts.get(array_id, b""))
-        if asked & known == known:
-            arrays[array_id] = asked
-    problems = {job_id_of(info): why_not(build.cluster, info, answers) for info in answers.jobs}
-    for info in answers.jobs:
+            arrays[info.array_job_id] = arrays.get(info.array_job_id, 0) | array_task_mask(info)
+    for array_id, listed in arrays.items():
+        first = next(info for info in snapshot.jobs if info.array_job_id == array_id)
+        submitted = submitted_task_mask(first, snapshot.scripts.get(array_id, b""))
+        if submitted & listed == listed:
+            arrays[array_id] = submitted
+    problems = {job_id_of(info): reason_to_skip(builder.cluster, info, snapshot) for info in snapshot.jobs}
+    for info in snapshot.jobs:
         problem = problems[job_id_of(info)]
-        if not problem and waits_to_start(info) and any(problems.get(part, "unknown") for part in parts_of(info)):
+        if (
+            not problem
+            and is_waiting_to_start(info)
+            and any(problems.get(job_id, "unknown") for job_id in het_component_ids(info))
+        ):
             problem = (
                 f"is a pending component of heterogeneous job {info.het_job_id}, which has another component "
                 "that cannot be imported"
             )
         if problem:
-            build.left.append(Note(f"job {job_id_of(info)}", problem))
+            builder.skipped.append(ImportNote(f"job {job_id_of(info)}", problem))
         else:
-            take_job(build, answers, info, arrays.get(info.array_job_id, 0), user_name)
-    build.cluster = _without_missing_parts(with_forgotten_failures(build.cluster, answers))
-    for info in answers.jobs:
-        if info.job_state & JobStateFlag.CONFIGURING and job_id_of(info) in build.cluster.active:
-            _take_configuring(build, build.cluster.jobs[job_id_of(info)])
+            import_job(builder, snapshot, info, arrays.get(info.array_job_id, 0), user_name)
+    builder.cluster = _drop_missing_components(with_purged_failures(builder.cluster, snapshot))
+    for info in snapshot.jobs:
+        if info.job_state & JobStateFlag.CONFIGURING and job_id_of(info) in builder.cluster.active:
+            _resume_configuring(builder, builder.cluster.jobs[job_id_of(info)])
 
 
-def _take_configuring(build: Building, job: Job) -> None:
-    """A job that has not been launched yet waits on for nodes that are to come, and is made ready anew: by
-    PrologSlurmctld, and by the script of its burst buffer."""
+def _resume_configuring(builder: ImportBuilder, job: Job) -> None:
+    """Restart the launch preparation of a CONFIGURING job.
+
+    The job keeps waiting for nodes that are powering up. PrologSlurmctld and the burst buffer script run again.
+    """
     if job.state is JobState.RUNNING:
-        of_parts = [part.allocation for part in build.cluster.parts_of(job) if part.allocation is not None]
-        job = stages.before_start(job) if job.buffer_stage is Stage.RUNNING else job
-        build.cluster, job = await_nodes(build.cluster, job, of_parts)
-        build.cluster, job = programs.before_start(build.cluster, job, build.cluster.configured_s)
-        build.cluster = stages.settle(Outcome(put(build.cluster, job)), build.cluster.configured_s).cluster
+        allocations = [
+            member.allocation for member in builder.cluster.components_of(job) if member.allocation is not None
+        ]
+        job = stages.enter_pre_run(job) if job.buffer_stage is BufferStage.RUNNING else job
+        builder.cluster, job = await_nodes(builder.cluster, job, allocations)
+        builder.cluster, job = programs.start_prolog(builder.cluster, job, builder.cluster.configured_s)
+        builder.cluster = stages.propagate_changes(
+            Outcome(put_job(builder.cluster, job)), builder.cluster.configured_s
+        ).cluster
     if job.launch == "wanted":
-        build.differs.append(Note(f"job {job.id}", "was about to be launched; FLURM will repeat the launch"))
+        builder.differences.append(
+            ImportNote(f"job {job.id}", "was about to be launched; FLURM will repeat the launch")
+        )
 
 
-def _without_missing_parts(cluster: Cluster) -> Cluster:
-    """Heterogeneous jobs go on with the further parts that there are."""
-    for job in [job for job in cluster.jobs.values() if job.parts]:
-        leader, *followers = job.parts
-        cluster = put(cluster, job.with_(parts=(leader, *(each for each in followers if each in cluster.jobs))))
+def _drop_missing_components(cluster: Cluster) -> Cluster:
+    """Remove components that were not imported from the component lists of heterogeneous jobs."""
+    for job in [job for job in cluster.jobs.values() if job.het_components]:
+        leader, *followers = job.het_components
+        cluster = put_job(
+            cluster, job.with_(het_components=(leader, *(job_id for job_id in followers if job_id in cluster.jobs)))
+        )
     return cluster

@@ -1,4 +1,7 @@
-"""What a slurmctld has taken and FLURM would have refused (`flurm.bridge.unbuilt`): it comes along without that."""
+"""Notes on options that slurmctld accepted but FLURM does not support (see `flurm.bridge.unbuilt`).
+
+The affected jobs, nodes and partitions are imported without these options.
+"""
 
 from __future__ import annotations
 
@@ -7,39 +10,43 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from flurm.bridge.importing import saved
-from flurm.bridge.importing.answers import Answers, Note
+from flurm.bridge.importing.answers import ImportNote, SlurmSnapshot
 from flurm.bridge.importing.jobs import job_id_of
-from flurm.bridge.unbuilt import asked_for
+from flurm.bridge.unbuilt import find_unsupported_options
 from flurm.core.records.cluster import Cluster
 from protocol.hostlist import fold
 from protocol.messages import JobDescription, NodeUpdate, PartitionUpdate
 
-__all__ = ["unsupported"]
+__all__ = ["unsupported_option_notes"]
 
 
-def unsupported(cluster: Cluster, answers: Answers) -> list[Note]:
-    """Of nodes, partitions, and the jobs in `cluster` that have not ended."""
+def unsupported_option_notes(cluster: Cluster, snapshot: SlurmSnapshot) -> list[ImportNote]:
+    """Return notes on the unsupported options of nodes, partitions and unfinished imported jobs."""
     return [
-        Note(about, f"FLURM does not support {', '.join(dict.fromkeys(options))}")
-        for about, options in _asked(cluster, answers)
+        ImportNote(subject, f"FLURM does not support {', '.join(dict.fromkeys(options))}")
+        for subject, options in _iter_unsupported(cluster, snapshot)
         if options
     ]
 
 
-def _asked(cluster: Cluster, answers: Answers) -> Iterator[tuple[str, list[str]]]:
+def _iter_unsupported(cluster: Cluster, snapshot: SlurmSnapshot) -> Iterator[tuple[str, list[str]]]:
+    """Yield (subject, unsupported options) for nodes, partitions and unfinished jobs."""
     settings = cluster.settings
     nodes: dict[str, list[str]] = {}
-    for node in answers.nodes:
-        for option in asked_for(NodeUpdate, node, settings):
+    for node in snapshot.nodes:
+        for option in find_unsupported_options(NodeUpdate, node, settings):
             nodes.setdefault(option, []).append(node.name or "")
     for option, names in nodes.items():
         yield f"node {fold(names)}", [option]
-    for partition in answers.partitions:
-        yield f"partition {partition.name}", asked_for(PartitionUpdate, partition, settings)
-    for info in answers.jobs:
+    for partition in snapshot.partitions:
+        yield f"partition {partition.name}", find_unsupported_options(PartitionUpdate, partition, settings)
+    for info in snapshot.jobs:
         job = cluster.jobs.get(job_id_of(info))
         if job is not None and not job.state.is_finished:
-            kept = saved.find(answers.saved, job.id, info)
-            segment_size = info.segment_size or (kept.job_details.details_segment_size if kept else 0)
-            records = filter(None, (replace(info, segment_size=segment_size), kept))
-            yield f"job {job.id}", [each for record in records for each in asked_for(JobDescription, record, settings)]
+            saved_job = saved.find_saved_job(snapshot.saved, job.id, info)
+            segment_size = info.segment_size or (saved_job.job_details.details_segment_size if saved_job else 0)
+            records = filter(None, (replace(info, segment_size=segment_size), saved_job))
+            yield (
+                f"job {job.id}",
+                [name for record in records for name in find_unsupported_options(JobDescription, record, settings)],
+            )

@@ -1,7 +1,7 @@
-"""Dependencies of a slurmctld's jobs, once all jobs are there that they may name; and why jobs wait.
+"""Import of job dependencies and pending reasons, which runs after all jobs have been imported.
 
-What a dependency names and nobody knows any more counts for the core as fulfilled, unless it has failed. So does none
-here: the job is held.
+The core treats a dependency on an unknown job as fulfilled unless it has already failed. The import holds such a job
+instead.
 """
 
 from __future__ import annotations
@@ -12,94 +12,99 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from flurm.bridge.importing import saved
-from flurm.bridge.importing.answers import Answers, Note
+from flurm.bridge.importing.answers import ImportNote, SlurmSnapshot
 from flurm.bridge.importing.jobs import job_id_of
 from flurm.core.jobs import dependencies
-from flurm.core.jobs.submission import first_priority, waiting_reason
+from flurm.core.jobs.submission import assign_initial_priority, with_pending_reason
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Dependency, Job
-from flurm.core.records.tables import put
+from flurm.core.records.tables import put_job
 from protocol.messages import JobInfo
 
-__all__ = ["held", "with_reasons", "with_requeues_timed"]
+__all__ = ["import_dependencies", "with_admin_hold", "with_requeue_submit_times"]
 
 
 _CONDITION = re.compile(r"([^()]+)(?:\((\w+)\))?")
 
 
-def with_reasons(cluster: Cluster, told: Iterable[JobInfo], now_s: int) -> tuple[Cluster, list[Note]]:
-    """The cluster with the dependencies of its waiting jobs and what each waits for; and which of them are held."""
-    notes: list[Note] = []
-    for info in told:
+def import_dependencies(cluster: Cluster, infos: Iterable[JobInfo], now_s: int) -> tuple[Cluster, list[ImportNote]]:
+    """Set the dependencies and reasons of pending jobs. Return the cluster and notes on changed holds."""
+    notes: list[ImportNote] = []
+    for info in infos:
         job = cluster.jobs.get(job_id_of(info))
         if job is None or job.state is not JobState.PENDING:
             continue
         if info.dependency:
-            job, lost = _with_dependencies(cluster, job, info.dependency)
-            if lost:
+            job, unresolved = _with_dependencies(cluster, job, info.dependency)
+            if unresolved:
                 text = (
-                    f"held because FLURM cannot evaluate its dependency {lost}; release it with "
+                    f"held because FLURM cannot evaluate its dependency {unresolved}; release it with "
                     f"`scontrol release {job.id}`"
                 )
-                notes.append(Note(f"job {job.id}", text))
+                notes.append(ImportNote(f"job {job.id}", text))
         if job.reason is Reason.BAD_CONSTRAINTS and job.hold == "user":
-            cluster, priority = first_priority(cluster, job.spec, held=False)
+            cluster, priority = assign_initial_priority(cluster, job.spec, held=False)
             job = job.with_(priority=priority, hold=None)
             notes.append(
-                Note(
+                ImportNote(
                     f"job {job.id}",
                     "no node satisfies its request; the job is not held and will start when a "
                     "suitable node is available",
                 )
             )
         if not job.completing:
-            job = waiting_reason(cluster, job, now_s)
-        cluster = put(cluster, job)
+            job = with_pending_reason(cluster, job, now_s)
+        cluster = put_job(cluster, job)
     return cluster, notes
 
 
-def with_requeues_timed(answers: Answers) -> Answers:
-    """A requeued job counts as submitted anew once it is COMPLETING no more, which slurmctld may come to as it ends.
-    With its old time the next run would take the record of the last one in the history."""
-    jobs, records = list(answers.jobs), dict(answers.saved)
-    for place, info in enumerate(jobs):
+def with_requeue_submit_times(snapshot: SlurmSnapshot) -> SlurmSnapshot:
+    """Give each requeued job that is still COMPLETING a new submit time.
+
+    slurmctld does this when the job stops completing, which may happen during its shutdown. With the old time, the next
+    run would overwrite the accounting record of the previous one.
+    """
+    jobs, records = list(snapshot.jobs), dict(snapshot.saved)
+    for index, info in enumerate(jobs):
         if info.job_state & 0xFF != JobState.PENDING or not info.job_state & JobFlag.COMPLETING:
             continue
-        job_id, submit_s = job_id_of(info), max(answers.asked_s, info.submit_time + 1)
-        if (record := saved.find(records, job_id, info)) is not None:
+        job_id, submit_s = job_id_of(info), max(snapshot.fetched_s, info.submit_time + 1)
+        if (record := saved.find_saved_job(records, job_id, info)) is not None:
             records[job_id] = replace(record, job_details=replace(record.job_details, details_submit_time=submit_s))
         elif job_id in records and records[job_id].job_details.details_submit_time > info.submit_time:
             submit_s = records[job_id].job_details.details_submit_time
-        jobs[place] = replace(info, submit_time=submit_s)
-    return replace(answers, jobs=tuple(jobs), saved=records)
+        jobs[index] = replace(info, submit_time=submit_s)
+    return replace(snapshot, jobs=tuple(jobs), saved=records)
 
 
-def held(job: Job) -> Job:
-    """The job, held by the administrator."""
+def with_admin_hold(job: Job) -> Job:
+    """Return the job with an administrator hold."""
     return job.with_(priority=0, hold="admin", reason=Reason.HELD_ADMIN, reason_text=None)
 
 
 def _with_dependencies(cluster: Cluster, job: Job, text: str) -> tuple[Job, str]:
-    """The job with its conditions, and those for which it is held as they were told."""
+    """Return the job with its dependencies, and the text of any unresolvable ones, for which it is held."""
     conditions: list[Dependency] = []
-    lost = []
-    joint = "?" if "?" in text else ","
-    for part in text.split(joint):
-        found = _CONDITION.fullmatch(part.strip())
-        parsed = dependencies.parse(found[1]) if found else None
-        if found is None or not parsed:
-            lost.append(part)
+    unresolved = []
+    separator = "?" if "?" in text else ","
+    for part in text.split(separator):
+        match = _CONDITION.fullmatch(part.strip())
+        parsed = dependencies.parse(match[1]) if match else None
+        if match is None or not parsed:
+            unresolved.append(part)
             continue
-        state = found[2] or dependencies.UNFULFILLED
-        known = [each.with_(state=state, any_of=joint == "?") for each in dependencies.on(cluster, parsed)]
-        conditions += [each for each in known if _can_be_tested(cluster, each)]
-        if not all(_can_be_tested(cluster, each) for each in known):
-            lost.append(part)
+        state = match[2] or dependencies.UNFULFILLED
+        resolved = [
+            dep.with_(state=state, any_of=separator == "?") for dep in dependencies.mark_whole_arrays(cluster, parsed)
+        ]
+        conditions += [dep for dep in resolved if _can_evaluate(cluster, dep)]
+        if not all(_can_evaluate(cluster, dep) for dep in resolved):
+            unresolved.append(part)
     job = job.with_(dependencies=tuple(conditions))
-    return (held(job) if lost else job), joint.join(lost)
+    return (with_admin_hold(job) if unresolved else job), separator.join(unresolved)
 
 
-def _can_be_tested(cluster: Cluster, condition: Dependency) -> bool:
-    known = condition.job_id in cluster.jobs or condition.job_id in cluster.arrays
-    return condition.kind == "singleton" or known or condition.state != dependencies.UNFULFILLED
+def _can_evaluate(cluster: Cluster, condition: Dependency) -> bool:
+    exists = condition.job_id in cluster.jobs or condition.job_id in cluster.arrays
+    return condition.kind == "singleton" or exists or condition.state != dependencies.UNFULFILLED

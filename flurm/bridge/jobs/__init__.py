@@ -1,1 +1,4 @@
-"""What requests about jobs become: submissions, updates, cancellations, and what is checked before."""
+"""Handlers for job and step RPCs: validation, and conversion to core commands.
+
+Start with `submission` (sbatch), then `control` (scancel, scontrol update), `steps` (srun) and `queries` (squeue).
+"""

@@ -1,6 +1,6 @@
-"""Into which partitions a job may be submitted or moved, by whom and from where.
+"""Checks of which partitions a user may submit or move a job to, and from which hosts.
 
-Whether it may start there is asked again by `flurm.sched.admission`, whose rule this is as well.
+`flurm.sched.admission` defines the access rule and applies it again before the job starts.
 """
 
 from __future__ import annotations
@@ -8,65 +8,68 @@ from __future__ import annotations
 from flurm.bridge import users
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
-from flurm.core.jobs.defaults import open_partition, usual_partition
+from flurm.core.jobs.defaults import implicit_partition, resolve_alternate
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Partition
-from flurm.sched.admission import closed_to
+from flurm.sched.admission import check_partition_access
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["host_of_client", "keep_open_partitions", "shown_host_of_client"]
+__all__ = ["client_host", "client_host_for_display", "filter_allowed_partitions"]
 
 
-def host_of_client(context: Context) -> str | None:
-    """The host that a request came from, as this controller calls it; not what the client says."""
+def client_host(context: Context) -> str | None:
+    """Return the client's host name as this controller resolves it, ignoring the name in the request."""
     address = context.peer[0]
-    return users.host_of(address) if address else context.submit_host
+    return users.resolve_host_name(address) if address else context.submit_host
 
 
-def shown_host_of_client(context: Context) -> str | None:
-    """The same where nothing is decided by it, so that a silent name service need not be waited for."""
+def client_host_for_display(context: Context) -> str | None:
+    """Return the client's host name for display only, without waiting for an unresponsive name service."""
     address = context.peer[0]
-    return users.host_soon(address) if address else context.submit_host
+    return users.display_host_name(address) if address else context.submit_host
 
 
-def keep_open_partitions(fields: dict[str, object], context: Context, user_id: int) -> Rejected | None:
-    """Of the partitions that are named, or of the usual one, keep those that take jobs of this user, if there are
-    any; names of none are kept, for the core to refuse. Under EnforcePartLimits=ALL he has to be let into each that
-    takes jobs at all."""
-    names, known = fields.get("partitions"), context.cluster.partitions
-    default = None if names else usual_partition(context.cluster, str(fields.get("reservation") or ""))
-    named = names if isinstance(names, tuple) and names else [default.name] if default else []
-    refusals = {
-        name: _why_closed(known[name], context, user_id) if name in known else None
-        for name in (open_partition(context.cluster, name) for name in named)
+def filter_allowed_partitions(fields: dict[str, object], context: Context, user_id: int) -> Rejected | None:
+    """Reduce `fields["partitions"]` to those that accept the user's jobs. Return a rejection if none does.
+
+    Without a list, the default partition is checked. Unknown names are left for the core to reject. With
+    EnforcePartLimits=ALL, the user needs access to every listed partition that accepts jobs.
+    """
+    names, partitions = fields.get("partitions"), context.cluster.partitions
+    default = None if names else implicit_partition(context.cluster, str(fields.get("reservation") or ""))
+    requested = names if isinstance(names, tuple) and names else [default.name] if default else []
+    errors = {
+        name: _access_error(partitions[name], context, user_id) if name in partitions else None
+        for name in (resolve_alternate(context.cluster, name) for name in requested)
     }
-    found = tuple(name for name, refusal in refusals.items() if refusal is None)
-    barred = [each for each in refusals.values() if each is not None and each is not Refusal.PARTITION_NOT_AVAIL]
-    if barred and context.cluster.settings.enforce_part_limits == "ALL":
-        return Rejected(barred[0])
-    if refusals and not found:
-        return Rejected(next(refusal for refusal in refusals.values() if refusal is not None))
+    allowed = tuple(name for name, error in errors.items() if error is None)
+    denied = [code for code in errors.values() if code is not None and code is not Refusal.PARTITION_NOT_AVAIL]
+    if denied and context.cluster.settings.enforce_part_limits == "ALL":
+        return Rejected(denied[0])
+    if errors and not allowed:
+        return Rejected(next(error for error in errors.values() if error is not None))
     if names:
-        fields["partitions"] = found
+        fields["partitions"] = allowed
     return None
 
 
-def _why_closed(partition: Partition, context: Context, user_id: int) -> Refusal | None:
-    if not partition.takes_jobs:
+def _access_error(partition: Partition, context: Context, user_id: int) -> Refusal | None:
+    """Return why a partition rejects this user's job from this client, or None if it accepts it."""
+    if not partition.accepts_jobs:
         return Refusal.PARTITION_NOT_AVAIL
-    if partition.allow_alloc_nodes is not None and not _comes_from(partition.allow_alloc_nodes, context):
+    if partition.allow_alloc_nodes is not None and not _is_client_allowed(partition.allow_alloc_nodes, context):
         return Refusal.ACCESS_DENIED
-    return closed_to(context.cluster, partition, user_id, users.groups_of)
+    return check_partition_access(context.cluster, partition, user_id, users.groups_of)
 
 
-def _comes_from(hosts: str, context: Context) -> bool:
-    """Whether AllocNodes has the client's host; that of every controller is `localhost` too."""
-    is_local = any(each.host == context.peer[0] for each in context.config.controllers)
-    return _is_among(hosts, host_of_client(context)) or (is_local and _is_among(hosts, "localhost"))
+def _is_client_allowed(hosts: str, context: Context) -> bool:
+    """Return whether AllocNodes includes the client's host. Any controller's host also matches `localhost`."""
+    is_local = any(ctld.host == context.peer[0] for ctld in context.config.controllers)
+    return _is_in_alloc_nodes(hosts, client_host(context)) or (is_local and _is_in_alloc_nodes(hosts, "localhost"))
 
 
-def _is_among(hosts: str, host: str | None) -> bool:
-    """Whether AllocNodes has a host; a request that came over no network came from nowhere else."""
+def _is_in_alloc_nodes(hosts: str, host: str | None) -> bool:
+    """Return whether AllocNodes includes a host. None means an in-process request and always matches."""
     try:
         return host is None or hosts.upper() == "ALL" or host in expand(hosts)
     except HostlistError:

@@ -1,19 +1,19 @@
-"""Allocations without a script: what `salloc` asks for, and `srun` outside of a job."""
+"""Handlers for allocations without a batch script: `salloc`, and `srun` outside a job."""
 
 from __future__ import annotations
 
-from flurm.bridge.calls import Answer, Mapped, for_jobs
+from flurm.bridge.calls import Action, RpcResponse, to_job_manager
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.from_afar import other_cluster, with_the_way
-from flurm.bridge.jobs.submission import in_parts, without_script
-from flurm.bridge.replies import number
-from flurm.bridge.shown.steps import Names, allocation
+from flurm.bridge.jobs.from_afar import remote_cluster_name, with_remote_addresses
+from flurm.bridge.jobs.submission import build_het_submit, build_scriptless_submit
+from flurm.bridge.replies import rc_response
+from flurm.bridge.shown.steps import NameResolver, build_allocation_record
 from flurm.config.records import Config
 from flurm.core.commands import KillJob, SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.places.placement import NODES_UNAVAILABLE
-from flurm.core.records.buffers import Stage
+from flurm.core.records.buffers import BufferStage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.jobs import X11, Job
@@ -21,9 +21,17 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, MessageType
 from protocol.errno import Errno
 
-__all__ = ["allocate", "allocate_het_job", "answer", "is_decided", "told", "why_not_at_once", "withdrawal"]
+__all__ = [
+    "allocate",
+    "allocate_het_job",
+    "build_allocation_response",
+    "cancel_if_immediate",
+    "immediate_error",
+    "initial_response",
+    "is_evaluated",
+]
 
-_WHY_NOT_YET = {
+_PENDING_ERRORS = {
     Reason.PARTITION_CONFIG: Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE,
     Reason.PARTITION_NODE_LIMIT: Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE,
     Reason.PARTITION_TIME_LIMIT: Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE,
@@ -33,30 +41,30 @@ _WHY_NOT_YET = {
     Reason.HELD_USER: Errno.ESLURM_JOB_HELD,
     Reason.HELD_ADMIN: Errno.ESLURM_JOB_HELD,
 }
-"""What whoever waits is told first; of all other reasons nothing."""
-_WHY_NOT_AT_ONCE = {
+"""The error codes in the first response to a waiting client. Other pending reasons are not reported."""
+_IMMEDIATE_ERRORS = {
     Reason.DEPENDENCY: Errno.ESLURM_DEPENDENCY,
     Reason.LIMIT: Errno.ESLURM_ACCOUNTING_POLICY,
     Reason.NONE: Errno.ESLURM_NODES_BUSY,
     Reason.PRIORITY: Errno.ESLURM_NODES_BUSY,
     Reason.RESOURCES: Errno.ESLURM_NODES_BUSY,
 }
-"""What he is told besides who would not wait."""
+"""Additional error codes for --immediate."""
 
 
-def allocate(record: wire.JobDescription, context: Context) -> Mapped:
-    """REQUEST_RESOURCE_ALLOCATION."""
-    command = _command_of(record, context)
-    return command if isinstance(command, Rejected) else for_jobs(command)
+def allocate(record: wire.JobDescription, context: Context) -> Action:
+    """Handle REQUEST_RESOURCE_ALLOCATION."""
+    command = _build_allocation_command(record, context)
+    return command if isinstance(command, Rejected) else to_job_manager(command)
 
 
-def allocate_het_job(record: wire.JobDescriptionList, context: Context) -> Mapped:
-    """REQUEST_HET_JOB_ALLOCATION."""
-    return in_parts(record, context, _command_of, _command_of)
+def allocate_het_job(record: wire.JobDescriptionList, context: Context) -> Action:
+    """Handle REQUEST_HET_JOB_ALLOCATION."""
+    return build_het_submit(record, context, _build_allocation_command, _build_allocation_command)
 
 
-def _command_of(record: wire.JobDescription, context: Context) -> SubmitJob | Rejected:
-    command = without_script(record, context)
+def _build_allocation_command(record: wire.JobDescription, context: Context) -> SubmitJob | Rejected:
+    command = build_scriptless_submit(record, context)
     if isinstance(command, Rejected):
         return command
     if record.array_inx:
@@ -64,59 +72,67 @@ def _command_of(record: wire.JobDescription, context: Context) -> SubmitJob | Re
     if record.x11 and "x11" not in context.config.prolog_flags:
         return Rejected(Refusal.X11_NOT_AVAIL)
     spec = command.spec.with_(response_host=context.peer[0] or record.resp_host or "", notice_port=record.other_port)
-    spec = spec.with_(origin_cluster=other_cluster(record.origin_cluster, context.cluster))
+    spec = spec.with_(origin_cluster=remote_cluster_name(record.origin_cluster, context.cluster))
     x11 = X11(record.x11, record.x11_magic_cookie or "", record.x11_target or "", record.x11_target_port)
     return command.with_(spec=spec.with_(x11=x11) if record.x11 else spec)
 
 
-def is_decided(job: Job | None) -> bool:
-    """Whether the scheduler has looked at a new job."""
+def is_evaluated(job: Job | None) -> bool:
+    """Return whether the scheduler has evaluated a new job, or the job no longer exists."""
     return job is None or job.state is not JobState.PENDING or job.reason is not Reason.NONE
 
 
-def withdrawal(job_id: int, context: Context) -> KillJob | None:
-    """What takes a job back that was not to wait (--immediate) and would have to; None where it stays."""
+def cancel_if_immediate(job_id: int, context: Context) -> KillJob | None:
+    """Return the command that cancels an --immediate job that is still pending, otherwise None."""
     job = context.cluster.jobs.get(job_id)
     if job is None or job.state is not JobState.PENDING or not job.spec.immediate:
         return None
     return KillJob(now_s=context.now_s, user_id=job.spec.user_id, target=Target(job.id))
 
 
-def why_not_at_once(job: Job) -> Errno:
-    """What a job is refused with that was not to wait: busy nodes only where they are the reason."""
-    return _why_not_yet(job) or _WHY_NOT_AT_ONCE.get(job.reason, Errno.ESLURM_CAN_NOT_START_IMMEDIATELY)
+def immediate_error(job: Job) -> Errno:
+    """Return the error code for an --immediate job that could not start, based on its pending reason."""
+    return _pending_error(job) or _IMMEDIATE_ERRORS.get(job.reason, Errno.ESLURM_CAN_NOT_START_IMMEDIATELY)
 
 
-def answer(job_id: int, context: Context, message: str | None = None) -> Answer:
-    """What whoever asks gets at once: the allocation, or the number of the job that he has to wait for."""
+def initial_response(job_id: int, context: Context, message: str | None = None) -> RpcResponse:
+    """Build the first response to an allocation request: the allocation, or the ID of the pending job."""
     job = context.cluster.jobs.get(job_id)
     if job is None or job.state.is_finished:
-        return number(Errno.ESLURM_ALREADY_DONE)
-    return told(context.cluster, job, context.names, context.config, message)
+        return rc_response(Errno.ESLURM_ALREADY_DONE)
+    return build_allocation_response(context.cluster, job, context.names, context.config, message)
 
 
-def told(cluster: Cluster, job: Job, names: Names, config: Config, message: str | None = None) -> Answer:
-    """The message about a job, or about all parts of a heterogeneous one."""
-    parts = cluster.parts_of(job)
-    waits = parts[0].buffer_stage is Stage.PRE_RUN  # for the variables that tell where its buffer is
-    records = [_waiting(e) if waits or e.state is JobState.PENDING else allocation(cluster, e, names) for e in parts]
+def build_allocation_response(
+    cluster: Cluster, job: Job, names: NameResolver, config: Config, message: str | None = None
+) -> RpcResponse:
+    """Build the allocation message for a job, or for all components of a heterogeneous job."""
+    jobs = cluster.components_of(job)
+    waiting = jobs[0].buffer_stage is BufferStage.PRE_RUN  # The burst buffer's path variables are not known yet.
+    records = [
+        _pending_allocation(e) if waiting or e.state is JobState.PENDING else build_allocation_record(cluster, e, names)
+        for e in jobs
+    ]
     if job.spec.origin_cluster and records[0].node_list:
-        records = [with_the_way(one, each, cluster, config) for one, each in zip(records, parts, strict=True)]
+        records = [
+            with_remote_addresses(record, part, cluster, config) for record, part in zip(records, jobs, strict=True)
+        ]
     records[0].job_submit_user_msg = message
-    if job.parts:
+    if job.het_components:
         return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(records)
     return MessageType.RESPONSE_RESOURCE_ALLOCATION, records[0]
 
 
-def _why_not_yet(job: Job) -> Errno | None:
-    return Errno.ESLURM_NODE_NOT_AVAIL if job.reason_text == NODES_UNAVAILABLE else _WHY_NOT_YET.get(job.reason)
+def _pending_error(job: Job) -> Errno | None:
+    return Errno.ESLURM_NODE_NOT_AVAIL if job.reason_text == NODES_UNAVAILABLE else _PENDING_ERRORS.get(job.reason)
 
 
-def _waiting(job: Job) -> wire.Allocation:
+def _pending_allocation(job: Job) -> wire.Allocation:
+    """Build an allocation record without nodes, which makes the client wait."""
     return wire.Allocation(
         job_id=job.id,
         step_id=wire.StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL),
-        error_code=int(_why_not_yet(job) or 0),
+        error_code=int(_pending_error(job) or 0),
         partition=job.partition,
         select_jobinfo=SELECT_CONS_TRES,
         uid=job.spec.user_id,

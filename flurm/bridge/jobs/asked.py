@@ -1,7 +1,7 @@
-"""What a job description asks for, checked: the same for submissions, tests of one (--test-only) and updates.
+"""Validation of a job description, shared by submissions, --test-only and updates.
 
-Here texts are read that users write, once and before there is a command; none may be longer than slurmctld takes it, or
-than people bring. Numbers, which cost nothing, are the core's to judge.
+User-supplied strings are parsed here, once, before a command is built. Their lengths are limited to what slurmctld
+accepts or real use needs. Numbers are cheap to check and are left to the core.
 """
 
 from __future__ import annotations
@@ -13,60 +13,65 @@ import msgspec
 
 from flurm.bridge import releases, unbuilt
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.fields import Changes, given
+from flurm.bridge.jobs.fields import Changes, fields_from_desc
 from flurm.core.effects import Rejected
 from flurm.core.jobs import dependencies
-from flurm.core.jobs.step_tasks import ARBITRARY, way_of
+from flurm.core.jobs.step_tasks import ARBITRARY, distribution_method
 from flurm.core.jobs.targets import parse_tasks
 from flurm.core.places import asks
 from flurm.core.places.features import is_expression
-from flurm.core.places.licenses import may_be_asked
+from flurm.core.places.licenses import may_request
 from flurm.core.records.awaiting import SINGLETON
-from flurm.core.records.bits import bits_of
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency
 from protocol.hostlist import HostlistError, expand_untrusted, fold, fold_sorted
 from protocol.messages import JobDescription
 
-__all__ = ["LONGEST", "asked", "dependencies_of", "is_too_long"]
+__all__ = ["MAX_FIELD_LENGTHS", "is_too_long", "parse_dependencies", "parse_job_desc"]
 
-NAME, PATH, LINE = 1024, 4096, 128 * 1024
-"""Characters: of what has a name, of a path, and of what fills a command line."""
-LONGEST = {
+MAX_NAME_LEN, MAX_PATH_LEN, MAX_LINE_LEN = 1024, 4096, 128 * 1024
+"""The maximum lengths of a name, a path and a command line, in characters."""
+MAX_FIELD_LENGTHS = {
     **dict.fromkeys(
         ("name", "account", "qos", "wckey", "comment", "admin_comment", "extra", "partition", "reservation", "licenses",
          "mcs_label", "network", "mail_user", "clusters", "cluster_features", "x11_magic_cookie", "x11_target",
-         *asks.TEXTS),
-        NAME,
+         *asks.TRES_FIELDS),
+        MAX_NAME_LEN,
     ),
     **dict.fromkeys(
-        ("work_dir", "std_in", "std_out", "std_err", "container", "features", "prefer", "batch_features"), PATH
+        ("work_dir", "std_in", "std_out", "std_err", "container", "features", "prefer", "batch_features"), MAX_PATH_LEN
     ),
     "submit_line": 1024 * 1024,
 }  # fmt: skip
-"""By field of a description; all other texts may be of a LINE, lists as long as all that a program may be given."""
-_LISTS = {"argv": 2048 * 1024, "spank_job_env": 2048 * 1024}
-_NAMES = tuple(
+"""Limits by field. Other strings may have MAX_LINE_LEN characters; lists may be as long as a program's arguments."""
+_MAX_LIST_LENGTHS = {"argv": 2048 * 1024, "spank_job_env": 2048 * 1024}
+_STRING_FIELDS = tuple(
     field.name
     for field in msgspec.structs.fields(JobDescription)
     if field.type == str | None and field.name != "script"
 )
-_TEXTS, _MOST = attrgetter(*_NAMES), tuple(LONGEST.get(name, LINE) for name in _NAMES)
-_LEAST = min(_MOST)
-"""Where all texts together are no longer, none is too long."""
-_MOST_NODES, _MOST_COUNTS = 65_536, 1024
-_LAST_BEGIN_S = 253_402_214_400
-"""31 December 9999: as good as never, and still a date in every time zone."""
-_OF_A_TASK = re.compile(r"cpu[:=]|gres[:/]|none$|$", re.IGNORECASE)
-_LISTED_TASKS = re.compile(r"_\[[-,0-9]*\]")
+_GET_STRINGS, _LIMITS = (
+    attrgetter(*_STRING_FIELDS),
+    tuple(MAX_FIELD_LENGTHS.get(name, MAX_LINE_LEN) for name in _STRING_FIELDS),
+)
+_SMALLEST_LIMIT = min(_LIMITS)
+"""If the total length of all strings is within this limit, no single string can be too long."""
+_MAX_NODES, _MAX_NODE_COUNTS = 65_536, 1024
+_MAX_BEGIN_S = 253_402_214_400
+"""31 December 9999: effectively never, but still a valid date in every time zone."""
+_PER_TASK_TRES = re.compile(r"cpu[:=]|gres[:/]|none$|$", re.IGNORECASE)
+_TASK_LIST = re.compile(r"_\[[-,0-9]*\]")
 
 
-def asked(record: JobDescription, context: Context) -> Changes | Rejected:
-    """The JobSpec fields that a description gives a value for, or why nobody can have them."""
+def parse_job_desc(record: JobDescription, context: Context) -> Changes | Rejected:
+    """Validate a job description and return the job fields that it sets, or a rejection."""
     if is_too_long(record) or len(record.submit_line or "") > context.config.max_submit_line_size:
         return Rejected(Refusal.PATHNAME_TOO_LONG)
-    fields = given(record)
-    refusal = unbuilt.refusal(record, context.cluster.settings) or _fold_nodes(fields, record.task_dist)
+    fields = fields_from_desc(record)
+    refusal = unbuilt.check_supported(record, context.cluster.settings) or _normalize_node_lists(
+        fields, record.task_dist
+    )
     if refusal is None and record.job_size_str:
         refusal = _add_node_counts(fields, record.job_size_str)
     if refusal is not None:
@@ -75,57 +80,57 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
         return Rejected(Refusal.INVALID_FEATURE)
     if fields.get("batch_features") and not is_expression(str(fields["batch_features"])):
         return Rejected(Refusal.BATCH_CONSTRAINT)
-    if _mixes_separators(record.dependency or "") and releases.refuses_mixed_separators(context.version):
+    if _mixes_separators(record.dependency or "") and releases.rejects_mixed_separators(context.version):
         return Rejected(Refusal.DEPENDENCY)
     if fields.get("reservation") and not context.cluster.reservations:
         return Rejected(Refusal.RESERVATION_INVALID)
-    if fields.get("licenses") and not may_be_asked(context.cluster, str(fields["licenses"])):
+    if fields.get("licenses") and not may_request(context.cluster, str(fields["licenses"])):
         return Rejected(Refusal.INVALID_LICENSES)
-    if not fields.keys().isdisjoint(asks.TEXTS) and (code := _refusal_of_gres(fields, context)):
+    if not fields.keys().isdisjoint(asks.TRES_FIELDS) and (code := _validate_gres(fields, context)):
         return Rejected(code)
-    if record.tres_per_task and not all(map(_OF_A_TASK.match, record.tres_per_task.split(","))):
+    if record.tres_per_task and not all(map(_PER_TASK_TRES.match, record.tres_per_task.split(","))):
         return Rejected(
             Refusal.INVALID_TRES, "--tres-per-task accepts only cpu and gres/NAME; request licenses with --licenses"
         )
-    if record.begin_time > _LAST_BEGIN_S:
-        fields["begin_s"] = _LAST_BEGIN_S
-    bound_wait_for_switches(fields, context.config.max_switch_wait)
+    if record.begin_time > _MAX_BEGIN_S:
+        fields["begin_s"] = _MAX_BEGIN_S
+    cap_switch_wait(fields, context.config.max_switch_wait)
     return fields
 
 
-def bound_wait_for_switches(fields: Changes, longest_s: int) -> None:
-    """A job that asks for few switches waits for them no longer than SchedulerParameters=max_switch_wait."""
+def cap_switch_wait(fields: Changes, max_wait_s: int) -> None:
+    """Limit the wait time of --switches in `fields` to SchedulerParameters=max_switch_wait."""
     if fields.get("req_switch") or "wait_for_switch_s" in fields:
-        asked = fields.get("wait_for_switch_s", longest_s)
-        fields["wait_for_switch_s"] = min(asked if isinstance(asked, int) else longest_s, longest_s)
+        wait_s = fields.get("wait_for_switch_s", max_wait_s)
+        fields["wait_for_switch_s"] = min(wait_s if isinstance(wait_s, int) else max_wait_s, max_wait_s)
 
 
 def is_too_long(record: JobDescription) -> bool:
-    """Whether any text or list is longer than it may be; script and environment have their own limits."""
-    texts = _TEXTS(record)
-    may_be = sum(map(len, filter(None, texts))) > _LEAST
-    return (may_be and any(map(gt, (len(text or "") for text in texts), _MOST))) or any(
-        sum(map(len, filter(None, getattr(record, name)))) > most for name, most in _LISTS.items()
+    """Return whether any string or list exceeds its limit. Script and environment are checked elsewhere."""
+    texts = _GET_STRINGS(record)
+    may_exceed = sum(map(len, filter(None, texts))) > _SMALLEST_LIMIT
+    return (may_exceed and any(map(gt, (len(text or "") for text in texts), _LIMITS))) or any(
+        sum(map(len, filter(None, getattr(record, name)))) > limit for name, limit in _MAX_LIST_LENGTHS.items()
     )
 
 
-def dependencies_of(record: JobDescription) -> tuple[Dependency, ...] | Rejected | None:
-    """The conditions on other jobs that a description names, () where it wants none; None where it says nothing."""
+def parse_dependencies(record: JobDescription) -> tuple[Dependency, ...] | Rejected | None:
+    """Return a description's dependencies: () if it clears them, None if unset, a rejection if invalid."""
     if record.dependency is None:
         return None
-    found = dependencies.parse(record.dependency) if record.dependency not in ("", "0") else ()
-    if found is None or any(not each.job_id and each.kind != SINGLETON for each in found):
+    parsed = dependencies.parse(record.dependency) if record.dependency not in ("", "0") else ()
+    if parsed is None or any(not dep.job_id and dep.kind != SINGLETON for dep in parsed):
         return Rejected(Refusal.DEPENDENCY)
-    return found
+    return parsed
 
 
 def _mixes_separators(dependency: str) -> bool:
-    """Whether conditions are joined by `?` and by commas; those in a list of tasks do not count."""
-    return "?" in dependency and "," in _LISTED_TASKS.sub("", dependency)
+    """Return whether a dependency uses both `?` and `,`, ignoring commas in array task lists."""
+    return "?" in dependency and "," in _TASK_LIST.sub("", dependency)
 
 
-def _fold_nodes(fields: Changes, distribution: int) -> Rejected | None:
-    """Write node lists the usual way, but for one of each task's node; the same node can not be wanted and excluded."""
+def _normalize_node_lists(fields: Changes, distribution: int) -> Rejected | None:
+    """Normalize the required and excluded node lists in place. Reject invalid or overlapping lists."""
     seen: set[str] = set()
     for field in ("required_nodes", "excluded_nodes"):
         if not fields.get(field):
@@ -137,31 +142,33 @@ def _fold_nodes(fields: Changes, distribution: int) -> Rejected | None:
         if seen.intersection(names):
             return Rejected(Refusal.INVALID_NODE_NAME)
         seen.update(names)
-        is_of_tasks = field == "required_nodes" and way_of(distribution) == ARBITRARY
-        fields[field] = fold(names) if is_of_tasks else fold_sorted(set(names))
+        # With an arbitrary distribution the list gives each task's node, so order and duplicates matter.
+        is_per_task = field == "required_nodes" and distribution_method(distribution) == ARBITRARY
+        fields[field] = fold(names) if is_per_task else fold_sorted(set(names))
     return None
 
 
 def _add_node_counts(fields: Changes, text: str) -> Rejected | None:
-    """`-N 1,2,4`. As slurmctld does, go by the range alone where the command has cut that down to the job's tasks."""
-    mask = parse_tasks(text, _MOST_NODES + 1)
-    if mask is None or mask.bit_count() > _MOST_COUNTS:
+    """Add the node counts of `-N 1,2,4` to `fields`, or return a rejection if they are invalid."""
+    mask = parse_tasks(text, _MAX_NODES + 1)
+    if mask is None or mask.bit_count() > _MAX_NODE_COUNTS:
         return Rejected(
             Refusal.INVALID_NODE_COUNT,
-            f"--nodes accepts at most {_MOST_COUNTS} node counts, each no larger than {_MOST_NODES}",
+            f"--nodes accepts at most {_MAX_NODE_COUNTS} node counts, each no larger than {_MAX_NODES}",
         )
+    # Like slurmctld, use only the range if the client has reduced it to the number of tasks.
     if mask.bit_length() - 1 == fields.get("max_nodes"):
-        fields["node_counts"] = tuple(bits_of(mask))
+        fields["node_counts"] = tuple(bit_indexes(mask))
     return None
 
 
-def _refusal_of_gres(fields: Changes, context: Context) -> Refusal | None:
-    """Of texts that cannot be read, and of names that neither the site nor a node has, unless none is asked for."""
+def _validate_gres(fields: Changes, context: Context) -> Refusal | None:
+    """Return the error for a malformed GRES string or a nonzero request for an unknown GRES, else None."""
     try:
-        counts = [asks.counts_in(str(fields.get(key))) for key in asks.TEXTS]
-    except asks.BadGres as bad:
-        return bad.refusal
-    names = {name for each in counts for (name, _), count in each.items() if count}
+        counts = [asks.parse_gres_counts(str(fields.get(key))) for key in asks.TRES_FIELDS]
+    except asks.InvalidGresError as error:
+        return error.refusal
+    names = {name for parsed in counts for (name, _), count in parsed.items() if count}
     nodes = context.cluster.nodes.values()
     for name in names.difference((context.config.gres_types or "").split(",")):
         if not any(device.name == name for node in nodes for device in node.devices):

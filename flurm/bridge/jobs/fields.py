@@ -1,8 +1,9 @@
-"""What users say of a job, one row a field: where a request has it, and where clients are shown it.
+"""The table that maps job fields to their names in `JobDescription` and `JobInfo`.
 
-Submissions and updates (`given`), listings (`form`) and the import of a slurmctld's jobs (`told`) go by this table.
-What takes more than one field (memory, partitions, whose it is) has a function where it is needed, and stands in
-`ELSEWHERE`. A description leaves a field out by the value that the wire's record has by default.
+It drives submissions and updates (`fields_from_desc`), listings (`spec_to_info`) and the import from slurmctld
+(`fields_from_info`). Fields without a one-to-one mapping, such as memory, partitions and the owner, are converted where
+they are needed and are listed in `SPECIAL_FIELDS`. A description field is unset if it has the wire record's default
+value.
 """
 
 from __future__ import annotations
@@ -20,69 +21,79 @@ from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import INFINITE16, MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
 from protocol.messages import JobDescription, JobInfo, MultiCoreData
 
-__all__ = ["ELSEWHERE", "FIELDS", "SHOWN_OF_SCRIPT", "Changes", "Field", "form", "given", "split", "told"]
+__all__ = [
+    "FIELDS",
+    "SCRIPT_INFO_FIELDS",
+    "SPECIAL_FIELDS",
+    "Changes",
+    "JobField",
+    "fields_from_desc",
+    "fields_from_info",
+    "spec_to_info",
+    "split_fields",
+]
 
 Changes = dict[str, object]
-_MULTI = "boards_per_node"
-"""The field of JobInfo that holds a record of its own, of how tasks are laid out."""
+_MULTI_CORE = "boards_per_node"
+"""The field of JobInfo that holds the nested MultiCoreData record."""
 
 
-class Field(NamedTuple):
-    """A field of `JobSpec`, or of `Script`."""
+class JobField(NamedTuple):
+    """The mapping of one `JobSpec` or `Script` field to the wire records."""
 
     name: str
-    asked: str = ""
-    """Of JobDescription; "": not asked by itself."""
-    shown: str = ""
-    """Of JobInfo, or of MultiCoreData in it; "": not shown, or not as it was asked."""
-    none: int | None = None
-    """What clients are shown where nothing was asked."""
-    zero: bool = False
-    """0 stands for nothing as well."""
+    desc_name: str = ""
+    """The name in JobDescription, or "" if the field has no direct counterpart there."""
+    info_name: str = ""
+    """The name in JobInfo or its MultiCoreData, or "" if the field is not reported unchanged."""
+    unset: int | None = None
+    """The value reported to clients if the field is not set."""
+    zero_is_unset: bool = False
+    """Whether 0 also means that the field is not set."""
     offset: int = 0
-    """Numbers on the wire are higher by so much."""
+    """The amount added to the value on the wire."""
 
 
-def _text(name: str, asked: str | None = None, shown: str | None = None) -> Field:
-    """A text; on the wire it is called as here, or as told."""
-    asked = name if asked is None else asked
-    return Field(name, asked, asked if shown is None else shown)
+def _text(name: str, desc_name: str | None = None, info_name: str | None = None) -> JobField:
+    """Declare a string field. Its wire names default to `name`."""
+    desc_name = name if desc_name is None else desc_name
+    return JobField(name, desc_name, desc_name if info_name is None else info_name)
 
 
-def _layout(name: str, none: int, asked: str | None = None) -> Field:
-    """A number of MultiCoreData."""
-    return Field(name, name if asked is None else asked, f"{_MULTI}.{name}", none, zero=True)
+def _multi_core(name: str, unset: int, desc_name: str | None = None) -> JobField:
+    """Declare a numeric field that is reported in MultiCoreData."""
+    return JobField(name, name if desc_name is None else desc_name, f"{_MULTI_CORE}.{name}", unset, zero_is_unset=True)
 
 
 FIELDS = (
-    # What it is called, what it runs, where its output goes
+    # Name, command and I/O
     _text("name"),
     _text("comment"),
     _text("extra"),
     _text("submit_line"),
     _text("work_dir"),
-    _text("std_in", shown=""),
-    _text("std_out", shown=""),
-    _text("std_err", shown=""),
-    Field("open_mode", "open_mode"),
+    _text("std_in", info_name=""),
+    _text("std_out", info_name=""),
+    _text("std_err", info_name=""),
+    JobField("open_mode", "open_mode"),
     _text("container"),
-    # Whose it is, and on what account
+    # Ownership and accounting
     _text("account"),
     _text("qos"),
     _text("wckey"),
     _text("admin_comment"),
     _text("mcs_label"),
-    Field("submit_host", shown="alloc_node"),
-    Field("submit_sid", shown="alloc_sid"),
-    # How much it needs
-    Field("num_tasks", "num_tasks"),
-    Field("min_nodes", "min_nodes"),
-    Field("max_nodes", "max_nodes"),
-    Field("min_cpus", "min_cpus"),
-    Field("max_cpus", "max_cpus", "max_cpus", 0, zero=True),
-    Field("cpus_per_task", "cpus_per_task"),
-    Field("min_cpus_per_node", "pn_min_cpus"),
-    Field("tmp_disk_mib", "pn_min_tmp_disk", "pn_min_tmp_disk"),
+    JobField("submit_host", info_name="alloc_node"),
+    JobField("submit_sid", info_name="alloc_sid"),
+    # Resource amounts
+    JobField("num_tasks", "num_tasks"),
+    JobField("min_nodes", "min_nodes"),
+    JobField("max_nodes", "max_nodes"),
+    JobField("min_cpus", "min_cpus"),
+    JobField("max_cpus", "max_cpus", "max_cpus", 0, zero_is_unset=True),
+    JobField("cpus_per_task", "cpus_per_task"),
+    JobField("min_cpus_per_node", "pn_min_cpus"),
+    JobField("tmp_disk_mib", "pn_min_tmp_disk", "pn_min_tmp_disk"),
     _text("licenses"),
     _text("tres_per_job"),
     _text("tres_per_node"),
@@ -93,67 +104,67 @@ FIELDS = (
     _text("tres_bind"),
     _text("tres_freq"),
     _text("burst_buffer"),
-    # On which nodes
+    # Node selection
     _text("features"),
     _text("prefer"),
-    _text("clusters", shown=""),
+    _text("clusters", info_name=""),
     _text("cluster_features"),
     _text("batch_features"),
     _text("required_nodes", "req_nodes"),
     _text("excluded_nodes", "exc_nodes"),
     _text("reservation", "reservation", "resv_name"),
-    Field("contiguous", "contiguous", "contiguous"),
-    Field("exclusive", "shared", "shared", NO_VAL16),
-    Field("overcommit", "overcommit"),
-    Field("req_switch", "req_switch", "req_switch"),
-    Field("wait_for_switch_s", "wait4switch", "wait4switch"),
-    Field("reboot", "reboot", "reboot"),
-    Field("core_spec", "core_spec", "core_spec", NO_VAL16),
-    # How its tasks are laid out
-    Field("ntasks_per_node", "ntasks_per_node", "ntasks_per_node", 0, zero=True),
-    Field("ntasks_per_tres", "ntasks_per_tres", "ntasks_per_tres", 0, zero=True),
-    _layout("ntasks_per_board", 0),
-    _layout("ntasks_per_socket", INFINITE16),
-    _layout("ntasks_per_core", INFINITE16),
-    _layout("boards_per_node", 0),
-    _layout("sockets_per_board", 0),
-    _layout("sockets_per_node", NO_VAL16),
-    _layout("cores_per_socket", NO_VAL16),
-    _layout("threads_per_core", NO_VAL16),
-    _layout("plane_size", 0),
-    Field("task_distribution", "task_dist"),
+    JobField("contiguous", "contiguous", "contiguous"),
+    JobField("exclusive", "shared", "shared", NO_VAL16),
+    JobField("overcommit", "overcommit"),
+    JobField("req_switch", "req_switch", "req_switch"),
+    JobField("wait_for_switch_s", "wait4switch", "wait4switch"),
+    JobField("reboot", "reboot", "reboot"),
+    JobField("core_spec", "core_spec", "core_spec", NO_VAL16),
+    # Task layout
+    JobField("ntasks_per_node", "ntasks_per_node", "ntasks_per_node", 0, zero_is_unset=True),
+    JobField("ntasks_per_tres", "ntasks_per_tres", "ntasks_per_tres", 0, zero_is_unset=True),
+    _multi_core("ntasks_per_board", 0),
+    _multi_core("ntasks_per_socket", INFINITE16),
+    _multi_core("ntasks_per_core", INFINITE16),
+    _multi_core("boards_per_node", 0),
+    _multi_core("sockets_per_board", 0),
+    _multi_core("sockets_per_node", NO_VAL16),
+    _multi_core("cores_per_socket", NO_VAL16),
+    _multi_core("threads_per_core", NO_VAL16),
+    _multi_core("plane_size", 0),
+    JobField("task_distribution", "task_dist"),
     _text("network"),
-    _text("cpu_bind", shown=""),
-    Field("cpu_bind_type", "cpu_bind_type"),
-    _text("mem_bind", shown=""),
-    Field("mem_bind_type", "mem_bind_type"),
-    Field("cpu_freq_min", "cpu_freq_min", "cpu_freq_min", NO_VAL),
-    Field("cpu_freq_max", "cpu_freq_max", "cpu_freq_max", NO_VAL),
-    Field("cpu_freq_governor", "cpu_freq_gov", "cpu_freq_gov", NO_VAL),
-    # When, for how long, and what then
-    Field("time_limit_min", "time_limit"),
-    Field("time_min_min", "time_min", "time_min", 0, zero=True),
-    Field("begin_s", "begin_time"),
-    Field("deadline_s", "deadline", "deadline"),
-    Field("nice", "nice", "nice", offset=NICE_OFFSET),
-    Field("site_factor", "site_factor", "site_factor", offset=NICE_OFFSET),
-    Field("requeue", "requeue", "requeue"),
-    Field("immediate", "immediate"),
-    Field("kill_on_node_fail", "kill_on_node_fail"),
-    Field("oom_kill_step", "oom_kill_step", "oom_kill_step", NO_VAL16),
-    Field("wait_all_nodes", "wait_all_nodes"),
-    Field("delay_boot_s", "delay_boot", "delay_boot"),
-    Field("warn_signal", "warn_signal"),
-    Field("warn_time_s", "warn_time"),
-    Field("warn_flags", "warn_flags"),
-    Field("mail_type", "mail_type", "mail_type"),
-    _text("mail_user", shown=""),
-    # What is measured of it
-    Field("profile", "profile", "profile", 0, zero=True),
-    _text("acctg_freq", shown=""),
+    _text("cpu_bind", info_name=""),
+    JobField("cpu_bind_type", "cpu_bind_type"),
+    _text("mem_bind", info_name=""),
+    JobField("mem_bind_type", "mem_bind_type"),
+    JobField("cpu_freq_min", "cpu_freq_min", "cpu_freq_min", NO_VAL),
+    JobField("cpu_freq_max", "cpu_freq_max", "cpu_freq_max", NO_VAL),
+    JobField("cpu_freq_governor", "cpu_freq_gov", "cpu_freq_gov", NO_VAL),
+    # Timing, priority, failure handling and notification
+    JobField("time_limit_min", "time_limit"),
+    JobField("time_min_min", "time_min", "time_min", 0, zero_is_unset=True),
+    JobField("begin_s", "begin_time"),
+    JobField("deadline_s", "deadline", "deadline"),
+    JobField("nice", "nice", "nice", offset=NICE_OFFSET),
+    JobField("site_factor", "site_factor", "site_factor", offset=NICE_OFFSET),
+    JobField("requeue", "requeue", "requeue"),
+    JobField("immediate", "immediate"),
+    JobField("kill_on_node_fail", "kill_on_node_fail"),
+    JobField("oom_kill_step", "oom_kill_step", "oom_kill_step", NO_VAL16),
+    JobField("wait_all_nodes", "wait_all_nodes"),
+    JobField("delay_boot_s", "delay_boot", "delay_boot"),
+    JobField("warn_signal", "warn_signal"),
+    JobField("warn_time_s", "warn_time"),
+    JobField("warn_flags", "warn_flags"),
+    JobField("mail_type", "mail_type", "mail_type"),
+    _text("mail_user", info_name=""),
+    # Profiling and usage sampling
+    JobField("profile", "profile", "profile", 0, zero_is_unset=True),
+    _text("acctg_freq", info_name=""),
 )
 
-ELSEWHERE = {
+SPECIAL_FIELDS = {
     "argv": "a list; clients are shown the command",
     "bit_flags": "some follow from how the job stands",
     "buffer_bytes": "from the directives of its burst buffer",
@@ -180,38 +191,40 @@ ELSEWHERE = {
     "response_port": "where an allocation is answered",
     "size": "of the script",
     "spank_environment": "a list",
-    "unwidened": "is what was asked for before a limit changed it",
+    "original_request": "is what was asked for before a limit changed it",
     "user_id": "from the credential",
     "user_name": "from the credential",
-    "waivers": "follow from who has changed it",
+    "limit_overrides": "follow from who has changed it",
     "x11": "several fields of an allocation's request, and shown to nobody",
 }
-"""Fields that no row can say, and why."""
+"""The fields that have no row in the table, with the reason."""
 
 _TYPES = {field.name: field.type for kind in (JobSpec, Script) for field in msgspec.structs.fields(kind)}
 _DEFAULTS = {field.name: field.default for field in msgspec.structs.fields(JobDescription)}
-_OF_SCRIPT = frozenset(Script.__struct_fields__)
-_VALUES = attrgetter(*(field.asked for field in FIELDS if field.asked))
-_ASKED = tuple((field.name, field.offset, _TYPES[field.name]) for field in FIELDS if field.asked)
-_UNSAID = tuple(_DEFAULTS[field.asked] for field in FIELDS if field.asked)
-_SHOWN = tuple(field for field in FIELDS if field.shown and field.name not in _OF_SCRIPT)
-_SHOWN_VALUES = attrgetter(*(field.name for field in _SHOWN))
-_SHOWN_DEFAULTS = _SHOWN_VALUES(JobSpec())
-SHOWN_OF_SCRIPT = {field.name: field.shown for field in FIELDS if field.shown and field.name in _OF_SCRIPT}
-"""Fields of `Script` that clients are shown as they are, with their names in JobInfo."""
+_SCRIPT_FIELDS = frozenset(Script.__struct_fields__)
+_DESC_VALUES = attrgetter(*(field.desc_name for field in FIELDS if field.desc_name))
+_DESC_FIELDS = tuple((field.name, field.offset, _TYPES[field.name]) for field in FIELDS if field.desc_name)
+_UNSET = tuple(_DEFAULTS[field.desc_name] for field in FIELDS if field.desc_name)
+_INFO_FIELDS = tuple(field for field in FIELDS if field.info_name and field.name not in _SCRIPT_FIELDS)
+_INFO_VALUES = attrgetter(*(field.name for field in _INFO_FIELDS))
+_INFO_DEFAULTS = _INFO_VALUES(JobSpec())
+SCRIPT_INFO_FIELDS = {
+    field.name: field.info_name for field in FIELDS if field.info_name and field.name in _SCRIPT_FIELDS
+}
+"""The `Script` fields that are reported unchanged, with their names in JobInfo."""
 
 
-def split(fields: Changes) -> tuple[Changes, Changes]:
-    """Fields of `JobSpec`, and those of `Script`."""
-    own = {name: value for name, value in fields.items() if name in _OF_SCRIPT}
-    return {name: value for name, value in fields.items() if name not in own}, own
+def split_fields(fields: Changes) -> tuple[Changes, Changes]:
+    """Split field values into (`JobSpec` fields, `Script` fields)."""
+    script_fields = {name: value for name, value in fields.items() if name in _SCRIPT_FIELDS}
+    return {name: value for name, value in fields.items() if name not in script_fields}, script_fields
 
 
-def given(record: JobDescription) -> Changes:
-    """The fields that a description gives a value for, by name, in the core's terms."""
-    found: Changes = {}
-    values = _VALUES(record)
-    for (name, offset, kind), value in compress(zip(_ASKED, values, strict=True), map(ne, values, _UNSAID)):
+def fields_from_desc(record: JobDescription) -> Changes:
+    """Return the fields that a job description sets, with the core's names and values."""
+    result: Changes = {}
+    values = _DESC_VALUES(record)
+    for (name, offset, kind), value in compress(zip(_DESC_FIELDS, values, strict=True), map(ne, values, _UNSET)):
         if value == NO_VAL:
             continue
         if kind is bool:
@@ -220,70 +233,70 @@ def given(record: JobDescription) -> Changes:
             value -= offset
         elif value == "" and kind is not str:
             value = None
-        found[name] = value
+        result[name] = value
     if record.partition is not None:
-        found["partitions"] = tuple(part for part in record.partition.split(",") if part)
-    if record.reservation:  # commas alone name none that there is
-        found["reservation"] = ",".join(filter(None, record.reservation.split(","))) or record.reservation
+        result["partitions"] = tuple(part for part in record.partition.split(",") if part)
+    if record.reservation:  # A value of only commas is kept, so that it matches no reservation.
+        result["reservation"] = ",".join(filter(None, record.reservation.split(","))) or record.reservation
     if record.pn_min_memory != NO_VAL64:
-        found |= _memory(record.pn_min_memory)
-    if found.get("tres_per_node") == "gres/":  # --gres= as clients from 23.11 on send it
-        found["tres_per_node"] = None
-    if found.get("max_nodes") == 0:
-        found["max_nodes"] = None
-    if record.min_nodes == 0 and found.get("max_nodes"):  # -N 0-2
-        found["min_nodes"] = 1
-    return found
+        result |= _parse_memory(record.pn_min_memory)
+    if result.get("tres_per_node") == "gres/":  # An empty --gres=, as sent by clients from 23.11 on.
+        result["tres_per_node"] = None
+    if result.get("max_nodes") == 0:
+        result["max_nodes"] = None
+    if record.min_nodes == 0 and result.get("max_nodes"):  # -N 0-2
+        result["min_nodes"] = 1
+    return result
 
 
-def _memory(value: int) -> Changes:
+def _parse_memory(value: int) -> Changes:
     if value & MEM_PER_CPU:
         return {"memory_per_cpu_mib": value & ~MEM_PER_CPU, "memory_per_node_mib": None}
     return {"memory_per_node_mib": value, "memory_per_cpu_mib": None}
 
 
-def form(spec: JobSpec) -> JobInfo:
-    """What clients are shown of every job that asks for this."""
-    info = copy(_form_of_nothing())
+def spec_to_info(spec: JobSpec) -> JobInfo:
+    """Build a `JobInfo` with the fields that all jobs with this spec share."""
+    info = copy(_default_info())
     info.boards_per_node = copy(info.boards_per_node)
-    _show(info, spec, compress(_SHOWN, map(is_not, _SHOWN_VALUES(spec), _SHOWN_DEFAULTS)))
-    info.container__2 = info.container  # clients before 24.05 are told it twice, and keep the second
+    _copy_to_info(info, spec, compress(_INFO_FIELDS, map(is_not, _INFO_VALUES(spec), _INFO_DEFAULTS)))
+    info.container__2 = info.container  # Clients before 24.05 receive the field twice and keep the second.
     return info
 
 
 @cache
-def _form_of_nothing() -> JobInfo:
+def _default_info() -> JobInfo:
     info = JobInfo(boards_per_node=MultiCoreData(flag=0xFF))
-    _show(info, JobSpec(), _SHOWN)
+    _copy_to_info(info, JobSpec(), _INFO_FIELDS)
     return info
 
 
-def _show(info: JobInfo, spec: JobSpec, fields: Iterable[Field]) -> None:
+def _copy_to_info(info: JobInfo, spec: JobSpec, fields: Iterable[JobField]) -> None:
     for field in fields:
         value = getattr(spec, field.name)
-        if value is None or (field.zero and not value):
-            value = field.none
-        elif field.offset:  # the first release let `scontrol top` make any nice value
+        if value is None or (field.zero_is_unset and not value):
+            value = field.unset
+        elif field.offset:  # The first release let `scontrol top` produce out-of-range nice values.
             value = max(0, min(value + field.offset, NO_VAL - 1))
         elif isinstance(value, bool | int):
             value = int(value)
-        outer, _, inner = field.shown.partition(".")
+        outer, _, inner = field.info_name.partition(".")
         setattr(getattr(info, outer) if inner else info, inner or outer, value)
 
 
-def told(info: JobInfo) -> Changes:
-    """The fields that a slurmctld's clients are told a value for, by name."""
-    found: Changes = {}
+def fields_from_info(info: JobInfo) -> Changes:
+    """Return the fields that are set in a `JobInfo` from slurmctld, with the core's names and values."""
+    result: Changes = {}
     for field in FIELDS:
-        outer, _, inner = field.shown.partition(".")
+        outer, _, inner = field.info_name.partition(".")
         if not outer:
             continue
         value = getattr(getattr(info, outer), inner) if inner else getattr(info, outer)
-        if value in (None, "", "(null)", NO_VAL, NO_VAL16) or value == field.none:
+        if value in (None, "", "(null)", NO_VAL, NO_VAL16) or value == field.unset:
             continue
-        if not value and (field.zero or field.offset):
+        if not value and (field.zero_is_unset or field.offset):
             continue
         if _TYPES[field.name] is bool:
             value = bool(value)
-        found[field.name] = value - field.offset if field.offset else value
-    return found
+        result[field.name] = value - field.offset if field.offset else value
+    return result

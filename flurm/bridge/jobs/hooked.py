@@ -1,49 +1,59 @@
-"""Which job descriptions of a request are shown to job submit plugins."""
+"""Selection of the job descriptions in a request that job submit plugins must see."""
 
 from __future__ import annotations
 
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import crontabs, will_run
 from flurm.bridge.jobs.control import jobs_to_change
-from flurm.bridge.jobs.owner import owner_of
-from flurm.bridge.jobs.submission import MOST_PARTS
+from flurm.bridge.jobs.owner import authorize_owner
+from flurm.bridge.jobs.submission import MAX_HET_COMPONENTS
 from flurm.core.effects import Rejected
 from flurm.core.records.jobs import Job
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import CrontabUpdateRequest, JobDescription, JobDescriptionList
 
-__all__ = ["has_parts", "in_one", "to_look_at"]
+__all__ = ["is_het_request", "join_plugin_messages", "plugin_targets"]
 
 
-def has_parts(record: object) -> bool:
-    """Whether a request is for a heterogeneous job."""
+def is_het_request(record: object) -> bool:
+    """Return whether a request is for a heterogeneous job."""
     return isinstance(record, JobDescriptionList)
 
 
-def in_one(record: object, said: list[str | None]) -> str:
-    """What plugins have said to each look at a request, the same only once; lines for a part begin with its number."""
-    once = said if has_parts(record) else dict.fromkeys(said)
-    lines = ((part, line) for part, text in enumerate(once) if text for line in text.split("\n"))
-    return "\n".join(f"{part}: {line}" if has_parts(record) else line for part, line in lines)
+def join_plugin_messages(record: object, messages: list[str | None]) -> str:
+    """Join the user messages from all plugin calls for one request.
+
+    For a heterogeneous job, each line is prefixed with its component's index. Otherwise duplicates are dropped.
+    """
+    selected = messages if is_het_request(record) else dict.fromkeys(messages)
+    lines = ((index, line) for index, text in enumerate(selected) if text for line in text.split("\n"))
+    return "\n".join(f"{index}: {line}" if is_het_request(record) else line for index, line in lines)
 
 
-def to_look_at(msg_type: int, record: object, context: Context) -> list[tuple[JobDescription, Job | None]]:
-    """Each with every job that it is to change; none in a name that is not the user's own, which is refused anyway.
+def plugin_targets(msg_type: int, record: object, context: Context) -> list[tuple[JobDescription, Job | None]]:
+    """Return the (description, job to update or None) pairs to pass to the job submit plugins.
 
-    New jobs lose their site factor here: a plugin may give them one, their users may not.
+    Descriptions for a user that the caller may not act for are omitted, since they will be rejected anyway. This also
+    clears the site factor of new jobs, which plugins may set but users may not.
     """
     if isinstance(record, JobDescriptionList):
-        return [pair for each in record.job_req_list[:MOST_PARTS] for pair in to_look_at(msg_type, each, context)]
+        return [
+            pair
+            for desc in record.job_req_list[:MAX_HET_COMPONENTS]
+            for pair in plugin_targets(msg_type, desc, context)
+        ]
     if not isinstance(record, JobDescription | CrontabUpdateRequest):
         return []
-    records = [record] if isinstance(record, JobDescription) else crontabs.descriptions_in(record)
-    for each in records if msg_type != MessageType.REQUEST_UPDATE_JOB else ():
-        each.site_factor = NO_VAL
+    records = [record] if isinstance(record, JobDescription) else crontabs.job_descriptions(record)
+    for desc in records if msg_type != MessageType.REQUEST_UPDATE_JOB else ():
+        desc.site_factor = NO_VAL
     if not context.config.job_submit_plugins:
         return []
-    own = [each for each in records if not isinstance(owner_of(each, context), Rejected)]
+    authorized = [desc for desc in records if not isinstance(authorize_owner(desc, context), Rejected)]
     if msg_type == MessageType.REQUEST_UPDATE_JOB:
-        return [(each, job) for each in own for job in jobs_to_change(each, context)]
+        return [(desc, job) for desc in authorized for job in jobs_to_change(desc, context)]
     return [
-        (each, None) for each in own if msg_type != MessageType.REQUEST_JOB_WILL_RUN or not will_run.job_named(each)
+        (desc, None)
+        for desc in authorized
+        if msg_type != MessageType.REQUEST_JOB_WILL_RUN or not will_run.existing_job_id(desc)
     ]

@@ -1,7 +1,7 @@
-"""A job as site hooks see it: fields by the names that Slurm documents for job_submit, to be read and written.
+"""Jobs as job submit plugins see them, with the field names that Slurm documents for job_submit.
 
-`JobView` is a job description on its way in; `job_fields` and `partitions_for` read records by the same kind of names.
-What hooks are, when they run and what bounds them: actors.net.job_submit.
+`JobView` reads and writes an incoming job description. `job_fields` and `partitions_for` expose existing records under
+Slurm's names. See `actors.net.job_submit` for when plugins run and how they are limited.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ import msgspec
 
 from flurm.bridge import users
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.admission import host_of_client
-from flurm.bridge.jobs.owner import named
-from flurm.bridge.rights import closed_by_group
+from flurm.bridge.jobs.admission import client_host
+from flurm.bridge.jobs.owner import requested_owner
+from flurm.bridge.rights import partitions_denied_to_user
 from flurm.bridge.shown.jobs import job_info
 from flurm.bridge.shown.partitions import partition_info
-from flurm.core.places.asks import TEXTS
-from flurm.core.policy.terms import terms_of
-from flurm.core.records.case import lowered
+from flurm.core.places.asks import TRES_FIELDS
+from flurm.core.policy.terms import effective_limits_of
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.jobs import Job
-from flurm.core.records.scheduling import Payer
+from flurm.core.records.scheduling import LimitKey
 from protocol import constants
 from protocol.constants import (
     ALLOC_SID_ADMIN_HOLD,
@@ -40,7 +40,7 @@ from protocol.errno import Errno
 from protocol.messages import JobDescription
 from protocol.schema import Field, If, Scalar, epoch
 
-__all__ = ["CONSTANTS", "JobView", "Refused", "Verdict", "job_fields", "memory_fields", "partitions_for"]
+__all__ = ["CONSTANTS", "JobView", "PluginResult", "Refused", "job_fields", "memory_fields", "partitions_for"]
 
 SUCCESS = 0
 ERROR = -1
@@ -73,7 +73,7 @@ CONSTANTS |= {code.name: int(code) for code in Errno}
 
 
 class Refused(Exception):
-    """Raised by a Python hook: the request is turned down with this number and this text for its user."""
+    """Raised by a Python job submit plugin to reject a request with an error code and a user message."""
 
     def __init__(self, code: int | str = ERROR, message: str = "") -> None:
         text = code if isinstance(code, str) else message
@@ -81,13 +81,13 @@ class Refused(Exception):
         self.code, self.message = ERROR if isinstance(code, str) else int(code), text
 
 
-class Verdict(msgspec.Struct):
-    """What hooks say of a request: a number that refuses it (0 lets it pass), and lines for its user."""
+class PluginResult(msgspec.Struct):
+    """The result of the job submit plugins: an error code (0 accepts) and a message for the user."""
 
     code: int = 0
     message: str | None = None
     failure: str | None = None
-    """What went wrong with the hooks themselves, for administrators."""
+    """An error in the plugins themselves, for administrators."""
 
 
 _DEFAULTS = JobDescription()
@@ -95,26 +95,29 @@ _ALIASES = {
     "gres": "tres_per_node", "min_cpus_per_node": "pn_min_cpus", "ntasks_per_gpu": "ntasks_per_tres",
     "oversubscribe": "shared",
 }  # fmt: skip
-_OF_ACCOUNTS = ("default_account", "default_qos", "assoc_qos", "assoc_comment")
-_HAS_KIND = re.compile(r"gres[:/]|license/|cpu[:=]")
+_ACCOUNTING_FIELDS = ("default_account", "default_qos", "assoc_qos", "assoc_comment")
+_TRES_PREFIX = re.compile(r"gres[:/]|license/|cpu[:=]")
 _COUNTS = {"argc": "argv", "env_size": "environment", "spank_job_env_size": "spank_job_env"}
 _READ_ONLY = frozenset({"user_id", "user_name", "group_id", "alloc_sid", *_COUNTS})
 
 
 class JobView:
-    """A job description by Slurm's names. Reading a name that there is not gives None; writing it raises KeyError."""
+    """A job description with Slurm's field names.
+
+    Reading an unknown field returns None. Writing one raises KeyError.
+    """
 
     def __init__(self, record: JobDescription, context: Context, part: int | None = None) -> None:
-        self._record, self._context, self._part = record, context, part
+        self._record, self._context, self._het_offset = record, context, part
 
     def get(self, name: str) -> Any:
-        """The value of a field; NO_VAL and its kin, or None, where the user gave none."""
+        """Return a field's value. An unset field is None or one of the NO_VAL constants."""
         record = self._record
         match name:
             case "user_id":
-                return named(record, self._context).uid
+                return requested_owner(record, self._context).uid
             case "group_id":
-                return named(record, self._context).gid
+                return requested_owner(record, self._context).gid
             case "user_name":
                 return self._context.user_name(self.get("user_id"))
             case "min_mem_per_cpu" | "min_mem_per_node":
@@ -122,61 +125,68 @@ class JobView:
             case "site_factor" if record.site_factor != NO_VAL:
                 return record.site_factor - NICE_OFFSET
             case "alloc_node":
-                return host_of_client(self._context) or record.alloc_node
+                return client_host(self._context) or record.alloc_node
             case "het_job_offset" | "pack_job_offset":
-                return NO_VAL if self._part is None else self._part
+                return NO_VAL if self._het_offset is None else self._het_offset
             case "cron_job":
                 return bool(record.crontab_entry.cronspec)
             case "environment":
-                return {k: v for k, _, v in (each.partition("=") for each in record.environment if each)}
-        if name in _OF_ACCOUNTS:
-            return self._of_accounts().get(name) or None
+                return {k: v for k, _, v in (entry.partition("=") for entry in record.environment if entry)}
+        if name in _ACCOUNTING_FIELDS:
+            return self._accounting_fields().get(name) or None
         if name in _COUNTS:
             return len(getattr(record, _COUNTS[name]))
-        found = getattr(record, _ALIASES.get(name, name), None)
-        return found if isinstance(found, int | str | list) else None
+        value = getattr(record, _ALIASES.get(name, name), None)
+        return value if isinstance(value, int | str | list) else None
 
-    def _of_accounts(self) -> dict[str, str]:
-        """What the accounts say of the job's user, and of the association that it would be charged to as it is now."""
+    def _accounting_fields(self) -> dict[str, str]:
+        """Return the user's default account and details of the association that the job would now use."""
         cluster, record, uid = self._context.cluster, self._record, self.get("user_id")
         registry, partition = cluster.registry, (record.partition or "").partition(",")[0]
-        user = registry.user_with(uid) if cluster.accounting.is_named else None
+        user = registry.user_by_uid(uid) if cluster.accounting.is_configured else None
         if user is None:
             return {}
-        found = {"default_account": user.default_accounts.get(lowered(cluster.settings.cluster_name), "")}
-        for his in terms_of(cluster, Payer(uid, user.name, record.account, None, partition), partition).lineage[:1]:
-            names = {each.id: each.name for each in registry.qos.values() if not each.deleted}
-            found["default_qos"] = names.get(registry.default_qos_of(his), "")
-            found["assoc_qos"] = ",".join(sorted(names[each] for each in registry.qos_of(his) if each in names))
-            found["assoc_comment"] = his.comment
-        return found
+        fields = {"default_account": user.default_accounts.get(ascii_lower(cluster.settings.cluster_name), "")}
+        for assoc in effective_limits_of(
+            cluster, LimitKey(uid, user.name, record.account, None, partition), partition
+        ).lineage[:1]:
+            names = {qos.id: qos.name for qos in registry.qos.values() if not qos.deleted}
+            fields["default_qos"] = names.get(registry.default_qos_of(assoc), "")
+            fields["assoc_qos"] = ",".join(
+                sorted(names[qos] for qos in registry.allowed_qos_ids(assoc) if qos in names)
+            )
+            fields["assoc_comment"] = assoc.comment
+        return fields
 
     def set(self, name: str, value: Any) -> None:
-        """Change a field. Raises KeyError for a name that there is not, or is not to be changed; ValueError, TypeError
-        for a value of another kind, or one that the field has no room for."""
+        """Set a field.
+
+        Raises KeyError for an unknown or read-only field, and ValueError or TypeError for a value that has the wrong
+        type or is out of range.
+        """
         record, field = self._record, _ALIASES.get(name, name)
         match name:
             case "min_mem_per_cpu" | "min_mem_per_node":
-                number = _number("pn_min_memory", value)
+                number = _coerce_integer("pn_min_memory", value)
                 record.pn_min_memory = number | MEM_PER_CPU if name == "min_mem_per_cpu" else number
                 return
             case "site_factor" if value not in (None, NO_VAL):
                 value = float(value) + NICE_OFFSET
             case "environment":
-                record.environment = [f"{key}={_text(text)}" for key, text in dict(value).items()]
+                record.environment = [f"{key}={_to_string(text)}" for key, text in dict(value).items()]
                 return
         if name in _READ_ONLY or field not in JobDescription.__struct_fields__:
             raise KeyError(name)
-        if field in _BITS:
-            setattr(record, field, _number(field, value))
+        if field in _FIELD_BITS:
+            setattr(record, field, _coerce_integer(field, value))
         elif getattr(_DEFAULTS, field) is None:
-            text = None if value is None or (field, value) == ("partition", "") else _text(value)
-            setattr(record, field, _with_kinds(text) if text and field in TEXTS else text)
+            text = None if value is None or (field, value) == ("partition", "") else _to_string(value)
+            setattr(record, field, _add_gres_prefix(text) if text and field in TRES_FIELDS else text)
         else:
             raise KeyError(name)
 
     def set_environment(self, name: str, value: str | float | None) -> None:
-        """Set one variable of the job's environment, or take it away."""
+        """Set one variable of the job's environment, or remove it if `value` is None."""
         self.set("environment", {k: v for k, v in self.get("environment").items() if k != name} | (
             {} if value is None else {name: value}
         ))  # fmt: skip
@@ -194,65 +204,70 @@ class JobView:
 
 
 def partitions_for(context: Context, user_id: int) -> dict[str, dict[str, Any]]:
-    """The partitions that are open to a user, by name, each with its fields."""
-    found, closed = {}, closed_by_group(context.cluster, user_id)
+    """Return the fields of each partition that a user may use, by partition name."""
+    partitions, denied = {}, partitions_denied_to_user(context.cluster, user_id)
     for partition in context.cluster.partitions.values():
-        is_closed = partition.disable_root_jobs if user_id == 0 else partition.root_only and context.uid != 0
-        if not is_closed and partition.name not in closed:
-            fields = _plain(partition_info(context.cluster, partition))
+        is_denied = partition.disable_root_jobs if user_id == 0 else partition.root_only and context.uid != 0
+        if not is_denied and partition.name not in denied:
+            fields = _scalar_fields(partition_info(context.cluster, partition))
             fields["flag_default"] = int(bool(fields["flags"] & PartitionFlag.DEFAULT))
-            found[partition.name] = fields
-    return found
+            partitions[partition.name] = fields
+    return partitions
 
 
 def job_fields(context: Context, job: Job) -> dict[str, Any]:
-    """An existing job, by Slurm's names."""
-    return _plain(job_info(context.cluster, job, context.version, 0, users.user_name))
+    """Return the fields of an existing job under their Slurm names."""
+    return _scalar_fields(job_info(context.cluster, job, context.version, 0, users.user_name))
 
 
-def memory_fields(stem: str, value: int) -> dict[str, int | None]:
-    """Memory as it travels, by the names `stem_mem_per_cpu` and `stem_mem_per_node`, of which one at most counts."""
+def memory_fields(prefix: str, value: int) -> dict[str, int | None]:
+    """Split a wire memory value into `PREFIX_mem_per_cpu` and `PREFIX_mem_per_node`. At most one is set."""
     per = None if value == NO_VAL64 else "cpu" if value & MEM_PER_CPU else "node"
-    return {f"{stem}_mem_per_{each}": value & ~MEM_PER_CPU if each == per else None for each in ("cpu", "node")}
+    return {f"{prefix}_mem_per_{unit}": value & ~MEM_PER_CPU if unit == per else None for unit in ("cpu", "node")}
 
 
-def _number(field: str, value: Any) -> int:
-    """As the field holds it: a job with any other could be shown to no client. -1 is INFINITE, as in C, and NO_VAL and
-    INFINITE of a wider field are its own. Raises ValueError, TypeError."""
+def _coerce_integer(field: str, value: Any) -> int:
+    """Convert a value to an integer that fits the wire field. Raises ValueError or TypeError.
+
+    A job with an out-of-range value could not be sent to any client. -1 means INFINITE, as in C. The NO_VAL and
+    INFINITE of a wider type map to the field's own.
+    """
     if value is None:
         return int(getattr(_DEFAULTS, field))
-    number, top = value if isinstance(value, int) else float(value), 1 << _BITS[field]
-    if number == -1 or top <= number == INFINITE:
-        return top - 1
-    if number == float(NO_VAL64) or top <= number == NO_VAL:  # the nearest that Lua has
-        return top - 2
-    if not 0 <= number < top:
+    number, limit = value if isinstance(value, int) else float(value), 1 << _FIELD_BITS[field]
+    if number == -1 or limit <= number == INFINITE:
+        return limit - 1
+    if number == float(NO_VAL64) or limit <= number == NO_VAL:  # Lua can only approximate NO_VAL64.
+        return limit - 2
+    if not 0 <= number < limit:
         raise ValueError(f"value {value} is out of range for job field {field}")
     return int(number)
 
 
-def _text(value: Any) -> str:
-    """Numbers as Lua writes them."""
+def _to_string(value: Any) -> str:
+    """Convert a value to a string, formatting numbers as Lua does."""
     return f"{value:.14g}" if isinstance(value, float) else str(value)
 
 
-def _bits_in(entries: Iterable[object]) -> Iterator[tuple[str, int]]:
-    for each in entries:
-        if isinstance(each, If):
-            yield from _bits_in((*each.then, *each.otherwise))
-        elif isinstance(each, Field) and isinstance(each.type, Scalar):
-            yield each.name, each.type.width * 8 - (each.type is epoch)
+def _iter_field_bits(entries: Iterable[object]) -> Iterator[tuple[str, int]]:
+    """Yield (name, usable bits) for each scalar field of a wire schema."""
+    for entry in entries:
+        if isinstance(entry, If):
+            yield from _iter_field_bits((*entry.then, *entry.otherwise))
+        elif isinstance(entry, Field) and isinstance(entry.type, Scalar):
+            yield entry.name, entry.type.width * 8 - (entry.type is epoch)
 
 
-_BITS = dict(sorted(_bits_in(JobDescription.WIRE), key=itemgetter(1)))
-"""Of each number of a description, where it is widest."""
+_FIELD_BITS = dict(sorted(_iter_field_bits(JobDescription.WIRE), key=itemgetter(1)))
+"""The largest width of each numeric description field in any protocol version."""
 
 
-def _with_kinds(text: str) -> str:
-    """`gres/gpu:2` for `gpu:2`, as scripts write it."""
-    return ",".join(word if _HAS_KIND.match(word) else f"gres/{word}" for word in text.split(",") if word)
+def _add_gres_prefix(text: str) -> str:
+    """Convert entries such as `gpu:2`, as scripts write them, to `gres/gpu:2`."""
+    return ",".join(item if _TRES_PREFIX.match(item) else f"gres/{item}" for item in text.split(",") if item)
 
 
-def _plain(record: Any) -> dict[str, Any]:
+def _scalar_fields(record: Any) -> dict[str, Any]:
+    """Return a record's numeric and string fields as a dictionary, with booleans as integers."""
     values = ((name, getattr(record, name)) for name in record.__struct_fields__)
     return {n: int(v) if isinstance(v, bool) else v for n, v in values if isinstance(v, int | float | str)}

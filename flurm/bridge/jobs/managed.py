@@ -1,15 +1,15 @@
-"""Steps that a node manages: what is wanted of them goes there, by the ways that clients expect.
+"""Routing of step requests for imported jobs whose steps are managed by Slurm's stepmgr.
 
-Under `enable_stepmgr` slurmctld leaves the steps of a job to a process on its first node. That goes on when the job is
-imported, until its run ends. It alone knows the steps, and the nodes tell it of their ends: a step that the controller
-made would have the number of another, and never end.
+With `enable_stepmgr`, slurmctld delegates a job's steps to a process on its first node. This continues after an import
+until the run ends. Only that process knows the steps and receives their completions, so a step created by the
+controller would reuse an ID and never end.
 """
 
 from __future__ import annotations
 
-from flurm.bridge.calls import Answer
+from flurm.bridge.calls import RpcResponse
 from flurm.bridge.context import Context
-from flurm.core.outcome import may_touch
+from flurm.core.outcome import can_modify_job
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS
 from protocol import messages as wire
@@ -17,18 +17,21 @@ from protocol.constants import MessageType
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["passed_to", "sent_on"]
+__all__ = ["reroute_to_stepmgr", "stepmgr_to_forward_to"]
 
 
-def sent_on(msg_type: int, record: Record | None, context: Context) -> Answer | None:
-    """The answer that has a client ask the manager by itself; None for other requests, and for clients that cannot."""
+def reroute_to_stepmgr(msg_type: int, record: Record | None, context: Context) -> RpcResponse | None:
+    """Return a response that redirects the client to the job's stepmgr.
+
+    Return None for other requests, and for clients that are too old to follow it.
+    """
     match record:
         case wire.StepCreateRequest():
-            node = _manager(record.step_id.job_id, context)
+            node = _stepmgr_node(record.step_id.job_id, context)
         case wire.SelectedStep() if msg_type == MessageType.REQUEST_JOB_SBCAST_CRED:
-            node = _manager(record.step_id.job_id, context)
+            node = _stepmgr_node(record.step_id.job_id, context)
         case wire.StepId() if msg_type == MessageType.REQUEST_STEP_LAYOUT:
-            node = _manager(record.job_id, context)
+            node = _stepmgr_node(record.job_id, context)
         case _:
             return None
     if node is None or context.version < Version.V24_05:
@@ -36,18 +39,21 @@ def sent_on(msg_type: int, record: Record | None, context: Context) -> Answer | 
     return MessageType.RESPONSE_SLURM_REROUTE_MSG, wire.Reroute(stepmgr=node.name)
 
 
-def passed_to(msg_type: int, record: Record | None, context: Context) -> Node | None:
-    """The manager that the controller is to ask in its own name; None for other requests."""
+def stepmgr_to_forward_to(msg_type: int, record: Record | None, context: Context) -> Node | None:
+    """Return the stepmgr node to which the controller must forward the request as itself, or None."""
     match record:
         case wire.KillStep(step_id=step) if msg_type == MessageType.REQUEST_CANCEL_JOB_STEP:
-            return _manager(step.job_id, context) if step.step_id <= INTERACTIVE else None
+            return _stepmgr_node(step.job_id, context) if step.step_id <= INTERACTIVE else None
         case wire.StepUpdate():
-            return _manager(record.job_id or record.step.job_id, context)
+            return _stepmgr_node(record.job_id or record.step.job_id, context)
     return None
 
 
-def _manager(job_id: int, context: Context) -> Node | None:
-    """None also for one who has no say in the job: the controller refuses him."""
+def _stepmgr_node(job_id: int, context: Context) -> Node | None:
+    """Return the job's stepmgr node, or None if it has none or the caller may not change the job.
+
+    The controller then rejects an unauthorized caller itself.
+    """
     cluster = context.cluster
     name = cluster.steps.get(job_id, NO_STEPS).manager
-    return cluster.nodes.get(name) if name and may_touch(cluster, cluster.jobs[job_id], context.uid) else None
+    return cluster.nodes.get(name) if name and can_modify_job(cluster, cluster.jobs[job_id], context.uid) else None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from flurm.bridge import users
 from flurm.core.effects import Rejected
 from flurm.core.policy.mcs import needs_label
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
@@ -16,9 +16,9 @@ def with_group_label(mcs: Mcs | None, spec: JobSpec) -> JobSpec | Rejected:
     """Under mcs/group, check the requested label, or choose the first allowed group of the job's user."""
     if mcs is None or mcs.plugin != "group" or not (spec.mcs_label or needs_label(mcs, spec)):
         return spec
-    own = users.groups_of(spec.user_id).intersection(mcs.groups)
-    label = spec.mcs_label or next((name for name in mcs.groups if name in own), None)
-    return spec.with_(mcs_label=label) if label in own else Rejected(Refusal.INVALID_MCS_LABEL)
+    user_groups = users.groups_of(spec.user_id).intersection(mcs.groups)
+    label = spec.mcs_label or next((name for name in mcs.groups if name in user_groups), None)
+    return spec.with_(mcs_label=label) if label in user_groups else Rejected(Refusal.INVALID_MCS_LABEL)
 
 
 def has_label(cluster: Cluster, uid: int, label: str) -> bool:
@@ -31,9 +31,10 @@ def has_label(cluster: Cluster, uid: int, label: str) -> bool:
         case "group":
             return label in mcs.groups and bool(users.groups_of(uid).intersection([label]))
         case "account":
-            registry, name = cluster.registry, lowered(cluster.settings.cluster_name)
-            user = registry.user_with(uid)
+            registry, name = cluster.registry, ascii_lower(cluster.settings.cluster_name)
+            user = registry.user_by_uid(uid)
             return user is not None and any(
-                registry.association(name, label, user.name, lowered(each)) for each in ("", *cluster.partitions)
+                registry.association(name, label, user.name, ascii_lower(partition))
+                for partition in ("", *cluster.partitions)
             )
     return True  # Under mcs/label, every user may use every label.

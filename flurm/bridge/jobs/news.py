@@ -1,30 +1,32 @@
-"""News for srun and salloc, as the messages that they take."""
+"""Conversion of job and step events to the messages that srun and salloc expect."""
 
 from __future__ import annotations
 
 from flurm.bridge import step_ids
-from flurm.core.effects import News
+from flurm.core.effects import SrunEvent
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.schema import Record
 
-__all__ = ["messages_of"]
+__all__ = ["build_srun_messages"]
 
 
-def messages_of(news: News, job_id: int, step_id: int | None, text: str, now_s: int) -> list[tuple[int, Record | None]]:
-    """What is sent, in its order, about a step or (None) about its job."""
+def build_srun_messages(
+    event: SrunEvent, job_id: int, step_id: int | None, text: str, now_s: int
+) -> list[tuple[int, Record | None]]:
+    """Return the messages for an event in sending order. If `step_id` is None, they concern the job."""
     step = step_ids.to_wire(job_id, NO_VAL if step_id is None else step_id)
-    match news:
-        case News.OVER:
+    match event:
+        case SrunEvent.OVER:
             return [(MessageType.SRUN_JOB_COMPLETE, step)]
-        case News.TIME_UP:  # salloc names the limit as the cause where that has passed
+        case SrunEvent.TIME_UP:  # salloc reports the time limit as the cause only if it has passed.
             return [
                 (MessageType.SRUN_TIMEOUT, wire.SrunTimeout(step, now_s - 1)),
                 (MessageType.SRUN_JOB_COMPLETE, step),
             ]
-        case News.NODE_LOST:
+        case SrunEvent.NODE_LOST:
             return [(MessageType.SRUN_NODE_FAIL, wire.SrunNodeFail(step, text))]
-        case News.DRAINED:
+        case SrunEvent.DRAINED:
             return [(MessageType.SRUN_STEPS_DRAINED, None)]
-        case News.MESSAGE:
+        case SrunEvent.MESSAGE:
             return [(MessageType.SRUN_USER_MSG, wire.SrunUserMessage(job_id, step, text))]

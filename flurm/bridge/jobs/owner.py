@@ -1,12 +1,11 @@
-"""Whose a job is: the user and the group that it runs as.
+"""Determination and verification of the user and group that a job runs as.
 
-Both come from the credential of whoever asks. What the request names beside it counts where root or SlurmUser asks,
-who may submit for anybody; all others are refused what is not theirs, as slurmctld 22.05 does it: the user first, then
-the group. So the group is proven, and `JobSpec.group_proven` says so.
+Both come from the caller's credential. Root and SlurmUser may submit for any user and group. Other callers are rejected
+if the request names IDs that are not theirs; as in slurmctld 22.05, the user is checked first. `JobSpec.group_proven`
+records that the group was verified in this way.
 
-Other jobs, from an older state or from a slurmctld, are looked at before they are launched: their group has to be one
-that this host's database gives their user. Else they go back to the queue, held by the administrator; an operator who
-releases such a job vouches for its group.
+Jobs from an older state or from slurmctld are checked before launch instead: the user must be in the group according to
+this host. Otherwise the job is requeued with an administrator hold. By releasing it, an operator approves its group.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from flurm.bridge import users
 from flurm.bridge.context import Context
 from flurm.core.commands import LaunchDone, UpdateJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs.arrays import label, target_of
+from flurm.core.jobs.arrays import format_job_id, target_of
 from flurm.core.outcome import is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -29,35 +28,35 @@ from protocol.versions import Version
 
 __all__ = [
     "Owner",
-    "doubt",
-    "doubted",
-    "held_for_its_group",
+    "authorize_owner",
+    "check_job_group",
+    "group_approval_changes",
     "hold_for_unknown_user",
-    "named",
-    "owner_of",
-    "vouched_for",
+    "hold_for_unverified_group",
+    "requested_owner",
+    "with_unverified_group",
 ]
 
 
 class Owner(NamedTuple):
-    """Numbers of a user and a group."""
+    """The uid and gid that a job runs as."""
 
     uid: int
     gid: int
 
 
-def named(record: JobDescription, context: Context) -> Owner:
-    """Whom a description is for by its own words; whoever asks, where it leaves that open."""
-    open_ = (NO_VAL,) if context.version <= Version.V22_05 else (NO_VAL, NOBODY)
+def requested_owner(record: JobDescription, context: Context) -> Owner:
+    """Return the unverified owner in a job description, defaulting to the caller's uid and gid."""
+    unset = (NO_VAL,) if context.version <= Version.V22_05 else (NO_VAL, NOBODY)
     return Owner(
-        context.uid if record.user_id in open_ else record.user_id,
-        context.gid if record.group_id in open_ else record.group_id,
+        context.uid if record.user_id in unset else record.user_id,
+        context.gid if record.group_id in unset else record.group_id,
     )
 
 
-def owner_of(record: JobDescription, context: Context) -> Owner | Rejected:
-    """Whom a description is for, refused where whoever asks may not speak for them."""
-    owner = named(record, context)
+def authorize_owner(record: JobDescription, context: Context) -> Owner | Rejected:
+    """Return the owner in a job description, or a rejection if the caller may not act as that owner."""
+    owner = requested_owner(record, context)
     if is_super_user(context.cluster, context.uid):
         return owner
     if owner.uid != context.uid:
@@ -65,8 +64,8 @@ def owner_of(record: JobDescription, context: Context) -> Owner | Rejected:
     return owner if owner.gid == context.gid else Rejected(Refusal.GROUP_ID_MISSING)
 
 
-def doubt(spec: JobSpec, cluster: Cluster) -> str | None:
-    """What speaks against running a job with its group; None where nothing does."""
+def check_job_group(spec: JobSpec, cluster: Cluster) -> str | None:
+    """Return why a job may not run with its group, or None if it may."""
     if spec.group_proven or is_super_user(cluster, spec.user_id):
         return None
     if users.has_group(spec.user_id, spec.group_id):
@@ -75,33 +74,34 @@ def doubt(spec: JobSpec, cluster: Cluster) -> str | None:
     return f"{user or spec.user_id} is not in the group {group or spec.group_id} on this host"
 
 
-def doubted(spec: JobSpec) -> JobSpec:
-    """The same, of a job that is held until an operator has vouched for its group."""
+def with_unverified_group(spec: JobSpec) -> JobSpec:
+    """Return the spec marked as needing an operator's approval of its group."""
     return spec.with_(group_proven=False)
 
 
-def vouched_for(jobs: Iterable[Job]) -> dict[str, object]:
-    """What changes in the spec of jobs, the records of one array or a single one, when an operator releases them."""
+def group_approval_changes(jobs: Iterable[Job]) -> dict[str, object]:
+    """Return the spec changes that approve an unverified group when an operator releases a job or array."""
     return {"group_proven": True} if any(job.spec.group_proven is False for job in jobs) else {}
 
 
-def held_for_its_group(job: Job, why: str, now_s: int) -> tuple[LaunchDone, UpdateJob]:
-    """What puts a job that was about to be launched back in the queue, held until an operator vouches for its group."""
-    return _requeue_held(job, why, "lets it run with that group", now_s, group_proven=False)
+def hold_for_unverified_group(job: Job, reason: str, now_s: int) -> tuple[LaunchDone, UpdateJob]:
+    """Return the commands that requeue a job about to launch and hold it until its group is approved."""
+    return _requeue_held(job, reason, "lets it run with that group", now_s, group_proven=False)
 
 
-def hold_for_unknown_user(job: Job, why: str, now_s: int) -> tuple[LaunchDone, UpdateJob]:
+def hold_for_unknown_user(job: Job, reason: str, now_s: int) -> tuple[LaunchDone, UpdateJob]:
     """Return the commands that requeue and hold a job whose user the controller cannot resolve."""
-    return _requeue_held(job, why, "retries the launch", now_s)
+    return _requeue_held(job, reason, "retries the launch", now_s)
 
 
-def _requeue_held(job: Job, why: str, advice: str, now_s: int, **changes: object) -> tuple[LaunchDone, UpdateJob]:
-    text = f"{why}: `scontrol release {label(job)}` {advice}"
+def _requeue_held(job: Job, reason: str, advice: str, now_s: int, **changes: object) -> tuple[LaunchDone, UpdateJob]:
+    """Return the commands that fail a job's launch, hold it and explain why in its AdminComment."""
+    text = f"{reason}: `scontrol release {format_job_id(job)}` {advice}"
     comment = job.spec.admin_comment or ""
     if text not in comment:
         comment = f"{comment}; {text}" if comment else text
     return (
-        LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=why),
+        LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=reason),
         UpdateJob(
             now_s=now_s, user_id=0, target=target_of(job), priority=0, hold_kind="admin",
             spec_changes={**changes, "admin_comment": comment},

@@ -1,14 +1,14 @@
-"""What the priorities of waiting jobs are made of: sprio."""
+"""The priority factors of pending jobs, for `sprio`."""
 
 from __future__ import annotations
 
 import msgspec
 
 from flurm.bridge import rights
-from flurm.bridge.calls import Answer
+from flurm.bridge.calls import RpcResponse
 from flurm.bridge.context import Context
 from flurm.core.policy.priority import factors_of
-from flurm.core.policy.tres import weights_in
+from flurm.core.policy.tres import parse_weights
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
@@ -17,33 +17,36 @@ from protocol import messages as wire
 from protocol.constants import NICE_OFFSET, NO_VAL, MessageType, ShowFlag
 from protocol.messages.stats import PriorityFactors, PriorityFactorsObject
 
-__all__ = ["answer"]
+__all__ = ["priority_factors"]
 
 
-def answer(request: wire.PriorityFactorsRequest, context: Context) -> Answer:
-    """REQUEST_PRIORITY_FACTORS: a line for each job and partition. Clients after 22.05 choose among them themselves."""
-    cluster, asked = context.cluster, request.request
+def priority_factors(request: wire.PriorityFactorsRequest, context: Context) -> RpcResponse:
+    """Handle REQUEST_PRIORITY_FACTORS: return one record per job and partition.
+
+    Clients after 22.05 filter the records themselves.
+    """
+    cluster, query = context.cluster, request.request
     running = cluster.active if "calculate_running" in cluster.scheduling.priorities.flags else ()
     ids = sorted((*cluster.pending, *running)) if cluster.settings.priority_type == "multifactor" else []
-    found = [
-        _shown(cluster, job, cluster.partitions[name])
-        for job in rights.listed_jobs(context, map(cluster.jobs.__getitem__, ids), ShowFlag.ALL)
+    records = [
+        _build_factors_record(cluster, job, cluster.partitions[name])
+        for job in rights.filter_visible_jobs(context, map(cluster.jobs.__getitem__, ids), ShowFlag.ALL)
         if is_ready(job, context.now_s) or job.id in running
-        if job.id in (asked.job_id_list or [job.id]) and job.spec.user_id in (asked.uid_list or [job.spec.user_id])
+        if job.id in (query.job_id_list or [job.id]) and job.spec.user_id in (query.uid_list or [job.spec.user_id])
         for name in (job.spec.partitions if job.is_pending else (job.partition,))
-        if name in cluster.partitions and name in (asked.partitions or name).split(",")
+        if name in cluster.partitions and name in (query.partitions or name).split(",")
     ]
-    return MessageType.RESPONSE_PRIORITY_FACTORS, wire.PriorityFactorsResponse(found)
+    return MessageType.RESPONSE_PRIORITY_FACTORS, wire.PriorityFactorsResponse(records)
 
 
-def _shown(cluster: Cluster, job: Job, partition: Partition) -> PriorityFactorsObject:
+def _build_factors_record(cluster: Cluster, job: Job, partition: Partition) -> PriorityFactorsObject:
     spec, weights = job.spec, cluster.scheduling.priorities.weights
     direct, factors = job.priority, PriorityFactors(priority_site=NICE_OFFSET, nice=NICE_OFFSET)
     if weights is not None and not job.has_fixed_priority:
-        found, of_tres = factors_of(cluster, job, partition), weights_in(weights.tres or "")
+        values, tres_weights = factors_of(cluster, job, partition), parse_weights(weights.tres or "")
         direct, factors = 0, PriorityFactors(
-            *found[:-1], NICE_OFFSET + spec.site_factor, [*found.tres.values()], [*found.tres],
-            [of_tres[name] for name in found.tres], NICE_OFFSET + spec.nice,
+            *values[:-1], NICE_OFFSET + spec.site_factor, [*values.tres.values()], [*values.tres],
+            [tres_weights[name] for name in values.tres], NICE_OFFSET + spec.nice,
         )  # fmt: skip
     return PriorityFactorsObject(
         spec.account, job.id, wire.StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL), partition.name, direct,

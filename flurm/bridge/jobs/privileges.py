@@ -1,7 +1,7 @@
-"""What operators and a site's job submit plugins may give a job, and its user may not.
+"""Checks of job fields that operators and job submit plugins may set, but ordinary users may not.
 
-With plugins this is asked of a request before they look at it, so that what they leave in it is the site's own will;
-without any, where the request becomes a command.
+If plugins are configured, the check runs before them, so that the values they set are trusted. Otherwise it runs when
+the request is converted to a command.
 """
 
 from __future__ import annotations
@@ -13,35 +13,35 @@ from flurm.core.records.enums import Refusal
 from protocol.constants import NICE_OFFSET, NO_VAL
 from protocol.messages import JobDescription
 
-__all__ = ["before_plugins", "grants_priority", "of_change", "of_submission"]
+__all__ = ["check_before_plugins", "check_submission", "check_update", "grants_priority"]
 
 
-def before_plugins(record: JobDescription, context: Context, *, is_change: bool) -> Rejected | None:
-    """Why whoever asks may not; a new job loses a priority that he may not give it."""
-    if is_change:
-        return _of_change(record, context)
+def check_before_plugins(record: JobDescription, context: Context, *, is_update: bool) -> Rejected | None:
+    """Return a rejection if the caller sets a privileged field. Clear a new job's unauthorized priority."""
+    if is_update:
+        return _check_update_fields(record, context)
     if record.priority not in (0, NO_VAL) and not is_operator(context.cluster, context.uid):
         record.priority = NO_VAL
-    return _of_submission(record, context)
+    return _check_submission_fields(record, context)
 
 
-def of_submission(record: JobDescription, context: Context) -> Rejected | None:
-    """The same of a new job, unless it was asked before plugins."""
-    return None if context.config.job_submit_plugins else _of_submission(record, context)
+def check_submission(record: JobDescription, context: Context) -> Rejected | None:
+    """Reject privileged fields in a submission, unless they were already checked before the plugins."""
+    return None if context.config.job_submit_plugins else _check_submission_fields(record, context)
 
 
-def of_change(record: JobDescription, context: Context) -> Rejected | None:
-    """The same of a change, unless it was asked before plugins."""
-    return None if context.config.job_submit_plugins else _of_change(record, context)
+def check_update(record: JobDescription, context: Context) -> Rejected | None:
+    """Reject privileged fields in an update, unless they were already checked before the plugins."""
+    return None if context.config.job_submit_plugins else _check_update_fields(record, context)
 
 
 def grants_priority(record: JobDescription, context: Context) -> bool:
-    """Whether the priority of a new job counts whoever's job it is."""
-    has_one = record.priority not in (0, NO_VAL)
-    return has_one and bool(context.config.job_submit_plugins) and context.cluster.machine_version >= 2
+    """Return whether a new job's explicit priority has passed the plugins and so applies for any owner."""
+    has_priority = record.priority not in (0, NO_VAL)
+    return has_priority and bool(context.config.job_submit_plugins) and context.cluster.machine_version >= 2
 
 
-def _of_submission(record: JobDescription, context: Context) -> Rejected | None:
+def _check_submission_fields(record: JobDescription, context: Context) -> Rejected | None:
     if record.reboot == 1:
         refusal = Rejected(Refusal.ACCESS_DENIED, "rebooting of nodes is only allowed for admins")
     elif record.admin_comment:
@@ -53,6 +53,6 @@ def _of_submission(record: JobDescription, context: Context) -> Rejected | None:
     return None if is_operator(context.cluster, context.uid) else refusal
 
 
-def _of_change(record: JobDescription, context: Context) -> Rejected | None:
-    is_refused = record.site_factor != NO_VAL and not is_operator(context.cluster, context.uid)
-    return Rejected(Refusal.ACCESS_DENIED) if is_refused else None
+def _check_update_fields(record: JobDescription, context: Context) -> Rejected | None:
+    is_denied = record.site_factor != NO_VAL and not is_operator(context.cluster, context.uid)
+    return Rejected(Refusal.ACCESS_DENIED) if is_denied else None

@@ -1,9 +1,9 @@
-"""What a program around jobs is given: its words, its environment, and who runs it.
+"""The arguments, environment and user of the programs that the controller runs.
 
-The environment of PrologSlurmctld, EpilogSlurmctld and MailProg is the job's, in Slurm's variables, and nothing else
-(slurm.conf(5), Prolog and Epilog Scripts); it is what slurmctld 22.05 was seen to set, three that 24.11 has beside
-that (start, end, sharing), and SLURM_JOB_EXCLUSIVE of 26.05. A trigger's program has its user's; those of power saving
-have the controller's PATH.
+PrologSlurmctld, EpilogSlurmctld and MailProg get only the job's Slurm variables (slurm.conf(5), "Prolog and Epilog
+Scripts"): those observed from slurmctld 22.05, the start time, end time and oversubscription of 24.11, and
+SLURM_JOB_EXCLUSIVE of 26.05. A trigger's program gets its user's environment. Power saving programs get the
+controller's PATH.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
-from flurm.bridge.nodes.power_saving import resume_file, sharing_word
-from flurm.bridge.readable import as_given
-from flurm.bridge.shown.requested import SHARED_APART, sharing_of
+from flurm.bridge.nodes.power_saving import oversubscribe_name, resume_file
+from flurm.bridge.readable import restore_text
+from flurm.bridge.shown.requested import SPLIT_SHARING_MODES, job_sharing_mode
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
 from flurm.core.around.programs import MAIL, POWER, RESERVATION, RESUME, TRIGGER
@@ -25,26 +25,26 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, ProgramRun
 from protocol.constants import JobExclusive
 from protocol.hostlist import expand, fold, fold_sorted
-from protocol.spank import control_variables
+from protocol.spank import sanitize_control_env
 
-__all__ = ["order_of"]
+__all__ = ["build_script_request"]
 
-_OTHER_MAIL_PROGRAM = "/usr/bin/mail"
+_FALLBACK_MAIL_PROGRAM = "/usr/bin/mail"
 
 
-def order_of(run: ProgramRun, place: int, cluster: Cluster, config: Config) -> dict[str, Any]:
-    """The order to the keeper (actors.programs.keeper) for the `place`-th program of a run."""
-    environment, names = _of_job(run.job, cluster) if run.job is not None else ({}, {})
+def build_script_request(run: ProgramRun, index: int, cluster: Cluster, config: Config) -> dict[str, Any]:
+    """Build the request to the script runner (`actors.programs.keeper`) for one program of a run."""
+    environment, names = _job_variables(run.job, cluster) if run.job is not None else ({}, {})
     environment |= dict(run.variables)
     if run.kind in (TRIGGER, RESERVATION, *POWER) and config.slurm_conf:
         environment["SLURM_CONF"] = config.slurm_conf
     if run.kind in POWER:
-        run = run.with_(arguments=(fold(expand(run.arguments[0])),))  # in the brackets that Slurm would write
+        run = run.with_(arguments=(fold(expand(run.arguments[0])),))  # Use Slurm's hostlist notation.
         environment["PATH"] = os.environ.get("PATH", os.defpath)
     return {
         "run": run.id,
-        "argv": [_as_c_reads(word) for word in (*_program(run, place), *run.arguments)],
-        "env": {name: _as_c_reads(value) for name, value in environment.items()},
+        "argv": [_to_c_string(arg) for arg in (*_program_argv(run, index), *run.arguments)],
+        "env": {name: _to_c_string(value) for name, value in environment.items()},
         "names": names,
         "files": {"SLURM_RESUME_FILE": resume_file(cluster, run.arguments[0])} if run.kind == RESUME else {},
         "uid": cluster.settings.slurm_user_id if run.user_id is None else run.user_id,
@@ -53,77 +53,83 @@ def order_of(run: ProgramRun, place: int, cluster: Cluster, config: Config) -> d
     }
 
 
-def _as_c_reads(text: str) -> str:
-    """A text as it came, up to its first NUL: with one nothing runs, and a user could do without an EpilogSlurmctld."""
-    return as_given(text.partition("\0")[0])
+def _to_c_string(text: str) -> str:
+    """Return a string with its original bytes, truncated at the first NUL.
+
+    A NUL would prevent the program from starting, which would let a user skip EpilogSlurmctld.
+    """
+    return restore_text(text.partition("\0")[0])
 
 
-def _program(run: ProgramRun, place: int) -> list[str]:
-    text = run.programs[place]
+def _program_argv(run: ProgramRun, index: int) -> list[str]:
+    text = run.programs[index]
     if run.kind == TRIGGER:
         try:
             return shlex.split(text) or [text]
         except ValueError:
             return text.split()
     if run.kind == MAIL and text == DEFAULT_MAIL_PROGRAM and not Path(text).exists():
-        return [_OTHER_MAIL_PROGRAM]
+        return [_FALLBACK_MAIL_PROGRAM]
     return [text]
 
 
-def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple[str, int]]]:
-    """The variables of a job, and those whose value is the name of a user or group that is to be looked up."""
+def _job_variables(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple[str, int]]]:
+    """Return (the job's variables, the variables whose user or group name is still to be looked up)."""
     spec, script = job.spec, job.script
-    found: dict[str, object] = {
-        **control_variables(spec.spank_environment),
+    variables: dict[str, object] = {
+        **sanitize_control_env(spec.spank_environment),
         "SLURM_CLUSTER_NAME": cluster.settings.cluster_name,
         "SLURM_JOB_ACCOUNT": spec.account or "(null)",
         "SLURM_JOB_COMMENT": script.comment,
         "SLURM_JOB_CONSTRAINTS": job.features,
         "SLURM_JOB_END_TIME": job.end_s or None,
-        "SLURM_JOB_EXCLUSIVE": _exclusive_word(job, cluster),
+        "SLURM_JOB_EXCLUSIVE": _exclusive_mode_name(job, cluster),
         "SLURM_JOB_EXTRA": script.extra,
         "SLURM_JOB_GID": spec.group_id,
         "SLURM_JOB_ID": job.id,
         "SLURM_JOBID": job.id,
         "SLURM_JOB_LICENSES": spec.licenses,
         "SLURM_JOB_NAME": script.name,
-        "SLURM_JOB_NODELIST": fold(_in_order(job, cluster)) if job.node_names else "(null)",
-        "SLURM_JOB_OVERSUBSCRIBE": sharing_word(job, cluster),
+        "SLURM_JOB_NODELIST": fold(_ordered_node_names(job, cluster)) if job.node_names else "(null)",
+        "SLURM_JOB_OVERSUBSCRIBE": oversubscribe_name(job, cluster),
         "SLURM_JOB_PARTITION": job.partition,
         "SLURM_JOB_QOS": spec.qos,
         "SLURM_JOB_RESERVATION": spec.reservation,
         "SLURM_JOB_RESTART_COUNT": job.restarts,
         "SLURM_JOB_START_TIME": job.start_s if job.end_s else None,
-        "SLURM_JOB_STDERR": _in_work_dir(job, script.std_err),
-        "SLURM_JOB_STDIN": _in_work_dir(job, script.std_in or ("/dev/null" if script.digest else None)),
-        "SLURM_JOB_STDOUT": _in_work_dir(job, script.std_out),
+        "SLURM_JOB_STDERR": _resolve_in_work_dir(job, script.std_err),
+        "SLURM_JOB_STDIN": _resolve_in_work_dir(job, script.std_in or ("/dev/null" if script.digest else None)),
+        "SLURM_JOB_STDOUT": _resolve_in_work_dir(job, script.std_out),
         "SLURM_JOB_UID": spec.user_id,
         "SLURM_JOB_USER": spec.user_name,
         "SLURM_JOB_WORK_DIR": script.work_dir,
         "SLURM_WCKEY": spec.wckey,
-        **_of_allocation(job),
-        **_of_parts(job, cluster),
-        **_of_array(job),
+        **_allocation_variables(job),
+        **_het_job_variables(job, cluster),
+        **_array_variables(job),
     }
     names = {"SLURM_JOB_GROUP": ("group", spec.group_id)}
     if spec.user_name is None:
         names["SLURM_JOB_USER"] = ("user", spec.user_id)
-    return {name: str(value) for name, value in found.items() if value is not None}, names
+    return {name: str(value) for name, value in variables.items() if value is not None}, names
 
 
-def _exclusive_word(job: Job, cluster: Cluster) -> str:
-    exclusive, _ = SHARED_APART.get(sharing_of(job, cluster), (0, 0))
+def _exclusive_mode_name(job: Job, cluster: Cluster) -> str:
+    exclusive, _ = SPLIT_SHARING_MODES.get(job_sharing_mode(job, cluster), (0, 0))
     return JobExclusive(exclusive).name if exclusive else "NO"
 
 
-def _in_order(job: Job, cluster: Cluster) -> list[str]:
-    """Its nodes as their CPUs are told. The job is as it was then, so the numbers in its shares may be outdated."""
+def _ordered_node_names(job: Job, cluster: Cluster) -> list[str]:
+    """Return the job's nodes in the order of SLURM_JOB_CPUS_PER_NODE.
+
+    The job is an earlier snapshot, so the node indices in its allocation may be outdated.
+    """
     if not all(name in cluster.nodes for name in job.node_names):
         return list(job.node_names)
     return cluster.names_in(cluster.mask_of(job.node_names))
 
 
-def _of_allocation(job: Job) -> dict[str, object]:
+def _allocation_variables(job: Job) -> dict[str, object]:
     if job.allocation is None or not job.node_names:
         return {}
     groups, repetitions = cpu_groups(job)
@@ -131,17 +137,17 @@ def _of_allocation(job: Job) -> dict[str, object]:
     return {"SLURM_JOB_CPUS_PER_NODE": ",".join(cpus), "SLURM_JOB_NUM_NODES": len(job.node_names)}
 
 
-def _of_parts(job: Job, cluster: Cluster) -> dict[str, object]:
-    """Of a heterogeneous job, also by the names of old; its first part is told of the nodes of all."""
-    if job.id not in job.parts:
+def _het_job_variables(job: Job, cluster: Cluster) -> dict[str, object]:
+    """Return the SLURM_HET_JOB_* and legacy SLURM_PACK_JOB_* variables. The leader also gets all nodes."""
+    if job.id not in job.het_components:
         return {}
-    parts = () if job.is_follower else filter(None, map(cluster.jobs.get, job.parts))
-    nodes = fold_sorted({name for part in parts for name in part.node_names})
-    found = {"ID": job.parts[0], "OFFSET": job.parts.index(job.id), "NODELIST": nodes or None}
-    return {f"SLURM_{kind}_JOB_{name}": value for kind in ("HET", "PACK") for name, value in found.items()}
+    components = () if job.is_het_follower else filter(None, map(cluster.jobs.get, job.het_components))
+    nodes = fold_sorted({name for component in components for name in component.node_names})
+    variables = {"ID": job.het_components[0], "OFFSET": job.het_components.index(job.id), "NODELIST": nodes or None}
+    return {f"SLURM_{kind}_JOB_{name}": value for kind in ("HET", "PACK") for name, value in variables.items()}
 
 
-def _of_array(job: Job) -> dict[str, object]:
+def _array_variables(job: Job) -> dict[str, object]:
     array = job.array
     if array is None or array.task_id is None or (job.state is JobState.PENDING and not job.node_names):
         return {}
@@ -155,7 +161,7 @@ def _of_array(job: Job) -> dict[str, object]:
     }
 
 
-def _in_work_dir(job: Job, path: str | None) -> str | None:
+def _resolve_in_work_dir(job: Job, path: str | None) -> str | None:
     if not path or path.startswith("/"):
         return path or None
     return f"{job.script.work_dir or ''}/{path}"

@@ -1,4 +1,4 @@
-"""What `srun` asks for in a running job: a step, its credential, and later its end."""
+"""Handlers for job steps: creation with a launch credential, updates, and waiting for completion."""
 
 from __future__ import annotations
 
@@ -6,236 +6,249 @@ import re
 from typing import Any
 
 from flurm.bridge import step_ids, unbuilt
-from flurm.bridge.calls import Answer, Mapped, for_jobs
+from flurm.bridge.calls import Action, RpcResponse, to_job_manager
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.asked import PATH
-from flurm.bridge.jobs.binding import usual_binding
+from flurm.bridge.jobs.asked import MAX_PATH_LEN
+from flurm.bridge.jobs.binding import default_cpu_bind
 from flurm.bridge.jobs.submission import MAX_SCRIPT_BYTES
 from flurm.bridge.nodes import step_launch
 from flurm.bridge.nodes.credentials import step_credential
-from flurm.bridge.nodes.identities import with_identity_told
+from flurm.bridge.nodes.identities import with_launch_identity
 from flurm.bridge.nodes.signers import signer_for
-from flurm.bridge.replies import number
-from flurm.bridge.shown.steps import layout_of
-from flurm.config.select_types import plugin_of_slurmd
+from flurm.bridge.replies import rc_response
+from flurm.bridge.shown.steps import build_step_layout
+from flurm.config.select_types import slurmd_select_plugin
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.jobs.budget import SCHEDULING_BUDGET
-from flurm.core.jobs.step_tasks import ARBITRARY, way_of
+from flurm.core.jobs.step_tasks import ARBITRARY, distribution_method
 from flurm.core.places import asks
-from flurm.core.places.names import BadNodeList, expand, expansion_work, names_unknown_nodes
+from flurm.core.places.names import NodeListError, expand, expansion_work, has_unknown_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.steps import NO_STEPS, Srun, StepSpec, number_of
+from flurm.core.records.steps import NO_STEPS, Srun, StepSpec, step_number_of
 from protocol import messages as wire
 from protocol import versions
 from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, MessageType, StepFlag
-from protocol.credential import launch_credential
+from protocol.credential import sign_launch_credential
 from protocol.errno import Errno
 from protocol.hostlist import fold
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["create", "created", "update", "watch"]
+__all__ = ["build_create_response", "create", "subscribe_drained", "update"]
 
 _INFINITE16 = 0xFFFF
 _NO_SWITCH = 100
-_SHOWN = 1024
-"""Characters that are kept of texts that are only shown."""
-_LISTED = 128 * 1024
-_NONE = re.compile(r"(^|,)(gres[:/])?none(,|$)", re.IGNORECASE)
+_MAX_DISPLAY_LEN = 1024
+"""The length to which display-only strings are truncated."""
+_MAX_NODE_LIST_LEN = 128 * 1024
+_GRES_NONE = re.compile(r"(^|,)(gres[:/])?none(,|$)", re.IGNORECASE)
 
 
-def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
-    """REQUEST_JOB_STEP_CREATE: srun in a job."""
-    job = _job_of(record, context.cluster, context.version)
+def create(record: wire.StepCreateRequest, context: Context) -> Action:
+    """Handle REQUEST_JOB_STEP_CREATE (`srun` within a job)."""
+    job = _find_job(record, context.cluster, context.version)
     if job is None:
         return Rejected(Refusal.INVALID_JOB_ID)
     if _exceeds_budget(record):
         return Rejected(Refusal.PATHNAME_TOO_LONG)
-    _leave_the_choice(record, job)
+    _reconcile_node_list(record, job)
     if record.num_tasks == record.cpu_count == NO_VAL:
-        _fill_the_nodes(record, job, context.cluster)
-    if why := _too_new(record, job, context):
-        return Rejected(Refusal.NOT_SUPPORTED, why)
-    refusal = _beyond_limits(record, job, context) or _not_built(record, job, context)
+        _derive_task_count(record, job, context.cluster)
+    if message := _check_srun_version(record, job, context):
+        return Rejected(Refusal.NOT_SUPPORTED, message)
+    refusal = _check_step_limits(record, job, context) or _check_step_supported(record, job, context)
     if refusal is not None:
         return Rejected(refusal)
-    if context.version < Version.V26_05 and names_unknown_nodes(context.cluster, record.exc_nodes):
+    if context.version < Version.V26_05 and has_unknown_nodes(context.cluster, record.exc_nodes):
         return Rejected(Refusal.INVALID_NODE_NAME)
-    if option := _unbuilt_option(record, job):
-        return unbuilt.refused(option)
-    spec = _spec(record, context)
+    if option := _unsupported_option(record, job):
+        return unbuilt.reject_option(option)
+    spec = _build_step_spec(record, context)
     if record.flags & StepFlag.INTERACTIVE:
-        spec = _interactive(spec, job)
-    part = step_ids.part_in(record.step_id)
-    command = CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=spec, part=part)
+        spec = _interactive_spec(spec, job)
+    component = step_ids.het_component_of(record.step_id)
+    command = CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=spec, component=component)
     if record.step_id.step_id != NO_VAL:
         command = command.with_(step_id=record.step_id.step_id)
-    return _unattended(command, record, job, context) if record.flags & StepFlag.ASYNC else for_jobs(command)
+    return (
+        _build_async_step(command, record, job, context) if record.flags & StepFlag.ASYNC else to_job_manager(command)
+    )
 
 
 def _exceeds_budget(record: wire.StepCreateRequest) -> bool:
     """Return whether a step's constraint or node lists are too expensive to evaluate in `apply`."""
     lists = record.node_list, record.exc_nodes
-    if len(record.features or "") > PATH or any(len(text or "") > _LISTED for text in lists):
+    if len(record.features or "") > MAX_PATH_LEN or any(len(text or "") > _MAX_NODE_LIST_LEN for text in lists):
         return True
     return sum(map(expansion_work, lists)) > SCHEDULING_BUDGET
 
 
-def _leave_the_choice(record: wire.StepCreateRequest, job: Job) -> None:
-    """Of more nodes than a step may have (-w n[1-8] -N2) any will do that its job has. A list of each task's node
-    leaves none: srun may ask for all nodes of the job beside it, and the others would get a step without tasks."""
+def _reconcile_node_list(record: wire.StepCreateRequest, job: Job) -> None:
+    """Make a step's node list and node count consistent, in place."""
     if not record.node_list:
         return
     try:
-        named = set(expand(record.node_list))
-    except BadNodeList:
+        required = set(expand(record.node_list))
+    except NodeListError:
         return
-    if way_of(record.task_dist) == ARBITRARY:
-        record.min_nodes = record.max_nodes = len(named)
-    elif len(named) > _given(record.max_nodes, UNLIMITED):
-        others = fold([name for name in job.node_names if name not in named])
+    # A per-task node list fixes the count. srun may also request all the job's nodes, and the rest would get no tasks.
+    if distribution_method(record.task_dist) == ARBITRARY:
+        record.min_nodes = record.max_nodes = len(required)
+    elif len(required) > _value_or(record.max_nodes, UNLIMITED):
+        # With more nodes listed than allowed (-w n[1-8] -N2), any listed node of the job will do.
+        others = fold([name for name in job.node_names if name not in required])
         record.node_list, record.exc_nodes = None, ",".join(filter(None, (record.exc_nodes, others))) or None
 
 
-def _fill_the_nodes(record: wire.StepCreateRequest, job: Job, cluster: Cluster) -> None:
-    """A newer srun with -c and without -n leaves the tasks to be counted here: as many as its nodes have CPUs for."""
-    said = re.search(r"\bcpu[:=]([1-9][0-9]{0,4})", record.tres_per_task or "")
-    each, threads = int(said[1]) if said else 1, _given(record.threads_per_core, NO_VAL16)
+def _derive_task_count(record: wire.StepCreateRequest, job: Job, cluster: Cluster) -> None:
+    """Set the task count to as many tasks as the step's nodes have CPUs for, in place.
+
+    A newer srun with -c but without -n leaves this to the controller.
+    """
+    match = re.search(r"\bcpu[:=]([1-9][0-9]{0,4})", record.tres_per_task or "")
+    per_task, threads = int(match[1]) if match else 1, _value_or(record.threads_per_core, NO_VAL16)
     try:
-        named, excluded = (set(expand(text or "")) for text in (record.node_list, record.exc_nodes))
-    except BadNodeList:
+        required, excluded = (set(expand(text or "")) for text in (record.node_list, record.exc_nodes))
+    except NodeListError:
         return
     shares = [(cluster.node_order[e.node], e) for e in job.allocation.shares] if job.allocation else []
-    shares = sorted((pair for pair in shares if pair[0] not in excluded), key=lambda pair: pair[0] not in named)
-    cpus = [min(e.held.cpus, e.cores.bit_count() * threads) for _, e in shares[: _given(record.min_nodes, 1)]]
-    record.num_tasks = sum(max(1, count // each) for count in cpus)
-    record.cpu_count = record.num_tasks * each
+    shares = sorted((pair for pair in shares if pair[0] not in excluded), key=lambda pair: pair[0] not in required)
+    cpus = [min(e.held.cpus, e.cores.bit_count() * threads) for _, e in shares[: _value_or(record.min_nodes, 1)]]
+    record.num_tasks = sum(max(1, count // per_task) for count in cpus)
+    record.cpu_count = record.num_tasks * per_task
 
 
-def _unattended(command: CreateStep, record: wire.StepCreateRequest, job: Job, context: Context) -> Mapped:
-    """srun --async: the command with what the step is to run. Its lists stay in the state while it is queued."""
+def _build_async_step(command: CreateStep, record: wire.StepCreateRequest, job: Job, context: Context) -> Action:
+    """Add the launch data of `srun --async` to a step command, or return a rejection."""
     if job.spec.user_id != context.uid:
         return Rejected(Refusal.ACCESS_DENIED)
     nodes = (context.cluster.nodes.get(name) for name in job.node_names)
-    if command.spec.interactive or not all(node and step_launch.can_run(node) for node in nodes):
+    if command.spec.interactive or not all(node and step_launch.supports_async_steps(node) for node in nodes):
         return Rejected(Refusal.NOT_SUPPORTED)
-    orders, lists = step_launch.orders_of(record), (record.node_list, record.exc_nodes, record.features)
-    if sum(map(len, orders)) > MAX_SCRIPT_BYTES or any(len(text or "") > PATH for text in lists):
+    launch_blobs, lists = step_launch.encode_launch_blobs(record), (record.node_list, record.exc_nodes, record.features)
+    # The lists stay in the replicated state while the step is queued.
+    if sum(map(len, launch_blobs)) > MAX_SCRIPT_BYTES or any(len(text or "") > MAX_PATH_LEN for text in lists):
         return Rejected(Refusal.PATHNAME_TOO_LONG)
-    digests, new = context.introduce_blobs(orders)
-    return for_jobs(command.with_(spec=command.spec.with_(orders=tuple(digests)), blobs=new))
+    digests, new_blobs = context.prepare_blobs(launch_blobs)
+    return to_job_manager(command.with_(spec=command.spec.with_(launch_digests=tuple(digests)), blobs=new_blobs))
 
 
-def watch(record: wire.StepsDrainedSub, context: Context) -> Mapped:
-    """REQUEST_STEPS_DRAINED_SUBSCRIBE: swait, as the job's first node passes it on."""
+def subscribe_drained(record: wire.StepsDrainedSub, context: Context) -> Action:
+    """Handle REQUEST_STEPS_DRAINED_SUBSCRIBE (`swait`), as forwarded by the job's first node."""
     if record.step_id.job_id not in context.cluster.steps:
         return Rejected(Refusal.STEPS_DRAINED)
-    watcher = Srun(address=_shown(record.host) or "", port=record.port, protocol_version=context.version)
-    return for_jobs(WatchSteps(now_s=context.now_s, job_id=record.step_id.job_id, watcher=watcher))
+    watcher = Srun(address=_truncate(record.host) or "", port=record.port, protocol_version=context.version)
+    return to_job_manager(WatchSteps(now_s=context.now_s, job_id=record.step_id.job_id, watcher=watcher))
 
 
-def _interactive(asked: StepSpec, job: Job) -> StepSpec:
-    """The shell of salloc: one task on the job's first node, whatever srun has made of the job's variables."""
+def _interactive_spec(requested: StepSpec, job: Job) -> StepSpec:
+    """Return the spec of salloc's shell: one task on the job's first node, whatever size srun requests."""
     return StepSpec(
-        asked.srun, "interactive", required_nodes=job.batch_host, whole_nodes=True, overlap=True, external=True,
-        interactive=True, container=asked.container, submit_line=asked.submit_line,
+        requested.srun, "interactive", required_nodes=job.batch_host, whole_nodes=True, overlap=True, external=True,
+        interactive=True, container=requested.container, submit_line=requested.submit_line,
     )  # fmt: skip
 
 
-def _job_of(record: wire.StepCreateRequest, cluster: Cluster, version: int) -> Job | None:
-    """The job that is meant, which from 23.02 on may be named as the task of an array."""
+def _find_job(record: wire.StepCreateRequest, cluster: Cluster, version: int) -> Job | None:
+    """Return the job of a step request, or None. From 23.02 on, it may be given as an array task."""
     job_id, task_id = record.step_id.job_id, record.array_task_id
     if version >= Version.V23_02 and task_id != NO_VAL and (task_id or job_id in cluster.arrays):
-        jobs = (cluster.jobs[each] for each in cluster.arrays.get(job_id, ()))
+        jobs = (cluster.jobs[record_id] for record_id in cluster.arrays.get(job_id, ()))
         return next((job for job in jobs if job.array is not None and job.array.task_id == task_id), None)
     return cluster.jobs.get(job_id)
 
 
-def _too_new(record: wire.StepCreateRequest, job: Job, context: Context) -> str | None:
-    """Why this srun cannot reach enough nodes of the job. Nor could it end its step, which would keep its CPUs."""
-    old = {
+def _check_srun_version(record: wire.StepCreateRequest, job: Job, context: Context) -> str | None:
+    """Return an error message if srun is too new to reach enough of the job's nodes, otherwise None.
+
+    Such an srun could not end its step either, so the step would keep its CPUs.
+    """
+    too_old = {
         name: facts.protocol_version
         for name in job.node_names
         if (node := context.cluster.nodes.get(name)) and (facts := node.facts) and not facts.is_flurm
         if 0 < facts.protocol_version < versions.spoken_by(context.version, facts.protocol_version)
     }
-    if not old or len(job.node_names) - len(old) >= _given(record.min_nodes, 1):
+    if not too_old or len(job.node_names) - len(too_old) >= _value_or(record.min_nodes, 1):
         return None
-    ours, theirs = versions.name(context.version), versions.name(min(old.values()))
-    return f"srun {ours} is too new for slurmd {theirs} on {fold([*old])}; use an older srun"
+    srun_name, slurmd_name = versions.name(context.version), versions.name(min(too_old.values()))
+    return f"srun {srun_name} is too new for slurmd {slurmd_name} on {fold([*too_old])}; use an older srun"
 
 
-def _beyond_limits(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
-    """Why a step is refused of which the site wants no more (MaxStepCount), or not so many tasks (MaxTasksPerNode)."""
+def _check_step_limits(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
+    """Return the error if a step exceeds MaxStepCount or MaxTasksPerNode, otherwise None."""
     config = context.config
-    nodes = min(_given(record.max_nodes, _given(record.min_nodes, 1)), len(job.node_names))
-    if _given(record.num_tasks, 1) > config.max_tasks_per_node * max(1, nodes):
+    nodes = min(_value_or(record.max_nodes, _value_or(record.min_nodes, 1)), len(job.node_names))
+    if _value_or(record.num_tasks, 1) > config.max_tasks_per_node * max(1, nodes):
         return Refusal.BAD_TASK_COUNT
-    made = context.cluster.steps.get(job.id, NO_STEPS).next_id
-    return Refusal.STEP_LIMIT if made >= config.max_step_count else None
+    step_count = context.cluster.steps.get(job.id, NO_STEPS).next_id
+    return Refusal.STEP_LIMIT if step_count >= config.max_step_count else None
 
 
-def _not_built(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
-    """Why a step that asks for what FLURM cannot give yet is refused; None where it can."""
+def _check_step_supported(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
+    """Return the error if FLURM cannot run the requested step, otherwise None."""
     if context.cluster.machine_version < 2 or signer_for(job.node_names, context) is None:
         return Refusal.NOT_SUPPORTED
-    if any(len(text) > _SHOWN for text in _of_gres(record, context.version).values()):
+    if any(len(text) > _MAX_DISPLAY_LEN for text in _gres_fields(record, context.version).values()):
         return Refusal.INVALID_GRES
     return Refusal.NOT_SUPPORTED if record.launch_params.has_argv != bool(record.flags & StepFlag.ASYNC) else None
 
 
-def _unbuilt_option(record: wire.StepCreateRequest, job: Job) -> str | None:
-    if step_ids.part_in(record.step_id) is not None:
+def _unsupported_option(record: wire.StepCreateRequest, job: Job) -> str | None:
+    if step_ids.het_component_of(record.step_id) is not None:
         if record.flags & (StepFlag.ASYNC | StepFlag.INTERACTIVE):
             return "`srun a : b` with --async or --interactive"
-    elif (record.step_id.step_id != NO_VAL or record.step_het_grps) and not job.parts:
+    elif (record.step_id.step_id != NO_VAL or record.step_het_grps) and not job.het_components:
         return "--het-group in a job that is not heterogeneous"
     if record.container_id:
         return "--container-id"
     return "--resv-ports" if record.resv_port_cnt != NO_VAL16 else None
 
 
-def _wants_no_gres(record: wire.StepCreateRequest) -> bool:
-    """--gres=none, beside which srun sends whatever its job's variables say of cards."""
-    return bool(_NONE.search(record.tres_per_node or ""))
+def _is_gres_none(record: wire.StepCreateRequest) -> bool:
+    """Return whether the step has --gres=none. srun still sends the job's GPU options with it."""
+    return bool(_GRES_NONE.search(record.tres_per_node or ""))
 
 
-def _of_gres(record: wire.StepCreateRequest, version: int) -> dict[str, Any]:
-    """The texts that speak of generic resources."""
-    if _wants_no_gres(record):
+def _gres_fields(record: wire.StepCreateRequest, version: int) -> dict[str, Any]:
+    """Return the step's TRES strings that concern GRES, by field name."""
+    if _is_gres_none(record):
         return {"tres_per_node": "none"}
-    texts = {name: getattr(record, name.replace("job", "step")) or "" for name in asks.TEXTS}
-    said = {name: text for name, text in texts.items() if "gres" in text or "none" in text.lower()}
-    names_cards = _given(record.ntasks_per_tres, 0) or any(name.startswith("tres_per") for name in said)
-    if version < Version.V23_02 and not names_cards:
-        said.pop("cpus_per_tres", None)  # that srun sends its job's also beside a -c that is to take its place
-    return said
+    texts = {name: getattr(record, name.replace("job", "step")) or "" for name in asks.TRES_FIELDS}
+    requested = {name: text for name, text in texts.items() if "gres" in text or "none" in text.lower()}
+    has_devices = _value_or(record.ntasks_per_tres, 0) or any(name.startswith("tres_per") for name in requested)
+    if version < Version.V23_02 and not has_devices:
+        requested.pop("cpus_per_tres", None)  # This srun sends the job's value even if -c should override it.
+    return requested
 
 
-def _cpus_of_tasks(record: wire.StepCreateRequest, version: int) -> int:
-    """What its tasks want, each as much as the others. For --cpus-per-gpu a newer srun sends the sum over all cards,
-    which need not lie on the nodes as the tasks do: those CPUs come with the cards."""
-    said = _of_gres(record, version)
-    if version >= Version.V23_02 and "cpus_per_tres" in said and "tres_per_task" not in said:
-        return min(_given(record.cpu_count, 1), _given(record.num_tasks, 1))
-    return _given(record.cpu_count, 1)
+def _task_cpu_count(record: wire.StepCreateRequest, version: int) -> int:
+    """Return the total number of CPUs to divide evenly among the step's tasks.
+
+    For --cpus-per-gpu, a newer srun sends the sum over all GPUs. These may be distributed differently from the tasks,
+    so their CPUs are allocated with the GPUs instead.
+    """
+    requested = _gres_fields(record, version)
+    if version >= Version.V23_02 and "cpus_per_tres" in requested and "tres_per_task" not in requested:
+        return min(_value_or(record.cpu_count, 1), _value_or(record.num_tasks, 1))
+    return _value_or(record.cpu_count, 1)
 
 
-def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
+def _build_step_spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
     external = bool(record.flags & StepFlag.EXT_LAUNCHER)
     flags, memory = record.flags, record.pn_min_memory if record.pn_min_memory != NO_VAL64 else 0
     amount = memory & ~MEM_PER_CPU
     return StepSpec(
-        srun=Srun(_shown(record.host), record.srun_pid, context.peer[0], record.port, context.version),
-        name=_shown(record.name),
-        num_tasks=_given(record.num_tasks, 1),
-        cpus=_cpus_of_tasks(record, context.version),
-        min_nodes=_given(record.min_nodes, 1),
-        max_nodes=_given(record.max_nodes, _given(record.min_nodes, 1)),
+        srun=Srun(_truncate(record.host), record.srun_pid, context.peer[0], record.port, context.version),
+        name=_truncate(record.name),
+        num_tasks=_value_or(record.num_tasks, 1),
+        cpus=_task_cpu_count(record, context.version),
+        min_nodes=_value_or(record.min_nodes, 1),
+        max_nodes=_value_or(record.max_nodes, _value_or(record.min_nodes, 1)),
         required_nodes=record.node_list,
         excluded_nodes=record.exc_nodes,
         features=record.features,
@@ -243,77 +256,79 @@ def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
         whole_nodes=external or bool(flags & StepFlag.WHOLE),
         overlap=external or bool(flags & StepFlag.OVERLAP_FORCE) or not flags & StepFlag.EXCLUSIVE,
         external=external,
-        threads_per_core=_given(record.threads_per_core, 0) or None,
-        tasks_per_core=_given(record.ntasks_per_core, 0) or None,
+        threads_per_core=_value_or(record.threads_per_core, 0) or None,
+        tasks_per_core=_value_or(record.ntasks_per_core, 0) or None,
         overcommit=bool(flags & StepFlag.OVERCOMMIT),
         memory_per_node_mib=amount if amount and not (memory & MEM_PER_CPU or external) else None,
         memory_per_cpu_mib=amount if amount and memory & MEM_PER_CPU and not external else None,
         distribution=record.task_dist,
-        plane_size=_given(record.plane_size, 0),
+        plane_size=_value_or(record.plane_size, 0),
         immediate=bool(record.immediate),
         outlives_nodes=bool(flags & StepFlag.NO_KILL),
-        time_limit_min=_limit(record.time_limit),
-        network=_shown(record.network),
-        container=_shown(record.container),
-        submit_line=_shown(record.submit_line),
+        time_limit_min=_time_limit_or_none(record.time_limit),
+        network=_truncate(record.network),
+        container=_truncate(record.container),
+        submit_line=_truncate(record.submit_line),
         cpu_freq_min=None if record.cpu_freq_min == NO_VAL else record.cpu_freq_min,
         cpu_freq_max=None if record.cpu_freq_max == NO_VAL else record.cpu_freq_max,
         cpu_freq_governor=None if record.cpu_freq_gov == NO_VAL else record.cpu_freq_gov,
-        ntasks_per_tres=None if _wants_no_gres(record) else _given(record.ntasks_per_tres, 0) or None,
-        **({} if external else _of_gres(record, context.version)),
+        ntasks_per_tres=None if _is_gres_none(record) else _value_or(record.ntasks_per_tres, 0) or None,
+        **({} if external else _gres_fields(record, context.version)),
     )
 
 
-def _limit(minutes: int) -> int | None:
+def _time_limit_or_none(minutes: int) -> int | None:
     return None if minutes in (0, NO_VAL, UNLIMITED) else minutes
 
 
-def _given(value: int, otherwise: int) -> int:
-    return otherwise if value in (0, NO_VAL, NO_VAL16, _INFINITE16) else value
+def _value_or(value: int, default: int) -> int:
+    """Return `value`, or `default` if it is 0 or one of the wire's markers for an unset value."""
+    return default if value in (0, NO_VAL, NO_VAL16, _INFINITE16) else value
 
 
-def _shown(text: str | None) -> str | None:
-    return text if text is None else text[:_SHOWN]
+def _truncate(text: str | None) -> str | None:
+    return text if text is None else text[:_MAX_DISPLAY_LEN]
 
 
-def update(record: wire.StepUpdate, context: Context) -> Mapped:
-    """REQUEST_UPDATE_JOB_STEP: another time limit for a step, or for all of a job."""
+def update(record: wire.StepUpdate, context: Context) -> Action:
+    """Handle REQUEST_UPDATE_JOB_STEP: change the time limit of one step or of all steps of a job."""
     job_id, step_id = record.job_id, record.step_id
     if not job_id:
         job_id, step_id = record.step.job_id, step_ids.from_wire(record.step)
     if job_id not in context.cluster.jobs:
         return Rejected(Refusal.INVALID_JOB_ID)
-    return for_jobs(
+    return to_job_manager(
         UpdateStep(
-            now_s=context.now_s, user_id=context.uid, job_id=job_id, time_limit_min=_limit(record.time_limit),
-            step_id=None if number_of(step_id) == NO_VAL else step_id,
+            now_s=context.now_s, user_id=context.uid, job_id=job_id,
+            time_limit_min=_time_limit_or_none(record.time_limit),
+            step_id=None if step_number_of(step_id) == NO_VAL else step_id,
         )
     )  # fmt: skip
 
 
-def created(reply: StepCreated, context: Context, asked: Record | None = None) -> Answer:
-    """What srun launches its step with: where its tasks run, and the credential that proves it to the nodes."""
-    if isinstance(asked, wire.StepCreateRequest) and asked.flags & StepFlag.ASYNC:
-        own = wire.StepId(asked.step_id.sluid, reply.job_id, reply.step_id, NO_VAL)
-        return MessageType.RESPONSE_JOB_STEP_CREATE, wire.StepCreateResponse(step_id=own)
+def build_create_response(reply: StepCreated, context: Context, request: Record | None = None) -> RpcResponse:
+    """Build srun's response for a new step, with the task layout and the signed launch credential."""
+    if isinstance(request, wire.StepCreateRequest) and request.flags & StepFlag.ASYNC:
+        wire_id = wire.StepId(request.step_id.sluid, reply.job_id, reply.step_id, NO_VAL)
+        return MessageType.RESPONSE_JOB_STEP_CREATE, wire.StepCreateResponse(step_id=wire_id)
     cluster, version = context.cluster, context.version
     job, steps = cluster.jobs.get(reply.job_id), cluster.steps.get(reply.job_id, NO_STEPS)
     step = steps.find(reply.step_id)
     signer = signer_for((share.node for share in step.shares), context) if step is not None else None
-    if job is None or step is None or signer is None:  # it has ended before its srun heard of its beginning
-        return number(Errno.ESLURM_INVALID_JOB_ID)
-    layout = layout_of(cluster, step, version)
-    body = with_identity_told(step_credential(job, step, cluster, context.now_s, version=version), context.config)
+    if job is None or step is None or signer is None:  # The step ended before srun got the response.
+        return rc_response(Errno.ESLURM_INVALID_JOB_ID)
+    layout = build_step_layout(cluster, step, version)
+    body = with_launch_identity(step_credential(job, step, cluster, context.now_s, version=version), context.config)
     return MessageType.RESPONSE_JOB_STEP_CREATE, wire.StepCreateResponse(
-        def_cpu_bind_type=usual_binding(job, cluster, context.config),
+        def_cpu_bind_type=default_cpu_bind(job, cluster, context.config),
         job_id=job.id,
         job_step_id=body.step_id.step_id,
         step_id=body.step_id,
         step_layout=layout,
-        slurm_cred=launch_credential(body, version, signer, context.now_s),
+        slurm_cred=sign_launch_credential(body, version, signer, context.now_s),
         has_cred=True,
         state=JobState.RUNNING,
-        select_jobinfo=plugin_of_slurmd(context.config),
+        select_jobinfo=slurmd_select_plugin(context.config),
         switch_step=wire.SwitchStepinfo(plugin_id=_NO_SWITCH if version <= Version.V23_02 else 0),
         use_protocol_ver=layout.start_protocol_ver,
     )

@@ -1,7 +1,7 @@
-"""Where srun finds nodes that its slurm.conf does not have, such as those that have joined by themselves.
+"""Addresses of nodes that are not in srun's slurm.conf, such as dynamic nodes.
 
-Until 23.02 its credential tells it (`shown.nodes.aliases`); later ones ask, and hand the signed answer on to the nodes
-that forward.
+Up to 23.02, srun gets them from its credential (see `node_alias_list`). Later versions request them and pass the signed
+response to the nodes that forward messages.
 """
 
 from __future__ import annotations
@@ -9,50 +9,55 @@ from __future__ import annotations
 import socket
 
 from flurm.bridge import rights
-from flurm.bridge.calls import Answer
+from flurm.bridge.calls import RpcResponse
 from flurm.bridge.context import Context
-from flurm.bridge.replies import number
+from flurm.bridge.replies import rc_response
 from flurm.core.records.nodes import Node
-from flurm.threads import waiting
+from flurm.threads import blocking_section
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import MessageType, PrivateData
-from protocol.credential import net_credential
+from protocol.credential import sign_net_credential
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError, count, expand, fold
 from protocol.wire import Address
 
-__all__ = ["address_of", "answer"]
+__all__ = ["node_alias_addrs", "resolve_node_address"]
 
 
-def answer(request: wire.NodeAliasAddrs, context: Context) -> Answer:
-    """REQUEST_NODE_ALIAS_ADDRS; under PrivateData=nodes, of those on which whoever asks has a job."""
+def node_alias_addrs(request: wire.NodeAliasAddrs, context: Context) -> RpcResponse:
+    """Handle REQUEST_NODE_ALIAS_ADDRS. With PrivateData=nodes, the caller needs a job on every node."""
     cluster, signer = context.cluster, context.authority.launch_signer if context.authority is not None else None
     if signer is None or isinstance(signer, NoneSigner):
-        return number(Errno.ESLURM_NOT_SUPPORTED)
+        return rc_response(Errno.ESLURM_NOT_SUPPORTED)
     try:
         names = expand(request.node_list or "") if count(request.node_list or "") <= len(cluster.nodes) else []
         nodes = [cluster.nodes[name] for name in names]
     except (HostlistError, KeyError):
         nodes = []
     if not nodes:
-        return number(Errno.ESLURM_INVALID_NODE_NAME)
-    if rights.hides(context, PrivateData.NODES) and not all(_has_a_job_on(node, context) for node in nodes):
-        return number(Errno.ESLURM_ACCESS_DENIED)
-    told = wire.NodeAliasAddrs([*map(address_of, nodes)], len(nodes), fold(names))
-    signed = net_credential(told, context.version, signer, context.now_s)
+        return rc_response(Errno.ESLURM_INVALID_NODE_NAME)
+    if rights.is_hidden_from_caller(context, PrivateData.NODES) and not all(
+        _caller_has_job_on(node, context) for node in nodes
+    ):
+        return rc_response(Errno.ESLURM_ACCESS_DENIED)
+    body = wire.NodeAliasAddrs([*map(resolve_node_address, nodes)], len(nodes), fold(names))
+    signed = sign_net_credential(body, context.version, signer, context.now_s)
     return MessageType.RESPONSE_NODE_ALIAS_ADDRS, wire.NodeAliasAddrsResponse(signed)
 
 
-def _has_a_job_on(node: Node, context: Context) -> bool:
+def _caller_has_job_on(node: Node, context: Context) -> bool:
     return any(context.cluster.jobs[job_id].spec.user_id == context.uid for job_id in node.jobs)
 
 
-def address_of(node: Node) -> Address:
-    """No address for a name that nobody knows: the other nodes are reached all the same."""
+def resolve_node_address(node: Node) -> Address:
+    """Resolve a node's address, preferring IPv4.
+
+    An unknown name gives an empty address, so that the other nodes can still be reached.
+    """
     try:
-        with waiting():
-            found = socket.getaddrinfo(node.address or node.hostname or node.name, node.port, type=socket.SOCK_STREAM)
+        with blocking_section():
+            results = socket.getaddrinfo(node.address or node.hostname or node.name, node.port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
         return Address()
-    return Address(str(min(found, key=lambda each: each[0] != socket.AF_INET)[4][0]), node.port)
+    return Address(str(min(results, key=lambda info: info[0] != socket.AF_INET)[4][0]), node.port)

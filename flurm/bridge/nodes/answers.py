@@ -1,4 +1,4 @@
-"""What the answers of node daemons to a launch and to a termination mean."""
+"""Interpretation of a node daemon's response to a launch or termination request."""
 
 from __future__ import annotations
 
@@ -8,46 +8,51 @@ from protocol import messages as wire
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["NODE_FAILS", "TOO_SLOW", "Verdict", "is_already_gone", "verdict_of"]
+__all__ = ["LAUNCH_TIMED_OUT", "NODE_FAULT_REASONS", "LaunchResult", "is_already_complete", "parse_launch_response"]
 
-NODE_FAILS = {
+NODE_FAULT_REASONS = {
     int(Errno.ESLURMD_CREATE_BATCH_DIR_ERROR): "SlurmdSpoolDir is full",
     int(Errno.ESLURMD_CREATE_BATCH_SCRIPT_ERROR): "SlurmdSpoolDir cannot be written",
     int(Errno.ESLURMD_FORK_FAILED): "Out of processes or open files",
 }
-"""Refusals that every other job would get there too."""
+"""Errors that any other job would also get on this node, with their drain reasons."""
 _EAGAIN = 11
-TOO_SLOW = int(Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
-"""flurmd has not come to it in time, and may yet start the job."""
-_AGAIN = frozenset({_EAGAIN, TOO_SLOW, int(Errno.ESLURMD_TOO_MANY_RPCS), int(Errno.ESLURMD_CREDENTIAL_REVOKED)})
-"""Refusals that pass: a credential is revoked that is not at least a second younger than the job's last end there."""
+LAUNCH_TIMED_OUT = int(Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
+"""flurmd did not process the launch in time and may still start the job."""
+_RETRYABLE = frozenset(
+    {_EAGAIN, LAUNCH_TIMED_OUT, int(Errno.ESLURMD_TOO_MANY_RPCS), int(Errno.ESLURMD_CREDENTIAL_REVOKED)}
+)
+"""Transient errors.
+
+A credential counts as revoked unless it is at least a second newer than the job's last termination on the node.
+"""
 
 
-class Verdict(NamedTuple):
-    """What a node daemon made of a launch: accepted (no error), refused, or to be asked again."""
+class LaunchResult(NamedTuple):
+    """The outcome of a launch request: accepted (no error), rejected, or to be retried."""
 
     error: str | None
     retry: bool = False
     drains: bool = False
-    """Whether the fault is the node's own, which is to get no further job."""
+    """Whether the node is at fault and must be drained."""
 
 
-def verdict_of(msg_type: int, body: Record | None) -> Verdict:
-    """What the answer to a batch launch says. A daemon that has the job already has accepted it."""
+def parse_launch_response(msg_type: int, body: Record | None) -> LaunchResult:
+    """Classify the response to a batch launch. A daemon that already has the job counts as success."""
     code = _return_code(msg_type, body)
     if code is None:
-        return Verdict(f"unexpected answer {msg_type} to a batch launch", retry=True)
+        return LaunchResult(f"unexpected answer {msg_type} to a batch launch", retry=True)
     if code in (0, Errno.ESLURM_DUPLICATE_JOB_ID):
-        return Verdict(None)
-    if code in _AGAIN:
-        return Verdict(_describe(code), retry=True)
-    if code in NODE_FAILS:
-        return Verdict(NODE_FAILS[code], drains=True)
-    return Verdict(_describe(code))
+        return LaunchResult(None)
+    if code in _RETRYABLE:
+        return LaunchResult(_format_error(code), retry=True)
+    if code in NODE_FAULT_REASONS:
+        return LaunchResult(NODE_FAULT_REASONS[code], drains=True)
+    return LaunchResult(_format_error(code))
 
 
-def is_already_gone(msg_type: int, body: Record | None) -> bool:
-    """Whether the answer to a termination says that nothing of the job is on the node."""
+def is_already_complete(msg_type: int, body: Record | None) -> bool:
+    """Return whether the response to a termination reports that nothing of the job remains on the node."""
     return _return_code(msg_type, body) == Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE
 
 
@@ -57,6 +62,6 @@ def _return_code(msg_type: int, body: Record | None) -> int | None:
     return None
 
 
-def _describe(code: int) -> str:
-    text = next((known.text for known in Errno if known == code), "")
+def _format_error(code: int) -> str:
+    text = next((errno.text for errno in Errno if errno == code), "")
     return f"{text} ({code})" if text else f"error {code}"

@@ -1,36 +1,41 @@
-"""Options of a batch job that its steps inherit by variables. Older sbatch writes these down, newer does not."""
+"""Environment variables through which steps inherit a batch job's options.
+
+Older versions of sbatch set them; newer ones do not.
+"""
 
 from __future__ import annotations
 
 from flurm.core.records.jobs import JobSpec
 from protocol.field_constants import CpuFrequency, ProfileFlag
 
-__all__ = ["variables"]
+__all__ = ["option_variables"]
 
-_WORDS = "Low Medium High Highm1 Conservative OnDemand Performance PowerSave UserSpace SchedUtil"
-_FREQUENCIES = {int(CpuFrequency[word.upper()]): word for word in _WORDS.split()}
+_FREQUENCY_NAMES = "Low Medium High Highm1 Conservative OnDemand Performance PowerSave UserSpace SchedUtil"
+_FREQUENCIES = {int(CpuFrequency[word.upper()]): word for word in _FREQUENCY_NAMES.split()}
 
 
-def variables(spec: JobSpec) -> dict[str, str]:
-    """Those of the options that it has."""
-    told = {
+def option_variables(spec: JobSpec) -> dict[str, str]:
+    """Return the variables for the job's --acctg-freq, --cpu-freq, --network and --profile, where set."""
+    values = {
         "SLURM_ACCTG_FREQ": spec.acctg_freq,
-        "SLURM_CPU_FREQ_REQ": _frequency(spec),
+        "SLURM_CPU_FREQ_REQ": _format_cpu_freq(spec),
         "SLURM_NETWORK": spec.network,
-        "SLURM_PROFILE": spec.profile and _profile(spec.profile),
+        "SLURM_PROFILE": spec.profile and _format_profile(spec.profile),
     }
-    return {name: value for name, value in told.items() if value}
+    return {name: value for name, value in values.items() if value}
 
 
-def _frequency(spec: JobSpec) -> str:
-    def words(*numbers: int | None) -> str:
-        return "-".join(_FREQUENCIES.get(each, str(each)) for each in numbers if each)
+def _format_cpu_freq(spec: JobSpec) -> str:
+    def join_names(*numbers: int | None) -> str:
+        return "-".join(_FREQUENCIES.get(value, str(value)) for value in numbers if value)
 
-    if spec.cpu_freq_max and not spec.cpu_freq_min:  # a governor goes only with a range; sbatch has added this one
-        return words(spec.cpu_freq_max)
-    return ":".join(filter(None, (words(spec.cpu_freq_min, spec.cpu_freq_max), words(spec.cpu_freq_governor))))
+    if spec.cpu_freq_max and not spec.cpu_freq_min:  # A governor is valid only with a range. sbatch added this one.
+        return join_names(spec.cpu_freq_max)
+    return ":".join(
+        filter(None, (join_names(spec.cpu_freq_min, spec.cpu_freq_max), join_names(spec.cpu_freq_governor)))
+    )
 
 
-def _profile(bits: int) -> str:
-    gathered = (str(each.name).capitalize() for each in ProfileFlag if bits & each & ~ProfileFlag.NONE)
-    return ",".join(sorted(gathered)) or "None"
+def _format_profile(bits: int) -> str:
+    names = (str(flag.name).capitalize() for flag in ProfileFlag if bits & flag & ~ProfileFlag.NONE)
+    return ",".join(sorted(names)) or "None"

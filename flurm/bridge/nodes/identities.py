@@ -1,9 +1,10 @@
-"""What nodes are told of a job's user, by LaunchParameters.
+"""The user identity that is sent to nodes with a job, as configured by LaunchParameters.
 
-They take the groups that they are sent, and look them up themselves where they are sent none. With enable_nss_slurm a
-real slurmd answers for the name service inside of jobs, and needs the groups' names for that.
+Nodes use the groups that they are sent, and look them up if there are none. With enable_nss_slurm, slurmd serves name
+lookups inside jobs and also needs the group names.
 
-With AuthInfo=use_client_ids a job's user is who his token has said at the submission: the controller need not know him.
+With AuthInfo=use_client_ids, the identity comes from the token used at submission, so the controller does not need to
+know the user.
 """
 
 from __future__ import annotations
@@ -11,34 +12,40 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from flurm.bridge import users
-from flurm.bridge.readable import as_given, readable
+from flurm.bridge.readable import restore_text, sanitize_text
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Job, JobSpec, Login
+from flurm.core.records.jobs import Job, JobSpec, UserIdentity
 from protocol import messages as wire
 from protocol.auth.identity import TokenIdentity
 from protocol.versions import Version
 
-__all__ = ["identity_told", "login_of", "missing_groups_error", "user_of", "with_identity_told"]
+__all__ = [
+    "identity_for_nodes",
+    "job_user_identity",
+    "login_from_token",
+    "missing_groups_error",
+    "with_launch_identity",
+]
 
 
-def login_of(told: TokenIdentity | None) -> Login | None:
-    """What a job keeps of its user's token."""
-    if told is None:
+def login_from_token(identity: TokenIdentity | None) -> UserIdentity | None:
+    """Convert a token's identity to the record stored with a job. Return None if there is no identity."""
+    if identity is None:
         return None
-    groups = told.groups or {str(gid): gid for gid in told.gids}
-    gecos, home, shell = (readable(each or "") for each in (told.gecos, told.dir, told.shell))
-    return Login(gecos, home, shell, tuple((readable(name), gid) for name, gid in groups.items()))
+    groups = identity.groups or {str(gid): gid for gid in identity.gids}
+    gecos, home, shell = (sanitize_text(text or "") for text in (identity.gecos, identity.dir, identity.shell))
+    return UserIdentity(gecos, home, shell, tuple((sanitize_text(name), gid) for name, gid in groups.items()))
 
 
-def user_of(spec: JobSpec) -> wire.UserIdentity:
-    """As the job has kept him, else as this host knows him."""
+def job_user_identity(spec: JobSpec) -> wire.UserIdentity:
+    """Return the identity stored with a job, or else look up its user on this host."""
     if (login := spec.login) is None:
         return users.identity_of(spec.user_id, spec.group_id)
-    name, gecos, home, shell = map(as_given, (spec.user_name or "", login.gecos, login.home, login.shell))
+    name, gecos, home, shell = map(restore_text, (spec.user_name or "", login.gecos, login.home, login.shell))
     return wire.UserIdentity(
         uid=spec.user_id, gid=spec.group_id, pw_name=name, pw_gecos=gecos, pw_dir=home, pw_shell=shell,
-        gids=[gid for _, gid in login.groups], gr_names=[as_given(group) for group, _ in login.groups],
+        gids=[gid for _, gid in login.groups], gr_names=[restore_text(group) for group, _ in login.groups],
     )  # fmt: skip
 
 
@@ -48,7 +55,7 @@ def missing_groups_error(job: Job, cluster: Cluster, config: Config) -> str | No
     flurmd and slurmd 24.11 or later look up the groups that a credential omits. An older slurmd does so only with
     disable_send_gids, and otherwise fails the launch.
     """
-    if config.disable_send_gids or user_of(job.spec).gids:
+    if config.disable_send_gids or job_user_identity(job.spec).gids:
         return None
     for name in job.node_names:
         facts = node.facts if (node := cluster.nodes.get(name)) else None
@@ -57,15 +64,15 @@ def missing_groups_error(job: Job, cluster: Cluster, config: Config) -> str | No
     return None
 
 
-def identity_told(known: wire.UserIdentity, config: Config) -> wire.UserIdentity:
-    """Of a user as `user_of` has him."""
+def identity_for_nodes(identity: wire.UserIdentity, config: Config) -> wire.UserIdentity:
+    """Apply LaunchParameters: add group names (enable_nss_slurm) or drop the groups (disable_send_gids)."""
     if config.enable_nss_slurm:
-        names = known.gr_names or [as_given(name) for name in users.group_names(known.gids)]
-        return replace(known, gr_names=names)
-    return replace(known, gids=[], gr_names=[]) if config.disable_send_gids else known
+        names = identity.gr_names or [restore_text(name) for name in users.group_names(identity.gids)]
+        return replace(identity, gr_names=names)
+    return replace(identity, gids=[], gr_names=[]) if config.disable_send_gids else identity
 
 
-def with_identity_told(body: wire.CredentialBody, config: Config) -> wire.CredentialBody:
-    """The credential of something that is to run."""
-    told = identity_told(body.id, config)
-    return body if told is body.id else replace(body, id=told, gids=told.gids, gr_names=told.gr_names)
+def with_launch_identity(body: wire.CredentialBody, config: Config) -> wire.CredentialBody:
+    """Return a launch credential whose identity is adjusted by `identity_for_nodes`."""
+    identity = identity_for_nodes(body.id, config)
+    return body if identity is body.id else replace(body, id=identity, gids=identity.gids, gr_names=identity.gr_names)

@@ -1,18 +1,23 @@
-"""What a job needs whose nodes have both kinds of daemon."""
+"""Support for jobs that span both slurmd and flurmd nodes."""
 
 from __future__ import annotations
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 
-__all__ = ["variables"]
+__all__ = ["pmi2_variables"]
 
-_NARROWEST_TREE = 2
+_MIN_TREE_WIDTH = 2
 
 
-def variables(job: Job, cluster: Cluster) -> dict[str, str]:
-    """For its steps. slurmd gathers PMI2's data up a tree of a step's nodes, in which flurmd takes no part; in one that
-    is as wide as the job, each sends its own to srun."""
-    names = [name for part in (cluster.parts_of(job) if job.parts else [job]) for name in part.node_names]
+def pmi2_variables(job: Job, cluster: Cluster) -> dict[str, str]:
+    """Return the environment that makes PMI2 work in a job with both slurmd and flurmd nodes.
+
+    slurmd gathers PMI2 data along a tree of the step's nodes, which flurmd does not join. If the tree is as wide as the
+    job, each node sends its data directly to srun.
+    """
+    names = [
+        name for member in (cluster.components_of(job) if job.het_components else [job]) for name in member.node_names
+    ]
     daemons = {node.facts.is_flurm for node in map(cluster.nodes.get, names) if node and node.facts}
-    return {"SLURM_PMI2_TREE_WIDTH": str(len(names))} if len(daemons) > 1 and len(names) > _NARROWEST_TREE else {}
+    return {"SLURM_PMI2_TREE_WIDTH": str(len(names))} if len(daemons) > 1 and len(names) > _MIN_TREE_WIDTH else {}

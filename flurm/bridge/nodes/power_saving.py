@@ -1,96 +1,106 @@
-"""Power saving as clients and programs see it: what is not to be powered down, and what ResumeProgram is told.
+"""Power saving: updates of the SuspendExc* lists, and the job data for ResumeProgram.
 
-`scontrol update SuspendExcNodes|SuspendExcParts|SuspendExcStates=` holds until the next reconfiguration; as in
-slurmctld names are not looked up. Where power saving is off there is nothing to do but to show the list.
+`scontrol update SuspendExcNodes|SuspendExcParts|SuspendExcStates=` lasts until the next reconfigure. As in slurmctld,
+the names are not validated.
 """
 
 from __future__ import annotations
 
 import json
 
-from flurm.bridge.calls import Mapped, for_jobs
+from flurm.bridge.calls import Action, to_job_manager
 from flurm.bridge.context import Context
 from flurm.bridge.orders import Show
-from flurm.bridge.shown.requested import sharing_of
+from flurm.bridge.shown.requested import job_sharing_mode
 from flurm.config.records import Config
-from flurm.config.texts import with_text
+from flurm.config.texts import with_slurm_setting
 from flurm.config.values import strings
-from flurm.core.commands import KeepPowered
-from flurm.core.nodes.power.idle import kept_list
+from flurm.core.commands import SetSuspendExclusions
+from flurm.core.nodes.power.idle import parse_node_exclusion
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.core.records.power import KEPT_KEYS
+from flurm.core.records.power import EXCLUSION_KEYS
 from protocol.field_constants import UpdateMode
 from protocol.hostlist import expand, fold
 from protocol.messages import SuspendExcUpdate
 
-__all__ = ["config_in_force", "exclude_nodes", "exclude_partitions", "exclude_states", "resume_file", "sharing_word"]
+__all__ = [
+    "effective_config",
+    "exclude_nodes",
+    "exclude_partitions",
+    "exclude_states",
+    "oversubscribe_name",
+    "resume_file",
+]
 
 
-def exclude_nodes(record: SuspendExcUpdate, context: Context) -> Mapped:
-    """REQUEST_SET_SUSPEND_EXC_NODES."""
-    return _update("nodes", config_in_force(context).suspend_exc_nodes, record, context)
+def exclude_nodes(record: SuspendExcUpdate, context: Context) -> Action:
+    """Handle REQUEST_SET_SUSPEND_EXC_NODES."""
+    return _update_exclusions("nodes", effective_config(context).suspend_exc_nodes, record, context)
 
 
-def exclude_partitions(record: SuspendExcUpdate, context: Context) -> Mapped:
-    """REQUEST_SET_SUSPEND_EXC_PARTS."""
-    return _update("partitions", config_in_force(context).suspend_exc_parts, record, context)
+def exclude_partitions(record: SuspendExcUpdate, context: Context) -> Action:
+    """Handle REQUEST_SET_SUSPEND_EXC_PARTS."""
+    return _update_exclusions("partitions", effective_config(context).suspend_exc_parts, record, context)
 
 
-def exclude_states(record: SuspendExcUpdate, context: Context) -> Mapped:
-    """REQUEST_SET_SUSPEND_EXC_STATES."""
-    return _update("states", config_in_force(context).suspend_exc_states, record, context)
+def exclude_states(record: SuspendExcUpdate, context: Context) -> Action:
+    """Handle REQUEST_SET_SUSPEND_EXC_STATES."""
+    return _update_exclusions("states", effective_config(context).suspend_exc_states, record, context)
 
 
-def _update(what: str, before: tuple[str, ...], record: SuspendExcUpdate, context: Context) -> Mapped:
-    given = strings(record.update_str or "")
+def _update_exclusions(field: str, current: tuple[str, ...], record: SuspendExcUpdate, context: Context) -> Action:
+    requested = strings(record.update_str or "")
     match record.mode:
         case UpdateMode.ADD:
-            words = (*before, *(word for word in given if word not in before))
-        case UpdateMode.REMOVE if what == "nodes":
-            words = _without_nodes(before, given)
+            entries = (*current, *(entry for entry in requested if entry not in current))
+        case UpdateMode.REMOVE if field == "nodes":
+            entries = _without_nodes(current, requested)
         case UpdateMode.REMOVE:
-            words = tuple(word for word in before if word not in given)
+            entries = tuple(entry for entry in current if entry not in requested)
         case _:
-            words = given
+            entries = requested
+    # Without power saving, the list only needs to be displayed.
     if context.cluster.settings.power is None:
-        return Show(KEPT_KEYS[what], ",".join(words))
-    return for_jobs(KeepPowered(now_s=context.now_s, user_id=context.uid, what=what, words=words))
+        return Show(EXCLUSION_KEYS[field], ",".join(entries))
+    return to_job_manager(SetSuspendExclusions(now_s=context.now_s, user_id=context.uid, kind=field, values=entries))
 
 
-def _without_nodes(words: tuple[str, ...], given: tuple[str, ...]) -> tuple[str, ...]:
-    """Names are taken out of the lists that they are in; a list with a count goes only as a whole."""
-    gone = {name for names, count in filter(None, map(kept_list, given)) if count is None for name in names}
-    left: list[str] = []
-    for word in (each for each in words if each not in given):
-        names, count = kept_list(word) or ([], 0)
-        left += strings(fold([name for name in names if name not in gone])) if count is None else [word]
-    return tuple(left)
+def _without_nodes(entries: tuple[str, ...], requested: tuple[str, ...]) -> tuple[str, ...]:
+    """Remove nodes from SuspendExcNodes entries. An entry with a count can only be removed as a whole."""
+    removed = {
+        name for names, count in filter(None, map(parse_node_exclusion, requested)) if count is None for name in names
+    }
+    remaining: list[str] = []
+    for entry in (item for item in entries if item not in requested):
+        names, count = parse_node_exclusion(entry) or ([], 0)
+        remaining += strings(fold([name for name in names if name not in removed])) if count is None else [entry]
+    return tuple(remaining)
 
 
-def config_in_force(context: Context) -> Config:
-    """The configuration with the lists as they are now, through whichever controller they were changed."""
+def effective_config(context: Context) -> Config:
+    """Return the configuration with the current SuspendExc* lists from the replicated state."""
     config, power = context.config, context.cluster.settings.power
     if power is not None:
-        for what, key in KEPT_KEYS.items():
-            config = with_text(config, key, ",".join(getattr(power.kept, what)))
+        for field, key in EXCLUSION_KEYS.items():
+            config = with_slurm_setting(config, key, ",".join(getattr(power.exclusions, field)))
     return config
 
 
 def resume_file(cluster: Cluster, node_list: str) -> str:
-    """What SLURM_RESUME_FILE holds: for which jobs the nodes are wanted, under the keys of 22.05 and of 24.11."""
+    """Return the JSON for SLURM_RESUME_FILE: the jobs on these nodes, with the keys of 22.05 and 24.11."""
     names = set(expand(node_list))
     ids = {job_id for name in names if name in cluster.nodes for job_id in cluster.nodes[name].jobs}
-    jobs = [_told_of(cluster.jobs[job_id], cluster, names) for job_id in sorted(ids)]
+    jobs = [_resume_file_entry(cluster.jobs[job_id], cluster, names) for job_id in sorted(ids)]
     return json.dumps({"jobs": jobs, "all_nodes": node_list, "all_nodes_resume": node_list})
 
 
-def sharing_word(job: Job, cluster: Cluster) -> str:
-    """Whether a job shares its nodes, as programs are told."""
-    return {0: "NO", 1: "YES", 2: "USER"}.get(sharing_of(job, cluster), "OK")
+def oversubscribe_name(job: Job, cluster: Cluster) -> str:
+    """Return a job's oversubscription mode as passed to site programs: NO, YES, USER or OK."""
+    return {0: "NO", 1: "YES", 2: "USER"}.get(job_sharing_mode(job, cluster), "OK")
 
 
-def _told_of(job: Job, cluster: Cluster, resumed: set[str]) -> dict[str, object]:
+def _resume_file_entry(job: Job, cluster: Cluster, resumed: set[str]) -> dict[str, object]:
     nodes = fold([name for name in job.node_names if name in resumed])
     return {
         "extra": job.script.extra,
@@ -99,7 +109,7 @@ def _told_of(job: Job, cluster: Cluster, resumed: set[str]) -> dict[str, object]
         "nodes": nodes,
         "nodes_alloc": fold(job.node_names),
         "nodes_resume": nodes,
-        "oversubscribe": sharing_word(job, cluster),
+        "oversubscribe": oversubscribe_name(job, cluster),
         "partition": job.partition,
         "reservation": job.spec.reservation,
     }

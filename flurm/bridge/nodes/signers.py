@@ -1,7 +1,7 @@
-"""What signs the credentials that srun and sbcast carry to nodes.
+"""Selection of the signer for the credentials that srun and sbcast present to nodes.
 
-Under CredType=cred/none Slurm's slurmd wants no signature, and 22.05 refuses a real one. flurmd believes no unsigned
-credential where users have to prove who they are, so what goes to one of those is signed all the same.
+With CredType=cred/none, slurmd expects no signature, and 22.05 rejects a real one. flurmd rejects unsigned credentials
+whenever authentication is enabled, so credentials for flurmd nodes are still signed.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from flurm.bridge.context import Context
 from protocol.auth import NoneSigner
 from protocol.credential import LaunchSigner
 
-__all__ = ["NOBODY", "signer_for"]
+__all__ = ["NULL_SIGNER", "signer_for"]
 
-NOBODY = NoneSigner(0, 0, "")
-"""Signs what no node checks."""
+NULL_SIGNER = NoneSigner(0, 0, "")
+"""The signer for credentials that no node verifies."""
 
 
 def signer_for(names: Iterable[str], context: Context) -> LaunchSigner | None:
-    """For a credential that goes to these nodes; None where there is no key for it."""
+    """Return the signer for a credential sent to these nodes, or None if there is no key."""
     if context.authority is None:
         return None
-    if context.config.slurmd_wants_no_signature:
+    if context.config.slurmd_uses_cred_none:
         nodes = map(context.cluster.nodes.get, names)
         if not any(node and node.facts and node.facts.is_flurm for node in nodes):
-            return NOBODY
+            return NULL_SIGNER
     return context.authority.launch_signer

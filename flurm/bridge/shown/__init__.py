@@ -1,1 +1,5 @@
-"""Records as clients read them, field for field what slurmctld sends."""
+"""Info responses (RESPONSE_JOB_INFO and others), matching those of slurmctld field for field.
+
+Start with `jobs`, `nodes` and `partitions`. `response_cache`, `listing` and `job_templates` make large job listings
+fast.
+"""

@@ -1,6 +1,6 @@
-"""The configuration as `scontrol show config` and every client's start-up read it.
+"""The configuration record that `scontrol show config` prints and that clients read at startup.
 
-`flurm.config.show` says what each field of Slurm's configuration record is; here the values become that record.
+`flurm.config.show` supplies the value of each field. This module converts them to the wire record.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from flurm.config.records import Config
-from flurm.config.show import values
+from flurm.config.show import config_fields
 from protocol import versions
 from protocol.messages import BuildInfoResponse, ConfigKeyPair, ConfigPluginParams, JobDefaults
 
@@ -17,19 +17,19 @@ __all__ = ["build_info"]
 
 
 def build_info(config: Config, version: int, now_s: int, *, started_s: int, next_job_id: int) -> BuildInfoResponse:
-    """The configuration record for a client of `version`."""
-    shown = values(
+    """Build the RESPONSE_BUILD_INFO record for a client of `version`."""
+    fields = config_fields(
         config, versions.name(version), now_s=now_s, boot_time_s=started_s, next_job_id=next_job_id
     )  # fmt: skip
-    for single, several in _PROGRAMS:
-        if isinstance(shown.get(single), list):
-            shown[several] = shown.pop(single)
-    if defaults := shown.get("job_defaults_list"):
-        shown["job_defaults_list"] = [JobDefaults(**each) for each in defaults]
+    for singular, plural in _PROGRAMS:
+        if isinstance(fields.get(singular), list):
+            fields[plural] = fields.pop(singular)
+    if defaults := fields.get("job_defaults_list"):
+        fields["job_defaults_list"] = [JobDefaults(**entry) for entry in defaults]
     record = BuildInfoResponse()
     for name in record.__struct_fields__:
-        if name in shown:
-            setattr(record, name, _wire_value(shown[name]))
+        if name in fields:
+            setattr(record, name, _wire_value(fields[name]))
     return record
 
 
@@ -42,14 +42,14 @@ _PROGRAMS = (
 
 
 def _wire_value(value: Any) -> Any:
-    """Lists of keys and of plugins' parameters have records of their own; everything else travels as it is."""
+    """Convert key-value lists and plugin parameters to their wire records. Other values are unchanged."""
     if not isinstance(value, Mapping):
         return value
     if "params" in value:
         params = value["params"]
-        return None if params is None else [ConfigPluginParams(name, _pairs(pairs)) for name, pairs in params]
-    return _pairs(value["pairs"])
+        return None if params is None else [ConfigPluginParams(name, _key_pairs(pairs)) for name, pairs in params]
+    return _key_pairs(value["pairs"])
 
 
-def _pairs(pairs: Any) -> list[ConfigKeyPair] | None:
+def _key_pairs(pairs: Any) -> list[ConfigKeyPair] | None:
     return None if pairs is None else [ConfigKeyPair(key, text) for key, text in pairs]

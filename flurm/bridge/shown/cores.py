@@ -1,4 +1,4 @@
-"""A job's part of each of its nodes, out of the runs and bitmaps in which the wire has it."""
+"""Decoding of the run-length arrays and bitmaps of `JobResources` into one record per node."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from typing import Any, NamedTuple
 from protocol.hostlist import expand
 from protocol.messages.common import JobResources
 
-__all__ = ["OnNode", "on_nodes"]
+__all__ = ["JobNodeResources", "iter_job_nodes"]
 
 
-class OnNode(NamedTuple):
-    """`cores` are numbers within the node, `place` is the node's among the job's; memory in MiB."""
+class JobNodeResources(NamedTuple):
+    """A job's resources on one node.
+
+    `cores` are indices within the node, and `position` is the node's index within the job. Memory is in MiB.
+    """
 
     name: str
-    place: int
+    position: int
     sockets: int
     cores_per_socket: int
     cores: list[int]
@@ -25,8 +28,8 @@ class OnNode(NamedTuple):
     memory_allocated: int
     memory_used: int
 
-    def document(self) -> dict[str, Any]:
-        """As JSON has it up to v0.0.40."""
+    def to_json(self) -> dict[str, Any]:
+        """Return the dictionary that represents this node in Slurm's JSON up to v0.0.40."""
         sockets: dict[str, Any] = {}
         for core in self.cores:
             socket = sockets.setdefault(str(core // self.cores_per_socket), {"cores": {}})
@@ -40,18 +43,20 @@ class OnNode(NamedTuple):
         }
 
 
-def on_nodes(held: JobResources) -> Iterator[OnNode]:
-    """In the order of the job's nodes."""
-    runs = zip(held.sockets_per_node, held.cores_per_socket, held.sock_core_rep_count, strict=False)
+def iter_job_nodes(resources: JobResources) -> Iterator[JobNodeResources]:
+    """Yield a job's resources on each of its nodes, in order."""
+    runs = zip(resources.sockets_per_node, resources.cores_per_socket, resources.sock_core_rep_count, strict=False)
     shapes = [(sockets, cores) for sockets, cores, repeated in runs for _ in range(repeated)]
-    mask, used = (each.mask if each else 0 for each in (held.core_bitmap, held.core_bitmap_used))
-    counts = held.cpus, held.cpus_used, held.memory_allocated, held.memory_used
-    for index, name in enumerate(expand(held.nodes)):
+    mask, used = (item.mask if item else 0 for item in (resources.core_bitmap, resources.core_bitmap_used))
+    counts = resources.cpus, resources.cpus_used, resources.memory_allocated, resources.memory_used
+    for index, name in enumerate(expand(resources.nodes)):
         sockets, cores = shapes[index] if index < len(shapes) else (0, 0)
-        its, its_used = ([bit for bit in range(sockets * cores) if each >> bit & 1] for each in (mask, used))
-        yield OnNode(name, index, sockets, cores, its, its_used, *(_at(each, index) for each in counts))
+        allocated, in_use = ([bit for bit in range(sockets * cores) if item >> bit & 1] for item in (mask, used))
+        yield JobNodeResources(
+            name, index, sockets, cores, allocated, in_use, *(_get_or_zero(item, index) for item in counts)
+        )
         mask, used = mask >> sockets * cores, used >> sockets * cores
 
 
-def _at(values: list[int], index: int) -> int:
+def _get_or_zero(values: list[int], index: int) -> int:
     return values[index] if index < len(values) else 0

@@ -1,13 +1,10 @@
-"""Kept wire forms: the last listing of jobs for each release, set of flags and view, from which the next is made.
+"""A cache of the last encoded job listing for each protocol version, set of show flags and filter.
 
-What is kept holds while what it was made from beside the jobs (partitions, settings, registry, the order and size of
-the nodes) is equal, so a reconfiguration that changes none of that costs nothing. Readers in many threads share one
-`KeptForms`: every access is one dict operation on values that are never changed in place. Those who want the same
-listing take turns, since a first one may take seconds: made side by side, it would take that long for each of them.
+Each new listing is built from the previous one. Cached data stays valid while its other inputs (partitions, settings,
+registry, node order and sizes) compare equal, so a reconfigure that changes none of them costs nothing.
 
-As long as no job changes a listing is given again as the very same bytes, time included: it says as of when it is true,
-and a client that brings that time back learns that nothing changed. So it is not copied again, and hashed only once
-between two sweeps.
+While no job changes, the same bytes are returned, including the timestamp. A client that sends this timestamp back
+learns that nothing has changed. The body is therefore not copied again, and is hashed only once between two sweeps.
 """
 
 from __future__ import annotations
@@ -21,188 +18,197 @@ from functools import partial
 from itertools import filterfalse
 from typing import NamedTuple
 
-from flurm.bridge.shown.jobs import UserName
-from flurm.bridge.shown.listing import Listing, listing_of
-from flurm.bridge.shown.moulds import Moulds
-from flurm.bridge.shown.news import News, of_jobs, of_nodes, of_partitions
-from flurm.bridge.shown.which_jobs import in_listing_order, is_revoked, unhidden
+from flurm.bridge.shown.jobs import UserNameLookup
+from flurm.bridge.shown.listing import JobListing, build_listing
+from flurm.bridge.shown.moulds import JobEncoder
+from flurm.bridge.shown.news import ChangeTracker, job_tables, node_tables, partition_tables
+from flurm.bridge.shown.which_jobs import in_listing_order, is_revoked, without_hidden_jobs
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.threads import waiting
-from protocol.auth.k12 import forget_bodies
+from flurm.threads import blocking_section
+from protocol.auth.k12 import clear_digest_cache
 from protocol.constants import ShowFlag
 from protocol.versions import Version
 
-__all__ = ["KeptForms", "View"]
+__all__ = ["ListingFilter", "ResponseCache"]
 
-MOST_VARIANTS = 8
-"""Combinations of release and flags that are kept at once; the one that was made first goes first."""
-MOST_LISTINGS = 256
-MOST_FORMS = 4
-"""For each job that there is, in all listings together. Beyond either the one that was given longest ago goes."""
-UNUSED_SWEEPS = 20
-"""A listing that nobody has asked for while there were so many sweeps goes too."""
+MAX_VARIANTS = 8
+"""The number of (version, flags) combinations to cache. The oldest is evicted first."""
+MAX_LISTINGS = 256
+MAX_RECORDS_PER_JOB = 4
+"""Encoded records in all listings, per existing job.
 
-_SEEN_FLAGS = int(ShowFlag.ALL | ShowFlag.DETAIL)
+Above this or MAX_LISTINGS, the least recently used listing is evicted.
+"""
+MAX_IDLE_SWEEPS = 20
+"""A listing that has not been requested for this many sweeps is evicted."""
+
+_RELEVANT_FLAGS = int(ShowFlag.ALL | ShowFlag.DETAIL)
 
 
-class View(NamedTuple):
-    """Which jobs somebody is listed."""
+class ListingFilter(NamedTuple):
+    """The selection of jobs in a listing."""
 
     user_id: int | None = None
-    """Whose; None: everybody's."""
-    closed: frozenset[str] = frozenset()
-    """Partitions that count as hidden."""
+    """The user whose jobs are listed, or None for all users."""
+    denied_partitions: frozenset[str] = frozenset()
+    """Partitions to treat as hidden."""
     skips_revoked: bool = False
-    """Even where all that is hidden is shown."""
+    """Whether to omit revoked jobs even with SHOW_ALL."""
 
     def jobs(self, cluster: Cluster) -> list[Job]:
-        """Those of this user, in slurmctld's order."""
-        his: Iterable[Job] | None = None
+        """Return the jobs of the selected user, or of all users, in slurmctld's order."""
+        user_jobs: Iterable[Job] | None = None
         if self.user_id is not None:
-            his = (job for job in cluster.jobs.values() if job.spec.user_id == self.user_id)
-        jobs = map(cluster.jobs.__getitem__, in_listing_order(cluster, his))
+            user_jobs = (job for job in cluster.jobs.values() if job.spec.user_id == self.user_id)
+        jobs = map(cluster.jobs.__getitem__, in_listing_order(cluster, user_jobs))
         return list(filterfalse(is_revoked, jobs) if self.skips_revoked else jobs)
 
 
-_EVERYBODYS = View()
+_ALL_JOBS = ListingFilter()
 
 
-class _Basis:
-    """What forms are made from beside their jobs."""
+class _EncodingInputs:
+    """The cluster state, other than the jobs, that encoded job records depend on."""
 
-    __slots__ = ("_known", "_sizes")
+    __slots__ = ("_inputs", "_sizes")
 
     def __init__(self, cluster: Cluster) -> None:
-        self._known = self._known_by(cluster)
-        self._sizes = self._sizes_in(cluster)
+        self._inputs = self._inputs_of(cluster)
+        self._sizes = self._node_sizes(cluster)
 
-    def holds(self, cluster: Cluster) -> bool:
-        """Whether it is the same in this cluster: seen at a glance, unless it has been written anew."""
-        known = self._known_by(cluster)
-        if all(ours is theirs for ours, theirs in zip(self._known[:-1], known[:-1], strict=True)):
-            if self._known[-1] == known[-1]:
+    def matches(self, cluster: Cluster) -> bool:
+        """Return whether the inputs are the same in `cluster`, comparing by identity before equality."""
+        inputs = self._inputs_of(cluster)
+        if all(old is new for old, new in zip(self._inputs[:-1], inputs[:-1], strict=True)):
+            if self._inputs[-1] == inputs[-1]:
                 return True
-        elif self._known[:-1] != known[:-1]:
+        elif self._inputs[:-1] != inputs[:-1]:
             return False
-        if self._sizes != self._sizes_in(cluster):
+        if self._sizes != self._node_sizes(cluster):
             return False
-        self._known = known
+        self._inputs = inputs
         return True
 
     @staticmethod
-    def _known_by(cluster: Cluster) -> tuple[object, ...]:
-        terms = cluster.settings, cluster.scheduling, cluster.registry
-        return cluster.partitions, *terms, cluster.node_order, cluster.shape_version
+    def _inputs_of(cluster: Cluster) -> tuple[object, ...]:
+        policies = cluster.settings, cluster.scheduling, cluster.registry
+        return cluster.partitions, *policies, cluster.node_order, cluster.shape_version
 
     @staticmethod
-    def _sizes_in(cluster: Cluster) -> list[tuple[int, ...]]:
+    def _node_sizes(cluster: Cluster) -> list[tuple[int, ...]]:
         nodes = map(cluster.nodes.__getitem__, cluster.node_order)
         return [(n.cpus, n.sockets, n.cores_per_socket, n.threads_per_core, n.real_memory_mib) for n in nodes]
 
 
 @dataclass(slots=True, eq=False)
 class _Variant:
-    """What makes the forms of one release and one set of flags."""
+    """The job encoder for one protocol version and set of show flags."""
 
     key: tuple[int, int]
-    basis: _Basis
-    moulds: Moulds
+    inputs: _EncodingInputs
+    encoder: JobEncoder
 
 
 @dataclass(slots=True)
-class _Kept:
-    """A listing, the table that it is of, and the sweeps since it was given."""
+class _CachedListing:
+    """A listing, a weak reference to its job table, and the number of sweeps since its last use."""
 
-    listing: Listing
+    listing: JobListing
     table: Callable[[], object]
-    unused: int = 0
+    idle_sweeps: int = 0
 
 
-class KeptForms:
-    """Listings of jobs, for as long as something in them is true and somebody asks."""
+class ResponseCache:
+    """A cache of encoded job listings, with change trackers for jobs, nodes and partitions.
+
+    Thread-safe: every access is a single dict operation, and listings are never modified in place.
+    """
 
     def __init__(self) -> None:
         self._variants: dict[tuple[int, int], _Variant] = {}
-        self._listings: dict[tuple[_Variant, View], _Kept] = {}
-        self._turns: weakref.WeakValueDictionary[object, threading.Lock] = weakref.WeakValueDictionary()
-        self.most_jobs = 0
-        """That a sweep has seen since the heap was last given back."""
-        self.news, self.node_news, self.partition_news = News(of_jobs), News(of_nodes), News(of_partitions)
+        self._listings: dict[tuple[_Variant, ListingFilter], _CachedListing] = {}
+        self._locks: weakref.WeakValueDictionary[object, threading.Lock] = weakref.WeakValueDictionary()
+        self.peak_job_count = 0
+        """The largest job count seen by a sweep since the heap was last trimmed."""
+        self.job_changes, self.node_changes, self.partition_changes = (
+            ChangeTracker(job_tables),
+            ChangeTracker(node_tables),
+            ChangeTracker(partition_tables),
+        )
 
-    def all_jobs(
-        self, cluster: Cluster, version: int, show_flags: int, now_s: int, backfill_s: int, user_name: UserName,
-        view: View = _EVERYBODYS,
+    def encode_all_jobs(
+        self, cluster: Cluster, version: int, show_flags: int, now_s: int, backfill_s: int, user_name: UserNameLookup,
+        view: ListingFilter = _ALL_JOBS,
     ) -> bytes:  # fmt: skip
-        """The body of RESPONSE_JOB_INFO for all jobs of a view that a request with these flags may see.
-
-        One that was given within the second of the last change is not given again with that second, or its client would
-        be sent the same list again and again.
-        """
-        changed_s = self.news.changed_s(cluster, now_s)
-        with self._turn((version, show_flags, view)):
-            variant = self._variant(cluster, version, show_flags)
-            kept = self._listings.get((variant, view))
-            if kept is None or kept.table() is not cluster.jobs:
-                jobs = list(unhidden(cluster, view.jobs(cluster), show_flags, view.closed))
-                pack = partial(variant.moulds.forms, cluster, user_name)
-                listing = listing_of(jobs, now_s, backfill_s, pack, kept.listing if kept else None)
-            elif kept.listing.backfill_s != backfill_s or kept.listing.now_s <= changed_s:
-                listing = kept.listing.told_at(now_s, backfill_s)
+        """Return the RESPONSE_JOB_INFO body for all jobs that the filter and the show flags select."""
+        changed_s = self.job_changes.changed_s(cluster, now_s)
+        with self._locked((version, show_flags, view)):
+            variant = self._get_variant(cluster, version, show_flags)
+            entry = self._listings.get((variant, view))
+            if entry is None or entry.table() is not cluster.jobs:
+                jobs = list(without_hidden_jobs(cluster, view.jobs(cluster), show_flags, view.denied_partitions))
+                pack = partial(variant.encoder.encode, cluster, user_name)
+                listing = build_listing(jobs, now_s, backfill_s, pack, entry.listing if entry else None)
+            elif entry.listing.backfill_s != backfill_s or entry.listing.now_s <= changed_s:
+                # A listing stamped in the second of the last change needs a newer time, or its client would refetch it
+                # forever.
+                listing = entry.listing.with_times(now_s, backfill_s)
             else:
-                listing = kept.listing
+                listing = entry.listing
             self._listings.pop((variant, view), None)
-            self._listings[variant, view] = _Kept(listing, weakref.ref(cluster.jobs))
-        self._keep_within_bounds(cluster)
+            self._listings[variant, view] = _CachedListing(listing, weakref.ref(cluster.jobs))
+        self._evict(cluster)
         return listing.body
 
-    def some_jobs(
+    def encode_jobs(
         self, cluster: Cluster, jobs: list[Job], version: int, show_flags: int, now_s: int, backfill_s: int,
-        user_name: UserName,
+        user_name: UserNameLookup,
     ) -> bytes:  # fmt: skip
-        """The body of RESPONSE_JOB_INFO for these jobs, in this order."""
-        pack = partial(self._variant(cluster, version, show_flags).moulds.forms, cluster, user_name)
-        return listing_of(jobs, now_s, backfill_s, pack).body
+        """Return the RESPONSE_JOB_INFO body for the given jobs, in order."""
+        pack = partial(self._get_variant(cluster, version, show_flags).encoder.encode, cluster, user_name)
+        return build_listing(jobs, now_s, backfill_s, pack).body
 
     def sweep(self, cluster: Cluster) -> None:
-        """Forget listings that nobody asks for any more or whose jobs are gone, and what users were called."""
-        for key, kept in self._listings.copy().items():
-            kept.unused += 1
-            if kept.unused > UNUSED_SWEEPS or len(kept.listing.jobs) > 2 * len(cluster.jobs):
+        """Evict listings that are idle or consist mostly of purged jobs, and drop cached user names."""
+        for key, entry in self._listings.copy().items():
+            entry.idle_sweeps += 1
+            if entry.idle_sweeps > MAX_IDLE_SWEEPS or len(entry.listing.jobs) > 2 * len(cluster.jobs):
                 self._listings.pop(key, None)
         for variant in self._variants.copy().values():
-            variant.moulds = Moulds(*variant.key)
-        forget_bodies()
+            variant.encoder = JobEncoder(*variant.key)
+        clear_digest_cache()
 
     @property
     def size(self) -> int:
-        """How many forms are kept."""
-        return sum(len(kept.listing.jobs) for kept in self._listings.copy().values())
+        """The number of encoded job records in the cache."""
+        return sum(len(entry.listing.jobs) for entry in self._listings.copy().values())
 
     @contextmanager
-    def _turn(self, wanted: object) -> Iterator[None]:
-        lock = self._turns.setdefault(wanted, threading.Lock())
+    def _locked(self, key: object) -> Iterator[None]:
+        """Serialize requests for the same listing, whose first build may take seconds and should happen once."""
+        lock = self._locks.setdefault(key, threading.Lock())
         if not lock.acquire(blocking=False):
-            with waiting():
+            with blocking_section():
                 lock.acquire()
         try:
             yield
         finally:
             lock.release()
 
-    def _keep_within_bounds(self, cluster: Cluster) -> None:
-        room = MOST_FORMS * len(cluster.jobs)
-        for younger, (key, kept) in enumerate(reversed(self._listings.copy().items())):
-            room -= len(kept.listing.jobs)
-            if room < 0 or younger >= MOST_LISTINGS or self._variants.get(key[0].key) is not key[0]:
+    def _evict(self, cluster: Cluster) -> None:
+        budget = MAX_RECORDS_PER_JOB * len(cluster.jobs)
+        for rank, (key, entry) in enumerate(reversed(self._listings.copy().items())):
+            budget -= len(entry.listing.jobs)
+            if budget < 0 or rank >= MAX_LISTINGS or self._variants.get(key[0].key) is not key[0]:
                 self._listings.pop(key, None)
 
-    def _variant(self, cluster: Cluster, version: int, show_flags: int) -> _Variant:
-        key = (version, show_flags if version < Version.V24_11 else show_flags & _SEEN_FLAGS)
+    def _get_variant(self, cluster: Cluster, version: int, show_flags: int) -> _Variant:
+        key = (version, show_flags if version < Version.V24_11 else show_flags & _RELEVANT_FLAGS)
         variant = self._variants.get(key)
-        if variant is None or not variant.basis.holds(cluster):
+        if variant is None or not variant.inputs.matches(cluster):
             self._variants.pop(key, None)
-            for oldest in list(self._variants)[: 1 - MOST_VARIANTS]:
+            for oldest in list(self._variants)[: 1 - MAX_VARIANTS]:
                 self._variants.pop(oldest, None)
-            variant = self._variants[key] = _Variant(key, _Basis(cluster), Moulds(*key))
+            variant = self._variants[key] = _Variant(key, _EncodingInputs(cluster), JobEncoder(*key))
         return variant

@@ -1,4 +1,4 @@
-"""Licenses as clients see them: `scontrol show licenses`."""
+"""The response for `scontrol show licenses`."""
 
 from __future__ import annotations
 
@@ -6,21 +6,21 @@ from flurm.core.places import licenses
 from flurm.core.records.cluster import Cluster
 from protocol.messages import LicenseInfo, LicenseInfoResponse
 
-__all__ = ["response"]
+__all__ = ["licenses_response"]
 
 
-def response(cluster: Cluster, now_s: int) -> LicenseInfoResponse:
-    """Every license that is configured, and what jobs hold of it, in the order of their names."""
-    held = licenses.used(cluster)
-    reserved = licenses.wanted(
-        ",".join(each.licenses or "" for each in cluster.reservations.values() if each.has_begun)
+def licenses_response(cluster: Cluster, now_s: int) -> LicenseInfoResponse:
+    """List every configured license with its usage, sorted by name."""
+    in_use = licenses.used(cluster)
+    reserved = licenses.requested(
+        ",".join(resv.licenses or "" for resv in cluster.reservations.values() if resv.has_begun)
     )
-    remote = {name: cluster.registry.resources[name] for name in licenses.remote(cluster)}
-    shown = [
+    remote = {name: cluster.registry.resources[name] for name in licenses.remote_counts(cluster)}
+    records = [
         LicenseInfo(
             name,
             total,
-            held.count(name),
+            in_use.count(name),
             reserved.count(name),
             int(name in remote),
             lic_array_last_consumed=remote[name].last_consumed if name in remote else 0,
@@ -29,4 +29,4 @@ def response(cluster: Cluster, now_s: int) -> LicenseInfoResponse:
         )
         for name, total in sorted(licenses.parse(licenses.configured(cluster)).items())
     ]
-    return LicenseInfoResponse(len(shown), now_s, shown)
+    return LicenseInfoResponse(len(records), now_s, records)

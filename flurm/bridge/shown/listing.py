@@ -1,7 +1,7 @@
-"""The body of a RESPONSE_JOB_INFO that knows where each of its jobs stands, so that the next one is mostly a copy.
+"""A RESPONSE_JOB_INFO body with an index of its jobs, so that the next body can be mostly copied.
 
-A job's bytes hold for as long as the very same `Job` object is listed: nothing has to be told that it is stale. They
-are kept here alone, in the body that was sent, and take 12 bytes more for each job.
+A job's bytes stay valid while the identical `Job` object is listed, so no invalidation is needed. They are stored only
+in the body itself. The index takes 12 bytes per job.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from typing import NamedTuple
 
 from flurm.core.records.jobs import Job
 
-__all__ = ["Listing", "listing_of"]
+__all__ = ["JobListing", "build_listing"]
 
 _COUNT_AND_TIMES = Struct(">Iqq")
-_AT_ONCE = 256
-"""Forms that are made before they go into the body; the next ones take the same memory."""
+_BATCH_SIZE = 256
+"""The number of jobs to encode before appending them to the body, so that batches reuse memory."""
 
 
-class Listing(NamedTuple):
-    """Jobs, the length of each in the body, and the times that stand before them."""
+class JobListing(NamedTuple):
+    """An encoded job list with its jobs, their encoded lengths and the timestamps in its header."""
 
     jobs: list[Job]
     lengths: array[int]
@@ -31,45 +31,48 @@ class Listing(NamedTuple):
     backfill_s: int
     body: bytes
 
-    def told_at(self, now_s: int, backfill_s: int) -> Listing:
-        """The same with other times."""
+    def with_times(self, now_s: int, backfill_s: int) -> JobListing:
+        """Return a copy of the listing with new header timestamps."""
         records = memoryview(self.body)[_COUNT_AND_TIMES.size :]
         body = _COUNT_AND_TIMES.pack(len(self.jobs), now_s, backfill_s) + records
-        return Listing(self.jobs, self.lengths, now_s, backfill_s, body)
+        return JobListing(self.jobs, self.lengths, now_s, backfill_s, body)
 
 
-def listing_of(
+def build_listing(
     jobs: list[Job],
     now_s: int,
     backfill_s: int,
     pack: Callable[[list[Job]], list[bytes]],
-    before: Listing | None = None,
-) -> Listing:
-    """That of these jobs, in this order; only those are packed that are not the same in the one `before`."""
-    before = before or Listing([], array("I"), 0, 0, b"")
-    starts, old = array("Q", accumulate(before.lengths, initial=_COUNT_AND_TIMES.size)), memoryview(before.body)
+    previous: JobListing | None = None,
+) -> JobListing:
+    """Encode a listing of the jobs in order, reusing the bytes of jobs that are unchanged in `previous`."""
+    previous = previous or JobListing([], array("I"), 0, 0, b"")
+    starts, old = array("Q", accumulate(previous.lengths, initial=_COUNT_AND_TIMES.size)), memoryview(previous.body)
     body, lengths = BytesIO(), array("I")
     body.write(_COUNT_AND_TIMES.pack(len(jobs), now_s, backfill_s))
-    for first, end, moved in _stretches(before.jobs, jobs):
-        if moved is not None:
-            body.write(old[starts[first + moved] : starts[end + moved]])
-            lengths += before.lengths[first + moved : end + moved]
+    for first, end, shift in _matching_runs(previous.jobs, jobs):
+        if shift is not None:
+            body.write(old[starts[first + shift] : starts[end + shift]])
+            lengths += previous.lengths[first + shift : end + shift]
             continue
-        for start in range(first, end, _AT_ONCE):
-            forms = pack(jobs[start : min(start + _AT_ONCE, end)])
-            body.write(b"".join(forms))
-            lengths.extend(map(len, forms))
-    return Listing(jobs, lengths, now_s, backfill_s, body.getvalue())
+        for start in range(first, end, _BATCH_SIZE):
+            records = pack(jobs[start : min(start + _BATCH_SIZE, end)])
+            body.write(b"".join(records))
+            lengths.extend(map(len, records))
+    return JobListing(jobs, lengths, now_s, backfill_s, body.getvalue())
 
 
-def _stretches(before: list[Job], jobs: list[Job]) -> Iterator[tuple[int, int, int | None]]:
-    """From where to where jobs follow each other as before, and how much further behind they stood; None: new ones."""
-    if not before:
+def _matching_runs(previous: list[Job], jobs: list[Job]) -> Iterator[tuple[int, int, int | None]]:
+    """Yield (start, end, shift) for each run of `jobs` that is also consecutive in `previous`.
+
+    `shift` is the old index minus the new index, or None for a run of new or changed jobs.
+    """
+    if not previous:
         yield 0, len(jobs), None
         return
-    places = map(dict(zip(map(id, before), count())).get, map(id, jobs))
+    old_indices = map(dict(zip(map(id, previous), count())).get, map(id, jobs))
     first = 0
-    for moved, run in groupby([None if then is None else then - now for now, then in enumerate(places)]):
+    for shift, run in groupby([None if old is None else old - new for new, old in enumerate(old_indices)]):
         end = first + len(list(run))
-        yield first, end, moved
+        yield first, end, shift
         first = end

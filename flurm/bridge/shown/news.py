@@ -1,9 +1,9 @@
-"""Whether there is news of jobs, nodes or partitions for a client that brings the time of its last listing.
+"""Detection of changes to jobs, nodes or partitions since a client's `last_update` time.
 
-The cluster's own time of the last change does not suffice. It is that of the request which brought the change about,
-and a listing may be given after that time and before the change is committed; its client would never hear of it. It is
-also by the leader's clock, which may be behind this one. So a listing counts as outdated too where it may have been
-made of other tables than there are now.
+The cluster's own change time is not enough. It is the time of the request that caused the change, so a listing may be
+served after that time but before the commit, and its client would miss the change. It also comes from the leader's
+clock, which may lag behind this host's. A listing is therefore also stale if it may have been built from other tables
+than the current ones.
 """
 
 from __future__ import annotations
@@ -14,42 +14,42 @@ from collections.abc import Callable
 
 from flurm.core.records.cluster import Cluster
 
-__all__ = ["News", "of_jobs", "of_nodes", "of_partitions"]
+__all__ = ["ChangeTracker", "job_tables", "node_tables", "partition_tables"]
 
 
-Subject = tuple[int, tuple[object, ...]]
-"""When the cluster says that something has changed last, and the tables of which it is listed."""
+TrackedTables = tuple[int, tuple[object, ...]]
+"""The cluster's time of the last change, and the tables that a listing is built from."""
 
 
-def of_jobs(cluster: Cluster) -> Subject:
-    """Jobs and their steps."""
+def job_tables(cluster: Cluster) -> TrackedTables:
+    """Return the change time and the source tables of job and step listings."""
     return cluster.jobs_changed_s, (cluster.jobs, cluster.steps, cluster.partitions)
 
 
-def of_nodes(cluster: Cluster) -> Subject:
-    """Nodes."""
+def node_tables(cluster: Cluster) -> TrackedTables:
+    """Return the change time and the source tables of node listings."""
     return cluster.nodes_changed_s, (cluster.nodes,)
 
 
-def of_partitions(cluster: Cluster) -> Subject:
-    """Partitions."""
+def partition_tables(cluster: Cluster) -> TrackedTables:
+    """Return the change time and the source tables of partition listings."""
     return cluster.partitions_changed_s, (cluster.partitions,)
 
 
-class News:
-    """For any thread. It keeps no table alive."""
+class ChangeTracker:
+    """A thread-safe tracker of when a kind of listing became stale. It holds only weak references."""
 
-    def __init__(self, subject: Callable[[Cluster], Subject]) -> None:
-        self._subject = subject
+    def __init__(self, get_tables: Callable[[Cluster], TrackedTables]) -> None:
+        self._get_tables = get_tables
         self._lock = threading.Lock()
         self._tables: list[Callable[[], object]] = []
-        self._asked_s = self._outdated_s = 0
+        self._last_query_s = self._outdated_s = 0
 
     def changed_s(self, cluster: Cluster, now_s: int) -> int:
-        """Listings up to this time may be outdated. To be asked before one is given at `now_s`."""
-        changed_s, tables = self._subject(cluster)
+        """Return the time up to which listings may be stale. Call this before serving a listing at `now_s`."""
+        changed_s, tables = self._get_tables(cluster)
         with self._lock:
-            if not self._tables or any(then() is not now for then, now in zip(self._tables, tables, strict=True)):
-                self._tables, self._outdated_s = [weakref.ref(each) for each in tables], self._asked_s
-            self._asked_s = max(self._asked_s, now_s)
+            if not self._tables or any(ref() is not new for ref, new in zip(self._tables, tables, strict=True)):
+                self._tables, self._outdated_s = [weakref.ref(table) for table in tables], self._last_query_s
+            self._last_query_s = max(self._last_query_s, now_s)
             return max(changed_s, self._outdated_s)

@@ -1,11 +1,11 @@
-"""Partitions as clients read them, in the order of the configuration: sinfo prints them as they come."""
+"""Conversion of partitions to `PartitionInfo` records, in configured order because sinfo does not sort."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flurm.bridge.shown.resources import node_bits, node_list, tres_text
-from flurm.core.policy.tres import there_for
+from flurm.bridge.shown.resources import format_tres_amounts, node_bits, node_list
+from flurm.core.policy.tres import partition_tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Partition
 from protocol.constants import (
@@ -30,27 +30,27 @@ def partitions_response(
     show_flags: int,
     now_s: int,
     *,
-    closed: frozenset[str] = frozenset(),
+    denied: frozenset[str] = frozenset(),
     version: int = Version.V22_05,
 ) -> PartitionInfoResponse:
-    """All partitions that are not hidden, nor `closed` to whoever asks, or all where the client asks for all; `order`
-    names them as configured."""
-    shown = [
+    """List the partitions in the configured `order`, omitting hidden and `denied` ones without SHOW_ALL."""
+    records = [
         partition_info(cluster, partition, version)
         for partition in in_configured_order(cluster, order)
-        if show_flags & ShowFlag.ALL or not (partition.hidden or partition.name in closed)
+        if show_flags & ShowFlag.ALL or not (partition.hidden or partition.name in denied)
     ]
-    return PartitionInfoResponse(len(shown), now_s, shown)
+    return PartitionInfoResponse(len(records), now_s, records)
 
 
 def in_configured_order(cluster: Cluster, order: Iterable[str]) -> list[Partition]:
-    """The partitions named in `order` first, those created later behind them by name."""
-    place = {name: index for index, name in enumerate(order)}
-    return sorted(cluster.partitions.values(), key=lambda p: (place.get(p.name, len(place)), p.name))
+    """Return the partitions named in `order`, followed by those created later, sorted by name."""
+    rank = {name: index for index, name in enumerate(order)}
+    return sorted(cluster.partitions.values(), key=lambda p: (rank.get(p.name, len(rank)), p.name))
 
 
 def partition_info(cluster: Cluster, partition: Partition, version: int = Version.V22_05) -> PartitionInfo:
-    """The record of one partition. After 22.05 ALL counts as a node set."""
+    """Build the info record of one partition."""
+    # After 22.05, ALL is reported as a NodeSet.
     is_all = partition.nodes.upper() == "ALL" and version > Version.V22_05
     nodes = cluster.nodes_in(partition.node_mask)
     cpus = sum(node.cpus for node in nodes)
@@ -65,8 +65,8 @@ def partition_info(cluster: Cluster, partition: Partition, version: int = Versio
         min_nodes=partition.min_nodes,
         total_nodes=len(nodes),
         total_cpus=cpus,
-        def_mem_per_cpu=_memory(partition.default_memory_per_cpu_mib, partition.default_memory_per_node_mib),
-        max_mem_per_cpu=_memory(partition.max_memory_per_cpu_mib, partition.max_memory_per_node_mib),
+        def_mem_per_cpu=_wire_memory(partition.default_memory_per_cpu_mib, partition.default_memory_per_node_mib),
+        max_mem_per_cpu=_wire_memory(partition.max_memory_per_cpu_mib, partition.max_memory_per_node_mib),
         max_cpus_per_node=partition.max_cpus_per_node,
         max_cpus_per_socket=partition.max_cpus_per_socket,
         flags=_flags(partition),
@@ -91,17 +91,17 @@ def partition_info(cluster: Cluster, partition: Partition, version: int = Versio
         nodesets="ALL" if is_all else ",".join(partition.node_sets) or None,
         node_inx=node_bits(cluster, partition.node_mask),
         job_defaults_list=[
-            JobDefaults(*each)
-            for each in enumerate((partition.cpus_per_gpu, partition.memory_per_gpu_mib), 1)
-            if each[1]
+            JobDefaults(*pair)
+            for pair in enumerate((partition.cpus_per_gpu, partition.memory_per_gpu_mib), 1)
+            if pair[1]
         ]
         or None,
         billing_weights_str=partition.billing_weights,
-        tres_fmt_str=tres_text(cluster, there_for(cluster, nodes, partition.name)) if nodes else None,
+        tres_fmt_str=format_tres_amounts(cluster, partition_tres(cluster, nodes, partition.name)) if nodes else None,
     )
 
 
-def _memory(per_cpu_mib: int | None, per_node_mib: int | None) -> int:
+def _wire_memory(per_cpu_mib: int | None, per_node_mib: int | None) -> int:
     return MEM_PER_CPU | per_cpu_mib if per_cpu_mib else per_node_mib or 0
 
 
@@ -123,7 +123,7 @@ def _flags(partition: Partition) -> int:
 
 
 def _max_share(partition: Partition) -> int:
-    """How many jobs may share a resource: 0 none (whole nodes), with a flag where sharing is forced."""
+    """Encode OverSubscribe as the jobs per resource: 0 for EXCLUSIVE, with SHARED_FORCE set for FORCE."""
     match partition.over_subscribe.upper():
         case "EXCLUSIVE":
             return 0
@@ -135,7 +135,7 @@ def _max_share(partition: Partition) -> int:
 
 
 def _over_time_limit(minutes: int | None) -> int:
-    """As it was given: none, so many minutes, or without end."""
+    """Encode OverTimeLimit as minutes, NO_VAL16 if it is not set, or INFINITE16 if it is unlimited."""
     return NO_VAL16 if minutes is None else min(minutes, INFINITE16)
 
 
@@ -143,6 +143,6 @@ def _preempt_mode(text: str | None) -> int:
     if not text:
         return NO_VAL16
     mode = 0
-    for word in text.upper().split(","):
-        mode |= PreemptMode[word.strip()]
+    for name in text.upper().split(","):
+        mode |= PreemptMode[name.strip()]
     return int(mode)

@@ -1,7 +1,6 @@
-"""Resources as clients read them: TRES text, CPU groups, and the `job_resources` part of a job's record.
+"""Resources in info records: TRES strings, node lists, CPU groups and a job's `job_resources`.
 
-TRES text lists what is counted, `cpu=2,mem=200M,node=1,billing=2`; memory stands in the largest unit
-of which it is whole halves.
+A TRES string lists the tracked amounts, for example `cpu=2,mem=200M,node=1,billing=2`.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from typing import NamedTuple
 
 from flurm.core.policy.tres import Amounts
 from flurm.core.records import buffers
-from flurm.core.records.bits import bits_of
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Job, NodeShare
@@ -26,37 +25,37 @@ from protocol.wire import Bits
 
 __all__ = [
     "NodeSizes",
-    "Sizes",
+    "NodeSizesCache",
     "cpu_groups",
+    "format_tres_amounts",
+    "format_tres_memory",
     "job_resources",
-    "memory_text",
     "node_bits",
     "node_list",
-    "sizes_of",
-    "tres_text",
+    "node_sizes_for",
 ]
 
 
 class NodeSizes(NamedTuple):
-    """What single nodes of a mask have; 0 where it is empty."""
+    """The extreme per-node sizes and the distinct device sets of a group of nodes. Sizes are 0 if empty."""
 
-    most_cpus: int
-    most_cores: int
-    least_memory_mib: int
-    most_memory_mib: int
-    equipments: frozenset[Devices]
+    max_cpus: int
+    max_cores: int
+    min_memory_mib: int
+    max_memory_mib: int
+    device_sets: frozenset[Devices]
 
 
-Sizes = dict[int, NodeSizes]
-"""What `sizes_of` has found, by node mask; good for as long as the configured nodes are."""
+NodeSizesCache = dict[int, NodeSizes]
+"""Results of `node_sizes_for` by node mask. Valid while the node configuration is unchanged."""
 
 _IN_MIB = ("mem", buffers.TRES)
 _NAMES = dict(enumerate(STANDARD_TRES, 1))
 _UNITS = "MGTPE"
 
 
-def memory_text(mebibytes: int) -> str:
-    """Memory as in `mem=4000M`, `mem=4G` or `mem=62.50G`: the largest unit of which it is whole halves."""
+def format_tres_memory(mebibytes: int) -> str:
+    """Format memory as `4000M`, `4G` or `62.50G`, in the largest unit that gives a multiple of 0.5."""
     unit, amount = 0, float(mebibytes)
     while amount >= 1024 and amount % 512 == 0 and unit < len(_UNITS) - 1:
         amount /= 1024
@@ -64,59 +63,66 @@ def memory_text(mebibytes: int) -> str:
     return f"{amount:.0f}{_UNITS[unit]}" if amount.is_integer() else f"{amount:.2f}{_UNITS[unit]}"
 
 
-def tres_text(cluster: Cluster, amounts: Amounts, *without: int) -> str:
-    """TRES as text, but for those that are 0."""
+def format_tres_amounts(cluster: Cluster, amounts: Amounts, *omitted: int) -> str:
+    """Format TRES amounts as a string, skipping the `omitted` IDs and all zero amounts except CPUs."""
     names = _NAMES if max(amounts) <= BILLING else _NAMES | {e.id: name for name, e in cluster.registry.tres.items()}
-    told = ((key, amount) for key, amount in amounts.items() if key in names and key not in without)
-    return ",".join(f"{names[k]}={memory_text(n) if names[k] in _IN_MIB else n}" for k, n in told if n or k == CPU)
+    included = ((key, amount) for key, amount in amounts.items() if key in names and key not in omitted)
+    return ",".join(
+        f"{names[k]}={format_tres_memory(n) if names[k] in _IN_MIB else n}" for k, n in included if n or k == CPU
+    )
 
 
 def node_bits(cluster: Cluster, mask: int) -> Bits:
-    """A node mask as it travels: as many bits as there are nodes."""
+    """Convert a node mask to a wire bitmap with one bit per node of the cluster."""
     return Bits(len(cluster.node_order), mask & ((1 << len(cluster.node_order)) - 1))
 
 
 def node_list(cluster: Cluster, mask: int) -> str | None:
-    """The names of a mask's nodes, folded; None where there are none."""
-    return fold(cluster.node_order[index] for index in bits_of(mask)) if mask else None
+    """Return the hostlist expression for a node mask, or None if the mask is empty."""
+    return fold(cluster.node_order[index] for index in bit_indexes(mask)) if mask else None
 
 
-def sizes_of(cluster: Cluster, mask: int, known: Sizes) -> NodeSizes:
-    """Those of the nodes of a mask."""
-    found = known.get(mask)
-    if found is None:
+def node_sizes_for(cluster: Cluster, mask: int, cache: NodeSizesCache) -> NodeSizes:
+    """Return the sizes of the nodes in a mask, using and updating `cache`."""
+    sizes = cache.get(mask)
+    if sizes is None:
         nodes = cluster.nodes_in(mask)
         cpus = max((node.cpus for node in nodes), default=0)
         cores = max((node.cores for node in nodes), default=0)
         memory_mib = [node.real_memory_mib for node in nodes] or [0]
-        equipments = frozenset(node.devices for node in nodes)
-        found = known[mask] = NodeSizes(cpus, cores, min(memory_mib), max(memory_mib), equipments)
-    return found
+        device_sets = frozenset(node.devices for node in nodes)
+        sizes = cache[mask] = NodeSizes(cpus, cores, min(memory_mib), max(memory_mib), device_sets)
+    return sizes
 
 
 def cpu_groups(job: Job) -> tuple[list[int], list[int]]:
-    """CPUs per node of an allocation, folded: values, and how many nodes in a row have each. Threads that the job
-    pays for and may not use (--threads-per-core) are left out: programs start as many workers as they are told here."""
+    """Return a job's CPUs per node, run-length encoded as (values, repetition counts).
+
+    Threads that are allocated but unusable (--threads-per-core) are excluded, because programs start one worker per
+    reported CPU.
+    """
     if job.allocation is None:
         return [], []
     threads = job.spec.threads_per_core or UNLIMITED
-    usable = (min(each.held.cpus, each.cores.bit_count() * threads or each.held.cpus) for each in job.allocation.shares)
+    usable = (
+        min(share.held.cpus, share.cores.bit_count() * threads or share.held.cpus) for share in job.allocation.shares
+    )
     groups = [(cpus, len(list(run))) for cpus, run in groupby(usable)]
     return [cpus for cpus, _ in groups], [count for _, count in groups]
 
 
 def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResources:
-    """What a job holds, node by node and core by core; the empty form where it holds nothing."""
+    """Build a job's per-node and per-core allocation record, which is empty if it has no allocation."""
     if job.allocation is None or not job.allocation.shares:
         return JobResources()
     shares = job.allocation.shares
     nodes = [cluster.node_at(share.node) for share in shares]
     values, reps = cpu_groups(job)
-    shapes = [(shape, len(list(run))) for shape, run in groupby(map(_shape, nodes, shares))]
+    shapes = [(shape, len(list(run))) for shape, run in groupby(map(_socket_layout, nodes, shares))]
     cores, size = 0, 0
     for share, node in zip(shares, nodes, strict=True):
         cores |= share.cores << size
-        size += max(prod(_shape(node, share)), node.cores)
+        size += max(prod(_socket_layout(node, share)), node.cores)
     memory_counts = cluster.settings.memory_is_consumed
     whole = job.allocation.whole_nodes
     return JobResources(
@@ -126,7 +132,7 @@ def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResourc
         nodes=fold(node.name for node in nodes),
         whole_node=int(whole),
         threads_per_core=job.spec.threads_per_core or NO_VAL16,
-        cr_type=_selection(cluster.settings),
+        cr_type=_select_type_flags(cluster.settings),
         cpu_array_reps=reps,
         cpu_array_value=values,
         cpus=[share.held.cpus for share in shares],
@@ -144,14 +150,14 @@ def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResourc
     )
 
 
-def _selection(settings: Settings) -> int:
-    """SelectTypeParameters as it travels. Cores are the unit where no other is named."""
-    told: int = sum(SelectFlag[word.removeprefix("cr_").upper()] for word in settings.selection)
-    told |= 0 if told & (SelectFlag.CPU | SelectFlag.SOCKET) else SelectFlag.CORE
-    return int(told | SelectFlag.MEMORY * settings.memory_is_consumed | SelectFlag.LLN * settings.least_loaded)
+def _select_type_flags(settings: Settings) -> int:
+    """Encode SelectTypeParameters for the wire. The default unit is cores."""
+    flags: int = sum(SelectFlag[name.removeprefix("cr_").upper()] for name in settings.selection)
+    flags |= 0 if flags & (SelectFlag.CPU | SelectFlag.SOCKET) else SelectFlag.CORE
+    return int(flags | SelectFlag.MEMORY * settings.memory_is_consumed | SelectFlag.LLN * settings.least_loaded)
 
 
-def _shape(node: Node, share: NodeShare) -> tuple[int, int]:
-    """With further sockets for cores that the job holds and the node no longer has."""
-    gone = share.cores.bit_length() if share.cores >> node.cores else 0
-    return max(node.sockets, -(-gone // node.cores_per_socket)), node.cores_per_socket
+def _socket_layout(node: Node, share: NodeShare) -> tuple[int, int]:
+    """Return (sockets, cores per socket), adding sockets for allocated cores that the node no longer has."""
+    needed_cores = share.cores.bit_length() if share.cores >> node.cores else 0
+    return max(node.sockets, -(-needed_cores // node.cores_per_socket)), node.cores_per_socket

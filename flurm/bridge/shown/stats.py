@@ -1,7 +1,7 @@
-"""What sdiag prints: counters that the processes of the tree fill, and their form on the wire.
+"""The counters behind `sdiag`, and their conversion to the wire.
 
-`Counters` is a plain record with numbers only; whoever counts writes into it, whoever is asked reads it as it is at
-that moment. Times of requests and scheduling passes are microseconds, as sdiag prints them.
+`Counters` is a plain mutable record that the controller's processes update and read directly. Durations of requests and
+scheduling cycles are in microseconds, as sdiag prints them.
 """
 
 from __future__ import annotations
@@ -12,28 +12,28 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from protocol.messages import StatsResponse
 
-__all__ = ["Backfill", "Calls", "Counters", "Passes", "stats_response"]
+__all__ = ["BackfillStats", "Counters", "RpcStats", "SchedulerStats", "stats_response"]
 
 _EXIT_REASONS = 6
 _BACKFILL_EXIT_REASONS = 6
-_MOST = 0xFFFFFFFF
-"""Of most numbers on the wire. Counts go round there; passes are counted anew, or their means would be wrong."""
+_MAX_UINT32 = 0xFFFFFFFF
+"""The limit of most wire fields. RPC counts wrap around. Cycle statistics restart, to keep their means correct."""
 
 
-class Calls(msgspec.Struct):
-    """How often something was asked for, and how long the answers took together."""
+class RpcStats(msgspec.Struct):
+    """The number of requests served and their total duration."""
 
     count: int = 0
     total_us: int = 0
 
     def add(self, duration_us: int) -> None:
-        """Count one more."""
+        """Record one request."""
         self.count += 1
         self.total_us += duration_us
 
 
-class Passes(msgspec.Struct):
-    """Passes of the main scheduler."""
+class SchedulerStats(msgspec.Struct):
+    """Statistics of the main scheduler's cycles."""
 
     count: int = 0
     last_us: int = 0
@@ -42,12 +42,12 @@ class Passes(msgspec.Struct):
     total_depth: int = 0
     queue_length: int = 0
     exits: list[int] = msgspec.field(default_factory=lambda: [0] * _EXIT_REASONS)
-    """End of queue, default queue depth, max job start, licenses, RPC count, time."""
+    """Exit counts: end of queue, default queue depth, max job start, licenses, RPC count, time."""
 
     def add(self, duration_us: int, depth: int, queue_length: int) -> None:
-        """Count one more pass that looked at `depth` of `queue_length` jobs and came to its end."""
-        duration_us = min(duration_us, _MOST)
-        if max(self.total_us + duration_us, self.total_depth + depth) > _MOST:
+        """Record a completed cycle that examined `depth` of `queue_length` jobs."""
+        duration_us = min(duration_us, _MAX_UINT32)
+        if max(self.total_us + duration_us, self.total_depth + depth) > _MAX_UINT32:
             self.count = self.total_us = self.total_depth = self.exits[0] = 0
         self.count += 1
         self.last_us = duration_us
@@ -58,8 +58,8 @@ class Passes(msgspec.Struct):
         self.exits[0] += 1
 
 
-class Backfill(msgspec.Struct):
-    """Passes of the backfill scheduler."""
+class BackfillStats(msgspec.Struct):
+    """Statistics of the backfill scheduler's cycles."""
 
     count: int = 0
     is_active: bool = False
@@ -67,7 +67,7 @@ class Backfill(msgspec.Struct):
     longest_us: int = 0
     total_us: int = 0
     last_s: int = 0
-    """When the last pass began."""
+    """The start time of the last cycle."""
     last_depth: int = 0
     last_depth_tried: int = 0
     total_depth: int = 0
@@ -77,16 +77,16 @@ class Backfill(msgspec.Struct):
     table_size: int = 0
     total_table_size: int = 0
     started_jobs: int = 0
-    """Jobs started by backfill since the controller began."""
+    """The number of jobs backfilled since the controller started."""
     started_jobs_since_reset: int = 0
     exits: list[int] = msgspec.field(default_factory=lambda: [0] * _BACKFILL_EXIT_REASONS)
-    """End of queue, max job start, max job test, system state change, node space size, time."""
+    """Exit counts: end of queue, max job start, max job test, system state change, node space size, time."""
 
     def add(self, duration_us: int, depth: int, tried: int, queue_length: int, table_size: int, now_s: int) -> None:
-        """Count one more pass that came to its end."""
-        duration_us = min(duration_us, _MOST)
+        """Record a completed backfill cycle."""
+        duration_us = min(duration_us, _MAX_UINT32)
         sums = self.count, self.total_depth, self.total_depth_tried, self.total_queue_length, self.total_table_size
-        if max(sums) + max(1, depth, tried, queue_length, table_size) > _MOST:
+        if max(sums) + max(1, depth, tried, queue_length, table_size) > _MAX_UINT32:
             self.count = self.total_us = self.total_depth = self.total_depth_tried = self.exits[0] = 0
             self.total_queue_length = self.total_table_size = 0
         self.count += 1
@@ -104,7 +104,7 @@ class Backfill(msgspec.Struct):
 
 
 class Counters(msgspec.Struct):
-    """Everything that sdiag shows and the cluster's state does not tell."""
+    """The sdiag statistics that cannot be derived from the cluster state."""
 
     since_s: int = 0
     jobs_submitted: int = 0
@@ -114,23 +114,23 @@ class Counters(msgspec.Struct):
     jobs_failed: int = 0
     open_requests: int = 0
     agents: int = 0
-    """Orders to nodes and submitters that are under way. They take no thread while they wait."""
+    """RPCs in flight to nodes and clients. They do not occupy a thread while they wait."""
     agent_queue: int = 0
-    """Those that have not reached anybody, and wait to be tried again."""
-    scheduler: Passes = msgspec.field(default_factory=Passes)
-    backfill: Backfill = msgspec.field(default_factory=Backfill)
-    by_type: dict[int, Calls] = {}
-    """Requests by message number."""
-    by_user: dict[int, Calls] = {}
+    """RPCs that could not be delivered and are waiting for a retry."""
+    scheduler: SchedulerStats = msgspec.field(default_factory=SchedulerStats)
+    backfill: BackfillStats = msgspec.field(default_factory=BackfillStats)
+    by_type: dict[int, RpcStats] = {}
+    """Requests by message type."""
+    by_user: dict[int, RpcStats] = {}
     """Requests by uid."""
 
     def count_request(self, msg_type: int, uid: int, duration_us: int) -> None:
         """Count one served request."""
         for table, key in ((self.by_type, msg_type), (self.by_user, uid)):
-            (table.get(key) or table.setdefault(int(key), Calls())).add(duration_us)
+            (table.get(key) or table.setdefault(int(key), RpcStats())).add(duration_us)
 
     def reset(self, now_s: int) -> None:
-        """Begin again (sdiag --reset): everything but what backfill has started since the controller began."""
+        """Reset the counters (`sdiag --reset`), except the agent gauges and the total of backfilled jobs."""
         started = self.backfill.started_jobs
         fresh = Counters(since_s=now_s, agents=self.agents, agent_queue=self.agent_queue)
         for name in self.__struct_fields__:
@@ -138,8 +138,8 @@ class Counters(msgspec.Struct):
         self.backfill.started_jobs = started
 
 
-def stats_response(counters: Counters, cluster: Cluster, now_s: int, reports_waiting: int = 0) -> StatsResponse:
-    """The answer to sdiag."""
+def stats_response(counters: Counters, cluster: Cluster, now_s: int, dbd_queue_size: int = 0) -> StatsResponse:
+    """Build the response for `sdiag`."""
     main, backfill = counters.scheduler, counters.backfill
     by_type, by_user = list(counters.by_type.items()), list(counters.by_user.items())
     running = sum(1 for job_id in cluster.active if cluster.jobs[job_id].state is JobState.RUNNING)
@@ -150,7 +150,7 @@ def stats_response(counters: Counters, cluster: Cluster, now_s: int, reports_wai
         server_thread_count=max(1, counters.open_requests),
         agent_queue_size=counters.agent_queue,
         agent_count=counters.agents,
-        dbd_agent_queue_size=reports_waiting,
+        dbd_agent_queue_size=dbd_queue_size,
         jobs_submitted=counters.jobs_submitted,
         jobs_started=counters.jobs_started,
         jobs_completed=counters.jobs_completed,
@@ -184,11 +184,11 @@ def stats_response(counters: Counters, cluster: Cluster, now_s: int, reports_wai
         bf_active=int(backfill.is_active),
         bf_exit=list(backfill.exits),
         rpc_type_size=len(by_type),
-        rpc_type_id=[number for number, _ in by_type],
-        rpc_type_cnt=[calls.count & _MOST for _, calls in by_type],
+        rpc_type_id=[msg_type for msg_type, _ in by_type],
+        rpc_type_cnt=[calls.count & _MAX_UINT32 for _, calls in by_type],
         rpc_type_time=[calls.total_us for _, calls in by_type],
         rpc_user_size=len(by_user),
         rpc_user_id=[uid for uid, _ in by_user],
-        rpc_user_cnt=[calls.count & _MOST for _, calls in by_user],
+        rpc_user_cnt=[calls.count & _MAX_UINT32 for _, calls in by_user],
         rpc_user_time=[calls.total_us for _, calls in by_user],
     )

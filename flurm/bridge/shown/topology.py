@@ -1,4 +1,4 @@
-"""The network as clients see it: `scontrol show topology`."""
+"""The response for `scontrol show topology`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from protocol.messages import (
     TopologyTree,
 )
 
-__all__ = ["response"]
+__all__ = ["topology_response"]
 
 _PLUGINS = {
     "topology/tree": TopologyPlugin.TREE,
@@ -22,20 +22,21 @@ _PLUGINS = {
 }
 
 
-def response(cluster: Cluster, configured: str | None = None) -> TopologyInfoResponse:
-    """Every switch, in both layouts: that of releases until 23.02 and that with a plugin's number from 23.11 on.
+def topology_response(cluster: Cluster, configured: str | None = None) -> TopologyInfoResponse:
+    """List all switches in both formats: the one up to 23.02, and the one with a plugin ID from 23.11 on.
 
-    configured: the site's TopologyPlugin. Without switches it is named all the same: scontrol dies of any other.
+    `configured` is the site's TopologyPlugin. It is reported even without switches, because scontrol crashes on any
+    other plugin.
     """
     switches = cluster.settings.switches
     old = [TopologyOldSwitch(e.level, e.link_speed, e.name, e.nodes, e.switches) for e in switches if e.name]
     if switches and switches[0].block_size:
         blocks = [
-            TopologyBlock(e.level > 0, place, e.name, e.nodes, e.block_size)
-            for place, e in enumerate(switches)
+            TopologyBlock(e.level > 0, index, e.name, e.nodes, e.block_size)
+            for index, e in enumerate(switches)
             if e.name
         ]
         return TopologyInfoResponse(TopologyTree(switches=old), Topology(plugin_id=TopologyPlugin.BLOCK, blocks=blocks))
-    new = [TopologySwitch(each.level, each.link_speed, each.name, each.nodes, each.switches) for each in switches]
+    new = [TopologySwitch(item.level, item.link_speed, item.name, item.nodes, item.switches) for item in switches]
     plugin = TopologyPlugin.TREE if switches else _PLUGINS.get((configured or "").lower(), TopologyPlugin.FLAT)
     return TopologyInfoResponse(TopologyTree(switches=old), Topology(plugin_id=plugin, switches=new))

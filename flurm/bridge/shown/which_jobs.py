@@ -1,4 +1,4 @@
-"""Which jobs a listing has, and in what order."""
+"""Filtering and ordering of the jobs in a listing."""
 
 from __future__ import annotations
 
@@ -12,62 +12,66 @@ from protocol.constants import (
     ShowFlag,
 )
 
-__all__ = ["in_listing_order", "is_hidden", "is_revoked", "unhidden"]
+__all__ = ["in_listing_order", "is_hidden", "is_revoked", "without_hidden_jobs"]
 
 
-def is_hidden(cluster: Cluster, job: Job, show_flags: int, closed: frozenset[str] = frozenset()) -> bool:
-    """Whether a job is left out because all its partitions are hidden, or `closed` to whoever asks, and the client did
-    not ask for all; or because it is another cluster's to run."""
+def is_hidden(cluster: Cluster, job: Job, show_flags: int, denied: frozenset[str] = frozenset()) -> bool:
+    """Return whether a listing omits a job.
+
+    Without SHOW_ALL, it omits revoked federated jobs and jobs whose partitions are all hidden or `denied`.
+    """
     if show_flags & ShowFlag.ALL:
         return False
     if cluster.federation is not None and is_revoked(job):
         return True
     names = (job.partition,) if job.allocation is not None else job.spec.partitions or (job.partition,)
-    found = [cluster.partitions[name] for name in names if name in cluster.partitions]
-    return bool(found) and all(partition.hidden or partition.name in closed for partition in found)
+    partitions = [cluster.partitions[name] for name in names if name in cluster.partitions]
+    return bool(partitions) and all(partition.hidden or partition.name in denied for partition in partitions)
 
 
 def is_revoked(job: Job) -> bool:
-    """Whether it is only the record that a job's origin keeps."""
+    """Return whether a federated job is only the tracking record that its origin cluster keeps."""
     return bool(int(job.flags) & JobStateFlag.REVOKED)
 
 
-def unhidden(
-    cluster: Cluster, jobs: Iterable[Job], show_flags: int, closed: frozenset[str] = frozenset()
+def without_hidden_jobs(
+    cluster: Cluster, jobs: Iterable[Job], show_flags: int, denied: frozenset[str] = frozenset()
 ) -> Iterable[Job]:
-    """Those that are not `is_hidden`."""
+    """Return the jobs for which `is_hidden` is false."""
     if cluster.federation is not None and not show_flags & ShowFlag.ALL:
         jobs = filterfalse(is_revoked, jobs)
-    if show_flags & ShowFlag.ALL or not (closed or any(each.hidden for each in cluster.partitions.values())):
+    if show_flags & ShowFlag.ALL or not (denied or any(part.hidden for part in cluster.partitions.values())):
         return jobs
-    hides: dict[tuple[str, tuple[str, ...], bool], bool] = {}
+    is_hidden_by_key: dict[tuple[str, tuple[str, ...], bool], bool] = {}
 
-    def is_shown(job: Job) -> bool:
-        where = job.partition, job.spec.partitions, job.allocation is None
-        if where not in hides:
-            hides[where] = is_hidden(cluster, job, show_flags, closed)
-        return not hides[where]
+    def is_visible(job: Job) -> bool:
+        key = job.partition, job.spec.partitions, job.allocation is None
+        if key not in is_hidden_by_key:
+            is_hidden_by_key[key] = is_hidden(cluster, job, show_flags, denied)
+        return not is_hidden_by_key[key]
 
-    return filter(is_shown, jobs)
+    return filter(is_visible, jobs)
 
 
 def in_listing_order(cluster: Cluster, jobs: Iterable[Job] | None = None) -> list[int]:
-    """The ids of these jobs, or of all, in slurmctld's order: as submitted; an array's waiting rest moves behind what
-    was there at each split."""
+    """Return the IDs of the given jobs, or of all jobs, in slurmctld's order.
+
+    This is submission order, except that an array's pending record moves to the end whenever a task is split off.
+    """
     if jobs is None:
         ids, arrays = list(cluster.jobs), set(cluster.arrays)
     else:
-        some = list(jobs)
-        ids, arrays = [job.id for job in some], {job.array.job_id for job in some if job.array is not None}
-    place: dict[int, int] = {}
+        selected = list(jobs)
+        ids, arrays = [job.id for job in selected], {job.array.job_id for job in selected if job.array is not None}
+    sort_keys: dict[int, int] = {}
     for array_id in arrays:
         members = cluster.arrays.get(array_id, ())
         split = sorted(job_id for job_id in members if job_id != array_id)
         if split:
-            place[split[0]] = array_id
-            place.update((later, earlier) for earlier, later in pairwise(split))
-            place[array_id] = split[-1]
+            sort_keys[split[0]] = array_id
+            sort_keys.update((later, earlier) for earlier, later in pairwise(split))
+            sort_keys[array_id] = split[-1]
     ids.sort()
-    if place:
-        ids.sort(key=lambda job_id: place.get(job_id, job_id))
+    if sort_keys:
+        ids.sort(key=lambda job_id: sort_keys.get(job_id, job_id))
     return ids

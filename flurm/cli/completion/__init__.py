@@ -1,7 +1,7 @@
-"""`flurm completion`: a few lines for each shell, which hand what is typed so far back to this command.
+"""`flurm completion`: tab completion for bash, zsh and fish.
 
-So completion is always that of the FLURM that is installed: `candidates` goes through the commands themselves, and
-`names` asks the cluster.
+Each shell's script passes the line typed so far back to this command, so completions always match the installed FLURM.
+Start with `candidates.py`, which derives them from the commands; `cluster_names.py` queries the controller.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ end
 complete --command flurm --no-files --keep-order --arguments '(__flurm)'
 """,
 }
-_PLACES = {
+_INSTALL_PATHS = {
     "bash": ("XDG_DATA_HOME", ".local/share", "bash-completion/completions/flurm"),
     "zsh": ("XDG_DATA_HOME", ".local/share", "zsh/site-functions/_flurm"),
     "fish": ("XDG_CONFIG_HOME", ".config", "fish/completions/flurm.fish"),
 }
-"""The variable that names a folder, where that is in a home without it, and the file in it."""
+"""For each shell: the XDG variable, its default under the home directory, and the script's path within it."""
 
 
 @click.command(name="completion")
@@ -62,16 +62,16 @@ def command(shell: str, install: bool, line: str | None) -> int:
       flurm completion fish --install
     """
     if line is not None:
-        return _complete(shell, line)
+        return _print_completions(shell, line)
     if not install:
         click.echo(_SCRIPTS[shell], nl=False)
         return 0
-    variable, usual, name = _PLACES[shell]
-    file = Path(os.environ.get(variable) or Path.home() / usual) / name
+    variable, default_dir, name = _INSTALL_PATHS[shell]
+    file = Path(os.environ.get(variable) or Path.home() / default_dir) / name
     file.parent.mkdir(parents=True, exist_ok=True)
-    from flurm.cli.common import write_whole
+    from flurm.cli.common import write_public_file
 
-    write_whole(file, _SCRIPTS[shell])
+    write_public_file(file, _SCRIPTS[shell])
     click.echo(f"wrote {file}")
     if shell == "bash":
         click.echo(f"if the bash-completion package is not installed, add to ~/.bashrc: source {file}")
@@ -80,16 +80,16 @@ def command(shell: str, install: bool, line: str | None) -> int:
     return 0
 
 
-def _complete(shell: str, line: str) -> int:
-    """Print what the last word may become; exit status 1 where that is left to the shell, which offers files."""
-    from flurm.cli.completion.candidates import candidates
+def _print_completions(shell: str, line: str) -> int:
+    """Print the completions of the last word. Return 1 if there are none, so the shell offers files."""
+    from flurm.cli.completion.candidates import complete_line
 
-    found = candidates(line)
-    for word, about in found.items():
-        if shell == "bash":  # for which a word begins anew behind these
+    completions = complete_line(line)
+    for word, description in completions.items():
+        if shell == "bash":  # Bash starts a new word after "=" and ":".
             click.echo(word.rpartition("=")[2].rpartition(":")[2])
         elif shell == "zsh":
-            click.echo(word.replace(":", "\\:") + (f":{about}" if about else ""))
+            click.echo(word.replace(":", "\\:") + (f":{description}" if description else ""))
         else:
-            click.echo(f"{word}\t{about}")
-    return 0 if found else 1
+            click.echo(f"{word}\t{description}")
+    return 0 if completions else 1

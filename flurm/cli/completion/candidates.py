@@ -1,54 +1,60 @@
-"""What the last word of a command line may become."""
+"""Completion candidates for the last word of a `flurm` command line."""
 
 from __future__ import annotations
 
 import os
 import shlex
 
-from flurm.cli.catalogue import PASSES_TO, Entry, Option, entry_of
-from flurm.cli.completion.names import KINDS, names_of
-from flurm.client.help import ABOUT
+from flurm.cli.catalogue import WRAPPED_COMMANDS, CommandInfo, OptionInfo, describe_command
+from flurm.cli.completion.names import KINDS, fetch_names
+from flurm.client.help import COMMAND_INFO
 
-__all__ = ["candidates"]
+__all__ = ["complete_line"]
 
-MOST = 1000
-Found = dict[str, str]
-"""Words, each with what there is to say about it."""
-_OF_OPTIONS = {
+MAX_COMPLETIONS = 1000
+Completions = dict[str, str]
+"""Maps each candidate to its description."""
+_KIND_BY_OPTION = {
     "--jobs": "jobs", "--job": "jobs", "--jobid": "jobs", "--nodelist": "nodes", "--exclude": "nodes",
     "--partition": "partitions", "--partitions": "partitions",
 }  # fmt: skip
-_OF_KEYS = {"jobid": "jobs", "nodename": "nodes", "partitionname": "partitions", "partition": "partitions"}
-"""Of scontrol's `Key=value`."""
+_KIND_BY_KEY = {"jobid": "jobs", "nodename": "nodes", "partitionname": "partitions", "partition": "partitions"}
+"""For scontrol's `Key=value` arguments."""
 
 
-def candidates(line: str) -> Found:
-    """For a line up to the cursor; nothing where a file may follow, or anything."""
-    *before, last = _words(line)
-    entry, operands, waiting = entry_of(), list[str](), None
+def complete_line(line: str) -> Completions:
+    """Return the completions for a line up to the cursor, or none if a file or free text follows."""
+    *before, last = _split_line(line)
+    entry, operands, pending_option = describe_command(), list[str](), None
     for word in before[1:]:
-        if waiting is not None:
-            _follow_config(waiting, word)
-            waiting = None
+        if pending_option is not None:
+            _apply_config_option(pending_option, word)
+            pending_option = None
         elif operands and _runs_operands(entry):
             return {}
         elif word.startswith("-"):
             name, equals, value = word.partition("=")
-            if (option := _option(entry, name)) and (option.needs_value or "--jobs" in option.names):  # squeue's
-                waiting = None if equals else option
-                _follow_config(option, value)
-        elif word in entry.commands:
-            entry = entry_of(*entry.path, word)
+            # squeue's --jobs takes an optional value.
+            if (option := _find_option(entry, name)) and (option.needs_value or "--jobs" in option.names):
+                pending_option = None if equals else option
+                _apply_config_option(option, value)
+        elif word in entry.subcommands:
+            entry = describe_command(*entry.path, word)
         else:
             operands.append(word)
-    if operands and (_runs_operands(entry) or entry.commands):
+    if operands and (_runs_operands(entry) or entry.subcommands):
         return {}
-    found = _after(entry, operands, waiting, last)
-    return dict([(word, about) for word, about in found.items() if word.startswith(last)][:MOST])
+    completions = _complete_argument(entry, operands, pending_option, last)
+    return dict(
+        [(word, description) for word, description in completions.items() if word.startswith(last)][:MAX_COMPLETIONS]
+    )
 
 
-def _words(line: str) -> list[str]:
-    """The last one is empty behind a blank, and may lack its closing quote."""
+def _split_line(line: str) -> list[str]:
+    """Split a partial command line into words.
+
+    The last word is empty after a trailing space, and may lack its closing quote.
+    """
     for ending in ("", "'", '"'):
         try:
             *before, last = shlex.split(f"{line}\0{ending}")
@@ -58,79 +64,97 @@ def _words(line: str) -> list[str]:
     return [""]
 
 
-def _follow_config(option: Option, value: str) -> None:
-    """Names are to be those of the cluster that the line itself names."""
+def _apply_config_option(option: OptionInfo, value: str) -> None:
+    """If `option` is --config, set $FLURM_CONF so that names are completed from that cluster."""
     if "--config" in option.names and value:
         os.environ["FLURM_CONF"] = os.path.expanduser(value)  # noqa: PTH111
 
 
-def _slurm_command(entry: Entry) -> str:
-    """The name of the command of Slurm's that this one is, or stands for."""
+def _slurm_command(entry: CommandInfo) -> str:
+    """Return the name of the Slurm command that `entry` wraps, or else its own name."""
     name = " ".join(entry.path)
-    return PASSES_TO.get(name, name)
+    return WRAPPED_COMMANDS.get(name, name)
 
 
-def _runs_operands(entry: Entry) -> bool:
-    return _slurm_command(entry) in ABOUT and ABOUT[_slurm_command(entry)].runs_them
+def _runs_operands(entry: CommandInfo) -> bool:
+    """Return whether the command's operands are a program to run, as for sbatch and srun."""
+    return _slurm_command(entry) in COMMAND_INFO and COMMAND_INFO[_slurm_command(entry)].runs_operands
 
 
-def _options(entry: Entry) -> tuple[Option, ...]:
-    return entry.options + (entry_of(_slurm_command(entry)).options if " ".join(entry.path) in PASSES_TO else ())
+def _all_options(entry: CommandInfo) -> tuple[OptionInfo, ...]:
+    """Return the command's own options and those of the Slurm command that it wraps."""
+    return entry.options + (
+        describe_command(_slurm_command(entry)).options if " ".join(entry.path) in WRAPPED_COMMANDS else ()
+    )
 
 
-def _option(entry: Entry, name: str) -> Option | None:
-    return next((each for each in _options(entry) if name in each.names), None)
+def _find_option(entry: CommandInfo, name: str) -> OptionInfo | None:
+    return next((option for option in _all_options(entry) if name in option.names), None)
 
 
-def _after(entry: Entry, operands: list[str], waiting: Option | None, last: str) -> Found:
-    """What may stand behind these operands, or behind an option that is `waiting` for its value."""
+def _complete_argument(
+    entry: CommandInfo, operands: list[str], pending_option: OptionInfo | None, last: str
+) -> Completions:
+    """Return the candidates for the argument after `operands`, or for the value of `pending_option`."""
     name, equals, value = last.partition("=")
-    if waiting is not None:
-        return _values(entry, waiting, "", last)
+    if pending_option is not None:
+        return _complete_option_value(entry, pending_option, "", last)
     if last.startswith("-") and equals:
-        option = _option(entry, name)
-        return _values(entry, option, f"{name}=", value) if option else {}
+        option = _find_option(entry, name)
+        return _complete_option_value(entry, option, f"{name}=", value) if option else {}
     if last.startswith("-"):
-        return {name: each.help for each in _options(entry) for name in each.names if name.startswith("--")}
+        return {
+            name: candidate.help
+            for candidate in _all_options(entry)
+            for name in candidate.names
+            if name.startswith("--")
+        }
     if entry.path == ("scontrol",):
-        return _of_scontrol(operands, last)
-    if entry.commands or entry.choices:
-        return entry.commands or dict.fromkeys(entry.choices, "")
+        return _complete_scontrol(operands, last)
+    if entry.subcommands or entry.choices:
+        return entry.subcommands or dict.fromkeys(entry.choices, "")
     kind = "jobs" if "JOB" in entry.operands else "nodes" if entry.operands == "NODE" else None
-    return {word: about for word, about in names_of(kind).items() if word not in operands} if kind else {}
+    return (
+        {word: description for word, description in fetch_names(kind).items() if word not in operands} if kind else {}
+    )
 
 
-def _values(entry: Entry, option: Option, prefix: str, typed: str) -> Found:
+def _complete_option_value(entry: CommandInfo, option: OptionInfo, prefix: str, typed: str) -> Completions:
     if option.choices:
-        return {prefix + each: "" for each in option.choices}
-    if _slurm_command(entry) not in ABOUT:
+        return {prefix + choice: "" for choice in option.choices}
+    if _slurm_command(entry) not in COMMAND_INFO:
         return {}
-    kinds = _OF_OPTIONS | ({"--nodes": "nodes"} if entry.path == ("sinfo",) else {})  # for others it is how many
-    return _listed(next((kinds[name] for name in option.names if name in kinds), None), prefix, typed)
+    # For other commands, --nodes is a count.
+    kinds = _KIND_BY_OPTION | ({"--nodes": "nodes"} if entry.path == ("sinfo",) else {})
+    return _complete_list_item(next((kinds[name] for name in option.names if name in kinds), None), prefix, typed)
 
 
-def _listed(kind: str | None, prefix: str, typed: str) -> Found:
-    """The next of a list with commas."""
+def _complete_list_item(kind: str | None, prefix: str, typed: str) -> Completions:
+    """Return the job, node or partition names for the next item of a comma-separated list."""
     head, comma, _ = typed.rpartition(",")
-    return {prefix + head + comma + word: about for word, about in names_of(kind).items()} if kind else {}
+    return (
+        {prefix + head + comma + word: description for word, description in fetch_names(kind).items()} if kind else {}
+    )
 
 
-def _of_scontrol(operands: list[str], last: str) -> Found:
+def _complete_scontrol(operands: list[str], last: str) -> Completions:
     from flurm.client.scontrol.command import KEYWORDS
     from flurm.client.scontrol.jobs import JOB_COMMANDS
     from flurm.client.scontrol.show import ENTITIES
-    from flurm.client.shortened import find
+    from flurm.client.shortened import lookup_keyword
 
     key, equals, value = last.partition("=")
     if equals:
-        return _listed(_OF_KEYS.get(key.lower()), f"{key}=", value)
+        return _complete_list_item(_KIND_BY_KEY.get(key.lower()), f"{key}=", value)
     match operands:
         case []:
             return dict.fromkeys(KEYWORDS, "")
         case ["show"]:
             return dict.fromkeys(ENTITIES, "")
         case ["show", entity]:
-            return _listed(next((kind for kind in KINDS if kind.startswith(entity.lower())), None), "", last)
-        case [keyword, *_] if find(keyword, JOB_COMMANDS):
-            return _listed("jobs", "", last)
+            return _complete_list_item(
+                next((kind for kind in KINDS if kind.startswith(entity.lower())), None), "", last
+            )
+        case [keyword, *_] if lookup_keyword(keyword, JOB_COMMANDS):
+            return _complete_list_item("jobs", "", last)
     return {}

@@ -1,44 +1,49 @@
-"""The jobs, nodes and partitions that the controller shows this user. Nobody waits long at a Tab key."""
+"""Job IDs, node names and partition names for tab completion, fetched with a short timeout."""
 
 from __future__ import annotations
 
 import os
 import re
 
-__all__ = ["KINDS", "names_of"]
+__all__ = ["KINDS", "fetch_names"]
 
 KINDS = ("jobs", "nodes", "partitions")
-PATIENCE_S = 3.0
-_PLAIN = re.compile(r"[\w.+-]+")
-"""What may be put on a command line as it is."""
+TIMEOUT_S = 3.0
+_SHELL_SAFE = re.compile(r"[\w.+-]+")
+"""Matches names that need no quoting on a command line."""
 
 
-def names_of(kind: str) -> dict[str, str]:
-    """Names, each with a few words about it; none where no controller answers. Root is offered everybody's jobs."""
-    from flurm.client.connection import configured
-    from flurm.client.errors import NotSetUp, Refused
-    from flurm.client.jobs import base, is_over
+def fetch_names(kind: str) -> dict[str, str]:
+    """Return the visible jobs, nodes or partitions as a mapping from name to short description.
+
+    Root gets all users' jobs. The result is empty if no controller responds.
+    """
+    from flurm.client.connection import client_from_config
+    from flurm.client.errors import NotConfiguredError, RpcError
+    from flurm.client.jobs import base_state, is_finished
     from flurm.client.nodes import load_nodes
-    from flurm.console.visible import visible
+    from flurm.console.visible import sanitize_text
     from protocol import messages as wire
     from protocol.constants import JobState, MessageType
 
     try:
-        controller = configured()
-        controller.timeout_s = PATIENCE_S
+        controller = client_from_config()
+        controller.timeout_s = TIMEOUT_S
         if kind == "nodes":
-            found = {each.name: "" for each in load_nodes(controller, 0)}
+            names = {item.name: "" for item in load_nodes(controller, 0)}
         elif kind == "partitions":
-            asked = (MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest())
-            found = {each.name: "" for each in controller.fetch(wire.PartitionInfoResponse, *asked).partition_array}
+            request = (MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest())
+            names = {item.name: "" for item in controller.fetch(wire.PartitionInfoResponse, *request).partition_array}
         else:
-            own = (MessageType.REQUEST_JOB_USER_INFO, wire.UserJobsRequest(user_id=os.getuid()))
-            everybodys = (MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest())
-            jobs = controller.fetch(wire.JobInfoResponse, *(own if os.getuid() else everybodys)).jobs
-            newest = sorted(jobs, key=lambda job: (is_over(job), -job.job_id))
-            found = {str(job.job_id): f"{JobState(base(job)).name.lower()}: {job.name}" for job in newest}
-    except (NotSetUp, Refused):
+            user_request = (MessageType.REQUEST_JOB_USER_INFO, wire.UserJobsRequest(user_id=os.getuid()))
+            all_request = (MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest())
+            jobs = controller.fetch(wire.JobInfoResponse, *(user_request if os.getuid() else all_request)).jobs
+            newest = sorted(jobs, key=lambda job: (is_finished(job), -job.job_id))
+            names = {str(job.job_id): f"{JobState(base_state(job)).name.lower()}: {job.name}" for job in newest}
+    except (NotConfiguredError, RpcError):
         return {}
     return {
-        name: visible(" ".join(about.split()))[:60] for name, about in found.items() if name and _PLAIN.fullmatch(name)
+        name: sanitize_text(" ".join(description.split()))[:60]
+        for name, description in names.items()
+        if name and _SHELL_SAFE.fullmatch(name)
     }

@@ -1,1 +1,4 @@
-"""What the programs that run daemons share: options, pid files, users, logs."""
+"""Startup code of the daemons: options, daemonizing, pid files, user switching and logging.
+
+Start with `controller.py`, `node.py` or `accounting.py`, which each run one daemon using the helpers in `daemon.py`.
+"""

@@ -1,4 +1,8 @@
-"""flurmdbd among a site's scripts: configuration, log, background, pid file, key and port, SlurmUser, the tree."""
+"""Startup and shutdown of flurmdbd as a replacement for slurmdbd.
+
+In order, it loads the configuration, opens the log, detaches, takes the pid file, loads the key, binds the port,
+switches to SlurmUser and starts the supervision tree.
+"""
 
 from __future__ import annotations
 
@@ -12,153 +16,176 @@ from pathlib import Path
 
 import structlog
 
-from actors.accounting.daemon import Daemon
-from actors.accounting.porter import DaemonEnvironment
-from actors.failures import Failures
-from actors.net.listener import LEAVE_POLL_S, Listener
+from actors.accounting.daemon import DbdBackend
+from actors.accounting.porter import DbdEnvironment
+from actors.failures import FailureTracker
+from actors.net.listener import DRAIN_POLL_S, Listener
 from actors.net.replays import SharedReplayCache
-from flurm.accounting.errors import Away
-from flurm.accounting.importing.source import NOT_IMPORTED, is_waiting_at, is_waiting_for_import
-from flurm.bridge.users import ids_of
+from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.importing.source import NOT_IMPORTED, needs_import, url_needs_import
+from flurm.bridge.users import uid_and_gid
 from flurm.cli.daemons import daemon, logs
-from flurm.cli.daemons.controller import CODE, check_key
-from flurm.cli.daemons.daemon import DaemonError, PidFile, User
-from flurm.cli.daemons.options import SLURMDBD, SlurmdbdOptions, fatal
-from flurm.config import ConfigError, authority_of
-from flurm.config.auth import read_keys_again
-from flurm.config.debug_levels import nearest_level
+from flurm.cli.daemons.controller import CODE_PATHS, check_munge_key_readable
+from flurm.cli.daemons.daemon import DaemonError, DaemonUser, PidFile
+from flurm.cli.daemons.options import SLURMDBD, SlurmdbdOptions, report_fatal_error
+from flurm.config import ConfigError, create_authenticator
+from flurm.config.auth import reload_keys
+from flurm.config.debug_levels import from_slurm_level
 from flurm.config.records import Config
-from flurm.config.slurmdbd import DaemonConfig, is_among, load_slurmdbd_conf
-from flurm.leaving import ANSWERS_S
-from flurm.net.persistent import TurnedDown
+from flurm.config.slurmdbd import DbdConfig, includes_this_host, load_slurmdbd_conf
+from flurm.leaving import DRAIN_TIMEOUT_S
+from flurm.net.persistent import PersistentRpcError
 from flurm.otp import System
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import StateDirLock
-from protocol.auth import Authority
-from protocol.persist import INIT_LIMIT
+from protocol.auth import Authenticator
+from protocol.persist import MAX_INIT_BYTES
 
 __all__ = ["run"]
 
-ROOT = "flurmdbd_sup"
+ROOT_SUPERVISOR = "flurmdbd_sup"
 
 log = structlog.get_logger(__name__)
 
 
 def run(options: SlurmdbdOptions) -> int:
-    """Run the daemon until it is told to end; returns its exit status, having said why it did not start."""
+    """Run flurmdbd until it is stopped and return its exit status. Print any startup error."""
     try:
-        return _run(options, load_slurmdbd_conf())
+        return _run_daemon(options, load_slurmdbd_conf())
     except (ConfigError, StorageError, DaemonError, OSError) as error:
-        return fatal(SLURMDBD, error)
+        return report_fatal_error(SLURMDBD, error)
 
 
-def _run(options: SlurmdbdOptions, read: DaemonConfig) -> int:
-    config, user = read.config, User(read.config.slurm_user, "SlurmUser")
-    if not is_among(read.hosts):
+def _run_daemon(options: SlurmdbdOptions, dbd_config: DbdConfig) -> int:
+    """Set up the log, process and pid file, serve until stopped, and return the exit status."""
+    config, user = dbd_config.config, DaemonUser(dbd_config.config.slurm_user, "SlurmUser")
+    if not includes_this_host(dbd_config.hosts):
         raise DaemonError(f"this host ({config.controller_name}) is neither DbdHost nor DbdBackupHost")
-    user.check(CODE)
-    check_key(config)
+    user.check_can_become(CODE_PATHS)
+    check_munge_key_readable(config)
     daemon.set_process_name(SLURMDBD)
-    daemon.prepare(options.nice)
-    log_file = _log_to(options, read, user)
+    daemon.set_umask_and_nice(options.nice)
+    log_file = _set_up_logging(options, dbd_config, user)
     for warning in config.warnings:
         log.warning(warning)
-    if options.changes_directory:
-        os.chdir(read.log_file.parent if read.log_file else "/")
-    served = daemon.stay if options.foreground else daemon.detach()
-    pid_file = PidFile(read.pid_file)
-    pid_file.take(lambda text: print(f"{SLURMDBD}: {text}", file=sys.stderr), lambda: _check_files(config, user))
-    pid_file.give_to(user)
+    if options.chdir_to_log:
+        os.chdir(dbd_config.log_file.parent if dbd_config.log_file else "/")
+    notify_ready = daemon.noop_notifier if options.foreground else daemon.detach()
+    pid_file = PidFile(dbd_config.pid_file)
+    pid_file.acquire(lambda text: print(f"{SLURMDBD}: {text}", file=sys.stderr), lambda: _preflight(config, user))
+    pid_file.chown(user)
     try:
-        user.own_directory(Path(config.state_dir))
-        return _serve(read, user, log_file, served)
+        user.chown_tree(Path(config.state_dir))
+        return _serve(dbd_config, user, log_file, notify_ready)
     finally:
         pid_file.remove()
 
 
-def _check_files(config: Config, user: User) -> None:
-    """Refuse what the start would, each with the rights that it has then. Raises ConfigError, DaemonError."""
+def _preflight(config: Config, user: DaemonUser) -> None:
+    """Check the state directory, key and database with the privileges that startup will use.
+
+    Raises ConfigError or DaemonError.
+    """
     user.make_directory(Path(config.state_dir))
-    _authority_of(config, user)
-    user.try_out(lambda: _check_database(lambda: is_waiting_at(config.accounting_url or "")))
+    _load_authority(config, user)
+    user.run_in_child(lambda: _require_imported_database(lambda: url_needs_import(config.accounting_url or "")))
 
 
-def _authority_of(config: Config, user: User) -> Authority:
-    return authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache(), ids=(user.uid, user.gid))
+def _load_authority(config: Config, user: DaemonUser) -> Authenticator:
+    """Load the keys with which the daemon signs and verifies credentials as `user`."""
+    return create_authenticator(
+        config, user_ids=uid_and_gid, replay_cache=SharedReplayCache(), ids=(user.uid, user.gid)
+    )
 
 
-def _log_to(options: SlurmdbdOptions, read: DaemonConfig, user: User) -> logs.LogFile | None:
+def _set_up_logging(options: SlurmdbdOptions, dbd_config: DbdConfig, user: DaemonUser) -> logs.LogFile | None:
+    """Start logging and return the log file, or None when logging to syslog."""
     log_file = None
-    if read.log_file is not None:
-        user.make_directory(read.log_file.parent)
-        log_file = logs.LogFile(read.log_file)
-        user.own(log_file.handle)
-    sink: logs.Sink = log_file or logs.Syslog(SLURMDBD)
-    level = nearest_level(read.debug_level + options.louder)
-    logs.begin(level, sink, shown=options.foreground)
+    if dbd_config.log_file is not None:
+        user.make_directory(dbd_config.log_file.parent)
+        log_file = logs.LogFile(dbd_config.log_file)
+        user.chown_file(log_file.fd)
+    sink: logs.LogSink = log_file or logs.Syslog(SLURMDBD)
+    level = from_slurm_level(dbd_config.debug_level + options.verbosity)
+    logs.start_logging(level, sink, also_stderr=options.foreground)
     return log_file
 
 
-def _serve(read: DaemonConfig, user: User, log_file: logs.LogFile | None, served: Callable[[], None]) -> int:
-    config = read.config
-    authority = _authority_of(config, user)
-    is_alone = len(read.hosts) < 2  # else clients had better ask the other one until this one serves
+def _serve(
+    dbd_config: DbdConfig, user: DaemonUser, log_file: logs.LogFile | None, notify_ready: Callable[[], None]
+) -> int:
+    """Bind the port, switch to `user`, serve until stopped, and return the exit status."""
+    config = dbd_config.config
+    authority = _load_authority(config, user)
+    # With a backup host, clients should try that one until this one is serving.
+    is_only_host = len(dbd_config.hosts) < 2
     listener = Listener(
-        config.slurmctld_host, config.slurmctld_port, max_message=INIT_LIMIT, max_connections=256, waits=is_alone
+        config.slurmctld_host,
+        config.slurmctld_port,
+        max_message=MAX_INIT_BYTES,
+        max_connections=256,
+        waits=is_only_host,
     )
     user.become()
 
-    def read_again() -> Config:
-        read_keys_again(authority)
+    def reload_config() -> Config:
+        reload_keys(authority)
         return load_slurmdbd_conf(config.slurm_conf).config
 
     with StateDirLock(Path(config.state_dir)), contextlib.closing(listener):
-        keeper = Daemon(config, read_again, authority.signer)
-        _check_database(lambda: is_waiting_for_import(keeper.books.database()))
-        system: System[DaemonEnvironment] = System()
-        failures = Failures(time.monotonic)
-        system.env = DaemonEnvironment(listener=listener, authority=authority, accounts=keeper, failures=failures)
-        system.start(f"supervisors.{ROOT}:SPEC", ROOT)
-        _obey_signals(keeper, log_file)
+        service = DbdBackend(config, reload_config, authority.signer)
+        _require_imported_database(lambda: needs_import(service.store.database()))
+        system: System[DbdEnvironment] = System()
+        failures = FailureTracker(time.monotonic)
+        system.env = DbdEnvironment(listener=listener, authority=authority, accounts=service, failures=failures)
+        system.start(f"supervisors.{ROOT_SUPERVISOR}:SPEC", ROOT_SUPERVISOR)
+        _handle_signals(service, log_file)
         listener.open()
         log.info("flurmdbd is serving requests", port=config.slurmctld_port)
-        served()
-        hangs = False
-        while not keeper.stopping.wait(1.0) and system.whereis(ROOT) is not None:
-            hung, hangs = hangs, bool(failures.hanging())
-            if hangs and not hung:  # no `flurm status` tells of this daemon
+        notify_ready()
+        is_hung = False
+        while not service.stopping.wait(1.0) and system.whereis(ROOT_SUPERVISOR) is not None:
+            was_hung, is_hung = is_hung, bool(failures.stalled_tasks())
+            if is_hung and not was_hung:  # Log it, because `flurm status` does not cover this daemon.
                 log.error(
                     "accounting storage unavailable; records are delayed",
                     reason="the database is not responding; it may be hung or locked by another client",
                 )
-            elif hung and not hangs:
+            elif was_hung and not is_hung:
                 log.info("accounting database is responding again")
-        _leave(listener, keeper)
+        _drain_clients(listener, service)
         system.stop()
-        keeper.close()
-    return 0 if keeper.stopping.is_set() else 1
+        service.close()
+    return 0 if service.stopping.is_set() else 1
 
 
-def _leave(listener: Listener, keeper: Daemon) -> None:
-    """New clients are refused, and go to the other host; those that are here get their answers, for a moment."""
-    deadline_s = time.monotonic() + ANSWERS_S
-    listener.leave(ANSWERS_S)
-    while keeper.has_visitors() and time.monotonic() < deadline_s:
-        time.sleep(LEAVE_POLL_S)
+def _drain_clients(listener: Listener, service: DbdBackend) -> None:
+    """Refuse new clients so that they fail over, and wait briefly for connected clients to finish."""
+    deadline_s = time.monotonic() + DRAIN_TIMEOUT_S
+    listener.drain(DRAIN_TIMEOUT_S)
+    while service.has_user_sessions() and time.monotonic() < deadline_s:
+        time.sleep(DRAIN_POLL_S)
 
 
-def _check_database(is_waiting: Callable[[], bool]) -> None:
-    """With an empty registry, controllers would turn all their users away."""
-    with contextlib.suppress(Away):  # the bookkeeper tells of that, and tries again
-        if is_waiting():
+def _require_imported_database(is_import_pending: Callable[[], bool]) -> None:
+    """Raise DaemonError if slurmdbd's data has not been imported yet.
+
+    With an empty registry, the controllers would reject all their users.
+    """
+    with contextlib.suppress(AccountingUnavailableError):  # The accounting writer logs this and retries.
+        if is_import_pending():
             raise DaemonError(NOT_IMPORTED)
 
 
-def _obey_signals(keeper: Daemon, log_file: logs.LogFile | None) -> None:
+def _handle_signals(service: DbdBackend, log_file: logs.LogFile | None) -> None:
+    """Install the handlers for shutdown, reconfiguration (SIGHUP) and log reopening (SIGUSR2)."""
+
     def reconfigure() -> None:
         logs.reopen(log_file)
-        with contextlib.suppress(TurnedDown):  # it is in the log
-            keeper.reconfigure()
+        with contextlib.suppress(PersistentRpcError):  # Already logged.
+            service.reconfigure()
 
-    ends = dict.fromkeys((signal.SIGTERM, signal.SIGINT), keeper.shut_down)
-    daemon.on_signals({**ends, signal.SIGHUP: reconfigure, signal.SIGUSR2: lambda: logs.reopen(log_file)})
+    stop_handlers = dict.fromkeys((signal.SIGTERM, signal.SIGINT), service.shut_down)
+    daemon.install_signal_handlers(
+        {**stop_handlers, signal.SIGHUP: reconfigure, signal.SIGUSR2: lambda: logs.reopen(log_file)}
+    )

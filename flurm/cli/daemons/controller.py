@@ -1,8 +1,8 @@
-"""The controller as a daemon among a site's scripts: what surrounds `flurm.application` under `flurm slurmctld`.
+"""Startup and shutdown of the controller under `flurm slurmctld`.
 
-In this order: configuration, log, the way into the background, pid file (ending the daemon of before, if this one's
-files are right), state, keys and sockets, SlurmUser, the tree. Until it serves it still has its caller's standard
-error, to say why it does not.
+In order, it loads the configuration, opens the log, detaches, takes the pid file, opens the state, keys and sockets,
+switches to SlurmUser and starts the supervision tree. Taking the pid file stops the previous daemon, but only after a
+preflight check. Errors go to the caller's stderr until the controller is serving.
 """
 
 from __future__ import annotations
@@ -18,106 +18,114 @@ import structlog
 
 import flurm
 from flurm import preparing
-from flurm.application import Application, StartFailed
+from flurm.application import Application, StartupError
 from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import (
     DaemonError,
+    DaemonUser,
     PidFile,
-    User,
     detach,
-    on_signals,
-    prepare,
+    install_signal_handlers,
+    make_systemd_notifier,
+    noop_notifier,
     set_process_name,
-    stay,
-    told_to_systemd,
+    set_umask_and_nice,
 )
-from flurm.cli.daemons.options import SLURMCTLD, SlurmctldOptions, fatal, wait_for_file
-from flurm.collector import hide_tables
+from flurm.cli.daemons.options import SLURMCTLD, SlurmctldOptions, report_fatal_error, wait_for_file
+from flurm.collector import untrack_map_nodes
 from flurm.config import Config, ConfigError
-from flurm.config.drop_in import is_controller_here, load_drop_in, log_path, pid_path, slurm_conf_path
-from flurm.config.munge_key import SYSTEM_KEY, is_key_withheld
+from flurm.config.drop_in import is_controller_host, load_drop_in, log_path, pid_path, slurm_conf_path
+from flurm.config.munge_key import SYSTEM_KEY, is_munged_key_unreadable
 from flurm.otp import StartError
-from flurm.storage.clear import check_alone, clear
+from flurm.storage.clear import check_single_controller, clear
 from flurm.storage.errors import StorageError
 from flurm.tls.files import CertificateError
 
-__all__ = ["CODE", "check_key", "run"]
+__all__ = ["CODE_PATHS", "check_munge_key_readable", "run"]
 
-CODE = (Path(os.__file__), Path(flurm.__file__))
-"""What whoever runs the daemon must be able to read: modules are loaded when they are needed."""
+CODE_PATHS = (Path(os.__file__), Path(flurm.__file__))
+"""Code that the daemon's user must be able to read, because modules are imported on demand."""
 
 log = structlog.get_logger(__name__)
 
 
 def run(options: SlurmctldOptions) -> int:
-    """Run the controller until it is told to end; returns its exit status, having said why it did not start."""
+    """Run the controller until it is stopped and return its exit status. Print any startup error."""
     try:
-        return _run(options, slurm_conf_path(options.slurm_conf))
+        return _run_daemon(options, slurm_conf_path(options.slurm_conf))
     except (ConfigError, StorageError, DaemonError, OSError) as error:
-        return fatal(SLURMCTLD, error)
+        return report_fatal_error(SLURMCTLD, error)
 
 
-def _run(options: SlurmctldOptions, slurm_conf: Path) -> int:
-    """From the configuration to the end of the daemon."""
+def _run_daemon(options: SlurmctldOptions, slurm_conf: Path) -> int:
+    """Load the configuration, set up the daemon, serve until stopped, and return the exit status."""
     wait_for_file(SLURMCTLD, slurm_conf)
 
     def read_config() -> Config:
-        return load_drop_in(slurm_conf, "SlurmctldDebug", louder=options.louder)
+        return load_drop_in(slurm_conf, "SlurmctldDebug", verbosity=options.verbosity)
 
     config = read_config()
-    if not is_controller_here(config):
-        names = ", ".join(each.name for each in config.controllers) or "nobody"
+    if not is_controller_host(config):
+        names = ", ".join(controller.name for controller in config.controllers) or "nobody"
         raise DaemonError(f"this host ({config.controller_name}) is not a controller; SlurmctldHost names {names}")
-    user = User(config.slurm_user, "SlurmUser")
-    user.check(CODE)
-    check_key(config)
+    user = DaemonUser(config.slurm_user, "SlurmUser")
+    user.check_can_become(CODE_PATHS)
+    check_munge_key_readable(config)
     set_process_name(SLURMCTLD)
-    prepare(options.nice)
-    log_file = _log_to(options, config, user)
-    on_signals({signal.SIGUSR2: lambda: logs.reopen(log_file)})
-    os.chdir(config.state_dir if options.in_state_dir else log_file.path.parent if log_file is not None else "/")
-    served = told_to_systemd() if options.systemd else stay if options.foreground else detach()
+    set_umask_and_nice(options.nice)
+    log_file = _set_up_logging(options, config, user)
+    install_signal_handlers({signal.SIGUSR2: lambda: logs.reopen(log_file)})
+    os.chdir(config.state_dir if options.chdir_to_state else log_file.path.parent if log_file is not None else "/")
+    notify_ready = make_systemd_notifier() if options.systemd else noop_notifier if options.foreground else detach()
     pid_file = PidFile(pid_path(config, "SlurmctldPidFile", config.controller_name, config.controller_name))
     if not options.systemd:
-        pid_file.take(lambda text: print(f"{SLURMCTLD}: {text}", file=sys.stderr), lambda: _check_files(config, user))
-        pid_file.give_to(user)
+        pid_file.acquire(lambda text: print(f"{SLURMCTLD}: {text}", file=sys.stderr), lambda: _preflight(config, user))
+        pid_file.chown(user)
     try:
-        if options.clears:
-            _clear(config, user)
+        if options.clear_state:
+            _clear_state(config, user)
         for directory in (config.state_dir, config.log_dir):
-            user.own_directory(Path(directory))
-        return _serve(config, read_config, user, log_file, served)
+            user.chown_tree(Path(directory))
+        return _serve(config, read_config, user, log_file, notify_ready)
     finally:
         pid_file.remove()
 
 
-def check_key(config: Config) -> None:
-    """Raises DaemonError where this site's credentials could not be read."""
-    if is_key_withheld(config):
-        who = pwd.getpwuid(os.geteuid()).pw_name
+def check_munge_key_readable(config: Config) -> None:
+    """Raise DaemonError if this user may not read the site's MUNGE key."""
+    if is_munged_key_unreadable(config):
+        user_name = pwd.getpwuid(os.geteuid()).pw_name
         raise DaemonError(
-            f"user {who} may not read the MUNGE key {SYSTEM_KEY}: start slurmctld as root (User=root in a systemd "
+            f"user {user_name} may not read the MUNGE key {SYSTEM_KEY}: start slurmctld as root (User=root "
+            "in a systemd "
             "unit), and it will switch to SlurmUser; or set munge_key in /etc/flurm/flurm.toml to a copy that "
             "SlurmUser can read"
         )
 
 
-def _check_files(config: Config, user: User) -> None:
-    """Refuse what the start would, each with the rights that it has then. Raises ConfigError, DaemonError."""
+def _preflight(config: Config, user: DaemonUser) -> None:
+    """Check the configuration, keys, certificates and plugins with the privileges that startup will use.
+
+    Raises ConfigError or DaemonError.
+    """
     certificates = (config.raft_ca, config.raft_certificate, config.raft_key)
     try:
-        preparing.read(config)
-        preparing.keys_of(config, (user.uid, user.gid))
+        preparing.read_config_files(config)
+        preparing.load_keys(config, (user.uid, user.gid))
         preparing.check_certificates(config)
-    except (StartFailed, CertificateError) as error:
+    except (StartupError, CertificateError) as error:
         raise DaemonError(str(error)) from error
-    if not any(Path(each).is_relative_to(config.state_dir) for each in certificates):  # those are yet to be given it
-        user.try_out(lambda: preparing.check_certificates(config))
-    user.try_out(lambda: preparing.site_plugins(config))
+    # Skip certificates in the state directory, which SlurmUser does not own yet.
+    if not any(Path(path).is_relative_to(config.state_dir) for path in certificates):
+        user.run_in_child(lambda: preparing.check_certificates(config))
+    user.run_in_child(lambda: preparing.discover_site_plugins(config))
 
 
-def _log_to(options: SlurmctldOptions, config: Config, user: User) -> logs.LogFile | None:
-    """Begin to log; returns the file, None where it is syslog. Directories that the log and state need are made."""
+def _set_up_logging(options: SlurmctldOptions, config: Config, user: DaemonUser) -> logs.LogFile | None:
+    """Start logging and return the log file, or None when logging to syslog.
+
+    Also create the log and state directories.
+    """
     user.make_directory(Path(config.state_dir))
     name = config.controller_name
     path = options.log_file or log_path(config, "SlurmctldLogFile", name, name)
@@ -125,37 +133,38 @@ def _log_to(options: SlurmctldOptions, config: Config, user: User) -> logs.LogFi
     if path is not None:
         user.make_directory(path.parent)
         log_file = logs.LogFile(path)
-        user.own(log_file.handle)
-    sink: logs.Sink = log_file or logs.Syslog(SLURMCTLD)
-    logs.begin(config.log_level, sink, shown=options.foreground)
+        user.chown_file(log_file.fd)
+    sink: logs.LogSink = log_file or logs.Syslog(SLURMCTLD)
+    logs.start_logging(config.log_level, sink, also_stderr=options.foreground)
     return log_file
 
 
-def _clear(config: Config, user: User) -> None:
-    check_alone(len(config.all_controllers))
-    user.own_directory(Path(config.state_dir))
-    with user.at_work():
-        aside = clear(Path(config.state_dir))
-    if aside is not None:
-        log.warning("saved controller state cleared by slurmctld -c", kept_in=str(aside))
+def _clear_state(config: Config, user: DaemonUser) -> None:
+    """Move the saved state aside for `slurmctld -c`. This requires a single-controller cluster."""
+    check_single_controller(len(config.all_controllers))
+    user.chown_tree(Path(config.state_dir))
+    with user.impersonate():
+        moved_to = clear(Path(config.state_dir))
+    if moved_to is not None:
+        log.warning("saved controller state cleared by slurmctld -c", kept_in=str(moved_to))
 
 
 def _serve(
     config: Config,
     read_config: Callable[[], Config],
-    user: User,
+    user: DaemonUser,
     log_file: logs.LogFile | None,
-    served: Callable[[], None],
+    notify_ready: Callable[[], None],
 ) -> int:
-    """Start the controller, say so to the caller, and wait for its end."""
-    hide_tables()
+    """Start the controller, report readiness, wait until it stops, and return the exit status."""
+    untrack_map_nodes()
     application = Application(config, read_config=read_config, user=user)
     try:
         serving.start_controller(application, log_file)
-    except (StartFailed, StartError) as error:
+    except (StartupError, StartError) as error:
         raise DaemonError(str(error)) from error
-    serving.announce(application, slurm_conf=config.slurm_conf)
-    served()
+    serving.log_readiness(application, slurm_conf=config.slurm_conf)
+    notify_ready()
     reason = application.wait()
     log.info("controller is stopping", reason=reason)
     application.stop()

@@ -1,8 +1,8 @@
-"""How a daemon lives among a site's scripts, as Slurm's own daemons do: detached, named, one for each pid file.
+"""Unix daemon helpers that behave like Slurm's: detaching, user switching, pid files and signals.
 
-Detaching forks twice, so that the daemon is in a session of its own and can never get a terminal. The caller's process
-waits until the daemon says that it serves (exit status 0) or ends without having said so (1): what went wrong stands
-on the caller's standard error by then, the one of its streams that the daemon keeps until it serves.
+Detaching forks twice, so the daemon has its own session and cannot acquire a terminal. The original process exits with
+0 when the daemon reports that it is serving, or with 1 if the daemon exits first. Until then the daemon keeps the
+caller's stderr for startup errors.
 """
 
 from __future__ import annotations
@@ -21,39 +21,42 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TextIO
 
-from flurm.cli.daemons.early_signals import WITHOUT_EFFECT, has_come
+from flurm.cli.daemons.early_signals import NOOP_SIGNALS, take_pending_signal
 from flurm.portable.files import chown
-from flurm.portable.processes import signal_one
+from flurm.portable.processes import send_signal
 from flurm.storage import trusted_paths
-from flurm.threads import helper
+from flurm.threads import background_thread
 
 __all__ = [
     "DaemonError",
+    "DaemonUser",
     "PidFile",
-    "User",
     "detach",
-    "keep_files_from_others",
-    "on_signals",
-    "prepare",
+    "install_signal_handlers",
+    "make_systemd_notifier",
+    "noop_notifier",
     "set_process_name",
-    "stay",
-    "told_to_systemd",
+    "set_safe_umask",
+    "set_umask_and_nice",
 ]
 
-OLD_DAEMON_S = 60.0
+OLD_DAEMON_TIMEOUT_S = 60.0
 _POLL_S = 0.02
 _PIPE_BYTES = 4096
-"""So much a pipe takes before anybody reads."""
+"""The number of bytes that can be written to a pipe without waiting for a reader."""
 _FLOCK = struct.Struct("hhqqi4x")
 """`struct flock` of fcntl(2)."""
 
 
 class DaemonError(Exception):
-    """The daemon cannot live here; the text says why and what to do."""
+    """The daemon cannot start on this host. The message gives the reason and a fix."""
 
 
-class User:
-    """Whom a daemon becomes: SlurmUser, or SlurmdUser. Raises DaemonError for one that does not exist."""
+class DaemonUser:
+    """The user that a daemon runs as, such as SlurmUser or SlurmdUser.
+
+    `key` names the setting in error messages. Raises DaemonError if the user does not exist.
+    """
 
     def __init__(self, name: str, key: str) -> None:
         self.name, self.key = name, key
@@ -66,31 +69,34 @@ class User:
         self.uid, self.gid = entry.pw_uid, entry.pw_gid
 
     @property
-    def is_other(self) -> bool:
-        """Whether this process is somebody else."""
+    def needs_switch(self) -> bool:
+        """Whether this user differs from the process's effective user."""
         return self.uid != os.geteuid()
 
-    def check(self, code: tuple[Path, ...] = ()) -> None:
-        """Raises DaemonError where this process can never become that user, or that user may not read the code."""
-        if not self.is_other:
+    def check_can_become(self, code_paths: tuple[Path, ...] = ()) -> None:
+        """Raise DaemonError unless the process can switch to this user and then read `code_paths`."""
+        if not self.needs_switch:
             return
         if os.geteuid() != 0:
-            who = pwd.getpwuid(os.geteuid()).pw_name
+            current_user = pwd.getpwuid(os.geteuid()).pw_name
             advice = "start it as root or that user"
-            raise DaemonError(f"the daemon was started by {who}, who cannot become {self.key}={self.name}: {advice}")
-        self.try_out(lambda: self._check_reads(code))
-
-    def _check_reads(self, code: tuple[Path, ...]) -> None:
-        if not all(os.access(each, os.R_OK) for each in code):
-            where = " and ".join(str(each.parent) for each in code)
             raise DaemonError(
-                f"{self.key}={self.name} may not read {where}: install FLURM in a directory that all users can read"
+                f"the daemon was started by {current_user}, who cannot become {self.key}={self.name}: {advice}"
+            )
+        self.run_in_child(lambda: self._check_readable(code_paths))
+
+    def _check_readable(self, code_paths: tuple[Path, ...]) -> None:
+        if not all(os.access(path, os.R_OK) for path in code_paths):
+            directories = " and ".join(str(path.parent) for path in code_paths)
+            raise DaemonError(
+                f"{self.key}={self.name} may not read {directories}: install FLURM in a directory that all "
+                "users can read"
             )
 
-    def try_out(self, work: Callable[[], object]) -> None:
-        """Have a process do the work that is that user for good, as a site's scripts need it. Only before threads.
+    def run_in_child(self, work: Callable[[], object]) -> None:
+        """Call `work` in a forked child that has permanently switched to this user, as site scripts require.
 
-        Raises DaemonError with the words of what the work raises.
+        Use this only before threads are started. If `work` raises, raise DaemonError with its message.
         """
         reader, writer = os.pipe()
         if (child := os.fork()) == 0:
@@ -102,39 +108,42 @@ class User:
                 os.write(writer, str(error).encode(errors="backslashreplace")[:_PIPE_BYTES])
             finally:
                 os._exit(1)
-        with os.fdopen(reader, "rb", buffering=0) as answer, os.fdopen(writer, "wb"):
+        with os.fdopen(reader, "rb", buffering=0) as pipe, os.fdopen(writer, "wb"):
             status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
             os.set_blocking(reader, False)
-            why = (answer.read() or b"").decode(errors="replace")
+            message = (pipe.read() or b"").decode(errors="replace")
         if status:
-            raise DaemonError(why or f"the startup check as {self.key}={self.name} exited with status {status}")
+            raise DaemonError(message or f"the startup check as {self.key}={self.name} exited with status {status}")
 
-    def own(self, file: int) -> None:
-        """Give an open file to that user."""
-        if self.is_other and os.geteuid() == 0:
-            trusted_paths.give(file, self.uid, self.gid)
+    def chown_file(self, fd: int) -> None:
+        """Make this user the owner of an open file, if the process is root."""
+        if self.needs_switch and os.geteuid() == 0:
+            trusted_paths.chown_file(fd, self.uid, self.gid)
 
     def make_directory(self, path: Path) -> None:
-        """Make a directory with all above it where they are missing, and give that user what was made."""
-        os.close(trusted_paths.make_directory(path, self._own_directory))
+        """Create a directory and its missing parents, owned by this user."""
+        os.close(trusted_paths.make_directory(path, self._chown_directory))
 
-    def own_directory(self, path: Path) -> None:
-        """Give that user a directory with all in it, made where it is missing. Links in it give the user nothing."""
-        directory = trusted_paths.make_directory(path, self._own_directory)
+    def chown_tree(self, path: Path) -> None:
+        """Make this user the owner of a directory and its contents, creating it if necessary.
+
+        Links in the directory cannot give the user ownership of other files.
+        """
+        directory = trusted_paths.make_directory(path, self._chown_directory)
         try:
-            if self.is_other and os.geteuid() == 0:
-                trusted_paths.give_all(directory, self.uid, self.gid)
+            if self.needs_switch and os.geteuid() == 0:
+                trusted_paths.chown_tree(directory, self.uid, self.gid)
         finally:
             os.close(directory)
 
-    def _own_directory(self, directory: int) -> None:
-        if self.is_other and os.geteuid() == 0:
+    def _chown_directory(self, directory: int) -> None:
+        if self.needs_switch and os.geteuid() == 0:
             chown(directory, self.uid, self.gid)
 
     @contextlib.contextmanager
-    def at_work(self) -> Iterator[None]:
-        """Have that user's rights for a while, and no others, where its files are worked on. Only before threads."""
-        if not self.is_other or os.geteuid() != 0:
+    def impersonate(self) -> Iterator[None]:
+        """Run the block with this user's effective IDs and groups. Use only before threads are started."""
+        if not self.needs_switch or os.geteuid() != 0:
             yield
             return
         groups, gid = os.getgroups(), os.getegid()
@@ -149,107 +158,109 @@ class User:
             os.setgroups(groups)
 
     def become(self) -> None:
-        """Be that user from now on, all threads, with the groups that it has. There is no way back."""
-        if self.is_other:
+        """Permanently switch all threads of the process to this user and the user's groups."""
+        if self.needs_switch:
             os.initgroups(pwd.getpwuid(self.uid).pw_name, self.gid)
             os.setresgid(self.gid, self.gid, self.gid)
             os.setresuid(self.uid, self.uid, self.uid)
 
 
 class PidFile:
-    """The pid of the daemon, locked while it lives. Whoever starts another ends the one before, as in Slurm.
+    """A daemon's pid file, locked while it runs. As in Slurm, a new daemon stops the previous one.
 
-    Everybody may read the file, and so put a lock for reading on it. A daemon's is one for writing: the kernel tells
-    which it is, and whose, so that no stranger keeps a daemon from starting and none is ended for a number in a file.
+    Any user can read the file and so take a read lock, but only a daemon holds a write lock. The lock's type and owner
+    come from the kernel. Another user therefore cannot block startup, and no process is killed because of the file's
+    contents.
     """
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._handle = -1
+        self._fd = -1
 
-    def take(self, told: Callable[[str], None], check: Callable[[], None] = lambda: None) -> None:
-        """Write our pid. A daemon that holds the file, Slurm's own too, is ended first. Raises DaemonError.
+    def acquire(self, report: Callable[[str], None], check: Callable[[], None] = lambda: None) -> None:
+        """Lock the file and write this process's PID, first stopping any FLURM or Slurm daemon that holds it.
 
-        check: called where there is one to end, which goes on if that raises.
+        `check` is called before a daemon is stopped. If it raises, that daemon keeps running. Raises DaemonError.
         """
         self._open()
-        if self._holder()[0] == fcntl.F_WRLCK:
+        if self._conflicting_lock()[0] == fcntl.F_WRLCK:
             check()
-        deadline_s, asked = time.monotonic() + OLD_DAEMON_S, 0
-        while not self._locked():
-            kind, old = self._holder()
-            if kind == fcntl.F_RDLCK:
-                self._begin_anew(old)
+        deadline_s, signalled_pid = time.monotonic() + OLD_DAEMON_TIMEOUT_S, 0
+        while not self._try_lock():
+            lock_type, holder_pid = self._conflicting_lock()
+            if lock_type == fcntl.F_RDLCK:
+                self._recreate(holder_pid)
                 continue
-            if old > 0 and old != asked and self._ask_to_end(old):
-                told(f"killing old daemon [{old}]")
-                asked = old
+            if holder_pid > 0 and holder_pid != signalled_pid and self._terminate_holder(holder_pid):
+                report(f"killing old daemon [{holder_pid}]")
+                signalled_pid = holder_pid
             if time.monotonic() > deadline_s:
-                who = old if old > 0 else "unknown"
-                raise DaemonError(f"{self.path}: the previous daemon, process {who}, did not exit")
+                pid_text = holder_pid if holder_pid > 0 else "unknown"
+                raise DaemonError(f"{self.path}: the previous daemon, process {pid_text}, did not exit")
             time.sleep(_POLL_S)
-        os.ftruncate(self._handle, 0)
-        os.pwrite(self._handle, f"{os.getpid()}\n".encode(), 0)
-        with contextlib.suppress(PermissionError):  # the file is somebody else's, who lets us write
-            os.fchmod(self._handle, 0o644)
+        os.ftruncate(self._fd, 0)
+        os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
+        with contextlib.suppress(PermissionError):  # The file is writable but belongs to another user.
+            os.fchmod(self._fd, 0o644)
 
-    def give_to(self, user: User) -> None:
-        """Let the user that the daemon becomes write the file."""
-        user.own(self._handle)
+    def chown(self, user: DaemonUser) -> None:
+        """Make `user` the file's owner, so that the daemon can still write it after switching users."""
+        user.chown_file(self._fd)
 
     def remove(self) -> None:
-        """Remove the file; where the daemon's user may not, empty it. Nothing happens where it was never taken."""
-        if self._handle < 0:
+        """Remove the file, or empty it if removal is not permitted. Do nothing if it was never acquired."""
+        if self._fd < 0:
             return
         with contextlib.suppress(OSError):
-            os.ftruncate(self._handle, 0)
-            if trusted_paths.is_at(self.path, self._handle):
+            os.ftruncate(self._fd, 0)
+            if trusted_paths.is_same_file(self.path, self._fd):
                 self.path.unlink()
-        os.close(self._handle)
-        self._handle = -1
+        os.close(self._fd)
+        self._fd = -1
 
     def _open(self) -> None:
-        """Open the file; one that is made can be locked by nobody else before it is ours."""
+        """Open the file, creating it with a mode that keeps other users from locking it first."""
         try:
-            self._handle = trusted_paths.open_file(self.path, os.O_RDWR | os.O_CREAT)
+            self._fd = trusted_paths.open_file(self.path, os.O_RDWR | os.O_CREAT)
         except OSError as error:
             raise DaemonError(f"cannot write the pid file {self.path}: {error.strerror}") from error
 
-    def _begin_anew(self, reader: int) -> None:
-        """Put a new file in the place of one that somebody has locked who can only read it."""
+    def _recreate(self, reader_pid: int) -> None:
+        """Replace a pid file on which another process holds a read lock."""
         try:
-            if trusted_paths.is_at(self.path, self._handle):
+            if trusted_paths.is_same_file(self.path, self._fd):
                 self.path.unlink()
         except OSError as error:
             raise DaemonError(
-                f"process {reader} has locked {self.path}; stop that process, or remove the file"
+                f"process {reader_pid} has locked {self.path}; stop that process, or remove the file"
             ) from error
-        os.close(self._handle)
+        os.close(self._fd)
         self._open()
 
-    def _locked(self) -> bool:
-        """Whether the lock is ours. POSIX record locks, because that is what Slurm's daemons hold on theirs."""
+    def _try_lock(self) -> bool:
+        """Try to take a POSIX record lock, as Slurm's daemons do, and return whether that succeeded."""
         try:
-            fcntl.lockf(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.lockf(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             if error.errno not in (errno.EACCES, errno.EAGAIN):
                 raise DaemonError(f"cannot lock the pid file {self.path}: {error.strerror}") from error
             return False
-        if trusted_paths.is_at(self.path, self._handle):
+        if trusted_paths.is_same_file(self.path, self._fd):
             return True
-        os.close(self._handle)  # the one before has removed the file that we hold
+        os.close(self._fd)  # The previous daemon removed the file that was just locked.
         self._open()
         return False
 
-    def _holder(self) -> tuple[int, int]:
-        """The kind of lock that keeps us from ours, and whose it is; 0 or less for a process that we cannot see."""
-        wanted = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
-        kind, _, _, _, pid = _FLOCK.unpack(fcntl.fcntl(self._handle, fcntl.F_GETLK, wanted))
-        return kind, pid
+    def _conflicting_lock(self) -> tuple[int, int]:
+        """Return (lock type, PID) of the conflicting lock. The PID is 0 or less if the process is not visible."""
+        query = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
+        lock_type, _, _, _, pid = _FLOCK.unpack(fcntl.fcntl(self._fd, fcntl.F_GETLK, query))
+        return lock_type, pid
 
-    def _ask_to_end(self, pid: int) -> bool:
+    def _terminate_holder(self, pid: int) -> bool:
+        """Send SIGTERM to `pid` if it still holds the write lock, and return whether it was sent."""
         try:
-            return signal_one(pid, signal.SIGTERM, lambda: self._holder() == (fcntl.F_WRLCK, pid))
+            return send_signal(pid, signal.SIGTERM, lambda: self._conflicting_lock() == (fcntl.F_WRLCK, pid))
         except PermissionError:
             raise DaemonError(
                 f"the daemon is already running as process {pid}, and this user has no permission to stop it"
@@ -257,71 +268,79 @@ class PidFile:
 
 
 def detach() -> Callable[..., None]:
-    """Go on as a daemon; in the caller's process this never returns. Call what is returned once the daemon serves, or
-    with the caller's exit status where it never will."""
+    """Fork into the background and return a callback that lets the original process exit.
+
+    Call it when the daemon is serving, or with an exit status if startup failed. This function never returns in the
+    original process.
+    """
     reader, writer = os.pipe()
     if os.fork():
         os.close(writer)
-        told = os.read(reader, 1)
-        os._exit(told[0] if told else 1)
+        reply = os.read(reader, 1)
+        os._exit(reply[0] if reply else 1)
     os.close(reader)
     os.setsid()
     if os.fork():
         os._exit(0)
-    complaints = _let_go_of_streams()
-    return lambda status=0: _let_go_of_caller(complaints, writer, status)
+    caller_stderr = _detach_streams()
+    return lambda status=0: _release_parent(caller_stderr, writer, status)
 
 
-def stay(status: int = 0) -> None:
-    """What a daemon in the foreground calls once it serves: there is no caller to let go of."""
+def noop_notifier(status: int = 0) -> None:
+    """Do nothing. This is the readiness callback of a foreground daemon, for which no parent waits."""
 
 
-def told_to_systemd() -> Callable[[], None]:
-    """What a service of Type=notify calls once it serves (sd_notify(3)); programs that it starts are not to do so.
+def make_systemd_notifier() -> Callable[[], None]:
+    """Return a callback that reports readiness to systemd, as sd_notify(3) does.
 
-    Raises DaemonError where systemd does not wait for it.
+    NOTIFY_SOCKET is removed from the environment so that child programs cannot use it. Raises DaemonError if it is not
+    set.
     """
     address = os.environ.pop("NOTIFY_SOCKET", "")
     if not address:
         raise DaemonError("--systemd: NOTIFY_SOCKET is not set; set Type=notify in the systemd unit")
 
-    def tell() -> None:
+    def notify_ready() -> None:
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
             systemd.sendto(b"READY=1", "\0" + address[1:] if address.startswith("@") else address)
 
-    return tell
+    return notify_ready
 
 
-def _let_go_of_streams() -> TextIO:
-    """Keep the caller's standard error as sys.stderr, and so that no program started meanwhile has any of the three."""
+def _detach_streams() -> TextIO:
+    """Redirect descriptors 0 to 2 to /dev/null, and return a copy of the caller's stderr.
+
+    The copy becomes sys.stderr and is not inherited by child programs.
+    """
     sys.stdout.flush()
     sys.stderr.flush()
-    complaints = os.fdopen(os.dup(2), "w", buffering=1, errors="backslashreplace")
+    caller_stderr = os.fdopen(os.dup(2), "w", buffering=1, errors="backslashreplace")
     null = os.open(os.devnull, os.O_RDWR)
     for number in (0, 1, 2):
         os.dup2(null, number)
     os.close(null)
-    sys.stderr = complaints
-    return complaints
+    sys.stderr = caller_stderr
+    return caller_stderr
 
 
-def _let_go_of_caller(complaints: TextIO, writer: int, status: int) -> None:
+def _release_parent(caller_stderr: TextIO, writer: int, status: int) -> None:
+    """Close the caller's stderr and send the waiting original process its exit status."""
     sys.stderr = sys.__stderr__
     with contextlib.suppress(OSError):
-        complaints.close()
+        caller_stderr.close()
     with contextlib.suppress(BrokenPipeError):
         os.write(writer, bytes([status]))
     os.close(writer)
 
 
 def set_process_name(name: str) -> None:
-    """Be called that by ps, pgrep and killall, whatever program this is."""
+    """Set the process name that ps, pgrep and killall see."""
     with contextlib.suppress(OSError):
         Path("/proc/self/comm").write_text(name)
 
 
-def prepare(nice: int) -> None:
-    """What Slurm's daemons do to themselves: files that others may read, and a priority. Raises DaemonError."""
+def set_umask_and_nice(nice: int) -> None:
+    """Set umask 022 and the nice value, as Slurm's daemons do. Raises DaemonError."""
     os.umask(0o022)
     if nice:
         try:
@@ -330,29 +349,30 @@ def prepare(nice: int) -> None:
             raise DaemonError(f"cannot run at nice value {nice}: {error.strerror}") from error
 
 
-def keep_files_from_others() -> None:
-    """Let nobody else write what this program and the site's programs that it runs make, whatever its caller's umask.
+def set_safe_umask() -> None:
+    """Set a umask that keeps other users from writing files created by this process or its children.
 
-    What root makes is for all users, who must get at the clients' slurm.conf and their scripts. Secrets have own modes.
+    Root always gets 022, because all users must reach the clients' slurm.conf and their job scripts. Secret files have
+    explicit modes.
     """
-    callers = os.umask(0o022)
+    inherited = os.umask(0o022)
     if os.geteuid():
-        os.umask(callers & 0o077 | 0o022)
+        os.umask(inherited & 0o077 | 0o022)
 
 
-def on_signals(actions: dict[signal.Signals, Callable[[], Any]]) -> None:
-    """Act on signals in threads of their own: the main one may hold the very lock that an action needs.
+def install_signal_handlers(actions: dict[signal.Signals, Callable[[], Any]]) -> None:
+    """Run each signal's action in a new thread, including for signals deferred during startup.
 
-    Those of `WITHOUT_EFFECT` end no daemon; jobs and programs have them as ever, which they would not if they were
-    ignored here. One that was put off is acted on now.
+    A thread is needed because the main thread may hold a lock that the action requires.
     """
 
-    def in_a_thread(number: int, frame: object) -> None:
-        helper(f"handles the signal {signal.Signals(number).name}", actions[signal.Signals(number)]).start()
+    def handle_in_thread(number: int, frame: object) -> None:
+        background_thread(f"handles the signal {signal.Signals(number).name}", actions[signal.Signals(number)]).start()
 
-    for number in WITHOUT_EFFECT:
+    # Use an empty handler instead of SIG_IGN, which jobs and other child programs would inherit.
+    for number in NOOP_SIGNALS:
         signal.signal(number, lambda *_: None)
     for number in actions:
-        signal.signal(number, in_a_thread)
-        if has_come(number):
-            in_a_thread(number, None)
+        signal.signal(number, handle_in_thread)
+        if take_pending_signal(number):
+            handle_in_thread(number, None)

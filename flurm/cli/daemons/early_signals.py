@@ -1,31 +1,31 @@
-"""Signals that come before a daemon can act on them.
+"""Deferral of signals that arrive before a daemon has installed its handlers.
 
-It takes seconds to load the code and to read the configuration, and scripts send a reload right after a start. Such a
-signal would end the program without a word, so it is noted from the first moment, and obeyed once there is an action.
-Nothing is blocked or ignored, which jobs and programs would inherit. This module loads nothing else.
+Loading the code and configuration takes seconds, and scripts often send a reload signal right after a start. That would
+silently kill the process, so such signals are recorded and handled later. They are not blocked or ignored, because jobs
+and child programs would inherit that. This module imports nothing else from FLURM.
 """
 
 from __future__ import annotations
 
 import signal
 
-__all__ = ["WITHOUT_EFFECT", "has_come", "put_off"]
+__all__ = ["NOOP_SIGNALS", "defer_signals", "take_pending_signal"]
 
-WITHOUT_EFFECT = (signal.SIGUSR1, signal.SIGALRM, signal.SIGXCPU)
-"""Signals that slurmctld takes and does nothing about."""
+NOOP_SIGNALS = (signal.SIGUSR1, signal.SIGALRM, signal.SIGXCPU)
+"""Signals that slurmctld catches and discards."""
 
-_noted: set[int] = set()
-
-
-def put_off() -> None:
-    """Note the signals that are to end no daemon."""
-    for each in (signal.SIGHUP, signal.SIGUSR2, *WITHOUT_EFFECT):
-        signal.signal(each, lambda number, _: _noted.add(number))
+_pending: set[int] = set()
 
 
-def has_come(number: int) -> bool:
-    """Whether that signal has been noted since this was last asked."""
-    if number not in _noted:
+def defer_signals() -> None:
+    """Record SIGHUP, SIGUSR2 and the no-op signals instead of letting them kill the process."""
+    for signum in (signal.SIGHUP, signal.SIGUSR2, *NOOP_SIGNALS):
+        signal.signal(signum, lambda number, _: _pending.add(number))
+
+
+def take_pending_signal(number: int) -> bool:
+    """Return whether the signal was received while deferred, and clear that record."""
+    if number not in _pending:
         return False
-    _noted.remove(number)
+    _pending.remove(number)
     return True

@@ -1,7 +1,6 @@
-"""Warnings and errors that come again and again.
+"""Rate limiting of repeated warnings and errors.
 
-Anybody can have most of them written who sends something wrong, and a log must not take the disk from what a cluster
-keeps there.
+Any client can trigger most of them with a bad request, and the log must not fill the disk that holds the cluster state.
 """
 
 from __future__ import annotations
@@ -13,32 +12,34 @@ from typing import Any
 
 import structlog
 
-__all__ = ["MOST", "SPAN_S", "Repetitions"]
+__all__ = ["MAX_REPEATS", "WINDOW_S", "LogRateLimiter"]
 
-MOST, SPAN_S = 1000, 60.0
+MAX_REPEATS, WINDOW_S = 1000, 60.0
 
 
-class Repetitions:
-    """Lets `MOST` warnings or errors of one event pass within `SPAN_S`; the next one after that says how many were left
-    out. A processor of structlog's."""
+class LogRateLimiter:
+    """A structlog processor that passes each warning or error at most `MAX_REPEATS` times per `WINDOW_S`.
+
+    The next occurrence that passes reports how many were dropped.
+    """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s = now_s
-        self._until_s = 0.0
-        self._passed: Counter[str] = Counter()
-        self._left_out: Counter[str] = Counter()
+        self._window_end_s = 0.0
+        self._counts: Counter[str] = Counter()
+        self._dropped: Counter[str] = Counter()
 
-    def __call__(self, logger: Any, method: str, line: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-        """The line. Raises DropEvent where there were too many."""
-        if line.get("level") not in ("warning", "error"):
-            return line
-        now_s, event = self._now_s(), str(line.get("event"))
-        if now_s >= self._until_s:
-            self._until_s = now_s + SPAN_S
-            self._passed.clear()
-        self._passed[event] += 1
-        if self._passed[event] > MOST:
-            self._left_out[event] += 1
+    def __call__(self, logger: Any, method: str, event_dict: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+        """Return the event, or raise DropEvent if it exceeds the limit."""
+        if event_dict.get("level") not in ("warning", "error"):
+            return event_dict
+        now_s, event = self._now_s(), str(event_dict.get("event"))
+        if now_s >= self._window_end_s:
+            self._window_end_s = now_s + WINDOW_S
+            self._counts.clear()
+        self._counts[event] += 1
+        if self._counts[event] > MAX_REPEATS:
+            self._dropped[event] += 1
             raise structlog.DropEvent
-        left_out = self._left_out.pop(event, 0)
-        return {**line, "left_out": left_out} if left_out else line
+        dropped = self._dropped.pop(event, 0)
+        return {**event_dict, "left_out": dropped} if dropped else event_dict

@@ -1,6 +1,7 @@
-"""A log that hangs costs lines, not the daemon: a terminal after Ctrl-S, a pipe that nobody reads, a lost file server.
+"""Background log writing, so that a blocked log loses lines instead of blocking the daemon.
 
-A helper writes the lines. Who logs waits for it a moment, so that a healthy log has a line before its daemon goes on.
+A log can block on a terminal after Ctrl-S, an unread pipe or an unreachable file server. The logging thread waits
+briefly for the writer thread, so a healthy log has each line before the daemon continues.
 """
 
 from __future__ import annotations
@@ -11,21 +12,21 @@ from collections.abc import Callable
 
 import structlog
 
-from flurm.threads import APPLICATION, helper
+from flurm.threads import APPLICATION, background_thread
 
-__all__ = ["Relay"]
+__all__ = ["BackgroundLogWriter"]
 
-PATIENCE_S = 0.05
-STAYS_S = 1.0
-"""So long the helper waits for a further line: where all CPUs are taken, a new thread waits far longer for one."""
-MOST_CHARACTERS = 4_000_000
-"""So much waits for a log that hangs; later lines are counted and dropped."""
+WRITE_TIMEOUT_S = 0.05
+IDLE_TIMEOUT_S = 1.0
+"""How long an idle writer thread is kept. When all CPUs are busy, a new thread waits much longer to run."""
+MAX_QUEUED_CHARACTERS = 4_000_000
+"""The queue limit for a blocked log. Further lines are counted and dropped."""
 
 log = structlog.get_logger(__name__)
 
 
-class Relay:
-    """Hands lines to `write`, in their order."""
+class BackgroundLogWriter:
+    """A bounded queue of log lines that a background thread passes to `write` in order."""
 
     def __init__(self, write: Callable[[str], object]) -> None:
         self._write = write
@@ -33,51 +34,57 @@ class Relay:
         self._lines: deque[str] = deque()
         self._characters = self._lost = 0
         self._writer: threading.Thread | None = None
-        self._is_written = True
-        """Whether all that was handed over is."""
+        self._is_drained = True
+        """Whether all queued lines have been written."""
 
-    def hand(self, line: str) -> None:
-        """Have a line written. Nobody waits for a helper that is still busy with earlier ones."""
+    def enqueue(self, line: str) -> None:
+        """Queue a line and wait briefly for it to be written, unless the writer is already behind."""
         with self._changed:
-            if self._characters >= MOST_CHARACTERS:
+            if self._characters >= MAX_QUEUED_CHARACTERS:
                 self._lost += 1
                 return
             self._lines.append(line)
             self._characters += len(line)
-            was_written, self._is_written = self._is_written, False
+            was_drained, self._is_drained = self._is_drained, False
             if not self._has_writer():
-                self._writer = helper("writes log lines", lambda: self._drain(STAYS_S), owner=APPLICATION)
+                self._writer = background_thread(
+                    "writes log lines", lambda: self._drain(IDLE_TIMEOUT_S), owner=APPLICATION
+                )
                 try:
                     self._writer.start()
-                except RuntimeError:  # there is no thread to be had; the next line, or the end, takes this one along
+                except RuntimeError:  # No thread is available. The next line or `finish` writes this one.
                     return
-            elif not was_written:
+            elif not was_drained:
                 return
             self._changed.notify_all()
-            self._changed.wait_for(lambda: self._is_written, PATIENCE_S)
+            self._changed.wait_for(lambda: self._is_drained, WRITE_TIMEOUT_S)
 
-    def finish(self, patience_s: float) -> None:
-        """Wait until what was handed over is written, but not for longer than this."""
+    def finish(self, timeout_s: float) -> None:
+        """Wait up to `timeout_s` for the queue to drain, or write it here if there is no writer thread."""
         with self._changed:
             if self._has_writer():
-                self._changed.wait_for(lambda: self._is_written, patience_s)
+                self._changed.wait_for(lambda: self._is_drained, timeout_s)
                 return
         self._drain(0)
 
     def _has_writer(self) -> bool:
         return self._writer is not None and self._writer.is_alive()
 
-    def _drain(self, stays_s: float) -> None:
-        while (line := self._next(stays_s)) is not None:
+    def _drain(self, idle_timeout_s: float) -> None:
+        """Write queued lines until none arrives for `idle_timeout_s`."""
+        while (line := self._next_line(idle_timeout_s)) is not None:
             self._write(line)
 
-    def _next(self, stays_s: float) -> str | None:
-        """The oldest line; after the last one, a line of how many were lost. None where none comes for so long."""
+    def _next_line(self, idle_timeout_s: float) -> str | None:
+        """Return the oldest queued line, or None if none arrives within `idle_timeout_s`.
+
+        When the queue runs empty, log how many lines were dropped.
+        """
         with self._changed:
             if not (self._lines or self._lost):
-                self._is_written = True
+                self._is_drained = True
                 self._changed.notify_all()
-                if not self._changed.wait_for(lambda: self._lines, stays_s):
+                if not self._changed.wait_for(lambda: self._lines, idle_timeout_s):
                     self._writer = None
                     return None
             if self._lines:
@@ -85,4 +92,4 @@ class Relay:
                 return self._lines.popleft()
             lost, self._lost = self._lost, 0
         log.error("log lines lost", lines=lost, reason="writes to the log were blocked for too long")
-        return self._next(stays_s)
+        return self._next_line(idle_timeout_s)

@@ -1,4 +1,4 @@
-"""A log that is full makes room: `flurm.log` becomes `flurm.log.1`, that one `flurm.log.2`, and the oldest goes."""
+"""Log rotation: `flurm.log` becomes `flurm.log.1`, that becomes `flurm.log.2`, and the oldest is dropped."""
 
 from __future__ import annotations
 
@@ -11,20 +11,21 @@ from flurm.storage import trusted_paths
 __all__ = ["rotate"]
 
 
-def rotate(path: Path, file: os.stat_result, most_files: int) -> None:
-    """Move the log away that is `file`; where `path` is a link, in the directory that this leads to. Raises OSError.
+def rotate(path: Path, expected_stat: os.stat_result, max_files: int) -> None:
+    """Rotate the log at `path`, if it is still the file that `expected_stat` describes.
 
-    Older ones move as far as the first free number, so a try that fails half way costs no further one when repeated.
+    A symbolic link is followed. Older logs shift only up to the first free number, so retrying after a partial failure
+    loses no additional file. Raises OSError.
     """
     path = path.resolve()
     directory = trusted_paths.make_directory(path.parent)
     try:
-        if not os.path.samestat(os.stat(path.name, dir_fd=directory, follow_symlinks=False), file):
+        if not os.path.samestat(os.stat(path.name, dir_fd=directory, follow_symlinks=False), expected_stat):
             return
-        names = [path.name, *(f"{path.name}.{number}" for number in range(1, most_files + 1))]
-        free = next((at for at, name in enumerate(names) if not _exists(name, directory)), most_files)
-        for at in range(free, 0, -1):
-            os.rename(names[at - 1], names[at], src_dir_fd=directory, dst_dir_fd=directory)
+        names = [path.name, *(f"{path.name}.{number}" for number in range(1, max_files + 1))]
+        free = next((index for index, name in enumerate(names) if not _exists(name, directory)), max_files)
+        for index in range(free, 0, -1):
+            os.rename(names[index - 1], names[index], src_dir_fd=directory, dst_dir_fd=directory)
     finally:
         os.close(directory)
 

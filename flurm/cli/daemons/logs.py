@@ -1,4 +1,4 @@
-"""How the daemons log: one line per event, for people on a terminal, as JSON in a file."""
+"""Logging setup of the daemons: one line per event, as text on a terminal and as JSON elsewhere."""
 
 from __future__ import annotations
 
@@ -14,105 +14,106 @@ from typing import Any, Protocol
 
 import structlog
 
-from flurm.cli.daemons.log_limit import Repetitions
-from flurm.cli.daemons.log_relay import Relay
+from flurm.cli.daemons.log_limit import LogRateLimiter
+from flurm.cli.daemons.log_relay import BackgroundLogWriter
 from flurm.cli.daemons.log_rotation import rotate
 from flurm.config import Config
-from flurm.console.visible import visible
-from flurm.log_levels import LEVELS, NamedLogger, drop_unwanted
+from flurm.console.visible import sanitize_text
+from flurm.log_levels import LEVELS, NamedLogger, filter_by_module_level
 from flurm.storage import trusted_paths
 from flurm.streams import write_all
 
-LAST_LINES_S = 2.0
-"""How long a daemon that ends waits for its log."""
+EXIT_FLUSH_TIMEOUT_S = 2.0
+"""How long an exiting daemon waits for queued log lines to be written."""
 
 
-class Sink(Protocol):
-    """Where lines go."""
+class LogSink(Protocol):
+    """A destination for log lines."""
 
     def write(self, text: str, /) -> Any: ...
     def flush(self) -> Any: ...
 
 
 class LogFile:
-    """A file that lines are added to, which others may not read; `reopen` it once it has been moved away.
+    """An append-only log file that other users cannot read. Call `reopen` after it is rotated.
 
-    One that was removed, alone or with its directory, is made anew. Raises OSError where it cannot be opened.
+    A deleted file or directory is recreated. Raises OSError if the file cannot be opened.
     """
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.handle = _opened(path)
+        self.fd = _open_log_file(path)
 
     def write(self, text: str, /) -> None:
-        """Append."""
-        if os.fstat(self.handle).st_nlink == 0:
+        """Append text, first recreating the file if it was deleted."""
+        if os.fstat(self.fd).st_nlink == 0:
             with contextlib.suppress(OSError):
                 self.reopen()
-        os.write(self.handle, text.encode(errors="replace"))
+        os.write(self.fd, text.encode(errors="replace"))
 
     def flush(self) -> None:
-        """Nothing waits to be written."""
+        """Do nothing, because writes are unbuffered."""
 
     def reopen(self) -> None:
-        """Write to the file that has the name now. Raises OSError, and goes on with the old one."""
-        fresh = _opened(self.path)
-        self._use(fresh)
-        os.close(fresh)
+        """Switch to the file that is now at `path`. On failure, raise OSError and keep the old file."""
+        new_fd = _open_log_file(self.path)
+        self._redirect_to(new_fd)
+        os.close(new_fd)
 
-    def _use(self, fresh: int) -> None:
-        os.dup2(fresh, self.handle, inheritable=False)
+    def _redirect_to(self, new_fd: int) -> None:
+        os.dup2(new_fd, self.fd, inheritable=False)
 
 
-class Streams(LogFile):
-    """Standard output and error as a log file: whatever this process and its programs print is in it.
+class StdioLogFile(LogFile):
+    """A self-rotating log file that captures the stdout and stderr of this process and its children.
 
-    They go there already, or from the first `reopen` on. It is a log of FLURM's own, which nobody has to look after: it
-    is rotated when it has `log_max_bytes`, and made anew when somebody else has moved it away.
+    The streams either point to the file already or are redirected by the first `reopen`. The file is rotated at
+    `log_max_bytes` and recreated if another program moves it.
     """
 
     def __init__(self, path: Path, config: Config) -> None:
-        self.path, self.handle = path, 2
-        self._most_bytes, self._most_files = config.log_max_bytes, config.log_max_files
+        self.path, self.fd = path, 2
+        self._max_bytes, self._max_files = config.log_max_bytes, config.log_max_files
 
     @classmethod
-    def at(cls, path: Path, config: Config) -> Streams | None:
-        """The log file, where standard error goes to the file at `path`."""
+    def from_stderr(cls, path: Path, config: Config) -> StdioLogFile | None:
+        """Return a log for `path` if stderr already points to that file, or else None."""
         with contextlib.suppress(OSError):
-            return cls(path, config) if trusted_paths.is_at(path, 2) else None
+            return cls(path, config) if trusted_paths.is_same_file(path, 2) else None
         return None
 
     def write(self, text: str, /) -> None:
-        """Append a line. Where no new file can be had, the old one grows."""
+        """Append a line, rotating first if needed. If rotation fails, the current file keeps growing."""
         data = text.encode(errors="replace")
         with contextlib.suppress(OSError):
-            self._make_room(len(data))
-        os.write(self.handle, data)
+            self._rotate_if_needed(len(data))
+        os.write(self.fd, data)
 
-    def _make_room(self, size: int) -> None:
-        found = os.fstat(self.handle)
-        if not stat.S_ISREG(found.st_mode):
+    def _rotate_if_needed(self, size: int) -> None:
+        """Reopen the log if it was moved, or rotate it if `size` more bytes would exceed the limit."""
+        info = os.fstat(self.fd)
+        if not stat.S_ISREG(info.st_mode):
             return
-        if not trusted_paths.is_at(self.path, self.handle):
+        if not trusted_paths.is_same_file(self.path, self.fd):
             self.reopen()
-        elif found.st_size and 0 < self._most_bytes < found.st_size + size:
-            rotate(self.path, found, self._most_files)
+        elif info.st_size and 0 < self._max_bytes < info.st_size + size:
+            rotate(self.path, info, self._max_files)
             self.reopen()
-            os.fchmod(self.handle, stat.S_IMODE(found.st_mode))
-            os.fchown(self.handle, found.st_uid, found.st_gid)
+            os.fchmod(self.fd, stat.S_IMODE(info.st_mode))
+            os.fchown(self.fd, info.st_uid, info.st_gid)
 
-    def _use(self, fresh: int) -> None:
+    def _redirect_to(self, new_fd: int) -> None:
         for stream in (1, 2):
-            os.dup2(fresh, stream)
+            os.dup2(new_fd, stream)
 
 
-def _opened(path: Path) -> int:
+def _open_log_file(path: Path) -> int:
     os.close(trusted_paths.make_directory(path.parent))
     return trusted_paths.open_log(path)
 
 
 class Syslog:
-    """The system's log, for daemons that were told of no file."""
+    """A log sink that writes to syslog, for daemons without a configured log file."""
 
     def __init__(self, name: str) -> None:
         syslog.openlog(name, syslog.LOG_PID, syslog.LOG_DAEMON)
@@ -123,112 +124,119 @@ class Syslog:
             syslog.syslog(line)
 
     def flush(self) -> None:
-        """Nothing waits to be written."""
+        """Do nothing, because writes are unbuffered."""
 
 
-class StandardError:
-    """Standard error without Python's buffer, whose lock a write that hangs would keep from the program's end."""
+class StderrSink:
+    """A log sink that writes to stderr without Python's buffer.
+
+    A blocked write would otherwise hold the buffer's lock and keep the process from exiting.
+    """
 
     def write(self, text: str, /) -> None:
-        """Write all of it. Where it was closed at the start, its number is some other file's by now."""
+        """Write the whole text to descriptor 2."""
+        # If stderr was closed at startup, its descriptor may now belong to another file.
         if sys.stderr is not None:
             write_all(2, text.encode(errors="replace"))
 
     def flush(self) -> None:
-        """Nothing waits to be written."""
+        """Do nothing, because writes are unbuffered."""
 
 
-class Relayed:
-    """Places that each get every line, and of which none holds up a logger or another one. Loggers take turns."""
+class FanOutSink:
+    """A log sink that copies each line to several sinks, each through its own background writer.
 
-    def __init__(self, *sinks: Sink) -> None:
-        self._relays = [Relay(Lossy(each).write) for each in sinks]
+    A blocked sink delays neither the logger nor the other sinks. Callers must serialize their writes.
+    """
+
+    def __init__(self, *sinks: LogSink) -> None:
+        self._writers = [BackgroundLogWriter(BestEffortSink(sink).write) for sink in sinks]
         self._line = ""
 
     def write(self, text: str, /) -> None:
-        """Add to the line."""
+        """Append text to the current line."""
         self._line += text
 
     def flush(self) -> None:
-        """The line is whole."""
+        """Queue the completed line for every sink."""
         line, self._line = self._line, ""
-        for relay in self._relays:
-            relay.hand(line)
+        for writer in self._writers:
+            writer.enqueue(line)
 
     def finish(self) -> None:
-        """Give the last lines their time."""
-        for relay in self._relays:
-            relay.finish(LAST_LINES_S)
+        """Wait briefly for the queued lines to be written."""
+        for writer in self._writers:
+            writer.finish(EXIT_FLUSH_TIMEOUT_S)
 
 
-class Lossy:
-    """A stream on which a full disk costs log lines, and not the process that writes them."""
+class BestEffortSink:
+    """A sink wrapper that ignores I/O errors, so that a full disk loses lines but does not stop the daemon."""
 
-    def __init__(self, stream: Sink) -> None:
+    def __init__(self, stream: LogSink) -> None:
         self._stream = stream
 
     def write(self, text: str) -> None:
-        """Write, if that can be done."""
+        """Write the text, ignoring OSError."""
         with contextlib.suppress(OSError):
             self._stream.write(text)
 
     def flush(self) -> None:
-        """Flush, if that can be done."""
+        """Flush the stream, ignoring OSError."""
         with contextlib.suppress(OSError):
             self._stream.flush()
 
 
-class _Factory:
-    """Makes loggers that write to one stream and know the module they are for."""
+class _LoggerFactory:
+    """A structlog factory for loggers that share one stream and carry their module's name."""
 
-    def __init__(self, stream: Lossy) -> None:
+    def __init__(self, stream: BestEffortSink) -> None:
         self._stream = stream
 
     def __call__(self, *names: Any) -> NamedLogger:
         return NamedLogger(self._stream, names[0] if names else "")
 
 
-def begin(level: str, sink: Sink | None = None, *, shown: bool = False) -> None:
-    """Have a daemon log to `sink`, and to standard error where there is none or the lines are to be `shown` too."""
-    sinks: list[Sink] = [StandardError()] if sink is None else [sink, StandardError()] if shown else [sink]
-    relayed = Relayed(*sinks)
-    atexit.register(relayed.finish)
-    configure(level, relayed, terminal=sink is None and os.isatty(2))
+def start_logging(level: str, sink: LogSink | None = None, *, also_stderr: bool = False) -> None:
+    """Send the daemon's log to `sink`, and to stderr if `sink` is None or `also_stderr` is set."""
+    sinks: list[LogSink] = [StderrSink()] if sink is None else [sink, StderrSink()] if also_stderr else [sink]
+    fan_out = FanOutSink(*sinks)
+    atexit.register(fan_out.finish)
+    configure(level, fan_out, terminal=sink is None and os.isatty(2))
 
 
-def configure(level: str, stream: Sink, *, terminal: bool = False) -> None:
-    """Send structlog's events to `stream` from `level` on."""
+def configure(level: str, stream: LogSink, *, terminal: bool = False) -> None:
+    """Configure structlog to write events at or above `level` to `stream`."""
     renderer: structlog.typing.Processor
     renderer = structlog.dev.ConsoleRenderer() if terminal else structlog.processors.JSONRenderer()
-    # JSON has names for line ends and the like; a terminal would begin another line, or do as it is told
-    cleaned = [_on_one_line] if terminal else []
+    # JSON escapes control characters. A terminal would interpret them.
+    sanitizers = [_escape_values] if terminal else []
     structlog.configure(
         processors=[
             structlog.contextvars.merge_contextvars,
             structlog.processors.add_log_level,
-            drop_unwanted,
-            *cleaned,
-            Repetitions(),
+            filter_by_module_level,
+            *sanitizers,
+            LogRateLimiter(),
             structlog.processors.TimeStamper(fmt="iso"),
             structlog.processors.format_exc_info,
             renderer,
         ],
-        logger_factory=_Factory(Lossy(stream)),
+        logger_factory=_LoggerFactory(BestEffortSink(stream)),
         cache_logger_on_first_use=False,
     )
     LEVELS.set(level)
 
 
-def _on_one_line(logger: Any, method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """structlog processor: what is logged of a request writes no lines of its own."""
+def _escape_values(logger: Any, method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    """Escape control characters in an event's strings, so that request data cannot forge log lines."""
     for name, value in event.items():
         if isinstance(value, str):
-            event[name] = visible(value)
+            event[name] = sanitize_text(value)
     return event
 
 
 def reopen(file: LogFile | None) -> None:
-    """Write to the file that has the name now: the one before has been moved away. Without a file nothing happens."""
+    """Reopen the log file after rotation and log the outcome. Do nothing if `file` is None."""
     if file is None:
         return
     log = structlog.get_logger(__name__)
@@ -240,8 +248,8 @@ def reopen(file: LogFile | None) -> None:
         log.info("log file reopened")
 
 
-def follow_name(file: LogFile | None) -> None:
-    """`reopen` a file that is no longer where it was."""
-    with contextlib.suppress(OSError):  # who may not look there could not open it either
-        if file is not None and not trusted_paths.is_at(file.path, file.handle):
+def reopen_if_moved(file: LogFile | None) -> None:
+    """Reopen the log file if its path no longer refers to the open file."""
+    with contextlib.suppress(OSError):  # An inaccessible path could not be reopened either.
+        if file is not None and not trusted_paths.is_same_file(file.path, file.fd):
             reopen(file)

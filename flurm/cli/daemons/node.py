@@ -1,8 +1,8 @@
-"""The node daemon among a site's scripts: what surrounds `actors.node_daemon` under `flurm slurmd`.
+"""Startup and shutdown of the node daemon under `flurm slurmd`.
 
-In this order: configuration, log, the way into the background, pid file (ending the daemon of before, whose jobs run
-on, if this one's files are right), the daemon. Until it serves it still has its caller's standard error, to say why it
-does not.
+In order, it loads the configuration, opens the log, detaches, takes the pid file and starts the daemon. Taking the pid
+file stops the previous daemon, but not its jobs, and only after a preflight check. Errors go to the caller's stderr
+until the daemon is serving.
 """
 
 from __future__ import annotations
@@ -17,137 +17,157 @@ from pathlib import Path
 import structlog
 
 from actors.node_daemon.application import NodeDaemon
-from flurm.cli.configless import ServedFiles
+from flurm.cli.configless import ConfiglessCache
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import (
     DaemonError,
+    DaemonUser,
     PidFile,
-    User,
     detach,
-    on_signals,
-    prepare,
+    install_signal_handlers,
+    make_systemd_notifier,
+    noop_notifier,
     set_process_name,
-    stay,
-    told_to_systemd,
+    set_umask_and_nice,
 )
-from flurm.cli.daemons.options import SLURMD, SlurmdOptions, fatal, wait_for_file
+from flurm.cli.daemons.options import SLURMD, SlurmdOptions, report_fatal_error, wait_for_file
 from flurm.cli.daemons.serving import serve_node
 from flurm.config import Config, ConfigError
 from flurm.config.drop_in import load_drop_in, log_path, pid_path, slurm_conf_path
-from flurm.config.own_names import nodes_here
-from flurm.config.roles import Role
+from flurm.config.own_names import find_local_nodes
+from flurm.config.roles import ConfigRole
 from flurm.node import predecessor
-from flurm.node.daemon import SpoolHeldError
+from flurm.node.daemon import SpoolLockedError
 from flurm.otp import OtpError
 from flurm.storage import trusted_paths
 
-__all__ = ["node_name_of", "run"]
+__all__ = ["resolve_node_name", "run"]
 
 CONFIGLESS_DIR = Path("/run/slurm/conf")
-"""Where Slurm's commands on the node look for what slurmd was sent."""
-USUAL_SPOOL_DIR = "/var/spool/slurmd"
+"""The directory in which Slurm's commands look for the files that a configless slurmd received."""
+DEFAULT_SPOOL_DIR = "/var/spool/slurmd"
 
 log = structlog.get_logger(__name__)
 
 
 def run(options: SlurmdOptions) -> int:
-    """Run the node daemon until it is told to end; returns its exit status, having said why it did not start."""
+    """Run the node daemon until it is stopped and return its exit status. Print any startup error."""
     try:
-        return _run(options)
-    except (ConfigError, DaemonError, SpoolHeldError, OSError, OtpError) as error:
-        return fatal(SLURMD, error)
+        return _run_daemon(options)
+    except (ConfigError, DaemonError, SpoolLockedError, OSError, OtpError) as error:
+        return report_fatal_error(SLURMD, error)
 
 
-def node_name_of(config: Config, hostname: str, wanted: str | None, *, joins: bool = False) -> str:
-    """The node that this host is: the one wanted, or the one whose NodeHostname it has. Raises DaemonError."""
-    if joins:
-        return wanted or hostname
-    if wanted is not None:
-        if config.node(wanted) is None:
-            raise DaemonError(f"-N {wanted}: slurm.conf has no such node")
-        return wanted
-    here = nodes_here(config.nodes, hostname)
-    if len(here) == 1:
-        return here[0]
-    if here:
-        raise DaemonError(f"slurm.conf has several nodes on {hostname}; select one with -N: {', '.join(here)}")
+def resolve_node_name(config: Config, hostname: str, requested: str | None, *, is_dynamic: bool = False) -> str:
+    """Return this daemon's node name: `requested`, or the node whose NodeHostname is `hostname`.
+
+    A dynamic node need not be configured. Raises DaemonError if no single node matches.
+    """
+    if is_dynamic:
+        return requested or hostname
+    if requested is not None:
+        if config.node(requested) is None:
+            raise DaemonError(f"-N {requested}: slurm.conf has no such node")
+        return requested
+    local_nodes = find_local_nodes(config.nodes, hostname)
+    if len(local_nodes) == 1:
+        return local_nodes[0]
+    if local_nodes:
+        raise DaemonError(f"slurm.conf has several nodes on {hostname}; select one with -N: {', '.join(local_nodes)}")
     raise DaemonError(f"slurm.conf has no node whose NodeHostname is {hostname}; specify this node's name with -N")
 
 
-def _run(options: SlurmdOptions) -> int:
-    """From the configuration to the end of the daemon."""
+def _run_daemon(options: SlurmdOptions) -> int:
+    """Load the configuration, set up the daemon, serve until stopped, and return the exit status."""
     if os.geteuid() != 0:
         print(f"{SLURMD}: not running as root: jobs of other users cannot be started", file=sys.stderr)
-    served_files = ServedFiles(options.conf_server, CONFIGLESS_DIR) if options.conf_server is not None else None
-    read_config = _reader(options, served_files)
+    config_cache = ConfiglessCache(options.conf_server, CONFIGLESS_DIR) if options.conf_server is not None else None
+    read_config = _make_config_loader(options, config_cache)
     config = read_config()
-    name, hostname = config.slurmd.node_name, _hostname()
+    name, hostname = config.slurmd.node_name, _short_hostname()
     set_process_name(SLURMD)
-    prepare(options.nice)
-    log_file = _log_to(options, config)
-    on_signals({signal.SIGUSR2: lambda: logs.reopen(log_file)})
-    spool_dir = Path(config.spool_dir_of(name, hostname))
-    predecessor.check_is_gone(spool_dir, name)  # before the pid file ends the slurmd that they need
-    os.chdir(_made(spool_dir) if options.in_spool_dir else log_file.path.parent if log_file is not None else "/")
-    served = told_to_systemd() if options.systemd else stay if options.foreground else detach()
+    set_umask_and_nice(options.nice)
+    log_file = _set_up_logging(options, config)
+    install_signal_handlers({signal.SIGUSR2: lambda: logs.reopen(log_file)})
+    spool_dir = Path(config.node_spool_dir(name, hostname))
+    # Check for Slurm's job steps first: taking the pid file stops the slurmd that they need.
+    predecessor.check_no_slurmstepd(spool_dir, name)
+    os.chdir(
+        _ensure_directory(spool_dir)
+        if options.chdir_to_spool
+        else log_file.path.parent
+        if log_file is not None
+        else "/"
+    )
+    notify_ready = make_systemd_notifier() if options.systemd else noop_notifier if options.foreground else detach()
     daemon = NodeDaemon(
-        lambda: _read_again(read_config),
+        lambda: _reload_config(read_config),
         log_file=str(log_file.path) if log_file is not None else None,
         replace=True,
-        joins_with=options.joins_with if options.joins else None,
-        take_files=served_files.take if served_files is not None else None,
+        joins_with=options.dynamic_conf if options.is_dynamic else None,
+        save_files=config_cache.store_pushed if config_cache is not None else None,
     )
     pid_file = PidFile(pid_path(config, "SlurmdPidFile", name, hostname))
     if not options.systemd:
-        pid_file.take(lambda text: print(f"{SLURMD}: {text}", file=sys.stderr), daemon.check)
+        pid_file.acquire(lambda text: print(f"{SLURMD}: {text}", file=sys.stderr), daemon.check)
     try:
-        return serve_node(daemon, log_file, served)
+        return serve_node(daemon, log_file, notify_ready)
     finally:
         pid_file.remove()
 
 
-def _reader(options: SlurmdOptions, served_files: ServedFiles | None) -> Callable[[], Config]:
-    """How the configuration is read, now and at every SIGHUP; a controller that serves it is asked again."""
+def _make_config_loader(options: SlurmdOptions, config_cache: ConfiglessCache | None) -> Callable[[], Config]:
+    """Return the function that loads the configuration at startup and on each SIGHUP.
+
+    In configless mode, it refreshes the files from a controller each time.
+    """
 
     def read_config() -> Config:
-        if served_files is not None:
-            slurm_conf = served_files.slurm_conf()
+        if config_cache is not None:
+            slurm_conf = config_cache.refresh()
         else:
             slurm_conf = slurm_conf_path(options.slurm_conf)
             wait_for_file(SLURMD, slurm_conf)
-        config = load_drop_in(slurm_conf, "SlurmdDebug", louder=options.louder, role=Role.NODE)
-        User(config.slurm_user, "SlurmUser")  # else the node would look well, and refuse all that its controller says
-        if served_files is not None:
-            served_files.know(config)
-        overrides = {"slurmd.node_name": node_name_of(config, _hostname(), options.node_name, joins=options.joins)}
+        config = load_drop_in(slurm_conf, "SlurmdDebug", verbosity=options.verbosity, role=ConfigRole.NODE)
+        # SlurmUser must exist. Otherwise the node would look healthy but reject all the controller's requests.
+        DaemonUser(config.slurm_user, "SlurmUser")
+        if config_cache is not None:
+            config_cache.update_controllers(config)
+        overrides = {
+            "slurmd.node_name": resolve_node_name(
+                config, _short_hostname(), options.node_name, is_dynamic=options.is_dynamic
+            )
+        }
         if config.slurmd_spool_dir is None:
-            overrides["slurmd.spool_dir"] = USUAL_SPOOL_DIR
-        return load_drop_in(slurm_conf, "SlurmdDebug", louder=options.louder, overrides=overrides, role=Role.NODE)
+            overrides["slurmd.spool_dir"] = DEFAULT_SPOOL_DIR
+        return load_drop_in(
+            slurm_conf, "SlurmdDebug", verbosity=options.verbosity, overrides=overrides, role=ConfigRole.NODE
+        )
 
     return read_config
 
 
-def _read_again(read_config: Callable[[], Config]) -> Config:
-    """What keeps a daemon from starting is, once it runs, a fault of the configuration. Raises ConfigError."""
+def _reload_config(read_config: Callable[[], Config]) -> Config:
+    """Call `read_config`, converting DaemonError to ConfigError because the daemon is already running."""
     try:
         return read_config()
     except DaemonError as error:
         raise ConfigError(str(error), file=SLURMD) from error
 
 
-def _log_to(options: SlurmdOptions, config: Config) -> logs.LogFile | None:
-    """Begin to log; returns the file, None where it is syslog."""
-    path = options.log_file or log_path(config, "SlurmdLogFile", config.slurmd.node_name, _hostname())
-    log_file = logs.LogFile(_made(path.parent) / path.name) if path is not None else None
-    sink: logs.Sink = log_file or logs.Syslog(SLURMD)
-    logs.begin(config.log_level, sink, shown=options.foreground)
+def _set_up_logging(options: SlurmdOptions, config: Config) -> logs.LogFile | None:
+    """Start logging and return the log file, or None when logging to syslog."""
+    path = options.log_file or log_path(config, "SlurmdLogFile", config.slurmd.node_name, _short_hostname())
+    log_file = logs.LogFile(_ensure_directory(path.parent) / path.name) if path is not None else None
+    sink: logs.LogSink = log_file or logs.Syslog(SLURMD)
+    logs.start_logging(config.log_level, sink, also_stderr=options.foreground)
     return log_file
 
 
-def _made(directory: Path) -> Path:
+def _ensure_directory(directory: Path) -> Path:
     os.close(trusted_paths.make_directory(directory))
     return directory
 
 
-def _hostname() -> str:
+def _short_hostname() -> str:
     return socket.gethostname().partition(".")[0]

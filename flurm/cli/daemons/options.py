@@ -1,4 +1,4 @@
-"""What the daemons that take Slurm's command lines have in common before they read anything else."""
+"""Command-line parsing and early error reporting for slurmctld, slurmd and slurmdbd."""
 
 from __future__ import annotations
 
@@ -10,54 +10,54 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.client.version import VERSION_TEXT
-from flurm.os_errors import told
+from flurm.os_errors import format_os_error
 
 __all__ = [
     "SLURMCTLD",
     "SLURMD",
     "SLURMDBD",
-    "BadUsage",
+    "DaemonUsageError",
     "SlurmctldOptions",
     "SlurmdOptions",
     "SlurmdbdOptions",
-    "asked_to_print",
-    "bad_usage",
-    "fatal",
-    "number",
-    "parse",
+    "handle_help_and_version",
+    "parse_daemon_args",
+    "parse_int_option",
+    "report_fatal_error",
+    "report_usage_error",
     "wait_for_file",
 ]
 
 SLURMCTLD, SLURMD, SLURMDBD = "slurmctld", "slurmd", "slurmdbd"
-PATIENCE_S = 60.0
-"""How long a configuration file may be missing, as in Slurm: at boot its file system may come late."""
+CONFIG_TIMEOUT_S = 60.0
+"""How long to wait for a missing configuration file, as Slurm does. Its file system may be mounted late."""
 _POLL_S = 0.2
 
 
 class SlurmctldOptions(NamedTuple):
-    """What a command line of slurmctld asks for."""
+    """The parsed command-line options of slurmctld."""
 
     slurm_conf: str | None = None
     foreground: bool = False
-    clears: bool = False
+    clear_state: bool = False
     log_file: Path | None = None
     nice: int = 0
-    louder: int = 0
-    in_state_dir: bool = False
+    verbosity: int = 0
+    chdir_to_state: bool = False
     systemd: bool = False
 
 
 class SlurmdbdOptions(NamedTuple):
-    """What a command line of slurmdbd asks for."""
+    """The parsed command-line options of slurmdbd."""
 
     foreground: bool
     nice: int
-    louder: int
-    changes_directory: bool
+    verbosity: int
+    chdir_to_log: bool
 
 
 class SlurmdOptions(NamedTuple):
-    """What a command line of slurmd asks for."""
+    """The parsed command-line options of slurmd."""
 
     slurm_conf: str | None = None
     conf_server: str | None = None
@@ -65,72 +65,78 @@ class SlurmdOptions(NamedTuple):
     foreground: bool = False
     log_file: Path | None = None
     nice: int = 0
-    louder: int = 0
-    in_spool_dir: bool = False
-    joins: bool = False
-    joins_with: str = ""
+    verbosity: int = 0
+    chdir_to_spool: bool = False
+    is_dynamic: bool = False
+    dynamic_conf: str = ""
     systemd: bool = False
 
 
-class BadUsage(Exception):
-    """The command line is not understood."""
+class DaemonUsageError(Exception):
+    """A daemon's command line is invalid."""
 
 
-def parse(argv: Sequence[str], letters: str, words: Sequence[str] = ()) -> list[tuple[str, str]]:
-    """The options in order, each with its value, as getopt(3) reads them. Raises BadUsage."""
+def parse_daemon_args(
+    argv: Sequence[str], short_options: str, long_options: Sequence[str] = ()
+) -> list[tuple[str, str]]:
+    """Parse `argv` into (option, value) pairs as getopt(3) does. Raises DaemonUsageError."""
     try:
-        given, rest = getopt.getopt(list(argv), letters, [*words, "help"])
+        options, rest = getopt.getopt(list(argv), short_options, [*long_options, "help"])
     except getopt.GetoptError as error:
-        raise BadUsage(str(error)) from None
+        raise DaemonUsageError(str(error)) from None
     if rest:
-        raise BadUsage(f"unexpected argument {rest[0]}")
-    return given
+        raise DaemonUsageError(f"unexpected argument {rest[0]}")
+    return options
 
 
-def number(option: str, text: str) -> int:
-    """The number that an option has. Raises BadUsage."""
+def parse_int_option(option: str, text: str) -> int:
+    """Parse an option's value as an integer. Raises DaemonUsageError."""
     try:
         return int(text)
     except ValueError:
-        raise BadUsage(f"option {option} requires a number, not {text!r}") from None
+        raise DaemonUsageError(f"option {option} requires a number, not {text!r}") from None
 
 
-def asked_to_print(given: Sequence[tuple[str, str]], usage: str) -> bool:
-    """Print usage or version where that was asked for, and tell so."""
-    words = {word for word, _ in given}
-    if "--help" in words:
+def handle_help_and_version(options: Sequence[tuple[str, str]], usage: str) -> bool:
+    """Print the usage or version if an option requests it, and return whether one did."""
+    flags = {flag for flag, _ in options}
+    if "--help" in flags:
         print(usage, end="")
-    elif "-h" in words:  # Slurm's daemons print this to stderr.
+    elif "-h" in flags:  # Slurm's daemons print this to stderr.
         print(usage, end="", file=sys.stderr)
-    elif "-V" in words:
+    elif "-V" in flags:
         print(VERSION_TEXT)
     else:
         return False
     return True
 
 
-def bad_usage(name: str, usage: str, error: BadUsage) -> int:
-    """Say what is not understood; returns the exit status."""
+def report_usage_error(name: str, usage: str, error: DaemonUsageError) -> int:
+    """Print a usage error and the usage text to stderr, and return exit status 1."""
     print(f"{name}: {error}\n{usage}", end="", file=sys.stderr)
     return 1
 
 
-def fatal(name: str, error: Exception) -> int:
-    """Say why there will be no daemon, all reasons of it; returns the exit status."""
-    told_of = told(error) if isinstance(error, OSError) else str(error)
-    *first, last = [str(each) for each in getattr(error, "all", ())] or [told_of]
-    for each in first:
-        print(f"{name}: error: {each}", file=sys.stderr)
+def report_fatal_error(name: str, error: Exception) -> int:
+    """Print all the reasons for a startup failure to stderr, and return exit status 1."""
+    description = format_os_error(error) if isinstance(error, OSError) else str(error)
+    *first, last = [str(problem) for problem in getattr(error, "all", ())] or [description]
+    for problem in first:
+        print(f"{name}: error: {problem}", file=sys.stderr)
     print(f"{name}: fatal: {last}", file=sys.stderr)
     return 1
 
 
 def wait_for_file(name: str, path: Path) -> None:
-    """Wait for a configuration file that is not there yet. Raises FileNotFoundError."""
+    """Wait for a configuration file to appear. Raises FileNotFoundError on timeout."""
     if path.exists():
         return
-    print(f"{name}: error: {path} does not exist; waiting for it up to {PATIENCE_S:g} s", file=sys.stderr, flush=True)
-    deadline_s = time.monotonic() + PATIENCE_S
+    print(
+        f"{name}: error: {path} does not exist; waiting for it up to {CONFIG_TIMEOUT_S:g} s",
+        file=sys.stderr,
+        flush=True,
+    )
+    deadline_s = time.monotonic() + CONFIG_TIMEOUT_S
     while not path.exists():
         if time.monotonic() > deadline_s:
             raise FileNotFoundError(

@@ -1,4 +1,4 @@
-"""A daemon that serves, whichever command has started it: the signals that it obeys, and what it says of itself."""
+"""Signal handling and readiness reporting, shared by all commands that start a controller or node daemon."""
 
 from __future__ import annotations
 
@@ -11,26 +11,28 @@ from typing import TYPE_CHECKING
 import structlog
 
 from flurm.cli.daemons import logs
-from flurm.cli.daemons.daemon import on_signals
-from flurm.config.records import bracketed
-from flurm.portable.kernel import missing_address_space, spare_address_space
+from flurm.cli.daemons.daemon import install_signal_handlers
+from flurm.config.records import bracket_ipv6
+from flurm.portable.kernel import limit_malloc_arenas, required_address_space_limit
 
-if TYPE_CHECKING:  # neither daemon loads the other's code
+if TYPE_CHECKING:  # Neither daemon imports the other's code.
     from actors.node_daemon.application import NodeDaemon
     from flurm.application import Application
 
-__all__ = ["address_of", "announce", "serve_node", "start_controller"]
+__all__ = ["format_listen_address", "log_readiness", "serve_node", "start_controller"]
 
 CONTROLLER_BYTES, CONTROLLER_THREADS = 160 << 20, 44
-"""What one takes that has little to do; each thread has a stack of `ulimit -s`."""
+"""The memory and thread count of a mostly idle controller. Each thread has a stack of `ulimit -s`."""
 
 log = structlog.get_logger(__name__)
 
 
-def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callable[[], None]) -> int:
-    """Start a node daemon, call `served`, wait for its end and stop it. Returns its exit status, which has it started
-    anew where nobody wanted that end. Raises what its start raises."""
-    spare_address_space()
+def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, notify_ready: Callable[[], None]) -> int:
+    """Start a node daemon, call `notify_ready`, and run until the daemon stops.
+
+    Return 0 for a requested stop and 1 otherwise, so that the daemon gets restarted. Startup errors propagate.
+    """
+    limit_malloc_arenas()
     started = threading.Event()
 
     def reconfigure() -> None:
@@ -38,8 +40,8 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callab
         started.wait()
         daemon.reconfigure()
 
-    daemon.at_reconfigure = lambda: logs.follow_name(log_file)
-    on_signals(
+    daemon.before_reconfigure = lambda: logs.reopen_if_moved(log_file)
+    install_signal_handlers(
         {
             signal.SIGTERM: daemon.request_stop,
             signal.SIGINT: daemon.request_stop,
@@ -50,58 +52,61 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callab
     try:
         daemon.start()
         started.set()
-        served()
+        notify_ready()
         return 0 if daemon.wait() else 1
     finally:
         daemon.stop()
 
 
 def start_controller(application: Application, log_file: logs.LogFile | None) -> None:
-    """Start it, and have it obey signals; a SIGHUP meanwhile is obeyed afterwards. Raises what its start raises.
+    """Start the controller and install its signal handlers. Startup errors propagate.
 
-    Until it lets clients in, SIGTERM ends it at once: nobody is owed an answer, and a long log need not be read first.
+    A SIGHUP during startup is handled afterwards. Until clients are admitted, SIGTERM kills the process at once,
+    because no reply is outstanding and replaying a long log need not finish.
     """
-    if needed := missing_address_space(CONTROLLER_BYTES, CONTROLLER_THREADS):
-        from flurm.preparing import StartFailed
+    if needed := required_address_space_limit(CONTROLLER_BYTES, CONTROLLER_THREADS):
+        from flurm.preparing import StartupError
 
-        raise StartFailed(
+        raise StartupError(
             f"the virtual memory limit is too low for this daemon: raise `ulimit -v` to {needed >> 10} or more"
         )
-    spare_address_space()
+    limit_malloc_arenas()
     started = threading.Event()
 
     def reconfigure() -> None:
         logs.reopen(log_file)
         started.wait()
-        if not application.is_ending:
+        if not application.is_stopping:
             application.reconfigure()
 
     def reopen_logs() -> None:
         logs.reopen(log_file)
         application.reopen_node_log()
 
-    def end_in_order() -> None:
-        on_signals({each: partial(application.request_stop, each.name) for each in (signal.SIGTERM, signal.SIGINT)})
+    def enable_graceful_shutdown() -> None:
+        install_signal_handlers(
+            {signum: partial(application.request_stop, signum.name) for signum in (signal.SIGTERM, signal.SIGINT)}
+        )
 
-    application.before_clients = end_in_order
-    application.at_reconfigure = lambda: logs.follow_name(log_file)
-    on_signals({signal.SIGHUP: reconfigure})
+    application.before_clients = enable_graceful_shutdown
+    application.before_reconfigure = lambda: logs.reopen_if_moved(log_file)
+    install_signal_handlers({signal.SIGHUP: reconfigure})
     application.start()
     started.set()
-    on_signals({signal.SIGUSR2: reopen_logs})
+    install_signal_handlers({signal.SIGUSR2: reopen_logs})
 
 
-def address_of(application: Application) -> str:
-    """Where a controller listens, as HOST:PORT."""
+def format_listen_address(application: Application) -> str:
+    """Return the controller's listening address as HOST:PORT."""
     host, port = application.listener.address
-    return f"{bracketed(host)}:{port}"
+    return f"{bracket_ipv6(host)}:{port}"
 
 
-def announce(application: Application, **more: object) -> str:
-    """Log that a controller serves, or what it waits for; returns the latter, nothing where it serves."""
-    where = {"cluster": application.config.cluster_name, "address": address_of(application), **more}
+def log_readiness(application: Application, **extra: object) -> str:
+    """Log whether the controller is serving. Return what it is waiting for, or "" if it is serving."""
+    fields = {"cluster": application.config.cluster_name, "address": format_listen_address(application), **extra}
     if awaited := application.await_service():
-        log.info("controller started but is not serving clients yet", waits_for=awaited, **where)
+        log.info("controller started but is not serving clients yet", waits_for=awaited, **fields)
     else:
-        log.info("controller is serving requests", **where)
+        log.info("controller is serving requests", **fields)
     return awaited

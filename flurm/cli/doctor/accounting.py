@@ -1,4 +1,4 @@
-"""The accounting daemon's host: what `slurmdbd` needs there, by slurmdbd.conf. Its findings are of several areas."""
+"""Doctor checks of the accounting daemon's configuration, port, keys and database."""
 
 from __future__ import annotations
 
@@ -9,73 +9,84 @@ from pathlib import Path
 
 import psutil
 
-from flurm.cli.daemons.daemon import DaemonError, User
+from flurm.cli.daemons.daemon import DaemonError, DaemonUser
 from flurm.cli.doctor import keys, ports
 from flurm.cli.doctor.findings import Finding, Level, failure, note, ok, warning
 from flurm.config import Config, ConfigError
-from flurm.config.slurmdbd import hosts_in, is_among, load_slurmdbd_conf, slurmdbd_conf_path
+from flurm.config.slurmdbd import includes_this_host, load_slurmdbd_conf, read_dbd_hosts, slurmdbd_conf_path
 
 
-def file_here(*, is_node_alone: bool) -> Path | None:
-    """For root, the slurmdbd.conf that names this host, or no host. On a node, `localhost` is taken for another's."""
+def find_local_slurmdbd_conf(*, is_node_only: bool) -> Path | None:
+    """Return the path of slurmdbd.conf if it names this host or no host, or else None.
+
+    The result is always None unless the user is root. On a compute-only node, the file must name the host explicitly;
+    `localhost` is assumed to mean another host.
+    """
     if os.geteuid() != 0 or not os.access(path := slurmdbd_conf_path(), os.R_OK):
         return None
-    hosts = hosts_in(path)
-    meant = [each for each in hosts if not (is_node_alone and each == "localhost")]
-    return path if is_among(meant) or not (hosts or is_node_alone) else None
+    hosts = read_dbd_hosts(path)
+    candidates = [host for host in hosts if not (is_node_only and host == "localhost")]
+    return path if includes_this_host(candidates) or not (hosts or is_node_only) else None
 
 
 def check(path: Path) -> Iterator[tuple[str, Finding]]:
-    """Findings about the daemon of that file, each with its area. Slurm's own slurmdbd may stay: while that runs, what
-    would keep FLURM's from starting is no failure."""
-    is_slurms = _slurms_own_runs()
-    for area, found in _findings(path):
-        if is_slurms and found.level is Level.FAILURE:
-            yield area, note(found.text, f"this matters only if FLURM's slurmdbd will replace Slurm's: {found.advice}")
+    """Yield (area, finding) for the accounting daemon that the file at `path` configures.
+
+    While Slurm's slurmdbd is running, failures become notes, because the site may keep it.
+    """
+    is_slurm_running = _is_slurm_dbd_running()
+    for area, finding in _run_checks(path):
+        if is_slurm_running and finding.level is Level.FAILURE:
+            yield (
+                area,
+                note(finding.text, f"this matters only if FLURM's slurmdbd will replace Slurm's: {finding.advice}"),
+            )
         else:
-            yield area, found
+            yield area, finding
 
 
-def _slurms_own_runs() -> bool:
-    """FLURM's has the same name, and none of Slurm's libraries."""
-    for each in psutil.process_iter():
+def _is_slurm_dbd_running() -> bool:
+    """Return whether Slurm's slurmdbd is running. FLURM's has the same name but does not load libslurm."""
+    for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error, OSError):
-            if each.name() == "slurmdbd" and b"/libslurm" in Path(f"/proc/{each.pid}/maps").read_bytes():
+            if process.name() == "slurmdbd" and b"/libslurm" in Path(f"/proc/{process.pid}/maps").read_bytes():
                 return True
     return False
 
 
-def _findings(path: Path) -> Iterator[tuple[str, Finding]]:
+def _run_checks(path: Path) -> Iterator[tuple[str, Finding]]:
     try:
         config = load_slurmdbd_conf(str(path)).config
     except ConfigError as error:
-        say = failure if hosts_in(path) else warning  # it may be meant for no host
+        make_finding = failure if read_dbd_hosts(path) else warning  # The file may not be in use on any host.
         yield from (
-            ("config", say(str(each), "fix this error; until then slurmdbd cannot start")) for each in error.all
+            ("config", make_finding(str(item), "fix this error; until then slurmdbd cannot start"))
+            for item in error.all
         )
         return
     yield "config", ok(str(path))
     try:
-        user = User(config.slurm_user, "SlurmUser")
+        user = DaemonUser(config.slurm_user, "SlurmUser")
     except DaemonError as error:
         user = None
         yield "config", failure(*str(error).rsplit("; ", 1))
-    yield from (("config", warning(each, "see docs/administration/flurmdbd.md")) for each in config.warnings)
-    yield "ports", ports.of_accounting(config)
-    yield from (("keys", each) for each in keys.of_accounting(config))
+    yield from (("config", warning(item, "see docs/administration/flurmdbd.md")) for item in config.warnings)
+    yield "ports", ports.check_accounting_port(config)
+    yield from (("keys", item) for item in keys.check_accounting_keys(config))
     if user is not None:
-        yield "database", _database(config, user)
+        yield "database", _check_database(config, user)
 
 
-def _database(config: Config, user: User) -> Finding:
-    from flurm.accounting.importing.source import NOT_IMPORTED, is_waiting_at
+def _check_database(config: Config, user: DaemonUser) -> Finding:
+    """Check, as `user`, that the database is reachable and is not waiting for an import."""
+    from flurm.accounting.importing.source import NOT_IMPORTED, url_needs_import
 
-    def look() -> None:
-        if is_waiting_at(config.accounting_url or ""):
+    def require_imported() -> None:
+        if url_needs_import(config.accounting_url or ""):
             raise DaemonError(NOT_IMPORTED)
 
     try:
-        user.try_out(look)
+        user.run_in_child(require_imported)
     except DaemonError as error:
         if str(error) == NOT_IMPORTED:
             return failure(*NOT_IMPORTED.split(": ", 1))

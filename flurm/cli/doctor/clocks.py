@@ -1,29 +1,31 @@
-"""Clocks: a credential is good for minutes, so the hosts of a cluster have to agree on the time."""
+"""Doctor checks of clock synchronization, which is needed because credentials expire within minutes."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from flurm.cli.doctor.findings import Finding, failure, ok, warning
-from flurm.cli.doctor.place import Place
-from flurm.portable.kernel import is_clock_kept
+from flurm.cli.doctor.place import DoctorContext
+from flurm.portable.kernel import is_clock_synchronized
 
-NEAR_S = 5
+MAX_SKEW_S = 5
 _ADVICE = "synchronize every host's clock with NTP: run `timedatectl set-ntp true`, or install chrony"
 
 
-def check(place: Place) -> Iterator[Finding]:
-    """Findings about clocks."""
-    off = [each for each in place.answers if abs(each.ahead_s) > NEAR_S]
-    if is_clock_kept():
+def check(context: DoctorContext) -> Iterator[Finding]:
+    """Yield findings on NTP synchronization and the clock skew to each controller."""
+    skewed = [result for result in context.pings if abs(result.ahead_s) > MAX_SKEW_S]
+    if is_clock_synchronized():
         yield ok("this host's clock is synchronized by NTP")
-    elif place.other_hosts:
+    elif context.other_hosts:
         yield warning("this host's clock is not synchronized", _ADVICE)
-    elif not off:
+    elif not skewed:
         yield ok("a single-machine cluster needs no clock synchronization")
-    limit_s = place.meant.munge_ttl
-    for answer in off:
-        off_s = abs(answer.ahead_s)
-        how = f"{off_s:.0f} s {'ahead of' if answer.ahead_s > 0 else 'behind'} this host's clock"
-        say = failure if off_s > limit_s / 2 else warning
-        yield say(f"the clock of {answer.where} is {how}; authentication fails at a difference of {limit_s} s", _ADVICE)
+    limit_s = context.client_config.munge_ttl
+    for ping in skewed:
+        skew_s = abs(ping.ahead_s)
+        skew_text = f"{skew_s:.0f} s {'ahead of' if ping.ahead_s > 0 else 'behind'} this host's clock"
+        make_finding = failure if skew_s > limit_s / 2 else warning
+        yield make_finding(
+            f"the clock of {ping.address} is {skew_text}; authentication fails at a difference of {limit_s} s", _ADVICE
+        )

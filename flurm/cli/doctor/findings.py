@@ -1,4 +1,4 @@
-"""What a check says. Whatever is not in order comes with what to do about it."""
+"""Results of doctor checks. Every problem comes with advice."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
-_MOST_NAMED = 5
+_MAX_NAMES = 5
 
 
 class Level(StrEnum):
-    """How much a finding matters."""
+    """The severity of a finding."""
 
     OK = "ok"
     NOTE = "note"
@@ -19,7 +19,7 @@ class Level(StrEnum):
 
 
 class Finding(NamedTuple):
-    """One thing that was looked at."""
+    """The result of one check, with advice if action is possible."""
 
     level: Level
     text: str
@@ -27,26 +27,26 @@ class Finding(NamedTuple):
 
 
 def ok(text: str) -> Finding:
-    """It is as it should be."""
+    """Return a finding for a check that passed."""
     return Finding(Level.OK, text)
 
 
 def note(text: str, advice: str) -> Finding:
-    """Nothing is wrong, and more could be had."""
+    """Return an informational finding that suggests an improvement."""
     return Finding(Level.NOTE, text, advice)
 
 
 def warning(text: str, advice: str) -> Finding:
-    """FLURM works, without something or not for long."""
+    """Return a finding for a problem that limits FLURM or will soon make it fail."""
     return Finding(Level.WARNING, text, advice)
 
 
 def failure(text: str, advice: str) -> Finding:
-    """FLURM does not work."""
+    """Return a finding for a problem that prevents FLURM from working."""
     return Finding(Level.FAILURE, text, advice)
 
 
-def some(names: Sequence[str]) -> str:
-    """The first of many."""
-    more = len(names) - _MOST_NAMED
-    return ", ".join(names[:_MOST_NAMED]) + (f" and {more} more" if more > 0 else "")
+def abbreviate_names(names: Sequence[str]) -> str:
+    """Join the first few names, followed by "and N more" if there are others."""
+    omitted = len(names) - _MAX_NAMES
+    return ", ".join(names[:_MAX_NAMES]) + (f" and {omitted} more" if omitted > 0 else "")

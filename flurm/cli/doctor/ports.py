@@ -1,4 +1,4 @@
-"""Ports: whether this host's daemons can have theirs, and who has them instead."""
+"""Doctor checks that the ports of this host's daemons are available."""
 
 from __future__ import annotations
 
@@ -9,88 +9,96 @@ from collections.abc import Iterator
 import psutil
 
 from flurm.cli.doctor.findings import Finding, failure, ok, warning
-from flurm.cli.doctor.place import Place
-from flurm.cli.status import page_advice
+from flurm.cli.doctor.place import DoctorContext
+from flurm.cli.status import web_ui_advice
 from flurm.config import Config
-from flurm.console.visible import visible
-from flurm.net.ports import listening
+from flurm.console.visible import sanitize_text
+from flurm.net.ports import listen_on
 from flurm.node import daemon
 
-_HERE = "127.0.0.1"
+_LOOPBACK = "127.0.0.1"
 _DBD_PORT = "DbdPort"
-_SITES_DAEMONS = {"slurmctld_port": "slurmctld", "slurmd_port": "slurmd", _DBD_PORT: "slurmdbd"}
-"""Who rightly has a port at a site, be it Slurm's program of that name or FLURM's."""
+_EXPECTED_DAEMONS = {"slurmctld_port": "slurmctld", "slurmd_port": "slurmd", _DBD_PORT: "slurmdbd"}
+"""The program that is expected to hold each port, whether it is Slurm's or FLURM's."""
 
 
-def check(place: Place) -> Iterator[Finding]:
-    """Findings about ports."""
-    config, wanted = place.config, _wanted(place)
-    listed = ", ".join(f"{port} ({key})" for key, _, port in wanted)
-    if place.status is not None:
-        if reason := place.status.get("page_failure"):
-            yield _no_page(f"http_port {config.http_port}: {reason}", page_advice(reason))
+def check(context: DoctorContext) -> Iterator[Finding]:
+    """Yield findings on whether the required ports are free or held by the expected daemon."""
+    config, required = context.config, _required_ports(context)
+    listed = ", ".join(f"{port} ({key})" for key, _, port in required)
+    if context.status is not None:
+        if reason := context.status.get("page_failure"):
+            yield _web_ui_warning(f"http_port {config.http_port}: {reason}", web_ui_advice(reason))
         else:
-            yield ok(f"ports held by the running controller, pid {place.status['pid']}: {listed}")
-    elif place.is_served and not place.is_node_alone and len(place.addresses) == 1:
+            yield ok(f"ports held by the running controller, pid {context.status['pid']}: {listed}")
+    elif context.is_served and not context.is_node_only and len(context.addresses) == 1:
         yield ok("no free ports are needed, because you use a controller run by another user or host")
-    elif refused := [found for each in wanted if (found := _refused(config, *each))]:
-        yield from refused
+    elif findings := [finding for entry in required if (finding := _check_port(config, *entry))]:
+        yield from findings
     else:
         yield ok(f"the required ports are available: {listed}")
 
 
-def of_accounting(config: Config) -> Finding:
-    """About the port of the daemon that slurmdbd.conf configures so."""
+def check_accounting_port(config: Config) -> Finding:
+    """Return the finding for the accounting daemon's port."""
     port = config.slurmctld_port
-    return _refused(config, _DBD_PORT, config.slurmctld_host, port) or ok(
+    return _check_port(config, _DBD_PORT, config.slurmctld_host, port) or ok(
         f"the required port is available: {port} ({_DBD_PORT})"
     )
 
 
-def _wanted(place: Place) -> list[tuple[str, str, int]]:
-    """Key, address and number of each."""
-    config, host = place.config, place.config.slurmctld_host
-    node = ("slurmd_port", daemon.loopback_of(config), daemon.port_of(config, config.slurmd.node_name))
-    if place.is_node_alone:
+def _required_ports(context: DoctorContext) -> list[tuple[str, str, int]]:
+    """Return (setting, bind address, port) for each port that this host's daemons need."""
+    config, host = context.config, context.config.slurmctld_host
+    node = ("slurmd_port", daemon.loopback_bind_address(config), daemon.flurmd_port(config, config.slurmd.node_name))
+    if context.is_node_only:
         return [("slurmd_port", "", node[2])]
-    wanted = [("slurmctld_port", host, config.slurmctld_port + more) for more in range(config.slurmctld_port_count)]
-    wanted += [node] * config.embedded_node
-    wanted += [("raft_port", host, config.raft_port)] * (len(config.controllers) > 1)
-    wanted += [("join_port", host, config.join_port), ("http_port", config.http_host or _HERE, config.http_port)]
-    return [each for each in wanted if each[2]]
+    required = [
+        ("slurmctld_port", host, config.slurmctld_port + offset) for offset in range(config.slurmctld_port_count)
+    ]
+    required += [node] * config.embedded_node
+    required += [("raft_port", host, config.raft_port)] * (len(config.controllers) > 1)
+    required += [("join_port", host, config.join_port), ("http_port", config.http_host or _LOOPBACK, config.http_port)]
+    return [entry for entry in required if entry[2]]
 
 
-def _refused(config: Config, key: str, host: str, port: int) -> Finding | None:
+def _check_port(config: Config, key: str, host: str, port: int) -> Finding | None:
+    """Try to listen on a port. Return None if it is free or held by this node's flurmd, or else a finding."""
     try:
-        listening(host, port).close()
+        listen_on(host, port).close()
     except OSError as error:
-        if key == "slurmd_port" and daemon.is_serving(config):
+        if key == "slurmd_port" and daemon.is_flurmd_running(config):
             return None
         setting = f"in the [flurm] table of {config.source or 'a flurm.toml that FLURM_CONF names'}"
         if key == _DBD_PORT:
             setting = f"in {config.slurm_conf}"
-        say = _no_page if key == "http_port" else failure
+        make_finding = _web_ui_warning if key == "http_port" else failure
         if error.errno == errno.EADDRINUSE:
-            holder = _holder(port)
-            if config.slurm_conf is not None and holder.startswith(f"{_SITES_DAEMONS.get(key)} "):
+            holder = _describe_listener(port)
+            if config.slurm_conf is not None and holder.startswith(f"{_EXPECTED_DAEMONS.get(key)} "):
                 return ok(f"{key} {port} is held by {holder}")
-            return say(f"{key} {port} is taken by {holder}", f"stop that program, or set another {key} {setting}")
+            return make_finding(
+                f"{key} {port} is taken by {holder}", f"stop that program, or set another {key} {setting}"
+            )
         if error.errno == errno.EACCES:
-            return say(f"{key} {port} is a privileged port that only root can use", f"set a {key} above 1023 {setting}")
+            return make_finding(
+                f"{key} {port} is a privileged port that only root can use", f"set a {key} above 1023 {setting}"
+            )
         name = {"http_port": "http_host", _DBD_PORT: "DbdAddr"}.get(key, "slurmctld_host")
-        return say(
+        return make_finding(
             f"{key} {port}: {host} is not an address of this host", f"set {name} to an address of this host {setting}"
         )
     return None
 
 
-def _no_page(text: str, advice: str) -> Finding:
+def _web_ui_warning(text: str, advice: str) -> Finding:
     return warning(f"{text}; the web UI and metrics are unavailable", advice)
 
 
-def _holder(port: int) -> str:
+def _describe_listener(port: int) -> str:
+    """Return the name and PID of the process that listens on `port`, or "another program"."""
     with contextlib.suppress(psutil.Error, OSError):
-        for each in psutil.net_connections("tcp"):
-            if each.status == psutil.CONN_LISTEN and each.laddr and each.laddr.port == port and each.pid:
-                return f"{visible(psutil.Process(each.pid).name())} (pid {each.pid})"
+        for entry in psutil.net_connections("tcp"):
+            if entry.status == psutil.CONN_LISTEN and entry.laddr and entry.laddr.port == port and entry.pid:
+                return f"{sanitize_text(psutil.Process(entry.pid).name())} (pid {entry.pid})"
     return "another program"

@@ -1,1 +1,1 @@
-"""What sacct, sacctmgr, sreport and sshare have in common."""
+"""Code shared by sacct, sacctmgr, sreport and sshare. Start reading at `connection.py` and `table.py`."""

@@ -1,4 +1,4 @@
-"""The way to whoever keeps the cluster's accounts, and the names of what he tells by number."""
+"""The accounting commands' connection to the accounting server, and their shared argument parsers."""
 
 from __future__ import annotations
 
@@ -11,131 +11,151 @@ from typing import Any
 
 from flurm.accounting import tres
 from flurm.bridge import users
-from flurm.bridge.times import parse_moment
+from flurm.bridge.times import parse_timestamp
 from flurm.client import texts
-from flurm.client.connection import Controller
+from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
-from flurm.config.accounting import accounting_of, daemon_addresses, keeper_of
-from flurm.core.records.case import lowered
-from flurm.net.persistent import Connection, TurnedDown, connect
-from flurm.net.rpc import Unreachable
+from flurm.config.accounting import accounting_addresses, accounting_backend, build_accounting_settings
+from flurm.core.records.case import ascii_lower
+from flurm.net.persistent import PersistentConnection, PersistentRpcError, connect_to_accounting
+from flurm.net.rpc import UnreachableError
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errors import EncodeError
 from protocol.versions import NEWEST
 
-__all__ = ["IN_MIB", "Accounts", "accounts", "gid_of", "moment", "parts", "uid_of", "unquoted"]
+__all__ = [
+    "TRES_IN_MIB",
+    "AccountingClient",
+    "open_accounting",
+    "parse_gid",
+    "parse_past_time",
+    "parse_uid",
+    "split_commas",
+    "strip_quotes",
+]
 
 _NO_PLUGIN = (
     "You are not running a supported accounting_storage plugin\nOnly 'accounting_storage/slurmdbd' is supported."
 )
 
-IN_MIB = ("mem", "bb/lua")
+TRES_IN_MIB = ("mem", "bb/lua")
 
 
-class Accounts:
-    """An open connection. What is not known by its name raises ValueError."""
+class AccountingClient:
+    """An open connection to the accounting server, with cached TRES and QOS names."""
 
-    def __init__(self, connection: Connection, cluster: str) -> None:
-        self._connection, self.ask, self.cluster = connection, connection.ask, cluster
+    def __init__(self, connection: PersistentConnection, cluster: str) -> None:
+        self._connection, self.call, self.cluster = connection, connection.ask, cluster
 
     @property
     def version(self) -> int:
-        """That which the keeper speaks."""
+        """The protocol version agreed with the server."""
         return self._connection.version
 
-    def items(self, number: int, cond: Any) -> list[Any]:
-        """The records of an answer."""
-        return self.ask(number, cond).items or []
+    def fetch_items(self, message_type: int, cond: Any) -> list[Any]:
+        """Send a query and return the records in its response."""
+        return self.call(message_type, cond).items or []
 
     @cached_property
     def tres(self) -> dict[int, str]:
-        """Names by id."""
-        found = self.items(Dbd.DBD_GET_TRES, wire.DbTresCond())
-        return {each.id: tres.name(each.type, each.name) for each in found}
+        """TRES names by id."""
+        records = self.fetch_items(Dbd.DBD_GET_TRES, wire.DbTresCond())
+        return {record.id: tres.format_name(record.type, record.name) for record in records}
 
     @cached_property
     def qos(self) -> dict[int, str]:
-        """Names by id."""
-        return {each.id: each.name for each in self.items(Dbd.DBD_GET_QOS, wire.DbQosCond(with_deleted=1, flags=1))}
+        """QOS names by id, including deleted QOS."""
+        return {
+            record.id: record.name
+            for record in self.fetch_items(Dbd.DBD_GET_QOS, wire.DbQosCond(with_deleted=1, flags=1))
+        }
 
     def federation(self) -> wire.DbFederation | None:
-        """That of the own cluster."""
-        return next(iter(self.items(Dbd.DBD_GET_FEDERATIONS, wire.DbFederationCond([self.cluster]))), None)
+        """Return the local cluster's federation, or None."""
+        return next(iter(self.fetch_items(Dbd.DBD_GET_FEDERATIONS, wire.DbFederationCond([self.cluster]))), None)
 
-    def id_of(self, kind: str, name: str) -> int:
-        """Of a "qos" or a "tres"."""
-        for number, known in getattr(self, kind).items():
-            if lowered(name) in (lowered(known), str(number)):
-                return number
+    def resolve_id(self, kind: str, name: str) -> int:
+        """Return the id for a name or number. `kind` is "qos" or "tres". Raises ValueError if it is unknown."""
+        for item_id, item_name in getattr(self, kind).items():
+            if ascii_lower(name) in (ascii_lower(item_name), str(item_id)):
+                return item_id
         raise ValueError(f"unknown {kind.upper()} '{name}'")
 
-    def tres_text(self, written: str | None, of_mib: Callable[[int], str] = texts.memory) -> str:
-        """`cpu=2,mem=1G`."""
-        named = (
-            (self.tres.get(kind, str(kind)), amount) for kind, amount in tres.amounts(written).items() if amount >= 0
+    def format_tres(self, tres_str: str | None, format_mib: Callable[[int], str] = texts.format_memory) -> str:
+        """Format a numeric TRES string with names, such as `cpu=2,mem=1G`."""
+        pairs = (
+            (self.tres.get(tres_id, str(tres_id)), amount)
+            for tres_id, amount in tres.parse_amounts(tres_str).items()
+            if amount >= 0
         )
-        return ",".join(sorted(f"{name}={of_mib(n) if name in IN_MIB else n}" for name, n in named))
+        return ",".join(sorted(f"{name}={format_mib(n) if name in TRES_IN_MIB else n}" for name, n in pairs))
 
 
 @contextmanager
-def accounts(program: str, controller: Controller, newest: int = NEWEST) -> Iterator[Accounts]:
-    """What goes wrong meanwhile, a ValueError for a word that was typed too, is raised as CommandError."""
+def open_accounting(
+    program: str, controller: ControllerClient, max_version: int = NEWEST
+) -> Iterator[AccountingClient]:
+    """Yield a client connected to the accounting server.
+
+    Connection errors, rejected requests and ValueErrors from user input in the block are raised as CommandError.
+    """
     try:
-        with _connected(program, controller, newest) as connection:
-            yield Accounts(connection, lowered(controller.config.cluster_name))
-    except Unreachable as error:
-        controller.is_silent = keeper_of(controller.config) != "daemon"
+        with _connect(program, controller, max_version) as connection:
+            yield AccountingClient(connection, ascii_lower(controller.config.cluster_name))
+    except UnreachableError as error:
+        controller.is_unreachable = accounting_backend(controller.config) != "daemon"
         raise CommandError(f"{program}: error: {re.sub(r'.Errno -?[0-9]+. ', '', str(error)).strip()}") from error
-    except (TurnedDown, EncodeError, ValueError) as error:
+    except (PersistentRpcError, EncodeError, ValueError) as error:
         raise CommandError(f"{program}: error: {str(error).strip()}") from error
 
 
-def _connected(program: str, controller: Controller, newest: int) -> Connection:
-    """Where slurm.conf names no keeper FLURM's controller is one, and slurmctld hangs up."""
+def _connect(program: str, controller: ControllerClient, max_version: int) -> PersistentConnection:
+    """Connect to the accounting server, or raise CommandError if accounting is disabled."""
     config = controller.config
-    if keeper_of(config) != "nobody":
+    if accounting_backend(config) != "nobody":
         try:
-            return connect(
-                daemon_addresses(config),
-                lowered(config.cluster_name),
+            return connect_to_accounting(
+                accounting_addresses(config),
+                ascii_lower(config.cluster_name),
                 controller.signer,
-                newest=newest,
+                max_version=max_version,
                 check=controller.check_server,
             )
-        except Unreachable as error:
-            if accounting_of(config).is_named or not isinstance(error.__cause__, ConnectionResetError):
+        except UnreachableError as error:
+            # If slurm.conf names no accounting storage, a FLURM controller serves it, but slurmctld disconnects.
+            if build_accounting_settings(config).is_configured or not isinstance(error.__cause__, ConnectionResetError):
                 raise
     raise CommandError(_NO_PLUGIN if program in ("sacctmgr", "sreport") else "Slurm accounting storage is disabled")
 
 
-def parts(text: str | None) -> list[Any]:
-    """Those between commas."""
-    return [each.strip() for each in (text or "").split(",") if each.strip()]
+def split_commas(text: str | None) -> list[Any]:
+    """Split a comma-separated list into stripped, non-empty items."""
+    return [item.strip() for item in (text or "").split(",") if item.strip()]
 
 
-def unquoted(text: str) -> str:
-    """Without the quotes around it, which programs send that have no shell to take them off."""
+def strip_quotes(text: str) -> str:
+    """Remove enclosing quotes, which remain when a program runs the command without a shell."""
     return text[1:-1] if text[1:] and text[0] == text[-1] and text[0] in "\"'" else text
 
 
-def moment(text: str | None) -> int:
-    """A time in the history; 0 for none. Raises ValueError."""
+def parse_past_time(text: str | None) -> int:
+    """Parse a time, resolving partial dates into the past. Return 0 for no text. Raises ValueError."""
     try:
-        return parse_moment(text, time.time(), looks_back=True) if text else 0
+        return parse_timestamp(text, time.time(), past=True) if text else 0
     except ValueError:
         raise ValueError(f"Invalid time specification: {text}") from None
 
 
-def gid_of(word: str) -> int:
-    """Raises ValueError."""
-    if (gid := users.group_number(word)) is None:
-        raise ValueError(f"Invalid group id: {word}")
+def parse_gid(text: str) -> int:
+    """Return the gid for a group name or number. Raises ValueError."""
+    if (gid := users.resolve_group(text)) is None:
+        raise ValueError(f"Invalid group id: {text}")
     return gid
 
 
-def uid_of(word: str) -> int:
-    """Raises ValueError."""
-    if (uid := users.uid_of(word)) is None:
-        raise ValueError(f"Invalid user id: {word}")
+def parse_uid(text: str) -> int:
+    """Return the uid for a user name or number. Raises ValueError."""
+    if (uid := users.uid_of(text)) is None:
+        raise ValueError(f"Invalid user id: {text}")
     return uid

@@ -1,4 +1,4 @@
-"""Columns as Slurm's accounting commands print them: of fixed widths under a line of dashes, or between bars."""
+"""Prints tables as Slurm's accounting commands do: in fixed-width columns or separated by a delimiter."""
 
 from __future__ import annotations
 
@@ -7,109 +7,141 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from flurm.client.accounting.asking import parts
-from flurm.client.name_lists import NameList
-from flurm.client.options import Given, flag
-from flurm.console.visible import visible
+from flurm.client.accounting.asking import split_commas
+from flurm.client.name_lists import HelpList
+from flurm.client.options import ParsedOptions, flag
+from flurm.console.visible import sanitize_text
 
-__all__ = ["LAYOUTS", "Column", "chosen", "fraction", "named", "options_of", "show", "titles"]
+__all__ = [
+    "LAYOUT_OPTIONS",
+    "Column",
+    "collect_options",
+    "format_float",
+    "help_format_list",
+    "match_keyword",
+    "print_table",
+    "select_columns",
+]
 
 T = TypeVar("T")
-LAYOUTS = (flag("noheader", "n"), flag("parsable", "p"), flag("parsable2", "P"))
+LAYOUT_OPTIONS = (flag("noheader", "n"), flag("parsable", "p"), flag("parsable2", "P"))
 
 
 class Column(NamedTuple):
-    """With a width below 0 it is set to the left."""
+    """A table column with a function that extracts its value from a row. A negative width aligns left."""
 
     title: str
     width: int
     value: Callable[[Any], object]
 
 
-class _Fraction(str):
-    """In a column that is too narrow it gets an exponent, and is not cut."""
+class _FloatText(str):
+    """A formatted float that switches to exponent notation instead of being truncated in a narrow column."""
 
     value: float
 
 
-def fraction(value: float) -> str:
-    """With six places."""
-    text = _Fraction(f"{value:f}")
+def format_float(value: float) -> str:
+    """Format a float for a table cell, with six decimal places."""
+    text = _FloatText(f"{value:f}")
     text.value = value
     return text
 
 
-def named(word: str, known: Mapping[str, T], what: str) -> T:
-    """What has that name in any case, or else the first whose name begins so; `acct` is short for account.
-    Raises ValueError."""
-    plain = {name.lower().replace(" ", ""): each for name, each in known.items()}
-    for name in sorted(plain, key=lambda name: name != word.lower()):
-        if word and (name.startswith(word.lower()) or f"{name}s" == word.lower()):
-            return plain[name]
-    if word.lower() == "acct" and (account := next((name for name in ("account", "accounts") if name in plain), None)):
-        return plain[account]
-    raise ValueError(f'Invalid {what}: "{word}"; valid values are {", ".join(plain)}')
+def match_keyword(text: str, choices: Mapping[str, T], label: str) -> T:
+    """Return the choice whose name equals `text`, ignoring case, or else the first that it abbreviates.
+
+    `acct` is accepted for account. Raises ValueError if nothing matches.
+    """
+    normalized = {name.lower().replace(" ", ""): value for name, value in choices.items()}
+    for name in sorted(normalized, key=lambda name: name != text.lower()):
+        if text and (name.startswith(text.lower()) or f"{name}s" == text.lower()):
+            return normalized[name]
+    if text.lower() == "acct" and (
+        account := next((name for name in ("account", "accounts") if name in normalized), None)
+    ):
+        return normalized[account]
+    raise ValueError(f'Invalid {label}: "{text}"; valid values are {", ".join(normalized)}')
 
 
-def options_of(given: Given, *lists: str) -> dict[str, str | None]:
-    """By their names. The last counts, also of -p and -P; those of `lists` add up."""
+def collect_options(parsed: ParsedOptions, *list_options: str) -> dict[str, str | None]:
+    """Return options by name. The last value wins, also between -p and -P, but `list_options` accumulate."""
     options: dict[str, str | None] = {}
-    for name, value in given:
+    for name, value in parsed:
         options.pop({"parsable": "parsable2", "parsable2": "parsable"}.get(name, ""), None)
-        options[name] = f"{options[name]},{value}" if name in lists and options.get(name) else value
+        options[name] = f"{options[name]},{value}" if name in list_options and options.get(name) else value
     return options
 
 
-def chosen(wanted: str, columns: Iterable[Column], by_name: Iterable[Column] = (), /, **others: str) -> list[Column]:
-    """Those of a format such as `jobid,state%-20`; `all` leaves out those that go `by_name` alone, and `others` are
-    further names for some. Raises ValueError."""
-    usual, found = {each.title: each for each in columns}, list[Column]()
-    known = usual | {each.title: each for each in by_name}
-    for name, _, width in (each.partition("%") for each in parts(wanted)):
+def select_columns(
+    format_spec: str, columns: Iterable[Column], extra_columns: Iterable[Column] = (), /, **aliases: str
+) -> list[Column]:
+    """Return the columns named in a format such as `jobid,state%-20`. Raises ValueError.
+
+    `all` omits `extra_columns`. `aliases` maps additional names to column titles.
+    """
+    standard, selected = {item.title: item for item in columns}, list[Column]()
+    available = standard | {item.title: item for item in extra_columns}
+    for name, _, width in (item.partition("%") for item in split_commas(format_spec)):
         if not re.fullmatch("([+-]?[0-9]+)?", width):
             raise ValueError(f'Invalid width of {name}: "{width}"; expected a number, as in {name}%20 or {name}%-20')
         is_all = name.lower() == "all"
-        meant = usual.values() if is_all else [named(_title_for(name, known, others), known, "field requested")]
-        found += (each._replace(width=max(-9999, min(int(width), 9999))) if width else each for each in meant)
-    return found
+        matched = (
+            standard.values()
+            if is_all
+            else [match_keyword(_resolve_alias(name, available, aliases), available, "field requested")]
+        )
+        selected += (item._replace(width=max(-9999, min(int(width), 9999))) if width else item for item in matched)
+    return selected
 
 
-def show(columns: Sequence[Column], rows: Iterable[Any], options: Mapping[str, str | None]) -> None:
-    """Print them as the options of LAYOUTS say."""
-    bar, has_bars = options.get("delimiter", "|") or "", not options.keys().isdisjoint(("parsable", "parsable2"))
-    safe: Callable[[str], str] = visible if sys.stdout.isatty() else str
+def print_table(columns: Sequence[Column], rows: Iterable[Any], options: Mapping[str, str | None]) -> None:
+    """Print the rows in the layout that the `LAYOUT_OPTIONS` select."""
+    delimiter, is_parsable = (
+        options.get("delimiter", "|") or "",
+        not options.keys().isdisjoint(("parsable", "parsable2")),
+    )
+    escape: Callable[[str], str] = sanitize_text if sys.stdout.isatty() else str
 
-    def line(cells: Iterable[object], mark: str = "") -> None:
-        texts = [each if isinstance(each, _Fraction) else "" if each is None else safe(str(each)) for each in cells]
-        if has_bars:
-            print(bar.join(texts) + bar * ("parsable2" not in options))
+    def print_row(cells: Iterable[object], overflow_mark: str = "") -> None:
+        texts = [item if isinstance(item, _FloatText) else "" if item is None else escape(str(item)) for item in cells]
+        if is_parsable:
+            print(delimiter.join(texts) + delimiter * ("parsable2" not in options))
         else:
-            print("".join(_fitted(text, each.width, mark) for text, each in zip(texts, columns, strict=True)))
+            print(
+                "".join(_fit_cell(text, item.width, overflow_mark) for text, item in zip(texts, columns, strict=True))
+            )
 
     if "noheader" not in options:
-        line(each.title for each in columns)
-        if not has_bars:
-            line("-" * abs(each.width) for each in columns)
+        print_row(column.title for column in columns)
+        if not is_parsable:
+            print_row("-" * abs(column.width) for column in columns)
     for row in rows:
-        line((each.value(row) for each in columns), "+")
+        print_row((column.value(row) for column in columns), "+")
 
 
-def titles(columns: Iterable[Column], width: int = 19) -> NameList:
-    """Which there are, for `-e`."""
-    return NameList("helpformat", sorted((each.title for each in columns), key=str.lower), 4, width, "e")
+def help_format_list(columns: Iterable[Column], width: int = 19) -> HelpList:
+    """Return the list of column titles that --helpformat (`-e`) prints."""
+    return HelpList("helpformat", sorted((column.title for column in columns), key=str.lower), 4, width, "e")
 
 
-def _title_for(name: str, known: Iterable[str], others: Mapping[str, str]) -> str:
-    """A further name may be shortened too, where no title begins so; the shortest that fits is meant."""
-    if (typed := name.lower()) in others or any(each.lower().replace(" ", "").startswith(typed) for each in known):
-        return others.get(typed, name)
-    return next((others[each] for each in sorted(others, key=len) if each.startswith(typed)), name)
+def _resolve_alias(name: str, titles: Iterable[str], aliases: Mapping[str, str]) -> str:
+    """Return the column title for an alias, or `name` itself.
+
+    An alias may be abbreviated if no title has that prefix. The shortest matching alias wins.
+    """
+    if (lower_name := name.lower()) in aliases or any(
+        item.lower().replace(" ", "").startswith(lower_name) for item in titles
+    ):
+        return aliases.get(lower_name, name)
+    return next((aliases[item] for item in sorted(aliases, key=len) if item.startswith(lower_name)), name)
 
 
-def _fitted(text: str, width: int, mark: str) -> str:
-    if len(text) > (room := abs(width)) > 0:
-        if isinstance(text, _Fraction):
-            text = f"{text.value:.{room - len('1.e+00') if room >= len('1.e+00') else 6}e}"
+def _fit_cell(text: str, width: int, overflow_mark: str) -> str:
+    """Pad or truncate a cell to the column width and append the separating space."""
+    if len(text) > (max_length := abs(width)) > 0:
+        if isinstance(text, _FloatText):
+            text = f"{text.value:.{max_length - len('1.e+00') if max_length >= len('1.e+00') else 6}e}"
         else:
-            text = text[: room - len(mark)] + mark
+            text = text[: max_length - len(overflow_mark)] + overflow_mark
     return f"{text.rjust(width).ljust(-width)} "

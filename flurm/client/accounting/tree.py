@@ -1,4 +1,4 @@
-"""Associations in the order in which they are listed, whatever order their keeper has them in."""
+"""Orders associations as a tree for display, regardless of the order in which the server sends them."""
 
 from __future__ import annotations
 
@@ -6,30 +6,30 @@ from collections import defaultdict
 
 from protocol.messages import DbAssocMembers
 
-__all__ = ["in_tree", "spans"]
+__all__ = ["nested_set_bounds", "walk_tree"]
 
 
-def in_tree(associations: list[DbAssocMembers]) -> list[tuple[int, DbAssocMembers]]:
-    """Each with its depth: below an account its users, then its accounts, by name."""
-    known = {(each.cluster, each.id) for each in associations}
-    below: dict[tuple[str | None, int], list[DbAssocMembers]] = defaultdict(list)
-    by_name = sorted(associations, key=lambda its: (its.cluster or "", not its.user, its.user or its.acct or ""))
-    for each in by_name:
-        below[each.cluster, each.parent_id].append(each)
-    ahead = [(0, each) for each in reversed(by_name) if (each.cluster, each.parent_id) not in known]
-    found = []
-    while ahead:
-        found.append(last := ahead.pop())
-        ahead += [(last[0] + 1, each) for each in reversed(below.pop((last[1].cluster, last[1].id), []))]
-    return found
+def walk_tree(associations: list[DbAssocMembers]) -> list[tuple[int, DbAssocMembers]]:
+    """Return `(depth, association)` in depth-first order, with users before subaccounts and each sorted by name."""
+    ids = {(assoc.cluster, assoc.id) for assoc in associations}
+    children: dict[tuple[str | None, int], list[DbAssocMembers]] = defaultdict(list)
+    by_name = sorted(associations, key=lambda item: (item.cluster or "", not item.user, item.user or item.acct or ""))
+    for assoc in by_name:
+        children[assoc.cluster, assoc.parent_id].append(assoc)
+    stack = [(0, assoc) for assoc in reversed(by_name) if (assoc.cluster, assoc.parent_id) not in ids]
+    ordered = []
+    while stack:
+        ordered.append(last := stack.pop())
+        stack += [(last[0] + 1, assoc) for assoc in reversed(children.pop((last[1].cluster, last[1].id), []))]
+    return ordered
 
 
-def spans(associations: list[DbAssocMembers]) -> dict[int, tuple[int, int]]:
-    """By id, two numbers for each of a cluster's, between which lie those of all below it: LFT and RGT."""
-    found: dict[int, tuple[int, int]] = {}
+def nested_set_bounds(associations: list[DbAssocMembers]) -> dict[int, tuple[int, int]]:
+    """Return `(LFT, RGT)` by id for one cluster's associations. Each pair encloses those of its descendants."""
+    bounds: dict[int, tuple[int, int]] = {}
     lineage: list[tuple[int, int]] = []
-    for number, (depth, each) in enumerate(in_tree(associations)):
+    for number, (depth, assoc) in enumerate(walk_tree(associations)):
         left = 2 * number + 1 - depth
-        lineage[depth:] = [(each.id, left)]
-        found |= {its: (begin, left + height) for height, (its, begin) in enumerate(reversed(lineage), 1)}
-    return found
+        lineage[depth:] = [(assoc.id, left)]
+        bounds |= {assoc_id: (begin, left + height) for height, (assoc_id, begin) in enumerate(reversed(lineage), 1)}
+    return bounds

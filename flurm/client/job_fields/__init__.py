@@ -1,7 +1,8 @@
-"""The table of job fields: what FLURM's own clients know about a job, one row for each thing.
+"""The job field table, which declares each job attribute once for all client commands.
 
-sbatch's options and variables, the keys of `scontrol update`, squeue's letters and words and the lines of
-`scontrol show job` are all derived from it. Rows stand by subject, and in the order of `scontrol show job`.
+sbatch's options and variables, the keys of `scontrol update`, squeue's format fields and the lines of `scontrol show
+job` are derived from it. Rows are grouped by subject, in the order of `scontrol show job`. Start with
+`flurm.client.job_fields.row`, which defines a row.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How many nodes, tasks and CPUs a submission asks for: sbatch's options about them depend on each other."""
+"""Derivation of a submission's node, task and CPU counts from sbatch's interdependent options."""
 
 from __future__ import annotations
 
@@ -7,109 +7,120 @@ import sys
 from math import prod
 
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.gpus import tasks_of_gpus
-from flurm.client.job_fields.layout import OF_A_SHAPE, is_arbitrary, shape_of
-from flurm.client.job_fields.reading import NotACount, count, sbatch_complains
+from flurm.client.job_fields.gpus import tasks_implied_by_gpus
+from flurm.client.job_fields.layout import SHAPE_OPTIONS, is_arbitrary, parse_node_shape
+from flurm.client.job_fields.reading import InvalidCountError, parse_count, sbatch_option_errors
 from flurm.client.job_fields.row import Options
 from flurm.client.sbatch.newer import NODE_COUNTS
 from protocol.constants import JobFlag
 from protocol.hostlist import HostlistError, expand
 from protocol.messages import JobDescription
 
-__all__ = ["COMMAND", "put_counts"]
+__all__ = ["COMMAND_KEY", "apply_counts"]
 
-COMMAND = "asking_command"
-"""Among the options: whose they are, if not sbatch's. For srun, sockets and cores count tasks only in a -B that names
-threads too."""
-_FACTORS = {"": 1, "k": 1024, "m": 1 << 20}
-_MOST_CPUS = 0xFFFD
+COMMAND_KEY = "asking_command"
+"""A pseudo-option that names the command if it is not sbatch.
+
+For srun, sockets and cores imply a task count only in a -B that also gives threads.
+"""
+_SUFFIX_FACTORS = {"": 1, "k": 1024, "m": 1 << 20}
+_MAX_CPUS = 0xFFFD
 
 
-def put_counts(job: JobDescription, options: Options) -> None:
-    """Nodes, tasks and CPUs, with the flags that say which of them were asked for."""
-    asked, cpus = _number(options, "ntasks"), _number(options, "cpus_per_task", _MOST_CPUS)
-    least, most = _nodes(options)
-    nodes = 1 if least is None or (most is not None and most > least) else least
-    tasks = asked or _implied(options, least, most)
-    if tasks and least and most and tasks < least and not options.get("nodelist"):
-        told = f"can't run {tasks} processes on {least} nodes, setting nnodes to {tasks}"
-        print(f"{options.get(COMMAND, 'sbatch')}: Warning: {told}", file=sys.stderr)
-        least, most = tasks, min(most, tasks)
-    elif asked and least and most and least < most:
-        most = max(least, min(most, asked))
+def apply_counts(job: JobDescription, options: Options) -> None:
+    """Set a job's node, task and CPU counts, and the flags that mark which were requested."""
+    ntasks, cpus = _count_option(options, "ntasks"), _count_option(options, "cpus_per_task", _MAX_CPUS)
+    min_nodes, max_nodes = _node_count_bounds(options)
+    nodes = 1 if min_nodes is None or (max_nodes is not None and max_nodes > min_nodes) else min_nodes
+    tasks = ntasks or _implied_task_count(options, min_nodes, max_nodes)
+    if tasks and min_nodes and max_nodes and tasks < min_nodes and not options.get("nodelist"):
+        warning = f"can't run {tasks} processes on {min_nodes} nodes, setting nnodes to {tasks}"
+        print(f"{options.get(COMMAND_KEY, 'sbatch')}: Warning: {warning}", file=sys.stderr)
+        min_nodes, max_nodes = tasks, min(max_nodes, tasks)
+    elif ntasks and min_nodes and max_nodes and min_nodes < max_nodes:
+        max_nodes = max(min_nodes, min(max_nodes, ntasks))
     if "overcommit" in options:
         job.min_cpus = nodes
     else:
         job.min_cpus = (tasks or nodes) * (cpus or 1)
-    if least is not None:
-        job.min_nodes = least
-    if most:
-        job.max_nodes = most
+    if min_nodes is not None:
+        job.min_nodes = min_nodes
+    if max_nodes:
+        job.max_nodes = max_nodes
     job.job_size_str = options.get(NODE_COUNTS)
     if tasks:
         job.num_tasks = tasks
         job.bitflags |= int(JobFlag.NTASKS_SET)
-    elif by_gpu := tasks_of_gpus(options, least or 1, is_fixed=least is not None and least == most):
+    elif by_gpu := tasks_implied_by_gpus(
+        options, min_nodes or 1, is_fixed=min_nodes is not None and min_nodes == max_nodes
+    ):
         job.num_tasks = by_gpu
     if cpus:
         job.cpus_per_task = job.pn_min_cpus = cpus
         job.bitflags |= int(JobFlag.CPUS_SET)
-    if least_cpus := _number(options, "mincpus", _MOST_CPUS):
-        job.pn_min_cpus = max(least_cpus, cpus or 0)
+    if min_cpus := _count_option(options, "mincpus", _MAX_CPUS):
+        job.pn_min_cpus = max(min_cpus, cpus or 0)
 
 
-def _implied(options: Options, least: int | None, most: int | None) -> int | None:
-    """Tasks that nobody has counted, but for what is to be on each node; of a range of nodes nobody knows."""
-    if is_arbitrary(options) and least:
-        return max(least, len(expand(options.get("nodelist"))))
-    if least is not None and most is not None and least < most:
+def _implied_task_count(options: Options, min_nodes: int | None, max_nodes: int | None) -> int | None:
+    """Return the task count implied by per-node options, or None if it is unknown, as for a node range."""
+    if is_arbitrary(options) and min_nodes:
+        return max(min_nodes, len(expand(options.get("nodelist"))))
+    if min_nodes is not None and max_nodes is not None and min_nodes < max_nodes:
         return None
-    per_node = _number(options, "ntasks_per_node")
-    if per_node is None and options.get(COMMAND) == "srun" and not shape_of(options).threads:
+    per_node = _count_option(options, "ntasks_per_node")
+    if per_node is None and options.get(COMMAND_KEY) == "srun" and not parse_node_shape(options).threads:
         return None
     if per_node is None and "extra_node_info" in options:
-        shape = [each for each in shape_of(options) if each is not None]
+        shape = [factor for factor in parse_node_shape(options) if factor is not None]
         per_node = prod(shape) if shape else None
-    if per_node is None and most and (shape := [each for name in OF_A_SHAPE if (each := _number(options, name))]):
+    if (
+        per_node is None
+        and max_nodes
+        and (shape := [factor for name in SHAPE_OPTIONS if (factor := _count_option(options, name))])
+    ):
         per_node = prod(shape)
-    return None if per_node is None else (least or 1) * per_node
+    return None if per_node is None else (min_nodes or 1) * per_node
 
 
-def _number(options: Options, name: str, most: int = 0x7FFFFFFF) -> int | None:
+def _count_option(options: Options, name: str, maximum: int = 0x7FFFFFFF) -> int | None:
+    """Parse the named option as a count, or return None if it is unset."""
     if (text := options.get(name)) is None:
         return None
-    with sbatch_complains(name):
-        found = count(text, 0)
-        if found > most:
-            raise NotACount(text)
-        return found
+    with sbatch_option_errors(name):
+        value = parse_count(text, 0)
+        if value > maximum:
+            raise InvalidCountError(text)
+        return value
 
 
-def _nodes(options: Options) -> tuple[int | None, int | None]:
-    """The least and the most nodes, None where nothing was said: the nodes that are named count too, unless they are
-    more than the most, and so to choose from."""
-    least, most = _range(text) if (text := options.get("nodes")) is not None else (None, None)
+def _node_count_bounds(options: Options) -> tuple[int | None, int | None]:
+    """Return the (minimum, maximum) node counts, with None for an unspecified bound.
+
+    --nodelist raises the minimum, unless it exceeds the maximum and is thus a list of candidates.
+    """
+    min_nodes, max_nodes = _parse_node_range(text) if (text := options.get("nodes")) is not None else (None, None)
     if nodelist := options.get("nodelist"):
         try:
-            named = len(set(expand(nodelist)))
+            num_listed = len(set(expand(nodelist)))
         except HostlistError as error:
             raise CommandError(f"sbatch: error: Invalid node name specification: {error}") from error
-        if most is None or named <= most:
-            least = max(least or 0, named)
-        elif not most or is_arbitrary(options):
-            raise CommandError(f"sbatch: error: invalid number of nodes (-N {named}-{most})")
-    return least, most
+        if max_nodes is None or num_listed <= max_nodes:
+            min_nodes = max(min_nodes or 0, num_listed)
+        elif not max_nodes or is_arbitrary(options):
+            raise CommandError(f"sbatch: error: invalid number of nodes (-N {num_listed}-{max_nodes})")
+    return min_nodes, max_nodes
 
 
-def _range(text: str) -> tuple[int, int | None]:
+def _parse_node_range(text: str) -> tuple[int, int | None]:
     match = re.fullmatch(r"\+?(\d+)([kKmM]?)(?:(-)(?:(\d+)([kKmM]?))?)?", text)
     if not match or int(match[1]) > 0x7FFFFFFF:
         raise CommandError(f'sbatch: error: "{text}" is not a valid node count', 255)
-    least = int(match[1]) * _FACTORS[match[2].lower()]
+    min_nodes = int(match[1]) * _SUFFIX_FACTORS[match[2].lower()]
     if not match[3]:
-        return least, least or None
-    most = int(match[4]) * _FACTORS[match[5].lower()] if match[4] else -1
-    if most < least:
-        text = f"Maximum node count {most} is less than minimum node count {least}"
+        return min_nodes, min_nodes or None
+    max_nodes = int(match[4]) * _SUFFIX_FACTORS[match[5].lower()] if match[4] else -1
+    if max_nodes < min_nodes:
+        text = f"Maximum node count {max_nodes} is less than minimum node count {min_nodes}"
         raise CommandError(f"sbatch: error: {text}", 255)
-    return least, most
+    return min_nodes, max_nodes

@@ -1,4 +1,4 @@
-"""What the job runs, where its streams go, comments on it, and how it is treated."""
+"""Job fields for the command, working directory, standard streams, comments and behaviour flags."""
 
 from __future__ import annotations
 
@@ -6,14 +6,24 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from flurm.bridge.times import full_span
+from flurm.bridge.times import format_full_duration
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.reading import always, count_from_0, if_any, minutes
-from flurm.client.job_fields.row import Change, Column, JobField, Options, Part, Update, View, line, only
-from flurm.client.job_fields.told import tell
-from flurm.client.options import flag, maybe, takes
-from flurm.client.text_files import text_of
-from flurm.client.texts import span, user_name
+from flurm.client.job_fields.reading import always, parse_duration_min, parse_nonnegative, skip_empty
+from flurm.client.job_fields.row import (
+    Column,
+    FormatContext,
+    JobField,
+    Options,
+    ShowItem,
+    Update,
+    UpdateRequest,
+    line_if_set,
+    new_line,
+)
+from flurm.client.job_fields.told import add_job_env
+from flurm.client.options import flag, optional_arg, with_arg
+from flurm.client.text_files import decode_text_file
+from flurm.client.texts import format_duration, user_name
 from protocol.constants import JobFlag, OpenMode
 from protocol.messages import JobDescription, JobInfo
 from protocol.versions import Version
@@ -21,162 +31,168 @@ from protocol.versions import Version
 __all__ = ["FIELDS", "SWITCH_WAIT"]
 
 SWITCH_WAIT = "wait_for_switch"
-"""How long to wait for `--switches`, where only a variable says it."""
+"""A pseudo-option for the `--switches` wait time when it comes from an environment variable."""
 
 _OPEN_MODES = {"a": OpenMode.APPEND, "t": OpenMode.TRUNCATE}
 
 
-def _open_mode(given: str, now_s: float) -> int:
-    if (letter := given[0].lower()) not in _OPEN_MODES:
-        raise ValueError(given)
+def _parse_open_mode(value: str, now_s: float) -> int:
+    if (letter := value[0].lower()) not in _OPEN_MODES:
+        raise ValueError(value)
     return int(_OPEN_MODES[letter])
 
 
-def _put_work_dir(job: JobDescription, options: Options) -> None:
-    given = options.get("chdir")
+def _apply_work_dir(job: JobDescription, options: Options) -> None:
+    value = options.get("chdir")
     try:
-        here = str(Path.cwd())
+        cwd = str(Path.cwd())
     except OSError as error:
         raise CommandError(f"sbatch: error: getcwd failed: {error.strerror}", 255) from None
-    job.work_dir = here if not given else given if given.startswith("/") else f"{here}/{given}"
+    job.work_dir = cwd if not value else value if value.startswith("/") else f"{cwd}/{value}"
 
 
-def _put_streams(job: JobDescription, options: Options) -> None:
-    """Paths of the three streams, seen from the job's directory; `none` is nowhere."""
-    job.std_in = _path(options.get("input"), job.work_dir) or "/dev/null"
-    job.std_out = _path(options.get("output"), job.work_dir)
-    job.std_err = _path(options.get("error"), job.work_dir)
+def _apply_streams(job: JobDescription, options: Options) -> None:
+    """Set the stdin, stdout and stderr paths relative to the working directory. `none` is /dev/null."""
+    job.std_in = _resolve_stream_path(options.get("input"), job.work_dir) or "/dev/null"
+    job.std_out = _resolve_stream_path(options.get("output"), job.work_dir)
+    job.std_err = _resolve_stream_path(options.get("error"), job.work_dir)
 
 
-def _path(given: str | None, work_dir: str | None) -> str | None:
-    if given is not None and given.lower() == "none":
+def _resolve_stream_path(value: str | None, work_dir: str | None) -> str | None:
+    if value is not None and value.lower() == "none":
         return "/dev/null"
-    return given if given is None or given.startswith("/") else f"{work_dir}/{given}"
+    return value if value is None or value.startswith("/") else f"{work_dir}/{value}"
 
 
-def _put_switches(job: JobDescription, options: Options) -> None:
-    """`COUNT[@TIME]`; the time has a variable of its own."""
-    most, _, wait = (options.get("switches") or "").partition("@")
-    if most:
-        job.req_switch = count_from_0(most, 0)
+def _apply_switches(job: JobDescription, options: Options) -> None:
+    """Apply `--switches=COUNT[@TIME]`. The time may also come from its own environment variable."""
+    max_switches, _, wait = (options.get("switches") or "").partition("@")
+    if max_switches:
+        job.req_switch = parse_nonnegative(max_switches, 0)
     if wait := wait or options.get(SWITCH_WAIT) or "":
-        job.wait4switch = minutes(wait, 0) * 60
+        job.wait4switch = parse_duration_min(wait, 0) * 60
 
 
-def _change_switches(change: Change, value: str) -> None:
-    _put_switches(change.record, {"switches": value})  # type: ignore[arg-type]
+def _update_switches(change: UpdateRequest, value: str) -> None:
+    _apply_switches(change.record, {"switches": value})  # type: ignore[arg-type]
 
 
-def _end_for_dependency(given: str, now_s: float) -> JobFlag:
-    return {"yes": JobFlag.KILL_INV_DEP, "no": JobFlag.NO_KILL_INV_DEP}[given.lower() or "yes"]
+def _parse_kill_on_invalid_dep(value: str, now_s: float) -> JobFlag:
+    return {"yes": JobFlag.KILL_INV_DEP, "no": JobFlag.NO_KILL_INV_DEP}[value.lower() or "yes"]
 
 
-def _read_burst_buffer(given: str, now_s: float) -> str:
-    """What the file says."""
+def _read_burst_buffer(path: str, now_s: float) -> str:
+    """Return the contents of the `--bbf` file."""
     try:
-        return text_of(Path(given).read_bytes())
+        return decode_text_file(Path(path).read_bytes())
     except OSError:
         raise CommandError("sbatch: error: Invalid --bbf specification") from None
 
 
-def _goes_on(word: str, now_s: float) -> int | None:
-    """Whether the job ends with one of its nodes."""
-    return {"": 0, "off": None}[word.lower()]
+def _parse_no_kill(value: str, now_s: float) -> int | None:
+    """Return `kill_on_node_fail` for `--no-kill`: 0, or None to keep the default for `off`."""
+    return {"": 0, "off": None}[value.lower()]
 
 
-def _output(job: JobInfo, view: View) -> str:
-    is_plain = not (job.std_out or job.array_job_id)
-    return f"{job.work_dir}/slurm-{job.job_id}.out" if is_plain else _output_pattern(job)
+def _format_stdout(job: JobInfo, view: FormatContext) -> str:
+    is_default = not (job.std_out or job.array_job_id)
+    return f"{job.work_dir}/slurm-{job.job_id}.out" if is_default else _output_pattern(job)
 
 
-def _filled_in(path: str, job: JobInfo) -> str:
-    """A path with the patterns that the controller leaves to the client filled in."""
-    known = {
+def _expand_pattern(path: str, job: JobInfo) -> str:
+    """Expand the filename placeholders that the controller leaves to the client."""
+    replacements = {
         "A": str(job.array_job_id or job.job_id),
         "a": str(job.array_task_id),
         "j": str(job.job_id),
         "u": user_name(job.user_id),
         "x": job.name or "",
     }
-    return re.sub(r"%([Aajux])", lambda found: known[found[1]], path)
+    return re.sub(r"%([Aajux])", lambda match: replacements[match[1]], path)
 
 
 def _output_pattern(job: JobInfo) -> str:
     return job.std_out or f"{job.work_dir}/slurm-{'%A_%a' if job.array_job_id else '%j'}.out"
 
 
-def _stream_line(title: str, path: Callable[[JobInfo], str]) -> Part:
-    """Only batch scripts have streams of their own."""
-    return line(title, text=lambda job, view: _filled_in(path(job), job) if job.batch_flag else None)
+def _stream_line(title: str, path: Callable[[JobInfo], str]) -> ShowItem:
+    """Define the `scontrol show job` line for a stream's path, which only batch jobs have."""
+    return new_line(title, text=lambda job, view: _expand_pattern(path(job), job) if job.batch_flag else None)
 
 
-def _comment_line(title: str) -> Part:
-    return line(title, lambda comment: f"{comment} " if comment else None)
+def _comment_line(title: str) -> ShowItem:
+    return new_line(title, lambda comment: f"{comment} " if comment else None)
 
 
-def _switches_part(job: JobInfo, view: View) -> str | None:
-    return f"{job.req_switch}@{full_span(job.wait4switch)}" if job.req_switch else None
+def _format_switches(job: JobInfo, view: FormatContext) -> str | None:
+    return f"{job.req_switch}@{format_full_duration(job.wait4switch)}" if job.req_switch else None
 
 
-def _dependency_part(flags: int) -> str | None:
+def _format_kill_on_invalid_dep(flags: int) -> str | None:
     if not flags & (JobFlag.KILL_INV_DEP | JobFlag.NO_KILL_INV_DEP):
         return None
     return "Yes" if flags & JobFlag.KILL_INV_DEP else "No"
 
 
-def _put_oom_kill(job: JobDescription, options: Options) -> None:
-    """Whether all tasks of a step end when one is killed for its memory; the job's steps are told."""
+def _apply_oom_kill_step(job: JobDescription, options: Options) -> None:
+    """Apply and export `--oom-kill-step`, which ends a whole step when one task is OOM-killed."""
     if "oom_kill_step" in options:
         job.oom_kill_step = {"0": 0, "1": 1}[options["oom_kill_step"] or "1"]
-        tell(job, SLURM_OOM_KILL_STEP=str(job.oom_kill_step))
+        add_job_env(job, SLURM_OOM_KILL_STEP=str(job.oom_kill_step))
 
 
 FIELDS = (
-    JobField("command", squeue=Column("COMMAND", "o"), show=line("Command")),
-    JobField("work_dir", option=takes("chdir", "D", "chdir", "workdir"), put=_put_work_dir, update=Update("Wo[rkDir]"),
-        squeue=Column("WORK_DIR", "Z"), show=line("WorkDir")),
-    JobField("admin_comment", option=takes("admin_comment"), update=Update("AdminC[omment]", signed="="),
-        squeue=Column("ADMIN_COMMENT", words="admin_comment"), show=_comment_line("AdminComment")),
-    JobField("system_comment", squeue=Column("SYSTEM_COMMENT", words="system_comment"),
+    JobField("command", squeue=Column("COMMAND", "o"), show=new_line("Command")),
+    JobField("work_dir", option=with_arg("chdir", "D", "chdir", "workdir"), apply=_apply_work_dir,
+             update=Update("Wo[rkDir]"),
+        squeue=Column("WORK_DIR", "Z"), show=new_line("WorkDir")),
+    JobField("admin_comment", option=with_arg("admin_comment"), update=Update("AdminC[omment]", sign_separator="="),
+        squeue=Column("ADMIN_COMMENT", names="admin_comment"), show=_comment_line("AdminComment")),
+    JobField("system_comment", squeue=Column("SYSTEM_COMMENT", names="system_comment"),
         show=_comment_line("SystemComment")),
-    JobField("comment", option=takes("comment"), update=Update("Com[ment]"),
+    JobField("comment", option=with_arg("comment"), update=Update("Com[ment]"),
         squeue=Column("COMMENT", "k"), show=_comment_line("Comment")),
-    JobField("extra", option=takes("extra"), update=Update("Ext[ra]")),
-    JobField("std_err", option=takes("error", "e", variable="SBATCH_ERROR"), put=_put_streams, update=Update("StdErr"),
-        squeue=Column("STDERR", text=lambda job, view: job.std_err or _output(job, view)),
+    JobField("extra", option=with_arg("extra"), update=Update("Ext[ra]")),
+    JobField("std_err", option=with_arg("error", "e", env_var="SBATCH_ERROR"), apply=_apply_streams,
+             update=Update("StdErr"),
+        squeue=Column("STDERR", text=lambda job, view: job.std_err or _format_stdout(job, view)),
         show=_stream_line("StdErr", lambda job: job.std_err or _output_pattern(job))),
-    JobField("std_in", option=takes("input", "i", variable="SBATCH_INPUT"), put=_put_streams, update=Update("StdIn"),
-        squeue=Column("STDIN", write=lambda path: path or "/dev/null"),
+    JobField("std_in", option=with_arg("input", "i", env_var="SBATCH_INPUT"), apply=_apply_streams,
+             update=Update("StdIn"),
+        squeue=Column("STDIN", fmt=lambda path: path or "/dev/null"),
         show=_stream_line("StdIn", lambda job: job.std_in or "/dev/null")),
-    JobField("std_out", option=takes("output", "o", variable="SBATCH_OUTPUT"), put=_put_streams,
-        update=Update("StdOut"), squeue=Column("STDOUT", text=_output),
+    JobField("std_out", option=with_arg("output", "o", env_var="SBATCH_OUTPUT"), apply=_apply_streams,
+        update=Update("StdOut"), squeue=Column("STDOUT", text=_format_stdout),
         show=_stream_line("StdOut", _output_pattern)),
-    JobField(asked="open_mode", option=takes("open_mode", variable="SBATCH_OPEN_MODE", never_empty=True),
-        read=if_any(_open_mode)),
-    JobField("req_switch", option=takes("switches", variable="SBATCH_REQ_SWITCH", never_empty=True), put=_put_switches,
-        update=Update("Switc[hes]", put=_change_switches),
-        squeue=Column("REQ_SWITCH"), show=line("Switches", text=_switches_part)),
-    JobField("wait4switch", update=Update("wait-for-s[witch]", count_from_0),
-        squeue=Column("WAIT4SWITCH", write=span)),
-    JobField("burst_buffer", option=takes("bb", variable="SBATCH_BURST_BUFFER"), update=Update("B[urstBuffer]"),
-        squeue=Column("BURST_BUFFER"), show=only("BurstBuffer")),
-    JobField("burst_buffer", option=takes("bbf"), read=_read_burst_buffer),
-    JobField("burst_buffer_state", squeue=Column("BURST_BUFFER_STATE"), show=only("BurstBufferState")),
-    JobField("container_id", squeue=Column("CONTAINERID", since=Version.V23_11)),
-    JobField("cronspec", squeue=Column("CRON_JOB", write=lambda spec: "Yes" if spec else "No"),
-        show=line("CronJob", lambda spec: f'Yes CrontabSpec="{spec}"' if spec else None)),
-    JobField("bitflags", option=maybe("kill_on_invalid_dep", apart=("yes", "no"), never_empty=True),
-        read=_end_for_dependency,
-        show=line("KillOInInvalidDependent", _dependency_part)),
-    JobField("bitflags", option=flag("spread_job", variable="SBATCH_SPREAD_JOB"), read=always(JobFlag.SPREAD_JOB)),
-    JobField("bitflags", option=flag("use_min_nodes", variable="SBATCH_USE_MIN_NODES"),
-        read=always(JobFlag.USE_MIN_NODES)),
-    JobField(asked="kill_on_node_fail", option=maybe("no_kill", "k", variable="SBATCH_NO_KILL"), read=_goes_on),
-    JobField(asked="oom_kill_step", option=maybe("oom_kill_step", variable="SBATCH_OOM_KILL_STEP"), put=_put_oom_kill),
-    JobField(asked="wait_all_nodes", option=takes("wait_all_nodes", variable="SBATCH_WAIT_ALL_NODES"),
-        read=if_any(lambda word, now_s: {"0": 0, "1": 1}[word])),
-    JobField("select_jobinfo", squeue=Column("", "s", lambda wire: "", words="selectjobinfo")),
+    JobField(desc_field="open_mode", option=with_arg("open_mode", env_var="SBATCH_OPEN_MODE", never_empty=True),
+        parse=skip_empty(_parse_open_mode)),
+    JobField("req_switch", option=with_arg("switches", env_var="SBATCH_REQ_SWITCH", never_empty=True),
+             apply=_apply_switches,
+        update=Update("Switc[hes]", apply=_update_switches),
+        squeue=Column("REQ_SWITCH"), show=new_line("Switches", text=_format_switches)),
+    JobField("wait4switch", update=Update("wait-for-s[witch]", parse_nonnegative),
+        squeue=Column("WAIT4SWITCH", fmt=format_duration)),
+    JobField("burst_buffer", option=with_arg("bb", env_var="SBATCH_BURST_BUFFER"), update=Update("B[urstBuffer]"),
+        squeue=Column("BURST_BUFFER"), show=line_if_set("BurstBuffer")),
+    JobField("burst_buffer", option=with_arg("bbf"), parse=_read_burst_buffer),
+    JobField("burst_buffer_state", squeue=Column("BURST_BUFFER_STATE"), show=line_if_set("BurstBufferState")),
+    JobField("container_id", squeue=Column("CONTAINERID", min_version=Version.V23_11)),
+    JobField("cronspec", squeue=Column("CRON_JOB", fmt=lambda spec: "Yes" if spec else "No"),
+        show=new_line("CronJob", lambda spec: f'Yes CrontabSpec="{spec}"' if spec else None)),
+    JobField("bitflags", option=optional_arg("kill_on_invalid_dep", detached_values=("yes", "no"), never_empty=True),
+        parse=_parse_kill_on_invalid_dep,
+        show=new_line("KillOInInvalidDependent", _format_kill_on_invalid_dep)),
+    JobField("bitflags", option=flag("spread_job", env_var="SBATCH_SPREAD_JOB"), parse=always(JobFlag.SPREAD_JOB)),
+    JobField("bitflags", option=flag("use_min_nodes", env_var="SBATCH_USE_MIN_NODES"),
+        parse=always(JobFlag.USE_MIN_NODES)),
+    JobField(desc_field="kill_on_node_fail", option=optional_arg("no_kill", "k", env_var="SBATCH_NO_KILL"),
+             parse=_parse_no_kill),
+    JobField(desc_field="oom_kill_step", option=optional_arg("oom_kill_step", env_var="SBATCH_OOM_KILL_STEP"),
+             apply=_apply_oom_kill_step),
+    JobField(desc_field="wait_all_nodes", option=with_arg("wait_all_nodes", env_var="SBATCH_WAIT_ALL_NODES"),
+        parse=skip_empty(lambda word, now_s: {"0": 0, "1": 1}[word])),
+    JobField("select_jobinfo", squeue=Column("", "s", lambda wire: "", names="selectjobinfo")),
 )  # fmt: skip
-CONTAINER = JobField("container", option=takes("container", variable="SBATCH_CONTAINER"),
-    squeue=Column("CONTAINER"), show=only("Container"))  # fmt: skip
-"""Stands apart, as the last line of `scontrol show job`."""
+CONTAINER = JobField("container", option=with_arg("container", env_var="SBATCH_CONTAINER"),
+    squeue=Column("CONTAINER"), show=line_if_set("Container"))  # fmt: skip
+"""Defined separately because it is the last line of `scontrol show job`."""

@@ -1,4 +1,4 @@
-"""How a job's tasks are spread over nodes, sockets and cores, and which memory and speed of a processor they get."""
+"""Job fields for task distribution, hints, memory binding, CPU frequency and profiling."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from itertools import dropwhile
 from typing import NamedTuple
 
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.reading import NotACount, count, if_any
-from flurm.client.job_fields.row import Column, JobField, Options, line
-from flurm.client.job_fields.told import tell
-from flurm.client.options import takes
-from flurm.client.shortened import find
+from flurm.client.job_fields.reading import InvalidCountError, parse_count, skip_empty
+from flurm.client.job_fields.row import Column, JobField, Options, new_line
+from flurm.client.job_fields.told import add_job_env
+from flurm.client.options import with_arg
+from flurm.client.shortened import lookup_keyword
 from protocol.constants import NO_VAL, MemBind, ProfileFlag, TaskDistribution
 from protocol.hostlist import expand, fold
 from protocol.messages import JobDescription, JobInfo, StepInfo
@@ -21,56 +21,61 @@ __all__ = [
     "HINTS",
     "MEM_BINDS",
     "NO_PACK",
-    "OF_A_SHAPE",
-    "Shape",
-    "binding_of",
+    "SHAPE_OPTIONS",
+    "NodeShape",
+    "format_cpu_freq",
+    "format_cpu_freq_request",
     "is_arbitrary",
-    "shape_of",
-    "speed_text",
-    "speeds_asked",
+    "parse_node_shape",
+    "split_bind_spec",
 ]
 
 _NODES = {"block": int(TaskDistribution.BLOCK), "cyclic": int(TaskDistribution.CYCLIC)}
 _SOCKETS = {"cyclic": 0x10, "block": 0x20, "fcyclic": 0x30}
 _CORES = {name: value << 4 for name, value in _SOCKETS.items()}
 NO_PACK = 0x400000
-_ALIKE = {"pack": 0x800000, "nopack": NO_PACK}
+_PACK_FLAGS = {"pack": 0x800000, "nopack": NO_PACK}
 
 
-class Shape(NamedTuple):
-    """Sockets of a node, cores of a socket, threads of a core (--extra-node-info); None: any number."""
+class NodeShape(NamedTuple):
+    """The sockets per node, cores per socket and threads per core of -B. None means any number."""
 
     sockets: int | None = None
     cores: int | None = None
     threads: int | None = None
 
 
-OF_A_SHAPE = ("sockets_per_node", "cores_per_socket", "threads_per_core")
+SHAPE_OPTIONS = ("sockets_per_node", "cores_per_socket", "threads_per_core")
 
 
-def shape_of(options: Options) -> Shape:
-    """`2:4:1`; of a range the lower end counts. An option for one of the three goes before, if it comes later."""
-    later = dict(dropwhile(lambda each: each[0] != "extra_node_info", options.items()))
-    found: list[int | None] = []
-    places = ("first", "second", "third")
-    for place, name, said in zip(places, OF_A_SHAPE, (options.get("extra_node_info") or "").split(":"), strict=False):
-        part = later.get(name) or said
+def parse_node_shape(options: Options) -> NodeShape:
+    """Parse `--extra-node-info`, such as `2:4:1`, using the lower bound of a range.
+
+    A later option for one of the three counts overrides it.
+    """
+    later = dict(dropwhile(lambda item: item[0] != "extra_node_info", options.items()))
+    counts: list[int | None] = []
+    ordinals = ("first", "second", "third")
+    for ordinal, name, text in zip(
+        ordinals, SHAPE_OPTIONS, (options.get("extra_node_info") or "").split(":"), strict=False
+    ):
+        part = later.get(name) or text
         try:
-            found.append(None if part in ("", "*") else count(part.partition("-")[0], 0))
-        except NotACount:
-            raise CommandError(f'sbatch: error: Invalid numeric value "{part}" for {place} arg of -B.') from None
-    return Shape(*found)
+            counts.append(None if part in ("", "*") else parse_count(part.partition("-")[0], 0))
+        except InvalidCountError:
+            raise CommandError(f'sbatch: error: Invalid numeric value "{part}" for {ordinal} arg of -B.') from None
+    return NodeShape(*counts)
 
 
-def _put_shape(job: JobDescription, options: Options) -> None:
-    sockets, cores, threads = shape_of(options)
+def _apply_node_shape(job: JobDescription, options: Options) -> None:
+    sockets, cores, threads = parse_node_shape(options)
     if sockets:
         job.sockets_per_node = sockets
     if cores:
         job.cores_per_socket = cores
     if threads:
         job.threads_per_core = threads
-        tell(job, SLURM_THREADS_PER_CORE=str(threads))
+        add_job_env(job, SLURM_THREADS_PER_CORE=str(threads))
 
 
 HINTS = {
@@ -79,224 +84,238 @@ HINTS = {
     "compute_bound": {"threads_per_core": 1},
     "memory_bound": {"threads_per_core": 1, "cores_per_socket": 1},
 }
-_SAID_MORE_EXACTLY = ("extra_node_info", "ntasks_per_core", "threads_per_core", "cores_per_socket")
+_OPTIONS_OVERRIDING_HINT = ("extra_node_info", "ntasks_per_core", "threads_per_core", "cores_per_socket")
 
 
-def _put_hint(job: JobDescription, options: Options) -> None:
-    """A hint stands for other options, and counts for nothing beside them. The last one decides about threads."""
+def _apply_hint(job: JobDescription, options: Options) -> None:
+    """Apply the options that `--hint` implies, unless any of them is given explicitly.
+
+    The last hint determines the thread settings.
+    """
     if (hint := options.get("hint")) is None:
         return
-    meant: dict[str, int] = {}
-    for word in hint.split(","):
-        if word.lower() not in HINTS:
-            raise CommandError(f'sbatch: error: unrecognized --hint argument "{word}", see --hint=help')
-        meant = {name: value for name, value in meant.items() if name == "cores_per_socket"} | HINTS[word.lower()]
-    if any(name in options for name in _SAID_MORE_EXACTLY):
+    implied: dict[str, int] = {}
+    for token in hint.split(","):
+        if token.lower() not in HINTS:
+            raise CommandError(f'sbatch: error: unrecognized --hint argument "{token}", see --hint=help')
+        implied = {name: value for name, value in implied.items() if name == "cores_per_socket"} | HINTS[token.lower()]
+    if any(name in options for name in _OPTIONS_OVERRIDING_HINT):
         return
-    tell(job, SLURM_HINT=hint)
-    for name, value in meant.items():
+    add_job_env(job, SLURM_HINT=hint)
+    for name, value in implied.items():
         setattr(job, name, value)
         if name != "cores_per_socket":
-            tell(job, **{f"SLURM_{name.upper()}": str(value)})
+            add_job_env(job, **{f"SLURM_{name.upper()}": str(value)})
 
 
 def is_arbitrary(options: Options) -> bool:
-    """Whether tasks go to the nodes that are named, one to each."""
+    """Return whether the distribution is `arbitrary`, which places one task on each listed node."""
     return (options.get("distribution") or "").lower().partition(",")[0] == "arbitrary"
 
 
-def _put_distribution(job: JobDescription, options: Options) -> None:
-    if not (given := options.get("distribution")):
+def _apply_distribution(job: JobDescription, options: Options) -> None:
+    if not (spec := options.get("distribution")):
         return
-    spread, *rest = given.lower().split(",")
+    method, *rest = spec.lower().split(",")
     flags = 0
-    for word in rest:
-        if word not in _ALIKE:
-            raise ValueError(given)
-        flags |= _ALIKE[word]
-    if spread.startswith("plane"):
-        size = spread.removeprefix("plane").removeprefix("=")
+    for token in rest:
+        if token not in _PACK_FLAGS:
+            raise ValueError(spec)
+        flags |= _PACK_FLAGS[token]
+    if method.startswith("plane"):
+        size = method.removeprefix("plane").removeprefix("=")
         if not size.isdecimal() or not int(size):
             raise CommandError(
                 "sbatch: error: Invalid plane size or size not specified\n"
                 "sbatch: error: Invalid --distribution specification", 255,
             )  # fmt: skip
-        job.task_dist, job.plane_size, spread = int(TaskDistribution.PLANE) | flags, int(size), "plane"
-        tell(job, SLURM_DIST_PLANESIZE=size)
+        job.task_dist, job.plane_size, method = int(TaskDistribution.PLANE) | flags, int(size), "plane"
+        add_job_env(job, SLURM_DIST_PLANESIZE=size)
     elif is_arbitrary(options):
         if not (nodes := options.get("nodelist")):
-            what = "With Arbitrary distribution you need to specify a nodelist or hostfile with the -w option"
-            raise CommandError(f"sbatch: error: {what}")
+            message = "With Arbitrary distribution you need to specify a nodelist or hostfile with the -w option"
+            raise CommandError(f"sbatch: error: {message}")
         job.task_dist = int(TaskDistribution.ARBITRARY) | flags
-        tell(job, SLURM_ARBITRARY_NODELIST=fold(expand(nodes)))
+        add_job_env(job, SLURM_ARBITRARY_NODELIST=fold(expand(nodes)))
     else:
-        levels = [word if word != "*" else default for word, default in zip(spread.split(":"), _USUAL, strict=False)]
+        levels = [
+            token if token != "*" else default
+            for token, default in zip(method.split(":"), _DEFAULT_DISTRIBUTION, strict=False)
+        ]
         tables = (_NODES, _SOCKETS, _CORES)
-        if spread.count(":") > 2 or any(word not in table for word, table in zip(levels, tables, strict=False)):
-            raise ValueError(given)
-        job.task_dist = sum(table[word] for word, table in zip(levels, tables, strict=False)) | flags
-        spread = ":".join(levels)
-    tell(job, SLURM_DISTRIBUTION=",".join([spread, *rest]))
+        if method.count(":") > 2 or any(token not in table for token, table in zip(levels, tables, strict=False)):
+            raise ValueError(spec)
+        job.task_dist = sum(table[token] for token, table in zip(levels, tables, strict=False)) | flags
+        method = ":".join(levels)
+    add_job_env(job, SLURM_DISTRIBUTION=",".join([method, *rest]))
 
 
-_USUAL = ("block", "cyclic", "cyclic")
-_KINDS_OF_MEMORY = {"none": MemBind.NONE, "no": MemBind.NONE, "rank": MemBind.RANK, "local": MemBind.LOCAL}
-_BESIDE = {"verbose": MemBind.VERBOSE, "sort": MemBind.SORT, "prefer": MemBind.PREFER}
-_LISTS = {"map_mem": MemBind.MAP, "mask_mem": MemBind.MASK}
-MEM_BINDS = _BESIDE | _KINDS_OF_MEMORY | _LISTS
-_SHORT = {"p": "prefer", "q": "quiet", "v": "verbose"}
-_LISTED = re.compile(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
+_DEFAULT_DISTRIBUTION = ("block", "cyclic", "cyclic")
+_MEM_BIND_TYPES = {"none": MemBind.NONE, "no": MemBind.NONE, "rank": MemBind.RANK, "local": MemBind.LOCAL}
+_MEM_BIND_MODIFIERS = {"verbose": MemBind.VERBOSE, "sort": MemBind.SORT, "prefer": MemBind.PREFER}
+_MEM_BIND_LISTS = {"map_mem": MemBind.MAP, "mask_mem": MemBind.MASK}
+MEM_BINDS = _MEM_BIND_MODIFIERS | _MEM_BIND_TYPES | _MEM_BIND_LISTS
+_MEM_BIND_ALIASES = {"p": "prefer", "q": "quiet", "v": "verbose"}
+_BIND_LIST_ITEM = re.compile(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
 
 
-def binding_of(given: str) -> tuple[list[str], list[str]]:
-    """The words of a --cpu-bind or --mem-bind, and the items of its map or mask: `verbose,map_cpu:0*2,1` is
-    verbose and map_cpu, with 0, 0 and 1."""
-    words, listed = list[str](), list[str]()
-    for word in filter(None, re.split("[,:=]", given.lower())):
-        if any(each.startswith(("map_", "mask_")) for each in words) and (found := _LISTED.fullmatch(word)):
-            listed += [found[1]] * int(found[2] or 1)
+def split_bind_spec(spec: str) -> tuple[list[str], list[str]]:
+    """Split a --cpu-bind or --mem-bind value into its keywords and its map or mask items.
+
+    For example, `verbose,map_cpu:0*2,1` gives (["verbose", "map_cpu"], ["0", "0", "1"]).
+    """
+    tokens, items = list[str](), list[str]()
+    for token in filter(None, re.split("[,:=]", spec.lower())):
+        if any(item.startswith(("map_", "mask_")) for item in tokens) and (match := _BIND_LIST_ITEM.fullmatch(token)):
+            items += [match[1]] * int(match[2] or 1)
         else:
-            words.append(word)
-    return words, listed
+            tokens.append(token)
+    return tokens, items
 
 
-def _put_memory(job: JobDescription, options: Options) -> None:
-    """`verbose,local`, `map_mem:0*2,1`."""
-    if not (given := options.get("mem_bind")):
+def _apply_mem_bind(job: JobDescription, options: Options) -> None:
+    """Apply a `--mem-bind` value such as `verbose,local` or `map_mem:0*2,1`."""
+    if not (spec := options.get("mem_bind")):
         return
-    said, listed = binding_of(given)
-    flags, words = MemBind(0), list[str]()
-    for word in (_SHORT.get(each, each) for each in said):
-        if word == "quiet":
-            flags, words = flags & ~MemBind.VERBOSE, [each for each in words if each != "verbose"]
-        elif flag := MEM_BINDS.get(word):
-            flags, words = flags | flag, [*words, word]
+    keywords, items = split_bind_spec(spec)
+    flags, tokens = MemBind(0), list[str]()
+    for token in (_MEM_BIND_ALIASES.get(item, item) for item in keywords):
+        if token == "quiet":
+            flags, tokens = flags & ~MemBind.VERBOSE, [item for item in tokens if item != "verbose"]
+        elif flag := MEM_BINDS.get(token):
+            flags, tokens = flags | flag, [*tokens, token]
         else:
-            raise CommandError(f'sbatch: error: unrecognized --mem-bind argument "{word}"', 255)
-    if kind := next((word for word in words if word in _LISTS), None):
-        if not listed:
+            raise CommandError(f'sbatch: error: unrecognized --mem-bind argument "{token}"', 255)
+    if kind := next((token for token in tokens if token in _MEM_BIND_LISTS), None):
+        if not items:
             raise CommandError(f'sbatch: error: missing list for "--mem-bind={kind}:<list>"', 255)
-        job.mem_bind = ",".join(each.removeprefix("0x") for each in listed)
-        words = [*(word for word in words if word not in _LISTS), f"{kind}:{job.mem_bind}"]
+        job.mem_bind = ",".join(item.removeprefix("0x") for item in items)
+        tokens = [*(token for token in tokens if token not in _MEM_BIND_LISTS), f"{kind}:{job.mem_bind}"]
     job.mem_bind_type = int(flags)
-    tell(job, SLURM_MEM_BIND_VERBOSE="verbose" if flags & MemBind.VERBOSE else "quiet", SLURM_MEM_BIND=",".join(words))
+    add_job_env(
+        job, SLURM_MEM_BIND_VERBOSE="verbose" if flags & MemBind.VERBOSE else "quiet", SLURM_MEM_BIND=",".join(tokens)
+    )
     if flags & MemBind.SORT:
-        tell(job, SLURM_MEM_BIND_SORT="sort")
+        add_job_env(job, SLURM_MEM_BIND_SORT="sort")
 
 
-_SPEEDS = {0x80000001: "Low", 0x80000002: "Medium", 0x80000003: "High", 0x80000004: "Highm1"}
-_BY_SPEED = dict(zip(("lo[w]", "med[ium]", "hi[gh]", "highm1 him1"), _SPEEDS, strict=True))
+_FREQ_NAMES = {0x80000001: "Low", 0x80000002: "Medium", 0x80000003: "High", 0x80000004: "Highm1"}
+_FREQ_BY_KEYWORD = dict(zip(("lo[w]", "med[ium]", "hi[gh]", "highm1 him1"), _FREQ_NAMES, strict=True))
 _GOVERNORS = {"OnDemand": 0x84000000, "Performance": 0x82000000, "UserSpace": 0x80800000}
-_FORBIDDEN = {"Conservative": 0x88000000, "PowerSave": 0x81000000, "SchedUtil": 0x80400000}
-"""What CpuFreqGovernors of slurm.conf does not allow where it says nothing."""
+_FORBIDDEN_GOVERNORS = {"Conservative": 0x88000000, "PowerSave": 0x81000000, "SchedUtil": 0x80400000}
+"""Governors that the default CpuFreqGovernors setting does not allow."""
 
 
-def _put_speed(job: JobDescription, options: Options) -> None:
-    """`LOWEST[-HIGHEST[:GOVERNOR]]`, or a governor alone. One speed is held by the governor UserSpace."""
-    if not (given := options.get("cpu_freq")):
+def _apply_cpu_freq(job: JobDescription, options: Options) -> None:
+    """Apply `--cpu-freq=MIN[-MAX[:GOVERNOR]]` or a governor alone. One frequency implies UserSpace."""
+    if not (spec := options.get("cpu_freq")):
         return
-    span, _, governor = given.partition(":")
-    if not governor and find(span, _GOVERNORS | _FORBIDDEN):
-        span, governor = "", span
-    least, dash, most = span.partition("-")
-    speeds = [_speed(each) for each in (least, most) if each or dash]
-    if governor and span and not dash:
-        raise _wrong_speed(f"gov on cpu-frec ({governor}) illegal without max")
-    if dash and speeds[0] > speeds[-1]:
-        raise _wrong_speed(f"min cpu-frec ({least}) must be < max cpu-freq ({most})")
+    freq_range, _, governor = spec.partition(":")
+    if not governor and lookup_keyword(freq_range, _GOVERNORS | _FORBIDDEN_GOVERNORS):
+        freq_range, governor = "", freq_range
+    low, dash, high = freq_range.partition("-")
+    freqs = [_parse_cpu_freq(item) for item in (low, high) if item or dash]
+    if governor and freq_range and not dash:
+        raise _cpu_freq_error(f"gov on cpu-frec ({governor}) illegal without max")
+    if dash and freqs[0] > freqs[-1]:
+        raise _cpu_freq_error(f"min cpu-frec ({low}) must be < max cpu-freq ({high})")
     if dash:
-        job.cpu_freq_min = speeds[0]
-    elif speeds:
+        job.cpu_freq_min = freqs[0]
+    elif freqs:
         job.cpu_freq_gov = _GOVERNORS["UserSpace"]
-    if speeds:
-        job.cpu_freq_max = speeds[-1]
-    words = "-".join(_SPEEDS.get(each, str(each)) for each in speeds)
+    if freqs:
+        job.cpu_freq_max = freqs[-1]
+    env_value = "-".join(_FREQ_NAMES.get(item, str(item)) for item in freqs)
     if governor:
-        if (found := find(governor, _GOVERNORS | _FORBIDDEN)) is None:
-            raise _wrong_speed(f'unrecognized --cpu-freq argument "{given}"')
-        if (name := found[0]) in _FORBIDDEN:
-            raise _wrong_speed(f"governor of {name} is not allowed in slurm.conf")
+        if (match := lookup_keyword(governor, _GOVERNORS | _FORBIDDEN_GOVERNORS)) is None:
+            raise _cpu_freq_error(f'unrecognized --cpu-freq argument "{spec}"')
+        if (name := match[0]) in _FORBIDDEN_GOVERNORS:
+            raise _cpu_freq_error(f"governor of {name} is not allowed in slurm.conf")
         job.cpu_freq_gov = _GOVERNORS[name]
-        words = f"{words}:{name}" if words else name
-    tell(job, SLURM_CPU_FREQ_REQ=words)
+        env_value = f"{env_value}:{name}" if env_value else name
+    add_job_env(job, SLURM_CPU_FREQ_REQ=env_value)
 
 
-def _speed(word: str) -> int:
-    if word.isdecimal() and 0 < int(word) < 0x80000000:
-        return int(word)
-    if (found := find(word, _BY_SPEED)) is None:
-        raise _wrong_speed(f'unrecognized --cpu-freq argument "{word}"')
-    return found[1]
+def _parse_cpu_freq(token: str) -> int:
+    if token.isdecimal() and 0 < int(token) < 0x80000000:
+        return int(token)
+    if (match := lookup_keyword(token, _FREQ_BY_KEYWORD)) is None:
+        raise _cpu_freq_error(f'unrecognized --cpu-freq argument "{token}"')
+    return match[1]
 
 
-def _wrong_speed(text: str) -> CommandError:
+def _cpu_freq_error(text: str) -> CommandError:
     return CommandError(f"sbatch: error: {text}\nsbatch: error: Invalid --cpu-freq argument", 255)
 
 
-def speeds_asked(record: JobInfo | StepInfo) -> str:
-    """How fast processors are to be, and under which governor; empty where nothing is asked."""
-    asked = (("CPU_min_freq", record.cpu_freq_min), ("CPU_max_freq", record.cpu_freq_max))
-    parts = [f"{title}={_SPEEDS.get(speed, speed)} " for title, speed in asked if speed not in (0, NO_VAL)]
+def format_cpu_freq_request(record: JobInfo | StepInfo) -> str:
+    """Format the requested CPU frequency range and governor, or return "" if there is none."""
+    bounds = (("CPU_min_freq", record.cpu_freq_min), ("CPU_max_freq", record.cpu_freq_max))
+    parts = [f"{title}={_FREQ_NAMES.get(freq, freq)} " for title, freq in bounds if freq not in (0, NO_VAL)]
     if record.cpu_freq_gov not in (0, NO_VAL):
-        parts.append(f"Governor={speed_text(record.cpu_freq_gov)}")
+        parts.append(f"Governor={format_cpu_freq(record.cpu_freq_gov)}")
     return "".join(parts)
 
 
-def speed_text(speed: int) -> str:
-    """A processor's speed, which travels in kHz or as a word, or the governor of it."""
-    if speed >= _WORDS_FROM:
-        names = {number: name for name, number in (_GOVERNORS | _FORBIDDEN).items()}
-        return names.get(speed) or _SPEEDS.get(speed, "Unknown")
-    size, unit = next(((size, unit) for size, unit in _HERTZ if speed >= size), (1, ""))
-    return f"{speed / size:.2f}".removesuffix(".00") + unit
+def format_cpu_freq(freq: int) -> str:
+    """Format a wire value that holds a frequency in kHz, a named level or a governor."""
+    if freq >= _MIN_SYMBOLIC_FREQ:
+        names = {number: name for name, number in (_GOVERNORS | _FORBIDDEN_GOVERNORS).items()}
+        return names.get(freq) or _FREQ_NAMES.get(freq, "Unknown")
+    size, unit = next(((size, unit) for size, unit in _FREQ_UNITS if freq >= size), (1, ""))
+    return f"{freq / size:.2f}".removesuffix(".00") + unit
 
 
-_WORDS_FROM = 0x80000000
-_HERTZ = ((1_000_000, "G"), (1000, "M"), (1, "K"))
+_MIN_SYMBOLIC_FREQ = 0x80000000
+_FREQ_UNITS = ((1_000_000, "G"), (1000, "M"), (1, "K"))
 _PROFILES = {"energy": 2, "lustre": 8, "network": 16, "task": 4}
 
 
-def _put_profile(job: JobDescription, options: Options) -> None:
-    if not (given := options.get("profile")):
+def _apply_profile(job: JobDescription, options: Options) -> None:
+    if not (spec := options.get("profile")):
         return
-    words = given.lower().split(",")
-    if words == ["none"]:
+    tokens = spec.lower().split(",")
+    if tokens == ["none"]:
         job.profile, names = 1, ["None"]
-    elif words == ["all"]:
-        job.profile, names = 0xFFFFFFFF, [word.capitalize() for word in _PROFILES]
-    elif set(words) <= set(_PROFILES):
-        job.profile = sum({_PROFILES[word] for word in words})
-        names = [word.capitalize() for word in _PROFILES if word in words]
+    elif tokens == ["all"]:
+        job.profile, names = 0xFFFFFFFF, [token.capitalize() for token in _PROFILES]
+    elif set(tokens) <= set(_PROFILES):
+        job.profile = sum({_PROFILES[token] for token in tokens})
+        names = [token.capitalize() for token in _PROFILES if token in tokens]
     else:
-        raise CommandError(f"sbatch: error: invalid --profile={given} option", 255)
-    tell(job, SLURM_PROFILE=",".join(names))
+        raise CommandError(f"sbatch: error: invalid --profile={spec} option", 255)
+    add_job_env(job, SLURM_PROFILE=",".join(names))
 
 
-def _profile(wire: int) -> str:
+def _format_profile(wire: int) -> str:
     if wire in (0, ProfileFlag.NONE):
         return "None" if wire else "NotSet"
-    return ",".join(word.capitalize() for word, flag in _PROFILES.items() if wire & flag)
+    return ",".join(token.capitalize() for token, flag in _PROFILES.items() if wire & flag)
 
 
-def _samples(given: str, now_s: float) -> str:
-    """Seconds between two looks, for everything or by kind."""
-    if not re.fullmatch(r"\d+|(?:(?:task|energy|network|filesystem)=\d+(?:,|$))+", given):
-        raise CommandError(f"sbatch: error: Invalid --acctg-freq specification: {given}", 255)
-    return given
+def _parse_acctg_freq(spec: str, now_s: float) -> str:
+    """Validate `--acctg-freq`: a sampling interval in seconds, either overall or per data type."""
+    if not re.fullmatch(r"\d+|(?:(?:task|energy|network|filesystem)=\d+(?:,|$))+", spec):
+        raise CommandError(f"sbatch: error: Invalid --acctg-freq specification: {spec}", 255)
+    return spec
 
 
 FIELDS = (
-    JobField(asked="sockets_per_node", option=takes("extra_node_info", "B"), put=_put_shape),
-    JobField(asked="threads_per_core", option=takes("hint", variable="SBATCH_HINT SLURM_HINT"), put=_put_hint),
-    JobField(asked="task_dist", option=takes("distribution", "m", variable="SBATCH_DISTRIBUTION", never_empty=True),
-        put=_put_distribution),
-    JobField(asked="mem_bind_type", option=takes("mem_bind", variable="SBATCH_MEM_BIND", never_empty=True),
-        put=_put_memory),
-    JobField("cpu_freq_min", option=takes("cpu_freq", variable="SBATCH_CPU_FREQ_REQ", never_empty=True), put=_put_speed,
-        show=line("", text=lambda job, view: speeds_asked(job) or None)),
-    JobField("profile", option=takes("profile", variable="SBATCH_PROFILE", never_empty=True), put=_put_profile,
-        squeue=Column("PROFILE", write=_profile)),
-    JobField(asked="acctg_freq", option=takes("acctg_freq", variable="SBATCH_ACCTG_FREQ"), read=if_any(_samples)),
-    JobField("power_flags", option=takes("power", variable="SBATCH_POWER"),
-        read=lambda given, now_s: 1 if given == "level" else None, show=line("Power", lambda wire: "")),
+    JobField(desc_field="sockets_per_node", option=with_arg("extra_node_info", "B"), apply=_apply_node_shape),
+    JobField(desc_field="threads_per_core", option=with_arg("hint", env_var="SBATCH_HINT SLURM_HINT"),
+             apply=_apply_hint),
+    JobField(desc_field="task_dist", option=with_arg("distribution", "m", env_var="SBATCH_DISTRIBUTION",
+                                                     never_empty=True),
+        apply=_apply_distribution),
+    JobField(desc_field="mem_bind_type", option=with_arg("mem_bind", env_var="SBATCH_MEM_BIND", never_empty=True),
+        apply=_apply_mem_bind),
+    JobField("cpu_freq_min", option=with_arg("cpu_freq", env_var="SBATCH_CPU_FREQ_REQ", never_empty=True),
+             apply=_apply_cpu_freq,
+        show=new_line("", text=lambda job, view: format_cpu_freq_request(job) or None)),
+    JobField("profile", option=with_arg("profile", env_var="SBATCH_PROFILE", never_empty=True), apply=_apply_profile,
+        squeue=Column("PROFILE", fmt=_format_profile)),
+    JobField(desc_field="acctg_freq", option=with_arg("acctg_freq", env_var="SBATCH_ACCTG_FREQ"),
+             parse=skip_empty(_parse_acctg_freq)),
+    JobField("power_flags", option=with_arg("power", env_var="SBATCH_POWER"),
+        parse=lambda spec, now_s: 1 if spec == "level" else None, show=new_line("Power", lambda wire: "")),
 )  # fmt: skip

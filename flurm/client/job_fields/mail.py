@@ -1,10 +1,10 @@
-"""Whom the job sends mail, and about what."""
+"""Job fields for the recipient and events of mail notifications."""
 
 from __future__ import annotations
 
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.row import JobField, Update, also, line
-from flurm.client.options import takes
+from flurm.client.job_fields.row import JobField, Update, new_line, same_line
+from flurm.client.options import with_arg
 from protocol.constants import MailFlag
 from protocol.messages import JobInfo
 
@@ -26,36 +26,38 @@ _MAIL = {
 _MAIL_ALL = ("BEGIN", "END", "FAIL", "REQUEUE", "STAGE_OUT", "INVALID_DEPEND")
 
 
-def _mail_type(given: str, now_s: float) -> int:
-    chosen = MailFlag(0)
-    for word in given.upper().split(","):
-        if word == "NONE":
+def _parse_mail_type(value: str, now_s: float) -> int:
+    flags = MailFlag(0)
+    for token in value.upper().split(","):
+        if token == "NONE":
             return 0
-        for each in _MAIL_ALL if word == "ALL" else (word,):
-            if each not in _MAIL:
-                raise ValueError(given)
-            chosen |= _MAIL[each]
-    return int(chosen)
+        for name in _MAIL_ALL if token == "ALL" else (token,):
+            if name not in _MAIL:
+                raise ValueError(value)
+            flags |= _MAIL[name]
+    return int(flags)
 
 
-def _changed_type(given: str, now_s: float) -> int:
+def _parse_mail_type_update(value: str, now_s: float) -> int:
     try:
-        return _mail_type(given, now_s)
+        return _parse_mail_type(value, now_s)
     except ValueError:
-        raise CommandError(f"Invalid MailType: {given}") from None
+        raise CommandError(f"Invalid MailType: {value}") from None
 
 
-def _sends(job: JobInfo) -> bool:
+def _sends_mail(job: JobInfo) -> bool:
     return bool(job.mail_type and job.mail_user)
 
 
-def _words(mail_type: int) -> str:
-    return ",".join(word for word, flag in _MAIL.items() if mail_type & flag)
+def _format_mail_type(mail_type: int) -> str:
+    return ",".join(name for name, flag in _MAIL.items() if mail_type & flag)
 
 
 FIELDS = (
-    JobField("mail_user", option=takes("mail_user"), update=Update("MailU[ser]"),
-        show=line("MailUser", text=lambda job, view: job.mail_user if _sends(job) else None)),
-    JobField("mail_type", option=takes("mail_type"), read=_mail_type, update=Update("MailT[ype]", _changed_type),
-        show=also("MailType", text=lambda job, view: _words(job.mail_type) if _sends(job) else None)),
+    JobField("mail_user", option=with_arg("mail_user"), update=Update("MailU[ser]"),
+        show=new_line("MailUser", text=lambda job, view: job.mail_user if _sends_mail(job) else None)),
+    JobField("mail_type", option=with_arg("mail_type"), parse=_parse_mail_type,
+             update=Update("MailT[ype]", _parse_mail_type_update),
+        show=same_line("MailType", text=lambda job,
+                       view: _format_mail_type(job.mail_type) if _sends_mail(job) else None)),
 )  # fmt: skip

@@ -1,7 +1,7 @@
-"""From text as it is typed to values of the wire: what `sbatch` and `scontrol update` are given.
+"""Parsers that convert the values of sbatch options and `scontrol update` keys to wire values.
 
-Each takes the text and the time. None leaves the field alone; a ValueError says that the text makes no sense, and each
-program has its own words for that.
+Each takes the text and the current time. A result of None leaves the field unchanged. Invalid text raises ValueError,
+which each command reports in its own wording.
 """
 
 from __future__ import annotations
@@ -11,112 +11,112 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from flurm.bridge.times import parse_minutes, parse_moment
+from flurm.bridge.times import parse_minutes, parse_timestamp
 from flurm.client.errors import CommandError
 
 __all__ = [
-    "NotACount",
-    "NotATime",
-    "Read",
+    "InvalidCountError",
+    "InvalidTimeError",
+    "ValueParser",
     "always",
-    "as_it_is",
-    "count",
-    "count_from_0",
-    "if_any",
-    "mebibytes",
-    "minutes",
-    "moment",
-    "sbatch_complains",
-    "text",
-    "whole_number",
-    "yes",
+    "nonempty_text",
+    "parse_count",
+    "parse_duration_min",
+    "parse_int",
+    "parse_nonnegative",
+    "parse_size_mib",
+    "parse_time_value",
+    "parse_yes_no",
+    "sbatch_option_errors",
+    "skip_empty",
+    "verbatim",
 ]
 
-Read = Callable[[str, float], Any]
+ValueParser = Callable[[str, float], Any]
 
 
-class NotACount(ValueError):
-    """A number of things was expected."""
+class InvalidCountError(ValueError):
+    """The value is not a valid count."""
 
 
-class NotATime(ValueError):
-    """A point or a span of time was expected."""
+class InvalidTimeError(ValueError):
+    """The value is not a valid time or duration."""
 
 
 @contextmanager
-def sbatch_complains(option: str) -> Iterator[None]:
-    """What makes no sense within is a CommandError in the words that sbatch has for it."""
+def sbatch_option_errors(option: str) -> Iterator[None]:
+    """Convert parse errors in the block to a CommandError with sbatch's message for `option`."""
     name = option.replace("_", "-")
     try:
         yield
-    except NotACount as wrong:
-        raise CommandError(f'sbatch: error: Invalid numeric value "{wrong}" for --{name}.') from None
+    except InvalidCountError as error:
+        raise CommandError(f'sbatch: error: Invalid numeric value "{error}" for --{name}.') from None
     except (ValueError, LookupError, OverflowError, OSError):
         raise CommandError(f"sbatch: error: Invalid --{name} specification", 255) from None
 
 
-def as_it_is(given: str, now_s: float) -> str:
-    """The text; an empty one clears the field."""
-    return given
+def verbatim(raw: str, now_s: float) -> str:
+    """Return the text unchanged. An empty string clears the field."""
+    return raw
 
 
-def if_any(read: Read) -> Read:
-    """The same reading, but an empty text leaves the field alone."""
-    return lambda given, now_s: read(given, now_s) if given else None
+def skip_empty(parser: ValueParser) -> ValueParser:
+    """Wrap a parser so that an empty value leaves the field unchanged."""
+    return lambda raw, now_s: parser(raw, now_s) if raw else None
 
 
-text = if_any(as_it_is)
+nonempty_text = skip_empty(verbatim)
 
 
-def always(value: Any) -> Read:
-    """A reading for options whose presence says everything."""
-    return lambda given, now_s: value
+def always(value: Any) -> ValueParser:
+    """Return a parser that always gives `value`, for flags without an argument."""
+    return lambda raw, now_s: value
 
 
-def count(given: str, now_s: float, least: int = 1) -> int:
-    """A number from 1 on; blanks before it and a plus do no harm."""
-    if not re.fullmatch(r"\s*\+?\d+", given, re.ASCII) or int(given) < least:
-        raise NotACount(given)
-    return int(given)
+def parse_count(raw: str, now_s: float, minimum: int = 1) -> int:
+    """Parse an integer of at least `minimum`, allowing leading whitespace and a plus sign."""
+    if not re.fullmatch(r"\s*\+?\d+", raw, re.ASCII) or int(raw) < minimum:
+        raise InvalidCountError(raw)
+    return int(raw)
 
 
-def count_from_0(given: str, now_s: float) -> int:
-    """A number from 0 on."""
-    return count(given, now_s, 0)
+def parse_nonnegative(raw: str, now_s: float) -> int:
+    """Parse an integer that is zero or greater."""
+    return parse_count(raw, now_s, 0)
 
 
-def whole_number(given: str, now_s: float) -> int:
-    """Any whole number."""
-    if not re.fullmatch(r"-?\d+", given):
-        raise ValueError(given)
-    return int(given)
+def parse_int(raw: str, now_s: float) -> int:
+    """Parse an integer, which may be negative."""
+    if not re.fullmatch(r"-?\d+", raw):
+        raise ValueError(raw)
+    return int(raw)
 
 
-def yes(given: str, now_s: float) -> int:
-    """1 for `yes`, 0 for `no`."""
-    return {"yes": 1, "1": 1, "no": 0, "0": 0}[given.lower()]
+def parse_yes_no(raw: str, now_s: float) -> int:
+    """Parse `yes` or `1` as 1, and `no` or `0` as 0."""
+    return {"yes": 1, "1": 1, "no": 0, "0": 0}[raw.lower()]
 
 
-def minutes(given: str, now_s: float) -> int:
-    """A span of time in minutes."""
+def parse_duration_min(raw: str, now_s: float) -> int:
+    """Parse a Slurm duration into minutes."""
     try:
-        return parse_minutes(given)
+        return parse_minutes(raw)
     except ValueError:
-        raise NotATime(given) from None
+        raise InvalidTimeError(raw) from None
 
 
-def moment(given: str, now_s: float) -> int:
-    """A point in time."""
+def parse_time_value(raw: str, now_s: float) -> int:
+    """Parse a Slurm time specification into a Unix timestamp."""
     try:
-        return parse_moment(given, now_s)
+        return parse_timestamp(raw, now_s)
     except (ValueError, OverflowError):
-        raise NotATime(given) from None
+        raise InvalidTimeError(raw) from None
 
 
-def mebibytes(given: str, now_s: float) -> int:
-    """An amount of memory or disk in MiB, which a number alone is in."""
-    match = re.fullmatch(r"\+?(\d+)([kKmMgGtT]?)[bB]?", given.lstrip())
+def parse_size_mib(raw: str, now_s: float) -> int:
+    """Parse a memory or disk size into MiB, which is also the default unit."""
+    match = re.fullmatch(r"\+?(\d+)([kKmMgGtT]?)[bB]?", raw.lstrip())
     if not match:
-        raise ValueError(given)
+        raise ValueError(raw)
     value, unit = int(match[1]), match[2].upper()
     return -(-value // 1024) if unit == "K" else value * {"": 1, "M": 1, "G": 1024, "T": 1024 * 1024}[unit]

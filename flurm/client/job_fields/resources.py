@@ -1,119 +1,120 @@
-"""GPUs and other resources that are counted by job, node, socket or task."""
+"""Job fields for GPUs and other TRES requested per job, node, socket or task."""
 
 from __future__ import annotations
 
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.gpus import put_gpus, read_bind, read_flags, read_frequency
-from flurm.client.job_fields.reading import Read, count, if_any, mebibytes
-from flurm.client.job_fields.row import Change, Column, JobField, Options, Update, only
+from flurm.client.job_fields.gpus import apply_gpu_options, parse_gpu_bind, parse_gpu_freq, parse_gres_flags
+from flurm.client.job_fields.reading import ValueParser, parse_count, parse_size_mib, skip_empty
+from flurm.client.job_fields.row import Column, JobField, Options, Update, UpdateRequest, line_if_set
 from flurm.client.job_fields.writing import or_na
-from flurm.client.options import takes
+from flurm.client.options import with_arg
 from protocol.messages import JobDescription
 
 __all__ = ["FIELDS"]
 
 
-def _tres(given: str, kind: str) -> str:
-    items = given.replace("gres/", "gres:").split(",")
-    return ",".join(each if each.startswith("gres:") else f"{kind}:{each}" for each in items)
+def _add_tres_prefix(value: str, prefix: str) -> str:
+    items = value.replace("gres/", "gres:").split(",")
+    return ",".join(entry if entry.startswith("gres:") else f"{prefix}:{entry}" for entry in items)
 
 
-def _changed(given: str, now_s: float) -> str:
-    return _tres(given.replace("=", ":"), "gres") if given else ""
+def _parse_tres_update(value: str, now_s: float) -> str:
+    return _add_tres_prefix(value.replace("=", ":"), "gres") if value else ""
 
 
-def _change_each_task(change: Change, given: str) -> None:
-    """`cpu=2,gres/gpu=1`; the CPUs go where they count, as at a submission."""
+def _update_tres_per_task(change: UpdateRequest, value: str) -> None:
+    """Apply a value such as `cpu=2,gres/gpu=1`, storing CPUs in `cpus_per_task` as a submission does."""
     assert isinstance(change.record, JobDescription)
     others = []
-    for item in given.replace("=", ":").split(","):
+    for item in value.replace("=", ":").split(","):
         name, _, amount = item.partition(":")
         if name.lower() == "cpu":
-            change.record.cpus_per_task = count(amount, 0)
+            change.record.cpus_per_task = parse_count(amount, 0)
         else:
             others.append(item)
-    change.record.tres_per_task = _changed(",".join(others), 0)
+    change.record.tres_per_task = _parse_tres_update(",".join(others), 0)
 
 
-def _changed_memory(given: str, now_s: float) -> str:
-    """`gres/gpu:2G`. Who types `Mem=` comes here too."""
-    items = [each.rpartition(":") for each in given.replace("=", ":").split(",") if each]
+def _parse_mem_per_tres_update(value: str, now_s: float) -> str:
+    """Parse a MemPerTres value such as `gres/gpu:2G`. The abbreviation `Mem=` also selects this key."""
+    items = [entry.rpartition(":") for entry in value.replace("=", ":").split(",") if entry]
     if not all(name for name, _, _ in items):
         expected = "expected gres/gpu:SIZE; use MinMemoryNode or MinMemoryCPU for memory per node or CPU"
-        raise CommandError(f"scontrol: error: Invalid MemPerTres value: {given}; {expected}")
-    return _changed(",".join(f"{name}:{mebibytes(size, now_s)}" for name, _, size in items), now_s)
+        raise CommandError(f"scontrol: error: Invalid MemPerTres value: {value}; {expected}")
+    return _parse_tres_update(",".join(f"{name}:{parse_size_mib(size, now_s)}" for name, _, size in items), now_s)
 
 
-def _of_gpus(read: Read) -> Read:
-    """What reads `gpu:HOW` and `gres/gpu:HOW`, from what reads an option's HOW."""
+def _with_gpu_prefix(parser: ValueParser) -> ValueParser:
+    """Wrap a GPU option's parser so that it accepts `gpu:VALUE` and `gres/gpu:VALUE`."""
 
-    def changed(given: str, now_s: float) -> object:
-        name, _, how = given.removeprefix("gres/").partition(":")
+    def parse_prefixed(value: str, now_s: float) -> object:
+        name, _, spec = value.removeprefix("gres/").partition(":")
         try:
-            return given and read(how if name == "gpu" else "", now_s)
+            return value and parser(spec if name == "gpu" else "", now_s)
         except CommandError:
-            raise ValueError(given) from None
+            raise ValueError(value) from None
 
-    return changed
-
-
-@if_any
-def _gpus(given: str, now_s: float) -> str:
-    return _tres(given, "gres:gpu")
+    return parse_prefixed
 
 
-def _put_gres(job: JobDescription, options: Options) -> None:
-    """`--gres` and `--gpus-per-node` together. Of the same kind the controller takes the last: that of `--gres`."""
+@skip_empty
+def _parse_gpus(value: str, now_s: float) -> str:
+    return _add_tres_prefix(value, "gres:gpu")
+
+
+def _apply_gres(job: JobDescription, options: Options) -> None:
+    """Merge `--gpus-per-node` and `--gres`. The controller uses the last entry, so `--gres` wins."""
     per_node = []
-    if given := options.get("gpus_per_node"):
-        per_node.append(_tres(given, "gres:gpu"))
-    if (given := options.get("gres")) and given.lower() != "none":
-        per_node.append(_tres(given, "gres"))
+    if value := options.get("gpus_per_node"):
+        per_node.append(_add_tres_prefix(value, "gres:gpu"))
+    if (value := options.get("gres")) and value.lower() != "none":
+        per_node.append(_add_tres_prefix(value, "gres"))
     job.tres_per_node = ",".join(per_node) or None
 
 
-def _put_memory_per_gpu(job: JobDescription, options: Options) -> None:
-    if given := options.get("mem_per_gpu"):
-        job.mem_per_tres = f"gres:gpu:{mebibytes(given, 0)}"
+def _apply_mem_per_gpu(job: JobDescription, options: Options) -> None:
+    if value := options.get("mem_per_gpu"):
+        job.mem_per_tres = f"gres:gpu:{parse_size_mib(value, 0)}"
 
 
-def _per_gpu(given: str, now_s: float) -> str:
-    return f"gres:gpu:{count(given, now_s)}"
+def _parse_cpus_per_gpu(value: str, now_s: float) -> str:
+    return f"gres:gpu:{parse_count(value, now_s)}"
 
 
 FIELDS = (
-    JobField("cpus_per_tres", option=takes("cpus_per_gpu", variable="SBATCH_CPUS_PER_GPU"), read=_per_gpu,
-        update=Update("CpusPerTr[es]", _changed),
-        squeue=Column("CPUS_PER_TRES", write=or_na, words="cpus-per-tres"), show=only("CpusPerTres")),
-    JobField("mem_per_tres", option=takes("mem_per_gpu", variable="SBATCH_MEM_PER_GPU", never_empty=True),
-        put=_put_memory_per_gpu,
-        update=Update("MemPerTres", _changed_memory),
-        squeue=Column("MEM_PER_TRES", write=or_na, words="mem-per-tres"),
-        show=only("MemPerTres")),
-    JobField("tres_bind", option=takes("gpu_bind", variable="SBATCH_GPU_BIND"), read=read_bind,
-        update=Update("TresB[ind]", _of_gpus(read_bind)),
-        squeue=Column("TRES_BIND", write=or_na, words="tres-bind"),
-        show=only("TresBind")),
-    JobField("tres_freq", option=takes("gpu_freq", variable="SBATCH_GPU_FREQ"), read=read_frequency,
-        update=Update("TresF[req]", _of_gpus(read_frequency)),
-        squeue=Column("TRES_FREQ", write=or_na, words="tres-freq"),
-        show=only("TresFreq")),
-    JobField("tres_per_job", option=takes("gpus", "G", variable="SBATCH_GPUS"), read=_gpus,
-        update=Update("TresPerJ[ob]", _changed),
-        squeue=Column("TRES_PER_JOB", write=or_na, words="tres-per-job"), show=only("TresPerJob")),
-    JobField("tres_per_node", option=takes("gres", variable="SBATCH_GRES"), put=_put_gres,
-        update=Update("Gr[es] TresPerN[ode]", _changed),
-        squeue=Column("TRES_PER_NODE", "b", or_na, words="gres tres-per-node", order=True),
-        show=only("TresPerNode")),
-    JobField("tres_per_node", option=takes("gpus_per_node", variable="SBATCH_GPUS_PER_NODE"), put=_put_gres),
-    JobField("tres_per_socket", option=takes("gpus_per_socket", variable="SBATCH_GPUS_PER_SOCKET"), read=_gpus,
-        update=Update("TresPerS[ocket]", _changed),
-        squeue=Column("TRES_PER_SOCKET", write=or_na, words="tres-per-socket"),
-        show=only("TresPerSocket")),
-    JobField("tres_per_task", option=takes("gpus_per_task", variable="SBATCH_GPUS_PER_TASK"), read=_gpus,
-        update=Update("TresPerT[ask]", put=_change_each_task),
-        squeue=Column("TRES_PER_TASK", write=or_na, words="tres-per-task"), show=only("TresPerTask")),
-    JobField(asked="ntasks_per_tres", put=put_gpus,
-        option=takes("ntasks_per_gpu", "", "ntasks-per-gpu", "ntasks-per-tres", never_empty=True)),
-    JobField(asked="bitflags", option=takes("gres_flags", variable="SBATCH_GRES_FLAGS"), read=if_any(read_flags)),
+    JobField("cpus_per_tres", option=with_arg("cpus_per_gpu", env_var="SBATCH_CPUS_PER_GPU"), parse=_parse_cpus_per_gpu,
+        update=Update("CpusPerTr[es]", _parse_tres_update),
+        squeue=Column("CPUS_PER_TRES", fmt=or_na, names="cpus-per-tres"), show=line_if_set("CpusPerTres")),
+    JobField("mem_per_tres", option=with_arg("mem_per_gpu", env_var="SBATCH_MEM_PER_GPU", never_empty=True),
+        apply=_apply_mem_per_gpu,
+        update=Update("MemPerTres", _parse_mem_per_tres_update),
+        squeue=Column("MEM_PER_TRES", fmt=or_na, names="mem-per-tres"),
+        show=line_if_set("MemPerTres")),
+    JobField("tres_bind", option=with_arg("gpu_bind", env_var="SBATCH_GPU_BIND"), parse=parse_gpu_bind,
+        update=Update("TresB[ind]", _with_gpu_prefix(parse_gpu_bind)),
+        squeue=Column("TRES_BIND", fmt=or_na, names="tres-bind"),
+        show=line_if_set("TresBind")),
+    JobField("tres_freq", option=with_arg("gpu_freq", env_var="SBATCH_GPU_FREQ"), parse=parse_gpu_freq,
+        update=Update("TresF[req]", _with_gpu_prefix(parse_gpu_freq)),
+        squeue=Column("TRES_FREQ", fmt=or_na, names="tres-freq"),
+        show=line_if_set("TresFreq")),
+    JobField("tres_per_job", option=with_arg("gpus", "G", env_var="SBATCH_GPUS"), parse=_parse_gpus,
+        update=Update("TresPerJ[ob]", _parse_tres_update),
+        squeue=Column("TRES_PER_JOB", fmt=or_na, names="tres-per-job"), show=line_if_set("TresPerJob")),
+    JobField("tres_per_node", option=with_arg("gres", env_var="SBATCH_GRES"), apply=_apply_gres,
+        update=Update("Gr[es] TresPerN[ode]", _parse_tres_update),
+        squeue=Column("TRES_PER_NODE", "b", or_na, names="gres tres-per-node", sort_key=True),
+        show=line_if_set("TresPerNode")),
+    JobField("tres_per_node", option=with_arg("gpus_per_node", env_var="SBATCH_GPUS_PER_NODE"), apply=_apply_gres),
+    JobField("tres_per_socket", option=with_arg("gpus_per_socket", env_var="SBATCH_GPUS_PER_SOCKET"), parse=_parse_gpus,
+        update=Update("TresPerS[ocket]", _parse_tres_update),
+        squeue=Column("TRES_PER_SOCKET", fmt=or_na, names="tres-per-socket"),
+        show=line_if_set("TresPerSocket")),
+    JobField("tres_per_task", option=with_arg("gpus_per_task", env_var="SBATCH_GPUS_PER_TASK"), parse=_parse_gpus,
+        update=Update("TresPerT[ask]", apply=_update_tres_per_task),
+        squeue=Column("TRES_PER_TASK", fmt=or_na, names="tres-per-task"), show=line_if_set("TresPerTask")),
+    JobField(desc_field="ntasks_per_tres", apply=apply_gpu_options,
+        option=with_arg("ntasks_per_gpu", "", "ntasks-per-gpu", "ntasks-per-tres", never_empty=True)),
+    JobField(desc_field="bitflags", option=with_arg("gres_flags", env_var="SBATCH_GRES_FLAGS"),
+             parse=skip_empty(parse_gres_flags)),
 )  # fmt: skip

@@ -1,9 +1,8 @@
-"""What a row of the table of job fields can say, and what holds where it says nothing.
+"""The row types of the job field table.
 
-A row is one thing that clients know about a job: its place in the record that tells of it (`JobInfo`) and in the one
-that asks for it (`JobDescription`), and its name for each program that reads or writes it. Most need no more than a
-conversion (`read`, `write`). What concerns several fields at once has a function: `put` for what is asked, `text` for
-what is shown.
+A row describes one job attribute: its field in `JobInfo`, its field in `JobDescription`, and its name in each command
+that reads or writes it. Most rows need only a conversion (`parse`, `fmt`). A row that involves several fields has an
+`apply` function for requests or a `text` function for display.
 """
 
 from __future__ import annotations
@@ -14,23 +13,36 @@ from typing import Any, NamedTuple
 
 import flurm.client.job_fields.reading as reading
 import flurm.client.job_fields.writing as writing
-from flurm.client.job_fields.reading import Read
-from flurm.client.layout import Cut
+from flurm.client.job_fields.reading import ValueParser
+from flurm.client.layout import Truncation
 from flurm.client.options import Option
 from protocol.constants import JobFlag
 from protocol.messages import JobDescription, JobInfo
 from protocol.schema import Record
 
-__all__ = ["Change", "Column", "JobField", "Options", "Part", "Update", "View", "also", "line", "only"]
+__all__ = [
+    "Column",
+    "FormatContext",
+    "JobField",
+    "Options",
+    "ShowItem",
+    "Update",
+    "UpdateRequest",
+    "line_if_set",
+    "new_line",
+    "same_line",
+]
 
 Options = Mapping[str, str | None]
-"""sbatch's options by their names, each with its argument."""
-Write = Callable[[Any], Any]
+"""sbatch option values by option name."""
+Formatter = Callable[[Any], Any]
 
 
-class View(NamedTuple):
-    """What a text may need besides the job: the time, whether details are wanted, the nodes' threads per core, and
-    whether amounts keep their unit (--noconvert)."""
+class FormatContext(NamedTuple):
+    """The context for formatting a job.
+
+    It holds the current time, whether to show details, each node's threads per core, and whether --noconvert is set.
+    """
 
     now_s: float
     details: bool = False
@@ -39,97 +51,103 @@ class View(NamedTuple):
 
 
 class Column(NamedTuple):
-    """squeue's: the heading, the letter for `-o`, the words for `-O` (blanks between), what `-S` sorts by.
+    """An squeue column: its header, `-o` letter, space-separated `-O` names and `-S` sort key.
 
-    The word is the heading without its underscores unless the row says otherwise. `order=True` sorts by the value
-    itself; a column without an order cannot be sorted by, and a job whose order is None stands last. `cut` and `since`
-    are those of `Field`.
+    `names` defaults to the header without underscores. `sort_key=True` sorts by the raw value and False makes the
+    column unsortable. Jobs whose key is None sort last. For `truncation` and `min_version`, see `FormatField`.
     """
 
     header: str
     letter: str = ""
-    write: Write = writing.plain
-    words: str | None = None
-    text: Callable[[JobInfo, View], str] | None = None
-    order: Callable[[JobInfo, View], Any] | bool = False
-    cut: Cut = "all"
-    since: int = 0
+    fmt: Formatter = writing.str_or_null
+    names: str | None = None
+    text: Callable[[JobInfo, FormatContext], str] | None = None
+    sort_key: Callable[[JobInfo, FormatContext], Any] | bool = False
+    truncation: Truncation = "all"
+    min_version: int = 0
 
-    def all_words(self) -> list[str]:
-        """The words for `-O`, in lower case."""
-        return (self.header.lower().replace("_", "") if self.words is None else self.words).split()
+    def long_names(self) -> list[str]:
+        """Return the column's lowercase `-O` names."""
+        return (self.header.lower().replace("_", "") if self.names is None else self.names).split()
 
 
-class Part(NamedTuple):
-    """A `Title=text` of `scontrol show job`, in the table's order; without a title the text is all.
+class ShowItem(NamedTuple):
+    """One `Title=text` item of `scontrol show job`, printed in table order.
 
-    A text that is None is left out, and a list of texts is as many lines.
+    Without a title only the text is printed. A text of None is omitted, and a list gives one line per element.
     """
 
     title: str
-    write: Write = writing.plain
-    text: Callable[[JobInfo, View], str | list[str] | None] | None = None
+    fmt: Formatter = writing.str_or_null
+    text: Callable[[JobInfo, FormatContext], str | list[str] | None] | None = None
     begins_line: bool = True
 
 
-line = Part
-"""A part that begins a line."""
+new_line = ShowItem
+"""Defines an item that starts a new line."""
 
 
-def also(title: str, write: Write = writing.plain, text: Callable[[JobInfo, View], str | None] | None = None) -> Part:
-    """A part that stands on the same line as the one before it."""
-    return Part(title, write, text, begins_line=False)
+def same_line(
+    title: str, fmt: Formatter = writing.str_or_null, text: Callable[[JobInfo, FormatContext], str | None] | None = None
+) -> ShowItem:
+    """Define an item that continues the previous item's line."""
+    return ShowItem(title, fmt, text, begins_line=False)
 
 
-def only(title: str) -> Part:
-    """A line that is there only for a job that has the value."""
-    return Part(title, writing.or_none)
+def line_if_set(title: str) -> ShowItem:
+    """Define a line that is printed only if the job has a value for it."""
+    return ShowItem(title, writing.or_none)
 
 
-class Change:
-    """What `scontrol update` asks for: the record, how a job's time limit moves where it was given as `+5`, and whether
-    the jobs are all of a name."""
+class UpdateRequest:
+    """An `scontrol update` request under construction.
+
+    `time_shift` is a relative time limit change in minutes, such as `+5`. `by_name` selects all jobs with the given
+    name.
+    """
 
     def __init__(self, record: Record, time_shift: int = 0, *, by_name: bool = False) -> None:
         self.record, self.time_shift, self.by_name = record, time_shift, by_name
 
 
 class Update(NamedTuple):
-    """`scontrol update`'s: the keys, blanks between, with what may be left out in brackets.
+    """A field's `scontrol update` keys, separated by spaces, with optional endings in brackets.
 
-    `alone` is the value of a key without one. `signed` stands between sign and value where `+=` is taken.
+    `bare_value` is used if the key has no value. If `sign_separator` is not None, the key accepts `+=`, and the
+    separator goes between the sign and the value.
     """
 
     keys: str
-    read: Read = reading.as_it_is
-    put: Callable[[Change, str], None] | None = None
-    alone: str = ""
-    signed: str | None = None
+    parse: ValueParser = reading.verbatim
+    apply: Callable[[UpdateRequest, str], None] | None = None
+    bare_value: str = ""
+    sign_separator: str | None = None
 
 
 class JobField(NamedTuple):
-    """A row. Without a place in `JobInfo` what is shown is made from the whole job.
+    """One row of the job field table.
 
-    `asked` is the place in `JobDescription` where it has another name there, `unasked` the flag that asks for the
-    default. A `put` is called once for every submission, whichever options there are.
+    `info_field` names the `JobInfo` attribute; if it is empty, formatters receive the whole job. `desc_field` names the
+    `JobDescription` attribute if that differs. `default_flag` is set when the option is absent. `apply` is called once
+    per submission, whichever options are given.
     """
 
-    info: str = ""
-    asked: str = ""
+    info_field: str = ""
+    desc_field: str = ""
     option: Option | None = None
-    read: Read = reading.as_it_is
-    put: Callable[[JobDescription, Options], None] | None = None
-    unasked: JobFlag = JobFlag(0)
+    parse: ValueParser = reading.verbatim
+    apply: Callable[[JobDescription, Options], None] | None = None
+    default_flag: JobFlag = JobFlag(0)
     update: Update | None = None
     squeue: Column | None = None
-    show: Part | None = None
+    show: ShowItem | None = None
 
     @property
     def target(self) -> str:
-        """Its place in `JobDescription`."""
-        return self.asked or self.info
+        """The name of the `JobDescription` attribute."""
+        return self.desc_field or self.info_field
 
     @property
-    def value(self) -> Callable[[JobInfo], Any]:
-        """What a job has there."""
-        return attrgetter(self.info) if self.info else lambda job: job
+    def getter(self) -> Callable[[JobInfo], Any]:
+        """A function that extracts this field from a `JobInfo`."""
+        return attrgetter(self.info_field) if self.info_field else lambda job: job

@@ -1,12 +1,12 @@
-"""What a job's own programs are told of the options it was submitted with: variables of its environment."""
+"""Export of submission options to the job's environment."""
 
 from __future__ import annotations
 
 from protocol.messages import JobDescription
 
-__all__ = ["tell"]
+__all__ = ["add_job_env"]
 
 
-def tell(job: JobDescription, **variables: str) -> None:
-    """Put variables into the job's environment."""
+def add_job_env(job: JobDescription, **variables: str) -> None:
+    """Append variables to the job's environment."""
     job.environment = [*job.environment, *(f"{name}={value}" for name, value in variables.items())]

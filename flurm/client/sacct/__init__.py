@@ -1,1 +1,1 @@
-"""FLURM's own sacct."""
+"""FLURM's implementation of sacct. Start reading at `command.py`; `fields.py` defines the columns."""

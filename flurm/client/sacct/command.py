@@ -1,4 +1,4 @@
-"""sacct: jobs and steps, also those that have ended long ago."""
+"""The sacct command: shows current and past jobs and steps from the accounting history."""
 
 from __future__ import annotations
 
@@ -8,77 +8,99 @@ import sys
 import time
 from collections.abc import Callable
 
-from flurm.accounting.periods import day_of
+from flurm.accounting.periods import day_start
 from flurm.bridge import states, users
-from flurm.bridge.states import job_state
+from flurm.bridge.states import format_job_state
 from flurm.bridge.times import parse_minutes
 from flurm.client import clusters, name_lists, texts
 from flurm.client.accounting import table
-from flurm.client.accounting.amounts import unit_named
-from flurm.client.accounting.asking import Accounts, accounts, gid_of, moment, parts, uid_of
-from flurm.client.connection import Controller
+from flurm.client.accounting.amounts import parse_display_unit
+from flurm.client.accounting.asking import (
+    AccountingClient,
+    open_accounting,
+    parse_gid,
+    parse_past_time,
+    parse_uid,
+    split_commas,
+)
+from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
-from flurm.client.name_lists import NameList
-from flurm.client.options import DOCUMENTS, Given, UsageError, flag, maybe, parse, takes
+from flurm.client.name_lists import HelpList
+from flurm.client.options import JSON_YAML_OPTIONS, ParsedOptions, UsageError, flag, optional_arg, parse, with_arg
 from flurm.client.sacct import completion
-from flurm.client.sacct.fields import COLUMNS, FLAGS, LONG, NEWER, Line, job_name, state_named, tasks_of
-from flurm.client.steps.names import selected
-from flurm.client.texts import clock
+from flurm.client.sacct.fields import (
+    COLUMNS,
+    JOB_FLAG_NAMES,
+    LONG_FORMAT,
+    NEWER_COLUMNS,
+    SacctRow,
+    expand_array_tasks,
+    format_job_id,
+    parse_job_state,
+)
+from flurm.client.steps.names import parse_selected_step
+from flurm.client.texts import format_ctime
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL, JobReason, JobState
 from protocol.constants import DbdMessageType as Dbd
-from protocol.credential import SLUID, sluid_number
+from protocol.credential import SLUID_PATTERN, parse_sluid
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.versions import Version
 
 __all__ = ["OPTIONS", "run"]
 
 _NAME_LISTS = (
-    table.titles(COLUMNS),
-    NameList("helpstate", [job_state(each) for each in JobState if each < JOB_STATE_END], 4, 19),
-    NameList("helpreason", [each.text for each in JobReason], 2, 39),
+    table.help_format_list(COLUMNS),
+    HelpList("helpstate", [format_job_state(each) for each in JobState if each < JOB_STATE_END], 4, 19),
+    HelpList("helpreason", [each.text for each in JobReason], 2, 39),
 )
 OPTIONS = (
-    *table.LAYOUTS, takes("delimiter"), takes("format", "o", "format", "fields"), flag("brief", "b"),
-    *name_lists.options_for(_NAME_LISTS), flag("helpformat", "", "help-fields"), flag("usage", "U"),
+    *table.LAYOUT_OPTIONS, with_arg("delimiter"), with_arg("format", "o", "format", "fields"), flag("brief", "b"),
+    *name_lists.help_list_options(_NAME_LISTS), flag("helpformat", "", "help-fields"), flag("usage", "U"),
     flag("allusers", "a"), flag("allclusters", "L"), flag("allocations", "X"),
-    flag("duplicates", "D"), flag("truncate", "T"), flag("batch_script", "B"), flag("env_vars"), takes("jobs", "j"),
-    takes("user", "u", "user", "uid"), takes("accounts", "A"), takes("partition", "r"), takes("name"),
-    takes("state", "s"), takes("qos", "q"), takes("nodelist", "N"), takes("clusters", "M"), takes("wckeys", "W"),
-    takes("constraints", "C"), takes("starttime", "S"), takes("endtime", "E"), flag("federation"), flag("local"),
-    flag("long", "l"), takes("units"), flag("noconvert"), takes("group", "g", "group", "gid"), takes("nnodes", "i"),
-    takes("ncpus", "I"), takes("timelimit_min", "k"), takes("timelimit_max", "K"), takes("associations", "x"),
-    takes("reason", "R"), takes("flags", "F"), flag("array"), maybe("whole_hetjob"), flag("use_local_uid"),
-    flag("verbose", "v"), flag("completion", "c"), takes("file", "f"), flag("expand_patterns"), *DOCUMENTS,
+    flag("duplicates", "D"), flag("truncate", "T"), flag("batch_script", "B"), flag("env_vars"), with_arg("jobs", "j"),
+    with_arg("user", "u", "user", "uid"), with_arg("accounts", "A"), with_arg("partition", "r"), with_arg("name"),
+    with_arg("state", "s"), with_arg("qos", "q"), with_arg("nodelist", "N"), with_arg("clusters", "M"),
+    with_arg("wckeys", "W"),
+    with_arg("constraints", "C"), with_arg("starttime", "S"), with_arg("endtime", "E"), flag("federation"),
+    flag("local"),
+    flag("long", "l"), with_arg("units"), flag("noconvert"), with_arg("group", "g", "group", "gid"),
+    with_arg("nnodes", "i"),
+    with_arg("ncpus", "I"), with_arg("timelimit_min", "k"), with_arg("timelimit_max", "K"),
+    with_arg("associations", "x"),
+    with_arg("reason", "R"), with_arg("flags", "F"), flag("array"), optional_arg("whole_hetjob"), flag("use_local_uid"),
+    flag("verbose", "v"), flag("completion", "c"), with_arg("file", "f"), flag("expand_patterns"), *JSON_YAML_OPTIONS,
 )  # fmt: skip
-_USUAL, _BRIEF = "jobid,jobname,partition,account,alloccpus,state,exitcode", "jobid,state,exitcode"
+_DEFAULT_FORMAT, _BRIEF_FORMAT = "jobid,jobname,partition,account,alloccpus,state,exitcode", "jobid,state,exitcode"
 _FLAGS = {
     "allocations": JobCondFlag.NO_STEP, "duplicates": JobCondFlag.DUP, "truncate": JobCondFlag.NO_TRUNC,
     "batch_script": JobCondFlag.SCRIPT, "env_vars": JobCondFlag.ENV,
 }  # fmt: skip
-_LISTS = (
+_LIST_OPTIONS = (
     "format", "jobs", "user", "accounts", "partition", "name", "state", "qos", "nodelist", "clusters", "wckeys",
     "constraints", "group", "associations", "reason", "flags",
 )  # fmt: skip
-_NONE_IF_EMPTY = ("user", "accounts", "partition", "name", "qos", "nodelist", "clusters", "group", "flags")
-"""With one of these empty, as by a variable that is not set, Slurm finds no job. Empty constraints mean the jobs that
-have none; other empty filters it passes over."""
-_WHOLE = {"yes": JobCondFlag.WHOLE_HETJOB, "no": JobCondFlag.NO_WHOLE_HETJOB}
-_OWN_START = {"jobs", "state", "endtime"}
-"""Without these, jobs are shown since midnight."""
+_NO_MATCH_IF_EMPTY = ("user", "accounts", "partition", "name", "qos", "nodelist", "clusters", "group", "flags")
+"""If one of these is empty, for example from an unset variable, Slurm finds no jobs.
+
+An empty constraint list matches jobs without constraints, and other empty filters are ignored.
+"""
+_WHOLE_HETJOB_FLAGS = {"yes": JobCondFlag.WHOLE_HETJOB, "no": JobCondFlag.NO_WHOLE_HETJOB}
+_OPTIONS_IMPLYING_START = {"jobs", "state", "endtime"}
+"""Without any of these options, the time window starts at midnight."""
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Print what is asked for."""
-    given, operands = parse("sacct", OPTIONS, argv)
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run sacct and return its exit status."""
+    parsed, operands = parse("sacct", OPTIONS, argv)
     if operands:
         raise UsageError(f"sacct: error: Unknown arguments: {' '.join(operands)}")
-    options = table.options_of(_of_whom(given), *_LISTS)
-    if name_lists.told(_NAME_LISTS, options):
+    options = table.collect_options(_normalize_user_options(parsed), *_LIST_OPTIONS)
+    if name_lists.print_if_requested(_NAME_LISTS, options):
         return 0
     if options.keys() & {"completion", "file"}:
         try:
-            completion.show(options, controller().config)
+            completion.print_completed_jobs(options, controller().config)
         except ValueError as error:
             raise CommandError(f"sacct: error: {error}") from error
         return 0
@@ -86,169 +108,184 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         raise CommandError("sacct: fatal: Options --batch-script and --env-vars are mutually exclusive")
     if options.keys() & {"batch_script", "env_vars"} and not options.get("jobs"):
         raise CommandError("sacct: fatal: --batch-script and --env-vars require a job list (-j)")
-    with accounts("sacct", controller()) as asked:
-        formats = [options.get("format"), _BRIEF * ("brief" in options), LONG * ("long" in options)]
-        wanted = ",".join(filter(None, formats)) or os.environ.get("SACCT_FORMAT", _USUAL)
-        columns = table.chosen(wanted, COLUMNS, NEWER)
-        unit = unit_named(options.get("units"), converts="noconvert" not in options)
-        if clusters.wants_federation("sacct", options, controller()) and (federation := asked.federation()):
-            options["clusters"] = ",".join(each.name or "" for each in federation.cluster_list or ())
-        jobs = _jobs(options, asked)
+    with open_accounting("sacct", controller()) as client:
+        formats = [options.get("format"), _BRIEF_FORMAT * ("brief" in options), LONG_FORMAT * ("long" in options)]
+        format_spec = ",".join(filter(None, formats)) or os.environ.get("SACCT_FORMAT", _DEFAULT_FORMAT)
+        columns = table.select_columns(format_spec, COLUMNS, NEWER_COLUMNS)
+        unit = parse_display_unit(options.get("units"), converts="noconvert" not in options)
+        if clusters.wants_federation("sacct", options, controller()) and (federation := client.federation()):
+            options["clusters"] = ",".join(cluster.name or "" for cluster in federation.cluster_list or ())
+        jobs = _fetch_jobs(options, client)
         if "expand_patterns" in options:
-            _name_files(jobs)
+            _expand_file_patterns(jobs)
         if options.keys() & {"json", "yaml"}:
-            from flurm.client.documents import Printer
+            from flurm.client.documents import StructuredPrinter
 
-            return Printer("sacct", options, controller()).listed(Dbd.DBD_GET_JOBS_COND, jobs)
+            return StructuredPrinter("sacct", options, controller()).print_accounting_records(
+                Dbd.DBD_GET_JOBS_COND, jobs
+            )
         if options.keys() & {"batch_script", "env_vars"}:
-            _show_texts(jobs, is_script="batch_script" in options, is_bare="noheader" in options)
+            _print_job_texts(jobs, is_script="batch_script" in options, no_header="noheader" in options)
         else:
-            lines = (Line(job, step, asked, unit) for job in jobs for step in [None] * job.show_full + job.steps)
-            table.show(columns, lines, options)
+            rows = (SacctRow(job, step, client, unit) for job in jobs for step in [None] * job.show_full + job.steps)
+            table.print_table(columns, rows, options)
     return 0
 
 
-def _name_files(jobs: list[wire.DbJob]) -> None:
-    """Put the names of files for the patterns of their scripts' streams."""
-    from flurm.client.job_files import file_of_past
+def _expand_file_patterns(jobs: list[wire.DbJob]) -> None:
+    """Replace the jobs' stdin, stdout and stderr patterns with the actual file names."""
+    from flurm.client.job_files import expand_db_job_path
 
     for job in jobs:
         for name in ("std_in", "std_out", "std_err"):
             if pattern := getattr(job, name):
-                setattr(job, name, str(file_of_past(job, pattern)))
+                setattr(job, name, str(expand_db_job_path(job, pattern)))
 
 
-def _of_whom(given: Given) -> Given:
-    """`-u -1` is `--allusers`, which undoes the names before it."""
-    found: Given = []
-    for option in given:
+def _normalize_user_options(parsed: ParsedOptions) -> ParsedOptions:
+    """Treat `-u -1` as `--allusers`, and drop the `--user` options that precede either."""
+    normalized: ParsedOptions = []
+    for option in parsed:
         if option in (("allusers", None), ("user", "-1")):
-            found = [*(each for each in found if each[0] != "user"), ("allusers", None)]
+            normalized = [*(earlier for earlier in normalized if earlier[0] != "user"), ("allusers", None)]
         else:
-            found.append(option)
-    return found
+            normalized.append(option)
+    return normalized
 
 
-def _jobs(options: dict[str, str | None], asked: Accounts) -> list[wire.DbJob]:
-    cond = _filter(options, asked)
-    start_s, end_s = _span_s(cond)
+def _fetch_jobs(options: dict[str, str | None], client: AccountingClient) -> list[wire.DbJob]:
+    """Return the jobs that match the options, in display order."""
+    cond = _build_job_filter(options, client)
+    start_s, end_s = _effective_window(cond)
     if end_s < start_s:
-        start, end = texts.moment(start_s), texts.moment(end_s)
+        start, end = texts.format_time(start_s), texts.format_time(end_s)
         raise ValueError(f"Start time ({start}) requested is after end time ({end}).")
     if "verbose" in options:
-        print(_window(cond), file=sys.stderr)
-    if any(name in options and not parts(options[name]) for name in _NONE_IF_EMPTY):
+        print(_describe_window(cond), file=sys.stderr)
+    if any(name in options and not split_commas(options[name]) for name in _NO_MATCH_IF_EMPTY):
         return []
-    jobs = asked.items(Dbd.DBD_GET_JOBS_COND, cond)
+    jobs = client.fetch_items(Dbd.DBD_GET_JOBS_COND, cond)
     if "array" in options:
-        jobs = [task for job in jobs for task in tasks_of(job)]
+        jobs = [task for job in jobs for task in expand_array_tasks(job)]
     for job in jobs if "use_local_uid" in options else ():
         if job.user and (uid := users.uid_of(job.user)) is not None:
             job.uid = uid
     for job in jobs:
-        _add_up_cpu_times(job, asked)
-    return sorted(jobs, key=place_in_list)
+        _sum_step_cpu_times(job, client)
+    return sorted(jobs, key=job_sort_key)
 
 
-def _add_up_cpu_times(job: wire.DbJob, asked: Accounts) -> None:
-    """Only steps are told with theirs, and documents show what the record has."""
+def _sum_step_cpu_times(job: wire.DbJob, client: AccountingClient) -> None:
+    """Set a job's CPU times to the sum over its steps, since JSON and YAML output shows the record as it is."""
     for kind in ("user", "sys", "tot"):
-        seconds, microseconds = divmod(Line(job, None, asked).cpu_us(kind), 10**6)
+        seconds, microseconds = divmod(SacctRow(job, None, client).cpu_us(kind), 10**6)
         setattr(job, f"{kind}_cpu_sec", seconds)
         setattr(job, f"{kind}_cpu_usec", microseconds)
 
 
-def place_in_list(job: wire.DbJob) -> tuple[int, ...]:
-    """By the second of submission, and within it arrays last."""
+def job_sort_key(job: wire.DbJob) -> tuple[int, ...]:
+    """Return sacct's sort key: submit time, with array jobs last within a second."""
     return job.submit, job.array_job_id, job.array_task_id, job.jobid
 
 
-def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
-    whose = parts(options.get("user"))
-    names = parts(options.get("clusters")) or [asked.cluster]
-    if not (whose or options.keys() & {"allusers", "jobs"}) and os.getuid():
-        whose = [str(os.getuid())]
-    cpus, nodes = _span(options.get("ncpus")), _span(options.get("nnodes"))
-    whole = table.named(options["whole_hetjob"] or "yes", _WHOLE, "--whole-hetjob") if "whole_hetjob" in options else 0
+def _build_job_filter(options: dict[str, str | None], client: AccountingClient) -> wire.DbJobCond:
+    user_names = split_commas(options.get("user"))
+    cluster_names = split_commas(options.get("clusters")) or [client.cluster]
+    if not (user_names or options.keys() & {"allusers", "jobs"}) and os.getuid():
+        user_names = [str(os.getuid())]
+    cpus, nodes = _parse_range(options.get("ncpus")), _parse_range(options.get("nnodes"))
+    hetjob_flag = (
+        table.match_keyword(options["whole_hetjob"] or "yes", _WHOLE_HETJOB_FLAGS, "--whole-hetjob")
+        if "whole_hetjob" in options
+        else 0
+    )
     return wire.DbJobCond(
-        acct_list=parts(options.get("accounts")),
-        cluster_list=None if "allclusters" in options or {"all", "-1"} & {*names} else names,
-        constraint_list=parts(options.get("constraints")) or [""] * ("constraints" in options),
-        flags=sum(its for name, its in _FLAGS.items() if name in options) ^ JobCondFlag.NO_TRUNC | whole,
-        db_flags=sum({_scheduler(each) for each in parts(options.get("flags"))}) or DbJobFlag.NOTSET,
-        jobname_list=parts(options.get("name")),
-        partition_list=parts(options.get("partition")),
-        qos_list=[str(asked.id_of("qos", each)) for each in parts(options.get("qos"))],
-        step_list=[_selected(each, asked) for each in parts(options.get("jobs"))] or None,
-        state_list=[str(state_named(each)) for each in parts(options.get("state"))] or None,
-        usage_start=moment(options.get("starttime") or (None if options.keys() & _OWN_START else "00:00")),
-        usage_end=moment(options.get("endtime")),
+        acct_list=split_commas(options.get("accounts")),
+        cluster_list=None if "allclusters" in options or {"all", "-1"} & {*cluster_names} else cluster_names,
+        constraint_list=split_commas(options.get("constraints")) or [""] * ("constraints" in options),
+        flags=sum(bit for name, bit in _FLAGS.items() if name in options) ^ JobCondFlag.NO_TRUNC | hetjob_flag,
+        db_flags=sum({_parse_job_flag(item) for item in split_commas(options.get("flags"))}) or DbJobFlag.NOTSET,
+        jobname_list=split_commas(options.get("name")),
+        partition_list=split_commas(options.get("partition")),
+        qos_list=[str(client.resolve_id("qos", item)) for item in split_commas(options.get("qos"))],
+        step_list=[_parse_job_selector(item, client) for item in split_commas(options.get("jobs"))] or None,
+        state_list=[str(parse_job_state(item)) for item in split_commas(options.get("state"))] or None,
+        usage_start=parse_past_time(
+            options.get("starttime") or (None if options.keys() & _OPTIONS_IMPLYING_START else "00:00")
+        ),
+        usage_end=parse_past_time(options.get("endtime")),
         used_nodes=options.get("nodelist"),
-        userid_list=[str(uid_of(each)) for each in whose],
-        wckey_list=parts(options.get("wckeys")),
-        associd_list=parts(options.get("associations")),
-        groupid_list=[str(gid_of(each)) for each in parts(options.get("group"))],
-        reason_list=[_reason(each) for each in parts(options.get("reason"))],
+        userid_list=[str(parse_uid(item)) for item in user_names],
+        wckey_list=split_commas(options.get("wckeys")),
+        associd_list=split_commas(options.get("associations")),
+        groupid_list=[str(parse_gid(item)) for item in split_commas(options.get("group"))],
+        reason_list=[_parse_reason(item) for item in split_commas(options.get("reason"))],
         cpus_min=cpus[0],
         cpus_max=cpus[1],
         nodes_min=nodes[0],
         nodes_max=nodes[1],
-        timelimit_min=_minutes(options.get("timelimit_min")),
-        timelimit_max=_minutes(options.get("timelimit_max")),
+        timelimit_min=_parse_optional_minutes(options.get("timelimit_min")),
+        timelimit_max=_parse_optional_minutes(options.get("timelimit_max")),
     )
 
 
-def _span_s(cond: wire.DbJobCond) -> tuple[int, int]:
+def _effective_window(cond: wire.DbJobCond) -> tuple[int, int]:
+    """Return the query's `(start, end)` times with sacct's defaults applied."""
     now_s = int(time.time())
-    start_s = cond.usage_start or (0 if cond.step_list else now_s if cond.state_list else day_of(now_s))
+    start_s = cond.usage_start or (0 if cond.step_list else now_s if cond.state_list else day_start(now_s))
     return start_s, cond.usage_end or (start_s if cond.state_list and start_s else now_s)
 
 
-def _window(cond: wire.DbJobCond) -> str:
-    """Which time is looked at, which is not obvious where it was not given."""
-    start_s, end_s = _span_s(cond)
-    which = ",".join(states.job_state(int(each or 0)) for each in cond.state_list or ()) or "Eligible"
-    return f"sacct: Jobs {which} in the time window from {clock(start_s) if start_s else 'Epoch 0'} to {clock(end_s)}"
+def _describe_window(cond: wire.DbJobCond) -> str:
+    """Return the --verbose message that shows the time window of the query."""
+    start_s, end_s = _effective_window(cond)
+    state_names = ",".join(states.format_job_state(int(state or 0)) for state in cond.state_list or ()) or "Eligible"
+    return (
+        f"sacct: Jobs {state_names} in the time window from {format_ctime(start_s) if start_s else 'Epoch 0'} "
+        f"to {format_ctime(end_s)}"
+    )
 
 
-def _scheduler(word: str) -> int:
-    return table.named(word, {name: its for its, name in FLAGS.items()}, "job flag")
+def _parse_job_flag(text: str) -> int:
+    return table.match_keyword(text, {name: bit for bit, name in JOB_FLAG_NAMES.items()}, "job flag")
 
 
-def _span(text: str | None) -> tuple[int, int]:
-    """`2-8`; of `2` the upper end is 0, which means just so many."""
-    if not (found := re.fullmatch(r"([0-9]{1,6}k|[0-9]{1,9})(?:-([0-9]{1,6}k|[0-9]{1,9}))?", (text or "0").lower())):
+def _parse_range(text: str | None) -> tuple[int, int]:
+    """Parse a range such as `2-8`. A single number gets the upper bound 0, which means an exact match."""
+    if not (match := re.fullmatch(r"([0-9]{1,6}k|[0-9]{1,9})(?:-([0-9]{1,6}k|[0-9]{1,9}))?", (text or "0").lower())):
         raise ValueError(f"'{text}' is not a number or a range such as 2-8")
-    least, most = (int(each.removesuffix("k")) << 10 * each.endswith("k") for each in found.groups("0"))
-    return least, most
+    minimum, maximum = (int(bound.removesuffix("k")) << 10 * bound.endswith("k") for bound in match.groups("0"))
+    return minimum, maximum
 
 
-def _minutes(text: str | None) -> int:
+def _parse_optional_minutes(text: str | None) -> int:
     return parse_minutes(text) if text else 0
 
 
-def _selected(text: str, asked: Accounts) -> wire.SelectedStep:
-    """A job by its number or its SLUID, or a step of it. Raises ValueError."""
+def _parse_job_selector(text: str, client: AccountingClient) -> wire.SelectedStep:
+    """Parse a job id or SLUID with an optional step. Raises ValueError."""
     job, dot, step = text.partition(".")
-    if not re.fullmatch(SLUID, job):
-        return selected(text)
-    if asked.version < Version.V26_05:
+    if not re.fullmatch(SLUID_PATTERN, job):
+        return parse_selected_step(text)
+    if client.version < Version.V26_05:
         raise ValueError(f"{job}: slurmdbd older than 26.05 accepts only numeric job ids")
-    found = selected(f"1{dot}{step}")
-    found.step_id.job_id, found.step_id.sluid = NO_VAL, sluid_number(job)
-    return found
+    selector = parse_selected_step(f"1{dot}{step}")
+    selector.step_id.job_id, selector.step_id.sluid = NO_VAL, parse_sluid(job)
+    return selector
 
 
-def _reason(word: str) -> str:
-    for each in JobReason:
-        if each.text.lower() == word.lower():
-            return str(int(each))
-    raise ValueError(f"Unrecognized job reason value: {word}")
+def _parse_reason(text: str) -> str:
+    """Return the numeric code of a pending reason as a string. Raises ValueError."""
+    for reason in JobReason:
+        if reason.text.lower() == text.lower():
+            return str(int(reason))
+    raise ValueError(f"Unrecognized job reason value: {text}")
 
 
-def _show_texts(jobs: list[wire.DbJob], *, is_script: bool, is_bare: bool) -> None:
+def _print_job_texts(jobs: list[wire.DbJob], *, is_script: bool, no_header: bool) -> None:
+    """Print each job's batch script or, if `is_script` is false, its environment."""
     title = "Batch Script for {}" if is_script else "Environment used for {} (must be batch to display)"
     for job in jobs:
         text = (job.script if is_script else job.env) or "NONE\n"
-        lines = (text,) if is_bare else (title.format(job_name(job)), "-" * 80, text, "")
+        lines = (text,) if no_header else (title.format(format_job_id(job)), "-" * 80, text, "")
         sys.stdout.buffer.write("\n".join(lines).encode(errors="surrogateescape"))

@@ -1,1 +1,1 @@
-"""FLURM's own sacctmgr."""
+"""FLURM's implementation of sacctmgr. Start reading at `command.py`; `parser.py` parses its arguments."""

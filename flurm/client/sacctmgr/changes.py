@@ -1,7 +1,7 @@
-"""`sacctmgr add`, `modify` and `delete`: the requests, and what is said of them.
+"""The requests and output of `sacctmgr add`, `modify` and `delete`.
 
-Provisioning scripts give the same command on every run, and tell by its words whether it has changed something, found
-all as it should be, or failed. So the headings are those of Slurm 22.05, and what comes to nothing is no error.
+Provisioning scripts repeat the same command and parse its output to see whether it changed something, had nothing to
+do, or failed. The headings therefore match Slurm 22.05, and a no-op is not printed as an error.
 """
 
 from __future__ import annotations
@@ -11,243 +11,293 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flurm.client.accounting.asking import Accounts
+from flurm.client.accounting.asking import AccountingClient
 from flurm.client.sacctmgr import jobs, resources, settings
-from flurm.client.sacctmgr.sentence import Sentence
-from flurm.core.records.case import lowered
+from flurm.client.sacctmgr.sentence import ParsedCommand
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.registry import ROOT
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.codec import body_class
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno, errno_text
 from protocol.versions import Version
 
-__all__ = ["InVain", "change"]
+__all__ = ["NothingChangedError", "request_change"]
 
-_ALL_AS_IT_IS = ("Already existing", "Request didn't affect")
-"""Keepers have one number for that and for some mistakes, such as an account that is not there."""
+_NO_CHANGE_PREFIXES = ("Already existing", "Request didn't affect")
+"""Servers use the same error code for a no-op and for some mistakes, such as a missing account."""
 _PLURALS = {"account": "accounts", "user": "users"}
 
 
-class InVain(Exception):
-    """There was nothing to change. The text is for the standard output; the status is 1 all the same."""
+class NothingChangedError(Exception):
+    """The command had nothing to change. The message goes to stdout, but the exit status is 1."""
 
 
-def change(verb: str, words: list[str], asked: Accounts) -> str:
-    """Ask for it without a commit, and give what is to be said. Raises InVain, ValueError, TurnedDown."""
-    if verb == "modify" and "".join(words[:1]).lower() in ("job", "jobs"):
-        return _or_in_vain(_lines("Modified jobs", _if_any(lambda: jobs.modify(words[1:], asked))), "modified")
-    if resources.is_meant("".join(words[:1])):
-        return _change_resources(verb, words[1:], asked)
-    said = Sentence(verb, words, asked)
-    if said.kind == "association" or not (said.thing.names in said.which or _are_users_of_accounts(said, verb)):
-        raise ValueError(f"specify the accounts, users, QOS, clusters or federations to {verb}")
-    if said.limits.comment is not None and asked.version < Version.V23_02:
-        raise ValueError("Comment requires slurmdbd 23.02 or newer")
-    return {"add": _add, "modify": _modify, "delete": _delete}[verb](said)
+def request_change(verb: str, args: list[str], client: AccountingClient) -> str:
+    """Send an add, modify or delete command without committing it, and return the text to print.
 
-
-def _change_resources(verb: str, words: list[str], asked: Accounts) -> str:
-    if verb == "add":
-        return _or_in_vain(_list("Adding Resource(s)", resources.add(words, asked)), "new added.")
-    if verb == "modify":
-        changed = _if_any(lambda: resources.modify(words, asked))
-        return _or_in_vain(_lines("Modified server resource ", changed), "modified")
-    return _or_in_vain(_lines("Deleting resource(s)", _if_any(lambda: resources.delete(words, asked))), "deleted")
-
-
-def _are_users_of_accounts(said: Sentence, verb: str) -> bool:
-    """`user where account=lab` means their associations there, and so nothing that a user has of his own.
-
-    It takes the `where`: in `delete user account=lab` a variable with the name was probably not set.
+    Raises `NothingChangedError`, ValueError or `PersistentRpcError`.
     """
-    is_by_account = said.kind == "user" and said.says_where and "accounts" in said.which
-    return verb != "add" and is_by_account and said.record == said.thing.record()
-
-
-def _add(said: Sentence) -> str:
-    if said.kind == "user" and said.record.default_acct:
-        said.which["accounts"] = list(
-            dict.fromkeys([*said.which.get("accounts", ()), lowered(said.record.default_acct)])
+    if verb == "modify" and "".join(args[:1]).lower() in ("job", "jobs"):
+        return _require_change(
+            _format_response("Modified jobs", _response_if_changed(lambda: jobs.modify(args[1:], client))), "modified"
         )
-    if said.kind in ("user", "coordinator") and "accounts" not in said.which:
+    if resources.is_resource_keyword("".join(args[:1])):
+        return _change_resources(verb, args[1:], client)
+    command = ParsedCommand(verb, args, client)
+    if command.kind == "association" or not (
+        command.entity.name_filter in command.filters or _selects_users_by_account(command, verb)
+    ):
+        raise ValueError(f"specify the accounts, users, QOS, clusters or federations to {verb}")
+    if command.limits.comment is not None and client.version < Version.V23_02:
+        raise ValueError("Comment requires slurmdbd 23.02 or newer")
+    return {"add": _add, "modify": _modify, "delete": _delete}[verb](command)
+
+
+def _change_resources(verb: str, args: list[str], client: AccountingClient) -> str:
+    if verb == "add":
+        return _require_change(_format_section("Adding Resource(s)", resources.add(args, client)), "new added.")
+    if verb == "modify":
+        changed = _response_if_changed(lambda: resources.modify(args, client))
+        return _require_change(_format_response("Modified server resource ", changed), "modified")
+    return _require_change(
+        _format_response("Deleting resource(s)", _response_if_changed(lambda: resources.delete(args, client))),
+        "deleted",
+    )
+
+
+def _selects_users_by_account(command: ParsedCommand, verb: str) -> bool:
+    """Return whether the command has the form `user where account=lab` and affects only associations.
+
+    The `where` is required, because `delete user account=lab` probably comes from an unset variable.
+    """
+    is_by_account = command.kind == "user" and command.has_where and "accounts" in command.filters
+    return verb != "add" and is_by_account and command.record == command.entity.make_record()
+
+
+def _add(command: ParsedCommand) -> str:
+    """Add the entities that the command describes and return the text to print."""
+    if command.kind == "user" and command.record.default_acct:
+        command.filters["accounts"] = list(
+            dict.fromkeys([*command.filters.get("accounts", ()), ascii_lower(command.record.default_acct)])
+        )
+    if command.kind in ("user", "coordinator") and "accounts" not in command.filters:
         raise ValueError("specify an account with account=NAME")
-    if said.kind in ("account", "user"):
-        return _add_with_associations(said)
-    if said.kind == "coordinator":
-        return _add_coordinators(said)
-    return _add_by_name(said)
+    if command.kind in ("account", "user"):
+        return _add_with_associations(command)
+    if command.kind == "coordinator":
+        return _add_coordinators(command)
+    return _add_by_name(command)
 
 
-def _add_coordinators(said: Sentence) -> str:
-    """Keepers take any names, because a load sends them before their accounts and users."""
-    users, accounts = said.which["users"], said.which["accounts"]
+def _add_coordinators(command: ParsedCommand) -> str:
+    """Add coordinators after checking that the users and accounts exist.
+
+    The server accepts any names, because `sacctmgr load` sends coordinators first.
+    """
+    users, accounts = command.filters["users"], command.filters["accounts"]
     for kind, names in (("account", accounts), ("user", users)):
-        of_them = Sentence("list", [kind, f"names={','.join(names)}"], said.asked)
-        there = {lowered(each.name) for each in said.asked.items(of_them.number("GET"), of_them.cond())}
-        if lacking := {*names} - there:
-            raise ValueError(f"unknown {kind} '{min(lacking)}'")
-    said.asked.ask(said.number("ADD"), said.cond())
-    return _list("Adding Coordinator User(s)", users) + _list("To Account(s) and all sub-accounts", accounts)
+        lookup = ParsedCommand("list", [kind, f"names={','.join(names)}"], command.client)
+        existing = {
+            ascii_lower(item.name) for item in command.client.fetch_items(lookup.message_type("GET"), lookup.cond())
+        }
+        if missing := {*names} - existing:
+            raise ValueError(f"unknown {kind} '{min(missing)}'")
+    command.client.call(command.message_type("ADD"), command.cond())
+    return _format_section("Adding Coordinator User(s)", users) + _format_section(
+        "To Account(s) and all sub-accounts", accounts
+    )
 
 
-def _add_with_associations(said: Sentence) -> str:
-    if said.asked.version < Version.V23_11:
+def _add_with_associations(command: ParsedCommand) -> str:
+    """Add accounts or users together with their associations, and return the text to print."""
+    if command.client.version < Version.V23_11:
         raise ValueError(
-            f"`add {said.kind}` requires slurmdbd 23.11 or newer; use the sacctmgr that matches your slurmdbd"
+            f"`add {command.kind}` requires slurmdbd 23.11 or newer; use the sacctmgr that matches your slurmdbd"
         )
-    get = said.which.get
-    where = wire.DbAddAssocCond(get("accounts"), said.limits, get("clusters"), get("partitions"), get("users"))
-    if said.kind == "user":
-        keys = [*get("wckeys", ()), said.record.default_wckey]
-        where.wckey_list = [*dict.fromkeys(filter(None, keys))] or None
-    number, request, title = {
+    get = command.filters.get
+    cond = wire.DbAddAssocCond(get("accounts"), command.limits, get("clusters"), get("partitions"), get("users"))
+    if command.kind == "user":
+        keys = [*get("wckeys", ()), command.record.default_wckey]
+        cond.wckey_list = [*dict.fromkeys(filter(None, keys))] or None
+    message_type, request, title = {
         "account": (Dbd.DBD_ADD_ACCOUNTS_COND, wire.DbdAddAccounts, "Settings"),
         "user": (Dbd.DBD_ADD_USERS_COND, wire.DbdAddUsers, "Non Default Settings"),
-    }[said.kind]
-    answer = _if_any(lambda: said.asked.ask(number, request(where, said.record)))
-    if answer is None:
-        raise InVain(" Nothing new added.")
-    return (answer.comment or "") + _list(title, settings.of_association(said.limits, said.asked))
+    }[command.kind]
+    response = _response_if_changed(lambda: command.client.call(message_type, request(cond, command.record)))
+    if response is None:
+        raise NothingChangedError(" Nothing new added.")
+    return (response.comment or "") + _format_section(
+        title, settings.format_association_limits(command.limits, command.client)
+    )
 
 
-def _add_by_name(said: Sentence) -> str:
-    """QOS, clusters or federations: those of the names that are not there yet."""
-    named = list(dict.fromkeys(said.which[said.thing.names]))
-    if said.kind == "federation" and named[1:] and said.record.cluster_list:
+def _add_by_name(command: ParsedCommand) -> str:
+    """Add the named QOS, clusters or federations that do not exist yet, and return the text to print."""
+    names = list(dict.fromkeys(command.filters[command.entity.name_filter]))
+    if command.kind == "federation" and names[1:] and command.record.cluster_list:
         raise ValueError(errno_text(Errno.ESLURM_FED_CLUSTER_MULTIPLE_ASSIGNMENT))
-    there = {each.name for each in said.asked.items(said.number("GET"), said.cond())}
-    new = [name for name in named if name not in there]
-    if said.kind == "qos":
-        return _or_in_vain(_add_qos(new, said) if new else "", "new added.")
-    passed_over = "".join(f" This {said.kind} {name} already exists.  Not adding.\n" for name in named if name in there)
+    existing = {item.name for item in command.client.fetch_items(command.message_type("GET"), command.cond())}
+    new = [name for name in names if name not in existing]
+    if command.kind == "qos":
+        return _require_change(_add_qos(new, command) if new else "", "new added.")
+    skipped = "".join(
+        f" This {command.kind} {name} already exists.  Not adding.\n" for name in names if name in existing
+    )
     if not new:
-        raise InVain(passed_over.rstrip())
-    return passed_over + (_add_clusters if said.kind == "cluster" else _add_federations)(new, said)
+        raise NothingChangedError(skipped.rstrip())
+    return skipped + (_add_clusters if command.kind == "cluster" else _add_federations)(new, command)
 
 
-def _add_qos(names: list[str], said: Sentence) -> str:
-    records = [replace(said.record, name=name, description=said.record.description or name) for name in names]
-    said.asked.ask(Dbd.DBD_ADD_QOS, wire.DbdQosList(records))
-    return _list("Adding QOS(s)", names) + _list("Settings", settings.of_qos(records[-1], said.asked))
+def _add_qos(names: list[str], command: ParsedCommand) -> str:
+    records = [replace(command.record, name=name, description=command.record.description or name) for name in names]
+    command.client.call(Dbd.DBD_ADD_QOS, wire.DbdQosList(records))
+    return _format_section("Adding QOS(s)", names) + _format_section(
+        "Settings", settings.format_qos_settings(records[-1], command.client)
+    )
 
 
-def _add_clusters(names: list[str], said: Sentence) -> str:
-    records = [replace(said.record, name=name, root_assoc=said.limits) for name in names]
-    said.asked.ask(Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters(records))
-    return _list("Adding Cluster(s)", (f"Name           = {name}" for name in names)) + _cluster_settings(said)
+def _add_clusters(names: list[str], command: ParsedCommand) -> str:
+    records = [replace(command.record, name=name, root_assoc=command.limits) for name in names]
+    command.client.call(Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters(records))
+    return _format_section(
+        "Adding Cluster(s)", (f"Name           = {name}" for name in names)
+    ) + _format_cluster_limits(command)
 
 
-def _add_federations(names: list[str], said: Sentence) -> str:
-    said.asked.ask(Dbd.DBD_ADD_FEDERATIONS, wire.DbdFederations([replace(said.record, name=name) for name in names]))
-    members = (f"Cluster       = {each.name}" for each in said.record.cluster_list or ())
-    return _list("Adding Federation(s)", names) + _list("Settings", members)
+def _add_federations(names: list[str], command: ParsedCommand) -> str:
+    command.client.call(
+        Dbd.DBD_ADD_FEDERATIONS, wire.DbdFederations([replace(command.record, name=name) for name in names])
+    )
+    members = (f"Cluster       = {item.name}" for item in command.record.cluster_list or ())
+    return _format_section("Adding Federation(s)", names) + _format_section("Settings", members)
 
 
-def _cluster_settings(said: Sentence) -> str:
-    limits = settings.of_association(said.limits, said.asked)
-    return _list("Setting", ["Default Limits:", *limits]) if limits else ""
+def _format_cluster_limits(command: ParsedCommand) -> str:
+    limits = settings.format_association_limits(command.limits, command.client)
+    return _format_section("Setting", ["Default Limits:", *limits]) if limits else ""
 
 
-def _modify(said: Sentence) -> str:
-    done, number, ask = "", said.number("MODIFY"), said.asked.ask
-    sets_its_own, sets_limits = said.record != said.thing.record(), said.limits != wire.DbAssocMembers()
-    if not (sets_its_own or sets_limits):
+def _modify(command: ParsedCommand) -> str:
+    """Modify the selected entities and their associations' limits, and return the text to print."""
+    output, message_type, send = "", command.message_type("MODIFY"), command.client.call
+    sets_fields, sets_limits = command.record != command.entity.make_record(), command.limits != wire.DbAssocMembers()
+    if not (sets_fields or sets_limits):
         raise ValueError("specify what to change with `set KEY=VALUE`")
-    if said.record.name and (sets_limits or said.record != wire.DbUser(name=said.record.name)):
+    if command.record.name and (sets_limits or command.record != wire.DbUser(name=command.record.name)):
         raise ValueError("NewName cannot be combined with other changes; use a separate command")
-    if "," in (said.record.name or ""):
+    if "," in (command.record.name or ""):
         raise ValueError("NewName must be one name, without a comma")
-    if sets_its_own:
-        request: Any = body_class(number)
-        changed = _if_any(lambda: ask(number, request(said.cond(), said.record)))
-        done += _lines(f"Modified {_PLURALS.get(said.kind, said.kind)}", changed)
-        if done and said.kind == "user":
-            _check_defaults(changed.items, said)
+    if sets_fields:
+        request: Any = body_class(message_type)
+        changed = _response_if_changed(lambda: send(message_type, request(command.cond(), command.record)))
+        output += _format_response(f"Modified {_PLURALS.get(command.kind, command.kind)}", changed)
+        if output and command.kind == "user":
+            _check_defaults(changed.items, command)
     if sets_limits:
-        changed = _if_any(lambda: ask(Dbd.DBD_MODIFY_ASSOCS, wire.DbdModifyAssocs(said.places(), said.limits)))
-        whose = "cluster defaults for" if said.kind == "cluster" else said.kind
-        done += _lines(f"Modified {whose} associations", changed)
-    return _cluster_settings(said) * (said.kind == "cluster") + _or_in_vain(done, "modified")
+        changed = _response_if_changed(
+            lambda: send(Dbd.DBD_MODIFY_ASSOCS, wire.DbdModifyAssocs(command.assoc_cond(), command.limits))
+        )
+        subject = "cluster defaults for" if command.kind == "cluster" else command.kind
+        output += _format_response(f"Modified {subject} associations", changed)
+    return _format_cluster_limits(command) * (command.kind == "cluster") + _require_change(output, "modified")
 
 
-def _check_defaults(users: list[Any], said: Sentence) -> None:
-    """slurmdbd calls a user modified whose new default is none of his."""
-    clusters, account, key = said.which.get("clusters"), said.record.default_acct, said.record.default_wckey
+def _check_defaults(users: list[Any], command: ParsedCommand) -> None:
+    """Raise ValueError if a user lacks the new default account or wckey, which slurmdbd reports as success."""
+    clusters, account, key = command.filters.get("clusters"), command.record.default_acct, command.record.default_wckey
     if account and (
-        lacking := {*users} - _users_in(wire.DbAssocCond([account], clusters, user_list=users), said.asked)
+        missing := {*users} - _users_in(wire.DbAssocCond([account], clusters, user_list=users), command.client)
     ):
-        raise ValueError(f"user {min(lacking)} is not in account '{account}'")
+        raise ValueError(f"user {min(missing)} is not in account '{account}'")
     if key:
-        keys = said.asked.items(Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond(clusters, name_list=[key], user_list=users))
-        if lacking := {*users} - {each.user for each in keys}:
-            raise ValueError(f"user {min(lacking)} has no wckey '{key}'")
+        keys = command.client.fetch_items(
+            Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond(clusters, name_list=[key], user_list=users)
+        )
+        if missing := {*users} - {item.user for item in keys}:
+            raise ValueError(f"user {min(missing)} has no wckey '{key}'")
 
 
-def _delete(said: Sentence) -> str:
-    if said.kind == "account" and ROOT in said.which["accounts"]:
+def _delete(command: ParsedCommand) -> str:
+    """Delete the selected entities or associations and return the text to print."""
+    if command.kind == "account" and ROOT in command.filters["accounts"]:
         raise ValueError("the root account can only be deleted by deleting its cluster")
-    if said.kind in ("account", "user") and said.which.keys() - {said.thing.names}:
-        return _delete_associations(said)
-    gone = _if_any(lambda: said.asked.ask(said.number("REMOVE"), said.cond()))
-    if said.kind == "coordinator":
-        return _or_in_vain(_lines("Removed Coordinators (sub accounts not listed)", gone), "removed")
-    return _or_in_vain(_lines("Deleting QOS(s)" if said.kind == "qos" else f"Deleting {said.kind}s", gone), "deleted")
+    if command.kind in ("account", "user") and command.filters.keys() - {command.entity.name_filter}:
+        return _delete_associations(command)
+    removed = _response_if_changed(lambda: command.client.call(command.message_type("REMOVE"), command.cond()))
+    if command.kind == "coordinator":
+        return _require_change(_format_response("Removed Coordinators (sub accounts not listed)", removed), "removed")
+    return _require_change(
+        _format_response("Deleting QOS(s)" if command.kind == "qos" else f"Deleting {command.kind}s", removed),
+        "deleted",
+    )
 
 
-def _delete_associations(said: Sentence) -> str:
-    """A user who is taken out of his last account goes too."""
-    users = _users_in(said.places(), said.asked) if said.kind == "user" else set()
-    gone = _if_any(lambda: said.asked.ask(Dbd.DBD_REMOVE_ASSOCS, said.places()))
-    done = _or_in_vain(_lines(f"Deleting {said.kind} associations", gone), "deleted")
-    if users and (homeless := users - _users_in(wire.DbAssocCond(user_list=[*users]), said.asked)):
-        done += _list("Deleting users (No Associations)...", (each for each in sorted(homeless) if _goes(each, said)))
-    return done
+def _delete_associations(command: ParsedCommand) -> str:
+    """Delete the selected associations, and any users left without one."""
+    users = _users_in(command.assoc_cond(), command.client) if command.kind == "user" else set()
+    removed = _response_if_changed(lambda: command.client.call(Dbd.DBD_REMOVE_ASSOCS, command.assoc_cond()))
+    output = _require_change(_format_response(f"Deleting {command.kind} associations", removed), "deleted")
+    if users and (orphaned := users - _users_in(wire.DbAssocCond(user_list=[*users]), command.client)):
+        output += _format_section(
+            "Deleting users (No Associations)...",
+            (user for user in sorted(orphaned) if _try_delete_user(user, command)),
+        )
+    return output
 
 
-def _goes(user: str, said: Sentence) -> bool:
-    """He stays where a coordinator asks, and he is an operator or in accounts that PrivateData hides."""
+def _try_delete_user(user: str, command: ParsedCommand) -> bool:
+    """Delete a user, and return False if permission is denied.
+
+    A coordinator cannot delete an operator, or a user in accounts that PrivateData hides.
+    """
     try:
-        said.asked.ask(Dbd.DBD_REMOVE_USERS, wire.DbUserCond(0, wire.DbAssocCond(user_list=[user])))
-    except TurnedDown as refusal:
-        if refusal.number != Errno.ESLURM_ACCESS_DENIED:
+        command.client.call(Dbd.DBD_REMOVE_USERS, wire.DbUserCond(0, wire.DbAssocCond(user_list=[user])))
+    except PersistentRpcError as refusal:
+        if refusal.code != Errno.ESLURM_ACCESS_DENIED:
             raise
         return False
     return True
 
 
-def _users_in(places: wire.DbAssocCond, asked: Accounts) -> set[str]:
-    return {each.user for each in asked.items(Dbd.DBD_GET_ASSOCS, places) if each.user}
+def _users_in(cond: wire.DbAssocCond, client: AccountingClient) -> set[str]:
+    """Return the users of the associations that match `cond`."""
+    return {assoc.user for assoc in client.fetch_items(Dbd.DBD_GET_ASSOCS, cond) if assoc.user}
 
 
-def _if_any(ask: Callable[[], Any]) -> Any:
-    """The answer; None where the keeper finds nothing to do."""
+def _response_if_changed(send: Callable[[], Any]) -> Any:
+    """Return the response of `send()`, or None if the server had nothing to change."""
     try:
-        return ask()
-    except TurnedDown as refusal:
-        is_plain = all(line.strip().startswith(_ALL_AS_IT_IS) for line in (refusal.text or "").strip().splitlines())
-        if refusal.number == Errno.SLURM_NO_CHANGE_IN_DATA and is_plain:
+        return send()
+    except PersistentRpcError as refusal:
+        is_noop = all(
+            line.strip().startswith(_NO_CHANGE_PREFIXES) for line in (refusal.text or "").strip().splitlines()
+        )
+        if refusal.code == Errno.SLURM_NO_CHANGE_IN_DATA and is_noop:
             return None
         raise
 
 
-def _or_in_vain(done: str, participle: str) -> str:
-    if not done:
-        raise InVain(f" Nothing {participle}")
-    return done
+def _require_change(output: str, participle: str) -> str:
+    """Return `output`, or raise `NothingChangedError` if it is empty."""
+    if not output:
+        raise NothingChangedError(f" Nothing {participle}")
+    return output
 
 
-def _lines(title: str, answer: object) -> str:
-    """An older slurmdbd that finds nothing to change in a request may answer with no lines at all."""
-    if not isinstance(answer, wire.DbdLines):
+def _format_response(title: str, response: object) -> str:
+    """Format the changed items of a response under a title. Raises ValueError if it has an error code."""
+    # An older slurmdbd may send no list when there is nothing to change.
+    if not isinstance(response, wire.DbdLines):
         return ""
-    items = [each or "" for each in answer.items or ()]
-    if answer.return_code:
-        raise ValueError("\n  ".join([errno_text(answer.return_code), *items]))
-    return _list(f"{title}...", items)
+    items = [item or "" for item in response.items or ()]
+    if response.return_code:
+        raise ValueError("\n  ".join([errno_text(response.return_code), *items]))
+    return _format_section(f"{title}...", items)
 
 
-def _list(title: str, items: Iterable[str]) -> str:
-    lines = "".join(f"  {each}\n" for each in items)
+def _format_section(title: str, items: Iterable[str]) -> str:
+    """Format indented items under a title, or return an empty string if there are none."""
+    lines = "".join(f"  {item}\n" for item in items)
     return lines and f" {title}\n{lines}"

@@ -1,5 +1,7 @@
-"""sacctmgr: accounts, users, coordinators, QOS, clusters and federations are listed, added, modified and deleted; a
-cluster's tree of accounts goes to a file and back."""
+"""The sacctmgr command: lists, adds, modifies and deletes accounting entities.
+
+It covers accounts, users, coordinators, QOS, clusters and federations, and dumps and loads a cluster's account tree.
+"""
 
 from __future__ import annotations
 
@@ -10,30 +12,30 @@ from pathlib import Path
 
 from flurm.client import prompt
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import Accounts, accounts, moment, unquoted
-from flurm.client.connection import Controller
+from flurm.client.accounting.asking import AccountingClient, open_accounting, parse_past_time, strip_quotes
+from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
-from flurm.client.options import DOCUMENTS, flag, parse
+from flurm.client.options import JSON_YAML_OPTIONS, flag, parse
 from flurm.client.sacctmgr import books, configuration, listing, resources, runaways, statistics, usage
-from flurm.client.sacctmgr.changes import InVain, change
+from flurm.client.sacctmgr.changes import NothingChangedError, request_change
 from flurm.client.sacctmgr.dump import dump
 from flurm.client.sacctmgr.load import load
-from flurm.client.sacctmgr.sentence import THINGS, Sentence
-from flurm.config.accounting import accounting_of
+from flurm.client.sacctmgr.sentence import ENTITY_SPECS, ParsedCommand
+from flurm.config.accounting import build_accounting_settings
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
 __all__ = ["OPTIONS", "VOCABULARY", "run"]
 
 OPTIONS = (
-    *table.LAYOUTS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"), flag("readonly", "r"),
-    flag("oneliner", "o"), flag("verbose", "v"), *DOCUMENTS,
+    *table.LAYOUT_OPTIONS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"), flag("readonly", "r"),
+    flag("oneliner", "o"), flag("verbose", "v"), *JSON_YAML_OPTIONS,
 )  # fmt: skip
 Options = dict[str, str | None]
-_KINDS = (*THINGS, *books.BOOKS, "configuration", "resource", "runawayjobs", "stats")
+_KINDS = (*ENTITY_SPECS, *books.LIST_SPECS, "configuration", "resource", "runawayjobs", "stats")
 _ENTITIES = {name: name for name in _KINDS} | {"txn": "transaction"}
 _ENTITIES |= dict.fromkeys(("lostjobs", "orphanjobs"), "runawayjobs")
-_IN_DOCUMENTS = ("account", "association", "cluster", "qos", "stats", "tres", "user", "wckey")
+_JSON_ENTITIES = ("account", "association", "cluster", "qos", "stats", "tres", "user", "wckey")
 _VERBS = {
     "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
     "delete": "delete", "remove": "delete", "ping": "ping", "dump": "dump", "load": "load", "rollup": "rollup",
@@ -42,153 +44,174 @@ _VERBS = {
 VOCABULARY = {"Commands": _VERBS, "Entities": sorted(_KINDS)}
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Carry out one command; a change is shown, and made final once that is wanted."""
-    given, words = parse("sacctmgr", OPTIONS, argv)
-    if not words:
-        return prompt.serve("sacctmgr", OPTIONS, argv, lambda line: run(line, controller))
-    options = table.options_of(given)
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run one sacctmgr command and return its exit status. Changes are shown and committed after confirmation."""
+    parsed, args = parse("sacctmgr", OPTIONS, argv)
+    if not args:
+        return prompt.run_interactive("sacctmgr", OPTIONS, argv, lambda line: run(line, controller))
+    options = table.collect_options(parsed)
     try:
-        verb = _verb(words[0])
-        kind = table.named("".join(words[1:2]), _ENTITIES, "entity") if verb == "list" else ""
+        verb = _parse_verb(args[0])
+        kind = table.match_keyword("".join(args[1:2]), _ENTITIES, "entity") if verb == "list" else ""
     except ValueError as error:
         raise CommandError(f"sacctmgr: error: {error}") from error
     if "readonly" in options and verb not in ("list", "ping", "dump"):
         raise CommandError("Can't run this command in readonly mode.")
-    if options.keys() & {"json", "yaml"} and (verb != "list" or kind not in _IN_DOCUMENTS):
-        raise CommandError(f"sacctmgr: error: --json and --yaml are supported only for list {', '.join(_IN_DOCUMENTS)}")
+    if options.keys() & {"json", "yaml"} and (verb != "list" or kind not in _JSON_ENTITIES):
+        raise CommandError(
+            f"sacctmgr: error: --json and --yaml are supported only for list {', '.join(_JSON_ENTITIES)}"
+        )
     if kind == "configuration":
         configuration.show(controller())
         return 0
-    with accounts("sacctmgr", controller()) as asked:
+    with open_accounting("sacctmgr", controller()) as client:
         match verb:
             case "ping":
-                print(f"accounting of {asked.cluster} is UP")
+                print(f"accounting of {client.cluster} is UP")
             case "list" if kind == "runawayjobs":
-                _end_runaways(words[2:], options, asked, controller())
+                _end_runaways(args[2:], options, client, controller())
             case "list" if kind == "resource":
-                resources.show(words[2:], asked, options)
+                resources.show(args[2:], client, options)
             case "list" if kind == "stats":
-                return _show_statistics(words[2:], options, asked, controller())
+                return _show_statistics(args[2:], options, client, controller())
             case "list":
-                return _list(kind, words[2:], options, asked, controller())
+                return _run_list(kind, args[2:], options, client, controller())
             case "dump":
-                dump(words[1:], asked, controller().config.slurm_user)
+                dump(args[1:], client, controller().config.slurm_user)
             case "reconfigure":
-                asked.ask(Dbd.DBD_RECONFIG, None)
+                client.call(Dbd.DBD_RECONFIG, None)
             case "clear":
-                asked.ask(table.named(" ".join(words[1:]), {"stats": Dbd.DBD_CLEAR_STATS}, "entity"), None)
+                client.call(table.match_keyword(" ".join(args[1:]), {"stats": Dbd.DBD_CLEAR_STATS}, "entity"), None)
             case "shutdown":
-                _shut_down(words, asked)
+                _shut_down(args, client)
             case "rollup":
-                _roll_up(words[1:], options, asked)
+                _roll_up(args[1:], options, client)
             case "archive":
-                _load_archives(words[1:], options, asked)
+                _load_archives(args[1:], options, client)
             case _:
-                return _change(verb, words[1:], options, asked, controller())
+                return _run_change(verb, args[1:], options, client, controller())
     return 0
 
 
-def _verb(word: str) -> str:
-    """Nothing is deleted by a word so short that it may mean something else. Raises ValueError."""
-    verb, meant = table.named(word, _VERBS, "command"), [each for each in _VERBS if each.startswith(word.lower())]
-    if verb == "delete" and meant[1:]:
-        raise ValueError(f'"{word}" is ambiguous: it may be {" or ".join(meant)}')
+def _parse_verb(arg: str) -> str:
+    """Resolve an abbreviated command. Raises ValueError if it is unknown, or ambiguous and would delete."""
+    verb, candidates = (
+        table.match_keyword(arg, _VERBS, "command"),
+        [name for name in _VERBS if name.startswith(arg.lower())],
+    )
+    if verb == "delete" and candidates[1:]:
+        raise ValueError(f'"{arg}" is ambiguous: it may be {" or ".join(candidates)}')
     return verb
 
 
-def _change(verb: str, words: list[str], options: Options, asked: Accounts, controller: Controller) -> int:
+def _run_change(
+    verb: str, args: list[str], options: Options, client: AccountingClient, controller: ControllerClient
+) -> int:
+    """Run add, modify, delete or load, commit it if confirmed, and return the exit status."""
     try:
-        if verb == "modify" and usage.is_meant(words):
-            return _wipe(usage.wipes(words, asked), options, controller)
-        done = load(words, asked) if verb == "load" else change(verb, words, asked)
-    except InVain as nothing:
-        print(nothing)
+        if verb == "modify" and usage.sets_raw_usage(args):
+            return _reset_usage(usage.plan_resets(args, client), options, controller)
+        output = load(args, client) if verb == "load" else request_change(verb, args, client)
+    except NothingChangedError as error:
+        print(error)
         return 1
     if "quiet" not in options:
-        print(done.rstrip() or " Nothing to change")
-    if done and _is_confirmed(options):
-        _commit(asked)
+        print(output.rstrip() or " Nothing to change")
+    if output and _confirm_commit(options):
+        _commit(client)
     return 0
 
 
-def _list(kind: str, words: list[str], options: Options, asked: Accounts, controller: Controller) -> int:
+def _run_list(
+    kind: str, args: list[str], options: Options, client: AccountingClient, controller: ControllerClient
+) -> int:
+    """Print the matching entities as a table, JSON or YAML, and return the exit status."""
     as_document = bool(options.keys() & {"json", "yaml"})
-    if book := books.BOOKS.get(kind):
+    if spec := books.LIST_SPECS.get(kind):
         if not as_document:
-            books.show(book, words, asked, options)
+            books.show(spec, args, client, options)
             return 0
-        question, records = book.request, books.found(book, words, asked)
+        message_type, records = spec.message_type, books.fetch_records(spec, args, client)
     else:
-        said = Sentence("list", [kind, *words], asked)
+        command = ParsedCommand("list", [kind, *args], client)
         if not as_document:
-            listing.show(said, options, with_wckey=kind == "user" and accounting_of(controller.config).tracks_wckeys)
+            listing.show(
+                command,
+                options,
+                with_wckey=kind == "user" and build_accounting_settings(controller.config).tracks_wckeys,
+            )
             return 0
-        question, records = said.number("GET"), listing.found(said, options)
-    from flurm.client.documents import Printer
+        message_type, records = command.message_type("GET"), listing.fetch_records(command, options)
+    from flurm.client.documents import StructuredPrinter
 
-    return Printer("sacctmgr", options, controller).listed(question, records)
+    return StructuredPrinter("sacctmgr", options, controller).print_accounting_records(message_type, records)
 
 
-def _show_statistics(words: list[str], options: Options, asked: Accounts, controller: Controller) -> int:
-    stats = asked.ask(Dbd.DBD_GET_STATS, None)
+def _show_statistics(args: list[str], options: Options, client: AccountingClient, controller: ControllerClient) -> int:
+    stats = client.call(Dbd.DBD_GET_STATS, None)
     if options.keys() & {"json", "yaml"}:
-        from flurm.client.documents import Printer
+        from flurm.client.documents import StructuredPrinter
 
-        return Printer("sacctmgr", options, controller).statistics(stats)
-    print(*statistics.lines(stats, words), sep="\n")
+        return StructuredPrinter("sacctmgr", options, controller).print_accounting_stats(stats)
+    print(*statistics.format_statistics(stats, args), sep="\n")
     return 0
 
 
-def _shut_down(words: list[str], asked: Accounts) -> None:
-    if [word.lower() for word in words] != ["shutdown"]:
+def _shut_down(args: list[str], client: AccountingClient) -> None:
+    if [arg.lower() for arg in args] != ["shutdown"]:
         raise ValueError("to stop the accounting daemon, type `shutdown` in full and without arguments")
-    asked.ask(Dbd.DBD_SHUTDOWN, None)
+    client.call(Dbd.DBD_SHUTDOWN, None)
 
 
-def _wipe(wipes: list[usage.Wipe], options: Options, controller: Controller) -> int:
+def _reset_usage(resets: list[usage.UsageReset], options: Options, controller: ControllerClient) -> int:
+    """List the usage resets and send them to the controllers if confirmed."""
     if "quiet" not in options:
-        print(" Resetting the usage of...", *(name for each in wipes for name in each.names), sep="\n  ")
-    for each in wipes if _is_confirmed(options) else ():
-        each.send(controller)
+        print(" Resetting the usage of...", *(name for reset in resets for name in reset.names), sep="\n  ")
+    for reset in resets if _confirm_commit(options) else ():
+        reset.send(controller)
     return 0
 
 
-def _end_runaways(words: list[str], options: Options, asked: Accounts, controller: Controller) -> None:
-    found = runaways.show(words, asked, controller, options)
-    if found and "readonly" not in options and _is_confirmed(options):
-        runaways.end(found, asked)
-        _commit(asked)
+def _end_runaways(args: list[str], options: Options, client: AccountingClient, controller: ControllerClient) -> None:
+    """List the runaway jobs and end them if confirmed."""
+    jobs = runaways.show(args, client, controller, options)
+    if jobs and "readonly" not in options and _confirm_commit(options):
+        runaways.fix(jobs, client)
+        _commit(client)
 
 
-def _roll_up(words: list[str], options: Options, asked: Accounts) -> None:
-    """`rollup [START [END]]`: the sums that sreport reads are made anew of the jobs that the history still has."""
-    start_s, end_s = (moment(each) for each in [*words, "", ""][:2])
-    if words[2:] or not all(words) or 0 < end_s <= start_s:
+def _roll_up(args: list[str], options: Options, client: AccountingClient) -> None:
+    """Run `rollup [START [END]]`, which recomputes sreport's usage from the jobs still in the history."""
+    start_s, end_s = (parse_past_time(arg) for arg in [*args, "", ""][:2])
+    if args[2:] or not all(args) or 0 < end_s <= start_s:
         raise ValueError("rollup requires a start time, optionally followed by a later end time")
-    if _is_confirmed(options):
-        asked.ask(Dbd.DBD_ROLL_USAGE, wire.DbdRollUsage(start=start_s, end=end_s))
-        _commit(asked)
+    if _confirm_commit(options):
+        client.call(Dbd.DBD_ROLL_USAGE, wire.DbdRollUsage(start=start_s, end=end_s))
+        _commit(client)
 
 
-def _load_archives(words: list[str], options: Options, asked: Accounts) -> None:
-    """`archive load [file=]FILE...`; the keeper reads them, on his own host."""
-    names = [unquoted(re.sub("(?i)^file=", "", word)) for word in words[1:]]
-    if not (names and all(names) and words[0].lower() == "load"):
+def _load_archives(args: list[str], options: Options, client: AccountingClient) -> None:
+    """Run `archive load [file=]FILE...`. The server reads the files on its own host."""
+    names = [strip_quotes(re.sub("(?i)^file=", "", arg)) for arg in args[1:]]
+    if not (names and all(names) and args[0].lower() == "load"):
         raise ValueError(
             "only `archive load FILE...` is supported; to write archives, set accounting_purge in flurm.toml"
         )
-    for name in names if _is_confirmed(options) else ():
-        asked.ask(Dbd.DBD_ARCHIVE_LOAD, wire.DbArchive(archive_file=str(Path(name).absolute())))
-        _commit(asked)
+    for name in names if _confirm_commit(options) else ():
+        client.call(Dbd.DBD_ARCHIVE_LOAD, wire.DbArchive(archive_file=str(Path(name).absolute())))
+        _commit(client)
 
 
-def _commit(asked: Accounts) -> None:
-    asked.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
+def _commit(client: AccountingClient) -> None:
+    client.call(Dbd.DBD_FINI, wire.DbdFini(commit=1))
 
 
-def _is_confirmed(options: Options) -> bool:
-    """Raises ValueError where the answer is none: in a script it is the next command, which would be lost unseen."""
+def _confirm_commit(options: Options) -> bool:
+    """Ask whether to commit, unless --immediate is set, and return the choice.
+
+    Raises ValueError for input other than yes or no. In a script that is the next command, which would be silently
+    lost.
+    """
     if "immediate" in options:
         return True
     print("Commit these changes? (N/y): ", end="", flush=True)

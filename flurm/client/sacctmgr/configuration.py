@@ -1,32 +1,32 @@
-"""`sacctmgr show config`: how this machine finds the keeper of accounts, and what he says of himself."""
+"""`sacctmgr show config`: this host's accounting settings and the accounting server's configuration."""
 
 from __future__ import annotations
 
 import time
 
 from flurm.client import texts
-from flurm.client.accounting.asking import accounts
-from flurm.client.connection import Controller
+from flurm.client.accounting.asking import open_accounting
+from flurm.client.connection import ControllerClient
 from flurm.client.version import VERSION_TEXT
-from flurm.config.accounting import accounting_of, daemon_addresses
+from flurm.config.accounting import accounting_addresses, build_accounting_settings
 from protocol.constants import DbdMessageType as Dbd
 from protocol.messages import DbdGetConfig
 from protocol.versions import Version
 
 __all__ = ["show"]
 
-_NAMES_AND_VALUES = Version.V25_11
-"""The last release in which a keeper writes his configuration out himself."""
+_LAST_KEYPAIR_VERSION = Version.V25_11
+"""The last release in which the server sends its configuration as formatted key/value pairs."""
 
 
-def show(controller: Controller) -> None:
-    """Print both. Raises CommandError."""
-    with accounts("sacctmgr", controller, _NAMES_AND_VALUES) as asked:
-        told = asked.items(Dbd.DBD_GET_CONFIG, DbdGetConfig("slurmdbd.conf"))
+def show(controller: ControllerClient) -> None:
+    """Print the local and the server's accounting configuration. Raises CommandError."""
+    with open_accounting("sacctmgr", controller, _LAST_KEYPAIR_VERSION) as client:
+        server_settings = client.fetch_items(Dbd.DBD_GET_CONFIG, DbdGetConfig("slurmdbd.conf"))
     config = controller.config
-    (host, port), *others = daemon_addresses(config)
-    own = {
-        "AccountingStorageBackupHost ": others[0][0] if others else None,
+    (host, port), *backups = accounting_addresses(config)
+    local_settings = {
+        "AccountingStorageBackupHost ": backups[0][0] if backups else None,
         "AccountingStorageHost": host,
         "AccountingStoragePort": port,
         "AccountingStorageType": config.accounting_storage_type,
@@ -34,11 +34,15 @@ def show(controller: Controller) -> None:
         "MessageTimeout": f"{config.message_timeout} sec",
         "PrivateData": ",".join(sorted(config.private_data)) or "none",
         "SLURM_VERSION": VERSION_TEXT.split()[-1],
-        "TrackWCKey": "Yes" if accounting_of(config).tracks_wckeys else "No",
+        "TrackWCKey": "Yes" if build_accounting_settings(config).tracks_wckeys else "No",
     }
-    print(f"Configuration data as of {texts.moment(int(time.time()))}", *map(_line, own, own.values()), sep="\n")
-    print("\nSlurmDBD configuration:", *(_line(each.name, each.value) for each in told), sep="\n")
+    print(
+        f"Configuration data as of {texts.format_time(int(time.time()))}",
+        *map(_format_setting, local_settings, local_settings.values()),
+        sep="\n",
+    )
+    print("\nSlurmDBD configuration:", *(_format_setting(pair.name, pair.value) for pair in server_settings), sep="\n")
 
 
-def _line(name: str, value: object) -> str:
+def _format_setting(name: str, value: object) -> str:
     return f"{name:22} = {'(null)' if value is None else value}"

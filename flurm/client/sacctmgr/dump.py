@@ -1,4 +1,4 @@
-"""`sacctmgr dump CLUSTER [file=PATH]`: a cluster's tree of accounts as a file that every release of Slurm loads."""
+"""`sacctmgr dump CLUSTER [file=PATH]`: writes a cluster's account tree in a form that every Slurm release loads."""
 
 from __future__ import annotations
 
@@ -9,61 +9,64 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from flurm.client import texts
-from flurm.client.accounting.asking import Accounts
-from flurm.client.accounting.table import named
-from flurm.client.sacctmgr.flat_file import text_of_line
-from flurm.client.sacctmgr.kept import Kept
+from flurm.client.accounting.asking import AccountingClient
+from flurm.client.accounting.table import match_keyword
+from flurm.client.sacctmgr.flat_file import format_dump_line
+from flurm.client.sacctmgr.kept import CurrentState
 from flurm.core.outcome import AdminLevel
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.registry import ROOT
-from flurm.storage.files import write_over
+from flurm.storage.files import overwrite_in_place
 from protocol import messages as wire
 
 __all__ = ["dump"]
 
-_HEAD = (
+_HEADER = (
     "# Accounts and users of one cluster, for `sacctmgr load FILE`. Every QOS used below must exist.",
     "# Format: TITLE - NAME:Key=Value:Key=Value. A `Parent` line sets the parent account of the lines after it.",
 )
 
 
-def dump(words: list[str], asked: Accounts, slurm_user: str) -> None:
-    """Write the file. Raises ValueError."""
-    given: dict[str, str] = {}
-    for word in words:
-        key, _, text = word.partition("=") if "=" in word else ("cluster", "", word)
+def dump(args: list[str], client: AccountingClient, slurm_user: str) -> None:
+    """Write a cluster's accounts, users and associations to a flat file. Raises ValueError."""
+    options: dict[str, str] = {}
+    for arg in args:
+        key, _, text = arg.partition("=") if "=" in arg else ("cluster", "", arg)
         if (
-            (key := named(key, {"cluster": "cluster", "file": "file"}, "option")) in given
+            (key := match_keyword(key, {"cluster": "cluster", "file": "file"}, "option")) in options
             or not text
             or (key == "cluster" and "," in text)
         ):
-            raise ValueError(f"'{word}': expected one cluster name and optionally file=PATH")
-        given[key] = text
-    if not (cluster := lowered(given.get("cluster", ""))):
+            raise ValueError(f"'{arg}': expected one cluster name and optionally file=PATH")
+        options[key] = text
+    if not (cluster := ascii_lower(options.get("cluster", ""))):
         raise ValueError("specify the cluster to dump")
-    kept, me = Kept(cluster, asked), texts.user_name(os.getuid())
-    level = kept.users.get(lowered(me), wire.DbUser()).admin_level
-    if me not in (ROOT, slurm_user) and level < AdminLevel.OPERATOR:
+    current, user_name = CurrentState(cluster, client), texts.user_name(os.getuid())
+    level = current.users.get(ascii_lower(user_name), wire.DbUser()).admin_level
+    if user_name not in (ROOT, slurm_user) and level < AdminLevel.OPERATOR:
         raise ValueError(
             "only operators and administrators can dump a cluster, because other users may not see all associations"
         )
-    if kept.cluster is None:
+    if current.cluster is None:
         raise ValueError(f"unknown cluster '{cluster}'")
-    path, text = given.get("file", f"./{cluster}.cfg"), "\n".join([*_HEAD, *_lines(cluster, kept, asked), ""])
+    path, text = (
+        options.get("file", f"./{cluster}.cfg"),
+        "\n".join([*_HEADER, *_dump_lines(cluster, current, client), ""]),
+    )
     try:
         _write(Path(path), os.fsencode(text))
     except OSError as error:
         raise ValueError(f"cannot write {path}: {error.strerror}") from error
-    if "file" not in given:
+    if "file" not in options:
         print(f" Written to {path}", file=sys.stderr)
 
 
 def _write(path: Path, data: bytes) -> None:
-    """Where the disk is full, what was there stays: a piece of a dump could be loaded like a whole one."""
+    """Write the dump, keeping the old contents if the disk is full, since a partial dump would look loadable."""
     is_new = not os.path.lexists(path)
     handle = os.open(path, os.O_WRONLY | os.O_CREAT, 0o666)
     try:
-        write_over(handle, data)
+        overwrite_in_place(handle, data)
     except OSError:
         if is_new:
             path.unlink()
@@ -72,20 +75,22 @@ def _write(path: Path, data: bytes) -> None:
         os.close(handle)
 
 
-def _lines(cluster: str, kept: Kept, asked: Accounts) -> Iterator[str]:
-    """Below each account its users and accounts, by name; then what lies below those."""
-    below: dict[str | None, list[wire.DbAssocMembers]] = defaultdict(list)
-    for _, place in sorted(kept.places.items(), key=lambda each: (not each[1].user, each[0])):
-        below[place.acct if place.user else place.parent_acct].append(place)
-    yield text_of_line("Cluster", cluster, kept.cluster, kept.places.get((ROOT, "", "")), asked)
-    ahead = [ROOT]
-    while ahead:
-        if places := below.pop(parent := ahead.pop(), None):
-            yield text_of_line("Parent", parent, None, None, asked)
-        for place in places or ():
-            if place.user:
-                yield text_of_line("User", place.user, kept.users.get(lowered(place.user), wire.DbUser()), place, asked)
+def _dump_lines(cluster: str, current: CurrentState, client: AccountingClient) -> Iterator[str]:
+    """Yield the dump's lines: each account's users and subaccounts by name, then their subtrees."""
+    children: dict[str | None, list[wire.DbAssocMembers]] = defaultdict(list)
+    for _, assoc in sorted(current.assocs.items(), key=lambda item: (not item[1].user, item[0])):
+        children[assoc.acct if assoc.user else assoc.parent_acct].append(assoc)
+    yield format_dump_line("Cluster", cluster, current.cluster, current.assocs.get((ROOT, "", "")), client)
+    stack = [ROOT]
+    while stack:
+        if assocs := children.pop(parent := stack.pop(), None):
+            yield format_dump_line("Parent", parent, None, None, client)
+        for assoc in assocs or ():
+            if assoc.user:
+                yield format_dump_line(
+                    "User", assoc.user, current.users.get(ascii_lower(assoc.user), wire.DbUser()), assoc, client
+                )
             else:
-                account = kept.accounts.get(place.acct, wire.DbAccount())
-                yield text_of_line("Account", place.acct or "", account, place, asked)
-        ahead += [place.acct or "" for place in reversed(places or ()) if not place.user]
+                account = current.accounts.get(assoc.acct, wire.DbAccount())
+                yield format_dump_line("Account", assoc.acct or "", account, assoc, client)
+        stack += [assoc.acct or "" for assoc in reversed(assocs or ()) if not assoc.user]

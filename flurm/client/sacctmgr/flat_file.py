@@ -1,4 +1,4 @@
-"""The file of `sacctmgr dump` and `load`: one cluster's tree of accounts (sacctmgr(1), FLAT FILE DUMP AND LOAD).
+"""The file format of `sacctmgr dump` and `load` (sacctmgr(1), FLAT FILE DUMP AND LOAD).
 
     Cluster - 'tux':Fairshare=1:QOS='normal'
     Parent - 'root'
@@ -6,8 +6,8 @@
     Parent - 'physics'
     User - 'alice':DefaultAccount='physics':MaxJobs=4
 
-`Parent` says below which account the next lines lie; `QOS` lines may stand among them. Here are the form of lines and
-the keys that each kind has.
+A file describes one cluster's account tree. A `Parent` line sets the parent account of the lines after it, and `QOS`
+lines may appear among them.
 """
 
 from __future__ import annotations
@@ -18,61 +18,71 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from flurm.client import texts
-from flurm.client.accounting.asking import Accounts, parts
-from flurm.client.accounting.table import named
+from flurm.client.accounting.asking import AccountingClient, split_commas
+from flurm.client.accounting.table import match_keyword
 from flurm.client.sacctmgr import values as v
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.registry import ROOT
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.errors import EncodeError
 
-__all__ = ["LIMITS", "OWN", "Entry", "Line", "entry_of", "lines_in", "text_of_line", "told_at"]
+__all__ = [
+    "FIELDS_BY_TITLE",
+    "LIMIT_FIELDS",
+    "DumpEntry",
+    "DumpLine",
+    "errors_at_line",
+    "format_dump_line",
+    "parse_entry",
+    "parse_lines",
+]
 
-_COORDINATED = v.Kind(
-    lambda text, _: [wire.DbCoord(each, 1) for each in parts(lowered(text))],
-    lambda accounts, _: ",".join(sorted(each.name for each in accounts or () if each.direct)),
+_COORD_ACCOUNTS = v.FieldType(
+    lambda text, _: [wire.DbCoord(spec, 1) for spec in split_commas(ascii_lower(text))],
+    lambda accounts, _: ",".join(sorted(spec.name for spec in accounts or () if spec.direct)),
 )
-_KEYS = v.Kind(
-    lambda text, _: [wire.DbWckey(name=each) for each in parts(lowered(text))],
-    lambda keys, _: ",".join(sorted(each.name for each in keys or ())),
+_WCKEYS = v.FieldType(
+    lambda text, _: [wire.DbWckey(name=spec) for spec in split_commas(ascii_lower(text))],
+    lambda keys, _: ",".join(sorted(spec.name for spec in keys or ())),
 )
 
 
-def _some(values: Iterable[v.Value], words: str) -> list[v.Value]:
-    by_word = {each.word: each for each in values}
-    return [by_word[word] for word in words.split()]
+def _pick_fields(specs: Iterable[v.FieldSpec], names: str) -> list[v.FieldSpec]:
+    """Return the field specifications with the given space-separated names, in that order."""
+    by_name = {spec.keyword: spec for spec in specs}
+    return [by_name[name] for name in names.split()]
 
 
-LIMITS = (
-    *_some(
-        v.OF_ASSOCIATIONS,
+LIMIT_FIELDS = (
+    *_pick_fields(
+        v.ASSOCIATION_FIELDS,
         "Comment DefaultQOS FairShare GrpTRESMins GrpTRESRunMins GrpTRES GrpJobs GrpJobsAccrue GrpSubmitJobs GrpWall "
         "MaxTRESMinsPerJob",
     ),
-    v.Value("MaxTRESRunMins", "max_tres_run_mins", v.TRES),
-    *_some(
-        v.OF_ASSOCIATIONS,
+    v.FieldSpec("MaxTRESRunMins", "max_tres_run_mins", v.TRES),
+    *_pick_fields(
+        v.ASSOCIATION_FIELDS,
         "MaxTRESPerJob MaxTRESPerNode MaxJobs MaxJobsAccrue MaxSubmitJobs MaxWallDurationPerJob MinPrioThreshold "
         "Priority QOSLevel",
     ),
 )
-"""All that an association has, in the order of Slurm's files."""
-OWN = {
-    "Cluster": (v.Value("Classification", "classification", v.CLASS),),
+"""All fields of an association, in the order of Slurm's dump files."""
+FIELDS_BY_TITLE = {
+    "Cluster": (v.FieldSpec("Classification", "classification", v.CLASS),),
     "Parent": (),
-    "Account": v.OF_ACCOUNTS,
+    "Account": v.ACCOUNT_FIELDS,
     "User": (
-        *_some(v.OF_USERS, "DefaultAccount DefaultWCKey AdminLevel"),
-        v.Value("Coordinator", "coord_accts", _COORDINATED),
-        v.Value("WCKeys", "wckey_list", _KEYS),
+        *_pick_fields(v.USER_FIELDS, "DefaultAccount DefaultWCKey AdminLevel"),
+        v.FieldSpec("Coordinator", "coord_accts", _COORD_ACCOUNTS),
+        v.FieldSpec("WCKeys", "wckey_list", _WCKEYS),
     ),
-    "QOS": v.OF_QOS,
+    "QOS": v.QOS_FIELDS,
 }
-"""By the title of a line: what it can say of the thing itself."""
-_RECORDS = {"Cluster": wire.DbCluster, "Account": wire.DbAccount, "User": wire.DbUser, "QOS": wire.DbQos}
-_PARTITION = v.Value("Partition", "partition")
+"""The fields of the entity itself, as opposed to its association, by line title."""
+_RECORD_TYPES = {"Cluster": wire.DbCluster, "Account": wire.DbAccount, "User": wire.DbUser, "QOS": wire.DbQos}
+_PARTITION = v.FieldSpec("Partition", "partition")
 _TITLE = re.compile(r"([A-Za-z]+)\s*-\s*")
 _KEY = re.compile(r"([A-Za-z]+)\s*([+-]?)=\s*")
 _END = r"\s*(?::\s*|#.*|$)"
@@ -81,8 +91,8 @@ _BARE = re.compile(rf"""(?P<text>(?:\bgres/[^:=,]+:(?=[^:=,]+=)|\\#|[^:#'"])*?){
 """Slurm writes the colon of gres/gpu:a100=2 without quotes."""
 
 
-class Line(NamedTuple):
-    """`pairs` are keys, the signs before their `=`, and values."""
+class DumpLine(NamedTuple):
+    """One tokenized line of a dump file. `pairs` holds `(key, sign before the =, value)`."""
 
     number: int
     title: str
@@ -91,123 +101,133 @@ class Line(NamedTuple):
     pairs: list[tuple[str, str, str]]
 
 
-class Entry(NamedTuple):
-    """What a line means: the cluster, account, user or QOS, and its association, as far as the line tells of them."""
+class DumpEntry(NamedTuple):
+    """A dump line with the cluster, account, user or QOS record and the association that it describes."""
 
-    line: Line
+    line: DumpLine
     record: Any
-    place: wire.DbAssocMembers
+    assoc: wire.DbAssocMembers
 
 
 @contextmanager
-def told_at(number: int) -> Iterator[None]:
-    """What is wrong meanwhile is raised as a ValueError that names this line."""
+def errors_at_line(number: int) -> Iterator[None]:
+    """Re-raise parse and request errors as a ValueError that names the line number."""
     try:
         yield
-    except (ValueError, TurnedDown, EncodeError) as error:
+    except (ValueError, PersistentRpcError, EncodeError) as error:
         raise ValueError(f"line {number}: {str(error).strip()}") from error
 
 
-def lines_in(text: str) -> list[Line]:
-    """Those that say something. Raises ValueError."""
-    found, parent = [], ""
+def parse_lines(text: str) -> list[DumpLine]:
+    """Parse a dump file, skipping blank lines and comments. Raises ValueError."""
+    lines, parent = [], ""
     for number, raw in enumerate(text.split("\n"), 1):
-        if not (written := raw.strip()) or written.startswith("#"):
+        if not (stripped := raw.strip()) or stripped.startswith("#"):
             continue
-        with told_at(number):
-            line = _line(number, written, parent)
+        with errors_at_line(number):
+            line = _parse_line(number, stripped, parent)
         parent = line.name if line.title == "Parent" else parent
-        found.append(line)
-    return found
+        lines.append(line)
+    return lines
 
 
-def _line(number: int, text: str, parent: str) -> Line:
-    titles = {each.lower(): each for each in OWN}
+def _parse_line(number: int, text: str, parent: str) -> DumpLine:
+    titles = {known_title.lower(): known_title for known_title in FIELDS_BY_TITLE}
     if not (head := _TITLE.match(text)) or not (title := titles.get(head[1].lower())):
-        raise ValueError(f"expected one of {', '.join(OWN)}, a dash and a name, found {text[:40]!r}")
-    name, at = _value(text, head.end())
+        raise ValueError(f"expected one of {', '.join(FIELDS_BY_TITLE)}, a dash and a name, found {text[:40]!r}")
+    name, offset = _scan_value(text, head.end())
     if not name or not name.isprintable() or re.search("[=,]", name):
         raise ValueError(f"expected one name followed by :Key=Value pairs, found {name[:40]!r}")
     pairs = []
-    while at < len(text) and text[at] != "#":
-        if not (key := _KEY.match(text, at)):
-            raise ValueError(f"expected Key=Value, found {text[at : at + 40]!r}")
-        value, at = _value(text, key.end())
+    while offset < len(text) and text[offset] != "#":
+        if not (key := _KEY.match(text, offset)):
+            raise ValueError(f"expected Key=Value, found {text[offset : offset + 40]!r}")
+        value, offset = _scan_value(text, key.end())
         pairs.append((key[1], key[2], value))
     if title in ("Account", "User") and not parent:
         raise ValueError(f"expected a line such as \"Parent - '{ROOT}'\" before this line")
     if title == "Parent" and pairs:
         raise ValueError(f"{pairs[0][0]} belongs on the Account line; a Parent line contains only the account name")
-    return Line(number, title, lowered(name), parent, pairs)
+    return DumpLine(number, title, ascii_lower(name), parent, pairs)
 
 
-def _value(text: str, at: int) -> tuple[str, int]:
-    """The one that begins there, and where the next thing does."""
-    if not (found := _QUOTED.match(text, at) or _BARE.match(text, at)):
-        raise ValueError(f"quotes must enclose the whole value, found {text[at : at + 40]!r}")
-    if re.search("[\u2018\u2019\u201c\u201d]", found["text"][:1]):
-        raise ValueError(f"expected plain quotes, found {found['text'][:40]!r}")
-    return found["text"].replace("\\#", "#").strip(), found.end()
+def _scan_value(text: str, offset: int) -> tuple[str, int]:
+    """Return the quoted or bare value at `offset` and the offset of the next token."""
+    if not (match := _QUOTED.match(text, offset) or _BARE.match(text, offset)):
+        raise ValueError(f"quotes must enclose the whole value, found {text[offset : offset + 40]!r}")
+    if re.search("[\u2018\u2019\u201c\u201d]", match["text"][:1]):
+        raise ValueError(f"expected plain quotes, found {match['text'][:40]!r}")
+    return match["text"].replace("\\#", "#").strip(), match.end()
 
 
-def entry_of(line: Line, asked: Accounts) -> Entry:
-    """Of any line but a parent's. Raises ValueError."""
-    record, place = _RECORDS[line.title](name=line.name), wire.DbAssocMembers()
+def parse_entry(line: DumpLine, client: AccountingClient) -> DumpEntry:
+    """Convert any line except a `Parent` line to wire records. Raises ValueError."""
+    record, assoc = _RECORD_TYPES[line.title](name=line.name), wire.DbAssocMembers()
     match line.title:
         case "Cluster":
-            place.acct = ROOT
+            assoc.acct = ROOT
         case "Account":
-            place.acct, place.parent_acct = line.name, line.parent
+            assoc.acct, assoc.parent_acct = line.name, line.parent
         case "User":
-            place.acct, place.user = line.parent, line.name
-    own = OWN[line.title]
-    of_place = (*LIMITS, *v.OF_ONE_TRES, *[_PARTITION] * (line.title == "User")) if place.acct else ()
-    known = {word: each for each in (*own, *of_place) for word in each.words}
-    with told_at(line.number):
+            assoc.acct, assoc.user = line.parent, line.name
+    entity_fields = FIELDS_BY_TITLE[line.title]
+    assoc_fields = (*LIMIT_FIELDS, *v.SINGLE_TRES_FIELDS, *[_PARTITION] * (line.title == "User")) if assoc.acct else ()
+    by_keyword = {keyword: candidate for candidate in (*entity_fields, *assoc_fields) for keyword in candidate.keywords}
+    with errors_at_line(line.number):
         for key, sign, text in line.pairs:
-            value = named(key, known, "key")
-            if sign and value.kind is not v.SOME_QOS:
+            spec = match_keyword(key, by_keyword, "key")
+            if sign and spec.kind is not v.QOS_LIST:
                 raise ValueError(f"{key}{sign}= is not allowed: += and -= apply only to an association's QOS")
-            if not text and value.kind not in (v.TEXT, v.SOME_QOS, v.PREEMPTED, _COORDINATED, _KEYS):
+            if not text and spec.kind not in (v.TEXT, v.QOS_LIST, v.PREEMPT_LIST, _COORD_ACCOUNTS, _WCKEYS):
                 raise ValueError(f"{key}= has no value")
-            if text or value.kind in (v.SOME_QOS, v.PREEMPTED):
-                value.put(record if value in own else place, _read(value, sign + text, asked))
-    return Entry(line, record, place)
+            if text or spec.kind in (v.QOS_LIST, v.PREEMPT_LIST):
+                spec.assign(record if spec in entity_fields else assoc, _parse_field(spec, sign + text, client))
+    return DumpEntry(line, record, assoc)
 
 
-def _read(value: v.Value, text: str, asked: Accounts) -> object:
-    if value.field == "preempt_exempt_time" and text.isdecimal():
-        return v.COUNT.read(text, asked)  # a dump has it in seconds
-    return value.kind.read(text, asked)
+def _parse_field(spec: v.FieldSpec, text: str, client: AccountingClient) -> object:
+    if spec.field == "preempt_exempt_time" and text.isdecimal():
+        return v.COUNT.parse(text, client)  # dumps store it in seconds
+    return spec.kind.parse(text, client)
 
 
-def text_of_line(title: str, name: str, record: Any, place: wire.DbAssocMembers | None, asked: Accounts) -> str:
-    """The line of a thing and its association, with what is set of them."""
-    said = [(each, record) for each in OWN[title]]
-    if place is not None:
-        said = [(_PARTITION, place), *said, *((each, place) for each in LIMITS)]
-    pairs = ((_SPELT.get(each.word, each.word), _written(each, getattr(its, each.field), asked)) for each, its in said)
-    return ":".join([f"{title} - {_quoted(name)}", *(f"{key}={text}" for key, text in pairs if text)])
+def format_dump_line(
+    title: str, name: str, record: Any, assoc: wire.DbAssocMembers | None, client: AccountingClient
+) -> str:
+    """Format the dump line of an entity and its association, with only the fields that are set."""
+    fields = [(spec, record) for spec in FIELDS_BY_TITLE[title]]
+    if assoc is not None:
+        fields = [(_PARTITION, assoc), *fields, *((spec, assoc) for spec in LIMIT_FIELDS)]
+    pairs = (
+        (_DUMP_SPELLINGS.get(spec.keyword, spec.keyword), _format_field(spec, getattr(source, spec.field), client))
+        for spec, source in fields
+    )
+    return ":".join([f"{title} - {_quote(name)}", *(f"{key}={text}" for key, text in pairs if text)])
 
 
-_SPELT = {"FairShare": "Fairshare", "MinPrioThreshold": "MinPrioThresh", "QOSLevel": "QOS"}
+_DUMP_SPELLINGS = {"FairShare": "Fairshare", "MinPrioThreshold": "MinPrioThresh", "QOSLevel": "QOS"}
 
 
-def _written(value: v.Value, held: Any, asked: Accounts) -> str:
-    if value.kind in (v.COUNT, v.MINUTES, v.SHARES):
-        return str(held) if held < NO_VAL else ""
-    text = asked.tres_text(held, _whole) if value.kind is v.TRES else str(value.kind.shown(held, asked) or "")
-    if not text or (value.kind is v.LEVEL and text in ("None", "Not Set")):
+def _format_field(spec: v.FieldSpec, raw: Any, client: AccountingClient) -> str:
+    """Format a field's value for a dump, or return an empty string if it is unset."""
+    if spec.kind in (v.COUNT, v.MINUTES, v.SHARES):
+        return str(raw) if raw < NO_VAL else ""
+    text = (
+        client.format_tres(raw, _format_whole_memory)
+        if spec.kind is v.TRES
+        else str(spec.kind.format(raw, client) or "")
+    )
+    if not text or (spec.kind is v.LEVEL and text in ("None", "Not Set")):
         return ""
-    return text if value.kind is v.TRES and ":" not in text else _quoted(text)
+    return text if spec.kind is v.TRES and ":" not in text else _quote(text)
 
 
-def _whole(mib: int) -> str:
-    """Slurm shows 1.50G, and does not load it."""
-    return f"{mib}M" if "." in (text := texts.memory(mib)) else text
+def _format_whole_memory(mib: int) -> str:
+    """Format a memory size without a fraction, because Slurm prints `1.50G` but cannot load it."""
+    return f"{mib}M" if "." in (text := texts.format_memory(mib)) else text
 
 
-def _quoted(text: str) -> str:
-    """In the kind of quotes that it does not hold. Slurm's load ends a line at a bare #."""
+def _quote(text: str) -> str:
+    """Quote a value with a quote character that it does not contain, and escape `#`, which ends a line in Slurm."""
     quote = '"' if "'" in text else "'"
     return quote + " ".join(text.splitlines()).replace(quote, "`").replace("#", "\\#") + quote

@@ -1,11 +1,11 @@
-"""`sacctmgr modify job`: what can be noted of a job in the history, also long after its end."""
+"""`sacctmgr modify job`: edits the comments and similar fields of job records, even long after the job ended."""
 
 from __future__ import annotations
 
-from flurm.client.accounting.asking import Accounts, parts, unquoted
-from flurm.client.accounting.table import named
+from flurm.client.accounting.asking import AccountingClient, split_commas, strip_quotes
+from flurm.client.accounting.table import match_keyword
 from flurm.client.sacctmgr.values import COUNT
-from flurm.client.steps.names import selected
+from flurm.client.steps.names import parse_selected_step
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
@@ -15,36 +15,36 @@ from protocol.versions import Version
 __all__ = ["modify"]
 
 _FILTERS = {"jobid": "jobs", "cluster": "clusters"}
-_NOTES = {
+_EDITABLE_FIELDS = {
     "comment": "derived_es", "admincomment": "admin_comment", "systemcomment": "system_comment",
     "derivedexitcode": "derived_ec", "newwckey": "wckey", "extra": "extra",
     "derivedec": "derived_ec", "derivedexitstring": "derived_es", "derivedes": "derived_es",
 }  # fmt: skip
 
 
-def modify(words: list[str], asked: Accounts) -> wire.DbdLines:
-    """Carry out `where jobid=7 set comment=Good`, and give the jobs that were changed. Raises ValueError."""
-    which: dict[str, list[str]] = {"jobs": [], "clusters": []}
-    notes, sets = wire.DbJob(derived_ec=NO_VAL), False
-    for word in words:
-        key, _, typed = word.partition("=") if "=" in word else ("jobid", "", word)
-        text = unquoted(typed)
-        if word.lower() in ("set", "where"):
-            sets = word.lower() == "set"
-        elif sets:
-            field = named(key, _NOTES, "option")
-            setattr(notes, field, COUNT.read(text, asked) if field == "derived_ec" else text)
+def modify(args: list[str], client: AccountingClient) -> wire.DbdLines:
+    """Run a command such as `where jobid=7 set comment=Good` and return the changed jobs. Raises ValueError."""
+    filters: dict[str, list[str]] = {"jobs": [], "clusters": []}
+    changes, in_set_clause = wire.DbJob(derived_ec=NO_VAL), False
+    for arg in args:
+        key, _, raw = arg.partition("=") if "=" in arg else ("jobid", "", arg)
+        text = strip_quotes(raw)
+        if arg.lower() in ("set", "where"):
+            in_set_clause = arg.lower() == "set"
+        elif in_set_clause:
+            field = match_keyword(key, _EDITABLE_FIELDS, "option")
+            setattr(changes, field, COUNT.parse(text, client) if field == "derived_ec" else text)
         else:
-            which[named(key, _FILTERS, "option")] += parts(text)
-    if not which["jobs"]:
+            filters[match_keyword(key, _FILTERS, "option")] += split_commas(text)
+    if not filters["jobs"]:
         raise ValueError("specify the jobs to modify with jobid=ID")
-    if notes.extra is not None and asked.version < Version.V23_02:
+    if changes.extra is not None and client.version < Version.V23_02:
         raise ValueError("changing a job's Extra field requires slurmdbd 23.02 or newer")
     cond = wire.DbJobCond(
-        cluster_list=[*(which["clusters"] or [asked.cluster])],
-        step_list=[selected(each) for each in which["jobs"]],
+        cluster_list=[*(filters["clusters"] or [client.cluster])],
+        step_list=[parse_selected_step(job_id) for job_id in filters["jobs"]],
         flags=JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC | JobCondFlag.NO_DEFAULT_USAGE,
         db_flags=DbJobFlag.NOTSET,
     )
-    answer: wire.DbdLines = asked.ask(Dbd.DBD_MODIFY_JOB, wire.DbdModifyJob(cond, notes))
-    return answer
+    response: wire.DbdLines = client.call(Dbd.DBD_MODIFY_JOB, wire.DbdModifyJob(cond, changes))
+    return response

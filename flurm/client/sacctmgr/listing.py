@@ -1,4 +1,7 @@
-"""`sacctmgr list`. A row is a thing, and one of its associations or None."""
+"""`sacctmgr list` for accounts, users, associations, clusters, QOS and federations.
+
+Each row is a pair of an entity and one of its associations, or None.
+"""
 
 from __future__ import annotations
 
@@ -8,49 +11,65 @@ from typing import Any
 from msgspec.structs import replace
 
 from flurm.client.accounting import table
-from flurm.client.accounting.tree import in_tree, spans
+from flurm.client.accounting.tree import nested_set_bounds, walk_tree
 from flurm.client.sacctmgr import federations
-from flurm.client.sacctmgr.sentence import Sentence
-from flurm.client.sacctmgr.values import CLASS, COUNT, OF_ASSOCIATIONS, OF_QOS, TEXT, TRES, Value, one_of
+from flurm.client.sacctmgr.sentence import ParsedCommand
+from flurm.client.sacctmgr.values import (
+    ASSOCIATION_FIELDS,
+    CLASS,
+    COUNT,
+    QOS_FIELDS,
+    TEXT,
+    TRES,
+    FieldSpec,
+    single_tres_type,
+)
 from flurm.core.records.registry import NODE
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AccountFlag, AssocCondFlag, ClusterFlag, QosCondFlag
 from protocol.messages import DbAssocCond, DbUser
 
-__all__ = ["found", "show"]
+__all__ = ["fetch_records", "show"]
 
 Row = tuple[Any, Any]
 
-_ID = Value("ID", "id", width=6)
-_PLACE = Value("Cluster", "cluster"), Value("Account", "acct"), Value("User", "user"), Value("Partition", "partition")
-_ONLY_SHOWN = _ID, Value("ParentID", "parent_id", width=8), Value("Lineage", "lineage", width=-20)
-"""Of associations."""
+_ID = FieldSpec("ID", "id", width=6)
+_ASSOC_KEY_FIELDS = (
+    FieldSpec("Cluster", "cluster"),
+    FieldSpec("Account", "acct"),
+    FieldSpec("User", "user"),
+    FieldSpec("Partition", "partition"),
+)
+_READ_ONLY_FIELDS = _ID, FieldSpec("ParentID", "parent_id", width=8), FieldSpec("Lineage", "lineage", width=-20)
+"""Association fields that can be listed but not set."""
 _CLUSTER_FLAGS = {
     "FrontEnd": ClusterFlag.FE, "MultipleSlurmd": ClusterFlag.MULTSD, "Cray": ClusterFlag.CRAY,
     "External": ClusterFlag.EXT,
 }  # fmt: skip
-_FLAGS = TEXT._replace(shown=lambda flags, _: ",".join(n for n, its in _CLUSTER_FLAGS.items() if flags & its) or "None")
-_OF_CLUSTERS = (
-    Value("ControlHost", "control_host", width=15),
-    Value("ControlPort", "control_port", width=12),
-    Value("RPC", "rpc_version", COUNT, 5),
-    Value("ID", "fed_id", width=6),
-    Value("FedStateRaw", "fed_state", COUNT, 11),
-    Value("TRES", "tres_str", TRES, 20),
-    Value("NodeNames", "nodes", width=-15, title="NodeName"),
-    Value("NodeCount", "tres_str", one_of(NODE), 9),
-    Value("Flags", "flags", _FLAGS, 20),
-    Value("Classification", "classification", CLASS, 9, "Class"),
+_FLAGS = TEXT._replace(
+    format=lambda flags, _: ",".join(n for n, its in _CLUSTER_FLAGS.items() if flags & its) or "None"
 )
-_PER_USER = (
-    Value("MaxJobs", "max_jobs_pu", COUNT, 7),
-    Value("MaxSubmitJobs", "max_submit_jobs_pu", COUNT, 9, "MaxSubmit"),
-    Value("MaxJobsAccrue", "max_jobs_accrue_pu", COUNT, 13),
+_CLUSTER_FIELDS = (
+    FieldSpec("ControlHost", "control_host", width=15),
+    FieldSpec("ControlPort", "control_port", width=12),
+    FieldSpec("RPC", "rpc_version", COUNT, 5),
+    FieldSpec("ID", "fed_id", width=6),
+    FieldSpec("FedStateRaw", "fed_state", COUNT, 11),
+    FieldSpec("TRES", "tres_str", TRES, 20),
+    FieldSpec("NodeNames", "nodes", width=-15, title="NodeName"),
+    FieldSpec("NodeCount", "tres_str", single_tres_type(NODE), 9),
+    FieldSpec("Flags", "flags", _FLAGS, 20),
+    FieldSpec("Classification", "classification", CLASS, 9, "Class"),
 )
-"""A QOS's limits for each user also go by the words and under the titles of an association's."""
+_PER_USER_FIELDS = (
+    FieldSpec("MaxJobs", "max_jobs_pu", COUNT, 7),
+    FieldSpec("MaxSubmitJobs", "max_submit_jobs_pu", COUNT, 9, "MaxSubmit"),
+    FieldSpec("MaxJobsAccrue", "max_jobs_accrue_pu", COUNT, 13),
+)
+"""A QOS's per-user limits are also available under the names and titles of the association limits."""
 _DELETED = {"account": AccountFlag.DELETED, "qos": QosCondFlag.WITH_DELETED}
-_EACH_JOB = "maxjobs,maxnodes,maxcpus,maxsubmit,maxwall,maxcpumins,qos,defqos"
-_USUAL = {
+_JOB_LIMITS_FORMAT = "maxjobs,maxnodes,maxcpus,maxsubmit,maxwall,maxcpumins,qos,defqos"
+_DEFAULT_FORMATS = {
     "account": "account,descr,org",
     "association": "cluster,account,user,partition,share,priority,grpjobs,grptres,grpsubmit,grpwall,grptresmins,"
     "maxjobs,maxtres,maxtrespernode,maxsubmit,maxwall,maxtresmins,qos,defqos,grptresrunmins",
@@ -61,126 +80,156 @@ _USUAL = {
     "maxjobspu,maxsubmitpu,maxtrespa,maxjobspa,maxsubmitpa,mintres",
     "user": "user,defacct,admin",
 }
-"""Programs read these by their places."""
-_WITH_PLACES = {
+"""Scripts rely on the positions of these columns."""
+_WITH_ASSOC_FORMATS = {
     "account": "cluster,parentname,user,share,priority,grpjobs,grpnodes,grpcpus,grpmem,grpsubmit,grpwall,grpcpumins,"
-    + _EACH_JOB,
-    "user": f"cluster,account,partition,share,priority,{_EACH_JOB}",
+    + _JOB_LIMITS_FORMAT,
+    "user": f"cluster,account,partition,share,priority,{_JOB_LIMITS_FORMAT}",
 }
 
 
-def show(said: Sentence, options: dict[str, str | None], *, with_wckey: bool = False) -> None:
-    """Print what a sentence names, users `with_wckey` under TrackWCKey. Raises ValueError."""
-    if said.kind == "coordinator":
+def show(command: ParsedCommand, options: dict[str, str | None], *, with_wckey: bool = False) -> None:
+    """Print the entities that a list command selects. Raises ValueError.
+
+    `with_wckey` adds users' default wckey, as TrackWCKey requires.
+    """
+    if command.kind == "coordinator":
         raise ValueError("to list coordinators, use `list user withcoord` or `list account withcoord`")
-    things, has_places = found(said, options), _has_places(said, options)
-    if said.kind == "federation":
-        federations.show(said, things, options)
+    records, with_assocs = fetch_records(command, options), _shows_associations(command, options)
+    if command.kind == "federation":
+        federations.show(command, records, options)
         return
-    own, of_places = _values(said)
-    columns = [_column(each, part, said) for part, values in enumerate((own, of_places)) for each in values]
-    if said.kind in ("account", "user"):
-        field = "coord_accts" if said.kind == "user" else "coordinators"
+    entity_fields, assoc_fields = _listable_fields(command)
+    columns = [
+        _column(item, row_index, command)
+        for row_index, specs in enumerate((entity_fields, assoc_fields))
+        for item in specs
+    ]
+    if command.kind in ("account", "user"):
+        field = "coord_accts" if command.kind == "user" else "coordinators"
         columns += [table.Column("Coord Accounts", 20, lambda r: ",".join(c.name for c in getattr(r[0], field) or ()))]
-    if "tree" in said.wishes and said.kind == "account":
+    if "tree" in command.switches and command.kind == "account":
         raise ValueError("to show the account hierarchy, use `list assoc tree`")
-    if "tree" in said.wishes:
-        columns = [_indented(things) if each.title == "Account" else each for each in columns]
-    wanted = ",".join(said.which.get("format", ())) or _usual(said, has_places, with_wckey)
-    taken = {each.title for each in columns}
-    of_qos = [each for each in OF_QOS if (each.title or each.word) not in taken and "all" not in wanted.split(",")]
-    columns += [table.Column(each.title or each.word, each.width, lambda _: None) for each in of_qos]  # as Slurm's
-    borrowed = _PER_USER if said.kind == "qos" else ()
-    values = (*of_qos, *own, *of_places, *borrowed)
-    words = {word.lower(): (each.title or each.word).replace(" ", "") for each in values for word in each.words}
-    by_name = [_column(each, 0, said) for each in borrowed] + (_of_spans(said) if of_places else [])
-    chosen = table.chosen(wanted, columns, by_name, **words, coordinators="CoordAccounts", acct="Account")
-    table.show(chosen, _rows(said, things, has_places), options)
+    if "tree" in command.switches:
+        columns = [_account_tree_column(records) if item.title == "Account" else item for item in columns]
+    format_spec = ",".join(command.filters.get("format", ())) or _default_format(command, with_assocs, with_wckey)
+    used = {item.title for item in columns}
+    qos_fields = [
+        item for item in QOS_FIELDS if (item.title or item.keyword) not in used and "all" not in format_spec.split(",")
+    ]
+    # as in Slurm
+    columns += [table.Column(item.title or item.keyword, item.width, lambda _: None) for item in qos_fields]
+    alias_fields = _PER_USER_FIELDS if command.kind == "qos" else ()
+    specs = (*qos_fields, *entity_fields, *assoc_fields, *alias_fields)
+    aliases = {
+        keyword.lower(): (item.title or item.keyword).replace(" ", "") for item in specs for keyword in item.keywords
+    }
+    extra_columns = [_column(item, 0, command) for item in alias_fields] + (
+        _nested_set_columns(command) if assoc_fields else []
+    )
+    selected = table.select_columns(
+        format_spec, columns, extra_columns, **aliases, coordinators="CoordAccounts", acct="Account"
+    )
+    table.print_table(selected, _build_rows(command, records, with_assocs), options)
 
 
-def _values(said: Sentence) -> tuple[list[Value], list[Value]]:
-    """What can be shown of the thing itself, and of its associations."""
-    thing = said.thing
-    own = [] if said.kind == "association" else [Value(thing.title, "name"), *thing.own]
-    own += {"cluster": _OF_CLUSTERS, "qos": (_ID,)}.get(said.kind, ())
-    taken = {each.word for each in own}
-    of_places = [each for each in (*_PLACE, *OF_ASSOCIATIONS, *_ONLY_SHOWN) if each.word not in taken]
-    return own, of_places if thing.has_associations else []
+def _listable_fields(command: ParsedCommand) -> tuple[list[FieldSpec], list[FieldSpec]]:
+    """Return the fields that can be listed, as `(entity fields, association fields)`."""
+    entity = command.entity
+    entity_fields = [] if command.kind == "association" else [FieldSpec(entity.title, "name"), *entity.fields]
+    entity_fields += {"cluster": _CLUSTER_FIELDS, "qos": (_ID,)}.get(command.kind, ())
+    used = {spec.keyword for spec in entity_fields}
+    assoc_fields = [
+        spec for spec in (*_ASSOC_KEY_FIELDS, *ASSOCIATION_FIELDS, *_READ_ONLY_FIELDS) if spec.keyword not in used
+    ]
+    return entity_fields, assoc_fields if entity.has_associations else []
 
 
-def _column(value: Value, part: int, said: Sentence) -> table.Column:
-    def shown(row: Row) -> object:
-        return row[part] and value.kind.shown(getattr(row[part], value.told_in or value.field), said.asked)
+def _column(spec: FieldSpec, row_index: int, command: ParsedCommand) -> table.Column:
+    """Return a column for a field of the row's entity (`row_index` 0) or association (1)."""
 
-    return table.Column(value.title or value.word, value.width, shown)
+    def format_cell(row: Row) -> object:
+        return row[row_index] and spec.kind.format(
+            getattr(row[row_index], spec.response_field or spec.field), command.client
+        )
+
+    return table.Column(spec.title or spec.keyword, spec.width, format_cell)
 
 
-def _of_spans(said: Sentence) -> list[table.Column]:
-    """LFT and RGT, which no keeper tells since 23.11: they follow from the whole tree, whatever part is listed."""
+def _nested_set_columns(command: ParsedCommand) -> list[table.Column]:
+    """Return the LFT and RGT columns, computed from the whole tree because servers omit them since 23.11."""
 
     @cache
-    def of_cluster(name: str) -> dict[int, tuple[int, int]]:
-        return spans(said.asked.items(Dbd.DBD_GET_ASSOCS, DbAssocCond(cluster_list=[name])))
+    def cluster_bounds(name: str) -> dict[int, tuple[int, int]]:
+        return nested_set_bounds(command.client.fetch_items(Dbd.DBD_GET_ASSOCS, DbAssocCond(cluster_list=[name])))
 
-    def end(which: int, row: Row) -> int | None:
-        span = row[1] and of_cluster(row[1].cluster).get(row[1].id)
-        return span[which] if span else None
+    def bound(index: int, row: Row) -> int | None:
+        """Return the LFT (`index` 0) or RGT (1) of the row's association, or None."""
+        span = row[1] and cluster_bounds(row[1].cluster).get(row[1].id)
+        return span[index] if span else None
 
-    return [table.Column(title, 6, partial(end, which)) for which, title in enumerate(("LFT", "RGT"))]
+    return [table.Column(title, 6, partial(bound, index)) for index, title in enumerate(("LFT", "RGT"))]
 
 
-def _indented(associations: list[Any]) -> table.Column:
-    """Their accounts, each further in than its parent."""
-    depths = {(each.cluster, each.id): depth for depth, each in in_tree(associations)}
+def _account_tree_column(associations: list[Any]) -> table.Column:
+    """Return an Account column that is indented by depth in the association tree."""
+    depths = {(assoc.cluster, assoc.id): depth for depth, assoc in walk_tree(associations)}
     return table.Column("Account", -20, lambda row: " " * depths[row[1].cluster, row[1].id] + row[1].acct)
 
 
-def _usual(said: Sentence, has_places: bool, with_wckey: bool) -> str:
-    more = [_WITH_PLACES[said.kind]] if has_places else []
-    if "withcoordinators" in said.wishes and said.kind in _WITH_PLACES:
-        more.insert(0 if said.kind == "user" else 1, "coordinators")
-    if "withfederation" in said.wishes and said.kind == "cluster":
-        more.append("federation,id,features,fedstate")
-    usual = "user,defacct,defwckey,admin" if with_wckey else _USUAL[said.kind]
-    return ",".join([usual.partition(",share")[0] if said.wishes & {"wolimits", "woplimits"} else usual, *more])
+def _default_format(command: ParsedCommand, with_assocs: bool, with_wckey: bool) -> str:
+    extra = [_WITH_ASSOC_FORMATS[command.kind]] if with_assocs else []
+    if "withcoordinators" in command.switches and command.kind in _WITH_ASSOC_FORMATS:
+        extra.insert(0 if command.kind == "user" else 1, "coordinators")
+    if "withfederation" in command.switches and command.kind == "cluster":
+        extra.append("federation,id,features,fedstate")
+    base_format = "user,defacct,defwckey,admin" if with_wckey else _DEFAULT_FORMATS[command.kind]
+    return ",".join(
+        [base_format.partition(",share")[0] if command.switches & {"wolimits", "woplimits"} else base_format, *extra]
+    )
 
 
-def _has_places(said: Sentence, options: dict[str, str | None]) -> bool:
-    return said.kind in _WITH_PLACES and ("withassociations" in said.wishes or "associations" in options)
+def _shows_associations(command: ParsedCommand, options: dict[str, str | None]) -> bool:
+    return command.kind in _WITH_ASSOC_FORMATS and ("withassociations" in command.switches or "associations" in options)
 
 
-def found(said: Sentence, options: dict[str, str | None]) -> list[Any]:
-    """The records that a sentence names."""
-    cond, has_places = said.cond(), _has_places(said, options)
-    if said.kind in ("account", "user"):
-        as_document = said.kind == "user" and bool(options.keys() & {"json", "yaml"})
-        cond.with_assocs, cond.with_coords = int(has_places or said.is_about_places or as_document), 1
-    if said.kind == "user":
+def fetch_records(command: ParsedCommand, options: dict[str, str | None]) -> list[Any]:
+    """Return the records that a list command selects."""
+    cond, with_assocs = command.cond(), _shows_associations(command, options)
+    if command.kind in ("account", "user"):
+        as_document = command.kind == "user" and bool(options.keys() & {"json", "yaml"})
+        cond.with_assocs, cond.with_coords = int(with_assocs or command.filters_by_association or as_document), 1
+    if command.kind == "user":
         cond.with_wckeys = 1
-    if said.kind == "user" and not cond.with_assocs:  # so he is told with his defaults on this cluster
+    if command.kind == "user" and not cond.with_assocs:  # request the user's defaults on this cluster
         cond.assoc_cond.only_defs = 1
         cond.assoc_cond.flags |= AssocCondFlag.ONLY_DEFS
-    if said.kind == "account":
+    if command.kind == "account":
         cond.flags = AccountFlag.WCOORD | AccountFlag.WASSOC * cond.with_assocs
-    if "withdeleted" in said.wishes:
+    if "withdeleted" in command.switches:
         cond.with_deleted = 1
-        if said.kind in _DELETED:
-            cond.flags |= _DELETED[said.kind]
-    things = said.asked.items(said.number("GET"), cond)
-    if said.kind in _WITH_PLACES and said.is_about_places:
-        things = [each for each in things if each.assoc_list]
-    return [each for _, each in in_tree(things)] if said.kind == "association" else things
+        if command.kind in _DELETED:
+            cond.flags |= _DELETED[command.kind]
+    records = command.client.fetch_items(command.message_type("GET"), cond)
+    if command.kind in _WITH_ASSOC_FORMATS and command.filters_by_association:
+        records = [record for record in records if record.assoc_list]
+    return [record for _, record in walk_tree(records)] if command.kind == "association" else records
 
 
-def _rows(said: Sentence, things: list[Any], has_places: bool) -> list[Row]:
-    if has_places:
-        return [(_as_at(each, place), place) for each in things for place in each.assoc_list or [None]]
-    return [(each, each if said.kind == "association" else getattr(each, "root_assoc", None)) for each in things]
+def _build_rows(command: ParsedCommand, records: list[Any], with_assocs: bool) -> list[Row]:
+    """Return `(entity, association or None)` rows, one per association if `with_assocs` is set."""
+    if with_assocs:
+        return [
+            (_with_cluster_default(record, assoc), assoc) for record in records for assoc in record.assoc_list or [None]
+        ]
+    return [
+        (record, record if command.kind == "association" else getattr(record, "root_assoc", None)) for record in records
+    ]
 
 
-def _as_at(thing: Any, place: Any) -> Any:
-    """A user with his default account on the cluster of an association."""
-    if place is None or not isinstance(thing, DbUser):
-        return thing
-    there = (each.acct for each in thing.assoc_list or () if each.is_def == 1 and each.cluster == place.cluster)
-    return replace(thing, default_acct=next(there, thing.default_acct))
+def _with_cluster_default(entity: Any, assoc: Any) -> Any:
+    """Return a user with the default account for the association's cluster. Other entities are unchanged."""
+    if assoc is None or not isinstance(entity, DbUser):
+        return entity
+    defaults = (other.acct for other in entity.assoc_list or () if other.is_def == 1 and other.cluster == assoc.cluster)
+    return replace(entity, default_acct=next(defaults, entity.default_acct))

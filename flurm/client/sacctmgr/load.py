@@ -1,7 +1,7 @@
-"""`sacctmgr load FILE [cluster=NAME] [clean]`: a cluster's accounts are made to be as a file says.
+"""`sacctmgr load FILE [cluster=NAME] [clean]`: makes a cluster's accounts match a dump file.
 
-What is missing is added and what differs is changed; what the file does not name stays, but with `clean` not the
-cluster's associations, limits and keys. All of it is one change, of which nothing counts until it is committed.
+Missing records are added and differing ones are changed. Anything that the file omits is kept, except that `clean`
+removes the cluster's other associations, limits and wckeys. The whole load is one transaction.
 """
 
 from __future__ import annotations
@@ -12,45 +12,45 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flurm.client.accounting.asking import Accounts
-from flurm.client.accounting.table import named
+from flurm.client.accounting.asking import AccountingClient
+from flurm.client.accounting.table import match_keyword
 from flurm.client.sacctmgr import values as v
-from flurm.client.sacctmgr.flat_file import LIMITS, Entry, Line, lines_in, told_at
-from flurm.client.sacctmgr.kept import Kept, Where, places_of, where
-from flurm.client.sacctmgr.wishes import Wishes, changes, with_qos_of
-from flurm.client.text_files import text_of
+from flurm.client.sacctmgr.flat_file import LIMIT_FIELDS, DumpEntry, DumpLine, errors_at_line, parse_lines
+from flurm.client.sacctmgr.kept import AssocKey, CurrentState, assoc_key, fetch_associations
+from flurm.client.sacctmgr.wishes import LoadPlan, diff_fields, with_placeholder_qos
+from flurm.client.text_files import decode_text_file
 from flurm.core.outcome import AdminLevel
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.registry import ROOT
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno, errno_text
 
 __all__ = ["load"]
 
-_BUT_QOS = tuple(each for each in LIMITS if each.kind is not v.SOME_QOS)
-_OF_QOS = tuple(each for each in v.OF_QOS if each.kind is v.TRES or "tres" not in each.field)
+_LIMITS_EXCEPT_QOS = tuple(item for item in LIMIT_FIELDS if item.kind is not v.QOS_LIST)
+_QOS_FIELDS = tuple(item for item in v.QOS_FIELDS if item.kind is v.TRES or "tres" not in item.field)
 
 
-def load(words: list[str], asked: Accounts) -> str:
-    """Ask for all changes, and tell them; empty where there are none. Raises ValueError."""
-    given = _options(words)
+def load(args: list[str], client: AccountingClient) -> str:
+    """Send the file's changes without committing and return a summary, empty if none. Raises ValueError."""
+    options = _parse_args(args)
     try:
-        lines = lines_in(text_of(Path(given["file"]).read_bytes()))
-        return "\n".join(_Loader(_cluster_of(lines, given), asked, is_clean="clean" in given).load(lines))
+        lines = parse_lines(decode_text_file(Path(options["file"]).read_bytes()))
+        return "\n".join(_Loader(_target_cluster(lines, options), client, is_clean="clean" in options).load(lines))
     except OSError as error:
         if error.filename is None:
             raise
-        raise ValueError(f"cannot read {given['file']}: {error.strerror}") from error
-    except (ValueError, TurnedDown) as error:
-        raise ValueError(f"{given['file']}: {str(error).strip()}\nNothing was changed.") from error
+        raise ValueError(f"cannot read {options['file']}: {error.strerror}") from error
+    except (ValueError, PersistentRpcError) as error:
+        raise ValueError(f"{options['file']}: {str(error).strip()}\nNothing was changed.") from error
 
 
-def _options(words: list[str]) -> dict[str, str]:
-    given: dict[str, str] = {}
-    for word in words:
-        key, sign, text = word.partition("=")
+def _parse_args(args: list[str]) -> dict[str, str]:
+    options: dict[str, str] = {}
+    for arg in args:
+        key, sign, text = arg.partition("=")
         if key.lower() == "clean":
             if sign:
                 raise ValueError(
@@ -59,207 +59,249 @@ def _options(words: list[str]) -> dict[str, str]:
                 )
             key, text = "clean", "yes"
         else:
-            key, text = (named(key, {"file": "file", "cluster": "cluster"}, "option"), text) if sign else ("file", key)
-        if key in given or not text or (key == "cluster" and "," in text):
-            raise ValueError(f"'{word}': expected one file name, and optionally cluster=NAME and clean")
-        given[key] = text
-    if "file" not in given:
+            key, text = (
+                (match_keyword(key, {"file": "file", "cluster": "cluster"}, "option"), text) if sign else ("file", key)
+            )
+        if key in options or not text or (key == "cluster" and "," in text):
+            raise ValueError(f"'{arg}': expected one file name, and optionally cluster=NAME and clean")
+        options[key] = text
+    if "file" not in options:
         raise ValueError("specify the file to load")
-    return given
+    return options
 
 
-def _cluster_of(lines: list[Line], given: dict[str, str]) -> str:
-    tree = [each for each in lines if each.title != "QOS"]
+def _target_cluster(lines: list[DumpLine], options: dict[str, str]) -> str:
+    """Return the cluster to load into, checking that the file begins with its only Cluster line."""
+    tree = [line for line in lines if line.title != "QOS"]
     if not tree or tree[0].title != "Cluster":
         raise ValueError(f"{f'line {tree[0].number}: ' if tree else ''}expected a line \"Cluster - 'NAME'\" first")
-    if second := next((each for each in tree[1:] if each.title == "Cluster"), None):
+    if second := next((line for line in tree[1:] if line.title == "Cluster"), None):
         raise ValueError(f"line {second.number}: a file can describe only one cluster")
-    return lowered(given.get("cluster", tree[0].name))
+    return ascii_lower(options.get("cluster", tree[0].name))
 
 
 class _Loader:
-    """Used once; `said` has a line for each change."""
+    """A single-use loader that applies a dump file to a cluster. `output` collects one line per change."""
 
-    def __init__(self, cluster: str, asked: Accounts, *, is_clean: bool) -> None:
-        self.cluster, self.asked, self.is_clean = cluster, asked, is_clean
-        self.kept = Kept(cluster, asked)
-        self.said: list[str] = []
+    def __init__(self, cluster: str, client: AccountingClient, *, is_clean: bool) -> None:
+        self.cluster, self.client, self.is_clean = cluster, client, is_clean
+        self.current = CurrentState(cluster, client)
+        self.output: list[str] = []
         self.new_qos: list[str] = []
 
-    def load(self, lines: list[Line]) -> list[str]:
-        """No association may lack its default QOS in between: so lists of QOS grow first, and shrink last."""
-        wishes = Wishes(lines, self.kept, with_qos_of(lines, self.asked), is_clean=self.is_clean)
-        if self.kept.cluster is None:  # first, as slurmdbd makes tables for it, which commits all that went before
-            self._ask(Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters([wire.DbCluster(name=self.cluster)]), "Adding cluster")
-            self.kept = Kept(self.cluster, self.asked)
-        if wishes.qos:
-            self._add_qos(wishes.qos)
-            wishes = Wishes(lines, self.kept, self.asked, is_clean=self.is_clean)
-        qos = {each.name: each for each in self.asked.items(Dbd.DBD_GET_QOS, wire.DbQosCond())}
-        self._each(wishes.qos, lambda entry: self._change_qos(entry.record, qos[entry.line.name]))
-        self._each(wishes.places.values(), self._widen)
-        self._each(wishes.places.values(), lambda entry: self._place(entry, wishes))
-        self._each(wishes.users.values(), lambda entry: self._user(entry.record))
+    def load(self, lines: list[DumpLine]) -> list[str]:
+        """Apply the file's lines and return a description of each change.
+
+        QOS lists grow first and shrink last, so that no association lacks its default QOS in between.
+        """
+        plan = LoadPlan(lines, self.current, with_placeholder_qos(lines, self.client), is_clean=self.is_clean)
+        if self.current.cluster is None:  # do this first: slurmdbd creates tables, which commits earlier changes
+            self._send_change(
+                Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters([wire.DbCluster(name=self.cluster)]), "Adding cluster"
+            )
+            self.current = CurrentState(self.cluster, self.client)
+        if plan.qos:
+            self._add_qos(plan.qos)
+            plan = LoadPlan(lines, self.current, self.client, is_clean=self.is_clean)
+        qos = {item.name: item for item in self.client.fetch_items(Dbd.DBD_GET_QOS, wire.DbQosCond())}
+        self._for_each_entry(plan.qos, lambda entry: self._change_qos(entry.record, qos[entry.line.name]))
+        self._for_each_entry(plan.assocs.values(), self._grant_new_qos)
+        self._for_each_entry(plan.assocs.values(), lambda entry: self._apply_entry(entry, plan))
+        self._for_each_entry(plan.users.values(), lambda entry: self._apply_user_settings(entry.record))
         if self.is_clean:
-            self._remove_all_but(wishes)
-        now = places_of(self.cluster, self.asked)
-        self._each(wishes.places.values(), lambda entry: self._narrow(entry.place, now))
-        return [*dict.fromkeys(self.said)]
+            self._remove_unlisted(plan)
+        assocs = fetch_associations(self.cluster, self.client)
+        self._for_each_entry(plan.assocs.values(), lambda entry: self._set_final_qos(entry.assoc, assocs))
+        return [*dict.fromkeys(self.output)]
 
-    def _each(self, entries: Iterable[Entry], work: Callable[[Entry], None]) -> None:
+    def _for_each_entry(self, entries: Iterable[DumpEntry], action: Callable[[DumpEntry], None]) -> None:
+        """Call `action` on each entry, adding its line number to any error."""
         for entry in entries:
-            with told_at(entry.line.number):
-                work(entry)
+            with errors_at_line(entry.line.number):
+                action(entry)
 
-    def _ask(self, number: int, request: Any, told: str, what: str = "") -> None:
+    def _send_change(self, message_type: int, request: Any, action: str, subject: str = "") -> None:
+        """Send a request and add a line to the output, unless it changed nothing."""
         try:
-            answer = self.asked.ask(number, request)
-        except TurnedDown as error:
-            if error.number == Errno.SLURM_NO_CHANGE_IN_DATA:
+            response = self.client.call(message_type, request)
+        except PersistentRpcError as error:
+            if error.code == Errno.SLURM_NO_CHANGE_IN_DATA:
                 return
-            if error.number == Errno.ESLURM_INVALID_QOS and self.new_qos and "default" not in str(error):
+            if error.code == Errno.ESLURM_INVALID_QOS and self.new_qos and "default" not in str(error):
                 names = ",".join(self.new_qos)
                 raise ValueError(
                     f"{error}; with slurmdbd, run `sacctmgr add qos {names}` before loading the file"
                 ) from error
             raise
-        if isinstance(answer, wire.DbdLines) and answer.return_code:
-            raise ValueError("\n  ".join([errno_text(answer.return_code), *_texts(answer.items)]))
-        self.said.append(f" {told} {what or self.cluster}")
+        if isinstance(response, wire.DbdLines) and response.return_code:
+            raise ValueError("\n  ".join([errno_text(response.return_code), *_non_empty(response.items)]))
+        self.output.append(f" {action} {subject or self.cluster}")
 
-    def _add_qos(self, entries: list[Entry]) -> None:
-        there = {each.name for each in self.asked.items(Dbd.DBD_GET_QOS, wire.DbQosCond())}
-        for name, line in {each.line.name: each.line for each in entries if each.line.name not in there}.items():
-            with told_at(line.number):
-                self._ask(Dbd.DBD_ADD_QOS, wire.DbdQosList([wire.DbQos(name, name=name)]), "Adding QOS", name)
+    def _add_qos(self, entries: list[DumpEntry]) -> None:
+        existing = {item.name for item in self.client.fetch_items(Dbd.DBD_GET_QOS, wire.DbQosCond())}
+        for name, line in {item.line.name: item.line for item in entries if item.line.name not in existing}.items():
+            with errors_at_line(line.number):
+                self._send_change(Dbd.DBD_ADD_QOS, wire.DbdQosList([wire.DbQos(name, name=name)]), "Adding QOS", name)
             self.new_qos.append(name)
-        del self.asked.qos
+        del self.client.qos
 
-    def _change_qos(self, wanted: wire.DbQos, there: wire.DbQos) -> None:
-        if keys := _named(_OF_QOS, change := changes(_OF_QOS, wanted, there, self.asked)):
-            request = wire.DbdModifyQos(wire.DbQosCond(name_list=[wanted.name]), change)
-            self._ask(Dbd.DBD_MODIFY_QOS, request, "Changing QOS", f"{wanted.name}: {keys}")
+    def _change_qos(self, desired: wire.DbQos, existing: wire.DbQos) -> None:
+        if keys := _changed_field_names(
+            _QOS_FIELDS, change := diff_fields(_QOS_FIELDS, desired, existing, self.client)
+        ):
+            request = wire.DbdModifyQos(wire.DbQosCond(name_list=[desired.name]), change)
+            self._send_change(Dbd.DBD_MODIFY_QOS, request, "Changing QOS", f"{desired.name}: {keys}")
 
-    def _widen(self, entry: Entry) -> None:
-        there = self.kept.places.get(where(entry.place))
-        if there is not None and (more := _gained(entry.place, there)):
-            self._modify(there, wire.DbAssocMembers(qos_list=more))
+    def _grant_new_qos(self, entry: DumpEntry) -> None:
+        """Add to an existing association the QOS that the entry lists and it lacks."""
+        existing = self.current.assocs.get(assoc_key(entry.assoc))
+        if existing is not None and (added := _qos_additions(entry.assoc, existing)):
+            self._modify_association(existing, wire.DbAssocMembers(qos_list=added))
 
-    def _narrow(self, wanted: wire.DbAssocMembers, now: dict[Where, wire.DbAssocMembers]) -> None:
-        there, qos = now.get(where(wanted)), wanted.qos_list
-        if there is None:
-            raise ValueError(f"slurmdbd silently skipped {_told(wanted)}; check its DefaultQOS")
-        has, ids = {*_texts(there.qos_list)}, {*_texts(qos)}
-        is_signed, is_exact = all(each[0] in "+-" for each in ids), self.is_clean and where(wanted) != (ROOT, "", "")
-        if ids == has or (qos is None and not is_exact) or (ids and is_signed and not is_exact and _holds(ids, has)):
+    def _set_final_qos(self, desired: wire.DbAssocMembers, assocs: dict[AssocKey, wire.DbAssocMembers]) -> None:
+        """Set an association's QOS list to the desired one, which may remove QOS."""
+        existing, qos = assocs.get(assoc_key(desired)), desired.qos_list
+        if existing is None:
+            raise ValueError(f"slurmdbd silently skipped {_describe_association(desired)}; check its DefaultQOS")
+        present, ids = {*_non_empty(existing.qos_list)}, {*_non_empty(qos)}
+        is_signed, is_exact = (
+            all(item[0] in "+-" for item in ids),
+            self.is_clean and assoc_key(desired) != (ROOT, "", ""),
+        )
+        if (
+            ids == present
+            or (qos is None and not is_exact)
+            or (ids and is_signed and not is_exact and _is_qos_change_noop(ids, present))
+        ):
             return
-        if is_signed and (is_exact or not ids):  # these would be added to what is there
-            self._modify(there, wire.DbAssocMembers(qos_list=[""]))
+        if is_signed and (is_exact or not ids):  # signed ids would modify the old list, so clear it first
+            self._modify_association(existing, wire.DbAssocMembers(qos_list=[""]))
         if ids:
-            self._modify(there, wire.DbAssocMembers(qos_list=qos))
+            self._modify_association(existing, wire.DbAssocMembers(qos_list=qos))
 
-    def _modify(self, there: wire.DbAssocMembers, change: wire.DbAssocMembers) -> None:
-        keys = _named((*LIMITS, v.Value("Parent", "parent_acct")), change)
-        cond = wire.DbAssocCond([there.acct], [self.cluster], id_list=[str(there.id)])
-        cond.user_list = [there.user] if there.user else None
+    def _modify_association(self, existing: wire.DbAssocMembers, change: wire.DbAssocMembers) -> None:
+        keys = _changed_field_names((*LIMIT_FIELDS, v.FieldSpec("Parent", "parent_acct")), change)
+        cond = wire.DbAssocCond([existing.acct], [self.cluster], id_list=[str(existing.id)])
+        cond.user_list = [existing.user] if existing.user else None
         if keys:
-            self._ask(Dbd.DBD_MODIFY_ASSOCS, wire.DbdModifyAssocs(cond, change), "Changing", f"{_told(there)}: {keys}")
+            self._send_change(
+                Dbd.DBD_MODIFY_ASSOCS,
+                wire.DbdModifyAssocs(cond, change),
+                "Changing",
+                f"{_describe_association(existing)}: {keys}",
+            )
 
-    def _place(self, entry: Entry, wishes: Wishes) -> None:
-        """The thing of a line, and its association."""
-        line, record, wanted = entry
-        self._thing(line, wishes.users[line.name].record if wanted.user else record)
-        is_default = wanted.user and wishes.users[line.name].record.default_acct == wanted.acct
-        if (there := self.kept.places.get(where(wanted))) is None:
-            new = replace(wanted, cluster=self.cluster, is_def=int(bool(is_default)))
-            self._ask(Dbd.DBD_ADD_ASSOCS, wire.DbdAssocs([new]), "Adding", _told(wanted))
+    def _apply_entry(self, entry: DumpEntry, plan: LoadPlan) -> None:
+        """Add or update a line's entity and its association."""
+        line, record, desired = entry
+        self._apply_entity(line, plan.users[line.name].record if desired.user else record)
+        is_default = desired.user and plan.users[line.name].record.default_acct == desired.acct
+        if (existing := self.current.assocs.get(assoc_key(desired))) is None:
+            new = replace(desired, cluster=self.cluster, is_def=int(bool(is_default)))
+            self._send_change(Dbd.DBD_ADD_ASSOCS, wire.DbdAssocs([new]), "Adding", _describe_association(desired))
             return
-        if wanted.parent_acct and wanted.parent_acct != there.parent_acct:
-            self._modify(there, wire.DbAssocMembers(parent_acct=wanted.parent_acct))
-        self._modify(there, changes(_BUT_QOS, wanted, there, self.asked, is_clean=self.is_clean))
+        if desired.parent_acct and desired.parent_acct != existing.parent_acct:
+            self._modify_association(existing, wire.DbAssocMembers(parent_acct=desired.parent_acct))
+        self._modify_association(
+            existing, diff_fields(_LIMITS_EXCEPT_QOS, desired, existing, self.client, is_clean=self.is_clean)
+        )
 
-    def _thing(self, line: Line, wanted: Any) -> None:
-        name, kept = line.name, self.kept
-        if line.title == "User" and name not in kept.users:
-            kept.users[name] = user = wire.DbUser(wanted.admin_level or AdminLevel.NONE, name=name)
-            self.asked.ask(Dbd.DBD_ADD_USERS, wire.DbdUsers([user]))
-        elif line.title == "Account" and name not in kept.accounts:
-            organization = wanted.organization or (name if line.parent == ROOT else line.parent)
-            account = replace(wanted, description=wanted.description or name, organization=organization)
-            self.asked.ask(Dbd.DBD_ADD_ACCOUNTS, wire.DbdAccounts([account]))
+    def _apply_entity(self, line: DumpLine, desired: Any) -> None:
+        """Add a missing user or account, or update an existing account or the cluster."""
+        name, current = line.name, self.current
+        if line.title == "User" and name not in current.users:
+            current.users[name] = user = wire.DbUser(desired.admin_level or AdminLevel.NONE, name=name)
+            self.client.call(Dbd.DBD_ADD_USERS, wire.DbdUsers([user]))
+        elif line.title == "Account" and name not in current.accounts:
+            organization = desired.organization or (name if line.parent == ROOT else line.parent)
+            account = replace(desired, description=desired.description or name, organization=organization)
+            self.client.call(Dbd.DBD_ADD_ACCOUNTS, wire.DbdAccounts([account]))
         elif line.title == "Account":
-            if keys := _named(v.OF_ACCOUNTS, change := changes(v.OF_ACCOUNTS, wanted, kept.accounts[name], self.asked)):
+            if keys := _changed_field_names(
+                v.ACCOUNT_FIELDS, change := diff_fields(v.ACCOUNT_FIELDS, desired, current.accounts[name], self.client)
+            ):
                 request = wire.DbdModifyAccounts(wire.DbAccountCond(wire.DbAssocCond([name])), change)
-                self._ask(Dbd.DBD_MODIFY_ACCOUNTS, request, "Changing account", f"{name}: {keys}")
-        elif line.title == "Cluster" and wanted.classification not in (0, kept.cluster and kept.cluster.classification):
-            classed = wire.DbCluster(classification=wanted.classification)
-            modify = wire.DbdModifyClusters(wire.DbClusterCond(0, [self.cluster]), classed)
-            self._ask(Dbd.DBD_MODIFY_CLUSTERS, modify, "Changing cluster", f"{self.cluster}: Classification")
+                self._send_change(Dbd.DBD_MODIFY_ACCOUNTS, request, "Changing account", f"{name}: {keys}")
+        elif line.title == "Cluster" and desired.classification not in (
+            0,
+            current.cluster and current.cluster.classification,
+        ):
+            cluster_change = wire.DbCluster(classification=desired.classification)
+            modify = wire.DbdModifyClusters(wire.DbClusterCond(0, [self.cluster]), cluster_change)
+            self._send_change(Dbd.DBD_MODIFY_CLUSTERS, modify, "Changing cluster", f"{self.cluster}: Classification")
 
-    def _user(self, wanted: wire.DbUser) -> None:
-        """His level, his default account, whom he coordinates, and his keys."""
-        name = wanted.name or ""
-        there, he = self.kept.users[name], wire.DbUserCond(0, wire.DbAssocCond(user_list=[name]))
-        if wanted.admin_level not in (0, there.admin_level):
-            request = wire.DbdModifyUsers(he, wire.DbUser(wanted.admin_level))
-            self._ask(Dbd.DBD_MODIFY_USERS, request, "Changing user", f"{name}: AdminLevel")
-        if wanted.default_acct != there.default_acct and there.default_acct:
-            cond = wire.DbAssocCond([wanted.default_acct], [self.cluster], user_list=[name])
+    def _apply_user_settings(self, desired: wire.DbUser) -> None:
+        """Update a user's admin level, default account, coordinated accounts and wckeys."""
+        name = desired.name or ""
+        existing, user_cond = self.current.users[name], wire.DbUserCond(0, wire.DbAssocCond(user_list=[name]))
+        if desired.admin_level not in (0, existing.admin_level):
+            request = wire.DbdModifyUsers(user_cond, wire.DbUser(desired.admin_level))
+            self._send_change(Dbd.DBD_MODIFY_USERS, request, "Changing user", f"{name}: AdminLevel")
+        if desired.default_acct != existing.default_acct and existing.default_acct:
+            cond = wire.DbAssocCond([desired.default_acct], [self.cluster], user_list=[name])
             default = wire.DbdModifyAssocs(cond, wire.DbAssocMembers(is_def=1))
-            self._ask(Dbd.DBD_MODIFY_ASSOCS, default, "Changing user", f"{name}: DefaultAccount")
-        has = {each.name for each in there.coord_accts or () if each.direct}
-        if accounts := [each.name for each in wanted.coord_accts or () if each.name not in has]:
-            told = f"{name} of {','.join(_texts(accounts))}"
-            self._ask(Dbd.DBD_ADD_ACCOUNT_COORDS, wire.DbdAccountCoords(accounts, he), "Adding coordinator", told)
-        has = {each.name for each in there.wckey_list or ()}
-        for key in _keys_of(wanted):
-            if key not in has or key == wanted.default_wckey != there.default_wckey:
-                record = wire.DbWckey(None, self.cluster, is_def=int(key == wanted.default_wckey), name=key, user=name)
-                told = "Setting default wckey" if key in has else "Adding wckey"
-                self._ask(Dbd.DBD_ADD_WCKEYS, wire.DbdWckeys([record]), told, f"{key} of {name}")
+            self._send_change(Dbd.DBD_MODIFY_ASSOCS, default, "Changing user", f"{name}: DefaultAccount")
+        present = {item.name for item in existing.coord_accts or () if item.direct}
+        if accounts := [item.name for item in desired.coord_accts or () if item.name not in present]:
+            text = f"{name} of {','.join(_non_empty(accounts))}"
+            self._send_change(
+                Dbd.DBD_ADD_ACCOUNT_COORDS, wire.DbdAccountCoords(accounts, user_cond), "Adding coordinator", text
+            )
+        present = {item.name for item in existing.wckey_list or ()}
+        for key in _wckey_names(desired):
+            if key not in present or key == desired.default_wckey != existing.default_wckey:
+                record = wire.DbWckey(None, self.cluster, is_def=int(key == desired.default_wckey), name=key, user=name)
+                text = "Setting default wckey" if key in present else "Adding wckey"
+                self._send_change(Dbd.DBD_ADD_WCKEYS, wire.DbdWckeys([record]), text, f"{key} of {name}")
 
-    def _remove_all_but(self, wishes: Wishes) -> None:
-        """Root stays in his account, whatever the file says."""
-        gone = [p for at, p in self.kept.places.items() if at not in wishes.places and at != (ROOT, ROOT, "")]
-        if gone:
-            cond = wire.DbAssocCond(None, [self.cluster], id_list=[str(each.id) for each in gone])
-            self._ask(Dbd.DBD_REMOVE_ASSOCS, cond, "Deleting", "\n Deleting ".join(map(_told, gone)))
-        for name, user in self.kept.users.items():
-            stay = _keys_of(wishes.users[name].record) if name in wishes.users else []
-            if keys := [each.name for each in user.wckey_list or () if each.name not in stay]:
-                which = wire.DbWckeyCond([self.cluster], name_list=keys, user_list=[name])
-                self._ask(Dbd.DBD_REMOVE_WCKEYS, which, "Deleting wckey", f"{','.join(_texts(keys))} of {name}")
-
-
-def _keys_of(user: wire.DbUser) -> list[str]:
-    """The default one first."""
-    return [*dict.fromkeys(filter(None, [user.default_wckey, *(each.name for each in user.wckey_list or ())]))]
-
-
-def _gained(wanted: wire.DbAssocMembers, there: wire.DbAssocMembers) -> list[str | None]:
-    """The QOS that an association is to have and does not name yet, as a request adds them."""
-    has = {each.lstrip("+") for each in _texts(there.qos_list)}
-    ids = (each.lstrip("+") for each in _texts(wanted.qos_list))
-    return [f"+{each}" for each in ids if each.isdecimal() and each not in has]
+    def _remove_unlisted(self, plan: LoadPlan) -> None:
+        """Remove the associations and wckeys that the file omits. User root always stays in account root."""
+        unlisted = [
+            assoc for key, assoc in self.current.assocs.items() if key not in plan.assocs and key != (ROOT, ROOT, "")
+        ]
+        if unlisted:
+            cond = wire.DbAssocCond(None, [self.cluster], id_list=[str(item.id) for item in unlisted])
+            self._send_change(
+                Dbd.DBD_REMOVE_ASSOCS, cond, "Deleting", "\n Deleting ".join(map(_describe_association, unlisted))
+            )
+        for name, user in self.current.users.items():
+            listed_keys = _wckey_names(plan.users[name].record) if name in plan.users else []
+            if keys := [item.name for item in user.wckey_list or () if item.name not in listed_keys]:
+                wckey_cond = wire.DbWckeyCond([self.cluster], name_list=keys, user_list=[name])
+                self._send_change(
+                    Dbd.DBD_REMOVE_WCKEYS, wckey_cond, "Deleting wckey", f"{','.join(_non_empty(keys))} of {name}"
+                )
 
 
-def _holds(signed: set[str], has: set[str]) -> bool:
-    """Whether `+1` and `-2` leave a list of QOS as it is, be that one of such changes or of plain ids."""
-    is_plain = any(each.isdecimal() for each in has)
-    return all((each[1:] in has) == (each[0] == "+") if is_plain else each in has for each in signed)
+def _wckey_names(user: wire.DbUser) -> list[str]:
+    """Return a user's wckey names, with the default first."""
+    return [*dict.fromkeys(filter(None, [user.default_wckey, *(wckey.name for wckey in user.wckey_list or ())]))]
 
 
-def _named(values: Iterable[v.Value], change: Any) -> str:
-    """The keys of those that a change has."""
+def _qos_additions(desired: wire.DbAssocMembers, existing: wire.DbAssocMembers) -> list[str | None]:
+    """Return `+id` for each desired QOS that the association does not list yet."""
+    present = {qos_id.lstrip("+") for qos_id in _non_empty(existing.qos_list)}
+    ids = (qos_id.lstrip("+") for qos_id in _non_empty(desired.qos_list))
+    return [f"+{qos_id}" for qos_id in ids if qos_id.isdecimal() and qos_id not in present]
+
+
+def _is_qos_change_noop(signed: set[str], present: set[str]) -> bool:
+    """Return whether changes such as `+1` and `-2` leave a QOS list, of plain or signed ids, as it is."""
+    is_plain = any(item.isdecimal() for item in present)
+    return all((item[1:] in present) == (item[0] == "+") if is_plain else item in present for item in signed)
+
+
+def _changed_field_names(specs: Iterable[v.FieldSpec], change: Any) -> str:
+    """Return the comma-separated names of the fields that are set in `change`."""
     blank = type(change)()
-    return ", ".join(each.word for each in values if getattr(change, each.field) != getattr(blank, each.field))
+    return ", ".join(spec.keyword for spec in specs if getattr(change, spec.field) != getattr(blank, spec.field))
 
 
-def _told(place: wire.DbAssocMembers) -> str:
-    if not place.user:
-        return f"account {place.acct}"
-    return f"user {place.user} in {place.acct}" + (f" for {place.partition}" if place.partition else "")
+def _describe_association(assoc: wire.DbAssocMembers) -> str:
+    if not assoc.user:
+        return f"account {assoc.acct}"
+    return f"user {assoc.user} in {assoc.acct}" + (f" for {assoc.partition}" if assoc.partition else "")
 
 
-def _texts(items: Iterable[str | None] | None) -> list[str]:
-    return [each for each in items or () if each]
+def _non_empty(items: Iterable[str | None] | None) -> list[str]:
+    return [item for item in items or () if item]

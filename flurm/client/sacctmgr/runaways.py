@@ -1,6 +1,6 @@
-"""`sacctmgr list runawayjobs`: jobs that have not ended in the history, and that their controller does not know.
+"""`sacctmgr list runawayjobs`: jobs that are unfinished in the history but unknown to their controller.
 
-They come of a state that was lost, and count as running in every report until somebody ends them.
+They result from lost controller state, and count as running in every report until they are fixed.
 """
 
 from __future__ import annotations
@@ -11,76 +11,85 @@ from collections.abc import Mapping
 from flurm.bridge import states
 from flurm.client import texts
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import Accounts
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
-from flurm.client.sacctmgr.books import Book, field, read
-from flurm.core.records.case import lowered
+from flurm.client.accounting.asking import AccountingClient
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.sacctmgr.books import ListSpec, field_column, parse_list_args
+from flurm.core.records.case import ascii_lower
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType, ShowFlag
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 
-__all__ = ["end", "show"]
+__all__ = ["fix", "show"]
 
-_YOUNG_S = 60
-"""A job that is younger may not have reached the controller that is asked."""
+_MIN_AGE_S = 60
+"""A younger job may not have reached the queried controller yet."""
 _COLUMNS = (
-    field("ID", -12, "jobid"),
-    field("Name", 10, "jobname"),
-    field("Partition", 10, "partition"),
-    field("Cluster", 10, "cluster"),
-    field("State", 10, "state", states.job_state),
-    field("TimeSubmit", 19, "submit", texts.moment),
-    field("TimeStart", 19, "start", texts.moment),
-    field("TimeEnd", 19, "end", texts.moment),
+    field_column("ID", -12, "jobid"),
+    field_column("Name", 10, "jobname"),
+    field_column("Partition", 10, "partition"),
+    field_column("Cluster", 10, "cluster"),
+    field_column("State", 10, "state", states.format_job_state),
+    field_column("TimeSubmit", 19, "submit", texts.format_time),
+    field_column("TimeStart", 19, "start", texts.format_time),
+    field_column("TimeEnd", 19, "end", texts.format_time),
 )
-_UNENDED = Book(
+_UNFINISHED_JOBS = ListSpec(
     Dbd.DBD_GET_JOBS_COND,
-    lambda asked: wire.DbJobCond(
-        cluster_list=[asked.cluster], db_flags=DbJobFlag.NOTSET, flags=JobCondFlag.RUNAWAY | JobCondFlag.NO_TRUNC
+    lambda client: wire.DbJobCond(
+        cluster_list=[client.cluster], db_flags=DbJobFlag.NOTSET, flags=JobCondFlag.RUNAWAY | JobCondFlag.NO_TRUNC
     ),
-    {"cluster": ("cluster_list", lambda text: lowered(text).split(","))},
+    {"cluster": ("cluster_list", lambda text: ascii_lower(text).split(","))},
     lambda _: _COLUMNS,
     "all",
 )
 
 
-def show(words: list[str], asked: Accounts, home: Controller, options: Mapping[str, str | None]) -> list[wire.DbJob]:
-    """Print those of one cluster, and give them. Raises ValueError."""
-    cond, wanted = read(_UNENDED, words, asked)
-    columns = table.chosen(wanted or _UNENDED.usual, _COLUMNS, submit="TimeSubmit", start="TimeStart", end="TimeEnd")
+def show(
+    args: list[str], client: AccountingClient, controller: ControllerClient, options: Mapping[str, str | None]
+) -> list[wire.DbJob]:
+    """Print and return one cluster's runaway jobs. Raises ValueError."""
+    cond, format_spec = parse_list_args(_UNFINISHED_JOBS, args, client)
+    columns = table.select_columns(
+        format_spec or _UNFINISHED_JOBS.default_format, _COLUMNS, submit="TimeSubmit", start="TimeStart", end="TimeEnd"
+    )
     cluster, *others = cond.cluster_list
     if others:
         raise ValueError("runaway jobs can be listed for only one cluster at a time")
-    jobs, known = asked.items(_UNENDED.request, cond), _known_on(cluster, asked, home)
-    until_s = time.time() - _YOUNG_S  # an id may have been given again since: its older records are runaways too
-    found = [each for each in jobs if each.submit < min(until_s, known.get(each.jobid, until_s))]
-    found.sort(key=lambda each: each.submit)
-    if found:
+    jobs, submit_times = (
+        client.fetch_items(_UNFINISHED_JOBS.message_type, cond),
+        _fetch_submit_times(cluster, client, controller),
+    )
+    until_s = time.time() - _MIN_AGE_S  # if a job id was reused, its older records are runaways too
+    runaways = [job for job in jobs if job.submit < min(until_s, submit_times.get(job.jobid, until_s))]
+    runaways.sort(key=lambda job: job.submit)
+    if runaways:
         print(
             "NOTE: the controller has no record of these jobs. Committing sets each job's end time to its "
             "start time, so no usage is charged."
         )
-        table.show(columns, found, options)
+        table.print_table(columns, runaways, options)
     else:
         print(f"Runaway Jobs: No runaway jobs found on cluster {cluster}")
-    return found
+    return runaways
 
 
-def end(jobs: list[wire.DbJob], asked: Accounts) -> None:
-    """Ask for it without a commit. Raises TurnedDown."""
-    asked.ask(Dbd.DBD_FIX_RUNAWAY_JOB, wire.DbdJobs(jobs))
+def fix(jobs: list[wire.DbJob], client: AccountingClient) -> None:
+    """Ask the server to end the runaway jobs, without committing. Raises `PersistentRpcError`."""
+    client.call(Dbd.DBD_FIX_RUNAWAY_JOB, wire.DbdJobs(jobs))
 
 
-def _known_on(cluster: str, asked: Accounts, home: Controller) -> dict[int, int]:
-    """When its jobs were submitted, by id. Raises ValueError."""
-    records = asked.items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond(0, [cluster]))
-    if not (there := [each for each in records if each.name == cluster and each.control_port]):
+def _fetch_submit_times(cluster: str, client: AccountingClient, controller: ControllerClient) -> dict[int, int]:
+    """Return the submit times of the jobs that a cluster's controller knows, by id. Raises ValueError."""
+    records = client.fetch_items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond(0, [cluster]))
+    if not (registered := [record for record in records if record.name == cluster and record.control_port]):
         raise ValueError(f"cluster '{cluster}' has no registered controller")
     request = wire.JobInfoRequest(show_flags=int(ShowFlag.ALL | ShowFlag.LOCAL))
     try:
-        listed = home.of_cluster(there[0]).fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, request)
-    except Refused as error:
+        response = controller.for_cluster(registered[0]).fetch(
+            wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, request
+        )
+    except RpcError as error:
         raise ValueError(f"cannot get the job list from the controller of cluster '{cluster}': {error}") from error
-    return {each.job_id: each.submit_time for each in listed.jobs}
+    return {record.job_id: record.submit_time for record in response.jobs}

@@ -1,16 +1,16 @@
-"""The limits that `sacctmgr add` sets, a line for each, to be read before they are committed."""
+"""Formats the settings that `sacctmgr add` shows for review before the commit."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Any
 
-from flurm.client.accounting.asking import Accounts
+from flurm.client.accounting.asking import AccountingClient
 from flurm.client.sacctmgr import values as v
 from protocol.constants import INFINITE
 from protocol.messages import DbAssocMembers, DbQos
 
-__all__ = ["of_association", "of_qos"]
+__all__ = ["format_association_limits", "format_qos_settings"]
 
 _LABELS = {
     "FairShare": "Fairshare", "MaxWallDurationPerJob": "MaxWall", "MaxTRESMinsPerJob": "MaxTRESMins",
@@ -18,28 +18,33 @@ _LABELS = {
 }  # fmt: skip
 
 
-def of_association(limits: DbAssocMembers, asked: Accounts) -> list[str]:
-    """Those that are given."""
-    given = _given(v.OF_ASSOCIATIONS, limits, asked)
-    given = {label.replace("TRESPerJob", "TRES"): shown for label, shown in given.items()}
-    return [f"{label:<14}= {given[label]}" for label in sorted(given, key=lambda label: (label == "DefQOS", label))]
-
-
-def of_qos(record: DbQos, asked: Accounts) -> list[str]:
-    """Its description, and those that are given."""
-    given = _given(v.OF_QOS, record, asked)
+def format_association_limits(limits: DbAssocMembers, client: AccountingClient) -> list[str]:
+    """Return one line for each association limit that is set."""
+    settings = _explicit_settings(v.ASSOCIATION_FIELDS, limits, client)
+    settings = {label.replace("TRESPerJob", "TRES"): text for label, text in settings.items()}
     return [
-        f"Description    = {given.pop('Description')}",
-        *(f"{label:<24} = {given[label]}" for label in sorted(given)),
+        f"{label:<14}= {settings[label]}" for label in sorted(settings, key=lambda label: (label == "DefQOS", label))
     ]
 
 
-def _given(values: Iterable[v.Value], record: Any, asked: Accounts) -> dict[str, object]:
-    """A field has its first word: GrpCPUs is told as GrpTRES."""
-    blank, given = type(record)(), {}
-    for value in {each.field: each for each in reversed([*values])}.values():
-        if (wish := getattr(record, value.field)) != getattr(blank, value.field):
-            kind = v.SOME_QOS if value.told_in else value.kind
-            shown = None if wish == INFINITE else kind.shown(wish, asked)
-            given[_LABELS.get(value.word, value.word)] = "NONE" if shown in (None, "") else shown
-    return given
+def format_qos_settings(record: DbQos, client: AccountingClient) -> list[str]:
+    """Return lines for a QOS's description and each of its fields that is set."""
+    settings = _explicit_settings(v.QOS_FIELDS, record, client)
+    return [
+        f"Description    = {settings.pop('Description')}",
+        *(f"{label:<24} = {settings[label]}" for label in sorted(settings)),
+    ]
+
+
+def _explicit_settings(specs: Iterable[v.FieldSpec], record: Any, client: AccountingClient) -> dict[str, object]:
+    """Return the formatted value of each field that is set, by label.
+
+    A field appears under its first keyword, so GrpCPUs is shown as GrpTRES.
+    """
+    blank, settings = type(record)(), {}
+    for spec in {candidate.field: candidate for candidate in reversed([*specs])}.values():
+        if (requested := getattr(record, spec.field)) != getattr(blank, spec.field):
+            kind = v.QOS_LIST if spec.response_field else spec.kind
+            text = None if requested == INFINITE else kind.format(requested, client)
+            settings[_LABELS.get(spec.keyword, spec.keyword)] = "NONE" if text in (None, "") else text
+    return settings

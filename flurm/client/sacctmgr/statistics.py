@@ -1,4 +1,4 @@
-"""`sacctmgr show stats`: what the keeper of accounts has counted of roll-ups and requests."""
+"""`sacctmgr show stats`: the accounting server's rollup and RPC statistics."""
 
 from __future__ import annotations
 
@@ -7,47 +7,51 @@ from collections.abc import Callable, Iterator
 
 from flurm.client import texts
 from flurm.client.accounting import table
-from flurm.client.counted import Calls, stamp
+from flurm.client.counted import RpcStats, format_time_with_epoch
 from protocol.constants import DbdMessageType, MessageType
 from protocol.messages import DbRollup, DbRpcObj, DbStats
 
-__all__ = ["lines"]
+__all__ = ["format_statistics"]
 
 _RULE = "*" * 67
-_ORDERS: dict[str, Callable[[Calls], tuple[int, ...]]] = {
-    "count": lambda calls: (calls.made, calls.mean_us),
+_SORT_KEYS: dict[str, Callable[[RpcStats], tuple[int, ...]]] = {
+    "count": lambda calls: (calls.calls, calls.mean_us),
     "ave_time": lambda calls: (calls.mean_us,),
     "total_time": lambda calls: (calls.total_us,),
 }
-_NAMES = {int(each): each.name for each in DbdMessageType} | {MessageType.REQUEST_PERSIST_INIT: "SLURM_PERSIST_INIT"}
+_MESSAGE_NAMES = {int(each): each.name for each in DbdMessageType} | {
+    MessageType.REQUEST_PERSIST_INIT: "SLURM_PERSIST_INIT"
+}
 
 
-def lines(stats: DbStats, words: list[str]) -> Iterator[str]:
-    """A word may say which requests come first. Raises ValueError."""
-    order = table.named(" ".join(words) or "count", _ORDERS, "order")
+def format_statistics(stats: DbStats, args: list[str]) -> Iterator[str]:
+    """Yield the lines of the report. `args` may name the sort order of the RPCs. Raises ValueError."""
+    sort_key = table.match_keyword(" ".join(args) or "count", _SORT_KEYS, "order")
 
-    def in_order(counted: list[DbRpcObj] | None) -> list[Calls]:
-        return sorted((Calls(each.id, each.cnt, each.time) for each in counted or ()), key=order, reverse=True)
+    def sort_calls(records: list[DbRpcObj] | None) -> list[RpcStats]:
+        return sorted(
+            (RpcStats(record.id, record.cnt, record.time) for record in records or ()), key=sort_key, reverse=True
+        )
 
-    yield f"{_RULE}\nsacctmgr show stats output at {stamp(int(time.time()))}"
-    yield f"{'Data since':30}{stamp(stats.time_start)}\nAll statistics are in microseconds\n{_RULE}"
-    yield from _rollups(("\nInternal DBD rollup", "\nUser RPC rollup call"), stats.dbd_rollup_stats.rollup)
+    yield f"{_RULE}\nsacctmgr show stats output at {format_time_with_epoch(int(time.time()))}"
+    yield f"{'Data since':30}{format_time_with_epoch(stats.time_start)}\nAll statistics are in microseconds\n{_RULE}"
+    yield from _format_rollups(("\nInternal DBD rollup", "\nUser RPC rollup call"), stats.dbd_rollup_stats.rollup)
     for cluster in stats.rollup_stats or ():
-        if any(each.time_total for each in cluster.rollup):
+        if any(rollup.time_total for rollup in cluster.rollup):
             yield f"\nCluster '{cluster.cluster_name}' rollup statistics"
-            yield from _rollups(("Hour ", "Day  ", "Month"), cluster.rollup)
+            yield from _format_rollups(("Hour ", "Day  ", "Month"), cluster.rollup)
     yield "\nRemote Procedure Call statistics by message type"
-    for calls in in_order(stats.rpc_list):
-        yield f"\t{_NAMES.get(calls.number, 'Unknown'):25}({calls.number:5}) {calls}"
+    for calls in sort_calls(stats.rpc_list):
+        yield f"\t{_MESSAGE_NAMES.get(calls.key, 'Unknown'):25}({calls.key:5}) {calls}"
     yield "\nRemote Procedure Call statistics by user"
-    for calls in in_order(stats.user_list):
-        yield f"\t{texts.user_name(calls.number):20}({calls.number:10}) {calls}"
+    for calls in sort_calls(stats.user_list):
+        yield f"\t{texts.user_name(calls.key):20}({calls.key:10}) {calls}"
 
 
-def _rollups(titles: tuple[str, ...], rollups: list[DbRollup]) -> Iterator[str]:
-    for title, each in zip(titles, rollups, strict=False):
-        if each.time_total:
-            yield f"{title} last ran {stamp(each.timestamp)}"
-            yield f"\tLast cycle:   {each.time_last}\n\tMax cycle:    {each.time_max}"
-            yield f"\tTotal time:   {each.time_total}\n\tTotal cycles: {each.count}"
-            yield f"\tMean cycle:   {each.time_total // (each.count or 1)}"
+def _format_rollups(titles: tuple[str, ...], rollups: list[DbRollup]) -> Iterator[str]:
+    for title, rollup in zip(titles, rollups, strict=False):
+        if rollup.time_total:
+            yield f"{title} last ran {format_time_with_epoch(rollup.timestamp)}"
+            yield f"\tLast cycle:   {rollup.time_last}\n\tMax cycle:    {rollup.time_max}"
+            yield f"\tTotal time:   {rollup.time_total}\n\tTotal cycles: {rollup.count}"
+            yield f"\tMean cycle:   {rollup.time_total // (rollup.count or 1)}"

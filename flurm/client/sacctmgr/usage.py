@@ -1,92 +1,105 @@
-"""`sacctmgr modify ... set RawUsage=0`: accounts, users or QOS begin anew in fair share and in limits on minutes.
+"""`sacctmgr modify ... set RawUsage=0`: resets the usage that counts toward fair share and minute limits.
 
-Usage is a controller's. The keeper of the accounts only tells who is meant, and where that controller is.
+Controllers hold this usage. The accounting server only resolves the accounts, users or QOS and the controller's
+address.
 """
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from flurm.client.accounting.asking import Accounts, unquoted
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
-from flurm.client.sacctmgr.changes import InVain
-from flurm.client.sacctmgr.sentence import Sentence
-from flurm.core.records.case import lowered
+from flurm.client.accounting.asking import AccountingClient, strip_quotes
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.sacctmgr.changes import NothingChangedError
+from flurm.client.sacctmgr.sentence import ParsedCommand
+from flurm.core.records.case import ascii_lower
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType
 from protocol.dbd_constants import UpdateType
 from protocol.versions import NEWEST, Version
 
-__all__ = ["Wipe", "is_meant", "wipes"]
+__all__ = ["UsageReset", "plan_resets", "sets_raw_usage"]
 
 _KEY = "rawusage="
 
 
-class Wipe(NamedTuple):
-    """What one cluster is to forget, and the names of that for people."""
+class UsageReset(NamedTuple):
+    """A usage reset for one cluster, with display names of the affected associations or QOS."""
 
     cluster: wire.DbCluster
     update: wire.DbUpdateObject
     names: list[str]
 
-    def send(self, home: Controller) -> None:
-        """Raises ValueError."""
-        told, version = wire.AccountingUpdate([self.update]), min(self.cluster.rpc_version, NEWEST)
+    def send(self, controller: ControllerClient) -> None:
+        """Send the reset to the cluster's controller. Raises ValueError if it is refused."""
+        message, version = wire.AccountingUpdate([self.update]), min(self.cluster.rpc_version, NEWEST)
         try:
-            home.of_cluster(self.cluster).ask(MessageType.ACCOUNTING_UPDATE_MSG, told, version=version)
-        except Refused as error:
+            controller.for_cluster(self.cluster).request(MessageType.ACCOUNTING_UPDATE_MSG, message, version=version)
+        except RpcError as error:
             raise ValueError(f"cannot reset the usage on cluster {self.cluster.name}: {error}") from error
 
 
-def is_meant(words: list[str]) -> bool:
-    """Whether a change speaks of usage."""
-    return any(word.lower().startswith(_KEY) for word in words)
+def sets_raw_usage(args: list[str]) -> bool:
+    """Return whether the arguments contain `RawUsage=`."""
+    return any(arg.lower().startswith(_KEY) for arg in args)
 
 
-def wipes(words: list[str], asked: Accounts) -> list[Wipe]:
-    """For the clusters that are named, else for the own one. Raises InVain, ValueError, TurnedDown."""
-    said = _read(words, asked)
-    names = said.which.get("clusters") or [asked.cluster]
-    clusters = [each for each in asked.items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond(0, names)) if each.control_port]
-    if lacking := {*names} - {each.name for each in clusters}:
-        raise ValueError(f"cluster '{min(lacking)}' has no registered controller")
-    found = [(_of_qos if said.kind == "qos" else _of_associations)(said, each) for each in clusters]
-    if not any(each.names for each in found):
-        raise InVain(" Nothing modified")
-    return [each for each in found if each.names]
+def plan_resets(args: list[str], client: AccountingClient) -> list[UsageReset]:
+    """Return the usage resets for the named clusters, or for the local one.
+
+    Raises `NothingChangedError`, ValueError or `PersistentRpcError`.
+    """
+    command = _parse_args(args, client)
+    names = command.filters.get("clusters") or [client.cluster]
+    clusters = [
+        item for item in client.fetch_items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond(0, names)) if item.control_port
+    ]
+    if missing := {*names} - {item.name for item in clusters}:
+        raise ValueError(f"cluster '{min(missing)}' has no registered controller")
+    resets = [(_qos_reset if command.kind == "qos" else _association_reset)(command, item) for item in clusters]
+    if not any(item.names for item in resets):
+        raise NothingChangedError(" Nothing modified")
+    return [item for item in resets if item.names]
 
 
-def _read(words: list[str], asked: Accounts) -> Sentence:
-    said = Sentence("modify", [word for word in words if not is_meant([word])], asked)
-    if said.kind not in ("account", "user", "qos") or said.thing.names not in said.which:
+def _parse_args(args: list[str], client: AccountingClient) -> ParsedCommand:
+    """Parse a modify command and check that it only sets `RawUsage=0`."""
+    command = ParsedCommand("modify", [arg for arg in args if not sets_raw_usage([arg])], client)
+    if command.kind not in ("account", "user", "qos") or command.entity.name_filter not in command.filters:
         raise ValueError("specify the accounts, users or QOS whose usage to reset")
-    part = "where"
-    for word in map(lowered, words):
-        part = word if word in ("set", "where") else part
-        if is_meant([word]) and part != "set":
+    clause = "where"
+    for arg in map(ascii_lower, args):
+        clause = arg if arg in ("set", "where") else clause
+        if sets_raw_usage([arg]) and clause != "set":
             raise ValueError("RawUsage=0 must come after `set`")
-    if any(unquoted(word[len(_KEY) :]) != "0" for word in words if is_meant([word])):
+    if any(strip_quotes(arg[len(_KEY) :]) != "0" for arg in args if sets_raw_usage([arg])):
         raise ValueError("RawUsage can only be set to 0")
-    if said.record != said.thing.record() or said.limits != wire.DbAssocMembers():
+    if command.record != command.entity.make_record() or command.limits != wire.DbAssocMembers():
         raise ValueError("RawUsage cannot be combined with other changes; use a separate command")
-    return said
+    return command
 
 
-def _of_associations(said: Sentence, cluster: wire.DbCluster) -> Wipe:
-    """What is below an account goes with it."""
-    there = (each for each in said.asked.items(Dbd.DBD_GET_ASSOCS, said.places()) if each.cluster == cluster.name)
-    meant = [each for each in there if bool(each.user) == (said.kind == "user")]
-    records = [wire.DbAssocMembers(id=each.id, cluster=each.cluster, acct=each.acct, user=each.user) for each in meant]
-    names = [" ".join(filter(None, (each.cluster, each.acct, each.user, each.partition))) for each in meant]
-    return Wipe(cluster, wire.DbUpdateObject(UpdateType.REMOVE_ASSOC_USAGE, records), names)
+def _association_reset(command: ParsedCommand, cluster: wire.DbCluster) -> UsageReset:
+    """Build the reset for the selected associations. Resetting an account includes its descendants."""
+    on_cluster = (
+        assoc
+        for assoc in command.client.fetch_items(Dbd.DBD_GET_ASSOCS, command.assoc_cond())
+        if assoc.cluster == cluster.name
+    )
+    selected = [assoc for assoc in on_cluster if bool(assoc.user) == (command.kind == "user")]
+    records = [
+        wire.DbAssocMembers(id=assoc.id, cluster=assoc.cluster, acct=assoc.acct, user=assoc.user) for assoc in selected
+    ]
+    names = [" ".join(filter(None, (assoc.cluster, assoc.acct, assoc.user, assoc.partition))) for assoc in selected]
+    return UsageReset(cluster, wire.DbUpdateObject(UpdateType.REMOVE_ASSOC_USAGE, records), names)
 
 
-def _of_qos(said: Sentence, cluster: wire.DbCluster) -> Wipe:
-    meant = said.asked.items(Dbd.DBD_GET_QOS, said.cond())
-    records: list[Any] = [wire.DbQos(id=each.id, name=each.name) for each in meant]
+def _qos_reset(command: ParsedCommand, cluster: wire.DbCluster) -> UsageReset:
+    selected = command.client.fetch_items(Dbd.DBD_GET_QOS, command.cond())
+    records: list[Any] = [wire.DbQos(id=qos.id, name=qos.name) for qos in selected]
     if cluster.rpc_version >= Version.V23_11:
-        records = [wire.DbQosWithUsage(each, usage=wire.DbQosUsage(usage_raw="0")) for each in records]
-    names = [f"{cluster.name} {each.name}" for each in meant]
-    return Wipe(cluster, wire.DbUpdateObject(UpdateType.UPDATE_QOS_USAGE, records), names)
+        records = [wire.DbQosWithUsage(qos, usage=wire.DbQosUsage(usage_raw="0")) for qos in records]
+    names = [f"{cluster.name} {qos.name}" for qos in selected]
+    return UsageReset(cluster, wire.DbUpdateObject(UpdateType.UPDATE_QOS_USAGE, records), names)

@@ -1,5 +1,4 @@
-"""What a file for `sacctmgr load` wants as a whole, checked before anything is asked for; and in what a record that is
-there differs from it."""
+"""Validates the desired state in a `sacctmgr load` file before any change, and compares it with existing records."""
 
 from __future__ import annotations
 
@@ -7,100 +6,125 @@ from collections.abc import Iterable
 from copy import copy
 from typing import Any
 
-from flurm.accounting.tres import amounts, text
-from flurm.client.accounting.asking import Accounts
+from flurm.accounting.tres import format_amounts, parse_amounts
+from flurm.client.accounting.asking import AccountingClient
 from flurm.client.sacctmgr import values as v
-from flurm.client.sacctmgr.flat_file import LIMITS, OWN, Entry, Line, entry_of, told_at
-from flurm.client.sacctmgr.kept import Kept, Where, where
+from flurm.client.sacctmgr.flat_file import (
+    FIELDS_BY_TITLE,
+    LIMIT_FIELDS,
+    DumpEntry,
+    DumpLine,
+    errors_at_line,
+    parse_entry,
+)
+from flurm.client.sacctmgr.kept import AssocKey, CurrentState, assoc_key
 from flurm.core.records.registry import ROOT
 from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbAssocMembers
 
-__all__ = ["Wishes", "changes", "with_qos_of"]
+__all__ = ["LoadPlan", "diff_fields", "with_placeholder_qos"]
 
 
-class Wishes:
-    """`places` stand in the file's order, each below one that is before it; `users` are what all lines of each say.
-    Raises ValueError."""
+class LoadPlan:
+    """The validated QOS, associations and users that a dump file describes.
 
-    def __init__(self, lines: list[Line], kept: Kept, asked: Accounts, *, is_clean: bool) -> None:
-        self.qos = [entry_of(each, asked) for each in lines if each.title == "QOS"]
-        self.places: dict[Where, Entry] = {}
-        self.users: dict[str, Entry] = {}
-        known = {ROOT} | {account for account, _, _ in kept.places if not is_clean}
+    `assocs` is in file order, so parents come first. `users` merges all lines of each user. The constructor raises
+    ValueError for an inconsistent file.
+    """
+
+    def __init__(
+        self, lines: list[DumpLine], current: CurrentState, client: AccountingClient, *, is_clean: bool
+    ) -> None:
+        self.qos = [parse_entry(item, client) for item in lines if item.title == "QOS"]
+        self.assocs: dict[AssocKey, DumpEntry] = {}
+        self.users: dict[str, DumpEntry] = {}
+        known_accounts = {ROOT} | {account for account, _, _ in current.assocs if not is_clean}
         for line in lines:
-            if line.title == "Parent" and line.name not in known:
+            if line.title == "Parent" and line.name not in known_accounts:
                 raise ValueError(f"line {line.number}: account '{line.name}' is not defined by an earlier line")
             if line.title not in ("Parent", "QOS"):
-                self._take(entry_of(line, asked))
-                known |= {line.name} if line.title == "Account" else set()
-        theirs = {each[:2] for each in (*self.places, *(() if is_clean else kept.places))}
+                self._add_entry(parse_entry(line, client))
+                known_accounts |= {line.name} if line.title == "Account" else set()
+        memberships = {item[:2] for item in (*self.assocs, *(() if is_clean else current.assocs))}
         for name, (line, user, first) in self.users.items():
-            with told_at(line.number):
-                if user.default_acct and (user.default_acct, name) not in theirs:
+            with errors_at_line(line.number):
+                if user.default_acct and (user.default_acct, name) not in memberships:
                     raise ValueError(f"user {name} has no association with default account '{user.default_acct}'")
-                if lacking := {each.name for each in user.coord_accts or ()} - known - kept.accounts.keys():
-                    raise ValueError(f"cannot make {name} a coordinator of unknown account '{min(lacking)}'")
-            now = kept.users[name].default_acct if name in kept.users else None
-            user.default_acct = user.default_acct or (now if (now, name) in theirs else first.acct)
+                if missing := {item.name for item in user.coord_accts or ()} - known_accounts - current.accounts.keys():
+                    raise ValueError(f"cannot make {name} a coordinator of unknown account '{min(missing)}'")
+            old_default = current.users[name].default_acct if name in current.users else None
+            user.default_acct = user.default_acct or (old_default if (old_default, name) in memberships else first.acct)
 
-    def _take(self, entry: Entry) -> None:
-        line, record, place = entry
-        before = self.places.setdefault(where(place), entry)
+    def _add_entry(self, entry: DumpEntry) -> None:
+        """Add an entry to the plan, merging a user's lines and rejecting conflicting duplicates."""
+        line, record, assoc = entry
+        before = self.assocs.setdefault(assoc_key(assoc), entry)
         if line.title == "Account" and line.name == ROOT:
-            _add_to_cluster(before.place, entry)
+            _merge_root_limits(before.assoc, entry)
             return
-        if before.place != place or (line.title == "Account" and before.record != record):
+        if before.assoc != assoc or (line.title == "Account" and before.record != record):
             raise ValueError(
                 f"line {line.number}: the definition of {line.name} conflicts with line {before.line.number}"
             )
         if line.title == "User":
             user = self.users.setdefault(line.name, entry._replace(record=copy(record))).record
-            for field in (each.field for each in OWN["User"]):
-                told, had = getattr(record, field), getattr(user, field)
-                both = [*had, *(e for e in told if e not in had)] if had and isinstance(told, list) else told
-                setattr(user, field, both or had)
+            for field in (item.field for item in FIELDS_BY_TITLE["User"]):
+                new_value, old_value = getattr(record, field), getattr(user, field)
+                merged = (
+                    [*old_value, *(e for e in new_value if e not in old_value)]
+                    if old_value and isinstance(new_value, list)
+                    else new_value
+                )
+                setattr(user, field, merged or old_value)
 
 
-def _add_to_cluster(root: DbAssocMembers, entry: Entry) -> None:
-    """Some programs give the account root a line beside the cluster's, which is of the same association."""
+def _merge_root_limits(root: DbAssocMembers, entry: DumpEntry) -> None:
+    """Merge the limits of an Account line for root into the cluster's association. Some tools write both lines."""
     if entry.record.description or entry.record.organization:
         raise ValueError(f"line {entry.line.number}: only limits can be set on account {ROOT}")
-    for value in LIMITS:
-        if (told := getattr(entry.place, value.field)) != getattr(DbAssocMembers(), value.field):
-            if value.kind is v.SOME_QOS:
-                root.qos_list = [*(root.qos_list or ()), *told] if told[0].startswith(("+", "-")) else told
+    for spec in LIMIT_FIELDS:
+        if (new_value := getattr(entry.assoc, spec.field)) != getattr(DbAssocMembers(), spec.field):
+            if spec.kind is v.QOS_LIST:
+                root.qos_list = (
+                    [*(root.qos_list or ()), *new_value] if new_value[0].startswith(("+", "-")) else new_value
+                )
             else:
-                value.put(root, told)
+                spec.assign(root, new_value)
 
 
-def with_qos_of(lines: list[Line], asked: Accounts) -> Accounts:
-    """For reading a file whose QOS are not added yet: they have numbers that are good for nothing else."""
-    supposed, names = copy(asked), [each.name for each in lines if each.title == "QOS"]
-    supposed.qos = asked.qos | dict(enumerate(names, 1 + max(asked.qos, default=0)))
-    return supposed
+def with_placeholder_qos(lines: list[DumpLine], client: AccountingClient) -> AccountingClient:
+    """Return a copy of the client with placeholder ids for the file's QOS, for parsing before they exist."""
+    provisional, names = copy(client), [line.name for line in lines if line.title == "QOS"]
+    provisional.qos = client.qos | dict(enumerate(names, 1 + max(client.qos, default=0)))
+    return provisional
 
 
-def changes(values: Iterable[v.Value], wanted: Any, there: Any, asked: Accounts, *, is_clean: bool = False) -> Any:
-    """A record with those values in which `wanted` differs; with `is_clean` it takes away what that does not name."""
-    blank, found = type(wanted)(), type(wanted)()
-    for value in values:
-        wish, now = getattr(wanted, value.field), getattr(there, value.told_in or value.field)
-        is_named = wish != getattr(blank, value.field)
-        if value.kind is v.TRES:
-            has = {kind: amount for kind, amount in amounts(now).items() if amount >= 0}
-            whole = (dict.fromkeys(has, -1) if is_clean else {}) | amounts(wish)
-            if any(has.get(kind, -1) != amount for kind, amount in whole.items()):
-                setattr(found, value.field, text(whole))
-        elif is_named or is_clean:
-            wish = wish if is_named else _none_of(value)
-            kind = v.SOME_QOS if value.told_in else value.kind
-            if str(kind.shown(wish, asked) or "").lower() != str(value.kind.shown(now, asked) or "").lower() or (
-                kind in (v.COUNT, v.SHARES) and min(wish, NO_VAL) != min(now, NO_VAL)
-            ):
-                setattr(found, value.field, wish)
-    return found
+def diff_fields(
+    specs: Iterable[v.FieldSpec], desired: Any, existing: Any, client: AccountingClient, *, is_clean: bool = False
+) -> Any:
+    """Return a record with only the fields in which `desired` differs from `existing`.
+
+    With `is_clean`, it also clears the fields that `desired` leaves unset.
+    """
+    blank, diff = type(desired)(), type(desired)()
+    for spec in specs:
+        new_value, old_value = getattr(desired, spec.field), getattr(existing, spec.response_field or spec.field)
+        is_set = new_value != getattr(blank, spec.field)
+        if spec.kind is v.TRES:
+            old_amounts = {kind: amount for kind, amount in parse_amounts(old_value).items() if amount >= 0}
+            new_amounts = (dict.fromkeys(old_amounts, -1) if is_clean else {}) | parse_amounts(new_value)
+            if any(old_amounts.get(kind, -1) != amount for kind, amount in new_amounts.items()):
+                setattr(diff, spec.field, format_amounts(new_amounts))
+        elif is_set or is_clean:
+            new_value = new_value if is_set else _cleared_value(spec)
+            kind = v.QOS_LIST if spec.response_field else spec.kind
+            if str(kind.format(new_value, client) or "").lower() != str(
+                spec.kind.format(old_value, client) or ""
+            ).lower() or (kind in (v.COUNT, v.SHARES) and min(new_value, NO_VAL) != min(old_value, NO_VAL)):
+                setattr(diff, spec.field, new_value)
+    return diff
 
 
-def _none_of(value: v.Value) -> Any:
-    return {v.TEXT: "", v.SHARES: 1, v.SOME_QOS: [""]}.get(value.kind, INFINITE)
+def _cleared_value(spec: v.FieldSpec) -> Any:
+    """Return the request value that resets a field to its default."""
+    return {v.TEXT: "", v.SHARES: 1, v.QOS_LIST: [""]}.get(spec.kind, INFINITE)

@@ -1,1 +1,1 @@
-"""`salloc`."""
+"""The `salloc` command, implemented in `command`."""

@@ -1,4 +1,4 @@
-"""salloc: have an allocation for as long as a command runs here, a shell unless another one is named."""
+"""salloc: hold an allocation while a local command runs, by default a shell."""
 
 from __future__ import annotations
 
@@ -11,171 +11,205 @@ import time
 from collections.abc import Callable
 
 from flurm.client import clusters, plugins
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused, with_exit_variables
-from flurm.client.hostfiles import VARIABLE, with_hostfiles
-from flurm.client.options import Given, flag, maybe, parse, takes
-from flurm.client.sbatch.options import from_environment, gathered, handed_on, settled
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError, exit_status_overrides
+from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
+from flurm.client.options import ParsedOptions, flag, optional_arg, parse, with_arg
+from flurm.client.sbatch.options import collect_options, inherited_options, options_from_env, resolve_options
 from flurm.client.sbatch.request import Options
 from flurm.client.steps import allocation, groups
-from flurm.client.steps.asking import described, number, options_with, with_enough_tasks
+from flurm.client.steps.asking import build_interactive_job, build_option_table, cap_nodes_to_tasks, int_option
 from flurm.client.steps.ends import exit_status
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.voice import CommandLog
 from flurm.config import Config
-from flurm.node.environment import compress_counts, tasks_as_listed, tasks_per_node
-from flurm.threads import helper
+from flurm.node.environment import arbitrary_task_counts, compress_counts, tasks_per_node
+from flurm.threads import background_thread
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16
 
 __all__ = ["OPTIONS", "run"]
 
-OPTIONS = options_with(
+OPTIONS = build_option_table(
     (
-        flag("bell", variable="SALLOC_BELL"),
-        maybe("kill_command", "K", variable="SALLOC_KILL_CMD"),
-        flag("no_bell", variable="SALLOC_NO_BELL"),
+        flag("bell", env_var="SALLOC_BELL"),
+        optional_arg("kill_command", "K", env_var="SALLOC_KILL_CMD"),
+        flag("no_bell", env_var="SALLOC_NO_BELL"),
         flag("no_shell"),
-        takes("tres_bind", variable="SALLOC_TRES_BIND"),
-        takes("tres_per_task", variable="SALLOC_TRES_PER_TASK"),
+        with_arg("tres_bind", env_var="SALLOC_TRES_BIND"),
+        with_arg("tres_per_task", env_var="SALLOC_TRES_PER_TASK"),
     ),
     "SALLOC",
 )
-_FOR_NODES = ("SLURM_RLIMIT_", "SLURM_UMASK", "SLURM_PRIO_PROCESS")
-"""What each srun says for itself."""
-_OF_TASKS = ("SLURM_NTASKS", "SLURM_NPROCS")
-_NOT_FOUND = 1 << 8
+_PROPAGATION_ENV_PREFIXES = ("SLURM_RLIMIT_", "SLURM_UMASK", "SLURM_PRIO_PROCESS")
+"""Variables that each srun sets for itself."""
+_NTASKS_ENV_VARS = ("SLURM_NTASKS", "SLURM_NPROCS")
+_NOT_FOUND_WAIT_STATUS = 1 << 8
 
 
-@with_exit_variables()
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """The exit status of the command."""
-    typed, command = [], [":", *argv]
+@exit_status_overrides()
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run salloc and return the exit status of the user's command."""
+    parsed_components, command = [], [":", *argv]
     while command[:1] == [":"]:
-        given, command = parse("salloc", OPTIONS + plugins.present().options, command[1:], operands_end=True)
-        typed.append(given)
-    given = [each for part in typed for each in part]
-    plugins.present().settle(given)
-    voice = Voice("salloc", "quiet" in dict(given), "verbose" in dict(given + from_environment(os.environ, OPTIONS)))
-    every = _options_by_part(typed, voice)
-    options = {name: value for part in every[::-1] for name, value in part.items()}
-    jobs = [described(each, "no-shell" if "no_shell" in options else "interactive", argv, voice) for each in every]
-    at_end = _signal_at_end(options, voice)
-    asked = clusters.choose("salloc", clusters.named("salloc", options, controller), jobs, controller)
-    inbox = Inbox(asked)
+        parsed, command = parse("salloc", OPTIONS + plugins.active_hooks().options, command[1:], stop_at_operand=True)
+        parsed_components.append(parsed)
+    parsed = [item for component in parsed_components for item in component]
+    plugins.active_hooks().apply_options(parsed)
+    log = CommandLog(
+        "salloc", "quiet" in dict(parsed), "verbose" in dict(parsed + options_from_env(os.environ, OPTIONS))
+    )
+    component_options = _resolve_component_options(parsed_components, log)
+    options = {name: value for component in component_options[::-1] for name, value in component.items()}
+    jobs = [
+        build_interactive_job(item, "no-shell" if "no_shell" in options else "interactive", argv, log)
+        for item in component_options
+    ]
+    kill_signal = _parse_kill_command(options, log)
+    client = clusters.choose_cluster(
+        "salloc", clusters.requested_clusters("salloc", options, controller), jobs, controller
+    )
+    inbox = Inbox(client)
     for job in jobs:
         job.other_port = 0 if "no_shell" in options else inbox.port
     try:
-        got = allocation.obtain(
-            jobs, asked, inbox, voice, number(options, "immediate", voice),
-            lambda job_id: voice.tell(f"Pending job allocation {job_id}"),
+        allocations = allocation.allocate(
+            jobs, client, inbox, log, int_option(options, "immediate", log),
+            lambda job_id: log.info(f"Pending job allocation {job_id}"),
         )  # fmt: skip
-        voice.tell(f"Granted job allocation {got[0].job_id}")
-        allocation.await_nodes(got, asked, inbox, voice, voice.tell)
-    except Refused as error:
-        voice.complain(error.message)
-        raise voice.failure(f"Job submit/allocate failed: {error}") from error
+        log.info(f"Granted job allocation {allocations[0].job_id}")
+        allocation.await_nodes(allocations, client, inbox, log, log.info)
+    except RpcError as error:
+        log.error(error.message)
+        raise log.make_error(f"Job submit/allocate failed: {error}") from error
     if "bell" in options and "no_bell" not in options and sys.stdout.isatty():
         print("\a", end="", flush=True)
     if "no_shell" in options:
         return 0
-    return _Stay(got, asked, inbox, voice, at_end).run(command or _shell(asked.config), jobs)
+    return _AllocationSession(allocations, client, inbox, log, kill_signal).run(
+        command or _default_shell_command(client.config), jobs
+    )
 
 
-def _options_by_part(typed: list[Given], voice: Voice) -> list[Options]:
-    """Those of each part of a heterogeneous job; any other job is one part."""
-    found: list[Options] = []
-    told = dict(from_environment(os.environ, OPTIONS))
-    for own in map(gathered, typed):
-        kept = handed_on(found[-1], told | own) if found else {}
-        said = with_hostfiles(settled(kept | told, own, "salloc", OPTIONS), "salloc", os.environ.get(VARIABLE))
-        found.append(with_enough_tasks(said, voice))
-        voice.tell_options(found[-1])
-    return found
+def _resolve_component_options(parsed_components: list[ParsedOptions], log: CommandLog) -> list[Options]:
+    """Return the effective options of each hetjob component. An ordinary job has one component."""
+    components: list[Options] = []
+    env_options = dict(options_from_env(os.environ, OPTIONS))
+    for cli_options in map(collect_options, parsed_components):
+        inherited = inherited_options(components[-1], env_options | cli_options) if components else {}
+        merged = expand_hostfiles(
+            resolve_options(inherited | env_options, cli_options, "salloc", OPTIONS),
+            "salloc",
+            os.environ.get(HOSTFILE_ENV_VAR),
+        )
+        components.append(cap_nodes_to_tasks(merged, log))
+        log.dump_options(components[-1])
+    return components
 
 
-class _Stay:
-    """The time in an allocation; `at_end` is what the command is sent when that is taken away."""
+class _AllocationSession:
+    """A granted allocation and its command, which receives `kill_signal` if the allocation is revoked."""
 
     def __init__(
-        self, got: list[wire.Allocation], controller: Controller, inbox: Inbox, voice: Voice, at_end: int
+        self,
+        allocations: list[wire.Allocation],
+        controller: ControllerClient,
+        inbox: Inbox,
+        log: CommandLog,
+        kill_signal: int,
     ) -> None:
-        self._got, self._controller, self._inbox, self._voice, self._at_end = got, controller, inbox, voice, at_end
-        self._job_id = got[0].job_id
+        self._allocations, self._controller, self._inbox, self._log, self._kill_signal = (
+            allocations,
+            controller,
+            inbox,
+            log,
+            kill_signal,
+        )
+        self._job_id = allocations[0].job_id
         self._is_held = True
-        self._time_is_up_s = float("inf")
+        self._end_time_s = float("inf")
 
     def run(self, command: list[str], jobs: list[wire.JobDescription]) -> int:
-        """Run the command, and give the allocation back."""
+        """Run the command, release the allocation and return the exit status."""
         try:
-            child = subprocess.Popen(command, env=self._environment(jobs), cwd=jobs[0].work_dir, close_fds=False)
+            child = subprocess.Popen(command, env=self._build_environment(jobs), cwd=jobs[0].work_dir, close_fds=False)
         except OSError as error:
             is_missing = isinstance(error, FileNotFoundError) and error.filename == command[0]
-            self._voice.complain(
+            self._log.error(
                 f'Unable to find command "{command[0]}"' if is_missing else f"{error.filename}: {error.strerror}"
             )
-            return self._give_back(_NOT_FOUND)
-        helper("waits for the command", lambda: self._inbox.put(child.wait())).start()
+            return self._release(_NOT_FOUND_WAIT_STATUS)
+        background_thread("waits for the command", lambda: self._inbox.put(child.wait())).start()
         while child.returncode is None:
-            self._hear(self._inbox.next(), child)
-        return self._give_back(-child.returncode if child.returncode < 0 else child.returncode << 8)
+            self._handle_event(self._inbox.next_event(), child)
+        return self._release(-child.returncode if child.returncode < 0 else child.returncode << 8)
 
-    def _hear(self, heard: object, child: subprocess.Popen[bytes]) -> None:
+    def _handle_event(self, event: object, child: subprocess.Popen[bytes]) -> None:
         job_id = self._job_id
-        match heard:
-            case signal.Signals() if heard in (signal.SIGHUP, signal.SIGTERM):  # those of the keyboard it has had
-                self._give_back(0)
-                child.send_signal(heard)
+        match event:
+            # The child gets keyboard signals directly.
+            case signal.Signals() if event in (signal.SIGHUP, signal.SIGTERM):
+                self._release(0)
+                child.send_signal(event)
             case wire.SrunUserMessage(msg=text):
-                self._voice.tell(text)
+                self._log.info(text)
             case wire.SrunNodeFail(nodelist=nodes):
-                self._voice.complain(f"Node failure on {nodes}")
-            case wire.SrunTimeout(timeout=at_s):
-                self._time_is_up_s = at_s
-            case wire.StepId() if heard.job_id == job_id and self._is_held:
+                self._log.error(f"Node failure on {nodes}")
+            case wire.SrunTimeout(timeout=end_time_s):
+                self._end_time_s = end_time_s
+            case wire.StepId() if event.job_id == job_id and self._is_held:
                 self._is_held = False
-                is_late = self._time_is_up_s <= time.time()
-                what = f"{job_id} has exceeded its time limit and its allocation" if is_late else f"allocation {job_id}"
-                self._voice.tell(f"Job {what} has been revoked.")
-                child.send_signal(self._at_end)
+                timed_out = self._end_time_s <= time.time()
+                subject = (
+                    f"{job_id} has exceeded its time limit and its allocation" if timed_out else f"allocation {job_id}"
+                )
+                self._log.info(f"Job {subject} has been revoked.")
+                child.send_signal(self._kill_signal)
 
-    def _give_back(self, wait_status: int) -> int:
+    def _release(self, wait_status: int) -> int:
+        """Release the allocation if it is still held, and convert `wait_status` to an exit status."""
         if self._is_held:
             self._is_held = False
-            self._voice.tell(f"Relinquishing job allocation {self._job_id}")
-            allocation.give_back(self._job_id, wait_status, self._controller, self._voice)
+            self._log.info(f"Relinquishing job allocation {self._job_id}")
+            allocation.release(self._job_id, wait_status, self._controller, self._log)
         return exit_status(wait_status)
 
-    def _environment(self, jobs: list[wire.JobDescription]) -> dict[str, str]:
-        found = groups.of_groups([self._variables(job, got) for job, got in zip(jobs, self._got, strict=True)])
+    def _build_environment(self, jobs: list[wire.JobDescription]) -> dict[str, str]:
+        env = groups.merge_components(
+            [self._component_environment(job, granted) for job, granted in zip(jobs, self._allocations, strict=True)]
+        )
         tasks = [job.num_tasks for job in jobs]
-        return found | dict.fromkeys(() if NO_VAL in tasks else _OF_TASKS, str(sum(tasks)))
+        return env | dict.fromkeys(() if NO_VAL in tasks else _NTASKS_ENV_VARS, str(sum(tasks)))
 
-    def _variables(self, job: wire.JobDescription, got: wire.Allocation) -> dict[str, str]:
-        asked = dict(each.split("=", 1) for each in job.environment if each and not each.startswith(_FOR_NODES))
+    def _component_environment(self, job: wire.JobDescription, granted: wire.Allocation) -> dict[str, str]:
+        job_env = dict(
+            entry.split("=", 1)
+            for entry in job.environment
+            if entry and not entry.startswith(_PROPAGATION_ENV_PREFIXES)
+        )
         per_task = 1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task
-        listed = tasks_as_listed(filter(None, job.environment), got.node_list or "", job.num_tasks)
-        tasks = listed or tasks_per_node(job.num_tasks, per_task, allocation.cpus_of(got))
-        own = {"SLURM_TASKS_PER_NODE": compress_counts(tasks), "SLURM_NODE_ALIASES": "(null)"}
-        own |= dict.fromkeys(_OF_TASKS if job.num_tasks != NO_VAL else (), str(job.num_tasks))
-        own |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
-        own |= {"SLURM_NETWORK": job.network} if job.network else {}
-        return asked | allocation.variables_of(got, self._controller) | own
+        listed = arbitrary_task_counts(filter(None, job.environment), granted.node_list or "", job.num_tasks)
+        tasks = listed or tasks_per_node(job.num_tasks, per_task, allocation.cpus_per_node(granted))
+        extra_env = {"SLURM_TASKS_PER_NODE": compress_counts(tasks), "SLURM_NODE_ALIASES": "(null)"}
+        extra_env |= dict.fromkeys(_NTASKS_ENV_VARS if job.num_tasks != NO_VAL else (), str(job.num_tasks))
+        extra_env |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
+        extra_env |= {"SLURM_NETWORK": job.network} if job.network else {}
+        return job_env | allocation.allocation_env(granted, self._controller) | extra_env
 
 
-def _signal_at_end(options: Options, voice: Voice) -> int:
-    """0 is none."""
+def _parse_kill_command(options: Options, log: CommandLog) -> int:
+    """Return the signal selected by `--kill-command`, or 0 if the option is absent."""
     if "kill_command" not in options:
         return 0
     name = (options["kill_command"] or ("HUP" if os.isatty(0) else "TERM")).upper().removeprefix("SIG")
     try:
         return signal.Signals(int(name)) if name.isdecimal() else signal.Signals[f"SIG{name}"]
     except (KeyError, ValueError):
-        raise voice.failure("Invalid --kill-command specification", 255) from None
+        raise log.make_error("Invalid --kill-command specification", 255) from None
 
 
-def _shell(config: Config) -> list[str]:
-    """The user's shell: here, or on the job's first node where the site wants that."""
+def _default_shell_command(config: Config) -> list[str]:
+    """Return the command for a local shell, or for one on the first node with `use_interactive_step`."""
     if "use_interactive_step" not in (config.launch_parameters or "").lower():
         try:
             return [os.environ.get("SHELL") or pwd.getpwuid(os.getuid()).pw_shell]

@@ -1,1 +1,1 @@
-"""`sattach`."""
+"""The `sattach` command, implemented in `command`."""

@@ -1,1 +1,1 @@
-"""`sbatch`."""
+"""The `sbatch` command. Start with `command`; `request` builds the job description."""

@@ -11,31 +11,31 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from flurm.bridge.users import entry_of, group_number
+from flurm.bridge.users import get_passwd_entry, resolve_group
 from flurm.client import clusters, federation, plugins
-from flurm.client.busy import insisting
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused, with_exit_variables
-from flurm.client.hostfiles import VARIABLE, with_hostfiles
-from flurm.client.jobs import is_over
+from flurm.client.busy import retry_while_busy
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError, exit_status_overrides
+from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
+from flurm.client.jobs import is_finished
 from flurm.client.options import parse
-from flurm.client.sbatch.directives import from_script, parts_of
+from flurm.client.sbatch.directives import parse_directives, split_hetjob_script
 from flurm.client.sbatch.options import (
     OPTIONS,
-    from_environment,
-    gathered,
-    handed_on,
-    memory_left_out,
-    settled,
-    with_variables,
+    collect_options,
+    inherited_options,
+    memory_conflict_warning,
+    merge_env_options,
+    options_from_env,
+    resolve_options,
 )
-from flurm.client.sbatch.request import Options, Script, describe
-from flurm.client.steps.voice import Voice
-from flurm.client.texts import moment
+from flurm.client.sbatch.request import Options, Script, build_job_description
+from flurm.client.steps.voice import CommandLog
+from flurm.client.texts import format_time
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand, fold_sorted
-from protocol.job_ids import PART_WORDS
+from protocol.job_ids import HET_ENV_KEYWORDS
 from protocol.messages import (
     JobDescription,
     JobDescriptionList,
@@ -45,123 +45,144 @@ from protocol.messages import (
     WillRunResponse,
 )
 
-__all__ = ["OPTIONS", "foretell", "read_script", "run", "with_sizes_of_parts"]
+__all__ = ["OPTIONS", "merge_component_environments", "read_script", "run", "run_test_only"]
 
-_WRAP = "#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{}\n"
-_FIRST_POLL_S, _LONGEST_POLL_S = 1.0, 10.0
-_SIZES = ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_CPUS_PER_", "SLURM_GPUS", "SLURM_MEM_PER_GPU", "SLURM_DIST")
+_WRAP_TEMPLATE = "#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{}\n"
+_FIRST_POLL_S, _MAX_POLL_S = 1.0, 10.0
+_SIZE_ENV_PREFIXES = (
+    "SLURM_NTASKS",
+    "SLURM_NPROCS",
+    "SLURM_CPUS_PER_",
+    "SLURM_GPUS",
+    "SLURM_MEM_PER_GPU",
+    "SLURM_DIST",
+)
 
 
-@with_exit_variables()
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Submit and return the exit status."""
-    parts, in_order, operands = [], [], [":", *argv]
+@exit_status_overrides()
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run sbatch and return the exit status."""
+    components, all_parsed, operands = [], [], [":", *argv]
     while operands[:1] == [":"]:
-        given, operands = parse("sbatch", OPTIONS + plugins.present().options, operands[1:], operands_end=True)
-        in_order += given
-        parts.append(gathered(given))
-    typed = {name: value for part in parts[::-1] for name, value in part.items()}
-    if "version" in typed or "help" in typed or "usage" in typed:
+        parsed, operands = parse("sbatch", OPTIONS + plugins.active_hooks().options, operands[1:], stop_at_operand=True)
+        all_parsed += parsed
+        components.append(collect_options(parsed))
+    cli_options = {name: value for component in components[::-1] for name, value in component.items()}
+    if "version" in cli_options or "help" in cli_options or "usage" in cli_options:
         from flurm.client.main import run as run_command
 
-        return run_command("sbatch", ["--version" if "version" in typed else "--help"])
-    script = _script(typed, operands)
-    every = _options_by_part(script, parts)
-    if plugins.present() is not plugins.NONE:
-        written = [each for text in parts_of(script.text) for each in from_script(text, script.name, every[0])]
-        plugins.present().settle(written + in_order)
-    options = {name: value for part in every[::-1] for name, value in part.items()}
-    Voice("sbatch", is_verbose="verbose" in options).tell_options(options)
-    named = clusters.named("sbatch", options, controller)
+        return run_command("sbatch", ["--version" if "version" in cli_options else "--help"])
+    script = _load_script(cli_options, operands)
+    component_options = _resolve_component_options(script, components)
+    if plugins.active_hooks() is not plugins.NO_PLUGINS:
+        directives = [
+            item
+            for text in split_hetjob_script(script.text)
+            for item in parse_directives(text, script.name, component_options[0])
+        ]
+        plugins.active_hooks().apply_options(directives + all_parsed)
+    options = {name: value for component in component_options[::-1] for name, value in component.items()}
+    CommandLog("sbatch", is_verbose="verbose" in options).dump_options(options)
+    requested = clusters.requested_clusters("sbatch", options, controller)
     for option in ("uid", "gid"):
         if option in options and os.getuid():
             raise CommandError(f"sbatch: error: --{option} only permitted by root user", 255)
-    if chdir := typed.get("chdir"):
-        script = script._replace(argv=_found_from(chdir, script.argv, operands))
-    jobs = [describe(each, script, " ".join(["sbatch", *argv]), time.time()) for each in every]
+    if chdir := cli_options.get("chdir"):
+        script = script._replace(argv=_resolve_script_in(chdir, script.argv, operands))
+    jobs = [build_job_description(item, script, " ".join(["sbatch", *argv]), time.time()) for item in component_options]
     for job in jobs:
-        _become(job, options.get("uid"), options.get("gid"))
-    chosen = clusters.choose("sbatch", named, jobs, controller)
+        _set_job_owner(job, options.get("uid"), options.get("gid"))
+    client = clusters.choose_cluster("sbatch", requested, jobs, controller)
     if "test_only" in options:
-        return _foretell_parts(jobs, chosen) if jobs[1:] else foretell(jobs[0], chosen)
-    return _submit(jobs, options, chosen, chosen.cluster if named else None)
+        return _run_hetjob_test_only(jobs, client) if jobs[1:] else run_test_only(jobs[0], client)
+    return _submit(jobs, options, client, client.cluster if requested else None)
 
 
-def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list[Options]:
-    """Those of each part of a heterogeneous job; any other job is one part."""
-    found: list[Options] = []
-    variables = dict(from_environment(os.environ))
-    beside = set(variables).union(*typed)
-    for text, own in zip_longest(parts_of(script.text), typed):
-        told = with_variables(from_script(text or "", script.name, beside), variables)
-        Voice("sbatch").tell(memory_left_out(told, own or {}))
-        kept = handed_on(found[-1], told | (own or {})) if found else {}
-        found.append(with_hostfiles(settled(kept | told, own or {}), "sbatch", os.environ.get(VARIABLE)))
-    return found
+def _resolve_component_options(script: Script, cli_options: list[dict[str, str | None]]) -> list[Options]:
+    """Return the effective options of each hetjob component. An ordinary job has one component."""
+    components: list[Options] = []
+    variables = dict(options_from_env(os.environ))
+    external_options = set(variables).union(*cli_options)
+    for text, explicit in zip_longest(split_hetjob_script(script.text), cli_options):
+        defaults = merge_env_options(parse_directives(text or "", script.name, external_options), variables)
+        CommandLog("sbatch").info(memory_conflict_warning(defaults, explicit or {}))
+        inherited = inherited_options(components[-1], defaults | (explicit or {})) if components else {}
+        components.append(
+            expand_hostfiles(
+                resolve_options(inherited | defaults, explicit or {}), "sbatch", os.environ.get(HOSTFILE_ENV_VAR)
+            )
+        )
+    return components
 
 
-def _become(job: JobDescription, uid: str | None, gid: str | None) -> None:
-    """Make it the job of another user, with his own group unless another one is named."""
+def _set_job_owner(job: JobDescription, uid: str | None, gid: str | None) -> None:
+    """Apply --uid and --gid. The group defaults to the user's primary group."""
     import grp
 
     option = "--uid"
     try:
         if uid is not None:
-            user = entry_of(uid)
+            user = get_passwd_entry(uid)
             job.user_id, job.group_id = user.pw_uid, user.pw_gid
         option = "--gid"
         if gid is not None:
-            if (number := group_number(gid)) is None:
+            if (group_id := resolve_group(gid)) is None:
                 raise KeyError(gid)
-            job.group_id = grp.getgrgid(number).gr_gid
+            job.group_id = grp.getgrgid(group_id).gr_gid
     except KeyError:
         raise CommandError(f"sbatch: error: Invalid {option} specification", 255) from None
 
 
-def _script(typed: Mapping[str, str | None], operands: list[str]) -> Script:
-    if (command := typed.get("wrap")) is not None:
+def _load_script(cli_options: Mapping[str, str | None], operands: list[str]) -> Script:
+    """Return the batch script from --wrap, stdin or a file."""
+    if (command := cli_options.get("wrap")) is not None:
         if operands:
             raise CommandError("sbatch: error: Script arguments not permitted with --wrap option")
-        return Script(_WRAP.format(command), "wrap", [])
+        return Script(_WRAP_TEMPLATE.format(command), "wrap", [])
     if not operands or operands[0] == "-":
         text = sys.stdin.buffer.read()
-        return Script(_checked(text), "sbatch", ["/dev/stdin", *operands[1:]] if operands else [])
+        return Script(_decode_script(text), "sbatch", ["/dev/stdin", *operands[1:]] if operands else [])
     return read_script(operands)
 
 
 def read_script(operands: list[str]) -> Script:
     """Read and validate the script file named by the first operand; the rest are its arguments. Raises CommandError."""
-    path = _script_path(operands[0])
+    path = _find_script(operands[0])
     try:
         text = Path(path).read_bytes()
     except IsADirectoryError:
         text = b""
     except OSError:
         raise CommandError(f"sbatch: error: Unable to open file {path}") from None
-    return Script(_checked(text), Path(path).name, [_full_path(str(Path.cwd()), path), *operands[1:]])
+    return Script(_decode_script(text), Path(path).name, [_absolute_if_exists(str(Path.cwd()), path), *operands[1:]])
 
 
-def _script_path(given: str) -> str:
-    """A name without a folder that is not here is looked for in PATH."""
-    if "/" in given or Path(given).exists():
-        return given
-    return next((str(path) for each in os.get_exec_path() if os.access(path := Path(each, given), os.R_OK)), given)
+def _find_script(name: str) -> str:
+    """Return the script's path, searching PATH for a bare name that is not in the current directory."""
+    if "/" in name or Path(name).exists():
+        return name
+    return next(
+        (str(path) for directory in os.get_exec_path() if os.access(path := Path(directory, name), os.R_OK)), name
+    )
 
 
-def _full_path(directory: str, path: str) -> str:
+def _absolute_if_exists(directory: str, path: str) -> str:
     full = path if path.startswith("/") else f"{directory}/{path}"
     return full if Path(full).exists() else path
 
 
-def _found_from(directory: str, argv: list[str], operands: list[str]) -> list[str]:
-    """The script's path is looked for in the job's directory, as Slurm does it."""
+def _resolve_script_in(directory: str, argv: list[str], operands: list[str]) -> list[str]:
+    """Return `argv` with the script path resolved against the job's directory, as Slurm does."""
     if not argv or not operands:
         return argv
-    return [_full_path(directory if directory.startswith("/") else f"{Path.cwd()}/{directory}", operands[0]), *argv[1:]]
+    return [
+        _absolute_if_exists(directory if directory.startswith("/") else f"{Path.cwd()}/{directory}", operands[0]),
+        *argv[1:],
+    ]
 
 
-def _checked(raw: bytes) -> str:
-    """The script as text. Raises CommandError for one that cannot be meant."""
+def _decode_script(raw: bytes) -> str:
+    """Decode and validate a batch script. Raises CommandError."""
     if not raw:
         raise CommandError("sbatch: error: Batch script is empty!")
     text = raw.partition(b"\0")[0].decode(errors="surrogateescape")
@@ -188,112 +209,141 @@ def _checked(raw: bytes) -> str:
     return text
 
 
-def _ask(
+def _send_job(
     job: JobDescription | JobDescriptionList,
     msg_type: MessageType,
-    controller: Controller,
-    failure: str,
+    controller: ControllerClient,
+    error_prefix: str,
     program: str = "sbatch",
 ) -> object:
+    """Send a job request, retrying while the controller is busy. Raises CommandError."""
     try:
-        answer = insisting(
-            lambda: controller.ask(msg_type, job), lambda text: print(f"{program}: error: {text}", file=sys.stderr)
+        response = retry_while_busy(
+            lambda: controller.request(msg_type, job), lambda text: print(f"{program}: error: {text}", file=sys.stderr)
         )
-    except Refused as error:
+    except RpcError as error:
         for line in (error.message or "").splitlines():
             print(f"{program}: error: {line}", file=sys.stderr)
         if error.number == Errno.ESLURM_INVALID_GRES:
-            failure = f"{program}: error: "
-        raise CommandError(f"{failure}{error}") from error
-    return answer
+            error_prefix = f"{program}: error: "
+        raise CommandError(f"{error_prefix}{error}") from error
+    return response
 
 
-def with_sizes_of_parts(environments: Sequence[Sequence[str | None]]) -> list[str | None]:
-    """The variables of a script whose parts have these; without the sizes of the parts of another job."""
-    sizes = ((n, each) for n, told in enumerate(environments) for each in told if each and each.startswith(_SIZES))
-    plain = ((n, each) for n, each in sizes if "_GROUP_" not in each.partition("=")[0])
-    own = [each.replace("=", f"_{word}_GROUP_{n}=", 1) for n, each in plain for word in PART_WORDS]
-    return [*(each for each in environments[0] if each and not each.startswith(_SIZES)), *own]
+def merge_component_environments(environments: Sequence[Sequence[str | None]]) -> list[str | None]:
+    """Return a hetjob script's environment, with size variables suffixed by component number.
+
+    Suffixed size variables inherited from another job are dropped.
+    """
+    sizes = (
+        (n, entry)
+        for n, env in enumerate(environments)
+        for entry in env
+        if entry and entry.startswith(_SIZE_ENV_PREFIXES)
+    )
+    unsuffixed = ((n, entry) for n, entry in sizes if "_GROUP_" not in entry.partition("=")[0])
+    suffixed = [
+        entry.replace("=", f"_{group_kind}_GROUP_{n}=", 1) for n, entry in unsuffixed for group_kind in HET_ENV_KEYWORDS
+    ]
+    return [*(entry for entry in environments[0] if entry and not entry.startswith(_SIZE_ENV_PREFIXES)), *suffixed]
 
 
-def _submit(jobs: list[JobDescription], options: Options, controller: Controller, where: str | None) -> int:
-    failure = "sbatch: error: Batch job submission failed: "
+def _submit(
+    jobs: list[JobDescription], options: Options, controller: ControllerClient, cluster_name: str | None
+) -> int:
+    error_prefix = "sbatch: error: Batch job submission failed: "
     if len(jobs) == 1:
-        answer = _ask(jobs[0], MessageType.REQUEST_SUBMIT_BATCH_JOB, controller, failure)
+        response = _send_job(jobs[0], MessageType.REQUEST_SUBMIT_BATCH_JOB, controller, error_prefix)
     else:
-        jobs[0].environment = with_sizes_of_parts([job.environment for job in jobs])
-        answer = _ask(JobDescriptionList(jobs), MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, controller, failure)
-    if not isinstance(answer, SubmitResponse):
+        jobs[0].environment = merge_component_environments([job.environment for job in jobs])
+        response = _send_job(
+            JobDescriptionList(jobs), MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, controller, error_prefix
+        )
+    if not isinstance(response, SubmitResponse):
         raise CommandError("sbatch: error: Batch job submission failed: Unexpected message received")
-    for line in (answer.job_submit_user_msg or "").splitlines():
+    for line in (response.job_submit_user_msg or "").splitlines():
         print(f"sbatch: {line}", file=sys.stderr)
     if "parsable" in options:
-        print(f"{answer.job_id};{where}" if where else answer.job_id)
+        print(f"{response.job_id};{cluster_name}" if cluster_name else response.job_id)
     elif "quiet" not in options:
-        print(f"Submitted batch job {answer.job_id}" + (f" on cluster {where}" if where else ""))
+        print(f"Submitted batch job {response.job_id}" + (f" on cluster {cluster_name}" if cluster_name else ""))
     if "wait" in options:
         sys.stdout.flush()
-        return _wait(answer.job_id, controller)
+        return _wait_for_job(response.job_id, controller)
     return 0
 
 
-def foretell(job: JobDescription, controller: Controller, program: str = "sbatch", *, is_part: bool = False) -> int:
-    """--test-only: when and where a job would start; a part of one goes to no sibling. Raises CommandError."""
-    answer = _forecast(job, controller if is_part else clusters.soonest_sibling(controller, job), program)
-    _tell_forecast([answer], f"nodes {answer.node_list} in partition {answer.part_name}", program)
+def run_test_only(
+    job: JobDescription, controller: ControllerClient, program: str = "sbatch", *, is_component: bool = False
+) -> int:
+    """Print when and where a job would start, for --test-only. Raises CommandError.
+
+    Federation siblings are not considered for a hetjob component.
+    """
+    response = _request_will_run(
+        job, controller if is_component else clusters.earliest_start_sibling(controller, job), program
+    )
+    _print_will_run([response], f"nodes {response.node_list} in partition {response.part_name}", program)
     return 0
 
 
-def _foretell_parts(jobs: list[JobDescription], controller: Controller) -> int:
-    """A heterogeneous job starts when its last part can. The script is of the first; an array would be of all."""
-    first, *later = jobs
-    parts = [first, *(replace(each, script=None, array_inx=each.array_inx or first.array_inx) for each in later)]
-    answers = [_forecast(each, controller, "sbatch") for each in parts]
-    _tell_forecast(answers, fold_sorted({name for each in answers for name in expand(each.node_list)}), "sbatch")
+def _run_hetjob_test_only(jobs: list[JobDescription], controller: ControllerClient) -> int:
+    """Print when a heterogeneous job would start, which is when its last component can."""
+    first, *rest = jobs
+    # Only the first component has the script, but an array applies to all.
+    components = [first, *(replace(item, script=None, array_inx=item.array_inx or first.array_inx) for item in rest)]
+    responses = [_request_will_run(item, controller, "sbatch") for item in components]
+    _print_will_run(responses, fold_sorted({name for item in responses for name in expand(item.node_list)}), "sbatch")
     return 0
 
 
-def _forecast(job: JobDescription, controller: Controller, program: str) -> WillRunResponse:
-    answer = _ask(job, MessageType.REQUEST_JOB_WILL_RUN, controller, "allocation failure: ", program)
-    if not isinstance(answer, WillRunResponse):
-        text = answer.err_msg if isinstance(answer, ReturnCodeText) else None
+def _request_will_run(job: JobDescription, controller: ControllerClient, program: str) -> WillRunResponse:
+    response = _send_job(job, MessageType.REQUEST_JOB_WILL_RUN, controller, "allocation failure: ", program)
+    if not isinstance(response, WillRunResponse):
+        text = response.err_msg if isinstance(response, ReturnCodeText) else None
         raise CommandError(f"allocation failure: {text or 'Unexpected message received'}")
-    for line in (answer.job_submit_user_msg or "").splitlines():
+    for line in (response.job_submit_user_msg or "").splitlines():
         print(f"{program}: {line}", file=sys.stderr)
-    return answer
+    return response
 
 
-def _tell_forecast(parts: list[WillRunResponse], where: str, program: str) -> None:
-    start, cpus = moment(max(each.start_time for each in parts)), sum(each.proc_cnt for each in parts)
-    print(f"{program}: Job {parts[0].job_id} to start at {start} using {cpus} processors on {where}", file=sys.stderr)
-    if victims := dict.fromkeys(job_id for each in parts for job_id in each.preemptee_job_id or ()):
+def _print_will_run(responses: list[WillRunResponse], placement: str, program: str) -> None:
+    start, cpus = (
+        format_time(max(response.start_time for response in responses)),
+        sum(response.proc_cnt for response in responses),
+    )
+    print(
+        f"{program}: Job {responses[0].job_id} to start at {start} using {cpus} processors on {placement}",
+        file=sys.stderr,
+    )
+    if victims := dict.fromkeys(job_id for response in responses for job_id in response.preemptee_job_id or ()):
         print(f"{program}:   Preempts: {','.join(map(str, victims))}", file=sys.stderr)
 
 
-def _wait(job_id: int, controller: Controller) -> int:
-    """Ask until the job is over; its exit code, of an array the highest, also of tasks that are forgotten by then."""
-    pause_s = _FIRST_POLL_S
+def _wait_for_job(job_id: int, controller: ControllerClient) -> int:
+    """Poll until the job ends and return its exit code, or an array's highest, including purged tasks."""
+    delay_s = _FIRST_POLL_S
     statuses: dict[int, int] = {}
     while True:
-        pause_s = min(pause_s * 2, _LONGEST_POLL_S)
-        time.sleep(pause_s)
+        delay_s = min(delay_s * 2, _MAX_POLL_S)
+        time.sleep(delay_s)
         try:
-            found = federation.job(job_id, controller, ShowFlag.ALL | ShowFlag.STRUCK_OUT)
-        except Refused as error:
+            records = federation.fetch_federated_job(job_id, controller, ShowFlag.ALL | ShowFlag.STRUCK_OUT)
+        except RpcError as error:
             if error.number == Errno.ESLURM_INVALID_JOB_ID:
-                Voice("sbatch").complain(
+                CommandLog("sbatch").error(
                     f"the controller no longer has a record of job {job_id}; run `sacct -j "
                     f"{job_id}` to see how it ended"
                 )
                 break
             continue
-        statuses |= {job.job_id: _status(job) if is_over(job) else 0 for job in found}
-        if all(is_over(job) for job in found):
+        statuses |= {job.job_id: _exit_code(job) if is_finished(job) else 0 for job in records}
+        if all(is_finished(job) for job in records):
             break
     return max(statuses.values(), default=0)
 
 
-def _status(job: JobInfo) -> int:
+def _exit_code(job: JobInfo) -> int:
     status = job.exit_code & 0xFFFF
     if os.WIFEXITED(status) and (code := os.WEXITSTATUS(status)):
         return code

@@ -1,7 +1,7 @@
-"""Options in a batch script: its #SBATCH lines, and those of other systems as Slurm understands them.
+"""Parsing of a batch script's #SBATCH lines, and of the #PBS and #BSUB lines that Slurm accepts.
 
-They stand above the first command, each line on its own. What cannot be an option is refused, as sbatch does: text from
-a word processor has long dashes and curly quotes, and half of what was meant would run.
+Directives precede the first command, and each line is parsed separately. As in sbatch, anything that is not an option
+is rejected. Otherwise text with a word processor's long dashes and curly quotes would be only partly applied.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ from collections.abc import Container, Iterator
 
 from flurm.client import plugins
 from flurm.client.errors import CommandError
-from flurm.client.options import Given, parse
+from flurm.client.options import ParsedOptions, parse
 from flurm.client.sbatch.options import OPTIONS
-from flurm.client.sbatch.other_systems import OTHERS
+from flurm.client.sbatch.other_systems import DIRECTIVE_TRANSLATORS
 
-__all__ = ["from_script", "parts_of"]
+__all__ = ["parse_directives", "split_hetjob_script"]
 
-_PIECE = re.compile(
+_TOKEN = re.compile(
     r"""(?P<blank>\s+)|(?P<note>#.*)|(?P<quoted>'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
     r"""|(?:[^\s'"#\\]|\\(?!\s+$).)+|\\""",
     re.ASCII,
@@ -25,60 +25,62 @@ _PIECE = re.compile(
 _ESCAPED = re.compile(r"\\(.)")
 
 
-def from_script(script: str, name: str = "-", beside: Container[str] = ()) -> Given:
-    """The options that a script gives; `name` is what it is called in complaints, `beside` has the options that were
-    given in other ways. Raises CommandError, UsageError."""
-    given: Given = []
-    for words in _directives(script, "#SBATCH", name):
-        found, strays = parse("sbatch", OPTIONS + plugins.present().options, words)
-        if strays:
-            raise CommandError(f"sbatch: error: Invalid directive found in batch script: {strays[0]}", 255)
-        given += found
-    if "ignore_pbs" not in beside and "ignore_pbs" not in dict(given):
-        for mark, read in OTHERS.items():
-            for words in _directives(script, mark, name):
-                given += read(words)
-    return given
+def parse_directives(script: str, name: str = "-", external_options: Container[str] = ()) -> ParsedOptions:
+    """Return the options in a script's directives. Raises CommandError or UsageError.
+
+    `name` identifies the script in errors. `external_options` holds the options set outside the script.
+    """
+    options: ParsedOptions = []
+    for args in _directive_args(script, "#SBATCH", name):
+        parsed, operands = parse("sbatch", OPTIONS + plugins.active_hooks().options, args)
+        if operands:
+            raise CommandError(f"sbatch: error: Invalid directive found in batch script: {operands[0]}", 255)
+        options += parsed
+    if "ignore_pbs" not in external_options and "ignore_pbs" not in dict(options):
+        for prefix, translate in DIRECTIVE_TRANSLATORS.items():
+            for args in _directive_args(script, prefix, name):
+                options += translate(args)
+    return options
 
 
-def parts_of(script: str) -> list[str]:
-    """The lines for each part of a heterogeneous job, as scripts of their own."""
+def split_hetjob_script(script: str) -> list[str]:
+    """Split a script's directive block into one piece per hetjob component."""
     head = re.match(r"(?:[ \t]*(?:#.*)?(?:\n|$))*", script)
     return re.split(r"(?mi)^#SBATCH[ \t]+(?:het|pack)job[ \t]*(?:#.*)?$", head[0] if head else "")
 
 
-def _directives(script: str, mark: str, name: str) -> Iterator[list[str]]:
-    """The words of each line with this mark, as far as the first command."""
-    for number, line in enumerate(script.split("\n"), start=1):
-        if line.startswith(mark):
-            yield _words(line.removeprefix(mark), f"{name}: line {number}")
+def _directive_args(script: str, prefix: str, name: str) -> Iterator[list[str]]:
+    """Yield the arguments of each line that starts with `prefix`, up to the first command."""
+    for line_number, line in enumerate(script.split("\n"), start=1):
+        if line.startswith(prefix):
+            yield _tokenize(line.removeprefix(prefix), f"{name}: line {line_number}")
         elif line.strip() and not line.lstrip().startswith("#"):
             return
 
 
-def _words(text: str, place: str) -> list[str]:
-    """The words of a line: quotes hold them together, a backslash makes what follows plain, # ends the line."""
-    words: list[str] = []
-    at, begun = 0, False
-    while at < len(text):
-        piece = _PIECE.match(text, at)
-        if piece is None:
-            raise CommandError(f"sbatch: fatal: {place}: Unmatched `{text[at]}` in [{text.strip()}]")
-        at = piece.end()
-        match piece.lastgroup:
+def _tokenize(text: str, location: str) -> list[str]:
+    """Split a directive into arguments, honouring quotes, backslash escapes and `#` comments."""
+    args: list[str] = []
+    position, in_arg = 0, False
+    while position < len(text):
+        token = _TOKEN.match(text, position)
+        if token is None:
+            raise CommandError(f"sbatch: fatal: {location}: Unmatched `{text[position]}` in [{text.strip()}]")
+        position = token.end()
+        match token.lastgroup:
             case "note":
                 break
             case "blank":
-                begun = False
+                in_arg = False
                 continue
             case "quoted":
-                part = piece[0][1:-1]
-            case _ if piece[0] == "\\":
+                part = token[0][1:-1]
+            case _ if token[0] == "\\":
                 continue
             case _:
-                part = piece[0]
-        if not begun:
-            words.append("")
-        words[-1] += _ESCAPED.sub(r"\1", part)
-        begun = True
-    return words
+                part = token[0]
+        if not in_arg:
+            args.append("")
+        args[-1] += _ESCAPED.sub(r"\1", part)
+        in_arg = True
+    return args

@@ -1,6 +1,7 @@
-"""What sbatch puts into a job's environment: the caller's variables as `--export` wants them, and its own.
+"""A batch job's environment: the caller's variables as selected by `--export`, plus sbatch's own.
 
-Its own tell the job where it was submitted and what was asked for; the limits travel as SLURM_RLIMIT_* for the node.
+sbatch's variables record where the job was submitted and what it requested. Resource limits reach the node as
+SLURM_RLIMIT_*.
 """
 
 from __future__ import annotations
@@ -16,18 +17,18 @@ from pathlib import Path
 from flurm.client.errors import CommandError
 
 __all__ = [
-    "asked_variables",
-    "exported",
-    "for_another_job",
-    "from_file",
-    "naming_the_cluster",
-    "own_variables",
-    "without_tasks",
+    "exported_env",
+    "flurm_conf_env",
+    "option_env",
+    "read_export_file",
+    "submission_env",
+    "without_job_resource_env",
+    "without_job_task_env",
 ]
 
 _LIMITS = ("CPU", "FSIZE", "DATA", "STACK", "CORE", "RSS", "NPROC", "NOFILE", "MEMLOCK", "AS")
 _UNLIMITED = (1 << 64) - 1
-_FROM_OPTIONS = {
+_ENV_VAR_BY_OPTION = {
     "acctg_freq": "SLURM_ACCTG_FREQ",
     "container": "SLURM_CONTAINER",
     "dependency": "SLURM_JOB_DEPENDENCY",
@@ -35,130 +36,134 @@ _FROM_OPTIONS = {
     "gpu_freq": "SLURM_GPU_FREQ",
     "open_mode": "SLURM_OPEN_MODE",
 }
-_WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|[^,])+""")
-_LOGIN = re.compile(r"\d*[LSls]?")
-_OF_ITS_SIZE = ("SLURM_GPUS", "SLURM_CPUS_PER_GPU", "SLURM_NTASKS_PER_GPU", "SLURM_MEM_PER_", "SLURM_TRES_")
-_OF_ITS_TASKS = (
+_EXPORT_ITEM = re.compile(r"""(?:'[^']*'|"[^"]*"|[^,])+""")
+_GET_USER_ENV_VALUE = re.compile(r"\d*[LSls]?")
+_RESOURCE_ENV_PREFIXES = ("SLURM_GPUS", "SLURM_CPUS_PER_GPU", "SLURM_NTASKS_PER_GPU", "SLURM_MEM_PER_", "SLURM_TRES_")
+_TASK_ENV_PREFIXES = (
     "SLURM_NTASKS", "SLURM_NPROCS", "SLURM_CPUS_PER_TASK", "SLURM_THREADS_PER_CORE",
     "SLURM_DISTRIBUTION", "SLURM_DIST_PLANESIZE",
 )  # fmt: skip
-_umask = threading.Lock()
-"""To read the umask is to set it and to put it back: no other thread reads it meanwhile, and none forks."""
-os.register_at_fork(before=_umask.acquire, after_in_parent=_umask.release, after_in_child=_umask.release)
+_umask_lock = threading.Lock()
+"""Reading the umask requires setting and restoring it. No other thread may read it or fork in between."""
+os.register_at_fork(before=_umask_lock.acquire, after_in_parent=_umask_lock.release, after_in_child=_umask_lock.release)
 
 
-def for_another_job(environment: Mapping[str, str]) -> dict[str, str]:
-    """Within a job, without what tells of its GPUs and memory: srun would ask the next job for those."""
-    stale = _OF_ITS_SIZE if "SLURM_JOB_ID" in environment else ()
+def without_job_resource_env(environment: Mapping[str, str]) -> dict[str, str]:
+    """Drop an enclosing job's GPU, memory and TRES variables, which srun would apply to the new job."""
+    stale = _RESOURCE_ENV_PREFIXES if "SLURM_JOB_ID" in environment else ()
     return {name: value for name, value in environment.items() if not name.startswith(stale)}
 
 
-def without_tasks(environment: Mapping[str, str]) -> dict[str, str]:
-    """Within a job, without what tells of its tasks, and of the CPUs that this one is bound to. sbatch hands these on,
-    as Slurm's does, and srun then asks the next job for them."""
+def without_job_task_env(environment: Mapping[str, str]) -> dict[str, str]:
+    """Drop an enclosing job's task and CPU binding variables, which srun would apply to the new job.
+
+    sbatch itself passes them on, as Slurm's does.
+    """
     stale = (
-        *(_OF_ITS_TASKS if "SLURM_JOB_ID" in environment else ()),
+        *(_TASK_ENV_PREFIXES if "SLURM_JOB_ID" in environment else ()),
         *(["SLURM_CPU_BIND"] if "SLURM_STEP_ID" in environment else ()),
     )
     return {name: value for name, value in environment.items() if not name.startswith(stale)}
 
 
-def exported(environment: Mapping[str, str], export: str | None) -> dict[str, str]:
-    """The caller's variables that the job gets; `NAME=value` sets one, and a comma in quotes is part of it. Slurm's
-    own always come along, and so does what `naming_the_cluster` gives."""
-    environment = {**environment, **(naming := naming_the_cluster(environment))}
-    words = _WORD.findall("ALL" if export is None else export)
-    if "ALL" in [word.upper() for word in words]:
-        chosen = dict(environment)
+def exported_env(environment: Mapping[str, str], export: str | None) -> dict[str, str]:
+    """Return the caller's variables that `--export` passes to the job.
+
+    `NAME=value` sets a variable, and a quoted comma is part of the value. SLURM_* and FLURM_CONF are always included.
+    """
+    environment = {**environment, **(config_env := flurm_conf_env(environment))}
+    items = _EXPORT_ITEM.findall("ALL" if export is None else export)
+    if "ALL" in [item.upper() for item in items]:
+        selected = dict(environment)
     else:
-        chosen = {name: value for name, value in environment.items() if name.startswith("SLURM_")} | naming
-    for word in words:
-        name, equals, value = word.partition("=")
+        selected = {name: value for name, value in environment.items() if name.startswith("SLURM_")} | config_env
+    for item in items:
+        name, equals, value = item.partition("=")
         if equals:
-            chosen[name] = value
+            selected[name] = value
         elif name in environment:
-            chosen[name] = environment[name]
-    return chosen
+            selected[name] = environment[name]
+    return selected
 
 
-def naming_the_cluster(environment: Mapping[str, str]) -> dict[str, str]:
-    """The caller's FLURM_CONF, with its whole path: the job's commands are to mean the same cluster."""
-    named = environment.get("FLURM_CONF")
-    return {"FLURM_CONF": os.path.abspath(named)} if named else {}  # noqa: PTH100
+def flurm_conf_env(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return FLURM_CONF, if set, as an absolute path so that the job's commands use the same cluster."""
+    path = environment.get("FLURM_CONF")
+    return {"FLURM_CONF": os.path.abspath(path)} if path else {}  # noqa: PTH100
 
 
-def from_file(where: str) -> dict[str, str]:
-    """The variables in a file, or behind the number of an open one: `NAME=value`, with a zero byte after each."""
+def read_export_file(path_or_fd: str) -> dict[str, str]:
+    """Read NUL-terminated `NAME=value` entries from a path or a file descriptor number."""
     try:
-        if where.isdecimal() and int(where) > 2:
-            with os.fdopen(int(where), "rb", closefd=False) as opened:
-                text = opened.read()
+        if path_or_fd.isdecimal() and int(path_or_fd) > 2:
+            with os.fdopen(int(path_or_fd), "rb", closefd=False) as file:
+                text = file.read()
         else:
-            text = Path(where).read_bytes()
+            text = Path(path_or_fd).read_bytes()
     except OSError:
-        raise CommandError(f"sbatch: error: Could not open user environment file {where}") from None
-    pairs = (each.partition("=") for each in text.decode(errors="surrogateescape").split("\0"))
+        raise CommandError(f"sbatch: error: Could not open user environment file {path_or_fd}") from None
+    pairs = (item.partition("=") for item in text.decode(errors="surrogateescape").split("\0"))
     return {name: value for name, equals, value in pairs if equals}
 
 
-def own_variables(options: Mapping[str, str | None], job_name: str, tasks: int | None) -> dict[str, str]:
-    """The variables that sbatch itself sets."""
-    own = asked_variables(options, job_name, tasks)
+def submission_env(options: Mapping[str, str | None], job_name: str, tasks: int | None) -> dict[str, str]:
+    """Return the variables that sbatch itself sets."""
+    env = option_env(options, job_name, tasks)
     if "get_user_env" not in options and "export_file" not in options:
-        own |= _limits(options)
-    with _umask:
+        env |= _rlimit_env(options)
+    with _umask_lock:
         mask = os.umask(0o022)
         os.umask(mask)
-    own |= {
+    env |= {
         "SLURM_PRIO_PROCESS": str(os.getpriority(os.PRIO_PROCESS, 0)),
         "SLURM_SUBMIT_DIR": str(Path.cwd()),
         "SLURM_SUBMIT_HOST": socket.gethostname().partition(".")[0],
         "SLURM_UMASK": os.environ.get("SLURM_UMASK") or f"{mask:04o}",
     }
-    return own
+    return env
 
 
-def asked_variables(options: Mapping[str, str | None], job_name: str, tasks: int | None) -> dict[str, str]:
-    """Those of them that say nothing of this process."""
-    own: dict[str, str] = {}
-    for dest, name in _FROM_OPTIONS.items():
+def option_env(options: Mapping[str, str | None], job_name: str, tasks: int | None) -> dict[str, str]:
+    """Return sbatch's variables that depend only on the options, not on the submitting process."""
+    env: dict[str, str] = {}
+    for dest, name in _ENV_VAR_BY_OPTION.items():
         if (value := options.get(dest)) is not None:
-            own[name] = value[:1].lower() if dest == "open_mode" else value
+            env[name] = value[:1].lower() if dest == "open_mode" else value
     if "export_file" not in options:
-        own["SLURM_JOB_NAME"] = job_name
+        env["SLURM_JOB_NAME"] = job_name
     export = options.get("export")
     if export is not None and export != "ALL":
         if export.upper() != "NIL":
-            own["SLURM_GET_USER_ENV"] = "1"
+            env["SLURM_GET_USER_ENV"] = "1"
         if "export_file" not in options:
-            own["SLURM_EXPORT_ENV"] = export
+            env["SLURM_EXPORT_ENV"] = export
     if "get_user_env" in options:
-        if not _LOGIN.fullmatch(options["get_user_env"] or ""):
+        if not _GET_USER_ENV_VALUE.fullmatch(options["get_user_env"] or ""):
             raise CommandError("sbatch: error: Invalid --get-user-env specification", 255)
-        own["SLURM_GET_USER_ENV"] = "1"
+        env["SLURM_GET_USER_ENV"] = "1"
     if cpus := options.get("cpus_per_task"):
-        own["SLURM_CPUS_PER_TASK"] = cpus
+        env["SLURM_CPUS_PER_TASK"] = cpus
     if tasks is not None:
-        own["SLURM_NPROCS"] = own["SLURM_NTASKS"] = str(tasks)
+        env["SLURM_NPROCS"] = env["SLURM_NTASKS"] = str(tasks)
     for dest in ("ntasks_per_node", "ntasks_per_socket", "ntasks_per_core", "threads_per_core"):
         if value := options.get(dest):
-            own[f"SLURM_{dest.upper()}"] = value
-    return own
+            env[f"SLURM_{dest.upper()}"] = value
+    return env
 
 
-def _limits(options: Mapping[str, str | None]) -> dict[str, str]:
-    """The limits of the shell that the job is to have; those that --propagate names are marked as asked for."""
+def _rlimit_env(options: Mapping[str, str | None]) -> dict[str, str]:
+    """Return the SLURM_RLIMIT_* variables. Limits requested with --propagate get a `U` prefix."""
     if "propagate" not in options:
-        return {f"SLURM_RLIMIT_{name}": _limit(getattr(resource, f"RLIMIT_{name}")) for name in _LIMITS}
-    given = options["propagate"] or "ALL"
-    named = {"ALL": _LIMITS, "NONE": ()}.get(given.upper()) or [each for each in given.split(",") if given != "NONE"]
-    if wrong := [each for each in named if each not in _LIMITS]:
+        return {f"SLURM_RLIMIT_{name}": _format_soft_limit(getattr(resource, f"RLIMIT_{name}")) for name in _LIMITS}
+    value = options["propagate"] or "ALL"
+    names = {"ALL": _LIMITS, "NONE": ()}.get(value.upper()) or [item for item in value.split(",") if value != "NONE"]
+    if invalid := [item for item in names if item not in _LIMITS]:
         raise CommandError(
-            f"sbatch: error: Bad rlimit name: {wrong[0]}\nsbatch: error: --propagate={given} is not valid."
+            f"sbatch: error: Bad rlimit name: {invalid[0]}\nsbatch: error: --propagate={value} is not valid."
         )
-    return {f"SLURM_RLIMIT_{name}": f"U{_limit(getattr(resource, f'RLIMIT_{name}'))}" for name in named}
+    return {f"SLURM_RLIMIT_{name}": f"U{_format_soft_limit(getattr(resource, f'RLIMIT_{name}'))}" for name in names}
 
 
-def _limit(which: int) -> str:
-    soft, _ = resource.getrlimit(which)
+def _format_soft_limit(rlimit: int) -> str:
+    soft, _ = resource.getrlimit(rlimit)
     return str(_UNLIMITED if soft == resource.RLIM_INFINITY else soft)

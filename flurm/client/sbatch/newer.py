@@ -1,7 +1,6 @@
-"""Options of Slurm's newer releases that are other words for older ones, or for little more.
+"""Translation of options from newer Slurm releases into their older equivalents.
 
-They are turned into those before options are weighed against each other, so the later and the stronger counts whichever
-way it is spelt.
+This happens before precedence is resolved, so the same option wins however it is spelled.
 """
 
 from __future__ import annotations
@@ -10,60 +9,60 @@ import re
 from collections.abc import Iterable
 
 from flurm.client.errors import CommandError
-from flurm.client.options import Given
+from flurm.client.options import ParsedOptions
 
-__all__ = ["NODE_COUNTS", "in_older_words"]
+__all__ = ["NODE_COUNTS", "translate_newer_options"]
 
 NODE_COUNTS = "node_counts"
-"""Beside `nodes`, which has their range: the numbers of `--nodes=1,2,4`; None where it lists none."""
-_SIZES = re.compile(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([0-9]{1,9}))?)?")
-_OF_A_TASK = {"cpu": "cpus_per_task", "gres/gpu": "gpus_per_task"}
+"""A pseudo-option with the list from `--nodes=1,2,4`, or None. `nodes` then holds the overall range."""
+_NODE_COUNT_ITEM = re.compile(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([0-9]{1,9}))?)?")
+_OPTION_BY_TRES = {"cpu": "cpus_per_task", "gres/gpu": "gpus_per_task"}
 
 
-def in_older_words(given: Iterable[tuple[str, str | None]], program: str) -> Given:
-    """The same options in the same order. Raises CommandError."""
-    found: Given = []
-    for name, value in given:
+def translate_newer_options(options: Iterable[tuple[str, str | None]], program: str) -> ParsedOptions:
+    """Replace newer options with their older equivalents, preserving order. Raises CommandError."""
+    translated: ParsedOptions = []
+    for name, value in options:
         match name:
             case "tres_per_task" if value:
-                found += _each_task(value, program)
+                translated += _split_tres_per_task(value, program)
             case "tres_bind" if value:
-                found.append(("gpu_bind", _binding(value, program)))
+                translated.append(("gpu_bind", _tres_bind_to_gpu_bind(value, program)))
             case "nodes" if value and ("," in value or ":" in value):
-                found += [(name, _range_of(value, program)), (NODE_COUNTS, value)]
+                translated += [(name, _node_count_range(value, program)), (NODE_COUNTS, value)]
             case "nodes":
-                found += [(name, value), (NODE_COUNTS, None)]
+                translated += [(name, value), (NODE_COUNTS, None)]
             case _:
-                found.append((name, value))
-    return found
+                translated.append((name, value))
+    return translated
 
 
-def _each_task(given: str, program: str) -> Given:
-    """`cpu=4,gres/gpu=2`."""
-    found: Given = []
-    for item in given.split(","):
+def _split_tres_per_task(spec: str, program: str) -> ParsedOptions:
+    """Convert a value such as `cpu=4,gres/gpu=2` to --cpus-per-task and --gpus-per-task."""
+    options: ParsedOptions = []
+    for item in spec.split(","):
         name, _, count = item.replace("=", ":").partition(":")
-        if name.lower() not in _OF_A_TASK or not count:
-            taken = "only cpu=N and gres/gpu=N are supported"
-            raise CommandError(f"{program}: error: Invalid --tres-per-task specification: {taken}", 255)
-        found.append((_OF_A_TASK[name.lower()], count))
-    return found
+        if name.lower() not in _OPTION_BY_TRES or not count:
+            hint = "only cpu=N and gres/gpu=N are supported"
+            raise CommandError(f"{program}: error: Invalid --tres-per-task specification: {hint}", 255)
+        options.append((_OPTION_BY_TRES[name.lower()], count))
+    return options
 
 
-def _binding(given: str, program: str) -> str:
-    """`closest` of `gres/gpu:closest`."""
-    if not (found := re.fullmatch(r"gres/gpu:([^+]+)", given)):
-        raise CommandError(f"{program}: error: --tres-bind={given}: only gres/gpu:BINDING is supported", 255)
-    return re.sub(r"\b(map|mask):", r"\1_gpu:", found[1])
+def _tres_bind_to_gpu_bind(spec: str, program: str) -> str:
+    """Convert a value such as `gres/gpu:closest` to `closest`."""
+    if not (match := re.fullmatch(r"gres/gpu:([^+]+)", spec)):
+        raise CommandError(f"{program}: error: --tres-bind={spec}: only gres/gpu:BINDING is supported", 255)
+    return re.sub(r"\b(map|mask):", r"\1_gpu:", match[1])
 
 
-def _range_of(given: str, program: str) -> str:
-    """`1-7` of `1,2,7` and of `1-8:2`."""
-    ends = []
-    for part in given.split(","):
-        found = _SIZES.fullmatch(part)
-        low, high, step = (int(found[1]), int(found[2] or found[1]), int(found[3] or 1)) if found else (0, 0, 0)
+def _node_count_range(spec: str, program: str) -> str:
+    """Return the range that a list of node counts spans, such as `1-7` for `1,2,7` or `1-8:2`."""
+    bounds = []
+    for part in spec.split(","):
+        match = _NODE_COUNT_ITEM.fullmatch(part)
+        low, high, step = (int(match[1]), int(match[2] or match[1]), int(match[3] or 1)) if match else (0, 0, 0)
         if not (step and 0 < low <= high):
-            raise CommandError(f'{program}: error: "{given}" is not a valid node count', 255)
-        ends += [low, range(low, high + 1, step)[-1]]
-    return f"{min(ends)}-{max(ends)}"
+            raise CommandError(f'{program}: error: "{spec}" is not a valid node count', 255)
+        bounds += [low, range(low, high + 1, step)[-1]]
+    return f"{min(bounds)}-{max(bounds)}"

@@ -1,7 +1,7 @@
-"""sbatch's options, and the SBATCH_* variables that stand for them.
+"""sbatch's options, their SBATCH_* variables, and the precedence between option sources.
 
-The command line counts most, then the environment, then the script (`directives`). Options about the job itself stand
-in the table of job fields.
+The command line overrides the environment, which overrides the script (`directives`). Options that describe the job are
+defined in the job field table.
 """
 
 from __future__ import annotations
@@ -12,98 +12,125 @@ from itertools import combinations
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.files import SWITCH_WAIT
-from flurm.client.options import Argument, Given, Option, flag, maybe, says_no, takes
-from flurm.client.sbatch.newer import NODE_COUNTS, in_older_words
+from flurm.client.options import Argument, Option, ParsedOptions, flag, is_false_value, optional_arg, with_arg
+from flurm.client.sbatch.newer import NODE_COUNTS, translate_newer_options
 
-__all__ = ["OPTIONS", "from_environment", "gathered", "handed_on", "memory_left_out", "settled", "with_variables"]
+__all__ = [
+    "OPTIONS",
+    "collect_options",
+    "inherited_options",
+    "memory_conflict_warning",
+    "merge_env_options",
+    "options_from_env",
+    "resolve_options",
+]
 
-_OF_MEMORY = ("mem", "mem_per_cpu", "mem_per_gpu")
-_OF_REQUEUE = ("requeue", "no_requeue")
-_RIVALS = (_OF_REQUEUE, ("exclusive", "oversubscribe"), ("nodelist", "nodefile"), ("core_spec", "thread_spec"))
-_OF_THREADS = ("hint", "threads_per_core", "ntasks_per_core", "extra_node_info")
-_HANDED_ON = {
+_MEMORY_OPTIONS = ("mem", "mem_per_cpu", "mem_per_gpu")
+_REQUEUE_OPTIONS = ("requeue", "no_requeue")
+_EXCLUSIVE_PAIRS = (
+    _REQUEUE_OPTIONS,
+    ("exclusive", "oversubscribe"),
+    ("nodelist", "nodefile"),
+    ("core_spec", "thread_spec"),
+)
+_THREAD_OPTIONS = ("hint", "threads_per_core", "ntasks_per_core", "extra_node_info")
+_INHERITED_OPTIONS = {
     "account", "acctg_freq", "batch", "begin", "chdir", "cluster_constraint", "comment", "container", "deadline",
     "delay_boot", "dependency", "error", "exclude", "hint", "hold", "input", "job_name", "kill_on_invalid_dep",
     "mcs_label", "mem", "nice", "no_kill", "open_mode", "output", "prefer", "priority", "profile", "qos",
-    "reboot", "reservation", "signal", "time", "time_min", "wait_all_nodes", "wckey", *_OF_REQUEUE,
+    "reboot", "reservation", "signal", "time", "time_min", "wait_all_nodes", "wckey", *_REQUEUE_OPTIONS,
 }  # fmt: skip
-_ON_WHERE_SET = {"SBCAST_FORCE", "SBCAST_PRESERVE"}
-"""Slurm does not look at what these say."""
-_OF_SBATCH = (
-    takes("export", variable="SBATCH_EXPORT"),
-    takes("export_file"),
-    takes("gid"),
-    maybe("get_user_env", variable="SBATCH_GET_USER_ENV"),
+_PRESENCE_ONLY_ENV_VARS = {"SBCAST_FORCE", "SBCAST_PRESERVE"}
+"""Slurm ignores the values of these variables."""
+_COMMAND_OPTIONS = (
+    with_arg("export", env_var="SBATCH_EXPORT"),
+    with_arg("export_file"),
+    with_arg("gid"),
+    optional_arg("get_user_env", env_var="SBATCH_GET_USER_ENV"),
     flag("help", "h"),
-    flag("ignore_pbs", variable="SBATCH_IGNORE_PBS"),
+    flag("ignore_pbs", env_var="SBATCH_IGNORE_PBS"),
     flag("parsable"),
-    maybe("propagate"),
+    optional_arg("propagate"),
     flag("quiet", "Q"),
     flag("test_only"),
-    takes("tres_bind", variable="SBATCH_TRES_BIND"),
-    takes("tres_per_task", variable="SBATCH_TRES_PER_TASK"),
-    takes("uid"),
+    with_arg("tres_bind", env_var="SBATCH_TRES_BIND"),
+    with_arg("tres_per_task", env_var="SBATCH_TRES_PER_TASK"),
+    with_arg("uid"),
     flag("usage"),
-    flag("verbose", "v", variable="SBATCH_DEBUG"),
+    flag("verbose", "v", env_var="SBATCH_DEBUG"),
     flag("version", "V"),
-    flag("wait", "W", variable="SBATCH_WAIT"),
-    takes("wrap"),
+    flag("wait", "W", env_var="SBATCH_WAIT"),
+    with_arg("wrap"),
 )
-"""What sbatch itself does something with."""
-OPTIONS = tuple(sorted((*(field.option for field in JOB_FIELDS if field.option), *_OF_SBATCH)))
+"""Options that sbatch handles itself, outside the job field table."""
+OPTIONS = tuple(sorted((*(field.option for field in JOB_FIELDS if field.option), *_COMMAND_OPTIONS)))
 
 
-def from_environment(environment: Mapping[str, str], options: Sequence[Option] = OPTIONS) -> Given:
-    """The options that variables stand for. An empty one counts where the option needs no argument; one that says no
-    leaves a switch off."""
-    found: Given = []
+def options_from_env(environment: Mapping[str, str], options: Sequence[Option] = OPTIONS) -> ParsedOptions:
+    """Return the options that environment variables set.
+
+    An empty variable applies only if the option needs no argument. A false value leaves a flag off.
+    """
+    parsed: ParsedOptions = []
     for option in options:
-        if option.dest == "switches" and (wait := environment.get(option.variable.replace("REQ_", "WAIT4"))):
-            found.append((SWITCH_WAIT, wait))
-        set_ = next((name for name in option.variable.split() if name in environment), None)
-        if set_ and _counts(set_, environment[set_], option.argument):
-            found.append((option.dest, environment[set_] or None))
-    return found
+        if option.dest == "switches" and (wait := environment.get(option.env_var.replace("REQ_", "WAIT4"))):
+            parsed.append((SWITCH_WAIT, wait))
+        env_var = next((name for name in option.env_var.split() if name in environment), None)
+        if env_var and _env_var_applies(env_var, environment[env_var], option.argument):
+            parsed.append((option.dest, environment[env_var] or None))
+    return parsed
 
 
-def gathered(given: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
-    """By name, in order. Of one that is given again, and of rivals, the last counts, unless they add up."""
-    found: dict[str, str | None] = {}
-    for name, value in given:
-        if pair := next((each for each in _RIVALS if name in each), None):
-            found = _without(found, pair)
-        earlier = found.pop(name, None)
-        found[name] = _added(name, earlier, value) if earlier and value else value
-    return found
+def collect_options(parsed: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
+    """Collect parsed options into an ordered dict.
+
+    Among repeated or mutually exclusive options the last one wins, unless their values accumulate.
+    """
+    options: dict[str, str | None] = {}
+    for name, value in parsed:
+        if pair := next((candidate for candidate in _EXCLUSIVE_PAIRS if name in candidate), None):
+            options = _without(options, pair)
+        earlier = options.pop(name, None)
+        options[name] = _combine_repeated(name, earlier, value) if earlier and value else value
+    return options
 
 
-def with_variables(written: Given, variables: Mapping[str, str | None]) -> dict[str, str | None]:
-    """A script's options and those of variables. These count first, but the script chooses what memory is asked per."""
-    own = gathered(written)
-    own = _without(own, [name for pair in _RIVALS if variables.keys() & pair for name in pair])
-    other_ways = _OF_MEMORY - own.keys() if own.keys() & _OF_MEMORY else ()
-    return own | _without(variables, other_ways)
+def merge_env_options(directives: ParsedOptions, env_options: Mapping[str, str | None]) -> dict[str, str | None]:
+    """Override a script's options with the environment's, keeping the script's kind of memory request."""
+    script_options = collect_options(directives)
+    script_options = _without(
+        script_options, [name for pair in _EXCLUSIVE_PAIRS if env_options.keys() & pair for name in pair]
+    )
+    overridden = _MEMORY_OPTIONS - script_options.keys() if script_options.keys() & _MEMORY_OPTIONS else ()
+    return script_options | _without(env_options, overridden)
 
 
-def settled(
-    weaker: Mapping[str, str | None],
-    typed: Mapping[str, str | None],
+def resolve_options(
+    defaults: Mapping[str, str | None],
+    cli_options: Mapping[str, str | None],
     program: str = "sbatch",
     table: Sequence[Option] = OPTIONS,
 ) -> dict[str, str | None]:
-    """All options in force. Of two that exclude each other, the one typed last in the stronger place stays."""
-    if len({*_OF_MEMORY} & typed.keys()) > 1:
+    """Merge command-line options over `defaults` and return the effective options.
+
+    Of two mutually exclusive options, the last one from the higher-precedence source is kept.
+    """
+    if len({*_MEMORY_OPTIONS} & cli_options.keys()) > 1:
         raise CommandError(f"{program}: fatal: --mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive.")
-    options = gathered(in_older_words([*weaker.items(), *typed.items()], program))
-    never_empty = {each.dest for each in table if each.never_empty}
+    options = collect_options(translate_newer_options([*defaults.items(), *cli_options.items()], program))
+    never_empty = {option.dest for option in table if option.never_empty}
     if empty := next((name for name, value in options.items() if value == "" and name in never_empty), None):
         raise CommandError(f"{program}: error: Invalid --{empty.replace('_', '-')} specification", 255)
-    for one, other in combinations(_OF_MEMORY, 2):
-        if one in options and other in options:
-            order = list(typed)
-            loser = one if other in typed and (one not in typed or order.index(other) > order.index(one)) else other
+    for first, second in combinations(_MEMORY_OPTIONS, 2):
+        if first in options and second in options:
+            order = list(cli_options)
+            loser = (
+                first
+                if second in cli_options and (first not in cli_options or order.index(second) > order.index(first))
+                else second
+            )
             options.pop(loser)
-    if (options.get("exclusive") or "").lower() == "exclusive":  # how a variable says the option without an argument
+    if (options.get("exclusive") or "").lower() == "exclusive":  # The variable's form of a bare --exclusive.
         options["exclusive"] = None
     if (options.get("no_kill") or "").lower() in ("off", "no"):
         del options["no_kill"]
@@ -112,32 +139,40 @@ def settled(
     return options
 
 
-def handed_on(before: Mapping[str, str | None], own: Mapping[str, str | None]) -> dict[str, str | None]:
-    """What a part of a heterogeneous job has of the one before, but for what its own options decide in another way."""
-    decided = [name for rivals in (_OF_MEMORY, _OF_REQUEUE, _OF_THREADS) if own.keys() & rivals for name in rivals]
-    return {name: value for name, value in before.items() if name in _HANDED_ON and name not in decided}
+def inherited_options(previous: Mapping[str, str | None], explicit: Mapping[str, str | None]) -> dict[str, str | None]:
+    """Return the options that a hetjob component inherits from the previous one, minus conflicting ones."""
+    overridden = [
+        name
+        for group in (_MEMORY_OPTIONS, _REQUEUE_OPTIONS, _THREAD_OPTIONS)
+        if explicit.keys() & group
+        for name in group
+    ]
+    return {name: value for name, value in previous.items() if name in _INHERITED_OPTIONS and name not in overridden}
 
 
-def memory_left_out(weaker: Mapping[str, str | None], typed: Mapping[str, str | None]) -> str | None:
-    """What is to be said where memory is asked for in two ways, and nothing that was typed decides between them."""
-    asked = [f"--{name.replace('_', '-')}" for name in _OF_MEMORY if name in weaker]
-    if len(asked) < 2 or typed.keys() & {*_OF_MEMORY}:
+def memory_conflict_warning(defaults: Mapping[str, str | None], cli_options: Mapping[str, str | None]) -> str | None:
+    """Return a warning if `defaults` has conflicting memory options and the command line has none."""
+    requested = [f"--{name.replace('_', '-')}" for name in _MEMORY_OPTIONS if name in defaults]
+    if len(requested) < 2 or cli_options.keys() & {*_MEMORY_OPTIONS}:
         return None
-    return f"Warning: {' and '.join(asked)} are mutually exclusive; using only {asked[0]}"
+    return f"Warning: {' and '.join(requested)} are mutually exclusive; using only {requested[0]}"
 
 
 def _without(options: Mapping[str, str | None], names: Container[str]) -> dict[str, str | None]:
     return {name: value for name, value in options.items() if name not in names}
 
 
-def _counts(variable: str, value: str, argument: Argument) -> bool:
+def _env_var_applies(variable: str, value: str, argument: Argument) -> bool:
     if argument is Argument.NONE:
-        return variable in _ON_WHERE_SET or not says_no(value)
+        return variable in _PRESENCE_ONLY_ENV_VARS or not is_false_value(value)
     return bool(value) or argument is Argument.OPTIONAL
 
 
-def _added(name: str, earlier: str, later: str) -> str:
-    """Kinds of mail add up unless NONE comes last, and `verbose` goes with the binding of memory beside it."""
+def _combine_repeated(name: str, earlier: str, later: str) -> str:
+    """Return the value of a repeated option, which is normally the later one.
+
+    Mail types accumulate unless one is NONE, and `verbose` combines with another --mem-bind value.
+    """
     if name == "mail_type" and "NONE" not in f"{earlier},{later}".upper().split(","):
         return f"{earlier},{later}"
     if name == "mem_bind" and "verbose" in (earlier.lower(), later.lower()):

@@ -1,107 +1,110 @@
-"""Directives that a script has for another system, PBS or LSF, as sbatch's options."""
+"""Translation of PBS and LSF script directives into sbatch options."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
 from flurm.client.errors import CommandError
-from flurm.client.options import Given, Option, UsageError, flag, parse, takes
+from flurm.client.options import Option, ParsedOptions, UsageError, flag, parse, with_arg
 
-__all__ = ["OTHERS"]
+__all__ = ["DIRECTIVE_TRANSLATORS"]
 
-_PBS = (
+_PBS_OPTIONS = (
     *(flag(letter, letter) for letter in "hIVz"),
-    *(takes(letter, letter) for letter in "aAcCeJjklmMNopqrStuvW"),
+    *(with_arg(letter, letter) for letter in "aAcCeJjklmMNopqrStuvW"),
 )
-_SAME = {
+_PBS_EQUIVALENTS = {
     "a": "begin", "A": "account", "e": "error", "J": "array", "M": "mail_user", "N": "job_name", "o": "output",
     "p": "nice", "q": "partition", "t": "array",
 }  # fmt: skip
-"""PBS's letters for what sbatch calls otherwise; others are taken without an effect."""
+"""PBS options with a direct sbatch equivalent. Those that have no converter either are accepted and ignored."""
 _MAIL = {"a": "FAIL", "b": "BEGIN", "e": "END", "n": "NONE"}
 
 
-def _read(options: Sequence[Option], words: list[str]) -> Given:
+def _parse_directive(options: Sequence[Option], args: list[str]) -> ParsedOptions:
     try:
-        found, strays = parse("sbatch", options, words)
+        parsed, operands = parse("sbatch", options, args)
     except UsageError as error:
-        said = str(error).partition("\n")[0]
-        raise CommandError(f"{said}\nsbatch: error: Unrecognized command line parameter ?") from None
-    if strays:
-        raise CommandError(f"sbatch: error: Invalid argument: {strays[0]}")
-    return found
+        message = str(error).partition("\n")[0]
+        raise CommandError(f"{message}\nsbatch: error: Unrecognized command line parameter ?") from None
+    if operands:
+        raise CommandError(f"sbatch: error: Invalid argument: {operands[0]}")
+    return parsed
 
 
-def _from_pbs(words: list[str]) -> Given:
-    """`#PBS`."""
-    given: Given = []
-    for letter, value in _read(_PBS, words):
-        if letter in _SAME:
-            given.append((_SAME[letter], value))
-        elif letter in _OTHERWISE:
-            given += _OTHERWISE[letter](value or "")
-    return given
+def _translate_pbs(args: list[str]) -> ParsedOptions:
+    """Translate the arguments of a `#PBS` line."""
+    options: ParsedOptions = []
+    for letter, value in _parse_directive(_PBS_OPTIONS, args):
+        if letter in _PBS_EQUIVALENTS:
+            options.append((_PBS_EQUIVALENTS[letter], value))
+        elif letter in _PBS_CONVERTERS:
+            options += _PBS_CONVERTERS[letter](value or "")
+    return options
 
 
-def _resources(text: str) -> Given:
-    """`-l nodes=2:ppn=4,walltime=1:00:00`."""
-    given: Given = []
+def _translate_pbs_resources(text: str) -> ParsedOptions:
+    """Translate a resource list such as `-l nodes=2:ppn=4,walltime=1:00:00`."""
+    options: ParsedOptions = []
     for item in text.split(","):
         key, _, value = item.partition("=")
         if key in ("nodes", "select"):
-            given += _nodes(value)
+            options += _translate_pbs_nodes(value)
         elif key in _LIMITS:
-            given.append((_LIMITS[key], value))
-    return given
+            options.append((_LIMITS[key], value))
+    return options
 
 
 _LIMITS = {"file": "tmp", "mem": "mem", "ncpus": "mincpus", "nice": "nice", "walltime": "time"}
-_EACH_NODE = {"gpus": "gpus_per_node", "mem": "mem", "ncpus": "mincpus"}
+_PER_NODE_RESOURCES = {"gpus": "gpus_per_node", "mem": "mem", "ncpus": "mincpus"}
 
 
-def _nodes(text: str) -> Given:
-    """`2:ppn=4`, or the names of nodes, `n1+n2`."""
-    first, *others = text.split(":")
-    named = [] if first.isdecimal() else first.split("+")
-    count = len(named) or int(first)
-    given: Given = [("nodes", str(count)), *([("nodelist", ",".join(named))] if named else [])]
-    for item in others:
+def _translate_pbs_nodes(text: str) -> ParsedOptions:
+    """Translate a node count (`2:ppn=4`) or a list of node names (`n1+n2`)."""
+    first, *properties = text.split(":")
+    names = [] if first.isdecimal() else first.split("+")
+    count = len(names) or int(first)
+    options: ParsedOptions = [("nodes", str(count)), *([("nodelist", ",".join(names))] if names else [])]
+    for item in properties:
         key, _, value = item.partition("=")
         if key == "ppn" and value.isdecimal():
-            given.append(("ntasks", str(count * int(value))))
-        elif key in _EACH_NODE:
-            given.append((_EACH_NODE[key], value))
-    return given
+            options.append(("ntasks", str(count * int(value))))
+        elif key in _PER_NODE_RESOURCES:
+            options.append((_PER_NODE_RESOURCES[key], value))
+    return options
 
 
-_OTHERWISE: dict[str, Callable[[str], Given]] = {
+_PBS_CONVERTERS: dict[str, Callable[[str], ParsedOptions]] = {
     "h": lambda _: [("hold", None)],
-    "l": _resources,
+    "l": _translate_pbs_resources,
     "m": lambda letters: [("mail_type", ",".join(_MAIL[each] for each in letters if each in _MAIL))],
     "r": lambda answer: [("no_requeue" if answer.startswith("n") else "requeue", None)],
     "W": lambda text: [("dependency", text.removeprefix("depend="))] if text.startswith("depend=") else [],
 }
 
 
-_LSF = (flag("x", "x"), *(takes(letter, letter) for letter in "cemnoqJMW"))
-_LSF_SAME = {
+_LSF_OPTIONS = (flag("x", "x"), *(with_arg(letter, letter) for letter in "cemnoqJMW"))
+_LSF_EQUIVALENTS = {
     "c": "chdir", "e": "error", "J": "job_name", "n": "ntasks", "o": "output", "q": "partition", "W": "time",
     "x": "exclusive",
 }  # fmt: skip
 
 
-def _from_lsf(words: list[str]) -> Given:
-    """`#BSUB`; its memory is in KiB of each task, its hosts have blanks between them."""
-    given: Given = []
-    for letter, value in _read(_LSF, words):
+def _translate_lsf(args: list[str]) -> ParsedOptions:
+    """Translate a `#BSUB` line, in which memory is KiB per task and hosts are separated by spaces."""
+    options: ParsedOptions = []
+    for letter, value in _parse_directive(_LSF_OPTIONS, args):
         if letter == "M":
-            given.append(("mem_per_cpu", f"{value}K"))
+            options.append(("mem_per_cpu", f"{value}K"))
         elif letter == "m":
-            given.append(("nodelist", ",".join((value or "").split())))
+            options.append(("nodelist", ",".join((value or "").split())))
         else:
-            given.append((_LSF_SAME[letter], value))
-    return given
+            options.append((_LSF_EQUIVALENTS[letter], value))
+    return options
 
 
-OTHERS: dict[str, Callable[[list[str]], Given]] = {"#PBS": _from_pbs, "#BSUB": _from_lsf}
-"""By the mark that a line begins with: from its words to sbatch's options."""
+DIRECTIVE_TRANSLATORS: dict[str, Callable[[list[str]], ParsedOptions]] = {
+    "#PBS": _translate_pbs,
+    "#BSUB": _translate_lsf,
+}
+"""By directive prefix, the function that converts a line's arguments to sbatch options."""

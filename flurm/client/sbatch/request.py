@@ -1,4 +1,4 @@
-"""From sbatch's options to the job description that is sent: each row of the table of job fields puts its part in."""
+"""Construction of a job description from sbatch's options, driven by the job field table."""
 
 from __future__ import annotations
 
@@ -9,27 +9,33 @@ from typing import NamedTuple
 from flurm.client import plugins
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.job_fields.reading import sbatch_complains
+from flurm.client.job_fields.reading import sbatch_option_errors
 from flurm.client.job_fields.row import Options
-from flurm.client.sbatch.environment import exported, for_another_job, from_file, naming_the_cluster, own_variables
+from flurm.client.sbatch.environment import (
+    exported_env,
+    flurm_conf_env,
+    read_export_file,
+    submission_env,
+    without_job_resource_env,
+)
 from protocol.constants import SELECT_CONS_TRES, JobFlag
 from protocol.messages import JobDescription
 
-__all__ = ["Options", "Script", "describe", "without_environment"]
+__all__ = ["Options", "Script", "build_base_description", "build_job_description"]
 
 _TASK_DIST_UNSET = 0x2000
 
 
 class Script(NamedTuple):
-    """What is to be run: its text, its name and its arguments with its path first (none for `--wrap`)."""
+    """A batch script's text, name and argv. `argv` starts with its path, and is empty for `--wrap`."""
 
     text: str
     name: str
     argv: list[str]
 
 
-def without_environment(options: Options, script: Script, submit_line: str, now_s: float) -> JobDescription:
-    """As `describe`, with no variables but those that options set."""
+def build_base_description(options: Options, script: Script, submit_line: str, now_s: float) -> JobDescription:
+    """Build a job description whose environment holds only the variables that options set."""
     job = JobDescription(
         contiguous=0,
         task_dist=_TASK_DIST_UNSET,
@@ -44,50 +50,53 @@ def without_environment(options: Options, script: Script, submit_line: str, now_
         mail_type=0,
         select_jobinfo=SELECT_CONS_TRES,
     )
-    _put_fields(job, options, now_s)
+    _apply_fields(job, options, now_s)
     if 0 < job.deadline < job.begin_time:
         raise CommandError("sbatch: error: --begin is later than --deadline")
     return job
 
 
-def describe(
-    options: Options, script: Script, submit_line: str, now_s: float, callers: Mapping[str, str] | None = None
+def build_job_description(
+    options: Options, script: Script, submit_line: str, now_s: float, caller_env: Mapping[str, str] | None = None
 ) -> JobDescription:
-    """The job description for these options; `callers` stands for this process's variables.
+    """Build the complete job description. Raises CommandError for invalid options.
 
-    Raises CommandError for what makes no sense.
+    `caller_env` defaults to this process's environment.
     """
-    job = without_environment(options, script, submit_line, now_s)
-    callers = os.environ if callers is None else callers
+    job = build_base_description(options, script, submit_line, now_s)
+    caller_env = os.environ if caller_env is None else caller_env
     tasks = job.num_tasks if job.bitflags & JobFlag.NTASKS_SET else None
-    told = dict(each.split("=", 1) for each in job.environment if each)
+    field_env = dict(entry.split("=", 1) for entry in job.environment if entry)
     if (file := options.get("export_file")) is not None:
-        theirs = naming_the_cluster(callers) | (from_file(file) if options.get("export") != "NONE" else {})
+        user_env = flurm_conf_env(caller_env) | (read_export_file(file) if options.get("export") != "NONE" else {})
     else:
-        theirs = exported(for_another_job(callers) if script.text else callers, options.get("export"))
-    variables = theirs | own_variables(options, job.name or "", tasks) | told
+        user_env = exported_env(
+            without_job_resource_env(caller_env) if script.text else caller_env, options.get("export")
+        )
+    variables = user_env | submission_env(options, job.name or "", tasks) | field_env
     if (inherited := variables.get("SLURM_TRES_PER_TASK")) and options.get("cpus_per_task"):
-        from flurm.core.jobs.defaults import with_cpus_of_a_task  # seldom needed, and slow to import
+        from flurm.core.jobs.defaults import replace_tres_cpus  # Rarely needed and slow to import.
 
-        variables["SLURM_TRES_PER_TASK"] = with_cpus_of_a_task(inherited, job.cpus_per_task)  # two numbers end an srun
+        # srun fails if the two CPU counts differ.
+        variables["SLURM_TRES_PER_TASK"] = replace_tres_cpus(inherited, job.cpus_per_task)
     job.environment = [f"{key}={value}" for key, value in variables.items()]
-    plugins.present().put_into(job)
+    plugins.active_hooks().add_to_job(job)
     return job
 
 
-def _put_fields(job: JobDescription, options: Options, now_s: float) -> None:
-    done = set()
+def _apply_fields(job: JobDescription, options: Options, now_s: float) -> None:
+    applied = set()
     for field in JOB_FIELDS:
         if field.option is None:
             continue
         name = field.option.dest
         if options.get(name) is None:
-            job.bitflags |= int(field.unasked)
-        with sbatch_complains(name):
-            if field.put is not None:
-                if field.put not in done:
-                    done.add(field.put)
-                    field.put(job, options)
-            elif name in options and (value := field.read(options[name] or "", now_s)) is not None:
-                # Flags add up; of anything else the last row counts.
+            job.bitflags |= int(field.default_flag)
+        with sbatch_option_errors(name):
+            if field.apply is not None:
+                if field.apply not in applied:
+                    applied.add(field.apply)
+                    field.apply(job, options)
+            elif name in options and (value := field.parse(options[name] or "", now_s)) is not None:
+                # Flags accumulate. For any other field, the last row wins.
                 setattr(job, field.target, job.bitflags | int(value) if isinstance(value, JobFlag) else value)

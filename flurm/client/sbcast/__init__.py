@@ -1,1 +1,1 @@
-"""`sbcast`."""
+"""The `sbcast` command, implemented in `command`."""

@@ -8,119 +8,132 @@ from collections.abc import Callable
 from pathlib import Path
 
 from flurm.client import federation
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
-from flurm.client.options import UsageError, flag, maybe, parse, takes
-from flurm.client.sbatch.options import from_environment
-from flurm.client.steps.allocation import confirm
-from flurm.client.steps.asking import number
-from flurm.client.steps.names import name_of, selected, step_id
-from flurm.client.steps.nodes import Nodes
-from flurm.client.steps.voice import Voice
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.options import UsageError, flag, optional_arg, parse, with_arg
+from flurm.client.sbatch.options import options_from_env
+from flurm.client.steps.allocation import confirm_allocation
+from flurm.client.steps.asking import int_option
+from flurm.client.steps.names import format_step_id, make_step_id, parse_selected_step
+from flurm.client.steps.nodes import NodeClient
+from flurm.client.steps.voice import CommandLog
 from flurm.client.texts import user_name
 from protocol import messages as wire
 from protocol.constants import NO_VAL, BroadcastFlag, MessageType
 from protocol.hostlist import expand
 
-__all__ = ["OPTIONS", "Copy", "run"]
+__all__ = ["OPTIONS", "FileBroadcaster", "run"]
 
 OPTIONS = (
-    maybe("compress", "C"),  # the file arrives the same without
-    flag("force", "f", variable="SBCAST_FORCE"),
-    takes("jobid", "j", variable="SLURM_JOB_ID"),
-    flag("preserve", "p", variable="SBCAST_PRESERVE"),
-    takes("size", "s", variable="SBCAST_SIZE"),
-    takes("timeout", "t", variable="SBCAST_TIMEOUT"),
+    optional_arg("compress", "C"),  # Accepted and ignored, since the result is the same.
+    flag("force", "f", env_var="SBCAST_FORCE"),
+    with_arg("jobid", "j", env_var="SLURM_JOB_ID"),
+    flag("preserve", "p", env_var="SBCAST_PRESERVE"),
+    with_arg("size", "s", env_var="SBCAST_SIZE"),
+    with_arg("timeout", "t", env_var="SBCAST_TIMEOUT"),
     flag("verbose", "v"),
 )
-BLOCK = 1 << 23
-PATIENCE_S = 60
+BLOCK_BYTES = 1 << 23
+TIMEOUT_S = 60
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Copy, and return the exit status."""
-    given, files = parse("sbcast", OPTIONS, argv)
-    options = dict(from_environment(os.environ, OPTIONS)) | dict(given)
-    voice = Voice("sbcast", is_verbose="verbose" in options)
-    voice.tell_options(options)
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run sbcast and return the exit status."""
+    parsed, files = parse("sbcast", OPTIONS, argv)
+    options = dict(options_from_env(os.environ, OPTIONS)) | dict(parsed)
+    log = CommandLog("sbcast", is_verbose="verbose" in options)
+    log.dump_options(options)
     if len(files) != 2:
         raise UsageError(f'Need two file names, have {len(files)} names\nTry "sbcast --help" for more information')
     if files[1].endswith("/"):
-        raise voice.failure("Target filename cannot be a directory.")
+        raise log.make_error("Target filename cannot be a directory.")
     if not options.get("jobid"):
-        raise voice.failure(
+        raise log.make_error(
             "Need a job id to run this command.  Run from within a Slurm job or use the --jobid option."
         )
-    if not (size := re.fullmatch(r"([1-9][0-9]{0,9})([km]?)", (options.get("size") or str(BLOCK)).lower())):
-        raise voice.failure("Invalid --size specification")
-    block = min(BLOCK, int(size[1]) << {"": 0, "k": 10, "m": 20}[size[2]])
-    copy = Copy(
-        *_step(options["jobid"] or "", controller(), voice),
-        voice,
-        block,
-        number(options, "timeout", voice) or PATIENCE_S,
+    if not (size := re.fullmatch(r"([1-9][0-9]{0,9})([km]?)", (options.get("size") or str(BLOCK_BYTES)).lower())):
+        raise log.make_error("Invalid --size specification")
+    block_bytes = min(BLOCK_BYTES, int(size[1]) << {"": 0, "k": 10, "m": 20}[size[2]])
+    broadcaster = FileBroadcaster(
+        *_locate_step(options["jobid"] or "", controller(), log),
+        log,
+        block_bytes,
+        int_option(options, "timeout", log) or TIMEOUT_S,
     )
-    copy.send(files[0], str(Path(files[1]).absolute()), replaces="force" in options, keeps_times="preserve" in options)
+    broadcaster.send(
+        files[0], str(Path(files[1]).absolute()), overwrite="force" in options, preserve_times="preserve" in options
+    )
     return 0
 
 
-def _step(name: str, controller: Controller, voice: Voice) -> tuple[wire.SelectedStep, Controller]:
-    """That of --jobid, and the cluster where it runs."""
+def _locate_step(
+    name: str, controller: ControllerClient, log: CommandLog
+) -> tuple[wire.SelectedStep, ControllerClient]:
+    """Return the job or step named by --jobid, and a client for the cluster that runs it."""
     try:
-        job_id, there = federation.runs(named := selected(name), controller)
+        job_id, client = federation.locate_job(target := parse_selected_step(name), controller)
     except ValueError as error:
-        raise voice.failure(str(error)) from error
-    except Refused as error:
-        if error.passes and name.isdecimal():  # a copy waits for the controllers, and is sent on by them
-            return named, controller
-        raise voice.failure(f"Slurm job {name} lookup error: {error}", 255) from error
-    step = step_id(job_id, named.step_id.step_id, named.step_id.step_het_comp)
-    # The id of the first part alone would mean all parts.
-    return wire.SelectedStep(step, NO_VAL, 0 if named.het_job_offset == 0 else NO_VAL), there
+        raise log.make_error(str(error)) from error
+    except RpcError as error:
+        if error.is_transient and name.isdecimal():  # FileBroadcaster waits for a controller and follows its reroute.
+            return target, controller
+        raise log.make_error(f"Slurm job {name} lookup error: {error}", 255) from error
+    step = make_step_id(job_id, target.step_id.step_id, target.step_id.step_het_comp)
+    # Without an offset, the first component's ID would select all components.
+    return wire.SelectedStep(step, NO_VAL, 0 if target.het_job_offset == 0 else NO_VAL), client
 
 
-class Copy:
-    """Sends files to the nodes of a job or a step, so many bytes at a time. Raises CommandError."""
+class FileBroadcaster:
+    """A sender of files, block by block, to the nodes of a job or step. Raises CommandError."""
 
     def __init__(
         self,
-        asked: wire.SelectedStep,
-        controller: Controller,
-        voice: Voice,
-        block: int = BLOCK,
-        timeout_s: int = PATIENCE_S,
+        step: wire.SelectedStep,
+        controller: ControllerClient,
+        log: CommandLog,
+        block_bytes: int = BLOCK_BYTES,
+        timeout_s: int = TIMEOUT_S,
     ) -> None:
-        self._voice, self._block, self._timeout_s = voice, block, timeout_s
+        self._log, self._block_bytes, self._timeout_s = log, block_bytes, timeout_s
         try:
-            self._nodes = Nodes(controller, expand(confirm(asked.step_id.job_id, controller, voice).node_list))
-            allowed = controller.fetch(
-                wire.JobSbcastCred, MessageType.REQUEST_JOB_SBCAST_CRED, asked, self._nodes.version
+            self._nodes = NodeClient(
+                controller, expand(confirm_allocation(step.step_id.job_id, controller, log).node_list)
             )
-        except Refused as error:
-            raise voice.failure(f"Slurm job {name_of(asked.step_id)} lookup error: {error}", 255) from error
-        self._nodes.names, self._credential = expand(allowed.node_list), allowed.sbcast_cred
+            response = controller.fetch(
+                wire.JobSbcastCred, MessageType.REQUEST_JOB_SBCAST_CRED, step, self._nodes.version
+            )
+        except RpcError as error:
+            raise log.make_error(f"Slurm job {format_step_id(step.step_id)} lookup error: {error}", 255) from error
+        self._nodes.names, self._credential = expand(response.node_list), response.sbcast_cred
 
-    def send(self, source: str, target: str, *, replaces: bool, keeps_times: bool) -> None:
-        """One file, with its mode."""
+    def send(self, source: str, target: str, *, overwrite: bool, preserve_times: bool) -> None:
+        """Copy one file to all the nodes, preserving its mode."""
         try:
             file = Path(source).open("rb")  # noqa: SIM115 closed below
         except OSError as error:
-            raise self._voice.failure(f"Can't open `{source}`: {error.strerror}", 255) from error
+            raise self._log.make_error(f"Can't open `{source}`: {error.strerror}", 255) from error
         with file:
-            facts = os.fstat(file.fileno())
-            part = wire.FileBcast(
-                modes=facts.st_mode, uid=os.getuid(), user_name=user_name(os.getuid()), gid=os.getgid(), fname=target,
-                atime=int(facts.st_atime) * keeps_times, mtime=int(facts.st_mtime) * keeps_times,
-                file_size=facts.st_size, flags=int(BroadcastFlag.FORCE) * replaces, cred=self._credential,
-            )  # fmt: skip
-            while not part.flags & BroadcastFlag.LAST_BLOCK:
-                part.block_no, part.block_offset = part.block_no + 1, part.block_offset + len(part.block)
-                part.block = file.read(self._block)
-                part.block_len = part.uncomp_len = len(part.block)
-                part.flags |= 0 if file.peek(1) else int(BroadcastFlag.LAST_BLOCK)
-                self._send(part)
+            file_stat = os.fstat(file.fileno())
+            request = wire.FileBcast(
+                modes=file_stat.st_mode,
+                uid=os.getuid(),
+                user_name=user_name(os.getuid()),
+                gid=os.getgid(),
+                fname=target,
+                atime=int(file_stat.st_atime) * preserve_times,
+                mtime=int(file_stat.st_mtime) * preserve_times,
+                file_size=file_stat.st_size,
+                flags=int(BroadcastFlag.FORCE) * overwrite,
+                cred=self._credential,
+            )
+            while not request.flags & BroadcastFlag.LAST_BLOCK:
+                request.block_no, request.block_offset = request.block_no + 1, request.block_offset + len(request.block)
+                request.block = file.read(self._block_bytes)
+                request.block_len = request.uncomp_len = len(request.block)
+                request.flags |= 0 if file.peek(1) else int(BroadcastFlag.LAST_BLOCK)
+                self._send_block(request)
 
-    def _send(self, part: wire.FileBcast) -> None:
-        for name, answer in self._nodes.ask_all(MessageType.REQUEST_FILE_BCAST, part, self._timeout_s).items():
-            if isinstance(answer, Refused):
-                raise self._voice.failure(f"REQUEST_FILE_BCAST({name}): {answer}", answer.number & 0xFF or 1)
+    def _send_block(self, request: wire.FileBcast) -> None:
+        for name, response in self._nodes.request_all(MessageType.REQUEST_FILE_BCAST, request, self._timeout_s).items():
+            if isinstance(response, RpcError):
+                raise self._log.make_error(f"REQUEST_FILE_BCAST({name}): {response}", response.number & 0xFF or 1)

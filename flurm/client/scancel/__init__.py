@@ -1,1 +1,1 @@
-"""`scancel`."""
+"""The `scancel` command, implemented in `command`."""

@@ -1,1 +1,1 @@
-"""`scontrol`."""
+"""The `scontrol` command. Start with `command`, which dispatches each subcommand."""

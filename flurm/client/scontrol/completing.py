@@ -1,32 +1,32 @@
-"""`scontrol completing`: the jobs that are over, and the nodes that have not yet let go of them."""
+"""`scontrol completing`: jobs that have ended, and the nodes that are still cleaning up after them."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
 
-from flurm.bridge.times import full_span
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.texts import moment
+from flurm.bridge.times import format_full_duration
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.texts import format_time
 from protocol.constants import JobStateFlag, MessageType, ShowFlag
 from protocol.messages import JobInfoRequest, JobInfoResponse
 
 __all__ = ["show"]
 
 
-def show(words: list[str], controller: Callable[[], Controller]) -> int:
-    """Print a line for each such job; the exit status."""
-    if words:
+def show(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Print one line per completing job and return the exit status."""
+    if args:
         raise CommandError("too many arguments for keyword:completing")
-    asked = JobInfoRequest(show_flags=int(ShowFlag.ALL))
+    request = JobInfoRequest(show_flags=int(ShowFlag.ALL))
     try:
-        jobs = controller().fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, asked).jobs
-    except Refused as error:
+        jobs = controller().fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, request).jobs
+    except RpcError as error:
         raise CommandError(f"slurm_load_jobs error: {error}") from error
     for job in jobs:
         if job.job_state & JobStateFlag.COMPLETING:
-            since = full_span(max(0, int(time.time()) - job.end_time) if job.end_time else 0)
-            ended = f"JobId={job.job_id} EndTime={moment(job.end_time)} CompletingTime={since}"
-            print(f"{ended} Nodes(COMPLETING)={job.nodes} ")
+            elapsed = format_full_duration(max(0, int(time.time()) - job.end_time) if job.end_time else 0)
+            prefix = f"JobId={job.job_id} EndTime={format_time(job.end_time)} CompletingTime={elapsed}"
+            print(f"{prefix} Nodes(COMPLETING)={job.nodes} ")
     return 0

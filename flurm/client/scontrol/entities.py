@@ -1,18 +1,18 @@
-"""`scontrol create`, `update` and `delete`: the words name a thing, which is to be made, changed or dropped."""
+"""The `scontrol create`, `update` and `delete` subcommands."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
 
-from flurm.client.choices import FOR_GRES, gres_lines
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.choices import GRES_HELP_VALUES, gres_help_lines
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.scontrol import kept_up, reservations, resize
-from flurm.client.scontrol.jobs import change_jobs
-from flurm.client.scontrol.update import pairs_of, understand
-from flurm.client.scontrol.update_partition import partition_change
-from flurm.client.shortened import Word
+from flurm.client.scontrol.jobs import update_jobs
+from flurm.client.scontrol.update import parse_pairs, parse_update
+from flurm.client.scontrol.update_partition import parse_partition_update
+from flurm.client.shortened import Keyword
 from protocol.constants import MessageType
 from protocol.messages import (
     JobDescription,
@@ -25,9 +25,9 @@ from protocol.messages import (
 )
 from protocol.schema import Record
 
-__all__ = ["asked", "create", "delete", "simple", "update"]
+__all__ = ["create", "delete", "request_or_fail", "run_simple_rpc", "update"]
 
-_RESERVATION, _PARTITION, _NODE = Word("ReservationName", 3), Word("PartitionName", 3), Word("NodeName", 3)
+_RESERVATION, _PARTITION, _NODE = Keyword("ReservationName", 3), Keyword("PartitionName", 3), Keyword("NodeName", 3)
 _UPDATES = {
     NodeUpdate: MessageType.REQUEST_UPDATE_NODE,
     PartitionUpdate: MessageType.REQUEST_UPDATE_PARTITION,
@@ -35,98 +35,106 @@ _UPDATES = {
 }
 
 
-def create(words: list[str], controller: Callable[[], Controller]) -> int:
-    """A partition, a reservation, or nodes, whose words go to the controller as one line."""
-    words = _named_first(words)
-    if words and _PARTITION.is_meant(words[0].partition("=")[0]):
-        named, *pairs = pairs_of(words)
-        made_of = partition_change(named, pairs) if pairs else PartitionUpdate(name=named.value)
-        return simple(controller(), MessageType.REQUEST_CREATE_PARTITION, made_of, "Error creating the partition")
-    if words and _RESERVATION.is_meant(words[0].partition("=")[0]):
-        wish = reservations.change(pairs_of(words if "=" in words[0] else words[1:]))
-        if wish.users and wish.groups:
-            both = "Users and Groups are mutually exclusive.  You can have one or the other, but not both."
-            raise CommandError(f"scontrol: error: {both}  No reservation created.")
-        made = asked(controller(), MessageType.REQUEST_CREATE_RESERVATION, wish, "Error creating the reservation")
-        print(f"Reservation created: {getattr(made, 'name', wish.name)}")
+def create(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Create a partition, a reservation or nodes. Node arguments go to the controller as one line."""
+    args = _move_entity_first(args)
+    if args and _PARTITION.matches(args[0].partition("=")[0]):
+        name_pair, *pairs = parse_pairs(args)
+        partition = parse_partition_update(name_pair, pairs) if pairs else PartitionUpdate(name=name_pair.value)
+        return run_simple_rpc(
+            controller(), MessageType.REQUEST_CREATE_PARTITION, partition, "Error creating the partition"
+        )
+    if args and _RESERVATION.matches(args[0].partition("=")[0]):
+        reservation = reservations.parse_reservation(parse_pairs(args if "=" in args[0] else args[1:]))
+        if reservation.users and reservation.groups:
+            conflict = "Users and Groups are mutually exclusive.  You can have one or the other, but not both."
+            raise CommandError(f"scontrol: error: {conflict}  No reservation created.")
+        response = request_or_fail(
+            controller(), MessageType.REQUEST_CREATE_RESERVATION, reservation, "Error creating the reservation"
+        )
+        print(f"Reservation created: {getattr(response, 'name', reservation.name)}")
         return 0
-    if not words or not words[0].lower().startswith("nodename="):
-        raise CommandError(f"scontrol: error: Invalid creation entity: {' '.join(words[:1])}")
-    record = NodeUpdate(extra=" ".join(words))
-    asked(controller(), MessageType.REQUEST_CREATE_NODE, record, "Error creating the node(s)")
+    if not args or not args[0].lower().startswith("nodename="):
+        raise CommandError(f"scontrol: error: Invalid creation entity: {' '.join(args[:1])}")
+    record = NodeUpdate(extra=" ".join(args))
+    request_or_fail(controller(), MessageType.REQUEST_CREATE_NODE, record, "Error creating the node(s)")
     return 0
 
 
-def update(words: list[str], controller: Callable[[], Controller], as_uid: int | None = None) -> int:
-    """Anything that has a name; with `as_uid` root changes a job with that user's rights."""
-    if not words:
+def update(args: list[str], controller: Callable[[], ControllerClient], as_uid: int | None = None) -> int:
+    """Update the entity that the arguments name. With `as_uid`, root updates a job as that user."""
+    if not args:
         raise CommandError("too few arguments for update keyword")
-    if lists := kept_up.requests(pairs_of(words)):
-        for msg_type, record in lists:
-            asked(controller(), msg_type, record, "slurm_update error")
+    if exclusions := kept_up.build_requests(parse_pairs(args)):
+        for msg_type, record in exclusions:
+            request_or_fail(controller(), msg_type, record, "slurm_update error")
         return 0
-    change = understand(words, time.time())
+    change = parse_update(args, time.time())
     if isinstance(change.record, JobDescription):
-        found = controller()
-        if (change.record.tres_per_node or "").removeprefix("gres:").lower() in FOR_GRES:
-            print(*gres_lines(found), sep="\n")
+        client = controller()
+        if (change.record.tres_per_node or "").removeprefix("gres:").lower() in GRES_HELP_VALUES:
+            print(*gres_help_lines(client), sep="\n")
             raise CommandError("No changes specified")
-        return change_jobs(change, found, as_uid) or resize.write_scripts(change.record, found)
+        return update_jobs(change, client, as_uid) or resize.write_scripts(change.record, client)
     if isinstance(change.record, ReservationUpdate):
         try:
-            controller().ask(MessageType.REQUEST_UPDATE_RESERVATION, change.record)
-        except Refused as error:
-            raise _told(error, f"Error updating the reservation: {error}\nslurm_update error") from error
+            controller().request(MessageType.REQUEST_UPDATE_RESERVATION, change.record)
+        except RpcError as error:
+            raise _to_command_error(error, f"Error updating the reservation: {error}\nslurm_update error") from error
         print("Reservation updated.")
         return 0
-    return simple(controller(), _UPDATES[type(change.record)], change.record, "slurm_update error")
+    return run_simple_rpc(controller(), _UPDATES[type(change.record)], change.record, "slurm_update error")
 
 
-def delete(words: list[str], controller: Callable[[], Controller]) -> int:
-    """Nodes, a partition or a reservation."""
-    if len(words) > (1 if words and "=" in words[0] else 2):
+def delete(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Delete nodes, a partition or a reservation."""
+    if len(args) > (1 if args and "=" in args[0] else 2):
         raise CommandError("too many arguments for keyword:delete")
-    key, _, names = "=".join(words).partition("=")
-    if _RESERVATION.is_meant(key):
-        return simple(
+    key, _, names = "=".join(args).partition("=")
+    if _RESERVATION.matches(key):
+        return run_simple_rpc(
             controller(),
             MessageType.REQUEST_DELETE_RESERVATION,
             ReservationName(names),
-            f"delete_reservation {words[0]}",
+            f"delete_reservation {args[0]}",
         )
-    if _PARTITION.is_meant(key):
-        failure = f"delete_partition {words[0]}"
-        return simple(controller(), MessageType.REQUEST_DELETE_PARTITION, PartitionDelete(names), failure)
-    if not _NODE.is_meant(key):
-        raise CommandError(f"scontrol: error: Invalid deletion entity: {' '.join(words[:1])}")
+    if _PARTITION.matches(key):
+        error_prefix = f"delete_partition {args[0]}"
+        return run_simple_rpc(controller(), MessageType.REQUEST_DELETE_PARTITION, PartitionDelete(names), error_prefix)
+    if not _NODE.matches(key):
+        raise CommandError(f"scontrol: error: Invalid deletion entity: {' '.join(args[:1])}")
     record = NodeUpdate(node_names=names)
-    asked(controller(), MessageType.REQUEST_DELETE_NODE, record, f"delete_node {words[0]}")
+    request_or_fail(controller(), MessageType.REQUEST_DELETE_NODE, record, f"delete_node {args[0]}")
     return 0
 
 
-def simple(controller: Controller, msg_type: MessageType, record: Record | None, failure: str) -> int:
-    """Ask for something whose answer is only yes or no. Raises CommandError, as `asked`."""
-    asked(controller, msg_type, record, failure)
+def run_simple_rpc(
+    controller: ControllerClient, msg_type: MessageType, record: Record | None, error_prefix: str
+) -> int:
+    """Send a request that only succeeds or fails, and return exit status 0. Raises CommandError."""
+    request_or_fail(controller, msg_type, record, error_prefix)
     return 0
 
 
-def asked(controller: Controller, msg_type: MessageType, record: Record | None, failure: str) -> object:
-    """The answer. Raises CommandError, which names the `failure`."""
+def request_or_fail(
+    controller: ControllerClient, msg_type: MessageType, record: Record | None, error_prefix: str
+) -> object:
+    """Send a request and return the response, or raise a CommandError with `error_prefix`."""
     try:
-        return controller.ask(msg_type, record)
-    except Refused as error:
-        raise _told(error, failure) from error
+        return controller.request(msg_type, record)
+    except RpcError as error:
+        raise _to_command_error(error, error_prefix) from error
 
 
-def _told(error: Refused, failure: str) -> CommandError:
-    """The controller's own words, where it has any, come first."""
-    said = f"scontrol: error: {error.message}\n" if error.message else ""
-    return CommandError(f"{said}{failure}: {error}")
+def _to_command_error(error: RpcError, error_prefix: str) -> CommandError:
+    """Convert an RPC error, putting the controller's own message first if it sent one."""
+    detail = f"scontrol: error: {error.message}\n" if error.message else ""
+    return CommandError(f"{detail}{error_prefix}: {error}")
 
 
-def _named_first(words: list[str]) -> list[str]:
-    """The first word that names a partition or a reservation says what is to be made, wherever it stands."""
-    for place, word in enumerate(words):
-        if any(kind.is_meant(word.partition("=")[0]) for kind in (_PARTITION, _RESERVATION)):
-            return [word, *words[:place], *words[place + 1 :]]
-    return words
+def _move_entity_first(args: list[str]) -> list[str]:
+    """Move the first partition or reservation name to the front, since it decides what is created."""
+    for index, arg in enumerate(args):
+        if any(kind.matches(arg.partition("=")[0]) for kind in (_PARTITION, _RESERVATION)):
+            return [arg, *args[:index], *args[index + 1 :]]
+    return args

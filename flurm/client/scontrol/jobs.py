@@ -1,4 +1,4 @@
-"""The commands of scontrol that act on jobs: hold, release, requeue, suspend, top, notify, wait_job, write."""
+"""scontrol's job subcommands: hold, release, requeue, suspend, top, notify, wait_job and write."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.job_names import own_id
-from flurm.client.jobs import ids_in, is_over, task_ids
-from flurm.client.scontrol.pairs import at_most_one
-from flurm.client.scontrol.update import Change, empty_job_change
-from flurm.client.shortened import Word
-from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
-from flurm.core.records.bits import bits_of
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.job_names import resolve_raw_job_id
+from flurm.client.jobs import is_finished, parse_task_ids, split_job_ids
+from flurm.client.scontrol.pairs import single_arg_or_none
+from flurm.client.scontrol.update import UpdateRequest, empty_job_update
+from flurm.client.shortened import Keyword
+from flurm.core.jobs.targets import MAX_ARRAY_TASKS, parse_tasks
+from flurm.core.records.bits import bit_indexes
 from flurm.storage import trusted_paths
-from flurm.storage.files import write_over
+from flurm.storage.files import overwrite_in_place
 from protocol.constants import (
     ALLOC_SID_USER_HOLD,
     INFINITE,
@@ -53,16 +53,16 @@ from protocol.messages import (
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["JOB_COMMANDS", "change_jobs"]
+__all__ = ["JOB_COMMANDS", "update_jobs"]
 
 _POLL_S = (0.1, 0.2, 0.5, 1.0, 2.0)
-_ANYBODY = JobDescription().user_id
+_UNSET_UID = JobDescription().user_id
 
 
-def change_jobs(change: Change, controller: Controller, as_uid: int | None = None) -> int:
-    """Send an update for each job that is meant and tell what was refused, task by task; the exit status.
+def update_jobs(change: UpdateRequest, controller: ControllerClient, as_uid: int | None = None) -> int:
+    """Update each selected job, print errors per task and return the exit status.
 
-    `UserId=` chooses among the jobs of a name; with `as_uid` root asks for no more than that user may.
+    `UserId=` filters jobs selected by name. With `as_uid`, root acts with that user's permissions.
     """
     record, status = change.record, 0
     assert isinstance(record, JobDescription)
@@ -70,37 +70,45 @@ def change_jobs(change: Change, controller: Controller, as_uid: int | None = Non
         if record.name is not None:
             raise CommandError("scontrol: error: to rename a job, select it with JobId=")
         record.name = record.job_id_str
-        jobs = _named(record.name or "", controller, None if record.user_id == _ANYBODY else record.user_id)
+        jobs = _active_job_ids_by_name(
+            record.name or "", controller, None if record.user_id == _UNSET_UID else record.user_id
+        )
     else:
-        jobs = _listed(record.job_id_str or "")
+        jobs = _expand_job_list(record.job_id_str or "")
     if change.by_name and not jobs:
         raise CommandError(f"scontrol: error: No jobs with name '{record.name}'")
-    _listen_for_words(controller)
+    _enable_job_submit_messages(controller)
     for job in jobs:
-        one = msgspec.structs.replace(record, job_id_str=job, user_id=_ANYBODY if as_uid is None else as_uid)
+        request = msgspec.structs.replace(record, job_id_str=job, user_id=_UNSET_UID if as_uid is None else as_uid)
         if change.time_shift:
-            one.time_limit = _shifted(job, change.time_shift, controller)
-        status |= _ask(MessageType.REQUEST_UPDATE_JOB, one, job, controller)
+            request.time_limit = _adjusted_time_limit(job, change.time_shift, controller)
+        status |= _run_job_request(MessageType.REQUEST_UPDATE_JOB, request, job, controller)
     return status
 
 
-def _listen_for_words(controller: Controller) -> None:
-    """What job submit plugins say of a change is not told in 22.05. Sites without any are spared the ping."""
+def _enable_job_submit_messages(controller: ControllerClient) -> None:
+    """Prefer protocol 23.11, because 22.05 omits job_submit plugin messages from update responses.
+
+    Sites without such plugins skip the extra ping.
+    """
     if controller.config.job_submit_plugins:
-        controller.prefer(Version.V23_11)
+        controller.prefer_version(Version.V23_11)
 
 
-def _shifted(job: str, shift_min: int, controller: Controller) -> int:
-    """The time limit of what is named, moved. Raises CommandError where it has not one, or too little of it."""
-    if not _JOB.fullmatch(job):
+def _adjusted_time_limit(job: str, shift_min: int, controller: ControllerClient) -> int:
+    """Return the job's time limit plus `shift_min`.
+
+    Raises CommandError if the job has no single finite limit or the result is under a minute.
+    """
+    if not _JOB_ID_PATTERN.fullmatch(job):
         return NO_VAL
-    one = JobIdRequest(job_id=int(re.split(r"\D", job)[0]), show_flags=int(ShowFlag.ALL))
+    request = JobIdRequest(job_id=int(re.split(r"\D", job)[0]), show_flags=int(ShowFlag.ALL))
     try:
-        found = controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, one).jobs
-    except Refused as error:
+        records = controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, request).jobs
+    except RpcError as error:
         raise CommandError(f"{error} for job {job}") from error
-    meant = [each for each in found if _is_named(each, job)] or found[:1]
-    limits = {each.time_limit for each in [each for each in meant if not is_over(each)] or meant}
+    matches = [record for record in records if _matches_job_id(record, job)] or records[:1]
+    limits = {record.time_limit for record in [record for record in matches if not is_finished(record)] or matches}
     if len(limits) > 1:
         raise CommandError(
             f"scontrol: error: job {job} has several time limits; specify one array task or "
@@ -118,214 +126,223 @@ def _shifted(job: str, shift_min: int, controller: Controller) -> int:
     return limit_min + shift_min
 
 
-def _is_named(record: JobInfo, job: str) -> bool:
-    """Whether it is among what `12+1` or `12_3,5` names; of a bare number all records are."""
+def _matches_job_id(record: JobInfo, job: str) -> bool:
+    """Return whether an ID such as `12+1` or `12_3,5` selects `record`. A plain ID selects all."""
     if "+" in job:
         return record.het_job_offset == int(job.partition("+")[2])
     tasks = job.partition("_")[2]
     if tasks in ("", "*"):
         return True
-    own = task_ids(record.array_task_str or "") or [record.array_task_id]
-    named = parse_tasks(tasks.partition("%")[0], MOST_TASKS) or 0
-    return not set(bits_of(named)).isdisjoint(own)
+    record_tasks = parse_task_ids(record.array_task_str or "") or [record.array_task_id]
+    task_mask = parse_tasks(tasks.partition("%")[0], MAX_ARRAY_TASKS) or 0
+    return not set(bit_indexes(task_mask)).isdisjoint(record_tasks)
 
 
-def _ask(msg_type: MessageType, record: Record, job: str, controller: Controller) -> int:
-    number, _ = _try(msg_type, record, job, controller)
-    return int(number != 0)
+def _run_job_request(msg_type: MessageType, record: Record, job: str, controller: ControllerClient) -> int:
+    """Send a request for one job and return exit status 0 or 1."""
+    code, _ = _validate_and_send(msg_type, record, job, controller)
+    return int(code != 0)
 
 
-def _try(msg_type: MessageType, record: Record, job: str, controller: Controller) -> tuple[int, str]:
-    """The last error number of a request about a job (0 for none), and its text where the whole request was refused;
-    each is told on stderr."""
-    if not _JOB.fullmatch(job):
-        number = int(Errno.ESLURM_INVALID_JOB_ID)
-        print(f"{errno_text(number)} for job {job}", file=sys.stderr)
-        return number, errno_text(number)
+def _validate_and_send(
+    msg_type: MessageType, record: Record, job: str, controller: ControllerClient
+) -> tuple[int, str]:
+    """Validate the job ID, send the request and print any errors.
+
+    Returns (last error code or 0, error text). The text is empty unless the whole request failed.
+    """
+    if not _JOB_ID_PATTERN.fullmatch(job):
+        code = int(Errno.ESLURM_INVALID_JOB_ID)
+        print(f"{errno_text(code)} for job {job}", file=sys.stderr)
+        return code, errno_text(code)
     return _send(msg_type, record, job, controller)
 
 
-def _send(msg_type: MessageType, record: Record, job: str, controller: Controller) -> tuple[int, str]:
-    has_words = msg_type == MessageType.REQUEST_UPDATE_JOB and bool(controller.config.job_submit_plugins)
+def _send(msg_type: MessageType, record: Record, job: str, controller: ControllerClient) -> tuple[int, str]:
+    """Send a job request, print messages and errors, and return (error code or 0, error text)."""
+    has_plugin_messages = msg_type == MessageType.REQUEST_UPDATE_JOB and bool(controller.config.job_submit_plugins)
     try:
-        answer = controller.ask(msg_type, record)
-    except Refused as error:
+        response = controller.request(msg_type, record)
+    except RpcError as error:
         text = error.message or str(error)
-        if has_words:
-            _say(text.removesuffix(str(error)))
-        print(f"{error if has_words else text} for job {job}", file=sys.stderr)
+        if has_plugin_messages:
+            _print_plugin_message(text.removesuffix(str(error)))
+        print(f"{error if has_plugin_messages else text} for job {job}", file=sys.stderr)
         return error.number, str(error)
-    if has_words and isinstance(answer, ReturnCodeText):
-        _say(answer.err_msg)
-    return _tell_tasks(answer) if isinstance(answer, JobArrayErrors) else 0, ""
+    if has_plugin_messages and isinstance(response, ReturnCodeText):
+        _print_plugin_message(response.err_msg)
+    return _print_task_results(response) if isinstance(response, JobArrayErrors) else 0, ""
 
 
-def _say(words: str | None) -> None:
-    for line in (words or "").splitlines():
+def _print_plugin_message(message: str | None) -> None:
+    for line in (message or "").splitlines():
         print(f"scontrol: {line}", file=sys.stderr)
 
 
-def _tell_tasks(answer: JobArrayErrors) -> int:
-    """The last error number. Where some tasks are refused the others are named too, or all would seem to be."""
-    refused = [each.error_code for each in answer.job_array if each.error_code]
-    if not refused:
-        for words in dict.fromkeys(each.err_msg for each in answer.job_array):
-            _say(words)
+def _print_task_results(response: JobArrayErrors) -> int:
+    """Print an array's per-task results and return the last error code, or 0."""
+    codes = [result.error_code for result in response.job_array if result.error_code]
+    if not codes:
+        for message in dict.fromkeys(result.err_msg for result in response.job_array):
+            _print_plugin_message(message)
         return 0
-    for each in answer.job_array:
-        print(f"{each.job_array_id}: {each.err_msg or errno_text(each.error_code)}", file=sys.stderr)
-    return refused[-1]
+    for result in response.job_array:
+        # List the successful tasks too, or all would appear to have failed.
+        print(f"{result.job_array_id}: {result.err_msg or errno_text(result.error_code)}", file=sys.stderr)
+    return codes[-1]
 
 
-def _ids(words: list[str], controller: Controller) -> list[str]:
-    """The jobs that the words name: ids with commas between, or all of a name by `jobname=`."""
-    found: list[str] = []
-    for word in words:
-        name, equals, value = word.partition("=")
+def _resolve_job_ids(args: list[str], controller: ControllerClient) -> list[str]:
+    """Return the job IDs selected by comma-separated ID lists and `jobname=` arguments."""
+    job_ids: list[str] = []
+    for arg in args:
+        name, equals, value = arg.partition("=")
         if equals and name.lower() in ("jobname", "name"):
-            found += _named(value, controller)
+            job_ids += _active_job_ids_by_name(value, controller)
         else:
-            found += _listed(value if equals and _JOB_ID.is_meant(name) else word)
-    return found
+            job_ids += _expand_job_list(value if equals and _JOB_ID_KEYWORD.matches(name) else arg)
+    return job_ids
 
 
-_JOB = re.compile(r"\d+(?:_(?:[\d,:%-]+|\*)|\+\d+)?", re.ASCII)
-"""A job, tasks of its array, or a part of its group, as the controller takes it."""
-_JOB_ID = Word("JobId", 1)
-_MOST_IN_RANGE = 10_000
+_JOB_ID_PATTERN = re.compile(r"\d+(?:_(?:[\d,:%-]+|\*)|\+\d+)?", re.ASCII)
+"""A job, array task list or hetjob component, in the form that the controller accepts."""
+_JOB_ID_KEYWORD = Keyword("JobId", 1)
+_MAX_RANGE_SIZE = 10_000
 
 
-def _listed(text: str) -> list[str]:
-    """`17,18_[1-3,5],[20-22]`: each job by itself, the tasks of an array together."""
-    found: list[str] = []
-    for word in ids_in(text):
-        span = re.fullmatch(r"\[(\d{1,10})-(\d{1,10})\]", word, re.ASCII)
-        if span and 0 <= int(span[2]) - int(span[1]) < _MOST_IN_RANGE:
-            found += map(str, range(int(span[1]), int(span[2]) + 1))
+def _expand_job_list(text: str) -> list[str]:
+    """Expand a list such as `17,18_[1-3,5],[20-22]` into job IDs, keeping an array's tasks together."""
+    job_ids: list[str] = []
+    for item in split_job_ids(text):
+        span = re.fullmatch(r"\[(\d{1,10})-(\d{1,10})\]", item, re.ASCII)
+        if span and 0 <= int(span[2]) - int(span[1]) < _MAX_RANGE_SIZE:
+            job_ids += map(str, range(int(span[1]), int(span[2]) + 1))
         else:
-            found.append(re.sub(r"(?<=_)\[(.*)\]", r"\1", word))
-    return found
+            job_ids.append(re.sub(r"(?<=_)\[(.*)\]", r"\1", item))
+    return job_ids
 
 
-def _named(name: str, controller: Controller, user_id: int | None = None) -> list[str]:
-    asked = JobInfoRequest(show_flags=int(ShowFlag.LOCAL))
+def _active_job_ids_by_name(name: str, controller: ControllerClient, user_id: int | None = None) -> list[str]:
+    request = JobInfoRequest(show_flags=int(ShowFlag.LOCAL))
     try:
-        jobs = controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, asked).jobs
-    except Refused as error:
+        jobs = controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, request).jobs
+    except RpcError as error:
         raise CommandError(f"slurm_load_jobs error: {error}") from error
-    alive = [job for job in jobs if job.name == name and job.job_state & 0xFF <= JobState.SUSPENDED]
-    return list(dict.fromkeys(str(job.array_job_id or job.job_id) for job in alive if user_id in (None, job.user_id)))
+    active = [job for job in jobs if job.name == name and job.job_state & 0xFF <= JobState.SUSPENDED]
+    return list(dict.fromkeys(str(job.array_job_id or job.job_id) for job in active if user_id in (None, job.user_id)))
 
 
-def _held(**fields: int) -> Callable[[list[str], Controller], int]:
-    def command(words: list[str], controller: Controller) -> int:
+def _make_hold_handler(**fields: int) -> Callable[[list[str], ControllerClient], int]:
+    """Return a handler that holds or releases jobs by updating `fields`."""
+
+    def update_hold(args: list[str], controller: ControllerClient) -> int:
         status = 0
-        _listen_for_words(controller)
-        for job in _ids(words, controller):
-            record = msgspec.structs.replace(empty_job_change(job), **fields)
-            number, text = _try(MessageType.REQUEST_UPDATE_JOB, record, job, controller)
+        _enable_job_submit_messages(controller)
+        for job in _resolve_job_ids(args, controller):
+            record = msgspec.structs.replace(empty_job_update(job), **fields)
+            code, text = _validate_and_send(MessageType.REQUEST_UPDATE_JOB, record, job, controller)
             if text:
                 print(f"slurm_suspend error: {text}", file=sys.stderr)
-            status |= int(number != 0)
+            status |= int(code != 0)
         return status
 
-    return command
+    return update_hold
 
 
 _INCOMPLETE = 1
-"""Only jobs that have not ended."""
+"""The requeue flag that selects only unfinished jobs."""
 
 
-def _requeue(flags: int) -> Callable[[list[str], Controller], int]:
-    def command(words: list[str], controller: Controller) -> int:
-        extra, ids = flags, []
-        for word in words:
-            name, equals, value = word.partition("=")
+def _make_requeue_handler(flags: int) -> Callable[[list[str], ControllerClient], int]:
+    def requeue_jobs(args: list[str], controller: ControllerClient) -> int:
+        all_flags, ids = flags, []
+        for arg in args:
+            name, equals, value = arg.partition("=")
             if equals and name.lower() == "state" and value.lower() == "specialexit":
-                extra |= JobStateFlag.SPECIAL_EXIT
-            elif word.lower() == "incomplete":
-                extra |= _INCOMPLETE
+                all_flags |= JobStateFlag.SPECIAL_EXIT
+            elif arg.lower() == "incomplete":
+                all_flags |= _INCOMPLETE
             else:
-                ids.append(word)
+                ids.append(arg)
         status = 0
-        for job in _ids(ids, controller):
-            record = RequeueJob(job_id=NO_VAL, job_id_str=job, flags=int(extra))
-            status |= _ask(MessageType.REQUEST_JOB_REQUEUE, record, job, controller)
+        for job in _resolve_job_ids(ids, controller):
+            record = RequeueJob(job_id=NO_VAL, job_id_str=job, flags=int(all_flags))
+            status |= _run_job_request(MessageType.REQUEST_JOB_REQUEUE, record, job, controller)
         return status
 
-    return command
+    return requeue_jobs
 
 
-def _suspend(op: SuspendOp) -> Callable[[list[str], Controller], int]:
-    def command(words: list[str], controller: Controller) -> int:
+def _make_suspend_handler(op: SuspendOp) -> Callable[[list[str], ControllerClient], int]:
+    def suspend_or_resume(args: list[str], controller: ControllerClient) -> int:
         status = 0
-        for job in _ids(words, controller):
+        for job in _resolve_job_ids(args, controller):
             record = SuspendJob(op=int(op), job_id=NO_VAL, job_id_str=job)
-            status |= _ask(MessageType.REQUEST_SUSPEND, record, job, controller)
+            status |= _run_job_request(MessageType.REQUEST_SUSPEND, record, job, controller)
         return status
 
-    return command
+    return suspend_or_resume
 
 
-def _top(words: list[str], controller: Controller) -> int:
-    jobs = ",".join(words)
-    number, _ = _send(MessageType.REQUEST_TOP_JOB, TopJob(job_id_str=jobs), jobs, controller)
-    return int(number != 0)
+def _top(args: list[str], controller: ControllerClient) -> int:
+    jobs = ",".join(args)
+    code, _ = _send(MessageType.REQUEST_TOP_JOB, TopJob(job_id_str=jobs), jobs, controller)
+    return int(code != 0)
 
 
-def _job_number(word: str, controller: Controller) -> int:
+def _parse_raw_job_id(arg: str, controller: ControllerClient) -> int:
     try:
-        return own_id(word.rpartition("=")[2], controller)
-    except Refused as error:
-        raise CommandError(f"{error} for job {word}") from error
+        return resolve_raw_job_id(arg.rpartition("=")[2], controller)
+    except RpcError as error:
+        raise CommandError(f"{error} for job {arg}") from error
     except ValueError:
-        raise CommandError(f"Invalid job_id {word}") from None
+        raise CommandError(f"Invalid job_id {arg}") from None
 
 
-def _notify(words: list[str], controller: Controller) -> int:
-    job = StepId(job_id=_job_number(words[0], controller), step_id=NO_VAL, step_het_comp=NO_VAL)
+def _notify(args: list[str], controller: ControllerClient) -> int:
+    job = StepId(job_id=_parse_raw_job_id(args[0], controller), step_id=NO_VAL, step_het_comp=NO_VAL)
     try:
-        controller.ask(MessageType.REQUEST_JOB_NOTIFY, JobNotify(job, " ".join(words[1:])))
-    except Refused as error:
+        controller.request(MessageType.REQUEST_JOB_NOTIFY, JobNotify(job, " ".join(args[1:])))
+    except RpcError as error:
         raise CommandError(f"job notify failure: {error}") from error
     return 0
 
 
-def _wait_job(words: list[str], controller: Controller) -> int:
-    number = _job_number(at_most_one(words, "wait_job") or "", controller)
-    record = JobIdRequest(job_id=number, step_id=StepId(job_id=number), show_flags=0)
-    pauses = iter(_POLL_S)
+def _wait_job(args: list[str], controller: ControllerClient) -> int:
+    job_id = _parse_raw_job_id(single_arg_or_none(args, "wait_job") or "", controller)
+    record = JobIdRequest(job_id=job_id, step_id=StepId(job_id=job_id), show_flags=0)
+    delays = iter(_POLL_S)
     while True:
         try:
-            answer = controller.fetch(ReturnCode, MessageType.REQUEST_JOB_READY, record)
-        except Refused as error:
+            response = controller.fetch(ReturnCode, MessageType.REQUEST_JOB_READY, record)
+        except RpcError as error:
             if error.unreachable:
                 raise CommandError(f"scontrol: error: {error}") from error
-            raise CommandError(f"scontrol: Problem running job {number}") from error
-        ready = answer.return_code
+            raise CommandError(f"scontrol: Problem running job {job_id}") from error
+        ready = response.return_code
         if ready >= 1 << 31:
-            raise CommandError(f"scontrol: Problem running job {number}")
+            raise CommandError(f"scontrol: Problem running job {job_id}")
         if not ready & ReadyBit.JOB_STATE:
-            raise CommandError(f"scontrol: Job {number} no longer running")
+            raise CommandError(f"scontrol: Job {job_id} no longer running")
         if ready & ReadyBit.NODE_STATE:
-            print(f"scontrol: Nodes are ready for job {number}", file=sys.stderr)
+            print(f"scontrol: Nodes are ready for job {job_id}", file=sys.stderr)
             return 0
-        time.sleep(next(pauses, _POLL_S[-1]))
+        time.sleep(next(delays, _POLL_S[-1]))
 
 
-def _write(words: list[str], controller: Controller) -> int:
-    if words[0].lower() == "config":
+def _write_batch_script(args: list[str], controller: ControllerClient) -> int:
+    if args[0].lower() == "config":
         raise CommandError("FLURM does not support `write config`; use `scontrol show config` or `flurm client-config`")
-    if words[0].lower() not in ("batch_script", "batch"):
-        raise CommandError(f"invalid write keyword: {words[0]}")
-    if len(words) < 2:
+    if args[0].lower() not in ("batch_script", "batch"):
+        raise CommandError(f"invalid write keyword: {args[0]}")
+    if len(args) < 2:
         raise CommandError("too few arguments for keyword:write")
-    number = _job_number(words[1], controller)
-    target = at_most_one(words[2:] or [f"slurm-{number}.sh"], "write") or ""
-    record = JobIdRequest(job_id=number, step_id=StepId(job_id=number))
+    job_id = _parse_raw_job_id(args[1], controller)
+    target = single_arg_or_none(args[2:] or [f"slurm-{job_id}.sh"], "write") or ""
+    record = JobIdRequest(job_id=job_id, step_id=StepId(job_id=job_id))
     try:
         script = controller.fetch(BatchScript, MessageType.REQUEST_BATCH_SCRIPT, record).data or ""
-    except Refused as error:
+    except RpcError as error:
         print(f"job script retrieval failed: {error}", file=sys.stderr)
         return 0
     raw = script.encode(errors="surrogateescape")
@@ -338,29 +355,29 @@ def _write(words: list[str], controller: Controller) -> int:
         _write_file(Path(target), raw)
     except OSError as error:
         raise CommandError(f"failed to open file `{target}`: {error.strerror}") from error
-    print(f"batch script for job {number} written to {target}")
+    print(f"batch script for job {job_id} written to {target}")
     return 0
 
 
 def _write_file(path: Path, data: bytes) -> None:
-    """Write a file, through no link that somebody else has put there. Raises OSError."""
-    handle = trusted_paths.open_file(path, os.O_WRONLY | os.O_CREAT, 0o666)
-    with os.fdopen(handle, "wb"):
-        write_over(handle, data)
+    """Write a file without following links created by another user. Raises OSError."""
+    fd = trusted_paths.open_file(path, os.O_WRONLY | os.O_CREAT, 0o666)
+    with os.fdopen(fd, "wb"):
+        overwrite_in_place(fd, data)
 
 
-JOB_COMMANDS: dict[str, tuple[int, Callable[[list[str], Controller], int]]] = {
-    "hold": (1, _held(priority=0, alloc_sid=0)),
-    "holdu": (1, _held(priority=0, alloc_sid=ALLOC_SID_USER_HOLD)),
-    "uhold": (1, _held(priority=0, alloc_sid=ALLOC_SID_USER_HOLD)),
+JOB_COMMANDS: dict[str, tuple[int, Callable[[list[str], ControllerClient], int]]] = {
+    "hold": (1, _make_hold_handler(priority=0, alloc_sid=0)),
+    "holdu": (1, _make_hold_handler(priority=0, alloc_sid=ALLOC_SID_USER_HOLD)),
+    "uhold": (1, _make_hold_handler(priority=0, alloc_sid=ALLOC_SID_USER_HOLD)),
     "n[otify]": (2, _notify),
-    "rel[ease]": (1, _held(priority=INFINITE)),
-    "req[ueue]": (1, _requeue(0)),
-    "requeuehold": (1, _requeue(int(JobStateFlag.REQUEUE_HOLD))),
-    "res[ume]": (1, _suspend(SuspendOp.RESUME)),
-    "su[spend]": (1, _suspend(SuspendOp.SUSPEND)),
+    "rel[ease]": (1, _make_hold_handler(priority=INFINITE)),
+    "req[ueue]": (1, _make_requeue_handler(0)),
+    "requeuehold": (1, _make_requeue_handler(int(JobStateFlag.REQUEUE_HOLD))),
+    "res[ume]": (1, _make_suspend_handler(SuspendOp.RESUME)),
+    "su[spend]": (1, _make_suspend_handler(SuspendOp.SUSPEND)),
     "top": (1, _top),
     "wa[it_job]": (1, _wait_job),
-    "write": (1, _write),
+    "write": (1, _write_batch_script),
 }
-"""Command word -> how many words it needs at least, and what it does."""
+"""Maps each subcommand to its minimum argument count and its handler."""

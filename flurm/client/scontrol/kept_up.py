@@ -1,18 +1,18 @@
-"""`scontrol update SuspendExcNodes=`, `SuspendExcParts=` and `SuspendExcStates=`: what is not to be powered down."""
+"""`scontrol update` of the power saving exclusions: SuspendExcNodes, SuspendExcParts and SuspendExcStates."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from flurm.client.scontrol.pairs import Pair, unsupported
-from flurm.client.shortened import find
+from flurm.client.scontrol.pairs import Pair, unsupported_key_error
+from flurm.client.shortened import lookup_keyword
 from protocol.constants import MessageType
 from protocol.field_constants import UpdateMode
 from protocol.messages import SuspendExcUpdate
 
-__all__ = ["requests"]
+__all__ = ["build_requests"]
 
-_LISTS = {
+_MSG_TYPE_BY_KEY = {
     "SuspendExcN[odes]": MessageType.REQUEST_SET_SUSPEND_EXC_NODES,
     "SuspendExcP[arts]": MessageType.REQUEST_SET_SUSPEND_EXC_PARTS,
     "SuspendExcS[tates]": MessageType.REQUEST_SET_SUSPEND_EXC_STATES,
@@ -20,14 +20,17 @@ _LISTS = {
 _MODES = {"": UpdateMode.SET, "+": UpdateMode.ADD, "-": UpdateMode.REMOVE}
 
 
-def requests(pairs: Sequence[Pair]) -> list[tuple[MessageType, SuspendExcUpdate]]:
-    """One for each pair; none for an update of something else. Raises CommandError where it is of both."""
-    if not any(find(pair.name, _LISTS) for pair in pairs):
+def build_requests(pairs: Sequence[Pair]) -> list[tuple[MessageType, SuspendExcUpdate]]:
+    """Return one request per SuspendExc* pair, or [] if there are none.
+
+    Raises CommandError if they are mixed with other keys.
+    """
+    if not any(lookup_keyword(pair.name, _MSG_TYPE_BY_KEY) for pair in pairs):
         return []
-    wanted = []
+    updates = []
     for pair in pairs:
-        found = find(pair.name, _LISTS)
-        if found is None or pair.is_alone:
-            raise unsupported(pair)
-        wanted.append((found[1], SuspendExcUpdate(pair.value, _MODES[pair.sign])))
-    return wanted
+        entry = lookup_keyword(pair.name, _MSG_TYPE_BY_KEY)
+        if entry is None or pair.is_bare:
+            raise unsupported_key_error(pair)
+        updates.append((entry[1], SuspendExcUpdate(pair.value, _MODES[pair.sign])))
+    return updates

@@ -1,7 +1,7 @@
-"""What runs on this machine: `listpids`, `listjobs` and `liststeps` look into the spool.
+"""scontrol subcommands that inspect the local host.
 
-`pidinfo` and `show slurmd` ask the node's daemon. `show aliases` and `show daemons` go by the configuration alone, so
-that scripts can ask before any daemon runs.
+`listpids`, `listjobs` and `liststeps` read the spool directory. `pidinfo` and `show slurmd` query the node daemon.
+`show aliases` and `show daemons` use only the configuration, so scripts can run them before any daemon starts.
 """
 
 from __future__ import annotations
@@ -15,31 +15,42 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.texts import clock, moment, or_null
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.texts import format_ctime, format_time, or_null
 from flurm.config import Config
-from flurm.config.own_names import nodes_here
+from flurm.config.own_names import find_local_nodes
 from flurm.net import step_socket
-from flurm.node.daemon import port_of
+from flurm.node.daemon import flurmd_port
 from flurm.node.spec import StepKey
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import AllocationInfoRequest, JobOfPidRequest, JobOfPidResponse, SlurmdStatus, SrunTimeout
-from protocol.step_socket import step_named
+from protocol.step_socket import parse_socket_name
 
-__all__ = ["Process", "Step", "aliases", "daemons", "jobs", "listed", "pidinfo", "processes", "slurmd", "steps"]
+__all__ = [
+    "LocalStep",
+    "StepProcess",
+    "list_jobs",
+    "list_processes",
+    "list_steps",
+    "pidinfo",
+    "print_local_listing",
+    "show_aliases",
+    "show_daemons",
+    "show_slurmd",
+]
 
 
-class Step(NamedTuple):
-    """One that has a socket; `step_id` as people know it."""
+class LocalStep(NamedTuple):
+    """A step with a socket on this node. `step_id` is in display form."""
 
     job_id: int
     step_id: str
     path: Path
 
 
-class Process(NamedTuple):
-    """One of a step; its ids are NO_VAL unless it is a task."""
+class StepProcess(NamedTuple):
+    """A process in a step. Its task IDs are NO_VAL unless it is a task."""
 
     pid: int
     job_id: int
@@ -48,87 +59,87 @@ class Process(NamedTuple):
     global_task_id: int = NO_VAL
 
 
-def listed(what: str, words: list[str], config: Config) -> int:
-    """Prints pids, jobs or steps."""
-    if what == "pids":
-        _named(words)
+def print_local_listing(kind: str, args: list[str], config: Config) -> int:
+    """Print this node's "pids", "jobs" or "steps" and return the exit status."""
+    if kind == "pids":
+        _parse_listpids_target(args)
         print("PID      JOBID    STEPID   LOCALID GLOBALID")
-        for each in processes(words, config):
-            local, among_all = ("-" if number == NO_VAL else number for number in each[3:])
-            print(f"{each.pid:<8} {each.job_id:<8} {each.step_id:<8} {local:<7} {among_all:<8}")
-    elif not (found := (jobs if what == "jobs" else steps)(words, config)):
+        for entry in list_processes(args, config):
+            local_id, global_id = ("-" if number == NO_VAL else number for number in entry[3:])
+            print(f"{entry.pid:<8} {entry.job_id:<8} {entry.step_id:<8} {local_id:<7} {global_id:<8}")
+    elif not (entries := (list_jobs if kind == "jobs" else list_steps)(args, config)):
         print("No slurmstepd's found on this node", file=sys.stderr)
-    elif what == "jobs":
-        print("JOBID", *(f"{each.job_id:<8}" for each in found), sep="\n")
+    elif kind == "jobs":
+        print("JOBID", *(f"{entry.job_id:<8}" for entry in entries), sep="\n")
     else:
-        print("JOBID    STEPID  ", *(f"{each.job_id:<8} {each.step_id:<8}" for each in found), sep="\n")
+        print("JOBID    STEPID  ", *(f"{entry.job_id:<8} {entry.step_id:<8}" for entry in entries), sep="\n")
     return 0
 
 
-def steps(words: list[str], config: Config) -> list[Step]:
-    """`liststeps [NODE]`."""
-    _at_most(1, words, "liststeps")
-    node = words[0] if words else _this_node(config)
-    spool = Path(config.spool_dir_of(node, _host()))
+def list_steps(args: list[str], config: Config) -> list[LocalStep]:
+    """Return the steps for `liststeps [NODE]`."""
+    _check_max_args(1, args, "liststeps")
+    node = args[0] if args else _local_node_name(config)
+    spool = Path(config.node_spool_dir(node, _short_hostname()))
     try:
-        found = sorted((ids, path) for path in spool.iterdir() if (ids := step_named(path.name, node)))
+        entries = sorted((ids, path) for path in spool.iterdir() if (ids := parse_socket_name(path.name, node)))
     except OSError as error:
         print(f"scontrol: error: Domain socket directory {spool}: {error.strerror}", file=sys.stderr)
         return []
-    return [Step(job_id, StepKey(job_id, step_id=step_id).step, path) for (job_id, step_id), path in found]
+    return [LocalStep(job_id, StepKey(job_id, step_id=step_id).step, path) for (job_id, step_id), path in entries]
 
 
-def jobs(words: list[str], config: Config) -> list[Step]:
-    """`listjobs [NODE]`: one step of each."""
-    _at_most(1, words, "listjobs")
-    return list({each.job_id: each for each in steps(words, config)}.values())
+def list_jobs(args: list[str], config: Config) -> list[LocalStep]:
+    """Return one step per job for `listjobs [NODE]`."""
+    _check_max_args(1, args, "listjobs")
+    return list({entry.job_id: entry for entry in list_steps(args, config)}.values())
 
 
-def processes(words: list[str], config: Config) -> list[Process]:
-    """`listpids [JOB[.STEP] | '*' [NODE]]`."""
-    found = []
-    for step in _chosen(words, config):
+def list_processes(args: list[str], config: Config) -> list[StepProcess]:
+    """Return the processes for `listpids [JOB[.STEP] | '*' [NODE]]`."""
+    entries = []
+    for step in _select_steps(args, config):
         try:
-            tasks, pids = step_socket.tasks_of(step.path), step_socket.pids_of(step.path)
+            tasks, pids = step_socket.list_step_tasks(step.path), step_socket.list_step_pids(step.path)
         except FileNotFoundError:
-            continue  # it has ended meanwhile
+            continue  # The step has just ended.
         except OSError as error:
             print(f"scontrol: error: step {step.job_id}.{step.step_id}: {error.strerror or error}", file=sys.stderr)
             continue
-        ids, own = (step.job_id, step.step_id), {task.pid for task in tasks}
-        found += [Process(task.pid, *ids, task.local_id, task.global_id) for task in tasks if not task.has_ended]
-        found += [Process(pid, *ids) for pid in pids if pid not in own]
-    return found
+        ids, task_pids = (step.job_id, step.step_id), {task.pid for task in tasks}
+        entries += [StepProcess(task.pid, *ids, task.local_id, task.global_id) for task in tasks if not task.has_ended]
+        entries += [StepProcess(pid, *ids) for pid in pids if pid not in task_pids]
+    return entries
 
 
-def pidinfo(words: list[str], controller: Callable[[], Controller]) -> int:
-    """`pidinfo PID`: its job, and when that ends."""
-    if not words:
+def pidinfo(args: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run `pidinfo PID`, which prints the process's job and that job's end time."""
+    if not args:
         raise CommandError("missing argument for keyword:pidinfo")
-    _at_most(1, words, "pidinfo")
-    cluster = controller()
-    asked = JobOfPidRequest(int(words[0]) if words[0].isdecimal() else 0)
+    _check_max_args(1, args, "pidinfo")
+    client = controller()
+    request = JobOfPidRequest(int(args[0]) if args[0].isdecimal() else 0)
     try:
-        answer = cluster.ask(MessageType.REQUEST_JOB_ID, asked, address=_daemon_address(cluster.config))
-    except Refused:
-        answer = None
-    if not isinstance(answer, JobOfPidResponse):
+        response = client.request(MessageType.REQUEST_JOB_ID, request, address=_daemon_address(client.config))
+    except RpcError:
+        response = None
+    if not isinstance(response, JobOfPidResponse):
         raise CommandError("Failed to locate job for requested pid")
     try:
-        end = cluster.fetch(SrunTimeout, MessageType.REQUEST_JOB_END_TIME, AllocationInfoRequest(answer.job_id))
-    except Refused as error:
+        end = client.fetch(SrunTimeout, MessageType.REQUEST_JOB_END_TIME, AllocationInfoRequest(response.job_id))
+    except RpcError as error:
         raise CommandError(f"Failed to get job end time: {error}") from error
-    print(f"Slurm JobId={answer.job_id} ends at {clock(end.timeout)}")
+    print(f"Slurm JobId={response.job_id} ends at {format_ctime(end.timeout)}")
     print(f"Job remaining time is {max(0, end.timeout - int(time.time()))} seconds")
     return 0
 
 
-def slurmd(controller: Controller) -> int:
-    """Print what this node's daemon says of itself; the exit status."""
+def show_slurmd(controller: ControllerClient) -> int:
+    """Print the local node daemon's status and return the exit status."""
     host, port = _daemon_address(controller.config)
     try:
-        status = controller.ask(MessageType.REQUEST_DAEMON_STATUS, address=(host, port))
-    except Refused:
+        status = controller.request(MessageType.REQUEST_DAEMON_STATUS, address=(host, port))
+    except RpcError:
         status = None
     if not isinstance(status, SlurmdStatus):
         raise CommandError(f"scontrol: error: cannot get the status of the node daemon at {host}:{port}")
@@ -141,9 +152,9 @@ def slurmd(controller: Controller) -> int:
         "Actual threads per core": status.actual_threads,
         "Actual real memory": f"{status.actual_real_mem} MB",
         "Actual temp disk space": f"{status.actual_tmp_disk} MB",
-        "Boot time": moment(status.booted),
+        "Boot time": format_time(status.booted),
         "Hostname": or_null(status.hostname),
-        "Last slurmctld msg time": moment(status.last_slurmctld_msg, "NONE"),
+        "Last slurmctld msg time": format_time(status.last_slurmctld_msg, "NONE"),
         "Slurmd PID": status.pid,
         "Slurmd Debug": status.slurmd_debug,
         "Slurmd Logfile": or_null(status.slurmd_logfile),
@@ -154,64 +165,64 @@ def slurmd(controller: Controller) -> int:
     return 0
 
 
-def aliases(host: str | None, config: Config) -> int:
-    """Print the names of the nodes on a host, by default this one; the exit status."""
-    on_host = [each.name for each in config.nodes if host == (each.hostname or each.name)]
-    if found := on_host if host else nodes_here(config.nodes, _host()):
-        print(*found)
+def show_aliases(host: str | None, config: Config) -> int:
+    """Print the names of the nodes on a host, by default this one, and return the exit status."""
+    on_host = [node.name for node in config.nodes if host == (node.hostname or node.name)]
+    if names := on_host if host else find_local_nodes(config.nodes, _short_hostname()):
+        print(*names)
     return 0
 
 
-def daemons(controller: Controller) -> int:
-    """Print which of the cluster's daemons belong on this host; the exit status."""
-    is_controller = any(name.partition(".")[0] in (_host(), "localhost") for name in controller.names)
-    is_node = bool(nodes_here(controller.config.nodes, _host()))
+def show_daemons(controller: ControllerClient) -> int:
+    """Print the daemons that are configured to run on this host and return the exit status."""
+    is_controller = any(name.partition(".")[0] in (_short_hostname(), "localhost") for name in controller.names)
+    is_node = bool(find_local_nodes(controller.config.nodes, _short_hostname()))
     print(*["slurmctld"] * is_controller, *["slurmd"] * is_node)
     return 0
 
 
-def _named(words: list[str]) -> tuple[str, str]:
-    """The job and the step that listpids is asked for; empty for all."""
-    _at_most(2, words, "listpids")
-    if not words or words[0].startswith("*"):
+def _parse_listpids_target(args: list[str]) -> tuple[str, str]:
+    """Return the (job, step) that listpids selects. An empty string means all."""
+    _check_max_args(2, args, "listpids")
+    if not args or args[0].startswith("*"):
         return "", ""
-    job, dot, step = words[0].partition(".")
+    job, dot, step = args[0].partition(".")
     if not job.isdecimal():
         raise CommandError(f'"{job}" does not look like a jobid')
     if dot and not re.fullmatch("[0-9]+|batch|extern|interactive", step):
-        raise CommandError(f'"{words[0]}" does not look like a stepid')
+        raise CommandError(f'"{args[0]}" does not look like a stepid')
     return job, step
 
 
-def _chosen(words: list[str], config: Config) -> list[Step]:
-    job, step = _named(words)
-    here, node = steps(words[1:], config), "".join(words[1:]) or _this_node(config)
-    if found := [each for each in here if job in ("", str(each.job_id)) and step in ("", each.step_id)]:
-        return found
+def _select_steps(args: list[str], config: Config) -> list[LocalStep]:
+    job, step = _parse_listpids_target(args)
+    local_steps, node = list_steps(args[1:], config), "".join(args[1:]) or _local_node_name(config)
+    if entries := [entry for entry in local_steps if job in ("", str(entry.job_id)) and step in ("", entry.step_id)]:
+        return entries
     if not job:
         raise CommandError("No job steps exist on this node.")
-    if here and not step:
+    if local_steps and not step:
         raise CommandError(f"There are no steps for job {job} on node {node}.")
-    raise CommandError(f"{'StepId' if step else 'JobId'}={words[0]} does not exist on node {node}.")
+    raise CommandError(f"{'StepId' if step else 'JobId'}={args[0]} does not exist on node {node}.")
 
 
-def _at_most(count: int, words: list[str], keyword: str) -> None:
-    if len(words) > count:
+def _check_max_args(count: int, args: list[str], keyword: str) -> None:
+    if len(args) > count:
         raise CommandError(f"too many arguments for keyword:{keyword}")
 
 
-def _host() -> str:
+def _short_hostname() -> str:
     return socket.gethostname().partition(".")[0]
 
 
 def _daemon_address(config: Config) -> tuple[str, int]:
-    name = _this_node(config)
+    name = _local_node_name(config)
     node = config.node(name)
-    return (node and node.address) or "localhost", port_of(config, name)
+    return (node and node.address) or "localhost", flurmd_port(config, name)
 
 
-def _this_node(config: Config) -> str:
-    """That of the job that asks, else the one that the configuration has on this host."""
-    own = config.slurmd.node_name or _host()
-    on_this_host = iter(() if config.node(own) else nodes_here(config.nodes, _host()))
-    return os.environ.get("SLURMD_NODENAME") or next(on_this_host, own)
+def _local_node_name(config: Config) -> str:
+    """Return the calling job's node name, or else that of the node configured on this host."""
+    default_name = config.slurmd.node_name or _short_hostname()
+    on_this_host = iter(() if config.node(default_name) else find_local_nodes(config.nodes, _short_hostname()))
+    return os.environ.get("SLURMD_NODENAME") or next(on_this_host, default_name)

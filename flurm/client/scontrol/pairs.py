@@ -1,4 +1,4 @@
-"""The words of an update, `name=value`, and what is said about those that make no sense."""
+"""The `name=value` arguments of `scontrol update`, and the setters that validate and store them."""
 
 from __future__ import annotations
 
@@ -7,85 +7,98 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from flurm.client.errors import CommandError
-from flurm.client.shortened import find
-from flurm.config.cpu_binds import bits_of_binding
+from flurm.client.shortened import lookup_keyword
+from flurm.config.cpu_binds import parse_cpu_bind
 
-__all__ = ["Pair", "Setter", "at_most_one", "integer", "limit", "put_binding", "set_all", "text", "unsupported"]
+__all__ = [
+    "Pair",
+    "Setter",
+    "apply_pairs",
+    "int_setter",
+    "limit_setter",
+    "set_cpu_bind",
+    "single_arg_or_none",
+    "text_setter",
+    "unsupported_key_error",
+]
 
 
 class Pair(NamedTuple):
-    """A word, with the sign of `+=` and `-=`; one alone has no value either."""
+    """A `name=value` argument. `sign` comes from `+=` or `-=`, and `is_bare` means that it has no `=`."""
 
     name: str
     value: str
     sign: str = ""
-    is_alone: bool = False
+    is_bare: bool = False
 
     def __str__(self) -> str:
         return f"{self.name}{self.sign}={self.value}"
 
 
-def unsupported(pair: Pair) -> CommandError:
-    """There is no such thing to change."""
+def unsupported_key_error(pair: Pair) -> CommandError:
+    """Return the error for a key that cannot be updated."""
     return CommandError(f"Update of this parameter is not supported: {pair}\nRequest aborted")
 
 
-def at_most_one(words: list[str], keyword: str) -> str | None:
-    """A further word would narrow the command: it is not passed over."""
-    if words[1:]:
+def single_arg_or_none(args: list[str], keyword: str) -> str | None:
+    """Return the only argument, or None.
+
+    Extra arguments raise CommandError, because ignoring them could widen the command's effect.
+    """
+    if args[1:]:
         raise CommandError(f"too many arguments for keyword:{keyword}")
-    return words[0] if words else None
+    return args[0] if args else None
 
 
 Setter = Callable[[Any, Pair, str], None]
-"""Puts a value into a record; given are the record, the pair as typed, and the full name of its key for complaints."""
+"""Stores a value. Its arguments are the record, the pair, and the key's full name for error messages."""
 
 
-def set_all(
+def apply_pairs(
     record: Any,
     pairs: Sequence[Pair],
     table: Mapping[str, Setter],
-    refused: Callable[[Pair], CommandError] = unsupported,
+    unknown_key_error: Callable[[Pair], CommandError] = unsupported_key_error,
 ) -> None:
-    """Put what the pairs say into the record. Raises CommandError; `refused` makes that for keys that are none."""
+    """Store each pair in `record` with its setter from `table`. Raises CommandError."""
     for pair in pairs:
-        found = None if pair.sign else find(pair.name, table)
-        if found is None:
-            raise refused(pair)
-        found[1](record, pair, found[0])
+        entry = None if pair.sign else lookup_keyword(pair.name, table)
+        if entry is None:
+            raise unknown_key_error(pair)
+        entry[1](record, pair, entry[0])
 
 
-def text(field: str) -> Setter:
-    """The value as it is."""
+def text_setter(field: str) -> Setter:
+    """Return a setter that stores the value unchanged."""
     return lambda record, pair, key: setattr(record, field, pair.value)
 
 
-def put_binding(record: Any, pair: Pair, key: str) -> None:
-    """CpuBind of a node or a partition."""
-    record.cpu_bind = bits_of_binding(pair.value)
+def set_cpu_bind(record: Any, pair: Pair, key: str) -> None:
+    """Set the CpuBind of a node or partition."""
+    record.cpu_bind = parse_cpu_bind(pair.value)
     if not record.cpu_bind:
         raise CommandError(f"scontrol: error: Invalid input {pair}")
 
 
-def integer(field: str, most: int) -> Setter:
-    """A number from 0 on."""
+def int_setter(field: str, maximum: int) -> Setter:
+    """Return a setter for an integer from 0 to `maximum`."""
 
-    def put(record: Any, pair: Pair, key: str) -> None:
-        if not re.fullmatch(r"\d{1,12}", pair.value, re.ASCII) or int(pair.value) > most:
+    def set_int(record: Any, pair: Pair, key: str) -> None:
+        if not re.fullmatch(r"\d{1,12}", pair.value, re.ASCII) or int(pair.value) > maximum:
             raise CommandError(f"scontrol: error: Invalid {key} value: {pair.value}")
         setattr(record, field, int(pair.value))
 
-    return put
+    return set_int
 
 
-def limit(field: str, most: int) -> Setter:
-    """A number, or none at all: `unlimited`, `infinite`."""
-    put_number = integer(field, most)
+def limit_setter(field: str, maximum: int) -> Setter:
+    """Return an integer setter that also accepts `unlimited` and `infinite`, stored as `maximum`."""
+    set_number = int_setter(field, maximum)
 
-    def put(record: Any, pair: Pair, key: str) -> None:
+    def set_limit(record: Any, pair: Pair, key: str) -> None:
         if pair.value.lower() in ("unlimited", "infinite"):
-            setattr(record, field, most)
+            setattr(record, field, maximum)
         else:
-            put_number(record, pair, key)
+            set_number(record, pair, key)
 
-    return put
+    return set_limit

@@ -3,43 +3,43 @@
 from __future__ import annotations
 
 from flurm.client.errors import CommandError
-from flurm.client.shortened import find
+from flurm.client.shortened import lookup_keyword
 from protocol.constants import NO_VAL, NodeState, NodeStateFlag, RebootFlag
 from protocol.messages import NodeUpdate, RebootRequest
 
-__all__ = ["cancellation", "request"]
+__all__ = ["parse_cancel_reboot", "parse_reboot"]
 
 _NEXT_STATES = {"d[own]": int(NodeState.DOWN), "r[esume]": int(NodeStateFlag.RESUME)}
 
 
-def request(words: list[str]) -> RebootRequest:
-    """What the words behind `reboot` ask for. Raises CommandError."""
+def parse_reboot(args: list[str]) -> RebootRequest:
+    """Build the request from the arguments of `reboot`. Raises CommandError."""
     record, names = RebootRequest(next_state=NO_VAL), []
-    for word in words:
-        match word.lower().partition("="):
+    for arg in args:
+        match arg.lower().partition("="):
             case ("asap", "", _):
                 record.flags |= RebootFlag.ASAP
             case ("reason", "=", _):
-                record.reason = word.partition("=")[2]
+                record.reason = arg.partition("=")[2]
             case ("nextstate", "=", state):
-                if (found := find(state, _NEXT_STATES)) is None:
-                    raise CommandError(f"Invalid state: {word.partition('=')[2]}\nValid states: DOWN, RESUME")
-                record.next_state = found[1]
+                if (entry := lookup_keyword(state, _NEXT_STATES)) is None:
+                    raise CommandError(f"Invalid state: {arg.partition('=')[2]}\nValid states: DOWN, RESUME")
+                record.next_state = entry[1]
             case _:
-                names.append(word)
-    record.node_list = _one(names, "reboot", "Missing node list. Specify ALL|<NodeList>")
+                names.append(arg)
+    record.node_list = _single_node_list(names, "reboot", "Missing node list. Specify ALL|<NodeList>")
     return record
 
 
-def cancellation(words: list[str]) -> NodeUpdate:
-    """What the words behind `cancel_reboot` ask for. Raises CommandError."""
-    names = _one(words, "cancel_reboot", "missing argument for keyword:cancel_reboot")
+def parse_cancel_reboot(args: list[str]) -> NodeUpdate:
+    """Build the node update from the arguments of `cancel_reboot`. Raises CommandError."""
+    names = _single_node_list(args, "cancel_reboot", "missing argument for keyword:cancel_reboot")
     return NodeUpdate(node_names=names, node_state=int(NodeStateFlag.REBOOT_CANCEL))
 
 
-def _one(names: list[str], keyword: str, where_none: str) -> str:
+def _single_node_list(names: list[str], keyword: str, missing_message: str) -> str:
     if len(names) > 1:
         raise CommandError(f"too many arguments for keyword:{keyword}")
     if not any(names):
-        raise CommandError(where_none)
+        raise CommandError(missing_message)
     return names[0]

@@ -1,6 +1,6 @@
-"""What `scontrol update` leaves in a job that has given nodes back: a script that sets the job's variables right.
+"""The scripts that `scontrol update` writes to correct a job's environment after it shrinks.
 
-Without it every later `srun` would ask for as many nodes and tasks as the job has had at first.
+Without them, every later `srun` would request the job's original number of nodes and tasks.
 """
 
 from __future__ import annotations
@@ -8,50 +8,53 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
 from flurm.storage import trusted_paths
 from protocol.constants import NO_VAL
 from protocol.messages import JobDescription
 
 __all__ = ["write_scripts"]
 
-_STALE = ("SLURM_NPROCS", "SLURM_NTASKS", "SLURM_TASKS_PER_NODE")
+_STALE_ENV_VARS = ("SLURM_NPROCS", "SLURM_NTASKS", "SLURM_TASKS_PER_NODE")
 _SHELLS = {"sh": ('export {}="{}"\n', "unset {}\n"), "csh": ('setenv {} "{}"\n', "unsetenv {}\n")}
-"""The file's ending -> how a variable is set, and dropped."""
+"""By file extension, the templates that set and unset a variable."""
 
 
-def write_scripts(change: JobDescription, controller: Controller) -> int:
-    """Write slurm_job_ID_resize.sh and .csh here, within a job, where the nodes of a running one have changed."""
+def write_scripts(change: JobDescription, controller: ControllerClient) -> int:
+    """Write slurm_job_ID_resize.sh and .csh to the current directory and return the exit status.
+
+    Does nothing unless it is called from inside a job and `change` resized a running job.
+    """
     job = change.job_id_str or ""
     if "SLURM_JOB_ID" not in os.environ or not job.isdecimal() or (change.min_nodes == NO_VAL and not change.req_nodes):
         return 0
-    from flurm.client.steps.allocation import cpus_of, look_up
+    from flurm.client.steps.allocation import cpus_per_node, fetch_allocation
     from flurm.node.environment import compress_counts
 
     try:
-        got = look_up(int(job), controller)
-    except Refused as error:
+        allocation = fetch_allocation(int(job), controller)
+    except RpcError as error:
         if error.unreachable:
             raise CommandError(f"scontrol: error: {error}") from error
-        return 0  # it still waits, or has ended for giving all back
+        return 0  # The job is still pending, or ended because it released all its nodes.
     variables = {
-        "SLURM_NODELIST": got.node_list,
-        "SLURM_JOB_NODELIST": got.node_list,
-        "SLURM_NNODES": got.node_cnt,
-        "SLURM_JOB_NUM_NODES": got.node_cnt,
-        "SLURM_JOB_CPUS_PER_NODE": compress_counts(cpus_of(got)),
+        "SLURM_NODELIST": allocation.node_list,
+        "SLURM_JOB_NODELIST": allocation.node_list,
+        "SLURM_NNODES": allocation.node_cnt,
+        "SLURM_JOB_NUM_NODES": allocation.node_cnt,
+        "SLURM_JOB_CPUS_PER_NODE": compress_counts(cpus_per_node(allocation)),
     }
-    for ending, (sets, drops) in _SHELLS.items():
-        lines = [*(sets.format(*each) for each in variables.items()), *map(drops.format, _STALE)]
-        _write(Path(f"slurm_job_{job}_resize.{ending}"), "".join(lines))
+    for extension, (set_format, unset_format) in _SHELLS.items():
+        lines = [*(set_format.format(*item) for item in variables.items()), *map(unset_format.format, _STALE_ENV_VARS)]
+        _write_script(Path(f"slurm_job_{job}_resize.{extension}"), "".join(lines))
     print(
         f"To update the job's environment variables, run `. ./slurm_job_{job}_resize.sh` (in csh, source the .csh file)"
     )
     return 0
 
 
-def _write(path: Path, text: str) -> None:
+def _write_script(path: Path, text: str) -> None:
     try:
         with os.fdopen(trusted_paths.open_file(path, os.O_WRONLY | os.O_CREAT, 0o700), "w") as file:
             file.truncate()

@@ -1,4 +1,4 @@
-"""`scontrol show`: jobs, steps, nodes, partitions, the configuration, host lists."""
+"""`scontrol show`: jobs, steps, nodes, partitions, the configuration and hostlists."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from pathlib import Path
 import msgspec
 
 from flurm.client import clusters, federation
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.hints import meant
-from flurm.client.job_names import own_id
-from flurm.client.nodes import address_of, load_nodes
-from flurm.client.preemption import give_clusters_mode
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.hints import did_you_mean
+from flurm.client.job_names import resolve_raw_job_id
+from flurm.client.nodes import load_nodes, resolve_node_address
+from flurm.client.preemption import inherit_preempt_mode
 from flurm.client.scontrol import local, reservations, show_buffers, show_features
-from flurm.client.scontrol.show_cluster import node_text, partition_text, partitions_of
+from flurm.client.scontrol.show_cluster import format_node, format_partition, partitions_by_node
 from flurm.client.scontrol.show_config import config_lines
-from flurm.client.scontrol.show_job import job_text, step_text, threads_per_core
-from flurm.client.shortened import find, in_full
-from flurm.client.squeue.chosen import JobSelector, named, parse_job_selectors
+from flurm.client.scontrol.show_job import format_job, format_step, threads_per_core
+from flurm.client.shortened import lookup_keyword, primary_keywords
+from flurm.client.squeue.chosen import JobSelector, parse_job_selectors, select_jobs
 from flurm.client.squeue.fields import STEP_NAMES
-from flurm.client.text_files import text_of
+from flurm.client.text_files import decode_text_file
 from protocol.constants import NO_VAL, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError, expand, fold, fold_sorted
@@ -41,105 +41,111 @@ from protocol.messages import (
     StepInfoResponse,
 )
 
-__all__ = ["Settings", "addresses", "ping", "show"]
+__all__ = ["ShowOptions", "ping", "print_node_addresses", "show"]
 
-Ask = Callable[[], Controller]
+ControllerFactory = Callable[[], ControllerClient]
 
 
-class Settings(msgspec.Struct):
-    """How things are shown."""
+class ShowOptions(msgspec.Struct):
+    """The display options of `scontrol show`."""
 
     one_line: bool = False
     details: bool = False
     all: bool = False
     verbose: bool = False
     options: dict[str, str | None] = {}
-    """For what they say of clusters, of FUTURE nodes and of being quiet."""
+    """All parsed options, for cluster selection, --future and --quiet."""
 
-    def tell(self, text: str) -> None:
-        """Say that there is nothing to show."""
+    def notice(self, text: str) -> None:
+        """Print a message such as "not found", unless --quiet is set."""
         if "quiet" not in self.options:
             print(text)
 
 
-def show(words: list[str], settings: Settings, controller: Ask) -> int:
-    """Show an entity; the exit status."""
-    if not words:
+def show(args: list[str], settings: ShowOptions, controller: ControllerFactory) -> int:
+    """Run `scontrol show` and return the exit status."""
+    if not args:
         raise CommandError("too few arguments for keyword:show")
-    if status := find(words[0], _STATUS):
-        return status[1](words[1:], settings, controller())
-    name, equals, value = words[0].partition("=")
-    if len(words) > (1 if equals else 2):
+    if variadic := lookup_keyword(args[0], _VARIADIC_ENTITIES):
+        return variadic[1](args[1:], settings, controller())
+    name, equals, value = args[0].partition("=")
+    if len(args) > (1 if equals else 2):
         raise CommandError("too many arguments for keyword:show")
-    which = value if equals else words[1] if len(words) > 1 else None
-    if here := find(name, _HERE):
-        return here[1](which)
-    if entity := find(name, _ENTITIES):
-        return entity[1](which, settings, controller)
-    raise CommandError(f"invalid entity:{name} for keyword:show {meant(name, ENTITIES)}")
+    target = value if equals else args[1] if len(args) > 1 else None
+    if offline := lookup_keyword(name, _OFFLINE_ENTITIES):
+        return offline[1](target)
+    if entity := lookup_keyword(name, _ENTITIES):
+        return entity[1](target, settings, controller)
+    raise CommandError(f"invalid entity:{name} for keyword:show {did_you_mean(name, ENTITIES)}")
 
 
-def _flags(settings: Settings) -> int:
+def _query_flags(settings: ShowOptions) -> int:
     return int(ShowFlag.LOCAL | (ShowFlag.ALL if settings.all else 0) | (ShowFlag.DETAIL if settings.details else 0))
 
 
-def _failure(call: str, error: Refused, settings: Settings) -> CommandError:
-    is_untold = "quiet" in settings.options and error.number == Errno.ESLURM_INVALID_JOB_ID
-    return CommandError("" if is_untold else f"{call} error: {error}")
+def _load_error(call: str, error: RpcError, settings: ShowOptions) -> CommandError:
+    is_silent = "quiet" in settings.options and error.number == Errno.ESLURM_INVALID_JOB_ID
+    return CommandError("" if is_silent else f"{call} error: {error}")
 
 
-def _jobs(which: str | None, settings: Settings, controller: Ask) -> int:
-    selector = _selector(which)
+def _show_jobs(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    selector = _parse_selector(target)
     try:
-        found = _load_jobs(selector, settings, controller())
-    except Refused as error:
-        raise _failure("slurm_load_jobs", error, settings) from error
+        records = _load_jobs(selector, settings, controller())
+    except RpcError as error:
+        raise _load_error("slurm_load_jobs", error, settings) from error
     if selector is not None:
-        found = list(named(found, [selector]))
-    if not found:
+        records = list(select_jobs(records, [selector]))
+    if not records:
         if selector is not None:
-            settings.tell(f"Job {which} not found")
+            settings.notice(f"Job {target} not found")
             return 1
-        settings.tell("No jobs in the system")
-    threads = _threads(controller()) if settings.details and found else {}
-    for job in found:
-        text = job_text(job, time.time(), one_line=settings.one_line, details=settings.details, threads=threads)
+        settings.notice("No jobs in the system")
+    threads = _load_threads_per_core(controller()) if settings.details and records else {}
+    for job in records:
+        text = format_job(job, time.time(), one_line=settings.one_line, details=settings.details, threads=threads)
         sys.stdout.write(text)
     return 0
 
 
-def _load_jobs(selector: JobSelector | None, settings: Settings, controller: Controller) -> list[JobInfo]:
-    options, flags = settings.options, _flags(settings)
-    every_copy = "sibling" in options or "SCONTROL_SIBLING" in os.environ
+def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: ControllerClient) -> list[JobInfo]:
+    options, flags = settings.options, _query_flags(settings)
+    all_copies = "sibling" in options or "SCONTROL_SIBLING" in os.environ
     if selector is not None:
         is_local = "local" in options or "clusters" in options or "SCONTROL_LOCAL" in os.environ
-        return federation.job(selector.job_id, controller, flags, is_local=is_local, every_copy=every_copy)
-    members = clusters.with_siblings(controller) if clusters.wants_federation("scontrol", options, controller) else []
-    asked, kind = JobInfoRequest(show_flags=flags), MessageType.REQUEST_JOB_INFO
-    return federation.jobs_of(
-        members or [controller], lambda each: each.fetch(JobInfoResponse, kind, asked).jobs, every_copy=every_copy
+        return federation.fetch_federated_job(
+            selector.job_id, controller, flags, is_local=is_local, all_copies=all_copies
+        )
+    members = (
+        clusters.federation_members(controller) if clusters.wants_federation("scontrol", options, controller) else []
+    )
+    request, msg_type = JobInfoRequest(show_flags=flags), MessageType.REQUEST_JOB_INFO
+    return federation.load_federated_jobs(
+        members or [controller],
+        lambda client: client.fetch(JobInfoResponse, msg_type, request).jobs,
+        all_copies=all_copies,
     )
 
 
-def _selector(which: str | None) -> JobSelector | None:
-    if which is None:
+def _parse_selector(target: str | None) -> JobSelector | None:
+    if target is None:
         return None
     try:
-        (selector,) = parse_job_selectors(which)
+        (selector,) = parse_job_selectors(target)
     except ValueError:
         raise CommandError("scontrol_print_job error: Invalid job id specified") from None
     return selector
 
 
-def _threads(controller: Controller) -> dict[str, int]:
+def _load_threads_per_core(controller: ControllerClient) -> dict[str, int]:
     try:
         return threads_per_core(load_nodes(controller))
-    except Refused:
+    except RpcError:
         return {}
 
 
 def _step_number(selector: JobSelector | None) -> int:
-    """A step has a number, or a name that stands for one; NO_VAL: all steps."""
+    """Return the selected step's number, resolving names such as `batch`, or NO_VAL for all steps."""
     if selector is None or selector.step is None:
         return NO_VAL
     numbers = {name: number for number, name in STEP_NAMES.items()}
@@ -148,91 +154,91 @@ def _step_number(selector: JobSelector | None) -> int:
     return numbers[selector.step] if selector.step in numbers else int(selector.step)
 
 
-def _steps(which: str | None, settings: Settings, controller: Ask) -> int:
-    selector = _selector(which)
+def _show_steps(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    selector = _parse_selector(target)
     step_id = StepId(job_id=NO_VAL, step_id=_step_number(selector), step_het_comp=NO_VAL)
     try:
         if selector is not None:
-            step_id.job_id = own_id((which or "").partition(".")[0], controller())
-        asked = StepInfoRequest(step_id=step_id, show_flags=_flags(settings))
-        found = controller().fetch(StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, asked).job_steps
-        if selector is not None and selector.task_id is not None:  # the last task has the id of its array
-            found = [each for each in found if each.step_id.job_id == step_id.job_id]
+            step_id.job_id = resolve_raw_job_id((target or "").partition(".")[0], controller())
+        request = StepInfoRequest(step_id=step_id, show_flags=_query_flags(settings))
+        records = controller().fetch(StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, request).job_steps
+        if selector is not None and selector.task_id is not None:  # An array's last task shares the array's job ID.
+            records = [step for step in records if step.step_id.job_id == step_id.job_id]
     except ValueError:
-        raise CommandError(f"Invalid step id {which}") from None
-    except Refused as error:
-        raise _failure("slurm_get_job_steps", error, settings) from error
-    if not found:
+        raise CommandError(f"Invalid step id {target}") from None
+    except RpcError as error:
+        raise _load_error("slurm_get_job_steps", error, settings) from error
+    if not records:
         if step_id.step_id != NO_VAL:
-            settings.tell(f"Job step {which} not found")
+            settings.notice(f"Job step {target} not found")
             return 1
-        settings.tell("No job steps in the system")
-    for each in found:
-        sys.stdout.write(step_text(each, one_line=settings.one_line))
+        settings.notice("No job steps in the system")
+    for step in records:
+        sys.stdout.write(format_step(step, one_line=settings.one_line))
     return 0
 
 
-def _nodes(which: str | None, settings: Settings, controller: Ask) -> int:
+def _show_nodes(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
     try:
         future = ShowFlag.FUTURE if "future" in settings.options else 0
-        found = load_nodes(controller(), _flags(settings) | ShowFlag.ALL | future)
-        parts = _load_partitions(controller(), show_all=settings.all)
-    except Refused as error:
+        records = load_nodes(controller(), _query_flags(settings) | ShowFlag.ALL | future)
+        partitions = _load_partitions(controller(), show_all=settings.all)
+    except RpcError as error:
         raise CommandError(f"slurm_load_node error: {error}") from error
-    member = partitions_of(parts)
-    by_name = {node.name or "": node for node in found}
+    membership = partitions_by_node(partitions)
+    by_name = {node.name or "": node for node in records}
     status = 0
-    for name in _expanded(which) if which else by_name:
+    for name in _expand_hostlist(target) if target else by_name:
         if (node := by_name.get(name)) is None:
-            settings.tell(f"Node {name} not found")
+            settings.notice(f"Node {name} not found")
             status = 1
             continue
-        sys.stdout.write(node_text(node, member.get(name, []), one_line=settings.one_line))
+        sys.stdout.write(format_node(node, membership.get(name, []), one_line=settings.one_line))
     return status
 
 
-def _expanded(text: str) -> list[str]:
+def _expand_hostlist(text: str) -> list[str]:
     try:
         return expand(text)
     except HostlistError as error:
         raise CommandError(f"Invalid hostlist: {text}: {error}") from error
 
 
-def _load_partitions(controller: Controller, *, show_all: bool):  # type: ignore[no-untyped-def]
-    asked = PartitionInfoRequest(show_flags=int(ShowFlag.ALL) if show_all else 0)
-    return controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, asked).partition_array
+def _load_partitions(controller: ControllerClient, *, show_all: bool):  # type: ignore[no-untyped-def]
+    request = PartitionInfoRequest(show_flags=int(ShowFlag.ALL) if show_all else 0)
+    return controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, request).partition_array
 
 
-def _partitions(which: str | None, settings: Settings, controller: Ask) -> int:
+def _show_partitions(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
     try:
-        asked = controller()
-        found = _load_partitions(asked, show_all=settings.all or which is not None)
-        give_clusters_mode(found, asked)
-    except Refused as error:
+        client = controller()
+        records = _load_partitions(client, show_all=settings.all or target is not None)
+        inherit_preempt_mode(records, client)
+    except RpcError as error:
         raise CommandError(f"slurm_load_partitions error: {error}") from error
-    if which is not None:
-        found = [part for part in found if part.name == which]
-        if not found:
-            settings.tell(f"Partition {which} not found")
+    if target is not None:
+        records = [partition for partition in records if partition.name == target]
+        if not records:
+            settings.notice(f"Partition {target} not found")
             return 1
-    elif not found:
-        settings.tell("No partitions in the system")
-    for part in found:
-        sys.stdout.write(partition_text(part, one_line=settings.one_line))
+    elif not records:
+        settings.notice("No partitions in the system")
+    for partition in records:
+        sys.stdout.write(format_partition(partition, one_line=settings.one_line))
     return 0
 
 
-def _assoc_mgr(words: list[str], settings: Settings, controller: Controller) -> int:
+def _show_assoc_mgr(args: list[str], settings: ShowOptions, controller: ControllerClient) -> int:
     from flurm.client.scontrol import show_assoc_mgr
 
-    return show_assoc_mgr.show(words, controller, one_line=settings.one_line)
+    return show_assoc_mgr.show(args, controller, one_line=settings.one_line)
 
 
-def _config(which: str | None, settings: Settings, controller: Ask) -> int:
-    found = controller()
+def _show_config(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    client = controller()
     try:
-        body = found.fetch(BuildInfoResponse, MessageType.REQUEST_BUILD_INFO, LastUpdate())
-    except Refused as error:
+        body = client.fetch(BuildInfoResponse, MessageType.REQUEST_BUILD_INFO, LastUpdate())
+    except RpcError as error:
         raise CommandError(f"slurm_load_ctl_conf error: {error}") from error
     for line in config_lines(body, time.time()):
         print(line)
@@ -241,30 +247,30 @@ def _config(which: str | None, settings: Settings, controller: Ask) -> int:
     return 0
 
 
-def ping(words: list[str], controller: Ask) -> int:
-    """Say of each controller whether it answers; 0 where one does."""
-    found = controller()
-    roles = ["primary", *["backup"] * (len(found.addresses) - 1)]
+def ping(args: list[str], controller: ControllerFactory) -> int:
+    """Print whether each controller is up. Return 0 if at least one is."""
+    client = controller()
+    roles = ["primary", *["backup"] * (len(client.addresses) - 1)]
     up = 0
-    for role, address, name in zip(roles, found.addresses, found.names, strict=True):
+    for role, address, name in zip(roles, client.addresses, client.names, strict=True):
         try:
-            found.ask(MessageType.REQUEST_PING, address=address)
+            client.request(MessageType.REQUEST_PING, address=address)
             state, up = "UP", up + 1
-        except Refused:
+        except RpcError:
             state = "DOWN"
         print(f"Slurmctld({role}) at {name} is {state}")
     return 0 if up else 1
 
 
-def addresses(words: list[str], controller: Ask) -> int:
-    """`getaddrs NODES`: where their daemons listen."""
-    if len(words) != 1:
+def print_node_addresses(args: list[str], controller: ControllerFactory) -> int:
+    """Run `getaddrs NODES`, which prints the address of each node's daemon."""
+    if len(args) != 1:
         raise CommandError("one argument required for keyword:getaddrs")
     status = 0
-    for name in _expanded(words[0]):
+    for name in _expand_hostlist(args[0]):
         try:
-            host, port = address_of(controller(), name)
-        except Refused as error:
+            host, port = resolve_node_address(controller(), name)
+        except RpcError as error:
             print(f"scontrol: error: cannot resolve the address of {name}: {error}", file=sys.stderr)
             status = 1
         else:
@@ -272,20 +278,20 @@ def addresses(words: list[str], controller: Ask) -> int:
     return status
 
 
-def _hostnames(which: str | None) -> int:
-    for name in _expanded(_hosts_meant(which)):
+def _show_hostnames(target: str | None) -> int:
+    for name in _expand_hostlist(_hostlist_or_default(target)):
         print(name)
     return 0
 
 
-def _hosts_meant(which: str | None) -> str:
-    """The list that is given, also an empty one; else the job's, else that of the input."""
-    if which is not None:
-        return which
-    return os.environ.get("SLURM_JOB_NODELIST") or os.environ.get("SLURM_NODELIST") or _from_stdin()
+def _hostlist_or_default(target: str | None) -> str:
+    """Return the given hostlist, even if it is empty, or else the job's, or else one from stdin."""
+    if target is not None:
+        return target
+    return os.environ.get("SLURM_JOB_NODELIST") or os.environ.get("SLURM_NODELIST") or _read_hostlist_from_stdin()
 
 
-def _from_stdin() -> str:
+def _read_hostlist_from_stdin() -> str:
     if sys.stdin.isatty():
         raise CommandError("SLURM_NODELIST environment variable undefined and no host list given")
     if not (names := sys.stdin.read().split()):
@@ -293,61 +299,61 @@ def _from_stdin() -> str:
     return ",".join(names)
 
 
-def _hostlist(*, in_order: bool) -> Callable[[str | None], int]:
-    def command(which: str | None) -> int:
-        text = _hosts_meant(which)
+def _make_hostlist_handler(*, sort: bool) -> Callable[[str | None], int]:
+    def show_hostlist(target: str | None) -> int:
+        text = _hostlist_or_default(target)
         if text.startswith(("/", ".")):
             try:
-                text = ",".join(text_of(Path(text).read_bytes()).split())
+                text = ",".join(decode_text_file(Path(text).read_bytes()).split())
             except OSError:
                 raise CommandError(f"Can not open {text}") from None
-        names = _expanded(text)
-        print(fold_sorted(names) if in_order else fold(names))
+        names = _expand_hostlist(text)
+        print(fold_sorted(names) if sort else fold(names))
         return 0
 
-    return command
+    return show_hostlist
 
 
-def _licenses(which: str | None, settings: Settings, controller: Ask) -> int:
-    return show_features.licenses(which, controller(), one_line=settings.one_line)
+def _show_licenses(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    return show_features.show_licenses(target, controller(), one_line=settings.one_line)
 
 
-def _buffers(which: str | None, settings: Settings, controller: Ask) -> int:
-    return show_buffers.buffers(controller(), one_line=settings.one_line, verbose=settings.verbose)
+def _show_burst_buffers(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    return show_buffers.show_buffer_info(controller(), one_line=settings.one_line, verbose=settings.verbose)
 
 
-def _topology(which: str | None, settings: Settings, controller: Ask) -> int:
-    return show_features.topology(which, controller())
+def _show_topology(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    return show_features.show_topology(target, controller())
 
 
-def _reservations(which: str | None, settings: Settings, controller: Ask) -> int:
-    return reservations.show(which, controller(), settings.tell, one_line=settings.one_line)
+def _show_reservations(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
+    return reservations.show(target, controller(), settings.notice, one_line=settings.one_line)
 
 
-_HERE: dict[str, Callable[[str | None], int]] = {
-    "hostlist": _hostlist(in_order=False),
-    "hostlists[orted]": _hostlist(in_order=True),
-    "hostn[ames]": _hostnames,
+_OFFLINE_ENTITIES: dict[str, Callable[[str | None], int]] = {
+    "hostlist": _make_hostlist_handler(sort=False),
+    "hostlists[orted]": _make_hostlist_handler(sort=True),
+    "hostn[ames]": _show_hostnames,
 }
-"""What needs no controller."""
-_ENTITIES: dict[str, Callable[[str | None, Settings, Ask], int]] = {
-    "a[liases]": lambda which, settings, controller: local.aliases(which, controller().config),
-    "d[aemons]": lambda which, settings, controller: local.daemons(controller()),
-    "j[obs] jobid": _jobs,
-    "sl[urmd]": lambda which, settings, controller: local.slurmd(controller()),
-    "st[eps]": _steps,
-    "n[odes] nodename": _nodes,
-    "p[artitions] partitionname": _partitions,
-    "c[onfig]": _config,
-    "b[urstbuffer]": _buffers,
-    "f[ederation]": lambda which, settings, controller: federation.show(controller()),
-    "l[icenses]": _licenses,
-    "r[eservations] reservationname": _reservations,
-    "t[opology]": _topology,
+"""Entities that can be shown without a controller."""
+_ENTITIES: dict[str, Callable[[str | None, ShowOptions, ControllerFactory], int]] = {
+    "a[liases]": lambda target, settings, controller: local.show_aliases(target, controller().config),
+    "d[aemons]": lambda target, settings, controller: local.show_daemons(controller()),
+    "j[obs] jobid": _show_jobs,
+    "sl[urmd]": lambda target, settings, controller: local.show_slurmd(controller()),
+    "st[eps]": _show_steps,
+    "n[odes] nodename": _show_nodes,
+    "p[artitions] partitionname": _show_partitions,
+    "c[onfig]": _show_config,
+    "b[urstbuffer]": _show_burst_buffers,
+    "f[ederation]": lambda target, settings, controller: federation.show_federation(controller()),
+    "l[icenses]": _show_licenses,
+    "r[eservations] reservationname": _show_reservations,
+    "t[opology]": _show_topology,
 }
-_STATUS: dict[str, Callable[[list[str], Settings, Controller], int]] = {
-    "as[soc_mgr] ca[che]": _assoc_mgr,
-    "bb[stat] dw[stat]": lambda words, settings, controller: show_buffers.status(words, controller),
+_VARIADIC_ENTITIES: dict[str, Callable[[list[str], ShowOptions, ControllerClient], int]] = {
+    "as[soc_mgr] ca[che]": _show_assoc_mgr,
+    "bb[stat] dw[stat]": lambda args, settings, controller: show_buffers.show_bbstat(args, controller),
 }
-"""What takes any number of words."""
-ENTITIES = in_full(_ENTITIES, _HERE, _STATUS)
+"""Entities that take any number of arguments."""
+ENTITIES = primary_keywords(_ENTITIES, _OFFLINE_ENTITIES, _VARIADIC_ENTITIES)

@@ -1,15 +1,15 @@
-"""`scontrol show node` and `show partition`, line by line."""
+"""The output of `scontrol show node` and `scontrol show partition`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from flurm.bridge.states import node_base_word, node_flag_words, partition_state
-from flurm.bridge.times import full_span
-from flurm.client.preemption import preempt_text
+from flurm.bridge.states import format_partition_state, node_base_name, node_flag_names
+from flurm.bridge.times import format_full_duration
+from flurm.client.preemption import format_preempt_mode
 from flurm.client.scontrol.show_job import join_lines
-from flurm.client.texts import amount, moment, or_null, user_name
-from flurm.config.cpu_binds import binding_in_words
+from flurm.client.texts import format_quantity, format_time, or_null, user_name
+from flurm.config.cpu_binds import format_cpu_bind_flags
 from protocol.constants import (
     INFINITE,
     MEM_PER_CPU,
@@ -24,34 +24,34 @@ from protocol.constants import (
 from protocol.hostlist import expand
 from protocol.messages import JobDefaults, NodeInfo, PartitionInfo
 
-__all__ = ["node_text", "partition_text", "partitions_of"]
+__all__ = ["format_node", "format_partition", "partitions_by_node"]
 
 _SLURMD_PORT = 6818
 _REBOOTS = NodeStateFlag.REBOOT_REQUESTED | NodeStateFlag.REBOOT_ISSUED
 _NEXT_STATES: dict[int, str] = {NodeState.DOWN: "DOWN", NodeStateFlag.RESUME: "RESUME"}
 
 
-def partitions_of(parts: Sequence[PartitionInfo]) -> dict[str, list[str]]:
-    """Node name -> the partitions it is in."""
-    found: dict[str, list[str]] = {}
-    for part in parts:
+def partitions_by_node(partitions: Sequence[PartitionInfo]) -> dict[str, list[str]]:
+    """Map each node name to the names of its partitions."""
+    membership: dict[str, list[str]] = {}
+    for part in partitions:
         for name in expand(part.nodes) if part.nodes else []:
-            found.setdefault(name, []).append(part.name or "")
-    return found
+            membership.setdefault(name, []).append(part.name or "")
+    return membership
 
 
-def node_text(node: NodeInfo, partitions: Sequence[str], *, one_line: bool) -> str:
-    """A node."""
+def format_node(node: NodeInfo, partitions: Sequence[str], *, one_line: bool) -> str:
+    """Format a node for `scontrol show node`."""
     return join_lines(list(_node_lines(node, partitions)), one_line=one_line)
 
 
-def _binding(bits: int) -> str:
-    return f" CpuBind={binding_in_words(bits)}" if bits else ""
+def _format_cpu_bind(bits: int) -> str:
+    return f" CpuBind={format_cpu_bind_flags(bits)}" if bits else ""
 
 
 def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
     arch = f" Arch={node.arch}" if node.arch else ""
-    yield f"NodeName={node.name}{arch}{_binding(node.cpu_bind)} CoresPerSocket={node.cores} "
+    yield f"NodeName={node.name}{arch}{_format_cpu_bind(node.cpu_bind)} CoresPerSocket={node.cores} "
     load = "N/A" if node.cpu_load == NO_VAL else f"{node.cpu_load / 100:.2f}"
     alloc = node.select_nodeinfo
     yield f"CPUAlloc={alloc.alloc_cpus} CPUEfctv={node.cpus_efctv} CPUTot={node.cpus} CPULoad={load}"
@@ -74,10 +74,14 @@ def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
         f"RealMemory={node.real_memory} AllocMem={alloc.alloc_memory} FreeMem={free}"
         f" Sockets={node.sockets} Boards={node.boards}"
     )
-    kept = {"CoreSpecCount": node.core_spec_cnt, "CPUSpecList": node.cpu_spec_list, "MemSpecLimit": node.mem_spec_limit}
-    if any(kept.values()):
-        yield " ".join(f"{name}={value}" for name, value in kept.items() if value) + " "
-    state = "+".join([node_base_word(node.node_state), *node_flag_words(node.node_state)])
+    specialized = {
+        "CoreSpecCount": node.core_spec_cnt,
+        "CPUSpecList": node.cpu_spec_list,
+        "MemSpecLimit": node.mem_spec_limit,
+    }
+    if any(specialized.values()):
+        yield " ".join(f"{name}={value}" for name, value in specialized.items() if value) + " "
+    state = "+".join([node_base_name(node.node_state), *node_flag_names(node.node_state)])
     owner = "N/A" if node.owner == NO_VAL else f"{user_name(node.owner)}({node.owner})"
     yield (
         f"State={state} ThreadsPerCore={node.threads} TmpDisk={node.tmp_disk} Weight={node.weight}"
@@ -87,41 +91,43 @@ def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
         yield f"NextState={_NEXT_STATES[node.next_state]}"
     if partitions:
         yield f"Partitions={','.join(partitions)} "
-    yield f"BootTime={moment(node.boot_time, 'None')} SlurmdStartTime={moment(node.slurmd_start_time, 'None')}"
-    yield f"LastBusyTime={moment(node.last_busy, 'Unknown')}"
+    yield (
+        f"BootTime={format_time(node.boot_time, 'None')} SlurmdStartTime={format_time(node.slurmd_start_time, 'None')}"
+    )
+    yield f"LastBusyTime={format_time(node.last_busy, 'Unknown')}"
     yield f"CfgTRES={node.tres_fmt_str or ''}"
     yield f"AllocTRES={alloc.tres_alloc_fmt_str or ''}"
     yield "CapWatts=n/a"
-    yield f"CurrentWatts={_watts(node.energy.current_watts)} AveWatts={_watts(node.energy.ave_watts)}"
+    yield f"CurrentWatts={_format_watts(node.energy.current_watts)} AveWatts={_format_watts(node.energy.ave_watts)}"
     yield "ExtSensorsJoules=n/s ExtSensorsWatts=0 ExtSensorsTemp=n/s"
     if node.reason:
-        where = ""
+        attribution = ""
         if node.reason_time:
-            where = f" [{user_name(node.reason_uid)}@{moment(node.reason_time)}]"
-        yield f"Reason={node.reason}{where}"
+            attribution = f" [{user_name(node.reason_uid)}@{format_time(node.reason_time)}]"
+        yield f"Reason={node.reason}{attribution}"
     if node.comment:
         yield f"Comment={node.comment}"
     if node.extra:
         yield f"Extra={node.extra}"
 
 
-def _watts(value: int) -> str:
+def _format_watts(value: int) -> str:
     return "n/s" if value == NO_VAL else str(value)
 
 
-def partition_text(part: PartitionInfo, *, one_line: bool) -> str:
-    """A partition."""
+def format_partition(part: PartitionInfo, *, one_line: bool) -> str:
+    """Format a partition for `scontrol show partition`."""
     return join_lines(list(_partition_lines(part)), one_line=one_line)
 
 
-def _span(minutes: int, absent: str) -> str:
+def _format_minutes(minutes: int, default: str) -> str:
     if minutes == INFINITE:
         return "UNLIMITED"
-    return absent if minutes == NO_VAL else full_span(minutes * 60)
+    return default if minutes == NO_VAL else format_full_duration(minutes * 60)
 
 
 def _partition_lines(part: PartitionInfo) -> Iterator[str]:
-    def yes(flag: PartitionFlag) -> str:
+    def yes_no(flag: PartitionFlag) -> str:
         return "YES" if part.flags & flag else "NO"
 
     yield f"PartitionName={part.name}"
@@ -131,35 +137,37 @@ def _partition_lines(part: PartitionInfo) -> Iterator[str]:
     qos = f"DenyQos={part.deny_qos}" if part.deny_qos else f"AllowQos={part.allow_qos or 'ALL'}"
     yield f"AllowGroups={part.allow_groups or 'ALL'} {accounts} {qos}"
     alternate = f" Alternate={part.alternate}" if part.alternate else ""
-    allocating, default = part.allow_alloc_nodes or "ALL", yes(PartitionFlag.DEFAULT)
-    binding = f"{_binding(part.cpu_bind)} " if part.cpu_bind else ""
-    yield f"AllocNodes={allocating}{alternate} Default={default}{binding} QoS={part.qos_char or 'N/A'}"
+    alloc_nodes, default = part.allow_alloc_nodes or "ALL", yes_no(PartitionFlag.DEFAULT)
+    binding = f"{_format_cpu_bind(part.cpu_bind)} " if part.cpu_bind else ""
+    yield f"AllocNodes={alloc_nodes}{alternate} Default={default}{binding} QoS={part.qos_char or 'N/A'}"
     yield (
-        f"DefaultTime={_span(part.default_time, 'NONE')} DisableRootJobs={yes(PartitionFlag.NO_ROOT)}"
-        f" ExclusiveUser={yes(PartitionFlag.EXCLUSIVE_USER)} GraceTime={part.grace_time}"
-        f" Hidden={yes(PartitionFlag.HIDDEN)}"
+        f"DefaultTime={_format_minutes(part.default_time, 'NONE')} DisableRootJobs={yes_no(PartitionFlag.NO_ROOT)}"
+        f" ExclusiveUser={yes_no(PartitionFlag.EXCLUSIVE_USER)} GraceTime={part.grace_time}"
+        f" Hidden={yes_no(PartitionFlag.HIDDEN)}"
     )
-    most = "UNLIMITED" if part.max_nodes == INFINITE else amount(part.max_nodes)
+    max_nodes = "UNLIMITED" if part.max_nodes == INFINITE else format_quantity(part.max_nodes)
     cpus = "UNLIMITED" if part.max_cpus_per_node == INFINITE else str(part.max_cpus_per_node)
     yield (
-        f"MaxNodes={most} MaxTime={_span(part.max_time, 'UNLIMITED')} MinNodes={amount(part.min_nodes)}"
-        f" LLN={yes(PartitionFlag.LLN)} MaxCPUsPerNode={cpus}"
+        f"MaxNodes={max_nodes} MaxTime={_format_minutes(part.max_time, 'UNLIMITED')} "
+        f"MinNodes={format_quantity(part.min_nodes)}"
+        f" LLN={yes_no(PartitionFlag.LLN)} MaxCPUsPerNode={cpus}"
     )
     if part.nodesets:
         yield f"NodeSets={part.nodesets}"
     yield f"Nodes={or_null(part.nodes)}"
     yield (
         f"PriorityJobFactor={part.priority_job_factor} PriorityTier={part.priority_tier}"
-        f" RootOnly={yes(PartitionFlag.ROOT_ONLY)} ReqResv={yes(PartitionFlag.REQ_RESV)} OverSubscribe={_shared(part)}"
+        f" RootOnly={yes_no(PartitionFlag.ROOT_ONLY)} ReqResv={yes_no(PartitionFlag.REQ_RESV)} "
+        f"OverSubscribe={_format_oversubscribe(part)}"
     )
-    over = {NO_VAL16: "NONE", 0xFFFF: "UNLIMITED"}.get(part.over_time_limit, str(part.over_time_limit))
-    yield f"OverTimeLimit={over} PreemptMode={preempt_text(part.preempt_mode)}"
+    over_time = {NO_VAL16: "NONE", 0xFFFF: "UNLIMITED"}.get(part.over_time_limit, str(part.over_time_limit))
+    yield f"OverTimeLimit={over_time} PreemptMode={format_preempt_mode(part.preempt_mode)}"
     yield (
-        f"State={partition_state(part.state_up)} TotalCPUs={part.total_cpus} TotalNodes={part.total_nodes}"
-        f" SelectTypeParameters={_select(part.cr_type)}"
+        f"State={format_partition_state(part.state_up)} TotalCPUs={part.total_cpus} TotalNodes={part.total_nodes}"
+        f" SelectTypeParameters={_format_select_type(part.cr_type)}"
     )
-    yield f"JobDefaults={job_defaults_text(part.job_defaults_list)}"
-    yield f"{memory_limit('DefMem', part.def_mem_per_cpu)} {memory_limit('MaxMem', part.max_mem_per_cpu)}"
+    yield f"JobDefaults={format_job_defaults(part.job_defaults_list)}"
+    yield f"{format_memory_limit('DefMem', part.def_mem_per_cpu)} {format_memory_limit('MaxMem', part.max_mem_per_cpu)}"
     yield f"TRES={or_null(part.tres_fmt_str)}"
     if part.billing_weights_str:
         yield f"TRESBillingWeights={part.billing_weights_str}"
@@ -168,27 +176,29 @@ def _partition_lines(part: PartitionInfo) -> Iterator[str]:
 _JOB_DEFAULTS = {1: "DefCpuPerGPU", 2: "DefMemPerGPU"}
 
 
-def job_defaults_text(defaults: Sequence[JobDefaults] | None) -> str:
-    """What a GPU comes with."""
-    return ",".join(f"{_JOB_DEFAULTS.get(each.type, each.type)}={each.value}" for each in defaults or ()) or "(null)"
+def format_job_defaults(defaults: Sequence[JobDefaults] | None) -> str:
+    """Format the DefCpuPerGPU and DefMemPerGPU settings, or return `(null)`."""
+    return (
+        ",".join(f"{_JOB_DEFAULTS.get(entry.type, entry.type)}={entry.value}" for entry in defaults or ()) or "(null)"
+    )
 
 
-def _shared(part: PartitionInfo) -> str:
+def _format_oversubscribe(part: PartitionInfo) -> str:
     share = part.max_share & ~SHARED_FORCE
     if part.max_share & SHARED_FORCE:
         return f"FORCE:{share}"
     return "EXCLUSIVE" if share == 0 else "NO" if share == 1 else f"YES:{share}"
 
 
-def _select(cr_type: int) -> str:
-    words = [word for bit, word in ((1, "CR_CPU"), (2, "CR_SOCKET"), (4, "CR_CORE")) if cr_type & bit]
+def _format_select_type(cr_type: int) -> str:
+    names = [name for bit, name in ((1, "CR_CPU"), (2, "CR_SOCKET"), (4, "CR_CORE")) if cr_type & bit]
     if cr_type & 0x10:
-        words = [f"{word}_MEMORY" for word in words] or ["CR_MEMORY"]
-    return ",".join(words) or "NONE"
+        names = [f"{name}_MEMORY" for name in names] or ["CR_MEMORY"]
+    return ",".join(names) or "NONE"
 
 
-def memory_limit(name: str, value: int) -> str:
-    """A default or limit of memory, per CPU or per node."""
+def format_memory_limit(name: str, value: int) -> str:
+    """Format a memory default or limit as `{name}PerCPU=` or `{name}PerNode=` with its value."""
     if value & MEM_PER_CPU and value != NO_VAL64:
         return f"{name}PerCPU={value & ~MEM_PER_CPU}"
     return f"{name}PerNode={'UNLIMITED' if value == 0 else value}"

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from flurm.bridge.times import full_span
-from flurm.client.job_fields.layout import speed_text
-from flurm.client.preemption import preempt_text
-from flurm.client.scontrol.show_cluster import job_defaults_text, memory_limit
-from flurm.client.texts import moment, user_name
-from flurm.config.cpu_binds import binding_in_words
+from flurm.bridge.times import format_full_duration
+from flurm.client.job_fields.layout import format_cpu_freq
+from flurm.client.preemption import format_preempt_mode
+from flurm.client.scontrol.show_cluster import format_job_defaults, format_memory_limit
+from flurm.client.texts import format_time, user_name
+from flurm.config.cpu_binds import format_cpu_bind_flags
 from flurm.config.show_fields import DEBUG_FLAGS, PRIORITY_BITS, PRIVATE_BITS
 from protocol.constants import (
     INFINITE,
@@ -235,7 +235,7 @@ VSizeFactor vsize_factor percent
 WaitTime wait_time sec
 X11Parameters x11_params
 """
-"""Printed name, field, and how it is written: a unit, or the name of a function in `_KINDS`."""
+"""Each row has the printed name, the response field and optionally a unit or a key of `_FORMATTERS`."""
 _UNITS = ("sec", "usec", "min", "percent", "nodes/min")
 _MULTIFACTOR_ONLY = (
     "FairShareDampeningFactor",
@@ -251,50 +251,50 @@ _LEVELS = ("quiet", "fatal", "error", "info", "verbose", "debug", "debug2", "deb
 
 
 def config_lines(body: BuildInfoResponse, now_s: float) -> Iterator[str]:
-    """The lines, without the controllers' state that scontrol adds."""
-    yield f"Configuration data as of {moment(int(now_s))}"
+    """Yield the lines of `scontrol show config`, without the controller status at the end."""
+    yield f"Configuration data as of {format_time(int(now_s))}"
     multifactor = body.priority_type == "priority/multifactor"
     for row in _TABLE.split("\n")[1:-1]:
         name, field, kind = (*row.split(" "), "")[:3]
         if not multifactor and (name in _MULTIFACTOR_ONLY or name.startswith("PriorityWeight")):
             continue
         if kind == "hosts":
-            yield from _hosts(body)
+            yield from _controller_host_lines(body)
         elif kind == "ports":
-            yield _line(name, f"{body.srun_port_range}-{body.srun_port_range__2}")
+            yield _format_setting(name, f"{body.srun_port_range}-{body.srun_port_range__2}")
         elif kind in ("max_memory", "def_memory"):
-            label, _, value = memory_limit(name[:6], getattr(body, field)).partition("=")
-            yield _line(label, value)
+            label, _, value = format_memory_limit(name[:6], getattr(body, field)).partition("=")
+            yield _format_setting(label, value)
         else:
-            yield _line(name, _text(getattr(body, field, None), kind))
+            yield _format_setting(name, _format_value(getattr(body, field, None), kind))
     for title, pairs in (("Account Gather", body.acct_gather_conf), ("Cgroup Support", body.cgroup_conf)):
         if pairs:
             yield from ("", f"{title} Configuration:")
-            yield from (_line(pair.name or "", _text(pair.value, "")) for pair in pairs)
+            yield from (_format_setting(pair.name or "", _format_value(pair.value, "")) for pair in pairs)
 
 
-def _line(name: str, value: str) -> str:
+def _format_setting(name: str, value: str) -> str:
     return f"{name:<{_WIDTH}} = {value}"
 
 
-def _text(value: Any, kind: str) -> str:
-    if kind in _KINDS:
-        return _KINDS[kind](value)
+def _format_value(value: Any, kind: str) -> str:
+    if kind in _FORMATTERS:
+        return _FORMATTERS[kind](value)
     text = "(null)" if value is None else str(value)
     return f"{text} {kind}" if kind in _UNITS else text
 
 
-def _hosts(body: BuildInfoResponse) -> Iterator[str]:
+def _controller_host_lines(body: BuildInfoResponse) -> Iterator[str]:
     for index, (host, address) in enumerate(zip(body.control_machine, body.control_addr, strict=False)):
-        yield _line(f"SlurmctldHost[{index}]", str(host) if host == address else f"{host}({address})")
+        yield _format_setting(f"SlurmctldHost[{index}]", str(host) if host == address else f"{host}({address})")
 
 
-def _yes_if(flag: ConfigFlag) -> Callable[[int], str]:
+def _yes_no_formatter(flag: ConfigFlag) -> Callable[[int], str]:
     return lambda flags: "Yes" if flags & flag else "No"
 
 
-def _words(table: dict[int, str], absent: str = "(null)") -> Callable[[int], str]:
-    return lambda flags: ",".join(word for bit, word in table.items() if flags & bit) or absent
+def _flags_formatter(table: dict[int, str], default: str = "(null)") -> Callable[[int], str]:
+    return lambda flags: ",".join(name for bit, name in table.items() if flags & bit) or default
 
 
 _ENFORCE = {
@@ -323,79 +323,90 @@ _PROLOG = {
 _HEALTH = {1: "IDLE", 2: "ALLOC", 4: "MIXED"}
 
 
-def _health(states: int) -> str:
+def _format_health_check_states(states: int) -> str:
     if states & 0xF == 0xF:
-        words = ["ANY"]
+        names = ["ANY"]
     else:
-        words = [word for bit, word in _HEALTH.items() if states & bit]
-    return ",".join((["CYCLE"] if states & 0x8000 else []) + words)
+        names = [name for bit, name in _HEALTH.items() if states & bit]
+    return ",".join((["CYCLE"] if states & 0x8000 else []) + names)
 
 
-def _select(flags: int) -> str:
-    words = [f"CR_{flag.name}" for flag in (SelectFlag.CPU, SelectFlag.SOCKET, SelectFlag.CORE) if flags & flag]
+def _format_select_params(flags: int) -> str:
+    names = [f"CR_{flag.name}" for flag in (SelectFlag.CPU, SelectFlag.SOCKET, SelectFlag.CORE) if flags & flag]
     if flags & SelectFlag.MEMORY:
-        words = [f"{word}_MEMORY" for word in words] or ["CR_MEMORY"]
-    more = (
+        names = [f"{name}_MEMORY" for name in names] or ["CR_MEMORY"]
+    modifiers = (
         SelectFlag.ONE_TASK_PER_CORE,
         SelectFlag.PACK_NODES,
         SelectFlag.CORE_DEFAULT_DIST_BLOCK,
         SelectFlag.LLN,
     )
-    return ",".join(words + [f"CR_{flag.name}" for flag in more if flags & flag]) or "NONE"
+    return ",".join(names + [f"CR_{flag.name}" for flag in modifiers if flags & flag]) or "NONE"
 
 
-def _by_name(bits: Mapping[str, int], absent: str) -> Callable[[int], str]:
-    """The words that stand for one bit each, in the order of the alphabet."""
-    return _words({bit: word for word, bit in sorted(bits.items(), key=_lower) if bit.bit_count() == 1}, absent)
+def _sorted_flags_formatter(bits: Mapping[str, int], default: str) -> Callable[[int], str]:
+    """Return a formatter that lists the names of the set single-bit flags alphabetically."""
+    return _flags_formatter(
+        {bit: name for name, bit in sorted(bits.items(), key=_lowercase_name) if bit.bit_count() == 1}, default
+    )
 
 
-def _lower(named: tuple[str, int]) -> str:
-    return named[0].lower()
+def _lowercase_name(item: tuple[str, int]) -> str:
+    return item[0].lower()
 
 
-def _priority_flags(flags: int) -> str:
-    """FAIR_TREE is usual, so its lack is shown; NO_NORMAL_ALL stands for its four."""
-    bits = PRIORITY_BITS.words
-    words = ["ACCRUE_ALWAYS", "SMALL_RELATIVE_TO_TIME", "CALCULATE_RUNNING", "DEPTH_OBLIVIOUS", "FAIR_TREE"]
-    words += ["INCR_ONLY", "MAX_TRES", "MAX_TRES_GRES"]
-    every = bits["NO_NORMAL_ALL"]
-    words += ["NO_NORMAL_ALL"] if flags & every == every else [f"NO_NORMAL_{of}" for of in _NORMALIZED]
-    shown = (word for word in words if (flags ^ bits["FAIR_TREE"]) & bits[word])
-    return ",".join("NO_FAIR_TREE" if word == "FAIR_TREE" else word for word in shown)
+def _format_priority_flags(flags: int) -> str:
+    """Format PriorityFlags.
+
+    FAIR_TREE is the default, so only its absence is shown. NO_NORMAL_ALL replaces its four component flags.
+    """
+    bits = PRIORITY_BITS.codes
+    names = ["ACCRUE_ALWAYS", "SMALL_RELATIVE_TO_TIME", "CALCULATE_RUNNING", "DEPTH_OBLIVIOUS", "FAIR_TREE"]
+    names += ["INCR_ONLY", "MAX_TRES", "MAX_TRES_GRES"]
+    no_normal_all = bits["NO_NORMAL_ALL"]
+    names += (
+        ["NO_NORMAL_ALL"]
+        if flags & no_normal_all == no_normal_all
+        else [f"NO_NORMAL_{factor}" for factor in _NORMALIZED]
+    )
+    enabled = (name for name in names if (flags ^ bits["FAIR_TREE"]) & bits[name])
+    return ",".join("NO_FAIR_TREE" if name == "FAIR_TREE" else name for name in enabled)
 
 
 _NORMALIZED = ("ASSOC", "PART", "QOS", "TRES")
 _GOVERNORS = ("Conservative", "OnDemand", "Performance", "PowerSave", "UserSpace", "SchedUtil")
 
-_KINDS: dict[str, Callable[[Any], str]] = {
+_FORMATTERS: dict[str, Callable[[Any], str]] = {
     "always_yes": lambda value: "Yes",
-    "debug_flags": _by_name(DEBUG_FLAGS, "(null)"),
+    "debug_flags": _sorted_flags_formatter(DEBUG_FLAGS, "(null)"),
     "endless": lambda value: "INFINITE" if value in (INFINITE, NO_VAL) else f"{value} sec",
-    "enforce": _words(_ENFORCE, "none"),
-    "frequency": speed_text,
-    "governors": _words({int(CpuGovernor[name.upper()]): name for name in _GOVERNORS}, "No Governors defined"),
-    "health": _health,
-    "job_defaults": job_defaults_text,
+    "enforce": _flags_formatter(_ENFORCE, "none"),
+    "frequency": format_cpu_freq,
+    "governors": _flags_formatter(
+        {int(CpuGovernor[name.upper()]): name for name in _GOVERNORS}, "No Governors defined"
+    ),
+    "health": _format_health_check_states,
+    "job_defaults": format_job_defaults,
     "level": lambda value: _LEVELS[value] if value < len(_LEVELS) else "(null)",
     "limits": lambda value: "NO" if not value else PartitionLimitEnforcement(value).name,
     "log_format": lambda value: LogFormat(value).name.lower(),
     "none": lambda value: "(null)",
-    "pam": _yes_if(ConfigFlag.PAM),
+    "pam": _yes_no_formatter(ConfigFlag.PAM),
     "port": str,
-    "preempt": preempt_text,
-    "priority_flags": _priority_flags,
-    "private": _by_name(PRIVATE_BITS.words, "none"),
-    "prolog_flags": _words(_PROLOG),
-    "reconfig": _words({1: "KeepPartInfo", 2: "KeepPartState", 4: "KeepPowerSaveSettings"}),
+    "preempt": format_preempt_mode,
+    "priority_flags": _format_priority_flags,
+    "private": _sorted_flags_formatter(PRIVATE_BITS.codes, "none"),
+    "prolog_flags": _flags_formatter(_PROLOG),
+    "reconfig": _flags_formatter({1: "KeepPartInfo", 2: "KeepPartState", 4: "KeepPowerSaveSettings"}),
     "reset": lambda value: ("NONE", "NOW", "DAILY", "WEEKLY", "MONTHLY", "QUARTERLY", "YEARLY")[value],
-    "root_jobs": _yes_if(ConfigFlag.DRJ),
-    "select": _select,
-    "span": full_span,
-    "spec_resources": _yes_if(ConfigFlag.ASRU),
-    "store_flags": _words(_STORED),
-    "task_param": lambda bits: binding_in_words(bits) or "(null type)",
-    "time": moment,
+    "root_jobs": _yes_no_formatter(ConfigFlag.DRJ),
+    "select": _format_select_params,
+    "span": format_full_duration,
+    "spec_resources": _yes_no_formatter(ConfigFlag.ASRU),
+    "store_flags": _flags_formatter(_STORED),
+    "task_param": lambda bits: format_cpu_bind_flags(bits) or "(null type)",
+    "time": format_time,
     "user": lambda uid: f"{user_name(uid)}({uid})",
-    "wckey": _yes_if(ConfigFlag.WCKEY),
+    "wckey": _yes_no_formatter(ConfigFlag.WCKEY),
     "yes": lambda value: "Yes" if value else "No",
 }

@@ -1,56 +1,56 @@
-"""`scontrol show job` and `show step`: everything about a job, line by line."""
+"""The output of `scontrol show job` and `scontrol show step`."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from flurm.bridge.states import job_state
-from flurm.bridge.times import full_span
+from flurm.bridge.states import format_job_state
+from flurm.bridge.times import format_full_duration
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.job_fields.layout import speeds_asked
-from flurm.client.job_fields.row import View
-from flurm.client.squeue.fields import step_id_text
-from flurm.client.texts import moment, or_null
+from flurm.client.job_fields.layout import format_cpu_freq_request
+from flurm.client.job_fields.row import FormatContext
+from flurm.client.squeue.fields import format_step_info_id
+from flurm.client.texts import format_time, or_null
 from protocol.constants import INFINITE, JobState
 from protocol.hostlist import count
 from protocol.messages import JobInfo, NodeInfo, StepInfo
 
-__all__ = ["job_text", "join_lines", "step_text"]
+__all__ = ["format_job", "format_step", "join_lines"]
 
 _INDENT = "\n   "
 
 
 def join_lines(lines: Sequence[str], *, one_line: bool) -> str:
-    """One record's lines as scontrol prints them: indented below the first, or all on one."""
+    """Join a record's lines as scontrol does: indented below the first, or all on one line."""
     return " ".join(lines) + "\n" if one_line else _INDENT.join(lines) + "\n\n"
 
 
-def job_text(job: JobInfo, now_s: float, *, one_line: bool, details: bool, threads: Mapping[str, int]) -> str:
-    """A job; `threads` has the threads per core of nodes, for the CPU numbers that `details` shows."""
-    view = View(now_s, details, threads)
+def format_job(job: JobInfo, now_s: float, *, one_line: bool, details: bool, threads: Mapping[str, int]) -> str:
+    """Format a job. `threads` maps nodes to threads per core, for the CPU IDs shown with `details`."""
+    view = FormatContext(now_s, details, threads)
     lines: list[list[str]] = []
     for field in JOB_FIELDS:
-        if (part := field.show) is None:
+        if (item := field.show) is None:
             continue
-        if part.begins_line:
+        if item.begins_line:
             lines.append([])
-        text = part.text(job, view) if part.text else part.write(field.value(job))
+        text = item.text(job, view) if item.text else item.fmt(field.getter(job))
         if isinstance(text, list):
-            lines += [[each] for each in text]
+            lines += [[extra_line] for extra_line in text]
         elif text is not None:
-            lines[-1].append(f"{part.title}={text}" if part.title else text)
-    return join_lines([*(" ".join(parts) for parts in lines if parts), ""], one_line=one_line)
+            lines[-1].append(f"{item.title}={text}" if item.title else text)
+    return join_lines([*(" ".join(items) for items in lines if items), ""], one_line=one_line)
 
 
 def threads_per_core(nodes: Sequence[NodeInfo | None]) -> dict[str, int]:
-    """Node name -> threads per core."""
+    """Map each node name to its threads per core."""
     return {node.name: node.threads or 1 for node in nodes if node is not None and node.name}
 
 
 _DISTRIBUTIONS = {1: "Cyclic", 2: "Block", 3: "Arbitrary", 4: "Plane"}
 
 
-_ONLY_ASKED = (
+_OPTIONAL_STEP_FIELDS = (
     ("CpusPerTres", "cpus_per_tres"),
     ("MemPerTres", "mem_per_tres"),
     ("TresBind", "tres_bind"),
@@ -61,23 +61,24 @@ _ONLY_ASKED = (
     ("TresPerTask", "tres_per_task"),
     ("Container", "container"),
 )
-"""Lines that are there only for a step that has the value."""
+"""Fields that are printed only if the step has a value for them."""
 
 
-def step_text(step: StepInfo, *, one_line: bool) -> str:
-    """A step."""
-    limit = "UNLIMITED" if step.time_limit == INFINITE else full_span(step.time_limit * 60)
+def format_step(step: StepInfo, *, one_line: bool) -> str:
+    """Format a step for `scontrol show step`."""
+    limit = "UNLIMITED" if step.time_limit == INFINITE else format_full_duration(step.time_limit * 60)
     dist = _DISTRIBUTIONS.get(step.task_dist & 0xF)
     lines = [
-        f"StepId={step_id_text(step)} UserId={step.user_id} StartTime={moment(step.start_time)} TimeLimit={limit}",
-        f"State={job_state(step.state or JobState.PENDING)} Partition={or_null(step.partition)}"
+        f"StepId={format_step_info_id(step)} UserId={step.user_id} StartTime={format_time(step.start_time)} "
+        f"TimeLimit={limit}",
+        f"State={format_job_state(step.state or JobState.PENDING)} Partition={or_null(step.partition)}"
         f" NodeList={or_null(step.nodes)}",
         f"Nodes={count(step.nodes)} CPUs={step.num_cpus} Tasks={step.num_tasks} Name={or_null(step.name)}"
         f" Network={or_null(step.network)}",
         f"TRES={or_null(step.tres_fmt_alloc_str)}",
         f"ResvPorts={or_null(step.resv_ports)}",
-        (speeds_asked(step) or "CPUFreqReq=Default") + (f" Dist={dist}" if dist else ""),
+        (format_cpu_freq_request(step) or "CPUFreqReq=Default") + (f" Dist={dist}" if dist else ""),
         f"SrunHost:Pid={or_null(step.srun_host)}:{step.srun_pid}",
-        *(f"{title}={value}" for title, name in _ONLY_ASKED if (value := getattr(step, name))),
+        *(f"{title}={value}" for title, name in _OPTIONAL_STEP_FIELDS if (value := getattr(step, name))),
     ]
     return join_lines(lines, one_line=one_line)

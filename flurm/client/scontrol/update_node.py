@@ -1,15 +1,15 @@
-"""`scontrol update nodename=...`."""
+"""Parsing of `scontrol update nodename=...`."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from flurm.client.errors import CommandError
-from flurm.client.scontrol.pairs import Pair, Setter, integer, put_binding, set_all, text
+from flurm.client.scontrol.pairs import Pair, Setter, apply_pairs, int_setter, set_cpu_bind, text_setter
 from protocol.constants import INFINITE, NO_VAL, NodeState, NodeStateFlag
 from protocol.messages import NodeUpdate
 
-__all__ = ["node_change"]
+__all__ = ["parse_node_update"]
 
 _F = NodeStateFlag
 _STATES = {
@@ -30,10 +30,10 @@ _STATES = {
 _NEED_REASON = (NodeState.DOWN, NodeStateFlag.DRAIN, NodeStateFlag.FAIL)
 
 
-def _put_state(record: NodeUpdate, pair: Pair, key: str) -> None:
-    """A state may be shortened to three letters, `resume` further."""
+def _set_state(record: NodeUpdate, pair: Pair, key: str) -> None:
+    """Set the node state, which may be abbreviated to three letters."""
     lowered = pair.value.lower()
-    matching = [state for word, state in _STATES.items() if word.startswith(lowered) and len(lowered) > 2]
+    matching = [state for name, state in _STATES.items() if name.startswith(lowered) and len(lowered) > 2]
     if lowered not in _STATES and not matching:
         raise CommandError(
             f"Invalid input: {pair}\nRequest aborted\n"
@@ -43,41 +43,41 @@ def _put_state(record: NodeUpdate, pair: Pair, key: str) -> None:
     record.node_state = _STATES.get(lowered) or matching[0]
 
 
-def _put_reason(record: NodeUpdate, pair: Pair, key: str) -> None:
-    """Programs that start scontrol without a shell quote it all the same."""
+def _set_reason(record: NodeUpdate, pair: Pair, key: str) -> None:
+    """Set the reason, stripping the quotes that some programs add even without a shell."""
     record.reason = pair.value.removeprefix('"').removesuffix('"')
 
 
-def _put_resume_after(record: NodeUpdate, pair: Pair, key: str) -> None:
-    """Seconds; -1 takes it back."""
+def _set_resume_after(record: NodeUpdate, pair: Pair, key: str) -> None:
+    """Set ResumeAfter in seconds. -1 cancels it."""
     if pair.value == "-1":
         record.resume_after = INFINITE
     else:
-        integer("resume_after", NO_VAL - 1)(record, pair, key)
+        int_setter("resume_after", NO_VAL - 1)(record, pair, key)
 
 
 _KEYS: dict[str, Setter] = {
-    "Act[iveFeatures]": text("features_act"),
-    "Ava[ilableFeatures] F[eatures]": text("features"),
-    "Co[mment]": text("comment"),
-    "CpuB[ind]": put_binding,
-    "E[xtra]": text("extra"),
-    "G[res]": text("gres"),
-    "InstanceI[d]": text("instance_id"),
-    "InstanceT[ype]": text("instance_type"),
-    "NodeA[ddr]": text("node_addr"),
-    "NodeH[ostName]": text("node_hostname"),
-    "R[eason]": _put_reason,
-    "Res[umeAfter]": _put_resume_after,
-    "S[tate]": _put_state,
-    "W[eight]": integer("weight", NO_VAL - 1),
+    "Act[iveFeatures]": text_setter("features_act"),
+    "Ava[ilableFeatures] F[eatures]": text_setter("features"),
+    "Co[mment]": text_setter("comment"),
+    "CpuB[ind]": set_cpu_bind,
+    "E[xtra]": text_setter("extra"),
+    "G[res]": text_setter("gres"),
+    "InstanceI[d]": text_setter("instance_id"),
+    "InstanceT[ype]": text_setter("instance_type"),
+    "NodeA[ddr]": text_setter("node_addr"),
+    "NodeH[ostName]": text_setter("node_hostname"),
+    "R[eason]": _set_reason,
+    "Res[umeAfter]": _set_resume_after,
+    "S[tate]": _set_state,
+    "W[eight]": int_setter("weight", NO_VAL - 1),
 }
 
 
-def node_change(named: Pair, pairs: Sequence[Pair]) -> NodeUpdate:
-    """A change to nodes. Raises CommandError."""
-    record = NodeUpdate(node_names=named.value)
-    set_all(record, pairs, _KEYS)
+def parse_node_update(name_pair: Pair, pairs: Sequence[Pair]) -> NodeUpdate:
+    """Build a node update request. Raises CommandError."""
+    record = NodeUpdate(node_names=name_pair.value)
+    apply_pairs(record, pairs, _KEYS)
     if not pairs:
         raise CommandError("No changes specified")
     if record.node_state in _NEED_REASON and not record.reason:

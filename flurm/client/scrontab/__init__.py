@@ -1,1 +1,1 @@
-"""scrontab."""
+"""The `scrontab` command, implemented in `command`."""

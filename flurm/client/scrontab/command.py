@@ -11,27 +11,27 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.options import UsageError, flag, parse, takes
-from flurm.client.scrontab.table import jobs_of
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.options import UsageError, flag, parse, with_arg
+from flurm.client.scrontab.table import parse_crontab
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text
 
 __all__ = ["OPTIONS", "run"]
 
-OPTIONS = (flag("edit", "e"), flag("list", "l"), flag("remove", "r"), takes("user", "u"), flag("verbose", "v"))
+OPTIONS = (flag("edit", "e"), flag("list", "l"), flag("remove", "r"), with_arg("user", "u"), flag("verbose", "v"))
 _EXAMPLE = (
     "# Put sbatch options on #SCRON lines, followed by: minute hour day month weekday command\n##SCRON "
     "-t 10\n#0 3 * * * date\n"
 )
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """With a file, or `-`, that is the new crontab."""
-    given, files = parse("scrontab", OPTIONS, argv)
-    options = dict(given)
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run scrontab and return the exit status. A file operand, or `-`, replaces the crontab."""
+    parsed, files = parse("scrontab", OPTIONS, argv)
+    options = dict(parsed)
     if len(files) + len(options.keys() - {"user"}) > 1:
         raise UsageError("scrontab: error: expected only one of -e, -l, -r or a file name; use -u to specify a user")
     try:
@@ -39,19 +39,23 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     except KeyError:
         raise CommandError(f"scrontab: fatal: Could not find user {options.get('user', os.getuid())}") from None
     if "list" in options:
-        text = _read(user, controller())
+        text = _fetch_crontab(user, controller())
         print(text or f"no crontab for {user.pw_name}\n", end="")
         return int(not text)
     if "remove" in options:
-        _write("", user, controller())
+        _install_crontab("", user, controller())
     elif files:
-        _write(_text(sys.stdin.buffer.read() if files[0] == "-" else Path(files[0]).read_bytes()), user, controller())
+        _install_crontab(
+            _decode_crontab(sys.stdin.buffer.read() if files[0] == "-" else Path(files[0]).read_bytes()),
+            user,
+            controller(),
+        )
     else:
-        _edit(user, controller())
+        _edit_crontab(user, controller())
     return 0
 
 
-def _text(data: bytes) -> str:
+def _decode_crontab(data: bytes) -> str:
     try:
         text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
     except UnicodeError as error:
@@ -61,51 +65,56 @@ def _text(data: bytes) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def _refused(error: Refused, call: str) -> CommandError:
+def _to_command_error(error: RpcError, call: str) -> CommandError:
     if error.number in (Errno.SLURM_ERROR, -1):
         return CommandError("scrontab: fatal: scrontab is disabled on this cluster")
     return CommandError(f"scrontab: fatal: slurm_{call}_crontab failed: {error.message or error}")
 
 
-def _read(user: pwd.struct_passwd, controller: Controller) -> str:
+def _fetch_crontab(user: pwd.struct_passwd, controller: ControllerClient) -> str:
     try:
-        found = controller.fetch(wire.CrontabResponse, MessageType.REQUEST_CRONTAB, wire.CrontabRequest(user.pw_uid))
-    except Refused as error:
+        response = controller.fetch(wire.CrontabResponse, MessageType.REQUEST_CRONTAB, wire.CrontabRequest(user.pw_uid))
+    except RpcError as error:
         if error.number == Errno.ESLURM_JOB_SCRIPT_MISSING:
             return ""
-        raise _refused(error, "request") from error
-    spans = [[*map(int, each.split("-"))] for each in (found.disabled_lines or "").split(",") if each]
-    lines = enumerate((found.crontab or "").removesuffix("\n").split("\n"), 1)
-    return "".join(f"{'#DISABLED: ' * any(each[0] <= n <= each[-1] for each in spans)}{line}\n" for n, line in lines)
+        raise _to_command_error(error, "request") from error
+    disabled = [
+        [*map(int, line_range.split("-"))] for line_range in (response.disabled_lines or "").split(",") if line_range
+    ]
+    lines = enumerate((response.crontab or "").removesuffix("\n").split("\n"), 1)
+    return "".join(
+        f"{'#DISABLED: ' * any(line_range[0] <= n <= line_range[-1] for line_range in disabled)}{line}\n"
+        for n, line in lines
+    )
 
 
-def _write(text: str, user: pwd.struct_passwd, controller: Controller) -> None:
+def _install_crontab(text: str, user: pwd.struct_passwd, controller: ControllerClient) -> None:
     gid = os.getgid() if user.pw_uid == os.getuid() else user.pw_gid
-    asked = wire.CrontabUpdateRequest(
-        text or None, wire.JobDescriptionList([*jobs_of(text, user.pw_dir)]), user.pw_uid, gid
+    request = wire.CrontabUpdateRequest(
+        text or None, wire.JobDescriptionList([*parse_crontab(text, user.pw_dir)]), user.pw_uid, gid
     )
     try:
-        answer = controller.fetch(wire.CrontabUpdateResponse, MessageType.REQUEST_UPDATE_CRONTAB, asked)
-    except Refused as error:
-        raise _refused(error, "update") from error
-    if answer.return_code:
-        print(f"There was an issue with the job submission on lines {answer.failed_lines or '1-'}")
-        print(f"The error code return was: {errno_text(answer.return_code)}")
-        print(f"The error message was: {answer.err_msg or '(null)'}")
+        response = controller.fetch(wire.CrontabUpdateResponse, MessageType.REQUEST_UPDATE_CRONTAB, request)
+    except RpcError as error:
+        raise _to_command_error(error, "update") from error
+    if response.return_code:
+        print(f"There was an issue with the job submission on lines {response.failed_lines or '1-'}")
+        print(f"The error code return was: {errno_text(response.return_code)}")
+        print(f"The error message was: {response.err_msg or '(null)'}")
         raise CommandError("")
 
 
-def _edit(user: pwd.struct_passwd, controller: Controller) -> None:
-    """What is refused stays in its file."""
-    before = _read(user, controller) or _EXAMPLE
+def _edit_crontab(user: pwd.struct_passwd, controller: ControllerClient) -> None:
+    """Open the crontab in an editor and install the result. Rejected edits stay in the temporary file."""
+    original = _fetch_crontab(user, controller) or _EXAMPLE
     with tempfile.NamedTemporaryFile(prefix="scrontab.", delete=False) as file:
-        file.write(os.fsencode(before))
+        file.write(os.fsencode(original))
     path, editor = Path(file.name), os.environ.get("VISUAL") or os.environ.get("EDITOR") or "vi"
     try:
         if subprocess.run(["/bin/sh", "-c", f'{editor} "$0"', path], check=False).returncode:
             raise CommandError(f"scrontab: error: the editor {editor} failed")
-        if (text := _text(path.read_bytes())) != before:
-            _write(text, user, controller)
+        if (text := _decode_crontab(path.read_bytes())) != original:
+            _install_crontab(text, user, controller)
     except CommandError as error:
         raise CommandError(
             f"{error}\nscrontab: the crontab was not changed; your edits are saved in {path}".lstrip()

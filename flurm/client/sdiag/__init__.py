@@ -1,1 +1,1 @@
-"""sdiag."""
+"""The `sdiag` command, implemented in `command`."""

@@ -1,1 +1,1 @@
-"""`sinfo`."""
+"""The `sinfo` command. Start with `command`; `groups` merges nodes into output lines."""

@@ -1,37 +1,42 @@
-"""Which nodes and partitions share a line of sinfo: those that agree in what can't be summed up."""
+"""The keys by which sinfo groups nodes and partitions into lines.
+
+They share a line if they agree in every displayed field that cannot be summarized.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from flurm.bridge.states import node_state
+from flurm.bridge.states import format_node_state
 from flurm.client.layout import Column
 from protocol.constants import PartitionFlag
 from protocol.messages import NodeInfo, PartitionInfo
 
-__all__ = ["nodes_alike", "parts_alike"]
+__all__ = ["node_group_key", "partition_group_key"]
 
 
-def nodes_alike(columns: Sequence[Column], *, by_node: bool, exact: bool) -> Callable[[NodeInfo], object]:
-    """What nodes on a line have in common; `exact`: their numbers too."""
+def node_group_key(columns: Sequence[Column], *, by_node: bool, exact: bool) -> Callable[[NodeInfo], object]:
+    """Return the function that computes a node's grouping key. `exact` includes numeric fields."""
     if by_node:
         return lambda node: node.name
-    return _together(_OF_NODES | _NUMBERS if exact else _OF_NODES, columns)
+    return _key_for_columns(_NODE_KEYS | _EXACT_NODE_KEYS if exact else _NODE_KEYS, columns)
 
 
-def parts_alike(columns: Sequence[Column], *, by_node: bool) -> Callable[[PartitionInfo], object]:
-    """What partitions on a line have in common."""
-    return (lambda part: part.name) if by_node else _together(_OF_PARTITIONS, columns)
+def partition_group_key(columns: Sequence[Column], *, by_node: bool) -> Callable[[PartitionInfo], object]:
+    """Return the function that computes a partition's grouping key."""
+    return (lambda part: part.name) if by_node else _key_for_columns(_PARTITION_KEYS, columns)
 
 
-def _together(tests: Mapping[str, Callable[[Any], object]], columns: Sequence[Column]) -> Callable[[Any], object]:
-    headers = {each.field.header for each in columns if each.field}
-    wanted = [test for header, test in tests.items() if header in headers]
-    return lambda item: tuple(test(item) for test in wanted)
+def _key_for_columns(
+    getters: Mapping[str, Callable[[Any], object]], columns: Sequence[Column]
+) -> Callable[[Any], object]:
+    headers = {column.field.header for column in columns if column.field}
+    selected = [getter for header, getter in getters.items() if header in headers]
+    return lambda item: tuple(getter(item) for getter in selected)
 
 
-_OF_PARTITIONS: dict[str, Callable[[PartitionInfo], object]] = {
+_PARTITION_KEYS: dict[str, Callable[[PartitionInfo], object]] = {
     "PARTITION": lambda part: part.name,
     "AVAIL": lambda part: part.state_up,
     "ALLOCNODES": lambda part: part.allow_alloc_nodes,
@@ -46,9 +51,9 @@ _OF_PARTITIONS: dict[str, Callable[[PartitionInfo], object]] = {
     "ROOT": lambda part: part.flags & PartitionFlag.ROOT_ONLY,
     "TIMELIMIT": lambda part: part.max_time,
 }
-_OF_NODES: dict[str, Callable[[NodeInfo], object]] = {
-    "STATE": lambda node: node_state(node.node_state),
-    "STATECOMPLETE": lambda node: node_state(node.node_state),
+_NODE_KEYS: dict[str, Callable[[NodeInfo], object]] = {
+    "STATE": lambda node: format_node_state(node.node_state),
+    "STATECOMPLETE": lambda node: format_node_state(node.node_state),
     "REASON": lambda node: node.reason,
     "RESERVATION": lambda node: node.resv_name,
     "TIMESTAMP": lambda node: node.reason_time,
@@ -63,7 +68,7 @@ _OF_NODES: dict[str, Callable[[NodeInfo], object]] = {
     "COMMENT": lambda node: node.comment,
     "EXTRA": lambda node: node.extra,
 }
-_NUMBERS: dict[str, Callable[[NodeInfo], object]] = {
+_EXACT_NODE_KEYS: dict[str, Callable[[NodeInfo], object]] = {
     "CORES": lambda node: node.cores,
     "CPUS": lambda node: node.cpus,
     "CPU_LOAD": lambda node: node.cpu_load,

@@ -1,4 +1,4 @@
-"""sinfo: partitions and the state of their nodes."""
+"""sinfo: list partitions and the state of their nodes."""
 
 from __future__ import annotations
 
@@ -10,18 +10,26 @@ from functools import partial
 from msgspec.structs import replace
 
 from flurm.client import clusters, federation, name_lists
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.layout import Column, complain_to_stderr, every_field, long_format, render, short_format, version_for
-from flurm.client.name_lists import NameList
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.layout import (
+    Column,
+    all_columns,
+    parse_long_format,
+    parse_short_format,
+    print_to_stderr,
+    render,
+    required_version,
+)
+from flurm.client.name_lists import HelpList
 from flurm.client.nodes import load_nodes
-from flurm.client.options import flag, parse, shows_all, takes
-from flurm.client.preemption import give_clusters_mode
-from flurm.client.sinfo.alike import nodes_alike, parts_alike
-from flurm.client.sinfo.chosen import STATE_WORDS, Request, understood
-from flurm.client.sinfo.fields import LETTERS, WORDS
-from flurm.client.sinfo.groups import Group, group_nodes, sort_groups
-from flurm.client.texts import clock
+from flurm.client.options import flag, parse, shows_all, with_arg
+from flurm.client.preemption import inherit_preempt_mode
+from flurm.client.sinfo.alike import node_group_key, partition_group_key
+from flurm.client.sinfo.chosen import STATE_NAMES, SinfoRequest, build_request
+from flurm.client.sinfo.fields import FIELDS_BY_LETTER, FIELDS_BY_NAME
+from flurm.client.sinfo.groups import NodeGroup, group_nodes, sort_groups
+from flurm.client.texts import format_ctime
 from protocol.constants import MessageType, ShowFlag
 from protocol.messages import (
     NodeInfo,
@@ -30,46 +38,46 @@ from protocol.messages import (
     PartitionInfoResponse,
 )
 
-__all__ = ["OPTIONS", "lines", "run", "understand"]
+__all__ = ["OPTIONS", "parse_request", "render_lines", "run"]
 
-_NAME_LISTS = (
-    NameList("helpformat", [f"%{letter}" for letter in LETTERS], 8, 5),
-    NameList("helpFormat", sorted(WORDS), 4, 19),
-    NameList("helpstate", STATE_WORDS),
+_HELP_LISTS = (
+    HelpList("helpformat", [f"%{letter}" for letter in FIELDS_BY_LETTER], 8, 5),
+    HelpList("helpFormat", sorted(FIELDS_BY_NAME), 4, 19),
+    HelpList("helpstate", STATE_NAMES),
 )
 OPTIONS = (
     flag("all", "a"),
     flag("dead", "d"),
     flag("exact", "e"),
     flag("federation", ""),
-    takes("format", "o"),
-    takes("Format", "O", "Format"),
+    with_arg("format", "o"),
+    with_arg("Format", "O", "Format"),
     flag("future", "F"),
     flag("help", ""),
-    *name_lists.options_for(_NAME_LISTS),
+    *name_lists.help_list_options(_HELP_LISTS),
     flag("hide", ""),
-    takes("iterate", "i"),
+    with_arg("iterate", "i"),
     flag("json", ""),
     flag("list_reasons", "R"),
     flag("local", ""),
     flag("long", "l"),
-    takes("clusters", "M", "clusters", "cluster"),
-    takes("nodes", "n"),
+    with_arg("clusters", "M", "clusters", "cluster"),
+    with_arg("nodes", "n"),
     flag("noconvert", ""),
     flag("Node", "N", "Node"),
     flag("noheader", "h"),
-    takes("partition", "p"),
+    with_arg("partition", "p"),
     flag("reservation", "T"),
     flag("responding", "r"),
-    takes("sort", "S"),
-    takes("states", "t"),
+    with_arg("sort", "S"),
+    with_arg("states", "t"),
     flag("summarize", "s"),
     flag("usage", ""),
     flag("verbose", "v"),
     flag("version", "V"),
     flag("yaml", ""),
 )
-_ENVIRONMENT = {
+_OPTION_BY_ENV_VAR = {
     "SINFO_ALL": "all",
     "SINFO_FORMAT": "format",
     "SINFO_FORMAT2": "Format",
@@ -86,23 +94,23 @@ _FORMATS = {
     "reasons": "%20E %9u %19H %N",
     "reasons_long": "%20E %12U %19H %6t %N",
 }
-_NEVER_CUT = (LETTERS["P"], LETTERS["N"])
-"""In these formats: the columns grow with the names that are shown."""
-_OWN_FORMAT = ("Node", "list_reasons", "summarize", "Format")
-"""Options beside which SINFO_FORMAT doesn't count."""
-Loaded = tuple[Sequence[PartitionInfo], Sequence[NodeInfo]]
-_COMPLAINT = "Invalid node format specification"
+_AUTO_WIDTH_FIELDS = (FIELDS_BY_LETTER["P"], FIELDS_BY_LETTER["N"])
+"""In the built-in formats, these columns widen to fit their values."""
+_FORMAT_OVERRIDES = ("Node", "list_reasons", "summarize", "Format")
+"""Options that override SINFO_FORMAT."""
+PartitionsAndNodes = tuple[Sequence[PartitionInfo], Sequence[NodeInfo]]
+_FORMAT_ERROR_PREFIX = "Invalid node format specification"
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Print what was asked for and return the exit status."""
-    request = understand(argv)
-    if name_lists.told(_NAME_LISTS, request.options):
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run sinfo and return the exit status."""
+    request = parse_request(argv)
+    if name_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
     while True:
-        if named := clusters.named("sinfo", request.options, controller):
+        if clients := clusters.requested_clusters("sinfo", request.options, controller):
             header = not any(map(request.has, ("noheader", "json", "yaml")))
-            status = clusters.in_turn(named, partial(_show, request, is_named=True), header=header)
+            status = clusters.show_each_cluster(clients, partial(_show, request, is_named=True), header=header)
         else:
             _show(request, controller())
             status = 0
@@ -113,99 +121,111 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         time.sleep(int(period_s))
 
 
-def understand(argv: list[str]) -> Request:
-    """Read the command line and the environment. Raises UsageError or CommandError."""
-    given, operands = parse("sinfo", OPTIONS, argv)
+def parse_request(argv: list[str]) -> SinfoRequest:
+    """Parse the command line and environment. Raises UsageError or CommandError."""
+    parsed, operands = parse("sinfo", OPTIONS, argv)
     if operands:
         raise CommandError(f"sinfo: error: Unrecognized option: {operands[0]}")
-    if (period := dict(given).get("iterate")) is not None and not (period.isdecimal() and int(period)):
+    if (period := dict(parsed).get("iterate")) is not None and not (period.isdecimal() and int(period)):
         raise CommandError(f"sinfo: error: Error: invalid entry for --iterate={period}")
-    options = {dest: os.environ[name] for name, dest in _ENVIRONMENT.items() if name in os.environ}
-    if any(name in dict(given) for name in _OWN_FORMAT):
+    options = {dest: os.environ[name] for name, dest in _OPTION_BY_ENV_VAR.items() if name in os.environ}
+    if any(name in dict(parsed) for name in _FORMAT_OVERRIDES):
         options.pop("format", None)
-    if "long" in dict(given) or "format" in options | dict(given):
+    if "long" in dict(parsed) or "format" in options | dict(parsed):
         options.pop("Format", None)
-    if shows_all(dict(given), given):
+    if shows_all(dict(parsed), parsed):
         options.pop("partition", None)
-    in_force = options | dict(given)
-    if not shows_all(in_force, given):
-        in_force.pop("all", None)
-    return understood(in_force)
+    effective = options | dict(parsed)
+    if not shows_all(effective, parsed):
+        effective.pop("all", None)
+    return build_request(effective)
 
 
-def _show(request: Request, controller: Controller, *, is_named: bool = False) -> None:
+def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool = False) -> None:
+    """Query one cluster or its federation and print the listing. `is_named` means that -M selected it."""
     if request.has("reservation"):
-        from flurm.client.scontrol.reservations import listing
+        from flurm.client.scontrol.reservations import print_reservation_table
 
-        listing(controller, header=not request.has("noheader"))
+        print_reservation_table(controller, header=not request.has("noheader"))
         return
     flags = int(ShowFlag.ALL) if request.has("all") or request.has("partition") else 0
     if request.has("future"):
         flags |= ShowFlag.FUTURE
-    if any(map(request.has, ("Format", "json", "yaml"))):  # these may show GresUsed
+    if any(map(request.has, ("Format", "json", "yaml"))):  # These may show GresUsed.
         flags |= ShowFlag.DETAIL
-    is_wide = clusters.wants_federation("sinfo", request.options, controller)
-    members = clusters.with_siblings(controller) if is_wide else []
-    columns = _columns(request, "", lambda _: None)
-    has_modes = any(each.field and each.field.header == "PREEMPT_MODE" for each in columns)
-    for each in members or [controller]:
-        each.prefer(version_for(columns))
+    is_federated = clusters.wants_federation("sinfo", request.options, controller)
+    members = clusters.federation_members(controller) if is_federated else []
+    columns = _parse_columns(request, "", lambda _: None)
+    needs_preempt_mode = any(item.field and item.field.header == "PREEMPT_MODE" for item in columns)
+    for item in members or [controller]:
+        item.prefer_version(required_version(columns))
     try:
-        answers = federation.from_all(members or [controller], lambda each: _load(each, flags, has_modes=has_modes))
-    except Refused as error:
+        results = federation.query_members(
+            members or [controller],
+            lambda item: _load_partitions_and_nodes(item, flags, needs_preempt_mode=needs_preempt_mode),
+        )
+    except RpcError as error:
         raise CommandError(f"slurm_load_partitions: {error}") from error
     if request.has("json") or request.has("yaml"):
         from flurm.client.json_out import nodes_document, print_document
 
-        parts, nodes = answers[0][1]
-        print_document(nodes_document(nodes, parts), as_yaml=request.has("yaml"))
+        partitions, nodes = results[0][1]
+        print_document(nodes_document(nodes, partitions), as_yaml=request.has("yaml"))
         return
     if request.has("long") and not request.has("noheader"):
-        print(clock(time.time()))
-    by_cluster = {each.cluster if members or is_named else None: answer for each, answer in answers}
-    for line in _lines(request, by_cluster, is_federation=bool(members)):
+        print(format_ctime(time.time()))
+    by_cluster = {item.cluster if members or is_named else None: result for item, result in results}
+    for line in _render_clusters(request, by_cluster, is_federation=bool(members)):
         print(line)
 
 
-def _load(controller: Controller, flags: int, *, has_modes: bool) -> Loaded:
-    asked = PartitionInfoRequest(show_flags=flags)
-    parts = controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, asked).partition_array
-    if has_modes:
-        give_clusters_mode(parts, controller)
+def _load_partitions_and_nodes(
+    controller: ControllerClient, flags: int, *, needs_preempt_mode: bool
+) -> PartitionsAndNodes:
+    query = PartitionInfoRequest(show_flags=flags)
+    partitions = controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, query).partition_array
+    if needs_preempt_mode:
+        inherit_preempt_mode(partitions, controller)
     try:
-        return parts, load_nodes(controller, flags | ShowFlag.ALL)
-    except Refused as error:
+        return partitions, load_nodes(controller, flags | ShowFlag.ALL)
+    except RpcError as error:
         raise CommandError(f"slurm_load_node: {error}") from error
 
 
-def lines(request: Request, parts: Sequence[PartitionInfo], nodes: Sequence[NodeInfo]) -> list[str]:
-    """What is printed below the date line."""
-    return _lines(request, {None: (parts, nodes)})
+def render_lines(request: SinfoRequest, partitions: Sequence[PartitionInfo], nodes: Sequence[NodeInfo]) -> list[str]:
+    """Return one cluster's output lines, without the date line."""
+    return _render_clusters(request, {None: (partitions, nodes)})
 
 
-def _lines(request: Request, by_cluster: Mapping[str | None, Loaded], *, is_federation: bool = False) -> list[str]:
-    """Nodes of different clusters share no line."""
-    kind = _kind(request)
-    usual = _FORMATS[kind].replace("%9P ", "%9P %8V ") if is_federation and kind != "summary" else _FORMATS[kind]
-    columns = _columns(request, usual)
+def _render_clusters(
+    request: SinfoRequest, by_cluster: Mapping[str | None, PartitionsAndNodes], *, is_federation: bool = False
+) -> list[str]:
+    """Return the output lines for several clusters, whose nodes never share a line."""
+    kind = _default_format_name(request)
+    default_format = (
+        _FORMATS[kind].replace("%9P ", "%9P %8V ") if is_federation and kind != "summary" else _FORMATS[kind]
+    )
+    columns = _parse_columns(request, default_format)
     by_node = request.has("Node")
-    alike = nodes_alike(columns, by_node=by_node, exact=request.has("exact"))
+    node_key = node_group_key(columns, by_node=by_node, exact=request.has("exact"))
     groups = []
-    for name, (parts, nodes) in by_cluster.items():
-        wanted = [part for part in parts if request.partitions is None or part.name in request.partitions]
-        its = group_nodes(wanted, nodes, request.shows, alike, parts_alike(columns, by_node=by_node))
-        groups += [replace(group, cluster=name) for group in its]
-    names_partitions = any(each.field and each.field.header == "PARTITION" for each in columns)
-    if by_node or request.has("list_reasons") or not names_partitions:
+    for name, (partitions, nodes) in by_cluster.items():
+        selected = [part for part in partitions if request.partitions is None or part.name in request.partitions]
+        cluster_groups = group_nodes(
+            selected, nodes, request.matches, node_key, partition_group_key(columns, by_node=by_node)
+        )
+        groups += [replace(group, cluster=name) for group in cluster_groups]
+    shows_partition = any(column.field and column.field.header == "PARTITION" for column in columns)
+    if by_node or request.has("list_reasons") or not shows_partition:
         groups = [group for group in groups if group.nodes]
     order = request.options.get("sort")
     ordered = sort_groups(groups, order if order is not None else "N" if by_node else "#P,-t")
     if not (request.has("format") or request.has("Format")):
-        columns = [_widened(each, ordered) for each in columns]
+        columns = [_widen_to_fit(column, ordered) for column in columns]
     return list(render(columns, ordered, None, header=not request.has("noheader")))
 
 
-def _kind(request: Request) -> str:
+def _default_format_name(request: SinfoRequest) -> str:
     long = "_long" if request.has("long") else ""
     if request.has("summarize"):
         return "summary"
@@ -216,16 +236,20 @@ def _kind(request: Request) -> str:
     return "long" if long else "short"
 
 
-def _columns(request: Request, usual: str, complain: Callable[[str], None] = complain_to_stderr) -> list[Column]:
-    if (words := request.options.get("Format")) is not None:
-        if words.lower() == "all":
-            return every_field(LETTERS, "|")
-        return long_format(words, WORDS, "sinfo: error: Invalid job format specification", complain)
+def _parse_columns(
+    request: SinfoRequest, default_format: str, on_error: Callable[[str], None] = print_to_stderr
+) -> list[Column]:
+    if (long_spec := request.options.get("Format")) is not None:
+        if long_spec.lower() == "all":
+            return all_columns(FIELDS_BY_LETTER, "|")
+        return parse_long_format(long_spec, FIELDS_BY_NAME, "sinfo: error: Invalid job format specification", on_error)
     text = request.options.get("format")
-    return short_format(usual if text is None else text, LETTERS, _COMPLAINT, complain)
+    return parse_short_format(
+        default_format if text is None else text, FIELDS_BY_LETTER, _FORMAT_ERROR_PREFIX, on_error
+    )
 
 
-def _widened(column: Column, groups: Sequence[Group]) -> Column:
-    if not column.width or column.field is None or column.field not in _NEVER_CUT:
+def _widen_to_fit(column: Column, groups: Sequence[NodeGroup]) -> Column:
+    if not column.width or column.field is None or column.field not in _AUTO_WIDTH_FIELDS:
         return column
-    return column._replace(width=max([column.width, *(len(column.field.text(each, None) or "") for each in groups)]))
+    return column._replace(width=max([column.width, *(len(column.field.text(group, None) or "") for group in groups)]))

@@ -1,68 +1,71 @@
-"""Everything that sinfo can show about partitions and groups of nodes: `-o` letters and `-O` words."""
+"""sinfo's output fields, by `-o` letter and by `-O` name."""
 
 from __future__ import annotations
 
 import pwd
 from collections.abc import Callable
 
-from flurm.bridge.states import node_state, node_state_complete, partition_state
-from flurm.client.layout import Cut, Field
-from flurm.client.preemption import preempt_text
-from flurm.client.sinfo.groups import Group
-from flurm.client.texts import moment, or_null, span
+from flurm.bridge.states import format_node_state, format_node_state_complete, format_partition_state
+from flurm.client.layout import FormatField, Truncation
+from flurm.client.preemption import format_preempt_mode
+from flurm.client.sinfo.groups import NodeGroup
+from flurm.client.texts import format_duration, format_time, or_null
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, SHARED_FORCE, PartitionFlag
 from protocol.messages import NodeInfo, PartitionInfo
 from protocol.versions import Version
 
-__all__ = ["LETTERS", "WORDS"]
+__all__ = ["FIELDS_BY_LETTER", "FIELDS_BY_NAME"]
 
 
-def _field(header: str, text: Callable[[Group], str], cut: Cut = "all") -> Field:
-    return Field(header, lambda group, view: text(group), cut)
+def _group_field(header: str, text: Callable[[NodeGroup], str], truncation: Truncation = "all") -> FormatField:
+    return FormatField(header, lambda group, view: text(group), truncation)
 
 
-def _node(header: str, text: Callable[[NodeInfo], str], absent: str = "(null)") -> Field:
-    return _field(header, lambda group: text(group.first) if group.first else absent)
+def _node_field(header: str, text: Callable[[NodeInfo], str], default: str = "(null)") -> FormatField:
+    """Define a field that shows a value of the group's first node."""
+    return _group_field(header, lambda group: text(group.first) if group.first else default)
 
 
-def _part(header: str, text: Callable[[PartitionInfo], str]) -> Field:
-    return _field(header, lambda group: text(group.part))
+def _partition_field(header: str, text: Callable[[PartitionInfo], str]) -> FormatField:
+    return _group_field(header, lambda group: text(group.partition))
 
 
-def _number(header: str, value: Callable[[NodeInfo], int]) -> Field:
-    def text(group: Group) -> str:
-        least, most = group.least_and_most(value)
-        return str(least) if least == most else f"{least}+"
+def _minimum_field(header: str, value: Callable[[NodeInfo], int]) -> FormatField:
+    """Define a numeric field that shows the group's minimum, followed by `+` if the nodes differ."""
 
-    return _field(header, text)
+    def format_minimum(group: NodeGroup) -> str:
+        low, high = group.value_range(value)
+        return str(low) if low == high else f"{low}+"
+
+    return _group_field(header, format_minimum)
 
 
-def _range(header: str, value: Callable[[NodeInfo], int], unknown: int, write: Callable[[int], str]) -> Field:
-    """What nodes tell of themselves from time to time; some may not have yet."""
+def _range_field(header: str, value: Callable[[NodeInfo], int], unknown: int, fmt: Callable[[int], str]) -> FormatField:
+    """Define a field that shows the range of a periodically reported value, with `N/A` if unreported."""
 
-    def text(group: Group) -> str:
-        ends = ("N/A" if each == unknown else write(each) for each in dict.fromkeys(group.least_and_most(value)))
+    def format_range(group: NodeGroup) -> str:
+        ends = ("N/A" if bound == unknown else fmt(bound) for bound in dict.fromkeys(group.value_range(value)))
         return "-".join(ends)
 
-    return _field(header, text)
+    return _group_field(header, format_range)
 
 
-def _slashes(counts: tuple[int, ...]) -> str:
-    return "/".join(str(each) for each in counts)
+def _join_with_slashes(counts: tuple[int, ...]) -> str:
+    return "/".join(str(count) for count in counts)
 
 
-def _span_of(minutes: int) -> str:
-    return "infinite" if minutes == INFINITE else "n/a" if minutes == NO_VAL else span(minutes * 60)
+def _format_minutes(minutes: int) -> str:
+    return "infinite" if minutes == INFINITE else "n/a" if minutes == NO_VAL else format_duration(minutes * 60)
 
 
-def _size(part: PartitionInfo) -> str:
-    least = max(part.min_nodes, 1)
+def _format_job_size(part: PartitionInfo) -> str:
+    low = max(part.min_nodes, 1)
     if part.max_nodes == INFINITE:
-        return f"{least}-infinite"
-    return str(least) if least == part.max_nodes else f"{least}-{part.max_nodes}"
+        return f"{low}-infinite"
+    return str(low) if low == part.max_nodes else f"{low}-{part.max_nodes}"
 
 
-def _oversubscribe(part: PartitionInfo) -> str:
+def _format_oversubscribe(part: PartitionInfo) -> str:
     share, force = part.max_share & ~SHARED_FORCE, part.max_share & SHARED_FORCE
     if share == 0:
         return "EXCLUSIVE"
@@ -71,15 +74,15 @@ def _oversubscribe(part: PartitionInfo) -> str:
     return "NO" if share == 1 else f"YES:{share}"
 
 
-def _name(part: PartitionInfo) -> str:
+def _format_partition_name(part: PartitionInfo) -> str:
     return (part.name or "") + ("*" if part.flags & PartitionFlag.DEFAULT else "")
 
 
-def _reason_time(node: NodeInfo) -> str:
-    return moment(node.reason_time)
+def _format_reason_time(node: NodeInfo) -> str:
+    return format_time(node.reason_time)
 
 
-def _reason_user(node: NodeInfo, *, long: bool) -> str:
+def _format_reason_user(node: NodeInfo, *, long: bool) -> str:
     if not node.reason_time or node.reason_uid == NO_VAL:
         return "Unknown"
     try:
@@ -89,70 +92,71 @@ def _reason_user(node: NodeInfo, *, long: bool) -> str:
     return f"{name}({node.reason_uid})" if long else name
 
 
-def _sct(group: Group, view: None) -> str:
-    return ":".join(each.text(group, view) or "" for each in (_SOCKETS, _CORES, _THREADS))
+def _format_sct(group: NodeGroup, view: None) -> str:
+    """Format sockets:cores:threads."""
+    return ":".join(field.text(group, view) or "" for field in (_SOCKETS, _CORES, _THREADS))
 
 
-_SOCKETS = _number("SOCKETS", lambda node: node.sockets)
-_CORES = _number("CORES", lambda node: node.cores)
-_THREADS = _number("THREADS", lambda node: node.threads)
+_SOCKETS = _minimum_field("SOCKETS", lambda node: node.sockets)
+_CORES = _minimum_field("CORES", lambda node: node.cores)
+_THREADS = _minimum_field("THREADS", lambda node: node.threads)
 
-LETTERS = {
-    "a": _part("AVAIL", lambda part: partition_state(part.state_up).lower()),
-    "A": _field("NODES(A/I)", lambda group: _slashes(group.node_counts()[:2])),
-    "b": _node("ACTIVE_FEATURES", lambda node: or_null(node.features_act)),
-    "B": _part(
+FIELDS_BY_LETTER = {
+    "a": _partition_field("AVAIL", lambda part: format_partition_state(part.state_up).lower()),
+    "A": _group_field("NODES(A/I)", lambda group: _join_with_slashes(group.node_counts()[:2])),
+    "b": _node_field("ACTIVE_FEATURES", lambda node: or_null(node.features_act)),
+    "B": _partition_field(
         "MAX_CPUS_PER_NODE",
         lambda part: "UNLIMITED" if part.max_cpus_per_node == INFINITE else str(part.max_cpus_per_node),
     ),
-    "c": _number("CPUS", lambda node: node.cpus),
-    "C": _field("CPUS(A/I/O/T)", lambda group: _slashes(group.cpu_counts())),
-    "d": _number("TMP_DISK", lambda node: node.tmp_disk),
-    "D": _field("NODES", lambda group: str(len(group.nodes))),
-    "e": _range("FREE_MEM", lambda node: node.free_mem, NO_VAL64, str),
-    "E": _node("REASON", lambda node: node.reason or "none", "none"),
-    "f": _node("AVAIL_FEATURES", lambda node: or_null(node.features)),
-    "F": _field("NODES(A/I/O/T)", lambda group: _slashes(group.node_counts())),
-    "g": _part("GROUPS", lambda part: part.allow_groups or "all"),
-    "G": _node("GRES", lambda node: or_null(node.gres)),
-    "h": _part("OVERSUBSCRIBE", _oversubscribe),
-    "H": _node("TIMESTAMP", _reason_time, "Unknown"),
-    "i": _node("RESERVATION", lambda node: node.resv_name or "", "")._replace(since=Version.V23_11),
-    "I": _part("PRIO_JOB_FACTOR", lambda part: str(part.priority_job_factor)),
-    "l": _part("TIMELIMIT", lambda part: _span_of(part.max_time)),
-    "L": _part("DEFAULTTIME", lambda part: _span_of(part.default_time)),
-    "m": _number("MEMORY", lambda node: node.real_memory),
-    "M": _part("PREEMPT_MODE", lambda part: preempt_text(part.preempt_mode)),
-    "n": _field("HOSTNAMES", lambda group: _unique(group, "node_hostname"), "text"),
-    "N": _field("NODELIST", lambda group: group.names, "text"),
-    "o": _field("NODE_ADDR", lambda group: _unique(group, "node_addr"), "text"),
-    "O": _range("CPU_LOAD", lambda node: node.cpu_load, NO_VAL, lambda load: f"{load / 100:.2f}"),
-    "p": _part("PRIO_TIER", lambda part: str(part.priority_tier)),
-    "P": _part("PARTITION", _name)._replace(mark="*"),
-    "r": _part("ROOT", lambda part: "yes" if part.flags & PartitionFlag.ROOT_ONLY else "no"),
-    "R": _part("PARTITION", lambda part: part.name or ""),
-    "s": _part("JOB_SIZE", _size),
-    "S": _part("ALLOCNODES", lambda part: part.allow_alloc_nodes or "all"),
-    "t": _node("STATE", lambda node: node_state(node.node_state, compact=True).lower(), "n/a"),
-    "T": _node("STATE", lambda node: node_state(node.node_state).lower(), "n/a"),
-    "u": _node("USER", lambda node: _reason_user(node, long=False), "Unknown"),
-    "U": _node("USER", lambda node: _reason_user(node, long=True), "Unknown"),
-    "v": _node("VERSION", lambda node: node.version or "N/A", "N/A"),
-    "V": _field("CLUSTER", lambda group: group.cluster or "N/A"),
-    "w": _number("WEIGHT", lambda node: node.weight),
+    "c": _minimum_field("CPUS", lambda node: node.cpus),
+    "C": _group_field("CPUS(A/I/O/T)", lambda group: _join_with_slashes(group.cpu_counts())),
+    "d": _minimum_field("TMP_DISK", lambda node: node.tmp_disk),
+    "D": _group_field("NODES", lambda group: str(len(group.nodes))),
+    "e": _range_field("FREE_MEM", lambda node: node.free_mem, NO_VAL64, str),
+    "E": _node_field("REASON", lambda node: node.reason or "none", "none"),
+    "f": _node_field("AVAIL_FEATURES", lambda node: or_null(node.features)),
+    "F": _group_field("NODES(A/I/O/T)", lambda group: _join_with_slashes(group.node_counts())),
+    "g": _partition_field("GROUPS", lambda part: part.allow_groups or "all"),
+    "G": _node_field("GRES", lambda node: or_null(node.gres)),
+    "h": _partition_field("OVERSUBSCRIBE", _format_oversubscribe),
+    "H": _node_field("TIMESTAMP", _format_reason_time, "Unknown"),
+    "i": _node_field("RESERVATION", lambda node: node.resv_name or "", "")._replace(min_version=Version.V23_11),
+    "I": _partition_field("PRIO_JOB_FACTOR", lambda part: str(part.priority_job_factor)),
+    "l": _partition_field("TIMELIMIT", lambda part: _format_minutes(part.max_time)),
+    "L": _partition_field("DEFAULTTIME", lambda part: _format_minutes(part.default_time)),
+    "m": _minimum_field("MEMORY", lambda node: node.real_memory),
+    "M": _partition_field("PREEMPT_MODE", lambda part: format_preempt_mode(part.preempt_mode)),
+    "n": _group_field("HOSTNAMES", lambda group: _join_unique_values(group, "node_hostname"), "text"),
+    "N": _group_field("NODELIST", lambda group: group.names, "text"),
+    "o": _group_field("NODE_ADDR", lambda group: _join_unique_values(group, "node_addr"), "text"),
+    "O": _range_field("CPU_LOAD", lambda node: node.cpu_load, NO_VAL, lambda load: f"{load / 100:.2f}"),
+    "p": _partition_field("PRIO_TIER", lambda part: str(part.priority_tier)),
+    "P": _partition_field("PARTITION", _format_partition_name)._replace(trailing_mark="*"),
+    "r": _partition_field("ROOT", lambda part: "yes" if part.flags & PartitionFlag.ROOT_ONLY else "no"),
+    "R": _partition_field("PARTITION", lambda part: part.name or ""),
+    "s": _partition_field("JOB_SIZE", _format_job_size),
+    "S": _partition_field("ALLOCNODES", lambda part: part.allow_alloc_nodes or "all"),
+    "t": _node_field("STATE", lambda node: format_node_state(node.node_state, compact=True).lower(), "n/a"),
+    "T": _node_field("STATE", lambda node: format_node_state(node.node_state).lower(), "n/a"),
+    "u": _node_field("USER", lambda node: _format_reason_user(node, long=False), "Unknown"),
+    "U": _node_field("USER", lambda node: _format_reason_user(node, long=True), "Unknown"),
+    "v": _node_field("VERSION", lambda node: node.version or "N/A", "N/A"),
+    "V": _group_field("CLUSTER", lambda group: group.cluster or "N/A"),
+    "w": _minimum_field("WEIGHT", lambda node: node.weight),
     "X": _SOCKETS,
     "Y": _CORES,
     "Z": _THREADS,
-    "z": Field("S:C:T", _sct),
+    "z": FormatField("S:C:T", _format_sct),
 }
 
 
-def _unique(group: Group, attribute: str) -> str:
+def _join_unique_values(group: NodeGroup, attribute: str) -> str:
     seen = list(dict.fromkeys(getattr(node, attribute) or "" for node in group.nodes))
     return ",".join(seen)
 
 
-_LETTER_OF_WORD = {
+_LETTER_BY_NAME = {
     "allocnodes": "S",
     "available": "a",
     "cluster": "V",
@@ -198,11 +202,13 @@ _LETTER_OF_WORD = {
     "version": "v",
     "weight": "w",
 }
-WORDS = {word: LETTERS[letter] for word, letter in _LETTER_OF_WORD.items()} | {
-    "allocmem": _number("ALLOCMEM", lambda node: node.select_nodeinfo.alloc_memory),
-    "comment": _node("COMMENT", lambda node: or_null(node.comment)),
-    "extra": _node("EXTRA", lambda node: or_null(node.extra)),
-    "gresused": _node("GRES_USED", lambda node: or_null(node.gres_used)),
-    "port": _node("PORT", lambda node: str(node.port), "0"),
-    "statecomplete": _node("STATECOMPLETE", lambda node: node_state_complete(node.node_state).lower(), "n/a"),
+FIELDS_BY_NAME = {word: FIELDS_BY_LETTER[letter] for word, letter in _LETTER_BY_NAME.items()} | {
+    "allocmem": _minimum_field("ALLOCMEM", lambda node: node.select_nodeinfo.alloc_memory),
+    "comment": _node_field("COMMENT", lambda node: or_null(node.comment)),
+    "extra": _node_field("EXTRA", lambda node: or_null(node.extra)),
+    "gresused": _node_field("GRES_USED", lambda node: or_null(node.gres_used)),
+    "port": _node_field("PORT", lambda node: str(node.port), "0"),
+    "statecomplete": _node_field(
+        "STATECOMPLETE", lambda node: format_node_state_complete(node.node_state).lower(), "n/a"
+    ),
 }

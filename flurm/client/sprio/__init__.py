@@ -1,1 +1,1 @@
-"""sprio."""
+"""The `sprio` command, implemented in `command`."""

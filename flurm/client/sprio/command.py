@@ -1,4 +1,4 @@
-"""sprio: what the priorities of waiting jobs are made of."""
+"""sprio: show the priority factors of pending jobs."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from typing import Any
 from flurm.bridge import users
 from flurm.client import clusters, federation, name_lists, texts
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import parts
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.job_names import own_id
-from flurm.client.layout import Field, render, short_format
-from flurm.client.options import UsageError, flag, maybe, parse, takes
+from flurm.client.accounting.asking import split_commas
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.job_names import resolve_raw_job_id
+from flurm.client.layout import FormatField, parse_short_format, render
+from flurm.client.options import UsageError, flag, optional_arg, parse, with_arg
 from protocol.constants import NICE_OFFSET, MessageType
 from protocol.messages import LastUpdate, PriorityFactorsRequest, PriorityFactorsResponse
 from protocol.messages.stats import PriorityFactors
@@ -32,48 +32,48 @@ _FACTORS = {
 _HEADINGS = {
     "c": "CLUSTER", "i": "JOBID", "r": "PARTITION", "u": "USER", "Y": "PRIORITY", "y": "PRIORITY",
     "S": "SITE", "N": "NICE", "T": "TRES", "t": "TRES", "o": "ACCOUNT", "n": "QOSNAME",
-    **{each: title for letter, (title, _) in _FACTORS.items() for each in (letter, letter.lower())},
+    **{item: title for letter, (title, _) in _FACTORS.items() for item in (letter, letter.lower())},
 }  # fmt: skip
-_NAME_LISTS = (name_lists.NameList("helpformat", [f"%{each}" for each in sorted(_HEADINGS, key=str.lower)], 8, 5),)
+_HELP_LISTS = (name_lists.HelpList("helpformat", [f"%{item}" for item in sorted(_HEADINGS, key=str.lower)], 8, 5),)
 OPTIONS = (
-    takes("clusters", "M", "clusters", "cluster"),
+    with_arg("clusters", "M", "clusters", "cluster"),
     flag("federation"),
     flag("local"),
     flag("sibling"),
-    takes("format", "o"),
-    *name_lists.options_for(_NAME_LISTS),
-    maybe("jobs", "j"),
+    with_arg("format", "o"),
+    *name_lists.help_list_options(_HELP_LISTS),
+    optional_arg("jobs", "j"),
     flag("long", "l"),
     flag("noheader", "h"),
     flag("norm", "n"),
     flag("verbose", "v"),
-    takes("partition", "p"),
-    takes("sort", "S"),
-    takes("user", "u", "user", "users"),
+    with_arg("partition", "p"),
+    with_arg("sort", "S"),
+    with_arg("user", "u", "user", "users"),
     flag("weights", "w"),
 )
-_LONG = "%.15i %9r %.8u %.10Y %.10S %.10A %.10B %.10F %.10J %.10P %.10Q %.11N %.20T"
+_LONG_FORMAT = "%.15i %9r %.8u %.10Y %.10S %.10A %.10B %.10F %.10J %.10P %.10Q %.11N %.20T"
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Print a line for each job and partition, or the weights."""
-    given, operands = parse("sprio", OPTIONS, argv)
-    if name_lists.told(_NAME_LISTS, dict(given)):
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Print one line per job and partition, or the weights, and return the exit status."""
+    parsed, operands = parse("sprio", OPTIONS, argv)
+    if name_lists.print_if_requested(_HELP_LISTS, dict(parsed)):
         return 0
-    named = [("jobs", operands.pop(0)) for each in given if each == ("jobs", None) and operands]
-    given = [each for each in given if each != ("jobs", None)] + named
+    job_options = [("jobs", operands.pop(0)) for item in parsed if item == ("jobs", None) and operands]
+    parsed = [item for item in parsed if item != ("jobs", None)] + job_options
     if operands:
         raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; use -j to select jobs")
-    options = table.options_of(given, "jobs", "partition", "user")
-    if odd := next((each for each in parts(options.get("user")) if users.uid_of(each) is None), None):
-        raise CommandError(f"sprio: error: Invalid user: {odd}")
-    asked = clusters.one("sprio", options, controller)()
+    options = table.collect_options(parsed, "jobs", "partition", "user")
+    if unknown_user := next((item for item in split_commas(options.get("user")) if users.uid_of(item) is None), None):
+        raise CommandError(f"sprio: error: Invalid user: {unknown_user}")
+    client = clusters.single_cluster("sprio", options, controller)()
     if "jobs" in options:
-        options["jobs"] = ",".join(_job_id(each, asked) for each in parts(options["jobs"]))
+        options["jobs"] = ",".join(_resolve_job_id(item, client) for item in split_commas(options["jobs"]))
     try:
-        config: Any = asked.ask(MessageType.REQUEST_BUILD_INFO, LastUpdate())
-        found = _load(asked, options)
-    except Refused as error:
+        config: Any = client.request(MessageType.REQUEST_BUILD_INFO, LastUpdate())
+        records = _load_factors(client, options)
+    except RpcError as error:
         raise CommandError(f"sprio: error: {error}") from error
     if config.priority_type != "priority/multifactor":
         raise CommandError(
@@ -82,15 +82,15 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         )
     weights = {letter: getattr(config, f"priority_weight_{name}") for letter, (_, name) in _FACTORS.items()}
     weights["T"] = config.priority_weight_tres or ""
-    rows = _chosen([_values(each, weights) | {"c": name} for name, each in found], options)
+    rows = _filter_and_sort([_values_by_letter(item, weights) | {"c": name} for name, item in records], options)
     if not rows and options.keys() & {"jobs", "user"} and "weights" not in options:
         print("Unable to find jobs matching user/id(s) specified")
         return 0
     if "weights" in options:
-        rows = [{"i": "Weights", "S": 1, **weights, **{letter.lower(): each for letter, each in weights.items()}}]
-    columns = short_format(
-        _format(options, weights),
-        {each: _field(each) for each in _HEADINGS},
+        rows = [{"i": "Weights", "S": 1, **weights, **{letter.lower(): item for letter, item in weights.items()}}]
+    columns = parse_short_format(
+        _choose_format(options, weights),
+        {item: _make_field(item) for item in _HEADINGS},
         "sprio: error: Invalid job format specification",
     )
     for line in render(columns, rows, None, header="noheader" not in options):
@@ -98,54 +98,58 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     return 0
 
 
-def _job_id(name: str, controller: Controller) -> str:
+def _resolve_job_id(name: str, controller: ControllerClient) -> str:
     try:
-        return str(own_id(name, controller))
-    except (ValueError, Refused) as error:
-        is_away = isinstance(error, Refused) and error.passes
-        raise CommandError(f"sprio: error: {error if is_away else f'Invalid job id: {name}'}") from error
+        return str(resolve_raw_job_id(name, controller))
+    except (ValueError, RpcError) as error:
+        is_transient = isinstance(error, RpcError) and error.is_transient
+        raise CommandError(f"sprio: error: {error if is_transient else f'Invalid job id: {name}'}") from error
 
 
-def _load(controller: Controller, options: Mapping[str, str | None]) -> list[tuple[str, Row]]:
-    """Each with its cluster; of a job that waits on several the first, unless all are wanted."""
-    members = clusters.with_siblings(controller) if clusters.wants_federation("sprio", options, controller) else []
-    for each in members or [controller] if _wants_names(options) else ():
-        each.prefer(Version.V23_11)
-    asked, kind = PriorityFactorsRequest(), MessageType.REQUEST_PRIORITY_FACTORS
-    answers = federation.from_all(
-        members or [controller], lambda each: each.fetch(PriorityFactorsResponse, kind, asked)
+def _load_factors(controller: ControllerClient, options: Mapping[str, str | None]) -> list[tuple[str, Row]]:
+    """Fetch (cluster, factors) pairs, keeping only a federated job's first copy without --sibling."""
+    members = clusters.federation_members(controller) if clusters.wants_federation("sprio", options, controller) else []
+    for client in members or [controller] if _needs_account_or_qos(options) else ():
+        client.prefer_version(Version.V23_11)
+    request, msg_type = PriorityFactorsRequest(), MessageType.REQUEST_PRIORITY_FACTORS
+    responses = federation.query_members(
+        members or [controller], lambda client: client.fetch(PriorityFactorsResponse, msg_type, request)
     )
-    found: dict[object, tuple[str, Row]] = {}
-    for each, answer in answers:
-        for row in answer.priority_factors_list or ():
+    by_key: dict[object, tuple[str, Row]] = {}
+    for client, response in responses:
+        for row in response.priority_factors_list or ():
             row.job_id = row.job_id or row.step_id.job_id
-            if each is answers[0][0] or federation.is_federated(row.job_id):
-                key = row.job_id, row.partition, _shows_siblings(options) and each.cluster
-                found.setdefault(key, (f"{each.cluster}" if members else "(null)", row))
-    return list(found.values())
+            if client is responses[0][0] or federation.is_federated(row.job_id):
+                key = row.job_id, row.partition, _shows_siblings(options) and client.cluster
+                by_key.setdefault(key, (f"{client.cluster}" if members else "(null)", row))
+    return list(by_key.values())
 
 
-def _wants_names(options: Mapping[str, str | None]) -> bool:
-    """Those of account and QOS, which are not told in the version of 22.05."""
-    return bool(re.search(r"%[-.\d]*[no]", _format(options, {})) or {*"no"} & {*(options.get("sort") or "")})
+def _needs_account_or_qos(options: Mapping[str, str | None]) -> bool:
+    """Return whether the output uses account or QOS names, which protocol 22.05 omits."""
+    return bool(re.search(r"%[-.\d]*[no]", _choose_format(options, {})) or {*"no"} & {*(options.get("sort") or "")})
 
 
 def _shows_siblings(options: Mapping[str, str | None]) -> bool:
     return "sibling" in options or "SPRIO_SIBLING" in os.environ
 
 
-def _format(options: Mapping[str, str | None], weights: dict[str, Any]) -> str:
-    used = "".join(f" %.{20 if letter == 'T' else 10}{letter}" for letter, weight in weights.items() if weight)
-    usual = _LONG if "long" in options else f"%.15i %9r{' %.8u' * ('user' in options)} %.10Y %.10S{used}"
-    if "norm" in options:  # what the site and nice add has no such value
-        usual = re.sub(r" %\.\d+[SN]", "", usual).translate(str.maketrans("YABFJPQT", "yabfjpqt"))
-        usual = re.sub(r"%\.(\d+[yabfjpqt])", r"%\1", usual)
-    usual = usual.replace("%9r", "%9r %.8c") if _shows_siblings(options) else usual
-    return options.get("format") or ("long" not in options and os.environ.get("SPRIO_FORMAT")) or usual
+def _choose_format(options: Mapping[str, str | None], weights: dict[str, Any]) -> str:
+    factor_columns = "".join(
+        f" %.{20 if letter == 'T' else 10}{letter}" for letter, weight in weights.items() if weight
+    )
+    default = (
+        _LONG_FORMAT if "long" in options else f"%.15i %9r{' %.8u' * ('user' in options)} %.10Y %.10S{factor_columns}"
+    )
+    if "norm" in options:  # The site factor and nice have no normalized value.
+        default = re.sub(r" %\.\d+[SN]", "", default).translate(str.maketrans("YABFJPQT", "yabfjpqt"))
+        default = re.sub(r"%\.(\d+[yabfjpqt])", r"%\1", default)
+    default = default.replace("%9r", "%9r %.8c") if _shows_siblings(options) else default
+    return options.get("format") or ("long" not in options and os.environ.get("SPRIO_FORMAT")) or default
 
 
-def _field(letter: str) -> Field:
-    def text(row: dict[str, Any], _: object) -> str:
+def _make_field(letter: str) -> FormatField:
+    def format_value(row: dict[str, Any], _: object) -> str:
         value = row.get(letter, "")
         return (
             f"{value:.{0 if letter.isupper() else 14 if letter == 'y' else 7}f}"
@@ -153,20 +157,24 @@ def _field(letter: str) -> Field:
             else str(value)
         )
 
-    return Field(_HEADINGS[letter], text)
+    return FormatField(_HEADINGS[letter], format_value)
 
 
-def _values(row: Row, weights: dict[str, Any]) -> dict[str, Any]:
-    """By the letters of a format."""
-    found = dict[str, Any]()
-    its = row if row.prio_factors == PriorityFactors() else row.prio_factors  # a record of their own from 23.02 on
+def _values_by_letter(row: Row, weights: dict[str, Any]) -> dict[str, Any]:
+    """Return a job's priority values, keyed by format letter."""
+    values = dict[str, Any]()
+    factors = row if row.prio_factors == PriorityFactors() else row.prio_factors  # A nested record since 23.02.
     for letter, (_, name) in _FACTORS.items():
-        found[letter] = getattr(its, f"priority_{name}")
-        found[letter.lower()] = found[letter] / (weights[letter] or 1)
-    site, nice = (0, 0) if row.direct_prio else (its.priority_site - NICE_OFFSET, its.nice - NICE_OFFSET)
-    total = int(row.direct_prio or max(1, sum(found[each] for each in _FACTORS) + sum(its.priority_tres) + site - nice))
-    tres = [each for each in zip(its.tres_names, its.priority_tres, its.tres_weights, strict=False) if each[1]]
-    return found | {
+        values[letter] = getattr(factors, f"priority_{name}")
+        values[letter.lower()] = values[letter] / (weights[letter] or 1)
+    site, nice = (0, 0) if row.direct_prio else (factors.priority_site - NICE_OFFSET, factors.nice - NICE_OFFSET)
+    total = int(
+        row.direct_prio or max(1, sum(values[item] for item in _FACTORS) + sum(factors.priority_tres) + site - nice)
+    )
+    tres = [
+        item for item in zip(factors.tres_names, factors.priority_tres, factors.tres_weights, strict=False) if item[1]
+    ]
+    return values | {
         "i": row.job_id, "r": row.partition, "u": texts.user_name(row.user_id), "uid": row.user_id,
         "o": row.account or "", "n": row.qos or "", "S": site, "N": nice, "Y": total, "y": total / 0xFFFFFFFF,
         "T": ",".join(f"{name}={value:.0f}" for name, value, _ in tres),
@@ -174,12 +182,12 @@ def _values(row: Row, weights: dict[str, Any]) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _chosen(rows: list[dict[str, Any]], options: Mapping[str, str | None]) -> list[dict[str, Any]]:
+def _filter_and_sort(rows: list[dict[str, Any]], options: Mapping[str, str | None]) -> list[dict[str, Any]]:
     for option, keys in (("jobs", ["i"]), ("partition", ["r"]), ("user", ["u", "uid"])):
-        if wanted := parts(options.get(option)):
-            rows = [row for row in rows if any(str(row[key]) in wanted for key in keys)]
-    for word in reversed(parts(options.get("sort"))):
-        if word.lstrip("+-") not in _HEADINGS:
-            raise CommandError(f"sprio: error: Invalid sort specification: {word}")
-        rows.sort(key=itemgetter(word[-1]), reverse=word[0] == "-")
+        if allowed := split_commas(options.get(option)):
+            rows = [row for row in rows if any(str(row[key]) in allowed for key in keys)]
+    for sort_spec in reversed(split_commas(options.get("sort"))):
+        if sort_spec.lstrip("+-") not in _HEADINGS:
+            raise CommandError(f"sprio: error: Invalid sort specification: {sort_spec}")
+        rows.sort(key=itemgetter(sort_spec[-1]), reverse=sort_spec[0] == "-")
     return rows

@@ -1,7 +1,7 @@
-"""How squeue shows job arrays: waiting tasks on one line, or each on its own.
+"""Display of job arrays in squeue: pending tasks merged on one line, or expanded to one each.
 
-The controller sends the tasks that have never run as one record. A task that waits again, or was changed alone, has a
-record of its own, and joins the others of its array where partition and name are the same.
+The controller sends all tasks that have never run as one record. A requeued or individually updated task has its own
+record, which is merged with the rest of the array if the partition and name match.
 """
 
 from __future__ import annotations
@@ -11,58 +11,62 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from flurm.client import jobs
-from flurm.client.jobs import ranges, task_ids
+from flurm.client.jobs import format_id_ranges, parse_task_ids
 from protocol.constants import NO_VAL
 from protocol.messages import JobInfo
 
-__all__ = ["expand_arrays", "join_tasks", "narrowed"]
+__all__ = ["expand_arrays", "merge_pending_tasks", "narrow_to_tasks"]
 
 
-def expand_arrays(found: Sequence[JobInfo]) -> list[JobInfo]:
-    """Every waiting task of an array as a job of its own."""
-    return [each for job in found for each in _tasks(job, task_ids(job.array_task_str or ""))]
+def expand_arrays(records: Sequence[JobInfo]) -> list[JobInfo]:
+    """Return the jobs with one record per pending array task."""
+    return [task for job in records for task in _split_into_tasks(job, parse_task_ids(job.array_task_str or ""))]
 
 
-def _tasks(job: JobInfo, wanted: Sequence[int]) -> list[JobInfo]:
+def _split_into_tasks(job: JobInfo, tasks: Sequence[int]) -> list[JobInfo]:
     if not job.array_task_str:
         return [job]
-    return [msgspec.structs.replace(job, array_task_str=None, array_task_id=each) for each in wanted]
+    return [msgspec.structs.replace(job, array_task_str=None, array_task_id=task) for task in tasks]
 
 
-def narrowed(job: JobInfo, wanted: Collection[int]) -> JobInfo:
-    """Of the waiting tasks of an array those that are wanted; one alone is shown as a task of its own."""
-    kept = [each for each in task_ids(job.array_task_str or "") if each in wanted]
-    return _tasks(job, kept)[0] if len(kept) == 1 else _with_tasks(job, kept)
+def narrow_to_tasks(job: JobInfo, tasks: Collection[int]) -> JobInfo:
+    """Restrict an array record to the given tasks. A single remaining task is shown as an ordinary task."""
+    matching = [task for task in parse_task_ids(job.array_task_str or "") if task in tasks]
+    return _split_into_tasks(job, matching)[0] if len(matching) == 1 else _with_tasks(job, matching)
 
 
-def join_tasks(found: Sequence[JobInfo]) -> list[JobInfo]:
-    """The jobs, with the waiting tasks of each array on one line."""
-    rest = {_place(job) for job in found if job.array_task_str and jobs.is_pending(job)}
-    alone = [job for job in found if _is_waiting_task(job) and _place(job) in rest]
-    joined: dict[tuple[object, ...], list[JobInfo]] = {}
-    for job in alone:
-        joined.setdefault(_place(job), []).append(job)
-    gone = {id(job) for job in alone}
+def merge_pending_tasks(records: Sequence[JobInfo]) -> list[JobInfo]:
+    """Return the jobs with each array's pending tasks merged into one record."""
+    array_keys = {_merge_key(job) for job in records if job.array_task_str and jobs.is_pending(job)}
+    singles = [job for job in records if _is_pending_task(job) and _merge_key(job) in array_keys]
+    singles_by_key: dict[tuple[object, ...], list[JobInfo]] = {}
+    for job in singles:
+        singles_by_key.setdefault(_merge_key(job), []).append(job)
+    merged_ids = {id(job) for job in singles}
     return [
-        _joined(job, joined[_place(job)]) if job.array_task_str and _place(job) in joined else job
-        for job in found
-        if id(job) not in gone
+        _merge_records(job, singles_by_key[_merge_key(job)])
+        if job.array_task_str and _merge_key(job) in singles_by_key
+        else job
+        for job in records
+        if id(job) not in merged_ids
     ]
 
 
-def _joined(rest: JobInfo, alone: Sequence[JobInfo]) -> JobInfo:
-    """The tasks of both, with each reason that any of them waits for."""
-    line = _with_tasks(rest, [*task_ids(rest.array_task_str or ""), *(job.array_task_id for job in alone)])
-    return msgspec.structs.replace(line, state_desc=",".join(dict.fromkeys(map(jobs.reason, (rest, *alone)))))
+def _merge_records(array: JobInfo, singles: Sequence[JobInfo]) -> JobInfo:
+    """Merge individual tasks into the array's record, listing every distinct pending reason."""
+    merged = _with_tasks(array, [*parse_task_ids(array.array_task_str or ""), *(job.array_task_id for job in singles)])
+    return msgspec.structs.replace(
+        merged, state_desc=",".join(dict.fromkeys(map(jobs.format_reason, (array, *singles))))
+    )
 
 
-def _place(job: JobInfo) -> tuple[object, ...]:
+def _merge_key(job: JobInfo) -> tuple[object, ...]:
     return job.array_job_id, job.partition, job.name
 
 
-def _is_waiting_task(job: JobInfo) -> bool:
+def _is_pending_task(job: JobInfo) -> bool:
     return bool(job.array_job_id) and job.array_task_id != NO_VAL and jobs.is_pending(job)
 
 
-def _with_tasks(job: JobInfo, wanted: Collection[int]) -> JobInfo:
-    return msgspec.structs.replace(job, array_task_str=ranges(sorted(wanted)), array_max_tasks=0)
+def _with_tasks(job: JobInfo, tasks: Collection[int]) -> JobInfo:
+    return msgspec.structs.replace(job, array_task_str=format_id_ranges(sorted(tasks)), array_max_tasks=0)

@@ -1,4 +1,4 @@
-"""Which jobs and steps squeue shows."""
+"""squeue's job and step filters."""
 
 from __future__ import annotations
 
@@ -9,26 +9,33 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.bridge.states import JOB_STATE_WORDS, job_state_named
-from flurm.bridge.users import entry_of
+from flurm.bridge.states import JOB_STATE_NAMES, parse_job_state
+from flurm.bridge.users import get_passwd_entry
 from flurm.client import jobs
 from flurm.client.errors import CommandError
-from flurm.client.squeue.arrays import narrowed
-from flurm.client.squeue.fields import step_id_text
-from flurm.core.records.case import lowered
+from flurm.client.squeue.arrays import narrow_to_tasks
+from flurm.client.squeue.fields import format_step_info_id
+from flurm.core.records.case import ascii_lower
 from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages import JobInfo, StepInfo
 
-__all__ = ["ALL_STATES", "Filter", "JobSelector", "named", "parse_job_selectors", "parse_states", "parse_users"]
+__all__ = [
+    "ALL_STATES",
+    "JobFilter",
+    "JobSelector",
+    "parse_job_selectors",
+    "parse_states",
+    "parse_users",
+    "select_jobs",
+]
 
-_SHOWN_UNLESS_ASKED = {JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED}
-_ENDING = JobStateFlag.COMPLETING | JobStateFlag.STAGE_OUT
+_DEFAULT_STATES = {JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED}
+_ENDING_FLAGS = JobStateFlag.COMPLETING | JobStateFlag.STAGE_OUT
 ALL_STATES = -1
 
 
 class JobSelector(NamedTuple):
-    """A job as named on a command line: `17`, `17_3` for a task of an array, `17+1` for a part of a group; a step has
-    its text."""
+    """A job ID from the command line: `17`, `17_3` (array task) or `17+1` (hetjob), with an optional step."""
 
     job_id: int
     task_id: int | None = None
@@ -36,29 +43,32 @@ class JobSelector(NamedTuple):
     offset: int | None = None
 
 
-def named(found: Iterable[JobInfo], selectors: Sequence[JobSelector]) -> Iterator[JobInfo]:
-    """The jobs that are meant; of an array's waiting tasks those that are. Workflow engines name thousands."""
-    whole = {each.job_id for each in selectors if each.offset is None and each.task_id is None}
-    parts = {(each.job_id, each.offset) for each in selectors if each.offset is not None}
+def select_jobs(records: Iterable[JobInfo], selectors: Sequence[JobSelector]) -> Iterator[JobInfo]:
+    """Yield the jobs that the selectors name, narrowing pending array records to the named tasks."""
+    # Index the selectors, because workflow engines pass thousands of them.
+    job_ids = {selector.job_id for selector in selectors if selector.offset is None and selector.task_id is None}
+    components = {(selector.job_id, selector.offset) for selector in selectors if selector.offset is not None}
     tasks: dict[int, set[int]] = {}
-    for each in selectors:
-        if each.task_id is not None:
-            tasks.setdefault(each.job_id, set()).add(each.task_id)
-    for job in found:
-        ids, wanted = (job.job_id, job.array_job_id, job.het_job_id), tasks.get(job.array_job_id or job.job_id)
-        if not whole.isdisjoint(ids) or (job.het_job_id, job.het_job_offset) in parts:
+    for selector in selectors:
+        if selector.task_id is not None:
+            tasks.setdefault(selector.job_id, set()).add(selector.task_id)
+    for job in records:
+        ids, selected_tasks = (job.job_id, job.array_job_id, job.het_job_id), tasks.get(job.array_job_id or job.job_id)
+        if not job_ids.isdisjoint(ids) or (job.het_job_id, job.het_job_offset) in components:
             yield job
-        elif wanted and not wanted.isdisjoint(jobs.task_ids(job.array_task_str or "") or [job.array_task_id]):
-            yield narrowed(job, wanted) if job.array_task_str else job
+        elif selected_tasks and not selected_tasks.isdisjoint(
+            jobs.parse_task_ids(job.array_task_str or "") or [job.array_task_id]
+        ):
+            yield narrow_to_tasks(job, selected_tasks) if job.array_task_str else job
 
 
-class Filter(msgspec.Struct):
-    """What must hold for a job to be shown; None where everything will do. Names are in lower case."""
+class JobFilter(msgspec.Struct):
+    """The criteria for showing a job. None means no restriction. Names, accounts and QOS are lowercase."""
 
     selectors: list[JobSelector] | None = None
     states: list[int] | None = None
     users: set[int] | None = None
-    not_of_user: int | None = None
+    excluded_uid: int | None = None
     partitions: set[str] | None = None
     names: set[str] | None = None
     accounts: set[str] | None = None
@@ -69,112 +79,120 @@ class Filter(msgspec.Struct):
     running_over_s: int | None = None
     running_under_s: int | None = None
 
-    def chosen(self, found: Iterable[JobInfo]) -> list[JobInfo]:
-        """The jobs that are shown; of an array's waiting tasks those that are named."""
-        return list(filter(self._admits, found if self.selectors is None else named(found, self.selectors)))
+    def select(self, records: Iterable[JobInfo]) -> list[JobInfo]:
+        """Return the matching jobs, narrowing pending array records to the named tasks."""
+        return list(
+            filter(self._matches_job, records if self.selectors is None else select_jobs(records, self.selectors))
+        )
 
-    def _admits(self, job: JobInfo) -> bool:
+    def _matches_job(self, job: JobInfo) -> bool:
         return (
-            self._state_fits(job.job_state)
-            and self._user_fits(job.user_id)
+            self._matches_state(job.job_state)
+            and self._matches_user(job.user_id)
             and (self.partitions is None or not self.partitions.isdisjoint((job.partition or "").split(",")))
-            and _has(self.names, _lowered(job.name))
-            and _has(self.accounts, _lowered(job.account))
-            and _has(self.qos, _lowered(job.qos))
-            and _has(self.reservations, job.resv_name)
+            and _is_allowed(self.names, _lower_or_none(job.name))
+            and _is_allowed(self.accounts, _lower_or_none(job.account))
+            and _is_allowed(self.qos, _lower_or_none(job.qos))
+            and _is_allowed(self.reservations, job.resv_name)
             and (self.licenses is None or not self.licenses.isdisjoint(_license_names(job.licenses)))
-            and (self.nodes is None or jobs.on_node(job.nodes, self.nodes))
-            and self._time_fits(job)
+            and (self.nodes is None or jobs.includes_any_node(job.nodes, self.nodes))
+            and self._matches_run_time(job)
         )
 
-    def admits_step(self, step: StepInfo) -> bool:
-        """Whether the step is shown."""
+    def matches_step(self, step: StepInfo) -> bool:
+        """Return whether the step passes the filter."""
         return (
-            (self.selectors is None or any(_picks_step(each, step) for each in self.selectors))
-            and self._user_fits(step.user_id)
-            and _has(self.partitions, step.partition)
-            and (self.nodes is None or jobs.on_node(step.nodes, self.nodes))
-            and self._is_between(step.run_time)
+            (self.selectors is None or any(_selects_step(selector, step) for selector in self.selectors))
+            and self._matches_user(step.user_id)
+            and _is_allowed(self.partitions, step.partition)
+            and (self.nodes is None or jobs.includes_any_node(step.nodes, self.nodes))
+            and self._is_run_time_in_range(step.run_time)
         )
 
-    def _user_fits(self, user_id: int) -> bool:
-        return _has(self.users, user_id) and user_id != self.not_of_user
+    def _matches_user(self, user_id: int) -> bool:
+        return _is_allowed(self.users, user_id) and user_id != self.excluded_uid
 
-    def _time_fits(self, job: JobInfo) -> bool:
+    def _matches_run_time(self, job: JobInfo) -> bool:
         if self.running_over_s is None and self.running_under_s is None:
             return True
-        return not jobs.is_pending(job) and self._is_between(jobs.seconds_used(job, time.time()))
+        return not jobs.is_pending(job) and self._is_run_time_in_range(jobs.seconds_used(job, time.time()))
 
-    def _is_between(self, used_s: int) -> bool:
+    def _is_run_time_in_range(self, used_s: int) -> bool:
         over_s, under_s = self.running_over_s, self.running_under_s
         return (over_s is None or used_s > over_s) and (under_s is None or used_s < under_s)
 
-    def _state_fits(self, state: int) -> bool:
-        """A state that is asked for stands alone: who waits and is held for good is not PENDING but REQUEUE_HOLD."""
+    def _matches_state(self, state: int) -> bool:
+        """Return whether a job state passes the filter.
+
+        A requested base state matches only without flags, so a REQUEUE_HOLD job does not match PENDING.
+        """
         if self.states is None:
-            return state & 0xFF in _SHOWN_UNLESS_ASKED or bool(state & _ENDING)
+            return state & 0xFF in _DEFAULT_STATES or bool(state & _ENDING_FLAGS)
         if ALL_STATES in self.states:
             return True
-        return any(state & each if each > 0xFF else state & ~JobStateFlag.UPDATE_DB == each for each in self.states)
+        return any(
+            state & requested if requested > 0xFF else state & ~JobStateFlag.UPDATE_DB == requested
+            for requested in self.states
+        )
 
 
-def _has(wanted: Collection[Any] | None, value: object) -> bool:
-    return wanted is None or value in wanted
+def _is_allowed(allowed: Collection[Any] | None, value: object) -> bool:
+    return allowed is None or value in allowed
 
 
-def _lowered(name: str | None) -> str | None:
-    return name and lowered(name)
+def _lower_or_none(name: str | None) -> str | None:
+    return name and ascii_lower(name)
 
 
 def _license_names(text: str | None) -> list[str]:
-    return [each.partition(":")[0] for each in (text or "").replace("|", ",").split(",") if each]
+    return [item.partition(":")[0] for item in (text or "").replace("|", ",").split(",") if item]
 
 
-def _picks_step(selector: JobSelector, step: StepInfo) -> bool:
+def _selects_step(selector: JobSelector, step: StepInfo) -> bool:
     if selector.task_id is None:
-        job_fits = selector.job_id in (step.step_id.job_id, step.array_job_id)
+        job_matches = selector.job_id in (step.step_id.job_id, step.array_job_id)
     else:
-        job_fits = (selector.job_id, selector.task_id) == (step.array_job_id, step.array_task_id)
-    return job_fits and selector.step in (None, step_id_text(step).rpartition(".")[2].partition("+")[0])
+        job_matches = (selector.job_id, selector.task_id) == (step.array_job_id, step.array_task_id)
+    return job_matches and selector.step in (None, format_step_info_id(step).rpartition(".")[2].partition("+")[0])
 
 
 _JOB = re.compile(r"\+?(\d+)(?:_(\d+)|\+(\d+))?(?:\.(\w+))?", re.ASCII)
 
 
 def parse_job_selectors(text: str) -> list[JobSelector]:
-    """`17,18_3,19.0` as selectors. Raises ValueError naming the word that is none."""
-    found = []
-    for word in filter(None, text.split(",")):
-        match = _JOB.fullmatch(word.strip())
+    """Parse a list such as `17,18_3,19.0`. Raises ValueError with the invalid item."""
+    selectors = []
+    for token in filter(None, text.split(",")):
+        match = _JOB.fullmatch(token.strip())
         if not match or not 0 < int(match[1]) < NO_VAL:
-            raise ValueError(word)
-        task, offset = (int(each) if each else None for each in match.group(2, 3))
-        found.append(JobSelector(int(match[1]), task, match[4], offset))
-    return found
+            raise ValueError(token)
+        task, offset = (int(digits) if digits else None for digits in match.group(2, 3))
+        selectors.append(JobSelector(int(match[1]), task, match[4], offset))
+    return selectors
 
 
 def parse_states(text: str, program: str) -> list[int]:
-    """State words as numbers; `all` alone stands for every state. Raises CommandError as squeue words it."""
+    """Parse state names into numbers, with `all` for every state. Raises CommandError."""
     if text.lower() == "all":
         return [ALL_STATES]
-    found = []
-    for word in filter(None, text.split(",")):
-        state = job_state_named(word.strip())
+    states = []
+    for token in filter(None, text.split(",")):
+        state = parse_job_state(token.strip())
         if state is None:
             raise CommandError(
-                f"{program}: error: Invalid job state specified: {word}\n"
-                f"{program}: error: Valid job states include: {JOB_STATE_WORDS}\n"
+                f"{program}: error: Invalid job state specified: {token}\n"
+                f"{program}: error: Valid job states include: {JOB_STATE_NAMES}\n"
             )
-        found.append(state)
-    return found
+        states.append(state)
+    return states
 
 
-def parse_users(text: str, complain: Callable[[str], None]) -> set[int]:
-    """User names and numbers as numbers; those that do not exist are complained about and match nothing."""
-    found = {NO_VAL}
-    for word in filter(None, text.split(",")):
+def parse_users(text: str, on_unknown: Callable[[str], None]) -> set[int]:
+    """Parse user names and uids. Unknown users are passed to `on_unknown` and match nothing."""
+    uids = {NO_VAL}
+    for token in filter(None, text.split(",")):
         try:
-            found.add(entry_of(word).pw_uid)
+            uids.add(get_passwd_entry(token).pw_uid)
         except KeyError:
-            complain(word)
-    return found
+            on_unknown(token)
+    return uids

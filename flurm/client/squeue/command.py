@@ -1,4 +1,4 @@
-"""squeue: the jobs and steps in the queue."""
+"""squeue: list the jobs and steps in the queue."""
 
 from __future__ import annotations
 
@@ -12,32 +12,39 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from flurm.bridge.states import JOB_STATE_WORDS
+from flurm.bridge.states import JOB_STATE_NAMES
 from flurm.bridge.times import parse_seconds
 from flurm.client import clusters, federation, name_lists
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.jobs import is_pending
-from flurm.client.layout import Column, Field, long_format, render, short_format, version_for
-from flurm.client.name_lists import NameList
+from flurm.client.layout import Column, FormatField, parse_long_format, parse_short_format, render, required_version
+from flurm.client.name_lists import HelpList
 from flurm.client.nodes import load_nodes
-from flurm.client.options import Given, flag, maybe, parse, shows_all, takes
-from flurm.client.squeue.arrays import expand_arrays, join_tasks
+from flurm.client.options import ParsedOptions, flag, optional_arg, parse, shows_all, with_arg
+from flurm.client.squeue.arrays import expand_arrays, merge_pending_tasks
 from flurm.client.squeue.chosen import (
     ALL_STATES,
-    Filter,
+    JobFilter,
     JobSelector,
     parse_job_selectors,
     parse_states,
     parse_users,
 )
-from flurm.client.squeue.fields import JOB_LETTERS, JOB_WORDS, STEP_LETTERS, STEP_NAMES, STEP_WORDS, View
-from flurm.client.squeue.order import latest_first, sort_jobs, sort_steps
-from flurm.client.texts import clock
-from flurm.core.records.case import lowered
+from flurm.client.squeue.fields import (
+    JOB_FIELDS_BY_LETTER,
+    JOB_FIELDS_BY_NAME,
+    STEP_FIELDS_BY_LETTER,
+    STEP_FIELDS_BY_NAME,
+    STEP_NAMES,
+    FormatContext,
+)
+from flurm.client.squeue.order import sort_jobs, sort_latest_first, sort_steps
+from flurm.client.texts import format_ctime
+from flurm.core.records.case import ascii_lower
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
-from protocol.hostlist import expand, in_order
+from protocol.hostlist import expand, sort_hostnames
 from protocol.messages import (
     JobInfo,
     JobInfoRequest,
@@ -51,55 +58,55 @@ from protocol.messages import (
 
 __all__ = ["OPTIONS", "run"]
 
-_NAME_LISTS = (
-    NameList("helpformat", [f"%{letter}" for letter in JOB_LETTERS], 8, 5),
-    NameList("helpFormat", sorted(JOB_WORDS), 4, 19),
-    NameList("helpstate", JOB_STATE_WORDS.lower().split(",")),
+_HELP_LISTS = (
+    HelpList("helpformat", [f"%{letter}" for letter in JOB_FIELDS_BY_LETTER], 8, 5),
+    HelpList("helpFormat", sorted(JOB_FIELDS_BY_NAME), 4, 19),
+    HelpList("helpstate", JOB_STATE_NAMES.lower().split(",")),
 )
 OPTIONS = (
-    takes("accounts", "A", "accounts", "account"),
+    with_arg("accounts", "A", "accounts", "account"),
     flag("all", "a"),
     flag("array", "r"),
     flag("array_unique", ""),
-    takes("clusters", "M", "clusters", "cluster"),
+    with_arg("clusters", "M", "clusters", "cluster"),
     flag("expand_patterns"),
     flag("federation", ""),
-    takes("format", "o"),
-    takes("Format", "O", "Format"),
+    with_arg("format", "o"),
+    with_arg("Format", "O", "Format"),
     flag("help", ""),
-    *name_lists.options_for(_NAME_LISTS),
+    *name_lists.help_list_options(_HELP_LISTS),
     flag("hide", ""),
-    takes("iterate", "i"),
-    maybe("jobs", "j", "jobs", "job"),
-    maybe("json"),
-    takes("licenses", "L", "licenses", "license"),
+    with_arg("iterate", "i"),
+    optional_arg("jobs", "j", "jobs", "job"),
+    optional_arg("json"),
+    with_arg("licenses", "L", "licenses", "license"),
     flag("local", ""),
     flag("long", "l"),
     flag("me", ""),
-    takes("names", "n", "name", "names"),
+    with_arg("names", "n", "name", "names"),
     flag("noconvert", ""),
-    takes("nodes", "w", "nodelist", "node", "nodes"),
+    with_arg("nodes", "w", "nodelist", "node", "nodes"),
     flag("noheader", "h"),
     flag("notme"),
     flag("only_job_state"),
-    takes("partitions", "p", "partitions", "partition"),
+    with_arg("partitions", "p", "partitions", "partition"),
     flag("priority", "P"),
-    takes("qos", "q"),
-    takes("reservations", "R", "reservation"),
-    takes("running_over"),
-    takes("running_under"),
+    with_arg("qos", "q"),
+    with_arg("reservations", "R", "reservation"),
+    with_arg("running_over"),
+    with_arg("running_under"),
     flag("sibling", "", "sibling"),
-    takes("sort", "S"),
+    with_arg("sort", "S"),
     flag("start", ""),
-    takes("states", "t", "states", "state"),
-    maybe("steps", "s", "steps", "step"),
+    with_arg("states", "t", "states", "state"),
+    optional_arg("steps", "s", "steps", "step"),
     flag("usage", ""),
-    takes("users", "uU", "users", "user"),
+    with_arg("users", "uU", "users", "user"),
     flag("verbose", "v"),
     flag("version", "V"),
-    maybe("yaml"),
+    optional_arg("yaml"),
 )
-_ENVIRONMENT = {
+_OPTION_BY_ENV_VAR = {
     "SQUEUE_ACCOUNT": "accounts",
     "SQUEUE_ALL": "all",
     "SQUEUE_ARRAY": "array",
@@ -117,8 +124,8 @@ _ENVIRONMENT = {
     "SQUEUE_STATES": "states",
     "SQUEUE_USERS": "users",
 }
-_OWN_FORMAT = ("format", "Format", "long", "only_job_state", "start", "steps")
-"""Options beside which the variables with a format don't count."""
+_FORMAT_OVERRIDES = ("format", "Format", "long", "only_job_state", "start", "steps")
+"""Options that override SQUEUE_FORMAT and SQUEUE_FORMAT2."""
 _FORMAT = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"
 _LONG_FORMAT = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R"
 _START_FORMAT = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R"
@@ -126,32 +133,34 @@ _STATE_FORMAT = "%.18i %.2t"
 _STEP_FORMAT = "%.15i %.8j %.9P %.8u %.9M %N"
 
 
-class Request(msgspec.Struct):
-    """A command line, understood."""
+class SqueueRequest(msgspec.Struct):
+    """A parsed squeue command line."""
 
     options: dict[str, str | None]
-    filter: Filter
+    filter: JobFilter
     header: bool = True
 
     def has(self, name: str) -> bool:
-        """Whether the option was given."""
+        """Return whether the option was given."""
         return name in self.options
 
-    def text(self, name: str) -> str | None:
-        """The argument of an option."""
+    def value(self, name: str) -> str | None:
+        """Return an option's argument, or None."""
         return self.options.get(name)
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Print what was asked for and return the exit status."""
-    request = understand(argv)
-    if name_lists.told(_NAME_LISTS, request.options):
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run squeue and return the exit status."""
+    request = parse_request(argv)
+    if name_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
-    period_s = request.text("iterate")
+    period_s = request.value("iterate")
     while True:
-        if named := clusters.named("squeue", request.options, controller):
+        if clients := clusters.requested_clusters("squeue", request.options, controller):
             is_text = not (request.has("json") or request.has("yaml"))
-            status = clusters.in_turn(named, partial(_show, request, is_named=True), header=request.header and is_text)
+            status = clusters.show_each_cluster(
+                clients, partial(_show, request, is_named=True), header=request.header and is_text
+            )
         else:
             _show(request, controller())
             status = 0
@@ -161,124 +170,131 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         time.sleep(int(period_s))
 
 
-def understand(argv: list[str]) -> Request:
-    """Read the command line and the environment. Raises UsageError or CommandError."""
-    given, operands = parse("squeue", OPTIONS, argv)
-    asked = dict(given)
+def parse_request(argv: list[str]) -> SqueueRequest:
+    """Parse the command line and environment. Raises UsageError or CommandError."""
+    parsed, operands = parse("squeue", OPTIONS, argv)
+    cli_options = dict(parsed)
     for name in ("jobs", "steps"):
-        if name in asked and asked[name] is None and operands:
-            given.append((name, operands.pop(0)))
+        if name in cli_options and cli_options[name] is None and operands:
+            parsed.append((name, operands.pop(0)))
     if operands:
         raise CommandError(f"squeue: error: Unrecognized option: {operands[0]}")
-    if (period := dict(given).get("iterate")) is not None and not (period.isdecimal() and int(period)):
+    if (period := dict(parsed).get("iterate")) is not None and not (period.isdecimal() and int(period)):
         raise CommandError(f"squeue: error: --iterate={period}")
     options: dict[str, str | None] = {
-        dest: os.environ[name] for name, dest in _ENVIRONMENT.items() if name in os.environ
+        dest: os.environ[name] for name, dest in _OPTION_BY_ENV_VAR.items() if name in os.environ
     }
-    if "format" in options or any(name in dict(given) for name in _OWN_FORMAT):
+    if "format" in options or any(name in dict(parsed) for name in _FORMAT_OVERRIDES):
         options.pop("Format", None)
-    if any(name in dict(given) for name in _OWN_FORMAT):
+    if any(name in dict(parsed) for name in _FORMAT_OVERRIDES):
         options.pop("format", None)
-    options |= dict(given)
-    if not shows_all(options, given):
+    options |= dict(parsed)
+    if not shows_all(options, parsed):
         options.pop("all", None)
-    return Request(options, _filter(options, given), "noheader" not in options)
+    return SqueueRequest(options, _build_filter(options, parsed), "noheader" not in options)
 
 
-def _filter(options: dict[str, str | None], given: Given) -> Filter:
-    found = Filter()
+def _build_filter(options: dict[str, str | None], parsed: ParsedOptions) -> JobFilter:
+    job_filter = JobFilter()
     if (text := options.get("jobs")) is not None:
-        found.selectors = _selectors(text)
+        job_filter.selectors = _parse_job_ids(text)
     if text := options.get("steps"):
-        found.selectors = (found.selectors or []) + _step_selectors(text)
+        job_filter.selectors = (job_filter.selectors or []) + _parse_step_ids(text)
     if (states := options.get("states")) is not None:
-        found.states = parse_states(states, "squeue")
+        job_filter.states = parse_states(states, "squeue")
     elif "start" in options:
-        found.states = [JobState.PENDING]
-    if "me" in options and [name for name, _ in given if name in ("me", "users")][-1] == "me":
-        found.users = {os.getuid()}
+        job_filter.states = [JobState.PENDING]
+    if "me" in options and [name for name, _ in parsed if name in ("me", "users")][-1] == "me":
+        job_filter.users = {os.getuid()}
     elif (users := options.get("users")) is not None:
-        found.users = parse_users(users, lambda word: print(f"squeue: error: Invalid user: {word}\n", file=sys.stderr))
+        job_filter.users = parse_users(
+            users, lambda token: print(f"squeue: error: Invalid user: {token}\n", file=sys.stderr)
+        )
     if "notme" in options:
-        found.not_of_user = os.getuid()
+        job_filter.excluded_uid = os.getuid()
     for name in ("partitions", "reservations", "licenses"):
         if (text := options.get(name)) is not None:
-            setattr(found, name, set(text.split(",")))
+            setattr(job_filter, name, set(text.split(",")))
     for name in ("names", "accounts", "qos"):
         if (text := options.get(name)) is not None:
-            setattr(found, name, set(lowered(text).split(",")))
+            setattr(job_filter, name, set(ascii_lower(text).split(",")))
     if (nodes := options.get("nodes")) is not None:
-        found.nodes = set(expand(nodes))
+        job_filter.nodes = set(expand(nodes))
     for name in ("running_over", "running_under"):
         if (text := options.get(name)) is not None:
-            setattr(found, f"{name}_s", _seconds(text))
-    return found
+            setattr(job_filter, f"{name}_s", _parse_duration_s(text))
+    return job_filter
 
 
-def _seconds(text: str) -> int:
+def _parse_duration_s(text: str) -> int:
     try:
         return parse_seconds(text)
     except ValueError:
         raise CommandError("squeue: fatal: Invalid time limit specification") from None
 
 
-def _selectors(text: str) -> list[JobSelector]:
+def _parse_job_ids(text: str) -> list[JobSelector]:
     try:
         return parse_job_selectors(text)
-    except ValueError as wrong:
-        raise CommandError(f"squeue: error: Invalid job id: {wrong}") from None
+    except ValueError as error:
+        raise CommandError(f"squeue: error: Invalid job id: {error}") from None
 
 
-def _step_selectors(text: str) -> list[JobSelector]:
-    """Steps are named with their job's id: `17.0`."""
-    for word in filter(None, text.split(",")):
-        step = word.partition(".")[2]
+def _parse_step_ids(text: str) -> list[JobSelector]:
+    """Parse step IDs, which must include the job ID, as in `17.0`."""
+    for token in filter(None, text.split(",")):
+        step = token.partition(".")[2]
         if not (step.isdecimal() or step in STEP_NAMES.values()):
-            raise CommandError(f"squeue: error: Invalid job_step id: {word}{'' if step else '.??'}")
-    return _selectors(text)
+            raise CommandError(f"squeue: error: Invalid job_step id: {token}{'' if step else '.??'}")
+    return _parse_job_ids(text)
 
 
-def _show(request: Request, controller: Controller, *, is_named: bool = False) -> None:
-    view = View(time.time(), keeps_units=request.has("noconvert"))
-    is_wide = clusters.wants_federation("squeue", request.options, controller)
-    members = (clusters.with_siblings(controller) if is_wide else None) or [controller]
+def _show(request: SqueueRequest, controller: ControllerClient, *, is_named: bool = False) -> None:
+    """Query one cluster or its federation and print the listing. `is_named` means that -M selected it."""
+    view = FormatContext(time.time(), keeps_units=request.has("noconvert"))
+    is_federated = clusters.wants_federation("squeue", request.options, controller)
+    members = (clusters.federation_members(controller) if is_federated else None) or [controller]
     if request.filter.nodes is not None and not members[1:]:
-        nodes = _nodes_meant(request.filter.nodes, controller, must_exist=not is_named)
+        nodes = _resolve_node_names(request.filter.nodes, controller, must_exist=not is_named)
         request = replace(request, filter=replace(request.filter, nodes=nodes))
-    if request.text("json") or request.text("yaml"):
-        from flurm.client.documents import Printer
+    if request.value("json") or request.value("yaml"):
+        from flurm.client.documents import StructuredPrinter
 
-        printer = Printer("squeue", request.options, controller)
+        printer = StructuredPrinter("squeue", request.options, controller)
         is_all = request.has("all") or request.filter.selectors is not None
-        if len(request.filter.selectors or ()) == 1:  # one job that nobody knows is an error, as in the text
+        if len(request.filter.selectors or ()) == 1:  # A single unknown job is an error, as in text output.
             _load_jobs(request, members, is_named=is_named)
-        if status := printer.jobs({"flags": "ALL"} if is_all else {}, request.filter.chosen):
+        if status := printer.print_jobs({"flags": "ALL"} if is_all else {}, request.filter.select):
             raise CommandError("", status)
         return
     if request.has("json") or request.has("yaml"):
         from flurm.client.json_out import jobs_document, print_document
 
-        everything = Request({"all": None, "details": None}, Filter())
+        unfiltered = SqueueRequest({"all": None, "details": None}, JobFilter())
         with_ended = replace(request.filter, states=request.filter.states or [ALL_STATES])
-        print_document(jobs_document(with_ended.chosen(_load_jobs(everything, members))), as_yaml=request.has("yaml"))
+        print_document(jobs_document(with_ended.select(_load_jobs(unfiltered, members))), as_yaml=request.has("yaml"))
         return
-    words = STEP_WORDS if request.has("steps") else JOB_WORDS
-    for each in members:
-        each.prefer(version_for(long_format(request.text("Format") or "", words, "", lambda _: None)))
+    fields_by_name = STEP_FIELDS_BY_NAME if request.has("steps") else JOB_FIELDS_BY_NAME
+    for client in members:
+        client.prefer_version(
+            required_version(parse_long_format(request.value("Format") or "", fields_by_name, "", lambda _: None))
+        )
     if request.has("steps"):
-        lines = render(*step_lines(request, _load_steps(request, members), view), header=request.header)
+        lines = render(*build_step_table(request, _load_steps(request, members), view), header=request.header)
     else:
         lines = render(
-            *job_lines(request, _load_jobs(request, members, is_named=is_named), view), header=request.header
+            *build_job_table(request, _load_jobs(request, members, is_named=is_named), view), header=request.header
         )
     if request.has("long") and request.header:
-        print(clock(view.now_s))
+        print(format_ctime(view.now_s))
     for line in lines:
         print(line)
 
 
-def job_lines(request: Request, found: list[JobInfo], view: View) -> tuple[list[Column], list[JobInfo], View]:
-    """Columns and jobs in the order in which they are shown."""
+def build_job_table(
+    request: SqueueRequest, records: list[JobInfo], view: FormatContext
+) -> tuple[list[Column], list[JobInfo], FormatContext]:
+    """Return the columns, the filtered and sorted jobs, and the context for rendering."""
     default, order = _FORMAT, "P,t,-p"
     if request.has("start"):
         default, order = _START_FORMAT, "S"
@@ -286,113 +302,126 @@ def job_lines(request: Request, found: list[JobInfo], view: View) -> tuple[list[
         default = _LONG_FORMAT
     elif request.has("only_job_state"):
         default = _STATE_FORMAT
-    columns = _columns(request, default, JOB_WORDS, JOB_LETTERS, "squeue: error: Invalid job format specification")
-    shown = request.filter.chosen(found)
+    columns = _parse_columns(
+        request, default, JOB_FIELDS_BY_NAME, JOB_FIELDS_BY_LETTER, "squeue: error: Invalid job format specification"
+    )
+    rows = request.filter.select(records)
     if not (request.has("array") or request.has("array_unique")):
-        shown = join_tasks(shown)
+        rows = merge_pending_tasks(rows)
     if request.has("priority"):
-        shown = [each for job in shown for each in _by_partition(job)]
-    shown = sort_jobs(latest_first(shown, view), _given(request, "sort", order), view)
-    shown = expand_arrays(shown) if request.has("array") else shown
-    return columns, [*map(_with_files, shown)] if request.has("expand_patterns") else shown, view
+        rows = [row for job in rows for row in _split_by_partition(job)]
+    rows = sort_jobs(sort_latest_first(rows, view), _option_or_default(request, "sort", order), view)
+    rows = expand_arrays(rows) if request.has("array") else rows
+    return columns, [*map(_with_expanded_paths, rows)] if request.has("expand_patterns") else rows, view
 
 
-def _with_files(job: JobInfo) -> JobInfo:
-    """With the names of files for the patterns of its streams."""
-    from flurm.client.job_files import file_of
+def _with_expanded_paths(job: JobInfo) -> JobInfo:
+    """Return the job with the filename patterns of its streams expanded."""
+    from flurm.client.job_files import expand_job_path
 
-    named = {name: getattr(job, name) for name in ("std_in", "std_err") if getattr(job, name)}
-    files = {name: str(file_of(job, each, job.batch_host)) for name, each in (named | {"std_out": job.std_out}).items()}
+    patterns = {name: getattr(job, name) for name in ("std_in", "std_err") if getattr(job, name)}
+    files = {
+        name: str(expand_job_path(job, pattern, job.batch_host))
+        for name, pattern in (patterns | {"std_out": job.std_out}).items()
+    }
     return replace(job, **files)
 
 
-def _by_partition(job: JobInfo) -> list[JobInfo]:
-    """A waiting job once for each partition that it may start in."""
-    parts = (job.partition or "").split(",") if is_pending(job) else []
-    return [replace(job, partition=name) for name in parts] if len(parts) > 1 else [job]
+def _split_by_partition(job: JobInfo) -> list[JobInfo]:
+    """Return one record per partition in which a pending job may start."""
+    partitions = (job.partition or "").split(",") if is_pending(job) else []
+    return [replace(job, partition=name) for name in partitions] if len(partitions) > 1 else [job]
 
 
-def step_lines(request: Request, found: list[StepInfo], view: View) -> tuple[list[Column], list[StepInfo], View]:
-    """Columns and steps in the order in which they are shown."""
-    complaint = "squeue: error: Invalid job step format specification"
-    columns = _columns(request, _STEP_FORMAT, STEP_WORDS, STEP_LETTERS, complaint)
-    shown = [step for step in found if request.filter.admits_step(step)]
-    return columns, sort_steps(shown, _given(request, "sort", "P,i"), view), view
+def build_step_table(
+    request: SqueueRequest, records: list[StepInfo], view: FormatContext
+) -> tuple[list[Column], list[StepInfo], FormatContext]:
+    """Return the columns, the filtered and sorted steps, and the context for rendering."""
+    error_prefix = "squeue: error: Invalid job step format specification"
+    columns = _parse_columns(request, _STEP_FORMAT, STEP_FIELDS_BY_NAME, STEP_FIELDS_BY_LETTER, error_prefix)
+    rows = [step for step in records if request.filter.matches_step(step)]
+    return columns, sort_steps(rows, _option_or_default(request, "sort", "P,i"), view), view
 
 
-def _columns(
-    request: Request, default: str, words: Mapping[str, Field], letters: Mapping[str, Field], complaint: str
+def _parse_columns(
+    request: SqueueRequest,
+    default: str,
+    fields_by_name: Mapping[str, FormatField],
+    fields_by_letter: Mapping[str, FormatField],
+    error_prefix: str,
 ) -> list[Column]:
-    if (text := request.text("Format")) is not None:
-        return long_format(text, words, complaint)
-    return short_format(_given(request, "format", default), letters, complaint)
+    if (text := request.value("Format")) is not None:
+        return parse_long_format(text, fields_by_name, error_prefix)
+    return parse_short_format(_option_or_default(request, "format", default), fields_by_letter, error_prefix)
 
 
-def _given(request: Request, name: str, default: str) -> str:
-    """An option's text, be it empty."""
-    text = request.text(name)
+def _option_or_default(request: SqueueRequest, name: str, default: str) -> str:
+    """Return an option's argument, even if it is empty, or `default` if it is absent."""
+    text = request.value(name)
     return default if text is None else text
 
 
-def _show_flags(request: Request) -> int:
+def _show_flags(request: SqueueRequest) -> int:
     shows_hidden = request.has("all") or request.has("partitions")
-    more = (ShowFlag.ALL if shows_hidden else 0) | (ShowFlag.DETAIL if request.has("details") else 0)
-    return int(ShowFlag.LOCAL | more)
+    extra_flags = (ShowFlag.ALL if shows_hidden else 0) | (ShowFlag.DETAIL if request.has("details") else 0)
+    return int(ShowFlag.LOCAL | extra_flags)
 
 
-def _load_jobs(request: Request, members: list[Controller], *, is_named: bool = False) -> list[JobInfo]:
-    selectors, every_copy = request.filter.selectors, request.has("sibling")
+def _load_jobs(request: SqueueRequest, members: list[ControllerClient], *, is_named: bool = False) -> list[JobInfo]:
+    selectors, all_copies = request.filter.selectors, request.has("sibling")
     try:
         if selectors is not None and len(selectors) == 1:
             is_local, flags = is_named or request.has("local"), _show_flags(request)
-            return federation.job(selectors[0].job_id, members[0], flags, is_local=is_local, every_copy=every_copy)
-        return federation.jobs_of(members, partial(_jobs_of, request), every_copy=every_copy)
-    except Refused as error:
+            return federation.fetch_federated_job(
+                selectors[0].job_id, members[0], flags, is_local=is_local, all_copies=all_copies
+            )
+        return federation.load_federated_jobs(members, partial(_fetch_cluster_jobs, request), all_copies=all_copies)
+    except RpcError as error:
         raise CommandError(f"slurm_load_jobs error: {error}") from error
 
 
-def _jobs_of(request: Request, controller: Controller) -> list[JobInfo]:
+def _fetch_cluster_jobs(request: SqueueRequest, controller: ControllerClient) -> list[JobInfo]:
     flags, users = _show_flags(request), request.filter.users
     if users is not None and len(users - {NO_VAL}) == 1:
         (uid,) = users - {NO_VAL}
-        mine = UserJobsRequest(user_id=uid, show_flags=flags)
-        return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, mine).jobs
+        query = UserJobsRequest(user_id=uid, show_flags=flags)
+        return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, query).jobs
     return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, JobInfoRequest(show_flags=flags)).jobs
 
 
-def _load_steps(request: Request, members: list[Controller]) -> list[StepInfo]:
+def _load_steps(request: SqueueRequest, members: list[ControllerClient]) -> list[StepInfo]:
     step_id = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
     selectors = request.filter.selectors
     if selectors is not None and len(selectors) == 1:
         step_id.job_id = selectors[0].job_id
-    asked = StepInfoRequest(step_id=step_id, show_flags=_show_flags(request))
+    query = StepInfoRequest(step_id=step_id, show_flags=_show_flags(request))
     try:
-        kind = MessageType.REQUEST_JOB_STEP_INFO
-        answers = federation.from_all(members, lambda each: each.fetch(StepInfoResponse, kind, asked))
-        return [step for _, answer in answers for step in answer.job_steps]
-    except Refused as error:
+        msg_type = MessageType.REQUEST_JOB_STEP_INFO
+        responses = federation.query_members(members, lambda client: client.fetch(StepInfoResponse, msg_type, query))
+        return [step for _, response in responses for step in response.job_steps]
+    except RpcError as error:
         if error.number == Errno.ESLURM_INVALID_JOB_ID:
             return []
         raise CommandError(f"slurm_load_job_steps error: {error}") from error
 
 
-def _nodes_meant(names: set[str], controller: Controller, *, must_exist: bool) -> set[str]:
-    """A name is a node's own, or else its host's, for which `localhost` stands on that host."""
+def _resolve_node_names(names: set[str], controller: ControllerClient, *, must_exist: bool) -> set[str]:
+    """Resolve node names, hostnames and `localhost` to node names, preferring an exact node name."""
     try:
-        known = load_nodes(controller)
-    except Refused as error:
+        nodes = load_nodes(controller)
+    except RpcError as error:
         raise CommandError(f"slurm_load_node error: {error}") from error
-    meant = names & {node.name or "" for node in known}
-    for name in in_order(names - meant):
-        hosts = _names_of_this_host() if name == "localhost" else (name,)
-        found = ({node.name or "" for node in known if host in (node.name, node.node_hostname)} for host in hosts)
-        on_host = next(filter(None, found), set())
+    resolved = names & {node.name or "" for node in nodes}
+    for name in sort_hostnames(names - resolved):
+        hosts = _local_hostnames() if name == "localhost" else (name,)
+        candidates = ({node.name or "" for node in nodes if host in (node.name, node.node_hostname)} for host in hosts)
+        on_host = next(filter(None, candidates), set())
         if must_exist and not on_host:
             raise CommandError(f"squeue: error: Invalid node name {name}")
-        meant |= on_host
-    return meant
+        resolved |= on_host
+    return resolved
 
 
-def _names_of_this_host() -> tuple[str, ...]:
+def _local_hostnames() -> tuple[str, ...]:
     full = socket.gethostname()
     return full.partition(".")[0], full, "localhost"

@@ -1,6 +1,6 @@
-"""Everything that squeue can show about a job or a step: `-o` letters and `-O` words, and what `-S` sorts by.
+"""squeue's job and step output fields, by `-o` letter and `-O` name, and the job sort keys of `-S`.
 
-What there is about jobs stands in the table of job fields.
+The job fields are derived from the job field table.
 """
 
 from __future__ import annotations
@@ -8,40 +8,49 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from flurm.bridge.states import job_state
+from flurm.bridge.states import format_job_state
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.job_fields.layout import speed_text
-from flurm.client.job_fields.row import Column, JobField, View
-from flurm.client.job_fields.writing import or_empty, plain
-from flurm.client.layout import Cut, Field
-from flurm.client.texts import moment, span, user_name
+from flurm.client.job_fields.layout import format_cpu_freq
+from flurm.client.job_fields.row import Column, FormatContext, JobField
+from flurm.client.job_fields.writing import or_empty, str_or_null
+from flurm.client.layout import FormatField, Truncation
+from flurm.client.texts import format_duration, format_time, user_name
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, PENDING_STEP
-from protocol.job_ids import part_text
+from protocol.job_ids import format_het_suffix
 from protocol.messages import JobInfo, StepInfo
 from protocol.versions import Version
 
-__all__ = ["JOB_LETTERS", "JOB_ORDERS", "JOB_WORDS", "STEP_LETTERS", "STEP_NAMES", "STEP_WORDS", "View", "step_id_text"]
+__all__ = [
+    "JOB_FIELDS_BY_LETTER",
+    "JOB_FIELDS_BY_NAME",
+    "JOB_SORT_KEYS",
+    "STEP_FIELDS_BY_LETTER",
+    "STEP_FIELDS_BY_NAME",
+    "STEP_NAMES",
+    "FormatContext",
+    "format_step_info_id",
+]
 
 
-def _field(row: JobField, column: Column) -> Field:
-    value, write = row.value, column.write
+def _make_job_field(row: JobField, column: Column) -> FormatField:
+    get_value, fmt = row.getter, column.fmt
 
-    def text(job: JobInfo, view: View) -> str | None:
-        found = value(job)
-        return None if found is None and write is plain else write(found)
+    def format_value(job: JobInfo, view: FormatContext) -> str | None:
+        raw = get_value(job)
+        return None if raw is None and fmt is str_or_null else fmt(raw)
 
-    return Field(column.header, column.text or text, column.cut, since=column.since)
-
-
-def _order(row: JobField, column: Column) -> Callable[[JobInfo, View], Any]:
-    value = row.value
-    return column.order if callable(column.order) else lambda job, view: or_empty(value(job))
+    return FormatField(column.header, column.text or format_value, column.truncation, min_version=column.min_version)
 
 
-_COLUMNS = [(row, row.squeue, _field(row, row.squeue)) for row in JOB_FIELDS if row.squeue]
-JOB_LETTERS = {column.letter: field for _, column, field in _COLUMNS if column.letter}
-JOB_WORDS = {word: field for _, column, field in _COLUMNS for word in column.all_words()}
-JOB_ORDERS = {column.letter: _order(row, column) for row, column, _ in _COLUMNS if column.order}
+def _make_sort_key(row: JobField, column: Column) -> Callable[[JobInfo, FormatContext], Any]:
+    get_value = row.getter
+    return column.sort_key if callable(column.sort_key) else lambda job, view: or_empty(get_value(job))
+
+
+_COLUMNS = [(row, row.squeue, _make_job_field(row, row.squeue)) for row in JOB_FIELDS if row.squeue]
+JOB_FIELDS_BY_LETTER = {column.letter: field for _, column, field in _COLUMNS if column.letter}
+JOB_FIELDS_BY_NAME = {word: field for _, column, field in _COLUMNS for word in column.long_names()}
+JOB_SORT_KEYS = {column.letter: _make_sort_key(row, column) for row, column, _ in _COLUMNS if column.sort_key}
 
 
 STEP_NAMES = {
@@ -52,75 +61,75 @@ STEP_NAMES = {
 }
 
 
-def step_id_text(step: StepInfo) -> str:
-    """`17.0`, `17.0+1`, `17.batch`, `17_3.batch`."""
+def format_step_info_id(step: StepInfo) -> str:
+    """Format a step's ID, such as `17.0`, `17.0+1`, `17.batch` or `17_3.batch`."""
     number = STEP_NAMES.get(step.step_id.step_id, str(step.step_id.step_id))
     job = f"{step.array_job_id}_{step.array_task_id}" if step.array_job_id else str(step.step_id.job_id)
-    return f"{job}.{number}{part_text(step.step_id.step_het_comp)}"
+    return f"{job}.{number}{format_het_suffix(step.step_id.step_het_comp)}"
 
 
-def _step(header: str, text: Callable[[StepInfo], str | None], cut: Cut = "all") -> Field:
-    return Field(header, lambda step, view: text(step), cut)
+def _step_field(header: str, text: Callable[[StepInfo], str | None], truncation: Truncation = "all") -> FormatField:
+    return FormatField(header, lambda step, view: text(step), truncation)
 
 
-def _there(header: str, name: str) -> Field:
-    """A text that need not be there."""
-    return _step(header, lambda step: getattr(step, name))
+def _attribute_field(header: str, name: str) -> FormatField:
+    """Define a field that shows an optional string attribute of the step."""
+    return _step_field(header, lambda step: getattr(step, name))
 
 
-def _step_limit(step: StepInfo) -> str:
-    return "UNLIMITED" if step.time_limit == INFINITE else span(step.time_limit * 60)
+def _format_step_limit(step: StepInfo) -> str:
+    return "UNLIMITED" if step.time_limit == INFINITE else format_duration(step.time_limit * 60)
 
 
-def _speeds(step: StepInfo) -> str:
-    return f"{speed_text(step.cpu_freq_min)}-{speed_text(step.cpu_freq_max)}:{speed_text(step.cpu_freq_gov)}"
+def _format_step_cpu_freq(step: StepInfo) -> str:
+    return f"{format_cpu_freq(step.cpu_freq_min)}-{format_cpu_freq(step.cpu_freq_max)}:{format_cpu_freq(step.cpu_freq_gov)}"
 
 
-STEP_LETTERS = {
-    "A": _step("TASKS", lambda step: str(step.num_tasks)),
-    "b": _there("TRES_PER_JOB", "tres_per_node"),
-    "i": _step("STEPID", step_id_text),
-    "j": _step("NAME", lambda step: step.name or ""),
-    "l": _step("TIME_LIMIT", _step_limit, "heading"),
-    "M": _step("TIME", lambda step: span(step.run_time), "heading"),
-    "N": _step("NODELIST", lambda step: step.nodes or "", "nothing"),
-    "P": _step("PARTITION", lambda step: step.partition or ""),
-    "S": _step("START_TIME", lambda step: moment(step.start_time, "N/A")),
-    "u": _step("USER", lambda step: user_name(step.user_id)),
-    "U": _step("UID", lambda step: str(step.user_id)),
+STEP_FIELDS_BY_LETTER = {
+    "A": _step_field("TASKS", lambda step: str(step.num_tasks)),
+    "b": _attribute_field("TRES_PER_JOB", "tres_per_node"),
+    "i": _step_field("STEPID", format_step_info_id),
+    "j": _step_field("NAME", lambda step: step.name or ""),
+    "l": _step_field("TIME_LIMIT", _format_step_limit, "heading"),
+    "M": _step_field("TIME", lambda step: format_duration(step.run_time), "heading"),
+    "N": _step_field("NODELIST", lambda step: step.nodes or "", "nothing"),
+    "P": _step_field("PARTITION", lambda step: step.partition or ""),
+    "S": _step_field("START_TIME", lambda step: format_time(step.start_time, "N/A")),
+    "u": _step_field("USER", lambda step: user_name(step.user_id)),
+    "U": _step_field("UID", lambda step: str(step.user_id)),
 }
-STEP_WORDS = {
-    "arrayjobid": _step("ARRAY_JOB_ID", lambda step: str(step.array_job_id)),
-    "arraytaskid": _step(
+STEP_FIELDS_BY_NAME = {
+    "arrayjobid": _step_field("ARRAY_JOB_ID", lambda step: str(step.array_job_id)),
+    "arraytaskid": _step_field(
         "ARRAY_TASK_ID", lambda step: "N/A" if step.array_task_id == NO_VAL else str(step.array_task_id)
     ),
-    "cluster": _there("CLUSTER", "cluster"),
-    "container": _there("CONTAINER", "container"),
-    "containerid": _there("CONTAINERID", "container_id")._replace(since=Version.V23_11),
-    "cpufreq": _step("CPU_FREQ", _speeds),
-    "cpus-per-tres": _there("CPUS_PER_TRES", "cpus_per_tres"),
-    "gres": STEP_LETTERS["b"],
-    "jobid": _step("JOB_ID", lambda step: str(step.step_id.job_id)),
-    "mem-per-tres": _there("MEM_PER_TRES", "mem_per_tres"),
-    "network": _there("NETWORK", "network"),
-    "nodes": STEP_LETTERS["N"],
-    "numcpus": _step("NUM_CPUS", lambda step: str(step.num_cpus)),
-    "numtasks": STEP_LETTERS["A"],
-    "partition": STEP_LETTERS["P"],
-    "resvports": _there("RESERVED_PORTS", "resv_ports"),
-    "starttime": STEP_LETTERS["S"],
-    "stepid": STEP_LETTERS["i"],
-    "stepname": STEP_LETTERS["j"],
-    "stepstate": _step("STATE", lambda step: job_state(step.state)),
-    "timelimit": STEP_LETTERS["l"],
-    "timeused": STEP_LETTERS["M"],
-    "tres-bind": _there("TRES_BIND", "tres_bind"),
-    "tres-freq": _there("TRES_FREQ", "tres_freq"),
-    "tres-per-job": _there("TRES_PER_STEP", "tres_per_step"),
-    "tres-per-node": STEP_LETTERS["b"],
-    "tres-per-socket": _there("TRES_PER_SOCKET", "tres_per_socket"),
-    "tres-per-step": _there("TRES_PER_STEP", "tres_per_step"),
-    "tres-per-task": _there("TRES_PER_TASK", "tres_per_task"),
-    "userid": STEP_LETTERS["U"],
-    "username": STEP_LETTERS["u"],
+    "cluster": _attribute_field("CLUSTER", "cluster"),
+    "container": _attribute_field("CONTAINER", "container"),
+    "containerid": _attribute_field("CONTAINERID", "container_id")._replace(min_version=Version.V23_11),
+    "cpufreq": _step_field("CPU_FREQ", _format_step_cpu_freq),
+    "cpus-per-tres": _attribute_field("CPUS_PER_TRES", "cpus_per_tres"),
+    "gres": STEP_FIELDS_BY_LETTER["b"],
+    "jobid": _step_field("JOB_ID", lambda step: str(step.step_id.job_id)),
+    "mem-per-tres": _attribute_field("MEM_PER_TRES", "mem_per_tres"),
+    "network": _attribute_field("NETWORK", "network"),
+    "nodes": STEP_FIELDS_BY_LETTER["N"],
+    "numcpus": _step_field("NUM_CPUS", lambda step: str(step.num_cpus)),
+    "numtasks": STEP_FIELDS_BY_LETTER["A"],
+    "partition": STEP_FIELDS_BY_LETTER["P"],
+    "resvports": _attribute_field("RESERVED_PORTS", "resv_ports"),
+    "starttime": STEP_FIELDS_BY_LETTER["S"],
+    "stepid": STEP_FIELDS_BY_LETTER["i"],
+    "stepname": STEP_FIELDS_BY_LETTER["j"],
+    "stepstate": _step_field("STATE", lambda step: format_job_state(step.state)),
+    "timelimit": STEP_FIELDS_BY_LETTER["l"],
+    "timeused": STEP_FIELDS_BY_LETTER["M"],
+    "tres-bind": _attribute_field("TRES_BIND", "tres_bind"),
+    "tres-freq": _attribute_field("TRES_FREQ", "tres_freq"),
+    "tres-per-job": _attribute_field("TRES_PER_STEP", "tres_per_step"),
+    "tres-per-node": STEP_FIELDS_BY_LETTER["b"],
+    "tres-per-socket": _attribute_field("TRES_PER_SOCKET", "tres_per_socket"),
+    "tres-per-step": _attribute_field("TRES_PER_STEP", "tres_per_step"),
+    "tres-per-task": _attribute_field("TRES_PER_TASK", "tres_per_task"),
+    "userid": STEP_FIELDS_BY_LETTER["U"],
+    "username": STEP_FIELDS_BY_LETTER["u"],
 }

@@ -1,4 +1,4 @@
-"""In which order squeue shows jobs and steps (-S)."""
+"""Sorting of squeue's jobs and steps (`-S`)."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from flurm.client.errors import CommandError
-from flurm.client.jobs import first_node
-from flurm.client.squeue.fields import JOB_ORDERS, View
+from flurm.client.jobs import first_node_sort_key
+from flurm.client.squeue.fields import JOB_SORT_KEYS, FormatContext
 from flurm.client.texts import user_name
 
-__all__ = ["latest_first", "sort_jobs", "sort_steps"]
+__all__ = ["sort_jobs", "sort_latest_first", "sort_steps"]
 
-Key = Callable[[Any, View], Any]
+SortKey = Callable[[Any, FormatContext], Any]
 
-_STEP_ORDERS: dict[str, Key] = {
+_STEP_SORT_KEYS: dict[str, SortKey] = {
     "i": lambda step, view: (step.array_job_id or step.step_id.job_id, step.step_id.job_id, step.step_id.step_id),
     "l": lambda step, view: step.time_limit,
     "M": lambda step, view: -step.start_time,
-    "N": lambda step, view: first_node(step.nodes),
+    "N": lambda step, view: first_node_sort_key(step.nodes),
     "P": lambda step, view: step.partition or "",
     "S": lambda step, view: step.start_time,
     "u": lambda step, view: user_name(step.user_id),
@@ -27,39 +27,41 @@ _STEP_ORDERS: dict[str, Key] = {
 }
 
 
-def latest_first(jobs: Sequence[Any], view: View) -> list[Any]:
-    """The jobs by their start, which decides where `-S` leaves jobs equal."""
-    return _sorted(jobs, "-S", view, JOB_ORDERS)
+def sort_latest_first(jobs: Sequence[Any], view: FormatContext) -> list[Any]:
+    """Sort jobs by descending start time, which breaks ties in a later `-S` sort."""
+    return _sort_by_spec(jobs, "-S", view, JOB_SORT_KEYS)
 
 
-def sort_jobs(jobs: Sequence[Any], order: str, view: View) -> list[Any]:
-    """The jobs by the letters of `-S`, the first counting most; `-` before a letter reverses it.
+def sort_jobs(jobs: Sequence[Any], order: str, view: FormatContext) -> list[Any]:
+    """Sort jobs by the letters of `-S`, most significant first. `-` before a letter reverses it.
 
-    Raises CommandError for a letter that is none.
+    Raises CommandError for an unknown letter.
     """
-    return _sorted(jobs, order, view, JOB_ORDERS)
+    return _sort_by_spec(jobs, order, view, JOB_SORT_KEYS)
 
 
-def sort_steps(items: Sequence[Any], order: str, view: View) -> list[Any]:
-    """The steps in the same way; letters that steps do not have count for nothing."""
-    return _sorted(items, order, view, _STEP_ORDERS, strict=False)
+def sort_steps(items: Sequence[Any], order: str, view: FormatContext) -> list[Any]:
+    """Sort steps by the letters of `-S`, ignoring letters that do not apply to steps."""
+    return _sort_by_spec(items, order, view, _STEP_SORT_KEYS, strict=False)
 
 
-def _sorted(items: Sequence[Any], order: str, view: View, keys: Mapping[str, Key], *, strict: bool = True) -> list[Any]:
+def _sort_by_spec(
+    items: Sequence[Any], order: str, view: FormatContext, keys: Mapping[str, SortKey], *, strict: bool = True
+) -> list[Any]:
     result = list(items)
     for sign, letter in reversed(re.findall(r"([+-]?)(cluster|[^-+,\s])", order)):
-        if (key := _cluster if letter == "cluster" else keys.get(letter)) is not None:
-            result = _by([(key(item, view), item) for item in result], reverse=sign == "-")
+        if (key := _cluster_sort_key if letter == "cluster" else keys.get(letter)) is not None:
+            result = _sort_none_last([(key(item, view), item) for item in result], reverse=sign == "-")
         elif strict:
             raise CommandError(f"squeue: error: Invalid sort specification: {letter}")
     return result
 
 
-def _cluster(item: Any, view: View) -> str:
+def _cluster_sort_key(item: Any, view: FormatContext) -> str:
     return item.cluster or ""
 
 
-def _by(keyed: Sequence[tuple[Any, Any]], *, reverse: bool) -> list[Any]:
-    """Items sorted by the keys before them; where a key is None, last either way, and the other way round."""
-    known = sorted((pair for pair in keyed if pair[0] is not None), key=lambda pair: pair[0], reverse=reverse)
-    return [item for _, item in known] + [item for value, item in reversed(keyed) if value is None]
+def _sort_none_last(keyed: Sequence[tuple[Any, Any]], *, reverse: bool) -> list[Any]:
+    """Sort (key, item) pairs and return the items. None keys always come last, in reverse input order."""
+    with_keys = sorted((pair for pair in keyed if pair[0] is not None), key=lambda pair: pair[0], reverse=reverse)
+    return [item for _, item in with_keys] + [item for value, item in reversed(keyed) if value is None]

@@ -1,1 +1,1 @@
-"""FLURM's own sreport."""
+"""FLURM's implementation of sreport. Start reading at the `REPORTS` table in `command.py`."""

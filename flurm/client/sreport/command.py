@@ -1,4 +1,4 @@
-"""sreport: who has used how much of a cluster, and how much of it was used at all."""
+"""The sreport command: reports cluster utilization and usage by account, user, wckey and job size."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from typing import NamedTuple
 
 from flurm.client import clusters, prompt, texts
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import accounts
-from flurm.client.connection import Controller
-from flurm.client.options import flag, parse, takes
+from flurm.client.accounting.asking import open_accounting
+from flurm.client.connection import ControllerClient
+from flurm.client.options import flag, parse, with_arg
 from flurm.client.sreport import sizes
-from flurm.client.sreport.question import Question, Row
-from flurm.client.sreport.usage import TIMES, Usage
+from flurm.client.sreport.question import ReportQuery, Row
+from flurm.client.sreport.usage import TIME_CATEGORIES, UsageReports
 
 __all__ = ["OPTIONS", "VOCABULARY", "run"]
 
 OPTIONS = (
-    *table.LAYOUTS,
-    takes("unit", "t"),
-    takes("tres", "T"),
-    takes("clusters", "M", "cluster", "clusters"),
+    *table.LAYOUT_OPTIONS,
+    with_arg("unit", "t"),
+    with_arg("tres", "T"),
+    with_arg("clusters", "M", "cluster", "clusters"),
     flag("all_clusters", "a", "all_clusters"),
     flag("federation"),
     flag("local"),
@@ -32,121 +32,140 @@ _WIDTHS = {
     "Cluster": 9, "Account": 15, "Login": 9, "Proper Name": 15, "WCKey": 15, "TRES Name": 14, "Name": 9, "Start": 19,
     "End": 19, "Nodes": 15, "Associations": 15, "Flags": 20, "Id": 8, "TotalTime": 9, "TRES Time": 9,
 }  # fmt: skip
-"""Of the columns that are no amounts."""
-_AMOUNTS = (*TIMES, "Reported", "Over Comm", "Used", "Energy", "TRES Count")
-_OTHER_NAMES = {
+"""The widths of the columns that are not usage amounts."""
+_AMOUNT_COLUMNS = (*TIME_CATEGORIES, "Reported", "Over Comm", "Used", "Energy", "TRES Count")
+_COLUMN_ALIASES = {
     "overcommitted": "OverComm", "planneddown": "PLNDDown", "reserved": "Planned", "reservationid": "Id",
     "cpucount": "TRESCount",
 }  # fmt: skip
-_OTHER_REPORTS = {"resv": "reservation", "topuser": "TopUsage", "topusers": "TopUsage"}
-_BY_USER = "cluster,login,proper,account"
+_REPORT_ALIASES = {"resv": "reservation", "topuser": "TopUsage", "topusers": "TopUsage"}
+_USER_FORMAT = "cluster,login,proper,account"
 _RULE = "-" * 80
 
 
-class Made(NamedTuple):
-    """A report: the lines below its title, its columns and its rows."""
+class ReportTable(NamedTuple):
+    """A generated report: the notes below its title, its columns and its rows."""
 
     notes: list[str]
     columns: list[table.Column]
     rows: list[Row]
 
 
-class Kind(NamedTuple):
-    """Its title, its own words (names without one go to the first), and whether the title tells the time's length."""
+class ReportSpec(NamedTuple):
+    """The definition of one report: its title, argument keywords and builder.
+
+    Arguments without a key go to the first keyword. `shows_duration` adds the period's length to the title.
+    """
 
     title: str
-    words: str
-    make: Callable[[Question], Made]
-    tells_length: bool = True
+    keywords: str
+    build: Callable[[ReportQuery], ReportTable]
+    shows_duration: bool = True
 
 
-def _of_usage(rows_of: Callable[[Usage], list[Row]], before: str, behind: str = "used") -> Callable[[Question], Made]:
-    """With the columns before the name of the TRES, and those behind it."""
-    is_reserved = rows_of is Usage.reservations
+def _usage_report_builder(
+    rows_of: Callable[[UsageReports], list[Row]], before: str, after: str = "used"
+) -> Callable[[ReportQuery], ReportTable]:
+    """Return a builder for a usage report with default columns `before` and `after` the TRES name."""
+    is_reservation_report = rows_of is UsageReports.reservations
 
-    def make(question: Question) -> Made:
-        rows, by_tres = rows_of(Usage(question)), question.names_tres or is_reserved
-        usual = f"{before},tres,{behind.removesuffix(',energy')}" if by_tres else f"{before},{behind}"
-        known = _columns(rows, question, least=20 if is_reserved else 8)
-        columns = table.chosen(question.said.get("format", usual), known, **_OTHER_NAMES)
-        return Made([f"Usage reported in {question.unit.title('TRES' if by_tres else 'CPU')}"], columns, rows)
+    def build(query: ReportQuery) -> ReportTable:
+        rows, by_tres = rows_of(UsageReports(query)), query.has_explicit_tres or is_reservation_report
+        default_format = f"{before},tres,{after.removesuffix(',energy')}" if by_tres else f"{before},{after}"
+        available = _available_columns(rows, query, min_width=20 if is_reservation_report else 8)
+        columns = table.select_columns(query.params.get("format", default_format), available, **_COLUMN_ALIASES)
+        return ReportTable([f"Usage reported in {query.unit.title('TRES' if by_tres else 'CPU')}"], columns, rows)
 
-    return make
+    return build
 
 
-def _of_jobs(title: str, width: int, *, by_account: bool, by_wckey: bool) -> Callable[[Question], Made]:
-    def make(question: Question) -> Made:
-        found = sizes.Sizes(question, by_account=by_account, by_wckey=by_wckey)
-        names = [table.Column(*each, itemgetter(each[0])) for each in (("Cluster", 9), (title, width))]
-        notes = [f"TRES type is {question.asked.tres[question.kinds[0]]}"] * question.names_tres
-        counts_jobs = "printjobcount" in question.said
-        notes += ["Units are in number of jobs ran" if counts_jobs else f"Time reported in {question.unit.title('')}"]
-        return Made(notes, table.chosen(question.said.get("format", "all"), names) + found.columns(), found.rows())
+def _job_report_builder(
+    title: str, width: int, *, by_account: bool, by_wckey: bool
+) -> Callable[[ReportQuery], ReportTable]:
+    """Return a builder for a job size report whose name column has the given title and width."""
 
-    return make
+    def build(query: ReportQuery) -> ReportTable:
+        report = sizes.JobSizeReport(query, by_account=by_account, by_wckey=by_wckey)
+        names = [table.Column(*spec, itemgetter(spec[0])) for spec in (("Cluster", 9), (title, width))]
+        notes = [f"TRES type is {query.client.tres[query.tres_ids[0]]}"] * query.has_explicit_tres
+        counts_jobs = "printjobcount" in query.params
+        notes += ["Units are in number of jobs ran" if counts_jobs else f"Time reported in {query.unit.title('')}"]
+        return ReportTable(
+            notes, table.select_columns(query.params.get("format", "all"), names) + report.columns(), report.rows()
+        )
+
+    return build
 
 
 REPORTS = {
     "cluster": {
-        "Utilization": Kind("Cluster Utilization", "clusters", _of_usage(
-            Usage.utilization, "cluster", "allocated,down,plnd,idle,planned,reported"), tells_length=False),
-        "AccountUtilizationByUser": Kind("Cluster/Account/User Utilization", "users accounts tree", _of_usage(
-            Usage.by_account, "cluster,account,login,proper", "used,energy")),
-        "UserUtilizationByAccount": Kind("Cluster/User/Account Utilization", "users accounts tree group", _of_usage(
-            Usage.by_user, _BY_USER, "used,energy")),
-        "UserUtilizationByWCKey": Kind("Cluster/User/WCKey Utilization", "wckeys users withdeleted", _of_usage(
-            Usage.by_user_and_wckey, "cluster,login,proper,wckey")),
-        "WCKeyUtilizationByUser": Kind("Cluster/WCKey/User Utilization", "wckeys users withdeleted", _of_usage(
-            Usage.by_wckey, "cluster,wckey,login,proper")),
+        "Utilization": ReportSpec("Cluster Utilization", "clusters", _usage_report_builder(
+            UsageReports.utilization, "cluster", "allocated,down,plnd,idle,planned,reported"), shows_duration=False),
+        "AccountUtilizationByUser": ReportSpec("Cluster/Account/User Utilization", "users accounts tree",
+                                               _usage_report_builder(
+            UsageReports.by_account, "cluster,account,login,proper", "used,energy")),
+        "UserUtilizationByAccount": ReportSpec("Cluster/User/Account Utilization", "users accounts tree group",
+                                               _usage_report_builder(
+            UsageReports.by_user, _USER_FORMAT, "used,energy")),
+        "UserUtilizationByWCKey": ReportSpec("Cluster/User/WCKey Utilization", "wckeys users withdeleted",
+                                             _usage_report_builder(
+            UsageReports.by_user_and_wckey, "cluster,login,proper,wckey")),
+        "WCKeyUtilizationByUser": ReportSpec("Cluster/WCKey/User Utilization", "wckeys users withdeleted",
+                                             _usage_report_builder(
+            UsageReports.by_wckey, "cluster,wckey,login,proper")),
     },
     "job": {
-        "SizesByAccount": Kind("Job Sizes", sizes.WORDS, _of_jobs("Account", 9, by_account=True, by_wckey=False)),
-        "SizesByWCKey": Kind("Job Sizes by Wckey", sizes.WORDS, _of_jobs("Wckey", 9, by_account=False, by_wckey=True)),
-        "SizesByAccountAndWCKey": Kind("Job Sizes", sizes.WORDS, _of_jobs(
+        "SizesByAccount": ReportSpec("Job Sizes", sizes.KEYWORDS,
+                                     _job_report_builder("Account", 9, by_account=True, by_wckey=False)),
+        "SizesByWCKey": ReportSpec("Job Sizes by Wckey", sizes.KEYWORDS,
+                                   _job_report_builder("Wckey", 9, by_account=False, by_wckey=True)),
+        "SizesByAccountAndWCKey": ReportSpec("Job Sizes", sizes.KEYWORDS, _job_report_builder(
             "Account", -20, by_account=True, by_wckey=True)),
     },
     "reservation": {
-        "Utilization": Kind("Reservation Utilization", "names nodes", _of_usage(
-            Usage.reservations, "cluster,name,start,end", "allocated,idle"), tells_length=False),
+        "Utilization": ReportSpec("Reservation Utilization", "names nodes", _usage_report_builder(
+            UsageReports.reservations, "cluster,name,start,end", "allocated,idle"), shows_duration=False),
     },
     "user": {
-        "TopUsage": Kind("Top {} Users", "users accounts topcount group", _of_usage(
-            Usage.top, _BY_USER, "used,energy")),
+        "TopUsage": ReportSpec("Top {} Users", "users accounts topcount group", _usage_report_builder(
+            UsageReports.top_users, _USER_FORMAT, "used,energy")),
     },
 }  # fmt: skip
 VOCABULARY = {f"Reports for {area}": its for area, its in REPORTS.items()}
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Print a report."""
-    given, words = parse("sreport", OPTIONS, argv)
-    if not words:
-        return prompt.serve("sreport", OPTIONS, argv, lambda line: run(line, controller))
-    options, (area, name) = table.options_of(given, "clusters", "tres"), [*words, "", ""][:2]
-    with accounts("sreport", controller()) as asked:
-        reports = table.named(_OTHER_REPORTS.get(area.lower(), area), REPORTS, "report")
-        kind = table.named(_OTHER_REPORTS.get(name.lower(), name), reports, "report")
-        is_wide = clusters.wants_federation("sreport", options, controller())
-        question = Question(asked, options, words[2:], kind.words.split(), asked.federation() if is_wide else None)
-        title, made = kind.title.format(question.count("topcount", 10)), kind.make(question)
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run sreport and return its exit status."""
+    parsed, args = parse("sreport", OPTIONS, argv)
+    if not args:
+        return prompt.run_interactive("sreport", OPTIONS, argv, lambda line: run(line, controller))
+    options, (area, name) = table.collect_options(parsed, "clusters", "tres"), [*args, "", ""][:2]
+    with open_accounting("sreport", controller()) as client:
+        reports = table.match_keyword(_REPORT_ALIASES.get(area.lower(), area), REPORTS, "report")
+        spec = table.match_keyword(_REPORT_ALIASES.get(name.lower(), name), reports, "report")
+        is_federated = clusters.wants_federation("sreport", options, controller())
+        query = ReportQuery(
+            client, options, args[2:], spec.keywords.split(), client.federation() if is_federated else None
+        )
+        title, report = spec.title.format(query.get_count("topcount", 10)), spec.build(query)
     if "noheader" not in options:
-        span = f"{texts.moment(question.start_s)} - {texts.moment(question.end_s - 1)}"
-        length = f" ({question.end_s - question.start_s} secs)" * kind.tells_length
-        print(_RULE, f"{title} {span}{length}", *made.notes, _RULE, sep="\n")
-    table.show(made.columns, made.rows, options)
+        span = f"{texts.format_time(query.start_s)} - {texts.format_time(query.end_s - 1)}"
+        length = f" ({query.end_s - query.start_s} secs)" * spec.shows_duration
+        print(_RULE, f"{title} {span}{length}", *report.notes, _RULE, sep="\n")
+    table.print_table(report.columns, report.rows, options)
     return 0
 
 
-def _columns(rows: list[Row], question: Question, least: int) -> list[table.Column]:
-    """Those that the rows have; amounts are at least so wide."""
+def _available_columns(rows: list[Row], query: ReportQuery, min_width: int) -> list[table.Column]:
+    """Return the columns present in the rows, with amount columns at least `min_width` wide."""
 
-    def of_amounts(title: str) -> table.Column:
-        width = 10 if title == "TRES Count" else question.unit.width((row[title] for row in rows), least)
-        return table.Column(title, width, lambda row: question.unit.text(row[title]))
+    def amount_column(title: str) -> table.Column:
+        width = 10 if title == "TRES Count" else query.unit.column_width((row[title] for row in rows), min_width)
+        return table.Column(title, width, lambda row: query.unit.format(row[title]))
 
-    widths = _WIDTHS | ({"Account": -20} if "tree" in question.said else {})
+    widths = _WIDTHS | ({"Account": -20} if "tree" in query.params else {})
     return [
-        table.Column(title, widths[title], itemgetter(title)) if title in widths else of_amounts(title)
-        for title in (*_WIDTHS, *_AMOUNTS)
+        table.Column(title, widths[title], itemgetter(title)) if title in widths else amount_column(title)
+        for title in (*_WIDTHS, *_AMOUNT_COLUMNS)
         if not rows or title in rows[0]
     ]

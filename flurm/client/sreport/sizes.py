@@ -1,4 +1,4 @@
-"""`sreport job`: the time of jobs, or their number, by how many CPUs they had and by account or wckey."""
+"""`sreport job`: the usage or number of jobs, grouped by CPU count and by account or wckey."""
 
 from __future__ import annotations
 
@@ -7,110 +7,119 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from itertools import pairwise
 
-from flurm.accounting.tres import amounts
-from flurm.client.accounting.asking import gid_of, parts, uid_of
+from flurm.accounting.tres import parse_amounts
+from flurm.client.accounting.asking import parse_gid, parse_uid, split_commas
 from flurm.client.accounting.table import Column
-from flurm.client.sreport.question import Question, Row
-from flurm.client.sreport.units import Amount
-from flurm.client.steps.names import selected
-from flurm.core.records.case import lowered
+from flurm.client.sreport.question import ReportQuery, Row
+from flurm.client.sreport.units import UsageAmount
+from flurm.client.steps.names import parse_selected_step
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.registry import CPU
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag, DbJobFlag, JobCondFlag
 
-__all__ = ["WORDS", "Sizes"]
+__all__ = ["KEYWORDS", "JobSizeReport"]
 
-WORDS = "clusters accounts acctasparent flatview gid grouping jobs nodes partitions printjobcount users wckeys"
-_USUAL = "50,250,500,1000"
+KEYWORDS = "clusters accounts acctasparent flatview gid grouping jobs nodes partitions printjobcount users wckeys"
+_DEFAULT_GROUPING = "50,250,500,1000"
 
 
-class Sizes:
-    """A row for each account, wckey or pair of them; a column for each range of sizes. Raises ValueError."""
+class JobSizeReport:
+    """A report with a row per account, wckey or pair of both, and a column per job size range.
 
-    def __init__(self, question: Question, *, by_account: bool, by_wckey: bool) -> None:
-        if len(question.kinds) > 1:
+    The constructor fetches the jobs and may raise ValueError.
+    """
+
+    def __init__(self, query: ReportQuery, *, by_account: bool, by_wckey: bool) -> None:
+        if len(query.tres_ids) > 1:
             raise ValueError("job reports support only one TRES at a time")
-        self._question, self._counts_jobs = question, "printjobcount" in question.said
-        self._is_flat = "flatview" in question.said or not by_account
-        jobs = [job for job in self._jobs() if job.elapsed]
-        self._least, self._titles = self._ranges({_amount(job, CPU) for job in jobs})
+        self._query, self._counts_jobs = query, "printjobcount" in query.params
+        self._is_flat = "flatview" in query.params or not by_account
+        jobs = [job for job in self._fetch_jobs() if job.elapsed]
+        self._lower_bounds, self._titles = self._size_ranges({_allocated_amount(job, CPU) for job in jobs})
         self._sums: dict[tuple[str, str], Counter[int]] = defaultdict(Counter)
-        accounts_of = self._accounts() if by_account else lambda _: [""]
+        accounts_of = self._account_resolver() if by_account else lambda _: [""]
         for job in jobs:
-            place = bisect_right(self._least, _amount(job, CPU)) - 1
+            bucket = bisect_right(self._lower_bounds, _allocated_amount(job, CPU)) - 1
             for account in accounts_of(job):
                 name = ":".join([account] * by_account + [job.wckey or ""] * by_wckey)
-                seconds = job.elapsed * _amount(job, question.kinds[0])
-                self._sums[job.cluster or "", name][place] += 1 if self._counts_jobs else seconds
+                seconds = job.elapsed * _allocated_amount(job, query.tres_ids[0])
+                self._sums[job.cluster or "", name][bucket] += 1 if self._counts_jobs else seconds
 
     def rows(self) -> list[Row]:
-        """By cluster and name."""
-        wholes = Counter[str]()
+        """Return the rows, sorted by cluster and name."""
+        totals = Counter[str]()
         for (cluster, _), sums in self._sums.items():
-            wholes[cluster] += sums.total()
+            totals[cluster] += sums.total()
         return [
-            {"Cluster": cluster, "Account": name, "Wckey": name, "sums": sums, "whole": wholes[cluster]}
+            {"Cluster": cluster, "Account": name, "Wckey": name, "sums": sums, "whole": totals[cluster]}
             for (cluster, name), sums in sorted(self._sums.items())
         ]
 
     def columns(self) -> list[Column]:
-        """Those that follow the names."""
-        unit = self._question.unit
+        """Return the size range columns and the `% of cluster` column."""
+        unit = self._query.unit
 
-        def of_range(place: int, title: str) -> Column:
-            def text(row: Row) -> str:
-                return unit.text(Amount(row["sums"][place], {"": row["sums"].total()}, self._counts_jobs))
+        def range_column(bucket: int, title: str) -> Column:
+            def format_cell(row: Row) -> str:
+                return unit.format(UsageAmount(row["sums"][bucket], {"": row["sums"].total()}, self._counts_jobs))
 
-            return Column(title, 20 if unit.name and unit.has_part else 13, text)
+            return Column(title, 20 if unit.name and unit.shows_percent else 13, format_cell)
 
-        part = Column("% of cluster", 12, lambda row: f"{100 * row['sums'].total() / (row['whole'] or 1):.2f}%")
-        return [*(of_range(*each) for each in enumerate(self._titles)), part]
+        percent_column = Column(
+            "% of cluster", 12, lambda row: f"{100 * row['sums'].total() / (row['whole'] or 1):.2f}%"
+        )
+        return [*(range_column(*item) for item in enumerate(self._titles)), percent_column]
 
-    def _jobs(self) -> list[wire.DbJob]:
-        """Each run, cut to the report's time."""
-        question, listed = self._question, self._question.listed
+    def _fetch_jobs(self) -> list[wire.DbJob]:
+        """Return every matching job run, truncated to the report's period."""
+        query, get_list = self._query, self._query.get_list
         cond = wire.DbJobCond(
-            acct_list=listed("accounts") if self._is_flat else None, cluster_list=question.clusters,
+            acct_list=get_list("accounts") if self._is_flat else None, cluster_list=query.clusters,
             flags=int(JobCondFlag.DUP | JobCondFlag.NO_STEP), db_flags=int(DbJobFlag.NOTSET),
-            usage_start=question.start_s, usage_end=question.end_s, used_nodes=question.said.get("nodes"),
-            groupid_list=[str(gid_of(each)) for each in listed("gid") or ()],
-            userid_list=[str(uid_of(each)) for each in listed("users") or ()],
-            step_list=[selected(each) for each in listed("jobs") or ()] or None,
-            partition_list=listed("partitions"), wckey_list=listed("wckeys"),
+            usage_start=query.start_s, usage_end=query.end_s, used_nodes=query.params.get("nodes"),
+            groupid_list=[str(parse_gid(item)) for item in get_list("gid") or ()],
+            userid_list=[str(parse_uid(item)) for item in get_list("users") or ()],
+            step_list=[parse_selected_step(item) for item in get_list("jobs") or ()] or None,
+            partition_list=get_list("partitions"), wckey_list=get_list("wckeys"),
         )  # fmt: skip
-        return question.asked.items(Dbd.DBD_GET_JOBS_COND, cond)
+        return query.client.fetch_items(Dbd.DBD_GET_JOBS_COND, cond)
 
-    def _ranges(self, sizes: set[int]) -> tuple[list[int], list[str]]:
-        """Where each begins, and its title."""
-        given = parts(self._question.said.get("grouping", _USUAL))
-        what = "TRES" if self._question.names_tres else "CPUs"
-        if [each.lower() for each in given] == ["individual"]:
-            return sorted(sizes), [f"{each} {what}" for each in sorted(sizes)]
-        if not all(each.isdecimal() for each in given):
-            raise ValueError(f"grouping={','.join(given)}: expected a list of CPU counts, or 'individual'")
-        least = sorted({0, *map(int, given)})
-        return least, [*(f"{low}-{high - 1} {what}" for low, high in pairwise(least)), f">= {least[-1]} {what}"]
+    def _size_ranges(self, sizes: set[int]) -> tuple[list[int], list[str]]:
+        """Return the lower bounds and the titles of the job size ranges."""
+        grouping = split_commas(self._query.params.get("grouping", _DEFAULT_GROUPING))
+        label = "TRES" if self._query.has_explicit_tres else "CPUs"
+        if [item.lower() for item in grouping] == ["individual"]:
+            return sorted(sizes), [f"{item} {label}" for item in sorted(sizes)]
+        if not all(item.isdecimal() for item in grouping):
+            raise ValueError(f"grouping={','.join(grouping)}: expected a list of CPU counts, or 'individual'")
+        bounds = sorted({0, *map(int, grouping)})
+        return bounds, [*(f"{low}-{high - 1} {label}" for low, high in pairwise(bounds)), f">= {bounds[-1]} {label}"]
 
-    def _accounts(self) -> Callable[[wire.DbJob], list[str]]:
-        """For which a job counts: its own, else those above it that are named, or stand right below a named one."""
+    def _account_resolver(self) -> Callable[[wire.DbJob], list[str]]:
+        """Return a function that gives the accounts under which a job is counted.
+
+        In a flat view that is the job's own account. Otherwise it is those of its ancestors that are selected or, with
+        AcctAsParent, whose parent is.
+        """
         if self._is_flat:
             return lambda job: [job.account or ""]
-        question = self._question
-        cond = wire.DbAssocCond(cluster_list=question.clusters, with_deleted=1, flags=AssocCondFlag.WITH_DELETED)
-        known = {(each.cluster, each.id): each for each in question.asked.items(Dbd.DBD_GET_ASSOCS, cond)}
-        named = {lowered(each) for each in question.listed("accounts") or ["root"]}
-        goes_by = "parent_acct" if "acctasparent" in question.said else "acct"
+        query = self._query
+        cond = wire.DbAssocCond(cluster_list=query.clusters, with_deleted=1, flags=AssocCondFlag.WITH_DELETED)
+        assocs = {(item.cluster, item.id): item for item in query.client.fetch_items(Dbd.DBD_GET_ASSOCS, cond)}
+        selected_accounts = {ascii_lower(item) for item in query.get_list("accounts") or ["root"]}
+        match_field = "parent_acct" if "acctasparent" in query.params else "acct"
 
-        def above(job: wire.DbJob) -> list[str]:
-            found, place = [], known.get((job.cluster, job.associd))
-            while place is not None:
-                found += [place.acct] * (not place.user and getattr(place, goes_by) in named)
-                place = known.get((job.cluster, place.parent_id))
-            return found
+        def matching_ancestors(job: wire.DbJob) -> list[str]:
+            accounts, assoc = [], assocs.get((job.cluster, job.associd))
+            while assoc is not None:
+                accounts += [assoc.acct] * (not assoc.user and getattr(assoc, match_field) in selected_accounts)
+                assoc = assocs.get((job.cluster, assoc.parent_id))
+            return accounts
 
-        return above
+        return matching_ancestors
 
 
-def _amount(job: wire.DbJob, kind: int) -> int:
-    return max(0, amounts(job.tres_alloc_str).get(kind, 0))
+def _allocated_amount(job: wire.DbJob, tres_id: int) -> int:
+    return max(0, parse_amounts(job.tres_alloc_str).get(tres_id, 0))

@@ -1,55 +1,59 @@
-"""Usage as sreport writes it: as a time, as a part of what the cluster has had, or as both."""
+"""sreport's display units: a time, a percentage of the cluster's total, or both."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import NamedTuple
 
-__all__ = ["UNITS", "Amount"]
+__all__ = ["UNITS", "UsageAmount"]
 
 
-class Amount(NamedTuple):
-    """Seconds of a TRES, and by cluster those of which they are a part; or a count of things, which has no unit."""
+class UsageAmount(NamedTuple):
+    """TRES seconds with the per-cluster totals that are the base for percentages, or a unitless count."""
 
     seconds: int
-    wholes: dict[str, int]
+    totals: dict[str, int]
     is_count: bool = False
 
-    def plus(self, other: Amount) -> Amount:
-        """Both; a cluster counts once."""
+    def plus(self, other: UsageAmount) -> UsageAmount:
+        """Return the sum of two amounts, counting each cluster's total only once."""
         if self.is_count:
-            return Amount(sum((wholes := self.wholes | other.wholes).values()), wholes, is_count=True)
-        return Amount(self.seconds + other.seconds, self.wholes | other.wholes)
+            return UsageAmount(sum((totals := self.totals | other.totals).values()), totals, is_count=True)
+        return UsageAmount(self.seconds + other.seconds, self.totals | other.totals)
 
 
-class Unit(NamedTuple):
-    """One of `-t`; without a name there is the part alone."""
+class DisplayUnit(NamedTuple):
+    """A unit selected with `-t`. A unit without a name shows only the percentage."""
 
     name: str | None
     seconds: int
-    has_part: bool = False
+    shows_percent: bool = False
 
-    def title(self, of_what: str) -> str:
-        """`CPU Hours/Percentage of Total`."""
-        return "/".join([f"{of_what} {self.name}".lstrip()] * bool(self.name) + ["Percentage of Total"] * self.has_part)
+    def title(self, resource: str) -> str:
+        """Return the unit's heading, such as `CPU Hours/Percentage of Total`."""
+        return "/".join(
+            [f"{resource} {self.name}".lstrip()] * bool(self.name) + ["Percentage of Total"] * self.shows_percent
+        )
 
-    def text(self, amount: Amount) -> str:
-        """`431(25.66%)`."""
+    def format(self, amount: UsageAmount) -> str:
+        """Format an amount in this unit, such as `431(25.66%)`."""
         if amount.is_count:
             return str(amount.seconds)
-        part = f"{100 * amount.seconds / (sum(amount.wholes.values()) or 1):.2f}%"
-        return self._count(amount) + f"({part})" * self.has_part if self.name else part
+        percent = f"{100 * amount.seconds / (sum(amount.totals.values()) or 1):.2f}%"
+        return self._format_number(amount) + f"({percent})" * self.shows_percent if self.name else percent
 
-    def width(self, amounts: Iterable[Amount], least: int) -> int:
-        """Of a column with these."""
-        return max([least, *(len(self._count(each)) for each in amounts)]) + 9 * bool(self.name and self.has_part)
+    def column_width(self, amounts: Iterable[UsageAmount], min_width: int) -> int:
+        """Return the column width needed for these amounts."""
+        return max([min_width, *(len(self._format_number(amount)) for amount in amounts)]) + 9 * bool(
+            self.name and self.shows_percent
+        )
 
-    def _count(self, amount: Amount) -> str:
+    def _format_number(self, amount: UsageAmount) -> str:
         return str(round(amount.seconds / self.seconds))
 
 
 UNITS = {
-    "Seconds": Unit("Seconds", 1), "Minutes": Unit("Minutes", 60), "Hours": Unit("Hours", 3600),
-    "Percent": Unit(None, 1, has_part=True), "SecPer": Unit("Seconds", 1, has_part=True),
-    "MinPer": Unit("Minutes", 60, has_part=True), "HourPer": Unit("Hours", 3600, has_part=True),
+    "Seconds": DisplayUnit("Seconds", 1), "Minutes": DisplayUnit("Minutes", 60), "Hours": DisplayUnit("Hours", 3600),
+    "Percent": DisplayUnit(None, 1, shows_percent=True), "SecPer": DisplayUnit("Seconds", 1, shows_percent=True),
+    "MinPer": DisplayUnit("Minutes", 60, shows_percent=True), "HourPer": DisplayUnit("Hours", 3600, shows_percent=True),
 }  # fmt: skip

@@ -1,4 +1,4 @@
-"""The reports that are made of summed usage: of clusters, accounts, users, wckeys and reservations."""
+"""sreport's usage reports for clusters, accounts, users, wckeys and reservations."""
 
 from __future__ import annotations
 
@@ -10,186 +10,217 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any
 
-from flurm.bridge.times import full_span
+from flurm.bridge.times import format_full_duration
 from flurm.client import texts
-from flurm.client.accounting.tree import in_tree
-from flurm.client.scontrol.reservations import flags_text
-from flurm.client.sreport.question import Question, Row
-from flurm.client.sreport.units import Amount
+from flurm.client.accounting.tree import walk_tree
+from flurm.client.scontrol.reservations import format_reservation_flags
+from flurm.client.sreport.question import ReportQuery, Row
+from flurm.client.sreport.units import UsageAmount
 from flurm.core.records.registry import ENERGY
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
 
-__all__ = ["TIMES", "Usage"]
+__all__ = ["TIME_CATEGORIES", "UsageReports"]
 
-TIMES = {"Allocated": "alloc", "Down": "down", "PLND Down": "pdown", "Idle": "idle", "Planned": "plan"}
-"""What a cluster's time is divided into."""
+TIME_CATEGORIES = {"Allocated": "alloc", "Down": "down", "PLND Down": "pdown", "Idle": "idle", "Planned": "plan"}
+"""The categories of a cluster's time: the field prefix by column title."""
 
 
-class Usage:
-    """Each public method gives the rows of a report."""
+class UsageReports:
+    """The usage reports for one query. Each public method returns the rows of one report."""
 
-    def __init__(self, question: Question) -> None:
-        self._question, self._asked, self._kinds = question, question.asked, question.kinds
+    def __init__(self, query: ReportQuery) -> None:
+        self._query, self._client, self._tres_ids = query, query.client, query.tres_ids
         self._periods = cache(self._periods_of)
-        self._reported, self._size = cache(self._reported_of), cache(self._size_of)
+        self._reported, self._mean_count = cache(self._reported_seconds), cache(self._mean_tres_count)
 
     def utilization(self) -> list[Row]:
-        """What has become of each cluster's time."""
-        length_s = self._question.end_s - self._question.start_s
+        """Return each cluster's allocated, down, planned and idle time per TRES."""
+        length_s = self._query.end_s - self._query.start_s
         rows = [
-            {"Cluster": name, **self._of_tres(name, kind), "Over Comm": self._sum(each, kind, "over")}
-            | {"Reported": Amount(self._reported(name, kind), {name: self._size(name, kind) * length_s})}
-            | {title: self._sum(each, kind, what) for title, what in TIMES.items()}
-            for name, each in self._clusters.items()
-            for kind in self._kinds
-            if self._periods(name, kind)
+            {
+                "Cluster": name,
+                **self._tres_cells(name, tres_id),
+                "Over Comm": self._sum_seconds(record, tres_id, "over"),
+            }
+            | {
+                "Reported": UsageAmount(
+                    self._reported(name, tres_id), {name: self._mean_count(name, tres_id) * length_s}
+                )
+            }
+            | {title: self._sum_seconds(record, tres_id, category) for title, category in TIME_CATEGORIES.items()}
+            for name, record in self._clusters.items()
+            for tres_id in self._tres_ids
+            if self._periods(name, tres_id)
         ]
-        return self._merged(rows)
+        return self._merge_federation(rows)
 
-    def by_account(self, *, with_those_below: bool = True) -> list[Row]:
-        """Along the tree of accounts."""
-        question = self._question
-        flags = AssocCondFlag.WITH_USAGE | AssocCondFlag.WITH_DELETED | AssocCondFlag.SUB_ACCTS * with_those_below
+    def by_account(self, *, with_subaccounts: bool = True) -> list[Row]:
+        """Return the usage of accounts and their users in tree order."""
+        query = self._query
+        flags = AssocCondFlag.WITH_USAGE | AssocCondFlag.WITH_DELETED | AssocCondFlag.SUB_ACCTS * with_subaccounts
         cond = wire.DbAssocCond(
-            question.listed("accounts") or [], user_list=question.listed("users"), flags=flags,
-            with_sub_accts=int(with_those_below), **question.with_usage,
+            query.get_list("accounts") or [], user_list=query.get_list("users"), flags=flags,
+            with_sub_accts=int(with_subaccounts), **query.usage_filter,
         )  # fmt: skip
-        indent = " " * ("tree" in question.said)
+        indent = " " * ("tree" in query.params)
         rows = [
-            {"Account": f"{indent * depth}{each.acct}", **self._used(each, kind)}
-            for depth, each in in_tree(self._asked.items(Dbd.DBD_GET_ASSOCS, cond))
-            for kind in self._kinds
-            if each.accounting_list
+            {"Account": f"{indent * depth}{record.acct}", **self._usage_cells(record, tres_id)}
+            for depth, record in walk_tree(self._client.fetch_items(Dbd.DBD_GET_ASSOCS, cond))
+            for tres_id in self._tres_ids
+            if record.accounting_list
         ]
-        return self._merged(rows)
+        return self._merge_federation(rows)
 
     def by_user(self) -> list[Row]:
-        """In the accounts that are named, not in those below them."""
-        every = self.by_account(with_those_below=False)
-        rows = [row | {"Account": row["Account"].strip()} for row in every if row["Login"]]
-        if "group" in self._question.said:
+        """Return users' usage in the selected accounts, excluding subaccounts, highest first."""
+        all_rows = self.by_account(with_subaccounts=False)
+        rows = [row | {"Account": row["Account"].strip()} for row in all_rows if row["Login"]]
+        if "group" in self._query.params:
             accounts: dict[tuple[str, str], dict[str, None]] = defaultdict(dict)
             for row in rows:
                 accounts[row["Cluster"], row["Login"]][row["Account"]] = None
-            rows = _summed([row | {"Account": ", ".join(accounts[row["Cluster"], row["Login"]])} for row in rows])
-        return self._most_first(rows)
+            rows = _sum_rows([row | {"Account": ", ".join(accounts[row["Cluster"], row["Login"]])} for row in rows])
+        return self._sort_by_usage(rows)
 
-    def top(self) -> list[Row]:
-        """Each cluster's first of `by_user`."""
-        most = self._question.count("topcount", 10) * len(self._kinds)
-        return [row for _, its in groupby(self.by_user(), itemgetter("Cluster")) for row in [*its][:most]]
+    def top_users(self) -> list[Row]:
+        """Return the rows of each cluster's `topcount` heaviest users."""
+        max_rows = self._query.get_count("topcount", 10) * len(self._tres_ids)
+        return [row for _, group in groupby(self.by_user(), itemgetter("Cluster")) for row in [*group][:max_rows]]
 
     def by_user_and_wckey(self) -> list[Row]:
-        """Who has used most comes first."""
-        return self._most_first(self._wckeys())
+        """Return the usage per user and wckey, highest first."""
+        return self._sort_by_usage(self._wckey_rows())
 
     def by_wckey(self) -> list[Row]:
-        """Each one's sum, and then its users."""
-        rows = self._wckeys()
-        sums = _summed([row | {"Login": "", "Proper Name": ""} for row in rows])
+        """Return each wckey's total usage followed by that of its users."""
+        rows = self._wckey_rows()
+        sums = _sum_rows([row | {"Login": "", "Proper Name": ""} for row in rows])
         return sorted(sums + rows, key=lambda row: (row["Cluster"], row["WCKey"], row["Login"]))
 
     def reservations(self) -> list[Row]:
-        """The whole time of each that touches the report's."""
-        question = self._question
+        """Return the usage, over its whole duration, of each reservation that overlaps the report's period."""
+        query = self._query
         cond = wire.DbReservationCond(
-            question.clusters, name_list=question.listed("names"), nodes=question.said.get("nodes"),
-            time_start=question.start_s, time_end=question.end_s, with_usage=1,
+            query.clusters, name_list=query.get_list("names"), nodes=query.params.get("nodes"),
+            time_start=query.start_s, time_end=query.end_s, with_usage=1,
         )  # fmt: skip
-        found = sorted(
-            self._asked.items(Dbd.DBD_GET_RESVS, cond), key=lambda its: (its.cluster, its.name, its.time_start)
+        records = sorted(
+            self._client.fetch_items(Dbd.DBD_GET_RESVS, cond),
+            key=lambda resv: (resv.cluster, resv.name, resv.time_start),
         )
         return [
-            self._reserved(each, tres)
-            for each in found
-            for tres in each.tres_list or ()
-            if tres.id in self._kinds or not question.names_tres
+            self._reservation_row(record, tres)
+            for record in records
+            for tres in record.tres_list or ()
+            if tres.id in self._tres_ids or not query.has_explicit_tres
         ]
 
-    def _reserved(self, reservation: wire.DbReservation, tres: Any) -> Row:
+    def _reservation_row(self, reservation: wire.DbReservation, tres: Any) -> Row:
         length_s = reservation.time_end - reservation.time_start
-        whole = {"": (whole_s := length_s * tres.count)}
+        totals = {"": (total_s := length_s * tres.count)}
         return {
-            "Cluster": reservation.cluster, "Name": reservation.name, "Start": texts.moment(reservation.time_start),
-            "End": texts.moment(reservation.time_end), "TRES Name": self._asked.tres.get(tres.id),
-            "Allocated": Amount(tres.alloc_secs, whole), "Idle": Amount(max(0, whole_s - tres.alloc_secs), whole),
+            "Cluster": reservation.cluster, "Name": reservation.name,
+            "Start": texts.format_time(reservation.time_start),
+            "End": texts.format_time(reservation.time_end), "TRES Name": self._client.tres.get(tres.id),
+            "Allocated": UsageAmount(tres.alloc_secs, totals),
+            "Idle": UsageAmount(max(0, total_s - tres.alloc_secs), totals),
             "Nodes": reservation.nodes, "Associations": (reservation.assocs or "").strip(","), "Id": reservation.id,
-            "Flags": flags_text(reservation.flags), "TotalTime": full_span(length_s), "TRES Time": full_span(whole_s),
-            "TRES Count": Amount(tres.count, {}, is_count=True),
+            "Flags": format_reservation_flags(reservation.flags), "TotalTime": format_full_duration(length_s),
+            "TRES Time": format_full_duration(total_s),
+            "TRES Count": UsageAmount(tres.count, {}, is_count=True),
         }  # fmt: skip
 
-    def _wckeys(self) -> list[Row]:
-        question = self._question
+    def _wckey_rows(self) -> list[Row]:
+        query = self._query
         cond = wire.DbWckeyCond(
-            name_list=question.listed("wckeys"), user_list=question.listed("users"), **question.with_usage
+            name_list=query.get_list("wckeys"), user_list=query.get_list("users"), **query.usage_filter
         )
-        found = [each for each in self._asked.items(Dbd.DBD_GET_WCKEYS, cond) if each.accounting_list]
-        return self._merged([{"WCKey": each.name, **self._used(each, kind)} for each in found for kind in self._kinds])
+        records = [record for record in self._client.fetch_items(Dbd.DBD_GET_WCKEYS, cond) if record.accounting_list]
+        return self._merge_federation(
+            [
+                {"WCKey": record.name, **self._usage_cells(record, tres_id)}
+                for record in records
+                for tres_id in self._tres_ids
+            ]
+        )
 
-    def _used(self, record: Any, kind: int) -> Row:
-        """Of an association or a wckey."""
+    def _usage_cells(self, record: Any, tres_id: int) -> Row:
+        """Return the user, TRES and usage cells for an association or wckey."""
         return {
             "Cluster": record.cluster, "Login": record.user, "Proper Name": _proper_name(record.user),
-            **self._of_tres(record.cluster, kind),
-            "Used": self._sum(record, kind, "alloc"), "Energy": self._sum(record, ENERGY, "alloc"),
+            **self._tres_cells(record.cluster, tres_id),
+            "Used": self._sum_seconds(record, tres_id, "alloc"), "Energy": self._sum_seconds(record, ENERGY, "alloc"),
         }  # fmt: skip
 
-    def _most_first(self, rows: list[Row]) -> list[Row]:
-        """Cluster by cluster. A user's lines for several TRES stay together, in the order of the first."""
-        step = len(self._kinds)
+    def _sort_by_usage(self, rows: list[Row]) -> list[Row]:
+        """Sort rows by cluster and descending usage of the first TRES, keeping each user's rows together."""
+        step = len(self._tres_ids)
         users = [rows[first : first + step] for first in range(0, len(rows), step)]
-        users.sort(key=lambda its: (its[0]["Cluster"], -its[0]["Used"].seconds, its[0]["Login"]))
-        return [row for its in users for row in its]
+        users.sort(key=lambda group: (group[0]["Cluster"], -group[0]["Used"].seconds, group[0]["Login"]))
+        return [row for group in users for row in group]
 
-    def _of_tres(self, cluster: str, kind: int) -> Row:
-        size = self._size(cluster, kind)
-        return {"TRES Name": self._asked.tres[kind], "TRES Count": Amount(size, {cluster: size}, is_count=True)}
+    def _tres_cells(self, cluster: str, tres_id: int) -> Row:
+        size = self._mean_count(cluster, tres_id)
+        return {
+            "TRES Name": self._client.tres[tres_id],
+            "TRES Count": UsageAmount(size, {cluster: size}, is_count=True),
+        }
 
-    def _sum(self, record: Any, kind: int, what: str) -> Amount:
-        periods = [each for each in record.accounting_list or () if each.tres_rec.id == kind]
-        seconds = sum(getattr(each, f"{what}_secs") for each in periods)
+    def _sum_seconds(self, record: Any, tres_id: int, category: str) -> UsageAmount:
+        """Sum a record's seconds of one TRES and category over all periods."""
+        periods = [period for period in record.accounting_list or () if period.tres_rec.id == tres_id]
+        seconds = sum(getattr(period, f"{category}_secs") for period in periods)
         cluster = str(record.name if isinstance(record, wire.DbCluster) else record.cluster)
-        return Amount(seconds, {cluster: self._reported(cluster, kind)} if self._question.unit.has_part else {})
+        return UsageAmount(
+            seconds, {cluster: self._reported(cluster, tres_id)} if self._query.unit.shows_percent else {}
+        )
 
     @cached_property
     def _clusters(self) -> dict[str, wire.DbCluster]:
-        found = self._asked.items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond(**self._question.with_usage))
-        return {each.name: each for each in found}
+        """The selected clusters with their usage, by name."""
+        records = self._client.fetch_items(Dbd.DBD_GET_CLUSTERS, wire.DbClusterCond(**self._query.usage_filter))
+        return {record.name: record for record in records}
 
-    def _periods_of(self, cluster: str, kind: int) -> list[wire.DbClusterAccounting]:
-        known = self._clusters.get(cluster)
-        return [each for each in (known and known.accounting_list) or () if each.tres_rec.id == kind]
+    def _periods_of(self, cluster: str, tres_id: int) -> list[wire.DbClusterAccounting]:
+        """Return a cluster's per-period usage records for one TRES."""
+        record = self._clusters.get(cluster)
+        return [period for period in (record and record.accounting_list) or () if period.tres_rec.id == tres_id]
 
-    def _reported_of(self, cluster: str, kind: int) -> int:
-        """All seconds of a TRES that are accounted for."""
-        return sum(getattr(each, f"{what}_secs") for each in self._periods(cluster, kind) for what in TIMES.values())
+    def _reported_seconds(self, cluster: str, tres_id: int) -> int:
+        """Return a cluster's total seconds of a TRES across all time categories."""
+        return sum(
+            getattr(period, f"{category}_secs")
+            for period in self._periods(cluster, tres_id)
+            for category in TIME_CATEGORIES.values()
+        )
 
-    def _size_of(self, cluster: str, kind: int) -> int:
-        """How much of a TRES the cluster has had, in the mean."""
-        counts = [each.tres_rec.count for each in self._periods(cluster, kind)]
+    def _mean_tres_count(self, cluster: str, tres_id: int) -> int:
+        """Return the cluster's average amount of a TRES over the report's periods."""
+        counts = [period.tres_rec.count for period in self._periods(cluster, tres_id)]
         return sum(counts) // max(len(counts), 1)
 
-    def _merged(self, rows: list[Row]) -> list[Row]:
-        """A federation is reported as one cluster, where several of its members have something to report."""
-        federation = self._question.federation
+    def _merge_federation(self, rows: list[Row]) -> list[Row]:
+        """Combine the rows of a federation into one cluster if several members have rows."""
+        federation = self._query.federation
         if federation is None or len({row["Cluster"] for row in rows}) < 2:
             return rows
-        return _summed([each | {"Cluster": f"FED:{federation.name}"} for each in rows])
+        return _sum_rows([member_row | {"Cluster": f"FED:{federation.name}"} for member_row in rows])
 
 
-def _summed(rows: list[Row]) -> list[Row]:
-    """One for those that differ in their amounts alone."""
+def _sum_rows(rows: list[Row]) -> list[Row]:
+    """Merge rows that differ only in their amounts by adding the amounts."""
     sums: dict[tuple[object, ...], Row] = {}
     for row in rows:
-        amounts = {title: value for title, value in row.items() if isinstance(value, Amount)}
+        amounts = {title: value for title, value in row.items() if isinstance(value, UsageAmount)}
         key = tuple(value for title, value in row.items() if title not in amounts)
         sums[key] = row | {title: value.plus(sums[key][title]) for title, value in amounts.items() if key in sums}
     return list(sums.values())
 
 
 def _proper_name(user: str | None) -> str:
+    """Return a user's full name from the GECOS field, or an empty string."""
     with contextlib.suppress(KeyError):
         return pwd.getpwnam(user or "").pw_gecos.partition(",")[0]
     return ""

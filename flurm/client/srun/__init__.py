@@ -1,1 +1,1 @@
-"""`srun`."""
+"""The `srun` command. Start with `command`, which lists the stages of a launch."""

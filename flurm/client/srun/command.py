@@ -1,7 +1,7 @@
-"""srun: run tasks as a step of the job that this is in, or of a job that is made for them.
+"""srun: run tasks as a step of the current job, or of a new job.
 
-its parts (`parts`) -> the job (`steps.allocation`) -> the step (`step`, `whole`)
--> its launch on each node (`launch`, `ready`) -> its end (`watch`)
+srun parses the step's components (`het_components`), gets an allocation (`steps.allocation`), creates the step (`step`,
+`het_layout`), launches it on each node (`launch`, `launcher`) and waits for it to end (`monitor`).
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ from pathlib import Path
 import msgspec
 
 from flurm.client import clusters, plugins
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused, with_exit_variables
-from flurm.client.sbatch.command import foretell
-from flurm.client.sbatch.options import from_environment
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError, exit_status_overrides
+from flurm.client.sbatch.command import run_test_only
+from flurm.client.sbatch.options import options_from_env
 from flurm.client.srun import launch, mpi, parts, step, whole
-from flurm.client.srun.files import Share
-from flurm.client.srun.heir import Heir
-from flurm.client.srun.options import OPTIONS, in_force
-from flurm.client.srun.parts import Part
-from flurm.client.srun.ready import Ready
-from flurm.client.srun.watch import PASSED_ON, Manners, Tasks, Watch
+from flurm.client.srun.files import TaskRange
+from flurm.client.srun.heir import Shepherd
+from flurm.client.srun.options import OPTIONS, effective_options
+from flurm.client.srun.parts import StepComponent
+from flurm.client.srun.ready import ComponentLauncher
+from flurm.client.srun.watch import FORWARDED_SIGNALS, ComponentTasks, StepMonitor, TerminationPolicy
 from flurm.client.steps import allocation, ends, groups, terminal
-from flurm.client.steps.asking import described, number
+from flurm.client.steps.asking import build_interactive_job, int_option
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.names import step_id
-from flurm.client.steps.nodes import Nodes
-from flurm.client.steps.streams import feed
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.names import make_step_id
+from flurm.client.steps.nodes import NodeClient
+from flurm.client.steps.streams import start_stdin_forwarding
+from flurm.client.steps.voice import CommandLog
 from flurm.node.launch_tasks import step_variables
-from flurm.threads import helper
+from flurm.threads import background_thread
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, OpenMode
 from protocol.hostlist import expand
@@ -43,221 +43,284 @@ from protocol.versions import Version
 
 __all__ = ["OPTIONS", "run"]
 
-_OF_THE_JOB = ("SLURM_SUBMIT_DIR", "SLURM_SUBMIT_HOST", "SLURM_JOB_NAME")
-_OF_SBATCH = ("SLURM_GET_USER_ENV", "SLURM_EXPORT_ENV", "SLURM_NTASKS", "SLURM_NPROCS")
+_JOB_ENV_VARS = ("SLURM_SUBMIT_DIR", "SLURM_SUBMIT_HOST", "SLURM_JOB_NAME")
+_SBATCH_ENV_VARS = ("SLURM_GET_USER_ENV", "SLURM_EXPORT_ENV", "SLURM_NTASKS", "SLURM_NPROCS")
 
 
-@with_exit_variables()
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """The exit status of the tasks."""
-    written = parts.read(argv)
-    given = [each for part in written for each in part.given]
-    plugins.present().settle(given)
-    voice = Voice("srun", "quiet" in dict(given), "verbose" in dict(given + from_environment(os.environ, OPTIONS)))
-    written = parts.agreed(written, voice)
-    options = in_force(written[0].given)
+@exit_status_overrides()
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Run srun and return the exit status of the tasks."""
+    segments = parts.parse_segments(argv)
+    parsed = [item for component in segments for item in component.parsed]
+    plugins.active_hooks().apply_options(parsed)
+    log = CommandLog("srun", "quiet" in dict(parsed), "verbose" in dict(parsed + options_from_env(os.environ, OPTIONS)))
+    segments = parts.propagate_step_options(segments, log)
+    options = effective_options(segments[0].parsed)
     if options.get("mpi") == "list":
         print("MPI plugin types are...", *mpi.PLUGINS, sep="\n\t")
         return 0
-    if not written[-1].command:
+    if not segments[-1].command:
         raise CommandError("srun: fatal: No command given to execute.")
-    asked, job_id, got = None, 0, []
+    client, job_id, allocs = None, 0, []
     if "jobid" in options:
-        asked = clusters.of_the_allocation(dict(given), controller)
-        job_id = parts.job_id_of(options, asked, voice)
-        got = parts.job_of(job_id, written, asked, voice)
-    packs = asked is not None and "cr_pack_nodes" in asked.config.select_type_parameters.lower()
-    every = parts.within(written, got, job_id, voice, packs=packs) if got else parts.alone(written, voice)
+        client = clusters.allocation_cluster(dict(parsed), controller)
+        job_id = parts.resolve_jobid_option(options, client, log)
+        allocs = parts.fetch_allocations(job_id, segments, client, log)
+    pack_nodes = client is not None and "cr_pack_nodes" in client.config.select_type_parameters.lower()
+    components = (
+        parts.for_existing_job(segments, allocs, job_id, log, pack_nodes=pack_nodes)
+        if allocs
+        else parts.for_new_job(segments, log)
+    )
     jobs = []
-    for part in every:
-        voice.tell_options(part.options)
-        name = Path(part.command[0]).name if got else os.environ.get("SLURM_JOB_NAME") or Path(every[0].command[0]).name
-        jobs.append(job := described(part.options, name, argv, voice))
-        if every[1:] and not job.open_mode:  # they may share a file
+    for component in components:
+        log.dump_options(component.options)
+        name = (
+            Path(component.command[0]).name
+            if allocs
+            else os.environ.get("SLURM_JOB_NAME") or Path(components[0].command[0]).name
+        )
+        jobs.append(job := build_interactive_job(component.options, name, argv, log))
+        if components[1:] and not job.open_mode:  # Components may share an output file.
             job.open_mode = OpenMode.APPEND
-    asked = asked or clusters.choose("srun", clusters.named("srun", options, controller), jobs, controller)
+    client = client or clusters.choose_cluster(
+        "srun", clusters.requested_clusters("srun", options, controller), jobs, controller
+    )
     if "test_only" in options:
-        return max(foretell(job, asked, "srun", is_part=len(jobs) > 1) for job in jobs)
-    srun = _Srun(every, jobs, asked, voice)
-    return ends.exit_status(srun.within(got, job_id) if got else srun.alone())
+        return max(run_test_only(job, client, "srun", is_component=len(jobs) > 1) for job in jobs)
+    srun = _Srun(components, jobs, client, log)
+    return ends.exit_status(srun.run_in_existing_job(allocs, job_id) if allocs else srun.run_in_new_job())
 
 
 class _Srun:
-    """One run. All options are read first: nobody is to wait for his job to hear of a typing error."""
+    """One invocation of srun. Options are validated first, so a typo is reported before any queueing."""
 
     def __init__(
-        self, every: list[Part], jobs: list[wire.JobDescription], controller: Controller, voice: Voice
+        self,
+        components: list[StepComponent],
+        jobs: list[wire.JobDescription],
+        controller: ControllerClient,
+        log: CommandLog,
     ) -> None:
-        self._parts, self._jobs, self._controller, self._voice = every, jobs, controller, voice
-        self._options = options = every[0].options
-        """Those that hold for all parts are read here."""
+        self._components, self._jobs, self._controller, self._log = components, jobs, controller, log
+        self._options = options = components[0].options
+        """The source of the options that apply to all components."""
         self._config = config = controller.config
         self._mpi = (options.get("mpi") or config.mpi_default or "none").partition("_v")[0]
         if self._mpi not in mpi.PLUGINS:
-            raise voice.failure(f"Invalid MPI type '{self._mpi}', --mpi=list for acceptable types")
-        for part, job in zip(every, jobs, strict=True):
-            launch.cpu_bind_of(part.options, voice)
-            is_tested = config.test_exec and not {"multi_prog", "container"} & part.options.keys()
-            if is_tested and not launch.is_executable(part.command[0], job.work_dir or "."):
-                raise CommandError(f"srun: fatal: Can not execute {part.command[0]}")
-        self._patience_s = number(options, "immediate", voice)
-        site = {"kill_on_bad_exit": str(int(config.kill_on_bad_exit)), "wait": str(config.wait_time), **options}
-        self._manners = Manners(
-            bool(number(site, "kill_on_bad_exit", voice)), number(site, "wait", voice) or 0, "no_kill" in options,
+            raise log.make_error(f"Invalid MPI type '{self._mpi}', --mpi=list for acceptable types")
+        for component, job in zip(components, jobs, strict=True):
+            launch.parse_cpu_bind(component.options, log)
+            checks_executable = config.test_exec and not {"multi_prog", "container"} & component.options.keys()
+            if checks_executable and not launch.is_executable(component.command[0], job.work_dir or "."):
+                raise CommandError(f"srun: fatal: Can not execute {component.command[0]}")
+        self._timeout_s = int_option(options, "immediate", log)
+        with_defaults = {
+            "kill_on_bad_exit": str(int(config.kill_on_bad_exit)),
+            "wait": str(config.wait_time),
+            **options,
+        }
+        self._policy = TerminationPolicy(
+            bool(int_option(with_defaults, "kill_on_bad_exit", log)),
+            int_option(with_defaults, "wait", log) or 0,
+            "no_kill" in options,
             "quit" if "quit_on_interrupt" in options else "pass" if "disable_status" in options else "tell",
-        )  # fmt: skip
-        self._heir = Heir(controller)
+        )
+        self._shepherd = Shepherd(controller)
         self._inbox = Inbox(controller)
-        self._is_called_off = False
+        self._was_interrupted = False
 
-    def alone(self) -> int:
-        """Run the step in a job of its own; its wait status."""
-        for part, job in zip(self._parts, self._jobs, strict=True):
-            job.argv, job.other_port = list(part.command[:1]), self._inbox.port
+    def run_in_new_job(self) -> int:
+        """Allocate a job, run the step in it, release it, and return the step's wait status."""
+        for component, job in zip(self._components, self._jobs, strict=True):
+            job.argv, job.other_port = list(component.command[:1]), self._inbox.port
         try:
-            got = allocation.obtain(
-                self._jobs, self._controller, self._inbox, self._voice, self._patience_s,
-                lambda job_id: self._heir.leave(step_id(job_id)),
+            allocs = allocation.allocate(
+                self._jobs, self._controller, self._inbox, self._log, self._timeout_s,
+                lambda job_id: self._shepherd.set_targets(make_step_id(job_id)),
             )  # fmt: skip
-            self._heir.leave(step_id(job_id := got[0].job_id))
-            allocation.await_nodes(got, self._controller, self._inbox, self._voice, self._voice.tell_more)
-        except Refused as error:
-            self._voice.complain(error.message)
-            raise self._voice.failure(f"Unable to allocate resources: {error}") from error
+            self._shepherd.set_targets(make_step_id(job_id := allocs[0].job_id))
+            allocation.await_nodes(allocs, self._controller, self._inbox, self._log, self._log.verbose)
+        except RpcError as error:
+            self._log.error(error.message)
+            raise self._log.make_error(f"Unable to allocate resources: {error}") from error
         wait_status = 1 << 8
         try:
-            wait_status = self._run(got, job_id)
+            wait_status = self._run_step(allocs, job_id)
         finally:
-            allocation.give_back(job_id, NO_VAL if self._is_called_off else wait_status, self._controller, self._voice)
-            self._heir.leave()
+            allocation.release(job_id, NO_VAL if self._was_interrupted else wait_status, self._controller, self._log)
+            self._shepherd.set_targets()
         return wait_status
 
-    def within(self, got: list[wire.Allocation], job_id: int) -> int:
-        """Run the step in a job that is there."""
-        wait_status = self._run(got, job_id)
-        self._heir.leave()
+    def run_in_existing_job(self, allocs: list[wire.Allocation], job_id: int) -> int:
+        """Run the step in an existing allocation and return its wait status."""
+        wait_status = self._run_step(allocs, job_id)
+        self._shepherd.set_targets()
         return wait_status
 
-    def _run(self, got: list[wire.Allocation], job_id: int) -> int:
-        """`got` is what each part of the job has, and `job_id` what the tasks are to call it."""
-        self._inbox.catch(*allocation.ENDING, *PASSED_ON, signal.SIGWINCH)
-        asked, programs = [], []
-        for part, job in zip(self._parts, self._jobs, strict=True):
-            own = got[part.group]
-            asked.append(step.request_for(job, own, part.options, self._voice))
-            programs.append(launch.program_of(part.command, part.options, asked[-1].num_tasks, self._voice))
-            cpus = ",".join(f"{n}(x{times})" for n, times in zip(own.cpus_per_node, own.cpu_count_reps, strict=True))
-            self._voice.tell_more(f"jobid {own.job_id}: nodes({own.node_cnt}):`{own.node_list}', cpu counts: {cpus}")
-        nodes = Nodes(self._controller, [name for part in self._parts for name in expand(got[part.group].node_list)])
+    def _run_step(self, allocs: list[wire.Allocation], job_id: int) -> int:
+        """Create and launch the step, and return its wait status.
+
+        `allocs` has one allocation per job component, and `job_id` is the ID that the tasks see.
+        """
+        self._inbox.catch_signals(*allocation.TERMINATING_SIGNALS, *FORWARDED_SIGNALS, signal.SIGWINCH)
+        create_requests, programs = [], []
+        for component, job in zip(self._components, self._jobs, strict=True):
+            alloc = allocs[component.group]
+            create_requests.append(step.build_request(job, alloc, component.options, self._log))
+            programs.append(
+                launch.build_task_argv(component.command, component.options, create_requests[-1].num_tasks, self._log)
+            )
+            cpus = ",".join(
+                f"{n}(x{times})" for n, times in zip(alloc.cpus_per_node, alloc.cpu_count_reps, strict=True)
+            )
+            self._log.verbose(f"jobid {alloc.job_id}: nodes({alloc.node_cnt}):`{alloc.node_list}', cpu counts: {cpus}")
+        nodes = NodeClient(
+            self._controller,
+            [name for component in self._components for name in expand(allocs[component.group].node_list)],
+        )
         if any(job.oom_kill_step == 1 for job in self._jobs) and nodes.version < Version.V24_11:
-            raise self._voice.failure("--oom-kill-step needs nodes with flurmd, or with slurmd 24.11 or newer")
+            raise self._log.make_error("--oom-kill-step needs nodes with flurmd, or with slurmd 24.11 or newer")
         requests: list[wire.LaunchTasks] = []
         try:
-            layouts = self._create(asked, programs, nodes.version, requests)
-            layout = whole.layout_of(layouts)
-            mpi.check(self._mpi, layout, self._voice)
-            ready = self._ready(requests, layouts, got, job_id)
-        except CommandError:  # no node knows of the step, so none will say that it is over
-            for each in requests:
-                over = wire.StepComplete(each.step_id, 0, each.nnodes - 1, 256)
-                self._controller.ask(MessageType.REQUEST_STEP_COMPLETE, over)
+            layouts = self._create_components(create_requests, programs, nodes.version, requests)
+            layout = whole.merge_layouts(layouts)
+            mpi.check_layout(self._mpi, layout, self._log)
+            launchers = self._prepare_launchers(requests, layouts, allocs, job_id)
+        except CommandError:  # No node knows about the step, so none would report its completion.
+            for item in requests:
+                completion = wire.StepComplete(item.step_id, 0, item.nnodes - 1, 256)
+                self._controller.request(MessageType.REQUEST_STEP_COMPLETE, completion)
             raise
         if requests[1:]:
-            whole.tell_places(requests, layout, got[0].job_id if got[1:] else NO_VAL)
-        for part_ready in ready:
-            part_ready.around("prolog")
-        wait_status = self._launch(ready, layouts, nodes.among(expand(layout.node_list)))
-        for part_ready in ready:
-            part_ready.around("epilog")
+            whole.set_het_offsets(requests, layout, allocs[0].job_id if allocs[1:] else NO_VAL)
+        for part_launcher in launchers:
+            part_launcher.run_script("prolog")
+        wait_status = self._launch_and_wait(launchers, layouts, nodes.subset(expand(layout.node_list)))
+        for part_launcher in launchers:
+            part_launcher.run_script("epilog")
         return wait_status
 
-    def _create(
+    def _create_components(
         self,
-        asked: list[wire.StepCreateRequest],
+        create_requests: list[wire.StepCreateRequest],
         programs: list[list[str]],
         version: int,
         requests: list[wire.LaunchTasks],
     ) -> list[wire.StepLayout]:
-        """Have the parts made, one after the other; `requests` gets the launch of each as soon as it is there."""
-        made: list[wire.StepCreateResponse] = []
-        for part, job, program in zip(self._parts, self._jobs, programs, strict=True):
-            wanted = step.join(asked, made)
-            made.append(step.create(wanted, version, self._controller, self._inbox, self._voice, self._patience_s))
-            own = step_id(wanted.step_id.job_id, made[-1].job_step_id, wanted.step_id.step_het_comp)
-            requests.append(request := launch.launch_request(own, made[-1], job, part.options, version))
-            request.argv, request.stepmgr = list(program), made[-1].stepmgr
+        """Create the step's components in order and return their layouts.
+
+        Each launch request is appended to `requests` as soon as its component exists.
+        """
+        created: list[wire.StepCreateResponse] = []
+        for component, job, program in zip(self._components, self._jobs, programs, strict=True):
+            create_request = step.next_component_request(create_requests, created)
+            created.append(
+                step.create(create_request, version, self._controller, self._inbox, self._log, self._timeout_s)
+            )
+            component_id = make_step_id(
+                create_request.step_id.job_id, created[-1].job_step_id, create_request.step_id.step_het_comp
+            )
+            requests.append(
+                request := launch.build_launch_request(component_id, created[-1], job, component.options, version)
+            )
+            request.argv, request.stepmgr = list(program), created[-1].stepmgr
             request.cred_version, request.mpi_plugin_id = version, mpi.plugin_id(self._mpi, version)
             if "jobid" in self._options:
-                self._heir.leave(*(each.step_id for each in requests))
-        return [each.step_layout for each in made]
+                self._shepherd.set_targets(*(item.step_id for item in requests))
+        return [item.step_layout for item in created]
 
-    def _ready(
-        self, requests: list[wire.LaunchTasks], layouts: list[wire.StepLayout], got: list[wire.Allocation], job_id: int
-    ) -> list[Ready]:
+    def _prepare_launchers(
+        self,
+        requests: list[wire.LaunchTasks],
+        layouts: list[wire.StepLayout],
+        allocs: list[wire.Allocation],
+        job_id: int,
+    ) -> list[ComponentLauncher]:
         changes: dict[str, str | None] = {}
         for request in requests:
-            changes |= plugins.present().before_launch(request, [word or "" for word in request.argv])
-        told = dict.fromkeys(("SLURM_JOB_ID", "SLURM_JOBID"), str(job_id))
+            changes |= plugins.active_hooks().before_launch(request, [arg or "" for arg in request.argv])
+        extra_env = dict.fromkeys(("SLURM_JOB_ID", "SLURM_JOBID"), str(job_id))
         if layouts[1:]:
-            told |= whole.job_variables(layouts, [got[part.group] for part in self._parts])
-        if got[1:] and "jobid" not in self._options:
-            told = groups.of_groups([allocation.variables_of(each, self._controller) for each in got]) | told
-        ready, layout = [], whole.layout_of(layouts)
-        for part, job, request, first in zip(
-            self._parts, self._jobs, requests, whole.first_tasks(layouts), strict=True
-        ):
-            # A shell in a job of its own hands the distribution on to all its steps: only one that was asked for.
-            own = msgspec.structs.replace(layout, task_dist=(request if "jobid" in part.options else job).task_dist)
-            environment = self._environment(part, job, got[part.group]) | told
-            environment |= step_variables(
-                request.step_id.step_id, own, self._inbox.port, "preserve_env" in part.options
+            extra_env |= whole.combined_job_env(layouts, [allocs[component.group] for component in self._components])
+        if allocs[1:] and "jobid" not in self._options:
+            extra_env = (
+                groups.merge_components([allocation.allocation_env(item, self._controller) for item in allocs])
+                | extra_env
             )
-            share = Share(range(first, first + request.ntasks), layout.task_cnt)
-            environment = _changed(environment, changes)
-            ready.append(Ready(part, job, request, share, environment, self._controller, self._voice))
-        return ready
+        launchers, layout = [], whole.merge_layouts(layouts)
+        for component, job, request, first_task in zip(
+            self._components, self._jobs, requests, whole.task_offsets(layouts), strict=True
+        ):
+            # A shell in a new job passes its distribution to all later steps, so export only an explicitly requested
+            # one.
+            env_layout = msgspec.structs.replace(
+                layout, task_dist=(request if "jobid" in component.options else job).task_dist
+            )
+            environment = self._task_environment(component, job, allocs[component.group]) | extra_env
+            environment |= step_variables(
+                request.step_id.step_id, env_layout, self._inbox.port, "preserve_env" in component.options
+            )
+            task_range = TaskRange(range(first_task, first_task + request.ntasks), layout.task_cnt)
+            environment = _apply_env_changes(environment, changes)
+            launchers.append(
+                ComponentLauncher(component, job, request, task_range, environment, self._controller, self._log)
+            )
+        return launchers
 
-    def _environment(self, part: Part, job: wire.JobDescription, got: wire.Allocation) -> dict[str, str]:
-        """What --export lets through, and what tells of the job."""
-        asked = dict(each.split("=", 1) for each in job.environment if each)
-        found = {name: value for name, value in asked.items() if name not in _OF_SBATCH}
-        found = groups.for_tasks(found, os.environ, part.variables)
-        found |= allocation.variables_of(got, self._controller) | launch.variables_of(job)
-        found |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
-        if "jobid" in part.options:
-            found |= {name: part.variables[name] for name in (*_OF_THE_JOB, *_OF_SBATCH) if name in part.variables}
-        return found | ({"SLURM_JOB_NAME": name} if (name := part.options.get("job_name")) else {})
+    def _task_environment(
+        self, component: StepComponent, job: wire.JobDescription, alloc: wire.Allocation
+    ) -> dict[str, str]:
+        """Return the variables selected by --export, plus those that describe the job."""
+        exported = dict(entry.split("=", 1) for entry in job.environment if entry)
+        env = {name: value for name, value in exported.items() if name not in _SBATCH_ENV_VARS}
+        env = groups.task_env(env, os.environ, component.variables)
+        env |= allocation.allocation_env(alloc, self._controller) | launch.binding_env(job)
+        env |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
+        if "jobid" in component.options:
+            env |= {
+                name: component.variables[name]
+                for name in (*_JOB_ENV_VARS, *_SBATCH_ENV_VARS)
+                if name in component.variables
+            }
+        return env | ({"SLURM_JOB_NAME": name} if (name := component.options.get("job_name")) else {})
 
-    def _launch(self, ready: list[Ready], layouts: list[wire.StepLayout], nodes: Nodes) -> int:
-        _make_room(len(nodes.names))
-        first = ready[0].request
-        known_as = first.step_id if first.het_job_id == NO_VAL else step_id(first.het_job_id, first.step_id.step_id)
-        told = mpi.prepare(self._mpi, known_as, whole.layout_of(layouts), nodes, self._config)
+    def _launch_and_wait(
+        self, launchers: list[ComponentLauncher], layouts: list[wire.StepLayout], nodes: NodeClient
+    ) -> int:
+        _raise_fd_limit(len(nodes.names))
+        first = launchers[0].request
+        mpi_step_id = (
+            first.step_id if first.het_job_id == NO_VAL else make_step_id(first.het_job_id, first.step_id.step_id)
+        )
+        extra_env = mpi.prepare(self._mpi, mpi_step_id, whole.merge_layouts(layouts), nodes, self._config)
         has_window = "pty" in self._options
-        window = terminal.Window(self._config, terminal.handle_of(self._options, self._voice)) if has_window else None
-        told |= window.variables if window else {}
-        tasks, takers = [], []
-        for each, layout in zip(ready, layouts, strict=True):
-            streams = each.listen(self._inbox, told)
-            tasks.append(Tasks(each.request.step_id, layout, streams))
-            takers += [(end, streams, set(range(layout.node_cnt))) for end in each.sources]
-        watch = Watch(tasks, self._controller, self._voice, self._manners)
-        watch.window = window
-        with terminal.raw(has_window):
-            for each in ready:
-                helper("launches tasks", partial(each.launch, nodes, self._inbox)).start()
-            feed(takers)
-            wait_status = watch.follow(self._inbox)
-        self._is_called_off = watch.is_called_off
+        window = (
+            terminal.WindowSizeServer(self._config, terminal.pty_fd(self._options, self._log)) if has_window else None
+        )
+        extra_env |= window.variables if window else {}
+        tasks, stdin_routes = [], []
+        for part_launcher, layout in zip(launchers, layouts, strict=True):
+            streams = part_launcher.listen(self._inbox, extra_env)
+            tasks.append(ComponentTasks(part_launcher.request.step_id, layout, streams))
+            stdin_routes += [(source, streams, set(range(layout.node_cnt))) for source in part_launcher.sources]
+        step_monitor = StepMonitor(tasks, self._controller, self._log, self._policy)
+        step_monitor.window = window
+        with terminal.raw_mode(has_window):
+            for part_launcher in launchers:
+                background_thread("launches tasks", partial(part_launcher.launch, nodes, self._inbox)).start()
+            start_stdin_forwarding(stdin_routes)
+            wait_status = step_monitor.wait(self._inbox)
+        self._was_interrupted = step_monitor.was_interrupted
         return wait_status
 
 
-def _changed(environment: dict[str, str], changes: dict[str, str | None]) -> dict[str, str]:
+def _apply_env_changes(environment: dict[str, str], changes: dict[str, str | None]) -> dict[str, str]:
     return {name: value for name, value in (environment | changes).items() if value is not None}
 
 
-def _make_room(nodes: int) -> None:
-    """For a connection to each node."""
+def _raise_fd_limit(num_nodes: int) -> None:
+    """Raise RLIMIT_NOFILE enough for one connection per node."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if 0 <= soft < nodes + 256:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (nodes + 256 if hard < 0 else min(nodes + 256, hard), hard))
+    if 0 <= soft < num_nodes + 256:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (num_nodes + 256 if hard < 0 else min(num_nodes + 256, hard), hard))

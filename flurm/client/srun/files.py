@@ -1,8 +1,10 @@
-"""--input, --output and --error: which files srun opens, and which the nodes.
+"""Handling of --input, --output and --error: which files srun opens and which the nodes open.
 
-nothing, all       srun's own stream, for all tasks        3             the same, for that task alone
-none               /dev/null                               out.%t        on the nodes, as with %n and %N
-any other name     one file here, for all tasks
+unset, all        srun's own stream, for all tasks
+3                 srun's own stream, for that task only
+none              /dev/null
+out.%t            a file on each node (also with %n and %N)
+any other name    one local file for all tasks
 """
 
 from __future__ import annotations
@@ -12,77 +14,84 @@ import re
 from typing import NamedTuple
 
 from flurm.client.sbatch.request import Options
-from flurm.client.steps.streams import End
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.streams import Endpoint
+from flurm.client.steps.voice import CommandLog
 from flurm.node import filenames
 from flurm.node.spec import LaunchSpec
-from flurm.node.task_files import make_folder_of
+from flurm.node.task_files import make_parent_dirs
 from protocol.stdio import ALL_TASKS
 
-__all__ = ["Share", "Stream", "inputs_of", "streams_of"]
+__all__ = ["Redirection", "TaskRange", "open_redirections", "stdin_sources"]
 
 
-class Share(NamedTuple):
-    """The tasks of one part of a step, by the numbers that they are told, and how many the whole step has."""
+class TaskRange(NamedTuple):
+    """The global task IDs of one step component, and the task count of the whole step."""
 
-    own: range
+    task_ids: range
     total: int
 
 
-class Stream(NamedTuple):
-    """Its end here, and what the nodes are told: a file, a task, or None."""
+class Redirection(NamedTuple):
+    """A stream's local endpoint, and the file name, task ID or None that is sent to the nodes."""
 
-    end: End
-    told: str | None = None
+    endpoint: Endpoint
+    remote_spec: str | None = None
 
     @property
-    def is_here(self) -> bool:
-        """Whether it goes through srun."""
-        return self.told is None or self.told == str(self.end.task)
+    def is_local(self) -> bool:
+        """Whether the stream passes through srun."""
+        return self.remote_spec is None or self.remote_spec == str(self.endpoint.task)
 
 
-def streams_of(
-    options: Options, names: LaunchSpec, share: Share, appends: bool, voice: Voice
-) -> tuple[Stream, Stream, Stream]:
-    """Input, output and error output; the last goes with the output unless it is named. Raises CommandError."""
-    writing = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if appends else os.O_TRUNC)
+def open_redirections(
+    options: Options, spec: LaunchSpec, task_range: TaskRange, appends: bool, log: CommandLog
+) -> tuple[Redirection, Redirection, Redirection]:
+    """Open the (stdin, stdout, stderr) redirections. stderr defaults to stdout's. Raises CommandError."""
+    write_flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if appends else os.O_TRUNC)
 
-    def one(handle: int, role: str, given: str | None) -> Stream:
-        given = "0" if "pty" in options else given or "all"
-        if given.lower() in ("all", "-"):
-            return Stream(End(handle))
-        if given.isdecimal() and int(given) < share.total:
-            return _of_task(handle, int(given), share.own)
-        if given.lower() == "none":
-            return Stream(End(handle), os.devnull)
-        if "\\" not in given and {*re.findall(r"%\d*(.)", given)} & {*"tnN"}:
-            return Stream(End(handle), filenames.expand(given, names, "", kept="tnN%"))
-        path = filenames.expand(given, names, "")
-        if handle:
-            make_folder_of(path)
+    def open_stream(fd: int, role: str, target: str | None) -> Redirection:
+        target = "0" if "pty" in options else target or "all"
+        if target.lower() in ("all", "-"):
+            return Redirection(Endpoint(fd))
+        if target.isdecimal() and int(target) < task_range.total:
+            return _single_task_redirection(fd, int(target), task_range.task_ids)
+        if target.lower() == "none":
+            return Redirection(Endpoint(fd), os.devnull)
+        if "\\" not in target and {*re.findall(r"%\d*(.)", target)} & {*"tnN"}:
+            return Redirection(Endpoint(fd), filenames.expand_filename(target, spec, "", skip_letters="tnN%"))
+        path = filenames.expand_filename(target, spec, "")
+        if fd:
+            make_parent_dirs(path)
         try:
-            return Stream(End(os.open(path, writing if handle else os.O_RDONLY, 0o666)))
+            return Redirection(Endpoint(os.open(path, write_flags if fd else os.O_RDONLY, 0o666)))
         except OSError as error:
-            raise voice.failure(f"Could not open {role} file: {error.strerror}") from error
+            raise log.make_error(f"Could not open {role} file: {error.strerror}") from error
 
     output = options.get("output")
     return (
-        one(0, "stdin", options.get("input")),
-        one(1, "stdout", output),
-        one(2, "stderr", options.get("error") or output),
+        open_stream(0, "stdin", options.get("input")),
+        open_stream(1, "stdout", output),
+        open_stream(2, "stderr", options.get("error") or output),
     )
 
 
-def inputs_of(source: Stream, share: Share) -> list[End]:
-    """What is read here for the tasks. Where the nodes are not told which one is meant, the others get an end."""
-    if source.told is not None or source.end.task == ALL_TASKS:
-        return [source.end] if source.is_here else []
-    nothing = os.open(os.devnull, os.O_RDONLY)
-    return [source.end if task == source.end.task else End(nothing, task) for task in range(len(share.own))]
+def stdin_sources(source: Redirection, task_range: TaskRange) -> list[Endpoint]:
+    """Return the local endpoints from which task input is read.
+
+    If the input is for one task and the nodes do not know which, the other tasks get EOF from /dev/null.
+    """
+    if source.remote_spec is not None or source.endpoint.task == ALL_TASKS:
+        return [source.endpoint] if source.is_local else []
+    null_fd = os.open(os.devnull, os.O_RDONLY)
+    return [
+        source.endpoint if task == source.endpoint.task else Endpoint(null_fd, task)
+        for task in range(len(task_range.task_ids))
+    ]
 
 
-def _of_task(handle: int, task: int, own: range) -> Stream:
-    """Nodes of a later part are told no number: slurmd would count through all parts, and flurmd within this one."""
-    if task not in own:
-        return Stream(End(handle), os.devnull)
-    return Stream(End(handle, task - own.start), None if own.start else str(task))
+def _single_task_redirection(fd: int, task: int, task_ids: range) -> Redirection:
+    """Return the redirection of a stream that is connected to only one task."""
+    if task not in task_ids:
+        return Redirection(Endpoint(fd), os.devnull)
+    # Later components get no task ID, because slurmd counts across components and flurmd within one.
+    return Redirection(Endpoint(fd, task - task_ids.start), None if task_ids.start else str(task))

@@ -1,5 +1,8 @@
-"""srun's part in how the tasks of MPI programs find each other: with PMI-2 it collects what the nodes have at a fence,
-and sends all of it to each (`flurm.node.pmi`). With PMIx the nodes do that among themselves."""
+"""srun's role in MPI process wire-up.
+
+With PMI-2, srun collects each node's key-value pairs at a fence and broadcasts them to all nodes (`flurm.node.pmi`).
+With PMIx, the nodes exchange them directly.
+"""
 
 from __future__ import annotations
 
@@ -9,80 +12,82 @@ import threading
 import time
 from itertools import groupby
 
-from flurm.client.steps.nodes import Nodes
+from flurm.client.steps.nodes import NodeClient
 from flurm.client.steps.ports import listen
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.voice import CommandLog
 from flurm.config import Config
 from flurm.net.rpc import receive
-from flurm.node.pmi import MOST_BYTES
+from flurm.node.pmi import MAX_KVS_BYTES
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.hostlist import expand
 from protocol.versions import Version
 
-__all__ = ["PLUGINS", "check", "plugin_id", "prepare"]
+__all__ = ["PLUGINS", "check_layout", "plugin_id", "prepare"]
 
 PLUGINS = {"none": 101, "pmi2": 102, "pmix": 106}
-_BEFORE_NAME = struct.Struct(">HII")
+_FENCE_HEADER = struct.Struct(">HII")
 
 
-def plugin_id(kind: str, version: int) -> int:
-    """By which Slurm's slurmd knows it; later releases have no plugin for none."""
-    return NO_VAL if kind == "none" and version >= Version.V23_11 else PLUGINS[kind]
+def plugin_id(mpi_type: str, version: int) -> int:
+    """Return the MPI plugin ID that slurmd expects. Since 23.11 there is no plugin for `none`."""
+    return NO_VAL if mpi_type == "none" and version >= Version.V23_11 else PLUGINS[mpi_type]
 
 
-def check(kind: str, layout: wire.StepLayout, voice: Voice) -> None:
-    """A node knows one server for each step. Raises CommandError."""
-    if kind != "none" and len(set(expand(layout.node_list))) < layout.node_cnt:
-        raise voice.failure(
-            f"--mpi={kind} requires the components of a heterogeneous step to run on different nodes; use "
+def check_layout(mpi_type: str, layout: wire.StepLayout, log: CommandLog) -> None:
+    """Raise CommandError if MPI components share a node, which has only one server per step."""
+    if mpi_type != "none" and len(set(expand(layout.node_list))) < layout.node_cnt:
+        raise log.make_error(
+            f"--mpi={mpi_type} requires the components of a heterogeneous step to run on different nodes; use "
             "--mpi=none or --nodelist"
         )
 
 
-def prepare(kind: str, step: wire.StepId, layout: wire.StepLayout, nodes: Nodes, config: Config) -> dict[str, str]:
-    """Begin to serve what a step of this kind needs; the variables that tell its nodes."""
+def prepare(
+    mpi_type: str, step: wire.StepId, layout: wire.StepLayout, nodes: NodeClient, config: Config
+) -> dict[str, str]:
+    """Start any server that the MPI type needs, and return the variables for the step's nodes."""
     node_of = {task: node for node, tasks in enumerate(layout.tids) for task in tasks}
     runs = groupby(node_of[task] for task in sorted(node_of))
     mapping = f"(vector,{','.join(f'({node},1,{len(list(tasks))})' for node, tasks in runs)})"
-    told = {"SLURM_MPI_TYPE": kind}
-    if kind == "pmi2":
+    env = {"SLURM_MPI_TYPE": mpi_type}
+    if mpi_type == "pmi2":
         address = f"{config.slurmd_spool_dir or '/var/spool/slurmd'}/sock.pmi2.{step.job_id}.{step.step_id}"
-        port = listen(config, _Fences(nodes, address).hear)
-        told |= {
+        port = listen(config, _FenceCollector(nodes, address).handle_connection)
+        env |= {
             "SLURM_PMI2_SRUN_PORT": str(port),
             "SLURM_PMI2_STEP_NODES": layout.node_list or "",
             "SLURM_PMI2_PROC_MAPPING": mapping,
         }
-    return told | ({"SLURM_PMIX_MAPPING_SERV": mapping} if kind == "pmix" else {})
+    return env | ({"SLURM_PMIX_MAPPING_SERV": mapping} if mpi_type == "pmix" else {})
 
 
-class _Fences:
-    """What has come for the next fence, by the node that has sent it for so many."""
+class _FenceCollector:
+    """A collector of the next PMI-2 fence, which stores (nodes represented, data) for each sender."""
 
-    def __init__(self, nodes: Nodes, address: str) -> None:
+    def __init__(self, nodes: NodeClient, address: str) -> None:
         self._nodes, self._address = nodes, address
-        self._number = 1
-        self._come: dict[int, tuple[int, bytes]] = {}
-        self._guard = threading.Lock()
+        self._sequence = 1
+        self._received: dict[int, tuple[int, bytes]] = {}
+        self._lock = threading.Lock()
 
-    def hear(self, connection: socket.socket) -> None:
-        """Take a node's part, and end the fence with the last."""
-        data = receive(connection, time.monotonic() + (connection.gettimeout() or 0), MOST_BYTES) or b""
+    def handle_connection(self, connection: socket.socket) -> None:
+        """Receive one node's fence data, and broadcast the result once all nodes have contributed."""
+        data = receive(connection, time.monotonic() + (connection.gettimeout() or 0), MAX_KVS_BYTES) or b""
         try:
-            kind, node, name_length = _BEFORE_NAME.unpack_from(data)
-            at = _BEFORE_NAME.size + name_length
-            count, number = struct.unpack_from(">II", data, at)
+            command, node, name_length = _FENCE_HEADER.unpack_from(data)
+            offset = _FENCE_HEADER.size + name_length
+            count, sequence = struct.unpack_from(">II", data, offset)
         except struct.error:
             return
-        with self._guard:
-            if kind or number != self._number or node >= len(self._nodes.names):
+        with self._lock:
+            if command or sequence != self._sequence or node >= len(self._nodes.names):
                 return
-            self._come[node] = count, data[at + 8 :]
-            if sum(count for count, _ in self._come.values()) < len(self._nodes.names):
+            self._received[node] = count, data[offset + 8 :]
+            if sum(count for count, _ in self._received.values()) < len(self._nodes.names):
                 return
-            everything = struct.pack(">HI", 1, number) + b"".join(pairs for _, pairs in self._come.values())
-            self._come, self._number = {}, number + 1
-        self._nodes.ask_all(
-            MessageType.REQUEST_FORWARD_DATA, wire.ForwardData(self._address, len(everything), everything)
+            payload = struct.pack(">HI", 1, sequence) + b"".join(pairs for _, pairs in self._received.values())
+            self._received, self._sequence = {}, sequence + 1
+        self._nodes.request_all(
+            MessageType.REQUEST_FORWARD_DATA, wire.ForwardData(self._address, len(payload), payload)
         )

@@ -1,4 +1,4 @@
-"""srun's options, and the variables that stand for them: within a job those that tell of the job."""
+"""srun's options and their environment variables, including those inherited from an enclosing job."""
 
 from __future__ import annotations
 
@@ -7,117 +7,134 @@ import re
 from collections.abc import Mapping, Sequence
 
 from flurm.client.errors import CommandError
-from flurm.client.hostfiles import VARIABLE, with_hostfiles
-from flurm.client.job_fields.gpus import gpus_in, gpus_of_gres
+from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
+from flurm.client.job_fields.gpus import count_gpus, gres_gpu_entries
 from flurm.client.job_fields.layout import is_arbitrary
-from flurm.client.options import Given, flag, maybe, takes
-from flurm.client.sbatch.options import from_environment, gathered, handed_on, settled
+from flurm.client.options import ParsedOptions, flag, optional_arg, with_arg
+from flurm.client.sbatch.options import collect_options, inherited_options, options_from_env, resolve_options
 from flurm.client.sbatch.request import Options
-from flurm.client.steps.asking import options_with
+from flurm.client.steps.asking import build_option_table
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["OF_ALL_PARTS", "OPTIONS", "in_force", "with_the_jobs_cpus"]
+__all__ = ["OPTIONS", "STEP_WIDE_OPTIONS", "effective_options", "inherit_cpus_per_task"]
 
-_OF_SRUN = (
-    maybe("bcast", variable="SLURM_BCAST"),
-    takes("chdir", "D", variable="SLURM_REMOTE_CWD SLURM_WORKING_DIR"),
-    takes("container", variable="SRUN_CONTAINER SLURM_CONTAINER"),
-    takes("cores_per_socket", variable="SLURM_NCORES_PER_SOCKET"),
-    takes("cpu_bind", "", "cpu-bind", "cpu_bind", variable="SLURM_CPU_BIND", never_empty=True),
-    takes("cpus_per_task", "c", variable="SRUN_CPUS_PER_TASK"),
-    takes("dependency", "d", variable="SLURM_DEPENDENCY"),
-    flag("disable_status", "X", variable="SLURM_DISABLE_STATUS"),
-    takes("epilog", variable="SLURM_EPILOG"),
-    takes("error", "e", variable="SRUN_ERROR SLURM_STDERRMODE"),
-    flag("exact", variable="SLURM_EXACT"),
-    takes("export", variable="SRUN_EXPORT_ENV SLURM_EXPORT_ENV"),
-    takes("gres", variable="SLURM_STEP_GRES SLURM_GRES"),
-    takes("het_group", "", "het-group", "pack-group"),
-    takes("input", "i", variable="SRUN_INPUT SLURM_STDINMODE"),
+_SRUN_OPTIONS = (
+    optional_arg("bcast", env_var="SLURM_BCAST"),
+    with_arg("chdir", "D", env_var="SLURM_REMOTE_CWD SLURM_WORKING_DIR"),
+    with_arg("container", env_var="SRUN_CONTAINER SLURM_CONTAINER"),
+    with_arg("cores_per_socket", env_var="SLURM_NCORES_PER_SOCKET"),
+    with_arg("cpu_bind", "", "cpu-bind", "cpu_bind", env_var="SLURM_CPU_BIND", never_empty=True),
+    with_arg("cpus_per_task", "c", env_var="SRUN_CPUS_PER_TASK"),
+    with_arg("dependency", "d", env_var="SLURM_DEPENDENCY"),
+    flag("disable_status", "X", env_var="SLURM_DISABLE_STATUS"),
+    with_arg("epilog", env_var="SLURM_EPILOG"),
+    with_arg("error", "e", env_var="SRUN_ERROR SLURM_STDERRMODE"),
+    flag("exact", env_var="SLURM_EXACT"),
+    with_arg("export", env_var="SRUN_EXPORT_ENV SLURM_EXPORT_ENV"),
+    with_arg("gres", env_var="SLURM_STEP_GRES SLURM_GRES"),
+    with_arg("het_group", "", "het-group", "pack-group"),
+    with_arg("input", "i", env_var="SRUN_INPUT SLURM_STDINMODE"),
     flag("interactive"),
-    takes("job_name", "J"),
-    takes("jobid", variable="SLURM_JOB_ID SLURM_JOBID"),
-    maybe("kill_on_bad_exit", "K", variable="SLURM_KILL_BAD_EXIT"),
-    flag("label", "l", variable="SLURM_LABELIO"),
-    takes("mpi", variable="SLURM_MPI_TYPE", never_empty=True),
+    with_arg("job_name", "J"),
+    with_arg("jobid", env_var="SLURM_JOB_ID SLURM_JOBID"),
+    optional_arg("kill_on_bad_exit", "K", env_var="SLURM_KILL_BAD_EXIT"),
+    flag("label", "l", env_var="SLURM_LABELIO"),
+    with_arg("mpi", env_var="SLURM_MPI_TYPE", never_empty=True),
     flag("multi_prog"),
-    takes("nodes", "N", variable="SLURM_JOB_NUM_NODES"),
-    takes("ntasks", "n", variable="SLURM_NTASKS SLURM_NPROCS"),
-    takes("ntasks_per_core", variable="SLURM_NTASKS_PER_CORE"),
-    takes("ntasks_per_gpu", "", "ntasks-per-gpu", "ntasks-per-tres", variable="SLURM_NTASKS_PER_GPU", never_empty=True),
-    takes("ntasks_per_node", "", "ntasks-per-node", "tasks-per-node", variable="SLURM_NTASKS_PER_NODE"),
-    takes("output", "o", variable="SRUN_OUTPUT SLURM_STDOUTMODE"),
-    maybe("overlap", variable="SLURM_OVERLAP"),
+    with_arg("nodes", "N", env_var="SLURM_JOB_NUM_NODES"),
+    with_arg("ntasks", "n", env_var="SLURM_NTASKS SLURM_NPROCS"),
+    with_arg("ntasks_per_core", env_var="SLURM_NTASKS_PER_CORE"),
+    with_arg(
+        "ntasks_per_gpu", "", "ntasks-per-gpu", "ntasks-per-tres", env_var="SLURM_NTASKS_PER_GPU", never_empty=True
+    ),
+    with_arg("ntasks_per_node", "", "ntasks-per-node", "tasks-per-node", env_var="SLURM_NTASKS_PER_NODE"),
+    with_arg("output", "o", env_var="SRUN_OUTPUT SLURM_STDOUTMODE"),
+    optional_arg("overlap", env_var="SLURM_OVERLAP"),
     flag("preserve_env", "E"),
-    takes("prolog", variable="SLURM_PROLOG"),
-    maybe("propagate"),
-    maybe("pty"),
+    with_arg("prolog", env_var="SLURM_PROLOG"),
+    optional_arg("propagate"),
+    optional_arg("pty"),
     flag("quit_on_interrupt"),
-    takes("relative", "r"),
-    takes("sockets_per_node", variable="SLURM_NSOCKETS_PER_NODE"),
-    takes("task_epilog", variable="SLURM_TASK_EPILOG"),
-    takes("task_prolog", variable="SLURM_TASK_PROLOG"),
+    with_arg("relative", "r"),
+    with_arg("sockets_per_node", env_var="SLURM_NSOCKETS_PER_NODE"),
+    with_arg("task_epilog", env_var="SLURM_TASK_EPILOG"),
+    with_arg("task_prolog", env_var="SLURM_TASK_PROLOG"),
     flag("test_only"),
-    flag("unbuffered", "u", variable="SLURM_UNBUFFEREDIO"),
-    takes("wait", "W", variable="SLURM_WAIT"),
+    flag("unbuffered", "u", env_var="SLURM_UNBUFFEREDIO"),
+    with_arg("wait", "W", env_var="SLURM_WAIT"),
     flag("whole"),
 )
-OPTIONS = options_with(_OF_SRUN, "SLURM")
-OF_ALL_PARTS = {
+OPTIONS = build_option_table(_SRUN_OPTIONS, "SLURM")
+STEP_WIDE_OPTIONS = {
     "clusters", "disable_status", "immediate", "jobid", "kill_on_bad_exit", "mpi", "quit_on_interrupt", "test_only",
     "wait",
 }  # fmt: skip
-_HANDED_ON = {
+_INHERITED_OPTIONS = {
     "epilog", "exact", "export", "label", "preserve_env", "prolog", "propagate", "task_epilog", "task_prolog",
     "unbuffered",
 }  # fmt: skip
-"""From one part to the next, beside those that sbatch hands on."""
-_NEWER = (
+"""Options that a component inherits from the previous one, in addition to those that sbatch's components inherit."""
+_TRES_ENV_PATTERNS = (
     ("cpus_per_task", "SLURM_TRES_PER_TASK", r"(?:^|,)cpu[=:](\d+)"),
     ("gpus_per_task", "SLURM_TRES_PER_TASK", r"(?:^|,)gres/gpu[=:]([^,]+)"),
     ("gpu_bind", "SLURM_TRES_BIND", r"(?:^|\+)gres/gpu:([^+]+)"),
 )
 
 
-def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Sequence[Given] = ()) -> Options:
-    """What was typed, what variables say of the rest, and what is left of that which was typed for the parts `before`.
-    Raises CommandError."""
-    if (dict(given).get("overlap") or "force").lower() != "force":
+def effective_options(
+    parsed: ParsedOptions, variables: Mapping[str, str] = os.environ, previous: Sequence[ParsedOptions] = ()
+) -> Options:
+    """Merge the command line, the environment, and options inherited from `previous` components.
+
+    Raises CommandError.
+    """
+    if (dict(parsed).get("overlap") or "force").lower() != "force":
         raise CommandError("srun: error: the only value that --overlap accepts is 'force'", 255)
-    if dict(given).get("cpus_per_task") and dict(given).get("cpus_per_gpu"):
+    if dict(parsed).get("cpus_per_task") and dict(parsed).get("cpus_per_gpu"):
         raise CommandError("srun: fatal: --cpus-per-task and --cpus-per-gpu are mutually exclusive")
-    given = _meant(given)
-    told = _told_by_newer(variables) | dict(_meant(from_environment(variables, OPTIONS)))
-    if told.get("distribution") == "plane":
-        told["distribution"] = f"plane={variables.get('SLURM_DIST_PLANESIZE', '')}"
-    if "gpus" in dict(given) or gpus_of_gres(dict(given)):
-        told.pop("gpus_per_node", None)
-    if "jobid" in told | dict(given):
-        told.pop("gpus_per_socket", None)  # the job's: it tells no --sockets-per-node, and a step has its cards anyway
-    if "cpus_per_task" in dict(given):
-        told.pop("cpus_per_gpu", None)
-    kept: dict[str, str | None] = {}
-    for own in (*map(dict, before), told | dict(given)):
-        handed = handed_on(kept, own) | {name: kept[name] for name in kept.keys() & _HANDED_ON}
-        kept = handed | own
-    if "jobid" in told | dict(given):
-        handed.pop("hint", None)  # it was about the cores of another part of the job
-    options = settled(handed | told, gathered(given), "srun", OPTIONS)
-    are_the_jobs_tasks = "jobid" in options and "ntasks" not in dict(given)
-    options = with_hostfiles(options, "srun", variables.get(VARIABLE), may_have_fewer=are_the_jobs_tasks)
-    return _with_the_jobs_list(options, variables)
+    parsed = _drop_zero_gpus_per_task(parsed)
+    env_options = _options_from_tres_env(variables) | dict(
+        _drop_zero_gpus_per_task(options_from_env(variables, OPTIONS))
+    )
+    if env_options.get("distribution") == "plane":
+        env_options["distribution"] = f"plane={variables.get('SLURM_DIST_PLANESIZE', '')}"
+    if "gpus" in dict(parsed) or gres_gpu_entries(dict(parsed)):
+        env_options.pop("gpus_per_node", None)
+    if "jobid" in env_options | dict(parsed):
+        # The job exports no --sockets-per-node, and the step gets its GPUs anyway.
+        env_options.pop("gpus_per_socket", None)
+    if "cpus_per_task" in dict(parsed):
+        env_options.pop("cpus_per_gpu", None)
+    accumulated: dict[str, str | None] = {}
+    for component in (*map(dict, previous), env_options | dict(parsed)):
+        inherited = inherited_options(accumulated, component) | {
+            name: accumulated[name] for name in accumulated.keys() & _INHERITED_OPTIONS
+        }
+        accumulated = inherited | component
+    if "jobid" in env_options | dict(parsed):
+        inherited.pop("hint", None)  # It applied to the cores of another job component.
+    options = resolve_options(inherited | env_options, collect_options(parsed), "srun", OPTIONS)
+    inherits_ntasks = "jobid" in options and "ntasks" not in dict(parsed)
+    options = expand_hostfiles(options, "srun", variables.get(HOSTFILE_ENV_VAR), allow_fewer=inherits_ntasks)
+    return _inherit_arbitrary_nodelist(options, variables)
 
 
-def with_the_jobs_cpus(options: Options, variables: Mapping[str, str]) -> dict[str, str | None]:
-    """A step that is to have no more than its tasks want has the job's --cpus-per-task, as in Slurm 26.05:
-    tasks start as many threads as that variable says. Other steps have all CPUs anyway."""
+def inherit_cpus_per_task(options: Options, variables: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the options with the job's --cpus-per-task if the step is exact, as in Slurm 26.05.
+
+    Tasks start as many threads as SLURM_CPUS_PER_TASK specifies. Other steps get all CPUs anyway.
+    """
     is_exact = ("exact" in options or "exclusive" in options) and "overcommit" not in options
-    each = variables.get("SLURM_CPUS_PER_TASK")
-    return {"cpus_per_task": each, **options} if each and is_exact and not options.get("cpus_per_gpu") else {**options}
+    per_task = variables.get("SLURM_CPUS_PER_TASK")
+    return (
+        {"cpus_per_task": per_task, **options}
+        if per_task and is_exact and not options.get("cpus_per_gpu")
+        else {**options}
+    )
 
 
-def _with_the_jobs_list(options: Options, variables: Mapping[str, str]) -> Options:
-    """A step with --distribution=arbitrary that names no nodes has those that its job named for its tasks."""
+def _inherit_arbitrary_nodelist(options: Options, variables: Mapping[str, str]) -> Options:
+    """Use the job's per-task node list for an arbitrary distribution that has none of its own."""
     if "jobid" not in options or options.get("nodelist") or not is_arbitrary(options):
         return options
     try:
@@ -128,15 +145,17 @@ def _with_the_jobs_list(options: Options, variables: Mapping[str, str]) -> Optio
     return {**options, "nodelist": ",".join(names[:tasks])} if names else options
 
 
-def _meant(given: Given) -> Given:
-    """`--gpus-per-task=0` says nothing, as with Slurm 26.05: launchers write it for fewer cards than tasks."""
-    return [(name, value) for name, value in given if not (name == "gpus_per_task" and value and not gpus_in(value))]
+def _drop_zero_gpus_per_task(parsed: ParsedOptions) -> ParsedOptions:
+    """Ignore `--gpus-per-task=0`, as Slurm 26.05 does. Launchers pass it if tasks outnumber GPUs."""
+    return [
+        (name, value) for name, value in parsed if not (name == "gpus_per_task" and value and not count_gpus(value))
+    ]
 
 
-def _told_by_newer(variables: Mapping[str, str]) -> dict[str, str | None]:
-    """The options of a job that Slurm's newer sbatch or salloc has made, which name them by other variables."""
-    found = ((option, re.search(pattern, variables.get(name, ""))) for option, name, pattern in _NEWER)
-    told: dict[str, str | None] = {option: match[1].replace("=", ":") for option, match in found if match}
-    if "gpus_per_task" in told and (told.get("gpu_bind") or "").startswith("per_task:"):
-        del told["gpu_bind"]  # it follows from the number, also from one that is typed
-    return told
+def _options_from_tres_env(variables: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the options implied by the SLURM_TRES_* variables of newer sbatch and salloc releases."""
+    matches = ((option, re.search(pattern, variables.get(name, ""))) for option, name, pattern in _TRES_ENV_PATTERNS)
+    env_options: dict[str, str | None] = {option: match[1].replace("=", ":") for option, match in matches if match}
+    if "gpus_per_task" in env_options and (env_options.get("gpu_bind") or "").startswith("per_task:"):
+        del env_options["gpu_bind"]  # It is derived from the GPU count, which the command line may override.
+    return env_options

@@ -1,9 +1,8 @@
-"""From srun's command line to the parts of its step. `srun A` has one, `srun A : B` two, and so has
-`srun --het-group=0,1 A`. They run
+"""Parsing of srun's command line into step components.
 
-outside of a job              in a job that is made for them, with a part for each
-in a heterogeneous job        each in a part of that: the one at its own place, unless --het-group names others
-in a plain job                each on other nodes of it
+`srun A` has one component. `srun A : B` and `srun --het-group=0,1 A` have two. Outside a job, they run in a new job
+with one component each. In a heterogeneous job, each runs in the job component with the same index unless --het-group
+selects others. In an ordinary job, they run on separate nodes.
 """
 
 from __future__ import annotations
@@ -14,180 +13,217 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from flurm.client import federation, plugins
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_fields.layout import is_arbitrary
-from flurm.client.options import Given, parse
+from flurm.client.options import ParsedOptions, parse
 from flurm.client.sbatch.request import Options
 from flurm.client.srun import launch, step
-from flurm.client.srun.options import OF_ALL_PARTS, OPTIONS, in_force, with_the_jobs_cpus
+from flurm.client.srun.options import OPTIONS, STEP_WIDE_OPTIONS, effective_options, inherit_cpus_per_task
 from flurm.client.steps import allocation, groups
-from flurm.client.steps.asking import number, with_enough_tasks
-from flurm.client.steps.terminal import handle_of
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.asking import cap_nodes_to_tasks, int_option
+from flurm.client.steps.terminal import pty_fd
+from flurm.client.steps.voice import CommandLog
 from protocol import messages as wire
 from protocol.constants import ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError, expand, fold
 
-__all__ = ["Part", "Written", "agreed", "alone", "job_id_of", "job_of", "read", "within"]
+__all__ = [
+    "CommandSegment",
+    "StepComponent",
+    "fetch_allocations",
+    "for_existing_job",
+    "for_new_job",
+    "parse_segments",
+    "propagate_step_options",
+    "resolve_jobid_option",
+]
 
-_OF_ONE_PART = ("interactive", "multi_prog", "pty")
+_SINGLE_COMPONENT_OPTIONS = ("interactive", "multi_prog", "pty")
 
 
-class Written(NamedTuple):
-    """What stands between two colons."""
+class CommandSegment(NamedTuple):
+    """The options and command of one colon-separated segment of the command line."""
 
-    given: Given
+    parsed: ParsedOptions
     command: list[str]
 
 
-class Part(NamedTuple):
-    """Tasks that run one command by the same options."""
+class StepComponent(NamedTuple):
+    """A group of tasks that run one command with the same options."""
 
     options: Options
     command: list[str]
     variables: Mapping[str, str]
-    """Those of this process, as its part of the job sees them."""
+    """srun's environment as seen by this job component."""
     group: int
-    """Which part of the job that is."""
+    """The index of the job component."""
 
 
-def read(argv: list[str]) -> list[Written]:
-    """The command line; a part without a command has that of the next. Raises UsageError."""
-    given, words = parse("srun", OPTIONS + plugins.present().options, argv, operands_end=True)
-    if ":" not in words:
-        return [Written(given, words)]
-    colon = words.index(":")
-    rest = read(words[colon + 1 :])
-    return [Written(given, words[:colon] or rest[0].command), *rest]
+def parse_segments(argv: list[str]) -> list[CommandSegment]:
+    """Split the command line at colons. A segment without a command uses the next one's.
+
+    Raises UsageError.
+    """
+    parsed, operands = parse("srun", OPTIONS + plugins.active_hooks().options, argv, stop_at_operand=True)
+    if ":" not in operands:
+        return [CommandSegment(parsed, operands)]
+    colon = operands.index(":")
+    rest = parse_segments(operands[colon + 1 :])
+    return [CommandSegment(parsed, operands[:colon] or rest[0].command), *rest]
 
 
-def alone(written: list[Written], voice: Voice) -> list[Part]:
-    """The parts of a step for which a job is made. Raises CommandError."""
-    if any("het_group" in dict(each.given) for each in written):
-        raise voice.failure("--het-group can only be used within a heterogeneous job")
-    if any("relative" in dict(each.given) for each in written):
-        raise voice.failure("--relative can only be used within a job allocation")
-    parts = [
-        Part(in_force(each.given, before=[one.given for one in written[:place]]), each.command, os.environ, place)
-        for place, each in enumerate(written)
+def for_new_job(segments: list[CommandSegment], log: CommandLog) -> list[StepComponent]:
+    """Return the components of a step that gets its own job. Raises CommandError."""
+    if any("het_group" in dict(segment.parsed) for segment in segments):
+        raise log.make_error("--het-group can only be used within a heterogeneous job")
+    if any("relative" in dict(segment.parsed) for segment in segments):
+        raise log.make_error("--relative can only be used within a job allocation")
+    components = [
+        StepComponent(
+            effective_options(segment.parsed, previous=[earlier.parsed for earlier in segments[:index]]),
+            segment.command,
+            os.environ,
+            index,
+        )
+        for index, segment in enumerate(segments)
     ]
-    return _completed(parts, voice)
+    return _finalize_components(components, log)
 
 
-def within(written: list[Written], got: list[wire.Allocation], job_id: int, voice: Voice, *, packs: bool) -> list[Part]:
-    """The parts of a step in the job that has `got`, in the order of the job's parts. Raises CommandError."""
-    parts, named = [], next((group for group, each in enumerate(got) if each.job_id == job_id), 0)
-    for place, (given, command) in enumerate(written):
-        usual = place if written[1:] and got[1:] else named
-        for group in _groups(dict(given), usual, len(got), voice):
-            if got[1:] and not got[group].node_cnt:
-                raise voice.failure(f"Component {group} of the heterogeneous job has ended")
-            variables = groups.seen_by(group, os.environ) if got[1:] else os.environ
-            options = {**in_force(given, variables, [one.given for one in written[:place]]), "jobid": str(job_id)}
-            options = with_the_jobs_cpus(options, variables)
-            own = step.within(
-                got[group], options, dict(given), voice, is_part=len(written) > len(got) == 1, packs=packs
+def for_existing_job(
+    segments: list[CommandSegment], allocs: list[wire.Allocation], job_id: int, log: CommandLog, *, pack_nodes: bool
+) -> list[StepComponent]:
+    """Return the components of a step within `allocs`, in job component order. Raises CommandError."""
+    components, named_group = [], next((group for group, item in enumerate(allocs) if item.job_id == job_id), 0)
+    for index, (parsed, command) in enumerate(segments):
+        default_group = index if segments[1:] and allocs[1:] else named_group
+        for group in _parse_het_groups(dict(parsed), default_group, len(allocs), log):
+            if allocs[1:] and not allocs[group].node_cnt:
+                raise log.make_error(f"Component {group} of the heterogeneous job has ended")
+            variables = groups.component_view(group, os.environ) if allocs[1:] else os.environ
+            options = {
+                **effective_options(parsed, variables, [earlier.parsed for earlier in segments[:index]]),
+                "jobid": str(job_id),
+            }
+            options = inherit_cpus_per_task(options, variables)
+            fitted = step.fit_to_allocation(
+                allocs[group],
+                options,
+                dict(parsed),
+                log,
+                is_component=len(segments) > len(allocs) == 1,
+                pack_nodes=pack_nodes,
             )
-            parts.append(Part(own, command, variables, group))
-    if got[1:] and len({each.group for each in parts}) < len(parts):
-        raise voice.failure(
+            components.append(StepComponent(fitted, command, variables, group))
+    if allocs[1:] and len({item.group for item in components}) < len(components):
+        raise log.make_error(
             "A heterogeneous job component is specified twice; srun runs only one command per component"
         )
-    if parts[1:] and not got[1:] and (needed := sum(map(_least_nodes, parts))) > got[0].node_cnt:
-        raise voice.failure(
-            f"The step components need {needed} separate nodes, but the job has {got[0].node_cnt}; check -N"
+    if components[1:] and not allocs[1:] and (needed := sum(map(_min_nodes, components))) > allocs[0].node_cnt:
+        raise log.make_error(
+            f"The step components need {needed} separate nodes, but the job has {allocs[0].node_cnt}; check -N"
         )
-    return _completed(sorted(parts, key=lambda each: each.group), voice)
+    return _finalize_components(sorted(components, key=lambda item: item.group), log)
 
 
-def agreed(written: list[Written], voice: Voice) -> list[Written]:
-    """What holds for a step as a whole counts wherever it is typed. Raises CommandError."""
+def propagate_step_options(segments: list[CommandSegment], log: CommandLog) -> list[CommandSegment]:
+    """Copy step-wide options to every segment. Raises CommandError if their values conflict."""
     common: dict[str, str | None] = {}
-    for name, value in (pair for each in written for pair in dict(each.given).items() if pair[0] in OF_ALL_PARTS):
+    for name, value in (
+        pair for segment in segments for pair in dict(segment.parsed).items() if pair[0] in STEP_WIDE_OPTIONS
+    ):
         if common.setdefault(name, value) != value:
-            raise voice.failure(
+            raise log.make_error(
                 f"--{name.replace('_', '-')} must be the same for all components of a heterogeneous step"
             )
-    return [each._replace(given=[*each.given, *common.items()]) for each in written]
+    return [segment._replace(parsed=[*segment.parsed, *common.items()]) for segment in segments]
 
 
-def job_id_of(options: Options, controller: Controller, voice: Voice) -> int:
-    """That of --jobid; `12_3` is the task of an array, as squeue shows it."""
+def resolve_jobid_option(options: Options, controller: ControllerClient, log: CommandLog) -> int:
+    """Return the raw job ID for --jobid, which may name an array task such as `12_3`."""
     array, _, task = (options["jobid"] or "").partition("_")
     if not (array.isdecimal() and task.isdecimal()):
-        return number(options, "jobid", voice) or 0
+        return int_option(options, "jobid", log) or 0
     try:
-        found = federation.job(int(array), controller, ShowFlag.ALL)
-        return next(job.job_id for job in found if job.array_task_id == int(task))
-    except (Refused, StopIteration):
-        raise voice.failure(f"Job {array}_{task} is not running") from None
+        records = federation.fetch_federated_job(int(array), controller, ShowFlag.ALL)
+        return next(job.job_id for job in records if job.array_task_id == int(task))
+    except (RpcError, StopIteration):
+        raise log.make_error(f"Job {array}_{task} is not running") from None
 
 
-def job_of(job_id: int, written: list[Written], controller: Controller, voice: Voice) -> list[wire.Allocation]:
-    """What the job has, part by part where anything speaks of parts. Raises CommandError."""
+def fetch_allocations(
+    job_id: int, segments: list[CommandSegment], controller: ControllerClient, log: CommandLog
+) -> list[wire.Allocation]:
+    """Fetch the job's allocation, or one per component if it may be heterogeneous. Raises CommandError."""
     try:
-        got = allocation.confirm(job_id, controller, voice)
-        may_have_parts = written[1:] or "het_group" in dict(written[0].given) or groups.SIZE in os.environ
-        return allocation.parts_of(got.job_id, controller) if may_have_parts else [got]
-    except Refused as error:
-        is_over = error.number == Errno.ESLURM_ALREADY_DONE
-        what = (
-            f"Slurm job {job_id} has expired" if is_over else f"Unable to confirm allocation for job {job_id}: {error}"
+        alloc = allocation.confirm_allocation(job_id, controller, log)
+        may_be_hetjob = segments[1:] or "het_group" in dict(segments[0].parsed) or groups.SIZE_ENV_VAR in os.environ
+        return allocation.fetch_components(alloc.job_id, controller) if may_be_hetjob else [alloc]
+    except RpcError as error:
+        has_expired = error.number == Errno.ESLURM_ALREADY_DONE
+        message = (
+            f"Slurm job {job_id} has expired"
+            if has_expired
+            else f"Unable to confirm allocation for job {job_id}: {error}"
         )
-        raise voice.failure(
-            f"{what}\nsrun: Check SLURM_JOB_ID environment variable. Expired or invalid job {job_id}"
+        raise log.make_error(
+            f"{message}\nsrun: Check SLURM_JOB_ID environment variable. Expired or invalid job {job_id}"
         ) from error
 
 
-def _groups(typed: Options, usual: int, count: int, voice: Voice) -> list[int]:
-    """Those that `1,3-5` names, of a job with so many."""
-    text = typed.get("het_group", str(usual)) or ""
-    if "het_group" in typed and count == 1:
-        raise voice.failure("--het-group can only be used within a heterogeneous job")
+def _parse_het_groups(cli_options: Options, default_group: int, count: int, log: CommandLog) -> list[int]:
+    """Return the indexes that a --het-group such as `1,3-5` selects among `count` components."""
+    text = cli_options.get("het_group", str(default_group)) or ""
+    if "het_group" in cli_options and count == 1:
+        raise log.make_error("--het-group can only be used within a heterogeneous job")
     if not re.fullmatch(r"[0-9]{1,9}(-[0-9]{1,9})?(,[0-9]{1,9}(-[0-9]{1,9})?)*", text):
-        raise voice.failure(f'Invalid --het-group specification "{text}"')
-    runs = [sorted(map(int, each.split("-"))) for each in text.split(",")]
+        raise log.make_error(f'Invalid --het-group specification "{text}"')
+    runs = [sorted(map(int, item.split("-"))) for item in text.split(",")]
     if (last := max(run[-1] for run in runs)) >= count:
-        raise voice.failure(f"The job has no component {last}; valid components are 0 to {count - 1}")
+        raise log.make_error(f"The job has no component {last}; valid components are 0 to {count - 1}")
     return sorted({group for run in runs for group in range(run[0], run[-1] + 1)})
 
 
-def _least_nodes(part: Part) -> int:
-    least = (part.options.get("nodes") or "").partition("-")[0]
-    return int(least) if least.isdecimal() else 1
+def _min_nodes(component: StepComponent) -> int:
+    low = (component.options.get("nodes") or "").partition("-")[0]
+    return int(low) if low.isdecimal() else 1
 
 
-def _completed(parts: list[Part], voice: Voice) -> list[Part]:
-    if not all(each.command for each in parts):
+def _finalize_components(components: list[StepComponent], log: CommandLog) -> list[StepComponent]:
+    if not all(component.command for component in components):
         raise CommandError("srun: fatal: No command given to execute.")
-    if parts[1:] and (name := next((name for name in _OF_ONE_PART for each in parts if name in each.options), None)):
-        raise voice.failure(f"--{name.replace('_', '-')} is not supported in a heterogeneous step")
-    return [each._replace(options=_final(each, voice)) for each in parts]
+    if components[1:] and (
+        name := next(
+            (name for name in _SINGLE_COMPONENT_OPTIONS for component in components if name in component.options), None
+        )
+    ):
+        raise log.make_error(f"--{name.replace('_', '-')} is not supported in a heterogeneous step")
+    return [component._replace(options=_finalize_options(component, log)) for component in components]
 
 
-def _final(part: Part, voice: Voice) -> Options:
-    options = dict(part.options)
-    if "pty" in options and not os.isatty(handle_of(options, voice)):
-        voice.complain("Not using a pseudo-terminal, disregarding --pty option")
+def _finalize_options(component: StepComponent, log: CommandLog) -> Options:
+    options = dict(component.options)
+    if "pty" in options and not os.isatty(pty_fd(options, log)):
+        log.error("Not using a pseudo-terminal, disregarding --pty option")
         del options["pty"]
-    counted = with_enough_tasks(launch.with_tasks_of_programs(part.command, options, voice), voice)
-    return _with_few_enough_names(counted, voice)
+    adjusted = cap_nodes_to_tasks(launch.with_multi_prog_ntasks(component.command, options, log), log)
+    return _trim_nodelist(adjusted, log)
 
 
-def _with_few_enough_names(options: Options, voice: Voice) -> Options:
-    """The options with the first of the named nodes, where these are more than -N or the tasks allow."""
+def _trim_nodelist(options: Options, log: CommandLog) -> Options:
+    """Return the options with --nodelist truncated to the node count that -N and -n allow."""
     try:
-        named = list(dict.fromkeys(expand(options.get("nodelist"))))
-    except HostlistError:  # is complained of where the job is described
+        names = list(dict.fromkeys(expand(options.get("nodelist"))))
+    except HostlistError:  # Reported when the job description is built.
         return options
     bounds = ((options.get("nodes") or "").rpartition("-")[2], options.get("ntasks") or "")
-    most = min((int(each) for each in bounds if each.isdecimal()), default=0)
-    if not 0 < most < len(named) or is_arbitrary(options):
+    max_nodes = min((int(bound) for bound in bounds if bound.isdecimal()), default=0)
+    if not 0 < max_nodes < len(names) or is_arbitrary(options):
         return options
-    voice.tell(
-        f"Warning: the node list has {len(named)} nodes, but the step can use at most {most}; "
-        f"using {fold(named[:most])}"
+    log.info(
+        f"Warning: the node list has {len(names)} nodes, but the step can use at most {max_nodes}; "
+        f"using {fold(names[:max_nodes])}"
     )
-    return {**options, "nodelist": ",".join(named[:most])}
+    return {**options, "nodelist": ",".join(names[:max_nodes])}

@@ -1,4 +1,4 @@
-"""From srun's options to a step: what the controller is asked for, and the wait until there is room in the job."""
+"""Step creation: building the request from srun's options, and retrying until resources are free."""
 
 from __future__ import annotations
 
@@ -8,207 +8,231 @@ import socket
 import time
 from collections.abc import Collection, Sequence
 
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_fields.layout import NO_PACK, is_arbitrary
 from flurm.client.sbatch.request import Options
-from flurm.client.steps.allocation import AWAY_S, ENDING, cpus_of
-from flurm.client.steps.asking import number
+from flurm.client.steps.allocation import OUTAGE_TIMEOUT_S, TERMINATING_SIGNALS, cpus_per_node
+from flurm.client.steps.asking import int_option
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.names import step_id
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.names import make_step_id
+from flurm.client.steps.voice import CommandLog
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64, JobFlag, MessageType, StepFlag, TaskDistribution
 from protocol.errno import Errno
 from protocol.hostlist import difference, expand, fold
 
-__all__ = ["create", "join", "request_for", "within"]
+__all__ = ["build_request", "create", "fit_to_allocation", "next_component_request"]
 
-ASK_AGAIN_S = 60.0
-_PASSING = (Errno.ESLURM_NODES_BUSY, Errno.ESLURM_PROLOG_RUNNING, Errno.ESLURM_DISABLED)
+RETRY_DELAY_S = 60.0
+_BUSY_ERRORS = (Errno.ESLURM_NODES_BUSY, Errno.ESLURM_PROLOG_RUNNING, Errno.ESLURM_DISABLED)
 _FLAGS = {
     "overlap": StepFlag.OVERLAP_FORCE,
     "overcommit": StepFlag.OVERCOMMIT,
     "no_kill": StepFlag.NO_KILL,
     "interactive": StepFlag.INTERACTIVE,
 }
-_AS_THE_JOBS = (
+_FIELDS_FROM_JOB = (
     "name", "container", "submit_line", "network", "plane_size", "threads_per_core", "ntasks_per_core",
     "ntasks_per_tres", "cpu_freq_min", "cpu_freq_max", "cpu_freq_gov", "cpus_per_tres", "mem_per_tres", "tres_per_node",
     "tres_per_socket", "tres_per_task",
 )  # fmt: skip
-"""Fields that a step has under the same name as a job."""
+"""Fields that have the same name in a step request and a job description."""
 
 
-def within(
-    got: wire.Allocation,
+def fit_to_allocation(
+    alloc: wire.Allocation,
     options: Options,
-    typed: Collection[str],
-    voice: Voice,
+    cli_options: Collection[str],
+    log: CommandLog,
     *,
-    is_part: bool = False,
-    packs: bool = False,
+    is_component: bool = False,
+    pack_nodes: bool = False,
 ) -> Options:
-    """The options of a step in a job that is there: unless it is told, it has as many nodes as
-    SLURM_JOB_NUM_NODES counts, which a script may lower, and without that all that it may have.
+    """Return a step's options with node and task counts fitted to an existing allocation.
 
-    Nodes that it names are among as many as the job's variables count. It has just those where there are no such
-    variables, or where it `is_part` of a step whose other parts need nodes of the same job. `packs`: the site has
+    Without -N, the step gets SLURM_JOB_NUM_NODES nodes, which a script may lower, or else all available nodes. Nodes in
+    --nodelist count towards that number. The step gets only those nodes if the variable is unset, or if it
+    `is_component` of a step whose other components need nodes of the same job. `pack_nodes` means that the site uses
     CR_Pack_Nodes.
     """
-    found = dict(options)
+    fitted = dict(options)
     if "interactive" in options:
-        return found | {"nodes": "1", "ntasks": "1"}
-    tasks, per_node = number(options, "ntasks", voice), number(options, "ntasks_per_node", voice)
+        return fitted | {"nodes": "1", "ntasks": "1"}
+    tasks, per_node = int_option(options, "ntasks", log), int_option(options, "ntasks_per_node", log)
     if "whole" in options and (other := next((name for name in ("exact", "exclusive") if name in options), None)):
-        raise voice.failure(f"--whole and --{other} are mutually exclusive")
-    allowed = len(difference(got.node_list, options.get("exclude"))) - (number(options, "relative", voice) or 0)
-    if "nodes" not in typed:
-        named, inherited = len(set(expand(options.get("nodelist")))), options.get("nodes") or ""
-        counted = min(int(inherited), allowed) if inherited.isdecimal() and not is_part else 0
-        nodes = max(named, counted) or max(1, allowed)
-        is_packed = tasks and "nodelist" not in options and _is_packed(options, packs=packs and not is_part)
-        found["nodes"] = f"{'1-' if is_packed and not per_node else ''}{min(nodes, tasks or nodes)}"
-    elif not (tasks or is_part) and (ends := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", options["nodes"] or "")):
-        fewest, most = map(int, ends.groups())
-        found["nodes"] = str(max(fewest, min(most, allowed))) if fewest < most else options["nodes"]
-    least = (found["nodes"] or "").partition("-")[0]
-    if least.isdecimal() and int(least) > got.node_cnt:
-        raise voice.failure(f"Only allocated {got.node_cnt} nodes asked for {least}")
-    if tasks and per_node and least.isdecimal() and tasks > per_node * int(least):
-        each = 0 if "overcommit" in options else number(options, "cpus_per_task", voice) or 0
-        cannot_fit = tasks * each > sum(sorted(cpus_of(got), reverse=True)[: int(least)])
-        if "ntasks" not in typed and "nodes" in typed and ("ntasks_per_node" in typed or cannot_fit):
-            return found | {"ntasks": str(per_node * int(least))}  # the job's count gives way, as in 26.05
-        voice.tell(
-            f"Warning: can't honor --ntasks-per-node set to {per_node} which doesn't match the requested tasks {tasks} "
-            f"with the number of requested nodes {least}. Ignoring --ntasks-per-node."
+        raise log.make_error(f"--whole and --{other} are mutually exclusive")
+    allowed = len(difference(alloc.node_list, options.get("exclude"))) - (int_option(options, "relative", log) or 0)
+    if "nodes" not in cli_options:
+        num_named, inherited = len(set(expand(options.get("nodelist")))), options.get("nodes") or ""
+        num_inherited = min(int(inherited), allowed) if inherited.isdecimal() and not is_component else 0
+        nodes = max(num_named, num_inherited) or max(1, allowed)
+        is_packed = (
+            tasks and "nodelist" not in options and _is_packed(options, pack_nodes=pack_nodes and not is_component)
         )
-        del found["ntasks_per_node"]
+        fitted["nodes"] = f"{'1-' if is_packed and not per_node else ''}{min(nodes, tasks or nodes)}"
+    elif not (tasks or is_component) and (bounds := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", options["nodes"] or "")):
+        low, high = map(int, bounds.groups())
+        fitted["nodes"] = str(max(low, min(high, allowed))) if low < high else options["nodes"]
+    min_nodes = (fitted["nodes"] or "").partition("-")[0]
+    if min_nodes.isdecimal() and int(min_nodes) > alloc.node_cnt:
+        raise log.make_error(f"Only allocated {alloc.node_cnt} nodes asked for {min_nodes}")
+    if tasks and per_node and min_nodes.isdecimal() and tasks > per_node * int(min_nodes):
+        per_task = 0 if "overcommit" in options else int_option(options, "cpus_per_task", log) or 0
+        cannot_fit = tasks * per_task > sum(sorted(cpus_per_node(alloc), reverse=True)[: int(min_nodes)])
+        if "ntasks" not in cli_options and "nodes" in cli_options and ("ntasks_per_node" in cli_options or cannot_fit):
+            return fitted | {"ntasks": str(per_node * int(min_nodes))}  # Override the job's task count, as in 26.05.
+        log.info(
+            f"Warning: can't honor --ntasks-per-node set to {per_node} which doesn't match the requested tasks {tasks} "
+            f"with the number of requested nodes {min_nodes}. Ignoring --ntasks-per-node."
+        )
+        del fitted["ntasks_per_node"]
     if is_arbitrary(options):
-        del found["nodes"]
-        if "ntasks" not in typed:  # the job's count of tasks gives way to the list
-            found.pop("ntasks", None)
-    return found
+        del fitted["nodes"]
+        if "ntasks" not in cli_options:  # The node list overrides the job's task count.
+            fitted.pop("ntasks", None)
+    return fitted
 
 
-def _is_packed(options: Options, *, packs: bool) -> bool:
-    """Whether it fills one node before the next. A site's habit holds only for tasks that are dealt in blocks."""
-    how, _, packing = (options.get("distribution") or "").lower().partition(",")
-    return packing == "pack" or (packs and not packing and how.partition(":")[0] in ("", "*", "block"))
+def _is_packed(options: Options, *, pack_nodes: bool) -> bool:
+    """Return whether the step fills each node before the next. CR_Pack_Nodes affects only `block`."""
+    method, _, packing = (options.get("distribution") or "").lower().partition(",")
+    return packing == "pack" or (pack_nodes and not packing and method.partition(":")[0] in ("", "*", "block"))
 
 
-def _uncounted_tasks(got: wire.Allocation, nodes: int, options: Options, voice: Voice) -> int:
-    """One for each node; with -c as many as the nodes have room for, in a job that is there, has whole nodes, or
-    asks by --mincpus for more than a task needs."""
-    each = number(options, "cpus_per_task", voice)
+def _default_task_count(alloc: wire.Allocation, nodes: int, options: Options, log: CommandLog) -> int:
+    """Return the task count of a step without -n, which is normally one per node.
+
+    With -c it is as many as fit, provided that the job already exists, has whole nodes, or has a --mincpus larger than
+    one task needs.
+    """
+    per_task = int_option(options, "cpus_per_task", log)
     is_whole = "exclusive" in options and not options["exclusive"]
-    if not (each and ("jobid" in options or is_whole or (number(options, "mincpus", voice) or 0) > each)):
+    if not (per_task and ("jobid" in options or is_whole or (int_option(options, "mincpus", log) or 0) > per_task)):
         return nodes
-    named, excluded = (set(expand(options.get(name))) for name in ("nodelist", "exclude"))
-    pairs = [*zip(expand(got.node_list), cpus_of(got), strict=False)][number(options, "relative", voice) or 0 :]
-    pairs = sorted((pair for pair in pairs if pair[0] not in excluded), key=lambda pair: pair[0] not in named)
-    return max(nodes, sum(max(1, cpus // each) for _, cpus in pairs[:nodes]))
+    required, excluded = (set(expand(options.get(name))) for name in ("nodelist", "exclude"))
+    pairs = [*zip(expand(alloc.node_list), cpus_per_node(alloc), strict=False)][
+        int_option(options, "relative", log) or 0 :
+    ]
+    pairs = sorted((pair for pair in pairs if pair[0] not in excluded), key=lambda pair: pair[0] not in required)
+    return max(nodes, sum(max(1, cpus // per_task) for _, cpus in pairs[:nodes]))
 
 
-def request_for(
-    job: wire.JobDescription, got: wire.Allocation, options: Options, voice: Voice
+def build_request(
+    job: wire.JobDescription, alloc: wire.Allocation, options: Options, log: CommandLog
 ) -> wire.StepCreateRequest:
-    """The step that has what `job` describes; of a job that was made for it, all nodes."""
-    is_alone = "jobid" not in options
-    nodes = got.node_cnt if is_alone else len(set(expand(job.req_nodes))) if is_arbitrary(options) else job.min_nodes
-    per_node, relative = number(options, "ntasks_per_node", voice), number(options, "relative", voice)
+    """Build the step creation request for `job`. In a job created for it, the step uses all nodes."""
+    is_new_job = "jobid" not in options
+    nodes = (
+        alloc.node_cnt if is_new_job else len(set(expand(job.req_nodes))) if is_arbitrary(options) else job.min_nodes
+    )
+    per_node, relative = int_option(options, "ntasks_per_node", log), int_option(options, "relative", log)
     tasks = job.num_tasks
     if tasks == NO_VAL:
-        tasks = nodes * per_node if per_node else _uncounted_tasks(got, nodes, options, voice)
-    elif options.get("gpus_per_task") and not (is_alone or per_node or job.bitflags & JobFlag.NTASKS_SET):
-        tasks = min(tasks, _uncounted_tasks(got, nodes, options, voice))  # cards count a job's tasks, not a step's
-    asked = wire.StepCreateRequest(
-        step_id=step_id(got.job_id), array_task_id=NO_VAL, user_id=os.getuid(), min_nodes=nodes, max_nodes=nodes,
+        tasks = nodes * per_node if per_node else _default_task_count(alloc, nodes, options, log)
+    elif options.get("gpus_per_task") and not (is_new_job or per_node or job.bitflags & JobFlag.NTASKS_SET):
+        # GPUs imply a job's task count, not a step's.
+        tasks = min(tasks, _default_task_count(alloc, nodes, options, log))
+    request = wire.StepCreateRequest(
+        step_id=make_step_id(alloc.job_id), array_task_id=NO_VAL, user_id=os.getuid(), min_nodes=nodes, max_nodes=nodes,
         num_tasks=tasks,
-        cpu_count=0 if "overcommit" in options else tasks * (number(options, "cpus_per_task", voice) or 1),
+        cpu_count=0 if "overcommit" in options else tasks * (int_option(options, "cpus_per_task", log) or 1),
         pn_min_memory=0 if job.pn_min_memory == NO_VAL64 else job.pn_min_memory, task_dist=job.task_dist,
-        relative=NO_VAL16 if relative is None else relative, resv_port_cnt=NO_VAL16, flags=_flags(options),
+        relative=NO_VAL16 if relative is None else relative, resv_port_cnt=NO_VAL16, flags=_step_flags(options),
         host=socket.gethostname(), srun_pid=os.getpid(), tres_per_step=job.tres_per_job, node_list=job.req_nodes,
-        **{name: getattr(job, name) for name in _AS_THE_JOBS},
+        **{name: getattr(job, name) for name in _FIELDS_FROM_JOB},
     )  # fmt: skip
-    if not is_alone:
-        asked.max_nodes = nodes if job.max_nodes == NO_VAL else min(job.max_nodes, got.node_cnt)
-        asked.time_limit = 0 if job.time_limit == NO_VAL else job.time_limit
-        asked.exc_nodes, asked.features = job.exc_nodes, job.features
-        if (options.get("gres") or "").lower() == "none":  # a step that says nothing has all of its job's
-            asked.tres_per_node, asked.tres_per_step, asked.tres_per_task = "none", None, None
+    if not is_new_job:
+        request.max_nodes = nodes if job.max_nodes == NO_VAL else min(job.max_nodes, alloc.node_cnt)
+        request.time_limit = 0 if job.time_limit == NO_VAL else job.time_limit
+        request.exc_nodes, request.features = job.exc_nodes, job.features
+        if (options.get("gres") or "").lower() == "none":  # By default a step gets all of the job's GRES.
+            request.tres_per_node, request.tres_per_step, request.tres_per_task = "none", None, None
         elif options.get("gres") == "":
-            asked.tres_per_node = asked.tres_per_node or "gres:"  # a list without an item
-    if asked.task_dist == TaskDistribution.UNKNOWN:
-        _distribute(asked, per_node)
-    return asked
+            request.tres_per_node = request.tres_per_node or "gres:"  # An empty GRES list.
+    if request.task_dist == TaskDistribution.UNKNOWN:
+        _set_default_distribution(request, per_node)
+    return request
 
 
-def _distribute(asked: wire.StepCreateRequest, per_node: int | None) -> None:
-    """Where nobody has said how. Tasks that leave the nodes short of `per_node` are spread evenly, also at a site that
-    packs them: there a node might get more."""
-    if asked.num_tasks <= asked.min_nodes:
-        asked.task_dist = int(TaskDistribution.CYCLIC)
-    elif per_node and asked.num_tasks > (per_node - 1) * asked.min_nodes:
-        asked.task_dist, asked.plane_size = int(TaskDistribution.PLANE), per_node
+def _set_default_distribution(request: wire.StepCreateRequest, per_node: int | None) -> None:
+    """Choose the task distribution when none was requested.
+
+    Tasks that do not fill the nodes to `per_node` are spread evenly even if the site packs nodes, since packing could
+    exceed `per_node`.
+    """
+    if request.num_tasks <= request.min_nodes:
+        request.task_dist = int(TaskDistribution.CYCLIC)
+    elif per_node and request.num_tasks > (per_node - 1) * request.min_nodes:
+        request.task_dist, request.plane_size = int(TaskDistribution.PLANE), per_node
     else:
-        asked.task_dist = TaskDistribution.BLOCK | (NO_PACK if per_node else 0)
+        request.task_dist = TaskDistribution.BLOCK | (NO_PACK if per_node else 0)
 
 
-def _flags(options: Options) -> int:
+def _step_flags(options: Options) -> int:
     shares_job = "jobid" in options
     is_exact = "exact" in options or ("cpus_per_task" in options and "overcommit" not in options)
-    is_exact |= bool(options.get("cpus_per_gpu")) and _asks_for_cards(options) and "whole" not in options
+    is_exact |= bool(options.get("cpus_per_gpu")) and _requests_gpus(options) and "whole" not in options
     flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
     flags |= StepFlag.EXCLUSIVE if shares_job and "overlap" not in options else 0
     return int(flags | (0 if is_exact or (shares_job and "exclusive" in options) else StepFlag.WHOLE))
 
 
-def _asks_for_cards(options: Options) -> bool:
+def _requests_gpus(options: Options) -> bool:
     gres = (options.get("gres") or "").lower()
-    is_counted = any(map(options.get, ("gpus", "gpus_per_node", "gpus_per_socket", "gpus_per_task")))
-    return gres != "none" and (is_counted or "gpu" in re.split("[,:/]", gres))
+    has_gpu_option = any(map(options.get, ("gpus", "gpus_per_node", "gpus_per_socket", "gpus_per_task")))
+    return gres != "none" and (has_gpu_option or "gpu" in re.split("[,:/]", gres))
 
 
-def join(asked: Sequence[wire.StepCreateRequest], made: Sequence[wire.StepCreateResponse]) -> wire.StepCreateRequest:
-    """The request for the next part of a step, of which some are `made`: it has their number. Parts that share a job
-    are told apart by their place, and keep off each other's nodes."""
-    request = asked[len(made)]
-    if made:
-        request.step_id.step_id = made[0].job_step_id
-    if asked[1:] and asked[0].step_id.job_id == asked[1].step_id.job_id:
-        request.step_id.step_het_comp, request.step_het_comp_cnt = len(made), len(asked)
-        taken = (*(each.step_layout.node_list for each in made), *(each.node_list for each in asked[len(made) + 1 :]))
-        request.exc_nodes = fold({name: None for each in (request.exc_nodes, *taken) for name in expand(each)}) or None
+def next_component_request(
+    requests: Sequence[wire.StepCreateRequest], created: Sequence[wire.StepCreateResponse]
+) -> wire.StepCreateRequest:
+    """Return the request for the next step component, reusing the step ID of those already created.
+
+    Components within one job get distinct indexes and exclude each other's nodes.
+    """
+    request = requests[len(created)]
+    if created:
+        request.step_id.step_id = created[0].job_step_id
+    if requests[1:] and requests[0].step_id.job_id == requests[1].step_id.job_id:
+        request.step_id.step_het_comp, request.step_het_comp_cnt = len(created), len(requests)
+        taken = (
+            *(item.step_layout.node_list for item in created),
+            *(item.node_list for item in requests[len(created) + 1 :]),
+        )
+        request.exc_nodes = fold({name: None for item in (request.exc_nodes, *taken) for name in expand(item)}) or None
     return request
 
 
 def create(
-    asked: wire.StepCreateRequest,
+    request: wire.StepCreateRequest,
     version: int,
-    controller: Controller,
+    controller: ControllerClient,
     inbox: Inbox,
-    voice: Voice,
-    patience_s: int | None,
+    log: CommandLog,
+    timeout_s: int | None,
 ) -> wire.StepCreateResponse:
-    """Ask for the step, again and again while its job has no room, for so long at most. Raises CommandError."""
-    job_id, until_s, has_waited = asked.step_id.job_id, time.monotonic() + (patience_s or float("inf")), False
-    asked.port, asked.immediate = inbox.port, int(patience_s == 1)
-    back_s, was_busy = time.monotonic() + AWAY_S, False
+    """Create the step, retrying for up to `timeout_s` while the job is busy. Raises CommandError."""
+    job_id, deadline_s, has_waited = request.step_id.job_id, time.monotonic() + (timeout_s or float("inf")), False
+    request.port, request.immediate = inbox.port, int(timeout_s == 1)
+    outage_deadline_s, was_busy = time.monotonic() + OUTAGE_TIMEOUT_S, False
     while True:
         try:
-            made = controller.fetch(wire.StepCreateResponse, MessageType.REQUEST_JOB_STEP_CREATE, asked, version)
-        except Refused as error:
-            was_busy = was_busy or error.number in _PASSING
-            is_away = error.passes and (was_busy or (not error.may_be_done and time.monotonic() < back_s))
-            may_come = error.number in _PASSING or is_away
-            if not may_come or asked.immediate or time.monotonic() >= until_s:
-                raise voice.failure(f"Unable to create step for job {job_id}: {error}") from error
-            voice.tell(None if has_waited else f"Job {job_id} step creation temporarily disabled, retrying ({error})")
+            response = controller.fetch(wire.StepCreateResponse, MessageType.REQUEST_JOB_STEP_CREATE, request, version)
+        except RpcError as error:
+            was_busy = was_busy or error.number in _BUSY_ERRORS
+            is_outage = error.is_transient and (
+                was_busy or (not error.may_have_executed and time.monotonic() < outage_deadline_s)
+            )
+            can_retry = error.number in _BUSY_ERRORS or is_outage
+            if not can_retry or request.immediate or time.monotonic() >= deadline_s:
+                raise log.make_error(f"Unable to create step for job {job_id}: {error}") from error
+            log.info(None if has_waited else f"Job {job_id} step creation temporarily disabled, retrying ({error})")
         else:
-            voice.tell(f"Step created for job {job_id}" if has_waited else None)
-            return made
+            log.info(f"Step created for job {job_id}" if has_waited else None)
+            return response
         has_waited = True
-        if (heard := inbox.next(min(until_s, time.monotonic() + (ASK_AGAIN_S if was_busy else 1)))) in ENDING:
-            raise CommandError(f"srun: Cancelled pending job step with signal {int(heard)}", 128 + heard)
+        if (
+            event := inbox.next_event(min(deadline_s, time.monotonic() + (RETRY_DELAY_S if was_busy else 1)))
+        ) in TERMINATING_SIGNALS:
+            raise CommandError(f"srun: Cancelled pending job step with signal {int(event)}", 128 + event)

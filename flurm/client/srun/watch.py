@@ -1,7 +1,7 @@
-"""A step from its launch to its end: what srun says of its tasks, and when it ends them.
+"""Monitoring of a launched step: reporting task exits, forwarding signals and terminating tasks.
 
-It is over when each task of each of its parts has ended and all output is written. Once it is aborted, nodes that stay
-silent are waited for no longer than KillWait and two seconds.
+A step is complete when all tasks of all components have exited and their output is written. After an abort, srun waits
+at most KillWait plus two seconds for unresponsive nodes.
 """
 
 from __future__ import annotations
@@ -12,256 +12,280 @@ import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from flurm.client.connection import Controller
-from flurm.client.errors import Refused
-from flurm.client.jobs import ranges
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.jobs import format_id_ranges
 from flurm.client.steps import ends
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.names import name_of
-from flurm.client.steps.streams import Broken, Streams, Unwritable
-from flurm.client.steps.terminal import Window
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.names import format_step_id
+from flurm.client.steps.streams import ConnectionLost, OutputWriteFailed, StdioServer
+from flurm.client.steps.terminal import WindowSizeServer
+from flurm.client.steps.voice import CommandLog
 from protocol import messages as wire
 from protocol.constants import MessageType, Signal
 from protocol.errno import Errno, errno_text
 from protocol.hostlist import expand
 
-__all__ = ["PASSED_ON", "Manners", "NotLaunched", "Tasks", "Watch"]
+__all__ = ["FORWARDED_SIGNALS", "ComponentTasks", "LaunchFailed", "StepMonitor", "TerminationPolicy"]
 
-PASSED_ON = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM)
-TWICE_S = 1.0
+FORWARDED_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM)
+DOUBLE_INTERRUPT_S = 1.0
 
 
-class Manners(NamedTuple):
-    """What the options and the site want."""
+class TerminationPolicy(NamedTuple):
+    """The rules for terminating a step early, from srun's options and the site configuration."""
 
     kills_on_bad_exit: bool
     wait_s: int
-    """For the others, after the first task has ended; 0: for ever."""
-    outlives_nodes: bool
-    at_interrupt: str
-    """What a first Ctrl-C does: "tell", "pass" or "quit"."""
+    """How long to wait for the other tasks after the first one exits. Zero means no limit."""
+    no_kill: bool
+    on_interrupt: str
+    """The effect of the first Ctrl-C: "tell" prints task status, "pass" forwards it and "quit" aborts."""
 
 
-class NotLaunched(NamedTuple):
-    """For the inbox: a node has refused its tasks."""
+class LaunchFailed(NamedTuple):
+    """An inbox event: a node rejected the launch request or could not be reached."""
 
     step: wire.StepId
     node: str
-    error: Refused
+    error: RpcError
 
 
-class Tasks:
-    """Those of one part of a step, by their numbers within it."""
+class ComponentTasks:
+    """The state of one step component's tasks, identified by their IDs within the component."""
 
-    def __init__(self, step: wire.StepId, layout: wire.StepLayout, streams: Streams) -> None:
-        self.step, self.name = step, f"StepId={name_of(step)}"
-        self.on = dict(zip(expand(layout.node_list), layout.tids, strict=True))
-        self.node_of = {task: node for node, tasks in self.on.items() for task in tasks}
-        self.ended: dict[int, int] = {}
-        self.awaited = set(range(len(self.on)))
-        """Nodes whose output is waited for, by their place."""
-        self.unlaunched = set(self.on)
-        """Nodes that have not said yet how their launch went."""
+    def __init__(self, step: wire.StepId, layout: wire.StepLayout, streams: StdioServer) -> None:
+        self.step, self.name = step, f"StepId={format_step_id(step)}"
+        self.tasks_by_node = dict(zip(expand(layout.node_list), layout.tids, strict=True))
+        self.node_by_task = {task: node for node, tasks in self.tasks_by_node.items() for task in tasks}
+        self.exit_statuses: dict[int, int] = {}
+        self.awaiting_output = set(range(len(self.tasks_by_node)))
+        """Indexes of the nodes whose output is expected."""
+        self.awaiting_launch = set(self.tasks_by_node)
+        """Nodes that have not yet reported their launch result."""
         self.streams = streams
 
     @property
-    def are_running(self) -> bool:
-        """Whether any is."""
-        return len(self.ended) < len(self.node_of)
+    def is_running(self) -> bool:
+        """Whether any task is still running."""
+        return len(self.exit_statuses) < len(self.node_by_task)
 
     @property
-    def are_over(self) -> bool:
-        """Whether nothing more comes of them."""
-        return not self.are_running and self.awaited <= self.streams.drained
+    def is_complete(self) -> bool:
+        """Whether all tasks have exited and all their output has arrived."""
+        return not self.is_running and self.awaiting_output <= self.streams.drained
 
-    def is_named_by(self, ended: wire.StepId) -> bool:
-        """Whether the controller means them. slurmctld 22.05 names no job, and has its id where the step's would be."""
-        return ended == self.step or (ended.job_id, ended.step_id) == (0, self.step.job_id)
+    def matches_step(self, completed: wire.StepId) -> bool:
+        """Return whether a completion message from the controller refers to this component.
 
-    def place_of(self, node: str) -> int:
-        """Which of their nodes it is."""
-        return list(self.on).index(node)
+        slurmctld 22.05 sends job ID 0 and puts the job ID in the step ID field.
+        """
+        return completed == self.step or (completed.job_id, completed.step_id) == (0, self.step.job_id)
 
-    def without(self, node: str) -> None:
-        """Wait for nothing of a node."""
-        self.awaited.discard(self.place_of(node))
-        self.unlaunched.discard(node)
-        self.ended = dict.fromkeys(self.on[node], int(signal.SIGKILL)) | self.ended
+    def node_index(self, node: str) -> int:
+        """Return the node's index within the component."""
+        return list(self.tasks_by_node).index(node)
+
+    def abandon_node(self, node: str) -> None:
+        """Stop waiting for a node and record its remaining tasks as killed."""
+        self.awaiting_output.discard(self.node_index(node))
+        self.awaiting_launch.discard(node)
+        self.exit_statuses = dict.fromkeys(self.tasks_by_node[node], int(signal.SIGKILL)) | self.exit_statuses
 
 
-class Watch:
-    """The parts of one step: what ends one of them early ends all."""
+class StepMonitor:
+    """The event loop of a running step. Aborting one component aborts all of them."""
 
-    def __init__(self, parts: Sequence[Tasks], controller: Controller, voice: Voice, manners: Manners) -> None:
-        self.window: Window | None = None
-        self.is_called_off = False
-        """Whether Ctrl-C has ended tasks that were running."""
-        self._parts, self._controller, self._voice, self._manners = parts, controller, voice, manners
-        self._failure = 0
-        """The wait status of a step that has failed as a whole."""
-        self._is_ending = False
+    def __init__(
+        self,
+        components: Sequence[ComponentTasks],
+        controller: ControllerClient,
+        log: CommandLog,
+        policy: TerminationPolicy,
+    ) -> None:
+        self.window: WindowSizeServer | None = None
+        self.was_interrupted = False
+        """Whether Ctrl-C killed running tasks."""
+        self._components, self._controller, self._log, self._policy = components, controller, log, policy
+        self._failure_status = 0
+        """The wait status if the step failed as a whole, or 0."""
+        self._is_terminating = False
         self._kill_at_s: float | None = None
-        self._leave_at_s: float | None = None
-        self._interrupted_s = -TWICE_S
+        self._abort_deadline_s: float | None = None
+        self._last_interrupt_s = -DOUBLE_INTERRUPT_S
 
-    def follow(self, inbox: Inbox) -> int:
-        """Until the step is over; its wait status."""
-        while not all(part.are_over for part in self._parts):
-            for part in self._parts:
-                if not part.are_running:
-                    part.streams.expect_end()
-            heard = inbox.next(self._leave_at_s or self._kill_at_s if self._is_running() else None)
-            if isinstance(heard, signal.Signals):
-                self._signalled(heard)
-            elif heard is not None:
-                self._hear(heard)
-            elif self._leave_at_s is None:
-                self._wait_no_longer()
+    def wait(self, inbox: Inbox) -> int:
+        """Process events until the step is complete, and return its wait status."""
+        while not all(component.is_complete for component in self._components):
+            for component in self._components:
+                if not component.is_running:
+                    component.streams.enable_keepalive()
+            event = inbox.next_event(self._abort_deadline_s or self._kill_at_s if self._is_running() else None)
+            if isinstance(event, signal.Signals):
+                self._on_signal(event)
+            elif event is not None:
+                self._handle_event(event)
+            elif self._abort_deadline_s is None:
+                self._on_wait_expired()
             else:
-                self._voice.complain("Timed out waiting for job step to complete")
-                return self._failure or int(signal.SIGKILL)
-        return self._failure or ends.worst(status for part in self._parts for status in part.ended.values())
+                self._log.error("Timed out waiting for job step to complete")
+                return self._failure_status or int(signal.SIGKILL)
+        return self._failure_status or ends.worst_status(
+            status for component in self._components for status in component.exit_statuses.values()
+        )
 
     def _is_running(self) -> bool:
-        return any(part.are_running for part in self._parts)
+        return any(component.is_running for component in self._components)
 
-    def _hear(self, heard: object) -> None:
-        match heard:
+    def _handle_event(self, event: object) -> None:
+        match event:
             case wire.SrunNodeFail(nodelist=nodes):
-                self._lost(expand(nodes))
+                self._on_nodes_failed(expand(nodes))
             case wire.SrunUserMessage(msg=text):
-                self._voice.tell(text)
-            case Unwritable(reason):
-                self._voice.complain(f"cannot write task output: {reason}")
-                self._failure = 1 << 8
+                self._log.info(text)
+            case OutputWriteFailed(reason):
+                self._log.error(f"cannot write task output: {reason}")
+                self._failure_status = 1 << 8
                 self._kill()
             case _:
-                for part in self._parts:
-                    self._hear_of(part, heard)
+                for component in self._components:
+                    self._handle_component_event(component, event)
 
-    def _hear_of(self, part: Tasks, heard: object) -> None:
-        match heard:
-            case wire.TaskExit(step_id=part.step):
-                self._exited(part, sorted({*heard.task_id_list} - part.ended.keys()), heard.return_code)
-            case wire.LaunchTasksResponse(step_id=part.step, node_name=str(node)) if heard.return_code:
-                for task in part.on[node]:
-                    self._voice.complain(f"task {task} launch failed: {errno_text(heard.return_code)}")
-                self._not_launched(part, node, heard.return_code)
-            case wire.LaunchTasksResponse(step_id=part.step, node_name=str(node)):
-                self._launched(part, node)
-            case NotLaunched(part.step, node, error):
-                self._voice.complain(error.message)
-                self._voice.complain(f"Task launch for {part.name} failed on node {node}: {error}")
+    def _handle_component_event(self, component: ComponentTasks, event: object) -> None:
+        match event:
+            case wire.TaskExit(step_id=component.step):
+                self._on_tasks_exited(
+                    component, sorted({*event.task_id_list} - component.exit_statuses.keys()), event.return_code
+                )
+            case wire.LaunchTasksResponse(step_id=component.step, node_name=str(node)) if event.return_code:
+                for task in component.tasks_by_node[node]:
+                    self._log.error(f"task {task} launch failed: {errno_text(event.return_code)}")
+                self._on_launch_failed(component, node, event.return_code)
+            case wire.LaunchTasksResponse(step_id=component.step, node_name=str(node)):
+                self._on_launched(component, node)
+            case LaunchFailed(component.step, node, error):
+                self._log.error(error.message)
+                self._log.error(f"Task launch for {component.name} failed on node {node}: {error}")
                 if error.number == Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET:
-                    self._voice.complain(
-                        f"node {node} cannot decode the launch request; its flurmd may need an upgrade"
-                    )
-                self._not_launched(part, node, error.number)
-            case Broken(part.streams, place):
-                self._voice.complain(heard.in_words(list(part.on)))
-                if not self._manners.outlives_nodes and not part.ended.keys() >= {*list(part.on.values())[place]}:
+                    self._log.error(f"node {node} cannot decode the launch request; its flurmd may need an upgrade")
+                self._on_launch_failed(component, node, error.number)
+            case ConnectionLost(component.streams, index):
+                self._log.error(event.format_message(list(component.tasks_by_node)))
+                if not self._policy.no_kill and not component.exit_statuses.keys() >= {
+                    *list(component.tasks_by_node.values())[index]
+                }:
                     self._kill()
-            case wire.StepId() if part.is_named_by(heard):
-                if self._leave_at_s is None:  # else this is the echo of what was sent from here
-                    self._send(signal.SIGKILL, but=part)
-                self._aborted()
+            case wire.StepId() if component.matches_step(event):
+                if self._abort_deadline_s is None:  # Otherwise this only confirms srun's own kill request.
+                    self._send_signal(signal.SIGKILL, exclude=component)
+                self._start_abort_timer()
 
-    def _exited(self, part: Tasks, tasks: list[int], status: int) -> None:
+    def _on_tasks_exited(self, component: ComponentTasks, tasks: list[int], status: int) -> None:
         if not tasks:
             return
-        part.ended |= dict.fromkeys(tasks, status)
+        component.exit_statuses |= dict.fromkeys(tasks, status)
         if status:
-            self._voice.complain(f"{part.node_of[tasks[0]]}: {_named(tasks)}: {ends.in_words(status)}")
+            self._log.error(
+                f"{component.node_by_task[tasks[0]]}: {_format_task_list(tasks)}: {ends.describe_status(status)}"
+            )
         else:
-            self._voice.tell_more(f"{part.node_of[tasks[0]]}: {_named(tasks)}: Completed")
-        if status and self._manners.kills_on_bad_exit and not self._is_ending:
-            self._is_ending = True
-            self._tell_of_end()
-            self._send(Signal.TERM_KILL)
-        if self._manners.wait_s and self._kill_at_s is None:
-            self._kill_at_s = time.monotonic() + self._manners.wait_s
+            self._log.verbose(f"{component.node_by_task[tasks[0]]}: {_format_task_list(tasks)}: Completed")
+        if status and self._policy.kills_on_bad_exit and not self._is_terminating:
+            self._is_terminating = True
+            self._log_terminating()
+            self._send_signal(Signal.TERM_KILL)
+        if self._policy.wait_s and self._kill_at_s is None:
+            self._kill_at_s = time.monotonic() + self._policy.wait_s
 
-    def _launched(self, part: Tasks, node: str) -> None:
-        """A kill that has come to a node before the launch has found nothing there."""
-        part.unlaunched.discard(node)
-        self._voice.tell_more(f"Node {node}, {len(part.on[node])} tasks started")
-        if self._leave_at_s is not None and not any(each.unlaunched for each in self._parts):
+    def _on_launched(self, component: ComponentTasks, node: str) -> None:
+        """Record a node's launch, and repeat a kill that may have reached nodes before their tasks existed."""
+        component.awaiting_launch.discard(node)
+        self._log.verbose(f"Node {node}, {len(component.tasks_by_node[node])} tasks started")
+        if self._abort_deadline_s is not None and not any(other.awaiting_launch for other in self._components):
             self._kill()
 
-    def _not_launched(self, part: Tasks, node: str, number: int) -> None:
-        """The controller hears it from here: the node may not know of the step."""
-        part.without(node)
-        place, self._failure = part.place_of(node), (number & 0xFF or 1) << 8
-        with contextlib.suppress(Refused):
-            self._controller.ask(
-                MessageType.REQUEST_STEP_COMPLETE, wire.StepComplete(part.step, place, place, self._failure)
+    def _on_launch_failed(self, component: ComponentTasks, node: str, error_code: int) -> None:
+        """Report completion on behalf of a node that may not know about the step, then kill the step."""
+        component.abandon_node(node)
+        index, self._failure_status = component.node_index(node), (error_code & 0xFF or 1) << 8
+        with contextlib.suppress(RpcError):
+            self._controller.request(
+                MessageType.REQUEST_STEP_COMPLETE, wire.StepComplete(component.step, index, index, self._failure_status)
             )
         self._kill()
 
-    def _lost(self, nodes: list[str]) -> None:
-        hit = [(part, node) for part in self._parts for node in nodes if node in part.on]
-        for part, node in hit:
-            if part.place_of(node) in part.awaited:
-                self._voice.complain(f"Node failure on {node}")
-                part.without(node)
-        if hit and not self._manners.outlives_nodes:
+    def _on_nodes_failed(self, nodes: list[str]) -> None:
+        affected = [
+            (component, node) for component in self._components for node in nodes if node in component.tasks_by_node
+        ]
+        for component, node in affected:
+            if component.node_index(node) in component.awaiting_output:
+                self._log.error(f"Node failure on {node}")
+                component.abandon_node(node)
+        if affected and not self._policy.no_kill:
             self._kill()
 
-    def _signalled(self, number: signal.Signals) -> None:
-        is_first = number is signal.SIGINT and time.monotonic() - self._interrupted_s > TWICE_S
-        if number is signal.SIGWINCH:
+    def _on_signal(self, signum: signal.Signals) -> None:
+        is_first_interrupt = signum is signal.SIGINT and time.monotonic() - self._last_interrupt_s > DOUBLE_INTERRUPT_S
+        if signum is signal.SIGWINCH:
             if self.window is not None:
-                self.window.changed()
-        elif number in PASSED_ON or (is_first and self._manners.at_interrupt == "pass"):
-            self._send(number)
-        elif is_first and self._manners.at_interrupt == "tell":
-            self._voice.tell("interrupt (one more within 1 sec to abort)")
-            self._tell_of_tasks()
+                self.window.send_size()
+        elif signum in FORWARDED_SIGNALS or (is_first_interrupt and self._policy.on_interrupt == "pass"):
+            self._send_signal(signum)
+        elif is_first_interrupt and self._policy.on_interrupt == "tell":
+            self._log.info("interrupt (one more within 1 sec to abort)")
+            self._log_task_states()
         else:
-            self._voice.tell(None if number is signal.SIGPIPE else "forcing job termination")
-            self.is_called_off |= number is signal.SIGINT and self._is_running()
-            if self._leave_at_s is not None or not self._is_running():  # for output that nobody takes
-                for part in self._parts:
-                    part.awaited.clear()
+            self._log.info(None if signum is signal.SIGPIPE else "forcing job termination")
+            self.was_interrupted |= signum is signal.SIGINT and self._is_running()
+            # Stop waiting for output, whose reader may be stalled.
+            if self._abort_deadline_s is not None or not self._is_running():
+                for component in self._components:
+                    component.awaiting_output.clear()
             self._kill()
-        if is_first:
-            self._interrupted_s = time.monotonic()
+        if is_first_interrupt:
+            self._last_interrupt_s = time.monotonic()
 
-    def _wait_no_longer(self) -> None:
-        self._voice.tell(f"First task exited {self._manners.wait_s}s ago")
-        self._tell_of_tasks()
-        self._tell_of_end()
+    def _on_wait_expired(self) -> None:
+        """Kill the remaining tasks after the --wait period has elapsed."""
+        self._log.info(f"First task exited {self._policy.wait_s}s ago")
+        self._log_task_states()
+        self._log_terminating()
         self._kill()
 
-    def _tell_of_end(self) -> None:
-        self._voice.tell("\n".join(f"Terminating {part.name}" for part in self._parts))
+    def _log_terminating(self) -> None:
+        self._log.info("\n".join(f"Terminating {component.name}" for component in self._components))
 
-    def _tell_of_tasks(self) -> None:
-        for part in self._parts:
-            failed = {task for task, status in part.ended.items() if status}
-            running, fine = part.node_of.keys() - part.ended.keys(), part.ended.keys() - failed
-            for state, tasks in (("running", running), ("exited abnormally", failed), ("exited", fine)):
-                self._voice.tell(f"{part.name} {_named(sorted(tasks))}: {state}" if tasks else None)
+    def _log_task_states(self) -> None:
+        for component in self._components:
+            failed = {task for task, status in component.exit_statuses.items() if status}
+            running, succeeded = (
+                component.node_by_task.keys() - component.exit_statuses.keys(),
+                component.exit_statuses.keys() - failed,
+            )
+            for state, tasks in (("running", running), ("exited abnormally", failed), ("exited", succeeded)):
+                self._log.info(f"{component.name} {_format_task_list(sorted(tasks))}: {state}" if tasks else None)
 
     def _kill(self) -> None:
         if self._is_running():
-            self._send(signal.SIGKILL)
-            self._aborted()
+            self._send_signal(signal.SIGKILL)
+            self._start_abort_timer()
 
-    def _aborted(self) -> None:
-        if self._leave_at_s is None and self._is_running():
-            patience_s = self._controller.config.kill_wait + 2
-            self._is_ending, self._leave_at_s = True, time.monotonic() + patience_s
-            self._voice.tell(f"Job step aborted: Waiting up to {patience_s} seconds for job step to finish.")
+    def _start_abort_timer(self) -> None:
+        if self._abort_deadline_s is None and self._is_running():
+            timeout_s = self._controller.config.kill_wait + 2
+            self._is_terminating, self._abort_deadline_s = True, time.monotonic() + timeout_s
+            self._log.info(f"Job step aborted: Waiting up to {timeout_s} seconds for job step to finish.")
 
-    def _send(self, number: int, but: Tasks | None = None) -> None:
-        for part in (each for each in self._parts if each is not but):
+    def _send_signal(self, signum: int, exclude: ComponentTasks | None = None) -> None:
+        for component in (other for other in self._components if other is not exclude):
             try:
-                self._controller.ask(MessageType.REQUEST_CANCEL_JOB_STEP, wire.KillStep(part.step, signal=int(number)))
-            except Refused as error:  # any other says that the step is over
-                self._voice.complain(f"{part.name} cannot be signalled: {error}" if error.passes else None)
+                self._controller.request(
+                    MessageType.REQUEST_CANCEL_JOB_STEP, wire.KillStep(component.step, signal=int(signum))
+                )
+            except RpcError as error:  # A non-transient error means that the step has ended.
+                self._log.error(f"{component.name} cannot be signalled: {error}" if error.is_transient else None)
 
 
-def _named(tasks: list[int]) -> str:
-    return f"task{'s' if len(tasks) > 1 else ''} {ranges(tasks)}"
+def _format_task_list(tasks: list[int]) -> str:
+    return f"task{'s' if len(tasks) > 1 else ''} {format_id_ranges(tasks)}"

@@ -1,52 +1,58 @@
-"""The parts of a step as one. The controller and the messages of the nodes count each part's tasks and nodes from 0;
-the tasks themselves are told numbers that run through all parts, in their order."""
+"""The combined layout of a heterogeneous step.
+
+The controller and node messages number each component's tasks and nodes from 0. The tasks themselves see IDs that run
+consecutively through all components.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import accumulate
 
-from flurm.client.steps.allocation import cpus_of
+from flurm.client.steps.allocation import cpus_per_node
 from flurm.node.environment import compress_counts
 from protocol import messages as wire
 from protocol.hostlist import expand, fold
 
-__all__ = ["first_tasks", "job_variables", "layout_of", "tell_places"]
+__all__ = ["combined_job_env", "merge_layouts", "set_het_offsets", "task_offsets"]
 
 
-def first_tasks(layouts: Sequence[wire.StepLayout]) -> list[int]:
-    """The number of each part's first task."""
-    return list(accumulate((each.task_cnt for each in layouts[:-1]), initial=0))
+def task_offsets(layouts: Sequence[wire.StepLayout]) -> list[int]:
+    """Return the global ID of each component's first task."""
+    return list(accumulate((component.task_cnt for component in layouts[:-1]), initial=0))
 
 
-def layout_of(layouts: Sequence[wire.StepLayout]) -> wire.StepLayout:
-    """Where all tasks run; a node that has two parts stands twice."""
+def merge_layouts(layouts: Sequence[wire.StepLayout]) -> wire.StepLayout:
+    """Merge component layouts into one. A node that hosts two components appears twice."""
     if len(layouts) == 1:
         return layouts[0]
-    parts = zip(layouts, first_tasks(layouts), strict=True)
-    tids = [[first + task for task in tasks] for each, first in parts for tasks in each.tids]
-    names = [name for each in layouts for name in expand(each.node_list)]
+    with_offsets = zip(layouts, task_offsets(layouts), strict=True)
+    tids = [[offset + task for task in tasks] for component, offset in with_offsets for tasks in component.tids]
+    names = [name for component in layouts for name in expand(component.node_list)]
     return wire.StepLayout(node_list=fold(names), node_cnt=len(names), task_cnt=sum(map(len, tids)), tids=tids)
 
 
-def tell_places(requests: Sequence[wire.LaunchTasks], layout: wire.StepLayout, leader: int) -> None:
-    """Have the launch of each part say where it is in the whole; `leader` is NO_VAL in a plain job."""
-    counts = [each.ntasks for each in requests]
-    part_of_task = [part for part, count in enumerate(counts) for _ in range(count)]
-    for part, request in enumerate(requests):
-        request.het_job_id, request.het_job_offset, request.het_job_step_cnt = leader, part, len(requests)
-        request.het_job_node_offset = sum(each.nnodes for each in requests[:part])
-        request.het_job_task_offset, request.het_job_step_task_cnts = sum(counts[:part]), counts
+def set_het_offsets(requests: Sequence[wire.LaunchTasks], layout: wire.StepLayout, leader_id: int) -> None:
+    """Record each component's position in its launch request. `leader_id` is NO_VAL in an ordinary job."""
+    counts = [component.ntasks for component in requests]
+    component_by_task = [index for index, count in enumerate(counts) for _ in range(count)]
+    for index, request in enumerate(requests):
+        request.het_job_id, request.het_job_offset, request.het_job_step_cnt = leader_id, index, len(requests)
+        request.het_job_node_offset = sum(component.nnodes for component in requests[:index])
+        request.het_job_task_offset, request.het_job_step_task_cnts = sum(counts[:index]), counts
         request.het_job_node_list, request.het_job_tids = layout.node_list, layout.tids
-        request.het_job_tid_offsets = part_of_task
+        request.het_job_tid_offsets = component_by_task
 
 
-def job_variables(layouts: Sequence[wire.StepLayout], held: Sequence[wire.Allocation]) -> dict[str, str]:
-    """To its tasks the nodes of the whole are those of the job; `held` is what the job of each part has."""
-    layout, cpus = layout_of(layouts), []
-    for each, got in zip(layouts, held, strict=True):
-        on = dict(zip(expand(got.node_list), cpus_of(got), strict=False))
-        cpus += [on[name] for name in expand(each.node_list)]
-    told = {"JOB_CPUS_PER_NODE": compress_counts(cpus), "JOB_NUM_NODES": layout.node_cnt, "NNODES": layout.node_cnt}
-    told |= {"JOB_NODELIST": layout.node_list, "NODELIST": layout.node_list}
-    return {f"SLURM_{name}": str(value) for name, value in told.items()}
+def combined_job_env(layouts: Sequence[wire.StepLayout], allocs: Sequence[wire.Allocation]) -> dict[str, str]:
+    """Return variables that present the whole step's nodes to its tasks as the job's nodes.
+
+    `allocs` holds the allocation in which each component runs.
+    """
+    layout, cpus = merge_layouts(layouts), []
+    for component, alloc in zip(layouts, allocs, strict=True):
+        cpus_by_node = dict(zip(expand(alloc.node_list), cpus_per_node(alloc), strict=False))
+        cpus += [cpus_by_node[name] for name in expand(component.node_list)]
+    values = {"JOB_CPUS_PER_NODE": compress_counts(cpus), "JOB_NUM_NODES": layout.node_cnt, "NNODES": layout.node_cnt}
+    values |= {"JOB_NODELIST": layout.node_list, "NODELIST": layout.node_list}
+    return {f"SLURM_{name}": str(value) for name, value in values.items()}

@@ -1,1 +1,1 @@
-"""FLURM's own sshare."""
+"""The `sshare` command, implemented in `command`."""

@@ -1,4 +1,4 @@
-"""sshare: shares and usage along the tree of accounts."""
+"""sshare: show shares and usage across the account hierarchy."""
 
 from __future__ import annotations
 
@@ -9,110 +9,116 @@ from functools import partial
 from flurm.bridge.users import uid_of
 from flurm.client import clusters, name_lists, texts
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import parts
+from flurm.client.accounting.asking import split_commas
 from flurm.client.accounting.table import Column
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.options import DOCUMENTS, UsageError, flag, parse, takes
-from flurm.core.records.registry import AS_PARENT
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.options import JSON_YAML_OPTIONS, UsageError, flag, parse, with_arg
+from flurm.core.records.registry import SHARES_USE_PARENT
 from protocol.constants import INFINITE64, NO_VAL, MessageType
 from protocol.messages import SharesRequest, SharesResponse
 
 __all__ = ["OPTIONS", "run"]
 
 OPTIONS = (
-    *table.LAYOUTS,
-    flag("noheader", "h"),  # no longer in Slurm's manual, but still in its sshare and in exporters
-    *DOCUMENTS,
+    *table.LAYOUT_OPTIONS,
+    flag("noheader", "h"),  # No longer documented, but Slurm accepts it and exporters use it.
+    *JSON_YAML_OPTIONS,
     flag("all", "a"),
     flag("Users", "U"),
     flag("long", "l"),
     flag("partition", "m"),
     flag("helpformat", "e"),
     flag("verbose", "v"),
-    takes("users", "u"),
-    takes("accounts", "A"),
-    takes("format", "o"),
-    takes("clusters", "M", "clusters", "cluster"),
+    with_arg("users", "u"),
+    with_arg("accounts", "A"),
+    with_arg("format", "o"),
+    with_arg("clusters", "M", "clusters", "cluster"),
 )
-_USUAL = "rawshares,normshares,rawusage,effectvusage,fairshare"
-_LONG = "rawshares,normshares,rawusage,normusage,effectvusage,fairshare,levelfs,grptresmins,tresrunmins"
+_DEFAULT_FORMAT = "rawshares,normshares,rawusage,effectvusage,fairshare"
+_LONG_FORMAT = "rawshares,normshares,rawusage,normusage,effectvusage,fairshare,levelfs,grptresmins,tresrunmins"
 
 
-def _fraction(value: float) -> str:
-    return "" if NO_VAL <= value < float("inf") else table.fraction(value)
+def _format_fraction(value: float) -> str:
+    return "" if NO_VAL <= value < float("inf") else table.format_float(value)
 
 
 COLUMNS = (
     Column("User", 10, lambda row: row.name if row.user else None),
     Column("Partition", 12, lambda row: row.partition),
     Column("Cluster", 10, lambda row: row.cluster),
-    Column("RawShares", 10, lambda row: {NO_VAL: "", AS_PARENT: "parent"}.get(row.shares_raw, row.shares_raw)),
-    Column("NormShares", 11, lambda row: _fraction(row.shares_norm)),
+    Column("RawShares", 10, lambda row: {NO_VAL: "", SHARES_USE_PARENT: "parent"}.get(row.shares_raw, row.shares_raw)),
+    Column("NormShares", 11, lambda row: _format_fraction(row.shares_norm)),
     Column("RawUsage", 11, lambda row: row.usage_raw),
-    Column("NormUsage", 11, lambda row: _fraction(row.usage_norm)),
-    Column("EffectvUsage", 13, lambda row: _fraction(row.usage_efctv)),
-    Column("FairShare", 10, lambda row: _fraction(row.fs_factor) if row.user or row.fs_factor else None),
-    Column("LevelFS", 10, lambda row: None if row.shares_raw == AS_PARENT else _fraction(row.level_fs)),
+    Column("NormUsage", 11, lambda row: _format_fraction(row.usage_norm)),
+    Column("EffectvUsage", 13, lambda row: _format_fraction(row.usage_efctv)),
+    Column("FairShare", 10, lambda row: _format_fraction(row.fs_factor) if row.user or row.fs_factor else None),
+    Column("LevelFS", 10, lambda row: None if row.shares_raw == SHARES_USE_PARENT else _format_fraction(row.level_fs)),
     Column("ID", 6, lambda row: row.assoc_id),
 )
 
 
-def _columns(told: SharesResponse) -> list[Column]:
-    """With those that depend on the answer: the depths of accounts, and the names of TRES."""
+def _build_columns(response: SharesResponse) -> list[Column]:
+    """Return all columns, including those that need the response's account depths and TRES names."""
     depths: dict[str | None, int] = {}
-    for row in told.assoc_shares_list or ():
+    for row in response.assoc_shares_list or ():
         if not row.user:
             depths[row.name] = depths.get(row.parent, 0) + 1
 
-    def by_tres(amounts: Iterable[int]) -> str:
-        return ",".join(f"{name}={n}" for name, n in zip(told.tres_names, amounts, strict=False) if n != INFINITE64)
+    def format_tres(amounts: Iterable[int]) -> str:
+        return ",".join(f"{name}={n}" for name, n in zip(response.tres_names, amounts, strict=False) if n != INFINITE64)
 
     return [
         Column("Account", -20, lambda row: " " * depths.get(row.parent, 0) + (row.parent if row.user else row.name)),
         *COLUMNS,
-        Column("GrpTRESMins", 30, lambda row: by_tres(row.tres_grp_mins)),
-        Column("GrpTRESRaw", 30, lambda row: by_tres(int(float(each or 0)) // 60 for each in row.usage_tres_raw)),
-        Column("TRESRunMins", 30, lambda row: by_tres(each // 60 for each in row.tres_run_secs)),
+        Column("GrpTRESMins", 30, lambda row: format_tres(row.tres_grp_mins)),
+        Column(
+            "GrpTRESRaw", 30, lambda row: format_tres(int(float(seconds or 0)) // 60 for seconds in row.usage_tres_raw)
+        ),
+        Column("TRESRunMins", 30, lambda row: format_tres(seconds // 60 for seconds in row.tres_run_secs)),
     ]
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Print the accounts, and the user's own places in them."""
-    given, operands = parse("sshare", OPTIONS, argv)
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Print the accounts and the user's associations in them, and return the exit status."""
+    parsed, operands = parse("sshare", OPTIONS, argv)
     if operands:
         raise UsageError(
             f"sshare: error: Unknown arguments: {' '.join(operands)}; use -u to select users and -A to select accounts"
         )
-    options = table.options_of(given, "users", "accounts", "format")
-    if name_lists.told([table.titles(_columns(SharesResponse()), 17)], options):
+    options = table.collect_options(parsed, "users", "accounts", "format")
+    if name_lists.print_if_requested([table.help_format_list(_build_columns(SharesResponse()), 17)], options):
         return 0
-    if "accounts" in options and not parts(options["accounts"]):
+    if "accounts" in options and not split_commas(options["accounts"]):
         raise CommandError("sshare: error: --accounts requires at least one account name")
-    if named := clusters.named("sshare", options, controller):
-        return clusters.in_turn(named, partial(_show, options), header=not options.keys() & {"json", "yaml"})
+    if clients := clusters.requested_clusters("sshare", options, controller):
+        return clusters.show_each_cluster(
+            clients, partial(_show, options), header=not options.keys() & {"json", "yaml"}
+        )
     return _show(options, controller())
 
 
-def _is_uid(word: str) -> bool:
-    return word.isdecimal() and len(word) < 10 and uid_of(word) == int(word)
+def _is_uid(text: str) -> bool:
+    return text.isdecimal() and len(text) < 10 and uid_of(text) == int(text)
 
 
-def _show(options: dict[str, str | None], controller: Controller) -> int:
-    named = [texts.user_name(int(each)) if _is_uid(each) else each for each in parts(options.get("users"))]
-    users = named or (None if "all" in options else [texts.user_name(os.getuid())])
+def _show(options: dict[str, str | None], controller: ControllerClient) -> int:
+    requested = [texts.user_name(int(user)) if _is_uid(user) else user for user in split_commas(options.get("users"))]
+    users = requested or (None if "all" in options else [texts.user_name(os.getuid())])
     if options.keys() & {"json", "yaml"}:
-        from flurm.client.documents import Printer
+        from flurm.client.documents import StructuredPrinter
 
-        whose = {"users": users, "accounts": options.get("accounts")}
-        return Printer("sshare", options, controller).answer("shares", whose)
-    usual = f"account,user,{'partition,' * ('partition' in options)}{_LONG if 'long' in options else _USUAL}"
+        query = {"users": users, "accounts": options.get("accounts")}
+        return StructuredPrinter("sshare", options, controller).print_resource("shares", query)
+    default_format = f"account,user,{'partition,' * ('partition' in options)}{_LONG_FORMAT if 'long' in options else _DEFAULT_FORMAT}"
     try:
-        request = SharesRequest(parts(options.get("accounts")) or None, users)
-        told = controller.fetch(SharesResponse, MessageType.REQUEST_SHARE_INFO, request)
-        told.assoc_shares_list = [row for row in told.assoc_shares_list or () if row.user or "Users" not in options]
-        columns = table.chosen(options.get("format") or usual, _columns(told))
-    except (Refused, ValueError) as error:
+        request = SharesRequest(split_commas(options.get("accounts")) or None, users)
+        response = controller.fetch(SharesResponse, MessageType.REQUEST_SHARE_INFO, request)
+        response.assoc_shares_list = [
+            row for row in response.assoc_shares_list or () if row.user or "Users" not in options
+        ]
+        columns = table.select_columns(options.get("format") or default_format, _build_columns(response))
+    except (RpcError, ValueError) as error:
         raise CommandError(f"sshare: error: {error}") from error
-    table.show(columns, told.assoc_shares_list, options)
+    table.print_table(columns, response.assoc_shares_list, options)
     return 0

@@ -1,1 +1,1 @@
-"""sstat."""
+"""The `sstat` command, implemented in `command`."""

@@ -1,4 +1,7 @@
-"""sstat: what the steps of a job have used so far. The controller knows which there are; their nodes measure."""
+"""sstat: show the resource usage of running steps.
+
+The controller lists the steps, and their nodes supply the measurements.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +12,17 @@ from typing import NamedTuple
 from flurm.accounting import measured
 from flurm.client import federation, name_lists
 from flurm.client.accounting import table
-from flurm.client.accounting.amounts import amount, unit_named
-from flurm.client.accounting.asking import parts
-from flurm.client.accounting.measured import MEASURED, SPEEDS, disks
+from flurm.client.accounting.amounts import format_size, parse_display_unit
+from flurm.client.accounting.asking import split_commas
+from flurm.client.accounting.measured import CPU_FREQ_COLUMNS, USAGE_COLUMNS, disk_columns
 from flurm.client.accounting.table import Column
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
-from flurm.client.options import flag, parse, takes
-from flurm.client.steps.names import name_of, selected, step_id
-from flurm.client.steps.nodes import Nodes
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.options import flag, parse, with_arg
+from flurm.client.steps.names import format_step_id, make_step_id, parse_selected_step
+from flurm.client.steps.nodes import NodeClient
 from flurm.core.records.registry import STANDARD_TRES
-from flurm.core.records.used import NOTHING_USED
+from flurm.core.records.used import NO_USAGE
 from protocol import hostlist
 from protocol import messages as wire
 from protocol.constants import MAX_NORMAL_STEP, NO_VAL, MessageType, ShowFlag
@@ -28,116 +31,128 @@ from protocol.errno import Errno
 __all__ = ["COLUMNS", "OPTIONS", "run"]
 
 OPTIONS = (
-    *table.LAYOUTS,
+    *table.LAYOUT_OPTIONS,
     flag("allsteps", "a"),
-    takes("format", "o", "format", "fields"),
+    with_arg("format", "o", "format", "fields"),
     flag("helpformat", "e"),
-    takes("jobs", "j"),
+    with_arg("jobs", "j"),
     flag("noconvert"),
     flag("pidformat", "i"),
     flag("verbose", "v"),
 )
-_USUAL = (
+_DEFAULT_FORMAT = (
     "jobid,maxvmsize,maxvmsizenode,maxvmsizetask,avevmsize,maxrss,maxrssnode,maxrsstask,averss,maxpages,maxpagesnode,"
     "maxpagestask,avepages,mincpu,mincpunode,mincputask,avecpu,ntasks,avecpufreq,reqcpufreqmin,reqcpufreqmax,"
     "reqcpufreqgov,consumedenergy,maxdiskread,maxdiskreadnode,maxdiskreadtask,avediskread,maxdiskwrite,"
     "maxdiskwritenode,maxdiskwritetask,avediskwrite,"
-) + ",".join(each.title for each in MEASURED if each.title.startswith("TRES"))
-_OF_PIDS = "jobid,nodelist,pids"
+) + ",".join(item.title for item in USAGE_COLUMNS if item.title.startswith("TRES"))
+_PID_FORMAT = "jobid,nodelist,pids"
 
 
-class _Line(NamedTuple):
-    """Of a step, as far as the nodes in `answers` have it."""
+class _StatRow(NamedTuple):
+    """An output row: a step's usage, aggregated over the nodes in `node_stats`."""
 
     step: wire.DbStep
-    answers: Mapping[str, wire.StepStat]
+    node_stats: Mapping[str, wire.StepStat]
     unit: str
     tres_names: Mapping[int, str] = dict(enumerate(STANDARD_TRES, 1))
 
 
 COLUMNS = (
-    Column("JobID", -12, lambda line: name_of(line.step.step_id)),
-    Column("Nodelist", 20, lambda line: hostlist.fold(line.answers)),
+    Column("JobID", -12, lambda line: format_step_id(line.step.step_id)),
+    Column("Nodelist", 20, lambda line: hostlist.fold(line.node_stats)),
     Column("NTasks", 8, lambda line: line.step.ntasks),
-    Column("Pids", 20, lambda line: ",".join(str(pid) for its in line.answers.values() for pid in its.step_pids.pid)),
-    Column("ConsumedEnergy", 14, lambda line: amount(line.step.stats.consumed_energy, "", line.unit)),
+    Column(
+        "Pids", 20, lambda line: ",".join(str(pid) for its in line.node_stats.values() for pid in its.step_pids.pid)
+    ),
+    Column("ConsumedEnergy", 14, lambda line: format_size(line.step.stats.consumed_energy, "", line.unit)),
     Column("ConsumedEnergyRaw", 17, lambda line: line.step.stats.consumed_energy),
-    *MEASURED,
-    *SPEEDS,
-    *(each._replace(width=12) if each.title.startswith("Ave") else each for each in disks(None)),
+    *USAGE_COLUMNS,
+    *CPU_FREQ_COLUMNS,
+    *(item._replace(width=12) if item.title.startswith("Ave") else item for item in disk_columns(None)),
 )
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
-    """Print a line for each step, with --pidformat for each of its nodes."""
-    given, operands = parse("sstat", OPTIONS, argv)
-    options = table.options_of(given)
-    if name_lists.told([table.titles(COLUMNS)], options):
+def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+    """Print one line per step, or per node with --pidformat, and return the exit status."""
+    parsed, operands = parse("sstat", OPTIONS, argv)
+    options = table.collect_options(parsed)
+    if name_lists.print_if_requested([table.help_format_list(COLUMNS)], options):
         return 0
-    formats = [_OF_PIDS if name == "pidformat" else text for name, text in given if name in ("pidformat", "format")]
+    formats = [_PID_FORMAT if name == "pidformat" else text for name, text in parsed if name in ("pidformat", "format")]
     try:
-        columns = table.chosen(",".join(filter(None, formats)) or _USUAL, COLUMNS)
-        words = [*(text for name, text in given if name == "jobs"), *operands]
-        named = [selected(each) for text in words for each in parts(text)]
+        columns = table.select_columns(",".join(filter(None, formats)) or _DEFAULT_FORMAT, COLUMNS)
+        job_lists = [*(text for name, text in parsed if name == "jobs"), *operands]
+        targets = [parse_selected_step(item) for text in job_lists for item in split_commas(text)]
     except ValueError as error:
         raise CommandError(f"sstat: error: {error}") from error
-    if not named:
+    if not targets:
         raise CommandError("sstat: error: specify the jobs or steps with -j JOB[.STEP]")
-    table.show(columns, _lines(named, options, controller()), options)
+    table.print_table(columns, _collect_rows(targets, options, controller()), options)
     return 0
 
 
-def _lines(named: list[wire.SelectedStep], options: dict[str, str | None], controller: Controller) -> Iterator[_Line]:
-    unit = unit_named(None, converts="noconvert" not in options)
-    for step, there in (each for one in named for each in _running(one, controller, is_all="allsteps" in options)):
-        answers = _answers(step, there)
-        for some in [{node: its} for node, its in answers.items()] if "pidformat" in options else [answers]:
-            if some:
-                yield _Line(_summed(step, list(some.values())), some, unit)
+def _collect_rows(
+    targets: list[wire.SelectedStep], options: dict[str, str | None], controller: ControllerClient
+) -> Iterator[_StatRow]:
+    unit = parse_display_unit(None, converts="noconvert" not in options)
+    for step, client in (
+        item for target in targets for item in _find_running_steps(target, controller, all_steps="allsteps" in options)
+    ):
+        responses = _fetch_node_stats(step, client)
+        for node_stats in [{node: stat} for node, stat in responses.items()] if "pidformat" in options else [responses]:
+            if node_stats:
+                yield _StatRow(_aggregate_stats(step, list(node_stats.values())), node_stats, unit)
 
 
-def _running(
-    named: wire.SelectedStep, controller: Controller, *, is_all: bool
-) -> list[tuple[wire.StepInfo, Controller]]:
-    """The step that is named; of a job all, or the first of those that srun has begun. Each with its cluster."""
-    job_id, number, part = named.step_id.job_id, named.step_id.step_id, named.step_id.step_het_comp
+def _find_running_steps(
+    target: wire.SelectedStep, controller: ControllerClient, *, all_steps: bool
+) -> list[tuple[wire.StepInfo, ControllerClient]]:
+    """Return (step, cluster client) pairs for the named step or job.
+
+    For a job, the result is its first srun step, or every step if `all_steps` is set.
+    """
+    job_id, step_number, component = target.step_id.job_id, target.step_id.step_id, target.step_id.step_het_comp
     try:
-        job_id, controller = federation.runs(named, controller)
-        request = wire.StepInfoRequest(step_id=step_id(job_id, number, part), show_flags=ShowFlag.ALL)
+        job_id, controller = federation.locate_job(target, controller)
+        request = wire.StepInfoRequest(step_id=make_step_id(job_id, step_number, component), show_flags=ShowFlag.ALL)
         steps = controller.fetch(wire.StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, request).job_steps
-    except Refused as error:
-        if error.passes:
+    except RpcError as error:
+        if error.is_transient:
             raise CommandError(f"sstat: error: couldn't get steps for job {job_id}: {error}") from error
-        _complain(f"couldn't get steps for job {job_id}")
+        _print_error(f"couldn't get steps for job {job_id}")
         return []
-    if not is_all or named.array_task_id != NO_VAL:  # one task has the array's id, which brings the steps of all
-        own = [each for each in steps if each.step_id.job_id == job_id]
-        steps = own if own or named.array_task_id != NO_VAL else steps
+    # One task shares the array's ID, which selects the steps of all tasks.
+    if not all_steps or target.array_task_id != NO_VAL:
+        matching = [step for step in steps if step.step_id.job_id == job_id]
+        steps = matching if matching or target.array_task_id != NO_VAL else steps
     if not steps:
-        _complain(
+        _print_error(
             f"No steps running for job {job_id}"
-            if number == NO_VAL
-            else f"StepId={name_of(step_id(job_id, number, part))} not found running."
+            if step_number == NO_VAL
+            else f"StepId={format_step_id(make_step_id(job_id, step_number, component))} not found running."
         )
-    if not is_all and number == NO_VAL:
-        steps = [each for each in steps if each.step_id.step_id < MAX_NORMAL_STEP][:1]
-    return [(each, controller) for each in steps]
+    if not all_steps and step_number == NO_VAL:
+        steps = [step for step in steps if step.step_id.step_id < MAX_NORMAL_STEP][:1]
+    return [(step, controller) for step in steps]
 
 
-def _answers(step: wire.StepInfo, controller: Controller) -> dict[str, wire.StepStat]:
-    """By node; one on which the step's tasks have ended has none."""
-    asked = step_id(step.step_id.job_id, step.step_id.step_id, step.step_id.step_het_comp)
-    answers = Nodes(controller, hostlist.expand(step.nodes)).ask_all(MessageType.REQUEST_JOB_STEP_STAT, asked)
-    for node, answer in answers.items():
-        if isinstance(answer, Refused) and answer.number != Errno.ESLURM_INVALID_JOB_ID:
-            _complain(f"cannot get statistics for step {name_of(asked)} from node {node}: {answer}")
-    return {node: answer for node, answer in answers.items() if isinstance(answer, wire.StepStat)}
+def _fetch_node_stats(step: wire.StepInfo, controller: ControllerClient) -> dict[str, wire.StepStat]:
+    """Fetch a step's statistics by node, omitting nodes on which its tasks have ended."""
+    request = make_step_id(step.step_id.job_id, step.step_id.step_id, step.step_id.step_het_comp)
+    responses = NodeClient(controller, hostlist.expand(step.nodes)).request_all(
+        MessageType.REQUEST_JOB_STEP_STAT, request
+    )
+    for node, response in responses.items():
+        if isinstance(response, RpcError) and response.number != Errno.ESLURM_INVALID_JOB_ID:
+            _print_error(f"cannot get statistics for step {format_step_id(request)} from node {node}: {response}")
+    return {node: response for node, response in responses.items() if isinstance(response, wire.StepStat)}
 
 
-def _summed(step: wire.StepInfo, answers: list[wire.StepStat]) -> wire.DbStep:
-    tasks = sum(each.num_tasks for each in answers)
-    used = measured.to_wire(sum((measured.from_wire(each.jobacct) for each in answers), NOTHING_USED))
-    used.act_cpufreq = sum(each.jobacct.act_cpufreq for each in answers)
+def _aggregate_stats(step: wire.StepInfo, responses: list[wire.StepStat]) -> wire.DbStep:
+    tasks = sum(stat.num_tasks for stat in responses)
+    used = measured.to_wire(sum((measured.from_wire(stat.jobacct) for stat in responses), NO_USAGE))
+    used.act_cpufreq = sum(stat.jobacct.act_cpufreq for stat in responses)
     return wire.DbStep(
         step_id=step.step_id,
         nodes=step.nodes,
@@ -145,10 +160,10 @@ def _summed(step: wire.StepInfo, answers: list[wire.StepStat]) -> wire.DbStep:
         req_cpufreq_min=step.cpu_freq_min,
         req_cpufreq_max=step.cpu_freq_max,
         req_cpufreq_gov=step.cpu_freq_gov,
-        stats=measured.stats_of(used, tasks),
+        stats=measured.to_step_stats(used, tasks),
     )
 
 
-def _complain(text: str) -> None:
+def _print_error(text: str) -> None:
     sys.stdout.flush()
     print(f"sstat: error: {text}", file=sys.stderr)

@@ -1,5 +1,6 @@
-"""What `srun`, `salloc`, `sattach` and `sbcast` have in common.
+"""Code shared by `srun`, `salloc`, `sattach` and `sbcast`.
 
-Unlike other commands these are called back, and talk to nodes. Each has one thread that decides, and that reads one
-queue (`inbox`): messages of daemons, signals, and word from the threads that carry input and output (`streams`).
+Unlike other commands, these receive callbacks and talk to nodes. Each has one main thread that reads a single event
+queue of daemon messages, signals and notifications from the I/O threads (`streams`). Start with `inbox`, which
+implements that queue.
 """

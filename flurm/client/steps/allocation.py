@@ -1,4 +1,4 @@
-"""An allocation from its request to its end, and the variables that tell of it."""
+"""Requesting, waiting for and releasing an allocation, and the variables that describe it."""
 
 from __future__ import annotations
 
@@ -11,199 +11,215 @@ from functools import partial
 import msgspec
 
 from flurm.client import busy, clusters, federation
-from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.steps import x11
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.voice import Voice
-from flurm.core.records.case import lowered
+from flurm.client.steps.voice import CommandLog
+from flurm.core.records.case import ascii_lower
 from flurm.node.environment import compress_counts, expand_counts
 from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit, ShowFlag
 from protocol.errno import Errno, errno_text
 
 __all__ = [
-    "AWAY_S",
-    "ENDING",
+    "OUTAGE_TIMEOUT_S",
+    "TERMINATING_SIGNALS",
+    "allocate",
+    "allocation_env",
     "await_nodes",
-    "confirm",
-    "cpus_of",
-    "give_back",
-    "look_up",
-    "obtain",
-    "parts_of",
-    "variables_of",
+    "confirm_allocation",
+    "cpus_per_node",
+    "fetch_allocation",
+    "fetch_components",
+    "release",
 ]
 
-ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
-LOOK_AGAIN_S = 10.0
-"""Whoever waits is called; he asks as well, since a call may be lost."""
-AWAY_S = 60.0
-"""So long whoever has a job waits for controllers that are away: they may be restarting."""
+TERMINATING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+POLL_INTERVAL_S = 10.0
+"""The controller calls back when a job starts. The client also polls, because a callback may be lost."""
+OUTAGE_TIMEOUT_S = 60.0
+"""How long a client with a job waits for unreachable controllers, which may be restarting."""
 _READY = ReadyBit.JOB_STATE | ReadyBit.NODE_STATE | ReadyBit.PROLOG_STATE
 
 
-def obtain(
+def allocate(
     jobs: Sequence[wire.JobDescription],
-    controller: Controller,
+    controller: ControllerClient,
     inbox: Inbox,
-    voice: Voice,
-    patience_s: int | None,
-    waits: Callable[[int], None],
+    log: CommandLog,
+    timeout_s: int | None,
+    on_queued: Callable[[int], None],
 ) -> list[wire.Allocation]:
-    """Ask for a job of these parts and wait until it is granted, for so long at most; `waits` is told its id where it
-    has to.
+    """Request a job with these components and wait up to `timeout_s` for it to be granted.
 
-    Raises Refused, and CommandError at a signal: then there is no job any more.
+    `on_queued` receives the job ID if the job has to wait. Raises RpcError, or CommandError on a signal, after
+    releasing the job.
     """
-    inbox.catch(*ENDING)
-    inbox.display = next((partial(x11.connect, job) for job in jobs if job.x11), None)
-    own = {"alloc_resp_port": inbox.port, "origin_cluster": lowered(controller.config.cluster_name)}
-    asked = [msgspec.structs.replace(job, environment=[], immediate=int(patience_s == 1), **own) for job in jobs]
-    got = busy.insisting(
-        partial(_ask_for, asked, controller),
-        voice.complain,
-        0 if patience_s == 1 else min(patience_s or busy.PATIENCE_S, busy.PATIENCE_S),
-        partial(_pause, inbox),
+    inbox.catch_signals(*TERMINATING_SIGNALS)
+    inbox.connect_display = next((partial(x11.connect, job) for job in jobs if job.x11), None)
+    callback_fields = {"alloc_resp_port": inbox.port, "origin_cluster": ascii_lower(controller.config.cluster_name)}
+    requests = [
+        msgspec.structs.replace(job, environment=[], immediate=int(timeout_s == 1), **callback_fields) for job in jobs
+    ]
+    alloc = busy.retry_while_busy(
+        partial(_request_allocation, requests, controller),
+        log.error,
+        0 if timeout_s == 1 else min(timeout_s or busy.TIMEOUT_S, busy.TIMEOUT_S),
+        partial(_sleep_interruptibly, inbox),
     )
-    voice.tell(got.job_submit_user_msg)
+    log.info(alloc.job_submit_user_msg)
     try:
-        if not got.node_list:
-            voice.tell(errno_text(got.error_code) if got.error_code else None)
-            waits(got.job_id)
-            voice.tell(f"job {got.job_id} queued and waiting for resources")
-            got = _granted(got.job_id, controller, inbox, voice, time.monotonic() + (patience_s or float("inf")))
-            voice.tell(f"job {got.job_id} has been allocated resources")
-        _follow(got, controller)
-        return parts_of(got.job_id, controller) if jobs[1:] else [got]
-    except (Refused, CommandError):
-        give_back(got.job_id, NO_VAL, controller, voice)
+        if not alloc.node_list:
+            log.info(errno_text(alloc.error_code) if alloc.error_code else None)
+            on_queued(alloc.job_id)
+            log.info(f"job {alloc.job_id} queued and waiting for resources")
+            alloc = _wait_until_granted(
+                alloc.job_id, controller, inbox, log, time.monotonic() + (timeout_s or float("inf"))
+            )
+            log.info(f"job {alloc.job_id} has been allocated resources")
+        _switch_to_working_cluster(alloc, controller)
+        return fetch_components(alloc.job_id, controller) if jobs[1:] else [alloc]
+    except (RpcError, CommandError):
+        release(alloc.job_id, NO_VAL, controller, log)
         raise
 
 
 def await_nodes(
-    parts: Sequence[wire.Allocation], controller: Controller, inbox: Inbox, voice: Voice, tell: Callable[[str], None]
+    allocs: Sequence[wire.Allocation],
+    controller: ControllerClient,
+    inbox: Inbox,
+    log: CommandLog,
+    report: Callable[[str], None],
 ) -> None:
-    """Wait until the nodes of a job that was granted have booted and run their prolog. Raises as `obtain` does.
+    """Wait until the allocated nodes have booted and run their prolog. Raises like `allocate`.
 
-    Programs read from what goes to `tell` which nodes they have, and wait for it.
+    Other programs wait for the messages passed to `report` and parse the node list from them.
     """
-    job_id, has_waited = parts[0].job_id, False
+    job_id, has_waited = allocs[0].job_id, False
     try:
-        while not all(_is_ready(each.job_id, controller) for each in parts):
+        while not all(_is_ready(alloc.job_id, controller) for alloc in allocs):
             if not has_waited:
-                tell("Waiting for resource configuration")
+                report("Waiting for resource configuration")
             has_waited = True
-            _wait(job_id, inbox, voice, time.monotonic() + 0.2)
-    except (Refused, CommandError):
-        give_back(job_id, NO_VAL, controller, voice)
+            _next_event(job_id, inbox, log, time.monotonic() + 0.2)
+    except (RpcError, CommandError):
+        release(job_id, NO_VAL, controller, log)
         raise
-    for each in parts:
-        tell(f"Nodes {each.node_list} are ready for job")
+    for alloc in allocs:
+        report(f"Nodes {alloc.node_list} are ready for job")
 
 
-def look_up(job_id: int, controller: Controller) -> wire.Allocation:
-    """What a running job has; `controller` is then that of the cluster where it runs. Raises Refused."""
-    asked = wire.AllocationInfoRequest(job_id, req_cluster=lowered(controller.config.cluster_name))
-    return _follow(controller.fetch(wire.Allocation, MessageType.REQUEST_JOB_ALLOCATION_INFO, asked), controller)
+def fetch_allocation(job_id: int, controller: ControllerClient) -> wire.Allocation:
+    """Fetch a running job's allocation and switch `controller` to its cluster. Raises RpcError."""
+    request = wire.AllocationInfoRequest(job_id, req_cluster=ascii_lower(controller.config.cluster_name))
+    return _switch_to_working_cluster(
+        controller.fetch(wire.Allocation, MessageType.REQUEST_JOB_ALLOCATION_INFO, request), controller
+    )
 
 
-def parts_of(job_id: int, controller: Controller) -> list[wire.Allocation]:
-    """What each part of a running job has, whichever is named; a plain job is one part. Raises Refused."""
-    asked = wire.AllocationInfoRequest(job_id, req_cluster=lowered(controller.config.cluster_name))
+def fetch_components(job_id: int, controller: ControllerClient) -> list[wire.Allocation]:
+    """Fetch the allocations of all components of a running job, given any component's ID.
+
+    An ordinary job has one component. Raises RpcError.
+    """
+    request = wire.AllocationInfoRequest(job_id, req_cluster=ascii_lower(controller.config.cluster_name))
     try:
-        return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, asked).msg
-    except Refused as error:
-        if error.number != Errno.ESLURM_NOT_HET_JOB_LEADER:  # a controller wants to be asked for the first
+        return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, request).msg
+    except RpcError as error:
+        if error.number != Errno.ESLURM_NOT_HET_JOB_LEADER:  # The controller accepts only the hetjob leader's ID.
             raise
-    asked.job_id = federation.job(job_id, controller, ShowFlag.ALL)[0].het_job_id
-    return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, asked).msg
+    request.job_id = federation.fetch_federated_job(job_id, controller, ShowFlag.ALL)[0].het_job_id
+    return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, request).msg
 
 
-def confirm(job_id: int, controller: Controller, voice: Voice) -> wire.Allocation:
-    """As `look_up`; controllers that are away are waited for, or the job would fail for it."""
-    until_s, has_waited = time.monotonic() + AWAY_S, False
+def confirm_allocation(job_id: int, controller: ControllerClient, log: CommandLog) -> wire.Allocation:
+    """Fetch a job's allocation, retrying through a controller outage so that the job does not fail."""
+    deadline_s, has_waited = time.monotonic() + OUTAGE_TIMEOUT_S, False
     while True:
         try:
-            return look_up(job_id, controller)
-        except Refused as error:
-            if not error.passes or time.monotonic() >= until_s:
+            return fetch_allocation(job_id, controller)
+        except RpcError as error:
+            if not error.is_transient or time.monotonic() >= deadline_s:
                 raise
-            voice.tell(
+            log.info(
                 None if has_waited else f"The allocation of job {job_id} cannot be confirmed yet, retrying ({error})"
             )
         has_waited = True
         time.sleep(1)
 
 
-def give_back(job_id: int, wait_status: int, controller: Controller, voice: Voice) -> None:
-    """End a job as its command has ended, NO_VAL where there was none; a controller that is away is waited for."""
-    until_s = time.monotonic() + AWAY_S
-    while time.monotonic() < until_s:
+def release(job_id: int, wait_status: int, controller: ControllerClient, log: CommandLog) -> None:
+    """Complete a job with its command's wait status, or NO_VAL if none, retrying through an outage."""
+    deadline_s = time.monotonic() + OUTAGE_TIMEOUT_S
+    while time.monotonic() < deadline_s:
         try:
-            controller.ask(
+            controller.request(
                 MessageType.REQUEST_COMPLETE_JOB_ALLOCATION, wire.AllocationComplete(job_id=job_id, job_rc=wait_status)
             )
-        except Refused as error:
-            if error.passes:
+        except RpcError as error:
+            if error.is_transient:
                 time.sleep(1)
                 continue
         return
-    voice.complain(f"Unable to clean up job allocation {job_id}: no controller is responding")
+    log.error(f"Unable to clean up job allocation {job_id}: no controller is responding")
 
 
-def cpus_of(got: wire.Allocation) -> list[int]:
-    """How many CPUs it has on each node."""
-    return expand_counts(got.cpus_per_node, got.cpu_count_reps)
+def cpus_per_node(alloc: wire.Allocation) -> list[int]:
+    """Return the number of allocated CPUs on each node."""
+    return expand_counts(alloc.cpus_per_node, alloc.cpu_count_reps)
 
 
-def variables_of(got: wire.Allocation, controller: Controller) -> dict[str, str]:
-    """What programs in it are told."""
-    memory = "MEM_PER_CPU" if got.pn_min_memory & MEM_PER_CPU else "MEM_PER_NODE"
-    told = {
-        "JOB_ID": got.job_id, "JOBID": got.job_id, "JOB_NODELIST": got.node_list, "NODELIST": got.node_list,
-        "JOB_NUM_NODES": got.node_cnt, "NNODES": got.node_cnt, "JOB_CPUS_PER_NODE": compress_counts(cpus_of(got)),
-        "JOB_PARTITION": got.partition, "JOB_ACCOUNT": got.account, "JOB_QOS": got.qos,
-        "JOB_RESERVATION": got.resv_name, "CLUSTER_NAME": controller.cluster, "CONF": controller.config.slurm_conf,
-        memory: got.pn_min_memory & ~MEM_PER_CPU,
+def allocation_env(alloc: wire.Allocation, controller: ControllerClient) -> dict[str, str]:
+    """Return the environment variables that describe an allocation."""
+    memory = "MEM_PER_CPU" if alloc.pn_min_memory & MEM_PER_CPU else "MEM_PER_NODE"
+    values = {
+        "JOB_ID": alloc.job_id, "JOBID": alloc.job_id, "JOB_NODELIST": alloc.node_list, "NODELIST": alloc.node_list,
+        "JOB_NUM_NODES": alloc.node_cnt, "NNODES": alloc.node_cnt,
+        "JOB_CPUS_PER_NODE": compress_counts(cpus_per_node(alloc)),
+        "JOB_PARTITION": alloc.partition, "JOB_ACCOUNT": alloc.account, "JOB_QOS": alloc.qos,
+        "JOB_RESERVATION": alloc.resv_name, "CLUSTER_NAME": controller.cluster, "CONF": controller.config.slurm_conf,
+        memory: alloc.pn_min_memory & ~MEM_PER_CPU,
     }  # fmt: skip
     if controller.is_remote:
-        told["WORKING_CLUSTER"] = clusters.working_cluster(controller)
-    given = dict(each.split("=", 1) for each in got.environment if each and "=" in each)
-    return given | {f"SLURM_{name}": str(value) for name, value in told.items() if value}
+        values["WORKING_CLUSTER"] = clusters.format_working_cluster(controller)
+    controller_env = dict(entry.split("=", 1) for entry in alloc.environment if entry and "=" in entry)
+    return controller_env | {f"SLURM_{name}": str(value) for name, value in values.items() if value}
 
 
-def _ask_for(jobs: list[wire.JobDescription], controller: Controller) -> wire.Allocation:
-    """What the first part has got."""
+def _request_allocation(jobs: list[wire.JobDescription], controller: ControllerClient) -> wire.Allocation:
+    """Send the allocation request and return the response for the first component."""
     if len(jobs) == 1:
         return controller.fetch(wire.Allocation, MessageType.REQUEST_RESOURCE_ALLOCATION, jobs[0])
-    asked = wire.JobDescriptionList(jobs)
-    return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOCATION, asked).msg[0]
+    request = wire.JobDescriptionList(jobs)
+    return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOCATION, request).msg[0]
 
 
-def _follow(got: wire.Allocation, controller: Controller) -> wire.Allocation:
-    """A job of a federation may have started on a sibling."""
-    if got.has_working_cluster_rec:
-        controller.turn_to(got.working_cluster_rec)
-    return got
+def _switch_to_working_cluster(alloc: wire.Allocation, controller: ControllerClient) -> wire.Allocation:
+    """Switch `controller` to the sibling on which a federated job started, if any, and return `alloc`."""
+    if alloc.has_working_cluster_rec:
+        controller.switch_cluster(alloc.working_cluster_rec)
+    return alloc
 
 
-def _granted(job_id: int, controller: Controller, inbox: Inbox, voice: Voice, until_s: float) -> wire.Allocation:
-    while time.monotonic() < until_s:
-        heard = _wait(job_id, inbox, voice, min(until_s, time.monotonic() + LOOK_AGAIN_S))
-        if isinstance(heard, wire.Allocation) and heard.job_id == job_id:
-            return heard
+def _wait_until_granted(
+    job_id: int, controller: ControllerClient, inbox: Inbox, log: CommandLog, deadline_s: float
+) -> wire.Allocation:
+    while time.monotonic() < deadline_s:
+        event = _next_event(job_id, inbox, log, min(deadline_s, time.monotonic() + POLL_INTERVAL_S))
+        if isinstance(event, wire.Allocation) and event.job_id == job_id:
+            return event
         try:
-            return look_up(job_id, controller)
-        except Refused as error:
-            if not (error.passes or error.number == Errno.ESLURM_JOB_PENDING):
+            return fetch_allocation(job_id, controller)
+        except RpcError as error:
+            if not (error.is_transient or error.number == Errno.ESLURM_JOB_PENDING):
                 raise
-    raise Refused(Errno.ESLURM_NODES_BUSY)
+    raise RpcError(Errno.ESLURM_NODES_BUSY)
 
 
-def _is_ready(job_id: int, controller: Controller) -> bool:
-    """Raises Refused where it never will be."""
-    with contextlib.suppress(Refused):
+def _is_ready(job_id: int, controller: ControllerClient) -> bool:
+    """Return whether the job's nodes are ready. Raises RpcError if they never will be."""
+    with contextlib.suppress(RpcError):
         if (
             controller.fetch(
                 wire.ReturnCode, MessageType.REQUEST_JOB_READY, wire.JobIdRequest(job_id=job_id)
@@ -213,26 +229,27 @@ def _is_ready(job_id: int, controller: Controller) -> bool:
         ):
             return True
     try:
-        look_up(job_id, controller)
-    except Refused as error:
-        if not (error.passes or error.number == Errno.ESLURM_JOB_PENDING):  # as one that follows may still say
+        fetch_allocation(job_id, controller)
+    except RpcError as error:
+        # A follower may still report the job as pending.
+        if not (error.is_transient or error.number == Errno.ESLURM_JOB_PENDING):
             raise
     return False
 
 
-def _pause(inbox: Inbox, pause_s: float) -> None:
-    """While there is no job yet; a signal ends the command."""
-    if (heard := inbox.next(time.monotonic() + pause_s)) in ENDING:
-        raise CommandError("", 128 + heard)
+def _sleep_interruptibly(inbox: Inbox, delay_s: float) -> None:
+    """Sleep between submission attempts. Raises CommandError on a terminating signal."""
+    if (event := inbox.next_event(time.monotonic() + delay_s)) in TERMINATING_SIGNALS:
+        raise CommandError("", 128 + event)
 
 
-def _wait(job_id: int, inbox: Inbox, voice: Voice, until_s: float) -> object:
-    """What comes next, unless it ends the wait."""
-    heard = inbox.next(until_s)
-    if heard in ENDING:
-        voice.tell(f"Job allocation {job_id} has been revoked")
-        raise CommandError("", 128 + heard)
-    if isinstance(heard, wire.StepId) and heard.job_id == job_id:
-        voice.tell("Job has been cancelled")
-        raise Refused(Errno.ESLURM_ALREADY_DONE)
-    return heard
+def _next_event(job_id: int, inbox: Inbox, log: CommandLog, deadline_s: float) -> object:
+    """Return the next event, or None at the deadline. Raises on a terminating signal or cancellation."""
+    event = inbox.next_event(deadline_s)
+    if event in TERMINATING_SIGNALS:
+        log.info(f"Job allocation {job_id} has been revoked")
+        raise CommandError("", 128 + event)
+    if isinstance(event, wire.StepId) and event.job_id == job_id:
+        log.info("Job has been cancelled")
+        raise RpcError(Errno.ESLURM_ALREADY_DONE)
+    return event

@@ -1,4 +1,4 @@
-"""The options with which srun and salloc ask for a job are sbatch's, from the same table of job fields."""
+"""The job options of srun and salloc, which come from the same job field table as sbatch's."""
 
 from __future__ import annotations
 
@@ -8,66 +8,71 @@ from collections.abc import Iterable
 
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.job_fields.counts import COMMAND
-from flurm.client.options import Option, flag, maybe, takes
-from flurm.client.sbatch.request import Options, Script, describe
+from flurm.client.job_fields.counts import COMMAND_KEY
+from flurm.client.options import Option, flag, optional_arg, with_arg
+from flurm.client.sbatch.request import Options, Script, build_job_description
 from flurm.client.steps import x11
-from flurm.client.steps.voice import Voice
-from protocol.job_ids import JOB_ID
+from flurm.client.steps.voice import CommandLog
+from protocol.job_ids import JOB_ID_PATTERN
 from protocol.messages import JobDescription
 
-__all__ = ["described", "number", "options_with", "with_enough_tasks"]
+__all__ = ["build_interactive_job", "build_option_table", "cap_nodes_to_tasks", "int_option"]
 
-_OF_SCRIPTS = {"array", "batch", "error", "input", "kill_on_invalid_dep", "no_requeue", "output", "requeue"}
-_FOR_EMPTY = {"immediate": "1", "kill_on_bad_exit": "1", "jobid": ""}
-_OF_BOTH = (
-    maybe("immediate", "I", variable="SBATCH_IMMEDIATE"),
+_BATCH_ONLY_OPTIONS = {"array", "batch", "error", "input", "kill_on_invalid_dep", "no_requeue", "output", "requeue"}
+_EMPTY_VALUE_DEFAULTS = {"immediate": "1", "kill_on_bad_exit": "1", "jobid": ""}
+_SHARED_OPTIONS = (
+    optional_arg("immediate", "I", env_var="SBATCH_IMMEDIATE"),
     flag("quiet", "Q"),
-    flag("verbose", "v", variable="SBATCH_DEBUG"),
-    takes("tres_bind"),
-    takes("tres_per_task"),
-    maybe("x11"),
+    flag("verbose", "v", env_var="SBATCH_DEBUG"),
+    with_arg("tres_bind"),
+    with_arg("tres_per_task"),
+    optional_arg("x11"),
 )
 
 
-def options_with(own: Iterable[Option], prefix: str) -> tuple[Option, ...]:
-    """Those and a command's own, which go before; `prefix` begins its variables as SBATCH does sbatch's."""
+def build_option_table(overrides: Iterable[Option], prefix: str) -> tuple[Option, ...]:
+    """Return the shared job options merged with a command's own, which take precedence.
+
+    `prefix` replaces SBATCH in the names of the environment variables.
+    """
     common = (
-        *(field.option for field in JOB_FIELDS if field.option and field.option.dest not in _OF_SCRIPTS),
-        *_OF_BOTH,
+        *(field.option for field in JOB_FIELDS if field.option and field.option.dest not in _BATCH_ONLY_OPTIONS),
+        *_SHARED_OPTIONS,
     )
-    renamed = (each._replace(variable=each.variable.replace("SBATCH", prefix)) for each in common)
-    return tuple(sorted({each.dest: each for each in (*renamed, *own)}.values()))
+    renamed = (option._replace(env_var=option.env_var.replace("SBATCH", prefix)) for option in common)
+    return tuple(sorted({option.dest: option for option in (*renamed, *overrides)}.values()))
 
 
-def number(options: Options, name: str, voice: Voice) -> int | None:
-    """The count that an option gives; None where it is not there. An empty one is 0, as with Slurm, but 1 where it may
-    be left out, and no job's id. Raises CommandError."""
+def int_option(options: Options, name: str, log: CommandLog) -> int | None:
+    """Return an option's value as a count, or None if it is absent. Raises CommandError.
+
+    As in Slurm, an empty value is 0. It is 1 if the argument is optional, and invalid for a job ID.
+    """
     if name not in options:
         return None
-    text = options[name] or _FOR_EMPTY.get(name, "0")
-    if not re.fullmatch(JOB_ID if name == "jobid" else r"\+?[0-9]{1,9}", text):
-        raise voice.failure(f'Invalid numeric value "{text}" for --{name.replace("_", "-")}.')
+    text = options[name] or _EMPTY_VALUE_DEFAULTS.get(name, "0")
+    if not re.fullmatch(JOB_ID_PATTERN if name == "jobid" else r"\+?[0-9]{1,9}", text):
+        raise log.make_error(f'Invalid numeric value "{text}" for --{name.replace("_", "-")}.')
     return int(text)
 
 
-def with_enough_tasks(options: Options, voice: Voice) -> Options:
-    """The options with no more nodes than tasks."""
-    tasks, nodes = number(options, "ntasks", voice), (options.get("nodes") or "").partition("-")[0]
+def cap_nodes_to_tasks(options: Options, log: CommandLog) -> Options:
+    """Return the options with the node count lowered to the task count if it is higher."""
+    tasks, nodes = int_option(options, "ntasks", log), (options.get("nodes") or "").partition("-")[0]
     if not (tasks and nodes.isdecimal() and tasks < int(nodes)):
         return options
-    voice.tell(f"Warning: can't run {tasks} processes on {nodes} nodes, setting nnodes to {tasks}")
+    log.info(f"Warning: can't run {tasks} processes on {nodes} nodes, setting nnodes to {tasks}")
     return {**options, "nodes": str(tasks)}
 
 
-def described(options: Options, name: str, words: list[str], voice: Voice) -> JobDescription:
-    """What these options of the command line `words` ask for, with the environment for tasks. Raises CommandError."""
-    options = {**options, COMMAND: voice.name}
+def build_interactive_job(options: Options, name: str, argv: list[str], log: CommandLog) -> JobDescription:
+    """Build the job description for srun or salloc, with the tasks' environment. Raises CommandError."""
+    options = {**options, COMMAND_KEY: log.name}
     try:
-        job = describe(options, Script("", name, []), " ".join([voice.name, *words]), time.time())
+        job = build_job_description(options, Script("", name, []), " ".join([log.name, *argv]), time.time())
     except CommandError as error:
-        raise CommandError(str(error).replace("sbatch: ", f"{voice.name}: "), error.status) from None
+        raise CommandError(str(error).replace("sbatch: ", f"{log.name}: "), error.status) from None
     job.script = job.std_in = job.std_out = job.std_err = None
     if "x11" in options and "jobid" not in options:
-        x11.ask_for(job, options["x11"] or "all", voice)
+        x11.request_forwarding(job, options["x11"] or "all", log)
     return job

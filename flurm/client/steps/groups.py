@@ -1,16 +1,16 @@
-"""The variables of a heterogeneous job: what a plain job has as SLURM_X, its part n has as SLURM_X_HET_GROUP_n."""
+"""The environment of a heterogeneous job, in which component n has SLURM_X as SLURM_X_HET_GROUP_n."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from protocol.job_ids import PART_WORDS
+from protocol.job_ids import HET_ENV_KEYWORDS
 
-__all__ = ["SIZE", "for_tasks", "of_groups", "seen_by"]
+__all__ = ["SIZE_ENV_VAR", "component_view", "merge_components", "task_env"]
 
-SIZE = "SLURM_HET_SIZE"
-_MARK = "_HET_GROUP_"
-_OF_A_PART = tuple(
+SIZE_ENV_VAR = "SLURM_HET_SIZE"
+_GROUP_INFIX = "_HET_GROUP_"
+_PER_COMPONENT_PREFIXES = tuple(
     f"SLURM_{begin}"
     for begin in (
         "CPUS_PER_", "DIST", "GPU", "JOB", "MEM_", "NETWORK", "NNODES", "NODE_ALIASES", "NODELIST", "NPROCS",
@@ -19,28 +19,33 @@ _OF_A_PART = tuple(
 )  # fmt: skip
 
 
-def of_groups(each: Sequence[Mapping[str, str]]) -> dict[str, str]:
-    """The variables of a job whose parts would have these as jobs of their own."""
-    if len(each) == 1:
-        return dict(each[0])
-    found = {name: value for name, value in each[0].items() if not name.startswith(_OF_A_PART)}
-    for group, told in enumerate(each):
-        own = (name for name in told if name.startswith(_OF_A_PART) and "_GROUP_" not in name)
-        found |= {f"{name}_{word}_GROUP_{group}": told[name] for name in own for word in PART_WORDS}
-    sizes = {f"SLURM_{word}_SIZE": str(len(each)) for word in PART_WORDS}
-    return found | sizes | {"SLURM_JOB_ID": each[0]["SLURM_JOB_ID"]}
+def merge_components(envs: Sequence[Mapping[str, str]]) -> dict[str, str]:
+    """Merge the environments that the components would have as separate jobs into a hetjob's."""
+    if len(envs) == 1:
+        return dict(envs[0])
+    merged = {name: value for name, value in envs[0].items() if not name.startswith(_PER_COMPONENT_PREFIXES)}
+    for group, env in enumerate(envs):
+        names = (name for name in env if name.startswith(_PER_COMPONENT_PREFIXES) and "_GROUP_" not in name)
+        merged |= {f"{name}_{kind}_GROUP_{group}": env[name] for name in names for kind in HET_ENV_KEYWORDS}
+    sizes = {f"SLURM_{kind}_SIZE": str(len(envs)) for kind in HET_ENV_KEYWORDS}
+    return merged | sizes | {"SLURM_JOB_ID": envs[0]["SLURM_JOB_ID"]}
 
 
-def for_tasks(exported: Mapping[str, str], here: Mapping[str, str], seen: Mapping[str, str]) -> dict[str, str]:
-    """What srun exports, with what it has merely inherited from `here` as the tasks' own part has `seen` it."""
-    inherited = {name for name, value in exported.items() if here.get(name) == value}
-    own = {name: value for name, value in exported.items() if name not in inherited}
-    return {name: seen[name] for name in inherited if name in seen} | own
+def task_env(
+    exported: Mapping[str, str], process_env: Mapping[str, str], component_env: Mapping[str, str]
+) -> dict[str, str]:
+    """Return `exported` with values inherited from `process_env` replaced by the component's own."""
+    inherited = {name for name, value in exported.items() if process_env.get(name) == value}
+    explicit = {name: value for name, value in exported.items() if name not in inherited}
+    return {name: component_env[name] for name in inherited if name in component_env} | explicit
 
 
-def seen_by(group: int, variables: Mapping[str, str]) -> dict[str, str]:
-    """The other way. What is told part by part does not hold for a part of which it is not told."""
-    by_part = {name.partition(_MARK)[0] for name in variables if _MARK in name}
-    own = f"{_MARK}{group}"
-    found = {name: value for name, value in variables.items() if name not in by_part}
-    return found | {name.removesuffix(own): value for name, value in variables.items() if name.endswith(own)}
+def component_view(group: int, variables: Mapping[str, str]) -> dict[str, str]:
+    """Return a hetjob's environment as one component sees it, with its own variables unsuffixed.
+
+    A per-component variable that is not set for this component is dropped.
+    """
+    per_component = {name.partition(_GROUP_INFIX)[0] for name in variables if _GROUP_INFIX in name}
+    suffix = f"{_GROUP_INFIX}{group}"
+    shared = {name: value for name, value in variables.items() if name not in per_component}
+    return shared | {name.removesuffix(suffix): value for name, value in variables.items() if name.endswith(suffix)}

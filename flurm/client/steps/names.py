@@ -1,4 +1,4 @@
-"""Steps by their names, as they are typed and shown: `12`, `12.3`, `12.3+1`, `12.interactive`."""
+"""Parsing and formatting of step IDs such as `12`, `12.3`, `12.3+1` and `12.interactive`."""
 
 from __future__ import annotations
 
@@ -6,40 +6,40 @@ import re
 
 from flurm.node.spec import StepKey
 from protocol.constants import NO_VAL, SpecialStep
-from protocol.job_ids import JOB_ID, part_text
+from protocol.job_ids import JOB_ID_PATTERN, format_het_suffix
 from protocol.messages import SelectedStep, StepId
 
-__all__ = ["name_of", "selected", "step_id", "step_named"]
+__all__ = ["format_step_id", "make_step_id", "parse_selected_step", "parse_step_id"]
 
-_WORDS = {each.name.lower(): int(each) for each in SpecialStep}
-_STEP = rf"(?:\.([0-9]{{1,9}}|{'|'.join(_WORDS)})(?:\+([0-9]{{1,9}}))?)?"
-
-
-def step_id(job_id: int, step: int = NO_VAL, part: int = NO_VAL) -> StepId:
-    """A step on the wire, or the whole job."""
-    return StepId(job_id=job_id, step_id=step, step_het_comp=part)
+_SPECIAL_STEPS = {each.name.lower(): int(each) for each in SpecialStep}
+_STEP = rf"(?:\.([0-9]{{1,9}}|{'|'.join(_SPECIAL_STEPS)})(?:\+([0-9]{{1,9}}))?)?"
 
 
-def step_named(text: str) -> StepId | None:
-    """What a name means; None where it is none."""
-    found = re.fullmatch(f"({JOB_ID}){_STEP}", text)
-    return step_id(*map(_number, found.groups())) if found else None
+def make_step_id(job_id: int, step: int = NO_VAL, component: int = NO_VAL) -> StepId:
+    """Build a wire step ID. Without `step`, it refers to the whole job."""
+    return StepId(job_id=job_id, step_id=step, step_het_comp=component)
 
 
-def selected(text: str) -> SelectedStep:
-    """As sacct and sstat take it, also of a task or a part: `12_4.batch`, `12+1`. Raises ValueError."""
-    if not (found := re.fullmatch(rf"({JOB_ID})(?:_([0-9]{{1,9}}))?(?:\+([0-9]{{1,9}}))?{_STEP}", text)):
+def parse_step_id(text: str) -> StepId | None:
+    """Parse a step ID, or return None if it is invalid."""
+    match = re.fullmatch(f"({JOB_ID_PATTERN}){_STEP}", text)
+    return make_step_id(*map(_parse_id_part, match.groups())) if match else None
+
+
+def parse_selected_step(text: str) -> SelectedStep:
+    """Parse an ID as sacct and sstat accept it, such as `12_4.batch` or `12+1`. Raises ValueError."""
+    if not (match := re.fullmatch(rf"({JOB_ID_PATTERN})(?:_([0-9]{{1,9}}))?(?:\+([0-9]{{1,9}}))?{_STEP}", text)):
         raise ValueError(f"Bad job/step specified: {text}")
-    job, task, part, step, part_of_step = map(_number, found.groups())
-    return SelectedStep(step_id(job, step, part_of_step), task, part)
+    job, task, component, step, step_component = map(_parse_id_part, match.groups())
+    return SelectedStep(make_step_id(job, step, step_component), task, component)
 
 
-def _number(word: str | None) -> int:
-    return NO_VAL if word is None else _WORDS.get(word) or int(word)
+def _parse_id_part(text: str | None) -> int:
+    return NO_VAL if text is None else _SPECIAL_STEPS.get(text) or int(text)
 
 
-def name_of(step: StepId) -> str:
-    """The other way."""
+def format_step_id(step: StepId) -> str:
+    """Format a wire step ID, such as `12.3+1`."""
     if step.step_id == NO_VAL:
         return str(step.job_id)
-    return f"{step.job_id}.{StepKey(step.job_id, 0, step.step_id).step}{part_text(step.step_het_comp)}"
+    return f"{step.job_id}.{StepKey(step.job_id, 0, step.step_id).step}{format_het_suffix(step.step_het_comp)}"

@@ -1,4 +1,7 @@
-"""Ports at which a command is called back: on every address, as it is not known by which one a node knows this host."""
+"""The ports on which a command receives callbacks.
+
+They listen on all addresses, because the address by which a node reaches this host is unknown.
+"""
 
 from __future__ import annotations
 
@@ -9,48 +12,49 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from flurm.client.errors import NotSetUp
+from flurm.client.errors import NotConfiguredError
 from flurm.config import Config
-from flurm.net.ports import first_free
-from flurm.threads import helper
+from flurm.net.ports import listen_on_first_free
+from flurm.threads import background_thread
 from protocol.errors import ProtocolError
 
-__all__ = ["bound", "listen"]
+__all__ = ["bind_srun_port", "listen"]
 
-AT_ONCE = 64
+MAX_CONNECTIONS = 64
 
 
-def listen(config: Config, serve: Callable[[socket.socket], None], lasting: int = 0) -> int:
-    """Have each connection served by a thread, of which so many may be `lasting`; the port. Raises NotSetUp.
+def listen(config: Config, serve: Callable[[socket.socket], None], long_lived: int = 0) -> int:
+    """Start a listener that runs `serve` in a thread per connection, and return its port.
 
-    Who connects has MessageTimeout for each of his words, until `serve` gives him more.
+    `long_lived` adds slots for connections that stay open. Socket operations time out after MessageTimeout unless
+    `serve` changes that. Raises NotConfiguredError.
     """
-    listener, places = bound(config), threading.Semaphore(AT_ONCE + lasting)
+    listener, slots = bind_srun_port(config), threading.Semaphore(MAX_CONNECTIONS + long_lived)
 
-    def one(connection: socket.socket) -> None:
-        with connection, contextlib.suppress(OSError, ProtocolError):  # a stranger, or somebody who has gone
+    def handle_connection(connection: socket.socket) -> None:
+        with connection, contextlib.suppress(OSError, ProtocolError):  # An unknown or disconnected peer.
             connection.settimeout(config.message_timeout)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             serve(connection)
-        places.release()
+        slots.release()
 
-    def accept() -> None:
-        while places.acquire():
+    def accept_loop() -> None:
+        while slots.acquire():
             try:
-                helper("serves a connection", partial(one, listener.accept()[0])).start()
-            except OSError:  # no descriptor until somebody has left
-                places.release()
+                background_thread("serves a connection", partial(handle_connection, listener.accept()[0])).start()
+            except OSError:  # Out of file descriptors until a connection closes.
+                slots.release()
                 time.sleep(0.1)
 
-    helper("accepts connections", accept).start()
+    background_thread("accepts connections", accept_loop).start()
     return int(listener.getsockname()[1])
 
 
-def bound(config: Config, host: str = "") -> socket.socket:
-    """A socket that listens on a port of SrunPortRange. Raises NotSetUp."""
+def bind_srun_port(config: Config, host: str = "") -> socket.socket:
+    """Return a socket that listens on a port in SrunPortRange. Raises NotConfiguredError."""
     allowed = config.srun_port_range or "0"
     first, _, last = allowed.strip("[]").partition("-")
     try:
-        return first_free(range(int(first), int(last or first) + 1), host)
+        return listen_on_first_free(range(int(first), int(last or first) + 1), host)
     except (OSError, ValueError, OverflowError) as error:
-        raise NotSetUp(f"no port is free in SrunPortRange={allowed}") from error
+        raise NotConfiguredError(f"no port is free in SrunPortRange={allowed}") from error

@@ -1,6 +1,6 @@
-"""This end of a step's input and output: a thread for each node's connection, and one for the input.
+"""The client side of a step's standard I/O, with one thread per node connection and one for input.
 
-Each writes before it reads on, so a slow reader has the tasks wait, and nothing piles up here.
+Each thread writes before it reads more, so a slow reader blocks the tasks and nothing accumulates here.
 """
 
 from __future__ import annotations
@@ -19,44 +19,46 @@ from typing import NamedTuple
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.ports import listen
 from flurm.config import Config
-from flurm.keepalive import keep_alive
+from flurm.keepalive import enable_keepalive
 from flurm.streams import write_all
-from flurm.threads import helper
-from protocol.stdio import ALL_TASKS, Output, PacketType, SrunStreams
+from flurm.threads import background_thread
+from protocol.stdio import ALL_TASKS, OutputReceived, PacketType, SrunStreams
 
-__all__ = ["Broken", "End", "Streams", "Unwritable", "feed"]
+__all__ = ["ConnectionLost", "Endpoint", "OutputWriteFailed", "StdioServer", "start_stdin_forwarding"]
 
-_WRITING = threading.Lock()
-"""The parts of a step may write to one pipe."""
+_WRITE_LOCK = threading.Lock()
+"""The components of a step may write to the same pipe."""
 
 
-class End(NamedTuple):
-    """An open file here, and the one task that it is for."""
+class Endpoint(NamedTuple):
+    """A local file descriptor and the task that it serves, by default all tasks."""
 
-    handle: int
+    fd: int
     task: int = ALL_TASKS
 
 
-class Unwritable(NamedTuple):
-    """For the inbox: output is lost from now on."""
+class OutputWriteFailed(NamedTuple):
+    """An inbox event: a local write failed, so further output on that stream is discarded."""
 
     reason: str
 
 
-class Broken(NamedTuple):
-    """For the inbox: the connection of a node, by its place, was reset or is dead, and had not brought all output."""
+class ConnectionLost(NamedTuple):
+    """An inbox event: the connection to the node with this index failed before all its output arrived."""
 
-    streams: Streams
+    streams: StdioServer
     node: int
 
-    def in_words(self, names: Sequence[str]) -> str:
-        """What the user is told; `names` are those of the step's nodes."""
+    def format_message(self, names: Sequence[str]) -> str:
+        """Return the error message for the user. `names` lists the step's nodes."""
         return f"the connection to node {names[self.node]} was lost; output from its tasks is missing"
 
 
-class Streams:
-    """Takes the connections of a step's nodes at `port`; `tasks` are those of each. The inbox hears of their ends.
-    Labels count from `first_task`."""
+class StdioServer:
+    """A server on `port` for the I/O connections of a step's nodes, which reports EOFs to the inbox.
+
+    `tasks` lists each node's task IDs. Output labels are numbered from `first_task`.
+    """
 
     def __init__(
         self,
@@ -64,129 +66,137 @@ class Streams:
         inbox: Inbox,
         key: bytes | str,
         tasks: Sequence[Sequence[int]],
-        out: End,
-        err: End,
+        out: Endpoint,
+        err: Endpoint,
         *,
         labels: bool,
         first_task: int = 0,
     ) -> None:
         self.drained: set[int] = set()
-        """Nodes, by their place, of which nothing more comes."""
+        """Indexes of the nodes that will send no more output."""
         self._inbox, self._key, self._first_task = inbox, key, first_task
         self._tasks = {node: tuple(ids) for node, ids in enumerate(tasks)}
-        self._ends = {PacketType.STDOUT: out, PacketType.STDERR: err}
-        self._width = len(str(sum(map(len, tasks)) - 1)) if labels else 0
-        self._nodes: dict[int, tuple[socket.socket, SrunStreams]] = {}
+        self._endpoints = {PacketType.STDOUT: out, PacketType.STDERR: err}
+        self._label_width = len(str(sum(map(len, tasks)) - 1)) if labels else 0
+        self._connections: dict[int, tuple[socket.socket, SrunStreams]] = {}
         self._failed: set[int] = set()
-        """Nodes whose connection has given an error. Only one thread gets it: the one that reads, or one that sends."""
+        """Nodes whose connection raised an error. Only one thread sees the error, either the reader or a sender."""
         self._unfinished: set[int] = set()
-        self._expects_end = False
-        self._arrived = threading.Condition()
-        self.port = listen(config, self._read, lasting=len(tasks))
+        self._keepalive_enabled = False
+        self._condition = threading.Condition()
+        self.port = listen(config, self._serve_node, long_lived=len(tasks))
 
-    def input_of(self, task: int, nodes: set[int]) -> Callable[[bytes], None]:
-        """What sends input, or with none its end, to a task or all on these nodes. Waits until all of them listen."""
-        meant = {node for node in nodes if task in (ALL_TASKS, *self._tasks[node])}
-        with self._arrived:
-            self._arrived.wait_for(lambda: meant <= self._nodes.keys())
+    def make_input_sender(self, task: int, nodes: set[int]) -> Callable[[bytes], None]:
+        """Wait for the target nodes to connect, and return a function that sends stdin to `task` on them.
+
+        `task` may be ALL_TASKS. Sending empty data signals EOF.
+        """
+        targets = {node for node in nodes if task in (ALL_TASKS, *self._tasks[node])}
+        with self._condition:
+            self._condition.wait_for(lambda: targets <= self._connections.keys())
 
         def send(data: bytes) -> None:
-            for node in meant:
-                connection, streams = self._nodes[node]
+            for node in targets:
+                connection, streams = self._connections[node]
                 try:
                     connection.sendall(streams.send_input(data, task) if data else streams.end_input(task))
                 except (ConnectionResetError, TimeoutError):
-                    self._note(node, self._failed)
+                    self._mark_node(node, self._failed)
                 except OSError:
                     pass
 
         return send
 
-    def expect_end(self) -> None:
-        """The tasks have ended: find out where a node has lost its connection unknown to this end. Earlier, a network
-        that is away for some minutes would cost a quiet step its streams."""
-        with self._arrived:
-            if not self._expects_end:
-                self._expects_end = True
-                for connection, _ in self._nodes.values():
-                    with contextlib.suppress(OSError):
-                        keep_alive(connection)
+    def enable_keepalive(self) -> None:
+        """Enable TCP keepalive after the tasks have exited, to detect silently lost connections.
 
-    def _read(self, connection: socket.socket) -> None:
+        Enabling it earlier would let a network outage of a few minutes break a quiet step's streams.
+        """
+        with self._condition:
+            if not self._keepalive_enabled:
+                self._keepalive_enabled = True
+                for connection, _ in self._connections.values():
+                    with contextlib.suppress(OSError):
+                        enable_keepalive(connection)
+
+    def _serve_node(self, connection: socket.socket) -> None:
         streams = SrunStreams(self._key, self._tasks)
         try:
             while data := connection.recv(1 << 18):
                 streams.receive_data(data)
-                said = [event for event in iter(streams.next_event, None) if isinstance(event, Output)]
+                outputs = [event for event in iter(streams.next_event, None) if isinstance(event, OutputReceived)]
                 if streams.init is not None:
-                    self._welcome(streams.init.nodeid, connection, streams)
-                    self._show(said)
-                    if not streams.streams_left:
-                        self._drain(streams.init.nodeid)
+                    self._register_connection(streams.init.nodeid, connection, streams)
+                    self._write_output(outputs)
+                    if not streams.open_stream_count:
+                        self._mark_drained(streams.init.nodeid)
         except (ConnectionResetError, TimeoutError):
             if streams.init is not None:
-                self._note(streams.init.nodeid, self._failed)
+                self._mark_node(streams.init.nodeid, self._failed)
         finally:
             if streams.init is not None:
-                if streams.streams_left:
-                    self._note(streams.init.nodeid, self._unfinished)
-                self._drain(streams.init.nodeid)
+                if streams.open_stream_count:
+                    self._mark_node(streams.init.nodeid, self._unfinished)
+                self._mark_drained(streams.init.nodeid)
 
-    def _welcome(self, node: int, connection: socket.socket, streams: SrunStreams) -> None:
-        if node not in self._nodes:
+    def _register_connection(self, node: int, connection: socket.socket, streams: SrunStreams) -> None:
+        if node not in self._connections:
             connection.settimeout(None)
-            with self._arrived:
-                self._nodes[node] = connection, streams
-                self._arrived.notify_all()
+            with self._condition:
+                self._connections[node] = connection, streams
+                self._condition.notify_all()
 
-    def _note(self, node: int, among: set[int]) -> None:
-        with self._arrived:
-            among.add(node)
+    def _mark_node(self, node: int, marked: set[int]) -> None:
+        """Add a node to the failed or unfinished set, and report a lost connection once it is in both."""
+        with self._condition:
+            marked.add(node)
             if node in self._failed and node in self._unfinished:
                 self._unfinished.remove(node)
-                self._inbox.put(Broken(self, node))
+                self._inbox.put(ConnectionLost(self, node))
 
-    def _drain(self, node: int) -> None:
+    def _mark_drained(self, node: int) -> None:
         self.drained.add(node)
         self._inbox.put("drained")
 
-    def _show(self, said: list[Output]) -> None:
-        with _WRITING:
-            for stream, pieces in groupby(said, lambda each: each.stream):
-                if (end := self._ends.get(stream)) is None:
+    def _write_output(self, outputs: list[OutputReceived]) -> None:
+        with _WRITE_LOCK:
+            for stream, chunks in groupby(outputs, lambda chunk: chunk.stream):
+                if (endpoint := self._endpoints.get(stream)) is None:
                     continue
                 try:
                     write_all(
-                        end.handle,
-                        b"".join(self._shown(each) for each in pieces if end.task in (ALL_TASKS, each.gtaskid)),
+                        endpoint.fd,
+                        b"".join(
+                            self._add_labels(chunk) for chunk in chunks if endpoint.task in (ALL_TASKS, chunk.gtaskid)
+                        ),
                     )
                 except OSError as error:
-                    del self._ends[stream]
+                    del self._endpoints[stream]
                     self._inbox.put(
-                        signal.SIGPIPE if isinstance(error, BrokenPipeError) else Unwritable(str(error.strerror))
+                        signal.SIGPIPE if isinstance(error, BrokenPipeError) else OutputWriteFailed(str(error.strerror))
                     )
 
-    def _shown(self, piece: Output) -> bytes:
-        if not self._width:
-            return piece.data
-        lines = piece.data.removesuffix(b"\n").split(b"\n")
-        return b"".join(b"%*d: %s\n" % (self._width, self._first_task + piece.gtaskid, line) for line in lines)
+    def _add_labels(self, chunk: OutputReceived) -> bytes:
+        if not self._label_width:
+            return chunk.data
+        lines = chunk.data.removesuffix(b"\n").split(b"\n")
+        return b"".join(b"%*d: %s\n" % (self._label_width, self._first_task + chunk.gtaskid, line) for line in lines)
 
 
-def feed(takers: Sequence[tuple[End, Streams, set[int]]]) -> None:
-    """Send what can be read at each end to its tasks on those nodes; all who share a file get all of it."""
-    for handle in {source.handle for source, _, _ in takers}:
-        helper("forwards standard input to tasks", partial(_feed, handle, takers)).start()
+def start_stdin_forwarding(routes: Sequence[tuple[Endpoint, StdioServer, set[int]]]) -> None:
+    """Start one thread per input file that copies it to every (endpoint, server, nodes) route using it."""
+    for fd in {source.fd for source, _, _ in routes}:
+        background_thread("forwards standard input to tasks", partial(_forward_stdin, fd, routes)).start()
 
 
-def _feed(handle: int, takers: Sequence[tuple[End, Streams, set[int]]]) -> None:
-    sends = [streams.input_of(source.task, nodes) for source, streams, nodes in takers if source.handle == handle]
+def _forward_stdin(fd: int, routes: Sequence[tuple[Endpoint, StdioServer, set[int]]]) -> None:
+    senders = [streams.make_input_sender(source.task, nodes) for source, streams, nodes in routes if source.fd == fd]
     while True:
         data = b""
         with contextlib.suppress(OSError):
-            select.select([handle], [], [])
-            data = os.read(handle, 1 << 16)
-        for send in sends:
+            select.select([fd], [], [])
+            data = os.read(fd, 1 << 16)
+        for send in senders:
             send(data)
         if not data:
             return

@@ -1,4 +1,4 @@
-"""`--pty`: this terminal passes every key on, and the task's terminal has its size."""
+"""Support for `--pty`: raw mode on the local terminal, and forwarding of its window size."""
 
 from __future__ import annotations
 
@@ -12,53 +12,53 @@ import tty
 from collections.abc import Iterator, Mapping
 
 from flurm.client.steps.ports import listen
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.voice import CommandLog
 from flurm.config import Config
 
-__all__ = ["Window", "handle_of", "raw"]
+__all__ = ["WindowSizeServer", "pty_fd", "raw_mode"]
 
 
-def handle_of(options: Mapping[str, str | None], voice: Voice) -> int:
-    """The file descriptor of the terminal whose size counts. Raises CommandError."""
-    if not re.fullmatch("[0-9]{1,9}", given := options["pty"] or "0"):
-        raise voice.failure(f"--pty={given}: expected the number of a file descriptor, as in --pty=3 3</dev/tty")
-    return int(given)
+def pty_fd(options: Mapping[str, str | None], log: CommandLog) -> int:
+    """Return the descriptor of the terminal whose size `--pty` tracks. Raises CommandError."""
+    if not re.fullmatch("[0-9]{1,9}", value := options["pty"] or "0"):
+        raise log.make_error(f"--pty={value}: expected the number of a file descriptor, as in --pty=3 3</dev/tty")
+    return int(value)
 
 
 @contextlib.contextmanager
-def raw(is_wanted: bool) -> Iterator[None]:
-    """Meanwhile the terminal neither echoes, nor makes signals of keys."""
-    if not (is_wanted and os.isatty(0)):
+def raw_mode(enabled: bool) -> Iterator[None]:
+    """Disable terminal echo and signal keys within the block, if `enabled` and stdin is a terminal."""
+    if not (enabled and os.isatty(0)):
         yield
         return
-    before = termios.tcgetattr(0)
+    saved_attrs = termios.tcgetattr(0)
     tty.setraw(0, termios.TCSANOW)
     try:
         yield
     finally:
-        with contextlib.suppress(termios.error):  # hung up
-            termios.tcsetattr(0, termios.TCSADRAIN, before)
+        with contextlib.suppress(termios.error):  # The terminal may have hung up.
+            termios.tcsetattr(0, termios.TCSADRAIN, saved_attrs)
 
 
-class Window:
-    """Tells the node of the first task how large the window is; `variables` say where it hears that."""
+class WindowSizeServer:
+    """A server that sends the window size to the first task's node, which finds it through `variables`."""
 
-    def __init__(self, config: Config, handle: int) -> None:
-        self._handle, size = handle, os.get_terminal_size(handle)
-        self._listeners: set[socket.socket] = set()
-        told = zip(("WIN_COL", "WIN_ROW", "PORT"), (*size, listen(config, self._keep)), strict=True)
-        self.variables = {f"SLURM_PTY_{name}": str(value) for name, value in told}
+    def __init__(self, config: Config, fd: int) -> None:
+        self._fd, size = fd, os.get_terminal_size(fd)
+        self._connections: set[socket.socket] = set()
+        values = zip(("WIN_COL", "WIN_ROW", "PORT"), (*size, listen(config, self._hold_connection)), strict=True)
+        self.variables = {f"SLURM_PTY_{name}": str(value) for name, value in values}
 
-    def changed(self) -> None:
-        """Tell it again."""
-        for each in self._listeners.copy():
+    def send_size(self) -> None:
+        """Send the current window size to all connections."""
+        for connection in self._connections.copy():
             with contextlib.suppress(OSError):
-                each.send(struct.pack(">HH", *os.get_terminal_size(self._handle)), socket.MSG_DONTWAIT)
+                connection.send(struct.pack(">HH", *os.get_terminal_size(self._fd)), socket.MSG_DONTWAIT)
 
-    def _keep(self, connection: socket.socket) -> None:
+    def _hold_connection(self, connection: socket.socket) -> None:
         connection.settimeout(None)
-        self._listeners.add(connection)
+        self._connections.add(connection)
         try:
             connection.recv(1)
         finally:
-            self._listeners.discard(connection)
+            self._connections.discard(connection)

@@ -1,4 +1,4 @@
-"""What a command says of itself, between the output of its tasks."""
+"""A command's own messages on stderr, as distinct from the output of its tasks."""
 
 from __future__ import annotations
 
@@ -8,44 +8,44 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from flurm.client.errors import CommandError
-from flurm.console.visible import visible
+from flurm.console.visible import sanitize_text
 from flurm.streams import write_all
 
-__all__ = ["Voice"]
+__all__ = ["CommandLog"]
 
 
-class Voice(NamedTuple):
-    """The program's name, and whether it is to say errors alone, or more than usual."""
+class CommandLog(NamedTuple):
+    """A writer of stderr messages that prefixes the command's name and honours --quiet and --verbose."""
 
     name: str
     is_quiet: bool = False
     is_verbose: bool = False
 
-    def tell(self, text: str | None) -> None:
-        """Say what goes on."""
+    def info(self, text: str | None) -> None:
+        """Print a status message unless --quiet is set. None prints nothing."""
         if not self.is_quiet:
-            self._say(text, "")
+            self._write(text, "")
 
-    def tell_more(self, text: str) -> None:
-        """Say it to who has asked for details."""
-        self.tell(text if self.is_verbose else None)
+    def verbose(self, text: str) -> None:
+        """Print a message only if --verbose is set."""
+        self.info(text if self.is_verbose else None)
 
-    def tell_options(self, options: Mapping[str, str | None]) -> None:
-        """The same of the options that are in force, wherever they have come from."""
+    def dump_options(self, options: Mapping[str, str | None]) -> None:
+        """Print the effective options from all sources if --verbose is set."""
         rule = f"{'-' * 20} {'-' * 20}"
         lines = (f"{name.replace('_', '-'):20}: {value or 'set'}" for name, value in sorted(options.items()))
-        self.tell_more("\n".join(["defined options", rule, *lines, rule, "end of defined options"]))
+        self.verbose("\n".join(["defined options", rule, *lines, rule, "end of defined options"]))
 
-    def complain(self, text: str | None) -> None:
-        """Say what has gone wrong."""
-        self._say(text, "error: ")
+    def error(self, text: str | None) -> None:
+        """Print an error message. None prints nothing."""
+        self._write(text, "error: ")
 
-    def failure(self, text: str, status: int = 1) -> CommandError:
-        """What ends the command with a complaint."""
+    def make_error(self, text: str, status: int = 1) -> CommandError:
+        """Return a CommandError with this message for the caller to raise."""
         return CommandError(f"{self.name}: error: {text}", status)
 
-    def _say(self, text: str | None, kind: str) -> None:
-        end = "\r\n" if os.isatty(2) else "\n"  # a terminal may be raw
+    def _write(self, text: str | None, level_prefix: str) -> None:
+        end = "\r\n" if os.isatty(2) else "\n"  # The terminal may be in raw mode.
         with contextlib.suppress(OSError):
             for line in (text or "").splitlines():
-                write_all(2, os.fsencode(f"{self.name}: {kind}{visible(line)}{end}"))
+                write_all(2, os.fsencode(f"{self.name}: {level_prefix}{sanitize_text(line)}{end}"))

@@ -1,4 +1,4 @@
-"""`--x11`: this user's display, to which the nodes of his job may have connections passed on."""
+"""Support for `--x11`, which forwards connections from the job's nodes to the user's display."""
 
 from __future__ import annotations
 
@@ -7,31 +7,32 @@ import re
 import socket
 import subprocess
 
-from flurm.client.steps.voice import Voice
+from flurm.client.steps.voice import CommandLog
 from protocol.constants import X11Flag
 from protocol.messages import JobDescription
 
-__all__ = ["ask_for", "connect"]
+__all__ = ["connect", "request_forwarding"]
 
 
-def ask_for(job: JobDescription, where: str, voice: Voice) -> None:
-    """Have a job ask for displays on all of its nodes, the first or the last. Raises CommandError."""
-    if where.upper() not in X11Flag.__members__:
-        raise voice.failure("Invalid --x11 specification", 255)
+def request_forwarding(job: JobDescription, scope: str, log: CommandLog) -> None:
+    """Request X11 forwarding on all of the job's nodes, the first or the last. Raises CommandError."""
+    if scope.upper() not in X11Flag.__members__:
+        raise log.make_error("Invalid --x11 specification", 255)
     if not (display := re.fullmatch(r"(.*):([0-9]{1,4})(?:\.[0-9]+)?", os.environ.get("DISPLAY", ""))):
-        raise voice.failure("No DISPLAY variable set, cannot setup x11 forwarding.", 255)
-    listed = subprocess.run(["xauth", "list", display[0]], capture_output=True, text=True, check=False).stdout  # noqa: S607 the user's
-    if not (cookie := re.search(r"MIT-MAGIC-COOKIE-1 +([0-9a-f]+)", listed)):
-        raise voice.failure(f"xauth has no cookie for display {display[0]}")
-    job.x11, job.x11_magic_cookie = int(X11Flag[where.upper()]), cookie[1]
+        raise log.make_error("No DISPLAY variable set, cannot setup x11 forwarding.", 255)
+    # use the xauth in the user's PATH
+    xauth_output = subprocess.run(["xauth", "list", display[0]], capture_output=True, text=True, check=False).stdout  # noqa: S607
+    if not (cookie := re.search(r"MIT-MAGIC-COOKIE-1 +([0-9a-f]+)", xauth_output)):
+        raise log.make_error(f"xauth has no cookie for display {display[0]}")
+    job.x11, job.x11_magic_cookie = int(X11Flag[scope.upper()]), cookie[1]
     if display[1] in ("", "unix"):
-        job.x11_target = f"/tmp/.X11-unix/X{display[2]}"  # noqa: S108 X's own place
+        job.x11_target = f"/tmp/.X11-unix/X{display[2]}"  # noqa: S108  # the standard X11 socket directory
     else:
         job.x11_target, job.x11_target_port = display[1], 6000 + int(display[2])
 
 
 def connect(job: JobDescription) -> socket.socket:
-    """A connection to the display that the job has asked for, and to no other place. Raises OSError."""
+    """Connect to the display in the job's own request, never to another address. Raises OSError."""
     if job.x11_target_port:
         return socket.create_connection((job.x11_target, job.x11_target_port))
     with socket.socket(socket.AF_UNIX) as server:

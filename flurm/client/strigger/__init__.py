@@ -1,1 +1,1 @@
-"""strigger."""
+"""The `strigger` command, implemented in `command`."""

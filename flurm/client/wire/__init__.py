@@ -1,1 +1,1 @@
-"""Recorded traffic: read, proven exact, shown."""
+"""Tools that record, verify and describe Slurm protocol traffic. Start with `recordings`."""

@@ -1,7 +1,7 @@
-"""Every recorded message read and written again: how many are the same, by version and message, and what is wrong.
+"""Round-trip checks that decode and re-encode recorded messages, counted by version and message.
 
-A message is exact, differs, failed (cannot be read or written), or unchecked (nothing here knows its kind, version or
-number). `stream` bytes were never taken apart by the recorder; they are counted as raw and are neither.
+A message is exact, differs, failed (it cannot be decoded or encoded) or unchecked (its kind, version or type is
+unknown). `stream` data, which the recorder did not split into messages, is counted separately as raw.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.client.wire.recordings import Item, RecordingError, messages
+from flurm.client.wire.recordings import RecordingError, RecordingItem, read_messages
 from protocol import versions
-from protocol.kinds import Check, check
+from protocol.kinds import RoundTripResult, check_round_trip
 
-__all__ = ["Problem", "Tally", "check_files"]
+__all__ = ["RoundTripProblem", "RoundTripReport", "check_files"]
 
 VERDICTS = ("exact", "differs", "failed", "unchecked")
 
 
-class Problem(msgspec.Struct, frozen=True):
-    """A message, or a whole file, that is not exact. `offset` counts from the first byte of the message."""
+class RoundTripProblem(msgspec.Struct, frozen=True):
+    """A message or file that did not round-trip exactly. `offset` is relative to the message start."""
 
     file: str
     frame: int
@@ -35,60 +35,60 @@ class Problem(msgspec.Struct, frozen=True):
     step: str = ""
 
     def text(self) -> str:
-        """One line for people."""
-        where = f"{self.file} frame {self.frame}{f' ({self.step})' if self.step else ''}"
-        at = "" if self.offset is None or self.verdict != "differs" else f" at byte {self.offset}"
+        """Format the problem as one readable line."""
+        location = f"{self.file} frame {self.frame}{f' ({self.step})' if self.step else ''}"
+        position = "" if self.offset is None or self.verdict != "differs" else f" at byte {self.offset}"
         field = f", field {self.field}" if self.field else ""
-        return f"{where}: {self.message} {self.version} {self.verdict}{at}{field}: {self.reason}"
+        return f"{location}: {self.message} {self.version} {self.verdict}{position}{field}: {self.reason}"
 
 
-class Tally:
-    """What was found so far."""
+class RoundTripReport:
+    """The accumulated counts and problems of a round-trip check."""
 
     def __init__(self) -> None:
         self.counts: dict[tuple[str, str], Counter[str]] = {}
         self.raw = 0
-        self.problems: list[Problem] = []
+        self.problems: list[RoundTripProblem] = []
 
-    def add(self, item: Item, found: Check) -> None:
-        """Count one message."""
-        name = found.name if found.verdict != "unchecked" or found.name != item.kind else item.name or found.name
-        version = versions.name(found.version) if found.version else "-"
-        self.counts.setdefault((version, name), Counter())[found.verdict] += 1
-        if found.verdict != "exact":
+    def add(self, item: RecordingItem, result: RoundTripResult) -> None:
+        """Record the result for one message."""
+        name = result.name if result.verdict != "unchecked" or result.name != item.kind else item.name or result.name
+        version = versions.name(result.version) if result.version else "-"
+        self.counts.setdefault((version, name), Counter())[result.verdict] += 1
+        if result.verdict != "exact":
             self.problems.append(
-                Problem(
-                    item.path, item.number, name, version, found.verdict, found.offset, found.field, found.reason,
+                RoundTripProblem(
+                    item.path, item.number, name, version, result.verdict, result.offset, result.field, result.reason,
                     item.step,
                 )
             )  # fmt: skip
 
-    def broken(self, path: Path, error: Exception) -> None:
-        """A file that cannot be taken apart."""
-        self.problems.append(Problem(str(path), 0, "file", "-", "failed", None, "", str(error)))
+    def add_file_error(self, path: Path, error: Exception) -> None:
+        """Record a file that could not be read or split into messages."""
+        self.problems.append(RoundTripProblem(str(path), 0, "file", "-", "failed", None, "", str(error)))
 
     @property
     def totals(self) -> dict[str, int]:
-        """frames, and how many of them have which verdict; raw is not among the frames."""
+        """The number of frames in total and per verdict. `raw` is not included in `frames`."""
         sums: Counter[str] = sum(self.counts.values(), Counter())
         return {"frames": sums.total(), **{verdict: sums[verdict] for verdict in VERDICTS}, "raw": self.raw}
 
     @property
-    def good(self) -> bool:
-        """Whether there is nothing to complain about."""
+    def is_ok(self) -> bool:
+        """Whether no problems were found."""
         return not self.problems
 
 
-def check_files(paths: Iterable[Path]) -> Tally:
-    """Check every message of these files."""
-    tally = Tally()
+def check_files(paths: Iterable[Path]) -> RoundTripReport:
+    """Round-trip every message in the given recordings."""
+    report = RoundTripReport()
     for path in paths:
         try:
-            for item in messages(path):
+            for item in read_messages(path):
                 if item.kind == "stream":
-                    tally.raw += 1
+                    report.raw += 1
                 else:
-                    tally.add(item, check(item.kind, item.data, item.version))
+                    report.add(item, check_round_trip(item.kind, item.data, item.version))
         except (RecordingError, OSError) as error:
-            tally.broken(path, error)
-    return tally
+            report.add_file_error(path, error)
+    return report

@@ -1,8 +1,8 @@
-"""A relay between clients and one server that records what travels, in the layout of `flurm.client.wire.recordings`.
+"""A TCP proxy to one server that records traffic in the format of `flurm.client.wire.recordings`.
 
-Bytes are passed on as they come and looked at afterwards (`protocol.conversation`), so that the two ends notice nothing
-but a little delay, not even when nothing here understands them. A message is written down when it is complete; when a
-connection ends, what is left of an incomplete one is kept as a stream.
+Bytes are forwarded before they are parsed (`protocol.conversation`), so the peers notice only a small delay even if
+parsing fails. Each message is recorded when it is complete. Any remainder at the end of a connection is recorded as a
+stream.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any, BinaryIO
 
 from flurm.client.wire.recordings import COLUMNS
 from protocol import versions
-from protocol.conversation import Conversation, Direction, Piece
+from protocol.conversation import Direction, TrafficParser, TrafficSegment
 
 __all__ = ["Proxy", "Recorder"]
 
@@ -28,63 +28,65 @@ _SERVICES = {6817: "slurmctld", 6818: "slurmd", 6819: "slurmdbd", 6820: "slurmre
 
 
 class Recorder:
-    """Writes frames.bin as messages come, meta.json at the end; for their owner only, since there are credentials and
-    users' environments in them."""
+    """A writer that appends messages to frames.bin and writes meta.json when closed.
+
+    The files are private to their owner because they contain credentials and users' environments.
+    """
 
     def __init__(self, directory: Path, command: str) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._meta = directory / "meta.json"
-        self._frames = _new_file(directory / "frames.bin")
+        self._frames = _create_private_file(directory / "frames.bin")
         self._offset = 0
         self._rows: list[list[Any]] = []
-        self._about = {
+        self._metadata = {
             "name": "proxy", "argv": command, "user": getpass.getuser(), "host": socket.gethostname(),
             "exit": 0, "stdout": "", "stderr": "", "columns": COLUMNS,
         }  # fmt: skip
 
-    def add(self, piece: Piece, at_s: float, conn: int, client: str, server: str, port: int) -> None:
-        """Keep one message; `at_s` counts from the start of the recording."""
-        self._frames.write(piece.data)
-        version = None if piece.version is None else versions.name(piece.version)
+    def add(self, message: TrafficSegment, elapsed_s: float, conn: int, client: str, server: str, port: int) -> None:
+        """Record one message. `elapsed_s` is measured from the start of the recording."""
+        self._frames.write(message.data)
+        version = None if message.version is None else versions.name(message.version)
         self._rows.append(
             [
-                self._offset, len(piece.data), round(at_s, 3), conn, piece.direction, client, server, port,
-                _SERVICES.get(port), piece.kind, piece.name, piece.number, version,
+                self._offset, len(message.data), round(elapsed_s, 3), conn, message.direction, client, server, port,
+                _SERVICES.get(port), message.kind, message.name, message.number, version,
             ]
         )  # fmt: skip
-        self._offset += len(piece.data)
+        self._offset += len(message.data)
         self._frames.flush()
 
     def close(self) -> None:
-        """Everything is on disk afterwards."""
+        """Close frames.bin and write meta.json."""
         self._frames.close()
-        with _new_file(self._meta) as meta:
-            meta.write(json.dumps({**self._about, "frames": self._rows}, indent=1).encode())
+        with _create_private_file(self._meta) as meta:
+            meta.write(json.dumps({**self._metadata, "frames": self._rows}, indent=1).encode())
 
 
-def _new_file(path: Path) -> BinaryIO:
+def _create_private_file(path: Path) -> BinaryIO:
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb")
 
 
 class Proxy:
-    """Listens at one address and relays to another. `say` gets a line for each message."""
+    """A proxy that relays connections to `target` and calls `log` with one line per message."""
 
-    def __init__(self, target: tuple[str, int], recorder: Recorder | None, say: Callable[[str], None]) -> None:
-        self._target, self._recorder, self._say = target, recorder, say
+    def __init__(self, target: tuple[str, int], recorder: Recorder | None, log: Callable[[str], None]) -> None:
+        self._target, self._recorder, self._log = target, recorder, log
         self._server: asyncio.Server | None = None
         self._connections: set[asyncio.Task[None]] = set()
-        self._count = self.messages = 0
+        self._connection_count = self.messages = 0
         self._started_s = 0.0
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
-        """Begin to listen; the address that was bound."""
+        """Start listening and return the bound address."""
         self._started_s = asyncio.get_running_loop().time()
         self._server = await asyncio.start_server(self._serve, host, port)
         bound: tuple[str, int] = self._server.sockets[0].getsockname()[:2]
         return bound
 
     async def stop(self) -> None:
-        """Cut what is still open, keep what travelled."""
+        """Close all connections and finish the recording."""
         assert self._server is not None
         self._server.close()
         for task in tuple(self._connections):
@@ -97,59 +99,61 @@ class Proxy:
         task = asyncio.current_task()
         assert task is not None
         self._connections.add(task)
-        self._count += 1
-        number = self._count
+        self._connection_count += 1
+        conn_id = self._connection_count
         client = str(writer.get_extra_info("peername")[0])
-        conversation = Conversation()
+        conversation = TrafficParser()
 
-        def seen(pieces: list[Piece]) -> None:
-            for piece in pieces:
-                self._keep(piece, number, client)
+        def record_all(messages: list[TrafficSegment]) -> None:
+            for message in messages:
+                self._record_message(message, conn_id, client)
 
         try:
-            await self._relay(number, reader, writer, lambda way, data: seen(conversation.feed(way, data)))
+            await self._relay(
+                conn_id, reader, writer, lambda direction, data: record_all(conversation.feed(direction, data))
+            )
         except asyncio.CancelledError:
             pass
         finally:
-            seen(conversation.finish())
+            record_all(conversation.finish())
             self._connections.discard(task)
 
     async def _relay(
-        self, number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter,
-        note: Callable[[Direction, bytes], None],
+        self, conn_id: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter,
+        on_data: Callable[[Direction, bytes], None],
     ) -> None:  # fmt: skip
         try:
-            far_reader, far_writer = await asyncio.open_connection(*self._target)
+            server_reader, server_writer = await asyncio.open_connection(*self._target)
         except OSError as error:
-            self._say(f"#{number} cannot reach {self._target[0]}:{self._target[1]}: {error}")
+            self._log(f"#{conn_id} cannot reach {self._target[0]}:{self._target[1]}: {error}")
             writer.close()
             return
         try:
             await asyncio.gather(
-                _pump(reader, far_writer, lambda data: note("c2s", data)),
-                _pump(far_reader, writer, lambda data: note("s2c", data)),
+                _pump(reader, server_writer, lambda data: on_data("c2s", data)),
+                _pump(server_reader, writer, lambda data: on_data("s2c", data)),
             )
         finally:
-            far_writer.close()
+            server_writer.close()
             writer.close()
 
-    def _keep(self, piece: Piece, conn: int, client: str) -> None:
-        at_s = asyncio.get_running_loop().time() - self._started_s
+    def _record_message(self, message: TrafficSegment, conn: int, client: str) -> None:
+        elapsed_s = asyncio.get_running_loop().time() - self._started_s
         self.messages += 1
-        version = "-" if piece.version is None else versions.name(piece.version)
-        arrow = "->" if piece.direction == "c2s" else "<-"
-        name = piece.name or "?"
-        self._say(f"{at_s:9.3f} #{conn} {arrow} {name} {version} {piece.kind} {len(piece.data)} bytes")
+        version = "-" if message.version is None else versions.name(message.version)
+        arrow = "->" if message.direction == "c2s" else "<-"
+        name = message.name or "?"
+        self._log(f"{elapsed_s:9.3f} #{conn} {arrow} {name} {version} {message.kind} {len(message.data)} bytes")
         if self._recorder is not None:
-            self._recorder.add(piece, at_s, conn, client, *self._target)
+            self._recorder.add(message, elapsed_s, conn, client, *self._target)
 
 
-async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, note: Callable[[bytes], None]) -> None:
-    """One direction, until its sender has no more to say; a connection that breaks ends it too."""
+async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, on_data: Callable[[bytes], None]) -> None:
+    """Copy data in one direction until EOF or a connection error."""
     with contextlib.suppress(ConnectionError):
         while data := await reader.read(_CHUNK):
             writer.write(data)
-            note(data)
+            on_data(data)
             await writer.drain()
     with contextlib.suppress(OSError):
         writer.write_eof()

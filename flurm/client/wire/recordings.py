@@ -1,9 +1,9 @@
-"""Recorded traffic as files: `frames.bin` with all messages, `meta.json` beside it saying what is what.
+"""The file format of recorded traffic: `frames.bin` holds the messages and `meta.json` indexes them.
 
-`meta.json` holds `columns` and `frames`, one row per message, or `steps`, a list of such pieces over one `frames.bin`.
-Columns: off, len, t (seconds since the step began), conn, dir (c2s, s2c), client, server, port, service, kind (see
-`protocol.kinds`), name, type, version. Only off and len are needed: what else is missing or unknown is guessed from the
-bytes. A file without `meta.json` is taken for messages with length prefixes.
+`meta.json` has `columns` and `frames`, with one row per message, or `steps`, a list of such objects over one
+`frames.bin`. The columns are off, len, t (seconds since the step began), conn, dir (c2s, s2c), client, server, port,
+service, kind (see `protocol.kinds`), name, type and version. Only off and len are required; other values are inferred
+from the bytes. A file without `meta.json` is read as length-prefixed messages.
 """
 
 from __future__ import annotations
@@ -18,10 +18,18 @@ from typing import Any
 import msgspec
 
 from protocol import versions
-from protocol.conversation import PersistVersion
+from protocol.conversation import PersistVersionTracker
 from protocol.kinds import guess_kind
 
-__all__ = ["COLUMNS", "Item", "RecordingError", "cut", "find", "from_bytes", "messages"]
+__all__ = [
+    "COLUMNS",
+    "RecordingError",
+    "RecordingItem",
+    "find_recordings",
+    "from_bytes",
+    "read_messages",
+    "split_frames",
+]
 
 COLUMNS = ("off", "len", "t", "conn", "dir", "client", "server", "port", "service", "kind", "name", "type", "version")
 
@@ -31,11 +39,11 @@ _HEX = re.compile(rb"[0-9a-fA-F\s:]+")
 
 
 class RecordingError(Exception):
-    """A recording that makes no sense as a whole."""
+    """A recording is missing or malformed as a whole."""
 
 
-class Item(msgspec.Struct):
-    """One recorded message: where it stands (`number` counts from 1), its bytes and what the recording says of it."""
+class RecordingItem(msgspec.Struct):
+    """A recorded message with its position, bytes and metadata. `number` starts at 1."""
 
     path: str
     number: int
@@ -49,40 +57,46 @@ class Item(msgspec.Struct):
     step: str = ""
 
 
-def find(paths: Iterable[Path]) -> list[Path]:
-    """The files with frames: those given, and every frames*.bin below a directory. Raises RecordingError."""
-    found: list[Path] = []
+def find_recordings(paths: Iterable[Path]) -> list[Path]:
+    """Return the given frame files, plus every frames*.bin under the given directories.
+
+    Raises RecordingError.
+    """
+    files: list[Path] = []
     for path in paths:
         if path.is_dir():
-            below = sorted(path.rglob("frames*.bin"))
-            if not below:
+            matches = sorted(path.rglob("frames*.bin"))
+            if not matches:
                 raise RecordingError(f"{path}: no frames.bin found in this directory or its subdirectories")
-            found += below
+            files += matches
         else:
-            found.append(path.with_name("frames.bin") if path.name == "meta.json" else path)
-    return found
+            files.append(path.with_name("frames.bin") if path.name == "meta.json" else path)
+    return files
 
 
-def messages(path: Path) -> Iterator[Item]:
-    """The messages of a file, by its meta.json where there is one. Raises RecordingError or OSError."""
+def read_messages(path: Path) -> Iterator[RecordingItem]:
+    """Yield a file's messages, using its meta.json if there is one. Raises RecordingError or OSError."""
     data = path.read_bytes()
     meta = path.with_name("meta.json")
     if path.name != "frames.bin" or not meta.exists():
         yield from from_bytes(data, str(path))
         return
     try:
-        described = json.loads(meta.read_text())
+        metadata = json.loads(meta.read_text())
     except ValueError as error:
         raise RecordingError(f"{meta}: invalid JSON: {error}") from error
-    rows = list(_rows(described))
+    rows = list(_metadata_rows(metadata))
     if not rows and data:
         yield from from_bytes(data, str(path))
         return
-    yield from _described(rows, data, str(path))
+    yield from _messages_from_rows(rows, data, str(path))
 
 
-def from_bytes(data: bytes, path: str = "-", version: int | None = None) -> Iterator[Item]:
-    """The messages of a file without description: length-prefixed, one without prefix, or either in hexadecimal."""
+def from_bytes(data: bytes, path: str = "-", version: int | None = None) -> Iterator[RecordingItem]:
+    """Yield messages from data without metadata.
+
+    The data holds length-prefixed messages or one unprefixed message, in binary or hexadecimal.
+    """
     if data and _HEX.fullmatch(data):
         digits = re.sub(rb"[\s:]", b"", data)
         if len(digits) % 2:
@@ -91,15 +105,17 @@ def from_bytes(data: bytes, path: str = "-", version: int | None = None) -> Iter
     prefixed = _U32.pack(len(data)) + data
     if len(data) >= 2 and not _is_prefixed(data) and guess_kind(prefixed) != "unknown":
         data = prefixed
-    tracker = PersistVersion()
-    for number, (offset, one) in enumerate(cut(data), 1):
-        kind = guess_kind(one)
-        yield Item(path, number, offset, one, kind, tracker.version or version if kind == "persist" else None)
-        tracker.see(kind, one)
+    tracker = PersistVersionTracker()
+    for number, (offset, frame) in enumerate(split_frames(data), 1):
+        kind = guess_kind(frame)
+        yield RecordingItem(
+            path, number, offset, frame, kind, tracker.version or version if kind == "persist" else None
+        )
+        tracker.observe(kind, frame)
 
 
-def cut(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Length-prefixed messages with their offsets; what is left at the end and is none comes last."""
+def split_frames(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield (offset, bytes) for each length-prefixed message, and then for any incomplete remainder."""
     offset = 0
     while offset < len(data):
         size = len(data) - offset
@@ -113,21 +129,21 @@ def _is_prefixed(data: bytes) -> bool:
     return len(data) >= 4 and 4 + _U32.unpack_from(data)[0] <= len(data)
 
 
-def _rows(described: Any) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Name of the step and the row as a dictionary, for every row of either layout."""
-    if not isinstance(described, dict):
+def _metadata_rows(metadata: Any) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield (step name, row as a dict) for every row in either meta.json layout."""
+    if not isinstance(metadata, dict):
         return
-    steps = described.get("steps")
-    for step in steps if isinstance(steps, list) else [described]:
+    steps = metadata.get("steps")
+    for step in steps if isinstance(steps, list) else [metadata]:
         if not isinstance(step, dict):
             continue
-        columns = step.get("columns") or described.get("columns") or COLUMNS
+        columns = step.get("columns") or metadata.get("columns") or COLUMNS
         for row in step.get("frames") or ():
             yield str(step.get("name") or ""), row if isinstance(row, dict) else dict(zip(columns, row, strict=False))
 
 
-def _described(rows: list[tuple[str, dict[str, Any]]], data: bytes, path: str) -> Iterator[Item]:
-    trackers: dict[Any, PersistVersion] = {}
+def _messages_from_rows(rows: list[tuple[str, dict[str, Any]]], data: bytes, path: str) -> Iterator[RecordingItem]:
+    trackers: dict[Any, PersistVersionTracker] = {}
     for number, (step, row) in enumerate(rows, 1):
         offset, length = row.get("off"), row.get("len")
         if (
@@ -138,17 +154,17 @@ def _described(rows: list[tuple[str, dict[str, Any]]], data: bytes, path: str) -
             raise RecordingError(
                 f"{path}: row {number} of meta.json points outside of the file (offset {offset}, length {length})"
             )
-        one = data[offset : offset + length]
-        kind = row.get("kind") or guess_kind(one)
-        tracker = trackers.setdefault((step, row.get("conn")), PersistVersion())
-        version = _version(row.get("version"))
+        frame = data[offset : offset + length]
+        kind = row.get("kind") or guess_kind(frame)
+        tracker = trackers.setdefault((step, row.get("conn")), PersistVersionTracker())
+        version = _parse_version(row.get("version"))
         version = tracker.version if version is None and kind == "persist" else version
         name, direction = str(row.get("name") or ""), str(row.get("dir") or "")
-        yield Item(path, number, offset, one, str(kind), version, name, direction, row.get("conn"), step)
-        tracker.see(str(kind), one)
+        yield RecordingItem(path, number, offset, frame, str(kind), version, name, direction, row.get("conn"), step)
+        tracker.observe(str(kind), frame)
 
 
-def _version(value: Any) -> int | None:
+def _parse_version(value: Any) -> int | None:
     if isinstance(value, int):
         return value
     try:

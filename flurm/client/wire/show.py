@@ -1,7 +1,7 @@
-"""What a message or a nested structure consists of: its table as text and as plain data.
+"""Descriptions of the wire layout of a message or nested record, as text and as plain data.
 
-A subject is a message (by name or number) or a record (by class name). Bounds are the releases that carry a field in
-this place; without any, all do.
+Messages are looked up by name or number, and records by class name. A field's bounds are the releases that have it at
+that position. A field without bounds is in every release.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import msgspec
 
 from protocol import versions
 from protocol.codec import message_name
-from protocol.compiler import compiled
+from protocol.compiler import get_codec
 from protocol.constants import MESSAGE_BOUNDS, DbdMessageType, MessageType
 from protocol.schema import (
     BODIES,
@@ -37,25 +37,35 @@ from protocol.schema import (
     WireType,
 )
 
-__all__ = ["Row", "Subject", "UnknownSubject", "find_subject", "rows", "sources", "type_text"]
+__all__ = [
+    "LayoutRow",
+    "SchemaInfo",
+    "UnknownSchemaError",
+    "codec_sources",
+    "find_schema",
+    "format_wire_type",
+    "layout_rows",
+]
 
 _NAMES: dict[str, int] = {
     name: int(member) for enum in (DbdMessageType, MessageType) for name, member in enum.__members__.items()
 }
 
 
-class UnknownSubject(Exception):
-    """No message and no record is called like this; `near` are the names closest to it."""
+class UnknownSchemaError(Exception):
+    """No message or record has this name. `suggestions` lists the closest names."""
 
-    def __init__(self, name: str, near: list[str]) -> None:
-        self.near = near
-        hint = f"; did you mean {', '.join(near)}?" if near else ""
+    def __init__(self, name: str, suggestions: list[str]) -> None:
+        self.suggestions = suggestions
+        hint = f"; did you mean {', '.join(suggestions)}?" if suggestions else ""
         super().__init__(f"unknown message or record type {name!r}{hint}")
 
 
-class Subject(msgspec.Struct, frozen=True):
-    """A message with its body, or a record alone (`number` None). `record` is None where the body is empty or has no
-    layout here; `known` tells the two apart."""
+class SchemaInfo(msgspec.Struct, frozen=True):
+    """A message type and its body, or a standalone record if `number` is None.
+
+    `record` is None if the body is empty or its layout is unknown. `known` distinguishes the two cases.
+    """
 
     name: str
     number: int | None
@@ -64,12 +74,12 @@ class Subject(msgspec.Struct, frozen=True):
 
     @property
     def bounds(self) -> tuple[int, int]:
-        """First and last release in which the message exists."""
+        """The first and last releases in which the message exists."""
         return MESSAGE_BOUNDS.get(self.number or -1, (versions.OLDEST, versions.NEWEST))
 
 
-class Row(msgspec.Struct, frozen=True):
-    """A line of a table: a field, or a condition (`type` "") over the deeper rows behind it."""
+class LayoutRow(msgspec.Struct, frozen=True):
+    """A row of a layout table: a field, or a condition (empty `type`) on the deeper rows that follow."""
 
     depth: int
     name: str
@@ -81,100 +91,106 @@ class Row(msgspec.Struct, frozen=True):
 
     @property
     def bounds(self) -> str:
-        """The releases as text, "" for all of them."""
+        """The release range as text, or an empty string for all releases."""
         if self.since == self.until:
             return self.since or ""
         return f"{self.since or ''}..{self.until or ''}"
 
 
-def find_subject(name: str) -> Subject:
-    """The message or record of that name or number; case does not matter. Raises UnknownSubject."""
+def find_schema(name: str) -> SchemaInfo:
+    """Look up a message or record by number or case-insensitive name. Raises UnknownSchemaError."""
     if name.isdecimal():
         number = int(name)
         if message_name(number) == name and number not in BODIES:
-            raise UnknownSubject(name, [])
-        return _message(number)
-    for known, number in _NAMES.items():
-        if known == name.upper():
-            return _message(number)
-    records = {record.__name__: record for record in _records(Record)}
-    for known, record in records.items():
-        if known.lower() == name.lower():
-            return Subject(known, None, record)
-    lower = {known.lower(): known for known in (*_NAMES, *records)}
-    near = difflib.get_close_matches(name.lower(), lower, n=5, cutoff=0.5)
-    raise UnknownSubject(name, [lower[one] for one in near])
+            raise UnknownSchemaError(name, [])
+        return _message_schema(number)
+    for candidate, number in _NAMES.items():
+        if candidate == name.upper():
+            return _message_schema(number)
+    records = {record.__name__: record for record in _all_subclasses(Record)}
+    for candidate, record in records.items():
+        if candidate.lower() == name.lower():
+            return SchemaInfo(candidate, None, record)
+    lower = {candidate.lower(): candidate for candidate in (*_NAMES, *records)}
+    suggestions = difflib.get_close_matches(name.lower(), lower, n=5, cutoff=0.5)
+    raise UnknownSchemaError(name, [lower[match] for match in suggestions])
 
 
-def rows(record: type[Record], version: int | None) -> list[Row]:
-    """The table of a record in `version`, None for all releases."""
-    return list(_rows(record.WIRE, version, 0))
+def layout_rows(record: type[Record], version: int | None) -> list[LayoutRow]:
+    """Return a record's layout in `version`, or in all releases if it is None."""
+    return list(_walk_entries(record.WIRE, version, 0))
 
 
-def sources(record: type[Record], version: int) -> dict[str, str]:
-    """The generated code: "unpack" and "pack"."""
-    codec = compiled(record, version)
+def codec_sources(record: type[Record], version: int) -> dict[str, str]:
+    """Return the source code of a record's generated "unpack" and "pack" functions."""
+    codec = get_codec(record, version)
     functions = {"unpack": codec.unpack, "pack": codec.pack}
-    return {verb: "".join(linecache.getlines(one.__code__.co_filename)) for verb, one in functions.items()}
+    return {verb: "".join(linecache.getlines(function.__code__.co_filename)) for verb, function in functions.items()}
 
 
-def type_text(of: WireType) -> str:
-    """A wire type as it is written in a table."""
-    match of:
+def format_wire_type(wire_type: WireType) -> str:
+    """Format a wire type as it is written in a schema table."""
+    match wire_type:
         case Scalar(name=name) | Simple(name=name):
             return name
         case Nested(record=record):
             return record.__name__
         case Vector(of=inner):
-            return f"vector({type_text(inner)})"
+            return f"vector({format_wire_type(inner)})"
         case ListOf(of=inner):
-            return f"list_of({type_text(inner)})"
+            return f"list_of({format_wire_type(inner)})"
         case Array(of=inner, count=count):
-            return f"array({type_text(inner)}, {count.name})"
+            return f"array({format_wire_type(inner)}, {count.name})"
         case Repeat(of=inner, count=count_text, absent=bitmap):
             absent = f", absent where {bitmap} is set" if bitmap else ""
-            return f"repeat({type_text(inner)}, {count_text}{absent})"
+            return f"repeat({format_wire_type(inner)}, {count_text}{absent})"
         case Versioned(record=record, version_field=field):
             return f"{record.__name__} in {field}"
         case Chain(record=record, flag=flag):
             return f"chain({record.__name__}, {flag})"
         case Body(type_field=type_field):
             return f"body of {type_field}"
-    about = getattr(of, "of", None)
-    return f"{type(of).__name__.lower()}({type_text(about)})" if isinstance(about, WireType) else repr(of)
+    element = getattr(wire_type, "of", None)
+    return (
+        f"{type(wire_type).__name__.lower()}({format_wire_type(element)})"
+        if isinstance(element, WireType)
+        else repr(wire_type)
+    )
 
 
-def _message(number: int) -> Subject:
-    return Subject(message_name(number), number, BODIES.get(number), number in BODIES)
+def _message_schema(number: int) -> SchemaInfo:
+    return SchemaInfo(message_name(number), number, BODIES.get(number), number in BODIES)
 
 
-def _records(base: type[Record]) -> Iterator[type[Record]]:
+def _all_subclasses(base: type[Record]) -> Iterator[type[Record]]:
     for record in base.__subclasses__():
         yield record
-        yield from _records(record)
+        yield from _all_subclasses(record)
 
 
-def _rows(entries: tuple[Entry, ...], version: int | None, depth: int) -> Iterator[Row]:
+def _walk_entries(entries: tuple[Entry, ...], version: int | None, depth: int) -> Iterator[LayoutRow]:
     for entry in entries:
         since, until = entry.since, entry.until
-        if not _exists(since, until, version):
+        if not _exists_in_version(since, until, version):
             continue
         match entry:
-            case Field(name, of, means=means, unit=unit):
-                yield Row(depth, name, type_text(of), since, until, means.__name__ if means else "", unit)
-            case If(condition, then, otherwise):
-                yield Row(depth, f"if {condition}:", "", since, until)
-                yield from _rows(then, version, depth + 1)
+            case Field(name, wire_type, means=means, unit=unit):
+                yield LayoutRow(
+                    depth, name, format_wire_type(wire_type), since, until, means.__name__ if means else "", unit
+                )
+            case If(condition, branch, otherwise):
+                yield LayoutRow(depth, f"if {condition}:", "", since, until)
+                yield from _walk_entries(branch, version, depth + 1)
                 if otherwise:
-                    yield Row(depth, "else:")
-                    yield from _rows(otherwise, version, depth + 1)
+                    yield LayoutRow(depth, "else:")
+                    yield from _walk_entries(otherwise, version, depth + 1)
             case Switch(field, cases):
-                for values, then in cases:
-                    yield Row(depth, f"if {field} is {' or '.join(map(str, values))}:", "", since, until)
-                    yield from _rows(then, version, depth + 1)
+                for values, branch in cases:
+                    yield LayoutRow(depth, f"if {field} is {' or '.join(map(str, values))}:", "", since, until)
+                    yield from _walk_entries(branch, version, depth + 1)
 
 
-def _exists(since: str | None, until: str | None, version: Any) -> bool:
+def _exists_in_version(since: str | None, until: str | None, version: Any) -> bool:
     if version is None:
         return True
     return (since is None or versions.by_name(since) <= version) and (

@@ -8,7 +8,7 @@ Each fact about a key has one source:
 
 The text around the tables is in the two `.md.in` templates.
 
-To support another slurm.conf key, name a setting in its row (`sets`) and declare the default in `site_settings.py`, or
-in `records.py` and `settings.py` if flurm.toml should have the key too. Read the attribute from `Config`, move the row
-to a `State.ACTS` block, and describe the key. A test fails if no code reads the setting of a supported key.
+To support another slurm.conf key, name a `setting` in its row and declare the default in `site_settings.py`, or in
+`records.py` and `settings.py` if flurm.toml should have the key too. Read the attribute from `Config`, move the row to
+a `Support.SUPPORTED` group, and describe the key. A test fails if no code reads the setting of a supported key.
 """

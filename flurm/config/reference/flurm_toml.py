@@ -8,7 +8,7 @@ from typing import NamedTuple
 from flurm.config import settings, values
 from flurm.config.records import Config, NodeConfig, PartitionConfig, SlurmdConfig
 from flurm.config.reference.markdown import descriptions, render_page, render_table
-from flurm.config.slurmconf import SLURM_CONF, Key, State
+from flurm.config.slurmconf import SLURM_CONF, Key, Support
 from flurm.config.slurmconf.parameters import PARAMETERS
 
 PAGE = "flurm-toml.md"
@@ -30,7 +30,7 @@ SECTIONS = {
 }
 _COLUMNS = ("Key", "Type", "Default", "In slurm.conf", "Restart", "Description")
 _TYPES = {
-    "ages": "table",
+    "parse_purge_ages": "table",
     "any_text": "string",
     "auth_alt_types": "list",
     "database_url": "URL",
@@ -42,14 +42,14 @@ _TYPES = {
     "http_url": "URL",
     "job_submit_plugins": "list of " + ", ".join(f"`{each}`" for each in values.JOB_SUBMIT_PLUGINS),
     "licenses": "string",
-    "limited_names": "list or `ALL`",
+    "names_or_all": "list or `ALL`",
     "memory_mib": "size",
     "memory_or_unlimited": "size or `unlimited`",
     "minutes": "minutes",
     "name": "name",
     "over_subscribe": "`NO`, `YES[:n]`, `FORCE[:n]`, `EXCLUSIVE`",
     "over_time_limit": "minutes",
-    "pair": "`[min, max]`",
+    "range_ms": "`[min, max]`",
     "port": "port",
     "preempt_type": ", ".join(f"`{each}`" for each in values.PREEMPT_TYPES),
     "seconds": "seconds",
@@ -74,13 +74,14 @@ def describe_type(parser: values.Parser) -> str:
         low, high = arguments["low"], arguments["high"]
         bounds = f"integer, {low} to {high}" if high < 1 << 31 else f"integer from {low}" if low else "integer"
         return bounds if name == "integer" else f"{bounds} or `unlimited`"
-    if name in ("one_of", "words_of"):
-        choices = ", ".join(f"`{each}`" for each in arguments["words"])
+    if name in ("one_of", "list_of"):
+        choices = ", ".join(f"`{choice}`" for choice in arguments["choices"])
         return choices if name == "one_of" else f"list of {choices}"
     return _TYPES[name]
 
 
 def _rows(section_name: str) -> Iterator[list[str]]:
+    """Yield the table row of each documented key in a section."""
     section = SECTIONS[section_name]
     keys = {key.name: key for key in section.keys}
     for name, description in descriptions(section_name).items():
@@ -101,9 +102,10 @@ def _format_default(value: object) -> str:
 
 
 def _slurm_name(section: Section, setting: str) -> str:
-    if keys := [key for key in section.slurm_keys if key.sets == setting]:
+    """Return the slurm.conf key or options that correspond to a setting, or "" if there are none."""
+    if keys := [key for key in section.slurm_keys if key.setting == setting]:
         # Prefer SlurmctldHost, which may be repeated, to its obsolete aliases.
-        key = max(keys, key=lambda each: each.repeated)
-        return key.name + (" (differs)" if key.state is State.DIFFERS else "")
+        key = max(keys, key=lambda row: row.repeated)
+        return key.name + (" (differs)" if key.state is Support.DIFFERS else "")
     options = PARAMETERS if section.keys is settings.CLUSTER else ()
-    return ", ".join(f"{each.key}={each.name}" for each in options if each.sets == setting)
+    return ", ".join(f"{row.key}={row.name}" for row in options if row.setting == setting)

@@ -21,8 +21,10 @@ class Description(NamedTuple):
 @functools.cache
 def descriptions(section: str) -> dict[str, Description]:
     """Return the entries in one section of descriptions.toml, by key name."""
-    entries = tomllib.loads(_read("descriptions.toml"))[section]
-    return {name: Description(each) if isinstance(each, str) else Description(**each) for name, each in entries.items()}
+    entries = tomllib.loads(_read_package_file("descriptions.toml"))[section]
+    return {
+        name: Description(entry) if isinstance(entry, str) else Description(**entry) for name, entry in entries.items()
+    }
 
 
 def render_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -35,8 +37,8 @@ def render_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 def render_page(page: str, tables: Mapping[str, str]) -> str:
     """Return the template of a page with its `$name` placeholders replaced by tables."""
-    return _HEADER + Template(_read(f"{page}.in")).substitute(tables)
+    return _HEADER + Template(_read_package_file(f"{page}.in")).substitute(tables)
 
 
-def _read(name: str) -> str:
+def _read_package_file(name: str) -> str:
     return Path(__file__).with_name(name).read_text(encoding="utf-8")

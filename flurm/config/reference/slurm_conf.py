@@ -2,10 +2,10 @@
 
 import re
 
-from flurm.config.reading import CLUSTER, RESTART_SETTINGS
+from flurm.config.reading import CLUSTER_PARSERS, RESTART_SETTINGS
 from flurm.config.reference.flurm_toml import SECTIONS, describe_type
 from flurm.config.reference.markdown import descriptions, render_page, render_table
-from flurm.config.slurmconf import SLURM_CONF, Grammar, Key, State
+from flurm.config.slurmconf import SLURM_CONF, Grammar, Key, Support
 from flurm.config.slurmconf.companions import COMPANIONS
 from flurm.config.slurmconf.keys import Since
 from flurm.config.slurmconf.kinds import POWER_ACTION, TEXT
@@ -13,12 +13,13 @@ from flurm.config.slurmconf.parameters import PARAMETERS
 
 PAGE = "slurm-conf.md"
 _COLUMNS = ("Key", "Type", "Default", "Status", "Restart", "Description")
-_STATUS = {State.ACTS: "supported", State.DIFFERS: "differs", State.ACCEPTED: "no effect"}
+_STATUS = {Support.SUPPORTED: "supported", Support.DIFFERS: "differs", Support.NO_EFFECT: "no effect"}
 _TOML_SECTIONS = {"slurm.conf": "flurm", "NodeName": "nodes", "PartitionName": "partitions"}
 _PROGRAM_NAMES = ("flurmd", "nss_slurm")
 
 
 def _all_keys(grammar: Grammar) -> tuple[Key, ...]:
+    """Return a grammar's top-level and record keys, without duplicate names."""
     keys = [*grammar.keys, *(key for record in grammar.records.values() for key in record.keys)]
     return tuple({key.name: key for key in keys}.values())
 
@@ -34,61 +35,62 @@ def render() -> str:
     """Return the page as Markdown."""
     tables = {
         name.replace(".", "_"): render_table(
-            _COLUMNS, (_row(name, key) for key in sorted(keys, key=lambda each: each.name.lower()))
+            _COLUMNS, (_key_row(name, key) for key in sorted(keys, key=lambda row: row.name.lower()))
         )
         for name, keys in TABLES.items()
     }
-    return render_page(PAGE, tables | {"options": _options()})
+    return render_page(PAGE, tables | {"options": _render_options_table()})
 
 
 def summarize(table: str, key: Key) -> str:
     """Return the description of a key, or else the first sentence about the flurm.toml key with the same setting."""
-    if own := descriptions(table).get(key.name):
-        return own.text
-    if key.state is State.ACTS and (section := _TOML_SECTIONS.get(table)):
-        names = {each.target: each.name for each in SECTIONS[section].keys}
-        if shared := descriptions(section).get(names.get(key.sets, key.sets)):
+    if description := descriptions(table).get(key.name):
+        return description.text
+    if key.state is Support.SUPPORTED and (section := _TOML_SECTIONS.get(table)):
+        names = {row.target: row.name for row in SECTIONS[section].keys}
+        if shared := descriptions(section).get(names.get(key.setting, key.setting)):
             return re.split(r"(?<=\.) ", shared.text)[0]
     return ""
 
 
-def _row(table: str, key: Key) -> list[str]:
+def _key_row(table: str, key: Key) -> list[str]:
+    """Return the cells of a key's row in the reference table."""
     return [
         f"`{key.name}`",
-        _type(table, key),
-        _default(key) if table == SLURM_CONF.file else "",
+        _describe_key_type(table, key),
+        _default_cell(key) if table == SLURM_CONF.file else "",
         "rejected" if key.kind is POWER_ACTION else _STATUS[key.state],
-        _restart(key.sets),
-        " ".join(filter(None, (summarize(table, key), _sentence(key.note), _releases(key)))),
+        _restart_cell(key.setting),
+        " ".join(filter(None, (summarize(table, key), _format_note(key.note), _release_note(key)))),
     ]
 
 
-def _type(table: str, key: Key) -> str:
+def _describe_key_type(table: str, key: Key) -> str:
     """Return the type of a key. Some are read as strings and then validated by the parser of the flurm.toml key."""
     # Node keys are left out: in slurm.conf they can be host lists, and Gres cannot be a table.
     if key.kind is TEXT and table in (SLURM_CONF.file, "PartitionName"):
-        for each in SECTIONS[_TOML_SECTIONS[table]].keys:
-            if each.target == key.sets:
-                return describe_type(each.parse)
+        for row in SECTIONS[_TOML_SECTIONS[table]].keys:
+            if row.target == key.setting:
+                return describe_type(row.parse)
     return key.kind.name
 
 
-def _options() -> str:
+def _render_options_table() -> str:
     rows = (
         [
-            each.key,
-            f"`{each.name}`",
-            each.kind.name or ("flag" if each.state is State.ACTS else ""),
-            _STATUS[each.state],
-            _restart(each.sets),
-            _sentence(each.note),
+            option.key,
+            f"`{option.name}`",
+            option.kind.name or ("flag" if option.state is Support.SUPPORTED else ""),
+            _STATUS[option.state],
+            _restart_cell(option.setting),
+            _format_note(option.note),
         ]
-        for each in sorted(PARAMETERS, key=lambda each: (each.key, each.name.lower()))
+        for option in sorted(PARAMETERS, key=lambda option: (option.key, option.name.lower()))
     )
     return render_table(("Key", "Option", "Type", "Status", "Restart", "Notes"), rows)
 
 
-def _sentence(note: str) -> str:
+def _format_note(note: str) -> str:
     """Turn a note of `flurm check-config` into a sentence, and the paths of manual pages into links."""
     if not note:
         return ""
@@ -98,20 +100,26 @@ def _sentence(note: str) -> str:
     )
 
 
-def _restart(setting: str) -> str:
+def _restart_cell(setting: str) -> str:
+    """Return "yes" if changing the setting needs a restart, or else an empty string."""
     return "yes" if setting in RESTART_SETTINGS else ""
 
 
-def _releases(key: Key) -> str:
+def _release_note(key: Key) -> str:
     """Name the tested Slurm releases that do not know the key."""
     if key.since:
         return "Not in Slurm 22.05." if key.since <= "24.11" else "Not in Slurm 22.05 or 24.11."
     return "Not in Slurm 24.11 or 26.05." if key.until else ""
 
 
-def _default(key: Key) -> str:
-    value = getattr(SECTIONS["flurm"].defaults, key.sets) if key.default is None and key.sets in CLUSTER else None
-    return _format_default(key.default if value is None else key.kind.text(value))
+def _default_cell(key: Key) -> str:
+    """Format a key's default, falling back to the default of the corresponding flurm.toml key."""
+    value = (
+        getattr(SECTIONS["flurm"].defaults, key.setting)
+        if key.default is None and key.setting in CLUSTER_PARSERS
+        else None
+    )
+    return _format_default(key.default if value is None else key.kind.to_text(value))
 
 
 def _format_default(default: object) -> str:

@@ -1,77 +1,79 @@
-"""The files beside slurm.conf: gres.conf, topology.conf, cgroup.conf, job_container.conf, oci.conf, burst_buffer.conf.
+"""Grammars of the companion files in slurm.conf's directory.
 
-FLURM reads them to tell what is wrong with them before a switch. Of topology.conf the tree of switches counts
-(flurm.config.topology), and burst_buffer.conf does (flurm.config.burst_buffer).
-The others are for the node daemons, each of which reads its own.
+These are gres.conf, topology.conf, cgroup.conf, job_container.conf, oci.conf and burst_buffer.conf. FLURM parses all of
+them to report problems before a migration. The controller uses topology.conf (`flurm.config.topology`) and
+burst_buffer.conf (`flurm.config.burst_buffer`). Each node daemon reads its own copy of the others.
 """
 
 import re
 
-from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, State
-from flurm.config.slurmconf.kinds import TEXT, U32, YES_NO, Kind
+from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, Support
+from flurm.config.slurmconf.kinds import TEXT, U32, YES_NO, ValueType
 
-_SLURMD = "only Slurm's slurmd uses this setting; flurmd does not need it"
-_NOT_FLURMD = "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"
+_SLURMD_ONLY_NOTE = "only Slurm's slurmd uses this setting; flurmd does not need it"
+_IGNORED_NOTE = "flurmd ignores this setting; it still applies on nodes that run Slurm's slurmd"
 
 
-def _amount(text: str) -> str:
+def _check_number(text: str) -> str:
+    """Return `text` if it starts with a number or means unlimited. Otherwise raise ValueError."""
     if not re.match(r"\.?[0-9]|(unlimited|infinite)$", text, re.IGNORECASE):
         raise ValueError("expected a number")
     return text
 
 
-def _keys(state: State, note: str, same: tuple[str, ...] = (), **names: str) -> tuple[Key, ...]:
-    kinds = {"text": TEXT, "number": Kind("number", _amount), "u32": U32, "yes_no": YES_NO}
+def _keys(state: Support, note: str, compatible: tuple[str, ...] = (), **names: str) -> tuple[Key, ...]:
+    """Define keys with the same support status. Each keyword maps a value type to space-separated names."""
+    kinds = {"text": TEXT, "number": ValueType("number", _check_number), "u32": U32, "yes_no": YES_NO}
     return tuple(
-        Key(name, kinds[kind], state=state, note=note, same=same)
-        for kind, every in names.items()
-        for name in every.split()
+        Key(name, kinds[kind], state=state, note=note, compatible=compatible)
+        for kind, key_names in names.items()
+        for name in key_names.split()
     )
 
 
-_GRES = _keys(State.ACTS, "", text="AutoDetect Cores CPUs Count File Flags Links MultipleFiles Type")
+_GRES = _keys(Support.SUPPORTED, "", text="AutoDetect Cores CPUs Count File Flags Links MultipleFiles Type")
 GRES_CONF = Grammar(
     "gres.conf",
-    _keys(State.ACTS, "", text="AutoDetect"),
+    _keys(Support.SUPPORTED, "", text="AutoDetect"),
     (
-        RecordKind("NodeName", (*_GRES, *_keys(State.ACTS, "", text="Name"))),
-        RecordKind("Name", (*_GRES, *_keys(State.ACTS, "", text="NodeName"))),
+        RecordKind("NodeName", (*_GRES, *_keys(Support.SUPPORTED, "", text="Name"))),
+        RecordKind("Name", (*_GRES, *_keys(Support.SUPPORTED, "", text="NodeName"))),
     ),
 )
 TOPOLOGY_CONF = Grammar(
     "topology.conf",
-    _keys(State.ACTS, "", text="BlockSizes"),
+    _keys(Support.SUPPORTED, "", text="BlockSizes"),
     (
-        RecordKind("SwitchName", _keys(State.ACTS, "", text="Nodes Switches", u32="LinkSpeed")),
-        RecordKind("BlockName", _keys(State.ACTS, "", text="Nodes")),
+        RecordKind("SwitchName", _keys(Support.SUPPORTED, "", text="Nodes Switches", u32="LinkSpeed")),
+        RecordKind("BlockName", _keys(Support.SUPPORTED, "", text="Nodes")),
     ),
 )
 CGROUP_CONF = Grammar(
     "cgroup.conf",
     _keys(
-        State.ACTS,
+        Support.SUPPORTED,
         "",
         number="AllowedRAMSpace AllowedSwapSpace MinRAMSpace",
         yes_no="ConstrainDevices ConstrainRAMSpace ConstrainSwapSpace",
     )
-    + _keys(State.DIFFERS, _NOT_FLURMD, ("100",), text="MaxKmemPercent MaxRAMPercent MaxSwapPercent")
-    + _keys(State.DIFFERS, _NOT_FLURMD, text="AllowedKmemSpace MemorySwappiness MinKmemSpace")
-    + _keys(State.DIFFERS, _NOT_FLURMD, ("no",), yes_no="ConstrainKmemSpace SignalChildrenProcesses")
+    + _keys(Support.DIFFERS, _IGNORED_NOTE, ("100",), text="MaxKmemPercent MaxRAMPercent MaxSwapPercent")
+    + _keys(Support.DIFFERS, _IGNORED_NOTE, text="AllowedKmemSpace MemorySwappiness MinKmemSpace")
+    + _keys(Support.DIFFERS, _IGNORED_NOTE, ("no",), yes_no="ConstrainKmemSpace SignalChildrenProcesses")
     + _keys(
-        State.DIFFERS,
+        Support.DIFFERS,
         "flurmd always confines jobs to their allocated cores, unless TaskPlugin is task/none",
         ("yes",),
         yes_no="ConstrainCores",
     )
     + _keys(
-        State.DIFFERS,
+        Support.DIFFERS,
         "flurmd supports only cgroup v2; see docs/administration/resources.md",
         ("autodetect", "cgroup/v2"),
         text="CgroupPlugin",
     )
     + _keys(
-        State.ACCEPTED,
-        _SLURMD,
+        Support.NO_EFFECT,
+        _SLURMD_ONLY_NOTE,
         text="""
             AllowedDevicesFile CgroupMountpoint CgroupReleaseAgentDir CgroupSlice EnableExtraControllers
             MemoryLimitEnforcement MemoryLimitThreshold SystemdTimeout
@@ -80,48 +82,54 @@ CGROUP_CONF = Grammar(
     ),
 )
 _CONTAINER = (
-    *_keys(State.ACTS, "", text="BasePath Dirs", yes_no="AutoBasePath"),
+    *_keys(Support.SUPPORTED, "", text="BasePath Dirs", yes_no="AutoBasePath"),
     *_keys(
-        State.DIFFERS,
-        _NOT_FLURMD,
+        Support.DIFFERS,
+        _IGNORED_NOTE,
         text="""
             CloneNSEpilog CloneNSEpilog_Wait CloneNSProlog CloneNSScript CloneNSScript_Wait EntireStepInNS InitScript
             """,
         yes_no="Shared",
     ),
 )
-JOB_CONTAINER_CONF = Grammar("job_container.conf", _CONTAINER, (RecordKind("NodeName", _CONTAINER),), leader="BasePath")
+JOB_CONTAINER_CONF = Grammar(
+    "job_container.conf", _CONTAINER, (RecordKind("NodeName", _CONTAINER),), leading_key="BasePath"
+)
 OCI_CONF = Grammar(
     "oci.conf",
     (
         *_keys(
-            State.ACTS,
+            Support.SUPPORTED,
             "",
             text="CreateEnvFile EnvExclude RunTimeDelete RunTimeEnvExclude RunTimeRun",
             yes_no="IgnoreFileConfigJson",
         ),
-        *_keys(State.DIFFERS, _NOT_FLURMD, text="ContainerPath DisableCleanup DisableHooks MountSpoolDir RunTimeKill"),
         *_keys(
-            State.DIFFERS,
+            Support.DIFFERS, _IGNORED_NOTE, text="ContainerPath DisableCleanup DisableHooks MountSpoolDir RunTimeKill"
+        ),
+        *_keys(
+            Support.DIFFERS,
             "flurmd ignores this setting and requires RunTimeRun to start containers",
             text="RunTimeCreate RunTimeStart",
         ),
         *_keys(
-            State.ACCEPTED, _SLURMD, text="DebugFlags FileDebug RunTimeQuery SrunArgs SrunPath StdIODebug SyslogDebug"
+            Support.NO_EFFECT,
+            _SLURMD_ONLY_NOTE,
+            text="DebugFlags FileDebug RunTimeQuery SrunArgs SrunPath StdIODebug SyslogDebug",
         ),
     ),
 )
 BURST_BUFFER_CONF = Grammar(
     "burst_buffer.conf",
     _keys(
-        State.ACTS,
+        Support.SUPPORTED,
         "",
         text="AllowUsers DenyUsers Directive Flags",
         u32="OtherTimeout PollInterval StageInTimeout StageOutTimeout ValidateTimeout",
         yes_no="PrivateData",
     )
     + _keys(
-        State.ACCEPTED,
+        Support.NO_EFFECT,
         "not needed: burst_buffer.lua performs all burst buffer operations and defines the pools",
         text="""
             CreateBuffer DefaultPool DestroyBuffer GetSysState GetSysStatus Granularity Pools StartStageIn
@@ -131,9 +139,9 @@ BURST_BUFFER_CONF = Grammar(
 )
 
 COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CONF, BURST_BUFFER_CONF)
-UNREAD = {
+UNSUPPORTED_FILES = {
     "namespace.yaml": "flurmd supports only namespace/tmpfs, configured in job_container.conf",
     "resources.yaml": "FLURM does not support hierarchical resources",
     "topology.yaml": "FLURM reads the network topology only from topology.conf",
 }
-"""Files by which Slurm goes and FLURM does not."""
+"""The files that Slurm reads and FLURM ignores, each with an explanation."""

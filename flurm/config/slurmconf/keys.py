@@ -1,141 +1,153 @@
-"""What a row of the tables says of a key, and what a grammar is: the keys of a file, and the records that lines open.
+"""Definitions of configuration keys, record types and file grammars.
 
-A key has one row, and everything else is derived from it: how its text is read, what `scontrol show config` is sent,
-what a slurm.conf for clients says, what `flurm check-config` and docs/reference/slurm-conf.md tell. The rows are in
-cluster_keys.py and other_keys.py (slurm.conf, but for records), record_keys.py (its records), parameters.py (words
-inside the value of a key) and companions.py (gres.conf, topology.conf ...).
+Each key has one table row that determines its parsing, its field in `scontrol show config`, its presence in the
+generated slurm.conf, and its entry in `flurm check-config` and docs/reference/slurm-conf.md.
+
+The rows are in cluster_keys.py and other_keys.py (cluster-wide keys), record_keys.py (nodes, partitions and other
+records), parameters.py (options within a value) and companions.py (gres.conf, topology.conf and others).
 """
 
 from enum import Enum
 
 import msgspec
 
-from flurm.config.slurmconf.kinds import Kind
+from flurm.config.slurmconf.kinds import ValueType
 
 RELEASES = ("22.05", "23.02", "23.11", "24.05", "24.11", "25.05", "25.11", "26.05")
 
 
 def is_before(release: str, other: str) -> bool:
-    """Whether a release is older than another."""
+    """Return whether Slurm release `release` is older than `other`."""
     return RELEASES.index(release) < RELEASES.index(other)
 
 
-class State(Enum):
-    """What FLURM makes of a key; one outside the tables is refused."""
+class Support(Enum):
+    """How FLURM treats a known key: it supports it, accepts it without effect, or differs from Slurm."""
 
-    ACTS = "acts"
-    ACCEPTED = "accepted"
+    SUPPORTED = "acts"
+    NO_EFFECT = "accepted"
     DIFFERS = "differs"
 
 
-class Told(Enum):
-    """Whether a slurm.conf that FLURM writes for clients has a key. One for node daemons has all that are given."""
+class ExportPolicy(Enum):
+    """When a key appears in the slurm.conf generated for clients. Node daemons get all configured keys."""
 
-    IF_GIVEN = "written for clients if the site's slurm.conf sets it"
+    IF_SET = "written for clients if the site's slurm.conf sets it"
     ALWAYS = "always written for clients, with its effective value"
     NEVER = "never written for clients, because it is unneeded or private"
 
 
 class Since(msgspec.Struct, frozen=True):
-    """A default that changed: before it was one thing, from the given release on it is another."""
+    """A default that changes from `before` to `after` in a Slurm release."""
 
     before: object
     release: str
     after: object
 
     def at(self, release: str) -> object:
-        """Return the value in release."""
+        """Return the default in the given release."""
         return self.before if is_before(release, self.release) else self.after
 
 
-def was(plugin: str, release: str = "23.11") -> Since:
-    """The default of a plugin that used to be named and is left out from a release on."""
+def old_default(plugin: str, release: str = "23.11") -> Since:
+    """Return a default that is `plugin` before `release` and unset from that release on."""
     return Since(plugin, release, None)
 
 
 class Key(msgspec.Struct, frozen=True):
-    """One key.
+    """The definition of one key in a Slurm configuration file.
 
-    name: as Slurm spells it; kind: how its text is read and written; field: its place in Slurm's configuration record,
-    empty where it has none of its own; default: what a file would say to have what holds without the key, or a Since;
-    sets: the setting that it sets, an attribute of Config, NodeConfig or PartitionConfig; state: what FLURM makes of
-    it, and note: why, or how; told: whether clients are told; same: values, in lower case, under which nothing differs;
-    restart: whether a change takes a restart of the controller, where flurm.toml has no key that says so; since and
-    until: the first and the last release that knows it, "" where all do; repeated: every line of it counts;
-    short: the kind of its plugins, "auth/", where they may be named without it; "switch/none" where only that one may.
+    Attributes:
+        name: The name in Slurm's spelling.
+        kind: How the value is parsed, formatted and encoded.
+        field: The field in Slurm's configuration record, or "" if the key has none of its own.
+        default: The default as it would be written in the file, or a `Since`.
+        setting: The attribute of `Config`, `NodeConfig` or `PartitionConfig` that the key sets.
+        state: FLURM's support for the key.
+        note: An explanation of `state`.
+        export: When the key is written to the clients' slurm.conf.
+        compatible: The lowercase values for which FLURM behaves like Slurm.
+        restart: Whether a change needs a controller restart, for keys without a flurm.toml equivalent.
+        since: The first release that has the key, or "" for no bound.
+        until: The last release that has the key, or "" for no bound.
+        repeated: Whether all occurrences count, not only the last.
+        prefix: An optional plugin prefix such as "auth/". With "switch/none", it is optional only for that plugin.
     """
 
     name: str
-    kind: Kind
+    kind: ValueType
     field: str = ""
     default: object = None
-    sets: str = ""
-    state: State = State.ACCEPTED
+    setting: str = ""
+    state: Support = Support.NO_EFFECT
     note: str = ""
-    told: Told = Told.IF_GIVEN
-    same: tuple[str, ...] = ()
+    export: ExportPolicy = ExportPolicy.IF_SET
+    compatible: tuple[str, ...] = ()
     restart: bool = False
     since: str = ""
     until: str = ""
     repeated: bool = False
-    short: str = ""
+    prefix: str = ""
 
-    def in_full(self, text: str) -> str:
-        """A value with its plugins named in full, which is all that the rest of FLURM and Slurm 22.05 know."""
-        if not self.short:
+    def qualify_plugins(self, text: str) -> str:
+        """Add omitted prefixes to the plugin names in a value, as the rest of FLURM and Slurm 22.05 require."""
+        if not self.prefix:
             return text
-        folder, _, only = self.short.partition("/")
+        family, _, only = self.prefix.partition("/")
         names = text.split(",")
-        return ",".join(f"{folder}/{n}" if n and "/" not in n and only in ("", n.lower()) else n for n in names)
+        return ",".join(f"{family}/{n}" if n and "/" not in n and only in ("", n.lower()) else n for n in names)
 
     def default_in(self, release: str) -> str | None:
-        """The text that stands for the key in a release where no file has it; None where there is none."""
-        found = self.default
-        while isinstance(found, Since):
-            found = found.at(release)
-        return None if found is None else str(found)
+        """Return the key's default text in a Slurm release, or None if it has no default."""
+        default = self.default
+        while isinstance(default, Since):
+            default = default.at(release)
+        return None if default is None else str(default)
 
 
-def block(state: State, note: str, *keys: Key) -> tuple[Key, ...]:
-    """Keys of which FLURM makes the same."""
-    return tuple(msgspec.structs.replace(each, state=state, note=note) for each in keys)
+def key_group(state: Support, note: str, *keys: Key) -> tuple[Key, ...]:
+    """Return `keys` with the same support status and note set on each."""
+    return tuple(msgspec.structs.replace(key, state=state, note=note) for key in keys)
 
 
 class RecordKind:
-    """A line that opens with `name` and holds further keys."""
+    """The grammar of a record: a line that starts with a key such as NodeName and has further keys."""
 
     def __init__(self, name: str, keys: tuple[Key, ...], *, has_defaults: bool = False) -> None:
         self.name, self.keys, self.has_defaults = name, keys, has_defaults
-        self._by_lower = {each.name.lower(): each for each in keys}
+        self._by_lower = {key.name.lower(): key for key in keys}
 
     def key(self, name: str) -> Key | None:
-        """Return the key of that name in any case, None where there is none."""
+        """Look up a key case-insensitively. Return None if it is unknown."""
         return self._by_lower.get(name.lower())
 
     def names(self) -> list[str]:
-        """Return the names of the keys, as Slurm spells them."""
-        return [each.name for each in self.keys]
+        """Return the key names in Slurm's spelling."""
+        return [key.name for key in self.keys]
 
 
 class Grammar:
-    """The keys of a file and the records in it. Each key has a line of its own, but others may follow the `leader`."""
+    """The top-level keys and record types of a configuration file.
+
+    Each top-level key needs its own line, except that other keys may follow `leading_key`.
+    """
 
     def __init__(
-        self, file: str, keys: tuple[Key, ...], records: tuple[RecordKind, ...] = (), *, leader: str = ""
+        self, file: str, keys: tuple[Key, ...], records: tuple[RecordKind, ...] = (), *, leading_key: str = ""
     ) -> None:
-        self.file, self.keys, self.leader = file, keys, leader
-        self.records = {each.name: each for each in records}
-        self._by_lower = {each.name.lower(): each for each in keys}
-        self._records_by_lower = {each.name.lower(): each for each in records}
+        self.file, self.keys, self.leading_key = file, keys, leading_key
+        self.records = {entry.name: entry for entry in records}
+        self._by_lower = {entry.name.lower(): entry for entry in keys}
+        self._records_by_lower = {entry.name.lower(): entry for entry in records}
 
     def key(self, name: str) -> Key | None:
-        """Return the key of that name in any case, None where there is none."""
+        """Look up a top-level key case-insensitively. Return None if it is unknown."""
         return self._by_lower.get(name.lower())
 
     def record(self, name: str) -> RecordKind | None:
-        """Return the record that a line with this key opens, None where it opens none."""
+        """Return the record type that a line starting with this key defines, or None."""
         return self._records_by_lower.get(name.lower())
 
     def names(self) -> list[str]:
-        """Return the names of all keys that a line may begin with."""
-        return [*(each.name for each in self.keys), *self.records]
+        """Return the names of all keys that can start a line."""
+        return [*(key.name for key in self.keys), *self.records]

@@ -1,9 +1,7 @@
-"""How the text of a key is read, written again, and sent in Slurm's configuration record.
+"""Value types of slurm.conf keys: how each is parsed, formatted and encoded for `scontrol show config`.
 
-A kind goes both ways: `parse` turns text into the value that a setting keeps, or raises ValueError with what would have
-been right; `text` writes a value as a slurm.conf has it; `wire` gives what `scontrol show config` is sent for a text.
-What is taken is what slurmctld takes, seen with 22.05 and 24.11. Numbers may be octal or hexadecimal as in C; those of
-32 bits and more may end in k, m or g, which stand for powers of 1024; "unlimited" is the largest number of the width.
+The accepted syntax matches slurmctld's, as observed with 22.05 and 24.11. Numbers may be octal or hexadecimal, as in C.
+Those of 32 bits or more may end in k, m or g for powers of 1024. "unlimited" is the largest number of the width.
 """
 
 import re
@@ -14,53 +12,63 @@ import msgspec
 
 import flurm.config.show_fields as f
 import flurm.config.values as v
-from flurm.config.numbers import whole_number
-from flurm.core.policy.tres import weights_in
-from flurm.core.records.case import lowered
+from flurm.config.numbers import uint_parser
+from flurm.core.policy.tres import parse_weights
+from flurm.core.records.case import ascii_lower
 
-_NOTHING = ("", "none", "(null)")
+_UNSET_VALUES = ("", "none", "(null)")
 
 
-def _written(value: Any) -> str | None:
-    """A value as a slurm.conf has it; None where there is nothing to say."""
+def _format_value(value: Any) -> str | None:
+    """Format a value as slurm.conf text, or return None if it is unset or empty."""
     if isinstance(value, bool):
         return "YES" if value else "NO"
     text = ",".join(map(str, value)) if isinstance(value, tuple | list) else str(value)
     return None if value is None or text == "" else text
 
 
-def _same(text: str) -> object:
+def _identity(text: str) -> object:
     return text
 
 
-class Kind(msgspec.Struct, frozen=True):
-    """A way to read and write values; the name is for messages and tables."""
+class ValueType(msgspec.Struct, frozen=True):
+    """The conversions for one type of configuration value.
+
+    Attributes:
+        name: The type's name in messages and reference tables.
+        parse: Converts text to the setting's value, or raises ValueError with the expected format.
+        to_wire: Converts text to the value in Slurm's configuration record.
+        to_text: Converts the setting's value back to slurm.conf text.
+    """
 
     name: str
     parse: Callable[[str], object]
-    wire: Callable[[str], object] = _same
-    text: Callable[[Any], str | None] = _written
+    to_wire: Callable[[str], object] = _identity
+    to_text: Callable[[Any], str | None] = _format_value
 
 
-def _number(bits: int) -> Kind:
-    def text(value: object) -> str:
+def _uint_type(bits: int) -> ValueType:
+    """Return the value type of unsigned integers with the given bit width."""
+
+    def to_text(value: object) -> str:
+        """Format an integer, or UNLIMITED for None."""
         return "UNLIMITED" if value is None else str(int(value))  # type: ignore[call-overload]
 
-    return Kind(f"{bits}-bit integer", whole_number(bits), whole_number(bits), text)
+    return ValueType(f"{bits}-bit integer", uint_parser(bits), uint_parser(bits), to_text)
 
 
-def yes_or_no(text: str) -> bool:
-    """Read Slurm's words for a truth: yes, up, true, 1 and their opposites."""
-    word = text.lower()
-    if word in ("yes", "up", "true", "1"):
+def parse_yes_no(text: str) -> bool:
+    """Parse a Slurm boolean: yes, up, true, 1 or their opposites. Raises ValueError otherwise."""
+    spelling = text.lower()
+    if spelling in ("yes", "up", "true", "1"):
         return True
-    if word in ("no", "down", "false", "0"):
+    if spelling in ("no", "down", "false", "0"):
         return False
     raise ValueError("expected YES or NO")
 
 
-def _exit_codes(text: str) -> tuple[int, ...]:
-    """Numbers and ranges of them: `1,3-5`."""
+def _parse_exit_codes(text: str) -> tuple[int, ...]:
+    """Parse exit codes and ranges such as `1,3-5` into a sorted tuple."""
     codes: set[int] = set()
     for part in v.strings(text):
         first, _, last = part.partition("-")
@@ -70,68 +78,73 @@ def _exit_codes(text: str) -> tuple[int, ...]:
     return tuple(sorted(codes))
 
 
-def _mcs_plugin(text: str) -> str | None:
+def _parse_mcs_plugin(text: str) -> str | None:
     """Return the plugin's name without its prefix, or None if MCS is off."""
     name = text.lower().removeprefix("mcs/")
-    if name not in ("account", "group", "user", "label", *_NOTHING):
+    if name not in ("account", "group", "user", "label", *_UNSET_VALUES):
         raise ValueError("expected mcs/account, mcs/group, mcs/user, mcs/label or mcs/none")
-    return None if name in _NOTHING else name
+    return None if name in _UNSET_VALUES else name
 
 
-def _word(name: str, *words: str) -> Kind:
-    return Kind(name, v.one_of(*words))
+def _choice_type(name: str, *choices: str) -> ValueType:
+    """Return a value type that accepts exactly one of `choices`."""
+    return ValueType(name, v.one_of(*choices))
 
 
-def _bits(words: f.Bits) -> Callable[[str], int]:
-    by_lower = {word.lower(): number for word, number in words.words.items()}
+def _flags_encoder(table: f.FlagCodes) -> Callable[[str], int]:
+    """Return a function that encodes comma-separated flags as a bit mask."""
+    by_lower = {option.lower(): number for option, number in table.codes.items()}
 
-    def wire(text: str) -> int:
-        found = 0
-        for word in v.strings(text):
-            found |= by_lower.get(word.lower(), 0)
-        return found
+    def encode(text: str) -> int:
+        """Encode comma-separated flags as a bit mask, ignoring unknown ones."""
+        mask = 0
+        for option in v.strings(text):
+            mask |= by_lower.get(option.lower(), 0)
+        return mask
 
-    return wire
+    return encode
 
 
-def _chosen(words: f.Choice) -> Callable[[str], int]:
-    by_lower = {word.lower(): number for word, number in words.words.items()}
+def _choice_encoder(table: f.ChoiceCodes) -> Callable[[str], int]:
+    """Return a function that encodes a choice, given by name or number. Unknown names give 0."""
+    by_lower = {option.lower(): number for option, number in table.codes.items()}
     return lambda text: int(text) if text.isdecimal() else by_lower.get(text.lower(), 0)
 
 
-def _flags(name: str, words: f.Bits, *also: str) -> Kind:
-    """Words of which each must be known; the value stays text."""
-    known = {each.lower() for each in (*words.words, *also)}
+def _strict_flags_type(name: str, table: f.FlagCodes, *extra_flags: str) -> ValueType:
+    """Return a value type for a flag list that rejects unknown flags and is stored as text."""
+    known = {item.lower() for item in (*table.codes, *extra_flags)}
 
     def parse(text: str) -> str:
-        if any(word.lower() not in known for word in v.strings(text)):
-            raise ValueError(f"expected one or more of {v.listing(words.words)}")
+        """Return `text` unchanged, or raise ValueError if it has an unknown flag."""
+        if any(option.lower() not in known for option in v.strings(text)):
+            raise ValueError(f"expected one or more of {v.format_choices(table.codes)}")
         return text
 
-    return Kind(name, parse, _bits(words))
+    return ValueType(name, parse, _flags_encoder(table))
 
 
-def lower_words(text: str) -> frozenset[str]:
-    """The words of a list, in lower case."""
-    return frozenset(word.strip().lower() for word in text.split(",")) - {""}
+def parse_option_set(text: str) -> frozenset[str]:
+    """Split a comma-separated list into a set of lowercase options."""
+    return frozenset(option.strip().lower() for option in text.split(",")) - {""}
 
 
-def _words(name: str, words: f.Bits) -> Kind:
-    """Words of which slurmctld lets any pass."""
-    return Kind(name, lower_words, _bits(words), lambda value: ",".join(sorted(value)) or None)
+def _lenient_flags_type(name: str, table: f.FlagCodes) -> ValueType:
+    """Return a value type for a flag list that accepts unknown flags, as slurmctld does."""
+    return ValueType(name, parse_option_set, _flags_encoder(table), lambda value: ",".join(sorted(value)) or None)
 
 
-def _level(text: str) -> int:
-    by_lower = dict(f.LEVELS.words)
+def _parse_log_level(text: str) -> int:
+    by_lower = dict(f.LEVELS.codes)
     if text.isdecimal():
         return min(int(text), len(by_lower) - 1)
     if text.lower() not in by_lower:
-        raise ValueError(f"expected one of {v.listing(by_lower)}, or its number")
+        raise ValueError(f"expected one of {v.format_choices(by_lower)}, or its number")
     return by_lower[text.lower()]
 
 
 def port_range(text: str) -> range:
-    """The ports of `6817` or `6817-6820`. Raises ValueError."""
+    """Parse `6817` or `6817-6820` into a range of ports. Raises ValueError if it is invalid."""
     low, dash, high = text.partition("-")
     if not (low.isdecimal() and (high.isdecimal() or not dash) and 0 < int(low) <= int(high or low) < 65536):
         raise ValueError("expected a port from 1 to 65535, or a range of them such as 6817-6820")
@@ -142,15 +155,16 @@ def _first_port(text: str) -> int:
     return port_range(text).start
 
 
-def _controller(text: str) -> str:
+def _check_slurmctld_host(text: str) -> str:
+    """Return `text` if it has the form `name` or `name(address)`. Otherwise raise ValueError."""
     if re.fullmatch(r"[^()\s]+(\([^()\s]+\))?", text) is None:
         raise ValueError("expected name or name(address)")
     return text
 
 
-def _debug_flags(text: str) -> str:
-    known = {each.lower() for each in f.DEBUG_FLAGS} | _OTHER_DEBUG_FLAGS
-    if unknown := [word for word in v.strings(text) if word.lower() not in known]:
+def _check_debug_flags(text: str) -> str:
+    known = {item.lower() for item in f.DEBUG_FLAGS} | _OTHER_DEBUG_FLAGS
+    if unknown := [option for option in v.strings(text) if option.lower() not in known]:
         raise ValueError(f"unknown debug flag {unknown[0]}")
     return text
 
@@ -163,15 +177,16 @@ _OTHER_DEBUG_FLAGS = {
 }  # fmt: skip
 
 
-def _program(text: str) -> str | None:
-    return None if text.strip().lower() in _NOTHING else text.strip()
+def _parse_optional(text: str) -> str | None:
+    """Return the stripped text, or None if it is empty, "none" or "(null)"."""
+    return None if text.strip().lower() in _UNSET_VALUES else text.strip()
 
 
-def _programs(text: str) -> tuple[str, ...]:
-    return tuple(each for each in map(_program, text.split(",")) if each)
+def _parse_programs(text: str) -> tuple[str, ...]:
+    return tuple(item for item in map(_parse_optional, text.split(",")) if item)
 
 
-def _no_tls(text: str) -> str:
+def _require_tls_none(text: str) -> str:
     if text.lower() != "tls/none":
         raise ValueError(
             "expected tls/none: FLURM does not support TLS for the Slurm protocol. Remove TLSType from every "
@@ -180,120 +195,132 @@ def _no_tls(text: str) -> str:
     return text
 
 
-def _no_power_action(_: str) -> str:
+def _reject_power_action(_: str) -> str:
     raise ValueError(
         "FLURM does not support named power actions; set ResumeProgram, SuspendProgram and the related keys to "
         "program paths"
     )
 
 
-def _weights(text: str) -> str:
-    weights_in(text)
+def _check_tres_weights(text: str) -> str:
+    parse_weights(text)
     return text
 
 
-def _limit(text: str) -> int:
-    """Seconds that something may take; 0: as long as it takes."""
-    seconds = whole_number(16)(text)
+def _parse_timeout_s(text: str) -> int:
+    """Parse a 16-bit timeout in seconds, returning 0 for unlimited."""
+    seconds = uint_parser(16)(text)
     return seconds if seconds < f.NO_VAL16 else 0
 
 
-def _span_wire(unit_s: int, unlimited: int) -> Callable[[str], int]:
+def _duration_encoder(unit_s: int, unlimited: int) -> Callable[[str], int]:
+    """Return a function that encodes a duration as seconds, where bare numbers count `unit_s` seconds."""
     parse: Callable[[object], int | None] = v.minutes if unit_s == 60 else v.seconds
 
-    def wire(text: str) -> int:
-        found = parse(text)
-        return unlimited if found is None else found * unit_s
+    def encode(text: str) -> int:
+        """Encode a duration as seconds, or as the sentinel for unlimited."""
+        duration = parse(text)
+        return unlimited if duration is None else duration * unit_s
 
-    return wire
+    return encode
 
 
-def _minutes_text(value: int | None) -> str:
+def _format_minutes(value: int | None) -> str:
     return "UNLIMITED" if value is None else str(value)
 
 
-def _exact_text(span_s: int | None) -> str:
-    if span_s is None:
+def _format_minutes_seconds(total_s: int | None) -> str:
+    if total_s is None:
         return "UNLIMITED"
-    return f"{span_s // 60}:{span_s % 60:02}" if span_s % 60 else str(span_s // 60)
+    return f"{total_s // 60}:{total_s % 60:02}" if total_s % 60 else str(total_s // 60)
 
 
-def _silence_ms(text: str) -> int:
-    """How long a node may be silent, in milliseconds; 0 seconds stand for the longest time that there is."""
-    return (v.integer(0, f.NO_VAL16)(whole_number(16)(text)) or f.NO_VAL16) * 1000  # type: ignore[operator]
+def _parse_node_timeout_ms(text: str) -> int:
+    """Parse SlurmdTimeout from seconds into milliseconds. 0 means the longest possible timeout."""
+    return (v.integer(0, f.NO_VAL16)(uint_parser(16)(text)) or f.NO_VAL16) * 1000  # type: ignore[operator]
 
 
-def _plugin(folder: str, *names: str) -> Kind:
-    """folder/name in the file, and the name alone as the value."""
-    one = v.one_of(*(f"{folder}/{name}" for name in names))
-    return Kind(
-        f"{folder} plugin", lambda text: str(one(text)).partition("/")[2], text=lambda value: f"{folder}/{value}"
+def _plugin_type(prefix: str, *names: str) -> ValueType:
+    """Return a value type for a plugin that is written as `prefix/name` and stored as its name."""
+    parse_choice = v.one_of(*(f"{prefix}/{name}" for name in names))
+    return ValueType(
+        f"{prefix} plugin",
+        lambda text: str(parse_choice(text)).partition("/")[2],
+        to_text=lambda value: f"{prefix}/{value}",
     )
 
 
 _SCHEDULERS = {"sched/backfill": "flurm_sched_backfill", "sched/builtin": "flurm_sched_fifo"}
 _CREDENTIALS = v.one_of("cred/munge", "cred/none", "cred/slurm", "auth/slurm")
 
-TEXT = Kind("string", str)
-NAME = Kind("name", lowered, lowered)
-U16, U32, U64 = _number(16), _number(32), _number(64)
-NAMES = Kind("names", v.strings)
-YES_NO = Kind("yes/no", yes_or_no, lambda text: int(yes_or_no(text)))
-LEVEL = Kind("log level", _level, _chosen(f.LEVELS))
-MINUTES = Kind("minutes", v.minutes, _span_wire(60, 0), _minutes_text)
-EXACT_MINUTES = Kind("minutes[:seconds]", v.exact_minutes, lambda text: v.exact_minutes(text) or 0, _exact_text)
-SECONDS = Kind("seconds", v.seconds, _span_wire(1, f.INFINITE))
-LIMIT = Kind("seconds, or unlimited", _limit, whole_number(16))
-SILENCE = Kind("seconds", _silence_ms, whole_number(16), lambda ms: str(min(-(-ms // 1000), f.NO_VAL16)))
-OPTIONAL = Kind("string", _program)
-PROGRAM = Kind("program", _program)
-PROGRAMS = Kind("programs", _programs)
-CONTROLLER = Kind("name or name(address)", _controller)
-PORTS = Kind("port or port range", _first_port, _first_port)
-AUTH_PLUGIN = _plugin("auth", "munge", "none", "slurm")
-AUTH_PLUGINS = Kind(
-    "auth plugins", v.auth_alt_types, text=lambda value: ",".join(f"auth/{each}" for each in value) or None
+TEXT = ValueType("string", str)
+NAME = ValueType("name", ascii_lower, ascii_lower)
+U16, U32, U64 = _uint_type(16), _uint_type(32), _uint_type(64)
+NAMES = ValueType("names", v.strings)
+YES_NO = ValueType("yes/no", parse_yes_no, lambda text: int(parse_yes_no(text)))
+LEVEL = ValueType("log level", _parse_log_level, _choice_encoder(f.LEVELS))
+MINUTES = ValueType("minutes", v.minutes, _duration_encoder(60, 0), _format_minutes)
+EXACT_MINUTES = ValueType(
+    "minutes[:seconds]", v.duration_s, lambda text: v.duration_s(text) or 0, _format_minutes_seconds
 )
-CREDENTIALS = Kind("cred plugin", lambda text: str(_CREDENTIALS(text)).partition("/")[2], text=lambda value: None)
-SCHEDULER = Kind(
+SECONDS = ValueType("seconds", v.seconds, _duration_encoder(1, f.INFINITE))
+TIMEOUT = ValueType("seconds, or unlimited", _parse_timeout_s, uint_parser(16))
+NODE_TIMEOUT = ValueType(
+    "seconds", _parse_node_timeout_ms, uint_parser(16), lambda ms: str(min(-(-ms // 1000), f.NO_VAL16))
+)
+OPTIONAL = ValueType("string", _parse_optional)
+PROGRAM = ValueType("program", _parse_optional)
+PROGRAMS = ValueType("programs", _parse_programs)
+CONTROLLER = ValueType("name or name(address)", _check_slurmctld_host)
+PORTS = ValueType("port or port range", _first_port, _first_port)
+AUTH_PLUGIN = _plugin_type("auth", "munge", "none", "slurm")
+AUTH_PLUGINS = ValueType(
+    "auth plugins", v.auth_alt_types, to_text=lambda value: ",".join(f"auth/{item}" for item in value) or None
+)
+CREDENTIALS = ValueType(
+    "cred plugin", lambda text: str(_CREDENTIALS(text)).partition("/")[2], to_text=lambda value: None
+)
+SCHEDULER = ValueType(
     "sched plugin",
     lambda text: _SCHEDULERS[str(v.one_of(*_SCHEDULERS)(text))],
-    text=lambda plugin: "sched/builtin" if plugin == "flurm_sched_fifo" else "sched/backfill",
+    to_text=lambda plugin: "sched/builtin" if plugin == "flurm_sched_fifo" else "sched/backfill",
 )
-ACCOUNTING_PLUGIN = _word("accounting plugin", "accounting_storage/none", "accounting_storage/slurmdbd")
-PREEMPT_PLUGIN = _word("preempt plugin", *v.PREEMPT_TYPES)
-NODE_STATE = _word("node state", "UNKNOWN", "CLOUD", "DOWN", "DRAIN", "EXTERNAL", "FAIL", "FAILING", "FUTURE", "IDLE")
-PARTITION_STATE = _word("partition state", "UP", "DOWN", "DRAIN", "INACTIVE")
-PART_LIMITS = Kind(
+ACCOUNTING_PLUGIN = _choice_type("accounting plugin", "accounting_storage/none", "accounting_storage/slurmdbd")
+PREEMPT_PLUGIN = _choice_type("preempt plugin", *v.PREEMPT_TYPES)
+NODE_STATE = _choice_type(
+    "node state", "UNKNOWN", "CLOUD", "DOWN", "DRAIN", "EXTERNAL", "FAIL", "FAILING", "FUTURE", "IDLE"
+)
+PARTITION_STATE = _choice_type("partition state", "UP", "DOWN", "DRAIN", "INACTIVE")
+PART_LIMITS = ValueType(
     "ALL, ANY or NO", v.enforce_part_limits, lambda text: {"NO": 0, "ALL": 1, "ANY": 2}[v.enforce_part_limits(text)]
 )
-WEIGHTS = Kind("TRES weights", _weights)
-TLS = Kind("tls/none", _no_tls)
-POWER_ACTION = Kind("string", _no_power_action)
-EXIT_CODES = Kind("exit codes", _exit_codes, text=lambda codes: ",".join(map(str, codes)) or None)
-SHARING = Kind("NO, YES[:n], FORCE[:n] or EXCLUSIVE", v.over_subscribe)
-RESET = Kind("period", v.one_of(*f.RESET.words), _chosen(f.RESET))
-LOG_FORMAT = Kind("log format", str, _chosen(f.LOG_FORMATS))
-RLIMITS = Kind("resource limits", _flags("", f.Bits(dict.fromkeys(v.RLIMITS, 0))).parse)
-ENFORCE = _flags("options", f.ENFORCE_BITS, "all", "0", "1", "2", "associations", "accounts", "qos")
-SELECT = _flags(
+WEIGHTS = ValueType("TRES weights", _check_tres_weights)
+TLS = ValueType("tls/none", _require_tls_none)
+POWER_ACTION = ValueType("string", _reject_power_action)
+EXIT_CODES = ValueType("exit codes", _parse_exit_codes, to_text=lambda codes: ",".join(map(str, codes)) or None)
+OVERSUBSCRIBE = ValueType("NO, YES[:n], FORCE[:n] or EXCLUSIVE", v.over_subscribe)
+RESET = ValueType("period", v.one_of(*f.RESET.codes), _choice_encoder(f.RESET))
+LOG_FORMAT = ValueType("log format", str, _choice_encoder(f.LOG_FORMATS))
+RLIMITS = ValueType("resource limits", _strict_flags_type("", f.FlagCodes(dict.fromkeys(v.RLIMITS, 0))).parse)
+ENFORCE = _strict_flags_type("options", f.ENFORCE_BITS, "all", "0", "1", "2", "associations", "accounts", "qos")
+SELECT = _strict_flags_type(
     "options", f.SELECT_BITS, "LL_SHARED_GRES", "ENFORCE_BINDING_GRES", "ONE_TASK_PER_SHARING_GRES",
     "MULTIPLE_SHARING_GRES_PJ", "CR_ENFORCE_BINDING_GRES", "OTHER_CONS_TRES",
 )  # fmt: skip
-PREEMPT = _flags("preemption modes", f.PREEMPT_BITS, "checkpoint", "priority")
-DEBUG = Kind("debug flags", _debug_flags, _bits(f.Bits(f.DEBUG_FLAGS)))
-_PROLOG = _flags("", f.PROLOG_BITS)
-PROLOG_FLAGS = Kind("prolog flags", lambda text: lower_words(str(_PROLOG.parse(text))), _PROLOG.wire)
-WORDS = Kind("options", lower_words)
-PRIVATE_DATA = _words("options", f.PRIVATE_BITS)
-MCS_PLUGIN = Kind("mcs plugin", _mcs_plugin)
-HEALTH_STATES = _words("node states", f.HEALTH_BITS)
-RECONFIG_FLAGS = _words("options", f.RECONFIG_BITS)
-TASK_OPTIONS = _words("options", f.TASK_BITS)
-PRIORITY_FLAGS = Kind("options", str, lambda text: _priority_flags(text))
+PREEMPT = _strict_flags_type("preemption modes", f.PREEMPT_BITS, "checkpoint", "priority")
+DEBUG = ValueType("debug flags", _check_debug_flags, _flags_encoder(f.FlagCodes(f.DEBUG_FLAGS)))
+_PROLOG = _strict_flags_type("", f.PROLOG_BITS)
+PROLOG_FLAGS = ValueType("prolog flags", lambda text: parse_option_set(str(_PROLOG.parse(text))), _PROLOG.to_wire)
+OPTIONS = ValueType("options", parse_option_set)
+PRIVATE_DATA = _lenient_flags_type("options", f.PRIVATE_BITS)
+MCS_PLUGIN = ValueType("mcs plugin", _parse_mcs_plugin)
+HEALTH_STATES = _lenient_flags_type("node states", f.HEALTH_BITS)
+RECONFIG_FLAGS = _lenient_flags_type("options", f.RECONFIG_BITS)
+TASK_OPTIONS = _lenient_flags_type("options", f.TASK_BITS)
+PRIORITY_FLAGS = ValueType("options", str, lambda text: _encode_priority_flags(text))
 
 
-def _priority_flags(text: str) -> int:
-    """FAIR_TREE is on unless NO_FAIR_TREE says otherwise."""
-    fair = 0 if "no_fair_tree" in lower_words(text) else f.PRIORITY_BITS.words["FAIR_TREE"]
-    return _bits(f.PRIORITY_BITS)(text) | fair
+def _encode_priority_flags(text: str) -> int:
+    """Encode PriorityFlags as a bit mask, with FAIR_TREE set unless NO_FAIR_TREE is given."""
+    fair_tree = 0 if "no_fair_tree" in parse_option_set(text) else f.PRIORITY_BITS.codes["FAIR_TREE"]
+    return _flags_encoder(f.PRIORITY_BITS)(text) | fair_tree

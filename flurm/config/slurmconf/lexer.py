@@ -1,13 +1,10 @@
-"""From the text of a configuration file to its logical lines: comments gone, continued lines joined, includes read.
+"""Splits a Slurm configuration file into logical lines, as slurmctld 22.05 and 24.11 do.
 
-As slurmctld reads it (seen with 22.05 and 24.11): a comment is cut off first, wherever its '#' stands unless a
-backslash stands before it; a line whose last character but blanks is a backslash goes on in the next; then each
-backslash falls away and the character behind it stays. A line that is just "Include path" is replaced by that file,
-"%c" in the path being the cluster's name. A path that is not absolute is looked for beside the main file (24.11), then
-beside the file that says so (22.05). A path with wildcards means every file that matches, in the order of their names;
-Slurm itself refuses those.
+First, everything from an unescaped '#' is removed as a comment. Next, a line whose last non-blank character is a
+backslash is joined with the following one. Then backslash escapes are resolved. A line "Include path" is replaced by
+that file's lines, with "%c" in the path standing for the cluster name.
 
-Nothing here touches a disk: `Files` does, and tests hand in another one. What is wrong is collected, not raised.
+All disk access goes through `FileReader`, which tests replace. Errors are collected, not raised.
 """
 
 import re
@@ -17,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.config.errors import ConfigError
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 
 MAX_INCLUDE_DEPTH = 16
 
@@ -26,100 +23,107 @@ _COMMENT = re.compile(r"(?<!\\)#.*")
 _CONTINUED = re.compile(r"(?<!\\)((?:\\\\)*)\\[ \t]*$")
 _ESCAPED = re.compile(r"\\(.)")
 _CLUSTER_NAME = re.compile(r"[ \t]*clustername[ \t]*=[ \t]*(\S+)", re.IGNORECASE)
-_MAGIC = re.compile(r"[*?[]")
+_WILDCARD = re.compile(r"[*?[]")
 
 
-class Line(msgspec.Struct, frozen=True):
-    """A logical line: the file and the line, from 1, where it begins, and its text."""
+class LogicalLine(msgspec.Struct, frozen=True):
+    """The text of a logical line, with the file and 1-based line number where it starts."""
 
     file: str
     number: int
     text: str
 
 
-class Files:
-    """Where the text of files comes from: the disk."""
+class FileReader:
+    """The lexer's access to the file system."""
 
     def read(self, path: str) -> str:
         """Return the text of a file. Raises OSError."""
         return Path(path).read_text(encoding="utf-8-sig", errors="surrogateescape")
 
     def exists(self, path: str) -> bool:
-        """Tell whether there is a file of that path."""
+        """Return whether `path` is an existing file."""
         return Path(path).is_file()
 
-    def matching(self, pattern: str) -> list[str]:
-        """Return the files that a path with wildcards means, by name."""
+    def glob(self, pattern: str) -> list[str]:
+        """Return the sorted paths that match a wildcard pattern."""
         path = Path(pattern)
-        return sorted(str(each) for each in Path(path.anchor or ".").glob(str(path.relative_to(path.anchor))))
+        return sorted(str(match) for match in Path(path.anchor or ".").glob(str(path.relative_to(path.anchor))))
 
 
 class Lexer:
-    """Gives the logical lines of one file and of all that it includes; faults holds what was wrong so far."""
+    """A reader of the logical lines in a file and its includes, which collects problems in `errors`."""
 
-    def __init__(self, files: Files | None = None) -> None:
-        self.files = files or Files()
-        self.faults: list[ConfigError] = []
+    def __init__(self, files: FileReader | None = None) -> None:
+        self.files = files or FileReader()
+        self.errors: list[ConfigError] = []
         self.included: list[str] = []
         self._cluster_name = ""
 
-    def lines(self, path: str) -> Iterator[Line]:
-        """Yield the lines of the file at path."""
-        self._folder = str(Path(path).parent)
-        yield from self._file(path, (), None)
+    def lines(self, path: str) -> Iterator[LogicalLine]:
+        """Yield the logical lines of the file at `path`."""
+        self._main_dir = str(Path(path).parent)
+        yield from self._lex_file(path, (), None)
 
-    def lines_of(self, text: str, path: str) -> Iterator[Line]:
-        """Yield the lines of a text that would stand in a file at path."""
-        self._folder = str(Path(path).parent)
-        yield from self._logical(text, path, (path,))
+    def lines_from_text(self, text: str, path: str) -> Iterator[LogicalLine]:
+        """Yield the logical lines of `text`, treating it as the contents of `path`."""
+        self._main_dir = str(Path(path).parent)
+        yield from self._lex_text(text, path, (path,))
 
-    def _file(self, path: str, parents: tuple[str, ...], said_by: Line | None) -> Iterator[Line]:
+    def _lex_file(self, path: str, parents: tuple[str, ...], include_line: LogicalLine | None) -> Iterator[LogicalLine]:
+        """Yield a file's logical lines, or record an error if it is unreadable or included recursively."""
         if path in parents or len(parents) >= MAX_INCLUDE_DEPTH:
-            self._fault(said_by, path, f"{path} includes itself, or includes are nested too deeply")
+            self._add_error(include_line, path, f"{path} includes itself, or includes are nested too deeply")
             return
         try:
             text = self.files.read(path)
         except OSError as error:
-            self._fault(said_by, path, f"cannot read {path}: {error.strerror}")
+            self._add_error(include_line, path, f"cannot read {path}: {error.strerror}")
             return
         if parents:
             self.included.append(path)
-        yield from self._logical(text, path, (*parents, path))
+        yield from self._lex_text(text, path, (*parents, path))
 
-    def _logical(self, text: str, file: str, parents: tuple[str, ...]) -> Iterator[Line]:
-        joined, began = "", 0
+    def _lex_text(self, text: str, file: str, parents: tuple[str, ...]) -> Iterator[LogicalLine]:
+        """Yield logical lines, removing comments, joining continuations and expanding includes."""
+        joined, start = "", 0
         physical = text.split("\n")
         for number, raw in enumerate(physical, 1):
-            began = began if joined else number
+            start = start if joined else number
             line = _COMMENT.sub("", raw.rstrip("\r"))
             if _CONTINUED.search(line) and number < len(physical):
                 joined += _CONTINUED.sub(r"\1", line)
                 continue
-            whole, joined = Line(file, began, _ESCAPED.sub(r"\1", joined + line)), ""
-            if include := _INCLUDE.match(whole.text):
-                yield from self._include(include[1], whole, parents)
-            elif whole.text.strip():
-                self._watch_for_cluster_name(whole.text)
-                yield whole
+            logical, joined = LogicalLine(file, start, _ESCAPED.sub(r"\1", joined + line)), ""
+            if include := _INCLUDE.match(logical.text):
+                yield from self._expand_include(include[1], logical, parents)
+            elif logical.text.strip():
+                self._track_cluster_name(logical.text)
+                yield logical
 
-    def _include(self, written: str, line: Line, parents: tuple[str, ...]) -> Iterator[Line]:
-        path = written.replace("%c", self._cluster_name)
-        places = [str(Path(folder) / path) for folder in (self._folder, str(Path(line.file).parent))]
-        found = next((each for each in places if self.files.exists(each)), places[0])
-        paths = [found]
-        if not self.files.exists(found) and _MAGIC.search(path):
-            paths = next(filter(None, map(self.files.matching, places)), [])
+    def _expand_include(self, raw_path: str, line: LogicalLine, parents: tuple[str, ...]) -> Iterator[LogicalLine]:
+        """Yield the logical lines of the files that an Include directive names."""
+        path = raw_path.replace("%c", self._cluster_name)
+        # Look for a relative path next to the main file (as 24.11 does), then next to the including file (22.05).
+        candidates = [str(Path(directory) / path) for directory in (self._main_dir, str(Path(line.file).parent))]
+        resolved = next((candidate for candidate in candidates if self.files.exists(candidate)), candidates[0])
+        paths = [resolved]
+        # Wildcards include all matching files in name order. Slurm itself rejects them.
+        if not self.files.exists(resolved) and _WILDCARD.search(path):
+            paths = next(filter(None, map(self.files.glob, candidates)), [])
             if not paths:
-                self._fault(line, found, f"no file matches {path}")
-        for each in paths:
-            yield from self._file(each, parents, line)
+                self._add_error(line, resolved, f"no file matches {path}")
+        for candidate in paths:
+            yield from self._lex_file(candidate, parents, line)
 
-    def _watch_for_cluster_name(self, text: str) -> None:
+    def _track_cluster_name(self, text: str) -> None:
+        """Remember the value of a ClusterName line, for %c in include paths."""
         if name := _CLUSTER_NAME.match(text):
-            self._cluster_name = lowered(name[1].strip('"'))
+            self._cluster_name = ascii_lower(name[1].strip('"'))
 
-    def _fault(self, line: Line | None, path: str, text: str) -> None:
+    def _add_error(self, line: LogicalLine | None, path: str, message: str) -> None:
+        """Record an error at an Include line, or for the whole file if `line` is None."""
         if line is None:
-            self.faults.append(ConfigError(text, file=path))
+            self.errors.append(ConfigError(message, file=path))
         else:
-            self.faults.append(ConfigError(text, file=line.file, line=line.number, key="Include"))
+            self.errors.append(ConfigError(message, file=line.file, line=line.number, key="Include"))

@@ -1,12 +1,11 @@
-"""From logical lines to settings and records, by a grammar that says which keys there are; all mistakes at once.
+"""Parses logical lines into settings and records according to a grammar, collecting all errors.
 
-A line holds one Key=Value; a line that opens with the key of a record (NodeName ...) holds that and any number of the
-record's own keys, in any order. Keys do not care about case. Blanks around the sign do not matter, and as in Slurm
-"+=", "-=", "*=" and "/=" are taken for "=". A value ends at a blank unless it stands in double quotes, which may hold
-anything but a double quote. Of a key that is there twice the last one counts. A record named DEFAULT gives the values
-of those that follow it, until another one says otherwise.
+A line holds one Key=Value. A line that starts with a record key such as NodeName may add that record's keys in any
+order. Keys are case-insensitive, and whitespace around "=" is ignored. As in Slurm, "+=", "-=", "*=" and "/=" mean "=".
+A value ends at whitespace unless it is in double quotes, which may enclose anything except a double quote.
 
-What a line means is not decided here: values stay text, but for whether the text can be a value of that key.
+The last occurrence of a key wins. A record named DEFAULT sets defaults for later records until another overrides them.
+Values are validated but remain text; this module does not interpret them.
 """
 
 import re
@@ -14,183 +13,190 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from flurm.config.errors import ConfigError, nearest
+from flurm.config.errors import ConfigError, closest_match
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind
-from flurm.config.slurmconf.lexer import Files, Lexer, Line
+from flurm.config.slurmconf.lexer import FileReader, Lexer, LogicalLine
 
 _PAIR = re.compile(r"\s*([A-Za-z0-9_.]+)\s*([-+*/]?)=\s*(?:\"([^\"]*)\"(?=\s|$)|(\S+))")
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """One Key=Value of a file: the key as Slurm spells it, the value without its quotes, and where it stands."""
+    """One Key=Value with its location. The key has Slurm's spelling and the value is unquoted."""
 
     key: str
     value: str
     file: str
     line: int
 
-    def wrong(self, expected: str, suggestion: str | None = None) -> ConfigError:
-        """Return the error that this setting is wrong."""
+    def error(self, expected: str, suggestion: str | None = None) -> ConfigError:
+        """Build a ConfigError with this setting's location, key and value."""
         return ConfigError(
             expected, file=self.file, line=self.line, key=self.key, value=self.value, suggestion=suggestion
         )
 
 
 class Record(msgspec.Struct, frozen=True):
-    """A line that opens a record: its name, and its settings with the DEFAULT values in force merged in."""
+    """A record line such as NodeName: its name and its settings, with the active DEFAULT values merged in."""
 
     name: Setting
     settings: dict[str, Setting]
 
     def text(self, key: str) -> str | None:
-        """Return the value of a key, None where it is not given."""
-        found = self.settings.get(key)
-        return None if found is None else found.value
+        """Return the value of a key, or None if it is not set."""
+        setting = self.settings.get(key)
+        return None if setting is None else setting.value
 
 
-class Parsed(msgspec.Struct):
-    """A file as read: settings in file order, the records of each kind, and everything that is wrong or odd."""
+class ParsedFile(msgspec.Struct):
+    """A parsed configuration file: its settings in file order, records by type, errors and warnings."""
 
     path: str
     settings: list[Setting] = msgspec.field(default_factory=list)
     records: dict[str, list[Record]] = msgspec.field(default_factory=dict)
-    faults: list[ConfigError] = msgspec.field(default_factory=list)
+    errors: list[ConfigError] = msgspec.field(default_factory=list)
     warnings: list[str] = msgspec.field(default_factory=list)
     included: list[str] = msgspec.field(default_factory=list)
     defaults: dict[str, dict[str, Setting]] = msgspec.field(default_factory=dict)
-    """For each kind of record, the DEFAULT values in force at the end."""
+    """The DEFAULT values of each record type at the end of the file."""
 
-    def last(self) -> dict[str, Setting]:
-        """Return the setting in force of each key: the last one, as Slurm has it."""
-        return {each.key: each for each in self.settings}
+    def effective_settings(self) -> dict[str, Setting]:
+        """Return the effective setting for each key, which is the last one, as in Slurm."""
+        return {setting.key: setting for setting in self.settings}
 
-    def all_of(self, key: str) -> list[Setting]:
-        """Return every setting of key, in file order."""
-        return [each for each in self.settings if each.key == key]
+    def occurrences(self, key: str) -> list[Setting]:
+        """Return all settings of `key`, in file order."""
+        return [setting for setting in self.settings if setting.key == key]
 
-    def checked(self) -> "Parsed":
-        """Return this file, or raise what is wrong with it."""
-        if self.faults:
-            raise ConfigError.of_all(self.faults)
+    def require_valid(self) -> "ParsedFile":
+        """Return this file, or raise a ConfigError that lists all of its errors."""
+        if self.errors:
+            raise ConfigError.combine(self.errors)
         return self
 
 
-def read(path: str, grammar: Grammar, files: Files | None = None) -> Parsed:
-    """Read the file at path with all that it includes. Raises nothing: see Parsed.faults."""
+def parse_file(path: str, grammar: Grammar, files: FileReader | None = None) -> ParsedFile:
+    """Parse the file at `path` and its includes. Errors are collected in the result, not raised."""
     lexer = Lexer(files)
-    return _parsed(lexer, lexer.lines(path), path, grammar)
+    return _parse_lines(lexer, lexer.lines(path), path, grammar)
 
 
-def parse(text: str, grammar: Grammar, path: str = "slurm.conf", files: Files | None = None) -> Parsed:
-    """Read a text as if it stood in a file at path. Raises nothing: see Parsed.faults."""
+def parse_text(text: str, grammar: Grammar, path: str = "slurm.conf", files: FileReader | None = None) -> ParsedFile:
+    """Parse `text` as the contents of `path`. Errors are collected in the result, not raised."""
     lexer = Lexer(files)
-    return _parsed(lexer, lexer.lines_of(text, path), path, grammar)
+    return _parse_lines(lexer, lexer.lines_from_text(text, path), path, grammar)
 
 
-def _parsed(lexer: Lexer, lines: Iterable[Line], path: str, grammar: Grammar) -> Parsed:
-    found = Parsed(path, records={each: [] for each in grammar.records}, faults=lexer.faults, included=lexer.included)
-    reader = _Reader(grammar, found)
+def _parse_lines(lexer: Lexer, lines: Iterable[LogicalLine], path: str, grammar: Grammar) -> ParsedFile:
+    result = ParsedFile(
+        path, records={kind: [] for kind in grammar.records}, errors=lexer.errors, included=lexer.included
+    )
+    parser = _LineParser(grammar, result)
     for line in lines:
-        reader.take(line)
-    return found
+        parser.parse_line(line)
+    return result
 
 
-class _Reader:
-    """Takes one line after the other; keeps the DEFAULT values in force."""
+class _LineParser:
+    """A parser that adds lines to a `ParsedFile` one at a time and tracks the active DEFAULT values."""
 
-    def __init__(self, grammar: Grammar, found: Parsed) -> None:
-        self.grammar, self.found = grammar, found
-        found.defaults = {each: {} for each in grammar.records}
+    def __init__(self, grammar: Grammar, result: ParsedFile) -> None:
+        self.grammar, self.result = grammar, result
+        result.defaults = {kind: {} for kind in grammar.records}
         self._seen: dict[str, Setting] = {}
 
-    def take(self, line: Line) -> None:
-        pairs = list(self._pairs(line))
+    def parse_line(self, line: LogicalLine) -> None:
+        """Add the setting or record on one line to the result, or record its errors."""
+        pairs = list(self._split_pairs(line))
         if not pairs:
             return
         (name, value), *rest = pairs
-        opener = self.grammar.record(name)
-        if opener is not None:
-            self._record(opener, Setting(opener.name, value, line.file, line.number), rest)
+        record_kind = self.grammar.record(name)
+        if record_kind is not None:
+            self._add_record(record_kind, Setting(record_kind.name, value, line.file, line.number), rest)
             return
-        if not self._setting(name, value, line) and self.grammar.key(name) is not None:
+        if not self._parse_setting(name, value, line) and self.grammar.key(name) is not None:
             return
         for extra, extra_value in rest:
-            if name.lower() == self.grammar.leader.lower() and self.grammar.record(extra) is None:
-                self._setting(extra, extra_value, line)
+            if name.lower() == self.grammar.leading_key.lower() and self.grammar.record(extra) is None:
+                self._parse_setting(extra, extra_value, line)
                 continue
             expected = f"this key must be on its own line, but it follows {name}"
-            fault = ConfigError(expected, file=line.file, line=line.number, key=extra, value=extra_value)
-            self.found.faults.append(fault)
+            error = ConfigError(expected, file=line.file, line=line.number, key=extra, value=extra_value)
+            self.result.errors.append(error)
 
-    def _setting(self, name: str, value: str, line: Line) -> bool:
-        """Whether it was taken."""
+    def _parse_setting(self, name: str, value: str, line: LogicalLine) -> bool:
+        """Validate and store a top-level setting, and return whether it was accepted."""
         key = self.grammar.key(name)
         if key is None:
-            self._unknown(name, value, line, self.grammar.names(), "")
-        elif self._is_good(setting := Setting(key.name, value, line.file, line.number), key):
-            self._add(setting, key)
+            self._report_unknown_key(name, value, line, self.grammar.names(), "")
+        elif self._validate(setting := Setting(key.name, value, line.file, line.number), key):
+            self._add_setting(setting, key)
             return True
         return False
 
-    def _add(self, setting: Setting, key: Key) -> None:
-        before = self._seen.get(key.name)
-        if before is not None and not key.repeated:
-            where = f"{setting.file}:{setting.line}"
-            self.found.warnings.append(
-                f"{where}: {key.name} is set more than once; this line overrides the earlier value"
+    def _add_setting(self, setting: Setting, key: Key) -> None:
+        """Store a valid setting with full plugin names, and warn if it overrides an earlier one."""
+        previous = self._seen.get(key.name)
+        if previous is not None and not key.repeated:
+            location = f"{setting.file}:{setting.line}"
+            self.result.warnings.append(
+                f"{location}: {key.name} is set more than once; this line overrides the earlier value"
             )
         self._seen[key.name] = setting
-        self.found.settings.append(msgspec.structs.replace(setting, value=key.in_full(setting.value)))
+        self.result.settings.append(msgspec.structs.replace(setting, value=key.qualify_plugins(setting.value)))
 
-    def _record(self, kind: RecordKind, name: Setting, pairs: list[tuple[str, str]]) -> None:
+    def _add_record(self, kind: RecordKind, name: Setting, pairs: list[tuple[str, str]]) -> None:
+        """Validate and store a record line, or update the defaults if it is named DEFAULT."""
         values: dict[str, Setting] = {}
-        line = Line(name.file, name.line, "")
-        for written, value in pairs:
-            key = kind.key(written)
+        line = LogicalLine(name.file, name.line, "")
+        for key_name, value in pairs:
+            key = kind.key(key_name)
             if key is None:
-                self._unknown(written, value, line, kind.names(), f" in a {kind.name} line")
-            elif self._is_good(setting := Setting(key.name, value, name.file, name.line), key):
+                self._report_unknown_key(key_name, value, line, kind.names(), f" in a {kind.name} line")
+            elif self._validate(setting := Setting(key.name, value, name.file, name.line), key):
                 if key.name in values:
-                    where = f"{name.file}:{name.line}"
-                    self.found.warnings.append(
-                        f"{where}: {key.name} is set more than once on this line; the last value is used"
+                    location = f"{name.file}:{name.line}"
+                    self.result.warnings.append(
+                        f"{location}: {key.name} is set more than once on this line; the last value is used"
                     )
                 values[key.name] = setting
         if kind.has_defaults and name.value.upper() == "DEFAULT":
-            self.found.defaults[kind.name] |= values
+            self.result.defaults[kind.name] |= values
         else:
-            self.found.records[kind.name].append(Record(name, self.found.defaults[kind.name] | values))
+            self.result.records[kind.name].append(Record(name, self.result.defaults[kind.name] | values))
 
-    def _is_good(self, setting: Setting, key: Key) -> bool:
+    def _validate(self, setting: Setting, key: Key) -> bool:
+        """Return whether the value is valid for the key, recording an error if it is not."""
         try:
-            key.kind.parse(key.in_full(setting.value))
-        except ValueError as wrong:
-            self.found.faults.append(setting.wrong(str(wrong)))
+            key.kind.parse(key.qualify_plugins(setting.value))
+        except ValueError as error:
+            self.result.errors.append(setting.error(str(error)))
             return False
         return True
 
-    def _unknown(self, name: str, value: str, line: Line, names: list[str], inside: str) -> None:
-        fault = ConfigError(
-            f"unknown key{inside}",
+    def _report_unknown_key(self, name: str, value: str, line: LogicalLine, names: list[str], context: str) -> None:
+        error = ConfigError(
+            f"unknown key{context}",
             file=line.file,
             line=line.number,
             key=name,
             value=value,
-            suggestion=nearest(name, names),
+            suggestion=closest_match(name, names),
         )
-        self.found.faults.append(fault)
+        self.result.errors.append(error)
 
-    def _pairs(self, line: Line) -> Iterator[tuple[str, str]]:
+    def _split_pairs(self, line: LogicalLine) -> Iterator[tuple[str, str]]:
+        """Yield the (key, value) pairs of a line. Record an error and stop at the first malformed one."""
         position, text = 0, line.text.rstrip()
         while position < len(text):
-            found = _PAIR.match(text, position)
-            if found is None:
+            match = _PAIR.match(text, position)
+            if match is None:
                 rest = text[position:].strip()
-                word = rest.split(maxsplit=1)[0]
-                expected = f"expected Key=Value, found {word!r}"
-                if word.endswith("=") and len(word) > 1:
-                    expected = f"expected a value after {word}"
-                self.found.faults.append(ConfigError(expected, file=line.file, line=line.number))
+                token = rest.split(maxsplit=1)[0]
+                expected = f"expected Key=Value, found {token!r}"
+                if token.endswith("=") and len(token) > 1:
+                    expected = f"expected a value after {token}"
+                self.result.errors.append(ConfigError(expected, file=line.file, line=line.number))
                 return
-            yield found[1], found[3] if found[3] is not None else found[4]
-            position = found.end()
+            yield match[1], match[3] if match[3] is not None else match[4]
+            position = match.end()

@@ -1,1 +1,4 @@
-"""What happens around jobs and nodes: programs of the site, mail, triggers."""
+"""Site programs that the controller runs: PrologSlurmctld, EpilogSlurmctld, mail and triggers.
+
+Start with `prolog_epilog`, which manages the table of programs to run. `results` handles their completion.
+"""

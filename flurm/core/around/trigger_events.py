@@ -1,4 +1,4 @@
-"""Noting what happens, for triggers: only where there are any, by whoever changes a node or hears of an event."""
+"""Record node and controller events for triggers. Nothing is recorded while no trigger is set."""
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
@@ -6,41 +6,41 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.triggers import TriggerEvents, TriggerKind
 
 
-def changes_of(before: Node, after: Node) -> int:
-    """What a change of a node is to those who wait for it."""
-    was, now = _conditions(before), _conditions(after)
-    found = now & ~was
-    if was & TriggerKind.DOWN and not now & TriggerKind.DOWN:
-        found |= TriggerKind.UP
+def node_change_events(before: Node, after: Node) -> int:
+    """Return the `TriggerKind` mask of the events that a node change causes."""
+    old, new = _node_conditions(before), _node_conditions(after)
+    kinds = new & ~old
+    if old & TriggerKind.DOWN and not new & TriggerKind.DOWN:
+        kinds |= TriggerKind.UP
     out_of_service = TriggerKind.DOWN | TriggerKind.DRAINED | TriggerKind.DRAINING | TriggerKind.FAIL
-    if was & out_of_service and not now & out_of_service:
-        found |= TriggerKind.RESUME
-    return int(found)
+    if old & out_of_service and not new & out_of_service:
+        kinds |= TriggerKind.RESUME
+    return int(kinds)
 
 
-def _conditions(node: Node) -> TriggerKind:
-    """What a node is, of what can be waited for; one that reboots because it was told to is not down."""
-    found = TriggerKind(0)
+def _node_conditions(node: Node) -> TriggerKind:
+    """Return the trigger conditions that hold for a node. A requested reboot does not count as DOWN."""
+    kinds = TriggerKind(0)
     if node.state is NodeState.DOWN and not node.flags & NodeFlag.REBOOT_ISSUED:
-        found |= TriggerKind.DOWN
+        kinds |= TriggerKind.DOWN
     if node.flags & NodeFlag.FAIL:
-        found |= TriggerKind.FAIL
+        kinds |= TriggerKind.FAIL
     if node.flags & NodeFlag.DRAIN:
-        found |= TriggerKind.DRAINING if node.jobs else TriggerKind.DRAINED
-    return found
+        kinds |= TriggerKind.DRAINING if node.jobs else TriggerKind.DRAINED
+    return kinds
 
 
-def note_node(cluster: Cluster, before: Node, after: Node) -> Cluster:
-    """The cluster, where somebody has set triggers, with what this change is to them."""
-    if not cluster.triggers or not (found := changes_of(before, after)):
+def record_node_change(cluster: Cluster, before: Node, after: Node) -> Cluster:
+    """Record the trigger events caused by a node change, if any trigger is set."""
+    if not cluster.triggers or not (kinds := node_change_events(before, after)):
         return cluster
     events = cluster.trigger_events or TriggerEvents()
-    nodes = events.nodes.set(after.name, events.nodes.get(after.name, 0) | found)
+    nodes = events.nodes.set(after.name, events.nodes.get(after.name, 0) | kinds)
     return cluster.with_(trigger_events=events.with_(nodes=nodes))
 
 
-def note(cluster: Cluster, kinds: int) -> Cluster:
-    """The same for what concerns no node."""
+def record_trigger_event(cluster: Cluster, kinds: int) -> Cluster:
+    """Record trigger events that do not concern a node, if any trigger is set."""
     if not cluster.triggers or not kinds:
         return cluster
     events = cluster.trigger_events or TriggerEvents()

@@ -1,14 +1,14 @@
-"""Burst buffers: fast room that a job's data are brought to before it runs, and taken from after it.
+"""Burst buffers: fast storage that a job's data is staged into before it runs and out of afterwards.
 
-A site's script does all the work. Here is decided which of its functions is called when:
+The site's burst_buffer.lua does the work. This package decides when each of its functions is called:
 
-    pending --room in its pool--> staging-in --> staged-in --nodes--> pre-run --> running
-    running --the run is over--> post-run --> staging-out --> teardown --> complete
+    pending --pool has space--> staging-in --> staged-in --nodes--> pre-run --> running
+    running --run ends--> post-run --> staging-out --> teardown --> complete
 
-A job that ends before it has run, or in a hurry, goes straight to teardown; one that is requeued goes all the way, and
-then begins at the top. Each call is a program in `Cluster.programs`, so a new leader calls again what had not ended.
+A job that ends before running, or with --hurry, goes directly to teardown. A requeued job completes all stages and then
+starts over. Each call is an entry in `Cluster.programs`, so a new leader repeats unfinished calls. From stage-in until
+completion, the job is in `Cluster.buffers`, occupies pool space and cannot be purged.
 
-`room` has the pools, and who may begin; `stages` the calls, and how a buffer follows its job; `answers` what comes of
-a call that has ended, and of the clock. From its stage-in until it is complete a job's id is in `Cluster.buffers`, its
-size is taken of its pool, and the job is not forgotten.
+Start with `stages`, which makes the calls. `pools` tracks space, and `script_results` handles results and periodic
+calls.
 """

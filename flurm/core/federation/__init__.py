@@ -1,23 +1,24 @@
-"""Federation: clusters that share their jobs, each job running on the one that can start it first.
+"""Federation: clusters share jobs, and each job runs on the cluster that can start it first.
 
-The cluster that takes a job is its *origin*, and has its number in the job's id. It *offers* the job to all siblings
-that are *viable*, and each queues a *copy*. Who has room for a copy asks the origin for the *lock*, and starts it once
-he has that. The origin takes the other copies back, keeps its own record, REVOKED, and hears of the end.
+The cluster that accepts a job is its *origin*, whose id is encoded in the job id. The origin offers the job to all
+*viable* siblings, and each queues a *sibling job* (a copy). A sibling that can run the job requests its *lock* from the
+origin and starts it once the lock is granted. The origin revokes the other copies, keeps its own record as REVOKED, and
+is notified when the job ends.
 
-    at the origin   KEPT <--> OFFERED <--> LENT --> AWAY --> OVER          requeued: from HERE and OVER to KEPT
-                                 `--> HERE
-    of a copy                 OFFERED --claim granted--> HERE --> OVER
+    origin job    KEPT <--> OFFERED <--> LENT --> AWAY --> OVER      requeue: from HERE or OVER to KEPT
+                               `--> HERE
+    sibling job             OFFERED --lock granted--> HERE --> OVER
 
-What always holds (docs/decisions/022-federation-job-lock.md): a job starts only at its origin while it is
-OFFERED, or on the sibling to which it is LENT; and the origin takes a lock back on the word of its holder alone.
+Invariants (docs/decisions/022-federation-job-lock.md): a job starts only on its origin while OFFERED, or on the sibling
+to which it is LENT. The origin releases a lock only on a message from its holder.
 
-    post        letters: what is owed to siblings, in order and until it is confirmed
-    viable      which clusters a job may go to
-    origin      the origin's part
-    copies      a sibling's part
-    awaited     dependencies on jobs of other clusters
-    syncing     putting right what a sibling has lost or not told
-    members     clusters that join and leave
-    orders      how the ordinary commands differ
-    rules       its own commands, and what follows each command
+    rules                 federation commands, and processing after every command (start here)
+    origin                the origin's side of the protocol
+    sibling_jobs          a sibling's side of the protocol
+    outbox                ordered messages to siblings, kept until acknowledged
+    viable                the clusters that may run a job
+    remote_dependencies   dependencies on jobs of other clusters
+    sync                  reconciliation after lost state or messages
+    members               clusters that join and leave
+    command_wrappers      federation-specific handling of ordinary commands
 """

@@ -1,161 +1,193 @@
-"""A sibling's part: queueing a copy, claiming the lock when there is room for it, and telling the origin.
+"""A sibling's side of federation: queue sibling jobs, request their locks and report to the origin.
 
-A copy that has started stays here to its end, also where a node fails or it is preempted and has to wait again.
+A sibling job that has started stays on this cluster until it ends, even if it is requeued by a node failure or
+preemption.
 """
 
-from flurm.core.commands import KillJob, Offered, Updated
+from flurm.core.commands import KillJob, ReceivedOffer, ReceivedUpdate
 from flurm.core.effects import Rejected, Submitted
 from flurm.core.federation import post
-from flurm.core.federation.post import federation_of, tie_of
+from flurm.core.federation.post import fed_state_of, federation_of
 from flurm.core.jobs import kills, submission, updates
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
 from flurm.core.records.jobs import Job
-from flurm.core.records.letters import Amended, Claim, Declined, Ended, Lock, Signal, Started, Unlock
-from flurm.core.records.tables import drop, put
-from flurm.core.records.ties import Phase, Tie, bit, origin_of
+from flurm.core.records.letters import (
+    CopyUpdated,
+    LockJob,
+    LockRequest,
+    OfferDeclined,
+    SiblingJobEnded,
+    SiblingJobStarted,
+    SiblingSignal,
+    UnlockJob,
+)
+from flurm.core.records.tables import put_job, remove_job
+from flurm.core.records.ties import FederationPhase, JobFederationState, cluster_bit, origin_of
 
-LATE_S = 3
-"""An origin that has not answered for so long has its jobs wait, and those behind them may start."""
-UNUSED_S = 15
-"""A lock goes back with the next scheduling pass that finds no room; where there is none, after so long."""
-AGAIN_S = 1
-"""From a refusal to the next claim."""
-
-
-def follow(cluster: Cluster, job: Job) -> Cluster:
-    """Tell the origin what has become of a copy."""
-    tie, origin = tie_of(job), origin_of(job.id)
-    if tie.phase is Phase.OFFERED and job.id in cluster.active:
-        tie = tie.with_(phase=Phase.HERE, active=bit(federation_of(cluster).own))
-        cluster = post.send(_unclaimed(cluster, job.id), origin, Started(job.id, job.start_s))
-        return put(cluster, job.with_(tie=tie))
-    if job.id in cluster.ended and tie.phase is Phase.HERE:
-        return told_over(cluster, job, Ended(job.id, job.state, job.exit_status, job.start_s))
-    if job.id in cluster.ended and tie.phase is Phase.OFFERED:
-        return told_over(give_back(cluster, job.id), job, Declined(job.id))
-    return cluster if job.reason is Reason.FED_JOB_LOCK else give_back(cluster, job.id)
+LOCK_REPLY_TIMEOUT_S = 3
+"""If an origin takes longer to reply, its jobs wait and jobs queued behind them may start."""
+UNUSED_LOCK_TIMEOUT_S = 15
+"""A lock is released by the next scheduling cycle that cannot start the job, or else after this time."""
+LOCK_RETRY_DELAY_S = 1
+"""The delay between a denied lock request and the next one."""
 
 
-def told_over(cluster: Cluster, job: Job, word: Ended | Declined | Signal) -> Cluster:
-    """Say the last word about a copy."""
-    cluster = post.send(_unclaimed(cluster, job.id), origin_of(job.id), word)
-    return put(cluster, job.with_(tie=tie_of(job).with_(phase=Phase.OVER)))
+def on_job_changed(cluster: Cluster, job: Job) -> Cluster:
+    """Report a sibling job's start or end to its origin, and release a lock that it no longer needs."""
+    fed_state, origin = fed_state_of(job), origin_of(job.id)
+    if fed_state.phase is FederationPhase.OFFERED and job.id in cluster.active:
+        fed_state = fed_state.with_(phase=FederationPhase.HERE, active=cluster_bit(federation_of(cluster).own))
+        cluster = post.send(_remove_claim(cluster, job.id), origin, SiblingJobStarted(job.id, job.start_s))
+        return put_job(cluster, job.with_(federation=fed_state))
+    if job.id in cluster.ended and fed_state.phase is FederationPhase.HERE:
+        return send_final_message(cluster, job, SiblingJobEnded(job.id, job.state, job.exit_status, job.start_s))
+    if job.id in cluster.ended and fed_state.phase is FederationPhase.OFFERED:
+        return send_final_message(release_lock(cluster, job.id), job, OfferDeclined(job.id))
+    return cluster if job.reason is Reason.FED_JOB_LOCK else release_lock(cluster, job.id)
 
 
-def may_start(cluster: Cluster, job: Job) -> bool:
-    """Whether this cluster has the lock of a copy."""
-    claim = cluster.claims.get(job.id)
-    return tie_of(job).phase is Phase.HERE or (claim is not None and claim.is_granted is True)
+def send_final_message(cluster: Cluster, job: Job, message: SiblingJobEnded | OfferDeclined | SiblingSignal) -> Cluster:
+    """Send the origin the last message about a sibling job, drop its claim and mark it OVER."""
+    cluster = post.send(_remove_claim(cluster, job.id), origin_of(job.id), message)
+    return put_job(cluster, job.with_(federation=fed_state_of(job).with_(phase=FederationPhase.OVER)))
 
 
-def claim(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """Ask for the lock of a copy that there is room for. That stays its own, as each pass means to start it."""
-    if job.id in cluster.claims or not job.is_pending or not job.priority:
+def holds_lock(cluster: Cluster, job: Job) -> bool:
+    """Return whether this cluster holds the lock of a sibling job and may start it."""
+    claim = cluster.lock_requests.get(job.id)
+    return fed_state_of(job).phase is FederationPhase.HERE or (claim is not None and claim.is_granted is True)
+
+
+def request_lock(cluster: Cluster, job: Job, now_s: int) -> Cluster:
+    """Request the lock of a sibling job that the scheduler wants to start.
+
+    The job's resources stay available meanwhile, because each scheduling cycle plans to start it.
+    """
+    if job.id in cluster.lock_requests or not job.is_pending or not job.priority:
         return cluster
-    cluster = post.send(cluster, origin_of(job.id), Lock(job.id))
-    cluster = cluster.with_(claims=cluster.claims.set(job.id, Claim(cluster.last_letter, now_s)), jobs_changed_s=now_s)
-    return put(cluster, job.with_(reason=Reason.FED_JOB_LOCK, reason_text=None, start_s=0, planned_nodes=0))
+    cluster = post.send(cluster, origin_of(job.id), LockJob(job.id))
+    cluster = cluster.with_(
+        lock_requests=cluster.lock_requests.set(job.id, LockRequest(cluster.last_sibling_message, now_s)),
+        jobs_changed_s=now_s,
+    )
+    return put_job(cluster, job.with_(reason=Reason.FED_JOB_LOCK, reason_text=None, start_s=0, planned_nodes=0))
 
 
-def answered(cluster: Cluster, job_id: int, letter: int, is_granted: bool, now_s: int) -> Cluster:
-    """The origin has answered a letter that asks for the lock; one whose claim was given up counts for nothing."""
-    known = cluster.claims.get(job_id)
-    if known is None or known.letter != letter or known.is_granted is not None:
+def handle_lock_reply(cluster: Cluster, job_id: int, sequence: int, is_granted: bool, now_s: int) -> Cluster:
+    """Record the origin's reply to a lock request. Replies to abandoned requests are ignored."""
+    existing = cluster.lock_requests.get(job_id)
+    if existing is None or existing.message_number != sequence or existing.is_granted is not None:
         return cluster
-    return cluster.with_(claims=cluster.claims.set(job_id, Claim(letter, now_s, is_granted)))
+    return cluster.with_(lock_requests=cluster.lock_requests.set(job_id, LockRequest(sequence, now_s, is_granted)))
 
 
-def give_back(cluster: Cluster, job_id: int) -> Cluster:
-    """Give up a claim, and with it a lock that this cluster has or may get."""
-    known = cluster.claims.get(job_id)
-    if known is not None and known.is_granted is not False:
-        cluster = post.send(cluster, origin_of(job_id), Unlock(job_id))
-    return _unclaimed(cluster, job_id)
+def release_lock(cluster: Cluster, job_id: int) -> Cluster:
+    """Drop a job's lock claim, and send an unlock message unless the lock was denied."""
+    existing = cluster.lock_requests.get(job_id)
+    if existing is not None and existing.is_granted is not False:
+        cluster = post.send(cluster, origin_of(job_id), UnlockJob(job_id))
+    return _remove_claim(cluster, job_id)
 
 
-def _unclaimed(cluster: Cluster, job_id: int) -> Cluster:
-    return cluster.with_(claims=cluster.claims.delete(job_id)) if job_id in cluster.claims else cluster
-
-
-def overdue(cluster: Cluster, now_s: int) -> list[int]:
-    """The jobs whose claims `tend` has to look after."""
-    patience_s = {None: LATE_S, True: UNUSED_S, False: AGAIN_S}
-    return sorted(
-        job_id
-        for job_id, each in cluster.claims.items()
-        if now_s - each.since_s >= patience_s[each.is_granted]
-        and not (each.is_granted is None and post.line_to(cluster, origin_of(job_id)).is_late)
+def _remove_claim(cluster: Cluster, job_id: int) -> Cluster:
+    return (
+        cluster.with_(lock_requests=cluster.lock_requests.delete(job_id))
+        if job_id in cluster.lock_requests
+        else cluster
     )
 
 
-def tend(cluster: Cluster, now_s: int) -> Cluster:
-    """Stop waiting for origins that do not answer, and give up claims that have come to nothing."""
-    for job_id in overdue(cluster, now_s):
-        if cluster.claims[job_id].is_granted is None:
-            cluster = post.with_line(cluster, origin_of(job_id), is_late=True)
+def overdue_claims(cluster: Cluster, now_s: int) -> list[int]:
+    """Return the ids of jobs whose lock claim has timed out."""
+    timeouts_s = {None: LOCK_REPLY_TIMEOUT_S, True: UNUSED_LOCK_TIMEOUT_S, False: LOCK_RETRY_DELAY_S}
+    return sorted(
+        job_id
+        for job_id, lock_claim in cluster.lock_requests.items()
+        if now_s - lock_claim.since_s >= timeouts_s[lock_claim.is_granted]
+        and not (lock_claim.is_granted is None and post.get_channel(cluster, origin_of(job_id)).is_late)
+    )
+
+
+def expire_claims(cluster: Cluster, now_s: int) -> Cluster:
+    """Mark origins with unanswered lock requests as late, and drop overdue unused or denied claims."""
+    for job_id in overdue_claims(cluster, now_s):
+        if cluster.lock_requests[job_id].is_granted is None:
+            cluster = post.update_channel(cluster, origin_of(job_id), is_late=True)
         else:
-            cluster = give_back(cluster, job_id)
+            cluster = release_lock(cluster, job_id)
     return cluster
 
 
-def offered(cluster: Cluster, word: Offered, now_s: int) -> Cluster:
-    """Queue a copy, in the place of an older one; not so one of a run that has begun here."""
-    if (known := cluster.jobs.get(word.job_id)) is not None:
-        has_run = known.tie is None or (known.tie.active and known.tie.round >= word.round)
-        if has_run or known.id in cluster.active:
+def handle_offer(cluster: Cluster, message: ReceivedOffer, now_s: int) -> Cluster:
+    """Queue an offered sibling job, replacing any older copy, or decline it if the submission is rejected.
+
+    The offer is ignored if this run has already started here.
+    """
+    if (existing := cluster.jobs.get(message.job_id)) is not None:
+        has_run = existing.federation is None or (
+            existing.federation.active and existing.federation.round >= message.round
+        )
+        if has_run or existing.id in cluster.active:
             return cluster
-        cluster = withdraw(cluster, known, now_s)
-    if isinstance(word.job, Rejected):
-        return post.send(cluster, origin_of(word.job_id), Declined(word.job_id, word.job.code))
-    since_s = max(now_s, known.submit_s + 1 if known else 0)  # the history tells records apart by it
-    after, reply, _ = submission.submit(cluster, word.job.with_(job_id=word.job_id, now_s=now_s))
+        cluster = withdraw(cluster, existing, now_s)
+    if isinstance(message.job, Rejected):
+        return post.send(cluster, origin_of(message.job_id), OfferDeclined(message.job_id, message.job.code))
+    submit_s = max(now_s, existing.submit_s + 1 if existing else 0)  # accounting keys records by submit time
+    after, reply, _ = submission.submit(cluster, message.job.with_(job_id=message.job_id, now_s=now_s))
     if not isinstance(reply, Submitted):
         assert isinstance(reply, Rejected)
-        return post.send(cluster, origin_of(word.job_id), Declined(word.job_id, reply.code))
-    tie = Tie(word.viable, Phase.OFFERED, round=word.round)
-    return put(after, after.jobs[word.job_id].with_(tie=tie, restarts=word.round, submit_s=since_s))
+        return post.send(cluster, origin_of(message.job_id), OfferDeclined(message.job_id, reply.code))
+    fed_state = JobFederationState(message.viable, FederationPhase.OFFERED, round=message.round)
+    return put_job(
+        after, after.jobs[message.job_id].with_(federation=fed_state, restarts=message.round, submit_s=submit_s)
+    )
 
 
 def withdraw(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """Forget a copy that holds nothing, without a word to its user."""
+    """Remove a sibling job that has no allocation, without notifying its user."""
     revoked = job.with_(state=JobState.CANCELLED, flags=JobFlag.REVOKED, start_s=now_s, end_s=now_s, dependencies=())
-    return drop(put(give_back(cluster, job.id), revoked), revoked).with_(jobs_changed_s=now_s)
+    return remove_job(put_job(release_lock(cluster, job.id), revoked), revoked).with_(jobs_changed_s=now_s)
 
 
-def revoked(cluster: Cluster, job: Job, now_s: int) -> Outcome:
-    """The origin no longer wants this cluster to have the job."""
-    if job.is_pending and tie_of(job).phase is Phase.OFFERED:
+def handle_revoke(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """Remove a sibling job that its origin revoked, or cancel it if it has started."""
+    if job.is_pending and fed_state_of(job).phase is FederationPhase.OFFERED:
         return Outcome(withdraw(cluster, job, now_s))
-    return signalled(cluster, job, Signal(job.id), now_s)
+    return handle_signal(cluster, job, SiblingSignal(job.id), now_s)
 
 
-def signalled(cluster: Cluster, job: Job, word: Signal, now_s: int) -> Outcome:
-    """Cancel or signal a copy, as a user has asked of another cluster."""
+def handle_signal(cluster: Cluster, job: Job, message: SiblingSignal, now_s: int) -> Outcome:
+    """Cancel or signal a sibling job on behalf of another cluster."""
     if job.state.is_finished:
         return Outcome(cluster)
-    if word.requeues:  # its run is not the job's last: nobody gets mail about its end
-        job = job.with_(tie=tie_of(job).with_(requeue="free"), spec=job.spec.with_(mail_type=0))
-    kill = KillJob(0, Target(job.id), word.signal, word.batch_only, word.whole_job, word.steps_only, now_s=now_s)
-    cluster, _, effects = kills.kill(put(cluster, job), kill)
+    if message.requeues:  # the job will run again, so suppress its end mail
+        job = job.with_(federation=fed_state_of(job).with_(requeue="free"), spec=job.spec.with_(mail_type=0))
+    kill = KillJob(
+        0, Target(job.id), message.signal, message.batch_only, message.whole_job, message.steps_only, now_s=now_s
+    )
+    cluster, _, effects = kills.kill(put_job(cluster, job), kill)
     job = cluster.jobs[job.id]
-    if job.state.is_finished and tie_of(job).phase is Phase.OFFERED:
-        cluster = told_over(cluster, job, Ended(job.id, job.state, 0, now_s))
+    if job.state.is_finished and fed_state_of(job).phase is FederationPhase.OFFERED:
+        cluster = send_final_message(cluster, job, SiblingJobEnded(job.id, job.state, 0, now_s))
     return Outcome(cluster, effects=effects)
 
 
-def updated(cluster: Cluster, job: Job | None, word: Updated) -> Outcome:
-    """Change a copy as the job was changed. A slurmctld lends no lock until it has the answer."""
-    if job is not None and word.viable:
-        cluster = put(cluster, job.with_(tie=tie_of(job).with_(viable=word.viable)))
-    if job is None or isinstance(word.change, Rejected):
+def handle_update(cluster: Cluster, job: Job | None, message: ReceivedUpdate) -> Outcome:
+    """Apply the origin's update to a sibling job and send back the result.
+
+    A slurmctld origin grants no lock until it has this reply.
+    """
+    if job is not None and message.viable:
+        cluster = put_job(cluster, job.with_(federation=fed_state_of(job).with_(viable=message.viable)))
+    if job is None or isinstance(message.change, Rejected):
         outcome = Outcome(
-            cluster, word.change if isinstance(word.change, Rejected) else Rejected(Refusal.INVALID_JOB_ID)
+            cluster, message.change if isinstance(message.change, Rejected) else Rejected(Refusal.INVALID_JOB_ID)
         )
     else:
-        outcome = updates.update(cluster, word.change.with_(target=Target(job.id)))
+        outcome = updates.update(cluster, message.change.with_(target=Target(job.id)))
     refusal = outcome.reply.code if isinstance(outcome.reply, Rejected) else None
-    cluster = post.send(outcome.cluster, origin_of(word.job_id), Amended(word.job_id, refusal))
+    cluster = post.send(outcome.cluster, origin_of(message.job_id), CopyUpdated(message.job_id, refusal))
     return Outcome(cluster, effects=outcome.effects)

@@ -1,90 +1,101 @@
-"""Clusters that join and leave, as the registry has it, and what becomes of the jobs that they have shared.
+"""Federation membership changes and their effect on shared jobs.
 
-What runs goes on, and its origin gives up its record. A job that waits stays with its origin, and is cancelled where
-no cluster is left that could run it: a copy never outlives the federation, as nobody knows what else became of the job.
+When a cluster leaves, running jobs continue and their origin closes its record of them. A pending job stays with its
+origin and is cancelled if no viable cluster remains. Pending sibling jobs are always removed, because their state on
+other clusters is unknown.
 """
 
 from immutables import Map
 
 from flurm.core.effects import Effect
 from flurm.core.federation import awaited, copies, origin, post
-from flurm.core.federation.post import federation_of, tie_of
+from flurm.core.federation.post import fed_state_of, federation_of
 from flurm.core.federation.syncing import live_jobs
 from flurm.core.jobs import dependents, lifecycle
 from flurm.core.outcome import Outcome
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job
-from flurm.core.records.letters import Ended
-from flurm.core.records.tables import put
-from flurm.core.records.ties import Member, Membership, Phase, bit, origin_of
+from flurm.core.records.letters import SiblingJobEnded
+from flurm.core.records.tables import put_job
+from flurm.core.records.ties import FederationMember, FederationPhase, Membership, cluster_bit, origin_of
 
 
-def membership(cluster: Cluster) -> Membership | None:
-    """What the registry says; None where the cluster is in no federation."""
-    name = lowered(cluster.settings.cluster_name)
-    sites = {each.name: each for each in cluster.registry.federation_of(name) if each.fed_id}
+def membership_from_registry(cluster: Cluster) -> Membership | None:
+    """Return the cluster's federation membership according to the registry, or None if it has none."""
+    name = ascii_lower(cluster.settings.cluster_name)
+    sites = {site.name: site for site in cluster.registry.federation_of(name) if site.fed_id}
     if name not in sites:
         return None
-    members = {each.fed_id: Member(each.name, each.fed_state, each.features) for each in sites.values()}
+    members = {site.fed_id: FederationMember(site.name, site.fed_state, site.features) for site in sites.values()}
     return Membership(sites[name].federation, sites[name].fed_id, members)
 
 
-def change(cluster: Cluster, now: Membership | None, now_s: int) -> Outcome:
-    """The cluster as a member of this federation, or of none."""
+def apply_membership(cluster: Cluster, after: Membership | None, now_s: int) -> Outcome:
+    """Switch to a new federation membership (or None), handling the siblings that join or leave."""
     before, effects = cluster.federation, list[Effect]()
-    stay = _in_both(before, now)
-    for sibling in sorted(set(before.siblings) - stay) if before is not None else ():
-        cluster, _, more = _part_from(cluster, sibling, now_s)
-        effects += more
-    for job in () if stay else [each for each in cluster.jobs.values() if each.tie is not None]:
-        cluster = put(cluster, _untied(job))
-    cluster = cluster.with_(federation=now, jobs_changed_s=now_s)
-    for sibling in sorted(set(now.siblings) - stay) if now is not None else ():
-        cluster = awaited.ask_again(cluster, sibling)
-    cluster, looked = dependents.look_again(cluster, sorted(cluster.dependent), now_s)
-    return Outcome(cluster, effects=(*effects, *looked))
+    retained = _retained_members(before, after)
+    for sibling in sorted(set(before.siblings) - retained) if before is not None else ():
+        cluster, _, new_effects = _remove_sibling(cluster, sibling, now_s)
+        effects += new_effects
+    for job in (
+        () if retained else [candidate for candidate in cluster.jobs.values() if candidate.federation is not None]
+    ):
+        cluster = put_job(cluster, _unfederate(job))
+    cluster = cluster.with_(federation=after, jobs_changed_s=now_s)
+    for sibling in sorted(set(after.siblings) - retained) if after is not None else ():
+        cluster = awaited.resend_all(cluster, sibling)
+    cluster, dependency_effects = dependents.reevaluate(cluster, sorted(cluster.dependent), now_s)
+    return Outcome(cluster, effects=(*effects, *dependency_effects))
 
 
-def _in_both(before: Membership | None, now: Membership | None) -> set[int]:
-    """The members that stay what they were, this cluster among them; none where it does not."""
-    if before is None or now is None or (before.name, before.own) != (now.name, now.own):
+def _retained_members(before: Membership | None, after: Membership | None) -> set[int]:
+    """Return the ids of unchanged members, or an empty set if this cluster's federation or id changed."""
+    if before is None or after is None or (before.name, before.own) != (after.name, after.own):
         return set()
-    return {number for number, each in now.members.items() if before.number_of(each.name) == number}
+    return {
+        cluster_id for cluster_id, member in after.members.items() if before.cluster_id_of(member.name) == cluster_id
+    }
 
 
-def _part_from(cluster: Cluster, sibling: int, now_s: int) -> Outcome:
-    own, effects = federation_of(cluster).own, list[Effect]()
+def _remove_sibling(cluster: Cluster, sibling: int, now_s: int) -> Outcome:
+    """Detach all jobs, dependencies, watches and queued messages from a departing sibling."""
+    local_id, effects = federation_of(cluster).own, list[Effect]()
     for job in live_jobs(cluster):
-        if origin_of(job.id) == own:
-            cluster, _, more = _without(cluster, job, sibling, now_s)
-            effects += more
-        elif origin_of(job.id) == sibling and tie_of(job).phase is Phase.OFFERED:
+        if origin_of(job.id) == local_id:
+            cluster, _, new_effects = _remove_sibling_from_job(cluster, job, sibling, now_s)
+            effects += new_effects
+        elif origin_of(job.id) == sibling and fed_state_of(job).phase is FederationPhase.OFFERED:
             cluster = copies.withdraw(cluster, job, now_s)
         elif origin_of(job.id) == sibling:
-            cluster = put(cluster, _untied(job))
-    cluster = awaited.give_up(cluster, sibling)
-    watches = Map({job_id: each for job_id, each in cluster.watches.items() if origin_of(job_id) != sibling})
-    return Outcome(post.without_line(cluster.with_(watches=watches), sibling), effects=tuple(effects))
+            cluster = put_job(cluster, _unfederate(job))
+    cluster = awaited.fail_for_sibling(cluster, sibling)
+    watches = Map(
+        {job_id: watch for job_id, watch in cluster.remote_dependencies.items() if origin_of(job_id) != sibling}
+    )
+    return Outcome(post.remove_channel(cluster.with_(remote_dependencies=watches), sibling), effects=tuple(effects))
 
 
-def _without(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Outcome:
-    """What becomes of a job of this cluster."""
-    tie, its = tie_of(job), bit(sibling)
-    if tie.is_elsewhere and tie.holder == sibling:
-        given_up = Ended(job.id, start_s=max(tie.since_s, job.queued_s))
-        job = job.with_(tie=tie.with_(requeue=None), spec=job.spec.with_(requeue=False))  # it may still run there
-        cluster = origin.ended(cluster, job, sibling, given_up, now_s)
-        return Outcome(origin.follow(cluster, job, cluster.jobs[job.id], now_s))
-    job = job.with_(tie=tie.with_(viable=tie.viable & ~its, active=tie.active & ~its))
-    if tie.viable == its and job.is_pending:
+def _remove_sibling_from_job(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Outcome:
+    """Remove a departing sibling from a local job, ending the job if it ran or could only run there."""
+    fed_state, sibling_bit = fed_state_of(job), cluster_bit(sibling)
+    if fed_state.is_on_sibling and fed_state.holder == sibling:
+        end_message = SiblingJobEnded(job.id, start_s=max(fed_state.since_s, job.queued_s))
+        # it may still be running there
+        job = job.with_(federation=fed_state.with_(requeue=None), spec=job.spec.with_(requeue=False))
+        cluster = origin.handle_ended(cluster, job, sibling, end_message, now_s)
+        return Outcome(origin.on_job_changed(cluster, job, cluster.jobs[job.id], now_s))
+    job = job.with_(
+        federation=fed_state.with_(viable=fed_state.viable & ~sibling_bit, active=fed_state.active & ~sibling_bit)
+    )
+    if fed_state.viable == sibling_bit and job.is_pending:
         return lifecycle.cancel_pending(cluster, job, now_s)
-    return Outcome(put(cluster, job))
+    return Outcome(put_job(cluster, job))
 
 
-def _untied(job: Job) -> Job:
-    """The record of a run elsewhere stays REVOKED, and never becomes a job again."""
+def _unfederate(job: Job) -> Job:
+    """Remove a job's federation state. A finished remote run stays REVOKED and cannot be requeued."""
     if job.state.is_finished and job.flags & JobFlag.REVOKED:
-        return job.with_(tie=None, spec=job.spec.with_(requeue=False))
-    return job.with_(tie=None, flags=job.flags & ~JobFlag.REVOKED)
+        return job.with_(federation=None, spec=job.spec.with_(requeue=False))
+    return job.with_(federation=None, flags=job.flags & ~JobFlag.REVOKED)

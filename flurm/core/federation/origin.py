@@ -1,177 +1,221 @@
-"""The origin's part: offering a job, lending its lock, and keeping track of a run elsewhere.
+"""The origin's side of federation: offer jobs, grant their locks and track runs on siblings.
 
-Whatever changes a job, `follow` then looks at which clusters should have it, and writes to those that are to get or
-lose a copy. The other public functions take a sibling's word, which may come twice, and change only the job's tie.
+After any change to a job, `on_job_changed` determines which clusters should have it and sends offers or revocations.
+The `handle_*` functions process sibling messages, which may be duplicated, and update the job's federation state.
 """
 
 import os
 
 from flurm.core.effects import Rejected
 from flurm.core.federation import post
-from flurm.core.federation.post import federation_of, tie_of
-from flurm.core.federation.viable import viable
+from flurm.core.federation.post import fed_state_of, federation_of
+from flurm.core.federation.viable import viable_clusters
 from flurm.core.jobs import lifecycle
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job
-from flurm.core.records.letters import Ended, Offer, Signal
-from flurm.core.records.statuses import exit_parts
-from flurm.core.records.tables import put
-from flurm.core.records.ties import Phase, Tie, bit, clusters_in
+from flurm.core.records.letters import OfferJob, SiblingJobEnded, SiblingSignal
+from flurm.core.records.statuses import split_wait_status
+from flurm.core.records.tables import put_job
+from flurm.core.records.ties import FederationPhase, JobFederationState, cluster_bit, clusters_in
 
 
-def follow(cluster: Cluster, was: Job | None, job: Job, now_s: int) -> Cluster:
-    """Have those clusters that should have a job have it, and no others."""
-    tie, own = _in_phase(cluster, job), bit(federation_of(cluster).own)
-    if tie.is_elsewhere and job.state.is_finished and not (was and was.state.is_finished):
-        cluster = post.send(cluster, tie.holder, Signal(job.id))
-    wanted = _wanted(tie, job, own)
-    for sibling in clusters_in(tie.active & ~wanted & ~own):
-        cluster, tie = _taken_back(cluster, job.id, tie, sibling)
-    for sibling in clusters_in(wanted & ~tie.active & ~own):
+def on_job_changed(cluster: Cluster, previous: Job | None, job: Job, now_s: int) -> Cluster:
+    """Send offers and revocations so that exactly the right clusters have the job, and update REVOKED."""
+    fed_state, local_bit = _with_current_phase(cluster, job), cluster_bit(federation_of(cluster).own)
+    if fed_state.is_on_sibling and job.state.is_finished and not (previous and previous.state.is_finished):
+        cluster = post.send(cluster, fed_state.holder, SiblingSignal(job.id))
+    desired = _desired_clusters(fed_state, job, local_bit)
+    for sibling in clusters_in(fed_state.active & ~desired & ~local_bit):
+        cluster, fed_state = _send_revoke(cluster, job.id, fed_state, sibling)
+    for sibling in clusters_in(desired & ~fed_state.active & ~local_bit):
         if post.is_full(cluster, sibling):
-            cluster, wanted = post.with_line(cluster, sibling, is_behind=True), wanted & ~bit(sibling)
+            cluster, desired = post.update_channel(cluster, sibling, is_behind=True), desired & ~cluster_bit(sibling)
         else:
-            cluster, tie = post.send(cluster, sibling, Offer(job.id)), tie.with_(since_s=now_s)
-    is_shown = wanted & own or job.state.is_finished or (tie.phase is Phase.OFFERED and not wanted)  # else by nobody
-    is_revoked = tie.phase in (Phase.AWAY, Phase.OVER) or not is_shown
-    followed = job.with_(
-        tie=tie.with_(active=wanted),
+            cluster, fed_state = post.send(cluster, sibling, OfferJob(job.id)), fed_state.with_(since_s=now_s)
+    # or no cluster would list it
+    is_shown = (
+        desired & local_bit or job.state.is_finished or (fed_state.phase is FederationPhase.OFFERED and not desired)
+    )
+    is_revoked = fed_state.phase in (FederationPhase.AWAY, FederationPhase.OVER) or not is_shown
+    updated = job.with_(
+        federation=fed_state.with_(active=desired),
         flags=job.flags | JobFlag.REVOKED if is_revoked else job.flags & ~JobFlag.REVOKED,
-        start_s=tie.since_s if tie.phase is Phase.AWAY else job.start_s,
+        start_s=fed_state.since_s if fed_state.phase is FederationPhase.AWAY else job.start_s,
     )
-    return cluster if followed == job else put(cluster, followed).with_(jobs_changed_s=now_s)
+    return cluster if updated == job else put_job(cluster, updated).with_(jobs_changed_s=now_s)
 
 
-def _in_phase(cluster: Cluster, job: Job) -> Tie:
-    """The tie, at the phase to which this cluster's own doing has brought the job."""
-    tie = tie_of(job)
-    if tie.is_elsewhere or job.state.is_finished:
-        return tie
+def _with_current_phase(cluster: Cluster, job: Job) -> JobFederationState:
+    """Return the job's federation state with its phase updated for local starts, holds and requeues."""
+    fed_state = fed_state_of(job)
+    if fed_state.is_on_sibling or job.state.is_finished:
+        return fed_state
     if job.id in cluster.active:
-        return tie.with_(phase=Phase.HERE)
-    phase = Phase.OFFERED if job.priority and not job.dependencies else Phase.KEPT
-    if phase is tie.phase:
-        return tie
-    now = viable(federation_of(cluster), job.spec, is_array=job.array is not None, is_new=False)
-    active = 0 if tie.phase is Phase.OVER else tie.active
-    return tie.with_(
-        phase=phase, viable=tie.viable if isinstance(now, Rejected) else now, active=active, declined=0, holder=0
+        return fed_state.with_(phase=FederationPhase.HERE)
+    phase = FederationPhase.OFFERED if job.priority and not job.dependencies else FederationPhase.KEPT
+    if phase is fed_state.phase:
+        return fed_state
+    clusters = viable_clusters(federation_of(cluster), job.spec, is_array=job.array is not None, is_new=False)
+    active = 0 if fed_state.phase is FederationPhase.OVER else fed_state.active
+    return fed_state.with_(
+        phase=phase,
+        viable=fed_state.viable if isinstance(clusters, Rejected) else clusters,
+        active=active,
+        declined=0,
+        holder=0,
     )
 
 
-def _wanted(tie: Tie, job: Job, own: int) -> int:
-    if tie.phase is Phase.HERE:
-        return own
-    if tie.phase in (Phase.AWAY, Phase.OVER):
-        return bit(tie.holder)
-    if tie.phase is Phase.LENT:
-        return tie.active & (bit(tie.holder) | own) if job.kill_requested_s or job.state.is_finished else tie.active
-    willing = tie.viable & ~tie.declined
-    return willing if tie.phase is Phase.OFFERED and not job.state.is_finished else willing & own
+def _desired_clusters(fed_state: JobFederationState, job: Job, local_bit: int) -> int:
+    """Return the mask of the clusters that should have the job in its current phase."""
+    if fed_state.phase is FederationPhase.HERE:
+        return local_bit
+    if fed_state.phase in (FederationPhase.AWAY, FederationPhase.OVER):
+        return cluster_bit(fed_state.holder)
+    if fed_state.phase is FederationPhase.LENT:
+        return (
+            fed_state.active & (cluster_bit(fed_state.holder) | local_bit)
+            if job.kill_requested_s or job.state.is_finished
+            else fed_state.active
+        )
+    candidates = fed_state.viable & ~fed_state.declined
+    return (
+        candidates
+        if fed_state.phase is FederationPhase.OFFERED and not job.state.is_finished
+        else candidates & local_bit
+    )
 
 
-def _taken_back(cluster: Cluster, job_id: int, tie: Tie, sibling: int) -> tuple[Cluster, Tie]:
-    cluster = post.send(cluster, sibling, Ended(job_id))
-    return cluster, tie.with_(active=tie.active & ~bit(sibling), amended=cluster.last_letter)
+def _send_revoke(
+    cluster: Cluster, job_id: int, fed_state: JobFederationState, sibling: int
+) -> tuple[Cluster, JobFederationState]:
+    """Revoke a sibling's copy. Return the cluster and the job's updated federation state."""
+    cluster = post.send(cluster, sibling, SiblingJobEnded(job_id))
+    return cluster, fed_state.with_(
+        active=fed_state.active & ~cluster_bit(sibling), amended=cluster.last_sibling_message
+    )
 
 
-def offer_anew(cluster: Cluster, job: Job, sibling: int) -> Cluster:
-    """Take back what a sibling has of a waiting job; `follow` gives it another copy, if it should have one."""
-    cluster, tie = _taken_back(cluster, job.id, tie_of(job), sibling)
-    return put(cluster, job.with_(tie=tie))
+def revoke_for_reoffer(cluster: Cluster, job: Job, sibling: int) -> Cluster:
+    """Revoke a sibling's copy of a pending job. `on_job_changed` offers a new one if appropriate."""
+    cluster, fed_state = _send_revoke(cluster, job.id, fed_state_of(job), sibling)
+    return put_job(cluster, job.with_(federation=fed_state))
 
 
-def is_holder(job: Job, sibling: int) -> bool:
-    """Whether a sibling has the lock, and is still wanted to run the job."""
-    tie = tie_of(job)
-    is_wanted = not (job.kill_requested_s or tie.requeue or job.state.is_finished)
-    return tie.is_elsewhere and tie.holder == sibling and is_wanted
+def is_lock_holder(job: Job, sibling: int) -> bool:
+    """Return whether the sibling holds the job's lock and the job is not cancelled, requeued or finished."""
+    fed_state = fed_state_of(job)
+    should_run = not (job.kill_requested_s or fed_state.requeue or job.state.is_finished)
+    return fed_state.is_on_sibling and fed_state.holder == sibling and should_run
 
 
-def is_outdated_at(cluster: Cluster, job: Job, sibling: int) -> bool:
-    """Whether a sibling may have a copy that is no longer the job, as a letter about that has yet to arrive."""
-    return post.may_lack(cluster, sibling, tie_of(job).amended)
+def has_stale_copy(cluster: Cluster, job: Job, sibling: int) -> bool:
+    """Return whether the sibling has yet to acknowledge the job's latest update or revocation."""
+    return post.has_unacked_up_to(cluster, sibling, fed_state_of(job).amended)
 
 
-def lend(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Cluster:
-    """Give the lock to who asks for it, if it is free and he has the job as it is now."""
-    tie = tie_of(job)
-    if not tie.active & bit(sibling):
-        return cluster if post.is_full(cluster, sibling) else offer_anew(cluster, job, sibling)
-    if not tie.is_free or not job.is_pending or is_outdated_at(cluster, job, sibling):
+def handle_lock_request(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Cluster:
+    """Grant a job's lock to a sibling if the lock is free and the sibling's copy is current."""
+    fed_state = fed_state_of(job)
+    if not fed_state.active & cluster_bit(sibling):
+        return cluster if post.is_full(cluster, sibling) else revoke_for_reoffer(cluster, job, sibling)
+    if not fed_state.is_lock_available or not job.is_pending or has_stale_copy(cluster, job, sibling):
         return cluster
-    return put(cluster, job.with_(tie=tie.with_(phase=Phase.LENT, holder=sibling, since_s=now_s)))
+    return put_job(
+        cluster, job.with_(federation=fed_state.with_(phase=FederationPhase.LENT, holder=sibling, since_s=now_s))
+    )
 
 
-def given_back(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Outcome:
-    """The holder has not started the job; where it was cancelled meanwhile, it ends now."""
-    tie = tie_of(job)
-    if tie.phase is not Phase.LENT or tie.holder != sibling:
+def handle_unlock(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Outcome:
+    """Take back an unused lock, and end the job if it was cancelled in the meantime."""
+    fed_state = fed_state_of(job)
+    if fed_state.phase is not FederationPhase.LENT or fed_state.holder != sibling:
         return Outcome(cluster)
-    job = job.with_(tie=tie.with_(phase=Phase.OFFERED, holder=0))
+    job = job.with_(federation=fed_state.with_(phase=FederationPhase.OFFERED, holder=0))
     if job.kill_requested_s and job.is_pending:
         return lifecycle.cancel_pending(cluster, job, now_s)
-    return Outcome(put(cluster, job))
+    return Outcome(put_job(cluster, job))
 
 
-def declined(cluster: Cluster, job: Job, sibling: int) -> Cluster:
-    """A sibling has no copy."""
-    tie, its = tie_of(job), bit(sibling)
-    if tie.holder == sibling or not tie.active & its:
+def handle_declined(cluster: Cluster, job: Job, sibling: int) -> Cluster:
+    """Record that a sibling declined the job and has no copy."""
+    fed_state, sibling_bit = fed_state_of(job), cluster_bit(sibling)
+    if fed_state.holder == sibling or not fed_state.active & sibling_bit:
         return cluster
-    return put(cluster, job.with_(tie=tie.with_(active=tie.active & ~its, declined=tie.declined | its)))
-
-
-def started(cluster: Cluster, job: Job, sibling: int, start_s: int) -> Cluster:
-    """A sibling runs the job."""
-    tie = tie_of(job)
-    if tie.phase is Phase.AWAY or not _speaks_for(job, sibling, start_s):
-        return cluster
-    away = tie.with_(phase=Phase.AWAY, holder=sibling, since_s=start_s)
-    return put(cluster, _not_waiting(job).with_(tie=away))
-
-
-def ended(cluster: Cluster, job: Job, sibling: int, word: Ended, now_s: int) -> Cluster:
-    """The job is over on a sibling, which has told its user; it waits again where somebody or its exit code says so."""
-    if not _speaks_for(job, sibling, word.start_s):
-        return cluster
-    tie = tie_of(job)
-    for other in clusters_in(tie.active & ~bit(sibling) & ~bit(federation_of(cluster).own)):
-        cluster, tie = _taken_back(cluster, job.id, tie, other)
-    over = job.with_(tie=tie.with_(phase=Phase.OVER, holder=sibling, active=bit(sibling), requeue=None))
-    if job.state.is_finished:
-        return put(cluster, over)
-    state = word.state if word.state.is_finished else JobState.CANCELLED
-    over = _not_waiting(over).with_(
-        state=state, exit_status=word.exit_status, start_s=word.start_s or now_s, end_s=max(now_s, word.start_s)
+    return put_job(
+        cluster,
+        job.with_(
+            federation=fed_state.with_(
+                active=fed_state.active & ~sibling_bit, declined=fed_state.declined | sibling_bit
+            )
+        ),
     )
-    how = tie.requeue or _requeue_for_its_code(cluster, over)
-    if how is None:
-        return put(cluster, over)
-    over = over.with_(flags=over.flags | JobFlag.SPECIAL_EXIT) if how == "special" else over
-    return lifecycle.waiting_anew(cluster, over, now_s, hold=how != "free", delay=True)
 
 
-def _speaks_for(job: Job, sibling: int, start_s: int) -> bool:
-    """Whether what a sibling says of a run is true of the job. A slurmctld says things twice, also after a requeue;
-    and it starts a job that is its alone without the lock where it cannot reach the origin."""
-    tie = tie_of(job)
+def handle_started(cluster: Cluster, job: Job, sibling: int, start_s: int) -> Cluster:
+    """Record that a sibling started the job."""
+    fed_state = fed_state_of(job)
+    if fed_state.phase is FederationPhase.AWAY or not _is_valid_run_report(job, sibling, start_s):
+        return cluster
+    away = fed_state.with_(phase=FederationPhase.AWAY, holder=sibling, since_s=start_s)
+    return put_job(cluster, _clear_pending_fields(job).with_(federation=away))
+
+
+def handle_ended(cluster: Cluster, job: Job, sibling: int, message: SiblingJobEnded, now_s: int) -> Cluster:
+    """Record that a job ended on a sibling, and requeue it if a request or its exit code requires that.
+
+    The sibling has already notified the user.
+    """
+    if not _is_valid_run_report(job, sibling, message.start_s):
+        return cluster
+    fed_state = fed_state_of(job)
+    for other in clusters_in(fed_state.active & ~cluster_bit(sibling) & ~cluster_bit(federation_of(cluster).own)):
+        cluster, fed_state = _send_revoke(cluster, job.id, fed_state, other)
+    finished = job.with_(
+        federation=fed_state.with_(
+            phase=FederationPhase.OVER, holder=sibling, active=cluster_bit(sibling), requeue=None
+        )
+    )
+    if job.state.is_finished:
+        return put_job(cluster, finished)
+    state = message.state if message.state.is_finished else JobState.CANCELLED
+    finished = _clear_pending_fields(finished).with_(
+        state=state,
+        exit_status=message.exit_status,
+        start_s=message.start_s or now_s,
+        end_s=max(now_s, message.start_s),
+    )
+    requeue_mode = fed_state.requeue or _requeue_mode_for_exit(cluster, finished)
+    if requeue_mode is None:
+        return put_job(cluster, finished)
+    finished = finished.with_(flags=finished.flags | JobFlag.SPECIAL_EXIT) if requeue_mode == "special" else finished
+    return lifecycle.requeue_silently(cluster, finished, now_s, hold=requeue_mode != "free", delay=True)
+
+
+def _is_valid_run_report(job: Job, sibling: int, start_s: int) -> bool:
+    """Return whether a sibling's start or end report applies to the job's current run.
+
+    A slurmctld repeats reports, even after a requeue. If it cannot reach the origin, it also starts a job without the
+    lock when it has the only copy.
+    """
+    fed_state = fed_state_of(job)
     if job.restarts and start_s < min(job.queued_s, job.spec.begin_s):
         return False
-    if tie.is_elsewhere:
-        return tie.holder == sibling
-    may_have_it = tie.doubts | (tie.active if tie.phase is Phase.OFFERED else 0)
-    return job.is_pending and bool(may_have_it & bit(sibling))
+    if fed_state.is_on_sibling:
+        return fed_state.holder == sibling
+    candidates = fed_state.unsynced_siblings | (fed_state.active if fed_state.phase is FederationPhase.OFFERED else 0)
+    return job.is_pending and bool(candidates & cluster_bit(sibling))
 
 
-def _requeue_for_its_code(cluster: Cluster, job: Job) -> str | None:
-    if not job.may_begin_anew or job.state is not JobState.FAILED or not os.WIFEXITED(job.exit_status & 0xFFFF):
+def _requeue_mode_for_exit(cluster: Cluster, job: Job) -> str | None:
+    """Return "special" for a RequeueExitHold code, "free" for a RequeueExit code, otherwise None."""
+    if not job.can_requeue or job.state is not JobState.FAILED or not os.WIFEXITED(job.exit_status & 0xFFFF):
         return None
-    code, settings = exit_parts(job.exit_status)[0], cluster.settings
+    code, settings = split_wait_status(job.exit_status)[0], cluster.settings
     return "special" if code in settings.requeue_exit_hold else "free" if code in settings.requeue_exit else None
 
 
-def _not_waiting(job: Job) -> Job:
+def _clear_pending_fields(job: Job) -> Job:
     return job.with_(reason=Reason.NONE, reason_text=None, planned_nodes=0, dependencies=())

@@ -1,85 +1,95 @@
-"""Letters for siblings. They are replicated, so whoever leads next sends what the last one may have sent already."""
+"""The outbox of messages to siblings. It is replicated, so a new leader resends unacknowledged messages."""
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.core.records.letters import Amend, Letter, Line, Offer, Said
-from flurm.core.records.ties import Membership, Tie
+from flurm.core.records.letters import OfferJob, OutboxEntry, SiblingChannel, UpdateCopy, VerbatimMessage
+from flurm.core.records.ties import JobFederationState, Membership
 
-FULL = 10_000
-"""A sibling for which so many letters wait gets none that it can do without."""
-_NO_LINE = Line()
-_A_SECOND = 24
-"""Numbers go with the clock, by so many bits: they rise even where a cluster goes on from a backup, or from nothing."""
+MAX_QUEUED_MESSAGES = 10_000
+"""With this many queued messages, a sibling is sent only essential ones."""
+_EMPTY_CHANNEL = SiblingChannel()
+_TIME_SHIFT_BITS = 24
+"""Sequence numbers start at the time shifted by this many bits, so they increase even after a restore or a loss of
+state.
+"""
 
 
 def federation_of(cluster: Cluster) -> Membership:
-    """That of a cluster that is in one."""
+    """Return the cluster's federation membership, which must exist."""
     assert cluster.federation is not None
     return cluster.federation
 
 
-def tie_of(job: Job) -> Tie:
-    """That of a job that has one."""
-    assert job.tie is not None
-    return job.tie
+def fed_state_of(job: Job) -> JobFederationState:
+    """Return the job's federation state, which must exist."""
+    assert job.federation is not None
+    return job.federation
 
 
-def line_to(cluster: Cluster, sibling: int) -> Line:
-    """The line to a sibling."""
-    return cluster.lines.get(sibling, _NO_LINE)
+def get_channel(cluster: Cluster, sibling: int) -> SiblingChannel:
+    """Return the state of the message channel to a sibling."""
+    return cluster.sibling_channels.get(sibling, _EMPTY_CHANNEL)
 
 
-def with_line(cluster: Cluster, sibling: int, **changes: object) -> Cluster:
-    """The cluster with that line changed."""
-    return cluster.with_(lines=cluster.lines.set(sibling, line_to(cluster, sibling).with_(**changes)))
+def update_channel(cluster: Cluster, sibling: int, **changes: object) -> Cluster:
+    """Return the cluster with the given fields of a sibling's channel replaced."""
+    return cluster.with_(
+        sibling_channels=cluster.sibling_channels.set(sibling, get_channel(cluster, sibling).with_(**changes))
+    )
 
 
-def dated(cluster: Cluster, now_s: int) -> Cluster:
-    """The cluster, about to write letters at this time."""
-    return cluster.with_(last_letter=max(cluster.last_letter, now_s << _A_SECOND))
+def advance_sequence(cluster: Cluster, now_s: int) -> Cluster:
+    """Raise the message sequence number to at least the value derived from the current time."""
+    return cluster.with_(last_sibling_message=max(cluster.last_sibling_message, now_s << _TIME_SHIFT_BITS))
 
 
-def send(cluster: Cluster, sibling: int, word: Said | Offer | Amend) -> Cluster:
-    """Write a letter, whose number `last_letter` is then."""
+def send(cluster: Cluster, sibling: int, message: VerbatimMessage | OfferJob | UpdateCopy) -> Cluster:
+    """Queue a message for a sibling under the next sequence number. Non-members are ignored."""
     if sibling not in federation_of(cluster).members:
         return cluster
-    place, number = line_to(cluster, sibling).end, cluster.last_letter + 1
-    letters = cluster.letters.set(_key(sibling, place), Letter(number, word))
-    return with_line(cluster.with_(letters=letters, last_letter=number), sibling, end=place + 1)
+    position, sequence = get_channel(cluster, sibling).end, cluster.last_sibling_message + 1
+    messages = cluster.sibling_outbox.set(_message_key(sibling, position), OutboxEntry(sequence, message))
+    return update_channel(
+        cluster.with_(sibling_outbox=messages, last_sibling_message=sequence), sibling, end=position + 1
+    )
 
 
 def is_full(cluster: Cluster, sibling: int) -> bool:
-    """Whether FULL letters wait for it."""
-    line = line_to(cluster, sibling)
-    return line.end - line.first >= FULL
+    """Return whether a sibling's outbox has reached `MAX_QUEUED_MESSAGES`."""
+    channel = get_channel(cluster, sibling)
+    return channel.end - channel.first >= MAX_QUEUED_MESSAGES
 
 
-def waiting(cluster: Cluster, sibling: int, most: int = 1) -> list[Letter]:
-    """The oldest letters for it."""
-    line = line_to(cluster, sibling)
-    return [cluster.letters[_key(sibling, place)] for place in range(line.first, min(line.end, line.first + most))]
+def peek_messages(cluster: Cluster, sibling: int, limit: int = 1) -> list[OutboxEntry]:
+    """Return up to `limit` of the oldest unacknowledged messages for a sibling."""
+    channel = get_channel(cluster, sibling)
+    return [
+        cluster.sibling_outbox[_message_key(sibling, position)]
+        for position in range(channel.first, min(channel.end, channel.first + limit))
+    ]
 
 
-def may_lack(cluster: Cluster, sibling: int, number: int) -> bool:
-    """Whether a letter that was written up to this number still waits for it."""
-    return any(letter.number <= number for letter in waiting(cluster, sibling))
+def has_unacked_up_to(cluster: Cluster, sibling: int, sequence: int) -> bool:
+    """Return whether a sibling has an unacknowledged message with at most this sequence number."""
+    return any(entry.number <= sequence for entry in peek_messages(cluster, sibling))
 
 
-def confirmed(cluster: Cluster, sibling: int, number: int) -> Cluster:
-    """Forget its letters up to this one."""
-    line, letters = line_to(cluster, sibling), cluster.letters.mutate()
-    first = line.first
-    while first < line.end and letters[_key(sibling, first)].number <= number:
-        del letters[_key(sibling, first)]
+def acknowledge(cluster: Cluster, sibling: int, sequence: int) -> Cluster:
+    """Drop a sibling's queued messages up to a sequence number, and clear its late flag."""
+    channel, messages = get_channel(cluster, sibling), cluster.sibling_outbox.mutate()
+    first = channel.first
+    while first < channel.end and messages[_message_key(sibling, first)].number <= sequence:
+        del messages[_message_key(sibling, first)]
         first += 1
-    return with_line(cluster.with_(letters=letters.finish()), sibling, first=first, is_late=False)
+    return update_channel(cluster.with_(sibling_outbox=messages.finish()), sibling, first=first, is_late=False)
 
 
-def without_line(cluster: Cluster, sibling: int) -> Cluster:
-    """Forget all about a line."""
-    cluster = confirmed(cluster, sibling, cluster.last_letter)
-    return cluster.with_(lines=cluster.lines.delete(sibling))
+def remove_channel(cluster: Cluster, sibling: int) -> Cluster:
+    """Delete a sibling's channel and all its queued messages."""
+    cluster = acknowledge(cluster, sibling, cluster.last_sibling_message)
+    return cluster.with_(sibling_channels=cluster.sibling_channels.delete(sibling))
 
 
-def _key(sibling: int, place: int) -> int:
-    return place << 6 | sibling
+def _message_key(sibling: int, position: int) -> int:
+    """Pack a queue position and a sibling id into one table key."""
+    return position << 6 | sibling

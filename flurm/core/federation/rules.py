@@ -1,4 +1,4 @@
-"""The commands of a federation, and what follows in one from every command."""
+"""The rules for federation commands, and the federation processing that follows every command."""
 
 from collections.abc import Callable
 from operator import attrgetter
@@ -11,176 +11,223 @@ from flurm.core.jobs import kills, requeues
 from flurm.core.jobs.targets import Target
 from flurm.core.machine import Rule
 from flurm.core.outcome import Outcome, rejected
-from flurm.core.records import letters as said
+from flurm.core.records import letters as fed_messages
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
-from flurm.core.records.ties import Phase, origin_of
+from flurm.core.records.ties import FederationPhase, origin_of
 
-_FOLLOWED = attrgetter("tie", "state", "flags", "dependencies")
-_REFUSED = Rejected(Refusal.FED_JOB_LOCK)
+_TRACKED_FIELDS = attrgetter("federation", "state", "flags", "dependencies")
+_LOCK_DENIED = Rejected(Refusal.FED_JOB_LOCK)
 
 
-def carry_out(
-    rule: Rule, cluster: Cluster, command: c.AnyCommand, settle: Callable[[Outcome, int], Outcome]
+def apply_federated(
+    rule: Rule, cluster: Cluster, command: c.AnyCommand, propagate: Callable[[Outcome, int], Outcome]
 ) -> Outcome:
-    """Apply a command in a federation, or one by which a cluster may come into one; `settle` is what `apply` has follow
-    each rule."""
+    """Apply a command on a cluster that is in or may join a federation, and notify siblings of job changes.
+
+    `propagate` is the step that `apply` runs after every rule.
+    """
     before, now_s = cluster, command.now_s
     if cluster.federation is None:
         outcome = rule(cluster, command)
     else:
-        around, cluster = orders.AROUND.get(type(command)), post.dated(cluster, now_s)
-        outcome = rule(cluster, command) if around is None else around(rule, cluster, command)
-    if isinstance(command, c.NAMING_MEMBERS) and (now := members.membership(outcome.cluster)) != before.federation:
-        after, _, effects = members.change(post.dated(outcome.cluster, now_s), now, now_s)
+        wrapper, cluster = orders.WRAPPERS.get(type(command)), post.advance_sequence(cluster, now_s)
+        outcome = rule(cluster, command) if wrapper is None else wrapper(rule, cluster, command)
+    if (
+        isinstance(command, c.FEDERATION_MEMBERSHIP_COMMANDS)
+        and (new_membership := members.membership_from_registry(outcome.cluster)) != before.federation
+    ):
+        after, _, effects = members.apply_membership(
+            post.advance_sequence(outcome.cluster, now_s), new_membership, now_s
+        )
         outcome = Outcome(after, outcome.reply, (*outcome.effects, *effects, ScheduleSoon(), SiblingsChanged()))
-    after, reply, effects = settle(outcome, now_s)
-    followed = before
-    while after.federation is not None and after.jobs is not followed.jobs:
-        followed = _follow(followed, after, now_s)
-        after, _, more = settle(Outcome(followed), now_s)
-        effects += more
-    return Outcome(after, reply, effects if after.letters is before.letters else (*effects, SiblingsChanged()))
+    after, reply, effects = propagate(outcome, now_s)
+    notified = before
+    while after.federation is not None and after.jobs is not notified.jobs:
+        notified = _notify_siblings(notified, after, now_s)
+        after, _, new_effects = propagate(Outcome(notified), now_s)
+        effects += new_effects
+    return Outcome(
+        after, reply, effects if after.sibling_outbox is before.sibling_outbox else (*effects, SiblingsChanged())
+    )
 
 
-def _follow(before: Cluster, cluster: Cluster, now_s: int) -> Cluster:
-    """Tell siblings what they need to know of the jobs that have changed."""
+def _notify_siblings(before: Cluster, cluster: Cluster, now_s: int) -> Cluster:
+    """Queue the sibling messages for all jobs that changed since `before`."""
     federation = federation_of(cluster)
     for job_id in changed_jobs(before, cluster):
-        was, job = before.jobs.get(job_id), cluster.jobs.get(job_id)
-        if job is None or (was is not None and _is_no_news(cluster, was, job)):
+        previous, job = before.jobs.get(job_id), cluster.jobs.get(job_id)
+        if job is None or (previous is not None and _is_irrelevant_change(cluster, previous, job)):
             continue
-        if job.dependencies or (was is not None and was.dependencies):
-            cluster = awaited.follow(cluster, was, job)
-        if job.tie is not None and origin_of(job_id) == federation.own:
-            cluster = origin.follow(cluster, was, job, now_s)
-        elif job.tie is not None:
-            cluster = copies.follow(cluster, job)
+        if job.dependencies or (previous is not None and previous.dependencies):
+            cluster = awaited.on_job_changed(cluster, previous, job)
+        if job.federation is not None and origin_of(job_id) == federation.own:
+            cluster = origin.on_job_changed(cluster, previous, job, now_s)
+        elif job.federation is not None:
+            cluster = copies.on_job_changed(cluster, job)
     return cluster
 
 
-def _is_no_news(cluster: Cluster, was: Job, job: Job) -> bool:
-    """A scheduling pass tells thousands of jobs why they wait."""
-    if was == job:
+def _is_irrelevant_change(cluster: Cluster, previous: Job, job: Job) -> bool:
+    """Return whether a job change needs no federation processing.
+
+    This is a fast path for scheduling cycles, which update thousands of pending reasons.
+    """
+    if previous == job:
         return True
-    is_watched = job.id in cluster.claims or (job.tie is not None and job.tie.phase is Phase.AWAY)
-    return _FOLLOWED(was) == _FOLLOWED(job) and bool(was.priority) == bool(job.priority) and not is_watched
+    is_watched = job.id in cluster.lock_requests or (
+        job.federation is not None and job.federation.phase is FederationPhase.AWAY
+    )
+    return (
+        _TRACKED_FIELDS(previous) == _TRACKED_FIELDS(job)
+        and bool(previous.priority) == bool(job.priority)
+        and not is_watched
+    )
 
 
-def hear(cluster: Cluster, command: c.Hear) -> Outcome:
-    """Take what a sibling says, in its order; what has a number that was heard before changes nothing."""
+def receive_messages(cluster: Cluster, command: c.ReceiveSiblingMessages) -> Outcome:
+    """Process a sibling's messages in order, skipping duplicates, and reply to a trailing lock request."""
     sibling, now_s, effects = command.sibling, command.now_s, list[Effect]()
     if cluster.federation is None or sibling not in cluster.federation.siblings:
         return rejected(cluster, Refusal.INVALID_CLUSTER_NAME)
-    for number, word in command.words:
-        heard = post.line_to(cluster, sibling).heard
-        if 0 < number < heard or (0 < number == heard and not isinstance(word, said.Sync)):
+    for sequence, message in command.messages:
+        last_received = post.get_channel(cluster, sibling).last_received
+        if 0 < sequence < last_received or (
+            0 < sequence == last_received and not isinstance(message, fed_messages.SiblingSync)
+        ):
             continue
-        cluster, _, more = _take(post.with_line(cluster, sibling, heard=number), sibling, word, now_s)
-        effects += more
-    last = command.words[-1][1] if command.words else None
-    if not isinstance(last, said.Lock):
+        cluster, _, new_effects = _dispatch_message(
+            post.update_channel(cluster, sibling, last_received=sequence), sibling, message, now_s
+        )
+        effects += new_effects
+    last = command.messages[-1][1] if command.messages else None
+    if not isinstance(last, fed_messages.LockJob):
         return Outcome(cluster.with_(jobs_changed_s=now_s), effects=(*effects, ScheduleSoon()))
-    job = _own(cluster, last.job_id)
-    return Outcome(cluster, Done() if job is not None and origin.is_holder(job, sibling) else _REFUSED, tuple(effects))
+    job = _find_origin_job(cluster, last.job_id)
+    return Outcome(
+        cluster, Done() if job is not None and origin.is_lock_holder(job, sibling) else _LOCK_DENIED, tuple(effects)
+    )
 
 
-def _own(cluster: Cluster, job_id: int) -> Job | None:
+def _find_origin_job(cluster: Cluster, job_id: int) -> Job | None:
+    """Return the job if it is a federated non-array job that originates here, otherwise None."""
     job = cluster.jobs.get(job_id)
-    return job if job and job.tie and origin_of(job_id) == federation_of(cluster).own and not job.array else None
+    return job if job and job.federation and origin_of(job_id) == federation_of(cluster).own and not job.array else None
 
 
-def _take(cluster: Cluster, sibling: int, word: c.Heard, now_s: int) -> Outcome:
-    if isinstance(word, said.Sync):
-        return syncing.reconcile(cluster, sibling, word, now_s)
-    job = cluster.jobs.get(word.job_id)
-    if origin_of(word.job_id) != federation_of(cluster).own:
-        return _of_a_copy(cluster, job if job is not None and job.tie is not None else None, sibling, word, now_s)
-    if isinstance(word, said.Verdicts) and job is not None:
-        return awaited.judged(cluster, job, sibling, word, now_s)
-    if (job := _own(cluster, word.job_id)) is not None:
-        return _at_the_origin(cluster, job, sibling, word, now_s)
-    is_told = isinstance(word, said.Lock) and not post.is_full(cluster, sibling)
-    return Outcome(post.send(cluster, sibling, said.Ended(word.job_id)) if is_told else cluster)
+def _dispatch_message(cluster: Cluster, sibling: int, message: c.InboundMessage, now_s: int) -> Outcome:
+    """Route one sibling message to the sync, dependency, origin or sibling job handler."""
+    if isinstance(message, fed_messages.SiblingSync):
+        return syncing.reconcile(cluster, sibling, message, now_s)
+    job = cluster.jobs.get(message.job_id)
+    if origin_of(message.job_id) != federation_of(cluster).own:
+        return _handle_as_sibling(
+            cluster, job if job is not None and job.federation is not None else None, sibling, message, now_s
+        )
+    if isinstance(message, fed_messages.DependencyUpdate) and job is not None:
+        return awaited.handle_results(cluster, job, sibling, message, now_s)
+    if (job := _find_origin_job(cluster, message.job_id)) is not None:
+        return _handle_as_origin(cluster, job, sibling, message, now_s)
+    should_revoke = isinstance(message, fed_messages.LockJob) and not post.is_full(cluster, sibling)
+    return Outcome(
+        post.send(cluster, sibling, fed_messages.SiblingJobEnded(message.job_id)) if should_revoke else cluster
+    )
 
 
-def _of_a_copy(cluster: Cluster, job: Job | None, sibling: int, word: said.Word, now_s: int) -> Outcome:
-    """Only its origin has a say; but a slurmctld that cannot reach that passes a user's signal on by itself."""
-    if isinstance(word, said.Signal) and job is not None:
-        return copies.signalled(cluster, job, word, now_s)
-    match word if origin_of(word.job_id) == sibling else None:
-        case c.Offered() as offer:
-            return Outcome(copies.offered(cluster, offer, now_s))
-        case c.Updated() as change:
-            return copies.updated(cluster, job, change)
-        case said.Ended() if job is not None:
-            return copies.revoked(cluster, job, now_s)
-        case said.Awaits() as awaits:
-            return Outcome(awaited.watch(cluster, awaits, now_s))
+def _handle_as_sibling(
+    cluster: Cluster, job: Job | None, sibling: int, message: fed_messages.SiblingMessage, now_s: int
+) -> Outcome:
+    """Handle a message about a job that originates on another cluster.
+
+    Only the origin's messages count, except for signals, which a slurmctld forwards directly if it cannot reach the
+    origin.
+    """
+    if isinstance(message, fed_messages.SiblingSignal) and job is not None:
+        return copies.handle_signal(cluster, job, message, now_s)
+    match message if origin_of(message.job_id) == sibling else None:
+        case c.ReceivedOffer() as offer:
+            return Outcome(copies.handle_offer(cluster, offer, now_s))
+        case c.ReceivedUpdate() as change:
+            return copies.handle_update(cluster, job, change)
+        case fed_messages.SiblingJobEnded() if job is not None:
+            return copies.handle_revoke(cluster, job, now_s)
+        case fed_messages.RemoteDependencies() as watch_request:
+            return Outcome(awaited.add_watch(cluster, watch_request, now_s))
     return Outcome(cluster)
 
 
-def _at_the_origin(cluster: Cluster, job: Job, sibling: int, word: said.Word, now_s: int) -> Outcome:
+def _handle_as_origin(
+    cluster: Cluster, job: Job, sibling: int, message: fed_messages.SiblingMessage, now_s: int
+) -> Outcome:
+    """Handle a sibling's message about a job that originates on this cluster."""
     target = Target(job.id)
-    match word:
-        case said.Lock():
-            cluster = origin.lend(cluster, job, sibling, now_s)
-        case said.Unlock():
-            return origin.given_back(cluster, job, sibling, now_s)
-        case said.Started():
-            cluster = origin.started(cluster, job, sibling, word.start_s)
-        case said.Ended():
-            cluster = origin.ended(cluster, job, sibling, word, now_s)
-        case said.Declined():
-            cluster = origin.declined(cluster, job, sibling)
-        case said.Amended() if word.refusal and job.is_pending and post.tie_of(job).phase is Phase.OFFERED:
-            cluster = origin.offer_anew(cluster, job, sibling)
-        case said.Signal():
-            kill = c.KillJob(word.user_id, target, word.signal, now_s=now_s)
+    match message:
+        case fed_messages.LockJob():
+            cluster = origin.handle_lock_request(cluster, job, sibling, now_s)
+        case fed_messages.UnlockJob():
+            return origin.handle_unlock(cluster, job, sibling, now_s)
+        case fed_messages.SiblingJobStarted():
+            cluster = origin.handle_started(cluster, job, sibling, message.start_s)
+        case fed_messages.SiblingJobEnded():
+            cluster = origin.handle_ended(cluster, job, sibling, message, now_s)
+        case fed_messages.OfferDeclined():
+            cluster = origin.handle_declined(cluster, job, sibling)
+        case fed_messages.CopyUpdated() if (
+            message.refusal and job.is_pending and post.fed_state_of(job).phase is FederationPhase.OFFERED
+        ):
+            cluster = origin.revoke_for_reoffer(cluster, job, sibling)
+        case fed_messages.SiblingSignal():
+            kill = c.KillJob(message.user_id, target, message.signal, now_s=now_s)
             return orders.kill(kills.kill, cluster, kill)
-        case said.Requeue() if origin.is_holder(job, sibling):
-            requeue = c.RequeueJob(0, target, word.hold, word.special_exit, now_s=now_s)
+        case fed_messages.SiblingRequeue() if origin.is_lock_holder(job, sibling):
+            requeue = c.RequeueJob(0, target, message.hold, message.special_exit, now_s=now_s)
             return orders.requeue(requeues.requeue, cluster, requeue)
     return Outcome(cluster)
 
 
-def delivered(cluster: Cluster, command: c.Delivered) -> Outcome:
-    """A sibling has letters, and has answered those among them that ask for a lock."""
+def handle_ack(cluster: Cluster, command: c.SiblingAcked) -> Outcome:
+    """Drop the messages that a sibling acknowledged, record its lock replies and send deferred messages."""
     sibling, now_s = command.sibling, command.now_s
     if cluster.federation is None or sibling not in cluster.federation.siblings:
         return rejected(cluster, Refusal.INVALID_CLUSTER_NAME)
     if not command.upto:
         return Outcome(cluster)
-    line = post.line_to(cluster, sibling)
-    cluster = post.confirmed(cluster, sibling, command.upto)
-    for letter, job_id, is_granted in command.answers:
-        cluster = copies.answered(cluster, job_id, letter, is_granted, now_s)
-    if line.is_behind and not post.waiting(cluster, sibling):
+    channel = post.get_channel(cluster, sibling)
+    cluster = post.acknowledge(cluster, sibling, command.upto)
+    for sequence, job_id, is_granted in command.lock_replies:
+        cluster = copies.handle_lock_reply(cluster, job_id, sequence, is_granted, now_s)
+    if channel.is_behind and not post.peek_messages(cluster, sibling):
         cluster = syncing.catch_up(cluster, sibling, now_s)
-    return Outcome(cluster, effects=(ScheduleSoon(),) if command.answers or line.is_late else ())
+    return Outcome(cluster, effects=(ScheduleSoon(),) if command.lock_replies or channel.is_late else ())
 
 
-def is_due(cluster: Cluster, now_s: int) -> bool:
-    """Whether `tend` has anything to do."""
-    return bool(copies.overdue(cluster, now_s)) or awaited.has_news(cluster, now_s)
+def is_tick_due(cluster: Cluster, now_s: int) -> bool:
+    """Return whether `FederationTick` has work to do."""
+    return bool(copies.overdue_claims(cluster, now_s)) or awaited.has_updates(cluster, now_s)
 
 
-def tend(cluster: Cluster, command: c.TendFederation) -> Outcome:
-    """Look after claims and watches."""
+def tick(cluster: Cluster, command: c.FederationTick) -> Outcome:
+    """Expire overdue lock claims and report changes to watched dependencies."""
     if cluster.federation is None:
         return Outcome(cluster)
-    return Outcome(awaited.tend(copies.tend(cluster, command.now_s), command.now_s), effects=(ScheduleSoon(),))
+    return Outcome(
+        awaited.report_updates(copies.expire_claims(cluster, command.now_s), command.now_s), effects=(ScheduleSoon(),)
+    )
 
 
-OWN: dict[type[c.Command], Rule] = {c.Hear: hear, c.Delivered: delivered, c.TendFederation: tend}
-"""The rules of the commands that only a federation has."""
+FEDERATION_RULES: dict[type[c.Command], Rule] = {
+    c.ReceiveSiblingMessages: receive_messages,
+    c.SiblingAcked: handle_ack,
+    c.FederationTick: tick,
+}
+"""The rules for commands that exist only in a federation."""
 
 
-def is_barred(cluster: Cluster, job: Job) -> bool:
-    """Whether no room is to be kept for a waiting job, as its lock is not to be had now."""
-    if not federation_of(cluster).is_foreign(job.id) or orders.may_start(cluster, job):
-        return not orders.may_start(cluster, job)
-    claim = cluster.claims.get(job.id)
-    return post.line_to(cluster, origin_of(job.id)).is_late or (claim is not None and claim.is_granted is False)
+def is_lock_unavailable(cluster: Cluster, job: Job) -> bool:
+    """Return whether a pending job's lock cannot be obtained now, so no resources should be kept for it."""
+    if not federation_of(cluster).is_foreign(job.id) or orders.can_start_locally(cluster, job):
+        return not orders.can_start_locally(cluster, job)
+    claim = cluster.lock_requests.get(job.id)
+    return post.get_channel(cluster, origin_of(job.id)).is_late or (claim is not None and claim.is_granted is False)

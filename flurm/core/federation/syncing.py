@@ -1,91 +1,123 @@
-"""When a connection is made, each side lists the jobs that it shares with the other, which puts its own right.
+"""Job reconciliation between siblings: on connecting, each side lists the jobs that it shares with the other.
 
-A slurmctld needs that: it does not keep what it has to say to a sibling that is away. Any cluster needs it that has
-lost state. Nothing here takes a lock back: a job of which its holder knows nothing is cancelled.
+slurmctld needs this because it does not queue messages for an unreachable sibling, and so does any cluster that has
+lost state. A sync never reclaims a lock: a job that its lock holder does not know is cancelled.
 """
 
 from flurm.core.effects import Effect
 from flurm.core.federation import awaited, copies, origin, post
-from flurm.core.federation.post import federation_of, tie_of
+from flurm.core.federation.post import fed_state_of, federation_of
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
-from flurm.core.records.letters import Ended, Sighting, Sync
-from flurm.core.records.tables import put
-from flurm.core.records.ties import Phase, bit, origin_of
+from flurm.core.records.letters import SiblingJobEnded, SiblingJobView, SiblingSync
+from flurm.core.records.tables import put_job
+from flurm.core.records.ties import FederationPhase, cluster_bit, origin_of
 
-MARGIN_S = 10
-"""A list says nothing by leaving out a job that is so little older: clocks differ, and it may have been overtaken."""
+SYNC_MARGIN_S = 10
+"""A job this recent may be absent from a sync list only because of clock skew or message reordering."""
 
 
 def live_jobs(cluster: Cluster) -> list[Job]:
-    """The federated jobs that wait or hold resources."""
-    return [job for job in map(cluster.jobs.__getitem__, sorted((*cluster.pending, *cluster.active))) if job.tie]
+    """Return the federated jobs that are pending or hold resources, sorted by id."""
+    return [job for job in map(cluster.jobs.__getitem__, sorted((*cluster.pending, *cluster.active))) if job.federation]
 
 
-def shared_with(cluster: Cluster, sibling: int) -> list[Job]:
-    """What a sibling is listed: the jobs of this cluster that it should or may have, and its own that are here or have
-    had their last run here."""
-    own, found = federation_of(cluster).own, []
+def jobs_shared_with(cluster: Cluster, sibling: int) -> list[Job]:
+    """Return the jobs to list in a sync with a sibling.
+
+    These are local jobs that the sibling should or may have, and the sibling's jobs that are live here or last ran
+    here.
+    """
+    local_id, jobs = federation_of(cluster).own, []
     for job in cluster.jobs.values():
-        if (tie := job.tie) is None:
+        if (fed_state := job.federation) is None:
             continue
-        is_last_run = bool(tie.active) and not tie.requeue
-        if origin_of(job.id) == own:
-            found += [job] if (tie.active | tie.doubts) & bit(sibling) else []
+        is_last_run = bool(fed_state.active) and not fed_state.requeue
+        if origin_of(job.id) == local_id:
+            jobs += [job] if (fed_state.active | fed_state.unsynced_siblings) & cluster_bit(sibling) else []
         elif origin_of(job.id) == sibling and (is_last_run or job.id not in cluster.ended):
-            found.append(job)
-    return found
+            jobs.append(job)
+    return jobs
 
 
-def reconcile(cluster: Cluster, sibling: int, sync: Sync, now_s: int) -> Outcome:
-    """Take what a sibling lists, and what it leaves out."""
-    own, seen, effects = federation_of(cluster).own, {each.job_id: each for each in sync.jobs}, list[Effect]()
-    is_up_to_date = not post.waiting(cluster, sibling)
+def reconcile(cluster: Cluster, sibling: int, message: SiblingSync, now_s: int) -> Outcome:
+    """Correct local job records using the jobs that a sibling's sync lists or omits."""
+    local_id, remote, effects = (
+        federation_of(cluster).own,
+        {entry.job_id: entry for entry in message.jobs},
+        list[Effect](),
+    )
+    is_up_to_date = not post.peek_messages(cluster, sibling)
     for job in live_jobs(cluster):
-        if origin_of(job.id) == sibling and _is_unwanted(job, seen.get(job.id), sync):
-            cluster, _, more = copies.revoked(cluster, job, now_s)
-            effects += more
-        elif origin_of(job.id) == own and job.id in seen:
-            cluster = _as_seen(cluster, job, sibling, seen[job.id], now_s)
-        elif origin_of(job.id) == own and tie_of(job).since_s + MARGIN_S < sync.time_s:
-            cluster = _lost_by(cluster, job, sibling, now_s, is_up_to_date=is_up_to_date)
+        if origin_of(job.id) == sibling and _should_revoke(job, remote.get(job.id), message):
+            cluster, _, new_effects = copies.handle_revoke(cluster, job, now_s)
+            effects += new_effects
+        elif origin_of(job.id) == local_id and job.id in remote:
+            cluster = _apply_remote_state(cluster, job, sibling, remote[job.id], now_s)
+        elif origin_of(job.id) == local_id and fed_state_of(job).since_s + SYNC_MARGIN_S < message.time_s:
+            cluster = _handle_missing_job(cluster, job, sibling, now_s, is_up_to_date=is_up_to_date)
     for job in cluster.jobs.values():
-        if (tie := job.tie) is not None and tie.doubts & bit(sibling):
-            cluster = put(cluster, job.with_(tie=tie.with_(doubts=tie.doubts & ~bit(sibling))))
-    return Outcome(awaited.ask_again(cluster, sibling), effects=tuple(effects))
+        if (fed_state := job.federation) is not None and fed_state.unsynced_siblings & cluster_bit(sibling):
+            cluster = put_job(
+                cluster,
+                job.with_(
+                    federation=fed_state.with_(unsynced_siblings=fed_state.unsynced_siblings & ~cluster_bit(sibling))
+                ),
+            )
+    return Outcome(awaited.resend_all(cluster, sibling), effects=tuple(effects))
 
 
-def _is_unwanted(job: Job, seen: Sighting | None, sync: Sync) -> bool:
-    if job.submit_s + MARGIN_S >= sync.time_s:
+def _should_revoke(job: Job, remote: SiblingJobView | None, message: SiblingSync) -> bool:
+    """Return whether the origin's sync shows that a local sibling job is obsolete."""
+    if job.submit_s + SYNC_MARGIN_S >= message.time_s:
         return False
-    return seen is None or seen.state.is_finished or (tie_of(job).phase is Phase.OFFERED and not seen.is_offered)
-
-
-def _as_seen(cluster: Cluster, job: Job, sibling: int, seen: Sighting, now_s: int) -> Cluster:
-    if seen.state is JobState.PENDING or seen.restarts < job.restarts:
-        return cluster
-    if seen.state.is_finished and not seen.is_completing:
-        return origin.ended(cluster, job, sibling, Ended(job.id, seen.state, seen.exit_status, seen.start_s), now_s)
-    return origin.started(cluster, job, sibling, seen.start_s)
-
-
-def _lost_by(cluster: Cluster, job: Job, sibling: int, now_s: int, *, is_up_to_date: bool) -> Cluster:
-    """While letters wait for a sibling, its copy may be among them: it gets another only where no one else has one."""
-    tie = tie_of(job)
-    if tie.is_elsewhere and tie.holder == sibling:
-        return origin.ended(cluster, job, sibling, Ended(job.id, start_s=max(tie.since_s, job.queued_s)), now_s)
-    lacks = tie.phase is Phase.OFFERED and tie.active & bit(sibling) and not post.is_full(cluster, sibling)
     return (
-        origin.offer_anew(cluster, job, sibling) if lacks and (is_up_to_date or tie.active == bit(sibling)) else cluster
+        remote is None
+        or remote.state.is_finished
+        or (fed_state_of(job).phase is FederationPhase.OFFERED and not remote.is_offered)
+    )
+
+
+def _apply_remote_state(cluster: Cluster, job: Job, sibling: int, remote: SiblingJobView, now_s: int) -> Cluster:
+    """Record a start or end of a local job that a sibling's sync reports."""
+    if remote.state is JobState.PENDING or remote.restarts < job.restarts:
+        return cluster
+    if remote.state.is_finished and not remote.is_completing:
+        return origin.handle_ended(
+            cluster, job, sibling, SiblingJobEnded(job.id, remote.state, remote.exit_status, remote.start_s), now_s
+        )
+    return origin.handle_started(cluster, job, sibling, remote.start_s)
+
+
+def _handle_missing_job(cluster: Cluster, job: Job, sibling: int, now_s: int, *, is_up_to_date: bool) -> Cluster:
+    """End or reoffer a local job that a sibling's sync omits.
+
+    If messages to the sibling are still queued, the offer may be among them. The job is then reoffered only if no other
+    cluster has it.
+    """
+    fed_state = fed_state_of(job)
+    if fed_state.is_on_sibling and fed_state.holder == sibling:
+        return origin.handle_ended(
+            cluster, job, sibling, SiblingJobEnded(job.id, start_s=max(fed_state.since_s, job.queued_s)), now_s
+        )
+    lacks_copy = (
+        fed_state.phase is FederationPhase.OFFERED
+        and fed_state.active & cluster_bit(sibling)
+        and not post.is_full(cluster, sibling)
+    )
+    return (
+        origin.revoke_for_reoffer(cluster, job, sibling)
+        if lacks_copy and (is_up_to_date or fed_state.active == cluster_bit(sibling))
+        else cluster
     )
 
 
 def catch_up(cluster: Cluster, sibling: int, now_s: int) -> Cluster:
-    """Write what was left unwritten while too many letters waited for a sibling."""
-    cluster, own = post.with_line(cluster, sibling, is_behind=False), federation_of(cluster).own
+    """Send the offers and dependencies that were deferred while a sibling's outbox was full."""
+    cluster, local_id = post.update_channel(cluster, sibling, is_behind=False), federation_of(cluster).own
     for job in live_jobs(cluster):
-        if origin_of(job.id) == own:
-            cluster = origin.follow(cluster, job, job, now_s)
-    return awaited.ask_again(cluster, sibling)
+        if origin_of(job.id) == local_id:
+            cluster = origin.on_job_changed(cluster, job, job, now_s)
+    return awaited.resend_all(cluster, sibling)

@@ -1,53 +1,71 @@
-"""Which clusters a job may go to: sbatch(1), --clusters and --cluster-constraint."""
+"""Select the clusters that may run a job (sbatch(1), --clusters and --cluster-constraint)."""
 
 from flurm.core.effects import Rejected
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
-from flurm.core.records.ties import Membership, bit
+from flurm.core.records.ties import Membership, cluster_bit
 
 
-def viable(federation: Membership, spec: JobSpec, *, is_array: bool = False, is_new: bool = True) -> int | Rejected:
-    """Those that it names, that have one of its features, and that take jobs. An array stays where it is submitted,
-    as does a job whose data are staged in before it starts; and one that is not to wait, if it may. An origin
-    that takes no new jobs still counts for those that it has: it may be the only one that can run them."""
-    featured = _featured(federation, spec.cluster_features)
+def viable_clusters(
+    federation: Membership, spec: JobSpec, *, is_array: bool = False, is_new: bool = True
+) -> int | Rejected:
+    """Return the mask of requested clusters that match the job's features and accept jobs, or a rejection.
+
+    Arrays and jobs with burst buffers must stay on their origin, and --immediate jobs do if it is viable. An origin
+    that accepts no new jobs remains viable for existing ones, since it may be the only cluster that can run them.
+    """
+    featured = _mask_for_features(federation, spec.cluster_features)
     if not featured:
         return Rejected(Refusal.INVALID_CLUSTER_FEATURE)
-    open_ = sum(bit(number) for number, each in federation.members.items() if each.takes_jobs)
-    open_ |= 0 if is_new else bit(federation.own)
-    found = _named(federation, spec.clusters) & featured & open_
-    here = found & bit(federation.own)
-    stays = "a job array" if is_array else "a job with a burst buffer" if spec.burst_buffer else None
-    if stays and found and not here:
-        return Rejected(Refusal.FED_NO_VALID_CLUSTERS, f"{stays} runs only on the cluster that it is submitted to")
-    return (here if here and (stays or spec.immediate) else found) or Rejected(Refusal.FED_NO_VALID_CLUSTERS)
+    accepting = sum(cluster_bit(cluster_id) for cluster_id, member in federation.members.items() if member.accepts_jobs)
+    accepting |= 0 if is_new else cluster_bit(federation.own)
+    candidates = _mask_for_names(federation, spec.clusters) & featured & accepting
+    local = candidates & cluster_bit(federation.own)
+    local_kind = "a job array" if is_array else "a job with a burst buffer" if spec.burst_buffer else None
+    if local_kind and candidates and not local:
+        return Rejected(Refusal.FED_NO_VALID_CLUSTERS, f"{local_kind} runs only on the cluster that it is submitted to")
+    return (local if local and (local_kind or spec.immediate) else candidates) or Rejected(
+        Refusal.FED_NO_VALID_CLUSTERS
+    )
 
 
 def are_members(federation: Membership, names: str | None) -> bool:
-    """Whether a list of clusters names no others."""
-    return _is_all(names) or all(map(federation.number_of, _words(names)))
+    """Return whether a --clusters list names only members of the federation."""
+    return _means_all_clusters(names) or all(map(federation.cluster_id_of, _split_list(names)))
 
 
-def _named(federation: Membership, names: str | None) -> int:
-    numbers = federation.members if _is_all(names) else {federation.number_of(name) for name in _words(names)}
-    return sum(bit(number) for number in numbers if number)
+def _mask_for_names(federation: Membership, names: str | None) -> int:
+    """Return the mask of the members in a --clusters list."""
+    cluster_ids = (
+        federation.members
+        if _means_all_clusters(names)
+        else {federation.cluster_id_of(name) for name in _split_list(names)}
+    )
+    return sum(cluster_bit(cluster_id) for cluster_id in cluster_ids if cluster_id)
 
 
-def _featured(federation: Membership, features: str | None) -> int:
-    """After a `!`, those that have none of the features. None at all where no cluster has one of them."""
-    words = _words(features)
-    is_negated = not words or words[0].startswith("!")
-    wanted = {word.removeprefix("!") if is_negated else word for word in words}
-    has = {number: {lowered(name) for name in each.features} & wanted for number, each in federation.members.items()}
-    if wanted.difference(*has.values()):
+def _mask_for_features(federation: Membership, features: str | None) -> int:
+    """Return the mask of members with any of the features, or with none of them after a leading `!`.
+
+    Return 0 if a feature exists on no cluster.
+    """
+    tokens = _split_list(features)
+    is_negated = not tokens or tokens[0].startswith("!")
+    requested = {token.removeprefix("!") if is_negated else token for token in tokens}
+    matches = {
+        cluster_id: {ascii_lower(name) for name in member.features} & requested
+        for cluster_id, member in federation.members.items()
+    }
+    if requested.difference(*matches.values()):
         return 0
-    return sum(bit(number) for number, some in has.items() if bool(some) != is_negated)
+    return sum(cluster_bit(cluster_id) for cluster_id, matched in matches.items() if bool(matched) != is_negated)
 
 
-def _is_all(names: str | None) -> bool:
+def _means_all_clusters(names: str | None) -> bool:
     return not names or names.lower() == "all"
 
 
-def _words(text: str | None) -> list[str]:
-    return [word for word in lowered(text or "").replace(" ", "").split(",") if word]
+def _split_list(text: str | None) -> list[str]:
+    """Split a comma-separated list into lowercase tokens without spaces."""
+    return [token for token in ascii_lower(text or "").replace(" ", "").split(",") if token]

@@ -1,1 +1,4 @@
-"""The rules of jobs: submitted, changed, waiting for others, started, ended; and which of them a user means."""
+"""The state machine rules for jobs: submission, updates, dependencies, start and completion.
+
+Start with `lifecycle` for the job states, then read `submission` and `plans`.
+"""

@@ -1,168 +1,191 @@
-"""Whom a job is charged to: its association, its QOS and its key."""
+"""Resolve and check a job's association, QOS and wckey, and apply registry changes."""
 
 from functools import cache, partial
 
-from flurm.core.commands import ChangeRegistry, Reported
+from flurm.core.commands import AccountingAcked, ChangeRegistry
 from flurm.core.effects import ScheduleSoon
-from flurm.core.jobs.open_times import retimed
+from flurm.core.jobs.open_times import refresh_pending_jobs
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.places.licenses import with_deficits
 from flurm.core.policy import usage
-from flurm.core.policy.terms import Terms, terms_of
-from flurm.core.records.case import lowered
+from flurm.core.policy.terms import EffectiveLimits, effective_limits_of
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Partition
-from flurm.core.records.registry import NORMAL, Association, WcKey
-from flurm.core.records.sharing import keep_once
-from flurm.core.records.tables import put_changed
+from flurm.core.records.registry import NORMAL_QOS_ID, Association, WcKey
+from flurm.core.records.sharing import intern_job
+from flurm.core.records.tables import put_changed_jobs
 
-DECIDING = frozenset({"account", "wckey", "partitions", "qos"})
-"""Who changes one of these in a job has it checked anew."""
+ACCOUNTING_FIELDS = frozenset({"account", "wckey", "partitions", "qos"})
+"""Updating any of these fields repeats the job's access checks."""
 
 
 def association_of(cluster: Cluster, spec: JobSpec, partition: str) -> Association | None:
-    """Whom it is charged to."""
-    return next(iter(terms_of(cluster, spec, partition).lineage), None)
+    """Return the association that a job is charged to in a partition, or None."""
+    return next(iter(effective_limits_of(cluster, spec, partition).lineage), None)
 
 
-def without_strange_account(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """Unless that is refused, a job that names an account which is not its user's has his default one: else it would be
-    charged to nobody. Before anybody has made an account, the name is a label and stays."""
-    is_open = cluster.accounting.is_named and "associations" not in cluster.accounting.enforced
-    if not (spec.account and is_open and cluster.machine_version >= 2):
+def drop_invalid_account(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """Clear an account for which the user has no association, so that the default account is charged.
+
+    This applies only if associations are not enforced. Until an account has been created, the name is kept as a label.
+    """
+    is_unenforced = cluster.accounting.is_configured and "associations" not in cluster.accounting.enforced
+    if not (spec.account and is_unenforced and cluster.machine_version >= 2):
         return spec
     if any(association_of(cluster, spec, name) for name in spec.partitions):
         return spec
-    plain = spec.with_(account=None)
-    has_accounts = any(each.account != "root" and not each.deleted for each in cluster.registry.associations.values())
-    return plain if has_accounts and association_of(cluster, plain, spec.partitions[0]) else spec
+    without_account = spec.with_(account=None)
+    has_accounts = any(row.account != "root" and not row.deleted for row in cluster.registry.associations.values())
+    return without_account if has_accounts and association_of(cluster, without_account, spec.partitions[0]) else spec
 
 
-def filled_in(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """The job with the account, QOS and key that it has where it names none; a default key has a star before it."""
-    if not cluster.accounting.is_named:
+def with_account_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """Return the spec with its default account, QOS and wckey filled in. A default wckey starts with `*`."""
+    if not cluster.accounting.is_configured:
         return spec
-    registry, found = cluster.registry, association_of(cluster, spec, spec.partitions[0])
-    qos_id, account, wckey = NORMAL, spec.account, ""
-    if found is not None:
-        allowed = registry.qos_of(found)
-        qos_id = registry.default_qos_of(found) or (min(allowed) if len(allowed) == 1 else NORMAL)
-        account, wckey = found.account, registry.users[found.user].default_wckeys.get(found.cluster, "")
+    registry, association = cluster.registry, association_of(cluster, spec, spec.partitions[0])
+    qos_id, account, wckey = NORMAL_QOS_ID, spec.account, ""
+    if association is not None:
+        allowed = registry.allowed_qos_ids(association)
+        qos_id = registry.default_qos_of(association) or (min(allowed) if len(allowed) == 1 else NORMAL_QOS_ID)
+        account, wckey = (
+            association.account,
+            registry.users[association.user].default_wckeys.get(association.cluster, ""),
+        )
     return spec.with_(
         account=account,
-        qos=lowered(spec.qos or "") or next((each.name for each in registry.qos.values() if each.id == qos_id), None),
-        wckey=lowered(spec.wckey or "") or (f"*{wckey}" if cluster.accounting.tracks_wckeys else None),
+        qos=ascii_lower(spec.qos or "") or next((qos.name for qos in registry.qos.values() if qos.id == qos_id), None),
+        wckey=ascii_lower(spec.wckey or "") or (f"*{wckey}" if cluster.accounting.tracks_wckeys else None),
     )
 
 
-def caught_up(cluster: Cluster, now_s: int) -> Cluster:
-    """Jobs that were taken while no accounts were known get their defaults, once their associations are. Without a
-    QOS one would escape its limits, and never start where AccountingStorageEnforce has `qos`."""
-    if not (cluster.accounting.is_named and cluster.registry.qos):
+def fill_missing_defaults(cluster: Cluster, now_s: int) -> Cluster:
+    """Give a default account and QOS to live jobs that were submitted before their association was known.
+
+    Without a QOS, a job would escape its limits, and would never start under AccountingStorageEnforce=qos.
+    """
+    if not (cluster.accounting.is_configured and cluster.registry.qos):
         return cluster
-    anew, jobs = cache(partial(filled_in, cluster)), map(cluster.jobs.__getitem__, (*cluster.pending, *cluster.active))
+    fill, jobs = (
+        cache(partial(with_account_defaults, cluster)),
+        map(cluster.jobs.__getitem__, (*cluster.pending, *cluster.active)),
+    )
     changed = {
-        job.id: keep_once(job.with_(spec=anew(job.spec), revision=job.revision + 1))
+        job.id: intern_job(job.with_(spec=fill(job.spec), revision=job.revision + 1))
         for job in jobs
         if _lacks_defaults(cluster, job.spec)
     }
-    return put_changed(cluster, changed.values()).with_(jobs_changed_s=now_s) if changed else cluster
+    return put_changed_jobs(cluster, changed.values()).with_(jobs_changed_s=now_s) if changed else cluster
 
 
 def with_late_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """The same for a job that had ended by then, and is requeued."""
-    return filled_in(cluster, spec) if _lacks_defaults(cluster, spec) else spec
+    """Fill in the account defaults of a requeued job that ended before its association was known."""
+    return with_account_defaults(cluster, spec) if _lacks_defaults(cluster, spec) else spec
 
 
 def _lacks_defaults(cluster: Cluster, spec: JobSpec) -> bool:
-    is_open = cluster.accounting.is_named and None in (spec.account, spec.qos)
-    return is_open and association_of(cluster, spec, spec.partitions[0]) is not None
+    """Return whether the spec lacks an account or QOS although its association is now known."""
+    is_incomplete = cluster.accounting.is_configured and None in (spec.account, spec.qos)
+    return is_incomplete and association_of(cluster, spec, spec.partitions[0]) is not None
 
 
-def are_demanded(cluster: Cluster) -> bool:
-    """Whether users need associations. They do not before a daemon has told who may run jobs."""
-    is_known = lowered(cluster.settings.cluster_name) in cluster.registry.sites
+def are_associations_enforced(cluster: Cluster) -> bool:
+    """Return whether jobs need an association. This is False until the registry contains this cluster."""
+    is_known = ascii_lower(cluster.settings.cluster_name) in cluster.registry.sites
     return is_known and "associations" in cluster.accounting.enforced
 
 
-def refusal(cluster: Cluster, spec: JobSpec) -> Refusal | None:
-    """Why AccountingStorageEnforce keeps a job out."""
-    if not are_demanded(cluster):
+def check_account(cluster: Cluster, spec: JobSpec) -> Refusal | None:
+    """Return the AccountingStorageEnforce error for a job's account or wckey, or None."""
+    if not are_associations_enforced(cluster):
         return None
     if any(association_of(cluster, spec, name) is None for name in spec.partitions):
         return Refusal.INVALID_ACCOUNT
-    welcome = [is_welcome(cluster, spec, cluster.partitions[n]) for n in spec.partitions if n in cluster.partitions]
-    if not (all if cluster.settings.enforce_part_limits == "ALL" else any)(welcome):
+    allowed = [
+        partition_allows_account(cluster, spec, cluster.partitions[n])
+        for n in spec.partitions
+        if n in cluster.partitions
+    ]
+    if not (all if cluster.settings.enforce_part_limits == "ALL" else any)(allowed):
         return Refusal.INVALID_ACCOUNT
-    return refusal_of_key(cluster, spec)
+    return check_wckey(cluster, spec)
 
 
-def refusal_of_key(cluster: Cluster, spec: JobSpec) -> Refusal | None:
-    """Why it keeps a job out for its key."""
-    if "wckeys" not in cluster.accounting.enforced or not are_demanded(cluster):
+def check_wckey(cluster: Cluster, spec: JobSpec) -> Refusal | None:
+    """Return the AccountingStorageEnforce error for a job's wckey, or None."""
+    if "wckeys" not in cluster.accounting.enforced or not are_associations_enforced(cluster):
         return None
-    found = next(filter(None, (association_of(cluster, spec, name) for name in spec.partitions)), None)
-    if found is None:
+    association = next(filter(None, (association_of(cluster, spec, name) for name in spec.partitions)), None)
+    if association is None:
         return Refusal.INVALID_ACCOUNT
     registry = cluster.registry
-    wckey = (spec.wckey or "").removeprefix("*") or registry.users[found.user].default_wckeys.get(found.cluster, "")
-    return None if registry.has(WcKey(found.cluster, found.user, lowered(wckey))) else Refusal.INVALID_WCKEY
+    wckey = (spec.wckey or "").removeprefix("*") or registry.users[association.user].default_wckeys.get(
+        association.cluster, ""
+    )
+    return (
+        None
+        if registry.has(WcKey(association.cluster, association.user, ascii_lower(wckey)))
+        else Refusal.INVALID_WCKEY
+    )
 
 
-def is_welcome(cluster: Cluster, spec: JobSpec, partition: Partition) -> bool:
-    """Whether AllowAccounts and DenyAccounts let a job in; an account stands for those below it too."""
-    allowed, denied = lowered(partition.allow_accounts or "all"), lowered(partition.deny_accounts or "")
+def partition_allows_account(cluster: Cluster, spec: JobSpec, partition: Partition) -> bool:
+    """Return whether AllowAccounts and DenyAccounts admit a job. A listed account includes its subaccounts."""
+    allowed, denied = ascii_lower(partition.allow_accounts or "all"), ascii_lower(partition.deny_accounts or "")
     if "associations" not in cluster.accounting.enforced or (allowed == "all" and not denied):
         return True
-    above = cluster.registry.lineage(association_of(cluster, spec, partition.name))
-    names = {lowered(spec.account or ""), *(each.account for each in above)}
+    ancestors = cluster.registry.lineage(association_of(cluster, spec, partition.name))
+    names = {ascii_lower(spec.account or ""), *(ancestor.account for ancestor in ancestors)}
     return names.isdisjoint(denied.split(",")) if allowed == "all" else not names.isdisjoint(allowed.split(","))
 
 
-def has_its_qos(cluster: Cluster, terms: Terms) -> bool:
-    """Whether a job's association may use its QOS, where that counts."""
-    if "qos" not in cluster.accounting.enforced or not terms.lineage or terms.is_qos_given:
+def association_allows_qos(cluster: Cluster, limits: EffectiveLimits) -> bool:
+    """Return whether a job's association may use its QOS, or QOS access is not enforced."""
+    if "qos" not in cluster.accounting.enforced or not limits.lineage or limits.is_qos_forced:
         return True
-    return terms.qos.id in cluster.registry.qos_of(terms.lineage[0])
+    return limits.qos.id in cluster.registry.allowed_qos_ids(limits.lineage[0])
 
 
-def is_qos_welcome(spec: JobSpec, partition: Partition) -> bool:
-    """Whether AllowQos and DenyQos let a job in; where no accounts are kept it has none."""
-    allowed, denied = lowered(partition.allow_qos or "all"), lowered(partition.deny_qos or "")
+def partition_allows_qos(spec: JobSpec, partition: Partition) -> bool:
+    """Return whether AllowQos and DenyQos admit a job. A job without a QOS is always admitted."""
+    allowed, denied = ascii_lower(partition.allow_qos or "all"), ascii_lower(partition.deny_qos or "")
     return not spec.qos or (spec.qos not in denied.split(",") if allowed == "all" else spec.qos in allowed.split(","))
 
 
-def is_below_threshold(cluster: Cluster, terms: Terms) -> bool:
-    """Whether a job's fair share is less than the UsageThreshold of its QOS."""
-    share = cluster.ranking.fair_shares.get(terms.lineage[0].id, 1) if terms.lineage else 1
-    return bool(share < terms.of_qos("usage_thres"))
+def is_below_threshold(cluster: Cluster, limits: EffectiveLimits) -> bool:
+    """Return whether a job's fair share is below the UsageThreshold of its QOS."""
+    share = cluster.priority_state.fair_shares.get(limits.lineage[0].id, 1) if limits.lineage else 1
+    return bool(share < limits.qos_value("usage_thres"))
 
 
-def queued_anew(job: Job, now_s: int) -> Job:
-    """The job as a further record of the history, which tells those of one job apart by that time."""
-    return job.with_(queued_s=max(now_s, job.entered_s + 1))
+def with_new_queue_time(job: Job, now_s: int) -> Job:
+    """Give a job a strictly later queue time, which starts a new record in the accounting history."""
+    return job.with_(queued_s=max(now_s, job.record_start_s + 1))
 
 
 def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
-    """Take rows in, unless the registry is no longer the one for which they were decided."""
-    if command.based_on != cluster.registry.version:
+    """Apply registry rows and update the affected jobs. Reject them if the registry version has changed."""
+    if command.base_version != cluster.registry.version:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
-    changes = any(map(cluster.registry.has, command.rows))
-    if cluster.machine_version >= 2 and changes:  # new rows alone delay no plan
-        cluster = cluster.with_(terms_version=cluster.terms_version + 1)
-    registry = cluster.registry.with_rows(command.rows).with_(version=command.based_on + 1)
-    which = "copied_registry" if cluster.accounting.keeper == "daemon" else "own_registry"
-    cluster = usage.without_removed(cluster.with_(**{which: registry}), cluster.registry, command.rows)
+    modifies_rows = any(map(cluster.registry.has, command.rows))
+    if cluster.machine_version >= 2 and modifies_rows:  # new rows alone do not invalidate a plan
+        cluster = cluster.with_(limits_version=cluster.limits_version + 1)
+    registry = cluster.registry.with_rows(command.rows).with_(version=command.base_version + 1)
+    field = "copied_registry" if cluster.accounting.backend == "daemon" else "own_registry"
+    cluster = usage.drop_removed_usage(cluster.with_(**{field: registry}), cluster.registry, command.rows)
     if any(isinstance(row, Association) for row in command.rows):
-        cluster = caught_up(cluster, command.now_s)
+        cluster = fill_missing_defaults(cluster, command.now_s)
     cluster = with_deficits(cluster, command.rows)
-    if cluster.accounting.has_limits and (changes or any(getattr(row, "limits", None) for row in command.rows)):
-        cluster = retimed(cluster, command.now_s)
+    if cluster.accounting.enforces_limits and (
+        modifies_rows or any(getattr(row, "limits", None) for row in command.rows)
+    ):
+        cluster = refresh_pending_jobs(cluster, command.now_s)
     return Outcome(cluster, effects=(ScheduleSoon(),) if cluster.pending else ())
 
 
-def reported(cluster: Cluster, command: Reported) -> Outcome:
-    """Note how much of the log an accounting daemon knows."""
+def record_accounting_ack(cluster: Cluster, command: AccountingAcked) -> Outcome:
+    """Record the highest log index that the accounting daemon has acknowledged."""
     return Outcome(cluster.with_(reported_index=max(cluster.reported_index, command.index)))

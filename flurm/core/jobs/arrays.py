@@ -1,44 +1,44 @@
-"""Job arrays: their records, and which of them a user means.
+"""Job arrays: split tasks into records, and resolve job id expressions to records.
 
-All waiting tasks of an array are one record whose id is the array's. A task that starts is split off under the next
-free job id; the last one keeps the array's own id, so it needs no new one. (Behaviour: Slurm's job arrays page.)
+As in Slurm, all pending tasks of an array share one meta record with the array's id. A task that starts is split off
+under the next free job id. The last task keeps the array's id. Sets of tasks are bitmasks.
 """
 
 from collections.abc import Iterator
 from itertools import chain
 
-from flurm.core.jobs.targets import ArrayRequest, Target, describe
-from flurm.core.records.bits import EMPTY, bits_of
+from flurm.core.jobs.targets import ArrayRequest, Target, format_tasks
+from flurm.core.records.bits import EMPTY, bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import ArrayTask, Job
-from flurm.core.records.members import NO_MEMBERS, tasks_of
-from flurm.core.records.tables import give_id, put, put_all
+from flurm.core.records.members import EMPTY_ARRAY_INDEX, array_task_mask
+from flurm.core.records.tables import allocate_job_id, put_job, put_new_jobs
 
 __all__ = [
-    "cancelled_of",
-    "each_record_of",
-    "how_many",
-    "label",
+    "array_task_mask",
+    "cancel_tasks",
+    "cancelled_placeholder",
+    "count_jobs",
+    "count_running_tasks",
+    "format_job_id",
+    "format_squeue_id",
+    "iter_array_records",
     "new_array",
     "next_task",
-    "records_named",
-    "records_of",
-    "records_with",
-    "running_tasks",
-    "shown_id",
-    "split",
-    "split_all",
+    "records_for_tasks",
+    "resolve_target",
+    "sorted_records",
+    "split_task",
+    "split_tasks",
     "target_of",
-    "tasks_of",
-    "without",
 ]
 
 
 def new_array(job_id: int, request: ArrayRequest) -> ArrayTask:
-    """The array part of the record that holds all tasks."""
+    """Build the array fields of a new meta record that holds all tasks."""
     tasks = request.tasks
-    lowest, others = _lowest(tasks), tasks & tasks - 1
+    lowest, others = _lowest_task(tasks), tasks & tasks - 1
     return ArrayTask(
         job_id=job_id,
         waiting=tasks,
@@ -46,52 +46,55 @@ def new_array(job_id: int, request: ArrayRequest) -> ArrayTask:
         count=tasks.bit_count(),
         lowest=lowest,
         highest=tasks.bit_length() - 1,
-        step=request.step or (_lowest(others) - lowest if others else 1),
+        step=request.step or (_lowest_task(others) - lowest if others else 1),
     )
 
 
 def next_task(array: ArrayTask) -> int:
-    """The number of a record's task, or the lowest of those that wait in it."""
-    return _lowest(array.waiting) if array.task_id is None else array.task_id
+    """Return the record's task id, or the lowest pending task id of a meta record."""
+    return _lowest_task(array.waiting) if array.task_id is None else array.task_id
 
 
-def _lowest(tasks: int) -> int:
+def _lowest_task(tasks: int) -> int:
     return (tasks & -tasks).bit_length() - 1
 
 
-def split(cluster: Cluster, meta: Job, task_id: int) -> tuple[Cluster, Job]:
-    """Make a waiting task a record of its own; returns it (stored) and the cluster with both records."""
+def split_task(cluster: Cluster, meta: Job, task_id: int) -> tuple[Cluster, Job]:
+    """Split one pending task into its own record. Return the updated cluster and the task's record."""
     assert meta.array is not None
     if not meta.array.waiting & ~(1 << task_id):
-        task = meta.with_(array=_alone(meta.array, task_id))
-        return put(cluster, task), task
-    cluster, (task,) = split_all(cluster, meta, 1 << task_id)
+        task = meta.with_(array=_as_single_task(meta.array, task_id))
+        return put_job(cluster, task), task
+    cluster, (task,) = split_tasks(cluster, meta, 1 << task_id)
     return cluster, task
 
 
-def split_all(cluster: Cluster, meta: Job, tasks: int) -> tuple[Cluster, list[Job]]:
-    """The same for some of the waiting tasks, of which others stay."""
+def split_tasks(cluster: Cluster, meta: Job, tasks: int) -> tuple[Cluster, list[Job]]:
+    """Split some, but not all, pending tasks into their own records. Return the cluster and those records."""
     assert meta.array is not None
-    own, bare = [], meta.array.with_(cancelled=EMPTY) if meta.array.cancelled else meta.array
-    for task_id in bits_of(tasks):
-        cluster, job_id = give_id(cluster)
-        own.append(meta.with_(id=job_id, array=_alone(bare, task_id)))
-    cluster = put(cluster, meta.with_(array=meta.array.with_(waiting=meta.array.waiting & ~tasks)))
-    return put_all(cluster, own), own
+    records, template = [], meta.array.with_(cancelled=EMPTY) if meta.array.cancelled else meta.array
+    for task_id in bit_indexes(tasks):
+        cluster, job_id = allocate_job_id(cluster)
+        records.append(meta.with_(id=job_id, array=_as_single_task(template, task_id)))
+    cluster = put_job(cluster, meta.with_(array=meta.array.with_(waiting=meta.array.waiting & ~tasks)))
+    return put_new_jobs(cluster, records), records
 
 
-def _alone(array: ArrayTask, task_id: int) -> ArrayTask:
+def _as_single_task(array: ArrayTask, task_id: int) -> ArrayTask:
     return array.with_(task_id=task_id, waiting=EMPTY)
 
 
-def without(cluster: Cluster, array: ArrayTask, tasks: int) -> ArrayTask:
-    """The waiting rest once these of its tasks are cancelled."""
+def cancel_tasks(cluster: Cluster, array: ArrayTask, tasks: int) -> ArrayTask:
+    """Return a meta record's array fields with the given tasks moved from pending to cancelled."""
     cancelled = array.cancelled | array.waiting & tasks if cluster.machine_version >= 2 else EMPTY
     return array.with_(waiting=array.waiting & ~tasks, cancelled=cancelled)
 
 
-def cancelled_of(cluster: Cluster, array_job_id: int) -> list[Job]:
-    """What stands for the cancelled tasks that have no record, if there are any: for those who wait for them."""
+def cancelled_placeholder(cluster: Cluster, array_job_id: int) -> list[Job]:
+    """Return a one-item list with a synthetic job for an array's cancelled tasks that have no record.
+
+    The list is empty if there are none. Dependency checks use this record.
+    """
     job = cluster.jobs.get(array_job_id)
     if job is None or job.array is None or not job.array.cancelled:
         return []
@@ -99,73 +102,85 @@ def cancelled_of(cluster: Cluster, array_job_id: int) -> list[Job]:
     return [Job(job.id, job.spec, state=JobState.CANCELLED, array=array, end_s=job.submit_s)]
 
 
-def records_of(cluster: Cluster, array_job_id: int) -> list[Job]:
-    """All records of an array, the waiting rest last."""
-    found = each_record_of(cluster, array_job_id)
-    return sorted(found, key=lambda job: job.array.task_id if job.array and job.array.task_id is not None else 1 << 40)
+def sorted_records(cluster: Cluster, array_job_id: int) -> list[Job]:
+    """Return all records of an array by task id, with the meta record last."""
+    records = iter_array_records(cluster, array_job_id)
+    return sorted(
+        records, key=lambda job: job.array.task_id if job.array and job.array.task_id is not None else 1 << 40
+    )
 
 
-def each_record_of(cluster: Cluster, array_job_id: int) -> Iterator[Job]:
-    """The same for who may stop at one that has not begun, or not ended: the array's own, which is the last to, comes
-    first."""
-    ids = cluster.arrays.get(array_job_id, NO_MEMBERS).ids
-    own = [array_job_id] if array_job_id in ids else []
-    return map(cluster.jobs.__getitem__, chain(own, filter(array_job_id.__ne__, ids)))
+def iter_array_records(cluster: Cluster, array_job_id: int) -> Iterator[Job]:
+    """Iterate over an array's records, starting with the one that has the array's id.
+
+    That record starts last, so a search for an unstarted or unfinished task usually stops early.
+    """
+    ids = cluster.arrays.get(array_job_id, EMPTY_ARRAY_INDEX).ids
+    head = [array_job_id] if array_job_id in ids else []
+    return map(cluster.jobs.__getitem__, chain(head, filter(array_job_id.__ne__, ids)))
 
 
-def running_tasks(cluster: Cluster, array_job_id: int) -> int:
-    """How many tasks of the array hold resources."""
-    return cluster.arrays.get(array_job_id, NO_MEMBERS).active
+def count_running_tasks(cluster: Cluster, array_job_id: int) -> int:
+    """Return the number of the array's tasks that hold resources."""
+    return cluster.arrays.get(array_job_id, EMPTY_ARRAY_INDEX).active
 
 
-def records_named(cluster: Cluster, target: Target) -> list[Job]:
-    """The records that a user means, wholly or in part: what hooks are shown, rights are asked of, commands change."""
+def resolve_target(cluster: Cluster, target: Target) -> list[Job]:
+    """Return the job records that a target selects in whole or in part."""
     if target.tasks is None:
-        single = cluster.jobs.get(target.job_id)
-        if single is not None and single.parts and not single.is_follower:
-            return [each for each in cluster.parts_of(single) if target.part in (None, each.parts.index(each.id))]
-        if target.part is not None:
+        job = cluster.jobs.get(target.job_id)
+        if job is not None and job.het_components and not job.is_het_follower:
+            return [
+                component
+                for component in cluster.components_of(job)
+                if target.component in (None, component.het_components.index(component.id))
+            ]
+        if target.component is not None:
             return []
-        if single is not None and (single.array is None or single.array.job_id != single.id):
-            return [single]
-        return records_of(cluster, target.job_id)
-    return records_with(cluster, target.job_id, target.tasks)
+        if job is not None and (job.array is None or job.array.job_id != job.id):
+            return [job]
+        return sorted_records(cluster, target.job_id)
+    return records_for_tasks(cluster, target.job_id, target.tasks)
 
 
-def records_with(cluster: Cluster, array_job_id: int, tasks: int) -> list[Job]:
-    """Those of `records_of` that have any of these tasks, without a look at the others."""
-    members, rest = cluster.arrays.get(array_job_id, NO_MEMBERS), cluster.jobs.get(array_job_id)
-    waiting = tasks & rest.array.waiting if rest and rest.array and array_job_id in members.ids else 0
-    ids = [members.by_task[task_id] for task_id in bits_of(tasks & members.tasks & ~waiting)]
+def records_for_tasks(cluster: Cluster, array_job_id: int, tasks: int) -> list[Job]:
+    """Return the array records that contain any of the given tasks, without scanning the others."""
+    members, meta = cluster.arrays.get(array_job_id, EMPTY_ARRAY_INDEX), cluster.jobs.get(array_job_id)
+    waiting = tasks & meta.array.waiting if meta and meta.array and array_job_id in members.ids else 0
+    ids = [members.by_task[task_id] for task_id in bit_indexes(tasks & members.tasks & ~waiting)]
     return [cluster.jobs[job_id] for job_id in ([*ids, array_job_id] if waiting else ids)]
 
 
-def task_bound(cluster: Cluster, array_job_id: int) -> int:
-    """The lowest task id that cannot be named. MaxArraySize may have been lowered since the array was submitted."""
-    member = cluster.jobs.get(next(iter(cluster.arrays.get(array_job_id, NO_MEMBERS).ids), 0))
-    own = member.array.highest + 1 if member and member.array and cluster.machine_version >= 2 else 0
-    return max(own, cluster.settings.max_array_size)
+def task_id_limit(cluster: Cluster, array_job_id: int) -> int:
+    """Return the exclusive upper bound of valid task ids, allowing for a MaxArraySize lowered since submission."""
+    member = cluster.jobs.get(next(iter(cluster.arrays.get(array_job_id, EMPTY_ARRAY_INDEX).ids), 0))
+    array_size = member.array.highest + 1 if member and member.array and cluster.machine_version >= 2 else 0
+    return max(array_size, cluster.settings.max_array_size)
 
 
 def target_of(job: Job) -> Target:
-    """What names just this record."""
-    return Target(job.id) if job.array is None else Target(job.array.job_id, tasks_of(job))
+    """Return the target that selects exactly this record."""
+    return Target(job.id) if job.array is None else Target(job.array.job_id, array_task_mask(job))
 
 
-def how_many(job: Job) -> int:
-    """The jobs that a record stands for."""
+def count_jobs(job: Job) -> int:
+    """Return the number of jobs that a record represents: its pending tasks for a meta record, otherwise 1."""
     return job.array.waiting.bit_count() if job.array is not None and job.array.task_id is None else 1
 
 
-def shown_id(job: Job) -> str:
-    """As squeue prints it: its `label`, or `12+1` for a part of a heterogeneous job."""
-    return f"{job.parts[0]}+{job.parts.index(job.id)}" if job.id in job.parts else label(job)
+def format_squeue_id(job: Job) -> str:
+    """Format a job id as squeue does, including `12+1` for a hetjob component."""
+    return (
+        f"{job.het_components[0]}+{job.het_components.index(job.id)}"
+        if job.id in job.het_components
+        else format_job_id(job)
+    )
 
 
-def label(job: Job) -> str:
-    """The job's id as users read it: `12`, `12_3` or `12_[4-9]`."""
+def format_job_id(job: Job) -> str:
+    """Format a job or array id as `12`, `12_3` or `12_[4-9]`."""
     if job.array is None:
         return str(job.id)
     if job.array.task_id is not None:
         return f"{job.array.job_id}_{job.array.task_id}"
-    return f"{job.array.job_id}_[{describe(job.array.waiting, job.array.max_running)}]"
+    return f"{job.array.job_id}_[{format_tasks(job.array.waiting, job.array.max_running)}]"

@@ -1,4 +1,4 @@
-"""Which node of an allocation runs the batch script: the first, or the first with what --batch asks for."""
+"""Select the batch host: the first allocated node, or the first one that satisfies --batch."""
 
 from itertools import compress
 
@@ -7,14 +7,14 @@ from flurm.core.places.features import is_expression, which_match
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
 
-__all__ = ["names_of"]
+__all__ = ["ordered_node_names"]
 
 
-def names_of(cluster: Cluster, spec: JobSpec, allocation: Allocation) -> tuple[str, ...]:
-    """The allocation's nodes, the batch host first."""
+def ordered_node_names(cluster: Cluster, spec: JobSpec, allocation: Allocation) -> tuple[str, ...]:
+    """Return the names of the allocated nodes, with the batch host first."""
     names = cluster.names_in(allocation.node_mask)
     if spec.batch_features and cluster.machine_version >= 2 and is_expression(spec.batch_features, is_accepted=True):
         node_features = (features_of(cluster.nodes[name]) for name in names)
-        able = list(compress(names, which_match(spec.batch_features, node_features)))
-        names = [*able[:1], *(name for name in names if name not in able[:1])]
+        matching = list(compress(names, which_match(spec.batch_features, node_features)))
+        names = [*matching[:1], *(name for name in names if name not in matching[:1])]
     return tuple(names)

@@ -16,16 +16,16 @@ from flurm.core.jobs import arrays, dependencies
 from flurm.core.jobs.defaults import partition_names
 from flurm.core.jobs.kills import SIGKILL
 from flurm.core.jobs.targets import Target
-from flurm.core.outcome import may_touch
+from flurm.core.outcome import can_modify_job
 from flurm.core.places import features, licenses, names
 from flurm.core.places.eligible import feature_masks
-from flurm.core.places.known import known_layout
+from flurm.core.places.known import cached_layout
 from flurm.core.records.awaiting import AFTERCORR
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency, JobSpec
-from flurm.core.records.memo import Memo
-from flurm.core.reservations.access import names_in
+from flurm.core.records.memo import StateCache
+from flurm.core.reservations.access import reservation_names
 
 __all__ = ["COMMAND_BUDGET", "HOLD_REASON", "SCHEDULING_BUDGET", "RequestBudget", "check_command", "excess_work"]
 
@@ -47,7 +47,7 @@ _TOO_COMPLEX = (
 _EXPRESSIONS = attrgetter(
     "features", "prefer", "batch_features", "node_counts", "licenses", "reservation", "required_nodes", "excluded_nodes"
 )
-_ESTIMATES = Memo[tuple[object, ...], int]("partitions node_order shape_version", 256)
+_ESTIMATES = StateCache[tuple[object, ...], int]("partitions node_order shape_version", 256)
 
 
 class RequestBudget:
@@ -70,13 +70,14 @@ def excess_work(cluster: Cluster, spec: JobSpec) -> int:
     """Estimate the work of placing a job once, beyond what is free. The result is 0 for ordinary jobs."""
     if not any(expressions := _EXPRESSIONS(spec)):
         return 0
-    known, key = _ESTIMATES.of(cluster), (spec.partitions, expressions)
-    if (work := known.get(key)) is None:
-        work = known[key] = _estimate(cluster, spec)
+    cached, key = _ESTIMATES.for_state(cluster), (spec.partitions, expressions)
+    if (work := cached.get(key)) is None:
+        work = cached[key] = _estimate_excess_work(cluster, spec)
     return work
 
 
-def _estimate(cluster: Cluster, spec: JobSpec) -> int:
+def _estimate_excess_work(cluster: Cluster, spec: JobSpec) -> int:
+    """Compute `excess_work` without the cache."""
     partitions, nodes = partition_names(cluster, spec), 0
     for partition in filter(None, map(cluster.partitions.get, partitions)):
         nodes |= partition.node_mask
@@ -85,7 +86,7 @@ def _estimate(cluster: Cluster, spec: JobSpec) -> int:
         placing += _constraint_work(cluster, spec.prefer, nodes)
     parsing = sum(len(text or "") for text in (spec.features, spec.prefer, spec.batch_features))
     parsing += names.expansion_work(spec.required_nodes) + names.expansion_work(spec.excluded_nodes)
-    attempts = max(1, len(names_in(spec))) * len(licenses.alternatives(spec.licenses))
+    attempts = max(1, len(reservation_names(spec))) * len(licenses.alternatives(spec.licenses))
     work = attempts * (parsing + max(1, len(spec.node_counts)) * placing)
     return max(1, len(partitions)) * max(0, work - _FREE_WORK - _FREE_WORK_PER_NODE * len(cluster.nodes))
 
@@ -93,30 +94,33 @@ def _estimate(cluster: Cluster, spec: JobSpec) -> int:
 def _constraint_work(cluster: Cluster, text: str | None, nodes: int) -> int:
     """Estimate the work of trying each alternative of a constraint on the nodes that match it."""
     try:
-        alternatives, terms = features.expanded_size(features.read(text)) if text else (1, 0)
-    except features.BadExpression:  # The rules that read the expression reject or ignore it.
+        alternatives, terms = features.expanded_size(features.parse_uncached(text)) if text else (1, 0)
+    except features.FeatureExpressionError:  # The rules that read the expression reject or ignore it.
         alternatives, terms = 1, 0
     work = alternatives * _PLACEMENT_WORK + terms
     if alternatives == 1 or work > SCHEDULING_BUDGET:
         return work + alternatives * nodes.bit_count()
-    masks = feature_masks(known_layout(cluster))
-    return work + sum((features.matching(each.every, masks) & nodes).bit_count() for each in features.variants(text))
+    masks = feature_masks(cached_layout(cluster))
+    return work + sum(
+        (features.matching(variant.common, masks) & nodes).bit_count() for variant in features.variants(text)
+    )
 
 
 def check_command(cluster: Cluster, command: c.AnyCommand) -> Rejected | None:
     """Reject a command that repeats long expressions for so many job records that it would stall `apply`."""
     work = 0
-    for more in _command_work(cluster, command):
-        if (work := work + more) > COMMAND_BUDGET:
+    for cost in _command_work(cluster, command):
+        if (work := work + cost) > COMMAND_BUDGET:
             text = "too many jobs or array tasks for such long dependencies, constraints or node lists: name fewer"
             return Rejected(Refusal.INVALID_ARRAY, text)
     return None
 
 
 def _command_work(cluster: Cluster, command: c.AnyCommand) -> Iterator[int]:
+    """Yield estimates of the work needed to apply each part of a command."""
     match command:
-        case c.SubmitJob(dependencies=asked) if len(asked) > 1:
-            yield _dependency_work(asked, 1, command.task_count)
+        case c.SubmitJob(dependencies=conditions) if len(conditions) > 1:
+            yield _dependency_work(conditions, 1, command.task_count)
         case c.UpdateJob():
             yield from _update_work(cluster, command)
             yield from _split_work(cluster, command.target)
@@ -133,23 +137,25 @@ def _command_work(cluster: Cluster, command: c.AnyCommand) -> Iterator[int]:
 def _drops_tasks(cluster: Cluster, command: c.KillJob | c.KillJobs, target: Target) -> bool:
     """Return whether a command cancels pending array tasks, which does not split them into records."""
     job = cluster.jobs.get(target.job_id)
-    return command.signal == SIGKILL and job is not None and may_touch(cluster, job, command.user_id)
+    return command.signal == SIGKILL and job is not None and can_modify_job(cluster, job, command.user_id)
 
 
 def _update_work(cluster: Cluster, command: c.UpdateJob) -> Iterator[int]:
+    """Yield the estimated work of applying an update's expressions to each pending record."""
     changes, target = command.spec_changes, command.target
     parsing = len(str(changes.get("features") or ""))
     parsing += sum(names.expansion_work(str(changes.get(key) or "")) for key in ("required_nodes", "excluded_nodes"))
-    for job in arrays.records_named(cluster, target) if parsing or command.dependencies else ():
+    for job in arrays.resolve_target(cluster, target) if parsing or command.dependencies else ():
         if job.is_pending:
-            records = 1 if target.tasks is None else (arrays.tasks_of(job) & target.tasks).bit_count()
-            yield records * parsing + _dependency_work(command.dependencies or (), records, arrays.how_many(job))
+            records = 1 if target.tasks is None else (arrays.array_task_mask(job) & target.tasks).bit_count()
+            yield records * parsing + _dependency_work(command.dependencies or (), records, arrays.count_jobs(job))
 
 
-def _dependency_work(asked: tuple[Dependency, ...], records: int, tasks: int) -> int:
+def _dependency_work(conditions: tuple[Dependency, ...], records: int, tasks: int) -> int:
+    """Estimate the work of storing dependencies in the given number of records or tasks."""
     # Under aftercorr, each task may get a record of its own with a copy of the other conditions.
-    may_split = len(asked) > 1 and any(each.kind == AFTERCORR for each in asked)
-    return _DEPENDENCY_WORK * len(asked) * (tasks if may_split else records)
+    may_split = len(conditions) > 1 and any(condition.kind == AFTERCORR for condition in conditions)
+    return _DEPENDENCY_WORK * len(conditions) * (tasks if may_split else records)
 
 
 def _split_work(cluster: Cluster, target: Target) -> Iterator[int]:
@@ -157,5 +163,5 @@ def _split_work(cluster: Cluster, target: Target) -> Iterator[int]:
     job = cluster.jobs.get(target.job_id)
     if target.tasks is not None and job is not None and job.array is not None and job.array.waiting & ~target.tasks:
         copies = (job.array.waiting & target.tasks).bit_count() * len(job.dependencies)
-        fits = dependencies.has_room(cluster, copies, job.spec.user_id)
+        fits = dependencies.has_capacity(cluster, copies, job.spec.user_id)
         yield _DEPENDENCY_WORK * copies if fits else COMMAND_BUDGET + 1

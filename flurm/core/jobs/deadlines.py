@@ -1,4 +1,4 @@
-"""What becomes due by the clock alone: a pure question that the job manager asks once a second."""
+"""Find the time-driven work that is due. The job manager calls this pure code once a second."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -10,24 +10,24 @@ from flurm.core.around import triggers
 from flurm.core.around.mail import REMINDERS, reminders_due
 from flurm.core.buffers import answers as buffer_answers
 from flurm.core.jobs import allocators, step_times, warning
-from flurm.core.jobs.lifecycle import is_woken
+from flurm.core.jobs.lifecycle import needs_wake
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.nodes import reboots
-from flurm.core.nodes.ordered_states import RESUME_IN_TIME
+from flurm.core.nodes.ordered_states import RESUME_AFTER_EXPIRED
 from flurm.core.nodes.power import rounds as power
 from flurm.core.places.names import compress
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 
-MOST_PURGED = 10_000
-"""By one command; whatever else is asked waits behind it."""
-LOOKED_AT = 20_000
-"""Jobs that have ended, in a second: where there are more, they are looked at less often."""
+MAX_PURGE_BATCH = 10_000
+"""The most jobs that one command purges, because all other commands wait behind it."""
+PURGE_SCAN_JOBS_PER_S = 20_000
+"""With more finished jobs than this, the purge scan runs less often than once a second."""
 
 
-class Due(NamedTuple):
-    """Ids by what is due for them, and whether a waiting job's time has come."""
+class DueWork(NamedTuple):
+    """The timeouts, purges, warnings and periodic ticks that are due at one moment."""
 
     timed_out: tuple[int, ...]
     past_deadline: tuple[int, ...]
@@ -37,25 +37,25 @@ class Due(NamedTuple):
     triggers: bool = False
     reboots: bool = False
     steps: tuple[tuple[int, int], ...] = ()
-    purged_s: int = 0
-    """When all jobs that had ended were last looked at."""
+    last_purge_scan_s: int = 0
+    """The time of the last complete scan of finished jobs."""
     power: bool = False
     buffers: bool = False
-    resumed: tuple[str, ...] = ()
-    """Nodes whose ResumeAfter is over."""
+    nodes_to_resume: tuple[str, ...] = ()
+    """The nodes whose ResumeAfter has expired."""
 
-    given_back: tuple[c.BatchEnded, ...] = ()
-    """Ends of jobs that their sruns could not tell."""
+    srun_completions: tuple[c.BatchEnded, ...] = ()
+    """Job completions that srun could not report."""
 
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
-        """What carries it out."""
-        yield from self.given_back
+        """Yield the commands that perform the due work."""
+        yield from self.srun_completions
         if self.reminders:
-            yield c.RemindJobs(now_s=now_s, ids=self.reminders)
+            yield c.SendTimeLimitWarnings(now_s=now_s, ids=self.reminders)
         if self.timed_out:
-            yield c.ExpireJobs(now_s=now_s, ids=self.timed_out, is_by_the_clock=True)
+            yield c.ExpireJobs(now_s=now_s, ids=self.timed_out, recheck_expiry=True)
         if self.past_deadline:
-            yield c.ExpireJobs(now_s=now_s, ids=self.past_deadline, state=JobState.DEADLINE, is_by_the_clock=True)
+            yield c.ExpireJobs(now_s=now_s, ids=self.past_deadline, state=JobState.DEADLINE, recheck_expiry=True)
         if self.purgeable:
             yield c.PurgeJobs(now_s=now_s, ids=self.purgeable)
         if self.steps:
@@ -63,42 +63,50 @@ class Due(NamedTuple):
         if self.triggers:
             yield c.RunTriggers(now_s=now_s)
         if self.reboots:
-            yield c.LookAtReboots(now_s=now_s)
-        if self.resumed:
-            yield c.UpdateNode(now_s=now_s, user_id=0, names=compress(self.resumed), state=RESUME_IN_TIME)
+            yield c.RebootTick(now_s=now_s)
+        if self.nodes_to_resume:
+            yield c.UpdateNode(now_s=now_s, user_id=0, names=compress(self.nodes_to_resume), state=RESUME_AFTER_EXPIRED)
         if self.power:
-            yield c.LookAtPower(now_s=now_s)
+            yield c.PowerSaveTick(now_s=now_s)
         if self.buffers:
-            yield c.LookAtBuffers(now_s=now_s)
+            yield c.BurstBufferTick(now_s=now_s)
         if self.wake:
-            yield c.Wake(now_s=now_s)
+            yield c.WakeJobs(now_s=now_s)
 
 
-def due(cluster: Cluster, now_s: int, purged_s: int = 0, in_charge_s: int = 0, ahead_s: int = 0) -> Due:
-    """All that is due at `now_s`. `purged_s` is what the last `Due` has said, `in_charge_s` when this controller took
-    charge (`flurm.core.hearing`). Where its clock is `ahead_s` of most controllers', time runs out by theirs."""
-    if ahead_s:
-        theirs = due(cluster, now_s - ahead_s, purged_s, in_charge_s - ahead_s)
-        return due(cluster, now_s, purged_s, in_charge_s)._replace(
-            timed_out=theirs.timed_out,
-            past_deadline=theirs.past_deadline,
-            reminders=theirs.reminders,
-            steps=theirs.steps,
+def find_due_work(
+    cluster: Cluster, now_s: int, last_purge_scan_s: int = 0, leader_since_s: int = 0, clock_ahead_s: int = 0
+) -> DueWork:
+    """Return all time-driven work that is due at `now_s`.
+
+    `last_purge_scan_s` comes from the previous result. `leader_since_s` starts the failover grace period
+    (`flurm.core.hearing`). If this controller's clock is `clock_ahead_s` ahead of the majority's, time limits use the
+    majority's time.
+    """
+    if clock_ahead_s:
+        by_majority = find_due_work(cluster, now_s - clock_ahead_s, last_purge_scan_s, leader_since_s - clock_ahead_s)
+        return find_due_work(cluster, now_s, last_purge_scan_s, leader_since_s)._replace(
+            timed_out=by_majority.timed_out,
+            past_deadline=by_majority.past_deadline,
+            reminders=by_majority.reminders,
+            steps=by_majority.steps,
         )
     settings = cluster.settings
     timed_out: list[int] = []
     past_deadline: list[int] = []
     reminders: list[int] = []
-    given_back = {end.job_id: end for end in allocators.ends_left_untold(cluster, now_s)}
+    completions = {end.job_id: end for end in allocators.unreported_completions(cluster, now_s)}
     for job_id in [job_id for job_id, until_s in cluster.active.items() if until_s <= now_s]:
         job = cluster.jobs[job_id]
-        if job.state is not JobState.RUNNING or (settings.power is not None and _stands_still(job, now_s)):
+        if job.state is not JobState.RUNNING or (settings.power is not None and _is_clock_paused(job, now_s)):
             continue
-        if hearing.may_have_ended(cluster, job, in_charge_s, now_s) or _is_cut_off(cluster, job, now_s):
-            if warning.is_due(cluster, job, now_s):  # where it still runs, it needs all the time that is left
+        if hearing.job_may_have_ended(cluster, job, leader_since_s, now_s) or _is_end_report_delayed(
+            cluster, job, now_s
+        ):
+            if warning.is_due(cluster, job, now_s):  # if the job is still running, its warning must not be late
                 reminders.append(job_id)
             continue
-        if job_id in given_back:
+        if job_id in completions:
             continue
         wants_mail = job.spec.mail_type & REMINDERS and reminders_due(job, now_s)
         if wants_mail:
@@ -115,42 +123,49 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0, in_charge_s: int = 0, a
         if job.spec.deadline_s and is_past_deadline(cluster, job, now_s):
             past_deadline.append(job_id)
         else:
-            wake = wake or is_woken(cluster, job, now_s)
+            wake = wake or needs_wake(cluster, job, now_s)
     purgeable: tuple[int, ...] = ()
-    if abs(now_s - purged_s) >= len(cluster.ended) // LOOKED_AT and not _is_end_untold(cluster, in_charge_s, now_s):
-        purgeable = tuple(islice(_purgeable(cluster, now_s), MOST_PURGED))
-        purged_s = now_s if len(purgeable) < MOST_PURGED else 0
-    return Due(
+    if abs(now_s - last_purge_scan_s) >= len(cluster.ended) // PURGE_SCAN_JOBS_PER_S and not _should_delay_purge(
+        cluster, leader_since_s, now_s
+    ):
+        purgeable = tuple(islice(_purgeable_job_ids(cluster, now_s), MAX_PURGE_BATCH))
+        last_purge_scan_s = now_s if len(purgeable) < MAX_PURGE_BATCH else 0
+    return DueWork(
         tuple(timed_out), tuple(past_deadline), purgeable, wake, tuple(reminders),
-        triggers.due(cluster, now_s), reboots.due(cluster, now_s, in_charge_s),
-        step_times.due(cluster, now_s, in_charge_s), purged_s,
-        power.due(cluster, now_s), buffer_answers.due(cluster, now_s),
+        triggers.is_tick_due(cluster, now_s), reboots.is_tick_due(cluster, now_s, leader_since_s),
+        step_times.overdue_steps(cluster, now_s, leader_since_s), last_purge_scan_s,
+        power.is_tick_due(cluster, now_s), buffer_answers.is_tick_due(cluster, now_s),
         tuple(sorted(node.name for node in cluster.nodes.values() if 0 < node.resume_s <= now_s)),
-        tuple(given_back.values()),
+        tuple(completions.values()),
     )  # fmt: skip
 
 
-def _stands_still(job: Job, now_s: int) -> bool:
-    """While a job waits for its nodes only its deadline comes nearer."""
-    return job.awaits_nodes and not 0 < job.spec.deadline_s <= now_s
+def _is_clock_paused(job: Job, now_s: int) -> bool:
+    """Return whether the job is waiting for nodes to power up and has not reached its deadline."""
+    return job.awaits_power_up and not 0 < job.spec.deadline_s <= now_s
 
 
-def _is_cut_off(cluster: Cluster, job: Job, now_s: int) -> bool:
-    """Whether its time is up, and its first node could not say that it has ended before."""
+def _is_end_report_delayed(cluster: Cluster, job: Job, now_s: int) -> bool:
+    """Return whether an overdue job may have ended in time while its first node could not report."""
     if now_s < job.end_s or job.preempted_s or not job.is_launched:
         return False
-    return hearing.cannot_tell(cluster.nodes[job.node_names[0]], job.start_s, job.end_s, now_s)
+    return hearing.is_report_delayed(cluster.nodes[job.node_names[0]], job.start_s, job.end_s, now_s)
 
 
-def _is_end_untold(cluster: Cluster, in_charge_s: int, now_s: int) -> bool:
-    """Whether somebody may not have been able to ask yet how his job has ended."""
-    if not hearing.is_unheard(0, in_charge_s, now_s, min(hearing.CLIENTS_S, cluster.settings.min_job_age_s)):
+def _should_delay_purge(cluster: Cluster, leader_since_s: int, now_s: int) -> bool:
+    """Return whether clients may not yet have seen the result of jobs that ended before a failover."""
+    if not hearing.is_in_grace_period(
+        0, leader_since_s, now_s, min(hearing.CLIENT_GRACE_S, cluster.settings.min_job_age_s)
+    ):
         return False
-    return any(end_s < in_charge_s for end_s in cluster.ended.values())
+    return any(end_s < leader_since_s for end_s in cluster.ended.values())
 
 
-def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:
-    """Jobs that are over for long enough; the tasks of an array, and the parts of a job, are kept until all are."""
+def _purgeable_job_ids(cluster: Cluster, now_s: int) -> Iterator[int]:
+    """Yield the ids of jobs that ended at least MinJobAge ago.
+
+    Array tasks and hetjob components are kept until the whole array or hetjob has finished.
+    """
     age_s = cluster.settings.min_job_age_s
     if not age_s:
         return
@@ -160,7 +175,7 @@ def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:
             continue
         job = cluster.jobs[job_id]
         if (array := job.array) is None:
-            if not job.recurs and not (job.parts and _has_a_recent_part(cluster, job, now_s - age_s)):
+            if not job.is_recurring and not (job.het_components and _has_recent_component(cluster, job, now_s - age_s)):
                 yield job_id
             continue
         if array.job_id not in alive:
@@ -171,7 +186,10 @@ def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:
             yield job_id
 
 
-def _has_a_recent_part(cluster: Cluster, job: Job, since_s: int) -> bool:
-    """While one of them is known it may be requeued, and needs the others."""
-    ids = [part.id for part in cluster.parts_of(job)]
+def _has_recent_component(cluster: Cluster, job: Job, since_s: int) -> bool:
+    """Return whether a hetjob component is unfinished, ended after `since_s` or has a burst buffer.
+
+    Such a component can still be requeued, which requires the others.
+    """
+    ids = [component.id for component in cluster.components_of(job)]
     return any(i not in cluster.ended or cluster.ended[i] > since_s or i in cluster.buffers for i in ids)

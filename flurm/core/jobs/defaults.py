@@ -1,16 +1,16 @@
-"""What a job is given where its user left something open: a partition, memory, a time limit."""
+"""Defaults for the partition, memory and time limit of a job."""
 
 import re
 from collections.abc import Collection
 
 import msgspec
 
-from flurm.core.places.asks import valid_asks_of
-from flurm.core.places.memory import default_memory, usual_memory, within_limits
-from flurm.core.policy.terms import terms_of
+from flurm.core.places.asks import valid_gres_requests_of
+from flurm.core.places.memory import default_memory, default_memory_fields, max_mem_per_cpu_changes
+from flurm.core.policy.terms import effective_limits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU
-from flurm.core.records.jobs import Job, JobSpec, Unwidened
+from flurm.core.records.jobs import Job, JobSpec, OriginalCpuMemory
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 
@@ -18,29 +18,29 @@ _CPUS = re.compile(r"\bcpu([=:])[0-9]+")
 
 
 def default_partition(cluster: Cluster) -> Partition | None:
-    """The partition of jobs that name none."""
+    """Return the cluster's default partition, or None."""
     return next((p for p in cluster.partitions.values() if p.is_default), None)
 
 
-def usual_partition(cluster: Cluster, reservation: str | None) -> Partition | None:
-    """The partition of a job that names none: that of its reservation, if it names only one, else the default one."""
-    named = cluster.reservations.get(reservation or "") if cluster.machine_version >= 2 else None
-    return (cluster.partitions.get(named.partition or "") if named else None) or default_partition(cluster)
+def implicit_partition(cluster: Cluster, reservation: str | None) -> Partition | None:
+    """Return the partition for a job that names none: its single reservation's, or else the default."""
+    record = cluster.reservations.get(reservation or "") if cluster.machine_version >= 2 else None
+    return (cluster.partitions.get(record.partition or "") if record else None) or default_partition(cluster)
 
 
 def partition_names(cluster: Cluster, spec: JobSpec) -> tuple[str, ...]:
-    """The partitions that a job is for: those it names, else the usual one, or their alternates."""
+    """Return the job's requested or implicit partitions, with closed ones replaced by their alternates."""
     if not spec.partitions:
-        default = usual_partition(cluster, spec.reservation)
-        return (open_partition(cluster, default.name),) if default else ()
-    return tuple(dict.fromkeys([open_partition(cluster, name) for name in spec.partitions]))
+        default = implicit_partition(cluster, spec.reservation)
+        return (resolve_alternate(cluster, default.name),) if default else ()
+    return tuple(dict.fromkeys([resolve_alternate(cluster, name) for name in spec.partitions]))
 
 
-def open_partition(cluster: Cluster, name: str) -> str:
-    """The partition of this name, or the one that takes its jobs where it takes none (slurm.conf(5), Alternate)."""
+def resolve_alternate(cluster: Cluster, name: str) -> str:
+    """Follow Alternate (slurm.conf(5)) from a partition until one accepts jobs, and return its name."""
     partition = cluster.partitions.get(name)
     seen: set[str] = set()
-    while partition is not None and not partition.takes_jobs and cluster.machine_version >= 2 and name not in seen:
+    while partition is not None and not partition.accepts_jobs and cluster.machine_version >= 2 and name not in seen:
         seen.add(name)
         partition = cluster.partitions.get(partition.alternate or "")
         name = partition.name if partition is not None else name
@@ -48,120 +48,141 @@ def open_partition(cluster: Cluster, name: str) -> str:
 
 
 def with_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """Fill in what the user left open, from the settings and the first partition. What a partition makes of a request
-    is left until the start where there are several."""
+    """Fill in unspecified fields from the cluster settings and the job's first partition.
+
+    For a job with several partitions, partition-specific adjustments are deferred until it starts.
+    """
     partitions = partition_names(cluster, spec)
     if not partitions:
         return spec
     first = cluster.partitions[partitions[0]]
-    spec = _with_memory(cluster, spec if partitions == spec.partitions else spec.with_(partitions=partitions), first)
+    spec = _resolve_memory(cluster, spec if partitions == spec.partitions else spec.with_(partitions=partitions), first)
     if cluster.machine_version < 2:
         return spec
-    spec = with_time_of_first(spec, first)
+    spec = with_default_time(spec, first)
     if len(partitions) > 1:
         return spec
     if spec.max_nodes is None and spec.min_nodes < first.min_nodes:
-        spec = spec.with_(min_nodes=max(spec.min_nodes, terms_of(cluster, spec, first.name).relaxed(first).min_nodes))
-    return widened(cluster, spec, first)
+        spec = spec.with_(
+            min_nodes=max(
+                spec.min_nodes, effective_limits_of(cluster, spec, first.name).relax_partition(first).min_nodes
+            )
+        )
+    return add_cpus_for_memory(cluster, spec, first)
 
 
-def with_time_of_first(spec: JobSpec, first: Partition) -> JobSpec:
-    """Only the first partition's DefaultTime counts, as it is now, wherever and whenever the job runs."""
+def with_default_time(spec: JobSpec, first: Partition) -> JobSpec:
+    """Apply the first partition's current DefaultTime to a spec that has no time limit."""
     if spec.time_limit_min is not None:
         return spec
     return spec.with_(time_limit_min=first.default_time_min, takes_max_time=first.default_time_min is None)
 
 
-def as_it_runs(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
-    """What a job is told that it has, which starts in this partition; the same record where that says so already."""
+def spec_at_start(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    """Return the spec adjusted to the partition in which the job starts, or the same object if unchanged."""
     if cluster.machine_version < 2:
         return spec
-    if spec.takes_max_time and spec.time_limit_min is not None:  # its limits gave that for this run only
+    if spec.takes_max_time and spec.time_limit_min is not None:  # an implicit limit applies to this run only
         spec = spec.with_(time_limit_min=None)
-    return widened(cluster, with_usual_memory(cluster, spec, partition), partition)
+    return add_cpus_for_memory(cluster, with_default_memory(cluster, spec, partition), partition)
 
 
-def with_usual_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
-    """With the memory that this partition gives, unless its user has named some."""
-    usual = usual_memory(cluster.settings, spec, partition) if spec.memory_is_default else {}
-    return spec if all(getattr(spec, name) == value for name, value in usual.items()) else spec.with_(**usual)
+def with_default_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    """Return the spec with the partition's default memory, unless the user requested memory."""
+    memory = default_memory_fields(cluster.settings, spec, partition) if spec.memory_is_default else {}
+    return spec if all(getattr(spec, name) == value for name, value in memory.items()) else spec.with_(**memory)
 
 
-def with_cpus_of_a_task(tres_per_task: str, cpus: int) -> str:
-    """A text such as `cpu=2,gres/gpu=1`, in which newer clients say --cpus-per-task once more."""
+def replace_tres_cpus(tres_per_task: str, cpus: int) -> str:
+    """Replace the CPU count in a TRES string such as `cpu=2,gres/gpu=1`, which mirrors --cpus-per-task."""
     return _CPUS.sub(rf"cpu\g<1>{cpus}", tres_per_task)
 
 
-def with_one_task_size(spec: JobSpec) -> JobSpec:
-    """With the CPUs of a task in that text too, whoever has changed them: srun ends where it is told two numbers."""
+def sync_tres_per_task(spec: JobSpec) -> JobSpec:
+    """Make `tres_per_task` agree with `cpus_per_task`, because srun exits if they differ."""
     if not (spec.tres_per_task and spec.cpus_per_task):
         return spec
-    text = with_cpus_of_a_task(spec.tres_per_task, spec.cpus_per_task)
+    text = replace_tres_cpus(spec.tres_per_task, spec.cpus_per_task)
     return spec if text == spec.tres_per_task else spec.with_(tres_per_task=text)
 
 
-def _with_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+def _resolve_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    """Normalize a spec's memory request, applying the default if there is none."""
     if spec.memory_per_cpu_mib == 0 and cluster.machine_version >= 2:
-        return spec.with_(memory_per_cpu_mib=None, memory_per_node_mib=0)  # as --mem=0: all that its nodes have
+        return spec.with_(memory_per_cpu_mib=None, memory_per_node_mib=0)  # like --mem=0: all node memory
     if spec.memory_per_cpu_mib is not None or spec.memory_per_node_mib is not None:
         return spec
     if cluster.machine_version >= 2:
         if not spec.mem_per_tres:
-            return with_usual_memory(cluster, spec.with_(memory_is_default=True), partition)
-        if any(ask.name == GPU for ask in valid_asks_of(spec)):
+            return with_default_memory(cluster, spec.with_(memory_is_default=True), partition)
+        if any(gres.name == GPU for gres in valid_gres_requests_of(spec)):
             return spec
     return spec.with_(**default_memory(cluster.settings, partition))
 
 
-def widened(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
-    """With the CPUs that pay for its memory. Memory that has been paid for stays as it is, until an update."""
-    if limited := within_limits(cluster, spec, partition):
-        was = spec.unwidened or Unwidened(*(getattr(spec, name) for name in Unwidened.__struct_fields__))
-        spec = spec.with_(**limited, memory_is_default=False, unwidened=was)
-    return with_one_task_size(spec)
+def add_cpus_for_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    """Increase a spec's CPUs so that its memory fits MaxMemPerCPU, and save the original request.
+
+    The adjusted memory then stays fixed until the job is updated.
+    """
+    if adjustments := max_mem_per_cpu_changes(cluster, spec, partition):
+        original = spec.original_request or OriginalCpuMemory(
+            *(getattr(spec, name) for name in OriginalCpuMemory.__struct_fields__)
+        )
+        spec = spec.with_(**adjustments, memory_is_default=False, original_request=original)
+    return sync_tres_per_task(spec)
 
 
-def unwidened(spec: JobSpec, kept: Collection[str] = ()) -> JobSpec:
-    """As it was asked for before it was `widened`, but for the `kept` fields."""
-    if spec.unwidened is None:
+def restore_requested_cpus(spec: JobSpec, keep: Collection[str] = ()) -> JobSpec:
+    """Undo `add_cpus_for_memory`, except for the fields in `keep`."""
+    if spec.original_request is None:
         return spec
-    fields = {name: value for name, value in msgspec.structs.asdict(spec.unwidened).items() if name not in kept}
-    return with_one_task_size(spec.with_(**fields, unwidened=None))
+    fields = {name: value for name, value in msgspec.structs.asdict(spec.original_request).items() if name not in keep}
+    return sync_tres_per_task(spec.with_(**fields, original_request=None))
 
 
 def time_limit_at(job: Job, partition: Partition, now_s: int) -> int:
-    """Minutes the job may run if it starts now: no longer than to its deadline, where it takes less."""
-    limit, room = time_limit_of(job, partition), (job.spec.deadline_s - now_s) // 60
-    takes_less = job.spec.has_open_time or job.spec.time_limit_min == UNLIMITED or job.spec.time_min_min is not None
-    return max(1, room) if job.spec.deadline_s and takes_less and room < limit else limit
+    """Return the time limit in minutes for a start now, shortened to the deadline if the limit is flexible."""
+    limit, until_deadline = time_limit_of(job, partition), (job.spec.deadline_s - now_s) // 60
+    is_flexible = (
+        job.spec.has_implicit_time_limit or job.spec.time_limit_min == UNLIMITED or job.spec.time_min_min is not None
+    )
+    return max(1, until_deadline) if job.spec.deadline_s and is_flexible and until_deadline < limit else limit
 
 
-def misses_its_deadline(cluster: Cluster, spec: JobSpec, now_s: int) -> bool:
-    """Whether a job that starts now cannot end in time any more."""
-    return bool(spec.deadline_s) and now_s + 60 * _least_minutes(cluster, spec) > spec.deadline_s
+def misses_deadline(cluster: Cluster, spec: JobSpec, now_s: int) -> bool:
+    """Return whether a job that starts at `now_s` cannot finish by its deadline."""
+    return bool(spec.deadline_s) and now_s + 60 * _min_run_minutes(cluster, spec) > spec.deadline_s
 
 
-def _least_minutes(cluster: Cluster, spec: JobSpec) -> int:
-    """What the job is worth starting for."""
+def _min_run_minutes(cluster: Cluster, spec: JobSpec) -> int:
+    """Return the shortest time limit with which the job may start."""
     if spec.takes_max_time:
         return spec.time_min_min or 1
-    if (known := spec.time_min_min or spec.time_limit_min) is not None:
-        return 1 if known == UNLIMITED else known
+    if (minutes := spec.time_min_min or spec.time_limit_min) is not None:
+        return 1 if minutes == UNLIMITED else minutes
     partition = cluster.partitions.get(next(iter(partition_names(cluster, spec)), ""))
     return (partition.default_time_min if partition else None) or 1
 
 
-def lacks_its_least_time(cluster: Cluster, spec: JobSpec) -> bool:
-    """Whether a job with its defaults gets less than --time-min in each of its partitions."""
+def cannot_meet_time_min(cluster: Cluster, spec: JobSpec) -> bool:
+    """Return whether a spec with defaults applied would get less than --time-min in all its partitions."""
     if not spec.time_min_min:
         return False
     if spec.time_limit_min is not None:
-        relaxed = (terms_of(cluster, spec, name).relaxed(cluster.partitions[name]) for name in spec.partitions)
-        return all(min(spec.time_limit_min, each.max_time_min) < spec.time_min_min for each in relaxed)
-    return all(cluster.partitions[n].usual_time_min(spec.takes_max_time) < spec.time_min_min for n in spec.partitions)
+        relaxed = (
+            effective_limits_of(cluster, spec, name).relax_partition(cluster.partitions[name])
+            for name in spec.partitions
+        )
+        return all(min(spec.time_limit_min, partition.max_time_min) < spec.time_min_min for partition in relaxed)
+    return all(
+        cluster.partitions[n].implicit_time_limit_min(spec.takes_max_time) < spec.time_min_min for n in spec.partitions
+    )
 
 
 def time_limit_of(job: Job, partition: Partition) -> int:
-    """Minutes the job may run in the partition."""
+    """Return the job's time limit in minutes, falling back to the partition's default or maximum."""
     spec = job.spec
-    return partition.usual_time_min(spec.takes_max_time) if spec.time_limit_min is None else spec.time_limit_min
+    return (
+        partition.implicit_time_limit_min(spec.takes_max_time) if spec.time_limit_min is None else spec.time_limit_min
+    )

@@ -1,5 +1,8 @@
-"""Whether a job may have the account, the QOS and the reservation that it names, and room in the queue: asked when it
-is submitted, and again when it is changed: then of what is new in it, for the rules may have changed under it."""
+"""Check a job's access to its account, QOS and reservation, and its submit limits.
+
+The checks run on submission and on update. An update is checked only for what it changes, because the rules may have
+changed since submission.
+"""
 
 from collections.abc import Container, Iterable
 
@@ -9,109 +12,144 @@ from flurm.core.jobs import accounts, open_times
 from flurm.core.jobs.defaults import partition_names, time_limit_of, with_defaults
 from flurm.core.places import licenses
 from flurm.core.policy import mcs, tally, waivers
-from flurm.core.policy.terms import ENFORCE_USAGE_THRES, Bound, groups_in, terms_of
+from flurm.core.policy.terms import ENFORCE_USAGE_THRES, AppliedLimit, effective_limits_of, usage_groups_in
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
-from flurm.core.records.memo import Memo
+from flurm.core.records.memo import StateCache
 from flurm.core.reservations import access
 
-_COMPLETED = Memo[JobSpec, JobSpec]("settings partitions reservations registry accounting machine_version")
+_RESOLVED_SPECS = StateCache[JobSpec, JobSpec]("settings partitions reservations registry accounting machine_version")
 
 
-def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """The job with all that its user has left open."""
-    known = _COMPLETED.of(cluster)
-    if (found := known.get(spec)) is None:
-        found = _completed(cluster, spec)
-        if bulk.size_of_spec(spec) <= bulk.SMALL:
-            known[spec] = found
-    return found
+def resolve_spec(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """Return the spec with all partition, account, memory and time defaults filled in. Results are cached."""
+    cached = _RESOLVED_SPECS.for_state(cluster)
+    if (resolved := cached.get(spec)) is None:
+        resolved = _resolve_uncached(cluster, spec)
+        if bulk.spec_text_size(spec) <= bulk.MAX_UNCOUNTED_CHARS:
+            cached[spec] = resolved
+    return resolved
 
 
-def _completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    spec = accounts.without_strange_account(cluster, spec.with_(partitions=partition_names(cluster, spec)))
-    spec = mcs.with_default_label(cluster.settings.mcs, accounts.filled_in(cluster, spec))
-    spec = with_defaults(cluster, spec)  # its QOS may free it of MinNodes
-    if spec.takes_max_time and spec.time_limit_min is None and (most := open_times.allowed(cluster, spec)):
-        return spec.with_(time_limit_min=most)
+def _resolve_uncached(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """Fill in all of a spec's defaults without using the cache."""
+    spec = accounts.drop_invalid_account(cluster, spec.with_(partitions=partition_names(cluster, spec)))
+    spec = mcs.with_default_label(cluster.settings.mcs, accounts.with_account_defaults(cluster, spec))
+    spec = with_defaults(cluster, spec)  # after the QOS, which may override MinNodes
+    if (
+        spec.takes_max_time
+        and spec.time_limit_min is None
+        and (limit_min := open_times.max_allowed_minutes(cluster, spec))
+    ):
+        return spec.with_(time_limit_min=limit_min)
     return spec
 
 
-def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None) -> Rejected | None:
-    """Why so many tasks of a `completed` job are kept out."""
+def check_access(cluster: Cluster, spec: JobSpec, tasks: int, previous: Job | None = None) -> Rejected | None:
+    """Return a rejection if `tasks` jobs with a resolved spec fail an access check or limit, else None.
+
+    For an update, `previous` is the job before the change.
+    """
     if cluster.machine_version < 2:
         return None
-    before = was.spec if was and _keeps_its_terms(was, spec) else None
-    if code := _of_changes(cluster, before, spec) if before else _of_terms(cluster, spec):
+    before = previous.spec if previous and _has_same_access(previous, spec) else None
+    if code := _check_changed_access(cluster, before, spec) if before else _check_all_access(cluster, spec):
         is_list = code is Refusal.INVALID_QOS and "," in (spec.qos or "")
         return Rejected(code, rejection_texts.SEVERAL_QOS.render(cluster) if is_list else None)
-    if was is None and not mcs.has_valid_label(cluster.settings.mcs, spec):
+    if previous is None and not mcs.has_valid_label(cluster.settings.mcs, spec):
         return Rejected(Refusal.INVALID_MCS_LABEL)
-    counted = groups_in(cluster, was.spec, was.possible_partitions) if was else ()
-    for name in spec.partitions if cluster.accounting.has_limits else ():
-        terms = terms_of(cluster, spec, name)
-        bound = tally.too_many(cluster, terms, tasks, counted)
-        if bound is None and terms.denies:
-            bound = beyond_reach(cluster, spec, name, {*_broken(cluster, before, name)} if before else ())
-        if bound is not None:
-            return Rejected(Refusal.ACCOUNTING_POLICY, None if was else bound.reason)
+    counted = usage_groups_in(cluster, previous.spec, previous.possible_partitions) if previous else ()
+    for name in spec.partitions if cluster.accounting.enforces_limits else ():
+        limits = effective_limits_of(cluster, spec, name)
+        limit = tally.exceeded_submit_limit(cluster, limits, tasks, counted)
+        if limit is None and limits.denies_on_limit:
+            limit = first_violated_limit(
+                cluster, spec, name, {*_violated_limits(cluster, before, name)} if before else ()
+            )
+        if limit is not None:
+            return Rejected(Refusal.ACCOUNTING_POLICY, None if previous else limit.reason)
     return None
 
 
-def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, spared: Container[Bound] = ()) -> Bound | None:
-    """The first limit, other than these, that a job breaks in a partition by what it asks for."""
-    ways = (_broken(cluster, way, partition) for (way,) in licenses.ways([spec]))
-    return _bars_all(next((each for each in broken if each not in spared), None) for broken in ways)
+def first_violated_limit(
+    cluster: Cluster, spec: JobSpec, partition: str, ignored: Container[AppliedLimit] = ()
+) -> AppliedLimit | None:
+    """Return the first limit, other than those ignored, that the request alone exceeds in a partition."""
+    choices = (_violated_limits(cluster, choice, partition) for (choice,) in licenses.combinations([spec]))
+    return _unavoidable_violation(
+        next((limit for limit in violations if limit not in ignored), None) for violations in choices
+    )
 
 
-def refusal_together(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
-    """Why the parts of a heterogeneous job are kept out, each of which would be taken alone."""
-    if not any(licenses.may_be_asked(cluster, licenses.of_all(way)) for way in licenses.ways(specs)):
+def check_hetjob(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
+    """Return a rejection if a hetjob's components together exceed the licenses or a limit, else None."""
+    if not any(
+        licenses.may_request(cluster, licenses.join_requests(choice)) for choice in licenses.combinations(specs)
+    ):
         return Rejected(Refusal.INVALID_LICENSES, rejection_texts.TOO_MANY_LICENSES.render(cluster))
-    ways = licenses.ways(completed(cluster, each) for each in specs)
-    bound = _bars_all(tally.beyond_reach_together(cluster, [_timed(cluster, part) for part in way]) for way in ways)
-    return None if bound is None else Rejected(Refusal.ACCOUNTING_POLICY, bound.reason)
+    choices = licenses.combinations(resolve_spec(cluster, spec) for spec in specs)
+    limit = _unavoidable_violation(
+        tally.unsatisfiable_hetjob_limit(cluster, [_with_time_limits(cluster, component) for component in choice])
+        for choice in choices
+    )
+    return None if limit is None else Rejected(Refusal.ACCOUNTING_POLICY, limit.reason)
 
 
-def _keeps_its_terms(was: Job, spec: JobSpec) -> bool:
-    """Its account, its QOS, the right to that, and its partitions."""
-    then, now = ((each.account, each.qos, waivers.QOS in each.waivers) for each in (was.spec, spec))
-    return then == now and was.possible_partitions == spec.partitions
+def _has_same_access(previous: Job, spec: JobSpec) -> bool:
+    """Return whether an update keeps the job's account, QOS, QOS override and partitions."""
+    old, new = (
+        (version.account, version.qos, waivers.QOS in version.limit_overrides) for version in (previous.spec, spec)
+    )
+    return old == new and previous.possible_partitions == spec.partitions
 
 
-def _of_terms(cluster: Cluster, spec: JobSpec) -> Refusal | None:
-    return accounts.refusal(cluster, spec) or _of_qos(cluster, spec) or access.refusal(cluster, spec)
+def _check_all_access(cluster: Cluster, spec: JobSpec) -> Refusal | None:
+    """Return the first error from the account, QOS and reservation checks, or None."""
+    return accounts.check_account(cluster, spec) or _check_qos(cluster, spec) or access.check_reservation(cluster, spec)
 
 
-def _of_changes(cluster: Cluster, before: JobSpec, spec: JobSpec) -> Refusal | None:
-    if spec.wckey != before.wckey and (code := accounts.refusal_of_key(cluster, spec)):
+def _check_changed_access(cluster: Cluster, before: JobSpec, spec: JobSpec) -> Refusal | None:
+    """Check the wckey and the reservation, but only if an update affects them."""
+    if spec.wckey != before.wckey and (code := accounts.check_wckey(cluster, spec)):
         return code
-    is_wider = spec.reservation and spec.min_nodes > before.min_nodes
-    return access.refusal(cluster, spec) if is_wider or spec.reservation != before.reservation else None
+    needs_more_nodes = spec.reservation and spec.min_nodes > before.min_nodes
+    return (
+        access.check_reservation(cluster, spec) if needs_more_nodes or spec.reservation != before.reservation else None
+    )
 
 
-def _broken(cluster: Cluster, spec: JobSpec, partition: str) -> Iterable[Bound]:
-    return tally.beyond_reach(cluster, spec, partition, time_limit_of(Job(0, spec), cluster.partitions[partition]))
+def _violated_limits(cluster: Cluster, spec: JobSpec, partition: str) -> Iterable[AppliedLimit]:
+    """Return the association and QOS limits that the request alone exceeds in a partition."""
+    return tally.unsatisfiable_limits(
+        cluster, spec, partition, time_limit_of(Job(0, spec), cluster.partitions[partition])
+    )
 
 
-def _timed(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, dict[str, int]]:
+def _with_time_limits(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, dict[str, int]]:
+    """Pair a spec with its time limit in each of its partitions."""
     return spec, {name: time_limit_of(Job(0, spec), cluster.partitions[name]) for name in spec.partitions}
 
 
-def _bars_all(broken: Iterable[Bound | None]) -> Bound | None:
-    """The limit that the first choice of licenses breaks, unless some choice breaks none."""
-    bounds = [*broken]
-    return None if None in bounds else bounds[0]
+def _unavoidable_violation(violations: Iterable[AppliedLimit | None]) -> AppliedLimit | None:
+    """Return the limit that the first license choice violates, or None if any choice violates none."""
+    results = [*violations]
+    return None if None in results else results[0]
 
 
-def _of_qos(cluster: Cluster, spec: JobSpec) -> Refusal | None:
-    every, enforced = [terms_of(cluster, spec, name) for name in spec.partitions], cluster.settings.enforce_part_limits
-    welcome = (accounts.is_qos_welcome(spec, cluster.partitions[name]) for name in spec.partitions)
-    if not all(accounts.has_its_qos(cluster, terms) for terms in every) or (
-        enforced != "NO" and not (all if enforced == "ALL" else any)(welcome)
+def _check_qos(cluster: Cluster, spec: JobSpec) -> Refusal | None:
+    """Check the job's QOS against its association, its partitions and UsageThreshold."""
+    all_limits, enforced = (
+        [effective_limits_of(cluster, spec, name) for name in spec.partitions],
+        cluster.settings.enforce_part_limits,
+    )
+    allowed = (accounts.partition_allows_qos(spec, cluster.partitions[name]) for name in spec.partitions)
+    if not all(accounts.association_allows_qos(cluster, limits) for limits in all_limits) or (
+        enforced != "NO" and not (all if enforced == "ALL" else any)(allowed)
     ):
         return Refusal.INVALID_QOS
-    is_below = every[0].qos.flags & ENFORCE_USAGE_THRES and all(accounts.is_below_threshold(cluster, e) for e in every)
+    is_below = all_limits[0].qos.flags & ENFORCE_USAGE_THRES and all(
+        accounts.is_below_threshold(cluster, e) for e in all_limits
+    )
     return Refusal.QOS_THRES if is_below else None

@@ -1,4 +1,4 @@
-"""Dependencies that are refused when they are asked for: nothing that their user meant could come of them."""
+"""Reject dependencies that cannot work as intended: unknown targets and cycles."""
 
 from collections.abc import Sequence
 
@@ -10,39 +10,39 @@ from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency, Job
 from flurm.core.records.ties import origin_of
 
-__all__ = ["circular", "unknown"]
+__all__ = ["check_cycles", "check_unknown_targets"]
 
-_BY_OUTCOME = ("afterok", "afternotok")
+_OUTCOME_KINDS = ("afterok", "afternotok")
 
 
-def unknown(cluster: Cluster, asked: tuple[Dependency, ...]) -> Rejected | None:
-    """Nobody can say how a job has ended that is forgotten or never was; the one that asks would start at once."""
-    look, own = dependencies.Look(cluster, 0), cluster.federation and cluster.federation.own
-    for each in dependencies.on(cluster, asked):
-        is_from_here = each.job_id <= cluster.settings.max_job_id or origin_of(each.job_id) == own
-        if each.kind in _BY_OUTCOME and is_from_here and not look.targets(each):
+def check_unknown_targets(cluster: Cluster, requested: tuple[Dependency, ...]) -> Rejected | None:
+    """Reject afterok and afternotok on a purged or nonexistent local job, whose result is unknown."""
+    evaluator, local_id = dependencies.DependencyEvaluator(cluster, 0), cluster.federation and cluster.federation.own
+    for dependency in dependencies.mark_whole_arrays(cluster, requested):
+        is_local = dependency.job_id <= cluster.settings.max_job_id or origin_of(dependency.job_id) == local_id
+        if dependency.kind in _OUTCOME_KINDS and is_local and not evaluator.targets(dependency):
             return Rejected(Refusal.DEPENDENCY)
     return None
 
 
-def circular(cluster: Cluster, jobs: Sequence[Job], asked: tuple[Dependency, ...]) -> Rejected | None:
-    """Whether these jobs would wait for themselves, or for others that wait for them."""
-    look, own = dependencies.Look(cluster, 0), {job.id for job in jobs}
-    reached = list(dependencies.on(cluster, asked))
-    named, directly = {(each.job_id, each.task_id) for each in reached}, len(reached)
-    for number, condition in enumerate(reached):  # which grows meanwhile
-        for other in look.targets(condition) if condition.kind != SINGLETON else ():
+def check_cycles(cluster: Cluster, jobs: Sequence[Job], requested: tuple[Dependency, ...]) -> Rejected | None:
+    """Reject dependencies that would make the jobs wait for themselves, directly or indirectly."""
+    evaluator, job_ids = dependencies.DependencyEvaluator(cluster, 0), {job.id for job in jobs}
+    reached = list(dependencies.mark_whole_arrays(cluster, requested))
+    visited, direct_count = {(dependency.job_id, dependency.task_id) for dependency in reached}, len(reached)
+    for index, condition in enumerate(reached):  # breadth-first search: the list grows
+        for other in evaluator.targets(condition) if condition.kind != SINGLETON else ():
             if other.state is not JobState.PENDING:
                 continue
-            if other.id in own and not _is_one_of_many(other, condition):
-                return Rejected(Refusal.DEPENDENCY if number < directly else Refusal.CIRCULAR_DEPENDENCY)
-            for each in other.dependencies:
-                if (each.job_id, each.task_id) not in named:
-                    named.add((each.job_id, each.task_id))
-                    reached.append(each)
+            if other.id in job_ids and not _targets_unsplit_task(other, condition):
+                return Rejected(Refusal.DEPENDENCY if index < direct_count else Refusal.CIRCULAR_DEPENDENCY)
+            for dependency in other.dependencies:
+                if (dependency.job_id, dependency.task_id) not in visited:
+                    visited.add((dependency.job_id, dependency.task_id))
+                    reached.append(dependency)
     return None
 
 
-def _is_one_of_many(job: Job, condition: Dependency) -> bool:
-    """A task may wait for another one with which it still shares a record."""
+def _targets_unsplit_task(job: Job, condition: Dependency) -> bool:
+    """Return whether the condition names one task of a meta record. Its other tasks may depend on it."""
     return condition.task_id is not None and job.array is not None and job.array.task_id is None

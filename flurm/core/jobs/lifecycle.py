@@ -1,14 +1,13 @@
-"""The job state machine: how a job gets from PENDING to its end.
+"""The job state machine.
 
-    PENDING --start--> RUNNING --batch ended--> COMPLETED | FAILED
-    PENDING | RUNNING --cancel--> CANCELLED        RUNNING --time is up--> TIMEOUT
-    RUNNING --node lost--> NODE_FAIL               RUNNING | ended --requeue--> PENDING
-    RUNNING --gives way--> PREEMPTED               RUNNING <--> SUSPENDED, which ends in the same ways
+    PENDING --start--> RUNNING --script exits--> COMPLETED | FAILED
+    PENDING | RUNNING --cancel--> CANCELLED        RUNNING --time limit--> TIMEOUT
+    RUNNING --node lost--> NODE_FAIL               RUNNING | finished --requeue--> PENDING
+    RUNNING --preempt--> PREEMPTED                 RUNNING <--> SUSPENDED, which ends in the same ways
 
-`TRANSITIONS` is the whole of it; any other event in a state is refused. A job that held resources passes through
-COMPLETING, a flag beside its new state, until every node has said that nothing of it is left and EpilogSlurmctld, where
-there is one, is done. One that got resources is CONFIGURING, a flag as well, while PrologSlurmctld runs
-(`flurm.core.around.programs`).
+`TRANSITIONS` lists every allowed transition. Two flags accompany the state. CONFIGURING is set while PrologSlurmctld
+runs (`flurm.core.around.programs`). COMPLETING is set from the end of a run until every node has cleaned up and
+EpilogSlurmctld has finished.
 """
 
 import os
@@ -19,17 +18,17 @@ from flurm.core.commands import (
     EpilogDone,
     ExpireJobs,
     LaunchDone,
+    PrologAccepted,
     PrologDone,
-    PrologTaken,
     PurgeJobs,
     SubmitterGone,
 )
-from flurm.core.effects import Effect, JobEnded, News, PingNodes, ScheduleSoon, TerminateJob
+from flurm.core.effects import Effect, JobEnded, PingNodes, ScheduleSoon, SrunEvent, TerminateJob
 from flurm.core.jobs import accounts, allocators, open_times, step_ends
-from flurm.core.jobs.dependents import before_forgetting, ends_unsatisfied, look_again
+from flurm.core.jobs.dependents import evaluate_before_purge, reevaluate, should_kill_unsatisfied
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
-from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, waiting_reason
-from flurm.core.nodes.barred import is_barred
+from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, with_pending_reason
+from flurm.core.nodes.barred import is_drained_or_failing
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.places import licenses
 from flurm.core.policy import precedence, usage
@@ -37,12 +36,12 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import NO_PAUSE, Job
 from flurm.core.records.nodes import Node
-from flurm.core.records.occupancy import mark_completing, vacate
-from flurm.core.records.statuses import NO_SUCCESS, exit_parts, signal_text
-from flurm.core.records.tables import drop_all, put, put_node
+from flurm.core.records.occupancy import mark_completing, vacate_node
+from flurm.core.records.statuses import FAILURE_STATUS, describe_signal, split_wait_status
+from flurm.core.records.tables import put_job, put_node, remove_jobs
 from flurm.core.reservations import access
 
-_ENDS = {
+_STATE_BY_END_EVENT = {
     "succeed": JobState.COMPLETED,
     "fail": JobState.FAILED,
     "run out of memory": JobState.OUT_OF_MEMORY,
@@ -58,216 +57,230 @@ TRANSITIONS: dict[tuple[JobState, str], JobState] = {
     (JobState.PENDING, "cancel"): JobState.CANCELLED,
     (JobState.PENDING, "deadline"): JobState.DEADLINE,
     (JobState.PENDING, "lose node"): JobState.NODE_FAIL,
-    **{(state, event): end for state in (JobState.RUNNING, JobState.SUSPENDED) for event, end in _ENDS.items()},
+    **{
+        (state, event): end
+        for state in (JobState.RUNNING, JobState.SUSPENDED)
+        for event, end in _STATE_BY_END_EVENT.items()
+    },
     (JobState.RUNNING, "suspend"): JobState.SUSPENDED,
     (JobState.SUSPENDED, "resume"): JobState.RUNNING,
     **{(state, "requeue"): JobState.PENDING for state in JobState if state.is_finished},
 }
 
 
-_OWN_ENDS = ("succeed", "fail")
-"""Who works in an allocation ends it so himself."""
+_CLIENT_END_EVENTS = ("succeed", "fail")
+"""The client of an interactive allocation reports these itself, so it is not notified."""
 OUT_OF_MEMORY = 253
-"""What nodes tell in place of the wait status of what was killed for its memory."""
+"""The value that nodes report instead of a wait status after an out-of-memory kill."""
 EPILOG_FAILED = "Epilog error"
-FREED: tuple[Effect, ...] = (ScheduleSoon(),)
-"""A node may have room now."""
+RESOURCES_FREED: tuple[Effect, ...] = (ScheduleSoon(),)
+"""The effects to emit when a node may have free resources again."""
 HOLD_FLAGS = JobFlag.SPECIAL_EXIT | JobFlag.REQUEUE_HOLD | JobFlag.RESV_DEL_HOLD
-_OF_PLUGINS = (1011, 4020)
-"""What a node reports whose required SPANK plugin has failed before the script: the job tries another."""
-_ENDED_FROM_OUTSIDE = (JobState.CANCELLED, JobState.TIMEOUT, JobState.DEADLINE, JobState.PREEMPTED)
-"""The script's exit status comes after the job's end in these, and is noted then."""
+_SPANK_ERRORS = (1011, 4020)
+"""The errors that a node reports when a required SPANK plugin fails before the script starts. The job is retried."""
+_TERMINATED_STATES = (JobState.CANCELLED, JobState.TIMEOUT, JobState.DEADLINE, JobState.PREEMPTED)
+"""In these states, the script's exit status arrives after the job has ended."""
 
 
 def next_state(state: JobState, event: str) -> JobState:
-    """The state after an event. Raises KeyError where the machine knows no such transition."""
+    """Return the job state after an event. Raises KeyError if the transition is not allowed."""
     return TRANSITIONS[state, event]
 
 
-def launch_done(cluster: Cluster, command: LaunchDone) -> Outcome:
-    """Note that the batch host has the script; where it could not take it, the job waits again or is held."""
+def handle_launch_done(cluster: Cluster, command: LaunchDone) -> Outcome:
+    """Record a successful launch. After a failure, requeue or hold the job, and drain the node if requested."""
     job = cluster.jobs.get(command.job_id)
     if job is None or job.state is not JobState.RUNNING or job.restarts != command.restarts:
         return Outcome(cluster)
     if command.error is None:
-        return Outcome(put(cluster, job.with_(launch="sent" if job.is_batch else None)))
+        return Outcome(put_job(cluster, job.with_(launch="sent" if job.is_batch else None)))
     if command.drain_node and command.drain_node in cluster.nodes:
-        cluster = _drain(cluster, command.drain_node, command.error, command.now_s)
+        cluster = _drain_node(cluster, command.drain_node, command.error, command.now_s)
         return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
-    return launch_failed(cluster, job, command.now_s)
+    return handle_launch_failure(cluster, job, command.now_s)
 
 
-def prolog_taken(cluster: Cluster, command: PrologTaken) -> Outcome:
-    """Note that this node is not to be asked for the job's Prolog again."""
+def handle_prolog_accepted(cluster: Cluster, command: PrologAccepted) -> Outcome:
+    """Record that a node accepted the job's Prolog request, so that it is not resent."""
     job, node = cluster.jobs.get(command.job_id), cluster.nodes.get(command.node)
-    if job is None or node is None or job.restarts != command.restarts or not job.preparing >> node.index & 1:
+    if job is None or node is None or job.restarts != command.restarts or not job.prolog_nodes >> node.index & 1:
         return Outcome(cluster)
-    return Outcome(put(cluster, job.with_(prolog_taken=job.prolog_taken | 1 << node.index)))
+    return Outcome(put_job(cluster, job.with_(prolog_accepted=job.prolog_accepted | 1 << node.index)))
 
 
-def prolog_done(cluster: Cluster, command: PrologDone) -> Outcome:
-    """Note that the job need not wait for this node's Prolog any more."""
+def handle_prolog_done(cluster: Cluster, command: PrologDone) -> Outcome:
+    """Record that the job's Prolog has finished on one node."""
     job, node = cluster.jobs.get(command.job_id), cluster.nodes.get(command.node)
-    if job is None or node is None or not job.preparing >> node.index & 1:
+    if job is None or node is None or not job.prolog_nodes >> node.index & 1:
         return Outcome(cluster)
     others = ~(1 << node.index)
-    ready = job.with_(preparing=job.preparing & others, prolog_taken=job.prolog_taken & others)
-    return Outcome(put(cluster, ready).with_(jobs_changed_s=command.now_s))
+    ready = job.with_(prolog_nodes=job.prolog_nodes & others, prolog_accepted=job.prolog_accepted & others)
+    return Outcome(put_job(cluster, ready).with_(jobs_changed_s=command.now_s))
 
 
-def launch_failed(cluster: Cluster, job: Job, now_s: int, reason: Reason = Reason.NONE) -> Outcome:
-    """A job that could not be started waits for its next try; after several of them (MaxBatchRequeue) for its user."""
+def handle_launch_failure(cluster: Cluster, job: Job, now_s: int, reason: Reason = Reason.NONE) -> Outcome:
+    """Requeue a job that failed to launch, and hold it after MaxBatchRequeue failures."""
     failures = job.launch_failures + 1
     if failures < cluster.settings.max_launch_failures or cluster.machine_version < 2:
         return requeue(cluster, job.with_(launch_failures=failures), now_s, reason=reason)
-    again = job.with_(launch_failures=0, flags=job.flags | JobFlag.REQUEUE_HOLD, reason_text=TOO_MANY_LAUNCHES_HELD)
-    return requeue(cluster, again, now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
+    requeued = job.with_(launch_failures=0, flags=job.flags | JobFlag.REQUEUE_HOLD, reason_text=TOO_MANY_LAUNCHES_HELD)
+    return requeue(cluster, requeued, now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
 
 
-def drained(cluster: Cluster, node: Node, reason: str, now_s: int) -> Node:
-    """A node that gets no further job, for a fault of its own; a reason that it was taken out for before stays."""
-    if is_barred(cluster, node):
+def with_drain(cluster: Cluster, node: Node, reason: str, now_s: int) -> Node:
+    """Return the node drained with the given reason, or unchanged if it is already out of service."""
+    if is_drained_or_failing(cluster, node):
         return node
     return node.with_(flags=node.flags | NodeFlag.DRAIN, reason=reason, reason_s=now_s, reason_uid=0)
 
 
-def _drain(cluster: Cluster, name: str, reason: str, now_s: int) -> Cluster:
-    return put_node(cluster, drained(cluster, cluster.nodes[name], reason, now_s)).with_(nodes_changed_s=now_s)
+def _drain_node(cluster: Cluster, name: str, reason: str, now_s: int) -> Cluster:
+    return put_node(cluster, with_drain(cluster, cluster.nodes[name], reason, now_s)).with_(nodes_changed_s=now_s)
 
 
-def batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
-    """The batch script is over: the job ends, with the state its exit status gives.
-
-    Where the node says that nothing is left, it is free at once. Not so after a step: whoever has its credential could
-    still launch it, until the node is told that the job has ended.
-    """
-    outcome = _script_ended(cluster, command)
-    told = TerminateJob(command.job_id, (command.node,))
-    if not command.nothing_left or command.job_id in cluster.steps or told not in outcome.effects:
+def handle_batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
+    """End a job according to its script's exit status, and free the node at once if it is already clean."""
+    outcome = _apply_script_exit(cluster, command)
+    terminate = TerminateJob(command.job_id, (command.node,))
+    # A job that had steps always needs TerminateJob, because step credentials stay valid until the node receives it.
+    if not command.is_cleaned_up or command.job_id in cluster.steps or terminate not in outcome.effects:
         return outcome
-    clean = epilog_done(outcome.cluster, EpilogDone(command.job_id, command.node, now_s=command.now_s))
-    effects = (*(each for each in outcome.effects if each != told), *clean.effects)
-    return Outcome(clean.cluster, outcome.reply, effects)
+    cleanup = handle_epilog_done(outcome.cluster, EpilogDone(command.job_id, command.node, now_s=command.now_s))
+    effects = (*(effect for effect in outcome.effects if effect != terminate), *cleanup.effects)
+    return Outcome(cleanup.cluster, outcome.reply, effects)
 
 
-def _script_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
+def _apply_script_exit(cluster: Cluster, command: BatchEnded) -> Outcome:
+    """Finish or requeue a job whose script exited, and reject stale or duplicate reports."""
     job = cluster.jobs.get(command.job_id)
     if job is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
-    if (job.batch_host != command.node and job.node_names) or job.awaits_nodes:
-        return rejected(cluster, Refusal.ALREADY_DONE)  # of a run that the node has lost; it need not ask again
+    if (job.batch_host != command.node and job.node_names) or job.awaits_power_up:
+        return rejected(cluster, Refusal.ALREADY_DONE)  # a run that the node lost; stop its retries
     if job.state.is_finished or job.flags & JobFlag.COMPLETING:
-        if job.flags & JobFlag.COMPLETING and job.state in _ENDED_FROM_OUTSIDE and not job.exit_status:
-            cluster = _ended_late(cluster, job.with_(exit_status=command.exit_status), command.now_s)
+        if job.flags & JobFlag.COMPLETING and job.state in _TERMINATED_STATES and not job.exit_status:
+            cluster = _record_late_exit(cluster, job.with_(exit_status=command.exit_status), command.now_s)
         elif job.is_completing and cluster.touched is not None:
-            cluster = put(cluster, job)  # the history wants to know what the script has used
+            cluster = put_job(cluster, job)  # so that accounting records the script's usage
         return rejected(cluster, Refusal.ALREADY_DONE)
     if job.state is JobState.PENDING:
         return rejected(cluster, Refusal.JOB_PENDING)
-    if command.run is not None and command.run < job.restarts:  # on a machine that was this node then
+    if command.run is not None and command.run < job.restarts:  # from a host that was this node in an earlier run
         return rejected(cluster, Refusal.ALREADY_DONE)
     if command.slurm_rc:
         if command.drain_reason and command.node in cluster.nodes:
-            cluster = _drain(cluster, command.node, command.drain_reason, command.now_s)
-        if command.slurm_rc in _OF_PLUGINS:
-            return _rejected_by_plugin(cluster, job, command)
+            cluster = _drain_node(cluster, command.node, command.drain_reason, command.now_s)
+        if command.slurm_rc in _SPANK_ERRORS:
+            return _handle_spank_rejection(cluster, job, command)
         return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
     job = job.with_(exit_status=command.exit_status)
     if job.preempted_s:
         return evict(cluster, job, command.now_s)
-    if (again := _requeued_for_its_code(cluster, job, command.now_s)) is not None:
-        return again
+    if (requeued := _requeue_on_exit_code(cluster, job, command.now_s)) is not None:
+        return requeued
     if command.exit_status == OUT_OF_MEMORY and cluster.machine_version >= 2:
         return finish(cluster, job, "run out of memory", command.now_s, reason=Reason.OUT_OF_MEMORY)
     if command.exit_status == 0:
         return finish(cluster, job, "succeed", command.now_s)
-    if number := exit_parts(command.exit_status)[1]:
-        text = f"{Reason.RAISED_SIGNAL}:{number}({signal_text(number)})"
+    if signal_number := split_wait_status(command.exit_status)[1]:
+        text = f"{Reason.RAISED_SIGNAL}:{signal_number}({describe_signal(signal_number)})"
         return finish(cluster, job, "fail", command.now_s, reason=Reason.RAISED_SIGNAL, text=text)
     return finish(cluster, job, "fail", command.now_s, reason=Reason.NON_ZERO_EXIT_CODE)
 
 
-def _rejected_by_plugin(cluster: Cluster, job: Job, command: BatchEnded) -> Outcome:
+def _handle_spank_rejection(cluster: Cluster, job: Job, command: BatchEnded) -> Outcome:
     """Retry a job that a SPANK plugin rejected, as far as --no-requeue and MaxBatchRequeue allow."""
     if cluster.machine_version < 3:
         return requeue(cluster, job, command.now_s)
-    if job.may_begin_anew:
-        return launch_failed(cluster, job, command.now_s)
+    if job.can_requeue:
+        return handle_launch_failure(cluster, job, command.now_s)
     failed = job.with_(exit_status=command.exit_status)
     return finish(cluster, failed, "fail", command.now_s, reason=Reason.LAUNCH_FAILURE)
 
 
-def _ended_late(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """Note the status of a script that has outlived its job. One whose time was up may ask for another run by it."""
-    cluster = put(cluster, job).with_(jobs_changed_s=now_s)
-    again = _as_its_code_says(cluster, job) if job.state is JobState.TIMEOUT and cluster.machine_version >= 2 else None
-    if again is None:
+def _record_late_exit(cluster: Cluster, job: Job, now_s: int) -> Cluster:
+    """Store the exit status of a script that outlived its job. A timed-out job may be requeued by that status."""
+    cluster = put_job(cluster, job).with_(jobs_changed_s=now_s)
+    requeued = (
+        _match_requeue_exit(cluster, job) if job.state is JobState.TIMEOUT and cluster.machine_version >= 2 else None
+    )
+    if requeued is None:
         return cluster
-    return waiting_anew(cluster, again, now_s, hold=again is not job, delay=True, is_news=False)
+    return requeue_silently(cluster, requeued, now_s, hold=requeued is not job, delay=True, show_hold_reason=False)
 
 
-def _requeued_for_its_code(cluster: Cluster, job: Job, now_s: int) -> Outcome | None:
-    if (again := _as_its_code_says(cluster, job)) is None:
+def _requeue_on_exit_code(cluster: Cluster, job: Job, now_s: int) -> Outcome | None:
+    """Requeue a job whose exit code is in RequeueExit or RequeueExitHold. Otherwise return None."""
+    if (requeued := _match_requeue_exit(cluster, job)) is None:
         return None
-    cluster = mail.run_failed(cluster, job, JobState.FAILED, now_s) if job.exit_status else cluster
-    return requeue(cluster, again, now_s, hold=again is not job, is_news=False)
+    cluster = mail.notify_run_failed(cluster, job, JobState.FAILED, now_s) if job.exit_status else cluster
+    return requeue(cluster, requeued, now_s, hold=requeued is not job, show_hold_reason=False)
 
 
-def _as_its_code_says(cluster: Cluster, job: Job) -> Job | None:
-    """The job itself where its exit code has it begin anew (RequeueExit), one marked SPECIAL_EXIT where its user is to
-    release it first (RequeueExitHold)."""
-    if not job.may_begin_anew or not os.WIFEXITED(job.exit_status & 0xFFFF):
+def _match_requeue_exit(cluster: Cluster, job: Job) -> Job | None:
+    """Return the job itself for a RequeueExit code, a SPECIAL_EXIT copy for RequeueExitHold, or None."""
+    if not job.can_requeue or not os.WIFEXITED(job.exit_status & 0xFFFF):
         return None
-    code = exit_parts(job.exit_status)[0]
+    code = split_wait_status(job.exit_status)[0]
     if code in cluster.settings.requeue_exit_hold:
         return job.with_(flags=job.flags | JobFlag.SPECIAL_EXIT)
     return job if code in cluster.settings.requeue_exit else None
 
 
 def evict(cluster: Cluster, job: Job, now_s: int) -> Outcome:
-    """End the run of a job that has been preempted."""
-    if job.may_begin_anew and precedence.is_requeued(cluster, job):
+    """End a preempted job's run by requeueing it if allowed, or else finishing it as PREEMPTED."""
+    if job.can_requeue and precedence.is_requeued(cluster, job):
         return requeue(cluster, job, now_s)
     return finish(cluster, job, "preempt", now_s)
 
 
-def _run_is_over(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """Its bill grows, and its reservation has been of use until now."""
-    if job.spec.reservation and (its := cluster.reservations.get(job.spec.reservation)) and its.purge_after_s:
-        cluster = cluster.with_(reservations=cluster.reservations.set(its.name, its.with_(used_s=now_s)))
-    return usage.charged(cluster, job, now_s)
+def _account_run_end(cluster: Cluster, job: Job, now_s: int) -> Cluster:
+    """Charge a job's usage at the end of a run, and update its reservation's last-used time."""
+    if (
+        job.spec.reservation
+        and (reservation := cluster.reservations.get(job.spec.reservation))
+        and reservation.purge_after_s
+    ):
+        cluster = cluster.with_(
+            reservations=cluster.reservations.set(reservation.name, reservation.with_(used_s=now_s))
+        )
+    return usage.charge_job(cluster, job, now_s)
 
 
 def finish(
     cluster: Cluster, job: Job, event: str, now_s: int, *, reason: Reason = Reason.NONE, text: str | None = None
 ) -> Outcome:
-    """End a job that holds resources: COMPLETING until its nodes are clean."""
+    """End a job that holds resources. It is COMPLETING until its nodes have cleaned up."""
     assert job.allocation is not None
     mask = job.allocation.node_mask
-    job = _without_success(cluster, job) if event == "lose node" else job
-    # It may have begun, or been resumed, under a leader whose clock was ahead.
-    end_s = max(now_s, job.start_s, job.pause.since_s) if cluster.machine_version >= 2 else now_s
+    job = _with_failure_status(cluster, job) if event == "lose node" else job
+    # The job may have started or resumed under a leader whose clock was ahead.
+    end_s = max(now_s, job.start_s, job.suspension.since_s) if cluster.machine_version >= 2 else now_s
     ended = job.with_(
         state=next_state(job.state, event),
         flags=job.flags | JobFlag.COMPLETING,
         reason=reason,
         reason_text=text,
         end_s=end_s,
-        pause=job.pause.with_(since_s=end_s) if job.state is JobState.SUSPENDED else job.pause,  # it ran no further
+        # adds no run time
+        suspension=job.suspension.with_(since_s=end_s) if job.state is JobState.SUSPENDED else job.suspension,
         launch=None,
-        preparing=0,
-        prolog_taken=0,
+        prolog_nodes=0,
+        prolog_accepted=0,
         completing=mask,
     )
-    cluster, ended = programs.after_end(_run_is_over(cluster, job, now_s), ended, now_s)
-    cluster = mark_completing(put(cluster, ended), ended)
-    cluster = mail.ended(cluster, ended, now_s)
-    cluster, calls = step_ends.with_job(cluster, job)
+    cluster, ended = programs.start_epilog(_account_run_end(cluster, job, now_s), ended, now_s)
+    cluster = mark_completing(put_job(cluster, ended), ended)
+    cluster = mail.notify_end(cluster, ended, now_s)
+    cluster, notifications = step_ends.end_job_steps(cluster, job)
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     effects = (TerminateJob(ended.id, tuple(cluster.names_in(mask))), JobEnded(ended.id, ended.state.name))
-    if event not in _OWN_ENDS:
-        calls = (*calls, *allocators.told(job, News.TIME_UP if reason is Reason.TIME_LIMIT else News.OVER))
-    return Outcome(cluster, effects=(*effects, *calls))
+    if event not in _CLIENT_END_EVENTS:
+        notifications = (
+            *notifications,
+            *allocators.notify_client(job, SrunEvent.TIME_UP if reason is Reason.TIME_LIMIT else SrunEvent.OVER),
+        )
+    return Outcome(cluster, effects=(*effects, *notifications))
 
 
 def requeue(
@@ -278,66 +291,78 @@ def requeue(
     reason: Reason = Reason.NONE,
     hold: bool = False,
     delay: bool = True,
-    is_news: bool = True,
+    show_hold_reason: bool = True,
 ) -> Outcome:
-    """Put a job that holds resources back in the queue; it may start again when its nodes are clean. Where it is held,
-    users are told why, unless that `is_news` to nobody. For an allocation nobody would wait again: it is cancelled."""
-    if job.is_awaited:
+    """Requeue a job that holds resources. It can start again once its nodes have cleaned up.
+
+    `show_hold_reason` controls whether a hold is displayed as a requeue hold. An interactive allocation is cancelled
+    instead, because its client would not wait again.
+    """
+    if job.is_interactive:
         return finish(cluster, job, "cancel", now_s, reason=reason)
     assert job.allocation is not None
     mask = job.allocation.node_mask
-    again = _waiting_again(cluster, job, now_s, reason=reason, hold=hold, delay=delay)
-    if not is_news:
-        again = again.with_(requeue_held=False)
-    again = again.with_(flags=again.flags | JobFlag.COMPLETING, completing=mask)
-    cluster, again = programs.after_end(_run_is_over(cluster, job, now_s), again, now_s)
-    cluster = mark_completing(put(cluster, again), again)
-    cluster = mail.requeued(cluster, job, now_s)
-    cluster, calls = step_ends.with_job(cluster, job)
+    requeued = _reset_for_requeue(cluster, job, now_s, reason=reason, hold=hold, delay=delay)
+    if not show_hold_reason:
+        requeued = requeued.with_(requeue_held=False)
+    requeued = requeued.with_(flags=requeued.flags | JobFlag.COMPLETING, completing=mask)
+    cluster, requeued = programs.start_epilog(_account_run_end(cluster, job, now_s), requeued, now_s)
+    cluster = mark_completing(put_job(cluster, requeued), requeued)
+    cluster = mail.notify_requeue(cluster, job, now_s)
+    cluster, notifications = step_ends.end_job_steps(cluster, job)
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
-    return Outcome(cluster, effects=(TerminateJob(job.id, tuple(cluster.names_in(mask))), ScheduleSoon(), *calls))
+    return Outcome(
+        cluster, effects=(TerminateJob(job.id, tuple(cluster.names_in(mask))), ScheduleSoon(), *notifications)
+    )
 
 
 def requeue_ended(cluster: Cluster, job: Job, now_s: int, *, hold: bool) -> Outcome:
-    """Put a job that has ended back in the queue."""
-    cluster = waiting_anew(mail.requeued(cluster, job, now_s), job, now_s, hold=hold, delay=True)
+    """Requeue a finished job, send the requeue mail and request a scheduling cycle."""
+    cluster = requeue_silently(mail.notify_requeue(cluster, job, now_s), job, now_s, hold=hold, delay=True)
     return Outcome(cluster, effects=(ScheduleSoon(),))
 
 
-def waiting_anew(cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: bool, is_news: bool = True) -> Cluster:
-    """The same without a word to anybody."""
-    again = _waiting_again(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay)
-    again = again if is_news else again.with_(requeue_held=False)
+def requeue_silently(
+    cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: bool, show_hold_reason: bool = True
+) -> Cluster:
+    """Requeue a finished job without mail or effects."""
+    requeued = _reset_for_requeue(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay)
+    requeued = requeued if show_hold_reason else requeued.with_(requeue_held=False)
     if not job.is_completing:
-        again = again.with_(allocation=None, node_names=() if cluster.machine_version >= 2 else job.node_names)
-    return put(cluster, waiting_reason(cluster, again, now_s)).with_(jobs_changed_s=now_s)
+        requeued = requeued.with_(allocation=None, node_names=() if cluster.machine_version >= 2 else job.node_names)
+    return put_job(cluster, with_pending_reason(cluster, requeued, now_s)).with_(jobs_changed_s=now_s)
 
 
-def without_lost_partitions(cluster: Cluster, job: Job) -> Job:
-    """A job that names several partitions goes on with those that are left."""
-    left = tuple(name for name in job.spec.partitions if name in cluster.partitions)
-    if not left or left == job.spec.partitions:
+def drop_deleted_partitions(cluster: Cluster, job: Job) -> Job:
+    """Remove deleted partitions from a job's list, unless none would remain."""
+    remaining = tuple(name for name in job.spec.partitions if name in cluster.partitions)
+    if not remaining or remaining == job.spec.partitions:
         return job
-    partition = job.partition if job.partition in left else left[0]
-    return job.with_(spec=job.spec.with_(partitions=left), partition=partition)
+    partition = job.partition if job.partition in remaining else remaining[0]
+    return job.with_(spec=job.spec.with_(partitions=remaining), partition=partition)
 
 
-def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, hold: bool, delay: bool) -> Job:
-    job = without_lost_partitions(cluster, job) if cluster.machine_version >= 2 else job
+def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, hold: bool, delay: bool) -> Job:
+    """Return the job as PENDING, with its per-run fields cleared and its restart count incremented."""
+    job = drop_deleted_partitions(cluster, job) if cluster.machine_version >= 2 else job
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
-    reservation = access.still_there(cluster, job.spec) if cluster.machine_version >= 2 else job.spec.reservation
-    spec = accounts.with_late_defaults(cluster, open_times.after_a_run(cluster, licenses.as_asked(job.spec)))
-    again = accounts.queued_anew(job, now_s).with_(
+    reservation = (
+        access.existing_reservations(cluster, job.spec) if cluster.machine_version >= 2 else job.spec.reservation
+    )
+    spec = accounts.with_late_defaults(
+        cluster, open_times.refresh_on_requeue(cluster, licenses.without_choice(job.spec))
+    )
+    requeued = accounts.with_new_queue_time(job, now_s).with_(
         state=next_state(job.state, "requeue"),
-        spec=spec.with_(begin_s=begin_s, reservation=None if job.is_drawn else reservation),
-        is_drawn=False,
-        pause=NO_PAUSE,
-        owed_signals=(),
+        spec=spec.with_(begin_s=begin_s, reservation=None if job.is_magnetic else reservation),
+        is_magnetic=False,
+        suspension=NO_PAUSE,
+        pending_signals=(),
         reason=reason,
         reason_text=None,
         launch=None,
-        preparing=0,
-        prolog_taken=0,
+        prolog_nodes=0,
+        prolog_accepted=0,
         start_s=0,
         end_s=0,
         eligible_s=max(begin_s, now_s),
@@ -347,81 +372,82 @@ def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, ho
         kill_requested_s=0,
     )
     if hold:
-        given = job.reason_text if job.reason_text == TOO_MANY_LAUNCHES_HELD else LAUNCH_FAILED_HELD
-        text = given if reason is Reason.LAUNCH_FAILURE else None
-        again = again.with_(priority=0, hold="user", requeue_held=True, reason_text=text)
-    return again
+        hold_text = job.reason_text if job.reason_text == TOO_MANY_LAUNCHES_HELD else LAUNCH_FAILED_HELD
+        text = hold_text if reason is Reason.LAUNCH_FAILURE else None
+        requeued = requeued.with_(priority=0, hold="user", requeue_held=True, reason_text=text)
+    return requeued
 
 
-def epilog_done(cluster: Cluster, command: EpilogDone) -> Outcome:
-    """One node is clean of the job; when the last one is, the job no longer is COMPLETING.
+def handle_epilog_done(cluster: Cluster, command: EpilogDone) -> Outcome:
+    """Release a node that has cleaned up after a job, and clear COMPLETING after the last node.
 
-    A node that was down says so of jobs that it lost, and may then get others; one that still is down is asked to
-    register again, and may then be up.
+    A node that was down also reports this for the jobs that it lost, and may then receive new ones. A node that is
+    still DOWN is asked to register so that it can return to service.
     """
     node = cluster.nodes.get(command.node)
     job = cluster.jobs.get(command.job_id)
     if node is not None and command.job_id in node.lost:
         node = node.with_(lost=tuple(job_id for job_id in node.lost if job_id != command.job_id))
         if command.return_code and node.state is not NodeState.DOWN and cluster.machine_version >= 2:
-            node = drained(cluster, node, EPILOG_FAILED, command.now_s)
+            node = with_drain(cluster, node, EPILOG_FAILED, command.now_s)
             cluster = cluster.with_(nodes_changed_s=command.now_s)
         cluster = put_node(cluster, node)
     if node is None or job is None or not job.completing >> node.index & 1:
-        came_back = node is not None and node.state is NodeState.DOWN
-        return Outcome(cluster, effects=(PingNodes((command.node,)),) if came_back else (ScheduleSoon(),))
+        is_down = node is not None and node.state is NodeState.DOWN
+        return Outcome(cluster, effects=(PingNodes((command.node,)),) if is_down else (ScheduleSoon(),))
     if command.return_code:
-        cluster = _drain(cluster, node.name, EPILOG_FAILED, command.now_s)
+        cluster = _drain_node(cluster, node.name, EPILOG_FAILED, command.now_s)
         node = cluster.nodes[node.name]
-    cluster = vacate(cluster, job, node, command.now_s)
-    job = settled(cluster, job.with_(completing=job.completing & ~(1 << node.index)), command.now_s)
-    cluster = put(cluster, job).with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
-    return Outcome(cluster, effects=FREED)
+    cluster = vacate_node(cluster, job, node, command.now_s)
+    job = clear_completing_if_done(cluster, job.with_(completing=job.completing & ~(1 << node.index)), command.now_s)
+    cluster = put_job(cluster, job).with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
+    return Outcome(cluster, effects=RESOURCES_FREED)
 
 
-def settled(cluster: Cluster, job: Job, now_s: int) -> Job:
-    """The job, no longer COMPLETING where neither a node nor EpilogSlurmctld keeps it so."""
+def clear_completing_if_done(cluster: Cluster, job: Job, now_s: int) -> Job:
+    """Return the job without COMPLETING if all its nodes and EpilogSlurmctld have finished."""
     if job.completing or job.epilog_run:
         return job
     job = job.with_(flags=job.flags & ~JobFlag.COMPLETING, ending_steps=())
     if job.state is JobState.PENDING:
         job = job.with_(reason=Reason.NONE) if job.reason is Reason.NODE_DOWN else job
-        job = waiting_reason(cluster, job.with_(allocation=None, node_names=()), now_s)
+        job = with_pending_reason(cluster, job.with_(allocation=None, node_names=()), now_s)
     return job
 
 
 def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "cancel") -> Outcome:
     """End a job that never started."""
     state = next_state(job.state, event)
-    job = job if event == "cancel" else _without_success(cluster, job)
+    job = job if event == "cancel" else _with_failure_status(cluster, job)
     ended = without_hold_flags(cluster, job).with_(
         state=state, start_s=now_s, end_s=now_s, dependencies=(), planned_nodes=0
     )
-    cluster = put(cluster, ended).with_(jobs_changed_s=now_s)
-    cluster = mail.ended(cluster, ended, now_s)
-    return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *allocators.told(job)))
+    cluster = put_job(cluster, ended).with_(jobs_changed_s=now_s)
+    cluster = mail.notify_end(cluster, ended, now_s)
+    return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *allocators.notify_client(job)))
 
 
 def without_hold_flags(cluster: Cluster, job: Job) -> Job:
-    """A held job that ends: clients would go on showing these in place of its state."""
+    """Clear an ending job's hold flags, which clients would otherwise display instead of its state."""
     if job.flags is JobFlag.NONE or cluster.machine_version < 2:
         return job
     return job.with_(flags=job.flags & ~HOLD_FLAGS)
 
 
-def _without_success(cluster: Cluster, job: Job) -> Job:
-    return job if job.exit_status or cluster.machine_version < 2 else job.with_(exit_status=NO_SUCCESS)
+def _with_failure_status(cluster: Cluster, job: Job) -> Job:
+    """Give the job a nonzero exit status if it has none."""
+    return job if job.exit_status or cluster.machine_version < 2 else job.with_(exit_status=FAILURE_STATUS)
 
 
 def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
-    """End jobs whose time is up."""
+    """End the jobs that have reached their time limit, deadline or preemption grace time."""
     effects: list[Effect] = []
     is_due = is_past_deadline if command.state is JobState.DEADLINE else is_out_of_time
     for job_id in command.ids:
         job = cluster.jobs.get(job_id)
         if job is None or job.state.is_finished:
             continue
-        if command.is_by_the_clock and not is_due(cluster, job, command.now_s):
+        if command.recheck_expiry and not is_due(cluster, job, command.now_s):
             continue
         event = "deadline" if command.state is JobState.DEADLINE else "time out"
         if job.state is JobState.PENDING:
@@ -435,48 +461,52 @@ def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
         else:
             reason = Reason.DEADLINE if event == "deadline" else Reason.TIME_LIMIT
             if event == "time out":
-                cluster = mail.timed_out(cluster, job, command.now_s)
+                cluster = mail.notify_timeout(cluster, job, command.now_s)
             outcome = finish(cluster, job, event, command.now_s, reason=reason)
         cluster = outcome.cluster
         effects.extend(outcome.effects)
     return Outcome(cluster, effects=tuple(effects))
 
 
-def submitter_gone(cluster: Cluster, command: SubmitterGone) -> Outcome:
-    """End an allocation that nobody will give back, unless a step has begun in it meanwhile."""
+def handle_submitter_gone(cluster: Cluster, command: SubmitterGone) -> Outcome:
+    """Time out an allocation whose client is gone (InactiveLimit), unless a step has started since."""
     job = cluster.jobs.get(command.job_id)
-    if job is None or not allocators.is_unused(cluster, job):
+    if job is None or not allocators.is_inactive(cluster, job):
         return Outcome(cluster)
     return finish(cluster, job, "time out", command.now_s, reason=Reason.INACTIVE_LIMIT)
 
 
 def wake(cluster: Cluster, now_s: int) -> Outcome:
-    """Look again at the jobs for which the clock may have changed something.
+    """Re-evaluate the pending jobs whose eligibility may have changed with time.
 
-    Those that were submitted with a dependency that had failed already end here.
+    This also cancels jobs that were submitted with an already failed dependency.
     """
-    cluster, effects = look_again(
-        cluster, [i for i in cluster.timed if is_woken(cluster, cluster.jobs[i], now_s)], now_s
+    cluster, effects = reevaluate(
+        cluster, [i for i in cluster.timed if needs_wake(cluster, cluster.jobs[i], now_s)], now_s
     )
     return Outcome(cluster.with_(jobs_changed_s=now_s), effects=(*effects, ScheduleSoon()))
 
 
-def is_woken(cluster: Cluster, job: Job, now_s: int) -> bool:
-    """Whether the clock alone may change what a waiting job waits for."""
+def needs_wake(cluster: Cluster, job: Job, now_s: int) -> bool:
+    """Return whether a pending job needs re-evaluation for its begin time or a delayed or failed dependency."""
     if job.reason is Reason.BEGIN_TIME and job.spec.begin_s <= now_s:
         return True
-    return any(each.delay_min for each in job.dependencies) or ends_unsatisfied(cluster, job)
+    return any(dependency.delay_min for dependency in job.dependencies) or should_kill_unsatisfied(cluster, job)
 
 
 def purge(cluster: Cluster, command: PurgeJobs) -> Outcome:
-    """Forget ended jobs; an array or a heterogeneous job goes as a whole, when all of it has ended."""
-    named = filter(None, map(cluster.jobs.get, dict.fromkeys(command.ids)))
-    over = [job for job in named if job.state.is_finished and not job.completing and not job.recurs]
-    over = [job for job in over if job.id not in cluster.buffers] if cluster.buffers else over
+    """Remove finished jobs from the state. Arrays and hetjobs are purged only once they have fully finished."""
+    jobs = filter(None, map(cluster.jobs.get, dict.fromkeys(command.ids)))
+    purgeable = [job for job in jobs if job.state.is_finished and not job.completing and not job.is_recurring]
+    purgeable = [job for job in purgeable if job.id not in cluster.buffers] if cluster.buffers else purgeable
     if cluster.machine_version >= 2:
-        of_arrays = {job.array.job_id for job in over if job.array}
-        requeued = {each for each in of_arrays if cluster.arrays[each].unfinished}
-        over = [job for job in over if job.array is None or job.array.job_id not in requeued]
-        over = [job for job in over if not job.parts or all(e.state.is_finished for e in cluster.parts_of(job))]
-        cluster = before_forgetting(cluster, over, command.now_s)
-    return Outcome(drop_all(cluster, over).with_(jobs_changed_s=command.now_s))
+        array_ids = {job.array.job_id for job in purgeable if job.array}
+        requeued = {array_id for array_id in array_ids if cluster.arrays[array_id].unfinished}
+        purgeable = [job for job in purgeable if job.array is None or job.array.job_id not in requeued]
+        purgeable = [
+            job
+            for job in purgeable
+            if not job.het_components or all(e.state.is_finished for e in cluster.components_of(job))
+        ]
+        cluster = evaluate_before_purge(cluster, purgeable, command.now_s)
+    return Outcome(remove_jobs(cluster, purgeable).with_(jobs_changed_s=command.now_s))

@@ -1,8 +1,8 @@
-"""Carrying out what a user wants of a job, of an array or of some of its tasks, and telling how it went for each."""
+"""Apply an action to a job, an array or selected tasks, and combine the results into one reply."""
 
 from collections.abc import Callable
 
-from flurm.core.effects import Done, Effect, Rejected, Result, Results
+from flurm.core.effects import Done, Effect, Rejected, Results, TargetResult
 from flurm.core.jobs import arrays
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome, rejected
@@ -11,66 +11,67 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
 
 
-def on_target(cluster: Cluster, target: Target, act: Callable[[Cluster, Job], Outcome]) -> Outcome:
-    """Carry out an action on each record that a user means, and gather the answers."""
+def apply_to_target(cluster: Cluster, target: Target, action: Callable[[Cluster, Job], Outcome]) -> Outcome:
+    """Apply an action to each record that the target selects, splitting off array tasks as needed."""
     if target.tasks is None:
-        ids = [job.id for job in arrays.records_named(cluster, target)]
-        return _on_jobs(cluster, ids, act) if ids else rejected(cluster, Refusal.INVALID_JOB_ID)
+        ids = [job.id for job in arrays.resolve_target(cluster, target)]
+        return _apply_to_jobs(cluster, ids, action) if ids else rejected(cluster, Refusal.INVALID_JOB_ID)
     cluster_after, ids = _split_tasks(cluster, target)
-    if not ids or target.tasks.bit_length() > arrays.task_bound(cluster, target.job_id):
+    if not ids or target.tasks.bit_length() > arrays.task_id_limit(cluster, target.job_id):
         return rejected(cluster, Refusal.INVALID_JOB_ID)
-    outcome = _on_jobs(cluster_after, ids, act)
-    is_done_anyway = outcome.cluster is not cluster_after and cluster.machine_version >= 2
-    if isinstance(outcome.reply, Rejected) and not is_done_anyway:
-        return Outcome(cluster, outcome.reply)  # the tasks stay in one record
+    outcome = _apply_to_jobs(cluster_after, ids, action)
+    changed_state = outcome.cluster is not cluster_after and cluster.machine_version >= 2
+    if isinstance(outcome.reply, Rejected) and not changed_state:
+        return Outcome(cluster, outcome.reply)  # undo the split
     return outcome
 
 
 def _split_tasks(cluster: Cluster, target: Target) -> tuple[Cluster, list[int]]:
-    """Records of their own for the tasks that are meant, where others wait with them; the ids of all that are meant."""
+    """Split the selected tasks from a meta record that has others. Return the cluster and all selected ids."""
     assert target.tasks is not None
     ids = []
-    for job in arrays.records_named(cluster, target):
-        if arrays.tasks_of(job) & ~target.tasks:
-            cluster, own = arrays.split_all(cluster, job, arrays.tasks_of(job) & target.tasks)
-            ids += [task.id for task in own]
+    for job in arrays.resolve_target(cluster, target):
+        if arrays.array_task_mask(job) & ~target.tasks:
+            cluster, records = arrays.split_tasks(cluster, job, arrays.array_task_mask(job) & target.tasks)
+            ids += [task.id for task in records]
         else:
             ids.append(job.id)
     return cluster, ids
 
 
-def _on_jobs(cluster: Cluster, ids: list[int], act: Callable[[Cluster, Job], Outcome]) -> Outcome:
+def _apply_to_jobs(cluster: Cluster, ids: list[int], action: Callable[[Cluster, Job], Outcome]) -> Outcome:
+    """Apply an action to each job. Reply Done or Rejected if all results agree, otherwise Results."""
     effects: list[Effect] = []
     results: list[tuple[Job, Rejected | None]] = []
     for job_id in ids:
         job = cluster.jobs[job_id]
-        outcome = act(cluster, job)
+        outcome = action(cluster, job)
         cluster = outcome.cluster
         effects.extend(outcome.effects)
         results.append((job, outcome.reply if isinstance(outcome.reply, Rejected) else None))
-    refused = [r for _, r in results if r is not None]
-    if not refused:
+    rejections = [r for _, r in results if r is not None]
+    if not rejections:
         return Outcome(cluster, Done(), tuple(effects))
-    if len(refused) == len(results) and len({r.code for r in refused}) == 1:
-        return Outcome(cluster, refused[0], tuple(effects))
-    reply = Results(tuple(Result(arrays.label(job), r.code if r else None) for job, r in results))
+    if len(rejections) == len(results) and len({r.code for r in rejections}) == 1:
+        return Outcome(cluster, rejections[0], tuple(effects))
+    reply = Results(tuple(TargetResult(arrays.format_job_id(job), r.code if r else None) for job, r in results))
     return Outcome(cluster, reply, tuple(effects))
 
 
-def with_missing(cluster: Cluster, target: Target, outcome: Outcome) -> Outcome:
-    """The same outcome, telling as well which of the tasks that are meant an array has not, or no longer, got."""
-    records = arrays.records_named(cluster, target)
+def report_missing_tasks(cluster: Cluster, target: Target, outcome: Outcome) -> Outcome:
+    """Add an INVALID_JOB_ID result to the outcome for selected tasks that the array does not have."""
+    records = arrays.resolve_target(cluster, target)
     if target.tasks is None or not records:
         return outcome
-    known = 0
+    existing = 0
     for job in records:
-        known |= arrays.tasks_of(job)
-    missing = target.tasks & ~known
+        existing |= arrays.array_task_mask(job)
+    missing = target.tasks & ~existing
     if not missing:
         return outcome
-    told = outcome.reply.results if isinstance(outcome.reply, Results) else ()
-    if not told:
+    results = outcome.reply.results if isinstance(outcome.reply, Results) else ()
+    if not results:
         code = outcome.reply.code if isinstance(outcome.reply, Rejected) else None
-        told = (Result(str(Target(target.job_id, target.tasks & known)), code),)
-    gone = Result(str(Target(target.job_id, missing)), Refusal.INVALID_JOB_ID)
-    return outcome._replace(reply=Results((*told, gone)))
+        results = (TargetResult(str(Target(target.job_id, target.tasks & existing)), code),)
+    missing_result = TargetResult(str(Target(target.job_id, missing)), Refusal.INVALID_JOB_ID)
+    return outcome._replace(reply=Results((*results, missing_result)))

@@ -1,7 +1,8 @@
-"""The time of a job that has named none and got no DefaultTime: as long as its limits allow.
+"""The implicit time limit of a job with neither --time nor a DefaultTime: the most that its limits allow.
 
-That is settled when it starts. Until then it follows the limits, and the job's account, QOS and partition: with the
-time of its submission it would wait for ever under a lowered MaxWall, and be cut short in a QOS that allows more.
+The value is fixed when the job starts. Until then it tracks the limits and the job's account, QOS and partition. A
+value fixed at submission would block the job forever under a lowered MaxWall, or cut it short in a QOS that allows
+more.
 """
 
 from functools import cache, partial
@@ -9,60 +10,69 @@ from functools import cache, partial
 from flurm.core.places import licenses
 from flurm.core.policy import tally
 from flurm.core.policy.limits import Measure
-from flurm.core.policy.terms import terms_of
+from flurm.core.policy.terms import effective_limits_of
 from flurm.core.policy.tres import WALL
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.nodes import Partition
-from flurm.core.records.sharing import keep_once
-from flurm.core.records.tables import put_changed
+from flurm.core.records.sharing import intern_job
+from flurm.core.records.tables import put_changed_jobs
 
-__all__ = ["after_a_run", "allowed", "retimed", "timed"]
+__all__ = ["max_allowed_minutes", "refresh_on_requeue", "refresh_pending_jobs", "with_implicit_limit"]
 
 
-def allowed(cluster: Cluster, spec: JobSpec) -> int | None:
-    """The least that its limits allow in any of its partitions, so that none of them keeps it out of one.
-    Those that allow less than its --time-min do so anyway, and count only where all do."""
-    if not cluster.accounting.has_limits:
+def max_allowed_minutes(cluster: Cluster, spec: JobSpec) -> int | None:
+    """Return the longest time that association and QOS limits allow in all the job's partitions, or None.
+
+    Partitions that allow less than --time-min cannot run the job anyway, and count only if all are like that.
+    """
+    if not cluster.accounting.enforces_limits:
         return None
     partitions = filter(None, map(cluster.partitions.get, spec.partitions))
-    limits = [_allowed_in(cluster, spec, each) for each in partitions]
-    enough = [each for each in limits if each is None or each >= (spec.time_min_min or 0)]
-    return min(filter(None, enough or limits), default=None)
+    limits = [_max_minutes_in(cluster, spec, item) for item in partitions]
+    sufficient = [item for item in limits if item is None or item >= (spec.time_min_min or 0)]
+    return min(filter(None, sufficient or limits), default=None)
 
 
-def _allowed_in(cluster: Cluster, spec: JobSpec, partition: Partition) -> int | None:
-    """The job's MaxWall, and under DenyOnLimit no more than any limit on minutes; None where MaxTime is no longer."""
-    terms = terms_of(cluster, spec, partition.name)
-    if terms.denies:
-        most = max(tally.longest(cluster, way, partition.name) for (way,) in licenses.ways([spec]))
+def _max_minutes_in(cluster: Cluster, spec: JobSpec, partition: Partition) -> int | None:
+    """Return the job's MaxWall in a partition, or None if it is not below MaxTime.
+
+    Under DenyOnLimit, TRES-minutes limits also cap the result.
+    """
+    limits = effective_limits_of(cluster, spec, partition.name)
+    if limits.denies_on_limit:
+        max_minutes = max(
+            tally.max_allowed_minutes(cluster, choice, partition.name) for (choice,) in licenses.combinations([spec])
+        )
     else:
-        most = terms.most(WALL, Measure.MINUTES)
-    return most if 0 < most < terms.relaxed(partition).max_time_min else None
+        max_minutes = limits.lowest_limit(WALL, Measure.MINUTES)
+    return max_minutes if 0 < max_minutes < limits.relax_partition(partition).max_time_min else None
 
 
-def timed(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """A waiting job with the time that it would get now; the same record where it has that, or one of its own. With
-    less than its --time-min it does not make do: it waits for the limit."""
+def with_implicit_limit(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """Return the spec with its implicit time limit refreshed, or the same object if nothing changes.
+
+    The limit is never set below --time-min. The job waits instead.
+    """
     if not spec.takes_max_time:
         return spec
-    most = allowed(cluster, spec)
-    minutes = most and max(most, spec.time_min_min or 0)
+    max_minutes = max_allowed_minutes(cluster, spec)
+    minutes = max_minutes and max(max_minutes, spec.time_min_min or 0)
     return spec if minutes == spec.time_limit_min else spec.with_(time_limit_min=minutes)
 
 
-def after_a_run(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """A job that waits again. It ran without a time in its request, so one that is there was set since, and stays."""
+def refresh_on_requeue(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """Recompute a requeued job's implicit time limit, unless a limit was set explicitly while it ran."""
     is_set = spec.takes_max_time and spec.time_limit_min is not None
-    return spec.with_(takes_max_time=False) if is_set else timed(cluster, spec)
+    return spec.with_(takes_max_time=False) if is_set else with_implicit_limit(cluster, spec)
 
 
-def retimed(cluster: Cluster, now_s: int) -> Cluster:
-    """After a change of limits or partitions."""
-    anew = cache(partial(timed, cluster))
+def refresh_pending_jobs(cluster: Cluster, now_s: int) -> Cluster:
+    """Recompute the implicit time limits of all pending jobs after limits or partitions change."""
+    refresh = cache(partial(with_implicit_limit, cluster))
     changed = [
-        keep_once(job.with_(spec=spec, revision=job.revision + 1))
+        intern_job(job.with_(spec=spec, revision=job.revision + 1))
         for job in map(cluster.jobs.__getitem__, cluster.pending)
-        if job.spec.takes_max_time and (spec := anew(job.spec)).time_limit_min != job.spec.time_limit_min
+        if job.spec.takes_max_time and (spec := refresh(job.spec)).time_limit_min != job.spec.time_limit_min
     ]
-    return put_changed(cluster, changed).with_(jobs_changed_s=now_s) if changed else cluster
+    return put_changed_jobs(cluster, changed).with_(jobs_changed_s=now_s) if changed else cluster

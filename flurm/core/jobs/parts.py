@@ -1,7 +1,8 @@
-"""A heterogeneous job is several jobs, its parts, each with the ids of all. The first leads: it has the script.
+"""Keep the components of a heterogeneous job consistent.
 
-They start in one plan (`flurm.sched.together`). After each command they are put in step again: where one is requeued
-all are, and all end with the leader, or with a part that fails to start, is preempted or loses a node.
+Each component is a job that lists the ids of all components. The first is the leader and has the script. They start in
+one plan (`flurm.sched.together`). If one is requeued, all are. All end with the leader, or with a component that fails
+to start, is preempted or loses a node.
 """
 
 from flurm.core.effects import Effect, JobEnded
@@ -10,37 +11,38 @@ from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
-from flurm.core.records.tables import put
+from flurm.core.records.tables import put_job
 
-_EVENTS = {end: event for (state, event), end in lifecycle.TRANSITIONS.items() if state is JobState.RUNNING}
-_OF_ALL = (JobState.NODE_FAIL, JobState.PREEMPTED)
+_EVENT_BY_STATE = {end: event for (state, event), end in lifecycle.TRANSITIONS.items() if state is JobState.RUNNING}
+_STATES_ENDING_ALL = (JobState.NODE_FAIL, JobState.PREEMPTED)
 
 
-def settle(outcome: Outcome, now_s: int) -> Outcome:
-    """Have the others follow each part whose state a command has changed."""
+def propagate_changes(outcome: Outcome, now_s: int) -> Outcome:
+    """Propagate each hetjob component's state change to the other components."""
     cluster, effects = outcome.cluster, list[Effect]()
-    for job in filter(None, map(outcome.cluster.jobs.get, outcome.cluster.moved_parts)):
-        for other in cluster.parts_of(job) if cluster.jobs[job.id] is job else ():
-            cluster, _, more = _follow(cluster, other, job, now_s)
-            effects += more
-    return Outcome(cluster.with_(moved_parts=()), outcome.reply, (*outcome.effects, *effects))
+    for job in filter(None, map(outcome.cluster.jobs.get, outcome.cluster.changed_components)):
+        for other in cluster.components_of(job) if cluster.jobs[job.id] is job else ():
+            cluster, _, new_effects = _sync_component(cluster, other, job, now_s)
+            effects += new_effects
+    return Outcome(cluster.with_(changed_components=()), outcome.reply, (*outcome.effects, *effects))
 
 
-def _follow(cluster: Cluster, job: Job, moved: Job, now_s: int) -> Outcome:
-    waits = job.state is JobState.PENDING
-    if moved.state is JobState.PENDING and not waits:
-        job = job.with_(spec=job.spec.with_(begin_s=moved.spec.begin_s))
+def _sync_component(cluster: Cluster, job: Job, changed: Job, now_s: int) -> Outcome:
+    """Requeue or end the component `job` if the new state of the component `changed` requires it."""
+    is_pending = job.state is JobState.PENDING
+    if changed.state is JobState.PENDING and not is_pending:
+        job = job.with_(spec=job.spec.with_(begin_s=changed.spec.begin_s))
         if job.state.is_finished:
-            return Outcome(lifecycle.waiting_anew(cluster, job, now_s, hold=False, delay=False))
-        return lifecycle.requeue(cluster, job.with_(preempted_s=moved.preempted_s), now_s, delay=False)
-    if not moved.state.is_finished or job.state.is_finished:
+            return Outcome(lifecycle.requeue_silently(cluster, job, now_s, hold=False, delay=False))
+        return lifecycle.requeue(cluster, job.with_(preempted_s=changed.preempted_s), now_s, delay=False)
+    if not changed.state.is_finished or job.state.is_finished:
         return Outcome(cluster)
-    if waits and job.is_completing:
+    if is_pending and job.is_completing:
         ended = lifecycle.without_hold_flags(cluster, job).with_(state=JobState.CANCELLED, start_s=0, end_s=now_s)
-        return Outcome(put(cluster, ended), effects=(JobEnded(job.id, ended.state.name),))
-    if waits:
+        return Outcome(put_job(cluster, ended), effects=(JobEnded(job.id, ended.state.name),))
+    if is_pending:
         return lifecycle.cancel_pending(cluster, job, now_s)
-    if moved.is_follower and moved.state not in _OF_ALL:
+    if changed.is_het_follower and changed.state not in _STATES_ENDING_ALL:
         return Outcome(cluster)
-    job = job.with_(exit_status=moved.exit_status)
-    return lifecycle.finish(cluster, job, _EVENTS[moved.state], now_s, reason=moved.reason)
+    job = job.with_(exit_status=changed.exit_status)
+    return lifecycle.finish(cluster, job, _EVENT_BY_STATE[changed.state], now_s, reason=changed.reason)

@@ -1,22 +1,23 @@
-"""Which array tasks and which jobs a user means: `0-15:4,20%2` of --array, `12`, `12_3` or `12_[1-3,7]` of scancel.
+"""Parse array specifications (`0-15:4,20%2`) and job id expressions (`12`, `12_3`, `12_[1-3,7]`).
 
-Such texts are read here, once and before there is a command: commands hold an `ArrayRequest` or a `Target`, which every
-controller applies, and applies again after a restart, without reading anything. Reading takes time in proportion to the
-text and to the tasks it names, whatever it says.
+Text is parsed once, before a command is created. Commands carry an `ArrayRequest` or a `Target`, so applying or
+replaying them needs no parsing. For any input, parsing is linear in the length of the text and the number of tasks.
 """
 
 import re
 from collections.abc import Iterable
 
-from flurm.core.records.bits import EMPTY, Mask, as_mask, bits_of, keep_mask
+import msgspec
+
+from flurm.core.records.bits import EMPTY, Mask, as_mask, bit_indexes, coerce_mask_field
 from flurm.core.records.record import Record
 
-MOST_TASKS = 4_000_001
-"""No array has more."""
-_MOST_NAMED = 64_000_000
-"""So many a list may name, counting what it names twice."""
+MAX_ARRAY_TASKS = 4_000_001
+"""The absolute limit on the size of an array."""
+_MAX_LISTED_TASKS = 64_000_000
+"""The most tasks that a list may name, counting duplicates."""
 
-_PART = re.compile(r"([0-9]{1,10})(?:-([0-9]{1,10})(?::([0-9]{1,10}))?)?")
+_RANGE = re.compile(r"([0-9]{1,10})(?:-([0-9]{1,10})(?::([0-9]{1,10}))?)?")
 _LIMIT, _STEP, _THROTTLE = re.compile(r"%([0-9]{1,10})"), re.compile(r":([0-9]{1,10})"), re.compile(r"%[^,]*")
 _TARGET = re.compile(r"\+?([0-9]{1,40})(?:_(\*|[0-9\[][^*]*)|\+([0-9]{1,4}))?")
 _HIGHEST_JOB_ID = 0xFFFFFFFF
@@ -28,94 +29,97 @@ class ArrayRequest(Record, frozen=True):
     tasks: Mask = EMPTY
     max_running: int = 0
     step: int = 0
-    """What stands behind its first colon, else 1; 0 where that is not known."""
+    """The number after the first colon, 1 if there is none, or 0 if unknown."""
 
     def __post_init__(self) -> None:
         if type(self.tasks) is not Mask:
-            keep_mask(self, "tasks")
+            coerce_mask_field(self, "tasks")
 
 
 class Target(Record, frozen=True):
-    """A job as a user names it. `tasks` None means the job, or the whole array."""
+    """A parsed job id expression. If `tasks` is None, it selects the whole job or array."""
 
     job_id: int
     tasks: Mask | None = None
-    part: int | None = None
-    """Of a heterogeneous job: `12+1`."""
+    component: int | None = msgspec.field(default=None, name="part")
+    """The hetjob offset, as in `12+1`."""
 
     def __post_init__(self) -> None:
         if self.tasks is not None and type(self.tasks) is not Mask:
-            keep_mask(self, "tasks")
+            coerce_mask_field(self, "tasks")
 
     def __str__(self) -> str:
         if self.tasks is None:
-            return str(self.job_id) if self.part is None else f"{self.job_id}+{self.part}"
-        text = describe(self.tasks)
+            return str(self.job_id) if self.component is None else f"{self.job_id}+{self.component}"
+        text = format_tasks(self.tasks)
         return f"{self.job_id}_{text}" if text.isdigit() else f"{self.job_id}_[{text}]"
 
 
-def together(targets: Iterable[Target]) -> list[Target]:
-    """The same jobs, each named once."""
-    found: dict[tuple[int, int | None], Target] = {}
+def merge_targets(targets: Iterable[Target]) -> list[Target]:
+    """Merge targets that refer to the same job, combining their task sets."""
+    merged: dict[tuple[int, int | None], Target] = {}
     for target in targets:
-        known = found.setdefault((target.job_id, target.part), target)
-        if known is not target:
-            tasks = None if known.tasks is None or target.tasks is None else as_mask(known.tasks | target.tasks)
-            found[target.job_id, target.part] = target.with_(tasks=tasks)
-    return list(found.values())
+        existing = merged.setdefault((target.job_id, target.component), target)
+        if existing is not target:
+            tasks = None if existing.tasks is None or target.tasks is None else as_mask(existing.tasks | target.tasks)
+            merged[target.job_id, target.component] = target.with_(tasks=tasks)
+    return list(merged.values())
 
 
-def parse_array(text: str, max_array_size: int = MOST_TASKS) -> ArrayRequest | None:
-    """Read a --array text; None where it is not one or a task id is too large.
+def parse_array(text: str, max_array_size: int = MAX_ARRAY_TASKS) -> ArrayRequest | None:
+    """Parse an --array value. Return None if it is invalid or a task id is too large.
 
-    As in Slurm the limit is a number after `%`, where there is one (`--array=1-9%$LIMIT`), behind whichever item of the
-    list, and items may be empty.
+    As in Slurm, the `%` throttle may follow any item and may lack a number (`--array=1-9%$LIMIT`), and items may be
+    empty.
     """
-    most, step = _LIMIT.search(text), _STEP.search(text)
-    listed = filter(None, _THROTTLE.sub("", text).lstrip().removeprefix("[").removesuffix("]").split(","))
-    tasks = parse_tasks(",".join(listed), max_array_size)
-    return ArrayRequest(tasks, int(most[1]) if most else 0, int(step[1]) if step else 1) if tasks else None
+    throttle, step = _LIMIT.search(text), _STEP.search(text)
+    items = filter(None, _THROTTLE.sub("", text).lstrip().removeprefix("[").removesuffix("]").split(","))
+    tasks = parse_tasks(",".join(items), max_array_size)
+    return ArrayRequest(tasks, int(throttle[1]) if throttle else 0, int(step[1]) if step else 1) if tasks else None
 
 
-def parse_target(text: str, max_array_size: int = MOST_TASKS) -> Target | None:
-    """Read a job's name as users write it and as scontrol sends it, without brackets; None where it is none."""
-    found = _TARGET.fullmatch(text.strip())
-    if found is None or int(found[1]) > _HIGHEST_JOB_ID:
+def parse_target(text: str, max_array_size: int = MAX_ARRAY_TASKS) -> Target | None:
+    """Parse a job id expression, with or without brackets around its tasks. Return None if it is invalid."""
+    matched = _TARGET.fullmatch(text.strip())
+    if matched is None or int(matched[1]) > _HIGHEST_JOB_ID:
         return None
-    job_id, part = int(found[1]), found[2]
-    if part is None or part == "*":
-        return Target(job_id, part=int(found[3]) if found[3] else None)
-    tasks = parse_tasks(part.removeprefix("[").partition("%")[0].removesuffix("]"), max_array_size)
+    job_id, task_text = int(matched[1]), matched[2]
+    if task_text is None or task_text == "*":
+        return Target(job_id, component=int(matched[3]) if matched[3] else None)
+    tasks = parse_tasks(task_text.removeprefix("[").partition("%")[0].removesuffix("]"), max_array_size)
     return None if tasks is None else Target(job_id, tasks)
 
 
 def parse_tasks(text: str, max_array_size: int) -> Mask | None:
-    """Read a list of task ids such as `0-15:4,20`; None where it is not one, or names too large an id."""
-    ranges, named = [], 0
-    for part in text.split(","):
-        found = _PART.fullmatch(part.strip())
-        if found is None:
+    """Parse a task list such as `0-15:4,20` into a mask. Return None if it is invalid or too large."""
+    ranges, total = [], 0
+    for item in text.split(","):
+        matched = _RANGE.fullmatch(item.strip())
+        if matched is None:
             return None
-        low, high, step = int(found[1]), int(found[2] or found[1]), int(found[3] or 1)
+        low, high, step = int(matched[1]), int(matched[2] or matched[1]), int(matched[3] or 1)
         if high < low or step < 1 or high >= max_array_size:
             return None
         ranges.append(range(low, high + 1, step))
-        named += len(ranges[-1])
-    return _union(ranges) if named <= _MOST_NAMED else None
+        total += len(ranges[-1])
+    return _ranges_to_mask(ranges) if total <= _MAX_LISTED_TASKS else None
 
 
-def _union(ranges: list[range]) -> Mask:
-    """The set of all members: written as digits, since each step of arithmetic on a long number copies all of it."""
-    highest = max(each[-1] for each in ranges)
+def _ranges_to_mask(ranges: list[range]) -> Mask:
+    """Return the union of ranges as a bitmask.
+
+    The mask is built as a digit string, because every operation on a big integer copies it.
+    """
+    highest = max(span[-1] for span in ranges)
     digits = bytearray(b"0") * (highest + 1)
-    for each in ranges:
-        digits[each.start : each.stop : each.step] = b"1" * len(each)
+    for span in ranges:
+        digits[span.start : span.stop : span.step] = b"1" * len(span)
     return as_mask(int(digits[::-1], 2))
 
 
-def describe(tasks: int, max_running: int = 0) -> str:
-    """A set of tasks as text, ranges folded: `0-3,7%2`."""
-    firsts, lasts = bits_of(tasks & ~(tasks << 1)), bits_of(tasks & ~(tasks >> 1))
+def format_tasks(tasks: int, max_running: int = 0) -> str:
+    """Format a task mask as ranges with an optional throttle, such as `0-3,7%2`."""
+    firsts, lasts = bit_indexes(tasks & ~(tasks << 1)), bit_indexes(tasks & ~(tasks >> 1))
     text = ",".join(
         str(first) if first == last else f"{first}-{last}" for first, last in zip(firsts, lasts, strict=True)
     )

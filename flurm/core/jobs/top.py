@@ -1,4 +1,4 @@
-"""`scontrol top`: a user reorders his own waiting jobs, and gains nothing over those of others."""
+"""`scontrol top`: reorder a user's pending jobs without gaining priority over other users."""
 
 from operator import attrgetter
 
@@ -6,95 +6,98 @@ from flurm.core.commands import TopJobs
 from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs import arrays
 from flurm.core.jobs.targets import Target
-from flurm.core.outcome import Outcome, is_operator, may_touch, rejected
-from flurm.core.policy.priority import within_bounds
+from flurm.core.outcome import Outcome, can_modify_job, is_operator, rejected
+from flurm.core.policy.priority import clamp_priority
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
-from flurm.core.records.tables import put
+from flurm.core.records.tables import put_job
 
-NICEST = 0x7FFFFFFD
-_QUEUE = attrgetter("spec.user_id", "spec.partitions", "spec.account", "spec.qos")
+MAX_NICE = 0x7FFFFFFD
+_QUEUE_KEY = attrgetter("spec.user_id", "spec.partitions", "spec.account", "spec.qos")
 
 
-def top(cluster: Cluster, command: TopJobs) -> Outcome:
-    """Put the named jobs, in their order, before their owner's other waiting ones, whose nice values rise by what is
-    given away."""
+def move_to_top(cluster: Cluster, command: TopJobs) -> Outcome:
+    """Move jobs, in the given order, ahead of their owner's other pending jobs, whose nice values rise to match."""
     if not is_operator(cluster, command.user_id) and not cluster.settings.user_may_top:
         return rejected(cluster, Refusal.ACCESS_DENIED)
-    wanted: list[Job] = []
-    steps: list[int] = []
-    for step, target in enumerate(command.targets):
-        found = _to_top(cluster, target, command.user_id)
-        if isinstance(found, Refusal):
-            return rejected(cluster, found)
-        wanted += found
-        steps += [step if cluster.machine_version >= 2 else 0] * len(found)
-    if not wanted:
+    promoted: list[Job] = []
+    positions: list[int] = []
+    for position, target in enumerate(command.targets):
+        jobs = _resolve_promotable(cluster, target, command.user_id)
+        if isinstance(jobs, Refusal):
+            return rejected(cluster, jobs)
+        promoted += jobs
+        positions += [position if cluster.machine_version >= 2 else 0] * len(jobs)
+    if not promoted:
         return Outcome(cluster)
     if cluster.machine_version >= 3:
-        cluster = _reorder_each_queue(cluster, wanted, steps, by_operator=is_operator(cluster, command.user_id))
+        cluster = _reorder_each_queue(cluster, promoted, positions, by_operator=is_operator(cluster, command.user_id))
     else:
-        owner = wanted[0].spec.user_id
+        owner = promoted[0].spec.user_id
         peers = [cluster.jobs[i] for i in cluster.pending if cluster.jobs[i].spec.user_id == owner]
-        peers = [job for job in peers if job.priority and job.partition == wanted[0].partition]
-        cluster = _reorder(cluster, wanted, steps, peers)
+        peers = [job for job in peers if job.priority and job.partition == promoted[0].partition]
+        cluster = _reorder(cluster, promoted, positions, peers)
     return Outcome(cluster.with_(jobs_changed_s=command.now_s), effects=(ScheduleSoon(),))
 
 
-def _reorder_each_queue(cluster: Cluster, wanted: list[Job], steps: list[int], *, by_operator: bool) -> Cluster:
+def _reorder_each_queue(cluster: Cluster, promoted: list[Job], positions: list[int], *, by_operator: bool) -> Cluster:
     """Reorder jobs only among those of the same user, partitions, account and QOS.
 
     Only an operator can move a job whose priority an operator has set, or move another job past it.
     """
-    step_of = {job.id: step for job, step in zip(reversed(wanted), reversed(steps), strict=True)}
-    queues: dict[object, list[Job]] = {_QUEUE(job): [] for job in wanted}
-    pending = map(cluster.jobs.__getitem__, sorted({*cluster.pending, *step_of}))
+    position_of = {job.id: position for job, position in zip(reversed(promoted), reversed(positions), strict=True)}
+    queues: dict[object, list[Job]] = {_QUEUE_KEY(job): [] for job in promoted}
+    pending = map(cluster.jobs.__getitem__, sorted({*cluster.pending, *position_of}))
     for job in pending:
-        if job.priority and _QUEUE(job) in queues and (by_operator or not job.has_fixed_priority):
-            queues[_QUEUE(job)].append(job)
+        if job.priority and _QUEUE_KEY(job) in queues and (by_operator or not job.has_fixed_priority):
+            queues[_QUEUE_KEY(job)].append(job)
     for peers in queues.values():
-        if named := sorted((job for job in peers if job.id in step_of), key=lambda job: step_of[job.id]):
-            cluster = _reorder(cluster, named, [step_of[job.id] - step_of[named[0].id] for job in named], peers)
+        if selected := sorted((job for job in peers if job.id in position_of), key=lambda job: position_of[job.id]):
+            cluster = _reorder(
+                cluster, selected, [position_of[job.id] - position_of[selected[0].id] for job in selected], peers
+            )
     return cluster
 
 
-def _reorder(cluster: Cluster, wanted: list[Job], steps: list[int], peers: list[Job]) -> Cluster:
-    """Raise each wanted job to its step below the highest priority, and lower the other peers by the total gain."""
-    chosen = {job.id for job in wanted}
+def _reorder(cluster: Cluster, promoted: list[Job], positions: list[int], peers: list[Job]) -> Cluster:
+    """Set each promoted job `position` below the highest priority, and lower the other peers by the total gain."""
+    chosen = {job.id for job in promoted}
     others = [job for job in peers if job.id not in chosen]
-    highest = max((job.priority for job in (*peers, *(wanted if cluster.machine_version >= 2 else ()))), default=0)
-    shifts = [highest - step - job.priority for step, job in zip(steps, wanted, strict=True)]
+    highest = max((job.priority for job in (*peers, *(promoted if cluster.machine_version >= 2 else ()))), default=0)
+    shifts = [highest - position - job.priority for position, job in zip(positions, promoted, strict=True)]
     if not others and cluster.machine_version >= 3:
         # No other job pays for the gain, so the named jobs share its cost.
         cost = max(0, -(-sum(shifts) // len(shifts)))
         shifts = [shift - cost for shift in shifts]
-    for job, shift in zip(wanted, shifts, strict=True):
-        cluster = put(cluster, _shifted(cluster, job, shift))
+    for job, shift in zip(promoted, shifts, strict=True):
+        cluster = put_job(cluster, _shift_priority(cluster, job, shift))
     lowered = sum(shifts) // max(1, len(others))
-    if others and cluster.machine_version >= 2:  # a share that is rounded down may leave one level with them
-        lowered = max(lowered, max(job.priority for job in others) - (highest - steps[-1]) + 1)
+    if others and cluster.machine_version >= 2:  # rounding down could leave a tie with a promoted job
+        lowered = max(lowered, max(job.priority for job in others) - (highest - positions[-1]) + 1)
     for job in others:
-        cluster = put(cluster, _shifted(cluster, job, -lowered))
+        cluster = put_job(cluster, _shift_priority(cluster, job, -lowered))
     return cluster
 
 
-def _to_top(cluster: Cluster, target: Target, user_id: int) -> list[Job] | Refusal:
-    """The records that move up for a name: those of an array's tasks that wait, and all parts of a job."""
+def _resolve_promotable(cluster: Cluster, target: Target, user_id: int) -> list[Job] | Refusal:
+    """Return a target's pending, unheld records, including all hetjob components, or an error code."""
     if cluster.machine_version >= 2:
-        jobs = arrays.records_named(cluster, target)
-        jobs = cluster.parts_of(jobs[0]) if jobs and jobs[0].parts else jobs
+        jobs = arrays.resolve_target(cluster, target)
+        jobs = cluster.components_of(jobs[0]) if jobs and jobs[0].het_components else jobs
     else:
         jobs = [cluster.jobs[target.job_id]] if target.job_id in cluster.jobs else []
     if not jobs:
         return Refusal.INVALID_JOB_ID
-    if not all(may_touch(cluster, job, user_id) for job in jobs):
+    if not all(can_modify_job(cluster, job, user_id) for job in jobs):
         return Refusal.ACCESS_DENIED
     waiting = [job for job in jobs if job.state is JobState.PENDING]
     return [job for job in waiting if job.priority] or (Refusal.JOB_HELD if waiting else Refusal.JOB_NOT_PENDING)
 
 
-def _shifted(cluster: Cluster, job: Job, by: int) -> Job:
-    """The job with its priority moved, its nice value telling why."""
-    nice = max(-NICEST, min(job.spec.nice - by, NICEST)) if cluster.machine_version >= 2 else job.spec.nice - by
-    return job.with_(priority=within_bounds(job.priority + by), spec=job.spec.with_(nice=nice))
+def _shift_priority(cluster: Cluster, job: Job, delta: int) -> Job:
+    """Return the job with `delta` added to its priority and subtracted from its nice value."""
+    nice = (
+        max(-MAX_NICE, min(job.spec.nice - delta, MAX_NICE)) if cluster.machine_version >= 2 else job.spec.nice - delta
+    )
+    return job.with_(priority=clamp_priority(job.priority + delta), spec=job.spec.with_(nice=nice))

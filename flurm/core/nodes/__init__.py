@@ -1,1 +1,4 @@
-"""The rules of nodes and partitions: registered, lost, drained, added, rebooted."""
+"""The state machine rules for nodes and partitions.
+
+Start with `registration` for nodes that come up and fail, and `updates` for administrative changes.
+"""

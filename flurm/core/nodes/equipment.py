@@ -1,65 +1,80 @@
-"""What a node's daemon has found of generic resources, held against what the node should have.
+"""Validate the GRES that a node daemon detects against the node's configuration.
 
-Jobs know their cards by number, so no other list is taken while a job has one: two jobs could meet on a card.
+Jobs refer to devices by index, so a changed device list is not accepted while a job uses one. Two jobs could otherwise
+get the same device.
 """
 
 from collections import Counter
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
-from flurm.core.records.gres import COUNTED, Devices, declared, in_service, totals
+from flurm.core.records.gres import NO_INDEX, Devices, gres_totals, parse_node_gres, usable_devices
 from flurm.core.records.nodes import Node
 
 _IN_USE = "changed and jobs are using them"
 
 
-def fault(node: Node, found: Devices) -> str | None:
-    """Why the node takes no job for as long as its daemon says this."""
-    if reason := _lack(totals(declared(node.gres)), totals(in_service(node.gres, found)), "configured"):
+def validate(node: Node, detected: Devices) -> str | None:
+    """Return the reason why the detected GRES make a registration invalid, or None."""
+    if reason := _describe_shortfall(
+        gres_totals(parse_node_gres(node.gres)), gres_totals(usable_devices(node.gres, detected)), "configured"
+    ):
         return reason
-    for name in sorted({each.name for each in node.used_gres if each.index != COUNTED}) if node.found else ():
-        before, now = ([(e.index, e.type) for e in some or () if e.name == name] for some in (node.found, found))
-        if before != now and len(before) == len(now):
+    for name in (
+        sorted({device.name for device in node.used_gres if device.index != NO_INDEX}) if node.reported_gres else ()
+    ):
+        before, after = (
+            [(e.index, e.type) for e in devices or () if e.name == name] for devices in (node.reported_gres, detected)
+        )
+        if before != after and len(before) == len(after):
             return f"gres/{name} types {_IN_USE}"
-        if before != now:
-            return f"gres/{name} count {_IN_USE} ({len(before)} != {len(now)})"
+        if before != after:
+            return f"gres/{name} count {_IN_USE} ({len(before)} != {len(after)})"
     return None
 
 
-def fault_has_passed(node: Node) -> bool:
-    """Whether what its daemon has found was refused for jobs that are gone by now."""
+def is_conflict_resolved(node: Node) -> bool:
+    """Return whether the node's device change was refused because of jobs that have since ended."""
     if not node.reason or _IN_USE not in node.reason:
         return False
-    return not any(node.reason.startswith(f"gres/{each.name} ") for each in node.used_gres)
+    return not any(node.reason.startswith(f"gres/{device.name} ") for device in node.used_gres)
 
 
-def is_untold(cluster: Cluster, node: Node) -> bool:
-    """Whether it has registered with a slurmctld, before the state machine could keep its devices, or while jobs had
-    the former ones; until it does so again no job gets one."""
+def needs_gres_report(cluster: Cluster, node: Node) -> bool:
+    """Return whether the node must register again before jobs can use its devices.
+
+    That is the case if it last registered with slurmctld, before the state machine stored devices, or while jobs used
+    its former devices.
+    """
     if cluster.machine_version < 2:
         return False
     if node.flags & NodeFlag.INVALID_REG:
-        return fault_has_passed(node)
-    return bool(node.gres and node.facts and node.found is None)
+        return is_conflict_resolved(node)
+    return bool(node.gres and node.facts and node.reported_gres is None)
 
 
-def loss(node: Node, found: Devices) -> str | None:
-    """Why a node that declares nothing is drained, until an administrator has seen it. Only cards get lost: an amount
-    is what the files say."""
-    cards = (each for each in node.devices if each.index != COUNTED) if node.found else ()
-    return None if node.gres else _lack(totals(cards), totals(found), "before")
+def lost_devices_reason(node: Node, detected: Devices) -> str | None:
+    """Return a drain reason if a node without configured GRES reports fewer devices than before.
+
+    Count-only GRES are ignored, because their amounts come from configuration files.
+    """
+    indexed = (device for device in node.devices if device.index != NO_INDEX) if node.reported_gres else ()
+    return None if node.gres else _describe_shortfall(gres_totals(indexed), gres_totals(detected), "before")
 
 
-def unconfined(cluster: Cluster | None) -> dict[str, int]:
-    """On how many of FLURM's own nodes no control group holds jobs to their "memory", and to their "devices"."""
-    found = Counter[str]()
+def count_unconfined_nodes(cluster: Cluster | None) -> dict[str, int]:
+    """Count the flurmd nodes without cgroup enforcement, under the keys "memory" and "devices"."""
+    counts = Counter[str]()
     for node in cluster.nodes.values() if cluster else ():
         if node.facts and node.facts.is_flurm:
-            found["memory"] += "memory" not in node.facts.confines
-            found["devices"] += "devices" not in node.facts.confines and any(e.index >= 0 for e in node.found or ())
-    return dict(+found)
+            counts["memory"] += "memory" not in node.facts.confines
+            counts["devices"] += "devices" not in node.facts.confines and any(
+                e.index >= 0 for e in node.reported_gres or ()
+            )
+    return dict(+counts)
 
 
-def _lack(wanted: Counter[str], there: Counter[str], than: str) -> str | None:
-    name = next(iter(wanted - there), None)
-    return name and f"gres/{name} count reported lower than {than} ({there[name]} < {wanted[name]})"
+def _describe_shortfall(expected: Counter[str], reported: Counter[str], baseline: str) -> str | None:
+    """Return a reason for the first GRES with a lower count than expected, or None."""
+    name = next(iter(expected - reported), None)
+    return name and f"gres/{name} count reported lower than {baseline} ({reported[name]} < {expected[name]})"

@@ -1,11 +1,11 @@
-"""Nodes that the configuration holds ready for whichever machine comes (`State=FUTURE`, `slurmd -F`).
+"""FUTURE nodes: placeholders that any matching host can claim (`State=FUTURE`, `slurmd -F`).
 
-A daemon that does not know which node it is asks for one, is told its name, and then registers as any other. The node
-is at that machine, whatever its line says, until it is set to FUTURE again or its line no longer says so.
+A daemon without a node name requests one and then registers normally. The node stays bound to that host, whatever its
+configured address, until it is set to FUTURE again or is no longer configured as FUTURE.
 """
 
-from flurm.core.commands import TakeFutureNode
-from flurm.core.effects import NodeTaken
+from flurm.core.commands import ClaimFutureNode
+from flurm.core.effects import FutureNodeAssigned
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
@@ -13,28 +13,31 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.tables import put_node
 
 
-def take(cluster: Cluster, command: TakeFutureNode) -> Outcome:
-    """The node that is at this host already; else the first free one with its processors and feature."""
+def claim(cluster: Cluster, command: ClaimFutureNode) -> Outcome:
+    """Assign a daemon the node already bound to its host, or else the first matching FUTURE node."""
     nodes = [cluster.nodes[name] for name in cluster.node_order]
-    own = (each for each in nodes if each.hostname == command.hostname)
-    node = next(own, None) or next((each for each in nodes if _suits(each, command)), None)
+    same_host = (candidate for candidate in nodes if candidate.hostname == command.hostname)
+    node = next(same_host, None) or next(
+        (candidate for candidate in nodes if _matches_daemon(candidate, command)), None
+    )
     if node is None:
         return rejected(cluster, Refusal.NO_SUCH_NODE)
     if node.state is NodeState.FUTURE:
         node = node.with_(state=NodeState.UNKNOWN, flags=node.flags | NodeFlag.DYNAMIC_FUTURE)
     if node.flags & NodeFlag.DYNAMIC_FUTURE:
         node = node.with_(hostname=command.hostname, address=command.address)
-    return Outcome(put_node(cluster, node).with_(nodes_changed_s=command.now_s), NodeTaken(node.name))
+    return Outcome(put_node(cluster, node).with_(nodes_changed_s=command.now_s), FutureNodeAssigned(node.name))
 
 
-def given_back(node: Node) -> Node:
-    """A node that becomes FUTURE again is at no machine."""
+def unbind_host(node: Node) -> Node:
+    """Reset the address and hostname of a claimed node that becomes FUTURE again."""
     if not node.flags & NodeFlag.DYNAMIC_FUTURE:
         return node
     return node.with_(flags=node.flags & ~NodeFlag.DYNAMIC_FUTURE, hostname=node.name, address=node.name)
 
 
-def _suits(node: Node, command: TakeFutureNode) -> bool:
+def _matches_daemon(node: Node, command: ClaimFutureNode) -> bool:
+    """Return whether the node is FUTURE and has the daemon's CPU topology and requested feature."""
     facts = command.facts
     return (
         node.state is NodeState.FUTURE

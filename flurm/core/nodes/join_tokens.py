@@ -1,7 +1,7 @@
-"""Tokens with which nodes join: how long each counts, and for how many.
+"""Join tokens, which let a limited number of nodes join until an expiry time.
 
-A token is signed with the cluster's key, so none can be invented. What a signature cannot say is replicated: how often
-a token has been used, and that it was revoked; so every controller refuses the same ones.
+A token is signed with the cluster key, so it cannot be forged. Its use count and revocation are replicated, so all
+controllers reject the same tokens.
 """
 
 from __future__ import annotations
@@ -14,44 +14,46 @@ from flurm.core.outcome import Outcome, is_super_user, rejected
 from flurm.core.records.cluster import Cluster, JoinToken
 from flurm.core.records.enums import Refusal
 
-MOST = 1000
-"""So many tokens that have not expired there may be."""
+MAX_JOIN_TOKENS = 1000
+"""The limit on unexpired tokens."""
 
 
 def create(cluster: Cluster, command: CreateJoinToken) -> Outcome:
-    """Let a token count; those that have expired are forgotten."""
+    """Add a join token and drop expired ones. Requires root or SlurmUser."""
     if not is_super_user(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if command.expires_s <= command.now_s or command.uses < 1:
         return rejected(cluster, Refusal.UNSPECIFIED, rejection_texts.EMPTY_JOIN_TOKEN.render(cluster))
     tokens = cluster.join_tokens
-    for known in cluster.join_tokens.values():
-        if known.expires_s <= command.now_s:
-            tokens = tokens.delete(known.id)
+    for existing in cluster.join_tokens.values():
+        if existing.expires_s <= command.now_s:
+            tokens = tokens.delete(existing.id)
     if command.id in tokens:
         return rejected(cluster, Refusal.UNSPECIFIED, rejection_texts.DUPLICATE_JOIN_TOKEN.render(cluster))
-    if len(tokens) >= MOST:
-        return rejected(cluster, Refusal.UNSPECIFIED, f"there are {MOST} tokens already; revoke one")
+    if len(tokens) >= MAX_JOIN_TOKENS:
+        return rejected(cluster, Refusal.UNSPECIFIED, f"there are {MAX_JOIN_TOKENS} tokens already; revoke one")
     token = JoinToken(command.id, command.now_s, command.expires_s, command.uses)
     return Outcome(cluster.with_(join_tokens=tokens.set(token.id, token)))
 
 
 def use(cluster: Cluster, command: UseJoinToken) -> Outcome:
-    """A node joins: one use less."""
+    """Consume one use of a token for a joining node. Reject a revoked, expired or exhausted token."""
     token = cluster.join_tokens.get(command.id)
     if token is None:
         return rejected(cluster, Refusal.ACCESS_DENIED, "this token was revoked, or has expired")
     if token.expires_s <= command.now_s:
         return rejected(cluster, Refusal.ACCESS_DENIED, "this token has expired")
     if token.uses < 1:
-        by = ", ".join(token.joined)
-        return rejected(cluster, Refusal.ACCESS_DENIED, rejection_texts.EXHAUSTED_JOIN_TOKEN.render(cluster, nodes=by))
+        joined_nodes = ", ".join(token.joined)
+        return rejected(
+            cluster, Refusal.ACCESS_DENIED, rejection_texts.EXHAUSTED_JOIN_TOKEN.render(cluster, nodes=joined_nodes)
+        )
     used = msgspec.structs.replace(token, uses=token.uses - 1, joined=(*token.joined, command.node))
     return Outcome(cluster.with_(join_tokens=cluster.join_tokens.set(used.id, used)))
 
 
 def revoke(cluster: Cluster, command: RevokeJoinToken) -> Outcome:
-    """Forget a token; nodes that joined with it have the key and stay."""
+    """Delete a join token. Nodes that joined with it keep the cluster key and remain members."""
     if not is_super_user(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if command.id not in cluster.join_tokens:

@@ -1,7 +1,7 @@
-"""Node numbers: which nodes there are, in which order, and what follows when that changes.
+"""Node indexes and partition membership.
 
-Allocations, masks and partitions name nodes by number. A node that is added gets the next one, so nothing moves; where
-one is taken away, those behind it move up and all that names them is rewritten here, in one place.
+Allocations, masks and partitions refer to nodes by index. A new node gets the next index, so nothing moves. Removing a
+node shifts the following ones, and this module rewrites all references.
 """
 
 from collections import defaultdict
@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from immutables import Map
 
-from flurm.core.places.names import BadNodeList, expand
-from flurm.core.records.bits import bits_of
+from flurm.core.places.names import NodeListError, expand
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
 from flurm.core.records.jobs import Job
@@ -19,44 +19,51 @@ from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.tables import put_node
 
 
-def renumbered(cluster: Cluster, names: list[str]) -> Cluster:
-    """Have the nodes in this order; those that are not named are gone, allocations and masks follow."""
+def renumber_nodes(cluster: Cluster, names: list[str]) -> Cluster:
+    """Reorder the nodes as in `names`, drop the others and rewrite the node indexes of all jobs."""
     order = tuple(names)
     if order[: len(cluster.node_order)] == cluster.node_order:
         return cluster.with_(node_order=order)
     new_index = {name: i for i, name in enumerate(order)}
-    moves = {old: new_index[name] for old, name in enumerate(cluster.node_order) if name in new_index}
+    index_map = {old: new_index[name] for old, name in enumerate(cluster.node_order) if name in new_index}
     placed = (job for job in cluster.jobs.values() if job.allocation or job.planned_nodes or job.completing)
-    jobs = cluster.jobs.update({job.id: _moved(job, moves, remembers=cluster.machine_version >= 2) for job in placed})
-    kept = Map({name: node.with_(index=new_index[name]) for name, node in cluster.nodes.items() if name in new_index})
+    jobs = cluster.jobs.update(
+        {job.id: _remap_job(job, index_map, keep_removed=cluster.machine_version >= 2) for job in placed}
+    )
+    nodes = Map({name: node.with_(index=new_index[name]) for name, node in cluster.nodes.items() if name in new_index})
     rebooting = Map({name: value for name, value in cluster.rebooting.items() if name in new_index})
     planned = Map({job_id: 0 for job_id in cluster.planned if jobs[job_id].planned_nodes})
-    return cluster.with_(jobs=jobs, nodes=kept, node_order=order, rebooting=rebooting, planned=planned)
+    return cluster.with_(jobs=jobs, nodes=nodes, node_order=order, rebooting=rebooting, planned=planned)
 
 
-def _moved(job: Job, moves: Mapping[int, int], *, remembers: bool) -> Job:
-    """The job with the new numbers of its nodes; those that have none are gone."""
+def _remap_job(job: Job, index_map: Mapping[int, int], *, keep_removed: bool) -> Job:
+    """Rewrite a job's node indexes. Shares on removed nodes are dropped, or set aside if `keep_removed`."""
 
-    def moved(mask: int) -> int:
-        return sum(1 << moves[old] for old in bits_of(mask) if old in moves)
+    def remap_mask(mask: int) -> int:
+        return sum(1 << index_map[old] for old in bit_indexes(mask) if old in index_map)
 
     job = job.with_(
-        planned_nodes=moved(job.planned_nodes), completing=moved(job.completing), preparing=moved(job.preparing),
-        prolog_taken=moved(job.prolog_taken),
-    )  # fmt: skip
+        planned_nodes=remap_mask(job.planned_nodes),
+        completing=remap_mask(job.completing),
+        prolog_nodes=remap_mask(job.prolog_nodes),
+        prolog_accepted=remap_mask(job.prolog_accepted),
+    )
     if job.allocation is None:
         return job
-    shares = (share.with_(node=moves[share.node]) for share in job.allocation.shares if share.node in moves)
-    gone = (*job.allocation.gone, *(share for share in job.allocation.shares if remembers and share.node not in moves))
-    in_order = tuple(sorted(shares, key=lambda share: share.node))
-    return job.with_(allocation=job.allocation.with_(shares=in_order, gone=gone))
+    shares = (share.with_(node=index_map[share.node]) for share in job.allocation.shares if share.node in index_map)
+    removed = (
+        *job.allocation.deleted_shares,
+        *(share for share in job.allocation.shares if keep_removed and share.node not in index_map),
+    )
+    ordered = tuple(sorted(shares, key=lambda share: share.node))
+    return job.with_(allocation=job.allocation.with_(shares=ordered, deleted_shares=removed))
 
 
-def with_members(cluster: Cluster, now_s: int) -> Cluster:
-    """Reckon anew which nodes each partition has; called whenever there are other nodes, or they are otherwise."""
-    partitions, unlisted = cluster.partitions, unlisted_in(cluster)
+def recompute_partitions(cluster: Cluster, now_s: int) -> Cluster:
+    """Recompute every partition's node mask after nodes are added, removed or changed."""
+    partitions, dynamic_index = cluster.partitions, index_dynamic_nodes(cluster)
     for partition in list(partitions.values()):
-        mask = members(cluster, partition, unlisted)
+        mask = compute_partition_mask(cluster, partition, dynamic_index)
         if mask != partition.node_mask:
             partitions = partitions.set(partition.name, partition.with_(node_mask=mask))
     return cluster.with_(
@@ -67,45 +74,45 @@ def with_members(cluster: Cluster, now_s: int) -> Cluster:
     )
 
 
-def put_reshaped(cluster: Cluster, node: Node, now_s: int) -> Cluster:
-    """Store a node whose active features may be others than before."""
+def put_node_with_features(cluster: Cluster, node: Node, now_s: int) -> Cluster:
+    """Store a node, and invalidate the scheduler's node layout if its active features changed."""
     is_same = node.active_features == cluster.nodes[node.name].active_features
     cluster = put_node(cluster, node)
     return cluster if is_same else cluster.with_(shape_version=cluster.shape_version + 1, nodes_changed_s=now_s)
 
 
-class Unlisted(NamedTuple):
-    """Dynamic nodes, which belong to partitions that do not list them: their names by what brings them there."""
+class DynamicNodeIndex(NamedTuple):
+    """The names of dynamic nodes, by the partition or feature through which they join partitions."""
 
     by_partition: Mapping[str, list[str]]
-    """They say so themselves."""
+    """By the partitions that the nodes themselves name."""
     by_feature: Mapping[str, list[str]]
 
 
-def unlisted_in(cluster: Cluster) -> Unlisted:
-    """From one look at all nodes, which serves any number of partitions."""
-    found = Unlisted(defaultdict(list), defaultdict(list))
+def index_dynamic_nodes(cluster: Cluster) -> DynamicNodeIndex:
+    """Index dynamic nodes by partition and feature in one pass, for use with any number of partitions."""
+    index = DynamicNodeIndex(defaultdict(list), defaultdict(list))
     for node in cluster.nodes.values():
         for name in node.partitions:
-            found.by_partition[name].append(node.name)
+            index.by_partition[name].append(node.name)
         for feature in node.features if is_dynamic(node) else ():
-            found.by_feature[feature].append(node.name)
-    return found
+            index.by_feature[feature].append(node.name)
+    return index
 
 
-def members(cluster: Cluster, partition: Partition, unlisted: Unlisted) -> int:
-    """The nodes of a partition as a mask: those of its list that there are, and those of the `unlisted` that it has."""
+def compute_partition_mask(cluster: Cluster, partition: Partition, dynamic_index: DynamicNodeIndex) -> int:
+    """Return the mask of a partition's existing listed nodes and its dynamic members."""
     if partition.nodes.upper() == "ALL":
         return (1 << len(cluster.node_order)) - 1
     try:
         names = expand(partition.nodes) if partition.nodes and partition.nodes != "(null)" else []
-    except BadNodeList:
+    except NodeListError:
         names = []
-    by_features = (name for feature in partition.dynamic_features for name in unlisted.by_feature.get(feature, ()))
+    by_features = (name for feature in partition.dynamic_features for name in dynamic_index.by_feature.get(feature, ()))
     listed = (name for name in names if name in cluster.nodes)
-    return cluster.mask_of([*listed, *unlisted.by_partition.get(partition.name, ()), *by_features])
+    return cluster.mask_of([*listed, *dynamic_index.by_partition.get(partition.name, ()), *by_features])
 
 
 def is_dynamic(node: Node) -> bool:
-    """Whether the node has joined or was created at run time, rather than by the configuration."""
+    """Return whether the node joined or was created at run time instead of being configured."""
     return bool(node.flags & NodeFlag.DYNAMIC_NORM)

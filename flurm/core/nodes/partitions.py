@@ -1,31 +1,31 @@
-"""The rules of partitions: who may change them, and what their node lists mean."""
+"""Create, update and delete partitions."""
 
 from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartition
 from flurm.core.effects import Rejected, ScheduleSoon
-from flurm.core.jobs.lifecycle import without_lost_partitions
-from flurm.core.jobs.open_times import retimed
-from flurm.core.nodes.numbering import is_dynamic, members, unlisted_in
+from flurm.core.jobs.lifecycle import drop_deleted_partitions
+from flurm.core.jobs.open_times import refresh_pending_jobs
+from flurm.core.nodes.numbering import compute_partition_mask, index_dynamic_nodes, is_dynamic
 from flurm.core.outcome import Outcome, is_administrator, rejected
-from flurm.core.places.names import BadNodeList, compress, expand, split
-from flurm.core.policy.terms import qos_named
-from flurm.core.policy.tres import weights_in
+from flurm.core.places.names import NodeListError, compress, expand, split
+from flurm.core.policy.terms import find_qos
+from flurm.core.policy.tres import parse_weights
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.nodes import Partition
-from flurm.core.records.record import as_fields
-from flurm.core.records.tables import put
+from flurm.core.records.record import restore_tuples
+from flurm.core.records.tables import put_job
 
 SIGNS = ("+", "-")
-"""Before the parts of a list that adds nodes to a partition, and takes others out."""
+"""The prefixes of hostlist items that add nodes to a partition or remove them."""
 
 
 def resolve_nodes(cluster: Cluster, text: str) -> int | None:
-    """The mask of a node list (`ALL` for every node); None where it is none, or a name is unknown."""
+    """Return the mask of a hostlist or `ALL`, or None if it is invalid or names an unknown node."""
     if text.upper() == "ALL":
         return (1 << len(cluster.node_order)) - 1
     try:
         names = expand(text) if text and text != "(null)" else []
-    except BadNodeList:
+    except NodeListError:
         return None
     if any(name not in cluster.nodes for name in names):
         return None
@@ -38,7 +38,7 @@ def create(cluster: Cluster, command: CreatePartition) -> Outcome:
         return rejected(cluster, Refusal.USER_ID_MISSING)
     if not command.partition.name or command.partition.name in cluster.partitions:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)
-    return _stored(cluster, command.partition, command.now_s)
+    return _validate_and_store(cluster, command.partition, command.now_s)
 
 
 def update(cluster: Cluster, command: UpdatePartition) -> Outcome:
@@ -50,97 +50,107 @@ def update(cluster: Cluster, command: UpdatePartition) -> Outcome:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)
     if command.state is not None:
         partition = partition.with_(state=command.state)
-    changed = partition.with_(**as_fields(command.changes))
+    changed = partition.with_(**restore_tuples(command.changes))
     is_too_long = "default_time_min" in command.changes and (changed.default_time_min or 0) > changed.max_time_min
-    if is_too_long and cluster.machine_version >= 2:  # no job could start that names no time
+    if is_too_long and cluster.machine_version >= 2:  # jobs without --time could never start
         changed = changed.with_(default_time_min=partition.default_time_min)
     if changed.nodes.startswith(SIGNS) and cluster.machine_version >= 2:
-        if (edited := _added_and_removed(cluster, changed.with_(nodes=partition.nodes), changed.nodes)) is None:
+        if (edited := _apply_node_edits(cluster, changed.with_(nodes=partition.nodes), changed.nodes)) is None:
             return rejected(cluster, Refusal.INVALID_NODE_NAME)
         changed = edited
-    return _stored(cluster, changed, command.now_s)
+    return _validate_and_store(cluster, changed, command.now_s)
 
 
-def _added_and_removed(cluster: Cluster, partition: Partition, change: str) -> Partition | None:
-    """A partition after `+n[1-2],-n4`; None unless each part has its sign, and names nodes.
+def _apply_node_edits(cluster: Cluster, partition: Partition, change: str) -> Partition | None:
+    """Apply an edit such as `+n[1-2],-n4` to a partition. Return None if an item is unsigned or invalid.
 
-    A feature that would bring back a node that is taken out counts no more; others who came by it stay by name.
+    A dynamic feature that would bring a removed node back is dropped, and its other nodes are listed by name.
     """
-    unlisted = unlisted_in(cluster)._replace(by_partition={})
-    listed = edited_nodes(cluster, members(cluster, partition.with_(dynamic_features=()), unlisted), change)
-    before = members(cluster, partition, unlisted)
-    wanted = edited_nodes(cluster, before, change)
-    if listed is None or wanted is None:
+    dynamic_index = index_dynamic_nodes(cluster)._replace(by_partition={})
+    listed = edit_node_mask(
+        cluster, compute_partition_mask(cluster, partition.with_(dynamic_features=()), dynamic_index), change
+    )
+    before = compute_partition_mask(cluster, partition, dynamic_index)
+    after = edit_node_mask(cluster, before, change)
+    if listed is None or after is None:
         return None
-    gone = cluster.nodes_in(before & ~wanted)
-    theirs = {feature for node in gone if is_dynamic(node) for feature in node.features}
-    features = tuple(each for each in partition.dynamic_features if each not in theirs)
-    by_features = members(cluster, Partition("", dynamic_features=features), unlisted)
+    removed = cluster.nodes_in(before & ~after)
+    removed_features = {feature for node in removed if is_dynamic(node) for feature in node.features}
+    features = tuple(feature for feature in partition.dynamic_features if feature not in removed_features)
+    by_features = compute_partition_mask(cluster, Partition("", dynamic_features=features), dynamic_index)
     return partition.with_(
-        nodes=compress(cluster.names_in(listed | wanted & ~by_features)),
+        nodes=compress(cluster.names_in(listed | after & ~by_features)),
         dynamic_features=features,
-        node_sets=() if gone else partition.node_sets,
+        node_sets=() if removed else partition.node_sets,
     )
 
 
-def edited_nodes(cluster: Cluster, mask: int, change: str, *, signs_last: bool = False) -> int | None:
-    """These nodes after such a change; where `signs_last`, a part without one has that of the part before."""
+def edit_node_mask(cluster: Cluster, mask: int, change: str, *, inherit_sign: bool = False) -> int | None:
+    """Apply an edit such as `+n[1-2],-n4` to a node mask. Return None if it is invalid.
+
+    With `inherit_sign`, an unsigned item uses the sign of the previous one.
+    """
     try:
-        parts = split(change)
-    except BadNodeList:
+        items = split(change)
+    except NodeListError:
         return None
     sign = ""
-    for part in parts:
-        sign, names = (part[0], part[1:]) if part.startswith(SIGNS) else (sign if signs_last else "", part)
-        if not sign or not (named := resolve_nodes(cluster, names)):
+    for item in items:
+        sign, names = (item[0], item[1:]) if item.startswith(SIGNS) else (sign if inherit_sign else "", item)
+        if not sign or not (item_mask := resolve_nodes(cluster, names)):
             return None
-        mask = mask | named if sign == "+" else mask & ~named
+        mask = mask | item_mask if sign == "+" else mask & ~item_mask
     return mask
 
 
 def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
-    """Remove a partition that no job runs in or waits for, and no reservation is in."""
+    """Delete a partition, unless a job runs in it or waits for it, or a reservation uses it."""
     if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     if command.name not in cluster.partitions:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)
     jobs = map(cluster.jobs.__getitem__, (*cluster.pending, *cluster.active))
-    listing = [job for job in jobs if command.name in job.spec.partitions]
-    is_needed = any(job.state is JobState.PENDING or job.partition == command.name for job in listing)
-    if is_needed or (listing and cluster.machine_version < 2):
+    referencing = [job for job in jobs if command.name in job.spec.partitions]
+    is_needed = any(job.state is JobState.PENDING or job.partition == command.name for job in referencing)
+    if is_needed or (referencing and cluster.machine_version < 2):
         return rejected(cluster, Refusal.PARTITION_IN_USE)
-    if any(each.partition == command.name for each in cluster.reservations.values()):
+    if any(reservation.partition == command.name for reservation in cluster.reservations.values()):
         return rejected(cluster, Refusal.PARTITION_IN_USE)
     cluster = cluster.with_(partitions=cluster.partitions.delete(command.name), partitions_changed_s=command.now_s)
-    for job in listing:
-        cluster = put(cluster, without_lost_partitions(cluster, job))
+    for job in referencing:
+        cluster = put_job(cluster, drop_deleted_partitions(cluster, job))
     return Outcome(cluster)
 
 
-def _check_terms(cluster: Cluster, known: Partition, new: Partition) -> Rejected | None:
-    if new.qos not in (None, known.qos) and cluster.accounting.is_named and qos_named(cluster, new.qos) is None:
+def _check_qos_and_billing(cluster: Cluster, existing: Partition, new: Partition) -> Rejected | None:
+    """Reject a changed partition QOS that does not exist, or changed billing weights that are invalid."""
+    if new.qos not in (None, existing.qos) and cluster.accounting.is_configured and find_qos(cluster, new.qos) is None:
         return Rejected(Refusal.INVALID_QOS)
     try:
-        weights_in(new.billing_weights or "" if new.billing_weights != known.billing_weights else "")
+        parse_weights(new.billing_weights or "" if new.billing_weights != existing.billing_weights else "")
     except ValueError:
         return Rejected(Refusal.INVALID_ARGUMENT)
     return None
 
 
-def _stored(cluster: Cluster, partition: Partition, now_s: int) -> Outcome:
-    known = cluster.partitions.get(partition.name, Partition(""))
-    is_as_before = partition.nodes == known.nodes and cluster.machine_version >= 2  # some may have been deleted since
-    if not is_as_before and resolve_nodes(cluster, partition.nodes) is None:
+def _validate_and_store(cluster: Cluster, partition: Partition, now_s: int) -> Outcome:
+    """Validate and store a new or changed partition, keeping at most one default partition."""
+    existing = cluster.partitions.get(partition.name, Partition(""))
+    same_nodes = partition.nodes == existing.nodes and cluster.machine_version >= 2  # the list may name deleted nodes
+    if not same_nodes and resolve_nodes(cluster, partition.nodes) is None:
         return rejected(cluster, Refusal.INVALID_NODE_NAME)
-    if cluster.machine_version >= 2 and (refusal := _check_terms(cluster, known, partition)):
+    if cluster.machine_version >= 2 and (refusal := _check_qos_and_billing(cluster, existing, partition)):
         return Outcome(cluster, refusal)
     table = cluster.partitions
     if partition.is_default:
         for other in list(table.values()):
             if other.is_default and other.name != partition.name:
                 table = table.set(other.name, other.with_(is_default=False))
-    table = table.set(partition.name, partition.with_(node_mask=members(cluster, partition, unlisted_in(cluster))))
+    table = table.set(
+        partition.name,
+        partition.with_(node_mask=compute_partition_mask(cluster, partition, index_dynamic_nodes(cluster))),
+    )
     cluster = cluster.with_(partitions=table, partitions_changed_s=now_s)
-    if known.name and cluster.machine_version >= 2:
-        cluster = retimed(cluster.with_(terms_version=cluster.terms_version + 1), now_s)
+    if existing.name and cluster.machine_version >= 2:
+        cluster = refresh_pending_jobs(cluster.with_(limits_version=cluster.limits_version + 1), now_s)
     return Outcome(cluster, effects=(ScheduleSoon(),))

@@ -17,7 +17,7 @@ SAMPLE_SIZE = 32
 MAX_TRANSFERS = 3
 
 
-class Survey(msgspec.Struct, frozen=True):
+class ReachabilitySurvey(msgspec.Struct, frozen=True):
     """The nodes in service, divided by whether they answer the leader."""
 
     silent: tuple[str, ...]
@@ -71,9 +71,11 @@ class TransferBudget(msgspec.Struct):
 
 
 def _sample(names: Sequence[str]) -> list[str]:
+    """Return up to `SAMPLE_SIZE` evenly spaced names."""
     count = min(len(names), SAMPLE_SIZE)
     return [names[position * len(names) // count] for position in range(count)]
 
 
 def _extrapolate(results: Sequence[bool], population: int) -> float:
+    """Scale the fraction of true results in a sample to the whole population."""
     return sum(results) * population / len(results) if results else 0.0

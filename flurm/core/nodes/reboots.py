@@ -1,20 +1,20 @@
-"""Rebooting nodes (scontrol(1), reboot): asked for, waited for, told, and over.
+"""Node reboots (`scontrol reboot`).
 
-    REBOOT_REQUESTED  jobs still run there; ASAP drains the node, otherwise new jobs may start
-    REBOOT_ISSUED     nothing runs there: the node is DOWN for jobs and has been told to reboot
-    back              it registers with a boot time after that, and is what `next_state` says
-    timed out         it did not within ResumeTimeout: DOWN
+    REBOOT_REQUESTED  jobs still run; ASAP drains the node, otherwise new jobs may start
+    REBOOT_ISSUED     no jobs run; the node is DOWN and the reboot request is sent
+    complete          the node registers with a later boot time and enters `next_state`
+    timed out         the node did not return within ResumeTimeout and stays DOWN
 
-`LookAtReboots` is proposed when the clock shows that something is to be done (`due`). A node that is to be told stays
-so (`Reboot.told`) until an agent has done it, whoever leads; where RebootProgram is run by the controller it is a
-program of `flurm.core.around.programs` instead. Reasons are those that slurmctld 22.05 writes.
+`RebootTick` is proposed when `is_tick_due` is true. An unsent request stays in the state (`Reboot.is_delivered`) across
+leader changes. If the controller runs RebootProgram, it is queued in `flurm.core.around.programs` instead. Node reasons
+match slurmctld 22.05.
 """
 
-from flurm.core.around.programs import REBOOT, decide
-from flurm.core.commands import LookAtReboots, RebootNodes, RebootTold
+from flurm.core.around.programs import REBOOT, queue_program
+from flurm.core.commands import RebootNodes, RebootSent, RebootTick
 from flurm.core.effects import Effect, RebootNode, ScheduleSoon
-from flurm.core.hearing import is_unheard
-from flurm.core.nodes.barred import is_barred
+from flurm.core.hearing import is_in_grace_period
+from flurm.core.nodes.barred import is_drained_or_failing
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
@@ -22,13 +22,13 @@ from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node, Reboot
 from flurm.core.records.tables import put_node
 
-LIMIT_S = 300
+PROGRAM_TIMEOUT_S = 300
 _FLAGS = NodeFlag.REBOOT_REQUESTED | NodeFlag.REBOOT_ISSUED
 _UNPOWERED = NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.POWERING_UP
 
 
 def request(cluster: Cluster, command: RebootNodes) -> Outcome:
-    """Have nodes reboot when they are free; those that are to already are left alone."""
+    """Mark nodes to reboot once they are idle. Skip FUTURE, unpowered and already marked nodes."""
     if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.PERMISSION)
     names = known_nodes(cluster, command.names)
@@ -37,11 +37,12 @@ def request(cluster: Cluster, command: RebootNodes) -> Outcome:
     for name in names:
         node = cluster.nodes[name]
         if node.reboot is None and node.state is not NodeState.FUTURE and not node.flags & _UNPOWERED:
-            cluster = put_node(cluster, _requested(node, command))
+            cluster = put_node(cluster, _mark_requested(node, command))
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), effects=(ScheduleSoon(),))
 
 
-def _requested(node: Node, command: RebootNodes) -> Node:
+def _mark_requested(node: Node, command: RebootNodes) -> Node:
+    """Set REBOOT_REQUESTED and a reason on a node, and drain it for ASAP."""
     drains = command.asap and not node.flags & NodeFlag.DRAIN
     reboot = Reboot(asap=drains, next_state=command.next_state)
     flags = node.flags | NodeFlag.REBOOT_REQUESTED | (NodeFlag.DRAIN if drains else NodeFlag.NONE)
@@ -55,77 +56,80 @@ def _requested(node: Node, command: RebootNodes) -> Node:
 
 
 def cancel(cluster: Cluster, node: Node) -> Node | None:
-    """The node without the reboot that it was to have; None where there is none, or it has been told."""
+    """Return the node without its pending reboot, or None if there is none or it was already issued."""
     if not node.flags & NodeFlag.REBOOT_REQUESTED or node.reboot is None:
         return None
-    dropped = _FLAGS | (NodeFlag.DRAIN if node.reboot.asap else NodeFlag.NONE)
-    node = node.with_(flags=node.flags & ~dropped, reboot=None)
-    return _without_spent_reason(cluster, node)
+    cleared = _FLAGS | (NodeFlag.DRAIN if node.reboot.asap else NodeFlag.NONE)
+    node = node.with_(flags=node.flags & ~cleared, reboot=None)
+    return _clear_reason_if_in_service(cluster, node)
 
 
-def _without_spent_reason(cluster: Cluster, node: Node) -> Node:
-    """A node keeps its reason for as long as it is out of service."""
-    if is_barred(cluster, node) or node.state is NodeState.DOWN:
+def _clear_reason_if_in_service(cluster: Cluster, node: Node) -> Node:
+    """Clear the node's reason unless it is drained, failing or DOWN."""
+    if is_drained_or_failing(cluster, node) or node.state is NodeState.DOWN:
         return node
     return node.without_reason()
 
 
-def dropped(node: Node) -> Node:
-    """The node without any reboot, for one whose state an administrator settles."""
+def without_reboot(node: Node) -> Node:
+    """Return the node without any requested or issued reboot, for an administrative state change."""
     return node if node.reboot is None else node.with_(flags=node.flags & ~_FLAGS, reboot=None)
 
 
-def when_set_down(cluster: Cluster, node: Node) -> Node:
-    """A node that an administrator sets down. A reboot that has waited for its jobs goes ahead; one that is under way
-    no longer brings it back into service."""
+def on_set_down(cluster: Cluster, node: Node) -> Node:
+    """Adjust the reboot of a node that an administrator sets DOWN.
+
+    A requested reboot still happens. An issued one is dropped, so that it does not return the node to service.
+    """
     is_waiting = node.flags & NodeFlag.REBOOT_REQUESTED and cluster.machine_version >= 2
-    return node if is_waiting else dropped(node)
+    return node if is_waiting else without_reboot(node)
 
 
-def due(cluster: Cluster, now_s: int, in_charge_s: int = 0) -> bool:
-    """Whether `LookAtReboots` would do anything, and would give up no node that may be back unheard."""
+def is_tick_due(cluster: Cluster, now_s: int, leader_since_s: int = 0) -> bool:
+    """Return whether `RebootTick` has work to do and would not time out a node during the failover grace period."""
     nodes = [cluster.nodes[name] for name in cluster.rebooting if name in cluster.nodes]
-    late = [node.reboot for node in nodes if _is_late(cluster, node, now_s)]
-    if any(each is not None and is_unheard(each.issued_s, in_charge_s, now_s) for each in late):
+    late = [node.reboot for node in nodes if _is_reboot_overdue(cluster, node, now_s)]
+    if any(reboot is not None and is_in_grace_period(reboot.issued_s, leader_since_s, now_s) for reboot in late):
         return False
-    return bool(late) or any(map(_is_free, nodes))
+    return bool(late) or any(map(_is_ready_to_reboot, nodes))
 
 
-def _is_free(node: Node) -> bool:
+def _is_ready_to_reboot(node: Node) -> bool:
     return bool(node.flags & NodeFlag.REBOOT_REQUESTED) and not node.jobs
 
 
-def _is_late(cluster: Cluster, node: Node, now_s: int) -> bool:
+def _is_reboot_overdue(cluster: Cluster, node: Node, now_s: int) -> bool:
     issued_s = node.reboot.issued_s if node.reboot is not None else 0
     return bool(node.flags & NodeFlag.REBOOT_ISSUED) and now_s > issued_s + cluster.settings.resume_timeout_s
 
 
-def look(cluster: Cluster, command: LookAtReboots) -> Outcome:
-    """Tell nodes that are free to reboot, and set down those that are late."""
+def tick(cluster: Cluster, command: RebootTick) -> Outcome:
+    """Issue requested reboots to idle nodes, and set nodes DOWN that exceeded ResumeTimeout."""
     now_s, effects = command.now_s, []
     by_controller: list[str] = []
     for name in sorted(cluster.rebooting, key=lambda name: cluster.nodes[name].index):
         node = cluster.nodes[name]
-        if _is_free(node):
-            here = cluster.settings.reboot_program is not None
-            cluster = put_node(cluster, _issued(cluster, node, now_s, told=here))
-            if here:
+        if _is_ready_to_reboot(node):
+            runs_on_controller = cluster.settings.reboot_program is not None
+            cluster = put_node(cluster, _mark_issued(cluster, node, now_s, is_sent=runs_on_controller))
+            if runs_on_controller:
                 by_controller.append(name)
             else:
                 effects.append(RebootNode(name))
-        elif _is_late(cluster, node, now_s):
-            cluster = put_node(cluster, _timed_out(node, now_s))
+        elif _is_reboot_overdue(cluster, node, now_s):
+            cluster = put_node(cluster, _mark_timed_out(node, now_s))
     if by_controller:
-        cluster = decide(
+        cluster = queue_program(
             cluster, REBOOT, (cluster.settings.reboot_program or "",), now_s,
-            arguments=(",".join(by_controller),), limit_s=LIMIT_S,
+            arguments=(",".join(by_controller),), limit_s=PROGRAM_TIMEOUT_S,
         )  # fmt: skip
-    found: tuple[Effect, ...] = tuple(effects)
-    return Outcome(cluster.with_(nodes_changed_s=now_s), effects=(*found, ScheduleSoon()))
+    reboot_effects: tuple[Effect, ...] = tuple(effects)
+    return Outcome(cluster.with_(nodes_changed_s=now_s), effects=(*reboot_effects, ScheduleSoon()))
 
 
-def _issued(cluster: Cluster, node: Node, now_s: int, *, told: bool) -> Node:
-    if cluster.machine_version >= 2:  # without the notes of an earlier reboot
+def _mark_issued(cluster: Cluster, node: Node, now_s: int, *, is_sent: bool) -> Node:
+    """Move a node from REBOOT_REQUESTED to REBOOT_ISSUED and set it DOWN."""
+    if cluster.machine_version >= 2:  # drop the notes of an earlier reboot
         node = node.with_(reason=(node.reason or "").partition(" : reboot issued")[0])
     elif node.state is NodeState.DOWN:
         node = node.with_(reason=None)
@@ -133,48 +137,49 @@ def _issued(cluster: Cluster, node: Node, now_s: int, *, told: bool) -> Node:
     return node.with_(
         state=NodeState.DOWN,
         flags=node.flags & ~NodeFlag.REBOOT_REQUESTED | NodeFlag.REBOOT_ISSUED,
-        reboot=node.reboot.with_(issued_s=now_s, told=told),
-        reason=_with_note(node, "reboot issued"),
+        reboot=node.reboot.with_(issued_s=now_s, is_delivered=is_sent),
+        reason=_append_to_reason(node, "reboot issued"),
         reason_s=now_s,
     )
 
 
-def _timed_out(node: Node, now_s: int) -> Node:
+def _mark_timed_out(node: Node, now_s: int) -> Node:
+    """Abandon a node's reboot and leave it DOWN with "reboot timed out"."""
     asap = node.reboot is not None and node.reboot.asap
-    dropped = _FLAGS | (NodeFlag.DRAIN if asap else NodeFlag.NONE)
+    cleared = _FLAGS | (NodeFlag.DRAIN if asap else NodeFlag.NONE)
     return node.with_(
         state=NodeState.DOWN,
-        flags=node.flags & ~dropped,
+        flags=node.flags & ~cleared,
         reboot=None,
-        reason=_with_note(node, "reboot timed out"),
+        reason=_append_to_reason(node, "reboot timed out"),
         reason_s=now_s,
     )
 
 
-def _with_note(node: Node, note: str) -> str:
+def _append_to_reason(node: Node, note: str) -> str:
     return f"{node.reason} : {note}" if node.reason else note
 
 
-def told(cluster: Cluster, command: RebootTold) -> Outcome:
-    """A node has heard that it is to reboot."""
+def handle_sent(cluster: Cluster, command: RebootSent) -> Outcome:
+    """Record that a reboot request was sent to a node. A report for an earlier reboot is ignored."""
     node = cluster.nodes.get(command.name)
     if node is None or node.reboot is None or node.reboot.issued_s != command.issued_s:
         return Outcome(cluster)
-    return Outcome(put_node(cluster, node.with_(reboot=node.reboot.with_(told=True))))
+    return Outcome(put_node(cluster, node.with_(reboot=node.reboot.with_(is_delivered=True))))
 
 
-def must_be_told(node: Node) -> bool:
-    """Whether an agent is to tell the node to reboot."""
-    return node.reboot is not None and node.reboot.issued_s > 0 and not node.reboot.told
+def has_unsent_reboot(node: Node) -> bool:
+    """Return whether the node's reboot is issued but the request has not been sent."""
+    return node.reboot is not None and node.reboot.issued_s > 0 and not node.reboot.is_delivered
 
 
-def is_away(node: Node, boot_s: int) -> bool:
-    """Whether a node that registers is still to reboot: it was told and has not since then."""
+def is_awaiting_boot(node: Node, boot_s: int) -> bool:
+    """Return whether the node has an issued reboot and has not booted since."""
     return node.reboot is not None and node.reboot.issued_s > 0 and boot_s <= node.reboot.issued_s
 
 
-def come_back(cluster: Cluster, node: Node, now_s: int) -> Node:
-    """A node that has been rebooted since it was told to."""
+def complete_reboot(cluster: Cluster, node: Node, now_s: int) -> Node:
+    """Clear the reboot of a node that has returned, and apply its `next_state`."""
     if node.reboot is None or not node.reboot.issued_s:
         return node
     reboot = node.reboot
@@ -183,9 +188,9 @@ def come_back(cluster: Cluster, node: Node, now_s: int) -> Node:
         return node.with_(
             state=NodeState.DOWN,
             flags=node.flags & ~NodeFlag.DRAIN,
-            reason=_with_note(node, "reboot complete"),
+            reason=_append_to_reason(node, "reboot complete"),
             reason_s=now_s,
         )
     if reboot.asap or reboot.next_state == "resume":
         node = node.with_(flags=node.flags & ~NodeFlag.DRAIN)
-    return _without_spent_reason(cluster, node.with_(state=NodeState.IDLE))
+    return _clear_reason_if_in_service(cluster, node.with_(state=NodeState.IDLE))

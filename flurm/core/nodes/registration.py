@@ -1,20 +1,20 @@
-"""The rules of nodes: registration, silence, and what happens to the jobs on a node that is lost."""
+"""Node registration, unresponsive nodes, and the handling of jobs on failed nodes."""
 
 from flurm.core.around import mail
 from flurm.core.commands import NodesMissing, NodesResponded, RegisterNode
 from flurm.core.effects import (
-    AskAgain,
     Effect,
     LaunchBatch,
-    News,
     PingNodes,
+    RequestRegistrationLater,
     ScheduleSoon,
+    SrunEvent,
     TerminateJob,
 )
 from flurm.core.jobs import allocators, lifecycle, shrinking, step_ends, steps
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import equipment, reboots
-from flurm.core.nodes.barred import is_barred
+from flurm.core.nodes.barred import is_drained_or_failing
 from flurm.core.nodes.power import jobs as power_jobs
 from flurm.core.nodes.power import states as power
 from flurm.core.outcome import Outcome, rejected
@@ -22,131 +22,162 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.core.records.occupancy import vacate
-from flurm.core.records.tables import put, put_node
+from flurm.core.records.occupancy import vacate_node
+from flurm.core.records.tables import put_job, put_node
 
 NOT_RESPONDING = "Not responding"
-LOST_REASONS = (NOT_RESPONDING, "Node unexpectedly rebooted")
-"""Those that nobody has given, and that pass when the node is back."""
-_ASK_AGAIN_S = 60
-"""A node is asked again within this time, whatever its clock says."""
+AUTOMATIC_DOWN_REASONS = (NOT_RESPONDING, "Node unexpectedly rebooted")
+"""The reasons that the controller sets by itself and clears when the node returns."""
+_MAX_RECHECK_DELAY_S = 60
+"""The longest delay before a node is asked to register again, regardless of its clock."""
 
 
 def register(cluster: Cluster, command: RegisterNode) -> Outcome:
-    """A node daemon has told who it is: the node is up if it has what was configured.
+    """Validate a node's registration, update its state and reconcile its jobs.
 
-    A node that was set down and still runs jobs that it lost stays down until it is clean of them: a job that was put
-    back in the queue must not meet its former self there. One that is powering down is not listened to.
+    A DOWN node that still runs jobs it lost stays DOWN until they are gone, so that a requeued job cannot meet its
+    earlier run. Registrations from nodes that are powering down are ignored.
     """
     if command.name in cluster.nodes and cluster.nodes[command.name].flags & NodeFlag.POWERING_DOWN:
         return Outcome(cluster)
-    joined = dynamic_nodes.join(cluster, command.joins, command.now_s) if command.joins is not None else cluster
+    joined = (
+        dynamic_nodes.join(cluster, command.dynamic_node, command.now_s)
+        if command.dynamic_node is not None
+        else cluster
+    )
     node = joined.nodes.get(command.name) if joined is not None else None
     if joined is None or node is None:
         return rejected(cluster, Refusal.NO_SUCH_NODE)
     before, cluster = cluster.nodes.get(command.name), joined
-    has_come, node = bool(node.sleep), _as_it_tells(node, command)
-    fault, drain_reason = _fault(node.with_(used_gres=()) if has_come else node, command), command.drain_reason
-    if fault is None and command.found not in (None, node.found) and (command.found or node.found or node.gres):
-        drain_reason = drain_reason or equipment.loss(node, command.found or ())
-        node, cluster = node.with_(found=command.found), cluster.with_(shape_version=cluster.shape_version + 1)
-    node = _sound(cluster, node, command) if fault is None else _invalid(cluster, node, fault, command.now_s)
+    has_powered_up, node = bool(node.sleep), _with_reported_facts(node, command)
+    fault, drain_reason = (
+        _check_resources(node.with_(used_gres=()) if has_powered_up else node, command),
+        command.drain_reason,
+    )
+    if (
+        fault is None
+        and command.reported_gres not in (None, node.reported_gres)
+        and (command.reported_gres or node.reported_gres or node.gres)
+    ):
+        drain_reason = drain_reason or equipment.lost_devices_reason(node, command.reported_gres or ())
+        node, cluster = (
+            node.with_(reported_gres=command.reported_gres),
+            cluster.with_(shape_version=cluster.shape_version + 1),
+        )
+    node = (
+        _apply_valid_registration(cluster, node, command)
+        if fault is None
+        else _mark_invalid(cluster, node, fault, command.now_s)
+    )
     if before is not None and before.facts is None and cluster.machine_version >= 2:
-        node = _arrived(node)
+        node = _clear_configured_reason(node)
     if drain_reason is not None:
-        node = lifecycle.drained(cluster, node, drain_reason, command.now_s)
+        node = lifecycle.with_drain(cluster, node, drain_reason, command.now_s)
     if not node.last_busy_s:
         node = node.with_(last_busy_s=command.now_s)
-    return _keep(cluster, before, node, command, has_come)
+    return _store_and_reconcile(cluster, before, node, command, has_powered_up)
 
 
-def _as_it_tells(node: Node, command: RegisterNode) -> Node:
-    """The node awake, with its daemon's facts, labels and address."""
+def _with_reported_facts(node: Node, command: RegisterNode) -> Node:
+    """Mark a node as responding and powered up, and copy the facts, labels and address that it reports."""
     node = node.with_(facts=command.facts, flags=node.flags & ~(NodeFlag.NO_RESPOND | NodeFlag.POWERED_DOWN))
-    node = power.awake(node.with_(**command.labels) if command.labels else node, command.now_s)
+    node = power.mark_powered_up(node.with_(**command.labels) if command.labels else node, command.now_s)
     if command.reached_at is None:
         return node
-    return node.with_(address=command.reached_at[0], hostname=command.reached_at[1], has_told_address=True)
+    return node.with_(address=command.reached_at[0], hostname=command.reached_at[1], has_reported_address=True)
 
 
-def _sound(cluster: Cluster, node: Node, command: RegisterNode) -> Node:
-    """The state of a node that has all that is configured."""
+def _apply_valid_registration(cluster: Cluster, node: Node, command: RegisterNode) -> Node:
+    """Update the state of a node that registered with all its configured resources."""
     if node.flags & NodeFlag.INVALID_REG and cluster.machine_version >= 2:
-        node = _valid_again(node)
-    if reboots.is_away(node, command.facts.boot_s):
-        return node  # it has not gone down yet
+        node = _clear_invalid(node)
+    if reboots.is_awaiting_boot(node, command.facts.boot_s):
+        return node  # it has not rebooted yet
     if node.flags & NodeFlag.REBOOT_ISSUED:
-        return reboots.come_back(cluster, node, command.now_s)
+        return reboots.complete_reboot(cluster, node, command.now_s)
     is_clean = node.state is not NodeState.DOWN or set(command.jobs) <= set(node.jobs)
-    return _revived(cluster, node) if is_clean else node
+    return _return_to_service(cluster, node) if is_clean else node
 
 
-def _keep(cluster: Cluster, before: Node | None, node: Node, command: RegisterNode, has_come: bool) -> Outcome:
-    """Store the node, and square the cluster's jobs and steps there with those that its daemon knows."""
-    lost, died = steps.lost_on(cluster, node, command), steps.died_on(cluster, node, command)
+def _store_and_reconcile(
+    cluster: Cluster, before: Node | None, node: Node, command: RegisterNode, has_powered_up: bool
+) -> Outcome:
+    """Store a registered node, and reconcile its jobs and steps with those that the daemon reports."""
+    lost, died = steps.find_lost_steps(cluster, node, command), steps.jobs_with_dead_steps(cluster, node, command)
     if node == before and not command.startup and set(node.jobs) == set(command.jobs) and not (lost or died):
         return Outcome(cluster)
     cluster = put_node(cluster, node).with_(nodes_changed_s=command.now_s)
     if before is not None and before.facts is not None and before.facts.daemon_start_s != command.facts.daemon_start_s:
-        cluster = _without_prolog_orders(cluster, node)
-    cluster, unserved = _take_in(cluster, node, command) if has_come else _bury(cluster, node, died, command.now_s)
-    cluster, effects = _reconcile(cluster, cluster.nodes[node.name], command)
-    for step in (each for each in lost if each.job_id not in died):
-        ended = steps.ended(cluster, step, is_lost=True)
-        cluster, effects = ended.cluster, (*effects, *ended.effects)
-    return Outcome(cluster, effects=(*unserved, *effects, ScheduleSoon()))
+        cluster = _reset_prolog_requests(cluster, node)
+    cluster, eviction_effects = (
+        _handle_power_up(cluster, node, command)
+        if has_powered_up
+        else _fail_jobs_after_restart(cluster, node, died, command.now_s)
+    )
+    cluster, effects = _reconcile_jobs(cluster, cluster.nodes[node.name], command)
+    for step in (end for end in lost if end.job_id not in died):
+        outcome = steps.handle_ended(cluster, step, is_lost=True)
+        cluster, effects = outcome.cluster, (*effects, *outcome.effects)
+    return Outcome(cluster, effects=(*eviction_effects, *effects, ScheduleSoon()))
 
 
-def _without_prolog_orders(cluster: Cluster, node: Node) -> Cluster:
-    """A daemon that was started anew has none of those that the last one had taken."""
+def _reset_prolog_requests(cluster: Cluster, node: Node) -> Cluster:
+    """Mark a node's Prolog requests as not accepted, because a restarted daemon has lost them."""
     for job in (cluster.jobs[job_id] for job_id in node.jobs):
-        if job.prolog_taken >> node.index & 1:
-            cluster = put(cluster, job.with_(prolog_taken=job.prolog_taken & ~(1 << node.index)))
+        if job.prolog_accepted >> node.index & 1:
+            cluster = put_job(cluster, job.with_(prolog_accepted=job.prolog_accepted & ~(1 << node.index)))
     return cluster
 
 
-def _take_in(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Cluster, tuple[Effect, ...]]:
-    """A node that was powered down has come. Jobs that have waited for it lose it where it is not what they were
-    promised, or still has an earlier run of theirs."""
+def _handle_power_up(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Evict waiting jobs from a newly powered node that lacks their resources or still has an earlier run."""
     if node.flags & NodeFlag.INVALID_REG:
-        return clear(cluster, node.name, node.jobs, command.now_s)
-    cluster, short = power_jobs.with_real_devices(cluster, node)
-    unserved = tuple(job_id for job_id in node.jobs if job_id in short or job_id in command.jobs)
-    return clear(cluster, node.name, unserved, command.now_s)
+        return evict_jobs(cluster, node.name, node.jobs, command.now_s)
+    cluster, lacking_devices = power_jobs.assign_detected_devices(cluster, node)
+    evicted = tuple(job_id for job_id in node.jobs if job_id in lacking_devices or job_id in command.jobs)
+    return evict_jobs(cluster, node.name, evicted, command.now_s)
 
 
-def _bury(cluster: Cluster, node: Node, job_ids: tuple[int, ...], now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
-    """Steps of these jobs have died with a node that is back: the jobs fare as if it had been set down."""
+def _fail_jobs_after_restart(
+    cluster: Cluster, node: Node, job_ids: tuple[int, ...], now_s: int
+) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Handle jobs whose steps died in a node restart as if the node had been set DOWN."""
     effects: list[Effect] = []
     for job_id in job_ids:
         if not cluster.jobs[job_id].is_completing:
-            cluster, _, more = _fail(cluster, cluster.jobs[job_id], cluster.nodes[node.name], now_s)
-            effects += more
+            cluster, _, new_effects = _handle_node_failure(
+                cluster, cluster.jobs[job_id], cluster.nodes[node.name], now_s
+            )
+            effects += new_effects
     return cluster, tuple(effects)
 
 
-def clear(cluster: Cluster, name: str, job_ids: tuple[int, ...], now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
-    """These jobs lose a node that stays in service: they are requeued, where that may be, or fail."""
+def evict_jobs(cluster: Cluster, name: str, job_ids: tuple[int, ...], now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Requeue the given jobs of a node, or fail those that cannot be requeued, without setting it DOWN."""
     effects: list[Effect] = []
     for job in (cluster.jobs[job_id] for job_id in job_ids if not cluster.jobs[job_id].is_completing):
-        cluster, _, more = _lose(cluster, job, cluster.nodes[name], now_s)
-        effects += (*allocators.told(job, News.NODE_LOST, name), *more)
+        cluster, _, new_effects = _requeue_or_fail(cluster, job, cluster.nodes[name], now_s)
+        effects += (*allocators.notify_client(job, SrunEvent.NODE_LOST, name), *new_effects)
     return cluster, tuple(effects)
 
 
-def _fault(node: Node, command: RegisterNode) -> str | None:
+def _check_resources(node: Node, command: RegisterNode) -> str | None:
+    """Return a drain reason if a node reports less CPU, memory, disk or GRES than configured, else None."""
     facts = command.facts
     if facts.cpus < node.cpus:
         return f"Low socket*core*thread count, Low CPUs (reported:{facts.cpus} < configured:{node.cpus})"
-    if 100 * facts.real_memory_mib < (share := command.least_memory_percent) * node.real_memory_mib:
-        return f"Low RealMemory (reported:{facts.real_memory_mib} < {share:.2f}% of configured:{node.real_memory_mib})"
+    if 100 * facts.real_memory_mib < (min_percent := command.min_memory_percent) * node.real_memory_mib:
+        return (
+            f"Low RealMemory (reported:{facts.real_memory_mib} < {min_percent:.2f}% of "
+            f"configured:{node.real_memory_mib})"
+        )
     if facts.tmp_disk_mib < node.tmp_disk_mib:
         return f"Low TmpDisk (reported:{facts.tmp_disk_mib} < configured:{node.tmp_disk_mib})"
-    return None if command.found is None else equipment.fault(node, command.found)
+    return None if command.reported_gres is None else equipment.validate(node, command.reported_gres)
 
 
-def _invalid(cluster: Cluster, node: Node, fault: str, now_s: int) -> Node:
-    """A node that is drained for what it lacks."""
+def _mark_invalid(cluster: Cluster, node: Node, fault: str, now_s: int) -> Node:
+    """Drain a node with INVALID_REG, remembering whether it was already drained."""
     was_drained = node.flags & NodeFlag.DRAIN and (node.stays_drained or not node.flags & NodeFlag.INVALID_REG)
     return node.with_(
         state=NodeState.IDLE if node.state is NodeState.UNKNOWN else node.state,
@@ -156,134 +187,145 @@ def _invalid(cluster: Cluster, node: Node, fault: str, now_s: int) -> Node:
     )  # fmt: skip
 
 
-def _valid_again(node: Node) -> Node:
-    """It lacks nothing any more. Whatever else keeps it out of service goes on, and so does its last reason."""
-    over = NodeFlag.INVALID_REG | (NodeFlag.NONE if node.stays_drained else NodeFlag.DRAIN)
-    node = node.with_(flags=node.flags & ~over, stays_drained=False)
-    return node if node.is_out else node.with_(reason=None, reason_s=0)
+def _clear_invalid(node: Node) -> Node:
+    """Clear INVALID_REG and the drain that it caused. A node that stays out of service keeps its reason."""
+    cleared = NodeFlag.INVALID_REG | (NodeFlag.NONE if node.stays_drained else NodeFlag.DRAIN)
+    node = node.with_(flags=node.flags & ~cleared, stays_drained=False)
+    return node if node.is_out_of_service else node.with_(reason=None, reason_s=0)
 
 
-def _revived(cluster: Cluster, node: Node) -> Node:
-    if node.flags & NodeFlag.INVALID_REG:  # in version 1
+def _return_to_service(cluster: Cluster, node: Node) -> Node:
+    """Make a registered node IDLE if it is UNKNOWN or FUTURE, or DOWN and ReturnToService allows it."""
+    if node.flags & NodeFlag.INVALID_REG:  # machine version 1 only
         node = node.with_(flags=node.flags & ~(NodeFlag.INVALID_REG | NodeFlag.DRAIN), reason=None, reason_s=0)
     if node.state is NodeState.UNKNOWN or (node.state is NodeState.FUTURE and cluster.machine_version >= 2):
         return node.with_(state=NodeState.IDLE)
     if node.state is NodeState.DOWN:
-        back = cluster.settings.return_to_service
-        if back == 2 or (back == 1 and node.reason in LOST_REASONS):
-            kept = is_barred(cluster, node)
+        policy = cluster.settings.return_to_service
+        if policy == 2 or (policy == 1 and node.reason in AUTOMATIC_DOWN_REASONS):
+            keep_reason = is_drained_or_failing(cluster, node)
             return node.with_(
-                state=NodeState.IDLE, reason=node.reason if kept else None, reason_s=node.reason_s if kept else 0
+                state=NodeState.IDLE,
+                reason=node.reason if keep_reason else None,
+                reason_s=node.reason_s if keep_reason else 0,
             )
     return node
 
 
-def _arrived(node: Node) -> Node:
-    """The reason that a node was declared with has said why it was not there."""
-    return node if node.is_out or node.reboot is not None else node.with_(reason=None)
+def _clear_configured_reason(node: Node) -> Node:
+    """Clear a node's configured reason on its first registration, unless it stays out of service."""
+    return node if node.is_out_of_service or node.reboot is not None else node.with_(reason=None)
 
 
-def _reconcile(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Cluster, tuple[Effect, ...]]:
-    """Compare what the daemon knows with what the cluster believes, and act on every difference."""
+def _reconcile_jobs(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Compare the daemon's jobs with the state, and relaunch, requeue or terminate jobs where they differ."""
     effects: list[Effect] = []
-    known = set(command.jobs)
-    too_soon_s = 0
+    reported = set(command.jobs)
+    recheck_s = 0
     for job_id in node.jobs:
         job = cluster.jobs[job_id]
-        here = 1 << node.index
-        if job.preparing & here and job.launch != "prolog":
-            effects.append(LaunchBatch(job_id))  # a daemon that was started anew has forgotten that it is to tell
-        if job.completing & here:
+        node_bit = 1 << node.index
+        if job.prolog_nodes & node_bit and job.launch != "prolog":
+            effects.append(LaunchBatch(job_id))  # a restarted daemon would never report the Prolog
+        if job.completing & node_bit:
             effects.append(TerminateJob(job_id, (node.name,)))
         elif job.launch == "wanted" and job.batch_host == node.name:
             effects.append(LaunchBatch(job_id))
         elif job.launch == "prolog":
             continue
-        elif job_id not in known and job.launch == "sent" and job.batch_host == node.name:
-            # Its daemon must know a job whose script it has; one without has nothing on its nodes between two steps.
+        elif job_id not in reported and job.launch == "sent" and job.batch_host == node.name:
+            # The batch host must know a launched batch job. Other jobs have nothing on their nodes between steps.
             if job.start_s < command.since_s:
-                outcome = _lose(cluster, job, node, command.now_s)
+                outcome = _requeue_or_fail(cluster, job, node, command.now_s)
                 cluster = outcome.cluster
                 effects.extend(outcome.effects)
             else:
-                too_soon_s = max(too_soon_s, job.start_s - command.since_s + 1)
-    held = set(node.jobs)
-    for job_id in sorted((known | set(node.lost)) - held):
+                recheck_s = max(recheck_s, job.start_s - command.since_s + 1)
+    allocated = set(node.jobs)
+    for job_id in sorted((reported | set(node.lost)) - allocated):
         effects.append(TerminateJob(job_id, (node.name,)))
-    if steps.forgotten_on(cluster, node, command, command.now_s):  # their launches may be on the way
-        too_soon_s = max(too_soon_s, command.facts.daemon_start_s - command.since_s + 1)
-    if too_soon_s:
-        effects.append(AskAgain(node.name, min(too_soon_s, _ASK_AGAIN_S)))
+    if steps.jobs_unknown_to_flurmd(cluster, node, command, command.now_s):  # their launches may still be in flight
+        recheck_s = max(recheck_s, command.facts.daemon_start_s - command.since_s + 1)
+    if recheck_s:
+        effects.append(RequestRegistrationLater(node.name, min(recheck_s, _MAX_RECHECK_DELAY_S)))
     return cluster, tuple(effects)
 
 
-def _fail(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
-    """A node of a job has failed: its sruns are told, and it goes on without that node where it may."""
-    told = (*step_ends.of_lost_node(cluster, job.id, node.name), *allocators.told(job, News.NODE_LOST, node.name))
-    if shrinking.outlives(cluster, job, node.name):
-        outcome = shrinking.leave(cluster, job, (node.name,), now_s)
-    else:
-        outcome = _lose(cluster, job, node, now_s, may_requeue=may_requeue)
-    return outcome._replace(effects=(*told, *outcome.effects))
-
-
-def _lose(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
-    """A job's node is gone, or has forgotten the job: requeue it where it may be, else it has failed."""
-    saving = cluster.settings.power
-    never_began = (
-        saving is not None and saving.requeues_always and job.awaits_nodes and node.sleep and not job.is_awaited
+def _handle_node_failure(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
+    """Notify a job's sruns of a failed node, then shrink the job if allowed, or else requeue or fail it."""
+    notifications = (
+        *step_ends.notify_node_failure(cluster, job.id, node.name),
+        *allocators.notify_client(job, SrunEvent.NODE_LOST, node.name),
     )
-    if (job.may_begin_anew or never_began) and may_requeue:
-        cluster = cluster if job.awaits_nodes else mail.run_failed(cluster, job, JobState.NODE_FAIL, now_s)
-        reason = Reason.NODE_DOWN if cluster.machine_version >= 2 else Reason.NONE  # until its other nodes are clean
-        return lifecycle.requeue(cluster, job, now_s, reason=reason, delay=_may_miss_its_prolog(cluster, job))
+    if shrinking.survives_node_failure(cluster, job, node.name):
+        outcome = shrinking.remove_failed_nodes(cluster, job, (node.name,), now_s)
+    else:
+        outcome = _requeue_or_fail(cluster, job, node, now_s, may_requeue=may_requeue)
+    return outcome._replace(effects=(*notifications, *outcome.effects))
+
+
+def _requeue_or_fail(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
+    """Requeue a job that lost a node if allowed, or else end it as NODE_FAIL."""
+    power_saving = cluster.settings.power
+    never_launched = (
+        power_saving is not None
+        and power_saving.requeues_always
+        and job.awaits_power_up
+        and node.sleep
+        and not job.is_interactive
+    )
+    if (job.can_requeue or never_launched) and may_requeue:
+        cluster = cluster if job.awaits_power_up else mail.notify_run_failed(cluster, job, JobState.NODE_FAIL, now_s)
+        reason = Reason.NODE_DOWN if cluster.machine_version >= 2 else Reason.NONE  # shown while COMPLETING
+        return lifecycle.requeue(cluster, job, now_s, reason=reason, delay=_needs_requeue_delay(cluster, job))
     return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN)
 
 
-def _may_miss_its_prolog(cluster: Cluster, job: Job) -> bool:
-    """Whether one of its nodes would take a run that follows at once for the one before."""
-    if cluster.machine_version < 2 or job.awaits_nodes:
+def _needs_requeue_delay(cluster: Cluster, job: Job) -> bool:
+    """Return whether an old slurmd would mistake an immediate rerun for the previous run and skip its Prolog."""
+    if cluster.machine_version < 2 or job.awaits_power_up:
         return False
     daemons = filter(None, (cluster.nodes[name].facts for name in job.node_names if name in cluster.nodes))
-    return any(not each.is_flurm and each.protocol_version < cluster.settings.prolog_repeats_from for each in daemons)
+    return any(
+        not facts.is_flurm and facts.protocol_version < cluster.settings.prolog_repeats_from for facts in daemons
+    )
 
 
-def responded(cluster: Cluster, command: NodesResponded) -> Outcome:
-    """These nodes answer again; a node that was set down for its silence must register before it is used."""
-    revived = False
+def handle_responding(cluster: Cluster, command: NodesResponded) -> Outcome:
+    """Clear NO_RESPOND on nodes. A node that was set DOWN must still register before it is used."""
+    changed = False
     for name in command.names:
         node = cluster.nodes.get(name)
         if node is not None and node.flags & NodeFlag.NO_RESPOND:
             cluster = put_node(cluster, node.with_(flags=node.flags & ~NodeFlag.NO_RESPOND))
-            revived = True
-    if not revived:
+            changed = True
+    if not changed:
         return Outcome(cluster)
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), effects=(PingNodes(command.names), ScheduleSoon()))
 
 
-def missing(cluster: Cluster, command: NodesMissing) -> Outcome:
-    """These nodes are silent: marked so first, set down with their jobs lost when it lasts; a drain keeps its text."""
+def handle_not_responding(cluster: Cluster, command: NodesMissing) -> Outcome:
+    """Mark nodes as not responding, and set them DOWN if requested. A drained node keeps its reason."""
     effects: list[Effect] = []
     for name in command.names:
         node = cluster.nodes.get(name)
-        if node is None or node.state is NodeState.DOWN or node.sleep or node.is_off:
+        if node is None or node.state is NodeState.DOWN or node.sleep or node.is_powered_off:
             continue
         if node.state is NodeState.FUTURE and cluster.machine_version >= 2:
             continue
         node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
         cluster = put_node(cluster, node)
         if command.down:
-            is_explained = is_barred(cluster, node) and node.reason and cluster.machine_version >= 2
-            cluster, lost = set_down(cluster, node, None if is_explained else command.reason, 0, command.now_s)
-            effects.extend(lost)
+            keep_reason = is_drained_or_failing(cluster, node) and node.reason and cluster.machine_version >= 2
+            cluster, job_effects = set_down(cluster, node, None if keep_reason else command.reason, 0, command.now_s)
+            effects.extend(job_effects)
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), effects=(*effects, ScheduleSoon()))
 
 
 def set_down(
     cluster: Cluster, node: Node, reason: str | None, user_id: int, now_s: int, *, may_requeue: bool = True
 ) -> tuple[Cluster, tuple[Effect, ...]]:
-    """Take a node out of service; its jobs go on without it or are requeued, where that may be, or fail, and hold
-    nothing of it any more."""
+    """Set a node DOWN and free its resources. Its jobs shrink, are requeued or fail."""
     node = node.with_(
         state=NodeState.DOWN, reason=reason or node.reason, reason_s=now_s if reason else node.reason_s,
         reason_uid=user_id if reason else node.reason_uid,
@@ -293,20 +335,20 @@ def set_down(
     for job_id in node.jobs:
         job = cluster.jobs[job_id]
         if not job.completing:
-            goes_on = shrinking.outlives(cluster, job, node.name)
-            cluster, _, more = _fail(cluster, job, node, now_s, may_requeue=may_requeue)
-            effects.extend(more)
-            if goes_on:
+            survives = shrinking.survives_node_failure(cluster, job, node.name)
+            cluster, _, new_effects = _handle_node_failure(cluster, job, node, now_s, may_requeue=may_requeue)
+            effects.extend(new_effects)
+            if survives:
                 continue
             job = cluster.jobs[job_id]
-        outcome = _give_up(cluster, job, cluster.nodes[node.name], now_s)
+        outcome = _release_dead_node(cluster, job, cluster.nodes[node.name], now_s)
         cluster = outcome.cluster
         effects.extend(outcome.effects)
     return cluster, tuple(effects)
 
 
-def _give_up(cluster: Cluster, job: Job, node: Node, now_s: int) -> Outcome:
-    """Have the job wait no longer for a dead node to be clean of it; the node does, before it is used again."""
-    cluster = vacate(cluster, job, node.with_(lost=(*node.lost, job.id)), now_s)
-    job = lifecycle.settled(cluster, job.with_(completing=job.completing & ~(1 << node.index)), now_s)
-    return Outcome(put(cluster, job))
+def _release_dead_node(cluster: Cluster, job: Job, node: Node, now_s: int) -> Outcome:
+    """Release a dead node from a completing job. The node must still clean up the job before it is reused."""
+    cluster = vacate_node(cluster, job, node.with_(lost=(*node.lost, job.id)), now_s)
+    job = lifecycle.clear_completing_if_done(cluster, job.with_(completing=job.completing & ~(1 << node.index)), now_s)
+    return Outcome(put_job(cluster, job))

@@ -1,1 +1,5 @@
-"""Where jobs may go: what they ask of nodes, what is free, and which nodes, cores and licenses they get."""
+"""Node selection, as in select/cons_tres: which nodes, cores, GRES and licenses a job gets.
+
+Start with `placement`, the entry point. `request` and `demand` describe a job's needs, `free_resources` the available
+resources, and `packing` chooses the nodes.
+"""

@@ -1,7 +1,7 @@
-"""What a job or a step asks for of generic resources, read from the texts that clients send.
+"""Parsing of the GRES requests of jobs and steps.
 
-Each text lists `gres/NAME[:TYPE][:COUNT]`; older clients write `gres:` and newer ones `=COUNT`. What the texts say of
-one name and type together is an `Ask`.
+Each TRES string lists `gres/NAME[:TYPE][:COUNT]`. Older clients write `gres:` and newer ones `=COUNT`. The values for
+one name and type from all strings form a `GresRequest`.
 """
 
 from functools import lru_cache
@@ -9,104 +9,112 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from flurm.core.records.enums import Refusal
-from flurm.core.records.gres import GPU, PARTS, Device, Grant, count_in
+from flurm.core.records.gres import GPU, SHARED_GRES, Device, Grant, parse_gres_count
 
-TEXTS = ("tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_task", "cpus_per_tres", "mem_per_tres")
-"""Fields of jobs and steps, in the order of an Ask's numbers."""
-_TEXTS = attrgetter(*TEXTS)
+TRES_FIELDS = ("tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_task", "cpus_per_tres", "mem_per_tres")
+"""The spec fields that hold TRES strings, in the order of the counts in `GresRequest`."""
+_GET_TRES_FIELDS = attrgetter(*TRES_FIELDS)
 
 
-class BadGres(ValueError):
-    """A request that nobody can have."""
+class InvalidGresError(ValueError):
+    """A malformed or contradictory GRES request."""
 
     def __init__(self, refusal: Refusal = Refusal.INVALID_GRES) -> None:
         super().__init__(refusal)
         self.refusal = refusal
 
 
-class Ask(NamedTuple):
-    """So many in all, on each node, socket and for each task, with so many CPUs and MiB for each; 0: not said."""
+class GresRequest(NamedTuple):
+    """The requested counts of one GRES, with the CPUs and memory per unit. 0 means unspecified."""
 
     name: str
     type: str = ""
-    in_all: int = 0
+    per_job: int = 0
     per_node: int = 0
     per_socket: int = 0
     per_task: int = 0
-    cpus_each: int = 0
-    memory_each_mib: int = 0
+    cpus_per_gres: int = 0
+    memory_per_gres_mib: int = 0
 
     @property
-    def is_dealt(self) -> bool:
-        """Whether it is left to the controller how many each node gives."""
+    def is_job_level(self) -> bool:
+        """Whether only a job total is given, so that the controller chooses the count for each node."""
         return not (self.per_node or self.per_socket or self.per_task)
 
     def matches(self, device: Device | Grant) -> bool:
-        """Whether that is what is asked for."""
+        """Return whether a device has the requested name and, if one is specified, type."""
         return device.name == self.name and self.type in ("", device.type)
 
-    def on_a_node(self, tasks: int, sockets: int = 1) -> int:
-        """The least that a node with so many tasks gives."""
+    def min_per_node(self, tasks: int, sockets: int = 1) -> int:
+        """Return the minimum count needed on a node that runs `tasks` tasks."""
         return max(self.per_node, self.per_socket * max(1, sockets), self.per_task * tasks, 1)
 
     def total(self, nodes: int, tasks: int, sockets: int = 1) -> int:
-        """The least that all nodes give together."""
-        return max(self.in_all, self.per_task * tasks, self.on_a_node(0, sockets) * nodes)
+        """Return the minimum count needed over all nodes."""
+        return max(self.per_job, self.per_task * tasks, self.min_per_node(0, sockets) * nodes)
 
 
-def asks_of(spec: Any) -> tuple[Ask, ...]:
-    """Of a JobSpec, a StepSpec or a Wanted. Raises BadGres."""
-    texts = _TEXTS(spec)
-    asks = _read(texts) if any(texts) else ()
-    if spec.ntasks_per_tres and spec.num_tasks and not any(each.name == GPU for each in asks):
-        return _read((f"{texts[0] or ''},gres/gpu:{-(-spec.num_tasks // spec.ntasks_per_tres)}", *texts[1:]))
-    return asks
+def gres_requests_of(spec: Any) -> tuple[GresRequest, ...]:
+    """Parse the GRES requests of a JobSpec, StepSpec or ResourceRequest. Raises InvalidGresError."""
+    texts = _GET_TRES_FIELDS(spec)
+    requests = _parse_requests(texts) if any(texts) else ()
+    if spec.ntasks_per_tres and spec.num_tasks and not any(request.name == GPU for request in requests):
+        return _parse_requests((f"{texts[0] or ''},gres/gpu:{-(-spec.num_tasks // spec.ntasks_per_tres)}", *texts[1:]))
+    return requests
 
 
-def valid_asks_of(spec: Any) -> tuple[Ask, ...]:
-    """The same; none where they make no sense, as the first release let pass."""
+def valid_gres_requests_of(spec: Any) -> tuple[GresRequest, ...]:
+    """Return a spec's GRES requests, or none if they are invalid, which the first release allowed."""
     try:
-        return asks_of(spec)
-    except BadGres:
+        return gres_requests_of(spec)
+    except InvalidGresError:
         return ()
 
 
-def counts_in(text: str | None) -> dict[tuple[str, str], int]:
-    """By name and type; what is no generic resource is passed over, as the nothing after `--gres=gpu:1,` is.
-    Raises BadGres."""
-    found = {}
+def parse_gres_counts(text: str | None) -> dict[tuple[str, str], int]:
+    """Parse a TRES string into counts by GRES (name, type). Raises InvalidGresError.
+
+    Items that are not GRES are skipped, including the empty one after `--gres=gpu:1,`.
+    """
+    counts = {}
     for item in (text or "").split(","):
         if item.startswith(("gres:", "gres/")) and item[5:].lower() not in ("", "none"):
             name, *rest = item[5:].replace("=", ":").split(":")
-            count = count_in(rest[-1], name) if rest else None
-            kind = rest if count is None else rest[:-1]
-            if not name or len(kind) > 1:
-                raise BadGres
-            found[name, "".join(kind)] = 1 if count is None else count
-    return found
+            count = parse_gres_count(rest[-1], name) if rest else None
+            type_tokens = rest if count is None else rest[:-1]
+            if not name or len(type_tokens) > 1:
+                raise InvalidGresError
+            counts[name, "".join(type_tokens)] = 1 if count is None else count
+    return counts
 
 
-def with_count(text: str, ask: Ask, count: int) -> str:
-    """A text that has the ask, with another amount of it."""
-    key, named = (ask.name, ask.type), ":".join(filter(None, (ask.name, ask.type, str(count))))
-    return ",".join(item[:5] + named if key in counts_in(item) else item for item in text.split(","))
+def replace_gres_count(text: str, request: GresRequest, count: int) -> str:
+    """Return a TRES string with the count of one requested GRES replaced."""
+    key, replacement = (request.name, request.type), ":".join(filter(None, (request.name, request.type, str(count))))
+    return ",".join(item[:5] + replacement if key in parse_gres_counts(item) else item for item in text.split(","))
 
 
 @lru_cache(1024)
-def _read(texts: tuple[str | None, ...]) -> tuple[Ask, ...]:
-    *amounts, cpus, memory = map(counts_in, texts)
+def _parse_requests(texts: tuple[str | None, ...]) -> tuple[GresRequest, ...]:
+    """Combine the values of TRES_FIELDS into validated GRES requests. Raises InvalidGresError."""
+    *amounts, cpus, memory = map(parse_gres_counts, texts)
     keys = list({key: None for counts in amounts for key, count in counts.items() if count})
-    if any(kind and (name, "") in keys for name, kind in keys):
-        raise BadGres(Refusal.INVALID_GRES_TYPE)
-    asks = tuple(
-        Ask(*key, *(each.get(key, 0) for each in amounts), *(each.get((key[0], ""), 0) for each in (cpus, memory)))
+    if any(gres_type and (name, "") in keys for name, gres_type in keys):
+        raise InvalidGresError(Refusal.INVALID_GRES_TYPE)
+    requests = tuple(
+        GresRequest(
+            *key, *(item.get(key, 0) for item in amounts), *(item.get((key[0], ""), 0) for item in (cpus, memory))
+        )
         for key in keys
     )
-    if len({each.name for each in asks} & {GPU, *PARTS}) > 1 or not all(map(_adds_up, asks)):
-        raise BadGres
-    return asks
+    if len({item.name for item in requests} & {GPU, *SHARED_GRES}) > 1 or not all(map(_is_consistent, requests)):
+        raise InvalidGresError
+    return requests
 
 
-def _adds_up(ask: Ask) -> bool:
-    parts = ask.per_node, ask.per_socket, ask.per_task
-    return not any(ask.in_all % each for each in parts if each) and (not ask.per_node or ask.per_node == max(parts))
+def _is_consistent(request: GresRequest) -> bool:
+    """Return whether the per-job, per-node, per-socket and per-task counts are compatible."""
+    counts = request.per_node, request.per_socket, request.per_task
+    return not any(request.per_job % count for count in counts if count) and (
+        not request.per_node or request.per_node == max(counts)
+    )

@@ -1,36 +1,36 @@
-"""Limits on what one job has of each node. Placement keeps to them by not seeing what a node has beyond them."""
+"""Per-node limits for a single job, enforced by hiding the excess resources from node selection."""
 
 from typing import NamedTuple
 
-from flurm.core.places.asks import Ask
-from flurm.core.places.free import Free
-from flurm.core.records.bits import bits_of
+from flurm.core.places.asks import GresRequest
+from flurm.core.places.free import FreeResources
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.gres import Devices, Grants
 from flurm.core.records.record import UNLIMITED
 
 
-class Caps(NamedTuple):
-    """The most of a node's memory, and of devices: each as an ask for so many `per_node`."""
+class NodeCaps(NamedTuple):
+    """The most memory and GRES that a job may use on one node. Each GRES cap is a `per_node` count."""
 
     memory_mib: int = UNLIMITED
-    gres: tuple[Ask, ...] = ()
+    gres: tuple[GresRequest, ...] = ()
 
-    def of(self, free: Free, nodes: int, asks: tuple[Ask, ...]) -> Free:
-        """What there is on these nodes for a job with these asks."""
-        less = free.copy()
-        for node in bits_of(nodes & free.usable):
-            less.put(node, free.cores[node], min(free.memory[node], self.memory_mib))
+    def apply(self, free: FreeResources, nodes: int, requests: tuple[GresRequest, ...]) -> FreeResources:
+        """Return a copy of `free` without the resources of these nodes that exceed the caps."""
+        capped = free.copy()
+        for node in bit_indexes(nodes & free.usable):
+            capped.set_node(node, free.cores[node], min(free.memory[node], self.memory_mib))
             for cap in self.gres:
-                if surplus := _surplus(less.stock(node), cap, asks):
-                    less.grant(node, surplus)
-        return less
+                if surplus := _surplus(capped.devices_on(node), cap, requests):
+                    capped.grant(node, surplus)
+        return capped
 
 
-def _surplus(stock: Devices, cap: Ask, asks: tuple[Ask, ...]) -> Grants:
-    """What is there beyond the cap, of what the job has a use for."""
-    room, found = cap.per_node, []
-    for device in stock:
-        if cap.matches(device) and any(ask.matches(device) for ask in asks):
-            found += [device.grant(device.count - room)] if device.count > room else []
-            room = max(0, room - device.count)
-    return tuple(found)
+def _surplus(available: Devices, cap: GresRequest, requests: tuple[GresRequest, ...]) -> Grants:
+    """Return grants for the requested devices that are available beyond a cap."""
+    remaining, surplus = cap.per_node, []
+    for device in available:
+        if cap.matches(device) and any(request.matches(device) for request in requests):
+            surplus += [device.grant(device.count - remaining)] if device.count > remaining else []
+            remaining = max(0, remaining - device.count)
+    return tuple(surplus)

@@ -1,50 +1,50 @@
-"""Which nodes could serve a demand, were they idle."""
+"""The nodes that could run a job if they were idle."""
 
 from functools import lru_cache
 
 from flurm.core.places import features
 from flurm.core.places.demand import Demand, demand_of, features_of
-from flurm.core.places.free import Layout
-from flurm.core.places.offers import most_cpus
-from flurm.core.places.wanted import Wanted
+from flurm.core.places.free import NodeLayout
+from flurm.core.places.offers import idle_capacity
+from flurm.core.places.wanted import ResourceRequest
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Node, Partition
 
 
-def eligible_nodes(cluster: Cluster, wanted: Wanted, partition: Partition) -> int:
-    """The nodes of the partition, as a mask, any of which could serve the job once it is idle and up."""
-    return eligible_for(Layout(cluster), demand_of(cluster, wanted, partition), partition)
+def eligible_nodes(cluster: Cluster, request: ResourceRequest, partition: Partition) -> int:
+    """Return the mask of the partition's nodes that could run part of a job if they were up and idle."""
+    return eligible_for(NodeLayout(cluster), demand_of(cluster, request, partition), partition)
 
 
-def eligible_for(layout: Layout, demand: Demand, partition: Partition) -> int:
-    """`eligible_nodes` for a demand: those with all features of the partition and a variant of the job's."""
+def eligible_for(layout: NodeLayout, demand: Demand, partition: Partition) -> int:
+    """Return the mask of the partition's nodes that have the features and size that a demand needs."""
     mask = 0
-    wanted = 0 if demand.features else -1
+    matching = 0 if demand.features else -1
     for variant in features.variants(demand.features) if demand.features else ():
-        wanted |= features.matching(variant.every, feature_masks(layout))
-    for node, alike in layout.kinds:
+        matching |= features.matching(variant.common, feature_masks(layout))
+    for node, type_mask in layout.node_types:
         if (
-            alike & partition.node_mask & wanted
+            type_mask & partition.node_mask & matching
             and set(partition.features_required) <= set(features_of(node))
             and is_big_enough(demand, node)
         ):
-            mask |= alike
+            mask |= type_mask
     return mask & partition.node_mask & ~demand.excluded
 
 
 @lru_cache(maxsize=4)
-def feature_masks(layout: Layout) -> dict[str, int]:
+def feature_masks(layout: NodeLayout) -> dict[str, int]:
     """Return the mask of the nodes that have each active feature."""
-    return features.masks_by_feature((features_of(node), alike) for node, alike in layout.kinds)
+    return features.masks_by_feature((features_of(node), type_mask) for node, type_mask in layout.node_types)
 
 
 def is_big_enough(demand: Demand, node: Node) -> bool:
-    """Whether the node, when idle, gives the floor of CPUs with their memory, and has the shape asked for."""
+    """Return whether an idle node meets a demand's per-node CPU, memory, disk and layout minimums."""
     return (
         node.tmp_disk_mib >= demand.tmp_disk_mib
-        and (node.job_memory_mib >= demand.node_memory_mib or node.real_memory_mib <= 1)  # 1: nobody has said
+        and (node.job_memory_mib >= demand.node_memory_mib or node.real_memory_mib <= 1)  # 1 means unset.
         and node.sockets >= demand.sockets
         and node.cores_per_socket >= demand.cores_per_socket
         and node.threads_per_core >= demand.threads_per_core
-        and most_cpus(demand, node) >= demand.floor
+        and idle_capacity(demand, node) >= demand.min_node_cpus
     )

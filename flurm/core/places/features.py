@@ -1,10 +1,11 @@
-"""Feature expressions of `--constraint` (sbatch(1)): ``fast&(rack1|rack2)``, ``[rack1|rack2]``, ``big*2&fast*1``.
+"""Feature expressions of `--constraint`: ``fast&(rack1|rack2)``, ``[rack1|rack2]``, ``big*2&fast*1``.
 
-`parse` gives a tree. `&` and `,` mean both, `|` means either, parentheses group. Without them a text is read from left
-to right: `a|b&c` is `(a|b)&c`. A count, `big*2` or `(big&fast)*2`, wants that many nodes with it and says nothing of
-the others. Brackets hold alternatives one of which all nodes must share, or counts that are to be met together. So a
-request comes down to a few `Variant`s, tried in order: what every node must match, and how many nodes with what are
-needed beside that.
+`&` and `,` mean AND, `|` means OR, and parentheses group. Operators apply from left to right, so `a|b&c` is `(a|b)&c`.
+A count, as in `big*2` or `(big&fast)*2`, requires that many matching nodes and leaves the rest unconstrained. Brackets
+hold either alternatives of which all nodes must share one, or counts that must all be met.
+
+`parse` builds a tree. `variants` reduces it to a few `Variant`s to try in order, each with an expression for all nodes
+and additional node counts.
 """
 
 import re
@@ -17,13 +18,13 @@ import msgspec
 
 from flurm.core.records.enums import Refusal
 
-MOST_DEPTH = 20
+MAX_DEPTH = 20
 _MAX_COMBINATIONS = 64
 _TOKEN = re.compile(r"\s*(?:([&,|(\[\]])|(\)|[^\s&,|()\[\]*]+)(?:\*([0-9]{1,6}))?)")
 
 
-class BadExpression(ValueError):
-    """The text is no feature expression."""
+class FeatureExpressionError(ValueError):
+    """A syntax error in a feature expression."""
 
 
 class Feature(msgspec.Struct, frozen=True, tag=True):
@@ -33,89 +34,94 @@ class Feature(msgspec.Struct, frozen=True, tag=True):
     count: int | None = None
 
 
-class All(msgspec.Struct, frozen=True, tag=True):
-    """Every part holds."""
+class AllOf(msgspec.Struct, frozen=True, tag="All"):
+    """An expression that matches if every operand does."""
 
     parts: "tuple[Expression, ...]"
 
 
-class Any(msgspec.Struct, frozen=True, tag=True):
-    """At least one part holds, perhaps another one on each node."""
+class AnyOf(msgspec.Struct, frozen=True, tag="Any"):
+    """An expression that matches if any operand does, possibly a different one on each node."""
 
     parts: "tuple[Expression, ...]"
 
 
-class InTurn(msgspec.Struct, frozen=True, tag=True):
-    """Each part is joined to all before it, by `|` where its `are_either` says so. As a tree that might be too deep."""
+class OperatorChain(msgspec.Struct, frozen=True, tag="InTurn"):
+    """Operands combined from left to right, by OR where `or_flags` is true and otherwise by AND.
+
+    It is flat because the equivalent tree could be too deep.
+    """
 
     parts: "tuple[Expression, ...]"
-    are_either: tuple[bool, ...]
+    or_flags: tuple[bool, ...] = msgspec.field(name="are_either")
 
 
-class Same(msgspec.Struct, frozen=True, tag=True):
-    """One part holds, the same on all nodes."""
+class MatchingOr(msgspec.Struct, frozen=True, tag="Same"):
+    """Bracketed alternatives, of which the same one must match on all nodes."""
 
     parts: "tuple[Expression, ...]"
 
 
-class Counted(msgspec.Struct, frozen=True, tag=True):
-    """So many nodes match the one part."""
+class CountedGroup(msgspec.Struct, frozen=True, tag="Counted"):
+    """A single operand that must match on `count` nodes."""
 
     parts: "tuple[Expression, ...]"
     count: int
 
 
-Expression = Feature | All | Any | InTurn | Same | Counted
+Expression = Feature | AllOf | AnyOf | OperatorChain | MatchingOr | CountedGroup
 
 
 class Variant(msgspec.Struct, frozen=True):
-    """One way to satisfy a request: `every` node matches, and `counts` (what so many nodes match) are met."""
+    """One way to satisfy a constraint: an expression for all nodes, plus (expression, node count) pairs."""
 
-    every: Expression | None = None
+    common: Expression | None = None
     counts: tuple[tuple[str | Expression, int], ...] = ()
 
 
-_MOST_KEPT = 512
-"""A long expression takes half a megabyte; only those of jobs that were accepted are kept."""
+_CACHE_SIZE = 512
+"""A long expression takes half a megabyte, so only those of accepted jobs are cached."""
 
 
-@lru_cache(maxsize=_MOST_KEPT)
+@lru_cache(maxsize=_CACHE_SIZE)
 def parse(text: str) -> Expression:
-    """The tree of an accepted job's expression. Raises BadExpression with the place that is wrong."""
-    return read(text)
+    """Parse and cache the expression of an accepted job. Raises FeatureExpressionError."""
+    return parse_uncached(text)
 
 
-def read(text: str) -> Expression:
-    """The same for any text; nothing is kept."""
+def parse_uncached(text: str) -> Expression:
+    """Parse a feature expression without caching it. Raises FeatureExpressionError."""
     parser = _Parser(text)
-    tree = parser.in_turn()
+    tree = parser.parse_chain()
     if parser.kind is not None:
-        raise BadExpression(f"unexpected {parser.token!r} in feature expression {text!r}")
+        raise FeatureExpressionError(f"unexpected {parser.token!r} in feature expression {text!r}")
     return tree
 
 
 def is_expression(text: str, *, is_accepted: bool = False) -> bool:
-    """Whether the text can be read. That of an accepted job is kept; the first release took its --prefer and --batch
-    unread."""
+    """Return whether the text is a valid feature expression, caching it if its job `is_accepted`.
+
+    Accepted jobs need this check too: the first release did not validate --prefer and --batch.
+    """
     try:
-        (parse if is_accepted else read)(text)
-    except BadExpression:
+        (parse if is_accepted else parse_uncached)(text)
+    except FeatureExpressionError:
         return False
     return True
 
 
 def check(text: str | None, known_features: Collection[str]) -> Refusal | None:
-    """Whether a submission may ask for this: it parses, and some node could have each feature it names."""
+    """Return INVALID_FEATURE if an expression is malformed or names an unknown feature, else None."""
     try:
-        return None if not text or names_in(read(text)) <= set(known_features) else Refusal.INVALID_FEATURE
-    except BadExpression:
+        return None if not text or names_in(parse_uncached(text)) <= set(known_features) else Refusal.INVALID_FEATURE
+    except FeatureExpressionError:
         return Refusal.INVALID_FEATURE
 
 
 def names_in(expression: Expression | str | None) -> set[str]:
-    """All features that an expression names. Raises BadExpression for a text that is none."""
+    """Return all feature names in an expression. Raises FeatureExpressionError for invalid text."""
     if expression is None or isinstance(expression, str):
-        return names_in(read(expression)) if expression else set()
+        return names_in(parse_uncached(expression)) if expression else set()
     if isinstance(expression, Feature):
         return {expression.name}
     return set().union(*(names_in(part) for part in expression.parts))
@@ -142,14 +148,14 @@ def matching(expression: "Expression | str | None", masks: Mapping[str, int]) ->
             return -1
         case str():
             return matching(parse(expression), masks)
-        case All(parts=parts):
+        case AllOf(parts=parts):
             return reduce(and_, [matching(part, masks) for part in parts])
-        case Any(parts=parts) | Same(parts=parts) | Counted(parts=parts):
+        case AnyOf(parts=parts) | MatchingOr(parts=parts) | CountedGroup(parts=parts):
             return reduce(or_, [matching(part, masks) for part in parts])
-        case InTurn(parts=parts, are_either=are_either):
+        case OperatorChain(parts=parts, or_flags=or_flags):
             nodes = 0
-            for part, is_either in zip(parts, are_either, strict=True):
-                nodes = (or_ if is_either else and_)(nodes, matching(part, masks))
+            for part, is_or in zip(parts, or_flags, strict=True):
+                nodes = (or_ if is_or else and_)(nodes, matching(part, masks))
             return nodes
     raise TypeError(f"invalid feature expression: {expression!r}")
 
@@ -157,18 +163,18 @@ def matching(expression: "Expression | str | None", masks: Mapping[str, int]) ->
 def which_match(text: str, node_features: Iterable[tuple[str, ...]]) -> list[bool]:
     """Return for each of several nodes whether it matches an expression."""
     bits: dict[tuple[str, ...], int] = {}
-    nodes = [bits.setdefault(each, 1 << len(bits)) for each in node_features]
-    found = matching(text, masks_by_feature(bits.items()))
-    return [bool(found & bit) for bit in nodes]
+    nodes = [bits.setdefault(names, 1 << len(bits)) for names in node_features]
+    matched = matching(text, masks_by_feature(bits.items()))
+    return [bool(matched & bit) for bit in nodes]
 
 
 def expanded_size(tree: Expression) -> tuple[int, int]:
     """Count the alternatives that a tree's brackets stand for, and the terms in all of them, without expanding it."""
-    if not isinstance(tree, Same | All):
+    if not isinstance(tree, MatchingOr | AllOf):
         return 1, _count_terms(tree)
-    count, terms = int(isinstance(tree, All)), 0
+    count, terms = int(isinstance(tree, AllOf)), 0
     for part_count, part_terms in map(expanded_size, tree.parts):
-        if isinstance(tree, All):
+        if isinstance(tree, AllOf):
             count, terms = count * part_count, terms * part_count + part_terms * count
         else:
             count, terms = count + part_count, terms + part_terms
@@ -179,57 +185,62 @@ def _count_terms(tree: Expression) -> int:
     return 1 if isinstance(tree, Feature) else 1 + sum(map(_count_terms, tree.parts))
 
 
-@lru_cache(maxsize=_MOST_KEPT)
+@lru_cache(maxsize=_CACHE_SIZE)
 def variants(text: str | None) -> tuple[Variant, ...]:
-    """The ways to satisfy an expression, in the order to try them; one empty way where there is none."""
+    """Return the ways to satisfy an expression in order of preference; one empty variant for no text."""
     if not text:
         return (Variant(),)
-    return tuple(_variant(tree) for tree in _choices(parse(text)))
+    return tuple(_to_variant(tree) for tree in _expand_brackets(parse(text)))
 
 
-def _choices(tree: Expression) -> list[Expression]:
-    """The tree with each bracket replaced by one of its parts, in every combination."""
+def _expand_brackets(tree: Expression) -> list[Expression]:
+    """Return the trees obtained by replacing each bracket with one of its alternatives."""
     match tree:
-        case Same(parts=parts):
-            return [choice for part in parts for choice in _choices(part)]
-        case All(parts=parts):
-            return [All(each) for each in islice(product(*map(_choices, parts)), _MAX_COMBINATIONS)]
+        case MatchingOr(parts=parts):
+            return [choice for part in parts for choice in _expand_brackets(part)]
+        case AllOf(parts=parts):
+            return [
+                AllOf(combination) for combination in islice(product(*map(_expand_brackets, parts)), _MAX_COMBINATIONS)
+            ]
         case _:
             return [tree]
 
 
-def _variant(tree: Expression) -> Variant:
-    every: dict[Expression, None] = {}
+def _to_variant(tree: Expression) -> Variant:
+    """Split a bracket-free tree into the terms for all nodes and the counted terms."""
+    common: dict[Expression, None] = {}
     counts: dict[str | Expression, int] = {}
-    for part in _flat(tree):
-        if isinstance(part, Feature | Counted) and part.count is not None:
-            what = part.name if isinstance(part, Feature) else part.parts[0]
-            counts[what] = max(part.count, counts.get(what, 0))
+    for part in _flatten_and(tree):
+        if isinstance(part, Feature | CountedGroup) and part.count is not None:
+            operand = part.name if isinstance(part, Feature) else part.parts[0]
+            counts[operand] = max(part.count, counts.get(operand, 0))
         else:
-            every[part] = None
-    return Variant(every=_joined(list(every)), counts=tuple(counts.items()))
+            common[part] = None
+    return Variant(common=_join_and(list(common)), counts=tuple(counts.items()))
 
 
-def _flat(tree: Expression) -> Iterable[Expression]:
-    if isinstance(tree, All):
+def _flatten_and(tree: Expression) -> Iterable[Expression]:
+    """Yield the operands of nested AND expressions."""
+    if isinstance(tree, AllOf):
         for part in tree.parts:
-            yield from _flat(part)
+            yield from _flatten_and(part)
     else:
         yield tree
 
 
-def _joined(parts: list[Expression]) -> Expression | None:
-    return None if not parts else parts[0] if len(parts) == 1 else All(tuple(parts))
+def _join_and(parts: list[Expression]) -> Expression | None:
+    """Combine expressions with AND, or return None if there are none."""
+    return None if not parts else parts[0] if len(parts) == 1 else AllOf(tuple(parts))
 
 
-def _of(kind: type[Any] | type[All] | type[Same], parts: list[Expression]) -> Expression:
-    """The parts joined; what stands there twice says nothing more."""
-    once = tuple(dict.fromkeys(parts))
-    return once[0] if len(once) == 1 else kind(once)
+def _combine(kind: type[AnyOf] | type[AllOf] | type[MatchingOr], parts: list[Expression]) -> Expression:
+    """Join the distinct operands with an operator. A single operand is returned as it is."""
+    unique = tuple(dict.fromkeys(parts))
+    return unique[0] if len(unique) == 1 else kind(unique)
 
 
 class _Parser:
-    """Recursive descent over the tokens; `kind` is an operator, "name", or None at the end."""
+    """Recursive descent parser. `kind` is the current operator, "name", or None at the end."""
 
     def __init__(self, text: str) -> None:
         self.text = text.strip()
@@ -238,60 +249,69 @@ class _Parser:
         self.advance()
 
     def advance(self) -> None:
+        """Read the next token and its optional count."""
         self.kind: str | None = None
         self.token, self.count = "", ""
         if self.position >= len(self.text):
             return
         match = _TOKEN.match(self.text, self.position)
         if match is None:
-            raise BadExpression(f"unexpected {self.text[self.position :]!r} in feature expression {self.text!r}")
+            raise FeatureExpressionError(
+                f"unexpected {self.text[self.position :]!r} in feature expression {self.text!r}"
+            )
         self.position = match.end()
         operator, name, self.count = match.groups()
         self.kind, self.token = (operator, operator) if operator else (")", name) if name == ")" else ("name", name)
 
-    def in_turn(self) -> Expression:
-        parts, are_either = [self.one()], [True]
+    def parse_chain(self) -> Expression:
+        """Parse operands joined by AND and OR, which apply from left to right."""
+        parts, or_flags = [self.parse_operand()], [True]
         while self.kind in ("&", ",", "|"):
-            is_either = self.kind == "|"
+            is_or = self.kind == "|"
             self.advance()
-            if self.kind is None:  # a script has made the list in a loop, or with a variable that is empty
+            if self.kind is None:  # Allow a trailing operator, left by a script's loop or an empty variable.
                 break
-            are_either.append(is_either)
-            parts.append(self.one())
-        end = len(parts) - are_either[::-1].index(True)  # what follows the last alternative holds for all of them
-        head, joints = parts[:end], tuple(are_either[:end])
-        return _of(All, [_of(Any, head) if all(joints) else InTurn(tuple(head), joints), *parts[end:]])
+            or_flags.append(is_or)
+            parts.append(self.parse_operand())
+        end = len(parts) - or_flags[::-1].index(True)  # Terms after the last OR apply to all alternatives.
+        head, head_flags = parts[:end], tuple(or_flags[:end])
+        return _combine(
+            AllOf, [_combine(AnyOf, head) if all(head_flags) else OperatorChain(tuple(head), head_flags), *parts[end:]]
+        )
 
-    def alternatives(self) -> Expression:
-        parts = [self.both()]
+    def parse_alternatives(self) -> Expression:
+        """Parse the `|`-separated alternatives inside brackets."""
+        parts = [self.parse_conjunction()]
         while self.kind == "|":
             self.advance()
-            parts.append(self.both())
-        return _of(Same, parts)
+            parts.append(self.parse_conjunction())
+        return _combine(MatchingOr, parts)
 
-    def both(self) -> Expression:
-        parts = [self.one()]
+    def parse_conjunction(self) -> Expression:
+        """Parse operands joined by `&` or `,`."""
+        parts = [self.parse_operand()]
         while self.kind in ("&", ","):
             self.advance()
-            parts.append(self.one())
-        return _of(All, parts)
+            parts.append(self.parse_operand())
+        return _combine(AllOf, parts)
 
-    def one(self) -> Expression:
+    def parse_operand(self) -> Expression:
+        """Parse a feature name or a parenthesized or bracketed group, with its optional count."""
         if self.kind == "name":
             feature = Feature(self.token, int(self.count) if self.count else None)
             self.advance()
             return feature
         if self.kind not in ("(", "["):
-            raise BadExpression(f"a feature name is missing in feature expression {self.text!r}")
+            raise FeatureExpressionError(f"a feature name is missing in feature expression {self.text!r}")
         self.depth += 1
-        if self.depth > MOST_DEPTH:
-            raise BadExpression(f"feature expression {self.text[:40]!r} is nested too deeply")
-        closing, inside = (")", self.in_turn) if self.kind == "(" else ("]", self.alternatives)
+        if self.depth > MAX_DEPTH:
+            raise FeatureExpressionError(f"feature expression {self.text[:40]!r} is nested too deeply")
+        closing, parse_inner = (")", self.parse_chain) if self.kind == "(" else ("]", self.parse_alternatives)
         self.advance()
-        inner = inside()
+        inner = parse_inner()
         if self.kind != closing:
-            raise BadExpression(f"{closing!r} is missing in feature expression {self.text!r}")
+            raise FeatureExpressionError(f"{closing!r} is missing in feature expression {self.text!r}")
         count = self.count
         self.advance()
         self.depth -= 1
-        return Counted((inner,), int(count)) if count else inner
+        return CountedGroup((inner,), int(count)) if count else inner

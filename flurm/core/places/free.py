@@ -1,8 +1,8 @@
-"""What is free on the nodes: cores, memory and devices of each, changed in place, cheap to copy.
+"""The free cores, memory and GRES of all nodes, in a mutable structure that is cheap to copy.
 
-Planning takes what it hands out and gives back what running jobs will release, so one `Free` describes one moment, now
-or later. Masks of the nodes with at least so many free cores or so much memory are kept once asked for, which is what
-makes a job that fits nowhere cost a few integer operations.
+The scheduler deducts what it allocates and adds what running jobs will release, so one instance describes one point in
+time. Masks of the nodes with a minimum of free cores or memory are cached, so rejecting a job that fits nowhere takes
+only a few integer operations.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ from copy import copy
 from operator import attrgetter
 
 from flurm.core.places import devices
-from flurm.core.places.asks import Ask
-from flurm.core.places.oversubscription import Shared
-from flurm.core.places.quotas import Quota, held_by, quota_of
-from flurm.core.places.switching import islands, reaches
-from flurm.core.records.bits import bits_of
+from flurm.core.places.asks import GresRequest
+from flurm.core.places.oversubscription import SharedCores
+from flurm.core.places.quotas import CpuQuota, held_allocation, quota_of
+from flurm.core.places.switching import find_islands, resolve_switches
+from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.gres import Devices, Grants, merged
+from flurm.core.records.gres import Devices, Grants, sum_grants
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Node
 
 
-class Free:
-    """Free cores and memory per node index. Nodes that may not start jobs are outside `usable`."""
+class FreeResources:
+    """Free cores, memory and GRES by node index. `usable` is the mask of nodes that may start jobs."""
 
     __slots__ = (
         "_with_cores",
@@ -32,278 +32,307 @@ class Free:
         "_with_memory",
         "core_counts",
         "cores",
-        "counted",
         "granted",
         "layout",
         "memory",
+        "quota_cores",
         "shared",
         "usable",
     )  # fmt: skip
 
     def __init__(
-        self, layout: Layout, cores: list[int], memory: list[int], usable: int, shared: Shared | None = None,
-        counted: Shared | None = None,
+        self, layout: NodeLayout, cores: list[int], memory: list[int], usable: int, shared: SharedCores | None = None,
+        quota_cores: SharedCores | None = None,
     ) -> None:  # fmt: skip
         self.layout = layout
         self.cores = cores
         self.memory = memory
         self.usable = usable
-        self.shared = shared or Shared()
-        self.counted = counted or Shared()
-        """The cores that partitions with limits use, whether or not others use them as well."""
+        self.shared = shared or SharedCores()
+        self.quota_cores = quota_cores or SharedCores()
+        """The cores in use by each partition that has CPU limits, whether or not others share them."""
         self.core_counts = [bits.bit_count() for bits in cores]
-        self._with_cores = _masks_by_least(self.core_counts, layout.most_cores)
+        self._with_cores = _threshold_masks(self.core_counts, layout.max_cores)
         self._with_memory: dict[int, int] = {}
         self.granted: dict[int, Grants] = {}
-        self._with_gres: dict[tuple[Ask, int], int] = {}
+        self._with_gres: dict[tuple[GresRequest, int], int] = {}
 
     @classmethod
-    def of(cls, cluster: Cluster, layout: Layout | None = None) -> Free:
-        """What is free now on the nodes that may start jobs. The layout, if given, must be of this very state."""
-        layout = layout or Layout(cluster)
+    def from_cluster(cls, cluster: Cluster, layout: NodeLayout | None = None) -> FreeResources:
+        """Compute a cluster's currently free resources. A given `layout` must come from the same state."""
+        layout = layout or NodeLayout(cluster)
         nodes = layout.nodes
-        cores = [_free_cores(node, every) for node, every in zip(nodes, layout.all_cores, strict=True)]
-        memory = [every - node.used.memory_mib for node, every in zip(nodes, layout.all_memory, strict=True)]
+        cores = [_free_cores(node, total) for node, total in zip(nodes, layout.all_cores, strict=True)]
+        memory = [total - node.used.memory_mib for node, total in zip(nodes, layout.all_memory, strict=True)]
         usable = mask_of([node.index for node in nodes if node.is_schedulable])
-        free = cls(layout, cores, memory, usable, _shared(cluster, nodes), _counted(cluster))
-        for node in [each for each in nodes if each.used_gres or each.gres or each.found]:
-            free._note_devices(node)
+        free = cls(layout, cores, memory, usable, _oversubscribed_cores(cluster, nodes), _quota_cores(cluster))
+        for node in [n for n in nodes if n.used_gres or n.gres or n.reported_gres]:
+            free._load_gres(node)
         return free
 
-    def following(self, cluster: Cluster, names: list[str]) -> Free | None:
-        """`Free.of` a state in which these nodes are not what they were; None where one is of another kind now."""
+    def updated(self, cluster: Cluster, names: list[str]) -> FreeResources | None:
+        """Return a copy updated for the named changed nodes, or None if a node's type has changed."""
         nodes = [cluster.nodes[name] for name in names]
-        if any(_KIND(node) != _KIND(self.layout.nodes[node.index]) for node in nodes):
+        if any(_NODE_TYPE(node) != _NODE_TYPE(self.layout.nodes[node.index]) for node in nodes):
             return None
         free = self.copy()
         layout = free.layout = self.layout.with_nodes(nodes)
         for node in nodes:
             index = node.index
-            free.put(index, _free_cores(node, layout.all_cores[index]), layout.all_memory[index] - node.used.memory_mib)
+            free.set_node(
+                index, _free_cores(node, layout.all_cores[index]), layout.all_memory[index] - node.used.memory_mib
+            )
             free.usable = free.usable & ~(1 << index) | node.is_schedulable << index
-            free._note_devices(node)
+            free._load_gres(node)
         if self.shared or any(node.shared_cores for node in nodes):
-            free.shared = _shared(cluster, layout.nodes)
-        free.counted = _counted(cluster)
+            free.shared = _oversubscribed_cores(cluster, layout.nodes)
+        free.quota_cores = _quota_cores(cluster)
         return free
 
-    def _note_devices(self, node: Node) -> None:
+    def _load_gres(self, node: Node) -> None:
+        """Record a node's used GRES. All of it counts as used until the node has reported it correctly."""
         self._with_gres.clear()
         self.granted.pop(node.index, None)
         if node.used_gres:
             self.granted[node.index] = node.used_gres
-        if (node.gres or node.found) and not node.has_its_devices:
-            self.grant(node.index, tuple(each.grant(each.count) for each in node.devices))
+        if (node.gres or node.reported_gres) and not node.has_valid_gres:
+            self.grant(node.index, tuple(device.grant(device.count) for device in node.devices))
 
     @classmethod
-    def empty(cls, layout: Layout, usable: int | None = None) -> Free:
-        """All configured nodes, idle; all of them up unless `usable` says which."""
-        everything = (1 << len(layout.nodes)) - 1
-        return cls(layout, list(layout.all_cores), list(layout.all_memory), everything if usable is None else usable)
+    def all_idle(cls, layout: NodeLayout, usable: int | None = None) -> FreeResources:
+        """Return the resources of an idle cluster. All nodes are usable unless `usable` is given."""
+        all_nodes = (1 << len(layout.nodes)) - 1
+        return cls(layout, list(layout.all_cores), list(layout.all_memory), all_nodes if usable is None else usable)
 
-    def copy(self) -> Free:
-        """An independent copy."""
-        twin = Free.__new__(Free)
-        twin.layout, twin.usable = self.layout, self.usable
-        twin.cores, twin.memory, twin.core_counts = self.cores[:], self.memory[:], self.core_counts[:]
-        twin._with_cores, twin._with_memory = self._with_cores[:], self._with_memory.copy()
-        twin.granted, twin._with_gres = self.granted.copy(), self._with_gres.copy()
-        twin.shared = self.shared.copy() if self.shared else Shared()
-        twin.counted = self.counted.copy() if self.counted else Shared()
-        return twin
+    def copy(self) -> FreeResources:
+        """Return an independent copy."""
+        clone = FreeResources.__new__(FreeResources)
+        clone.layout, clone.usable = self.layout, self.usable
+        clone.cores, clone.memory, clone.core_counts = self.cores[:], self.memory[:], self.core_counts[:]
+        clone._with_cores, clone._with_memory = self._with_cores[:], self._with_memory.copy()
+        clone.granted, clone._with_gres = self.granted.copy(), self._with_gres.copy()
+        clone.shared = self.shared.copy() if self.shared else SharedCores()
+        clone.quota_cores = self.quota_cores.copy() if self.quota_cores else SharedCores()
+        return clone
 
-    def opened_to(self, partition: str, most: int) -> Free:
-        """What there is for a job of the partition that shares its cores, where so many may be on one."""
+    def with_shared_cores(self, partition: str, jobs_per_core: int) -> FreeResources:
+        """Return the free resources plus the used cores that a job of this partition may oversubscribe."""
         if not self.shared:
             return self
-        more = self.copy()
+        extended = self.copy()
         for node in self.shared.nodes:
-            cores = self.shared.open_to(node, partition, most) & self.layout.all_cores[node]
-            more.put(node, self.cores[node] | cores, self.memory[node])
-        return more
+            cores = self.shared.available_to(node, partition, jobs_per_core) & self.layout.all_cores[node]
+            extended.set_node(node, self.cores[node] | cores, self.memory[node])
+        return extended
 
-    def left_to(self, quota: Quota, nodes: int) -> Free:
-        """What there is on these nodes for jobs that have to keep to a partition's limits."""
-        less = self.copy()
-        for index in bits_of(nodes & self.usable):
-            used = self.counted.used_in(index, quota.partition)
-            less.put(index, quota.of(self.layout.nodes[index], self.cores[index], used), self.memory[index])
-        return less
+    def within_quota(self, quota: CpuQuota, nodes: int) -> FreeResources:
+        """Return a copy in which these nodes have only the cores that a partition's CPU limits allow."""
+        limited = self.copy()
+        for index in bit_indexes(nodes & self.usable):
+            used = self.quota_cores.used_in(index, quota.partition)
+            limited.set_node(
+                index, quota.allowed_cores(self.layout.nodes[index], self.cores[index], used), self.memory[index]
+            )
+        return limited
 
-    def close(self, node: int, cores: int) -> None:
-        """Nobody can have these cores, not even in common with others."""
-        self.put(node, self.cores[node] & ~cores, self.memory[node])
-        self.shared.close(node, cores)
+    def block_cores(self, node: int, cores: int) -> None:
+        """Make these cores of a node unavailable, even for oversubscription."""
+        self.set_node(node, self.cores[node] & ~cores, self.memory[node])
+        self.shared.block(node, cores)
 
-    def without(self, closed: Iterable[tuple[int, int]]) -> Free:
-        """What there is but for these cores of these nodes."""
-        less = self.copy()
+    def without(self, closed: Iterable[tuple[int, int]]) -> FreeResources:
+        """Return a copy with the given (node index, core mask) pairs blocked."""
+        remaining = self.copy()
         for node, cores in closed:
-            less.close(node, cores)
-        return less
+            remaining.block_cores(node, cores)
+        return remaining
 
-    def take(self, allocation: Allocation, most_memory: Mapping[int, int] | None = None) -> None:
-        """Hand these shares out. Taking cores twice is taking them once; memory adds up, or no more is left than
-        `most_memory` says by node."""
-        put, free, memory = self.put, self.cores, self.memory
+    def take(self, allocation: Allocation, max_free_mib: Mapping[int, int] | None = None) -> None:
+        """Mark an allocation's resources as used. Taking a core twice has no further effect.
+
+        Memory is subtracted, unless `max_free_mib` is given: then each node's free memory is capped at that value.
+        """
+        set_node, free, memory = self.set_node, self.cores, self.memory
         for share in allocation.shares:
             node = share.node
-            left = memory[node] - share.held.memory_mib if most_memory is None else min(memory[node], most_memory[node])
-            put(node, 0 if allocation.whole_nodes else free[node] & ~share.cores, left)
+            remaining_mib = (
+                memory[node] - share.held.memory_mib if max_free_mib is None else min(memory[node], max_free_mib[node])
+            )
+            set_node(node, 0 if allocation.whole_nodes else free[node] & ~share.cores, remaining_mib)
             if share.gres:
                 self.grant(node, share.gres)
             if allocation.counted_in is not None:
-                self.counted.add(node, allocation.counted_in, share.cores)
+                self.quota_cores.add(node, allocation.counted_in, share.cores)
         if allocation.shared_in is not None or self.shared:
-            self._share(allocation)
+            self._record_sharing(allocation)
 
-    def _share(self, allocation: Allocation) -> None:
-        """Note who shares the cores that were handed out, or that nobody does."""
+    def _record_sharing(self, allocation: Allocation) -> None:
+        """Record an allocation's cores as oversubscribable or as exclusive."""
         for share in allocation.shares:
             if allocation.shared_in is not None:
                 self.shared.add(share.node, allocation.shared_in, share.cores)
             else:
-                self.shared.close(share.node, share.cores)
+                self.shared.block(share.node, share.cores)
 
-    def give(self, allocation: Allocation) -> None:
-        """Take these shares back."""
-        put, free, memory, shared_in = self.put, self.cores, self.memory, allocation.shared_in
+    def release(self, allocation: Allocation) -> None:
+        """Mark an allocation's resources as free again."""
+        set_node, free, memory, shared_in = self.set_node, self.cores, self.memory, allocation.shared_in
         for share in allocation.shares:
             node = share.node
             cores = self.layout.all_cores[node] & (-1 if allocation.whole_nodes else share.cores)
             if share.gres:
                 self.grant(node, (), share.gres)
             if allocation.counted_in is not None:
-                self.counted.remove(node, allocation.counted_in, cores)
+                self.quota_cores.remove(node, allocation.counted_in, cores)
             if shared_in is not None:
                 cores = self.shared.remove(node, shared_in, cores)
-            put(node, free[node] | cores, memory[node] + share.held.memory_mib)
+            set_node(node, free[node] | cores, memory[node] + share.held.memory_mib)
 
-    def grant(self, node: int, more: Grants, less: Grants = ()) -> None:
-        """Hand devices of a node out, and take some back."""
-        self.granted[node] = merged(self.granted.get(node, ()) + more, less)
-        for (ask, count), mask in self._with_gres.items():
-            self._with_gres[ask, count] = mask & ~(1 << node) | (devices.most(self.stock(node), ask) >= count) << node
+    def grant(self, node: int, added: Grants, removed: Grants = ()) -> None:
+        """Mark the `added` GRES of a node as used and the `removed` GRES as free."""
+        self.granted[node] = sum_grants(self.granted.get(node, ()) + added, removed)
+        for (request, count), mask in self._with_gres.items():
+            self._with_gres[request, count] = (
+                mask & ~(1 << node) | (devices.max_count(self.devices_on(node), request) >= count) << node
+            )
 
-    def stock(self, node: int) -> Devices:
-        """The devices that are to be had there."""
-        its = self.layout.nodes[node]
-        every = its.devices
-        return every and devices.left(every, self.granted.get(node, ()), its.used_gres)
+    def devices_on(self, node: int) -> Devices:
+        """Return the GRES that is available on a node."""
+        record = self.layout.nodes[node]
+        all_devices = record.devices
+        return all_devices and devices.available_devices(all_devices, self.granted.get(node, ()), record.used_gres)
 
-    def with_gres(self, ask: Ask, count: int) -> int:
-        """Nodes with at least so many of what is asked for, as a mask."""
-        key = Ask(ask.name, ask.type), count
+    def nodes_with_gres(self, request: GresRequest, count: int) -> int:
+        """Return the mask of nodes with at least `count` free units of a requested GRES."""
+        key = GresRequest(request.name, request.type), count
         if key not in self._with_gres:
-            able = sum(alike for node, alike in self.layout.kinds if devices.most(node.devices, ask) >= count)
-            short = (node for node in self.granted if devices.most(self.stock(node), ask) < count)
-            self._with_gres[key] = able & ~mask_of(short)
+            capable = sum(
+                type_mask
+                for node, type_mask in self.layout.node_types
+                if devices.max_count(node.devices, request) >= count
+            )
+            depleted = (node for node in self.granted if devices.max_count(self.devices_on(node), request) < count)
+            self._with_gres[key] = capable & ~mask_of(depleted)
         return self._with_gres[key]
 
-    def with_cores(self, count: int) -> int:
-        """Nodes with at least so many free cores, as a mask."""
+    def nodes_with_cores(self, count: int) -> int:
+        """Return the mask of nodes with at least `count` free cores."""
         return self._with_cores[count] if count < len(self._with_cores) else 0
 
     def cores_in(self, mask: int) -> int:
-        """Free cores on these nodes."""
-        return sum([(mask & with_more).bit_count() for with_more in self._with_cores[1:]])
+        """Return the total number of free cores on the nodes in a mask."""
+        return sum([(mask & level).bit_count() for level in self._with_cores[1:]])
 
-    def with_memory(self, mib: int) -> int:
-        """Nodes with at least so much free memory, as a mask."""
+    def nodes_with_memory(self, mib: int) -> int:
+        """Return the mask of nodes with at least `mib` of free memory."""
         mask = self._with_memory.get(mib)
         if mask is None:
             digits = "".join(["1" if amount >= mib else "0" for amount in reversed(self.memory)])
             mask = self._with_memory[mib] = int(digits or "0", 2)
         return mask
 
-    def put(self, index: int, cores: int, memory: int) -> None:
-        """Set what is free of one node."""
+    def set_node(self, index: int, cores: int, memory: int) -> None:
+        """Set one node's free core mask and memory, and update the cached node masks."""
         bit = 1 << index
         self.cores[index] = cores
         count, before = cores.bit_count(), self.core_counts[index]
         if count != before:
             self.core_counts[index] = count
             masks = self._with_cores
-            for least in range(count + 1, before + 1) if count < before else range(before + 1, count + 1):
-                masks[least] ^= bit
-        had = self.memory[index]
-        if memory != had:
+            for threshold in range(count + 1, before + 1) if count < before else range(before + 1, count + 1):
+                masks[threshold] ^= bit
+        old_memory = self.memory[index]
+        if memory != old_memory:
             self.memory[index] = memory
-            for least in self._with_memory:
-                if (memory >= least) is not (had >= least):
-                    self._with_memory[least] ^= bit
+            for threshold in self._with_memory:
+                if (memory >= threshold) is not (old_memory >= threshold):
+                    self._with_memory[threshold] ^= bit
 
 
-class Layout:
-    """What stays while jobs come and go: the nodes in index order, their cores, their kinds, their order of preference.
+class NodeLayout:
+    """Node data that does not depend on jobs: index order, cores, types, topology and weight order.
 
-    `kinds` pairs one node of each configuration with the mask of all that are like it, so that a question about the
-    configuration is asked once per kind and not once per node.
+    `node_types` pairs one node of each configuration with the mask of all identical nodes, so that a configuration
+    check runs once per type instead of once per node.
     """
 
     __slots__ = (
-        "all_cores", "all_memory", "by_weight", "islands", "kind_of", "kinds", "most_cores", "most_threads", "nodes",
-        "switches", "without_memory",
+        "all_cores",
+        "all_memory",
+        "by_weight",
+        "islands",
+        "max_cores",
+        "max_threads",
+        "node_types",
+        "nodes",
+        "switches",
+        "type_of",
+        "without_memory",
     )  # fmt: skip
 
     def __init__(self, cluster: Cluster) -> None:
         self.nodes: tuple[Node, ...] = tuple([cluster.nodes[name] for name in cluster.node_order])
         switches = cluster.settings.switches
-        self.switches = reaches(switches, cluster.node_order) if switches else ()
-        self.islands = islands(self.switches if cluster.machine_version >= 2 else ())
+        self.switches = resolve_switches(switches, cluster.node_order) if switches else ()
+        self.islands = find_islands(self.switches if cluster.machine_version >= 2 else ())
         members: dict[tuple, list[int]] = {}
         for index, node in enumerate(self.nodes):
-            members.setdefault(_KIND(node), []).append(index)
-        self.kinds = tuple([(self.nodes[indexes[0]], mask_of(indexes)) for indexes in members.values()])
-        self.most_cores = max([node.cores for node, _ in self.kinds], default=0)
-        self.most_threads = max([node.cpus_per_core for node, _ in self.kinds], default=1)
-        self.kind_of = {index: kind for kind, indexes in enumerate(members.values()) for index in indexes}
-        kinds = [self.kind_of[index] for index in range(len(self.nodes))]
-        self.all_cores = tuple(map([node.job_cores for node, _ in self.kinds].__getitem__, kinds))
-        self.all_memory = tuple(map([node.job_memory_mib for node, _ in self.kinds].__getitem__, kinds))
-        self.without_memory = sum([alike for node, alike in self.kinds if not node.job_memory_mib])
+            members.setdefault(_NODE_TYPE(node), []).append(index)
+        self.node_types = tuple([(self.nodes[indexes[0]], mask_of(indexes)) for indexes in members.values()])
+        self.max_cores = max([node.cores for node, _ in self.node_types], default=0)
+        self.max_threads = max([node.cpus_per_core for node, _ in self.node_types], default=1)
+        self.type_of = {index: kind for kind, indexes in enumerate(members.values()) for index in indexes}
+        kinds = [self.type_of[index] for index in range(len(self.nodes))]
+        self.all_cores = tuple(map([node.job_cores for node, _ in self.node_types].__getitem__, kinds))
+        self.all_memory = tuple(map([node.job_memory_mib for node, _ in self.node_types].__getitem__, kinds))
+        self.without_memory = sum([type_mask for node, type_mask in self.node_types if not node.job_memory_mib])
         masks: dict[int, int] = {}
-        for node, mask in self.kinds:
-            weight = node.sleep << 32 | node.weight  # what has to be powered up comes after the heaviest that is there
+        for node, mask in self.node_types:
+            weight = node.sleep << 32 | node.weight  # Nodes that need powering up sort last.
             masks[weight] = masks.get(weight, 0) | mask
         self.by_weight = tuple([masks[weight] for weight in sorted(masks)])
 
-    def with_nodes(self, changed: list[Node]) -> Layout:
-        """With newer records of these nodes, which are of the same kinds as before."""
-        twin, nodes = copy(self), list(self.nodes)
+    def with_nodes(self, changed: list[Node]) -> NodeLayout:
+        """Return a copy with newer records for these nodes, whose types must be unchanged."""
+        clone, nodes = copy(self), list(self.nodes)
         for node in changed:
             nodes[node.index] = node
-        twin.nodes, twin.kinds = tuple(nodes), tuple([(nodes[first.index], alike) for first, alike in self.kinds])
-        return twin
+        clone.nodes, clone.node_types = (
+            tuple(nodes),
+            tuple([(nodes[first.index], type_mask) for first, type_mask in self.node_types]),
+        )
+        return clone
 
     def names_in(self, mask: int) -> list[str]:
-        """The names of a mask's nodes, in index order."""
-        return [self.nodes[index].name for index in bits_of(mask)]
+        """Return the names of the nodes in a mask, in index order."""
+        return [self.nodes[index].name for index in bit_indexes(mask)]
 
 
-def _free_cores(node: Node, every: int) -> int:
-    return 0 if node.exclusive_job else every & ~node.used_cores
+def _free_cores(node: Node, all_cores: int) -> int:
+    return 0 if node.exclusive_job else all_cores & ~node.used_cores
 
 
-def _shared(cluster: Cluster, nodes: tuple[Node, ...]) -> Shared:
-    """What jobs hold that share their cores; of one that is completing, what it has not given back yet."""
+def _oversubscribed_cores(cluster: Cluster, nodes: tuple[Node, ...]) -> SharedCores:
+    """Return the cores held by jobs that allow oversubscription, except those already released."""
     ids = {job_id for node in nodes if node.shared_cores for job_id in node.jobs}
-    return Shared([held for job_id in sorted(ids) if (held := held_by(cluster, cluster.jobs[job_id])) is not None])
+    return SharedCores(
+        [held for job_id in sorted(ids) if (held := held_allocation(cluster, cluster.jobs[job_id])) is not None]
+    )
 
 
-def _counted(cluster: Cluster) -> Shared:
-    """What jobs hold of partitions with limits."""
+def _quota_cores(cluster: Cluster) -> SharedCores:
+    """Return the cores held by jobs in partitions that have CPU limits."""
     limited = {name for name, partition in cluster.partitions.items() if quota_of(partition) is not None}
-    counted = Shared()
+    usage = SharedCores()
     for job in map(cluster.jobs.__getitem__, cluster.active if limited else ()):
-        if job.partition in limited and (held := held_by(cluster, job)) is not None:
+        if job.partition in limited and (held := held_allocation(cluster, job)) is not None:
             for share in held.shares:
-                counted.add(share.node, held.counted_in or "", share.cores)
-    return counted
+                usage.add(share.node, held.counted_in or "", share.cores)
+    return usage
 
 
 def mask_of(indexes: Iterable[int]) -> int:
-    """The mask with these bits set."""
+    """Return the mask with these bits set."""
     digits = bytearray()
     for index in indexes:
         byte = index >> 3
@@ -313,21 +342,21 @@ def mask_of(indexes: Iterable[int]) -> int:
     return int.from_bytes(digits, "little")
 
 
-_KIND = attrgetter(
+_NODE_TYPE = attrgetter(
     "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib", "tmp_disk_mib", "weight",
-    "features", "active_features", "gres", "found", "system_cores", "system_memory_mib", "sleep",
+    "features", "active_features", "gres", "reported_gres", "system_cores", "system_memory_mib", "sleep",
 )  # fmt: skip
 
 
-def _masks_by_least(counts: list[int], highest: int) -> list[int]:
-    """For every number up to the highest: the mask of the indexes that have at least so many."""
+def _threshold_masks(counts: list[int], highest: int) -> list[int]:
+    """Return, for each n from 0 to `highest`, the mask of indexes whose count is at least n."""
     digits = [bytearray(b"0" * len(counts)) for _ in range(highest + 1)]
     last = len(counts) - 1
     for index, count in enumerate(counts):
         digits[count][last - index] = 49
     masks, mask = [], 0
-    for line in reversed(digits):
-        mask |= int(line or b"0", 2)
+    for row in reversed(digits):
+        mask |= int(row or b"0", 2)
         masks.append(mask)
     masks.reverse()
     return masks

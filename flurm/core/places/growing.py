@@ -1,41 +1,45 @@
-"""The first of growing offers that is enough, found without trying all before it.
+"""Exponential search for the first sufficient candidate in a growing sequence.
 
-Leaf switches are added, or running jobs thought away, until a job fits. Each try looks at all nodes on offer, and a
-wide job would have hundreds of them made.
+It is used to add leaf switches or preemption victims until a job fits. Each attempt scans all candidate nodes, and a
+linear search would need hundreds of attempts for a wide job.
 """
 
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-ONE_BY_ONE = 8
-"""Most searches end within so many tries."""
+LINEAR_ATTEMPTS = 8
+"""Most searches end within this many attempts."""
 
-Offer = TypeVar("Offer")
-Found = TypeVar("Found")
+Candidate = TypeVar("Candidate")
+Result = TypeVar("Result")
 
 
-def first_enough(offers: Iterable[Offer], attempt: Callable[[Offer], Found | None]) -> Found | None:
-    """What the attempt gives for the first offer for which it gives anything. Each offer holds those before it.
+def first_sufficient(candidates: Iterable[Candidate], attempt: Callable[[Candidate], Result | None]) -> Result | None:
+    """Return the result of `attempt` for the first candidate for which it is not None, if any.
 
-    Their numbers are doubled until one is enough, and those that were passed over are halved then.
+    Each candidate must include all earlier ones. The position doubles until an attempt succeeds, and the skipped
+    candidates are then bisected.
     """
-    passed: list[Offer] = []
-    for number, offer in enumerate(offers, 1):
-        if number > ONE_BY_ONE and number.bit_count() > 1:
-            passed.append(offer)
-        elif (found := attempt(offer)) is not None:
-            return _earliest(passed, attempt, found)
+    skipped: list[Candidate] = []
+    for number, candidate in enumerate(candidates, 1):
+        if number > LINEAR_ATTEMPTS and number.bit_count() > 1:
+            skipped.append(candidate)
+        elif (result := attempt(candidate)) is not None:
+            return _bisect_skipped(skipped, attempt, result)
         else:
-            passed.clear()
-    found = attempt(passed.pop()) if passed else None
-    return None if found is None else _earliest(passed, attempt, found)
+            skipped.clear()
+    result = attempt(skipped.pop()) if skipped else None
+    return None if result is None else _bisect_skipped(skipped, attempt, result)
 
 
-def _earliest(offers: list[Offer], attempt: Callable[[Offer], Found | None], found: Found) -> Found:
-    while offers:
-        middle = len(offers) // 2
-        if (earlier := attempt(offers[middle])) is None:
-            offers = offers[middle + 1 :]
+def _bisect_skipped(
+    candidates: list[Candidate], attempt: Callable[[Candidate], Result | None], result: Result
+) -> Result:
+    """Return the result for the earliest candidate that succeeds, or `result` if none does."""
+    while candidates:
+        middle = len(candidates) // 2
+        if (earlier := attempt(candidates[middle])) is None:
+            candidates = candidates[middle + 1 :]
         else:
-            offers, found = offers[:middle], earlier
-    return found
+            candidates, result = candidates[:middle], earlier
+    return result

@@ -1,36 +1,33 @@
-"""What could ever run where, remembered: submissions come in thousands that want the same.
-
-Not where long lists of features or nodes are named: those would stay in memory when their jobs are gone.
-"""
+"""Cache of job feasibility checks, because thousands of submissions often have the same request."""
 
 from typing import NamedTuple
 
 from immutables import Map
 
-from flurm.core.places.free import Layout
-from flurm.core.places.placement import Misfit, misfit
-from flurm.core.places.wanted import Wanted
-from flurm.core.records.bulk import SMALL
+from flurm.core.places.free import NodeLayout
+from flurm.core.places.placement import Infeasibility, find_infeasibility
+from flurm.core.places.wanted import ResourceRequest
+from flurm.core.records.bulk import MAX_UNCOUNTED_CHARS
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.nodes import Partition
 
-__all__ = ["known_layout", "known_misfit"]
+__all__ = ["cached_infeasibility", "cached_layout"]
 
-MOST = 1024
+MAX_ENTRIES = 1024
 
 
-class _Known(NamedTuple):
-    """What was found, and of which state: that holds for as long as nodes, partitions, settings and rules stay."""
+class _FeasibilityCache(NamedTuple):
+    """Feasibility results that stay valid until nodes, partitions, settings or machine version change."""
 
     node_order: tuple[str, ...]
     shape_version: int
     machine_version: int
     partitions: Map[str, Partition]
     settings: Settings
-    layout: Layout
-    found: dict[tuple[str, Wanted], Misfit | None]
+    layout: NodeLayout
+    results: dict[tuple[str, ResourceRequest], Infeasibility | None]
 
-    def is_of(self, cluster: Cluster) -> bool:
+    def is_valid_for(self, cluster: Cluster) -> bool:
         return (
             self.node_order is cluster.node_order
             and self.shape_version == cluster.shape_version
@@ -40,28 +37,39 @@ class _Known(NamedTuple):
         )
 
 
-_newest: list[_Known] = []
+_current: list[_FeasibilityCache] = []
 
 
-def known_misfit(cluster: Cluster, wanted: Wanted, name: str) -> Misfit | None:
-    """`misfit` in the partition of this name."""
-    known = _known_of(cluster)
-    if sum(map(len, filter(None, (wanted.features, wanted.required_nodes, wanted.excluded_nodes)))) > SMALL:
-        return misfit(cluster, wanted, cluster.partitions[name], known.layout)
-    if (name, wanted) not in known.found:
-        known.found[name, wanted] = misfit(cluster, wanted, cluster.partitions[name], known.layout)
-    return known.found[name, wanted]
+def cached_infeasibility(cluster: Cluster, request: ResourceRequest, name: str) -> Infeasibility | None:
+    """Return why a request can never run in the named partition, or None, using the cache."""
+    cache = _cache_for(cluster)
+    # Long feature and node lists are not cached, because they would stay in memory after their jobs.
+    if (
+        sum(map(len, filter(None, (request.features, request.required_nodes, request.excluded_nodes))))
+        > MAX_UNCOUNTED_CHARS
+    ):
+        return find_infeasibility(cluster, request, cluster.partitions[name], cache.layout)
+    if (name, request) not in cache.results:
+        cache.results[name, request] = find_infeasibility(cluster, request, cluster.partitions[name], cache.layout)
+    return cache.results[name, request]
 
 
-def known_layout(cluster: Cluster) -> Layout:
-    """For questions about idle nodes: what runs on them may be out of date."""
-    return _known_of(cluster).layout
+def cached_layout(cluster: Cluster) -> NodeLayout:
+    """Return a cached node layout for checks on idle nodes. Its usage data may be stale."""
+    return _cache_for(cluster).layout
 
 
-def _known_of(cluster: Cluster) -> _Known:
-    known = next((each for each in _newest if each.is_of(cluster)), None)
-    if known is None or len(known.found) >= MOST:
-        place = cluster.node_order, cluster.shape_version, cluster.machine_version, cluster.partitions, cluster.settings
-        known = _Known(*place, Layout(cluster) if known is None else known.layout, {})
-        _newest[:] = [known]
-    return known
+def _cache_for(cluster: Cluster) -> _FeasibilityCache:
+    """Return the cache for this cluster state, replacing it if it is stale or full."""
+    cache = next((entry for entry in _current if entry.is_valid_for(cluster)), None)
+    if cache is None or len(cache.results) >= MAX_ENTRIES:
+        inputs = (
+            cluster.node_order,
+            cluster.shape_version,
+            cluster.machine_version,
+            cluster.partitions,
+            cluster.settings,
+        )
+        cache = _FeasibilityCache(*inputs, NodeLayout(cluster) if cache is None else cache.layout, {})
+        _current[:] = [cache]
+    return cache

@@ -1,6 +1,7 @@
-"""Devices come with CPUs and memory (--cpus-per-gpu, --mem-per-gpu), on which all asks of a job or a step draw.
+"""The CPU and memory budget shared by a job's GRES requests (--cpus-per-gpu, --mem-per-gpu).
 
-A node gives at least one device for every ask. What it has beyond that for one ask depends on what the others take.
+Each node provides at least one device per request. How many more it can provide for one request depends on what the
+others use.
 """
 
 from bisect import bisect_left
@@ -8,76 +9,87 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from flurm.core.places import devices
-from flurm.core.places.asks import Ask
+from flurm.core.places.asks import GresRequest
 from flurm.core.records.gres import Devices
 
-Counts = dict[Ask, int]
-"""How many devices for each ask."""
+GresCounts = dict[GresRequest, int]
+"""The device count for each request."""
 
 
-class Means(NamedTuple):
-    """What a node has for devices and for what comes with them."""
+class GresBudget(NamedTuple):
+    """A node's available devices, and the CPUs and memory that can accompany them."""
 
-    stock: Devices
+    available: Devices
     cpus: int
     memory_mib: int
 
-    def most(self, ask: Ask, taken: Counts) -> int:
-        """How many it has for an ask, beside those that are `taken` for the others."""
-        there = devices.most(self.stock, ask)
-        if not (ask.cpus_each or ask.memory_each_mib):
-            return there
-        others = taken | {ask: 0}
-        cpus, memory_mib = self.cpus - cpus_with(others), self.memory_mib - memory_with(others)
-        pairs = (cpus, ask.cpus_each), (memory_mib, ask.memory_each_mib)
-        return max(0, min(there, *(left // each for left, each in pairs if each)))
+    def max_count(self, request: GresRequest, taken: GresCounts) -> int:
+        """Return how many devices one request can get, given the counts `taken` by the others."""
+        present = devices.max_count(self.available, request)
+        if not (request.cpus_per_gres or request.memory_per_gres_mib):
+            return present
+        others = taken | {request: 0}
+        cpus, memory_mib = self.cpus - cpus_for_gres(others), self.memory_mib - memory_for_gres(others)
+        pairs = (cpus, request.cpus_per_gres), (memory_mib, request.memory_per_gres_mib)
+        return max(0, min(present, *(remaining // per_device for remaining, per_device in pairs if per_device)))
 
-    def tasks(self, asks: Sequence[Ask], most: int, sockets: int = 1) -> int:
-        """For how many tasks, of so many at most, it has the devices."""
+    def max_tasks(self, requests: Sequence[GresRequest], limit: int, sockets: int = 1) -> int:
+        """Return the number of tasks, up to `limit`, for which the node has enough devices."""
 
-        def lacks(tasks: int) -> bool:
-            taken = least_of(asks, tasks, sockets)
-            return any(self.most(ask, taken) < count for ask, count in taken.items())
+        def is_short(tasks: int) -> bool:
+            """Return whether the node lacks devices for this many tasks."""
+            taken = min_gres_counts(requests, tasks, sockets)
+            return any(self.max_count(request, taken) < count for request, count in taken.items())
 
-        return bisect_left(range(1, most), True, key=lacks) if asks and lacks(most) else most
-
-
-def least_of(asks: Iterable[Ask], tasks: int = 1, sockets: int = 1) -> Counts:
-    """What a node with so many tasks gives at least."""
-    return {ask: ask.on_a_node(tasks, sockets) for ask in asks}
+        return bisect_left(range(1, limit), True, key=is_short) if requests and is_short(limit) else limit
 
 
-def cpus_with(counts: Counts) -> int:
-    """The CPUs that come with them."""
-    return sum(count * ask.cpus_each for ask, count in counts.items())
+def min_gres_counts(requests: Iterable[GresRequest], tasks: int = 1, sockets: int = 1) -> GresCounts:
+    """Return the minimum device count of each request on a node that runs `tasks` tasks."""
+    return {request: request.min_per_node(tasks, sockets) for request in requests}
 
 
-def memory_with(counts: Counts) -> int:
-    """The MiB that come with them."""
-    return sum(count * ask.memory_each_mib for ask, count in counts.items())
+def cpus_for_gres(counts: GresCounts) -> int:
+    """Return the number of CPUs that these devices require."""
+    return sum(count * request.cpus_per_gres for request, count in counts.items())
 
 
-def deal(nodes: Sequence[Means], least: Sequence[Counts]) -> list[Counts]:
-    """What each node gives: its `least`, and more of what is asked for in all, as far as it can. The ask with the
-    fewest devices to spare chooses first."""
-    counts, asks = [dict(each) for each in least], [ask for ask in least[0] if ask.is_dealt]
+def memory_for_gres(counts: GresCounts) -> int:
+    """Return the memory in MiB that these devices require."""
+    return sum(count * request.memory_per_gres_mib for request, count in counts.items())
 
-    def rooms(ask: Ask) -> list[int]:
-        return [node.most(ask, taken) for node, taken in zip(nodes, counts, strict=True)]
 
-    if len(asks) > 1:
-        asks.sort(key=lambda ask: sum(rooms(ask)) - ask.in_all)
-    for ask in asks:
-        for taken, count in zip(counts, devices.dealt(ask.in_all, rooms(ask)), strict=True):
-            taken[ask] = count
+def distribute_gres(nodes: Sequence[GresBudget], minimums: Sequence[GresCounts]) -> list[GresCounts]:
+    """Return each node's device counts: its minimum, plus as much of the job-level totals as fits.
+
+    The request with the fewest spare devices is distributed first.
+    """
+    counts, requests = (
+        [dict(minimum) for minimum in minimums],
+        [request for request in minimums[0] if request.is_job_level],
+    )
+
+    def capacities(request: GresRequest) -> list[int]:
+        """Return how many devices each node can still provide for a request."""
+        return [node.max_count(request, taken) for node, taken in zip(nodes, counts, strict=True)]
+
+    if len(requests) > 1:
+        requests.sort(key=lambda request: sum(capacities(request)) - request.per_job)
+    for request in requests:
+        for taken, count in zip(counts, devices.distribute_count(request.per_job, capacities(request)), strict=True):
+            taken[request] = count
     return counts
 
 
-def suffice_together(nodes: Iterable[Means], least: Counts) -> bool:
-    """Whether nodes that have enough for each ask by itself have it for all at once."""
-    rivals = [ask for ask in least if ask.is_dealt and (ask.cpus_each or ask.memory_each_mib)]
-    if len(rivals) < 2:
+def can_satisfy_all(nodes: Iterable[GresBudget], minimums: GresCounts) -> bool:
+    """Return whether nodes that satisfy each GRES request separately can satisfy all of them at once."""
+    competing = [
+        request
+        for request in minimums
+        if request.is_job_level and (request.cpus_per_gres or request.memory_per_gres_mib)
+    ]
+    if len(competing) < 2:
         return True
     nodes = list(nodes)
-    counts = deal(nodes, [least] * len(nodes))
-    return all(sum(each[ask] for each in counts) >= ask.in_all for ask in rivals)
+    counts = distribute_gres(nodes, [minimums] * len(nodes))
+    return all(sum(node_counts[request] for node_counts in counts) >= request.per_job for request in competing)

@@ -1,7 +1,7 @@
-"""Node names in text: ``n[1-3,7],login`` to names, and names to node masks.
+"""Conversion between node lists such as ``n[1-3,7],login``, node names and node masks.
 
-Users and administrators write node lists in bracket form, and the state keeps what they wrote because `scontrol show
-job` echoes it. This is the small half of a host list that the core needs, reading; the wire has its own, complete one.
+The state keeps node lists as users wrote them, because `scontrol show job` echoes them. This is the subset of hostlist
+handling that the core needs. The protocol layer has a complete implementation.
 """
 
 import itertools
@@ -10,17 +10,19 @@ from typing import NamedTuple
 
 from flurm.core.records.cluster import Cluster
 
-MOST_NAMES = 65_536
-"""No list may stand for more names than this."""
+MAX_NAMES = 65_536
+"""The maximum number of names that a list may expand to."""
 
 _PART = re.compile(r"([^\[\],]*)\[([^\[\]]*)\]|([^\[\],]+)")
 
 
-class BadNodeList(ValueError):
-    """The text is no node list; the message says which part is wrong."""
+class NodeListError(ValueError):
+    """A malformed node list. The message names the invalid part."""
 
 
 class _Range(NamedTuple):
+    """A numeric range in brackets and its zero-padding width."""
+
     numbers: range
     width: int
 
@@ -33,17 +35,17 @@ class _Entry(NamedTuple):
 
 
 def known_nodes(cluster: Cluster, text: str) -> list[str] | None:
-    """The cluster's nodes that a list, or ALL, names; None where it names none, or one that there is not."""
+    """Return the names in a node list or ALL, or None if it is invalid, empty or has an unknown node."""
     try:
         names = list(cluster.node_order) if text.upper() == "ALL" else expand(text)
-    except BadNodeList:
+    except NodeListError:
         return None
     return names if names and all(name in cluster.nodes for name in names) else None
 
 
 def expand(text: str) -> list[str]:
-    """The names that a node list stands for, in the order written. Raises BadNodeList."""
-    return ["".join(name) for entry in _parse(text) for name in itertools.product(*map(_spellings, entry.pieces))]
+    """Expand a node list into names, in the order written. Raises NodeListError."""
+    return ["".join(name) for entry in _parse(text) for name in itertools.product(*map(_expand_piece, entry.pieces))]
 
 
 def expansion_work(text: str | None) -> int:
@@ -52,13 +54,13 @@ def expansion_work(text: str | None) -> int:
         return 0
     try:
         entries = _parse(text)
-    except BadNodeList:
+    except NodeListError:
         return len(text)
     return len(text) // 4 + sum(entry.size * (1 + sum(map(_max_length, entry.pieces)) // 64) for entry in entries)
 
 
 def split(text: str) -> list[str]:
-    """The parts of a list at the commas outside brackets. Raises BadNodeList where brackets do not pair."""
+    """Split a node list at the commas outside brackets. Raises NodeListError for unbalanced brackets."""
     parts, depth, start = [], 0, 0
     for position, char in enumerate(text):
         if char == "[":
@@ -71,13 +73,13 @@ def split(text: str) -> list[str]:
         if not 0 <= depth <= 1:
             break
     if depth:
-        raise BadNodeList(f"unbalanced brackets in {text[:40]!r}")
+        raise NodeListError(f"unbalanced brackets in {text[:40]!r}")
     parts.append(text[start:])
     return [part.strip() for part in parts if part.strip()]
 
 
 def node_mask(cluster: Cluster, text: str | None) -> int:
-    """The nodes of a list as a mask; ALL is every node. Raises BadNodeList, and KeyError for a name of no node."""
+    """Return the mask of a node list or ALL. Raises NodeListError, or KeyError for an unknown node."""
     if not text:
         return 0
     if text.upper() == "ALL":
@@ -85,25 +87,25 @@ def node_mask(cluster: Cluster, text: str | None) -> int:
     return cluster.mask_of(expand(text))
 
 
-def names_unknown_nodes(cluster: Cluster, text: str | None) -> bool:
-    """Whether a list that is given is none, or has a name of no node."""
+def has_unknown_nodes(cluster: Cluster, text: str | None) -> bool:
+    """Return whether a non-empty node list is malformed or names an unknown node."""
     return bool(text and known_nodes(cluster, text) is None)
 
 
-def mask_of_those_left(cluster: Cluster, text: str) -> int:
-    """`node_mask` without the nodes that have been deleted. Raises BadNodeList."""
+def existing_node_mask(cluster: Cluster, text: str) -> int:
+    """Return the mask of a node list, ignoring nodes that no longer exist. Raises NodeListError."""
     if text.upper() == "ALL":
         return node_mask(cluster, text)
     return cluster.mask_of([name for name in expand(text) if name in cluster.nodes])
 
 
 def _parse(text: str) -> list[_Entry]:
-    """Check a whole list before any name is built, in time proportional to the text. Raises BadNodeList."""
+    """Check a whole list before any name is built, in time proportional to the text. Raises NodeListError."""
     entries, total = [], 0
     for entry in map(_parse_entry, split(text)):
         entries.append(entry)
-        if (total := total + entry.size) > MOST_NAMES:
-            raise BadNodeList(f"{text[:40]!r} expands to more than {MOST_NAMES} node names")
+        if (total := total + entry.size) > MAX_NAMES:
+            raise NodeListError(f"{text[:40]!r} expands to more than {MAX_NAMES} node names")
     return entries
 
 
@@ -115,30 +117,33 @@ def _parse_entry(entry: str) -> _Entry:
         if ranges:
             group, size = _parse_ranges(ranges, entry)
             pieces.append(group)
-            total = min(total * size, MOST_NAMES + 1)
+            total = min(total * size, MAX_NAMES + 1)
         elif not plain:
-            raise BadNodeList(f"empty brackets in {entry[:40]!r}")
-    if total > MOST_NAMES:
-        raise BadNodeList(f"{entry[:40]!r} expands to more than {MOST_NAMES} node names")
+            raise NodeListError(f"empty brackets in {entry[:40]!r}")
+    if total > MAX_NAMES:
+        raise NodeListError(f"{entry[:40]!r} expands to more than {MAX_NAMES} node names")
     return _Entry(pieces, total)
 
 
 def _parse_ranges(ranges: str, entry: str) -> tuple[list[_Range], int]:
+    """Parse the contents of one bracket pair into its ranges and their total size."""
     group, size = [], 0
     for piece in ranges.split(","):
         group.append(_parse_range(piece, entry))
-        if (size := size + len(group[-1].numbers)) > MOST_NAMES:
-            raise BadNodeList(f"{entry[:40]!r} expands to more than {MOST_NAMES} node names")
+        if (size := size + len(group[-1].numbers)) > MAX_NAMES:
+            raise NodeListError(f"{entry[:40]!r} expands to more than {MAX_NAMES} node names")
     return group, size
 
 
-def _spellings(piece: str | list[_Range]) -> list[str]:
+def _expand_piece(piece: str | list[_Range]) -> list[str]:
+    """Return all strings that a literal or a bracket group stands for."""
     if isinstance(piece, str):
         return [piece]
     return [str(number).zfill(width) for numbers, width in piece for number in numbers]
 
 
 def _max_length(piece: str | list[_Range]) -> int:
+    """Return the length of the longest string that a literal or a bracket group expands to."""
     return len(piece) if isinstance(piece, str) else max(max(width, len(str(numbers[-1]))) for numbers, width in piece)
 
 
@@ -150,15 +155,15 @@ def _parse_range(piece: str, entry: str) -> _Range:
         or len(first) > 18
         or len(last) > 18
     ):
-        raise BadNodeList(f"{piece!r} is not a number or a numeric range in {entry[:40]!r}")
+        raise NodeListError(f"{piece!r} is not a number or a numeric range in {entry[:40]!r}")
     low, high, width = int(first), int(last), len(first)
-    if high < low or high - low >= MOST_NAMES:
-        raise BadNodeList(f"range {piece!r} is descending or too large in {entry[:40]!r}")
+    if high < low or high - low >= MAX_NAMES:
+        raise NodeListError(f"range {piece!r} is descending or too large in {entry[:40]!r}")
     return _Range(range(low, high + 1), width)
 
 
 def compress(names: list[str] | tuple[str, ...]) -> str:
-    """The bracket form of names in their order: runs that differ in their trailing number fold."""
+    """Format names as a bracketed node list, keeping their order."""
     folded: list[tuple[str, list[list[str]]]] = []
     for name in names:
         match = re.fullmatch(r"(.*?)([0-9]{1,18})", name, re.DOTALL)
@@ -172,10 +177,10 @@ def compress(names: list[str] | tuple[str, ...]) -> str:
             ranges[-1][1] = digits
         else:
             ranges.append([digits, digits])
-    return ",".join(_fold(*entry) for entry in folded)
+    return ",".join(_format_ranges(*entry) for entry in folded)
 
 
-def _fold(prefix: str, ranges: list[list[str]]) -> str:
+def _format_ranges(prefix: str, ranges: list[list[str]]) -> str:
     if not ranges:
         return prefix
     pieces = [low if low == high else f"{low}-{high}" for low, high in ranges]

@@ -1,6 +1,7 @@
-"""One node and one demand: how many CPUs the node has for it, and which cores, memory and devices it gives.
+"""Selection within one node: how many CPUs it has for a job, and which cores, memory and GRES it gives.
 
-Tasks of one CPU go round the sockets, wider ones take the lowest cores; with cards, the cores near these come first.
+Single-CPU tasks are spread over the sockets round-robin, and wider tasks take the lowest cores. Cores with affinity to
+the job's devices come first.
 """
 
 from collections.abc import Sequence
@@ -9,170 +10,215 @@ from typing import NamedTuple
 
 from flurm.core.places import devices
 from flurm.core.places.demand import Demand
-from flurm.core.places.means import Means
-from flurm.core.places.quotas import sockets_of
-from flurm.core.records.bits import bits_of, lowest
-from flurm.core.records.gres import GPU, PARTS, Devices
+from flurm.core.places.means import GresBudget
+from flurm.core.places.quotas import socket_masks
+from flurm.core.records.bits import bit_indexes, lowest_bits
+from flurm.core.records.gres import GPU, SHARED_GRES, Devices
 from flurm.core.records.jobs import NodeShare
 from flurm.core.records.nodes import Node
 from flurm.core.records.resources import Resources
 
 
-class Room(NamedTuple):
-    """What is free of a node."""
+class NodeAvailability(NamedTuple):
+    """The free cores, memory and GRES of one node."""
 
     node: Node
     cores: int
     memory_mib: int
-    stock: Devices = ()
+    gres: Devices = ()
 
 
-def most_cpus(demand: Demand, node: Node) -> int:
-    """CPUs that an idle node of this kind can give to the tasks of a job."""
-    cores = node.job_cores if demand.quota is None else demand.quota.of(node, node.job_cores)
-    return capacity(demand, Room(node, cores, node.job_memory_mib, node.devices))
+def idle_capacity(demand: Demand, node: Node) -> int:
+    """Return the CPUs that a node can give to a job's tasks when it is idle."""
+    cores = node.job_cores if demand.quota is None else demand.quota.allowed_cores(node, node.job_cores)
+    return capacity(demand, NodeAvailability(node, cores, node.job_memory_mib, node.devices))
 
 
-def capacity(demand: Demand, room: Room) -> int:
-    """CPUs that the node can give to the job's tasks; 0 where it cannot give the floor."""
-    node, cores, memory, _ = room
+def capacity(demand: Demand, avail: NodeAvailability) -> int:
+    """Return the CPUs that a node can give to a job's tasks, or 0 if it cannot meet the minimum."""
+    node, cores, memory, _ = avail
     if (demand.whole_nodes and cores != node.job_cores) or (demand.all_memory and memory < node.job_memory_mib):
         return 0
     if demand.memory_per_node_mib > memory or memory <= 0 < node.job_memory_mib:
         return 0
-    if demand.whole_nodes and demand.shared_in and _all_of(room.stock, demand) != _all_of(node.devices, demand):
+    if (
+        demand.whole_nodes
+        and demand.shared_in
+        and _whole_node_gres(avail.gres, demand) != _whole_node_gres(node.devices, demand)
+    ):
         return 0
-    most = demand.ceiling
-    cores = _open_cores(demand, room)
+    max_cpus = demand.max_node_cpus
+    cores = _allowed_cores(demand, avail)
     if demand.gres:
-        most = min(most, _cpus_with_devices(demand, room))
-        counts = [min(e.in_all, devices.most(room.stock, e)) if e.is_dealt else 0 for e in demand.gres]
-        if (picked := _picked(demand, room, most, counts) if most >= demand.floor else None) is None:
+        max_cpus = min(max_cpus, _max_cpus_for_gres(demand, avail))
+        counts = [min(e.per_job, devices.max_count(avail.gres, e)) if e.is_job_level else 0 for e in demand.gres]
+        if (
+            picked := _select_gres(demand, avail, max_cpus, counts) if max_cpus >= demand.min_node_cpus else None
+        ) is None:
             return 0
-        cores &= sum(_near(node, picked)) or -1 if demand.stays_near else -1
+        cores &= sum(_device_sockets(node, picked)) or -1 if demand.needs_affinity else -1
     count = cores.bit_count()
     if demand.memory_per_cpu_mib:
-        paid = memory // (demand.memory_per_cpu_mib * min(node.cpus_per_core, demand.threads_per_core or node.cpus))
-        if paid < count and demand.whole_nodes:
+        memory_cores = memory // (
+            demand.memory_per_cpu_mib * min(node.cpus_per_core, demand.threads_per_core or node.cpus)
+        )
+        if memory_cores < count and demand.whole_nodes:
             return 0
-        count = min(count, paid - paid % node.cores_per_socket if demand.whole_sockets else paid)
-    if demand.padded and count < _padded_cores(demand, node):
+        count = min(
+            count, memory_cores - memory_cores % node.cores_per_socket if demand.whole_sockets else memory_cores
+        )
+    if demand.padded_cpus and count < _padded_cores(demand, node):
         return 0
-    cpus = min(most, cpus_of(demand, node, count))
-    cpus -= cpus % demand.unit
-    return cpus if cpus >= demand.floor else 0
+    cpus = min(max_cpus, usable_cpus(demand, node, count))
+    cpus -= cpus % demand.task_cpus
+    return cpus if cpus >= demand.min_node_cpus else 0
 
 
-def share(demand: Demand, room: Room, cpus: int, counts: Sequence[int] = ()) -> NodeShare | None:
-    """What the job gets for so many CPUs; `counts` are those dealt to the node for each ask. None: they do not fit."""
-    node, free = room.node, _open_cores(demand, room)
-    picked = _picked(demand, room, cpus, counts) if demand.gres else ()
+def select_share(demand: Demand, avail: NodeAvailability, cpus: int, counts: Sequence[int] = ()) -> NodeShare | None:
+    """Select a node's cores, memory and GRES for `cpus` CPUs, or return None if they do not fit.
+
+    `counts` holds the node's device count for each GRES request.
+    """
+    node, free = avail.node, _allowed_cores(demand, avail)
+    picked = _select_gres(demand, avail, cpus, counts) if demand.gres else ()
     if picked is None:
         return None
-    cores = free if demand.whole_nodes else _cores(demand, node, free, cpus, _near(node, picked) if picked else [])
-    cpus = max(cpus, demand.padded)
+    cores = (
+        free
+        if demand.whole_nodes
+        else _select_cores(demand, node, free, cpus, _device_sockets(node, picked) if picked else [])
+    )
+    cpus = max(cpus, demand.padded_cpus)
     if demand.whole_nodes or not demand.counts_threads:
         cpus = cores.bit_count() * node.cpus_per_core
     memory = node.job_memory_mib if demand.all_memory else demand.memory_per_node_mib
     if demand.memory_per_cpu_mib:
         memory = demand.memory_per_cpu_mib * min(cpus, cores.bit_count() * demand.threads_per_core or cpus)
-    if not (picked or (demand.whole_nodes and room.stock)):
+    if not (picked or (demand.whole_nodes and avail.gres)):
         return NodeShare(node.index, cores, Resources(cpus, memory))
-    needed = sum(each.count * ask.memory_each_mib for ask in demand.gres for each in picked if ask.matches(each))
+    needed = sum(
+        device.count * request.memory_per_gres_mib
+        for request in demand.gres
+        for device in picked
+        if request.matches(device)
+    )
     if demand.whole_nodes:
-        picked = _all_of(room.stock, demand)
-        each_mib = max((ask.memory_each_mib for ask in demand.gres), default=0)
-        needed = max(needed, min(room.memory_mib, each_mib * sum(e.count for e in picked if e.name == GPU)))
-    if not cores or (needed or memory) > room.memory_mib:
+        picked = _whole_node_gres(avail.gres, demand)
+        per_gpu_mib = max((request.memory_per_gres_mib for request in demand.gres), default=0)
+        needed = max(needed, min(avail.memory_mib, per_gpu_mib * sum(e.count for e in picked if e.name == GPU)))
+    if not cores or (needed or memory) > avail.memory_mib:
         return None
-    grants = tuple(sorted(each.grant(each.count) for each in picked))
+    grants = tuple(sorted(device.grant(device.count) for device in picked))
     return NodeShare(node.index, cores, Resources(cpus, needed or memory), grants)
 
 
-def cpus_of(demand: Demand, node: Node, cores: int) -> int:
-    """CPUs that the tasks have of so many cores."""
+def usable_cpus(demand: Demand, node: Node, cores: int) -> int:
+    """Return how many CPUs a job's tasks can use on this number of cores."""
     threads = min(demand.threads, node.cpus_per_core)
-    cpus = cores // -(-demand.unit // threads) * demand.unit if demand.tasks_apart else cores * threads
+    cpus = cores // -(-demand.task_cpus // threads) * demand.task_cpus if demand.one_task_per_core else cores * threads
     return min(cpus, demand.tasks_per_socket * node.sockets) if demand.tasks_per_socket else cpus
 
 
-def last_cores(node: Node, count: int) -> int:
-    """Those that are kept for the system: the highest of each socket in turn, from the last one on."""
-    rows = zip_longest(*[bits_of(each)[::-1] for each in sockets_of(node)][::-1])
+def specialized_core_mask(node: Node, count: int) -> int:
+    """Return the mask of `count` system cores: the highest of each socket in turn, last socket first."""
+    rows = zip_longest(*[bit_indexes(socket)[::-1] for socket in socket_masks(node)][::-1])
     return sum([1 << core for row in rows for core in row if core is not None][:count])
 
 
-def _open_cores(demand: Demand, room: Room) -> int:
-    """The free cores that the job may have."""
-    node, cores = room.node, room.cores
-    if demand.spared_cores:
-        cores &= ~last_cores(node, demand.spared_cores)
+def _allowed_cores(demand: Demand, avail: NodeAvailability) -> int:
+    """Return the mask of free cores that a job's core specialization and socket options allow."""
+    node, cores = avail.node, avail.cores
+    if demand.specialized_cores:
+        cores &= ~specialized_core_mask(node, demand.specialized_cores)
     if demand.whole_sockets:
-        cores &= sum(each for each in sockets_of(node) if not each & node.job_cores & ~room.cores)
+        cores &= sum(socket for socket in socket_masks(node) if not socket & node.job_cores & ~avail.cores)
     elif demand.tasks_per_socket and not demand.whole_nodes:
-        most = max(_cores_for(demand, node, demand.tasks_per_socket), -(-_padded_cores(demand, node) // node.sockets))
-        cores = sum(lowest(cores & each, most) for each in sockets_of(node))
+        per_socket = max(
+            _cores_for(demand, node, demand.tasks_per_socket), -(-_padded_cores(demand, node) // node.sockets)
+        )
+        cores = sum(lowest_bits(cores & socket, per_socket) for socket in socket_masks(node))
     return cores
 
 
 def _cores_for(demand: Demand, node: Node, cpus: int) -> int:
+    """Return the number of cores that a job needs for `cpus` CPUs on a node."""
     threads = min(demand.threads, node.cpus_per_core)
-    return -(-cpus // demand.unit) * -(-demand.unit // threads) if demand.tasks_apart else -(-cpus // threads)
+    return (
+        -(-cpus // demand.task_cpus) * -(-demand.task_cpus // threads)
+        if demand.one_task_per_core
+        else -(-cpus // threads)
+    )
 
 
 def _padded_cores(demand: Demand, node: Node) -> int:
-    """A limit on the tasks of a core keeps none of its threads from counting here."""
-    return -(-demand.padded // min(demand.threads_per_core or node.cpus_per_core, node.cpus_per_core))
+    """Return the cores needed for the padded CPU count, ignoring any limit on tasks per core."""
+    return -(-demand.padded_cpus // min(demand.threads_per_core or node.cpus_per_core, node.cpus_per_core))
 
 
-def _cores(demand: Demand, node: Node, free: int, cpus: int, near: list[int]) -> int:
-    """The cores for so many CPUs; none where they would have to be near cards, and are not."""
+def _select_cores(demand: Demand, node: Node, free: int, cpus: int, near: list[int]) -> int:
+    """Return the core mask for `cpus` CPUs, or 0 if required device affinity cannot be met."""
     count = max(_cores_for(demand, node, cpus), _padded_cores(demand, node))
-    if near and demand.stays_near:
+    if near and demand.needs_affinity:
         if (free & sum(near)).bit_count() < count:
             return 0
-        count = max(count, len(near)) if demand.is_bound else count
-    if not near and demand.goes_round and node.sockets > 1:
-        near = list(sockets_of(node))
+        count = max(count, len(near)) if demand.enforces_binding else count
+    if not near and demand.is_cyclic and node.sockets > 1:
+        near = list(socket_masks(node))
     if not near and demand.fills_sockets and node.sockets > 1:
-        enough = (each & free for each in sockets_of(node) if (each & free).bit_count() >= count)
+        enough = (socket & free for socket in socket_masks(node) if (socket & free).bit_count() >= count)
         free = min(enough, key=int.bit_count, default=free)
     cores = 0
     if near:
-        rows = zip_longest(*(bits_of(each & free) for each in near))
+        rows = zip_longest(*(bit_indexes(socket & free) for socket in near))
         cores = sum([1 << core for row in rows for core in row if core is not None][:count])
-    cores |= lowest(free & ~cores, count - cores.bit_count())
-    return free & sum(each for each in sockets_of(node) if each & cores) if demand.whole_sockets else cores
+    cores |= lowest_bits(free & ~cores, count - cores.bit_count())
+    return free & sum(socket for socket in socket_masks(node) if socket & cores) if demand.whole_sockets else cores
 
 
-def _near(node: Node, picked: Devices) -> list[int]:
-    """The sockets that cards are at."""
-    return [socket for socket in sockets_of(node) if any(each.cores & socket for each in picked)]
+def _device_sockets(node: Node, picked: Devices) -> list[int]:
+    """Return the core masks of the sockets with affinity to these devices."""
+    return [socket for socket in socket_masks(node) if any(device.cores & socket for device in picked)]
 
 
-def _cpus_with_devices(demand: Demand, room: Room) -> int:
-    """CPUs of as many tasks as there are devices for."""
-    cpus = room.node.cpus
-    most = min([cpus, *(ask.per_node // ask.per_task for ask in demand.gres if ask.per_node and ask.per_task)])
-    return min(cpus, Means(room.stock, cpus, room.memory_mib).tasks(demand.gres, most, demand.sockets) * demand.unit)
+def _max_cpus_for_gres(demand: Demand, avail: NodeAvailability) -> int:
+    """Return the CPUs of as many tasks as the node has devices for."""
+    cpus = avail.node.cpus
+    max_tasks = min(
+        [
+            cpus,
+            *(request.per_node // request.per_task for request in demand.gres if request.per_node and request.per_task),
+        ]
+    )
+    return min(
+        cpus,
+        GresBudget(avail.gres, cpus, avail.memory_mib).max_tasks(demand.gres, max_tasks, demand.sockets)
+        * demand.task_cpus,
+    )
 
 
-def _picked(demand: Demand, room: Room, cpus: int, counts: Sequence[int]) -> Devices | None:
-    """The devices that go with so many CPUs. Who is bound to their cores has them apart, if he needs the cores."""
-    node, stock, found = room.node, room.stock, list[Devices | None]()
-    sockets = sorted(sockets_of(node), key=lambda each: -(each & room.cores).bit_count())
-    if demand.is_bound:
-        stock = tuple(each for each in stock if not each.cores or sum(_near(node, (each,))) & room.cores)
+def _select_gres(demand: Demand, avail: NodeAvailability, cpus: int, counts: Sequence[int]) -> Devices | None:
+    """Select the devices that go with `cpus` CPUs, or return None if there are too few."""
+    node, available, selections = avail.node, avail.gres, list[Devices | None]()
+    sockets = sorted(socket_masks(node), key=lambda item: -(item & avail.cores).bit_count())
+    if demand.enforces_binding:
+        available = tuple(
+            item for item in available if not item.cores or sum(_device_sockets(node, (item,))) & avail.cores
+        )
     needed = max(_cores_for(demand, node, cpus), _padded_cores(demand, node))
-    apart = demand.is_bound and needed > (sockets[0] & room.cores).bit_count()
-    for ask, count in zip_longest(demand.gres, counts):
-        wanted = count or ask.on_a_node(cpus // demand.unit, demand.sockets)
-        found.append(devices.pick(stock, ask, wanted, sockets, apart=apart))
-    return None if None in found else tuple(each for some in found for each in some or ())
+    # With enforced binding, spread the devices over sockets if one socket has too few cores.
+    spread = demand.enforces_binding and needed > (sockets[0] & avail.cores).bit_count()
+    for request, count in zip_longest(demand.gres, counts):
+        amount = count or request.min_per_node(cpus // demand.task_cpus, demand.sockets)
+        selections.append(devices.select_devices(available, request, amount, sockets, spread=spread))
+    return None if None in selections else tuple(item for selection in selections for item in selection or ())
 
 
-def _all_of(stock: Devices, demand: Demand) -> Devices:
-    """What comes with a whole node: its GPUs, or for who asks for parts of them all those."""
-    named = {ask.name for ask in demand.gres}
-    spared = {*PARTS, *([] if named.isdisjoint(PARTS) else [GPU])}
-    return tuple(each for each in stock if each.name in named or not (each.is_explicit or each.name in spared))
+def _whole_node_gres(available: Devices, demand: Demand) -> Devices:
+    """Return the GRES of a whole-node allocation: whole GPUs, or all shards or MPS if those are requested."""
+    requested = {request.name for request in demand.gres}
+    excluded = {*SHARED_GRES, *([] if requested.isdisjoint(SHARED_GRES) else [GPU])}
+    return tuple(
+        device
+        for device in available
+        if device.name in requested or not (device.is_explicit or device.name in excluded)
+    )

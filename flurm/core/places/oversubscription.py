@@ -1,33 +1,35 @@
 """Cores that several jobs may use at once (slurm.conf(5), OverSubscribe=FORCE:n and YES:n).
 
-Jobs that share their cores share them with all that do. So many of one partition may be on a core, and those of other
-partitions beside them; a core whose job shares with nobody is closed to all. Under FORCE nobody can opt out: a job
-that asks for whole nodes gets all their devices and cores, and has the cores in common like any other.
+All jobs that allow sharing can share with each other. Up to n jobs of each partition may use a core. A core used by a
+non-sharing job is unavailable to all. Under FORCE no job can opt out: a whole-node job gets all cores and GRES, but
+still shares the cores.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flurm.core.places.wanted import Wanted
+from flurm.core.places.wanted import ResourceRequest
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Partition
 
-__all__ = ["Shared", "most_on_a_core"]
+__all__ = ["SharedCores", "max_jobs_per_core"]
 
 WHOLE_NODES, MAY_SHARE = 0, 1
-"""Of `JobSpec.exclusive`."""
+"""Values of `JobSpec.exclusive`."""
 
 
-def most_on_a_core(wanted: Wanted, partition: Partition) -> int:
-    """With how many jobs of the partition, itself among them, the job has its cores in common at most; 1: with none."""
-    word = partition.over_subscribe.upper()
-    return partition.max_share if word == "FORCE" or (word == "YES" and wanted.exclusive == MAY_SHARE) else 1
+def max_jobs_per_core(request: ResourceRequest, partition: Partition) -> int:
+    """Return how many of the partition's jobs, including this one, may share a core; 1 means no sharing."""
+    mode = partition.over_subscribe.upper()
+    return partition.max_share if mode == "FORCE" or (mode == "YES" and request.exclusive == MAY_SHARE) else 1
 
 
-class Shared:
-    """The cores in use by jobs that share them: for a node and a partition, masks of those that at least one job uses,
-    at least two, and so on."""
+class SharedCores:
+    """Use counts of oversubscribed cores.
+
+    For each node and partition it stores masks of the cores used by at least one job, at least two, and so on.
+    """
 
     __slots__ = ("_levels",)
 
@@ -41,20 +43,20 @@ class Shared:
     def __bool__(self) -> bool:
         return bool(self._levels)
 
-    def copy(self) -> Shared:
-        """An independent copy."""
-        twin = Shared()
+    def copy(self) -> SharedCores:
+        """Return an independent copy."""
+        clone = SharedCores()
         for node, partitions in self._levels.items():
-            twin._levels[node] = {name: levels[:] for name, levels in partitions.items()}
-        return twin
+            clone._levels[node] = {name: levels[:] for name, levels in partitions.items()}
+        return clone
 
     @property
     def nodes(self) -> Iterable[int]:
-        """Indexes of the nodes with such cores."""
+        """The indexes of the nodes that have shared cores."""
         return self._levels
 
     def add(self, node: int, partition: str, cores: int) -> None:
-        """One more job uses these cores."""
+        """Record that one more job uses these cores."""
         levels = self._levels.setdefault(node, {}).setdefault(partition, [])
         for number, level in enumerate(levels):
             levels[number], cores = level | cores, level & cores
@@ -63,12 +65,12 @@ class Shared:
         levels.append(cores)
 
     def remove(self, node: int, partition: str, cores: int) -> int:
-        """One job uses them no longer; gives those that nobody uses now."""
+        """Record that one job has released these cores, and return those that are now unused."""
         partitions = self._levels.get(node, {})
         levels = partitions.get(partition, [])
-        left = cores
+        remaining = cores
         for number in reversed(range(len(levels))):
-            levels[number], left = levels[number] & ~left, left & ~levels[number]
+            levels[number], remaining = levels[number] & ~remaining, remaining & ~levels[number]
         while levels and not levels[-1]:
             levels.pop()
         if not levels:
@@ -78,24 +80,24 @@ class Shared:
             self._levels.pop(node, None)
         return cores & ~used
 
-    def close(self, node: int, cores: int) -> None:
-        """A job takes them that shares with nobody, once those are gone that use them now."""
+    def block(self, node: int, cores: int) -> None:
+        """Stop offering these cores for sharing, because an exclusive job will take them."""
         for levels in self._levels.get(node, {}).values():
             levels[:] = [level & ~cores for level in levels]
 
     def used_in(self, node: int, partition: str) -> int:
-        """The cores that any such job of the partition uses."""
+        """Return the mask of a node's cores used by sharing jobs of one partition."""
         levels = self._levels.get(node, {}).get(partition)
         return levels[0] if levels else 0
 
     def used(self, node: int) -> int:
-        """The cores that any such job uses."""
+        """Return the mask of a node's cores used by any sharing job."""
         mask = 0
         for levels in self._levels.get(node, {}).values():
             mask |= levels[0] if levels else 0
         return mask
 
-    def open_to(self, node: int, partition: str, most: int) -> int:
-        """Those where there is room for one more job of the partition, which lets so many on a core."""
+    def available_to(self, node: int, partition: str, jobs_per_core: int) -> int:
+        """Return the mask of shared cores that can take one more job of the partition."""
         levels = self._levels.get(node, {}).get(partition, [])
-        return self.used(node) & ~(levels[most - 1] if len(levels) >= most else 0)
+        return self.used(node) & ~(levels[jobs_per_core - 1] if len(levels) >= jobs_per_core else 0)

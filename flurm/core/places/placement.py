@@ -1,20 +1,20 @@
-"""Where a job may go: could it ever run, is what was planned for it still free, and where does it go now?
+"""The entry point to node selection: feasibility checks, selection and revalidation.
 
-The front of three parts: `demand` (what a job needs), `free` (what there is at one moment), `packing` (`place`, which
-brings the two together). Whoever submits asks `could_ever_run` or, to tell refusals from reasons to wait, `misfit`;
-whoever carries a plan out asks `check_still_free`.
+It combines `demand` (a job's needs), `free_resources` (what is available) and `packing` (`select_nodes`). Submission
+calls `check_submission`, or `find_infeasibility` to distinguish rejections from pending reasons. Applying a plan calls
+`is_still_free`.
 """
 
 from typing import NamedTuple
 
 from flurm.core.places import devices, features, names, tenancy
-from flurm.core.places.asks import BadGres
+from flurm.core.places.asks import InvalidGresError
 from flurm.core.places.demand import Demand, demand_of
 from flurm.core.places.eligible import eligible_for, eligible_nodes
-from flurm.core.places.free import Free, Layout
-from flurm.core.places.oversubscription import Shared
-from flurm.core.places.packing import are_enough, fits, fits_when_idle, place
-from flurm.core.places.wanted import Wanted, wanted_of
+from flurm.core.places.free import FreeResources, NodeLayout
+from flurm.core.places.oversubscription import SharedCores
+from flurm.core.places.packing import fits, fits_when_idle, has_enough_capacity, select_nodes
+from flurm.core.places.wanted import ResourceRequest, resource_request_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Allocation
@@ -26,114 +26,126 @@ __all__ = [
     "NOT_CONNECTED",
     "TOO_FEW_CPUS",
     "Demand",
-    "Free",
-    "Layout",
-    "Misfit",
-    "Wanted",
-    "check_still_free",
-    "could_ever_run",
+    "FreeResources",
+    "Infeasibility",
+    "NodeLayout",
+    "ResourceRequest",
+    "are_cores_available",
+    "check_submission",
     "demand_of",
     "eligible_for",
     "eligible_nodes",
+    "find_infeasibility",
     "fits",
     "fits_when_idle",
-    "has_room",
-    "misfit",
-    "misfit_of",
-    "place",
-    "wanted_of",
+    "infeasibility_of",
+    "is_still_free",
+    "resource_request_of",
+    "select_nodes",
 ]
 
 NODES_UNAVAILABLE = "Nodes required for job are DOWN, DRAINED or reserved for jobs in higher priority partitions"
-"""What clients print for a job whose nodes exist but are out of service or spoken for."""
+"""The reason text for a job whose nodes exist but are out of service or reserved for other jobs."""
 TOO_FEW_CPUS = "CPU count per node can not be satisfied"
 NOT_CONNECTED = "No switch connects the nodes that the job needs (scontrol show topology)"
 
 
-class Misfit(NamedTuple):
-    """Why a request cannot run in a partition as it is configured, however idle it is.
+class Infeasibility(NamedTuple):
+    """The reason that a request cannot run in a partition as configured, even if it is idle.
 
-    Either it is refused when it is submitted (`refusal`, with what sbatch prints before it in `text`), or it is taken
-    and waits with `reason` for the partition to change.
+    Either the submission is rejected with `refusal`, preceded in sbatch's output by `text`, or the job is accepted and
+    waits with `reason` for the partition to change.
     """
 
     refusal: Refusal | None = None
     reason: Reason | None = None
     text: str | None = None
     too_few_nodes: bool = False
-    """The partition has jobs on more nodes alone."""
+    """Whether the job's maximum node count is below the partition's MinNodes."""
 
 
-def could_ever_run(cluster: Cluster, wanted: Wanted, partition: Partition) -> Refusal | None:
-    """The refusal of a submission that the partition can never serve; None where it is taken, if only to wait."""
-    found = misfit(cluster, wanted, partition)
-    return found.refusal if found is not None else None
+def check_submission(cluster: Cluster, request: ResourceRequest, partition: Partition) -> Refusal | None:
+    """Return the error if a partition can never run a request, or None if the job is accepted.
 
-
-def misfit(cluster: Cluster, wanted: Wanted, partition: Partition, layout: Layout | None = None) -> Misfit | None:
-    """Whether the job could run in the partition if all its configured nodes were up and idle; None: it could.
-
-    As slurmctld 22.05 with EnforcePartLimits=NO decides. Taken, and pending: more memory than MaxMemPerNode
-    (MaxMemPerLimit), more CPUs than the whole partition has (PartitionConfig), more nodes than it has or than its
-    MaxNodes (PartitionNodeLimit), a time limit above MaxTime (PartitionTimeLimit). Refused at submission with
-    "Requested node configuration is not available": whatever no set of its nodes can give (CPUs, memory or disk of one
-    node, features, required nodes outside the partition, all nodes excluded, too few nodes for the tasks). Unknown
-    names of nodes and features are refused with their own errors.
+    An accepted job may still have to wait for a change to the partition.
     """
-    refusal = features.check(wanted.features, _known_features(cluster)) if wanted.features else None
+    problem = find_infeasibility(cluster, request, partition)
+    return problem.refusal if problem is not None else None
+
+
+def find_infeasibility(
+    cluster: Cluster, request: ResourceRequest, partition: Partition, layout: NodeLayout | None = None
+) -> Infeasibility | None:
+    """Return why a job could not run in a partition with all its nodes up and idle, or None if it could.
+
+    This follows slurmctld 22.05 with EnforcePartLimits=NO. A job is accepted but stays pending if it exceeds
+    MaxMemPerNode (MaxMemPerLimit), the partition's CPUs (PartitionConfig), its nodes or MaxNodes (PartitionNodeLimit),
+    or MaxTime (PartitionTimeLimit).
+
+    It is rejected with "Requested node configuration is not available" if no set of nodes can satisfy it: per-node
+    CPUs, memory or disk, features, required nodes outside the partition, all nodes excluded, or too few nodes for the
+    tasks. Unknown node and feature names have their own errors.
+    """
+    refusal = features.check(request.features, _known_features(cluster)) if request.features else None
     if refusal is not None:
-        return Misfit(refusal)
+        return Infeasibility(refusal)
     try:
-        demand = demand_of(cluster, wanted, partition)
-    except (KeyError, names.BadNodeList):
-        return Misfit(Refusal.INVALID_NODE_NAME)
-    except BadGres as bad:
-        return Misfit(bad.refusal)
-    found = misfit_of(layout or Layout(cluster), wanted, demand, partition)
-    if found is not None and found.reason is Reason.PARTITION_CONFIG and cluster.machine_version >= 2:
+        demand = demand_of(cluster, request, partition)
+    except (KeyError, names.NodeListError):
+        return Infeasibility(Refusal.INVALID_NODE_NAME)
+    except InvalidGresError as error:
+        return Infeasibility(error.refusal)
+    problem = infeasibility_of(layout or NodeLayout(cluster), request, demand, partition)
+    if problem is not None and problem.reason is Reason.PARTITION_CONFIG and cluster.machine_version >= 2:
         nodes = cluster.nodes_in(partition.node_mask)
-        if demand.cpus <= sum(min(node.cpus, partition.max_cpus_per_node) for node in nodes):  # with the system's
-            return Misfit(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
-    return found
+        if demand.cpus <= sum(min(node.cpus, partition.max_cpus_per_node) for node in nodes):  # Incl. system CPUs.
+            return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
+    return problem
 
 
-def misfit_of(layout: Layout, wanted: Wanted, demand: Demand, partition: Partition) -> Misfit | None:
-    """`misfit` for a demand that is at hand."""
-    within = partition.node_mask
+def infeasibility_of(
+    layout: NodeLayout, request: ResourceRequest, demand: Demand, partition: Partition
+) -> Infeasibility | None:
+    """Return why a resolved demand could not run in an idle partition, or None if it could."""
+    node_mask = partition.node_mask
     if demand.too_much_memory:
-        return Misfit(reason=Reason.TOO_MUCH_MEMORY)
-    most = partition.max_cpus_per_node
-    if demand.cpus > sum((alike & within).bit_count() * min(node.job_cpus, most) for node, alike in layout.kinds):
-        return Misfit(reason=Reason.PARTITION_CONFIG)
-    if wanted.min_nodes > min(within.bit_count(), partition.max_nodes):
-        return Misfit(reason=Reason.PARTITION_NODE_LIMIT)
-    if wanted.max_nodes is not None and wanted.max_nodes < partition.min_nodes:
-        return Misfit(reason=Reason.PARTITION_NODE_LIMIT, too_few_nodes=True)
-    if (wanted.time_limit_min or 1) > partition.max_time_min:
-        return Misfit(reason=Reason.PARTITION_TIME_LIMIT)
-    if wanted.max_nodes is not None and partition.max_nodes < wanted.max_nodes < UNLIMITED:
-        return Misfit(reason=Reason.PARTITION_NODE_LIMIT)
+        return Infeasibility(reason=Reason.TOO_MUCH_MEMORY)
+    max_cpus = partition.max_cpus_per_node
+    if demand.cpus > sum(
+        (type_mask & node_mask).bit_count() * min(node.job_cpus, max_cpus) for node, type_mask in layout.node_types
+    ):
+        return Infeasibility(reason=Reason.PARTITION_CONFIG)
+    if request.min_nodes > min(node_mask.bit_count(), partition.max_nodes):
+        return Infeasibility(reason=Reason.PARTITION_NODE_LIMIT)
+    if request.max_nodes is not None and request.max_nodes < partition.min_nodes:
+        return Infeasibility(reason=Reason.PARTITION_NODE_LIMIT, too_few_nodes=True)
+    if (request.time_limit_min or 1) > partition.max_time_min:
+        return Infeasibility(reason=Reason.PARTITION_TIME_LIMIT)
+    if request.max_nodes is not None and partition.max_nodes < request.max_nodes < UNLIMITED:
+        return Infeasibility(reason=Reason.PARTITION_NODE_LIMIT)
     if demand.required & demand.excluded:
-        return Misfit(Refusal.INVALID_NODE_NAME)
-    if demand.required & ~within:
-        return Misfit(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
+        return Infeasibility(Refusal.INVALID_NODE_NAME)
+    if demand.required & ~node_mask:
+        return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
     eligible = eligible_for(layout, demand, partition)
     if not fits_when_idle(demand, layout, eligible):
-        kinds = [node for node, alike in layout.kinds if alike & within]
-        text = NOT_CONNECTED if _spans_islands(demand, layout, eligible) else _what_no_node_has(demand, kinds)
-        return Misfit(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=text)
+        node_types = [node for node, type_mask in layout.node_types if type_mask & node_mask]
+        text = NOT_CONNECTED if _spans_islands(demand, layout, eligible) else _unsatisfiable_message(demand, node_types)
+        return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=text)
     return None
 
 
-def _spans_islands(demand: Demand, layout: Layout, eligible: int) -> bool:
-    """Whether there are nodes enough, and those that it names, but not where one switch connects them."""
-    near = (eligible & island for island in layout.islands if not demand.required & ~island)
-    return are_enough(demand, layout, eligible) and not any(are_enough(demand, layout, each) for each in near)
+def _spans_islands(demand: Demand, layout: NodeLayout, eligible: int) -> bool:
+    """Return whether there are enough nodes, including required ones, but no switch connects them."""
+    connected = (eligible & island for island in layout.islands if not demand.required & ~island)
+    return has_enough_capacity(demand, layout, eligible) and not any(
+        has_enough_capacity(demand, layout, mask) for mask in connected
+    )
 
 
-def _what_no_node_has(demand: Demand, nodes: list[Node]) -> str | None:
-    """The sentence that sbatch prints first, where one property alone rules out every node."""
-    most_memory = max((node.real_memory_mib for node in nodes), default=0)
+def _unsatisfiable_message(demand: Demand, nodes: list[Node]) -> str | None:
+    """Return sbatch's error text if a single requirement rules out every node, else None."""
+    max_memory = max((node.real_memory_mib for node in nodes), default=0)
     if demand.sockets or demand.cores_per_socket or demand.threads_per_core:
         shape = (demand.sockets, demand.cores_per_socket, demand.threads_per_core)
         if not any(
@@ -141,43 +153,47 @@ def _what_no_node_has(demand: Demand, nodes: list[Node]) -> str | None:
             for node in nodes
         ):
             return "Socket, core and/or thread specification can not be satisfied"
-    if max(demand.floor, demand.padded) > max((node.cpus for node in nodes), default=0):
+    if max(demand.min_node_cpus, demand.padded_cpus) > max((node.cpus for node in nodes), default=0):
         return TOO_FEW_CPUS
-    if max(demand.memory_per_node_mib, demand.memory_per_cpu_mib, demand.node_memory_mib) > most_memory:
+    if max(demand.memory_per_node_mib, demand.memory_per_cpu_mib, demand.node_memory_mib) > max_memory:
         return "Memory specification can not be satisfied"
     if demand.tmp_disk_mib > max((node.tmp_disk_mib for node in nodes), default=0):
         return "Temporary disk specification can not be satisfied"
     return None
 
 
-def check_still_free(cluster: Cluster, allocation: Allocation, user_id: int) -> bool:
-    """Whether an allocation planned earlier can still be handed out: its nodes up, all of it free."""
+def is_still_free(cluster: Cluster, allocation: Allocation, user_id: int) -> bool:
+    """Return whether a planned allocation is still valid: its nodes are up and its resources are free."""
     for share in allocation.shares:
         if share.node >= len(cluster.node_order):
             return False
         node = cluster.node_at(share.node)
-        if not node.is_schedulable or node.exclusive_job or not has_room(cluster, node, allocation, share.cores):
+        if (
+            not node.is_schedulable
+            or node.exclusive_job
+            or not are_cores_available(cluster, node, allocation, share.cores)
+        ):
             return False
         if share.cores >> node.cores or share.held.memory_mib > node.job_memory_mib - node.used.memory_mib:
             return False
-        if share.gres and not devices.has_all(devices.left(node.devices, node.used_gres), share.gres):
+        if share.gres and not devices.has_all(devices.available_devices(node.devices, node.used_gres), share.gres):
             return False
         if allocation.whole_nodes and node.used_cores:
             return False
-        if not tenancy.may_enter(cluster, node, user_id, alone=allocation.owner is not None):
+        if not tenancy.may_use_node(cluster, node, user_id, exclusive=allocation.owner is not None):
             return False
     return True
 
 
-def has_room(cluster: Cluster, node: Node, allocation: Allocation, cores: int) -> bool:
-    """Whether the cores are free, or in use by jobs that have them in common with this one."""
+def are_cores_available(cluster: Cluster, node: Node, allocation: Allocation, cores: int) -> bool:
+    """Return whether a node's cores are free or can be oversubscribed by this allocation."""
     taken = node.used_cores & cores
     if not taken or allocation.shared_in is None:
         return not taken
     partition = cluster.partitions.get(allocation.shared_in)
     held = [held.in_use for job_id in node.jobs if (held := cluster.jobs[job_id].allocation) is not None]
-    shared = Shared(held, node.index)
-    return partition is not None and not taken & ~shared.open_to(node.index, partition.name, partition.max_share)
+    shared = SharedCores(held, node.index)
+    return partition is not None and not taken & ~shared.available_to(node.index, partition.name, partition.max_share)
 
 
 def _known_features(cluster: Cluster) -> set[str]:

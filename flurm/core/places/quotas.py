@@ -1,59 +1,64 @@
-"""CPUs of a node, or of each of its sockets, that all jobs of a partition may have together (slurm.conf(5),
-MaxCPUsPerNode and MaxCPUsPerSocket)."""
+"""Limits on the CPUs that a partition's jobs may use together (MaxCPUsPerNode and MaxCPUsPerSocket)."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from flurm.core.records.bits import lowest
+from flurm.core.records.bits import lowest_bits
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 
-__all__ = ["Quota", "held_by", "quota_of", "sockets_of"]
+__all__ = ["CpuQuota", "held_allocation", "quota_of", "socket_masks"]
 
 
-class Quota(NamedTuple):
-    """What jobs of a partition may have."""
+class CpuQuota(NamedTuple):
+    """A partition's CPU limits per node and per socket."""
 
     partition: str
     per_node: int
     per_socket: int
     by_threads: bool = False
-    """The job is charged for the threads that it asks for, and asks for no more than `per_node`."""
+    """Whether the job is charged only for its requested threads, and requests no more than `per_node`."""
 
-    def of(self, node: Node, free: int, used: int = 0) -> int:
-        """Those free cores that they may have now, when they use these already; one that they share is no further
-        one. A limit below the threads of a core is a core, and so is what remains of one for a job that is alone and
-        goes by threads."""
-        again, free = free & used, free & ~used
+    def allowed_cores(self, node: Node, free: int, used: int = 0) -> int:
+        """Return the mask of free cores that the partition may take, given the cores that it already uses.
+
+        Sharing a used core does not count again. A limit smaller than one core allows one core. With `by_threads`, a
+        partial core is also rounded up for the partition's only job on the node.
+        """
+        shared, free = free & used, free & ~used
         if self.per_socket < UNLIMITED:
-            most, cores = max(1, self.per_socket // node.cpus_per_core), free
+            max_cores, cores = max(1, self.per_socket // node.cpus_per_core), free
             free = 0
-            for socket in sockets_of(node):
-                free |= lowest(cores & socket, most - (used & socket).bit_count())
+            for socket in socket_masks(node):
+                free |= lowest_bits(cores & socket, max_cores - (used & socket).bit_count())
         whole, rest = divmod(self.per_node, node.cpus_per_core)
-        return again | lowest(free, max(1, whole + bool(rest and self.by_threads and not used)) - used.bit_count())
+        return shared | lowest_bits(
+            free, max(1, whole + bool(rest and self.by_threads and not used)) - used.bit_count()
+        )
 
 
-def quota_of(partition: Partition, *, whole_nodes: bool = False) -> Quota | None:
-    """The limits of a partition, if it has any. That of a socket is not for jobs that take whole nodes."""
+def quota_of(partition: Partition, *, whole_nodes: bool = False) -> CpuQuota | None:
+    """Return a partition's CPU limits, or None. The socket limit does not apply to whole-node jobs."""
     limits = partition.max_cpus_per_node, UNLIMITED if whole_nodes else partition.max_cpus_per_socket
-    return Quota(partition.name, *limits) if min(limits) < UNLIMITED else None
+    return CpuQuota(partition.name, *limits) if min(limits) < UNLIMITED else None
 
 
-def sockets_of(node: Node) -> Iterator[int]:
-    """The cores of each socket."""
+def socket_masks(node: Node) -> Iterator[int]:
+    """Yield the core mask of each socket of a node."""
     size = max(1, node.cores // max(1, node.sockets))
     return (((1 << size) - 1) << start for start in range(0, node.cores, size))
 
 
-def held_by(cluster: Cluster, job: Job) -> Allocation | None:
-    """The part of a job's allocation that is not free yet, counted for its partition where that has limits: while it
-    completes, its nodes come back one by one."""
+def held_allocation(cluster: Cluster, job: Job) -> Allocation | None:
+    """Return the part of a job's allocation that is not free yet, or None if it has no allocation.
+
+    A completing job releases its nodes one by one. `counted_in` is set if the partition has CPU limits.
+    """
     held, partition = job.allocation, cluster.partitions.get(job.partition)
     if held is None:
         return None

@@ -1,11 +1,10 @@
-"""Where a job goes in a tree of switches: below the lowest switch that has room, on as few leaf switches as will do.
+"""Topology-aware node selection: use the lowest switch that fits and as few leaf switches as possible.
 
-`attempts` gives masks of candidate nodes, the best first; whoever places a job takes the first that it fits into. As
-topology/tree of Slurm does: of the switches with enough free nodes the lowest counts, of those on one level the one
-with the fewest. Below a higher switch leaf switches with the most free nodes come first. Jobs never span switches that
-no common one connects.
+`candidate_masks` yields node masks in order of preference, and the caller takes the first that fits. As in Slurm's
+topology/tree, the lowest switch with enough free nodes wins, and on one level the one with the fewest. Under a higher
+switch, the leaves with the most free nodes come first. A job never spans switches without a common ancestor.
 
-Blocks (topology/block) are such switches, and strict: a job waits for the fewest that could hold it.
+Blocks (topology/block) are treated as strict switches: a job waits for the fewest blocks that could hold it.
 """
 
 from __future__ import annotations
@@ -14,12 +13,12 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from flurm.core.places.names import BadNodeList, expand
+from flurm.core.places.names import NodeListError, expand
 from flurm.core.records.nodes import Switch
 
 
-class Reach(NamedTuple):
-    """A switch by the nodes that it connects: its level, their mask, and the masks of the leaf switches below it."""
+class ResolvedSwitch(NamedTuple):
+    """A switch's level, its node mask, and the node masks of the leaf switches under it."""
 
     level: int
     nodes: int
@@ -28,39 +27,40 @@ class Reach(NamedTuple):
 
 
 @lru_cache(maxsize=4)
-def reaches(switches: tuple[Switch, ...], node_order: tuple[str, ...]) -> tuple[Reach, ...]:
-    """Every switch that connects any of these nodes, in the order of the configuration."""
+def resolve_switches(switches: tuple[Switch, ...], node_order: tuple[str, ...]) -> tuple[ResolvedSwitch, ...]:
+    """Return the switches that connect any of these nodes, with node masks, in configuration order."""
     index = {name: number for number, name in enumerate(node_order)}
-    masks = {each.name: _mask(each.nodes, index) for each in switches}
-    leaves = [masks[each.name] for each in switches if each.level == 0]
+    masks = {switch.name: _node_list_mask(switch.nodes, index) for switch in switches}
+    leaves = [masks[switch.name] for switch in switches if switch.level == 0]
     return tuple(
-        Reach(
-            each.level,
-            masks[each.name],
-            tuple(leaf for leaf in leaves if leaf and not leaf & ~masks[each.name]),
-            each.block_size,
+        ResolvedSwitch(
+            switch.level,
+            masks[switch.name],
+            tuple(leaf for leaf in leaves if leaf and not leaf & ~masks[switch.name]),
+            switch.block_size,
         )
-        for each in switches
-        if masks[each.name]
+        for switch in switches
+        if masks[switch.name]
     )
 
 
 @lru_cache(maxsize=4)
-def islands(switches: tuple[Reach, ...]) -> tuple[int, ...]:
-    """Masks of the nodes that one job may have together: of each topmost switch, and of all that are below none."""
+def find_islands(switches: tuple[ResolvedSwitch, ...]) -> tuple[int, ...]:
+    """Return the node sets that a job may span: one mask per top switch, and one for unconnected nodes."""
     tops: list[int] = []
     connected = 0
-    for nodes in sorted({each.nodes for each in switches}, key=int.bit_count, reverse=True):
+    for nodes in sorted({switch.nodes for switch in switches}, key=int.bit_count, reverse=True):
         if all(nodes & ~top for top in tops):
             tops.append(nodes)
             connected |= nodes
     return (*tops, ~connected)
 
 
-def _mask(text: str, index: dict[str, int]) -> int:
+def _node_list_mask(text: str, index: dict[str, int]) -> int:
+    """Return the mask of the known nodes in a node list, or 0 if it is malformed."""
     try:
         names = expand(text)
-    except BadNodeList:
+    except NodeListError:
         return 0
     mask = 0
     for name in names:
@@ -69,39 +69,42 @@ def _mask(text: str, index: dict[str, int]) -> int:
     return mask
 
 
-def attempts(
-    switches: tuple[Reach, ...], candidates: int, required: int, min_nodes: int, most_leaves: int = 0
+def candidate_masks(
+    switches: tuple[ResolvedSwitch, ...], candidates: int, required: int, min_nodes: int, max_leaves: int = 0
 ) -> Iterator[Iterable[int]]:
-    """For one switch after the other, growing masks of candidates. `most_leaves`: those that may be used, 0 for any."""
+    """Yield a series of growing node masks for each suitable switch, best switch first.
+
+    `max_leaves` limits the number of leaf switches; 0 means no limit.
+    """
     if switches and (size := switches[0].block_size):
-        enough = min((each.block_size for each in switches if each.block_size >= min_nodes), default=None)
-        switches = tuple(each for each in switches if enough is None or each.block_size <= enough or required)
-        named = sum(1 for each in switches if not each.level and each.nodes & required)
-        most_leaves = max(-(-min_nodes // size), named)
-    everything = 0
-    rooms = []
-    for place, switch in enumerate(switches):
-        everything |= switch.nodes
-        here = candidates & switch.nodes
-        if not required & ~here and here.bit_count() >= min_nodes:
-            rooms.append((switch.level, here.bit_count(), place, here, switch.leaves))
-    for level, _, _, here, leaves in sorted(rooms):
+        enough = min((block.block_size for block in switches if block.block_size >= min_nodes), default=None)
+        switches = tuple(block for block in switches if enough is None or block.block_size <= enough or required)
+        required_leaves = sum(1 for block in switches if not block.level and block.nodes & required)
+        max_leaves = max(-(-min_nodes // size), required_leaves)
+    connected = 0
+    options = []
+    for position, switch in enumerate(switches):
+        connected |= switch.nodes
+        available = candidates & switch.nodes
+        if not required & ~available and available.bit_count() >= min_nodes:
+            options.append((switch.level, available.bit_count(), position, available, switch.leaves))
+    for level, _, _, available, leaves in sorted(options):
         if level == 0:
-            yield (here,)
+            yield (available,)
         else:
-            yield _growing([leaf & here for leaf in leaves], required, min_nodes, most_leaves)
-    unconnected = candidates & ~everything
-    if unconnected and not most_leaves and not required & ~unconnected:
+            yield _growing_masks([leaf & available for leaf in leaves], required, min_nodes, max_leaves)
+    unconnected = candidates & ~connected
+    if unconnected and not max_leaves and not required & ~unconnected:
         yield (unconnected,)
 
 
-def _growing(leaves: list[int], required: int, min_nodes: int, most_leaves: int) -> Iterator[int]:
-    """More and more leaf switches, those with required nodes first, then the largest."""
+def _growing_masks(leaves: list[int], required: int, min_nodes: int, max_leaves: int) -> Iterator[int]:
+    """Yield unions of ever more leaf switches, adding those with required nodes first, then the largest."""
     leaves = [leaf for leaf in leaves if leaf]
     leaves.sort(key=lambda leaf: (not leaf & required, -leaf.bit_count()))
     mask = 0
     for count, leaf in enumerate(leaves, 1):
-        if most_leaves and count > most_leaves:
+        if max_leaves and count > max_leaves:
             return
         mask |= leaf
         if count > 1 and not required & ~mask and mask.bit_count() >= min_nodes:

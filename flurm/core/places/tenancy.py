@@ -1,6 +1,6 @@
-"""Nodes that one user has for his jobs alone (slurm.conf(5), ExclusiveUser; sbatch(1), --exclusive=user).
+"""User-exclusive nodes (slurm.conf(5), ExclusiveUser; sbatch(1), --exclusive=user).
 
-Such a job goes where nobody else's jobs are, and keeps those of others away until it ends.
+Such a job runs only on nodes without other users' jobs, and keeps other users off them until it ends.
 """
 
 from __future__ import annotations
@@ -8,43 +8,43 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from flurm.core.places.wanted import Wanted
+from flurm.core.places.wanted import ResourceRequest
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Node, Partition
 
-__all__ = ["Tenants", "may_enter", "wants_to_be_alone"]
+__all__ = ["NodeUsers", "may_use_node", "needs_user_exclusive"]
 
-WITH_ITS_USER = 2
-"""Of `JobSpec.exclusive`."""
-
-
-def wants_to_be_alone(wanted: Wanted, partition: Partition) -> bool:
-    """Whether the job wants no jobs of other users beside it."""
-    return wanted.exclusive == WITH_ITS_USER or partition.exclusive_user
+EXCLUSIVE_USER = 2
+"""A value of `JobSpec.exclusive`."""
 
 
-def may_enter(cluster: Cluster, node: Node, user_id: int, *, alone: bool) -> bool:
-    """Whether a job of the user may start on a node as it is now."""
+def needs_user_exclusive(request: ResourceRequest, partition: Partition) -> bool:
+    """Return whether a job must not share its nodes with other users."""
+    return request.exclusive == EXCLUSIVE_USER or partition.exclusive_user
+
+
+def may_use_node(cluster: Cluster, node: Node, user_id: int, *, exclusive: bool) -> bool:
+    """Return whether user exclusivity allows a job of this user to start on a node now."""
     if node.owner not in (None, user_id):
         return False
-    return not alone or all(cluster.jobs[job_id].spec.user_id == user_id for job_id in node.jobs)
+    return not exclusive or all(cluster.jobs[job_id].spec.user_id == user_id for job_id in node.jobs)
 
 
-class _Stay(NamedTuple):
-    """A job on its nodes: until when, whose it is, and whether he wants to be alone there."""
+class _NodeUse(NamedTuple):
+    """One job's use of its nodes: the end time, the owner, and whether it is user-exclusive."""
 
     end_s: int
     nodes: int
     user_id: int
-    alone: bool
+    exclusive: bool
 
 
-class Tenants:
-    """Whose jobs are on which nodes, now and later; `soon_s` is when those end at the earliest that should have."""
+class NodeUsers:
+    """The users that occupy each node over time. Overdue jobs are assumed to end at `soon_s`."""
 
     def __init__(self, cluster: Cluster, soon_s: int) -> None:
-        self._stays: list[_Stay] = []
+        self._uses: list[_NodeUse] = []
         for job_id in cluster.active:
             job = cluster.jobs[job_id]
             if job.allocation is not None:
@@ -52,21 +52,22 @@ class Tenants:
                 self._add(max(job.end_s, soon_s), nodes, job.spec.user_id, job.allocation)
 
     def start(self, end_s: int, user_id: int, allocation: Allocation) -> None:
-        """One more job has its place."""
+        """Record a job that has just been placed."""
         self._add(end_s, allocation.node_mask, user_id, allocation)
 
     def _add(self, end_s: int, nodes: int, user_id: int, allocation: Allocation) -> None:
-        self._stays.append(_Stay(end_s, nodes, user_id, allocation.owner is not None))
+        self._uses.append(_NodeUse(end_s, nodes, user_id, allocation.owner is not None))
 
-    def closed_to(self, user_id: int, *, alone: bool) -> Callable[[int], int]:
-        """The nodes that are closed to a user's job, by the moment."""
-        others = [stay for stay in self._stays if stay.user_id != user_id and (alone or stay.alone)]
+    def closed_to(self, user_id: int, *, exclusive: bool) -> Callable[[int], int]:
+        """Return a function from a time to the mask of nodes that this user's job may not use then."""
+        others = [use for use in self._uses if use.user_id != user_id and (exclusive or use.exclusive)]
 
-        def closed_at(moment_s: int) -> int:
+        def closed_at(time_s: int) -> int:
+            """Return the mask of nodes that conflicting jobs of other users still occupy at this time."""
             mask = 0
-            for stay in others:
-                if stay.end_s > moment_s:
-                    mask |= stay.nodes
+            for use in others:
+                if use.end_s > time_s:
+                    mask |= use.nodes
             return mask
 
         return closed_at

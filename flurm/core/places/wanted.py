@@ -1,5 +1,8 @@
-"""What placement is shown of a job. Jobs that want the same are placed alike, so this is also what the planner knows
-them by: a field that is not here can decide nothing about where a job goes."""
+"""The subset of a job's spec that node selection can see.
+
+Jobs with equal requests are placed alike, and the scheduler groups jobs by these fields. A field that is not listed
+here cannot affect placement.
+"""
 
 from collections import Counter
 from operator import attrgetter
@@ -9,14 +12,20 @@ from flurm.core.places.names import expand
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.nodes import Partition
 
-__all__ = ["Wanted", "takes_whole_nodes", "tasks_follow_nodes", "tasks_listed", "wanted_of"]
+__all__ = [
+    "ResourceRequest",
+    "arbitrary_task_counts",
+    "resource_request_of",
+    "takes_whole_nodes",
+    "tasks_scale_with_nodes",
+]
 
 ENFORCE_BINDING, SPREAD_JOB, USE_MIN_NODES, NTASKS_SET, DISABLE_BINDING = 0x10, 0x100, 0x200, 0x4000, 0x80000
-"""Of `JobSpec.bit_flags`."""
+"""Bits of `JobSpec.bit_flags`."""
 
 
-class Wanted(NamedTuple):
-    """How much a job needs, on which nodes, for how long: fields of its `JobSpec`."""
+class ResourceRequest(NamedTuple):
+    """The `JobSpec` fields that define a job's resources, node constraints and duration."""
 
     num_tasks: int | None
     min_nodes: int
@@ -56,36 +65,38 @@ class Wanted(NamedTuple):
 
     @property
     def spreads(self) -> bool | None:
-        """Whether it takes as many nodes as it has tasks (--spread-job), or as few as will do of those that it may have
-        (--use-min-nodes); None: it says nothing."""
+        """True for --spread-job (a node per task), False for --use-min-nodes, and None for neither."""
         return True if self.bit_flags & SPREAD_JOB else False if self.bit_flags & USE_MIN_NODES else None
 
 
-_FIELDS = attrgetter(*Wanted._fields)
+_FIELDS = attrgetter(*ResourceRequest._fields)
 
 
-def wanted_of(spec: JobSpec) -> Wanted:
-    """What the job wants."""
-    return Wanted._make(_FIELDS(spec))
+def resource_request_of(spec: JobSpec) -> ResourceRequest:
+    """Extract the resource request from a job spec."""
+    return ResourceRequest._make(_FIELDS(spec))
 
 
-def takes_whole_nodes(wanted: Wanted | JobSpec, partition: Partition) -> bool:
-    """Whether it has its nodes for itself, by --exclusive or by the partition's rule."""
-    return wanted.exclusive == 0 or partition.over_subscribe.upper() == "EXCLUSIVE"
+def takes_whole_nodes(request: ResourceRequest | JobSpec, partition: Partition) -> bool:
+    """Return whether a job gets whole nodes, through --exclusive or the partition's setting."""
+    return request.exclusive == 0 or partition.over_subscribe.upper() == "EXCLUSIVE"
 
 
-def tasks_listed(wanted: Wanted | JobSpec) -> Counter[str]:
-    """Tasks by node where the required nodes are one for each task (--distribution=arbitrary): only such a list names
-    a node twice. Empty for any other. Raises BadNodeList."""
-    listed = Counter(expand(wanted.required_nodes or "")[: wanted.num_tasks or None])
+def arbitrary_task_counts(request: ResourceRequest | JobSpec) -> Counter[str]:
+    """Return the task count by node for --distribution=arbitrary, or an empty counter otherwise.
+
+    Such a node list is recognized by a repeated name. Raises NodeListError.
+    """
+    listed = Counter(expand(request.required_nodes or "")[: request.num_tasks or None])
     return listed if listed.total() > len(listed) else Counter()
 
 
-def tasks_follow_nodes(wanted: Wanted | JobSpec) -> bool:
-    """Whether its number of tasks is only that of its fewest nodes (`-N 1-4 --ntasks-per-node=2`), and grows with them.
+def tasks_scale_with_nodes(request: ResourceRequest | JobSpec) -> bool:
+    """Return whether the task count derives from the minimum node count and grows with the allocation.
 
-    srun sends that number as if it had been typed; but beside one that has, no command leaves more nodes than tasks.
+    An example is `-N 1-4 --ntasks-per-node=2`. srun sends the derived count as if it were explicit, but with a truly
+    explicit count no client allows more nodes than tasks.
     """
-    tasks, most = wanted.num_tasks, wanted.max_nodes or 0
-    is_of_fewest = most > wanted.min_nodes and tasks == wanted.min_nodes * (wanted.ntasks_per_node or 0)
-    return is_of_fewest and ((tasks or 0) < most or not wanted.bit_flags & NTASKS_SET)
+    tasks, max_nodes = request.num_tasks, request.max_nodes or 0
+    matches_min_nodes = max_nodes > request.min_nodes and tasks == request.min_nodes * (request.ntasks_per_node or 0)
+    return matches_min_nodes and ((tasks or 0) < max_nodes or not request.bit_flags & NTASKS_SET)

@@ -1,1 +1,5 @@
-"""The terms on which jobs run: what they cost, which limits hold, their priorities, whose place they may take."""
+"""Scheduling policy rules: usage accounting, association and QOS limits, priorities and preemption.
+
+Start with `effective_limits`, which resolves a job's association, QOS and limits. `limit_usage` enforces those limits,
+and `priority` computes job priorities.
+"""

@@ -1,4 +1,4 @@
-"""The jobs that hold resources, grouped in whatever ways somebody asks for. Who keeps them tells them what changes."""
+"""Index of the jobs that hold resources, with groupings built on demand. Its owner reports changes."""
 
 from collections.abc import Callable, Hashable
 from typing import Any, TypeVar
@@ -7,51 +7,51 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 
 K = TypeVar("K", bound=Hashable)
-Jobs = dict[int, Job]
-"""By id, in no order."""
+JobsById = dict[int, Job]
+"""The order is arbitrary."""
 
 
-class Holders:
-    """A way to group them is a function of the job alone."""
+class ActiveJobIndex:
+    """The active jobs, grouped by arbitrary key functions that depend only on the job."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self.jobs: Jobs = {job.id: job for job in cluster.active_jobs()}
-        self._groups: dict[Callable[[Job], Any], dict[Any, Jobs]] = {}
-        self._notes: dict[Callable[[Job], Any], dict[Any, Any]] = {}
+        self.jobs: JobsById = {job.id: job for job in cluster.active_jobs()}
+        self._groups: dict[Callable[[Job], Any], dict[Any, JobsById]] = {}
+        self._caches: dict[Callable[[Job], Any], dict[Any, Any]] = {}
 
-    def by(self, way: Callable[[Job], K]) -> dict[K, Jobs]:
-        """To be read; no group is empty."""
-        if way not in self._groups:
-            groups: dict[K, Jobs] = {}
+    def group_by(self, key_func: Callable[[Job], K]) -> dict[K, JobsById]:
+        """Return the jobs in non-empty groups by key. The caller must not modify the result."""
+        if key_func not in self._groups:
+            groups: dict[K, JobsById] = {}
             for job in self.jobs.values():
-                if (group := groups.get(key := way(job))) is None:
+                if (group := groups.get(key := key_func(job))) is None:
                     groups[key] = {job.id: job}
                 else:
                     group[job.id] = job
-            self._groups[way], self._notes[way] = groups, {}
-        return self._groups[way]
+            self._groups[key_func], self._caches[key_func] = groups, {}
+        return self._groups[key_func]
 
-    def notes(self, way: Callable[[Job], K]) -> dict[K, Any]:
-        """For what was worked out of such a group: it is gone when one of its jobs changes."""
-        self.by(way)
-        return self._notes[way]
+    def group_cache(self, key_func: Callable[[Job], K]) -> dict[K, Any]:
+        """Return a cache for values derived from each group. An entry is dropped when its group changes."""
+        self.group_by(key_func)
+        return self._caches[key_func]
 
-    def forget_notes(self) -> None:
-        """All of them."""
-        self._notes = {way: {} for way in self._groups}
+    def clear_caches(self) -> None:
+        """Discard the cached values of all groups."""
+        self._caches = {key_func: {} for key_func in self._groups}
 
     def add(self, job: Job) -> None:
-        """It holds something now."""
+        """Add a job that now holds resources."""
         self.jobs[job.id] = job
-        for way, groups in self._groups.items():
-            groups.setdefault(key := way(job), {})[job.id] = job
-            self._notes[way].pop(key, None)
+        for key_func, groups in self._groups.items():
+            groups.setdefault(key := key_func(job), {})[job.id] = job
+            self._caches[key_func].pop(key, None)
 
     def remove(self, job_id: int) -> None:
-        """It does no longer, or otherwise."""
+        """Remove a job that has released its resources or is being replaced by a newer record."""
         job = self.jobs.pop(job_id)
-        for way, groups in self._groups.items():
-            del groups[key := way(job)][job_id]
-            self._notes[way].pop(key, None)
+        for key_func, groups in self._groups.items():
+            del groups[key := key_func(job)][job_id]
+            self._caches[key_func].pop(key, None)
             if not groups[key]:
                 del groups[key]

@@ -9,13 +9,13 @@ resolves them before it proposes a command (`flurm.bridge.jobs.mcs`).
 
 from functools import cache, partial
 
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.mcs import Mcs
 from flurm.core.records.nodes import Node
-from flurm.core.records.sharing import keep_once
-from flurm.core.records.tables import put_changed
+from flurm.core.records.sharing import intern_job
+from flurm.core.records.tables import put_changed_jobs
 
 EXCLUSIVE_MCS = 3
 """The value of `JobSpec.exclusive` for --exclusive=mcs."""
@@ -40,7 +40,7 @@ def with_derived_label(mcs: Mcs | None, spec: JobSpec) -> JobSpec:
     """Make the label follow the account or user name, if the job has a label or needs one."""
     if mcs is None or mcs.plugin not in _DERIVING_PLUGINS or not (spec.mcs_label or needs_label(mcs, spec)):
         return spec
-    label = lowered(spec.account or "") if mcs.plugin == "account" else spec.user_name or str(spec.user_id)
+    label = ascii_lower(spec.account or "") if mcs.plugin == "account" else spec.user_name or str(spec.user_id)
     return spec.with_(mcs_label=label or None)
 
 
@@ -57,11 +57,11 @@ def relabel_jobs(cluster: Cluster) -> Cluster:
     """Derive the labels of jobs that were accepted under other MCS settings. Ended jobs count: they can be requeued."""
     relabel = cache(partial(with_derived_label, cluster.settings.mcs))
     changed = [
-        keep_once(job.with_(spec=spec, revision=job.revision + 1))
+        intern_job(job.with_(spec=spec, revision=job.revision + 1))
         for job in cluster.jobs.values()
         if (spec := relabel(job.spec)).mcs_label != job.spec.mcs_label
     ]
-    return put_changed(cluster, changed)
+    return put_changed_jobs(cluster, changed)
 
 
 def label_for_nodes(mcs: Mcs | None, spec: JobSpec) -> str | None:
@@ -75,7 +75,7 @@ def node_label(cluster: Cluster, node: Node) -> str | None:
     """Return the label that a node has from its jobs."""
     if (mcs := cluster.settings.mcs) is None:
         return None
-    return next(filter(None, (label_for_nodes(mcs, cluster.jobs[each].spec) for each in node.jobs)), None)
+    return next(filter(None, (label_for_nodes(mcs, cluster.jobs[job_id].spec) for job_id in node.jobs)), None)
 
 
 def may_share_nodes(cluster: Cluster, spec: JobSpec, allocation: Allocation) -> bool:
@@ -83,5 +83,5 @@ def may_share_nodes(cluster: Cluster, spec: JobSpec, allocation: Allocation) -> 
     if (mcs := cluster.settings.mcs) is None:
         return True
     label = label_for_nodes(mcs, spec)
-    others = (cluster.jobs[each] for share in allocation.shares for each in cluster.node_at(share.node).jobs)
+    others = (cluster.jobs[job_id] for share in allocation.shares for job_id in cluster.node_at(share.node).jobs)
     return all(label_for_nodes(mcs, other.spec) == label for other in others)

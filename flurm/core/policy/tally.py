@@ -1,4 +1,4 @@
-"""Whether one more job would be too much: what each group of jobs has, held against its limits."""
+"""Enforcement of association and QOS limits against the usage of each group of jobs."""
 
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterator
@@ -8,258 +8,321 @@ import msgspec
 from immutables import Map
 
 from flurm.core.policy import tres, usage
-from flurm.core.policy.holders import Holders
-from flurm.core.policy.limits import Bound, Group, Measure
-from flurm.core.policy.running import Run, Running, running
-from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, groups_in, terms_of
+from flurm.core.policy.holders import ActiveJobIndex
+from flurm.core.policy.limits import AppliedLimit, Measure, UsageGroup
+from flurm.core.policy.running import RunningUsage, UsageBucket, collect_running_usage
+from flurm.core.policy.terms import USAGE_FACTOR_SAFE, EffectiveLimits, effective_limits_of, usage_groups_in
 from flurm.core.policy.tres import WALL, Amounts
-from flurm.core.records.changes import changed_payers
+from flurm.core.records.changes import changed_limit_keys
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
-from flurm.core.records.memo import Memo
+from flurm.core.records.memo import StateCache
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY, NODE
-from flurm.core.records.scheduling import Payer, Queued
+from flurm.core.records.scheduling import LimitKey, SubmittedCount
 
-_TIMED = Measure.MINUTES, Measure.MINUTES_LEFT, Measure.MINUTES_SPENT
-_SUBMITTED = Memo[None, tuple[Map[Payer, Queued], Map[Group, int]]]("registry partitions accounting")
+_TIME_MEASURES = Measure.MINUTES, Measure.MINUTES_LEFT, Measure.MINUTES_SPENT
+_SUBMITTED_CACHE = StateCache[None, tuple[Map[LimitKey, SubmittedCount], Map[UsageGroup, int]]](
+    "registry partitions accounting"
+)
 
 
-class Need(msgspec.Struct, frozen=True, gc=False):
-    """A job that is to start, before it has a place or with it."""
+class JobUsage(msgspec.Struct, frozen=True, gc=False):
+    """The TRES and minutes that a job would count against limits, before or after node selection."""
 
     amounts: Amounts
     minutes: int
     allocation: Allocation | None = None
-    densest: Amounts | None = None
-    """The most of each generic resource on one node."""
+    max_per_node: Amounts | None = None
+    """The largest amount of each GRES on any one node."""
 
 
-class Excess(msgspec.Struct, frozen=True, gc=False):
-    """A limit in the way: how much is taken already, and what the job would add."""
+class LimitViolation(msgspec.Struct, frozen=True, gc=False):
+    """A violated limit, with the amount already used and the amount that the job would add."""
 
-    bound: Bound
-    taken: float
-    asked: float
+    bound: AppliedLimit
+    used: float
+    requested: float
 
     @property
-    def is_for_good(self) -> bool:
-        """Whether it would be too much even if the job's group had nothing else."""
-        return self.asked > self.bound.most
+    def is_permanent(self) -> bool:
+        """Whether the job would exceed the limit even if its group used nothing else."""
+        return self.requested > self.bound.amount
 
-    def minutes_within(self, minutes: int) -> int:
-        """For how many of the minutes that it asks for the job could run; 0 where being shorter is of no help, and as
-        in Slurm for MaxWall."""
-        is_timed = self.bound.limit.measure in _TIMED and self.bound.limit.name != "max_wall_pj" and self.asked
-        return min(minutes - 1, int((self.bound.most - self.taken) * minutes // self.asked)) if is_timed else 0
+    def allowed_minutes(self, minutes: int) -> int:
+        """Return how many of the requested minutes would satisfy the limit.
+
+        Return 0 if a shorter time would not help and, as in Slurm, for MaxWall.
+        """
+        is_timed = (
+            self.bound.limit.measure in _TIME_MEASURES and self.bound.limit.name != "max_wall_pj" and self.requested
+        )
+        return min(minutes - 1, int((self.bound.amount - self.used) * minutes // self.requested)) if is_timed else 0
 
 
-_Gate = tuple[Bound, int, int, dict[int, float], float | None]
-"""A limit, its TRES, the most of it, where to look up how much is taken, and what a minute of a job counts: 0 where its
-time does not, None where it is not as simple as that."""
+_LimitCheck = tuple[AppliedLimit, int, int, dict[int, float], float | None]
+"""(limit, TRES ID, maximum, used amounts by TRES, weight of a job minute).
+
+The weight is 0 if time does not matter, and None if the limit needs a special check.
+"""
 
 
-class Tally:
-    """What runs in a cluster, and what a pass adds to it. Sums are made when they are asked for, and kept."""
+class LimitUsage:
+    """The usage that running and newly planned jobs count against limits. Sums are cached on demand."""
 
-    def __init__(self, cluster: Cluster, now_s: int, holders: Holders | None = None) -> None:
-        self._cluster, self._now_s, self._holders = cluster, now_s, holders
+    def __init__(self, cluster: Cluster, now_s: int, active_jobs: ActiveJobIndex | None = None) -> None:
+        self._cluster, self._now_s, self._active_jobs = cluster, now_s, active_jobs
         self._is_safe = "safe" in cluster.accounting.enforced
-        self._sums: dict[tuple[Group, int], tuple[int, int, int, float, float]] = {}
-        self._held: dict[Group, dict[int, float]] = defaultdict(dict)
+        self._sums: dict[tuple[UsageGroup, int], tuple[int, int, int, float, float]] = {}
+        self._held: dict[UsageGroup, dict[int, float]] = defaultdict(dict)
         self._counts_minutes = False
-        self._gates: dict[Terms, list[_Gate]] = {}
+        self._checks: dict[EffectiveLimits, list[_LimitCheck]] = {}
 
     @cached_property
-    def _runs(self) -> dict[Group, list[Running | Run]]:
-        found: dict[Group, list[Running | Run]] = defaultdict(list)
-        for each in running(self._cluster, self._now_s, self._holders or Holders(self._cluster)):
-            for group in each.terms.groups:
-                found[group].append(each)
-        return found
+    def _usage_by_group(self) -> dict[UsageGroup, list[RunningUsage | UsageBucket]]:
+        by_group: dict[UsageGroup, list[RunningUsage | UsageBucket]] = defaultdict(list)
+        for item in collect_running_usage(
+            self._cluster, self._now_s, self._active_jobs or ActiveJobIndex(self._cluster)
+        ):
+            for group in item.limits.groups:
+                by_group[group].append(item)
+        return by_group
 
     @cached_property
-    def _bills(self) -> dict[int, usage.Bill]:
-        return usage.rolled_up(self._cluster)
+    def _association_usage(self) -> dict[int, usage.TresSeconds]:
+        """The recorded usage of each association, including its descendants."""
+        return usage.subtree_usage(self._cluster)
 
-    def add(self, terms: Terms, need: Need) -> None:
-        """One more job runs."""
-        assert need.allocation is not None
-        run = Run(need.amounts, 1, need.allocation.node_mask, need.minutes * terms.of_qos("usage_factor", 1), 0)
+    def add(self, limits: EffectiveLimits, job_usage: JobUsage) -> None:
+        """Count one more running job in all its usage groups."""
+        assert job_usage.allocation is not None
+        bucket = UsageBucket(
+            job_usage.amounts,
+            1,
+            job_usage.allocation.node_mask,
+            job_usage.minutes * limits.qos_value("usage_factor", 1),
+            0,
+        )
         if self._counts_minutes:
-            self._gates.clear()
-        for group in terms.groups:
-            self._runs[group].append(run)
-            for key in (held := self._held[group]):
-                held[key] += need.amounts.get(key, 0)
+            self._checks.clear()
+        for group in limits.groups:
+            self._usage_by_group[group].append(bucket)
+            for tres_id in (held := self._held[group]):
+                held[tres_id] += job_usage.amounts.get(tres_id, 0)
 
-    def excess_of_all(self, needs: list[tuple[Terms, Need]]) -> Excess | None:
-        """The first limit that keeps several jobs from starting together; all that they take counts as asked."""
-        trial = Tally(self._cluster, self._now_s)
-        trial._runs = defaultdict(list, {group: [*self._runs[group]] for terms, _ in needs for group in terms.groups})
-        for terms, need in needs:
-            if found := trial.excess(terms, need):
-                taken = self._taken(found.bound, terms) if found.taken else 0
-                return Excess(found.bound, taken, found.asked + found.taken - taken)
-            trial.add(terms, need)
+    def find_joint_violation(self, jobs: list[tuple[EffectiveLimits, JobUsage]]) -> LimitViolation | None:
+        """Return the first limit that prevents several jobs from starting together, or None.
+
+        The usage of all these jobs counts as requested.
+        """
+        trial = LimitUsage(self._cluster, self._now_s)
+        trial._usage_by_group = defaultdict(
+            list, {group: [*self._usage_by_group[group]] for limits, _ in jobs for group in limits.groups}
+        )
+        for limits, job_usage in jobs:
+            if violation := trial.find_violation(limits, job_usage):
+                taken = self._used_amount(violation.bound, limits) if violation.used else 0
+                return LimitViolation(violation.bound, taken, violation.requested + violation.used - taken)
+            trial.add(limits, job_usage)
         return None
 
-    def _taken(self, bound: Bound, terms: Terms) -> float:
+    def _used_amount(self, bound: AppliedLimit, limits: EffectiveLimits) -> float:
+        """Return the amount that already counts against a limit."""
         if bound.limit.measure is Measure.HELD and bound.tres == NODE:
-            return self.sums(bound.group, NODE)[1].bit_count()
-        gate = self._gate(bound, terms)
-        return gate[3][bound.tres] if gate else 0
+            return self.totals(bound.group, NODE)[1].bit_count()
+        check = self._build_check(bound, limits)
+        return check[3][bound.tres] if check else 0
 
-    def _held_in(self, group: Group, key: int) -> dict[int, float]:
-        """By TRES, this one among them; `add` keeps it current."""
-        if key not in (held := self._held[group]):
-            held[key] = sum([each.held(key) for each in self._runs[group]])
+    def _held_in(self, group: UsageGroup, tres_id: int) -> dict[int, float]:
+        """Return a group's held amounts by TRES, including this TRES. `add` keeps the result current."""
+        if tres_id not in (held := self._held[group]):
+            held[tres_id] = sum([item.held(tres_id) for item in self._usage_by_group[group]])
         return held
 
-    def sums(self, group: Group, key: int) -> tuple[int, int, float, float]:
-        """Of a TRES in a group: how much is held, on which nodes, its minutes to come, and those not billed yet."""
-        seen, held, nodes, left, unbilled = self._sums.get((group, key), (0, 0, 0, 0.0, 0.0))
-        runs = self._runs[group]
-        if seen < len(runs):
-            for amounts, count, mask, to_come, so_far in (run for each in runs[seen:] for run in each.runs):
-                amount = amounts.get(key, 0)
+    def totals(self, group: UsageGroup, tres_id: int) -> tuple[int, int, float, float]:
+        """Return (amount held, node mask, remaining minutes, unbilled minutes) of a TRES in a group."""
+        seen, held, nodes, remaining, unbilled = self._sums.get((group, tres_id), (0, 0, 0, 0.0, 0.0))
+        items = self._usage_by_group[group]
+        if seen < len(items):
+            for amounts, count, mask, left_min, unbilled_min in (
+                bucket for item in items[seen:] for bucket in item.buckets
+            ):
+                amount = amounts.get(tres_id, 0)
                 held, nodes = held + amount * count, nodes | mask
-                left, unbilled = left + amount * to_come, unbilled + amount * so_far
-            self._sums[group, key] = len(runs), held, nodes, left, unbilled
-        return held, nodes, left, unbilled
+                remaining, unbilled = remaining + amount * left_min, unbilled + amount * unbilled_min
+            self._sums[group, tres_id] = len(items), held, nodes, remaining, unbilled
+        return held, nodes, remaining, unbilled
 
-    def minutes_spent(self, bound: Bound) -> float:
-        """Until now."""
-        kind, number, _ = bound.group
-        bill = (self._cluster.qos_usage if kind == "qos" else self._bills).get(number, {})
-        return bill.get(bound.tres, 0.0) / 60 + self.sums(bound.group, bound.tres)[3]
+    def minutes_spent(self, bound: AppliedLimit) -> float:
+        """Return the TRES-minutes that a limit's group has used so far, including unbilled time."""
+        kind, group_id, _ = bound.group
+        recorded = (self._cluster.qos_usage if kind == "qos" else self._association_usage).get(group_id, {})
+        return recorded.get(bound.tres, 0.0) / 60 + self.totals(bound.group, bound.tres)[3]
 
-    def excess(self, terms: Terms, need: Need) -> Excess | None:
-        """The first limit that keeps the job from starting."""
-        gates, amounts, minutes = self._gates.get(terms), need.amounts, need.minutes
-        if gates is None:
-            gates = self._gates[terms] = [gate for bound in terms.bounds if (gate := self._gate(bound, terms))]
-        for bound, key, most, taken, pace in gates:
-            if pace is None:
-                if found := self._by_nodes(bound, need) if bound.limit.measure is Measure.HELD else alone(bound, need):
-                    return found
-            elif (asked := amounts.get(key, 0) * (pace * minutes or 1)) > most - taken[key] and asked:
-                return Excess(bound, taken[key], asked)
+    def find_violation(self, limits: EffectiveLimits, job_usage: JobUsage) -> LimitViolation | None:
+        """Return the first limit that prevents a job from starting, or None."""
+        checks, amounts, minutes = self._checks.get(limits), job_usage.amounts, job_usage.minutes
+        if checks is None:
+            checks = self._checks[limits] = [
+                check for bound in limits.bounds if (check := self._build_check(bound, limits))
+            ]
+        for bound, tres_id, maximum, taken, rate in checks:
+            if rate is None:
+                if (
+                    violation := self._check_node_count(bound, job_usage)
+                    if bound.limit.measure is Measure.HELD
+                    else check_job_alone(bound, job_usage)
+                ):
+                    return violation
+            elif (requested := amounts.get(tres_id, 0) * (rate * minutes or 1)) > maximum - taken[
+                tres_id
+            ] and requested:
+                return LimitViolation(bound, taken[tres_id], requested)
         return None
 
-    def _gate(self, bound: Bound, terms: Terms) -> _Gate | None:
+    def _build_check(self, bound: AppliedLimit, limits: EffectiveLimits) -> _LimitCheck | None:
+        """Precompute the values needed to check a limit, or return None if it cannot block a start."""
         if bound.limit.measure is Measure.HELD and bound.tres != NODE:
-            return bound, bound.tres, bound.most, self._held_in(bound.group, bound.tres), 0
+            return bound, bound.tres, bound.amount, self._held_in(bound.group, bound.tres), 0
         if bound.limit.measure is Measure.MINUTES:
-            return bound, bound.tres, bound.most, {bound.tres: 0.0}, 1
+            return bound, bound.tres, bound.amount, {bound.tres: 0.0}, 1
         self._counts_minutes |= bound.limit.measure in (Measure.MINUTES_LEFT, Measure.MINUTES_SPENT)
-        factor = terms.of_qos("usage_factor", 1)
-        taken, pace = 0.0, factor if terms.qos.flags & USAGE_FACTOR_SAFE else min(factor, 1)
+        factor = limits.qos_value("usage_factor", 1)
+        taken, rate = 0.0, factor if limits.qos.flags & USAGE_FACTOR_SAFE else min(factor, 1)
         match bound.limit.measure:
             case Measure.SIZE:
-                pace = 0
-            case Measure.HELD | Measure.SIZE_ON_A_NODE | Measure.LEAST_SIZE:
-                pace = None
-            case Measure.MINUTES_LEFT if pace:
-                taken = self.sums(bound.group, bound.tres)[2]
-            case Measure.MINUTES_SPENT if pace and self._is_safe:
-                taken = self.minutes_spent(bound) + self.sums(bound.group, bound.tres)[2]
-            case Measure.MINUTES_SPENT if pace and self.minutes_spent(bound) >= bound.most:
+                rate = 0
+            case Measure.HELD | Measure.SIZE_PER_NODE | Measure.MIN_SIZE:
+                rate = None
+            case Measure.MINUTES_LEFT if rate:
+                taken = self.totals(bound.group, bound.tres)[2]
+            case Measure.MINUTES_SPENT if rate and self._is_safe:
+                taken = self.minutes_spent(bound) + self.totals(bound.group, bound.tres)[2]
+            case Measure.MINUTES_SPENT if rate and self.minutes_spent(bound) >= bound.amount:
                 taken = self.minutes_spent(bound)
             case _:
                 return None
-        return bound, bound.tres, bound.most, {bound.tres: taken}, pace
+        return bound, bound.tres, bound.amount, {bound.tres: taken}, rate
 
-    def _by_nodes(self, bound: Bound, need: Need) -> Excess | None:
-        """A node that the group is on already is no further one."""
-        nodes = self.sums(bound.group, NODE)[1]
+    def _check_node_count(self, bound: AppliedLimit, job_usage: JobUsage) -> LimitViolation | None:
+        """Return the violation of a group node limit, or None. Nodes that the group already uses count once."""
+        nodes = self.totals(bound.group, NODE)[1]
         taken = nodes.bit_count()
-        more = (
-            (need.allocation.node_mask & ~nodes).bit_count() if need.allocation else max(0, need.amounts[NODE] - taken)
+        additional = (
+            (job_usage.allocation.node_mask & ~nodes).bit_count()
+            if job_usage.allocation
+            else max(0, job_usage.amounts[NODE] - taken)
         )
-        return Excess(bound, taken, more) if taken + more > bound.most else None
+        return LimitViolation(bound, taken, additional) if taken + additional > bound.amount else None
 
 
-def alone(bound: Bound, need: Need) -> Excess | None:
-    """Whether a job is beyond a limit even where no other runs."""
-    asked, measure = need.amounts.get(bound.tres, 0), bound.limit.measure
-    if measure is Measure.LEAST_SIZE:
-        return Excess(bound, 0, asked) if need.allocation and asked < bound.most else None
-    if measure is Measure.SIZE_ON_A_NODE:
-        asked = _on_a_node(bound.tres, need)
+def check_job_alone(bound: AppliedLimit, job_usage: JobUsage) -> LimitViolation | None:
+    """Return the violation if a job exceeds a limit even with no other job running, else None."""
+    requested, measure = job_usage.amounts.get(bound.tres, 0), bound.limit.measure
+    if measure is Measure.MIN_SIZE:
+        return LimitViolation(bound, 0, requested) if job_usage.allocation and requested < bound.amount else None
+    if measure is Measure.SIZE_PER_NODE:
+        requested = _max_on_one_node(bound.tres, job_usage)
     elif measure is Measure.MINUTES or measure is Measure.MINUTES_LEFT:
-        asked *= need.minutes
+        requested *= job_usage.minutes
     elif bound.tres == WALL or measure is Measure.MINUTES_SPENT:
         return None
-    return Excess(bound, 0, asked) if asked > bound.most else None
+    return LimitViolation(bound, 0, requested) if requested > bound.amount else None
 
 
-def _on_a_node(key: int, need: Need) -> int:
-    if need.allocation is None:
+def _max_on_one_node(tres_id: int, job_usage: JobUsage) -> int:
+    """Return a job's largest amount of a TRES on one node, or 0 before node selection."""
+    if job_usage.allocation is None:
         return 0
-    if key in (CPU, MEMORY):
-        return max(share.held.cpus if key == CPU else share.held.memory_mib for share in need.allocation.shares)
-    return (need.densest or {}).get(key) or need.amounts.get(key, 0) // need.amounts[NODE]
+    if tres_id in (CPU, MEMORY):
+        return max(
+            share.held.cpus if tres_id == CPU else share.held.memory_mib for share in job_usage.allocation.shares
+        )
+    return (job_usage.max_per_node or {}).get(tres_id) or job_usage.amounts.get(tres_id, 0) // job_usage.amounts[NODE]
 
 
-def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) -> Iterator[Bound]:
-    """The limits that a job breaks by what it asks for."""
-    need = Need(_named(cluster, spec, partition), minutes)
-    for bound in terms_of(cluster, spec, partition).bounds:
-        asked, measure = need.amounts.get(bound.tres, 0), bound.limit.measure
-        is_small = measure is Measure.LEAST_SIZE and asked < bound.most
-        is_dense = measure is Measure.SIZE_ON_A_NODE and spec.max_nodes and asked > bound.most * spec.max_nodes
-        is_dear = measure is Measure.MINUTES_SPENT and asked * minutes > bound.most
-        if is_small or is_dense or is_dear or alone(bound, need):
+def unsatisfiable_limits(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) -> Iterator[AppliedLimit]:
+    """Yield the limits that a job violates by its request alone."""
+    job_usage = JobUsage(_requested_amounts(cluster, spec, partition), minutes)
+    for bound in effective_limits_of(cluster, spec, partition).bounds:
+        requested, measure = job_usage.amounts.get(bound.tres, 0), bound.limit.measure
+        is_too_small = measure is Measure.MIN_SIZE and requested < bound.amount
+        is_too_dense = measure is Measure.SIZE_PER_NODE and spec.max_nodes and requested > bound.amount * spec.max_nodes
+        is_over_budget = measure is Measure.MINUTES_SPENT and requested * minutes > bound.amount
+        if is_too_small or is_too_dense or is_over_budget or check_job_alone(bound, job_usage):
             yield bound
 
 
-def beyond_reach_together(cluster: Cluster, parts: list[tuple[JobSpec, dict[str, int]]]) -> Bound | None:
-    """The first limit under DenyOnLimit that parts of a job, each with its minutes by partition, add up to break in
-    some choice of their partitions."""
-    sums = Counter[Bound]()
-    for spec, minutes_in in parts:
-        most = Counter[Bound]()
-        for partition, minutes in minutes_in.items():
-            terms, amounts = terms_of(cluster, spec, partition), _named(cluster, spec, partition)
-            for bound in terms.bounds if terms.denies else ():
-                if bound.tres != WALL and (measure := bound.limit.measure) in (Measure.SIZE, Measure.HELD, *_TIMED):
-                    most[bound] = max(most[bound], amounts.get(bound.tres, 0) * (minutes if measure in _TIMED else 1))
-        sums.update(most)
-    return next((bound for bound, asked in sums.items() if asked > bound.most), None)
+def unsatisfiable_hetjob_limit(
+    cluster: Cluster, components: list[tuple[JobSpec, dict[str, int]]]
+) -> AppliedLimit | None:
+    """Return the first DenyOnLimit limit that the components together exceed in some choice of partitions.
+
+    Each component is a spec with its time limit by partition. Return None if no limit is exceeded.
+    """
+    sums = Counter[AppliedLimit]()
+    for spec, minutes_by_partition in components:
+        largest = Counter[AppliedLimit]()
+        for partition, minutes in minutes_by_partition.items():
+            limits, amounts = (
+                effective_limits_of(cluster, spec, partition),
+                _requested_amounts(cluster, spec, partition),
+            )
+            for bound in limits.bounds if limits.denies_on_limit else ():
+                if bound.tres != WALL and (measure := bound.limit.measure) in (
+                    Measure.SIZE,
+                    Measure.HELD,
+                    *_TIME_MEASURES,
+                ):
+                    largest[bound] = max(
+                        largest[bound], amounts.get(bound.tres, 0) * (minutes if measure in _TIME_MEASURES else 1)
+                    )
+        sums.update(largest)
+    return next((bound for bound, requested in sums.items() if requested > bound.amount), None)
 
 
-def _named(cluster: Cluster, spec: JobSpec, partition: str) -> Amounts:
-    """What it asks for, on as many nodes as --ntasks-per-node leaves its tasks; --mem=0 is the smallest node's."""
+def _requested_amounts(cluster: Cluster, spec: JobSpec, partition: str) -> Amounts:
+    """Return a job's TRES, with the nodes implied by --ntasks-per-node and --mem=0 as the smallest node."""
     if spec.memory_per_node_mib == 0:
         nodes = cluster.nodes_in(cluster.partitions[partition].node_mask)
-        spec = spec.with_(memory_per_node_mib=min((each.job_memory_mib for each in nodes), default=0))
+        spec = spec.with_(memory_per_node_mib=min((node.job_memory_mib for node in nodes), default=0))
     if spec.num_tasks and spec.ntasks_per_node and not spec.overcommit:
         spec = spec.with_(min_nodes=max(spec.min_nodes, -(-spec.num_tasks // spec.ntasks_per_node)))
-    return tres.asked_for(cluster, spec, partition)
+    return tres.requested_tres(cluster, spec, partition)
 
 
-def longest(cluster: Cluster, spec: JobSpec, partition: str) -> int:
-    """The most minutes that a job of its size can ask for without breaking a limit by that."""
-    amounts, bounds = _named(cluster, spec, partition), terms_of(cluster, spec, partition).bounds
-    timed = (each for each in bounds if each.limit.measure in _TIMED and amounts.get(each.tres))
-    return min((each.most // amounts[each.tres] for each in timed), default=UNLIMITED)
+def max_allowed_minutes(cluster: Cluster, spec: JobSpec, partition: str) -> int:
+    """Return the longest time limit that a job of this size can request without violating a limit."""
+    amounts, bounds = _requested_amounts(cluster, spec, partition), effective_limits_of(cluster, spec, partition).bounds
+    timed = (bound for bound in bounds if bound.limit.measure in _TIME_MEASURES and amounts.get(bound.tres))
+    return min((bound.amount // amounts[bound.tres] for bound in timed), default=UNLIMITED)
 
 
-def too_many(cluster: Cluster, terms: Terms, more: int, counted: Container[Group] = ()) -> Bound | None:
-    """The first limit that leaves no room for so many more jobs in the queue, which some groups have `counted`."""
-    bounds = (each for each in terms.bounds if each.limit.measure is Measure.SUBMITTED and each.group not in counted)
-    return next((each for each in bounds if submitted(cluster).get(each.group, 0) + more > each.most), None)
+def exceeded_submit_limit(
+    cluster: Cluster, limits: EffectiveLimits, new_jobs: int, counted: Container[UsageGroup] = ()
+) -> AppliedLimit | None:
+    """Return the first submit limit that `new_jobs` more jobs would exceed, or None.
+
+    Groups in `counted` already include these jobs and are skipped.
+    """
+    bounds = (
+        bound for bound in limits.bounds if bound.limit.measure is Measure.SUBMITTED and bound.group not in counted
+    )
+    return next(
+        (bound for bound in bounds if submitted_by_group(cluster).get(bound.group, 0) + new_jobs > bound.amount), None
+    )
 
 
-def submitted(cluster: Cluster) -> Map[Group, int]:
-    """How many jobs and tasks of each group wait or run: the last answer, corrected by the payers that have changed."""
-    known, now = _SUBMITTED.of(cluster), cluster.submitted
-    before, counts = known.get(None) or (Map(), Map())
-    for payer in changed_payers(before, now):
-        more = (now[payer].count if payer in now else 0) - (before[payer].count if payer in before else 0)
-        for group in groups_in(cluster, payer, payer.partition.split(",")) if more else ():
-            count = counts.get(group, 0) + more
+def submitted_by_group(cluster: Cluster) -> Map[UsageGroup, int]:
+    """Return the number of pending and running jobs and tasks per usage group, updated incrementally."""
+    cache, current = _SUBMITTED_CACHE.for_state(cluster), cluster.submitted
+    before, counts = cache.get(None) or (Map(), Map())
+    for limit_key in changed_limit_keys(before, current):
+        delta = (current[limit_key].count if limit_key in current else 0) - (
+            before[limit_key].count if limit_key in before else 0
+        )
+        for group in usage_groups_in(cluster, limit_key, limit_key.partition.split(",")) if delta else ():
+            count = counts.get(group, 0) + delta
             counts = counts.set(group, count) if count else counts.delete(group)
-    known[None] = now, counts
+    cache[None] = current, counts
     return counts

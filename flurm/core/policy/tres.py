@@ -1,79 +1,84 @@
-"""A job's size as limits, bills and priorities count it: amounts by TRES id."""
+"""A job's size as amounts by TRES ID, as used for limits, usage and priorities."""
 
 import re
 from collections.abc import Collection
 from functools import lru_cache
 
 from flurm.core.places import licenses
-from flurm.core.places.asks import valid_asks_of
-from flurm.core.places.means import cpus_with, memory_with
+from flurm.core.places.asks import valid_gres_requests_of
+from flurm.core.places.means import cpus_for_gres, memory_for_gres
 from flurm.core.records import buffers
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.gres import Device, Grant, totals
+from flurm.core.records.gres import Device, Grant, gres_totals
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.nodes import Node
 from flurm.core.records.registry import BILLING, CPU, MEMORY, NODE
 
 Amounts = dict[int, int]
-Named = dict[str, int]
-_MOST = 1 << 62
+AmountsByName = dict[str, int]
+_MAX_AMOUNT = 1 << 62
 WALL = 0
-"""Stands beside the TRES for the job itself, whose seconds are those on the wall."""
+"""A pseudo-TRES that counts the job itself, so that its usage is wall-clock time."""
 FRACTION = -1
-"""Stands beside them on a bill for what BILLING, a whole number, leaves of the cost. Only fair shares count it."""
-LEAST_MEMORY = -2
-"""Stands beside a partition's totals for the MiB of its smallest node, which --mem=0 weighs as."""
+"""A pseudo-TRES for the fractional cost that the integer BILLING drops. Only fair share counts it."""
+MIN_NODE_MEMORY = -2
+"""A pseudo-TRES in a partition's totals: the MiB of its smallest node, which --mem=0 counts as."""
 _WEIGHT = re.compile(r"\s*([^=\s]+)=(-?\d{1,12}\.?\d*|\.\d+)([kmgtp]?)\s*")
 
 
 @lru_cache(256)
-def weights_in(text: str) -> dict[str, float]:
-    """Name -> weight of `CPU=1,Mem=0.25G`; that of memory and buffers is for one MiB. Raises ValueError."""
-    found = {}
-    for word in filter(None, text.lower().split(",")):
-        if (each := _WEIGHT.fullmatch(word)) is None:
+def parse_weights(text: str) -> dict[str, float]:
+    """Parse `CPU=1,Mem=0.25G` into weights by name. Raises ValueError.
+
+    Memory and burst buffer weights are per MiB.
+    """
+    weights = {}
+    for token in filter(None, text.lower().split(",")):
+        if (match := _WEIGHT.fullmatch(token)) is None:
             raise ValueError("expected weights such as CPU=1,Mem=0.25G")
-        name, number, unit = each.groups()
-        of_k = -1 if name in ("mem", buffers.TRES) else 1
-        found[name] = float(number) / 1024 ** ("kmgtp".index(unit) + of_k if unit else 0)
-    return found
+        name, number, unit = match.groups()
+        kilo_exponent = -1 if name in ("mem", buffers.TRES) else 1
+        weights[name] = float(number) / 1024 ** ("kmgtp".index(unit) + kilo_exponent if unit else 0)
+    return weights
 
 
-def amounts(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: Named) -> Amounts:
-    """All that so much counts for in a partition; of what is `named`, what is tracked."""
+def build_amounts(
+    cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: AmountsByName
+) -> Amounts:
+    """Return the TRES amounts for these resources in a partition, with billing and the tracked `named` ones."""
     cost = int(_billing(cluster, partition, cpus, memory_mib, nodes, named))
-    found = {WALL: 1, CPU: cpus, MEMORY: memory_mib, NODE: nodes, BILLING: cost}
-    return found | tracked(cluster, named) if named else found
+    result = {WALL: 1, CPU: cpus, MEMORY: memory_mib, NODE: nodes, BILLING: cost}
+    return result | tracked_amounts(cluster, named) if named else result
 
 
-def tracked(cluster: Cluster, named: Named) -> Amounts:
-    """Those that have an id, by it and in its order."""
-    known = cluster.registry.tres
-    return dict(sorted((known[name].id, min(n, _MOST)) for name, n in named.items() if n and name in known))
+def tracked_amounts(cluster: Cluster, named: AmountsByName) -> Amounts:
+    """Convert amounts by name to amounts sorted by TRES ID, dropping untracked ones."""
+    rows = cluster.registry.tres
+    return dict(sorted((rows[name].id, min(n, _MAX_AMOUNT)) for name, n in named.items() if n and name in rows))
 
 
-def by_name(gres: Collection[Grant | Device], asked_licenses: str | None = None) -> Named:
-    """Generic resources and licenses as TRES."""
-    found = {f"gres/{name}": count for name, count in totals(gres).items()} if gres else {}
-    for name, count in licenses.wanted(asked_licenses).counts if asked_licenses else ():
-        found[f"license/{name}"] = count
-    return found
+def by_name(gres: Collection[Grant | Device], license_list: str | None = None) -> AmountsByName:
+    """Return GRES and license counts keyed by TRES name."""
+    result = {f"gres/{name}": count for name, count in gres_totals(gres).items()} if gres else {}
+    for name, count in licenses.requested(license_list).counts if license_list else ():
+        result[f"license/{name}"] = count
+    return result
 
 
-def _of_job(gres: Collection[Grant], spec: JobSpec) -> Named:
-    """The same, and the MiB of its burst buffer."""
+def _job_amounts_by_name(gres: Collection[Grant], spec: JobSpec) -> AmountsByName:
+    """Return a job's GRES, licenses and burst buffer MiB keyed by TRES name."""
     named = by_name(gres, spec.licenses)
     return named | {buffers.TRES: spec.buffer_bytes >> 20} if spec.buffer_bytes else named
 
 
-def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: Named) -> float:
-    """What a second of so much costs by TRESBillingWeights; without any, its CPUs."""
-    known = cluster.partitions.get(partition)
-    if known is None or not known.billing_weights:
+def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: AmountsByName) -> float:
+    """Return the cost per second under TRESBillingWeights, or the CPU count if there are no weights."""
+    record = cluster.partitions.get(partition)
+    if record is None or not record.billing_weights:
         return cpus
     try:
-        weight = weights_in(known.billing_weights).get
-    except ValueError:  # the first release took any text
+        weight = parse_weights(record.billing_weights).get
+    except ValueError:  # The first release accepted any text.
         return cpus
     flags, added, highest = cluster.scheduling.priorities.flags, 0.0, 0.0
     always_added = ("license/", "gres/") if "max_tres_gres" in flags else "license/" if "max_tres" in flags else ""
@@ -82,64 +87,68 @@ def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes
             added += count * weight(name.lower(), 0)
         else:
             highest = max(highest, count * weight(name.lower(), 0))
-    return max(0, min(added + highest, _MOST))
+    return max(0, min(added + highest, _MAX_AMOUNT))
 
 
-def least_cpus(spec: JobSpec) -> int:
-    """The CPUs that a job asks for: with --overcommit those it names and one on each node, whatever its tasks."""
+def requested_cpus(spec: JobSpec) -> int:
+    """Return the CPUs that a job requests. With --overcommit, tasks are ignored and each node needs one."""
     return max(spec.min_cpus, spec.min_nodes) if spec.overcommit else spec.cpus
 
 
-def asked_for(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, int] | None = None) -> Amounts:
-    """The least that a job would get; `size` are its CPUs and its memory, where these are known better."""
-    cpus = least_cpus(spec)
+def requested_tres(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, int] | None = None) -> Amounts:
+    """Return the minimum TRES that a job would get. `size` overrides its (CPUs, memory) if known."""
+    cpus = requested_cpus(spec)
     memory_mib = (spec.memory_per_cpu_mib or 0) * cpus or (spec.memory_per_node_mib or 0) * spec.min_nodes
     cpus, memory_mib = size or (cpus, memory_mib)
     gres = []
-    if asks := valid_asks_of(spec):
+    if requests := valid_gres_requests_of(spec):
         shape = spec.min_nodes, spec.num_tasks or spec.min_nodes, spec.sockets_per_node or 1
-        counts = {ask: ask.total(*shape) for ask in asks}
-        cpus = max(cpus, min(cpus_with(counts), _MOST))
-        memory_mib = min(memory_with(counts), _MOST) or memory_mib
-        gres = [Grant(ask.name, type=ask.type, count=count) for ask, count in counts.items()]
-    return amounts(cluster, partition, cpus, memory_mib, spec.min_nodes, _of_job(gres, spec))
+        counts = {request: request.total(*shape) for request in requests}
+        cpus = max(cpus, min(cpus_for_gres(counts), _MAX_AMOUNT))
+        memory_mib = min(memory_for_gres(counts), _MAX_AMOUNT) or memory_mib
+        gres = [Grant(request.name, type=request.type, count=count) for request, count in counts.items()]
+    return build_amounts(cluster, partition, cpus, memory_mib, spec.min_nodes, _job_amounts_by_name(gres, spec))
 
 
-def given(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> Amounts:
-    """What it has got."""
-    return amounts(cluster, partition, *_held(spec, allocation))
+def allocated_tres(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> Amounts:
+    """Return the TRES amounts of a job's allocation."""
+    return build_amounts(cluster, partition, *_allocation_totals(spec, allocation))
 
 
-def fraction_of(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> float:
-    """What a second of that costs beyond its BILLING."""
-    known = cluster.partitions.get(partition)
-    return _billing(cluster, partition, *_held(spec, allocation)) % 1 if known and known.billing_weights else 0
+def billing_fraction(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> float:
+    """Return the fractional part of an allocation's cost per second, which BILLING drops."""
+    record = cluster.partitions.get(partition)
+    return (
+        _billing(cluster, partition, *_allocation_totals(spec, allocation)) % 1
+        if record and record.billing_weights
+        else 0
+    )
 
 
-def _held(spec: JobSpec, allocation: Allocation) -> tuple[int, int, int, Named]:
-    """CPUs, memory, nodes and the rest."""
+def _allocation_totals(spec: JobSpec, allocation: Allocation) -> tuple[int, int, int, AmountsByName]:
+    """Return an allocation's CPUs, memory, node count and other amounts by name."""
     cpus, memory_mib, gres = 0, 0, list[Grant]()
-    shares = allocation.shares + allocation.gone
+    shares = allocation.shares + allocation.deleted_shares
     for share in shares:
         cpus, memory_mib = cpus + share.held.cpus, memory_mib + share.held.memory_mib
         gres += share.gres
-    named = _of_job(gres, spec) if gres or spec.licenses or spec.buffer_bytes else {}
+    named = _job_amounts_by_name(gres, spec) if gres or spec.licenses or spec.buffer_bytes else {}
     return cpus, memory_mib, len(shares), named
 
 
-def of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = "", with_licenses: str = "") -> Amounts:
-    """What they have for jobs."""
-    cpus, memory_mib = sum(each.job_cpus for each in nodes), sum(each.real_memory_mib for each in nodes)
-    named = by_name([e for n in nodes for e in n.devices], with_licenses)
-    return amounts(cluster, partition, cpus, memory_mib, len(nodes), named)
+def tres_of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = "", license_list: str = "") -> Amounts:
+    """Return the total TRES that these nodes offer to jobs."""
+    cpus, memory_mib = sum(node.job_cpus for node in nodes), sum(node.real_memory_mib for node in nodes)
+    named = by_name([e for n in nodes for e in n.devices], license_list)
+    return build_amounts(cluster, partition, cpus, memory_mib, len(nodes), named)
 
 
-def there_for(cluster: Cluster, nodes: Collection[Node], partition: str) -> Amounts:
-    """What a partition's nodes have, and the cluster's licenses, which are there for every partition."""
-    return of_nodes(cluster, nodes, partition, licenses.configured(cluster))
+def partition_tres(cluster: Cluster, nodes: Collection[Node], partition: str) -> Amounts:
+    """Return the TRES of a partition's nodes plus the cluster's licenses, which all partitions can use."""
+    return tres_of_nodes(cluster, nodes, partition, licenses.configured(cluster))
 
 
-def of_node(cluster: Cluster, node: Node) -> Amounts:
-    """The same of one, billed as in the dearest of its partitions that have weights."""
+def tres_of_node(cluster: Cluster, node: Node) -> Amounts:
+    """Return one node's TRES, billed at the most expensive of its partitions that have weights."""
     priced = [e.name for e in cluster.partitions.values() if e.billing_weights and e.node_mask >> node.index & 1]
-    return max((of_nodes(cluster, [node], each) for each in priced or [""]), key=lambda each: each[BILLING])
+    return max((tres_of_nodes(cluster, [node], item) for item in priced or [""]), key=lambda item: item[BILLING])

@@ -1,7 +1,7 @@
-"""What jobs have cost their associations and QOS: seconds by TRES, which fade.
+"""The decaying usage of associations and QOS, in TRES-seconds.
 
-A job is charged when it stops running, and at each reckoning for the time since the last. The leader says how much has
-faded by then: controllers only multiply and add, in the same order, and so come to the same numbers.
+A job is charged when it stops running, and at each periodic update for the time since the previous one. The leader
+supplies the decay factor. Controllers only multiply and add, in the same order, so they all get identical results.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -9,122 +9,135 @@ from typing import TypeVar
 
 from immutables import Map
 
-from flurm.core.commands import Reckon, SetUsage
+from flurm.core.commands import DecayUsage, SetUsage
 from flurm.core.effects import ScheduleSoon
 from flurm.core.outcome import Outcome
 from flurm.core.policy import tres
-from flurm.core.policy.terms import NO_DECAY, terms_of
-from flurm.core.records.case import lowered
+from flurm.core.policy.terms import NO_DECAY, effective_limits_of
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.registry import BILLING, Association, Qos, Registry, Row
 
-Bill = dict[int, float]
-_Billed = TypeVar("_Billed", Association, Qos)
+TresSeconds = dict[int, float]
+_UsageRow = TypeVar("_UsageRow", Association, Qos)
 
 
-def raw_usage(bill: Bill) -> float:
-    """What counts for fair shares."""
-    return bill.get(BILLING, 0.0) + bill.get(tres.FRACTION, 0.0)
+def raw_usage(used: TresSeconds) -> float:
+    """Return the billing-seconds that count towards fair share."""
+    return used.get(BILLING, 0.0) + used.get(tres.FRACTION, 0.0)
 
 
 def unbilled_s(cluster: Cluster, job: Job, now_s: int) -> int:
-    """How long a job has run since it was last charged."""
-    since_s = max(job.start_s, job.queued_s, job.pause.since_s, cluster.ranking.reckoned_s)
+    """Return how long a job has run since it was last charged."""
+    since_s = max(job.start_s, job.queued_s, job.suspension.since_s, cluster.priority_state.calculated_s)
     return max(0, now_s - since_s) if job.state is JobState.RUNNING else 0
 
 
-def charged(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """The cluster with that time on the bills."""
+def charge_job(cluster: Cluster, job: Job, now_s: int) -> Cluster:
+    """Return the cluster with a job's unbilled run time charged to its association and QOS."""
     seconds = unbilled_s(cluster, job, now_s)
     if not seconds or job.allocation is None:
         return cluster
-    terms = terms_of(cluster, job.spec, job.partition)
-    amounts: Mapping[int, float] = tres.given(cluster, job.spec, job.partition, job.allocation)
-    if cluster.machine_version >= 2 and (rest := tres.fraction_of(cluster, job.spec, job.partition, job.allocation)):
-        amounts = {**amounts, tres.FRACTION: rest}
-    seconds *= terms.of_qos("usage_factor", 1)
+    limits = effective_limits_of(cluster, job.spec, job.partition)
+    amounts: Mapping[int, float] = tres.allocated_tres(cluster, job.spec, job.partition, job.allocation)
+    if cluster.machine_version >= 2 and (
+        fraction := tres.billing_fraction(cluster, job.spec, job.partition, job.allocation)
+    ):
+        amounts = {**amounts, tres.FRACTION: fraction}
+    seconds *= limits.qos_value("usage_factor", 1)
 
-    def added(bills: Map[int, Bill], ids: Iterable[int]) -> Map[int, Bill]:
-        for each in ids:
-            bill = bills.get(each, {})
-            bills = bills.set(each, bill | {key: bill.get(key, 0.0) + n * seconds for key, n in amounts.items()})
-        return bills
+    def add_usage(table: Map[int, TresSeconds], ids: Iterable[int]) -> Map[int, TresSeconds]:
+        """Return the usage table with the job's TRES-seconds added to each of these IDs."""
+        for row_id in ids:
+            used = table.get(row_id, {})
+            table = table.set(row_id, used | {key: used.get(key, 0.0) + n * seconds for key, n in amounts.items()})
+        return table
 
     return cluster.with_(
-        usage=added(cluster.usage, (each.id for each in terms.lineage[:1])),
-        qos_usage=added(cluster.qos_usage, (each.id for each in terms.all_qos)),
+        usage=add_usage(cluster.usage, (item.id for item in limits.lineage[:1])),
+        qos_usage=add_usage(cluster.qos_usage, (item.id for item in limits.all_qos)),
     )
 
 
-def up_to_date(cluster: Cluster, now_s: int, left: float = 1.0) -> Cluster:
-    """The cluster with all running jobs charged, and this part `left` of its bills."""
+def charge_and_decay(cluster: Cluster, now_s: int, factor: float = 1.0) -> Cluster:
+    """Charge all running jobs and then multiply the usage by the decay `factor`."""
     for job_id in sorted(cluster.active):
-        cluster = charged(cluster, cluster.jobs[job_id], now_s)
-    lasting = {each.id for each in cluster.registry.qos.values() if each.flags & NO_DECAY}
+        cluster = charge_job(cluster, cluster.jobs[job_id], now_s)
+    no_decay_ids = {item.id for item in cluster.registry.qos.values() if item.flags & NO_DECAY}
 
-    def faded(bills: Map[int, Bill], spared: set[int]) -> Map[int, Bill]:
-        return bills.update({i: {k: v * left for k, v in bill.items()} for i, bill in bills.items() if i not in spared})
+    def decay(table: Map[int, TresSeconds], exempt: set[int]) -> Map[int, TresSeconds]:
+        """Return the usage table scaled by the decay factor, except for the exempt IDs."""
+        return table.update(
+            {i: {k: v * factor for k, v in used.items()} for i, used in table.items() if i not in exempt}
+        )
 
-    return cluster.with_(usage=faded(cluster.usage, set()), qos_usage=faded(cluster.qos_usage, lasting))
+    return cluster.with_(usage=decay(cluster.usage, set()), qos_usage=decay(cluster.qos_usage, no_decay_ids))
 
 
-def reckon(cluster: Cluster, command: Reckon) -> Outcome:
-    """Bring the bills up to date, and take what priorities are measured against from now on."""
-    if command.since_s != cluster.ranking.reckoned_s:
+def apply_decay(cluster: Cluster, command: DecayUsage) -> Outcome:
+    """Charge and decay usage and store the new priority state, unless the command is stale."""
+    if command.since_s != cluster.priority_state.calculated_s:
         return Outcome(cluster)
-    after = up_to_date(cluster, command.now_s, command.left).with_(ranking=command.ranking)
-    return Outcome(after, effects=(ScheduleSoon(),))
+    updated = charge_and_decay(cluster, command.now_s, command.decay_factor).with_(priority_state=command.ranking)
+    return Outcome(updated, effects=(ScheduleSoon(),))
 
 
 def set_usage(cluster: Cluster, command: SetUsage) -> Outcome:
-    """Wipe the bills of associations with all below them, and set those of QOS (sacctmgr's RawUsage=)."""
-    after, named = up_to_date(cluster, command.now_s), set(command.associations)
-    wiped = {own for own, above in _lineages(after) if not named.isdisjoint(above)}
-    after = after.with_(
-        usage=Map({own: bill for own, bill in after.usage.items() if own not in wiped}),
-        qos_usage=after.qos_usage.update({each: {BILLING: seconds} for each, seconds in command.qos.items()}),
-        ranking=after.ranking.with_(reckoned_s=command.now_s, basis=""),
+    """Reset the usage of associations and their descendants, and set that of QOS (sacctmgr RawUsage=)."""
+    updated, target_ids = charge_and_decay(cluster, command.now_s), set(command.associations)
+    reset_ids = {assoc_id for assoc_id, ancestors in _lineages(updated) if not target_ids.isdisjoint(ancestors)}
+    updated = updated.with_(
+        usage=Map({assoc_id: used for assoc_id, used in updated.usage.items() if assoc_id not in reset_ids}),
+        qos_usage=updated.qos_usage.update({item: {BILLING: seconds} for item, seconds in command.qos.items()}),
+        priority_state=updated.priority_state.with_(calculated_s=command.now_s, basis=""),
     )
-    return Outcome(after, effects=(ScheduleSoon(),))
+    return Outcome(updated, effects=(ScheduleSoon(),))
 
 
-def without_removed(cluster: Cluster, before: Registry, rows: Sequence[Row]) -> Cluster:
-    """The bills once these rows have changed the registry. What is removed begins at nothing if it is added again;
-    what an association has cost stays with the nearest account above it."""
-    here, bills, of_qos = lowered(cluster.settings.cluster_name), cluster.usage, cluster.qos_usage
-    places = [row for row in rows if isinstance(row, Association) and row.cluster == here]
-    kinds = [row for row in rows if isinstance(row, Qos)]
-    for gone in _removed(before.associations, places):
-        if (bill := bills.get(gone.id)) is not None:
-            above = (cluster.registry.association(here, each.account) for each in before.lineage(gone))
-            bills = bills.delete(gone.id)
-            if heir := next(filter(None, above), None):
-                its = bills.get(heir.id, {})
-                bills = bills.set(heir.id, its | {key: its.get(key, 0.0) + n for key, n in bill.items()})
-    for qos in _removed(before.qos, kinds):
-        of_qos = of_qos.delete(qos.id) if qos.id in of_qos else of_qos
-    return cluster.with_(usage=bills, qos_usage=of_qos)
+def drop_removed_usage(cluster: Cluster, before: Registry, rows: Sequence[Row]) -> Cluster:
+    """Return the cluster without the usage of associations and QOS that these rows remove.
+
+    They start from zero if they are added again. An association's usage moves to its nearest remaining account.
+    """
+    cluster_name, table, qos_usage = ascii_lower(cluster.settings.cluster_name), cluster.usage, cluster.qos_usage
+    associations = [row for row in rows if isinstance(row, Association) and row.cluster == cluster_name]
+    qos_rows = [row for row in rows if isinstance(row, Qos)]
+    for removed in _removed_rows(before.associations, associations):
+        if (used := table.get(removed.id)) is not None:
+            ancestors = (cluster.registry.association(cluster_name, item.account) for item in before.lineage(removed))
+            table = table.delete(removed.id)
+            if parent := next(filter(None, ancestors), None):
+                parent_used = table.get(parent.id, {})
+                table = table.set(
+                    parent.id, parent_used | {key: parent_used.get(key, 0.0) + n for key, n in used.items()}
+                )
+    for qos in _removed_rows(before.qos, qos_rows):
+        qos_usage = qos_usage.delete(qos.id) if qos.id in qos_usage else qos_usage
+    return cluster.with_(usage=table, qos_usage=qos_usage)
 
 
-def _removed(before: Map[str, _Billed], rows: list[_Billed]) -> list[_Billed]:
-    """Those of `before` in whose places the rows have come, unless their ids live on under other names."""
-    living = {row.id for row in rows if not row.deleted}
-    return [was for row in rows if (was := before.get(row.key)) and not was.deleted and was.id not in living]
+def _removed_rows(before: Map[str, _UsageRow], rows: list[_UsageRow]) -> list[_UsageRow]:
+    """Return the old rows that `rows` delete or replace, unless their IDs survive under another name."""
+    live_ids = {row.id for row in rows if not row.deleted}
+    return [old for row in rows if (old := before.get(row.key)) and not old.deleted and old.id not in live_ids]
 
 
-def rolled_up(cluster: Cluster) -> dict[int, Bill]:
-    """By association: its bill and those of all below it."""
-    found: dict[int, Bill] = {}
-    for own, above in _lineages(cluster):
-        for bill in (found.setdefault(each, {}) for each in above):
-            for key, seconds in cluster.usage[own].items():
-                bill[key] = bill.get(key, 0.0) + seconds
-    return found
+def subtree_usage(cluster: Cluster) -> dict[int, TresSeconds]:
+    """Return the usage of each association ID, including that of its descendants."""
+    totals: dict[int, TresSeconds] = {}
+    for assoc_id, ancestors in _lineages(cluster):
+        for used in (totals.setdefault(item, {}) for item in ancestors):
+            for key, seconds in cluster.usage[assoc_id].items():
+                used[key] = used.get(key, 0.0) + seconds
+    return totals
 
 
 def _lineages(cluster: Cluster) -> Iterator[tuple[int, list[int]]]:
-    registry, here = cluster.registry, lowered(cluster.settings.cluster_name)
-    rows = {row.id: row for row in registry.associations.values() if row.id in cluster.usage and row.cluster == here}
-    return ((own, [each.id for each in registry.lineage(rows[own])]) for own in sorted(rows))
+    """Yield each association ID that has usage, with the IDs from it up to the root."""
+    registry, cluster_name = cluster.registry, ascii_lower(cluster.settings.cluster_name)
+    rows = {
+        row.id: row for row in registry.associations.values() if row.id in cluster.usage and row.cluster == cluster_name
+    }
+    return ((assoc_id, [item.id for item in registry.lineage(rows[assoc_id])]) for assoc_id in sorted(rows))

@@ -1,38 +1,43 @@
-"""What an operator sets in a job holds though its user could not have asked for it: that is how a site makes an
-exception for one job. It lasts until somebody else changes what it was made for."""
+"""Operator overrides of limits for a single job.
+
+A value that an operator sets applies even if the job's owner could not have requested it. The override lasts until a
+non-operator changes a related field.
+"""
 
 from collections.abc import Collection
 
-from flurm.core.places.wanted import Wanted
-from flurm.core.policy.limits import Bound, Measure
+from flurm.core.places.wanted import ResourceRequest
+from flurm.core.policy.limits import AppliedLimit, Measure
 from flurm.core.policy.tres import WALL
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.registry import CPU, MEMORY
 
 TIME, QOS = "time", "qos"
-_WHOSE = frozenset({"account", "qos", "partitions"})
-_SIZE = _WHOSE | {*Wanted._fields} - {"time_limit_min"}
-_WAIVERS = (
-    # its name, the fields by which an operator makes it, those by which anybody else ends it
-    (TIME, {"time_limit_min"}, _WHOSE | {"time_limit_min"}),
-    ("cpu", {"min_cpus", "num_tasks"}, _SIZE),
-    ("mem", {"memory_per_cpu_mib", "memory_per_node_mib"}, _SIZE),
+_LIMIT_KEY_FIELDS = frozenset({"account", "qos", "partitions"})
+_SIZE_FIELDS = _LIMIT_KEY_FIELDS | {*ResourceRequest._fields} - {"time_limit_min"}
+_OVERRIDES = (
+    # (name, fields whose change by an operator creates it, fields whose change by anyone else ends it)
+    (TIME, {"time_limit_min"}, _LIMIT_KEY_FIELDS | {"time_limit_min"}),
+    ("cpu", {"min_cpus", "num_tasks"}, _SIZE_FIELDS),
+    ("mem", {"memory_per_cpu_mib", "memory_per_node_mib"}, _SIZE_FIELDS),
     (QOS, {"qos"}, frozenset({"account", "qos"})),
 )
-_AMOUNTS = Measure.SIZE, Measure.SIZE_ON_A_NODE, Measure.LEAST_SIZE, Measure.HELD
+_AMOUNT_MEASURES = Measure.SIZE, Measure.SIZE_PER_NODE, Measure.MIN_SIZE, Measure.HELD
 
 
-def after_a_change(spec: JobSpec, fields: Collection[str], *, by_operator: bool) -> JobSpec:
-    """The job with the waivers that it has once these fields were changed."""
+def update_overrides(spec: JobSpec, fields: Collection[str], *, by_operator: bool) -> JobSpec:
+    """Return the spec with its limit overrides updated after a change to these fields."""
     if by_operator:
-        names = (name for name, making, _ in _WAIVERS if name in spec.waivers or not making.isdisjoint(fields))
+        names = (
+            name for name, creating, _ in _OVERRIDES if name in spec.limit_overrides or not creating.isdisjoint(fields)
+        )
     else:
-        names = (name for name, _, ending in _WAIVERS if name in spec.waivers and ending.isdisjoint(fields))
-    return spec.with_(waivers=tuple(names))
+        names = (name for name, _, ending in _OVERRIDES if name in spec.limit_overrides and ending.isdisjoint(fields))
+    return spec.with_(limit_overrides=tuple(names))
 
 
-def is_waived(bound: Bound, waivers: tuple[str, ...]) -> bool:
-    """Whether a limit does not hold for a job. Those on the minutes of a TRES and on numbers of jobs always do."""
+def is_overridden(bound: AppliedLimit, overrides: tuple[str, ...]) -> bool:
+    """Return whether an override exempts a job from a limit. TRES-minute and job count limits always apply."""
     if bound.tres == WALL:
-        return TIME in waivers and bound.limit.measure is Measure.MINUTES
-    return {CPU: "cpu", MEMORY: "mem"}.get(bound.tres) in waivers and bound.limit.measure in _AMOUNTS
+        return TIME in overrides and bound.limit.measure is Measure.MINUTES
+    return {CPU: "cpu", MEMORY: "mem"}.get(bound.tres) in overrides and bound.limit.measure in _AMOUNT_MEASURES

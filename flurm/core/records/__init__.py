@@ -1,1 +1,5 @@
-"""What a cluster is: its records, the tables that hold them with their indexes, and their bytes."""
+"""The cluster's data model: immutable records, the tables and indexes that hold them, and their encoding.
+
+Start with `cluster` (the whole state), then `jobs` and `nodes`. `tables` updates the state and keeps its indexes
+consistent.
+"""

@@ -1,8 +1,9 @@
-"""Who waits for whom: an index beside the jobs, so that a change of one job costs only those that wait for it.
+"""Reverse dependency index, so that a change to a job re-evaluates only the jobs that depend on it.
 
-A job waits for job ids (of single jobs, of arrays) or, as a singleton, for its namesakes. `Cluster.awaited` has the
-waiting jobs by that; `Cluster.stirred` what has changed of it since somebody looked, which `apply` has done at the end
-of each command (`flurm.core.jobs.dependents`). Of an array both also say which tasks: thousands may wait for one each.
+A dependency targets a job ID (of a single job or an array) or, for a singleton, a user and job name. `Cluster.awaited`
+maps each target to its dependent jobs. `Cluster.stirred` holds the targets that have changed and is processed at the
+end of each command (`flurm.core.jobs.dependents`). For arrays, both also record the tasks involved, because thousands
+of jobs may each depend on one task.
 """
 
 from collections import Counter
@@ -13,82 +14,103 @@ from immutables import Map
 
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Dependency, Job
-from flurm.core.records.members import tasks_of
-from flurm.core.records.namesakes import name_of
+from flurm.core.records.members import array_task_mask
+from flurm.core.records.namesakes import singleton_key
 
 SINGLETON, AFTERCORR = "singleton", "aftercorr"
-Awaited = int | tuple[int, str]
-"""A job id, or a user with the name of his jobs."""
-Waiting = Map[Awaited, Map[int, int]]
-"""By what is waited for: the ids of the waiting jobs, each with the one task that matters to it, or `ALL`."""
-ALL = -1
-"""Also as a mask of tasks."""
+DependencyTarget = int | tuple[int, str]
+"""A job ID, or the (uid, job name) of a singleton dependency."""
+DependencyIndex = Map[DependencyTarget, Map[int, int]]
+"""Maps a target to its dependent job IDs, each with the one array task that it needs, or `ALL_TASKS`."""
+ALL_TASKS = -1
+"""Also valid as a task mask with every bit set."""
 
 
 _JOB_ID = attrgetter("job_id")
 _NO_JOB = 0
-"""What a singleton's condition has there."""
+"""The `job_id` of a singleton dependency."""
 
 
-def awaited_by(job: Job, dependency: Dependency) -> Awaited:
-    """What a job waits for with this condition."""
-    return name_of(job) if dependency.kind == SINGLETON else dependency.job_id
+def dependency_target(job: Job, dependency: Dependency) -> DependencyTarget:
+    """Return the index key that a job's dependency refers to."""
+    return singleton_key(job) if dependency.kind == SINGLETON else dependency.job_id
 
 
-def with_job(waiting: Waiting, before: Job | None, job: Job | None) -> Waiting:
-    """The index after a job has changed; None: it was not there, or is gone."""
+def update_dependency_index(index: DependencyIndex, before: Job | None, job: Job | None) -> DependencyIndex:
+    """Return the index updated for a changed job.
+
+    `before` is None for a new job, and `job` is None for a removed one.
+    """
     if not (before is not None and before.dependencies) and not (job is not None and job.dependencies):
-        return waiting
-    old, new = _all_awaited(before), _all_awaited(job)
+        return index
+    old, new = _dependency_targets(before), _dependency_targets(job)
     if old == new:
-        return waiting
+        return index
     for key in old.keys() - new.keys():
-        left = waiting[key].delete(before.id)  # type: ignore[union-attr]
-        waiting = waiting.set(key, left) if left else waiting.delete(key)
+        remaining = index[key].delete(before.id)  # type: ignore[union-attr]
+        index = index.set(key, remaining) if remaining else index.delete(key)
     for key, task in new.items() - old.items():
-        waiting = waiting.set(key, waiting.get(key, Map()).set(job.id, task))  # type: ignore[union-attr]
-    return waiting
+        index = index.set(key, index.get(key, Map()).set(job.id, task))  # type: ignore[union-attr]
+    return index
 
 
-def _all_awaited(job: Job | None) -> dict[Awaited, int]:
+def _dependency_targets(job: Job | None) -> dict[DependencyTarget, int]:
+    """Map each target that a pending job depends on to the array task it needs, or `ALL_TASKS`."""
     if job is None or not job.dependencies or job.state is not JobState.PENDING:
         return {}
-    found: dict[Awaited, int] = dict.fromkeys(map(_JOB_ID, job.dependencies), ALL)
-    if found.pop(_NO_JOB, None):
-        found[name_of(job)] = ALL
-    own = None if job.array is None else job.array.task_id
-    if of_tasks := [each for each in job.dependencies if each.task_id is not None or each.kind == AFTERCORR]:
-        times = Counter(map(_JOB_ID, job.dependencies))
-        for each in of_tasks:
-            task = own if each.whole_array else each.task_id
-            found[each.job_id] = ALL if task is None or times[each.job_id] > 1 else task
-    return found
+    targets: dict[DependencyTarget, int] = dict.fromkeys(map(_JOB_ID, job.dependencies), ALL_TASKS)
+    if targets.pop(_NO_JOB, None):
+        targets[singleton_key(job)] = ALL_TASKS
+    own_task_id = None if job.array is None else job.array.task_id
+    if task_dependencies := [
+        dependency for dependency in job.dependencies if dependency.task_id is not None or dependency.kind == AFTERCORR
+    ]:
+        counts = Counter(map(_JOB_ID, job.dependencies))
+        for dependency in task_dependencies:
+            task = own_task_id if dependency.whole_array else dependency.task_id
+            targets[dependency.job_id] = ALL_TASKS if task is None or counts[dependency.job_id] > 1 else task
+    return targets
 
 
-def stirred_by(waiting: Waiting, before: Job | None, job: Job) -> Iterator[tuple[Awaited, int]]:
-    """What somebody waits for of this job that has changed, and the mask of the tasks that have."""
-    if not waiting:
+def changed_targets(index: DependencyIndex, before: Job | None, job: Job) -> Iterator[tuple[DependencyTarget, int]]:
+    """Yield (target, mask of changed tasks) for each indexed target affected by a job's change."""
+    if not index:
         return
-    was, now = (0, _tasks(job)) if before is None else (_tasks(before), _tasks(job))
-    tasks = was ^ now if before is not None and _condition(before) == _condition(job) else was | now
-    for each in (before, job) if tasks else ():
-        if each is not None:
-            yield from ((key, tasks) for key in _known_as(each) if key in waiting)
-    if before is not None and tasks:  # a namesake that is submitted lets no singleton go
-        yield from ((name, ALL) for name in (name_of(before), name_of(job)) if name in waiting)
+    old_tasks, new_tasks = (0, _task_mask(job)) if before is None else (_task_mask(before), _task_mask(job))
+    tasks = (
+        old_tasks ^ new_tasks
+        if before is not None and _dependency_state(before) == _dependency_state(job)
+        else old_tasks | new_tasks
+    )
+    for record in (before, job) if tasks else ():
+        if record is not None:
+            yield from ((key, tasks) for key in _target_ids(record) if key in index)
+    if before is not None and tasks:  # Submitting a job of the same name cannot release a singleton.
+        yield from ((name, ALL_TASKS) for name in (singleton_key(before), singleton_key(job)) if name in index)
 
 
-def _tasks(job: Job) -> int:
-    return ALL if job.array is None else tasks_of(job) or ALL
+def _task_mask(job: Job) -> int:
+    """Return the mask of array tasks in a job record, or `ALL_TASKS` if it has none."""
+    return ALL_TASKS if job.array is None else array_task_mask(job) or ALL_TASKS
 
 
-def _condition(job: Job) -> tuple[object, ...]:
-    """All of a job that a dependency may ask for, but for the tasks that it stands for."""
-    is_rest = job.array is not None and job.array.task_id is None
-    return job.state, job.start_s, job.completing, job.is_completing, job.script.name, is_rest, job.parts, job.buffer
+def _dependency_state(job: Job) -> tuple[object, ...]:
+    """Return the job attributes that a dependency can test, except for the task mask."""
+    is_meta_record = job.array is not None and job.array.task_id is None
+    return (
+        job.state,
+        job.start_s,
+        job.completing,
+        job.is_completing,
+        job.script.name,
+        is_meta_record,
+        job.het_components,
+        job.buffer,
+    )
 
 
-def _known_as(job: Job) -> Iterator[Awaited]:
+def _target_ids(job: Job) -> Iterator[DependencyTarget]:
+    """Yield the IDs by which a dependency can refer to a job: its own and its array's."""
     yield job.id
     if job.array is not None:
         yield job.array.job_id

@@ -1,7 +1,7 @@
-"""Sets of nodes, of cores and of array tasks as whole numbers: bit i is the member with index i.
+"""Sets of nodes, cores and array tasks as integer bitmasks: bit i is the member with index i.
 
-They have as many bits as there are members, and no format that FLURM writes has numbers of more than 64. So a field of
-a record that holds one is a `Mask`, and a `Mask` is bytes wherever it is written down (`flurm.core.records.encoding`).
+A mask can have any length, but FLURM's storage formats limit integers to 64 bits. Record fields therefore use the type
+`Mask`, which is serialized as bytes (`flurm.core.records.encoding`).
 """
 
 from typing import TYPE_CHECKING
@@ -13,31 +13,31 @@ if TYPE_CHECKING:
 else:
 
     class Mask(int):
-        """A number that is a set. Whoever works one out from others gets an int, which `keep_mask` makes a Mask."""
+        """An integer used as a bit set. Arithmetic returns a plain int; see `coerce_mask_field`."""
 
         __slots__ = ()
 
 
-_SMALL = tuple(Mask(bits) for bits in range(257))
-EMPTY = _SMALL[0]
-"""The empty set; a field that is left out of what is written down has this very one as its default."""
+_SMALL_MASKS = tuple(Mask(bits) for bits in range(257))
+EMPTY = _SMALL_MASKS[0]
+"""The empty set. A field must hold this exact object to be omitted from the encoding as a default."""
 
 
 def as_mask(bits: int) -> Mask:
-    """The set as records hold it: small ones are shared."""
-    return _SMALL[bits] if 0 <= bits <= 256 else Mask(bits)
+    """Convert an integer to a `Mask`, reusing shared instances for small values."""
+    return _SMALL_MASKS[bits] if 0 <= bits <= 256 else Mask(bits)
 
 
-def keep_mask(record: msgspec.Struct, field: str) -> None:
-    """Make a mask of the plain number that a new record was given.
+def coerce_mask_field(record: msgspec.Struct, field: str) -> None:
+    """Convert an integer field of a newly created record to a `Mask` in place.
 
-    Its `__post_init__` calls this, and only where it has to: records are made by the ten thousand.
+    Call it from `__post_init__`, and only when necessary: records are created by the tens of thousands.
     """
     msgspec.structs.force_setattr(record, field, as_mask(getattr(record, field)))
 
 
-def lowest(mask: int, count: int) -> int:
-    """The lowest `count` set bits, or all where there are no more."""
+def lowest_bits(mask: int, count: int) -> int:
+    """Return a mask of the lowest `count` set bits, or the whole mask if it has no more."""
     if count >= mask.bit_count():
         return mask
     if count == 1:
@@ -48,31 +48,32 @@ def lowest(mask: int, count: int) -> int:
     return mask & ~rest
 
 
-def bits_of(mask: int) -> list[int]:
-    """Positions of the set bits, lowest first."""
-    if mask.bit_length() > _LONG and mask.bit_count() > _FEW:
-        return _bits_of_long(mask)
-    found = []
+def bit_indexes(mask: int) -> list[int]:
+    """Return the positions of the set bits, lowest first."""
+    if mask.bit_length() > _LONG_MASK_BITS and mask.bit_count() > _MAX_SPARSE_BITS:
+        return _bit_indexes_by_word(mask)
+    positions = []
     while mask:
         low = mask & -mask
-        found.append(low.bit_length() - 1)
+        positions.append(low.bit_length() - 1)
         mask ^= low
-    return found
+    return positions
 
 
-_LONG = 256
-"""Bits from which on it pays to take a number apart: each step of arithmetic on it copies all of it."""
-_FEW = 8
-"""So many members are found sooner by arithmetic all the same: most jobs have one node, of however many."""
+_LONG_MASK_BITS = 256
+"""Longer masks are split into words first, because each arithmetic operation copies the whole integer."""
+_MAX_SPARSE_BITS = 8
+"""With this few set bits, plain arithmetic is faster even for a long mask. Most jobs use one node."""
 
 
-def _bits_of_long(mask: int) -> list[int]:
+def _bit_indexes_by_word(mask: int) -> list[int]:
+    """Return the positions of the set bits of a long mask, scanning 64 bits at a time."""
     data = mask.to_bytes((mask.bit_length() + 7) // 8, "little")
-    found = []
-    for place in range(0, len(data), 8):
-        word = int.from_bytes(data[place : place + 8], "little")
+    positions = []
+    for offset in range(0, len(data), 8):
+        word = int.from_bytes(data[offset : offset + 8], "little")
         while word:
             low = word & -word
-            found.append(place * 8 + low.bit_length() - 1)
+            positions.append(offset * 8 + low.bit_length() - 1)
             word ^= low
-    return found
+    return positions

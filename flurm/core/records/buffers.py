@@ -1,6 +1,8 @@
-"""Burst buffers: what a site says of them, its pools, and the buffer of one job. See `flurm.core.buffers`."""
+"""Burst buffer records: configuration, pools and per-job state. See `flurm.core.buffers`."""
 
 from enum import StrEnum
+
+import msgspec
 
 from flurm.core.records.record import Record
 
@@ -8,8 +10,8 @@ PLUGIN = "burst_buffer/lua"
 TRES = "bb/lua"
 
 
-class Stage(StrEnum):
-    """How far a job's buffer is, as clients print it."""
+class BufferStage(StrEnum):
+    """The state of a job's burst buffer, as clients print it."""
 
     PENDING = "pending"
     STAGING_IN = "staging-in"
@@ -22,8 +24,8 @@ class Stage(StrEnum):
     COMPLETE = "complete"
 
 
-class Function(StrEnum):
-    """What a site's script can do."""
+class BufferFunction(StrEnum):
+    """The functions of the site's burst buffer Lua script."""
 
     POOLS = "slurm_bb_pools"
     JOB_PROCESS = "slurm_bb_job_process"
@@ -40,13 +42,13 @@ class Function(StrEnum):
     GET_STATUS = "slurm_bb_get_status"
 
 
-class BufferTerms(Record, frozen=True):
-    """What burst_buffer.conf(5) says."""
+class BurstBufferSettings(Record, frozen=True):
+    """The settings from burst_buffer.conf(5)."""
 
     directive: str = "BB_LUA"
     allowed_users: tuple[str, ...] = ()
     denied_users: tuple[str, ...] = ()
-    """Both by name or number."""
+    """Both lists contain user names or uids."""
     is_private: bool = False
     tears_down_failures: bool = False
     poll_s: int = 15
@@ -54,72 +56,72 @@ class BufferTerms(Record, frozen=True):
     stage_out_s: int = 86_400
     validate_s: int = 5
     other_s: int = 300
-    """How long functions may take; 0: for ever."""
+    """These four fields are timeouts for script functions; 0 means no limit."""
     staged_tasks: int = 10
-    """So many waiting tasks of one array may have buffers (bb_array_stage_cnt)."""
+    """Maximum number of pending tasks of one array that may have buffers (bb_array_stage_cnt)."""
 
 
-class Pool(Record, frozen=True):
-    """Room for buffers, in bytes."""
+class BufferPool(Record, frozen=True):
+    """A burst buffer storage pool. Sizes are in bytes."""
 
     name: str
     total: int = 0
     granularity: int = 1
     unfree: int | None = None
-    """What the script has last said is taken, by whomever, and what has come and gone since; None: it does not say."""
+    """Total usage last reported by the script, adjusted for changes since. None if it is not reported."""
     used: int = 0
-    """By the buffers of jobs."""
+    """Space allocated to the buffers of jobs."""
 
     @property
-    def taken(self) -> int:
-        """What is not to be had."""
+    def unavailable_bytes(self) -> int:
+        """The space that is not available for new buffers."""
         return max(self.used, self.unfree or 0)
 
-    def rounded(self, size: int) -> int:
-        """What a buffer of this size takes."""
+    def round_up(self, size: int) -> int:
+        """Round a buffer size up to the pool's granularity."""
         return -(-size // self.granularity) * self.granularity
 
 
-class Pools(Record, frozen=True):
-    """What the script has said there is."""
+class BufferPools(Record, frozen=True):
+    """The pools reported by the burst buffer script, and the state of the last query."""
 
-    known: tuple[Pool, ...] | None = None
-    """None until it has answered."""
-    asked_s: int = 0
+    known: tuple[BufferPool, ...] | None = None
+    """None until the script has responded."""
+    polled_s: int = msgspec.field(default=0, name="asked_s")
     run: int = 0
-    """The last question, by its number in `Cluster.programs`."""
+    """The ID of the last query in `Cluster.programs`."""
 
-    def named(self, name: str | None) -> Pool | None:
-        """The pool of this name."""
+    def find(self, name: str | None) -> BufferPool | None:
+        """Return the pool with this name, or None."""
         return next((pool for pool in self.known or () if pool.name == name), None)
 
 
-class Buffer(Record, frozen=True):
-    """That of a job, from its first stage-in on."""
+class BurstBuffer(Record, frozen=True):
+    """A job's burst buffer. The record exists from the first stage-in."""
 
-    stage: Stage = Stage.STAGING_IN
+    stage: BufferStage = BufferStage.STAGING_IN
     size: int = 0
     created_s: int = 0
-    function: Function | None = None
-    """The one that runs, is to run again, or has failed."""
+    function: BufferFunction | None = None
+    """The script function that is running, awaits a retry, or has failed."""
     run: int = 0
-    """Its number in `Cluster.programs`; 0 where it does not run."""
+    """The function's ID in `Cluster.programs`; 0 if it is not running."""
     since_s: int = 0
-    """When it was first called."""
-    again_s: int = 0
-    """When it is to be called again; 0: never."""
+    """When the function was first called."""
+    retry_s: int = msgspec.field(default=0, name="again_s")
+    """When to call the function again; 0 means never."""
     tries: int = 0
-    """How often it has failed."""
+    """The number of failed calls."""
     in_hurry: bool = False
-    """Its data are not wanted."""
+    """Whether the buffer's data may be discarded."""
     variables: tuple[str, ...] = ()
     """NAME=value for the job's environment."""
-    false_starts: int = 0
-    """How often slurm_bb_pre_run has failed for the job."""
+    pre_run_failures: int = msgspec.field(default=0, name="false_starts")
+    """The number of slurm_bb_pre_run failures for the job."""
     failures: tuple[tuple[int, str], ...] = ()
-    """When what went wrong: the job's SystemComment."""
+    """The time and message of each failure, shown in the job's SystemComment."""
 
     @property
     def has_failed(self) -> bool:
-        """Whether it is kept as a function left it that failed."""
-        return self.function is not None and not (self.run or self.again_s)
+        """Whether a script function failed with no retry scheduled, leaving the buffer as it was."""
+        return self.function is not None and not (self.run or self.retry_s)

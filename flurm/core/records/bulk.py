@@ -1,7 +1,7 @@
-"""Room for long texts: what users write of their jobs is kept in memory and in every snapshot.
+"""Cluster-wide budget for the user-supplied strings of jobs, which stay in memory and in snapshots.
 
-A job may have megabytes of arguments, as a command line may. But thousands of such jobs would take all memory of a
-controller, and then of the next one. So large ones are counted, and have a bound together.
+A job may have megabytes of arguments, like any command line. Thousands of such jobs would exhaust the memory of one
+controller after another, so large jobs count against a shared limit.
 """
 
 from collections.abc import Callable
@@ -16,48 +16,50 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.record import Record
 
-SMALL = 16 * 1024
-"""Characters of all texts of a job; one with no more is not counted."""
-MOST = 1 << 30
-"""Characters of all large jobs together."""
+MAX_UNCOUNTED_CHARS = 16 * 1024
+"""A job whose strings total at most this many characters does not count against the budget."""
+MAX_TOTAL_CHARS = 1 << 30
+"""The budget for all large jobs together."""
 
 
-Texts = Callable[[Record], tuple[Any, ...]]
+FieldGetter = Callable[[Record], tuple[Any, ...]]
 
 
-def _getters(kind: type[Record]) -> tuple[Texts, Texts]:
-    """What gives the texts of a record, and its lists of texts."""
-    named = {field.name: repr(field.type) for field in msgspec.structs.fields(kind) if "str" in repr(field.type)}
-    lists = [name for name, written in named.items() if "tuple" in written]
-    texts = attrgetter(*(name for name in named if name not in lists))
-    return texts, lambda record: tuple([getattr(record, name) for name in lists])
+def _string_getters(record_type: type[Record]) -> tuple[FieldGetter, FieldGetter]:
+    """Return getters for a record type's string fields and for its tuple-of-string fields."""
+    field_types = {
+        field.name: repr(field.type) for field in msgspec.structs.fields(record_type) if "str" in repr(field.type)
+    }
+    tuple_fields = [name for name, type_repr in field_types.items() if "tuple" in type_repr]
+    get_strings = attrgetter(*(name for name in field_types if name not in tuple_fields))
+    return get_strings, lambda record: tuple([getattr(record, name) for name in tuple_fields])
 
 
-_OF_SPEC, _OF_SCRIPT = _getters(JobSpec), _getters(Script)
+_SPEC_GETTERS, _SCRIPT_GETTERS = _string_getters(JobSpec), _string_getters(Script)
 
 
-def size_of(spec: JobSpec, script: Script) -> int:
-    """The characters of all texts."""
-    return size_of_spec(spec) + _size(script, *_OF_SCRIPT)
+def job_text_size(spec: JobSpec, script: Script) -> int:
+    """Return the total length of all strings in a job's spec and script record."""
+    return spec_text_size(spec) + _text_size(script, *_SCRIPT_GETTERS)
 
 
-def size_of_spec(spec: JobSpec) -> int:
-    """The characters of those texts that jobs may share."""
-    return _size(spec, *_OF_SPEC)
+def spec_text_size(spec: JobSpec) -> int:
+    """Return the total length of the strings in a spec, which jobs may share."""
+    return _text_size(spec, *_SPEC_GETTERS)
 
 
-def _size(record: Record, texts: Texts, lists: Texts) -> int:
-    return sum(map(len, filter(None, chain(texts(record), *lists(record)))))
+def _text_size(record: Record, get_strings: FieldGetter, get_tuples: FieldGetter) -> int:
+    return sum(map(len, filter(None, chain(get_strings(record), *get_tuples(record)))))
 
 
-def counted(job: Job) -> int | None:
-    """What `Cluster.bulky` says of a job; None where it is small."""
-    size = size_of(job.spec, job.script)
-    return size if size > SMALL else None
+def budgeted_text_size(job: Job) -> int | None:
+    """Return a job's text size for `Cluster.bulky`, or None if it is too small to count."""
+    size = job_text_size(job.spec, job.script)
+    return size if size > MAX_UNCOUNTED_CHARS else None
 
 
-def has_room(cluster: Cluster, size: int, uid: int | None) -> bool:
+def fits_text_budget(cluster: Cluster, size: int, uid: int | None) -> bool:
     """Return whether `size` more characters fit into the pool. Without a `uid`, the pool's reserve is not used."""
-    if size <= SMALL or sum(cluster.bulky.values()) + size <= MOST:
+    if size <= MAX_UNCOUNTED_CHARS or sum(cluster.text_sizes.values()) + size <= MAX_TOTAL_CHARS:
         return True
-    return pools.admits_job(cluster, MOST, cluster.bulky, uid, size)
+    return pools.admits_job(cluster, MAX_TOTAL_CHARS, cluster.text_sizes, uid, size)

@@ -1,8 +1,8 @@
-"""What has changed between two states, found in a time that grows with the changes and not with the tables.
+"""Differences between two cluster states, in time proportional to the number of changes.
 
-A table is a tree, and a changed one shares with the old all branches that were not touched. The library does not show
-its branches, but the cycle collector is told what each object refers to. So both trees are walked level by level, and
-whatever they have in common is left aside, without knowing more of how they are built.
+A table is a persistent tree that shares all unchanged branches with its previous version. The library does not expose
+the branches, but `gc.get_referents` does. Both trees are walked level by level and shared objects are skipped, without
+further knowledge of their structure.
 """
 
 from collections.abc import Iterator
@@ -17,60 +17,66 @@ from immutables import Map
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.core.records.scheduling import Payer, Queued
+from flurm.core.records.scheduling import LimitKey, SubmittedCount
 
-__all__ = ["changed_jobs", "changed_nodes", "changed_payers"]
+__all__ = ["changed_jobs", "changed_limit_keys", "changed_nodes"]
 
 R = TypeVar("R")
-_AT_A_TIME = 64
-"""Branches of each table: what they refer to stays in the processor's cache."""
-_last: tuple[ref[Any], ref[Any], tuple[int, ...]] | None = None
-"""The queue and then the planner ask of the same two tables, which are not kept alive for that."""
+_BATCH_SIZE = 64
+"""Branches per table to expand at once, so that their children stay in the CPU cache."""
+_last_job_diff: tuple[ref[Any], ref[Any], tuple[int, ...]] | None = None
+"""The queue and then the planner compare the same two tables. Weak references avoid keeping them alive."""
 
 
 def changed_jobs(before: Cluster, after: Cluster) -> list[int]:
-    """Ids of those that have come or gone, or are not the very same record, in order."""
-    global _last
-    old, new, last = before.jobs, after.jobs, _last
+    """Return the sorted IDs of jobs that were added, removed or replaced by another record object."""
+    global _last_job_diff
+    old, new, last = before.jobs, after.jobs, _last_job_diff
     if last is None or last[0]() is not old or last[1]() is not new:
-        ids = sorted({job.id for job in _apart(old, new, Job)})
-        _last = last = ref(old), ref(new), tuple(compress(ids, map(is_not, map(old.get, ids), map(new.get, ids))))
+        ids = sorted({job.id for job in _unshared_records(old, new, Job)})
+        _last_job_diff = last = (
+            ref(old),
+            ref(new),
+            tuple(compress(ids, map(is_not, map(old.get, ids), map(new.get, ids)))),
+        )
     return list(last[2])
 
 
 def changed_nodes(before: Cluster, after: Cluster) -> list[str]:
-    """Likewise, by name."""
-    names = {node.name for node in _apart(before.nodes, after.nodes, Node)}
-    return [each for each in sorted(names) if before.nodes.get(each) is not after.nodes.get(each)]
+    """Return the sorted names of nodes that were added, removed or replaced by another record object."""
+    names = {node.name for node in _unshared_records(before.nodes, after.nodes, Node)}
+    return [name for name in sorted(names) if before.nodes.get(name) is not after.nodes.get(name)]
 
 
-def changed_payers(before: Map[Payer, Queued], after: Map[Payer, Queued]) -> set[Payer]:
-    """Those whose numbers differ in two tables of `Cluster.submitted`, and maybe a few more."""
-    return {each.payer for each in _apart(before, after, Queued)}
+def changed_limit_keys(before: Map[LimitKey, SubmittedCount], after: Map[LimitKey, SubmittedCount]) -> set[LimitKey]:
+    """Return a superset of the keys whose counts differ between two `Cluster.submitted` tables."""
+    return {item.limit_key for item in _unshared_records(before, after, SubmittedCount)}
 
 
-def _apart(one: object, other: object, kind: type[R]) -> Iterator[R]:
-    """The records that two tables do not have in the same place, and maybe a few more."""
-    leaves = kind, int, str, type
-    to_do = [] if one is other else [([one], [other])]
-    while to_do:
-        left, right = to_do.pop()
-        below = _not_shared(get_referents(*left), get_referents(*right))
-        yield from [each for side in below for each in side if isinstance(each, kind)]
-        left, right = ([each for each in side if not isinstance(each, leaves)] for side in below)
+def _unshared_records(old: object, new: object, record_type: type[R]) -> Iterator[R]:
+    """Yield the records that differ between two tables, and possibly a few unchanged ones."""
+    leaf_types = record_type, int, str, type
+    stack = [] if old is new else [([old], [new])]
+    while stack:
+        left, right = stack.pop()
+        children = _drop_shared(get_referents(*left), get_referents(*right))
+        yield from [item for side in children for item in side if isinstance(item, record_type)]
+        left, right = ([item for item in side if not isinstance(item, leaf_types)] for side in children)
         if len(left) == len(right):
-            to_do += (
-                (left[at : at + _AT_A_TIME], right[at : at + _AT_A_TIME]) for at in range(0, len(left), _AT_A_TIME)
+            stack += (
+                (left[start : start + _BATCH_SIZE], right[start : start + _BATCH_SIZE])
+                for start in range(0, len(left), _BATCH_SIZE)
             )
         else:
-            to_do.append((left, right))
+            stack.append((left, right))
 
 
-def _not_shared(left: list[object], right: list[object]) -> tuple[list[object], list[object]]:
-    if len(left) == len(right):  # near the root both have all branches, side by side
+def _drop_shared(left: list[object], right: list[object]) -> tuple[list[object], list[object]]:
+    """Return both lists without the objects that they have in common, compared by identity."""
+    if len(left) == len(right):  # Near the root, both trees are full and their branches line up.
         differs = [*map(is_not, left, right)]
         left, right = [*compress(left, differs)], [*compress(right, differs)]
-    in_left, in_right = {*map(id, left)}, {*map(id, right)}
-    if in_left.isdisjoint(in_right):
+    left_ids, right_ids = {*map(id, left)}, {*map(id, right)}
+    if left_ids.isdisjoint(right_ids):
         return left, right
-    return [each for each in left if id(each) not in in_right], [each for each in right if id(each) not in in_left]
+    return [item for item in left if id(item) not in right_ids], [item for item in right if id(item) not in left_ids]

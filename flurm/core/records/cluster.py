@@ -1,38 +1,40 @@
-"""What a cluster is: immutable records in immutable tables, such as those of `jobs`, `nodes` and `triggers`.
+"""The cluster state: immutable tables of immutable records, such as jobs, nodes and triggers.
 
-A `Cluster` is one value. Every change makes a new one that shares all it did not touch, so a reader keeps a reference
-and needs no lock, and a snapshot costs nothing. Times are whole seconds since the epoch, memory is in MiB, time limits
-are in minutes, `None` means "not given". Node sets and core sets are integers used as bitmaps: bit i of a node mask is
-the node with index i, bit i of a core mask is core i of that node.
+A `Cluster` is a single value. Each change creates a new one that shares all unchanged data, so readers need no lock and
+taking a snapshot is free.
+
+Times are whole seconds since the epoch, memory is in MiB, time limits are in minutes, and None means unset. Node and
+core sets are integer bitmasks: bit i is the node with index i, or core i of a node.
 """
 
 from typing import Any
 
+import msgspec
 from immutables import Map
 
 from flurm.core.effects import Reply
-from flurm.core.records.awaiting import Awaited
-from flurm.core.records.bits import bits_of
-from flurm.core.records.buffers import BufferTerms, Pools
+from flurm.core.records.awaiting import DependencyTarget
+from flurm.core.records.bits import bit_indexes
+from flurm.core.records.buffers import BufferPools, BurstBufferSettings
 from flurm.core.records.crontabs import Crontab
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
-from flurm.core.records.letters import Awaits, Claim, Letter, Line
+from flurm.core.records.letters import LockRequest, OutboxEntry, RemoteDependencies, SiblingChannel
 from flurm.core.records.mcs import Mcs
-from flurm.core.records.members import Members
-from flurm.core.records.namesakes import Namesakes
+from flurm.core.records.members import ArrayIndex
+from flurm.core.records.namesakes import SingletonIndex
 from flurm.core.records.nodes import Node, Partition, Switch
-from flurm.core.records.power import Begun, PowerSaving
+from flurm.core.records.power import PowerSaving, RecentPowerRuns
 from flurm.core.records.record import Index, Record
-from flurm.core.records.registry import FIRST, Registry
+from flurm.core.records.registry import INITIAL_REGISTRY, Registry
 from flurm.core.records.reservations import Reservation
-from flurm.core.records.scheduling import Payer, Queued, Ranking, Scheduling
+from flurm.core.records.scheduling import LimitKey, PriorityState, SchedulingSettings, SubmittedCount
 from flurm.core.records.steps import JobSteps
 from flurm.core.records.ties import Membership
 from flurm.core.records.triggers import Trigger, TriggerEvents
 
 
 class Settings(Record, frozen=True):
-    """Those parts of the configuration that decide how commands are applied."""
+    """The configuration settings that affect how commands are applied."""
 
     cluster_name: str = "cluster"
     slurm_user_id: int = 0
@@ -41,98 +43,98 @@ class Settings(Record, frozen=True):
     max_job_count: int = 100_000
     max_array_size: int = 1001
     max_node_count: int = 0
-    """Most nodes, dynamic ones included; 0: no more than are configured."""
+    """Maximum number of nodes, including dynamic ones; 0 allows only the configured number."""
     min_job_age_s: int = 300
     kill_wait_s: int = 30
     requeue_delay_s: int = 121
-    """A requeued job waits so long: node daemons refuse its credential until the old one is forgotten."""
+    """Delay before a requeued job can start. Nodes reject its new credential until the old one is purged."""
     over_time_limit_min: int = 0
     enforce_part_limits: str = "NO"
     """NO, ANY or ALL."""
     job_requeue: bool = True
     max_launch_failures: int = 5
-    """A job that could not be started so often waits for its user."""
+    """A job is held after this many failed launches."""
     requeue_exit: tuple[int, ...] = ()
-    """Exit codes with which a job begins anew."""
+    """Exit codes that requeue a job."""
     requeue_exit_hold: tuple[int, ...] = ()
-    """And those with which it waits, held, for its user."""
+    """Exit codes that requeue and hold a job."""
     default_memory_per_cpu_mib: int | None = None
     default_memory_per_node_mib: int | None = None
     max_memory_per_cpu_mib: int | None = None
     max_memory_per_node_mib: int | None = None
     memory_is_consumed: bool = True
     least_loaded: bool = False
-    """Whether nodes with the most free CPUs come first in all partitions."""
+    """Whether all partitions prefer the nodes with the most free CPUs."""
     kill_invalid_dependency: bool = False
     singletons_are_local: bool = False
-    """Whether namesakes on siblings do not count."""
+    """Whether singleton dependencies ignore jobs on federation siblings."""
     return_to_service: int = 1
     priority_type: str = "basic"
     user_may_top: bool = False
     licenses: str | None = None
-    """What there is, as slurm.conf has it; see flurm.core.places.licenses."""
+    """The configured licenses in slurm.conf syntax; see `flurm.core.places.licenses`."""
     switches: tuple[Switch, ...] = ()
-    """In the order of topology.conf; none: all nodes are equally far from each other."""
+    """In topology.conf order. Empty for a flat topology."""
     prolog_slurmctld: tuple[str, ...] = ()
     epilog_slurmctld: tuple[str, ...] = ()
     prolog_limit_s: int = 0
-    """PrologSlurmctld is killed after so long; 0: never."""
+    """Timeout for PrologSlurmctld; 0 means no limit."""
     epilog_limit_s: int = 0
     mail_program: str | None = None
     resume_timeout_s: int = 60
-    """A node that was told to reboot, or is powered up, must be there after so long."""
+    """Maximum time for a node to come up after a reboot or power-up request."""
     reboot_program: str | None = None
-    """Where reboots are the controller's task (SlurmctldParameters=reboot_from_controller): what it runs for them."""
+    """The program that the controller runs with SlurmctldParameters=reboot_from_controller."""
     user_triggers: bool = False
     """Whether users may set triggers (SlurmctldParameters=allow_user_triggers)."""
     cpus_per_gpu: int = 0
     memory_per_gpu_mib: int = 0
     selection: tuple[str, ...] = ()
-    """Words of SelectTypeParameters that say how cores are handed out; see flurm.core.places.demand."""
-    jobs_may_spare_cores: bool = False
+    """The SelectTypeParameters options that control core allocation; see `flurm.core.places.demand`."""
+    allows_spec_resources: bool = msgspec.field(default=False, name="jobs_may_spare_cores")
     keeps_partitions: bool = False
     keeps_partition_states: bool = False
-    """Whether these outlast a new configuration (ReconfigFlags)."""
+    """Whether partitions and their states survive a reconfiguration (ReconfigFlags)."""
     power: PowerSaving | None = None
-    buffers: BufferTerms | None = None
+    buffers: BurstBufferSettings | None = None
     awaits_prologs: bool = False
-    """Whether a job is ready only when each of its nodes has said that its Prolog is over."""
+    """Whether a job is ready only after all its nodes report that the Prolog has finished."""
     prolog_repeats_from: int = 0
-    """A slurmd with a lower protocol version may leave the Prolog out for a job that it has had just before."""
+    """A slurmd below this protocol version may skip the Prolog for a job that it ran just before."""
     users_delete_reservations: bool = False
-    """Whether every reservation is as one with USER_DELETE."""
+    """Whether all reservations behave as if they had the USER_DELETE flag."""
     jobs_may_shrink: bool = True
     takes_any_constraint: bool = False
     takes_any_preference: bool = False
     takes_any_license_count: bool = False
-    """Whether a job may ask for, or prefer, features that no node has yet, and for more of a license than there is."""
+    """Whether a job may require or prefer features that no node has yet, or request more licenses than exist."""
     mcs: Mcs | None = None
     """None without an MCSPlugin, and before machine version 3."""
 
 
-class Accounting(Record, frozen=True):
-    """What the configuration says of accounts."""
+class AccountingSettings(Record, frozen=True):
+    """The accounting configuration."""
 
-    keeper: str = "nobody"
-    """Who keeps them: "controllers", a "daemon", or "nobody"."""
-    is_named: bool = False
-    """Whether the cluster's slurm.conf tells of it: only then do jobs show accounts that they did not ask for."""
+    backend: str = msgspec.field(default="nobody", name="keeper")
+    """The accounting storage backend: "controllers", "daemon" or "nobody"."""
+    is_configured: bool = msgspec.field(default=False, name="is_named")
+    """Whether slurm.conf declares accounting. Only then do jobs show accounts that they did not request."""
     enforced: tuple[str, ...] = ()
     stored: tuple[str, ...] = ()
-    """The words of AccountingStorageEnforce, with those that follow from them, and of AccountingStoreFlags."""
+    """The options of AccountingStorageEnforce (including implied ones) and of AccountingStoreFlags."""
     tracks_wckeys: bool = False
     has_extern_steps: bool = False
     tracked: tuple[str, ...] = ()
-    """TRES beside the standard ones."""
+    """TRES tracked in addition to the standard ones."""
 
     @property
-    def has_limits(self) -> bool:
-        """Whether those of associations and QOS hold."""
+    def enforces_limits(self) -> bool:
+        """Whether association and QOS limits are enforced."""
         return "limits" in self.enforced
 
 
 class JoinToken(Record, frozen=True):
-    """What is left of a token with which nodes may join; the token itself is nowhere but with who was given it."""
+    """Metadata of a node join token. The token itself is not stored."""
 
     id: str
     created_s: int
@@ -140,178 +142,190 @@ class JoinToken(Record, frozen=True):
     uses: int
     """How many more nodes may join with it."""
     joined: tuple[str, ...] = ()
-    """The nodes that have."""
+    """The nodes that have joined with it."""
 
 
-class EndedLogins(Record, frozen=True):
-    """A user's tokens that count no more, by when they were made and end; and all that were made until some time."""
+class RevokedLogins(Record, frozen=True):
+    """A user's revoked login tokens.
+
+    `tokens` lists single tokens by creation and expiry time. All tokens created up to `made_until_s` are also revoked.
+    """
 
     tokens: tuple[tuple[int, int], ...] = ()
-    made_until_s: int = -1
+    issued_until_s: int = msgspec.field(default=-1, name="made_until_s")
 
 
 class Cluster(Record, frozen=True):
-    """The whole state. `version` rises by one with every applied command.
+    """The complete cluster state. `version` increases by one with each applied command.
 
-    A new table is a line here: snapshots hold each field but those marked as `Index`, which `tables.reindexed` makes.
+    To add a table, add a field here. Snapshots contain all fields except those marked `Index`, which
+    `tables.rebuild_indexes` derives.
     """
 
     settings: Settings = Settings()
     jobs: Map[int, Job] = Map()
     steps: Map[int, JobSteps] = Map()
-    """What `srun` runs in jobs, by job id."""
+    """Job steps by job ID."""
     nodes: Map[str, Node] = Map()
     node_order: tuple[str, ...] = ()
     """Node names by index."""
     partitions: Map[str, Partition] = Map()
     pending: Index[Map[int, int]] = Map()
-    """Ids of jobs that wait (value: submit time), so that planning need not look at the others."""
+    """Submit time by pending job ID, so that the scheduler can skip other jobs."""
     active: Index[Map[int, int]] = Map()
-    """Ids of jobs that hold resources: running, suspended or completing (value: before then the clock means nothing to
-    it; 0 for one that is suspended)."""
+    """IDs of running, suspended and completing jobs, each with the earliest time at which its deadlines need checking
+    (0 if suspended).
+    """
     ended: Index[Map[int, int]] = Map()
-    """Ids of jobs that are over (value: end time), until they are forgotten."""
+    """End time by finished job ID, until the job is purged."""
     timed: Index[Map[int, int]] = Map()
-    """Ids of waiting jobs for which time alone may change something."""
+    """IDs of pending jobs that the passage of time alone can affect."""
     dependent: Index[Map[int, int]] = Map()
-    """Ids of waiting jobs that have dependencies (value: how many)."""
+    """Number of dependencies by pending job ID, for jobs that have any."""
     conditions: Index[int] = 0
-    """How many all of them have."""
+    """The total number of dependencies of pending jobs."""
     planned: Index[Map[int, int]] = Map()
-    """Ids of waiting jobs that have `planned_nodes`."""
-    awaited: Index[Map[Awaited, Map[int, int]]] = Map()
-    """Ids of those jobs by what they wait for (flurm.core.records.awaiting)."""
-    namesakes: Index[Namesakes] = Map()
-    """Ids of jobs that wait or hold resources by user and name, see flurm.core.records.namesakes."""
-    stirred: Index[Map[Awaited, int]] = Map()
-    """What has changed of that within a command; nothing from one command to the next."""
-    moved_parts: Index[tuple[int, ...]] = ()
-    """Likewise: parts of heterogeneous jobs that have got another state."""
-    moved_buffers: Index[tuple[int, ...]] = ()
-    """Likewise: jobs with a burst buffer that were stored anew."""
-    bulky: Map[int, int] = Map()
-    """Ids of jobs with long texts (value: characters), see flurm.core.records.bulk."""
-    arrays: Index[Map[int, Members]] = Map()
+    """IDs of pending jobs that have `planned_nodes`."""
+    dependents_by_target: Index[Map[DependencyTarget, Map[int, int]]] = msgspec.field(default=Map(), name="awaited")
+    """Dependent job IDs by dependency target (`flurm.core.records.awaiting`)."""
+    singleton_index: Index[SingletonIndex] = msgspec.field(default=Map(), name="namesakes")
+    """IDs of pending and active jobs by user and job name (`flurm.core.records.namesakes`)."""
+    changed_targets: Index[Map[DependencyTarget, int]] = msgspec.field(default=Map(), name="stirred")
+    """Dependency targets changed by the current command. Empty between commands."""
+    changed_components: Index[tuple[int, ...]] = msgspec.field(default=(), name="moved_parts")
+    """Heterogeneous job components whose state the current command has changed."""
+    changed_buffers: Index[tuple[int, ...]] = msgspec.field(default=(), name="moved_buffers")
+    """Jobs with a burst buffer that the current command has updated."""
+    text_sizes: Map[int, int] = msgspec.field(default=Map(), name="bulky")
+    """Text size in characters by job ID, for large jobs (`flurm.core.records.bulk`)."""
+    arrays: Index[Map[int, ArrayIndex]] = Map()
     """The records of each array, by array job id."""
     tasks_without_record: Index[int] = 0
-    """Tasks of arrays that wait in one record with others, whose first has the record."""
+    """The number of pending array tasks in meta records, not counting the first task of each record."""
     fingerprint: str = ""
-    """Of the configuration that was last applied."""
+    """The fingerprint of the last applied configuration."""
     configured_s: int = 0
-    """When that was."""
+    """When that configuration was applied."""
     next_job_id: int = 1
     next_priority: int = HIGHEST_PRIORITY
     version: int = 0
     shape_version: int = 0
-    """Rises when what nodes are configured to be changes."""
+    """Increases when the node configuration changes."""
     jobs_changed_s: int = 0
     nodes_changed_s: int = 0
     partitions_changed_s: int = 0
     closed: str | None = None
-    """Why no new jobs are taken (`flurm drain`); None: they are."""
-    answers: Map[str, Reply] = Map()
-    """What was answered to the last commands that had a request id (flurm.core.answers)."""
-    answered: Map[int, str] = Map()
-    """Their request ids, numbered in order."""
-    answered_s: Map[int, int] = Map()
-    """When some of them were, by the same numbers."""
-    answers_given: int = 0
+    """The reason that submissions are disabled (`flurm drain`), or None if they are enabled."""
+    replies: Map[str, Reply] = msgspec.field(default=Map(), name="answers")
+    """Recent replies by request ID, for deduplication (`flurm.core.answers`)."""
+    reply_order: Map[int, str] = msgspec.field(default=Map(), name="answered")
+    """The request IDs of those replies by sequence number."""
+    reply_times_s: Map[int, int] = msgspec.field(default=Map(), name="answered_s")
+    """Reply times for some of those sequence numbers."""
+    reply_count: int = msgspec.field(default=0, name="answers_given")
     join_tokens: Map[str, JoinToken] = Map()
-    """By id; those that have expired go when the next one is made."""
-    ended_logins: Map[int, EndedLogins] = Map()
-    """By uid (flurm.core.logins)."""
+    """Join tokens by ID. Expired tokens are removed when a new one is created."""
+    revoked_logins: Map[int, RevokedLogins] = msgspec.field(default=Map(), name="ended_logins")
+    """Revoked logins by uid (`flurm.core.logins`)."""
     programs: Map[int, ProgramRun] = Map()
-    """Programs that the leader is to run, or runs (flurm.core.around.programs)."""
+    """Programs that are queued or running on the leader (`flurm.core.around.programs`)."""
     mails: Index[Map[int, int]] = Map()
-    """How many of them are mails, by the uid of their jobs."""
+    """The number of mail runs in `programs`, by the job owner's uid."""
     next_program: int = 1
     triggers: Map[int, Trigger] = Map()
     next_trigger: int = 1
     trigger_events: TriggerEvents | None = None
-    """What has happened since triggers were looked at last; only where there are any."""
+    """Events since triggers were last evaluated. Recorded only while triggers exist."""
     rebooting: Index[Map[str, int]] = Map()
-    """Nodes with a reboot before them or under way."""
-    resumed: Begun = ()
-    suspended: Begun = ()
-    """What counts against ResumeRate and SuspendRate."""
-    pools: Pools = Pools()
+    """Nodes with a reboot pending or in progress."""
+    resumed: RecentPowerRuns = ()
+    suspended: RecentPowerRuns = ()
+    """Recent power operations that count against ResumeRate and SuspendRate."""
+    pools: BufferPools = BufferPools()
     buffers: Map[int, int] = Map()
-    """Ids of jobs whose burst buffer has begun (value: when) and is not complete (flurm.core.buffers)."""
-    accounting: Accounting = Accounting()
-    own_registry: Registry = FIRST
+    """Creation time by job ID, for burst buffers that are not yet complete (`flurm.core.buffers`)."""
+    accounting: AccountingSettings = AccountingSettings()
+    own_registry: Registry = INITIAL_REGISTRY
     copied_registry: Registry = Registry()
-    """That of an accounting daemon, as far as it is about this cluster."""
+    """This cluster's copy of the relevant part of the accounting daemon's registry."""
     license_deficits: Map[str, int] = Map()
-    """How many of its share of a server's licenses others had when they were last counted (`places.licenses`)."""
+    """How much of this cluster's share of each remote license others were using at the last count."""
     usage: Map[int, dict[int, float]] = Map()
     qos_usage: Map[int, dict[int, float]] = Map()
-    """Seconds by TRES that jobs have cost, by the id of their association and QOS (`flurm.core.policy.usage`)."""
-    submitted: Index[Map[Payer, Queued]] = Map()
-    """What waits or runs, by payer, with his partitions joined by commas; only where limits hold."""
-    scheduling: Scheduling = Scheduling()
-    ranking: Ranking = Ranking()
+    """TRES-seconds used, by association ID and by QOS ID (`flurm.core.policy.usage`)."""
+    submitted: Index[Map[LimitKey, SubmittedCount]] = Map()
+    """Unfinished job counts by limit key, with partitions joined by commas. Empty unless limits are enforced."""
+    scheduling: SchedulingSettings = SchedulingSettings()
+    priority_state: PriorityState = msgspec.field(default=PriorityState(), name="ranking")
     reservations: Map[str, Reservation] = Map()
     next_reservation: int = 1
-    terms_version: int = 0
-    """Rises when a plan that was made before could break a reservation or a limit."""
+    limits_version: int = msgspec.field(default=0, name="terms_version")
+    """Increases when an earlier scheduling plan could violate a reservation or a limit."""
     crontabs: Map[int, Crontab] = Map()
-    """By uid."""
+    """Crontabs by uid."""
     federation: Membership | None = None
-    """What follows from the registry (`flurm.core.federation`); the next five are empty without one."""
-    lines: Map[int, Line] = Map()
-    """By the number of a sibling."""
-    letters: Map[int, Letter] = Map()
-    last_letter: int = 0
-    claims: Map[int, Claim] = Map()
-    watches: Map[int, Awaits] = Map()
-    """Both by the id of a sibling's job."""
+    """Derived from the registry (`flurm.core.federation`). If None, the next five fields are empty."""
+    sibling_channels: Map[int, SiblingChannel] = msgspec.field(default=Map(), name="lines")
+    """Message channel state by sibling cluster ID."""
+    sibling_outbox: Map[int, OutboxEntry] = msgspec.field(default=Map(), name="letters")
+    last_sibling_message: int = msgspec.field(default=0, name="last_letter")
+    lock_requests: Map[int, LockRequest] = msgspec.field(default=Map(), name="claims")
+    remote_dependencies: Map[int, RemoteDependencies] = msgspec.field(default=Map(), name="watches")
+    """Lock requests (`claims`) and remote dependencies (`watches`), by the ID of a sibling's job."""
     imported_s: int = 0
-    """Jobs that were submitted up to then have come from a slurmctld."""
+    """Jobs submitted up to this time were imported from slurmctld."""
     reported_index: int = 0
-    """An accounting daemon has all up to this entry of the log."""
+    """The accounting daemon has received all events up to this log index."""
     touched: Index[tuple[Any, ...] | None] = None
-    """While somebody watches a command (`flurm.core.watching`): the last job id or node name, and those before."""
+    """A linked list of changed job IDs and node names, newest first, while `flurm.core.watching` tracks a command."""
     machine_version: int = 1
-    """Which of the versions in `flurm.core.machine` says how commands are applied."""
+    """The state machine version that determines how commands are applied (`flurm.core.machine`)."""
 
     @property
     def registry(self) -> Registry:
-        """The one that counts."""
-        return self.copied_registry if self.accounting.keeper == "daemon" else self.own_registry
+        """The registry in effect: the copy from the accounting daemon if one is used, else the local one."""
+        return self.copied_registry if self.accounting.backend == "daemon" else self.own_registry
 
-    def touching(self, key: int | str) -> tuple[Any, ...] | None:
-        """`touched`, once this job or node has been."""
+    def touched_with(self, key: int | str) -> tuple[Any, ...] | None:
+        """Return `touched` with a job ID or node name added, or None if changes are not being tracked."""
         return None if self.touched is None else (key, self.touched)
 
     def active_jobs(self) -> list[Job]:
-        """Those that hold anything, by id."""
+        """Return the jobs that hold resources, sorted by ID."""
         return list(map(self.jobs.__getitem__, sorted(self.active)))
 
-    def parts_of(self, job: Job) -> list[Job]:
-        """All that is still known of its heterogeneous job; any other is its own only part."""
-        return [each for each in map(self.jobs.get, job.parts) if each and each.parts == job.parts] or [job]
+    def components_of(self, job: Job) -> list[Job]:
+        """Return the remaining components of a heterogeneous job, or `[job]` for an ordinary job."""
+        return [
+            other
+            for other in map(self.jobs.get, job.het_components)
+            if other and other.het_components == job.het_components
+        ] or [job]
 
     def node_at(self, index: int) -> Node:
-        """The node with this index."""
+        """Return the node with this index."""
         return self.nodes[self.node_order[index]]
 
     def nodes_in(self, mask: int) -> list[Node]:
-        """The nodes of a mask, in index order."""
-        return [self.node_at(index) for index in bits_of(mask)]
+        """Return the nodes in a mask, in index order."""
+        return [self.node_at(index) for index in bit_indexes(mask)]
 
     def names_in(self, mask: int) -> list[str]:
-        """The names of a mask's nodes, in index order."""
-        return [self.node_order[index] for index in bits_of(mask)]
+        """Return the names of the nodes in a mask, in index order."""
+        return [self.node_order[index] for index in bit_indexes(mask)]
 
     def names_by_share(self, job: Job) -> "list[str] | tuple[str, ...]":
-        """A job's nodes in the order of its shares, for what is told node by node. Its own list has the batch host
-        first and the order of its start; that one has to do where some of them are gone."""
+        """Return a job's node names in the order of its allocation's shares, for per-node output.
+
+        If some nodes no longer exist, fall back to `job.node_names`, which has the batch host first and keeps the order
+        from the job's start.
+        """
         if job.allocation is None or not 1 < len(job.node_names) == len(job.allocation.shares):
             return job.node_names
         return [self.node_order[share.node] for share in job.allocation.shares]
 
     def mask_of(self, names: "list[str] | tuple[str, ...]") -> int:
-        """The mask of these nodes. Raises KeyError for a name that is no node's."""
+        """Return the mask of the named nodes. Raises KeyError for an unknown name."""
         mask = 0
         for name in names:
             mask |= 1 << self.nodes[name].index

@@ -1,10 +1,10 @@
-"""What a crontab is (scrontab(1)): a user's text, and a job for each of its entries."""
+"""Records for scrontab(1): a user's crontab text and the job for each entry."""
 
 from flurm.core.records.record import Record
 
 
-class Recurrence(Record, frozen=True):
-    """When an entry is due: bit n stands for the number n, Sunday is 0."""
+class CronSchedule(Record, frozen=True):
+    """The schedule of a crontab entry. In each mask, bit n stands for the value n; Sunday is 0."""
 
     minutes: int
     hours: int
@@ -12,14 +12,14 @@ class Recurrence(Record, frozen=True):
     months: int
     weekdays: int
     either_day: bool = False
-    """Both kinds of day were named, and one is enough."""
+    """Whether both day of month and weekday were specified, so that matching either is enough."""
     lines: tuple[int, int] = (0, 0)
-    """Its first and its last in the text."""
+    """The entry's first and last line in the crontab."""
 
 
 class Crontab(Record, frozen=True):
-    """One user's."""
+    """One user's crontab."""
 
     text: str
-    entries: dict[int, Recurrence] = {}
-    """By job id."""
+    entries: dict[int, CronSchedule] = {}
+    """Schedules by job ID."""

@@ -1,7 +1,7 @@
-"""Records and commands as bytes, on disk and between controllers: msgpack, in which a `Mask` is bytes, lowest first,
-and a `Map` its pairs in the order of their keys, so that equal values have equal bytes.
+"""MessagePack encoding of records and commands, for storage and for traffic between controllers.
 
-The first release wrote masks as numbers, which ends at 64 nodes, cores or tasks; they are read as well.
+A `Mask` is encoded as little-endian bytes. A `Map` is encoded as pairs sorted by key, so that equal values produce
+equal bytes.
 """
 
 from typing import Any, TypeVar, get_args, get_origin
@@ -14,22 +14,23 @@ from flurm.core.records.bits import Mask, as_mask
 T = TypeVar("T")
 
 
-def encoder() -> msgspec.msgpack.Encoder:
-    """Writes anything that is made of records."""
-    return msgspec.msgpack.Encoder(enc_hook=_written)
+def make_encoder() -> msgspec.msgpack.Encoder:
+    """Create a MessagePack encoder for records and containers of records."""
+    return msgspec.msgpack.Encoder(enc_hook=_encode_hook)
 
 
-def decoder(kind: type[T] | Any) -> "msgspec.msgpack.Decoder[T]":
-    """Reads what `encoder` has written of this kind."""
-    return msgspec.msgpack.Decoder(kind, dec_hook=_read)
+def make_decoder(kind: type[T] | Any) -> "msgspec.msgpack.Decoder[T]":
+    """Create a MessagePack decoder for values of type `kind`."""
+    return msgspec.msgpack.Decoder(kind, dec_hook=_decode_hook)
 
 
-def plain(value: object) -> Any:
-    """Records as dictionaries, lists, texts and numbers, for people; masks are numbers of any size."""
-    return msgspec.to_builtins(value, str_keys=True, enc_hook=_number)
+def to_builtins(value: object) -> Any:
+    """Convert records to dicts, lists, strings and numbers for display. Masks become integers."""
+    return msgspec.to_builtins(value, str_keys=True, enc_hook=_builtins_hook)
 
 
-def _written(value: Any) -> object:
+def _encode_hook(value: Any) -> object:
+    """Convert a `Mask` to bytes or a `Map` to sorted pairs for msgspec."""
     if isinstance(value, Mask):
         return value.to_bytes((value.bit_length() + 7) // 8, "little")
     if isinstance(value, Map):
@@ -37,19 +38,22 @@ def _written(value: Any) -> object:
     raise NotImplementedError(f"cannot serialize a value of type {type(value).__name__}")
 
 
-def _read(kind: type, value: Any) -> Any:
+def _decode_hook(kind: type, value: Any) -> Any:
+    """Restore a `Map` or `Mask` from its encoded form for msgspec."""
     if get_origin(kind) is Map:
-        return Map(msgspec.convert(value, list[tuple[get_args(kind)]], dec_hook=_read))  # type: ignore[misc]
+        return Map(msgspec.convert(value, list[tuple[get_args(kind)]], dec_hook=_decode_hook))  # type: ignore[misc]
     if kind is not Mask:
-        return value  # a field for any value
+        return value  # The field accepts any value.
     if isinstance(value, bytes):
         return as_mask(int.from_bytes(value, "little"))
+    # The first release stored masks as integers, which limited them to 64 bits.
     if isinstance(value, int) and value >= 0:
         return as_mask(value)
     raise ValueError(f"expected a set encoded as a bitmask, found {value!r:.40}")
 
 
-def _number(value: Any) -> object:
+def _builtins_hook(value: Any) -> object:
+    """Convert a `Mask` to an int or a `Map` to a dict for msgspec."""
     if isinstance(value, Mask):
         return int(value)
     if isinstance(value, Map):

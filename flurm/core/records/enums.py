@@ -1,7 +1,7 @@
-"""The words of a cluster: job and node states, pending reasons, refusals.
+"""Enums for job, node and partition states, pending reasons and request errors.
 
-Names and numbers are Slurm's, because users know them. A `Refusal` is a value, never an exception: what the user
-asked for is not to be had, and its name is Slurm's error name, which the bridge turns into a number on the wire.
+Names and numbers match Slurm's. A `Refusal` is returned as a value, never raised. It holds Slurm's error name, which
+the bridge converts to a number on the wire.
 """
 
 from enum import IntEnum, IntFlag, StrEnum
@@ -25,12 +25,12 @@ class JobState(IntEnum):
 
     @property
     def is_finished(self) -> bool:
-        """Whether the job has left its resources or never gets any."""
+        """Whether this is a terminal state."""
         return self > JobState.SUSPENDED
 
 
 class JobFlag(IntFlag):
-    """What goes on beside the base state."""
+    """Flags that supplement a job's base state."""
 
     NONE = 0
     LAUNCH_FAILED = 0x100
@@ -47,7 +47,7 @@ class JobFlag(IntFlag):
 
 
 class NodeState(IntEnum):
-    """Base state of a node; ALLOCATED and MIXED are derived from what runs there and never stored."""
+    """Base state of a node. ALLOCATED and MIXED are derived from its jobs and never stored."""
 
     UNKNOWN = 0
     DOWN = 1
@@ -59,7 +59,7 @@ class NodeState(IntEnum):
 
 
 class NodeFlag(IntFlag):
-    """What goes on beside a node's base state."""
+    """Flags that supplement a node's base state."""
 
     NONE = 0
     CLOUD = 0x80
@@ -82,8 +82,8 @@ class NodeFlag(IntFlag):
     DYNAMIC_NORM = 0x4000000
 
 
-class Sleep(IntEnum):
-    """How far a node is from being there that comes when jobs want it; they take the nearest ones."""
+class SleepState(IntEnum):
+    """A node's power-saving state. Node selection prefers lower values."""
 
     AWAKE = 0
     WAKING = 1
@@ -91,7 +91,7 @@ class Sleep(IntEnum):
 
 
 class PartitionState(IntFlag):
-    """SUBMIT: takes new jobs; SCHEDULE: starts them (scontrol(1), partition State)."""
+    """A partition's state. Bit 0 allows submitting jobs and bit 1 allows starting them."""
 
     INACTIVE = 0
     DOWN = 1
@@ -133,7 +133,7 @@ class Reason(StrEnum):
     OUT_OF_MEMORY = "OutOfMemory"
     TOO_MUCH_MEMORY = "MaxMemPerLimit"
     LIMIT = "AccountingPolicy"
-    """Which one, the text beside it says (`flurm.core.policy.limits`)."""
+    """The reason text names the specific limit (`flurm.core.policy.limits`)."""
     INVALID_ACCOUNT = "InvalidAccount"
     INVALID_QOS = "InvalidQOS"
     QOS_NOT_ALLOWED = "QOSNotAllowed"
@@ -148,7 +148,7 @@ class Reason(StrEnum):
 
 
 class Refusal(StrEnum):
-    """Why a request is turned down; the value is the name of Slurm's error number."""
+    """The error code of a rejected request. The value is the name of Slurm's error number."""
 
     ACCESS_DENIED = "ESLURM_ACCESS_DENIED"
     PERMISSION = "EACCES"

@@ -1,7 +1,8 @@
-"""Generic resources (GRES): what a node has of them, and what of that a job or a step is granted.
+"""Generic resource (GRES) records: a node's devices and the amounts allocated to jobs and steps.
 
-A card is a `Device` with an index, its place among the node's devices of that name; what is only counted is one device
-without. Shards and MPS percentages are parts of the GPU with their index, which is given whole or in parts, never both.
+A physical device has an index among the node's devices of the same name. A count-only GRES is one `Device` without an
+index. Shards and MPS percentages share the GPU that has their index. A GPU is allocated either whole or shared, never
+both.
 """
 
 import re
@@ -9,47 +10,47 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import lru_cache
 
-from flurm.core.records.bits import EMPTY, Mask, keep_mask
+from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.record import Record
 
 GPU, MPS, SHARD = "gpu", "mps", "shard"
-PARTS = (MPS, SHARD)
-COUNTED = -1
-"""In the place of an index."""
+SHARED_GRES = (MPS, SHARD)
+NO_INDEX = -1
+"""The index of a count-only GRES."""
 _COUNT = re.compile(r"([0-9]{1,18})(?:([kmgtp])(b|ib)?)?")
 _SOCKETS = re.compile(r"\([^)]*\)")
 
 
 class Grant(Record, frozen=True, order=True, cache_hash=True):
-    """So much of one device; 0 of one that is not consumed."""
+    """An allocated amount of one GRES device. The count is 0 for a no_consume GRES."""
 
     name: str
-    index: int = COUNTED
+    index: int = NO_INDEX
     type: str = ""
     count: int = 1
 
 
 class Device(Record, frozen=True, cache_hash=True):
-    """A card, the parts of one, or an amount."""
+    """A node's GRES: a physical device, its shards or MPS share, or a count-only resource."""
 
     name: str
-    index: int = COUNTED
+    index: int = NO_INDEX
     type: str = ""
     count: int = 1
     cores: Mask = EMPTY
-    """Those near it; none: all are."""
+    """The cores with affinity to the device; empty means all."""
     links: tuple[int, ...] = ()
-    """How well it is connected to each card of its name."""
+    """The link quality to each device of the same name."""
     is_consumed: bool = True
     is_explicit: bool = False
-    """It does not come with a whole node."""
+    """Whether the device must be requested explicitly, even in a whole-node allocation."""
 
     def __post_init__(self) -> None:
         if type(self.cores) is not Mask:
-            keep_mask(self, "cores")
+            coerce_mask_field(self, "cores")
 
     def grant(self, count: int) -> Grant:
-        """So much of it."""
+        """Return a grant for `count` units of this device, or for 0 if it is no_consume."""
         return Grant(self.name, self.index, self.type, count if self.is_consumed else 0)
 
 
@@ -57,57 +58,63 @@ Devices = tuple[Device, ...]
 Grants = tuple[Grant, ...]
 
 
-def count_in(word: str, name: str = "") -> int | None:
-    """How much of the resource of this name: `4`, `4K` or `4KiB` (4096), `4KB` (4000). None for any other word, for
-    more than any machine has, and for bytes of GPUs: `80gb` is a type there."""
-    found = _COUNT.fullmatch(word.lower())
-    if found is None or (found[3] and name == GPU):
+def parse_gres_count(token: str, name: str = "") -> int | None:
+    """Parse a count of the GRES `name`, such as `4`, `4K` or `4KiB` (4096), or `4KB` (4000).
+
+    Return None for other tokens, implausibly large counts, and byte units on GPUs, where `80gb` is a type.
+    """
+    match = _COUNT.fullmatch(token.lower())
+    if match is None or (match[3] and name == GPU):
         return None
-    count: int = int(found[1]) * (1000 if found[3] == "b" else 1024) ** " kmgtp".index(found[2] or " ")
+    count: int = int(match[1]) * (1000 if match[3] == "b" else 1024) ** " kmgtp".index(match[2] or " ")
     return count if count < 1 << 53 else None
 
 
 @lru_cache(1024)
-def declared(text: str | None) -> Devices:
-    """The amounts in a node's Gres, `name[:type][:no_consume][:count],...`."""
+def parse_node_gres(text: str | None) -> Devices:
+    """Parse a node's Gres setting, `name[:type][:no_consume][:count],...`, into count-only devices."""
     counts = Counter[tuple[str, str, bool]]()
     for part in _SOCKETS.sub("", text or "").split(","):
-        words = part.strip().split(":")
-        name, *rest = [word for word in words if word and word != "no_consume"] or [""]
-        count = count_in(rest[-1], name) if rest else None
-        kind = "".join(rest[:1] if count is None else rest[:-1][:1])
-        counts[name, kind, "no_consume" not in words] += 1 if count is None else count
-    return tuple(Device(n, COUNTED, kind, count, is_consumed=c) for (n, kind, c), count in counts.items() if n)
+        tokens = part.strip().split(":")
+        name, *rest = [token for token in tokens if token and token != "no_consume"] or [""]
+        count = parse_gres_count(rest[-1], name) if rest else None
+        gres_type = "".join(rest[:1] if count is None else rest[:-1][:1])
+        counts[name, gres_type, "no_consume" not in tokens] += 1 if count is None else count
+    return tuple(
+        Device(n, NO_INDEX, gres_type, count, is_consumed=c) for (n, gres_type, c), count in counts.items() if n
+    )
 
 
 @lru_cache(1024)
-def in_service(text: str | None, found: Devices) -> Devices:
-    """Of what a node's daemon has found as much as its Gres declares."""
-    left, kept = {each: each.count for each in sorted(declared(text), key=lambda each: not each.type)}, []
-    for device in found:
-        fitting = (e for e in left if e.name == device.name and left[e] and e.type in ("", device.type or e.type))
-        if device.count and (line := next(fitting, None)) is not None:
-            count = min(device.count, left[line])
-            left[line] -= count
-            kept.append(device.with_(count=count, type=device.type or line.type, is_consumed=line.is_consumed))
-    names = [each.name for each in declared(text)]
-    return tuple(sorted(kept, key=lambda each: names.index(each.name)))
+def usable_devices(text: str | None, detected: Devices) -> Devices:
+    """Return the detected devices, limited to the types and counts in the node's Gres setting."""
+    remaining, usable = {gres: gres.count for gres in sorted(parse_node_gres(text), key=lambda gres: not gres.type)}, []
+    for device in detected:
+        matching = (
+            e for e in remaining if e.name == device.name and remaining[e] and e.type in ("", device.type or e.type)
+        )
+        if device.count and (entry := next(matching, None)) is not None:
+            count = min(device.count, remaining[entry])
+            remaining[entry] -= count
+            usable.append(device.with_(count=count, type=device.type or entry.type, is_consumed=entry.is_consumed))
+    names = [gres.name for gres in parse_node_gres(text)]
+    return tuple(sorted(usable, key=lambda gres: names.index(gres.name)))
 
 
-def merged(grants: Iterable[Grant], less: Iterable[Grant] = ()) -> Grants:
-    """Their sum in order, without what comes to nothing."""
+def sum_grants(grants: Iterable[Grant], less: Iterable[Grant] = ()) -> Grants:
+    """Return the sorted per-device sum of `grants` minus `less`, keeping only positive counts."""
     counts = Counter[tuple[str, int, str]]()
-    for sign, some in ((1, grants), (-1, less)):
-        for each in some:
-            counts[each.name, each.index, each.type] += sign * each.count
+    for sign, group in ((1, grants), (-1, less)):
+        for grant in group:
+            counts[grant.name, grant.index, grant.type] += sign * grant.count
     return tuple(Grant(*key, count) for key, count in sorted(counts.items()) if count > 0)
 
 
-def totals(amounts: Iterable[Grant | Device]) -> Counter[str]:
-    """How many there are of `gpu`, and of `gpu:a100`."""
-    found = Counter[str]()
-    for each in amounts:
-        found[each.name] += each.count
-        if each.type:
-            found[f"{each.name}:{each.type}"] += each.count
-    return found
+def gres_totals(amounts: Iterable[Grant | Device]) -> Counter[str]:
+    """Return total counts by GRES name (`gpu`) and by name and type (`gpu:a100`)."""
+    counts = Counter[str]()
+    for amount in amounts:
+        counts[amount.name] += amount.count
+        if amount.type:
+            counts[f"{amount.name}:{amount.type}"] += amount.count
+    return counts

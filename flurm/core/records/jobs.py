@@ -1,28 +1,30 @@
-"""What a job is: what was asked for, what it got, and what its programs are told. See `flurm.core.records.cluster`."""
+"""Job records: the request, allocation and state of a job. See `flurm.core.records.cluster` for units."""
 
 from bisect import bisect_left
 
-from flurm.core.records.bits import EMPTY, Mask, keep_mask
-from flurm.core.records.buffers import Buffer, Stage
+import msgspec
+
+from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
+from flurm.core.records.buffers import BufferStage, BurstBuffer
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
-from flurm.core.records.resources import NOTHING, Resources
+from flurm.core.records.resources import NO_RESOURCES, Resources
 from flurm.core.records.steps import Step
-from flurm.core.records.ties import Tie
+from flurm.core.records.ties import JobFederationState
 
 HIGHEST_PRIORITY = 0xFFFF0000 - 1
 """Priority of the first job under priority/basic; each later one gets one less."""
 
 
 class Script(Record, frozen=True):
-    """What a job runs, what it is called, where its output goes: what differs between the jobs of a loop."""
+    """A job's script, name and I/O paths: the fields that usually differ between similar jobs."""
 
     name: str = ""
     comment: str | None = None
     extra: str | None = None
     digest: str | None = None
-    """Where the script itself is kept; None: the job has none."""
+    """The key of the stored script text, or None if the job has no script."""
     size: int = 0
     environment_digest: str | None = None
     argv: tuple[str, ...] = ()
@@ -34,7 +36,7 @@ class Script(Record, frozen=True):
 
 
 class X11(Record, frozen=True):
-    """The display of whoever has asked for an allocation, and on which nodes it is to be had (--x11)."""
+    """The submitter's X11 display and the nodes to forward it to (--x11)."""
 
     nodes: int
     cookie: str
@@ -42,18 +44,18 @@ class X11(Record, frozen=True):
     port: int = 0
 
 
-class Login(Record, frozen=True):
-    """A job's user as the machine knew him from which he has submitted it (AuthInfo=use_client_ids)."""
+class UserIdentity(Record, frozen=True):
+    """The job owner's passwd and group data from the submit host (AuthInfo=use_client_ids)."""
 
     gecos: str = ""
     home: str = ""
     shell: str = ""
     groups: tuple[tuple[str, int], ...] = ()
-    """Names and numbers."""
+    """(group name, gid) pairs."""
 
 
-class Unwidened(Record, frozen=True):
-    """Fields of a `JobSpec` as they were before MaxMemPerCPU had its memory paid for in CPUs."""
+class OriginalCpuMemory(Record, frozen=True):
+    """The `JobSpec` values from before the CPU count was raised to satisfy MaxMemPerCPU."""
 
     cpus_per_task: int | None = None
     min_cpus_per_node: int | None = None
@@ -62,18 +64,21 @@ class Unwidened(Record, frozen=True):
 
 
 class JobSpec(Record, frozen=True, cache_hash=True):
-    """What a user asked for, after defaults: nothing here changes but by an update.
+    """A job's request with defaults applied. Only a job update changes it.
 
-    Jobs that ask for the same share one (`flurm.core.records.sharing`): what is each job's own is its `Script`.
+    Jobs with equal requests share one instance (`flurm.core.records.sharing`). Per-job values are in `Script`.
     """
 
     user_id: int = 0
     group_id: int = 0
     group_proven: bool | None = None
-    """Whether a credential or an operator has given the job its group. None: nobody knows, as with jobs of the first
-    release and of a slurmctld; False: an operator has been asked."""
+    """Whether a credential or an operator has verified the job's group.
+
+    None means unknown, as for jobs from the first release or from slurmctld. False means that an operator has been
+    asked.
+    """
     user_name: str | None = None
-    login: Login | None = None
+    login: UserIdentity | None = None
     account: str | None = None
     qos: str | None = None
     wckey: str | None = None
@@ -93,7 +98,7 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     min_nodes: int = 1
     max_nodes: int | None = None
     node_counts: tuple[int, ...] = ()
-    """Rising: where there are any, it runs on no other number of nodes (`-N 1,2,4`)."""
+    """The allowed node counts in ascending order (`-N 1,2,4`); empty means unrestricted."""
     min_cpus: int = 1
     max_cpus: int | None = None
     cpus_per_task: int | None = None
@@ -120,7 +125,7 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     excluded_nodes: str | None = None
     contiguous: bool = False
     exclusive: int | None = None
-    """None: as the partition says; 0: whole nodes; 1: may share; 2: shares with the same user only."""
+    """None: partition default; 0: whole nodes; 1: may share; 2: shares only with the same user."""
     overcommit: bool = False
     task_distribution: int | None = None
     plane_size: int | None = None
@@ -168,51 +173,53 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     site_factor: int = 0
     response_host: str | None = None
     response_port: int = 0
-    """Where somebody waits for the allocation of a job without a script; at no port with --immediate, or by REST."""
+    """Where the client of a job without a script awaits its allocation. The port is 0 with --immediate or REST."""
     notice_port: int = 0
-    """Where he hears of its end."""
+    """The port on which that client is notified of the job's end."""
     origin_cluster: str | None = None
-    """The cluster on which he sits, where that is another one."""
+    """The client's cluster, if it is not this one."""
     x11: X11 | None = None
     protocol_version: int = 0
     """Wire version of the submission; callbacks to the submitter use it."""
     kill_invalid_dependency: bool | None = None
-    """Whether the job ends when its dependency can no longer be satisfied; None: as the settings say."""
+    """Whether to cancel the job if its dependency can never be satisfied. None uses the cluster setting."""
     cronspec: str | None = None
-    """When it recurs, as its owner's crontab says it."""
+    """The job's schedule, as written in its owner's crontab."""
     buffer_pool: str | None = None
     buffer_bytes: int | None = None
-    """What the directives in `burst_buffer` ask of a pool, which may be nothing; None: the job gets no buffer."""
+    """The pool space that the `burst_buffer` directives request, possibly 0. None if the job gets no buffer."""
     memory_is_default: bool = False
-    """Its user has named none: it gets what is usual in the partition that it runs in."""
+    """Whether no memory was requested, so the job gets the default of the partition that it runs in."""
     oom_kill_step: int | None = None
-    """1: all of a step is killed with a process that is killed for its memory."""
-    waivers: tuple[str, ...] = ()
-    """What an operator has set, and no limit holds for (`flurm.core.policy.waivers`)."""
+    """If 1, an OOM kill of one process kills the whole step."""
+    limit_overrides: tuple[str, ...] = msgspec.field(default=(), name="waivers")
+    """The values that an operator has set and that are exempt from limits (`flurm.core.policy.waivers`)."""
     takes_max_time: bool = False
-    """Without a time limit it has the MaxTime of the partition that runs it, also where that has a DefaultTime.
-    A time limit beside it is the less that its limits allow (`flurm.core.jobs.open_times`)."""
+    """Whether the time limit defaults to the partition's MaxTime even if it has a DefaultTime.
+
+    If `time_limit_min` is also set, it is a lower value imposed by the job's limits (`flurm.core.jobs.open_times`).
+    """
     license_choice: str | None = None
-    """What the `licenses` of this run were chosen from (`flurm.core.places.licenses`)."""
-    unwidened: Unwidened | None = None
-    """What an update starts from; None: no limit has changed the request."""
+    """The license alternatives from which this run's `licenses` were chosen (`flurm.core.places.licenses`)."""
+    original_request: OriginalCpuMemory | None = msgspec.field(default=None, name="unwidened")
+    """The original request, on which updates are based. None if no limit has changed it."""
 
     @property
-    def has_open_time(self) -> bool:
-        """Whether nobody has said how long it needs: it may run for as long as its partition and its limits allow."""
+    def has_implicit_time_limit(self) -> bool:
+        """Whether no time limit was requested, so the partition and accounting limits determine it."""
         return self.time_limit_min is None or self.takes_max_time
 
     @property
     def cpus(self) -> int:
-        """How many it asks for."""
+        """The total number of CPUs requested."""
         return max(self.min_cpus, (self.num_tasks or 1) * (self.cpus_per_task or 1), self.min_nodes, 1)
 
 
 class ArrayTask(Record, frozen=True):
-    """A job's place in a job array.
+    """A job record's membership in a job array.
 
-    While tasks wait together they are one record, `task_id` None and `waiting` a bitmap of their ids; a task that
-    starts, or is changed alone, becomes a record of its own with a job id of its own, as Slurm does it.
+    Pending tasks share one meta record, in which `task_id` is None and `waiting` is a mask of their IDs. As in Slurm, a
+    task gets its own record and job ID when it starts or is updated individually.
     """
 
     job_id: int
@@ -225,15 +232,15 @@ class ArrayTask(Record, frozen=True):
     highest: int = 0
     step: int = 1
     cancelled: Mask = EMPTY
-    """Tasks that were cancelled while they waited together, and have no record; told by that with the array's id."""
-    turn_s: int = 0
-    """When `max_running` last ceased to hold it back."""
+    """Tasks cancelled while in the meta record, which have no record. Reported by the record with the array's ID."""
+    unthrottled_s: int = msgspec.field(default=0, name="turn_s")
+    """When `max_running` last stopped throttling this record."""
 
     def __post_init__(self) -> None:
         if type(self.waiting) is not Mask:
-            keep_mask(self, "waiting")
+            coerce_mask_field(self, "waiting")
         if type(self.cancelled) is not Mask:
-            keep_mask(self, "cancelled")
+            coerce_mask_field(self, "cancelled")
 
 
 class Dependency(Record, frozen=True):
@@ -250,54 +257,57 @@ class Dependency(Record, frozen=True):
     any_of: bool = False
     """Joined with the other ones by `?` (one is enough) instead of `,` (all are needed)."""
     agreed: int = 0
-    """Of a singleton in a federation: the siblings that have found no namesake before it."""
+    """For a singleton in a federation, the mask of siblings that have no earlier job of the same user and name."""
 
 
 class NodeShare(Record, frozen=True):
-    """What a job holds of one node."""
+    """The resources allocated to a job on one node."""
 
     node: int
     cores: Mask
-    held: Resources = NOTHING
+    held: Resources = NO_RESOURCES
     gres: Grants = ()
 
     def __post_init__(self) -> None:
         if type(self.cores) is not Mask:
-            keep_mask(self, "cores")
+            coerce_mask_field(self, "cores")
 
 
 class Allocation(Record, frozen=True):
-    """What a job holds: one share per node, in node order; the first node runs the batch script."""
+    """A job's allocated resources: one share per node, in node order. The first node runs the script."""
 
     shares: tuple[NodeShare, ...]
     whole_nodes: bool = False
     shared_in: str | None = None
-    """The partition whose jobs may use the same cores; None: the job has them for itself."""
+    """The partition whose jobs may oversubscribe these cores, or None if the cores are exclusive."""
     owner: int | None = None
-    """The user who has the nodes for his jobs alone."""
+    """The uid that has exclusive use of the nodes."""
     counted_in: str | None = None
-    """The partition whose limits it counts for (MaxCPUsPerNode, MaxCPUsPerSocket)."""
+    """The partition whose MaxCPUsPerNode and MaxCPUsPerSocket this allocation counts against."""
     is_idle: bool = False
-    """Its job is suspended, and others may have its cores meanwhile."""
-    gone: tuple[NodeShare, ...] = ()
-    """What it had of nodes that were deleted after its end; their numbers mean nothing."""
+    """Whether the job is suspended and other jobs may use its cores."""
+    deleted_shares: tuple[NodeShare, ...] = msgspec.field(default=(), name="gone")
+    """Shares of nodes that were deleted after the job ended. Their node indexes are invalid."""
     sluid: int = 0
-    """The unique id that slurmctld gave an imported run: nodes launch no step under another than the prolog's."""
+    """The unique ID that slurmctld gave an imported run. Nodes launch steps only under the ID used for the prolog."""
 
     @property
     def in_use(self) -> "Allocation":
-        """What nobody else can have of it now."""
+        """The part that is unavailable to other jobs: everything, except the CPUs of an idle allocation."""
         if not self.is_idle:
             return self
         return Allocation(tuple(e.with_(cores=EMPTY, held=e.held.with_(cpus=0)) for e in self.shares), owner=self.owner)
 
-    def on(self, node: int) -> "Allocation":
-        """Its part on the node with this index. Each node of a wide job asks, so the others get no look."""
+    def on_node(self, node: int) -> "Allocation":
+        """Return the allocation restricted to the node with this index."""
         if len(self.shares) == 1 and self.shares[0].node == node:
             return self
-        at = bisect_left(self.shares, node, key=lambda share: share.node)
-        is_there = at < len(self.shares) and self.shares[at].node == node
-        return self.with_(shares=(self.shares[at],) if is_there else tuple(e for e in self.shares if e.node == node))
+        # This is called for every node of a wide job, so avoid a linear scan.
+        position = bisect_left(self.shares, node, key=lambda share: share.node)
+        is_found = position < len(self.shares) and self.shares[position].node == node
+        return self.with_(
+            shares=(self.shares[position],) if is_found else tuple(e for e in self.shares if e.node == node)
+        )
 
     @property
     def node_mask(self) -> int:
@@ -309,36 +319,36 @@ class Allocation(Record, frozen=True):
 
     @property
     def held(self) -> Resources:
-        """What it is over all nodes."""
-        return sum((share.held for share in self.shares), NOTHING)
+        """The total resources over all nodes."""
+        return sum((share.held for share in self.shares), NO_RESOURCES)
 
     @property
     def gres(self) -> Grants:
-        """The grants of all nodes."""
+        """The GRES grants of all nodes."""
         return tuple([grant for share in self.shares for grant in share.gres])
 
 
-class Pause(Record, frozen=True):
-    """Of a run that has been suspended (`flurm.core.jobs.suspension`), or stopped."""
+class SuspendState(Record, frozen=True):
+    """The suspend and SIGSTOP state of a job's run (`flurm.core.jobs.suspension`)."""
 
     since_s: int = 0
-    """When it last stopped or went on."""
+    """The time of the last suspend or resume."""
     ran_s: int = 0
-    """How long it had run by then."""
-    by_hand: bool = False
-    turn: int = 0
-    """How often it has stopped or gone on."""
-    untold: tuple[str, ...] = ()
-    """Nodes that may not know of the last time."""
+    """The run time accumulated up to `since_s`."""
+    is_manual: bool = msgspec.field(default=False, name="by_hand")
+    sequence: int = msgspec.field(default=0, name="turn")
+    """The number of suspends and resumes so far."""
+    unacked_nodes: tuple[str, ...] = msgspec.field(default=(), name="untold")
+    """Nodes that may not have received the last suspend or resume."""
     by_signal: bool = False
-    """It has had a SIGSTOP and no SIGCONT since. For all but clients it runs."""
+    """Whether the job got SIGSTOP and no SIGCONT since. Except in client output, it counts as running."""
 
 
-NO_PAUSE = Pause()
+NO_PAUSE = SuspendState()
 
 
-class OwedSignal(Record, frozen=True):
-    """A signal that has not reached a node (`flurm.core.jobs.owed_signals`); the rest is as in `SignalJob`."""
+class UndeliveredSignal(Record, frozen=True):
+    """A signal that has not reached a node yet. The other fields are as in `SignalJob`."""
 
     node: str
     signal: int
@@ -349,7 +359,7 @@ class OwedSignal(Record, frozen=True):
 
 
 class Job(Record, frozen=True):
-    """One job, or the waiting rest of a job array."""
+    """A job, or the meta record for the pending tasks of a job array."""
 
     id: int
     spec: JobSpec
@@ -359,192 +369,202 @@ class Job(Record, frozen=True):
     reason: Reason = Reason.NONE
     reason_text: str | None = None
     priority: int = 0
-    """0: held."""
+    """0 if the job is held."""
     hold: str | None = None
     """None, "user" or "admin"."""
     array: ArrayTask | None = None
     dependencies: tuple[Dependency, ...] = ()
     partition: str = ""
-    """The partition it runs in, or the first it asks for."""
+    """The partition that the job runs in, or the first one requested."""
     time_limit_min: int | None = None
     """Filled from the partition when it starts, if the user gave none."""
 
     submit_s: int = 0
     eligible_s: int = 0
     start_s: int = 0
-    """Start, or expected start of a pending job (0: not known)."""
+    """The start time, or the expected start of a pending job (0 if unknown)."""
     end_s: int = 0
-    """End; while it runs, when its time limit ends."""
+    """The end time. For a running job, the time at which its limit expires."""
     last_evaluated_s: int = 0
     scheduled_by: str | None = None
     """Main or Backfill."""
     planned_nodes: Mask = EMPTY
-    """Nodes that backfill has in mind for it."""
+    """The nodes that backfill has planned for the job."""
 
     allocation: Allocation | None = None
     node_names: tuple[str, ...] = ()
     """Names of the allocation's nodes, kept when the job has ended."""
     launch: str | None = None
-    """None, "prolog" (once PrologSlurmctld is done, its nodes are there and its buffer is ready), "wanted" (to be sent
-    to the batch host) or "sent" (the node has accepted it)."""
+    """None, "prolog" (waiting for PrologSlurmctld, node power-up or the burst buffer), "wanted" (to be sent to the
+    batch host) or "sent" (accepted by the node).
+    """
     completing: Mask = EMPTY
-    """Nodes that have not yet said that nothing of the job is left."""
+    """Nodes that have not yet reported that the job is cleaned up."""
     kill_requested_s: int = 0
     exit_status: int = 0
-    """As wait(2) gives it."""
+    """The wait(2) status."""
     derived_exit_status: int = 0
     restarts: int = 0
     requeue_held: bool = False
     launch_failures: int = 0
-    """Runs that came to nothing since it was last held for that (MaxBatchRequeue)."""
+    """Failed launches since the job was last held for exceeding MaxBatchRequeue."""
     prolog_run: int = 0
-    """The PrologSlurmctld that it waits for, by its number in `Cluster.programs`."""
+    """The ID in `Cluster.programs` of the PrologSlurmctld run that the job waits for."""
     epilog_run: int = 0
-    """The EpilogSlurmctld that keeps it COMPLETING."""
+    """The ID of the EpilogSlurmctld run that keeps the job COMPLETING."""
     mails_sent: int = 0
-    """Of those mails that are sent once in a run, which were, as --mail-type numbers."""
+    """The --mail-type bits of the once-per-run mails already sent."""
     warned_s: int = 0
-    """The end that it was warned of (--signal)."""
+    """The end time for which the --signal warning was sent."""
     queued_s: int = 0
     """When it was last requeued or resized; 0: never."""
     run_queued_s: int = 0
-    """What that was when it last started."""
+    """The value of `queued_s` at the last start."""
     ending_steps: tuple[Step, ...] = ()
-    """While it is COMPLETING: steps that ended with it, whose nodes may yet tell what they have used."""
+    """While COMPLETING, the steps that ended with the job and whose nodes may still report usage."""
     has_fixed_priority: bool = False
-    ageless_s: int = 0
-    """Until then its priority did not grow with its age."""
+    accrue_s: int = msgspec.field(default=0, name="ageless_s")
+    """The job did not accrue age priority before this time."""
     revision: int = 0
-    """How often it was updated: a plan is for the job as it was."""
-    pause: Pause = NO_PAUSE
+    """The number of updates. A scheduling plan is valid only for the revision that it saw."""
+    suspension: SuspendState = msgspec.field(default=NO_PAUSE, name="pause")
     preempted_s: int = 0
-    """When its last run was told to give way."""
-    is_drawn: bool = False
-    """It did not ask for its reservation, which is MAGNETIC."""
-    parts: tuple[int, ...] = ()
-    """The ids of all parts of its heterogeneous job (`flurm.core.jobs.parts`)."""
-    buffer: Buffer | None = None
-    tie: Tie | None = None
-    """To the other clusters of a federation (`flurm.core.federation`)."""
-    preparing: Mask = EMPTY
-    """Nodes that have not yet said that its Prolog is over, where they are to (`Settings.awaits_prologs`)."""
-    is_heir: bool = False
-    """Others give way so that it can have its `planned_nodes`, if it has any."""
-    heard_by: str = ""
-    """The controller that its salloc or srun has answered when last looked for (`flurm.core.jobs.allocators`)."""
-    owed_signals: tuple[OwedSignal, ...] = ()
-    """Of this run; those of a node in the order in which they were sent."""
-    prolog_taken: Mask = EMPTY
-    """Those of `preparing` whose slurmd has the order. It would answer a second one with "over", at once."""
+    """When the last run was selected for preemption."""
+    is_magnetic: bool = msgspec.field(default=False, name="is_drawn")
+    """Whether a MAGNETIC reservation attracted the job without being requested."""
+    het_components: tuple[int, ...] = msgspec.field(default=(), name="parts")
+    """The IDs of all components of the heterogeneous job (`flurm.core.jobs.parts`)."""
+    buffer: BurstBuffer | None = None
+    federation: JobFederationState | None = msgspec.field(default=None, name="tie")
+    """The job's federation state (`flurm.core.federation`)."""
+    prolog_nodes: Mask = msgspec.field(default=EMPTY, name="preparing")
+    """Nodes that have not yet reported Prolog completion, if `Settings.awaits_prologs` is set."""
+    awaits_preemption: bool = msgspec.field(default=False, name="is_heir")
+    """Whether other jobs are being preempted to free this job's `planned_nodes`, if it has any."""
+    pinged_by: str = msgspec.field(default="", name="heard_by")
+    """The controller whose last ping the job's salloc or srun answered (`flurm.core.jobs.allocators`)."""
+    pending_signals: tuple[UndeliveredSignal, ...] = msgspec.field(default=(), name="owed_signals")
+    """Undelivered signals of this run, in sending order for each node."""
+    prolog_accepted: Mask = msgspec.field(default=EMPTY, name="prolog_taken")
+    """Nodes in `preparing` whose slurmd has the prolog request. A repeat would be reported as finished at once."""
     got_preferred: bool = False
-    """The nodes of its last start were chosen by its --prefer."""
+    """Whether the nodes of the last start were selected by --prefer."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:
-            keep_mask(self, "planned_nodes")
+            coerce_mask_field(self, "planned_nodes")
         if type(self.completing) is not Mask:
-            keep_mask(self, "completing")
-        if type(self.preparing) is not Mask:
-            keep_mask(self, "preparing")
-        if type(self.prolog_taken) is not Mask:
-            keep_mask(self, "prolog_taken")
+            coerce_mask_field(self, "completing")
+        if type(self.prolog_nodes) is not Mask:
+            coerce_mask_field(self, "prolog_nodes")
+        if type(self.prolog_accepted) is not Mask:
+            coerce_mask_field(self, "prolog_accepted")
 
     @property
     def is_completing(self) -> bool:
-        """Whether something of a run is left on its nodes."""
-        return self.flags is not JobFlag.NONE and bool(self.flags & JobFlag.COMPLETING)  # flags cost as much as a look
+        """Whether a run is still being cleaned up (the COMPLETING flag)."""
+        return self.flags is not JobFlag.NONE and bool(self.flags & JobFlag.COMPLETING)  # Flag operations are slow.
 
     @property
     def is_pending(self) -> bool:
-        """Whether it waits and nothing of an earlier run is left."""
+        """Whether the job is pending and no earlier run is still completing."""
         return self.state is JobState.PENDING and not self.is_completing
 
     @property
     def is_stopped(self) -> bool:
-        """Whether it runs, but for a SIGSTOP."""
-        return self.pause.by_signal and self.state is JobState.RUNNING
+        """Whether the job is in state RUNNING but stopped by SIGSTOP."""
+        return self.suspension.by_signal and self.state is JobState.RUNNING
 
     @property
     def resized_s(self) -> int:
-        """When its last run has last given nodes back, or lost some; 0: never."""
+        """When the last run most recently released or lost nodes; 0 if it never did."""
         has_run = self.start_s and self.allocation is not None and self.state is not JobState.PENDING
         return self.queued_s if has_run and self.queued_s != self.run_queued_s else 0
 
     @property
-    def entered_s(self) -> int:
-        """When its present record began: it was submitted, requeued or resized then."""
+    def record_start_s(self) -> int:
+        """The time of the latest submission, requeue or resize, which begins a new accounting record."""
         return self.queued_s or self.submit_s
 
     @property
     def resubmitted_s(self) -> int:
-        """When it was submitted or last requeued: by that, Slurm's clients find its record in the history."""
+        """The time of submission or last requeue, by which Slurm's clients find the accounting record."""
         return (self.run_queued_s if self.resized_s else self.queued_s) or self.submit_s
 
     @property
     def startable_s(self) -> int:
-        """From when its wait in the queue is counted. It ages from `eligible_s`, also behind its array's limit."""
-        return max(self.eligible_s, self.array.turn_s) if self.array else self.eligible_s
+        """The time from which queue wait is measured, excluding time throttled by an array limit.
+
+        Age priority accrues from `eligible_s` even while the job is throttled.
+        """
+        return max(self.eligible_s, self.array.unthrottled_s) if self.array else self.eligible_s
 
     @property
-    def is_elsewhere(self) -> bool:
-        """Whether this is only its origin's record, and another cluster has started it or is about to."""
-        return self.tie is not None and self.tie.is_elsewhere
+    def is_on_sibling(self) -> bool:
+        """Whether this is the origin's record of a job that a sibling has started or is about to start."""
+        return self.federation is not None and self.federation.is_on_sibling
 
     @property
-    def is_awaited(self) -> bool:
-        """Whether it has no script, and somebody has asked for its allocation to work in it: salloc, or srun."""
+    def is_interactive(self) -> bool:
+        """Whether this is an allocation without a script, requested by salloc or srun."""
         return self.script.digest is None and (self.spec.response_host is not None or self.spec.response_port > 0)
 
     @property
-    def is_follower(self) -> bool:
-        """Whether it is a further part of a heterogeneous job."""
-        return bool(self.parts) and self.parts[0] != self.id
+    def is_het_follower(self) -> bool:
+        """Whether the job is a heterogeneous job component other than the leader."""
+        return bool(self.het_components) and self.het_components[0] != self.id
 
     @property
     def is_batch(self) -> bool:
-        """Whether its first node runs a script."""
-        return not (self.is_awaited or self.is_follower)
+        """Whether the job runs a batch script on its first node."""
+        return not (self.is_interactive or self.is_het_follower)
 
     @property
-    def may_begin_anew(self) -> bool:
-        """Whether it goes back to the queue when its run came to nothing."""
-        return self.spec.requeue and not self.is_awaited
+    def can_requeue(self) -> bool:
+        """Whether the job may be requeued after a failed run."""
+        return self.spec.requeue and not self.is_interactive
 
     @property
     def possible_partitions(self) -> tuple[str, ...]:
-        """All that it waits in, or the one that it has got."""
+        """All requested partitions while the job is pending, otherwise only its assigned partition."""
         return self.spec.partitions if self.state is JobState.PENDING and self.spec.partitions else (self.partition,)
 
     @property
     def features(self) -> str | None:
-        """What its nodes were chosen by; its --constraint while it has none."""
+        """The feature expression that selected the job's nodes, or its --constraint if it has no nodes."""
         return self.spec.prefer if self.got_preferred and self.allocation is not None else self.spec.features
 
     @property
     def is_launched(self) -> bool:
-        """Whether its nodes have what they are to run."""
+        """Whether the job is waiting neither for its prolog phase nor for launch delivery."""
         return self.launch not in ("prolog", "wanted")
 
     @property
-    def awaits_nodes(self) -> bool:
-        """Whether it has nodes that had to be powered up, and has not gone on since."""
+    def awaits_power_up(self) -> bool:
+        """Whether the job needed nodes powered up and has not yet proceeded to launch."""
         return self.launch == "prolog" and bool(self.flags & JobFlag.POWER_UP_NODE)
 
     @property
-    def buffer_stage(self) -> Stage | None:
-        """How far its burst buffer is; None where it has asked for none."""
+    def buffer_stage(self) -> BufferStage | None:
+        """The state of the job's burst buffer, or None if it requested none."""
         if self.buffer is not None:
             return self.buffer.stage
-        return None if self.spec.buffer_bytes is None else Stage.COMPLETE if self.state.is_finished else Stage.PENDING
+        return (
+            None
+            if self.spec.buffer_bytes is None
+            else BufferStage.COMPLETE
+            if self.state.is_finished
+            else BufferStage.PENDING
+        )
 
     @property
-    def recurs(self) -> bool:
-        """Whether it is an entry of a crontab, and in force."""
+    def is_recurring(self) -> bool:
+        """Whether this is a scrontab job that has not been cancelled."""
         return self.spec.cronspec is not None and self.state is not JobState.CANCELLED
 
     def expected_end_s(self, now_s: int) -> int:
-        """When its time is up, should it run from now on."""
-        return self.end_s + max(0, now_s - self.pause.since_s) if self.state is JobState.SUSPENDED else self.end_s
+        """Return when the time limit expires, assuming that a suspended job resumes now."""
+        return self.end_s + max(0, now_s - self.suspension.since_s) if self.state is JobState.SUSPENDED else self.end_s
 
     @property
     def batch_host(self) -> str | None:
@@ -553,20 +573,20 @@ class Job(Record, frozen=True):
 
 
 class ProgramRun(Record, frozen=True):
-    """A program to be run (flurm.core.around.programs): which, for whom, and what it is told."""
+    """A request to run an external program on the controller (`flurm.core.around.programs`)."""
 
     id: int
     kind: str
-    """prolog, epilog, mail, trigger, reboot, reservation, resume, suspend, resume_fail, or a buffer's `Function`."""
+    """prolog, epilog, mail, trigger, reboot, reservation, resume, suspend, resume_fail, or a `BufferFunction`."""
     programs: tuple[str, ...]
-    """Run one after the other until one fails; that of a trigger is a command line, the others are paths."""
+    """Run in order until one fails. A trigger has a command line; other kinds have paths."""
     decided_s: int = 0
     job: Job | None = None
-    """The job as it was when the program was decided on: its environment comes from it."""
+    """The job at the time of the request, from which the program's environment is built."""
     arguments: tuple[str, ...] = ()
     variables: tuple[tuple[str, str], ...] = ()
-    """Environment beside the job's own."""
+    """Environment variables in addition to the job's."""
     user_id: int | None = None
-    """Who runs it; None: SlurmUser."""
+    """The uid to run as; None means SlurmUser."""
     limit_s: int = 0
-    """It is killed after so long; 0: never."""
+    """The timeout after which the program is killed; 0 means no limit."""

@@ -1,68 +1,76 @@
-"""What clusters of a federation say to each other, and what is kept of it until it has arrived.
+"""Messages between federation siblings, and the state kept until they are acknowledged.
 
-A word is what one says; a letter is a word on its way, with a number that rises from each to the next. Words that only
-come in, and hold commands, are with those (`flurm.core.commands`).
+Each outgoing message is wrapped in an `OutboxEntry` with an increasing sequence number. Inbound-only messages that
+contain commands are defined in `flurm.core.commands`.
 """
+
+import msgspec
 
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency
 from flurm.core.records.record import Record
 
 
-class Word(Record, frozen=True, tag=True):
-    """Each is about one job."""
+class SiblingMessage(Record, frozen=True, tag=True):
+    """Base class of federation messages, each of which concerns one job."""
 
     job_id: int
 
 
-class Offer(Word, frozen=True):
-    """Origin to sibling: have a copy of the job, as it is when this is sent."""
+class OfferJob(SiblingMessage, frozen=True, tag="Offer"):
+    """The origin's request that a sibling create a copy of the job, as it is at sending time."""
 
 
-class Declined(Word, frozen=True):
-    """Sibling to origin: I have no copy."""
+class OfferDeclined(SiblingMessage, frozen=True, tag="Declined"):
+    """A sibling's notice to the origin that it has no copy of the job."""
 
     refusal: Refusal = Refusal.UNSPECIFIED
 
 
-class Amend(Word, frozen=True):
-    """Origin to sibling: these fields have changed, as in `UpdateJob`."""
+class UpdateCopy(SiblingMessage, frozen=True, tag="Amend"):
+    """The origin's notice to a sibling that job fields have changed, as in `UpdateJob`."""
 
     user_id: int = 0
     fields: tuple[str, ...] = ()
     priority: int | None = None
 
 
-class Amended(Word, frozen=True):
-    """Sibling to origin: my copy has changed with them, or why not."""
+class CopyUpdated(SiblingMessage, frozen=True, tag="Amended"):
+    """A sibling's reply to `UpdateCopy`. `refusal` is None on success."""
 
     refusal: Refusal | None = None
 
 
-class Lock(Word, frozen=True):
-    """Sibling to origin: may I start it? The only word that has an answer."""
+class LockJob(SiblingMessage, frozen=True, tag="Lock"):
+    """A sibling's request to the origin for the lock to start a job.
+
+    This is the only message that gets a direct response.
+    """
 
 
-class Unlock(Word, frozen=True):
-    """Sibling to origin: I have not started it, and will ask again before I do."""
+class UnlockJob(SiblingMessage, frozen=True, tag="Unlock"):
+    """A sibling's release of the origin's lock on a job that it did not start."""
 
 
-class Started(Word, frozen=True):
-    """Sibling to origin."""
+class SiblingJobStarted(SiblingMessage, frozen=True, tag="Started"):
+    """A sibling's notice to the origin that it has started the job."""
 
     start_s: int = 0
 
 
-class Ended(Word, frozen=True):
-    """Sibling to origin: it is over, and nothing is left on my nodes. Origin to sibling: forget your copy."""
+class SiblingJobEnded(SiblingMessage, frozen=True, tag="Ended"):
+    """A notice that a federated job has ended.
+
+    From a sibling, it means that the job is finished and cleaned up. From the origin, it revokes the sibling's copy.
+    """
 
     state: JobState = JobState.CANCELLED
     exit_status: int = 0
     start_s: int = 0
 
 
-class Signal(Word, frozen=True):
-    """Either way: a user cancels or signals it, as in `KillJob`."""
+class SiblingSignal(SiblingMessage, frozen=True, tag="Signal"):
+    """A user's cancel or signal request, forwarded in either direction. See `KillJob`."""
 
     user_id: int = 0
     signal: int = 9
@@ -72,75 +80,85 @@ class Signal(Word, frozen=True):
     requeues: bool = False
 
 
-class Requeue(Word, frozen=True):
-    """A slurmctld to the origin: take it back."""
+class SiblingRequeue(SiblingMessage, frozen=True, tag="Requeue"):
+    """A slurmctld sibling's request that the origin requeue the job."""
 
     hold: bool = False
     special_exit: bool = False
 
 
-class Awaits(Word, frozen=True):
-    """Origin to sibling: it waits for these of your jobs, in the place of what I have said before."""
+class RemoteDependencies(SiblingMessage, frozen=True, tag="Awaits"):
+    """The origin's list of a job's dependencies on a sibling's jobs. It replaces any earlier list."""
 
     user_id: int = 0
     name: str = ""
     dependencies: tuple[Dependency, ...] = ()
 
 
-class Verdicts(Word, frozen=True):
-    """Sibling to origin: how it stands with those."""
+class DependencyUpdate(SiblingMessage, frozen=True, tag="Verdicts"):
+    """A sibling's report to the origin on the state of a job's remote dependencies."""
 
     dependencies: tuple[Dependency, ...] = ()
 
 
-Said = Declined | Amended | Lock | Unlock | Started | Ended | Signal | Awaits | Verdicts
-"""Words that are heard as they were said."""
+VerbatimMessage = (
+    OfferDeclined
+    | CopyUpdated
+    | LockJob
+    | UnlockJob
+    | SiblingJobStarted
+    | SiblingJobEnded
+    | SiblingSignal
+    | RemoteDependencies
+    | DependencyUpdate
+)
+"""Messages that have the same type when sent and when received."""
 
 
-class Letter(Record, frozen=True):
-    """A word that a sibling has not confirmed."""
+class OutboxEntry(Record, frozen=True):
+    """A numbered message that a sibling has not acknowledged yet."""
 
     number: int
-    word: Said | Offer | Amend
+    message: VerbatimMessage | OfferJob | UpdateCopy = msgspec.field(name="word")
 
 
-class Line(Record, frozen=True):
-    """Between this cluster and one sibling. Letters for it have the places from `first` to before `end`."""
+class SiblingChannel(Record, frozen=True):
+    """The messaging state for one sibling. Its outbox occupies positions `first` to `end - 1`."""
 
     first: int = 0
     end: int = 0
-    heard: int = 0
-    """The number of its last letter; 0 for a slurmctld, which gives them none."""
+    last_received: int = msgspec.field(default=0, name="heard")
+    """The sequence number last received; 0 for a slurmctld, which does not number its messages."""
     is_late: bool = False
-    """It has left a request for a lock unanswered."""
+    """Whether the sibling has left a lock request unanswered."""
     is_behind: bool = False
-    """So many letters have waited for it that some were not written."""
+    """Whether messages were dropped because the outbox was full."""
 
 
-class Claim(Record, frozen=True):
-    """A lock that this cluster has asked for, in the letter of that number."""
+class LockRequest(Record, frozen=True):
+    """This cluster's request for a federated job's lock. `letter` is the message's sequence number."""
 
-    letter: int
+    message_number: int = msgspec.field(name="letter")
     since_s: int
     is_granted: bool | None = None
-    """None: there is no answer yet."""
+    """None until the origin responds."""
 
 
-class Sighting(Record, frozen=True):
-    """A job as a sibling has it."""
+class SiblingJobView(Record, frozen=True):
+    """A job's state as reported by a federation sibling."""
 
     job_id: int
     state: JobState = JobState.PENDING
     is_completing: bool = False
     is_offered: bool = False
-    """Whether it is the origin's, and this cluster should have a copy."""
+    """Whether the sender is the job's origin and this cluster should have a copy."""
     restarts: int = 0
     start_s: int = 0
     exit_status: int = 0
 
 
-class Sync(Record, frozen=True, tag=True):
-    """All jobs that a sibling shares with this cluster, at that time; said whenever a connection is made."""
+class SiblingSync(Record, frozen=True, tag="Sync"):
+    """A list of all jobs that a sibling shares with this cluster, sent on each new connection."""
 
     time_s: int
-    jobs: tuple[Sighting, ...] = ()
+    jobs: tuple[SiblingJobView, ...] = ()

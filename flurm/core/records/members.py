@@ -1,5 +1,4 @@
-"""The records of a job array, and how far its tasks have come: an index, so that nobody has to look at all of them
-whenever one changes."""
+"""Index of a job array's records and task outcomes, which avoids a scan when one task changes."""
 
 from __future__ import annotations
 
@@ -11,19 +10,19 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import Record
 
-__all__ = ["NO_MEMBERS", "Members", "tasks_of"]
+__all__ = ["EMPTY_ARRAY_INDEX", "ArrayIndex", "array_task_mask"]
 
 
-class Members(Record, frozen=True):
-    """Whoever goes through them gets their job ids, in no order."""
+class ArrayIndex(Record, frozen=True):
+    """The records and task outcomes of one job array. Iteration yields job IDs in arbitrary order."""
 
     ids: Map[int, None] = Map()
     active: int = 0
-    """How many hold resources."""
+    """The number of records that hold resources."""
     tasks: int = 0
     succeeded: int = 0
     failed: int = 0
-    """Masks: the tasks that these records stand for, and those that have ended and are COMPLETING no more."""
+    """Masks of all tasks, and of those that succeeded or failed and are no longer COMPLETING."""
     by_task: Map[int, int] = Map()
     """The job ids of the tasks that have a record of their own."""
 
@@ -35,61 +34,63 @@ class Members(Record, frozen=True):
 
     @property
     def unfinished(self) -> int:
-        """The mask of the tasks that wait, run or are COMPLETING."""
+        """The mask of the tasks that are pending, running or COMPLETING."""
         return self.tasks ^ self.succeeded ^ self.failed
 
-    def after(self, gone: Sequence[Job], come: Sequence[Job], more_active: int) -> Members:
-        """With other records; one that has changed is among both."""
-        ids, was, now = self.ids.mutate(), {job.id for job in gone}, {job.id for job in come}
-        for job_id in was - now:
+    def updated(self, removed: Sequence[Job], added: Sequence[Job], active_delta: int) -> ArrayIndex:
+        """Return the index with records removed and added. A changed record appears in both lists."""
+        ids, old_ids, new_ids = self.ids.mutate(), {job.id for job in removed}, {job.id for job in added}
+        for job_id in old_ids - new_ids:
             del ids[job_id]
-        for job_id in now - was:
+        for job_id in new_ids - old_ids:
             ids[job_id] = None
-        over = [job for job in (*gone, *come) if job.state.is_finished and not job.is_completing]
-        has_its_tasks = len(gone) == len(come) == 1 and gone[0].array is come[0].array
-        return Members(
+        finished = [job for job in (*removed, *added) if job.state.is_finished and not job.is_completing]
+        same_tasks = len(removed) == len(added) == 1 and removed[0].array is added[0].array
+        return ArrayIndex(
             ids.finish(),
-            self.active + more_active,
-            self.tasks if has_its_tasks else _toggled(self.tasks, [*gone, *come]),
-            _toggled(self.succeeded, [job for job in over if job.state is JobState.COMPLETED]),
-            _toggled(self.failed, [job for job in over if job.state is not JobState.COMPLETED]),
-            self.by_task if has_its_tasks else _by_task(self.by_task, gone, come),
+            self.active + active_delta,
+            self.tasks if same_tasks else _toggle_tasks(self.tasks, [*removed, *added]),
+            _toggle_tasks(self.succeeded, [job for job in finished if job.state is JobState.COMPLETED]),
+            _toggle_tasks(self.failed, [job for job in finished if job.state is not JobState.COMPLETED]),
+            self.by_task if same_tasks else _update_task_map(self.by_task, removed, added),
         )
 
 
-NO_MEMBERS = Members()
+EMPTY_ARRAY_INDEX = ArrayIndex()
 
 
-def tasks_of(job: Job) -> int:
-    """The tasks that an array's record stands for."""
+def array_task_mask(job: Job) -> int:
+    """Return the mask of the tasks that an array job record represents."""
     assert job.array is not None
     return job.array.waiting if job.array.task_id is None else 1 << job.array.task_id
 
 
-def _by_task(known: Map[int, int], gone: Sequence[Job], come: Sequence[Job]) -> Map[int, int]:
-    changing = known.mutate()
-    for job in gone:
-        if job.array is not None and job.array.task_id is not None and job.array.task_id in changing:
-            del changing[job.array.task_id]
-    for job in come:
+def _update_task_map(by_task: Map[int, int], removed: Sequence[Job], added: Sequence[Job]) -> Map[int, int]:
+    """Return the map from task ID to job ID with records removed and added."""
+    mutation = by_task.mutate()
+    for job in removed:
+        if job.array is not None and job.array.task_id is not None and job.array.task_id in mutation:
+            del mutation[job.array.task_id]
+    for job in added:
         if job.array is not None and job.array.task_id is not None:
-            changing[job.array.task_id] = job.id
-    return changing.finish()
+            mutation[job.array.task_id] = job.id
+    return mutation.finish()
 
 
-_WORD = 4096
-"""Tasks that are gathered before they go into a mask, each change of which copies all of it."""
+_WORD_BITS = 4096
+"""Bits are collected in words of this size first, because each change to a mask copies all of it."""
 
 
-def _toggled(mask: int, jobs: Sequence[Job]) -> int:
+def _toggle_tasks(mask: int, jobs: Sequence[Job]) -> int:
+    """Return the mask with the bits of these jobs' array tasks flipped."""
     words: dict[int, int] = {}
     for job in jobs:
         assert job.array is not None
         if job.array.task_id is None:
             mask ^= job.array.waiting
         else:
-            word, bit = divmod(job.array.task_id, _WORD)
+            word, bit = divmod(job.array.task_id, _WORD_BITS)
             words[word] = words.get(word, 0) ^ 1 << bit
     for word, bits in words.items():
-        mask ^= bits << word * _WORD
+        mask ^= bits << word * _WORD_BITS
     return mask

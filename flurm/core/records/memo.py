@@ -1,4 +1,4 @@
-"""What was worked out from some tables of the state, kept for as long as these are the very same."""
+"""Cache for values derived from tables of the cluster state."""
 
 from operator import attrgetter, is_
 from typing import Generic, TypeVar
@@ -10,18 +10,24 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 
-class Memo(Generic[K, V]):
-    """For any thread: whoever has another state than the last one begins anew, and disturbs nobody."""
+class StateCache(Generic[K, V]):
+    """Thread-safe cache of values derived from some tables of the cluster state.
 
-    def __init__(self, tables: str, most: int = 1024) -> None:
+    It starts a new, empty dictionary when one of the tables is replaced or the size limit is reached. Other threads
+    keep the dictionary that they already hold.
+    """
+
+    def __init__(self, tables: str, max_size: int = 1024) -> None:
+        """Create a cache that depends on `tables`, a space-separated list of attribute names."""
         names = tables.split()
-        self._tables, self._most = attrgetter(names[0], *names), most  # of one name alone it would make no tuple
-        self._kept: tuple[tuple[object, ...], dict[K, V]] = (None,), {}
+        # Repeat a name to always get a tuple.
+        self._get_tables, self._max_size = attrgetter(names[0], *names), max_size
+        self._current: tuple[tuple[object, ...], dict[K, V]] = (None,), {}
 
-    def of(self, cluster: Cluster | Registry, more: int = 0) -> dict[K, V]:
-        """What is known of this state, to be added to. Who needs much at once has room for so many `more`."""
-        now, (then, known) = self._tables(cluster), self._kept
-        if len(known) >= self._most + more or not all(map(is_, now, then)):
-            known = {}
-            self._kept = now, known
-        return known
+    def for_state(self, cluster: Cluster | Registry, extra_size: int = 0) -> dict[K, V]:
+        """Return the mutable cache dictionary for this state. `extra_size` raises the size limit."""
+        tables, (cached_tables, cache) = self._get_tables(cluster), self._current
+        if len(cache) >= self._max_size + extra_size or not all(map(is_, tables, cached_tables)):
+            cache = {}
+            self._current = tables, cache
+        return cache

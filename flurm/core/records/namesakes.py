@@ -1,7 +1,7 @@
-"""Jobs that wait or hold resources, by user and name: what a singleton has to know of (sbatch(1), --dependency).
+"""Index of pending and active jobs by user and job name, for --dependency=singleton.
 
-A name of one job has its id. Else the ids mostly follow each other, as those of a loop or an array do, and are bits: a
-table has a mask for each stretch of `_STRETCH` ids in which there are any.
+A key with one job maps to its ID. Several jobs with one name usually have consecutive IDs, so they are stored as one
+bitmask for each non-empty chunk of `_CHUNK_SIZE` IDs.
 """
 
 from collections.abc import Iterable, Iterator
@@ -10,73 +10,77 @@ from immutables import Map
 
 from flurm.core.records.jobs import Job
 
-Name = tuple[int, str]
+SingletonKey = tuple[int, str]
 _Ids = int | Map[int, int]
-Namesakes = Map[Name, _Ids]
-_STRETCH = 256
+SingletonIndex = Map[SingletonKey, _Ids]
+_CHUNK_SIZE = 256
 
 
-def name_of(job: Job) -> Name:
-    """What a singleton waits for."""
+def singleton_key(job: Job) -> SingletonKey:
+    """Return the (uid, job name) by which a singleton dependency matches jobs."""
     return job.spec.user_id, job.script.name
 
 
-def of(names: Namesakes, name: Name) -> Iterable[int]:
-    """The ids of the jobs of that name, the lowest first."""
-    return _each(_table(names.get(name)))
+def job_ids_for(index: SingletonIndex, key: SingletonKey) -> Iterable[int]:
+    """Return the IDs of the jobs with this user and name, in ascending order."""
+    return _iter_ids(_as_chunks(index.get(key)))
 
 
-def after(names: Namesakes, before: Job | None, job: Job | None) -> Namesakes:
-    """The table after a job has changed; None: it neither waited nor held resources, or does no more."""
-    if before is job or (before is not None and job is not None and name_of(before) == name_of(job)):
-        return names
+def update_job(index: SingletonIndex, before: Job | None, job: Job | None) -> SingletonIndex:
+    """Return the index updated for a changed job.
+
+    `before` is None if the job was not pending or active, and `job` is None if it no longer is.
+    """
+    if before is job or (before is not None and job is not None and singleton_key(before) == singleton_key(job)):
+        return index
     if before is not None:
-        names = _without(names, before)
+        index = _remove_job(index, before)
     if job is None:
-        return names
-    name = name_of(job)
-    return names.set(name, _with(names.get(name), job.id))
+        return index
+    key = singleton_key(job)
+    return index.set(key, _add_id(index.get(key), job.id))
 
 
-def with_all(names: Namesakes, jobs: Iterable[Job]) -> Namesakes:
-    """The table with jobs that are not in it yet."""
-    found: dict[Name, _Ids] = {}
+def add_jobs(index: SingletonIndex, jobs: Iterable[Job]) -> SingletonIndex:
+    """Return the index with these jobs added. They must not be in it yet."""
+    updates: dict[SingletonKey, _Ids] = {}
     for job in jobs:
-        name = job.spec.user_id, job.script.name
-        known = found.get(name) or (names.get(name) if names else None)
-        found[name] = job.id if known is None else _with(known, job.id)
-    return names.update(found)
+        key = job.spec.user_id, job.script.name
+        ids = updates.get(key) or (index.get(key) if index else None)
+        updates[key] = job.id if ids is None else _add_id(ids, job.id)
+    return index.update(updates)
 
 
-def _with(known: _Ids | None, job_id: int) -> _Ids:
-    if known is None:
+def _add_id(ids: _Ids | None, job_id: int) -> _Ids:
+    if ids is None:
         return job_id
-    table, (stretch, bit) = _table(known), divmod(job_id, _STRETCH)
-    return table.set(stretch, table.get(stretch, 0) | 1 << bit)
+    table, (chunk, bit) = _as_chunks(ids), divmod(job_id, _CHUNK_SIZE)
+    return table.set(chunk, table.get(chunk, 0) | 1 << bit)
 
 
-def _without(names: Namesakes, job: Job) -> Namesakes:
-    name = name_of(job)
-    known = names[name]
-    if isinstance(known, int):
-        return names.delete(name)
-    stretch, bit = divmod(job.id, _STRETCH)
-    mask = known[stretch] & ~(1 << bit)
-    left = known.set(stretch, mask) if mask else known.delete(stretch)
-    is_one = len(left) == 1 and sum(left.values()).bit_count() == 1
-    return names.set(name, next(_each(left)) if is_one else left)
+def _remove_job(index: SingletonIndex, job: Job) -> SingletonIndex:
+    key = singleton_key(job)
+    ids = index[key]
+    if isinstance(ids, int):
+        return index.delete(key)
+    chunk, bit = divmod(job.id, _CHUNK_SIZE)
+    mask = ids[chunk] & ~(1 << bit)
+    remaining = ids.set(chunk, mask) if mask else ids.delete(chunk)
+    is_single = len(remaining) == 1 and sum(remaining.values()).bit_count() == 1
+    return index.set(key, next(_iter_ids(remaining)) if is_single else remaining)
 
 
-def _table(known: _Ids | None) -> Map[int, int]:
-    if isinstance(known, int):
-        return Map({known // _STRETCH: 1 << known % _STRETCH})
-    return Map() if known is None else known
+def _as_chunks(ids: _Ids | None) -> Map[int, int]:
+    """Convert an index entry to a map from chunk number to ID mask."""
+    if isinstance(ids, int):
+        return Map({ids // _CHUNK_SIZE: 1 << ids % _CHUNK_SIZE})
+    return Map() if ids is None else ids
 
 
-def _each(table: Map[int, int]) -> Iterator[int]:
-    """One at a time: who asks whether there is an earlier one mostly needs no second."""
-    for stretch in sorted(table):
-        mask = table[stretch]
+def _iter_ids(table: Map[int, int]) -> Iterator[int]:
+    """Yield job IDs in ascending order, lazily because most callers need only the first."""
+    for chunk in sorted(table):
+        mask = table[chunk]
         while mask:
-            yield stretch * _STRETCH + (mask & -mask).bit_length() - 1
+            yield chunk * _CHUNK_SIZE + (mask & -mask).bit_length() - 1
             mask &= mask - 1

@@ -1,27 +1,29 @@
-"""What a node, a partition and a switch are. See `flurm.core.records.cluster`."""
+"""Node, partition and switch records. See `flurm.core.records.cluster` for units."""
 
 from typing import Self
 
-from flurm.core.records.bits import EMPTY, Mask, keep_mask
-from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Sleep
-from flurm.core.records.gres import Devices, Grants, declared, in_service
+import msgspec
+
+from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
+from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, SleepState
+from flurm.core.records.gres import Devices, Grants, parse_node_gres, usable_devices
 from flurm.core.records.record import UNLIMITED, Record
-from flurm.core.records.resources import NOTHING, Resources
+from flurm.core.records.resources import NO_RESOURCES, Resources
 
 NOBODY = 0xFFFFFFFE
-"""In the place of the user who has given a reason."""
+"""The `reason_uid` when no user has set a reason."""
 CREATED = "created"
-"""How `Node.declared` begins where an administrator has created the node."""
-UNTOLD = "untold"
-"""Stands there for the line with which an imported node has joined slurmctld, until its daemon says it."""
-TAKEN_OUT = NodeFlag.DRAIN | NodeFlag.FAIL
-"""What keeps new jobs from a node, whether it answers or not."""
-_AWAY = NodeFlag.NO_RESPOND | NodeFlag.FAIL | NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.POWERING_UP
-_UNFIT = int(TAKEN_OUT)
+"""The prefix of `Node.declared` for a node created by an administrator."""
+UNKNOWN_DEFINITION = "untold"
+"""The placeholder in `Node.declared` for an imported dynamic node, until its daemon reports the definition."""
+OUT_OF_SERVICE = NodeFlag.DRAIN | NodeFlag.FAIL
+"""Flags that keep new jobs off a node, whether or not it responds."""
+_NOT_UP = NodeFlag.NO_RESPOND | NodeFlag.FAIL | NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.POWERING_UP
+_OUT_OF_SERVICE_BITS = int(OUT_OF_SERVICE)
 
 
 class NodeFacts(Record, frozen=True):
-    """What a node daemon says about its machine."""
+    """The hardware and software details that a node daemon reports about its host."""
 
     version: str = ""
     protocol_version: int = 0
@@ -37,26 +39,26 @@ class NodeFacts(Record, frozen=True):
     boot_s: int = 0
     daemon_start_s: int = 0
     is_flurm: bool = False
-    """Whether the daemon is FLURM's own; one of the first release does not say so."""
+    """Whether the daemon is flurmd. The first release does not report this."""
     confines: tuple[str, ...] = ()
-    """What such a one enforces by control groups: "devices", "memory"."""
+    """The resources that flurmd constrains with cgroups: "devices", "memory"."""
 
 
 class Reboot(Record, frozen=True):
-    """A reboot that an administrator asked for (scontrol(1), reboot)."""
+    """A node reboot requested with `scontrol reboot`."""
 
     asap: bool = False
-    """The node was drained for it."""
+    """Whether the node was drained for the reboot."""
     next_state: str | None = None
-    """"resume", "down", or as it was before."""
+    """Either "resume", "down", or None to keep the previous state."""
     issued_s: int = 0
-    """When the node was told; 0: it still has jobs."""
-    told: bool = False
-    """Whether the node has heard of it."""
+    """When the reboot was issued; 0 while the node still has jobs."""
+    is_delivered: bool = msgspec.field(default=False, name="told")
+    """Whether the node has received the request."""
 
 
 class Node(Record, frozen=True):
-    """One node: what is configured, what it said of itself, what runs on it."""
+    """A compute node: its configuration, reported hardware, state and allocated resources."""
 
     name: str
     index: int
@@ -72,9 +74,9 @@ class Node(Record, frozen=True):
     tmp_disk_mib: int = 0
     weight: int = 1
     bcast_address: str | None = None
-    """Only shown: sbcast has it from its own slurm.conf."""
+    """For display only. sbcast reads the address from its own slurm.conf."""
     cpu_bind: int = 0
-    """What tasks are bound to whose step does not say, in Slurm's bits; 0: nothing is said."""
+    """The default task binding as Slurm's bit flags; 0 if unset."""
     features: tuple[str, ...] = ()
     active_features: tuple[str, ...] | None = None
     gres: str | None = None
@@ -82,151 +84,158 @@ class Node(Record, frozen=True):
     extra: str | None = None
     instance_id: str | None = None
     instance_type: str | None = None
-    """Of the cloud's machine that it is."""
+    """The ID and type of the node's cloud instance."""
     declared: str | None = None
-    """The line with which a dynamic node joined, after CREATED if it was; None: the configuration names it."""
+    """A dynamic node's definition, prefixed with CREATED if an administrator created it. None for a static node."""
     partitions: tuple[str, ...] = ()
-    """Where a dynamic node says that it belongs, whether or not there are such partitions yet."""
+    """The partitions that a dynamic node asks to join. They need not exist yet."""
     state: NodeState = NodeState.UNKNOWN
     flags: NodeFlag = NodeFlag.NONE
     reason: str | None = None
     reason_s: int = 0
     reason_uid: int = NOBODY
     resume_s: int = 0
-    """When it is resumed without anybody's doing (ResumeAfter); 0: never."""
+    """When the node resumes automatically (ResumeAfter); 0 means never."""
     facts: NodeFacts | None = None
     last_busy_s: int = 0
     used_cores: Mask = EMPTY
-    used: Resources = NOTHING
+    used: Resources = NO_RESOURCES
     jobs: tuple[int, ...] = ()
     completing_jobs: tuple[int, ...] = ()
     exclusive_job: int = 0
     """Id of the job that holds the whole node; 0: none."""
     shared_cores: Mask = EMPTY
-    """Those of its used cores whose jobs have them in common with others."""
+    """The used cores whose jobs allow oversubscription."""
     owner: int | None = None
-    """The user whose jobs alone it takes, as long as one runs there that wants it so."""
+    """The uid that has exclusive use of the node while one of its user-exclusive jobs runs there."""
     lost: tuple[int, ...] = ()
-    """Jobs that were taken from it when it was set down. A launch of one may still be on its way there, so nothing
-    starts on the node until it has said of each that it is gone, and will take no older launch of it."""
+    """Jobs removed when the node was set down.
+
+    A launch may still be in flight, so no job starts here until the node confirms that each is gone and that it will
+    reject older launches of it.
+    """
     reboot: Reboot | None = None
-    """What is to become of it when it has been rebooted; None: it is not to be."""
-    found: Devices | None = None
-    """Generic resources as its daemon has told them; none is given out before it has."""
+    """The requested reboot, if any."""
+    reported_gres: Devices | None = msgspec.field(default=None, name="found")
+    """The GRES reported by the daemon. No GRES is allocated before that report."""
     used_gres: Grants = ()
     system_cores: Mask = EMPTY
     system_memory_mib: int = 0
-    """These are no job's."""
-    sleep: Sleep = Sleep.AWAKE
+    """Cores and memory reserved for system use."""
+    sleep: SleepState = SleepState.AWAKE
     power_s: int = 0
     power_run: int = 0
-    """When it last began to power up or down, and the number of the program for that (flurm.core.nodes.power)."""
-    has_told_address: bool = False
-    """Its address is where its daemon has registered from, and goes when it is powered down."""
-    usual_place: tuple[str, str] | None = None
-    """Address and host name that a CLOUD node has again when its instance is ended; None: it was given no others."""
-    given_state: str | None = None
-    """The state that the configuration gave it when that was last read; None: not known."""
+    """The start time and program run ID of the last power-up or power-down (`flurm.core.nodes.power`)."""
+    has_reported_address: bool = msgspec.field(default=False, name="has_told_address")
+    """Whether the address comes from the daemon's registration and is cleared at power-down."""
+    configured_address: tuple[str, str] | None = msgspec.field(default=None, name="usual_place")
+    """The (address, hostname) to restore when a CLOUD node's instance ends. None if they were not overridden."""
+    configured_state: str | None = msgspec.field(default=None, name="given_state")
+    """The node's state in the last configuration read, or None if unknown."""
     stays_drained: bool = False
-    """With INVALID_REG: whether it is drained for something else as well, which a valid registration does not end."""
+    """With INVALID_REG, whether the node is also drained for a reason that a valid registration does not clear."""
 
     def __post_init__(self) -> None:
         if type(self.system_cores) is not Mask:
-            keep_mask(self, "system_cores")
+            coerce_mask_field(self, "system_cores")
         if type(self.used_cores) is not Mask:
-            keep_mask(self, "used_cores")
+            coerce_mask_field(self, "used_cores")
         if type(self.shared_cores) is not Mask:
-            keep_mask(self, "shared_cores")
+            coerce_mask_field(self, "shared_cores")
 
     def without_reason(self) -> Self:
-        """The node with no reason, and nobody who gave one."""
+        """Return a copy with the reason, its time and its author cleared."""
         return self.with_(reason=None, reason_s=0, reason_uid=NOBODY)
 
     @property
     def cores(self) -> int:
-        """How many it has."""
+        """The number of cores."""
         return self.cpus // self.cpus_per_core or 1
 
     @property
     def cpus_per_core(self) -> int:
-        """Its threads, unless its CPUs are said to be its cores."""
+        """The threads per core, or 1 if the configured CPU count equals the core count."""
         return 1 if self.cpus == self.sockets * self.cores_per_socket else self.threads_per_core or 1
 
     @property
     def job_cores(self) -> int:
-        """The cores that jobs are given out of."""
+        """The mask of the cores that can be allocated to jobs."""
         return (1 << self.cores) - 1 & ~self.system_cores
 
     @property
     def job_cpus(self) -> int:
-        """Their CPUs."""
+        """The number of CPUs that can be allocated to jobs."""
         return self.cpus - self.system_cores.bit_count() * self.cpus_per_core
 
     @property
-    def taken_cpus(self) -> int:
-        """Those that no further job gets: under CR_CPU also the other threads of a job's cores."""
+    def occupied_cpus(self) -> int:
+        """The number of CPUs unavailable to new jobs, including idle threads of used cores under CR_CPU."""
         return max(self.used.cpus, self.used_cores.bit_count() * self.cpus_per_core) if self.used.cpus else 0
 
     @property
     def job_memory_mib(self) -> int:
-        """The memory that jobs are given out of."""
+        """The memory that can be allocated to jobs."""
         return max(0, self.real_memory_mib - self.system_memory_mib)
 
     @property
     def devices(self) -> Devices:
-        """Its generic resources: those declared, as they were found; all that FLURM's daemon finds where none is."""
+        """The configured GRES matched to detected devices, or all that flurmd detects if none is configured."""
         if not self.gres:
-            return self.found if self.found and self.facts and self.facts.is_flurm else ()
-        return declared(self.gres) if self.found is None else in_service(self.gres, self.found)
+            return self.reported_gres if self.reported_gres and self.facts and self.facts.is_flurm else ()
+        return (
+            parse_node_gres(self.gres) if self.reported_gres is None else usable_devices(self.gres, self.reported_gres)
+        )
 
     @property
-    def has_its_devices(self) -> bool:
-        """Whether its daemon has told of them, and has not said otherwise since; or cannot before it has a job."""
-        return (self.found is not None or bool(self.sleep)) and not (self.flags and self.flags & NodeFlag.INVALID_REG)
+    def has_valid_gres(self) -> bool:
+        """Whether GRES can be allocated: it was reported or the node is asleep, and INVALID_REG is unset."""
+        return (self.reported_gres is not None or bool(self.sleep)) and not (
+            self.flags and self.flags & NodeFlag.INVALID_REG
+        )
 
     @property
     def total(self) -> Resources:
-        """What it has, all in all."""
+        """The node's total CPUs and memory."""
         return Resources(self.cpus, self.real_memory_mib)
 
     @property
     def is_restored(self) -> bool:
-        """Whether it is out of a backup, and has not registered since."""
+        """Whether the node was restored from a backup and has not registered since."""
         return self.state is NodeState.UNKNOWN and self.facts is not None
 
     @property
     def is_up(self) -> bool:
-        """Whether it answers and may run jobs."""
-        return self.state is NodeState.IDLE and not (self.flags and self.flags & _AWAY)
+        """Whether the node responds and can run jobs."""
+        return self.state is NodeState.IDLE and not (self.flags and self.flags & _NOT_UP)
 
     @property
-    def is_out(self) -> bool:
-        """Whether it is down, drained or failing."""
-        return self.state is NodeState.DOWN or bool(self.flags & TAKEN_OUT)
+    def is_out_of_service(self) -> bool:
+        """Whether the node is down, drained or failing."""
+        return self.state is NodeState.DOWN or bool(self.flags & OUT_OF_SERVICE)
 
     @property
-    def is_off(self) -> bool:
-        """Whether power saving has taken it away, or is doing so: nothing is sent to it."""
-        return self.sleep is Sleep.ASLEEP or bool(self.flags and self.flags & NodeFlag.POWERING_DOWN)
+    def is_powered_off(self) -> bool:
+        """Whether the node is powered down or powering down, so that no RPCs are sent to it."""
+        return self.sleep is SleepState.ASLEEP or bool(self.flags and self.flags & NodeFlag.POWERING_DOWN)
 
     @property
-    def is_missed(self) -> bool:
-        """Whether it is not up, and not just because no job has needed it."""
-        return not self.is_up and not (self.state is NodeState.IDLE and (self.sleep or self.is_off))
+    def is_unexpectedly_down(self) -> bool:
+        """Whether the node is not up for a reason other than power saving."""
+        return not self.is_up and not (self.state is NodeState.IDLE and (self.sleep or self.is_powered_off))
 
     @property
     def is_schedulable(self) -> bool:
-        """Whether new jobs may start on it, if need be once it has been powered up."""
+        """Whether new jobs may start on the node, after powering it up if necessary."""
         if self.sleep:
-            return self.state is NodeState.IDLE and not int(self.flags) & _UNFIT
+            return self.state is NodeState.IDLE and not int(self.flags) & _OUT_OF_SERVICE_BITS
         return self.is_up and not (self.flags and self.flags & NodeFlag.DRAIN) and not self.lost
 
     @property
-    def shown_state(self) -> NodeState:
-        """The state that clients see: ALLOCATED and MIXED come from what runs there."""
+    def display_state(self) -> NodeState:
+        """The state that clients see, with ALLOCATED and MIXED derived from CPU usage."""
         if self.state is not NodeState.IDLE or not self.used.cpus:
             return self.state
-        return NodeState.ALLOCATED if self.exclusive_job or self.taken_cpus >= self.job_cpus else NodeState.MIXED
+        return NodeState.ALLOCATED if self.exclusive_job or self.occupied_cpus >= self.job_cpus else NodeState.MIXED
 
 
 class Partition(Record, frozen=True):
@@ -259,7 +268,7 @@ class Partition(Record, frozen=True):
     requires_reservation: bool = False
     least_loaded: bool = False
     cpu_bind: int = 0
-    """As that of a node, which comes first."""
+    """The default task binding. `Node.cpu_bind` takes precedence."""
     grace_time_s: int = 0
     over_time_limit_min: int | None = None
     preempt_mode: str | None = None
@@ -277,49 +286,49 @@ class Partition(Record, frozen=True):
     dynamic_features: tuple[str, ...] = ()
     """Dynamic nodes with one of these features belong to it as well (NodeSet=... Feature=...)."""
     node_sets: tuple[str, ...] = ()
-    """The names of the node sets by which its nodes were given. They are only shown."""
+    """The names of the node sets that define the partition's nodes, for display only."""
     cpus_per_gpu: int = 0
     memory_per_gpu_mib: int = 0
-    """For jobs that do not say; 0: as the settings have it."""
+    """Per-GPU defaults for jobs; 0 uses the cluster setting."""
     suspend_time_s: int | None = None
     suspend_timeout_s: int | None = None
     resume_timeout_s: int | None = None
-    """None: as the settings have it."""
+    """For these three fields, None uses the cluster setting."""
     powers_down_on_idle: bool = False
 
     def __post_init__(self) -> None:
         if type(self.node_mask) is not Mask:
-            keep_mask(self, "node_mask")
+            coerce_mask_field(self, "node_mask")
 
-    def usual_time_min(self, takes_max_time: bool) -> int:
-        """The time limit of a job that has none."""
+    def implicit_time_limit_min(self, takes_max_time: bool) -> int:
+        """Return the time limit for a job that requests none: DefaultTime, or else MaxTime."""
         return self.max_time_min if takes_max_time or self.default_time_min is None else self.default_time_min
 
     @property
-    def takes_jobs(self) -> bool:
-        """Whether jobs may be submitted to it."""
+    def accepts_jobs(self) -> bool:
+        """Whether jobs may be submitted to the partition."""
         return self.state in (PartitionState.UP, PartitionState.DOWN)
 
     @property
-    def lets_jobs_share(self) -> bool:
-        """Whether its jobs may have cores in common, all of them or those that want to."""
+    def allows_oversubscribe(self) -> bool:
+        """Whether jobs may share cores (OverSubscribe=YES or FORCE)."""
         return self.over_subscribe.upper() in ("YES", "FORCE")
 
     @property
     def starts_jobs(self) -> bool:
-        """Whether its jobs may start."""
+        """Whether the partition's state allows jobs to start."""
         return self.state in (PartitionState.UP, PartitionState.DRAIN)
 
 
 class Switch(Record, frozen=True):
-    """A network switch (topology.conf(5), topology/tree): nodes below it, or switches whose nodes these are."""
+    """A network switch from topology.conf(5), with its child nodes or child switches."""
 
     name: str
     level: int = 0
-    """0: nodes are connected to it."""
+    """0 for a leaf switch."""
     nodes: str = ""
-    """As the file has them where nodes are connected to it."""
+    """For a leaf switch, the node list as written in the file."""
     switches: str | None = None
     link_speed: int = 1
     block_size: int = 0
-    """Under topology/block it is a block of so many nodes, or several of them together."""
+    """With topology/block, the size in nodes of this block or aggregate of blocks."""

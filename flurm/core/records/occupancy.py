@@ -1,6 +1,6 @@
-"""What jobs hold of nodes: cores, memory, devices, and for as long as some last the node itself.
+"""Updates to node records when jobs acquire and release cores, memory, GRES or whole nodes.
 
-Jobs that have cores in common count them once; a node with an owner has one until the last job has gone that wants it.
+Oversubscribed cores are counted once. A node keeps its owner until its last user-exclusive job has left.
 """
 
 from __future__ import annotations
@@ -11,17 +11,17 @@ from operator import or_
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
-from flurm.core.records.gres import merged
+from flurm.core.records.gres import sum_grants
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.core.records.nodes import Node
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_node
 
-__all__ = ["mark_completing", "occupy", "vacate"]
+__all__ = ["mark_completing", "occupy_nodes", "vacate_node"]
 
 
-def occupy(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """Give the job the cores and memory of its allocation."""
+def occupy_nodes(cluster: Cluster, job: Job, now_s: int) -> Cluster:
+    """Mark the resources of a job's allocation as used on its nodes."""
     assert job.allocation is not None
     allocation = job.allocation.in_use
     for share in allocation.shares:
@@ -29,12 +29,12 @@ def occupy(cluster: Cluster, job: Job, now_s: int) -> Cluster:
         changes: dict[str, object] = {}
         held = share.held
         if allocation.shared_in is not None:
-            held = _counted(node, share, share.cores & ~node.shared_cores)
+            held = _exclusive_usage(node, share, share.cores & ~node.shared_cores)
             changes["shared_cores"] = node.shared_cores | share.cores
         if allocation.owner is not None:
             changes["owner"] = allocation.owner
         if share.gres:
-            changes["used_gres"] = merged(node.used_gres + share.gres)
+            changes["used_gres"] = sum_grants(node.used_gres + share.gres)
         cluster = put_node(
             cluster,
             node.with_(
@@ -50,7 +50,7 @@ def occupy(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 
 
 def mark_completing(cluster: Cluster, job: Job) -> Cluster:
-    """Show on the job's nodes that it is ending there."""
+    """Mark the nodes on which the job is still cleaning up as COMPLETING."""
     for node in cluster.nodes_in(job.completing):
         if job.id not in node.completing_jobs:
             changed = node.with_(
@@ -60,27 +60,31 @@ def mark_completing(cluster: Cluster, job: Job) -> Cluster:
     return cluster
 
 
-def vacate(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
-    """Take back what the job holds of one node."""
+def vacate_node(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
+    """Release a job's resources on one node."""
     if job.id not in node.jobs or job.allocation is None:
         return cluster
-    allocation = job.allocation.on(node.index).in_use
+    allocation = job.allocation.on_node(node.index).in_use
     share = allocation.shares[0]
     completing = tuple(i for i in node.completing_jobs if i != job.id)
     changes: dict[str, object] = {}
     cores, held = int(share.cores), share.held
-    has_part_of_a_core = held.cpus < cores.bit_count() * node.cpus_per_core  # the node was given threads under it
-    others = _others(cluster, job, node) if node.shared_cores or node.owner is not None or has_part_of_a_core else []
+    has_partial_core = held.cpus < cores.bit_count() * node.cpus_per_core  # Threads were added while the job ran.
+    others = (
+        _other_allocations(cluster, job, node)
+        if node.shared_cores or node.owner is not None or has_partial_core
+        else []
+    )
     if allocation.shared_in is not None:
-        alone = cores & ~_cores_of(other for other in others if other.shared_in is not None)
-        held = _counted(node, share, alone)
-        changes["shared_cores"] = node.shared_cores & ~alone
+        unshared_cores = cores & ~_combined_core_mask(other for other in others if other.shared_in is not None)
+        held = _exclusive_usage(node, share, unshared_cores)
+        changes["shared_cores"] = node.shared_cores & ~unshared_cores
     if others:
-        cores &= ~_cores_of(others)
+        cores &= ~_combined_core_mask(others)
     if allocation.owner is not None:
         changes["owner"] = next((other.owner for other in others if other.owner is not None), None)
     if share.gres:
-        changes["used_gres"] = merged(node.used_gres, share.gres)
+        changes["used_gres"] = sum_grants(node.used_gres, share.gres)
     return put_node(
         cluster,
         node.with_(
@@ -96,16 +100,16 @@ def vacate(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
     )
 
 
-def _counted(node: Node, share: NodeShare, cores: int) -> Resources:
-    """What a share adds to a node of which it has only these cores for itself."""
+def _exclusive_usage(node: Node, share: NodeShare, cores: int) -> Resources:
+    """Return the usage that a share adds to a node when only `cores` are not used by other jobs."""
     return Resources(cores.bit_count() * node.cpus_per_core, share.held.memory_mib, share.held.counts)
 
 
-def _cores_of(on_a_node: Iterable[Allocation]) -> int:
-    return reduce(or_, (share.cores for each in on_a_node for share in each.shares), 0)
+def _combined_core_mask(allocations: Iterable[Allocation]) -> int:
+    return reduce(or_, (share.cores for allocation in allocations for share in allocation.shares), 0)
 
 
-def _others(cluster: Cluster, job: Job, node: Node) -> list[Allocation]:
-    """What the node's other jobs hold of it."""
+def _other_allocations(cluster: Cluster, job: Job, node: Node) -> list[Allocation]:
+    """Return the in-use allocations of all other jobs on this node."""
     ids = [job_id for job_id in node.jobs if job_id != job.id]
-    return [held.on(node.index).in_use for job_id in ids if (held := cluster.jobs[job_id].allocation) is not None]
+    return [held.on_node(node.index).in_use for job_id in ids if (held := cluster.jobs[job_id].allocation) is not None]

@@ -1,31 +1,36 @@
-"""What a site says of power saving (slurm.conf(5), SuspendProgram and its kin). See `flurm.core.nodes.power`."""
+"""Power saving settings (SuspendProgram and related keys). See `flurm.core.nodes.power`."""
+
+import msgspec
 
 from flurm.core.records.record import UNLIMITED, Record
 
-IS_OFF = "power saving is off: it takes SuspendProgram, ResumeProgram and a SuspendTime"
-KEPT_STATES = (
+POWER_SAVING_OFF = "power saving is off: it takes SuspendProgram, ResumeProgram and a SuspendTime"
+EXCLUDABLE_STATES = (
     "CLOUD", "DOWN", "DRAIN", "DYNAMIC_FUTURE", "DYNAMIC_NORM", "FAIL", "INVALID_REG", "MAINTENANCE", "NOT_RESPONDING",
     "PERFCTRS", "PLANNED", "RESERVED",
 )  # fmt: skip
-"""The words of SuspendExcStates."""
-KEPT_KEYS = {"nodes": "SuspendExcNodes", "partitions": "SuspendExcParts", "states": "SuspendExcStates"}
-"""The keys of slurm.conf, by the fields of `Kept`."""
+"""The valid values of SuspendExcStates."""
+EXCLUSION_KEYS = {"nodes": "SuspendExcNodes", "partitions": "SuspendExcParts", "states": "SuspendExcStates"}
+"""The slurm.conf key for each field of `SuspendExclusions`."""
 
-Begun = tuple[tuple[int, int], ...]
-"""When a program was run within the last minute, and for how many nodes."""
+RecentPowerRuns = tuple[tuple[int, int], ...]
+"""The (time, node count) of each power program run within the last minute."""
 
 
-class Kept(Record, frozen=True):
-    """What is not powered down for being idle."""
+class SuspendExclusions(Record, frozen=True):
+    """The nodes, partitions and node states that are exempt from idle power-down."""
 
     nodes: tuple[str, ...] = ()
-    """Node lists; of one that ends in `:4` so many stay up."""
+    """Node lists. A suffix such as `:4` keeps only that many nodes of the list up."""
     partitions: tuple[str, ...] = ()
     states: tuple[str, ...] = ()
 
 
 class PowerSaving(Record, frozen=True):
-    """The programs and their terms; a partition may have times of its own. ResumeTimeout is one of `Settings`."""
+    """Power saving programs and settings. Partitions may override the times.
+
+    ResumeTimeout is in `Settings`.
+    """
 
     resume_program: str
     suspend_program: str
@@ -34,13 +39,13 @@ class PowerSaving(Record, frozen=True):
     suspend_timeout_s: int = 30
     resume_rate: int = 0
     suspend_rate: int = 0
-    """Both in nodes a minute; 0: any number."""
-    kept: Kept = Kept()
+    """Both rates are in nodes per minute; 0 means no limit."""
+    exclusions: SuspendExclusions = msgspec.field(default=SuspendExclusions(), name="kept")
     keeps_changes: bool = False
-    """Whether `kept` outlasts a new configuration (ReconfigFlags=KeepPowerSaveSettings)."""
-    mends_nodes: bool = False
-    """Whether a node is no longer down or drained once it is powered down (idle_on_node_suspend)."""
-    most_powered: int | None = None
+    """Whether the exclusions survive a reconfiguration (ReconfigFlags=KeepPowerSaveSettings)."""
+    idle_on_node_suspend: bool = msgspec.field(default=False, name="mends_nodes")
+    """Whether power-down clears a node's down or drained state (idle_on_node_suspend)."""
+    max_powered_nodes: int | None = msgspec.field(default=None, name="most_powered")
     """max_powered_nodes."""
     requeues_always: bool = False
-    """Whether --no-requeue does not hold for a job whose nodes have not come (requeue_on_resume_failure)."""
+    """Whether a job is requeued despite --no-requeue if its nodes fail to resume (requeue_on_resume_failure)."""

@@ -1,4 +1,4 @@
-"""What every record of a cluster is: an immutable value."""
+"""The immutable base class of all cluster records."""
 
 from typing import Annotated, Any, TypeVar
 
@@ -8,28 +8,28 @@ R = TypeVar("R", bound="Record")
 T = TypeVar("T")
 
 UNLIMITED = 0xFFFFFFFF
-"""A time limit or count without end."""
+"""An infinite time limit or count."""
 
 
 Index = Annotated[T, "index"]
-"""Marks what follows from the other fields: it is not written down, and made anew when these are read."""
+"""Marks a derived field, which is not stored but rebuilt when the state is loaded."""
 
 
-def is_index(kind: Any) -> bool:
-    """Whether a field of this type is marked so."""
-    return getattr(kind, "__metadata__", None) == ("index",)
+def is_index(field_type: Any) -> bool:
+    """Return whether a field type is annotated with `Index`."""
+    return getattr(field_type, "__metadata__", None) == ("index",)
 
 
-def as_fields(changes: dict[str, object]) -> dict[str, object]:
-    """Values by the names of fields, as records have them: in the log, tuples have become lists."""
+def restore_tuples(changes: dict[str, object]) -> dict[str, object]:
+    """Return the changes with lists converted back to tuples, which the log decodes as lists."""
     return {name: tuple(value) if isinstance(value, list) else value for name, value in changes.items()}
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """Base of all records: compared by value, changed by `with_`.
+    """Base class of immutable records, which are compared by value and copied with `with_`.
 
-    They refer to nothing that refers back, so the cycle collector need not look at them: where there are a hundred
-    thousand jobs, it would hold everything up for longer than a heartbeat.
+    Records have no reference cycles, so they opt out of garbage collector tracking. With 100,000 jobs, a collection
+    would otherwise take longer than a heartbeat interval.
     """
 
     def with_(self: R, **changes: object) -> R:

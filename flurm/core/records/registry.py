@@ -1,53 +1,60 @@
-"""The registry: who may be charged to what. Accounts form a tree on each cluster, and users hang in it.
+"""The accounting registry: clusters, accounts, users, associations, QOS and related rows.
 
-An *association* is a place in that tree: an account's, or that of a user in an account, perhaps for one partition
-only. Jobs are charged to one. What it does not say itself, it inherits. Rows are never taken out, only marked as
-deleted, since the history goes on naming them. The rules by which they change are in `flurm.accounting.registry`.
+Associations form a tree on each cluster. Each represents an account, or a user in an account (optionally for one
+partition), and inherits unset values from its parent. Jobs are charged to an association.
+
+Rows are marked as deleted but never removed, because the job history still refers to them. The rules for changing them
+are in `flurm.accounting.registry`.
 """
 
 from collections.abc import Iterable, Iterator
 
+import msgspec
 from immutables import Map
 
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.record import Record
 
 ROOT = "root"
 CPU, MEMORY, ENERGY, NODE, BILLING, DISK, VIRTUAL_MEMORY, PAGES = range(1, 9)
 STANDARD_TRES = ("cpu", "mem", "energy", "node", "billing", "fs/disk", "vmem", "pages")
-NORMAL = 1
-"""The QOS that every registry begins with."""
-AS_PARENT = 0x7FFFFFFF
-"""The shares of an association that has its parent's."""
-LEVELS = {1: "None", 2: "Operator", 3: "Administrator"}
-"""What a user can be made, as sacctmgr calls it."""
-MOST_MEMBERS = 63
-"""Of a federation: their numbers have six bits in a job's id."""
+NORMAL_QOS_ID = 1
+"""The ID of the QOS that every registry starts with."""
+SHARES_USE_PARENT = 0x7FFFFFFF
+"""The shares value that means Fairshare=parent."""
+ADMIN_LEVELS = {1: "None", 2: "Operator", 3: "Administrator"}
+"""Admin level names as sacctmgr prints them."""
+MAX_FEDERATION_MEMBERS = 63
+"""The cluster ID occupies six bits of a federated job ID."""
 Limits = dict[str, int | float | dict[int, int]]
-"""Those that are set, by their names on the wire; some are amounts by TRES id."""
+"""The limits that are set, by wire name. TRES limits map TRES IDs to amounts."""
 
 
 class _Row(Record, frozen=True, tag=True, kw_only=True):
+    """Base class of registry rows."""
+
     deleted: bool = False
 
 
-class _Named(_Row, frozen=True):
+class _NamedRow(_Row, frozen=True):
+    """A registry row keyed by its name."""
+
     name: str
 
     @property
     def key(self) -> str:
-        """Its place in its table."""
+        """The row's key in its table."""
         return self.name
 
 
-class Tres(_Named, frozen=True):
-    """Something that is counted: `cpu`, `gres/gpu`."""
+class Tres(_NamedRow, frozen=True):
+    """A trackable resource (TRES), such as `cpu` or `gres/gpu`."""
 
     id: int
 
 
-class Site(_Named, frozen=True):
-    """A cluster, and where its controller was last heard from."""
+class ClusterRecord(_NamedRow, frozen=True, tag="Site"):
+    """The registry's record of a cluster, with the last known address of its controller."""
 
     id: int = 0
     host: str = ""
@@ -56,33 +63,33 @@ class Site(_Named, frozen=True):
     flags: int = 0
     classification: int = 0
     last_id: int = 0
-    """Of its associations and keys."""
-    is_away: bool = False
-    """Its controller has hung up on the accounting daemon, and none has come since."""
+    """The last ID assigned to one of the cluster's associations or wckeys."""
+    is_disconnected: bool = msgspec.field(default=False, name="is_away")
+    """Whether the controller has disconnected from the accounting daemon and none has connected since."""
     federation: str = ""
     fed_id: int = 0
-    """Its number there, from 1."""
+    """The cluster's ID in its federation, starting at 1."""
     fed_state: int = 0
-    """As on the wire: 1 active or 2 inactive, plus 16 while it drains and 32 where it is to leave then."""
+    """The wire value: 1 (active) or 2 (inactive), plus 16 while draining and 32 if it leaves afterwards."""
     features: tuple[str, ...] = ()
-    """What `--cluster-constraint` may ask for."""
+    """The features that `--cluster-constraint` can request."""
 
 
-class Federation(_Named, frozen=True):
-    """Clusters that share their jobs. Each says itself that it is a member."""
+class Federation(_NamedRow, frozen=True):
+    """A group of clusters that share jobs. Membership is stored in `Site.federation`."""
 
     flags: int = 0
 
 
-class Account(_Named, frozen=True):
-    """What is the same of an account on all clusters."""
+class Account(_NamedRow, frozen=True):
+    """The cluster-independent attributes of an account."""
 
     description: str = ""
     organization: str = ""
 
 
-class User(_Named, frozen=True):
-    """What is the same of a user on all clusters, and his defaults by cluster."""
+class User(_NamedRow, frozen=True):
+    """The cluster-independent attributes of a user, and the user's defaults for each cluster."""
 
     uid: int | None = None
     admin_level: int = 1
@@ -91,7 +98,7 @@ class User(_Named, frozen=True):
     default_wckeys: dict[str, str] = {}
 
 
-class Qos(_Named, frozen=True):
+class Qos(_NamedRow, frozen=True):
     """A quality of service."""
 
     id: int
@@ -102,8 +109,8 @@ class Qos(_Named, frozen=True):
     limits: Limits = {}
 
 
-class SharedResource(_Named, frozen=True):
-    """Licenses of a server, `name@server`, and how much of them each cluster is allowed."""
+class SharedResource(_NamedRow, frozen=True):
+    """A remote license, `name@server`, and the amount that each cluster may use."""
 
     id: int
     description: str = ""
@@ -116,7 +123,7 @@ class SharedResource(_Named, frozen=True):
 
 
 class Association(_Row, frozen=True):
-    """A place in a cluster's tree."""
+    """An account, or a user in an account, in one cluster's association tree."""
 
     cluster: str
     account: str
@@ -124,20 +131,20 @@ class Association(_Row, frozen=True):
     partition: str = ""
     id: int = 0
     parent: str = ""
-    """The account above an account."""
+    """The parent account, for an account association."""
     qos: tuple[str, ...] = ()
-    """Ids; with `+` or `-` before them they change what is inherited."""
+    """QOS IDs. A `+` or `-` prefix modifies the inherited set."""
     limits: Limits = {}
     comment: str = ""
 
     @property
     def key(self) -> str:
-        """Its place in its table."""
-        return _key(self.cluster, self.account, self.user, self.partition)
+        """The row's table key, built from cluster, account, user and partition."""
+        return _join_key(self.cluster, self.account, self.user, self.partition)
 
 
 class WcKey(_Row, frozen=True):
-    """A word by which a user may sort his work across accounts."""
+    """A workload characterization key, which groups a user's jobs across accounts."""
 
     cluster: str
     user: str
@@ -146,23 +153,23 @@ class WcKey(_Row, frozen=True):
 
     @property
     def key(self) -> str:
-        """Its place in its table."""
-        return _key(self.cluster, self.user, self.name)
+        """The row's table key, built from cluster, user and name."""
+        return _join_key(self.cluster, self.user, self.name)
 
 
-Row = Tres | Site | Federation | Account | User | Qos | SharedResource | Association | WcKey
+Row = Tres | ClusterRecord | Federation | Account | User | Qos | SharedResource | Association | WcKey
 TABLES: dict[type[Row], str] = {
-    Tres: "tres", Site: "sites", Account: "accounts", User: "users", Qos: "qos", SharedResource: "resources",
+    Tres: "tres", ClusterRecord: "sites", Account: "accounts", User: "users", Qos: "qos", SharedResource: "resources",
     Association: "associations", WcKey: "wckeys", Federation: "federations",
 }  # fmt: skip
 
 
 class Registry(Record, frozen=True):
-    """All rows, each in its table under its key. `version` rises with every change that is made final."""
+    """The tables of all accounting registry rows. `version` increases with each committed change."""
 
     version: int = 0
     tres: Map[str, Tres] = Map()
-    sites: Map[str, Site] = Map()
+    sites: Map[str, ClusterRecord] = Map()
     accounts: Map[str, Account] = Map()
     users: Map[str, User] = Map()
     qos: Map[str, Qos] = Map()
@@ -170,122 +177,127 @@ class Registry(Record, frozen=True):
     associations: Map[str, Association] = Map()
     wckeys: Map[str, WcKey] = Map()
     names: Map[int, str] = Map()
-    """Who has had a uid last."""
+    """The most recent user name for each uid."""
     federations: Map[str, Federation] = Map()
 
     def with_rows(self, rows: Iterable[Row]) -> "Registry":
-        """The same, with these in the places of their keys."""
-        after = self
+        """Return a copy with these rows inserted or replaced."""
+        updated = self
         for row in rows:
             table = TABLES[type(row)]
-            after = after.with_(**{table: getattr(after, table).set(row.key, row)})
+            updated = updated.with_(**{table: getattr(updated, table).set(row.key, row)})
             if isinstance(row, User) and row.uid is not None and not row.deleted:
-                after = after.with_(names=after.names.set(row.uid, row.name))
-        return after
+                updated = updated.with_(names=updated.names.set(row.uid, row.name))
+        return updated
 
     def rows_since(self, before: "Registry") -> Iterator[Row]:
-        """Those that are not in an earlier registry as they are here."""
+        """Yield the rows that were added or changed since an earlier registry."""
         for table in TABLES.values():
-            now, then = getattr(self, table), getattr(before, table)
-            if now is not then:
-                yield from (row for key, row in now.items() if then.get(key) != row)
+            new_rows, old_rows = getattr(self, table), getattr(before, table)
+            if new_rows is not old_rows:
+                yield from (row for key, row in new_rows.items() if old_rows.get(key) != row)
 
     def has(self, row: Row) -> bool:
-        """Whether there is one with its key that is not deleted."""
-        known = getattr(self, TABLES[type(row)]).get(row.key)
-        return known is not None and not known.deleted
+        """Return whether a row with the same key exists and is not deleted."""
+        existing = getattr(self, TABLES[type(row)]).get(row.key)
+        return existing is not None and not existing.deleted
 
-    def members_of(self, federation: str) -> tuple[Site, ...]:
-        """The clusters of a federation, by their names."""
+    def members_of(self, federation: str) -> tuple[ClusterRecord, ...]:
+        """Return the clusters of a federation, sorted by name."""
         rows = (row for row in self.sites.values() if federation and row.federation == federation and not row.deleted)
         return tuple(sorted(rows, key=lambda row: row.name))
 
-    def federation_of(self, cluster: str) -> tuple[Site, ...]:
-        """A cluster and its siblings; none where it is in no federation."""
-        own = self.sites.get(lowered(cluster))
-        return self.members_of(own.federation) if own is not None and own.federation and not own.deleted else ()
+    def federation_of(self, cluster: str) -> tuple[ClusterRecord, ...]:
+        """Return all members of a cluster's federation, including itself; empty if it has none."""
+        site = self.sites.get(ascii_lower(cluster))
+        return self.members_of(site.federation) if site is not None and site.federation and not site.deleted else ()
 
-    def user_with(self, uid: int) -> User | None:
-        """Whose number that is."""
+    def user_by_uid(self, uid: int) -> User | None:
+        """Return the user with this uid, or None if unknown or deleted."""
         user = self.users.get(self.names.get(uid, ""))
         return user if user is not None and user.uid == uid and not user.deleted else None
 
     def association(self, cluster: str, account: str, user: str = "", partition: str = "") -> Association | None:
-        """Exactly that one, unless it is deleted."""
-        found = self.associations.get(_key(cluster, account, user, partition))
-        return None if found is None or found.deleted else found
+        """Return the association that matches exactly, or None if it is missing or deleted."""
+        row = self.associations.get(_join_key(cluster, account, user, partition))
+        return None if row is None or row.deleted else row
 
     def lineage(self, first: Association | None) -> Iterator[Association]:
-        """An association, and all above it up to the root."""
-        each = first
-        while each is not None:
-            yield each
-            each = self.associations.get(_key(each.cluster, each.account if each.user else each.parent, "", ""))
+        """Yield an association and then its ancestors up to the root."""
+        current = first
+        while current is not None:
+            yield current
+            current = self.associations.get(
+                _join_key(current.cluster, current.account if current.user else current.parent, "", "")
+            )
 
-    def qos_of(self, association: Association) -> set[int]:
-        """The ids of those that it may use."""
+    def allowed_qos_ids(self, association: Association) -> set[int]:
+        """Return the IDs of the QOS that an association may use, including inherited ones."""
         ids: set[int] = set()
-        for each in reversed(list(self.lineage(association))):
-            ids = changed_ids(ids, each.qos)
+        for ancestor in reversed(list(self.lineage(association))):
+            ids = apply_id_changes(ids, ancestor.qos)
         return ids
 
     def default_qos_of(self, association: Association) -> int:
-        """The id that it, or the nearest above it, names as the default; 0 where none does."""
-        named = (each.limits.get("def_qos_id") for each in self.lineage(association))
-        return next((each for each in named if isinstance(each, int)), 0)
+        """Return an association's own or inherited default QOS ID, or 0 if there is none."""
+        defaults = (item.limits.get("def_qos_id") for item in self.lineage(association))
+        return next((item for item in defaults if isinstance(item, int)), 0)
 
-    def coordinates(self, user: User | None, cluster: str, account: str) -> bool:
-        """Whether a user is a coordinator of an account, or of one above it."""
-        above = self.lineage(self.association(cluster, account))
-        return user is not None and any(each.account in user.coordinates for each in above)
-
-
-def changed_ids(ids: set[int], words: tuple[str, ...]) -> set[int]:
-    """Ids after such words as `Association.qos` has."""
-    whole = {int(word) for word in words if word[0] not in "+-"}
-    more, fewer = ({int(word[1:]) for word in words if word[0] == sign} for sign in "+-")
-    return ((whole or ids) | more) - fewer - {0}
+    def is_coordinator(self, user: User | None, cluster: str, account: str) -> bool:
+        """Return whether a user is a coordinator of an account or of one of its ancestors."""
+        ancestors = self.lineage(self.association(cluster, account))
+        return user is not None and any(row.account in user.coordinates for row in ancestors)
 
 
-def _key(*parts: str) -> str:
+def apply_id_changes(ids: set[int], tokens: tuple[str, ...]) -> set[int]:
+    """Return an ID set after applying tokens: `+id` adds, `-id` removes, and plain IDs replace the set."""
+    replacement = {int(token) for token in tokens if token[0] not in "+-"}
+    added, removed = ({int(token[1:]) for token in tokens if token[0] == sign} for sign in "+-")
+    return ((replacement or ids) | added) - removed - {0}
+
+
+def _join_key(*parts: str) -> str:
     return "\t".join(parts)
 
 
-FIRST = Registry().with_rows(
+INITIAL_REGISTRY = Registry().with_rows(
     (
         *(Tres(name, number) for number, name in enumerate(STANDARD_TRES, 1)),
-        Qos("normal", NORMAL, "Normal QOS default"),
+        Qos("normal", NORMAL_QOS_ID, "Normal QOS default"),
         Account(ROOT, "default root account", ROOT),
         User(ROOT, 0, admin_level=3),
     )
 )
-"""What there is before anybody has added anything."""
+"""The default contents of a new registry."""
 
 
-def with_site(registry: Registry, name: str) -> Registry:
-    """The registry with a cluster in it, and the root of its tree. One that comes back has the ids that it had."""
-    if registry.has(Site(name)):
+def with_cluster(registry: Registry, name: str) -> Registry:
+    """Return the registry with a cluster and its root associations added.
+
+    A previously deleted cluster gets its old IDs back.
+    """
+    if registry.has(ClusterRecord(name)):
         return registry
     root = registry.users[ROOT]
-    tree = (Association(name, ROOT, id=1, qos=(str(NORMAL),)), Association(name, ROOT, ROOT, id=2))
+    tree = (Association(name, ROOT, id=1, qos=(str(NORMAL_QOS_ID),)), Association(name, ROOT, ROOT, id=2))
     return registry.with_rows(
         (
-            Site(name, last_id=registry.sites.get(name, Site(name, last_id=2)).last_id),
-            *(each.with_(id=registry.associations.get(each.key, each).id) for each in tree),
+            ClusterRecord(name, last_id=registry.sites.get(name, ClusterRecord(name, last_id=2)).last_id),
+            *(row.with_(id=registry.associations.get(row.key, row).id) for row in tree),
             root.with_(deleted=False, default_accounts=root.default_accounts | {name: ROOT}),
         )
     )
 
 
-def next_tres(registry: Registry, name: str) -> Tres | None:
-    """A site's own TRES, numbered from 1001; None where it is there."""
+def new_tres(registry: Registry, name: str) -> Tres | None:
+    """Return a row for a site-defined TRES with the next ID from 1001, or None if it already exists."""
     is_known = name.lower() in map(str.lower, registry.tres)
-    return None if is_known else Tres(name, max(1000, *(each.id for each in registry.tres.values())) + 1)
+    return None if is_known else Tres(name, max(1000, *(row.id for row in registry.tres.values())) + 1)
 
 
 def with_tres(registry: Registry, names: tuple[str, ...]) -> Registry:
-    """The registry with these in it."""
+    """Return the registry with any missing TRES of these names added."""
     for name in names:
-        if (new := next_tres(registry, name)) is not None:
+        if (new := new_tres(registry, name)) is not None:
             registry = registry.with_rows((new,))
     return registry

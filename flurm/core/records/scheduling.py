@@ -1,6 +1,8 @@
-"""What a site has decided about who runs first, and what was last worked out of it. See `flurm.core.policy`."""
+"""Scheduling settings and the results of the last priority calculation. See `flurm.core.policy`."""
 
 from typing import NamedTuple
+
+import msgspec
 
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import Record
@@ -8,8 +10,8 @@ from flurm.core.records.record import Record
 WEEK_S = 7 * 24 * 3600
 
 
-class Weights(Record, frozen=True):
-    """What each factor of a priority counts at most."""
+class PriorityWeights(Record, frozen=True):
+    """The maximum contribution of each priority factor (PriorityWeight*)."""
 
     age: int = 0
     association: int = 0
@@ -20,11 +22,11 @@ class Weights(Record, frozen=True):
     tres: str | None = None
 
 
-class Priorities(Record, frozen=True):
-    """The keys of priority/multifactor; words in lower case."""
+class PrioritySettings(Record, frozen=True):
+    """The settings of priority/multifactor. Keywords are in lower case."""
 
-    weights: Weights | None = None
-    """None where nothing has a weight: then jobs come in the order of their submission."""
+    weights: PriorityWeights | None = None
+    """None if no weight is set, in which case jobs run in submission order."""
     flags: tuple[str, ...] = ()
     favors_small: bool = False
     max_age_s: int = WEEK_S
@@ -33,11 +35,11 @@ class Priorities(Record, frozen=True):
     reset: str = "none"
 
 
-class Preempting(Record, frozen=True):
-    """Who may take whose place; words in lower case."""
+class PreemptSettings(Record, frozen=True):
+    """The preemption settings. Keywords are in lower case."""
 
     by: str = "none"
-    """Or partition_prio, or qos."""
+    """PreemptType: "none", "partition_prio" or "qos"."""
     modes: tuple[str, ...] = ()
     exempt_s: int = 0
     youngest_first: bool = False
@@ -46,37 +48,37 @@ class Preempting(Record, frozen=True):
     slice_s: int = 30
 
 
-class Backfilling(Record, frozen=True):
-    """How far a pass looks; 0 is no bound."""
+class BackfillSettings(Record, frozen=True):
+    """Limits on the work of one scheduling cycle; 0 means no limit."""
 
     depth: int | None = None
-    """Jobs of a partition that are promised a place; None: as the policy has it."""
+    """The number of jobs per partition that get a backfill reservation. None uses the policy's default."""
     window_s: int = 0
-    least_priority: int = 0
-    least_age_s: int = 0
-    """A job with less of both is promised nothing."""
-    most_tried: int = 0
-    most_of_a_partition: int = 0
-    most_of_a_user: int = 0
-    """Jobs that are tried behind a blocked one."""
-    most_starts: int = 0
-    limits_block: bool = False
+    min_prio_reserve: int = msgspec.field(default=0, name="least_priority")
+    min_age_reserve_s: int = msgspec.field(default=0, name="least_age_s")
+    """bf_min_prio_reserve and bf_min_age_reserve. A job below both gets no backfill reservation."""
+    max_job_test: int = msgspec.field(default=0, name="most_tried")
+    max_job_part: int = msgspec.field(default=0, name="most_of_a_partition")
+    max_job_user: int = msgspec.field(default=0, name="most_of_a_user")
+    """bf_max_job_test, bf_max_job_part and bf_max_job_user: how many jobs to test behind a blocked job."""
+    max_job_start: int = msgspec.field(default=0, name="most_starts")
+    assoc_limit_stop: bool = msgspec.field(default=False, name="limits_block")
 
 
-class Scheduling(Record, frozen=True):
-    """What the configuration says."""
+class SchedulingSettings(Record, frozen=True):
+    """The configuration of priorities, preemption, backfill and reservations."""
 
-    priorities: Priorities = Priorities()
-    preempting: Preempting = Preempting()
-    backfilling: Backfilling = Backfilling()
+    priorities: PrioritySettings = PrioritySettings()
+    preemption: PreemptSettings = msgspec.field(default=PreemptSettings(), name="preempting")
+    backfill: BackfillSettings = msgspec.field(default=BackfillSettings(), name="backfilling")
     over_run_s: int = 0
-    """Jobs may outlast their reservation by so much."""
+    """How long jobs may run past the end of their reservation."""
     reservation_prolog: str | None = None
     reservation_epilog: str | None = None
 
 
-class Payer(NamedTuple):
-    """All that decides whom a job is charged to, and which limits hold for it."""
+class LimitKey(NamedTuple):
+    """The job attributes that determine its association, QOS and limits."""
 
     user_id: int
     user_name: str | None
@@ -85,31 +87,31 @@ class Payer(NamedTuple):
     partition: str
 
 
-class Queued(Record, frozen=True):
-    """How many jobs and tasks of a payer wait or run."""
+class SubmittedCount(Record, frozen=True):
+    """The number of pending and running jobs and array tasks with one limit key."""
 
-    payer: Payer
+    limit_key: LimitKey
     count: int
 
 
-def payer_of(spec: JobSpec, partition: str) -> Payer:
-    """Of a job in a partition."""
-    return Payer(spec.user_id, spec.user_name, spec.account, spec.qos, partition)
+def limit_key_of(spec: JobSpec, partition: str) -> LimitKey:
+    """Return the limit key of a job in a partition."""
+    return LimitKey(spec.user_id, spec.user_name, spec.account, spec.qos, partition)
 
 
-class Ranking(Record, frozen=True):
-    """What priorities are measured against, from one reckoning to the next."""
+class PriorityState(Record, frozen=True):
+    """The fair-share factors and normalization values from the last periodic priority calculation."""
 
-    reckoned_s: int = 0
+    calculated_s: int = msgspec.field(default=0, name="reckoned_s")
     basis: str = ""
-    """Tells whether accounts, partitions and nodes still are what they were then."""
+    """A fingerprint that detects changes to accounts, partitions and nodes since that calculation."""
     fair_shares: dict[int, float] = {}
-    """By association id."""
+    """Fair-share factors by association ID."""
     highest: tuple[int, int, int] = (0, 0, 0)
     """The highest priority of any association, partition and QOS."""
     totals: dict[str, dict[int, int]] = {}
-    """TRES by partition; the cluster's have no name."""
-    ageless: dict[str, int] = {}
-    """By payer: the first job id that a limit keeps from ageing."""
-    ranked_to: int | None = None
-    """Jobs with higher ids still have the priorities of the reckoning before; None: no job has."""
+    """Total TRES by partition name. The empty name holds the cluster's totals."""
+    first_not_accruing: dict[str, int] = msgspec.field(default={}, name="ageless")
+    """For each limit key, the first job ID that a limit prevents from accruing age priority."""
+    calculated_through: int | None = msgspec.field(default=None, name="ranked_to")
+    """Jobs with higher IDs still have priorities from the previous calculation. None if all are current."""

@@ -1,34 +1,34 @@
-"""What jobs have in common is kept once.
+"""Interning of values that jobs have in common, to save memory.
 
-Users submit in loops: thousands of jobs that ask for the same, differ in a name or an argument, and repeat the rest.
-So a job that is taken or changed gets the `JobSpec` of an earlier one where it is the same, those texts of its `Script`
-that others have too, and the whole script and the times of the job before it; `stored_jobs` does as much for those of a
-snapshot. Nothing else can tell: records are compared by value.
-
-What is remembered outlives its jobs, so but for the last job nothing with long texts is: nobody could count those.
+Users often submit thousands of jobs that differ only in a name or an argument. A new or updated job reuses an equal
+`JobSpec`, equal `Script` strings, and the previous job's script record and times. `flurm.core.records.stored_jobs` does
+the same for snapshots. Records are compared by value, so interning has no visible effect.
 """
 
 from sys import intern
 
 from msgspec.structs import force_setattr
 
-from flurm.core.records.bulk import SMALL, size_of_spec
+from flurm.core.records.bulk import MAX_UNCOUNTED_CHARS, spec_text_size
 from flurm.core.records.jobs import Job, JobSpec
 
-MOST = 1024
-"""Specs that are remembered, and as many from before: who asks for something new each time shares nothing."""
+MAX_CACHED_SPECS = 1024
+"""The size of each of the two cache generations. Always-unique requests gain nothing from the cache."""
 
-_newer: dict[JobSpec, JobSpec] = {}
-_older: dict[JobSpec, JobSpec] = {}
-_last = Job(0, JobSpec())
-TEXTS = ("name", "digest", "environment_digest", "work_dir", "std_in", "std_out", "std_err")
+_new_specs: dict[JobSpec, JobSpec] = {}
+_old_specs: dict[JobSpec, JobSpec] = {}
+_last_job = Job(0, JobSpec())
+INTERNED_FIELDS = ("name", "digest", "environment_digest", "work_dir", "std_in", "std_out", "std_err")
 
 
-def keep_once(job: Job) -> Job:
-    """The same job, which nobody else has seen yet, with what others have in common with it."""
-    global _last
-    last, script = _last, job.script
-    force_setattr(job, "spec", shared(job.spec))
+def intern_job(job: Job) -> Job:
+    """Replace a job's values with equal shared objects, in place, and return the job.
+
+    The job record must not have been published yet.
+    """
+    global _last_job
+    last, script = _last_job, job.script
+    force_setattr(job, "spec", intern_spec(job.spec))
     if job.submit_s == last.submit_s:
         force_setattr(job, "submit_s", last.submit_s)
     if job.eligible_s == last.eligible_s:
@@ -36,21 +36,22 @@ def keep_once(job: Job) -> Job:
     if script.digest is not None and script == last.script:
         force_setattr(job, "script", last.script)
     else:
-        for name in TEXTS:
+        for name in INTERNED_FIELDS:
             if text := getattr(script, name):
                 force_setattr(script, name, intern(text))
-    _last = job
+    _last_job = job
     return job
 
 
-def shared(spec: JobSpec) -> JobSpec:
-    """An equal one that others have already, or this one."""
-    global _newer, _older
-    known = _newer.get(spec)
-    if known is None:
-        if size_of_spec(spec) > SMALL:
+def intern_spec(spec: JobSpec) -> JobSpec:
+    """Return a cached spec equal to this one, or the spec itself."""
+    global _new_specs, _old_specs
+    cached = _new_specs.get(spec)
+    if cached is None:
+        # Cache entries outlive their jobs, so large specs would escape the text budget.
+        if spec_text_size(spec) > MAX_UNCOUNTED_CHARS:
             return spec
-        if len(_newer) >= MOST:
-            _newer, _older = {}, _newer
-        known = _newer[spec] = _older.get(spec, spec)
-    return known
+        if len(_new_specs) >= MAX_CACHED_SPECS:
+            _new_specs, _old_specs = {}, _new_specs
+        cached = _new_specs[spec] = _old_specs.get(spec, spec)
+    return cached

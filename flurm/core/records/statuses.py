@@ -1,21 +1,23 @@
-"""How a process has ended, as wait(2) tells it. Clients and nodes send error numbers in its place too, so any number
-has to be read."""
+"""Decoding of wait(2) statuses.
+
+Clients and nodes also send error numbers in place of a status, so any integer must be accepted.
+"""
 
 import os
 import signal
 
-__all__ = ["NO_SUCCESS", "exit_parts", "signal_text"]
+__all__ = ["FAILURE_STATUS", "describe_signal", "split_wait_status"]
 
-NO_SUCCESS = 1 << 8
-"""The wait status of a job that has failed where no script tells one: `sbatch --wait` goes by nothing else."""
+FAILURE_STATUS = 1 << 8
+"""The status of a failed job whose script reported none. `sbatch --wait` checks only the status."""
 
 
-def exit_parts(status: int) -> tuple[int, int]:
-    """The exit code and the signal."""
+def split_wait_status(status: int) -> tuple[int, int]:
+    """Return the (exit code, signal number) of a wait status."""
     status &= 0xFFFF
     return (0, os.WTERMSIG(status)) if os.WIFSIGNALED(status) else (os.WEXITSTATUS(status), 0)
 
 
-def signal_text(number: int) -> str:
-    """Such as `Killed`."""
+def describe_signal(number: int) -> str:
+    """Return the description of a signal, such as `Killed`."""
     return (signal.strsignal(number) if 0 < number < signal.NSIG else None) or f"Unknown signal {number}"

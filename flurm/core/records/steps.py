@@ -1,81 +1,86 @@
-"""What a step is: the tasks that one `srun` runs in the allocation of a job, and what of it they hold meanwhile.
+"""Job step records: the tasks that one `srun` runs in an allocation, and their resources.
 
-A job's steps are one record of `Cluster.steps`, under the job's id. It is there from its first step on until the job
-leaves its nodes; steps that have ended are no longer in it. The script itself is no step here: it is the job's.
+`Cluster.steps` has one entry per job, from its first step until it leaves its nodes. Finished steps are removed, and
+the batch script does not count as a step. Steps refer to nodes by name, because indexes can change while they run.
 
-A step names its nodes by name, since nodes may get other numbers while it runs.
-
-`srun a : b` in a job that has no parts itself makes a step of parts, `12.3+0` and `12.3+1`, each on nodes of its own.
-Here every part is a step like any other, whose id has the part above the 32 bits of the number that they share. Only
-who looks for a step that a user has named needs to know that (`means`).
+In an ordinary job, `srun a : b` creates a heterogeneous step (`12.3+0`, `12.3+1`) whose components run on separate
+nodes. Each component is stored as a normal step, with the component encoded above the 32-bit step number. This matters
+only when looking up a user-specified step (`step_id_matches`).
 """
 
-from flurm.core.records.bits import EMPTY, Mask, keep_mask
+import msgspec
+
+from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
-from flurm.core.records.resources import NOTHING, Resources
-from flurm.core.records.used import NOTHING_USED, Used
+from flurm.core.records.resources import NO_RESOURCES, Resources
+from flurm.core.records.used import NO_USAGE, StepUsage
 
 INTERACTIVE = 0xFFFFFFFA
-"""The id of the step in which salloc has its shell (LaunchParameters=use_interactive_step)."""
+"""The ID of the step that runs salloc's shell (LaunchParameters=use_interactive_step)."""
 _NUMBER_BITS = 32
 
 
-def id_of(number: int, part: int | None) -> int:
-    """The id of a step, or of one of its parts."""
-    return number if part is None else (part + 1) << _NUMBER_BITS | number
+def make_step_id(number: int, component: int | None) -> int:
+    """Combine a step number and an optional heterogeneous component into a step ID."""
+    return number if component is None else (component + 1) << _NUMBER_BITS | number
 
 
-def number_of(step_id: int) -> int:
-    """What all parts of a step have in common."""
+def step_number_of(step_id: int) -> int:
+    """Return the step number without the heterogeneous component."""
     return step_id & ((1 << _NUMBER_BITS) - 1)
 
 
-def part_of(step_id: int) -> int | None:
-    """Counted from 0; None for a whole step."""
+def step_component_of(step_id: int) -> int | None:
+    """Return the zero-based heterogeneous component of a step ID, or None for an ordinary step."""
     return (step_id >> _NUMBER_BITS) - 1 if step_id >> _NUMBER_BITS else None
 
 
-def means(named: int, step_id: int) -> bool:
-    """Whether who names the one means the other: a number stands for all parts, and a whole step is its first part."""
-    return named in (step_id, number_of(step_id)) or (part_of(step_id) is None and named == id_of(step_id, 0))
+def step_id_matches(requested: int, step_id: int) -> bool:
+    """Return whether a user-specified step ID refers to `step_id`.
+
+    A bare number matches all components, and component 0 also matches an ordinary step.
+    """
+    return requested in (step_id, step_number_of(step_id)) or (
+        step_component_of(step_id) is None and requested == make_step_id(step_id, 0)
+    )
 
 
 class Srun(Record, frozen=True):
-    """Who asks for a step, and where he hears of it."""
+    """The srun process that requested a step, and its notification address."""
 
     host: str | None = None
     pid: int = 0
     address: str = ""
     """Where the request came from."""
     port: int = 0
-    """0: he hears of nothing."""
+    """0 if the client receives no notifications."""
     protocol_version: int = 0
 
 
 class StepSpec(Record, frozen=True):
-    """What a step is to have."""
+    """The resource request and options of a job step."""
 
     srun: Srun = Srun()
     name: str | None = None
     num_tasks: int = 1
     cpus: int = 1
-    """For all tasks together."""
+    """The total for all tasks."""
     min_nodes: int = 1
     max_nodes: int = 1
     required_nodes: str | None = None
     excluded_nodes: str | None = None
     features: str | None = None
     first_node: int | None = None
-    """Of the job's nodes only those from this one on, in their order (--relative); None: those without a step first."""
+    """Use only the job's nodes from this position on (--relative). If None, nodes without a step come first."""
     whole_nodes: bool = False
-    """All that the job has of its nodes, and not just as many CPUs as its tasks want (--exact)."""
+    """Whether the step gets all of the job's resources on its nodes, rather than only what it needs (--exact)."""
     overlap: bool = False
-    """It may have what other steps have, and they what it has."""
+    """Whether the step may share resources with other steps."""
     external: bool = False
-    """It launches what others run (mpirun's daemons), and has nothing of its own: it overlaps with everybody."""
+    """Whether this is an external launcher (mpirun's daemons), which holds no resources and overlaps all steps."""
     interactive: bool = False
-    """It is the shell of salloc: external, and without a number."""
+    """Whether this is salloc's shell, which is external and has no step number."""
     threads_per_core: int | None = None
     """CPUs of a core that its tasks may use; None: all."""
     tasks_per_core: int | None = None
@@ -83,27 +88,27 @@ class StepSpec(Record, frozen=True):
     """There may be more tasks than CPUs."""
     memory_per_node_mib: int | None = None
     memory_per_cpu_mib: int | None = None
-    """Neither: it may use the job's memory, and keeps none of it from others."""
+    """If both are None, the step may use the job's memory and reserves none of it."""
     distribution: int = 0
-    """As --distribution travels: the lowest four bits say how tasks are dealt to nodes."""
+    """The wire value of --distribution. The lowest four bits give the distribution over nodes."""
     plane_size: int = 0
     immediate: bool = False
-    """It does not wait."""
+    """Whether to fail instead of waiting for resources."""
     outlives_nodes: bool = False
-    """Its other tasks go on when one of its nodes fails, if its job does (--no-kill)."""
+    """Whether the other tasks continue after a node failure, provided that the job does (--no-kill)."""
     time_limit_min: int | None = None
     """Minutes from its start; None: as long as its job."""
     network: str | None = None
     container: str | None = None
-    """The nodes run it, and find it in what srun tells them."""
+    """The nodes run the container, which they get from srun's launch request."""
     submit_line: str | None = None
     cpu_freq_min: int | None = None
     cpu_freq_max: int | None = None
     cpu_freq_governor: int | None = None
-    orders: tuple[str, ...] = ()
-    """Of a step that no srun attends: the digests under which is kept what it runs."""
+    launch_digests: tuple[str, ...] = msgspec.field(default=(), name="orders")
+    """For a step without an attached srun, the digests of its stored launch data."""
     tres_per_job: str | None = None
-    """For all of the step. These are named as a job's, see `flurm.core.places.asks`."""
+    """The total for the step. These fields are named like a job's; see `flurm.core.places.asks`."""
     tres_per_node: str | None = None
     tres_per_socket: str | None = None
     tres_per_task: str | None = None
@@ -113,76 +118,76 @@ class StepSpec(Record, frozen=True):
 
 
 class StepShare(Record, frozen=True):
-    """What a step has on one node."""
+    """The resources and task count of a step on one node."""
 
     node: str
     cores: Mask
-    held: Resources = NOTHING
+    held: Resources = NO_RESOURCES
     tasks: int = 1
     gres: Grants = ()
 
     def __post_init__(self) -> None:
         if type(self.cores) is not Mask:
-            keep_mask(self, "cores")
+            coerce_mask_field(self, "cores")
 
 
 class Step(Record, frozen=True):
-    """A step that runs, or is about to."""
+    """A job step that is running or about to start."""
 
     id: int
     spec: StepSpec
-    """Without the lists of nodes that decided its place, but for one that says where each task is."""
+    """The request without its node lists, except for a list that assigns each task to a node."""
     shares: tuple[StepShare, ...]
-    """One for each of its nodes, in the order of the job's."""
+    """One share per node, in the job's node order."""
     start_s: int = 0
     ended: Mask = EMPTY
-    """Those of its nodes, by their place in `shares`, on which its tasks are over."""
+    """The nodes whose tasks have finished, as a mask of positions in `shares`."""
     exit_status: int = 0
-    """The highest that a node has told."""
-    used: Used = NOTHING_USED
-    """On the nodes that have ended."""
+    """The highest status that any node has reported."""
+    used: StepUsage = NO_USAGE
+    """The usage on the nodes that have finished."""
     expired: bool = False
-    """Whether its time is up: its nodes are told to end it."""
+    """Whether the time limit has expired and the nodes are being asked to terminate the step."""
     launched: Mask = EMPTY
-    """Of a step with `orders`: the nodes that have taken it."""
+    """For a step with `orders`, the nodes that have accepted the launch."""
     is_killed: bool = False
-    """Whether it was killed before all of them had: then it is once more after the last."""
-    stood_s: int = 0
+    """Whether the step was killed before all nodes had accepted it. The kill is repeated after the last one."""
+    suspended_s: int = msgspec.field(default=0, name="stood_s")
     """How long it has been suspended with its job."""
     cancelled_by: int | None = None
-    """Who has had it killed by itself, while its job went on."""
+    """The uid that cancelled this step while its job kept running."""
     queued_s: int = 0
-    """That of its job when it began, which names the job's record in the history; 0: the first of this run."""
+    """The job's `queued_s` at step start, which identifies its accounting record; 0 for the run's first record."""
 
     def __post_init__(self) -> None:
         if type(self.ended) is not Mask:
-            keep_mask(self, "ended")
+            coerce_mask_field(self, "ended")
         if type(self.launched) is not Mask:
-            keep_mask(self, "launched")
+            coerce_mask_field(self, "launched")
 
     @property
-    def busy_on(self) -> tuple[str, ...]:
-        """The nodes that have not told its end."""
-        return tuple(share.node for place, share in enumerate(self.shares) if not self.ended >> place & 1)
+    def unfinished_nodes(self) -> tuple[str, ...]:
+        """The nodes that have not reported the step's completion."""
+        return tuple(share.node for index, share in enumerate(self.shares) if not self.ended >> index & 1)
 
     @property
-    def unlaunched(self) -> tuple[str, ...]:
-        """The nodes to which the controller is still to bring it."""
+    def unlaunched_nodes(self) -> tuple[str, ...]:
+        """The nodes to which the controller must still send the launch request."""
         done = self.launched | self.ended
-        shares = self.shares if self.spec.orders else ()
-        return tuple(share.node for place, share in enumerate(shares) if not done >> place & 1)
+        shares = self.shares if self.spec.launch_digests else ()
+        return tuple(share.node for index, share in enumerate(shares) if not done >> index & 1)
 
 
 class WaitingStep(Record, frozen=True):
-    """A step for which there was no room in its job. Its srun asks again when it is called, or after two minutes."""
+    """A step request waiting for resources. Its srun retries when notified, or after two minutes."""
 
     srun: Srun
     since_s: int
     num_tasks: int = 1
     cpus: int = 1
     nodes: int = 1
-    called: bool = False
-    """Whether its srun has been told to ask again."""
+    is_notified: bool = msgspec.field(default=False, name="called")
+    """Whether srun has been notified to retry."""
 
 
 class JobSteps(Record, frozen=True):
@@ -190,39 +195,39 @@ class JobSteps(Record, frozen=True):
 
     next_id: int = 0
     running: tuple[Step, ...] = ()
-    """In the order in which they began."""
+    """In start order."""
     waiting: tuple[WaitingStep, ...] = ()
-    """In the order in which they first asked."""
+    """In order of first request."""
     queued: tuple[Step, ...] = ()
     """Steps with `orders` that have no shares yet."""
     watchers: tuple[Srun, ...] = ()
-    """Who waits until they are drained."""
+    """Clients waiting for the steps to drain."""
     own_end_s: int = 0
     own_status: int = 0
-    """When and how the step has ended for which srun had asked for the job (`flurm.core.jobs.allocators`)."""
+    """The end time and status of the step for which srun allocated the job (`flurm.core.jobs.allocators`)."""
     manager: str | None = None
-    """The node to which slurmctld had left the steps of an imported job (`flurm.bridge.jobs.managed`)."""
+    """The node to which slurmctld delegated an imported job's steps (`flurm.bridge.jobs.managed`)."""
 
     @property
     def are_drained(self) -> bool:
-        """Whether none runs or is queued, but for salloc's shell."""
+        """Whether no step is running or queued, except for salloc's shell."""
         return not self.queued and all(step.id == INTERACTIVE for step in self.running)
 
     def with_step(self, step: Step) -> "JobSteps":
-        """The same, where one that runs has changed."""
-        return self.with_(running=tuple(step if each.id == step.id else each for each in self.running))
+        """Return a copy with the running step of the same ID replaced."""
+        return self.with_(running=tuple(step if other.id == step.id else other for other in self.running))
 
     def find(self, step_id: int) -> Step | None:
-        """The step of this id, where it runs."""
+        """Return the running step with exactly this ID, or None."""
         return next((step for step in self.running if step.id == step_id), None)
 
-    def named(self, step_id: int) -> tuple[Step, ...]:
-        """Those that run and are meant by it."""
-        return tuple(step for step in self.running if means(step_id, step.id))
+    def find_matching(self, step_id: int) -> tuple[Step, ...]:
+        """Return the running steps that match a user-specified step ID."""
+        return tuple(step for step in self.running if step_id_matches(step_id, step.id))
 
     def has(self, step_id: int) -> bool:
-        """Whether one that is meant by it runs or is queued."""
-        return any(means(step_id, step.id) for step in (*self.running, *self.queued))
+        """Return whether a running or queued step matches a user-specified step ID."""
+        return any(step_id_matches(step_id, step.id) for step in (*self.running, *self.queued))
 
 
 NO_STEPS = JobSteps()

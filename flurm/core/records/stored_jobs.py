@@ -1,7 +1,7 @@
-"""Reading the jobs of a snapshot, in which each has all of its request written out.
+"""Decoding of the jobs in a snapshot, where each job is stored with its full request.
 
-Thousands ask for the same, in the same bytes. So requests and scripts are first taken as bytes, and decoded only where
-they are new: that is half the time, and the memory is never taken that `flurm.core.records.sharing` would give back.
+Thousands of jobs have byte-identical specs and scripts, so these are read as raw bytes and decoded only once. This
+halves the load time and avoids allocating duplicates that interning would discard.
 """
 
 from collections import deque
@@ -18,24 +18,24 @@ from flurm.core.records.jobs import Job, JobSpec, Script
 
 __all__ = ["JobReader"]
 
-_MOST = 16_384
-"""Requests, scripts and other values that are remembered, of each."""
-_COMMON = ("partition", "hold", "scheduled_by", "node_names", "submit_s", "eligible_s")
+_MAX_CACHE_SIZE = 16_384
+"""The size limit of each cache: specs, scripts and other values."""
+_INTERNED_JOB_FIELDS = ("partition", "hold", "scheduled_by", "node_names", "submit_s", "eligible_s")
 _FIELDS: dict[str, Any] = {
     each.name: (each.name, each.type) if each.required else (each.name, each.type, each.default)
     for each in msgspec.structs.fields(Job)
 } | {"spec": ("spec", msgspec.Raw), "script": ("script", msgspec.Raw, msgspec.Raw())}
-_Stored = msgspec.defstruct("Job", _FIELDS.values(), forbid_unknown_fields=True, gc=False)
+_RawJob = msgspec.defstruct("Job", _FIELDS.values(), forbid_unknown_fields=True, gc=False)
 """A job whose request and script are still bytes."""
 
 _NO_SCRIPT = Job(0, JobSpec()).script
-_rows: msgspec.msgpack.Decoder[Any] = encoding.decoder(list[tuple[int, _Stored]])  # type: ignore[valid-type]
-_specs: msgspec.msgpack.Decoder[JobSpec] = encoding.decoder(JobSpec)
-_scripts: msgspec.msgpack.Decoder[Script] = encoding.decoder(Script)
+_row_decoder: msgspec.msgpack.Decoder[Any] = encoding.make_decoder(list[tuple[int, _RawJob]])  # type: ignore[valid-type]
+_spec_decoder: msgspec.msgpack.Decoder[JobSpec] = encoding.make_decoder(JobSpec)
+_script_decoder: msgspec.msgpack.Decoder[Script] = encoding.make_decoder(Script)
 
 
 class JobReader:
-    """For the parts of one snapshot."""
+    """Decoder for the job chunks of one snapshot, which shares equal values between jobs."""
 
     def __init__(self) -> None:
         self._specs: dict[bytes, JobSpec] = {}
@@ -43,27 +43,27 @@ class JobReader:
         self._values: dict[object, object] = {}
 
     def read(self, rows: bytes | msgspec.Raw) -> list[Job]:
-        """The jobs of a part. Raises msgspec.DecodeError, ValidationError."""
-        specs, scripts, new = self._specs, self._scripts, []
-        stored = [job for _, job in _rows.decode(rows)]
+        """Decode one chunk of jobs. Raises msgspec.DecodeError or msgspec.ValidationError."""
+        specs, scripts, new_scripts = self._specs, self._scripts, []
+        stored = [job for _, job in _row_decoder.decode(rows)]
         for job in stored:
-            asked, own = bytes(job.spec), bytes(job.script)
-            if asked not in specs:
-                specs[asked] = sharing.shared(_specs.decode(asked))
-            if own not in scripts:
-                scripts[own] = _scripts.decode(own) if own else _NO_SCRIPT
-                new.append(scripts[own])
-            job.spec, job.script = specs[asked], scripts[own]
-        self._share(new, sharing.TEXTS)
-        self._share(stored, _COMMON)
+            raw_spec, raw_script = bytes(job.spec), bytes(job.script)
+            if raw_spec not in specs:
+                specs[raw_spec] = sharing.intern_spec(_spec_decoder.decode(raw_spec))
+            if raw_script not in scripts:
+                scripts[raw_script] = _script_decoder.decode(raw_script) if raw_script else _NO_SCRIPT
+                new_scripts.append(scripts[raw_script])
+            job.spec, job.script = specs[raw_spec], scripts[raw_script]
+        self._intern_fields(new_scripts, sharing.INTERNED_FIELDS)
+        self._intern_fields(stored, _INTERNED_JOB_FIELDS)
         for table in (specs, scripts, self._values):
-            if len(table) > _MOST:
+            if len(table) > _MAX_CACHE_SIZE:
                 table.clear()
         return list(starmap(Job, map(astuple, stored)))
 
-    def _share(self, records: Sequence[msgspec.Struct], names: Sequence[str]) -> None:
-        """Give these fields values that were read before, where there are equal ones; a field at a time, so that the
-        loops run in C."""
+    def _intern_fields(self, records: Sequence[msgspec.Struct], names: Sequence[str]) -> None:
+        """Replace the named fields of the records with equal values that were read earlier."""
+        # Process one field at a time so that the inner loops run in C.
         for name in names:
             values = list(map(attrgetter(name), records))
             if any(values):

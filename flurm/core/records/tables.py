@@ -1,7 +1,7 @@
-"""Changing the job and node tables so that the indexes beside them stay right.
+"""Updates to the job and node tables that keep their indexes consistent.
 
-`put` is the only way a job gets into a cluster: it keeps the indexes in step with the record's own state. `put_all` is
-the same for many at once, `reindexed` for all, when a cluster has been read.
+Jobs enter a cluster only through this module: `put_job` stores one, `put_new_jobs` stores many, and `rebuild_indexes`
+restores all of them after a snapshot is loaded.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -11,16 +11,16 @@ from typing import TypeVar
 
 from immutables import Map
 
-from flurm.core.around.trigger_events import note_node
+from flurm.core.around.trigger_events import record_node_change
 from flurm.core.records import namesakes
-from flurm.core.records.awaiting import stirred_by, with_job
-from flurm.core.records.bulk import counted
+from flurm.core.records.awaiting import changed_targets, update_dependency_index
+from flurm.core.records.bulk import budgeted_text_size
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job, ProgramRun
-from flurm.core.records.members import NO_MEMBERS, Members
+from flurm.core.records.members import EMPTY_ARRAY_INDEX, ArrayIndex
 from flurm.core.records.nodes import Node
-from flurm.core.records.scheduling import Queued, payer_of
+from flurm.core.records.scheduling import SubmittedCount, limit_key_of
 from flurm.core.records.ties import ID_BITS
 
 K = TypeVar("K", int, str)
@@ -28,7 +28,7 @@ V = TypeVar("V")
 _NEVER_S = 1 << 62
 _RUNNING, _SUSPENDED = _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
 _PENDING, _NO_FLAG, _BEGIN_TIME = JobState.PENDING, JobFlag.NONE, Reason.BEGIN_TIME
-"""Asking an enum for its member takes as long as all else that is asked of a job here."""
+"""Enum member lookups would take as long as all other per-job work here."""
 INDEXES = ("pending", "active", "ended", "timed", "dependent", "planned")
 _ID = attrgetter("id")
 _INDEXED = attrgetter(
@@ -36,278 +36,289 @@ _INDEXED = attrgetter(
 )  # fmt: skip
 
 
-def put(cluster: Cluster, job: Job) -> Cluster:
-    """Store a job under its id."""
+def put_job(cluster: Cluster, job: Job) -> Cluster:
+    """Insert or replace a job and update all indexes."""
     before = cluster.jobs.get(job.id)
-    pending, active, ended, timed, dependent, planned = _places(job)
-    stirred, were_active = cluster.stirred, len(cluster.active)
-    for key, tasks in stirred_by(cluster.awaited, before, job):
-        stirred = stirred.set(key, stirred.get(key, 0) | tasks)
+    pending, active, ended, timed, dependent, planned = _index_values(job)
+    dirty_targets, active_before = cluster.changed_targets, len(cluster.active)
+    for key, tasks in changed_targets(cluster.dependents_by_target, before, job):
+        dirty_targets = dirty_targets.set(key, dirty_targets.get(key, 0) | tasks)
     cluster = cluster.with_(
         jobs=cluster.jobs.set(job.id, job),
-        pending=_member(cluster.pending, job.id, pending),
-        active=_member(cluster.active, job.id, active),
-        ended=_member(cluster.ended, job.id, ended),
-        timed=_member(cluster.timed, job.id, timed),
-        dependent=_member(cluster.dependent, job.id, dependent),
-        planned=_member(cluster.planned, job.id, planned),
+        pending=_set_or_delete(cluster.pending, job.id, pending),
+        active=_set_or_delete(cluster.active, job.id, active),
+        ended=_set_or_delete(cluster.ended, job.id, ended),
+        timed=_set_or_delete(cluster.timed, job.id, timed),
+        dependent=_set_or_delete(cluster.dependent, job.id, dependent),
+        planned=_set_or_delete(cluster.planned, job.id, planned),
         conditions=cluster.conditions + (dependent or 0) - cluster.dependent.get(job.id, 0),
-        bulky=cluster.bulky if before is not None and _has_texts_of(before, job) else _bulky(cluster.bulky, job),
-        awaited=with_job(cluster.awaited, before, job),
-        namesakes=namesakes.after(
-            cluster.namesakes, None if job.id in cluster.ended else before, job if ended is None else None
+        text_sizes=cluster.text_sizes
+        if before is not None and _has_same_strings(before, job)
+        else _update_text_size(cluster.text_sizes, job),
+        dependents_by_target=update_dependency_index(cluster.dependents_by_target, before, job),
+        singleton_index=namesakes.update_job(
+            cluster.singleton_index, None if job.id in cluster.ended else before, job if ended is None else None
         ),
-        stirred=stirred,
-        touched=cluster.touching(job.id),
+        changed_targets=dirty_targets,
+        touched=cluster.touched_with(job.id),
     )
     if cluster.accounting.enforced:
-        cluster = _counted_in(cluster, ((before, -1), (job, 1)))
-    if job.parts and before is not None and before.state is not job.state:
-        cluster = cluster.with_(moved_parts=(*cluster.moved_parts, job.id))
+        cluster = _update_submitted(cluster, ((before, -1), (job, 1)))
+    if job.het_components and before is not None and before.state is not job.state:
+        cluster = cluster.with_(changed_components=(*cluster.changed_components, job.id))
     if job.buffer is not None:
-        cluster = cluster.with_(moved_buffers=(*cluster.moved_buffers, job.id))
+        cluster = cluster.with_(changed_buffers=(*cluster.changed_buffers, job.id))
     if job.array is None:
         return cluster
-    gone = [] if before is None or before.array is None else [before]
-    arrays = _members(cluster.arrays, job.array.job_id, gone, [job], len(cluster.active) - were_active)
-    more = _tasks_without_record(job) - sum(map(_tasks_without_record, gone))
-    return cluster.with_(arrays=arrays, tasks_without_record=cluster.tasks_without_record + more)
+    removed = [] if before is None or before.array is None else [before]
+    arrays = _update_array_index(cluster.arrays, job.array.job_id, removed, [job], len(cluster.active) - active_before)
+    task_delta = _tasks_without_record(job) - sum(map(_tasks_without_record, removed))
+    return cluster.with_(arrays=arrays, tasks_without_record=cluster.tasks_without_record + task_delta)
 
 
-def put_changed(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
-    """Store many jobs that are there already."""
-    alike: dict[int, Job] = {}
+def put_changed_jobs(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
+    """Replace many existing jobs, updating indexes only where necessary."""
+    same_indexes: dict[int, Job] = {}
     for job in jobs:
-        if _is_indexed(cluster, cluster.jobs[job.id], job):
-            alike[job.id] = job
+        if _has_same_index_entries(cluster, cluster.jobs[job.id], job):
+            same_indexes[job.id] = job
         else:
-            cluster = put(cluster, job)
-    return cluster.with_(jobs=cluster.jobs.update(alike))
+            cluster = put_job(cluster, job)
+    return cluster.with_(jobs=cluster.jobs.update(same_indexes))
 
 
-def put_all(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
-    """Store jobs that are not there yet, in a tenth of the time that `put` takes one by one."""
-    known = list(jobs)
-    sizes = {job.id: size for job in known if (size := counted(job)) is not None}
-    for job in known if cluster.touched is not None else ():
-        cluster = cluster.with_(touched=cluster.touching(job.id))
-    table = cluster.jobs.update({job.id: job for job in known})
-    return _indexed(cluster.with_(jobs=table, bulky=cluster.bulky.update(sizes)), known)
+def put_new_jobs(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
+    """Insert many new jobs, about ten times faster than calling `put_job` for each."""
+    new_jobs = list(jobs)
+    sizes = {job.id: size for job in new_jobs if (size := budgeted_text_size(job)) is not None}
+    for job in new_jobs if cluster.touched is not None else ():
+        cluster = cluster.with_(touched=cluster.touched_with(job.id))
+    table = cluster.jobs.update({job.id: job for job in new_jobs})
+    return _add_to_indexes(cluster.with_(jobs=table, text_sizes=cluster.text_sizes.update(sizes)), new_jobs)
 
 
-def reindexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
-    """A cluster that was read, whose indexes are all empty, with its jobs and the indexes that its tables make."""
+def rebuild_indexes(cluster: Cluster, jobs: list[Job]) -> Cluster:
+    """Add the jobs to a freshly loaded cluster, whose indexes are empty, and build all indexes."""
     rebooting = {name: 1 for name, node in cluster.nodes.items() if node.reboot is not None}
     for run in cluster.programs.values():
-        cluster = cluster.with_(mails=with_mail(cluster.mails, run, 1))
+        cluster = cluster.with_(mails=update_mail_counts(cluster.mails, run, 1))
     jobs = sorted(jobs, key=_ID)
-    return _indexed(cluster.with_(jobs=Map(zip(map(_ID, jobs), jobs, strict=True)), rebooting=Map(rebooting)), jobs)
-
-
-def _indexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
-    """The cluster with jobs in its indexes that none of them has."""
-    pending, active, ended, timed, dependent, planned = places = [dict[int, int]() for _ in INDEXES]
-    arrays, awaited, more = cluster.arrays, cluster.awaited, 0
-    for job in jobs:
-        waits, holds, over, clock, conditions, promised = _places(job)
-        if waits is not None:
-            pending[job.id] = waits
-        if holds is not None:
-            active[job.id] = holds
-        if over is not None:
-            ended[job.id] = over
-        if clock is not None:
-            timed[job.id] = clock
-        if promised is not None:
-            planned[job.id] = promised
-        if conditions is not None:
-            dependent[job.id] = conditions
-            awaited = with_job(awaited, None, job)
-    for array_id, come in _by_array(jobs).items():
-        arrays = _members(arrays, array_id, (), come, sum(job.id in active for job in come))
-        more += sum(map(_tasks_without_record, come))
-    return _counted_in(cluster, ((job, 1) for job in jobs)).with_(
-        arrays=arrays,
-        awaited=awaited,
-        conditions=cluster.conditions + sum(dependent.values()),
-        namesakes=namesakes.with_all(cluster.namesakes, [job for job in jobs if job.id not in ended]),
-        tasks_without_record=cluster.tasks_without_record + more,
-        **{name: getattr(cluster, name).update(found) for name, found in zip(INDEXES, places, strict=True)},
+    return _add_to_indexes(
+        cluster.with_(jobs=Map(zip(map(_ID, jobs), jobs, strict=True)), rebooting=Map(rebooting)), jobs
     )
 
 
-def with_mail(mails: Map[int, int], run: ProgramRun, sign: int) -> Map[int, int]:
-    """`Cluster.mails` when a program comes (1) or goes (-1)."""
+def _add_to_indexes(cluster: Cluster, jobs: list[Job]) -> Cluster:
+    """Return the cluster with these jobs added to its indexes. They must not be indexed yet."""
+    pending, active, ended, timed, dependent, planned = additions = [dict[int, int]() for _ in INDEXES]
+    arrays, awaited, task_delta = cluster.arrays, cluster.dependents_by_target, 0
+    for job in jobs:
+        submit_s, check_s, end_s, timed_value, dependency_count, planned_value = _index_values(job)
+        if submit_s is not None:
+            pending[job.id] = submit_s
+        if check_s is not None:
+            active[job.id] = check_s
+        if end_s is not None:
+            ended[job.id] = end_s
+        if timed_value is not None:
+            timed[job.id] = timed_value
+        if planned_value is not None:
+            planned[job.id] = planned_value
+        if dependency_count is not None:
+            dependent[job.id] = dependency_count
+            awaited = update_dependency_index(awaited, None, job)
+    for array_id, added in _group_by_array(jobs).items():
+        arrays = _update_array_index(arrays, array_id, (), added, sum(job.id in active for job in added))
+        task_delta += sum(map(_tasks_without_record, added))
+    return _update_submitted(cluster, ((job, 1) for job in jobs)).with_(
+        arrays=arrays,
+        dependents_by_target=awaited,
+        conditions=cluster.conditions + sum(dependent.values()),
+        singleton_index=namesakes.add_jobs(cluster.singleton_index, [job for job in jobs if job.id not in ended]),
+        tasks_without_record=cluster.tasks_without_record + task_delta,
+        **{name: getattr(cluster, name).update(entries) for name, entries in zip(INDEXES, additions, strict=True)},
+    )
+
+
+def update_mail_counts(mails: Map[int, int], run: ProgramRun, sign: int) -> Map[int, int]:
+    """Return `Cluster.mails` after a program run is added (`sign` 1) or removed (-1)."""
     if run.kind != "mail" or run.job is None:
         return mails
     user_id = run.job.spec.user_id
-    return _member(mails, user_id, mails.get(user_id, 0) + sign or None)
+    return _set_or_delete(mails, user_id, mails.get(user_id, 0) + sign or None)
 
 
-def recounted(cluster: Cluster) -> Cluster:
-    """The cluster with `submitted` made anew, as limits have come or gone."""
-    return _counted_in(cluster.with_(submitted=Map()), ((job, 1) for job in cluster.jobs.values()))
+def recount_submitted(cluster: Cluster) -> Cluster:
+    """Rebuild `Cluster.submitted` after limit enforcement is turned on or off."""
+    return _update_submitted(cluster.with_(submitted=Map()), ((job, 1) for job in cluster.jobs.values()))
 
 
-def _counted_in(cluster: Cluster, jobs: Iterable[tuple[Job | None, int]]) -> Cluster:
-    """Jobs come to `submitted` (1) or leave it (-1)."""
+def _update_submitted(cluster: Cluster, jobs: Iterable[tuple[Job | None, int]]) -> Cluster:
+    """Add (sign 1) or subtract (sign -1) each unfinished job in `Cluster.submitted`."""
     index = cluster.submitted
-    for job, sign in jobs if cluster.accounting.has_limits else ():
+    for job, sign in jobs if cluster.accounting.enforces_limits else ():
         if job is not None and not job.state.is_finished:
-            payer = payer_of(job.spec, ",".join(job.possible_partitions))
-            count = (index[payer].count if payer in index else 0) + sign * (1 + _tasks_without_record(job))
-            index = index.set(payer, Queued(payer, count)) if count else index.delete(payer)
+            key = limit_key_of(job.spec, ",".join(job.possible_partitions))
+            count = (index[key].count if key in index else 0) + sign * (1 + _tasks_without_record(job))
+            index = index.set(key, SubmittedCount(key, count)) if count else index.delete(key)
     return cluster.with_(submitted=index)
 
 
-def drop(cluster: Cluster, job: Job) -> Cluster:
-    """Forget a job."""
+def remove_job(cluster: Cluster, job: Job) -> Cluster:
+    """Remove a job from the job table and its indexes."""
     arrays = cluster.arrays
     if job.array is not None:
-        arrays = _members(arrays, job.array.job_id, [job], (), -(job.id in cluster.active))
+        arrays = _update_array_index(arrays, job.array.job_id, [job], (), -(job.id in cluster.active))
     return cluster.with_(
         jobs=cluster.jobs.delete(job.id),
-        pending=_member(cluster.pending, job.id, None),
-        active=_member(cluster.active, job.id, None),
-        ended=_member(cluster.ended, job.id, None),
-        timed=_member(cluster.timed, job.id, None),
-        dependent=_member(cluster.dependent, job.id, None),
-        planned=_member(cluster.planned, job.id, None),
+        pending=_set_or_delete(cluster.pending, job.id, None),
+        active=_set_or_delete(cluster.active, job.id, None),
+        ended=_set_or_delete(cluster.ended, job.id, None),
+        timed=_set_or_delete(cluster.timed, job.id, None),
+        dependent=_set_or_delete(cluster.dependent, job.id, None),
+        planned=_set_or_delete(cluster.planned, job.id, None),
         conditions=cluster.conditions - cluster.dependent.get(job.id, 0),
-        bulky=_member(cluster.bulky, job.id, None),
-        awaited=with_job(cluster.awaited, job, None),
-        namesakes=namesakes.after(cluster.namesakes, None if job.id in cluster.ended else job, None),
+        text_sizes=_set_or_delete(cluster.text_sizes, job.id, None),
+        dependents_by_target=update_dependency_index(cluster.dependents_by_target, job, None),
+        singleton_index=namesakes.update_job(cluster.singleton_index, None if job.id in cluster.ended else job, None),
         arrays=arrays,
         tasks_without_record=cluster.tasks_without_record - _tasks_without_record(job),
     )
 
 
-def drop_all(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
-    """Forget many jobs, each named once."""
-    over: dict[int, Job] = {}
+def remove_jobs(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
+    """Remove many distinct jobs from the job table and its indexes."""
+    finished: dict[int, Job] = {}
     for job in jobs:
         if job.id in cluster.ended:
-            over[job.id] = job
+            finished[job.id] = job
         else:
-            cluster = drop(cluster, job)
+            cluster = remove_job(cluster, job)
     arrays = cluster.arrays
-    for array_id, gone in _by_array(over.values()).items():
-        arrays = _members(arrays, array_id, gone, (), 0)
+    for array_id, removed in _group_by_array(finished.values()).items():
+        arrays = _update_array_index(arrays, array_id, removed, (), 0)
     return cluster.with_(
-        jobs=_without(cluster.jobs, over),
-        ended=_without(cluster.ended, over),
-        bulky=_without(cluster.bulky, [each for each in cluster.bulky if each in over]),
+        jobs=_without_keys(cluster.jobs, finished),
+        ended=_without_keys(cluster.ended, finished),
+        text_sizes=_without_keys(cluster.text_sizes, [job_id for job_id in cluster.text_sizes if job_id in finished]),
         arrays=arrays,
-        tasks_without_record=cluster.tasks_without_record - sum(map(_tasks_without_record, over.values())),
+        tasks_without_record=cluster.tasks_without_record - sum(map(_tasks_without_record, finished.values())),
     )
 
 
-def _by_array(jobs: Iterable[Job]) -> dict[int, list[Job]]:
-    found: dict[int, list[Job]] = {}
+def _group_by_array(jobs: Iterable[Job]) -> dict[int, list[Job]]:
+    groups: dict[int, list[Job]] = {}
     for job in jobs:
         if job.array is not None:
-            found.setdefault(job.array.job_id, []).append(job)
-    return found
+            groups.setdefault(job.array.job_id, []).append(job)
+    return groups
 
 
-def _members(
-    arrays: "Map[int, Members]", array_id: int, gone: Sequence[Job], come: Sequence[Job], more_active: int
-) -> "Map[int, Members]":
-    members = arrays.get(array_id, NO_MEMBERS).after(gone, come, more_active)
+def _update_array_index(
+    arrays: "Map[int, ArrayIndex]", array_id: int, removed: Sequence[Job], added: Sequence[Job], active_delta: int
+) -> "Map[int, ArrayIndex]":
+    """Return `arrays` with records removed from and added to one array, which is dropped if empty."""
+    members = arrays.get(array_id, EMPTY_ARRAY_INDEX).updated(removed, added, active_delta)
     return arrays.set(array_id, members) if members else arrays.delete(array_id)
 
 
-def _without(table: "Map[int, V]", keys: Collection[int]) -> "Map[int, V]":
+def _without_keys(table: "Map[int, V]", keys: Collection[int]) -> "Map[int, V]":
     if not keys:
         return table
-    changing = table.mutate()
+    mutation = table.mutate()
     for key in keys:
-        del changing[key]
-    return changing.finish()
+        del mutation[key]
+    return mutation.finish()
 
 
-def _is_indexed(cluster: Cluster, before: Job, job: Job) -> bool:
-    """Whether all indexes say of a job what they said before. When it starts counts for one that runs, or that others
-    wait for."""
+def _has_same_index_entries(cluster: Cluster, before: Job, job: Job) -> bool:
+    """Return whether a job's change leaves all indexes as they are.
+
+    The start time matters only if the job is not pending or other jobs may depend on it.
+    """
     return (
         _INDEXED(before) == _INDEXED(job)
         and bool(before.planned_nodes) is bool(job.planned_nodes)
-        and _waits_for_the_clock(before) is _waits_for_the_clock(job)
-        and (before.start_s == job.start_s or (job.state is JobState.PENDING and not cluster.awaited))
+        and _is_time_dependent(before) is _is_time_dependent(job)
+        and (before.start_s == job.start_s or (job.state is JobState.PENDING and not cluster.dependents_by_target))
     )
 
 
-def _has_texts_of(before: Job, job: Job) -> bool:
+def _has_same_strings(before: Job, job: Job) -> bool:
+    """Return whether two job records share the same spec and script objects."""
     return before.spec is job.spec and before.script is job.script
 
 
-def _bulky(index: "Map[int, int]", job: Job) -> "Map[int, int]":
-    return _member(index, job.id, counted(job))
+def _update_text_size(index: "Map[int, int]", job: Job) -> "Map[int, int]":
+    """Return the text budget index with the job's entry set or removed."""
+    return _set_or_delete(index, job.id, budgeted_text_size(job))
 
 
 def _tasks_without_record(job: Job) -> int:
+    """Return the number of pending array tasks in a meta record beyond the first."""
     return max(0, job.array.waiting.bit_count() - 1) if job.array is not None else 0
 
 
-def _waits_for_the_clock(job: Job) -> bool:
-    """All for which `lifecycle.is_woken` may come to hold, and those with a deadline."""
+def _is_time_dependent(job: Job) -> bool:
+    """Return whether a pending job has a deadline or may need re-evaluation as time passes."""
     if job.reason is _BEGIN_TIME or job.spec.deadline_s > 0:
         return True
     return bool(job.dependencies) and (
-        job.reason is Reason.DEPENDENCY_NEVER_SATISFIED or any(each.delay_min for each in job.dependencies)
+        job.reason is Reason.DEPENDENCY_NEVER_SATISFIED or any(dependency.delay_min for dependency in job.dependencies)
     )
 
 
-def _left_alone_until_s(job: Job) -> int:
-    """See `deadlines.due`."""
+def _next_deadline_check_s(job: Job) -> int:
+    """Return the time before which deadline checks can skip an active job."""
     spec = job.spec
     if job.state is not _RUNNING:
         return 0 if job.state is _SUSPENDED else _NEVER_S
     return 0 if spec.deadline_s or spec.warn_signal or spec.mail_type else job.end_s
 
 
-def _places(job: Job) -> tuple[int | None, ...]:
-    """What each of INDEXES says of a job; None where the job is not in it."""
+def _index_values(job: Job) -> tuple[int | None, ...]:
+    """Return the job's value for each of INDEXES, with None for an index that excludes the job."""
     pending, completing = job.state is _PENDING, job.flags is not _NO_FLAG and job.is_completing
-    waits = pending and not completing
-    holds = completing or job.state in _HOLDING
+    is_pending = pending and not completing
+    is_active = completing or job.state in _HOLDING
     return (
-        job.submit_s if waits else None,
-        _left_alone_until_s(job) if holds else None,
-        None if waits or holds else job.end_s,
-        0 if waits and _waits_for_the_clock(job) else None,
+        job.submit_s if is_pending else None,
+        _next_deadline_check_s(job) if is_active else None,
+        None if is_pending or is_active else job.end_s,
+        0 if is_pending and _is_time_dependent(job) else None,
         len(job.dependencies) if pending and job.dependencies else None,
-        0 if waits and job.planned_nodes else None,
+        0 if is_pending and job.planned_nodes else None,
     )
 
 
-def _member(index: "Map[K, int]", key: K, value: int | None) -> "Map[K, int]":
+def _set_or_delete(index: "Map[K, int]", key: K, value: int | None) -> "Map[K, int]":
+    """Return the index with `key` set to `value`, or removed if `value` is None."""
     if value is not None:
         return index if index.get(key) == value else index.set(key, value)
     return index.delete(key) if key in index else index
 
 
-def give_id(cluster: Cluster) -> tuple[Cluster, int]:
-    """Take the next free job id; after the highest one counting begins again. Where a new configuration has left fewer
-    ids than there are jobs, it goes on above them. One that a job waits for is not free: that would take the new job's
-    end for the old one's."""
+def allocate_job_id(cluster: Cluster) -> tuple[Cluster, int]:
+    """Return the updated cluster and the next free job ID, wrapping around after the maximum."""
     first, last = cluster.settings.first_job_id, cluster.settings.max_job_id
-    own, jobs, arrays = cluster.federation.own << ID_BITS if cluster.federation else 0, cluster.jobs, cluster.arrays
-    number = following = cluster.next_job_id
-    awaited = cluster.awaited if cluster.machine_version >= 2 else ()
-    if own + number in jobs or own + number in arrays or own + number in awaited:
-        in_order = chain(range(following, max(following, last) + 1), range(first, last + 1), count(last + 1))
-        number = next(each for each in in_order if not any(own + each in taken for taken in (jobs, arrays, awaited)))
-    return cluster.with_(next_job_id=number + 1 if number < last else first), own + number
+    prefix, jobs, arrays = cluster.federation.own << ID_BITS if cluster.federation else 0, cluster.jobs, cluster.arrays
+    number = next_id = cluster.next_job_id
+    # Do not reuse an ID that a job depends on: the new job's end would be mistaken for the old one's.
+    awaited = cluster.dependents_by_target if cluster.machine_version >= 2 else ()
+    if prefix + number in jobs or prefix + number in arrays or prefix + number in awaited:
+        # If a reconfiguration has left fewer IDs than jobs, continue above the maximum.
+        candidates = chain(range(next_id, max(next_id, last) + 1), range(first, last + 1), count(last + 1))
+        number = next(n for n in candidates if not any(prefix + n in table for table in (jobs, arrays, awaited)))
+    return cluster.with_(next_job_id=number + 1 if number < last else first), prefix + number
 
 
 def put_node(cluster: Cluster, node: Node) -> Cluster:
-    """Store a node under its name."""
+    """Insert or replace a node, record its trigger events and update the reboot index."""
     before = cluster.nodes.get(node.name)
     if before is not None and cluster.triggers:
-        cluster = note_node(cluster, before, node)
-    awaits = 1 if node.reboot is not None else None
-    rebooting = _member(cluster.rebooting, node.name, awaits)
+        cluster = record_node_change(cluster, before, node)
+    reboot_marker = 1 if node.reboot is not None else None
+    rebooting = _set_or_delete(cluster.rebooting, node.name, reboot_marker)
     return cluster.with_(
-        nodes=cluster.nodes.set(node.name, node), rebooting=rebooting, touched=cluster.touching(node.name)
+        nodes=cluster.nodes.set(node.name, node), rebooting=rebooting, touched=cluster.touched_with(node.name)
     )

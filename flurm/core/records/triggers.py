@@ -1,4 +1,4 @@
-"""What a trigger is, and what is noted for triggers while nobody has looked yet."""
+"""Records for strigger(1) triggers and for the events that await evaluation."""
 
 from enum import IntEnum, IntFlag
 
@@ -8,7 +8,7 @@ from flurm.core.records.record import Record
 
 
 class TriggerKind(IntFlag):
-    """Events, by their numbers on the wire."""
+    """Trigger event types, with their wire values."""
 
     UP = 0x1
     DOWN = 0x2
@@ -34,7 +34,7 @@ class TriggerKind(IntFlag):
     RESUME = 0x400000
 
 
-EVENT_WORDS = {
+EVENT_ARGUMENTS = {
     TriggerKind.RECONFIG: "reconfig",
     TriggerKind.PRI_CTLD_FAIL: "primary_slurmctld_failure",
     TriggerKind.PRI_CTLD_RES_OP: "primary_slurmctld_resumed_operation",
@@ -49,11 +49,11 @@ EVENT_WORDS = {
     TriggerKind.PRI_DB_RES_OP: "primary_database_resumed_operation",
     TriggerKind.BURST_BUFFER: "burst_buffer",
 }
-"""What a program is told of an event that is of no node and no job."""
+"""The program argument for each event that concerns neither a node nor a job."""
 
 
 class TriggerResource(IntEnum):
-    """What a trigger watches, by the number on the wire."""
+    """The types of resource that a trigger can watch, with their wire values."""
 
     JOB = 1
     NODE = 2
@@ -65,7 +65,7 @@ class TriggerResource(IntEnum):
 
 
 class Trigger(Record, frozen=True):
-    """A program to be run at an event."""
+    """A program to run when an event occurs."""
 
     id: int
     resource: int
@@ -73,22 +73,22 @@ class Trigger(Record, frozen=True):
     program: str
     user_id: int
     resource_id: str | None = None
-    """A job id, node names, `*`, as it was asked for."""
+    """A job ID, a node list or `*`, as requested."""
     offset_s: int = 0
     permanent: bool = False
     control: int = 0
     due_s: int = 0
-    """The event has been, and the program is to be run then; 0: it has not."""
+    """When to run the program; 0 until the event has occurred."""
     argument: str = ""
-    """What the program will be told."""
+    """The argument to pass to the program."""
     fired_s: int = 0
-    """When it last ran, where it is permanent."""
+    """When a permanent trigger last fired."""
 
 
 class TriggerEvents(Record, frozen=True):
-    """What happened and nobody has looked at: kinds as masks, of nodes by name."""
+    """Events not yet matched against triggers, as `TriggerKind` masks per node and for all else."""
 
     since_s: int = 0
-    """When it was first seen that something has happened to nodes; 0: not yet."""
+    """When the node events were first noticed; 0 if not yet."""
     nodes: Map[str, int] = Map()
     other: int = 0

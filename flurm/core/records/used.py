@@ -1,42 +1,51 @@
-"""What the tasks of a step have used, as their nodes have measured it."""
+"""The resource usage of a step's tasks, as measured on the nodes."""
 
 from flurm.core.records.record import Record
 
 Extreme = tuple[int, int, int]
-"""An amount, and where it was: the node's place in the step, and the task."""
+"""A minimum or maximum as (amount, node position in the step, task ID)."""
 
 
-class Gauge(Record, frozen=True, array_like=True):
-    """One thing that is measured, over some tasks: a TRES, taken in (memory held, bytes read) or put out."""
+class TresUsage(Record, frozen=True, array_like=True):
+    """The total, maximum and minimum usage of one TRES over a set of tasks.
+
+    The direction is in (memory held, bytes read) or out.
+    """
 
     tres: int
-    way: str
+    direction: str
     total: int
-    most: Extreme
-    least: Extreme
+    maximum: Extreme
+    minimum: Extreme
 
 
-class Used(Record, frozen=True):
-    """It adds up over nodes."""
+class StepUsage(Record, frozen=True):
+    """The CPU time and TRES usage of a step. Values from several nodes can be added."""
 
     user_us: int = 0
     system_us: int = 0
-    gauges: tuple[Gauge, ...] = ()
+    gauges: tuple[TresUsage, ...] = ()
 
-    def __add__(self, other: "Used") -> "Used":
-        both = {(each.tres, each.way): each for each in self.gauges}
+    def __add__(self, other: "StepUsage") -> "StepUsage":
+        merged = {(gauge.tres, gauge.direction): gauge for gauge in self.gauges}
         for new in other.gauges:
-            old = both.get((new.tres, new.way), new.with_(total=0))
-            both[new.tres, new.way] = new.with_(
-                total=_sum(old.total, new.total), most=max(old.most, new.most), least=min(old.least, new.least)
+            old = merged.get((new.tres, new.direction), new.with_(total=0))
+            merged[new.tres, new.direction] = new.with_(
+                total=_capped_sum(old.total, new.total),
+                maximum=max(old.maximum, new.maximum),
+                minimum=min(old.minimum, new.minimum),
             )
-        return Used(_sum(self.user_us, other.user_us), _sum(self.system_us, other.system_us), tuple(both.values()))
+        return StepUsage(
+            _capped_sum(self.user_us, other.user_us),
+            _capped_sum(self.system_us, other.system_us),
+            tuple(merged.values()),
+        )
 
 
-NOTHING_USED = Used()
-MOST = 1 << 62
-"""No amount is larger, whatever a node says: all of them have to fit into snapshots and databases."""
+NO_USAGE = StepUsage()
+MAX_USAGE = 1 << 62
+"""The cap on any reported amount, so that it fits into snapshots and databases."""
 
 
-def _sum(one: int, other: int) -> int:
-    return min(one + other, MOST)
+def _capped_sum(left: int, right: int) -> int:
+    return min(left + right, MAX_USAGE)

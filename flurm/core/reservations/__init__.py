@@ -1,1 +1,5 @@
-"""The rules of reservations: who may use one, what it gets, how it is changed, and what time does to it."""
+"""The state machine rules for reservations.
+
+Start with `updates` for creation, update and deletion. `selection` picks resources, `access` checks which jobs may use
+a reservation, and `maintenance` starts and ends reservations.
+"""

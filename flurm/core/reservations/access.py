@@ -1,96 +1,108 @@
-"""Who may use a reservation, and what it has."""
+"""Access checks and resource queries for reservations."""
 
 from collections.abc import Iterator
 
-from flurm.core.places.asks import counts_in
+from flurm.core.places.asks import parse_gres_counts
 from flurm.core.places.free import mask_of
-from flurm.core.policy.terms import REQ_RESV, terms_of
-from flurm.core.policy.tres import Named, by_name
+from flurm.core.policy.terms import REQ_RESV, effective_limits_of
+from flurm.core.policy.tres import AmountsByName, by_name
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import Grant, Grants
 from flurm.core.records.jobs import Job, JobSpec
-from flurm.core.records.reservations import Reservation, lets_in
+from flurm.core.records.reservations import Reservation, access_list_allows
 
 
-def nodes_of(cluster: Cluster, reservation: Reservation) -> int:
-    """Those of its nodes that there are."""
+def reserved_node_mask(cluster: Cluster, reservation: Reservation) -> int:
+    """Return the mask of the reservation's nodes that still exist."""
     return mask_of([node.index for node in map(cluster.nodes.get, reservation.nodes) if node is not None])
 
 
-def cores_of(cluster: Cluster, reservation: Reservation) -> dict[int, int]:
-    """Its cores by node index."""
+def reserved_cores(cluster: Cluster, reservation: Reservation) -> dict[int, int]:
+    """Return the reservation's core masks by node index."""
     nodes = filter(None, map(cluster.nodes.get, reservation.nodes))
     return {node.index: reservation.cores.get(node.name, -1) & node.job_cores for node in nodes}
 
 
-def grants_of(cluster: Cluster, reservation: Reservation) -> dict[int, Grants]:
-    """Its devices by node index."""
-    return {cluster.nodes[name].index: each for name, each in reservation.grants.items() if name in cluster.nodes}
+def reserved_devices(cluster: Cluster, reservation: Reservation) -> dict[int, Grants]:
+    """Return the reservation's devices by node index."""
+    return {cluster.nodes[name].index: grants for name, grants in reservation.grants.items() if name in cluster.nodes}
 
 
-def cpus_of(cluster: Cluster, reservation: Reservation) -> int:
-    """How many it has."""
-    cores = cores_of(cluster, reservation)
+def reserved_cpu_count(cluster: Cluster, reservation: Reservation) -> int:
+    """Return the total number of CPUs in the reservation."""
+    cores = reserved_cores(cluster, reservation)
     return sum(bits.bit_count() * cluster.node_at(index).cpus_per_core for index, bits in cores.items())
 
 
-def gres_of(reservation: Reservation) -> dict[tuple[str, str], int]:
-    """The generic resources that it asks for on all its nodes together, by name and type."""
-    times = reservation.node_count if reservation.has_gres_per_node else 1
-    return {key: count * times for key, count in counts_in(reservation.gres).items()}
+def reservation_gres(reservation: Reservation) -> dict[tuple[str, str], int]:
+    """Return the reservation's total requested GRES counts by (name, type)."""
+    multiplier = reservation.node_count if reservation.has_gres_per_node else 1
+    return {key: count * multiplier for key, count in parse_gres_counts(reservation.gres).items()}
 
 
-def tres_of(reservation: Reservation) -> Named:
-    """What it has beside CPUs."""
-    gres = [Grant(name, type=kind, count=count) for (name, kind), count in gres_of(reservation).items()]
+def reservation_tres(reservation: Reservation) -> AmountsByName:
+    """Return the reservation's GRES and licenses as TRES counts by name."""
+    gres = [Grant(name, type=kind, count=count) for (name, kind), count in reservation_gres(reservation).items()]
     return by_name(gres, reservation.licenses)
 
 
-def names_in(spec: JobSpec) -> list[str]:
-    """The reservations that a job would run in."""
+def reservation_names(spec: JobSpec) -> list[str]:
+    """Return the names of the reservations that a job requests."""
     return spec.reservation.split(",") if spec.reservation else []
 
 
-def still_there(cluster: Cluster, spec: JobSpec) -> str | None:
-    """Those of them that have not ended for good, as a job names them."""
-    return ",".join(name for name in names_in(spec) if name in cluster.reservations) or None
+def existing_reservations(cluster: Cluster, spec: JobSpec) -> str | None:
+    """Return the job's comma-separated reservation list without deleted ones, or None if none remain."""
+    return ",".join(name for name in reservation_names(spec) if name in cluster.reservations) or None
 
 
-def jobs_in(cluster: Cluster, name: str) -> Iterator[Job]:
-    """Those that wait for it or run in it."""
+def jobs_in_reservation(cluster: Cluster, name: str) -> Iterator[Job]:
+    """Iterate over the unfinished jobs that request or run in a reservation."""
     jobs = map(cluster.jobs.__getitem__, sorted((*cluster.active, *cluster.pending)))
-    return (job for job in jobs if job.spec.reservation and name in names_in(job.spec) and not job.state.is_finished)
-
-
-def has_user(reservation: Reservation, user_id: int) -> bool:
-    """Whether its list of users lets one in."""
-    return lets_in(reservation.users, [name for name, uid in reservation.uids.items() if uid == user_id])
-
-
-def admits(cluster: Cluster, reservation: Reservation, spec: JobSpec, partition: str) -> bool:
-    """Whether a job may use it, groups aside: who is in one is the host's to say (`flurm.sched.admission`)."""
-    accounts = {spec.account, *(each.account for each in terms_of(cluster, spec, partition).lineage)}
-    return not reservation.has("TIME_FLOAT") and (
-        has_user(reservation, spec.user_id)
-        and lets_in(reservation.accounts, accounts)
-        and lets_in(reservation.qos, [spec.qos])
-        and lets_in(reservation.allowed_partitions, [partition])
+    return (
+        job
+        for job in jobs
+        if job.spec.reservation and name in reservation_names(job.spec) and not job.state.is_finished
     )
 
 
-def refusal(cluster: Cluster, spec: JobSpec) -> Refusal | None:
-    """Why a job cannot have the reservations that it names, or cannot do without one."""
+def allows_user(reservation: Reservation, user_id: int) -> bool:
+    """Return whether the reservation's user list admits a user."""
+    return access_list_allows(reservation.users, [name for name, uid in reservation.uids.items() if uid == user_id])
+
+
+def allows_job(cluster: Cluster, reservation: Reservation, spec: JobSpec, partition: str) -> bool:
+    """Return whether a job's user, account, QOS and partition may use the reservation.
+
+    Group membership depends on the host, so `flurm.sched.admission` checks it.
+    """
+    accounts = {
+        spec.account,
+        *(association.account for association in effective_limits_of(cluster, spec, partition).lineage),
+    }
+    return not reservation.has_flag("TIME_FLOAT") and (
+        allows_user(reservation, spec.user_id)
+        and access_list_allows(reservation.accounts, accounts)
+        and access_list_allows(reservation.qos, [spec.qos])
+        and access_list_allows(reservation.allowed_partitions, [partition])
+    )
+
+
+def check_reservation(cluster: Cluster, spec: JobSpec) -> Refusal | None:
+    """Return an error code if a job cannot use its reservations or lacks a required one, otherwise None."""
     if not spec.reservation:
-        demand_one = (cluster.partitions[name].requires_reservation for name in spec.partitions)
-        if (any if cluster.settings.enforce_part_limits == "ALL" else all)(demand_one):
+        required = (cluster.partitions[name].requires_reservation for name in spec.partitions)
+        if (any if cluster.settings.enforce_part_limits == "ALL" else all)(required):
             return Refusal.ACCESS_DENIED
-        return Refusal.INVALID_QOS if terms_of(cluster, spec, spec.partitions[0]).qos.flags & REQ_RESV else None
-    has_room = False
-    for each in map(cluster.reservations.get, names_in(spec)):
-        if each is None:
+        return (
+            Refusal.INVALID_QOS if effective_limits_of(cluster, spec, spec.partitions[0]).qos.flags & REQ_RESV else None
+        )
+    has_enough_nodes = False
+    for reservation in map(cluster.reservations.get, reservation_names(spec)):
+        if reservation is None:
             return Refusal.RESERVATION_INVALID
-        if not any(admits(cluster, each, spec, name) for name in spec.partitions):
+        if not any(allows_job(cluster, reservation, spec, name) for name in spec.partitions):
             return Refusal.RESERVATION_ACCESS
-        has_room |= spec.min_nodes <= len(each.nodes) or each.has("FLEX", "ANY_NODES")
-    return None if has_room else Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+        has_enough_nodes |= spec.min_nodes <= len(reservation.nodes) or reservation.has_flag("FLEX", "ANY_NODES")
+    return None if has_enough_nodes else Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE

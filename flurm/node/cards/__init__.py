@@ -1,2 +1,5 @@
-"""A node's generic resources: found on the machine (`detect`) or named in gres.conf (`conf`), told to the controller in
-order, and granted by it by their place in that order (`granted`, `binding`)."""
+"""A node's generic resources (GRES), such as GPUs. Start with `device`.
+
+Devices are detected on the host (`detect`) or listed in gres.conf (`conf`). The node reports them in a fixed order, and
+the controller allocates them by index (`allocated`). `binding` assigns a step's devices to its tasks.
+"""

@@ -1,4 +1,4 @@
-"""One generic resource as its node knows it."""
+"""A GRES device as seen by its node."""
 
 from __future__ import annotations
 
@@ -7,22 +7,25 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.core.jobs.targets import describe
-from flurm.core.records.gres import GPU, PARTS
+from flurm.core.jobs.targets import format_tasks
+from flurm.core.records.gres import GPU, SHARED_GRES
 from protocol.constants import GresFlag
 from protocol.messages.gres import GresFound, GresFoundList, plugin_id
 
-VARIABLES = {
+ENV_VAR_BY_FLAG = {
     "nvidia_gpu_env": "CUDA_VISIBLE_DEVICES",
     "amd_gpu_env": "ROCR_VISIBLE_DEVICES",
     "intel_gpu_env": "ZE_AFFINITY_MASK",
     "opencl_env": "GPU_DEVICE_ORDINAL",
 }
-"""By flag of gres.conf: how programs are told of GPUs."""
+"""The environment variable that lists the visible GPUs, by gres.conf flag."""
 
 
-class Card(msgspec.Struct, frozen=True):
-    """A card, `count` parts of one, or without files an amount. `cores` are those near it, as a mask."""
+class GresDevice(msgspec.Struct, frozen=True):
+    """A GRES device, `count` shares of one device, or a plain count if `files` is empty.
+
+    `cores` is the mask of the cores near the device.
+    """
 
     name: str = GPU
     type: str = ""
@@ -32,33 +35,36 @@ class Card(msgspec.Struct, frozen=True):
     links: str = ""
     flags: tuple[str, ...] = ()
     uuid: str = ""
-    """What programs know it by, where that is not its number."""
+    """The identifier that programs use for the device, if it is not the device number."""
 
     @property
-    def variables(self) -> tuple[str, ...]:
-        """Those that name it."""
-        named = tuple(VARIABLES[each] for each in self.flags if each in VARIABLES)
-        return named if named or "no_gpu_env" in self.flags else tuple(VARIABLES.values())
+    def env_var_names(self) -> tuple[str, ...]:
+        """The environment variables, such as CUDA_VISIBLE_DEVICES, that list this device."""
+        names = tuple(ENV_VAR_BY_FLAG[flag] for flag in self.flags if flag in ENV_VAR_BY_FLAG)
+        return names if names or "no_gpu_env" in self.flags else tuple(ENV_VAR_BY_FLAG.values())
 
 
-def present(cards: Iterable[Card]) -> list[Card]:
-    """Those whose files are there now."""
-    return [each for each in cards if all(Path(file).exists() for file in each.files)]
+def present_devices(devices: Iterable[GresDevice]) -> list[GresDevice]:
+    """Return the devices whose device files currently exist."""
+    return [device for device in devices if all(Path(file).exists() for file in device.files)]
 
 
-def account_of(cards: Iterable[Card], cpus: int, version: int) -> GresFoundList:
-    """What a registration says of them."""
-    lines = []
-    for each in present(cards):
+def build_gres_report(devices: Iterable[GresDevice], cpus: int, version: int) -> GresFoundList:
+    """Build the GRES list of a node registration from the devices that are present."""
+    records = []
+    for device in present_devices(devices):
         flags = {
-            GresFlag.HAS_FILE: each.files, GresFlag.HAS_TYPE: each.type, GresFlag.SHARED: each.name in PARTS,
-            GresFlag.COUNT_ONLY: "countonly" in each.flags, GresFlag.EXPLICIT: "explicit" in each.flags,
-        }  # fmt: skip
-        lines.append(
+            GresFlag.HAS_FILE: device.files,
+            GresFlag.HAS_TYPE: device.type,
+            GresFlag.SHARED: device.name in SHARED_GRES,
+            GresFlag.COUNT_ONLY: "countonly" in device.flags,
+            GresFlag.EXPLICIT: "explicit" in device.flags,
+        }
+        records.append(
             GresFound(
-                count=each.count, cpu_cnt=cpus, config_flags=sum(int(flag) for flag in flags if flags[flag]),
-                plugin_id=plugin_id(each.name), cpus=describe(each.cores) or None, links=each.links or None,
-                name=each.name, type_name=each.type or None,
+                count=device.count, cpu_cnt=cpus, config_flags=sum(int(flag) for flag in flags if flags[flag]),
+                plugin_id=plugin_id(device.name), cpus=format_tasks(device.cores) or None, links=device.links or None,
+                name=device.name, type_name=device.type or None,
             )
         )  # fmt: skip
-    return GresFoundList(version, lines)
+    return GresFoundList(version, records)

@@ -1,8 +1,8 @@
-"""A node's cards, by its lines of gres.conf, what is detected, and its Gres.
+"""Resolution of a node's GRES devices from gres.conf, autodetection and the node's Gres setting.
 
-Lines count first. GPUs are detected where AutoDetect says so, and where no line names the file of one. Shards and MPS
-are spread over the GPUs where no line says of which they are. Whatever else is declared is taken for granted;
-GPUs only with AutoDetect=off, or where no slurm.conf declares them.
+gres.conf takes precedence. GPUs are detected if AutoDetect is set or if no line names a GPU's file. Shards and MPS
+without a file are spread over the GPUs. Any other declared GRES is assumed to exist; for GPUs that applies only with
+AutoDetect=off or if they are not declared in a slurm.conf.
 """
 
 from __future__ import annotations
@@ -15,157 +15,186 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from flurm.config.errors import ConfigError
-from flurm.config.slurmconf import read
+from flurm.config.slurmconf import parse_file
 from flurm.config.slurmconf.companions import GRES_CONF
-from flurm.config.slurmconf.parser import Parsed, Setting
-from flurm.core.jobs.targets import describe, parse_tasks
-from flurm.core.records.gres import GPU, MPS, PARTS, SHARD, Devices, count_in, declared
-from flurm.node.cards.card import VARIABLES, Card
-from flurm.node.cards.detect import WAYS, Machine, detected
+from flurm.config.slurmconf.parser import ParsedFile, Setting
+from flurm.core.jobs.targets import format_tasks, parse_tasks
+from flurm.core.records.gres import GPU, MPS, SHARD, SHARED_GRES, Devices, parse_gres_count, parse_node_gres
+from flurm.node.cards.card import ENV_VAR_BY_FLAG, GresDevice
+from flurm.node.cards.detect import DETECTORS, GpuHost, detect_gpus
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["cards_of", "faults_in", "gres_text", "lines_for", "listed"]
+__all__ = ["expand_setting", "format_node_gres", "gres_conf_errors", "gres_conf_lines", "load_gres_devices"]
 
-Line = dict[str, Setting]
-_FLAGS = {*VARIABLES, "no_gpu_env", "countonly", "explicit"}
+ConfLine = dict[str, Setting]
+_FLAGS = {*ENV_VAR_BY_FLAG, "no_gpu_env", "countonly", "explicit"}
 _SHARING = {MPS: {"one_sharing"}, SHARD: {"all_sharing"}}
-"""As they are shared anyway."""
+"""The sharing flags that are accepted because they match the built-in behaviour."""
 
 
-def cards_of(
-    node: str, gres: str | None, conf_dir: str, machine: Machine, *, detects: bool = True, as_slurmd: bool = False
-) -> tuple[Card, ...]:
-    """In the order in which they are numbered. `detects`: also for a node that declares nothing. `as_slurmd`: GPUs
-    that are declared and not found are missing, though gres.conf says nothing. Raises ConfigError."""
-    lines, wanted = _lines(Path(conf_dir, GRES_CONF.file), node), declared(gres)
-    named = [card for line in lines if "Name" in line for card in _cards(line)]
-    for (_, files), times in Counter((each.name, each.files) for each in named if each.files).items():
+def load_gres_devices(
+    node: str, gres: str | None, conf_dir: str, host: GpuHost, *, detects: bool = True, as_slurmd: bool = False
+) -> tuple[GresDevice, ...]:
+    """Return a node's GRES devices in index order. Raises ConfigError.
+
+    With `detects`, GPUs are detected even if the node declares no Gres. With `as_slurmd`, declared GPUs that are not
+    found count as missing even without AutoDetect.
+    """
+    lines, declared_gres = _read_node_lines(Path(conf_dir, GRES_CONF.file), node), parse_node_gres(gres)
+    configured = [device for line in lines if "Name" in line for device in _parse_devices(line)]
+    for (_, files), times in Counter((entry.name, entry.files) for entry in configured if entry.files).items():
         if times > 1:
             raise ConfigError(
                 "this device file is listed twice", file=f"{conf_dir}/{GRES_CONF.file}", key="File", value=files[0]
             )
-    gpus = sorted((each for each in named if each.name == GPU and each.files), key=_by_file)
-    way = _way(lines)
-    if way or (not gpus and (any(each.name == GPU for each in wanted) if gres else detects)):
-        gpus = _with_detected(gpus, [_typed(each, wanted) for each in detected(machine, way or "full")])
-    cards = [*gpus, *(each for each in named if each.name not in PARTS and (each.name != GPU or not gpus))]
-    for name in PARTS:
-        amounts = [Card(name, count=each.count) for each in wanted if each.name == name]
-        cards += _parts([each for each in named if each.name == name] or amounts, gpus)
-    must_be_found = as_slurmd if way is None else way != "off"
-    known = {*(each.name for each in cards), *([GPU] if must_be_found else [])}
-    return (*cards, *(Card(each.name, each.type, count=each.count) for each in wanted if each.name not in known))
+    gpus = sorted((entry for entry in configured if entry.name == GPU and entry.files), key=_file_sort_key)
+    mode = _autodetect_mode(lines)
+    if mode or (not gpus and (any(entry.name == GPU for entry in declared_gres) if gres else detects)):
+        gpus = _merge_detected(
+            gpus, [_with_declared_type(entry, declared_gres) for entry in detect_gpus(host, mode or "full")]
+        )
+    devices = [
+        *gpus,
+        *(entry for entry in configured if entry.name not in SHARED_GRES and (entry.name != GPU or not gpus)),
+    ]
+    for name in SHARED_GRES:
+        amounts = [GresDevice(name, count=entry.count) for entry in declared_gres if entry.name == name]
+        devices += _spread_shares([entry for entry in configured if entry.name == name] or amounts, gpus)
+    must_be_found = as_slurmd if mode is None else mode != "off"
+    known = {*(entry.name for entry in devices), *([GPU] if must_be_found else [])}
+    return (
+        *devices,
+        *(GresDevice(entry.name, entry.type, count=entry.count) for entry in declared_gres if entry.name not in known),
+    )
 
 
-def faults_in(parsed: Parsed, nodes: Collection[str] | None = None) -> Iterator[ConfigError]:
-    """The values in a gres.conf with which the daemons that they are for do not start: of these nodes, or of any."""
-    for line in (parsed.last(), *_records(parsed)):
+def gres_conf_errors(parsed: ParsedFile, nodes: Collection[str] | None = None) -> Iterator[ConfigError]:
+    """Yield the errors in gres.conf that would keep flurmd from starting on `nodes`, or on any node."""
+    for line in (parsed.effective_settings(), *_record_lines(parsed)):
         try:
-            if "NodeName" in line and nodes is not None and not any(e in nodes for e in listed(line["NodeName"])):
+            if (
+                "NodeName" in line
+                and nodes is not None
+                and not any(name in nodes for name in expand_setting(line["NodeName"]))
+            ):
                 continue
-            _way([line])
+            _autodetect_mode([line])
             if "Name" in line:
-                _cards(line)
-        except ConfigError as fault:
-            yield fault
+                _parse_devices(line)
+        except ConfigError as error:
+            yield error
 
 
-def gres_text(cards: Sequence[Card]) -> str:
-    """The Gres of a node that has these."""
-    counts = Counter(f"{each.name}:{each.type}".rstrip(":") for each in cards)
+def format_node_gres(devices: Sequence[GresDevice]) -> str:
+    """Return the Gres setting for a node with these devices, such as `gpu:a100:2`."""
+    counts = Counter(f"{entry.name}:{entry.type}".rstrip(":") for entry in devices)
     return ",".join(f"{label}:{count}" for label, count in counts.items())
 
 
-def lines_for(node: str, cards: Sequence[Card]) -> Iterator[str]:
-    """Its lines of gres.conf."""
-    if any(each.uuid for each in cards) or list(cards) != sorted(cards, key=_by_file):
+def gres_conf_lines(node: str, devices: Sequence[GresDevice]) -> Iterator[str]:
+    """Yield the gres.conf lines that describe a node's devices."""
+    if any(entry.uuid for entry in devices) or list(devices) != sorted(devices, key=_file_sort_key):
         yield f"NodeName={node} AutoDetect=full"
         return
-    for each in cards:
+    for entry in devices:
         values = {
-            "Type": each.type, "File" if len(each.files) == 1 else "MultipleFiles": ",".join(each.files),
-            "Cores": describe(each.cores), "Links": each.links, "Flags": ",".join(each.flags),
+            "Type": entry.type, "File" if len(entry.files) == 1 else "MultipleFiles": ",".join(entry.files),
+            "Cores": format_tasks(entry.cores), "Links": entry.links, "Flags": ",".join(entry.flags),
         }  # fmt: skip
-        yield " ".join([f"NodeName={node} Name={each.name}", *(f"{key}={v}" for key, v in values.items() if v)])
+        yield " ".join([f"NodeName={node} Name={entry.name}", *(f"{key}={v}" for key, v in values.items() if v)])
 
 
-def _by_file(card: Card) -> str:
-    return re.sub(r"[0-9]+", lambda number: number[0].zfill(9), ",".join(card.files))
+def _file_sort_key(device: GresDevice) -> str:
+    return re.sub(r"[0-9]+", lambda number: number[0].zfill(9), ",".join(device.files))
 
 
-def _lines(path: Path, node: str) -> list[Line]:
-    """Those that hold for the node."""
+def _read_node_lines(path: Path, node: str) -> list[ConfLine]:
+    """Return the global settings and the lines of gres.conf that apply to a node."""
     if not path.exists():
         return []
-    parsed = read(str(path), GRES_CONF).checked()
-    lines = _records(parsed)
-    return [parsed.last(), *(each for each in lines if "NodeName" not in each or node in listed(each["NodeName"]))]
+    parsed = parse_file(str(path), GRES_CONF).require_valid()
+    lines = _record_lines(parsed)
+    return [
+        parsed.effective_settings(),
+        *(entry for entry in lines if "NodeName" not in entry or node in expand_setting(entry["NodeName"])),
+    ]
 
 
-def _records(parsed: Parsed) -> list[Line]:
-    return [{kind: each.name, **each.settings} for kind, records in parsed.records.items() for each in records]
+def _record_lines(parsed: ParsedFile) -> list[ConfLine]:
+    return [{kind: entry.name, **entry.settings} for kind, records in parsed.records.items() for entry in records]
 
 
-def listed(setting: Setting) -> list[str]:
-    """The names in a value. Raises ConfigError."""
+def expand_setting(setting: Setting) -> list[str]:
+    """Expand the ranges in a setting's value, such as /dev/nvidia[0-3]. Raises ConfigError."""
     try:
         return expand(setting.value)
     except HostlistError as error:
-        raise setting.wrong("expected names, with ranges as in [0-3]") from error
+        raise setting.error("expected names, with ranges as in [0-3]") from error
 
 
-def _way(lines: list[Line]) -> str | None:
-    said = next((each["AutoDetect"] for each in reversed(lines) if "AutoDetect" in each), None)
-    if said is not None and said.value.lower() not in WAYS:
-        raise said.wrong(f"expected one of {', '.join(WAYS)}")
-    return None if said is None else said.value.lower()
+def _autodetect_mode(lines: list[ConfLine]) -> str | None:
+    """Return the last AutoDetect value in lower case, or None. Raises ConfigError if it is invalid."""
+    setting = next((entry["AutoDetect"] for entry in reversed(lines) if "AutoDetect" in entry), None)
+    if setting is not None and setting.value.lower() not in DETECTORS:
+        raise setting.error(f"expected one of {', '.join(DETECTORS)}")
+    return None if setting is None else setting.value.lower()
 
 
-def _cards(line: Line) -> list[Card]:
-    card = _card(line)
-    files: list[tuple[str, ...]] = [(each,) for each in listed(line["File"])] if "File" in line else []
-    files += [tuple(listed(line["MultipleFiles"]))] if "MultipleFiles" in line else []
-    if files and "Count" in line and card.name not in PARTS and card.count != len(files):
-        raise line["Count"].wrong(f"expected {len(files)}, the number of device files")
-    return [replace(card, files=each, count=max(1, card.count // len(files))) for each in files] or [card]
+def _parse_devices(line: ConfLine) -> list[GresDevice]:
+    """Return the devices that one gres.conf line defines. Raises ConfigError."""
+    device = _parse_device_attributes(line)
+    files: list[tuple[str, ...]] = [(entry,) for entry in expand_setting(line["File"])] if "File" in line else []
+    files += [tuple(expand_setting(line["MultipleFiles"]))] if "MultipleFiles" in line else []
+    if files and "Count" in line and device.name not in SHARED_GRES and device.count != len(files):
+        raise line["Count"].error(f"expected {len(files)}, the number of device files")
+    return [replace(device, files=entry, count=max(1, device.count // len(files))) for entry in files] or [device]
 
 
-def _card(line: Line) -> Card:
-    text = {key: each.value for key, each in line.items()}
-    count, cores = count_in(text.get("Count", "1")), 0
+def _parse_device_attributes(line: ConfLine) -> GresDevice:
+    """Parse a gres.conf line into a device without files. Raises ConfigError."""
+    text = {key: entry.value for key, entry in line.items()}
+    count, cores = parse_gres_count(text.get("Count", "1")), 0
     if count is None:
-        raise line["Count"].wrong("expected a number, with K, M, G, T or P")
-    if (near := line.get("Cores") or line.get("CPUs")) and not (
-        cores := parse_tasks(near.value.strip("[]"), 1 << 16) or 0
+        raise line["Count"].error("expected a number, with K, M, G, T or P")
+    if (cores_setting := line.get("Cores") or line.get("CPUs")) and not (
+        cores := parse_tasks(cores_setting.value.strip("[]"), 1 << 16) or 0
     ):
-        raise near.wrong("expected core indexes such as 0-3,8")
+        raise cores_setting.error("expected core indexes such as 0-3,8")
     if not re.fullmatch(r"(-?[0-9]{1,4}(,|$))*", text.get("Links", "")):
-        raise line["Links"].wrong("expected a link count for each device, with -1 for the device itself")
+        raise line["Links"].error("expected a link count for each device, with -1 for the device itself")
     flags = tuple(filter(None, text.get("Flags", "").lower().split(",")))
     if not _FLAGS.issuperset({*flags} - _SHARING.get(text["Name"], set())):
-        raise line["Flags"].wrong(f"expected one or more of {', '.join(sorted(_FLAGS))}")
-    return Card(text["Name"], text.get("Type", ""), (), count, cores, text.get("Links", ""), flags)
+        raise line["Flags"].error(f"expected one or more of {', '.join(sorted(_FLAGS))}")
+    return GresDevice(text["Name"], text.get("Type", ""), (), count, cores, text.get("Links", ""), flags)
 
 
-def _typed(card: Card, wanted: Devices) -> Card:
-    """A part of its model's name will do for a type."""
-    fitting = (each.type for each in wanted if each.name == GPU and each.type and each.type.lower() in card.type)
-    return replace(card, type=max(fitting, key=len, default=card.type))
+def _with_declared_type(device: GresDevice, declared_gres: Devices) -> GresDevice:
+    """Give a detected GPU the longest declared type that is a substring of its model name."""
+    matches = (
+        entry.type for entry in declared_gres if entry.name == GPU and entry.type and entry.type.lower() in device.type
+    )
+    return replace(device, type=max(matches, key=len, default=device.type))
 
 
-def _with_detected(named: list[Card], found: list[Card]) -> list[Card]:
-    """What a line says of a card that is found goes before what is found."""
-    left, cards = list(named), []
-    for card in found:
-        if said := next((each for each in left if {*each.files} <= {*card.files}), None):
-            left.remove(said)
-            card = replace(card, **{k: v for k in ("type", "cores", "links", "flags") if (v := getattr(said, k))})
-        cards.append(card)
-    return [*cards, *left]
+def _merge_detected(configured: list[GresDevice], detected_devices: list[GresDevice]) -> list[GresDevice]:
+    """Merge configured and detected devices. Values from gres.conf override detected ones."""
+    unmatched, devices = list(configured), []
+    for device in detected_devices:
+        if override := next((entry for entry in unmatched if {*entry.files} <= {*device.files}), None):
+            unmatched.remove(override)
+            device = replace(
+                device, **{k: v for k in ("type", "cores", "links", "flags") if (v := getattr(override, k))}
+            )
+        devices.append(device)
+    return [*devices, *unmatched]
 
 
-def _parts(lines: list[Card], gpus: list[Card]) -> list[Card]:
-    """One for each GPU, also for one that is not shared."""
-    each, rest = divmod(sum(line.count for line in lines if not line.files), len(gpus) or 1)
-    own = [sum(line.count for line in lines if line.files and {*line.files} <= {*gpu.files}) for gpu in gpus]
-    return [replace(gpu, name=lines[0].name, count=own[n] + each + (n < rest)) for n, gpu in enumerate(gpus) if lines]
+def _spread_shares(lines: list[GresDevice], gpus: list[GresDevice]) -> list[GresDevice]:
+    """Return one shard or MPS entry for every GPU, even an unshared one, spreading unassigned counts evenly."""
+    per_gpu, extra = divmod(sum(line.count for line in lines if not line.files), len(gpus) or 1)
+    explicit = [sum(line.count for line in lines if line.files and {*line.files} <= {*gpu.files}) for gpu in gpus]
+    return [
+        replace(gpu, name=lines[0].name, count=explicit[n] + per_gpu + (n < extra))
+        for n, gpu in enumerate(gpus)
+        if lines
+    ]

@@ -1,4 +1,4 @@
-"""The GPUs of a machine, from /proc and /sys: in the order of the PCI bus, which is that of the vendors' tools."""
+"""GPU detection from /proc and /sys, in PCI bus order as in the vendors' tools."""
 
 from __future__ import annotations
 
@@ -10,87 +10,98 @@ from typing import NamedTuple
 
 from flurm.core.jobs.targets import parse_tasks
 from flurm.node.cards import nvml
-from flurm.node.cards.card import Card
+from flurm.node.cards.card import GresDevice
 
-__all__ = ["WAYS", "Machine", "detected"]
+__all__ = ["DETECTORS", "GpuHost", "detect_gpus"]
 
 
-class Machine(NamedTuple):
-    """The CPUs of each core, and where /proc, /sys and /dev are."""
+class GpuHost(NamedTuple):
+    """The host on which GPUs are detected: the CPUs of each core, and the root of /proc, /sys and /dev."""
 
     core_cpus: Sequence[Sequence[int]] = ()
     root: Path = Path("/")
 
     def cores_near(self, device: Path) -> int:
-        """Of a PCI device's folder; none where all are."""
-        cpus = parse_tasks(_text(device / "local_cpulist"), 1 << 16) or 0
-        near = sum(1 << core for core, own in enumerate(self.core_cpus) if cpus >> own[0] & 1)
+        """Return the mask of cores local to the PCI device in this sysfs directory, or 0 if all are."""
+        cpus = parse_tasks(_read_text(device / "local_cpulist"), 1 << 16) or 0
+        near = sum(1 << core for core, threads in enumerate(self.core_cpus) if cpus >> threads[0] & 1)
         return 0 if near.bit_count() == len(self.core_cpus) else near
 
 
-def detected(machine: Machine, way: str = "full") -> list[Card]:
-    """By a word of AutoDetect. `full` takes the first maker's that has any: not the graphics beside real cards."""
-    return next(filter(None, (list(look(machine)) for look in WAYS[way])), [])
+def detect_gpus(host: GpuHost, mode: str = "full") -> list[GresDevice]:
+    """Return the GPUs that an AutoDetect mode finds.
+
+    `full` uses the first vendor that has any, which skips integrated graphics beside real accelerators.
+    """
+    return next(filter(None, (list(detector(host)) for detector in DETECTORS[mode])), [])
 
 
-def _text(path: Path) -> str:
+def _read_text(path: Path) -> str:
     try:
         return path.read_text(errors="replace").strip()
     except OSError:
         return ""
 
 
-def _type(model: str) -> str:
+def _model_to_type(model: str) -> str:
     return re.sub(r"[^a-z0-9.+-]+", "_", model.lower()).strip("_")
 
 
-def _nvidia_by_bus(machine: Machine) -> dict[str, Card]:
-    found = {}
-    for path in sorted(machine.root.glob("proc/driver/nvidia/gpus/*/information")):
-        told, bus = dict(re.findall(r"(?m)^([^:\n]+):[ \t]*(.*)", _text(path))), path.parent.name
-        if told.get("Device Minor", "").isdecimal() and told.get("GPU Excluded") != "Yes":
+def _nvidia_by_bus(host: GpuHost) -> dict[str, GresDevice]:
+    """Return the NVIDIA GPUs listed in /proc, by PCI bus ID."""
+    by_bus = {}
+    for path in sorted(host.root.glob("proc/driver/nvidia/gpus/*/information")):
+        info, bus = dict(re.findall(r"(?m)^([^:\n]+):[ \t]*(.*)", _read_text(path))), path.parent.name
+        if info.get("Device Minor", "").isdecimal() and info.get("GPU Excluded") != "Yes":
             file, cores = (
-                f"dev/nvidia{told['Device Minor']}",
-                machine.cores_near(machine.root / "sys/bus/pci/devices" / bus),
+                f"dev/nvidia{info['Device Minor']}",
+                host.cores_near(host.root / "sys/bus/pci/devices" / bus),
             )
-            kind, files = _type(told.get("Model", "")), (str(machine.root / file),)
-            found[bus] = Card(type=kind, files=files, cores=cores, flags=("nvidia_gpu_env",))
-    return found
+            kind, files = _model_to_type(info.get("Model", "")), (str(host.root / file),)
+            by_bus[bus] = GresDevice(type=kind, files=files, cores=cores, flags=("nvidia_gpu_env",))
+    return by_bus
 
 
-def _nvidia(machine: Machine) -> Iterator[Card]:
-    yield from _nvidia_by_bus(machine).values()
+def _detect_nvidia(host: GpuHost) -> Iterator[GresDevice]:
+    yield from _nvidia_by_bus(host).values()
 
 
-def _nvml(machine: Machine) -> Iterator[Card]:
-    if by_bus := _nvidia_by_bus(machine):
-        yield from nvml.refined(by_bus, machine.root)
+def _detect_nvml(host: GpuHost) -> Iterator[GresDevice]:
+    if by_bus := _nvidia_by_bus(host):
+        yield from nvml.add_nvml_details(by_bus, host.root)
 
 
-def _rendering(vendor: str, maker: str, machine: Machine) -> Iterator[Card]:
+def _detect_drm(vendor_id: str, vendor_name: str, host: GpuHost) -> Iterator[GresDevice]:
+    """Yield one vendor's GPUs from the DRM render nodes in sysfs."""
     for node in sorted(
-        machine.root.glob("sys/class/drm/renderD*"), key=lambda each: ((each / "device").resolve().name, each)
+        host.root.glob("sys/class/drm/renderD*"), key=lambda entry: ((entry / "device").resolve().name, entry)
     ):
         device = node / "device"
-        if _text(device / "vendor") == vendor:
-            model = _text(device / "product_name") or f"{maker} {_text(device / 'device')}"
-            names = (node.name, *sorted(each.name for each in device.glob("drm/card*")))
-            files = tuple(str(path) for each in names if (path := machine.root / "dev/dri" / each).exists())
+        if _read_text(device / "vendor") == vendor_id:
+            model = _read_text(device / "product_name") or f"{vendor_name} {_read_text(device / 'device')}"
+            names = (node.name, *sorted(entry.name for entry in device.glob("drm/card*")))
+            files = tuple(str(path) for entry in names if (path := host.root / "dev/dri" / entry).exists())
             if files:
-                yield Card(
-                    type=_type(model), files=files, cores=machine.cores_near(device), flags=(f"{maker}_gpu_env",)
+                yield GresDevice(
+                    type=_model_to_type(model),
+                    files=files,
+                    cores=host.cores_near(device),
+                    flags=(f"{vendor_name}_gpu_env",),
                 )
 
 
-def _neuron(machine: Machine) -> Iterator[Card]:
-    folders = machine.root.glob("sys/devices/virtual/neuron_device/neuron[0-9]*")
-    for each in sorted(folders, key=lambda each: (len(each.name), each.name)):
-        model = _text(each / "info/architecture/device_name")
-        yield Card(type=_type(model), files=(str(machine.root / "dev" / each.name),), flags=("no_gpu_env",))
+def _detect_neuron(host: GpuHost) -> Iterator[GresDevice]:
+    directories = host.root.glob("sys/devices/virtual/neuron_device/neuron[0-9]*")
+    for entry in sorted(directories, key=lambda entry: (len(entry.name), entry.name)):
+        model = _read_text(entry / "info/architecture/device_name")
+        yield GresDevice(
+            type=_model_to_type(model), files=(str(host.root / "dev" / entry.name),), flags=("no_gpu_env",)
+        )
 
 
-_amd, _intel = partial(_rendering, "0x1002", "amd"), partial(_rendering, "0x8086", "intel")
-WAYS: dict[str, tuple[Callable[[Machine], Iterator[Card]], ...]] = {
-    "off": (), "nvidia": (_nvidia,), "nvml": (_nvml,), "rsmi": (_amd,), "oneapi": (_intel,), "nrt": (_neuron,),
-    "full": (_nvml, _amd, _neuron, _intel),
+_detect_amd, _detect_intel = partial(_detect_drm, "0x1002", "amd"), partial(_detect_drm, "0x8086", "intel")
+DETECTORS: dict[str, tuple[Callable[[GpuHost], Iterator[GresDevice]], ...]] = {
+    "off": (), "nvidia": (_detect_nvidia,), "nvml": (_detect_nvml,), "rsmi": (_detect_amd,), "oneapi": (_detect_intel,),
+    "nrt": (_detect_neuron,),
+    "full": (_detect_nvml, _detect_amd, _detect_neuron, _detect_intel),
 }  # fmt: skip

@@ -1,7 +1,7 @@
-"""What a credential grants of this node's cards: the variables that tell programs, and the files that are not theirs.
+"""The GRES that a credential allocates on this node, as environment variables and denied device files.
 
-Where the others cannot be opened, drivers number a step's cards from 0, and so do the variables. SLURM_JOB_GPUS and
-SLURM_STEP_GPUS always have the node's own numbers.
+If the other devices are hidden, drivers number a step's devices from 0, and so do the variables. SLURM_JOB_GPUS and
+SLURM_STEP_GPUS always use the node's own numbering.
 """
 
 from __future__ import annotations
@@ -10,105 +10,144 @@ import re
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from flurm.core.records.gres import GPU, MPS, PARTS, SHARD
+from flurm.core.records.gres import GPU, MPS, SHARD, SHARED_GRES
 from flurm.node.cards import binding
-from flurm.node.cards.card import VARIABLES, Card, present
-from flurm.node.spec import Sight
+from flurm.node.cards.card import ENV_VAR_BY_FLAG, GresDevice, present_devices
+from flurm.node.spec import GresAccess
 from protocol.messages.gres import plugin_id
 
-__all__ = ["NO_EQUIPMENT", "CardsDiffer", "Equipment", "for_programs", "sight_of"]
+__all__ = ["NO_NODE_GRES", "GresMismatchError", "NodeGres", "compute_gres_access", "prolog_gres_variables"]
 
-_COUNTS = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE")
-"""Of the job from within which this one was submitted, they are untrue on any node."""
-_STALE = (*VARIABLES.values(), *_COUNTS, "SLURM_STEP_GPUS")
-
-
-class CardsDiffer(Exception):
-    """The controller numbers other cards than this node has."""
+_COUNT_VARIABLES = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE")
+"""Values inherited from a submitting job would be wrong on any node."""
+_STALE_VARIABLES = (*ENV_VAR_BY_FLAG.values(), *_COUNT_VARIABLES, "SLURM_STEP_GPUS")
 
 
-class Equipment(NamedTuple):
-    """A node's cards, and whether it keeps steps from those that are not theirs."""
-
-    cards: tuple[Card, ...] = ()
-    hides: bool = False
+class GresMismatchError(Exception):
+    """The controller's allocation assumes a different number of devices than this node has."""
 
 
-NO_EQUIPMENT = Equipment()
+class NodeGres(NamedTuple):
+    """A node's GRES devices, and whether it denies steps access to unallocated ones."""
+
+    devices: tuple[GresDevice, ...] = ()
+    constrains_devices: bool = False
 
 
-class _Held(NamedTuple):
+NO_NODE_GRES = NodeGres()
+
+
+class _GresAllocation(NamedTuple):
+    """The allocation of one GRES name: all its devices on the node, the allocated indexes and the count."""
+
     name: str
-    every: list[Card]
-    own: list[int]
+    devices: list[GresDevice]
+    indexes: list[int]
     amount: int
 
 
-def sight_of(
-    equipment: Equipment, states: Sequence[Any], node: int, tasks: Sequence[int] = (), wishes: str | None = None
-) -> Sight:
-    """`states` are a credential's of a job or a step, `node` is the place in them. `tasks` has the cores of each task,
-    and none for a batch script. Raises CardsDiffer."""
-    cards, of_all = equipment.cards, "SLURM_STEP_GPUS" if tasks else "SLURM_JOB_GPUS"
-    none = {name: "" for each in cards if each.name == GPU and each.files for name in each.variables}
-    found, notices = [dict(none) for _ in tasks or [0]], [""] * len(tasks)
-    denied = {file for each in cards for file in each.files}
-    for held in _held(cards, states, node):
-        denied -= {file for at in held.own for file in held.every[at].files}
-        wish, near = binding.wish_for(held.name, wishes), [held.every[at].cores for at in held.own]
-        numbers = list(range(len(held.own))) if equipment.hides else held.own
-        for local, places in enumerate(binding.bound(wish if held.own else "", near, tasks or [0], numbers)):
-            is_astray = bool(held.own) and not places
-            own = {held.own[at]: numbers[at] for at in ([0] if is_astray else places)}
-            found[local] |= _variables(held, own, of_all)
-            if tasks and (is_astray or wish.startswith("verbose")):
-                why = ", because the binding matches none of the step's devices" if is_astray else ""
-                notices[local] = f"{held.name}-bind: task {local} is bound to devices {','.join(map(str, own))}{why}"
-    stale = (*_STALE, of_all) if any(each.files for each in cards) else (*_COUNTS, of_all)
-    return Sight(tuple(found), stale, tuple(sorted(denied)) if equipment.hides else (), tuple(notices))
+def compute_gres_access(
+    node_gres: NodeGres, states: Sequence[Any], node_index: int, tasks: Sequence[int] = (), tres_bind: str | None = None
+) -> GresAccess:
+    """Return each task's GRES variables and the device files that the step must not open.
+
+    `states` is the credential's GRES list for the job or step. `tasks` holds each task's core mask and is empty for a
+    batch script. Raises GresMismatchError.
+    """
+    devices, global_ids_var = node_gres.devices, "SLURM_STEP_GPUS" if tasks else "SLURM_JOB_GPUS"
+    no_devices = {
+        name: "" for device in devices if device.name == GPU and device.files for name in device.env_var_names
+    }
+    variables, notices = [dict(no_devices) for _ in tasks or [0]], [""] * len(tasks)
+    denied = {file for device in devices for file in device.files}
+    for allocation in _allocations(devices, states, node_index):
+        denied -= {file for index in allocation.indexes for file in allocation.devices[index].files}
+        bind_spec, near = (
+            binding.bind_spec_for(allocation.name, tres_bind),
+            [allocation.devices[index].cores for index in allocation.indexes],
+        )
+        numbers = list(range(len(allocation.indexes))) if node_gres.constrains_devices else allocation.indexes
+        for local_id, bound_indexes in enumerate(
+            binding.bind_devices(bind_spec if allocation.indexes else "", near, tasks or [0], numbers)
+        ):
+            is_unmatched = bool(allocation.indexes) and not bound_indexes
+            task_devices = {
+                allocation.indexes[index]: numbers[index] for index in ([0] if is_unmatched else bound_indexes)
+            }
+            variables[local_id] |= _task_variables(allocation, task_devices, global_ids_var)
+            if tasks and (is_unmatched or bind_spec.startswith("verbose")):
+                reason = ", because the binding matches none of the step's devices" if is_unmatched else ""
+                notices[local_id] = (
+                    f"{allocation.name}-bind: task {local_id} is bound to devices "
+                    f"{','.join(map(str, task_devices))}{reason}"
+                )
+    stale = (
+        (*_STALE_VARIABLES, global_ids_var)
+        if any(device.files for device in devices)
+        else (*_COUNT_VARIABLES, global_ids_var)
+    )
+    return GresAccess(
+        tuple(variables), stale, tuple(sorted(denied)) if node_gres.constrains_devices else (), tuple(notices)
+    )
 
 
-def for_programs(cards: tuple[Card, ...], states: Sequence[Any], node: int) -> dict[str, str]:
-    """What a Prolog or an Epilog is told, which see all cards."""
+def prolog_gres_variables(devices: tuple[GresDevice, ...], states: Sequence[Any], node_index: int) -> dict[str, str]:
+    """Return a job's GRES variables for its Prolog or Epilog, which can see all devices."""
     try:
-        return {name: value for name, value in sight_of(Equipment(cards), states, node).variables[0].items() if value}
-    except CardsDiffer:
-        return {}
-
-
-def _held(cards: Sequence[Card], states: Sequence[Any], node: int) -> list[_Held]:
-    found = []
-    for name in dict.fromkeys(each.name for each in cards):
-        its = [each for each in states if each.plugin_id == plugin_id(name)]
-        bits = [bits for each in its for bits in each.gres_bit_alloc[node : node + 1] if bits is not None]
-        every = [each for each in cards if each.name == name and each.files]
-        if bits and bits[0].size != len(every) and bits[0].size != len(every := present(every)):
-            raise CardsDiffer(
-                f"this node has {len(every)} gres/{name} devices, but the job's allocation assumes {bits[0].size}"
-            )
-        own = [at for at in range(len(every)) if any(each.mask >> at & 1 for each in bits)]
-        if (amount := sum(sum(each.gres_cnt_node_alloc[node : node + 1]) for each in its)) or own:
-            found.append(_Held(name, every, own, amount))
-    return found
-
-
-def _variables(held: _Held, numbers: dict[int, int], of_all: str) -> dict[str, str]:
-    """Of one task; `numbers` says what its cards are called, by their place on the node."""
-    cards = [held.every[at] for at in numbers]
-    if held.name == "nic" and cards:
-        ports = (re.sub(r".*\D", "", each.files[0]) for each in cards)
-        return {"OMPI_MCA_btl_openib_if_include": ",".join(f"mlx4_{port}" for port in ports)}
-    if held.name not in (GPU, *PARTS):
-        return {}
-    found = {"SLURM_GPUS_ON_NODE": str(len(held.own) or held.amount)}
-    if cards:
-        called = ",".join(held.every[at].uuid or str(number) for at, number in numbers.items())
-        found |= dict.fromkeys(cards[0].variables[: 1 if held.name == MPS else None], called) | {
-            of_all: ",".join(map(str, numbers))
+        return {
+            name: value
+            for name, value in compute_gres_access(NodeGres(devices), states, node_index).variables[0].items()
+            if value
         }
-        found |= {"CUDA_DEVICE_ORDER": "PCI_BUS_ID"} if "nvidia_gpu_env" in cards[0].flags else {}
-    if held.name == SHARD:
-        found["SLURM_SHARDS_ON_NODE"] = str(held.amount)
-    if held.name == MPS and cards:
-        found["CUDA_MPS_ACTIVE_THREAD_PERCENTAGE"] = str(max(1, 100 * held.amount // max(1, cards[0].count)))
-    return found
+    except GresMismatchError:
+        return {}
+
+
+def _allocations(devices: Sequence[GresDevice], states: Sequence[Any], node_index: int) -> list[_GresAllocation]:
+    """Return the credential's allocation of each GRES name on this node. Raises GresMismatchError."""
+    allocations = []
+    for name in dict.fromkeys(entry.name for entry in devices):
+        matching = [entry for entry in states if entry.plugin_id == plugin_id(name)]
+        bits = [
+            bits for entry in matching for bits in entry.gres_bit_alloc[node_index : node_index + 1] if bits is not None
+        ]
+        named_devices = [entry for entry in devices if entry.name == name and entry.files]
+        if (
+            bits
+            and bits[0].size != len(named_devices)
+            and bits[0].size != len(named_devices := present_devices(named_devices))
+        ):
+            raise GresMismatchError(
+                f"this node has {len(named_devices)} gres/{name} devices, but the job's allocation assumes "
+                f"{bits[0].size}"
+            )
+        indexes = [index for index in range(len(named_devices)) if any(entry.mask >> index & 1 for entry in bits)]
+        if (
+            amount := sum(sum(entry.gres_cnt_node_alloc[node_index : node_index + 1]) for entry in matching)
+        ) or indexes:
+            allocations.append(_GresAllocation(name, named_devices, indexes, amount))
+    return allocations
+
+
+def _task_variables(allocation: _GresAllocation, numbers: dict[int, int], global_ids_var: str) -> dict[str, str]:
+    """Return one task's variables for a GRES. `numbers` maps node device indexes to the numbers it sees."""
+    devices = [allocation.devices[index] for index in numbers]
+    if allocation.name == "nic" and devices:
+        ports = (re.sub(r".*\D", "", device.files[0]) for device in devices)
+        return {"OMPI_MCA_btl_openib_if_include": ",".join(f"mlx4_{port}" for port in ports)}
+    if allocation.name not in (GPU, *SHARED_GRES):
+        return {}
+    variables = {"SLURM_GPUS_ON_NODE": str(len(allocation.indexes) or allocation.amount)}
+    if devices:
+        visible = ",".join(allocation.devices[index].uuid or str(number) for index, number in numbers.items())
+        variables |= dict.fromkeys(devices[0].env_var_names[: 1 if allocation.name == MPS else None], visible) | {
+            global_ids_var: ",".join(map(str, numbers))
+        }
+        variables |= {"CUDA_DEVICE_ORDER": "PCI_BUS_ID"} if "nvidia_gpu_env" in devices[0].flags else {}
+    if allocation.name == SHARD:
+        variables["SLURM_SHARDS_ON_NODE"] = str(allocation.amount)
+    if allocation.name == MPS and devices:
+        variables["CUDA_MPS_ACTIVE_THREAD_PERCENTAGE"] = str(
+            max(1, 100 * allocation.amount // max(1, devices[0].count))
+        )
+    return variables

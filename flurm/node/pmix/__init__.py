@@ -1,6 +1,6 @@
-"""PMIx (`srun --mpi=pmix`): how the tasks of Open MPI find each other.
+"""PMIx support (`srun --mpi=pmix`), through which Open MPI tasks find each other.
 
-Each node of a step has a server, which is the machine's libpmix in a process of the user beside the tasks: root loads
-nothing and reads nothing that tasks say. `library` is what is called of libpmix, `server` that process, and `fences`
-how the servers of a step exchange what their tasks have put. Standard library only.
+Each node of a step runs the host's libpmix as a server in a process of the user, so root neither loads the library nor
+parses the tasks' messages. Start with `server`, which is that process. `library` binds libpmix, and `fences` exchanges
+data between a step's servers. Standard library only.
 """

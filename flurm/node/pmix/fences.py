@@ -1,10 +1,10 @@
-"""Fences over several nodes: each sends what its tasks have put to the step's first node, which sends all of it back.
+"""Multi-node PMIx fences: each node sends its data to the step's first node, which returns all of it.
 
-No daemon takes part, so none has to live. The nodes of a step share a secret, made of its credential. It gives them the
-few ports of which the hub has taken one, and each side of a connection proves that it knows it before anything is read:
+No daemon takes part, so fences work while flurmd is down. The nodes share a secret derived from the step's credential.
+It determines the hub's candidate ports and authenticates both ends of a connection before any data is read:
 
     hub: nonce      node: nonce, HMAC("node", hub's nonce)      hub: HMAC("hub", node's nonce)
-    then both ways: 32 bytes that name the fence | u32 nodes that take part | u32 length | data
+    then both ways: 32-byte fence ID | u32 participating nodes | u32 length | data
 """
 
 from __future__ import annotations
@@ -21,140 +21,149 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 
-from flurm.net.ports import first_free
-from flurm.threads import helper
+from flurm.net.ports import listen_on_first_free
+from flurm.threads import background_thread
 
-__all__ = ["Hub", "Line", "ports_of"]
+__all__ = ["FenceClient", "FenceHub", "hub_ports"]
 
 PORTS = range(20_000, 32_000)
-"""Below those that the kernel gives out."""
-PATIENCE_S = 300.0
-"""So long the first node may be late, with its prolog for instance."""
-PROOF_S = 5.0
-MOST_UNPROVEN = 64
+"""Below the kernel's ephemeral port range."""
+CONNECT_TIMEOUT_S = 300.0
+"""How long to wait for the first node, which may be delayed by its prolog."""
+AUTH_TIMEOUT_S = 5.0
+MAX_UNAUTHENTICATED = 64
 _HEADER = struct.Struct(">32sII")
-_DIGEST = 32
+_DIGEST_BYTES = 32
 
 
-def ports_of(secret: bytes) -> list[int]:
-    """The ports that a step's hub tries, in their order."""
-    return [PORTS[number % len(PORTS)] for number in struct.unpack_from(">4I", _proof(secret, b"ports"))]
+def hub_ports(secret: bytes) -> list[int]:
+    """Return the candidate ports of a step's hub, in the order in which they are tried."""
+    return [PORTS[number % len(PORTS)] for number in struct.unpack_from(">4I", _hmac(secret, b"ports"))]
 
 
-class Hub:
-    """The first node's part, on every address unless one is named. Raises OSError where it has no port."""
+class FenceHub:
+    """The server on a step's first node that collects and redistributes PMIx fence data.
+
+    It listens on all addresses unless `host` is given. Raises OSError if no port is free.
+    """
 
     def __init__(self, secret: bytes, host: str = "") -> None:
         self._secret = secret
-        self._listener = first_free(ports_of(secret), host)
-        self._unproven = threading.Semaphore(MOST_UNPROVEN)
-        self._guard = threading.Lock()
+        self._listener = listen_on_first_free(hub_ports(secret), host)
+        self._auth_slots = threading.Semaphore(MAX_UNAUTHENTICATED)
+        self._lock = threading.Lock()
         self._waiting: dict[bytes, dict[socket.socket, deque[bytes]]] = defaultdict(lambda: defaultdict(deque))
-        _beside(self._accept)
+        _start_thread(self._accept)
 
     def _accept(self) -> None:
-        while self._unproven.acquire():
-            _beside(self._serve, self._listener.accept()[0])
+        while self._auth_slots.acquire():
+            _start_thread(self._serve, self._listener.accept()[0])
 
     def _serve(self, node: socket.socket) -> None:
         with node, contextlib.suppress(OSError):
             try:
-                self._admit(node)
+                self._authenticate(node)
             finally:
-                self._unproven.release()
-            for message in _messages(node):
-                with self._guard:
-                    self._arrive(node, *message)
+                self._auth_slots.release()
+            for message in _read_messages(node):
+                with self._lock:
+                    self._add_contribution(node, *message)
 
-    def _admit(self, node: socket.socket) -> None:
-        node.settimeout(PROOF_S)
-        node.sendall(ours := os.urandom(_DIGEST))
-        theirs = _read(node, _DIGEST)
-        port = node.getsockname()[1]  # or who holds another of the ports could pass a proof on
-        _expect(node, _proof(self._secret, b"node %d " % port + ours))
-        node.sendall(_proof(self._secret, b"hub" + theirs))
+    def _authenticate(self, node: socket.socket) -> None:
+        node.settimeout(AUTH_TIMEOUT_S)
+        node.sendall(nonce := os.urandom(_DIGEST_BYTES))
+        peer_nonce = _read_exactly(node, _DIGEST_BYTES)
+        port = node.getsockname()[1]  # Prevents a listener on another candidate port from relaying the proof.
+        _verify_peer(node, _hmac(self._secret, b"node %d " % port + nonce))
+        node.sendall(_hmac(self._secret, b"hub" + peer_nonce))
 
-    def _arrive(self, node: socket.socket, name: bytes, nodes: int, data: bytes) -> None:
-        waiting = self._waiting[name]
+    def _add_contribution(self, node: socket.socket, fence_id: bytes, node_count: int, data: bytes) -> None:
+        """Store a node's fence data, and send the combined data to all nodes once each has contributed."""
+        waiting = self._waiting[fence_id]
         waiting[node].append(data)
-        if len(waiting) == nodes and all(waiting.values()):
-            everything = b"".join(each.popleft() for each in waiting.values())
-            for each in waiting:
-                each.sendall(_HEADER.pack(name, nodes, len(everything)) + everything)
+        if len(waiting) == node_count and all(waiting.values()):
+            combined = b"".join(entry.popleft() for entry in waiting.values())
+            for entry in waiting:
+                entry.sendall(_HEADER.pack(fence_id, node_count, len(combined)) + combined)
 
 
-class Line:
-    """Every node's part: it connects at its first fence. `failed` is told why a fence will never be over."""
+class FenceClient:
+    """A node's connection to the fence hub, opened at its first fence.
 
-    def __init__(self, host: str, secret: bytes, failed: Callable[[str], None]) -> None:
-        self._host, self._secret, self._failed = host, secret, failed
+    `on_failure` is called with the reason if a fence cannot complete.
+    """
+
+    def __init__(self, host: str, secret: bytes, on_failure: Callable[[str], None]) -> None:
+        self._host, self._secret, self._on_failure = host, secret, on_failure
         self._unsent: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self._waiting: dict[bytes, deque[Callable[[bytes], None]]] = defaultdict(deque)
-        _beside(self._send)
+        _start_thread(self._send_loop)
 
-    def enter(self, ranks: list[int], nodes: int, data: bytes, over: Callable[[bytes], None]) -> None:
-        """Takes part in the fence of these tasks, without waiting: `over` is given what all of their nodes have."""
-        name = hashlib.sha256(repr(sorted(ranks)).encode()).digest()
-        self._waiting[name].append(over)
-        self._unsent.put(_HEADER.pack(name, nodes, len(data)) + data)
+    def enter(self, ranks: list[int], node_count: int, data: bytes, on_complete: Callable[[bytes], None]) -> None:
+        """Join the fence of these ranks without blocking. `on_complete` receives the data of all their nodes."""
+        fence_id = hashlib.sha256(repr(sorted(ranks)).encode()).digest()
+        self._waiting[fence_id].append(on_complete)
+        self._unsent.put(_HEADER.pack(fence_id, node_count, len(data)) + data)
 
-    def _send(self) -> None:
+    def _send_loop(self) -> None:
         message = self._unsent.get()
         try:
             hub = self._connect()
-            _beside(self._receive, hub)
+            _start_thread(self._receive_loop, hub)
             while True:
                 hub.sendall(message)
                 message = self._unsent.get()
         except OSError as error:
-            self._failed(f"PMIx fence with node {self._host} failed: {error}")
+            self._on_failure(f"PMIx fence with node {self._host} failed: {error}")
 
-    def _receive(self, hub: socket.socket) -> None:
+    def _receive_loop(self, hub: socket.socket) -> None:
         with hub, contextlib.suppress(OSError):
-            for name, _, everything in _messages(hub):
-                self._waiting[name].popleft()(everything)
+            for fence_id, _, combined in _read_messages(hub):
+                self._waiting[fence_id].popleft()(combined)
         if any(self._waiting.copy().values()):
-            self._failed(f"node {self._host} disconnected during a PMIx fence")
+            self._on_failure(f"node {self._host} disconnected during a PMIx fence")
 
     def _connect(self) -> socket.socket:
-        give_up_s, ports = time.monotonic() + PATIENCE_S, ports_of(self._secret)
-        while time.monotonic() < give_up_s:
+        """Connect and authenticate to the hub, retrying its candidate ports until the timeout."""
+        deadline_s, ports = time.monotonic() + CONNECT_TIMEOUT_S, hub_ports(self._secret)
+        while time.monotonic() < deadline_s:
             for port in ports:
-                with contextlib.suppress(OSError), socket.create_connection((self._host, port), PROOF_S) as hub:
-                    ours = os.urandom(_DIGEST)
-                    hub.sendall(ours + _proof(self._secret, b"node %d " % port + _read(hub, _DIGEST)))
-                    _expect(hub, _proof(self._secret, b"hub" + ours))
+                with contextlib.suppress(OSError), socket.create_connection((self._host, port), AUTH_TIMEOUT_S) as hub:
+                    nonce = os.urandom(_DIGEST_BYTES)
+                    hub.sendall(nonce + _hmac(self._secret, b"node %d " % port + _read_exactly(hub, _DIGEST_BYTES)))
+                    _verify_peer(hub, _hmac(self._secret, b"hub" + nonce))
                     return hub.dup()
             time.sleep(0.1)
         raise TimeoutError(f"no PMIx server of this step answers on ports {ports}")
 
 
-def _proof(secret: bytes, about: bytes) -> bytes:
-    return hmac.digest(secret, about, "sha256")
+def _hmac(secret: bytes, message: bytes) -> bytes:
+    return hmac.digest(secret, message, "sha256")
 
 
-def _expect(peer: socket.socket, proof: bytes) -> None:
-    """Hears a peer's proof; from then on he may take his time. Raises OSError."""
-    if not hmac.compare_digest(_read(peer, _DIGEST), proof):
+def _verify_peer(peer: socket.socket, proof: bytes) -> None:
+    """Read and check the peer's HMAC, then clear the socket's timeout. Raises OSError."""
+    if not hmac.compare_digest(_read_exactly(peer, _DIGEST_BYTES), proof):
         raise PermissionError("the PMIx peer does not belong to this step")
     peer.settimeout(None)
     peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
-def _messages(peer: socket.socket) -> Iterator[tuple[bytes, int, bytes]]:
+def _read_messages(peer: socket.socket) -> Iterator[tuple[bytes, int, bytes]]:
+    """Yield (fence ID, node count, data) for each message from a peer."""
     while True:
-        name, nodes, length = _HEADER.unpack(_read(peer, _HEADER.size))
-        yield name, nodes, _read(peer, length)
+        fence_id, node_count, length = _HEADER.unpack(_read_exactly(peer, _HEADER.size))
+        yield fence_id, node_count, _read_exactly(peer, length)
 
 
-def _read(peer: socket.socket, length: int) -> bytes:
+def _read_exactly(peer: socket.socket, length: int) -> bytes:
     data = bytearray()
     while len(data) < length:
-        if not (more := peer.recv(min(length - len(data), 1 << 20))):
+        if not (chunk := peer.recv(min(length - len(data), 1 << 20))):
             raise ConnectionError("the PMIx server on another node closed the connection")
-        data += more
+        data += chunk
     return bytes(data)
 
 
-def _beside(work: Callable[..., None], *arguments: object) -> None:
-    helper("exchanges PMIx fence data between nodes", lambda: work(*arguments)).start()
+def _start_thread(work: Callable[..., None], *arguments: object) -> None:
+    background_thread("exchanges PMIx fence data between nodes", lambda: work(*arguments)).start()

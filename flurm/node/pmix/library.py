@@ -1,4 +1,7 @@
-"""The server half of libpmix 4 and later, as far as one step needs it. Names and numbers are the PMIx standard's."""
+"""ctypes bindings for the part of the libpmix 4+ server API that one step needs.
+
+Names and numbers follow the PMIx standard.
+"""
 
 from __future__ import annotations
 
@@ -10,30 +13,30 @@ from ctypes import CFUNCTYPE, POINTER, byref, c_char_p, c_int, c_size_t, c_uint1
 from functools import partial
 from typing import Any
 
-__all__ = ["Fence", "Library", "PmixError", "Rank", "Short"]
+__all__ = ["FenceHandler", "PmixError", "PmixLibrary", "Rank", "UInt16"]
 
 NAME = "libpmix.so.2"
-_DONE_AT_ONCE = -157
+_OPERATION_SUCCEEDED = -157
 _STRING, _UINT16, _UINT32, _ARRAY, _RANK, _REGEX = 3, 13, 14, 39, 40, 49
 _CONNECTED, _FINALIZED, _ABORT, _FENCE, _UPCALLS = 0, 1, 2, 3, 64
-"""Places in the table of what the library calls, and more than any release has of them."""
+"""Indexes into the server's callback table, and a table size larger than that of any release."""
 
-Facts = list[tuple[str, Any]]
-"""By attribute: a text, a number, a map of `Library.map_of`, or further facts."""
-Fence = Callable[[list[int], bytes, Callable[[bytes], None]], None]
-"""Is given the ranks that take part, what this node has for them, and whom to give what all nodes have."""
+PmixInfo = list[tuple[str, Any]]
+"""(attribute, value) pairs. A value is a string, a number, a result of `generate_map` or a nested list."""
+FenceHandler = Callable[[list[int], bytes, Callable[[bytes], None]], None]
+"""Called with the participating ranks, this node's data, and a callback for the combined data of all nodes."""
 
 
 class PmixError(Exception):
-    """The library is not there, or has refused something."""
+    """libpmix is missing, or one of its calls failed."""
 
 
 class Rank(int):
-    """A number that names a task."""
+    """An integer that is passed to libpmix as a process rank."""
 
 
-class Short(int):
-    """A number of 16 bits."""
+class UInt16(int):
+    """An integer that is passed to libpmix as a uint16."""
 
 
 class _Process(ctypes.Structure):
@@ -51,20 +54,20 @@ _OnClient = CFUNCTYPE(c_int, POINTER(_Process), c_void_p, c_void_p, c_void_p)
 _OnAbort = CFUNCTYPE(c_int, POINTER(_Process), c_void_p, c_int, c_char_p, c_void_p, c_size_t, c_void_p, c_void_p)
 
 
-class Library:
-    """A running server for one namespace. `fence`, `abort` (rank, status, text) and `takes_part` (rank, whether it
-    has begun or finalized) are called in the library's thread.
+class PmixLibrary:
+    """A libpmix server running in this process for one namespace. All methods can raise PmixError.
 
-    Everything raises PmixError.
+    `fence`, `abort(rank, status, text)` and `on_client_state(rank, is_connected)` are called from the library's thread.
+    `is_connected` is False when the client finalizes.
     """
 
     def __init__(
         self,
         namespace: str,
-        facts: Facts,
-        fence: Fence,
+        info: PmixInfo,
+        fence: FenceHandler,
         abort: Callable[[int, int, str], None],
-        takes_part: Callable[[int, bool], None],
+        on_client_state: Callable[[int, bool], None],
     ) -> None:
         try:
             self._c = ctypes.CDLL(NAME, ctypes.RTLD_GLOBAL)
@@ -72,11 +75,11 @@ class Library:
         except (OSError, AttributeError) as error:
             raise PmixError(f"this node needs libpmix 4 or later (Debian: libpmix2): {error}") from error
         self._namespace, self._fence, self._abort = namespace.encode(), fence, abort
-        self._lent: dict[int, bytes] = {}
-        """What the library reads later, until it says that it has."""
-        self._numbers = itertools.count(1)
-        self._release = _Release(self._lent.__delitem__)
-        self._takes_part = takes_part
+        self._pinned_buffers: dict[int, bytes] = {}
+        """Buffers that must stay alive until libpmix releases them."""
+        self._buffer_ids = itertools.count(1)
+        self._release = _Release(self._pinned_buffers.__delitem__)
+        self._on_client_state = on_client_state
         self._upcalls = {
             _CONNECTED: _OnClient(partial(self._on_client, True)),
             _FINALIZED: _OnClient(partial(self._on_client, False)),
@@ -84,71 +87,76 @@ class Library:
             _FENCE: _OnFence(self._on_fence),
         }
         table = (c_void_p * _UPCALLS)()
-        for place, function in self._upcalls.items():
-            table[place] = ctypes.cast(function, c_void_p)
-        self._call("server_init", table, *self._arguments(facts))
+        for index, function in self._upcalls.items():
+            table[index] = ctypes.cast(function, c_void_p)
+        self._call("server_init", table, *self._info_arguments(info))
 
-    def map_of(self, kind: str, text: str) -> c_void_p:
-        """A list of nodes ("regex") or of their ranks ("ppn") in the library's own form."""
-        made = c_void_p()
-        self._call(f"generate_{kind}", text.encode(), byref(made))
-        return made
+    def generate_map(self, kind: str, text: str) -> c_void_p:
+        """Convert a list of nodes ("regex") or of their ranks ("ppn") to libpmix's representation."""
+        result = c_void_p()
+        self._call(f"generate_{kind}", text.encode(), byref(result))
+        return result
 
-    def describe(self, tasks_here: int, facts: Facts) -> None:
-        """Tells it what the tasks may ask about their step."""
-        self._call("server_register_nspace", self._namespace, tasks_here, *self._arguments(facts), None, None)
+    def register_namespace(self, local_tasks: int, info: PmixInfo) -> None:
+        """Register the step's namespace with the attributes that its tasks can query."""
+        self._call("server_register_nspace", self._namespace, local_tasks, *self._info_arguments(info), None, None)
 
-    def admit(self, rank: int) -> dict[str, str]:
-        """Lets a task of this process's user connect; the variables by which it finds the server."""
+    def register_client(self, rank: int) -> dict[str, str]:
+        """Register a task of this process's user and return the variables with which it finds the server."""
         process, variables = _Process(self._namespace, rank), POINTER(c_char_p)()
         self._call("server_register_client", byref(process), os.getuid(), os.getgid(), None, None, None)
         self._call("server_setup_fork", byref(process), byref(variables))
-        given = itertools.takewhile(bool, (variables[place] for place in itertools.count()))
-        return dict(os.fsdecode(each).split("=", 1) for each in given)
+        entries = itertools.takewhile(bool, (variables[index] for index in itertools.count()))
+        return dict(os.fsdecode(entry).split("=", 1) for entry in entries)
 
-    def _on_client(self, takes_part: bool, process: Any, *rest: object) -> int:
-        self._takes_part(process[0].rank, takes_part)
-        return _DONE_AT_ONCE
+    def _on_client(self, is_connected: bool, process: Any, *rest: object) -> int:
+        self._on_client_state(process[0].rank, is_connected)
+        return _OPERATION_SUCCEEDED
 
     def _on_abort(self, process: Any, _: int, status: int, text: bytes | None, *rest: object) -> int:
         self._abort(process[0].rank, status, (text or b"").decode(errors="replace"))
-        return _DONE_AT_ONCE
+        return _OPERATION_SUCCEEDED
 
     def _on_fence(self, processes: Any, count: int, *rest: Any) -> int:
         _, _, data, size, gathered, handle = rest
 
-        def over(everything: bytes) -> None:
-            number = next(self._numbers)
-            self._lent[number] = everything
-            gathered(0, everything or None, len(everything), handle, self._release, number)
+        def on_complete(combined: bytes) -> None:
+            """Pass the combined fence data to libpmix, keeping it alive until it is released."""
+            buffer_id = next(self._buffer_ids)
+            self._pinned_buffers[buffer_id] = combined
+            gathered(0, combined or None, len(combined), handle, self._release, buffer_id)
 
-        self._fence([each.rank for each in processes[:count]], ctypes.string_at(data, size) if data else b"", over)
+        self._fence(
+            [process.rank for process in processes[:count]], ctypes.string_at(data, size) if data else b"", on_complete
+        )
         return 0
 
-    def _arguments(self, facts: Facts) -> tuple[c_void_p, c_size_t]:
-        array = self._array(facts)
+    def _info_arguments(self, info: PmixInfo) -> tuple[c_void_p, c_size_t]:
+        """Return attributes as the (array pointer, length) arguments of a libpmix call."""
+        array = self._to_info_array(info)
         return c_void_p(array.items), c_size_t(array.size)
 
-    def _array(self, facts: Facts) -> _Array:
-        listed, array = c_void_p(self._c.PMIx_Info_list_start()), _Array()
-        for key, value in facts:
-            self._call("Info_list_add", listed, key.encode(), *self._typed(value))
-        self._call("Info_list_convert", listed, byref(array))
-        self._c.PMIx_Info_list_release(listed)
+    def _to_info_array(self, info: PmixInfo) -> _Array:
+        info_list, array = c_void_p(self._c.PMIx_Info_list_start()), _Array()
+        for key, value in info:
+            self._call("Info_list_add", info_list, key.encode(), *self._to_pmix_value(value))
+        self._call("Info_list_convert", info_list, byref(array))
+        self._c.PMIx_Info_list_release(info_list)
         return array
 
-    def _typed(self, value: Any) -> tuple[object, int]:
+    def _to_pmix_value(self, value: Any) -> tuple[object, int]:
+        """Return (ctypes value, PMIx data type) for a Python value."""
         match value:
             case str():
                 return value.encode(), _STRING
-            case Short():
+            case UInt16():
                 return byref(c_uint16(value)), _UINT16
             case int():
                 return byref(c_uint32(value)), _RANK if isinstance(value, Rank) else _UINT32
             case list():
-                return byref(self._array(value)), _ARRAY
+                return byref(self._to_info_array(value)), _ARRAY
         return value, _REGEX
 
     def _call(self, name: str, *arguments: object) -> None:
-        if (status := getattr(self._c, f"PMIx_{name}")(*arguments)) not in (0, _DONE_AT_ONCE):
+        if (status := getattr(self._c, f"PMIx_{name}")(*arguments)) not in (0, _OPERATION_SUCCEEDED):
             raise PmixError(f"PMIx_{name} has failed with status {status}")

@@ -1,16 +1,16 @@
-"""The PMIx server of a step on this node, and how its manager follows it.
+"""A step's PMIx server process on this node, and the stepd's handle on it.
 
-The server tells the manager, one JSON object a message, and is killed with the rest of the step:
+The server is killed with the rest of the step. It sends JSON messages to the stepd:
 
-    {"variables": {...}}       for each task here, in their order: it may be started with these
-    {"task": 3, "takes_part": true}    it has connected; false: it has finalized
-    {"fault": "..."}           the step cannot begin, or is to end on all nodes
+    {"variables": {...}}               the environment for the next local task, in task order
+    {"task": 3, "takes_part": true}    the task has connected; false means that it has finalized
+    {"fault": "..."}                   the step cannot start, or must be terminated on all nodes
 """
 
 from __future__ import annotations
 
 import contextlib
-import encodings.idna  # noqa: F401 sockets import it when it is needed, and then the user may not read it
+import encodings.idna  # noqa: F401  # socket imports it lazily, when the user may be unable to read it.
 import json
 import os
 import resource
@@ -22,138 +22,157 @@ from functools import partial
 from typing import Any
 
 from flurm.node import beside_tasks, scratch, task
-from flurm.node.cgroups import StepGroup
-from flurm.node.loop import Loop, with_input
-from flurm.node.pmix.fences import Hub, Line
-from flurm.node.pmix.library import Facts, Library, PmixError, Rank, Short
+from flurm.node.cgroups import Cgroup
+from flurm.node.loop import EventLoop, wait_readable
+from flurm.node.pmix.fences import FenceClient, FenceHub
+from flurm.node.pmix.library import PmixError, PmixInfo, PmixLibrary, Rank, UInt16
 
 __all__ = ["PmixServer"]
 
-SRUN_PATIENCE_S = 2.0
+SRUN_TIMEOUT_S = 2.0
 
 
 class PmixServer:
-    """Starts it. Tasks may begin when `variables` has those of each; `give_up` ends the step."""
+    """The stepd's handle on a PMIx server process, which the constructor starts.
+
+    Tasks can start once `variables` has an entry for each of them.
+    """
 
     def __init__(
-        self, loop: Loop, plan: dict[str, Any], cgroup: StepGroup | None, give_up: Callable[[str], None]
+        self, loop: EventLoop, plan: dict[str, Any], cgroup: Cgroup | None, abort_step: Callable[[str], None]
     ) -> None:
         self.variables: list[dict[str, str]] = []
-        self._taking_part: set[int] = set()
-        self._is_heard = True
-        self._loop, self._give_up, self._tasks = loop, give_up, len(plan["tasks"])
-        self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        with theirs:
-            self.pid = beside_tasks.as_user(plan, cgroup, partial(_serve, plan, theirs), theirs.fileno())
-        loop.watch(self._channel.fileno(), select.POLLIN, self._hear)
+        self._connected_tasks: set[int] = set()
+        self._is_listening = True
+        self._loop, self._abort_step, self._task_count = loop, abort_step, len(plan["tasks"])
+        self._channel, server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with server_end:
+            self.pid = beside_tasks.fork_as_user(
+                plan, cgroup, partial(_run_server, plan, server_end), server_end.fileno()
+            )
+        loop.watch(self._channel.fileno(), select.POLLIN, self._read_messages)
 
     @property
     def is_ready(self) -> bool:
-        """Whether all tasks may connect."""
-        return len(self.variables) == self._tasks
+        """Whether the server has registered all local tasks."""
+        return len(self.variables) == self._task_count
 
-    def misses(self, task_id: int) -> bool:
-        """Whether a task that has ended has not finalized, so that the others would wait for it."""
-        self._hear()
-        return self._is_heard and task_id in self._taking_part
+    def is_unfinalized(self, task_id: int) -> bool:
+        """Return whether a task connected but never finalized, which would leave the others waiting for it."""
+        self._read_messages()
+        return self._is_listening and task_id in self._connected_tasks
 
-    def _hear(self, events: int = 0) -> None:
-        while self._is_heard and with_input([self._channel.fileno()], 0):
-            self._hear_one()
+    def _read_messages(self, events: int = 0) -> None:
+        while self._is_listening and wait_readable([self._channel.fileno()], 0):
+            self._read_message()
 
-    def _hear_one(self) -> None:
-        told = None
+    def _read_message(self) -> None:
+        message = None
         with contextlib.suppress(OSError, ValueError):
-            told = json.loads(self._channel.recv(task.MESSAGE_BYTES))
-        match told:
+            message = json.loads(self._channel.recv(task.MESSAGE_BYTES))
+        match message:
             case {"variables": dict(variables)} if not self.is_ready:
                 self.variables.append(variables)
                 return
-            case {"task": int(task_id), "takes_part": bool(takes_part)}:
-                (self._taking_part.add if takes_part else self._taking_part.discard)(task_id)
+            case {"task": int(task_id), "takes_part": bool(is_connected)}:
+                (self._connected_tasks.add if is_connected else self._connected_tasks.discard)(task_id)
                 return
             case {"fault": str(text)}:
-                self._give_up(f"mpi/pmix: {text}")
+                self._abort_step(f"mpi/pmix: {text}")
             case _ if not self.is_ready:
-                self._give_up("mpi/pmix: the PMIx server exited before it was ready")
-        self._is_heard = False
-        self._loop.leave(self._channel.fileno())
+                self._abort_step("mpi/pmix: the PMIx server exited before it was ready")
+        self._is_listening = False
+        self._loop.unwatch(self._channel.fileno())
 
 
-def _serve(plan: dict[str, Any], manager: socket.socket) -> None:
-    """The whole life of the server. Signals to the step are for its tasks."""
+def _run_server(plan: dict[str, Any], channel: socket.socket) -> None:
+    """Run the PMIx server process. Signals are blocked, since those sent to the step are for its tasks."""
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     os.environ.update({name: value for name, value in plan["environment"].items() if name.startswith("PMIX_MCA_")})
 
-    def fail(text: str) -> None:
-        manager.send(json.dumps({"fault": text[:1000]}).encode())
+    def report_failure(text: str) -> None:
+        channel.send(json.dumps({"fault": text[:1000]}).encode())
 
-    def takes_part(rank: int, does: bool) -> None:
-        manager.send(json.dumps({"task": rank, "takes_part": does}).encode())
+    def report_client_state(rank: int, is_connected: bool) -> None:
+        channel.send(json.dumps({"task": rank, "takes_part": is_connected}).encode())
 
     try:
-        library = _started(plan, fail, takes_part)
-        for each in plan["tasks"]:
-            manager.send(json.dumps({"variables": library.admit(each["id"])}).encode())
+        library = _start_library(plan, report_failure, report_client_state)
+        for task_plan in plan["tasks"]:
+            channel.send(json.dumps({"variables": library.register_client(task_plan["id"])}).encode())
     except (PmixError, OSError) as error:
-        fail(str(error))
-    manager.recv(1)
+        report_failure(str(error))
+    channel.recv(1)
 
 
-def _started(plan: dict[str, Any], fail: Callable[[str], None], takes_part: Callable[[int, bool], None]) -> Library:
-    own, folder = plan["srun"]["pmix"], plan["scratch"]
-    secret = bytes.fromhex(own["secret"])
-    node_of = {rank: node for node, ranks in enumerate(own["ranks"]) for rank in ranks}
-    scratch.make(plan)
-    os.chdir(folder)
-    if plan["node_id"] == 0 and len(own["nodes"]) > 1:
-        Hub(secret)
-    line = Line(own["hub"], secret, fail)
+def _start_library(
+    plan: dict[str, Any], fail: Callable[[str], None], on_client_state: Callable[[int, bool], None]
+) -> PmixLibrary:
+    """Start libpmix for the step, and the fence hub if this is the first of several nodes."""
+    layout, directory = plan["srun"]["pmix"], plan["scratch"]
+    secret = bytes.fromhex(layout["secret"])
+    node_of = {rank: node for node, ranks in enumerate(layout["ranks"]) for rank in ranks}
+    scratch.create(plan)
+    os.chdir(directory)
+    if plan["node_id"] == 0 and len(layout["nodes"]) > 1:
+        FenceHub(secret)
+    client = FenceClient(layout["hub"], secret, fail)
 
-    def fence(ranks: list[int], data: bytes, over: Callable[[bytes], None]) -> None:
-        named = {node_of.get(rank) for rank in ranks}
-        nodes = len(own["nodes"]) if None in named else len(named)  # a rank that no task has stands for all
+    def fence(ranks: list[int], data: bytes, on_complete: Callable[[bytes], None]) -> None:
+        """Complete a single-node fence immediately, or send it to the hub."""
+        node_ids = {node_of.get(rank) for rank in ranks}
+        nodes = len(layout["nodes"]) if None in node_ids else len(node_ids)  # An unknown rank is the wildcard.
         if nodes == 1:
-            over(data)
+            on_complete(data)
         else:
-            line.enter(ranks, nodes, data, over)
+            client.enter(ranks, nodes, data, on_complete)
 
     def abort(rank: int, status: int, text: str) -> None:
-        _tell_srun(plan, status)
+        """Report a task's PMIx abort to srun and to the stepd."""
+        _send_abort_status(plan, status)
         fail(f"task {rank} has aborted the step with status {status}: {text}")
 
-    place: Facts = [("pmix.srvr.tmpdir", folder), ("pmix.sys.tmpdir", folder), ("pmix.hname", plan["node"])]
-    library = Library(f"slurm.pmix.{plan['job_id']}.{plan['step']}", place, fence, abort, takes_part)
-    library.describe(len(plan["tasks"]), _facts(plan, library))
+    server_info: PmixInfo = [
+        ("pmix.srvr.tmpdir", directory),
+        ("pmix.sys.tmpdir", directory),
+        ("pmix.hname", plan["node"]),
+    ]
+    library = PmixLibrary(f"slurm.pmix.{plan['job_id']}.{plan['step']}", server_info, fence, abort, on_client_state)
+    library.register_namespace(len(plan["tasks"]), _namespace_info(plan, library))
     return library
 
 
-def _tell_srun(plan: dict[str, Any], status: int) -> None:
-    """Slurm's srun listens for the status of an abort, says it back, and ends with it."""
+def _send_abort_status(plan: dict[str, Any], status: int) -> None:
+    """Send an abort's exit status to Slurm's srun, which echoes it and exits with it."""
     with contextlib.suppress(OSError, KeyError, ValueError, OverflowError):
         address = plan["srun"]["host"], int(plan["environment"]["SLURM_PMIXP_ABORT_AGENT_PORT"])
-        with socket.create_connection(address, SRUN_PATIENCE_S) as srun:
+        with socket.create_connection(address, SRUN_TIMEOUT_S) as srun:
             srun.sendall(status.to_bytes(4, signed=True))
             srun.recv(4)
 
 
-def _facts(plan: dict[str, Any], library: Library) -> Facts:
-    """What tasks may ask: of the step, of this node, and of each other."""
+def _namespace_info(plan: dict[str, Any], library: PmixLibrary) -> PmixInfo:
+    """Return the PMIx attributes that tasks can query about the step, this node and each other."""
     nodes, ranks = (plan["srun"]["pmix"][name] for name in ("nodes", "ranks"))
-    here, size, listed = ranks[plan["node_id"]], sum(map(len, ranks)), [",".join(map(str, each)) for each in ranks]
-    of_tasks = [
-        [("pmix.rank", Rank(rank)), ("pmix.grank", Rank(rank)), ("pmix.appnum", 0), ("pmix.lrank", Short(local)),
-         ("pmix.nrank", Short(local)), ("pmix.nodeid", node), ("pmix.hname", nodes[node])]
-        for node, there in enumerate(ranks) for local, rank in enumerate(there)
+    local_ranks, size, rank_lists = (
+        ranks[plan["node_id"]],
+        sum(map(len, ranks)),
+        [",".join(map(str, entry)) for entry in ranks],
+    )
+    task_info = [
+        [("pmix.rank", Rank(rank)), ("pmix.grank", Rank(rank)), ("pmix.appnum", 0), ("pmix.lrank", UInt16(local_id)),
+         ("pmix.nrank", UInt16(local_id)), ("pmix.nodeid", node), ("pmix.hname", nodes[node])]
+        for node, node_ranks in enumerate(ranks) for local_id, rank in enumerate(node_ranks)
     ]  # fmt: skip
     return [
         ("pmix.jobid", f"{plan['job_id']}.{plan['step']}"),
         ("pmix.tmpdir", plan["scratch"]), ("pmix.nsdir", plan["scratch"]),
         ("pmix.univ.size", size), ("pmix.job.size", size), ("pmix.max.size", size),
-        ("pmix.nmap", library.map_of("regex", ",".join(nodes))), ("pmix.pmap", library.map_of("ppn", ";".join(listed))),
-        ("pmix.nodeid", plan["node_id"]), ("pmix.local.size", len(here)), ("pmix.node.size", len(here)),
-        ("pmix.lpeers", listed[plan["node_id"]]), ("pmix.lldr", Rank(min(here))),
-        *(("pmix.pdata", each) for each in of_tasks),
+        ("pmix.nmap", library.generate_map("regex", ",".join(nodes))),
+        ("pmix.pmap", library.generate_map("ppn", ";".join(rank_lists))),
+        ("pmix.nodeid", plan["node_id"]), ("pmix.local.size", len(local_ranks)), ("pmix.node.size", len(local_ranks)),
+        ("pmix.lpeers", rank_lists[plan["node_id"]]), ("pmix.lldr", Rank(min(local_ranks))),
+        *(("pmix.pdata", entry) for entry in task_info),
     ]  # fmt: skip

@@ -1,14 +1,13 @@
-"""SPANK: a site's plugins in C, as they were built for Slurm (docs/administration/spank.md).
+"""Support for SPANK plugins that were built for Slurm (docs/administration/spank.md).
 
-A plugin is a shared library with *hooks*, which are called at points in a job's life, and it calls back for what it
-wants to know or change. It may crash, hang or change the process that it is in, so no daemon and no step manager ever
-loads one:
+A plugin is a shared library whose hooks are called at points in a job's life and which calls back to read or change the
+job. It can crash, hang or alter its process, so neither flurmd nor a stepd ever loads one. Start with `stack`.
 
-    interface.c, library   the functions that plugins call; loading
-    stack, answers         the plugins of one process, their hooks and options; what they are answered
-    wishes                 what a launch has for them, as a part of the step's plan
-    host, steps            remote context: the process that has them and forks the tasks; its manager's side
-    aside, around          slurmd and job_script context: a process for each; the daemon's side
+    interface.c, library          the C functions that plugins call; plugin loading
+    stack, callbacks              one process's plugins, hooks and options; the spank_* functions
+    launch_options                the plugin data in a step's plan
+    host, steps                   remote context: the process that loads plugins and forks tasks; the stepd's side
+    helper_process, daemon_side   slurmd and job_script contexts: a process for each; flurmd's side
 
-srun, sbatch and salloc load them by themselves (`flurm.client.plugins`).
+srun, sbatch and salloc load plugins themselves (`flurm.client.plugins`).
 """

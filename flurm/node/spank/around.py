@@ -1,7 +1,7 @@
-"""The daemon's side of plugins that are with it, or around a job: they are in processes of their own (`aside`).
+"""flurmd's side of SPANK plugins in the slurmd and job_script contexts (see `helper_process`).
 
-A hook that *fails* has found a fault of the node, as in Slurm. One that crashes or hangs is `Broken`, which costs the
-job that it was about, and nobody else.
+As in Slurm, a hook that returns a failure indicates a fault of the node. A hook that crashes or hangs raises
+`PluginCrashError`, which affects only its own job.
 """
 
 from __future__ import annotations
@@ -22,107 +22,119 @@ import structlog
 
 from flurm.config import ConfigError
 from flurm.interpreter import package_environment
-from flurm.node.run_program import patiently
+from flurm.node.run_program import retry_on_shortage
 
-__all__ = ["Broken", "Resident", "check_loads", "run_hook"]
+__all__ = ["PluginCrashError", "SlurmdPlugins", "check_plugins_load", "run_hook"]
 
-PATIENCE_S = 30.0
-"""For init and for slurmd_exit."""
-HOOK_PATIENCE_S = 600.0
-"""For job_prolog and job_epilog, where the site gives its own prologs and epilogs all the time that they take."""
-_KILLED_S = 1.0
+TIMEOUT_S = 30.0
+"""The timeout for the init and slurmd_exit hooks."""
+JOB_HOOK_TIMEOUT_S = 600.0
+"""The timeout for job_prolog and job_epilog if the site sets no prolog or epilog timeout."""
+_EXIT_TIMEOUT_S = 1.0
 
 log = structlog.get_logger(__name__)
 
 
-class Broken(Exception):
-    """Plugins have crashed, or do not return."""
+class PluginCrashError(Exception):
+    """A SPANK plugin crashed or did not return in time."""
 
 
 def run_hook(stack: dict[str, Any], hook: str, environment: dict[str, str], timeout_s: float | None) -> bool:
-    """Calls job_prolog or job_epilog; False where a required plugin fails. Raises Broken."""
-    aside = patiently(lambda: _Aside(stack | {"hook": hook, "environment": environment}))
+    """Run job_prolog or job_epilog in a helper process. Return False if a required plugin fails.
+
+    Raises PluginCrashError.
+    """
+    helper = retry_on_shortage(lambda: _HelperProcess(stack | {"hook": hook, "environment": environment}))
     try:
-        return aside.verdict(hook, timeout_s or HOOK_PATIENCE_S)
+        return helper.wait_for_result(hook, timeout_s or JOB_HOOK_TIMEOUT_S)
     finally:
-        aside.end(_KILLED_S)
+        helper.stop(_EXIT_TIMEOUT_S)
 
 
-def check_loads(stack: dict[str, Any]) -> None:
-    """Raises ConfigError where a required plugin cannot be loaded. One that crashes keeps no daemon from starting."""
-    aside = _Aside(stack | {"only_loads": True})
+def check_plugins_load(stack: dict[str, Any]) -> None:
+    """Raise ConfigError if a required plugin cannot be loaded. A crash does not prevent startup."""
+    helper = _HelperProcess(stack | {"only_loads": True})
     try:
-        with contextlib.suppress(Broken):
-            if not aside.verdict("dlopen", PATIENCE_S):
-                raise _refusal(aside.complaints)
+        with contextlib.suppress(PluginCrashError):
+            if not helper.wait_for_result("dlopen", TIMEOUT_S):
+                raise _required_plugin_error(helper.errors)
     finally:
-        aside.end(_KILLED_S)
+        helper.stop(_EXIT_TIMEOUT_S)
 
 
-def _refusal(why: str) -> ConfigError:
-    return ConfigError(f"a required SPANK plugin failed ({why})", file="plugstack.conf")
+def _required_plugin_error(reason: str) -> ConfigError:
+    return ConfigError(f"a required SPANK plugin failed ({reason})", file="plugstack.conf")
 
 
-class Resident:
-    """The plugins in slurmd context. `hooks` are those that they have."""
+class SlurmdPlugins:
+    """The long-lived SPANK plugins of the slurmd context. `hooks` lists the hooks that they implement."""
 
     def __init__(self) -> None:
         self.hooks: list[str] = []
         self._stack: dict[str, Any] = {}
-        self._versions: list[object] = []
-        self._aside: _Aside | None = None
-        self._why_not = ""
+        self._fingerprints: list[object] = []
+        self._helper: _HelperProcess | None = None
+        self._failure_reason = ""
         self._lock = threading.RLock()
 
-    def change(self, stack: dict[str, Any]) -> None:
-        """Has these in place of others. Raises ConfigError where a required one fails; the others are back then."""
+    def reload(self, stack: dict[str, Any]) -> None:
+        """Replace the running plugins if the stack or its files have changed.
+
+        If a required plugin fails, restart the previous stack and raise ConfigError.
+        """
         with self._lock:
-            before, versions = self._stack, [_version_of(each["path"]) for each in stack.get("plugins", ())]
-            if (stack, versions) == (before, self._versions):
+            previous, fingerprints = (
+                self._stack,
+                [_file_fingerprint(plugin["path"]) for plugin in stack.get("plugins", ())],
+            )
+            if (stack, fingerprints) == (previous, self._fingerprints):
                 return
             self.stop()
             if not self._start(stack):
-                self._start(before)
-                raise _refusal(self._why_not)
-            self._versions = versions
+                self._start(previous)
+                raise _required_plugin_error(self._failure_reason)
+            self._fingerprints = fingerprints
 
     def stop(self) -> None:
-        """Has slurmd_exit called."""
+        """Call the slurmd_exit hook and stop the helper process."""
         with self._lock:
-            if self._aside is not None:
-                self._aside.end(PATIENCE_S)
-            self._aside, self._stack, self.hooks = None, {}, []
+            if self._helper is not None:
+                self._helper.stop(TIMEOUT_S)
+            self._helper, self._stack, self.hooks = None, {}, []
 
     def _start(self, stack: dict[str, Any]) -> bool:
+        """Start a helper process and call the init hook. Return False if a required plugin fails."""
         if not stack:
             return True
-        aside, goes_on = _Aside(stack), True
+        helper, succeeded = _HelperProcess(stack), True
         try:
-            goes_on = aside.verdict("init", PATIENCE_S)
-        except Broken as error:
+            succeeded = helper.wait_for_result("init", TIMEOUT_S)
+        except PluginCrashError as error:
             log.error("SPANK plugins failed in the slurmd context; continuing without them", reason=str(error))
-        if goes_on:
-            self._aside, self._stack, self.hooks = aside, stack, aside.hooks
+        if succeeded:
+            self._helper, self._stack, self.hooks = helper, stack, helper.hooks
         else:
-            self._why_not = aside.complaints
-            aside.end(_KILLED_S)
-        return goes_on
+            self._failure_reason = helper.errors
+            helper.stop(_EXIT_TIMEOUT_S)
+        return succeeded
 
 
-def _version_of(path: str) -> object:
-    """What is another once a plugin's file has been replaced."""
+def _file_fingerprint(path: str) -> object:
+    """Return a value that changes when the file is replaced, or None if it is missing."""
     try:
-        found = Path(path).stat()
+        status = Path(path).stat()
     except OSError:
         return None
-    return found.st_ino, found.st_mtime_ns, found.st_size
+    return status.st_ino, status.st_mtime_ns, status.st_size
 
 
-class _Aside:
-    def __init__(self, order: dict[str, Any]) -> None:
+class _HelperProcess:
+    """A subprocess that loads SPANK plugins and runs their hooks for flurmd."""
+
+    def __init__(self, request: dict[str, Any]) -> None:
         self.hooks = ["job_prolog", "job_epilog"]
-        """Until it has told."""
-        self.complaints = ""
+        """Assumed until the helper reports the actual hooks."""
+        self.errors = ""
         self._process = subprocess.Popen(
             [sys.executable, "-P", "-m", "flurm.node.spank.aside"],
             stdin=subprocess.PIPE,
@@ -133,33 +145,39 @@ class _Aside:
             process_group=0,
         )
         assert self._process.stdin is not None and self._process.stdout is not None
-        self._orders, self._answers = self._process.stdin, self._process.stdout
-        with contextlib.suppress(OSError):  # its end tells
-            self._orders.write(json.dumps(order).encode() + b"\n")
+        self._requests, self._replies = self._process.stdin, self._process.stdout
+        with contextlib.suppress(OSError):  # A dead helper is detected by the next read.
+            self._requests.write(json.dumps(request).encode() + b"\n")
 
-    def verdict(self, hook: str, patience_s: float) -> bool:
-        """Whether all may go on. Raises Broken, and has ended it then."""
-        until_s, coming = time.monotonic() + patience_s, select.poll()
-        coming.register(self._answers, select.POLLIN)
-        while coming.poll(max(0.0, until_s - time.monotonic()) * 1000):
-            if not (line := self._answers.readline()):
-                self.end(_KILLED_S)
-                raise Broken(f"a SPANK plugin has crashed in {hook}() with status {self._process.returncode}")
-            told = json.loads(line)
-            if "goes_on" in told:
-                self.complaints = "; ".join(told["complaints"])
-                return bool(told["goes_on"])
-            self.hooks = told["hooks"]
-        self.end(0)
-        raise Broken(f"a SPANK plugin has not returned from {hook}() within {patience_s:g} s")
+    def wait_for_result(self, hook: str, timeout_s: float) -> bool:
+        """Wait for a hook and return False if a required plugin failed.
 
-    def end(self, patience_s: float) -> None:
-        """What plugins leave in the background lives on, unless they have to be killed."""
-        self._orders.close()
+        On a crash or timeout, stop the helper and raise PluginCrashError.
+        """
+        deadline_s, poller = time.monotonic() + timeout_s, select.poll()
+        poller.register(self._replies, select.POLLIN)
+        while poller.poll(max(0.0, deadline_s - time.monotonic()) * 1000):
+            if not (line := self._replies.readline()):
+                self.stop(_EXIT_TIMEOUT_S)
+                raise PluginCrashError(f"a SPANK plugin has crashed in {hook}() with status {self._process.returncode}")
+            reply = json.loads(line)
+            if "goes_on" in reply:
+                self.errors = "; ".join(reply["complaints"])
+                return bool(reply["goes_on"])
+            self.hooks = reply["hooks"]
+        self.stop(0)
+        raise PluginCrashError(f"a SPANK plugin has not returned from {hook}() within {timeout_s:g} s")
+
+    def stop(self, timeout_s: float) -> None:
+        """Close the helper's input and wait for it to exit, killing its process group after the timeout.
+
+        Background processes of plugins survive a normal exit.
+        """
+        self._requests.close()
         try:
-            self._process.wait(patience_s)
+            self._process.wait(timeout_s)
         except subprocess.TimeoutExpired:
             with contextlib.suppress(OSError, subprocess.TimeoutExpired):
                 os.killpg(self._process.pid, signal.SIGKILL)
-                self._process.wait(_KILLED_S)
-        self._answers.close()
+                self._process.wait(_EXIT_TIMEOUT_S)
+        self._replies.close()

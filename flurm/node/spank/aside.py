@@ -1,12 +1,12 @@
-"""`python -m flurm.node.spank.aside`: plugins in slurmd or job_script context, in a process of their own (`around`).
+"""A helper process that runs SPANK plugins in the slurmd or job_script context (see `daemon_side`).
 
-It reads one line of JSON: the site's stack, with "hook" and "environment" where it is about a job. It answers in lines
-of JSON too, and what plugins say goes to its error output, the daemon's log:
+It is started with `python -m` and reads one JSON line: the site's plugin stack, plus "hook" and "environment" for a job
+hook. Plugin output goes to stderr, which is flurmd's log. It replies with JSON lines:
 
-    {"hooks": ["init", ...]}                the plugins are loaded, and have these
-    {"goes_on": true, "complaints": []}     what has come of the hook, or of init
+    {"hooks": ["init", ...]}                the plugins are loaded and implement these hooks
+    {"goes_on": true, "complaints": []}     the result of the hook, or of init
 
-In slurmd context it then waits until its input is closed, and calls slurmd_exit. With "only_loads" it calls no hook.
+In the slurmd context it then waits for EOF on its input and calls slurmd_exit. With "only_loads" it calls no hook.
 """
 
 from __future__ import annotations
@@ -16,43 +16,49 @@ import os
 from typing import Any
 
 from flurm.node.spank.answers import HOOKS
-from flurm.node.spank.library import Context
-from flurm.node.spank.stack import Stack, Voice
+from flurm.node.spank.library import SpankContext
+from flurm.node.spank.stack import LogTarget, PluginStack
 from protocol.spank import CONTROL_PREFIX, NO_ARGUMENT
 
 
 def main() -> None:
-    """Plugins have neither its input nor its output."""
-    orders, answers = os.fdopen(os.dup(0)), os.fdopen(os.dup(1), "w", buffering=1)
+    """Load the plugins and run the requested hook, keeping stdin and stdout away from the plugins."""
+    requests, replies = os.fdopen(os.dup(0)), os.fdopen(os.dup(1), "w", buffering=1)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(2, 1)
-    order = json.loads(orders.readline())
-    hook = order.get("hook", "init")
+    request = json.loads(requests.readline())
+    hook = request.get("hook", "init")
     os.environ.pop("PYTHONPATH", None)
-    stack = _for_the_daemon(order) if hook == "init" else _for_a_job(order)
-    goes_on = stack.load(order["plugins"], order["slurm_conf"])
-    if calls := goes_on and "only_loads" not in order:
-        print(json.dumps({"hooks": [each for each in HOOKS if stack.has(each)]}), file=answers)
-        goes_on = stack.call(hook)
-    print(json.dumps({"goes_on": goes_on, "complaints": stack.complaints}), file=answers)
-    if calls and goes_on and hook == "init":
-        orders.read()
+    stack = _make_slurmd_stack(request) if hook == "init" else _make_job_script_stack(request)
+    succeeded = stack.load(request["plugins"], request["slurm_conf"])
+    if should_call := succeeded and "only_loads" not in request:
+        print(json.dumps({"hooks": [name for name in HOOKS if stack.has_hook(name)]}), file=replies)
+        succeeded = stack.call(hook)
+    print(json.dumps({"goes_on": succeeded, "complaints": stack.errors}), file=replies)
+    if should_call and succeeded and hook == "init":
+        requests.read()
         stack.call("slurmd_exit")
 
 
-def _for_the_daemon(order: dict[str, Any]) -> Stack:
-    return Stack(Context.SLURMD, Voice(), Voice(2, order["level"], "spank: "))
+def _make_slurmd_stack(request: dict[str, Any]) -> PluginStack:
+    return PluginStack(SpankContext.SLURMD, LogTarget(), LogTarget(2, request["level"], "spank: "))
 
 
-def _for_a_job(order: dict[str, Any]) -> Stack:
-    told: dict[str, str] = order["environment"]
+def _make_job_script_stack(request: dict[str, Any]) -> PluginStack:
+    """Replace this process's environment with the job's and return a stack for the job_script context."""
+    environment: dict[str, str] = request["environment"]
     os.environ.clear()
-    os.environ.update({name: value.partition("\0")[0] for name, value in told.items()})
-    stack = Stack(Context.JOB_SCRIPT, Voice(), Voice(2, order["level"], f"spank: job {told['SLURM_JOB_ID']}: "))
+    os.environ.update({name: value.partition("\0")[0] for name, value in environment.items()})
+    stack = PluginStack(
+        SpankContext.JOB_SCRIPT,
+        LogTarget(),
+        LogTarget(2, request["level"], f"spank: job {environment['SLURM_JOB_ID']}: "),
+    )
     names = {"job_id": "SLURM_JOB_ID", "uid": "SLURM_JOB_UID", "gid": "SLURM_JOB_GID"}
-    stack.scene.items = {item: int(told[name]) for item, name in names.items()}
-    stack.scene.given = {
-        name.removeprefix(CONTROL_PREFIX): None if value == NO_ARGUMENT else value for name, value in told.items()
+    stack.state.items = {item: int(environment[name]) for item, name in names.items()}
+    stack.state.option_values = {
+        name.removeprefix(CONTROL_PREFIX): None if value == NO_ARGUMENT else value
+        for name, value in environment.items()
     }
     return stack
 

@@ -1,21 +1,21 @@
-"""The plugins' host: a child of a step's manager that has them in remote context, and forks the step's tasks.
+"""The plugin host: a child of the stepd that loads SPANK plugins in the remote context and forks the tasks.
 
-So tasks inherit what plugins have done and remember, and the manager, which has to answer whatever they do, stays
-without them. It ends with its step. The two talk in JSON, an object a message:
+Tasks thus inherit the plugins' state, while the stepd stays responsive whatever the plugins do. The host exits with its
+step. The two exchange JSON messages:
 
-    to the manager   {"calls": "init", "plugin": "x.so"}     before each
-                     {"ready": true}                          after user_init, and after task_post_fork of all tasks
-                     {"fails": "init", "slurm_rc": 1011}      in place of that, or of a task; nothing is to run
-                     {"pid": 4711}                            a task is forked; with the socket on which it tells
-                     {"ended": 4711, "wait_status": 0, "used": [...]}    before its task_exit
-                     {"idle": true}                           after the last of those
-                     {"over": true}                           after exit
-    to the host      {"task": {its own plan}, "open": [0, 1]}     with those of its streams, and its socket for PMI;
-                                                                  without "argv", which the host has from its fork
-                     {"forked": true}                         that were all
-                     {"exit": true}
+    to the stepd   {"calls": "init", "plugin": "x.so"}     before each hook
+                   {"ready": true}                         after user_init, and after task_post_fork of all tasks
+                   {"fails": "init", "slurm_rc": 1011}     instead of "ready" or "pid"; the step must not run
+                   {"pid": 4711}                           a task was forked; carries its setup socket
+                   {"ended": 4711, "wait_status": 0, "used": [...]}    before the task's task_exit hook
+                   {"idle": true}                          after the last task_exit hook
+                   {"over": true}                          after the exit hook
+    to the host    {"task": {task plan}, "open": [0, 1]}   carries those streams and the PMI socket;
+                                                           omits "argv", which the host has inherited
+                   {"forked": true}                        all tasks have been requested
+                   {"exit": true}
 
-What plugins say to the user goes through a pipe, which the manager passes on.
+Plugin messages for the user go through a pipe, which the stepd forwards.
 """
 
 from __future__ import annotations
@@ -30,98 +30,111 @@ from collections.abc import Iterator
 from typing import Any
 
 from flurm.node import identity, private_dirs, task
-from flurm.node.cgroups import StepGroup
+from flurm.node.cgroups import Cgroup
 from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED, ESLURMD_FORK_FAILED, SLURM_PLUGIN_NAME_INVALID
-from flurm.node.meter import Meter
-from flurm.node.spank.library import Context
-from flurm.node.spank.stack import Stack, Voice
-from flurm.node.task_files import complain, enter_directory
+from flurm.node.meter import UsageMeter
+from flurm.node.spank.library import SpankContext
+from flurm.node.spank.stack import LogTarget, PluginStack
+from flurm.node.task_files import enter_directory, write_task_error
 from flurm.portable import kernel
 from flurm.portable.sockets import receive_message, send_message
-from protocol.spank import OPTION_PREFIX, without_options
+from protocol.spank import OPTION_PREFIX, strip_spank_options
 
-__all__ = ["Host"]
+__all__ = ["PluginHost"]
 
 _UMASK = 0o022
 
 
-class Host:
-    """`tasks` are the plans of the step's; `manager` is the socket, and `speech` the pipe."""
+class PluginHost:
+    """The process that runs a step's SPANK hooks and forks its tasks.
+
+    `tasks` are the task plans, `channel` is the socket to the stepd, and `output_fd` is the pipe for messages to the
+    user.
+    """
 
     def __init__(
-        self, plan: dict[str, Any], tasks: list[dict[str, Any]], cgroup: StepGroup | None, manager: socket.socket,
-        speech: int,
+        self, plan: dict[str, Any], tasks: list[dict[str, Any]], cgroup: Cgroup | None, channel: socket.socket,
+        output_fd: int,
     ) -> None:  # fmt: skip
-        self._plan, self._cgroup, self._manager, self._speech = plan, cgroup, manager, speech
+        self._plan, self._cgroup, self._channel, self._output_fd = plan, cgroup, channel, output_fd
         self._tasks = tasks
-        self._speaker = task.speaker_of(plan)
+        self._prefix = task.message_prefix(plan)
         log = fcntl.fcntl(2, fcntl.F_DUPFD_CLOEXEC, 3)
-        identity.let_go(2, log, manager.fileno(), speech)
-        self._stack = Stack(Context.REMOTE, Voice(), Voice(log, plan["spank"]["level"], f"spank: {plan['name']}: "))
-        self._stack.calling = lambda plugin, hook: self._tell({"calls": hook, "plugin": plugin})
-        self._scene = scene = self._stack.scene
-        scene.environment = plan["environment"]
-        scene.tasks = [{"local_id": local, "global_id": own.get("id", 0)} for local, own in enumerate(tasks)]
-        scene.items = plan["spank"]["items"] | {name: plan[name] for name in ("uid", "gid", "gids", "job_id")}
-        scene.items |= {"tasks_here": len(tasks), "argv": tasks[0].get("argv") or plan["argv"], "environment": True}
+        identity.close_fds_except(2, log, channel.fileno(), output_fd)
+        self._stack = PluginStack(
+            SpankContext.REMOTE, LogTarget(), LogTarget(log, plan["spank"]["level"], f"spank: {plan['name']}: ")
+        )
+        self._stack.before_call = lambda plugin, hook: self._send({"calls": hook, "plugin": plugin})
+        self._state = state = self._stack.state
+        state.environment = plan["environment"]
+        state.tasks = [
+            {"local_id": local_id, "global_id": task_plan.get("id", 0)} for local_id, task_plan in enumerate(tasks)
+        ]
+        state.items = plan["spank"]["items"] | {name: plan[name] for name in ("uid", "gid", "gids", "job_id")}
+        state.items |= {"tasks_here": len(tasks), "argv": tasks[0].get("argv") or plan["argv"], "environment": True}
 
     def run(self) -> None:
-        """Its whole life."""
+        """Run the step's hooks from init to exit, forking and reaping its tasks in between."""
         signal.set_wakeup_fd(-1)
         identity.reset_signals()
         signal.signal(signal.SIGPIPE, lambda signum, frame: None)
         identity.set_oom_score(0)
-        kernel.end_with_parent()
+        kernel.die_with_parent()
         os.environ.pop("PYTHONPATH", None)
         os.chdir("/")
         os.umask(_UMASK)
         if self._initialise():
             if self._user_init() and self._fork_tasks() and self._post_fork():
                 self._await_tasks()
-                self._hear()
-            self._scene.task = {}
+                self._receive()
+            self._state.task = {}
             if "tasks" in self._plan:
-                self._stack.listen("user", Voice())  # Slurm's srun hears nothing any more
+                self._stack.set_log_target("user", LogTarget())  # Slurm's srun shows no output of the exit hook.
             if not self._stack.call("exit"):
-                self._stack.complain("spank_fini failed")
-        self._tell({"over": True})
+                self._stack.log_error("spank_fini failed")
+        self._send({"over": True})
 
     def _initialise(self) -> bool:
-        """Nothing of that is for the user's eyes."""
-        plan, stack, environment = self._plan, self._stack, self._scene.environment
-        private_dirs.enter_as_planned(plan)
+        """Load the plugins, run init and init_post_opt, and return whether they succeeded.
+
+        Their output is not shown to the user.
+        """
+        plan, stack, environment = self._plan, self._stack, self._state.environment
+        private_dirs.enter_step_namespace(plan)
         if not (stack.load(plan["spank"]["plugins"], plan["programs"]["slurm_conf"]) and stack.call("init")):
-            return self._fail("init", 0 if stack.blames_the_job() else SLURM_PLUGIN_NAME_INVALID)
+            return self._fail("init", 0 if stack.is_job_failure() else SLURM_PLUGIN_NAME_INVALID)
         inherited = {name: value for name, value in environment.items() if name.startswith(OPTION_PREFIX)}
-        stack.give_all(inherited | plan["spank"]["options"])
-        plan["environment"] = self._scene.environment = without_options(environment)
+        stack.apply_options(inherited | plan["spank"]["options"])
+        plan["environment"] = self._state.environment = strip_spank_options(environment)
         if not stack.call("init_post_opt"):
-            # This hook judges the user's options. For a batch job, the number that srun expects would drain the node.
+            # This hook validates the user's options. For a batch job, the error code that srun expects would drain the
+            # node.
             return self._fail("init_post_opt", SLURM_PLUGIN_NAME_INVALID if "srun" in plan else ESLURMD_EXECVE_FAILED)
-        os.dup2(self._speech, 2)
-        os.close(self._speech)
-        stack.listen("user", Voice(2, name=f"{self._speaker}: "))
+        os.dup2(self._output_fd, 2)
+        os.close(self._output_fd)
+        stack.set_log_target("user", LogTarget(2, prefix=f"{self._prefix}: "))
         return True
 
     def _user_init(self) -> bool:
-        if self._stack.has("user_init"):
+        """Run the user_init hook as the user and return whether it succeeded."""
+        if self._stack.has_hook("user_init"):
             with self._as_user():
                 enter_directory(self._plan["work_dir"])
-                goes_on = self._stack.call("user_init")
-            if not goes_on:
-                self._stack.complain("spank_user failed.")
+                succeeded = self._stack.call("user_init")
+            if not succeeded:
+                self._stack.log_error("spank_user failed.")
                 return self._fail("user_init", ESLURMD_EXECVE_FAILED)
-        self._tell({"ready": True})
+        self._send({"ready": True})
         return True
 
     @contextlib.contextmanager
     def _as_user(self) -> Iterator[None]:
-        """With the user's rights for a while; he cannot signal this process."""
+        """Temporarily take the user's effective IDs and groups. The user still cannot signal this process."""
         if os.getuid():
             yield
             return
         groups, gid = os.getgroups(), os.getegid()
-        identity.take_groups(self._plan["gids"], self._plan["uid"])
+        identity.set_supplementary_groups(self._plan["gids"], self._plan["uid"])
         os.setegid(self._plan["gid"])
         os.seteuid(self._plan["uid"])
         try:
@@ -129,97 +142,109 @@ class Host:
         finally:
             os.seteuid(0)
             os.setegid(gid)
-            identity.take_groups(groups, self._plan["uid"])
-            kernel.end_with_parent()
+            identity.set_supplementary_groups(groups, self._plan["uid"])
+            kernel.die_with_parent()
 
     def _fork_tasks(self) -> bool:
+        """Fork each task that the stepd requests, and return whether all were forked."""
         pids: list[int] = []
         while True:
-            order, handles = self._hear()
-            if "task" not in order:
-                for facts, pid in zip(self._scene.tasks, pids, strict=False):
-                    facts["pid"] = pid
-                return "forked" in order
-            own, open_ones = self._tasks[len(pids)] | order["task"], dict(zip(order["open"], handles, strict=False))
-            if "pmi" in own:
-                own["pmi"] = handles[-1]
-                own["environment"]["PMI_FD"] = str(handles[-1])
-            streams = (open_ones.get(0, -1), open_ones.get(1, -1), open_ones.get(2, -1))
-            inside = _InTask(self._stack, self._plan, self._scene.tasks[len(pids)], self._manager)
+            command, fds = self._receive()
+            if "task" not in command:
+                for task_items, pid in zip(self._state.tasks, pids, strict=False):
+                    task_items["pid"] = pid
+                return "forked" in command
+            task_plan, fd_by_stream = (
+                self._tasks[len(pids)] | command["task"],
+                dict(zip(command["open"], fds, strict=False)),
+            )
+            if "pmi" in task_plan:
+                task_plan["pmi"] = fds[-1]
+                task_plan["environment"]["PMI_FD"] = str(fds[-1])
+            streams = (fd_by_stream.get(0, -1), fd_by_stream.get(1, -1), fd_by_stream.get(2, -1))
+            hooks = _SpankTaskHooks(self._stack, self._plan, self._state.tasks[len(pids)], self._channel)
             try:
-                pid, channel = task.spawn(self._plan, own, self._cgroup, streams, inside)
+                pid, channel = task.spawn(self._plan, task_plan, self._cgroup, streams, hooks)
             except OSError:
                 return self._fail("fork", ESLURMD_FORK_FAILED)
             with channel:
-                self._tell({"pid": pid}, channel.fileno())
+                self._send({"pid": pid}, channel.fileno())
             pids.append(pid)
 
     def _post_fork(self) -> bool:
-        for facts in self._scene.tasks:
-            self._scene.task = facts
+        """Run task_post_fork for each task and return whether it succeeded."""
+        for task_items in self._state.tasks:
+            self._state.task = task_items
             if not self._stack.call("task_post_fork"):
-                self._stack.complain(f"spank task {facts['local_id']} post-fork failed")
+                self._stack.log_error(f"spank task {task_items['local_id']} post-fork failed")
                 return self._fail("task_post_fork", ESLURMD_EXECVE_FAILED)
-        self._tell({"ready": True})
+        self._send({"ready": True})
         return True
 
     def _await_tasks(self) -> None:
-        living, meter = {facts["pid"]: facts for facts in self._scene.tasks}, Meter()
+        """Reap each task, report its exit to the stepd and run its task_exit hook."""
+        living, meter = {task_items["pid"]: task_items for task_items in self._state.tasks}, UsageMeter()
         while living:
             os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
             if (ended := meter.reap()) and ended[0] in living:
-                pid, status, used = ended
-                self._tell({"ended": pid, "wait_status": status, "used": used})
-                self._scene.task = living.pop(pid) | {"wait_status": status}
+                pid, status, usage = ended
+                self._send({"ended": pid, "wait_status": status, "used": usage})
+                self._state.task = living.pop(pid) | {"wait_status": status}
                 if not self._stack.call("task_exit"):
-                    self._stack.complain(f"Unable to spank task {self._scene.task['local_id']} at exit")
-        self._tell({"idle": True})
+                    self._stack.log_error(f"Unable to spank task {self._state.task['local_id']} at exit")
+        self._send({"idle": True})
 
     def _fail(self, hook: str, slurm_rc: int) -> bool:
-        self._tell({"fails": hook, "slurm_rc": slurm_rc})
+        """Report a failed hook to the stepd and return False."""
+        self._send({"fails": hook, "slurm_rc": slurm_rc})
         return False
 
-    def _tell(self, message: dict[str, Any], *handles: int) -> None:
-        send_message(self._manager, json.dumps(message).encode(), handles)
+    def _send(self, message: dict[str, Any], *fds: int) -> None:
+        send_message(self._channel, json.dumps(message).encode(), fds)
 
-    def _hear(self) -> tuple[dict[str, Any], list[int]]:
-        data, handles = receive_message(self._manager, task.MESSAGE_BYTES, 4)
-        return json.loads(data or "{}"), handles
+    def _receive(self) -> tuple[dict[str, Any], list[int]]:
+        data, fds = receive_message(self._channel, task.MESSAGE_BYTES, 4)
+        return json.loads(data or "{}"), fds
 
 
-class _InTask:
-    """What plugins do in a task; see `task.Plugins`."""
+class _SpankTaskHooks:
+    """The implementation of `task.TaskHooks`, which runs SPANK hooks inside a forked task."""
 
-    def __init__(self, stack: Stack, plan: dict[str, Any], facts: dict[str, int], manager: socket.socket) -> None:
-        self._stack, self._plan, self._facts, self._manager = stack, plan, facts, manager
-        self._root_had = os.getgid(), os.getgroups()
+    def __init__(
+        self, stack: PluginStack, plan: dict[str, Any], task_items: dict[str, int], channel: socket.socket
+    ) -> None:
+        self._stack, self._plan, self._task_items, self._channel = stack, plan, task_items, channel
+        self._root_groups = os.getgid(), os.getgroups()
 
-    def let_go(self) -> None:
-        self._manager.close()
-        self._stack.calling = lambda plugin, hook: None
-        self._stack.scene.task = self._facts | {"pid": os.getpid()}
+    def close_inherited_fds(self) -> None:
+        """Close the host's socket to the stepd and make this process the plugins' current task."""
+        self._channel.close()
+        self._stack.before_call = lambda plugin, hook: None
+        self._stack.state.task = self._task_items | {"pid": os.getpid()}
 
-    def privileged(self, environment: dict[str, str]) -> None:
-        is_called = self._stack.has("task_init_privileged")
+    def run_privileged(self, environment: dict[str, str]) -> None:
+        """Run task_init_privileged as root, then become the user permanently."""
+        has_hook = self._stack.has_hook("task_init_privileged")
         if os.getresuid()[2] == 0:
             os.setresuid(0, 0, 0)
-            os.setgid(self._root_had[0])
-            identity.take_groups(self._root_had[1], self._plan["uid"])
+            os.setgid(self._root_groups[0])
+            identity.set_supplementary_groups(self._root_groups[1], self._plan["uid"])
             os.umask(_UMASK)
-        was_there = os.path.isdir(self._plan["work_dir"]) if is_called else False  # noqa: PTH112
-        self._call("task_init_privileged", environment, "spank_task_init_privileged failed")
+        work_dir_existed = os.path.isdir(self._plan["work_dir"]) if has_hook else False  # noqa: PTH112
+        self._call_or_exit("task_init_privileged", environment, "spank_task_init_privileged failed")
         identity.become_user(self._plan)
-        if is_called:  # it may see other folders now
-            speaker = task.speaker_of(self._plan)
-            if (complaint := enter_directory(self._plan["work_dir"])) and was_there:
-                complain(2, complaint, speaker)
+        if has_hook:  # The hook may have changed the mounts.
+            prefix = task.message_prefix(self._plan)
+            if (warning := enter_directory(self._plan["work_dir"])) and work_dir_existed:
+                write_task_error(2, warning, prefix)
 
-    def unprivileged(self, environment: dict[str, str]) -> list[str]:
-        self._call("task_init", environment, "Failed to invoke spank plugin stack")
-        return self._stack.scene.before_argv
+    def run_unprivileged(self, environment: dict[str, str]) -> list[str]:
+        """Run task_init and return the arguments that plugins prepend to the command."""
+        self._call_or_exit("task_init", environment, "Failed to invoke spank plugin stack")
+        return self._stack.state.argv_prefix
 
-    def _call(self, hook: str, environment: dict[str, str], failure: str) -> None:
-        self._stack.scene.environment = environment
+    def _call_or_exit(self, hook: str, environment: dict[str, str], failure: str) -> None:
+        self._stack.state.environment = environment
         if not self._stack.call(hook):
-            self._stack.complain(failure)
+            self._stack.log_error(failure)
             os._exit(1)

@@ -1,4 +1,4 @@
-"""Loads the interface (`interface.c`) and plugins into this process. Standard library only."""
+"""Loading of the SPANK interface library (`interface.c`) and of plugins. Standard library only."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from collections.abc import Callable
 from ctypes import POINTER, c_char_p, c_int, c_ssize_t, c_void_p
 from typing import Any
 
-__all__ = ["DEBUG", "ERROR", "INFO", "Context", "Interface", "LoadError", "OptionRow", "Plugin"]
+__all__ = ["DEBUG", "ERROR", "INFO", "OptionStruct", "Plugin", "PluginLoadError", "SpankContext", "SpankInterface"]
 
 ERROR, INFO, DEBUG = 2, 3, 7
-"""How much a listener hears."""
+"""Log levels for plugin messages."""
 PATH = os.path.join(os.path.dirname(__file__), "libspank.so")  # noqa: PTH118, PTH120
-OLDEST = (22, 5)
+MIN_RELEASE = (22, 5)
 _LIBSLURM = [f"libslurm.so.{number}" for number in range(50, 37, -1)]
-_ANSWER = ctypes.CFUNCTYPE(c_ssize_t, c_char_p, c_ssize_t, c_ssize_t, c_ssize_t, c_ssize_t)
+_CALLBACK = ctypes.CFUNCTYPE(c_ssize_t, c_char_p, c_ssize_t, c_ssize_t, c_ssize_t, c_ssize_t)
 _HOOK = ctypes.CFUNCTYPE(c_int, c_void_p, c_int, POINTER(c_char_p))
 
 
-class Context(enum.IntEnum):
-    """Where plugins are: in srun, with a step's tasks, in sbatch or salloc, with the daemon, around a job."""
+class SpankContext(enum.IntEnum):
+    """The context in which plugins run: srun, a step, sbatch or salloc, flurmd, or a prolog or epilog."""
 
     LOCAL = 1
     REMOTE = 2
@@ -31,12 +31,12 @@ class Context(enum.IntEnum):
     JOB_SCRIPT = 5
 
 
-class LoadError(Exception):
-    """A plugin cannot be had; the text says why."""
+class PluginLoadError(Exception):
+    """A SPANK plugin or the interface library could not be loaded."""
 
 
-class OptionRow(ctypes.Structure):
-    """An option as a plugin declares it. `has_arg`: 0 no argument, 1 one that is needed, 2 one that may be there."""
+class OptionStruct(ctypes.Structure):
+    """A plugin's C `struct spank_option`. `has_arg` is 0 for no argument, 1 for required, 2 for optional."""
 
     _fields_ = (
         ("name", c_char_p), ("arginfo", c_char_p), ("usage", c_char_p), ("has_arg", c_int), ("val", c_int),
@@ -44,88 +44,98 @@ class OptionRow(ctypes.Structure):
     )  # fmt: skip
 
 
-class _Listener(ctypes.Structure):
+class _LogTargetStruct(ctypes.Structure):
+    """The C record of a message destination: file descriptor, log level and line prefix."""
+
     _fields_ = (("file", c_int), ("level", c_int), ("name", ctypes.c_char * 256))
 
 
-class _Shared(ctypes.Structure):
-    _fields_ = (("answer", _ANSWER), ("context", c_int), ("user", _Listener), ("log", _Listener))
+class _SharedStruct(ctypes.Structure):
+    """The `flurm_spank` global of `interface.c`, which holds the callback, context and log targets."""
+
+    _fields_ = (("answer", _CALLBACK), ("context", c_int), ("user", _LogTargetStruct), ("log", _LogTargetStruct))
 
 
-class Interface:
-    """What plugins call, once in a process. Raises LoadError where it is not built."""
+class SpankInterface:
+    """The C library that exports the `spank_*` functions to plugins. Load it once per process.
 
-    def __init__(self, context: Context, answer: Callable[[bytes, int, int, int, int], int]) -> None:
+    Raises PluginLoadError if it was not built.
+    """
+
+    def __init__(self, context: SpankContext, callback: Callable[[bytes, int, int, int, int], int]) -> None:
         if not os.access(PATH, os.F_OK):
-            raise LoadError(
+            raise PluginLoadError(
                 "FLURM was installed without SPANK support, which requires Linux and a C compiler: install a "
                 "compiler, then reinstall FLURM"
             )
         try:
-            self._shared = _Shared.in_dll(ctypes.CDLL(PATH, os.RTLD_GLOBAL), "flurm_spank")
+            self._shared = _SharedStruct.in_dll(ctypes.CDLL(PATH, os.RTLD_GLOBAL), "flurm_spank")
         except OSError as error:
-            raise LoadError(str(error)) from error
-        self._answer = self._shared.answer = _ANSWER(answer)
+            raise PluginLoadError(str(error)) from error
+        self._callback = self._shared.answer = _CALLBACK(callback)
         self._shared.context = context
 
-    def listen(self, who: str, file: int, level: int, name: str) -> None:
-        """Has the `user` or the `log` hear on an open file what is said up to a level, after a name."""
-        setattr(self._shared, who, _Listener(file, level, os.fsencode(name)[:255]))
+    def set_log_target(self, audience: str, fd: int, level: int, prefix: str) -> None:
+        """Send plugin messages for the audience "user" or "log" to `fd`, up to `level` and with a prefix."""
+        setattr(self._shared, audience, _LogTargetStruct(fd, level, os.fsencode(prefix)[:255]))
 
 
 class Plugin:
-    """One that is loaded, by its line of plugstack.conf. Raises LoadError."""
+    """A loaded SPANK plugin, from one line of plugstack.conf. Raises PluginLoadError."""
 
     def __init__(self, line: dict[str, Any], slurm_conf: str = "") -> None:
         self.is_required: bool = line["required"]
         self.file: str = line["path"].rpartition("/")[2]
-        self._library = _opened(line["path"])
-        name, kind, version = (self.address_of(f"plugin_{each}") for each in ("name", "type", "version"))
+        self._library = _dlopen_plugin(line["path"])
+        name, kind, version = (self.address_of(f"plugin_{suffix}") for suffix in ("name", "type", "version"))
         if not (name and kind and version) or ctypes.string_at(kind) != b"spank":
-            raise LoadError("Plugin name/type/version symbol missing")
+            raise PluginLoadError("Plugin name/type/version symbol missing")
         self.name = os.fsdecode(ctypes.string_at(name))
         self.release = tuple(ctypes.c_uint.from_address(version).value.to_bytes(4)[1:])
-        """That of the Slurm which it was built for, as three numbers."""
-        if self.release < OLDEST:
-            raise LoadError("it was built for Slurm {}.{:02}: build it for 22.05 or later".format(*self.release))
+        """The Slurm release that the plugin was built for, as (major, minor, micro)."""
+        if self.release < MIN_RELEASE:
+            raise PluginLoadError("it was built for Slurm {}.{:02}: build it for 22.05 or later".format(*self.release))
         self._count = len(line["arguments"])
         self._arguments = (c_char_p * (self._count + 1))(*map(os.fsencode, line["arguments"]))
         if self.address_of("slurm_init") or _has_libslurm():
-            _start_libslurm(slurm_conf)
+            _init_libslurm(slurm_conf)
 
     def address_of(self, symbol: str) -> int:
-        """0 where it has no such thing."""
+        """Return the address of a symbol in the plugin, or 0 if it is missing."""
         try:
             return ctypes.addressof(ctypes.c_char.in_dll(self._library, symbol))
         except ValueError:
             return 0
 
-    def has(self, hook: str) -> bool:
-        """Whether it wants to be called there."""
+    def has_hook(self, hook: str) -> bool:
+        """Return whether the plugin implements a hook."""
         return bool(self.address_of(f"slurm_spank_{hook}"))
 
     def call(self, hook: str, handle: int) -> int:
-        """What a hook that it has returns."""
+        """Call a hook that the plugin implements and return its return code."""
         return _HOOK(self.address_of(f"slurm_spank_{hook}"))(handle, self._count, self._arguments)
 
 
-def _opened(path: str) -> ctypes.CDLL:
-    """A plugin may count on finding all of libslurm, as it does in Slurm's programs: it gets the machine's own. What
-    is missing even then need not be there until it is called."""
+def _dlopen_plugin(path: str) -> ctypes.CDLL:
+    """Load a plugin's shared library. Raises PluginLoadError.
+
+    A plugin may rely on libslurm being loaded, as in Slurm's programs. If symbols are undefined, load the host's
+    libslurm and retry with lazy binding.
+    """
     try:
         return ctypes.CDLL(path)
     except OSError as error:
         if "undefined symbol" not in str(error):
-            raise LoadError(str(error).removeprefix(f"{path}: ")) from error
+            raise PluginLoadError(str(error).removeprefix(f"{path}: ")) from error
         missing = str(error).removeprefix(f"{path}: ")
-    _libslurm(os.RTLD_GLOBAL)
+    _load_libslurm(os.RTLD_GLOBAL)
     dlopen = ctypes.CFUNCTYPE(c_void_p, c_char_p, c_int)(("dlopen", ctypes.CDLL(None)))
     if not (handle := dlopen(os.fsencode(path), os.RTLD_LAZY)):
-        raise LoadError(missing)
+        raise PluginLoadError(missing)
     return ctypes.CDLL(path, handle=handle)
 
 
-def _libslurm(mode: int) -> ctypes.CDLL | None:
+def _load_libslurm(mode: int) -> ctypes.CDLL | None:
     for name in _LIBSLURM:
         with contextlib.suppress(OSError):
             return ctypes.CDLL(name, mode)
@@ -136,7 +146,10 @@ def _has_libslurm() -> bool:
     return hasattr(ctypes.CDLL(None), "slurm_init")
 
 
-def _start_libslurm(slurm_conf: str) -> None:
-    """Slurm's programs have done that for their plugins. Without a slurm.conf it would end this process."""
-    if slurm_conf and (library := _libslurm(os.RTLD_GLOBAL | os.RTLD_NOLOAD)):
+def _init_libslurm(slurm_conf: str) -> None:
+    """Call slurm_init if libslurm is loaded, as Slurm's programs do for their plugins.
+
+    Skip it without a slurm.conf, because it would exit the process.
+    """
+    if slurm_conf and (library := _load_libslurm(os.RTLD_GLOBAL | os.RTLD_NOLOAD)):
         library.slurm_init(os.fsencode(slurm_conf))

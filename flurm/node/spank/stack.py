@@ -1,4 +1,4 @@
-"""The plugins of one process, in the order of plugstack.conf: their hooks, their options, and what they work on."""
+"""The SPANK plugins of one process, in plugstack.conf order, with their hooks, options and state."""
 
 from __future__ import annotations
 
@@ -8,28 +8,28 @@ import os
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from flurm.node.spank.answers import Answers, Scene
-from flurm.node.spank.library import ERROR, Context, Interface, LoadError, OptionRow, Plugin
-from protocol.spank import option_variable
+from flurm.node.spank.answers import SpankCallbacks, SpankState
+from flurm.node.spank.library import ERROR, OptionStruct, Plugin, PluginLoadError, SpankContext, SpankInterface
+from protocol.spank import option_env_name
 
-__all__ = ["Option", "Stack", "Voice"]
+__all__ = ["LogTarget", "PluginOption", "PluginStack"]
 
-_LONGEST_OPTION = 75
+_MAX_OPTION_LENGTH = 75
 _STRICT_SINCE = (26, 5)
-"""Before that a hook had failed only where it returned less than 0, but for those around a job."""
+"""Before this release, only a negative return code was a failure, except in the job_script context."""
 _JOB_FAILURE = 3012
 
 
-class Voice(NamedTuple):
-    """Where somebody hears plugins: an open file, up to which level, and what lines begin with."""
+class LogTarget(NamedTuple):
+    """A destination for plugin messages: a file descriptor, the highest log level and a line prefix."""
 
-    file: int = -1
+    fd: int = -1
     level: int = ERROR
-    name: str = ""
+    prefix: str = ""
 
 
-class Option(NamedTuple):
-    """An option of a plugin."""
+class PluginOption(NamedTuple):
+    """A command-line option registered by a SPANK plugin."""
 
     plugin: str
     name: str
@@ -41,110 +41,119 @@ class Option(NamedTuple):
 
     @property
     def variable(self) -> str:
-        """The variable that stands for it."""
-        return option_variable(self.plugin, self.name)
+        """The name of the environment variable that carries the option."""
+        return option_env_name(self.plugin, self.name)
 
 
-class Stack:
-    """`scene` is what plugins see and change. `calling` hears of each plugin and hook before it is called."""
+class PluginStack:
+    """The SPANK plugins loaded in this process.
 
-    def __init__(self, context: Context, user: Voice, log: Voice) -> None:
+    `state` is the job state that they read and modify. `before_call` is called with the plugin and hook name before
+    each call into a plugin.
+    """
+
+    def __init__(self, context: SpankContext, user: LogTarget, log: LogTarget) -> None:
         self.plugins: list[Plugin] = []
-        self.options: list[Option] = []
-        self.scene = Scene(context)
-        self.calling: Callable[[str, str], None] = lambda file, hook: None
+        self.options: list[PluginOption] = []
+        self.state = SpankState(context)
+        self.before_call: Callable[[str, str], None] = lambda file, hook: None
         self.failed: Plugin | None = None
-        """The required one that has failed last."""
-        self.complaints: list[str] = []
-        self._voices = {"user": user, "log": log}
-        self._interface: Interface | None = None
+        """The required plugin that failed most recently."""
+        self.errors: list[str] = []
+        self._log_targets = {"user": user, "log": log}
+        self._interface: SpankInterface | None = None
 
     def load(self, lines: list[dict[str, Any]], slurm_conf: str = "") -> bool:
-        """Loads what plugstack.conf names; False where a required one cannot be had."""
+        """Load the plugins listed in plugstack.conf. Return False if a required one cannot be loaded."""
         for line in lines:
-            self.calling(line["path"].rpartition("/")[2], "dlopen")
+            self.before_call(line["path"].rpartition("/")[2], "dlopen")
             try:
-                self._add(line, slurm_conf)
-            except LoadError as error:
-                self.complain(f"spank: {line['path']}: {error}")
+                self._add_plugin(line, slurm_conf)
+            except PluginLoadError as error:
+                self.log_error(f"spank: {line['path']}: {error}")
                 if line["required"]:
-                    self.complain(f"spank: {line['place']}: Failed to load plugin {line['path']}. Aborting.")
+                    self.log_error(f"spank: {line['place']}: Failed to load plugin {line['path']}. Aborting.")
                     return False
         return True
 
     def call(self, hook: str) -> bool:
-        """Calls a hook of each plugin that has it, until a required one fails; whether all may go on."""
-        self.scene.hook = hook
+        """Call a hook in each plugin until a required one fails, and return whether the caller may continue."""
+        self.state.hook = hook
         for handle, plugin in enumerate(self.plugins, 1):
-            if plugin.has(hook):
-                self.calling(plugin.file, hook)
+            if plugin.has_hook(hook):
+                self.before_call(plugin.file, hook)
                 rc = plugin.call(hook, handle)
                 if rc and plugin.is_required:
-                    self.complain(f"spank: required plugin {plugin.file}: {hook}() failed with rc={rc}")
+                    self.log_error(f"spank: required plugin {plugin.file}: {hook}() failed with rc={rc}")
                     self.failed = plugin
-                    return rc > 0 and plugin.release < _STRICT_SINCE and self.scene.context is not Context.JOB_SCRIPT
+                    return (
+                        rc > 0 and plugin.release < _STRICT_SINCE and self.state.context is not SpankContext.JOB_SCRIPT
+                    )
         return True
 
-    def has(self, hook: str) -> bool:
-        """Whether a plugin has it."""
-        return any(plugin.has(hook) for plugin in self.plugins)
+    def has_hook(self, hook: str) -> bool:
+        """Return whether any plugin implements a hook."""
+        return any(plugin.has_hook(hook) for plugin in self.plugins)
 
-    def blames_the_job(self) -> bool:
-        """Whether the plugin that has failed in init says that the node is not at fault for that."""
+    def is_job_failure(self) -> bool:
+        """Return whether the plugin that failed in init attributes the failure to the job instead of the node."""
         mode = self.failed.address_of("slurm_spank_init_failure_mode") if self.failed else 0
         return bool(mode) and ctypes.c_int.from_address(mode).value == _JOB_FAILURE
 
-    def give(self, option: Option, argument: str | None) -> bool:
-        """Tells a plugin that the user has given an option; whether it takes that."""
-        self.scene.given[option.variable] = argument
+    def apply_option(self, option: PluginOption, argument: str | None) -> bool:
+        """Pass an option that the user gave to its plugin, and return whether the plugin accepts it."""
+        self.state.option_values[option.variable] = argument
         if not option.callback:
             return True
-        self.calling(option.plugin, f"--{option.name}")
-        kept = None if argument is None else self.scene.text(argument)  # plugins hold on to it
-        is_remote = self.scene.context is Context.REMOTE
-        return not option.callback(option.value, ctypes.c_char_p(kept), is_remote)
+        self.before_call(option.plugin, f"--{option.name}")
+        address = None if argument is None else self.state.c_string(argument)  # Plugins keep the pointer.
+        is_remote = self.state.context is SpankContext.REMOTE
+        return not option.callback(option.value, ctypes.c_char_p(address), is_remote)
 
-    def give_all(self, arguments: Mapping[str, str | None]) -> None:
-        """Those that have come with a job, by their variables. The user's command has had its say about them."""
+    def apply_options(self, arguments: Mapping[str, str | None]) -> None:
+        """Apply a job's options, keyed by variable name. Failures are only logged; the client checked them."""
         for option in self.options:
-            if option.variable in arguments and not self.give(option, arguments[option.variable]):
-                self.complain(f"spank: failed to process option {option.name}={arguments[option.variable] or ''}")
+            if option.variable in arguments and not self.apply_option(option, arguments[option.variable]):
+                self.log_error(f"spank: failed to process option {option.name}={arguments[option.variable] or ''}")
 
-    def listen(self, who: str, voice: Voice) -> None:
-        """Has the `user` or the `log` hear from now on."""
-        self._voices[who] = voice
+    def set_log_target(self, audience: str, target: LogTarget) -> None:
+        """Set the destination of plugin messages for the audience "user" or "log"."""
+        self._log_targets[audience] = target
         if self._interface is not None:
-            self._interface.listen(who, *voice)
+            self._interface.set_log_target(audience, *target)
 
-    def complain(self, text: str) -> None:
-        """Says what has gone wrong, where plugins do."""
-        self.complaints.append(text)
-        for voice in self._voices.values():
+    def log_error(self, text: str) -> None:
+        """Record an error and write it to all log targets."""
+        self.errors.append(text)
+        for target in self._log_targets.values():
             with contextlib.suppress(OSError):
-                os.write(voice.file, os.fsencode(f"{voice.name}error: {text}\n"))
+                os.write(target.fd, os.fsencode(f"{target.prefix}error: {text}\n"))
 
-    def _add(self, line: dict[str, Any], slurm_conf: str) -> None:
+    def _add_plugin(self, line: dict[str, Any], slurm_conf: str) -> None:
+        """Load one plugin and register the options in its `spank_options` table."""
         if self._interface is None:
-            self._interface = Interface(self.scene.context, Answers(self.scene, self.plugins, self._register))
-            for who, voice in self._voices.items():
-                self.listen(who, voice)
+            self._interface = SpankInterface(
+                self.state.context, SpankCallbacks(self.state, self.plugins, self._register_option)
+            )
+            for audience, target in self._log_targets.items():
+                self.set_log_target(audience, target)
         plugin = Plugin(line, slurm_conf)
         self.plugins.append(plugin)
-        table = plugin.address_of("spank_options") if self.scene.context is not Context.ALLOCATOR else 0
-        while table and (row := OptionRow.from_address(table)).name:
-            self._register(plugin, row)
-            table += ctypes.sizeof(OptionRow)
+        table = plugin.address_of("spank_options") if self.state.context is not SpankContext.ALLOCATOR else 0
+        while table and (row := OptionStruct.from_address(table)).name:
+            self._register_option(plugin, row)
+            table += ctypes.sizeof(OptionStruct)
 
-    def _register(self, plugin: Plugin, row: OptionRow) -> bool:
-        """Of two options of one name the first counts."""
-        name, argument, usage = (os.fsdecode(each or b"") for each in (row.name, row.arginfo, row.usage))
-        if not name or len(name) > _LONGEST_OPTION or row.has_arg not in (0, 1, 2):
-            self.complain(f'spank: option "{name}" provided by {plugin.file} is invalid. Ignoring.')
+    def _register_option(self, plugin: Plugin, row: OptionStruct) -> bool:
+        """Register a plugin's option and return whether it is valid. For duplicate names, the first one wins."""
+        name, argument, usage = (os.fsdecode(entry or b"") for entry in (row.name, row.arginfo, row.usage))
+        if not name or len(name) > _MAX_OPTION_LENGTH or row.has_arg not in (0, 1, 2):
+            self.log_error(f'spank: option "{name}" provided by {plugin.file} is invalid. Ignoring.')
             return False
-        if other := next((each for each in self.options if each.name == name), None):
+        if other := next((entry for entry in self.options if entry.name == name), None):
             if other.plugin != plugin.name:
-                self.complain(f'spank: option "{name}" provided by both {other.plugin} and {plugin.name}')
+                self.log_error(f'spank: option "{name}" provided by both {other.plugin} and {plugin.name}')
             return True
-        own = OptionRow.from_buffer_copy(row)
-        self.options.append(Option(plugin.name, name, argument, usage, row.has_arg, row.val, own.callback))
+        copy = OptionStruct.from_buffer_copy(row)
+        self.options.append(PluginOption(plugin.name, name, argument, usage, row.has_arg, row.val, copy.callback))
         return True

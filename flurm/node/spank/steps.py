@@ -1,8 +1,8 @@
-"""The managers of steps with plugins: they have a host (see `host`) fork their tasks, and hear from it how these end.
+"""Stepds for steps with SPANK plugins, whose tasks are forked and reaped by a plugin host (see `host`).
 
-Hooks take as long as they take, within the job's time. The host gets none of the step's signals, for plugins to clean
-up after a step that is cancelled; once that is killed they have half of UnkillableStepTimeout left. Where the host
-dies, tasks that run are this process's children from then on, and a step that had not begun fails.
+Hooks are limited only by the job's time limit. The host receives none of the step's signals, so that plugins can clean
+up after a cancelled step; after SIGKILL they have half of UnkillableStepTimeout. If the host dies, running tasks become
+children of the stepd, and a step that has not started fails.
 """
 
 from __future__ import annotations
@@ -22,253 +22,271 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import beside_tasks, identity, processes, task
-from flurm.node.cgroups import StepGroup
-from flurm.node.child import Child
-from flurm.node.ending import Ending
+from flurm.node.cgroups import Cgroup
+from flurm.node.child import TaskProcess
+from flurm.node.ending import StepTerminator
 from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED, ESLURMD_FORK_FAILED
-from flurm.node.meter import Reading
-from flurm.node.spank.host import Host
-from flurm.node.srun_step import SrunStep
-from flurm.node.stepd import StepManager
+from flurm.node.meter import UsageSample
+from flurm.node.spank.host import PluginHost
+from flurm.node.srun_step import SrunStepd
+from flurm.node.stepd import Stepd
 from flurm.node.task_files import open_files
 from flurm.portable.sockets import message_pair, receive_message, send_message
 
-__all__ = ["SrunStepWithPlugins", "StepWithPlugins"]
+__all__ = ["SpankSrunStepd", "SpankStepd"]
 
-_MOST_UNSAID = 1 << 16
-_LAST_WORDS_S = 5.0
+_MAX_PENDING_OUTPUT_BYTES = 1 << 16
+_FLUSH_TIMEOUT_S = 5.0
 
 
-class _Sparing(Ending):
-    """Leaves the `host` out, while there is one and its time is not up."""
+class _HostSparingTerminator(StepTerminator):
+    """A step terminator that spares the plugin host until its grace period expires."""
 
-    def __init__(self, plan: dict[str, Any], cgroup: StepGroup | None) -> None:
+    def __init__(self, plan: dict[str, Any], cgroup: Cgroup | None) -> None:
         super().__init__(plan, cgroup)
-        self.host = 0
+        self.host_pid = 0
 
-    def everyone(self) -> list[int]:
-        return [pid for pid in super().everyone() if pid != self.host]
+    def all_pids(self) -> list[int]:
+        return [pid for pid in super().all_pids() if pid != self.host_pid]
 
     def kill_all(self) -> None:
         self.killed_s = self.killed_s or time.monotonic()
-        if self.host and self.may_spare:
-            self.kill(self.everyone())
+        if self.host_pid and self.can_spare_epilog:
+            self.kill(self.all_pids())
         else:
             super().kill_all()
 
     def kill(self, pids: list[int]) -> None:
-        """These, and all in the step's control group, where the host is not."""
+        """Kill these processes and the step's cgroup, which does not contain the plugin host."""
         if self._cgroup:
             self._cgroup.kill()
         processes.signal_all(pids, signal.SIGKILL)
 
 
-class StepWithPlugins(StepManager):
-    """A batch script, and what a step of srun does alike."""
+class SpankStepd(Stepd):
+    """The stepd of a batch step with SPANK plugins, and the base class for such srun steps."""
 
     def __init__(self, plan: dict[str, Any], directory: Path, channel: socket.socket | None) -> None:
         super().__init__(plan, directory, channel)
-        self.ending: _Sparing = _Sparing(plan, self.cgroup)
-        self._host = Child({})
-        self._link: socket.socket | None = None
-        self._speech = -1
-        self._heard: dict[str, Any] = {}
-        """What the host has told, the latest of each kind."""
+        self.terminator: _HostSparingTerminator = _HostSparingTerminator(plan, self.cgroup)
+        self._host = TaskProcess({})
+        self._host_channel: socket.socket | None = None
+        self._output_fd = -1
+        self._host_status: dict[str, Any] = {}
+        """The latest value of each key in the host's messages."""
         self._forking = self.tasks[0]
-        self._unsaid = b""
+        self._pending_output = b""
 
     def _start(self) -> None:
         super()._start()
-        if not self._heard.get("forked"):
-            self._order({"exit": True})
+        if not self._host_status.get("forked"):
+            self._send_to_host({"exit": True})
 
-    def _spawn(self, child: Child, streams: task.Streams = task.NO_STREAMS) -> None:
-        open_ones = [number for number, handle in enumerate(streams) if handle >= 0]
-        handles = [*(streams[number] for number in open_ones), *([child.plan["pmi"]] if "pmi" in child.plan else [])]
-        goes_on = self._start_host() if child is self.tasks[0] else "fails" not in self._heard
-        if goes_on := goes_on and not self.ending.has_begun:
+    def _spawn(self, child: TaskProcess, streams: task.StdioFds = task.NO_STREAMS) -> None:
+        """Have the plugin host fork a task, starting the host for the first task."""
+        open_streams = [number for number, fd in enumerate(streams) if fd >= 0]
+        fds = [*(streams[number] for number in open_streams), *([child.plan["pmi"]] if "pmi" in child.plan else [])]
+        ok = self._start_host() if child is self.tasks[0] else "fails" not in self._host_status
+        if ok := ok and not self.terminator.is_terminating:
             self._forking = child
-            own = {name: value for name, value in child.plan.items() if name != "argv"}  # it may be too long for that
-            self._order({"task": own, "open": open_ones}, *handles)
-        for handle in {*handles}:
-            os.close(handle)
-        goes_on = goes_on and self._await("pid")
-        if goes_on and child is self.tasks[-1]:
-            self._heard["forked"] = True
-            self._order({"forked": True})
-            goes_on = self._await("ready")
-        if not goes_on:
-            child.failure = self._failure()
-            self.ending.kill(self._of_tasks())
+            # argv may not fit in a message.
+            task_plan = {name: value for name, value in child.plan.items() if name != "argv"}
+            self._send_to_host({"task": task_plan, "open": open_streams}, *fds)
+        for fd in {*fds}:
+            os.close(fd)
+        ok = ok and self._wait_for_message("pid")
+        if ok and child is self.tasks[-1]:
+            self._host_status["forked"] = True
+            self._send_to_host({"forked": True})
+            ok = self._wait_for_message("ready")
+        if not ok:
+            child.failure = self._launch_failure()
+            self.terminator.kill(self._task_pids())
 
     def _start_host(self) -> bool:
-        """Whether it has got as far as to fork tasks."""
+        """Fork the plugin host and return whether it became ready to fork tasks."""
         self._record_started()
         try:
-            self._link, theirs = message_pair()
-            self._speech, speaker = os.pipe()
-            self._host.pid = identity.fork()
+            self._host_channel, host_end = message_pair()
+            self._output_fd, output_writer = os.pipe()
+            self._host.pid = identity.fork_with_signals_blocked()
         except OSError:
-            self._heard |= {"fails": "fork", "slurm_rc": ESLURMD_FORK_FAILED}
+            self._host_status |= {"fails": "fork", "slurm_rc": ESLURMD_FORK_FAILED}
             return False
         if self._host.pid == 0:
             try:
-                Host(self.plan, [child.plan for child in self.tasks], self.cgroup, theirs, speaker).run()
+                PluginHost(self.plan, [child.plan for child in self.tasks], self.cgroup, host_end, output_writer).run()
             except BaseException:
                 traceback.print_exc()
             finally:
                 os._exit(0)
-        theirs.close()
-        os.close(speaker)
-        self._link.setblocking(False)
-        os.set_blocking(self._speech, False)
-        self.loop.watch(self._link.fileno(), select.POLLIN, self._hear_host)
-        self.loop.watch(self._speech, select.POLLIN, self._hear_speech)
-        self.ending.host = self._host.pid
-        return self._await("ready")
+        host_end.close()
+        os.close(output_writer)
+        self._host_channel.setblocking(False)
+        os.set_blocking(self._output_fd, False)
+        self.loop.watch(self._host_channel.fileno(), select.POLLIN, self._read_host_messages)
+        self.loop.watch(self._output_fd, select.POLLIN, self._read_plugin_output)
+        self.terminator.host_pid = self._host.pid
+        return self._wait_for_message("ready")
 
-    def _order(self, order: dict[str, Any], *handles: int) -> None:
-        if self._link is not None:
-            with contextlib.suppress(OSError):  # its end tells
-                send_message(self._link, json.dumps(order).encode(), handles)
+    def _send_to_host(self, command: dict[str, Any], *fds: int) -> None:
+        if self._host_channel is not None:
+            with contextlib.suppress(OSError):  # A dead host is detected when it is reaped.
+                send_message(self._host_channel, json.dumps(command).encode(), fds)
 
-    def _await(self, word: str) -> bool:
-        """Until the host has told that, and False where it will not."""
-        self._wait(lambda: word in self._heard or "fails" in self._heard)
-        return self._heard.pop(word, None) is not None
+    def _wait_for_message(self, key: str) -> bool:
+        """Wait for a host message with this key. Return False if the host fails or exits first."""
+        self._wait_for_host(lambda: key in self._host_status or "fails" in self._host_status)
+        return self._host_status.pop(key, None) is not None
 
-    def _wait(self, is_there: Callable[[], bool] = bool) -> None:
-        while self._host.lives and not (is_there() or self.ending.is_defied):
-            self._serve()
+    def _wait_for_host(self, is_done: Callable[[], bool] = bool) -> None:
+        """Run the event loop until `is_done()` is true, the host exits or the step is unkillable."""
+        while self._host.is_alive and not (is_done() or self.terminator.is_unkillable):
+            self._run_once()
 
-    def _failure(self) -> dict[str, Any]:
-        """Why the step does not begin. Only a hook that says so has found a fault of the node."""
-        if self.ending.has_begun:
+    def _launch_failure(self) -> dict[str, Any]:
+        """Return the failure record of a step that cannot start. Only a hook's own error code blames the node."""
+        if self.terminator.is_terminating:
             error, wait_status = (
                 "the step was terminated before its SPANK plugins were initialized",
                 int(signal.SIGTERM),
             )
             return {"stage": "spank", "error": error, "wait_status": wait_status, "slurm_rc": 0}
-        error = f"SPANK: {self._heard.get('fails') or self._heard.get('calls')} has failed"
-        return {"stage": "spank", "error": error, "wait_status": 256, "slurm_rc": self._heard.get("slurm_rc", 0)}
+        error = f"SPANK: {self._host_status.get('fails') or self._host_status.get('calls')} has failed"
+        return {"stage": "spank", "error": error, "wait_status": 256, "slurm_rc": self._host_status.get("slurm_rc", 0)}
 
-    def _hear_host(self, events: int = 0) -> None:
-        while self._link is not None:
+    def _read_host_messages(self, events: int = 0) -> None:
+        while self._host_channel is not None:
             try:
-                data, handles = receive_message(self._link, task.MESSAGE_BYTES, 1)
+                data, fds = receive_message(self._host_channel, task.MESSAGE_BYTES, 1)
             except BlockingIOError:
                 return
-            except ConnectionResetError:  # it has left an order unread; what it has told is still there
+            except ConnectionResetError:  # The host left a command unread; its messages are still queued.
                 continue
             if not data:
-                self.loop.leave(self._link.fileno())
-                self._link.close()
-                self._link = None
+                self.loop.unwatch(self._host_channel.fileno())
+                self._host_channel.close()
+                self._host_channel = None
                 return
-            told = json.loads(data)
-            self._heard |= told
-            if "pid" in told:
-                self._forking.follow(told["pid"], channel := socket.socket(fileno=handles[0]))
-                self.loop.watch(channel.fileno(), select.POLLIN, partial(self._hear, self._forking))
-            elif "ended" in told:
-                self._note_end(told["ended"], told["wait_status"], Reading(*told["used"]))
+            message = json.loads(data)
+            self._host_status |= message
+            if "pid" in message:
+                self._forking.attach(message["pid"], channel := socket.socket(fileno=fds[0]))
+                self.loop.watch(channel.fileno(), select.POLLIN, partial(self._read_task_messages, self._forking))
+            elif "ended" in message:
+                self._record_exit(message["ended"], message["wait_status"], UsageSample(*message["used"]))
 
-    def _note_end(self, pid: int, wait_status: int, used: Reading) -> None:
-        if pid != self._host.pid or not self._host.lives:
-            super()._note_end(pid, wait_status, used)
+    def _record_exit(self, pid: int, wait_status: int, usage: UsageSample) -> None:
+        """Record the exit of a task or of the plugin host, reporting a host that exited prematurely."""
+        if pid != self._host.pid or not self._host.is_alive:
+            super()._record_exit(pid, wait_status, usage)
             return
-        self._host.wait_status, self.ending.host = wait_status, 0
-        self._hear_host()
-        self._hear_speech()
-        if "over" not in self._heard:
+        self._host.wait_status, self.terminator.host_pid = wait_status, 0
+        self._read_host_messages()
+        self._read_plugin_output()
+        if "over" not in self._host_status:
             code = os.waitstatus_to_exitcode(wait_status)
-            how = f"was killed by signal {-code}" if code < 0 else f"exited with status {code}"
-            text = f"spank: plugin {self._heard.get('plugin')} {how} in or after {self._heard.get('calls')}()"
+            outcome = f"was killed by signal {-code}" if code < 0 else f"exited with status {code}"
+            text = (
+                f"spank: plugin {self._host_status.get('plugin')} {outcome} in or after "
+                f"{self._host_status.get('calls')}()"
+            )
             print(f"flurm stepd: {self.plan['name']}: {text}", file=sys.stderr, flush=True)
-            self._say(f"{task.speaker_of(self.plan)}: error: {text}\n".encode(errors="replace"))
+            self._forward_plugin_output(f"{task.message_prefix(self.plan)}: error: {text}\n".encode(errors="replace"))
 
-    def _hear_speech(self, events: int = 0) -> None:
-        if self._speech < 0:
+    def _read_plugin_output(self, events: int = 0) -> None:
+        if self._output_fd < 0:
             return
         with contextlib.suppress(BlockingIOError):
-            if data := os.read(self._speech, _MOST_UNSAID):
-                self._say(data)
+            if data := os.read(self._output_fd, _MAX_PENDING_OUTPUT_BYTES):
+                self._forward_plugin_output(data)
             else:
-                self.loop.leave(self._speech)
+                self.loop.unwatch(self._output_fd)
 
-    def _say(self, data: bytes = b"") -> None:
-        """Passes on to the job's error output what plugins have said, as soon as that is open."""
-        self._unsaid = (self._unsaid + data)[-_MOST_UNSAID:]
-        if self._unsaid and self.tasks[0].stderr >= 0:
-            self._write(self._unsaid)
-            self._unsaid = b""
+    def _forward_plugin_output(self, data: bytes = b"") -> None:
+        """Write plugin output to the job's stderr, buffering it until that is open."""
+        self._pending_output = (self._pending_output + data)[-_MAX_PENDING_OUTPUT_BYTES:]
+        if self._pending_output and self.tasks[0].stderr >= 0:
+            self._write_stderr(self._pending_output)
+            self._pending_output = b""
 
-    def _hear(self, child: Child, events: int = 0) -> None:
-        super()._hear(child)
-        self._say()
+    def _read_task_messages(self, child: TaskProcess, events: int = 0) -> None:
+        super()._read_task_messages(child)
+        self._forward_plugin_output()
 
-    def _of_tasks(self) -> list[int]:
-        """The step's processes but for those that plugins have started in the host. A search misses the tasks where
-        the host ends meanwhile, as it does after a hook that has failed."""
-        own = {child.pid for child in self.tasks if child.lives}
-        theirs = set(processes.descendants(self._host.pid)) - own if self._host.lives else set()
-        return [*own, *(pid for pid in self.ending.everyone() if pid not in theirs and pid not in own)]
+    def _task_pids(self) -> list[int]:
+        """Return the step's processes, except those that plugins started in the host.
+
+        Tasks are listed explicitly because a scan misses them if the host exits meanwhile, as after a failed hook.
+        """
+        task_pids = {child.pid for child in self.tasks if child.is_alive}
+        plugin_pids = set(processes.descendants(self._host.pid)) - task_pids if self._host.is_alive else set()
+        return [
+            *task_pids,
+            *(pid for pid in self.terminator.all_pids() if pid not in plugin_pids and pid not in task_pids),
+        ]
 
     def _clean_up(self) -> None:
-        self._wait(lambda: "idle" in self._heard)
-        self._hear_speech()
+        self._wait_for_host(lambda: "idle" in self._host_status)
+        self._read_plugin_output()
         super()._clean_up()
 
-    def _kill_the_rest(self) -> None:
-        """What tasks have left is killed between their task_exit and the plugins' exit."""
-        if self._host.lives:
-            self.ending.kill(self._of_tasks())
-            self._order({"exit": True})
-            self._wait()
-        if self._unsaid:
-            self._last_words()
-        super()._kill_the_rest()
+    def _kill_remaining(self) -> None:
+        """Kill the tasks' leftover processes between the task_exit and exit hooks, then everything else."""
+        if self._host.is_alive:
+            self.terminator.kill(self._task_pids())
+            self._send_to_host({"exit": True})
+            self._wait_for_host()
+        if self._pending_output:
+            self._flush_pending_output()
+        super()._kill_remaining()
 
-    def _last_words(self) -> None:
-        """Of a step that has never opened its files."""
-        data, self._unsaid = self._unsaid, b""
+    def _flush_pending_output(self) -> None:
+        """Write buffered plugin output, as the user, for a step that never opened its output files."""
+        data, self._pending_output = self._pending_output, b""
 
         def write() -> None:
+            """Open the task's error file and write the buffered output to it."""
             null = os.open(os.devnull, os.O_RDWR)
-            own = self.tasks[0].plan
-            open_files(self.plan, own, (null, null if own["stderr"] not in (None, own["stdout"]) else -1, -1), "")
+            task_plan = self.tasks[0].plan
+            open_files(
+                self.plan,
+                task_plan,
+                (null, null if task_plan["stderr"] not in (None, task_plan["stdout"]) else -1, -1),
+                "",
+            )
             os.write(2, data)
 
-        until_s = time.monotonic() + _LAST_WORDS_S
+        deadline_s = time.monotonic() + _FLUSH_TIMEOUT_S
         with contextlib.suppress(OSError):
-            self.ending.epilog = beside_tasks.as_user(self.plan, self.cgroup, write)
-        while self.ending.epilog and time.monotonic() < until_s:
-            self._serve(200)
+            self.terminator.epilog_pid = beside_tasks.fork_as_user(self.plan, self.cgroup, write)
+        while self.terminator.epilog_pid and time.monotonic() < deadline_s:
+            self._run_once(200)
 
     def close(self) -> bool:
-        """As of any step."""
-        if self._speech >= 0:
-            os.close(self._speech)
-        if self._link is not None:
-            self._link.close()
+        """Close the channels to the plugin host and the step, and return whether this process can be reused."""
+        if self._output_fd >= 0:
+            os.close(self._output_fd)
+        if self._host_channel is not None:
+            self._host_channel.close()
         return super().close()
 
 
-class SrunStepWithPlugins(StepWithPlugins, SrunStep):
-    """A step of srun."""
+class SpankSrunStepd(SpankStepd, SrunStepd):
+    """The stepd of an srun step with SPANK plugins."""
 
-    def _failure(self) -> dict[str, Any]:
-        """srun is told no other way that its tasks are not launched."""
-        failure = super()._failure()
+    def _launch_failure(self) -> dict[str, Any]:
+        """Return the failure record with a nonzero `slurm_rc`, the only way srun learns of a failed launch."""
+        failure = super()._launch_failure()
         return failure | {"slurm_rc": failure["slurm_rc"] or ESLURMD_EXECVE_FAILED}
 
     def _launch_error(self) -> int:
-        self._hear_speech()
+        self._read_plugin_output()
         return super()._launch_error()
 
-    def _say(self, data: bytes = b"") -> None:
+    def _forward_plugin_output(self, data: bytes = b"") -> None:
         first = self.tasks[0].plan
         if first["stderr"] is not None:
-            super()._say(data)
+            super()._forward_plugin_output(data)
         elif data:
-            self.streams.say(data.decode(errors="replace").removesuffix("\n"), first["id"], 0)
+            self.streams.send_stderr_line(data.decode(errors="replace").removesuffix("\n"), first["id"], 0)

@@ -1,16 +1,24 @@
-"""Replacing code while it runs (OTP's code server, for Python modules).
+"""Hot code loading for Python modules, like OTP's code server. Start reading at `loading`.
 
-A module is not executed anew: it is compared with its successor statement by statement (`statements`), and only what
-changed is executed, in the module that everybody has imported (`loading`). Objects that others hold on to are changed
-in place, so that they need not be found: a function gets new code, a plain class new methods (`patching`). A process's
-class is another matter: it is swapped, and the process's `code_change` makes the new state of the old one.
+A module is not executed again in full. It is compared with its new version statement by statement (`statements`), and
+only the changes are executed in the existing module object (`loading`). Functions and plain classes are patched in
+place, so existing references stay valid (`patching`). An actor class is swapped instead, and its `code_change` migrates
+the state.
 
-Records, messages and enums cannot be replaced this way: values of the old kind are in flight and in the log, and an old
-enum member is not equal to its successor. A release that changes one is refused, and travels by rolling upgrade.
+Records, messages and enums cannot be replaced in this way. Old instances are in flight and in the log, and an old enum
+member does not equal its replacement. A release that changes one is refused and needs a rolling upgrade.
 """
 
-from flurm.otp.code.errors import CodeError, NotReplaceable
-from flurm.otp.code.loading import Load, Loader, Prepared
-from flurm.otp.code.statements import Difference, compare
+from flurm.otp.code.errors import CodeError, NotReplaceableError
+from flurm.otp.code.loading import AppliedChanges, Loader, PreparedChanges
+from flurm.otp.code.statements import ModuleDiff, diff_source
 
-__all__ = ["CodeError", "Difference", "Load", "Loader", "NotReplaceable", "Prepared", "compare"]
+__all__ = [
+    "AppliedChanges",
+    "CodeError",
+    "Loader",
+    "ModuleDiff",
+    "NotReplaceableError",
+    "PreparedChanges",
+    "diff_source",
+]

@@ -1,9 +1,9 @@
-"""What can be wrong with new code. Each text names the module, the thing in it, and what to do."""
+"""Errors of hot code loading. Each message names the module, the definition and the remedy."""
 
 
 class CodeError(Exception):
-    """The new code could not be loaded; the running code is as it was."""
+    """The new code could not be loaded. The running code is unchanged."""
 
 
-class NotReplaceable(CodeError):
-    """The new code is good, but cannot take the old code's place while that runs: it needs a rolling upgrade."""
+class NotReplaceableError(CodeError):
+    """The new code is valid but cannot be hot-loaded. It needs a rolling upgrade."""

@@ -1,8 +1,8 @@
-"""Loading new versions of modules into the ones that run, and taking them back.
+"""Loading of new source into running modules, with undo.
 
-`Loader.prepare` takes the sources of all modules of a release that changed, in any order, and looks for everything that
-can go wrong without touching anything. `carry_out` then executes what changed, modules before those that import them,
-and renews what other modules have imported by name. `Load.undo` puts every object back where and as it was.
+`Loader.prepare` takes the changed sources of a release, in any order, and validates them without side effects.
+`Loader.apply` then executes the changes in dependency order and rebinds the names that other modules have imported.
+`AppliedChanges.undo` restores every object.
 """
 
 from __future__ import annotations
@@ -19,250 +19,269 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from flurm.otp.code.errors import CodeError, NotReplaceable
+from flurm.otp.code.errors import CodeError, NotReplaceableError
 from flurm.otp.code.patching import Undo, patch_class, patch_function
-from flurm.otp.code.statements import CLASS, FUNCTION, Difference, Kind, compare, imported_names, imports
+from flurm.otp.code.statements import (
+    CLASS,
+    FUNCTION,
+    ModuleDiff,
+    StatementKind,
+    diff_source,
+    imported_modules,
+    imported_names,
+)
 
-__all__ = ["Load", "Loader", "Prepared"]
+__all__ = ["AppliedChanges", "Loader", "PreparedChanges"]
 
 _MISSING = object()
 
 
-class Step(NamedTuple):
-    """One module's change, ready to be executed."""
+class ModuleChange(NamedTuple):
+    """The compiled changes to one module, ready to be executed."""
 
     name: str
     path: Path
     source: str
-    difference: Difference
+    difference: ModuleDiff
     code: CodeType
 
 
-class Importer(NamedTuple):
-    """`module` holds as `name` what `changed` calls `theirs`."""
+class ImportBinding(NamedTuple):
+    """A `from source_module import source_name as name` binding in `module`."""
 
     module: str
     name: str
-    changed: str
-    theirs: str
+    source_module: str
+    source_name: str
 
 
-class Prepared(NamedTuple):
-    """New code that was compared and compiled, modules before those that import them."""
+class PreparedChanges(NamedTuple):
+    """Compiled module changes in dependency order, and the imported names to rebind afterwards."""
 
-    steps: tuple[Step, ...]
-    importers: tuple[Importer, ...]
+    steps: tuple[ModuleChange, ...]
+    bindings: tuple[ImportBinding, ...]
 
 
-class Load:
-    """New code that has been loaded: what it changed, and the way back."""
+class AppliedChanges:
+    """The record of a hot code load: the changed modules, the swapped classes and how to undo it."""
 
     def __init__(self) -> None:
-        self.changed: dict[str, Difference] = {}
+        self.changed: dict[str, ModuleDiff] = {}
         self.swapped: dict[type, type] = {}
-        """Old class of a process -> the class that takes its place."""
+        """Maps each old actor class to its replacement."""
         self._undo: list[Undo] = []
 
-    def did(self, undo: Undo) -> None:
-        """Remember how to take back what was just done."""
+    def add_undo(self, undo: Undo) -> None:
+        """Register a function that reverts the latest change."""
         self._undo.append(undo)
 
     def undo(self) -> None:
-        """Put everything back, the last change first."""
+        """Revert all changes in reverse order."""
         while self._undo:
             self._undo.pop()()
 
 
 class Loader:
-    """Knows the source that each module runs, whatever lies on disk by now.
+    """A hot code loader that tracks each module's running source, even if the file has changed.
 
-    `is_swapped(class)` says which classes are those of processes; `packages` are the top-level names whose modules may
-    be replaced.
+    `is_swapped(cls)` identifies actor classes. `packages` lists the top-level packages whose modules may be replaced.
     """
 
     def __init__(self, packages: Iterable[str], is_swapped: Callable[[type], bool]) -> None:
         self.packages = tuple(packages)
         self._is_swapped = is_swapped
         self._sources: dict[str, str | None] = {}
-        self._seen = 0
+        self._module_count = 0
 
-    def remember(self) -> None:
-        """Read the sources of all modules that are loaded; to be called when they are still what was loaded."""
-        if len(sys.modules) == self._seen:
+    def cache_sources(self) -> None:
+        """Cache the source of newly loaded modules. Call this before their files can change."""
+        if len(sys.modules) == self._module_count:
             return
-        self._seen = len(sys.modules)
+        self._module_count = len(sys.modules)
         for name, module in self.modules().items():
             if name not in self._sources:
-                self._sources[name] = _source_on_disk(module)
+                self._sources[name] = _read_source(module)
 
     def modules(self) -> dict[str, ModuleType]:
-        """The loaded modules that may be replaced."""
-        return {name: module for name, module in sys.modules.copy().items() if self._is_ours(name)}
+        """Return the loaded modules that may be replaced, by name."""
+        return {name: module for name, module in sys.modules.copy().items() if self._is_reloadable(name)}
 
     def source(self, name: str) -> str | None:
-        """The source that a loaded module runs; None for a module that is not loaded or has none."""
-        if name not in self._sources and name in sys.modules and self._is_ours(name):
-            self._sources[name] = _source_on_disk(sys.modules[name])
+        """Return a module's running source, or None if it is not loaded or has no source."""
+        if name not in self._sources and name in sys.modules and self._is_reloadable(name):
+            self._sources[name] = _read_source(sys.modules[name])
         return self._sources.get(name)
 
-    def load(self, sources: Mapping[str, tuple[Path, str]]) -> Load:
-        """`prepare` and `carry_out` in one."""
-        return self.carry_out(self.prepare(sources))
+    def load(self, sources: Mapping[str, tuple[Path, str]]) -> AppliedChanges:
+        """Prepare and apply new module sources in one call."""
+        return self.apply(self.prepare(sources))
 
-    def prepare(self, sources: Mapping[str, tuple[Path, str]], *, rollback: bool = False) -> Prepared:
-        """Compare and compile new sources, by module name; modules that are not loaded wait for their first import.
+    def prepare(self, sources: Mapping[str, tuple[Path, str]], *, rollback: bool = False) -> PreparedChanges:
+        """Compare and compile new sources, given by module name, without changing the running code.
 
-        This is what takes long, and nothing need be held for it. Raises CodeError for code that is wrong,
-        NotReplaceable for code that needs a rolling upgrade. Only a `rollback` may remove classes, because those
-        are the ones that the upgrade added.
+        This is the slow phase, and no process has to be suspended for it. Modules that are not loaded are left for
+        their first import. Only a `rollback` may remove classes, because those are the ones that the upgrade added.
+
+        Raises CodeError for invalid code, and NotReplaceableError for code that needs a rolling upgrade.
         """
-        differences = self._differences(sources)
+        differences = self._diff_sources(sources)
         for name, difference in differences.items():
-            self._check(name, difference)
+            self._check_records_unchanged(name, difference)
             if not rollback:
                 _check_classes_remain(name, difference)
         steps = []
-        for name in _in_order({name: sources[name][1] for name in differences}):
+        for name in _sort_by_imports({name: sources[name][1] for name in differences}):
             path, source = sources[name]
             code = compile(differences[name].execute, str(path), "exec", dont_inherit=True)
-            steps.append(Step(name, path, source, differences[name], code))
-        return Prepared(tuple(steps), tuple(self._importers(differences)))
+            steps.append(ModuleChange(name, path, source, differences[name], code))
+        return PreparedChanges(tuple(steps), tuple(self._find_import_bindings(differences)))
 
-    def carry_out(self, prepared: Prepared) -> Load:
-        """Make the change. Raises CodeError, and then nothing has changed."""
-        load = Load()
+    def apply(self, prepared: PreparedChanges) -> AppliedChanges:
+        """Apply prepared changes to the running modules. On failure, undo them and raise CodeError."""
+        load = AppliedChanges()
         try:
             for step in prepared.steps:
-                self._replace(step, load)
-            for importer in prepared.importers:
-                _renew(importer, load)
+                self._apply_module_change(step, load)
+            for binding in prepared.bindings:
+                _rebind_import(binding, load)
         except BaseException as error:
             load.undo()
             if isinstance(error, CodeError) or not isinstance(error, Exception):
                 raise
-            raise CodeError(f"{_place(error)}: {type(error).__name__}: {error}") from error
+            raise CodeError(f"{_error_location(error)}: {type(error).__name__}: {error}") from error
         load.changed = {step.name: step.difference for step in prepared.steps}
         return load
 
-    def _is_ours(self, name: str) -> bool:
+    def _is_reloadable(self, name: str) -> bool:
         return name.partition(".")[0] in self.packages
 
-    def _differences(self, sources: Mapping[str, tuple[Path, str]]) -> dict[str, Difference]:
-        found = {}
+    def _diff_sources(self, sources: Mapping[str, tuple[Path, str]]) -> dict[str, ModuleDiff]:
+        """Return the diff of each loaded module whose source has changed. Raises CodeError."""
+        differences = {}
         for name, (_, new) in sources.items():
-            if not self._is_ours(name):
+            if not self._is_reloadable(name):
                 raise CodeError(f"module {name} is not in any of the reloadable packages: {', '.join(self.packages)}")
             old = self.source(name)
             if old is None:
-                compare(name, "", new)  # not loaded yet: it only has to be Python
-            elif difference := compare(name, old, new):
-                found[name] = difference
-        return found
+                diff_source(name, "", new)  # The module is not loaded yet, so only check its syntax.
+            elif difference := diff_source(name, old, new):
+                differences[name] = difference
+        return differences
 
-    def _check(self, name: str, difference: Difference) -> None:
-        """Refuse what would leave values of an old kind behind."""
+    def _check_records_unchanged(self, name: str, difference: ModuleDiff) -> None:
+        """Raise NotReplaceableError if a record, message or enum changes, except an actor's private state."""
         module = sys.modules[name]
-        private = self._private_records(module)
-        for each, kind in difference.changed.items():
-            if kind != CLASS or each in private or not _is_data(vars(module).get(each)):
+        private = self._private_names(module)
+        for symbol, kind in difference.changed.items():
+            if kind != CLASS or symbol in private or not _is_record_class(vars(module).get(symbol)):
                 continue
-            raise NotReplaceable(
-                f"{name}.{each} is a record, message or enum that may already have instances: this change needs a "
+            raise NotReplaceableError(
+                f"{name}.{symbol} is a record, message or enum that may already have instances: this change needs a "
                 "rolling upgrade"
             )
 
-    def _private_records(self, module: ModuleType) -> set[str]:
-        """Records of a process's module that no other module imports: its state, which `code_change` converts."""
-        if not any(isinstance(value, type) and self._is_swapped(value) for value in _own(module).values()):
+    def _private_names(self, module: ModuleType) -> set[str]:
+        """Return the names in an actor's module that no other module imports.
+
+        Records among them are the actor's state, which `code_change` migrates. The set is empty if the module defines
+        no actor.
+        """
+        if not any(isinstance(value, type) and self._is_swapped(value) for value in _defined_in(module).values()):
             return set()
         shared = set()
         for name in self.modules():
             source = self.source(name)
             if name == module.__name__ or source is None or not _may_import(source, module.__name__):
                 continue
-            if module.__name__ in imports(source):
-                shared |= {each for each, _ in imported_names(source, module.__name__)}
+            if module.__name__ in imported_modules(source):
+                shared |= {symbol for symbol, _ in imported_names(source, module.__name__)}
                 shared |= _attributes_used(source, module.__name__)
         return set(vars(module)) - shared
 
-    def _replace(self, step: Step, load: Load) -> None:
+    def _apply_module_change(self, step: ModuleChange, load: AppliedChanges) -> None:
+        """Execute a module's changed statements in its namespace, and register the undo actions in `load`."""
         module, difference = sys.modules[step.name], step.difference
-        before = dict(vars(module))
+        old_namespace = dict(vars(module))
         old_source = self._sources[step.name]
 
         def undo() -> None:
+            """Restore the module's namespace and cached source."""
             vars(module).clear()
-            vars(module).update(before)
+            vars(module).update(old_namespace)
             self._sources[step.name] = old_source
 
-        load.did(undo)
+        load.add_undo(undo)
         linecache.checkcache(str(step.path))
-        exec(step.code, vars(module))  # noqa: S102 a module's own code
-        for each in difference.gone:
-            vars(module).pop(each, None)
-        for each, kind in difference.changed.items():
-            self._take_over(module, each, kind, before.get(each, _MISSING), load)
+        exec(step.code, vars(module))  # noqa: S102  # the module's own code
+        for name in difference.removed:
+            vars(module).pop(name, None)
+        for name, kind in difference.changed.items():
+            self._patch_or_swap(module, name, kind, old_namespace.get(name, _MISSING), load)
         module.__file__ = str(step.path)
         module.__spec__ = importlib.util.spec_from_file_location(step.name, step.path)
         self._sources[step.name] = step.source
 
-    def _take_over(self, module: ModuleType, name: str, kind: Kind, old: Any, load: Load) -> None:
-        """What others may hold on to becomes what it shall be, or is noted as swapped."""
+    def _patch_or_swap(
+        self, module: ModuleType, name: str, kind: StatementKind, old: Any, load: AppliedChanges
+    ) -> None:
+        """Patch a redefined function or class in place, or record an actor class as swapped."""
         new = vars(module).get(name)
         if old is _MISSING or old is new:
             return
         if isinstance(old, type) and isinstance(new, type):
             if self._is_swapped(old) and not old.__subclasses__():
                 load.swapped[old] = new
-            elif kind == CLASS and not _is_data(old):
-                load.did(patch_class(old, new))
+            elif kind == CLASS and not _is_record_class(old):
+                load.add_undo(patch_class(old, new))
                 setattr(module, name, old)
         elif kind == FUNCTION and isinstance(old, FunctionType) and isinstance(new, FunctionType):
-            load.did(patch_function(old, new))
+            load.add_undo(patch_function(old, new))
             setattr(module, name, old)
 
-    def _importers(self, differences: Mapping[str, Difference]) -> Iterator[Importer]:
-        """Who has imported something by name from a module that changes."""
+    def _find_import_bindings(self, differences: Mapping[str, ModuleDiff]) -> Iterator[ImportBinding]:
+        """Yield each name that a loaded module imports from a changed module."""
         for name in self.modules():
             source = self.source(name)
             if source is None or not any(_may_import(source, changed) for changed in differences):
                 continue
-            for changed in differences.keys() & imports(source):
-                for theirs, ours in imported_names(source, changed):
-                    yield Importer(name, ours, changed, theirs)
+            for changed in differences.keys() & imported_modules(source):
+                for source_name, local_name in imported_names(source, changed):
+                    yield ImportBinding(name, local_name, changed, source_name)
 
 
-def _check_classes_remain(name: str, difference: Difference) -> None:
-    """Raise NotReplaceable if the new source drops the definition of a class of the module.
+def _check_classes_remain(name: str, difference: ModuleDiff) -> None:
+    """Raise NotReplaceableError if the new source drops the definition of a class of the module.
 
     Classes are matched by module and name. A moved or renamed class would exist twice, and existing instances and
     lookup tables would keep the old one.
     """
-    defined = _own(sys.modules[name])
-    rebound = [each for each, kind in difference.changed.items() if kind != CLASS]
-    for each in (*difference.gone, *rebound):
-        if isinstance(defined.get(each), type):
-            raise NotReplaceable(
-                f"the new code removes, renames or moves the class {name}.{each}, which may have instances: "
+    defined = _defined_in(sys.modules[name])
+    rebound = [symbol for symbol, kind in difference.changed.items() if kind != CLASS]
+    for symbol in (*difference.removed, *rebound):
+        if isinstance(defined.get(symbol), type):
+            raise NotReplaceableError(
+                f"the new code removes, renames or moves the class {name}.{symbol}, which may have instances: "
                 "this change needs a rolling upgrade"
             )
 
 
 def _may_import(source: str, module: str) -> bool:
-    """Whether a look into the source is worth the time: it says the module's last name somewhere."""
+    """Return whether the source mentions the last part of a module's name, a cheap test before parsing."""
     return module.rpartition(".")[2] in source
 
 
-def _renew(importer: Importer, load: Load) -> None:
-    """Constants, decorated functions and swapped classes that another module has imported by name."""
-    module, fresh = sys.modules[importer.module], vars(sys.modules[importer.changed])
-    old = vars(module).get(importer.name, _MISSING)
-    if importer.theirs in fresh and old is not fresh[importer.theirs]:
-        load.did(_restorer(module, importer.name, old))
-        setattr(module, importer.name, fresh[importer.theirs])
+def _rebind_import(binding: ImportBinding, load: AppliedChanges) -> None:
+    """Point an imported name at its new object: a constant, a decorated function or a swapped class."""
+    module, namespace = sys.modules[binding.module], vars(sys.modules[binding.source_module])
+    old = vars(module).get(binding.name, _MISSING)
+    if binding.source_name in namespace and old is not namespace[binding.source_name]:
+        load.add_undo(_make_attribute_undo(module, binding.name, old))
+        setattr(module, binding.name, namespace[binding.source_name])
 
 
-def _restorer(module: ModuleType, name: str, value: Any) -> Undo:
+def _make_attribute_undo(module: ModuleType, name: str, value: Any) -> Undo:
+    """Return a function that resets a module attribute to `value`, or deletes it for `_MISSING`."""
+
     def undo() -> None:
         if value is _MISSING:
             vars(module).pop(name, None)
@@ -272,20 +291,22 @@ def _restorer(module: ModuleType, name: str, value: Any) -> Undo:
     return undo
 
 
-def _is_data(value: Any) -> bool:
-    """Whether this is a class whose instances are values that travel: records, messages, enums."""
+def _is_record_class(value: Any) -> bool:
+    """Return whether `value` is a struct, dataclass, enum or tuple class."""
     if not isinstance(value, type):
         return False
     return hasattr(value, "__struct_fields__") or is_dataclass(value) or issubclass(value, Enum | tuple)
 
 
-def _own(module: ModuleType) -> dict[str, Any]:
+def _defined_in(module: ModuleType) -> dict[str, Any]:
+    """Return the objects that a module defines rather than imports, by name."""
     return {
         name: value for name, value in vars(module).items() if getattr(value, "__module__", None) == module.__name__
     }
 
 
-def _source_on_disk(module: ModuleType) -> str | None:
+def _read_source(module: ModuleType) -> str | None:
+    """Read a module's source file. Return None if it has none or the file is unreadable."""
     path = getattr(module, "__file__", None)
     if path is None or not path.endswith(".py"):
         return None
@@ -296,7 +317,7 @@ def _source_on_disk(module: ModuleType) -> str | None:
 
 
 def _attributes_used(source: str, module: str) -> set[str]:
-    """Names that a source takes from a module that it imports as a whole: `m.Name`."""
+    """Return the attributes of `module` that the source accesses in the form `module.Name`."""
     tree = ast.parse(source)
     parent, _, last = module.rpartition(".")
     aliases = {module}
@@ -310,18 +331,19 @@ def _attributes_used(source: str, module: str) -> set[str]:
     }
 
 
-def _in_order(sources: Mapping[str, str]) -> list[str]:
-    """The modules, each after those of them that it imports."""
-    needs = {name: imports(source) & sources.keys() - {name} for name, source in sources.items()}
+def _sort_by_imports(sources: Mapping[str, str]) -> list[str]:
+    """Return the module names ordered so that each follows the modules that it imports."""
+    dependencies = {name: imported_modules(source) & sources.keys() - {name} for name, source in sources.items()}
     order: list[str] = []
     visiting: set[str] = set()
 
     def visit(name: str) -> None:
+        """Append a module to the order after its dependencies, ignoring cycles."""
         if name in order or name in visiting:
             return
         visiting.add(name)
-        for each in sorted(needs[name]):
-            visit(each)
+        for dependency in sorted(dependencies[name]):
+            visit(dependency)
         order.append(name)
 
     for name in sorted(sources):
@@ -329,11 +351,11 @@ def _in_order(sources: Mapping[str, str]) -> list[str]:
     return order
 
 
-def _place(error: BaseException) -> str:
-    """File and line, in the new code, at which executing it failed."""
+def _error_location(error: BaseException) -> str:
+    """Return the file and line of an exception's innermost frame, as text."""
     traceback = error.__traceback__
-    place = "the new code"
+    location = "the new code"
     while traceback is not None:
-        place = f"{traceback.tb_frame.f_code.co_filename}, line {traceback.tb_lineno}"
+        location = f"{traceback.tb_frame.f_code.co_filename}, line {traceback.tb_lineno}"
         traceback = traceback.tb_next
-    return place
+    return location

@@ -1,7 +1,7 @@
-"""Changing functions and classes in place, and back again.
+"""In-place patching of functions and classes, with undo.
 
-Whoever holds a function (a table, an `import from`, a closure) goes on holding the same object and finds the new code
-in it. The same for plain classes: their instances live on with the new methods. Each change returns how to undo it.
+A patched function keeps its identity, so references in tables, imports and closures run the new code. Existing
+instances of a patched class get the new methods. Each patch returns a function that reverts it.
 """
 
 from __future__ import annotations
@@ -11,51 +11,60 @@ from collections.abc import Callable
 from types import CellType, FunctionType
 from typing import Any
 
-from flurm.otp.code.errors import NotReplaceable
+from flurm.otp.code.errors import NotReplaceableError
 
 __all__ = ["Undo", "patch_class", "patch_function"]
 
 Undo = Callable[[], None]
-_FUNCTION_PARTS = ("__code__", "__defaults__", "__kwdefaults__", "__doc__", "__annotations__", "__dict__")
-_CLASS_OWN = frozenset({"__dict__", "__weakref__", "__module__", "__qualname__", "__slots__", "_abc_impl"})
+_FUNCTION_ATTRS = ("__code__", "__defaults__", "__kwdefaults__", "__doc__", "__annotations__", "__dict__")
+_UNPATCHED_CLASS_ATTRS = frozenset({"__dict__", "__weakref__", "__module__", "__qualname__", "__slots__", "_abc_impl"})
 
 
 def patch_function(old: FunctionType, new: FunctionType) -> Undo:
-    """Give `old` the code, defaults and documentation of `new`. Raises NotReplaceable for other closures."""
+    """Copy the code, defaults and documentation of `new` into `old`, and return an undo function.
+
+    Raises NotReplaceableError if the closure variables differ.
+    """
     if old.__code__.co_freevars != new.__code__.co_freevars:
-        raise NotReplaceable(f"cannot reload {old.__module__}.{old.__qualname__}: its closure variables have changed")
-    before = {part: getattr(old, part) for part in _FUNCTION_PARTS}
-    for part in _FUNCTION_PARTS:
-        setattr(old, part, getattr(new, part))
+        raise NotReplaceableError(
+            f"cannot reload {old.__module__}.{old.__qualname__}: its closure variables have changed"
+        )
+    before = {attr: getattr(old, attr) for attr in _FUNCTION_ATTRS}
+    for attr in _FUNCTION_ATTRS:
+        setattr(old, attr, getattr(new, attr))
 
     def undo() -> None:
-        for part, value in before.items():
-            setattr(old, part, value)
+        for attr, value in before.items():
+            setattr(old, attr, value)
 
     return undo
 
 
 def patch_class(old: type, new: type) -> Undo:
-    """Give `old` what `new` defines; its instances stay. Raises NotReplaceable where their layout changes."""
+    """Replace the attributes of class `old` with those of `new`, and return an undo function.
+
+    Existing instances stay valid. Raises NotReplaceableError if the bases or `__slots__` differ.
+    """
     name = f"{old.__module__}.{old.__qualname__}"
     if old.__bases__ != new.__bases__:
-        raise NotReplaceable(f"the base classes of {name} have changed: this change needs a rolling upgrade")
+        raise NotReplaceableError(f"the base classes of {name} have changed: this change needs a rolling upgrade")
     if getattr(old, "__slots__", None) != getattr(new, "__slots__", None):
-        raise NotReplaceable(f"the __slots__ of {name} have changed: this change needs a rolling upgrade")
+        raise NotReplaceableError(f"the __slots__ of {name} have changed: this change needs a rolling upgrade")
     slots = {key for key, value in vars(old).items() if inspect.ismemberdescriptor(value)}
-    before = {key: value for key, value in vars(old).items() if key not in _CLASS_OWN | slots}
-    after = {key: value for key, value in vars(new).items() if key not in _CLASS_OWN | slots}
-    _put(old, before, after)
+    before = {key: value for key, value in vars(old).items() if key not in _UNPATCHED_CLASS_ATTRS | slots}
+    after = {key: value for key, value in vars(new).items() if key not in _UNPATCHED_CLASS_ATTRS | slots}
+    _replace_attributes(old, before, after)
     for value in after.values():
-        _point_super_at(value, new, old)
+        _rebind_class_cell(value, new, old)
 
     def undo() -> None:
-        _put(old, after, before)
+        _replace_attributes(old, after, before)
 
     return undo
 
 
-def _put(target: type, before: dict[str, Any], after: dict[str, Any]) -> None:
+def _replace_attributes(target: type, before: dict[str, Any], after: dict[str, Any]) -> None:
+    """Change a class's attributes from `before` to `after`, deleting those that `after` lacks."""
     for key in before.keys() - after.keys():
         delattr(target, key)
     for key, value in after.items():
@@ -63,20 +72,23 @@ def _put(target: type, before: dict[str, Any], after: dict[str, Any]) -> None:
             setattr(target, key, value)
 
 
-def _point_super_at(value: Any, new: type, old: type) -> None:
-    """A method that says `super()` has its class in a cell; it shall be the one that instances have."""
+def _rebind_class_cell(value: Any, new: type, old: type) -> None:
+    """Point a method's `__class__` cell at `old`, so that `super()` works for existing instances."""
     functions = [value] if isinstance(value, FunctionType) else []
     if isinstance(value, classmethod | staticmethod) and isinstance(value.__func__, FunctionType):
         functions.append(value.__func__)
     elif isinstance(value, property):
-        functions += [each for each in (value.fget, value.fset, value.fdel) if isinstance(each, FunctionType)]
+        functions += [
+            accessor for accessor in (value.fget, value.fset, value.fdel) if isinstance(accessor, FunctionType)
+        ]
     for function in functions:
         for cell in function.__closure__ or ():
-            if isinstance(cell, CellType) and _content(cell) is new:
+            if isinstance(cell, CellType) and _cell_contents(cell) is new:
                 cell.cell_contents = old
 
 
-def _content(cell: CellType) -> Any:
+def _cell_contents(cell: CellType) -> Any:
+    """Return the value of a closure cell, or None if it is empty."""
     try:
         return cell.cell_contents
     except ValueError:

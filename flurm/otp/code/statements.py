@@ -1,7 +1,7 @@
-"""Two versions of a module's source, compared: which top-level statements are new, changed, gone.
+"""Comparison of two versions of a module by top-level statement.
 
-Statements are known by the names that they bind. Text that does not matter (comments, layout) does
-not count as a change. Imports are always executed, statements that bind nothing when they are new.
+Statements are identified by the names that they bind. Comments and formatting do not count as changes. Imports are
+always executed. Other statements that bind no name are executed only if they are new.
 """
 
 from __future__ import annotations
@@ -13,51 +13,68 @@ import msgspec
 
 from flurm.otp.code.errors import CodeError
 
-__all__ = ["Difference", "Kind", "compare", "imported_names", "imports", "kind_of"]
+__all__ = ["ModuleDiff", "StatementKind", "classify_statement", "diff_source", "imported_modules", "imported_names"]
 
-Kind = str
+StatementKind = str
 FUNCTION, CLASS, VALUE, IMPORT, ACTION = "function", "class", "value", "import", "action"
 
 
-class Difference(msgspec.Struct, frozen=True):
-    """What a new version of a module changes. `execute` is the code that makes the change, in order."""
+class ModuleDiff(msgspec.Struct, frozen=True):
+    """The changes in a new version of a module. `execute` holds the statements to run, in order."""
 
     execute: ast.Module
-    changed: dict[str, Kind]
-    """Names that are bound anew, and what kind of statement binds them."""
-    gone: tuple[str, ...] = ()
-    acts: bool = False
-    """Whether there are new statements that bind nothing: imports, registrations, checks."""
+    changed: dict[str, StatementKind]
+    """The names that are added or redefined, with the kind of statement that binds each."""
+    removed: tuple[str, ...] = ()
+    has_side_effects: bool = False
+    """Whether there are new statements that define no name, such as imports, registrations or checks."""
 
     def __bool__(self) -> bool:
-        return bool(self.changed or self.gone or self.acts)
+        return bool(self.changed or self.removed or self.has_side_effects)
 
 
-def compare(module: str, old: str, new: str) -> Difference:
-    """What has to be executed to make module `old` into `new`. Raises CodeError where `new` is no Python."""
-    before, after = dict(_keyed(_parse(module, old))), dict(_keyed(_parse(module, new)))
-    fresh = {key for key, statement in after.items() if key not in before or _dump(before[key]) != _dump(statement)}
-    _add_derived(after, fresh)
-    execute = [each for key, each in after.items() if key in fresh or kind_of(each) == IMPORT]
-    changed = {name: kind_of(after[key]) for key in after if key in fresh for name in _bound(after[key])}
-    gone = _names(before) - _names(after)
-    acts = any(not _bound(after[key]) for key in fresh)
-    return Difference(ast.Module(execute, []), changed, tuple(sorted(gone)), acts)
+def diff_source(module: str, old: str, new: str) -> ModuleDiff:
+    """Return the changes that turn a module's `old` source into `new`. Raises CodeError on bad syntax."""
+    before, after = dict(_keyed_statements(_parse(module, old))), dict(_keyed_statements(_parse(module, new)))
+    changed_keys = {
+        key for key, statement in after.items() if key not in before or _dump_ast(before[key]) != _dump_ast(statement)
+    }
+    _add_dependent_values(after, changed_keys)
+    execute = [
+        statement for key, statement in after.items() if key in changed_keys or classify_statement(statement) == IMPORT
+    ]
+    changed = {
+        name: classify_statement(after[key])
+        for key in after
+        if key in changed_keys
+        for name in _bound_names(after[key])
+    }
+    removed = _all_bound_names(before) - _all_bound_names(after)
+    has_side_effects = any(not _bound_names(after[key]) for key in changed_keys)
+    return ModuleDiff(ast.Module(execute, []), changed, tuple(sorted(removed)), has_side_effects)
 
 
-def _add_derived(statements: dict[str, ast.stmt], fresh: set[str]) -> None:
-    """A value that is made of one that changes is made anew: a table of constants, of decorated functions."""
-    stale = {name for key in fresh if kind_of(statements[key]) == VALUE for name in _bound(statements[key])}
+def _add_dependent_values(statements: dict[str, ast.stmt], changed_keys: set[str]) -> None:
+    """Add to `changed_keys` the values that are computed from a changed value.
+
+    Examples are tables of constants or of decorated functions.
+    """
+    stale = {
+        name
+        for key in changed_keys
+        if classify_statement(statements[key]) == VALUE
+        for name in _bound_names(statements[key])
+    }
     for key, statement in statements.items():
-        if key in fresh or kind_of(statement) != VALUE:
+        if key in changed_keys or classify_statement(statement) != VALUE:
             continue
         if stale & {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}:
-            fresh.add(key)
-            stale.update(_bound(statement))
+            changed_keys.add(key)
+            stale.update(_bound_names(statement))
 
 
-def kind_of(statement: ast.stmt) -> Kind:
-    """What a top-level statement is."""
+def classify_statement(statement: ast.stmt) -> StatementKind:
+    """Return the kind of a top-level statement. A decorated function counts as a value."""
     match statement:
         case ast.FunctionDef(decorator_list=[]) | ast.AsyncFunctionDef(decorator_list=[]):
             return FUNCTION
@@ -70,20 +87,20 @@ def kind_of(statement: ast.stmt) -> Kind:
     return ACTION
 
 
-def imports(source: str) -> set[str]:
-    """Names of the modules that a source imports anywhere, `from a import b` as both `a` and `a.b`."""
-    found: set[str] = set()
+def imported_modules(source: str) -> set[str]:
+    """Return the modules that a source imports anywhere. `from a import b` gives both `a` and `a.b`."""
+    modules: set[str] = set()
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
-            found.update(alias.name for alias in node.names)
+            modules.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-            found.add(node.module)
-            found.update(f"{node.module}.{alias.name}" for alias in node.names)
-    return found
+            modules.add(node.module)
+            modules.update(f"{node.module}.{alias.name}" for alias in node.names)
+    return modules
 
 
 def imported_names(source: str, module: str) -> Iterator[tuple[str, str]]:
-    """(name in `module`, name here) for each `from module import name` at the top of a source."""
+    """Yield `(original name, local name)` for each top-level `from module import name` in a source."""
     for node in ast.parse(source).body:
         if isinstance(node, ast.ImportFrom) and node.module == module and not node.level:
             for alias in node.names:
@@ -99,20 +116,24 @@ def _parse(module: str, source: str) -> ast.Module:
         raise CodeError(f"{module}: {error}") from error
 
 
-def _keyed(tree: ast.Module) -> Iterator[tuple[str, ast.stmt]]:
-    """Each statement under the names that it binds, others under their text; the second of a kind under a number."""
+def _keyed_statements(tree: ast.Module) -> Iterator[tuple[str, ast.stmt]]:
+    """Yield `(key, statement)` for each top-level statement.
+
+    The key is the bound names, or the AST dump if there are none. Repeated keys get a numeric suffix.
+    """
     seen: dict[str, int] = {}
     for statement in tree.body:
-        key = ",".join(_bound(statement)) or _dump(statement)
-        times = seen[key] = seen.get(key, 0) + 1
-        yield key if times == 1 else f"{key} #{times}", statement
+        key = ",".join(_bound_names(statement)) or _dump_ast(statement)
+        count = seen[key] = seen.get(key, 0) + 1
+        yield key if count == 1 else f"{key} #{count}", statement
 
 
-def _names(statements: dict[str, ast.stmt]) -> set[str]:
-    return {name for statement in statements.values() for name in _bound(statement)}
+def _all_bound_names(statements: dict[str, ast.stmt]) -> set[str]:
+    return {name for statement in statements.values() for name in _bound_names(statement)}
 
 
-def _bound(statement: ast.stmt) -> list[str]:
+def _bound_names(statement: ast.stmt) -> list[str]:
+    """Return the names that a function definition, class definition or assignment binds."""
     match statement:
         case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
             return [name]
@@ -123,5 +144,5 @@ def _bound(statement: ast.stmt) -> list[str]:
     return []
 
 
-def _dump(statement: ast.stmt) -> str:
+def _dump_ast(statement: ast.stmt) -> str:
     return ast.dump(statement, annotate_fields=False)

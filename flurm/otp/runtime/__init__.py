@@ -1,1 +1,4 @@
-"""The runtimes: a thread per process (`threads`), a shared thread (`dispatcher`) and virtual time (`sim`)."""
+"""The actor runtimes: a thread per process (`threads`), a shared thread (`dispatcher`), virtual time (`sim`).
+
+Start with `process` (the message loop) and `system` (names, messaging and spawning), which all runtimes share.
+"""

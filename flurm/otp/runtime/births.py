@@ -1,7 +1,7 @@
-"""Births that wait: nobody is born between two versions of the code.
+"""A barrier that keeps processes from starting in the middle of a hot upgrade.
 
-While an upgrade has the old code's place taken but may yet go back, whoever starts a process (a supervisor whose child
-has just crashed, say) waits, and then starts the code that has stayed.
+While new code is loaded but may still be rolled back, a spawn (such as a supervisor's restart of a crashed child)
+blocks. It then starts whichever version remains.
 """
 
 from __future__ import annotations
@@ -9,28 +9,28 @@ from __future__ import annotations
 from typing import Any
 
 
-class Births:
-    """Mixed into System."""
+class SpawnBarrierMixin:
+    """The `System` methods that block and unblock process spawns during a hot upgrade."""
 
     lock: Any
-    _births: Any
-    """An event that has happened while processes may be born; another one whenever they had to wait."""
+    _spawns_allowed: Any
+    """An event that is set while spawns are allowed. Blocking spawns replaces it with a new event."""
 
     def new_event(self) -> Any:
-        """See System."""
+        """Create an unset event. Implemented by the runtime."""
         raise NotImplementedError
 
-    def hold_births(self) -> None:
-        """Have whoever starts a process wait from now on."""
+    def block_spawns(self) -> None:
+        """Make new process spawns wait until `allow_spawns` is called."""
         with self.lock:
-            if self._births.is_set():
-                self._births = self.new_event()
+            if self._spawns_allowed.is_set():
+                self._spawns_allowed = self.new_event()
 
-    def allow_births(self) -> None:
-        """Let processes be born again."""
-        self._births.set()
+    def allow_spawns(self) -> None:
+        """Let waiting and future process spawns proceed."""
+        self._spawns_allowed.set()
 
     @property
-    def births_held(self) -> bool:
-        """Whether starts wait."""
-        return not self._births.is_set()
+    def spawns_blocked(self) -> bool:
+        """Whether process spawns are currently blocked."""
+        return not self._spawns_allowed.is_set()

@@ -1,7 +1,8 @@
-"""What `sys` asks of a process: look at it, hold it, trace it, change its code, end it, between two of its messages.
+"""The process side of `sys` requests: inspect, suspend, trace, change code and terminate.
 
-A request comes through the lane, ahead of whatever waits in the inbox, and is served whether the process is suspended
-or not. `Debugging` exists only while somebody traces: a process without it pays one look at an attribute per message.
+Requests arrive in the signal queue, ahead of the inbox. They are served between two messages, even while the process is
+suspended. A `DebugState` exists only while a debug option is enabled, so other processes pay one attribute check per
+message.
 """
 
 from __future__ import annotations
@@ -24,21 +25,21 @@ DONE = "done"
 
 
 class CallbackFailed(OtpError):
-    """A function of the process's own module, or one given to `replace_state`, raised; the process goes on."""
+    """A callback or `replace_state` function raised during a debug request. The process keeps running."""
 
 
 class NotSuspended(OtpError):
-    """Code is changed in suspended processes only."""
+    """A code change was requested for a process that is not suspended."""
 
 
 class Downgrade(msgspec.Struct, frozen=True):
-    """`old_vsn` of a `code_change` that goes back: the version that the state is to be made for."""
+    """The `old_vsn` that `code_change` gets in a rollback. `vsn` is the version to migrate to."""
 
     vsn: Any
 
 
 class Status(msgspec.Struct, frozen=True):
-    """What `get_status` tells of a process. `state` is as the module's `format_status` shows it."""
+    """A process's status as returned by `get_status`. `state` is filtered by `format_status`."""
 
     pid: Pid
     name: str | None
@@ -53,7 +54,7 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class Statistics(msgspec.Struct, frozen=True):
-    """Messages since `start_s`, of the system's clock for intervals."""
+    """A process's message counts since `start_s`, which is on the system's monotonic clock."""
 
     start_s: float
     current_s: float
@@ -61,30 +62,30 @@ class Statistics(msgspec.Struct, frozen=True):
     messages_out: int
 
 
-class Debugging:
-    """What is traced of one process."""
+class DebugState:
+    """The tracing, logging, statistics and hooks that are enabled for one process."""
 
     def __init__(self) -> None:
         self.trace = False
         self.file: Any = None
         self.log: deque[Any] | None = None
         self.counts: list[Any] | None = None  # [start_s, in, out]
-        self.installed: dict[Any, tuple[Callable[[Any, Any, Any], Any], Any]] = {}
+        self.hooks: dict[Any, tuple[Callable[[Any, Any, Any], Any], Any]] = {}
 
     @property
     def active(self) -> tuple[str, ...]:
-        """The options in use, by sys's names."""
-        named = {
+        """The names of the enabled debug options, as in OTP's `sys`."""
+        options = {
             "trace": self.trace,
             "log": self.log is not None,
             "log_to_file": self.file is not None,
             "statistics": self.counts is not None,
-            "install": bool(self.installed),
+            "install": bool(self.hooks),
         }
-        return tuple(name for name, used in named.items() if used)
+        return tuple(name for name, enabled in options.items() if enabled)
 
-    def note(self, process: Any, event: tuple[Any, ...]) -> None:
-        """Tell everybody who wants to know of an event."""
+    def record(self, process: Any, event: tuple[Any, ...]) -> None:
+        """Pass a debug event to each enabled counter, log and hook."""
         if self.counts is not None and event[0] in ("in", "out"):
             self.counts[1 if event[0] == "in" else 2] += 1
         if self.log is not None:
@@ -94,11 +95,13 @@ class Debugging:
         if self.file is not None:
             self.file.write(f"{process!r} {event!r}\n")
             self.file.flush()
-        for name, (function, state) in list(self.installed.items()):
-            self._tell(name, function, state, event, process)
+        for name, (function, state) in list(self.hooks.items()):
+            self._run_hook(name, function, state, event, process)
 
-    def _tell(self, name: Any, function: Callable[[Any, Any, Any], Any], state: Any, event: Any, process: Any) -> None:
-        """A function that says `done`, or fails, is taken out, as in OTP."""
+    def _run_hook(
+        self, name: Any, function: Callable[[Any, Any, Any], Any], state: Any, event: Any, process: Any
+    ) -> None:
+        """Call a debug hook and save its new state. As in OTP, remove it if it returns DONE or raises."""
         try:
             state = function(state, event, repr(process))
         except Exception:
@@ -107,19 +110,19 @@ class Debugging:
             )
             state = DONE
         if isinstance(state, str) and state == DONE:
-            self.installed.pop(name, None)
+            self.hooks.pop(name, None)
         else:
-            self.installed[name] = (function, state)
+            self.hooks[name] = (function, state)
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the trace file, if one is open."""
         if self.file is not None:
             self.file.close()
             self.file = None
 
 
-class SysRequests:
-    """Serves `sys` requests; mixed into Process."""
+class SysRequestsMixin:
+    """The `Process` methods that serve `sys` requests. `_sys_KIND` handles the request named KIND."""
 
     pid: Pid
     name: str | None
@@ -130,27 +133,27 @@ class SysRequests:
     handled: int
     mailbox: Any
     status: Any
-    debug: Debugging | None
+    debug: DebugState | None
     system: Any
 
-    def take_request(self, kind: str, sender: Any, payload: Any) -> None:
-        """Carry out one request and answer it; failures are answers too, an exception as the value."""
+    def handle_sys_request(self, kind: str, sender: Any, payload: Any) -> None:
+        """Execute one `sys` request and reply with its result, or with the exception if it fails."""
         if kind == "terminate":
             sender.reply(None)
             raise ProcessExit(payload)
         try:
-            answer = getattr(self, f"_sys_{kind}")(payload)
+            reply = getattr(self, f"_sys_{kind}")(payload)
         except Exception as error:
-            answer = error if isinstance(error, OtpError) else CallbackFailed(f"{kind}: {Crash.of(error)}")
-        sender.reply(answer)
+            reply = error if isinstance(error, OtpError) else CallbackFailed(f"{kind}: {Crash.of(error)}")
+        sender.reply(reply)
 
-    def note(self, event: tuple[Any, ...]) -> None:
-        """An event for whoever traces."""
+    def trace_event(self, event: tuple[Any, ...]) -> None:
+        """Record a debug event if debugging is enabled for the process."""
         if self.debug is not None:
-            self.debug.note(self, event)
+            self.debug.record(self, event)
 
-    def _note_arrival(self, kind: int, message: Any, sender: Any) -> None:
-        self.note(("in", _KINDS[kind], message, sender.pid if sender is not None else None))
+    def _trace_incoming(self, kind: int, message: Any, sender: Any) -> None:
+        self.trace_event(("in", _KINDS[kind], message, sender.pid if sender is not None else None))
 
     def _sys_get_state(self, _payload: Any) -> Any:
         return self.module.system_get_state(self.state)
@@ -167,7 +170,7 @@ class SysRequests:
             module=self.module.module_name(),
             status=self.status,
             parent=repr(self.parent) if self.parent is not None else None,
-            state=self.module.shown(self.state),
+            state=self.module.safe_format_status(self.state),
             mailbox=self.mailbox,
             handled=self.handled,
             debug=debug.active if debug is not None else (),
@@ -181,38 +184,42 @@ class SysRequests:
         self.suspended = False
 
     def _sys_statistics(self, command: Any) -> Any:
+        """Return the message counts for the command `"get"`. Otherwise enable or disable counting."""
         now_s = self.system.monotonic_s()
         if command == "get":
             counts = self.debug.counts if self.debug is not None else None
             return Statistics(counts[0], now_s, counts[1], counts[2]) if counts is not None else None
-        self._debugging().counts = [now_s, 0, 0] if command else None
-        return self._tidy()
+        self._ensure_debug_state().counts = [now_s, 0, 0] if command else None
+        return self._drop_unused_debug_state()
 
     def _sys_trace(self, on: bool) -> None:
-        self._debugging().trace = on
-        self._tidy()
+        self._ensure_debug_state().trace = on
+        self._drop_unused_debug_state()
 
     def _sys_log(self, command: Any) -> Any:
+        """Return the event log for the command `"get"`. Otherwise set its size, where 0 disables it."""
         if command == "get":
             return list(self.debug.log or ()) if self.debug is not None else []
-        debug = self._debugging()
+        debug = self._ensure_debug_state()
         debug.log = deque(debug.log or (), maxlen=command) if command else None
-        return self._tidy()
+        return self._drop_unused_debug_state()
 
     def _sys_log_to_file(self, path: Any) -> None:
-        debug = self._debugging()
+        debug = self._ensure_debug_state()
         debug.close()
         if path:
-            debug.file = open(path, "a", opener=_for_its_owner)  # noqa: SIM115 closed by the request that ends it
-        self._tidy()
+            debug.file = open(path, "a", opener=_open_private)  # noqa: SIM115  # closed by a later request
+        self._drop_unused_debug_state()
 
     def _sys_install(self, payload: tuple[Any, Callable[[Any, Any, Any], Any], Any]) -> None:
+        """Install a debug hook from `(name, function, state)`, unless the name is already in use."""
         name, function, state = payload
-        self._debugging().installed.setdefault(name, (function, state))
+        self._ensure_debug_state().hooks.setdefault(name, (function, state))
 
     def _sys_remove(self, name: Any) -> None:
-        self._debugging().installed.pop(name, None)
-        self._tidy()
+        """Remove the named debug hook."""
+        self._ensure_debug_state().hooks.pop(name, None)
+        self._drop_unused_debug_state()
 
     def _sys_no_debug(self, _payload: Any) -> None:
         if self.debug is not None:
@@ -220,7 +227,10 @@ class SysRequests:
             self.debug = None
 
     def _sys_change_code(self, payload: tuple[Any, Any, Any]) -> None:
-        """Let the newer of both modules turn the state over; nothing is changed where it raises."""
+        """Migrate the state with the newer class's `code_change`, then switch to the target class.
+
+        Nothing changes if `code_change` raises.
+        """
         if not self.suspended:
             raise NotSuspended(f"cannot upgrade the code of a running actor: {self!r} is not suspended")
         start, old_vsn, extra = payload
@@ -228,18 +238,18 @@ class SysRequests:
         newer = self.module if isinstance(old_vsn, Downgrade) else module
         state = newer.system_code_change(old_vsn, self.state, extra)
         self.module, self.state = module, state
-        self.note(("code_change", old_vsn))
+        self.trace_event(("code_change", old_vsn))
 
-    def _debugging(self) -> Debugging:
+    def _ensure_debug_state(self) -> DebugState:
         if self.debug is None:
-            self.debug = Debugging()
+            self.debug = DebugState()
         return self.debug
 
-    def _tidy(self) -> None:
+    def _drop_unused_debug_state(self) -> None:
         if self.debug is not None and not self.debug.active:
             self.debug = None
 
 
-def _for_its_owner(path: str, flags: int) -> int:
-    """Messages may hold what not everybody on this host may read."""
+def _open_private(path: str, flags: int) -> int:
+    """Open a file, creating it with mode 0600 because traced messages may be confidential."""
     return os.open(path, flags, 0o600)

@@ -1,9 +1,9 @@
-"""The runtime of the controller: processes that talk much with each other share one thread, as on a scheduler of BEAM.
+"""The controller's runtime, in which busy processes share one thread, as on a BEAM scheduler.
 
-A *dispatched* process is a pykka actor with the same loop as all others (process.py), but no thread of its own. A
-message puts it in line (turns.py); in its turn it handles what waits, and pauses. It may do all that a process on a
-thread may: where it waits for another one, or takes long, it keeps the thread that it is on and the others go on with
-another. That costs what threads cost, so processes that mostly wait or compute are better not dispatched.
+A *dispatched* process is a pykka actor with the usual message loop (process.py) but no thread of its own. A message
+puts it on the run queue (run_queue.py). In its turn, it handles its queued messages and then yields. It may do anything
+that a threaded process may: if it blocks or runs for long, it keeps the current thread and the run queue moves to
+another. That is as expensive as using threads, so processes that mostly wait or compute should not be dispatched.
 """
 
 from __future__ import annotations
@@ -19,119 +19,128 @@ from flurm.otp.messages import Pid
 from flurm.otp.runtime.process import PAUSE, TIMED_OUT, WAKE, Process
 from flurm.otp.runtime.sender import Sender
 from flurm.otp.runtime.system import Target
-from flurm.otp.runtime.threads import System, ThreadProcess, running
+from flurm.otp.runtime.threads import System, ThreadProcess, thread_state
 from flurm.otp.runtime.timers import Timers
-from flurm.otp.runtime.turns import Turns
-from flurm.threads import step_aside
+from flurm.otp.runtime.turns import RunQueue
+from flurm.threads import hand_off_dispatcher
 
 __all__ = ["Dispatcher"]
 
-MESSAGES_A_TURN: Final = 32
+MAX_MESSAGES_PER_TURN: Final = 32
 
 
 class _Inbox:
-    """Messages of a dispatched process; has what `Process` uses of a SimpleQueue, and never waits."""
+    """The non-blocking mailbox of a dispatched process, with the SimpleQueue methods that it needs."""
 
     def __init__(self) -> None:
         self._items: deque[Any] = deque()
         self.qsize = self._items.__len__
-        self.left = 0
-        """How many more it gives in this turn."""
-        self.claim = threading.Lock()
-        """Held while its process is in line or has its turn."""
-        self.claim.acquire()  # by whoever will start the process
-        self.get_in_line: Callable[[], None]
+        self.budget = 0
+        """The number of messages that may still be handled in this turn."""
+        self.scheduled = threading.Lock()
+        """Held while the process is on the run queue or running."""
+        self.scheduled.acquire()  # On behalf of the caller that will start the process.
+        self.schedule: Callable[[], None]
 
     def put(self, item: Any) -> None:
+        """Queue a message, and schedule the process unless it is already scheduled."""
         self._items.append(item)
-        if self.claim.acquire(False):
-            self.get_in_line()
+        if self.scheduled.acquire(False):
+            self.schedule()
 
     def get(self) -> Any:
-        if not (self._items and self.left):
+        """Return the next message, or PAUSE if the inbox is empty or this turn's budget is spent."""
+        if not (self._items and self.budget):
             return PAUSE
-        self.left -= 1
+        self.budget -= 1
         return self._items.popleft()
 
     def empty(self) -> bool:
         return not self._items
 
     def end_turn(self) -> None:
-        self.claim.release()
-        if self._items and self.claim.acquire(False):
-            self.get_in_line()
+        """End the process's turn, and schedule it again if messages remain."""
+        self.scheduled.release()
+        if self._items and self.scheduled.acquire(False):
+            self.schedule()
 
 
 class DispatchedProcess(ThreadProcess):
-    """A process that runs by turns."""
+    """A process that runs on the dispatcher's shared thread."""
 
     actor_inbox: Any
     cpu_s: float = 0.0
 
-    def __init__(self, turns: Turns, alarms: Timers, *args: Any) -> None:
+    def __init__(self, run_queue: RunQueue, alarms: Timers, *args: Any) -> None:
         super().__init__(*args)
 
         self._alarms = alarms
         self._alarm_s = 0.0
-        add, turn = turns.add_first if self.module.urgent else turns.add, self._turn
-        self.actor_inbox.get_in_line = lambda: add(turn)
+        add, turn = run_queue.add_first if self.module.urgent else run_queue.add, self._run_turn
+        self.actor_inbox.schedule = lambda: add(turn)
 
     @staticmethod
     def _create_actor_inbox() -> Any:
         return _Inbox()
 
     def _start_actor_loop(self) -> None:
-        self.actor_inbox.get_in_line()
+        self.actor_inbox.schedule()
 
-    def _turn(self) -> None:
+    def _run_turn(self) -> None:
+        """Handle one batch of messages on the current thread, after running `init` on the first turn."""
         thread: Any = threading.current_thread()
         inbox = self.actor_inbox
-        inbox.left = MESSAGES_A_TURN
-        running.process = thread.process = self
-        began_s = time.thread_time()
+        inbox.budget = MAX_MESSAGES_PER_TURN
+        thread_state.process = thread.process = self
+        start_cpu_s = time.thread_time()
         try:
             if self.starting:
-                step_aside()  # `init` may read files, and call others
-                self._live()
+                hand_off_dispatcher()  # `init` may read files and call other processes.
+                self._init_and_run()
             else:
-                self._go_on()
+                self._run_loop()
         finally:
-            self.cpu_s += time.thread_time() - began_s
-            running.process = thread.process = None
+            self.cpu_s += time.thread_time() - start_cpu_s
+            thread_state.process = thread.process = None
         if not self.exited:
             inbox.end_turn()
             return
-        inbox.left = -1  # no end; the claim is kept, so that it never has another turn
-        self._forget_messages()
+        inbox.budget = -1  # Unlimited, for draining. `scheduled` stays held, so the process never runs again.
+        self._release_memory()
 
     def _get_before_deadline(self) -> Any:
-        """One alarm serves all deadlines that lie behind it: most are called off long before they come."""
+        """Return the next message, TIMED_OUT after the deadline, or PAUSE with a wake-up timer set."""
         if not self.actor_inbox.empty():
             return self.actor_inbox.get()
         deadline_s, now_s = self._deadline_s or 0, time.monotonic()
         if deadline_s <= now_s:
             return TIMED_OUT
+        # Reuse a timer that fires before the deadline, because most deadlines are cancelled early.
         if not now_s < self._alarm_s <= deadline_s:
             self._alarm_s = deadline_s
             self._alarms.send_after(deadline_s - now_s, self, WAKE)
         return PAUSE
 
 
-def _wants_it(module: GenServer) -> bool:
+def _is_dispatched(module: GenServer) -> bool:
     return module.dispatched
 
 
 class Dispatcher(System[E]):
-    """Runs by turns the processes that `dispatches` picks, by default those whose class says `dispatched`; all others
-    on threads. `turns` takes other work too, and watches files."""
+    """An actor system that runs selected processes on one shared thread, and the rest on their own.
 
-    def __init__(self, env: E | None = None, dispatches: Callable[[GenServer], bool] = _wants_it) -> None:
+    `dispatches` selects the processes, by default those whose class sets `dispatched`. `turns` is the run queue, which
+    also accepts other work and watches file descriptors.
+    """
+
+    def __init__(self, env: E | None = None, dispatches: Callable[[GenServer], bool] = _is_dispatched) -> None:
         super().__init__(env)
-        self.turns = Turns()
+        self.turns = RunQueue()
         self._dispatches = dispatches
         self._timers = Timers(self._deliver)
 
     def _deliver(self, target: Any, message: Any) -> None:
+        """Deliver an expired timer's message, or wake a dispatched process to check its deadline."""
         if message is WAKE:
             target.put(WAKE)
         else:
@@ -140,7 +149,7 @@ class Dispatcher(System[E]):
     def new_process(
         self, module: GenServer, args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
-        """See SystemCore."""
+        """Create a dispatched process if `dispatches` selects the module, otherwise a threaded one."""
         if not self._dispatches(module):
             return super().new_process(module, args, pid, name, parent)
         return DispatchedProcess(self.turns, self._timers, self, module, args, pid, name, parent)
@@ -153,21 +162,21 @@ class Dispatcher(System[E]):
         parent: Process | None,
         timeout_s: float = INFINITE_S,
     ) -> Process | None:
-        """See SystemCore."""
-        step_aside()
+        """Start a process and wait for its `init`, after handing the run queue to another thread."""
+        hand_off_dispatcher()
         return super().launch(start, args, name, parent, timeout_s)
 
     def await_exit(self, process: Process, timeout_s: float | None = None) -> bool:
-        """See SystemCore."""
-        step_aside()
+        """Hand the run queue to another thread and wait for a process to exit. Return False on timeout."""
+        hand_off_dispatcher()
         return super().await_exit(process, timeout_s)
 
-    def _wait(self, sender: Sender, caller: Process | None, target: Target, timeout_s: float) -> Any:
-        step_aside()
-        return super()._wait(sender, caller, target, timeout_s)
+    def _await_reply(self, sender: Sender, caller: Process | None, target: Target, timeout_s: float) -> Any:
+        hand_off_dispatcher()
+        return super()._await_reply(sender, caller, target, timeout_s)
 
     def stop(self, reason: Any = "shutdown", timeout_s: float = 60.0) -> None:
-        """See SystemCore."""
+        """Stop all processes, then close the run queue."""
         super().stop(reason, timeout_s)
         if self._stopped:
             self.turns.close()

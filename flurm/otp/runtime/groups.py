@@ -1,7 +1,7 @@
-"""Process groups (`pg` of OTP): named sets of processes that come and go.
+"""Named process groups, like OTP's `pg`.
 
-A process may join a group several times and is a member until it has left as often, or has exited. Who monitors a
-group is told of every change. Under the system's lock: nothing here is on the path of a message.
+A process may join a group several times. It remains a member until it has left as many times or has exited. A group's
+monitors are notified of every change. Changes take the system lock, which message delivery does not need.
 """
 
 from __future__ import annotations
@@ -13,48 +13,48 @@ from flurm.otp.messages import GroupChanged, MonitorRef, Pid
 from flurm.otp.ports import ProcessPort
 
 
-class Groups:
-    """Mixed into System."""
+class GroupsMixin:
+    """The `System` methods that manage process groups."""
 
     lock: Any
     _groups: dict[Any, list[Pid]]
     _group_monitors: dict[Any, dict[MonitorRef, ProcessPort]]
 
     def find(self, target: str | Pid) -> ProcessPort | None:
-        """See System."""
+        """Return the live process with this name or pid, or None. Implemented by the system."""
         raise NotImplementedError
 
     def join(self, group: Any, *pids: Pid) -> None:
-        """Make processes members of `group`. Raises NoProcess."""
+        """Add processes to `group`. Raises NoProcess if one does not exist."""
         with self.lock:
             for pid in pids:
                 if self.find(pid) is None:
                     raise NoProcess(pid)
             self._groups.setdefault(group, []).extend(pids)
-        self._tell(group, "join", pids)
+        self._notify_group_monitors(group, "join", pids)
 
     def leave(self, group: Any, *pids: Pid) -> bool:
-        """Take each of `pids` out of `group` once; False where none was in it."""
+        """Remove one membership of each pid from `group`. Return False if none was a member."""
         with self.lock:
             members = self._groups.get(group, [])
-            left = tuple(pid for pid in pids if pid in members)
-            for pid in left:
+            removed = tuple(pid for pid in pids if pid in members)
+            for pid in removed:
                 members.remove(pid)
             if not members:
                 self._groups.pop(group, None)
-        self._tell(group, "leave", left)
-        return bool(left)
+        self._notify_group_monitors(group, "leave", removed)
+        return bool(removed)
 
     def members(self, group: Any) -> list[Pid]:
-        """Who is in it, in the order of joining; a process is in it as often as it joined."""
+        """Return a group's members in join order, with one entry per join."""
         return list(self._groups.get(group, ()))
 
     def which_groups(self) -> list[Any]:
-        """All groups that have members."""
+        """Return all groups that have members."""
         return list(self._groups)
 
     def monitor_group(self, watcher: ProcessPort, group: Any) -> tuple[MonitorRef, list[Pid]]:
-        """Have `watcher` told of changes by `GroupChanged`; returns who is in the group now."""
+        """Subscribe `watcher` to `GroupChanged`. Return the monitor reference and the current members."""
         ref = MonitorRef(group, None)
         with self.lock:
             watcher.ensure_alive()
@@ -62,7 +62,7 @@ class Groups:
             return ref, self.members(group)
 
     def demonitor_group(self, ref: MonitorRef) -> None:
-        """Take a group's monitor back."""
+        """Cancel a group monitor."""
         with self.lock:
             watchers = self._group_monitors.get(ref.target, {})
             watchers.pop(ref, None)
@@ -70,19 +70,19 @@ class Groups:
                 self._group_monitors.pop(ref.target, None)
 
     def leave_all(self, process: Any) -> None:
-        """A process has exited: it leaves every group and watches none. The runtime's own."""
+        """Remove an exited process from all groups and cancel its group monitors. Internal to the runtime."""
         if not self._groups and not self._group_monitors:
             return
         for group in self.which_groups():
-            times = self.members(group).count(process.pid)
-            for _ in range(times):
+            join_count = self.members(group).count(process.pid)
+            for _ in range(join_count):
                 self.leave(group, process.pid)
         for watchers in list(self._group_monitors.values()):
             for ref, watcher in list(watchers.items()):
                 if watcher is process:
                     self.demonitor_group(ref)
 
-    def _tell(self, group: Any, kind: str, pids: tuple[Pid, ...]) -> None:
+    def _notify_group_monitors(self, group: Any, kind: str, pids: tuple[Pid, ...]) -> None:
         if not pids:
             return
         for ref, watcher in list(self._group_monitors.get(group, {}).items()):

@@ -1,16 +1,16 @@
-"""One process: OTP's loop over a mailbox, whatever runs it.
+"""The OTP message loop of one process, shared by all runtimes.
 
-Everything a process does is here, once; how it waits is not. A runtime gives it an inbox (`put`, `get`, `qsize`,
-`empty`), an event `actor_stopped`, and something that runs `_live`: a thread (threads.py), a turn of the dispatcher
-(dispatcher.py) or a greenlet of the simulator (sim.py). The names are pykka's, whose actor the first two are.
+A runtime decides only how the process waits. It supplies an inbox (`put`, `get`, `qsize`, `empty`) and an
+`actor_stopped` event, and runs `_init_and_run` on a thread (threads.py), in a dispatcher turn (dispatcher.py) or in a
+greenlet (sim.py). The attribute names come from pykka, on which the first two are built.
 
-- The inbox holds `(kind, message, sender)`. Ahead of it is the *lane*, a deque for exit signals and `sys` requests; a
-  `WAKE` in the inbox makes an idle process look at it. An inbox that does not wait gives `PAUSE`, and `_go_on` goes on.
-- `init` runs in the process itself and its result goes to the starter through `started`.
-- Every way out of the loop ends in `finish`, once: the name is given up, then waiting callers learn of the death, then
-  links and monitors do.
-- `kill` runs `finish` from outside. A thread cannot be stopped; it finds itself `exited`: whatever it tries through the
-  runtime raises `ProcessExit`, what it returns is dropped, and its loop ends.
+The inbox holds `(kind, message, sender)` tuples. Exit signals and `sys` requests go into the `signals` queue, which has
+priority, and a `WAKE` in the inbox makes an idle process check it. A non-blocking inbox returns `PAUSE`, and
+`_run_loop` resumes the process later. `init` runs in the process itself and reports to the starter through `started`.
+
+Every exit goes through `finish` once, which releases the name and notifies links, waiting callers and monitors. `kill`
+calls `finish` from outside. A thread cannot be stopped, so it is only marked `exited`: its runtime calls raise
+`ProcessExit`, its handler's result is dropped, and its loop ends.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import flurm.otp.reports as reports
-from flurm.otp.errors import Crash, ProcessExit, is_orderly
+from flurm.otp.errors import Crash, ProcessExit, is_normal_exit
 from flurm.otp.gen_server import GenServer
 from flurm.otp.messages import NO_REPLY, TIMEOUT, Exit, Ignore, MonitorRef, NoReply, Ok, Pid, Reply, Stop, StopInit
 from flurm.otp.ports import SystemPort
-from flurm.otp.runtime.debugging import Debugging, SysRequests
-from flurm.otp.runtime.sender import ANSWERED, DOWN, EXITING, Sender
+from flurm.otp.runtime.debugging import DebugState, SysRequestsMixin
+from flurm.otp.runtime.sender import DOWN, EXITING, REPLIED, Sender
 
 CALL: Final = 0
 CAST: Final = 1
@@ -37,16 +37,16 @@ WAKE: Final = (-1, None, None)
 PAUSE: Final = (-2, None, None)
 TIMED_OUT: Final = (INFO, TIMEOUT, None)
 IGNORED: Final = ("ignored",)
-WATCH_EVERY: Final = 1024  # messages between two looks at the length of the own mailbox; a power of two
+MAILBOX_CHECK_INTERVAL: Final = 1024  # In messages. Must be a power of two.
 
 
-class Process(SysRequests):
-    """A running GenServer: its inbox, its state, its links."""
+class Process(SysRequestsMixin):
+    """A running GenServer with its inbox, state, links and monitors."""
 
     actor_inbox: Any
     actor_stopped: Any
     cpu_s: float | None = None
-    """Processor time that it has used; None where that is its thread's to know."""
+    """The CPU time used, or None if the process has its own thread, which accounts for it."""
 
     def __init__(
         self,
@@ -76,21 +76,21 @@ class Process(SysRequests):
         self.links: dict[Process, None] = {}
         self.monitors: dict[MonitorRef, Process] = {}
         self.watching: dict[MonitorRef, None] = {}
-        self.lane: deque[tuple[Any, ...]] = deque()
+        self.signals: deque[tuple[Any, ...]] = deque()
         self.waiting: Sender | None = None
         self.exiting: Any = None
-        self.debug: Debugging | None = None
+        self.debug: DebugState | None = None
         self.last_message: Any = None
         self.max_mailbox = module.max_mailbox
         self.coalesced = module.coalesced
-        self._newest: dict[tuple[int, type], Any] = {}
-        self._coalescing = threading.Lock()
-        self._held: deque[tuple[int, Any, Any]] = deque()
+        self._coalesced_messages: dict[tuple[int, type], Any] = {}
+        self._coalesce_lock = threading.Lock()
+        self._deferred: deque[tuple[int, Any, Any]] = deque()
         self._deadline_s: float | None = None
         module.system, module.name, module.pid, module._process = system, name, pid, self
 
     def run(self) -> None:
-        """Have `_live` run, beside the caller. The runtime's own."""
+        """Start running the process concurrently with the caller. Implemented by each runtime."""
         raise NotImplementedError
 
     def __repr__(self) -> str:
@@ -98,53 +98,53 @@ class Process(SysRequests):
 
     @property
     def mailbox(self) -> int:
-        """How many messages wait."""
-        return self.actor_inbox.qsize() + len(self._held)
+        """The number of queued messages."""
+        return self.actor_inbox.qsize() + len(self._deferred)
 
     @property
     def label(self) -> str:
-        """Its name, or what it runs and its pid; its thread is called so."""
+        """The registered name, or else the class name and pid. Also used as the thread name."""
         return self.name or f"{type(self.module).__name__} {self.pid}"
 
     @property
     def status(self) -> str:
-        """`starting`, `running`, `suspended` or `exited`."""
+        """The lifecycle status: `starting`, `running`, `suspended` or `exited`."""
         if self.exited:
             return "exited"
         return "starting" if self.starting else "suspended" if self.suspended else "running"
 
     @property
     def ancestors(self) -> list[Process]:
-        """Its parent, its parent's parent, and so on."""
-        found: list[Process] = []
-        above = self.parent
-        while above is not None:
-            found.append(above)
-            above = above.parent
-        return found
+        """The chain of parent processes, nearest first."""
+        ancestors: list[Process] = []
+        ancestor = self.parent
+        while ancestor is not None:
+            ancestors.append(ancestor)
+            ancestor = ancestor.parent
+        return ancestors
 
     def put_info(self, message: Any) -> None:
-        """Have `message` arrive in `handle_info`."""
+        """Queue a message for `handle_info`."""
         self.actor_inbox.put((INFO, message, None))
 
     def put_coalesced(self, kind: int, message: Any) -> None:
-        """Queue a message of a type that collapses: where one waits already, the two become one."""
+        """Queue a message, or merge it with a queued message of the same kind and type."""
         key = (kind, type(message))
-        with self._coalescing:
-            if key in self._newest:
-                self._newest[key] = self.module.coalesce(self._newest[key], message)
+        with self._coalesce_lock:
+            if key in self._coalesced_messages:
+                self._coalesced_messages[key] = self.module.coalesce(self._coalesced_messages[key], message)
                 self.collapsed += 1
                 return
-            self._newest[key] = message
+            self._coalesced_messages[key] = message
         self.actor_inbox.put((COALESCED, key, None))
 
     def put_signal(self, *signal: Any) -> None:
-        """Put a signal into the lane ahead of the inbox."""
-        self.lane.append(signal)
+        """Queue a signal, which is handled ahead of ordinary messages, and wake the process."""
+        self.signals.append(signal)
         self.actor_inbox.put(WAKE)
 
     def put_exit(self, pid: Pid | None, reason: Any, from_parent: bool = False) -> None:
-        """Deliver an exit signal. It ends a wait in a call too, unless the process traps exits."""
+        """Deliver an exit signal. Unless exits are trapped, an abnormal one also interrupts a blocked call."""
         if not self.trapping and reason != "normal":
             self.exiting = (reason,)
         self.put_signal("exit", pid, reason, from_parent)
@@ -153,37 +153,38 @@ class Process(SysRequests):
             waiting.settle(EXITING, reason)
 
     def ensure_alive(self) -> None:
-        """Raise ProcessExit where this process has been killed."""
+        """Raise ProcessExit if this process has been killed."""
         if self.exited:
             raise ProcessExit(self.reason)
 
-    def finish(self, reason: Any, tell_parent: bool = True) -> bool:
-        """End of this process, from within or from a killer: only the first time counts.
+    def finish(self, reason: Any, notify_parent: bool = True) -> bool:
+        """Mark the process as exited, release its name, and notify its links, callers and monitors.
 
-        Returns whether this was the first time. The parent is told under the lock, which whoever asks a supervisor
-        waits for: who finds this process dead and starts it again comes after the supervisor, which has done so.
+        The process itself or its killer calls this. Return False, with no effect, if it had already exited.
         """
         with self.system.lock:
             if self.exited:
                 return False
             self.reason = reason
             self.exited = True
-            self.system.forget(self)
+            self.system.unregister_process(self)
             links, self.links = self.links, {}
             monitors, self.monitors = self.monitors, {}
-            for other in links:
-                other.links.pop(self, None)
+            for linked in links:
+                linked.links.pop(self, None)
             for ref in self.watching:
                 self.system.drop_monitor(ref)
-            if self.parent in links and tell_parent:
+            # Notify the parent under the lock, which supervisor calls wait for. A caller that sees this exit and
+            # requests a restart is then served after the supervisor's own restart.
+            if self.parent in links and notify_parent:
                 self.parent.put_exit(self.pid, reason)
         waiting = self.waiting
         if waiting is not None:
             waiting.settle(EXITING, reason)
         self.system.leave_all(self)
-        for other in links:
-            if other is not self.parent:
-                other.put_exit(self.pid, reason, from_parent=other.parent is self)
+        for linked in links:
+            if linked is not self.parent:
+                linked.put_exit(self.pid, reason, from_parent=linked.parent is self)
         while self.pending:
             try:
                 self.pending.popitem()[0].settle(DOWN, reason)
@@ -196,15 +197,17 @@ class Process(SysRequests):
         self.started.settle(DOWN, reason)
         return True
 
-    def _live(self) -> None:
-        first = self._initialise()
-        if first is not None:
-            self._go_on(first)
+    def _init_and_run(self) -> None:
+        """Run `init` and, if it succeeds, the message loop."""
+        init_result = self._initialise()
+        if init_result is not None:
+            self._run_loop(init_result)
 
-    def _go_on(self, first: Ok | None = None) -> None:
+    def _run_loop(self, init_result: Ok | None = None) -> None:
+        """Run the message loop until it pauses, and terminate the process if it stops or crashes."""
         try:
-            if first is not None:
-                self._after(first)
+            if init_result is not None:
+                self._apply_timeout_and_continue(init_result)
             self._serve()
         except ProcessExit as stop:
             reason = stop.reason
@@ -212,19 +215,19 @@ class Process(SysRequests):
             reason = Crash.of(error)
         else:
             return
-        self._end(reason)
+        self._terminate(reason)
 
-    def _forget_messages(self) -> None:
-        """Let go of what a dead process holds."""
+    def _release_memory(self) -> None:
+        """Drop the state and queued messages of an exited process."""
         self.state = None
         self.last_message = None
-        self._held.clear()
-        self._newest.clear()
+        self._deferred.clear()
+        self._coalesced_messages.clear()
         while not self.actor_inbox.empty():
             self.actor_inbox.get()
 
     def _initialise(self) -> Ok | None:
-        """Run `init` and tell the starter how it went; None where the process shall not live."""
+        """Run `init` and report the result to the starter. Return None if it failed or returned Ignore."""
         try:
             result = self.module.init(self.args)
             match result:
@@ -233,14 +236,14 @@ class Process(SysRequests):
                     self.started_s = self.system.monotonic_s()
                     self.starting = False
                     self.system.emit("started", self)
-                    self.started.settle(ANSWERED, self.pid)
+                    self.started.settle(REPLIED, self.pid)
                     return result
                 case Ignore():
                     reason: Any = IGNORED
                 case StopInit():
                     reason = result.reason
-                    if not result.silent and not is_orderly(reason) and not isinstance(reason, Crash):
-                        reports.crash(self, reason)
+                    if not result.silent and not is_normal_exit(reason) and not isinstance(reason, Crash):
+                        reports.log_crash(self, reason)
                 case _:
                     raise TypeError(f"the actor's init returned {result!r}, expected Ok, StopInit or Ignore")
         except ProcessExit as stop:
@@ -248,12 +251,12 @@ class Process(SysRequests):
         except BaseException as error:
             reason = Crash.of(error)
             if not self.exited:
-                reports.crash(self, reason)
-        self.finish(reason, tell_parent=False)
+                reports.log_crash(self, reason)
+        self.finish(reason, notify_parent=False)
         return None
 
-    def _end(self, reason: Any, last_words: Callable[[], None] | None = None) -> None:
-        """Run `terminate`, report and finish, unless killed."""
+    def _terminate(self, reason: Any, before_finish: Callable[[], None] | None = None) -> None:
+        """Run the `terminate` callback, log an abnormal exit and finish. Do nothing if already killed."""
         if self.exited:
             return
         self.exiting = None
@@ -263,24 +266,24 @@ class Process(SysRequests):
             reason = stop.reason
         except BaseException as error:
             reason = Crash.of(error)
-        if not self.exited and not is_orderly(reason):
-            reports.terminated(self, reason)
-            reports.crash(self, reason)
-        if last_words is not None:
-            last_words()
+        if not self.exited and not is_normal_exit(reason):
+            reports.log_termination(self, reason)
+            reports.log_crash(self, reason)
+        if before_finish is not None:
+            before_finish()
         self.finish(reason)
 
     def _serve(self) -> None:
-        """Handle messages until told to stop, by ProcessExit, until killed, or until the inbox says `PAUSE`."""
-        inbox, lane, held = self.actor_inbox, self.lane, self._held
+        """Handle signals and messages until ProcessExit, a kill, or `PAUSE` from the inbox."""
+        inbox, signals, deferred = self.actor_inbox, self.signals, self._deferred
         item: Any = WAKE
         try:
             while not self.exited:
-                if lane:
-                    self._take_signal(*lane.popleft())
+                if signals:
+                    self._handle_signal(*signals.popleft())
                     continue
-                if held and not self.suspended:
-                    item = held.popleft()
+                if deferred and not self.suspended:
+                    item = deferred.popleft()
                 elif self._deadline_s is None or self.suspended:
                     item = inbox.get()
                 else:
@@ -290,11 +293,11 @@ class Process(SysRequests):
                 if item is WAKE:
                     continue
                 if self.suspended:
-                    held.append(item)
+                    deferred.append(item)
                     continue
                 self.handled += 1
-                if not self.handled & (WATCH_EVERY - 1):
-                    self.watch_mailbox()
+                if not self.handled & (MAILBOX_CHECK_INTERVAL - 1):
+                    self.check_overload()
                 self._deadline_s = None
                 self._dispatch(item)
         except BaseException:
@@ -302,12 +305,13 @@ class Process(SysRequests):
             raise
 
     def _dispatch(self, item: Any) -> None:
+        """Pass one inbox item to the matching handler and apply the result."""
         try:
             kind, message, sender = item
-        except TypeError:  # an envelope, from somebody who holds the pykka reference
+        except TypeError:  # A pykka envelope, sent through the actor's pykka reference.
             kind, message, sender = INFO, item.message, None
         if self.debug is not None:
-            self._note_arrival(kind, message, sender)
+            self._trace_incoming(kind, message, sender)
         if kind == CALL:
             result: Any = self.module.handle_call(message, sender, self.state)
         elif kind == CAST:
@@ -316,82 +320,89 @@ class Process(SysRequests):
             result = self.module.handle_info(message, self.state)
         else:
             result = self._handle_coalesced(message)
-        self._apply(result, sender)
+        self._apply_result(result, sender)
 
     def _handle_coalesced(self, key: tuple[int, type]) -> Any:
-        with self._coalescing:
-            message = self._newest.pop(key)
+        with self._coalesce_lock:
+            message = self._coalesced_messages.pop(key)
         handle = self.module.handle_cast if key[0] == CAST else self.module.handle_info
         return handle(message, self.state)
 
-    def _apply(self, result: Any, sender: Sender | None) -> None:
-        shape = type(result)
-        if shape is Reply and sender is not None:
+    def _apply_result(self, result: Any, sender: Sender | None) -> None:
+        """Store a handler's new state, then reply, stop or continue as its result requests."""
+        result_type = type(result)
+        if result_type is Reply and sender is not None:
             self.state = result.state
             if self.debug is not None:
-                self.note(("out", result.value, sender.pid))
+                self.trace_event(("out", result.value, sender.pid))
             sender.reply(result.value)
-        elif shape is NoReply:
+        elif result_type is NoReply:
             self.state = result.state
-        elif shape is Stop:
+        elif result_type is Stop:
             self._stop_with(result, sender)
         else:
             raise TypeError(f"{type(self.module).__name__}: bad return value {result!r} from an actor callback")
         if result.timeout_s is not None or result.continue_ is not None:
-            self._after(result)
+            self._apply_timeout_and_continue(result)
 
     def _stop_with(self, result: Stop, sender: Sender | None) -> None:
-        """Stop as a handler asked to; the reply goes out after `terminate`, as OTP does it."""
+        """Exit as a handler requested. As in OTP, the reply is sent after `terminate`."""
         self.state = result.state
         if sender is None or result.reply is NO_REPLY:
             raise ProcessExit(result.reason)
-        self._end(result.reason, lambda: sender.reply(result.reply))
+        self._terminate(result.reason, lambda: sender.reply(result.reply))
         raise ProcessExit(result.reason)
 
-    def _after(self, result: Any) -> None:
-        """Arm the timeout, run the continuation."""
+    def _apply_timeout_and_continue(self, result: Any) -> None:
+        """Set the idle deadline and run `handle_continue`, if a handler's result requests them."""
         if result.timeout_s is not None:
             self._deadline_s = self.system.monotonic_s() + result.timeout_s
         if result.continue_ is not None:
             if self.debug is not None:
-                self.note(("continue", result.continue_))
-            self._apply(self.module.handle_continue(result.continue_, self.state), None)
+                self.trace_event(("continue", result.continue_))
+            self._apply_result(self.module.handle_continue(result.continue_, self.state), None)
 
     def _get_before_deadline(self) -> Any:
+        """Wait for the next inbox item. Return TIMED_OUT if the idle deadline passes first."""
         wait_s = (self._deadline_s or 0) - self.system.monotonic_s()
         try:
             return self.actor_inbox.get(timeout=max(wait_s, 0))
         except queue.Empty:
             return TIMED_OUT
 
-    def _take_signal(self, kind: str, *args: Any) -> None:
+    def _handle_signal(self, kind: str, *args: Any) -> None:
+        """Handle an exit signal, an injected crash or a `sys` request."""
         if kind == "exit":
-            self._take_exit(*args)
+            self._handle_exit_signal(*args)
         elif kind == "crash":
             raise args[0]
         else:
-            self.take_request(kind, *args)
+            self.handle_sys_request(kind, *args)
 
-    def _take_exit(self, pid: Pid | None, reason: Any, from_parent: bool) -> None:
+    def _handle_exit_signal(self, pid: Pid | None, reason: Any, from_parent: bool) -> None:
+        """Exit on an abnormal exit signal, or deliver it as an `Exit` message if exits are trapped.
+
+        A process that traps exits still exits on a signal from its parent.
+        """
         if from_parent if self.trapping else reason != "normal":
             raise ProcessExit(reason)
         if not self.trapping:
             return
         message = (INFO, Exit(pid, reason), None)
         if self.suspended:
-            self._held.append(message)
+            self._deferred.append(message)
             return
         self.handled += 1
         self._deadline_s = None
         self._dispatch(message)
 
-    def watch_mailbox(self) -> None:
-        """Tell the observers when the mailbox has grown beyond its bound, and when it is well below it again."""
-        waiting = self.mailbox
-        if self.overloaded and waiting <= self.max_mailbox // 2:
+    def check_overload(self) -> None:
+        """Notify observers when the mailbox exceeds its limit, and when it has shrunk to half the limit."""
+        queued = self.mailbox
+        if self.overloaded and queued <= self.max_mailbox // 2:
             self.overloaded = False
             self.system.emit("relieved", self)
-        elif not self.overloaded and waiting > self.max_mailbox:
+        elif not self.overloaded and queued > self.max_mailbox:
             self.overloaded = True
-            reports.overloaded(self, waiting)
-            self.system.emit("overloaded", self, waiting)
+            reports.log_overload(self, queued)
+            self.system.emit("overloaded", self, queued)

@@ -1,8 +1,8 @@
-"""Links and monitors: who is told when a process exits.
+"""Links and monitors, which notify other processes when a process exits.
 
-A link is mutual and kills, unless its other end traps exits; a monitor is one-sided and sends one `Down`. Both sides of
-each are kept, so that the end of either process takes the entry away. All under the system's lock: none of this is on
-the path of a message.
+A link is mutual and propagates the exit, unless the other process traps exits. A monitor is one-way and sends one
+`Down` message. Both are recorded at both ends, so that the exit of either process removes the entry. Changes take the
+system lock, which message delivery does not need.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from flurm.otp.messages import Down, MonitorRef, Pid
 from flurm.otp.ports import ProcessPort
 
 
-class Relations:
-    """Mixed into System."""
+class LinksMixin:
+    """The `System` methods that manage links and monitors."""
 
     lock: Any
     monitored: dict[MonitorRef, Any]
 
     def find(self, target: str | Pid) -> ProcessPort | None:
-        """See System."""
+        """Return the live process with this name or pid, or None. Implemented by the system."""
         raise NotImplementedError
 
     def monitor(self, watcher: ProcessPort, target: str | Pid) -> MonitorRef:
-        """Have `watcher` told, once, when `target` exits; at once where it is not there."""
+        """Send `watcher` one `Down` message when `target` exits, or immediately if it does not exist."""
         with self.lock:
             watcher.ensure_alive()
             process = self.find(target)
@@ -38,19 +38,22 @@ class Relations:
         return ref
 
     def demonitor(self, ref: MonitorRef) -> None:
-        """Take a monitor back."""
+        """Cancel a monitor."""
         with self.lock:
             watcher = self.drop_monitor(ref)
             if watcher is not None:
                 watcher.watching.pop(ref, None)
 
     def drop_monitor(self, ref: MonitorRef) -> ProcessPort | None:
-        """Forget a monitor on the side of its target; returns the watcher. The runtime's own, under the lock."""
+        """Remove a monitor from its target and return the watcher, if any.
+
+        Internal to the runtime. The caller must hold the system lock.
+        """
         process = self.monitored.pop(ref, None)
         return process.monitors.pop(ref, None) if process is not None else None
 
     def send_down(self, watcher: ProcessPort, ref: MonitorRef, reason: Any) -> None:
-        """Tell a watcher, unless it has taken the monitor back; the runtime's own."""
+        """Send `Down` to a watcher, unless it has cancelled the monitor. Internal to the runtime."""
         with self.lock:
             if self.monitored.pop(ref, None) is None:
                 return
@@ -58,7 +61,7 @@ class Relations:
         watcher.put_info(Down(ref, ref.target, ref.pid, reason))
 
     def link(self, process: ProcessPort, target: str | Pid) -> None:
-        """Link `process` and `target`; an exit signal `noproc` where there is no target."""
+        """Link two processes. If `target` does not exist, send `process` a `noproc` exit signal."""
         with self.lock:
             process.ensure_alive()
             other = self.find(target)
@@ -69,7 +72,7 @@ class Relations:
         process.put_exit(target if isinstance(target, Pid) else None, "noproc")
 
     def unlink(self, process: ProcessPort, target: str | Pid) -> None:
-        """Take a link back."""
+        """Remove the link between two processes."""
         with self.lock:
             other = self.find(target)
             if other is not None:

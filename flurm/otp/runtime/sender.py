@@ -1,8 +1,8 @@
-"""One answer that somebody waits for, settled at most once.
+"""One-shot results that callers wait on.
 
-`Outcome` is a lock held until the first `settle`; later ones are ignored. No lock guards the box: `list.append` is
-atomic, and whoever appends first has won. That makes "the answer", "the callee died", "the caller must exit" and "the
-callee was killed" race safely without a mutex per message.
+An `Outcome` holds a lock until the first `settle` and ignores later results. The result list needs no lock of its own,
+because `list.append` is atomic and the first entry wins. A reply, the callee's exit or kill, and an exit signal to the
+caller can therefore race safely without a mutex per message.
 """
 
 from __future__ import annotations
@@ -13,40 +13,40 @@ from typing import Any, Final
 from flurm.otp.messages import Pid, Response, ResponseDown
 from flurm.otp.ports import ProcessPort
 
-ANSWERED: Final = 0
+REPLIED: Final = 0
 DOWN: Final = 1
 EXITING: Final = 2
 
 
 class Outcome:
-    """A box for one (kind, value); the first to settle it wins."""
+    """A one-shot future for a `(kind, value)` pair. The first call to `settle` wins."""
 
-    __slots__ = ("_box", "_lock")
+    __slots__ = ("_lock", "_results")
 
     def __init__(self) -> None:
         self._lock: Any = _thread.allocate_lock()
         self._lock.acquire()
-        self._box: list[tuple[int, Any]] = []
+        self._results: list[tuple[int, Any]] = []
 
     def settle(self, kind: int, value: Any) -> None:
-        """Put the outcome, unless there is one."""
-        self._box.append((kind, value))
+        """Set the result and wake the waiter, unless a result is already set."""
+        self._results.append((kind, value))
         try:
             self._lock.release()
-        except RuntimeError:  # settled before
+        except RuntimeError:  # Already settled.
             pass
 
     def wait(self, timeout_s: float) -> tuple[int, Any] | None:
-        """The outcome, or None when it does not come in time. Infinity waits for good."""
+        """Wait for `(kind, value)`, or return None on timeout. The timeout may be infinite."""
         if timeout_s == float("inf"):
             self._lock.acquire()
         elif not self._lock.acquire(timeout=max(timeout_s, 0)):
             return None
-        return self._box[0]
+        return self._results[0]
 
 
 class Sender(Outcome):
-    """Whoever waits for the answer to a call. Answer with `system.reply(sender, value)` from any thread."""
+    """The reply handle of a pending call. Reply from any thread with `system.reply(sender, value)`."""
 
     __slots__ = ("callee", "pid")
 
@@ -56,13 +56,13 @@ class Sender(Outcome):
         self.pid = pid
 
     def reply(self, value: Any) -> None:
-        """Hand the answer to the caller."""
+        """Deliver the reply to the caller."""
         self.callee.pending.pop(self, None)
-        self.settle(ANSWERED, value)
+        self.settle(REPLIED, value)
 
 
-class Requester(Sender):
-    """A process that asked with `send_request`: the outcome goes to its inbox."""
+class AsyncSender(Sender):
+    """The reply handle for `send_request`, which delivers the result to the requester's inbox."""
 
     __slots__ = ("process", "tag")
 
@@ -72,9 +72,9 @@ class Requester(Sender):
         self.tag = tag
 
     def settle(self, kind: int, value: Any) -> None:
-        """Send the outcome on, unless one was sent."""
-        mine = (kind, value)
-        self._box.append(mine)
-        if self._box[0] is mine:
-            answer = Response(self.tag, value) if kind == ANSWERED else ResponseDown(self.tag, value)
-            self.process.put_info(answer)
+        """Send Response or ResponseDown to the requester, unless a result was already sent."""
+        result = (kind, value)
+        self._results.append(result)
+        if self._results[0] is result:
+            response = Response(self.tag, value) if kind == REPLIED else ResponseDown(self.tag, value)
+            self.process.put_info(response)

@@ -1,14 +1,14 @@
-"""The runtime of tests: one thread, virtual time, and a seed that decides every race.
+"""A deterministic runtime for tests: one thread, virtual time, and a seed that decides every race.
 
-Each process is a greenlet that runs the same loop as on threads (process.py). Wherever it could be overtaken there (it
-sends, it waits) it may stop here, and the seed picks who goes on. Nothing runs by itself: the driver, who is whoever
-made the `Simulation`, waits for something, and processes run meanwhile. When none can run, time jumps to the next
-timer or deadline. So a run depends on nothing but the seed, and takes no longer than its computations.
+Each process is a greenlet that runs the same loop as on threads (process.py). It may be preempted whenever it sends or
+waits, and the seed selects the next task. Processes run only while the *driver* (the code that created the
+`Simulation`) waits for something. When no task can run, time jumps to the next timer or deadline. A run therefore
+depends only on the seed and takes only as long as its computation.
 
-A killed process never runs a line of its own code again, other than `finally` and `except BaseException`.
+A killed process runs no more of its own code, apart from `finally` and `except BaseException` blocks.
 
-Several systems may share one `Scheduler`: machines in one world, each with its own `SimClock`. A machine loses power
-with `Simulation.lose_power`: every task of it ends where it stands, at any step, and nobody in it is told.
+Several systems can share one `Scheduler` to simulate several hosts, each with its own `SimClock`.
+`Simulation.lose_power` ends all tasks of one host at any step, without notifying them.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ from flurm.otp.gen_server import E, GenServer
 from flurm.otp.messages import Pid
 from flurm.otp.runtime.process import Process
 from flurm.otp.runtime.sender import Outcome, Sender
-from flurm.otp.runtime.system import BESIDE, SystemCore
+from flurm.otp.runtime.system import DEFAULT_PURPOSE, SystemCore
 from flurm.otp.runtime.timers import TimerRef
 
 EPOCH_S: Final = 1_700_000_000.0
-"""Wall clock at the beginning of every simulation."""
+"""The wall-clock time at which every simulation starts."""
 MAX_STEPS: Final = 1_000_000
-OVERTAKEN: Final = 0.3
-"""How often a process is overtaken right after it has sent something."""
+PREEMPT_PROBABILITY: Final = 0.3
+"""The probability that a process is preempted right after it sends a message."""
 
 
 class Deadlock(OtpError):
-    """The driver waits for what cannot happen: nobody can run, and no timer is armed."""
+    """The test driver is waiting, but no task can run and no timer is pending."""
 
 
 class Livelock(OtpError):
-    """Time stood still for very many steps."""
+    """The simulation ran more than MAX_STEPS steps without virtual time advancing."""
 
 
 class Task:
-    """Something that runs by turns: a process, or a function beside all of them. It dies with its owner."""
+    """A greenlet that runs a process or a background function. It is terminated with its owner."""
 
     __slots__ = ("greenlet", "owner", "process", "ready")
 
@@ -58,7 +58,7 @@ class Task:
 
 
 class SimClock:
-    """The clocks of one machine: they run at `rate` times the true speed, and the wall clock may be wrong as well."""
+    """The clocks of one simulated host, which run at `rate` with a wall-clock offset of `ahead_s`."""
 
     def __init__(self, scheduler: Scheduler, rate: float = 1.0, ahead_s: float = 0.0) -> None:
         self._scheduler = scheduler
@@ -66,38 +66,38 @@ class SimClock:
         self.ahead_s = ahead_s
 
     def now_s(self) -> float:
-        """Wall clock, in seconds since 1970."""
+        """Return this host's wall-clock time in seconds since the Unix epoch."""
         return EPOCH_S + self.ahead_s + self.monotonic_s()
 
     def monotonic_s(self) -> float:
-        """Clock for intervals, in seconds."""
+        """Return this host's monotonic time in seconds."""
         return self._scheduler.now_s * self.rate
 
     def true_s(self, seconds: float) -> float:
-        """How long it really takes until this clock has gone on by `seconds`."""
+        """Convert a duration on this host's clock to true simulation time."""
         return seconds / self.rate
 
 
 class Scheduler:
-    """Who runs next, and what time it is."""
+    """The simulator's seeded task scheduler and virtual clock."""
 
     def __init__(self, seed: int) -> None:
-        self.random = random.Random(seed)  # noqa: S311 decided by the seed
+        self.random = random.Random(seed)  # noqa: S311  # must be reproducible from the seed
         self.now_s = 0.0
         self.running: Task | None = None
         self.locked = 0
         self.steps = 0
         self.total_steps = 0
         self._ready: list[Task] = []
-        self._alarms: list[list[Any]] = []  # [due_s, number, action or None when taken back]
-        self._number = 0
+        self._alarms: list[list[Any]] = []  # [due_s, sequence number, action or None if cancelled]
+        self._alarm_sequence = 0
         self._driver = greenlet.getcurrent()
         self._tasks: dict[Any, dict[Task, None]] = {}
         self._unwinding = False
         self._countdowns: list[list[Any]] = []  # [steps left, action]
 
     def spawn(self, function: Callable[[], Any], process: Process | None = None, owner: Any = None) -> Task:
-        """A task that will run `function`, unless its owner ends before."""
+        """Create a runnable task for `function`. It never runs if its owner is terminated first."""
         task = Task(process, owner)
         task.greenlet = greenlet.greenlet(function, parent=self._driver)
         if not self._unwinding:
@@ -106,61 +106,62 @@ class Scheduler:
         return task
 
     def wake(self, task: Task) -> None:
-        """Let a task go on, when its turn comes."""
+        """Mark a task as runnable."""
         if not task.ready and not task.greenlet.dead:
             task.ready = True
             self._ready.append(task)
 
-    def end(self, owner: Any) -> None:
-        """End all tasks of `owner` where they stand; only the driver may, between two steps."""
+    def kill_tasks(self, owner: Any) -> None:
+        """Terminate all tasks of `owner` immediately. Only the driver may call this, between steps."""
         assert self.running is None, "a simulated task cannot terminate its own owner; do this from the test driver"
         tasks = self._tasks.pop(owner, {})
         self._ready = [task for task in self._ready if task.owner is not owner]
         self._unwinding = True
         try:
             for task in tasks:
-                task.ready = True  # it is never woken again
+                task.ready = True  # Prevents it from being woken again.
                 while not task.greenlet.dead:
                     task.greenlet.throw()
         finally:
             self._unwinding = False
 
     def after_steps(self, steps: int, action: Callable[[], None]) -> None:
-        """Have the driver call `action` when tasks have made so many more steps."""
+        """Schedule `action` to run in the driver after the given number of further task steps."""
         self._countdowns.append([steps, action])
 
     def _count_down(self) -> None:
+        """Count one step for each `after_steps` action, and run those that are due."""
         for countdown in list(self._countdowns):
             countdown[0] -= 1
             if countdown[0] <= 0:
                 self._countdowns.remove(countdown)
                 countdown[1]()
 
-    def alarm(self, due_s: float, action: Callable[[], None]) -> list[Any]:
-        """Have `action` called at `due_s`. Taken back by putting None in its place."""
-        self._number += 1
-        entry = [due_s, self._number, action]
+    def call_at(self, due_s: float, action: Callable[[], None]) -> list[Any]:
+        """Schedule `action` for `due_s`. To cancel it, set the last item of the returned entry to None."""
+        self._alarm_sequence += 1
+        entry = [due_s, self._alarm_sequence, action]
         heapq.heappush(self._alarms, entry)
         return entry
 
     def park(self, deadline_s: float | None = None) -> None:
-        """Stop the running task until it is woken, or until the time has come."""
+        """Suspend the running task until it is woken or the deadline is reached."""
         if self._unwinding:
             raise greenlet.GreenletExit
         task = self.running
         assert task is not None
-        alarm = self.alarm(deadline_s, lambda: self.wake(task)) if deadline_s is not None else None
+        alarm = self.call_at(deadline_s, lambda: self.wake(task)) if deadline_s is not None else None
         self._driver.switch()
         if alarm is not None:
             alarm[2] = None
 
-    def overtake(self) -> None:
-        """Perhaps let others go first."""
+    def maybe_preempt(self) -> None:
+        """Randomly yield to other runnable tasks, unless a SimLock is held."""
         task = self.running
         if task is None or self.locked or not self._ready:
             return
         process = task.process
-        if (process is not None and process.exited) or self.random.random() >= OVERTAKEN:
+        if (process is not None and process.exited) or self.random.random() >= PREEMPT_PROBABILITY:
             return
         self.wake(task)
         self.park()
@@ -168,9 +169,10 @@ class Scheduler:
             raise ProcessExit(process.reason)
 
     def wait_for(self, condition: Callable[[], Any], timeout_s: float | None, waiters: list[Task]) -> bool:
-        """Wait until `condition`; a task is woken through `waiters`, the driver lets the others run meanwhile.
+        """Wait until `condition` is true. Return False on timeout.
 
-        False when `timeout_s` are over. Raises ProcessExit in a process that has been killed.
+        A task adds itself to `waiters` and parks. The driver runs other tasks instead. Raises ProcessExit in a process
+        that has been killed.
         """
         if self._unwinding:
             raise greenlet.GreenletExit
@@ -190,13 +192,16 @@ class Scheduler:
         return True
 
     def drive(self, condition: Callable[[], Any], timeout_s: float | None) -> bool:
-        """Run others until `condition`, or for `timeout_s` of virtual time. Raises Deadlock and Livelock."""
+        """Run tasks until `condition` is true, or return False after `timeout_s` of virtual time.
+
+        Raises Deadlock or Livelock.
+        """
         deadline_s = None if timeout_s is None else self.now_s + max(timeout_s, 0)
         self.steps = 0
         while not condition():
-            if self.step() or condition() or self.step():  # again: a condition that asks lets others run after it
+            if self.step() or condition() or self.step():  # Step again: a condition that makes a call can wake tasks.
                 continue
-            if not self._advance(deadline_s):
+            if not self._advance_time(deadline_s):
                 if deadline_s is None:
                     raise Deadlock("simulation deadlock: the test driver is waiting, but no task or timer can run")
                 self.now_s = deadline_s
@@ -204,7 +209,7 @@ class Scheduler:
         return True
 
     def step(self) -> bool:
-        """Let one task run until it parks. False where none can."""
+        """Run one randomly chosen task until it parks. Return False if no task is runnable."""
         ready = self._ready
         if not ready:
             return False
@@ -230,8 +235,8 @@ class Scheduler:
                 self._tasks.get(task.owner, {}).pop(task, None)
         return True
 
-    def _advance(self, deadline_s: float | None) -> bool:
-        """Go to the time of the next alarm, unless that is beyond the deadline, and ring all that are due."""
+    def _advance_time(self, deadline_s: float | None) -> bool:
+        """Jump to the next alarm and fire all that are due. Return False if none is due by the deadline."""
         alarms = self._alarms
         while alarms and alarms[0][2] is None:
             heapq.heappop(alarms)
@@ -248,7 +253,7 @@ class Scheduler:
 
 
 class SimLock:
-    """Stands for a thread's lock; while it is held nobody is overtaken, so nobody waits for it."""
+    """A simulated lock that disables preemption while it is held, so it is never contended."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
@@ -261,7 +266,7 @@ class SimLock:
 
 
 class SimInbox:
-    """Messages of one process; has what `Process` uses of a SimpleQueue."""
+    """The mailbox of a simulated process, with the SimpleQueue methods that `Process` uses."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
@@ -269,91 +274,91 @@ class SimInbox:
         self._waiters: list[Task] = []
 
     def put(self, item: Any) -> None:
-        """Queue, and perhaps let others go first."""
+        """Queue a message, wake the receiver and possibly yield to other tasks."""
         self._items.append(item)
         for task in self._waiters:
             self._scheduler.wake(task)
-        self._scheduler.overtake()
+        self._scheduler.maybe_preempt()
 
     def get(self, timeout: float | None = None) -> Any:
-        """The next message; raises queue.Empty."""
+        """Wait for the next message and return it. Raises queue.Empty on timeout."""
         items = self._items
         if not items and not self._scheduler.wait_for(lambda: items, timeout, self._waiters):
             raise queue.Empty
         return items.popleft()
 
     def qsize(self) -> int:
-        """How many wait."""
+        """Return the number of queued messages."""
         return len(self._items)
 
     def empty(self) -> bool:
-        """Whether none does."""
+        """Return whether no message is queued."""
         return not self._items
 
 
 class SimEvent:
-    """Something that happens once; has what is used of a threading.Event."""
+    """A simulated `threading.Event` that cannot be cleared."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self._happened = False
+        self._is_set = False
         self._waiters: list[Task] = []
 
     def set(self) -> None:
-        """It happens."""
-        self._happened = True
+        """Set the event and wake all waiting tasks."""
+        self._is_set = True
         for task in self._waiters:
             self._scheduler.wake(task)
 
     def is_set(self) -> bool:
-        """Whether it has happened."""
-        return self._happened
+        """Return whether the event has been set."""
+        return self._is_set
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait for it; False where the time is up."""
+        """Wait until the event is set. Return False on timeout."""
         return self._scheduler.wait_for(self.is_set, timeout, self._waiters)
 
 
-class _Settled:
-    """Outcome and Sender without a lock; mixed in before them."""
+class _SimOutcomeMixin:
+    """Overrides that make Outcome and Sender use a SimEvent instead of a lock. It must be the first base."""
 
     __slots__ = ()
 
     def settle(self: Any, kind: int, value: Any) -> None:
-        """Put the outcome, unless there is one."""
-        self._box.append((kind, value))
+        """Set the result and wake the waiter, unless a result is already set."""
+        self._results.append((kind, value))
         self._lock.set()
 
     def wait(self: Any, timeout_s: float) -> tuple[int, Any] | None:
-        """The outcome, or None when it does not come in time."""
+        """Wait for `(kind, value)` in virtual time, or return None on timeout."""
         self._lock.wait(None if timeout_s == float("inf") else timeout_s)
-        return self._box[0] if self._box else None
+        return self._results[0] if self._results else None
 
 
-class SimOutcome(_Settled, Outcome):
-    """See Outcome."""
+class SimOutcome(_SimOutcomeMixin, Outcome):
+    """A one-shot result that is awaited in virtual time."""
 
     __slots__ = ()
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._lock = SimEvent(scheduler)
-        self._box = []
+        self._results = []
 
 
-class SimSender(_Settled, Sender):
-    """See Sender."""
+class SimSender(_SimOutcomeMixin, Sender):
+    """The reply handle of a call whose caller waits in virtual time."""
 
     __slots__ = ()
 
     def __init__(self, scheduler: Scheduler, callee: Any, pid: Pid | None) -> None:
         self._lock = SimEvent(scheduler)
-        self._box = []
+        self._results = []
         self.callee = callee
         self.pid = pid
 
 
 class SimTimers:
-    """Timers on a machine's clock; has what `System` uses of Timers."""
+    """The simulated counterpart of `Timers`, driven by one host's clock."""
 
     def __init__(self, scheduler: Scheduler, clock: SimClock, deliver: Callable[[Any, Any], None]) -> None:
         self._scheduler = scheduler
@@ -362,13 +367,13 @@ class SimTimers:
         self._armed: dict[TimerRef, list[Any]] = {}
 
     def send_after(self, delay_s: float, target: Any, message: Any) -> TimerRef:
-        """Arm a timer."""
+        """Schedule `message` for delivery to `target` after `delay_s` on the host's clock."""
         ref = TimerRef(self._scheduler.now_s + self._clock.true_s(max(delay_s, 0)), 0, target, message)
-        self._armed[ref] = self._scheduler.alarm(ref.due_s, lambda: self._fire(ref))
+        self._armed[ref] = self._scheduler.call_at(ref.due_s, lambda: self._fire(ref))
         return ref
 
     def cancel(self, ref: TimerRef) -> float | None:
-        """Disarm; returns the seconds that were left, None where the timer is no longer armed."""
+        """Cancel a timer. Return its remaining seconds, or None if it is no longer pending."""
         alarm = self._armed.pop(ref, None)
         if alarm is None:
             return None
@@ -377,7 +382,7 @@ class SimTimers:
         return max(ref.due_s - self._scheduler.now_s, 0) * self._clock.rate
 
     def stop(self) -> None:
-        """Drop all timers."""
+        """Cancel all pending timers."""
         for ref in list(self._armed):
             self.cancel(ref)
 
@@ -391,7 +396,7 @@ class SimTimers:
 
 
 class SimProcess(Process):
-    """A process that runs by turns."""
+    """A process that runs as a greenlet under the simulator's scheduler."""
 
     task: Task | None = None
 
@@ -402,29 +407,29 @@ class SimProcess(Process):
         super().__init__(*args)
 
     def run(self) -> None:
-        """Get in line."""
+        """Create the process's task and make it runnable."""
         self.task = self._scheduler.spawn(self._run, self, self.system)
 
     def _run(self) -> None:
         try:
             if not self.exited:
-                self._live()
+                self._init_and_run()
         finally:
-            self._forget_messages()
+            self._release_memory()
 
-    def finish(self, reason: Any, tell_parent: bool = True) -> bool:
-        """See Process; whatever a killed one waits for, it waits no longer."""
-        first = super().finish(reason, tell_parent)
-        if first and self.task is not None and self._scheduler.running is not self.task:
+    def finish(self, reason: Any, notify_parent: bool = True) -> bool:
+        """Finish the process, and wake its task so that a killed process stops waiting."""
+        was_alive = super().finish(reason, notify_parent)
+        if was_alive and self.task is not None and self._scheduler.running is not self.task:
             self._scheduler.wake(self.task)
-        return first
+        return was_alive
 
 
 class Simulation(SystemCore[E]):
-    """A system on one thread and virtual time. Two with the same seed and the same driver do the same.
+    """A deterministic actor system that runs on one thread in virtual time.
 
-    The driver may call whatever a thread outside of all processes may call of `System`; what it waits for happens
-    meanwhile. `settle`, `sleep` and `until` let processes run without waiting for anything in particular.
+    The same seed and the same driver code give the same run. The driver may call any `System` method that a plain
+    thread may call, and processes run while it waits. `settle`, `sleep` and `until` also let processes run.
     """
 
     def __init__(
@@ -441,60 +446,60 @@ class Simulation(SystemCore[E]):
         self._timers = SimTimers(self.scheduler, self.clock, self.info)
 
     def current(self) -> Process | None:
-        """See SystemCore."""
+        """Return the running process, or None in the driver or a background task."""
         task = self.scheduler.running
         return task.process if task is not None else None
 
     def new_outcome(self) -> Outcome:
-        """See SystemCore."""
+        """Create a one-shot result that is awaited in virtual time."""
         return SimOutcome(self.scheduler)
 
     def new_event(self) -> SimEvent:
-        """See SystemCore."""
+        """Create an event that is awaited in virtual time."""
         return SimEvent(self.scheduler)
 
     def new_sender(self, callee: Process, pid: Pid | None) -> Sender:
-        """See SystemCore."""
+        """Create the reply handle for a simulated call to `callee`."""
         return SimSender(self.scheduler, callee, pid)
 
     def new_process(
         self, module: GenServer, args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
-        """See SystemCore."""
+        """Create a simulated process without starting it."""
         return SimProcess(self.scheduler, self, module, args, pid, name, parent)
 
-    def beside(self, function: Callable[[], Any], purpose: str = BESIDE) -> None:
-        """Have `function` run by turns with the processes."""
+    def beside(self, function: Callable[[], Any], purpose: str = DEFAULT_PURPOSE) -> None:
+        """Run `function` as a background task, interleaved with the processes."""
         self.scheduler.spawn(function, owner=self)
 
     def now_s(self) -> float:
-        """See SystemCore."""
+        """Return the simulated wall-clock time in seconds since the Unix epoch."""
         return self.clock.now_s()
 
     def monotonic_s(self) -> float:
-        """See SystemCore."""
+        """Return the simulated monotonic time in seconds."""
         return self.clock.monotonic_s()
 
     def lose_power(self) -> None:
-        """The machine is gone: all that runs in it ends at this very step. Only the driver may do that."""
+        """Simulate a power failure that ends all of this host's tasks. Only the driver may call this."""
         self._timers.stop()
         self._stopped = True
         for process in self.processes():
             process.exited, process.reason = True, "power lost"
-        self.scheduler.end(self)
+        self.scheduler.kill_tasks(self)
 
     def settle(self) -> None:
-        """Let everybody run who can, without letting time pass."""
+        """Run tasks until none is runnable, without advancing time."""
         self.scheduler.steps = 0
         while self.scheduler.step():
             pass
 
     def sleep(self, seconds: float) -> None:
-        """Let `seconds` of virtual time pass: in a process or beside them all, or in the driver for all others."""
+        """Wait for `seconds` of virtual time while other tasks run. Works in a task or in the driver."""
         self.scheduler.wait_for(lambda: False, seconds, [])
 
     def until(self, condition: Callable[[], Any], timeout_s: float = 60.0) -> Any:
-        """Let everybody run until `condition`; returns its value. Raises AssertionError when it does not come true."""
+        """Run until `condition` is true and return its value. Raises AssertionError on timeout."""
         assert self.scheduler.drive(condition, timeout_s), (
             f"the condition did not become true within {timeout_s:g} s (seed {self.seed})"
         )

@@ -1,8 +1,8 @@
-"""What every system does, however its processes run: names, calls, starts, stops, timers.
+"""The runtime-independent part of an actor system: names, messaging, spawning, stopping and timers.
 
-Several systems may live in one OS process and know nothing of each other. Everything here may be called from inside a
-process or from outside. One lock guards births, deaths and links; messages take none. threads.py and sim.py add what is
-theirs: how a process runs and waits, who is running now, and what time it is.
+Several independent systems can exist in one OS process. Every method may be called from inside or outside an actor. One
+lock guards spawns, exits and links, and sending a message takes no lock. threads.py and sim.py define how a process
+runs and waits, which process is current, and the clock.
 """
 
 from __future__ import annotations
@@ -27,35 +27,35 @@ from flurm.otp.errors import (
 )
 from flurm.otp.gen_server import E, GenServer
 from flurm.otp.messages import MonitorRef, Pid, RuntimeEvent
-from flurm.otp.runtime.births import Births
-from flurm.otp.runtime.groups import Groups
+from flurm.otp.runtime.births import SpawnBarrierMixin
+from flurm.otp.runtime.groups import GroupsMixin
 from flurm.otp.runtime.process import CALL, CAST, IGNORED, INFO, Process
-from flurm.otp.runtime.relations import Relations
-from flurm.otp.runtime.sender import ANSWERED, DOWN, EXITING, Outcome, Requester, Sender
+from flurm.otp.runtime.relations import LinksMixin
+from flurm.otp.runtime.sender import DOWN, EXITING, REPLIED, AsyncSender, Outcome, Sender
 from flurm.otp.runtime.timers import TimerRef
 from flurm.otp.specs import Child, Supervisor
-from flurm.otp.supervisor import Administration, left_over, root_tree, start_module
-from flurm.threads import Helpers
+from flurm.otp.supervisor import SupervisorCallsMixin, describe_tree, flatten_thread_counts, instantiate_server
+from flurm.threads import ThreadCounts
 
 _log = structlog.get_logger(__name__)
-_CRASH = "crash requested"
+_CRASH_MESSAGE = "crash requested"
 _INFINITE_S: Final = float("inf")
-BESIDE = "runs background work"
-ORPHAN_S = 5.0  # what a process may take to end after its supervisor was killed
+DEFAULT_PURPOSE = "runs background work"
+ORPHAN_TIMEOUT_S = 5.0  # How long a process may take to exit after its supervisor was killed.
 
 Target = str | Pid
 
 
 class CrashRequested(Exception):
-    """What a process dies of after `System.crash`."""
+    """The exception that `System.crash` injects into a process."""
 
 
-class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
-    """A system without the means to run anything: see `System` (threads.py) and `Simulation` (sim.py).
+class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixin, Generic[E]):
+    """Base class of actor systems. `System` (threads.py) and `Simulation` (sim.py) run the processes.
 
-    `env` is the application's environment, read by processes (flurm.otp.environment); an empty dictionary where none is
-    given. `observers` are told of every start, exit and restart, in the process where it happens. `tap`, for tests and
-    tracing, is told (sender name, receiver name, kind, message type) of every message.
+    `env` is the application's environment (flurm.otp.environment), or an empty dictionary if none is given. Each of the
+    `observers` is called for every start, exit and restart, in the process where it happens. `tap`, for tests and
+    tracing, is called with (sender name, receiver name, kind, message type) for every message.
     """
 
     _timers: Any
@@ -72,55 +72,58 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         self.monitored: dict[MonitorRef, Process] = {}
         self._groups: dict[Any, list[Pid]] = {}
         self._group_monitors: dict[Any, dict[MonitorRef, Any]] = {}
-        self._numbers = itertools.count(1)
+        self._pid_numbers = itertools.count(1)
         self._stopped = False
-        self.past: dict[str, tuple[int, int]] = {}
-        """What processes that have ended had handled and collapsed, by name; nameless ones together as ""."""
-        self._births = self.new_event()
-        self.allow_births()
+        self.exited_counts: dict[str, tuple[int, int]] = {}
+        """The (handled, coalesced) message counts of exited processes by name. Unnamed ones share the empty name."""
+        self._spawns_allowed = self.new_event()
+        self.allow_spawns()
 
     def current(self) -> Process | None:
-        """The process that runs here, or None outside of any."""
+        """Return the calling process, or None if the caller is not a process."""
         raise NotImplementedError
 
     def new_outcome(self) -> Outcome:
-        """Something to wait for."""
+        """Create a one-shot result that a caller can wait on."""
         raise NotImplementedError
 
     def new_event(self) -> Any:
-        """Something that happens once, for any number of waiters: `set`, `is_set`, `wait(timeout_s)`."""
+        """Create a one-shot event for any number of waiters, with `set`, `is_set` and `wait(timeout_s)`."""
         raise NotImplementedError
 
     def new_sender(self, callee: Process, pid: Pid | None) -> Sender:
-        """Something to wait for an answer with."""
+        """Create the reply handle for a call to `callee` from the process `pid`."""
         raise NotImplementedError
 
     def new_process(
         self, module: GenServer, args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
-        """A process that does not run yet."""
+        """Create a process without starting it."""
         raise NotImplementedError
 
-    def beside(self, function: Callable[[], Any], purpose: str = BESIDE) -> None:
-        """Have `function` run beside the caller, outside of any process; `purpose` says in the tree what for."""
+    def beside(self, function: Callable[[], Any], purpose: str = DEFAULT_PURPOSE) -> None:
+        """Run `function` in the background, outside any process. `purpose` labels it in the supervision tree."""
         raise NotImplementedError
 
     def now_s(self) -> float:
-        """Wall clock, in seconds since 1970."""
+        """Return the wall-clock time in seconds since the Unix epoch."""
         raise NotImplementedError
 
     def monotonic_s(self) -> float:
-        """Clock for intervals, in seconds."""
+        """Return the monotonic time in seconds, for measuring intervals."""
         raise NotImplementedError
 
     def call(self, target: Target, request: Any, timeout_s: float = 5.0) -> Any:
-        """Ask `target` and wait for its answer.
+        """Send a request to `target` and wait for its reply.
 
-        Raises NoProcess where there is no such process, ProcessDown when it dies before it answers, Overloaded where
-        too much waits for it, CallTimeout.
+        Raises:
+            NoProcess: The target does not exist.
+            ProcessDown: The target exited before it replied.
+            Overloaded: The target's mailbox is full.
+            CallTimeout: No reply arrived within `timeout_s`.
         """
         caller = self.current()
-        callee = self._process_of(target)
+        callee = self._require_process(target)
         if caller is None:
             sender = self.new_sender(callee, None)
         else:
@@ -129,17 +132,20 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         if callee.actor_inbox.qsize() > callee.max_mailbox or callee.suspended:
             self._check_load(callee, target)
         if self.tap is not None:
-            self._tell_tap(callee, "call", request)
+            self._notify_tap(callee, "call", request)
         self._post(callee, CALL, request, sender)
-        return self._wait(sender, caller, target, timeout_s)
+        return self._await_reply(sender, caller, target, timeout_s)
 
     def sys_request(self, target: Target, kind: str, payload: Any = None, timeout_s: float = 5.0) -> Any:
-        """A request that overtakes the inbox and is answered between two messages; see `flurm.otp.debug`."""
-        return self.sys_answer(self.sys_post(target, kind, payload), target, timeout_s)
+        """Send a `sys` request, which bypasses the inbox, and wait for the reply. See `flurm.otp.debug`."""
+        return self.await_sys_reply(self.send_sys_request(target, kind, payload), target, timeout_s)
 
-    def sys_post(self, target: Target, kind: str, payload: Any = None) -> Sender:
-        """The first half of `sys_request`, for whoever asks many processes at once."""
-        callee = self._process_of(target)
+    def send_sys_request(self, target: Target, kind: str, payload: Any = None) -> Sender:
+        """Send a `sys` request without waiting, and return a handle for `await_sys_reply`.
+
+        This lets a caller query many processes concurrently.
+        """
+        callee = self._require_process(target)
         caller = self.current()
         if caller is not None:
             self._check_caller(caller, callee)
@@ -150,65 +156,71 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
             sender.settle(DOWN, callee.reason)
         return sender
 
-    def sys_answer(self, sender: Sender, target: Target, timeout_s: float) -> Any:
-        """The second half of `sys_request`: wait for the answer."""
-        answer = self._wait(sender, self.current(), target, timeout_s)
-        if isinstance(answer, OtpError):
-            raise answer
-        return answer
+    def await_sys_reply(self, sender: Sender, target: Target, timeout_s: float) -> Any:
+        """Wait for the reply to `send_sys_request`. If the reply is an OtpError, raise it."""
+        reply = self._await_reply(sender, self.current(), target, timeout_s)
+        if isinstance(reply, OtpError):
+            raise reply
+        return reply
 
     def cast(self, target: Target, message: Any) -> None:
-        """Send and forget; a target that is not there swallows it."""
+        """Send a message to the target's `handle_cast`. It is dropped if the target does not exist."""
         self._send(target, CAST, message)
 
     def info(self, target: Target, message: Any) -> None:
-        """Send to the target's `handle_info`, and forget."""
+        """Send a message to the target's `handle_info`. It is dropped if the target does not exist."""
         self._send(target, INFO, message)
 
     def reply(self, sender: Sender, value: Any) -> None:
-        """Answer a call, from any process and any thread. A second answer, or one too late, goes nowhere."""
+        """Reply to a call from any process or thread. A second or late reply is ignored."""
         process = self.current()
         if process is not None:
             process.ensure_alive()
             if process.debug is not None:
-                process.note(("out", value, sender.pid))
+                process.trace_event(("out", value, sender.pid))
         sender.reply(value)
 
     def send_request(self, process: Process, target: Target, request: Any, tag: Any) -> None:
-        """Ask on behalf of `process`, which gets a Response or a ResponseDown."""
+        """Send a request on behalf of `process`, which later receives a Response or ResponseDown."""
         process.ensure_alive()
         try:
-            callee = self._process_of(target)
+            callee = self._require_process(target)
             self._check_load(callee, target)
-            requester = Requester(callee, process, tag)
+            requester = AsyncSender(callee, process, tag)
             if self.tap is not None:
-                self._tell_tap(callee, "call", request)
+                self._notify_tap(callee, "call", request)
             self._post(callee, CALL, request, requester)
         except ProcessDown as down:
-            Requester(process, process, tag).settle(DOWN, down.reason)
+            AsyncSender(process, process, tag).settle(DOWN, down.reason)
         except Overloaded:
-            Requester(process, process, tag).settle(DOWN, "overloaded")
+            AsyncSender(process, process, tag).settle(DOWN, "overloaded")
 
     def whereis(self, name: str) -> Pid | None:
-        """The pid that is registered under `name`."""
+        """Return the pid that is registered under `name`, or None."""
         process = self._names.get(name)
         return process.pid if process is not None else None
 
     def epoch(self, name: str) -> int:
-        """How many processes have held `name` so far: that of its present or last holder; 0 where there was none."""
+        """Return how many processes have held `name` so far, which is the epoch of its latest holder."""
         return self._epochs.get(name, 0)
 
     def register(self, name: str, target: Target) -> None:
-        """Give a process that has none a name. Refused `badarg` where either has one already."""
+        """Register a name for a process.
+
+        Raises RequestRejectedError (`badarg`) if the name is taken or the process already has one.
+        """
         with self.lock:
-            process = self._process_of(target)
+            process = self._require_process(target)
             if name in self._names or process.name is not None:
                 raise Refused(name, "badarg")
             process.name = process.module.name = name
-            self._hold_name(name, process)
+            self._bind_name(name, process)
 
     def unregister(self, name: str) -> None:
-        """Take a name away; its process lives on without. Refused `badarg` where there is no such name."""
+        """Remove a registered name. Its process keeps running.
+
+        Raises RequestRejectedError (`badarg`) if the name is not registered.
+        """
         with self.lock:
             process = self._names.pop(name, None)
             if process is None:
@@ -217,11 +229,11 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
             process.epoch = 0
 
     def is_alive(self, target: Target) -> bool:
-        """Whether there is such a process."""
+        """Return whether a live process has this name or pid."""
         return self.find(target) is not None
 
     def processes(self) -> list[Process]:
-        """All processes, oldest first."""
+        """Return all live processes, oldest first."""
         return list(self._processes.values())
 
     def spawn(
@@ -232,10 +244,12 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         parent: Process | None = None,
         timeout_s: float = _INFINITE_S,
     ) -> Pid | None:
-        """Start a process, linked to `parent`, and wait for its `init`. None where `init` chose to be ignored.
+        """Start a process linked to `parent`, wait for its `init`, and return its pid (None for Ignore).
 
-        `start` is a GenServer subclass, a Supervisor, or a string that names one. Raises StartError: with the reason of
-        `init`, `("already_started", pid)`, or `timeout`, when the process has been killed.
+        `start` is a GenServer subclass, a Supervisor, or a string that names one.
+
+        Raises StartError with the reason from `init`, `("already_started", pid)` or `timeout`. A process that times out
+        is killed.
         """
         process = self.launch(start, args, name, parent, timeout_s)
         return process.pid if process is not None else None
@@ -248,31 +262,34 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         parent: Process | None,
         timeout_s: float = _INFINITE_S,
     ) -> Process | None:
-        """As `spawn`; returns the process, which may have ended since. The runtime's own."""
+        """Start a process like `spawn`, but return the process object, which may already have exited.
+
+        Internal to the runtime.
+        """
         process = None
         while process is None:
-            process = self._create(start, args or {}, name, parent)
+            process = self._create_process(start, args or {}, name, parent)
         try:
             process.run()
-        except RuntimeError as error:  # no thread: its name would be taken for ever
-            process.finish(Crash.of(error), tell_parent=False)
+        except RuntimeError as error:  # No thread could be started. Release the process's name.
+            process.finish(Crash.of(error), notify_parent=False)
             raise
         outcome = process.started.wait(timeout_s)
         if outcome is None:
             caller = self.current()
             if caller is not None:
                 caller.ensure_alive()
-            self._kill(process, tell_parent=False)
+            self._kill(process, notify_parent=False)
             raise StartError(name or process.module.module_name(), "timeout")
         kind, value = outcome
-        if kind == ANSWERED:
+        if kind == REPLIED:
             return process
         if value is IGNORED:
             return None
         raise StartError(name or type(process.module).__name__, value)
 
     def start(self, spec: Supervisor | Child | str, name: str | None = None) -> Pid:
-        """Start a root supervisor and wait for its whole tree. Raises StartError with the reason of who failed."""
+        """Start a root supervisor and wait for its whole tree. Raises StartError if a child fails to start."""
         child = spec if isinstance(spec, Child) else Child(name or "root", spec)
         pid = self.spawn(child.start, child.args, child.id)
         if pid is None:
@@ -283,9 +300,10 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         return pid
 
     def stop(self, reason: Any = "shutdown", timeout_s: float = 60.0) -> None:
-        """Stop every tree, last started first, then whatever is left; ends the timers. Kills what exceeds the time.
+        """Stop all supervision trees in reverse start order, then the remaining processes and the timers.
 
-        Called by a process, which is itself to be stopped, it returns at once and the stop goes on beside it.
+        Processes that exceed the timeout are killed. When called from a process, this returns immediately and the stop
+        continues in the background.
         """
         if self.current() is not None:
             self.beside(lambda: self.stop(reason, timeout_s), "stops the actor system")
@@ -301,7 +319,10 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         self._timers.stop()
 
     def wait(self, target: Target, timeout_s: float | None = None) -> Any:
-        """Wait until `target` has exited; returns its reason, `noproc` where there is none. Raises CallTimeout."""
+        """Wait for `target` to exit and return its exit reason, or `noproc` if it does not exist.
+
+        Raises CallTimeout.
+        """
         process = self.find(target)
         if process is None:
             return "noproc"
@@ -310,7 +331,7 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         return process.reason
 
     def await_exit(self, process: Process, timeout_s: float | None = None) -> bool:
-        """Wait for the end of a process; False where it does not come in time."""
+        """Wait for a process to exit. Return False on timeout."""
         ended = process.actor_stopped.wait(timeout_s)
         caller = self.current()
         if caller is not None:
@@ -318,37 +339,40 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         return ended
 
     def stop_process(self, target: Target, reason: Any = "normal", timeout_s: float = _INFINITE_S) -> None:
-        """Have a process end with `reason` and wait for that (`gen_server:stop`), whether it traps exits or not.
+        """Stop a process with `reason` and wait for it, even if it traps exits, like `gen_server:stop`.
 
-        Raises NoProcess, CallTimeout when it takes longer, and ProcessDown when it ends for another reason.
+        Raises NoProcess, CallTimeout, or ProcessDown if it exits with a different reason.
         """
         if not timeout_s >= 0:
             raise ValueError(f"cannot stop the actor: timeout_s is {timeout_s!r}, expected seconds")
-        process = self._process_of(target)
+        process = self._require_process(target)
         deadline_s = self.monotonic_s() + timeout_s
         try:
             self.sys_request(target, "terminate", reason, timeout_s)
         except ProcessDown as down:
             raise NoProcess(target) if down.reason == "noproc" else down from None
-        left_s = None if timeout_s == _INFINITE_S else max(deadline_s - self.monotonic_s(), 0)
-        if not self.await_exit(process, left_s):
+        remaining_s = None if timeout_s == _INFINITE_S else max(deadline_s - self.monotonic_s(), 0)
+        if not self.await_exit(process, remaining_s):
             raise CallTimeout(target, timeout_s)
         if process.reason != reason:
             raise ProcessDown(target, process.reason)
 
     def kill(self, target: Target) -> bool:
-        """Kill: cannot be trapped or delayed. The name is free on return; what its thread still does counts nowhere."""
+        """Kill a process immediately, even if it traps exits. Return False if it does not exist.
+
+        Its name is free on return, and the runtime ignores anything that its thread still does.
+        """
         process = self.find(target)
         return process is not None and self._kill(process)
 
-    def _kill(self, process: Process, tell_parent: bool = True) -> bool:
-        if not process.finish("killed", tell_parent):
+    def _kill(self, process: Process, notify_parent: bool = True) -> bool:
+        if not process.finish("killed", notify_parent):
             return False
         process.put_signal("crash", ProcessExit("killed"))
         return True
 
     def exit(self, target: Target, reason: Any) -> None:
-        """Send an exit signal; `kill` as the reason kills."""
+        """Send an exit signal to a process. The reason `kill` kills it unconditionally."""
         if reason == "kill":
             self.kill(target)
             return
@@ -356,30 +380,33 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         if process is not None:
             process.put_exit(sender.pid if sender is not None else None, reason)
 
-    def crash(self, target: Target, message: str = _CRASH) -> None:
-        """For tests: make the process die of an exception, before its next message."""
-        self._process_of(target).put_signal("crash", CrashRequested(message))
+    def crash(self, target: Target, message: str = _CRASH_MESSAGE) -> None:
+        """Make a process crash with an exception before its next message. Intended for tests."""
+        self._require_process(target).put_signal("crash", CrashRequested(message))
 
     def send_after(self, delay_s: float, message: Any, target: Target) -> TimerRef:
-        """Have `message` arrive in the target's `handle_info`."""
+        """Deliver `message` to the target's `handle_info` after `delay_s` seconds."""
         return self._timers.send_after(delay_s, target, message)
 
     def cancel_timer(self, ref: TimerRef) -> float | None:
-        """Seconds that were left, or None where the timer has fired."""
+        """Cancel a timer. Return its remaining seconds, or None if it has already fired."""
         return self._timers.cancel(ref)
 
-    def forget(self, process: Process) -> None:
-        """Give up the name and pid of a process that exits; the runtime's own, under the lock."""
+    def unregister_process(self, process: Process) -> None:
+        """Release the name and pid of an exiting process, and keep its message counts.
+
+        Internal to the runtime. The caller must hold the system lock.
+        """
         if self._processes.pop(process.pid, None) is not None:
-            handled, collapsed = self.past.get(process.name or "", (0, 0))
-            self.past[process.name or ""] = handled + process.handled, collapsed + process.collapsed
+            handled, collapsed = self.exited_counts.get(process.name or "", (0, 0))
+            self.exited_counts[process.name or ""] = handled + process.handled, collapsed + process.collapsed
         if process in self.roots:
             self.roots.remove(process)
         if process.name is not None and self._names.get(process.name) is process:
             del self._names[process.name]
 
     def emit(self, kind: str, process: Process, reason: Any = None, supervisor: str | None = None) -> None:
-        """Tell the observers; one that raises is logged and does no harm."""
+        """Send a RuntimeEvent to every observer. An observer's exception is logged and otherwise ignored."""
         for observer in self.observers:
             try:
                 observer(RuntimeEvent(kind, process.pid, process.name, reason, supervisor))
@@ -387,71 +414,85 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
                 _log.exception("actor runtime event observer raised an exception", observer=repr(observer))
 
     def tree(self) -> list[dict[str, Any]]:
-        """The running trees as nested data, read without sending a message."""
-        helpers = self.helpers()
-        roots = [root_tree(self, root, helpers) for root in self.roots if not root.exited]
+        """Return the running supervision trees as nested dictionaries, without sending any message."""
+        thread_counts = self.background_threads()
+        roots = [describe_tree(self, root, thread_counts) for root in self.roots if not root.exited]
         if roots:
-            roots[0]["threads"] |= left_over(helpers)
+            roots[0]["threads"] |= flatten_thread_counts(thread_counts)
         return roots
 
-    def helpers(self) -> Helpers:
-        """Threads that are no processes."""
+    def background_threads(self) -> ThreadCounts:
+        """Return the number of background threads by owner and purpose."""
         return {}
 
     def find(self, target: Target) -> Process | None:
-        """The process behind a name or pid; for the runtime and tests."""
+        """Return the live process with this name or pid, or None. Intended for the runtime and tests."""
         if isinstance(target, str):
             return self._names.get(target)
         return self._processes.get(target)
 
-    def _process_of(self, target: Target) -> Process:
+    def _require_process(self, target: Target) -> Process:
+        """Return the process with this name or pid. Raises NoProcess."""
         process = self.find(target)
         if process is None:
             raise NoProcess(target)
         return process
 
     def _await_orphan(self, name: str | None) -> None:
-        """Let a process of this name whose supervisor was killed end, so that a new tree does not trip over the old."""
-        taken = self._names.get(name) if name is not None else None
-        if taken is None or taken.parent is None or not taken.parent.exited:
+        """Free a name held by a process whose supervisor was killed: wait for it to exit, or kill it."""
+        holder = self._names.get(name) if name is not None else None
+        if holder is None or holder.parent is None or not holder.parent.exited:
             return
-        if not self.await_exit(taken, ORPHAN_S):
-            self.kill(taken.pid)
+        if not self.await_exit(holder, ORPHAN_TIMEOUT_S):
+            self.kill(holder.pid)
 
-    def _create(self, start: Any, args: dict[str, Any], name: str | None, parent: Process | None) -> Process | None:
-        """A registered process; None where births were held in the meantime, and `start` may name other code now."""
-        births = self._births
-        if not births.is_set():
-            births.wait(None)
+    def _create_process(
+        self, start: Any, args: dict[str, Any], name: str | None, parent: Process | None
+    ) -> Process | None:
+        """Create and register a process, first waiting while spawns are blocked.
+
+        Return None if spawns were blocked in the meantime. The caller must then retry, because `start` may now name
+        different code.
+        """
+        spawns_allowed = self._spawns_allowed
+        if not spawns_allowed.is_set():
+            spawns_allowed.wait(None)
         if self._stopped:
             raise NotRunning("the actor system has been stopped")
-        module, arguments = start_module(start, args)
-        process = self.new_process(module, arguments, Pid(next(self._numbers)), name, parent)
+        module, arguments = instantiate_server(start, args)
+        process = self.new_process(module, arguments, Pid(next(self._pid_numbers)), name, parent)
         self._await_orphan(name)
-        return process if self._register(process, births) else None
+        return process if self._register(process, spawns_allowed) else None
 
-    def _register(self, process: Process, births: Any) -> bool:
+    def _register(self, process: Process, spawns_allowed: Any) -> bool:
+        """Register a new process and link it to its parent.
+
+        Return False if spawns have been blocked since `spawns_allowed` was read. Raises StartError if the name is
+        taken.
+        """
         with self.lock:
-            if self._births is not births:
+            if self._spawns_allowed is not spawns_allowed:
                 return False
             if process.parent is not None:
                 process.parent.ensure_alive()
             if process.name is not None:
-                taken = self._names.get(process.name)
-                if taken is not None:
-                    raise StartError(process.name, ("already_started", taken.pid))
-                self._hold_name(process.name, process)
+                holder = self._names.get(process.name)
+                if holder is not None:
+                    raise StartError(process.name, ("already_started", holder.pid))
+                self._bind_name(process.name, process)
             self._processes[process.pid] = process
             if process.parent is not None:
                 process.parent.links[process] = None
                 process.links[process.parent] = None
         return True
 
-    def _hold_name(self, name: str, process: Process) -> None:
+    def _bind_name(self, name: str, process: Process) -> None:
+        """Assign a name to a process and increment the name's epoch."""
         self._names[name] = process
         self._epochs[name] = process.epoch = self._epochs.get(name, 0) + 1
 
     def _check_caller(self, caller: Process, callee: Process) -> None:
+        """Raise an exception if the caller has been killed or the call would deadlock."""
         caller.ensure_alive()
         if callee is caller:
             raise OtpError(f"{caller} calls itself, which would deadlock")
@@ -462,18 +503,20 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
             )
 
     def _check_load(self, callee: Process, target: Target) -> None:
-        waiting = callee.mailbox
-        if waiting > callee.max_mailbox:
-            raise Overloaded(target, waiting)
+        """Raise Overloaded if the callee's mailbox exceeds its limit."""
+        queued = callee.mailbox
+        if queued > callee.max_mailbox:
+            raise Overloaded(target, queued)
 
     def _post(self, callee: Process, kind: int, request: Any, sender: Sender) -> None:
-        """Queue a request so that either its answer or the callee's death settles it."""
+        """Queue a request so that either the reply or the callee's exit settles `sender`."""
         callee.pending[sender] = None
         callee.actor_inbox.put((kind, request, sender))
-        if callee.exited:  # after the add: finish() sees the sender, or we see the exit
-            sender.settle(DOWN, callee.reason)  # unless it was answered
+        if callee.exited:  # Check last, so that either finish() sees the sender or this sees the exit.
+            sender.settle(DOWN, callee.reason)  # No effect if the callee has already replied.
 
-    def _wait(self, sender: Sender, caller: Process | None, target: Target, timeout_s: float) -> Any:
+    def _await_reply(self, sender: Sender, caller: Process | None, target: Target, timeout_s: float) -> Any:
+        """Wait for a call's reply. Raises CallTimeout, ProcessDown, or ProcessExit if the caller must exit."""
         if caller is not None:
             caller.waiting = sender
             if caller.exiting is not None:
@@ -488,7 +531,7 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
             sender.callee.pending.pop(sender, None)
             raise CallTimeout(target, timeout_s)
         kind, value = outcome
-        if kind == ANSWERED:
+        if kind == REPLIED:
             return value
         sender.callee.pending.pop(sender, None)
         if kind == EXITING:
@@ -496,6 +539,7 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         raise ProcessDown(target, value)
 
     def _send(self, target: Target, kind: int, message: Any) -> None:
+        """Queue a cast or info message, coalescing it if the target requires. Drop it if there is no target."""
         process = self._names.get(target) if type(target) is str else self._processes.get(target)  # type: ignore[arg-type]
         sender = self.current()
         if sender is not None and sender.exited:
@@ -503,13 +547,14 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         if process is None:
             return
         if self.tap is not None:
-            self._tell_tap(process, "cast" if kind == CAST else "info", message)
+            self._notify_tap(process, "cast" if kind == CAST else "info", message)
         if process.coalesced and type(message) in process.coalesced:
             process.put_coalesced(kind, message)
         else:
             process.actor_inbox.put((kind, message, None))
 
-    def _tell_tap(self, receiver: Process, kind: str, message: Any) -> None:
+    def _notify_tap(self, receiver: Process, kind: str, message: Any) -> None:
+        """Report a message to the `tap` tracing hook, if one is set."""
         sender, tap = self.current(), self.tap
         if tap is not None:
             tap(repr(sender) if sender is not None else "", repr(receiver), kind, type(message))

@@ -1,7 +1,8 @@
-"""The plain runtime: a pykka actor and a thread per process, real time.
+"""The threaded runtime: one pykka actor and one thread per process, in real time.
 
-pykka gives the actor and its three seams (`_create_actor_inbox`, `_create_future`, `_start_actor_loop`); the inbox is a
-`SimpleQueue`, the loop is OTP's (process.py). No exception reaches pykka, whose answer to some is to stop all actors.
+pykka supplies the actor and three extension points (`_create_actor_inbox`, `_create_future`, `_start_actor_loop`). The
+inbox is a `SimpleQueue`, and the message loop is OTP's (process.py). No exception may reach pykka, which reacts to some
+by stopping all actors.
 """
 
 from __future__ import annotations
@@ -19,29 +20,32 @@ from flurm.otp.gen_server import E, GenServer
 from flurm.otp.messages import Pid
 from flurm.otp.runtime.process import CAST, Process
 from flurm.otp.runtime.sender import Outcome, Sender
-from flurm.otp.runtime.system import BESIDE, SystemCore
+from flurm.otp.runtime.system import DEFAULT_PURPOSE, SystemCore
 from flurm.otp.runtime.timers import Timers
-from flurm.threads import Helpers, ProcessThread, by_owner, helper
+from flurm.threads import ProcessThread, ThreadCounts, background_thread, count_threads_by_owner
 
-GHOST = "still runs a callback of a killed process"
+KILLED_THREAD_PURPOSE = "still runs a callback of a killed process"
 
 
-class _Local(threading.local):
-    """What a thread knows. The default saves threads outside of processes an exception per message."""
+class _ThreadState(threading.local):
+    """Thread-local storage for the current process.
+
+    The class default saves non-actor threads an AttributeError per message.
+    """
 
     process: Process | None = None
 
 
-running = _Local()
+thread_state = _ThreadState()
 
 
 def current() -> Process | None:
-    """The process whose thread this is, or None in any other thread."""
-    return running.process
+    """Return the process that is running on the calling thread, or None."""
+    return thread_state.process
 
 
 class ThreadProcess(Process, pykka.ThreadingActor):
-    """A process with a thread of its own."""
+    """A process that runs on its own thread."""
 
     use_daemon_thread = True
 
@@ -59,20 +63,20 @@ class ThreadProcess(Process, pykka.ThreadingActor):
         thread.start()
 
     def run(self) -> None:
-        """Start the thread."""
+        """Start the process's message loop."""
         self._start_actor_loop()
 
     def _actor_loop(self) -> None:
-        running.process = self
+        thread_state.process = self
         try:
-            self._live()
+            self._init_and_run()
         finally:
-            running.process = None
-            self._forget_messages()
+            thread_state.process = None
+            self._release_memory()
 
 
 class System(SystemCore[E]):
-    """Runs processes on threads. Everything may be called from any thread, of a process or not."""
+    """An actor system that runs each process on its own thread. All methods are thread-safe."""
 
     def __init__(self, env: E | None = None) -> None:
         sys.setswitchinterval(0.002)
@@ -87,9 +91,9 @@ class System(SystemCore[E]):
     monotonic_s = staticmethod(time.monotonic)
 
     def cast(self, target: str | Pid, message: Any) -> None:
-        """See SystemCore; written out for speed, as nothing else here is."""
+        """Send a message to the target's `handle_cast`. This inlines `SystemCore.cast` for speed."""
         process = self._processes.get(target) if type(target) is Pid else self._names.get(target)  # type: ignore[arg-type]
-        sender = running.process
+        sender = thread_state.process
         if process is None or process.coalesced or self.tap is not None or (sender is not None and sender.exited):
             self._send(target, CAST, message)
         else:
@@ -98,18 +102,21 @@ class System(SystemCore[E]):
     def new_process(
         self, module: GenServer, args: dict[str, Any], pid: Pid, name: str | None, parent: Process | None
     ) -> Process:
-        """See SystemCore."""
+        """Create a threaded process without starting it."""
         return ThreadProcess(self, module, args, pid, name, parent)
 
-    def beside(self, function: Callable[[], Any], purpose: str = BESIDE) -> None:
-        """Run `function` in a thread."""
-        helper(purpose, function).start()
+    def beside(self, function: Callable[[], Any], purpose: str = DEFAULT_PURPOSE) -> None:
+        """Run `function` on a background thread. `purpose` labels it in the supervision tree."""
+        background_thread(purpose, function).start()
 
-    def helpers(self) -> Helpers:
-        """See SystemCore; a thread that was killed at work goes on until it looks up."""
-        found = by_owner()
+    def background_threads(self) -> ThreadCounts:
+        """Return the number of background threads by owner and purpose.
+
+        This includes threads that are still running a callback of a killed process.
+        """
+        counts = count_threads_by_owner()
         for thread in threading.enumerate():
             process = thread.process if isinstance(thread, ProcessThread) else None
             if process is not None and process.system is self and process.exited:
-                found[process.label][GHOST] += 1
-        return found
+                counts[process.label][KILLED_THREAD_PURPOSE] += 1
+        return counts

@@ -1,6 +1,6 @@
-"""Timers of one system: a heap and one thread that sends what is due.
+"""The timers of one actor system: a heap, and one thread that delivers the messages that are due.
 
-Cancelled timers stay in the heap until they come up, or until they are more than half of it.
+Cancelled timers stay in the heap until they expire or make up more than half of it.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from flurm.threads import APPLICATION, helper
+from flurm.threads import APPLICATION, background_thread
 
 
 class TimerRef:
-    """One message to be sent at `due_s` of the monotonic clock."""
+    """A handle for a message that is scheduled for `due_s` on the monotonic clock."""
 
     __slots__ = ("due_s", "message", "number", "state", "target")
 
@@ -31,27 +31,27 @@ class TimerRef:
 
 
 class Timers:
-    """Sends messages later through `deliver(target, message)`."""
+    """A thread-safe timer queue that calls `deliver(target, message)` when a timer expires."""
 
     def __init__(self, deliver: Callable[[Any, Any], None]) -> None:
         self._deliver = deliver
         self._heap: list[TimerRef] = []
         self._cancelled = 0
-        self._number = 0
+        self._sequence = 0
         self._stopped = False
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
 
     def send_after(self, delay_s: float, target: Any, message: Any) -> TimerRef:
-        """Arm a timer."""
+        """Schedule `message` for delivery to `target` after `delay_s` seconds."""
         with self._changed:
-            self._number += 1
-            ref = TimerRef(time.monotonic() + max(delay_s, 0), self._number, target, message)
+            self._sequence += 1
+            ref = TimerRef(time.monotonic() + max(delay_s, 0), self._sequence, target, message)
             if self._stopped:
                 return ref
             heapq.heappush(self._heap, ref)
             if self._thread is None:
-                thread = helper("delivers timer messages", self._run, owner=APPLICATION)
+                thread = background_thread("delivers timer messages", self._run, owner=APPLICATION)
                 thread.start()
                 self._thread = thread
             elif self._heap[0] is ref:
@@ -59,7 +59,7 @@ class Timers:
         return ref
 
     def cancel(self, ref: TimerRef) -> float | None:
-        """Disarm; returns the seconds that were left, None where the timer is no longer armed."""
+        """Cancel a timer. Return its remaining seconds, or None if it is no longer pending."""
         with self._changed:
             if ref.state != "waiting":
                 return None
@@ -73,7 +73,7 @@ class Timers:
             return max(ref.due_s - time.monotonic(), 0)
 
     def stop(self) -> None:
-        """Drop all timers and end the thread."""
+        """Discard all timers and stop the timer thread."""
         with self._changed:
             self._stopped = True
             self._heap.clear()
@@ -83,14 +83,15 @@ class Timers:
         return len(self._heap) - self._cancelled
 
     def _run(self) -> None:
+        """Deliver the messages of expired timers until `stop` is called."""
         while True:
-            due = self._next()
-            if due is None:
+            timer = self._wait_for_next()
+            if timer is None:
                 return
-            self._deliver(due.target, due.message)
+            self._deliver(timer.target, timer.message)
 
-    def _next(self) -> TimerRef | None:
-        """Wait for the next timer that is due; None when stopped."""
+    def _wait_for_next(self) -> TimerRef | None:
+        """Wait for the next timer to expire and return it. Return None once stopped."""
         with self._changed:
             while not self._stopped:
                 wait_s = None

@@ -1,12 +1,12 @@
-"""Work done by turns on one thread, which also waits for files; and another thread in its place when a turn is long.
+"""The dispatcher's event loop, which moves to another thread when a callback blocks.
 
-One interpreter runs one thread at a time, so handing a message from thread to thread buys nothing and costs two
-wake-ups. Here one thread, the *runner*, takes what is due from a queue, and waits for files when nothing is.
+The interpreter runs one thread at a time, so passing a message between threads gains nothing and costs two wake-ups.
+Instead, one thread, the *runner*, executes queued callbacks and polls file descriptors when the queue is empty.
 
-Nobody waits for somebody else's long turn. Work that knows it will take long says so (`flurm.threads.step_aside`), and
-a watchdog notices work that does not know. Either way the runner is *relieved*: it keeps that one turn, a spare thread
-goes on with all others, and it becomes a spare itself afterwards. For a moment two threads may so take turns from the
-queue; whoever adds work sees to it that the same is not there twice.
+A slow callback does not delay the others. One that expects to block calls `hand_off_dispatcher`, and a watchdog detects
+the rest. In both cases a spare thread becomes the runner, while the old runner finishes that callback and then becomes
+a spare. Two threads may briefly take work from the queue, so callers must ensure that the same callback is not queued
+twice.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from typing import Final
 
 import structlog
 
-from flurm.portable.waiting import FOR_ONE, ONCE, Bell, poller
-from flurm.threads import APPLICATION, ProcessThread, helper, name_of
+from flurm.portable.waiting import POLL_EXCLUSIVE, POLL_ONESHOT, WakeupFd, create_poller
+from flurm.threads import APPLICATION, ProcessThread, background_thread, format_thread_name
 
-__all__ = ["Turns"]
+__all__ = ["RunQueue"]
 
-LONG_S: Final = 0.01
-"""The watchdog looks so often: others wait for a turn twice as long at most."""
-IN_A_ROW: Final = 64
-"""Turns between two looks at the files."""
-SPARE_IDLE_S: Final = 10.0
-RUNS: Final = "dispatches messages to processes"
-_FOR_GOOD: Final = -1
+WATCHDOG_INTERVAL_S: Final = 0.01
+"""A slow callback delays the others by at most twice this interval."""
+CALLBACKS_PER_POLL: Final = 64
+"""The maximum number of callbacks between two polls of the file descriptors."""
+SPARE_IDLE_TIMEOUT_S: Final = 10.0
+RUNNER_PURPOSE: Final = "dispatches messages to processes"
+_NO_TIMEOUT: Final = -1
 
 Work = Callable[[], object]
 
@@ -39,168 +39,174 @@ _log = structlog.get_logger(__name__)
 
 
 class _Runner(ProcessThread):
-    """A thread that takes the turns, has taken them, or will."""
+    """A dispatcher thread: the active runner, a replaced one or a spare."""
 
-    def __init__(self, life: Callable[[_Runner], None], relieve: Callable[[_Runner], None]) -> None:
-        super().__init__(target=life, args=(self,), name=name_of(RUNS, APPLICATION), daemon=True)
-        self.turns = 0
-        self.waits = False
-        """For files, as nothing is due."""
-        self.wants_bell = False
-        self.called = threading.Lock()
-        """Held, but for the moment when a spare is told to go on."""
-        self.called.acquire()
-        self._relieve = relieve
+    def __init__(self, main: Callable[[_Runner], None], replace_runner: Callable[[_Runner], None]) -> None:
+        super().__init__(target=main, args=(self,), name=format_thread_name(RUNNER_PURPOSE, APPLICATION), daemon=True)
+        self.callbacks_run = 0
+        self.is_polling = False
+        """Whether the thread is waiting for file descriptors."""
+        self.needs_wakeup = False
+        self.activation = threading.Lock()
+        """A spare blocks on this lock, which is released to activate it."""
+        self.activation.acquire()
+        self._replace_runner = replace_runner
 
-    def step_aside(self) -> None:
-        self._relieve(self)
+    def hand_off(self) -> None:
+        """Hand the run queue to another thread, because this one is about to block."""
+        self._replace_runner(self)
 
 
-class Turns:
-    """A queue of work and the threads that do it; for many threads. They begin with the first work."""
+class RunQueue:
+    """A thread-safe queue of callbacks and watched file descriptors. Its threads start on first use."""
 
     def __init__(self) -> None:
         self.overruns = 0
-        """How often the watchdog had to step in."""
-        self._due: deque[Work] = deque()
+        """How many times the watchdog has replaced a blocked runner."""
+        self._ready: deque[Work] = deque()
         self._watched: dict[int, Work] = {}
-        self._poller, self._bell = poller(), Bell()
-        weakref.finalize(self, self._bell.close).atexit = False  # not in `close`: somebody may be about to ring
+        self._poller, self._waker = create_poller(), WakeupFd()
+        weakref.finalize(self, self._waker.close).atexit = False  # Not in `close`: a thread may still signal it.
         self._runner: _Runner | None = None
         self._spares: list[_Runner] = []
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
         self._is_busy = threading.Event()
         self._closed = False
-        self._watched[self._bell.fileno()] = self._bell.answer
-        self._poller.register(self._bell.fileno(), FOR_ONE)
+        self._watched[self._waker.fileno()] = self._waker.consume
+        self._poller.register(self._waker.fileno(), POLL_EXCLUSIVE)
 
     def add(self, work: Work) -> None:
-        """Have `work` done after what is due already."""
-        self._due.append(work)
+        """Queue a callback behind those that are already queued."""
+        self._ready.append(work)
         self._wake()
 
     def add_first(self, work: Work) -> None:
-        """Have it done next."""
-        self._due.appendleft(work)
+        """Queue a callback to run next."""
+        self._ready.appendleft(work)
         self._wake()
 
-    def watch(self, file: int, work: Work) -> None:
-        """Have `work` done, again and again, while there is input in `file`."""
-        self._watched[file] = work
-        self._poller.register(file, FOR_ONE)
+    def watch(self, fd: int, work: Work) -> None:
+        """Run `work` repeatedly whenever `fd` is readable."""
+        self._watched[fd] = work
+        self._poller.register(fd, POLL_EXCLUSIVE)
         if self._runner is None:
-            self._begin()
+            self._start_threads()
 
-    def watch_once(self, file: int, work: Work, *, again: bool = False) -> None:
-        """Have it done once when there is; `again` where the file was watched so before, and not forgotten."""
-        self._watched[file] = work
-        (self._poller.modify if again else self._poller.register)(file, ONCE)
+    def watch_once(self, fd: int, work: Work, *, rearm: bool = False) -> None:
+        """Run `work` once when `fd` is readable. Set `rearm` if `fd` is still registered from an earlier call."""
+        self._watched[fd] = work
+        (self._poller.modify if rearm else self._poller.register)(fd, POLL_ONESHOT)
         if self._runner is None:
-            self._begin()
+            self._start_threads()
 
-    def forget(self, file: int) -> None:
-        """Watch a file no longer, before it is closed. Work that is due for it already is still done."""
-        if self._watched.pop(file, None) is not None:
-            self._poller.unregister(file)
+    def unwatch(self, fd: int) -> None:
+        """Stop watching a file descriptor. Call this before closing it. A queued callback still runs."""
+        if self._watched.pop(fd, None) is not None:
+            self._poller.unregister(fd)
 
     def close(self) -> None:
-        """Do what is due, and let the threads end."""
-        with self._guard:
+        """Let the threads exit after they have run the queued callbacks."""
+        with self._lock:
             self._closed = True
             while self._spares:
-                self._spares.pop().called.release()
+                self._spares.pop().activation.release()
         self._is_busy.set()
-        self._bell.ring()
+        self._waker.notify()
 
     def _wake(self) -> None:
+        """Wake the runner if it is polling, or start it if there is none."""
         runner = self._runner
         if runner is None:
-            self._begin()
-        elif runner.wants_bell:
-            runner.wants_bell = False
-            self._bell.ring()
+            self._start_threads()
+        elif runner.needs_wakeup:
+            runner.needs_wakeup = False
+            self._waker.notify()
 
-    def _begin(self) -> None:
-        with self._guard:
+    def _start_threads(self) -> None:
+        """Start the first runner and the watchdog, unless they are running."""
+        with self._lock:
             if self._runner is None:
-                self._runner = _Runner(self._live, self._relieve)
+                self._runner = _Runner(self._thread_main, self._replace_runner)
                 self._runner.start()
-                helper(
-                    "replaces the dispatcher thread when a callback blocks", self._guard_turns, owner=APPLICATION
+                background_thread(
+                    "replaces the dispatcher thread when a callback blocks", self._run_watchdog, owner=APPLICATION
                 ).start()
 
-    def _live(self, me: _Runner) -> None:
+    def _thread_main(self, thread: _Runner) -> None:
+        """Alternate between running the queue and waiting as a spare, until the thread is not needed."""
         while True:
-            while self._runner is me and self._take_turns(me):
+            while self._runner is thread and self._run_batch(thread):
                 pass
-            self._pass_on()
-            if not self._stand_by(me):
+            self._wake_successor()
+            if not self._wait_as_spare(thread):
                 return
 
-    def _pass_on(self) -> None:
-        """A runner that was relieved may have answered the bell that was for its successor, and nobody rings twice."""
+    def _wake_successor(self) -> None:
+        """Wake the new runner, in case the replaced one consumed its wake-up, which is sent only once."""
         runner = self._runner
-        if runner is not None and runner.waits and not runner.wants_bell:
-            self._bell.ring()
-        elif self._due:
+        if runner is not None and runner.is_polling and not runner.needs_wakeup:
+            self._waker.notify()
+        elif self._ready:
             self._wake()
 
-    def _take_turns(self, me: _Runner) -> bool:
-        """Some turns, then a look at the files; False at the end of all."""
-        due = self._due
-        for _ in range(IN_A_ROW):
+    def _run_batch(self, thread: _Runner) -> bool:
+        """Run a batch of callbacks, then poll. Return False once the queue is closed and empty."""
+        ready = self._ready
+        for _ in range(CALLBACKS_PER_POLL):
             try:
-                work = due.popleft()
+                work = ready.popleft()
             except IndexError:
                 break
-            me.turns += 1
+            thread.callbacks_run += 1
             try:
                 work()
             except Exception:
                 _log.exception("unexpected error in the actor dispatcher", work=repr(work))
-            if self._runner is not me:
+            if self._runner is not thread:
                 return True
         if self._closed:
-            return bool(due)
-        self._look_at_files(me)
+            return bool(ready)
+        self._poll(thread)
         return True
 
-    def _look_at_files(self, me: _Runner) -> None:
-        me.waits = me.wants_bell = True  # before the look at the queue: who adds later rings
-        events = self._poller.poll(0 if self._due else _FOR_GOOD)
-        me.waits = me.wants_bell = False
+    def _poll(self, thread: _Runner) -> None:
+        """Queue the callbacks of readable file descriptors, blocking only if the queue is empty."""
+        # Set before checking the queue, so that a later `add` wakes the poll.
+        thread.is_polling = thread.needs_wakeup = True
+        events = self._poller.poll(0 if self._ready else _NO_TIMEOUT)
+        thread.is_polling = thread.needs_wakeup = False
         if not self._is_busy.is_set():
             self._is_busy.set()
-        for file, _ in events:
-            if (work := self._watched.get(file)) is not None:
-                self._due.append(work)
+        for fd, _ in events:
+            if (work := self._watched.get(fd)) is not None:
+                self._ready.append(work)
 
-    def _stand_by(self, me: _Runner) -> bool:
-        """Wait as a spare; False where nobody has needed this thread for a while."""
-        with self._guard:
+    def _wait_as_spare(self, thread: _Runner) -> bool:
+        """Wait to become the runner. Return False if the queue is closed or the idle timeout expires."""
+        with self._lock:
             if self._closed:
                 return False
-            self._spares.append(me)
-        if me.called.acquire(timeout=SPARE_IDLE_S):
+            self._spares.append(thread)
+        if thread.activation.acquire(timeout=SPARE_IDLE_TIMEOUT_S):
             return True
-        with self._guard:
-            if me not in self._spares:
-                return me.called.acquire()
-            self._spares.remove(me)
+        with self._lock:
+            if thread not in self._spares:
+                return thread.activation.acquire()
+            self._spares.remove(thread)
             return False
 
-    def _relieve(self, runner: _Runner) -> None:
-        """Have another thread take the turns, unless one does."""
+    def _replace_runner(self, runner: _Runner) -> None:
+        """Make a spare or new thread the runner, unless `runner` has already been replaced."""
         if self._runner is not runner:
             return
-        with self._guard:
+        with self._lock:
             if self._runner is not runner:
                 return
             if self._spares:
                 self._runner = self._spares.pop()
-                self._runner.called.release()
+                self._runner.activation.release()
                 return
-            self._runner = _Runner(self._live, self._relieve)
+            self._runner = _Runner(self._thread_main, self._replace_runner)
             try:
                 self._runner.start()
             except RuntimeError as error:
@@ -210,17 +216,18 @@ class Turns:
                     reason=str(error),
                 )
 
-    def _guard_turns(self) -> None:
+    def _run_watchdog(self) -> None:
+        """Replace the runner whenever it spends a whole watchdog interval in one callback."""
         while not self._closed:
             runner = self._runner
             assert runner is not None
-            turns = runner.turns
-            time.sleep(LONG_S)
-            if runner is not self._runner or runner.turns != turns:
+            callbacks_run = runner.callbacks_run
+            time.sleep(WATCHDOG_INTERVAL_S)
+            if runner is not self._runner or runner.callbacks_run != callbacks_run:
                 continue
-            self._is_busy.clear()  # before the look at the runner: one that wakes later sets it
-            if not runner.waits:
+            self._is_busy.clear()  # Clear before checking the runner, which sets it if it wakes later.
+            if not runner.is_polling:
                 self.overruns += 1
-                self._relieve(runner)
+                self._replace_runner(runner)
             elif not self._closed:
                 self._is_busy.wait()

@@ -1,12 +1,15 @@
-"""Signals where the kernel gives no handle on a process."""
+"""Signalling by PID, for systems without pidfds."""
 
 import os
 from collections.abc import Callable
 
 
-def signal_one(pid: int, signum: int, is_meant: Callable[[], bool]) -> bool:
-    """By its number, the moment after `is_meant` has said so. Raises PermissionError."""
-    if pid <= 0 or not is_meant():
+def send_signal(pid: int, signum: int, is_target: Callable[[], bool]) -> bool:
+    """Signal a PID right after `is_target()` confirms it, and return whether the signal was sent.
+
+    Raises PermissionError.
+    """
+    if pid <= 0 or not is_target():
         return False
     try:
         os.kill(pid, signum)

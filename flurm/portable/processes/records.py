@@ -1,12 +1,15 @@
-"""What is told of a process."""
+"""Records that describe a process."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
 
-class Facts(NamedTuple):
-    """Where it stands. `start` tells it from others that have had its number; one that `has_ended` is a zombie."""
+class ProcessInfo(NamedTuple):
+    """A process's parent, group, session and start time.
+
+    `start` distinguishes processes with the same PID, and `has_ended` marks a zombie.
+    """
 
     parent: int
     group: int
@@ -15,8 +18,8 @@ class Facts(NamedTuple):
     has_ended: bool
 
 
-class Use(NamedTuple):
-    """What it uses, with the time and faults of the children that it has waited for; memory in bytes."""
+class ProcessUsage(NamedTuple):
+    """A process's resource usage. CPU time and faults include reaped children, and memory is in bytes."""
 
     cpu_ms: int
     memory: int

@@ -1,4 +1,4 @@
-"""The controller itself, its nodes, partitions, reservations, licenses and shares."""
+"""The /slurm operations for controller status, nodes, partitions, reservations, licenses and shares."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flurm.config import ConfigError
-from flurm.config.from_slurm import node_line
+from flurm.config.from_slurm import parse_node_line
 from flurm.core.records.reservations import PURGE_AFTER_S
 from flurm.net import rpc
-from flurm.net.persistent import TurnedDown
+from flurm.net.persistent import PersistentRpcError
 from flurm.rest import versions
-from flurm.rest.answers import sent_back
-from flurm.rest.calls import LEFT_OUT, Call, Operation, Result, with_defaults
-from flurm.rest.kinds import BOOL, MOMENT, SECONDS, TEXT, TEXTS, U64, texts_of
-from flurm.rest.operations.jobs import SINCE
-from flurm.rest.scene import Failure
-from flurm.rest.shapes import Many, Row, Shape, Unread
-from flurm.rest.tables.configuration import ABOUT_CONTROLLER, CONTROLLER
-from flurm.rest.tables.nodes import NODE, NODE_UPDATE, PARTITION, members
-from flurm.rest.tables.partition_changes import PARTITION_CHANGE
+from flurm.rest.answers import round_trip_codec
+from flurm.rest.calls import OMITTED, ApiCall, Operation, Result, with_defaults
+from flurm.rest.kinds import BOOL, TEXT, TEXTS, TIMESTAMP, U64, UNIX_TIME, read_csv
+from flurm.rest.operations.jobs import INFO_QUERY
+from flurm.rest.scene import ApiError
+from flurm.rest.shapes import Deferred, ListOf, RecordCodec, Row
+from flurm.rest.tables.configuration import SLURM_CONF, SLURM_CONF_META
+from flurm.rest.tables.nodes import NODE, NODE_UPDATE, PARTITION, attach_partitions
+from flurm.rest.tables.partition_changes import PARTITION_UPDATE
 from flurm.rest.tables.reservations import LICENSE, RESERVATION, RESERVATION_UPDATE
 from flurm.rest.tables.statistics import SHARES, STATISTICS
 from protocol import messages as wire
@@ -30,35 +30,41 @@ from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
 from protocol.field_constants import StatsCommand
 
-__all__ = ["OPERATIONS", "PING_ROWS", "Ping", "pinged"]
+__all__ = ["OPERATIONS", "PING_ROWS", "PingResult", "measure_ping"]
 
-CONNECT_S = 2.0
+CONNECT_TIMEOUT_S = 2.0
 
 
-class Ping(NamedTuple):
-    """`place` is the daemon's among those that the configuration names; `error` 0 where it has answered."""
+class PingResult(NamedTuple):
+    """The result of pinging a daemon.
+
+    `position` is the daemon's index in the configured list. `error` is 0 if it responded.
+    """
 
     hostname: str
-    place: int
+    position: int
     error: int
     latency_us: int
 
 
-def pinged(name: str, place: int, ask: Callable[[], object]) -> Ping:
-    """Whether and how soon a daemon answers."""
-    began_s, error = time.monotonic(), 0
+def measure_ping(name: str, position: int, probe: Callable[[], object]) -> PingResult:
+    """Run `probe` against a daemon and return its error number and latency."""
+    start_s, error = time.monotonic(), 0
     try:
-        ask()
-    except TurnedDown as refusal:
-        error = refusal.number
-    except (rpc.Unreachable, ProtocolError):
+        probe()
+    except PersistentRpcError as rejection:
+        error = rejection.code
+    except (rpc.UnreachableError, ProtocolError):
         error = Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
-    return Ping(name, place, error, int((time.monotonic() - began_s) * 1e6))
+    return PingResult(name, position, error, int((time.monotonic() - start_s) * 1e6))
 
 
-def _ping(call: Call) -> Result:
-    def ask(address: tuple[str, int]) -> Callable[[], object]:
-        release, timeout_s = versions.release_of(call.scene.version), max(call.config.message_timeout, 1)
+def _ping(call: ApiCall) -> Result:
+    """Ping each configured controller."""
+
+    def make_probe(address: tuple[str, int]) -> Callable[[], object]:
+        """Return a function that sends a ping to the controller at `address`."""
+        release, timeout_s = versions.slurm_release(call.context.version), max(call.config.message_timeout, 1)
         return lambda: rpc.call(
             address,
             MessageType.REQUEST_PING,
@@ -66,231 +72,264 @@ def _ping(call: Call) -> Result:
             version=release,
             signer=call.signer,
             timeout_s=timeout_s,
-            connect_s=CONNECT_S,
+            connect_s=CONNECT_TIMEOUT_S,
             check=call.check_server,
         )
 
-    known = enumerate(call.config.all_controllers)
-    return {"pings": [pinged(each.name or each.host, place, ask((each.host, each.port))) for place, each in known]}
+    controllers = enumerate(call.config.all_controllers)
+    return {
+        "pings": [
+            measure_ping(entry.name or entry.host, index, make_probe((entry.host, entry.port)))
+            for index, entry in controllers
+        ]
+    }
 
 
-def _diag(call: Call) -> Result:
-    return {"statistics": call.ask(MessageType.REQUEST_STATS_INFO, wire.StatsRequest(StatsCommand.GET))}
+def _get_statistics(call: ApiCall) -> Result:
+    return {"statistics": call.rpc(MessageType.REQUEST_STATS_INFO, wire.StatsRequest(StatsCommand.GET))}
 
 
-def _configuration(call: Call) -> Result:
+def _get_config(call: ApiCall) -> Result:
+    """Fetch the controller's configuration, or omit it with a warning if unchanged since `update_time`."""
     try:
-        return {"conf": call.ask(MessageType.REQUEST_BUILD_INFO, wire.LastUpdate(call.query.update_time))}
-    except TurnedDown as refusal:
-        if refusal.number != Errno.SLURM_NO_CHANGE_IN_DATA:
+        return {"conf": call.rpc(MessageType.REQUEST_BUILD_INFO, wire.LastUpdate(call.query.update_time))}
+    except PersistentRpcError as error:
+        if error.code != Errno.SLURM_NO_CHANGE_IN_DATA:
             raise
-    call.scene.warn("the configuration has not changed since update_time", "update_time")
-    return {"conf": LEFT_OUT}
+    call.context.warn("the configuration has not changed since update_time", "update_time")
+    return {"conf": OMITTED}
 
 
-def _reconfigure(call: Call) -> None:
-    call.ask(MessageType.REQUEST_RECONFIGURE)
+def _reconfigure(call: ApiCall) -> None:
+    call.rpc(MessageType.REQUEST_RECONFIGURE)
 
 
-def _chosen(call: Call, what: str, number: int, records: list[Any], name_of: Callable[[Any], Any]) -> list[Any]:
-    """All, or the one that the path names."""
-    found = [each for each in records if call.name in ("", name_of(each))]
-    if call.name and not found:
-        raise Failure(f"there is no {what} {call.name[:64]!r}", number)
-    return found
+def _select_by_path(
+    call: ApiCall, noun: str, error_number: int, records: list[Any], name_of: Callable[[Any], Any]
+) -> list[Any]:
+    """Return the record named in the path, or all if none is named. Raises ApiError if it does not exist."""
+    selected = [record for record in records if call.name in ("", name_of(record))]
+    if call.name and not selected:
+        raise ApiError(f"there is no {noun} {call.name[:64]!r}", error_number)
+    return selected
 
 
-def _nodes(call: Call) -> Result:
+def _get_nodes(call: ApiCall) -> Result:
     if call.name:
-        answer = call.ask(MessageType.REQUEST_NODE_INFO_SINGLE, wire.NodeInfoSingleRequest(call.name, call.query.flags))
+        response = call.rpc(
+            MessageType.REQUEST_NODE_INFO_SINGLE, wire.NodeInfoSingleRequest(call.name, call.query.flags)
+        )
     else:
-        answer = call.ask(MessageType.REQUEST_NODE_INFO, wire.NodeInfoRequest(call.query.update_time, call.query.flags))
-    parts = call.ask(MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, call.query.flags))
-    nodes = members(answer.node_array, parts.partition_array)
-    found = _chosen(call, "node", Errno.ESLURM_INVALID_NODE_NAME, nodes, lambda each: each.node.name)
-    return {"nodes": found, "last_update": answer.last_update}
+        response = call.rpc(
+            MessageType.REQUEST_NODE_INFO, wire.NodeInfoRequest(call.query.update_time, call.query.flags)
+        )
+    partitions = call.rpc(MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, call.query.flags))
+    nodes = attach_partitions(response.node_array, partitions.partition_array)
+    selected = _select_by_path(call, "node", Errno.ESLURM_INVALID_NODE_NAME, nodes, lambda record: record.node.name)
+    return {"nodes": selected, "last_update": response.last_update}
 
 
-def _update_nodes(call: Call) -> None:
+def _update_nodes(call: ApiCall) -> None:
     if call.name and call.body.node_names and call.body.node_names != call.name:
-        call.scene.warn("'name' has no effect: the URL path selects the node", "name")
+        call.context.warn("'name' has no effect: the URL path selects the node", "name")
     call.body.node_names = call.name or call.body.node_names
     if not call.body.node_names:
-        raise Failure("specify the nodes to update in the 'name' field", source="name")
-    call.ask(MessageType.REQUEST_UPDATE_NODE, call.body)
+        raise ApiError("specify the nodes to update in the 'name' field", source="name")
+    call.rpc(MessageType.REQUEST_UPDATE_NODE, call.body)
 
 
-def _create_nodes(call: Call) -> None:
-    """Of a line that it cannot read the controller says no more than that, and with the number of a failure."""
+def _create_nodes(call: ApiCall) -> None:
+    """Create nodes from the NodeName line in the request body."""
     line = call.body.extra = (call.body.extra or "").strip()
     try:
-        call.ask(MessageType.REQUEST_CREATE_NODE, call.body)
-    except TurnedDown as refusal:
-        if refusal.number == Errno.SLURM_ERROR:
+        call.rpc(MessageType.REQUEST_CREATE_NODE, call.body)
+    except PersistentRpcError as error:
+        # The controller returns only a generic error for an invalid line, so parse it here for the details.
+        if error.code == Errno.SLURM_ERROR:
             _check_node_line(line, call)
         raise
 
 
-def _check_node_line(line: str, call: Call) -> None:
+def _check_node_line(line: str, call: ApiCall) -> None:
+    """Raise ApiError with the parser's message if a NodeName line is invalid."""
     try:
-        node_line(line, call.config.slurmd_port, call.config.node_defaults)
+        parse_node_line(line, call.config.slurmd_port, call.config.node_defaults)
     except (ConfigError, ValueError) as error:
-        why = str(error).partition(": ")[2] if isinstance(error, ConfigError) else str(error)  # without a file's name
-        raise Failure(f"node_conf: {why[:400]}", source="node_conf") from None
+        detail = str(error).partition(": ")[2] if isinstance(error, ConfigError) else str(error)  # Drop the file name.
+        raise ApiError(f"node_conf: {detail[:400]}", source="node_conf") from None
 
 
-def _delete_node(call: Call) -> None:
-    call.ask(MessageType.REQUEST_DELETE_NODE, wire.NodeUpdate(node_names=call.name))
+def _delete_node(call: ApiCall) -> None:
+    call.rpc(MessageType.REQUEST_DELETE_NODE, wire.NodeUpdate(node_names=call.name))
 
 
-def _partitions(call: Call) -> Result:
-    answer = call.ask(
+def _get_partitions(call: ApiCall) -> Result:
+    response = call.rpc(
         MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(call.query.update_time, call.query.flags)
     )
-    found = _chosen(call, "partition", Errno.ESLURM_INVALID_PARTITION_NAME, answer.partition_array, lambda p: p.name)
-    return {"partitions": found, "last_update": answer.last_update}
+    selected = _select_by_path(
+        call, "partition", Errno.ESLURM_INVALID_PARTITION_NAME, response.partition_array, lambda p: p.name
+    )
+    return {"partitions": selected, "last_update": response.last_update}
 
 
-def _put_partitions(call: Call) -> None:
-    """Those that exist are changed. They are made one after the other, up to the first that is refused."""
-    if not all(re.fullmatch(r"[^\s,]+", wish.name or "") for wish in call.body.partitions):
-        raise Failure(
+def _upsert_partitions(call: ApiCall) -> None:
+    """Create or update the partitions in order, stopping at the first that is rejected."""
+    if not all(re.fullmatch(r"[^\s,]+", update.name or "") for update in call.body.partitions):
+        raise ApiError(
             "each partition needs a name without commas or whitespace",
             Errno.ESLURM_INVALID_PARTITION_NAME,
             "partitions",
         )
-    answer = call.ask(MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, ShowFlag.ALL))
-    there = {each.name for each in answer.partition_array}
-    for wish in call.body.partitions:
-        is_new = wish.name not in there
+    response = call.rpc(MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, ShowFlag.ALL))
+    existing = {record.name for record in response.partition_array}
+    for update in call.body.partitions:
+        is_new = update.name not in existing
         try:
-            call.ask(MessageType.REQUEST_CREATE_PARTITION if is_new else MessageType.REQUEST_UPDATE_PARTITION, wish)
-        except TurnedDown as refusal:
-            raise Failure(
-                f"partition {wish.name[:64]!r} and the partitions after it were not changed: {refusal}", refusal.number
+            call.rpc(MessageType.REQUEST_CREATE_PARTITION if is_new else MessageType.REQUEST_UPDATE_PARTITION, update)
+        except PersistentRpcError as error:
+            raise ApiError(
+                f"partition {update.name[:64]!r} and the partitions after it were not changed: {error}", error.code
             ) from None
-        there.add(wish.name)
+        existing.add(update.name)
 
 
-def _delete_partition(call: Call) -> None:
-    call.ask(MessageType.REQUEST_DELETE_PARTITION, wire.PartitionDelete(call.name))
+def _delete_partition(call: ApiCall) -> None:
+    call.rpc(MessageType.REQUEST_DELETE_PARTITION, wire.PartitionDelete(call.name))
 
 
-def _reservations(call: Call) -> Result:
-    answer = call.ask(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest(call.query.update_time))
-    found = _chosen(call, "reservation", Errno.ESLURM_RESERVATION_INVALID, answer.reservation_array, lambda r: r.name)
-    return {"reservations": found, "last_update": answer.last_update}
+def _get_reservations(call: ApiCall) -> Result:
+    response = call.rpc(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest(call.query.update_time))
+    selected = _select_by_path(
+        call, "reservation", Errno.ESLURM_RESERVATION_INVALID, response.reservation_array, lambda r: r.name
+    )
+    return {"reservations": selected, "last_update": response.last_update}
 
 
-def _reserve_one(call: Call) -> Result:
-    there = call.ask(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()).reservation_array
-    return _reserve(call, [RESERVATION_UPDATE.read(_edited(call.body, there, call), call.scene)], there)
+def _post_reservation(call: ApiCall) -> Result:
+    """Create or update the reservation in the request body."""
+    existing = call.rpc(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()).reservation_array
+    return _upsert_reservations(
+        call, [RESERVATION_UPDATE.read(_keep_changed_fields(call.body, existing, call), call.context)], existing
+    )
 
 
-def _reserve_many(call: Call) -> Result:
-    there = call.ask(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()).reservation_array
-    if isinstance(given := call.body.get("reservations"), list):
-        call.body["reservations"] = [_edited(each, there, call) for each in given]
-    return _reserve(call, _RESERVED.read(call.body, call.scene).reservations, there)
+def _post_reservations(call: ApiCall) -> Result:
+    """Create or update each reservation in the request body."""
+    existing = call.rpc(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()).reservation_array
+    if isinstance(data := call.body.get("reservations"), list):
+        call.body["reservations"] = [_keep_changed_fields(record, existing, call) for record in data]
+    return _upsert_reservations(call, _RESERVATIONS_BODY.read(call.body, call.context).reservations, existing)
 
 
-def _edited(given: Any, there: list[Any], call: Call) -> Any:
-    """Of a reservation as a GET has it, with `tres` as a text, only what differs counts; its times go together."""
-    is_listed = isinstance(given, dict) and isinstance(given.get("tres"), str)
-    if not is_listed or not (same := [each for each in there if each.name == given.get("name")]):
-        return given
-    was = RESERVATION.write(same[0], call.scene)
-    keys = {"name", *(key for key in given if given[key] != was.get(key))}
-    keys |= _TIMES if keys & _TIMES else set()
-    return {key: value for key, value in given.items() if key in keys}
+def _keep_changed_fields(data: Any, existing: list[Any], call: ApiCall) -> Any:
+    """Reduce a reservation that was copied from a GET response to its name and modified fields.
+
+    Such a copy is recognized by `tres` being a string. If the start or end time changed, both are kept.
+    """
+    is_from_get = isinstance(data, dict) and isinstance(data.get("tres"), str)
+    if not is_from_get or not (matches := [record for record in existing if record.name == data.get("name")]):
+        return data
+    current = RESERVATION.write(matches[0], call.context)
+    keys = {"name", *(key for key in data if data[key] != current.get(key))}
+    keys |= _TIME_KEYS if keys & _TIME_KEYS else set()
+    return {key: value for key, value in data.items() if key in keys}
 
 
-def _reserve(call: Call, wishes: list[wire.ReservationUpdate], there: list[Any]) -> Result:
-    """Those that exist are changed. They are made one after the other, up to the first that is refused."""
-    for wish in wishes:
-        same = [each for each in there if each.name == wish.name]
-        is_purged = any(each.flags != NO_VAL64 and each.flags & ReservationFlag.PURGE_COMP for each in (wish, *same))
-        if wish.purge_comp_time not in (0, PURGE_AFTER_S, NO_VAL) and not is_purged:
-            call.scene.warn("'purge_completed.time' has no effect without the flag PURGE_COMP", "purge_completed/time")
-        if same:
-            call.ask(MessageType.REQUEST_UPDATE_RESERVATION, wish)
+def _upsert_reservations(call: ApiCall, updates: list[wire.ReservationUpdate], existing: list[Any]) -> Result:
+    """Create or update the reservations in order, stopping at the first that is rejected."""
+    for update in updates:
+        matches = [record for record in existing if record.name == update.name]
+        is_purged = any(
+            record.flags != NO_VAL64 and record.flags & ReservationFlag.PURGE_COMP for record in (update, *matches)
+        )
+        if update.purge_comp_time not in (0, PURGE_AFTER_S, NO_VAL) and not is_purged:
+            call.context.warn(
+                "'purge_completed.time' has no effect without the flag PURGE_COMP", "purge_completed/time"
+            )
+        if matches:
+            call.rpc(MessageType.REQUEST_UPDATE_RESERVATION, update)
         else:
-            wish.name = call.ask(MessageType.REQUEST_CREATE_RESERVATION, wish).name
-    return {"reservations": wishes}
+            update.name = call.rpc(MessageType.REQUEST_CREATE_RESERVATION, update).name
+    return {"reservations": updates}
 
 
-def _delete_reservation(call: Call) -> None:
-    call.ask(MessageType.REQUEST_DELETE_RESERVATION, wire.ReservationName(call.name))
+def _delete_reservation(call: ApiCall) -> None:
+    call.rpc(MessageType.REQUEST_DELETE_RESERVATION, wire.ReservationName(call.name))
 
 
-def _licenses(call: Call) -> Result:
-    answer = call.ask(MessageType.REQUEST_LICENSE_INFO, wire.LicenseInfoRequest(0, ShowFlag.ALL))
-    return {"licenses": answer.lic, "last_update": answer.last_update}
+def _get_licenses(call: ApiCall) -> Result:
+    response = call.rpc(MessageType.REQUEST_LICENSE_INFO, wire.LicenseInfoRequest(0, ShowFlag.ALL))
+    return {"licenses": response.lic, "last_update": response.last_update}
 
 
-def _shares(call: Call) -> Result:
-    return {"shares": call.ask(MessageType.REQUEST_SHARE_INFO, call.query)}
+def _get_shares(call: ApiCall) -> Result:
+    return {"shares": call.rpc(MessageType.REQUEST_SHARE_INFO, call.query)}
 
 
 PING_ROWS = (
     Row("hostname", TEXT),
     Row("latency", U64, "latency_us"),
     Row("responding", BOOL, lambda ping: not ping.error, since=42),
-    Row("primary", BOOL, lambda ping: not ping.place, since=42),
+    Row("primary", BOOL, lambda ping: not ping.position, since=42),
     Row("status", TEXT, lambda ping: errno_text(ping.error), since=45),
 )
-_PING = Shape(
+_PING = RecordCodec(
     "controller_ping",
     *PING_ROWS,
     Row("pinged", TEXT, lambda ping: "DOWN" if ping.error else "UP", until=44),
-    Row("mode", TEXT, lambda ping: f"backup{ping.place}" if ping.place else "primary", until=44),
+    Row("mode", TEXT, lambda ping: f"backup{ping.position}" if ping.position else "primary", until=44),
 )
-_WHEN = Row("last_update", MOMENT)
-_NODES = Row("nodes", Many(NODE)), _WHEN
-_PARTITIONS = Row("partitions", Many(PARTITION)), _WHEN
-_RESERVATIONS = Row("reservations", Many(RESERVATION)), _WHEN
-_WISHES = Row("reservations", Many(RESERVATION_UPDATE))
-_RESERVED = sent_back("reservation_mod_req", [_WISHES], _WHEN)
-_TIMES = {"start_time", "end_time"}
-_TIME = Shape("changed_at", Row("update_time", SECONDS), make=with_defaults(update_time=0))
-_NAMES = TEXTS._replace(read=texts_of)
-_WHOSE = Shape(
-    "whose", Row("accounts", _NAMES, "acct_list"), Row("users", _NAMES, "user_list"), make=wire.SharesRequest
+_LAST_UPDATE = Row("last_update", TIMESTAMP)
+_NODES = Row("nodes", ListOf(NODE)), _LAST_UPDATE
+_PARTITIONS = Row("partitions", ListOf(PARTITION)), _LAST_UPDATE
+_RESERVATIONS = Row("reservations", ListOf(RESERVATION)), _LAST_UPDATE
+_RESERVATION_UPDATES = Row("reservations", ListOf(RESERVATION_UPDATE))
+_RESERVATIONS_BODY = round_trip_codec("reservation_mod_req", [_RESERVATION_UPDATES], _LAST_UPDATE)
+_TIME_KEYS = {"start_time", "end_time"}
+_TIME_QUERY = RecordCodec("changed_at", Row("update_time", UNIX_TIME), factory=with_defaults(update_time=0))
+_NAMES = TEXTS._replace(read=read_csv)
+_SHARES_QUERY = RecordCodec(
+    "whose", Row("accounts", _NAMES, "acct_list"), Row("users", _NAMES, "user_list"), factory=wire.SharesRequest
 )
-_CONFIGURATION = Row("slurm_conf", CONTROLLER, "conf"), Row("slurm_conf_meta", ABOUT_CONTROLLER, "conf")
-_CHANGES = sent_back("partitions_mod_req", [Row("partitions", Many(PARTITION_CHANGE))], _WHEN)
-_LINE = Shape("create_node_req", Row("node_conf", TEXT, "extra"), make=wire.NodeUpdate)
+_CONFIGURATION = Row("slurm_conf", SLURM_CONF, "conf"), Row("slurm_conf_meta", SLURM_CONF_META, "conf")
+_PARTITIONS_BODY = round_trip_codec("partitions_mod_req", [Row("partitions", ListOf(PARTITION_UPDATE))], _LAST_UPDATE)
+_NEW_NODE_BODY = RecordCodec("create_node_req", Row("node_conf", TEXT, "extra"), factory=wire.NodeUpdate)
 
 OPERATIONS = (
-    Operation("GET ping/", "get_ping", "Ping the controllers", _ping, (Row("pings", Many(_PING)),)),
-    Operation("GET diag/", "get_diag", "Get scheduler and RPC statistics", _diag, (Row("statistics", STATISTICS),)),
-    Operation("GET conf", "get_conf", "Get the cluster configuration", _configuration, _CONFIGURATION, _TIME, since=45),
+    Operation("GET ping/", "get_ping", "Ping the controllers", _ping, (Row("pings", ListOf(_PING)),)),
+    Operation("GET diag/", "get_diag", "Get scheduler and RPC statistics", _get_statistics,
+              (Row("statistics", STATISTICS),)),
+    Operation("GET conf", "get_conf", "Get the cluster configuration", _get_config, _CONFIGURATION, _TIME_QUERY,
+              since=45),
     Operation("GET reconfigure/", "get_reconfigure", "Reload the configuration", _reconfigure),
-    Operation("GET nodes/", "get_nodes", "List the nodes visible to the user", _nodes, _NODES, SINCE),
-    Operation("GET node/{node_name}", "get_node", "Get a node", _nodes, _NODES, SINCE),
+    Operation("GET nodes/", "get_nodes", "List the nodes visible to the user", _get_nodes, _NODES, INFO_QUERY),
+    Operation("GET node/{node_name}", "get_node", "Get a node", _get_nodes, _NODES, INFO_QUERY),
     Operation("POST nodes/", "post_nodes", "Update, drain or resume nodes", _update_nodes, body=NODE_UPDATE),
     Operation("POST node/{node_name}", "post_node", "Update, drain or resume a node", _update_nodes, body=NODE_UPDATE),
     Operation("POST new/node/", "post_new_node", "Create nodes from a slurm.conf line", _create_nodes,
-        body=_LINE, since=44),
+        body=_NEW_NODE_BODY, since=44),
     Operation("DELETE node/{node_name}", "delete_node", "Delete a node that has no jobs", _delete_node),
-    Operation("GET partitions/", "get_partitions", "List the partitions visible to the user", _partitions,
-        _PARTITIONS, SINCE),
-    Operation("GET partition/{partition_name}", "get_partition", "Get a partition", _partitions, _PARTITIONS, SINCE),
-    Operation("POST partitions/", "post_partitions", "Create or update partitions", _put_partitions,
-        body=_CHANGES, since=45),
+    Operation("GET partitions/", "get_partitions", "List the partitions visible to the user", _get_partitions,
+        _PARTITIONS, INFO_QUERY),
+    Operation("GET partition/{partition_name}", "get_partition", "Get a partition", _get_partitions, _PARTITIONS,
+              INFO_QUERY),
+    Operation("POST partitions/", "post_partitions", "Create or update partitions", _upsert_partitions,
+        body=_PARTITIONS_BODY, since=45),
     Operation("DELETE partition/{partition_name}", "delete_partition", "Delete a partition", _delete_partition,
         since=45),
-    Operation("GET reservations/", "get_reservations", "List the reservations visible to the user", _reservations,
-        _RESERVATIONS, _TIME),
-    Operation("GET reservation/{reservation_name}", "get_reservation", "Get a reservation", _reservations,
-        _RESERVATIONS, _TIME),
-    Operation("POST reservation", "post_reservation", "Create or update a reservation", _reserve_one,
-        (_WISHES,), body=Unread(RESERVATION_UPDATE), since=43),
-    Operation("POST reservations/", "post_reservations", "Create or update reservations", _reserve_many,
-        (_WISHES,), body=Unread(_RESERVED), since=43),
+    Operation("GET reservations/", "get_reservations", "List the reservations visible to the user", _get_reservations,
+        _RESERVATIONS, _TIME_QUERY),
+    Operation("GET reservation/{reservation_name}", "get_reservation", "Get a reservation", _get_reservations,
+        _RESERVATIONS, _TIME_QUERY),
+    Operation("POST reservation", "post_reservation", "Create or update a reservation", _post_reservation,
+        (_RESERVATION_UPDATES,), body=Deferred(RESERVATION_UPDATE), since=43),
+    Operation("POST reservations/", "post_reservations", "Create or update reservations", _post_reservations,
+        (_RESERVATION_UPDATES,), body=Deferred(_RESERVATIONS_BODY), since=43),
     Operation("DELETE reservation/{reservation_name}", "delete_reservation", "Delete a reservation",
         _delete_reservation, since=42),
-    Operation("GET licenses/", "get_licenses", "List licenses and their usage", _licenses,
-        (Row("licenses", Many(LICENSE)), _WHEN)),
-    Operation("GET shares", "get_shares", "Get fair-share values and usage", _shares, (Row("shares", SHARES),), _WHOSE),
+    Operation("GET licenses/", "get_licenses", "List licenses and their usage", _get_licenses,
+        (Row("licenses", ListOf(LICENSE)), _LAST_UPDATE)),
+    Operation("GET shares", "get_shares", "Get fair-share values and usage", _get_shares, (Row("shares", SHARES),),
+              _SHARES_QUERY),
 )  # fmt: skip

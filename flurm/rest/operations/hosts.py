@@ -1,33 +1,35 @@
-"""Lists of hosts, folded and unfolded."""
+"""The /util operations, which compress and expand host lists."""
 
 from __future__ import annotations
 
-from flurm.rest.calls import Call, Operation, Result, with_defaults
+from flurm.rest.calls import ApiCall, Operation, Result, with_defaults
 from flurm.rest.kinds import TEXT, TEXTS
-from flurm.rest.scene import Failure
-from flurm.rest.shapes import Row, Shape
+from flurm.rest.scene import ApiError
+from flurm.rest.shapes import RecordCodec, Row
 from protocol import hostlist
 
 __all__ = ["OPERATIONS"]
 
-_NAMES, _LIST = Row("hostnames", TEXTS), Row("hostlist", TEXT)
+_HOSTNAMES, _HOSTLIST = Row("hostnames", TEXTS), Row("hostlist", TEXT)
 
 
-def _fold(call: Call) -> Result:
+def _compress(call: ApiCall) -> Result:
+    """Compress the host names in the request body into a host list expression."""
     if call.body.hostnames is None:
-        raise Failure("the 'hostnames' field is required", source="hostnames")
+        raise ApiError("the 'hostnames' field is required", source="hostnames")
     return {"hostlist": hostlist.fold(hostlist.expand_untrusted(",".join(call.body.hostnames)))}
 
 
-def _expand(call: Call) -> Result:
+def _expand(call: ApiCall) -> Result:
+    """Expand the host list expression in the request body into host names."""
     if call.body.hostlist is None:
-        raise Failure("the 'hostlist' field is required", source="hostlist")
+        raise ApiError("the 'hostlist' field is required", source="hostlist")
     return {"hostnames": hostlist.expand_untrusted(call.body.hostlist)}
 
 
 OPERATIONS = (
-    Operation("POST hostlist", "post_hostlist", "Compress host names into a hostlist such as n[1-2]", _fold,
-        (_LIST,), body=Shape("hostnames", _NAMES, make=with_defaults(hostnames=None)), since=44),
+    Operation("POST hostlist", "post_hostlist", "Compress host names into a hostlist such as n[1-2]", _compress,
+        (_HOSTLIST,), body=RecordCodec("hostnames", _HOSTNAMES, factory=with_defaults(hostnames=None)), since=44),
     Operation("POST hostnames", "post_hostnames", "Expand a hostlist such as n[1-2] into host names", _expand,
-        (_NAMES,), body=Shape("hostlist", _LIST, make=with_defaults(hostlist=None)), since=44),
+        (_HOSTNAMES,), body=RecordCodec("hostlist", _HOSTLIST, factory=with_defaults(hostlist=None)), since=44),
 )  # fmt: skip

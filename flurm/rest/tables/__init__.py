@@ -1,1 +1,5 @@
-"""The shapes of records, a file for each subject. Names and meanings of the keys are those of slurmrestd."""
+"""Tables that map Slurm protocol records to JSON, with one module per subject.
+
+The keys have the same names and meanings as in slurmrestd. Start with jobs.py for a typical table; common.py and
+enums.py hold the shared codecs.
+"""

@@ -1,4 +1,4 @@
-"""What several documents have: how a process ended, names of jobs and steps, amounts of resources, QOS."""
+"""Codecs shared by several tables: exit codes, job and step IDs, TRES counts and QOS."""
 
 from __future__ import annotations
 
@@ -8,207 +8,228 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from flurm.accounting import tres
-from flurm.bridge.task_lists import as_written
-from flurm.core.records.case import lowered
-from flurm.rest.kinds import LIMIT16, LIMIT32, LIMIT64, TEXT, U32, U64, Kind, Schemas, texts_of, whole
-from flurm.rest.scene import Scene
-from flurm.rest.shapes import Many, Row, Shape, Word, Words, whole_record
+from flurm.bridge.task_lists import format_task_expression
+from flurm.core.records.case import ascii_lower
+from flurm.rest.kinds import LIMIT16, LIMIT32, LIMIT64, TEXT, U32, U64, Codec, Schemas, read_csv, read_int
+from flurm.rest.scene import RequestContext
+from flurm.rest.shapes import Flag, FlagSet, ListOf, RecordCodec, Row, whole_record
 from protocol import messages as wire
 from protocol.constants import INFINITE, INFINITE64, MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, JobReason
 from protocol.field_constants import Signal, SpecialStep
-from protocol.job_ids import JOB_ID, part_text
+from protocol.job_ids import JOB_ID_PATTERN, format_het_suffix
 
 _CORE_DUMPED = 0x80
-_ENDINGS = ("INVALID", "PENDING", "SUCCESS", "ERROR", "SIGNALED", "CORE_DUMPED")
-_STEPS = {**{int(each): each.name.lower() for each in SpecialStep}, int(SpecialStep.PENDING): "TBD"}
-_REASONS = {int(each): each.text for each in JobReason}
-_SIGNALS = {int(each): each.name for each in Signal if 0 < each < 32}
-_JOB_NAME = re.compile(f"({JOB_ID})" + r"(?:_([0-9]{1,9})|\+([0-9]{1,9}))?(?:\.([0-9]{1,9}|batch|extern|interactive))?")
-_PATTERN = re.compile(r"%([0-9]?)(.)")
+_EXIT_STATUSES = ("INVALID", "PENDING", "SUCCESS", "ERROR", "SIGNALED", "CORE_DUMPED")
+_STEP_NAMES = {**{int(record): record.name.lower() for record in SpecialStep}, int(SpecialStep.PENDING): "TBD"}
+_REASONS = {int(record): record.text for record in JobReason}
+_SIGNALS = {int(record): record.name for record in Signal if 0 < record < 32}
+_JOB_SELECTOR = re.compile(
+    f"({JOB_ID_PATTERN})" + r"(?:_([0-9]{1,9})|\+([0-9]{1,9}))?(?:\.([0-9]{1,9}|batch|extern|interactive))?"
+)
+_PLACEHOLDER = re.compile(r"%([0-9]?)(.)")
 
 
-def _ending(status: int) -> int:
-    """Of a wait status."""
+def _classify_wait_status(status: int) -> int:
+    """Return the index in `_EXIT_STATUSES` that describes a wait status."""
     if status == NO_VAL:
-        return _ENDINGS.index("PENDING")
+        return _EXIT_STATUSES.index("PENDING")
     if status & 0x7F:
-        return _ENDINGS.index("SIGNALED")
-    return _ENDINGS.index("CORE_DUMPED" if status & _CORE_DUMPED else "ERROR" if status else "SUCCESS")
+        return _EXIT_STATUSES.index("SIGNALED")
+    return _EXIT_STATUSES.index("CORE_DUMPED" if status & _CORE_DUMPED else "ERROR" if status else "SUCCESS")
 
 
-def _signal_in(status: int) -> int:
+def _termination_signal(status: int) -> int:
+    """Return the signal number in a wait status, or NO_VAL16 if there is none."""
     return status & 0x7F if status & 0x7F and status != NO_VAL else NO_VAL16
 
 
-EXIT = Shape(
+EXIT = RecordCodec(
     "exit",
-    Row("status", Words(*(Word(text, number, INFINITE) for number, text in enumerate(_ENDINGS))), _ending),
+    Row(
+        "status",
+        FlagSet(*(Flag(text, number, INFINITE) for number, text in enumerate(_EXIT_STATUSES))),
+        _classify_wait_status,
+    ),
     Row("return_code", LIMIT32, lambda status: NO_VAL if status & 0x7F else status >> 8 & 0xFF),
-    Row("signal.id", LIMIT16, _signal_in),
-    Row("signal.name", TEXT, lambda status: _SIGNALS.get(_signal_in(status))),
+    Row("signal.id", LIMIT16, _termination_signal),
+    Row("signal.name", TEXT, lambda status: _SIGNALS.get(_termination_signal(status))),
 )
 
 
-def _signal(given: Any, scene: Scene) -> int:
-    name = str(given).upper().removeprefix("SIG")
+def _read_signal(data: Any, context: RequestContext) -> int:
+    name = str(data).upper().removeprefix("SIG")
     if name in Signal.__members__:
         return int(Signal[name])
     if not name.isdecimal():
         raise ValueError("expected a signal name or number")
-    return whole(name, 0, NO_VAL16 - 1)
+    return read_int(name, 0, NO_VAL16 - 1)
 
 
-SIGNAL = TEXT._replace(read=_signal)
+SIGNAL = TEXT._replace(read=_read_signal)
 
 
-class _GivenExit:
-    """An exit code or a signal, in the form of EXIT, as a wait status."""
+class _ExitCodeCodec:
+    """A codec like `EXIT` that can also read an exit code or signal from a request as a wait status."""
 
-    _PARTS = Shape(
+    _FIELDS = RecordCodec(
         "given_exit",
         EXIT.rows[0],
         Row("return_code", LIMIT32),
         Row("signal.id", LIMIT16, "number"),
         Row("signal.name", TEXT, "name"),
-        make=lambda: SimpleNamespace(return_code=NO_VAL, number=NO_VAL16, name=""),
+        factory=lambda: SimpleNamespace(return_code=NO_VAL, number=NO_VAL16, name=""),
     )
     write, schema = EXIT.write, EXIT.schema
 
-    def read(self, given: Any, scene: Scene) -> int:
-        said = self._PARTS.read(given, scene)
-        if said.number != NO_VAL16 or said.name:
-            return whole(_signal(said.name, scene) if said.number == NO_VAL16 else said.number, 0, 0x7E)
-        if said.return_code == NO_VAL:
+    def read(self, data: Any, context: RequestContext) -> int:
+        """Convert an object with a signal or a return code to a wait status. The signal takes precedence."""
+        fields = self._FIELDS.read(data, context)
+        if fields.number != NO_VAL16 or fields.name:
+            return read_int(_read_signal(fields.name, context) if fields.number == NO_VAL16 else fields.number, 0, 0x7E)
+        if fields.return_code == NO_VAL:
             raise ValueError("expected return_code or signal")
-        return whole(said.return_code, 0, 0xFF) << 8
+        return read_int(fields.return_code, 0, 0xFF) << 8
 
 
-GIVEN_EXIT = _GivenExit()
+WRITABLE_EXIT = _ExitCodeCodec()
 REASON = TEXT._replace(write=lambda number, _: _REASONS.get(number, "InvalidReason"))
-STEP = TEXT._replace(write=lambda number, _: "" if number == NO_VAL else _STEPS.get(number) or str(number))
+STEP = TEXT._replace(write=lambda number, _: "" if number == NO_VAL else _STEP_NAMES.get(number) or str(number))
 
 
-def step_name(step: wire.StepId) -> str:
-    """`17.0`, `17.batch`, `17.0+1`."""
-    return f"{step.job_id}.{_STEPS.get(step.step_id, step.step_id)}{part_text(step.step_het_comp)}"
+def format_step_id(step: wire.StepId) -> str:
+    """Format a step ID, such as `17.0`, `17.batch` or `17.0+1`."""
+    return f"{step.job_id}.{_STEP_NAMES.get(step.step_id, step.step_id)}{format_het_suffix(step.step_het_comp)}"
 
 
-def job_named(given: Any, scene: Scene | None = None) -> wire.SelectedStep:
-    """The job or step that a text means. Raises ValueError."""
-    if not (found := _JOB_NAME.fullmatch(str(given))) or not int(found[1]):
+def parse_job_selector(data: Any, context: RequestContext | None = None) -> wire.SelectedStep:
+    """Parse a job or step ID such as `17`, `17_3`, `17+1` or `17.batch`. Raises ValueError if invalid."""
+    if not (match := _JOB_SELECTOR.fullmatch(str(data))) or not int(match[1]):
         raise ValueError("expected a job id such as 17, 17_3 or 17+1")
-    by_name = {name: number for number, name in _STEPS.items()}
-    job, task, part, step = (by_name.get(each) or int(each or NO_VAL) for each in found.groups())
-    return wire.SelectedStep(wire.StepId(0, job, step, NO_VAL), task, part)
+    by_name = {name: number for number, name in _STEP_NAMES.items()}
+    job, task, component, step = (by_name.get(group) or int(group or NO_VAL) for group in match.groups())
+    return wire.SelectedStep(wire.StepId(0, job, step, NO_VAL), task, component)
 
 
-def tasks_left(text: str | None, at_once: int) -> str:
-    """Of an array: `3-9%2`."""
-    written = as_written(text or "")
-    return f"{written}%{at_once}" if written and at_once and "%" not in written else written
+def format_array_tasks(text: str | None, throttle: int) -> str:
+    """Format an array's remaining task IDs with its throttle, such as `3-9%2`."""
+    ranges = format_task_expression(text or "")
+    return f"{ranges}%{throttle}" if ranges and throttle and "%" not in ranges else ranges
 
 
-def filled_in(pattern: str | None, work_dir: str | None, known: Mapping[str, object]) -> str:
-    """The path of a stream, with what is `known` in the place of its letters."""
+def expand_stdio_path(pattern: str | None, work_dir: str | None, values: Mapping[str, object]) -> str:
+    """Expand the % placeholders of a filename pattern from `values` and resolve it against `work_dir`."""
     if not pattern:
         return ""
 
-    def replaced(found: re.Match[str]) -> str:
-        value = "%" if found[2] == "%" else known.get(found[2])
-        return f"{value:0{found[1] or 0}d}" if isinstance(value, int) else found[0] if value is None else str(value)
+    def substitute(match: re.Match[str]) -> str:
+        """Return the value of one % placeholder, zero-padded if numeric. Unknown placeholders are kept."""
+        value = "%" if match[2] == "%" else values.get(match[2])
+        return f"{value:0{match[1] or 0}d}" if isinstance(value, int) else match[0] if value is None else str(value)
 
-    path = pattern.replace("\\", "") if "\\" in pattern else _PATTERN.sub(replaced, pattern)
+    path = pattern.replace("\\", "") if "\\" in pattern else _PLACEHOLDER.sub(substitute, pattern)
     return path if path.startswith("/") or not work_dir else f"{work_dir}/{path}"
 
 
-def _per_cpu(memory: int, scene: Scene) -> Any:
+def _write_memory_per_cpu(memory: int, context: RequestContext) -> Any:
+    """Write a memory limit if it is per CPU, or else write it as unset."""
     is_per_cpu = memory & MEM_PER_CPU and memory not in (NO_VAL64, INFINITE64)
-    return LIMIT64.write(memory & ~MEM_PER_CPU if is_per_cpu else NO_VAL64, scene)
+    return LIMIT64.write(memory & ~MEM_PER_CPU if is_per_cpu else NO_VAL64, context)
 
 
-MEMORY_PER_CPU = LIMIT64._replace(write=_per_cpu)
+MEMORY_PER_CPU = LIMIT64._replace(write=_write_memory_per_cpu)
 MEMORY_PER_NODE = LIMIT64._replace(
-    write=lambda mib, scene: LIMIT64.write(NO_VAL64 if mib & MEM_PER_CPU else mib, scene)
+    write=lambda mib, context: LIMIT64.write(NO_VAL64 if mib & MEM_PER_CPU else mib, context)
 )
-"""The wire has one number for both, and its highest bit says which."""
+"""The protocol has one number for both limits. Its highest bit is set for memory per CPU."""
 
-_AMOUNT_ROWS = (
+_TRES_ROWS = (
     Row("type", TEXT),
     Row("name", TEXT),
     Row("id", U32),
-    Row("count", U64._replace(read=lambda given, _: whole(given, -1, (1 << 63) - 1))),
+    Row("count", U64._replace(read=lambda data, _: read_int(data, -1, (1 << 63) - 1))),
 )
-AMOUNT = Shape("tres", *_AMOUNT_ROWS, make=wire.DbTresNoalloc)
+TRES_COUNT = RecordCodec("tres", *_TRES_ROWS, factory=wire.DbTresNoalloc)
 
 
-def amounts_of(written: str | None, scene: Scene) -> list[wire.DbTresNoalloc]:
-    """`1=4,2=1000` as records with names."""
-    found = ((scene.tres.get(number), count) for number, count in tres.amounts(written).items())
-    return [wire.DbTresNoalloc(0, count, each.id, each.name, each.type) for each, count in found if each and count >= 0]
+def parse_tres_records(text: str | None, context: RequestContext) -> list[wire.DbTresNoalloc]:
+    """Convert a TRES string such as `1=4,2=1000` to named records, skipping unknown IDs and negative counts."""
+    pairs = ((context.tres.get(tres_id), count) for tres_id, count in tres.parse_amounts(text).items())
+    return [
+        wire.DbTresNoalloc(0, count, record.id, record.name, record.type)
+        for record, count in pairs
+        if record and count >= 0
+    ]
 
 
-class _Amounts:
-    """Resources that the wire has as one text, by id. In a request a count of -1 takes a limit away."""
+class _TresListCodec:
+    """A codec between a TRES string of `id=count` pairs and a JSON list. A count of -1 removes a limit."""
 
-    def write(self, written: str | None, scene: Scene) -> Any:
-        return Many(AMOUNT).write(amounts_of(written, scene), scene)
+    def write(self, text: str | None, context: RequestContext) -> Any:
+        return ListOf(TRES_COUNT).write(parse_tres_records(text, context), context)
 
-    def read(self, given: Any, scene: Scene) -> str | None:
-        return tres.text({_tres_id(each, scene): each.count for each in Many(AMOUNT).read(given, scene)})
+    def read(self, data: Any, context: RequestContext) -> str | None:
+        return tres.format_amounts(
+            {_resolve_tres_id(record, context): record.count for record in ListOf(TRES_COUNT).read(data, context)}
+        )
 
-    def schema(self, version: int, named: Schemas) -> dict[str, Any]:
-        return Many(AMOUNT).schema(version, named)
-
-
-def _tres_id(given: wire.DbTresNoalloc, scene: Scene) -> int:
-    name = tres.name(given.type or "", given.name).lower()
-    for each in scene.tres.values():
-        if tres.name(each.type or "", each.name).lower() == name or (not name and each.id == given.id):
-            return each.id
-    raise ValueError(f"there is no TRES {name[:64] or given.id!r}")
+    def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        return ListOf(TRES_COUNT).schema(version, schemas)
 
 
-AMOUNTS = _Amounts()
+def _resolve_tres_id(requested: wire.DbTresNoalloc, context: RequestContext) -> int:
+    """Return the ID of a TRES given by type and name, or by ID. Raises ValueError if it is unknown."""
+    name = tres.format_name(requested.type or "", requested.name).lower()
+    for record in context.tres.values():
+        if tres.format_name(record.type or "", record.name).lower() == name or (not name and record.id == requested.id):
+            return record.id
+    raise ValueError(f"there is no TRES {name[:64] or requested.id!r}")
 
 
-def qos_id(given: Any, scene: Scene) -> int:
-    """Of a QOS by its name or id; 0 for no name. Raises ValueError."""
-    word = lowered(TEXT.read(given, scene))
-    found = next((number for number, name in scene.qos.items() if word in (lowered(name), str(number))), 0)
-    if word and not found:
-        raise ValueError(f"there is no QOS {word[:64]!r}")
-    return found
+TRES_LIST = _TresListCodec()
 
 
-def _signed_qos(given: Any, scene: Scene) -> list[str]:
-    return [word[0] * (word[0] in "+-") + str(qos_id(word.lstrip("+-"), scene)) for word in texts_of(given)]
+def resolve_qos_id(data: Any, context: RequestContext) -> int:
+    """Return the ID of a QOS given by name or ID, or 0 if empty. Raises ValueError if it is unknown."""
+    text = ascii_lower(TEXT.read(data, context))
+    qos_id = next((number for number, name in context.qos.items() if text in (ascii_lower(name), str(number))), 0)
+    if text and not qos_id:
+        raise ValueError(f"there is no QOS {text[:64]!r}")
+    return qos_id
 
 
-def _qos_names(ids: list[str] | None, scene: Scene) -> list[str]:
-    named = ((word[0] * (word[0] in "+-"), scene.qos.get(abs(int(word)))) for word in ids or () if word)
-    return [sign + name for sign, name in named if name]
+def _read_qos_list(data: Any, context: RequestContext) -> list[str]:
+    """Convert QOS names to ID strings, keeping any leading + or -."""
+    return [name[0] * (name[0] in "+-") + str(resolve_qos_id(name.lstrip("+-"), context)) for name in read_csv(data)]
 
 
-QOS = TEXT._replace(write=lambda number, scene: scene.qos.get(number, "") if number else "", read=qos_id)
-QOS_LIST = TEXT._replace(described={"type": "array", "items": TEXT.described}, write=_qos_names, read=_signed_qos)
+def _write_qos_list(ids: list[str] | None, context: RequestContext) -> list[str]:
+    """Convert QOS ID strings to names, keeping any leading + or - and skipping unknown IDs."""
+    pairs = ((item[0] * (item[0] in "+-"), context.qos.get(abs(int(item)))) for item in ids or () if item)
+    return [sign + name for sign, name in pairs if name]
 
 
-class Made(NamedTuple):
-    """The kind of what is first made of a record, with the names that the scene knows."""
-
-    kind: Kind
-    make: Any
-
-    def write(self, record: Any, scene: Scene) -> Any:
-        return self.kind.write(self.make(record, scene), scene)
-
-    def read(self, given: Any, scene: Scene) -> Any:
-        return self.kind.read(given, scene)
-
-    def schema(self, version: int, named: Schemas) -> dict[str, Any]:
-        return self.kind.schema(version, named)
+QOS = TEXT._replace(write=lambda number, context: context.qos.get(number, "") if number else "", read=resolve_qos_id)
+QOS_LIST = TEXT._replace(
+    json_schema={"type": "array", "items": TEXT.json_schema}, write=_write_qos_list, read=_read_qos_list
+)
 
 
-def made(key: str, kind: Kind, make: Any, **versions: int) -> Row:
-    """A row whose value `make(record, scene)` gives."""
-    return Row(key, Made(kind, make), whole_record, **versions)  # type: ignore[arg-type]
+class ComputedCodec(NamedTuple):
+    """A codec that writes a value computed from the whole record and the request context."""
+
+    codec: Codec
+    compute: Any
+
+    def write(self, record: Any, context: RequestContext) -> Any:
+        return self.codec.write(self.compute(record, context), context)
+
+    def read(self, data: Any, context: RequestContext) -> Any:
+        return self.codec.read(data, context)
+
+    def schema(self, version: int, schemas: Schemas) -> dict[str, Any]:
+        return self.codec.schema(version, schemas)
+
+
+def computed_row(key: str, codec: Codec, compute: Any, **versions: int) -> Row:
+    """Return a row whose value is `compute(record, context)`."""
+    return Row(key, ComputedCodec(codec, compute), whole_record, **versions)  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""The configurations of the controller and of the keeper of accounts, by the keys of slurm.conf and slurmdbd.conf."""
+"""JSON tables for the controller's and accounting daemon's settings, by slurm.conf and slurmdbd.conf key."""
 
 from __future__ import annotations
 
@@ -8,52 +8,55 @@ from enum import Enum
 from operator import itemgetter
 from typing import Any
 
-from flurm.bridge.times import full_span
-from flurm.rest.kinds import BOOL, COMMAS, LIMIT16, LIMIT32, LIMIT64, SECONDS, TEXT, TEXTS, U32, U64, Kind, Value
-from flurm.rest.shapes import Many, Row, Shape, Word, Words, words
+from flurm.bridge.times import format_full_duration
+from flurm.rest.kinds import BOOL, CSV, LIMIT16, LIMIT32, LIMIT64, TEXT, TEXTS, U32, U64, UNIX_TIME, Codec, ValueCodec
+from flurm.rest.shapes import Flag, FlagSet, ListOf, RecordCodec, Row, enum_flags
 from flurm.rest.tables.words import SELECT
 from protocol import constants as c
 from protocol import dbd_constants as dbd
 from protocol import field_constants as f
 from protocol.constants import INFINITE, INFINITE16, MEM_PER_CPU, NO_VAL
 
-__all__ = ["ABOUT_CONTROLLER", "CONTROLLER", "KEEPER"]
+__all__ = ["SLURMDBD_CONF", "SLURM_CONF", "SLURM_CONF_META"]
 
 
-def _rows(kind: Kind, listed: str) -> Iterator[Row]:
-    """Keys with blanks between; `Key:field` where the field is not the key in lower case with underscores."""
-    for each in listed.split():
-        key, _, field = each.partition(":")
-        yield Row(key, kind, field or re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", key).lower())
+def _rows(codec: Codec, names: str) -> Iterator[Row]:
+    """Yield a row for each space-separated `Key` or `Key:field`. The field defaults to the snake_case key."""
+    for entry in names.split():
+        key, _, field = entry.partition(":")
+        yield Row(key, codec, field or re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", key).lower())
 
 
-def _text(write: Callable[[Any], str]) -> Value:
+def _string_codec(write: Callable[[Any], str]) -> ValueCodec:
+    """Return a codec that formats a value as a string with `write`."""
     return TEXT._replace(write=lambda value, _: write(value))
 
 
-def _named(enum: type[Enum], spelt: Callable[[str], str] = str.lower) -> Value:
-    names = {each.value: spelt(each.name) for each in enum if each.name != "NOT_SET"}
-    return _text(lambda number: names.get(number, ""))
+def _enum_codec(enum: type[Enum], transform: Callable[[str], str] = str.lower) -> ValueCodec:
+    """Return a codec that writes a number as the transformed name of its enum member, or "" if unknown."""
+    names = {member.value: transform(member.name) for member in enum if member.name != "NOT_SET"}
+    return _string_codec(lambda number: names.get(number, ""))
 
 
-def _unkept(kind: Kind, keys: str) -> Iterator[Row]:
-    """What no controller sends to its clients."""
-    return (Row(key, kind, lambda conf: 0) for key in keys.split())
+def _empty_rows(codec: Codec, keys: str) -> Iterator[Row]:
+    """Yield always-empty rows for settings that controllers do not send to clients."""
+    return (Row(key, codec, lambda conf: 0) for key in keys.split())
 
 
-def _flags(key: str, listed: str) -> Row:
-    return Row(key, Words(*words(c.ConfigFlag, listed)), "conf_flags")
+def _conf_flags_row(key: str, names: str) -> Row:
+    """Return a row that lists the named bits of `conf_flags`."""
+    return Row(key, FlagSet(*enum_flags(c.ConfigFlag, names)), "conf_flags")
 
 
-_LEVEL = _named(c.LogLevel)
-_SPAN = _text(lambda seconds: "UNLIMITED" if seconds == INFINITE else full_span(seconds))
-_HOSTS = COMMAS._replace(write=lambda text, _: re.findall(r"(?:[^,\[]|\[[^\]]*\])+", text or ""))
-_MEMORY = LIMIT64._replace(write=lambda mib, scene: LIMIT64.write(mib & ~MEM_PER_CPU, scene))
+_LEVEL = _enum_codec(c.LogLevel)
+_DURATION = _string_codec(lambda seconds: "UNLIMITED" if seconds == INFINITE else format_full_duration(seconds))
+_HOSTS = CSV._replace(write=lambda text, _: re.findall(r"(?:[^,\[]|\[[^\]]*\])+", text or ""))
+_MEMORY = LIMIT64._replace(write=lambda mib, context: LIMIT64.write(mib & ~MEM_PER_CPU, context))
 _GOVERNORS = "Conservative OnDemand Performance PowerSave SchedUtil UserSpace"
 _FREQUENCIES = {int(f.CpuFrequency[name.upper()]): name for name in f"{_GOVERNORS} Low Medium Highm1 High".split()}
-_RETURNS = {0: "never", 1: "non_responsive_only", 2: "all"}
+_RETURN_TO_SERVICE = {0: "never", 1: "non_responsive_only", 2: "all"}
 
-_DEBUG = Words(*words(c.DebugFlag, """Accrue:ACCRUE Agent:AGENT AuditRPCs:AUDIT_RPCS AuditTLS:AUDIT_TLS
+_DEBUG = FlagSet(*enum_flags(c.DebugFlag, """Accrue:ACCRUE Agent:AGENT AuditRPCs:AUDIT_RPCS AuditTLS:AUDIT_TLS
     Backfill:BACKFILL BackfillMap:BACKFILL_MAP BurstBuffer:BURST_BUF Cgroup:CGROUP ConMgr:CONMGR
     CpuFrequency:CPU_FREQ CPU_Bind:CPU_BIND
     Data:DATA DBD_Agent:DBD_AGENT DB_Archive:DB_ARCHIVE DB_Assoc:DB_ASSOC DB_Event:DB_EVENT DB_Job:DB_JOB DB_QOS
@@ -63,38 +66,39 @@ _DEBUG = Words(*words(c.DebugFlag, """Accrue:ACCRUE Agent:AGENT AuditRPCs:AUDIT_
     License:LICENSE Metrics:METRICS MPI Network:NET NetworkRaw:NET_RAW NO_CONF_HASH Power:POWER Priority:PRIO
     Profile:PROFILE Protocol:PROTOCOL Reservation:RESERVATION Route:ROUTE Sack:SACK Script:SCRIPT SelectType:SELECT_TYPE
     Steps:STEPS Switch:SWITCH thread:THREAD TLS TraceJobs:TRACE_JOBS Triggers:TRIGGERS"""))  # fmt: skip
-_ENFORCE = Words(*words(c.AccountingEnforce, """associations:ASSOCS limits:LIMITS wckeys:WCKEYS qos:QOS safe:SAFE
+_ENFORCE = FlagSet(*enum_flags(c.AccountingEnforce, """associations:ASSOCS limits:LIMITS wckeys:WCKEYS qos:QOS safe:SAFE
     nojobs:NO_JOBS nosteps:NO_STEPS"""))  # fmt: skip
-_HEALTH = Words(
-    Word("ANY", int(f.HealthCheckState.ANY), INFINITE16, alone=True),
-    *words(f.HealthCheckState, "START_ONLY REBOOT_ONLY IDLE ALLOC MIXED NONDRAINED_IDLE CYCLE"),
+_HEALTH = FlagSet(
+    Flag("ANY", int(f.HealthCheckState.ANY), INFINITE16, exclusive=True),
+    *enum_flags(f.HealthCheckState, "START_ONLY REBOOT_ONLY IDLE ALLOC MIXED NONDRAINED_IDLE CYCLE"),
 )
-_PREEMPTION = Words(
-    Word("DISABLED", 0, INFINITE16), *words(c.PreemptMode, "SUSPEND REQUEUE CANCEL GANG WITHIN PRIORITY")
+_PREEMPTION = FlagSet(
+    Flag("DISABLED", 0, INFINITE16), *enum_flags(c.PreemptMode, "SUSPEND REQUEUE CANCEL GANG WITHIN PRIORITY")
 )
-_PRIORITY = Words(*words(f.PriorityFlag, """ACCRUE_ALWAYS SMALL_RELATIVE_TO_TIME:SIZE_RELATIVE CALCULATE_RUNNING
+_PRIORITY = FlagSet(*enum_flags(f.PriorityFlag, """ACCRUE_ALWAYS SMALL_RELATIVE_TO_TIME:SIZE_RELATIVE CALCULATE_RUNNING
     DEPTH_OBLIVIOUS FAIR_TREE INCR_ONLY MAX_TRES MAX_TRES_GRES NO_NORMAL_ASSOC NO_NORMAL_PART NO_NORMAL_QOS
     NO_NORMAL_TRES"""))  # fmt: skip
-_PRIVATE = Words(*words(c.PrivateData, """accounts:ACCOUNTS events:EVENTS jobs:JOBS nodes:NODES partitions:PARTITIONS
+_PRIVATE = FlagSet(*enum_flags(c.PrivateData,
+                               """accounts:ACCOUNTS events:EVENTS jobs:JOBS nodes:NODES partitions:PARTITIONS
     reservations:RESERVATIONS usage:USAGE users:USERS"""))  # fmt: skip
-_PROLOG = Words(*words(c.PrologFlag, """Alloc:ALLOC NoHold:NOHOLD Contain:CONTAIN Serial:SERIAL X11
+_PROLOG = FlagSet(*enum_flags(c.PrologFlag, """Alloc:ALLOC NoHold:NOHOLD Contain:CONTAIN Serial:SERIAL X11
     DeferBatch:DEFER_BATCH ForceRequeueOnFail:FORCE_REQUEUE_ON_FAIL RunInJob:RUN_IN_JOB"""))  # fmt: skip
-_RECONFIG = Words(*words(f.ReconfigFlag, """KeepPartInfo:KEEP_PART_INFO KeepPartState:KEEP_PART_STAT
+_RECONFIG = FlagSet(*enum_flags(f.ReconfigFlag, """KeepPartInfo:KEEP_PART_INFO KeepPartState:KEEP_PART_STAT
     KeepPowerSaveSettings:KEEP_POWER_SAVE_SETTINGS"""))  # fmt: skip
-_TASKS = Words(*words(c.CpuBind, """None:NONE Threads:TO_THREADS Cores:TO_CORES Sockets:TO_SOCKETS
+_TASKS = FlagSet(*enum_flags(c.CpuBind, """None:NONE Threads:TO_THREADS Cores:TO_CORES Sockets:TO_SOCKETS
     autobind=threads:CPU_AUTO_BIND_TO_THREADS autobind=cores:CPU_AUTO_BIND_TO_CORES
     autobind=sockets:CPU_AUTO_BIND_TO_SOCKETS Verbose:VERBOSE SlurmdOffSpec:SLURMD_OFF_SPEC OOMKillStep:OOM_KILL_STEP
     SlurmdSpecOverride:SLURMD_SPEC_OVERRIDE"""))  # fmt: skip
-_CPU_GOVERNORS = Words(*words(f.CpuGovernor, " ".join(f"{name}:{name.upper()}" for name in _GOVERNORS.split())))
+_CPU_GOVERNORS = FlagSet(*enum_flags(f.CpuGovernor, " ".join(f"{name}:{name.upper()}" for name in _GOVERNORS.split())))
 
-_HOST = Shape("controller", Row("address", TEXT, itemgetter(0)), Row("machine", TEXT, itemgetter(1)))
-_JOB_DEFAULT = Shape(
+_HOST = RecordCodec("controller", Row("address", TEXT, itemgetter(0)), Row("machine", TEXT, itemgetter(1)))
+_JOB_DEFAULT = RecordCodec(
     "job_defaults",
-    Row("type", Words(Word("DefCpuPerGPU", 1, INFINITE16), Word("DefMemPerGPU", 2, INFINITE16))),
+    Row("type", FlagSet(Flag("DefCpuPerGPU", 1, INFINITE16), Flag("DefMemPerGPU", 2, INFINITE16))),
     Row("value", U64),
 )
 
-CONTROLLER = Shape(
+SLURM_CONF = RecordCodec(
     "slurm_conf",
     *_rows(TEXT, """AccountingStorageBackupHost AccountingStorageExternalHost:accounting_storage_ext_host
         AccountingStorageHost AccountingStorageType AcctGatherProfileType AcctGatherInterconnectType
@@ -110,7 +114,7 @@ CONTROLLER = Shape(
         SlurmctldPrimaryOffProg SlurmctldPrimaryOnProg SlurmdLogFile:slurmd_logfile SlurmdPidFile:slurmd_pidfile
         SlurmdSpoolDir:slurmd_spooldir SrunEpilog SrunProlog StateSaveLocation SuspendProgram SwitchType TaskEpilog
         TaskProlog TLSType:tls_type TmpFS TopologyPlugin UnkillableStepProgram:unkillable_program UrlParserType"""),
-    *_rows(COMMAS, """AccountingStorageTRES AccountingStorageParameters:accounting_storage_params AcctGatherEnergyType
+    *_rows(CSV, """AccountingStorageTRES AccountingStorageParameters:accounting_storage_params AcctGatherEnergyType
         AuthAltTypes:authalttypes BcastExclude BcastParameters CliFilterParameters:cli_filter_params CliFilterPlugins
         CommunicationParameters:comm_params DependencyParameters:dependency_params FederationParameters:fed_params
         GresTypes:gres_plugins JobAcctGatherFrequency:job_acct_gather_freq JobAcctGatherParams JobSubmitPlugins
@@ -138,35 +142,36 @@ CONTROLLER = Shape(
     *_rows(LIMIT16, "EpilogTimeout PrologTimeout"),
     *_rows(LIMIT32, "PreemptExemptTime SuspendTime"),
     *_rows(_MEMORY, "DefMemPerCPU MaxMemPerCPU"),
-    *_rows(_SPAN, "PriorityDecayHalfLife:priority_decay_hl PriorityCalcPeriod PriorityMaxAge"),
+    *_rows(_DURATION, "PriorityDecayHalfLife:priority_decay_hl PriorityCalcPeriod PriorityMaxAge"),
     *_rows(_LEVEL, "SlurmctldDebug SlurmctldSyslogDebug SlurmdDebug SlurmdSyslogDebug"),
-    *_unkept(TEXT, "CertgenType PrioritySiteFactorPlugin PrioritySiteFactorParameters"),
-    *_unkept(COMMAS, "CertgenParameters"),
-    *_unkept(U32, "GetNameInfoCacheTimeout HostUnreachRetryCount KeepaliveInterval KeepaliveProbes KeepaliveTime"),
-    *_unkept(BOOL, "JobAcctOomKill"),
-    _flags("ConfFlags", "DisableRootJobs:DRJ AllowSpecResourcesUsage:ASRU UsePam:PAM TrackWCKey:WCKEY"),
-    _flags("CommunicationParametersFlags", "IPv4:IPV4_ENABLED IPv6:IPV6_ENABLED disable_http:DISABLE_HTTP"),
-    _flags("AccountingStoreFlags", "job_comment:SJC job_extra:SJX job_script:SJS job_env:SJE no_stdio:NO_STDIO"),
-    _flags("SlurmdParametersFlags", """config_overrides:OR l3cache_as_socket:L3CSOCK numa_node_as_socket:NNSOCK
+    *_empty_rows(TEXT, "CertgenType PrioritySiteFactorPlugin PrioritySiteFactorParameters"),
+    *_empty_rows(CSV, "CertgenParameters"),
+    *_empty_rows(U32, "GetNameInfoCacheTimeout HostUnreachRetryCount KeepaliveInterval KeepaliveProbes KeepaliveTime"),
+    *_empty_rows(BOOL, "JobAcctOomKill"),
+    _conf_flags_row("ConfFlags", "DisableRootJobs:DRJ AllowSpecResourcesUsage:ASRU UsePam:PAM TrackWCKey:WCKEY"),
+    _conf_flags_row("CommunicationParametersFlags", "IPv4:IPV4_ENABLED IPv6:IPV6_ENABLED disable_http:DISABLE_HTTP"),
+    _conf_flags_row("AccountingStoreFlags",
+                    "job_comment:SJC job_extra:SJX job_script:SJS job_env:SJE no_stdio:NO_STDIO"),
+    _conf_flags_row("SlurmdParametersFlags", """config_overrides:OR l3cache_as_socket:L3CSOCK numa_node_as_socket:NNSOCK
         allow_ecores:ECORE shutdown_on_reboot:SHR contain_spank:CONTAIN_SPANK"""),
     Row("AccountingStorageEnforce", _ENFORCE, "accounting_storage_enforce"),
-    Row("controllers", Many(_HOST), lambda conf: zip(conf.control_addr, conf.control_machine, strict=False)),
-    Row("CpuFreqDef", _text(lambda number: _FREQUENCIES.get(number, "Unknown")), "cpu_freq_def"),
+    Row("controllers", ListOf(_HOST), lambda conf: zip(conf.control_addr, conf.control_machine, strict=False)),
+    Row("CpuFreqDef", _string_codec(lambda number: _FREQUENCIES.get(number, "Unknown")), "cpu_freq_def"),
     Row("CpuFreqGovernors", _CPU_GOVERNORS, "cpu_freq_govs"),
     Row("DebugFlags", _DEBUG, "debug_flags"),
-    Row("EnforcePartLimits", Words(*words(c.PartitionLimitEnforcement, "NO:NONE ANY ALL", INFINITE16)),
+    Row("EnforcePartLimits", FlagSet(*enum_flags(c.PartitionLimitEnforcement, "NO:NONE ANY ALL", INFINITE16)),
         "enforce_part_limits"),
     Row("HealthCheckNodeState", _HEALTH, "health_check_node_state"),
-    Row("JobDefaults", Many(_JOB_DEFAULT), "job_defaults_list"),
-    Row("LogTimeFormat", _named(c.LogFormat), "log_fmt"),
+    Row("JobDefaults", ListOf(_JOB_DEFAULT), "job_defaults_list"),
+    Row("LogTimeFormat", _enum_codec(c.LogFormat), "log_fmt"),
     Row("PreemptMode", _PREEMPTION, "preempt_mode"),
     Row("PriorityFlags", _PRIORITY, "priority_flags"),
-    Row("PriorityUsageResetPeriod", _named(f.PriorityReset, str), "priority_reset_period"),
+    Row("PriorityUsageResetPeriod", _enum_codec(f.PriorityReset, str), "priority_reset_period"),
     Row("PrivateData", _PRIVATE, "private_data"),
     Row("PrologFlags", _PROLOG, "prolog_flags"),
-    Row("PropagatePrioProcess", _named(f.PropagatePriority), "propagate_prio_process"),
+    Row("PropagatePrioProcess", _enum_codec(f.PropagatePriority), "propagate_prio_process"),
     Row("ReconfigFlags", _RECONFIG, "reconfig_flags"),
-    Row("ReturnToService", _text(lambda number: _RETURNS.get(number, "")), "ret2service"),
+    Row("ReturnToService", _string_codec(lambda number: _RETURN_TO_SERVICE.get(number, "")), "ret2service"),
     Row("SelectTypeParameters", SELECT, "select_type_param"),
     Row("SrunPortRange.minimum", U32, "srun_port_range"),
     Row("SrunPortRange.maximum", U32, "srun_port_range__2"),
@@ -174,41 +179,43 @@ CONTROLLER = Shape(
     Row("SuspendExcNodes", _HOSTS, "suspend_exc_nodes"),
     Row("TaskPluginParam", _TASKS, "task_plugin_param"),
 )  # fmt: skip
-ABOUT_CONTROLLER = Shape(
+SLURM_CONF_META = RecordCodec(
     "slurm_conf_meta",
-    *_rows(SECONDS, "LastUpdate BOOT_TIME"),
-    *_unkept(LIMIT16, "ClusterId"),
+    *_rows(UNIX_TIME, "LastUpdate BOOT_TIME"),
+    *_empty_rows(LIMIT16, "ClusterId"),
     Row("HashValue", U32, "hash_val"),
     *_rows(LIMIT32, "NEXT_JOB_ID"),
     *_rows(TEXT, "SLURM_CONF SLURM_VERSION:version"),
 )
 
 
-def _age_in(unit: dbd.PurgeFlag) -> Callable[[int], int]:
+def _purge_age_getter(unit: dbd.PurgeFlag) -> Callable[[int], int]:
+    """Return a function that gives the count of a purge age if it has this unit, or else 0."""
     return lambda age: age & dbd.PURGE_BASE if age != NO_VAL and age & unit else 0
 
 
-_AGE = Shape(
+_PURGE_AGE = RecordCodec(
     "purge_age",
     Row("set", BOOL, lambda age: age != NO_VAL),
-    *(Row(unit, U32, _age_in(dbd.PurgeFlag[unit.upper()])) for unit in ("hours", "days", "months")),
+    *(Row(unit, U32, _purge_age_getter(dbd.PurgeFlag[unit.upper()])) for unit in ("hours", "days", "months")),
     Row("archive", BOOL, lambda age: age != NO_VAL and age & dbd.PurgeFlag.ARCHIVE),
 )
-_KEEPER_FLAGS = Words(*words(dbd.DbdConfFlag, """AllowNoDefAcct:ALLOW_NO_DEF_ACCT AllResourcesAbsolute:ALL_RES_ABS
+_DBD_FLAGS = FlagSet(*enum_flags(dbd.DbdConfFlag, """AllowNoDefAcct:ALLOW_NO_DEF_ACCT AllResourcesAbsolute:ALL_RES_ABS
     DisableCoordDBD:DISABLE_COORD_DBD DisableArchiveCommands:DISABLE_ARCHIVE_COMMANDS"""))  # fmt: skip
 
-KEEPER = Shape(
+SLURMDBD_CONF = RecordCodec(
     "slurmdbd_conf",
     *_rows(TEXT, """ArchiveDir ArchiveScript DbdAddr DbdBackupHost:dbd_backup DbdHost DefaultQOS LogFile PidFile
         StorageLoc StoragePassScript StorageUser"""),
     *_rows(U32, "CommitDelay DbdPort MaxPurgeLimit"),
     *_rows(_LEVEL, "DebugLevel DebugLevelSyslog:syslog_debug"),
-    *_rows(_AGE, """PurgeEventAfter:purge_event PurgeJobAfter:purge_job PurgeResvAfter:purge_resv
+    *_rows(_PURGE_AGE, """PurgeEventAfter:purge_event PurgeJobAfter:purge_job PurgeResvAfter:purge_resv
         PurgeStepAfter:purge_step PurgeSuspendAfter:purge_suspend PurgeTXNAfter:purge_txn PurgeUsageAfter:purge_usage
         PurgeJobScriptAfter:purge_jobscript PurgeJobEnvAfter:purge_jobenv"""),
     *_rows(BOOL, "TrackWCKey:track_wckey TrackSlurmctldDown:track_ctld"),
-    Row("Flags", _KEEPER_FLAGS, "flags"),
-    Row("MaxQueryTimeRange", _SPAN, "max_time_range"),
-    Row("Parameters", COMMAS, "parameters"),
-    Row("PersistConnFlags", Words(*words(dbd.PersistFlag, "PreserveCaseUser:P_USER_CASE")), "persist_conn_rc_flags"),
+    Row("Flags", _DBD_FLAGS, "flags"),
+    Row("MaxQueryTimeRange", _DURATION, "max_time_range"),
+    Row("Parameters", CSV, "parameters"),
+    Row("PersistConnFlags", FlagSet(*enum_flags(dbd.PersistFlag, "PreserveCaseUser:P_USER_CASE")),
+        "persist_conn_rc_flags"),
 )  # fmt: skip

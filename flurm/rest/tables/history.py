@@ -1,4 +1,4 @@
-"""A job and its steps as the keeper of accounts tells of them, what may be changed of it, and nodes of a cloud."""
+"""JSON tables for job and step accounting records, updates to them, and cloud instances."""
 
 from __future__ import annotations
 
@@ -10,97 +10,112 @@ from typing import Any
 
 from flurm.accounting import tres
 from flurm.bridge import users
-from flurm.rest.kinds import BOOL, GROUP, HOSTS, LIMIT32, LIMIT64, MOMENT, SECONDS, TEXT, U16, U32, U64, USER
-from flurm.rest.scene import Scene
-from flurm.rest.shapes import Many, Row, Shape
+from flurm.rest.kinds import BOOL, GROUP, HOSTS, LIMIT32, LIMIT64, TEXT, TIMESTAMP, U16, U32, U64, UNIX_TIME, USER
+from flurm.rest.scene import RequestContext
+from flurm.rest.shapes import ListOf, RecordCodec, Row
 from flurm.rest.tables import words
 from flurm.rest.tables.common import (
-    AMOUNT,
-    AMOUNTS,
     EXIT,
-    GIVEN_EXIT,
     MEMORY_PER_CPU,
     MEMORY_PER_NODE,
     QOS,
     REASON,
-    amounts_of,
-    filled_in,
-    made,
-    step_name,
+    TRES_COUNT,
+    TRES_LIST,
+    WRITABLE_EXIT,
+    computed_row,
+    expand_stdio_path,
+    format_step_id,
+    parse_tres_records,
 )  # fmt: skip
-from flurm.rest.tables.registry import PLACE
+from flurm.rest.tables.registry import ASSOC_SHORT
 from protocol import hostlist
 from protocol.constants import NO_VAL, TaskDistribution
-from protocol.credential import sluid_text
+from protocol.credential import format_sluid
 from protocol.field_constants import CpuFrequency
 from protocol.messages import DbAssocMembers, DbJob, DbStep
 
-__all__ = ["AMENDMENT", "INSTANCE", "PAST_JOB"]
+__all__ = ["ACCOUNTING_JOB", "ACCOUNTING_JOB_UPDATE", "INSTANCE"]
 
 _STREAMS = {"stdin": "std_in", "stdout": "std_out", "stderr": "std_err"}
 _GOVERNORS = {
     int(CpuFrequency[name.upper()]): name
     for name in ("Conservative", "OnDemand", "Performance", "PowerSave", "UserSpace", "SchedUtil")
 }
-_SPREADS = {"CYCLIC": "Cyclic", "BLOCK": "Block", "CFULL": "CFull", "ARBITRARY": "Arbitrary", "PLANE": "Plane"}
+_DISTRIBUTION_NAMES = {
+    "CYCLIC": "Cyclic",
+    "BLOCK": "Block",
+    "CFULL": "CFull",
+    "ARBITRARY": "Arbitrary",
+    "PLANE": "Plane",
+}
 
 
-def _times(key: str) -> Iterator[Row]:
+def _cpu_time_rows(key: str) -> Iterator[Row]:
+    """Yield the rows for system, total and user CPU time under `key`."""
     for name, field in (("system", "sys"), ("total", "tot"), ("user", "user")):
         yield Row(f"{key}.{name}.seconds", U64, f"{field}_cpu_sec")
         yield Row(f"{key}.{name}.microseconds", U64, f"{field}_cpu_usec")
 
 
-def _distribution(step: DbStep) -> str:
-    known = TaskDistribution._value2member_map_.get(step.task_dist & 0xFFFF)
-    parts = [_SPREADS.get(each, "") for each in (known.name if known else "").split("_")]
+def _format_distribution(step: DbStep) -> str:
+    member = TaskDistribution._value2member_map_.get(step.task_dist & 0xFFFF)
+    parts = [_DISTRIBUTION_NAMES.get(level, "") for level in (member.name if member else "").split("_")]
     if not all(parts):
         return "Unknown"
-    return "".join(each[0] if each != "CFull" else "F" for each in parts[:-1]) + parts[-1]
+    return "".join(level[0] if level != "CFull" else "F" for level in parts[:-1]) + parts[-1]
 
 
-def _extremes(field: str) -> Callable[[DbStep, Scene], list[Any]]:
-    """The largest or smallest use of each resource, with the task that had it and its node."""
+def _usage_extremes_getter(field: str) -> Callable[[DbStep, RequestContext], list[Any]]:
+    """Return a function that lists a step's minimum or maximum usage of each TRES from `field`."""
 
-    def found(step: DbStep, scene: Scene) -> list[Any]:
-        tasks, nodes = (tres.amounts(getattr(step.stats, f"{field}_{each}id")) for each in ("task", "node"))
+    def get_extremes(step: DbStep, context: RequestContext) -> list[Any]:
+        """Return the minimum or maximum usage of each TRES, with the task and node where it occurred."""
+        tasks, nodes = (tres.parse_amounts(getattr(step.stats, f"{field}_{item}id")) for item in ("task", "node"))
         names = dict(enumerate(hostlist.expand(step.nodes)))
         return [
-            SimpleNamespace(of=each, task=tasks.get(each.id, 0), node=names.get(nodes.get(each.id, 0)))
-            for each in amounts_of(getattr(step.stats, field), scene)
+            SimpleNamespace(of=item, task=tasks.get(item.id, 0), node=names.get(nodes.get(item.id, 0)))
+            for item in parse_tres_records(getattr(step.stats, field), context)
         ]
 
-    return found
+    return get_extremes
 
 
-_EXTREME = Shape(
-    "step_tres", *(row._replace(source=f"of.{row.key}") for row in AMOUNT.rows), Row("task", U64), Row("node", TEXT)
+_STEP_TRES = RecordCodec(
+    "step_tres", *(row._replace(source=f"of.{row.key}") for row in TRES_COUNT.rows), Row("task", U64), Row("node", TEXT)
 )
 
 
-def _usage(key: str, way: str) -> Iterator[Row]:
+def _tres_usage_rows(key: str, direction: str) -> Iterator[Row]:
+    """Yield the rows for a step's maximum, minimum, average and total TRES usage, "in" or "out"."""
     for name in ("max", "min"):
-        yield made(f"tres.{key}.{name}", Many(_EXTREME), _extremes(f"tres_usage_{way}_{name}"))
-    yield Row(f"tres.{key}.average", AMOUNTS, f"stats.tres_usage_{way}_ave")
-    yield Row(f"tres.{key}.total", AMOUNTS, f"stats.tres_usage_{way}_tot")
+        yield computed_row(
+            f"tres.{key}.{name}", ListOf(_STEP_TRES), _usage_extremes_getter(f"tres_usage_{direction}_{name}")
+        )
+    yield Row(f"tres.{key}.average", TRES_LIST, f"stats.tres_usage_{direction}_ave")
+    yield Row(f"tres.{key}.total", TRES_LIST, f"stats.tres_usage_{direction}_tot")
 
 
-def _step_stream(field: str) -> Callable[[DbStep], str]:
-    def path(step: DbStep) -> str:
-        name = step_name(step.step_id)
-        return filled_in(getattr(step, field), step.cwd, {"j": step.step_id.job_id, "J": name, "s": name.split(".")[1]})
+def _step_stdio_getter(field: str) -> Callable[[DbStep], str]:
+    """Return a function that expands the filename pattern in a step's `field`."""
 
-    return path
+    def expand_path(step: DbStep) -> str:
+        name = format_step_id(step.step_id)
+        return expand_stdio_path(
+            getattr(step, field), step.cwd, {"j": step.step_id.job_id, "J": name, "s": name.split(".")[1]}
+        )
+
+    return expand_path
 
 
-_STEP = Shape(
+_STEP = RecordCodec(
     "step",
     Row("time.elapsed", U32, "elapsed"),
-    Row("time.end", MOMENT, "end"),
-    Row("time.start", MOMENT, "start"),
+    Row("time.end", TIMESTAMP, "end"),
+    Row("time.start", TIMESTAMP, "start"),
     Row("time.suspended", U32, "suspended"),
     Row("time.limit", LIMIT32, "timelimit", since=43),
-    *_times("time"),
+    *_cpu_time_rows("time"),
     Row("exit_code", EXIT, "exitcode"),
     Row("nodes.count", U32, "nnodes"),
     Row("nodes.range", TEXT, "nodes"),
@@ -114,48 +129,51 @@ _STEP = Shape(
     Row("state", words.JOB_STATE),
     Row("statistics.CPU.actual_frequency", U64, "stats.act_cpufreq"),
     Row("statistics.energy.consumed", LIMIT64, "stats.consumed_energy"),
-    Row("step.id", TEXT, lambda step: step_name(step.step_id)),
+    Row("step.id", TEXT, lambda step: format_step_id(step.step_id)),
     Row("step.name", TEXT, "stepname"),
     *(Row(f"step.{key}", TEXT, field, since=43) for key, field in _STREAMS.items()),
-    *(Row(f"step.{key}_expanded", TEXT, _step_stream(field), since=43) for key, field in _STREAMS.items()),
+    *(Row(f"step.{key}_expanded", TEXT, _step_stdio_getter(field), since=43) for key, field in _STREAMS.items()),
     Row("submit_line", TEXT, since=45),
-    Row("task.distribution", TEXT, _distribution),
-    *_usage("requested", "in"),
-    *_usage("consumed", "out"),
-    Row("tres.allocated", AMOUNTS, "tres_alloc_str"),
+    Row("task.distribution", TEXT, _format_distribution),
+    *_tres_usage_rows("requested", "in"),
+    *_tres_usage_rows("consumed", "out"),
+    Row("tres.allocated", TRES_LIST, "tres_alloc_str"),
 )
 
 
-def _place(job: DbJob, scene: Scene) -> DbAssocMembers:
-    known = scene.association(job.cluster or "", job.associd)
-    return known or DbAssocMembers(id=job.associd, cluster=job.cluster)
+def _job_association(job: DbJob, context: RequestContext) -> DbAssocMembers:
+    """Return the job's association, or a stub with only its ID and cluster if it is not visible."""
+    association = context.association(job.cluster or "", job.associd)
+    return association or DbAssocMembers(id=job.associd, cluster=job.cluster)
 
 
 def _planned_s(job: DbJob) -> int:
-    """How long it has waited once it could have run."""
-    began_s = job.start if 0 < job.start < NO_VAL else job.end or int(time.time())
-    return began_s - job.eligible if 0 < job.eligible <= began_s else 0
+    """Return the seconds that the job waited to start after becoming eligible."""
+    start_s = job.start if 0 < job.start < NO_VAL else job.end or int(time.time())
+    return start_s - job.eligible if 0 < job.eligible <= start_s else 0
 
 
-def _stream(field: str) -> Callable[[DbJob], str]:
-    def path(job: DbJob) -> str:
-        known = {
+def _job_stdio_getter(field: str) -> Callable[[DbJob], str]:
+    """Return a function that expands the filename pattern in a job's `field`."""
+
+    def expand_path(job: DbJob) -> str:
+        values = {
             "A": job.array_job_id or job.jobid, "a": job.array_task_id, "j": job.jobid, "J": job.jobid, "s": "batch",
             "N": next(iter(hostlist.expand(job.steps[0].nodes)), None) if job.steps else None, "u": job.user,
             "x": job.jobname,
         }  # fmt: skip
-        return filled_in(getattr(job, field), job.work_dir, known)
+        return expand_stdio_path(getattr(job, field), job.work_dir, values)
 
-    return path
-
-
-def _sluid(number: int, scene: Scene) -> str:
-    return sluid_text(number) if number else ""
+    return expand_path
 
 
-_SLUID = TEXT._replace(write=_sluid)
+def _write_sluid(number: int, context: RequestContext) -> str:
+    return format_sluid(number) if number else ""
 
-PAST_JOB = Shape(
+
+_SLUID = TEXT._replace(write=_write_sluid)
+
+ACCOUNTING_JOB = RecordCodec(
     "job",
     Row("account", TEXT),
     Row("comment.administrator", TEXT, "admin_comment"),
@@ -166,7 +184,7 @@ PAST_JOB = Shape(
     Row("array.limits.max.running.tasks", U32, "array_max_tasks"),
     Row("array.task_id", LIMIT32, "array_task_id"),
     Row("array.task", TEXT, "array_task_str"),
-    made("association", PLACE, _place),
+    computed_row("association", ASSOC_SHORT, _job_association),
     Row("block", TEXT, "blockid"),
     Row("cluster", TEXT),
     Row("constraints", TEXT),
@@ -174,19 +192,19 @@ PAST_JOB = Shape(
     Row("sluid", _SLUID, "db_index", since=45),
     Row("derived_exit_code", EXIT, "derived_ec"),
     Row("time.elapsed", U32, "elapsed"),
-    Row("time.eligible", SECONDS, "eligible"),
-    Row("time.end", SECONDS, "end"),
+    Row("time.eligible", UNIX_TIME, "eligible"),
+    Row("time.end", UNIX_TIME, "end"),
     Row("time.planned", LIMIT64, _planned_s, since=41),
-    Row("time.start", SECONDS, "start"),
-    Row("time.submission", SECONDS, "submit"),
+    Row("time.start", UNIX_TIME, "start"),
+    Row("time.submission", UNIX_TIME, "submit"),
     Row("time.suspended", U32, "suspended"),
     Row("time.limit", LIMIT32, "timelimit"),
-    *_times("time"),
+    *_cpu_time_rows("time"),
     Row("exclusive", TEXT, since=45),
     Row("exit_code", EXIT, "exitcode"),
     Row("extra", TEXT),
     Row("failed_node", TEXT),
-    Row("flags", words.STARTED),
+    Row("flags", words.DB_JOB_FLAGS),
     Row("group", GROUP, "gid"),
     Row("het.job_id", U32, "het_job_id"),
     Row("het.job_offset", LIMIT32, "het_job_offset"),
@@ -212,29 +230,29 @@ PAST_JOB = Shape(
     Row("script", TEXT),
     Row("segment_size", U16, since=43),
     Row("original_sluid", _SLUID, "sluid", since=45),
-    *(Row(f"{key}_expanded", TEXT, _stream(field), since=41) for key, field in _STREAMS.items()),
+    *(Row(f"{key}_expanded", TEXT, _job_stdio_getter(field), since=41) for key, field in _STREAMS.items()),
     *(Row(key, TEXT, attrgetter(field), since=41) for key, field in _STREAMS.items()),
     Row("state.current", words.JOB_STATE, "state"),
     Row("state.reason", REASON, "state_reason_prev"),
-    Row("steps", Many(_STEP)),
+    Row("steps", ListOf(_STEP)),
     Row("submit_line", TEXT),
-    Row("tres.allocated", AMOUNTS, "tres_alloc_str"),
-    Row("tres.requested", AMOUNTS, "tres_req_str"),
+    Row("tres.allocated", TRES_LIST, "tres_alloc_str"),
+    Row("tres.requested", TRES_LIST, "tres_req_str"),
     Row("used_gres", TEXT, lambda job: None),
     Row("user", TEXT, lambda job: job.user or users.user_name(job.uid)),
     Row("wckey.wckey", TEXT, lambda job: (job.wckey or "").removeprefix("*")),
-    Row("wckey.flags", words.DEFAULT_KEY, lambda job: (job.wckey or "").startswith("*")),
+    Row("wckey.flags", words.WCKEY_FLAGS, lambda job: (job.wckey or "").startswith("*")),
     Row("working_directory", TEXT, "work_dir"),
 )
-AMENDMENT = Shape(
+ACCOUNTING_JOB_UPDATE = RecordCodec(
     "job_modify",
-    *(row for row in PAST_JOB.rows if row.key.startswith("comment.") or row.key in ("extra", "tres.allocated")),
-    Row("derived_exit_code", GIVEN_EXIT, "derived_ec"),
+    *(row for row in ACCOUNTING_JOB.rows if row.key.startswith("comment.") or row.key in ("extra", "tres.allocated")),
+    Row("derived_exit_code", WRITABLE_EXIT, "derived_ec"),
     Row("wckey", TEXT),
-    make=lambda: DbJob(derived_ec=NO_VAL),
+    factory=lambda: DbJob(derived_ec=NO_VAL),
 )
-INSTANCE = Shape(
+INSTANCE = RecordCodec(
     "instance",
     *(Row(key, TEXT) for key in ("cluster", "extra", "instance_id", "instance_type", "node_name")),
-    *(Row(f"time.{key}", SECONDS, key) for key in ("time_end", "time_start")),
+    *(Row(f"time.{key}", UNIX_TIME, key) for key in ("time_end", "time_start")),
 )

@@ -1,4 +1,4 @@
-"""A job as the controller tells of it."""
+"""The JSON table for jobs as reported by the controller."""
 
 from __future__ import annotations
 
@@ -6,89 +6,103 @@ from collections.abc import Callable
 from typing import Any
 
 from flurm.bridge import users
-from flurm.core.records.bits import bits_of
-from flurm.node.filenames import usual_output
-from flurm.rest.kinds import BOOL, GROUP, LIMIT16, LIMIT32, MOMENT, NO_LIST, RATIO, TEXT, TEXTS, U16, U32, USER
-from flurm.rest.scene import Scene
-from flurm.rest.shapes import Many, Row, Shape, whole_record
+from flurm.core.records.bits import bit_indexes
+from flurm.node.filenames import default_output_pattern
+from flurm.rest.kinds import BOOL, EMPTY_LIST, GROUP, LIMIT16, LIMIT32, RATIO, TEXT, TEXTS, TIMESTAMP, U16, U32, USER
+from flurm.rest.scene import RequestContext
+from flurm.rest.shapes import ListOf, RecordCodec, Row, whole_record
 from flurm.rest.tables import words
-from flurm.rest.tables.common import EXIT, MEMORY_PER_CPU, MEMORY_PER_NODE, REASON, filled_in, made, tasks_left
-from flurm.rest.tables.holdings import HOLDINGS, HOLDINGS_V40
+from flurm.rest.tables.common import (
+    EXIT,
+    MEMORY_PER_CPU,
+    MEMORY_PER_NODE,
+    REASON,
+    computed_row,
+    expand_stdio_path,
+    format_array_tasks,
+)
+from flurm.rest.tables.holdings import JOB_RESOURCES, JOB_RESOURCES_V40
 from protocol.constants import CORE_SPEC_THREAD, NICE_OFFSET, NO_VAL, JobShared
 from protocol.messages import JobInfo
 
-__all__ = ["JOB", "id_of"]
+__all__ = ["JOB", "get_job_id"]
 
 
-def id_of(job: JobInfo) -> int:
-    """Its number, wherever the release has it."""
+def get_job_id(job: JobInfo) -> int:
+    """Return the job's ID from the field in which its Slurm release stores it."""
     return job.job_id or job.step_id.job_id
 
 
-def _held(job: JobInfo) -> Any:
+def _allocated_resources(job: JobInfo) -> Any:
+    """Return the job's allocated resources, or None if it has none."""
     return None if job.job_resrcs.nhosts in (0, NO_VAL) else job.job_resrcs
 
 
-def _memory(job: JobInfo) -> int:
-    """Of a job that asks for memory by the GPU slurmrestd tells that amount."""
-    by_gpu = (job.mem_per_tres or "").rpartition(":")[2]
-    return job.pn_min_memory or (int(by_gpu) if by_gpu.isdecimal() else 0)
+def _requested_memory(job: JobInfo) -> int:
+    """Return the job's memory request, falling back to its memory per GPU as slurmrestd does."""
+    per_gpu = (job.mem_per_tres or "").rpartition(":")[2]
+    return job.pn_min_memory or (int(per_gpu) if per_gpu.isdecimal() else 0)
 
 
-def _priorities(job: JobInfo) -> list[tuple[str, int]]:
+def _priorities_by_partition(job: JobInfo) -> list[tuple[str, int]]:
     names = job.priority_array_names or job.priority_array_parts or ""
     return list(zip(names.split(","), job.priority_array, strict=False))
 
 
-def _expanded(job: JobInfo, pattern: str | None) -> str:
-    known = {
-        "A": job.array_job_id or id_of(job),
+def _expand_path(job: JobInfo, pattern: str | None) -> str:
+    """Expand a filename pattern for the job's batch step."""
+    values = {
+        "A": job.array_job_id or get_job_id(job),
         "a": job.array_task_id,
-        "j": id_of(job),
-        "J": id_of(job),
+        "j": get_job_id(job),
+        "J": get_job_id(job),
         "N": job.batch_host,
         "s": "batch",
         "u": job.user_name or users.user_name(job.user_id),
         "x": job.name,
         **dict.fromkeys("nt", 0),
     }
-    return filled_in(pattern, job.work_dir, known)
+    return expand_stdio_path(pattern, job.work_dir, values)
 
 
-def _stream(name: str) -> Callable[[JobInfo, Scene], str | None]:
-    """Versions that have no key for the expanded path tell that one."""
+def _stdio_getter(name: str) -> Callable[[JobInfo, RequestContext], str | None]:
+    """Return a function that gives the path in the job's std_in, std_out or std_err field."""
 
-    def path(job: JobInfo, scene: Scene) -> str | None:
+    def get_path(job: JobInfo, context: RequestContext) -> str | None:
+        """Return the stream's filename pattern, or a batch job's expanded path before v0.0.43.
+
+        Those versions have no separate key for the expanded path.
+        """
         pattern: str | None = getattr(job, name)
-        if scene.version >= 43 or not job.batch_flag:
+        if context.version >= 43 or not job.batch_flag:
             return pattern
-        usual = usual_output(is_of_array=bool(job.array_job_id))
-        return _expanded(job, pattern or ("/dev/null" if name == "std_in" else job.std_out or usual))
+        default = default_output_pattern(is_array_task=bool(job.array_job_id))
+        return _expand_path(job, pattern or ("/dev/null" if name == "std_in" else job.std_out or default))
 
-    return path
+    return get_path
 
 
-_STEP_ID = Shape(
+_STEP_ID = RecordCodec(
     "step_id",
     Row("sluid", TEXT, lambda job: None),
-    Row("job_id", LIMIT32, id_of),
+    Row("job_id", LIMIT32, get_job_id),
     Row("step_het_component", LIMIT32, lambda job: NO_VAL),
     Row("step_id", TEXT, lambda job: "entire"),
 )
-_PRIORITY = Shape(
+_PRIORITY = RecordCodec(
     "partition_priority", Row("partition", TEXT, lambda pair: pair[0]), Row("priority", U32, lambda pair: pair[1])
 )
 
-JOB = Shape(
+JOB = RecordCodec(
     "job_info",
     Row("account", TEXT),
-    Row("accrue_time", MOMENT),
+    Row("accrue_time", TIMESTAMP),
     Row("admin_comment", TEXT),
     Row("allocating_node", TEXT, "alloc_node"),
     Row("array_job_id", LIMIT32),
     Row("array_task_id", LIMIT32),
     Row("array_max_tasks", LIMIT32),
-    Row("array_task_string", TEXT, lambda job: tasks_left(job.array_task_str, job.array_max_tasks)),
+    Row("array_task_string", TEXT, lambda job: format_array_tasks(job.array_task_str, job.array_max_tasks)),
     Row("association_id", U32, "assoc_id"),
     Row("batch_features", TEXT),
     Row("batch_flag", BOOL),
@@ -114,12 +128,12 @@ JOB = Shape(
     Row("cpu_frequency_governor", LIMIT32, "cpu_freq_gov"),
     Row("cpus_per_tres", TEXT),
     Row("cron", TEXT, "cronspec"),
-    Row("deadline", MOMENT),
+    Row("deadline", TIMESTAMP),
     Row("delay_boot", LIMIT32),
     Row("dependency", TEXT),
     Row("derived_exit_code", EXIT, "derived_ec"),
-    Row("eligible_time", MOMENT),
-    Row("end_time", MOMENT),
+    Row("eligible_time", TIMESTAMP),
+    Row("end_time", TIMESTAMP),
     Row("excluded_nodes", TEXT, "exc_nodes"),
     Row("exit_code", EXIT),
     Row("extra", TEXT),
@@ -134,12 +148,12 @@ JOB = Shape(
     Row("het_job_id", LIMIT32),
     Row("het_job_id_set", TEXT),
     Row("het_job_offset", LIMIT32),
-    Row("job_id", U32, id_of),
-    Row("job_resources", HOLDINGS_V40, _held, until=40),
-    Row("job_resources", HOLDINGS, _held, since=41),
-    Row("job_size_str", TEXTS, lambda job: job.job_size_str and map(str, bits_of(job.job_size_str.mask))),
+    Row("job_id", U32, get_job_id),
+    Row("job_resources", JOB_RESOURCES_V40, _allocated_resources, until=40),
+    Row("job_resources", JOB_RESOURCES, _allocated_resources, since=41),
+    Row("job_size_str", TEXTS, lambda job: job.job_size_str and map(str, bit_indexes(job.job_size_str.mask))),
     Row("job_state", words.JOB_STATE),
-    Row("last_sched_evaluation", MOMENT, "last_sched_eval"),
+    Row("last_sched_evaluation", TIMESTAMP, "last_sched_eval"),
     Row("licenses", TEXT),
     Row("licenses_allocated", TEXT, since=43),
     Row("mail_type", words.MAIL),
@@ -165,16 +179,16 @@ JOB = Shape(
     Row("partition", TEXT),
     Row("prefer", TEXT),
     Row("memory_per_cpu", MEMORY_PER_CPU, "pn_min_memory"),
-    Row("memory_per_node", MEMORY_PER_NODE, _memory),
+    Row("memory_per_node", MEMORY_PER_NODE, _requested_memory),
     Row("minimum_cpus_per_node", LIMIT16, "pn_min_cpus"),
     Row("minimum_tmp_disk_per_node", LIMIT32, "pn_min_tmp_disk"),
-    Row("power.flags", NO_LIST, whole_record, until=44),
-    Row("preempt_time", MOMENT),
-    Row("preemptable_time", MOMENT),
-    Row("pre_sus_time", MOMENT),
+    Row("power.flags", EMPTY_LIST, whole_record, until=44),
+    Row("preempt_time", TIMESTAMP),
+    Row("preemptable_time", TIMESTAMP),
+    Row("pre_sus_time", TIMESTAMP),
     Row("hold", BOOL, lambda job: job.priority == 0),
     Row("priority", LIMIT32),
-    Row("priority_by_partition", Many(_PRIORITY), _priorities, since=42),
+    Row("priority_by_partition", ListOf(_PRIORITY), _priorities_by_partition, since=42),
     Row("profile", words.PROFILE),
     Row("qos", TEXT),
     Row("reboot", BOOL),
@@ -182,7 +196,7 @@ JOB = Shape(
     Row("minimum_switches", U32, "req_switch", until=41),
     Row("required_switches", U32, "req_switch", since=42),
     Row("requeue", BOOL),
-    Row("resize_time", MOMENT),
+    Row("resize_time", TIMESTAMP),
     Row("restart_cnt", U16),
     Row("resv_name", TEXT),
     Row("scheduled_nodes", TEXT, "sched_nodes"),
@@ -195,18 +209,18 @@ JOB = Shape(
     Row("step_id", _STEP_ID, whole_record, since=44),
     Row("sockets_per_board", U16, "boards_per_node.sockets_per_board"),
     Row("sockets_per_node", LIMIT16, "boards_per_node.sockets_per_node"),
-    Row("start_time", MOMENT),
+    Row("start_time", TIMESTAMP),
     Row("state_description", TEXT, "state_desc"),
     Row("state_reason", REASON),
-    made("standard_input", TEXT, _stream("std_in")),
-    made("standard_output", TEXT, _stream("std_out")),
-    made("standard_error", TEXT, _stream("std_err")),
-    Row("stdin_expanded", TEXT, lambda job: _expanded(job, job.std_in), since=43),
-    Row("stdout_expanded", TEXT, lambda job: _expanded(job, job.std_out), since=43),
-    Row("stderr_expanded", TEXT, lambda job: _expanded(job, job.std_err), since=43),
-    Row("submit_time", MOMENT),
+    computed_row("standard_input", TEXT, _stdio_getter("std_in")),
+    computed_row("standard_output", TEXT, _stdio_getter("std_out")),
+    computed_row("standard_error", TEXT, _stdio_getter("std_err")),
+    Row("stdin_expanded", TEXT, lambda job: _expand_path(job, job.std_in), since=43),
+    Row("stdout_expanded", TEXT, lambda job: _expand_path(job, job.std_out), since=43),
+    Row("stderr_expanded", TEXT, lambda job: _expand_path(job, job.std_err), since=43),
+    Row("submit_time", TIMESTAMP),
     Row("submit_line", TEXT, since=44),
-    Row("suspend_time", MOMENT),
+    Row("suspend_time", TIMESTAMP),
     Row("system_comment", TEXT),
     Row("time_limit", LIMIT32),
     Row("time_minimum", LIMIT32, "time_min"),

@@ -1,4 +1,4 @@
-"""Nodes and partitions."""
+"""JSON tables for nodes, node updates and partitions."""
 
 from __future__ import annotations
 
@@ -6,33 +6,33 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from flurm.rest.kinds import (
-    COMMAS,
+    CSV,
+    EMPTY_OBJECT,
     HOSTS,
     LIMIT16,
     LIMIT32,
     LIMIT64,
-    MOMENT,
-    NOTHING,
     REAL,
     TEXT,
     TEXTS,
+    TIMESTAMP,
     U16,
     U32,
     U64,
     USER,
 )
-from flurm.rest.shapes import Row, Shape, unheeded, whole_record
+from flurm.rest.shapes import RecordCodec, Row, no_effect, whole_record
 from flurm.rest.tables import words
 from flurm.rest.tables.common import MEMORY_PER_CPU, MEMORY_PER_NODE
 from protocol import hostlist
 from protocol.constants import NODE_STATE_BASE, SHARED_FORCE, NodeState, PartitionFlag
 from protocol.messages import NodeInfo, NodeUpdate, PartitionInfo
 
-__all__ = ["NODE", "NODE_UPDATE", "PARTITION", "Member", "members"]
+__all__ = ["NODE", "NODE_UPDATE", "PARTITION", "NodeWithPartitions", "attach_partitions"]
 
 
-class Member(NamedTuple):
-    """A node, and the partitions that it is in."""
+class NodeWithPartitions(NamedTuple):
+    """A node and the names of the partitions that contain it."""
 
     node: NodeInfo
     partitions: list[str]
@@ -43,7 +43,7 @@ class Member(NamedTuple):
 
     @property
     def state(self) -> int:
-        """Older releases leave it to clients to see that a node is partly in use."""
+        """The node's state, with MIXED for a partly allocated node, which older releases leave to clients."""
         is_partly_used = 0 < self.allocated_cpus < self.node.cpus_efctv
         if self.node.node_state & NODE_STATE_BASE == NodeState.ALLOCATED and is_partly_used:
             return self.node.node_state & ~NODE_STATE_BASE | NodeState.MIXED
@@ -54,24 +54,26 @@ class Member(NamedTuple):
         return max(self.node.cpus - self.allocated_cpus, 0)
 
 
-def members(nodes: Iterable[NodeInfo | None], partitions: Iterable[PartitionInfo]) -> list[Member]:
-    """The nodes that are not hidden."""
-    found = {node.name: Member(node, []) for node in nodes if node is not None and node.name}
+def attach_partitions(
+    nodes: Iterable[NodeInfo | None], partitions: Iterable[PartitionInfo]
+) -> list[NodeWithPartitions]:
+    """Pair each node that is not hidden with the names of its partitions."""
+    by_name = {node.name: NodeWithPartitions(node, []) for node in nodes if node is not None and node.name}
     for partition in partitions:
-        for name in found.keys() & hostlist.expand(partition.nodes):
-            found[name].partitions.append(partition.name or "")
-    return list(found.values())
+        for name in by_name.keys() & hostlist.expand(partition.nodes):
+            by_name[name].partitions.append(partition.name or "")
+    return list(by_name.values())
 
 
-NODE = Shape(
+NODE = RecordCodec(
     "node",
     Row("architecture", TEXT, "node.arch"),
     Row("burstbuffer_network_address", TEXT, "node.bcast_address"),
     Row("boards", U16, "node.boards"),
-    Row("boot_time", MOMENT, "node.boot_time"),
-    Row("tls_cert_last_renewal", MOMENT, "node.cert_last_renewal", since=43),
+    Row("boot_time", TIMESTAMP, "node.boot_time"),
+    Row("tls_cert_last_renewal", TIMESTAMP, "node.cert_last_renewal", since=43),
     Row("cert_flags", words.CERTIFICATE, "node.cert_flags", since=43),
-    Row("cluster_name", TEXT, lambda each: None),
+    Row("cluster_name", TEXT, lambda entry: None),
     Row("cores", U16, "node.cores"),
     Row("specialized_cores", U16, "node.core_spec_cnt"),
     Row("cpu_binding", U32, "node.cpu_bind"),
@@ -86,18 +88,18 @@ NODE = Shape(
     Row("energy.current_watts", LIMIT32, "node.energy.current_watts"),
     Row("energy.previous_consumed_energy", U64, "node.energy.previous_consumed_energy"),
     Row("energy.last_collected", U64, "node.energy.poll_time"),
-    Row("external_sensors", NOTHING, whole_record, until=44),
+    Row("external_sensors", EMPTY_OBJECT, whole_record, until=44),
     Row("extra", TEXT, "node.extra"),
-    Row("power", NOTHING, whole_record, until=44),
-    Row("features", COMMAS, "node.features"),
-    Row("active_features", COMMAS, "node.features_act"),
+    Row("power", EMPTY_OBJECT, whole_record, until=44),
+    Row("features", CSV, "node.features"),
+    Row("active_features", CSV, "node.features_act"),
     Row("gpu_spec", TEXT, "node.gpu_spec", since=41),
     Row("gres", TEXT, "node.gres"),
     Row("gres_drained", TEXT, "node.gres_drain"),
     Row("gres_used", TEXT, "node.gres_used"),
     Row("instance_id", TEXT, "node.instance_id"),
     Row("instance_type", TEXT, "node.instance_type"),
-    Row("last_busy", MOMENT, "node.last_busy"),
+    Row("last_busy", TIMESTAMP, "node.last_busy"),
     Row("mcs_label", TEXT, "node.mcs_label"),
     Row("specialized_memory", U64, "node.mem_spec_limit"),
     Row("name", TEXT, "node.name"),
@@ -113,17 +115,19 @@ NODE = Shape(
     Row("res_cores_per_gpu", U16, "node.res_cores_per_gpu", since=41),
     Row("comment", TEXT, "node.comment"),
     Row("reason", TEXT, "node.reason"),
-    Row("reason_changed_at", MOMENT, "node.reason_time"),
+    Row("reason_changed_at", TIMESTAMP, "node.reason_time"),
     Row("reason_set_by_user", USER, "node.reason_uid"),
-    Row("resume_after", MOMENT, "node.resume_after"),
+    Row("resume_after", TIMESTAMP, "node.resume_after"),
     Row("reservation", TEXT, "node.resv_name"),
     Row("suspend_time", LIMIT32, "node.suspend_time", since=45),
-    Row("alloc_memory", U64, lambda each: each.node.alloc_memory or each.node.select_nodeinfo.alloc_memory),
+    Row("alloc_memory", U64, lambda entry: entry.node.alloc_memory or entry.node.select_nodeinfo.alloc_memory),
     Row("alloc_cpus", U16, "allocated_cpus"),
     Row("alloc_idle_cpus", U16, "idle_cpus"),
-    Row("tres_used", TEXT, lambda each: each.node.alloc_tres_fmt_str or each.node.select_nodeinfo.tres_alloc_fmt_str),
+    Row(
+        "tres_used", TEXT, lambda entry: entry.node.alloc_tres_fmt_str or entry.node.select_nodeinfo.tres_alloc_fmt_str
+    ),
     Row("tres_weighted", REAL, "node.select_nodeinfo.tres_alloc_weighted", until=44),
-    Row("slurmd_start_time", MOMENT, "node.slurmd_start_time"),
+    Row("slurmd_start_time", TIMESTAMP, "node.slurmd_start_time"),
     Row("sockets", U16, "node.sockets"),
     Row("threads", U16, "node.threads"),
     Row("temporary_disk", U32, "node.tmp_disk"),
@@ -132,49 +136,51 @@ NODE = Shape(
     Row("tres", TEXT, "node.tres_fmt_str"),
     Row("version", TEXT, "node.version"),
 )
-NODE_UPDATE = Shape(
+NODE_UPDATE = RecordCodec(
     "update_node_msg",
     Row("comment", TEXT),
     Row("cpu_bind", U32),
     Row("extra", TEXT),
-    Row("features", COMMAS),
-    Row("features_act", COMMAS),
+    Row("features", CSV),
+    Row("features_act", CSV),
     Row("gres", TEXT),
     Row("address", HOSTS, "node_addr"),
     Row("hostname", HOSTS, "node_hostname"),
     Row("name", HOSTS, "node_names"),
     Row("state", words.NODE_STATE, "node_state"),
     Row("reason", TEXT),
-    unheeded(Row("reason_uid", USER), "the reason is always attributed to the requesting user"),
+    no_effect(Row("reason_uid", USER), "the reason is always attributed to the requesting user"),
     Row("resume_after", LIMIT32),
     Row("topology_str", TEXT, since=43),
     Row("weight", LIMIT32),
-    make=NodeUpdate,
+    factory=NodeUpdate,
 )
 
 
-def _signed(memory: int) -> int:
-    """As C has it; the two keys beside this one say what it means."""
+def _to_int64(memory: int) -> int:
+    """Reinterpret a raw memory limit as a signed C integer. The adjacent JSON keys give its meaning."""
     return memory - (1 << 64) if memory >> 63 else memory
 
 
-def _exclusive(part: PartitionInfo) -> str:
+def _format_exclusive(part: PartitionInfo) -> str:
     if part.flags & (PartitionFlag.EXCLUSIVE_USER | PartitionFlag.EXCLUSIVE_TOPO):
         return "TOPO" if part.flags & PartitionFlag.EXCLUSIVE_TOPO else "USER"
     return "NO" if part.max_share else "NODE"
 
 
-def _oversubscribe(part: PartitionInfo) -> str:
+def _format_oversubscribe(part: PartitionInfo) -> str:
     jobs = part.max_share & ~SHARED_FORCE
     return f"FORCE:{jobs}" if part.max_share & SHARED_FORCE else f"YES:{jobs}" if jobs > 1 else "NO"
 
 
-def _job_defaults(part: PartitionInfo) -> str:
+def _format_job_defaults(part: PartitionInfo) -> str:
     names = {1: "DefCpuPerGPU", 2: "DefMemPerGPU"}
-    return ",".join(f"{names[each.type]}={each.value}" for each in part.job_defaults_list or () if each.type in names)
+    return ",".join(
+        f"{names[entry.type]}={entry.value}" for entry in part.job_defaults_list or () if entry.type in names
+    )
 
 
-PARTITION = Shape(
+PARTITION = RecordCodec(
     "partition_info",
     Row("nodes.allowed_allocation", TEXT, "allow_alloc_nodes"),
     Row("nodes.configured", TEXT, "nodes"),
@@ -193,17 +199,17 @@ PARTITION = Shape(
     Row("cpus.task_binding", U32, "cpu_bind", until=44),
     Row("cpus.task_binding", words.TASK_BIND, "cpu_bind", since=45),
     Row("cpus.total", U32, "total_cpus"),
-    Row("defaults.memory_per_cpu", U64, lambda part: _signed(part.def_mem_per_cpu), until=44),
+    Row("defaults.memory_per_cpu", U64, lambda part: _to_int64(part.def_mem_per_cpu), until=44),
     Row("defaults.memory_per_cpu", U64, lambda part: 0, since=45),
     Row("defaults.partition_memory_per_cpu", MEMORY_PER_CPU, "def_mem_per_cpu"),
     Row("defaults.partition_memory_per_node", MEMORY_PER_NODE, "def_mem_per_cpu"),
     Row("defaults.time", LIMIT32, "default_time"),
-    Row("defaults.job", TEXT, _job_defaults),
+    Row("defaults.job", TEXT, _format_job_defaults),
     Row("flags", words.PARTITION_FLAGS, since=45),
     Row("grace_time", U32),
     Row("maximums.cpus_per_node", LIMIT32, "max_cpus_per_node"),
     Row("maximums.cpus_per_socket", LIMIT32, "max_cpus_per_socket"),
-    Row("maximums.memory_per_cpu", U64, lambda part: _signed(part.max_mem_per_cpu), until=44),
+    Row("maximums.memory_per_cpu", U64, lambda part: _to_int64(part.max_mem_per_cpu), until=44),
     Row("maximums.memory_per_cpu", U64, lambda part: 0, since=45),
     Row("maximums.partition_memory_per_cpu", MEMORY_PER_CPU, "max_mem_per_cpu"),
     Row("maximums.partition_memory_per_node", MEMORY_PER_NODE, "max_mem_per_cpu"),
@@ -212,8 +218,8 @@ PARTITION = Shape(
     Row("maximums.shares", U16, lambda part: 0, since=45),
     Row("maximums.oversubscribe.jobs", U16, lambda part: part.max_share & ~SHARED_FORCE, until=44),
     Row("maximums.oversubscribe.jobs", U16, lambda part: 0, since=45),
-    Row("maximums.oversubscribe.flags", words.FORCED, "max_share", until=44),
-    Row("maximums.oversubscribe.flags", words.FORCED, lambda part: 0, since=45),
+    Row("maximums.oversubscribe.flags", words.OVERSUBSCRIBE_FLAGS, "max_share", until=44),
+    Row("maximums.oversubscribe.flags", words.OVERSUBSCRIBE_FLAGS, lambda part: 0, since=45),
     Row("maximums.time", LIMIT32, "max_time"),
     Row("maximums.over_time_limit", LIMIT16, "over_time_limit"),
     Row("minimums.nodes", U32, "min_nodes"),
@@ -225,8 +231,8 @@ PARTITION = Shape(
     Row("timeouts.resume", LIMIT16, "resume_timeout"),
     Row("timeouts.suspend", LIMIT16, "suspend_timeout"),
     Row("topology", TEXT, "topology_name", since=43),
-    Row("partition.exclusive", TEXT, _exclusive, since=45),
-    Row("partition.oversubscribe", TEXT, _oversubscribe, since=45),
+    Row("partition.exclusive", TEXT, _format_exclusive, since=45),
+    Row("partition.oversubscribe", TEXT, _format_oversubscribe, since=45),
     Row("partition.state", words.PARTITION_STATE, "state_up"),
     Row("suspend_time", LIMIT32),
 )

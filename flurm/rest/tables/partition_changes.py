@@ -1,4 +1,4 @@
-"""A partition as a request has it: the keys of an answer, of which those that are given are set."""
+"""The JSON table for creating or updating a partition. It has a response's keys and sets those given."""
 
 from __future__ import annotations
 
@@ -7,18 +7,20 @@ from collections.abc import Callable
 from typing import Any
 
 from flurm.rest.kinds import LIMIT64, TEXT
-from flurm.rest.scene import Scene
-from flurm.rest.shapes import Row, Shape, Words, unheeded, words
+from flurm.rest.scene import RequestContext
+from flurm.rest.shapes import FlagSet, RecordCodec, Row, enum_flags, no_effect
 from flurm.rest.tables.nodes import PARTITION
 from protocol.constants import INFINITE64, MEM_PER_CPU, NO_VAL64, SHARED_FORCE, PartitionFlag
 from protocol.messages import PartitionUpdate
 
-__all__ = ["PARTITION_CHANGE"]
+__all__ = ["PARTITION_UPDATE"]
 
-_SHARED_BY = 4
-"""Jobs that share a core where no number is given."""
-_SWITCHES = "DEFAULT HIDDEN NO_ROOT ROOT_ONLY REQ_RESV LLN PDOI"
-_FLAGS = Words(*words(PartitionFlag, " ".join(f"{each} {each}_CLEAR:{each}_CLR" for each in _SWITCHES.split())))
+_DEFAULT_MAX_SHARE = 4
+"""The number of jobs that may share a core if OverSubscribe has no count."""
+_FLAG_NAMES = "DEFAULT HIDDEN NO_ROOT ROOT_ONLY REQ_RESV LLN PDOI"
+_FLAGS = FlagSet(
+    *enum_flags(PartitionFlag, " ".join(f"{each} {each}_CLEAR:{each}_CLR" for each in _FLAG_NAMES.split()))
+)
 _EXCLUSIVE = {
     "NO": PartitionFlag.EXC_USER_CLR | PartitionFlag.EXC_TOPO_CLR,
     "NODE": PartitionFlag.EXC_USER_CLR | PartitionFlag.EXC_TOPO_CLR,
@@ -27,46 +29,53 @@ _EXCLUSIVE = {
 }
 
 
-def _put_flags(change: PartitionUpdate, flags: int) -> None:
-    change.flags |= int(flags)
+def _add_flags(update: PartitionUpdate, flags: int) -> None:
+    update.flags |= int(flags)
 
 
-def _put_exclusive(change: PartitionUpdate, word: str) -> None:
-    """After `oversubscribe`, which is NO for whole nodes too."""
-    if word.upper() not in _EXCLUSIVE:
+def _set_exclusive(update: PartitionUpdate, mode: str) -> None:
+    """Set the partition's exclusive mode: NO, NODE, USER or TOPO.
+
+    This must run after `oversubscribe` is read, because that is also NO for whole-node partitions.
+    """
+    if mode.upper() not in _EXCLUSIVE:
         raise ValueError(f"expected one of {', '.join(_EXCLUSIVE)}")
-    _put_flags(change, _EXCLUSIVE[word.upper()])
-    if word.upper() == "NODE":
-        change.max_share = 0
+    _add_flags(update, _EXCLUSIVE[mode.upper()])
+    if mode.upper() == "NODE":
+        update.max_share = 0
 
 
-def _sharing(given: Any, scene: Scene) -> int:
-    if not (found := re.fullmatch(r"NO|(YES|FORCE)(?::([1-9][0-9]{0,3}))?", TEXT.read(given, scene).upper())):
+def _read_oversubscribe(data: Any, context: RequestContext) -> int:
+    """Convert NO, YES[:COUNT] or FORCE[:COUNT] to Slurm's `max_share` encoding."""
+    if not (match := re.fullmatch(r"NO|(YES|FORCE)(?::([1-9][0-9]{0,3}))?", TEXT.read(data, context).upper())):
         raise ValueError("expected NO, YES[:COUNT] or FORCE[:COUNT]")
-    return int(found[2] or _SHARED_BY) | SHARED_FORCE * (found[1] == "FORCE") if found[1] else 1
+    return int(match[2] or _DEFAULT_MAX_SHARE) | SHARED_FORCE * (match[1] == "FORCE") if match[1] else 1
 
 
-def _memory(key: str, field: str, flag: int) -> Row:
-    def put(change: PartitionUpdate, mib: int) -> None:
+def _memory_row(key: str, field: str, flag: int) -> Row:
+    """Return a row that stores a memory limit in `field`, combined with `flag` (MEM_PER_CPU or 0)."""
+
+    def set_memory(update: PartitionUpdate, mib: int) -> None:
+        """Store the memory limit unless it is unset. Unlimited is stored as 0."""
         if mib != NO_VAL64:
-            setattr(change, field, 0 if mib == INFINITE64 else mib | flag)
+            setattr(update, field, 0 if mib == INFINITE64 else mib | flag)
 
-    return Row(key, LIMIT64, put=put)
+    return Row(key, LIMIT64, put=set_memory)
 
 
-_OWN = (
+_REQUEST_ROWS = (
     Row("defaults.job", TEXT, "job_defaults_str"),
-    _memory("defaults.partition_memory_per_node", "def_mem_per_cpu", 0),
-    _memory("defaults.partition_memory_per_cpu", "def_mem_per_cpu", MEM_PER_CPU),
-    _memory("maximums.partition_memory_per_node", "max_mem_per_cpu", 0),
-    _memory("maximums.partition_memory_per_cpu", "max_mem_per_cpu", MEM_PER_CPU),
-    Row("flags", _FLAGS, put=_put_flags),
-    Row("partition.oversubscribe", TEXT._replace(read=_sharing), "max_share"),
-    Row("partition.exclusive", TEXT, put=_put_exclusive),
+    _memory_row("defaults.partition_memory_per_node", "def_mem_per_cpu", 0),
+    _memory_row("defaults.partition_memory_per_cpu", "def_mem_per_cpu", MEM_PER_CPU),
+    _memory_row("maximums.partition_memory_per_node", "max_mem_per_cpu", 0),
+    _memory_row("maximums.partition_memory_per_cpu", "max_mem_per_cpu", MEM_PER_CPU),
+    Row("flags", _FLAGS, put=_add_flags),
+    Row("partition.oversubscribe", TEXT._replace(read=_read_oversubscribe), "max_share"),
+    Row("partition.exclusive", TEXT, put=_set_exclusive),
 )
 
 
-_UNHEEDED = {
+_IGNORED_KEYS = {
     **dict.fromkeys(
         ("select_type", "timeouts.resume", "timeouts.suspend", "suspend_time"),
         "the field cannot be changed through the API",
@@ -81,17 +90,17 @@ _UNHEEDED = {
 }
 
 
-def _as_asked(row: Row) -> Row:
-    """What only a controller can say, such as the count of nodes, is passed over."""
-    if row.key in _UNHEEDED:
-        return unheeded(row, _UNHEEDED[row.key])
-    passed_over: Callable[[Any], None] = lambda change: None  # noqa: E731
-    return row if (row.source or row.key) in PartitionUpdate.__struct_fields__ else row._replace(source=passed_over)
+def _to_request_row(row: Row) -> Row:
+    """Adapt a response row for requests, ignoring read-only fields such as the node count."""
+    if row.key in _IGNORED_KEYS:
+        return no_effect(row, _IGNORED_KEYS[row.key])
+    ignore: Callable[[Any], None] = lambda update: None  # noqa: E731
+    return row if (row.source or row.key) in PartitionUpdate.__struct_fields__ else row._replace(source=ignore)
 
 
-PARTITION_CHANGE = Shape(
+PARTITION_UPDATE = RecordCodec(
     "partition_change",
-    *(_as_asked(row) for row in PARTITION.rows if row.key not in {each.key for each in _OWN}),
-    *_OWN,
-    make=PartitionUpdate,
+    *(_to_request_row(row) for row in PARTITION.rows if row.key not in {each.key for each in _REQUEST_ROWS}),
+    *_REQUEST_ROWS,
+    factory=PartitionUpdate,
 )

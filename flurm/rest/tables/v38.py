@@ -1,7 +1,7 @@
-"""Jobs and nodes in v0.0.38, which is not served: it is what squeue and sinfo of 22.05 print for `--json`.
+"""Jobs and nodes in the v0.0.38 format, which squeue and sinfo 22.05 print for `--json`.
 
-A key has its value from its row in the table of the later versions. Here stands which keys there are, and what this
-version says otherwise: a number is bare, and where its key has a `?`, null for one that is not set or has no end.
+The REST API does not serve this version. Values come from the rows of the later versions; this module lists only the
+keys and the differences. Numbers are written bare, not as {set, infinite, number} objects.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from flurm.bridge import states, users
-from flurm.bridge.shown.cores import on_nodes
+from flurm.bridge.shown.cores import iter_job_nodes
 from flurm.rest import versions
-from flurm.rest.kinds import BOOL, TEXT, TEXTS, Value
-from flurm.rest.shapes import Row, Shape, words
+from flurm.rest.kinds import BOOL, TEXT, TEXTS, ValueCodec
+from flurm.rest.shapes import RecordCodec, Row, enum_flags
 from flurm.rest.tables import jobs, nodes
 from flurm.rest.tables.common import REASON
 from protocol.constants import (
@@ -32,44 +32,48 @@ from protocol.messages import JobInfo
 __all__ = ["JOB", "NODE", "VERSION"]
 
 VERSION = 38
-_ABSENT = {NO_VAL, NO_VAL16, INFINITE, INFINITE16, NO_VAL64}
+_SENTINELS = {NO_VAL, NO_VAL16, INFINITE, INFINITE16, NO_VAL64}
 _SHARED = {0: "none", 1: "shared", 2: "user", 3: "mcs", NO_VAL16: None}
-_FLAGS = (*words(JobFlag, """KILL_INV_DEP NO_KILL_INV_DEP HAS_STATE_DIR BACKFILL_TEST GRES_ENFORCE_BIND TEST_NOW_ONLY
+_FLAGS = (*enum_flags(JobFlag, """KILL_INV_DEP NO_KILL_INV_DEP HAS_STATE_DIR BACKFILL_TEST GRES_ENFORCE_BIND TEST_NOW_ONLY
     SPREAD_JOB USE_MIN_NODES JOB_KILL_HURRY:KILL_HURRY TRES_STR_CALC SIB_JOB_FLUSH HET_JOB_FLAG JOB_CPUS_SET:CPUS_SET
     TOP_PRIO_TMP JOB_ACCRUE_OVER:ACCRUE_OVER GRES_DISABLE_BIND JOB_WAS_RUNNING:WAS_RUNNING JOB_MEM_SET:MEM_SET CRON_JOB
     JOB_RESIZED:RESIZED"""),)  # fmt: skip
 
 
-def _known(number: int) -> int | None:
-    return None if number in _ABSENT else number
+def _none_if_sentinel(number: int) -> int | None:
+    return None if number in _SENTINELS else number
 
 
-_BARE = Value({})
-_KNOWN = Value({}, lambda number, _: _known(number))
+_RAW = ValueCodec({})
+_NULLABLE = ValueCodec({}, lambda number, _: _none_if_sentinel(number))
 
 
-def _rows(later: Shape, keys: str, **otherwise: Callable[[Any], Any]) -> Iterator[Row]:
-    """`key:later_key` where it has been renamed."""
-    known = {row.key: row for row in later.rows_in(versions.OLDEST)}
-    for each in keys.split():
-        key, _, renamed = each.rstrip("?").partition(":")
-        row = Row(key, _BARE, otherwise[key]) if key in otherwise else known[renamed or key]
-        kind = _KNOWN if each.endswith("?") else row.kind if row.kind in (TEXT, TEXTS, BOOL, REASON) else _BARE
-        yield Row(key, kind, row.source or row.key, since=VERSION)
+def _derive_rows(base: RecordCodec, keys: str, **overrides: Callable[[Any], Any]) -> Iterator[Row]:
+    """Yield v0.0.38 rows for the space-separated `keys`, with values from `base` or `overrides`.
+
+    `key:later_key` marks a key that was later renamed. A trailing `?` writes null for an unset or infinite number.
+    """
+    base_rows = {row.key: row for row in base.rows_in(versions.OLDEST)}
+    for entry in keys.split():
+        key, _, renamed = entry.rstrip("?").partition(":")
+        row = Row(key, _RAW, overrides[key]) if key in overrides else base_rows[renamed or key]
+        codec = _NULLABLE if entry.endswith("?") else row.codec if row.codec in (TEXT, TEXTS, BOOL, REASON) else _RAW
+        yield Row(key, codec, row.source or row.key, since=VERSION)
 
 
-def _holdings(job: JobInfo) -> dict[str, Any]:
-    if (held := job.job_resrcs).nhosts in (0, NO_VAL):
+def _job_resources(job: JobInfo) -> dict[str, Any]:
+    """Return the job's allocated resources in the v0.0.38 format, or {} if it has none."""
+    if (resources := job.job_resrcs).nhosts in (0, NO_VAL):
         return {}
     return {
-        "nodes": held.nodes or "",
-        "allocated_cores" if held.cr_type & SelectFlag.CORE else "allocated_cpus": held.ncpus,
-        "allocated_hosts": held.nhosts,
-        "allocated_nodes": [node.document() for node in on_nodes(held)],
+        "nodes": resources.nodes or "",
+        "allocated_cores" if resources.cr_type & SelectFlag.CORE else "allocated_cpus": resources.ncpus,
+        "allocated_hosts": resources.nhosts,
+        "allocated_nodes": [node.to_json() for node in iter_job_nodes(resources)],
     }
 
 
-JOB = Shape("job_info", *_rows(
+JOB = RecordCodec("job_info", *_derive_rows(
     jobs.JOB,
     """account accrue_time admin_comment array_job_id array_task_id? array_max_tasks array_task_string association_id
     batch_features batch_flag batch_host flags burst_buffer burst_buffer_state cluster cluster_features command comment
@@ -85,17 +89,17 @@ JOB = Shape("job_info", *_rows(
     submit_time suspend_time system_comment time_limit? time_minimum threads_per_core? tres_bind tres_freq tres_per_job
     tres_per_node tres_per_socket tres_per_task tres_req_str tres_alloc_str user_id user_name wckey
     current_working_directory""",
-    flags=lambda job: [word.text for word in _FLAGS if job.bitflags & word.value],
+    flags=lambda job: [flag.name for flag in _FLAGS if job.bitflags & flag.value],
     core_spec=lambda job: job.core_spec,
     billable_tres=lambda job: None if job.billable_tres == NO_VAL else job.billable_tres,
     group_name=lambda job: users.group_name(job.group_id),
     user_name=lambda job: users.user_name(job.user_id),
-    job_resources=_holdings,
-    job_state=lambda job: states.job_state(job.job_state),
+    job_resources=_job_resources,
+    job_state=lambda job: states.format_job_state(job.job_state),
     nice=lambda job: job.nice - NICE_OFFSET or None,
     cpus=lambda job: None if job.num_tasks in (NO_VAL, INFINITE) else job.num_cpus,
-    memory_per_node=lambda job: None if job.pn_min_memory & MEM_PER_CPU else _known(job.pn_min_memory) or None,
-    memory_per_cpu=lambda job: _known(job.pn_min_memory ^ MEM_PER_CPU) if job.pn_min_memory & MEM_PER_CPU else None,
+    memory_per_node=lambda job: None if job.pn_min_memory & MEM_PER_CPU else _none_if_sentinel(job.pn_min_memory) or None,
+    memory_per_cpu=lambda job: _none_if_sentinel(job.pn_min_memory ^ MEM_PER_CPU) if job.pn_min_memory & MEM_PER_CPU else None,
     shared=lambda job: _SHARED.get(job.shared, job.shared),
     show_flags=lambda job: ["SHOW_ALL", "SHOW_DETAIL", "SHOW_LOCAL"],
     standard_error=lambda job: job.std_err or "",
@@ -103,7 +107,7 @@ JOB = Shape("job_info", *_rows(
     standard_output=lambda job: job.std_out or "",
     **dict.fromkeys(("thread_spec", "cpus_per_task", "profile"), lambda job: None),
 ))  # fmt: skip
-NODE = Shape("node", *_rows(
+NODE = RecordCodec("node", *_derive_rows(
     nodes.NODE,
     """architecture burstbuffer_network_address boards boot_time comment cores cpu_binding cpu_load? extra
     free_memory:free_mem? cpus last_busy features active_features gres gres_drained gres_used mcs_label name
@@ -111,14 +115,14 @@ NODE = Shape("node", *_rows(
     partitions port real_memory reason reason_changed_at reason_set_by_user slurmd_start_time sockets threads
     temporary_disk weight tres slurmd_version:version alloc_memory alloc_cpus idle_cpus:alloc_idle_cpus tres_used
     tres_weighted""",
-    features=lambda each: each.node.features or "",
-    active_features=lambda each: each.node.features_act or "",
-    gres_drained=lambda each: each.node.gres_drain or "N/A",
-    next_state_after_reboot=lambda each: "invalid",
-    next_state_after_reboot_flags=lambda each: [],
-    state=lambda each: states.node_base_word(each.node.node_state).lower(),
-    state_flags=lambda each: states.node_flag_words(each.node.node_state),
-    owner=lambda each: None if (uid := each.node.owner) == NO_VAL else users.user_name(uid) or str(uid),
-    reason_set_by_user=lambda each: users.user_name(each.node.reason_uid) if each.node.reason_time else None,
-    tres_used=lambda each: each.node.select_nodeinfo.tres_alloc_fmt_str or None,
+    features=lambda entry: entry.node.features or "",
+    active_features=lambda entry: entry.node.features_act or "",
+    gres_drained=lambda entry: entry.node.gres_drain or "N/A",
+    next_state_after_reboot=lambda entry: "invalid",
+    next_state_after_reboot_flags=lambda entry: [],
+    state=lambda entry: states.node_base_name(entry.node.node_state).lower(),
+    state_flags=lambda entry: states.node_flag_names(entry.node.node_state),
+    owner=lambda entry: None if (uid := entry.node.owner) == NO_VAL else users.user_name(uid) or str(uid),
+    reason_set_by_user=lambda entry: users.user_name(entry.node.reason_uid) if entry.node.reason_time else None,
+    tres_used=lambda entry: entry.node.select_nodeinfo.tres_alloc_fmt_str or None,
 ))  # fmt: skip

@@ -1,23 +1,23 @@
-"""States and flags as words."""
+"""The JSON names of Slurm's states and flags in each API version."""
 
 from __future__ import annotations
 
-from flurm.rest.shapes import Word, Words, words
+from flurm.rest.shapes import Flag, FlagSet, enum_flags
 from protocol import constants as c
 from protocol import dbd_constants as dbd
 from protocol import field_constants as f
 from protocol.constants import INFINITE, INFINITE16, INFINITE64, JOB_STATE_BASE, NO_VAL, NO_VAL16, NO_VAL64
 
-JOB_STATE = Words(
-    *words(c.JobState, """PENDING RUNNING SUSPENDED COMPLETED:COMPLETE CANCELLED FAILED TIMEOUT NODE_FAIL PREEMPTED
+JOB_STATE = FlagSet(
+    *enum_flags(c.JobState, """PENDING RUNNING SUSPENDED COMPLETED:COMPLETE CANCELLED FAILED TIMEOUT NODE_FAIL PREEMPTED
         BOOT_FAIL DEADLINE OUT_OF_MEMORY:OOM""", JOB_STATE_BASE),
-    *words(c.JobStateFlag, """LAUNCH_FAILED REQUEUED:REQUEUE REQUEUE_HOLD SPECIAL_EXIT RESIZING CONFIGURING COMPLETING
+    *enum_flags(c.JobStateFlag, """LAUNCH_FAILED REQUEUED:REQUEUE REQUEUE_HOLD SPECIAL_EXIT RESIZING CONFIGURING COMPLETING
         STOPPED RECONFIG_FAIL POWER_UP_NODE REVOKED REQUEUE_FED RESV_DEL_HOLD SIGNALING STAGE_OUT"""),
-    *words(c.JobStateFlag, "EXPEDITING", since=44),
+    *enum_flags(c.JobStateFlag, "EXPEDITING", since=44),
     absent=c.JOB_STATE_END,
 )  # fmt: skip
-JOB_FLAGS = Words(
-    *words(c.JobFlag, """KILL_INVALID_DEPENDENCY:KILL_INV_DEP NO_KILL_INVALID_DEPENDENCY:NO_KILL_INV_DEP
+JOB_FLAGS = FlagSet(
+    *enum_flags(c.JobFlag, """KILL_INVALID_DEPENDENCY:KILL_INV_DEP NO_KILL_INVALID_DEPENDENCY:NO_KILL_INV_DEP
         HAS_STATE_DIRECTORY:HAS_STATE_DIR TESTING_BACKFILL:BACKFILL_TEST GRES_BINDING_ENFORCED:GRES_ENFORCE_BIND
         TEST_NOW_ONLY SEND_JOB_ENVIRONMENT:SEND_ENV SPREAD_JOB PREFER_MINIMUM_NODE_COUNT:USE_MIN_NODES
         JOB_KILL_HURRY:KILL_HURRY SKIP_TRES_STRING_ACCOUNTING:TRES_STR_CALC SIBLING_CLUSTER_UPDATE_ONLY:SIB_JOB_FLUSH
@@ -25,144 +25,147 @@ JOB_FLAGS = Words(
         TESTING_WHOLE_NODE_BACKFILL:BF_WHOLE_NODE_TEST TOP_PRIORITY_JOB:TOP_PRIO_TMP ACCRUE_COUNT_CLEARED:ACCRUE_OVER
         GRES_BINDING_DISABLED:GRES_DISABLE_BIND JOB_WAS_RUNNING:WAS_RUNNING JOB_ACCRUE_TIME_RESET:RESET_ACCRUE_TIME
         CRON_JOB EXACT_MEMORY_REQUESTED:MEM_SET"""),
-    *words(c.JobFlag, "EXTERNAL_JOB", since=43),
-    *words(c.JobFlag, """USING_DEFAULT_ACCOUNT:USE_DEFAULT_ACCT USING_DEFAULT_PARTITION:USE_DEFAULT_PART
+    *enum_flags(c.JobFlag, "EXTERNAL_JOB", since=43),
+    *enum_flags(c.JobFlag, """USING_DEFAULT_ACCOUNT:USE_DEFAULT_ACCT USING_DEFAULT_PARTITION:USE_DEFAULT_PART
         USING_DEFAULT_QOS:USE_DEFAULT_QOS USING_DEFAULT_WCKEY:USE_DEFAULT_WCKEY DEPENDENT MAGNETIC
         PARTITION_ASSIGNED:PART_ASSIGNED BACKFILL_ATTEMPTED:BACKFILL_SCHED SCHEDULING_ATTEMPTED:BACKFILL_LAST"""),
-    *words(c.JobFlag, """SAVE_BATCH_SCRIPT:SEND_SCRIPT GRES_ONE_TASK_PER_SHARING
+    *enum_flags(c.JobFlag, """SAVE_BATCH_SCRIPT:SEND_SCRIPT GRES_ONE_TASK_PER_SHARING
         GRES_MULTIPLE_TASKS_PER_SHARING:GRES_MULT_TASKS_PER_SHARING GRES_ALLOW_TASK_SHARING""", until=40),
-    *words(c.JobFlag, "STEPMGR_ENABLED", since=41),
-    *words(c.JobFlag, "SPREAD_SEGMENTS CONSOLIDATE_SEGMENTS EXPEDITED_REQUEUE", since=44),
-    *words(c.JobFlag, "JOB_IMPLICIT_MAX_NODES:IMPLICIT_MAX_NODES", since=45),
+    *enum_flags(c.JobFlag, "STEPMGR_ENABLED", since=41),
+    *enum_flags(c.JobFlag, "SPREAD_SEGMENTS CONSOLIDATE_SEGMENTS EXPEDITED_REQUEUE", since=44),
+    *enum_flags(c.JobFlag, "JOB_IMPLICIT_MAX_NODES:IMPLICIT_MAX_NODES", since=45),
 )  # fmt: skip
-MAIL = Words(
-    *words(c.MailFlag, """BEGIN:JOB_BEGIN END:JOB_END FAIL:JOB_FAIL REQUEUE:JOB_REQUEUE TIME=100%:JOB_TIME100
+MAIL = FlagSet(
+    *enum_flags(c.MailFlag, """BEGIN:JOB_BEGIN END:JOB_END FAIL:JOB_FAIL REQUEUE:JOB_REQUEUE TIME=100%:JOB_TIME100
         TIME=90%:JOB_TIME90 TIME=80%:JOB_TIME80 TIME=50%:JOB_TIME50 STAGE_OUT:JOB_STAGE_OUT ARRAY_TASKS
         INVALID_DEPENDENCY:INVALID_DEPEND"""),
     absent=NO_VAL16,
 )  # fmt: skip
-PROFILE = Words(
-    Word("NOT_SET", 0, INFINITE),
-    *words(f.ProfileFlag, "NONE", INFINITE),
-    *words(f.ProfileFlag, "ENERGY LUSTRE NETWORK TASK"),
+PROFILE = FlagSet(
+    Flag("NOT_SET", 0, INFINITE),
+    *enum_flags(f.ProfileFlag, "NONE", INFINITE),
+    *enum_flags(f.ProfileFlag, "ENERGY LUSTRE NETWORK TASK"),
 )
-SHARED = Words(
-    *words(c.JobShared, "none:NONE oversubscribe:OK user:USER mcs:MCS", INFINITE16),
-    *words(c.JobShared, "topo:TOPO", INFINITE16, since=41),
+SHARED = FlagSet(
+    *enum_flags(c.JobShared, "none:NONE oversubscribe:OK user:USER mcs:MCS", INFINITE16),
+    *enum_flags(c.JobShared, "topo:TOPO", INFINITE16, since=41),
     absent=NO_VAL16,
 )
-EXCLUSIVE = Words(
-    *words(c.JobShared, "true:NONE false:OK user:USER mcs:MCS", INFINITE16),
-    *words(c.JobShared, "topo:TOPO", INFINITE16, since=41),
+EXCLUSIVE = FlagSet(
+    *enum_flags(c.JobShared, "true:NONE false:OK user:USER mcs:MCS", INFINITE16),
+    *enum_flags(c.JobShared, "topo:TOPO", INFINITE16, since=41),
     absent=NO_VAL16,
 )
-SHOW = Words(*words(c.ShowFlag, "ALL DETAIL MIXED LOCAL SIBLING FEDERATION FUTURE"))
-KILL = Words(
-    *words(c.KillFlag, """BATCH_JOB:JOB_BATCH ARRAY_TASK FULL_STEPS_ONLY:STEPS_ONLY FULL_JOB
+SHOW = FlagSet(*enum_flags(c.ShowFlag, "ALL DETAIL MIXED LOCAL SIBLING FEDERATION FUTURE"))
+KILL = FlagSet(
+    *enum_flags(c.KillFlag, """BATCH_JOB:JOB_BATCH ARRAY_TASK FULL_STEPS_ONLY:STEPS_ONLY FULL_JOB
         FEDERATION_REQUEUE:FED_REQUEUE HURRY OUT_OF_MEMORY:OOM NO_SIBLING_JOBS:NO_SIBS RESERVATION_JOB:JOB_RESV"""),
-    *words(c.KillFlag, "NO_CRON_JOBS:NO_CRON", until=40),
-    *words(c.KillFlag, "VERBOSE:JOBS_VERBOSE CRON_JOBS:CRON"),
-    Word("WARNING_SENT", c.WARN_SENT, c.WARN_SENT),
+    *enum_flags(c.KillFlag, "NO_CRON_JOBS:NO_CRON", until=40),
+    *enum_flags(c.KillFlag, "VERBOSE:JOBS_VERBOSE CRON_JOBS:CRON"),
+    Flag("WARNING_SENT", c.WARN_SENT, c.WARN_SENT),
 )  # fmt: skip
-REQUEUE = Words(*words(c.JobStateFlag, "Hold:REQUEUE_HOLD SpecialExit:SPECIAL_EXIT"), Word("Incomplete", 1, 1))
-OPEN_MODE = Words(*words(c.OpenMode, "APPEND TRUNCATE"))
-X11 = Words(*words(f.X11Flag, "FORWARD_ALL_NODES:ALL BATCH_NODE:BATCH FIRST_NODE:FIRST LAST_NODE:LAST"))
+REQUEUE = FlagSet(*enum_flags(c.JobStateFlag, "Hold:REQUEUE_HOLD SpecialExit:SPECIAL_EXIT"), Flag("Incomplete", 1, 1))
+OPEN_MODE = FlagSet(*enum_flags(c.OpenMode, "APPEND TRUNCATE"))
+X11 = FlagSet(*enum_flags(f.X11Flag, "FORWARD_ALL_NODES:ALL BATCH_NODE:BATCH FIRST_NODE:FIRST LAST_NODE:LAST"))
 _BIND_TO = "CPU_BIND_TO_THREADS:TO_THREADS CPU_BIND_TO_CORES:TO_CORES CPU_BIND_TO_SOCKETS:TO_SOCKETS"
-_BIND = (*words(f.CpuBindType, f"{_BIND_TO} CPU_BIND_TO_LDOMS:TO_LDOMS CPU_BIND_NONE:NONE VERBOSE"),)
-CPU_BIND = Words(
+_BIND = (*enum_flags(f.CpuBindType, f"{_BIND_TO} CPU_BIND_TO_LDOMS:TO_LDOMS CPU_BIND_NONE:NONE VERBOSE"),)
+CPU_BIND = FlagSet(
     *_BIND,
-    *words(f.CpuBindType, "CPU_BIND_RANK:RANK", until=44),
-    *words(f.CpuBindType, """CPU_BIND_MAP:MAP CPU_BIND_MASK:MASK CPU_BIND_LDRANK:LDRANK CPU_BIND_LDMAP:LDMAP
+    *enum_flags(f.CpuBindType, "CPU_BIND_RANK:RANK", until=44),
+    *enum_flags(f.CpuBindType, """CPU_BIND_MAP:MAP CPU_BIND_MASK:MASK CPU_BIND_LDRANK:LDRANK CPU_BIND_LDMAP:LDMAP
         CPU_BIND_LDMASK:LDMASK CPU_BIND_ONE_THREAD_PER_CORE:ONE_THREAD_PER_CORE"""),
     absent=NO_VAL16,
 )  # fmt: skip
-TASK_BIND = Words(*_BIND, Word("CPU_BIND_OFF", 0x80000, 0x80000))
-MEMORY_BIND = Words(
-    *words(c.MemBind, "NONE RANK MAP MASK LOCAL VERBOSE PREFER"), *words(c.MemBind, "SORT", until=43), absent=NO_VAL16
+TASK_BIND = FlagSet(*_BIND, Flag("CPU_BIND_OFF", 0x80000, 0x80000))
+MEMORY_BIND = FlagSet(
+    *enum_flags(c.MemBind, "NONE RANK MAP MASK LOCAL VERBOSE PREFER"),
+    *enum_flags(c.MemBind, "SORT", until=43),
+    absent=NO_VAL16,
 )
 
 _UNITS = c.SelectFlag.CPU | c.SelectFlag.SOCKET | c.SelectFlag.CORE | c.SelectFlag.MEMORY
-SELECT = Words(
-    *words(c.SelectFlag, """CPU SOCKET CORE BOARD ONE_TASK_PER_CORE PACK_NODES CORE_DEFAULT_DIST_BLOCK LLN
+SELECT = FlagSet(
+    *enum_flags(c.SelectFlag, """CPU SOCKET CORE BOARD ONE_TASK_PER_CORE PACK_NODES CORE_DEFAULT_DIST_BLOCK LLN
         LINEAR""", until=44),
-    Word("NONE", 0, INFINITE16, since=45),
+    Flag("NONE", 0, INFINITE16, since=45),
     *(
-        Word(f"CR_{name}", sum(c.SelectFlag[each] for each in name.split("_")), int(_UNITS), since=45)
+        Flag(f"CR_{name}", sum(c.SelectFlag[each] for each in name.split("_")), int(_UNITS), since=45)
         for name in ("CPU_MEMORY", "CPU", "CORE_MEMORY", "CORE", "SOCKET_MEMORY", "SOCKET", "MEMORY")
     ),
-    *words(c.SelectFlag, """CR_ONE_TASK_PER_CORE:ONE_TASK_PER_CORE CR_CORE_DEFAULT_DIST_BLOCK:CORE_DEFAULT_DIST_BLOCK
+    *enum_flags(c.SelectFlag, """CR_ONE_TASK_PER_CORE:ONE_TASK_PER_CORE CR_CORE_DEFAULT_DIST_BLOCK:CORE_DEFAULT_DIST_BLOCK
         CR_LLN:LLN CR_PACK_NODES:PACK_NODES LL_SHARED_GRES ENFORCE_BINDING_GRES ONE_TASK_PER_SHARING_GRES""", since=45),
 )  # fmt: skip
-NODE_SHARING = Words(Word("AVAILABLE", 0, INFINITE), Word("ONE_ROW", 1, INFINITE), Word("RESERVED", 64000, INFINITE))
-CORE_STATUS = Words(Word("UNALLOCATED", 0, INFINITE), Word("ALLOCATED", 1, 1), Word("IN_USE", 2, 2))
+NODE_SHARING = FlagSet(Flag("AVAILABLE", 0, INFINITE), Flag("ONE_ROW", 1, INFINITE), Flag("RESERVED", 64000, INFINITE))
+CORE_STATUS = FlagSet(Flag("UNALLOCATED", 0, INFINITE), Flag("ALLOCATED", 1, 1), Flag("IN_USE", 2, 2))
 
 _ASAP = int(c.NodeStateFlag.POWER_DOWN | c.NodeStateFlag.POWER_DRAIN)
 _FORCE = int(c.NodeStateFlag.POWER_DOWN | c.NodeStateFlag.POWERED_DOWN)
-NODE_STATE = Words(
-    *words(c.NodeState, "UNKNOWN DOWN IDLE ALLOCATED ERROR MIXED FUTURE", c.NODE_STATE_BASE),
-    *words(c.NodeStateFlag, "EXTERNAL", since=44),
-    *words(c.NodeStateFlag, """RESERVED:RES UNDRAIN CLOUD RESUME DRAIN COMPLETING NOT_RESPONDING:NO_RESPOND POWERED_DOWN
+NODE_STATE = FlagSet(
+    *enum_flags(c.NodeState, "UNKNOWN DOWN IDLE ALLOCATED ERROR MIXED FUTURE", c.NODE_STATE_BASE),
+    *enum_flags(c.NodeStateFlag, "EXTERNAL", since=44),
+    *enum_flags(c.NodeStateFlag, """RESERVED:RES UNDRAIN CLOUD RESUME DRAIN COMPLETING NOT_RESPONDING:NO_RESPOND POWERED_DOWN
         FAIL POWERING_UP MAINTENANCE:MAINT REBOOT_REQUESTED REBOOT_CANCELED:REBOOT_CANCEL POWERING_DOWN DYNAMIC_FUTURE
         REBOOT_ISSUED PLANNED INVALID_REG POWER_DOWN POWER_UP POWER_DRAIN"""),
-    Word("POWER_DOWN_ASAP", _ASAP, _ASAP, since=45),
-    Word("POWER_DOWN_FORCE", _FORCE, _FORCE, since=45),
-    *words(c.NodeStateFlag, "DYNAMIC_NORM"),
-    *words(c.NodeStateFlag, "BLOCKED", since=44),
-    Word("INVALID", NO_VAL, INFINITE, alone=True),
+    Flag("POWER_DOWN_ASAP", _ASAP, _ASAP, since=45),
+    Flag("POWER_DOWN_FORCE", _FORCE, _FORCE, since=45),
+    *enum_flags(c.NodeStateFlag, "DYNAMIC_NORM"),
+    *enum_flags(c.NodeStateFlag, "BLOCKED", since=44),
+    Flag("INVALID", NO_VAL, INFINITE, exclusive=True),
     absent=NO_VAL,
 )  # fmt: skip
-CERTIFICATE = Words(*words(f.CertFlag, "TOKEN_SET"))
-PARTITION_STATE = Words(*words(c.PartitionState, "INACTIVE UP DOWN DRAIN", INFINITE16), absent=NO_VAL16)
-PARTITION_FLAGS = Words(*words(c.PartitionFlag, "DEFAULT HIDDEN NO_ROOT ROOT_ONLY REQ_RESV LLN PDOI"))
-PARTITION_PREEMPTION = Words(
-    Word("CLUSTER_GLOBAL", NO_VAL16, INFINITE16, alone=True),
-    Word("DISABLED", 0, INFINITE16),
-    *words(c.PreemptMode, "SUSPEND REQUEUE CANCEL PRIORITY"),
+CERTIFICATE = FlagSet(*enum_flags(f.CertFlag, "TOKEN_SET"))
+PARTITION_STATE = FlagSet(*enum_flags(c.PartitionState, "INACTIVE UP DOWN DRAIN", INFINITE16), absent=NO_VAL16)
+PARTITION_FLAGS = FlagSet(*enum_flags(c.PartitionFlag, "DEFAULT HIDDEN NO_ROOT ROOT_ONLY REQ_RESV LLN PDOI"))
+PARTITION_PREEMPTION = FlagSet(
+    Flag("CLUSTER_GLOBAL", NO_VAL16, INFINITE16, exclusive=True),
+    Flag("DISABLED", 0, INFINITE16),
+    *enum_flags(c.PreemptMode, "SUSPEND REQUEUE CANCEL PRIORITY"),
     absent=NO_VAL16,
 )
-FORCED = Words(Word("force", c.SHARED_FORCE, c.SHARED_FORCE))
-RESERVATION_FLAGS = Words(
-    *words(c.ReservationFlag, """MAINT NO_MAINT DAILY NO_DAILY WEEKLY NO_WEEKLY IGNORE_JOBS:IGN_JOBS
+OVERSUBSCRIBE_FLAGS = FlagSet(Flag("force", c.SHARED_FORCE, c.SHARED_FORCE))
+RESERVATION_FLAGS = FlagSet(
+    *enum_flags(c.ReservationFlag, """MAINT NO_MAINT DAILY NO_DAILY WEEKLY NO_WEEKLY IGNORE_JOBS:IGN_JOBS
         NO_IGNORE_JOBS:NO_IGN_JOB ANY_NODES STATIC NO_STATIC PART_NODES NO_PART_NODES OVERLAP SPEC_NODES TIME_FLOAT
         REPLACE ALL_NODES PURGE_COMP WEEKDAY NO_WEEKDAY WEEKEND NO_WEEKEND FLEX NO_FLEX DURATION_PLUS:DUR_PLUS
         DURATION_MINUS:DUR_MINUS NO_HOLD_JOBS_AFTER_END:NO_HOLD_JOBS NO_PURGE_COMP MAGNETIC SKIP HOURLY NO_HOURLY"""),
-    *words(c.ReservationFlag, "USER_DELETE:USER_DEL NO_USER_DELETE:NO_USER_DEL", since=41),
-    *words(c.ReservationFlag, "NO_ANY_NODES REPLACE_DOWN NO_MAGNETIC FORCE_START TRES_PER_NODE", since=44),
+    *enum_flags(c.ReservationFlag, "USER_DELETE:USER_DEL NO_USER_DELETE:NO_USER_DEL", since=41),
+    *enum_flags(c.ReservationFlag, "NO_ANY_NODES REPLACE_DOWN NO_MAGNETIC FORCE_START TRES_PER_NODE", since=44),
     absent=NO_VAL64,
 )  # fmt: skip
-SHARE_TYPE = Words(Word("USER", 1, INFINITE64), Word("ASSOCIATION", 0, INFINITE64))
+SHARE_TYPE = FlagSet(Flag("USER", 1, INFINITE64), Flag("ASSOCIATION", 0, INFINITE64))
 
-STARTED = Words(
-    Word("NONE", 0, INFINITE),
-    *words(dbd.DbJobFlag, """NOT_SET:NOTSET STARTED_ON_SUBMIT:SUBMIT STARTED_ON_SCHEDULE:SCHED
+DB_JOB_FLAGS = FlagSet(
+    Flag("NONE", 0, INFINITE),
+    *enum_flags(dbd.DbJobFlag, """NOT_SET:NOTSET STARTED_ON_SUBMIT:SUBMIT STARTED_ON_SCHEDULE:SCHED
         STARTED_ON_BACKFILL:BACKFILL START_RECEIVED:START_R"""),
-    *words(dbd.DbJobFlag, "JOB_ALTERED:ALTERED", since=44),
+    *enum_flags(dbd.DbJobFlag, "JOB_ALTERED:ALTERED", since=44),
 )  # fmt: skip
-DEFAULT_KEY = Words(Word("ASSIGNED_DEFAULT", 1, 1))
-DELETED = Words(Word("DELETED", 1, 1))
-USER_FLAGS = Words(Word("NONE", 0, INFINITE), Word("DELETED", 1, 1))
-ADMIN_LEVEL = Words(
-    Word("Not Set", 0, INFINITE16),
-    *words(dbd.AdminLevel, "None:NONE Operator:OPERATOR Administrator:SUPER_USER", INFINITE16),
+WCKEY_FLAGS = FlagSet(Flag("ASSIGNED_DEFAULT", 1, 1))
+DELETED = FlagSet(Flag("DELETED", 1, 1))
+USER_FLAGS = FlagSet(Flag("NONE", 0, INFINITE), Flag("DELETED", 1, 1))
+ADMIN_LEVEL = FlagSet(
+    Flag("Not Set", 0, INFINITE16),
+    *enum_flags(dbd.AdminLevel, "None:NONE Operator:OPERATOR Administrator:SUPER_USER", INFINITE16),
 )
-_COORDINATION = "NoUsersAreCoords:USER_COORD_NO UsersAreCoords:USER_COORD"
-ACCOUNT_FLAGS = Words(
-    *words(dbd.AccountFlag, "DELETED"),
-    *words(dbd.AccountFlag, f"WithAssociations:WASSOC WithCoordinators:WCOORD {_COORDINATION}", since=41),
+_COORDINATOR_FLAGS = "NoUsersAreCoords:USER_COORD_NO UsersAreCoords:USER_COORD"
+ACCOUNT_FLAGS = FlagSet(
+    *enum_flags(dbd.AccountFlag, "DELETED"),
+    *enum_flags(dbd.AccountFlag, f"WithAssociations:WASSOC WithCoordinators:WCOORD {_COORDINATOR_FLAGS}", since=41),
 )
-ASSOCIATION_FLAGS = Words(
-    *words(dbd.AssocFlag, "DELETED"), *words(dbd.AssocFlag, f"NoUpdate:NO_UPDATE Exact:EXACT {_COORDINATION}", since=41)
+ASSOCIATION_FLAGS = FlagSet(
+    *enum_flags(dbd.AssocFlag, "DELETED"),
+    *enum_flags(dbd.AssocFlag, f"NoUpdate:NO_UPDATE Exact:EXACT {_COORDINATOR_FLAGS}", since=41),
 )
-QOS_FLAGS = Words(
-    *words(dbd.QosFlag, """NOT_SET:NOTSET ADD REMOVE PARTITION_MINIMUM_NODE:PART_MIN_NODE
+QOS_FLAGS = FlagSet(
+    *enum_flags(dbd.QosFlag, """NOT_SET:NOTSET ADD REMOVE PARTITION_MINIMUM_NODE:PART_MIN_NODE
         PARTITION_MAXIMUM_NODE:PART_MAX_NODE PARTITION_TIME_LIMIT:PART_TIME_LIMIT
         ENFORCE_USAGE_THRESHOLD:ENFORCE_USAGE_THRES NO_RESERVE REQUIRED_RESERVATION:REQ_RESV DENY_LIMIT
         OVERRIDE_PARTITION_QOS:OVER_PART_QOS NO_DECAY USAGE_FACTOR_SAFE RELATIVE"""),
-    *words(dbd.QosFlag, "DELETED PARTITION_QOS:PART_QOS", since=43),
+    *enum_flags(dbd.QosFlag, "DELETED PARTITION_QOS:PART_QOS", since=43),
 )  # fmt: skip
-QOS_PREEMPTION = Words(Word("DISABLED", 0, INFINITE16), *words(c.PreemptMode, "SUSPEND REQUEUE CANCEL GANG"))
-CLUSTER_FLAGS = Words(
-    *words(dbd.ClusterFlag, "REGISTERING:REGISTER MULTIPLE_SLURMD:MULTSD FEDERATION:FED EXTERNAL:EXT"),
-    *words(dbd.ClusterFlag, "FRONT_END:FE", until=41),
-    *words(dbd.ClusterFlag, "DELETED", since=43),
+QOS_PREEMPTION = FlagSet(Flag("DISABLED", 0, INFINITE16), *enum_flags(c.PreemptMode, "SUSPEND REQUEUE CANCEL GANG"))
+CLUSTER_FLAGS = FlagSet(
+    *enum_flags(dbd.ClusterFlag, "REGISTERING:REGISTER MULTIPLE_SLURMD:MULTSD FEDERATION:FED EXTERNAL:EXT"),
+    *enum_flags(dbd.ClusterFlag, "FRONT_END:FE", until=41),
+    *enum_flags(dbd.ClusterFlag, "DELETED", since=43),
 )

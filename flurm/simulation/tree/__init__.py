@@ -1,13 +1,17 @@
-"""The whole tree, simulated: several controllers with their real processes and their real storage, nodes and clients.
+"""Simulation of a whole cluster: controllers with real actors and storage, plus nodes and clients.
 
-``world``        all of it in one run, from a seed and a plan of faults
-``plan``         plans: what goes wrong and when, made from the seed; and shrinking them
-``faults``       what each kind of fault does
-``controller``   one controller: a tree of its own, on a machine that may lose power
-``disk``         the storage code over files whose unsynced writes may be lost
-``network``      who hears whom, how late and how often; what a controller has in the place of its peers' wire
-``nodes``        node daemons                ``clients``  users, and the history of what they asked and were told
-``invariants``   what must hold all the time ``linear``   whether a history can be explained
+Start reading at `world`. docs/internals/simulation.md lists which parts are real and which are simulated.
 
-What is real and what is not: docs/internals/simulation.md.
+- `world`: assembles the cluster and runs one fault plan.
+- `plan`: generates fault plans from a seed, and shrinks them.
+- `faults`: injects each kind of fault.
+- `controller`: one controller's supervision tree, on a host that can lose power.
+- `disk`: the real storage code on files that can lose unsynced writes.
+- `network`, `listener`: message delivery, peer transport and incoming connections.
+- `nodes`: node daemons.
+- `clients`, `srun`: users, and the history of their requests and responses.
+- `scripts`, `power_save`: site scripts that the controller runs.
+- `invariants`: properties that are checked throughout the run.
+- `linearizability`: checks the request history at the end.
+- `recording`: job traces for validation against the TLA+ specification.
 """

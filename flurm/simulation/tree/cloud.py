@@ -1,7 +1,7 @@
-"""Nodes that are there only while jobs need them, and the site's programs that switch them on and off.
+"""Simulated power saving: cloud nodes, and the site scripts that power them up and down.
 
-While there are faults, ResumeProgram now and then hangs, starts nothing, or starts every other node, and says that all
-is well. ResumeFailProgram has nodes powered down, which mends them, as many sites' do.
+During the fault phase, ResumeProgram sometimes hangs, or reports success after starting no nodes or only half of them.
+As at many sites, ResumeFailProgram recovers failed nodes by requesting a power-down.
 """
 
 from __future__ import annotations
@@ -13,54 +13,58 @@ import msgspec
 from actors import messages as m
 from actors.names import JOB_MANAGER
 from flurm.config.records import Config
-from flurm.config.texts import with_text
+from flurm.config.texts import with_slurm_setting
 from flurm.core.commands import UpdateNode
 from flurm.core.places.names import expand
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import Sleep
+from flurm.core.records.enums import SleepState
 
 PROGRAMS = RESUME, SUSPEND, FAIL = "/resume", "/suspend", "/fail"
-_KEYS = {
+_POWER_SAVE_SETTINGS = {
     "ResumeProgram": RESUME, "SuspendProgram": SUSPEND, "ResumeFailProgram": FAIL, "SuspendTime": "2",
     "SuspendTimeout": "5", "ResumeTimeout": "15", "ResumeRate": "20",
     "SlurmctldParameters": "idle_on_node_suspend,cloud_dns",
 }  # fmt: skip
-_WAYS = {"well": 5, "hangs": 1, "lies": 1, "half": 1}
+_RESUME_BEHAVIOUR_WEIGHTS = {"well": 5, "hangs": 1, "lies": 1, "half": 1}
 
 
-def on_demand(config: Config) -> Config:
-    """The configuration with power saving, and all nodes in the cloud."""
-    for key, text in _KEYS.items():
-        config = with_text(config, key, text)
+def with_cloud_nodes(config: Config) -> Config:
+    """Return the configuration with power saving enabled and every node in the CLOUD state."""
+    for key, value in _POWER_SAVE_SETTINGS.items():
+        config = with_slurm_setting(config, key, value)
     nodes = tuple(msgspec.structs.replace(node, state="CLOUD") for node in config.nodes)
     return msgspec.structs.replace(config, nodes=nodes)
 
 
-def carry_out(controller: Any, program: str, node_list: str) -> bool:
-    """Do what one of the programs does; whether it ends."""
+def run_power_script(controller: Any, program: str, node_list: str) -> bool:
+    """Simulate a resume, suspend or resume-fail script. Return False if it hangs."""
     world = controller.world
     nodes = [world.nodes[name] for name in expand(node_list)]
-    way = "well"
+    behaviour = "well"
     if program == RESUME and world.scheduler.now_s < world.plan.seconds:
-        (way,) = world.scheduler.random.choices(list(_WAYS), list(_WAYS.values()))
-    world.note(f"{program} {node_list}: {way}")
+        (behaviour,) = world.scheduler.random.choices(
+            list(_RESUME_BEHAVIOUR_WEIGHTS), list(_RESUME_BEHAVIOUR_WEIGHTS.values())
+        )
+    world.log_event(f"{program} {node_list}: {behaviour}")
     if program == RESUME:
-        for node in {"well": nodes, "half": nodes[1::2]}.get(way, []):
-            node.is_switched_off = False
+        for node in {"well": nodes, "half": nodes[1::2]}.get(behaviour, []):
+            node.is_powered_down = False
             node.start()
     elif program == SUSPEND:
         for node in nodes:
-            if world.watch.states[world.watch.highest].nodes[node.name].is_up:
-                world.watch.violated(f"node {node.name} was powered down while in service")
-            node.is_switched_off = True
-            world.scheduler.alarm(world.scheduler.now_s, node.lose_power)
+            if world.checker.states[world.checker.highest_index].nodes[node.name].is_up:
+                world.checker.record_violation(f"node {node.name} was powered down while in service")
+            node.is_powered_down = True
+            world.scheduler.call_at(world.scheduler.now_s, node.lose_power)
     else:
         now_s = int(controller.system.env.clock.time())
-        order = UpdateNode(now_s=now_s, user_id=0, names=node_list, state="power_down")
-        controller.system.cast(JOB_MANAGER, m.Request(order))
-    return way != "hangs"
+        command = UpdateNode(now_s=now_s, user_id=0, names=node_list, state="power_down")
+        controller.system.cast(JOB_MANAGER, m.Request(command))
+    return behaviour != "hangs"
 
 
-def left_on(world: Any, cluster: Cluster) -> list[str]:
-    """The nodes that are there, or that the cluster does not take for powered down."""
-    return [name for name, node in world.nodes.items() if node.is_up or cluster.nodes[name].sleep is not Sleep.ASLEEP]
+def nodes_not_powered_down(world: Any, cluster: Cluster) -> list[str]:
+    """Return the nodes that are still running or that the controller has not marked powered down."""
+    return [
+        name for name, node in world.nodes.items() if node.is_up or cluster.nodes[name].sleep is not SleepState.ASLEEP
+    ]

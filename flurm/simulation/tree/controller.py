@@ -1,7 +1,7 @@
-"""One controller of the simulation: the real tree on a machine that may lose power at any step and come back.
+"""A simulated controller: the real supervision tree on a host that can lose power at any step.
 
-Real are the processes, all but the one that serves HTTP, and the storage. Simulated are the machine (disk, clock,
-network) and the listener. Left out are checkpoints: how long one takes is real time.
+The actors (except the HTTP server) and the storage code are real. The disk, clock, network and listener are simulated.
+Checkpoints are omitted because their duration depends on real time.
 """
 
 from __future__ import annotations
@@ -17,283 +17,295 @@ import msgspec
 from actors.environment import ControllerEnvironment
 from actors.names import CONSENSUS
 from actors.net import agent, blob_exchange, forwarding, node_probes
-from actors.net.asking_managers import Asking
-from actors.net.serving import Service
+from actors.net.asking_managers import ManagerCoroutine
+from actors.net.serving import RpcService
 from actors.published import Published
-from flurm.bridge.requests import By, find
+from flurm.bridge.requests import ServedBy, lookup_rpc
 from flurm.config import Config
 from flurm.core import machine
-from flurm.environment import furnish
+from flurm.environment import attach_environment
 from flurm.net import rpc
 from flurm.otp import Child, OtpError
 from flurm.otp.runtime.sim import SimClock, Simulation
 from flurm.raft import messages
 from flurm.raft.events import Received
-from flurm.simulation.tree.disk import Disk, SimStore
+from flurm.simulation.tree.disk import SimDisk, SimStore
 from flurm.simulation.tree.listener import SimListener
-from flurm.simulation.tree.network import Exchange, Network, SimPeers
-from flurm.simulation.tree.programs import SimKeeper
+from flurm.simulation.tree.network import SimExchange, SimNetwork, SimPeers
+from flurm.simulation.tree.programs import SimScriptdClient
 from flurm.storage.errors import StorageError
 from protocol.auth import Identity, Signer
 from protocol.auth.munge import MungeKey
 from protocol.frame import Frame
 from supervisors import flurm_metrics_sup, flurm_sup
 
-METRICS = msgspec.structs.replace(
+METRICS_SPEC = msgspec.structs.replace(
     flurm_metrics_sup.SPEC,
     children=tuple(each for each in flurm_metrics_sup.SPEC.children if each.id != "flurm_prometheus_exporter"),
 )
-TREE = msgspec.structs.replace(
+TREE_SPEC = msgspec.structs.replace(
     flurm_sup.SPEC,
     children=tuple(
-        Child(each.id, METRICS) if each.id == "flurm_metrics_sup" else each
+        Child(each.id, METRICS_SPEC) if each.id == "flurm_metrics_sup" else each
         for each in flurm_sup.SPEC.children
         if each.id not in ("flurm_accounting_sup", "flurm_federation_sup", "flurm_replica_checker")
     ),
 )
-"""The controller's tree, but for HTTP, the books and siblings, which need sockets and a database.
+"""The controller's supervision tree without HTTP, accounting and federation, which need sockets or a database.
 
-The replica checker is left out too: here a diverged state must fail the run, and must not be repaired."""
-HANDLERS, HANDLERS_MAX = 4, 64
+The replica checker is omitted too, because a diverged state must fail the run instead of being repaired.
+"""
+HANDLERS, MAX_HANDLERS = 4, 64
 
 
-class Watched(Published):
-    """Published values, with somebody who looks at each."""
+class ObservedPublished(Published):
+    """A controller's published values, with a callback that observes every assignment."""
 
-    in_charge = False  # until consensus has begun, nobody shall take this controller for the one
+    is_active_leader = False  # Not the leader until consensus has started.
 
-    def __init__(self, tell: Callable[[str, Any], None]) -> None:
-        vars(self)["_tell"] = tell
+    def __init__(self, on_publish: Callable[[str, Any], None]) -> None:
+        vars(self)["_on_publish"] = on_publish
         super().__init__()
 
     def __setattr__(self, name: str, value: Any) -> None:
         super().__setattr__(name, value)
-        vars(self)["_tell"](name, value)
+        vars(self)["_on_publish"](name, value)
 
 
-NOTHING = Watched(lambda name, value: None)
-"""What a controller publishes that is down."""
+EMPTY_PUBLISHED = ObservedPublished(lambda name, value: None)
+"""The published values of a controller that is down."""
 
 
-class RequestIds:
-    """Ids of requests that are the same in every run of a seed."""
+class SimRequestIdGenerator:
+    """A generator of request IDs that are identical in every run of a seed."""
 
     def __init__(self, member: str, boot: int) -> None:
         self._member, self._boot = member, boot
-        self._numbers = itertools.count()
+        self._counter = itertools.count()
 
     def next(self) -> str:
-        """One more."""
-        return f"{self._member}/{self._boot}/{next(self._numbers)}"
+        """Return a new request ID."""
+        return f"{self._member}/{self._boot}/{next(self._counter)}"
 
 
-class Authority:
-    """Believes everybody: who a request comes from stands in its frame."""
+class SimAuthenticator:
+    """An authenticator that accepts the identity in a frame without verifying it."""
 
     signer = None
     launch_signer = Signer(MungeKey(b"simulated" * 4), 0, 0)
 
     def identify(self, frame: Frame, now_s: float, host: str) -> Identity:
-        """Whoever the frame names."""
+        """Return the UID and GID stated in the frame."""
         assert frame.auth is not None
         return Identity(frame.auth.uid, frame.auth.gid)
 
 
-class WatchedService(Service):
-    """Looks whether a read that must be current knows all that anybody had applied when it came."""
+class ReadCheckingService(RpcService):
+    """An RPC service that reports stale reads.
 
-    def __init__(self, watch: Any, *what: Any, **how: Any) -> None:
-        super().__init__(*what, **how)
-        self._watch = watch
+    A linearizable read must reflect every entry that any controller had applied when the request arrived.
+    """
 
-    def _confirm(self, exchange: Any, system: Any) -> Asking[None]:
-        known = self._watch.highest
-        yield from super()._confirm(exchange, system)
+    def __init__(self, checker: Any, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._checker = checker
+
+    def _read_barrier(self, rpc_request: Any, system: Any) -> ManagerCoroutine[None]:
+        """Wait for the read barrier, then report a violation if a linearizable read would be stale."""
+        min_index = self._checker.highest_index
+        yield from super()._read_barrier(rpc_request, system)
         index = self.published.cluster_index
-        if find(exchange.frame.msg_type).by is By.SURE and index < known:
-            self._watch.violated(
-                f"stale read: {exchange.name} was answered from entry {index}, but entry {known} was "
+        if lookup_rpc(rpc_request.frame.msg_type).served_by is ServedBy.CONFIRMED_LEADER and index < min_index:
+            self._checker.record_violation(
+                f"stale read: {rpc_request.name} was answered from entry {index}, but entry {min_index} was "
                 "already applied elsewhere"
             )
 
 
-class PeerAnswer:
-    """Stands where a controller that was asked by another answers."""
+class SimPeerResponder:
+    """The reply callback for a simulated call from another controller."""
 
-    def __init__(self, exchange: Exchange) -> None:
+    def __init__(self, exchange: SimExchange) -> None:
         self._exchange = exchange
 
     def __call__(self, payload: bytes) -> None:
         self._exchange.reply(payload)
 
     def fail(self, _detail: str) -> None:
-        """The other is not answered."""
-        self._exchange.hang_up()
+        """Close the connection without a reply."""
+        self._exchange.disconnect()
 
 
-class Controller:
-    """A machine and, while it is up, the tree in it."""
+class SimController:
+    """A simulated controller host, which runs the supervision tree while it is up."""
 
-    def __init__(self, config: Config, network: Network, directory: Path, world: Any) -> None:
+    def __init__(self, config: Config, network: SimNetwork, directory: Path, world: Any) -> None:
         self.config = config
         self.name = config.member_name
         self.network = network
         self.scheduler = network.scheduler
         self.directory = directory
         self.world = world
-        self.disk = Disk(self.scheduler)
+        self.disk = SimDisk(self.scheduler)
         self.clock = SimClock(self.scheduler)
         self.system: Simulation[ControllerEnvironment] | None = None
         self.store: SimStore | None = None
-        self.boots = 0
-        self.machine_versions = machine.supported()
-        """Which versions of the state machine it can do, as of a release of its own."""
-        self.damaged: str | None = None
-        """Why it cannot be started any more."""
+        self.boot_count = 0
+        self.machine_versions = machine.supported_range()
+        """The state machine versions that it supports. Override this to simulate another release."""
+        self.start_error: str | None = None
+        """The reason why it can no longer start, or None."""
         self.has_started = False
-        """Whether its whole tree is there; a process that dies before makes the start fail, as in OTP."""
+        """Whether the whole tree has started. As in OTP, a process that dies earlier fails the startup."""
 
     @property
     def is_up(self) -> bool:
-        """Whether it has power."""
+        """Whether the host is powered on."""
         return self.system is not None
 
     @property
     def published(self) -> Published:
-        """What its processes publish; nothing while it is down."""
-        return self.system.env.published if self.system is not None else NOTHING
+        """The values published by the controller's actors, which are empty while it is down."""
+        return self.system.env.published if self.system is not None else EMPTY_PUBLISHED
 
     def start(self) -> None:
         """Open the state directory and start the tree, unless it is up or cannot be started."""
-        if self.is_up or self.damaged:
+        if self.is_up or self.start_error:
             return
         try:
             self.store = SimStore(self.directory, self.disk, self.world.recorder)
         except StorageError as error:
-            self.damaged = str(error)
-            self.world.watch.refused_to_start(self, error)
+            self.start_error = str(error)
+            self.world.checker.on_start_failure(self, error)
             return
-        self.boots += 1
+        self.boot_count += 1
         system: Simulation[ControllerEnvironment] = Simulation(scheduler=self.scheduler, clock=self.clock)
-        system.observers.append(lambda event: self.world.watch.process_event(self, event))
+        system.observers.append(lambda event: self.world.checker.on_process_event(self, event))
         self.store.owner = system
-        self._furnish(system, self.store)
+        self._build_environment(system, self.store)
         self.system = system
-        self.scheduler.spawn(lambda: self._run(system), owner=system)
+        self.scheduler.spawn(lambda: self._run_tree(system), owner=system)
 
-    def _furnish(self, system: Simulation[ControllerEnvironment], store: SimStore) -> None:
-        authority: Any = Authority()
+    def _build_environment(self, system: Simulation[ControllerEnvironment], store: SimStore) -> None:
+        """Build the actors' shared dependencies, with simulated versions of those that do I/O."""
+        authenticator: Any = SimAuthenticator()
         control: Any = self
-        published = Watched(lambda name, value: self.world.watch.published(self, name, value))
+        published = ObservedPublished(lambda name, value: self.world.checker.on_publish(self, name, value))
         listener: Any = SimListener(published)
-        peers: Any = SimPeers(self.network, self.name, self.world.controller)
-        env = furnish(
+        peers: Any = SimPeers(self.network, self.name, self.world.get_controller)
+        env = attach_environment(
             system,
             self.config,
             store,
-            authority,
+            authenticator,
             listener,
             control,
             published=published,
             peers=peers,
-            request_ids=RequestIds(self.name, self.boots),
+            request_ids=SimRequestIdGenerator(self.name, self.boot_count),
             clock=SimpleNamespace(time=self.clock.now_s, monotonic=self.clock.monotonic_s, sleep=self._sleep),
             call_node=self._call_node,
         )
-        env.seed = self.world.plan.seed * 1000 + self.boots
+        env.seed = self.world.plan.seed * 1000 + self.boot_count
         env.machine_versions = lambda: self.machine_versions
-        env.agents = lambda _: SimAgents(self)  # type: ignore[assignment,return-value]
-        env.keeper = lambda number, tell: SimKeeper(self, number, tell)  # type: ignore[assignment,return-value]
-        env.service = WatchedService(self.world.watch, env, handlers=HANDLERS, handlers_max=HANDLERS_MAX)
+        env.agents = lambda _: SimAgentPool(self)  # type: ignore[assignment,return-value]
+        env.script_runner_factory = lambda number, notify: SimScriptdClient(self, number, notify)  # type: ignore[assignment,return-value]
+        env.service = ReadCheckingService(self.world.checker, env, handlers=HANDLERS, handlers_max=MAX_HANDLERS)
 
     def _sleep(self, seconds: float) -> None:
         self.scheduler.wait_for(lambda: False, self.clock.true_s(seconds), [])
 
-    def _run(self, system: Simulation[ControllerEnvironment]) -> None:
-        """Start the tree; when it gives up, the service manager of the machine starts all of it anew."""
+    def _run_tree(self, system: Simulation[ControllerEnvironment]) -> None:
+        """Run the supervision tree. If it exits, restart the controller as a service manager would."""
         try:
-            system.start(TREE, "flurm_sup")
+            system.start(TREE_SPEC, "flurm_sup")
             self.has_started = True
-            why = system.wait("flurm_sup")
+            reason = system.wait("flurm_sup")
         except OtpError as error:
-            why = error
-        self.world.watch.gave_up(self, why)
-        self.scheduler.alarm(self.scheduler.now_s, self.lose_power)
-        self.scheduler.alarm(self.scheduler.now_s + 1.0, self.start)
+            reason = error
+        self.world.checker.on_tree_exit(self, reason)
+        self.scheduler.call_at(self.scheduler.now_s, self.lose_power)
+        self.scheduler.call_at(self.scheduler.now_s + 1.0, self.start)
 
     def fail(self, reason: str) -> None:
-        """Its tree cannot go on, and ends by itself."""
+        """Ignore a fatal error report, because the failing tree exits by itself."""
 
-    def lose_power(self, softly: bool = False) -> None:
-        """Nothing of what ran goes on. With ``softly`` the process was killed, and the machine still has all writes."""
+    def lose_power(self, keep_unsynced: bool = False) -> None:
+        """Stop the controller abruptly, as in a power failure.
+
+        With `keep_unsynced`, simulate a killed process instead, which loses no writes.
+        """
         if self.system is None:
             return
         system, self.system, self.has_started = self.system, None, False
         system.lose_power()
-        if not softly:
+        if not keep_unsynced:
             self.disk.lose_power()
         store, self.store = self.store, None
         if store is not None:
             store.close()
         listener: Any = system.env.listener
         listener.lose_power()
-        self.world.watch.went_down(self)
+        self.world.checker.on_controller_down(self)
 
-    def deliver(self, sender: str, data: bytes) -> None:
-        """A message of another member's consensus arrives."""
+    def deliver_raft_message(self, sender: str, data: bytes) -> None:
+        """Pass a peer's Raft message to the consensus actor, or drop it if the controller is down."""
         if self.system is not None:
             self.system.cast(CONSENSUS, Received(messages.decode(data)))
 
-    def serve(self, sender: str, kind: str, payload: bytes, exchange: Exchange) -> bool:
-        """Another controller asks for something; False where nobody is here."""
+    def handle_peer_call(self, sender: str, kind: str, payload: bytes, exchange: SimExchange) -> bool:
+        """Handle a call from another controller. Return False if it cannot be accepted."""
         if self.system is None:
             return False
-        if kind == blob_exchange.CALL:
-            answer: Any = PeerAnswer(exchange)
-            exchange_here: Any = self.system.env.blob_exchange
-            self.system.beside(lambda: exchange_here.give_now(payload, answer))
+        if kind == blob_exchange.BLOBS_CALL:
+            responder: Any = SimPeerResponder(exchange)
+            blob_service: Any = self.system.env.blob_exchange
+            self.system.beside(lambda: blob_service.serve_request(payload, responder))
             return True
-        if kind == node_probes.CALL:
-            node_probes.serve(self.system, payload, exchange.reply)
+        if kind == node_probes.PROBE_CALL:
+            node_probes.serve_probe(self.system, payload, exchange.reply)
             return True
-        if kind == forwarding.STILL_THERE:
-            exchange.reply(forwarding.still_there(self.system.env.published))
+        if kind == forwarding.LIVENESS_CALL:
+            exchange.reply(forwarding.liveness_response(self.system.env.published))
             return True
-        if kind != forwarding.CALL or not self.has_started:
+        if kind != forwarding.FORWARD_CALL or not self.has_started:
             return False
         listener: Any = self.system.env.listener
-        listener.pass_on(forwarding.decode(payload), exchange)
+        listener.accept_forwarded(forwarding.decode_request(payload), exchange)
         return True
 
-    def request(self, data: bytes, exchange: Exchange) -> bool:
-        """A client or a node sends a frame; False where nobody is here, or not yet."""
+    def accept_request(self, data: bytes, exchange: SimExchange) -> bool:
+        """Queue a frame from a client or node. Return False if the controller is down or still starting."""
         if self.system is None or not self.has_started:
             return False
         listener: Any = self.system.env.listener
-        listener.arrive(data, exchange)
+        listener.accept_request(data, exchange)
         return True
 
     def _call_node(
         self, address: tuple[str, int], msg_type: int, record: Any, *, timeout_s: float, **_: Any
-    ) -> rpc.Answer:
+    ) -> rpc.RpcResponse:
+        """Send an RPC to a simulated node and return its response, or raise if there is none."""
         node = self.world.nodes[address[0]]
-        exchange = Exchange(self.network, self.name, node.name)
-        if exchange.ask(lambda own: node.take(msg_type, record, own), timeout_s):
-            return exchange.answer
-        raise rpc.Unreachable(f"{node.name}: no answer")
+        exchange = SimExchange(self.network, self.name, node.name)
+        if exchange.call(lambda connection: node.handle_request(msg_type, record, connection), timeout_s):
+            return exchange.response
+        raise rpc.UnreachableError(f"{node.name}: no answer")
 
 
-class SimAgents:
-    """Agents with a task each in the place of a thread."""
+class SimAgentPool:
+    """An agent pool that sends node RPCs from simulation tasks instead of threads."""
 
-    def __init__(self, controller: Controller) -> None:
+    def __init__(self, controller: SimController) -> None:
         self._controller = controller
 
-    def start(self, task: agent.Task, attempt: int, cluster: Any, tell: Callable[[agent.Sent], None]) -> None:
-        """Have a task carried out."""
+    def start(
+        self, task: agent.AgentTask, attempt: int, cluster: Any, on_done: Callable[[agent.TaskResult], None]
+    ) -> None:
+        """Execute an agent task in the background and pass its result to the callback."""
         system = self._controller.system
         if system is not None:
-            system.beside(lambda: agent.carry_out(task, attempt, cluster, system.env, tell))
+            system.beside(lambda: agent.run_task(task, attempt, cluster, system.env, on_done))
 
     def close(self) -> None:
-        """Nothing to let go of."""
+        """Do nothing, because the pool holds no resources."""

@@ -1,10 +1,10 @@
-"""A disk that forgets: the real storage code on real files, whose unsynced writes are lost or torn when power goes.
+"""A simulated disk under the real storage code, which loses or tears unsynced writes on power loss.
 
-Files live in a directory in memory (``/dev/shm`` where there is one). The device below the log keeps what each write
-replaced until the file is synced. When the machine loses power each such write is undone, kept, or kept in some of its
-sectors. A sync takes time, fails where a plan says so, and leaves then what a failed sync leaves: nobody knows what.
+The files are real, and live in `/dev/shm` if it exists. The device saves the bytes that each write replaces until the
+file is synced. On power loss, each unsynced write is undone, kept, or kept in only some of its sectors.
 
-The log writer is the real one; its thread is a task of the simulation.
+A sync takes virtual time. The plan can make it fail, which leaves the unsynced writes in an unpredictable state. The
+real log writer runs as a simulation task instead of a thread.
 """
 
 from __future__ import annotations
@@ -18,108 +18,112 @@ from typing import Any
 from flurm.otp.runtime.sim import Scheduler, SimEvent, SimInbox, Task
 from flurm.raft.effects import Append, StoreChunk
 from flurm.raft.records import Configuration, HardState
-from flurm.simulation.tree.recording import Recorder
-from flurm.storage.errors import StorageError, StorageFull
+from flurm.simulation.tree.recording import JobTraceRecorder
+from flurm.storage.errors import StorageError, StorageFullError
 from flurm.storage.files import Device
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.layout import Store
-from flurm.storage.writer import LogWriter, Notify
+from flurm.storage.writer import EventCallback, LogWriter
 
-SECTOR = 512
-SYNC_S = (0.0002, 0.002)
+SECTOR_BYTES = 512
+SYNC_TIME_RANGE_S = (0.0002, 0.002)
 SEGMENT_BYTES = 64 * 1024
 
 
-class Write:
-    """A write that is not durable: where, and what stood there before."""
+class UnsyncedWrite:
+    """A write that is not durable yet, with the bytes that it replaced."""
 
-    __slots__ = ("before", "data", "offset")
+    __slots__ = ("data", "offset", "old_data")
 
-    def __init__(self, offset: int, before: bytes, data: bytes) -> None:
-        self.offset, self.before, self.data = offset, before, data
+    def __init__(self, offset: int, old_data: bytes, data: bytes) -> None:
+        self.offset, self.old_data, self.data = offset, old_data, data
 
 
-class Disk:
-    """How the disk of one machine is at the moment, and what on it is not durable yet."""
+class SimDisk:
+    """The current faults and unsynced writes of one host's disk."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler = scheduler
         self.slow_s = 0.0
-        """How much longer than usual each sync takes."""
+        """Extra latency added to each sync."""
         self.full = False
         self.failing_syncs = 0
-        """So many more syncs fail."""
-        self.syncs = 0
-        self.lost = 0
-        self._unsynced: dict[int, tuple[int, list[Write]]] = {}  # inode -> (own descriptor, writes)
+        """The number of upcoming syncs that will fail."""
+        self.sync_count = 0
+        self.lost_writes = 0
+        self._unsynced: dict[int, tuple[int, list[UnsyncedWrite]]] = {}  # inode -> (duplicated fd, writes)
 
-    def wait(self) -> None:
-        """Take the time of one sync; nobody waits outside of the simulation's tasks."""
+    def wait_for_sync(self) -> None:
+        """Block the current simulation task for the duration of one sync. Outside a task, do nothing."""
         if self.scheduler.running is not None:
-            took_s = self.scheduler.random.uniform(*SYNC_S) + self.slow_s
-            self.scheduler.park(self.scheduler.now_s + took_s)
+            duration_s = self.scheduler.random.uniform(*SYNC_TIME_RANGE_S) + self.slow_s
+            self.scheduler.park(self.scheduler.now_s + duration_s)
 
-    def remember(self, fd: int, offset: int, data: bytes) -> None:
-        """A write is about to happen."""
+    def track_write(self, fd: int, offset: int, data: bytes) -> None:
+        """Save the bytes that a write is about to replace, so that the write can be undone."""
         inode = os.fstat(fd).st_ino
         if inode not in self._unsynced:
             self._unsynced[inode] = (os.dup(fd), [])
-        self._unsynced[inode][1].append(Write(offset, os.pread(fd, len(data), offset), data))
+        self._unsynced[inode][1].append(UnsyncedWrite(offset, os.pread(fd, len(data), offset), data))
 
-    def durable(self, fd: int) -> None:
-        """What the file holds is there to stay."""
-        own, _ = self._unsynced.pop(os.fstat(fd).st_ino, (-1, []))
-        if own >= 0:
-            os.close(own)
+    def mark_synced(self, fd: int) -> None:
+        """Mark all writes to a file as durable."""
+        dup_fd, _ = self._unsynced.pop(os.fstat(fd).st_ino, (-1, []))
+        if dup_fd >= 0:
+            os.close(dup_fd)
 
-    def fail(self, fd: int) -> None:
-        """A sync failed: the file holds what the disk happens to have got."""
-        found = self._unsynced.pop(os.fstat(fd).st_ino, None)
-        if found is not None:
-            self._lose(*found)
+    def fail_sync(self, fd: int) -> None:
+        """Simulate a failed sync by randomly losing or tearing the file's unsynced writes."""
+        unsynced = self._unsynced.pop(os.fstat(fd).st_ino, None)
+        if unsynced is not None:
+            self._damage_writes(*unsynced)
 
     def lose_power(self) -> None:
-        """Every write that was not synced may be gone, whole or in part."""
+        """Randomly lose or tear the unsynced writes of every file."""
         while self._unsynced:
-            self._lose(*self._unsynced.popitem()[1])
+            self._damage_writes(*self._unsynced.popitem()[1])
 
-    def _lose(self, fd: int, writes: list[Write]) -> None:
-        random = self.scheduler.random
-        before = os.fstat(fd).st_size
-        size = min([before, *(write.offset for write in writes if not write.before)])
+    def _damage_writes(self, fd: int, writes: list[UnsyncedWrite]) -> None:
+        """Randomly undo, keep or tear each write, then close the descriptor."""
+        rng = self.scheduler.random
+        old_size = os.fstat(fd).st_size
+        size = min([old_size, *(write.offset for write in writes if not write.old_data)])
         for write in reversed(writes):
-            os.pwrite(fd, write.before, write.offset)
+            os.pwrite(fd, write.old_data, write.offset)
         for write in writes:
-            fate = random.choice(("lost", "kept", "torn"))
-            self.lost += fate != "kept"
-            for start, data in _sectors(write):
-                if fate == "kept" or (fate == "torn" and random.random() < 0.5):
+            outcome = rng.choice(("lost", "kept", "torn"))
+            self.lost_writes += outcome != "kept"
+            for start, data in _split_into_sectors(write):
+                if outcome == "kept" or (outcome == "torn" and rng.random() < 0.5):
                     os.pwrite(fd, data, start)
                     size = max(size, start + len(data))
         os.ftruncate(fd, size)
         os.close(fd)
 
 
-def _sectors(write: Write) -> Iterable[tuple[int, bytes]]:
-    """The write cut at the sectors' bounds."""
+def _split_into_sectors(write: UnsyncedWrite) -> Iterable[tuple[int, bytes]]:
+    """Split a write at sector boundaries and yield (offset, data) pairs."""
     start, end = write.offset, write.offset + len(write.data)
     while start < end:
-        stop = min(end, (start // SECTOR + 1) * SECTOR)
+        stop = min(end, (start // SECTOR_BYTES + 1) * SECTOR_BYTES)
         yield start, write.data[start - write.offset : stop - write.offset]
         start = stop
 
 
 class SimDevice(Device):
-    """The log's device. ``waits`` is false where the code above holds a thread's lock meanwhile."""
+    """A storage device with the faults of a `SimDisk`.
 
-    def __init__(self, disk: Disk, waits: bool) -> None:
+    `simulate_latency` must be false if the calling code holds a thread lock during I/O.
+    """
+
+    def __init__(self, disk: SimDisk, simulate_latency: bool) -> None:
         self._disk = disk
-        self._waits = waits
+        self._simulate_latency = simulate_latency
 
     def write(self, fd: int, data: bytes, offset: int) -> None:
         if self._disk.full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        self._disk.remember(fd, offset, data)
+        self._disk.track_write(fd, offset, data)
         super().write(fd, data, offset)
 
     def allocate(self, fd: int, size: int) -> None:
@@ -128,100 +132,101 @@ class SimDevice(Device):
         super().allocate(fd, size)
 
     def sync(self, fd: int) -> None:
-        if self._waits:
-            self._disk.wait()
-        self._disk.syncs += 1
+        if self._simulate_latency:
+            self._disk.wait_for_sync()
+        self._disk.sync_count += 1
         if self._disk.failing_syncs:
             self._disk.failing_syncs -= 1
-            self._disk.fail(fd)
+            self._disk.fail_sync(fd)
             raise OSError(errno.EIO, os.strerror(errno.EIO))
-        self._disk.durable(fd)
+        self._disk.mark_synced(fd)
 
     def truncate(self, fd: int, size: int) -> None:
-        if self._waits:
-            self._disk.wait()
+        if self._simulate_latency:
+            self._disk.wait_for_sync()
         os.ftruncate(fd, size)
-        self._disk.durable(fd)
+        self._disk.mark_synced(fd)
 
 
 class SimHardState(HardStateFile):
-    """Term and vote: replaced as a whole, which takes a sync's time and may find no room."""
+    """The file for the Raft term and vote, replaced atomically with simulated latency and failures."""
 
-    def __init__(self, path: Path, disk: Disk) -> None:
+    def __init__(self, path: Path, disk: SimDisk) -> None:
         super().__init__(path)
         self._disk = disk
 
     def save(self, state: HardState) -> None:
-        self._disk.wait()
+        self._disk.wait_for_sync()
         if self._disk.full:
-            raise StorageFull(f"writing {self.path}: no space left on device")
+            raise StorageFullError(f"writing {self.path}: no space left on device")
         if self._disk.failing_syncs:
             self._disk.failing_syncs -= 1
             raise StorageError(f"writing {self.path}: input/output error")
         super().save(state)
-        self._disk.wait()
+        self._disk.wait_for_sync()
 
 
 class SimQueue(SimInbox):
-    """What the log writer uses of a SimpleQueue."""
+    """A simulated queue with the `SimpleQueue` methods that the log writer uses."""
 
     def get_nowait(self) -> Any:
-        """The next item. Raises queue.Empty."""
+        """Return the next item, or raise `queue.Empty`."""
         return self.get(0)
 
 
-class SimWriter(LogWriter):
-    """The log writer with a task in the place of its thread."""
+class SimLogWriter(LogWriter):
+    """The real log writer, running in a simulation task instead of a thread."""
 
     def __init__(self, store: SimStore, *args: Any) -> None:
         super().__init__(*args)
-        self._of = store
+        self._sim_store = store
         self._queue = SimQueue(store.disk.scheduler)  # type: ignore[assignment]
-        self._ended = SimEvent(store.disk.scheduler)
+        self._stopped = SimEvent(store.disk.scheduler)
 
     def submit(self, work: Append | StoreChunk) -> None:
-        if isinstance(work, Append) and self._of.recorder is not None:
-            self._of.recorder.appended(self._of.directory.name, work.entries)
+        if isinstance(work, Append) and self._sim_store.recorder is not None:
+            self._sim_store.recorder.record_append(self._sim_store.directory.name, work.entries)
         super().submit(work)
 
     def start(self) -> None:
-        self._of.disk.scheduler.spawn(self._work_until_stopped, owner=self._of.owner)
+        self._sim_store.disk.scheduler.spawn(self._run_until_stopped, owner=self._sim_store.owner)
 
     def stop(self, timeout_s: float = 30.0) -> None:
-        self._queue.put(_stop())
-        if not self._ended.wait(timeout_s):
+        self._queue.put(_make_stop_request())
+        if not self._stopped.wait(timeout_s):
             raise StorageError(f"the log writer did not finish within {timeout_s:g} s: the device does not answer")
 
-    def _work_until_stopped(self) -> None:
+    def _run_until_stopped(self) -> None:
         self._run()
-        self._ended.set()
+        self._stopped.set()
 
 
-def _stop() -> Any:
+def _make_stop_request() -> Any:
+    """Return the sentinel that stops the log writer."""
     from flurm.storage import writer
 
     return writer._Stop()
 
 
-class SimMutex:
-    """Held by one task at a time, again and again by the same one; has what is used of an RLock."""
+class SimRLock:
+    """A reentrant lock for simulation tasks, used as a context manager in place of an `RLock`."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self._holder: Task | None = None
-        self._times = 0
+        self._owner: Task | None = None
+        self._depth = 0
         self._waiters: list[Task] = []
 
     def __enter__(self) -> None:
-        me = self._scheduler.running
-        self._scheduler.wait_for(lambda: self._holder in (None, me), None, self._waiters)
-        self._holder = me
-        self._times += 1
+        current_task = self._scheduler.running
+        self._scheduler.wait_for(lambda: self._owner in (None, current_task), None, self._waiters)
+        self._owner = current_task
+        self._depth += 1
 
     def __exit__(self, *_exc: object) -> None:
-        self._times -= 1
-        if not self._times:
-            self._holder = None
+        self._depth -= 1
+        if not self._depth:
+            self._owner = None
             for task in self._waiters:
                 self._scheduler.wake(task)
 
@@ -229,17 +234,19 @@ class SimMutex:
 class SimStore(Store):
     """A state directory on a simulated disk, used by the tasks of ``owner``."""
 
-    def __init__(self, directory: Path, disk: Disk, recorder: Recorder | None = None) -> None:
+    def __init__(self, directory: Path, disk: SimDisk, recorder: JobTraceRecorder | None = None) -> None:
         self.disk = disk
         self.recorder = recorder
         self.owner: Any = None
-        device, blob_device = SimDevice(disk, waits=True), SimDevice(disk, waits=False)
+        device, blob_device = SimDevice(disk, simulate_latency=True), SimDevice(disk, simulate_latency=False)
         super().__init__(directory, SEGMENT_BYTES, device, blob_device)
-        self.use = SimMutex(disk.scheduler)  # type: ignore[assignment]
+        self.writer_lock = SimRLock(disk.scheduler)  # type: ignore[assignment]
         self.hard_state = SimHardState(directory / "raft" / "hard_state", disk)
 
-    def writer(self, notify: Notify, refused_epoch: int = -1) -> LogWriter:
-        return SimWriter(self, self.segments, self.hard_state, notify, self._incoming, self.blobs.sync, refused_epoch)
+    def writer(self, notify: EventCallback, refused_epoch: int = -1) -> LogWriter:
+        return SimLogWriter(
+            self, self.segments, self.hard_state, notify, self._incoming, self.blobs.sync, refused_epoch
+        )
 
     def take_snapshot(
         self,
@@ -249,12 +256,13 @@ class SimStore(Store):
         writer: LogWriter | None,
         configuration: Configuration | bytes | None = None,
     ) -> None:
-        self.disk.wait()
+        self.disk.wait_for_sync()
         if self.disk.full:
-            raise StorageFull("writing a snapshot: no space left on device")
-        super().take_snapshot(index, term, self._slowly(chunks), writer, configuration)
+            raise StorageFullError("writing a snapshot: no space left on device")
+        super().take_snapshot(index, term, self._delay_chunks(chunks), writer, configuration)
 
-    def _slowly(self, chunks: Iterable[bytes]) -> Iterable[bytes]:
+    def _delay_chunks(self, chunks: Iterable[bytes]) -> Iterable[bytes]:
+        """Yield snapshot chunks, waiting for the duration of one sync before each."""
         for chunk in chunks:
-            self.disk.wait()
+            self.disk.wait_for_sync()
             yield chunk

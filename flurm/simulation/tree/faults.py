@@ -1,4 +1,4 @@
-"""What each kind of fault does to a simulated cluster, and how it ends."""
+"""Functions that inject each kind of fault into a simulated cluster and schedule its end."""
 
 from __future__ import annotations
 
@@ -13,255 +13,277 @@ from actors.names import CONSENSUS
 from flurm.otp import OtpError
 from flurm.otp.runtime.sim import Scheduler
 from flurm.raft.events import Campaign, TransferLeadership
-from flurm.simulation.tree.clients import Client
-from flurm.simulation.tree.controller import Controller
-from flurm.simulation.tree.invariants import Watch
-from flurm.simulation.tree.network import Network
+from flurm.simulation.tree.clients import SimClient
+from flurm.simulation.tree.controller import SimController
+from flurm.simulation.tree.invariants import InvariantChecker
+from flurm.simulation.tree.network import SimNetwork
 from flurm.simulation.tree.nodes import SimNode
 from flurm.simulation.tree.plan import Fault, Plan
 
-__all__ = ["ACTIONS", "Scene"]
+__all__ = ["FAULT_INJECTORS", "FaultContext"]
 
-SLOW_BEFORE_S = 3.0
-"""How long disks are slow at most before a blackout."""
+MAX_BLACKOUT_SLOWDOWN_S = 3.0
+"""The maximum time for which disks are slow before a blackout."""
 
 
-class Scene(Protocol):
-    """What faults strike, of a `World`. `disk_faults` and `flipped` tell its watch which failures were asked for."""
+class FaultContext(Protocol):
+    """The parts of a `ClusterWorld` that faults act on.
+
+    The checker uses `has_disk_faults` and `corrupted_controllers` to recognize expected failures.
+    """
 
     plan: Plan
     scheduler: Scheduler
-    network: Network
-    controllers: dict[str, Controller]
+    network: SimNetwork
+    controllers: dict[str, SimController]
     nodes: dict[str, SimNode]
-    clients: list[Client]
-    watch: Watch
-    disk_faults: bool
-    flipped: set[str]
+    clients: list[SimClient]
+    checker: InvariantChecker
+    has_disk_faults: bool
+    corrupted_controllers: set[str]
 
 
-def _power(world: Scene, fault: Fault) -> None:
+def _inject_power_loss(world: FaultContext, fault: Fault) -> None:
+    """Power off a controller until the fault ends."""
     controller = world.controllers[fault.target]
     controller.lose_power()
-    _later(world, fault, controller.start)
+    _schedule_fault_end(world, fault, controller.start)
 
 
-def _kill(world: Scene, fault: Fault) -> None:
+def _inject_daemon_kill(world: FaultContext, fault: Fault) -> None:
+    """Kill a controller without losing unsynced writes, and restart it half a second later."""
     controller = world.controllers[fault.target]
-    controller.lose_power(softly=True)
-    world.scheduler.alarm(world.scheduler.now_s + 0.5, controller.start)
+    controller.lose_power(keep_unsynced=True)
+    world.scheduler.call_at(world.scheduler.now_s + 0.5, controller.start)
 
 
-def _blackout(world: Scene, fault: Fault) -> None:
-    """What all machines hang on gives way: disks get slow, then all lose power at one moment.
+def _inject_blackout(world: FaultContext, fault: Fault) -> None:
+    """Slow down the controllers' disks, then cut the power to all controllers at once.
 
-    In half of these only the leader's disk keeps its pace, so that it is ahead of the others, and its machine is
-    the last to come back.
+    In half of the cases the leader's disk stays fast, so that its log is ahead of the others, and the leader restarts
+    last.
     """
-    leader = _in_charge(world, fault.target) if fault.amount < 0.5 else ""
+    leader = _active_leader_name(world, fault.target) if fault.amount < 0.5 else ""
     for name, controller in world.controllers.items():
         controller.disk.slow_s = 0.0 if name == leader else 0.2 + fault.amount
 
-    def go_dark() -> None:
+    def cut_power() -> None:
+        """Power off all controllers and schedule staggered restarts."""
         names = list(world.controllers)
         world.scheduler.random.shuffle(names)
         names.sort(key=leader.__eq__)
-        back_s = world.scheduler.now_s
+        restart_s = world.scheduler.now_s
         for name in names:
             world.controllers[name].disk.slow_s = 0.0
             world.controllers[name].lose_power()
-            back_s += world.scheduler.random.uniform(0.1, 1.0 if name != leader else 10.0)
-            world.scheduler.alarm(back_s, world.controllers[name].start)
+            restart_s += world.scheduler.random.uniform(0.1, 1.0 if name != leader else 10.0)
+            world.scheduler.call_at(restart_s, world.controllers[name].start)
 
-    _later(world, msgspec.structs.replace(fault, for_s=min(fault.for_s, SLOW_BEFORE_S)), go_dark)
+    _schedule_fault_end(
+        world, msgspec.structs.replace(fault, for_s=min(fault.for_s, MAX_BLACKOUT_SLOWDOWN_S)), cut_power
+    )
 
 
-def _laggard(world: Scene, fault: Fault) -> None:
-    """A follower does not hear the leader for a while, hears everybody again, and the leader loses power."""
-    leader = _in_charge(world, fault.target)
+def _inject_lagging_follower(world: FaultContext, fault: Fault) -> None:
+    """Block the leader's messages to one follower, then restore the link and power off the leader."""
+    leader = _active_leader_name(world, fault.target)
     link = (leader, fault.other if fault.other != leader else fault.target)
 
-    def lose_leader() -> None:
-        world.network.cut.discard(link)
+    def power_off_leader() -> None:
+        """Restore the link, power off the leader and schedule its restart."""
+        world.network.cut_links.discard(link)
         world.controllers[leader].lose_power()
-        world.scheduler.alarm(world.scheduler.now_s + 1.0 + 20.0 * fault.amount, world.controllers[leader].start)
+        world.scheduler.call_at(world.scheduler.now_s + 1.0 + 20.0 * fault.amount, world.controllers[leader].start)
 
-    world.network.cut.add(link)
-    _later(world, fault, lose_leader)
+    world.network.cut_links.add(link)
+    _schedule_fault_end(world, fault, power_off_leader)
 
 
-def _process(world: Scene, fault: Fault) -> None:
+def _inject_actor_kill(world: FaultContext, fault: Fault) -> None:
+    """Kill the actor named by `fault.other` on the target controller."""
     controller = world.controllers[fault.target]
     if controller.system is not None and controller.has_started:
-        world.watch.killed_s[controller.name] = world.scheduler.now_s
+        world.checker.last_kill_s[controller.name] = world.scheduler.now_s
         controller.system.kill(fault.other)
 
 
-def _isolate(world: Scene, fault: Fault) -> None:
-    _sever(world, fault, [(fault.target, name) for name in _everybody(world) if name != fault.target], both=True)
+def _inject_isolation(world: FaultContext, fault: Fault) -> None:
+    """Cut the target off from all other controllers, nodes and clients."""
+    _cut_links(
+        world,
+        fault,
+        [(fault.target, name) for name in _all_host_names(world) if name != fault.target],
+        bidirectional=True,
+    )
 
 
-def _cut(world: Scene, fault: Fault) -> None:
-    _sever(world, fault, [(fault.target, fault.other)], both=fault.amount < 0.3)
+def _inject_link_cut(world: FaultContext, fault: Fault) -> None:
+    """Cut the link between two controllers, in one or both directions."""
+    _cut_links(world, fault, [(fault.target, fault.other)], bidirectional=fault.amount < 0.3)
 
 
-def _split(world: Scene, fault: Fault) -> None:
-    """The controllers fall into two halves; nodes and clients reach both."""
+def _inject_partition(world: FaultContext, fault: Fault) -> None:
+    """Partition the controllers into two halves. Nodes and clients can still reach both."""
     names = list(world.controllers)
     half = {name for position, name in enumerate(names) if (position + int(fault.amount * 10)) % 2}
-    _sever(world, fault, [(a, b) for a in half for b in names if b not in half], both=True)
+    _cut_links(world, fault, [(a, b) for a in half for b in names if b not in half], bidirectional=True)
 
 
-def _node_cut(world: Scene, fault: Fault) -> None:
-    _sever(world, fault, [(fault.target, name) for name in world.controllers], both=True)
+def _inject_node_isolation(world: FaultContext, fault: Fault) -> None:
+    _cut_links(world, fault, [(fault.target, name) for name in world.controllers], bidirectional=True)
 
 
-def _lossy(world: Scene, fault: Fault) -> None:
-    world.network.loss, world.network.doubling = 0.3 * fault.amount, 0.2 * fault.amount
+def _inject_message_loss(world: FaultContext, fault: Fault) -> None:
+    """Drop and duplicate random messages until the fault ends."""
+    world.network.loss_rate, world.network.duplication_rate = 0.3 * fault.amount, 0.2 * fault.amount
 
-    def stop() -> None:
-        world.network.loss = world.network.doubling = 0.0
+    def end_fault() -> None:
+        world.network.loss_rate = world.network.duplication_rate = 0.0
 
-    _later(world, fault, stop)
-
-
-def _late(world: Scene, fault: Fault) -> None:
-    world.network.lateness, world.network.late_s = fault.amount, 1.0
-
-    def stop() -> None:
-        world.network.lateness = 0.0
-
-    _later(world, fault, stop)
+    _schedule_fault_end(world, fault, end_fault)
 
 
-def _slow_disk(world: Scene, fault: Fault) -> None:
+def _inject_message_delay(world: FaultContext, fault: Fault) -> None:
+    world.network.delay_rate, world.network.max_extra_delay_s = fault.amount, 1.0
+
+    def end_fault() -> None:
+        world.network.delay_rate = 0.0
+
+    _schedule_fault_end(world, fault, end_fault)
+
+
+def _inject_slow_disk(world: FaultContext, fault: Fault) -> None:
     disk = world.controllers[fault.target].disk
     disk.slow_s = fault.amount * 0.5
 
-    def stop() -> None:
+    def end_fault() -> None:
         disk.slow_s = 0.0
 
-    _later(world, fault, stop)
+    _schedule_fault_end(world, fault, end_fault)
 
 
-def _full_disk(world: Scene, fault: Fault) -> None:
-    world.disk_faults = True
+def _inject_full_disk(world: FaultContext, fault: Fault) -> None:
+    world.has_disk_faults = True
     disk = world.controllers[fault.target].disk
     disk.full = True
 
-    def stop() -> None:
+    def end_fault() -> None:
         disk.full = False
 
-    _later(world, fault, stop)
+    _schedule_fault_end(world, fault, end_fault)
 
 
-def _failing_sync(world: Scene, fault: Fault) -> None:
-    world.disk_faults = True
+def _inject_sync_failure(world: FaultContext, fault: Fault) -> None:
+    world.has_disk_faults = True
     world.controllers[fault.target].disk.failing_syncs += 1
 
 
-def _clock_jump(world: Scene, fault: Fault) -> None:
+def _inject_clock_jump(world: FaultContext, fault: Fault) -> None:
     world.controllers[fault.target].clock.ahead_s += (fault.amount - 0.5) * 20
 
 
-def _transfer(world: Scene, fault: Fault) -> None:
+def _trigger_leadership_transfer(world: FaultContext, fault: Fault) -> None:
     for controller in world.controllers.values():
         system = controller.system
-        if system is not None and controller.published.in_charge and controller.name != fault.target:
-            system.beside(partial(_ask, system, TransferLeadership(fault.target)))
+        if system is not None and controller.published.is_active_leader and controller.name != fault.target:
+            system.beside(partial(_call_consensus, system, TransferLeadership(fault.target)))
 
 
-def _campaign(world: Scene, fault: Fault) -> None:
-    _stand(world, fault.target)
+def _trigger_election(world: FaultContext, fault: Fault) -> None:
+    _start_election(world, fault.target)
 
 
-def _rivals(world: Scene, fault: Fault) -> None:
-    """Two that do not lead want to at the same moment."""
-    leader = _in_charge(world, fault.target)
+def _trigger_contested_election(world: FaultContext, fault: Fault) -> None:
+    """Make two followers start an election at the same moment."""
+    leader = _active_leader_name(world, fault.target)
     for name in [name for name in world.controllers if name != leader][:2]:
-        _stand(world, name)
+        _start_election(world, name)
 
 
-def _node_power(world: Scene, fault: Fault) -> None:
+def _inject_node_power_loss(world: FaultContext, fault: Fault) -> None:
     node = world.nodes[fault.target]
     node.lose_power()
-    _later(world, fault, node.start)
+    _schedule_fault_end(world, fault, node.start)
 
 
-def _node_daemon(world: Scene, fault: Fault) -> None:
+def _inject_node_daemon_crash(world: FaultContext, fault: Fault) -> None:
     node = world.nodes[fault.target]
     node.stop_daemon()
-    _later(world, fault, node.start)
+    _schedule_fault_end(world, fault, node.start)
 
 
-def _flip(world: Scene, fault: Fault) -> None:
-    """A bit of a snapshot turns over while its machine is down; the one before it has to do."""
+def _inject_snapshot_bit_flip(world: FaultContext, fault: Fault) -> None:
+    """Power off a controller and flip a bit in its newest snapshot, so that it needs the previous one."""
     controller = world.controllers[fault.target]
-    if world.flipped - {fault.target}:
-        return  # of several members one may be damaged
+    if world.corrupted_controllers - {fault.target}:
+        return  # At most one controller may be corrupted.
     controller.lose_power()
-    world.flipped.add(fault.target)
+    world.corrupted_controllers.add(fault.target)
     files = sorted((controller.directory / "snapshots").glob("*.snap"))
     if files:
         data = bytearray(files[-1].read_bytes())
         data[int(fault.amount * (len(data) - 1))] ^= 1 << (fault.steps % 8)
         files[-1].write_bytes(data)
-    _later(world, fault, controller.start)
+    _schedule_fault_end(world, fault, controller.start)
 
 
-ACTIONS: dict[str, Callable[[Scene, Fault], None]] = {
-    "power": _power,
-    "kill": _kill,
-    "blackout": _blackout,
-    "laggard": _laggard,
-    "process": _process,
-    "isolate": _isolate,
-    "cut": _cut,
-    "split": _split,
-    "node_cut": _node_cut,
-    "lossy": _lossy,
-    "late": _late,
-    "slow_disk": _slow_disk,
-    "full_disk": _full_disk,
-    "failing_sync": _failing_sync,
-    "clock_jump": _clock_jump,
-    "transfer": _transfer,
-    "campaign": _campaign,
-    "rivals": _rivals,
-    "node_power": _node_power,
-    "node_daemon": _node_daemon,
-    "flip": _flip,
+FAULT_INJECTORS: dict[str, Callable[[FaultContext, Fault], None]] = {
+    "power": _inject_power_loss,
+    "kill": _inject_daemon_kill,
+    "blackout": _inject_blackout,
+    "laggard": _inject_lagging_follower,
+    "process": _inject_actor_kill,
+    "isolate": _inject_isolation,
+    "cut": _inject_link_cut,
+    "split": _inject_partition,
+    "node_cut": _inject_node_isolation,
+    "lossy": _inject_message_loss,
+    "late": _inject_message_delay,
+    "slow_disk": _inject_slow_disk,
+    "full_disk": _inject_full_disk,
+    "failing_sync": _inject_sync_failure,
+    "clock_jump": _inject_clock_jump,
+    "transfer": _trigger_leadership_transfer,
+    "campaign": _trigger_election,
+    "rivals": _trigger_contested_election,
+    "node_power": _inject_node_power_loss,
+    "node_daemon": _inject_node_daemon_crash,
+    "flip": _inject_snapshot_bit_flip,
 }
-"""What begins a fault, for each of `plan.KINDS`."""
+"""The function that injects each fault kind in `plan.FAULT_WEIGHTS`."""
 
 
-def _later(world: Scene, fault: Fault, action: Callable[[], None]) -> None:
-    """Have something done when a fault is over, and before the time to recover begins."""
+def _schedule_fault_end(world: FaultContext, fault: Fault, action: Callable[[], None]) -> None:
+    """Schedule `action` for the end of a fault, but always before the recovery phase."""
     due_s = min(fault.at_s + fault.for_s, world.plan.seconds - 5)
-    world.scheduler.alarm(max(due_s, world.scheduler.now_s), action)
+    world.scheduler.call_at(max(due_s, world.scheduler.now_s), action)
 
 
-def _in_charge(world: Scene, otherwise: str) -> str:
-    """The controller that is in charge at the moment."""
-    return next((name for name, each in world.controllers.items() if each.published.in_charge), otherwise)
+def _active_leader_name(world: FaultContext, default: str) -> str:
+    """Return the name of the active leader, or `default` if there is none."""
+    return next(
+        (name for name, controller in world.controllers.items() if controller.published.is_active_leader), default
+    )
 
 
-def _sever(world: Scene, fault: Fault, pairs: list[tuple[str, str]], both: bool) -> None:
-    cut = set(pairs) | ({(b, a) for a, b in pairs} if both else set())
-    world.network.cut |= cut
-    _later(world, fault, lambda: world.network.cut.difference_update(cut))
+def _cut_links(world: FaultContext, fault: Fault, pairs: list[tuple[str, str]], bidirectional: bool) -> None:
+    """Block the (sender, receiver) pairs until the fault ends."""
+    links = set(pairs) | ({(b, a) for a, b in pairs} if bidirectional else set())
+    world.network.cut_links |= links
+    _schedule_fault_end(world, fault, lambda: world.network.cut_links.difference_update(links))
 
 
-def _everybody(world: Scene) -> list[str]:
+def _all_host_names(world: FaultContext) -> list[str]:
     return [*world.controllers, *world.nodes, *(client.name for client in world.clients)]
 
 
-def _stand(world: Scene, name: str) -> None:
+def _start_election(world: FaultContext, name: str) -> None:
     system = world.controllers[name].system
     if system is not None:
         system.cast(CONSENSUS, Campaign())
 
 
-def _ask(system: Any, request: Any) -> None:
+def _call_consensus(system: Any, request: Any) -> None:
+    """Call the consensus actor and ignore the result, including a failed call."""
     with contextlib.suppress(OtpError):
         system.call(CONSENSUS, request, 10.0)

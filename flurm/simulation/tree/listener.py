@@ -1,6 +1,6 @@
-"""Where requests come to a simulated controller: connection handlers take them from here as from the real listener.
+"""A simulated listener, from which the real connection handlers take requests.
 
-A connection ends with its handler's last word, with its handler, or with the power of the machine.
+A connection ends when its handler replies or exits, or when the host loses power.
 """
 
 from __future__ import annotations
@@ -8,53 +8,53 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from actors.net.forwarding import Forwarded, ForwardedConnection
-from actors.net.listener import Arrival
-from actors.net.reception import Idle
-from actors.net.request_memory import Account
+from actors.net.forwarding import ForwardedConnection, ForwardedRequest
+from actors.net.listener import IncomingRequest
+from actors.net.reception import IdleHandlers
+from actors.net.request_memory import MemoryAccount
 from actors.published import Published
 from flurm.otp.ports import ProcessPort
-from flurm.simulation.tree.network import Exchange
+from flurm.simulation.tree.network import SimExchange
 
-CLIENT = ("10.1.0.1", 40_000)
+CLIENT_ADDRESS = ("10.1.0.1", 40_000)
 
 
 class SimListener:
-    """Has what connection handlers use of `actors.net.reception.Reception`. It ends with its machine."""
+    """An in-memory request queue that replaces `Acceptor` until its host loses power."""
 
     def __init__(self, published: Published) -> None:
         self._published = published
-        self._arrivals: deque[Arrival] = deque()
-        self._idle = Idle()
-        self._open: dict[Exchange, None] = {}
+        self._arrivals: deque[IncomingRequest] = deque()
+        self._idle = IdleHandlers()
+        self._open_exchanges: dict[SimExchange, None] = {}
         self._has_power = True
 
-    def arrive(self, data: bytes, exchange: Exchange) -> None:
-        """A client's or a node's frame."""
-        self._open[exchange] = None
-        self.give(Arrival(Connection(self, exchange), CLIENT, data[4:], Account()))
+    def accept_request(self, data: bytes, exchange: SimExchange) -> None:
+        """Queue a frame from a client or node."""
+        self._open_exchanges[exchange] = None
+        self.enqueue(IncomingRequest(SimConnection(self, exchange), CLIENT_ADDRESS, data[4:], MemoryAccount()))
 
-    def pass_on(self, request: Forwarded, exchange: Exchange) -> None:
-        """A frame that came to another controller."""
-        self._open[exchange] = None
-        connection = ForwardedConnection(request, lambda answer: self.answer(exchange, answer), self._published)
-        self.give(Arrival(connection, request.peer, request.data, Account(), request))
+    def accept_forwarded(self, request: ForwardedRequest, exchange: SimExchange) -> None:
+        """Queue a request that another controller forwarded."""
+        self._open_exchanges[exchange] = None
+        connection = ForwardedConnection(request, lambda reply: self.finish_exchange(exchange, reply), self._published)
+        self.enqueue(IncomingRequest(connection, request.peer, request.data, MemoryAccount(), request))
 
-    def give(self, arrival: Arrival) -> None:
+    def enqueue(self, arrival: IncomingRequest) -> None:
         """Queue a request for the next free handler."""
         self._arrivals.append(arrival)
         self._idle.wake_one()
 
-    def take(self, handler: ProcessPort) -> Arrival | None:
-        """The next request; where there is none, the handler will be told of one."""
+    def take(self, handler: ProcessPort) -> IncomingRequest | None:
+        """Return the next request, or return None and wake the handler when one arrives."""
         if not self._arrivals:
             self._idle.add(handler)
             return None
         self._idle.discard(handler)
         return self._arrivals.popleft()
 
-    def goes(self, handler: ProcessPort) -> None:
-        """What it was woken for is another's."""
+    def remove_handler(self, handler: ProcessPort) -> None:
+        """Remove an exiting handler, and wake another one if requests are waiting."""
         self._idle.discard(handler)
         if self._arrivals:
             self._idle.wake_one()
@@ -62,37 +62,37 @@ class SimListener:
     def set_queued(self, count: int) -> None:
         """Do nothing, because simulated connections hold no descriptors."""
 
-    def served(self, arrival: Arrival) -> None:
-        """Nothing is held for it here."""
+    def release(self, incoming: IncomingRequest) -> None:
+        """Do nothing, because simulated requests hold no resources."""
 
-    def answer(self, exchange: Exchange, reply: bytes | None) -> None:
-        """The end of a connection, with a reply or without; what a dead machine does no one hears."""
-        if self._has_power and exchange in self._open:
-            del self._open[exchange]
+    def finish_exchange(self, exchange: SimExchange, reply: bytes | None) -> None:
+        """Send the reply, if any, and close the connection. Do nothing after a power loss."""
+        if self._has_power and exchange in self._open_exchanges:
+            del self._open_exchanges[exchange]
             if reply is None:
-                exchange.hang_up()
+                exchange.disconnect()
             else:
                 exchange.reply(reply)
 
     def lose_power(self) -> None:
-        """All connections break."""
+        """Break all open connections."""
         self._has_power = False
-        for exchange in self._open:
-            exchange.hang_up()
+        for exchange in self._open_exchanges:
+            exchange.disconnect()
 
 
-class Connection:
-    """Has what connection handlers use of a client's socket."""
+class SimConnection:
+    """A simulated client socket with the methods that connection handlers use."""
 
-    def __init__(self, listener: SimListener, exchange: Exchange) -> None:
+    def __init__(self, listener: SimListener, exchange: SimExchange) -> None:
         self._listener, self._exchange = listener, exchange
 
-    def sendmsg(self, parts: Sequence[bytes], _ancillary: object, _flags: int) -> int:
-        """The whole reply, which always fits."""
-        reply = b"".join(parts)
-        self._listener.answer(self._exchange, reply)
+    def sendmsg(self, buffers: Sequence[bytes], _ancillary: object, _flags: int) -> int:
+        """Send the whole reply at once and return its length."""
+        reply = b"".join(buffers)
+        self._listener.finish_exchange(self._exchange, reply)
         return len(reply)
 
     def close(self) -> None:
-        """No reply, unless there was one."""
-        self._listener.answer(self._exchange, None)
+        """Close the connection without a reply, unless one was already sent."""
+        self._listener.finish_exchange(self._exchange, None)

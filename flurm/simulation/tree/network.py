@@ -1,7 +1,7 @@
-"""The network between machines, and what a controller has in the place of the peers' wire.
+"""The simulated network between hosts, and the controllers' peer transport on top of it.
 
-Everything that is sent arrives late, by chance in another order, and where a plan says so twice or never. A pair of
-machines may be cut in one direction or in both.
+Every message has a random delay, so messages can be reordered. A plan can also drop or duplicate messages, and cut the
+link between two hosts in one or both directions.
 """
 
 from __future__ import annotations
@@ -9,149 +9,166 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from actors.net.peers import Longer, PeerGone, PeerTimeout
+from actors.net.peers import PeerTimeoutError, PeerUnreachableError, TimeoutExtender
 from flurm.otp.runtime.sim import Scheduler, SimEvent
 from flurm.raft import messages
 from flurm.raft.messages import Message
 
-DELAY_S = (0.0005, 0.005)
-LATE_S = 0.05
-BROKEN_S = (0.05, 1.5)
-"""How long it takes until somebody notices that the other end of a connection is gone."""
+DELAY_RANGE_S = (0.0005, 0.005)
+MAX_EXTRA_DELAY_S = 0.05
+DISCONNECT_DELAY_RANGE_S = (0.05, 1.5)
+"""The range of times that it takes to detect a broken connection."""
 
 
-class Network:
-    """Who hears whom at the moment."""
+class SimNetwork:
+    """Message delivery between simulated hosts, subject to the current network faults."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler = scheduler
-        self.cut: set[tuple[str, str]] = set()
-        """(from, to): nothing gets through."""
-        self.loss = 0.0
-        self.doubling = 0.0
-        self.lateness = 0.0
-        """How often a message is late by up to ``late_s``."""
-        self.late_s = LATE_S
+        self.cut_links: set[tuple[str, str]] = set()
+        """The blocked (sender, receiver) pairs."""
+        self.loss_rate = 0.0
+        self.duplication_rate = 0.0
+        self.delay_rate = 0.0
+        """The probability that a message is delayed by up to `max_extra_delay_s`."""
+        self.max_extra_delay_s = MAX_EXTRA_DELAY_S
         self.sent = 0
         self.lost = 0
 
-    def is_open(self, sender: str, receiver: str) -> bool:
-        """Whether anything gets through."""
-        return (sender, receiver) not in self.cut
+    def can_reach(self, sender: str, receiver: str) -> bool:
+        """Return whether the link from `sender` to `receiver` is up."""
+        return (sender, receiver) not in self.cut_links
 
-    def delay_s(self) -> float:
-        """How long the next message takes."""
-        random = self.scheduler.random
-        delay_s = random.uniform(*DELAY_S)
-        if self.lateness and random.random() < self.lateness:
-            delay_s += random.uniform(0, self.late_s)
+    def random_delay_s(self) -> float:
+        """Choose the latency of the next message."""
+        rng = self.scheduler.random
+        delay_s = rng.uniform(*DELAY_RANGE_S)
+        if self.delay_rate and rng.random() < self.delay_rate:
+            delay_s += rng.uniform(0, self.max_extra_delay_s)
         return delay_s
 
-    def send(self, sender: str, receiver: str, deliver: Callable[[], None]) -> None:
-        """A datagram: ``deliver`` is called never, once or twice."""
-        random = self.scheduler.random
+    def send_datagram(self, sender: str, receiver: str, deliver: Callable[[], None]) -> None:
+        """Send an unreliable message. `deliver` is called once, twice or not at all."""
+        rng = self.scheduler.random
         self.sent += 1
-        if not self.is_open(sender, receiver) or (self.loss and random.random() < self.loss):
+        if not self.can_reach(sender, receiver) or (self.loss_rate and rng.random() < self.loss_rate):
             self.lost += 1
             return
-        self.scheduler.alarm(self.scheduler.now_s + self.delay_s(), deliver)
-        if self.doubling and random.random() < self.doubling:
-            self.scheduler.alarm(self.scheduler.now_s + self.delay_s(), deliver)
+        self.scheduler.call_at(self.scheduler.now_s + self.random_delay_s(), deliver)
+        if self.duplication_rate and rng.random() < self.duplication_rate:
+            self.scheduler.call_at(self.scheduler.now_s + self.random_delay_s(), deliver)
 
-    def stream(self, sender: str, receiver: str, deliver: Callable[[], None]) -> bool:
-        """Part of a connection: once, or (False) the connection breaks."""
-        random = self.scheduler.random
+    def send_on_stream(self, sender: str, receiver: str, deliver: Callable[[], None]) -> bool:
+        """Schedule exactly one delivery over a connection, or return False if the connection breaks."""
+        rng = self.scheduler.random
         self.sent += 1
-        if not self.is_open(sender, receiver) or (self.loss and random.random() < self.loss / 4):
+        if not self.can_reach(sender, receiver) or (self.loss_rate and rng.random() < self.loss_rate / 4):
             self.lost += 1
             return False
-        self.scheduler.alarm(self.scheduler.now_s + self.delay_s(), deliver)
+        self.scheduler.call_at(self.scheduler.now_s + self.random_delay_s(), deliver)
         return True
 
-    def broken_s(self) -> float:
-        """How long until the end of a connection shows."""
-        return self.scheduler.random.uniform(*BROKEN_S)
+    def disconnect_delay_s(self) -> float:
+        """Choose how long it takes to detect a broken connection."""
+        return self.scheduler.random.uniform(*DISCONNECT_DELAY_RANGE_S)
 
 
-class Exchange:
-    """One request on a connection of its own and its answer, from the caller's side."""
+class SimExchange:
+    """One request and its response on a dedicated simulated connection."""
 
-    def __init__(self, network: Network, sender: str, receiver: str) -> None:
+    def __init__(self, network: SimNetwork, sender: str, receiver: str) -> None:
         self._network, self._sender, self._receiver = network, sender, receiver
-        self._ended = SimEvent(network.scheduler)
-        self.answer: Any = None
-        self.reached = False
-        """Whether the other side may have seen the request."""
+        self._closed = SimEvent(network.scheduler)
+        self.response: Any = None
+        self.maybe_delivered = False
+        """Whether the receiver may have seen the request."""
 
-    def ask(self, begin: Callable[[Exchange], bool], timeout_s: float, longer: Longer | None = None) -> bool:
-        """Have ``begin`` called at the other end, and wait; it returns false where nobody is there.
+    def call(
+        self, handler: Callable[[SimExchange], bool], timeout_s: float, extend_timeout: TimeoutExtender | None = None
+    ) -> bool:
+        """Run `handler` at the receiver, wait, and return whether a response arrived.
 
-        False where there is no answer: ``reached`` then tells whether there was anybody.
+        `handler` returns False if the receiver is not listening. If there is no response, `maybe_delivered` shows
+        whether the receiver may have seen the request. After a timeout, `extend_timeout` can return more seconds to
+        wait.
         """
         network = self._network
-        self.reached = network.stream(self._sender, self._receiver, lambda: self._begin(begin))  # it may be late
-        if not self.reached:
-            self._break()
-        while not self._ended.wait(timeout_s) and longer is not None and (timeout_s := longer()) > 0:
+        # A request in flight counts as delivered, because it may arrive after the timeout.
+        self.maybe_delivered = network.send_on_stream(
+            self._sender, self._receiver, lambda: self._deliver_request(handler)
+        )
+        if not self.maybe_delivered:
+            self._break_connection()
+        while not self._closed.wait(timeout_s) and extend_timeout is not None and (timeout_s := extend_timeout()) > 0:
             pass
-        return self.answer is not None
+        return self.response is not None
 
     @property
-    def ended(self) -> bool:
-        """Whether the connection is over."""
-        return self._ended.is_set()
+    def is_closed(self) -> bool:
+        """Whether the caller has received a response or detected a disconnect."""
+        return self._closed.is_set()
 
-    def reply(self, answer: Any) -> None:
-        """From the other end."""
-        if not self._network.stream(self._receiver, self._sender, lambda: self._end(answer)):
-            self._break()
+    def reply(self, response: Any) -> None:
+        """Send the receiver's response to the caller."""
+        if not self._network.send_on_stream(self._receiver, self._sender, lambda: self._complete(response)):
+            self._break_connection()
 
-    def hang_up(self) -> None:
-        """From the other end, also where its machine is gone."""
-        if self._network.is_open(self._receiver, self._sender):
-            self._network.scheduler.alarm(
-                self._network.scheduler.now_s + self._network.delay_s(), lambda: self._end(None)
+    def disconnect(self) -> None:
+        """Close the connection from the receiver's side without a response, as when its host is down."""
+        if self._network.can_reach(self._receiver, self._sender):
+            self._network.scheduler.call_at(
+                self._network.scheduler.now_s + self._network.random_delay_s(), lambda: self._complete(None)
             )
         else:
-            self._break()
+            self._break_connection()
 
-    def _begin(self, begin: Callable[[Exchange], bool]) -> None:
-        self.reached = begin(self)
-        if not self.reached:
-            self.hang_up()
+    def _deliver_request(self, handler: Callable[[SimExchange], bool]) -> None:
+        self.maybe_delivered = handler(self)
+        if not self.maybe_delivered:
+            self.disconnect()
 
-    def _break(self) -> None:
+    def _break_connection(self) -> None:
+        """Close the exchange without a response, after the time it takes to detect the failure."""
         scheduler = self._network.scheduler
-        scheduler.alarm(scheduler.now_s + self._network.broken_s(), lambda: self._end(None))
+        scheduler.call_at(scheduler.now_s + self._network.disconnect_delay_s(), lambda: self._complete(None))
 
-    def _end(self, answer: Any) -> None:
-        if not self._ended.is_set():
-            self.answer = answer
-            self._ended.set()
+    def _complete(self, response: Any) -> None:
+        """Store the response and wake the caller, unless the exchange is already closed."""
+        if not self._closed.is_set():
+            self.response = response
+            self._closed.set()
 
 
 class SimPeers:
-    """A controller's way to the others; has what is used of actors.net.peers.Peers."""
+    """A simulated transport to the other controllers, which replaces the real peer connections."""
 
-    def __init__(self, network: Network, member: str, find: Callable[[str], Any]) -> None:
-        self._network, self._member, self._find = network, member, find
+    def __init__(self, network: SimNetwork, member: str, get_controller: Callable[[str], Any]) -> None:
+        self._network, self._member, self._get_controller = network, member, get_controller
 
     def send(self, to: str, message: Message) -> None:
-        """Send a message of consensus; it is encoded here and decoded there."""
+        """Encode a Raft message and send it to a peer as a datagram."""
         data = messages.encode(message)
-        self._network.send(self._member, to, lambda: self._find(to).deliver(self._member, data))
+        self._network.send_datagram(
+            self._member, to, lambda: self._get_controller(to).deliver_raft_message(self._member, data)
+        )
 
-    def call(self, to: str, kind: str, payload: bytes, timeout_s: float, longer: Longer | None = None) -> bytes:
-        """Ask another controller. Raises PeerError."""
-        exchange = Exchange(self._network, self._member, to)
-        if exchange.ask(lambda own: self._find(to).serve(self._member, kind, payload, own), timeout_s, longer):
-            return exchange.answer
-        error = PeerGone if exchange.ended else PeerTimeout
-        raise error(f"no answer from {to}", sent=exchange.reached)
+    def call(
+        self, to: str, kind: str, payload: bytes, timeout_s: float, extend_timeout: TimeoutExtender | None = None
+    ) -> bytes:
+        """Call another controller and return its response. Raises `PeerError` if there is none."""
+        exchange = SimExchange(self._network, self._member, to)
+        if exchange.call(
+            lambda connection: self._get_controller(to).handle_peer_call(self._member, kind, payload, connection),
+            timeout_s,
+            extend_timeout,
+        ):
+            return exchange.response
+        error_type = PeerUnreachableError if exchange.is_closed else PeerTimeoutError
+        raise error_type(f"no answer from {to}", sent=exchange.maybe_delivered)
 
     def status(self) -> dict[str, Any]:
-        """Nothing is known of the others: no trigger waits for them here."""
+        """Return an empty peer status, because no trigger depends on it in the simulation."""
         return {}
 
     def set_members(self, members: dict[str, str]) -> None:
-        """Everybody is known here."""
+        """Do nothing, because simulated peers need no addresses."""

@@ -1,8 +1,9 @@
-"""A run's jobs written down command by command, in the form that ``specs.job_traces`` reads.
+"""Command-by-command traces of job state, in the format that `specs.job_traces` reads.
 
-Every controller applies the same log, many entries at once. So the entries are noted where a controller hands them to
-its disk, and applied here one by one as soon as the first controller shows that they are committed; its state and the
-one made here must be the same then. Beside the commands stand the processes that run on the nodes at that moment.
+Controllers apply log entries in batches, which hides the intermediate states. The recorder therefore captures entries
+as they are written to disk, and replays them one at a time once the first controller shows that they are committed. The
+replayed state must equal that controller's state. Each record also lists the jobs that are running on the nodes at that
+moment.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from flurm.raft.machine import decode
 from flurm.raft.records import Entry, EntryKind
 
 
-class Recorder:
-    """Hands each record of a run, as plain values, to ``write``."""
+class JobTraceRecorder:
+    """Converts each change of a job or node to a dictionary of plain values for `write`."""
 
     def __init__(self, write: Callable[[dict[str, Any]], object]) -> None:
         self._write = write
@@ -33,36 +34,42 @@ class Recorder:
         self._nodes: dict[str, dict[str, Any]] = {}
         self._running: list[tuple[int, int, str]] = []
 
-    def begin(self, world: Any) -> None:
-        """The cluster, before anything has started."""
+    def record_start(self, world: Any) -> None:
+        """Write the trace header with the node names and the seed."""
         self._write({"nodes": list(world.nodes), "seed": world.plan.seed})
 
-    def appended(self, controller: str, entries: Iterable[Entry]) -> None:
-        """A controller writes these entries; what it had at their indexes they replace."""
+    def record_append(self, controller: str, entries: Iterable[Entry]) -> None:
+        """Remember the entries that a controller writes, replacing any at the same indexes."""
         self._logs.setdefault(controller, {}).update((entry.index, entry) for entry in entries)
 
-    def applied(self, world: Any, controller: str, index: int, cluster: Cluster) -> str | None:
-        """A controller is the first to show the state after ``index``; says so where it is another than the log's."""
-        for each in range(self._index + 1, index + 1):
-            entry = self._logs[controller][each]
-            self._index = each
+    def record_applied(self, world: Any, controller: str, index: int, cluster: Cluster) -> str | None:
+        """Replay and record the log up to `index`, which `controller` is the first to have applied.
+
+        Return an error message if the replayed state differs from `cluster`, or None if it matches.
+        """
+        for entry_index in range(self._index + 1, index + 1):
+            entry = self._logs[controller][entry_index]
+            self._index = entry_index
             if entry.kind is EntryKind.COMMAND:
                 command = commands.decode(entry.payload)
                 self._cluster = apply(self._cluster, command).cluster
-                self._note(world, type(command).__name__)
+                self._record_step(world, type(command).__name__)
             elif entry.kind is EntryKind.MACHINE_VERSION:
-                self._cluster = machine.switch(self._cluster, decode(entry.payload))
+                self._cluster = machine.switch_version(self._cluster, decode(entry.payload))
         if self._cluster.version == cluster.version and self._cluster.jobs == cluster.jobs:
             return None
         return f"the state of {controller} at entry {index} differs from a replay of its log"
 
-    def started(self, world: Any) -> None:
-        """A node has started a job."""
-        self._note(world, "launch")
+    def record_launch(self, world: Any) -> None:
+        """Record that a node has started a job."""
+        self._record_step(world, "launch")
 
-    def _note(self, world: Any, action: str) -> None:
-        jobs = _changed(self._jobs, {job.id: _job(job, self._cluster) for job in self._cluster.jobs.values()})
-        nodes = _changed(self._nodes, {node.name: _node(node) for node in self._cluster.nodes.values()})
+    def _record_step(self, world: Any, action: str) -> None:
+        """Write a trace record if a job, a node or the set of running jobs has changed."""
+        jobs = _merge_changes(
+            self._jobs, {job.id: _summarize_job(job, self._cluster) for job in self._cluster.jobs.values()}
+        )
+        nodes = _merge_changes(self._nodes, {node.name: _summarize_node(node) for node in self._cluster.nodes.values()})
         running = [(*key, node.name) for node in world.nodes.values() for j in node.jobs.values() for key in j.running]
         if jobs or nodes or running != self._running:
             self._running = running
@@ -71,13 +78,14 @@ class Recorder:
             self._write({**step, "running": running})
 
 
-def _changed(known: dict[Any, Any], now: dict[Any, Any]) -> dict[str, Any]:
-    changed = {key: value for key, value in now.items() if known.get(key) != value}
-    known.update(changed)
+def _merge_changes(previous: dict[Any, Any], current: dict[Any, Any]) -> dict[str, Any]:
+    """Update `previous` from `current`, and return the changed items with string keys."""
+    changed = {key: value for key, value in current.items() if previous.get(key) != value}
+    previous.update(changed)
     return {str(key): value for key, value in changed.items()}
 
 
-def _job(job: Job, cluster: Cluster) -> dict[str, Any]:
+def _summarize_job(job: Job, cluster: Cluster) -> dict[str, Any]:
     allocated = cluster.names_in(job.allocation.node_mask) if job.allocation is not None else []
     return {
         "state": job.state.name,
@@ -87,17 +95,20 @@ def _job(job: Job, cluster: Cluster) -> dict[str, Any]:
         "launch": job.launch,
         "restarts": job.restarts,
         "held": job.priority == 0,
-        "exit": _exit(job),
+        "exit": _classify_exit(job),
     }
 
 
-def _exit(job: Job) -> str | None:
-    """What is known of how the script ended; a status of 0 says so only where the job has succeeded."""
+def _classify_exit(job: Job) -> str | None:
+    """Classify the batch script's exit as "zero", "one" (any failure code) or "signal".
+
+    Return None if it is unknown. A status of 0 counts as an exit only if the job is COMPLETED.
+    """
     if job.exit_status == 0:
         return "zero" if job.state is JobState.COMPLETED else None
     return "signal" if os.WIFSIGNALED(job.exit_status) else "one"
 
 
-def _node(node: Node) -> dict[str, Any]:
-    counted_on = node.state not in (NodeState.DOWN, NodeState.UNKNOWN) and not node.lost
-    return {"up": counted_on, "used": list(node.jobs)}
+def _summarize_node(node: Node) -> dict[str, Any]:
+    is_up = node.state not in (NodeState.DOWN, NodeState.UNKNOWN) and not node.lost
+    return {"up": is_up, "used": list(node.jobs)}

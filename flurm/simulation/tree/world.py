@@ -1,7 +1,8 @@
-"""One run: controllers, nodes and clients on one scheduler, the faults of a plan, and what was seen.
+"""Assembly and execution of one cluster simulation.
 
-``run(plan)`` gives a ``Report``. The same plan gives the same run, step by step, as long as strings hash alike
-(``PYTHONHASHSEED``, which `flurm simulate` sets).
+`run(plan)` runs controllers, nodes and clients on one simulation scheduler, injects the plan's faults and returns a
+`SimulationReport`. The same plan reproduces the run step by step if string hashes are fixed with `PYTHONHASHSEED`,
+which `flurm simulate` sets.
 """
 
 from __future__ import annotations
@@ -23,33 +24,36 @@ import structlog
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig
 from flurm.otp.runtime.sim import Scheduler
 from flurm.simulation.tree import cloud, linear
-from flurm.simulation.tree.clients import Client, Op
-from flurm.simulation.tree.controller import Controller
-from flurm.simulation.tree.faults import ACTIONS
-from flurm.simulation.tree.invariants import Watch
-from flurm.simulation.tree.network import Network
+from flurm.simulation.tree.clients import Operation, SimClient
+from flurm.simulation.tree.controller import SimController
+from flurm.simulation.tree.faults import FAULT_INJECTORS
+from flurm.simulation.tree.invariants import InvariantChecker
+from flurm.simulation.tree.network import SimNetwork
 from flurm.simulation.tree.nodes import SimNode
 from flurm.simulation.tree.plan import NODES, Fault, Plan, controller_names
-from flurm.simulation.tree.programs import PROGRAMS
-from flurm.simulation.tree.recording import Recorder
-from flurm.simulation.tree.sruns import Srun
+from flurm.simulation.tree.programs import SCRIPT_SETTINGS
+from flurm.simulation.tree.recording import JobTraceRecorder
+from flurm.simulation.tree.sruns import SimSrun
 
-CPUS = 4
-CLIENTS = 4
-SRUNS = 3
-RECOVERY_S = 240.0
-"""How long everything may take to come right when the faults are over."""
-SNAPSHOT_EVERY = 150
+NODE_CPUS = 4
+CLIENT_COUNT = 4
+SRUN_COUNT = 3
+RECOVERY_TIMEOUT_S = 240.0
+"""The time that the cluster has to recover after the faults end."""
+SNAPSHOT_INTERVAL = 150
 HEARTBEAT_MS = 200
-ELECTION_MS = (500, 1000)
+ELECTION_TIMEOUT_MS = (500, 1000)
 
 
-class Report(msgspec.Struct):
-    """What came of a run."""
+class SimulationReport(msgspec.Struct):
+    """The violations, request history and statistics of one run.
+
+    `took_s` is the CPU time used, and `trail` is the event log.
+    """
 
     plan: Plan
     violations: list[str]
-    history: list[Op] = []
+    history: list[Operation] = []
     entries: int = 0
     terms: int = 0
     jobs: int = 0
@@ -61,171 +65,179 @@ class Report(msgspec.Struct):
 
     @property
     def failed(self) -> bool:
-        """Whether something that must hold did not."""
+        """Whether any invariant was violated."""
         return bool(self.violations)
 
 
-def run(plan: Plan, recorder: Recorder | None = None) -> Report:
-    """Run a plan from beginning to end; where asked for, the jobs' story is written down."""
-    began_s = time.process_time()
-    base = Path("/dev/shm")
-    directory = Path(tempfile.mkdtemp(prefix="flurm-sim-", dir=base if base.is_dir() else None))
-    world = World(plan, directory, recorder)
-    chance = random.getstate()
-    random.seed(plan.seed)  # of those who ask the module rather than the scheduler
+def run(plan: Plan, recorder: JobTraceRecorder | None = None) -> SimulationReport:
+    """Run a plan and return its report. If `recorder` is given, also record a job trace."""
+    start_cpu_s = time.process_time()
+    shm_dir = Path("/dev/shm")
+    directory = Path(tempfile.mkdtemp(prefix="flurm-sim-", dir=shm_dir if shm_dir.is_dir() else None))
+    world = ClusterWorld(plan, directory, recorder)
+    random_state = random.getstate()
+    random.seed(plan.seed)  # For code that uses the global generator instead of the scheduler's.
     try:
-        with _quiet(world):
+        with _capture_logs(world):
             world.run()
     finally:
         world.close()
-        random.setstate(chance)
+        random.setstate(random_state)
         shutil.rmtree(directory, ignore_errors=True)
-    watch = world.watch
-    return Report(
+    checker = world.checker
+    return SimulationReport(
         plan=plan,
-        violations=watch.violations,
+        violations=checker.violations,
         history=world.history,
-        entries=watch.highest,
-        terms=max(watch.leaders, default=0),
-        jobs=len(watch.starts),
-        acknowledged=len(watch.acknowledged),
+        entries=checker.highest_index,
+        terms=max(checker.leaders, default=0),
+        jobs=len(checker.job_starts),
+        acknowledged=len(checker.acknowledged),
         unanswered=sum(op.code is None for op in world.history),
         steps=world.scheduler.total_steps,
-        took_s=time.process_time() - began_s,
-        trail=world.trail,
+        took_s=time.process_time() - start_cpu_s,
+        trail=world.event_log,
     )
 
 
 @contextmanager
-def _quiet(world: World) -> Iterator[None]:
-    """What is logged goes to the watch instead of to a terminal."""
-    before = structlog.get_config()
+def _capture_logs(world: ClusterWorld) -> Iterator[None]:
+    """Redirect log output from the terminal to the world's event log and invariant checker."""
+    saved_config = structlog.get_config()
 
-    def note(_logger: Any, method: str, event: Any) -> Any:
+    def capture_event(_logger: Any, method: str, event: Any) -> Any:
+        """Pass a log event to the world, and stop structlog from printing it."""
         if event.pop("exc_info", None):
             event["traceback"] = traceback.format_exc()
         if method in ("error", "exception", "critical"):
-            world.watch.logged(str(event.get("event")), event)
+            world.checker.on_error_logged(str(event.get("event")), event)
         if method != "debug":
-            world.note(f"{method}: {event}")
+            world.log_event(f"{method}: {event}")
         raise structlog.DropEvent
 
-    structlog.configure(processors=[note], cache_logger_on_first_use=False)
+    structlog.configure(processors=[capture_event], cache_logger_on_first_use=False)
     try:
         yield
     finally:
-        structlog.configure(**before)
+        structlog.configure(**saved_config)
 
 
-class World:
-    """Everything there is."""
+class ClusterWorld:
+    """A simulated cluster: its controllers, nodes, clients, network and invariant checker."""
 
-    actions = ACTIONS
+    fault_injectors = FAULT_INJECTORS
 
-    def __init__(self, plan: Plan, directory: Path, recorder: Recorder | None = None) -> None:
+    def __init__(self, plan: Plan, directory: Path, recorder: JobTraceRecorder | None = None) -> None:
         self.plan = plan
         self.recorder = recorder
         self.scheduler = Scheduler(plan.seed)
-        self.network = Network(self.scheduler)
-        self.history: list[Op] = []
+        self.network = SimNetwork(self.scheduler)
+        self.history: list[Operation] = []
         self.known_jobs: list[tuple[int, str]] = []
-        self.trail: list[str] = []
-        self.pause_s = 2.0
-        self.disk_faults = False
-        self.flipped: set[str] = set()
-        self.watch = Watch(self)
+        self.event_log: list[str] = []
+        self.mean_request_interval_s = 2.0
+        self.has_disk_faults = False
+        self.corrupted_controllers: set[str] = set()
+        self.checker = InvariantChecker(self)
         names = controller_names(plan.controllers)
-        self.controllers: dict[str, Controller] = {}
+        self.controllers: dict[str, SimController] = {}
         for name in names:
-            config = _config(name, names, plan.seed, programs=plan.programs and recorder is None)
-            config = cloud.on_demand(config) if plan.on_demand else config
-            self.controllers[name] = Controller(config, self.network, directory / name, self)
-        self.nodes = {name: SimNode(name, CPUS, self) for name in NODES}
-        self.clients = [Client(f"u{number}", self) for number in range(1, CLIENTS + 1)]
+            config = _controller_config(name, names, plan.seed, with_scripts=plan.programs and recorder is None)
+            config = cloud.with_cloud_nodes(config) if plan.on_demand else config
+            self.controllers[name] = SimController(config, self.network, directory / name, self)
+        self.nodes = {name: SimNode(name, NODE_CPUS, self) for name in NODES}
+        self.clients = [SimClient(f"u{number}", self) for number in range(1, CLIENT_COUNT + 1)]
 
-    def controller(self, name: str) -> Controller:
-        """The controller of that name."""
+    def get_controller(self, name: str) -> SimController:
+        """Return the controller with the given name."""
         return self.controllers[name]
 
-    def note(self, what: str) -> None:
-        """A line of the run's story."""
-        if len(self.trail) < 5000:
-            self.trail.append(f"{self.scheduler.now_s:9.3f} {what}")
+    def log_event(self, message: str) -> None:
+        """Append a timestamped line to the event log, unless the log is full."""
+        if len(self.event_log) < 5000:
+            self.event_log.append(f"{self.scheduler.now_s:9.3f} {message}")
 
     def run(self) -> None:
-        """The faults' time, then the time to recover, then the last checks."""
+        """Run the fault phase, the recovery phase and the final checks, stopping at the first violation."""
         if self.recorder is not None:
-            self.recorder.begin(self)
+            self.recorder.record_start(self)
         for controller in self.controllers.values():
             controller.clock.rate = 1 + self.scheduler.random.uniform(-1e-3, 1e-3)
             controller.start()
         for node in self.nodes.values():
-            node.is_switched_off = self.plan.on_demand
+            node.is_powered_down = self.plan.on_demand
             node.start()
         for fault in self.plan.faults:
-            self.scheduler.alarm(fault.at_s, partial(self._begin, fault))
+            self.scheduler.call_at(fault.at_s, partial(self._inject_fault, fault))
         for client in self.clients:
             self.scheduler.spawn(partial(client.run, self.plan.seconds), owner="clients")
-        for number in range(1, SRUNS + 1 if self.plan.steps else 1):
-            self.scheduler.spawn(partial(Srun(f"s{number}", self).run, self.plan.seconds), owner="clients")
-        self.scheduler.spawn(partial(Client("w1", self).look, self.plan.seconds), owner="clients")
-        self.scheduler.drive(lambda: self.watch.violations, self.plan.seconds - self.scheduler.now_s)
-        if self.watch.violations:
+        for number in range(1, SRUN_COUNT + 1 if self.plan.steps else 1):
+            self.scheduler.spawn(partial(SimSrun(f"s{number}", self).run, self.plan.seconds), owner="clients")
+        self.scheduler.spawn(partial(SimClient("w1", self).poll_nodes, self.plan.seconds), owner="clients")
+        self.scheduler.drive(lambda: self.checker.violations, self.plan.seconds - self.scheduler.now_s)
+        if self.checker.violations:
             return
         self._heal()
-        self.scheduler.drive(lambda: self.watch.violations, 15.0)
-        self.scheduler.spawn(self._finish, owner="clients")
-        deadline_s = self.scheduler.now_s + RECOVERY_S
-        while self.scheduler.now_s < deadline_s and not self.watch.violations and not self._is_quiet():
-            self.scheduler.drive(lambda: self.watch.violations, 1.0)
-        if not self.watch.violations:
-            self.watch.check_end()
-        if not self.watch.violations:
-            final = next(c.published.cluster for c in self.controllers.values() if c.is_up)
-            self.watch.violations.extend(linear.check(self.history, final))
+        self.scheduler.drive(lambda: self.checker.violations, 15.0)
+        self.scheduler.spawn(self._release_all_jobs, owner="clients")
+        deadline_s = self.scheduler.now_s + RECOVERY_TIMEOUT_S
+        while self.scheduler.now_s < deadline_s and not self.checker.violations and not self._is_quiescent():
+            self.scheduler.drive(lambda: self.checker.violations, 1.0)
+        if not self.checker.violations:
+            self.checker.check_final_state()
+        if not self.checker.violations:
+            final_state = next(c.published.cluster for c in self.controllers.values() if c.is_up)
+            self.checker.violations.extend(linear.check_history(self.history, final_state))
 
-    def _finish(self) -> None:
-        """The users give up what they held, so that every job can end."""
+    def _release_all_jobs(self) -> None:
+        """Release every job that the clients know of, so that held jobs can finish."""
         for job_id, name in list(self.known_jobs):
-            self.clients[0].change("release", job_id, name)
+            self.clients[0].change_job("release", job_id, name)
 
-    def _is_quiet(self) -> bool:
-        up = [c for c in self.controllers.values() if not c.damaged]
-        if any(not c.is_up or c.published.known_cluster is None for c in up):
+    def _is_quiescent(self) -> bool:
+        """Return whether the controllers have converged under a leader and only held jobs remain.
+
+        Recent requests must also have their responses, and cloud nodes must be powered down.
+        """
+        controllers = [c for c in self.controllers.values() if not c.start_error]
+        if any(not c.is_up or c.published.known_cluster is None for c in controllers):
             return False
-        if len({c.published.cluster_index for c in up}) != 1 or not any(c.published.in_charge for c in up):
+        if len({c.published.cluster_index for c in controllers}) != 1 or not any(
+            c.published.is_active_leader for c in controllers
+        ):
             return False
         if any(
             op.code is None and op.returned_s is None and op.invoked_s > self.scheduler.now_s - 15
             for op in self.history
         ):
             return False
-        cluster = up[0].published.cluster
-        if self.plan.on_demand and cloud.left_on(self, cluster):
+        cluster = controllers[0].published.cluster
+        if self.plan.on_demand and cloud.nodes_not_powered_down(self, cluster):
             return False
-        waits = [cluster.jobs[job_id] for job_id in cluster.pending]
-        return not cluster.active and all(job.priority == 0 for job in waits)
+        pending_jobs = [cluster.jobs[job_id] for job_id in cluster.pending]
+        return not cluster.active and all(job.priority == 0 for job in pending_jobs)
 
     def close(self) -> None:
-        """Let go of everything."""
-        self.scheduler.end("clients")
+        """Stop all clients, nodes and controllers."""
+        self.scheduler.kill_tasks("clients")
         for node in self.nodes.values():
             node.stop_daemon()
         for controller in self.controllers.values():
             controller.lose_power()
 
-    def _begin(self, fault: Fault) -> None:
-        self.note(f"FAULT {fault}")
-        action = partial(self.actions[fault.kind], self, fault)
+    def _inject_fault(self, fault: Fault) -> None:
+        self.log_event(f"FAULT {fault}")
+        action = partial(self.fault_injectors[fault.kind], self, fault)
         if fault.steps:
             self.scheduler.after_steps(fault.steps, action)
         else:
             action()
 
     def _heal(self) -> None:
-        self.note("the faults are over")
-        self.network.cut.clear()
-        self.network.loss = self.network.doubling = self.network.lateness = 0.0
+        """Remove all network and disk faults, and start the controllers and nodes that are down."""
+        self.log_event("the faults are over")
+        self.network.cut_links.clear()
+        self.network.loss_rate = self.network.duplication_rate = self.network.delay_rate = 0.0
         for controller in self.controllers.values():
             disk = controller.disk
             disk.slow_s, disk.full, disk.failing_syncs = 0.0, False, 0
@@ -234,11 +246,11 @@ class World:
             node.start()
 
 
-def _config(name: str, names: list[str], seed: int, *, programs: bool = False) -> Config:
-    """The configuration of one controller: what differs from the defaults is so that much happens in little time.
+def _controller_config(name: str, names: list[str], seed: int, *, with_scripts: bool = False) -> Config:
+    """Build one controller's configuration, tuned so that much happens in a short run.
 
-    Every other seed has leases. What `programs` around jobs do is no part of the specs that recorded runs are held
-    against.
+    Odd seeds enable leader leases. `with_scripts` enables the controller's prolog and epilog, which the TLA+
+    specifications for recorded runs do not model.
     """
     host = f"10.0.0.{names.index(name) + 1}"
     return Config(
@@ -246,12 +258,12 @@ def _config(name: str, names: list[str], seed: int, *, programs: bool = False) -
         controller_name=name,
         slurmctld_host=host,
         controllers=tuple(
-            ControllerAddress(f"10.0.0.{number}", 6817, other) for number, other in enumerate(names, start=1)
+            ControllerAddress(f"10.0.0.{number}", 6817, peer) for number, peer in enumerate(names, start=1)
         ),
-        raft_election_timeout=ELECTION_MS,
+        raft_election_timeout=ELECTION_TIMEOUT_MS,
         raft_heartbeat_interval=HEARTBEAT_MS,
         raft_clock_drift_bound=0.01 if seed % 2 else None,
-        raft_snapshot_interval=SNAPSHOT_EVERY,
+        raft_snapshot_interval=SNAPSHOT_INTERVAL,
         heartbeat_interval=10_000,
         heartbeat_timeout=30_000,
         scheduler_plugin="flurm_sched_fifo",
@@ -260,10 +272,15 @@ def _config(name: str, names: list[str], seed: int, *, programs: bool = False) -
         priority_type="priority/basic",
         nodes=tuple(
             NodeConfig(
-                name=each, cpus=CPUS, cores_per_socket=CPUS, real_memory_mib=4000, address=each, gres=f"gpu:{CPUS}"
+                name=node_name,
+                cpus=NODE_CPUS,
+                cores_per_socket=NODE_CPUS,
+                real_memory_mib=4000,
+                address=node_name,
+                gres=f"gpu:{NODE_CPUS}",
             )
-            for each in NODES
+            for node_name in NODES
         ),
         partitions=(PartitionConfig(name="debug", nodes=NODES, all_nodes=True, default=True),),
-        slurm=dict(PROGRAMS) if programs else {},
+        slurm=dict(SCRIPT_SETTINGS) if with_scripts else {},
     )

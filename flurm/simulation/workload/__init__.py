@@ -1,1 +1,4 @@
-"""A workload replayed against a configuration, to see what a policy does before the users do."""
+"""Replay of a historical workload, to evaluate a scheduling policy before it affects users.
+
+Start reading at `replay`. `traces` parses the input, and `metrics` summarizes the result.
+"""

@@ -1,4 +1,4 @@
-"""How well a workload was served."""
+"""Scheduling quality metrics: wait time, slowdown, utilisation and fairness."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from statistics import fmean
 from typing import NamedTuple
 
-SHORT_S = 10
-"""A job that is shorter counts as so long: else its slowdown would outweigh all others."""
+SLOWDOWN_MIN_RUN_S = 10
+"""Shorter run times are rounded up to this, so that very short jobs do not dominate the mean slowdown."""
 
 
-class Served(NamedTuple):
-    """A job that has run; all its time until the end that it did not run, it has waited."""
+class CompletedJob(NamedTuple):
+    """The size and timing of a job that ran to completion."""
 
     user: str
     cpus: int
@@ -22,42 +22,51 @@ class Served(NamedTuple):
 
     @property
     def wait_s(self) -> int:
-        """In the queue, or suspended."""
+        """The time that the job spent pending or suspended."""
         return self.end_s - self.submit_s - self.run_s
 
 
-def slowdown(jobs: list[Served]) -> float:
-    """The mean bounded slowdown: the time from submission to end over the time run."""
-    return fmean(max(1, (job.end_s - job.submit_s) / max(job.run_s, SHORT_S)) for job in jobs)
+def mean_slowdown(jobs: list[CompletedJob]) -> float:
+    """Return the mean bounded slowdown: the time from submission to end, divided by the run time."""
+    return fmean(max(1, (job.end_s - job.submit_s) / max(job.run_s, SLOWDOWN_MIN_RUN_S)) for job in jobs)
 
 
-def work(jobs: list[Served]) -> int:
-    """CPU seconds."""
+def total_cpu_seconds(jobs: list[CompletedJob]) -> int:
+    """Return the CPU seconds allocated to all the jobs."""
     return sum(job.cpus * job.run_s for job in jobs)
 
 
-def utilisation(jobs: list[Served], cpus: int) -> float:
-    """From the first submission to the last end."""
-    return work(jobs) / cpus / max(1, max(job.end_s for job in jobs) - min(job.submit_s for job in jobs))
+def utilisation(jobs: list[CompletedJob], cpus: int) -> float:
+    """Return the fraction of CPU capacity used between the first submission and the last job's end."""
+    return total_cpu_seconds(jobs) / cpus / max(1, max(job.end_s for job in jobs) - min(job.submit_s for job in jobs))
 
 
-def report(jobs: list[Served], cpus: int) -> Iterator[str]:
-    """For people. Fairness is Jain's index of the users' slowdowns: 1 where all are served alike."""
+def format_report(jobs: list[CompletedJob], cpus: int) -> Iterator[str]:
+    """Yield the lines of a report with overall metrics and the ten users with the most CPU time.
+
+    Fairness is Jain's index of the users' slowdowns. It is 1 if all users have the same slowdown.
+    """
     by_user = defaultdict(list)
     for job in jobs:
         by_user[job.user].append(job)
-    waits, slowdowns = sorted(job.wait_s for job in jobs), [slowdown(each) for each in by_user.values()]
-    median, most, longest = (_span(waits[(len(waits) - 1) * percent // 100]) for percent in (50, 95, 100))
-    yield f"waiting      {_span(fmean(waits))} on average, median {median}, 95th percentile {most}, maximum {longest}"
-    yield f"slowdown     {slowdown(jobs):.2f}"
+    waits, slowdowns = sorted(job.wait_s for job in jobs), [mean_slowdown(item) for item in by_user.values()]
+    median, p95, longest = (_format_duration(waits[(len(waits) - 1) * percent // 100]) for percent in (50, 95, 100))
+    yield (
+        f"waiting      {_format_duration(fmean(waits))} on average, median {median}, 95th percentile {p95}, "
+        f"maximum {longest}"
+    )
+    yield f"slowdown     {mean_slowdown(jobs):.2f}"
     yield f"utilisation  {100 * utilisation(jobs, cpus):.1f} % of {cpus} CPUs"
-    yield f"fairness     {fmean(slowdowns) ** 2 / fmean(each**2 for each in slowdowns):.2f}"
+    yield f"fairness     {fmean(slowdowns) ** 2 / fmean(item**2 for item in slowdowns):.2f}"
     yield f"\n{'USER':16}{'JOBS':>8}{'CPU TIME':>10}{'WAITING':>12}{'SLOWDOWN':>10}"
-    for user, his in sorted(by_user.items(), key=lambda each: -work(each[1]))[:10]:
-        part, waited = 100 * work(his) / max(1, work(jobs)), _span(fmean(job.wait_s for job in his))
-        yield f"{user:16}{len(his):8}{part:8.1f} %{waited:>12}{slowdown(his):10.2f}"
+    for user, user_jobs in sorted(by_user.items(), key=lambda item: -total_cpu_seconds(item[1]))[:10]:
+        cpu_percent, mean_wait = (
+            100 * total_cpu_seconds(user_jobs) / max(1, total_cpu_seconds(jobs)),
+            _format_duration(fmean(job.wait_s for job in user_jobs)),
+        )
+        yield f"{user:16}{len(user_jobs):8}{cpu_percent:8.1f} %{mean_wait:>12}{mean_slowdown(user_jobs):10.2f}"
 
 
-def _span(seconds: float) -> str:
-    whole = round(seconds)
-    return f"{whole // 3600}:{whole // 60 % 60:02}:{whole % 60:02}"
+def _format_duration(seconds: float) -> str:
+    total_s = round(seconds)
+    return f"{total_s // 3600}:{total_s // 60 % 60:02}:{total_s % 60:02}"

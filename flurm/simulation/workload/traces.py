@@ -1,4 +1,4 @@
-"""Jobs of the past, from a file in the Standard Workload Format or from what sacct has printed; also gzipped."""
+"""Parser for job traces in the Standard Workload Format (SWF) or sacct output, optionally gzipped."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 
-SACCT = "sacct -aXP -S DATE -o jobid,user,account,partition,submit,elapsed,timelimit,ncpus,nnodes"
-_SPAN = re.compile(r"(?:(\d+)-)?(?:(\d+):)?(\d+):(\d+)")
-_MOST = 1 << 32
+SACCT_COMMAND = "sacct -aXP -S DATE -o jobid,user,account,partition,submit,elapsed,timelimit,ncpus,nnodes"
+_DURATION_PATTERN = re.compile(r"(?:(\d+)-)?(?:(\d+):)?(\d+):(\d+)")
+_VALUE_LIMIT = 1 << 32
 
 
-class Past(NamedTuple):
-    """One job; 0 or nothing where the file does not say."""
+class TraceJob(NamedTuple):
+    """One job of a workload trace. Fields that the file lacks are 0 or empty."""
 
     submit_s: int
     run_s: int
@@ -32,108 +32,129 @@ class Past(NamedTuple):
     nodes: int = 0
 
 
-class NoTrace(Exception):
-    """The text says which line is wrong, and how."""
+class InvalidTraceError(Exception):
+    """A workload trace cannot be used. The message gives the reason and the offending line, if any."""
 
 
-def read(path: Path) -> tuple[list[Past], int]:
-    """The jobs that have run, and how many have not. Raises NoTrace, OSError."""
-    lines = [(n, line) for n, line in enumerate(_text(path).splitlines(), 1) if line.strip(" \t|,")[:1] not in ";#\x1a"]
-    parse: Callable[[str], Past | None] = _of_swf
+def read_trace(path: Path) -> tuple[list[TraceJob], int]:
+    """Read a trace, and return the jobs that ran and the number of jobs that did not.
+
+    Raises `InvalidTraceError` or `OSError`.
+    """
+    lines = [
+        (n, line) for n, line in enumerate(_read_text(path).splitlines(), 1) if line.strip(" \t|,")[:1] not in ";#\x1a"
+    ]
+    parse: Callable[[str], TraceJob | None] = _parse_swf_line
     if lines and not lines[0][1].strip()[0].isdigit():
-        parse, lines = _for_sacct(lines)
-    every = list(_parsed(lines, parse))
-    ran = [each for each in every if each.run_s > 0 and each.cpus > 0 and each.submit_s >= 0]
-    if lines and not every:
-        raise NoTrace("the trace contains no jobs, only steps (ids with a dot, such as 7.0)")
-    if not ran:
-        raise NoTrace("the trace contains no job that has run")
-    return ran, len(every) - len(ran)
+        parse, lines = _make_sacct_parser(lines)
+    jobs = list(_parse_lines(lines, parse))
+    executed = [job for job in jobs if job.run_s > 0 and job.cpus > 0 and job.submit_s >= 0]
+    if lines and not jobs:
+        raise InvalidTraceError("the trace contains no jobs, only steps (ids with a dot, such as 7.0)")
+    if not executed:
+        raise InvalidTraceError("the trace contains no job that has run")
+    return executed, len(jobs) - len(executed)
 
 
-def _text(path: Path) -> str:
+def _read_text(path: Path) -> str:
+    """Read a UTF-8 or UTF-16 file, decompressing it if it is gzipped."""
     data = path.read_bytes()
     try:
         data = gzip.decompress(data) if data.startswith(b"\x1f\x8b") else data
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-        raise NoTrace(f"cannot decompress the trace: {error}") from error
+        raise InvalidTraceError(f"cannot decompress the trace: {error}") from error
     return data.decode(
         "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig", "replace"
     )
 
 
-def _parsed(lines: list[tuple[int, str]], parse: Callable[[str], Past | None]) -> Iterator[Past]:
+def _parse_lines(lines: list[tuple[int, str]], parse: Callable[[str], TraceJob | None]) -> Iterator[TraceJob]:
+    """Yield the jobs in the numbered lines, raising `InvalidTraceError` at the first invalid line."""
     for number, line in lines:
         try:
             if (job := parse(line)) is None:
                 continue
-            if max(*job[:4], job.nodes) >= _MOST:
+            if max(*job[:4], job.nodes) >= _VALUE_LIMIT:
                 raise ValueError("a number is too large in the workload trace")
         except (ValueError, OverflowError, csv.Error) as error:
-            raise NoTrace(f"line {number}: {error}") from error
+            raise InvalidTraceError(f"line {number}: {error}") from error
         yield job
 
 
-def _of_swf(line: str) -> Past:
-    words = line.partition(";")[0].split()
-    if len(words) < 18:
-        raise ValueError(f"expected the 18 numbers of the Standard Workload Format, or the output of `{SACCT}`")
-    submit_s, run_s, given, asked, limit_s = (round(float(words[place])) for place in (1, 3, 4, 7, 8))
-    user, group = (f"{kind}{word}" if word != "-1" else "" for kind, word in zip("ug", words[11:13], strict=True))
-    return Past(submit_s, run_s, asked if asked > 0 else given, max(0, limit_s), user, group)
+def _parse_swf_line(line: str) -> TraceJob:
+    fields = line.partition(";")[0].split()
+    if len(fields) < 18:
+        raise ValueError(f"expected the 18 numbers of the Standard Workload Format, or the output of `{SACCT_COMMAND}`")
+    submit_s, run_s, allocated, requested, limit_s = (round(float(fields[index])) for index in (1, 3, 4, 7, 8))
+    user, group = (f"{kind}{value}" if value != "-1" else "" for kind, value in zip("ug", fields[11:13], strict=True))
+    return TraceJob(submit_s, run_s, requested if requested > 0 else allocated, max(0, limit_s), user, group)
 
 
-def _for_sacct(lines: list[tuple[int, str]]) -> tuple[Callable[[str], Past | None], list[tuple[int, str]]]:
-    """How rows are read, by the heading: with a delimiter, or in the columns that a line of dashes marks."""
-    heading, rule = lines[0][1], lines[1][1] if len(lines) > 1 else ""
-    spans = [each.span() for each in re.finditer("-+", rule)] if not rule.strip("- ") else []
-    delimiter = max("|\t,;", key=heading.count)
+def _make_sacct_parser(lines: list[tuple[int, str]]) -> tuple[Callable[[str], TraceJob | None], list[tuple[int, str]]]:
+    """Return a row parser for sacct output, and the lines after the header.
 
-    def cells(line: str) -> list[str]:
-        found = [line[a:b] for a, b in spans] if spans else next(csv.reader([line], delimiter=delimiter))
-        return [each.strip() for each in found]
+    Rows are split at the header's delimiter, or into the fixed columns that a line of dashes marks.
+    """
+    header, underline = lines[0][1], lines[1][1] if len(lines) > 1 else ""
+    spans = [item.span() for item in re.finditer("-+", underline)] if not underline.strip("- ") else []
+    delimiter = max("|\t,;", key=header.count)
 
-    names = [each.lower() for each in cells(heading[:10_000])]
-    for needed in ("submit", "elapsed elapsedraw", "ncpus alloccpus reqcpus"):
-        if set(names).isdisjoint(needed.split()):
-            raise NoTrace(
-                f"line {lines[0][0]}: there is no column {needed.split()[0]}; `{SACCT}` prints all required columns"
+    def split_row(line: str) -> list[str]:
+        cells = [line[a:b] for a, b in spans] if spans else next(csv.reader([line], delimiter=delimiter))
+        return [cell.strip() for cell in cells]
+
+    columns = [item.lower() for item in split_row(header[:10_000])]
+    for alternatives in ("submit", "elapsed elapsedraw", "ncpus alloccpus reqcpus"):
+        if set(columns).isdisjoint(alternatives.split()):
+            raise InvalidTraceError(
+                f"line {lines[0][0]}: there is no column {alternatives.split()[0]}; `{SACCT_COMMAND}` "
+                "prints all required columns"
             )
 
-    def parse(line: str) -> Past | None:
-        if len(row := cells(line)) != len(names):
-            raise ValueError(f"expected {len(names)} columns, found {len(row)}")
-        return None if line in (heading, rule * bool(spans)) else _of_sacct(dict(zip(names, row, strict=True)))
+    def parse_row(line: str) -> TraceJob | None:
+        """Parse one line of sacct output. Return None for a header, a line of dashes or a step."""
+        if len(row := split_row(line)) != len(columns):
+            raise ValueError(f"expected {len(columns)} columns, found {len(row)}")
+        return (
+            None
+            if line in (header, underline * bool(spans))
+            else _parse_sacct_row(dict(zip(columns, row, strict=True)))
+        )
 
-    return parse, lines[1:]
+    return parse_row, lines[1:]
 
 
-def _of_sacct(row: dict[str, str]) -> Past | None:
-    def first(*names: str) -> str:
+def _parse_sacct_row(row: dict[str, str]) -> TraceJob | None:
+    """Convert an sacct row to a job, or return None if the row is a step."""
+
+    def get_column(*names: str) -> str:
+        """Return the value of the first of these columns that exists, or ""."""
         return next((row[name] for name in names if name in row), "")
 
-    if "." in first("jobid", "jobidraw"):
+    if "." in get_column("jobid", "jobidraw"):
         return None
-    when, minutes, limit = row["submit"], first("timelimitraw"), first("timelimit")
-    if not re.match(r"\d+$|\d{4}-", when):
-        raise ValueError(f"expected a submit time such as 2026-03-01T10:00:00, found {when!r}")
-    return Past(
-        int(when) if when.isdecimal() else int(datetime.fromisoformat(when).replace(tzinfo=UTC).timestamp()),
-        _seconds(first("elapsedraw", "elapsed")),
-        _count(first("ncpus", "alloccpus", "reqcpus")),
-        60 * int(minutes) if minutes.isdecimal() else _seconds(limit) if limit[:1].isdigit() else 0,
-        lowered(first("user", "uid")),
-        lowered(first("account")),
-        first("partition"),
-        _count(first("nnodes", "allocnodes") or "0"),
+    submit, minutes, limit = row["submit"], get_column("timelimitraw"), get_column("timelimit")
+    if not re.match(r"\d+$|\d{4}-", submit):
+        raise ValueError(f"expected a submit time such as 2026-03-01T10:00:00, found {submit!r}")
+    return TraceJob(
+        int(submit) if submit.isdecimal() else int(datetime.fromisoformat(submit).replace(tzinfo=UTC).timestamp()),
+        _parse_duration_s(get_column("elapsedraw", "elapsed")),
+        _parse_count(get_column("ncpus", "alloccpus", "reqcpus")),
+        60 * int(minutes) if minutes.isdecimal() else _parse_duration_s(limit) if limit[:1].isdigit() else 0,
+        ascii_lower(get_column("user", "uid")),
+        ascii_lower(get_column("account")),
+        get_column("partition"),
+        _parse_count(get_column("nnodes", "allocnodes") or "0"),
     )
 
 
-def _count(text: str) -> int:
+def _parse_count(text: str) -> int:
+    """Parse an sacct count, in which the suffix K means 1024."""
     return round(float(text[:-1]) * 1024 if text.endswith("K") else float(text))
 
 
-def _seconds(text: str) -> int:
-    if (found := _SPAN.fullmatch(text)) is None:
+def _parse_duration_s(text: str) -> int:
+    """Parse `[days-][hours:]minutes:seconds` or a plain number of seconds."""
+    if (match := _DURATION_PATTERN.fullmatch(text)) is None:
         return int(text)
-    return sum(int(part or 0) * unit for part, unit in zip(found.groups(), (86400, 3600, 60, 1), strict=True))
+    return sum(int(part or 0) * unit for part, unit in zip(match.groups(), (86400, 3600, 60, 1), strict=True))

@@ -1,19 +1,19 @@
-"""The pages that people look at in a browser (docs/user-guide/web-ui.md).
+"""The pages of the web UI (docs/user-guide/web-ui.md). Start reading at `handlers.py`.
 
-A page is a module and a template of the same name, listed in `flurm.web.page`. Its `view(visit)` gives the template its
-values, and waits for nothing; where something has to be asked for first, its `gather(visit)` does that. The same page
-is sent as a document and, to the little script in `static/`, as a stream of its parts whenever they change (`live`).
+A page is a module and a template of the same name, listed in `flurm.web.routes`. Its `view(page)` returns the
+template's values without blocking. An optional `gather(page)` coroutine first fetches remote data. A page is sent as a
+document, and then as a stream of changed blocks to the script in `static/`.
 
-    site, visit         what all visitors share; one request: who it is, and what he sees
-    answers, live       from a request to a document, a stream, or what a form comes to
-    drawing, words      templates and static files; how values are written
-    drawer              whose page is made next, and when
-    sessions            the cookie, the local user, and from where a form may come
-    kinds, queue        jobs that are alike; choosing among many
-    rows, past          what is told of one; those that only the accounts know
-    probes, meter       output and usage, from the nodes; `charts` draws the latter
-    foresight           what the timetable is made of
+    site, request           state shared by all users; one request and its user
+    handlers, live          responses for pages, files and forms; live updates
+    render, filters         templates and static files; value formatting
+    render_queue            fair, CPU-limited scheduling of rendering
+    sessions                login cookies, local users and the same-origin check
+    job_groups, queue       grouping, filtering and sorting of jobs
+    rows, purged_jobs       display values of a job; jobs from accounting
+    probes, usage_sampler   output and usage from nodes; `charts` plots the usage
+    forecast                data for the schedule page
 
-No right is decided here. What somebody sees, `flurm.web.viewer` asks of the functions that answer Slurm's commands;
-what he does is a request in his name (`flurm.web.asking`).
+Permissions come from the RPC layer: `flurm.web.viewer` filters what a user sees, and `flurm.web.auth` sends each action
+as an RPC from that user.
 """

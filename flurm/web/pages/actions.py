@@ -1,4 +1,4 @@
-"""Cancel, hold, release and requeue: the requests that scancel and scontrol make, in the visitor's name."""
+"""The cancel, hold, release and requeue actions, sent as the user with the RPCs of scancel and scontrol."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from collections.abc import Callable, Iterator
 import msgspec
 from starlette.responses import RedirectResponse, Response
 
-from flurm.client.scontrol.update import empty_job_change
+from flurm.client.scontrol.update import empty_job_update
 from flurm.core.records.cluster import Cluster
-from flurm.web.asking import Asker, TurnedDown
+from flurm.web.asking import HttpUser, PersistentRpcError
 from flurm.web.pages.answers import Form
-from flurm.web.pages.visit import Trouble, Visit, local_path
+from flurm.web.pages.visit import PageError, PageRequest, safe_redirect_path
 from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import errno_text
 from protocol.errors import EncodeError
-from protocol.job_ids import JOB_ID
+from protocol.job_ids import JOB_ID_PATTERN
 from protocol.messages import JobArrayErrors, KillStep, RequeueJob, StepId
 from protocol.schema import Record
 
-__all__ = ["ACTIONS", "carry_out"]
+__all__ = ["ACTIONS", "apply_action"]
 
 _NO_STEP = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
 ACTIONS: dict[str, tuple[MessageType, Callable[[str], Record]]] = {
@@ -29,44 +29,51 @@ ACTIONS: dict[str, tuple[MessageType, Callable[[str], Record]]] = {
         MessageType.REQUEST_KILL_JOB,
         lambda job: KillStep(step_id=_NO_STEP, sjob_id=job, signal=signal.SIGKILL),
     ),
-    "hold": (MessageType.REQUEST_UPDATE_JOB, lambda job: _with_priority(job, 0)),
-    "release": (MessageType.REQUEST_UPDATE_JOB, lambda job: _with_priority(job, INFINITE)),
+    "hold": (MessageType.REQUEST_UPDATE_JOB, lambda job: _priority_update(job, 0)),
+    "release": (MessageType.REQUEST_UPDATE_JOB, lambda job: _priority_update(job, INFINITE)),
     "requeue": (MessageType.REQUEST_JOB_REQUEUE, lambda job: RequeueJob(job_id=NO_VAL, job_id_str=job, flags=0)),
 }
 
 
-async def carry_out(visit: Visit, form: Form) -> Response:
-    """Do `action` with each `job`, and go `back`. Raises Trouble with what was refused."""
-    asker, action, jobs = visit.user(), form.get("action", ""), form.getlist("job")
+async def apply_action(page: PageRequest, form: Form) -> Response:
+    """Apply the form's `action` to each `job` and redirect to `back`. Raises PageError for failures."""
+    user, action, jobs = page.require_user(), form.get("action", ""), form.getlist("job")
     if action not in ACTIONS or not jobs:
-        raise Trouble(400, "No jobs were changed", f"Select at least one job and an action: {', '.join(ACTIONS)}.")
-    jobs = _without_parts(visit.context.cluster, jobs)
-    await asker.throttle("web UI action")
-    refused = await asker.in_turn(lambda: [list(_refusals(asker, action, job)) for job in jobs])
-    if lines := [line for of_one in refused for line in of_one]:
-        others = ["The action succeeded for the other selected jobs."] if not all(refused) else []
-        raise Trouble(409, f"Could not {action} these jobs", *lines, *others)
-    return RedirectResponse(local_path(form.get("back")), 303)
+        raise PageError(400, "No jobs were changed", f"Select at least one job and an action: {', '.join(ACTIONS)}.")
+    jobs = _omit_implied_components(page.context.cluster, jobs)
+    await user.throttle("web UI action")
+    errors = await user.run_in_thread(lambda: [list(_send_action(user, action, job)) for job in jobs])
+    if lines := [line for job_errors in errors for line in job_errors]:
+        others = ["The action succeeded for the other selected jobs."] if not all(errors) else []
+        raise PageError(409, f"Could not {action} these jobs", *lines, *others)
+    return RedirectResponse(safe_redirect_path(form.get("back")), 303)
 
 
-def _without_parts(cluster: Cluster, names: list[str]) -> list[str]:
-    """What is done with the first part of a heterogeneous job is done with the others, too."""
-    known = (cluster.jobs.get(int(name)) for name in names if re.fullmatch(JOB_ID, name))
-    others = {str(part) for job in known if job and job.parts[:1] == (job.id,) for part in job.parts[1:]}
-    return [name for name in names if name not in others]
+def _omit_implied_components(cluster: Cluster, names: list[str]) -> list[str]:
+    """Remove heterogeneous job components whose first component is listed, since it acts on them all."""
+    jobs = (cluster.jobs.get(int(name)) for name in names if re.fullmatch(JOB_ID_PATTERN, name))
+    implied = {
+        str(component)
+        for job in jobs
+        if job and job.het_components[:1] == (job.id,)
+        for component in job.het_components[1:]
+    }
+    return [name for name in names if name not in implied]
 
 
-def _refusals(asker: Asker, action: str, job: str) -> Iterator[str]:
+def _send_action(user: HttpUser, action: str, job: str) -> Iterator[str]:
+    """Send the action's RPC for one job, and yield a message for each error."""
     msg_type, request = ACTIONS[action]
     try:
-        answer = asker.ask(msg_type, request(job))
-    except (TurnedDown, EncodeError) as refusal:
-        yield f"Job {job[:80]}: {refusal}."
+        response = user.ask(msg_type, request(job))
+    except (PersistentRpcError, EncodeError) as error:
+        yield f"Job {job[:80]}: {error}."
         return
-    for each in answer.job_array if isinstance(answer, JobArrayErrors) else ():
-        if each.error_code:
-            yield f"Job {each.job_array_id}: {each.err_msg or errno_text(each.error_code)}."
+    for result in response.job_array if isinstance(response, JobArrayErrors) else ():
+        if result.error_code:
+            yield f"Job {result.job_array_id}: {result.err_msg or errno_text(result.error_code)}."
 
 
-def _with_priority(job: str, priority: int) -> Record:
-    return msgspec.structs.replace(empty_job_change(job), priority=priority, alloc_sid=0)
+def _priority_update(job: str, priority: int) -> Record:
+    """Build a job update request that sets only the priority."""
+    return msgspec.structs.replace(empty_job_update(job), priority=priority, alloc_sid=0)

@@ -1,4 +1,4 @@
-"""From a request to its answer: a page, its stream, a file, or what a form comes to. What goes wrong is a page too."""
+"""Request handlers for the web UI's pages, event streams, files and forms. Errors are rendered as pages."""
 
 from __future__ import annotations
 
@@ -11,83 +11,85 @@ from starlette.datastructures import ImmutableMultiDict
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from flurm.otp.specs import resolve
-from flurm.web.asking import Asker, TurnedDown
+from flurm.otp.specs import resolve_start
+from flurm.web.asking import HttpUser, PersistentRpcError
 from flurm.web.pages import drawing, live, sessions
 from flurm.web.pages.site import Site
-from flurm.web.pages.visit import Trouble, Visit
+from flurm.web.pages.visit import PageError, PageRequest
 
-__all__ = ["Form", "file", "form", "page"]
+__all__ = ["Form", "handle_form", "serve_file", "serve_page"]
 
 Form = ImmutableMultiDict[str, str]
-LARGEST_FORM, LARGEST_LOGIN = 4 << 20, 32 << 10
-MOST_FIELDS = 1000
-FORM_PATIENCE_S = 60
+MAX_FORM_BYTES, MAX_LOGIN_BYTES = 4 << 20, 32 << 10
+MAX_FIELDS = 1000
+FORM_TIMEOUT_S = 60
 
 
-async def page(site: Site, request: Request, name: str) -> Response:
-    """A page; to who asks for events, its parts whenever they change."""
+async def serve_page(site: Site, request: Request, name: str) -> Response:
+    """Serve the page `name` as HTML, or as a stream of updates if the client requests events."""
 
-    async def shown(visit: Visit) -> Response:
+    async def render_or_stream(page: PageRequest) -> Response:
         if request.method == "GET" and request.headers.get("accept") == live.MEDIA_TYPE:
-            return live.Stream(visit, name)
-        await drawing.gather(visit, name)
-        return await visit.work(lambda: drawing.document(visit, name, drawing.values_of(visit, name)))
+            return live.PageEventStream(page, name)
+        await drawing.gather(page, name)
+        return await page.compute(lambda: drawing.render_page(page, name, drawing.view_values(page, name)))
 
-    return await _answer(site, request, shown)
-
-
-async def file(site: Site, request: Request, target: str) -> Response:
-    """What a function gives that is no page."""
-    return await _answer(site, request, resolve(f"flurm.web.pages.{target}"))
+    return await _respond(site, request, render_or_stream)
 
 
-async def form(site: Site, request: Request, target: str) -> Response:
-    """What a function makes of a form that one of the pages has sent."""
-
-    async def taken(visit: Visit) -> Response:
-        if not sessions.comes_from_a_page(request):
-            raise Trouble(403, "Form rejected because it was sent from another site", "Nothing was changed.")
-        given = await _read(request, LARGEST_FORM if visit.asker else LARGEST_LOGIN)
-        return await resolve(f"flurm.web.pages.{target}")(visit, given)
-
-    return await _answer(site, request, taken)
+async def serve_file(site: Site, request: Request, target: str) -> Response:
+    """Serve a static file or download through the handler `target`, given as "module:function"."""
+    return await _respond(site, request, resolve_start(f"flurm.web.pages.{target}"))
 
 
-async def _answer(site: Site, request: Request, make: Callable[[Visit], Awaitable[Response]]) -> Response:
-    visit = await anyio.to_thread.run_sync(_visit, site, request)
+async def handle_form(site: Site, request: Request, target: str) -> Response:
+    """Check a posted form's origin and pass the form to the handler `target`."""
+
+    async def check_and_dispatch(page: PageRequest) -> Response:
+        if not sessions.is_same_origin(request):
+            raise PageError(403, "Form rejected because it was sent from another site", "Nothing was changed.")
+        fields = await _read_form(request, MAX_FORM_BYTES if page.user else MAX_LOGIN_BYTES)
+        return await resolve_start(f"flurm.web.pages.{target}")(page, fields)
+
+    return await _respond(site, request, check_and_dispatch)
+
+
+async def _respond(site: Site, request: Request, handler: Callable[[PageRequest], Awaitable[Response]]) -> Response:
+    """Identify the user and call `handler`, rendering an error page if it fails."""
+    page = await anyio.to_thread.run_sync(_build_page_request, site, request)
     try:
-        if site.system.env.published.is_diverged and site.shown_to is None:
-            raise Trouble(
+        if site.system.env.published.is_diverged and site.fixed_uid is None:
+            raise PageError(
                 503,
                 "This controller's state is being repaired",
                 "Use another controller until the repair has finished.",
             )
-        return await make(visit)
-    except TurnedDown as refusal:
-        trouble = Trouble(503, "The controller is temporarily unavailable", str(refusal))
-    except Trouble as found:
-        trouble = found
-    return await visit.work(lambda: drawing.document(visit, "trouble", {"trouble": trouble}, trouble.status))
+        return await handler(page)
+    except PersistentRpcError as refusal:
+        page_error = PageError(503, "The controller is temporarily unavailable", str(refusal))
+    except PageError as error:
+        page_error = error
+    return await page.compute(lambda: drawing.render_page(page, "trouble", {"trouble": page_error}, page_error.status))
 
 
-def _visit(site: Site, request: Request) -> Visit:
-    if site.shown_to is not None:
-        return Visit(site, request)
-    token = sessions.token_of(site.system, request)
-    return Visit(site, request, Asker.known(site.system, request, token), token)
+def _build_page_request(site: Site, request: Request) -> PageRequest:
+    if site.fixed_uid is not None:
+        return PageRequest(site, request)
+    token = sessions.read_session_token(site.system, request)
+    return PageRequest(site, request, HttpUser.try_authenticate(site.system, request, token), token)
 
 
-async def _read(request: Request, largest: int) -> Form:
+async def _read_form(request: Request, max_bytes: int) -> Form:
+    """Read a URL-encoded form. Raises PageError if it is too large, too slow or malformed."""
     body = bytearray()
     try:
-        with anyio.fail_after(FORM_PATIENCE_S):
-            async for piece in request.stream():
-                body += piece
-                if len(body) > largest:
-                    raise Trouble(
-                        413, "The submitted form is too large", f"The maximum form size is {largest >> 10} KiB."
+        with anyio.fail_after(FORM_TIMEOUT_S):
+            async for chunk in request.stream():
+                body += chunk
+                if len(body) > max_bytes:
+                    raise PageError(
+                        413, "The submitted form is too large", f"The maximum form size is {max_bytes >> 10} KiB."
                     )
-        return ImmutableMultiDict(parse_qsl(body.decode(), max_num_fields=MOST_FIELDS, errors="strict"))
+        return ImmutableMultiDict(parse_qsl(body.decode(), max_num_fields=MAX_FIELDS, errors="strict"))
     except (TimeoutError, ClientDisconnect, ValueError):
-        raise Trouble(400, "The submitted form is malformed", "Nothing was changed.") from None
+        raise PageError(400, "The submitted form is malformed", "Nothing was changed.") from None

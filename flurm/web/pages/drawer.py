@@ -1,6 +1,7 @@
-"""Pages are made by the interpreter that also runs the cluster: one at a time, users in turn, and with rests between.
+"""Fair, CPU-limited scheduling of page rendering.
 
-All strangers count as one user, so however many they are, who has logged in waits for one page of theirs.
+Pages are rendered in the interpreter that also runs the cluster, so they run one at a time, alternate between users and
+are throttled. All anonymous users count as one, so together they delay a logged-in user by only one page.
 """
 
 from __future__ import annotations
@@ -13,38 +14,41 @@ from weakref import WeakValueDictionary
 import anyio
 import anyio.to_thread
 
-__all__ = ["Drawer"]
+__all__ = ["RenderQueue"]
 
-SHARE = 1 / 3
-"""Of a processor, in the long run."""
+MAX_CPU_SHARE = 1 / 3
+"""The long-term fraction of one CPU that rendering may use."""
 BURST_S = 5.0
-"""So much processor time is given without a rest, after a quiet while."""
+"""The CPU time available without throttling after an idle period."""
 
 _T = TypeVar("_T")
 
 
-class Drawer:
-    """For the coroutines of one event loop."""
+class RenderQueue:
+    """A queue that renders one page at a time within a CPU budget. Use it from one event loop."""
 
     def __init__(self) -> None:
         self._thread = anyio.CapacityLimiter(1)
-        self._desk = anyio.Lock()
-        self._turns: WeakValueDictionary[int, anyio.Lock] = WeakValueDictionary()
-        self._rested_s = float("-inf")
+        self._render_lock = anyio.Lock()
+        self._user_locks: WeakValueDictionary[int, anyio.Lock] = WeakValueDictionary()
+        self._next_start_s = float("-inf")
 
-    async def do(self, uid: int, make: Callable[[], _T]) -> tuple[_T, float]:
-        """What a function gives that computes and does not wait, and the processor time that it took."""
+    async def run(self, uid: int, compute: Callable[[], _T]) -> tuple[_T, float]:
+        """Run a non-blocking function in the user's turn, and return (result, CPU seconds used)."""
         cost_s = 0.0
 
-        def timed() -> _T:
+        def run_and_charge() -> _T:
+            """Call the function and charge its CPU time to the rendering budget."""
             nonlocal cost_s
-            began_s = time.thread_time()
+            started_s = time.thread_time()
             try:
-                return make()
+                return compute()
             finally:
-                cost_s = time.thread_time() - began_s
-                self._rested_s = max(self._rested_s, time.monotonic() - BURST_S / SHARE) + cost_s / SHARE
+                cost_s = time.thread_time() - started_s
+                self._next_start_s = (
+                    max(self._next_start_s, time.monotonic() - BURST_S / MAX_CPU_SHARE) + cost_s / MAX_CPU_SHARE
+                )
 
-        async with self._turns.setdefault(uid, anyio.Lock()), self._desk:
-            await anyio.sleep(max(0.0, self._rested_s - time.monotonic()))
-            return await anyio.to_thread.run_sync(timed, limiter=self._thread), cost_s
+        async with self._user_locks.setdefault(uid, anyio.Lock()), self._render_lock:
+            await anyio.sleep(max(0.0, self._next_start_s - time.monotonic()))
+            return await anyio.to_thread.run_sync(run_and_charge, limiter=self._thread), cost_s

@@ -1,4 +1,4 @@
-"""Templates become pages. Every value in them is escaped, and has no character that acts on the text around it."""
+"""Template rendering and static files. All values are HTML-escaped and have control characters replaced."""
 
 from __future__ import annotations
 
@@ -14,108 +14,118 @@ from markupsafe import Markup, escape
 from starlette.responses import HTMLResponse, Response
 
 from flurm import web
-from flurm.console.visible import visible
+from flurm.console.visible import sanitize_text
 from flurm.web.pages import words
-from flurm.web.pages.visit import Trouble, Visit
+from flurm.web.pages.visit import PageError, PageRequest
 
-__all__ = ["document", "gather", "is_restless", "parts", "static_file", "user_of", "values_of"]
+__all__ = [
+    "gather",
+    "login_name",
+    "render_blocks",
+    "render_page",
+    "should_always_refresh",
+    "static_file",
+    "view_values",
+]
 
-PARTS = ("title", "health", "main", "output", "more")
-"""Blocks of the templates that are kept current, each within the element of that id."""
+LIVE_BLOCKS = ("title", "health", "main", "output", "more")
+"""The template blocks that are updated live, each in the element with the same ID."""
 MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 
 
-async def gather(visit: Visit, name: str) -> None:
-    """Have a page ask for what it needs of others. Raises Trouble."""
-    if (asks := getattr(_module(name), "gather", None)) is not None:
-        await asks(visit)
+async def gather(page: PageRequest, name: str) -> None:
+    """Run the page module's `gather` hook, if any, to fetch remote data. Raises PageError."""
+    if (hook := getattr(_page_module(name), "gather", None)) is not None:
+        await hook(page)
 
 
-def values_of(visit: Visit, name: str) -> dict[str, Any]:
-    """What a page's template is given. Raises Trouble."""
-    return _module(name).view(visit)
+def view_values(page: PageRequest, name: str) -> dict[str, Any]:
+    """Return the template values from the page module's `view` function. Raises PageError."""
+    return _page_module(name).view(page)
 
 
-def is_restless(name: str) -> bool:
-    """Whether a page changes though the cluster does not."""
-    return getattr(_module(name), "IS_RESTLESS", False)
+def should_always_refresh(name: str) -> bool:
+    """Return whether a page can change while the cluster state stays the same."""
+    return getattr(_page_module(name), "ALWAYS_REFRESH", False)
 
 
-def document(visit: Visit, name: str, values: dict[str, Any], status: int = 200) -> Response:
-    """A whole page."""
-    text = _templates(_folder()).get_template(f"{name}.html").render(_common(visit, name) | values)
+def render_page(page: PageRequest, name: str, values: dict[str, Any], status: int = 200) -> Response:
+    """Render the template `name` as a complete HTML response."""
+    text = _jinja_environment(_web_directory()).get_template(f"{name}.html").render(_common_values(page, name) | values)
     return HTMLResponse(text.encode(errors="replace"), status)
 
 
-def parts(visit: Visit, name: str) -> dict[str, str]:
-    """The HTML of a page's parts, by their ids. Raises Trouble."""
-    templates, values = _templates(_folder()), _common(visit, name) | values_of(visit, name)
+def render_blocks(page: PageRequest, name: str) -> dict[str, str]:
+    """Return the HTML of a page's live blocks, keyed by element ID. Raises PageError."""
+    templates, values = _jinja_environment(_web_directory()), _common_values(page, name) | view_values(page, name)
     template = templates.get_template(f"{name}.html")
     blocks, context = templates.get_template("base.html").blocks | template.blocks, template.new_context(values)
-    return {part: "".join(blocks[part](context)) for part in PARTS}
+    return {block: "".join(blocks[block](context)) for block in LIVE_BLOCKS}
 
 
-def user_of(visit: Visit) -> str:
-    """Whose login a page was drawn for."""
-    return visit.asker.name if visit.asker else ""
+def login_name(page: PageRequest) -> str:
+    """Return the name of the logged-in user, or "" for an anonymous request."""
+    return page.user.name if page.user else ""
 
 
-async def static_file(visit: Visit) -> Response:
-    """Style, script and icon. Pages name them with their digest, so browsers may keep them."""
-    name = visit.request.path_params["name"]
-    if (content := _static(_folder()).get(name)) is None:
-        raise Trouble(404, "File not found")
-    kept = {"Cache-Control": "max-age=31536000, immutable"} if visit.query.get("v") == _digest(content) else {}
-    return Response(content, media_type=MEDIA_TYPES[Path(name).suffix], headers=kept)
+async def static_file(page: PageRequest) -> Response:
+    """Serve a stylesheet, script or icon. Browsers may cache it if the URL has its current digest."""
+    name = page.request.path_params["name"]
+    if (content := _load_static_files(_web_directory()).get(name)) is None:
+        raise PageError(404, "File not found")
+    cache_headers = {"Cache-Control": "max-age=31536000, immutable"} if page.query.get("v") == _digest(content) else {}
+    return Response(content, media_type=MEDIA_TYPES[Path(name).suffix], headers=cache_headers)
 
 
-def _folder() -> Path:
-    """That of the release that runs, which may change while this module stays."""
+def _web_directory() -> Path:
+    """Return the running release's `flurm.web` directory, which can change without a reload of this module."""
     return Path(web.__path__[0])
 
 
-def _module(name: str) -> ModuleType:
+def _page_module(name: str) -> ModuleType:
     return importlib.import_module(f"flurm.web.pages.{name}")
 
 
-def _common(visit: Visit, name: str) -> dict[str, Any]:
-    env = visit.site.system.env
+def _common_values(page: PageRequest, name: str) -> dict[str, Any]:
+    """Return the values that every template receives."""
+    env = page.site.system.env
     return {
         "page": name,
-        "visit": visit,
-        "query": visit.query,
-        "now_s": visit.context.now_s,
-        "user": user_of(visit),
-        "has_logins": visit.site.shown_to is None,
+        "visit": page,
+        "query": page.query,
+        "now_s": page.context.now_s,
+        "user": login_name(page),
+        "has_logins": page.site.fixed_uid is None,
         "config": env.config,
-        "health": visit.viewer.health(env.published.health),
-        "closed": visit.context.cluster.closed,
+        "health": page.viewer.filter_health(env.published.health),
+        "closed": page.context.cluster.closed,
         "version": env.release,
     }
 
 
 @lru_cache(1)
-def _templates(folder: Path) -> jinja2.Environment:
-    made = jinja2.Environment(
-        loader=jinja2.FileSystemLoader(folder / "templates"), autoescape=True, undefined=jinja2.StrictUndefined,
-        finalize=_harmless, trim_blocks=True, lstrip_blocks=True, auto_reload=False,
+def _jinja_environment(directory: Path) -> jinja2.Environment:
+    environment = jinja2.Environment(
+        loader=jinja2.FileSystemLoader(directory / "templates"), autoescape=True, undefined=jinja2.StrictUndefined,
+        finalize=_sanitize_value, trim_blocks=True, lstrip_blocks=True, auto_reload=False,
     )  # fmt: skip
-    made.filters |= {name: getattr(words, name) for name in words.__all__}
-    made.globals["static"] = lambda name: f"/static/{name}?v={_digest(_static(folder)[name])}"
-    made.globals["as_typed"] = escape  # what goes back into a form keeps every character
-    made.globals["show"] = made.get_template("show.html").module
-    return made
+    environment.filters |= {name: getattr(words, name) for name in words.__all__}
+    environment.globals["static"] = lambda name: f"/static/{name}?v={_digest(_load_static_files(directory)[name])}"
+    environment.globals["as_typed"] = escape  # Text that is put back into a form must keep every character.
+    environment.globals["show"] = environment.get_template("show.html").module
+    return environment
 
 
-def _harmless(value: object) -> object:
+def _sanitize_value(value: object) -> object:
+    """Replace control characters in a template's output value, and render None as ""."""
     if isinstance(value, str) and not isinstance(value, Markup):
-        return visible(value, lines=True)
+        return sanitize_text(value, multiline=True)
     return "" if value is None else value
 
 
 @lru_cache(1)
-def _static(folder: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in (folder / "static").iterdir() if path.suffix in MEDIA_TYPES}
+def _load_static_files(directory: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in (directory / "static").iterdir() if path.suffix in MEDIA_TYPES}
 
 
 def _digest(content: bytes) -> str:

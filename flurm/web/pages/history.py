@@ -1,42 +1,44 @@
-"""The visitor's own jobs that have ended in the last days, from the accounts."""
+"""The history page, which lists the user's recently finished jobs from accounting."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from flurm.config.accounting import keeper_of
+from flurm.config.accounting import accounting_backend
 from flurm.web.pages import past
-from flurm.web.pages.queue import PAGE
-from flurm.web.pages.rows import Row
-from flurm.web.pages.visit import Visit
+from flurm.web.pages.queue import PAGE_SIZE
+from flurm.web.pages.rows import JobRow
+from flurm.web.pages.visit import PageRequest
 
 __all__ = ["gather", "view"]
 
 DAYS = ("1", "7", "30")
-"""What `days` in the address may name."""
+"""The allowed values of the `days` query parameter."""
 
 
-async def gather(visit: Visit) -> None:
-    """Raises Trouble."""
-    asker, since_s = visit.asker, visit.context.now_s - int(_days(visit)) * 24 * 3600
-    if "jobs" not in visit.gathered:
-        visit.gathered["jobs"] = await asker.in_turn(lambda: past.ended_since(asker, since_s)) if asker else []
+async def gather(page: PageRequest) -> None:
+    """Fetch the user's finished jobs from accounting, once per request. Raises PageError."""
+    user, since_s = page.user, page.context.now_s - int(_selected_days(page)) * 24 * 3600
+    if "jobs" not in page.gathered:
+        page.gathered["jobs"] = (
+            await user.run_in_thread(lambda: past.fetch_jobs_ended_since(user, since_s)) if user else []
+        )
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """A page of them."""
-    jobs = visit.gathered["jobs"]
-    before = visit.before(len(jobs), PAGE)
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values for one page of finished jobs."""
+    jobs = page.gathered["jobs"]
+    offset = page.list_offset(len(jobs), PAGE_SIZE)
     return {
-        "rows": [Row(job, visit.context) for job in jobs[before : before + PAGE]],
-        "before": before,
-        "per_page": PAGE,
+        "rows": [JobRow(job, page.context) for job in jobs[offset : offset + PAGE_SIZE]],
+        "before": offset,
+        "per_page": PAGE_SIZE,
         "total": len(jobs),
-        "days": _days(visit),
+        "days": _selected_days(page),
         "spans": DAYS,
-        "has_accounts": keeper_of(visit.context.config) != "nobody",
+        "has_accounts": accounting_backend(page.context.config) != "nobody",
     }
 
 
-def _days(visit: Visit) -> str:
-    return visit.query["days"] if visit.query.get("days") in DAYS else DAYS[0]
+def _selected_days(page: PageRequest) -> str:
+    return page.query["days"] if page.query.get("days") in DAYS else DAYS[0]

@@ -1,4 +1,4 @@
-"""A page for each job. Script, paths, output and usage are for those whom the controller gives the script."""
+"""The job page. Only users who may fetch the batch script see the script, paths, output and usage."""
 
 from __future__ import annotations
 
@@ -10,38 +10,38 @@ from typing import Any, NamedTuple
 from starlette.responses import Response, StreamingResponse
 
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.will_run import why_for
-from flurm.bridge.rights import unlisted_nodes
+from flurm.bridge.jobs.will_run import explain_for_caller
+from flurm.bridge.rights import nodes_hidden_from_caller
 from flurm.bridge.step_ids import to_wire
 from flurm.core.jobs import dependencies
-from flurm.core.jobs.arrays import cancelled_of, label, records_of
+from flurm.core.jobs.arrays import cancelled_placeholder, format_job_id, sorted_records
 from flurm.core.jobs.lifecycle import OUT_OF_MEMORY
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.outcome import is_operator
 from flurm.core.places.names import compress
 from flurm.core.records.enums import JobFlag, JobState
-from flurm.core.records.gres import totals
+from flurm.core.records.gres import gres_totals
 from flurm.core.records.jobs import Job
-from flurm.core.records.statuses import signal_text
-from flurm.rest.tables.common import step_name
-from flurm.web.asking import Asker, TurnedDown
+from flurm.core.records.statuses import describe_signal
+from flurm.rest.tables.common import format_step_id
+from flurm.web.asking import HttpUser, PersistentRpcError
 from flurm.web.pages import past, rows
-from flurm.web.pages.charts import charts_of
-from flurm.web.pages.probes import NotToBeHad
-from flurm.web.pages.visit import Trouble, Visit
-from flurm.web.viewer import listed
+from flurm.web.pages.charts import build_charts
+from flurm.web.pages.probes import NodeQueryError
+from flurm.web.pages.visit import PageError, PageRequest
+from flurm.web.viewer import filter_visible_jobs
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import BatchScript, JobIdRequest, StepId
 
-__all__ = ["gather", "view", "whole_output"]
+__all__ = ["download_output", "gather", "view"]
 
-IS_RESTLESS = True
-LONGEST_SCRIPT = 64 << 10
-"""Characters that are shown."""
-ASKED_AGAIN_S = 30.0
-_ANSWERS = (Errno.ESLURM_JOB_SCRIPT_MISSING, Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_INVALID_JOB_ID)
-"""He may, but there is no script; he may not; the job has just gone."""
+ALWAYS_REFRESH = True
+MAX_SCRIPT_LENGTH = 64 << 10
+"""The number of characters shown."""
+ACCESS_RECHECK_S = 30.0
+_EXPECTED_ERRORS = (Errno.ESLURM_JOB_SCRIPT_MISSING, Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_INVALID_JOB_ID)
+"""In order: access is allowed but there is no script; access is denied; the job was just purged."""
 _CAUSES = {
     JobState.TIMEOUT: "it reached its time limit",
     JobState.NODE_FAIL: "one of its nodes failed",
@@ -51,177 +51,195 @@ _CAUSES = {
 }
 
 
-class Private(NamedTuple):
-    """Whether the visitor may read what is private of a job, its script where it has one, and when that was asked."""
+class JobAccess(NamedTuple):
+    """A cached check of whether the user may read a job's private data, with its script if it has one."""
 
     job_id: int
     may_read: bool
     script: str | None
-    asked_s: float
+    checked_s: float
 
 
-async def gather(visit: Visit) -> None:
-    """The script; and of the nodes what they have told by now. Raises Trouble."""
-    job = await _named(visit)
-    visit.gathered["tail"] = None
-    if (await _private(visit, job)).may_read:
-        visit.site.meter.watch(job)
-        await visit.site.meter.recalled(job)
+async def gather(page: PageRequest) -> None:
+    """Look up the job and, if permitted, fetch its script, usage and output. Raises PageError."""
+    job = await _find_job(page)
+    page.gathered["tail"] = None
+    if (await _check_access(page, job)).may_read:
+        page.site.usage_sampler.watch(job)
+        await page.site.usage_sampler.wait_for_history(job)
         if _has_output(job):
-            third_party = _is_third_party(visit, job)
-            visit.gathered["tail"] = await visit.site.probes.tail(job, _stream(visit), for_third_party=third_party)
+            third_party = _is_third_party(page, job)
+            page.gathered["tail"] = await page.site.probes.tail(
+                job, _selected_stream(page), for_third_party=third_party
+            )
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """Raises Trouble."""
-    context, job, private = visit.context, visit.gathered["job"], visit.gathered["private"]
-    row, steps = rows.Row(job, context), context.cluster.steps.get(job.id)
-    samples = visit.site.meter.samples(job) if private.may_read else []
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values of the job page. Raises PageError."""
+    context, job, access = page.context, page.gathered["job"], page.gathered["private"]
+    row, steps = rows.JobRow(job, context), context.cluster.steps.get(job.id)
+    samples = page.site.usage_sampler.samples(job) if access.may_read else []
     return {
         "job": job,
         "row": row,
-        "task": _one_among_others(visit, job),
-        "why": why_for(job, context) if _waits(job) else "",
-        "cause": _cause(job),
-        "ending": _ending(job),
-        "gres": totals(job.allocation.gres) if job.allocation else {},
-        "dependencies": dependencies.describe(job.dependencies),
-        "planned": compress(context.cluster.names_in(job.planned_nodes & ~unlisted_nodes(context))),
+        "task": _pending_task_name(page, job),
+        "why": explain_for_caller(job, context) if _is_waiting(job) else "",
+        "cause": _describe_end_cause(job),
+        "ending": _describe_exit_status(job),
+        "gres": gres_totals(job.allocation.gres) if job.allocation else {},
+        "dependencies": dependencies.format_dependencies(job.dependencies),
+        "planned": compress(context.cluster.names_in(job.planned_nodes & ~nodes_hidden_from_caller(context))),
         "steps": [
-            (step, step_name(to_wire(job.id, step.id)), compress([each.node for each in step.shares]))
+            (step, format_step_id(to_wire(job.id, step.id)), compress([share.node for share in step.shares]))
             for step in (steps.running if steps else ())
         ],
-        "past": visit.gathered.get("past"),
-        "private": private,
-        "script": (private.script or "")[:LONGEST_SCRIPT],
-        "tail": visit.gathered["tail"],
-        "stream": _stream(visit),
-        "charts": charts_of(samples, row),
+        "past": page.gathered.get("past"),
+        "private": access,
+        "script": (access.script or "")[:MAX_SCRIPT_LENGTH],
+        "tail": page.gathered["tail"],
+        "stream": _selected_stream(page),
+        "charts": build_charts(samples, row),
     }
 
 
-async def whole_output(visit: Visit) -> Response:
-    """All that a job has written, piece by piece from its node, as a file to be saved. Raises Trouble."""
-    job, stream, probes = await _named(visit), _stream(visit), visit.site.probes
-    visit.user()
-    if not (await _private(visit, job)).may_read:
-        raise Trouble(403, "Only the job's owner and operators can read its output")
+async def download_output(page: PageRequest) -> Response:
+    """Stream a job's complete output from its node as a file download. Raises PageError."""
+    job, stream, probes = await _find_job(page), _selected_stream(page), page.site.probes
+    page.require_user()
+    if not (await _check_access(page, job)).may_read:
+        raise PageError(403, "Only the job's owner and operators can read its output")
     if not _has_output(job):
-        raise Trouble(404, "This job has no output")
+        raise PageError(404, "This job has no output")
     try:
-        first = await probes.piece(job, stream, 0, for_third_party=_is_third_party(visit, job))
-    except NotToBeHad as error:
-        raise Trouble(404, "The job's output is not available", str(error)) from None
+        first = await probes.read_chunk(job, stream, 0, for_third_party=_is_third_party(page, job))
+    except NodeQueryError as error:
+        raise PageError(404, "The job's output is not available", str(error)) from None
 
-    async def pieces() -> AsyncIterator[bytes]:
-        piece, offset = first, 0
-        while piece:
-            yield piece
-            offset += len(piece)
-            piece = await probes.piece(job, stream, offset, for_third_party=_is_third_party(visit, job))
+    async def read_chunks() -> AsyncIterator[bytes]:
+        chunk, offset = first, 0
+        while chunk:
+            yield chunk
+            offset += len(chunk)
+            chunk = await probes.read_chunk(job, stream, offset, for_third_party=_is_third_party(page, job))
 
-    saved_as = f'attachment; filename="job-{label(job)}.{stream.removeprefix("std")}"'
-    return StreamingResponse(pieces(), media_type="text/plain", headers={"Content-Disposition": saved_as})
+    disposition = f'attachment; filename="job-{format_job_id(job)}.{stream.removeprefix("std")}"'
+    return StreamingResponse(read_chunks(), media_type="text/plain", headers={"Content-Disposition": disposition})
 
 
-async def _named(visit: Visit) -> Job:
-    """The job of the address: the controller's, else for who has logged in the accounts'. One that is kept from the
-    visitor is like one that is not there. Raises Trouble."""
-    context, asker, gathered = visit.context, visit.asker, visit.gathered
-    found: list[Job] = []
-    if target := parse_target(visit.request.path_params["job"]):
-        found = _records(context, target)
-        if not found and not visit.site.system.env.listener.is_open:
-            raise Trouble(
+async def _find_job(page: PageRequest) -> Job:
+    """Return the job named in the URL, from the controller or, for a logged-in user, from accounting.
+
+    Raises the same PageError for a hidden job as for one that does not exist.
+    """
+    context, user, gathered = page.context, page.user, page.gathered
+    records: list[Job] = []
+    if target := parse_target(page.request.path_params["job"]):
+        records = _matching_records(context, target)
+        if not records and not page.site.system.env.listener.is_open:
+            raise PageError(
                 503,
                 "The controller is temporarily unavailable",
                 "The controller is starting or cannot reach the other controllers.",
             )
-        if not found and asker and "job" not in gathered:  # a page that is open keeps what only the controller had
-            gathered["past"] = await asker.in_turn(lambda: past.remembered(asker, target))
-        if not found and gathered.get("past"):
-            found = [gathered["past"].job]
-        if not found and _was_cancelled_among_others(context, target):
-            raise Trouble(404, "This array task was cancelled while pending", "No job record exists for it.")
-    if (job := next(listed(context, found), None)) is None:
+        # Skip accounting for a page that is already open, so that it keeps the details only the controller had.
+        if not records and user and "job" not in gathered:
+            gathered["past"] = await user.run_in_thread(lambda: past.fetch_finished_job(user, target))
+        if not records and gathered.get("past"):
+            records = [gathered["past"].job]
+        if not records and _was_cancelled_while_pending(context, target):
+            raise PageError(404, "This array task was cancelled while pending", "No job record exists for it.")
+    if (job := next(filter_visible_jobs(context, records), None)) is None:
         age_s = context.cluster.settings.min_job_age_s
         hint = f"Log in to see private jobs and jobs that ended more than {age_s} s ago."
-        raise Trouble(404, "Job not found", *[hint] * (asker is None))
+        raise PageError(404, "Job not found", *[hint] * (user is None))
     gathered["job"] = job
     return job
 
 
-def _was_cancelled_among_others(context: Context, target: Target) -> bool:
-    return any(rows.is_meant(job, target) for job in listed(context, cancelled_of(context.cluster, target.job_id)))
+def _was_cancelled_while_pending(context: Context, target: Target) -> bool:
+    """Return whether `target` is a visible array task that was cancelled before it had its own record."""
+    return any(
+        rows.matches_target(job, target)
+        for job in filter_visible_jobs(context, cancelled_placeholder(context.cluster, target.job_id))
+    )
 
 
-def _one_among_others(visit: Visit, job: Job) -> str | None:
-    """The task of the address, where it shares its record with others that wait: the buttons are for it alone."""
-    named: str = visit.request.path_params["job"]
-    return named if "_" in named and job.array and job.array.task_id is None else None
+def _pending_task_name(page: PageRequest, job: Job) -> str | None:
+    """Return the array task named in the URL if it shares a record with other pending tasks, or None.
+
+    The page's buttons then apply only to that task.
+    """
+    name: str = page.request.path_params["job"]
+    return name if "_" in name and job.array and job.array.task_id is None else None
 
 
-def _records(context: Context, target: Target) -> list[Job]:
+def _matching_records(context: Context, target: Target) -> list[Job]:
     jobs = context.cluster.jobs
     if target.tasks is not None:
-        return [job for job in records_of(context.cluster, target.job_id) if rows.is_meant(job, target)]
-    if (job := jobs.get(target.job_id)) is None or target.part is None:
+        return [job for job in sorted_records(context.cluster, target.job_id) if rows.matches_target(job, target)]
+    if (job := jobs.get(target.job_id)) is None or target.component is None:
         return [job] if job else []
-    return [jobs[each] for each in job.parts if each in jobs and rows.is_meant(jobs[each], target)]
+    return [
+        jobs[job_id] for job_id in job.het_components if job_id in jobs and rows.matches_target(jobs[job_id], target)
+    ]
 
 
-async def _private(visit: Visit, job: Job) -> Private:
-    known, asker, now_s = visit.gathered.get("private"), visit.asker, time.monotonic()
-    if visit.gathered.get("past"):
-        context = visit.context
+async def _check_access(page: PageRequest, job: Job) -> JobAccess:
+    """Return whether the user may read the job's private data, with its script. The result is cached."""
+    access, user, now_s = page.gathered.get("private"), page.user, time.monotonic()
+    if page.gathered.get("past"):
+        context = page.context
         may_read = job.spec.user_id == context.uid or is_operator(context.cluster, context.uid)
-        known = visit.gathered["private"] = Private(job.id, may_read, None, now_s)
-    elif known is None or known.job_id != job.id or now_s > known.asked_s + ASKED_AGAIN_S:
-        may_read, script = await asker.in_turn(lambda: _script(asker, job)) if asker else (False, None)
-        known = visit.gathered["private"] = Private(job.id, may_read, script, now_s)
-    return known
+        access = page.gathered["private"] = JobAccess(job.id, may_read, None, now_s)
+    elif access is None or access.job_id != job.id or now_s > access.checked_s + ACCESS_RECHECK_S:
+        may_read, script = await user.run_in_thread(lambda: _fetch_script(user, job)) if user else (False, None)
+        access = page.gathered["private"] = JobAccess(job.id, may_read, script, now_s)
+    return access
 
 
-def _script(asker: Asker, job: Job) -> tuple[bool, str | None]:
+def _fetch_script(user: HttpUser, job: Job) -> tuple[bool, str | None]:
+    """Request the batch script as `user`, and return (access allowed, script or None)."""
     try:
-        asked = JobIdRequest(step_id=StepId(job_id=job.id))
-        return True, asker.fetch(BatchScript, MessageType.REQUEST_BATCH_SCRIPT, asked).data
-    except TurnedDown as refusal:
-        if refusal.number not in _ANSWERS:
+        request = JobIdRequest(step_id=StepId(job_id=job.id))
+        return True, user.fetch(BatchScript, MessageType.REQUEST_BATCH_SCRIPT, request).data
+    except PersistentRpcError as error:
+        if error.code not in _EXPECTED_ERRORS:
             raise
-        return refusal.number == Errno.ESLURM_JOB_SCRIPT_MISSING, None
+        return error.code == Errno.ESLURM_JOB_SCRIPT_MISSING, None
 
 
-def _is_third_party(visit: Visit, job: Job) -> bool:
-    return visit.context.uid not in (0, job.spec.user_id)
+def _is_third_party(page: PageRequest, job: Job) -> bool:
+    """Return whether the user is neither root nor the job's owner."""
+    return page.context.uid not in (0, job.spec.user_id)
 
 
 def _has_output(job: Job) -> bool:
     return job.is_batch and job.batch_host is not None and job.state is not JobState.PENDING
 
 
-def _stream(visit: Visit) -> str:
-    return "stderr" if visit.query.get("stream") == "stderr" else "stdout"
+def _selected_stream(page: PageRequest) -> str:
+    return "stderr" if page.query.get("stream") == "stderr" else "stdout"
 
 
-def _waits(job: Job) -> bool:
-    is_busy = job.flags & (JobFlag.CONFIGURING | JobFlag.STAGE_OUT) or job.preparing
+def _is_waiting(job: Job) -> bool:
+    """Return whether the job is pending, suspended, stopped, being set up or staging out."""
+    is_busy = job.flags & (JobFlag.CONFIGURING | JobFlag.STAGE_OUT) or job.prolog_nodes
     return job.state in (JobState.PENDING, JobState.SUSPENDED) or job.is_stopped or bool(is_busy)
 
 
-def _cause(job: Job) -> str:
-    """What has ended it, if not its script."""
-    is_unopened = job.exit_status == Errno.ESLURMD_IO_ERROR
-    return "its input or output files could not be opened" if is_unopened else _CAUSES.get(job.state, "")
+def _describe_end_cause(job: Job) -> str:
+    """Describe what ended the job, such as its time limit, or return "" if there is no such cause."""
+    is_io_error = job.exit_status == Errno.ESLURMD_IO_ERROR
+    return "its input or output files could not be opened" if is_io_error else _CAUSES.get(job.state, "")
 
 
-def _ending(job: Job) -> str:
-    """How its script has ended, where that is known."""
-    is_untold = job.state is JobState.NODE_FAIL or (not job.exit_status and job.state is not JobState.COMPLETED)
-    if is_untold or job.exit_status in (OUT_OF_MEMORY, Errno.ESLURMD_IO_ERROR):
+def _describe_exit_status(job: Job) -> str:
+    """Describe the script's exit status or signal, or return "" if it is unknown."""
+    is_unknown = job.state is JobState.NODE_FAIL or (not job.exit_status and job.state is not JobState.COMPLETED)
+    if is_unknown or job.exit_status in (OUT_OF_MEMORY, Errno.ESLURMD_IO_ERROR):
         return ""
     if not job.state.is_finished or not job.node_names or not 0 <= job.exit_status <= 0xFFFF:
         return ""
     if number := job.exit_status & 0x7F:
-        return f"signal {number} ({signal_text(number)})"
+        return f"signal {number} ({describe_signal(number)})"
     return f"exit status {os.WEXITSTATUS(job.exit_status)}"

@@ -1,25 +1,25 @@
-"""The first page: how full the cluster is, and its jobs."""
+"""The front page, which shows the cluster's utilization and job queue."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from flurm.web.pages import queue
-from flurm.web.pages.nodes import Load
-from flurm.web.pages.rows import Row
-from flurm.web.pages.visit import Visit
+from flurm.web.pages.nodes import Utilization
+from flurm.web.pages.rows import JobRow
+from flurm.web.pages.visit import PageRequest
 
 __all__ = ["view"]
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """Raises Trouble for a state or an order that there is not."""
-    context = visit.context
-    chosen = queue.choose(visit.site.kinds.seen(context), visit)
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values of the job list. Raises PageError for an unknown state or sort key."""
+    context = page.context
+    selection = queue.select_jobs(page.site.job_groups.visible_groups(context), page)
     return {
-        "load": Load(visit.viewer.nodes(context)),
-        "chosen": chosen,
-        "rows": [Row(job, context) for job in chosen.jobs],
-        "per_page": queue.PAGE,
-        "partitions": [each.name for each in visit.viewer.partitions(context)],
+        "load": Utilization(page.viewer.nodes(context)),
+        "chosen": selection,
+        "rows": [JobRow(job, context) for job in selection.jobs],
+        "per_page": queue.PAGE_SIZE,
+        "partitions": [partition.name for partition in page.viewer.partitions(context)],
     }

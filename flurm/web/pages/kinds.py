@@ -1,7 +1,7 @@
-"""The queue sorted into kinds: jobs of one user, account, partition and state.
+"""Grouping of the job queue by user, account, partition and state.
 
-That is done once for each state of the queue, for all visitors. Rights, most filters and all counts then concern a few
-kinds, and not each of a hundred thousand jobs.
+The groups are computed once per version of the queue and shared by all users. Permission checks, most filters and all
+counts then examine a few groups instead of up to 100,000 jobs.
 """
 
 from __future__ import annotations
@@ -12,40 +12,41 @@ from typing import NamedTuple
 from flurm.bridge.context import Context
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.web.viewer import listed
+from flurm.web.viewer import filter_visible_jobs
 
-__all__ = ["Kind", "Kinds"]
+__all__ = ["JobGroup", "JobGroupCache"]
 
 
-class Kind(NamedTuple):
-    """Jobs that are alike in all that rights and filters look at, and one of them."""
+class JobGroup(NamedTuple):
+    """Jobs that are equivalent for permission checks and filters, with `first` as their representative."""
 
     first: Job
     jobs: list[Job]
 
 
-class Kinds:
-    """The kinds of the newest queue that somebody has looked at."""
+class JobGroupCache:
+    """A cache of the job groups for the most recently viewed version of the queue."""
 
     def __init__(self) -> None:
-        self._known: tuple[object, list[Kind]] = (None, [])
+        self._cached: tuple[object, list[JobGroup]] = (None, [])
 
-    def seen(self, context: Context) -> list[Kind]:
-        """Those that whoever asks is shown."""
-        every = self._of(context.cluster)
-        shown = {job.id for job in listed(context, [kind.first for kind in every])}
-        return [kind for kind in every if kind.first.id in shown]
+    def visible_groups(self, context: Context) -> list[JobGroup]:
+        """Return the job groups that the requesting user may see."""
+        groups = self._all_groups(context.cluster)
+        visible_ids = {job.id for job in filter_visible_jobs(context, [group.first for group in groups])}
+        return [group for group in groups if group.first.id in visible_ids]
 
-    def _of(self, cluster: Cluster) -> list[Kind]:
-        jobs, kinds = self._known
+    def _all_groups(self, cluster: Cluster) -> list[JobGroup]:
+        """Return the cluster's job groups, recomputing them if the job table has changed."""
+        jobs, groups = self._cached
         if jobs is not cluster.jobs:
-            alike = defaultdict(list)
+            jobs_by_key = defaultdict(list)
             for job in cluster.jobs.values():
                 spec = job.spec
-                where = job.partition, job.allocation is None, job.pause.by_signal
-                alike[spec.user_id, spec.account, spec.mcs_label, spec.partitions, where, job.state, job.flags].append(
-                    job
-                )
-            kinds = [Kind(each[0], each) for each in alike.values()]
-            self._known = cluster.jobs, kinds
-        return kinds
+                placement = job.partition, job.allocation is None, job.suspension.by_signal
+                jobs_by_key[
+                    spec.user_id, spec.account, spec.mcs_label, spec.partitions, placement, job.state, job.flags
+                ].append(job)
+            groups = [JobGroup(members[0], members) for members in jobs_by_key.values()]
+            self._cached = cluster.jobs, groups
+        return groups

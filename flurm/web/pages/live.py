@@ -1,8 +1,8 @@
-"""A page that stays current: server-sent events, each with the HTML of a part that has changed.
+"""Live page updates through server-sent events that carry the HTML of changed blocks.
 
-Nothing is queued for a browser. Its stream draws the page as it is now, sends what differs, and pauses; one that does
-not read gets nothing more, and is dropped. The pause grows with what the drawing has cost and with the number of
-streams, so that all of them together take no more than SHARE of a processor, however long the queue.
+Nothing is queued. A stream renders the current page, sends the differences and pauses. A client that stops reading is
+disconnected. The pause grows with the rendering cost and the number of streams, so that all streams together use at
+most `MAX_CPU_SHARE` of a CPU.
 """
 
 from __future__ import annotations
@@ -19,93 +19,101 @@ from starlette.responses import StreamingResponse
 from starlette.types import Message, Send
 
 from flurm.core import pools
-from flurm.web.asking import Asker, TurnedDown
+from flurm.web.asking import HttpUser, PersistentRpcError
 from flurm.web.pages import drawing
-from flurm.web.pages.visit import Trouble, Visit
+from flurm.web.pages.visit import PageError, PageRequest
 
-__all__ = ["MEDIA_TYPE", "Stream"]
+__all__ = ["MEDIA_TYPE", "PageEventStream"]
 
 MEDIA_TYPE = "text/event-stream"
-SHARE = 0.1
-SHORTEST_PAUSE_S, STEP_S = 1.0, 0.25
-QUIET_S = 10.0
-"""So long a page is not drawn again where nothing happens in the cluster, unless its module says `IS_RESTLESS`."""
-LIFE_S = 300.0
-"""Then the browser connects again, and what was gathered for him is asked for anew."""
-PATIENCE_S = 30.0
-MOST_STREAMS = 128
-"""Half of a server's connections. Whoever comes then is sent the page once, and told to come again."""
-AGAIN_MS, CROWDED_AGAIN_MS = 1000, 15_000
+MAX_CPU_SHARE = 0.1
+MIN_PAUSE_S, POLL_S = 1.0, 0.25
+IDLE_REFRESH_S = 10.0
+"""The refresh interval while the cluster is unchanged, unless the page module sets `ALWAYS_REFRESH`."""
+LIFETIME_S = 300.0
+"""After this time the browser reconnects, and the page's cached data is fetched again."""
+SEND_TIMEOUT_S = 30.0
+MAX_STREAMS = 128
+"""Half of a server's connections. Further clients get one update and reconnect later."""
+RETRY_DELAY_MS, OVERLOAD_RETRY_DELAY_MS = 1000, 15_000
 
 
-class Stream(StreamingResponse):
-    """Of one page for one visitor. Events: `user`, whose login it goes by; `parts`; `gone`, where the page is."""
+class PageEventStream(StreamingResponse):
+    """A stream of live updates of one page for one client.
 
-    def __init__(self, visit: Visit, name: str) -> None:
-        self._visit, self._name = visit, name
-        self._servers = visit.site.system.env.published.http_servers
-        self._is_crowded = False
-        self._ends_s = time.monotonic() + LIFE_S
+    The events are `user` (the logged-in name), `parts` (changed blocks) and `gone` (the page is no longer available).
+    """
+
+    def __init__(self, page: PageRequest, name: str) -> None:
+        self._page, self._name = page, name
+        self._servers = page.site.system.env.published.http_servers
+        self._is_overloaded = False
+        self._deadline_s = time.monotonic() + LIFETIME_S
         super().__init__(self._events(), media_type=MEDIA_TYPE, headers={"X-Accel-Buffering": "no"})
 
     async def stream_response(self, send: Send) -> None:
-        async def in_time(message: Message) -> None:
-            with anyio.fail_after(PATIENCE_S):
+        """Send the events with a write timeout, counting this stream against the limit."""
+
+        async def send_with_timeout(message: Message) -> None:
+            with anyio.fail_after(SEND_TIMEOUT_S):
                 await send(message)
 
-        site, uid = self._visit.site, self._visit.context.uid
-        self._is_crowded = not pools.admits(MOST_STREAMS, site.streams, uid)
+        site, uid = self._page.site, self._page.context.uid
+        self._is_overloaded = not pools.admits(MAX_STREAMS, site.streams, uid)
         site.streams[uid] += 1
         try:
-            await super().stream_response(in_time)
+            await super().stream_response(send_with_timeout)
         except TimeoutError:
-            return  # the server closes a connection whose answer is not complete
+            return  # The server closes a connection whose response is incomplete.
         finally:
             site.streams -= Counter([uid])
 
     async def _events(self) -> AsyncIterator[str]:
-        visit, sent = self._visit, dict[str, str]()
-        is_crowded = self._is_crowded
-        yield f"retry: {CROWDED_AGAIN_MS if is_crowded else AGAIN_MS}\n" + _event("user", drawing.user_of(visit))
+        """Yield update events until the stream expires, the page fails or the login ends."""
+        page, sent = self._page, dict[str, str]()
+        is_overloaded = self._is_overloaded
+        yield f"retry: {OVERLOAD_RETRY_DELAY_MS if is_overloaded else RETRY_DELAY_MS}\n" + _format_event(
+            "user", drawing.login_name(page)
+        )
         while True:
-            visit.cost_s = 0.0
-            visit.look_again()
+            page.cost_s = 0.0
+            page.refresh_context()
             try:
-                await drawing.gather(visit, self._name)
-                parts = await visit.work(lambda: drawing.parts(visit, self._name))
-            except Trouble as trouble:
-                if trouble.status != HTTPStatus.SERVICE_UNAVAILABLE:  # that passes, and the browser comes again
-                    yield _event("gone", trouble.heading)
+                await drawing.gather(page, self._name)
+                blocks = await page.compute(lambda: drawing.render_blocks(page, self._name))
+            except PageError as error:
+                if error.status != HTTPStatus.SERVICE_UNAVAILABLE:  # After a temporary failure, the browser reconnects.
+                    yield _format_event("gone", error.heading)
                 return
-            except TurnedDown:  # the browser comes again
+            except PersistentRpcError:  # The browser reconnects.
                 return
-            changed = {name: html for name, html in parts.items() if sent.get(name) != html}
-            sent = parts
-            yield _event("parts", changed)
-            if is_crowded or not await self._pause():
+            changed = {name: html for name, html in blocks.items() if sent.get(name) != html}
+            sent = blocks
+            yield _format_event("parts", changed)
+            if is_overloaded or not await self._wait_for_refresh():
                 return
-            if visit.asker and not await anyio.to_thread.run_sync(self._is_still_known):
-                yield _event("user", "")
+            if page.user and not await anyio.to_thread.run_sync(self._is_still_authenticated):
+                yield _format_event("user", "")
                 return
 
-    async def _pause(self) -> bool:
-        """Wait until the page is to be drawn again; False where the stream is to end."""
-        visit, began_s = self._visit, time.monotonic()
-        quiet_s = 0.0 if drawing.is_restless(self._name) else QUIET_S
+    async def _wait_for_refresh(self) -> bool:
+        """Wait until the page should be rendered again. Return False if the stream should end."""
+        page, started_s = self._page, time.monotonic()
+        idle_refresh_s = 0.0 if drawing.should_always_refresh(self._name) else IDLE_REFRESH_S
         while True:
-            await anyio.sleep(STEP_S)
+            await anyio.sleep(POLL_S)
             now_s = time.monotonic()
-            if self._servers is not None and self._servers.is_ending:
+            if self._servers is not None and self._servers.is_stopping:
                 return False
-            if now_s - began_s < max(SHORTEST_PAUSE_S, visit.cost_s * visit.site.streams.total() / SHARE):
+            if now_s - started_s < max(MIN_PAUSE_S, page.cost_s * page.site.streams.total() / MAX_CPU_SHARE):
                 continue
-            has_changed = visit.site.system.env.published.known_cluster is not visit.context.cluster
-            if has_changed or now_s - began_s >= quiet_s:
-                return now_s < self._ends_s
+            has_changed = page.site.system.env.published.known_cluster is not page.context.cluster
+            if has_changed or now_s - started_s >= idle_refresh_s:
+                return now_s < self._deadline_s
 
-    def _is_still_known(self) -> bool:
-        return Asker.known(self._visit.site.system, self._visit.request, self._visit.token) is not None
+    def _is_still_authenticated(self) -> bool:
+        return HttpUser.try_authenticate(self._page.site.system, self._page.request, self._page.token) is not None
 
 
-def _event(kind: str, data: object) -> str:
+def _format_event(kind: str, data: object) -> str:
     return f"event: {kind}\ndata: {json.dumps(data)}\n\n"

@@ -1,4 +1,4 @@
-"""Logging in, with a token or as the user whom the kernel names, and out."""
+"""The login page and logout. Users log in with a token or as the local owner of the connection."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import Any
 import anyio.to_thread
 from starlette.responses import RedirectResponse, Response
 
-from flurm.client.login import NEEDED, NoToken, login_token
-from flurm.web.asking import Asker, TurnedDown
+from flurm.client.login import JWT_REQUIRED_MESSAGE, NoTokenError, request_login_token
+from flurm.web.asking import HttpUser, PersistentRpcError
 from flurm.web.pages import drawing, sessions
 from flurm.web.pages.answers import Form
-from flurm.web.pages.visit import Trouble, Visit, local_path
+from flurm.web.pages.visit import PageError, PageRequest, safe_redirect_path
 from protocol.auth import CredentialError
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
@@ -20,67 +20,73 @@ from protocol.messages import TokenResponse
 __all__ = ["gather", "log_in", "log_out", "view"]
 
 
-async def gather(visit: Visit) -> None:
-    """Whom the kernel names."""
-    visit.gathered["local"] = await anyio.to_thread.run_sync(sessions.local_user, visit.site.system, visit.request)
+async def gather(page: PageRequest) -> None:
+    """Identify the local user who owns the connection, if there is one."""
+    page.gathered["local"] = await anyio.to_thread.run_sync(sessions.local_user, page.site.system, page.request)
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """The ways in."""
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values that describe the available login methods."""
     return {
-        "local": visit.gathered["local"],
-        "has_tokens": visit.site.system.env.authority.jwt_key is not None,
-        "needed": NEEDED,
-        "back": local_path(visit.query.get("back")),
+        "local": page.gathered["local"],
+        "has_tokens": page.site.system.env.authority.jwt_key is not None,
+        "needed": JWT_REQUIRED_MESSAGE,
+        "back": safe_redirect_path(page.query.get("back")),
         "failure": "",
     }
 
 
-async def log_in(visit: Visit, form: Form) -> Response:
-    """On to where the visitor was, with a cookie; or the form again, with what was wrong."""
-    await gather(visit)
-    back = local_path(form.get("back"))
+async def log_in(page: PageRequest, form: Form) -> Response:
+    """Set the login cookie and redirect to the previous page, or show the form again with the error."""
+    await gather(page)
+    back = safe_redirect_path(form.get("back"))
     try:
-        return await anyio.to_thread.run_sync(_logged_in, visit, form, back)
-    except (CredentialError, TurnedDown, NoToken) as error:
-        values = view(visit) | {"back": back, "failure": str(error)}
-        return await visit.work(lambda: drawing.document(visit, "login", values, 403))
+        return await anyio.to_thread.run_sync(_create_session, page, form, back)
+    except (CredentialError, PersistentRpcError, NoTokenError) as error:
+        values = view(page) | {"back": back, "failure": str(error)}
+        return await page.compute(lambda: drawing.render_page(page, "login", values, 403))
 
 
-async def log_out(visit: Visit, form: Form) -> Response:
-    """To the first page, without the cookie, whose token counts no more. Where that cannot be had, it is said."""
+async def log_out(page: PageRequest, form: Form) -> Response:
+    """Revoke the token, delete the cookie and redirect to the front page.
+
+    If revocation fails, delete the cookie and show an error page.
+    """
     response: Response = RedirectResponse("/", 303)
-    if (asker := visit.asker) and (token := visit.token):
+    if (user := page.user) and (token := page.token):
         try:
-            await asker.in_turn(lambda: asker.log_out(token))
-        except CredentialError:  # it has expired meanwhile
+            await user.run_in_thread(lambda: user.log_out(token))
+        except CredentialError:  # The token has already expired.
             pass
-        except TurnedDown as refusal:
-            said = f"This browser is logged out, but the login link remains valid until it expires: {refusal}."
-            trouble, stranger = (
-                Trouble(503, "The login token could not be revoked", said),
-                Visit(visit.site, visit.request),
+        except PersistentRpcError as error:
+            message = f"This browser is logged out, but the login link remains valid until it expires: {error}."
+            page_error, anonymous_page = (
+                PageError(503, "The login token could not be revoked", message),
+                PageRequest(page.site, page.request),
             )
-            response = await visit.work(lambda: drawing.document(stranger, "trouble", {"trouble": trouble}, 503))
-    sessions.end(visit.request, response)
+            response = await page.compute(
+                lambda: drawing.render_page(anonymous_page, "trouble", {"trouble": page_error}, 503)
+            )
+    sessions.clear_session_cookie(page.request, response)
     return response
 
 
-def _logged_in(visit: Visit, form: Form, back: str) -> Response:
-    system, local = visit.site.system, visit.gathered["local"]
+def _create_session(page: PageRequest, form: Form, back: str) -> Response:
+    """Obtain and verify a token, and return a redirect to `back` that sets the login cookie."""
+    system, local = page.site.system, page.gathered["local"]
     if "local" not in form:
-        token = re.split("[#=]", "".join(form.get("token", "").split()))[-1]  # also the link, or `SLURM_JWT=...`
+        token = re.split("[#=]", "".join(form.get("token", "").split()))[-1]  # Also accept a link or `SLURM_JWT=...`.
     elif local is None:
-        raise NoToken("cannot verify that this browser runs on the controller's host")
+        raise NoTokenError("cannot verify that this browser runs on the controller's host")
     else:
-        token = login_token(
-            lambda asked: local.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, asked), system.env.config
+        token = request_login_token(
+            lambda request: local.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, request), system.env.config
         )
     if not token:
-        raise NoToken("no token was given")
-    Asker.of(system, visit.request, token)
-    if system.env.authority.jwt_key is None:  # it seals the cookie
-        raise NoToken("web UI login requires jwt_key in AuthAltParameters in addition to jwks")
+        raise NoTokenError("no token was given")
+    HttpUser.authenticate(system, page.request, token)
+    if system.env.authority.jwt_key is None:  # This key encrypts the cookie.
+        raise NoTokenError("web UI login requires jwt_key in AuthAltParameters in addition to jwks")
     response = RedirectResponse(back, 303)
-    sessions.begin(system, visit.request, response, token)
+    sessions.set_session_cookie(system, page.request, response, token)
     return response

@@ -1,7 +1,7 @@
-"""What a job uses over time.
+"""Sampling of a job's CPU and memory use for the charts on its page.
 
-When its page is first opened its nodes tell what they have noted (`flurm.node.course`). From then on until it ends they
-are asked what sstat asks: often at first, and more seldom the longer that has gone on.
+When the page is first opened, the usage recorded so far is fetched from the job's nodes. They are then polled with
+sstat's RPC, at increasing intervals, until the job ends.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ from flurm.bridge import step_ids
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.registry import CPU, MEMORY
-from flurm.web.pages.probes import WAITED_S, NotToBeHad, Probes
+from flurm.web.pages.probes import MAX_WAIT_S, NodeProbes, NodeQueryError
 from protocol.constants import BATCH_STEP, MessageType
 from protocol.messages import StepStat
 
-__all__ = ["Meter", "Sample"]
+__all__ = ["UsageSample", "UsageSampler"]
 
-MOST_JOBS, OF_ONE_USER = 128, 32
-"""Beyond, the one that was looked at longest ago is dropped."""
-MOST_SAMPLES, OF_THE_PAST = 240, 120
-MOST_PLACES = 32
-"""Steps on nodes that are asked for one sample; of a job that has more, they stand for the others."""
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 2.0, 60.0
-_NOTED = re.compile(rb"^([0-9]{1,12}\.[0-9]) ([0-9]{1,12}\.[0-9]) ([0-9]{1,18}) ([0-9]{1,18})\n", re.MULTILINE)
+MAX_JOBS, MAX_JOBS_PER_USER = 128, 32
+"""Beyond these limits, the least recently viewed job is dropped."""
+MAX_SAMPLES, MAX_HISTORY_SAMPLES = 240, 120
+MAX_SOURCES = 32
+"""The number of (step, node) pairs queried for one sample. A larger job's usage is extrapolated."""
+MIN_INTERVAL_S, MAX_INTERVAL_S = 2.0, 60.0
+_HISTORY_LINE = re.compile(rb"^([0-9]{1,12}\.[0-9]) ([0-9]{1,12}\.[0-9]) ([0-9]{1,18}) ([0-9]{1,18})\n", re.MULTILINE)
 
 
-class Sample(NamedTuple):
-    """How many CPUs were busy from `since_s` to `at_s`, and the memory that was held then."""
+class UsageSample(NamedTuple):
+    """The mean number of busy CPUs from `since_s` to `at_s`, and the memory in use."""
 
     since_s: float
     at_s: float
@@ -44,122 +44,146 @@ class Sample(NamedTuple):
     memory_mib: float
 
 
-class _Place(NamedTuple):
+class _StepOnNode(NamedTuple):
+    """A job step on one node, which is queried for its usage."""
+
     step: int
     node: str
     start_s: int
 
 
-class _Watched(NamedTuple):
+class _WatchedJob(NamedTuple):
+    """A watched job's owner, usage samples and background tasks."""
+
     uid: int
-    samples: list[Sample]
+    samples: list[UsageSample]
     task: asyncio.Task[None]
-    past: asyncio.Task[None]
+    history_task: asyncio.Task[None]
 
 
-class Meter:
-    """For the coroutines of one event loop; `samples` may be read by any thread."""
+class UsageSampler:
+    """A collector of usage samples for the jobs that users are viewing.
 
-    def __init__(self, env: ControllerEnvironment, probes: Probes) -> None:
+    Use it from one event loop. Only `samples` may be called from other threads.
+    """
+
+    def __init__(self, env: ControllerEnvironment, probes: NodeProbes) -> None:
         self._env, self._probes = env, probes
-        self._watched: OrderedDict[tuple[int, int], _Watched] = OrderedDict()
+        self._watched: OrderedDict[tuple[int, int], _WatchedJob] = OrderedDict()
 
     def watch(self, job: Job) -> None:
-        """Fetch the past of this run of a job, if it has begun, and measure it from now on."""
+        """Start fetching the history of the job's current run and sampling it, if the job has started."""
         key, uid = (job.id, job.start_s), job.spec.user_id
         if key in self._watched:
             self._watched.move_to_end(key)
         elif job.state is not JobState.PENDING and job.node_names:
-            his = [each for each, watched in self._watched.items() if watched.uid == uid]
-            if len(his) >= OF_ONE_USER or len(self._watched) >= MOST_JOBS:
-                dropped = self._watched.pop(his[0] if len(his) >= OF_ONE_USER else next(iter(self._watched)))
-                dropped.past.cancel()
+            user_keys = [other_key for other_key, watched in self._watched.items() if watched.uid == uid]
+            if len(user_keys) >= MAX_JOBS_PER_USER or len(self._watched) >= MAX_JOBS:
+                dropped = self._watched.pop(
+                    user_keys[0] if len(user_keys) >= MAX_JOBS_PER_USER else next(iter(self._watched))
+                )
+                dropped.history_task.cancel()
                 dropped.task.cancel()
-            samples: list[Sample] = []
-            past = asyncio.create_task(self._recall(job, samples))
-            self._watched[key] = _Watched(uid, samples, asyncio.create_task(self._measure(job, samples, past)), past)
+            samples: list[UsageSample] = []
+            history_task = asyncio.create_task(self._fetch_history(job, samples))
+            self._watched[key] = _WatchedJob(
+                uid, samples, asyncio.create_task(self._sample_until_finished(job, samples, history_task)), history_task
+            )
 
-    async def recalled(self, job: Job) -> None:
-        """Wait a moment for the past of a job that is watched."""
+    async def wait_for_history(self, job: Job) -> None:
+        """Wait briefly for the usage history of a watched job."""
         if watched := self._watched.get((job.id, job.start_s)):
-            await asyncio.wait([watched.past], timeout=WAITED_S)
+            await asyncio.wait([watched.history_task], timeout=MAX_WAIT_S)
 
-    def samples(self, job: Job) -> list[Sample]:
-        """What was measured of its last run."""
+    def samples(self, job: Job) -> list[UsageSample]:
+        """Return the samples of the job's latest run, or an empty list if it is not watched."""
         watched = self._watched.get((job.id, job.start_s))
         return list(watched.samples) if watched else []
 
-    async def _recall(self, run: Job, samples: list[Sample]) -> None:
-        names = run.node_names[:MOST_PLACES]
-        noted = b"".join(await asyncio.gather(*(self._probes.course(run, name) for name in names)))
-        if noted:
-            samples += await anyio.to_thread.run_sync(past_of, noted, run.start_s, len(run.node_names) / len(names))
+    async def _fetch_history(self, run: Job, samples: list[UsageSample]) -> None:
+        """Append the usage that the job's nodes have recorded to `samples`."""
+        names = run.node_names[:MAX_SOURCES]
+        recorded = b"".join(await asyncio.gather(*(self._probes.fetch_usage_history(run, name) for name in names)))
+        if recorded:
+            samples += await anyio.to_thread.run_sync(
+                parse_usage_history, recorded, run.start_s, len(run.node_names) / len(names)
+            )
 
-    async def _measure(self, run: Job, samples: list[Sample], past: asyncio.Task[None]) -> None:
-        await past
-        began_s, before = time.time(), dict[_Place, tuple[float, int]]()
+    async def _sample_until_finished(
+        self, run: Job, samples: list[UsageSample], history_task: asyncio.Task[None]
+    ) -> None:
+        """Wait for the history, then poll the job's nodes and append samples until this run ends."""
+        await history_task
+        started_s, previous = time.time(), dict[_StepOnNode, tuple[float, int]]()
         while (job := self._env.published.cluster.jobs.get(run.id)) and job.start_s == run.start_s:
             if job.state not in (JobState.RUNNING, JobState.SUSPENDED):
                 return
-            places = self._places(job)
-            asked = places[:MOST_PLACES]
-            answers = await asyncio.gather(*(self._used(job, place) for place in asked))
-            now_s, told = time.time(), {place: used for place, used in zip(asked, answers, strict=True) if used}
-            if told:
-                cpus, scale = 0.0, len(places) / len(asked)
-                for place, (cpu_ms, _) in told.items():
-                    then_s, then_ms = before.get(place, (place.start_s, 0))
-                    cpus += max(0, cpu_ms - then_ms) / 1000 / max(1.0, now_s - then_s)
-                if samples and not before:  # that is the mean since the start, and the past has told more
+            sources = self._running_steps(job)
+            queried = sources[:MAX_SOURCES]
+            results = await asyncio.gather(*(self._query_usage(job, source) for source in queried))
+            now_s, usage = time.time(), {source: used for source, used in zip(queried, results, strict=True) if used}
+            if usage:
+                cpus, scale = 0.0, len(sources) / len(queried)
+                for source, (cpu_ms, _) in usage.items():
+                    previous_s, previous_ms = previous.get(source, (source.start_s, 0))
+                    cpus += max(0, cpu_ms - previous_ms) / 1000 / max(1.0, now_s - previous_s)
+                # The first reading is the mean since the start. The history is more precise.
+                if samples and not previous:
                     cpus = samples[-1].cpus / scale
-                before = {place: (now_s, cpu_ms) for place, (cpu_ms, _) in told.items()}
-                mib = sum(held for _, held in told.values()) / (1 << 20)
-                samples.append(Sample(samples[-1].at_s if samples else job.start_s, now_s, cpus * scale, mib * scale))
-                samples[:] = thinned(samples) if len(samples) > MOST_SAMPLES else samples
-            await asyncio.sleep(min(LONGEST_PAUSE_S, max(FIRST_PAUSE_S, len(asked) / 2, (now_s - began_s) / 60)))
+                previous = {source: (now_s, cpu_ms) for source, (cpu_ms, _) in usage.items()}
+                mib = sum(memory_bytes for _, memory_bytes in usage.values()) / (1 << 20)
+                samples.append(
+                    UsageSample(samples[-1].at_s if samples else job.start_s, now_s, cpus * scale, mib * scale)
+                )
+                samples[:] = merge_shortest_pair(samples) if len(samples) > MAX_SAMPLES else samples
+            await asyncio.sleep(min(MAX_INTERVAL_S, max(MIN_INTERVAL_S, len(queried) / 2, (now_s - started_s) / 60)))
 
-    def _places(self, job: Job) -> list[_Place]:
+    def _running_steps(self, job: Job) -> list[_StepOnNode]:
+        """Return an entry for the batch script and for each node of each running step."""
         steps = self._env.published.cluster.steps.get(job.id)
-        script = [_Place(BATCH_STEP, job.batch_host, job.start_s)] if job.is_batch and job.batch_host else []
+        script = [_StepOnNode(BATCH_STEP, job.batch_host, job.start_s)] if job.is_batch and job.batch_host else []
         running = steps.running if steps else ()
-        return script + [_Place(step.id, share.node, step.start_s) for step in running for share in step.shares]
+        return script + [_StepOnNode(step.id, share.node, step.start_s) for step in running for share in step.shares]
 
-    async def _used(self, job: Job, place: _Place) -> tuple[int, int] | None:
-        """Milliseconds of CPU time so far, and bytes of memory."""
-        step = step_ids.to_wire(job.id, place.step)
+    async def _query_usage(self, job: Job, source: _StepOnNode) -> tuple[int, int] | None:
+        """Return a step's (CPU milliseconds, memory bytes) on one node, or None if unavailable."""
+        step = step_ids.to_wire(job.id, source.step)
         try:
-            answer = await self._probes.ask(place.node, MessageType.REQUEST_JOB_STEP_STAT, step, job)
-        except NotToBeHad:
+            response = await self._probes.call_node(source.node, MessageType.REQUEST_JOB_STEP_STAT, step, job)
+        except NodeQueryError:
             return None
-        gauges = from_wire(answer.jobacct).gauges if isinstance(answer, StepStat) and answer.jobacct else ()
-        totals = {each.tres: each.total for each in gauges if each.way == "in"}
+        gauges = from_wire(response.jobacct).gauges if isinstance(response, StepStat) and response.jobacct else ()
+        totals = {gauge.tres: gauge.total for gauge in gauges if gauge.direction == "in"}
         return (totals[CPU], totals.get(MEMORY, 0)) if CPU in totals else None
 
 
-def past_of(noted: bytes, start_s: int, scale: float = 1.0) -> list[Sample]:
-    """What nodes have noted of a job's steps since it began, added up for times of equal length."""
-    found = _NOTED.findall(noted)
-    read = ((max(float(since), start_s), float(at), int(cpu_ms), int(held)) for since, at, cpu_ms, held in found)
-    lines = [line for line in read if line[1] > line[0]]
+def parse_usage_history(recorded: bytes, start_s: int, scale: float = 1.0) -> list[UsageSample]:
+    """Parse the step usage that nodes have recorded, and sum it into equal intervals from `start_s`."""
+    matches = _HISTORY_LINE.findall(recorded)
+    parsed = (
+        (max(float(since), start_s), float(at), int(cpu_ms), int(memory_bytes))
+        for since, at, cpu_ms, memory_bytes in matches
+    )
+    lines = [line for line in parsed if line[1] > line[0]]
     if not lines:
         return []
     span_s = max(line[1] for line in lines) - start_s
-    count = max(1, min(OF_THE_PAST, int(span_s)))
+    count = max(1, min(MAX_HISTORY_SAMPLES, int(span_s)))
     width_s, cpus, mib = span_s / count, [0.0] * count, [0.0] * count
-    for since_s, at_s, cpu_ms, held in lines:
+    for since_s, at_s, cpu_ms, memory_bytes in lines:
         first, last = (since_s - start_s) / width_s, (at_s - start_s) / width_s
         for at in range(int(first), min(count, int(last) + 1)):
             share = scale * (min(last, at + 1) - max(first, at))
             cpus[at] += share * cpu_ms / 1000 / (at_s - since_s)
-            mib[at] += share * held / (1 << 20)
-    return [Sample(start_s + at * width_s, start_s + (at + 1) * width_s, cpus[at], mib[at]) for at in range(count)]
+            mib[at] += share * memory_bytes / (1 << 20)
+    return [UsageSample(start_s + at * width_s, start_s + (at + 1) * width_s, cpus[at], mib[at]) for at in range(count)]
 
 
-def thinned(samples: list[Sample]) -> list[Sample]:
-    """One fewer: the two neighbours that cover least time become one, with their mean of CPUs and their peak."""
-    at = min(range(len(samples) - 1), key=lambda at: samples[at + 1].at_s - samples[at].since_s)
-    one, other = samples[at : at + 2]
-    busy_s = sum(each.cpus * (each.at_s - each.since_s) for each in (one, other))
-    cpus = busy_s / max(other.at_s - one.since_s, 1e-3)
-    both = Sample(one.since_s, other.at_s, cpus, max(one.memory_mib, other.memory_mib))
-    return [*samples[:at], both, *samples[at + 2 :]]
+def merge_shortest_pair(samples: list[UsageSample]) -> list[UsageSample]:
+    """Merge the two adjacent samples that span the least time, using their mean CPUs and peak memory."""
+    index = min(range(len(samples) - 1), key=lambda index: samples[index + 1].at_s - samples[index].since_s)
+    first, second = samples[index : index + 2]
+    busy_s = sum(sample.cpus * (sample.at_s - sample.since_s) for sample in (first, second))
+    cpus = busy_s / max(second.at_s - first.since_s, 1e-3)
+    merged = UsageSample(first.since_s, second.at_s, cpus, max(first.memory_mib, second.memory_mib))
+    return [*samples[:index], merged, *samples[index + 2 :]]

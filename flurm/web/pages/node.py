@@ -1,49 +1,52 @@
-"""A page for each node: what it has, what it says of its load, and the jobs on it."""
+"""The node page, which shows one node's hardware, reported load and jobs."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from flurm.bridge.rights import unlisted_nodes
-from flurm.bridge.shown.nodes import marks_of
+from flurm.bridge.rights import nodes_hidden_from_caller
+from flurm.bridge.shown.nodes import derived_node_flags
 from flurm.core.records.enums import NodeState
-from flurm.core.records.gres import totals
+from flurm.core.records.gres import gres_totals
 from flurm.core.records.nodes import Node
-from flurm.web.pages.nodes import Card
-from flurm.web.pages.queue import PAGE
-from flurm.web.pages.rows import Row
-from flurm.web.pages.visit import Trouble, Visit
-from flurm.web.viewer import listed
+from flurm.web.pages.nodes import NodeView
+from flurm.web.pages.queue import PAGE_SIZE
+from flurm.web.pages.rows import JobRow
+from flurm.web.pages.visit import PageError, PageRequest
+from flurm.web.viewer import filter_visible_jobs
 from protocol.messages import PingResponse
 
 __all__ = ["gather", "view"]
 
 
-async def gather(visit: Visit) -> None:
-    """The node's own word of its load. Raises Trouble."""
-    node = await visit.work(lambda: _named(visit))
-    answer = await visit.site.probes.load(node) if node.is_up else None
-    visit.gathered["measured"] = answer if isinstance(answer, PingResponse) else None
+async def gather(page: PageRequest) -> None:
+    """Fetch the node's load and free memory, if it is up. Raises PageError."""
+    node = await page.compute(lambda: _find_node(page))
+    response = await page.site.probes.load(node) if node.is_up else None
+    page.gathered["measured"] = response if isinstance(response, PingResponse) else None
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """Raises Trouble."""
-    context, node = visit.context, _named(visit)
-    jobs = list(listed(context, map(context.cluster.jobs.__getitem__, node.jobs)))
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values of the node page. Raises PageError."""
+    context, node = page.context, _find_node(page)
+    jobs = list(filter_visible_jobs(context, map(context.cluster.jobs.__getitem__, node.jobs)))
     return {
         "node": node,
-        "card": Card(node, marks_of(context.cluster)),
-        "measured": visit.gathered["measured"],
-        "gres": totals(node.devices),
-        "used_gres": totals(node.used_gres),
-        "partitions": [each.name for each in visit.viewer.partitions(context) if each.node_mask >> node.index & 1],
-        "rows": [Row(job, context) for job in jobs[:PAGE]],
+        "card": NodeView(node, derived_node_flags(context.cluster)),
+        "measured": page.gathered["measured"],
+        "gres": gres_totals(node.devices),
+        "used_gres": gres_totals(node.used_gres),
+        "partitions": [
+            partition.name for partition in page.viewer.partitions(context) if partition.node_mask >> node.index & 1
+        ],
+        "rows": [JobRow(job, context) for job in jobs[:PAGE_SIZE]],
         "total": len(jobs),
     }
 
 
-def _named(visit: Visit) -> Node:
-    node = visit.context.cluster.nodes.get(visit.request.path_params["node"])
-    if node is None or node.state is NodeState.FUTURE or unlisted_nodes(visit.context) >> node.index & 1:
-        raise Trouble(404, "Node not found")
+def _find_node(page: PageRequest) -> Node:
+    """Return the node named in the URL. Raises PageError if it is unknown or hidden."""
+    node = page.context.cluster.nodes.get(page.request.path_params["node"])
+    if node is None or node.state is NodeState.FUTURE or nodes_hidden_from_caller(page.context) >> node.index & 1:
+        raise PageError(404, "Node not found")
     return node

@@ -1,4 +1,4 @@
-"""The map of nodes: a card for each where they are few, a small square where they are many."""
+"""The node map, which shows each node as a card, or as a small square in a large cluster."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from flurm.bridge.shown.nodes import marks_of, state_word
-from flurm.bridge.states import node_state, with_use
+from flurm.bridge.shown.nodes import derived_node_flags, wire_node_state
+from flurm.bridge.states import format_node_state, with_cpu_usage
 from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node
-from flurm.web.pages.visit import Visit
+from flurm.web.pages.visit import PageRequest
 
-__all__ = ["Card", "Load", "view"]
+__all__ = ["NodeView", "Utilization", "view"]
 
-MOST_CARDS, PAGE, MOST_REASONS = 200, 2500, 200
-GROUPS = {"idle": "good", "mixed": "runs", "allocated": "runs", "drained": "waits", "down": "bad"}
-"""What `state` in the address may name, and its colour."""
+MAX_CARDS, PAGE_SIZE, MAX_REASONS = 200, 2500, 200
+STATE_GROUPS = {"idle": "good", "mixed": "runs", "allocated": "runs", "drained": "waits", "down": "bad"}
+"""The allowed values of the `state` query parameter, with their CSS classes."""
 
 
-class Load:
-    """What some nodes have, and how much of it is given to jobs."""
+class Utilization:
+    """The total and allocated CPUs, memory and GPUs of a set of nodes."""
 
     def __init__(self, nodes: Iterable[Node]) -> None:
         self.nodes = self.in_service = self.cpus = self.used_cpus = self.gpus = self.used_gpus = 0
@@ -30,61 +30,65 @@ class Load:
             self.nodes += 1
             self.in_service += node.is_schedulable
             self.cpus += node.cpus
-            self.used_cpus += node.taken_cpus
+            self.used_cpus += node.occupied_cpus
             self.memory_mib += node.real_memory_mib
             self.used_memory_mib += node.used.memory_mib
-            if node.gres or node.found:
-                self.gpus += sum(each.count for each in node.devices if each.name == GPU)
+            if node.gres or node.reported_gres:
+                self.gpus += sum(gres.count for gres in node.devices if gres.name == GPU)
                 self.used_gpus += _used_gpus(node)
 
 
-class Card:
-    """A node for a template; `marks` are those of `marks_of`."""
+class NodeView:
+    """A node's display values. `extra_flags` holds the reservation and planning state flags by node name."""
 
-    def __init__(self, node: Node, marks: Mapping[str, int]) -> None:
-        self.node, self.load, self.group = node, Load([node]), _group(node)
-        self.tone = GROUPS[self.group]
-        word = state_word(node) | marks.get(node.name, 0)
-        self.state = node_state(with_use(word, node.taken_cpus, node.job_cpus)).lower()
-        self.gpu_types = sorted({each.type for each in node.devices if each.name == GPU and each.type})
+    def __init__(self, node: Node, extra_flags: Mapping[str, int]) -> None:
+        self.node, self.load, self.group = node, Utilization([node]), _state_group(node)
+        self.css_class = STATE_GROUPS[self.group]
+        state_bits = wire_node_state(node) | extra_flags.get(node.name, 0)
+        self.state = format_node_state(with_cpu_usage(state_bits, node.occupied_cpus, node.job_cpus)).lower()
+        self.gpu_types = sorted({gres.type for gres in node.devices if gres.name == GPU and gres.type})
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """Nodes by `partition`, `state`, and `q`: a piece of a name, of a feature or of a GPU's type."""
-    context, query = visit.context, visit.query
-    nodes, partitions = visit.viewer.nodes(context), visit.viewer.partitions(context)
-    if wanted := query.get("partition"):
-        mask = next((each.node_mask for each in partitions if each.name == wanted), 0)
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values of the node map, filtered by `partition`, `state` and `q`.
+
+    `q` matches part of a node's name, features or GPU type.
+    """
+    context, query = page.context, page.query
+    nodes, partitions = page.viewer.nodes(context), page.viewer.partitions(context)
+    if selected := query.get("partition"):
+        mask = next((partition.node_mask for partition in partitions if partition.name == selected), 0)
         nodes = [node for node in nodes if mask >> node.index & 1]
     if text := query.get("q", "").strip().lower():
         nodes = [node for node in nodes if text in " ".join((node.name, *node.features, node.gres or "")).lower()]
-    load, counts = Load(nodes), Counter(map(_group, nodes))
-    if wanted := query.get("state"):
-        nodes = [node for node in nodes if _group(node) == wanted]
-    before, marks = visit.before(len(nodes), PAGE), marks_of(context.cluster)
-    away = [node for node in nodes if node.reason and not node.is_schedulable]
+    load, counts = Utilization(nodes), Counter(map(_state_group, nodes))
+    if selected := query.get("state"):
+        nodes = [node for node in nodes if _state_group(node) == selected]
+    offset, extra_flags = page.list_offset(len(nodes), PAGE_SIZE), derived_node_flags(context.cluster)
+    out_of_service = [node for node in nodes if node.reason and not node.is_schedulable]
     return {
-        "sees_nodes": visit.viewer.sees_nodes(),
+        "sees_nodes": page.viewer.can_see_nodes(),
         "load": load,
-        "groups": GROUPS,
+        "groups": STATE_GROUPS,
         "counts": counts,
-        "cards": [Card(node, marks) for node in nodes[before : before + PAGE]],
-        "are_many": len(nodes) > MOST_CARDS,
-        "away": [Card(node, marks) for node in away[:MOST_REASONS]],
-        "before": before,
+        "cards": [NodeView(node, extra_flags) for node in nodes[offset : offset + PAGE_SIZE]],
+        "are_many": len(nodes) > MAX_CARDS,
+        "away": [NodeView(node, extra_flags) for node in out_of_service[:MAX_REASONS]],
+        "before": offset,
         "total": len(nodes),
-        "per_page": PAGE,
-        "partitions": [each.name for each in partitions],
+        "per_page": PAGE_SIZE,
+        "partitions": [partition.name for partition in partitions],
     }
 
 
-def _group(node: Node) -> str:
+def _state_group(node: Node) -> str:
+    """Classify a node as idle, mixed, allocated, drained or down."""
     if not node.is_schedulable:
-        if node.is_missed:
+        if node.is_unexpectedly_down:
             return "down"
-        return "idle" if node.is_off and not node.is_out else "drained"
-    return {NodeState.ALLOCATED: "allocated", NodeState.MIXED: "mixed"}.get(node.shown_state, "idle")
+        return "idle" if node.is_powered_off and not node.is_out_of_service else "drained"
+    return {NodeState.ALLOCATED: "allocated", NodeState.MIXED: "mixed"}.get(node.display_state, "idle")
 
 
 def _used_gpus(node: Node) -> int:
-    return sum(each.count for each in node.used_gres if each.name == GPU)
+    return sum(gres.count for gres in node.used_gres if gres.name == GPU)

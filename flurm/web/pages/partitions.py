@@ -1,35 +1,35 @@
-"""Partitions: how full each is, how many jobs wait in it, and what it allows."""
+"""The partitions page, which shows each partition's utilization, job counts and limits."""
 
 from __future__ import annotations
 
 from collections import Counter
 from typing import Any
 
-from flurm.core.jobs.arrays import how_many
+from flurm.core.jobs.arrays import count_jobs
 from flurm.core.records.enums import JobState
 from flurm.core.records.record import UNLIMITED
-from flurm.web.pages.nodes import Load
-from flurm.web.pages.visit import Visit
+from flurm.web.pages.nodes import Utilization
+from flurm.web.pages.visit import PageRequest
 
 __all__ = ["view"]
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """Nodes and jobs count as far as the visitor sees them."""
-    context = visit.context
-    nodes, jobs = visit.viewer.nodes(context), Counter[tuple[str, JobState]]()
-    for first, alike in visit.site.kinds.seen(context):
-        count = sum(map(how_many, alike))
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values of the partitions page, counting only visible nodes and jobs."""
+    context = page.context
+    nodes, jobs = page.viewer.nodes(context), Counter[tuple[str, JobState]]()
+    for first, group_jobs in page.site.job_groups.visible_groups(context):
+        count = sum(map(count_jobs, group_jobs))
         jobs.update({(name, first.state): count for name in first.possible_partitions})
     return {
         "unlimited": UNLIMITED,
         "partitions": [
             (
-                each,
-                Load(node for node in nodes if each.node_mask >> node.index & 1),
-                jobs[each.name, JobState.RUNNING],
-                jobs[each.name, JobState.PENDING],
+                partition,
+                Utilization(node for node in nodes if partition.node_mask >> node.index & 1),
+                jobs[partition.name, JobState.RUNNING],
+                jobs[partition.name, JobState.PENDING],
             )
-            for each in visit.viewer.partitions(context)
+            for partition in page.viewer.partitions(context)
         ],
     }

@@ -1,8 +1,8 @@
-"""What pages ask of nodes: the end of a job's output, what its steps use, a node's load.
+"""The web UI's queries to nodes for job output, step usage and node load.
 
-A node is asked about a job in the name of the job's owner, so it reads as him and checks that the job is his. Answers
-are fetched beside the pages and shared by all who look: a page takes what is there, and a node that hangs holds up
-nothing but the questions to itself.
+A query about a job is made as the job's owner, so the node checks ownership and reads files with that user's
+permissions. Results are fetched in the background and shared by all viewers. Pages use the latest result, so a hung
+node delays only the queries sent to it.
 """
 
 from __future__ import annotations
@@ -27,30 +27,30 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.net import rpc
 from flurm.node.output_file import FOREIGN_LINK
-from flurm.node.outputs import PIECE
+from flurm.node.outputs import CHUNK_BYTES
 from protocol.auth import ANY
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
-from protocol.job_output import OutputPiece
+from protocol.job_output import JobOutputRequest
 from protocol.messages import ForwardData
 from protocol.schema import Record
 from protocol.versions import OLDEST
 
-__all__ = ["NotToBeHad", "Probes", "Tail", "as_on_a_terminal"]
+__all__ = ["NodeProbes", "NodeQueryError", "OutputTail", "to_display_lines"]
 
-TAIL, MOST_LINES = 64 << 10, 500
-FRESH_S, OF_THE_PAST_S, LOAD_FRESH_S = 0.9, 30.0, 10.0
-WAITED_S = 0.5
-"""So long a page waits for a new answer before it goes on with the last."""
-PATIENCE_S = 10.0
-OF_ONE_NODE, OF_ALL = 2, 64
-"""Questions at a time."""
-MOST_QUESTIONS = 60
-"""For the end of one file."""
-MOST_KEPT = 256
-_SEQUENCES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)?|[()][0-9A-Z]|[@-_])")
-_IN_WORDS = {
+TAIL_BYTES, MAX_LINES = 64 << 10, 500
+OUTPUT_TTL_S, FINISHED_OUTPUT_TTL_S, LOAD_TTL_S = 0.9, 30.0, 10.0
+MAX_WAIT_S = 0.5
+"""How long a page waits for a new result before it uses the previous one."""
+RPC_TIMEOUT_S = 10.0
+MAX_RPCS_PER_NODE, MAX_RPCS = 2, 64
+"""Limits on concurrent RPCs."""
+MAX_TAIL_READS = 60
+"""The limit on reads in one search for the end of a file."""
+MAX_CACHE_ENTRIES = 256
+_ESCAPE_SEQUENCES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)?|[()][0-9A-Z]|[@-_])")
+_ERROR_MESSAGES = {
     errno.ENOENT: "The output file does not exist.",
     errno.ELOOP: f"The output file is not shown: {FOREIGN_LINK}.",
     errno.EPERM: (
@@ -61,169 +61,192 @@ _IN_WORDS = {
 }
 
 
-class NotToBeHad(Exception):
-    """A node has not told it; the text is a sentence for the page."""
+class NodeQueryError(Exception):
+    """A node did not provide the requested data. The message is shown on the page."""
 
 
-class Tail(NamedTuple):
-    """The end of a file of `size` bytes, and whether that is all of it; or why there is none."""
+class OutputTail(NamedTuple):
+    """The last lines of a job's output file, or the reason (`failure`) that they are unavailable.
+
+    `size` is the file's size in bytes. `is_complete` means that `text` is the entire file.
+    """
 
     text: str = ""
     path: str = ""
     size: int = 0
-    is_whole: bool = True
+    is_complete: bool = True
     failure: str = ""
 
 
 @dataclass
-class _Kept:
+class _CacheEntry:
     value: Any = None
-    good_until_s: float = 0.0
+    expires_s: float = 0.0
     task: asyncio.Task[None] | None = None
 
 
-class _Recent:
-    """The last answers to some questions; a new one is fetched when one is wanted that is no longer fresh."""
+class _RefreshingCache:
+    """An LRU cache that refreshes an expired entry in the background when it is requested."""
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[Hashable, _Kept] = OrderedDict()
+        self._entries: OrderedDict[Hashable, _CacheEntry] = OrderedDict()
 
-    async def get(self, key: Hashable, fetch: Callable[[Any], Awaitable[Any]], fresh_s: float) -> Any:
-        kept = self._kept.setdefault(key, _Kept())
-        self._kept.move_to_end(key)
-        if len(self._kept) > MOST_KEPT and (oldest := self._kept.popitem(last=False)[1].task) is not None:
+    async def get(self, key: Hashable, fetch: Callable[[Any], Awaitable[Any]], ttl_s: float) -> Any:
+        """Return the cached value, or None if there is none yet, waiting briefly for any refresh.
+
+        `fetch` is called with the previous value.
+        """
+        entry = self._entries.setdefault(key, _CacheEntry())
+        self._entries.move_to_end(key)
+        if len(self._entries) > MAX_CACHE_ENTRIES and (oldest := self._entries.popitem(last=False)[1].task) is not None:
             oldest.cancel()
 
-        async def renew() -> None:
-            kept.good_until_s = time.monotonic() + fresh_s
-            kept.value = await fetch(kept.value)
+        async def refresh() -> None:
+            entry.expires_s = time.monotonic() + ttl_s
+            entry.value = await fetch(entry.value)
 
-        if (kept.task is None or kept.task.done()) and time.monotonic() >= kept.good_until_s:
-            kept.task = asyncio.create_task(renew())
-        if kept.task is not None:
-            await asyncio.wait([kept.task], timeout=WAITED_S)
-        return kept.value
+        if (entry.task is None or entry.task.done()) and time.monotonic() >= entry.expires_s:
+            entry.task = asyncio.create_task(refresh())
+        if entry.task is not None:
+            await asyncio.wait([entry.task], timeout=MAX_WAIT_S)
+        return entry.value
 
 
-class Probes:
-    """For the coroutines of one event loop."""
+class NodeProbes:
+    """A client for the web UI's node queries, with caches and concurrency limits. Use it from one event loop."""
 
     def __init__(self, env: ControllerEnvironment) -> None:
         self._env = env
-        self._tails, self._loads = _Recent(), _Recent()
-        self._threads = anyio.CapacityLimiter(OF_ALL)
-        self._turns: WeakValueDictionary[str, anyio.Semaphore] = WeakValueDictionary()
+        self._tails, self._loads = _RefreshingCache(), _RefreshingCache()
+        self._threads = anyio.CapacityLimiter(MAX_RPCS)
+        self._node_semaphores: WeakValueDictionary[str, anyio.Semaphore] = WeakValueDictionary()
 
-    async def tail(self, job: Job, stream: str, *, for_third_party: bool = True) -> Tail:
-        """The end of what a job has written, as it was a moment ago."""
-        is_over = job.state.is_finished and not job.is_completing
+    async def tail(self, job: Job, stream: str, *, for_third_party: bool = True) -> OutputTail:
+        """Return the last lines of a job's output, which may be slightly out of date."""
+        is_finished = job.state.is_finished and not job.is_completing
 
-        async def fetch(before: Tail | None) -> Tail:
+        async def fetch(previous: OutputTail | None) -> OutputTail:
             try:
-                return await self._tail(job, stream, before.size if before else 0, for_third_party)
-            except NotToBeHad as error:
-                return (before or Tail())._replace(failure=str(error))
+                return await self._fetch_tail(job, stream, previous.size if previous else 0, for_third_party)
+            except NodeQueryError as error:
+                return (previous or OutputTail())._replace(failure=str(error))
 
-        key = job.id, job.submit_s, job.restarts, stream, is_over, for_third_party
-        found = await self._tails.get(key, fetch, OF_THE_PAST_S if is_over else FRESH_S)
-        return found or Tail(failure=f"Loading output from {job.batch_host} …")
+        key = job.id, job.submit_s, job.restarts, stream, is_finished, for_third_party
+        cached = await self._tails.get(key, fetch, FINISHED_OUTPUT_TTL_S if is_finished else OUTPUT_TTL_S)
+        return cached or OutputTail(failure=f"Loading output from {job.batch_host} …")
 
     async def load(self, node: Node) -> Any:
-        """A node's answer to a ping, with its load and free memory; None where it gives none."""
+        """Return the node's cached ping response, with its load and free memory, or None if there is none."""
 
-        async def fetch(before: object) -> object:
+        async def fetch(previous: object) -> object:
             try:
-                return await self.ask(node.name, MessageType.REQUEST_PING, None)
-            except NotToBeHad:
+                return await self.call_node(node.name, MessageType.REQUEST_PING, None)
+            except NodeQueryError:
                 return None
 
-        return await self._loads.get(node.name, fetch, LOAD_FRESH_S)
+        return await self._loads.get(node.name, fetch, LOAD_TTL_S)
 
-    async def piece(self, job: Job, stream: str, offset: int, *, for_third_party: bool = True) -> bytes:
-        """Up to PIECE bytes of a job's output. Raises NotToBeHad."""
-        return (await self._read(job, stream, offset, for_third_party)).data
+    async def read_chunk(self, job: Job, stream: str, offset: int, *, for_third_party: bool = True) -> bytes:
+        """Read one chunk of a job's output, starting at `offset`. Raises NodeQueryError."""
+        return (await self._read_output(job, stream, offset, for_third_party)).data
 
-    async def course(self, job: Job, name: str) -> bytes:
-        """What a node has noted of a job's usage; nothing where it tells none. It is asked by the controller: only
-        the first node knows whose a job was that has ended."""
+    async def fetch_usage_history(self, job: Job, name: str) -> bytes:
+        """Return the usage of a job that the node `name` has recorded, or b"" if it is unavailable.
+
+        The RPC is made as the controller, because only the first node knows the owner of a finished job.
+        """
         node = self._env.published.cluster.nodes.get(name)
         if node is None or node.facts is None or not node.facts.is_flurm:
             return b""
         try:
-            asked = ForwardData(OutputPiece(job.id, "usage", 0).address)
-            return bytes(getattr(await self.ask(name, MessageType.REQUEST_FORWARD_DATA, asked), "data", b""))
-        except NotToBeHad:
+            request = ForwardData(JobOutputRequest(job.id, "usage", 0).address)
+            return bytes(getattr(await self.call_node(name, MessageType.REQUEST_FORWARD_DATA, request), "data", b""))
+        except NodeQueryError:
             return b""
 
-    async def ask(self, name: str, msg_type: int, record: Record | None, job: Job | None = None) -> Any:
-        """A node's answer, to the controller or to the owner of a job. Raises NotToBeHad."""
+    async def call_node(self, name: str, msg_type: int, record: Record | None, job: Job | None = None) -> Any:
+        """Send an RPC to a node, as the owner of `job` or else as the controller, and return the response.
+
+        Raises NodeQueryError.
+        """
         env, signer = self._env, self._env.authority.signer
         if (node := env.published.cluster.nodes.get(name)) is None or node.facts is None:
-            raise NotToBeHad(f"Node {name} is not registered.")
+            raise NodeQueryError(f"Node {name} is not registered.")
         if job is not None:
             signer = msgspec.structs.replace(signer, uid=job.spec.user_id, gid=job.spec.group_id)
         address, version = (node.address or node.hostname or name, node.port), node.facts.protocol_version or OLDEST
 
-        def call() -> rpc.Answer:
+        def call() -> rpc.RpcResponse:
             return env.call_node(
                 address, msg_type, record, version=version, signer=signer, restrict_uid=env.node_uids.get(name, ANY),
-                timeout_s=PATIENCE_S, limit=2 * PIECE,
+                timeout_s=RPC_TIMEOUT_S, limit=2 * CHUNK_BYTES,
             )  # fmt: skip
 
         try:
-            async with self._turns.setdefault(name, anyio.Semaphore(OF_ONE_NODE)):
+            async with self._node_semaphores.setdefault(name, anyio.Semaphore(MAX_RPCS_PER_NODE)):
                 body = (await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)).body
-        except (rpc.Unreachable, ProtocolError):
-            raise NotToBeHad(f"Node {name} is not responding.") from None
-        if number := Errno.SLURM_UNEXPECTED_MSG_ERROR if body is None else getattr(body, "return_code", 0):
-            raise NotToBeHad(
-                _IN_WORDS.get(number, "Node {node} returned an error: {text}.").format(
-                    node=name, text=errno_text(number)
+        except (rpc.UnreachableError, ProtocolError):
+            raise NodeQueryError(f"Node {name} is not responding.") from None
+        if code := Errno.SLURM_UNEXPECTED_MSG_ERROR if body is None else getattr(body, "return_code", 0):
+            raise NodeQueryError(
+                _ERROR_MESSAGES.get(code, "Node {node} returned an error: {text}.").format(
+                    node=name, text=errno_text(code)
                 )
             )
         return body
 
-    async def _read(self, job: Job, stream: str, offset: int, for_third_party: bool) -> ForwardData:
+    async def _read_output(self, job: Job, stream: str, offset: int, for_third_party: bool) -> ForwardData:
+        """Request a chunk of output from the job's batch host. Raises NodeQueryError."""
         name = job.batch_host or ""
         node = self._env.published.cluster.nodes.get(name)
         if node is not None and node.facts is not None and not node.facts.is_flurm:
-            raise NotToBeHad(
+            raise NodeQueryError(
                 f"Node {name} runs Slurm's slurmd, which cannot serve job output. Read the file on the node."
             )
-        asked = ForwardData(OutputPiece(job.id, stream, offset, for_third_party).address)
-        answer = await self.ask(name, MessageType.REQUEST_FORWARD_DATA, asked, job)
-        if not isinstance(answer, ForwardData):
-            raise NotToBeHad(f"Node {name} does not support reading job output.")
-        return answer
+        request = ForwardData(JobOutputRequest(job.id, stream, offset, for_third_party).address)
+        response = await self.call_node(name, MessageType.REQUEST_FORWARD_DATA, request, job)
+        if not isinstance(response, ForwardData):
+            raise NodeQueryError(f"Node {name} does not support reading job output.")
+        return response
 
-    async def _tail(self, job: Job, stream: str, size: int, for_third_party: bool) -> Tail:
-        """A node tells no file's size. A piece that is not full ends where the file does: it is looked for from where
-        that was last, in leaps that grow until one is too long, and then by halves."""
-        low, high, offset, leap = 0, None, max(0, size - TAIL), PIECE
-        for _ in range(MOST_QUESTIONS):
-            answer = await self._read(job, stream, offset, for_third_party)
-            if len(answer.data) == PIECE:
-                low = offset + PIECE - TAIL
-                high = None if high is not None and low >= high else high  # it has grown meanwhile
-            elif answer.data or offset <= low:
+    async def _fetch_tail(self, job: Job, stream: str, size: int, for_third_party: bool) -> OutputTail:
+        """Find the end of a job's output file and return its last lines.
+
+        Nodes do not report file sizes, but a partial chunk marks the end. The search starts at the last known `size`,
+        advances exponentially until it overshoots, and then bisects.
+        """
+        low, high, offset, stride = 0, None, max(0, size - TAIL_BYTES), CHUNK_BYTES
+        for _ in range(MAX_TAIL_READS):
+            response = await self._read_output(job, stream, offset, for_third_party)
+            if len(response.data) == CHUNK_BYTES:
+                low = offset + CHUNK_BYTES - TAIL_BYTES
+                high = None if high is not None and low >= high else high  # The file has grown meanwhile.
+            elif response.data or offset <= low:
                 break
             else:
                 high = offset
-            offset = low + leap - PIECE if high is None else low if high - low < PIECE else (low + high) // 2
-            leap *= 8
+            offset = (
+                low + stride - CHUNK_BYTES if high is None else low if high - low < CHUNK_BYTES else (low + high) // 2
+            )
+            stride *= 8
         else:
-            raise NotToBeHad("The output file is growing faster than it can be read.")
-        size = offset + len(answer.data)
-        data = answer.data
-        if offset and len(data) < TAIL:
-            data = (await self._read(job, stream, max(0, size - TAIL), for_third_party)).data[: min(size, TAIL)]
-        lines = as_on_a_terminal(data[-TAIL:].decode(errors="replace"))
-        shown = lines[size > TAIL and len(lines) > 1 :][-MOST_LINES:]
-        path = posixpath.join(job.script.work_dir or "", answer.address or "")
-        return Tail("\n".join(shown), path, size, size <= TAIL and len(shown) == len(lines))
+            raise NodeQueryError("The output file is growing faster than it can be read.")
+        size = offset + len(response.data)
+        data = response.data
+        if offset and len(data) < TAIL_BYTES:
+            data = (await self._read_output(job, stream, max(0, size - TAIL_BYTES), for_third_party)).data[
+                : min(size, TAIL_BYTES)
+            ]
+        lines = to_display_lines(data[-TAIL_BYTES:].decode(errors="replace"))
+        tail_lines = lines[size > TAIL_BYTES and len(lines) > 1 :][-MAX_LINES:]
+        path = posixpath.join(job.script.work_dir or "", response.address or "")
+        return OutputTail("\n".join(tail_lines), path, size, size <= TAIL_BYTES and len(tail_lines) == len(lines))
 
 
-def as_on_a_terminal(text: str) -> list[str]:
-    """The lines of a program's output without colours; of one that was written over, as progress bars do, the last."""
-    lines = _SEQUENCES.sub("", text).removesuffix("\n").split("\n") if text else []
+def to_display_lines(text: str) -> list[str]:
+    """Split program output into lines and remove escape sequences.
+
+    For a line overwritten with carriage returns, such as a progress bar, keep only the last version.
+    """
+    lines = _ESCAPE_SEQUENCES.sub("", text).removesuffix("\n").split("\n") if text else []
     return [line.rstrip("\r").rpartition("\r")[2] for line in lines]

@@ -1,7 +1,7 @@
-"""Choosing and ordering among a hundred thousand jobs, in the interpreter that also runs the cluster.
+"""Filtering, sorting and paging of a queue of 100,000 jobs without stalling the controller.
 
-Most filters and all counts look at one job of each kind (`kinds`). Ordering is done in pieces that are merged as far as
-the page reaches: a sort holds every other thread until it is done.
+Most filters and all counts examine one job per group (see `job_groups`). A sort blocks all other threads, so jobs are
+sorted in small chunks, which are merged only as far as the requested page.
 """
 
 from __future__ import annotations
@@ -13,128 +13,138 @@ from itertools import chain, groupby, islice
 from typing import Any, NamedTuple
 
 from flurm.bridge.context import Context
-from flurm.bridge.states import job_state_compact, job_state_named
+from flurm.bridge.states import format_job_state_compact, parse_job_state
 from flurm.core.jobs.targets import parse_target
-from flurm.core.records.case import lowered
+from flurm.core.records.case import ascii_lower
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.web.pages import rows
-from flurm.web.pages.kinds import Kind
-from flurm.web.pages.visit import Trouble, Visit
+from flurm.web.pages.kinds import JobGroup
+from flurm.web.pages.visit import PageError, PageRequest
 
-__all__ = ["GROUPS", "ORDERS", "Chosen", "choose", "name_filter"]
+__all__ = ["SORT_KEYS", "STATE_FILTERS", "JobSelection", "name_filter", "select_jobs"]
 
-PAGE = 200
-PIECE = 2048
+PAGE_SIZE = 200
+SORT_CHUNK_SIZE = 2048
 
-Order = Callable[[Job, Context], Any]
-ORDERS: dict[str, Order] = {
+SortKey = Callable[[Job, Context], Any]
+SORT_KEYS: dict[str, SortKey] = {
     "job": lambda job, _: (job.array.job_id, job.array.task_id or 0) if job.array else (job.id, 0),
     "name": lambda job, _: job.script.name.casefold(),
-    "user": lambda job, _: rows.user_of(job),
+    "user": lambda job, _: rows.owner_name(job),
     "account": lambda job, _: job.spec.account or "",
     "partition": lambda job, _: job.partition,
     "state": lambda job, _: (job.state, job.flags),
-    "time": lambda job, context: rows.used_s(job, context.now_s),
-    "cpus": lambda job, _: rows.cpus_of(job),
-    "gpus": lambda job, _: rows.gpus_of(job),
+    "time": lambda job, context: rows.job_run_time_s(job, context.now_s),
+    "cpus": lambda job, _: rows.cpu_count(job),
+    "gpus": lambda job, _: rows.gpu_count(job),
     "priority": lambda job, _: job.priority,
     "submitted": lambda job, _: job.submit_s,
 }
-"""What `sort` in the address may name; a `-` before it turns the order round."""
-GROUPS: dict[str, Callable[[Job], bool]] = {
+"""The allowed values of the `sort` query parameter. A leading `-` reverses the order."""
+STATE_FILTERS: dict[str, Callable[[Job], bool]] = {
     "queue": lambda job: not job.state.is_finished or job.is_completing,
     "running": lambda job: job.state is JobState.RUNNING,
     "pending": lambda job: job.state is JobState.PENDING,
     "ended": lambda job: job.state.is_finished,
     "all": lambda job: True,
 }
-"""What `state` may name, beside squeue's words."""
-_IS_OF: dict[str, Callable[[Job, str], bool]] = {
-    "user": rows.is_of,
-    "account": lambda job, name: lowered(name) == lowered(job.spec.account or ""),
+"""The allowed values of the `state` query parameter, in addition to squeue's state names."""
+_NAME_MATCHERS: dict[str, Callable[[Job, str], bool]] = {
+    "user": rows.is_owned_by,
+    "account": lambda job, name: ascii_lower(name) == ascii_lower(job.spec.account or ""),
     "partition": lambda job, name: name in job.possible_partitions,
 }
 
 
-class Chosen(NamedTuple):
-    """A page of jobs, how many there are before it and in all, and how many each of GROUPS would have."""
+class JobSelection(NamedTuple):
+    """One page of jobs, its offset, the total number of matches and the count for each state filter."""
 
     jobs: list[Job]
-    before: int
+    offset: int
     total: int
     counts: Counter[str]
 
 
-def choose(kinds: list[Kind], visit: Visit) -> Chosen:
-    """The jobs that an address asks for. Raises Trouble."""
-    context, query = visit.context, visit.query
-    is_in_state, kinds = _state_filter(query.get("state") or "queue"), _filtered(kinds, query)
-    counts = Counter({name: sum(len(k.jobs) for k in kinds if has(k.first)) for name, has in GROUPS.items()})
-    kinds = [kind for kind in kinds if is_in_state(kind.first)]
-    total = sum(len(kind.jobs) for kind in kinds)
-    before = visit.before(total, PAGE)
-    ordered = _by_column(kinds, context, query["sort"]) if query.get("sort") else _as_squeue(kinds, context)
-    return Chosen(list(islice(ordered, before, before + PAGE)), before, total, counts)
+def select_jobs(groups: list[JobGroup], page: PageRequest) -> JobSelection:
+    """Filter, sort and paginate jobs according to the query parameters. Raises PageError."""
+    context, query = page.context, page.query
+    is_in_state, groups = _state_filter(query.get("state") or "queue"), _filter_groups(groups, query)
+    counts = Counter(
+        {
+            name: sum(len(group.jobs) for group in groups if matches(group.first))
+            for name, matches in STATE_FILTERS.items()
+        }
+    )
+    groups = [group for group in groups if is_in_state(group.first)]
+    total = sum(len(group.jobs) for group in groups)
+    offset = page.list_offset(total, PAGE_SIZE)
+    ordered = (
+        _sort_by_column(groups, context, query["sort"]) if query.get("sort") else _sort_like_squeue(groups, context)
+    )
+    return JobSelection(list(islice(ordered, offset, offset + PAGE_SIZE)), offset, total, counts)
 
 
-def _state_filter(given: str) -> Callable[[Job], bool]:
-    if given in GROUPS:
-        return GROUPS[given]
-    words = {word: job_state_named(word) for word in given.split(",")}
-    if unknown := [word for word, state in words.items() if state is None]:
-        known = f"Valid states are {', '.join(GROUPS)}, and squeue's state names such as failed, timeout or PD."
-        raise Trouble(400, f"Unknown job state “{unknown[0]}”", known)
-    codes = {job_state_compact(state or 0) for state in words.values()}
-    return lambda job: not codes.isdisjoint(map(job_state_compact, (job.state, job.state | int(job.flags))))
+def _state_filter(text: str) -> Callable[[Job], bool]:
+    """Return a job predicate for the `state` query parameter. Raises PageError for an unknown state."""
+    if text in STATE_FILTERS:
+        return STATE_FILTERS[text]
+    states = {name: parse_job_state(name) for name in text.split(",")}
+    if unknown := [name for name, state in states.items() if state is None]:
+        hint = f"Valid states are {', '.join(STATE_FILTERS)}, and squeue's state names such as failed, timeout or PD."
+        raise PageError(400, f"Unknown job state “{unknown[0]}”", hint)
+    codes = {format_job_state_compact(state or 0) for state in states.values()}
+    return lambda job: not codes.isdisjoint(map(format_job_state_compact, (job.state, job.state | int(job.flags))))
 
 
 def name_filter(query: Mapping[str, str]) -> Callable[[Job], bool]:
-    """Whether a job is of one of the users, of the accounts and of the partitions that an address names."""
+    """Return a job predicate for the `user`, `account` and `partition` query parameters."""
     tests = [
-        (fits, names)
-        for key, fits in _IS_OF.items()
-        if (names := {each.strip() for each in query.get(key, "").split(",")} - {""})  # names may have blanks
+        (matches, names)
+        for key, matches in _NAME_MATCHERS.items()
+        if (names := {item.strip() for item in query.get(key, "").split(",")} - {""})  # Names may contain spaces.
     ]
-    return lambda job: all(any(fits(job, name) for name in names) for fits, names in tests)
+    return lambda job: all(any(matches(job, name) for name in names) for matches, names in tests)
 
 
-def _filtered(kinds: list[Kind], query: Mapping[str, str]) -> list[Kind]:
-    is_named = name_filter(query)
-    kinds = [kind for kind in kinds if is_named(kind.first)]
+def _filter_groups(groups: list[JobGroup], query: Mapping[str, str]) -> list[JobGroup]:
+    """Apply the user, account, partition, node and search filters to the job groups."""
+    matches_names = name_filter(query)
+    groups = [group for group in groups if matches_names(group.first)]
     if node := query.get("node"):
-        kinds = [Kind(first, [job for job in jobs if node in job.node_names]) for first, jobs in kinds]
+        groups = [JobGroup(first, [job for job in jobs if node in job.node_names]) for first, jobs in groups]
     if text := query.get("q", "").strip().casefold():
-        found = _search(text)
-        kinds = [Kind(first, list(filter(found, jobs))) for first, jobs in kinds]
-    return kinds
+        matches_text = _search_filter(text)
+        groups = [JobGroup(first, list(filter(matches_text, jobs))) for first, jobs in groups]
+    return groups
 
 
-def _search(text: str) -> Callable[[Job], bool]:
-    """A piece of a job's name, or its id: that of an array means all its tasks."""
+def _search_filter(text: str) -> Callable[[Job], bool]:
+    """Return a predicate that matches a job's ID or part of its name. An array's ID matches all its tasks."""
     if (target := parse_target(text)) is None:
         return lambda job: text in job.script.name.casefold()
-    return lambda job: rows.is_meant(job, target) or text in job.script.name.casefold()
+    return lambda job: rows.matches_target(job, target) or text in job.script.name.casefold()
 
 
-def _as_squeue(kinds: list[Kind], context: Context) -> Iterator[Job]:
-    """By partition, by the state's letters, the highest priority first; then the latest start."""
+def _sort_like_squeue(groups: list[JobGroup], context: Context) -> Iterator[Job]:
+    """Yield jobs ordered by partition, state code, highest priority and then latest start."""
 
-    def place(kind: Kind) -> tuple[str, str]:
-        return ",".join(kind.first.possible_partitions), job_state_compact(rows.state_number(kind.first))
+    def group_key(group: JobGroup) -> tuple[str, str]:
+        return ",".join(group.first.possible_partitions), format_job_state_compact(rows.wire_job_state(group.first))
 
-    for _, alike in groupby(sorted(kinds, key=place), place):
-        yield from _ordered(alike, lambda job: (-job.priority, -job.start_s, job.id))
-
-
-def _by_column(kinds: list[Kind], context: Context, sort: str) -> Iterator[Job]:
-    if (order := ORDERS.get(sort.removeprefix("-"))) is None:
-        raise Trouble(400, f"Jobs cannot be sorted by “{sort}”", f"Valid sort keys are {', '.join(ORDERS)}.")
-    return _ordered(kinds, lambda job: (order(job, context), job.id), falling=sort.startswith("-"))
+    for _, same_key in groupby(sorted(groups, key=group_key), group_key):
+        yield from _sort_in_chunks(same_key, lambda job: (-job.priority, -job.start_s, job.id))
 
 
-def _ordered(kinds: Iterable[Kind], key: Callable[[Job], Any], *, falling: bool = False) -> Iterator[Job]:
-    jobs, pieces = chain.from_iterable(kind.jobs for kind in kinds), []
-    while piece := sorted(islice(jobs, PIECE), key=key, reverse=falling):
-        pieces.append(piece)
-    return heapq.merge(*pieces, key=key, reverse=falling)
+def _sort_by_column(groups: list[JobGroup], context: Context, sort: str) -> Iterator[Job]:
+    if (sort_key := SORT_KEYS.get(sort.removeprefix("-"))) is None:
+        raise PageError(400, f"Jobs cannot be sorted by “{sort}”", f"Valid sort keys are {', '.join(SORT_KEYS)}.")
+    return _sort_in_chunks(groups, lambda job: (sort_key(job, context), job.id), reverse=sort.startswith("-"))
+
+
+def _sort_in_chunks(groups: Iterable[JobGroup], key: Callable[[Job], Any], *, reverse: bool = False) -> Iterator[Job]:
+    """Sort the groups' jobs in small chunks and return a lazy merge of them."""
+    jobs, chunks = chain.from_iterable(group.jobs for group in groups), []
+    while chunk := sorted(islice(jobs, SORT_CHUNK_SIZE), key=key, reverse=reverse):
+        chunks.append(chunk)
+    return heapq.merge(*chunks, key=key, reverse=reverse)

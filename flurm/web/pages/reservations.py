@@ -1,18 +1,23 @@
-"""Reservations, the next first."""
+"""The reservations page, ordered by start time."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from flurm.core.places.names import compress
-from flurm.web.pages.visit import Visit
+from flurm.web.pages.visit import PageRequest
 
 __all__ = ["view"]
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """Each with those of its nodes that the visitor sees."""
-    context = visit.context
-    seen = {node.name for node in visit.viewer.nodes(context)}
-    found = sorted(visit.viewer.reservations(context), key=lambda each: each.start_s)
-    return {"reservations": [(each, compress([name for name in each.nodes if name in seen])) for each in found]}
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values: each visible reservation with the nodes that the user may see."""
+    context = page.context
+    visible_nodes = {node.name for node in page.viewer.nodes(context)}
+    reservations = sorted(page.viewer.reservations(context), key=lambda reservation: reservation.start_s)
+    return {
+        "reservations": [
+            (reservation, compress([name for name in reservation.nodes if name in visible_nodes]))
+            for reservation in reservations
+        ]
+    }

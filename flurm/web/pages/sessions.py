@@ -1,8 +1,9 @@
-"""Who sits before a browser, and whether it was he who has sent a form.
+"""Login cookies, local user identification and CSRF protection for the web UI.
 
-A login is a user's token in a cookie, and ends with the token or by a logout (`flurm.core.logins`). Browsers send a
-cookie to every port of its host, so on a shared machine to other users' servers too: the token in it is encrypted, and
-one that was given over the loopback opens for connections of the same local user alone. All controllers have the key.
+A session is the user's token in a cookie, and ends when the token expires or is revoked by a logout. Browsers send
+cookies to every port of a host, which on a shared host includes other users' servers. The token is therefore encrypted,
+with a key that all controllers have. A cookie issued over the loopback is valid only for connections from the same
+local user.
 """
 
 from __future__ import annotations
@@ -19,70 +20,85 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from actors.environment import ControllerSystem
-from flurm.bridge.users import ids_of
+from flurm.bridge.users import uid_and_gid
 from flurm.config.addresses import is_loopback
-from flurm.net.ports import local_user_between
-from flurm.web.asking import Asker
+from flurm.net.ports import local_peer_uid_by_address
+from flurm.web.asking import HttpUser
 from protocol.auth import Identity
 
-__all__ = ["begin", "comes_from_a_page", "direct_uid", "end", "local_user", "token_of"]
+__all__ = [
+    "clear_session_cookie",
+    "direct_uid",
+    "is_same_origin",
+    "local_user",
+    "read_session_token",
+    "set_session_cookie",
+]
 
-OF_SERVICES = (range(1000), range(60_000, 65_536))
-"""Uids of root and of services: a proxy that runs as one of them would lend its name to everybody."""
+SYSTEM_UID_RANGES = (range(1000), range(60_000, 65_536))
+"""UIDs of root and services. A proxy that runs as one of them would log everyone in under its identity."""
 _THIS_HOST = re.compile(r"(localhost|127(\.\d{1,3}){3}|\[::1\])(:\d+)?")
-_OF_PROXIES = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via")
-_NONCE = 12
+_PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via")
+_NONCE_BYTES = 12
 
 
-def token_of(system: ControllerSystem, request: Request) -> str | None:
-    """The token in a request's cookie; None where it has none that was given to this sender."""
-    cookie = request.cookies.get(_name(request))
+def read_session_token(system: ControllerSystem, request: Request) -> str | None:
+    """Decrypt the token in the login cookie. Return None if there is no valid cookie for this client."""
+    cookie = request.cookies.get(_cookie_name(request))
     if not cookie or system.env.authority.jwt_key is None:
         return None
     try:
         sealed = base64.urlsafe_b64decode(cookie + "==")
-        return _cipher(system).decrypt(sealed[:_NONCE], sealed[_NONCE:], _sender(request)).decode()
+        return _cipher(system).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], _cookie_binding(request)).decode()
     except (InvalidTag, ValueError):
         return None
 
 
-def begin(system: ControllerSystem, request: Request, response: Response, token: str) -> None:
-    """Have the browser keep a token that was checked, for as long as it holds. Raises CredentialError."""
-    now_s, nonce = system.env.clock.time(), os.urandom(_NONCE)
-    left_s = int(system.env.authority.claims_of(token, now_s)["exp"] - now_s) + 1
-    sealed = nonce + _cipher(system).encrypt(nonce, token.encode(), _sender(request))
+def set_session_cookie(system: ControllerSystem, request: Request, response: Response, token: str) -> None:
+    """Store a verified token in an encrypted cookie that expires with it. Raises CredentialError."""
+    now_s, nonce = system.env.clock.time(), os.urandom(_NONCE_BYTES)
+    max_age_s = int(system.env.authority.verify_claims(token, now_s)["exp"] - now_s) + 1
+    sealed = nonce + _cipher(system).encrypt(nonce, token.encode(), _cookie_binding(request))
     response.set_cookie(
-        _name(request), base64.urlsafe_b64encode(sealed).decode().rstrip("="), left_s, httponly=True, samesite="lax",
+        _cookie_name(request),
+        base64.urlsafe_b64encode(sealed).decode().rstrip("="),
+        max_age_s,
+        httponly=True,
+        samesite="lax",
         secure=request.headers.get("origin", "").startswith("https:"),
-    )  # fmt: skip
+    )
 
 
-def end(request: Request, response: Response) -> None:
-    """Have the browser forget it."""
-    response.delete_cookie(_name(request), httponly=True, samesite="lax")
+def clear_session_cookie(request: Request, response: Response) -> None:
+    """Make the browser delete the login cookie."""
+    response.delete_cookie(_cookie_name(request), httponly=True, samesite="lax")
 
 
-def local_user(system: ControllerSystem, request: Request) -> Asker | None:
-    """The person whose browser, or tunnel, runs on this host, as the kernel tells."""
+def local_user(system: ControllerSystem, request: Request) -> HttpUser | None:
+    """Return the ordinary user whose browser or tunnel on this host sent the request, or None."""
     uid = direct_uid(system, request)
-    if uid is None or any(uid in each for each in OF_SERVICES) or not system.env.authority.serves(uid):
+    if (
+        uid is None
+        or any(uid in uid_range for uid_range in SYSTEM_UID_RANGES)
+        or not system.env.authority.is_user_allowed(uid)
+    ):
         return None
-    return Asker(system, Identity(*ids)) if (ids := ids_of(uid)) else None
+    return HttpUser(system, Identity(*ids)) if (ids := uid_and_gid(uid)) else None
 
 
 def direct_uid(system: ControllerSystem, request: Request) -> int | None:
-    """Return the local user who connected over the loopback without a proxy, if `http_local_login` allows that.
+    """Return the UID that connected over the loopback without a proxy, if `http_local_login` allows it.
 
-    The browser must have asked for this host by its own name: another site's name can be made to mean the loopback.
+    The `Host` header must be a loopback name, because another site can point its own name at the loopback.
     """
     is_direct = _THIS_HOST.fullmatch(request.headers.get("host", "")) and not any(
-        name in request.headers for name in _OF_PROXIES
+        name in request.headers for name in _PROXY_HEADERS
     )
     return _local_uid(request) if is_direct and system.env.config.http_local_login else None
 
 
-def comes_from_a_page(request: Request) -> bool:
-    """Whether the browser says that a page of this very origin has sent a request; no page can make it say so."""
+def is_same_origin(request: Request) -> bool:
+    """Return whether the request comes from this origin, according to headers that pages cannot forge."""
     if (site := request.headers.get("sec-fetch-site")) is not None:
         return site == "same-origin"
     try:
@@ -92,8 +108,8 @@ def comes_from_a_page(request: Request) -> bool:
     return bool(origin) and origin == request.headers.get("host")
 
 
-def _name(request: Request) -> str:
-    """Each port has its own: two clusters may be reached as localhost."""
+def _cookie_name(request: Request) -> str:
+    """Return the cookie name, which includes the port because several clusters may share localhost."""
     port = re.search(r":([0-9]{1,5})$", request.headers.get("host", ""))
     return f"flurm-{port[1]}" if port else "flurm"
 
@@ -104,12 +120,14 @@ def _cipher(system: ControllerSystem) -> AESGCM:
     return AESGCM(hmac.digest(key.secret, b"cookies of the page", "sha256"))
 
 
-def _sender(request: Request) -> bytes:
+def _cookie_binding(request: Request) -> bytes:
+    """Return the associated data that binds an encrypted cookie to the client's local UID."""
     return str(_local_uid(request)).encode()
 
 
 def _local_uid(request: Request) -> int | None:
+    """Return the UID that owns the client end of a loopback connection, or None."""
     client, server = request.scope.get("client"), request.scope.get("server")
     if not (client and server and is_loopback(client[0].removeprefix("::ffff:"))):
         return None
-    return local_user_between(client, server)
+    return local_peer_uid_by_address(client, server)

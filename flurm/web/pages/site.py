@@ -1,29 +1,32 @@
-"""What the visitors of one HTTP server share."""
+"""State shared by all web UI requests of one HTTP server."""
 
 from __future__ import annotations
 
 from collections import Counter
 
 from actors.environment import ControllerSystem
-from flurm.web.pages.drawer import Drawer
-from flurm.web.pages.foresight import Foresight
-from flurm.web.pages.kinds import Kinds
-from flurm.web.pages.meter import Meter
-from flurm.web.pages.probes import Probes
+from flurm.web.pages.drawer import RenderQueue
+from flurm.web.pages.foresight import ForecastCache
+from flurm.web.pages.kinds import JobGroupCache
+from flurm.web.pages.meter import UsageSampler
+from flurm.web.pages.probes import NodeProbes
 
 __all__ = ["Site"]
 
 
 class Site:
-    """Of a running system; `shown_to` is the uid that all visitors count as, where nobody logs in."""
+    """The render queue, caches and node clients that all web UI requests share.
 
-    def __init__(self, system: ControllerSystem, shown_to: int | None = None) -> None:
+    If `fixed_uid` is set, there is no login and every request gets that user's view.
+    """
+
+    def __init__(self, system: ControllerSystem, fixed_uid: int | None = None) -> None:
         self.system = system
-        self.shown_to = shown_to
-        self.drawer = Drawer()
+        self.fixed_uid = fixed_uid
+        self.render_queue = RenderQueue()
         self.streams = Counter[int]()
         """The number of open event streams by uid."""
-        self.kinds = Kinds()
-        self.probes = Probes(system.env)
-        self.meter = Meter(system.env, self.probes)
-        self.foresight = Foresight(system.env)
+        self.job_groups = JobGroupCache()
+        self.probes = NodeProbes(system.env)
+        self.usage_sampler = UsageSampler(system.env, self.probes)
+        self.forecasts = ForecastCache(system.env)

@@ -1,7 +1,7 @@
-"""Submitting a script. Its #SBATCH lines are read by sbatch's own code, and the form's fields are options of it.
+"""The job submission page. sbatch's own code parses the script's directives and the form's fields.
 
-That happens in the controller, so nothing of this process may get into the job, and no file is read for it: the job
-begins in its owner's home, with the environment that his login gives him on the node.
+That code runs in the controller here, so it must not read files or leak the controller's environment into the job. The
+job starts in its owner's home directory, with the owner's login environment on the node.
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ from starlette.responses import RedirectResponse, Response
 from flurm.bridge.users import identity_of
 from flurm.client.errors import CommandError
 from flurm.client.options import UsageError, parse
-from flurm.client.sbatch.directives import from_script, parts_of
-from flurm.client.sbatch.environment import asked_variables, exported
-from flurm.client.sbatch.options import OPTIONS, gathered, settled
-from flurm.client.sbatch.request import Script, without_environment
-from flurm.client.submitting import PATHS, unindented
-from flurm.web.asking import Asker, TurnedDown
+from flurm.client.sbatch.directives import parse_directives, split_hetjob_script
+from flurm.client.sbatch.environment import exported_env, option_env
+from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options
+from flurm.client.sbatch.request import Script, build_base_description
+from flurm.client.submitting import PATH_OPTIONS, dedent_script
+from flurm.web.asking import HttpUser, PersistentRpcError
 from flurm.web.pages import drawing
 from flurm.web.pages.answers import Form
-from flurm.web.pages.visit import Visit
+from flurm.web.pages.visit import PageRequest
 from protocol.constants import JobFlag, MessageType
 from protocol.errors import EncodeError
 from protocol.messages import JobDescription, SubmitResponse
 
-__all__ = ["FIELDS", "carry_out", "described", "view"]
+__all__ = ["FIELDS", "job_from_form", "submit_job", "view"]
 
 
-class Field(NamedTuple):
-    """Of the form: the option of sbatch that it is, what it is called, and an example."""
+class FormField(NamedTuple):
+    """A field of the submission form: its sbatch option, label and example value."""
 
     option: str
     label: str
@@ -41,118 +41,123 @@ class Field(NamedTuple):
 
 
 FIELDS = (
-    Field("job-name", "Name", ""),
-    Field("partition", "Partition", ""),
-    Field("time", "Time limit", "1:30:00"),
-    Field("cpus-per-task", "CPUs per task", "4"),
-    Field("mem", "Memory per node", "8G"),
-    Field("gpus", "GPUs", "1"),
-    Field("account", "Account", ""),
-    Field("chdir", "Directory", ""),
+    FormField("job-name", "Name", ""),
+    FormField("partition", "Partition", ""),
+    FormField("time", "Time limit", "1:30:00"),
+    FormField("cpus-per-task", "CPUs per task", "4"),
+    FormField("mem", "Memory per node", "8G"),
+    FormField("gpus", "GPUs", "1"),
+    FormField("account", "Account", ""),
+    FormField("chdir", "Directory", ""),
 )
-HEARD_S = 5.0
-NOT_FROM_HERE = (
+REPLICATION_WAIT_S = 5.0
+UNSUPPORTED_OPTIONS = (
     "nodefile", "bbf", "export_file", "propagate", "uid", "gid", "clusters", "wrap", "wait", "test_only",
 )  # fmt: skip
-"""Options that would read a file or a limit of the controller's, or are about the command sbatch itself."""
+"""Options that would read the controller's files or resource limits, or that control sbatch itself."""
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """The empty form."""
-    partitions = [each for each in visit.viewer.partitions(visit.context) if each.takes_jobs]
-    home = _home(visit.asker) if visit.asker else ""
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values of the empty submission form."""
+    partitions = [partition for partition in page.viewer.partitions(page.context) if partition.accepts_jobs]
+    home = _home_directory(page.user) if page.user else ""
     return {"fields": FIELDS, "form": {}, "partitions": partitions, "home": home, "failure": []}
 
 
-async def carry_out(visit: Visit, form: Form) -> Response:
-    """On to the new job's page; or the form again, as it was filled in, with what was wrong."""
-    asker, status = visit.asker, 400
+async def submit_job(page: PageRequest, form: Form) -> Response:
+    """Submit the job and redirect to its page, or show the filled-in form again with the error."""
+    user, status = page.user, 400
 
-    def submitted(asker: Asker) -> SubmitResponse:
-        job = described(form, asker, visit.context.now_s)
-        return asker.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job)
+    def send_submission(user: HttpUser) -> SubmitResponse:
+        job = job_from_form(form, user, page.context.now_s)
+        return user.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job)
 
     try:
-        if asker is not None:
-            await asker.throttle("web UI submission")
-            return await _on_to_the_job(visit, await asker.in_turn(lambda: submitted(asker)))
+        if user is not None:
+            await user.throttle("web UI submission")
+            return await _show_submitted_job(page, await user.run_in_thread(lambda: send_submission(user)))
         status, failure = 401, "Your session has ended. Log in again in another tab, then resubmit this form."
     except UsageError as error:
         failure = str(error).partition("\n")[0]
     except EncodeError as error:
         failure = f"{error.field.replace('_', ' ')} is out of range"
-    except (CommandError, TurnedDown) as error:
+    except (CommandError, PersistentRpcError) as error:
         failure = str(error)
     lines = [
-        each.removeprefix("sbatch: ").removeprefix("error: ").removeprefix("fatal: ") for each in failure.split("\n")
+        line.removeprefix("sbatch: ").removeprefix("error: ").removeprefix("fatal: ") for line in failure.split("\n")
     ]
     values = {"form": form, "failure": lines}
-    return await visit.work(lambda: drawing.document(visit, "submit", view(visit) | values, status))
+    return await page.compute(lambda: drawing.render_page(page, "submit", view(page) | values, status))
 
 
-async def _on_to_the_job(visit: Visit, answer: SubmitResponse) -> Response:
-    """What a site's plugin has to say of a job is said once, and so gets a page."""
-    job_id = answer.job_id or answer.step.job_id
-    with anyio.move_on_after(HEARD_S):  # a controller that does not lead hears of the job a moment later
-        while job_id not in visit.viewer.context.cluster.jobs:
+async def _show_submitted_job(page: PageRequest, response: SubmitResponse) -> Response:
+    """Redirect to the new job, or show the job_submit plugin's message, which is sent only once."""
+    job_id = response.job_id or response.step.job_id
+    with anyio.move_on_after(REPLICATION_WAIT_S):  # A follower learns of the job slightly later.
+        while job_id not in page.viewer.context.cluster.jobs:
             await anyio.sleep(0.01)
-    if not answer.job_submit_user_msg:
+    if not response.job_submit_user_msg:
         return RedirectResponse(f"/jobs/{job_id}", 303)
-    values = {"job_id": job_id, "lines": answer.job_submit_user_msg.splitlines()}
-    return await visit.work(lambda: drawing.document(visit, "submitted", values, 201))
+    values = {"job_id": job_id, "lines": response.job_submit_user_msg.splitlines()}
+    return await page.compute(lambda: drawing.render_page(page, "submitted", values, 201))
 
 
-def described(form: Form, asker: Asker, now_s: int) -> JobDescription:
-    """The job of a form. Raises CommandError, UsageError."""
-    text, words, home = _script(form.get("script", "")), _words(form), _home(asker)
-    typed, strays = parse("sbatch", OPTIONS, words)
-    if strays:
-        raise CommandError(f"“{strays[0]}” is not an sbatch option")
-    typed = [(name, _at_home(value, home) if value and name in PATHS else value) for name, value in typed]
-    options = settled(gathered(from_script(text, "the script", dict(typed))), gathered(typed))
-    if refused := [name for name in NOT_FROM_HERE if name in options]:
-        raise CommandError(f"--{refused[0].replace('_', '-')} is not supported in the web UI; use sbatch in a shell")
-    folder = _at_home(options.get("chdir") or "~", home)
-    options["chdir"] = folder = folder if folder.startswith("/") else f"{home}/{folder}"
-    job = without_environment(options, Script(text, "script", []), shlex.join(["sbatch", *words]), now_s)
-    job.user_id, job.group_id, job.alloc_sid = asker.uid, asker.gid, 0
+def job_from_form(form: Form, user: HttpUser, now_s: int) -> JobDescription:
+    """Build a job description from the submission form. Raises CommandError or UsageError."""
+    text, args, home = _normalize_script(form.get("script", "")), _sbatch_args(form), _home_directory(user)
+    parsed, operands = parse("sbatch", OPTIONS, args)
+    if operands:
+        raise CommandError(f"“{operands[0]}” is not an sbatch option")
+    parsed = [(name, _expand_home(value, home) if value and name in PATH_OPTIONS else value) for name, value in parsed]
+    options = resolve_options(
+        collect_options(parse_directives(text, "the script", dict(parsed))), collect_options(parsed)
+    )
+    if unsupported := [name for name in UNSUPPORTED_OPTIONS if name in options]:
+        raise CommandError(
+            f"--{unsupported[0].replace('_', '-')} is not supported in the web UI; use sbatch in a shell"
+        )
+    work_dir = _expand_home(options.get("chdir") or "~", home)
+    options["chdir"] = work_dir = work_dir if work_dir.startswith("/") else f"{home}/{work_dir}"
+    job = build_base_description(options, Script(text, "script", []), shlex.join(["sbatch", *args]), now_s)
+    job.user_id, job.group_id, job.alloc_sid = user.uid, user.gid, 0
     tasks = job.num_tasks if job.bitflags & JobFlag.NTASKS_SET else None
-    variables = exported({}, options.get("export")) | asked_variables(options, job.name or "", tasks)
-    variables |= {"SLURM_GET_USER_ENV": "1", "SLURM_SUBMIT_DIR": folder}
+    variables = exported_env({}, options.get("export")) | option_env(options, job.name or "", tasks)
+    variables |= {"SLURM_GET_USER_ENV": "1", "SLURM_SUBMIT_DIR": work_dir}
     job.environment = [*(f"{name}={value}" for name, value in variables.items()), *job.environment]
     return job
 
 
-def _script(given: str) -> str:
-    """As a file would have it: browsers end lines with two characters, and a single command needs no first line.
-
-    One that was pasted below the first line of the empty form has its own.
-    """
-    text = given.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
-    text = unindented(re.sub(r"\A#!/bin/bash\n(?=\s*#!)", "", text))
+def _normalize_script(raw: str) -> str:
+    """Validate a submitted script, convert its line endings and add a shebang line if it has none."""
+    text = raw.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+    # Drop the form's default shebang if a script with its own was pasted below it.
+    text = dedent_script(re.sub(r"\A#!/bin/bash\n(?=\s*#!)", "", text))
     if not text:
         raise CommandError("The script is empty")
     if "\0" in text:
         raise CommandError("The script contains a NUL byte; it may be a binary file or saved as UTF-16")
-    if len(parts_of(text)) > 1:
+    if len(split_hetjob_script(text)) > 1:
         raise CommandError("Heterogeneous jobs are not supported in the web UI; use sbatch in a shell")
     return ("" if text.startswith("#!") else "#!/bin/sh\n") + text.removesuffix("\n") + "\n"
 
 
-def _words(form: Form) -> list[str]:
+def _sbatch_args(form: Form) -> list[str]:
+    """Convert the form's fields to sbatch arguments. Raises CommandError."""
     if any("\0" in value for name, value in form.items() if name != "script"):
         raise CommandError("A form field contains a NUL byte")
     try:
-        more = shlex.split(form.get("options", ""))
+        extra_args = shlex.split(form.get("options", ""))
     except ValueError as error:
         raise CommandError(f"Additional sbatch options: {error}") from None
-    return [f"--{each.option}={value}" for each in FIELDS if (value := form.get(each.option, "").strip())] + more
+    return [
+        f"--{field.option}={value}" for field in FIELDS if (value := form.get(field.option, "").strip())
+    ] + extra_args
 
 
-def _at_home(path: str, home: str) -> str:
-    """No shell has seen what was typed."""
+def _expand_home(path: str, home: str) -> str:
+    """Expand a leading `~` or `$HOME`, because no shell has processed the path."""
     return re.sub(r"\A(~|\$HOME|\$\{HOME\})(?=/|\Z)", lambda _: home, path)
 
 
-def _home(asker: Asker) -> str:
-    return identity_of(asker.uid, asker.gid).pw_dir or "/"
+def _home_directory(user: HttpUser) -> str:
+    return identity_of(user.uid, user.gid).pw_dir or "/"

@@ -1,4 +1,4 @@
-"""The timetable: what runs, what is planned and what is reserved, as bars over the next hours."""
+"""The schedule page, which shows running jobs, planned jobs and reservations on a timeline."""
 
 from __future__ import annotations
 
@@ -7,94 +7,101 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
-from flurm.core.jobs.arrays import shown_id
+from flurm.core.jobs.arrays import format_squeue_id
 from flurm.core.places.names import compress
 from flurm.core.records.jobs import Job
-from flurm.sched.calendars import utc_offset_s, windows
-from flurm.sched.replay import NO_END_S, end_of
+from flurm.sched.calendars import local_windows, utc_offset_s
+from flurm.sched.replay import NO_END_S, run_end_s
 from flurm.web.pages import rows
-from flurm.web.pages.queue import PAGE, name_filter
-from flurm.web.pages.visit import Visit
-from flurm.web.viewer import listed
+from flurm.web.pages.queue import PAGE_SIZE, name_filter
+from flurm.web.pages.visit import PageRequest
+from flurm.web.viewer import filter_visible_jobs
 
 __all__ = ["gather", "view"]
 
 HOUR_S = 3600
 SPANS = {"1": 600, "6": HOUR_S, "24": 4 * HOUR_S, "72": 12 * HOUR_S, "168": 24 * HOUR_S}
-"""What `hours` in the address may name -> seconds between the marks of the axis."""
-MOST_WINDOWS = 50
+"""Maps each allowed value of the `hours` query parameter to the seconds between axis ticks."""
+MAX_WINDOWS = 50
 
 
-class Line(NamedTuple):
-    """A run of a job, or a reservation with all its times."""
+class ScheduleRow(NamedTuple):
+    """A timeline row: one run of a job, or a reservation with all its time windows."""
 
     label: str
     url: str
     name: str
     user: str
     nodes: str
-    tone: str
+    css_class: str
     windows: list[tuple[int, int]]
 
 
-async def gather(visit: Visit) -> None:
-    """What was last foreseen."""
-    visit.gathered["foreseen"] = await visit.site.foresight.newest(visit.context.cluster, visit.context.now_s)
+async def gather(page: PageRequest) -> None:
+    """Fetch the latest schedule forecast."""
+    page.gathered["forecast"] = await page.site.forecasts.get_latest(page.context.cluster, page.context.now_s)
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """Of all jobs, or of the users, accounts and partitions that the address names."""
-    context, foreseen, is_named = visit.context, visit.gathered["foreseen"], name_filter(visit.query)
-    hours = visit.query["hours"] if visit.query.get("hours") in SPANS else "24"
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values of the timeline, optionally filtered by user, account and partition."""
+    context, forecast, matches_names = page.context, page.gathered["forecast"], name_filter(page.query)
+    hours = page.query["hours"] if page.query.get("hours") in SPANS else "24"
     until_s = context.now_s + int(hours) * HOUR_S
     runs = [
         job
-        for job in listed(context, foreseen.runs if foreseen else ())
-        if job.start_s < until_s and end_of(job) > context.now_s and is_named(job)
+        for job in filter_visible_jobs(context, forecast.runs if forecast else ())
+        if job.start_s < until_s and run_end_s(job) > context.now_s and matches_names(job)
     ]
-    runs.sort(key=lambda job: job.end_s if _runs_now(visit, job) else 0)  # what is planned first, as it begins
-    seen = {node.name for node in visit.viewer.nodes(context)}
-    before = visit.before(len(runs), PAGE)
+    # Planned jobs come first, in order of start time.
+    runs.sort(key=lambda job: job.end_s if _is_current_run(page, job) else 0)
+    visible_nodes = {node.name for node in page.viewer.nodes(context)}
+    offset = page.list_offset(len(runs), PAGE_SIZE)
     return {
-        "foreseen": foreseen,
+        "forecast": forecast,
         "lines": [
-            *_reserved(visit, until_s, seen),
-            *(_line(visit, job, seen, until_s) for job in runs[before : before + PAGE]),
+            *_reservation_rows(page, until_s, visible_nodes),
+            *(_job_row(page, job, visible_nodes, until_s) for job in runs[offset : offset + PAGE_SIZE]),
         ],
-        "before": before,
+        "before": offset,
         "total": len(runs),
-        "per_page": PAGE,
+        "per_page": PAGE_SIZE,
         "hours": hours,
         "spans": SPANS,
         "until_s": until_s,
-        "marks": list(_marks(context.now_s, until_s, SPANS[hours])),
+        "marks": list(_axis_ticks(context.now_s, until_s, SPANS[hours])),
     }
 
 
-def _runs_now(visit: Visit, job: Job) -> bool:
-    cluster = visit.context.cluster
+def _is_current_run(page: PageRequest, job: Job) -> bool:
+    """Return whether a forecast run is the job's present run instead of a predicted one."""
+    cluster = page.context.cluster
     return job.id in cluster.active and cluster.jobs[job.id].start_s == job.start_s
 
 
-def _line(visit: Visit, job: Job, seen: set[str], until_s: int) -> Line:
-    stands = end_of(job) == NO_END_S
-    tone = "runs" if _runs_now(visit, job) and not stands else "waits"
-    name, end_s = (f"(suspended) {job.script.name}", until_s) if stands else (job.script.name, job.end_s)
-    nodes = compress([name for name in job.node_names if name in seen])
-    return Line(shown_id(job), rows.url_of(job), name, rows.user_of(job), nodes, tone, [(job.start_s, end_s)])
+def _job_row(page: PageRequest, job: Job, visible_nodes: set[str], until_s: int) -> ScheduleRow:
+    is_suspended = run_end_s(job) == NO_END_S
+    css_class = "runs" if _is_current_run(page, job) and not is_suspended else "waits"
+    name, end_s = (f"(suspended) {job.script.name}", until_s) if is_suspended else (job.script.name, job.end_s)
+    nodes = compress([name for name in job.node_names if name in visible_nodes])
+    return ScheduleRow(
+        format_squeue_id(job), rows.job_url(job), name, rows.owner_name(job), nodes, css_class, [(job.start_s, end_s)]
+    )
 
 
-def _reserved(visit: Visit, until_s: int, seen: set[str]) -> Iterator[Line]:
-    for each in visit.viewer.reservations(visit.context):
-        coming = takewhile(lambda window: window[0] < until_s, windows(each, visit.context.now_s))
-        if shown := list(islice(coming, MOST_WINDOWS)):
-            whose, nodes = ",".join(each.users + each.groups + each.accounts), [n for n in each.nodes if n in seen]
-            yield Line("reserved", "/reservations", each.name, whose, compress(nodes), "kept", shown)
+def _reservation_rows(page: PageRequest, until_s: int, visible_nodes: set[str]) -> Iterator[ScheduleRow]:
+    for reservation in page.viewer.reservations(page.context):
+        upcoming = takewhile(lambda window: window[0] < until_s, local_windows(reservation, page.context.now_s))
+        if shown := list(islice(upcoming, MAX_WINDOWS)):
+            owners, nodes = (
+                ",".join(reservation.users + reservation.groups + reservation.accounts),
+                [n for n in reservation.nodes if n in visible_nodes],
+            )
+            yield ScheduleRow("reserved", "/reservations", reservation.name, owners, compress(nodes), "kept", shown)
 
 
-def _marks(now_s: int, until_s: int, step_s: int) -> Iterator[tuple[int, str]]:
-    """Round times by the clock on the wall; midnight goes by its day."""
+def _axis_ticks(now_s: int, until_s: int, step_s: int) -> Iterator[tuple[int, str]]:
+    """Yield (time, label) at round local times. Midnight is labelled with the weekday."""
     first_s = now_s + step_s - (now_s + utc_offset_s(now_s)) % step_s
-    for moment_s in range(first_s, until_s, step_s):
-        when = time.localtime(moment_s)
-        yield moment_s, time.strftime("%a" if when[3:5] == (0, 0) else "%H:%M", when)
+    for time_s in range(first_s, until_s, step_s):
+        local_time = time.localtime(time_s)
+        yield time_s, time.strftime("%a" if local_time[3:5] == (0, 0) else "%H:%M", local_time)

@@ -1,24 +1,25 @@
-"""The supervision tree of this controller, and how it is."""
+"""The processes page, which shows this controller's supervision tree and health."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
 
-from flurm.web.pages.visit import Visit
+from flurm.web.pages.visit import PageRequest
 
 __all__ = ["view"]
 
-IS_RESTLESS = True
+ALWAYS_REFRESH = True
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """What `/api/tree` has, a line for each process."""
-    system = visit.site.system
-    return {"processes": list(_lines(system.tree(), 0)), "uptime_s": int(system.env.uptime_s)}
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values: the uptime and one row for each process of `/api/tree`."""
+    system = page.site.system
+    return {"processes": list(_walk_tree(system.tree(), 0)), "uptime_s": int(system.env.uptime_s)}
 
 
-def _lines(processes: list[dict[str, Any]], depth: int) -> Iterator[tuple[int, dict[str, Any]]]:
+def _walk_tree(processes: list[dict[str, Any]], depth: int) -> Iterator[tuple[int, dict[str, Any]]]:
+    """Yield (depth, process) in pre-order."""
     for process in processes:
         yield depth, process
-        yield from _lines(process["children"], depth + 1)
+        yield from _walk_tree(process["children"], depth + 1)

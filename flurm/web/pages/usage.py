@@ -1,4 +1,4 @@
-"""Usage by account: what each holds and waits for now, and what sshare tells of its past."""
+"""The usage page, which shows each account's current jobs and resources and its fair-share usage."""
 
 from __future__ import annotations
 
@@ -7,67 +7,73 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from flurm.bridge import rights
-from flurm.core.jobs.arrays import how_many
+from flurm.core.jobs.arrays import count_jobs
 from flurm.core.records.enums import JobState
 from flurm.web.pages import rows
-from flurm.web.pages.nodes import Load
-from flurm.web.pages.visit import Visit
+from flurm.web.pages.nodes import Utilization
+from flurm.web.pages.visit import PageRequest
 from protocol.constants import MessageType, PrivateData
 from protocol.messages import AssocSharesObject, SharesRequest
 
 __all__ = ["view"]
 
-MOST_LINES = 500
+MAX_ROWS = 500
 
 
-class Share(NamedTuple):
-    """A line of sshare, so many levels below the root."""
+class ShareRow(NamedTuple):
+    """One association as sshare reports it, with its depth below the root."""
 
     depth: int
-    told: AssocSharesObject
+    association: AssocSharesObject
 
 
-def view(visit: Visit) -> dict[str, Any]:
-    """Under PrivateData=usage the visitor's own alone."""
-    context, is_private = visit.context, rights.hides(visit.context, PrivateData.USAGE)
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values of the usage page. PrivateData=usage limits them to the user's own."""
+    context, is_private = page.context, rights.is_hidden_from_caller(page.context, PrivateData.USAGE)
     accounts: dict[str, Counter[str]] = defaultdict(Counter)
     users: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
-    for first, jobs in visit.site.kinds.seen(context):
+    for first, jobs in page.site.job_groups.visible_groups(context):
         if first.state.is_finished or (is_private and first.spec.user_id != context.uid):
             continue
         if first.state is JobState.PENDING:
-            held = {"pending": sum(map(how_many, jobs))}
-        elif first.state is JobState.SUSPENDED:  # it keeps all but its CPUs
-            held = {"gpus": sum(map(rows.gpus_of, jobs))}
+            usage = {"pending": sum(map(count_jobs, jobs))}
+        elif first.state is JobState.SUSPENDED:  # A suspended job releases only its CPUs.
+            usage = {"gpus": sum(map(rows.gpu_count, jobs))}
         else:
-            held = {"running": len(jobs), "cpus": sum(map(rows.cpus_of, jobs)), "gpus": sum(map(rows.gpus_of, jobs))}
-        accounts[first.spec.account or ""].update(held)
-        users[first.spec.account or ""][rows.user_of(first)].update(held)
+            usage = {
+                "running": len(jobs),
+                "cpus": sum(map(rows.cpu_count, jobs)),
+                "gpus": sum(map(rows.gpu_count, jobs)),
+            }
+        accounts[first.spec.account or ""].update(usage)
+        users[first.spec.account or ""][rows.owner_name(first)].update(usage)
     lines = [
         line
-        for account, held in _most_first(accounts)
-        for line in ((account, None, held), *((account, *each) for each in _most_first(users[account])))
+        for account, usage in _sort_by_cpus(accounts)
+        for line in ((account, None, usage), *((account, *item) for item in _sort_by_cpus(users[account])))
     ]
-    shares = list(_shares(visit))
+    shares = list(_share_rows(page))
     return {
-        "load": Load(visit.viewer.nodes(context)),
-        "lines": lines[:MOST_LINES],
-        "shares": shares[:MOST_LINES],
-        "is_cut": max(len(lines), len(shares)) > MOST_LINES,
-        "all_usage": max((each.told.usage_raw for each in shares), default=0),
+        "load": Utilization(page.viewer.nodes(context)),
+        "lines": lines[:MAX_ROWS],
+        "shares": shares[:MAX_ROWS],
+        "is_cut": max(len(lines), len(shares)) > MAX_ROWS,
+        "all_usage": max((item.association.usage_raw for item in shares), default=0),
         "is_private": is_private,
     }
 
 
-def _most_first(held: dict[str, Counter[str]]) -> list[tuple[str, Counter[str]]]:
-    return sorted(held.items(), key=lambda each: (-each[1]["cpus"], each[0]))
+def _sort_by_cpus(usage: dict[str, Counter[str]]) -> list[tuple[str, Counter[str]]]:
+    """Return the (name, usage) pairs with the most CPUs first."""
+    return sorted(usage.items(), key=lambda item: (-item[1]["cpus"], item[0]))
 
 
-def _shares(visit: Visit) -> Iterator[Share]:
+def _share_rows(page: PageRequest) -> Iterator[ShareRow]:
+    """Yield the fair-share associations that sshare shows this user."""
     depths: dict[str | None, int] = {}
-    answer = visit.viewer.read(visit.context, MessageType.REQUEST_SHARE_INFO, SharesRequest())
-    for told in (answer and answer.assoc_shares_list) or ():
-        depth = depths.get(told.parent, -1) + 1
-        if not told.user:
-            depths[told.name] = depth
-        yield Share(depth, told)
+    response = page.viewer.query(page.context, MessageType.REQUEST_SHARE_INFO, SharesRequest())
+    for association in (response and response.assoc_shares_list) or ():
+        depth = depths.get(association.parent, -1) + 1
+        if not association.user:
+            depths[association.name] = depth
+        yield ShareRow(depth, association)

@@ -1,4 +1,4 @@
-"""One request for a page: who has come, what he sees, and what he has asked for."""
+"""The per-request state of the web UI, and the exception that produces an error page."""
 
 from __future__ import annotations
 
@@ -8,74 +8,77 @@ from urllib.parse import quote, urlencode
 
 from starlette.requests import Request
 
-from flurm.web.asking import Asker
-from flurm.web.viewer import STRANGER, Viewer
+from flurm.web.asking import HttpUser
+from flurm.web.viewer import ANONYMOUS_UID, Viewer
 
 if TYPE_CHECKING:
     from flurm.web.pages.site import Site
 
-__all__ = ["Trouble", "Visit", "local_path"]
+__all__ = ["PageError", "PageRequest", "safe_redirect_path"]
 
 _T = TypeVar("_T")
 
 
-class Trouble(Exception):
-    """A page that is not to be had, or a form that is refused: a status of HTTP, a heading, and sentences."""
+class PageError(Exception):
+    """A failed page or form request, shown as an error page with an HTTP status, heading and text."""
 
     def __init__(self, status: int, heading: str, *lines: str) -> None:
         super().__init__(heading)
         self.status, self.heading, self.lines = status, heading, lines
 
 
-class Visit:
-    """`asker` is None for a stranger; `token` is what he has logged in with."""
+class PageRequest:
+    """One web UI request, with its user and that user's view of the cluster.
 
-    def __init__(self, site: Site, request: Request, asker: Asker | None = None, token: str | None = None) -> None:
-        self.site, self.request, self.asker, self.token = site, request, asker, token
+    `user` is None for an anonymous request. `token` is the token from the login cookie.
+    """
+
+    def __init__(self, site: Site, request: Request, user: HttpUser | None = None, token: str | None = None) -> None:
+        self.site, self.request, self.user, self.token = site, request, user, token
         self.query = request.query_params
-        uid = site.shown_to if site.shown_to is not None else asker.uid if asker else STRANGER
+        uid = site.fixed_uid if site.fixed_uid is not None else user.uid if user else ANONYMOUS_UID
         self.viewer = Viewer(site.system, uid)
         self.context = self.viewer.context
         self.gathered: dict[str, Any] = {}
-        """What a page has asked for, kept for as long as its stream lasts."""
+        """Data fetched by the page's `gather` hook, kept for the lifetime of its event stream."""
         self.cost_s = 0.0
-        """Processor time that `work` has taken."""
+        """The CPU time used by `compute`."""
 
-    def look_again(self) -> None:
-        """Go on with the cluster as it is now."""
+    def refresh_context(self) -> None:
+        """Switch to the current cluster state."""
         self.context = self.viewer.context
 
-    async def work(self, make: Callable[[], _T]) -> _T:
-        """What a function gives that computes and does not wait."""
-        made, cost_s = await self.site.drawer.do(self.context.uid, make)
+    async def compute(self, function: Callable[[], _T]) -> _T:
+        """Run a non-blocking function through the render queue and return its result."""
+        result, cost_s = await self.site.render_queue.run(self.context.uid, function)
         self.cost_s += cost_s
-        return made
+        return result
 
-    def user(self) -> Asker:
-        """Who has logged in. Raises Trouble."""
-        if self.asker is None:
-            raise Trouble(401, "You are not logged in", "Your login may have expired. Nothing was changed.")
-        return self.asker
+    def require_user(self) -> HttpUser:
+        """Return the logged-in user. Raises PageError for an anonymous request."""
+        if self.user is None:
+            raise PageError(401, "You are not logged in", "Your login may have expired. Nothing was changed.")
+        return self.user
 
-    def before(self, total: int, per_page: int) -> int:
-        """How many lines of a long list come before the page that is wanted; beyond its end that is the last."""
-        given = self.query.get("page", "")
-        number = max(1, int(given)) if given.isascii() and given.isdecimal() and len(given) < 10 else 1
+    def list_offset(self, total: int, per_page: int) -> int:
+        """Return the index of the first row on the requested page of a list, clamped to the last page."""
+        text = self.query.get("page", "")
+        number = max(1, int(text)) if text.isascii() and text.isdecimal() and len(text) < 10 else 1
         return min(number - 1, max(0, total - 1) // per_page) * per_page
 
     def link(self, **changes: object) -> str:
-        """This page's address with other values in it, at the start of its list; None takes one out."""
+        """Return this page's URL with changed query parameters and paging reset. None removes a parameter."""
         values = {**self.query, "page": None, **changes}
         query = urlencode({name: value for name, value in values.items() if value})
         return quote(self.request.scope["path"]) + (f"?{query}" if query else "")
 
     @property
-    def here(self) -> str:
-        """Where to come back to."""
+    def return_url(self) -> str:
+        """The URL to return to after a login or form submission: this page, or "/" for a POST."""
         return self.link(page=self.query.get("page")) if self.request.method != "POST" else "/"
 
 
-def local_path(given: str | None) -> str:
-    """Where a form wants the browser to go, if that is a page of this site; else the first page."""
-    is_local = given and given.startswith("/") and given[1:2] not in ("/", "\\") and given.isprintable()
-    return given if given and is_local else "/"
+def safe_redirect_path(path: str | None) -> str:
+    """Return `path` if it is a local path of this site, or else "/"."""
+    is_local = path and path.startswith("/") and path[1:2] not in ("/", "\\") and path.isprintable()
+    return path if path and is_local else "/"

@@ -1,25 +1,26 @@
-"""Read by the Python of a controller that has this folder on its path: its processes raise where they are told to.
+"""Exception injection for a controller that has this directory on its PYTHONPATH.
 
-The order lies beside flurm.toml, in c1.raise for instance, and reads as a `Kind` does; whoever raises takes it away.
+A trigger file beside flurm.toml (for example c1.raise) holds the string form of a message kind. The actor that receives
+such a message deletes the file and raises.
 """
 
 import sys
 from contextlib import suppress
 from pathlib import Path
 
-from tests.raising import When, handlers
+from tests.raising import InjectionPoint, inject_exceptions
 
 
-def told(_process, kind):
-    """Whether an order names this kind of message."""
-    order = Path(sys.argv[-1]).with_suffix(".raise")
+def consume_trigger(_process, kind):
+    """If the trigger file names this message kind, delete it and return when to raise; otherwise None."""
+    trigger_file = Path(sys.argv[-1]).with_suffix(".raise")
     with suppress(FileNotFoundError):
-        if order.read_text() == str(kind):
-            order.unlink()
-            return When.AFTER
+        if trigger_file.read_text() == str(kind):
+            trigger_file.unlink()
+            return InjectionPoint.AFTER
     return None
 
 
 if Path(sys.argv[0]).name == "flurm":
-    looking = handlers(told)  # ends when nobody holds it
-    looking.__enter__()
+    injection = inject_exceptions(consume_trigger)  # the context exits if this reference is dropped
+    injection.__enter__()

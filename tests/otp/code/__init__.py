@@ -1,0 +1,1 @@
+"""Tests of hot code loading and upgrades."""

@@ -1,25 +1,25 @@
-"""The code_change of docs/administration/upgrading.md goes up and back down, as a reader would have it."""
+"""Tests that the `code_change` example in docs/administration/upgrading.md upgrades and rolls back."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from flurm.otp import debug
-from tests.otp.code.test_upgrade import World
+from tests.otp.code.test_upgrade import UpgradableApp
 
 PAGE = Path(__file__).parents[3] / "docs/administration/upgrading.md"
 
 
-def test_the_state_of_the_documentation_goes_up_and_back_down(tmp_path):
+def test_documented_code_change_upgrades_and_rolls_back(tmp_path):
     (example,) = [part.split("```")[0] for part in PAGE.read_text().split("```python\n")[1:]]
-    world = World(tmp_path)  # its state is the one that the page takes for version 1
+    app = UpgradableApp(tmp_path)  # Its state is the one that the page assumes for version 1.
     try:
-        assert [world.call("a", "alice"), world.call("a", "alice")] == [1, 2]
-        world.upgrader.upgrade(world.release("2", counter=example))
-        assert [world.call("a", "alice"), world.call("a", "bob")] == [3, 4]
-        assert debug.get_state(world.system, "a").by_user == {"unknown": 2, "alice": 1, "bob": 1}
-        world.upgrader.rollback()
-        assert world.call("a", "count") == 4
-        assert world.call("a", "bob") == 5
+        assert [app.call("a", "alice"), app.call("a", "alice")] == [1, 2]
+        app.upgrader.upgrade(app.release("2", counter=example))
+        assert [app.call("a", "alice"), app.call("a", "bob")] == [3, 4]
+        assert debug.get_state(app.system, "a").by_user == {"unknown": 2, "alice": 1, "bob": 1}
+        app.upgrader.rollback()
+        assert app.call("a", "count") == 4
+        assert app.call("a", "bob") == 5
     finally:
-        world.close()
+        app.close()

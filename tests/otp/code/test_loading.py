@@ -1,4 +1,4 @@
-"""New code takes the old code's place in modules that are imported, held on to and running; and leaves it again."""
+"""Tests of replacing code in modules that are imported and in use, and of undoing the replacement."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from flurm.otp import GenServer
-from flurm.otp.code import CodeError, Loader, NotReplaceable
+from flurm.otp.code import CodeError, Loader, NotReplaceableError
 
 
-class Package:
-    """A package of a test's own, on disk and imported, whose modules are replaced."""
+class TempPackage:
+    """A package on disk, private to one test, whose modules can be imported and replaced."""
 
     def __init__(self, directory: Path, name: str) -> None:
         self.directory, self.name = directory / name, name
@@ -22,13 +22,15 @@ class Package:
         (self.directory / "__init__.py").write_text("")
         self.loader = Loader((name,), lambda cls: issubclass(cls, GenServer))
 
-    def module(self, name: str, source: str):
+    def add_module(self, name: str, source: str):
+        """Write and import a module, register it with the loader and return it."""
         (self.directory / f"{name}.py").write_text(textwrap.dedent(source))
         module = importlib.import_module(f"{self.name}.{name}")
-        self.loader.remember()
+        self.loader.cache_sources()
         return module
 
     def load(self, **sources: str):
+        """Hot-load new source text for the modules named by the keywords."""
         return self.loader.load({
             f"{self.name}.{name}": (self.directory / f"new_{name}.py", textwrap.dedent(source))
             for name, source in sources.items()
@@ -39,20 +41,20 @@ class Package:
 def package(tmp_path, monkeypatch, request):
     name = f"replaced_{abs(hash(request.node.name))}"
     monkeypatch.syspath_prepend(str(tmp_path))
-    yield Package(tmp_path, name)
-    for each in [each for each in sys.modules if each.partition(".")[0] == name]:
-        del sys.modules[each]
+    yield TempPackage(tmp_path, name)
+    for module_name in [module_name for module_name in sys.modules if module_name.partition(".")[0] == name]:
+        del sys.modules[module_name]
 
 
-def test_whoever_holds_a_function_finds_the_new_code_in_it(package):
-    module = package.module("m", "def f(x, y=1): return x + y\nTABLE = {'f': f}\n")
-    held = module.f
+def test_existing_function_references_run_new_code(package):
+    module = package.add_module("m", "def f(x, y=1): return x + y\nTABLE = {'f': f}\n")
+    function_ref = module.f
     package.load(m="def f(x, y=10): return x * y\nTABLE = {'f': f}\n")
-    assert held(2) == module.f(2) == module.TABLE["f"](2) == 20
-    assert held is module.f
+    assert function_ref(2) == module.f(2) == module.TABLE["f"](2) == 20
+    assert function_ref is module.f
 
 
-def test_instances_of_a_plain_class_live_on_with_new_methods(package):
+def test_existing_instances_get_new_methods(package):
     source = """
     class Base:
         def name(self): return "base"
@@ -62,20 +64,20 @@ def test_instances_of_a_plain_class_live_on_with_new_methods(package):
         def name(self): return "old " + super().name()
         def gone(self): return 1
     """
-    module = package.module("m", source)
-    thing = module.Thing()
+    module = package.add_module("m", source)
+    instance = module.Thing()
     new = (
         source.replace("old", "new").replace("def gone", "def added")
         + "    @property\n        def twice(self): return 2\n"
     )
     package.load(m=new)
-    assert (thing.name(), thing.kind, thing.added(), thing.twice) == ("new base", "new", 1, 2)
-    assert not hasattr(thing, "gone")
-    assert isinstance(thing, module.Thing)
+    assert (instance.name(), instance.kind, instance.added(), instance.twice) == ("new base", "new", 1, 2)
+    assert not hasattr(instance, "gone")
+    assert isinstance(instance, module.Thing)
 
 
-def test_only_what_changed_is_executed_so_that_module_state_survives(package):
-    module = package.module("m", "cache = {}\nmade = object()\ndef f(): return len(cache)\n")
+def test_module_state_survives_because_only_changed_statements_run(package):
+    module = package.add_module("m", "cache = {}\nmade = object()\ndef f(): return len(cache)\n")
     module.cache["x"] = 1
     before = module.made
     package.load(m="cache = {}\nmade = object()\n# a comment\ndef f(): return -len(cache)\n")
@@ -83,30 +85,30 @@ def test_only_what_changed_is_executed_so_that_module_state_survives(package):
     assert module.made is before
 
 
-def test_a_new_statement_that_binds_nothing_is_a_change_too(package):
-    module = package.module("m", "seen = []\n")
+def test_new_statement_without_binding_is_executed(package):
+    module = package.add_module("m", "seen = []\n")
     package.load(m="seen = []\nseen.append(1)\n")
     assert module.seen == [1]
 
 
-def test_values_made_of_a_changed_value_are_made_anew(package):
-    module = package.module("m", "A = 1\nB = (A, A + 1)\ndef f(): return B\n")
+def test_values_derived_from_changed_value_are_recomputed(package):
+    module = package.add_module("m", "A = 1\nB = (A, A + 1)\ndef f(): return B\n")
     package.load(m="A = 10\nB = (A, A + 1)\ndef f(): return B\n")
     assert module.f() == (10, 11)
 
 
-def test_constants_that_others_imported_by_name_are_renewed(package):
-    package.module("m", "LIMIT = 1\n")
-    user = package.module("user", f"from {package.name}.m import LIMIT as MOST\ndef f(): return MOST\n")
+def test_constants_imported_by_name_are_updated(package):
+    package.add_module("m", "LIMIT = 1\n")
+    importer = package.add_module("user", f"from {package.name}.m import LIMIT as MOST\ndef f(): return MOST\n")
     load = package.load(m="LIMIT = 2\n")
-    assert user.f() == 2
+    assert importer.f() == 2
     load.undo()
-    assert user.f() == 1
+    assert importer.f() == 1
 
 
-def test_the_class_of_a_process_is_swapped_and_not_changed_in_place(package):
+def test_actor_class_is_swapped_instead_of_patched(package):
     source = "from flurm.otp import GenServer\nclass P(GenServer):\n    vsn = 1\n"
-    old = package.module("m", source).P
+    old = package.add_module("m", source).P
     load = package.load(m=source.replace("1", "2"))
     new = load.swapped[old]
     assert (old.vsn, new.vsn) == (1, 2)
@@ -140,23 +142,23 @@ CHANGES = [
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_changed_record_message_or_enum_is_refused_and_nothing_changes(package, change):
-    module = package.module("m", RECORDS)
-    held = module.f
-    with pytest.raises(NotReplaceable, match="rolling upgrade"):
+def test_changed_record_or_enum_is_rejected_without_side_effects(package, change):
+    module = package.add_module("m", RECORDS)
+    function_ref = module.f
+    with pytest.raises(NotReplaceableError, match="rolling upgrade"):
         package.load(m=RECORDS.replace(*change).replace("Record(1)", "Record(2)"))
-    assert held().a == 1
+    assert function_ref().a == 1
 
 
-def test_functions_beside_records_that_stay_are_replaced_and_the_records_are_the_same(package):
-    module = package.module("m", RECORDS)
+def test_unchanged_records_keep_identity_when_functions_are_replaced(package):
+    module = package.add_module("m", RECORDS)
     before = (module.Record, module.Colour)
     package.load(m=RECORDS.replace("Record(1)", "Record(2)"))
     assert module.f().a == 2
     assert (module.Record, module.Colour) == before
 
 
-def test_the_state_of_a_process_may_change_where_nobody_else_knows_it(package):
+def test_actor_state_class_may_change_unless_another_module_uses_it(package):
     source = """
     import msgspec
     from flurm.otp import GenServer
@@ -165,39 +167,39 @@ def test_the_state_of_a_process_may_change_where_nobody_else_knows_it(package):
     class P(GenServer):
         vsn = 1
     """
-    module = package.module("m", source)
+    module = package.add_module("m", source)
     package.load(m=source.replace("a: int", "a: int\n        b: int = 0"))
     assert module.State(1).b == 0
-    package.module("user", f"from {package.name} import m\ndef f(): return m.State(1)\n")
-    with pytest.raises(NotReplaceable, match="State"):
+    package.add_module("user", f"from {package.name} import m\ndef f(): return m.State(1)\n")
+    with pytest.raises(NotReplaceableError, match="State"):
         package.load(m=source)
 
 
-def test_undo_puts_everything_back_as_it_was(package):
+def test_undo_restores_module(package):
     source = "A = 1\ndef f(): return A\nclass C:\n    def g(self): return 1\ndef gone(): return 5\n"
-    module = package.module("m", source)
-    held, thing, names = module.f, module.C(), dict(vars(module))
+    module = package.add_module("m", source)
+    function_ref, instance, names = module.f, module.C(), dict(vars(module))
     load = package.load(
         m="A = 2\ndef f(): return -A\nclass C:\n    def g(self): return 2\n    def h(self): pass\nD = 1\n"
     )
-    assert (held(), thing.g(), hasattr(module, "gone"), module.D) == (-2, 2, False, 1)
+    assert (function_ref(), instance.g(), hasattr(module, "gone"), module.D) == (-2, 2, False, 1)
     load.undo()
-    assert (held(), thing.g(), module.gone(), hasattr(thing, "h")) == (1, 1, 5, False)
+    assert (function_ref(), instance.g(), module.gone(), hasattr(instance, "h")) == (1, 1, 5, False)
     assert {name: value for name, value in vars(module).items() if name != "__builtins__"} == {
         name: value for name, value in names.items() if name != "__builtins__"
     }
 
 
-def test_it_can_be_done_again_and_again(package):
-    module = package.module("m", "def f(): return 0\nclass C:\n    def g(self): return 0\n")
-    held, thing = module.f, module.C()
+def test_module_can_be_reloaded_repeatedly(package):
+    module = package.add_module("m", "def f(): return 0\nclass C:\n    def g(self): return 0\n")
+    function_ref, instance = module.f, module.C()
     for number in range(1, 4):
         package.load(m=f"def f(): return {number}\nclass C:\n    def g(self): return {number}\n")
-        assert (held(), thing.g()) == (number, number)
+        assert (function_ref(), instance.g()) == (number, number)
 
 
 @pytest.mark.parametrize(
-    ("new", "told"),
+    ("new", "message"),
     [
         ("def f(:\n", "line 1"),
         ("def f(): return 2\nraise ValueError('no')\n", "new_m.py, line 2: ValueError: no"),
@@ -205,29 +207,29 @@ def test_it_can_be_done_again_and_again(package):
         ("def f(): return 2\nX = undefined\n", "NameError"),
     ],
 )
-def test_code_that_cannot_be_loaded_is_told_of_with_its_place_and_changes_nothing(package, new, told):
-    module = package.module("m", "def f(): return 1\n")
-    held = module.f
-    with pytest.raises(CodeError, match=told):
+def test_load_error_reports_location_and_changes_nothing(package, new, message):
+    module = package.add_module("m", "def f(): return 1\n")
+    function_ref = module.f
+    with pytest.raises(CodeError, match=message):
         package.load(m=new)
-    assert held() == module.f() == 1
+    assert function_ref() == module.f() == 1
 
 
-def test_a_failure_in_the_second_module_takes_back_the_first(package):
-    first = package.module("a", "def f(): return 1\n")
-    package.module("b", f"from {package.name}.a import f\ndef g(): return f()\n")
+def test_failure_in_second_module_rolls_back_first(package):
+    first = package.add_module("a", "def f(): return 1\n")
+    package.add_module("b", f"from {package.name}.a import f\ndef g(): return f()\n")
     with pytest.raises(CodeError):
         package.load(a="def f(): return 2\n", b=f"from {package.name}.a import f\nassert f() != 2\ndef g(): return 0\n")
     assert first.f() == 1
 
 
-def test_slots_and_bases_that_change_are_refused(package):
-    module = package.module("m", "class B: pass\nclass C(B):\n    __slots__ = ('a',)\n")
+def test_changed_slots_or_bases_are_rejected(package):
+    module = package.add_module("m", "class B: pass\nclass C(B):\n    __slots__ = ('a',)\n")
     for new in (
         "class B: pass\nclass C(B):\n    __slots__ = ('a', 'b')\n",
         "class B: pass\nclass C:\n    __slots__ = ('a',)\n",
     ):
-        with pytest.raises(NotReplaceable):
+        with pytest.raises(NotReplaceableError):
             package.load(m=new)
     assert module.C.__slots__ == ("a",)
 
@@ -240,7 +242,7 @@ def test_a_module_of_another_package_is_refused(package):
 def test_the_traceback_of_new_code_shows_the_new_source(package):
     import traceback
 
-    module = package.module("m", "def f(): return 1\n")
+    module = package.add_module("m", "def f(): return 1\n")
     new = package.directory / "new_m.py"
     new.write_text("def f():\n    return 1 / 0  # the new line\n")
     package.load(m=new.read_text())

@@ -1,4 +1,4 @@
-"""Upgrades of a running system: states change shape under load, and whatever fails leaves everything as it was."""
+"""Hot upgrades of a running system: state migrates under load, and a failed upgrade changes nothing."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ import pytest
 
 from flurm.otp import Behaviour, Child, Downgrade, Supervisor, System, debug, upgrade
 from flurm.otp.code import CodeError, Loader
-from flurm.otp.release import Instruction, Relup, difference, make, read, relup_text
-from flurm.otp.upgrade import UpgradeFailed, Upgrader
+from flurm.otp.release import Instruction, Relup, build_release, diff_modules, format_relup, read_release
+from flurm.otp.upgrade import UpgradeError, Upgrader
 
 COUNTER = '''
 """Counts."""
@@ -103,38 +103,40 @@ class Cook(GenServer[Kitchen]):
     def handle_call(self, request, sender, state):
         return Reply(self.system.env.dish, state)
 """
-_numbers = itertools.count()
+_package_ids = itertools.count()
 
 
-class World:
-    """A package with a counter in it, a system that runs two of them, and releases of the package."""
+class UpgradableApp:
+    """A temporary package with a counter actor, a system that runs two counters, and an upgrader."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory, self.name = directory, f"upgraded_{next(_numbers)}"
+        self.directory, self.name = directory, f"upgraded_{next(_package_ids)}"
         self.installed = directory / "installed"
         self.write(self.installed, counter=COUNTER, helper=HELPER)
         sys.path.insert(0, str(self.installed))
         self.counter = importlib.import_module(f"{self.name}.counter")
         self.helper = importlib.import_module(f"{self.name}.helper")
         self.system = System()
-        children = tuple(Child(each, f"{self.name}.counter:Counter") for each in ("a", "b"))
+        children = tuple(Child(child_id, f"{self.name}.counter:Counter") for child_id in ("a", "b"))
         self.system.start(Supervisor(children=children), name="sup")
         self.accept = lambda: None
         loader = Loader((self.name,), lambda cls: issubclass(cls, Behaviour))
         self.upgrader = Upgrader(self.system, loader, "1", accept=lambda: self.accept())
 
-    def write(self, where: Path, **modules: str) -> None:
-        package = where / self.name
+    def write(self, directory: Path, **modules: str) -> None:
+        """Write the package with the given module sources under `directory`."""
+        package = directory / self.name
         package.mkdir(parents=True, exist_ok=True)
         (package / "__init__.py").write_text("")
         for name, source in modules.items():
             (package / f"{name}.py").write_text(textwrap.dedent(source))
 
     def release(self, version: str, **modules: str) -> Path:
-        where = self.directory / version
-        self.write(where, **{"counter": COUNTER, "helper": HELPER, **modules})
-        make(where, "test", version, (self.name,))
-        return where
+        """Write a release that adds or overrides `modules`, and return its directory."""
+        release_dir = self.directory / version
+        self.write(release_dir, **{"counter": COUNTER, "helper": HELPER, **modules})
+        build_release(release_dir, "test", version, (self.name,))
+        return release_dir
 
     def call(self, name: str, request: object = "add") -> object:
         return self.system.call(name, request)
@@ -142,236 +144,234 @@ class World:
     def close(self) -> None:
         self.system.stop()
         sys.path.remove(str(self.installed))
-        for each in [each for each in sys.modules if each.partition(".")[0] == self.name]:
-            del sys.modules[each]
+        for module_name in [module_name for module_name in sys.modules if module_name.partition(".")[0] == self.name]:
+            del sys.modules[module_name]
 
 
 @pytest.fixture
-def world(tmp_path):
-    world = World(tmp_path)
-    yield world
-    world.close()
+def app(tmp_path):
+    app = UpgradableApp(tmp_path)
+    yield app
+    app.close()
 
 
-def test_states_take_their_new_shape_and_go_back_to_the_old_one(world):
-    world.call("a"), world.call("a"), world.call("b")
-    world.upgrader.upgrade(world.release("2", counter=COUNTER_2))
-    assert world.call("a", "count") == ("count", 2, 10)
-    assert (world.call("a"), world.call("b")) == (12, 11)
-    assert [each.version for each in world.upgrader.generations] == ["2", "1"]
-    world.upgrader.rollback()
-    assert world.call("a", "count") == 12
-    assert (world.call("a"), world.call("b")) == (13, 12)
-    assert world.upgrader.current.version == "1"
+def test_state_migrates_on_upgrade_and_rollback(app):
+    app.call("a"), app.call("a"), app.call("b")
+    app.upgrader.upgrade(app.release("2", counter=COUNTER_2))
+    assert app.call("a", "count") == ("count", 2, 10)
+    assert (app.call("a"), app.call("b")) == (12, 11)
+    assert [generation.version for generation in app.upgrader.generations] == ["2", "1"]
+    app.upgrader.rollback()
+    assert app.call("a", "count") == 12
+    assert (app.call("a"), app.call("b")) == (13, 12)
+    assert app.upgrader.current.version == "1"
 
 
-def test_a_state_machine_is_turned_over_like_a_server(world):
-    world.write(world.installed, door=DOOR)
-    world.system.start_child("sup", Child("door", f"{world.name}.door:Door"))
-    assert world.call("door") == ("open", 1)
-    world.upgrader.upgrade(world.release("2", door=DOOR_2))
-    assert world.call("door") == ("shut", 110)
-    assert debug.get_status(world.system, "door").module == f"{world.name}.door:Door"
-    world.upgrader.rollback()
-    assert world.call("door") == ("open", 2)
+def test_gen_statem_migrates_like_gen_server(app):
+    app.write(app.installed, door=DOOR)
+    app.system.start_child("sup", Child("door", f"{app.name}.door:Door"))
+    assert app.call("door") == ("open", 1)
+    app.upgrader.upgrade(app.release("2", door=DOOR_2))
+    assert app.call("door") == ("shut", 110)
+    assert debug.get_status(app.system, "door").module == f"{app.name}.door:Door"
+    app.upgrader.rollback()
+    assert app.call("door") == ("open", 2)
 
 
-def test_an_environment_has_what_newer_code_adds_by_the_default_and_a_release_without_one_is_refused(world):
-    world.write(world.installed, kitchen=KITCHEN)
-    kitchen = importlib.import_module(f"{world.name}.kitchen")
-    world.system.env = kitchen.Kitchen(dish="soup")
-    world.system.start_child("sup", Child("cook", f"{world.name}.kitchen:Cook"))
-    asked = KITCHEN.replace("self.system.env.dish", "(self.system.env.dish, self.system.env.price)")
-    without = asked.replace("dish: str", "dish: str\n    price: int")
-    with pytest.raises(UpgradeFailed, match=r"Kitchen lacks price.*rolling upgrade"):
-        world.upgrader.upgrade(world.release("2", kitchen=without))
-    assert world.call("cook") == "soup"
-    world.upgrader.upgrade(world.release("3", kitchen=asked.replace("dish: str", "dish: str\n    price: int = 7")))
-    assert world.call("cook") == ("soup", 7)
-    world.upgrader.rollback()
-    assert world.call("cook") == "soup"
+def test_new_environment_field_requires_default(app):
+    app.write(app.installed, kitchen=KITCHEN)
+    kitchen = importlib.import_module(f"{app.name}.kitchen")
+    app.system.env = kitchen.Kitchen(dish="soup")
+    app.system.start_child("sup", Child("cook", f"{app.name}.kitchen:Cook"))
+    reads_price = KITCHEN.replace("self.system.env.dish", "(self.system.env.dish, self.system.env.price)")
+    without_default = reads_price.replace("dish: str", "dish: str\n    price: int")
+    with pytest.raises(UpgradeError, match=r"Kitchen lacks price.*rolling upgrade"):
+        app.upgrader.upgrade(app.release("2", kitchen=without_default))
+    assert app.call("cook") == "soup"
+    app.upgrader.upgrade(app.release("3", kitchen=reads_price.replace("dish: str", "dish: str\n    price: int = 7")))
+    assert app.call("cook") == ("soup", 7)
+    app.upgrader.rollback()
+    assert app.call("cook") == "soup"
 
 
-def test_processes_keep_their_pids_and_their_messages_keep_their_order(world):
-    pid = world.system.whereis("a")
+def test_upgrade_preserves_pids_and_message_order(app):
+    pid = app.system.whereis("a")
     entered, gate = threading.Event(), threading.Event()
-    got: list[object] = []
+    replies: list[object] = []
 
-    def slow() -> None:
+    def block() -> None:
         entered.set()
         gate.wait(10)
 
-    threads = [threading.Thread(target=lambda: got.append(world.call("a", slow)))]
+    threads = [threading.Thread(target=lambda: replies.append(app.call("a", block)))]
     threads[0].start()
     assert entered.wait(10)
-    upgrade = threading.Thread(target=world.upgrader.upgrade, args=(world.release("2", counter=COUNTER_2),))
+    upgrade = threading.Thread(target=app.upgrader.upgrade, args=(app.release("2", counter=COUNTER_2),))
     upgrade.start()
-    threads.append(threading.Thread(target=lambda: got.append(world.call("a"))))
+    threads.append(threading.Thread(target=lambda: replies.append(app.call("a"))))
     threads[1].start()
     gate.set()
-    for each in (*threads, upgrade):
-        each.join(10)
-    assert sorted(got) == [1, 11] or sorted(got) == [1, 2]
-    assert world.system.whereis("a") == pid
-    assert world.upgrader.current.version == "2"
+    for thread in (*threads, upgrade):
+        thread.join(10)
+    assert sorted(replies) == [1, 11] or sorted(replies) == [1, 2]
+    assert app.system.whereis("a") == pid
+    assert app.upgrader.current.version == "2"
 
 
-def test_a_restart_after_an_upgrade_runs_the_new_code(world):
-    world.upgrader.upgrade(world.release("2", counter=COUNTER_2))
-    old = world.system.whereis("a")
-    world.system.kill("a")
-    while world.system.whereis("a") in (None, old):
+def test_a_restart_after_an_upgrade_runs_the_new_code(app):
+    app.upgrader.upgrade(app.release("2", counter=COUNTER_2))
+    old = app.system.whereis("a")
+    app.system.kill("a")
+    while app.system.whereis("a") in (None, old):
         threading.Event().wait(0.005)
-    assert world.call("a", "count") == ("count", 0, 10)
+    assert app.call("a", "count") == ("count", 0, 10)
 
 
-def test_functions_are_replaced_without_holding_anything(world):
-    held = world.helper.greet
-    world.upgrader.upgrade(world.release("2", helper="def greet(): return 'goodbye'\n"))
-    assert held() == "goodbye"
-    world.upgrader.rollback()
-    assert held() == "hello"
+def test_functions_are_replaced_without_suspending_processes(app):
+    function_ref = app.helper.greet
+    app.upgrader.upgrade(app.release("2", helper="def greet(): return 'goodbye'\n"))
+    assert function_ref() == "goodbye"
+    app.upgrader.rollback()
+    assert function_ref() == "hello"
 
 
-def test_a_code_change_that_raises_in_the_second_process_leaves_all_as_it_was(world):
-    world.call("a"), world.call("b"), world.call("b")
+def test_code_change_failure_in_second_process_reverts_upgrade(app):
+    app.call("a"), app.call("b"), app.call("b")
     bad = COUNTER_2.replace(
         "return State(state.count,", "assert state.count < 2, 'too many'\n        return State(state.count,"
     )
-    release = world.release("2", counter=bad, helper="def greet(): return 'goodbye'\n")
-    with pytest.raises(UpgradeFailed, match=r"code_change of b failed.*too many"):
-        world.upgrader.upgrade(release)
-    assert (world.call("a"), world.call("b")) == (2, 3)
-    assert (world.counter.Counter.vsn, world.helper.greet()) == (1, "hello")
-    assert [each.version for each in world.upgrader.generations] == ["1"]
-    world.upgrader.upgrade(world.release("3", counter=COUNTER_2))
-    assert world.call("b", "count") == ("count", 3, 10)
+    release = app.release("2", counter=bad, helper="def greet(): return 'goodbye'\n")
+    with pytest.raises(UpgradeError, match=r"code_change of b failed.*too many"):
+        app.upgrader.upgrade(release)
+    assert (app.call("a"), app.call("b")) == (2, 3)
+    assert (app.counter.Counter.vsn, app.helper.greet()) == (1, "hello")
+    assert [generation.version for generation in app.upgrader.generations] == ["1"]
+    app.upgrader.upgrade(app.release("3", counter=COUNTER_2))
+    assert app.call("b", "count") == ("count", 3, 10)
 
 
-def test_new_code_that_its_owner_does_not_accept_leaves_all_as_it_was(world):
+def test_rejection_by_accept_callback_reverts_upgrade(app):
     def refuse():
-        raise ValueError(f"not with {world.helper.greet()}")
+        raise ValueError(f"not with {app.helper.greet()}")
 
-    world.accept = refuse
-    world.call("a")
-    with pytest.raises(UpgradeFailed, match="not with goodbye"):
-        world.upgrader.upgrade(world.release("2", counter=COUNTER_2, helper="def greet(): return 'goodbye'\n"))
-    assert (world.call("a"), world.helper.greet(), world.upgrader.current.version) == (2, "hello", "1")
-
-
-def test_code_that_cannot_be_loaded_leaves_all_as_it_was(world):
-    with pytest.raises(UpgradeFailed, match="NameError"):
-        world.upgrader.upgrade(world.release("2", counter=COUNTER_2 + "\nX = nothing\n"))
-    assert world.call("a") == 1
+    app.accept = refuse
+    app.call("a")
+    with pytest.raises(UpgradeError, match="not with goodbye"):
+        app.upgrader.upgrade(app.release("2", counter=COUNTER_2, helper="def greet(): return 'goodbye'\n"))
+    assert (app.call("a"), app.helper.greet(), app.upgrader.current.version) == (2, "hello", "1")
 
 
-def test_a_process_that_does_not_stand_still_in_time_stops_the_upgrade(world):
+def test_unloadable_code_changes_nothing(app):
+    with pytest.raises(UpgradeError, match="NameError"):
+        app.upgrader.upgrade(app.release("2", counter=COUNTER_2 + "\nX = nothing\n"))
+    assert app.call("a") == 1
+
+
+def test_suspend_timeout_aborts_upgrade(app):
     entered, gate = threading.Event(), threading.Event()
 
-    def busy() -> None:
+    def block() -> None:
         entered.set()
         gate.wait(30)
 
-    thread = threading.Thread(target=world.call, args=("a", busy))
+    thread = threading.Thread(target=app.call, args=("a", block))
     thread.start()
     assert entered.wait(10)
-    where = world.release("2", counter=COUNTER_2)
-    step = Instruction("update", f"{world.name}.counter", timeout_s=0.2)
-    (where / "relup.toml").write_text(relup_text(Relup("1", "2", (step,))))
-    with pytest.raises(UpgradeFailed, match=r"a could not be suspended for the upgrade within 0.2 s"):
-        world.upgrader.upgrade(where)
-    assert world.call("b") == 1
+    release_dir = app.release("2", counter=COUNTER_2)
+    step = Instruction("update", f"{app.name}.counter", timeout_s=0.2)
+    (release_dir / "relup.toml").write_text(format_relup(Relup("1", "2", (step,))))
+    with pytest.raises(UpgradeError, match=r"a could not be suspended for the upgrade within 0.2 s"):
+        app.upgrader.upgrade(release_dir)
+    assert app.call("b") == 1
     gate.set()
     thread.join(10)
-    assert world.call("a") == 2
+    assert app.call("a") == 2
 
 
-def test_two_upgrades_at_once_are_refused(world):
+def test_concurrent_upgrade_is_rejected(app):
     entered, gate = threading.Event(), threading.Event()
 
-    def busy() -> None:
+    def block() -> None:
         entered.set()
         gate.wait(10)
 
-    thread = threading.Thread(target=world.call, args=("a", busy))
+    thread = threading.Thread(target=app.call, args=("a", block))
     thread.start()
     assert entered.wait(10)
-    first = threading.Thread(target=world.upgrader.upgrade, args=(world.release("2", counter=COUNTER_2),))
+    first = threading.Thread(target=app.upgrader.upgrade, args=(app.release("2", counter=COUNTER_2),))
     first.start()
-    while not world.upgrader._busy.locked():
+    while not app.upgrader._busy.locked():
         threading.Event().wait(0.001)
-    with pytest.raises(UpgradeFailed, match="another upgrade is in progress"):
-        world.upgrader.upgrade(world.release("3", counter=COUNTER_2))
+    with pytest.raises(UpgradeError, match="another upgrade is in progress"):
+        app.upgrader.upgrade(app.release("3", counter=COUNTER_2))
     gate.set()
     first.join(10)
     thread.join(10)
-    assert world.upgrader.current.version == "2"
+    assert app.upgrader.current.version == "2"
 
 
-def test_instructions_edited_by_hand_are_followed(world):
-    where = world.release("2", counter=COUNTER_2)
-    steps = world.upgrader.plan(read(where))
-    assert steps == (Instruction("update", f"{world.name}.counter"),)
-    edited = Instruction("update", f"{world.name}.counter", extra="100")
-    (where / "relup.toml").write_text(relup_text(Relup("1", "2", (edited,))))
-    world.upgrader.upgrade(where)
-    assert world.call("a") == 100
+def test_instructions_edited_by_hand_are_followed(app):
+    release_dir = app.release("2", counter=COUNTER_2)
+    steps = app.upgrader.plan(read_release(release_dir))
+    assert steps == (Instruction("update", f"{app.name}.counter"),)
+    edited = Instruction("update", f"{app.name}.counter", extra="100")
+    (release_dir / "relup.toml").write_text(format_relup(Relup("1", "2", (edited,))))
+    app.upgrader.upgrade(release_dir)
+    assert app.call("a") == 100
 
 
-def test_a_module_added_by_a_release_is_imported_from_it(world):
+def test_a_module_added_by_a_release_is_imported_from_it(app):
     source = "def greet():\n    from . import fresh\n    return fresh.word\n"
-    world.upgrader.upgrade(world.release("2", helper=source, fresh="word = 'new'\n"))
-    assert world.helper.greet() == "new"
+    app.upgrader.upgrade(app.release("2", helper=source, fresh="word = 'new'\n"))
+    assert app.helper.greet() == "new"
 
 
-def test_new_code_may_import_a_module_that_its_release_adds(world):
-    source = f"from {world.name} import fresh\ndef greet(): return fresh.word\n"
+def test_new_code_may_import_a_module_that_its_release_adds(app):
+    source = f"from {app.name} import fresh\ndef greet(): return fresh.word\n"
     bad = COUNTER_2.replace("return State(state.count,", "raise ValueError\n        return State(state.count,")
-    with pytest.raises(UpgradeFailed, match="code_change of a failed"):
-        world.upgrader.upgrade(
-            world.release("2", helper=source, counter=bad, other="word = 'new'\n", fresh="word = 1\n")
-        )
+    with pytest.raises(UpgradeError, match="code_change of a failed"):
+        app.upgrader.upgrade(app.release("2", helper=source, counter=bad, other="word = 'new'\n", fresh="word = 1\n"))
     with pytest.raises(ModuleNotFoundError):
-        importlib.import_module(f"{world.name}.other")
-    world.upgrader.upgrade(world.release("3", helper=source, fresh="word = 'new'\n"))
-    assert world.helper.greet() == "new"
+        importlib.import_module(f"{app.name}.other")
+    app.upgrader.upgrade(app.release("3", helper=source, fresh="word = 'new'\n"))
+    assert app.helper.greet() == "new"
 
 
-def test_one_module_is_loaded_anew_from_its_file(world):
-    world.call("a")
-    assert "has not changed" in world.upgrader.reload(f"{world.name}.counter")
-    (world.installed / world.name / "counter.py").write_text(COUNTER_2)
-    world.upgrader.reload(f"{world.name}.counter")
-    assert world.call("a", "count") == ("count", 1, 10)
-    with pytest.raises(UpgradeFailed, match="not a loaded module"):
-        world.upgrader.reload(f"{world.name}.nothing")
+def test_single_module_is_reloaded_from_file(app):
+    app.call("a")
+    assert "has not changed" in app.upgrader.reload(f"{app.name}.counter")
+    (app.installed / app.name / "counter.py").write_text(COUNTER_2)
+    app.upgrader.reload(f"{app.name}.counter")
+    assert app.call("a", "count") == ("count", 1, 10)
+    with pytest.raises(UpgradeError, match="not a loaded module"):
+        app.upgrader.reload(f"{app.name}.nothing")
 
 
-def test_only_what_was_upgraded_can_be_rolled_back(world):
-    with pytest.raises(UpgradeFailed, match="no release before 1"):
-        world.upgrader.rollback()
-    where = world.release("2", counter=COUNTER_2)
-    world.upgrader.upgrade(where)
-    with pytest.raises(UpgradeFailed, match="is already running"):
-        world.upgrader.upgrade(where)
+def test_rollback_without_upgrade_and_repeated_upgrade_are_rejected(app):
+    with pytest.raises(UpgradeError, match="no release before 1"):
+        app.upgrader.rollback()
+    release_dir = app.release("2", counter=COUNTER_2)
+    app.upgrader.upgrade(release_dir)
+    with pytest.raises(UpgradeError, match="is already running"):
+        app.upgrader.upgrade(release_dir)
 
 
-def test_a_release_that_is_not_whole_is_refused_with_the_place(world, tmp_path):
-    where = world.release("2", counter=COUNTER_2)
-    counter = where / world.name / "counter.py"
+def test_damaged_release_is_rejected_with_specific_error(app, tmp_path):
+    release_dir = app.release("2", counter=COUNTER_2)
+    counter = release_dir / app.name / "counter.py"
     counter.write_text(COUNTER_2 + "# changed\n")
-    with pytest.raises(UpgradeFailed, match=r"has changed since release\.toml was created"):
-        world.upgrader.upgrade(where)
+    with pytest.raises(UpgradeError, match=r"has changed since release\.toml was created"):
+        app.upgrader.upgrade(release_dir)
     counter.unlink()
-    with pytest.raises(UpgradeFailed, match="does not exist"):
-        world.upgrader.upgrade(where)
-    (where / "release.toml").write_text("version = 3\n")
-    with pytest.raises(UpgradeFailed, match=r"release\.toml"):
-        world.upgrader.upgrade(where)
-    with pytest.raises(UpgradeFailed, match="flurm release make"):
-        world.upgrader.upgrade(tmp_path / "nowhere")
+    with pytest.raises(UpgradeError, match="does not exist"):
+        app.upgrader.upgrade(release_dir)
+    (release_dir / "release.toml").write_text("version = 3\n")
+    with pytest.raises(UpgradeError, match=r"release\.toml"):
+        app.upgrader.upgrade(release_dir)
+    with pytest.raises(UpgradeError, match="flurm release make"):
+        app.upgrader.upgrade(tmp_path / "nowhere")
     with pytest.raises(CodeError, match="no package nothing"):
-        make(where, "test", "4", ("nothing",))
+        build_release(release_dir, "test", "4", ("nothing",))
 
 
 SPEC = """
@@ -380,184 +380,182 @@ SPEC = Supervisor(intensity=%d, children=(Child("under", "%s.counter:Counter"),)
 """
 
 
-def test_the_specification_of_a_supervisor_changes_while_its_children_go_on(world):
-    world.write(world.installed, tree=SPEC % (3, world.name))
-    world.system.start(f"{world.name}.tree:SPEC", name="tree")
-    pid = world.system.whereis("under")
+def test_supervisor_spec_changes_without_restarting_children(app):
+    app.write(app.installed, tree=SPEC % (3, app.name))
+    app.system.start(f"{app.name}.tree:SPEC", name="tree")
+    pid = app.system.whereis("under")
     bad = COUNTER_2.replace("return State(state.count,", "raise ValueError\n        return State(state.count,")
-    with pytest.raises(UpgradeFailed):
-        world.upgrader.upgrade(world.release("2", counter=bad, tree=SPEC % (7, world.name)))
-    assert debug.get_state(world.system, "tree").flags.intensity == 3
-    world.upgrader.upgrade(world.release("3", tree=SPEC % (7, world.name)))
-    assert debug.get_state(world.system, "tree").flags.intensity == 7
-    assert world.system.whereis("under") == pid
-    world.upgrader.rollback()
-    assert debug.get_state(world.system, "tree").flags.intensity == 3
+    with pytest.raises(UpgradeError):
+        app.upgrader.upgrade(app.release("2", counter=bad, tree=SPEC % (7, app.name)))
+    assert debug.get_state(app.system, "tree").flags.intensity == 3
+    app.upgrader.upgrade(app.release("3", tree=SPEC % (7, app.name)))
+    assert debug.get_state(app.system, "tree").flags.intensity == 7
+    assert app.system.whereis("under") == pid
+    app.upgrader.rollback()
+    assert debug.get_state(app.system, "tree").flags.intensity == 3
 
 
-def test_a_refused_specification_leaves_no_child_behind(world):
-    source = SPEC % (3, world.name)
-    world.write(world.installed, tree=source)
-    world.system.start(f"{world.name}.tree:SPEC", name="tree")
-    more = source.replace("),))", f'), Child("more", "{world.name}.counter:Counter")))')
+def test_failed_upgrade_removes_added_child_spec(app):
+    source = SPEC % (3, app.name)
+    app.write(app.installed, tree=source)
+    app.system.start(f"{app.name}.tree:SPEC", name="tree")
+    with_extra_child = source.replace("),))", f'), Child("more", "{app.name}.counter:Counter")))')
     bad = COUNTER_2.replace("return State(state.count,", "raise ValueError\n        return State(state.count,")
-    with pytest.raises(UpgradeFailed):
-        world.upgrader.upgrade(world.release("2", counter=bad, tree=more))
-    assert [id for id, _, _ in world.system.which_children("tree")] == ["under"]
+    with pytest.raises(UpgradeError):
+        app.upgrader.upgrade(app.release("2", counter=bad, tree=with_extra_child))
+    assert [id for id, _, _ in app.system.which_children("tree")] == ["under"]
 
 
-def test_a_process_that_dies_in_its_code_change_does_not_fail_the_upgrade_and_is_restarted_with_the_new_code(world):
+def test_process_killed_in_code_change_restarts_with_new_code(app):
     dying = COUNTER_2.replace(
         "return State(state.count,",
         "self.name == 'a' and self.system.kill('a')\n        return State(state.count,",
     )
-    old = world.system.whereis("a")
-    world.upgrader.upgrade(world.release("2", counter=dying))
-    while world.system.whereis("a") in (None, old):
+    old = app.system.whereis("a")
+    app.upgrader.upgrade(app.release("2", counter=dying))
+    while app.system.whereis("a") in (None, old):
         threading.Event().wait(0.005)
-    assert world.call("a", "count") == ("count", 0, 10)
-    assert world.call("b", "count") == ("count", 0, 10)
+    assert app.call("a", "count") == ("count", 0, 10)
+    assert app.call("b", "count") == ("count", 0, 10)
 
 
-def test_a_code_change_that_goes_back_has_a_deadline_too(world):
+def test_code_change_times_out_during_rollback(app):
     gate = threading.Event()
-    world.system.env["gate"] = gate
+    app.system.env["gate"] = gate
     slow = COUNTER_2.replace("return State(state.total)", "self.system.env['gate'].wait(30); return State(state.total)")
-    world.upgrader.upgrade(world.release("2", counter=slow))
-    held = world.upgrader._turn_over
+    app.upgrader.upgrade(app.release("2", counter=slow))
+    original = app.upgrader._migrate_process
 
-    def hurried(each, load, *how):
-        each.step = Instruction("update", each.step.module, timeout_s=0.1)
-        held(each, load, *how)
+    def migrate_with_short_timeout(suspended, load, *args):
+        suspended.step = Instruction("update", suspended.step.module, timeout_s=0.1)
+        original(suspended, load, *args)
 
-    world.upgrader._turn_over = hurried
-    with pytest.raises(UpgradeFailed, match="timed out"):
-        world.upgrader.rollback()
+    app.upgrader._migrate_process = migrate_with_short_timeout
+    with pytest.raises(UpgradeError, match="timed out"):
+        app.upgrader.rollback()
     gate.set()
-    assert world.upgrader.current.version == "2"
+    assert app.upgrader.current.version == "2"
 
 
-def test_a_module_first_imported_after_the_upgrade_goes_back_with_the_others(world):
-    user = "def word():\n    from . import late\n    return late.WORD\n"
-    world.write(world.installed, late="WORD = 'old'\n")
-    world.upgrader.upgrade(world.release("2", helper=user, late="WORD = 'new'\n"))
-    assert world.helper.word() == "new"
-    world.upgrader.rollback()
-    assert importlib.import_module(f"{world.name}.late").WORD == "old"
+def test_rollback_reverts_module_first_imported_after_upgrade(app):
+    importer = "def word():\n    from . import late\n    return late.WORD\n"
+    app.write(app.installed, late="WORD = 'old'\n")
+    app.upgrader.upgrade(app.release("2", helper=importer, late="WORD = 'new'\n"))
+    assert app.helper.word() == "new"
+    app.upgrader.rollback()
+    assert importlib.import_module(f"{app.name}.late").WORD == "old"
 
 
-def test_a_package_first_imported_after_the_upgrade_goes_back_and_still_finds_its_modules(world):
-    for where, word in ((world.installed, "old"), (world.directory / "2", "new")):
-        (where / world.name / "outer/inner").mkdir(parents=True)
+def test_rollback_reverts_package_first_imported_after_upgrade(app):
+    for release_dir, word in ((app.installed, "old"), (app.directory / "2", "new")):
+        (release_dir / app.name / "outer/inner").mkdir(parents=True)
         for file in ("__init__", "inner/__init__", "inner/early", "inner/late"):
-            (where / world.name / "outer" / f"{file}.py").write_text(f"WORD = {word!r}\n")
-    world.upgrader.upgrade(world.release("2"))
-    assert importlib.import_module(f"{world.name}.outer.inner.early").WORD == "new"
-    world.upgrader.rollback()
+            (release_dir / app.name / "outer" / f"{file}.py").write_text(f"WORD = {word!r}\n")
+    app.upgrader.upgrade(app.release("2"))
+    assert importlib.import_module(f"{app.name}.outer.inner.early").WORD == "new"
+    app.upgrader.rollback()
     for name in ("outer.inner.late", "outer.inner.early", "outer.inner", "outer"):
-        assert importlib.import_module(f"{world.name}.{name}").WORD == "old"
+        assert importlib.import_module(f"{app.name}.{name}").WORD == "old"
 
 
-def test_a_process_that_is_just_being_started_has_no_state_to_ask_for_its_modules(world):
-    asking = COUNTER + "\n    def runs_code_of(self, state):\n        return (type(state.count).__module__,)\n"
-    world.write(
-        world.installed, asking=asking.replace("return Ok(State())", "args['busy']()\n        return Ok(State())")
-    )
+def test_upgrade_does_not_query_state_of_initializing_process(app):
+    source = COUNTER + "\n    def runs_code_of(self, state):\n        return (type(state.count).__module__,)\n"
+    app.write(app.installed, asking=source.replace("return Ok(State())", "args['busy']()\n        return Ok(State())"))
     entered, gate = threading.Event(), threading.Event()
     busy = lambda: (entered.set(), gate.wait(10))  # noqa: E731
-    thread = threading.Thread(target=world.system.spawn, args=(f"{world.name}.asking:Counter", {"busy": busy}))
+    thread = threading.Thread(target=app.system.spawn, args=(f"{app.name}.asking:Counter", {"busy": busy}))
     thread.start()
     assert entered.wait(10)
-    unchanged = (world.installed / world.name / "asking.py").read_text()
-    world.upgrader.upgrade(world.release("2", counter=COUNTER_2, asking=unchanged))
+    unchanged = (app.installed / app.name / "asking.py").read_text()
+    app.upgrader.upgrade(app.release("2", counter=COUNTER_2, asking=unchanged))
     gate.set()
     thread.join(10)
 
 
-def test_bad_instructions_are_refused(world):
-    where = world.release("2", counter=COUNTER_2)
-    for text, told in (
+def test_bad_instructions_are_refused(app):
+    release_dir = app.release("2", counter=COUNTER_2)
+    for text, message in (
         ('from = "9"\nto = "2"\n', "not from 1 to 2"),
         ('from = "1"\nto = "2"\n[[instruction]]\ndo = "jump"\nmodule = "x"\n', "expected one of"),
         ('from = "1"\nto = "2"\n[[instruction]]\ndo = "load"\nmodule = "x"\n', "is not in release 2"),
         ('from = "1"\nto = "2"\nform = 1\n', "unknown keys: form"),
         ("from = ", "relup.toml"),
     ):
-        (where / "relup.toml").write_text(text)
-        with pytest.raises(UpgradeFailed, match=told):
-            world.upgrader.upgrade(where)
-    assert world.call("a") == 1
+        (release_dir / "relup.toml").write_text(text)
+        with pytest.raises(UpgradeError, match=message):
+            app.upgrader.upgrade(release_dir)
+    assert app.call("a") == 1
 
 
-def test_the_difference_of_two_releases_names_what_to_do():
-    steps = difference({"a": "1", "b": "1", "gone": "1"}, {"a": "2", "b": "2", "c": "1"}, {"b"})
-    assert [(each.do, each.module) for each in steps] == [
+def test_release_diff_yields_instructions():
+    steps = diff_modules({"a": "1", "b": "1", "gone": "1"}, {"a": "2", "b": "2", "c": "1"}, {"b"})
+    assert [(step.do, step.module) for step in steps] == [
         ("add", "c"), ("load", "a"), ("update", "b"), ("remove", "gone")
     ]  # fmt: skip
 
 
-def test_a_process_that_is_born_after_the_plan_was_made_is_turned_over_too(world):
-    for each in ("a", "b"):
-        world.system.terminate_child("sup", each)
-    plan = world.upgrader.plan
+def test_process_spawned_after_planning_is_migrated(app):
+    for child_id in ("a", "b"):
+        app.system.terminate_child("sup", child_id)
+    plan = app.upgrader.plan
 
-    def planned_before_the_birth(release):
+    def plan_then_spawn(release):
         steps = plan(release)
-        world.system.restart_child("sup", "a")
+        app.system.restart_child("sup", "a")
         return steps
 
-    world.upgrader.plan = planned_before_the_birth
-    world.upgrader.upgrade(world.release("2", counter=COUNTER_2))
-    assert world.call("a", "count") == ("count", 0, 10)
+    app.upgrader.plan = plan_then_spawn
+    app.upgrader.upgrade(app.release("2", counter=COUNTER_2))
+    assert app.call("a", "count") == ("count", 0, 10)
 
 
-PLATE = "class Plate:\n    __slots__ = ('a',)\n"
-REFUSED = {
+SLOTTED_CLASS = "class Plate:\n    __slots__ = ('a',)\n"
+REJECTED_RELEASES = {
     "code that is no Python": {"helper": "def greet(:"},
     "other slots": {"helper": "class Plate:\n    __slots__ = ('a', 'b')\n"},
     "other bases": {"helper": "class Plate(dict): pass\n"},
-    "code that fails when it is loaded": {"helper": PLATE + "import nowhere_to_be_found\n"},
+    "code that fails when it is loaded": {"helper": SLOTTED_CLASS + "import nowhere_to_be_found\n"},
     "a code_change that fails": {"counter": COUNTER_2.replace("return State(state.count,", "1 / 0, (")},
     "a release that runs already": {},
 }
 
 
-@pytest.mark.parametrize("why", REFUSED)
-def test_a_rehearsal_is_refused_with_the_words_of_the_upgrade_itself(world, why):
-    world.upgrader.upgrade(world.release("2", helper=PLATE))
-    where = world.release("2" if "already" in why else "3", **{"helper": PLATE, **REFUSED[why]})
-    with pytest.raises(UpgradeFailed) as rehearsed:
-        world.upgrader.rehearse(where)
-    with pytest.raises(UpgradeFailed) as refused:
-        world.upgrader.upgrade(where)
-    assert str(rehearsed.value) == str(refused.value)
+@pytest.mark.parametrize("case", REJECTED_RELEASES)
+def test_dry_run_fails_with_same_error_as_upgrade(app, case):
+    app.upgrader.upgrade(app.release("2", helper=SLOTTED_CLASS))
+    release_dir = app.release("2" if "already" in case else "3", **{"helper": SLOTTED_CLASS, **REJECTED_RELEASES[case]})
+    with pytest.raises(UpgradeError) as dry_run_error:
+        app.upgrader.dry_run(release_dir)
+    with pytest.raises(UpgradeError) as upgrade_error:
+        app.upgrader.upgrade(release_dir)
+    assert str(dry_run_error.value) == str(upgrade_error.value)
 
 
-def test_a_rehearsal_asks_whether_the_application_accepts_the_new_code(world):
+def test_dry_run_calls_accept_callback(app):
     def refuse():
         raise ValueError("the state machine is newer")
 
-    world.accept = refuse
-    with pytest.raises(UpgradeFailed, match="the state machine is newer"):
-        world.upgrader.rehearse(world.release("2", counter=COUNTER_2))
+    app.accept = refuse
+    with pytest.raises(UpgradeError, match="the state machine is newer"):
+        app.upgrader.dry_run(app.release("2", counter=COUNTER_2))
 
 
-def test_a_rehearsal_changes_nothing_and_waits_for_nobody(world):
+def test_dry_run_changes_nothing_and_does_not_wait_for_busy_process(app):
     entered, gate = threading.Event(), threading.Event()
-    busy = threading.Thread(target=world.call, args=("a", lambda: (entered.set(), gate.wait(20))))
+    busy = threading.Thread(target=app.call, args=("a", lambda: (entered.set(), gate.wait(20))))
     busy.start()
     assert entered.wait(10)
-    where = world.release("2", counter=COUNTER_2, helper="def greet(): return 'good day'\n")
-    steps = world.upgrader.rehearse(where)
+    release_dir = app.release("2", counter=COUNTER_2, helper="def greet(): return 'good day'\n")
+    steps = app.upgrader.dry_run(release_dir)
     assert [(step.do, step.module.rpartition(".")[2]) for step in steps] == [("update", "counter"), ("load", "helper")]
-    assert world.call("b") == 1 and world.helper.greet() == "hello"
+    assert app.call("b") == 1 and app.helper.greet() == "hello"
     gate.set()
     busy.join(10)
-    assert world.upgrader.upgrade(where).version == "2"
-    assert world.call("a", "count") == ("count", 1, 10)
+    assert app.upgrader.upgrade(release_dir).version == "2"
+    assert app.call("a", "count") == ("count", 1, 10)
 
 
-def test_the_name_that_older_code_imports_is_the_same_class():
+def test_down_is_alias_of_downgrade():
     assert upgrade.Down is debug.Down is Downgrade
 
 
@@ -566,32 +564,34 @@ ENUM = "import enum\nclass Kind(enum.Enum):\n    LAUNCH = 1\n"
 
 @pytest.mark.parametrize("new_path", ["renamed.py", "helper/__init__.py"])
 @pytest.mark.parametrize("with_relup", [False, True])
-def test_release_that_moves_a_loaded_module_is_refused(world, new_path, with_relup):
-    where = world.release("2")
-    target = where / world.name / new_path
+def test_release_that_moves_a_loaded_module_is_refused(app, new_path, with_relup):
+    release_dir = app.release("2")
+    target = release_dir / app.name / new_path
     target.parent.mkdir(exist_ok=True)
-    (where / world.name / "helper.py").rename(target)
-    make(where, "test", "2", (world.name,))
+    (release_dir / app.name / "helper.py").rename(target)
+    build_release(release_dir, "test", "2", (app.name,))
     if with_relup:
-        (where / "relup.toml").write_text(relup_text(Relup("1", "2", (Instruction("remove", f"{world.name}.helper"),))))
-    for attempt in (world.upgrader.rehearse, world.upgrader.upgrade):
-        with pytest.raises(UpgradeFailed, match=rf"{world.name}\.helper.*rolling upgrade"):
-            attempt(where)
+        (release_dir / "relup.toml").write_text(
+            format_relup(Relup("1", "2", (Instruction("remove", f"{app.name}.helper"),)))
+        )
+    for attempt in (app.upgrader.dry_run, app.upgrader.upgrade):
+        with pytest.raises(UpgradeError, match=rf"{app.name}\.helper.*rolling upgrade"):
+            attempt(release_dir)
 
 
 @pytest.mark.parametrize("remainder", ["", "from .moved import Kind\n", "from . import moved\nKind = moved.Kind\n"])
-def test_release_that_moves_a_class_to_another_module_is_refused(world, remainder):
-    world.upgrader.upgrade(world.release("2", helper=ENUM))
-    with pytest.raises(UpgradeFailed, match=r"helper\.Kind.*rolling upgrade"):
-        world.upgrader.upgrade(world.release("3", helper=remainder, moved=ENUM))
+def test_release_that_moves_a_class_to_another_module_is_refused(app, remainder):
+    app.upgrader.upgrade(app.release("2", helper=ENUM))
+    with pytest.raises(UpgradeError, match=r"helper\.Kind.*rolling upgrade"):
+        app.upgrader.upgrade(app.release("3", helper=remainder, moved=ENUM))
 
 
-def test_release_may_remove_a_module_that_is_not_loaded(world):
-    world.write(world.installed, unused=ENUM)
-    assert world.upgrader.upgrade(world.release("2")).version == "2"
+def test_release_may_remove_a_module_that_is_not_loaded(app):
+    app.write(app.installed, unused=ENUM)
+    assert app.upgrader.upgrade(app.release("2")).version == "2"
 
 
-def test_rollback_removes_a_class_that_the_upgrade_added(world):
-    world.upgrader.upgrade(world.release("2", helper=ENUM))
-    world.upgrader.rollback()
-    assert not hasattr(world.helper, "Kind")
+def test_rollback_removes_a_class_that_the_upgrade_added(app):
+    app.upgrader.upgrade(app.release("2", helper=ENUM))
+    app.upgrader.rollback()
+    assert not hasattr(app.helper, "Kind")

@@ -1,0 +1,1 @@
+"""Conformance tests modelled on OTP's own test suites."""

@@ -1,4 +1,4 @@
-"""gen_server_SUITE of OTP by its names. See docs/internals/otp-conformance.md."""
+"""OTP's gen_server_SUITE, with its case names. See docs/internals/otp-conformance.md."""
 
 import pytest
 
@@ -25,7 +25,7 @@ from flurm.otp import (
 
 
 class Server(GenServer):
-    """Does what it is asked to."""
+    """A server that runs functions that it receives as handlers, echoes other calls and records the rest."""
 
     def init(self, args):
         self.trap_exit(args.get("trap", False))
@@ -67,43 +67,49 @@ class Server(GenServer):
 
 
 class Bare(GenServer):
-    """Has no handler at all."""
+    """A server that implements no callbacks."""
 
 
 @pytest.fixture
-def start(world):
-    return lambda args=None, name=None: world.system.spawn(Server, args or {}, name)
+def start(harness):
+    """Return a function that spawns a `Server`."""
+    return lambda args=None, name=None: harness.system.spawn(Server, args or {}, name)
 
 
-def run(world, target, function, timeout_s=5.0):
-    return world.system.call(target, ("run", function), timeout_s)
+def call_handler(harness, target, function, timeout_s=5.0):
+    """Make `target` handle a call with `function(server, sender, state)`, and return the reply."""
+    return harness.system.call(target, ("run", function), timeout_s)
 
 
-def stopping(reason, *reply):
+def stop_handler(reason, *reply):
+    """Return a handler that stops the server with `reason` and an optional reply."""
     return lambda server, sender, state: Stop(reason, state, *reply)
 
 
-def raising(error):
+def raising_handler(error):
+    """Return a handler that raises `error`."""
+
     def handler(server, sender, state):
         raise error
 
     return handler
 
 
-def refused(world, **args):
+def start_failure_reason(harness, **args):
+    """Spawn a server whose start must fail, and return the reason."""
     with pytest.raises(StartError) as error:
-        world.system.spawn(Server, args, "my_test_name", timeout_s=0.05)
-    assert world.system.whereis("my_test_name") is None
+        harness.system.spawn(Server, args, "my_test_name", timeout_s=0.05)
+    assert harness.system.whereis("my_test_name") is None
     return error.value.reason
 
 
-def test_start(world, start):
-    system = world.system
+def test_start(harness, start):
+    system = harness.system
     assert system.call(start(), "started_p") == "started_p"
-    assert refused(world, init="stop") == "stopped"
-    assert refused(world, init="error") == "foobar"
+    assert start_failure_reason(harness, init="stop") == "stopped"
+    assert start_failure_reason(harness, init="error") == "foobar"
     system.spawn(Server, {}, "sleeper")
-    assert refused(world, init="sleep") == "timeout"
+    assert start_failure_reason(harness, init="sleep") == "timeout"
     pid = start(name="my_test_name")
     with pytest.raises(StartError) as error:
         start(name="my_test_name")
@@ -111,109 +117,109 @@ def test_start(world, start):
     system.stop_process(pid)
     with pytest.raises(NoProcess):
         system.call(pid, "started_p")
-    parent = world.probe()
+    parent = harness.probe()
     linked = parent.run(lambda probe: probe.start_link(Server))
-    assert run(world, linked, stopping("stopped", "ok")) == "ok"
-    assert world.until(lambda: parent.got(Exit)) == Exit(linked, "stopped")
+    assert call_handler(harness, linked, stop_handler("stopped", "ok")) == "ok"
+    assert harness.until(lambda: parent.first_message(Exit)) == Exit(linked, "stopped")
     watched, ref = parent.run(lambda probe: probe.start_monitor(Server, {}, "my_test_name"))
-    assert run(world, "my_test_name", stopping("stopped", "ok")) == "ok"
-    assert world.until(lambda: parent.got(Down)) == Down(ref, watched, watched, "stopped")
+    assert call_handler(harness, "my_test_name", stop_handler("stopped", "ok")) == "ok"
+    assert harness.until(lambda: parent.first_message(Down)) == Down(ref, watched, watched, "stopped")
 
 
-def test_start_event_timeout(world, start):
+def test_start_event_timeout(harness, start):
     pid = start({"timeout_s": 0.01})
-    world.until(lambda: debug.get_state(world.system, pid) == [Timeout()])
+    harness.until(lambda: debug.get_state(harness.system, pid) == [Timeout()])
     pid = start({"timeout_s": 30.0})
-    assert world.system.call(pid, "ping") == "ping"
-    assert debug.get_state(world.system, pid) == []
+    assert harness.system.call(pid, "ping") == "ping"
+    assert debug.get_state(harness.system, pid) == []
 
 
-def test_start_event_timeout_zero(world, start):
-    """A time-out of zero comes at once where nothing waits, and before what comes later."""
+def test_start_event_timeout_zero(harness, start):
+    """A zero timeout fires immediately if the mailbox is empty, before any later message."""
     pid = start({"timeout_s": 0})
-    world.until(lambda: debug.get_state(world.system, pid) == [Timeout()])
-    world.system.cast(pid, "after")
-    world.until(lambda: debug.get_state(world.system, pid) == [Timeout(), "after"])
+    harness.until(lambda: debug.get_state(harness.system, pid) == [Timeout()])
+    harness.system.cast(pid, "after")
+    harness.until(lambda: debug.get_state(harness.system, pid) == [Timeout(), "after"])
 
 
-def test_stop1(world, start):
+def test_stop1(harness, start):
     pid = start()
-    world.system.stop_process(pid)
-    assert not world.system.is_alive(pid) and world.ended(pid) == "normal"
+    harness.system.stop_process(pid)
+    assert not harness.system.is_alive(pid) and harness.exit_reason(pid) == "normal"
     with pytest.raises(NoProcess):
-        world.system.stop_process(pid)
+        harness.system.stop_process(pid)
 
 
-def test_stop2(world, start):
+def test_stop2(harness, start):
     pid = start()
-    world.system.stop_process(pid, "other_reason")
-    assert world.ended(pid) == "other_reason"
-    assert world.system.env["terminated"] == ["other_reason"]
+    harness.system.stop_process(pid, "other_reason")
+    assert harness.exit_reason(pid) == "other_reason"
+    assert harness.system.env["terminated"] == ["other_reason"]
 
 
-def test_stop3(world, start):
+def test_stop3(harness, start):
     pid = start()
     with pytest.raises(ValueError, match="timeout_s is -1"):
-        world.system.stop_process(pid, "other_reason", -1)
-    assert world.system.is_alive(pid)
-    world.system.stop_process(pid)
+        harness.system.stop_process(pid, "other_reason", -1)
+    assert harness.system.is_alive(pid)
+    harness.system.stop_process(pid)
 
 
-def test_stop4(world, start):
+def test_stop4(harness, start):
     start(name="to_stop")
-    world.system.stop_process("to_stop")
-    assert world.system.whereis("to_stop") is None
+    harness.system.stop_process("to_stop")
+    assert harness.system.whereis("to_stop") is None
     with pytest.raises(NoProcess):
-        world.system.stop_process("to_stop")
+        harness.system.stop_process("to_stop")
 
 
-def test_stop_of_one_that_fails_at_it_says_so(world, start):
+def test_stop_reports_failure_in_terminate(harness, start):
     with pytest.raises(ProcessDown, match="OSError: disk"):
-        world.system.stop_process(start({"state": lambda: (_ for _ in ()).throw(OSError("disk"))}))
+        harness.system.stop_process(start({"state": lambda: (_ for _ in ()).throw(OSError("disk"))}))
 
 
 @pytest.mark.parametrize("reason", ["normal", "shutdown", ("shutdown", "reason")])
-def test_crash_orderly_ends_leave_no_report(world, start, reason):
+def test_crash_is_not_reported_for_normal_exit(harness, start, reason):
     pid = start()
     with pytest.raises(ProcessDown) as error:
-        run(world, pid, stopping(reason))
+        call_handler(harness, pid, stop_handler(reason))
     assert error.value.reason == reason
-    world.ended(pid)
-    assert world.reports("crash") == world.reports("terminate") == []
+    harness.exit_reason(pid)
+    assert harness.reports("crash") == harness.reports("terminate") == []
 
 
-def test_crash(world, start):
+def test_crash(harness, start):
     """A crash makes two reports: the server's own, and the runtime's."""
     pid = start({"state": "state4"})
     with pytest.raises(ProcessDown) as error:
-        run(world, pid, raising(ValueError("crashed")))
+        call_handler(harness, pid, raising_handler(ValueError("crashed")))
     assert isinstance(error.value.reason, Crash)
-    world.ended(pid)
-    [crash], [terminate] = world.reports("crash"), world.reports("terminate")
+    harness.exit_reason(pid)
+    [crash], [terminate] = harness.reports("crash"), harness.reports("terminate")
     assert (crash["pid"], crash["error_info"], crash["trap_exit"]) == (str(pid), "ValueError: crashed", False)
     assert "in handler" in crash["traceback"]
     assert terminate["state"] == "('formatted', 'state4')" and "run" in terminate["last_message"]
 
 
-def test_loop_start_fail(world):
-    """A child that fails at its start tells its parent by the answer alone."""
-    parent = world.probe()
+def test_loop_start_fail(harness):
+    """A failed start reaches the parent only as an exception, without an `Exit` or `Down` message."""
+    parent = harness.probe()
     for init in ("stop", "error", "raise"):
         with pytest.raises(ProcessDown, match="did not start"):
-            world.probe().run(lambda probe, init=init: probe.start_link(Server, {"init": init}))
+            harness.probe().run(lambda probe, init=init: probe.start_link(Server, {"init": init}))
 
-    def tries(probe):
+    def start_failing_children(probe):
         with pytest.raises(StartError):
             probe.start_link(Server, {"init": "stop"})
         with pytest.raises(StartError):
             probe.start_monitor(Server, {"init": "stop"})
 
-    parent.run(tries)
+    parent.run(start_failing_children)
     assert parent.run(lambda probe: probe.pid) is parent.pid and parent.seen == []
 
 
-def test_call(world, start):
-    system = world.system
+def test_call(harness, start):
+    system = harness.system
     pid = start(name="my_test_name")
     assert system.call("my_test_name", "started_p") == "started_p"
 
@@ -221,350 +227,356 @@ def test_call(world, start):
         system.call(pid, "never", timeout_s=0.01)
     assert system.call(pid, "still there") == "still there"
     with pytest.raises(ProcessDown, match="bad return value 'badreturn'"):
-        run(world, pid, lambda server, sender, state: "badreturn")
+        call_handler(harness, pid, lambda server, sender, state: "badreturn")
 
 
-def test_call_may_be_answered_later_and_from_elsewhere(world, start):
-    def keeps(server, sender, state):
+def test_call_reply_can_be_deferred_and_sent_from_outside(harness, start):
+    def defer_reply(server, sender, state):
         return NoReply([sender])
 
-    pid, asker = start(), world.probe()
-    asker.begin(lambda probe: probe.info(probe.pid, probe.call(pid, ("run", keeps))))
-    [sender] = world.until(lambda: debug.get_state(world.system, pid))
-    world.system.reply(sender, "delayed")
-    world.system.reply(sender, "again")  # goes nowhere
-    world.until(lambda: asker.seen == ["delayed"])
+    pid, client = start(), harness.probe()
+    client.run_async(lambda probe: probe.info(probe.pid, probe.call(pid, ("run", defer_reply))))
+    [sender] = harness.until(lambda: debug.get_state(harness.system, pid))
+    harness.system.reply(sender, "delayed")
+    harness.system.reply(sender, "again")  # A second reply is dropped.
+    harness.until(lambda: client.seen == ["delayed"])
 
 
-def test_send_request(world, start):
-    asker, pid = world.probe(), start()
-    asker.run(lambda probe: probe.send_request(pid, "hello", "tag"))
-    assert world.until(lambda: asker.got(Response)) == Response("tag", "hello")
-    asker.run(lambda probe: probe.send_request(pid, ("run", stopping("bad")), "tag2"))
-    assert world.until(lambda: asker.got(ResponseDown)) == ResponseDown("tag2", "bad")
+def test_send_request(harness, start):
+    client, pid = harness.probe(), start()
+    client.run(lambda probe: probe.send_request(pid, "hello", "tag"))
+    assert harness.until(lambda: client.first_message(Response)) == Response("tag", "hello")
+    client.run(lambda probe: probe.send_request(pid, ("run", stop_handler("bad")), "tag2"))
+    assert harness.until(lambda: client.first_message(ResponseDown)) == ResponseDown("tag2", "bad")
 
 
-def test_send_request_receive_reqid_collection(world, start):
-    """Many requests are under way at once, and told apart by their tags, in whatever order they are answered."""
-    asker, servers = world.probe(), [start() for _ in range(10)]
+def test_send_request_receive_reqid_collection(harness, start):
+    """Concurrent requests are matched to responses by tag, in any order."""
+    client, servers = harness.probe(), [start() for _ in range(10)]
 
-    def ask_all(probe):
+    def send_all(probe):
         for tag, pid in enumerate(servers):
             probe.send_request(pid, tag * tag, tag)
 
-    asker.run(ask_all)
-    world.until(lambda: len(asker.seen) == 10)
-    assert {answer.tag: answer.value for answer in asker.seen} == {tag: tag * tag for tag in range(10)}
+    client.run(send_all)
+    harness.until(lambda: len(client.seen) == 10)
+    assert {response.tag: response.value for response in client.seen} == {tag: tag * tag for tag in range(10)}
 
 
-def test_cast(world, start):
+def test_cast(harness, start):
     pid = start()
-    world.system.cast(pid, "message")
-    assert debug.get_state(world.system, pid) in ([], ["message"])
-    world.until(lambda: debug.get_state(world.system, pid) == ["message"])
-    world.system.cast(pid, stopping("stopped"))
-    assert world.ended(pid) == "stopped"
+    harness.system.cast(pid, "message")
+    assert debug.get_state(harness.system, pid) in ([], ["message"])
+    harness.until(lambda: debug.get_state(harness.system, pid) == ["message"])
+    harness.system.cast(pid, stop_handler("stopped"))
+    assert harness.exit_reason(pid) == "stopped"
 
 
-def test_cast_fast(world, start):
-    """A cast to nobody costs nothing and says nothing."""
-    world.system.cast("nobody", "message")
+def test_cast_fast(harness, start):
+    """A cast to an unknown or dead process returns immediately, without an error."""
+    harness.system.cast("nobody", "message")
     pid = start()
-    world.system.kill(pid)
-    world.system.cast(pid, "message")
+    harness.system.kill(pid)
+    harness.system.cast(pid, "message")
 
 
-def test_info(world, start):
+def test_info(harness, start):
     pid = start()
-    world.system.info(pid, "message")
-    world.until(lambda: debug.get_state(world.system, pid) == ["message"])
-    world.system.info(pid, stopping("stopped"))
-    assert world.ended(pid) == "stopped"
+    harness.system.info(pid, "message")
+    harness.until(lambda: debug.get_state(harness.system, pid) == ["message"])
+    harness.system.info(pid, stop_handler("stopped"))
+    assert harness.exit_reason(pid) == "stopped"
 
 
-def test_continue(world, start):
-    """A continuation runs before whatever waits, after init and after every handler, and may have one itself."""
+def test_continue(harness, start):
+    """A continuation runs before queued messages, can follow init or any handler, and can be chained."""
     pid = start({"continue_": "first"})
-    assert debug.get_state(world.system, pid) == ["first"]
+    assert debug.get_state(harness.system, pid) == ["first"]
 
     def chain(server, sender, state):
         server.cast(server.pid, "waits")
         return Reply("ok", state, continue_=lambda server, _sender, state: NoReply([*state, "one"], continue_="two"))
 
-    run(world, pid, chain)
-    world.until(lambda: debug.get_state(world.system, pid) == ["first", "one", "two", "waits"])
-    run(world, pid, lambda server, sender, state: Reply("ok", state, continue_=stopping("continued")))
-    assert world.ended(pid) == "continued"
+    call_handler(harness, pid, chain)
+    harness.until(lambda: debug.get_state(harness.system, pid) == ["first", "one", "two", "waits"])
+    call_handler(harness, pid, lambda server, sender, state: Reply("ok", state, continue_=stop_handler("continued")))
+    assert harness.exit_reason(pid) == "continued"
 
 
-def test_handle_event_timeout(world, start):
-    """Any message in time cancels it."""
+def test_handle_event_timeout(harness, start):
+    """A message that arrives before the timeout cancels it."""
     pid = start()
-    run(world, pid, lambda server, sender, state: Reply("ok", state, timeout_s=0.01))
-    world.until(lambda: debug.get_state(world.system, pid) == [Timeout()])
-    run(world, pid, lambda server, sender, state: Reply("ok", [], timeout_s=3000))
-    world.system.cast(pid, "message")
-    world.until(lambda: debug.get_state(world.system, pid) == ["message"])
+    call_handler(harness, pid, lambda server, sender, state: Reply("ok", state, timeout_s=0.01))
+    harness.until(lambda: debug.get_state(harness.system, pid) == [Timeout()])
+    call_handler(harness, pid, lambda server, sender, state: Reply("ok", [], timeout_s=3000))
+    harness.system.cast(pid, "message")
+    harness.until(lambda: debug.get_state(harness.system, pid) == ["message"])
 
 
-def test_handle_event_timeout_zero(world, start):
+def test_handle_event_timeout_zero(harness, start):
     pid = start()
-    for kind in (world.system.cast, world.system.info):
-        kind(pid, lambda server, sender, state: NoReply([], timeout_s=0))
-        world.until(lambda: debug.get_state(world.system, pid) == [Timeout()])
+    for send in (harness.system.cast, harness.system.info):
+        send(pid, lambda server, sender, state: NoReply([], timeout_s=0))
+        harness.until(lambda: debug.get_state(harness.system, pid) == [Timeout()])
 
 
-def test_handle_event_timeout_plain(world, start):
-    """Messages that wait come before a time-out."""
+def test_handle_event_timeout_plain(harness, start):
+    """Queued messages are handled before a timeout."""
     pid = start()
 
-    def busy(server, sender, state):
+    def queue_message_and_set_timeout(server, sender, state):
         server.cast(server.pid, "waits")
         return NoReply([], timeout_s=0)
 
-    world.system.cast(pid, busy)
-    world.until(lambda: debug.get_state(world.system, pid))
-    assert debug.get_state(world.system, pid) == ["waits"]
+    harness.system.cast(pid, queue_message_and_set_timeout)
+    harness.until(lambda: debug.get_state(harness.system, pid))
+    assert debug.get_state(harness.system, pid) == ["waits"]
 
 
-def test_calling_self(world, start):
+def test_calling_self(harness, start):
     with pytest.raises(ProcessDown, match="calls itself"):
-        run(world, start(), lambda server, sender, state: Reply(server.call(server.pid, "me"), state))
+        call_handler(harness, start(), lambda server, sender, state: Reply(server.call(server.pid, "me"), state))
 
 
-def test_otp_7669(world):
-    """A process whose init takes too long is gone with its name when the starter hears of it."""
-    world.system.spawn(Server, {}, "sleeper")
-    assert refused(world, init="sleep") == "timeout"
-    assert [process.name for process in world.system.processes()] == ["sleeper"]
+def test_otp_7669(harness):
+    """After an init timeout, the process and its name are gone before the caller sees the error."""
+    harness.system.spawn(Server, {}, "sleeper")
+    assert start_failure_reason(harness, init="sleep") == "timeout"
+    assert [process.name for process in harness.system.processes()] == ["sleeper"]
 
 
-def test_call_format_status(world, start):
+def test_call_format_status(harness, start):
     pid = start({"state": "secret"}, "named")
-    status = debug.get_status(world.system, pid)
+    status = debug.get_status(harness.system, pid)
     assert (status.pid, status.name, status.state) == (pid, "named", ("formatted", "secret"))
     assert (status.module, status.status) == (f"{__name__}:Server", "running")
 
 
-def test_error_format_status(world, start):
+def test_error_format_status(harness, start):
     pid = start({"state": "secret"})
-    world.system.crash(pid)
-    world.ended(pid)
-    [report] = world.reports("terminate")
+    harness.system.crash(pid)
+    harness.exit_reason(pid)
+    [report] = harness.reports("terminate")
     assert report["state"] == "('formatted', 'secret')"
 
 
-def test_terminate_crash_format(world, start):
-    def bad():
+def test_terminate_crash_format(harness, start):
+    def fail_in_terminate():
         raise OSError("in terminate")
 
-    pid = start({"state": bad})
-    world.system.cast(pid, stopping("normal"))
-    assert str(world.ended(pid)) == "OSError: in terminate"
-    assert "formatted" in world.reports("terminate")[0]["state"]
+    pid = start({"state": fail_in_terminate})
+    harness.system.cast(pid, stop_handler("normal"))
+    assert str(harness.exit_reason(pid)) == "OSError: in terminate"
+    assert "formatted" in harness.reports("terminate")[0]["state"]
 
 
-class Shy(Server):
+class BrokenFormatStatus(Server):
     def format_status(self, state):
         raise ValueError(state)
 
 
-def test_crash_in_format_status(world):
-    pid = world.system.spawn(Shy, {"state": "secret"})
-    shown = debug.get_status(world.system, pid).state
-    assert shown.endswith("Shy.format_status failed: ValueError")
-    world.system.crash(pid)
-    world.ended(pid)
-    assert "secret" not in str(world.reports("terminate")[0]["state"])
+def test_crash_in_format_status(harness):
+    pid = harness.system.spawn(BrokenFormatStatus, {"state": "secret"})
+    formatted = debug.get_status(harness.system, pid).state
+    assert formatted.endswith("Shy.format_status failed: ValueError")
+    harness.system.crash(pid)
+    harness.exit_reason(pid)
+    assert "secret" not in str(harness.reports("terminate")[0]["state"])
 
 
-def test_get_state(world, start):
+def test_get_state(harness, start):
     pid = start({"state": ["state"]})
-    assert debug.get_state(world.system, pid) == ["state"]
-    debug.suspend(world.system, pid)
-    assert debug.get_state(world.system, pid) == ["state"]
+    assert debug.get_state(harness.system, pid) == ["state"]
+    debug.suspend(harness.system, pid)
+    assert debug.get_state(harness.system, pid) == ["state"]
 
 
-def test_replace_state(world, start):
+def test_replace_state(harness, start):
     pid = start({"state": [1]})
-    assert debug.replace_state(world.system, pid, lambda state: [*state, 2]) == [1, 2]
+    assert debug.replace_state(harness.system, pid, lambda state: [*state, 2]) == [1, 2]
     with pytest.raises(debug.CallbackFailed, match="ZeroDivisionError"):
-        debug.replace_state(world.system, pid, lambda state: 1 / 0)
-    assert debug.get_state(world.system, pid) == [1, 2]
+        debug.replace_state(harness.system, pid, lambda state: 1 / 0)
+    assert debug.get_state(harness.system, pid) == [1, 2]
 
 
-def test_call_with_huge_message_queue(world, start):
-    """A caller with much in its own mailbox is answered as fast as any."""
-    asker, pid = world.probe(), start()
-    asker.begin(lambda probe: [probe.info(probe.pid, n) for n in range(10_000)] and probe.info(pid, probe.call(pid, 1)))
-    world.until(lambda: debug.get_state(world.system, pid) == [1])
+def test_call_with_huge_message_queue(harness, start):
+    """A long mailbox does not slow down the calls that its process makes."""
+    client, pid = harness.probe(), start()
+    client.run_async(
+        lambda probe: [probe.info(probe.pid, n) for n in range(10_000)] and probe.info(pid, probe.call(pid, 1))
+    )
+    harness.until(lambda: debug.get_state(harness.system, pid) == [1])
 
 
-def undefined(world, how, what):
-    pid = world.system.spawn(Bare)
-    if how == "call":
-        with pytest.raises(ProcessDown, match=what):
-            world.system.call(pid, "x")
+def assert_missing_handler_crashes(harness, kind, message):
+    """Assert that a "call" or "cast" to a server without handlers crashes it with `message`."""
+    pid = harness.system.spawn(Bare)
+    if kind == "call":
+        with pytest.raises(ProcessDown, match=message):
+            harness.system.call(pid, "x")
     else:
-        world.system.cast(pid, "x")
-    assert what in str(world.ended(pid))
+        harness.system.cast(pid, "x")
+    assert message in str(harness.exit_reason(pid))
 
 
-def test_undef_handle_call(world):
-    undefined(world, "call", "does not implement handle_call")
+def test_undef_handle_call(harness):
+    assert_missing_handler_crashes(harness, "call", "does not implement handle_call")
 
 
-def test_undef_handle_cast(world):
-    undefined(world, "cast", "does not implement handle_cast")
+def test_undef_handle_cast(harness):
+    assert_missing_handler_crashes(harness, "cast", "does not implement handle_cast")
 
 
-def test_undef_handle_info(world):
-    """Unexpected infos are let go, as OTP's default does."""
-    pid = world.system.spawn(Bare)
-    world.system.info(pid, "x")
-    assert debug.get_state(world.system, pid) is None
+def test_undef_handle_info(harness):
+    """Unexpected info messages are dropped, as by OTP's default handler."""
+    pid = harness.system.spawn(Bare)
+    harness.system.info(pid, "x")
+    assert debug.get_state(harness.system, pid) is None
 
 
-def test_undef_handle_continue(world):
-    class Continues(Bare):
+def test_undef_handle_continue(harness):
+    class MissingHandleContinue(Bare):
         def init(self, args):
             return Ok(None, continue_="on")
 
-    pid = world.system.spawn(Continues)
-    assert "does not implement handle_continue" in str(world.ended(pid))
+    pid = harness.system.spawn(MissingHandleContinue)
+    assert "does not implement handle_continue" in str(harness.exit_reason(pid))
 
 
-def test_undef_code_change(world):
-    pid = world.system.spawn(Bare)
-    debug.suspend(world.system, pid)
-    debug.change_code(world.system, pid, None, 1, None)
-    debug.resume(world.system, pid)
-    assert debug.get_state(world.system, pid) is None
+def test_undef_code_change(harness):
+    pid = harness.system.spawn(Bare)
+    debug.suspend(harness.system, pid)
+    debug.change_code(harness.system, pid, None, 1, None)
+    debug.resume(harness.system, pid)
+    assert debug.get_state(harness.system, pid) is None
 
 
-def test_undef_terminate1(world):
-    pid = world.system.spawn(Bare)
-    world.system.stop_process(pid)
-    assert world.ended(pid) == "normal"
+def test_undef_terminate1(harness):
+    pid = harness.system.spawn(Bare)
+    harness.system.stop_process(pid)
+    assert harness.exit_reason(pid) == "normal"
 
 
-def test_undef_terminate2(world):
-    pid = world.system.spawn(Bare)
-    world.system.stop_process(pid, {"other": "reason"})
-    assert world.ended(pid) == {"other": "reason"}
+def test_undef_terminate2(harness):
+    pid = harness.system.spawn(Bare)
+    harness.system.stop_process(pid, {"other": "reason"})
+    assert harness.exit_reason(pid) == {"other": "reason"}
 
 
-def test_undef_in_terminate(world, start):
+def test_undef_in_terminate(harness, start):
     pid = start({"state": lambda: undefined_name})  # noqa: F821
-    world.system.cast(pid, stopping("normal"))
-    assert "undefined_name" in str(world.ended(pid))
+    harness.system.cast(pid, stop_handler("normal"))
+    assert "undefined_name" in str(harness.exit_reason(pid))
 
 
-def test_undef_in_handle_info(world, start):
+def test_undef_in_handle_info(harness, start):
     pid = start()
-    world.system.info(pid, lambda server, sender, state: undefined_name)  # noqa: F821
-    assert "undefined_name" in str(world.ended(pid))
+    harness.system.info(pid, lambda server, sender, state: undefined_name)  # noqa: F821
+    assert "undefined_name" in str(harness.exit_reason(pid))
 
 
-def test_a_call_to_an_overloaded_server_is_refused_at_the_door(world):
-    class Small(Server):
+def test_call_to_overloaded_server_is_rejected(harness):
+    class SmallMailboxServer(Server):
         max_mailbox = 10
 
-    pid = world.system.spawn(Small)
-    debug.suspend(world.system, pid)
+    pid = harness.system.spawn(SmallMailboxServer)
+    debug.suspend(harness.system, pid)
     for number in range(11):
-        world.system.cast(pid, number)
-    world.until(lambda: world.system.find(pid).mailbox == 11)
+        harness.system.cast(pid, number)
+    harness.until(lambda: harness.system.find(pid).mailbox == 11)
     with pytest.raises(Overloaded, match="11 messages are waiting"):
-        world.system.call(pid, "one more")
-    asker = world.probe()
-    asker.run(lambda probe: probe.send_request(pid, "one more", "tag"))
-    assert world.until(lambda: asker.got(ResponseDown)) == ResponseDown("tag", "overloaded")
-    debug.resume(world.system, pid)
-    world.until(lambda: world.system.find(pid).mailbox == 0)
-    assert world.system.call(pid, "now") == "now"
+        harness.system.call(pid, "one more")
+    client = harness.probe()
+    client.run(lambda probe: probe.send_request(pid, "one more", "tag"))
+    assert harness.until(lambda: client.first_message(ResponseDown)) == ResponseDown("tag", "overloaded")
+    debug.resume(harness.system, pid)
+    harness.until(lambda: harness.system.find(pid).mailbox == 0)
+    assert harness.system.call(pid, "now") == "now"
 
 
-def test_messages_of_a_coalesced_type_collapse_while_they_wait(world):
-    class Sums(Server):
+def test_queued_messages_of_coalesced_type_are_merged(harness):
+    class SummingServer(Server):
         coalesced = (int,)
 
         def coalesce(self, waiting, arrived):
             return waiting + arrived
 
-    pid = world.system.spawn(Sums)
-    debug.suspend(world.system, pid)
+    pid = harness.system.spawn(SummingServer)
+    debug.suspend(harness.system, pid)
     for number in range(1, 101):
-        world.system.cast(pid, number)
-    world.system.cast(pid, "other")
-    debug.resume(world.system, pid)
-    world.until(lambda: debug.get_state(world.system, pid) == [5050, "other"])
-    world.system.cast(pid, 1)
-    world.until(lambda: debug.get_state(world.system, pid) == [5050, "other", 1])
+        harness.system.cast(pid, number)
+    harness.system.cast(pid, "other")
+    debug.resume(harness.system, pid)
+    harness.until(lambda: debug.get_state(harness.system, pid) == [5050, "other"])
+    harness.system.cast(pid, 1)
+    harness.until(lambda: debug.get_state(harness.system, pid) == [5050, "other", 1])
 
 
-def test_a_name_has_an_epoch_that_counts_its_holders(world, start):
-    system = world.system
+def test_epoch_counts_registrations_of_a_name(harness, start):
+    system = harness.system
     assert system.epoch("a") == 0
     start(name="a")
     system.kill("a")
     start(name="a")
     assert system.epoch("a") == 2
-    assert run(world, "a", lambda server, sender, state: Reply(server.epoch, state)) == 2
+    assert call_handler(harness, "a", lambda server, sender, state: Reply(server.epoch, state)) == 2
     anonymous = start()
     system.unregister("a")
     system.register("a", anonymous)
     assert (system.epoch("a"), system.whereis("a")) == (3, anonymous)
 
 
-def test_process_groups(world, start):
-    system, watcher = world.system, world.probe()
-    one, two = start(), start()
+def test_process_groups(harness, start):
+    system, watcher = harness.system, harness.probe()
+    first, second = start(), start()
     ref, members = watcher.run(lambda probe: probe.monitor_group("workers"))
     assert members == []
-    system.join("workers", one, two, two)
-    assert system.members("workers") == [one, two, two] and system.which_groups() == ["workers"]
-    assert system.leave("workers", two) and system.members("workers") == [one, two]
-    system.kill(two)
-    assert system.members("workers") == [one]
-    assert not system.leave("workers", two)
-    world.until(lambda: len(watcher.seen) == 3)
+    system.join("workers", first, second, second)
+    assert system.members("workers") == [first, second, second] and system.which_groups() == ["workers"]
+    assert system.leave("workers", second) and system.members("workers") == [first, second]
+    system.kill(second)
+    assert system.members("workers") == [first]
+    assert not system.leave("workers", second)
+    harness.until(lambda: len(watcher.seen) == 3)
     assert [(change.ref is ref, change.kind, change.pids) for change in watcher.seen] == [
-        (True, "join", (one, two, two)),
-        (True, "leave", (two,)),
-        (True, "leave", (two,)),
+        (True, "join", (first, second, second)),
+        (True, "leave", (second,)),
+        (True, "leave", (second,)),
     ]
     with pytest.raises(NoProcess):
-        system.join("workers", two)
+        system.join("workers", second)
 
 
-def test_links_and_trapping(world, start):
-    """A link is mutual; a normal end kills nobody; a parent's end ends a child that traps exits too."""
-    plain, trapping = start(), world.probe()
+def test_links_and_trapping(harness, start):
+    """Links are mutual, a normal exit kills no linked process, and a child exits with its parent.
+
+    The child exits even if it traps exits.
+    """
+    plain, trapping = start(), harness.probe()
     other = start()
     trapping.run(lambda probe: (probe.link(plain), probe.link(other)))
-    world.system.exit(plain, "bad")
-    assert world.until(lambda: trapping.got(Exit)) == Exit(plain, "bad")
-    assert world.system.is_alive(trapping.pid)
+    harness.system.exit(plain, "bad")
+    assert harness.until(lambda: trapping.first_message(Exit)) == Exit(plain, "bad")
+    assert harness.system.is_alive(trapping.pid)
     child = trapping.run(lambda probe: probe.start_link(Server, {"trap": True}))
-    world.system.stop_process(trapping.pid)
-    assert world.ended(child) == "normal"
-    assert world.system.is_alive(other)
+    harness.system.stop_process(trapping.pid)
+    assert harness.exit_reason(child) == "normal"
+    assert harness.system.is_alive(other)
 
 
-def test_kill_cannot_be_trapped(world):
-    linked, victim = world.probe(), world.probe()
+def test_kill_cannot_be_trapped(harness):
+    linked, victim = harness.probe(), harness.probe()
     linked.run(lambda probe: probe.link(victim.pid))
-    world.system.exit(victim.pid, "kill")
-    assert world.until(lambda: linked.got(Exit)) == Exit(victim.pid, "killed")
+    harness.system.exit(victim.pid, "kill")
+    assert harness.until(lambda: linked.first_message(Exit)) == Exit(victim.pid, "killed")
 
 
-def test_monitors(world, start):
-    watcher, pid = world.probe(), start(name="a")
+def test_monitors(harness, start):
+    watcher, pid = harness.probe(), start(name="a")
     ref = watcher.run(lambda probe: probe.monitor("a"))
-    gone = watcher.run(lambda probe: probe.monitor("nobody"))
-    taken_back = watcher.run(lambda probe: probe.monitor("a"))
-    watcher.run(lambda probe: probe.demonitor(taken_back))
-    world.system.kill("a")
-    world.until(lambda: len(watcher.seen) == 2)
-    assert watcher.seen == [Down(gone, "nobody", None, "noproc"), Down(ref, "a", pid, "killed")]
+    unknown_ref = watcher.run(lambda probe: probe.monitor("nobody"))
+    cancelled_ref = watcher.run(lambda probe: probe.monitor("a"))
+    watcher.run(lambda probe: probe.demonitor(cancelled_ref))
+    harness.system.kill("a")
+    harness.until(lambda: len(watcher.seen) == 2)
+    assert watcher.seen == [Down(unknown_ref, "nobody", None, "noproc"), Down(ref, "a", pid, "killed")]

@@ -1,4 +1,4 @@
-"""gen_statem_SUITE of OTP by its names. See docs/internals/otp-conformance.md."""
+"""OTP's gen_statem_SUITE, with its case names. See docs/internals/otp-conformance.md."""
 
 from collections.abc import Callable
 from typing import Any
@@ -33,7 +33,7 @@ from flurm.otp.gen_statem import (
 
 
 class Phone(GenStatem):
-    """A door with a bell: closed until it is dialled, then open until it is hung up. One function per state."""
+    """A state machine with one method per state: `idle` until dialled, then `open` until hung up."""
 
     callback_mode = STATE_FUNCTIONS
 
@@ -59,15 +59,16 @@ class Phone(GenStatem):
                 return NextState("open", data + 1, ReplyTo(sender, "ringing"))
             case Call("hang up"):
                 return KeepState(actions=Postpone())
-        return self.anywhere(event, data)
+        return self.handle_common(event, data)
 
     def open(self, event: Any, data: int) -> Any:
         match event:
             case Call("hang up", sender):
                 return NextState("idle", actions=ReplyTo(sender, "silent"))
-        return self.anywhere(event, data)
+        return self.handle_common(event, data)
 
-    def anywhere(self, event: Any, data: int) -> Any:
+    def handle_common(self, event: Any, data: int) -> Any:
+        """Handle the events that have the same effect in every state."""
         match event:
             case Call("never"):
                 return KeepState()
@@ -92,8 +93,8 @@ class Phone(GenStatem):
         return ("formatted", state)
 
 
-class Switch(Phone):
-    """The same with one handler for all states."""
+class HandleEventPhone(Phone):
+    """A `Phone` that uses one `handle_event` callback for all states."""
 
     callback_mode = HANDLE_EVENT
 
@@ -101,15 +102,16 @@ class Switch(Phone):
         return getattr(self, state)(event, data)
 
 
-@pytest.fixture(params=[Phone, Switch])
-def start(world, request):
-    return lambda args=None, name=None, timeout_s=60.0: world.system.spawn(
+@pytest.fixture(params=[Phone, HandleEventPhone])
+def start(harness, request):
+    """Return a function that spawns a phone state machine, in each callback mode."""
+    return lambda args=None, name=None, timeout_s=60.0: harness.system.spawn(
         request.param, args or {}, name, timeout_s=timeout_s
     )
 
 
-class Scripted(GenStatem):
-    """Does in each state what its script says, and writes down every event that it is given."""
+class ScriptedMachine(GenStatem):
+    """A state machine that records each event and passes it to the test's handler for the state."""
 
     def init(self, args: dict[str, Any]) -> Any:
         self.script: dict[str, Callable[[Any, list[Any]], Any]] = args["script"]
@@ -120,104 +122,105 @@ class Scripted(GenStatem):
         return self.script[state](event, data)
 
 
-class Entering(Scripted):
+class StateEnterMachine(ScriptedMachine):
     state_enter = True
 
 
-def scripted(world, kind=Scripted, state="start", actions=(), **script):
-    """Start a scripted machine; returns its pid and the list of (state, event) that it fills."""
-    pid = world.system.spawn(kind, {"script": script, "state": state, "actions": actions})
-    return pid, debug.get_state(world.system, pid)[1]
+def spawn_scripted(harness, cls=ScriptedMachine, state="start", actions=(), **script):
+    """Spawn a scripted machine, and return its pid and its live list of (state, event) pairs."""
+    pid = harness.system.spawn(cls, {"script": script, "state": state, "actions": actions})
+    return pid, debug.get_state(harness.system, pid)[1]
 
 
-def keep(*actions):
+def keep_state(*actions):
+    """Return a handler that keeps the current state and performs `actions`."""
     return lambda event, data: KeepState(actions=actions)
 
 
-def works(world, target):
-    """The functions of the phone, by calls alone."""
-    call = world.system.call
+def exercise_phone(harness, target):
+    """Dial, echo and hang up, and return whether the phone ends in the expected state."""
+    call = harness.system.call
     assert call(target, "dial") == "ringing"
     assert call(target, "echo") == "echo"
     assert call(target, "hang up") == "silent"
-    return debug.get_state(world.system, target) == ("idle", 1)
+    return debug.get_state(harness.system, target) == ("idle", 1)
 
 
-def test_start1(world, start):
+def test_start1(harness, start):
     pid = start()
-    assert works(world, pid)
-    world.system.stop_process(pid)
+    assert exercise_phone(harness, pid)
+    harness.system.stop_process(pid)
 
 
-def test_start2(world, start):
+def test_start2(harness, start):
     pid = start()
-    assert world.system.call(pid, ("stop", "shutdown")) == "stopped"
-    assert world.ended(pid) == "shutdown"
-    assert world.reports("crash") == []
+    assert harness.system.call(pid, ("stop", "shutdown")) == "stopped"
+    assert harness.exit_reason(pid) == "shutdown"
+    assert harness.reports("crash") == []
 
 
-def test_start3(world, start):
-    assert works(world, start(timeout_s=5))
+def test_start3(harness, start):
+    assert exercise_phone(harness, start(timeout_s=5))
     start(name="sleeper")
     with pytest.raises(StartError, match="timeout"):
         start({"init": "sleep"}, timeout_s=0.02)
 
 
-def test_start4(world, start):
+def test_start4(harness, start):
     assert start({"init": "ignore"}) is None
 
 
-def test_start5a(world, start):
+def test_start5a(harness, start):
     with pytest.raises(StartError) as error:
         start({"init": "stop"})
     assert error.value.reason == "stopped"
 
 
-def test_start5b(world, start):
-    """The same, without a crash report."""
+def test_start5b(harness, start):
+    """A silent `StopInit` fails the start without a crash report."""
     with pytest.raises(StartError) as error:
         start({"init": "error"})
     assert error.value.reason == "foobar"
-    assert world.reports("crash") == []
+    assert harness.reports("crash") == []
 
 
-def test_loop_start_fail(world, start):
-    """A parent that traps exits hears of a failed start by the answer alone."""
-    parent = world.probe()
+def test_loop_start_fail(harness, start):
+    """A parent that traps exits gets an exception for a failed start, but no `Exit` message."""
+    parent = harness.probe()
 
-    def tries(probe):
+    def start_failing_children(probe):
         for init in ("stop", "error", "bad"):
             with pytest.raises(StartError):
                 probe.start_link(Phone, {"init": init})
 
-    parent.run(tries)
+    parent.run(start_failing_children)
     assert parent.run(lambda probe: "still there") == "still there" and parent.seen == []
 
 
-def test_start6(world, start):
-    """Linked to who started it."""
-    parent = world.probe()
+def test_start6(harness, start):
+    """`start_link` links the machine to its parent."""
+    parent = harness.probe()
     pid = parent.run(lambda probe: probe.start_link(Phone))
-    world.system.kill(parent.pid)
-    assert world.ended(pid) == "killed"
+    harness.system.kill(parent.pid)
+    assert harness.exit_reason(pid) == "killed"
 
 
-def test_start8(world, start):
+def test_start8(harness, start):
     pid = start(name="my_stm")
     with pytest.raises(StartError) as error:
         start(name="my_stm")
     assert error.value.reason == ("already_started", pid)
-    assert works(world, "my_stm")
+    assert exercise_phone(harness, "my_stm")
 
 
-def test_start11(world, start):
+def test_start11(harness, start):
     for _ in range(3):
         start(name="my_stm")
-        world.system.stop_process("my_stm")
+        harness.system.stop_process("my_stm")
 
 
-def test_next_events(world):
-    """Inserted events come in the order given, before all that waits."""
+def test_next_events(harness):
+    """Inserted events are handled in the given order, before queued events."""
 
     def start(event, data):
         match event:
@@ -227,12 +230,12 @@ def test_next_events(world):
                 return KeepState(actions=NextEvent(Internal(1.5)))
         return KeepState()
 
-    pid, seen = scripted(world, start=start)
-    debug.suspend(world.system, pid)
-    world.system.cast(pid, "go")
-    world.system.cast(pid, "waits")
-    debug.resume(world.system, pid)
-    world.until(lambda: len(seen) == 6)
+    pid, seen = spawn_scripted(harness, start=start)
+    debug.suspend(harness.system, pid)
+    harness.system.cast(pid, "go")
+    harness.system.cast(pid, "waits")
+    debug.resume(harness.system, pid)
+    harness.until(lambda: len(seen) == 6)
     assert [event for _, event in seen] == [
         Cast("go"),
         Internal(1),
@@ -243,86 +246,86 @@ def test_next_events(world):
     ]
 
 
-def test_stop1(world, start):
+def test_stop1(harness, start):
     pid = start()
-    world.system.stop_process(pid)
-    assert world.system.env["terminated"] == [("normal", "idle", 0)]
+    harness.system.stop_process(pid)
+    assert harness.system.env["terminated"] == [("normal", "idle", 0)]
     with pytest.raises(NoProcess):
-        world.system.stop_process(pid)
+        harness.system.stop_process(pid)
 
 
-def test_stop2(world, start):
+def test_stop2(harness, start):
     pid = start()
-    world.system.stop_process(pid, "other_reason")
-    assert world.ended(pid) == "other_reason"
+    harness.system.stop_process(pid, "other_reason")
+    assert harness.exit_reason(pid) == "other_reason"
 
 
-def test_stop3(world, start):
+def test_stop3(harness, start):
     pid = start()
     with pytest.raises(ValueError, match="expected seconds"):
-        world.system.stop_process(pid, "other_reason", -1)
-    assert world.system.is_alive(pid)
+        harness.system.stop_process(pid, "other_reason", -1)
+    assert harness.system.is_alive(pid)
 
 
-def test_stop4(world, start):
+def test_stop4(harness, start):
     start(name="to_stop")
-    world.system.stop_process("to_stop")
+    harness.system.stop_process("to_stop")
     with pytest.raises(NoProcess):
-        world.system.stop_process("to_stop")
+        harness.system.stop_process("to_stop")
 
 
-def test_abnormal1(world, start):
+def test_abnormal1(harness, start):
     start(name="abnormal1")
-    assert world.system.call("abnormal1", ("later", 0.001), 5.0) == "delayed"
+    assert harness.system.call("abnormal1", ("later", 0.001), 5.0) == "delayed"
     with pytest.raises(CallTimeout):
-        world.system.call("abnormal1", ("later", 10.0), 0.01)
-    world.system.stop_process("abnormal1")
+        harness.system.call("abnormal1", ("later", 10.0), 0.01)
+    harness.system.stop_process("abnormal1")
 
 
-def test_abnormal1clean(world, start):
-    """An answer that comes after the caller has given up reaches nobody."""
-    asker, pid = world.probe(), start()
+def test_abnormal1clean(harness, start):
+    """A reply that arrives after the call has timed out is dropped."""
+    client, pid = harness.probe(), start()
 
-    def asks(probe):
+    def call_and_time_out(probe):
         with pytest.raises(CallTimeout):
             probe.call(pid, ("later", 0.03), 0.01)
         probe.send_after(0.05, "later still")
 
-    asker.run(asks)
-    world.until(lambda: asker.seen)
-    assert asker.seen == ["later still"]
+    client.run(call_and_time_out)
+    harness.until(lambda: client.seen)
+    assert client.seen == ["later still"]
 
 
-def test_abnormal2(world, start):
+def test_abnormal2(harness, start):
     pid = start()
     with pytest.raises(ProcessDown, match="bad return value 'badreturn'"):
-        world.system.call(pid, "badreturn")
-    assert isinstance(world.ended(pid), Crash)
+        harness.system.call(pid, "badreturn")
+    assert isinstance(harness.exit_reason(pid), Crash)
 
 
-def test_abnormal3(world, start):
-    """An action that makes no sense in init ends the machine right after its start."""
+def test_abnormal3(harness, start):
+    """An invalid action from `init` stops the machine right after it starts."""
     pid = start({"init": "bad action"})
-    assert "Postpone" in str(world.ended(pid))
+    assert "Postpone" in str(harness.exit_reason(pid))
 
 
-def test_abnormal4(world, start):
+def test_abnormal4(harness, start):
     with pytest.raises(StartError, match="init returned 'badreturn'"):
         start({"init": "bad"})
 
 
-def test_shutdown(world, start):
+def test_shutdown(harness, start):
     pid = start()
-    assert world.system.call(pid, ("stop", ("shutdown", "reason"))) == "stopped"
-    assert world.ended(pid) == ("shutdown", "reason")
-    assert world.reports("crash") == []
+    assert harness.system.call(pid, ("stop", ("shutdown", "reason"))) == "stopped"
+    assert harness.exit_reason(pid) == ("shutdown", "reason")
+    assert harness.reports("crash") == []
     with pytest.raises(NoProcess):
-        world.system.call(pid, "hello")
+        harness.system.call(pid, "hello")
 
 
-def test_stop_and_reply(world):
-    """The answers that a stop gives go out in order, and before the end is known."""
-    asker, other = world.probe(), world.probe()
+def test_stop_and_reply(harness):
+    """The replies of a `Halt` are sent in order, before the exit notification."""
+    client, other = harness.probe(), harness.probe()
 
     def start(event, data):
         if isinstance(event, Call):
@@ -330,18 +333,18 @@ def test_stop_and_reply(world):
         senders = [earlier.sender for _, earlier in data if isinstance(earlier, Call)]
         return Halt("reason", replies=[ReplyTo(sender, number) for number, sender in enumerate(senders)])
 
-    pid, seen = scripted(world, start=start)
-    for probe in (asker, other):
+    pid, seen = spawn_scripted(harness, start=start)
+    for probe in (client, other):
         probe.run(lambda process: process.send_request(pid, "ask", "tag"))
-        world.until(lambda probe=probe: len(seen) == (1 if probe is asker else 2))
-    world.system.cast(pid, "end")
-    assert world.ended(pid) == "reason"
-    assert world.until(lambda: asker.got(Response)) == Response("tag", 0)
-    assert world.until(lambda: other.got(Response)) == Response("tag", 1)
+        harness.until(lambda probe=probe: len(seen) == (1 if probe is client else 2))
+    harness.system.cast(pid, "end")
+    assert harness.exit_reason(pid) == "reason"
+    assert harness.until(lambda: client.first_message(Response)) == Response("tag", 0)
+    assert harness.until(lambda: other.first_message(Response)) == Response("tag", 1)
 
 
-def test_state_enter(world):
-    """The Enter call comes at the start, at every change and at every repeat, before any other event."""
+def test_state_enter(harness):
+    """`Enter` comes before any other event at the start and on every state change or repeat."""
 
     def start(event, data):
         match event:
@@ -355,24 +358,27 @@ def test_state_enter(world):
                 return NextState("start")
         return KeepState()
 
-    pid, seen = scripted(world, Entering, start=start, end=keep())
+    pid, seen = spawn_scripted(harness, StateEnterMachine, start=start, end=keep_state())
     for message in ("stay", "again", "go"):
-        world.system.cast(pid, message)
-    world.until(lambda: ("end", Internal("first")) in seen)
+        harness.system.cast(pid, message)
+    harness.until(lambda: ("end", Internal("first")) in seen)
     assert seen[0] == ("start", Enter("start")) and seen[1] == ("start", TimedOut(STATE_TIMEOUT, "entered"))
     assert [event for _, event in seen if isinstance(event, Enter)] == [Enter("start"), Enter("start"), Enter("start")]
     assert seen[-2:] == [("end", Enter("start")), ("end", Internal("first"))]
 
 
-def test_state_enter_may_neither_postpone_nor_insert_nor_leave(world):
+def test_state_enter_may_neither_postpone_nor_insert_nor_leave(harness):
     for forbidden in (KeepState(actions=Postpone()), KeepState(actions=NextEvent(Internal(1))), NextState("other")):
         script = {"start": lambda event, data, forbidden=forbidden: forbidden}
-        pid = world.system.spawn(Entering, {"script": script})
-        assert "BadAction" in str(world.ended(pid))
+        pid = harness.system.spawn(StateEnterMachine, {"script": script})
+        assert "BadAction" in str(harness.exit_reason(pid))
 
 
-def test_event_order(world):
-    """Inserted events first, then those postponed, oldest first, then a time-out of zero unless another event came."""
+def test_event_order(harness):
+    """Inserted events come first, then postponed ones (oldest first), then zero timeouts.
+
+    Any other event cancels a zero event timeout.
+    """
 
     def start(event, data):
         match event:
@@ -381,12 +387,12 @@ def test_event_order(world):
                 return NextState("buffer", actions=[*inserted, event_timeout(0, "never"), state_timeout(0, "last")])
         return KeepState(actions=Postpone())
 
-    pid, seen = scripted(world, start=start, buffer=keep())
-    debug.suspend(world.system, pid)
+    pid, seen = spawn_scripted(harness, start=start, buffer=keep_state())
+    debug.suspend(harness.system, pid)
     for message in ("early1", "early2", "go", "late"):
-        world.system.cast(pid, message)
-    debug.resume(world.system, pid)
-    world.until(lambda: len(seen) == 9)
+        harness.system.cast(pid, message)
+    debug.resume(harness.system, pid)
+    harness.until(lambda: len(seen) == 9)
     assert [event for state, event in seen if state == "buffer"] == [
         Internal(1),
         Internal(2),
@@ -397,7 +403,7 @@ def test_event_order(world):
     ]
 
 
-def test_postponed_events_wait_for_a_change_of_state(world):
+def test_postponed_events_wait_for_a_change_of_state(harness):
     def start(event, data):
         match event:
             case Cast("go"):
@@ -406,15 +412,15 @@ def test_postponed_events_wait_for_a_change_of_state(world):
                 return NextState("start")
         return KeepState(actions=Postpone())
 
-    pid, seen = scripted(world, start=start, ready=keep())
+    pid, seen = spawn_scripted(harness, start=start, ready=keep_state())
     for message in ("x", "same", "go"):
-        world.system.cast(pid, message)
-    world.until(lambda: ("ready", Cast("x")) in seen)
+        harness.system.cast(pid, message)
+    harness.until(lambda: ("ready", Cast("x")) in seen)
     assert [event for state, event in seen if state == "start"] == [Cast("x"), Cast("same"), Cast("go")]
 
 
-def test_state_timeout(world):
-    """Lives as long as its state; events leave it alone, a new one replaces it, a change of state ends it."""
+def test_state_timeout(harness):
+    """A state timeout survives events, is replaced by a new one and is cancelled by a state change."""
 
     def start(event, data):
         match event:
@@ -434,14 +440,14 @@ def test_state_timeout(world):
                 return NextState("end", actions=Timer("done", 0.05))
         return KeepState()
 
-    pid, seen = scripted(world, start=start, next=after, end=keep())
+    pid, seen = spawn_scripted(harness, start=start, next=after, end=keep_state())
     for message in ("arm", "again", "disturbs"):
-        world.system.cast(pid, message)
-    world.until(lambda: ("end", TimedOut("done", None)) in seen)
+        harness.system.cast(pid, message)
+    harness.until(lambda: ("end", TimedOut("done", None)) in seen)
     assert [event.content for _, event in seen if isinstance(event, TimedOut)] == ["second", "third", None]
 
 
-def test_timeout_cancel_and_update(world):
+def test_timeout_cancel_and_update(harness):
     def start(event, data):
         match event:
             case Cast("cancel"):
@@ -452,16 +458,16 @@ def test_timeout_cancel_and_update(world):
                 return KeepState(actions=Update("not armed", "at once"))
         return KeepState()
 
-    pid, seen = scripted(world, start=start)
-    world.system.cast(pid, "cancel")
-    world.until(lambda: len(seen) == 2)
+    pid, seen = spawn_scripted(harness, start=start)
+    harness.system.cast(pid, "cancel")
+    harness.until(lambda: len(seen) == 2)
     assert seen[1] == ("start", TimedOut("u", "new"))
-    world.system.cast(pid, "update")
-    world.until(lambda: len(seen) == 4)
+    harness.system.cast(pid, "update")
+    harness.until(lambda: len(seen) == 4)
     assert seen[3] == ("start", TimedOut("not armed", "at once"))
 
 
-def test_event_timeout_is_cancelled_by_any_event(world):
+def test_event_timeout_is_cancelled_by_any_event(harness):
     def start(event, data):
         match event:
             case Cast("arm"):
@@ -470,36 +476,38 @@ def test_event_timeout_is_cancelled_by_any_event(world):
                 return KeepState(actions=event_timeout(0.01, "quiet"))
         return KeepState()
 
-    pid, seen = scripted(world, start=start)
-    world.system.cast(pid, "arm")
-    world.until(lambda: ("start", TimedOut("other", None)) in seen)
-    world.system.cast(pid, "alone")
-    world.until(lambda: ("start", TimedOut("timeout", "quiet")) in seen)
+    pid, seen = spawn_scripted(harness, start=start)
+    harness.system.cast(pid, "arm")
+    harness.until(lambda: ("start", TimedOut("other", None)) in seen)
+    harness.system.cast(pid, "alone")
+    harness.until(lambda: ("start", TimedOut("timeout", "quiet")) in seen)
     assert len(seen) == 4
 
 
-def test_event_types(world):
-    asker = world.probe()
-    pid, seen = scripted(world, actions=[NextEvent(Internal(0)), Timer("named", 0, 1)], start=keep())
-    asker.run(lambda probe: probe.send_request(pid, 2, "tag"))
-    world.until(lambda: len(seen) == 3)
-    world.system.cast(pid, 3)
-    world.system.info(pid, 4)
-    world.until(lambda: len(seen) == 5)
+def test_event_types(harness):
+    client = harness.probe()
+    pid, seen = spawn_scripted(harness, actions=[NextEvent(Internal(0)), Timer("named", 0, 1)], start=keep_state())
+    client.run(lambda probe: probe.send_request(pid, 2, "tag"))
+    harness.until(lambda: len(seen) == 3)
+    harness.system.cast(pid, 3)
+    harness.system.info(pid, 4)
+    harness.until(lambda: len(seen) == 5)
     assert [type(event) for _, event in seen] == [Internal, TimedOut, Call, Cast, Info]
 
 
-def test_generic_timers(world):
-    """As many as there are names; they outlive their state."""
+def test_generic_timers(harness):
+    """There is one generic timer per name, and it survives state changes."""
 
     def start(event, data):
         if event == Cast("go"):
             return NextState("end", actions=[Timer(name, name / 100, name) for name in (1, 2, 3)])
         return KeepState()
 
-    pid, seen = scripted(world, start=start, end=lambda event, data: NextState("start" if event.name == 1 else "end"))
-    world.system.cast(pid, "go")
-    world.until(lambda: len(seen) == 4)
+    pid, seen = spawn_scripted(
+        harness, start=start, end=lambda event, data: NextState("start" if event.name == 1 else "end")
+    )
+    harness.system.cast(pid, "go")
+    harness.until(lambda: len(seen) == 4)
     assert [event.name for _, event in seen[1:]] == [1, 2, 3]
     assert [state for state, _ in seen[1:]] == ["end", "start", "start"]
 
@@ -508,55 +516,57 @@ class Newer(Phone):
     def code_change(self, old_vsn: Any, state: Any, data: Any, extra: Any) -> Any:
         return state, (old_vsn, data, extra)
 
-    def anywhere(self, event: Any, data: Any) -> Any:
+    def handle_common(self, event: Any, data: Any) -> Any:
         return KeepState(actions=ReplyTo(event.sender, "newer"))
 
 
-def test_code_change(world, start):
+def test_code_change(harness, start):
     pid = start()
-    debug.suspend(world.system, pid)
-    debug.change_code(world.system, pid, f"{__name__}:Newer", 1, "extra")
-    debug.resume(world.system, pid)
-    assert debug.get_state(world.system, pid) == ("idle", (1, 0, "extra"))
-    assert world.system.call(pid, "x") == "newer"
+    debug.suspend(harness.system, pid)
+    debug.change_code(harness.system, pid, f"{__name__}:Newer", 1, "extra")
+    debug.resume(harness.system, pid)
+    assert debug.get_state(harness.system, pid) == ("idle", (1, 0, "extra"))
+    assert harness.system.call(pid, "x") == "newer"
 
 
-def test_sys1(world, start):
+def test_sys1(harness, start):
     pid = start()
-    assert debug.get_status(world.system, pid).status == "running"
-    debug.suspend(world.system, pid)
+    assert debug.get_status(harness.system, pid).status == "running"
+    debug.suspend(harness.system, pid)
     with pytest.raises(CallTimeout):
-        world.system.call(pid, "x", 0.01)
-    debug.resume(world.system, pid)
-    assert world.system.call(pid, "y") == "y"
+        harness.system.call(pid, "x", 0.01)
+    debug.resume(harness.system, pid)
+    assert harness.system.call(pid, "y") == "y"
 
 
-def test_call_format_status(world, start):
-    assert debug.get_status(world.system, start()).state == ("formatted", "idle")
+def test_call_format_status(harness, start):
+    assert debug.get_status(harness.system, start()).state == ("formatted", "idle")
 
 
-def test_error_format_status(world, start):
+def test_error_format_status(harness, start):
     pid = start()
-    world.system.info(pid, "crash")
-    assert str(world.ended(pid)) == "ValueError: crashed"
-    assert world.reports("terminate")[0]["state"] == "('formatted', 'idle')"
-    assert world.system.env["terminated"][0][1:] == ("idle", 0)
+    harness.system.info(pid, "crash")
+    assert str(harness.exit_reason(pid)) == "ValueError: crashed"
+    assert harness.reports("terminate")[0]["state"] == "('formatted', 'idle')"
+    assert harness.system.env["terminated"][0][1:] == ("idle", 0)
 
 
-def test_get_state(world, start):
-    assert debug.get_state(world.system, start()) == ("idle", 0)
+def test_get_state(harness, start):
+    assert debug.get_state(harness.system, start()) == ("idle", 0)
 
 
-def test_replace_state(world, start):
+def test_replace_state(harness, start):
     pid = start()
-    assert debug.replace_state(world.system, pid, lambda both: ("open", both[1] + 5)) == ("open", 5)
-    assert world.system.call(pid, "hang up") == "silent"
+    assert debug.replace_state(harness.system, pid, lambda pair: ("open", pair[1] + 5)) == ("open", 5)
+    assert harness.system.call(pid, "hang up") == "silent"
     with pytest.raises(debug.CallbackFailed):
-        debug.replace_state(world.system, pid, lambda both: 1 / 0)
-    assert debug.get_state(world.system, pid) == ("idle", 5)
+        debug.replace_state(harness.system, pid, lambda pair: 1 / 0)
+    assert debug.get_state(harness.system, pid) == ("idle", 5)
 
 
-class Plain(GenStatem):
+class MinimalMachine(GenStatem):
+    """A state machine without optional callbacks, whose event handler raises NameError."""
+
     def init(self, args: dict[str, Any]) -> Any:
         return Begin("start", "data")
 
@@ -564,56 +574,56 @@ class Plain(GenStatem):
         return undefined_name  # noqa: F821
 
 
-def test_undef_code_change(world):
-    pid = world.system.spawn(Plain)
-    debug.suspend(world.system, pid)
-    debug.change_code(world.system, pid)
-    assert debug.get_state(world.system, pid) == ("start", "data")
+def test_undef_code_change(harness):
+    pid = harness.system.spawn(MinimalMachine)
+    debug.suspend(harness.system, pid)
+    debug.change_code(harness.system, pid)
+    assert debug.get_state(harness.system, pid) == ("start", "data")
 
 
-def test_undef_terminate1(world):
-    pid = world.system.spawn(Plain)
-    world.system.stop_process(pid)
-    assert world.ended(pid) == "normal"
+def test_undef_terminate1(harness):
+    pid = harness.system.spawn(MinimalMachine)
+    harness.system.stop_process(pid)
+    assert harness.exit_reason(pid) == "normal"
 
 
-def test_undef_terminate2(world):
-    pid = world.system.spawn(Plain)
-    world.system.stop_process(pid, ("other", "reason"))
-    assert world.ended(pid) == ("other", "reason")
+def test_undef_terminate2(harness):
+    pid = harness.system.spawn(MinimalMachine)
+    harness.system.stop_process(pid, ("other", "reason"))
+    assert harness.exit_reason(pid) == ("other", "reason")
 
 
-def test_terminate_crash_format(world):
-    class Clumsy(Phone):
+def test_terminate_crash_format(harness):
+    class BrokenTerminate(Phone):
         def terminate(self, reason: Any, state: Any, data: Any) -> None:
             raise OSError("in terminate")
 
-    pid = world.system.spawn(Clumsy)
-    world.system.cast(pid, "x")
-    debug.terminate(world.system, pid, "normal")
-    assert str(world.ended(pid)) == "OSError: in terminate"
-    assert world.reports("terminate")[0]["state"] == "('formatted', 'idle')"
+    pid = harness.system.spawn(BrokenTerminate)
+    harness.system.cast(pid, "x")
+    debug.terminate(harness.system, pid, "normal")
+    assert str(harness.exit_reason(pid)) == "OSError: in terminate"
+    assert harness.reports("terminate")[0]["state"] == "('formatted', 'idle')"
 
 
-def test_undef_in_terminate(world):
-    class Clumsy(Plain):
+def test_undef_in_terminate(harness):
+    class BrokenTerminate(MinimalMachine):
         def terminate(self, reason: Any, state: Any, data: Any) -> None:
             return undefined_name  # noqa: F821
 
-    pid = world.system.spawn(Clumsy)
+    pid = harness.system.spawn(BrokenTerminate)
     with pytest.raises(ProcessDown, match="undefined_name"):
-        world.system.stop_process(pid)
+        harness.system.stop_process(pid)
 
 
-def test_an_undefined_name_in_a_handler_ends_the_machine(world):
-    pid = world.system.spawn(Plain)
-    world.system.cast(pid, "x")
-    assert "undefined_name" in str(world.ended(pid))
+def test_an_undefined_name_in_a_handler_ends_the_machine(harness):
+    pid = harness.system.spawn(MinimalMachine)
+    harness.system.cast(pid, "x")
+    assert "undefined_name" in str(harness.exit_reason(pid))
 
 
-def test_a_machine_is_supervised_like_any_process(world):
-    world.sup(Child("phone", Phone))
-    assert works(world, "phone")
-    world.system.kill("phone")
-    world.children()
-    assert debug.get_state(world.system, "phone") == ("idle", 0)
+def test_a_machine_is_supervised_like_any_process(harness):
+    harness.start_supervisor(Child("phone", Phone))
+    assert exercise_phone(harness, "phone")
+    harness.system.kill("phone")
+    harness.children()
+    assert debug.get_state(harness.system, "phone") == ("idle", 0)

@@ -1,4 +1,4 @@
-"""sys_SUITE of OTP by its names. See docs/internals/otp-conformance.md."""
+"""OTP's sys_SUITE, with its case names. See docs/internals/otp-conformance.md."""
 
 import pytest
 
@@ -8,7 +8,7 @@ SERVER = "sys_SUITE_server"
 
 
 class Server(GenServer):
-    """("req", n) -> ("ok", -n); counts its requests."""
+    """A server that replies ("ok", -n) to ("req", n) and counts its calls."""
 
     def init(self, args):
         return Ok(0)
@@ -31,9 +31,9 @@ class Newer(Server):
 
 
 @pytest.fixture
-def system(world):
-    world.system.spawn(Server, name=SERVER)
-    return world.system
+def system(harness):
+    harness.system.spawn(Server, name=SERVER)
+    return harness.system
 
 
 def public_call(system, number, timeout_s=5.0):
@@ -72,26 +72,26 @@ def test_stats(system):
     public_call(system, 44)
     system.cast(SERVER, 5)
     public_call(system, 45)
-    counted = debug.get_statistics(system, SERVER)
-    assert (counted.messages_in, counted.messages_out) == (3, 2)
-    assert counted.start_s <= counted.current_s
+    stats = debug.get_statistics(system, SERVER)
+    assert (stats.messages_in, stats.messages_out) == (3, 2)
+    assert stats.start_s <= stats.current_s
     debug.statistics(system, SERVER, False)
     assert debug.get_statistics(system, SERVER) is None
     assert system.find(SERVER).debug is None
 
 
-def test_trace(world, system):
+def test_trace(harness, system):
     debug.trace(system, SERVER, True)
     public_call(system, 44)
     debug.trace(system, SERVER, False)
     public_call(system, 45)
-    traced = [entry for entry in world.logs if entry["event"] == "trace"]
+    traced = [entry for entry in harness.logs if entry["event"] == "trace"]
     assert [(entry["process"], entry["traced"]) for entry in traced] == [(SERVER, "in"), (SERVER, "out")]
     assert [entry["what"][-2] for entry in traced] == [("req", 44), ("ok", -44)]
 
 
 def test_suspend(system):
-    for _ in range(2):  # twice is no error
+    for _ in range(2):  # Suspending twice is not an error.
         debug.suspend(system, SERVER)
         with pytest.raises(CallTimeout):
             public_call(system, 48, 0.01)
@@ -115,7 +115,7 @@ def test_install(system):
     debug.no_debug(system, SERVER)
     public_call(system, 2)
     debug.install(system, SERVER, spy, 0)
-    debug.install(system, SERVER, spy, 0)  # a second of the same name is none
+    debug.install(system, SERVER, spy, 0)  # Installing the same function again has no effect.
     public_call(system, 3)
     public_call(system, 4)
     debug.remove(system, SERVER, spy)
@@ -124,7 +124,7 @@ def test_install(system):
     assert system.find(SERVER).debug is None
 
 
-def test_install_ends_with_done_and_with_a_failure(system):
+def test_installed_function_is_removed_when_done_or_failing(system):
     calls = []
 
     def once(state, event, process):
@@ -157,33 +157,33 @@ def test_change_code(system):
     assert debug.get_status(system, SERVER).module == f"{__name__}:Newer"
 
 
-def test_terminate(world, system):
+def test_terminate(harness, system):
     pid = system.whereis(SERVER)
     debug.suspend(system, SERVER)
     debug.terminate(system, SERVER, "because")
-    assert world.ended(pid) == "because"
+    assert harness.exit_reason(pid) == "because"
     with pytest.raises(NoProcess):
         debug.get_state(system, SERVER)
 
 
-def test_requests_to_one_that_dies_end(world, system):
-    """A request that is on its way when the process ends learns of it."""
-    asker, pid = world.probe(), system.whereis(SERVER)
+def test_request_to_dying_process_does_not_hang(harness, system):
+    """A request that is in flight when its target exits returns or fails."""
+    client, pid = harness.probe(), system.whereis(SERVER)
 
-    def asks(probe):
+    def get_state_or_error(probe):
         try:
             probe.info(probe.pid, debug.get_state(system, pid))
         except ProcessDown as down:
             probe.info(probe.pid, type(down))
 
-    asker.begin(asks)
+    client.run_async(get_state_or_error)
     system.kill(pid)
-    [answer] = world.until(lambda: asker.seen)
-    assert answer in (0, ProcessDown, NoProcess)
+    [result] = harness.until(lambda: client.seen)
+    assert result in (0, ProcessDown, NoProcess)
 
 
-def test_a_process_asks_another_and_cannot_ask_itself(world, system):
-    asker = world.probe()
-    assert asker.run(lambda probe: debug.get_state(system, SERVER)) == 0
+def test_process_can_query_another_process_but_not_itself(harness, system):
+    client = harness.probe()
+    assert client.run(lambda probe: debug.get_state(system, SERVER)) == 0
     with pytest.raises(ProcessDown, match="calls itself"):
-        asker.run(lambda probe: debug.get_state(system, probe.pid))
+        client.run(lambda probe: debug.get_state(system, probe.pid))

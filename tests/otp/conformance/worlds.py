@@ -1,4 +1,4 @@
-"""A system for a test, of any runtime, with the same few ways to wait; and the processes that tests drive."""
+"""Harnesses that give each actor runtime the same test interface, and the processes that tests drive."""
 
 from __future__ import annotations
 
@@ -13,28 +13,31 @@ DEADLINE_S = 10.0
 NEVER_S = 3600.0
 
 
-class World:
-    """What a test sees. `sup` is the supervisor under test, named sup_test as in OTP's suite."""
+class RuntimeHarness:
+    """An actor system under test, with its captured logs and runtime events.
+
+    The supervisor under test is named `sup_test`, as in OTP's suite.
+    """
 
     system: Any
     logs: list[Any]
 
     def until(self, condition: Callable[[], Any]) -> Any:
-        """Wait for something to come true; returns its value."""
+        """Wait until `condition` returns a true value, and return that value."""
         raise NotImplementedError
 
     def close(self) -> None:
         self.system.stop(timeout_s=DEADLINE_S)
 
-    def sup(self, *children: Child, **flags: Any) -> Pid:
-        """Start a supervisor under test; generous with restarts unless told otherwise."""
+    def start_supervisor(self, *children: Child, **flags: Any) -> Pid:
+        """Start the supervisor under test, by default with a high restart intensity."""
         return self.start(Supervisor(children=children, **{"intensity": 1000, "period_s": 3600, **flags}))
 
     def start(self, spec: Any, name: str = "sup_test") -> Pid:
         return self.system.start(spec, name)
 
-    def end(self, pid: Pid, reason: Any) -> None:
-        """Have a worker exit with `reason` (`kill` kills it), and wait until it has."""
+    def exit_worker(self, pid: Pid, reason: Any) -> None:
+        """Make a worker exit with `reason`, or kill it if that is "kill", and wait for the exit."""
         process = self.system.find(pid)
         if reason == "kill":
             self.system.kill(pid)
@@ -43,24 +46,28 @@ class World:
         assert self.system.await_exit(process, DEADLINE_S), f"{pid} lives"
 
     def children(self, supervisor: Any = "sup_test") -> dict[str, Any]:
-        """id -> pid, None or "restarting"; asked of the supervisor, so after every exit that it has been told of."""
+        """Return the pid, None or "restarting" of each child, by child id.
+
+        This is a call to the supervisor, so the result reflects every exit that it has been notified of.
+        """
         return {id: pid for id, pid, _kind in self.system.which_children(supervisor)}
 
-    def ended(self, pid: Pid) -> Any:
-        """The reason of a process that has exited, or will soon."""
+    def exit_reason(self, pid: Pid) -> Any:
+        """Wait for a process to exit and return its exit reason."""
         return self.until(lambda: self.reasons.get(pid))
 
     def probe(self, name: str | None = None) -> Probe:
-        """A process that traps exits and writes down what it is sent."""
+        """Spawn a process that traps exits and records its info messages."""
         seen: list[Any] = []
-        pid = self.system.spawn(Prober, {"seen": seen}, name)
+        pid = self.system.spawn(ProbeServer, {"seen": seen}, name)
         return Probe(self.system, pid, seen)
 
     def reports(self, kind: str) -> list[dict[str, Any]]:
-        """The reports of a kind that were logged: crash, terminate, supervisor, progress."""
+        """Return the logged reports of one kind: crash, terminate, supervisor or progress."""
         return [entry for entry in list(self.logs) if entry.get("report") == kind]
 
-    def watch(self) -> None:
+    def record_events(self) -> None:
+        """Start recording runtime events and exit reasons."""
         self.reasons: dict[Pid, Any] = {}
         self.events: list[Any] = []
         self.system.observers.append(self._observe)
@@ -71,10 +78,12 @@ class World:
             self.reasons[event.pid] = event.reason
 
 
-class ThreadWorld(World):
+class ThreadHarness(RuntimeHarness):
+    """A harness on real threads, either one per process or shared through the dispatcher."""
+
     def __init__(self, dispatched: bool = False) -> None:
         self.system = Dispatcher(dispatches=lambda module: True) if dispatched else System()
-        self.watch()
+        self.record_events()
 
     def until(self, condition: Callable[[], Any]) -> Any:
         deadline_s = time.monotonic() + DEADLINE_S
@@ -84,17 +93,19 @@ class ThreadWorld(World):
         return value
 
 
-class SimWorld(World):
+class SimHarness(RuntimeHarness):
+    """A harness on the deterministic simulator."""
+
     def __init__(self, seed: int) -> None:
         self.system = Simulation(seed=seed)
-        self.watch()
+        self.record_events()
 
     def until(self, condition: Callable[[], Any]) -> Any:
         return self.system.until(condition, NEVER_S)
 
 
-class Prober(GenServer):
-    """Traps exits; runs functions in itself; keeps what comes as info."""
+class ProbeServer(GenServer):
+    """A server that traps exits, runs the functions that it is sent and records info messages."""
 
     def init(self, args: dict[str, Any]) -> Ok:
         self.trap_exit(True)
@@ -115,7 +126,7 @@ class Prober(GenServer):
 
 
 class Probe:
-    """A handle on a Prober."""
+    """A test's handle on a `ProbeServer`."""
 
     def __init__(self, system: Any, pid: Pid, seen: list[Any]) -> None:
         self.system, self.pid, self.seen = system, pid, seen
@@ -124,17 +135,20 @@ class Probe:
         """Run `function(process)` in the process, and return what it returns."""
         return self.system.call(self.pid, function, timeout_s=DEADLINE_S)
 
-    def begin(self, function: Callable[[GenServer], Any]) -> None:
-        """The same, without waiting."""
+    def run_async(self, function: Callable[[GenServer], Any]) -> None:
+        """Run `function(process)` in the process without waiting for it."""
         self.system.cast(self.pid, function)
 
-    def got(self, kind: type) -> Any:
-        """The first message of this type, or None."""
+    def first_message(self, kind: type) -> Any:
+        """Return the first recorded message of this type, or None."""
         return next((message for message in self.seen if isinstance(message, kind)), None)
 
 
 class Worker(GenServer):
-    """A child. `init` does what its arguments say, or what `env["init"]` says of its name; stops when told to."""
+    """A supervised test worker that stops on request.
+
+    `env["init"][name]`, or else the `init` argument, selects how its `init` behaves.
+    """
 
     def init(self, args: dict[str, Any]) -> Any:
         if args.get("trap"):
@@ -168,14 +182,14 @@ class Worker(GenServer):
 
     def terminate(self, reason: Any, state: Any) -> None:
         self.system.env.setdefault("terminated", []).append(self.name or state.get("tag"))
-        if state.get("slow"):  # does not end by itself
+        if state.get("slow"):  # Block until killed.
             self.call("never_answers", "wait", timeout_s=NEVER_S)
         if state.get("last_words"):
             raise OSError(state["last_words"])
 
 
-class NeverAnswers(GenServer):
-    """Somebody to wait for in vain."""
+class NeverReplies(GenServer):
+    """A server that never replies to a call."""
 
     def handle_call(self, request: Any, sender: Any, state: Any) -> NoReply:
         return NoReply(state)
@@ -184,6 +198,6 @@ class NeverAnswers(GenServer):
 WORKER = "tests.otp.conformance.worlds:Worker"
 
 
-def worker(id: str, restart: str = "permanent", **more: Any) -> Child:
-    """A child that is a Worker."""
-    return Child(id, WORKER, restart=restart, **more)
+def worker(id: str, restart: str = "permanent", **options: Any) -> Child:
+    """Return the child specification of a `Worker`."""
+    return Child(id, WORKER, restart=restart, **options)

@@ -19,7 +19,7 @@ SOURCES = (
 
 
 def main() -> None:
-    target = directory_of(machine.supported()[1])
+    target = directory_of(machine.supported_range()[1])
     if target.exists():
         sys.exit(f"{target} exists. If that version is on main, add a new one. If it is not, delete the directory.")
     with tempfile.TemporaryDirectory() as scratch:
@@ -29,7 +29,7 @@ def main() -> None:
         installation.record(recorded)
         pytest = [sys.executable, "-m", "pytest", "-q", "-p", capture.__name__, "-m", "not slurm"]
         environment = os.environ | {capture.OUTPUT_VARIABLE: str(captured), "CI": "true"}
-        subprocess.run([*pytest, *(f"tests/{each}" for each in SOURCES)], env=environment, check=True)
+        subprocess.run([*pytest, *(f"tests/{source}" for source in SOURCES)], env=environment, check=True)
         corpus.record(captured, recorded)
         shutil.copytree(recorded, target)
 

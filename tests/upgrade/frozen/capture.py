@@ -24,29 +24,31 @@ MAX_ROWS = 300
 
 
 @dataclass
-class Captured:
+class CapturedLog:
+    """A sequence of commands that a test applied, with the states before and after."""
+
     first: Cluster
     last: Cluster
     commands: list = field(default_factory=list)
-    """Pairs of a command and whether the test went on with the resulting state."""
+    """Pairs of a command and whether the test continued with the resulting state."""
 
 
-_logs: list[Captured] = []
+_logs: list[CapturedLog] = []
 _applying = threading.local()
-_apply, _check = flurm.core.apply.apply, acceptance.check
+_apply, _check = flurm.core.apply.apply, acceptance.validate_submission
 
 
 def _capture(before, command, after=None):
     if sum(len(log.commands) for log in _logs) >= MAX_COMMANDS_PER_TEST:
         return
-    if len(before.jobs) + len(before.nodes) + len(before.answers) > MAX_ROWS:
+    if len(before.jobs) + len(before.nodes) + len(before.replies) > MAX_ROWS:
         return
     before = before.with_(touched=None)
     log = next((log for log in reversed(_logs) if log.last.version == before.version and log.last == before), None)
     if log is None:
         if len(_logs) >= MAX_LOGS_PER_TEST:
             return
-        _logs.append(log := Captured(before, before))
+        _logs.append(log := CapturedLog(before, before))
     log.commands.append((command, after is not None))
     if after is not None:
         log.last = after.with_(touched=None)
@@ -63,7 +65,7 @@ def _capturing_apply(cluster, command):
 
 
 def _capturing_check(cluster, command, *args, **options):
-    """Capture what the leader refuses to propose. Such a command still reaches the log when the state changes late."""
+    """Capture commands that the leader refuses to propose. They still reach the log if the state changes late."""
     refusal = _check(cluster, command, *args, **options)
     if refusal is not None and not getattr(_applying, "active", False):
         _capture(cluster, command)
@@ -71,7 +73,7 @@ def _capturing_check(cluster, command, *args, **options):
 
 
 def pytest_load_initial_conftests():
-    flurm.core.apply.apply, acceptance.check = _capturing_apply, _capturing_check
+    flurm.core.apply.apply, acceptance.validate_submission = _capturing_apply, _capturing_check
 
 
 @pytest.hookimpl(trylast=True)

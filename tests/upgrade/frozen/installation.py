@@ -10,14 +10,14 @@ import shutil
 import signal
 from pathlib import Path
 
-from tests.accounting.office import POSTGRES, Cast, Office
-from tests.slurm.flurm_cluster import PROGRAMS, spawn
+from tests.accounting.office import POSTGRES, AccountingSandbox, Deployment
+from tests.slurm.flurm_cluster import PROGRAMS, spawn_daemon
 from tests.slurm.sandbox import CLUSTER_DIR
 
-CASTS = {
-    "sqlite": Cast("embedded", "sqlite", "flurm"),
-    "postgresql": Cast("embedded", "postgresql", "flurm"),
-    "mariadb": Cast("flurmdbd", "mariadb", "flurm"),
+BACKENDS = {
+    "sqlite": Deployment("embedded", "sqlite", "flurm"),
+    "postgresql": Deployment("embedded", "postgresql", "flurm"),
+    "mariadb": Deployment("flurmdbd", "mariadb", "flurm"),
 }
 CONF = ("FirstJobId=1", "AccountingStoreFlags=job_script,job_comment")
 NODES = ("n3",)
@@ -27,7 +27,7 @@ STARTED_FILE = "/mnt/alice/started"
 FLURM = f"FLURM_CONF={CLUSTER_DIR}/flurm.toml {PROGRAMS}/flurm"
 BACKUP = f"{CLUSTER_DIR}/backup.tar.gz"
 
-_ARCHIVE, _PRINTED, _DUMP = "/mnt/root/archive.tar.xz", f"{CLUSTER_DIR}/printed.json", f"{CLUSTER_DIR}/dump.sql"
+_ARCHIVE, _OUTPUTS_FILE, _DUMP = "/mnt/root/archive.tar.xz", f"{CLUSTER_DIR}/printed.json", f"{CLUSTER_DIR}/dump.sql"
 _DUMP_AND_LOAD = {
     "sqlite": ("true", "true"),
     "postgresql": (
@@ -68,11 +68,11 @@ _QUERIES = (
 )
 
 
-class Installation(Office):
+class Installation(AccountingSandbox):
     """A controller, a node and accounting storage that a test can kill."""
 
     def __init__(self, database: str) -> None:
-        super().__init__(CASTS[database], conf=CONF, nodes=NODES)
+        super().__init__(BACKENDS[database], conf=CONF, nodes=NODES)
 
     def kill(self, program: str) -> None:
         for daemon in self._daemons:
@@ -80,43 +80,47 @@ class Installation(Office):
                 os.kill(int(Path(f"/proc/{daemon.pid}/task/{daemon.pid}/children").read_text()), signal.SIGKILL)
                 daemon.wait(60)
 
-    def printed(self, queries=_QUERIES) -> dict[str, str]:
-        return {query: self.does(query) for query in queries}
+    def run_queries(self, queries=_QUERIES) -> dict[str, str]:
+        """Run each query command and return its output, keyed by the command."""
+        return {query: self.check_output(query) for query in queries}
 
 
-class Reopened(Installation):
+class ReopenedInstallation(Installation):
     """The current release, started on the files in `directory`."""
 
     def __init__(self, directory: Path, database: str) -> None:
         self._archive = directory / f"{database}.tar.xz"
         super().__init__(database)
-        self.recorded: dict[str, str] = json.loads(self.read(_PRINTED))
+        self.recorded: dict[str, str] = json.loads(self.read(_OUTPUTS_FILE))
 
     def start_database(self) -> None:
         super().start_database()
-        shutil.copyfile(self._archive, self.outside(_ARCHIVE))
-        self.does(f"tar xf {_ARCHIVE} --acls -C {CLUSTER_DIR} && {_DUMP_AND_LOAD[self.cast.database][1]} < {_DUMP}")
+        shutil.copyfile(self._archive, self.host_path(_ARCHIVE))
+        self.check_output(
+            f"tar xf {_ARCHIVE} --acls -C {CLUSTER_DIR} && {_DUMP_AND_LOAD[self.deployment.database][1]} < {_DUMP}"
+        )
 
 
 def record(directory: Path) -> None:
-    for database in CASTS:
+    """Run the scenario on each database backend and write one archive for each into `directory`."""
+    for database in BACKENDS:
         with Installation(database) as site:
             site.kill("flurm")
-            site.does(f"echo 'raft_snapshot_interval = 25' >> {CLUSTER_DIR}/flurm.toml")
-            spawn(site, "flurm")
-            site.until("scontrol ping | grep -q UP")
+            site.check_output(f"echo 'raft_snapshot_interval = 25' >> {CLUSTER_DIR}/flurm.toml")
+            spawn_daemon(site, "flurm")
+            site.wait_until("scontrol ping | grep -q UP")
             for command in _ADMINISTRATION:
-                site.does(command)
+                site.check_output(command)
             for command in _JOBS:
-                site.does(f"unset PYTHONPATH; PATH=/usr/bin; {command}", "alice")
-            site.until(f"[ -e {STARTED_FILE} ] && sacct -nX -j {UNREPORTED_JOB} -o state | grep -q RUNNING")
-            site.write(_PRINTED, json.dumps(site.printed(), indent=1))
-            site.does(f"{FLURM} backup create {BACKUP}")
+                site.check_output(f"unset PYTHONPATH; PATH=/usr/bin; {command}", "alice")
+            site.wait_until(f"[ -e {STARTED_FILE} ] && sacct -nX -j {UNREPORTED_JOB} -o state | grep -q RUNNING")
+            site.write(_OUTPUTS_FILE, json.dumps(site.run_queries(), indent=1))
+            site.check_output(f"{FLURM} backup create {BACKUP}")
             site.kill("flurm")
-            site.until(f"touch /mnt/alice/end; find {CLUSTER_DIR}/spool.n3 -name status | grep -q .")
+            site.wait_until(f"touch /mnt/alice/end; find {CLUSTER_DIR}/spool.n3 -name status | grep -q .")
             site.kill("flurmd")
             site.kill("flurmdbd")
-            site.does(f"{_DUMP_AND_LOAD[database][0]} > {_DUMP}")
-            left_out = " ".join(f"--exclude='{name}'" for name in ("*.log", "*.toml", "*.pid", "*.key", "*.conf"))
-            site.does(f"tar cJf {_ARCHIVE} --acls --sort=name -C {CLUSTER_DIR} {left_out} .")
-            shutil.copyfile(site.outside(_ARCHIVE), directory / f"{database}.tar.xz")
+            site.check_output(f"{_DUMP_AND_LOAD[database][0]} > {_DUMP}")
+            excludes = " ".join(f"--exclude='{name}'" for name in ("*.log", "*.toml", "*.pid", "*.key", "*.conf"))
+            site.check_output(f"tar cJf {_ARCHIVE} --acls --sort=name -C {CLUSTER_DIR} {excludes} .")
+            shutil.copyfile(site.host_path(_ARCHIVE), directory / f"{database}.tar.xz")

@@ -29,7 +29,7 @@ OTHER_ROOTS = {
     "raft entry kind": records.EntryKind,
     "snapshot compression": snapshots.Compression,
     "backup manifest": backup.Manifest,
-    **{f"accounting record {int(number)}": kind for number, kind in reports.KINDS.items()},
+    **{f"accounting record {int(number)}": kind for number, kind in reports.RECORD_TYPES.items()},
 }
 REQUIRED = "required"
 
@@ -38,17 +38,18 @@ def describe(roots: dict | None = None) -> dict:
     """Return the schema of the running code. A type is a list of its kind and its arguments."""
     classes = {}
     described = {
-        name: _type(inspect.type_info(kind), classes) for name, kind in (roots or MACHINE_ROOTS | OTHER_ROOTS).items()
+        name: _describe_type(inspect.type_info(kind), classes)
+        for name, kind in (roots or MACHINE_ROOTS | OTHER_ROOTS).items()
     }
     return {"roots": described, "classes": dict(sorted(classes.items()))}
 
 
-def _type(info: inspect.Type, classes: dict) -> list:
+def _describe_type(info: inspect.Type, classes: dict) -> list:
     if isinstance(info, inspect.StructType | inspect.NamedTupleType | inspect.EnumType):
         label = f"{info.cls.__module__.rpartition('.')[2]}.{info.cls.__name__}"
         if label not in classes:
             classes[label] = {}  # A record may contain its own type.
-            classes[label] = _class(info, classes)
+            classes[label] = _describe_class(info, classes)
         return ["class", label]
     if isinstance(info, inspect.LiteralType):
         return ["Union", *([repr(value)] for value in info.values)]
@@ -57,25 +58,28 @@ def _type(info: inspect.Type, classes: dict) -> list:
         kind, arguments = info.cls.__name__, []
     else:
         values = [
-            each for value in msgspec.structs.astuple(info) for each in (value if type(value) is tuple else [value])
+            item for value in msgspec.structs.astuple(info) for item in (value if type(value) is tuple else [value])
         ]
         kind, arguments = type(info).__name__.removesuffix("Type"), [v for v in values if isinstance(v, inspect.Type)]
-    return [kind, *(_type(each, classes) for each in arguments)]
+    return [kind, *(_describe_type(item, classes) for item in arguments)]
 
 
-def _class(info, classes: dict) -> dict:
+def _describe_class(info, classes: dict) -> dict:
     """Describe an enum as a record whose fields are its members."""
     if isinstance(info, inspect.EnumType):
-        return {"tag": None, "fields": {name: [["member"], each.value] for name, each in info.cls.__members__.items()}}
+        return {"tag": None, "fields": {name: [["member"], item.value] for name, item in info.cls.__members__.items()}}
     fields, hints = {}, get_type_hints(info.cls)
     for position, field in enumerate(info.fields):
-        if info.cls is not Cluster or field.name in snapshot.WRITTEN:
+        if info.cls is not Cluster or field.name in snapshot.STORED_FIELDS:
             default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
             name = f"{position}: {field.encode_name}" if getattr(info, "array_like", True) else field.encode_name
             if get_origin(hints[field.name]) is Map:  # msgspec drops the arguments of a type that it does not know.
-                kind = ["Map", *(_type(inspect.type_info(each), classes) for each in get_args(hints[field.name]))]
+                kind = [
+                    "Map",
+                    *(_describe_type(inspect.type_info(item), classes) for item in get_args(hints[field.name])),
+                ]
             else:
-                kind = _type(field.type, classes)
+                kind = _describe_type(field.type, classes)
             fields[name] = [kind, REQUIRED if field.required else repr(canonical(default))]
     tag = getattr(info, "tag", None)
     return {"tag": tag and f"{info.tag_field}={tag}", "fields": fields}
@@ -89,17 +93,17 @@ def incompatibilities(written: dict, reader: dict, roots=None) -> list[str]:
         return (described[0] == "class" and schema["classes"][described[1]]["tag"]) or described[0]
 
     def compare_types(path: str, old: list, new: list) -> Iterator[str]:
-        readable = {kind_of(reader, each): each for each in (new[1:] if new[0] == "Union" else [new])}
-        for each in old[1:] if old[0] == "Union" else [old]:
-            counterpart = readable.get(kind_of(written, each))
-            if counterpart is None or len(counterpart) != len(each):
-                yield f"{path}: {kind_of(written, each)} is unknown"
-            elif each[0] != "class":
-                for pair in zip(each[1:], counterpart[1:], strict=True):
+        readable = {kind_of(reader, variant): variant for variant in (new[1:] if new[0] == "Union" else [new])}
+        for variant in old[1:] if old[0] == "Union" else [old]:
+            counterpart = readable.get(kind_of(written, variant))
+            if counterpart is None or len(counterpart) != len(variant):
+                yield f"{path}: {kind_of(written, variant)} is unknown"
+            elif variant[0] != "class":
+                for pair in zip(variant[1:], counterpart[1:], strict=True):
                     yield from compare_types(path, *pair)
-            elif (each[1], counterpart[1]) not in compared:
-                compared.add((each[1], counterpart[1]))
-                yield from compare_classes(each[1], counterpart[1])
+            elif (variant[1], counterpart[1]) not in compared:
+                compared.add((variant[1], counterpart[1]))
+                yield from compare_classes(variant[1], counterpart[1])
 
     def compare_classes(label: str, new_label: str) -> Iterator[str]:
         old, new = written["classes"][label]["fields"], reader["classes"][new_label]["fields"]
@@ -124,11 +128,12 @@ def read(directory: Path) -> dict:
 
 
 def record(directory: Path) -> None:
-    (directory / FILE).write_text(_one_field_per_line(describe()) + "\n")
+    (directory / FILE).write_text(_format_json(describe()) + "\n")
 
 
-def _one_field_per_line(value, indent: str = "") -> str:
+def _format_json(value, indent: str = "") -> str:
+    """Format a value as JSON with one dictionary entry per line."""
     if not isinstance(value, dict) or not value:
         return json.dumps(value)
-    lines = (f"{indent} {json.dumps(key)}: {_one_field_per_line(each, indent + ' ')}" for key, each in value.items())
+    lines = (f"{indent} {json.dumps(key)}: {_format_json(item, indent + ' ')}" for key, item in value.items())
     return "{\n" + ",\n".join(lines) + f"\n{indent}}}"

@@ -1,4 +1,4 @@
-"""Alembic runs this with the connection of `flurm.accounting.history.database`."""
+"""The Alembic environment, which runs on the connection passed by `flurm.accounting.history.database`."""
 
 from alembic import context
 

@@ -1,12 +1,13 @@
-"""Nodes that come and go with demand (docs/administration/power-saving.md).
+"""Power saving: power nodes up and down with demand (docs/administration/power-saving.md).
 
     up --idle for SuspendTime, or POWER_DOWN--> POWERING_DOWN --SuspendTimeout--> POWERED_DOWN
-    POWERED_DOWN --a job, or POWER_UP--> POWERING_UP --its daemon registers--> up
-    POWERING_UP --ResumeTimeout--> POWERED_DOWN and DOWN; its jobs have lost it
+    POWERED_DOWN --a job, or POWER_UP--> POWERING_UP --daemon registers--> up
+    POWERING_UP --ResumeTimeout--> POWERED_DOWN and DOWN; its jobs lose it
 
-A node that is powered down or on its way up is given to jobs like any other, but after those. `states` is what becomes
-of one node, `idle` which ones are no longer needed, `jobs` how a job waits for its nodes, `ceiling` how many may be on,
-and `rounds` moves all of them on when the clock shows that something is due. All is replicated state, programs too
-(`flurm.core.around.programs`), so a new leader goes on where the old one was. Without `Settings.power` nothing here
-looks at a node.
+Nodes that are powered down or powering up can be allocated, but running nodes are preferred. All state is replicated,
+including the programs to run (`flurm.core.around.programs`), so a new leader continues where the old one stopped. The
+package is inactive without `Settings.power`.
+
+Start with `power_save`, the periodic tick. `states` has the transitions of one node, `idle` selects nodes to power
+down, `jobs` handles jobs that wait for nodes, and `max_powered` limits how many nodes are on.
 """

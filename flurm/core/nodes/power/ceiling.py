@@ -1,30 +1,34 @@
-"""SlurmctldParameters=max_powered_nodes: no node is powered up that would be one too many."""
+"""The limit on powered nodes (SlurmctldParameters=max_powered_nodes)."""
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 
 
-class Ceiling:
-    """The nodes that are on or are about to be, as more are wanted."""
+class PoweredNodeLimit:
+    """The set of nodes that are or will be powered up, checked against max_powered_nodes."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self._most = cluster.settings.power.most_powered if cluster.settings.power is not None else None
-        self._on = 0
-        for node in cluster.nodes.values() if self._most is not None else ():
-            if node.state is not NodeState.FUTURE and (not node.is_off or node.jobs or node.flags & NodeFlag.POWER_UP):
-                self._on |= 1 << node.index
+        self._max_nodes = cluster.settings.power.max_powered_nodes if cluster.settings.power is not None else None
+        self._powered = 0
+        for node in cluster.nodes.values() if self._max_nodes is not None else ():
+            if node.state is not NodeState.FUTURE and (
+                not node.is_powered_off or node.jobs or node.flags & NodeFlag.POWER_UP
+            ):
+                self._powered |= 1 << node.index
 
     @property
-    def is_there(self) -> bool:
-        """Whether the site has one."""
-        return self._most is not None
+    def is_enabled(self) -> bool:
+        """Whether max_powered_nodes is configured."""
+        return self._max_nodes is not None
 
-    def bars(self, node_mask: int) -> bool:
-        """Whether these nodes cannot all be had; those that are on always can."""
+    def would_exceed(self, node_mask: int) -> bool:
+        """Return whether powering up these nodes would exceed the limit. Nodes that are already on never do."""
         return (
-            self._most is not None and bool(node_mask & ~self._on) and (node_mask | self._on).bit_count() > self._most
+            self._max_nodes is not None
+            and bool(node_mask & ~self._powered)
+            and (node_mask | self._powered).bit_count() > self._max_nodes
         )
 
-    def take(self, node_mask: int) -> None:
-        """They will be on."""
-        self._on |= node_mask
+    def add(self, node_mask: int) -> None:
+        """Count these nodes as powered up."""
+        self._powered |= node_mask

@@ -1,4 +1,4 @@
-"""The first tables. MariaDB cannot take a half-made change back, so each is made only where it is missing."""
+"""The initial schema. MariaDB cannot roll back a partial migration, so each table is created only if missing."""
 
 import sqlalchemy as sa
 from alembic import op
@@ -7,7 +7,7 @@ from sqlalchemy.dialects import mysql
 revision = "1"
 down_revision = None
 
-# Keys first, marked *; a name is followed by $ for a text, % for bytes, or = and a number's default where it is not 0.
+# Column suffixes: * for a primary key (listed first), $ for text, % for bytes, =N for a nonzero integer default.
 TABLES = {
     "flurm_jobs": """
         jobid* submit* cluster$* eligible start state end_state state_reason_prev exitcode derived_ec suspended flags
@@ -64,22 +64,23 @@ INDEXES = {
 
 
 def upgrade() -> None:
-    """Make them."""
-    for name, words in TABLES.items():
-        columns = map(_column, words.split())
+    """Create the initial tables and indexes."""
+    for name, specs in TABLES.items():
+        columns = map(_column, specs.split())
         op.create_table(name, *columns, if_not_exists=True, mysql_charset="utf8mb4", mysql_collate="utf8mb4_bin")
     for name, (table, names) in INDEXES.items():
         op.create_index(name, table, names, if_not_exists=True)
 
 
-def _column(word: str) -> sa.Column:
-    name, _, default = word.rstrip("$%*").partition("=")
-    if "*" in word:
+def _column(spec: str) -> sa.Column:
+    """Build a column from its compact specification in `TABLES`."""
+    name, _, default = spec.rstrip("$%*").partition("=")
+    if "*" in spec:
         return sa.Column(
-            name, sa.String(255) if "$" in word else sa.BigInteger(), primary_key=True, autoincrement=False
+            name, sa.String(255) if "$" in spec else sa.BigInteger(), primary_key=True, autoincrement=False
         )
-    if "$" in word:
+    if "$" in spec:
         return sa.Column(name, sa.Text().with_variant(mysql.LONGTEXT(), "mysql"))
-    if "%" in word:
+    if "%" in spec:
         return sa.Column(name, sa.LargeBinary().with_variant(mysql.LONGBLOB(), "mysql"))
     return sa.Column(name, sa.BigInteger, nullable=False, server_default=default or "0")
